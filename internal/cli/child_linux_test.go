@@ -252,6 +252,15 @@ func TestChildSignals(t *testing.T) {
 		p.diesOf(syscall.SIGTERM)
 		require.Regexp(t, `caught terminated\ndone\n.*the application has ended`, p.out.String())
 	})
+	t.Run("two at once count as one", func(t *testing.T) {
+		p := newParent(t, "", "exec signals")
+		p.await("listening")
+		for _, s := range []syscall.Signal{syscall.SIGSTOP, syscall.SIGINT, syscall.SIGTERM, syscall.SIGCONT} {
+			p.signal(s)
+		}
+		p.exits(7)
+		require.Len(t, p.caught(), 1)
+	})
 	t.Run("ignored", func(t *testing.T) {
 		p := newParent(t, "", "trap '' TERM; echo listening; sleep 200", "--drain-timeout", "500ms")
 		p.await("listening")

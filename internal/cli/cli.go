@@ -106,7 +106,8 @@ func Main(args []string, stdout, stderr io.Writer) int {
 		return child.Keep(args[1:])
 	}
 	dropEmptyVariables()
-	ctx, stop := untilSignal()
+	hasChild := slices.Contains(args, "--") && args[0] == "run"
+	ctx, stop := untilSignal(hasChild)
 	defer stop()
 	status := run(ctx, args, output{stdout, stderr})
 	if ctx.Err() != nil {

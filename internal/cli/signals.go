@@ -14,9 +14,13 @@ import (
 	"outlog/internal/service/child"
 )
 
+// sameRequest is the time within which two signals count as one, if the second would kill an application.
+// Programs such as timeout signal their child, and then its whole group.
+const sameRequest = 100 * time.Millisecond
+
 // untilSignal returns a context that ends with the first SIGINT or SIGTERM.
 // The second one exits at once: its sender does not want to wait.
-func untilSignal() (context.Context, func()) {
+func untilSignal(hasChild bool) (context.Context, func()) {
 	ctx, cancel := context.WithCancelCause(context.Background())
 	signals := make(chan os.Signal, 2)
 	// A log reader that ends must not end the service. SIGPIPE is caught rather than ignored,
@@ -27,14 +31,19 @@ func untilSignal() (context.Context, func()) {
 	stopWithWrapper(ctx, func() { cancel(nil) })
 	done := make(chan struct{})
 	go func() {
-		for range 2 {
+		var first time.Time
+		for {
 			select {
 			case <-done:
 				return
 			case s := <-signals:
+				if hasChild && time.Since(first) < sameRequest {
+					continue
+				}
 				if ctx.Err() != nil {
 					os.Exit(exitFailed)
 				}
+				first = time.Now()
 				if s == os.Interrupt {
 					cancel(child.ErrInterrupt)
 				} else {
