@@ -27,6 +27,9 @@ func (r *Report) checkTenants(ctx context.Context, c *settings.Config, db *store
 	if err != nil {
 		r.Warnings = append(r.Warnings, "some tenants may not be found: "+err.Error())
 	}
+	if err := c.Pattern.CheckFolder(); err != nil {
+		r.Warnings = append(r.Warnings, err.Error()+"; outlog waits for it")
+	}
 	r.Sources = append(r.Sources, SourceReport{Path: c.Pattern.String(), State: "matches " + human.Count(int64(len(files)), "file", "files") + "; others are read when they appear"})
 	reports := map[string]SourceReport{}
 	for _, t := range known {

@@ -59,11 +59,7 @@ func (r *Runner) beginTenants(ctx context.Context) error {
 	if r.tenants == nil {
 		return nil
 	}
-	err := r.tenants.Begin(ctx)
-	if err == nil && len(r.tenants.Intakes()) == 0 && r.o.Child == nil { // a child has yet to create them
-		r.log.Warn("no file matches the pattern yet", "pattern", r.config.Redact(r.config.Pattern.String()))
-	}
-	return err
+	return r.tenants.Begin(ctx)
 }
 
 // allIntakes returns those of the listed files, and those of the present tenants.
@@ -81,10 +77,15 @@ func (r *Runner) reportTenants(ctx context.Context, report *health.Report) error
 	}
 	reasons, err := r.tenantReasons(ctx)
 	report.Add(reasons...)
-	if scanned, _ := r.tenants.LastScan(); scanned || err != nil {
+	c := r.currentConfig()
+	scanned, _ := r.tenants.LastScan()
+	if scanned && len(reasons) == 0 && len(r.tenants.Intakes()) == 0 {
+		report.Add(health.FileExpected.Of(c.sourceStage(c.Pattern.String()), "no file matches the pattern yet",
+			"files are read as soon as they appear; if there are some already, correct database in the configuration, and restart"))
+	}
+	if scanned || err != nil {
 		return err
 	}
-	c := r.currentConfig()
 	report.Untried(c.sourceStage(c.Pattern.String()))
 	known, err := intake.ListTenants(ctx, r.node.Store())
 	for _, t := range known {
@@ -98,16 +99,21 @@ func (r *Runner) tenantReasons(ctx context.Context) (list []node.Reason, err err
 	if _, trouble := r.tenants.LastScan(); trouble != nil {
 		list = append(list, health.TenantsUnread.Of(c.sourceStage(c.Pattern.String()), trouble.Error(), "rows wait in their files until the cause is fixed"))
 	}
+	if err := c.Pattern.CheckFolder(); err != nil { // reported like a listed file that is missing
+		folder := intake.Status{State: intake.Waiting, Reason: err.Error(), Since: r.tenants.LastMatch(), Expected: r.o.Child != nil}
+		list = append(list, source{Status: folder, stage: c.sourceStage(c.Pattern.String())}.unread()...)
+	}
 	troubled, err := intake.TroubledTenants(ctx, r.node.Store())
 	for _, t := range troubled {
 		stage, name := c.sourceStage(t.File), human.Word(t.Name)
 		if t.State == intake.Missing {
 			list = append(list, health.TenantMissing.OfSince(stage, t.MissingSince, t.Note(),
-				"put the file back, or confirm that the tenant has left with `outlog tenants remove "+name+"`"))
+				"put the file or the pattern back, or confirm that the tenant has left with `outlog tenants remove "+name+"`"))
 			continue
 		}
 		list = append(list, health.TenantCopied.Of(stage, human.Printable(t.Note()),
-			"move a backup out of the pattern; for a real tenant, delete the copied rows from its outbox table, or run `outlog tenants accept "+name+"`"))
+			"move a backup out of the pattern, and undo a mistaken rename or overwrite; for a real tenant, delete the rows that the other file has had from its outbox table; "+
+				"`outlog tenants accept "+name+"` sends those again with new ids, unless the other file is missing"))
 	}
 	return c.redacted(list), err
 }

@@ -64,6 +64,19 @@ func (p *Pattern) Files(except []string) (map[string]string, error) {
 	return files, s.err
 }
 
+// CheckFolder returns an error if the folder before the first * does not exist. Files reports other trouble with it.
+func (p *Pattern) CheckFolder() error {
+	info, err := os.Stat(p.root)
+	if isAbsent(err) || (err == nil && !info.IsDir()) {
+		return errors.New("there is no folder " + p.root)
+	}
+	return nil
+}
+
+func isAbsent(err error) bool {
+	return errors.Is(err, fs.ErrNotExist) || errors.Is(err, syscall.ENOTDIR)
+}
+
 // Within reports whether all matches would be in a folder.
 func (p *Pattern) Within(folder string) bool {
 	below, err := filepath.Rel(platform.Resolve(platform.Absolute(folder)), platform.Resolve(p.root))
@@ -117,7 +130,7 @@ func (s *search) entries(folder, name string) (list []fs.DirEntry) {
 			list = append(list, fs.FileInfoToDirEntry(info))
 		}
 	}
-	if !errors.Is(err, fs.ErrNotExist) && !errors.Is(err, syscall.ENOTDIR) {
+	if !isAbsent(err) {
 		s.err = cmp.Or(s.err, err)
 	}
 	return slices.DeleteFunc(list, neverMatches)

@@ -87,18 +87,56 @@ func (in *Intake) holdIfCopy(ctx context.Context, b Batch) (err error) {
 	return err
 }
 
-// sortOriginalsFirst orders tenants so that a file comes before its likely copies: first those that were
-// read before, then those whose names extend fewer other names, then the older files.
-func sortOriginalsFirst(names []string, files map[string]string, known map[string]Tenant) {
+// standing says how likely a file's rows are its tenant's own, from the most likely to the least.
+// The file's identity alone does not show that, because cp overwrites a file in place.
+type standing int64
+
+const (
+	hasLastRow   standing = iota // it has the last row that was imported
+	hasNextRow                   // it is the same file, and continues with the next number
+	hasLaterRows                 // it is the same file, and continues after a gap
+	rewritten                    // it is the same file, but does not continue
+	replaced                     // it is another file than the tenant had
+	unknown                      // it is new, or was held as a copy
+)
+
+// standingOf compares a tenant's file with its record. It stores nothing, and leaves errors for the import to report.
+func (t *Tenants) standingOf(ctx context.Context, name, path string) standing {
+	in, err := t.newIntake(name, path, "")
+	if err != nil {
+		return unknown
+	}
+	defer in.Close()
+	s, err := in.findTenantRecord(ctx)
+	if err != nil || s.id == 0 || s.readTenancy(ctx, t.db.Reader()) != nil || s.copied.row != 0 {
+		return unknown
+	}
+	b, err := in.source.Read(ctx, max(s.cursor, 1))
+	var first int64
+	if err == nil && len(b.Rows) > 0 {
+		first = b.Rows[0].Number
+		if same, _ := s.atCursor(ctx, t.db.Reader(), &b.Rows[0]); same {
+			return hasLastRow
+		}
+	}
+	switch {
+	case s.file != platform.FileID(path):
+		return replaced
+	case first == s.cursor+1 && s.wasRead():
+		return hasNextRow
+	case first > s.cursor, errors.Is(err, ErrBusy): // the import waits for a busy file
+		return hasLaterRows
+	}
+	return rewritten
+}
+
+// sortOriginalsFirst orders tenants so that a file comes before its likely copies: by their standing,
+// then those whose names extend fewer other names, then the older files.
+func (t *Tenants) sortOriginalsFirst(ctx context.Context, names []string, files map[string]string) {
 	ranks := make(map[string][]int64, len(names))
 	for _, name := range names {
-		novelty := int64(2)
-		if known[name].cursor > 0 {
-			novelty = 0
-		} else if known[name].State == Following {
-			novelty = 1
-		}
-		ranks[name] = []int64{novelty, namesWithin(name, files), platform.Born(files[name]).UnixMicro(), int64(len(name))}
+		path := files[name]
+		ranks[name] = []int64{int64(t.standingOf(ctx, name, path)), namesWithin(name, files), platform.Born(path).UnixMicro(), int64(len(name))}
 	}
 	slices.SortFunc(names, func(a, b string) int { return cmp.Or(slices.Compare(ranks[a], ranks[b]), cmp.Compare(a, b)) })
 }

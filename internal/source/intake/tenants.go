@@ -42,7 +42,8 @@ type Tenants struct {
 	mu      sync.Mutex         // guards the following, which only the goroutine in Begin or Run changes
 	members map[string]*member // by tenant
 	scanned bool
-	trouble error // of the last scan
+	matched time.Time // see LastMatch
+	trouble error     // of the last scan
 }
 
 // member is the intake of one tenant.
@@ -62,7 +63,7 @@ func (m *member) close() {
 // required. o.From applies only to the files of the first start. It does no I/O.
 func NewTenants(db *store.DB, log *outbox.Log, folder Folder, o Options) *Tenants {
 	o.Group.hasPattern = true
-	return &Tenants{db: db, log: log, folder: folder, opts: o, members: map[string]*member{}}
+	return &Tenants{db: db, log: log, folder: folder, opts: o, members: map[string]*member{}, matched: time.Now()}
 }
 
 // Intakes returns the present intakes, in the order of their tenants' names. Safe from any goroutine.
@@ -80,6 +81,13 @@ func (t *Tenants) LastScan() (scanned bool, trouble error) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	return t.scanned, t.trouble
+}
+
+// LastMatch returns when a scan last found a file, or else the time of NewTenants. Safe from any goroutine.
+func (t *Tenants) LastMatch() time.Time {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	return t.matched
 }
 
 func (t *Tenants) newIntake(name, path, from string) (*Intake, error) {
@@ -178,12 +186,15 @@ func (t *Tenants) scan(ctx context.Context, from string) {
 		}
 	}
 	if err == nil { // in this order, so that a renamed file finds its record vacant
-		err = cmp.Or(t.dismiss(ctx, files, known), t.admit(ctx, files, known, from))
+		err = cmp.Or(t.dismiss(ctx, files, known), t.admit(ctx, files, from))
 	}
 	t.opts.Group.tenants.Store(int64(len(t.members)))
 	t.opts.Restored = false
 	t.mu.Lock()
 	defer t.mu.Unlock()
+	if len(files) > 0 {
+		t.matched = time.Now()
+	}
 	if ctx.Err() == nil {
 		t.scanned, t.trouble = true, cmp.Or(unlisted, err)
 	}
@@ -216,17 +227,19 @@ func (t *Tenants) dismiss(ctx context.Context, files map[string]string, known ma
 
 // admit makes a member for each file without one. The files import their first rows
 // here, one after the other, because of two files with the same rows the second counts as the copy.
-func (t *Tenants) admit(ctx context.Context, files map[string]string, known map[string]Tenant, from string) error {
+func (t *Tenants) admit(ctx context.Context, files map[string]string, from string) error {
 	var names []string
 	for name := range files {
 		if t.members[name] == nil {
 			names = append(names, name)
 		}
 	}
-	sortOriginalsFirst(names, files, known)
+	if t.hasRoom() { // sorting reads the files
+		t.sortOriginalsFirst(ctx, names, files)
+	}
 	patience := busyPatience // for all locked files together
 	for i, name := range names {
-		if len(t.members)+len(t.opts.Group.paths) >= t.folder.Capacity() {
+		if !t.hasRoom() {
 			return fmt.Errorf("%d of %d files are not read, because the limit of open files is too low; raise it (LimitNOFILE, ulimit -n) and restart", len(names)-i, len(files))
 		}
 		in, err := t.newIntake(name, files[name], from)
@@ -242,6 +255,8 @@ func (t *Tenants) admit(ctx context.Context, files map[string]string, known map[
 	}
 	return nil
 }
+
+func (t *Tenants) hasRoom() bool { return len(t.members)+len(t.opts.Group.paths) < t.folder.Capacity() }
 
 // importFirstRows runs steps until the intake has a cursor, or finds no row.
 // It takes the time that it waits for a busy source from patience.

@@ -26,9 +26,9 @@ type Tenant struct {
 	CopyOf       string    `json:"copy_of,omitempty"`
 	MissingSince time.Time `json:"missing_since,omitzero"`
 
-	id, cursor int64
-	accepted   bool
-	untouched  bool // no row of it was ever imported
+	id        int64
+	accepted  bool
+	untouched bool // no row of it was ever imported
 }
 
 // Note says why the file is not read, or is "" if it is.
@@ -37,7 +37,7 @@ func (t Tenant) Note() string {
 	case t.State == Waiting:
 		return "it has no readable outbox table yet"
 	case t.State == Missing:
-		return "its file is gone; the events that were imported are still delivered"
+		return "its file is gone or no longer matches the pattern; the events that were imported are still delivered"
 	case t.State == Copy && t.CopyOf == "":
 		return "it has rows of a listed file, so it is held as a copy"
 	case t.State == Copy:
@@ -70,7 +70,7 @@ func readTenants(ctx context.Context, q store.Querier, where string, args ...any
 		var missing int64
 		var held, awaited bool
 		var original string
-		err := rows.Scan(&t.id, &t.Name, &t.File, &t.Events, &t.cursor, &t.accepted, &t.untouched, &missing, &held, &awaited, &original)
+		err := rows.Scan(&t.id, &t.Name, &t.File, &t.Events, &t.accepted, &t.untouched, &missing, &held, &awaited, &original)
 		switch {
 		case missing != 0:
 			t.State, t.MissingSince = Missing, time.UnixMicro(missing).UTC()
@@ -82,7 +82,7 @@ func readTenants(ctx context.Context, q store.Querier, where string, args ...any
 			t.State = Following
 		}
 		return err
-	}, `SELECT id, tenant, name, done, number, accepted, number = 0 AND reread_at = 0 AND done + stuck = 0, missing_since, copied_row <> 0 AND NOT accepted, awaited_at <> 0,
+	}, `SELECT id, tenant, name, done, accepted, number = 0 AND reread_at = 0 AND done + stuck = 0, missing_since, copied_row <> 0 AND NOT accepted, awaited_at <> 0,
 			coalesce((SELECT o.tenant FROM intake_tenants o WHERE o.source = t.copy_of), '')
 		FROM intake_tenants t CROSS JOIN intake_sources ON id = source WHERE listed AND (`+where+`) ORDER BY +tenant`, args...)
 	if err != nil {

@@ -108,6 +108,16 @@ func (h *house) copy(from, to string) {
 	require.NoError(h.t, errors.Join(err, os.WriteFile(h.pathOf(to), content, 0o600)))
 }
 
+func (h *house) rename(from, to string) {
+	require.NoError(h.t, os.Rename(h.pathOf(from), h.pathOf(to)))
+}
+
+// replace is copy, but the result is another file than the one that had the name.
+func (h *house) replace(from, to string) {
+	h.copy(from, ".new")
+	h.rename(".new", to)
+}
+
 func (h *house) delete(name string) { require.NoError(h.t, os.Remove(h.pathOf(name))) }
 
 func (h *house) accept(name string) {
@@ -154,6 +164,21 @@ func TestRandomTenants(t *testing.T) {
 				case state == "" && choice == 0:
 					h.run(name, `CREATE TABLE orders (id)`)
 					want[name] = intake.Waiting
+				case state == "" && choice < 4 && want[other] == intake.Following: // its first rows also overwrite another tenant
+					h.create(name)
+					h.settle()
+					h.stop()
+					write(name)
+					write(name)
+					h.copy(other, ".saved")
+					if choice == 1 {
+						h.replace(name, other)
+					} else {
+						h.copy(name, other)
+					}
+					require.Equal(t, intake.Copy, h.settle()[other], "step %d", step)
+					h.rename(".saved", other)
+					want[name] = intake.Following
 				case state == intake.Copy, state == intake.Waiting && choice < 2:
 					h.delete(name)
 					delete(want, name)
@@ -169,10 +194,9 @@ func TestRandomTenants(t *testing.T) {
 					h.delete(name)
 					want[name] = intake.Missing
 				case choice == 1:
-					h.copy(name, ".saved")
-					require.NoError(t, os.Rename(h.pathOf(".saved"), h.pathOf(name)))
+					h.replace(name, name)
 				case want[other] == "" && choice == 2 && platform.FileID(h.folder) != "":
-					require.NoError(t, os.Rename(h.pathOf(name), h.pathOf(other)))
+					h.rename(name, other)
 					delete(want, name)
 					want[other] = intake.Following
 					write(other)
@@ -192,6 +216,65 @@ func TestRandomTenants(t *testing.T) {
 			}
 		})
 	}
+}
+
+// TestOverwrittenTenant: rows that outlog first sees in two files go to the tenant whose file continues.
+func TestOverwrittenTenant(t *testing.T) {
+	if platform.FileID(t.TempDir()) == "" {
+		t.Skip("files have no identity here")
+	}
+	for name, c := range map[string]struct {
+		earlier   []string // the tenant of each row that was imported before
+		overwrite func(h *house, from, to string)
+	}{
+		"in place by an empty tenant":   {[]string{"a", "a", "a"}, (*house).copy},
+		"in place by an emptied tenant": {[]string{"b"}, (*house).copy},
+		"in place, both with rows":      {[]string{"a", "b", "b"}, (*house).copy},
+		"replaced, both empty":          {nil, func(h *house, from, to string) { h.copy(from, ".older"); h.rename(".older", to) }},
+	} {
+		t.Run(name, func(t *testing.T) {
+			h := newHouse(t)
+			h.create(".older")
+			h.create("a")
+			h.create("b")
+			for n, tenant := range c.earlier {
+				h.write(tenant, uniqueKey(n), n)
+			}
+			h.settle()
+			h.stop()
+			want := append(h.logged(), "b 9")
+			h.write("b", uniqueKey(9), 9)
+			h.run("b", `DELETE FROM outbox WHERE event_id <> ?`, uniqueKey(9))
+			c.overwrite(h, "b", "a")
+			require.Equal(t, states{"a": intake.Copy, "b": intake.Following}, h.settle())
+			require.Equal(t, want, h.logged())
+		})
+	}
+}
+
+// TestNameKeepsItsTenant: a file that is moved aside for another one is held, and nothing is sent twice.
+func TestNameKeepsItsTenant(t *testing.T) {
+	h := newHouse(t)
+	h.create("a")
+	h.copy("a", ".backup")
+	h.create("b")
+	h.write("a", uniqueKey(1), 1)
+	h.write("b", uniqueKey(2), 2)
+	h.settle()
+	for _, state := range []intake.State{intake.Copy, intake.Following} { // swapped, and swapped back
+		h.rename("a", ".aside")
+		h.rename("b", "a")
+		h.rename(".aside", "b")
+		require.Equal(t, states{"a": state, "b": state}, h.settle())
+	}
+	h.rename("a", "z")
+	h.copy(".backup", "a")
+	h.write("a", uniqueKey(3), 3)
+	h.write("z", uniqueKey(4), 4)
+	require.Equal(t, intake.Copy, h.settle()["z"])
+	h.run("z", `DELETE FROM outbox WHERE id = 1`)
+	h.settle()
+	require.ElementsMatch(t, []string{"a 1", "b 2", "a 3", "z 4"}, h.logged())
 }
 
 // TestTenantsFromOneTemplate: files that began empty are no copies, however equal their rows are.
