@@ -94,6 +94,19 @@ func (r Request) examineSettings() []health.Reason {
 	return list
 }
 
+// examinePattern reports a pattern whose folder is missing. A running service does that itself.
+func (r Request) examinePattern() []health.Reason {
+	c := r.Config
+	if c.Pattern == nil {
+		return nil
+	}
+	if err := c.Pattern.CheckFolder(); err != nil {
+		stage := health.Stage(health.SourceStage, c.Redact(c.Pattern.String()))
+		return []health.Reason{health.FileUnread.Of(stage, c.Redact(err.Error()), "create it, or correct database in the configuration")}
+	}
+	return nil
+}
+
 func oneLine(err error) string { return strings.ReplaceAll(err.Error(), "\n", "; ") }
 
 func suspectSettings(warnings []string) (list []health.Reason) {
@@ -117,6 +130,8 @@ func (r Request) examineLog(ctx context.Context, d *Report) error {
 	d.Words = s.Program.Words
 	if s.Running != nil {
 		d.Guarantee = s.Running.Guarantee // of the settings it was started with
+	} else {
+		d.Findings = append(d.Findings, r.examinePattern()...)
 	}
 	if err := r.forecast(ctx, db, &s, d); err != nil {
 		return err
