@@ -31,7 +31,7 @@ func WhyUnchanged(ctx context.Context, db *store.DB, s Selector) (string, error)
 		return fmt.Sprintf("no selected event is dead, but %s; add --failing to include them",
 			human.Count(int64(len(found.events)), "is failing", "are failing")), nil
 	case s.Aggregate != nil:
-		return "no selected event is dead or waiting for a retry; `outlog explain " + human.Word(s.Aggregate.Type+"/"+s.Aggregate.ID) + "` shows their states", nil
+		return "no selected event is dead or waiting for a retry; `outlog explain " + human.Word(s.Aggregate.Type+"/"+s.Aggregate.ID) + "` shows their states, and the id that a delayed event needs here", nil
 	case s.Fingerprint != "":
 		return "no event with this error is dead or waiting for a retry; `outlog deliveries --group` shows the errors", nil
 	}

@@ -323,6 +323,15 @@ func TestChildOnTerminal(t *testing.T) {
 	require.NotRegexp(t, "consumer|event failed", p.out.String())
 }
 
+func TestKilledChildLeavesAUsableTerminal(t *testing.T) {
+	p := newParent(t, "", "stty -echo; kill -KILL $$")
+	p.onTerminal()
+	p.exits(137)
+	modes, err := unix.IoctlGetTermios(int(p.Stdin.(*os.File).Fd()), unix.TCGETS)
+	require.NoError(t, err)
+	require.NotZero(t, modes.Lflag&unix.ECHO)
+}
+
 // TestChildOfProcess1: the orphans of the child and of commands are reaped, and no exit status is lost.
 func TestChildOfProcess1(t *testing.T) {
 	unshare := []string{"unshare", "--map-root-user", "--pid", "--kill-child", "--mount-proc"}

@@ -16,6 +16,8 @@ import (
 	"os"
 	"os/exec"
 	"time"
+
+	"golang.org/x/term"
 )
 
 // KeeperArg is the first argument of a keeper. The program must pass the others to Keep.
@@ -65,7 +67,14 @@ func Find(program string) error {
 // Run returns when the application and the processes that it has left behind have ended. It stops
 // them when ctx ends. Errors: *StartError and ExitError.
 func (c Command) Run(ctx context.Context) error {
+	stdin := int(os.Stdin.Fd())
+	modes, _ := term.GetState(stdin) // nil without a terminal
 	status, err := c.run(ctx)
+	now, _ := term.GetState(stdin)
+	changed := modes != nil && now != nil && *now != *modes
+	if changed && ExitError(status) == Killed {
+		_ = term.Restore(stdin, modes) // the application could not, and a shell does so only for its own killed child
+	}
 	if err != nil {
 		return &StartError{err}
 	}
