@@ -141,8 +141,9 @@ class Helper implements Outbox<Database | undefined> {
     if (!existsSync(this.database)) throw new TypeError("outlog cannot see the application's rows: open must connect to the path that it is given")
   }
 
-  deliver: Outbox<unknown>['deliver'] = <Payload>(handler: Handler<Payload> = () => {}, { target = '', attempts = 3, ...options } = {}) =>
-    this.#drain(['deliver', target], { ...options, unsent: true }, (request) => eventsOf<Payload>(request.body, `the target ${target} has a \`body\`, so it sends no events; test it with send`), async (event) => {
+  deliver: Outbox<unknown>['deliver'] = async <Payload>(handler: Handler<Payload> = () => {}, { target = '', attempts = 3, ...options } = {}) => {
+    if (typeof handler !== 'function') throw new TypeError('the handler is no function; without one, write deliver(undefined, options)')
+    return this.#drain(['deliver', target], { ...options, unsent: true }, (request) => eventsOf<Payload>(request.body, `the target ${target} has a \`body\`, so it sends no events; test it with send`), async (event) => {
       for (let calls = 1, attempt = 1; ; calls++) {
         try {
           await handler({ ...event, attempt })
@@ -154,6 +155,7 @@ class Helper implements Outbox<Database | undefined> {
         }
       }
     })
+  }
 
   send = async (target: string, app?: App, { secret = '', ...options }: RunOptions & { secret?: string } = {}): Promise<SignedRequest[]> => {
     const { config = 'outlog.yaml', timeout = 30 } = options
@@ -191,6 +193,7 @@ class Helper implements Outbox<Database | undefined> {
     split: (request: SignedRequest) => T[],
     handle: (item: T, judged: boolean) => Promise<void>,
   ): Promise<T[]> {
+    if (typeof ahead !== 'number' || !(ahead >= 0)) throw new TypeError('invalid ahead; pass a number of seconds')
     const key = JSON.stringify([method, target, secret, config])
     const run = this.#runs.get(key) ?? { log: join(this.#directory, `log-${this.#runs.size}`), waiting: [] }
     this.#runs.set(key, run)

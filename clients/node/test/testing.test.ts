@@ -114,6 +114,8 @@ test('ahead releases delayed events once', async (t) => {
   db.exec('ALTER TABLE outbox ADD COLUMN headers TEXT')
   const remind = db.transaction(() => emit(db, 'reminder', 1, 'Due', {}, { delay: 3600 }))
   remind()
+  await assert.rejects(outbox.deliver({ ahead: 60 } as never), /deliver\(undefined, options\)/)
+  await assert.rejects(outbox.deliver(remind, { ahead: NaN }), /invalid ahead/)
   assert.equal((await outbox.deliver(remind, { ahead: 3000 })).length, 0)
   assert.equal((await outbox.deliver(remind, { ahead: 3600 })).length, 1)
   assert.equal((await outbox.deliver(remind)).length, 0)
