@@ -146,6 +146,10 @@ func (c *client) attempt(ctx context.Context, events []kind.Event) Sending {
 	clear(events) // or they would keep their own copies
 	ctx, cancel := context.WithTimeoutCause(ctx, c.spec.Timeout, kind.ErrTimeout)
 	defer cancel()
+	var sent []byte
+	if c.link.puller() == nil { // a lease may last for hours, and must not hold its event
+		sent = e.Body
+	}
 	began := time.Now()
 	r := c.link.Send(ctx, e)
 	r.Took = time.Since(began)
@@ -154,9 +158,9 @@ func (c *client) attempt(ctx context.Context, events []kind.Event) Sending {
 		r.TooLarge = true
 	}
 	if r.Verdict == dispatch.Invalid && r.Code == 0 {
-		e.Body = nil // nothing was sent
+		sent = nil
 	}
-	return Sending{c.clean(r), e.Body}
+	return Sending{c.clean(r), sent}
 }
 
 // clean masks a result and then cuts it. In the other order, the cut could split a secret.
