@@ -235,7 +235,7 @@ func (o *outlet) apply(c *client) error {
 			s.Room = p.Room
 			s.RoomMade = p.RoomMade()
 			s.Leased = p.Leased
-			s.CallsHoldMemory = false // a leased event costs no memory
+			s.Bytes = 0 // a leased event costs no memory
 		}
 		o.setSettings(s)
 	}

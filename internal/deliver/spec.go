@@ -104,7 +104,7 @@ func (s Spec) Limit() health.Limit {
 // schedule returns the target's settings for its dispatcher, without the sender's.
 func (s Spec) schedule() dispatch.Settings {
 	return dispatch.Settings{Policy: dispatch.Policy{MaxAttempts: s.Attempts, BackoffMin: s.BackoffMin, BackoffMax: s.BackoffMax},
-		Types: s.Types, SkipDead: s.Skip, Concurrency: s.Concurrency, Batch: max(s.Batch, 1), CallsHoldMemory: true,
+		Types: s.Types, SkipDead: s.Skip, Concurrency: s.Concurrency, Batch: max(s.Batch, 1), Bytes: dispatch.CallBytes,
 		Rate: s.Rate, RateOfCalls: s.RateOfCalls, Burst: s.Burst,
 		MaxLag: s.Limit().MaxDelay / 10} // health takes an event for undelivered until its success is stored
 }

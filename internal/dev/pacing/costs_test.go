@@ -52,7 +52,7 @@ func (l *ledger) set(answer func(dispatch.Event) dispatch.Result) {
 }
 
 func (l *ledger) settings() dispatch.Settings {
-	return dispatch.Settings{Sender: l, Receiver: l, Batch: 1, MaxLag: time.Minute, CallsHoldMemory: true}
+	return dispatch.Settings{Sender: l, Receiver: l, Batch: 1, MaxLag: time.Minute, Bytes: dispatch.CallBytes}
 }
 
 func always(r dispatch.Result) func(dispatch.Event) dispatch.Result {

@@ -65,7 +65,7 @@ func (w *window) inFlight() (ids []string) {
 
 // freeSlots returns how many calls may begin now.
 func (w *window) freeSlots(now time.Time) int {
-	outOfMemory := w.spare(inCalls) <= 0
+	outOfMemory := w.Bytes > 0 && w.bytes[inCalls] >= min(w.Bytes, w.allowed[inCalls])
 	if w.halted || w.exclusive || w.voided > 0 || w.unstored >= maxUnstored || outOfMemory {
 		return 0
 	}

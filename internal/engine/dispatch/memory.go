@@ -22,8 +22,11 @@ const (
 // amounts has a number of bytes for each use.
 type amounts [uses]int
 
+// CallBytes is the budget for the payloads in flight.
+const CallBytes = 16 << 20
+
 // wholeBudget is what a group may hold.
-var wholeBudget = amounts{inFreshLines: 8 << 20, inStoredLines: 8 << 20, inCalls: 16 << 20}
+var wholeBudget = amounts{inFreshLines: 8 << 20, inStoredLines: 8 << 20, inCalls: CallBytes}
 
 // budget counts what the dispatchers of a group hold.
 type budget struct {
@@ -49,7 +52,7 @@ func (w *window) spare(use int) int { return w.allowed[use] - w.held()[use] }
 // held returns the bytes that count towards the budget.
 func (w *window) held() amounts {
 	held := w.bytes
-	if !w.CallsHoldMemory {
+	if w.Bytes == 0 {
 		held[inCalls] = 0
 	}
 	return held

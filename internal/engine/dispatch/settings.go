@@ -48,8 +48,9 @@ type Settings struct {
 	SkipDead bool
 	// Concurrency limits the calls in flight, and Batch the events of one call.
 	Concurrency, Batch int
-	// CallsHoldMemory says that the events in flight count towards the memory budget, which then limits the calls.
-	CallsHoldMemory bool
+	// Bytes limits the payloads in flight: no call starts while they have so many, or have used up their
+	// part of the budget (memory.go). With 0, neither applies.
+	Bytes int
 	// MaxLag is how long a success may wait for the checkpoints of other targets; see beat.go.
 	MaxLag time.Duration
 	// Rate limits the events per second with which calls begin. 0 means no limit.

@@ -114,7 +114,7 @@ func TestRandomRefusalsAreNotRepeatedAtOnce(t *testing.T) {
 }
 
 func (m *world) settings() *Settings {
-	s := &Settings{Policy: Policy{1000, 10 * time.Millisecond, time.Second}, Concurrency: 1 + m.random.IntN(5), Receiver: "one", CallsHoldMemory: true,
+	s := &Settings{Policy: Policy{1000, 10 * time.Millisecond, time.Second}, Concurrency: 1 + m.random.IntN(5), Receiver: "one", Bytes: CallBytes,
 		Batch: []int{1, 1, 8}[m.random.IntN(3)], Rate: []float64{0, 0, 50}[m.random.IntN(3)]}
 	if m.random.IntN(5) == 0 {
 		s.Room = func() int { return 2 }
