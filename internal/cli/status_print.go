@@ -65,7 +65,7 @@ func (d *statusDocument) printNode(t io.Writer) {
 // printEvents describes the log of `outlog run`.
 func (d *statusDocument) printEvents(t io.Writer) {
 	fmt.Fprintf(t, "events\tup to position %d, %s per second in the last minute\n", d.Head, rateText(d.AppendRate))
-	printTenantCounts(t, d.Tenants)
+	printTenantCounts(t, d.Tenants, d.Dir)
 	if d.AwaitsTarget() {
 		fmt.Fprintf(t, "prunable\tthrough %d: %s\n", d.PrunableThrough, pruneBlockerText(*d.HeldBy, d.Dir, d.Program))
 	}

@@ -63,13 +63,13 @@ func (c *tenantsListCmd) Run(ctx context.Context, out output, service *runner.Co
 }
 
 // printTenantCounts writes the line of status that says how many tenants have each state.
-func printTenantCounts(t io.Writer, counts map[intake.State]int64) {
+func printTenantCounts(t io.Writer, counts map[intake.State]int64, dir string) {
 	var parts []string
 	for _, state := range slices.Sorted(maps.Keys(counts)) {
 		parts = append(parts, human.Number(counts[state])+" "+string(state))
 	}
 	if len(parts) > 0 {
-		fmt.Fprintf(t, "tenants\t%s; `outlog tenants` lists them\n", strings.Join(parts, ", "))
+		fmt.Fprintf(t, "tenants\t%s; %s\n", strings.Join(parts, ", "), inDir("`outlog tenants` lists them", dir))
 	}
 }
 
