@@ -281,7 +281,7 @@ def main() -> None:
         try:
             step()
         except Exception:
-            print(f"failed in {folder}:", Path("outlog.log").read_text(errors="replace")[-5000:], sep="\n", flush=True)
+            print(f"failed in {folder}:", Path("outlog.log").read_text(errors="replace"), sep="\n", flush=True)
             raise
         finally:
             kill()

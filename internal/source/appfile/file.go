@@ -65,7 +65,7 @@ func (f *File) Sync() error {
 
 // locate opens the handles of the file that the path now leads to, unless they are open.
 func (f *File) locate() error {
-	info, err := os.Stat(f.opts.Path)
+	info, err := identify(f.opts.Path)
 	switch {
 	case errors.Is(err, fs.ErrNotExist):
 		f.handles.release()

@@ -122,7 +122,7 @@ func (h *handles) checkInPlace() error {
 
 // leadsTo reports whether a path leads to the file that info describes.
 func leadsTo(path string, info fs.FileInfo) bool {
-	now, err := os.Stat(path)
+	now, err := identify(path)
 	return err == nil && os.SameFile(now, info)
 }
 
@@ -138,7 +138,7 @@ func (h *handles) isWAL() bool {
 // look reads the current state of the files, and collects proof of shared locks. An
 // unreadable file gives empty values.
 func (h *handles) look() (l look) {
-	if info, err := os.Stat(h.name); err == nil {
+	if info, err := identify(h.name); err == nil {
 		l.elsewhere = !h.same(info)
 	}
 	if h.file != nil {
@@ -155,7 +155,7 @@ func (h *handles) look() (l look) {
 
 // openIndex opens the current -shm, and reports whether there is one.
 func (h *handles) openIndex() bool {
-	info, err := os.Stat(h.path + "-shm")
+	info, err := identify(h.path + "-shm")
 	if h.index != nil && !h.connected && (err != nil || !os.SameFile(h.indexInfo, info)) {
 		h.closeIndex()
 	}

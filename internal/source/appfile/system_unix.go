@@ -26,6 +26,9 @@ const removesInPauses = false
 // handle is one of the application's files, which stays open.
 type handle = os.File
 
+// identify is os.Stat for os.SameFile.
+func identify(path string) (os.FileInfo, error) { return os.Stat(path) }
+
 func openHandle(path string, access int) (*handle, error) { return os.OpenFile(path, access, 0) }
 
 func syncHandle(h *handle) error { return syncs.data(h) }

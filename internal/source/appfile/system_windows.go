@@ -45,7 +45,7 @@ func (h *handle) use(access uint32, do func(*os.File) error) error {
 		return err
 	}
 	const share = windows.FILE_SHARE_READ | windows.FILE_SHARE_WRITE | windows.FILE_SHARE_DELETE
-	fd, err := windows.CreateFile(name, access, share, nil, windows.OPEN_EXISTING, 0, 0)
+	fd, err := windows.CreateFile(name, access, share, nil, windows.OPEN_EXISTING, windows.FILE_FLAG_BACKUP_SEMANTICS, 0) // the flag opens folders too
 	if err != nil {
 		return &fs.PathError{Op: "open", Path: h.path, Err: err}
 	}
@@ -69,6 +69,10 @@ func (h *handle) Stat() (info fs.FileInfo, err error) {
 	})
 	return info, err
 }
+
+// identify is os.Stat for os.SameFile. After os.Stat, that would look the file up later, by its
+// name and without sharing: it could find a successor, or fail on a mapped file such as -shm.
+func identify(path string) (fs.FileInfo, error) { return (&handle{path: path}).Stat() }
 
 func (h *handle) Close() error {
 	if h.object == 0 {
