@@ -43,14 +43,24 @@ func (l *life) postHealthy() int {
 }
 
 // checkHealthyAggregate checks that a new aggregate's event reaches every receiver that accepts
-// it, however many other events and targets fail.
+// it, however many other events and targets fail. The manual has one exception: Retry-After for
+// several aggregates in a row may hold the whole target, and that must then be reported.
 func (l *life) checkHealthyAggregate() {
 	n := l.postHealthy()
 	for _, r := range l.targets {
-		if r.current().cause == "" {
-			l.await(fmt.Sprintf("event %d at %s", n, r.name), testkit.Limit, func() bool { _, ok := r.got()[n]; return ok })
+		if b := r.current(); b.cause == "" {
+			l.await(fmt.Sprintf("event %d at %s", n, r.name), testkit.Limit, func() bool {
+				_, arrived := r.got()[n]
+				return arrived || (b.lingers && l.isStalled(r))
+			})
 		}
 	}
+}
+
+// isStalled reports whether outlog says that a target's deliveries stand still.
+func (l *life) isStalled(r *receiver) bool {
+	_, metrics := l.get("/metrics")
+	return strings.Contains(metrics, fmt.Sprintf("outlog_consumer_stalled{consumer=%q} 1\n", r.name))
 }
 
 // TestStandstillsAreReported gives each way of failing a target of its own, next to a healthy
