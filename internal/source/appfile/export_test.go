@@ -3,6 +3,7 @@ package appfile
 import (
 	"context"
 	"database/sql"
+	"maps"
 	"os"
 	"path/filepath"
 	"slices"
@@ -70,5 +71,6 @@ func Watches(folder string) bool {
 	watcher.Lock()
 	defer watcher.Unlock()
 	path := platform.Resolve(filepath.Join(folder, "app.db"))
-	return slices.ContainsFunc(watcher.subscribers[keyOf(path)], func(n *notices) bool { return n.current(path) }) && slices.Contains(watcher.WatchList(), filepath.Dir(path))
+	ofFile := slices.Collect(maps.Keys(subscribers.of[keyOf(path)])) // they change only under the watcher's lock too
+	return slices.ContainsFunc(ofFile, func(n *notices) bool { return n.current(path) }) && slices.Contains(watcher.WatchList(), filepath.Dir(path))
 }

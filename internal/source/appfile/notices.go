@@ -2,7 +2,6 @@ package appfile
 
 import (
 	"io/fs"
-	"maps"
 	"os"
 	"path/filepath"
 	"slices"
@@ -18,8 +17,49 @@ var watcher struct {
 	sync.Mutex
 	*fsnotify.Watcher // nil while there is no subscriber
 	ended             chan struct{}
-	subscribers       map[string][]*notices // by keyOf the file
-	listeners         map[string]int        // by folder: its subscribers that are not muted
+	listeners         map[string]int // by folder: its subscribers that are not muted
+}
+
+// subscribers has a lock of its own, because fsnotify's Add and Remove can wait until a notification
+// has been taken. Taking one must therefore never wait for the watcher's lock.
+var subscribers = registry{of: map[string]map[*notices]bool{}}
+
+// registry finds the subscribers that a notification may concern.
+type registry struct {
+	mu sync.Mutex
+	of map[string]map[*notices]bool // by each of their keys
+}
+
+func (r *registry) add(n *notices) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	for _, key := range n.keys() {
+		if r.of[key] == nil {
+			r.of[key] = map[*notices]bool{}
+		}
+		r.of[key][n] = true
+	}
+}
+
+// remove reports whether n was the last subscriber.
+func (r *registry) remove(n *notices) (last bool) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	for _, key := range n.keys() {
+		delete(r.of[key], n)
+		if len(r.of[key]) == 0 {
+			delete(r.of, key)
+		}
+	}
+	return len(r.of) == 0
+}
+
+func (r *registry) pass(e fsnotify.Event) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	for n := range r.of[keyOf(e.Name)] {
+		n.receive(e)
+	}
 }
 
 // notices delivers the notifications of writes to a file, its -wal or its -journal.
@@ -32,7 +72,7 @@ type notices struct {
 
 // watch subscribes to the notifications for a file.
 func watch(path string) (*notices, error) {
-	folder, err := os.Stat(filepath.Dir(path))
+	folder, err := identify(filepath.Dir(path))
 	if err != nil {
 		return nil, err
 	}
@@ -43,12 +83,11 @@ func watch(path string) (*notices, error) {
 			watcher.Unlock()
 			return nil, err
 		}
-		watcher.subscribers = map[string][]*notices{}
 		watcher.listeners = map[string]int{}
 		watcher.ended = make(chan struct{})
 		go dispatch(watcher.Watcher, watcher.ended)
 	}
-	watcher.subscribers[keyOf(path)] = append(watcher.subscribers[keyOf(path)], n)
+	subscribers.add(n)
 	err = listen(filepath.Dir(path))
 	watcher.Unlock()
 	if err != nil {
@@ -71,22 +110,12 @@ func dispatch(w *fsnotify.Watcher, ended chan<- struct{}) {
 		if !ok {
 			return
 		}
-		watcher.Lock()
-		pass(e)
-		watcher.Unlock()
+		subscribers.pass(e)
 	}
 }
 
-// pass gives a notification to the subscribers of its file, or to all if it is not about a file. The caller holds the lock.
-func pass(e fsnotify.Event) {
-	concerned := watcher.subscribers[keyOf(e.Name)]
-	if e.Name == "" || watcher.listeners[e.Name] > 0 {
-		concerned = slices.Concat(slices.Collect(maps.Values(watcher.subscribers))...)
-	}
-	for _, n := range concerned {
-		n.receive(e)
-	}
-}
+// keys returns those of the notifications about n's file, about its folder, and about lost notifications.
+func (n *notices) keys() []string { return []string{keyOf(n.path), keyOf(filepath.Dir(n.path)), ""} }
 
 // keyOf returns the same text for all files of a database, in any case.
 func keyOf(path string) string { return databaseOf(strings.ToLower(path)) }
@@ -153,7 +182,7 @@ func unwatch(folder string) {
 
 // current reports whether the watched folder is still the one that holds path.
 func (n *notices) current(path string) bool {
-	folder, err := os.Stat(filepath.Dir(path))
+	folder, err := identify(filepath.Dir(path))
 	return n != nil && n.path == path && err == nil && os.SameFile(folder, n.folder)
 }
 
@@ -164,12 +193,7 @@ func (n *notices) close() {
 	}
 	watcher.Lock()
 	w, ended := watcher.Watcher, watcher.ended
-	key := keyOf(n.path)
-	watcher.subscribers[key] = slices.DeleteFunc(watcher.subscribers[key], func(other *notices) bool { return other == n })
-	if len(watcher.subscribers[key]) == 0 {
-		delete(watcher.subscribers, key)
-	}
-	last := len(watcher.subscribers) == 0
+	last := subscribers.remove(n)
 	if last {
 		watcher.Watcher = nil
 	} else if !n.muted {
