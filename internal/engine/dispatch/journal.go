@@ -1,6 +1,7 @@
 package dispatch
 
 import (
+	"cmp"
 	"context"
 	"log/slog"
 	"strings"
@@ -175,7 +176,7 @@ func (j *Journal) Paced(side Side, s PaceState) {
 	switch was, is := before.Gap > 0 || !before.Since.IsZero(), s.Gap > 0 || !s.Since.IsZero(); {
 	case is && !was:
 		j.slowed[side] = time.Now()
-		j.log.Warn("backing off after failures", "reason", s.Reason)
+		j.log.Warn("backing off after failures", "reason", cmp.Or(s.Reason, "the receiver has a limit"))
 	case was && !is:
 		j.log.Info("work has resumed", "paused_for", time.Since(j.slowed[side]).Round(time.Millisecond))
 	}
