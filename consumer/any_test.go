@@ -128,21 +128,28 @@ func TestLaterCountsNoAttempt(t *testing.T) {
 // soon as room is made.
 func TestRoomBoundsEffects(t *testing.T) {
 	r := newRig(t, store.Options{})
-	var demand atomic.Int64
+	var granted, started atomic.Int64
 	made := make(chan struct{}, 1)
 	began := make(chan string, 10)
 	o := anyOptions(nil, func(_ context.Context, e consumer.Event[[]byte]) error {
-		demand.Add(-1)
+		started.Add(1)
 		began <- e.AggregateID
 		return nil
 	})
 	o.Poll = time.Minute // so that only the channel can wake it
-	o.Room, o.RoomMade = func() int { return int(demand.Load()) }, made
+	o.RoomMade = made
+	o.Room = func() int {
+		var claimed int64 // a handler counts from its claim, because its first statement may come late
+		if err := r.db.Reader().QueryRow(`SELECT coalesce(max(position), 0) FROM outlog_parked WHERE state = 'running'`).Scan(&claimed); err != nil {
+			t.Error(err)
+		}
+		return int(granted.Load() - max(claimed, started.Load()))
+	}
 	last := r.append("a", "b", "c")
 	c, _ := r.run(nil, o)
 	for _, want := range []string{"a", "b", "c"} {
 		require.Empty(t, began)
-		demand.Add(1)
+		granted.Add(1)
 		send(t, made, struct{}{})
 		select {
 		case got := <-began:

@@ -97,8 +97,9 @@ type Options struct {
 	DueBy time.Time
 	// Room lets the application limit Do handlers dynamically, in addition to
 	// Concurrency. It returns how many more handlers may start now, for example the
-	// number of idle workers. The result must drop as soon as a handler starts. Room is
-	// called often and must not block. If nil, only Concurrency limits the calls.
+	// number of idle workers. The result must drop as soon as a handler starts. Even so,
+	// another handler can start just before it drops, so only Concurrency is a strict limit.
+	// Room is called often and must not block. If nil, only Concurrency limits the calls.
 	//
 	// Deprecated: it was meant for outlog's own workers. Use Concurrency.
 	Room func() int
