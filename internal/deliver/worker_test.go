@@ -5,10 +5,14 @@ import (
 	"io"
 	"net/http"
 	"net/http/httptest"
+	"runtime"
+	"strconv"
 	"strings"
 	"testing"
 
 	"github.com/stretchr/testify/require"
+
+	"outlog/internal/deliver/pull"
 )
 
 // desk is the HTTP interface of the pull targets, called without a network.
@@ -43,4 +47,25 @@ func (d *desk) pull(t *testing.T, query string) (receipts, ids []string) {
 func receipts(list ...string) string {
 	body, _ := json.Marshal(map[string][]string{"receipts": list})
 	return string(body)
+}
+
+// TestLeasesHoldNoPayloads: no layer between the log and a worker keeps an event that is leased.
+// It measures the heap, so it must not run in parallel.
+func TestLeasesHoldNoPayloads(t *testing.T) {
+	const events, size = 40, 512 << 10
+	heap := func() int64 {
+		runtime.GC()
+		runtime.GC() // the second one empties the pools
+		var m runtime.MemStats
+		runtime.ReadMemStats(&m)
+		return int64(m.HeapAlloc)
+	}
+	r := start(t, Spec{Name: "reports", To: &pull.Pull{}})
+	before := heap()
+	for i := range events {
+		r.emit(strconv.Itoa(i), strconv.Itoa(i)+strings.Repeat("x", size))
+		leased, _ := r.pull(t, "?wait=30s&lease=10m")
+		require.Len(t, leased, 1)
+	}
+	require.Less(t, heap()-before, int64(events*size/2))
 }
