@@ -169,7 +169,10 @@ func readConsumers(ctx context.Context, q store.Querier, owned, records bool) ([
 		if c.Running && p.Gap > 0 && !isHeld(p, time.Now()) {
 			c.Pace = 1 / p.Gap.Seconds()
 		}
-		c.Retrying, c.Delayed, c.Blocked, c.Executing = counts[parked.Retrying], counts[parked.Delayed], counts[parked.Blocked], counts[parked.Running]
+		c.Retrying = counts[parked.Retrying]
+		c.Delayed = counts[parked.Delayed]
+		c.Blocked = counts[parked.Blocked]
+		c.Executing = counts[parked.Running]
 	}
 	return list, err
 }

@@ -92,7 +92,8 @@ func scanHappening(rows *sql.Rows, h *Happening) error {
 	if err := rows.Scan(&h.ID, &at, &h.What, &h.Consumer, &h.EventID, &h.Detail, &h.User, &h.Events, &incident); err != nil {
 		return err
 	}
-	if h.At = time.UnixMicro(at).UTC(); incident == "" {
+	h.At = time.UnixMicro(at).UTC()
+	if incident == "" {
 		return nil
 	}
 	return json.Unmarshal([]byte(incident), &h.Incident)

@@ -69,7 +69,9 @@ func ReadSaved(ctx context.Context, q store.Querier) (s rules.State, found bool,
 func Start(ctx context.Context, db *store.DB, w *Watch) ([]Incident, error) {
 	saved, open, err := readStart(context.WithoutCancel(ctx), db.Reader()) // a stop must not replace the saved state by an empty one
 	w.mu.Lock()
-	w.state, w.unsaved.saved, w.unsaved.heard = saved, saved, saved.Told
+	w.state = saved
+	w.unsaved.saved = saved
+	w.unsaved.heard = saved.Told
 	w.unsaved.addNote(db.Now(), "started", fmt.Sprintf("pid %d", os.Getpid()))
 	w.mu.Unlock()
 	w.Begin(time.Now(), open)
@@ -109,7 +111,9 @@ func Save(ctx context.Context, db *store.DB, w *Watch) error {
 	u.writing.Lock()
 	defer u.writing.Unlock()
 	w.mu.Lock()
-	state, entries, life := w.state, u.entries, w.life
+	entries := u.entries
+	life := w.life
+	state := w.state
 	state.Told = u.heard
 	needed := len(entries) > 0 || state.NeedsSaving(u.saved, life-u.savedAt, life)
 	w.mu.Unlock()

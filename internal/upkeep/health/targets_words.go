@@ -25,7 +25,8 @@ func (c *ConsumerFacts) hanging() string {
 
 // stalled says why a consumer has had no success since a time.
 func (c *ConsumerFacts) stalled(since, now time.Time) Reason {
-	stage, name, live := Component(c.Name), human.Printable(c.Name), c.Live
+	stage, name := Component(c.Name), human.Printable(c.Name)
+	live := c.Live
 	failure := c.lastFailure()
 	if began := c.Waits.Progress.FailingSince; failure != "" && began.Before(since) && since.Sub(began) <= 2*rules.Check {
 		since = began // a check notices a failure only afterwards
@@ -120,7 +121,8 @@ func (c *ConsumerFacts) late() Reason {
 
 // whyLate returns the cause of a delay, and what to do about it.
 func (c *ConsumerFacts) whyLate() (cause, advice string) {
-	switch s, delay, last := c.Live, c.Waits.Delay, c.Waits.Progress.Last; {
+	delay, last := c.Waits.Delay, c.Waits.Progress.Last
+	switch s := c.Live; {
 	case c.Pace > 0:
 		return "a limit of its receiver slows it to " + c.PaceText(), "raise the receiver's limit, or send fewer requests with batch, types or when; " + adviceOutcome
 	case s.Throttled:
@@ -139,7 +141,8 @@ func (c *ConsumerFacts) whyLate() (cause, advice string) {
 
 // paused describes a pause by a person, or one that the receiver has caused.
 func (c *ConsumerFacts) paused(now time.Time) Reason {
-	stage, name, resume := Component(c.Name), human.Printable(c.Name), "`outlog resume "+human.Word(c.Name)+"`"
+	stage, name := Component(c.Name), human.Printable(c.Name)
+	resume := "`outlog resume " + human.Word(c.Name) + "`"
 	since := *cmp.Or(c.PausedSince, &time.Time{})
 	if c.PausedReason != GoneReason {
 		detail := name + " was paused by a person"
