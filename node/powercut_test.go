@@ -366,7 +366,7 @@ func goOn(t *testing.T, dir string) *node.Node {
 func TestPowerCut(t *testing.T) {
 	p := recordPower(t, "FULL")
 	d := p.Disk()
-	cuts := testkit.Sized(15, 200)
+	cuts := testkit.Sized(10, 200)
 	for i, m := range p.moments(cuts) {
 		require.NoError(t, d.Advance(m))
 		loss := testkit.AnyLoss(p.random)

@@ -38,6 +38,7 @@ func TestMain(m *testing.M) {
 // table, and a healthy aggregate's event arrives whatever else fails. At the end, every committed row has reached every target that wants it, under one id
 // and first in the order of its aggregate; nothing else has arrived; and the files are intact.
 func TestDeploymentLives(t *testing.T) {
+	t.Parallel()
 	seed := testkit.Seed(t)
 	for n := range *lives {
 		t.Run(fmt.Sprint("life ", n), func(t *testing.T) {

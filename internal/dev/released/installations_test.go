@@ -35,6 +35,7 @@ func TestMain(m *testing.M) {
 	if os.Getenv(asOutlog) != "" {
 		os.Exit(cli.Main(os.Args[1:], os.Stdout, os.Stderr))
 	}
+	testkit.Overlap()
 	os.Exit(m.Run())
 }
 

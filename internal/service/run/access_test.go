@@ -14,6 +14,7 @@ import (
 // TestTokensOfRoutes: the tokens of pull targets and of POST /events allow nothing else, and a
 // reload changes a target's token.
 func TestTokensOfRoutes(t *testing.T) {
+	t.Parallel()
 	a := newApp(t)
 	for _, name := range []string{"admin", "post", "mail", "sms"} {
 		require.NoError(t, os.WriteFile(filepath.Join(a.dir, name), []byte(name), 0o600))

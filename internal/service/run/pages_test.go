@@ -93,6 +93,7 @@ func TestEventPageNamesARateOfRequests(t *testing.T) {
 // TestOperatorEndsALease: only a redrive that names the event and the target does, also while
 // outlog is stopped, and the request does not end the next worker's lease.
 func TestOperatorEndsALease(t *testing.T) {
+	t.Parallel()
 	a := newApp(t)
 	c := a.config("deliver: { reports: { pull: true } }\n")
 	s := launch(t, c)

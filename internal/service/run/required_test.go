@@ -40,6 +40,7 @@ func TestOutboxStaysRequired(t *testing.T) {
 		"the application's":  {false, mails, nil},
 	} {
 		t.Run(name, func(t *testing.T) {
+			t.Parallel()
 			a := newApp(t)
 			a.exec(`CREATE TABLE users (id INTEGER PRIMARY KEY, name)`)
 			if c.read {

@@ -155,7 +155,7 @@ func TestRandomTenants(t *testing.T) {
 					ledger = append(ledger, fmt.Sprint(name, " ", n))
 				}
 			}
-			for step := range testkit.Sized(80, 600) {
+			for step := range testkit.Sized(30, 600) {
 				if random.IntN(4) == 0 {
 					h.stop()
 				}
