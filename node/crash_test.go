@@ -48,6 +48,7 @@ func TestMain(m *testing.M) {
 	if dir := os.Getenv(childDir); dir != "" {
 		os.Exit(child(dir, os.Getenv(childFailpoint)))
 	}
+	testkit.Overlap()
 	code := m.Run()
 	if code == 0 {
 		forgetRecordings()
