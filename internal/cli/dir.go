@@ -5,7 +5,6 @@ import (
 	"io"
 	"os"
 	"path/filepath"
-	"strings"
 
 	"github.com/alecthomas/kong"
 
@@ -20,15 +19,14 @@ type dataDir struct {
 
 func (d dataDir) log() locate.Log { return locate.Log(d.Dir) }
 
-// noteOtherLogs names the logs in the working directory that a command passes over because its
-// line names none.
+// noteOtherLogs says if a command whose line names no log may have found the wrong one.
 func noteOtherLogs(command *kong.Context, w io.Writer) {
 	dir, file := findFlag(command.Selected(), "dir"), findFlag(command.Selected(), "file")
-	if dir == nil || dir.Default != locate.UsualDir || isGiven(command, dir) || (file != nil && isGiven(command, file)) {
+	if dir == nil || dir.Default == "" || isGiven(command, dir) || (file != nil && isGiven(command, file)) {
 		return
 	}
-	if others := locate.LogsHere(); len(others) > 0 {
-		fmt.Fprintf(w, "outlog: using %s; --dir names another log, such as %s\n", locate.UsualDir, human.Printable(strings.Join(others, " or ")))
+	if doubt := locate.Doubt(dir.Default); doubt != "" {
+		fmt.Fprintln(w, "outlog:", human.Printable(doubt))
 	}
 }
 

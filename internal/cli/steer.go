@@ -72,7 +72,7 @@ func noteIdleTargets(ctx context.Context, db *store.DB, out output, dir, name st
 		case c.Paused:
 			fmt.Fprintln(out.Err, inDir(fmt.Sprintf("outlog: %s is paused, so nothing is sent before `outlog resume %s`", human.Printable(c.Name), human.Word(c.Name)), dir))
 		case !c.Running:
-			fmt.Fprintf(out.Err, "outlog: %s is not running, so nothing is sent before its next start\n", human.Printable(c.Name))
+			fmt.Fprintf(out.Err, "outlog: no running service has %s, so nothing is sent before one starts with it\n", human.Printable(c.Name))
 		}
 	}
 	return err

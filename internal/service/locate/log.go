@@ -4,10 +4,12 @@ import (
 	"cmp"
 	"context"
 	"errors"
+	"fmt"
 	"io/fs"
 	"os"
 	"path/filepath"
 	"slices"
+	"strings"
 
 	"outlog/internal/admin/reach"
 	"outlog/internal/base/platform"
@@ -64,13 +66,19 @@ func (l Log) OpenReader(ctx context.Context, migrations ...store.Migrations) (*s
 // ErrNothingHere says that the command line names no log, and that the working directory has none.
 var ErrNothingHere = errors.New("this folder has no " + run.FileName + " and no log")
 
-// opened replaces the error for a missing log in UsualDir. That directory is only a fallback, so an
-// error that names it would confuse a user who has not chosen it.
+// opened replaces the error for a missing log where its advice, to create one there, would mislead:
+// UsualDir is only a fallback, and a project's folder has its log elsewhere.
 func (l Log) opened(db *store.DB, err error) (*store.DB, error) {
-	if errors.Is(err, store.ErrMissing) && l == UsualDir && fileHere() == "" && len(LogsHere()) == 0 {
+	if !errors.Is(err, store.ErrMissing) {
+		return db, err
+	}
+	if l == UsualDir && fileHere() == "" && len(LogsHere()) == 0 {
 		return nil, ErrNothingHere
 	}
-	return db, err
+	if dirs := run.LogsOf(filepath.Join(string(l), run.FileName)); len(dirs) > 0 {
+		return nil, fmt.Errorf("%s is not a data directory, but has one; give --dir %s", l, dirs[0])
+	}
+	return nil, err
 }
 
 // OpenWriter opens the directory's database for writing, whether or not a node is
@@ -99,16 +107,44 @@ func FindDir() string {
 	return cmp.Or(dir, UsualDir)
 }
 
-// dirHere returns the data directory of the configuration in the working directory. If there is
-// no readable configuration, it returns the only data directory next to a database here. It
-// returns "" if there is no such log.
+// dirHere returns the data directory of the configuration in the working directory. If that cannot
+// be read, it returns the only one that it has led to, or else the only one next to a database here.
+// It returns "" if there is no such log.
 func dirHere() string {
 	dir, err := run.FindDir(fileHere())
-	if err == nil && IsLog(dir) {
-		return dir
+	if err == nil {
+		if IsLog(dir) {
+			return dir
+		}
+		return ""
 	}
-	if dirs := LogsHere(); err != nil && !IsLog(UsualDir) && len(dirs) == 1 {
+	if dirs := run.LogsOf(fileHere()); len(dirs) == 1 {
 		return dirs[0]
+	}
+	if dirs := LogsHere(); !IsLog(UsualDir) && len(dirs) == 1 {
+		return dirs[0]
+	}
+	return ""
+}
+
+// Doubt says why the directory that FindDir has returned may not be the one that the user means, or is "".
+func Doubt(found string) string {
+	file := fileHere()
+	former := run.LogsOf(file)
+	isFound := func(dir string) bool { return platform.Absolute(dir) == platform.Absolute(found) }
+	for _, dir := range former {
+		if !isFound(dir) && (!IsLog(found) || reach.Running(node.DatabasePath(dir))) {
+			return fmt.Sprintf("%s no longer leads to the log in %s, which it has used; --dir names that log", file, dir)
+		}
+	}
+	if others := LogsHere(); found == UsualDir && len(others) > 0 {
+		return fmt.Sprintf("using %s; --dir names another log, such as %s", found, strings.Join(others, " or "))
+	}
+	if file == "" || !IsLog(found) || slices.ContainsFunc(former, isFound) {
+		return ""
+	}
+	if _, err := run.FindDir(file); err != nil {
+		return fmt.Sprintf("using %s, because the data directory of %s is unknown; `outlog check` says why", found, file)
 	}
 	return ""
 }

@@ -66,6 +66,7 @@ func Load(in settings.Input) (*Config, error) {
 		}
 	}
 	c.warnOfSyntax()
+	c.warnOfFormerLogs()
 	return c, errors.Join(errs...)
 }
 

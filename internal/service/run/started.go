@@ -69,10 +69,47 @@ func Started(dir string) (in settings.Input, found bool) {
 	if r.Flags == nil {
 		r.Flags = map[string][]string{}
 	}
-	if len(r.Flags["dir"])+len(r.Flags["db"]) > 0 || !Describes(r.File, dir) { // otherwise the file is its source
+	if r.chosenByFlag() || !Describes(r.File, dir) { // otherwise the file is its source
 		r.Flags["dir"] = []string{dir}
 	}
 	return settings.Input{File: relativePath(r.File), Started: r.Flags}, true
+}
+
+// LogsOf returns the data directories next to a configuration file that the file has led to at
+// their last start. It does not read the file, which may have been edited since.
+func LogsOf(file string) (dirs []string) {
+	if file == "" {
+		return nil
+	}
+	entries, _ := os.ReadDir(filepath.Dir(file)) // a folder that cannot be listed shows none
+	for _, entry := range entries {
+		if !entry.IsDir() {
+			continue
+		}
+		dir := filepath.Join(filepath.Dir(file), entry.Name())
+		if !platform.Exists(node.DatabasePath(dir)) {
+			continue
+		}
+		r, ok := readRecord(dir)
+		if ok && r.Dir == realPath(dir) && realPath(r.File) == realPath(file) && !r.chosenByFlag() {
+			dirs = append(dirs, dir)
+		}
+	}
+	return dirs
+}
+
+// chosenByFlag reports whether the command line, and not the file, has led to the data directory.
+func (r startRecord) chosenByFlag() bool { return len(r.Flags["dir"])+len(r.Flags["db"]) > 0 }
+
+// warnOfFormerLogs warns if an edit of the file is about to begin an empty log.
+func (c *Config) warnOfFormerLogs() {
+	start := startRecord{Flags: c.Overrides()}
+	if c.Dir == "" || start.chosenByFlag() || platform.Exists(node.DatabasePath(c.Dir)) {
+		return
+	}
+	for _, dir := range LogsOf(c.File) {
+		c.Warnings = append(c.Warnings, c.Errorf("dir", "a start begins an empty log, but this file has used the log in %s, which keeps its undelivered events and signing secrets; to continue there, set dir to it", dir).Error())
+	}
 }
 
 func readRecord(dir string) (r startRecord, ok bool) {

@@ -73,7 +73,7 @@ func layOut(ctx context.Context, q store.Querier, o Options, columns []column, d
 	if o.Table != "" || len(o.Columns) > 0 {
 		t.shared = SharedBySettings
 	}
-	const needsKey = "outlog needs an INTEGER PRIMARY KEY AUTOINCREMENT: " + bridge
+	const needsKey = "outlog needs an INTEGER PRIMARY KEY AUTOINCREMENT: if a migration has removed that, put it back; with another table, " + bridge
 	for _, c := range columns {
 		switch {
 		case c.pk > 0 && !strings.EqualFold(c.kind, "integer"):
