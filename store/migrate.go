@@ -200,7 +200,7 @@ func (m Migrations) checkVersion(ctx context.Context, db *sql.DB, path string, r
 		}
 	}
 	if reader && applied < known && (m.Table != coreTable || applied < oldestReadable) {
-		return fmt.Errorf("%w: %s has version %d of %s, this program needs %d; run `outlog serve` once to migrate it",
+		return fmt.Errorf("%w: %s has version %d of %s, this program needs %d; its service migrates it when it starts",
 			ErrOlder, path, applied, m.Table, known)
 	}
 	return nil

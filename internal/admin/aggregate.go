@@ -15,7 +15,8 @@ import (
 // Aggregate is an aggregate that an action is for. As a filter, nil passes everything.
 type Aggregate struct {
 	outbox.Aggregate
-	positions []int64 // of its events, sorted
+	positions []int64  // of its events, sorted
+	ids       []string // in the same order
 }
 
 func (a *Aggregate) hasEvent(position int64) bool { return a == nil || inSorted(a.positions, position) }
@@ -51,6 +52,7 @@ func FindAggregate(ctx context.Context, db *store.DB, text string) (*Aggregate, 
 		a := &Aggregate{Aggregate: candidate}
 		for _, r := range records {
 			a.positions = append(a.positions, r.Position)
+			a.ids = append(a.ids, r.EventID)
 		}
 		if len(records) == 0 && !slices.ContainsFunc(rows, a.hasRow) {
 			continue

@@ -3,6 +3,7 @@ package admin
 import (
 	"context"
 
+	"outlog/internal/source/captured"
 	"outlog/internal/source/intake"
 	"outlog/internal/upkeep/delivery"
 	"outlog/store"
@@ -16,6 +17,8 @@ type Loss struct {
 	// Unconfirmed is how many events headquarters has yet to get from this site.
 	Unconfirmed int64 `json:"unconfirmed,omitempty"`
 	InvalidRows int64 `json:"invalid_rows,omitempty"`
+	// Copies is the number of captured tables.
+	Copies int64 `json:"-"`
 }
 
 // CountLoss reads every undelivered event.
@@ -46,6 +49,11 @@ func CountLoss(ctx context.Context, db *store.DB) (Loss, error) {
 	for _, count := range held {
 		l.InvalidRows += count.Dead + count.Retried
 	}
+	tables, err := captured.RecordsIfAny(ctx, db.Reader())
+	if err != nil {
+		return l, err
+	}
+	l.Copies = int64(len(tables))
 	err = db.Reader().QueryRowContext(ctx, `SELECT count(*) FROM outbox`).Scan(&l.Events)
 	return l, err
 }

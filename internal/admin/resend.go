@@ -70,6 +70,24 @@ func ResendAggregate(ctx context.Context, db *store.DB, name string, a *Aggregat
 	return resend(ctx, db, name, positions, reason)
 }
 
+// IsUnderWay reports whether a consumer has yet to send an event of the aggregate. If its request is
+// in flight, which only the service knows, events that are resent now arrive after it.
+func (a *Aggregate) IsUnderWay(ctx context.Context, db *store.DB, name string) (bool, error) {
+	for _, id := range slices.Backward(a.ids) {
+		x, err := ExplainEvent(ctx, db, id)
+		if err != nil {
+			return false, err
+		}
+		for _, f := range x.Consumers {
+			open := f.Is == delivery.Waiting || f.Is == delivery.Failing
+			if f.Name == name && (open || f.Is == delivery.Delivered) {
+				return open, nil
+			}
+		}
+	}
+	return false, nil
+}
+
 // Finished reports whether the event was delivered, given up, skipped by when, or overtaken.
 func (f *Fate) Finished() bool {
 	return f.State == "applied" || f.State == "discarded" || f.Filtered || f.Overtaken

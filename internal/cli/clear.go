@@ -91,7 +91,10 @@ func (c *clearCmd) printLoss(w io.Writer, l admin.Loss) {
 	if l.InvalidRows > 0 {
 		fmt.Fprintf(w, "  %s\n", human.Count(l.InvalidRows, "invalid row", "invalid rows"))
 	}
-	fmt.Fprintln(w, "Rows that are still in the outbox table are imported and delivered again at the next start; with more than 100, that start asks where to begin.")
+	if l.Copies > 0 {
+		fmt.Fprintf(w, "  the held deletions and the unread changes of %s\n", human.Count(l.Copies, "captured table", "captured tables"))
+	}
+	fmt.Fprintln(w, "Rows that are still in an outbox table are imported and delivered again at the next start; with more than 100, that start asks where to begin.")
 }
 
 // confirm asks a question, and reports whether a person at a terminal has answered yes.

@@ -58,7 +58,7 @@ func (c *explainCmd) Run(ctx context.Context, out output, service *runner.Config
 		defer fmt.Fprintln(out.Err, inDir(fmt.Sprintf("outlog: there are %d more; %s", more, strings.Join(rest(list), ", ")), c.Dir))
 	}
 	if !c.JSON {
-		if err := c.noteOtherPosition(ctx, db, list, out.Err); err != nil {
+		if err := errors.Join(c.noteOtherPosition(ctx, db, list, out.Err), c.noteOtherID(ctx, db, list, out.Err)); err != nil {
 			return err
 		}
 	}
@@ -90,6 +90,15 @@ func (c *explainCmd) heldRow(ctx context.Context, db *store.DB, service *runner.
 		return "", err
 	}
 	return fmt.Sprintf("row %d of %s is not in the log, it is %s: %s; see `outlog intake list`", h.Number, human.Printable(hideVariables(service, h.Source)), h.State, human.Printable(h.Reason)), err
+}
+
+// noteOtherID points out that actions would choose another event than those that are shown.
+func (c *explainCmd) noteOtherID(ctx context.Context, db *store.DB, list []admin.Explanation, w io.Writer) error {
+	ids, err := admin.EventIDs(ctx, db, c.What)
+	if len(ids) == 1 && !slices.ContainsFunc(list, func(x admin.Explanation) bool { return x.EventID == ids[0] }) {
+		fmt.Fprintf(w, "outlog: %s is also an id of the event %s, which retry, discard and resend would choose\n", human.Printable(c.What), ids[0])
+	}
+	return err
 }
 
 // noteOtherPosition points out that a number was read as an aggregate id, if a

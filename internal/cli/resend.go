@@ -90,9 +90,16 @@ func (c *resendCmd) one(ctx context.Context, db *store.DB, out output) error {
 
 // aggregate sends the delivered events of an aggregate again.
 func (c *resendCmd) aggregate(ctx context.Context, db *store.DB, out output, a *admin.Aggregate) error {
+	underWay, err := a.IsUnderWay(ctx, db, c.Target)
+	if err != nil {
+		return err
+	}
 	n, err := admin.ResendAggregate(asUser(ctx), db, c.Target, a, c.Reason)
 	if err != nil {
 		return err
+	}
+	if n > 0 && underWay {
+		out.note(c.Dir, "a newer event is not delivered yet, and arrives before these if its request is in flight; to end with the newest, resend again once it is delivered")
 	}
 	if n == 0 {
 		out.note(c.Dir, "nothing changed: none of its events is delivered there; `outlog explain "+human.Word(c.EventID)+"` shows their states")
