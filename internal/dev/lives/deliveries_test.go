@@ -51,7 +51,11 @@ func (l *life) checkHealthyAggregate() {
 		if b := r.current(); b.cause == "" {
 			l.await(fmt.Sprintf("event %d at %s", n, r.name), testkit.Limit, func() bool {
 				_, arrived := r.got()[n]
-				return arrived || (b.lingers && l.isStalled(r))
+				held := !arrived && b.lingers && l.isStalled(r)
+				if held {
+					l.t.Logf("event %d waits for a hold of %s", n, r.name)
+				}
+				return arrived || held
 			})
 		}
 	}
