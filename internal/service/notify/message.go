@@ -84,6 +84,9 @@ func compose(ctx context.Context, db *store.DB, due health.Message, all []node.R
 		lines = append(lines, "Also:")
 	}
 	describe(due.Rest)
+	if due.Kind == rules.Update && len(due.Rest) == 0 {
+		lines = append(lines, "The all-clear follows once the other trouble has stayed away: for an hour, if it kept coming back.")
+	}
 	m.Text = strings.Join(lines, "\n")
 	return m
 }

@@ -70,3 +70,9 @@ func TestTextIsBounded(t *testing.T) {
 	require.Contains(t, m.Text, "And 25 more")
 	require.Len(t, m.Health, 30)
 }
+
+// TestUpdateSaysWhatRemains: an incident that is waiting for its quiet hour has no reason to list.
+func TestUpdateSaysWhatRemains(t *testing.T) {
+	require.Contains(t, composed(t, health.Message{Kind: rules.Update}).Text, "The all-clear follows")
+	require.NotContains(t, composed(t, health.Message{Kind: rules.AllClear}).Text, "The all-clear follows")
+}
