@@ -85,3 +85,13 @@ func InDir(text, dir string) string {
 		return strings.TrimSuffix(line, "`") + " --dir " + Word(dir) + "`"
 	})
 }
+
+// WithoutDir undoes InDir, for a text from a process with another working directory.
+func WithoutDir(text string) string {
+	return suggested.ReplaceAllStringFunc(text, func(line string) string {
+		if command, _, has := strings.Cut(line, " --dir "); has && strings.HasSuffix(line, "`") {
+			return command + "`"
+		}
+		return line
+	})
+}

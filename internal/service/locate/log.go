@@ -140,7 +140,7 @@ func Doubt(found string) string {
 	if others := LogsHere(); found == UsualDir && len(others) > 0 {
 		return fmt.Sprintf("using %s; --dir names another log, such as %s", found, strings.Join(others, " or "))
 	}
-	if file == "" || !IsLog(found) || slices.ContainsFunc(former, isFound) {
+	if file == "" || slices.ContainsFunc(former, isFound) {
 		return ""
 	}
 	if _, err := run.FindDir(file); err != nil {

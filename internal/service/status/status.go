@@ -7,10 +7,12 @@ import (
 	"errors"
 	"io/fs"
 	"net/url"
+	"slices"
 	"time"
 
 	"outlog/internal/admin"
 	"outlog/internal/admin/reach"
+	"outlog/internal/base/human"
 	"outlog/internal/base/platform"
 	"outlog/internal/service"
 	"outlog/internal/service/locate"
@@ -79,7 +81,10 @@ func Read(ctx context.Context, db *store.DB, r Request) (Document, error) {
 	}
 	var reasons []health.Reason
 	if d.Running != nil {
-		reasons = d.Running.Health
+		reasons = slices.Clone(d.Running.Health)
+		for i := range reasons { // the caller names the directory, as seen from its own folder
+			reasons[i].Advice = human.WithoutDir(reasons[i].Advice)
+		}
 	} else if reasons, err = savedReasons(ctx, db, stored, d.Owner, r.Config); err != nil {
 		return d, err
 	}
