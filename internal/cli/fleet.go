@@ -93,7 +93,7 @@ func (c *sitesShowCmd) Run(ctx context.Context, out output) error {
 	}
 	s := &d.Sites[0]
 	return c.write(out.Out, s, func(w io.Writer) error {
-		fmt.Fprintf(w, "%s is %s, last seen %s, %d events imported\n", s.Name, s.State, lastSeen(s), s.Events)
+		fmt.Fprintf(w, "%s is %s, last seen %s, %s imported\n", s.Name, s.State, lastSeen(s), human.Count(s.Events, "event", "events"))
 		if !s.BlockedSince.IsZero() {
 			fmt.Fprintf(w, "blocked since %s\n", second(s.BlockedSince))
 		}
@@ -120,7 +120,7 @@ func (c *sitesShowCmd) Run(ctx context.Context, out output) error {
 func printSiteLog(w io.Writer, l *headquarters.Log, diverged bool) error {
 	fmt.Fprintf(w, "\nlog %s of %s\n", human.Printable(l.Name), human.Printable(l.Host))
 	t := newTable(w)
-	fmt.Fprintf(t, "  since\t%s, last seen %s\n  imported\t%d events, up to position %d, %d unsent\n", second(l.BeganAt), second(l.LastSeen), l.Events, l.Position, l.LagEvents)
+	fmt.Fprintf(t, "  since\t%s, last seen %s\n  imported\t%s, up to position %d, %d unsent\n", second(l.BeganAt), second(l.LastSeen), human.Count(l.Events, "event", "events"), l.Position, l.LagEvents)
 	if diverged {
 		fmt.Fprint(t, "  diverged\tthe directory was copied or restored, and each version has events of its own; headquarters imports all of them\n")
 	}
@@ -128,13 +128,13 @@ func printSiteLog(w io.Writer, l *headquarters.Log, diverged bool) error {
 		fmt.Fprintf(t, "  pruned\tevents up to position %d were pruned at the site, and headquarters may lack some of them\n", l.MissingThrough)
 	}
 	if l.MissingEvents > 0 {
-		fmt.Fprintf(t, "  missing\tup to %d events, which no running node has\n", l.MissingEvents)
+		fmt.Fprintf(t, "  missing\tup to %s, which no running node has\n", human.Count(l.MissingEvents, "event", "events"))
 	}
 	if l.RefusedID != "" {
 		fmt.Fprintf(t, "  refused\t%s: %s\n\tat the site, the command explain shows its attempts\n", human.Printable(l.RefusedID), human.Printable(l.Refused))
 	}
 	if l.Renamed > 0 {
-		fmt.Fprintf(t, "  new ids\t%d events; their header %s has the id that the site gave them\n", l.Renamed, headquarters.IDHeader)
+		fmt.Fprintf(t, "  new ids\t%s; the header %s has the id that the site gave\n", human.Count(l.Renamed, "event", "events"), headquarters.IDHeader)
 	}
 	if !l.Reports {
 		fmt.Fprint(t, "  health\tunknown: the node runs an older version, which does not report it\n")
@@ -236,7 +236,7 @@ func (c *sitesImportCmd) Run(ctx context.Context, out output) error {
 	if err != nil {
 		return fmt.Errorf("%s: %w", c.File, err)
 	}
-	return c.say(out.Out, map[string]int{"logs": logs}, "headquarters continues with %d logs of sites\n", logs)
+	return c.say(out.Out, map[string]int{"logs": logs}, "headquarters continues with %s\n", human.Count(int64(logs), "log of a site", "logs of sites"))
 }
 
 // orHeadquartersHere returns d, unless d is the default and no headquarters, and exactly one

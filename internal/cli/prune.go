@@ -99,12 +99,12 @@ func (c *pruneCmd) prune(ctx context.Context, out output) error {
 	bar, pruned := newSpinner(out.Err, "pruning"), 0
 	o.Progress = func(events int) {
 		pruned += events
-		bar.Describe(fmt.Sprintf("%d events pruned", pruned))
+		bar.Describe(human.Count(int64(pruned), "event", "events") + " pruned")
 	}
 	r, err := retention.Prune(ctx, db, log, o)
 	bar.Finish()
 	if err != nil && r.Events > 0 {
-		err = fmt.Errorf("%w; %d events were pruned through position %d, and the same command continues from there", err, r.Events, r.Through)
+		err = fmt.Errorf("%w; it has pruned %s through position %d, and the same command continues from there", err, human.Count(r.Events, "event", "events"), r.Through)
 	}
 	if err != nil {
 		return err
@@ -133,12 +133,12 @@ func printPruned(w io.Writer, r retention.Result, space store.Space, s admin.Sta
 	if r.DryRun {
 		what = "would be pruned"
 	}
-	fmt.Fprintf(t, "%s\t%d events through position %d, %s of payloads and headers\n", what, r.Events, r.Through, human.Size(r.Bytes))
+	fmt.Fprintf(t, "%s\t%s through position %d, %s of payloads and headers\n", what, human.Count(r.Events, "event", "events"), r.Through, human.Size(r.Bytes))
 	for _, f := range r.Files {
 		fmt.Fprintf(t, "archived\t%s\n", f)
 	}
 	if r.Kept > 0 {
-		fmt.Fprintf(t, "kept\t%s\n", inDir(fmt.Sprintf("%d events that are undelivered or follow an undelivered one; `outlog deliveries` lists the failed ones", r.Kept), dir))
+		fmt.Fprintf(t, "kept\t%s\n", inDir(human.Count(r.Kept, "event that is undelivered or follows", "events that are undelivered or follow")+" an undelivered one; `outlog deliveries` lists the failed ones", dir))
 	}
 	for _, h := range r.Holders {
 		fmt.Fprintf(t, "held\t%s\n", heldText(h, s, dir, prog))

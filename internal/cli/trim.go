@@ -43,7 +43,7 @@ func (c *trimCmd) Run(ctx context.Context, out output, service *runner.Config) e
 			failed = append(failed, fmt.Errorf("no rows were removed from %s: %w", k.Path, err))
 			continue
 		case err != nil:
-			failed = append(failed, fmt.Errorf("%s: %d rows removed, then: %w", k.Path, n, err))
+			failed = append(failed, fmt.Errorf("%s: %s removed, then: %w", k.Path, human.Count(n, "row", "rows"), err))
 			continue
 		}
 		if skipped != "" {
@@ -66,7 +66,7 @@ func (c *trimCmd) Run(ctx context.Context, out output, service *runner.Config) e
 		fmt.Fprintln(out.Out, "no application's table is known to this data directory")
 	}
 	for _, f := range trimmed {
-		fmt.Fprintf(out.Out, "%s: %d rows removed\n", human.Printable(f.File), f.Rows)
+		fmt.Fprintf(out.Out, "%s: %s removed\n", human.Printable(f.File), human.Count(f.Rows, "row", "rows"))
 		if f.unfinished > 0 {
 			fmt.Fprintf(out.Out, "%s: %s, because a target has yet to finish the same or an earlier event; `outlog status` shows what waits, and a delivery may take a few seconds to count\n",
 				human.Printable(f.File), human.Count(f.unfinished, "row stays", "rows stay"))

@@ -44,7 +44,7 @@ func TestTrimObeysTheSettings(t *testing.T) {
 	}))
 	require.NoError(t, db.Close())
 
-	for _, c := range [][2]string{{"false", "no rows removed, because remove_rows is false"}, {"true", "app.db: 1 rows removed"}} {
+	for _, c := range [][2]string{{"false", "no rows removed, because remove_rows is false"}, {"true", "app.db: 1 row removed"}} {
 		require.NoError(t, os.WriteFile(config, []byte("database: app.db\nremove_rows: "+c[0]+"\n"), 0o600))
 		var said bytes.Buffer
 		require.Zero(t, run(t.Context(), []string{"trim", "--file", config}, output{&said, &said}), said.String())

@@ -13,7 +13,6 @@ import (
 	"time"
 
 	"outlog/consumer"
-
 	"outlog/internal/deliver/kind"
 	"outlog/internal/deliver/pull"
 	"outlog/internal/engine/dispatch"

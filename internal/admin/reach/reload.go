@@ -11,6 +11,7 @@ import (
 	"syscall"
 	"time"
 
+	"outlog/internal/base/human"
 	"outlog/internal/base/platform"
 	"outlog/internal/base/retry"
 	"outlog/node"
@@ -104,9 +105,9 @@ func RequestReload(ctx context.Context, dir string) (result Reloaded, err error)
 		case !running:
 			err = errors.New("outlog stopped before the reload was finished; it reads the configuration when you start it")
 		case !accepted && waited > acceptTime:
-			err = fmt.Errorf("process %d did not begin a reload within %v; if it is still starting, try again; if it is an older version of outlog, restart it", owner.PID, acceptTime)
+			err = fmt.Errorf("process %d did not begin a reload within %s; if it is still starting, try again; if it is an older version of outlog, restart it", owner.PID, human.Duration(acceptTime))
 		case waited > resultTime:
-			err = fmt.Errorf("the reload has begun, but there is no result after %v; check the service's log", resultTime)
+			err = fmt.Errorf("the reload has begun, but there is no result after %s; check the service's log", human.Duration(resultTime))
 		case !retry.Pause(ctx, resultPoll):
 			err = ctx.Err()
 		}

@@ -9,9 +9,8 @@ import (
 	"slices"
 	"strings"
 
-	"outlog/internal/deliver/jq"
-
 	"outlog/internal/base/typepattern"
+	"outlog/internal/deliver/jq"
 	"outlog/internal/deliver/kind"
 	"outlog/internal/deliver/placeholder"
 )

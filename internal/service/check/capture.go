@@ -8,9 +8,8 @@ import (
 	"strings"
 	"time"
 
-	"outlog/internal/service/settings"
-
 	"outlog/internal/base/human"
+	"outlog/internal/service/settings"
 	"outlog/internal/source/appfile"
 	"outlog/internal/source/capture"
 	"outlog/internal/source/captured"

@@ -8,10 +8,9 @@ import (
 	"path/filepath"
 	"strings"
 
+	"outlog/internal/base/human"
 	"outlog/internal/base/platform"
 	"outlog/internal/service/settings"
-
-	"outlog/internal/base/human"
 	"outlog/internal/source/appfile"
 	"outlog/internal/source/intake"
 	"outlog/node"
@@ -47,10 +46,11 @@ func checkSource(ctx context.Context, c *settings.Config, path string) (SourceRe
 		s.State, unused = "only its captured tables are read, because outbox is false", true
 	case err == nil:
 		batch, err = FirstRows(ctx, c, path)
-		s.State = fmt.Sprintf("can be read; %d rows in the outbox table", len(batch.Rows))
+		rows := human.Count(int64(len(batch.Rows)), "row", "rows")
 		if len(batch.Rows) > 0 && batch.Rows[len(batch.Rows)-1].Number < batch.Last {
-			s.State = fmt.Sprintf("can be read; more than %d rows in the outbox table", len(batch.Rows))
+			rows = "more than " + rows
 		}
+		s.State = "can be read; " + rows + " in the outbox table"
 	}
 	switch {
 	case errors.Is(err, appfile.ErrOwned):

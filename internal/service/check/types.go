@@ -9,11 +9,10 @@ import (
 	"strings"
 	"unicode"
 
-	"outlog/internal/deliver"
-	"outlog/internal/service/settings"
-
 	"outlog/internal/base/typepattern"
+	"outlog/internal/deliver"
 	"outlog/internal/deliver/webhook"
+	"outlog/internal/service/settings"
 	"outlog/store"
 )
 

@@ -11,13 +11,12 @@ import (
 	"strconv"
 	"time"
 
-	"outlog/internal/deliver"
-	"outlog/internal/service/settings"
-
 	"outlog/internal/base/mediatype"
 	"outlog/internal/base/typepattern"
+	"outlog/internal/deliver"
 	"outlog/internal/deliver/document"
 	"outlog/internal/deliver/jq"
+	"outlog/internal/service/settings"
 	"outlog/internal/source/intake"
 	"outlog/outbox"
 	"outlog/store"

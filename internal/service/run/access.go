@@ -6,10 +6,10 @@ import (
 	"fmt"
 	"net/http"
 	"strings"
-	"time"
 
 	"outlog/internal/admin"
 	"outlog/internal/admin/console"
+	"outlog/internal/base/human"
 	"outlog/internal/base/web"
 	"outlog/internal/deliver"
 	"outlog/internal/engine/dispatch"
@@ -68,7 +68,7 @@ func (c consoleTargets) SendTest(ctx context.Context, name string) (string, erro
 	if err != nil {
 		return "", err
 	}
-	text := fmt.Sprintf("%s after %s", r.Status, r.Took.Round(time.Millisecond))
+	text := fmt.Sprintf("%s after %s", r.Status, human.Duration(r.Took))
 	if r.Answer != "" {
 		text += ": " + r.Answer
 	}

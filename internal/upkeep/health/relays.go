@@ -2,7 +2,6 @@ package health
 
 import (
 	"fmt"
-	"time"
 
 	"outlog/internal/base/human"
 	"outlog/internal/base/platform"
@@ -53,10 +52,10 @@ func (f *Facts) reportPublishing(r *Report, stage string) {
 		if p.NeedsPerson {
 			advice = "this needs your decision: `outlog reconcile --dry-run` shows how stream and log differ"
 		}
-		r.Add(RelayBlocked.OfSince(stage, since, fmt.Sprintf("blocked for %v: %s", f.Now.Sub(since).Round(time.Second), p.Outage.Why), advice))
+		r.Add(RelayBlocked.OfSince(stage, since, fmt.Sprintf("blocked for %s: %s", human.Duration(f.Now.Sub(since)), p.Outage.Why), advice))
 	} else if p.Waits > 0 {
 		facts.Waiting = p.Position + 1
-		detail := fmt.Sprintf("nothing was published for %v, and the oldest event has waited for %v", p.Still.Round(time.Second), p.Waits.Round(time.Second))
+		detail := fmt.Sprintf("nothing was published for %s, and the oldest event has waited for %s", human.Duration(p.Still), human.Duration(p.Waits))
 		r.Add(RelayStands.Of(stage, detail, "restart the service; no event is lost by that"))
 	}
 	r.Flow(stage, facts)
@@ -79,7 +78,7 @@ func (f *Facts) reportLink(r *Report) {
 	case !since.IsZero() && u.NeedsPerson:
 		r.Add(SiteLockedOut.OfSince(LinkStage, since, u.Outage.Why, "events wait in the log; put the new token into the site's token file, or restart the site with it"))
 	case !since.IsZero():
-		r.Add(SiteOffline.OfSince(LinkStage, since, fmt.Sprintf("not reached for %v: %s", f.Now.Sub(since).Round(time.Second), u.Outage.Why),
+		r.Add(SiteOffline.OfSince(LinkStage, since, fmt.Sprintf("not reached for %s: %s", human.Duration(f.Now.Sub(since)), u.Outage.Why),
 			"events wait in the log, and follow by themselves once the cause ends"))
 	}
 	r.Add(setAside(LinkStage, parked.Upstream, u.Backlog, !u.Gone && !f.Stopped, f.Now)...)

@@ -26,8 +26,8 @@ func (f *Facts) reportStorage(r *Report) (writesFail bool) {
 	stopping := append(f.failure(), f.holder()...)
 	r.Add(stopping...)
 	if read := d.WAL.Oldest; read != nil && d.WAL.Bytes >= pinnedBytes && f.Now.Sub(read.Since) >= pinnedAfter {
-		detail := fmt.Sprintf("its write-ahead log has %d MiB, pinned by a read that has run for %v: %s",
-			d.WAL.Bytes>>20, f.Now.Sub(read.Since).Round(time.Second), human.Printable(read.Query))
+		detail := fmt.Sprintf("its write-ahead log has %s, pinned by a read that has run for %s: %s",
+			human.Size(d.WAL.Bytes), human.Duration(f.Now.Sub(read.Since)), human.Printable(read.Query))
 		r.Add(WALPinned.OfSince(DatabaseStage, read.Since, detail, "end that read, or restart the program"))
 	}
 	if d.Damaged != nil {
@@ -65,10 +65,10 @@ func (f *Facts) holder() []Reason {
 	d := f.Database
 	switch running := f.Now.Sub(d.HolderSince); {
 	case d.Holder != "" && d.OwnHolder && running > slowOwnCallbackAfter:
-		detail := fmt.Sprintf("a write has been running for %v, and all others wait for it", running.Round(time.Second))
+		detail := fmt.Sprintf("a write has been running for %s, and all others wait for it", human.Duration(running))
 		return []Reason{WriteHangs.OfSince(DatabaseStage, d.HolderSince, detail, "check the load of this machine's processors and disk; restarting loses nothing that was committed")}
 	case d.Holder != "" && !d.OwnHolder && running > slowCallbackAfter:
-		detail := fmt.Sprintf("the Update callback %s has blocked all writers for %v", d.Holder, running.Round(time.Second))
+		detail := fmt.Sprintf("the Update callback %s has blocked all writers for %s", d.Holder, human.Duration(running))
 		return []Reason{CallbackHolds.OfSince(DatabaseStage, d.HolderSince, detail, "find out what that function waits for; restarting the program ends it, and loses nothing that was committed")}
 	}
 	return nil
@@ -84,13 +84,13 @@ func (f *Facts) room() []Reason {
 	case d.Spent != "":
 		return []Reason{BudgetSpent.Of(DiskStage, "no new events are accepted: "+d.Spent+cause, advice+raise)}
 	case d.Total > 0 && d.Free < noRoom:
-		return []Reason{DiskFull.Of(DiskStage, fmt.Sprintf("%d KiB are free, so the next writes will fail", d.Free>>10)+cause, advice)}
+		return []Reason{DiskFull.Of(DiskStage, human.Size(d.Free)+" are free, so the next writes will fail"+cause, advice)}
 	case d.Total > 0 && d.Free < d.little():
-		return []Reason{DiskFills.Of(DiskStage, fmt.Sprintf("%d MiB are free", d.Free>>20)+cause, advice)}
+		return []Reason{DiskFills.Of(DiskStage, human.Size(d.Free)+" are free"+cause, advice)}
 	case d.Narrow != "":
 		return []Reason{BudgetNarrow.Of(DiskStage, "new events will soon be refused: "+d.Narrow+cause, advice+raise)}
 	case d.Records > 0:
-		detail := fmt.Sprintf("the records of rows and aggregates take %d MiB, and grow until max_disk stops the import", d.Records>>20)
+		detail := fmt.Sprintf("the records of rows and aggregates take %s, and grow until max_disk stops the import", human.Size(d.Records))
 		return []Reason{BudgetNarrow.Of(DiskStage, detail, advice+raise)}
 	}
 	return nil
@@ -108,7 +108,7 @@ func (f *Facts) whyFull() (cause, advice string) {
 	case d.Records > 0:
 		return "", "set `forget`, such as 90d, and restart: pruning does not delete the records of rows and aggregates"
 	case withinBudget && d.Log > 0 && d.Log < d.little():
-		return "", fmt.Sprintf("free space outside the data directory: outlog's log takes only %d MiB", d.Log>>20+1)
+		return "", "free space outside the data directory: outlog's log takes only " + human.Size(d.Log)
 	case f.Unpruned.Why != "":
 		return "; old events cannot be deleted, because " + human.Printable(f.Unpruned.Why), f.UnprunedAdvice
 	}

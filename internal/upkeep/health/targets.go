@@ -80,7 +80,7 @@ func (c *ConsumerFacts) faults(now time.Time, writesFail bool) []Reason {
 	case live.Overdue:
 		return []Reason{HandlerHangs.OfSince(stage, now.Add(-live.HandlingFor), c.hanging(), adviceHanging)}
 	case !live.TroubleSince.IsZero() && !writesFail:
-		detail := fmt.Sprintf("%s has been blocked by the database for %v: %s", human.Printable(c.Name), now.Sub(live.TroubleSince).Round(time.Second), live.LastError)
+		detail := fmt.Sprintf("%s has been blocked by the database for %s: %s", human.Printable(c.Name), human.Duration(now.Sub(live.TroubleSince)), live.LastError)
 		return []Reason{ConsumerBlocked.OfSince(stage, live.TroubleSince, detail, "it resumes by itself when the database accepts writes again")}
 	}
 	return nil

@@ -68,7 +68,7 @@ func TestFactsOfATarget(t *testing.T) {
 		"a handler hangs": {func(c *ConsumerFacts) {
 			untried(c)
 			c.Live.Running, c.Live.Overdue, c.Live.Handling, c.Live.HandlingFor = 1, true, "Placed E", time.Minute
-		}, Critical, "crm has been handling Placed E for 1m0s; 312 events are waiting"},
+		}, Critical, "crm has been handling Placed E for 1m; 312 events are waiting"},
 	} {
 		facts := ConsumerFacts{Consumer: Consumer{Name: "crm"}, Live: &consumer.Status{ActiveSince: ago(48 * time.Hour)}}
 		c.change(&facts)

@@ -20,7 +20,7 @@ const adviceOutcome = "if a webhook refuses only certain events, say so with the
 const adviceHanging = "restarting the program is safe; if it hangs on the same event again, see docs/reference/troubleshooting.md"
 
 func (c *ConsumerFacts) hanging() string {
-	return fmt.Sprintf("%s has been handling %s for %v", human.Printable(c.Name), human.Printable(c.Live.Handling), c.Live.HandlingFor.Round(time.Second))
+	return fmt.Sprintf("%s has been handling %s for %s", human.Printable(c.Name), human.Printable(c.Live.Handling), human.Duration(c.Live.HandlingFor))
 }
 
 // stalled says why a consumer has had no success since a time.
@@ -134,7 +134,7 @@ func (c *ConsumerFacts) whyLate() (cause, advice string) {
 	case s.NoRoom && s.Running == 0:
 		return "no worker is asking for events", "start a worker, or more of them"
 	case last.Duration > 0:
-		return "its last attempt took " + last.Duration.Round(time.Millisecond).String(), "make the receiver faster, or raise the target's concurrency or batch"
+		return "its last attempt took " + human.Duration(last.Duration), "make the receiver faster, or raise the target's concurrency or batch"
 	}
 	return "no attempt has ended yet", "check that the receiver is working"
 }
