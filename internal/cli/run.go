@@ -66,6 +66,15 @@ func (c *runCmd) serve(ctx context.Context, out output) error {
 	signal.Notify(reloads, syscall.SIGHUP) // before the start, which the signal would otherwise kill
 	defer signal.Stop(reloads)
 	defer process.ReleaseIdleMemory()()
+	for {
+		if err := c.start(ctx, reloads, out); !errors.Is(err, runner.ErrTakeOver) {
+			return err
+		}
+	}
+}
+
+// start reads the settings, and runs the service until it stops.
+func (c *runCmd) start(ctx context.Context, reloads chan os.Signal, out output) error {
 	config, err := c.read()
 	if err != nil {
 		return err

@@ -28,8 +28,8 @@ import (
 // Open opens the node of a service, and logs the guarantee that it gives. With Standby it waits
 // until the directory is free.
 func Open(ctx context.Context, o node.Options, log *slog.Logger) (*node.Node, error) {
-	if owner, owned, _ := platform.OwnerOf(node.DatabasePath(o.Dir)); owned && o.Standby {
-		log.Info("standing by until the process that owns the directory exits", "dir", o.Dir, "owner_pid", owner.PID)
+	if o.Standby {
+		logStandby(o.Dir, log)
 	}
 	n, err := node.Open(ctx, o)
 	if err != nil {
@@ -42,6 +42,23 @@ func Open(ctx context.Context, o node.Options, log *slog.Logger) (*node.Node, er
 		log.Warn("the durability guarantee is reduced", "guarantee", text, "file_system", on.Name)
 	}
 	return n, nil
+}
+
+// StandBy waits until a data directory has no owner. Another process may own it again by the time
+// that StandBy returns.
+func StandBy(ctx context.Context, dir string, log *slog.Logger) error {
+	logStandby(dir, log)
+	lock, err := platform.WaitToOwn(ctx, node.DatabasePath(dir))
+	if err != nil {
+		return err
+	}
+	return lock.Release()
+}
+
+func logStandby(dir string, log *slog.Logger) {
+	if owner, owned, _ := platform.OwnerOf(node.DatabasePath(dir)); owned {
+		log.Info("standing by until the process that owns the directory exits", "dir", dir, "owner_pid", owner.PID)
+	}
 }
 
 // Options says what a service does besides running its node. Every function may be nil.

@@ -88,6 +88,12 @@ func FindDir(path string) (string, error) {
 // targets read the log directly.
 func (c *Config) Streams() bool { return c.Given("nats") }
 
+// isFromPipe reports whether the configuration file can be read only once.
+func (c *Config) isFromPipe() bool {
+	info, err := os.Stat(c.File)
+	return err == nil && !info.Mode().IsRegular()
+}
+
 // findDir checks the application's files, and sets the default data directory.
 func (c *Config) findDir() error {
 	if err := c.findPattern(); err != nil {

@@ -1,6 +1,7 @@
 package run
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"log/slog"
@@ -76,6 +77,11 @@ type Runner struct {
 // StopTime limits how long a reload waits for a new target.
 const StopTime = 5 * time.Second
 
+// ErrTakeOver is returned by Open when a standby has waited for the owner of its directory to exit.
+// The caller should read the configuration again and repeat the start, because the owner may have
+// reloaded an edited file in the meantime.
+var ErrTakeOver = errors.New("the owner of the data directory has exited")
+
 // Open opens the node of a configuration and checks the application's files. A start that
 // cannot succeed fails here.
 func Open(ctx context.Context, c *Config, o Options) (*Runner, error) {
@@ -92,7 +98,11 @@ func Open(ctx context.Context, c *Config, o Options) (*Runner, error) {
 	options.Migrations = []store.Migrations{intake.Migrations}
 	ownDir := !platform.Exists(c.Dir) || strings.HasSuffix(c.Dir, appfile.DirSuffix) // any other may hold the user's files
 	restored := platform.IsBackup(node.DatabasePath(c.Dir))
+	options.Standby = c.Standby && c.isFromPipe() // that cannot be read again, so the node itself waits
 	n, err := service.Open(ctx, options, log)
+	if owned, ok := errors.AsType[*platform.OwnedError](err); ok && c.Standby && !owned.OtherName {
+		return nil, cmp.Or(service.StandBy(ctx, c.Dir, log), ErrTakeOver)
+	}
 	if err != nil {
 		return nil, err
 	}
