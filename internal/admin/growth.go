@@ -14,6 +14,7 @@ import (
 type Growth struct {
 	Events int64
 	Span   time.Duration // a week, or less if the log is younger
+	Kept   int64         // all events in the log, also the older ones
 }
 
 // growthSpan is the period over which growth is measured. It is long enough to
@@ -21,7 +22,7 @@ type Growth struct {
 const growthSpan = 7 * 24 * time.Hour
 
 // ReadGrowth reads the growth of the last week. It trusts the times of the events.
-// Cost: some twenty rows, because times rise with positions.
+// Cost: one scan of the index of event ids. Positions cannot be subtracted, because a restore skips many.
 func ReadGrowth(ctx context.Context, db *store.DB) (Growth, error) {
 	now := db.Now()
 	var pruned, head int64
@@ -39,10 +40,17 @@ func ReadGrowth(ctx context.Context, db *store.DB) (Growth, error) {
 			first, created = through+1, at.UnixMicro()
 		}
 	}
+	var g Growth
+	if err == nil {
+		err = db.Reader().QueryRowContext(ctx, `SELECT count(*) FILTER (WHERE position > ?), count(*) FILTER (WHERE position >= ?) FROM outbox`,
+			pruned, max(first, pruned+1)).Scan(&g.Kept, &g.Events)
+	}
 	if err != nil {
 		return Growth{}, fmt.Errorf("read growth: %w", err)
 	}
-	return Growth{Events: head + 1 - first, Span: min(growthSpan, max(time.Second, now.Sub(time.UnixMicro(created))))}, nil
+	g.Events += max(0, pruned+1-first) // those that are pruned already
+	g.Span = min(growthSpan, max(time.Second, now.Sub(time.UnixMicro(created))))
+	return g, nil
 }
 
 // Forecast says when there is no more room if the log keeps growing as it did.

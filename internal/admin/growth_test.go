@@ -29,7 +29,34 @@ func TestGrowthOfAWeek(t *testing.T) {
 	}
 	g, err := admin.ReadGrowth(t.Context(), db)
 	require.NoError(t, err)
-	require.Equal(t, admin.Growth{Events: 14, Span: 7 * 24 * time.Hour}, g)
+	require.Equal(t, admin.Growth{Events: 14, Span: 7 * 24 * time.Hour, Kept: 60}, g)
+}
+
+// TestGrowthAfterARestore: the positions that a restored log skips are no events.
+func TestGrowthAfterARestore(t *testing.T) {
+	ctx, dir := t.Context(), t.TempDir()
+	openAndAppend := func(name string) (*store.DB, int64) {
+		db, err := store.Open(ctx, store.Options{Path: filepath.Join(dir, name)})
+		require.NoError(t, err)
+		t.Cleanup(func() { require.NoError(t, db.Close()) })
+		log, err := outbox.Open(ctx, db)
+		require.NoError(t, err)
+		require.NoError(t, db.Update(ctx, func(tx *store.Tx) error {
+			_, err := log.Append(ctx, tx, outbox.Event{AggregateType: "a", AggregateID: "1", Type: "T", Data: 1})
+			return err
+		}))
+		head, err := log.Head(ctx)
+		require.NoError(t, err)
+		return db, head
+	}
+	original, _ := openAndAppend("original.db")
+	require.NoError(t, original.Backup(ctx, filepath.Join(dir, "restored.db")))
+	restored, head := openAndAppend("restored.db")
+	require.Greater(t, head, int64(1000))
+	g, err := admin.ReadGrowth(ctx, restored)
+	require.NoError(t, err)
+	require.EqualValues(t, 2, g.Events)
+	require.EqualValues(t, 2, g.Kept)
 }
 
 // TestForecast: growth × bytes of an event, against what is free.

@@ -166,13 +166,13 @@ func (r Request) forecast(ctx context.Context, db *store.DB, s *status.Document,
 		return err
 	}
 	c := r.Config
-	u := admin.Usage{Used: s.Bytes.Database + s.Bytes.Stream, Events: s.Head - s.PrunedThrough, Free: s.Bytes.Free,
+	u := admin.Usage{Used: s.Bytes.Database + s.Bytes.Stream, Events: growth.Kept, Free: s.Bytes.Free,
 		Retention: c.Retention, Forget: c.Forget, RetentionBytes: c.RetentionBytes, MaxDisk: c.MaxDisk}
 	if u.Records, u.Recorded, err = retention.MeasureRecords(ctx, db.Reader()); err != nil {
 		return err
 	}
 	if u.Recorded == 0 || u.Forget == 0 {
-		u.Recorded = s.Head
+		u.Recorded = s.PrunedThrough + growth.Kept
 	}
 	if s.AwaitsTarget() && (u.Retention > 0 || u.RetentionBytes > 0) {
 		u.Retention, u.RetentionBytes = 0, 0
