@@ -81,7 +81,7 @@ func TestAnyType(t *testing.T) {
 	require.NoError(t, r.wait(c, r.typed("never.seen", "text/plain", `x`)))
 	stop()
 	require.True(t, strings.HasSuffix(h.String(), ":yes never.seen"), h.String())
-	require.Equal(t, "1 consumers, 3 applied, 0 parked, 3 left out", r.checkDetail())
+	require.Equal(t, "1 consumer, 3 applied, 0 parked, 3 left out", r.checkDetail())
 }
 
 // TestLaterCountsNoAttempt: an event that the handler does not want now waits, with those of

@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"strings"
 
+	"outlog/internal/base/human"
 	"outlog/internal/engine/parked"
 	"outlog/internal/engine/stored"
 	"outlog/store"
@@ -82,5 +83,5 @@ func checkConsumers(ctx context.Context, q store.Querier) (string, error) {
 			WHERE NOT EXISTS (SELECT 1 FROM outlog_inbox i WHERE i.consumer = c.name AND i.event_id = o.event_id)
 			  AND NOT EXISTS (SELECT 1 FROM outlog_parked k WHERE k.consumer = c.name AND k.event_id = o.event_id))`).
 		Scan(&consumers, &applied, &waiting, &skipped)
-	return fmt.Sprintf("%d consumers, %d applied, %d parked, %d left out", consumers, applied, waiting, skipped), err
+	return fmt.Sprintf("%s, %d applied, %d parked, %d left out", human.Count(consumers, "consumer", "consumers"), applied, waiting, skipped), err
 }

@@ -68,20 +68,20 @@ func TestNewTypesFromNow(t *testing.T) {
 	c, stop := r.run(down{}, grown)
 	require.NoError(t, r.wait(c, r.cancelled("b")))
 	require.Equal(t, "a1 a2 b2", r.effects("c"))
-	require.Equal(t, "1 consumers, 3 applied, 0 parked, 1 left out", r.checkDetail())
+	require.Equal(t, "1 consumer, 3 applied, 0 parked, 1 left out", r.checkDetail())
 	stop()
 
 	grown.NewTypes = consumer.Refuse
 	c, _ = r.run(down{}, grown)
 	require.NoError(t, r.wait(c, r.cancelled("b")))
-	require.Equal(t, "1 consumers, 4 applied, 0 parked, 1 left out", r.checkDetail())
+	require.Equal(t, "1 consumer, 4 applied, 0 parked, 1 left out", r.checkDetail())
 
 	require.NoError(t, r.db.Update(t.Context(), func(tx *store.Tx) error {
 		_, err := consumer.RequestReset(t.Context(), tx, "c", consumer.ResetRequest{To: "beginning"}, r.db.Now())
 		return err
 	}))
 	r.eventually("a1 b1 a2 b2 b3", `SELECT coalesce(group_concat(aggregate || version, ' ' ORDER BY n), '') FROM effects`)
-	require.Equal(t, "1 consumers, 5 applied, 0 parked, 0 left out", r.checkDetail())
+	require.Equal(t, "1 consumer, 5 applied, 0 parked, 0 left out", r.checkDetail())
 }
 
 // TestNewTypesLeaveOutOnlyTheirOwn: an event that the consumer had a route for all

@@ -4,6 +4,7 @@ import (
 	"context"
 	"fmt"
 
+	"outlog/internal/base/human"
 	"outlog/store"
 )
 
@@ -47,5 +48,5 @@ SELECT a.aggregate_type, a.aggregate_id, a.last_position
 	}
 	var events, aggregates int64
 	err = q.QueryRowContext(ctx, `SELECT (SELECT count(*) FROM outbox), (SELECT count(*) FROM outlog_aggregates)`).Scan(&events, &aggregates)
-	return fmt.Sprintf("%d events of %d aggregates", events, aggregates), err
+	return human.Count(events, "event", "events") + " of " + human.Count(aggregates, "aggregate", "aggregates"), err
 }

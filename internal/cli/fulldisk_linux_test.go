@@ -13,6 +13,7 @@ import (
 	"testing"
 	"time"
 
+	"outlog/internal/base/human"
 	"outlog/internal/dev/testkit"
 	"outlog/internal/dev/trial"
 	"outlog/internal/upkeep/health"
@@ -96,7 +97,7 @@ func TestFullDisk(t *testing.T) {
 			s.Kill()
 			var out bytes.Buffer
 			require.Zero(t, run(ctx, []string{"verify", "--dir", dir, "--json"}, output{&out, t.Output()}), out.String())
-			require.Contains(t, out.String(), fmt.Sprintf("%d events of %d aggregates", accepted, accepted), "each accepted order is there, and no other")
+			require.Contains(t, out.String(), fmt.Sprintf("%s events of %[1]s aggregates", human.Number(int64(accepted))), "each accepted order is there, and no other")
 		})
 	}
 }
