@@ -3,12 +3,15 @@ package cli
 import (
 	"context"
 	"fmt"
+	"path/filepath"
 	"time"
 
 	"outlog/internal/base/human"
+	"outlog/internal/base/platform"
 	"outlog/internal/cli/terminal"
 	"outlog/internal/service/backup"
 	"outlog/internal/service/program"
+	runner "outlog/internal/service/run"
 	"outlog/store"
 )
 
@@ -19,7 +22,7 @@ type backupCmd struct {
 }
 
 // Run takes a backup, and says how to use it.
-func (c *backupCmd) Run(ctx context.Context, out output) error {
+func (c *backupCmd) Run(ctx context.Context, out output, service *runner.Config) error {
 	db, err := c.log().OpenReader(ctx)
 	if err != nil {
 		return err
@@ -36,6 +39,9 @@ func (c *backupCmd) Run(ctx context.Context, out output) error {
 	if err != nil {
 		return err
 	}
+	if service != nil {
+		c.warnOfSharedFolder(out, service.Databases)
+	}
 	if c.JSON {
 		return writeJSON(out.Out, d)
 	}
@@ -44,6 +50,17 @@ func (c *backupCmd) Run(ctx context.Context, out output) error {
 		_, err = fmt.Fprintf(out.Out, "%s: %s, log %s up to position %d, %d checks passed, in %s\n%s\n", c.To, human.Size(d.Bytes), d.LogID, d.Head, len(d.Checks), human.Duration(time.Duration(d.Seconds*float64(time.Second))), next)
 	}
 	return err
+}
+
+// warnOfSharedFolder names the application's files that a restore would take away with the data directory.
+func (c *backupCmd) warnOfSharedFolder(out output, databases []string) {
+	folder := platform.Resolve(platform.Absolute(c.log().Folder()))
+	for _, path := range databases {
+		below, err := filepath.Rel(folder, platform.Resolve(platform.Absolute(path)))
+		if err == nil && filepath.IsLocal(below) {
+			out.note(c.Dir, "warning: the application's "+human.Printable(below)+" is in the data directory, but not in the backup; after a restore, move it back there with its -wal")
+		}
+	}
 }
 
 // take takes the backup, and shows its progress.

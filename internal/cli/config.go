@@ -6,6 +6,7 @@ import (
 	"strings"
 
 	"outlog/internal/base/human"
+	"outlog/internal/service/locate"
 	"outlog/internal/service/settings"
 )
 
@@ -33,6 +34,9 @@ func (c *configCmd) Run(out output) error {
 	}
 	if err != nil { // doctor sends people here to find the source of an invalid value
 		fmt.Fprintf(out.Err, "outlog: warning: %s\n", human.Printable(strings.ReplaceAll(err.Error(), "\n", "; ")))
+	}
+	if config.Service() == settings.Serve && !locate.IsLog(config.Dir) {
+		fmt.Fprintln(out.Err, "outlog: no outlog.yaml and no log was found, so these are the settings of the example, `outlog serve`; --file names a configuration")
 	}
 	list := config.Settings()
 	if c.JSON {

@@ -25,7 +25,12 @@ func noteOtherLogs(command *kong.Context, w io.Writer) {
 	if dir == nil || dir.Default == "" || isGiven(command, dir) || (file != nil && isGiven(command, file)) {
 		return
 	}
-	if doubt := locate.Doubt(dir.Default); doubt != "" {
+	noteDoubt(w, dir.Default)
+}
+
+// noteDoubt says if the directory that was found without a flag may be the wrong one.
+func noteDoubt(w io.Writer, found string) {
+	if doubt := locate.Doubt(found); doubt != "" {
 		fmt.Fprintln(w, "outlog:", human.Printable(doubt))
 	}
 }

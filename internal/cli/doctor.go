@@ -32,6 +32,9 @@ func (c *doctorCmd) Run(ctx context.Context, out output) error {
 	}
 	report, err := doctor.Examine(ctx, doctor.Request{Config: config, Invalid: invalid, Ignored: process.IgnoredVariables(), Plugins: plugins()})
 	if err != nil {
+		if c.File == "" && len(c.given) == 0 {
+			noteDoubt(out.Err, config.Dir)
+		}
 		return err
 	}
 	for i := range report.Findings {

@@ -66,6 +66,15 @@ func inDir(text, dir string) string {
 	return human.InDir(text, dir)
 }
 
+// inDirError applies inDir to an error's text, for a directory that the command line does not name.
+type inDirError struct {
+	error
+	dir string
+}
+
+func (e inDirError) Error() string { return inDir(e.error.Error(), e.dir) }
+func (e inDirError) Unwrap() error { return e.error }
+
 // usageHints give the next step for command lines that similar programs accept.
 var usageHints = []struct {
 	fits *regexp.Regexp
@@ -78,7 +87,7 @@ var usageHints = []struct {
 	{regexp.MustCompile(`^unknown flag --consumer(,|$)`), "--target also names a Go consumer"},
 	{regexp.MustCompile(`^unexpected argument (reset|remove)(,|$)`), "see `outlog targets --help`"},
 	{regexp.MustCompile(`^unexpected argument logs?(,|$)`), "the service writes its log to stderr; see `outlog history --help` for incidents, and `outlog deliveries --help` for failed events"},
-	{regexp.MustCompile(`^unexpected argument restore(,|$)`), "to restore a backup, stop outlog and replace its data directory with a copy of the backup"},
+	{regexp.MustCompile(`^unexpected argument restore(,|$)`), "to restore a backup, stop outlog, rename its data directory, and put a copy of the backup in its place"},
 }
 
 // commandHints are usageHints for single commands. They match "COMMAND: ERROR", and $1 in a hint

@@ -31,7 +31,7 @@ func TestWhichSettingsACommandFinds(t *testing.T) {
 		{name: "outlog.yaml before outlog.yml", files: "here=outlog.yaml:log short=outlog.yml:log", check: "here", config: "here", start: "here"},
 		{name: "--file first", files: "here=outlog.yaml:log named=x.yaml:log", started: "--file outlog.yaml", flags: "--file x.yaml", check: "named", config: "named", start: "named"},
 		{name: "flags for a whole service", files: "here=outlog.yaml:log", flags: "--db app.db --webhook https://a.example", check: "-", config: "-", start: "-"},
-		{name: "a variable for the database", files: "here=outlog.yaml:log", then: func(t *testing.T) { t.Setenv("OUTLOG_RUN_DB", "app.db") }, check: "here", config: "-", start: "here"},
+		{name: "a variable for the database", files: "here=outlog.yaml:log", then: func(t *testing.T) { t.Setenv("OUTLOG_RUN_DB", "app.db") }, check: "here", config: "here", start: "here"},
 		{name: "the file here, while stopped", files: "here=outlog.yaml:log last=x.yaml:log", started: "--file x.yaml", check: "here", config: "here", start: "here"},
 		{name: "the running service", files: "here=outlog.yaml:log last=x.yaml:log", started: "--file x.yaml", then: ownLog, check: "here", config: "last", start: "here"},
 		{name: "the last start", files: "last=x.yaml:log", started: "--file x.yaml", flags: "--dir log", check: "last", config: "last", start: "-"},

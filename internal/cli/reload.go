@@ -39,7 +39,7 @@ func (c *reloadCmd) Run(ctx context.Context, out output) error {
 		return writeJSON(out.Out, result)
 	}
 	for _, warning := range result.Warnings {
-		fmt.Fprintf(out.Err, "outlog: warning: %s\n", human.Printable(warning))
+		out.note(c.Dir, "warning: "+human.Printable(warning))
 	}
 	text := "the configuration was reloaded"
 	for _, list := range []struct {

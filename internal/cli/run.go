@@ -111,7 +111,7 @@ func (c *runCmd) start(ctx context.Context, reloads chan os.Signal, out output) 
 			return err
 		}
 		if c.Once {
-			ok, err := runOnce(ctx, r, out)
+			ok, err := runOnce(ctx, r, config, out)
 			if err = errors.Join(err, r.Close()); err == nil && !ok {
 				return exitError(exitFailed)
 			}

@@ -49,7 +49,11 @@ func (c *checkCmd) Run(ctx context.Context, out output) error {
 	if err := c.write(&text, report, func(w io.Writer) error { return printReport(w, report) }); err != nil {
 		return err
 	}
-	if _, err := io.WriteString(out.Out, config.Redact(text.String())); err != nil {
+	shown := text.String()
+	if !c.JSON {
+		shown = inDir(shown, config.Dir)
+	}
+	if _, err := io.WriteString(out.Out, config.Redact(shown)); err != nil {
 		return err
 	}
 	if !report.OK {

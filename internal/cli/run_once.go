@@ -3,6 +3,8 @@ package cli
 import (
 	"context"
 	"fmt"
+	"io"
+	"strings"
 	"time"
 
 	"outlog/internal/base/human"
@@ -12,18 +14,32 @@ import (
 )
 
 // runOnce makes one pass and prints its summary. ok is false if events are failing, dead or invalid.
-func runOnce(ctx context.Context, r *runner.Runner, out output) (ok bool, err error) {
+func runOnce(ctx context.Context, r *runner.Runner, config *runner.Config, out output) (ok bool, err error) {
 	s, err := r.Once(ctx)
 	if err != nil {
 		return false, err
 	}
-	fmt.Fprintf(out.Out, "Rows: %d imported, %d invalid.\n", s.Imported, s.Invalid)
+	var text strings.Builder
+	if err := printSummary(&text, s); err != nil {
+		return false, err
+	}
+	if _, err := io.WriteString(out.Out, config.Redact(inDir(text.String(), config.Dir))); err != nil {
+		return false, err
+	}
+	if s.Unread != nil {
+		return false, inDirError{s.Unread, config.Dir}
+	}
+	return s.OK(), nil
+}
+
+func printSummary(w io.Writer, s runner.Summary) error {
+	fmt.Fprintf(w, "Rows: %d imported, %d invalid.\n", s.Imported, s.Invalid)
 	if len(s.Tables) > 0 {
-		if err := printCaptured(out.Out, s.Tables, true, time.Now()); err != nil {
-			return false, err
+		if err := printCaptured(w, s.Tables, true, time.Now()); err != nil {
+			return err
 		}
 	}
-	table := terminal.NewTable(out.Out)
+	table := terminal.NewTable(w)
 	if len(s.Targets) > 0 {
 		fmt.Fprintln(table, "TARGET\tDELIVERED\tFAILING\tDEAD\tWAITING\tSKIPPED\tNOTE")
 	}
@@ -37,10 +53,10 @@ func runOnce(ctx context.Context, r *runner.Runner, out output) (ok bool, err er
 		fmt.Fprintf(table, "%s\t%d\t%s\t%s\t%s\t%d\t%s\n", t.Name, t.Finished, health.Number(t.Failing), health.Number(t.Dead), health.Number(t.Waiting), t.Skipped, human.Printable(note))
 	}
 	if err := table.Flush(); err != nil {
-		return false, err
+		return err
 	}
 	for _, kept := range s.Kept {
-		fmt.Fprintln(out.Out, human.Printable(kept))
+		fmt.Fprintln(w, human.Printable(kept))
 	}
-	return s.OK(), s.Unread
+	return nil
 }

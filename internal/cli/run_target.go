@@ -85,6 +85,9 @@ func (c *secretCmd) find(out output) (s webhook.Secret, err error) {
 	if err != nil {
 		return s, err
 	}
+	if flags.request(locate.Check).NamedDir() == "" && c.File == "" {
+		noteDoubt(out.Err, config.Dir)
+	}
 	t, err := config.Target(c.Target)
 	mayBeFromFlag := dir != "" && c.Target == "webhook"
 	if err != nil && (c.Target == notify.RecipientKey || mayBeFromFlag) { // a flag may have added it
@@ -199,7 +202,7 @@ func (c *sendTestCmd) send(ctx context.Context, out output, config *runner.Confi
 	case err != nil:
 		return r, err
 	case t.Describe().Pulled:
-		return r, fmt.Errorf("%s is a pull target, so its workers ask for events; with outlog running, try `%s -X POST http://%s/pull/%s`", t.Name, platform.ByShell("curl", "curl.exe"), config.Access.Addr, url.PathEscape(t.Name))
+		return r, fmt.Errorf("%s is a pull target, so its workers ask for events; with outlog running, try `%s -X POST http://%s/pull/%s`, with the workers' token if they need one", t.Name, platform.ByShell("curl", "curl.exe"), config.Access.Addr, url.PathEscape(t.Name))
 	}
 	var payload []byte
 	if c.Payload != "" {

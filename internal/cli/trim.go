@@ -68,8 +68,8 @@ func (c *trimCmd) Run(ctx context.Context, out output, service *runner.Config) e
 	for _, f := range trimmed {
 		fmt.Fprintf(out.Out, "%s: %s removed\n", human.Printable(f.File), human.Count(f.Rows, "row", "rows"))
 		if f.unfinished > 0 {
-			fmt.Fprintf(out.Out, "%s: %s, because a target has yet to finish the same or an earlier event; `outlog status` shows what waits, and a delivery may take a few seconds to count\n",
-				human.Printable(f.File), human.Count(f.unfinished, "row stays", "rows stay"))
+			fmt.Fprintf(out.Out, "%s: %s, because a target has yet to finish the same or an earlier event; %s shows what waits, and a delivery may take a few seconds to count\n",
+				human.Printable(f.File), human.Count(f.unfinished, "row stays", "rows stay"), inDir("`outlog status`", c.Dir))
 		}
 		if f.unoffered > 0 {
 			fmt.Fprintf(out.Out, "%s: %s, because no target was offered the events; a new target with `from: beginning` gets those that are still in the log\n",

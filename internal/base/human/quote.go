@@ -76,10 +76,13 @@ func UnixWord(text string) string {
 var suggested = regexp.MustCompile("`outlog [a-z][^`]*`( at the site| at headquarters)?")
 
 // InDir adds --dir to each command line of outlog in a text, so that it can be pasted wherever the
-// reader is. It skips a line that has one, or is followed by "at the site" or "at headquarters".
+// reader is. It skips a line that has one, or is followed by "at the site" or "at headquarters", and the
+// command init, which has no such flag.
 func InDir(text, dir string) string {
 	return suggested.ReplaceAllStringFunc(text, func(line string) string {
-		if !strings.HasSuffix(line, "`") || strings.Contains(line, " --dir ") || strings.Contains(line, " --help") {
+		isElsewhere := !strings.HasSuffix(line, "`")
+		takesNone := strings.Contains(line, " --help") || strings.HasPrefix(line, "`outlog init")
+		if isElsewhere || takesNone || strings.Contains(line, " --dir ") {
 			return line
 		}
 		return strings.TrimSuffix(line, "`") + " --dir " + Word(dir) + "`"

@@ -24,6 +24,7 @@ func TestWord(t *testing.T) {
 func TestInDir(t *testing.T) {
 	require.Equal(t, "`outlog dead list --dir 'my data'` shows them, `outlog prune --help` how; look at `fuser x`",
 		InDir("`outlog dead list` shows them, `outlog prune --help` how; look at `fuser x`", "my data"))
+	require.Equal(t, "`outlog init` prints it", InDir("`outlog init` prints it", "old"))
 	require.Equal(t, "`outlog serve --dir new`", InDir("`outlog serve --dir new`", "old"))
 	const elsewhere = "`outlog status` at the site, `outlog sites add a` at headquarters"
 	require.Equal(t, elsewhere, InDir(elsewhere, "here"))

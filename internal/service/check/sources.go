@@ -51,10 +51,13 @@ func checkSource(ctx context.Context, c *settings.Config, path string) (SourceRe
 			rows = "more than " + rows
 		}
 		s.State = "can be read; " + rows + " in the outbox table"
+		if advice := firstStart(c, batch); advice != "" {
+			s.Advice = append(s.Advice, advice)
+		}
 	}
 	switch {
 	case errors.Is(err, appfile.ErrOwned):
-		s.State = "is being read by a running outlog"
+		s.State = "is being read by a running outlog, so it was not checked; `outlog status` shows its state"
 	case errors.Is(err, intake.ErrAbsent) && c.OutboxOptional(path) && platform.Exists(path) && outboxWasRead(ctx, c, path):
 		s.State = withoutAdvice(err) + "; outlog has read that table before, and waits for it. " + settings.OnlyCapture
 		return s, true
@@ -78,6 +81,19 @@ func checkSource(ctx context.Context, c *settings.Config, path string) (SourceRe
 		s.Advice = append(s.Advice, "it has a rollback journal: `sqlite3 -cmd "+human.Word(".timeout 5000")+" "+human.Word(path)+" "+human.Word("PRAGMA journal_mode=wal")+"` lets the application write while others read, and a busy timeout of 5 s in the application makes it wait instead of fail")
 	}
 	return s, true
+}
+
+// firstStart says what a first start does with the oldest rows of a file, or is "" if it delivers them.
+func firstStart(c *settings.Config, oldest intake.Batch) string {
+	switch {
+	case len(oldest.Rows) == 0 || platform.Exists(node.DatabasePath(c.Dir)):
+		return ""
+	case c.From == intake.Now:
+		return "the first start skips these rows, because of --from now"
+	case c.From == "" && oldest.IsMany():
+		return "the first start needs --from beginning to deliver these rows, or --from now to skip them"
+	}
+	return ""
 }
 
 // outboxWasRead reports whether the log expects a file to have an outbox table.

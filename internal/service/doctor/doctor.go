@@ -83,7 +83,7 @@ func (r Request) examineSettings() []health.Reason {
 		errs := settings.Errors(r.Invalid)
 		onlyUnavailable := len(errs) > 0 && !slices.ContainsFunc(errs, func(e *settings.Error) bool { return !e.Unavailable })
 		if running && onlyUnavailable {
-			kind, advice = health.SettingOdd, "ignore this if the service has its own variables or runs as another user; otherwise its next start fails"
+			kind, advice = health.SettingOdd, "ignore this if the service has its own variables, working directory or user; otherwise its next start fails"
 		}
 		list = append(list, kind.Of(health.SettingsStage, oneLine(r.Invalid), advice))
 	}

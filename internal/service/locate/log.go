@@ -95,16 +95,29 @@ const UsualDir = settings.ServeDir
 // DefaultDir is the data directory of a command line that does not name it.
 func DefaultDir() string { return cmp.Or(os.Getenv(dirVariable), FindDir()) }
 
-// FindDir finds the log if no directory is given: first here, then that of the installed
-// service.
+// FindDir finds the log if no directory is given: first that of the variable for --db, then one
+// here, then that of the installed service.
 func FindDir() string {
-	dir := dirHere()
+	dir := cmp.Or(dirOfVariable(), dirHere())
 	if dir == "" && fileHere() == "" && !IsLog(UsualDir) {
 		dir = dirInstalled()
 	} else if dir == "" && !IsLog(UsualDir) { // then an error names the log that outlog.yaml means
 		dir, _ = run.FindDir(fileHere())
 	}
 	return cmp.Or(dir, UsualDir)
+}
+
+// dirOfVariable returns the data directory that a start would use because the variable for --db is
+// set. It returns "" if that variable is not set, or if there is no such log.
+func dirOfVariable() string {
+	if !(Request{}).has("db") {
+		return ""
+	}
+	dir, err := run.DirOfStart(fileHere())
+	if err != nil || !IsLog(dir) {
+		return ""
+	}
+	return dir
 }
 
 // dirHere returns the data directory of the configuration in the working directory. If that cannot
@@ -129,6 +142,9 @@ func dirHere() string {
 
 // Doubt says why the directory that FindDir has returned may not be the one that the user means, or is "".
 func Doubt(found string) string {
+	if dirOfVariable() != "" {
+		return ""
+	}
 	file := fileHere()
 	former := run.LogsOf(file)
 	isFound := func(dir string) bool { return platform.Absolute(dir) == platform.Absolute(found) }

@@ -104,9 +104,13 @@ func (r Request) flagsWithATarget() (settings.Input, bool) {
 	return r.input(""), r.has("db") && (len(r.Flags["db"]) == 0 || r.has("webhook"))
 }
 
-// flagsOfRun finds flags that the order service does not have.
+// flagsOfRun finds flags that the order service does not have, with the file that a start would add.
 func (r Request) flagsOfRun() (settings.Input, bool) {
-	return r.input(""), r.has("db", "webhook", "collect")
+	in, found := r.fileHere()
+	if !found {
+		in = r.input("")
+	}
+	return in, r.has("db", "webhook", "collect")
 }
 
 func (r Request) flagsAlone() (settings.Input, bool) {

@@ -62,7 +62,7 @@ func (p Program) RestoreAdvice(ctx context.Context, db *store.DB, dir, backup st
 	case err != nil:
 		return "", err
 	case p.HasTargets:
-		return "to restore it, stop outlog and replace the directory " + human.Word(dir) + " with a copy of it", nil
+		return "to restore it, stop outlog, rename the directory " + human.Word(dir) + ", and put a copy of the backup in its place", nil
 	case other != "":
 		return fmt.Sprintf("%s is the copy, for %s", node.DatabasePath(backup), other), nil
 	}

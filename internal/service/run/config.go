@@ -67,6 +67,9 @@ func Load(in settings.Input) (*Config, error) {
 	}
 	c.warnOfSyntax()
 	c.warnOfFormerLogs()
+	if in.Started != nil {
+		c.warnOfLostFile()
+	}
 	return c, errors.Join(errs...)
 }
 
@@ -75,7 +78,18 @@ func FindDir(path string) (string, error) {
 	if path == "" {
 		return "", fs.ErrNotExist
 	}
-	loaded, err := settings.Load(settings.Input{Service: settings.Run, File: path, Only: []string{"database", "dir"}})
+	return readDir(settings.Input{File: path})
+}
+
+// DirOfStart is FindDir with the variables that override the file at a start. path may be "".
+func DirOfStart(path string) (string, error) {
+	return readDir(settings.Input{File: path, Variables: true})
+}
+
+func readDir(in settings.Input) (string, error) {
+	in.Service = settings.Run
+	in.Only = []string{"database", "dir"}
+	loaded, err := settings.Load(in)
 	if loaded == nil || (err != nil && loaded.Dir == "") {
 		return "", err
 	}

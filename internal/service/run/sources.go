@@ -28,7 +28,7 @@ func dataDirOf(databases []string) (string, error) {
 	}
 	switch len(logs) {
 	case 0:
-		return appfile.Dir(databases[0]), nil
+		return appfile.Dir(platform.Absolute(databases[0])), nil // spelled as above, because a reload compares the two
 	case 1:
 		return logs[0], nil
 	}

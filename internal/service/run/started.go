@@ -24,17 +24,27 @@ type startRecord struct {
 	Archives bool                `json:"archives,omitempty"` // it wrote events to an archive before deleting them
 }
 
-// recordStart writes the record. The caller owns the directory.
+// recordStart writes the record, unless a file of the user has its name. The caller owns the directory.
 func (c *Config) recordStart() error {
+	path := filepath.Join(c.Dir, startedName)
+	if isForeign(path) {
+		return fmt.Errorf("%s is not outlog's file, so it was kept; give outlog a directory of its own with dir", path)
+	}
 	text, err := json.MarshalIndent(startRecord{realPath(c.Dir), platform.Absolute(c.File), c.Overrides(), c.Archive != ""}, "", "  ")
 	if err != nil {
 		return err
 	}
-	path := filepath.Join(c.Dir, startedName)
 	if err = platform.ReplaceFile(path, append(text, '\n')); err != nil {
 		_ = os.Remove(path) // no record is better than that of an earlier start
 	}
 	return err
+}
+
+// isForeign reports whether a file holds JSON that is no record. A damaged record is not foreign.
+func isForeign(path string) bool {
+	text, _ := os.ReadFile(path) // a file that cannot be read has no JSON
+	var r startRecord
+	return json.Valid(text) && (json.Unmarshal(text, &r) != nil || r.Dir == "")
 }
 
 // refuseEmptiedLog returns an error if the log of a recorded start has no bytes, which SQLite would
@@ -109,6 +119,13 @@ func (c *Config) warnOfFormerLogs() {
 	}
 	for _, dir := range LogsOf(c.File) {
 		c.Warnings = append(c.Warnings, c.Errorf("dir", "a start begins an empty log, but this file has used the log in %s, which keeps its undelivered events and signing secrets; to continue there, set dir to it", dir).Error())
+	}
+}
+
+// warnOfLostFile warns if the settings of the last start lack its configuration file.
+func (c *Config) warnOfLostFile() {
+	if r, _ := readRecord(c.Dir); c.File == "" && r.File != "" {
+		c.Warnings = append(c.Warnings, c.Redact("the last start has read "+relativePath(r.File)+", which is gone, so these settings are only its flags and variables; put the file back before the next start"))
 	}
 }
 

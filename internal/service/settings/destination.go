@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"net/url"
 	"os/exec"
+	"path/filepath"
 	"slices"
 	"strings"
 
@@ -129,7 +130,11 @@ func (d *reader) commandLine(key, text string) (kind.Target, error) {
 		for errors.Unwrap(err) != nil { // the outer errors quote the text
 			err = errors.Unwrap(err)
 		}
-		return nil, fmt.Errorf("neither a URL nor a program (%w); begin a URL with https://, or give the full path of the program", err)
+		err = fmt.Errorf("neither a URL nor a program (%w); begin a URL with https://, or give the full path of the program", err)
+		if !filepath.IsAbs(program) && filepath.Base(program) != program { // the service may have another working directory
+			err = unavailableError{err}
+		}
+		return nil, err
 	}
 	if refused != nil {
 		d.warnf(key, "%v; until then, the line is split at every space, and the program gets all other characters as typed", refused)

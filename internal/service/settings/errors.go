@@ -18,8 +18,8 @@ type Error struct {
 
 	// Usage is true if a flag or variable has a value of the wrong type.
 	Usage bool
-	// Unavailable is true if a variable or secret file that the setting refers to cannot be
-	// read by this process. The service may still be able to read it.
+	// Unavailable is true if a variable, a secret file or a relative program that the setting
+	// refers to cannot be read by this process. The service may still be able to read it.
 	Unavailable bool
 	// NeedsRestart is true if the value is valid, but a running service cannot change to it.
 	NeedsRestart bool

@@ -25,6 +25,8 @@ type Input struct {
 	// Only limits Load to these keys of the file, without variables, flags and targets. No secret
 	// is read then, unless it is listed.
 	Only []string
+	// Variables lets variables override the keys of Only.
+	Variables bool
 }
 
 // origins records where the values of a Config came from.
@@ -102,10 +104,12 @@ func Load(in Input) (*Config, error) {
 			targets = v.pairs
 		}
 	}
+	if in.Only == nil || in.Variables {
+		c.override(in)
+	}
 	if in.Only != nil {
 		return c, c.readOnly(in.Only)
 	}
-	c.override(in)
 	for _, r := range Rows(c.service) {
 		errs = append(errs, (&reader{Config: c}).read(r, r.name(), r.Field(c)))
 	}

@@ -16,6 +16,11 @@ import (
 // manyRows is the number of rows above which a first start asks where to begin.
 const manyRows = 100
 
+// IsMany reports whether a first start asks where to begin in a table whose oldest rows are b.
+func (b Batch) IsMany() bool {
+	return len(b.Rows) > manyRows || (b.more() && b.Last-b.Rows[0].Number > manyRows)
+}
+
 // auditAtStart bounds how long Begin spends on rows that were there before it.
 const auditAtStart = 2 * time.Second
 
@@ -116,7 +121,7 @@ func (in *Intake) start(ctx context.Context, s record, b Batch) (*Row, error) {
 		}
 	}
 	var ask error
-	if len(b.Rows) > manyRows || (b.more() && b.Last-b.Rows[0].Number > manyRows) {
+	if b.IsMany() {
 		ask = &FromError{Source: in.source.Name(), Rows: len(b.Rows)}
 	}
 	awaited, waited := time.UnixMicro(s.awaitedAt), in.record.id != 0 // by this process
