@@ -23,7 +23,9 @@ func runOnce(ctx context.Context, r *runner.Runner, config *runner.Config, out o
 	if err := printSummary(&text, s); err != nil {
 		return false, err
 	}
-	if _, err := io.WriteString(out.Out, config.Redact(inDir(text.String(), config.Dir))); err != nil {
+	// Only the directory is redacted, because a count may equal the value of a variable.
+	shown := strings.ReplaceAll(inDir(text.String(), config.Dir), config.Dir, config.Redact(config.Dir))
+	if _, err := io.WriteString(out.Out, shown); err != nil {
 		return false, err
 	}
 	if s.Unread != nil {

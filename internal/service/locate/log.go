@@ -98,7 +98,10 @@ func DefaultDir() string { return cmp.Or(os.Getenv(dirVariable), FindDir()) }
 // FindDir finds the log if no directory is given: first that of the variable for --db, then one
 // here, then that of the installed service.
 func FindDir() string {
-	dir := cmp.Or(dirOfVariable(), dirHere())
+	if dir := dirOfVariable(); dir != "" {
+		return dir
+	}
+	dir := dirHere()
 	if dir == "" && fileHere() == "" && !IsLog(UsualDir) {
 		dir = dirInstalled()
 	} else if dir == "" && !IsLog(UsualDir) { // then an error names the log that outlog.yaml means
@@ -108,13 +111,13 @@ func FindDir() string {
 }
 
 // dirOfVariable returns the data directory that a start would use because the variable for --db is
-// set. It returns "" if that variable is not set, or if there is no such log.
+// set, or "". The directory need not have a log: a command such as clear must not turn to another.
 func dirOfVariable() string {
 	if !(Request{}).has("db") {
 		return ""
 	}
 	dir, err := run.DirOfStart(fileHere())
-	if err != nil || !IsLog(dir) {
+	if err != nil {
 		return ""
 	}
 	return dir

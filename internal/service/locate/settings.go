@@ -99,9 +99,9 @@ func (r Request) fileHere() (settings.Input, bool) {
 	return r.input(file), file != "" && !r.IsWholeService()
 }
 
-// flagsWithATarget leaves out a lone --db, which only says whose service is meant.
+// flagsWithATarget leaves out a lone --db or its variable, which only says whose service is meant.
 func (r Request) flagsWithATarget() (settings.Input, bool) {
-	return r.input(""), r.has("db") && (len(r.Flags["db"]) == 0 || r.has("webhook"))
+	return r.input(""), r.has("db") && r.has("webhook")
 }
 
 // flagsOfRun finds flags that the order service does not have, with the file that a start would add.
