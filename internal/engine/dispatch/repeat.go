@@ -55,11 +55,14 @@ func (w *window) mayRepeat(now Now) bool {
 	return w.wantsRepeats(now) && !w.dirty() && w.linesToClaim(now, 1) > 0
 }
 
-// repeat returns the call for a due event that was not claimed, or nil if the window has its aggregate.
+// repeat returns the call for a due event that was not claimed. It returns nil if the window has its
+// aggregate, or if the event must be sent alone and cannot be yet.
 func (w *window) repeat(now Now, e Event) *call {
-	if w.lines[e.Aggregate()] != nil {
+	alone := w.alone[e.EventID]
+	if w.lines[e.Aggregate()] != nil || (alone && w.flying.Len() > 0) {
 		return nil
 	}
+	w.exclusive = alone
 	c := &call{slow: true, repeat: true}
 	w.unclaimed = w.claim([]Event{e})
 	w.join(c, w.unclaimed)

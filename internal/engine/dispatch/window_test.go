@@ -423,3 +423,19 @@ func TestIsolationOutlastsDeadEvents(t *testing.T) {
 		require.LessOrEqual(t, len(w.alone), maxAlone)
 	}
 }
+
+// TestRepeatOfASuspectIsAlone: it neither joins a call in flight, nor lets another begin.
+func TestRepeatOfASuspectIsAlone(t *testing.T) {
+	now := Now{time.Unix(1000, 0), time.Unix(1000, 0)}
+	suspect := Event{Record: outbox.Record{Position: 1, EventID: "1", AggregateID: "a"}}
+	w := newWindow(&Settings{Concurrency: 8, Batch: 1})
+	w.alone[suspect.EventID] = true
+	w.add(now, []arrival{{Record: &outbox.Record{Position: 2, EventID: "2", AggregateID: "b"}}}, 2)
+	other := w.next(now)
+	require.NotNil(t, other)
+	require.Nil(t, w.repeat(now, suspect))
+
+	w.finish(now, other, Result{Verdict: Delivered})
+	require.NotNil(t, w.repeat(now, suspect))
+	require.Zero(t, w.freeSlots(now.At))
+}
