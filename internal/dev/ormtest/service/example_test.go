@@ -71,7 +71,7 @@ func migrateUp(path string) error {
 	if err != nil {
 		return err
 	}
-	m, err := migrate.NewWithSourceInstance("iofs", source, "sqlite://"+path)
+	m, err := migrate.NewWithSourceInstance("iofs", source, "sqlite://"+path+"?_pragma=busy_timeout(5000)")
 	if err != nil {
 		return err
 	}
