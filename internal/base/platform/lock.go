@@ -14,9 +14,11 @@ import (
 )
 
 const (
-	// probeGrace is how long Own repeats itself before it believes that the
-	// lock is held: OwnerOf of another process has it for some microseconds.
-	probeGrace = 50 * time.Millisecond
+	// ownerGrace is how long Own waits for an owner that is just ending.
+	ownerGrace = 50 * time.Millisecond
+	// probeLimit is how long Own waits for OwnerOf in another process. A probe holds the lock for
+	// some microseconds, but a busy machine can interrupt it for much longer.
+	probeLimit = 5 * time.Second
 	retryEvery = 2 * time.Millisecond
 	// standbyPoll is how soon a standby notices that the owner is gone.
 	standbyPoll = 50 * time.Millisecond
@@ -38,17 +40,22 @@ type Lock struct {
 // exist; a database that does not is made, as an empty file. It returns an *OwnedError
 // when another process, or another Lock of this one, has it.
 func Own(dbPath string) (*Lock, error) {
-	ctx, cancel := context.WithTimeout(context.Background(), probeGrace)
-	defer cancel()
-	l, err := acquire(ctx, dbPath, retryEvery)
-	if errors.Is(err, errOtherName) {
-		return nil, &OwnedError{Path: dbPath, OtherName: true}
+	deadline := time.Now().Add(probeLimit)
+	for {
+		ctx, cancel := context.WithTimeout(context.Background(), ownerGrace)
+		l, err := acquire(ctx, dbPath, retryEvery)
+		cancel()
+		if errors.Is(err, errOtherName) {
+			return nil, &OwnedError{Path: dbPath, OtherName: true}
+		}
+		if !errors.Is(err, context.DeadlineExceeded) {
+			return l, err
+		}
+		owner, owned, _ := OwnerOf(dbPath) // the owner may not have written its file yet
+		if owned || time.Now().After(deadline) {
+			return nil, &OwnedError{Path: dbPath, Owner: owner}
+		}
 	}
-	if errors.Is(err, context.DeadlineExceeded) {
-		owner, _ := readOwner(Resolve(dbPath)) // it may not have written the file yet
-		return nil, &OwnedError{Path: dbPath, Owner: owner}
-	}
-	return l, err
 }
 
 // WaitToOwn is Own for a standby: it blocks until the owner is gone, which it

@@ -12,6 +12,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/gofrs/flock"
 	"github.com/stretchr/testify/require"
 
 	"outlog/internal/base/platform"
@@ -197,6 +198,22 @@ func TestHolderDoesNotDisturb(t *testing.T) {
 	}
 	cancel()
 	testkit.Receive(t, done)
+}
+
+// A busy machine can interrupt OwnerOf while it holds the shared lock.
+func TestSlowProbeIsNoOwner(t *testing.T) {
+	db := filepath.Join(t.TempDir(), "outlog.db")
+	probe := flock.New(db + ".lock")
+	locked, err := probe.TryRLock()
+	require.NoError(t, err)
+	require.True(t, locked)
+	closed := make(chan error, 1)
+	time.AfterFunc(300*time.Millisecond, func() { closed <- probe.Close() })
+
+	l, err := platform.Own(db)
+	require.NoError(t, testkit.Receive(t, closed))
+	require.NoError(t, err)
+	require.NoError(t, l.Release())
 }
 
 func TestFileModes(t *testing.T) {
