@@ -21,6 +21,10 @@ import (
 // Consumers are the consumers of the order service.
 var Consumers = []string{orders.Inventory, orders.Notifications}
 
+// keepInbox is the flag for a server whose directory is audited. The audit reads each event's inbox
+// row, and one restore skips more positions than the default window has.
+const keepInbox = "--inbox-window=-1"
+
 // AwaitQuiet waits until relay and consumers are at the head of the log. After
 // the limit it returns too: the audit finds the missing effects.
 func AwaitQuiet(ctx context.Context, dir string, limit time.Duration) error {

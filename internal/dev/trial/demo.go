@@ -25,7 +25,7 @@ const catchUp = 20 * time.Second
 // there is nothing to judge.
 func (c Demo) Run(ctx context.Context, dir string, bar io.Writer) (Result, error) {
 	d := &demoDocument{}
-	server := NewServer(dir)
+	server := NewServer(dir, keepInbox)
 	defer server.Kill()
 	if err := server.Start(ctx); err != nil {
 		return d, err

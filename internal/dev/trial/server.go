@@ -62,8 +62,7 @@ func (s *Server) Start(ctx context.Context, env ...string) error {
 	if err != nil {
 		return err
 	}
-	// The audit reads each event's inbox row, and one restore skips more positions than the default window has.
-	args := append([]string{"serve", "--dir", s.dir, "--http", "127.0.0.1:0", "--log-level", "warn", "--inbox-window=-1"}, s.flags...)
+	args := append([]string{"serve", "--dir", s.dir, "--http", "127.0.0.1:0", "--log-level", "warn"}, s.flags...)
 	p := &process{cmd: exec.Command(exe, args...), done: make(chan struct{})}
 	p.cmd.Args[0] = s.Name
 	p.cmd.Env = append(plainEnvironment(), env...)

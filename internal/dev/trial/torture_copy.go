@@ -107,7 +107,7 @@ type service struct {
 }
 
 func (t *faultInjector) beside(dir, url string) *service {
-	s := &service{Server: NewServer(dir), nats: broker.NATS{URL: url, Subject: "outlog"}}
+	s := &service{Server: NewServer(dir, keepInbox), nats: broker.NATS{URL: url, Subject: "outlog"}}
 	s.log = t.server.log
 	return s
 }

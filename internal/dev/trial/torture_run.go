@@ -42,7 +42,7 @@ type faultInjector struct {
 }
 
 func newTorment(seed uint64, dir, copies string, log *slog.Logger) *faultInjector {
-	server := NewServer(dir)
+	server := NewServer(dir, keepInbox)
 	t := &faultInjector{seed: seed, dir: dir, copies: copies, server: server, log: log, counts: map[string]int{},
 		load: &tortureLoad{client: newClient(server), seed: seed}}
 	for _, k := range faultKinds {
