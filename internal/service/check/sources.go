@@ -47,7 +47,7 @@ func checkSource(ctx context.Context, c *settings.Config, path string) (SourceRe
 	case err == nil:
 		batch, err = FirstRows(ctx, c, path)
 		rows := human.Count(int64(len(batch.Rows)), "row", "rows")
-		if len(batch.Rows) > 0 && batch.Rows[len(batch.Rows)-1].Number < batch.Last {
+		if batch.More() {
 			rows = "more than " + rows
 		}
 		s.State = "can be read; " + rows + " in the outbox table"

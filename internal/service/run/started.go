@@ -27,7 +27,7 @@ type startRecord struct {
 // recordStart writes the record, unless a file of the user has its name. The caller owns the directory.
 func (c *Config) recordStart() error {
 	path := filepath.Join(c.Dir, startedName)
-	if isForeign(path) {
+	if hasForeignRecord(c.Dir) {
 		return fmt.Errorf("%s is not outlog's file, so it was kept; give outlog a directory of its own with dir", path)
 	}
 	text, err := json.MarshalIndent(startRecord{realPath(c.Dir), platform.Absolute(c.File), c.Overrides(), c.Archive != ""}, "", "  ")
@@ -40,11 +40,13 @@ func (c *Config) recordStart() error {
 	return err
 }
 
-// isForeign reports whether a file holds JSON that is no record. A damaged record is not foreign.
-func isForeign(path string) bool {
-	text, _ := os.ReadFile(path) // a file that cannot be read has no JSON
-	var r startRecord
-	return json.Valid(text) && (json.Unmarshal(text, &r) != nil || r.Dir == "")
+// hasForeignRecord reports whether the record's file holds other JSON. A damaged record is not foreign.
+func hasForeignRecord(dir string) bool {
+	r, err := readRecord(dir)
+	if err != nil {
+		return errors.As(err, new(*json.UnmarshalTypeError))
+	}
+	return r.Dir == ""
 }
 
 // refuseEmptiedLog returns an error if the log of a recorded start has no bytes, which SQLite would
@@ -69,8 +71,8 @@ func (c *Config) refuseEmptiedLog() error {
 // servers. Root also ignores the record of another user, who could use it to make root read and
 // write any file.
 func Started(dir string) (in settings.Input, found bool) {
-	r, ok := readRecord(dir)
-	if !ok || r.Dir != realPath(dir) || ownerBesideRoot(filepath.Join(dir, startedName)) != "" {
+	r, err := readRecord(dir)
+	if err != nil || r.Dir != realPath(dir) || ownerBesideRoot(filepath.Join(dir, startedName)) != "" {
 		return in, false
 	}
 	if info, err := os.Stat(r.File); r.File != "" && (err != nil || !info.Mode().IsRegular()) {
@@ -100,8 +102,8 @@ func LogsOf(file string) (dirs []string) {
 		if !platform.Exists(node.DatabasePath(dir)) {
 			continue
 		}
-		r, ok := readRecord(dir)
-		if ok && r.Dir == realPath(dir) && realPath(r.File) == realPath(file) && !r.chosenByFlag() {
+		r, err := readRecord(dir)
+		if err == nil && r.Dir == realPath(dir) && realPath(r.File) == realPath(file) && !r.chosenByFlag() {
 			dirs = append(dirs, dir)
 		}
 	}
@@ -124,15 +126,20 @@ func (c *Config) warnOfFormerLogs() {
 
 // warnOfLostFile warns if the settings of the last start lack its configuration file.
 func (c *Config) warnOfLostFile() {
-	if r, _ := readRecord(c.Dir); c.File == "" && r.File != "" {
+	if c.File != "" {
+		return
+	}
+	if r, _ := readRecord(c.Dir); r.File != "" {
 		c.Warnings = append(c.Warnings, c.Redact("the last start has read "+relativePath(r.File)+", which is gone, so these settings are only its flags and variables; put the file back before the next start"))
 	}
 }
 
-func readRecord(dir string) (r startRecord, ok bool) {
+func readRecord(dir string) (r startRecord, err error) {
 	text, err := os.ReadFile(filepath.Join(dir, startedName))
-	ok = err == nil && json.Unmarshal(text, &r) == nil
-	return r, ok
+	if err == nil {
+		err = json.Unmarshal(text, &r)
+	}
+	return r, err
 }
 
 // Archived reports whether the service last ran with an archive. Unlike Started, it also uses the

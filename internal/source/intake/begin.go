@@ -18,7 +18,7 @@ const manyRows = 100
 
 // IsMany reports whether a first start asks where to begin in a table whose oldest rows are b.
 func (b Batch) IsMany() bool {
-	return len(b.Rows) > manyRows || (b.more() && b.Last-b.Rows[0].Number > manyRows)
+	return len(b.Rows) > manyRows || (b.More() && b.Last-b.Rows[0].Number > manyRows)
 }
 
 // auditAtStart bounds how long Begin spends on rows that were there before it.

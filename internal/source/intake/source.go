@@ -67,8 +67,8 @@ type Batch struct {
 	Shared string
 }
 
-// more reports whether the source has rows after those of the batch.
-func (b Batch) more() bool { return len(b.Rows) > 0 && b.Rows[len(b.Rows)-1].Number < b.Last }
+// More reports whether the source has rows after those of the batch.
+func (b Batch) More() bool { return len(b.Rows) > 0 && b.Rows[len(b.Rows)-1].Number < b.Last }
 
 // Layout says where the parts of an event are in a source.
 type Layout struct {

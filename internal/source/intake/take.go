@@ -32,7 +32,7 @@ func (in *Intake) follow(ctx context.Context) error {
 			return err
 		}
 	}
-	in.behind = b.more() || (s.accepted && len(b.Rows) > 0) // the next read ends the acceptance, which covers only these rows
+	in.behind = b.More() || (s.accepted && len(b.Rows) > 0) // the next read ends the acceptance, which covers only these rows
 	rows := b.Rows
 	if s.cursor > 0 {
 		var first *Row
