@@ -154,10 +154,7 @@ func run(ctx context.Context, args []string, out output) (status int) {
 		remarks = &held
 	}
 	command.Bind(output{Out: out.Out, Err: remarks})
-	noteOtherLogs(command, remarks)
-	if err = applyServiceSettings(ctx, command); err == nil {
-		err = command.Run()
-	}
+	err = runCommand(ctx, command, remarks)
 	if status, ok := errors.AsType[exitError](err); ok {
 		return int(status)
 	}
@@ -186,6 +183,17 @@ func run(ctx context.Context, args []string, out output) (status int) {
 		}
 		return exitFailed
 	}
+}
+
+// runCommand runs a parsed command line with the settings of the service that it refers to.
+func runCommand(ctx context.Context, command *kong.Context, remarks io.Writer) error {
+	if err := checkDefaultDir(command, remarks); err != nil {
+		return err
+	}
+	if err := applyServiceSettings(ctx, command); err != nil {
+		return err
+	}
+	return command.Run()
 }
 
 // isUsage reports whether a flag or variable of the settings table has a value of the wrong type.

@@ -19,20 +19,23 @@ type dataDir struct {
 
 func (d dataDir) log() locate.Log { return locate.Log(d.Dir) }
 
-// noteOtherLogs says if a command whose line names no log may have found the wrong one.
-func noteOtherLogs(command *kong.Context, w io.Writer) {
+// checkDefaultDir is checkFound for a command that uses the default of --dir.
+func checkDefaultDir(command *kong.Context, w io.Writer) error {
 	dir, file := findFlag(command.Selected(), "dir"), findFlag(command.Selected(), "file")
 	if dir == nil || dir.Default == "" || isGiven(command, dir) || (file != nil && isGiven(command, file)) {
-		return
+		return nil
 	}
-	noteDoubt(w, dir.Default)
+	return checkFound(w, locate.Request{}, dir.Default)
 }
 
-// noteDoubt says if the directory that was found without a flag may be the wrong one.
-func noteDoubt(w io.Writer, found string) {
-	if doubt := locate.Doubt(found); doubt != "" {
+// checkFound prints a remark if the directory that was found for a command line may be the wrong
+// one. It returns an error if the command must not use the directory.
+func checkFound(w io.Writer, line locate.Request, found string) error {
+	doubt, err := line.Doubt(found)
+	if doubt != "" {
 		fmt.Fprintln(w, "outlog:", human.Printable(doubt))
 	}
+	return err
 }
 
 // dirOf is the directory that a parsed command line is about.

@@ -2,6 +2,7 @@ package cli
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"io"
 
@@ -32,10 +33,7 @@ func (c *doctorCmd) Run(ctx context.Context, out output) error {
 	}
 	report, err := doctor.Examine(ctx, doctor.Request{Config: config, Invalid: invalid, Ignored: process.IgnoredVariables(), Plugins: plugins()})
 	if err != nil {
-		if c.File == "" && len(c.given) == 0 {
-			noteDoubt(out.Err, config.Dir)
-		}
-		return err
+		return errors.Join(err, checkFound(out.Err, c.request(), config.Dir))
 	}
 	for i := range report.Findings {
 		f := &report.Findings[i]

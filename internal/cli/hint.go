@@ -66,14 +66,14 @@ func inDir(text, dir string) string {
 	return human.InDir(text, dir)
 }
 
-// inDirError applies inDir to an error's text, for a directory that the command line does not name.
-type inDirError struct {
+// rewordedError changes the text of an error, and keeps its type for errors.As.
+type rewordedError struct {
 	error
-	dir string
+	reword func(string) string
 }
 
-func (e inDirError) Error() string { return inDir(e.error.Error(), e.dir) }
-func (e inDirError) Unwrap() error { return e.error }
+func (e *rewordedError) Error() string { return e.reword(e.error.Error()) }
+func (e *rewordedError) Unwrap() error { return e.error }
 
 // usageHints give the next step for command lines that similar programs accept.
 var usageHints = []struct {

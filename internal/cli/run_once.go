@@ -29,7 +29,7 @@ func runOnce(ctx context.Context, r *runner.Runner, config *runner.Config, out o
 		return false, err
 	}
 	if s.Unread != nil {
-		return false, inDirError{s.Unread, config.Dir}
+		return false, &rewordedError{s.Unread, func(text string) string { return inDir(text, config.Dir) }}
 	}
 	return s.OK(), nil
 }

@@ -85,8 +85,8 @@ func (c *secretCmd) find(out output) (s webhook.Secret, err error) {
 	if err != nil {
 		return s, err
 	}
-	if flags.request(locate.Check).NamedDir() == "" && c.File == "" {
-		noteDoubt(out.Err, config.Dir)
+	if err := checkFound(out.Err, flags.request(locate.Check), config.Dir); err != nil {
+		return s, err
 	}
 	t, err := config.Target(c.Target)
 	mayBeFromFlag := dir != "" && c.Target == "webhook"

@@ -83,20 +83,12 @@ func adviseIfBusy(err error, advice string) error {
 	return err
 }
 
-// redactedError shows ${NAME} instead of the values of variables.
-type redactedError struct {
-	error
-	config *settings.Config
-}
-
-func (e redactedError) Error() string { return e.config.Redact(e.error.Error()) }
-func (e redactedError) Unwrap() error { return e.error }
-
+// redact shows ${NAME} instead of the values of variables in an error.
 func redact(c *settings.Config, err error) error {
 	if err == nil {
 		return nil
 	}
-	return redactedError{err, c}
+	return &rewordedError{err, c.Redact}
 }
 
 // hideVariables shows ${NAME} instead of the values of variables in a path, or in a text that

@@ -66,10 +66,15 @@ func loadServe(flags map[string][]string) (*settings.Config, error) {
 	return c, errors.Join(web.CheckListen(c.Access.Addr, c.Access.Token), err, c.Check())
 }
 
+// request returns the command line for package locate.
+func (f *anyServiceFlags) request() locate.Request {
+	return locate.Request{Purpose: locate.Examine, File: f.File, Flags: f.given}
+}
+
 // find returns the settings of the service that the command line refers to. If some are invalid
 // it returns both the settings and an error.
 func (f *anyServiceFlags) find() (*settings.Config, error) {
-	request := locate.Request{Purpose: locate.Examine, File: f.File, Flags: f.given}
+	request := f.request()
 	c, err := locate.Load(request)
 	if errors.Is(err, locate.ErrNoSettings) {
 		flags := maps.Clone(f.given)

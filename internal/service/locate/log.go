@@ -98,7 +98,7 @@ func DefaultDir() string { return cmp.Or(os.Getenv(dirVariable), FindDir()) }
 // FindDir finds the log if no directory is given: first that of the variable for --db, then one
 // here, then that of the installed service.
 func FindDir() string {
-	if dir := dirOfVariable(); dir != "" {
+	if dir, _ := dirOfVariable(); dir != "" { // Doubt reports the error
 		return dir
 	}
 	dir := dirHere()
@@ -112,16 +112,19 @@ func FindDir() string {
 
 // dirOfVariable returns the data directory that a start would use because the variable for --db is
 // set, or "". The directory need not have a log: a command such as clear must not turn to another.
-func dirOfVariable() string {
+func dirOfVariable() (string, error) {
 	if !(Request{}).has("db") {
-		return ""
+		return "", nil
 	}
 	dir, err := run.DirOfStart(fileHere())
 	if err != nil {
-		return ""
+		return "", errUnknownDir
 	}
-	return dir
+	return dir, nil
 }
+
+// errUnknownDir leaves out the cause, whose text may hold the values of variables.
+var errUnknownDir = errors.New("OUTLOG_RUN_DB is set, but the data directory of a start here is unknown; `outlog check` says why, and --dir names a log")
 
 // dirHere returns the data directory of the configuration in the working directory. If that cannot
 // be read, it returns the only one that it has led to, or else the only one next to a database here.
@@ -143,11 +146,20 @@ func dirHere() string {
 	return ""
 }
 
-// Doubt says why the directory that FindDir has returned may not be the one that the user means, or is "".
-func Doubt(found string) string {
-	if dirOfVariable() != "" {
-		return ""
+// Doubt says why the directory that was found for a command line may not be the one that the user
+// means, or is "". After an error, the command must not use that directory.
+func (r Request) Doubt(found string) (string, error) {
+	if r.File != "" || r.NamedDir() != "" || len(r.Flags["db"]) > 0 {
+		return "", nil
 	}
+	if dir, err := dirOfVariable(); dir != "" || err != nil {
+		return "", err
+	}
+	return doubtHere(found), nil
+}
+
+// doubtHere compares a directory with the other logs and the configuration in the working directory.
+func doubtHere(found string) string {
 	file := fileHere()
 	former := run.LogsOf(file)
 	isFound := func(dir string) bool { return platform.Absolute(dir) == platform.Absolute(found) }
