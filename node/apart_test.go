@@ -55,7 +55,13 @@ func publishMore(t *testing.T, dir string, events int) {
 // onStream does something to the stream while no relay runs.
 func onStream(t *testing.T, dir string, do func(ctx context.Context, n *node.Node)) {
 	t.Helper()
-	n, err := node.Open(t.Context(), node.Options{Dir: dir, StreamMaxAge: time.Second})
+	onStreamOf(t, node.Options{Dir: dir}, do)
+}
+
+// onStreamOf is onStream for a node with other options.
+func onStreamOf(t *testing.T, o node.Options, do func(ctx context.Context, n *node.Node)) {
+	t.Helper()
+	n, err := node.Open(t.Context(), o)
 	require.NoError(t, err)
 	ctx, cancel := context.WithCancel(t.Context())
 	ended := make(chan error, 1)
@@ -153,7 +159,7 @@ func TestStreamAndLogApart(t *testing.T) {
 			})
 		}},
 		{"all expired", false, func(t *testing.T, dir string) {
-			onStream(t, dir, func(ctx context.Context, n *node.Node) {
+			onStreamOf(t, node.Options{Dir: dir, StreamMaxAge: time.Second}, func(ctx context.Context, n *node.Node) {
 				require.NoError(t, n.Broker().Publisher().(relay.Claimer).Claim(ctx, "")) // gives the stream its shorter limit
 				eventuallyEmpty(t, n)
 			})

@@ -277,6 +277,7 @@ func TestSlowClient(t *testing.T) {
 		r.add(outbox.Event{AggregateType: "a", AggregateID: "1", Type: "Made", ContentType: "text/plain", Payload: make([]byte, 200<<10)})
 	}
 	slow := r.get("?follow=true") // only its header is read
+	r.patience = patience         // for the other client, which a busy machine can interrupt
 	r.append("Made")
 	require.Equal(t, http.StatusOK, slow.StatusCode)
 	require.Len(t, lines(t, bufio.NewReader(r.get("").Body), -1), n+1)
