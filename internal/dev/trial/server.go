@@ -11,6 +11,7 @@ import (
 	"os"
 	"os/exec"
 	"runtime"
+	"slices"
 	"strings"
 	"sync"
 	"sync/atomic"
@@ -27,7 +28,8 @@ const (
 // has another port.
 type Server struct {
 	dir     string
-	flags   []string // in addition to those that every start has
+	flags   []string // of every start, in addition to the usual ones
+	extra   []string // flags that a fault or a scenario adds to those
 	Name    string   // of the program, as the process is told
 	stderr  lastBytes
 	log     io.Writer  // gets stderr too
@@ -62,7 +64,7 @@ func (s *Server) Start(ctx context.Context, env ...string) error {
 	if err != nil {
 		return err
 	}
-	args := append([]string{"serve", "--dir", s.dir, "--http", "127.0.0.1:0", "--log-level", "warn"}, s.flags...)
+	args := slices.Concat([]string{"serve", "--dir", s.dir, "--http", "127.0.0.1:0", "--log-level", "warn"}, s.flags, s.extra)
 	p := &process{cmd: exec.Command(exe, args...), done: make(chan struct{})}
 	p.cmd.Args[0] = s.Name
 	p.cmd.Env = append(plainEnvironment(), env...)

@@ -114,7 +114,7 @@ func (t *faultInjector) beside(dir, url string) *service {
 
 // serve starts the service and places some orders.
 func (s *service) serve(ctx context.Context, seed uint64) error {
-	s.flags = []string{"--nats-url", s.nats.URL, "--nats-subject", s.nats.Subject}
+	s.extra = []string{"--nats-url", s.nats.URL, "--nats-subject", s.nats.Subject}
 	if err := s.Start(ctx); err != nil {
 		return err
 	}

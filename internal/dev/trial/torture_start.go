@@ -56,9 +56,9 @@ func startWithFault(fault string) func(*faultInjector, context.Context, *rand.Ra
 		if err := t.down(ctx, random); err != nil {
 			return err
 		}
-		t.server.flags = []string{"--fault", fault}
+		t.server.extra = []string{"--fault", fault}
 		err := t.server.Start(ctx)
-		t.server.flags = nil
+		t.server.extra = nil
 		if err == nil {
 			retry.Pause(ctx, between(random, time.Second, 5*time.Second))
 		}
