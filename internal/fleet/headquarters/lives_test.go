@@ -451,6 +451,12 @@ func (l *life) restoreTwice(b *business) {
 	b.missing += 3
 	l.restore(copyDir(l.t, backup))
 	l.agree()
+	// A site that still knows only its old log lets headquarters count the three events again.
+	eventually(l.t, "the site has stored headquarters' confirmation of its new log", func() bool {
+		var confirmed bool
+		err := b.node.Store().Reader().QueryRow(`SELECT mark = mark_before ->> 'name' FROM outlog_relay WHERE name = 'upstream'`).Scan(&confirmed)
+		return err == nil && confirmed
+	})
 	b.missing, b.uncounted = b.missing-3, true
 	l.restore(backup)
 	l.confirm()
