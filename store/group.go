@@ -119,6 +119,8 @@ func (w *writer) begin() error {
 	if err := w.refused(); err != nil {
 		return err
 	}
+	w.opening.Store(true)
+	defer w.opening.Store(false)
 	w.fairGap()
 	w.failures.begin(time.Now())
 	err := w.raw((*conn).begin)

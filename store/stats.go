@@ -11,7 +11,8 @@ import (
 
 // Stats contains metrics about the database's write transactions since Open.
 type Stats struct {
-	// Waiting is the number of Update calls that are waiting for their turn.
+	// Waiting is the number of Update calls that are waiting for their turn, behind other
+	// calls or behind other connections to the file.
 	Waiting int
 	// Failed counts the transactions that could not be begun or committed.
 	Failed int64
@@ -78,5 +79,8 @@ func (db *DB) Stats() Stats {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	s.Waiting, s.Slow = len(w.queue), maps.Clone(c.slow)
+	if w.opening.Load() {
+		s.Waiting++
+	}
 	return s
 }

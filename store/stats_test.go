@@ -74,3 +74,20 @@ func TestStatsCountFailures(t *testing.T) {
 	require.NoError(t, err)
 	require.Equal(t, int64(1), db.Stats().Failed)
 }
+
+// TestStatsCountACallerBehindAnotherProgram: the first caller is in no queue, but waits too.
+func TestStatsCountACallerBehindAnotherProgram(t *testing.T) {
+	db := open(t, store.Options{BusyTimeout: testkit.Limit})
+	outsider, err := store.OpenOutsider(db.Path(), time.Second)
+	require.NoError(t, err)
+	defer outsider.Close()
+	_, err = outsider.Exec(`BEGIN IMMEDIATE`)
+	require.NoError(t, err)
+	done := make(chan error, 1)
+	go func() { done <- db.Update(t.Context(), func(tx *store.Tx) error { return insert(tx, 1) }) }()
+	require.Eventually(t, func() bool { return db.Stats().Waiting == 1 }, testkit.Limit, time.Millisecond)
+	_, err = outsider.Exec(`ROLLBACK`)
+	require.NoError(t, err)
+	require.NoError(t, testkit.Receive(t, done))
+	require.Zero(t, db.Stats().Waiting)
+}

@@ -85,6 +85,7 @@ type writer struct {
 
 	appended int64 // the last position that the group was given, 0 if none
 
+	opening  atomic.Bool             // a caller has the baton, but waits for the file's lock
 	holder   atomic.Pointer[Tx]      // of the callback that runs
 	refusal  atomic.Pointer[failure] // the error of every further caller, nil if there is none
 	commits  atomic.Int64            // commits of this writer
