@@ -187,25 +187,26 @@ func requireStream(t *testing.T, hub broker.NATS, name string, log []outbox.Reco
 	}
 }
 
-// TestConsumersKeepUp compares a consumer's cursor with the log while many sites catch up.
+// TestConsumersKeepUp compares a consumer's cursor with the log while 300 sites catch up. It
+// has no short form, because one slow sync would decide a short run. turns_test.go tests the rule.
 func TestConsumersKeepUp(t *testing.T) {
 	if !*soak {
-		testkit.OnlyWhole(t)
+		t.Skip("-soak runs it")
 	}
 	for name, route := range map[string]consumer.Route{
 		"database": tally,
 		"external": consumer.Do("Sold", func(context.Context, consumer.Event[json.RawMessage]) error { return nil }),
 	} {
 		t.Run(name, func(t *testing.T) {
-			sites, backlog := sized(16, 300), 250
+			const sites, backlog = 300, 250
 			hub := newHub(t, server.Options{})
-			h := collectInNode(t, hub.nats(), node.Options{Synchronous: sized("NORMAL", "FULL")}, route)
+			h := collectInNode(t, hub.nats(), node.Options{Synchronous: "FULL"}, route)
 			crowd(t, hub.nats(), sites, backlog)
 			began := time.Now()
 			eventually(t, "most events", func() bool { return h.head() >= sites*backlog*3/4 })
 			applied, head := h.applied(), h.head()
 			t.Logf("%d sites: %.0f events a second come in; the consumer is at %d of %d", sites, float64(head)/time.Since(began).Seconds(), applied, head)
-			require.Greater(t, applied, head/sized(4, 2)) // a short run varies more; without its share a consumer has a tenth
+			require.Greater(t, applied, head/2) // without its share a consumer has a tenth
 		})
 	}
 }

@@ -24,7 +24,8 @@
 //     guard (TestHubFiles, broker.TestHubConfinesASite).
 //  6. Nothing that a site sends makes headquarters unready (TestOneSiteIsNoOutage).
 //  7. Only a secret that a site once had changes its state at the hub (TestRandomFleetLives).
-//  8. Sites that catch up leave consumers their share of the writer (TestConsumersKeepUp).
+//  8. Sites that catch up leave consumers their share of the writer (TestRandomSharesOfTheWriter,
+//     TestBacklogsWaitOutsideTheWriter).
 //
 // Start reading at take.go, and at upstream.go of package fleet.
 package headquarters

@@ -108,7 +108,9 @@ func (t *turns) yield(ctx context.Context, limit time.Duration) {
 	for time.Now().Before(end) && retry.Pause(ctx, othersIdle) {
 		_, _, writing := t.db.Holder()
 		now := t.db.Stats()
-		if !writing && now.Waiting == 0 && now.Holds.Count == before.Holds.Count && now.Commits.Count == before.Commits.Count {
+		waited := before.Waiting > 0 || now.Waiting > 0
+		wrote := now.Holds.Count != before.Holds.Count || now.Commits.Count != before.Commits.Count
+		if !writing && !waited && !wrote {
 			return
 		}
 		before = now
