@@ -18,6 +18,7 @@ const (
 	littleRoom           = 256 << 20        // free bytes on a disk that is much larger
 	noRoom               = 64 << 10         // free bytes with which the disk counts as full
 	manyDeaths           = 3                // in an hour
+	pruningRounds        = 2 * time.Minute  // two rounds, because an error shows until the next round
 )
 
 // reportStorage adds the faults of the database and its disk, and reports whether they stop all other stages.

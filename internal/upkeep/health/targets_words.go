@@ -112,22 +112,22 @@ func (c *ConsumerFacts) waiting() string {
 }
 
 // late describes a target whose oldest undelivered event is older than its limit.
-func (c *ConsumerFacts) late() Reason {
-	cause, advice := c.whyLate()
+func (c *ConsumerFacts) late(now time.Time) Reason {
+	cause, advice := c.whyLate(now)
 	trend := [...]string{catchingUp: " and is catching up", notCatchingUp: " and is not catching up"}[c.Trend]
 	detail := fmt.Sprintf("%s is %s behind%s: %s%s", human.Printable(c.Name), human.Duration(c.Waits.Delay.Age), trend, cause, c.waiting())
 	return TargetLate.Of(Component(c.Name), detail, advice+"; if a delay above "+human.Duration(c.MaxDelay)+" is acceptable, raise the target's max_delay")
 }
 
 // whyLate returns the cause of a delay, and what to do about it.
-func (c *ConsumerFacts) whyLate() (cause, advice string) {
+func (c *ConsumerFacts) whyLate(now time.Time) (cause, advice string) {
 	delay, last := c.Waits.Delay, c.Waits.Progress.Last
 	switch s := c.Live; {
 	case c.Pace > 0:
 		return "a limit of its receiver slows it to " + c.PaceText(), "raise the receiver's limit, or send fewer requests with batch, types or when; " + adviceOutcome
 	case s.Throttled:
 		return "its rate holds events back", "raise its rate, or send fewer requests with batch, types or when"
-	case delay.Error != "":
+	case delay.Error != "" && !c.isLateForItsTurn(now):
 		return "its oldest event is failing (" + human.Printable(delay.Error) + ")", c.adviceFailing()
 	case delay.Postponed:
 		return "its oldest event was postponed", "find out what the worker or the receiver is waiting for"

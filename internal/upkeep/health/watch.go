@@ -107,6 +107,7 @@ func (w *Watch) Update(f Facts, others []Reason) []Change {
 	seen := w.sight(&f, others)
 	seen.Elapsed = elapsed
 	w.state = w.state.Judge(seen.Look)
+	w.unsaved.heard = w.state.Lowered(w.unsaved.heard)
 	changes := w.updateEntries(seen.show(w.state, &f), f.Now)
 	for _, c := range changes {
 		w.unsaved.add(c.Note)
