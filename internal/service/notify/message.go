@@ -68,7 +68,7 @@ func compose(ctx context.Context, db *store.DB, due health.Message, all []node.R
 			}
 			lines = append(lines, inert.Replace(sentence(r.String()))+" What to do: "+r.Advice)
 			if response := lastResponse(ctx, db, r); response != "" {
-				lines = append(lines, inert.Replace(response))
+				lines = append(lines, inert.Replace(fmt.Sprintf("Its last response: %q", response)))
 			}
 			if link := linkTo(host, r); link != "" && !slices.Contains(lines, link) {
 				m.URL = cmp.Or(m.URL, link)
@@ -125,11 +125,14 @@ func linkTo(host string, r node.Reason) string {
 	return "https://" + host + "/status"
 }
 
-// lastResponse returns a line with what the last response of a reason's target says, if that was a
-// failure and had a body. It may have nothing to do with dead events.
+// lastResponse returns what the last response to a reason's event says, or else the last response of its
+// target. It returns "" unless that was a failure and had a body.
 func lastResponse(ctx context.Context, db *store.DB, r node.Reason) string {
+	if health.EventsFail.Is(r) || health.EventsDead.Is(r) {
+		return health.ResponseOf(r)
+	}
 	name, isTarget := health.ConsumerOf(r.Component)
-	if !isTarget || health.EventsDead.Is(r) {
+	if !isTarget {
 		return ""
 	}
 	p, err := parked.ReadProgress(ctx, db.Reader(), name)
@@ -137,7 +140,7 @@ func lastResponse(ctx context.Context, db *store.DB, r node.Reason) string {
 	if err != nil || !p.Last.Failed || summary == retry.FirstLine(p.Last.Answer) {
 		return ""
 	}
-	return fmt.Sprintf("Its last response: %q", summary)
+	return summary
 }
 
 // post adds the time and the origin to a message, and sends it.

@@ -125,8 +125,8 @@ func (s Failures) Groups(ctx context.Context, q store.Querier) ([]DeadGroup, err
 	return groups, s.labelGroups(ctx, q, groups)
 }
 
-// comparedErrors bounds how many errors are read for the labels of one list. The label of a group that
-// has more members shows only what its fingerprint guarantees.
+// comparedErrors bounds how many errors are read for the labels of one list, or to find the commonest.
+// The label of a group that has more members shows only what its fingerprint guarantees.
 const comparedErrors = 1000
 
 // labelGroups sets the label of each group.

@@ -37,7 +37,11 @@ type Reason struct {
 
 	kind      *Kind  // nil if another program has made the reason
 	anonymous string // Detail without its aggregate id; "" if it has none
+	response  string // see ResponseOf
 }
+
+// ResponseOf returns what the receiver said about the event of a reason, or "". It must not be logged.
+func ResponseOf(r Reason) string { return r.response }
 
 // String returns the reason as a sentence. The component comes first, unless the detail begins
 // with the name of its target or consumer.

@@ -41,7 +41,7 @@ func (c *ConsumerFacts) stalled(since, now time.Time) Reason {
 	case failure != "":
 		return ReceiverFails.OfSince(stage, since, name+" "+c.failures(failure, since, now)+c.waiting(), c.adviceStalled(now))
 	case c.Retried != nil && len(c.Waits.Recent) > 0:
-		return ReceiverFails.OfSince(stage, since, nothing+" ("+human.Printable(c.Retried.Error)+")"+c.waiting(), c.adviceStalled(now))
+		return ReceiverFails.OfSince(stage, since, nothing+" ("+human.Printable(cmp.Or(c.Typical, c.Retried).Error)+")"+c.waiting(), c.adviceStalled(now))
 	case live.Running > 0:
 		return ReceiverFails.OfSince(stage, since, nothing+c.waiting(), "an attempt is running; check that the receiver is working")
 	}
@@ -58,6 +58,9 @@ func (c *ConsumerFacts) failures(text string, stalled, now time.Time) string {
 	answer, answered := strings.CutPrefix(text, "answered ") // only the grammar depends on this
 	if answered && !same.IsZero() && same.Sub(since) < rules.Patience && !strings.Contains(answer, ";") {
 		return fmt.Sprintf("has answered %s to every request since %s", human.Printable(answer), clock(same, now))
+	}
+	if f := c.Typical; f != nil && f.Error != text {
+		text += "; the commonest error of its failing events: " + f.Error
 	}
 	return fmt.Sprintf("has failed every attempt since %s (%s)", clock(since, now), human.Printable(text))
 }
@@ -83,8 +86,11 @@ func (c *ConsumerFacts) adviceStalled(now time.Time) string {
 
 func (c *ConsumerFacts) adviceFailing() string {
 	advice := "fix the cause, then `outlog retry --target " + human.Word(c.Name) + "` sends the failing events at once"
-	if c.Retried != nil {
-		advice += "; `outlog explain " + human.Word(c.Retried.EventID) + "` shows a whole response"
+	if f := cmp.Or(c.Typical, c.Retried); f != nil {
+		advice += "; `outlog explain " + human.Word(f.EventID) + "` shows a whole response"
+	}
+	if c.Live.NoRoom && c.Live.Running == 0 {
+		advice = "no worker is asking for events, so start one; " + advice
 	}
 	if c.Waits.Progress.Last.Status == http.StatusTooManyRequests {
 		advice += "; " + adviceOutcome
@@ -160,42 +166,54 @@ func (c *ConsumerFacts) paused(now time.Time) Reason {
 	return ReceiverGone.OfSince(stage, since, detail, advice)
 }
 
+// mostOften introduces an event with the commonest error, if the oldest event has another.
+const mostOften = "most often with the error"
+
 // setAside describes the failing and the dead events of a consumer or relay, whose queue has the given name.
 func setAside(stage, queue string, b delivery.Backlog, runs bool, now time.Time) (list []Reason) {
 	subject := ""
 	if name, ok := ConsumerOf(stage); ok {
 		subject = name + " has "
 	}
-	if f := b.Retried; f != nil {
+	if oldest := b.Retried; oldest != nil {
+		f := cmp.Or(b.Typical, oldest)
 		events := Number(b.Failing) + " failing events, the oldest"
-		if b.Failing <= 1 {
+		if f != oldest {
+			events = Number(b.Failing) + " failing events, " + mostOften
+		} else if b.Failing <= 1 {
 			events = "1 failing event,"
 		}
 		advice := "`outlog explain " + human.Word(f.EventID) + "` shows the error"
-		r := failed(EventsFail, stage, subject+events, f, advice+" and the next attempt")
+		r := failed(EventsFail, stage, subject+events, oldest.Since, f, advice+" and the next attempt")
 		if !runs { // so it has no timer
-			r = failed(FailedUnwatched, stage, subject+events, f, advice+"; no attempt is made while it is not running")
-			if now.Sub(f.Since) < rules.Long {
+			r = failed(FailedUnwatched, stage, subject+events, oldest.Since, f, advice+"; no attempt is made while it is not running")
+			if now.Sub(oldest.Since) < rules.Long {
 				r = r.at(OK)
 			}
 		}
 		list = append(list, r)
 	}
-	if f := b.Oldest; b.Dead > 0 && f != nil {
+	if first := b.Oldest; b.Dead > 0 && first != nil {
+		f := cmp.Or(b.TypicalDead, first)
 		events := Number(b.Dead) + " dead events, the first"
-		if b.Dead == 1 {
+		if f != first {
+			events = Number(b.Dead) + " dead events, " + mostOften
+		} else if b.Dead == 1 {
 			events = "1 dead event,"
 		}
 		advice := fmt.Sprintf("`outlog explain %s` shows why; then use `outlog retry --target %s`, or see `outlog discard --help`", human.Word(f.EventID), human.Word(queue))
-		list = append(list, failed(EventsDead, stage, subject+events, f, advice))
+		list = append(list, failed(EventsDead, stage, subject+events, first.Since, f, advice))
 	}
 	return list
 }
 
 // failed returns a reason that counts some events, and shows the aggregate and the error of one of them.
-func failed(kind *Kind, stage, events string, f *delivery.Failed, advice string) Reason {
+func failed(kind *Kind, stage, events string, since time.Time, f *delivery.Failed, advice string) Reason {
 	aggregate, cause := human.Printable(f.AggregateType+"/"+f.AggregateID), human.Printable(f.Error)
-	r := kind.OfSince(stage, f.Since, fmt.Sprintf("%s of %s: %s", events, aggregate, cause), advice)
+	r := kind.OfSince(stage, since, fmt.Sprintf("%s of %s: %s", events, aggregate, cause), advice)
 	r.anonymous = strings.TrimSuffix(events, ",") + ": " + cause
+	if f.Summary != f.Error {
+		r.response = f.Summary
+	}
 	return r
 }
