@@ -36,6 +36,7 @@ type Spec struct {
 	Burst       int            // how much of Rate may be used at once after a quiet time
 	Batch       int            // most events in one request, which is then a JSON array; 0 sends plain events
 	MaxDelay    time.Duration  // age of an undelivered event beyond which the target is degraded
+	SilentAfter time.Duration  // time without an event beyond which the target is degraded; 0 means never
 	// The delay before a retry starts at BackoffMin and doubles up to BackoffMax.
 	BackoffMin, BackoffMax time.Duration
 	// When and Body are jq expressions over the document. When selects the events to send,
@@ -96,9 +97,10 @@ func (s Spec) withDefaults() Spec {
 	return s
 }
 
-// Limit returns how late the target may be.
+// Limit returns how late and how silent the target may be.
 func (s Spec) Limit() health.Limit {
-	return health.Limit{MaxDelay: cmp.Or(s.MaxDelay, health.DefaultMaxDelay), Patient: s.MaxDelay != 0 && s.To.Describe(s.Name).Pulled}
+	return health.Limit{MaxDelay: cmp.Or(s.MaxDelay, health.DefaultMaxDelay), Patient: s.MaxDelay != 0 && s.To.Describe(s.Name).Pulled,
+		SilentAfter: s.SilentAfter}
 }
 
 // schedule returns the target's settings for its dispatcher, without the sender's.

@@ -34,6 +34,7 @@ type box struct {
 	dir      string
 	limit    health.Limit
 	answer   atomic.Pointer[func() error]
+	errorOf  sync.Map // by an event's data; it takes precedence over answer
 	stop     func()
 	restored bool
 
@@ -42,8 +43,8 @@ type box struct {
 	messages []message
 }
 
-// accepted is the data of an event that the target of a box always accepts.
-const accepted = -1
+// The data of events that the target of a box always accepts, and that it skips as a when does.
+const accepted, skipped = -1, -2
 
 func newBox(t *testing.T, limit health.Limit) *box {
 	b := &box{t: t, dir: t.TempDir(), limit: limit}
@@ -61,9 +62,17 @@ func (b *box) start() {
 	n, err := node.Open(b.t.Context(), node.Options{Dir: b.dir, NoBroker: true, Synchronous: "NORMAL", Logger: slog.New(slog.DiscardHandler)})
 	require.NoError(b.t, err)
 	require.NoError(b.t, n.Handle(consumer.Options{Name: "crm", Start: consumer.Beginning, Poll: time.Second, MaxAttempts: 1000, BackoffMax: time.Minute, HandlerTimeout: time.Hour, Routes: []consumer.Route{
-		consumer.Do("Placed", func(_ context.Context, e consumer.Event[int]) error {
+		consumer.Do("Placed", func(ctx context.Context, e consumer.Event[int]) error {
 			if e.Data == accepted {
 				return nil
+			}
+			if e.Data == skipped {
+				time.Sleep(rules.Check) // so that a check finds it unread
+				consumer.Report(ctx, consumer.Response{Skipped: true})
+				return nil
+			}
+			if err, ok := b.errorOf.Load(e.Data); ok {
+				return err.(error)
 			}
 			return (*b.answer.Load())()
 		})}}))

@@ -132,7 +132,7 @@ func lastResponse(ctx context.Context, db *store.DB, r node.Reason) string {
 		return health.ResponseOf(r)
 	}
 	name, isTarget := health.ConsumerOf(r.Component)
-	if !isTarget {
+	if !isTarget || health.TargetSilent.Is(r) {
 		return ""
 	}
 	p, err := parked.ReadProgress(ctx, db.Reader(), name)

@@ -133,6 +133,8 @@ var targetTable = []Row{
 	}, Help: "Delay before a retry: a range such as 1s..10m, in which the delay doubles, or a fixed delay such as 200ms."},
 	{Key: "max_delay", Type: Duration, Min: "1s", Otherwise: "15m", Target: func(t *deliver.Spec) any { return &t.MaxDelay },
 		Help: "Age of the oldest undelivered event beyond which the target is late, which is a warning. For a pull target, setting it also replaces the rule that 30 s without a delivery are a stall."},
+	{Key: "silent_after", Type: Duration, Min: "1s", Otherwise: "never", Target: func(t *deliver.Spec) any { return &t.SilentAfter },
+		Help: "Warn when no event has come for the target for this long, such as 2d. Events that its types or its when leave out do not count."},
 	{Key: "on_dead", Type: Choice, Values: []string{"block", "skip"}, Default: "block", Target: func(t *deliver.Spec) any {
 		return func(text string) error { t.Skip = text == "skip"; return nil }
 	}, Help: "With block, later events of an aggregate wait for its dead delivery. With skip, they are delivered."},

@@ -30,7 +30,8 @@ func (a Audience) OweAllClear() {
 // Message is what the recipient does not know yet.
 type Message struct {
 	Kind rules.Kind // "" if no message is due
-	// News has the reasons of the incidents that have opened or grown, and Rest all others that need attention.
+	// News has the reasons of the incidents that have opened or grown, or the pauses that it reminds of. Rest
+	// has all others that need attention.
 	News, Rest []Reason
 	Better     []Improvement
 
@@ -56,6 +57,11 @@ func (a Audience) Due(c Check) Message {
 			m.News = append(m.News, r)
 		} else {
 			m.Rest = append(m.Rest, r)
+		}
+	}
+	for _, r := range c.Reasons {
+		if TargetPaused.Is(r) && slices.Contains(m.due.Paused, rules.Key{Stage: r.Component, Name: rules.Withheld.Name}) {
+			m.News = append(m.News, r)
 		}
 	}
 	for _, k := range m.due.Better {

@@ -83,10 +83,12 @@ type ConsumerFacts struct {
 	Trend    Trend         // set by the Watch
 }
 
-// Limit is how late a target may be. A consumer that is no target has the zero value.
+// Limit is how late and how silent a target may be. A consumer that is no target has the zero value.
 type Limit struct {
 	MaxDelay time.Duration // 0: no limit
 	Patient  bool          // MaxDelay replaces the rule for stalls
+
+	SilentAfter time.Duration // 0: no limit
 }
 
 // DefaultMaxDelay is how old a target's oldest undelivered event may be, unless max_delay is set.

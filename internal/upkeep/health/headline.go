@@ -8,7 +8,7 @@ import (
 // summary returns a headline for the reasons that need attention, or Well if there are none. It has
 // no numbers or times, so the same trouble always has the same summary.
 func summary(list []Reason) string {
-	var stalled, unread, refused, uncaptured, failing, behind, unproven, dead, others []string
+	var stalled, unread, refused, uncaptured, failing, behind, unproven, dead, silent, others []string
 	for _, r := range Urgent(list) {
 		kind, name := SplitStage(r.Component)
 		isStorage, isConsumer := kind == DatabaseStage || kind == DiskStage, kind == ConsumerStage
@@ -33,6 +33,8 @@ func summary(list []Reason) string {
 			unproven = append(unproven, name)
 		case isConsumer && r.Symptom == Dead:
 			dead = append(dead, name)
+		case isConsumer && r.Symptom == TargetSilent.symptom:
+			silent = append(silent, name)
 		case r.Symptom == Unproven:
 			others = append(others, notRecoveredYet)
 		case r.Symptom == Apart && r.Lasting: // a past loss; new events may well arrive
@@ -51,6 +53,7 @@ func summary(list []Reason) string {
 		about("Deliveries to ", behind, " are late."),
 		about("Deliveries to ", unproven, " have not recovered yet."),
 		about("There are dead events for ", dead, "."),
+		about("No events are coming for ", silent, "."),
 		strings.Join(slices.Compact(others), " "))
 }
 

@@ -167,3 +167,31 @@ func Deaths(ctx context.Context, db *store.DB, since time.Time, owned bool) (n i
 	}
 	return n, nil
 }
+
+// searchedEntries is how many of the latest entries of the history a check searches.
+const searchedEntries = 1000
+
+// lastResume returns when a person last resumed a consumer, or the zero time.
+func lastResume(ctx context.Context, q store.Querier, name string) (time.Time, error) {
+	var at int64
+	found, err := store.Found(q.QueryRowContext(ctx, `SELECT at FROM (SELECT id, at, outcome FROM outlog_attempts INDEXED BY outlog_attempts_event
+		WHERE consumer = ? AND event_id = '' ORDER BY id DESC LIMIT ?) WHERE outcome = 'resumed' ORDER BY id DESC LIMIT 1`, name, searchedEntries), &at)
+	if err != nil {
+		return time.Time{}, err
+	}
+	if !found {
+		return time.Time{}, nil
+	}
+	return time.UnixMicro(at), nil
+}
+
+// stoppedFor adds up the times from each clean stop after a time to the next start. When a killed process
+// ended is not known.
+func stoppedFor(ctx context.Context, q store.Querier, after time.Time) (time.Duration, error) {
+	var micros int64
+	err := q.QueryRowContext(ctx, `SELECT coalesce(sum(max(0, next_at - at)), 0) FROM (SELECT at, outcome, lead(at) OVER (ORDER BY id) AS next_at
+		FROM (SELECT id, at, outcome FROM outlog_attempts INDEXED BY outlog_attempts_event
+			WHERE consumer = '' AND event_id = '' ORDER BY id DESC LIMIT ?2) WHERE outcome IN ('started', 'stopped'))
+		WHERE outcome = 'stopped' AND at >= ?1`, after.UnixMicro(), searchedEntries).Scan(&micros)
+	return time.Duration(micros) * time.Microsecond, err
+}

@@ -155,6 +155,9 @@ func (c *ConsumerFacts) paused(now time.Time) Reason {
 		if c.PausedReason != "" {
 			detail += ": " + human.Printable(c.PausedReason)
 		}
+		if age := c.Waits.Delay.Age; age >= rules.Withheld.After {
+			detail += "; its oldest event has waited for " + human.Duration(age)
+		}
 		return TargetPaused.OfSince(stage, since, detail, resume)
 	}
 	advice := "correct the URL or the receiver, then " + resume

@@ -28,6 +28,7 @@ var states = []struct{ symptom, state string }{
 	{Retried, Failing},
 	{Behind, "behind"},
 	{Unproven, "not recovered"},
+	{TargetSilent.symptom, "silent"},
 }
 
 // Of returns the verdict on a target or consumer, given all reasons of its node.

@@ -63,7 +63,7 @@ func TestCostIsBounded(t *testing.T) {
 	q := planned{db.Reader(), t}
 	cursors, err := ReadCursors(ctx, q, true)
 	require.NoError(t, err)
-	c := ConsumerFacts{Consumer: cursors.Consumers[0], Live: &consumer.Status{ActiveSince: now}}
+	c := ConsumerFacts{Consumer: cursors.Consumers[0], Live: &consumer.Status{ActiveSince: now}, Limit: Limit{MaxDelay: time.Minute, SilentAfter: time.Minute}}
 	require.NoError(t, c.ReadWaits(ctx, q, now))
 	require.Equal(t, []int64{delivery.CountLimit + 1, delivery.CountLimit + 1, 2}, []int64{c.Retrying, c.Failing, c.Dead})
 	require.Equal(t, "3", c.Retried.EventID)
