@@ -16,6 +16,7 @@ import (
 
 	"outlog/consumer"
 	"outlog/internal/dev/testkit"
+	"outlog/internal/upkeep/health"
 	"outlog/node"
 	"outlog/outbox"
 	"outlog/outlogtest"
@@ -195,6 +196,12 @@ func TestRules(t *testing.T) {
 		checkQuery(t, r.Expr)
 		require.Contains(t, []string{"critical", "warning", "info"}, r.Labels["severity"], r.Alert)
 		require.NotEmpty(t, r.Annotations["summary"], r.Alert)
+		if r.Labels["severity"] != "info" && r.Alert != "OutlogDown" {
+			require.Contains(t, r.Expr, "outlog_health_level", "only outlog's own judgement may page: %s", r.Alert)
+		}
+		if strings.Contains(r.Expr, "symptom") {
+			require.Contains(t, r.Expr, `="`+health.Behind+`"`, r.Alert)
+		}
 	}
 }
 

@@ -1,5 +1,5 @@
-# Alerts for Prometheus. The first four need no tuning, because outlog judges
-# its own health. Adjust the thresholds of the others to your service.
+# Alerts for Prometheus. The first five need no tuning, because outlog judges
+# its own health. The others are only info; adjust them to your service.
 groups:
   - name: outlog
     rules:
@@ -16,7 +16,7 @@ groups:
           summary: "outlog does not respond {{ $labels.instance }}"
           action: "Run outlog doctor on that machine."
 
-      # These three report what outlog status reports. Each symptom is a heading
+      # These four report what outlog status reports. Each symptom is a heading
       # of docs/reference/troubleshooting.md.
       - alert: OutlogNotReady
         expr: outlog_health_level == 2
@@ -27,11 +27,20 @@ groups:
           action: "outlog status shows the cause and what to do."
 
       - alert: OutlogProblem
-        expr: outlog_health_level == 1
+        expr: outlog_health_level{symptom!="A target is behind"} == 1
         for: 15s
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.component }} on {{ $labels.instance }} needs attention: {{ $labels.symptom }}"
+          action: "outlog status shows the cause and what to do."
+
+      # The target's oldest undelivered event is older than its max_delay.
+      - alert: OutlogConsumerBehind
+        expr: label_replace(outlog_health_level{symptom="A target is behind"} == 1, "consumer", "$1", "component", "consumer (.*)")
+        for: 15s
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.consumer }} on {{ $labels.instance }} is further behind than its max_delay"
           action: "outlog status shows the cause and what to do."
 
       - alert: OutlogWarning
@@ -42,58 +51,48 @@ groups:
           summary: "{{ $labels.component }} on {{ $labels.instance }} has had a warning for a day: {{ $labels.symptom }}"
           action: "outlog status shows the cause and what to do."
 
+      # The others show trends. outlog status may call the same node healthy.
       - alert: OutlogRelayBehind
         expr: outlog_relay_lag_seconds > 300
         for: 5m
-        labels: {severity: critical}
+        labels: {severity: info}
         annotations:
           summary: "An event has waited for the stream for {{ $value | humanizeDuration }}"
           action: "outlog status shows the cause. Local deliveries continue without the stream."
 
-      # The target accepts events, but more slowly than they arrive.
-      - alert: OutlogConsumerBehind
-        expr: >-
-          outlog_consumer_lag_seconds > 300
-          and on (instance, consumer) outlog_consumer_paused == 0
-          unless on (instance, consumer) outlog_consumer_stalled == 1
-        for: 5m
-        labels: {severity: warning}
-        annotations:
-          summary: "{{ $labels.consumer }} is {{ $value | humanizeDuration }} behind"
-          action: "Raise its concurrency or rate, or make the receiver faster."
-
       - alert: OutlogWALGrows
         expr: outlog_wal_bytes > 268435456
         for: 10m
-        labels: {severity: warning}
+        labels: {severity: info}
         annotations:
           summary: "The write-ahead log has {{ $value | humanize1024 }}B: a read does not end"
           action: "outlog status shows outlog's oldest read; fuser shows other programs."
 
+      # A forecast needs six hours of data. A disk that is nearly full is an OutlogProblem.
       - alert: OutlogDiskFills
-        expr: outlog_disk_free_bytes < 536870912 or predict_linear(outlog_disk_free_bytes[6h], 3 * 86400) < 0
+        expr: predict_linear(outlog_disk_free_bytes[6h], 3 * 86400) < 0 and outlog_disk_free_bytes offset 6h
         for: 15m
-        labels: {severity: critical}
+        labels: {severity: info}
         annotations:
-          summary: "The disk of {{ $labels.instance }} is full or will be in three days"
+          summary: "The disk of {{ $labels.instance }} will be full in three days"
           action: "Shorten the retention, enlarge the disk, or set max_disk."
 
       - alert: OutlogRestarts
         expr: changes(outlog_start_time_seconds[1h]) > 2
-        labels: {severity: warning}
+        labels: {severity: info}
         annotations:
           summary: "{{ $labels.instance }} started {{ $value }} times in an hour"
 
       - alert: OutlogBrokerRestarts
         expr: increase(outlog_broker_restarts_total[1h]) > 2 or increase(outlog_broker_quarantines_total[1h]) > 0
-        labels: {severity: warning}
+        labels: {severity: info}
         annotations:
           summary: "The broker of {{ $labels.instance }} keeps restarting, or its store was damaged"
 
       - alert: OutlogCommitsSlow
         expr: histogram_quantile(0.99, rate(outlog_commit_seconds_bucket[10m])) > 0.5
         for: 10m
-        labels: {severity: warning}
+        labels: {severity: info}
         annotations:
           summary: "One commit in a hundred takes {{ $value | humanizeDuration }}: the disk is slow"
 
@@ -103,10 +102,10 @@ groups:
         annotations:
           summary: "The stream did not match the log and was rebuilt; remote consumers start over on it"
 
-      # At headquarters (docs/fleet/sites.md). Shops may be closed on Sundays.
+      # At headquarters (docs/fleet/sites.md). With silent_after, a silent site is an OutlogProblem.
       - alert: OutlogSiteSilent
         expr: outlog_site_unseen_seconds > 2 * 86400
-        labels: {severity: warning}
+        labels: {severity: info}
         annotations:
           summary: "Site {{ $labels.site }} has been silent for {{ $value | humanizeDuration }}"
           action: "Check its power and its network connection. Its events wait in its log."

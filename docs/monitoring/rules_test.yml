@@ -29,3 +29,27 @@ tests:
         exp_samples:
           - { labels: '{alertname="OutlogNotReady",component="consumer crm"}', value: 1 }
           - { labels: '{alertname="OutlogProblem",component="consumer mail"}', value: 1 }
+
+  - name: a target is behind when outlog says so, and has one alert
+    interval: 1m
+    input_series:
+      - { series: 'outlog_start_time_seconds{instance="a"}', values: "1x30" }
+      - { series: 'outlog_consumer_lag_seconds{instance="a",consumer="nightly"}', values: "36000+60x30" }
+      - { series: 'outlog_consumer_paused{instance="a",consumer="nightly"}', values: "0x30" }
+      - { series: 'outlog_consumer_lag_seconds{instance="a",consumer="crm"}', values: "130x30" }
+      - { series: 'outlog_health_level{instance="a",component="consumer crm",symptom="A target is behind"}', values: "1x30" }
+    promql_expr_test:
+      - expr: count by (alertname, consumer, severity) (ALERTS{alertstate="firing"})
+        eval_time: 20m
+        exp_samples: [{ labels: '{alertname="OutlogConsumerBehind",consumer="crm",severity="warning"}', value: 1 }]
+
+  - name: the forecast for a disk needs six hours of data
+    interval: 1m
+    input_series:
+      - { series: 'outlog_start_time_seconds{instance="a"}', values: "1x400" }
+      - { series: 'outlog_disk_free_bytes{instance="a"}', values: "75000000000-50000000x400" }
+    promql_expr_test:
+      - { expr: ALERTS, eval_time: 1h, exp_samples: [] }
+      - expr: count by (alertname, severity) (ALERTS{alertstate="firing"})
+        eval_time: 6h30m
+        exp_samples: [{ labels: '{alertname="OutlogDiskFills",severity="info"}', value: 1 }]
