@@ -237,8 +237,12 @@ func sendTestNotification(ctx context.Context, out output, config *runner.Config
 		warnOfOtherSecret(out, config.Dir, notify.RecipientKey)
 	}
 	began := time.Now()
-	err = to.Test(ctx)
-	return sendingOf(err, time.Since(began)), nil
+	shortenedTo, err := to.Test(ctx)
+	r = sendingOf(err, time.Since(began))
+	if r.OK() && shortenedTo > 0 {
+		r.Status = "but only when shortened to " + human.Count(int64(shortenedTo), "byte", "bytes") + "; long alarms are shortened in the same way"
+	}
+	return r, nil
 }
 
 func sendTestHeartbeat(ctx context.Context, config *runner.Config) (r deliver.Sending, err error) {

@@ -3,10 +3,8 @@ package notify
 import (
 	"cmp"
 	"context"
-	"encoding/json"
 	"fmt"
 	"net/url"
-	"os"
 	"slices"
 	"strings"
 	"time"
@@ -143,23 +141,16 @@ func lastResponse(ctx context.Context, db *store.DB, r node.Reason) string {
 	return summary
 }
 
-// post adds the time and the origin to a message, and sends it.
-func (to *Recipient) post(ctx context.Context, m message) error {
-	m.At = time.Now().UTC()
-	m.Host, _ = os.Hostname() // the message is useful without it
-	m.Text += "\n" + strings.Trim(m.Host+", "+m.Log, ", ")
-	if m.Health == nil {
-		m.Health = []node.Reason{}
+// Test sends a notification that is marked as a test, and returns what post does. It is as large as an
+// alarm that describes as many reasons as it can.
+func (to *Recipient) Test(ctx context.Context) (shortenedTo int, err error) {
+	const summary = "This is a test notification from outlog."
+	filler := strings.Repeat("This text only makes the test as large as the largest alarm. ", 5)
+	sample := health.SettingOdd.Of(health.NotifyStage, filler, filler)
+	m := message{Text: summary, Summary: summary, Kind: "test", Well: true, Test: true}
+	for range 2 * described {
+		m.Text += "\n" + sample.Detail + sample.Advice
+		m.Health = append(m.Health, sample)
 	}
-	body, err := json.Marshal(m)
-	if err != nil {
-		return err
-	}
-	return to.Send(ctx, Document{JSON: body, Text: m.Text, Test: m.Test})
-}
-
-// Test sends a notification that is marked as a test, and returns the recipient's error.
-func (to *Recipient) Test(ctx context.Context) error {
-	const text = "This is a test notification from outlog."
-	return to.post(ctx, message{Text: text, Summary: text, Kind: "test", Well: true, Test: true})
+	return to.post(ctx, m)
 }

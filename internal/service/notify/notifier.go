@@ -92,8 +92,11 @@ func (s *notifier) follow(ctx context.Context, c health.Check) {
 
 // send makes one attempt, and logs it unless it fails.
 func (s *notifier) send(ctx context.Context, m message) error {
-	err := s.to.post(ctx, m)
+	shortenedTo, err := s.to.post(ctx, m)
 	about := []any{"to", s.to.Name, "kind", m.Kind, "summary", m.Summary}
+	if shortenedTo > 0 {
+		about = append(about, "shortened_to_bytes", shortenedTo)
+	}
 	switch {
 	case err == nil:
 		s.Logger.Info("notification sent", about...)

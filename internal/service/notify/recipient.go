@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"net/http"
 	"time"
 
 	"github.com/oklog/ulid/v2"
@@ -30,13 +31,22 @@ var (
 	ErrWhen = errors.New("the when expression failed")
 	// ErrBody says that notify_body could not be evaluated.
 	ErrBody = errors.New("the body expression failed")
+
+	// errMaybeTooLarge says that the recipient may accept a shorter document.
+	errMaybeTooLarge = errors.New("the notification may be too large")
 )
+
+// sizeRefusal is a recipient's error that matches errMaybeTooLarge.
+type sizeRefusal struct{ error }
+
+func (sizeRefusal) Is(target error) bool { return target == errMaybeTooLarge }
 
 // Document is a notification as it is sent.
 type Document struct {
 	JSON []byte
 	Text string // a command gets it as EVENT_TEXT
-	Test bool   // it is sent whatever notify_when says
+	// Unconditional says that it is sent whatever notify_when says.
+	Unconditional bool
 }
 
 // Recipient is the receiver of notifications: a webhook or a command.
@@ -75,7 +85,7 @@ func NewRecipient(c *settings.Config, secret webhook.Secret) *Recipient {
 // sendOnce makes one attempt to deliver a notification.
 func sendOnce(ctx context.Context, spec deliver.Spec, to kind.Target, d Document) error {
 	spec.To = to
-	e := kind.Event{ID: ulid.Make().String(), Type: "outlog.health", Body: d.JSON, Unconditional: d.Test}
+	e := kind.Event{ID: ulid.Make().String(), Type: "outlog.health", Body: d.JSON, Unconditional: d.Unconditional}
 	r, err := deliver.SendOnce(ctx, spec, "", e)
 	switch {
 	case err != nil:
@@ -86,6 +96,15 @@ func sendOnce(ctx context.Context, spec deliver.Spec, to kind.Target, d Document
 		return fmt.Errorf("%w\n%s", ErrWhen, r.Answer)
 	case r.Expression == "body":
 		return fmt.Errorf("%w\n%s", ErrBody, r.Answer)
+	case mayConcernSize(r.Result):
+		return sizeRefusal{r.Err()}
 	}
 	return r.Err()
+}
+
+// mayConcernSize reports whether the recipient has refused a document without giving another cause. Few
+// answer 413: ntfy and Discord answer 400, and a command only has an exit status.
+func mayConcernSize(r dispatch.Result) bool {
+	refused := r.Code != 0 && (r.Verdict == dispatch.Failed || r.Verdict == dispatch.Invalid)
+	return r.Code == http.StatusRequestEntityTooLarge || (refused && !r.Busy && !r.Unauthorized)
 }
