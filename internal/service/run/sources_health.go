@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"outlog/internal/base/human"
+	"outlog/internal/engine/parked"
 	"outlog/internal/service/settings"
 	"outlog/internal/source/appfile"
 	"outlog/internal/source/intake"
@@ -114,10 +115,13 @@ func (s source) unread() []node.Reason {
 
 // invalidRows reports rows that cannot become events.
 func (s source) invalidRows() []node.Reason {
-	const advice = "`outlog intake list` shows the reasons; correct the rows in the table, then `outlog retry ID`"
 	facts := s.facts()
 	if facts.Aside == 0 {
 		return nil
+	}
+	advice := "`outlog intake list` shows the reasons; correct the rows in the table, then `outlog retry ID`"
+	if facts.Aside > 1 {
+		advice += ", or `outlog retry --target " + parked.InvalidRows + "` for all"
 	}
 	detail := human.Count(facts.Aside, "row cannot become an event", "rows cannot become events")
 	if later := s.Held - facts.Aside; later > 0 {
