@@ -34,8 +34,15 @@
 //
 // In its hub.tar.gz, the site has a second token that overlaps with the first.
 //
-// All of it is written by ./write in a clone of that version. The latest one, e96927a, has
-// format 6 of the log, format 7 of the intake and format 4 of headquarters.
+// A version that has tenants also has:
+//
+//	tenants.tar.gz  a folder of tenants' files, left by a kill, with one that is gone and one that
+//	                is held as a copy, open incidents, a slow rate and six targets
+//	tenants.json    the documents that the version delivered when it resumed from there
+//	tenants.txt     metrics and JSON keys that it showed meanwhile
+//
+// All of it is written by ./write in a clone of that version. The latest one, 011e50f0, has
+// format 7 of the log, format 10 of the intake and format 4 of headquarters.
 //
 // Additions are allowed. A missing or changed item fails the tests. A new release adds a
 // directory of its own; the older ones stay.

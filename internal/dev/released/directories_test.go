@@ -25,7 +25,10 @@ import (
 	"outlog/store"
 )
 
-// versions are the released versions, by their directories in testdata. A short run takes only one.
+// latest is the directory of the latest released version.
+var latest = filepath.Join("testdata", "011e50f0")
+
+// versions are the released versions, by their directories in testdata. A short run takes only the latest.
 func versions(t *testing.T) []string {
 	t.Helper()
 	entries, err := os.ReadDir("testdata")
@@ -35,7 +38,7 @@ func versions(t *testing.T) []string {
 		names = append(names, filepath.Join("testdata", e.Name()))
 	}
 	require.NotEmpty(t, names)
-	return testkit.Sized(names[len(names)-1:], names)
+	return testkit.Sized([]string{latest}, names)
 }
 
 // eachVersion runs a test for each released version.

@@ -2,6 +2,7 @@ package released
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"database/sql"
 	"encoding/json"
@@ -36,7 +37,11 @@ type Installation struct {
 	Binary string
 	Env    []string // added to this process's environment
 	Dir    string
+
+	file string // of the application; app.db if empty
 }
+
+func (in Installation) application() string { return cmp.Or(in.file, "app.db") }
 
 func (in Installation) command(args ...string) *exec.Cmd {
 	cmd := exec.CommandContext(in.T.Context(), in.Binary, args...)

@@ -46,13 +46,13 @@ func today(t *testing.T, dir string) Installation {
 	return Installation{T: t, Binary: self, Env: []string{asOutlog + "=1"}, Dir: dir}
 }
 
-// eachVersionWith runs a test for each released version that has the named installation, or in a short run for one.
+// eachVersionWith runs a test for each released version that has the named installation, or in a short run for the latest.
 func eachVersionWith(t *testing.T, name string, test func(t *testing.T, version string)) {
 	t.Parallel()
 	found, err := filepath.Glob("testdata/*/" + name + ".tar.gz")
 	require.NoError(t, err)
 	require.NotEmpty(t, found)
-	for _, path := range testkit.Sized(found[len(found)-1:], found) {
+	for _, path := range testkit.Sized([]string{filepath.Join(latest, name+".tar.gz")}, found) {
 		t.Run(filepath.Base(filepath.Dir(path)), func(t *testing.T) {
 			t.Parallel()
 			test(t, filepath.Dir(path))

@@ -74,7 +74,7 @@ func (in Installation) emit(eventType string, names []string, keys []any) {
 		rows = append(rows, `('order', ?, ?, json_object('name', ?), ?, '2026-12-01 03:10:47')`)
 		args = append(args, aggregate, eventType, name, keys[i])
 	}
-	in.Exec("app.db", `INSERT INTO outbox (aggregate_type, aggregate_id, type, payload, event_id, created_at) VALUES `+strings.Join(rows, ", "), args...)
+	in.Exec(in.application(), `INSERT INTO outbox (aggregate_type, aggregate_id, type, payload, event_id, created_at) VALUES `+strings.Join(rows, ", "), args...)
 }
 
 // Post posts a CloudEvent whose id is its name.

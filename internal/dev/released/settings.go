@@ -69,6 +69,17 @@ deliver:
   rows:    { webhook: "https://api.example/rows", method: PATCH, batch: 10, batch_body: '{records: .}' }
   devices: { mqtt: "wss://broker.example/mqtt", topic: "shop/{payload.sku}", retain: true }
 `,
+	"answers and tenants": `database: [app.db, "tenants/*.db"]
+dir: data
+deliver:
+  users:
+    webhook: { users.created: "https://api.example/users", "*": "https://api.example/users/{aggregate_id}" }
+    slashes: refuse
+    outcome: { 409: delivered, 429: limit, 423: later, 422: dead, 502: outage, 4xx: failed }
+    rate: 25 requests/m
+    burst: 4
+  search: { webhook: "https://api.example/bulk", outcome: 'if .body.errors then "failed" else null end' }
+`,
 	"service": `database: app.db
 remove_rows: false
 post_token: env:TOKEN

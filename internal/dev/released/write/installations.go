@@ -75,6 +75,12 @@ func installations(ctx context.Context, outlog, dir, out string) {
 	arrivals, surface = released.ResumeBusy(in)
 	store("busy", released.Record{Left: left}, arrivals, surface)
 
+	in = folder("tenants")
+	left = leaveTenants(in)
+	pack("tenants")
+	arrivals, surface = released.ResumeTenants(in)
+	store("tenants", released.Record{Left: left}, arrivals, surface)
+
 	in = folder("fleet")
 	left = leaveFleet(released.NewFleet(in))
 	pack("fleet")
@@ -91,10 +97,6 @@ func installations(ctx context.Context, outlog, dir, out string) {
 }
 
 const logFile = "app.db.outlog/outlog.db"
-
-func createTable(in released.Installation) {
-	in.Exec("app.db", "PRAGMA journal_mode = wal; "+in.Do("init app.db"))
-}
 
 // holds returns a function that reports whether a query on an SQLite file returns true.
 func holds(in released.Installation, file, query string) func() bool {
@@ -122,7 +124,7 @@ func leaveRun(in released.Installation) released.Left {
 		"crm retrying-1": http.StatusInternalServerError, "crm sending-1": released.Hang, "erp dead-1": http.StatusBadRequest,
 		"bulk refused-1": http.StatusBadRequest, "bulk batched-1": released.Hang, "picky discarded-1": http.StatusBadRequest, "sync stuck-1": released.Hang})
 	in = in.Sending(r)
-	createTable(in)
+	in.CreateTable()
 	in.Exec("app.db", capturedTables)
 	in.Write("outlog.yaml", released.Config)
 	s := in.Start("run")
@@ -211,7 +213,7 @@ func leaveBusy(in released.Installation) released.Left {
 	}
 	r := released.NewReceiver(in.T, statuses)
 	in = in.Sending(r)
-	createTable(in)
+	in.CreateTable()
 	in.Exec("app.db", `ALTER TABLE outbox ADD COLUMN headers TEXT;
 		CREATE TABLE links (id INTEGER PRIMARY KEY, url TEXT UNIQUE, name TEXT, private INTEGER);
 		INSERT INTO links (url, name, private) VALUES ('a/edited', 'edited-1', 0), ('a/renumbered', 'renumbered-1', 0),
@@ -232,7 +234,7 @@ func leaveBusy(in released.Installation) released.Left {
 	in.Emit("Invoiced", "dead-1")
 	in.Until("the incident is reported", holds(in, logFile, `SELECT count(*) > 0 FROM outlog_attempts WHERE outcome = 'notified'`))
 	in.Emit("Offered", released.Limited()...)
-	in.Until("picky is slowed", holds(in, logFile, `SELECT count(*) FROM outlog_progress WHERE consumer = 'picky' AND gap_us > 0`))
+	in.Until("picky is slowed", holds(in, logFile, `SELECT count(*) FROM outlog_progress WHERE consumer = 'picky' AND (gap_us > 0 OR next_probe_at > 0)`))
 	in.Emit("OrderPlaced", "tailed-1", "tailed-2", "tailed-3")
 	in.Until("the first request is sent", r.Has("crm", "tailed-1"))
 	left.Head = int64(len(strings.Split(in.Do("events --json --limit 1000"), "\n")))
@@ -257,9 +259,55 @@ func leaveBusy(in released.Installation) released.Left {
 	return left
 }
 
+// leaveTenants kills outlog while one tenant is gone, one file is held as a copy, two targets have
+// open incidents, and one waits for its rate. The dead event of audit is of the tenant that is gone.
+func leaveTenants(in released.Installation) released.Left {
+	r := released.NewReceiver(in.T, map[string]int{"crm sending-1": released.Hang, "erp dead-1": http.StatusBadRequest,
+		"audit orphan-1": http.StatusBadRequest, "picky postponed-1": http.StatusConflict})
+	in = in.Sending(r)
+	require.NoError(in.T, os.Mkdir(filepath.Join(in.Dir, "tenants"), 0o700))
+	acme, globex, gone := in.Tenant("acme"), in.Tenant("globex"), in.Tenant("gone")
+	for _, tenant := range []released.Installation{acme, globex, gone} {
+		tenant.CreateTable()
+	}
+	in.Write("outlog.yaml", released.TenantsConfig)
+	s := in.Start("run")
+	left := released.Left{Secrets: map[string]string{}}
+	for _, target := range released.Webhooks {
+		left.Secrets[target] = in.Do("secret " + target)
+	}
+	acme.Emit("Counted", "counted-1", "counted-2", "counted-3")
+	acme.Emit("OrderPlaced", "sending-1", "sending-2")
+	globex.Emit("Synced", "synced-1")
+	globex.Emit("Invoiced", "dead-1", "dead-2")
+	globex.Emit("Offered", "postponed-1", "postponed-2")
+	gone.Emit("Audited", "orphan-1")
+	in.Until("the request that hangs is sent", r.Has("crm", "sending-1"))
+	in.Until("the last tenant's event is sent", r.Has("audit", "orphan-1"))
+
+	in.Exec("tenants/acme.db", `VACUUM INTO ?`, filepath.Join(in.Dir, "backup"))
+	require.NoError(in.T, os.Rename(filepath.Join(in.Dir, "backup"), filepath.Join(in.Dir, "tenants/acme.bak.db")))
+	files, err := filepath.Glob(filepath.Join(in.Dir, "tenants/gone.db*"))
+	require.NoError(in.T, err)
+	for _, file := range files {
+		require.NoError(in.T, os.Remove(file))
+	}
+	in.Until("the tenants' states are stored", func() bool {
+		states := in.TenantStates()
+		return states["gone"] == "missing" && states["acme.bak"] == "copy"
+	})
+	in.Until("the incidents are open", func() bool { return len(in.Incidents("erp")) > 0 && len(in.Incidents("audit")) > 0 })
+	in.Until("they are reported", holds(in, logFile, `SELECT count(*) > 0 FROM outlog_attempts WHERE outcome = 'notified'`))
+	in.Until("the last request of bulk is stored", holds(in, logFile, `SELECT count(*) FROM outlog_progress WHERE consumer = 'bulk' AND last_at > 0`))
+	left.Head = int64(len(strings.Split(in.Do("events --json --limit 1000"), "\n")))
+	s.Kill()
+	globex.Emit("OrderPlaced", "unread-1")
+	return left
+}
+
 // leaveFleet stops headquarters after two events, and the site after two more.
 func leaveFleet(f released.Fleet) released.Left {
-	createTable(f.Installation)
+	f.CreateTable()
 	hq := f.StartHeadquarters()
 	site := f.StartSite()
 	f.Emit("OrderPlaced", "sale-1", "sale-2")
@@ -275,7 +323,7 @@ func leaveFleet(f released.Fleet) released.Left {
 // sites, one has not used its token yet, and the other's token is revoked. The site that runs has
 // been given a second token, which it has not used.
 func leaveHub(h released.Hub) released.Left {
-	createTable(h.Installation)
+	h.CreateTable()
 	hq := h.StartHeadquarters()
 	for _, site := range []string{"shop-1", "invited", "revoked"} {
 		h.Write(site+".token", h.Do("sites add "+site+" --dir hq --url "+h.URL())+"\n")
