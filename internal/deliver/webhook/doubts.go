@@ -118,6 +118,9 @@ func (d *doubts) ofResponses(w *Webhook) {
 	} else if limited.outcome == delivered && failure.outcome != delivered {
 		d.warn(key, "it accepts an empty 429, so events are lost at a limit of the receiver; %s", advice)
 	}
+	if failure.outcome != delivered && acceptsProxy404(j) {
+		d.warn(key, "it accepts the 404 that a proxy sends while its server restarts, so those events are lost; also test .body for the API's own error")
+	}
 	for status := http.StatusOK; status <= http.StatusGatewayTimeout; status++ {
 		if errors.Is(j.decide(emptyExchange(http.MethodPost, status)).err, errNoWord) {
 			d.warn(key, "for status %d, %v", status, errNoWord)
@@ -125,6 +128,15 @@ func (d *doubts) ofResponses(w *Webhook) {
 		}
 	}
 	d.ofAcceptingNothing(w, j, key)
+}
+
+// acceptsProxy404 reports whether a 404 that only a proxy has seen counts as delivered.
+func acceptsProxy404(j judge) bool {
+	return slices.ContainsFunc([]string{http.MethodPost, http.MethodDelete}, func(method string) bool {
+		x := emptyExchange(method, http.StatusNotFound)
+		x.body = []byte("404 page not found")
+		return j.decide(x).outcome == delivered
+	})
 }
 
 // ofAcceptingNothing warns if no ordinary response is delivered. If an expression has looked at the

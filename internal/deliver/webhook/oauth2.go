@@ -282,7 +282,7 @@ func fitForHeader(t *oauth2.Token) error {
 // retryTime returns when the provider may be asked again after a failure.
 func retryTime(failure error, now time.Time) time.Time {
 	var wait time.Duration
-	if refusal, ok := errors.AsType[*oauth2.RetrieveError](failure); ok {
+	if refusal, ok := errors.AsType[*oauth2.RetrieveError](failure); ok && mayAskToWait(refusal.Response.StatusCode) {
 		wait, _ = retryAfter(refusal.Response.Header, now)
 	}
 	return now.Add(wait)

@@ -33,7 +33,7 @@ const wordList = "delivered, failed, dead, later, limit or outage"
 // defaultRule gives the outcome of responses that the target's settings do not decide.
 type defaultRule struct {
 	statuses []string // such as 410 or 4xx; none means any
-	// The rule applies only if the URL has a placeholder, or the response has Retry-After.
+	// The rule applies only if the URL has a placeholder, or a Retry-After counts.
 	withPlaceholder, withRetryAfter bool
 
 	outcome outcome
@@ -48,7 +48,7 @@ var defaults = []defaultRule{
 	{statuses: []string{"410"}, withPlaceholder: true, outcome: failed},
 	{statuses: []string{"410"}, outcome: gone},
 	{statuses: []string{"429", "502", "503", "504"}, outcome: refused},
-	{statuses: []string{"4xx", "5xx"}, withRetryAfter: true, outcome: refused},
+	{statuses: []string{"403"}, withRetryAfter: true, outcome: refused},
 	{outcome: failed},
 }
 
@@ -57,6 +57,7 @@ type exchange struct {
 	response
 	method         string
 	hasPlaceholder bool // in the URL
+	routine        bool // the target's last success had Retry-After too
 }
 
 // status returns the status as the tables spell it, such as 410.
@@ -65,10 +66,30 @@ func (x exchange) status() string { return strconv.Itoa(x.StatusCode) }
 // class returns the class of the status, such as 4xx.
 func (x exchange) class() string { return strconv.Itoa(x.StatusCode/100) + "xx" }
 
-// wait returns the delay that Retry-After asks for, or 0 without that header.
-func (x exchange) wait() time.Duration {
+// askedWait returns the delay that Retry-After asks for, or 0 without that header.
+//
+// Some rate limiters put the header on every response, where it only says when their window ends. A 503
+// or a 403 of such a receiver may have any cause, so its header does not count.
+func (x exchange) askedWait() time.Duration {
+	ambiguous := x.StatusCode == http.StatusServiceUnavailable || x.StatusCode == http.StatusForbidden
+	if ambiguous && x.routine {
+		return 0
+	}
 	after, _ := retryAfter(x.Header, time.Now())
 	return after
+}
+
+// wait is askedWait for a response that the setting outcome does not decide.
+func (x exchange) wait() time.Duration {
+	if !mayAskToWait(x.StatusCode) {
+		return 0
+	}
+	return x.askedWait()
+}
+
+// mayAskToWait reports whether Retry-After counts with a status by default.
+func mayAskToWait(status int) bool {
+	return status == http.StatusTooManyRequests || status == http.StatusServiceUnavailable || status == http.StatusForbidden
 }
 
 func (r defaultRule) matches(x exchange) bool {
@@ -111,11 +132,11 @@ func (m meaning) result(x exchange) dispatch.Result {
 		r.Verdict = dispatch.Invalid
 	case later:
 		r.Verdict = dispatch.Deferred
-		r.After = x.wait()
+		r.After = x.askedWait()
 	case limit:
 		r.Verdict = dispatch.Throttled
 		r.Limit = true
-		r.After = x.wait()
+		r.After = x.askedWait()
 	case outage:
 		r.Verdict = dispatch.Outage
 	case refused:

@@ -5,16 +5,19 @@ import (
 	"flag"
 	"fmt"
 	"io"
+	"math/rand/v2"
 	"net/http"
 	"net/http/httptest"
 	"os"
 	"regexp"
 	"strings"
+	"sync/atomic"
 	"testing"
 	"time"
 
 	"github.com/stretchr/testify/require"
 
+	"outlog/internal/dev/testkit"
 	"outlog/internal/engine/dispatch"
 )
 
@@ -29,7 +32,7 @@ func TestDefaultsInManual(t *testing.T) {
 			conditions = append(conditions, "the URL has a placeholder")
 		}
 		if r.withRetryAfter {
-			conditions = append(conditions, "the response has `Retry-After`")
+			conditions = append(conditions, "its `Retry-After` counts")
 		}
 		statuses := cmp.Or(strings.Join(r.statuses, ", "), "any other")
 		table += fmt.Sprintf("| %s | %s | %s |\n", statuses, strings.Join(conditions, " and "), r.outcome)
@@ -82,7 +85,7 @@ func TestOutcomes(t *testing.T) {
 		{plain, reply{200, "7", ""}, result{Verdict: dispatch.Delivered}, ""},
 		{plain, reply{207, "", ""}, result{}, "set `outcome` or `success`"},
 		{plain, reply{301, "7", ""}, result{}, "redirects are not followed"},
-		{plain, reply{401, "7", ""}, result{Verdict: dispatch.Throttled, After: wait, Busy: true, Unauthorized: true}, ""},
+		{plain, reply{401, "7", ""}, result{Unauthorized: true}, ""},
 		{plain, reply{403, "", ""}, result{Unauthorized: true}, ""},
 		{plain, reply{403, "7", ""}, result{Verdict: dispatch.Throttled, After: wait, Busy: true}, ""},
 		{plain, reply{410, "7", ""}, result{Verdict: dispatch.Gone}, ""},
@@ -90,7 +93,11 @@ func TestOutcomes(t *testing.T) {
 		{plain, reply{413, "", ""}, result{TooLarge: true}, ""},
 		{plain, reply{429, "", ""}, result{Busy: true}, ""},
 		{plain, reply{500, "", ""}, result{}, ""},
-		{plain, reply{502, "7", ""}, result{Verdict: dispatch.Throttled, After: wait, Busy: true}, ""},
+		{plain, reply{422, "7", ""}, result{}, ""},
+		{plain, reply{429, "7", ""}, result{Verdict: dispatch.Throttled, After: wait, Busy: true}, ""},
+		{plain, reply{500, "7", ""}, result{}, ""},
+		{plain, reply{502, "7", ""}, result{Busy: true}, ""},
+		{plain, reply{503, "7", ""}, result{Verdict: dispatch.Throttled, After: wait, Busy: true}, ""},
 
 		{mapped, reply{207, "", ""}, result{Verdict: dispatch.Delivered}, ""},
 		{mapped, reply{403, "", ""}, result{Verdict: dispatch.Throttled, Limit: true}, "outcome says limit"},
@@ -117,6 +124,40 @@ func TestOutcomes(t *testing.T) {
 		got := result{Verdict: r.Verdict, After: r.After, Busy: r.Busy, Limit: r.Limit, TooLarge: r.TooLarge, Unauthorized: r.Unauthorized}
 		require.Equal(t, c.want, got, "case %d: %s", i, r.Status)
 		require.Contains(t, r.Status, c.remark, "case %d", i)
+	}
+}
+
+// TestRetryAfterOnEveryResponse plays random responses. A target waits only if the header can
+// mean that, by what the receiver has sent before.
+func TestRetryAfterOnEveryResponse(t *testing.T) {
+	var next atomic.Pointer[reply]
+	srv := httptest.NewServer(http.HandlerFunc(func(out http.ResponseWriter, _ *http.Request) {
+		out.Header().Set("Retry-After", next.Load().retryAfter)
+		out.WriteHeader(next.Load().status)
+	}))
+	defer srv.Close()
+	random := rand.New(rand.NewPCG(testkit.Seed(t), 0))
+	statuses := []int{200, 204, 400, 401, 403, 422, 423, 429, 500, 502, 503, 504}
+	for _, outcomes := range []map[string]string{nil, {"423": "later", "503": "limit"}} {
+		h := open(t, &Webhook{URL: srv.URL, Outcomes: outcomes})
+		onSuccesses := false
+		for range 300 {
+			r := reply{status: statuses[random.IntN(len(statuses))], retryAfter: []string{"", "3600"}[random.IntN(2)]}
+			next.Store(&r)
+			var meant bool
+			switch r.status {
+			case 200, 204:
+				onSuccesses = r.retryAfter != ""
+			case 429:
+				meant = true
+			case 403, 503:
+				meant = !onSuccesses
+			case 423:
+				meant = outcomes != nil
+			}
+			waits := h.Send(t.Context(), event).After == time.Hour
+			require.Equal(t, meant && r.retryAfter != "", waits, "%+v with %v", r, outcomes)
+		}
 	}
 }
 
@@ -151,6 +192,9 @@ func TestDoubtsOfResponses(t *testing.T) {
 		{Webhook{Outcomes: map[string]string{"2xx": "failed"}}, nothing},
 		{Webhook{Outcome: `if .status == 429 then "limited" else null end`}, "for status 429"},
 		{Webhook{Outcomes: map[string]string{"4xx": "dead"}}, "a 429 makes its event dead"},
+		{Webhook{Outcomes: map[string]string{"404": "delivered"}}, "the 404 that a proxy sends"},
+		{Webhook{Success: `.status < 300 or .method == "DELETE" and .status == 404`}, "the 404 that a proxy sends"},
+		{Webhook{Success: `.status < 300 or .status == 404 and .body == null`}, ""},
 		{Webhook{Success: `.status < 500`}, "accepts an empty 429"},
 		{Webhook{Outcomes: map[string]string{"5xx": "delivered"}}, "accepts an empty 500"},
 	} {

@@ -14,6 +14,7 @@ import (
 	"slices"
 	"strconv"
 	"strings"
+	"sync/atomic"
 	"time"
 	"unicode"
 
@@ -144,6 +145,8 @@ type hook struct {
 	keys       []Secret
 	client     *httpClient
 	tokens     *tokens // nil without OAuth2
+
+	routine atomic.Bool // the last success had Retry-After
 }
 
 // parse checks the settings and converts them.
@@ -308,8 +311,13 @@ func (h *hook) call(ctx context.Context, method string, to address, build func()
 	if err != nil {
 		return dispatch.Result{Status: "no answer: " + err.Error()}
 	}
-	x := exchange{response: resp, method: method, hasPlaceholder: to.hasPlaceholder}
-	return h.judge.decide(x).result(x)
+	x := exchange{response: resp, method: method, hasPlaceholder: to.hasPlaceholder, routine: h.routine.Load()}
+	m := h.judge.decide(x)
+	if m.outcome == delivered {
+		_, has := retryAfter(x.Header, time.Now())
+		h.routine.Store(has)
+	}
+	return m.result(x)
 }
 
 // request returns the signed request for an event. authorization replaces the header of that name, unless

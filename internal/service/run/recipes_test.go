@@ -224,61 +224,94 @@ func TestRecipesSurviveABacklog(t *testing.T) {
 	}
 }
 
-// TestRecipeFollowsATable: the API ends with the table's rows, although it had one of them before,
-// and has lost another.
-func TestRecipeFollowsATable(t *testing.T) {
-	var mu sync.Mutex
-	users := map[string]string{"/v1/users/4": `{"id":4,"name":"d","team":"y"}`}
-	api := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		mu.Lock()
-		defer mu.Unlock()
-		body, _ := io.ReadAll(r.Body)
-		path := r.URL.Path
-		creates := r.Method == http.MethodPost && path == "/v1/users" && len(r.Header.Get("Idempotency-Key")) == 26
-		if creates {
-			var user struct{ ID int }
-			_ = json.Unmarshal(body, &user)
-			path = fmt.Sprint(path, "/", user.ID)
-		}
-		_, has := users[path]
-		switch {
-		case creates && has:
-			w.WriteHeader(http.StatusConflict)
-		case creates, r.Method == http.MethodPut && has:
-			users[path] = string(body)
-		case r.Method == http.MethodDelete && has && len(body) == 0:
-			delete(users, path)
-		default:
-			w.WriteHeader(http.StatusGone)
-		}
-	}))
-	defer api.Close()
-	var c *Config
-	for _, example := range examples(t, "recipes.md", api.URL) {
-		if example.Capture != nil {
-			c = example
-		}
+// usersAPI keeps users with unique names, behind a proxy that may have lost its route.
+type usersAPI struct {
+	mu     sync.Mutex
+	users  map[string]string // bodies by path
+	absent string            // if it is set, the body of the proxy's 404 for every request
+}
+
+func (a *usersAPI) ServeHTTP(w http.ResponseWriter, r *http.Request) {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	body, _ := io.ReadAll(r.Body)
+	var user struct {
+		ID   int
+		Name string
 	}
+	_ = json.Unmarshal(body, &user)
+	path := r.URL.Path
+	creates := r.Method == http.MethodPost && path == "/v1/users" && len(r.Header.Get("Idempotency-Key")) == 26
+	if creates {
+		path = fmt.Sprint(path, "/", user.ID)
+	}
+	_, has := a.users[path]
+	switch {
+	case a.absent != "":
+		http.Error(w, a.absent, http.StatusNotFound)
+	case creates && has:
+		http.Error(w, `{"error":"id exists"}`, http.StatusConflict)
+	case creates && strings.Contains(fmt.Sprint(a.users), `"name":"`+user.Name+`"`):
+		http.Error(w, `{"error":"name is taken"}`, http.StatusConflict)
+	case creates, r.Method == http.MethodPut && has:
+		a.users[path] = string(body)
+	case r.Method == http.MethodDelete && has && len(body) == 0:
+		delete(a.users, path)
+	default:
+		http.Error(w, `{"error":"no such user"}`, http.StatusNotFound)
+	}
+}
+
+// restRecipe returns a function that changes the table of the REST recipe, and makes one pass.
+func restRecipe(t *testing.T, api *usersAPI) (pass func(change string) (ok bool)) {
+	server := httptest.NewServer(api)
+	t.Cleanup(server.Close)
+	list := examples(t, "recipes.md", server.URL)
+	c := list[slices.IndexFunc(list, func(c *Config) bool { return c.Capture != nil })]
+	c.Targets[0].Rate = 0
+	c.Targets[0].BackoffMin = time.Millisecond
+	c.Targets[0].BackoffMax = time.Millisecond
 	db, err := sql.Open("sqlite", c.Databases[0])
 	require.NoError(t, err)
-	defer db.Close()
-	for _, change := range []string{
-		`CREATE TABLE users (id INTEGER PRIMARY KEY, name, team); INSERT INTO users VALUES (1, 'a', 'x'), (2, 'b', 'x'), (3, 'c', 'y'), (4, 'd', 'y'), (5, 'e', 'y')`,
-		`UPDATE users SET team = 'z' WHERE id = 1; DELETE FROM users WHERE id IN (2, 3); INSERT INTO users VALUES (6, 'f', 'x')`,
-	} {
+	t.Cleanup(func() { _ = db.Close() })
+	return func(change string) bool {
 		_, err = db.Exec(change)
 		require.NoError(t, err)
 		r, err := Open(t.Context(), c, Options{Once: true, Logger: new(testkit.Lines).Logger()})
 		require.NoError(t, err)
 		summary, err := r.Once(t.Context())
 		require.NoError(t, errors.Join(err, r.Close()))
-		require.True(t, summary.OK(), "%+v", summary)
-		mu.Lock()
-		delete(users, "/v1/users/3")
-		mu.Unlock()
+		return summary.OK()
 	}
+}
+
+const usersTable = `CREATE TABLE users (id INTEGER PRIMARY KEY, name, team); INSERT INTO users VALUES `
+
+// TestRecipeFollowsATable: the API ends with the table's rows, although it had one of them before,
+// and has lost another.
+func TestRecipeFollowsATable(t *testing.T) {
+	api := &usersAPI{users: map[string]string{"/v1/users/4": `{"id":4,"name":"d","team":"y"}`}}
+	pass := restRecipe(t, api)
+	require.True(t, pass(usersTable+`(1, 'a', 'x'), (2, 'b', 'x'), (3, 'c', 'y'), (4, 'd', 'y'), (5, 'e', 'y')`))
+	delete(api.users, "/v1/users/3")
+	require.True(t, pass(`UPDATE users SET team = 'z' WHERE id = 1; DELETE FROM users WHERE id IN (2, 3); INSERT INTO users VALUES (6, 'f', 'x')`))
 	require.Equal(t, map[string]string{"/v1/users/1": `{"id":1,"name":"a","team":"z"}`, "/v1/users/4": `{"id":4,"name":"d","team":"y"}`, "/v1/users/5": `{"id":5,"name":"e","team":"y"}`,
-		"/v1/users/6": `{"id":6,"name":"f","team":"x"}`}, users)
+		"/v1/users/6": `{"id":6,"name":"f","team":"x"}`}, api.users)
+}
+
+// TestRecipeTrustsOnlyTheAPI: neither a proxy's 404 nor a 409 about another user's name finishes an event.
+func TestRecipeTrustsOnlyTheAPI(t *testing.T) {
+	for _, page := range []string{"404 page not found", "<h1>Not Found</h1>", `{"message":"no route"}`, `{"error":"Not Found"}`, `[]`} {
+		api := &usersAPI{users: map[string]string{"/v1/users/9": `{"name":"b"}`}}
+		pass := restRecipe(t, api)
+		require.False(t, pass(usersTable+`(1, 'a', 'x'), (2, 'b', 'x')`))
+		api.absent = page
+		require.False(t, pass(`DELETE FROM users WHERE id = 1`))
+		api.absent = ""
+		delete(api.users, "/v1/users/9")
+		require.True(t, pass(`SELECT 1`))
+		require.Equal(t, map[string]string{"/v1/users/2": `{"id":2,"name":"b","team":"x"}`}, api.users, page)
+	}
 }
 
 // bulkAPI stores documents by their ids. It is overloaded at its first request, and refuses one order.
