@@ -26,7 +26,8 @@ CREATE TABLE outlog_meta (
     log_id TEXT NOT NULL, -- names this log on a stream: 16 hexadecimal digits, made once
     pruned_through INTEGER NOT NULL DEFAULT 0 CONSTRAINT outlog_meta_pruned CHECK (pruned_through >= 0), -- prune horizon: events up to this position are gone, except those that a consumer has parked and the later ones of their aggregates; never falls
     pruned_created_at INTEGER NOT NULL DEFAULT 0, -- newest time in the ids of pruned events that are not in outlog_pruned_ids. A supplied id that is not newer is refused: the log cannot tell whether it held that event. In a mirror the newest created_at of pruned events
-    created_at INTEGER NOT NULL -- when the log was made
+    created_at INTEGER NOT NULL, -- when the log was made
+    tally INTEGER -- of the consumers that exist, and of the events that relays have parked; see the intake's tallies. NULL in a Go program's database
 ) STRICT;
 
 INSERT INTO outlog_meta (id, log_id, created_at)
@@ -93,7 +94,8 @@ CREATE TABLE outbox (
     content_type TEXT NOT NULL DEFAULT 'application/json', -- media type of payload
     payload BLOB NOT NULL, -- the event's body, byte for byte as it was appended
     headers TEXT NOT NULL DEFAULT '{}', -- JSON object of strings: correlation_id, causation_id, traceparent, not_before, the application's own
-    created_at INTEGER NOT NULL CONSTRAINT outbox_created_at CHECK (created_at BETWEEN 0 AND 253402300799999999) -- when it was appended, by the writer's clock. Orders nothing
+    created_at INTEGER NOT NULL CONSTRAINT outbox_created_at CHECK (created_at BETWEEN 0 AND 253402300799999999), -- when it was appended, by the writer's clock. Orders nothing
+    checksum INTEGER -- CRC-32C of the other columns, without the two positions; NULL if the event is from outbox_append, in a mirror, or older than this column
 ) STRICT;
 
 -- Both columns are unique. They are looked up here because INSERT OR REPLACE would
@@ -213,7 +215,8 @@ CREATE TABLE outlog_consumers (
     nudged_at INTEGER NOT NULL DEFAULT 0, -- when an operator last asked for a retry; a change ends the consumer's back-off
     ahead_through INTEGER NOT NULL DEFAULT 0, -- events after the cursor up to here may be applied, parked or discarded already
     resendable INTEGER NOT NULL DEFAULT 0 CONSTRAINT outlog_consumers_resendable CHECK (resendable IN (0, 1)), -- 1: all its handlers are external, so a delivered event may be sent again
-    checkpoint INTEGER NOT NULL DEFAULT 0 -- number of the dispatcher's last checkpoint: the records of its tail file up to this one are stored
+    checkpoint INTEGER NOT NULL DEFAULT 0, -- number of the dispatcher's last checkpoint: the records of its tail file up to this one are stored
+    tally INTEGER -- of its parked events and its cursor; see the intake's tallies. NULL in a Go program's database
 ) STRICT, WITHOUT ROWID;
 
 -- Which events a consumer has applied: written in the transaction of the effect,
@@ -407,7 +410,8 @@ CREATE TABLE outlog_skips (
 -- parked, dead or skipped (for consumers see outlog_inbox and outlog_parked), and
 -- stream_seq its sequence on the stream, counted from the end of its window.
 CREATE VIEW outbox_status AS
-SELECT o.*,
+SELECT o.position, o.event_id, o.aggregate_type, o.aggregate_id, o.aggregate_version, o.previous_position,
+       o.type, o.schema_version, o.content_type, o.payload, o.headers, o.created_at,
        CASE WHEN k.state = 'dead' THEN 'dead'
             WHEN k.event_id IS NOT NULL THEN 'parked'
             WHEN p.first_position IS NOT NULL OR EXISTS (SELECT 1 FROM outlog_relay WHERE name = 'mirror') THEN 'published'
@@ -635,7 +639,7 @@ CREATE TABLE intake_rows (
     mark INTEGER, -- hash of its event_id and time; NULL after other columns were named for them
     content INTEGER, -- as in intake_imported; NULL after other columns were named for it
     event_id TEXT NOT NULL, -- its event, which may be held or pruned; '' if the row was skipped and must stay
-    position INTEGER, -- of that event, also after it is pruned; NULL if it was not in the log when the row was read
+    position INTEGER, -- of that event, also after it is pruned; 0 if it was gone when the row was read again; NULL if the row is in intake_held, or was skipped
     PRIMARY KEY (source, number)
 ) STRICT, WITHOUT ROWID;
 
@@ -650,6 +654,63 @@ CREATE TABLE intake_offered (
 CREATE TRIGGER intake_target_removed AFTER DELETE ON outlog_consumers BEGIN
     INSERT INTO intake_offered (after, through)
     VALUES (OLD.start_position, coalesce((SELECT min(min(position) - 1, OLD.position) FROM outlog_parked WHERE consumer = OLD.name), OLD.position));
+END;
+
+-- The tallies. A row is deleted because its event is not parked, so something must contradict a page of
+-- outlog_parked or outlog_consumers that has lost entries. Each parked event has a weight, which scrambles its
+-- position so that other sets of events have other sums. A consumer's tally is the sum of its weights, less its cursor;
+-- it is on the cursor's page, which each checkpoint writes anyway. outlog_meta.tally has what rarely changes.
+-- internal/upkeep/delivery/proof.go compares them.
+CREATE TRIGGER intake_tally_parked AFTER INSERT ON outlog_parked BEGIN
+    UPDATE outlog_consumers SET tally = tally + (NEW.position * 1588635695 % 2147483647 * NEW.position % 1000000007 + 1) WHERE name = NEW.consumer;
+END;
+
+CREATE TRIGGER intake_tally_unparked AFTER DELETE ON outlog_parked BEGIN
+    UPDATE outlog_consumers SET tally = tally - (OLD.position * 1588635695 % 2147483647 * OLD.position % 1000000007 + 1) WHERE name = OLD.consumer;
+END;
+
+CREATE TRIGGER intake_tally_relay_parked AFTER INSERT ON outlog_parked WHEN NEW.consumer IN ('relay', 'relay:upstream') BEGIN
+    UPDATE outlog_meta SET tally = tally + (NEW.position * 1588635695 % 2147483647 * NEW.position % 1000000007 + 1);
+END;
+
+CREATE TRIGGER intake_tally_relay_unparked AFTER DELETE ON outlog_parked WHEN OLD.consumer IN ('relay', 'relay:upstream') BEGIN
+    UPDATE outlog_meta SET tally = tally - (OLD.position * 1588635695 % 2147483647 * OLD.position % 1000000007 + 1);
+END;
+
+CREATE TRIGGER intake_tally_cursor AFTER UPDATE OF position ON outlog_consumers WHEN NEW.position <> OLD.position BEGIN
+    UPDATE outlog_consumers SET tally = tally + OLD.position - NEW.position WHERE name = NEW.name;
+END;
+
+CREATE TRIGGER intake_tally_added AFTER INSERT ON outlog_consumers BEGIN
+    UPDATE outlog_consumers SET tally = (SELECT coalesce(sum(k.position * 1588635695 % 2147483647 * k.position % 1000000007 + 1), 0) FROM outlog_parked k WHERE consumer = NEW.name) - position
+     WHERE name = NEW.name;
+    UPDATE outlog_meta SET tally = tally + (NEW.created_at % 1000000007 + 2 * NEW.generation + NEW.paused);
+END;
+
+CREATE TRIGGER intake_tally_steered AFTER UPDATE OF created_at, generation, paused ON outlog_consumers BEGIN
+    UPDATE outlog_meta SET tally = tally + (NEW.created_at % 1000000007 + 2 * NEW.generation + NEW.paused) - (OLD.created_at % 1000000007 + 2 * OLD.generation + OLD.paused);
+END;
+
+CREATE TRIGGER intake_tally_removed AFTER DELETE ON outlog_consumers BEGIN
+    UPDATE outlog_meta SET tally = tally - (OLD.created_at % 1000000007 + 2 * OLD.generation + OLD.paused);
+END;
+
+-- The entries without an event in the log: those of held rows, and of skipped ones.
+CREATE INDEX intake_rows_eventless ON intake_rows (event_id) WHERE position IS NULL;
+
+-- An entry without a position has a held row, so the lack of that row shows damage.
+CREATE TRIGGER intake_held_left AFTER DELETE ON intake_held BEGIN
+    UPDATE intake_rows SET position = coalesce((SELECT position FROM outbox WHERE event_id = OLD.event_id), 0) WHERE event_id = OLD.event_id AND position IS NULL;
+END;
+
+-- Pruning must not pass an event that the log has lost, which would then look pruned. The ledger is
+-- read only if the positions have a gap.
+CREATE TRIGGER intake_pruning BEFORE UPDATE OF pruned_through ON outlog_meta
+WHEN NEW.pruned_through - OLD.pruned_through > (SELECT count(*) FROM outbox WHERE position > OLD.pruned_through AND position <= NEW.pruned_through)
+BEGIN
+    SELECT RAISE(ABORT, 'outlog: the log has lost the event of a row; see outlog recover')
+     WHERE EXISTS (SELECT 1 FROM intake_rows r WHERE position > OLD.pruned_through AND position <= NEW.pruned_through
+                      AND NOT EXISTS (SELECT 1 FROM outbox o WHERE o.position = r.position));
 END;
 
 -- The events that format 1 imported. Nothing is added any more.

@@ -9,6 +9,7 @@ import (
 	"slices"
 	"time"
 
+	"outlog/internal/base/damage"
 	"outlog/internal/deliver/document"
 	"outlog/outbox"
 )
@@ -53,7 +54,11 @@ func (c *client) next(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	c.feed.db.Settle() // an order is sent only after its sync
+	// A client resumes after a position that it has seen, so a power cut must not give that to another event.
+	if err := c.feed.db.Durable(c.reader.Position()); err != nil {
+		return err
+	}
+	found = slices.DeleteFunc(found, func(r outbox.Record) bool { return r.RawHeaders == damage.Changed })
 	if limit := c.query.limit; limit > 0 {
 		found = found[:min(len(found), limit-c.sent)]
 	}

@@ -9,7 +9,7 @@ import (
 )
 
 // checks are the log's own consistency checks, for verify.
-var checks = []store.Check{{Name: "contiguous versions", Run: checkVersions}}
+var checks = []store.Check{{Name: "contiguous versions", Run: checkVersions}, {Name: "unchanged events", Run: checkSums}}
 
 // checkVersions proves that above the prune horizon each event follows the one
 // before it of its aggregate, and that each aggregate ends where

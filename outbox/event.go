@@ -4,6 +4,8 @@ import (
 	"encoding/json"
 	"fmt"
 	"time"
+
+	"outlog/internal/base/damage"
 )
 
 // Event is what an application appends: an immutable fact about one aggregate.
@@ -80,10 +82,13 @@ type Record struct {
 }
 
 // Headers decodes RawHeaders. It returns an error when the column does not
-// hold a JSON object of strings.
+// hold a JSON object of strings, or the event has changed on the disk.
 func (r *Record) Headers() (map[string]string, error) {
 	if r.RawHeaders == "" || r.RawHeaders == "{}" {
 		return nil, nil
+	}
+	if r.RawHeaders == damage.Changed {
+		return nil, damage.ErrChanged
 	}
 	var h map[string]string
 	if err := json.Unmarshal([]byte(r.RawHeaders), &h); err != nil {

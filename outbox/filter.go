@@ -9,6 +9,7 @@ import (
 	"slices"
 	"time"
 
+	"outlog/internal/base/damage"
 	"outlog/internal/base/typepattern"
 	"outlog/store"
 )
@@ -93,10 +94,10 @@ func (r *Reader) Next(ctx context.Context) (found []Record, more bool, err error
 	through := r.after
 	pruned := int64(-1)
 	late := int64(0)
-	found, _, err = r.scan(ctx, `SELECT `+columns+`, (SELECT pruned_through FROM outlog_meta), `+r.lastLate()+` FROM outbox`+where, []any{from, int64(readerScan)}, func(v []driver.Value) {
+	found, _, err = r.scan(ctx, `SELECT `+r.log.checkedColumns()+`, (SELECT pruned_through FROM outlog_meta), `+r.lastLate()+` FROM outbox`+where, []any{from, int64(readerScan)}, func(v []driver.Value) {
 		through, _ = v[0].(int64)
-		pruned, _ = v[12].(int64)
-		late, _ = v[13].(int64)
+		pruned, _ = v[13].(int64)
+		late, _ = v[14].(int64)
 	})
 	if err == nil && pruned < 0 { // there was no row to say it
 		err = r.log.db.Reader().QueryRowContext(ctx, `SELECT pruned_through, `+r.lastLate()+` FROM outlog_meta`).Scan(&pruned, &late)
@@ -125,20 +126,26 @@ func (r *Reader) scan(ctx context.Context, query string, args []any, seen func([
 	err = r.log.db.Scan(ctx, query, args, func(v []driver.Value) bool {
 		seen(v)
 		rec := recordOf(v)
-		if r.filter.match(&rec) {
+		if rec.RawHeaders == damage.Changed || r.filter.match(&rec) {
 			found = append(found, rec)
 		}
 		bytes += len(rec.Payload) + len(rec.RawHeaders)
 		full = len(found) == readerRows || bytes >= readerBytes
 		return !full
 	})
-	return found, full, err
+	if err != nil {
+		return nil, false, err
+	}
+	if err := r.log.repair(ctx, found); err != nil {
+		return nil, false, err
+	}
+	return slices.DeleteFunc(found, func(rec Record) bool { return !r.filter.match(&rec) }), full, nil
 }
 
 // missed returns events that came below the reader's position, by rows of outlog_late up
 // to through. Those above its position are read in their place.
 func (r *Reader) missed(ctx context.Context, through int64) ([]Record, error) {
-	found, full, err := r.scan(ctx, readLate, []any{r.late, through, r.after}, func(v []driver.Value) { r.late, _ = v[12].(int64) })
+	found, full, err := r.scan(ctx, `SELECT `+r.log.checkedColumns()+`, id`+fromLate, []any{r.late, through, r.after}, func(v []driver.Value) { r.late, _ = v[13].(int64) })
 	if err != nil {
 		return nil, fmt.Errorf("read late events: %w", err)
 	}
@@ -162,7 +169,7 @@ func (r *Reader) advance(through int64) (moved bool) {
 	return moved
 }
 
-const readLate = `SELECT ` + columns + `, id FROM outlog_late CROSS JOIN outbox USING (position) WHERE id > ? AND id <= ? AND position <= ? ORDER BY id`
+const fromLate = ` FROM outlog_late CROSS JOIN outbox USING (position) WHERE id > ? AND id <= ? AND position <= ? ORDER BY id`
 
 // lastLate is the SQL of the newest row of outlog_late. Only a mirror has any.
 func (r *Reader) lastLate() string {

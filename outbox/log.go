@@ -30,6 +30,9 @@ type Log struct {
 	id   string
 	tail tail
 
+	checksums  bool // the table has that column
+	selectPage string
+
 	registry *Registry                   // nil: nothing is registered
 	tracer   *observe.Tracer             // nil: no spans
 	mirror   bool                        // of another log, see mirror.go
@@ -66,9 +69,10 @@ func Open(ctx context.Context, db *store.DB) (*Log, error) {
 // For packages internal/admin and internal/cli of this module.
 func OpenReader(ctx context.Context, db *store.DB) (*Log, error) {
 	l := &Log{db: db, tail: tail{turn: make(chan struct{}, 1)}}
-	if err := db.Reader().QueryRowContext(ctx, `SELECT log_id, `+isMirror+` FROM outlog_meta`).Scan(&l.id, &l.mirror); err != nil {
+	if err := db.Reader().QueryRowContext(ctx, `SELECT log_id, `+isMirror+`, `+hasChecksums+` FROM outlog_meta`).Scan(&l.id, &l.mirror, &l.checksums); err != nil {
 		return nil, fmt.Errorf("read the log's id: %w", err)
 	}
+	l.selectPage = `SELECT ` + l.checkedColumns() + fromPage
 	db.Register(checks...)
 	return l, nil
 }
@@ -230,11 +234,7 @@ func (l *Log) insert(ctx context.Context, tx Execer, p prepared, now time.Time) 
 			return Appended{}, versionConflict(p, last)
 		}
 	}
-	query, args := insertUsual, []any{p.ID, p.AggregateType, p.AggregateID, last + 1, previous, p.Type, p.Payload, now.UnixMicro()}
-	if p.SchemaVersion != 1 || p.ContentType != jsonContentType || p.headers != "{}" {
-		query = insertAny
-		args = append(args, p.SchemaVersion, p.ContentType, p.headers)
-	}
+	query, args := l.insertion(&p, last+1, previous, now)
 	r, err := tx.ExecContext(ctx, query, args...)
 	if err != nil && p.Version == 1 {
 		if last, _, look := lastOf(ctx, tx, p.AggregateType, p.AggregateID); look == nil && last > 0 {
@@ -251,11 +251,25 @@ func (l *Log) insert(ctx context.Context, tx Execer, p prepared, now time.Time) 
 	return Appended{ID: p.ID, Position: position, Version: last + 1}, err
 }
 
-// A column's default costs less than an argument.
+// insertion returns the statement that stores an event, with its arguments. A column's default costs
+// less than an argument.
+func (l *Log) insertion(p *prepared, version, previous int64, now time.Time) (query string, args []any) {
+	args = append(make([]any, 0, 12), p.ID, p.AggregateType, p.AggregateID, version, previous, p.Type, p.Payload, now.UnixMicro())
+	if !l.checksums {
+		return insertUnchecked, append(args, p.SchemaVersion, p.ContentType, p.headers)
+	}
+	args = append(args, checksumOf(p, version, now.UnixMicro()))
+	if p.SchemaVersion == 1 && p.ContentType == jsonContentType && p.headers == "{}" {
+		return insertUsual, args
+	}
+	return insertAny, append(args, p.SchemaVersion, p.ContentType, p.headers)
+}
+
 const (
-	insertInto  = `INSERT INTO outbox (event_id, aggregate_type, aggregate_id, aggregate_version, previous_position, type, payload, created_at`
-	insertUsual = insertInto + `) VALUES (?, ?, ?, ?, ?, ?, ?, ?)`
-	insertAny   = insertInto + `, schema_version, content_type, headers) VALUES (?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?)`
+	insertInto      = `INSERT INTO outbox (event_id, aggregate_type, aggregate_id, aggregate_version, previous_position, type, payload, created_at`
+	insertUsual     = insertInto + `, checksum) VALUES (?, ?, ?, ?, ?, ?, ?, ?, ?)`
+	insertAny       = insertInto + `, checksum, schema_version, content_type, headers) VALUES (?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?)`
+	insertUnchecked = insertInto + `, schema_version, content_type, headers) VALUES (?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?)`
 )
 
 func versionConflict(p prepared, last int64) error {

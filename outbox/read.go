@@ -11,12 +11,12 @@ import (
 
 	"github.com/oklog/ulid/v2"
 
+	"outlog/internal/base/damage"
 	"outlog/store"
 )
 
 const (
-	columns = `position, event_id, aggregate_type, aggregate_id, aggregate_version, previous_position,
-	type, schema_version, content_type, payload, headers, created_at`
+	columns      = damage.EventColumns
 	selectRecord = `SELECT ` + columns + ` FROM outbox`
 )
 
@@ -41,13 +41,30 @@ type Page struct {
 // Read returns the events after the given position, in log order, within the limits of
 // page. The caller must not modify the records, because they may come from a shared
 // cache.
+//
+// An event that has changed on the disk is returned without its payload, and its
+// Record.Headers fails.
 func (l *Log) Read(ctx context.Context, after int64, page Page) ([]Record, error) {
+	out, err := l.readPage(ctx, after, page)
+	if err != nil {
+		return nil, err
+	}
+	if err := l.repair(ctx, out); err != nil {
+		return nil, err
+	}
+	if !l.mirror {
+		l.tail.add(after, out)
+	}
+	return out, nil
+}
+
+func (l *Log) readPage(ctx context.Context, after int64, page Page) ([]Record, error) {
 	if page.Through <= 0 {
 		page.Through = 1<<63 - 1
 	}
 	var out []Record
 	size := 0
-	err := l.db.Scan(ctx, selectPage, []any{after, page.Through}, func(v []driver.Value) bool {
+	err := l.db.Scan(ctx, l.selectPage, []any{after, page.Through}, func(v []driver.Value) bool {
 		if len(out) == 8 { // a burst: spare append most of its copies
 			out = slices.Grow(out, 256)
 		}
@@ -59,14 +76,12 @@ func (l *Log) Read(ctx context.Context, after int64, page Page) ([]Record, error
 	if err != nil {
 		return nil, fmt.Errorf("read log after %d: %w", after, err)
 	}
-	if !l.mirror {
-		l.tail.add(after, out)
-	}
-	return out, nil
+	return out, l.checkOrder(after, out)
 }
 
-// recordOf is scanRecord for the driver's values.
+// recordOf is scanRecord for the driver's values of Log.checkedColumns. It withholds a changed event's payload.
 func recordOf(v []driver.Value) Record {
+	damage.Withhold(v)
 	text := func(i int) string { s, _ := v[i].(string); return s }
 	number := func(i int) int64 { n, _ := v[i].(int64); return n }
 	payload, _ := v[9].([]byte)
@@ -75,9 +90,9 @@ func recordOf(v []driver.Value) Record {
 		ContentType: text(8), Payload: payload, RawHeaders: text(10), CreatedAt: time.UnixMicro(number(11)).UTC()}
 }
 
-// selectPage has no LIMIT: SQLite plans a statement again whenever the value of LIMIT
+// fromPage has no LIMIT: SQLite plans a statement again whenever the value of LIMIT
 // changes, which costs more than the rows.
-const selectPage = selectRecord + ` WHERE position > ? AND position <= ? ORDER BY position`
+const fromPage = ` FROM outbox WHERE position > ? AND position <= ? ORDER BY position`
 
 // Head returns the position of the last event, or 0 if the log has never had one.
 func (l *Log) Head(ctx context.Context) (int64, error) {

@@ -140,7 +140,7 @@ func TestTailIsBounded(t *testing.T) {
 // TestPageIsARangeOfRowids pins how the log is read.
 func TestPageIsARangeOfRowids(t *testing.T) {
 	l := open(t)
-	require.Equal(t, []string{"SEARCH outbox USING INTEGER PRIMARY KEY (rowid>? AND rowid<?)"}, testkit.QueryPlan(t, l.db.Reader(), selectPage, 1, 2))
+	require.Equal(t, []string{"SEARCH outbox USING INTEGER PRIMARY KEY (rowid>? AND rowid<?)"}, testkit.QueryPlan(t, l.db.Reader(), l.selectPage, 1, 2))
 }
 
 // TestReadIsPlannedOnce: the relay and the consumers ask for pages of different

@@ -4,9 +4,11 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"slices"
 	"sync/atomic"
 	"time"
 
+	"outlog/internal/base/damage"
 	"outlog/internal/base/observe"
 	"outlog/internal/base/platform"
 	"outlog/internal/base/retry"
@@ -345,7 +347,7 @@ func (r *Relay) append(ctx context.Context, events []entry) (int, error) {
 		return 0, err
 	}
 	r.sent = time.Now()
-	n, err := r.pub.Append(ctx, r.cursor.StreamSeq, msgs)
+	n, err := r.publish(ctx, msgs)
 	r.traceStored(ctx, events[:n], r.cursor.StreamSeq)
 	now := r.db.Now()
 	for i := range events[:n] {
@@ -368,6 +370,21 @@ func (r *Relay) append(ctx context.Context, events []entry) (int, error) {
 		return 0, herr
 	}
 	return n, err
+}
+
+// publish sends messages up to the first event that has changed on the disk, and refuses that one.
+func (r *Relay) publish(ctx context.Context, msgs []Message) (n int, err error) {
+	changed := slices.IndexFunc(msgs, func(m Message) bool { return m.Record.RawHeaders == damage.Changed })
+	if changed < 0 {
+		return r.pub.Append(ctx, r.cursor.StreamSeq, msgs)
+	}
+	if changed > 0 {
+		n, err = r.pub.Append(ctx, r.cursor.StreamSeq, msgs[:changed])
+	}
+	if err != nil {
+		return n, err
+	}
+	return n, &RefusedError{Position: msgs[changed].Record.Position, Reason: damage.ErrChanged.Error()}
 }
 
 // drain publishes the rest of the log and stores the cursor.

@@ -23,7 +23,7 @@ const (
 	roleSQL                // OpenSQL: transactions of the caller
 )
 
-// damage holds the first error that has shown the file to be damaged.
+// damage holds the latest error that has shown the file to be damaged.
 type damage = atomic.Pointer[error]
 
 // connector opens wrapped connections without registering a driver globally.
@@ -121,7 +121,7 @@ func (k *conn) control(query string) error {
 func (k *conn) note(err error) error {
 	err = markUnavailable(k.whyNotWritten(err))
 	if err != nil && k.damage != nil && sqlcode.IsDamaged(err) && sqlcode.Of(err) != sqlite3.SQLITE_CORRUPT_VTAB {
-		k.damage.CompareAndSwap(nil, new(err))
+		k.damage.Store(new(err))
 	}
 	if k.role == roleSQL && sqlcode.Of(err)&0xff == sqlite3.SQLITE_BUSY {
 		return errors.Join(k.writer.nested(), err)

@@ -44,7 +44,7 @@ func severalNames(path string) error {
 
 // Risks lists the reasons why the database could become corrupt where it is stored. Each
 // reason is an error that matches ErrNetworkFS or ErrSeveralNames. If a statement has
-// already found corruption, the list also contains that statement's error.
+// already found corruption, the list also contains the error of the latest such statement.
 func (db *DB) Risks() (risks []error) {
 	if err := db.damage.Load(); err != nil {
 		risks = append(risks, *err)

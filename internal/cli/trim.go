@@ -10,6 +10,7 @@ import (
 	runner "outlog/internal/service/run"
 	"outlog/internal/source/appfile"
 	"outlog/internal/source/intake"
+	"outlog/internal/upkeep/delivery"
 	"outlog/store"
 )
 
@@ -31,13 +32,19 @@ func (c *trimCmd) Run(ctx context.Context, out output, service *runner.Config) e
 	if err != nil {
 		return err
 	}
+	var proof *delivery.Proof
+	if len(files) > 0 {
+		if proof, err = intake.Prove(ctx, db); err != nil {
+			return err
+		}
+	}
 	trimmed := []trimmedFile{}
 	var failed []error // one file does not keep the others from being trimmed
 	for _, k := range files {
 		if service != nil && service.RemoveRows != nil {
 			k.Keep = !*service.RemoveRows
 		}
-		n, skipped, err := c.trim(ctx, db, k, service != nil && service.AllowNetworkFS)
+		n, skipped, err := c.trim(ctx, db, k, proof, service != nil && service.AllowNetworkFS)
 		switch {
 		case err != nil && n == 0:
 			failed = append(failed, fmt.Errorf("no rows were removed from %s: %w", k.Path, err))
@@ -107,7 +114,7 @@ func knownFiles(ctx context.Context, db *store.DB, out output) ([]intake.Known, 
 }
 
 // trim deletes the finished rows of one file, or says why it leaves the file alone.
-func (c *trimCmd) trim(ctx context.Context, db *store.DB, k intake.Known, allowNetworkFS bool) (n int64, skipped string, err error) {
+func (c *trimCmd) trim(ctx context.Context, db *store.DB, k intake.Known, proof *delivery.Proof, allowNetworkFS bool) (n int64, skipped string, err error) {
 	switch {
 	case k.Keep:
 		return 0, "remove_rows is false", nil
@@ -120,7 +127,7 @@ func (c *trimCmd) trim(ctx context.Context, db *store.DB, k intake.Known, allowN
 	if err != nil {
 		return 0, "", err
 	}
-	n, err = intake.Trim(ctx, db, k, file)
+	n, err = intake.Trim(ctx, db, k, file, proof)
 	if err = errors.Join(err, file.Close()); errors.Is(err, intake.ErrAbsent) {
 		return n, err.Error(), nil
 	}

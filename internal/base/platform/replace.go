@@ -4,6 +4,7 @@ import (
 	"errors"
 	"io/fs"
 	"os"
+	"path/filepath"
 	"runtime"
 	"syscall"
 	"time"
@@ -11,7 +12,17 @@ import (
 
 // ReplaceFile gives a small file new content in one step, so that readers see either the old or
 // the new content. Only its owner may read it, and it is not synced.
-func ReplaceFile(path string, content []byte) error {
+func ReplaceFile(path string, content []byte) error { return replaceFile(path, content, false) }
+
+// ReplaceFileDurably is ReplaceFile for a file that must be whole after a power cut.
+func ReplaceFileDurably(path string, content []byte) error {
+	if err := replaceFile(path, content, true); err != nil {
+		return err
+	}
+	return SyncDir(filepath.Dir(path))
+}
+
+func replaceFile(path string, content []byte, sync bool) error {
 	next := path + ".new"
 	_ = os.Remove(next) // of a killed process; opening it could follow another user's link
 	f, err := os.OpenFile(next, os.O_CREATE|os.O_EXCL|os.O_WRONLY, 0o600)
@@ -19,6 +30,9 @@ func ReplaceFile(path string, content []byte) error {
 		return err
 	}
 	_, err = f.Write(content)
+	if sync {
+		err = errors.Join(err, f.Sync())
+	}
 	if err = errors.Join(err, f.Close()); err == nil {
 		err = Rename(next, path)
 	}

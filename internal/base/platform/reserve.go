@@ -38,7 +38,7 @@ func KeepReserve(database string) error {
 	}
 	// Random bytes take their room on file systems that compress, too.
 	_, err = io.CopyN(f, rand.NewChaCha8([32]byte{}), size)
-	if err = errors.Join(err, f.Close()); err != nil {
+	if err = errors.Join(err, f.Sync(), f.Close()); err != nil {
 		return errors.Join(fmt.Errorf("keep a reserve: %w", err), os.Remove(name))
 	}
 	return nil

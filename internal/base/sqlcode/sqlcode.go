@@ -16,8 +16,13 @@ func Of(err error) int {
 	return 0
 }
 
+// ErrDamaged matches the damage that outlog's own checks find.
+var ErrDamaged = errors.New("the log is damaged")
+
 // IsDamaged reports whether err says that the database file is corrupt.
-func IsDamaged(err error) bool { return Of(err)&0xff == sqlite3.SQLITE_CORRUPT }
+func IsDamaged(err error) bool {
+	return Of(err)&0xff == sqlite3.SQLITE_CORRUPT || errors.Is(err, ErrDamaged)
+}
 
 // IsRefused reports whether err says that the operating system did not let SQLite
 // open one of its files.

@@ -22,7 +22,7 @@ import (
 // its own. A new package of the core is given its place here.
 var layers = [][]string{
 	{"internal/admin/schemadiff", "internal/base/derived", "internal/base/intern", "internal/base/sqlcode", "internal/base/human", "internal/base/mediatype", "internal/base/observe", "internal/base/platform", "internal/deliver/targetfile", "internal/base/typepattern", "internal/base/units", "internal/base/pages", "internal/upkeep/health/rules"},
-	{"internal/base/fault", "internal/base/retry", "internal/dev/testkit", "internal/base/web"},
+	{"internal/base/damage", "internal/base/fault", "internal/base/retry", "internal/dev/testkit", "internal/base/web"},
 	{"store"},
 	{"outbox"},
 	{"internal/engine/parked", "internal/deliver/document", "internal/deliver/mask"},

@@ -78,13 +78,13 @@ func (d *Dispatcher) claimLine(ctx context.Context, tx *store.Tx, p *checkpoint,
 	if it.Missing {
 		return nil, p.policy.Record(ctx, tx, q, d.o.Logger, &Failure{Result: Missing, Event: &it.Record, Attempt: it.Attempts + 1})
 	}
-	if d.o.IsTarget && !d.takes(it.Type) {
+	if err := q.Load(ctx, tx, &it.Record); err != nil {
+		return nil, err
+	}
+	if d.o.IsTarget && !d.mayWant(&it.Record) {
 		if n, err := q.DropUnwanted(ctx, tx, `o.position = ?2`, it.Position); err != nil || n > 0 {
 			return nil, err
 		}
-	}
-	if err := q.Load(ctx, tx, &it.Record); err != nil {
-		return nil, err
 	}
 	left, err := q.TimeLeft(ctx, tx, &it.Record, tx.Now())
 	if err != nil {

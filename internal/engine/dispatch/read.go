@@ -97,7 +97,7 @@ func (d *Dispatcher) read(ctx context.Context) error {
 
 // unfinished returns the events of a page that have to be sent, once they are on disk.
 func (d *Dispatcher) unfinished(ctx context.Context, page []outbox.Record) (events []arrival, err error) {
-	if !slices.ContainsFunc(page, func(r outbox.Record) bool { return d.takes(r.Type) }) {
+	if !slices.ContainsFunc(page, func(r outbox.Record) bool { return d.mayWant(&r) }) {
 		return nil, nil
 	}
 	page = slices.Clone(page) // other readers share it
@@ -114,7 +114,7 @@ func (d *Dispatcher) unfinished(ctx context.Context, page []outbox.Record) (even
 		if note.Payload != nil {
 			r.Payload = note.Payload
 		}
-		if !note.Passed && d.takes(r.Type) {
+		if !note.Passed && d.mayWant(r) {
 			events = append(events, arrival{r, note.Behind})
 		}
 	}

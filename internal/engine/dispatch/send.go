@@ -56,6 +56,9 @@ func (d *Dispatcher) send(c *call) Result {
 	if !allowed {
 		return Result{Verdict: Unsent}
 	}
+	if r := d.restore(d.calls, c.events); r != nil {
+		return *r
+	}
 	began := time.Now()
 	r := c.sender.Send(context.WithValue(d.calls, callKey{}, extender{d, c}), c.events)
 	if r.Took == 0 {

@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"time"
 
+	"outlog/internal/base/damage"
 	"outlog/internal/base/human"
 	"outlog/outbox"
 	"outlog/store"
@@ -221,26 +222,51 @@ func (q Queue) Running(ctx context.Context, rd store.Querier) ([]Item, error) {
 	return items(ctx, rd, `k.consumer = ?1 AND k.state = 'running' AND `+ofTypes("k", "?2", "?3"), q.Consumer, q.Types, q.Except)
 }
 
-// Load reads the rest of a parked event's row of the log, with its corrected payload if it has one.
+// Load reads a parked event's row of the log, with its corrected payload if it has one. The headers of a
+// changed event are damage.Changed.
 func (q Queue) Load(ctx context.Context, rd store.Querier, r *outbox.Record) error {
-	var at int64
-	err := rd.QueryRowContext(ctx, `SELECT `+Payload+`, headers, created_at FROM outbox o WHERE position = ?2`, q.Consumer, r.Position).Scan(&r.Payload, &r.RawHeaders, &at)
-	r.CreatedAt = time.UnixMicro(at).UTC()
-	return err
+	var corrected any
+	v, err := damage.ScanEvent(rd.QueryRowContext(ctx, `SELECT `+loaded+` FROM outbox o WHERE position = ?2`, q.Consumer, r.Position), &corrected)
+	if err != nil {
+		return err
+	}
+	stored := recordOf(v, corrected)
+	if stored.RawHeaders == damage.Changed { // its aggregate may be what has changed
+		r.Payload = stored.Payload
+		r.RawHeaders = stored.RawHeaders
+		r.CreatedAt = stored.CreatedAt
+		return nil
+	}
+	*r = stored
+	return nil
 }
 
-// Line yields the events of Following with their payloads. It stops
-// before one that has been tried, and when yield returns false.
+// loaded has the columns of the event o for recordOf, and then its corrected payload for consumer ?1.
+const loaded = `o.position, o.event_id, o.aggregate_type, o.aggregate_id, o.aggregate_version, o.previous_position,
+	o.type, o.schema_version, o.content_type, o.payload, o.headers, o.created_at, o.checksum,
+	(SELECT payload FROM outlog_attempts WHERE consumer = ?1 AND event_id = o.event_id AND payload IS NOT NULL ORDER BY id DESC LIMIT 1)`
+
+func recordOf(v []driver.Value, corrected any) outbox.Record {
+	damage.Withhold(v)
+	r := outbox.Record{Position: as[int64](v[0]), EventID: as[string](v[1]), AggregateType: as[string](v[2]), AggregateID: as[string](v[3]),
+		AggregateVersion: as[int64](v[4]), Previous: as[int64](v[5]), Type: as[string](v[6]), SchemaVersion: int(as[int64](v[7])),
+		ContentType: as[string](v[8]), Payload: as[[]byte](v[9]), RawHeaders: as[string](v[10]), CreatedAt: time.UnixMicro(as[int64](v[11])).UTC()}
+	if corrected != nil {
+		r.Payload = as[[]byte](corrected)
+	}
+	return r
+}
+
+// Line yields the events of Following with their payloads. It stops before one that has been tried
+// or has changed, and when yield returns false.
 func (q Queue) Line(ctx context.Context, from Scanner, first *outbox.Record, limit int, yield func(*outbox.Record) bool) error {
 	return from.Scan(ctx, q.form(selectLine), []any{q.Consumer, first.AggregateType, first.AggregateID, first.Position, limit}, func(v []driver.Value) bool {
-		return v[10] == int64(1) && yield(&outbox.Record{AggregateType: first.AggregateType, AggregateID: first.AggregateID, Position: as[int64](v[0]), EventID: as[string](v[1]),
-			AggregateVersion: as[int64](v[2]), Previous: as[int64](v[3]), Type: as[string](v[4]), SchemaVersion: int(as[int64](v[5])), ContentType: as[string](v[6]),
-			RawHeaders: as[string](v[7]), CreatedAt: time.UnixMicro(as[int64](v[8])).UTC(), Payload: as[[]byte](v[9])})
+		r := recordOf(v, v[13])
+		return v[14] == int64(1) && r.RawHeaders != damage.Changed && yield(&r)
 	})
 }
 
-var selectLine = forms(`SELECT o.position, o.event_id, o.aggregate_version, o.previous_position, o.type, o.schema_version, o.content_type, o.headers, o.created_at, ` + Payload + `,
-		o.position IS NOT NULL AND k.failed_at = 0 AND k.deaths = 0
+var selectLine = forms(`SELECT ` + loaded + `, o.position IS NOT NULL AND k.failed_at = 0 AND k.deaths = 0
 	FROM outlog_parked k INDEXED BY outlog_parked_aggregate LEFT JOIN outbox o ON o.position = k.position AND o.event_id = k.event_id
 	WHERE ` + following)
 

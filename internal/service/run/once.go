@@ -146,8 +146,12 @@ func (r *Runner) drainTenants(ctx context.Context) error {
 
 // removeRows deletes the rows of delivered events, and says where and why some stay.
 func (r *Runner) removeRows(ctx context.Context) (kept []string, err error) {
+	proof, err := intake.Prove(ctx, r.node.Store())
+	if err != nil {
+		return nil, err
+	}
 	for _, in := range r.allIntakes() {
-		rows, why, err := in.Tidy(ctx)
+		rows, why, err := in.Tidy(ctx, proof)
 		if err != nil {
 			return kept, err
 		}

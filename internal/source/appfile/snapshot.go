@@ -128,6 +128,8 @@ func (f *File) explain(err error) error {
 		unsafe = errNoIndex
 	case code&0xff == sqlite3.SQLITE_NOTADB:
 		return fmt.Errorf("%w, or an encrypted one: %s", ErrNoDatabase, f.opts.Path)
+	case code&0xff == sqlite3.SQLITE_CORRUPT: // not wrapped, or it would get the advice for a damaged log
+		return fmt.Errorf("read %s: %v; run PRAGMA integrity_check on your application's file, and restore its backup if that fails", f.opts.Path, err)
 	case errors.Is(err, intake.ErrAbsent), errors.Is(err, ErrTable), errors.Is(err, ErrHoldsLog):
 		return err
 	default:

@@ -4,6 +4,7 @@ import (
 	"context"
 	"database/sql"
 	"errors"
+	"fmt"
 	"log/slog"
 	"reflect"
 	"slices"
@@ -198,6 +199,11 @@ func (s *scan) end(ctx context.Context, err error) error {
 	}
 	if unstored != nil {
 		return unstored
+	}
+	if r.FirstScan != done { // a first scan that a power cut undoes is made again, and skips the changes in between
+		if err := s.copy.db.Sync(); err != nil {
+			return fmt.Errorf("its first scan cannot be stored: %w", err)
+		}
 	}
 	s.scanned = true
 	if !needsAccept {

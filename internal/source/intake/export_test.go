@@ -11,6 +11,10 @@ func (in *Intake) Step(ctx context.Context) (more bool, err error) {
 	in.audit.due, in.removal.due = time.Time{}, time.Time{}
 	in.audit.resetDelay()
 	in.removal.resetDelay()
+	if a := in.opts.Group.prover.last(); a != nil {
+		<-a.done
+		a.restUntil = time.Time{}
+	}
 	_, err = in.step(ctx)
 	return in.behind || in.decided || in.audit.running || in.audit.wanted || in.removal.running, err
 }

@@ -139,6 +139,7 @@ func WhileBusy(ctx context.Context, read func() error) error {
 func (in *Intake) Run(ctx context.Context) error {
 	commits, stop := in.db.SubscribeAll()
 	defer stop()
+	defer in.removal.proving.Wait()
 	for ctx.Err() == nil {
 		select {
 		case <-commits:
@@ -198,6 +199,7 @@ func (in *Intake) awaitTurn(ctx context.Context) (end func(), ok bool) {
 // busy source. Errors: those of the source or the store, and *FromError.
 func (in *Intake) Drain(ctx context.Context) (err error) {
 	defer func() { err = errors.Join(err, in.source.Close()) }()
+	defer in.removal.proving.Wait()
 	in.behind = true
 
 	through := int64(-1) // the source's last row at the first read
@@ -247,7 +249,7 @@ func (in *Intake) targetsCatchUp(ctx context.Context) bool {
 // logChanged schedules the work that depends on targets and operators.
 func (in *Intake) logChanged() {
 	in.decided = in.decided || in.held.rows > 0
-	in.removal.wanted = in.removal.wanted || in.removal.sweep.waiting
+	in.removal.wanted = in.removal.wanted || in.removal.sweep.waiting || in.removal.running // its proof may be older
 }
 
 // waitForWork is wait, and also returns soon after a commit to the log if logChanged would then

@@ -48,11 +48,13 @@ func (s *record) entries(ctx context.Context, q store.Querier, from, through int
 	return byNumber, nil
 }
 
-// enter records which event a row belongs to.
+// enter records which event a row belongs to. A new entry whose event is neither in the log nor held gets the
+// position 0: its row has come back after the event was pruned. An entry that exists keeps what it knows.
 func (s *record) enter(ctx context.Context, tx *store.Tx, p Place, eventID string) error {
 	_, err := tx.ExecContext(ctx, `INSERT INTO intake_rows (source, number, mark, content, event_id, position)
-		VALUES (?1, ?2, ?3, ?4, ?5, (SELECT position FROM outbox WHERE event_id = ?5))
-		ON CONFLICT DO UPDATE SET mark = ?3, content = ?4, event_id = ?5, position = coalesce(excluded.position, iif(event_id = ?5, position, NULL))`,
+		VALUES (?1, ?2, ?3, ?4, ?5, coalesce((SELECT position FROM outbox WHERE event_id = ?5),
+			iif(?5 = '' OR EXISTS (SELECT 1 FROM intake_held WHERE event_id = ?5), NULL, 0)))
+		ON CONFLICT DO UPDATE SET mark = ?3, content = ?4, event_id = ?5, position = iif(excluded.position > 0 OR event_id <> ?5, excluded.position, position)`,
 		s.id, p.Number, p.mark, p.content, eventID)
 	return err
 }
@@ -70,4 +72,10 @@ func (s *record) forget(ctx context.Context, db *store.DB, numbers []int64) erro
 		}
 		return nil
 	})
+}
+
+// AnySkipped reports whether a table has rows that Options.From has skipped.
+func AnySkipped(ctx context.Context, q store.Querier) (is bool, err error) {
+	err = q.QueryRowContext(ctx, `SELECT EXISTS (SELECT 1 FROM intake_rows WHERE event_id = '' AND position IS NULL)`).Scan(&is)
+	return is, err
 }

@@ -13,7 +13,7 @@ import (
 
 // wasOffered is a condition on the ledger's entry r. An entry without a position is of a discarded
 // row, or of one that came back after its event was pruned.
-const wasOffered = `(r.position IS NULL OR r.position > coalesce((SELECT min(start_position) FROM outlog_consumers), r.position)
+const wasOffered = `(coalesce(r.position, 0) = 0 OR r.position > coalesce((SELECT min(start_position) FROM outlog_consumers), r.position)
 	OR EXISTS (SELECT 1 FROM intake_offered f WHERE r.position > f.after AND r.position <= coalesce(f.through, (SELECT position FROM outlog_relay WHERE name = f.relay))))`
 
 // noteRelays records where each new relay begins: it is never offered the events that are pruned already.

@@ -6,8 +6,11 @@ import (
 	"database/sql"
 	"errors"
 	"fmt"
+	"sync"
 	"time"
 
+	"outlog/internal/base/damage"
+	"outlog/internal/base/sqlcode"
 	"outlog/internal/upkeep/delivery"
 	"outlog/store"
 )
@@ -33,20 +36,41 @@ const removeAtOnce = 1000
 // mostUnfinished bounds the memory of a pass, which ends after so many unfinished aggregates.
 const mostUnfinished = 200_000
 
-// selectCandidates lists rows with the state of their events, in one snapshot. An event that is
-// neither in the log nor held was pruned or discarded, so it is finished.
-const selectCandidates = `SELECT r.number, r.mark, r.content, coalesce(o.aggregate_type, ''), coalesce(o.aggregate_id, ''),
-		coalesce(o.position, 0) > coalesce((` + delivery.Horizon + `), -1),
-		` + wasOffered + `,
-		CASE WHEN o.position IS NULL THEN EXISTS (SELECT 1 FROM intake_held h WHERE h.event_id = r.event_id AND state <> 'discarded')
-		ELSE ` + delivery.IsParkedAnywhere + ` END
-	FROM intake_rows r LEFT JOIN outbox o ON o.event_id = r.event_id
-	WHERE r.source = ?1 AND r.number >= ?2 AND r.number < ?3 AND r.event_id <> '' ORDER BY r.number LIMIT ?4`
+// selectCandidates lists rows with the traces of their events.
+const selectCandidates = `SELECT ` + traceColumns + `, r.mark, r.content, coalesce(o.aggregate_type, ''), coalesce(o.aggregate_id, ''), ` + wasOffered + `,
+		r.position IS NULL AND EXISTS (SELECT 1 FROM intake_held h WHERE h.event_id = r.event_id AND state = 'discarded')` + ofEntries + `
+	AND r.source = ?1 AND r.number >= ?2 AND r.number < ?3 ORDER BY r.number LIMIT ?4`
+
+// candidate is a row of that query.
+type candidate struct {
+	trace
+	mark, content              sql.Null[int64]
+	aggregateType, aggregateID string
+	offered, discarded         bool
+}
+
+func (c *candidate) scan(rows *sql.Rows) error {
+	return rows.Scan(append(c.fields(), &c.mark, &c.content, &c.aggregateType, &c.aggregateID, &c.offered, &c.discarded)...)
+}
+
+// isAhead reports whether a reader of the log has yet to come to the row's event.
+func (c *candidate) isAhead(p *delivery.Proof) bool {
+	return p.Horizon < 0 || (c.inLog && c.position.V > p.Horizon)
+}
+
+// isFinished reports whether an event that is not ahead is finished everywhere.
+func (c *candidate) isFinished(p *delivery.Proof) bool {
+	if !c.position.Valid {
+		return c.discarded
+	}
+	return c.found && !p.IsParked(c.position.V)
+}
 
 // sweep goes through a source's ledger in search of finished rows.
 type sweep struct {
-	next int64
-	seen int // rows, in the last step
+	proof *delivery.Proof
+	next  int64
+	seen  int // rows, in the last step
 	// unfinished holds the aggregates with an unfinished row. Their later rows stay too:
 	// otherwise an event could come again without the later ones, and be the last to arrive.
 	unfinished map[int64]struct{}
@@ -56,44 +80,58 @@ type sweep struct {
 
 // finished returns the next rows that may be deleted. The newest row is never among them,
 // because it shows whether the table is still the one that was read.
-func (w *sweep) finished(ctx context.Context, db *store.DB, s *record) (list []Place, err error) {
+func (w *sweep) finished(ctx context.Context, db *store.DB, s *record) ([]Place, error) {
+	list, err := w.read(ctx, db, s)
+	if err != nil {
+		damage.Suspect(db.Path(), err)
+		return nil, fmt.Errorf("find finished rows: %w", err)
+	}
+	return list, nil
+}
+
+func (w *sweep) read(ctx context.Context, db *store.DB, s *record) (list []Place, err error) {
 	rows, err := db.Reader().QueryContext(ctx, selectCandidates, s.id, w.next, s.cursor, removeAtOnce)
 	if err != nil {
 		return nil, err
 	}
 	defer rows.Close()
 	for w.seen = 0; rows.Next(); w.seen++ {
-		var number int64
-		var mark, content sql.Null[int64]
-		var aggregateType, aggregateID string
-		var ahead, offered, parked bool
-		if err := rows.Scan(&number, &mark, &content, &aggregateType, &aggregateID, &ahead, &offered, &parked); err != nil {
+		var c candidate
+		if err := c.scan(rows); err != nil {
 			return nil, err
 		}
-		if ahead || !mark.Valid || !content.Valid || len(w.unfinished) >= mostUnfinished {
+		if !c.found && w.proof.Tallied { // earlier formats had entries without a trace
+			return nil, c.lost()
+		}
+		if c.isAhead(w.proof) || !c.mark.Valid || !c.content.Valid || len(w.unfinished) >= mostUnfinished {
 			w.waiting, w.done = true, true
 			return list, nil
 		}
-		w.next = number + 1
-		aggregate := hash64(aggregateType, aggregateID)
-		if _, behind := w.unfinished[aggregate]; parked || (behind && aggregateID != "") {
+		w.next = c.number + 1
+		aggregate := hash64(c.aggregateType, c.aggregateID)
+		if _, behind := w.unfinished[aggregate]; !c.isFinished(w.proof) || (behind && c.aggregateID != "") {
 			w.unfinished[aggregate], w.waiting = struct{}{}, true
 			continue
 		}
-		if offered {
-			list = append(list, Place{number, mark.V, content.V})
+		if c.offered {
+			list = append(list, Place{c.number, c.mark.V, c.content.V})
 		}
 	}
 	w.done = w.seen < removeAtOnce
 	return list, rows.Err()
 }
 
-func newSweep() sweep { return sweep{next: beforeAll, unfinished: map[int64]struct{}{}} }
+func newSweep(proof *delivery.Proof) sweep {
+	return sweep{proof: proof, next: beforeAll, unfinished: map[int64]struct{}{}}
+}
 
 // remove deletes finished rows from the source, and then from the ledger.
 func (s *record) remove(ctx context.Context, db *store.DB, source Source, rows []Place) (int64, error) {
 	if len(rows) == 0 {
 		return 0, nil
+	}
+	if err := damage.MayDelete(db.Path()); err != nil {
+		return 0, err
 	}
 	if err := db.Sync(); err != nil { // otherwise a power cut could make the events unfinished again
 		return 0, err
@@ -106,13 +144,13 @@ func (s *record) remove(ctx context.Context, db *store.DB, source Source, rows [
 	return int64(deleted), errors.Join(err, s.forget(context.WithoutCancel(ctx), db, numbers))
 }
 
-// Trim deletes all finished rows of a known source, and returns how many. It may run alongside
-// the source's intake.
-func Trim(ctx context.Context, db *store.DB, k Known, source Source) (n int64, err error) {
-	for w := newSweep(); !w.done; {
+// Trim deletes the rows of a known source that are finished by a result of Prove, and returns how many. It
+// may run alongside the source's intake.
+func Trim(ctx context.Context, db *store.DB, k Known, source Source, proof *delivery.Proof) (n int64, err error) {
+	for w := newSweep(proof); !w.done; {
 		rows, err := w.finished(ctx, db, &k.record)
 		if err != nil {
-			return n, fmt.Errorf("find finished rows: %w", err)
+			return n, err
 		}
 		deleted, err := k.record.remove(ctx, db, source, rows)
 		n += deleted
@@ -132,9 +170,9 @@ func (k Known) Remaining(ctx context.Context, db *store.DB) (unfinished, unoffer
 	return unfinished, unoffered, err
 }
 
-// Tidy deletes the finished rows now, and releases the source. It returns how many finished rows
-// stay although the operator has not asked for that, and why. Call it after Drain.
-func (in *Intake) Tidy(ctx context.Context) (kept int, why string, err error) {
+// Tidy deletes the rows that are finished by a result of Prove, and releases the source. It returns how many
+// finished rows stay although the operator has not asked for that, and why. Call it after Drain.
+func (in *Intake) Tidy(ctx context.Context, proof *delivery.Proof) (kept int, why string, err error) {
 	keepsRows := in.opts.Remove != nil && !*in.opts.Remove
 	if !in.begun || keepsRows {
 		return 0, "", nil
@@ -143,10 +181,10 @@ func (in *Intake) Tidy(ctx context.Context) (kept int, why string, err error) {
 	if !in.removes() {
 		why = in.shared + ", and remove_rows is not true"
 	}
-	for w := newSweep(); !w.done; {
+	for w := newSweep(proof); !w.done; {
 		rows, err := w.finished(ctx, in.db, &in.record)
 		if err != nil {
-			return 0, "", fmt.Errorf("find finished rows: %w", err)
+			return 0, "", err
 		}
 		var deleted int64
 		if why == "" {
@@ -158,6 +196,7 @@ func (in *Intake) Tidy(ctx context.Context) (kept int, why string, err error) {
 			kept += len(rows) - int(deleted)
 		}
 	}
+	in.update(func(s *Status) { s.Swept = why == "" })
 	return kept, why, ctx.Err()
 }
 
@@ -165,8 +204,11 @@ func (in *Intake) Tidy(ctx context.Context) (kept int, why string, err error) {
 type removal struct {
 	pass
 	sweep sweep
-	pause time.Duration // grows each time a pass is blocked; otherwise 0
-	rows  int64         // imported or deleted since the last pass began
+	// outdated is the group's last proof from before the pass, and proving runs the one that the intake has begun.
+	outdated *attempt
+	proving  sync.WaitGroup
+	pause    time.Duration // grows each time a pass is blocked; otherwise 0
+	rows     int64         // imported or deleted since the last pass began
 }
 
 // count notes imported or deleted rows, and hurries the next pass once they are many.
@@ -201,19 +243,27 @@ func (in *Intake) removeNext(ctx context.Context) error {
 		return nil
 	}
 	if r.sweep.done {
-		r.sweep, r.rows = newSweep(), 0
+		r.sweep, r.rows = newSweep(nil), 0
+		r.outdated = in.opts.Group.prover.last()
 	}
-	began := time.Now()
-	rows, err := r.sweep.finished(ctx, in.db, &in.record)
-	if err != nil {
-		return fmt.Errorf("find finished rows: %w", err)
+	rows, again, blocked := in.nextFinished(ctx)
+	if again > 0 {
+		r.due = time.Now().Add(again)
+		return nil
 	}
-	if len(rows) == 0 { // deleting is useful work, and earns no pause
-		r.charge(began, r.sweep.seen)
+	if blocked != nil && !sqlcode.IsDamaged(blocked) {
+		r.end(0)
+		r.wanted = true
+		return blocked
 	}
-	deleted, blocked := in.record.remove(ctx, in.db, in.source, rows)
+	var deleted int64
+	if blocked == nil {
+		deleted, blocked = in.record.remove(ctx, in.db, in.source, rows)
+	}
+	var err error
 	in.update(func(s *Status) {
 		s.Removed += deleted
+		s.Swept = s.Swept || (blocked == nil && r.sweep.done)
 		switch {
 		case deleted > 0, blocked == nil && r.sweep.done: // before the end of a pass, a later step may still be blocked
 			s.Stuck = nil
@@ -231,7 +281,9 @@ func (in *Intake) removeNext(ctx context.Context) error {
 		r.end(r.pause)
 		r.wanted = true
 	case r.sweep.done:
-		r.pause, r.sweep.unfinished = 0, nil
+		r.pause = 0
+		r.sweep.unfinished, r.sweep.proof = nil, nil
+		r.outdated = nil
 		r.end(removeMin)
 		r.slowDown(removeMin)
 		err = in.checkBacklog(ctx)
@@ -240,6 +292,27 @@ func (in *Intake) removeNext(ctx context.Context) error {
 	}
 	r.count(deleted)
 	return err
+}
+
+// nextFinished returns the next rows of the running pass, or how long it has to wait for its proof.
+func (in *Intake) nextFinished(ctx context.Context) (rows []Place, again time.Duration, err error) {
+	r := &in.removal
+	if r.sweep.proof == nil {
+		a, again := in.opts.Group.prover.after(ctx, in.db, r.outdated, &r.proving)
+		if a == nil {
+			return nil, again, nil
+		}
+		if a.err != nil {
+			return nil, 0, a.err
+		}
+		r.sweep.proof = a.proof
+	}
+	began := time.Now()
+	rows, err = r.sweep.finished(ctx, in.db, &in.record)
+	if len(rows) == 0 { // deleting is useful work, and earns no pause
+		r.charge(began, r.sweep.seen)
+	}
+	return rows, 0, err
 }
 
 // checkBacklog updates whether events from before the upgrade to format 2 are unfinished.

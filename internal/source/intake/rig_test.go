@@ -115,7 +115,9 @@ func (r *rig) trim() int64 {
 	require.Len(r.t, known, 1)
 	file, err := appfile.New(appfile.Options{Path: known[0].Path, Table: known[0].Layout.Table, Columns: known[0].Layout.Columns, Trim: true})
 	require.NoError(r.t, err)
-	n, err := intake.Trim(r.t.Context(), r.db, known[0], file)
+	proof, err := intake.Prove(r.t.Context(), r.db)
+	require.NoError(r.t, err)
+	n, err := intake.Trim(r.t.Context(), r.db, known[0], file, proof)
 	require.NoError(r.t, errors.Join(err, file.Close()))
 	return n
 }

@@ -7,7 +7,7 @@ import (
 	"outlog/outbox"
 )
 
-// Source has the rows that become events. One goroutine uses it.
+// Source has the rows that become events. One goroutine uses it, except that any may call Name and Find.
 //
 // A read never waits for rows, and returns a few hundred at most. Its error wraps ErrAbsent
 // if the source does not exist yet, and ErrBusy if it cannot be read safely right now.

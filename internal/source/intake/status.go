@@ -44,6 +44,7 @@ type Status struct {
 	Removed int64 // rows deleted from the source since the start
 
 	Removes bool     // finished rows are deleted
+	Swept   bool     // a pass has deleted all finished rows since the start
 	Shared  string   // why they are not, if Options.Remove leaves that to the source; see Batch
 	Notices []Notice // the latest of each kind
 	Stuck   *Stuck   // nil unless finished rows cannot be deleted

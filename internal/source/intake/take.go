@@ -5,9 +5,11 @@ import (
 	"errors"
 	"fmt"
 	"math"
+	"path/filepath"
 	"strconv"
 	"strings"
 
+	"outlog/internal/base/platform"
 	"outlog/outbox"
 	"outlog/store"
 )
@@ -24,6 +26,9 @@ func (in *Intake) follow(ctx context.Context) error {
 		return err
 	}
 	if s.tenant != "" {
+		if s.cursor == 0 && len(b.Rows) > 0 {
+			syncAbove(filepath.Dir(b.File))
+		}
 		if s.cursor == 0 { // or two copies could both be found to be the first
 			in.opts.Group.firstRows.Lock()
 			defer in.opts.Group.firstRows.Unlock()
@@ -49,6 +54,14 @@ func (in *Intake) follow(ctx context.Context) error {
 		return nil
 	}
 	return in.take(ctx, rows, following)
+}
+
+// syncAbove makes the name of a folder survive a power cut, because a new tenant may have a new folder. It
+// leaves out the folders that this user may not read, where the application makes none either.
+func syncAbove(folder string) {
+	for ; folder != filepath.Dir(folder); folder = filepath.Dir(folder) {
+		_ = platform.SyncDir(filepath.Dir(folder))
+	}
 }
 
 // observe records what a read says about the source as a whole.
@@ -277,16 +290,22 @@ func (t *importing) admit(ctx context.Context, r *Row, id string) (string, error
 // maxKeyHeader bounds the header with the application's id, which counts towards no other limit.
 const maxKeyHeader = 1024
 
+// received returns a row's event, without an id.
+func (r *Row) received(tenant string) outbox.Received {
+	e := outbox.Received{Event: OfTenant(r.Event, tenant), CreatedAt: r.CreatedAt, Origin: map[string]string{outbox.SourceRow: strconv.FormatInt(r.Number, 10)}}
+	if r.KeyText != "" {
+		e.Origin[outbox.SourceEventID] = validText(r.KeyText[:min(len(r.KeyText), maxKeyHeader)])
+	}
+	return e
+}
+
 // append puts a row's event into the log, and returns its id. That is another one than asked
 // for if the log has given that id to other content. reason says why the row is no event.
 func (t *importing) append(ctx context.Context, r *Row, id string) (used, reason string, err error) {
 	if r.Invalid != "" {
 		return id, r.Invalid, nil
 	}
-	e := outbox.Received{Event: OfTenant(r.Event, t.record.tenant), CreatedAt: r.CreatedAt, Origin: map[string]string{outbox.SourceRow: strconv.FormatInt(r.Number, 10)}}
-	if r.KeyText != "" {
-		e.Origin[outbox.SourceEventID] = validText(r.KeyText[:min(len(r.KeyText), maxKeyHeader)])
-	}
+	e := r.received(t.record.tenant)
 	e.ID = id
 	receipt, err := t.log.Receive(ctx, t.tx, e)
 	if byContent := t.record.idOfContent; err == nil && receipt.Known && byContent(r).String() != id {

@@ -14,11 +14,6 @@ import (
 // every event, and NULL if the log has no reader.
 const Horizon = `SELECT min(position) FROM (SELECT position FROM outlog_consumers UNION ALL SELECT position FROM outlog_relay WHERE token > 0)`
 
-// IsParkedAnywhere is the condition that a consumer or relay has parked the event o of the log. An
-// event up to the Horizon for which it does not hold is finished everywhere.
-const IsParkedAnywhere = `EXISTS (SELECT 1 FROM outlog_parked p WHERE p.event_id = o.event_id
-	AND p.consumer IN (SELECT name FROM outlog_consumers UNION ALL VALUES ('relay'), ('relay:upstream')))`
-
 // AnyUnfinished reports whether a consumer or relay has yet to finish an event up to a position.
 func AnyUnfinished(ctx context.Context, q store.Querier, through int64) (is bool, err error) {
 	err = q.QueryRowContext(ctx, `SELECT coalesce((`+Horizon+`), ?1) < ?1 OR EXISTS (SELECT 1 FROM outlog_parked WHERE position <= ?1)`, through).Scan(&is)

@@ -9,6 +9,7 @@ import (
 	"sort"
 	"time"
 
+	"outlog/internal/base/damage"
 	"outlog/internal/engine/stored"
 	"outlog/outbox"
 	"outlog/relay"
@@ -109,6 +110,9 @@ func prune(ctx context.Context, db *store.DB, log *outbox.Log, o Options, m *mem
 
 func (r *run) all(ctx context.Context) error {
 	if err := r.check(); err != nil {
+		return err
+	}
+	if err := damage.MayDelete(r.db.Path()); err != nil {
 		return err
 	}
 	var err error

@@ -8,7 +8,7 @@ CREATE TABLE outlog_meta (
     pruned_through INTEGER NOT NULL DEFAULT 0 CONSTRAINT outlog_meta_pruned CHECK (pruned_through >= 0),
     pruned_created_at INTEGER NOT NULL DEFAULT 0,
     created_at INTEGER NOT NULL
-) STRICT;
+, tally INTEGER) STRICT;
 
 CREATE TABLE outlog_aggregates (
     aggregate_type TEXT NOT NULL,
@@ -31,7 +31,7 @@ CREATE TABLE outbox (
     payload BLOB NOT NULL,
     headers TEXT NOT NULL DEFAULT '{}',
     created_at INTEGER NOT NULL CONSTRAINT outbox_created_at CHECK (created_at BETWEEN 0 AND 253402300799999999)
-) STRICT;
+, checksum INTEGER) STRICT;
 
 CREATE TRIGGER outbox_after_insert AFTER INSERT ON outbox
 BEGIN
@@ -94,7 +94,7 @@ CREATE TABLE outlog_consumers (
     appends INTEGER NOT NULL DEFAULT 0 CONSTRAINT outlog_consumers_appends CHECK (appends IN (0, 1)),
     created_at INTEGER NOT NULL,
     updated_at INTEGER NOT NULL
-, died INTEGER NOT NULL DEFAULT 0 CONSTRAINT outlog_consumers_died CHECK (died IN (0, 1)), nudged_at INTEGER NOT NULL DEFAULT 0, ahead_through INTEGER NOT NULL DEFAULT 0, resendable INTEGER NOT NULL DEFAULT 0 CONSTRAINT outlog_consumers_resendable CHECK (resendable IN (0, 1)), checkpoint INTEGER NOT NULL DEFAULT 0) STRICT, WITHOUT ROWID;
+, died INTEGER NOT NULL DEFAULT 0 CONSTRAINT outlog_consumers_died CHECK (died IN (0, 1)), nudged_at INTEGER NOT NULL DEFAULT 0, ahead_through INTEGER NOT NULL DEFAULT 0, resendable INTEGER NOT NULL DEFAULT 0 CONSTRAINT outlog_consumers_resendable CHECK (resendable IN (0, 1)), checkpoint INTEGER NOT NULL DEFAULT 0, tally INTEGER) STRICT, WITHOUT ROWID;
 
 CREATE TABLE outlog_inbox (
     consumer TEXT NOT NULL,
@@ -216,22 +216,6 @@ BEGIN
               LEFT JOIN outlog_aggregates ON aggregate_type = NEW.aggregate_type AND aggregate_id = id);
 END;
 
-CREATE VIEW outbox_status AS
-SELECT o.*,
-       CASE WHEN k.state = 'dead' THEN 'dead'
-            WHEN k.event_id IS NOT NULL THEN 'parked'
-            WHEN p.first_position IS NOT NULL OR EXISTS (SELECT 1 FROM outlog_relay WHERE name = 'mirror') THEN 'published'
-            WHEN o.position <= (SELECT position FROM outlog_relay WHERE name = 'main') THEN 'skipped'
-            ELSE 'pending' END AS state,
-       CASE WHEN k.event_id IS NULL THEN p.last_stream_seq -
-            (SELECT count(*) FROM outbox later WHERE later.position > o.position AND later.position <= p.last_position) END AS stream_seq,
-       CASE WHEN k.event_id IS NULL THEN p.published_at END AS published_at
-  FROM outbox o
-  LEFT JOIN outlog_publications p
-    ON p.first_position = (SELECT max(q.first_position) FROM outlog_publications q WHERE q.first_position <= o.position)
-   AND p.last_position >= o.position
-  LEFT JOIN outlog_parked k ON k.consumer = 'relay' AND k.event_id = o.event_id;
-
 CREATE INDEX outlog_parked_dead ON outlog_parked (consumer, position, fingerprint, failed_at) WHERE state = 'dead';
 
 CREATE INDEX outlog_parked_aggregate ON outlog_parked (aggregate_id, aggregate_type, consumer, state, position);
@@ -336,8 +320,25 @@ CREATE TABLE outlog_health (
     state TEXT NOT NULL
 ) STRICT;
 
+CREATE VIEW outbox_status AS
+SELECT o.position, o.event_id, o.aggregate_type, o.aggregate_id, o.aggregate_version, o.previous_position,
+       o.type, o.schema_version, o.content_type, o.payload, o.headers, o.created_at,
+       CASE WHEN k.state = 'dead' THEN 'dead'
+            WHEN k.event_id IS NOT NULL THEN 'parked'
+            WHEN p.first_position IS NOT NULL OR EXISTS (SELECT 1 FROM outlog_relay WHERE name = 'mirror') THEN 'published'
+            WHEN o.position <= (SELECT position FROM outlog_relay WHERE name = 'main') THEN 'skipped'
+            ELSE 'pending' END AS state,
+       CASE WHEN k.event_id IS NULL THEN p.last_stream_seq -
+            (SELECT count(*) FROM outbox later WHERE later.position > o.position AND later.position <= p.last_position) END AS stream_seq,
+       CASE WHEN k.event_id IS NULL THEN p.published_at END AS published_at
+  FROM outbox o
+  LEFT JOIN outlog_publications p
+    ON p.first_position = (SELECT max(q.first_position) FROM outlog_publications q WHERE q.first_position <= o.position)
+   AND p.last_position >= o.position
+  LEFT JOIN outlog_parked k ON k.consumer = 'relay' AND k.event_id = o.event_id;
+
 INSERT INTO outlog_meta (id, log_id, created_at)
 VALUES (1, lower(hex(randomblob(8))), CAST((julianday('now') - 2440587.5) * 86400000000 AS INTEGER));
 INSERT INTO outlog_relay (name) VALUES ('main');
-INSERT INTO outlog_migrations (version_id, is_applied) VALUES (1, 1), (2, 1), (3, 1), (4, 1), (5, 1), (6, 1);
+INSERT INTO outlog_migrations (version_id, is_applied) VALUES (1, 1), (2, 1), (3, 1), (4, 1), (5, 1), (6, 1), (7, 1);
 -- +goose StatementEnd

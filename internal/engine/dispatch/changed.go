@@ -1,0 +1,42 @@
+package dispatch
+
+import (
+	"context"
+
+	"outlog/internal/base/damage"
+	"outlog/outbox"
+)
+
+// An event that does not match its checksum is never sent. A read of the log restores it if it can, but a claim
+// cannot, because it is inside a transaction. So each call has a last try.
+
+// mayWant reports whether the settings include an event. The type of a changed event cannot be trusted.
+func (d *Dispatcher) mayWant(r *outbox.Record) bool {
+	return r.RawHeaders == damage.Changed || d.takes(r.Type)
+}
+
+// restore replaces the changed events of a call. If the call must not be made, it returns its result.
+func (d *Dispatcher) restore(ctx context.Context, events []Event) *Result {
+	for i := range events {
+		e := &events[i]
+		if e.RawHeaders != damage.Changed {
+			continue
+		}
+		read, err := d.o.Log.Read(ctx, e.Position-1, outbox.Page{Through: e.Position})
+		if err != nil {
+			return &Result{Verdict: Trouble, Status: err.Error()}
+		}
+		if len(read) == 0 || read[0].RawHeaders == damage.Changed {
+			return &Result{Verdict: Invalid, Status: damage.ErrChanged.Error()}
+		}
+		if read[0].Wait(d.o.DB.Now()) > 0 { // the next claim sees its time
+			return &Result{Verdict: Returned, Status: outbox.WaitsForTime}
+		}
+		corrected := e.Payload
+		e.Record = read[0]
+		if corrected != nil {
+			e.Payload = corrected
+		}
+	}
+	return nil
+}

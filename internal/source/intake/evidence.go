@@ -1,0 +1,156 @@
+package intake
+
+import (
+	"context"
+	"database/sql"
+	"sync"
+	"time"
+
+	"outlog/internal/base/damage"
+	"outlog/internal/base/human"
+	"outlog/internal/upkeep/delivery"
+	"outlog/store"
+)
+
+// The row is the original, and the log is a copy that may be wrong. So a row is deleted only on a record that
+// says where its event is, and on a proof that the event is finished. Whatever the log lacks, keeps the row.
+
+// ofEntries begins a query for the ledger's entries r, with the columns of trace.
+const (
+	traceColumns = `r.number, r.position, o.position IS NOT NULL, CASE
+		WHEN r.position IS NULL THEN EXISTS (SELECT 1 FROM intake_held h WHERE h.event_id = r.event_id)
+		WHEN o.position IS NULL THEN r.position <= (SELECT pruned_through FROM outlog_meta)
+		ELSE o.event_id = r.event_id END IS TRUE`
+	ofEntries = ` FROM intake_rows r LEFT JOIN outbox o ON o.position = r.position WHERE r.event_id <> ''`
+)
+
+// trace says where the event of a row is.
+type trace struct {
+	number   int64
+	position sql.Null[int64] // NULL: the row is in intake_held
+	inLog    bool
+	found    bool // the event is in the log, was pruned, or is held
+}
+
+func (t *trace) fields() []any { return []any{&t.number, &t.position, &t.inLog, &t.found} }
+
+func (t *trace) lost() error { return damage.Errorf("the log has lost the event of row %d", t.number) }
+
+// Prove returns the proof for a pass that deletes rows. If the log may be damaged, the error matches
+// sqlcode.ErrDamaged, and no later pass deletes either.
+func Prove(ctx context.Context, db *store.DB) (*delivery.Proof, error) {
+	if err := damage.MayDelete(db.Path()); err != nil {
+		return nil, err
+	}
+	proof, err := delivery.ProveNow(ctx, db)
+	damage.Suspect(db.Path(), err)
+	return proof, err
+}
+
+// Check makes the comparisons of a pass that deletes, for all rows. It passes on a log without tallies.
+var Check = store.Check{Name: "rows and their events", Run: func(ctx context.Context, q store.Querier) (string, error) {
+	tallied, err := delivery.HasTallies(ctx, q)
+	if err != nil {
+		return "", err
+	}
+	if !tallied {
+		return "this log has no tallies yet", nil
+	}
+	if _, err := delivery.Prove(ctx, q); err != nil {
+		return "", err
+	}
+	rows, err := q.QueryContext(ctx, `SELECT `+traceColumns+ofEntries)
+	if err != nil {
+		return "", err
+	}
+	defer rows.Close()
+	var n int64
+	for ; rows.Next(); n++ {
+		var t trace
+		if err := rows.Scan(t.fields()...); err != nil {
+			return "", err
+		}
+		if !t.found {
+			return "", t.lost()
+		}
+	}
+	return "the tallies match, and the events of " + human.Count(n, "row", "rows") + " are accounted for", rows.Err()
+}}
+
+// prover makes the proofs for the running intakes of a group, one at a time and in the background. So many
+// parked events delay no import, and one proof serves many files.
+type prover struct {
+	mu     sync.Mutex
+	latest *attempt
+}
+
+// attempt is one call of Prove. Its other fields may be read once done is closed.
+type attempt struct {
+	done      chan struct{}
+	proof     *delivery.Proof
+	err       error
+	restUntil time.Time
+}
+
+// mostPerParked bounds what a proof is charged for a row, as mostPerRow does for a pass.
+const mostPerParked = 5 * time.Microsecond
+
+// last returns the newest attempt, or nil. A pass needs a later one.
+func (p *prover) last() *attempt {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	return p.latest
+}
+
+// after returns a finished attempt that is later than outdated. If there is none within a short wait, it
+// returns when to ask again. An attempt that it starts belongs to running.
+func (p *prover) after(ctx context.Context, db *store.DB, outdated *attempt, running *sync.WaitGroup) (*attempt, time.Duration) {
+	a, rest := p.begin(ctx, db, outdated, running)
+	if a == nil {
+		return nil, rest
+	}
+	patience := time.NewTimer(removePause)
+	defer patience.Stop()
+	select {
+	case <-a.done:
+		return a, 0
+	case <-patience.C:
+		return nil, retryEvery
+	}
+}
+
+func (p *prover) begin(ctx context.Context, db *store.DB, outdated *attempt, running *sync.WaitGroup) (*attempt, time.Duration) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	if p.latest != outdated {
+		return p.latest, 0
+	}
+	if rest := outdated.rest(); rest > 0 {
+		return nil, rest
+	}
+	a := &attempt{done: make(chan struct{})}
+	p.latest = a
+	running.Go(func() {
+		defer close(a.done)
+		began := time.Now()
+		a.proof, a.err = Prove(ctx, db)
+		if a.err == nil {
+			cost := min(time.Since(began), time.Duration(a.proof.Parked)*mostPerParked)
+			a.restUntil = time.Now().Add(restFactor * cost)
+		}
+	})
+	return a, 0
+}
+
+// rest returns how long the next attempt has to wait. a may be nil.
+func (a *attempt) rest() time.Duration {
+	if a == nil {
+		return 0
+	}
+	select {
+	case <-a.done:
+		return time.Until(a.restUntil)
+	default:
+		return removePause
+	}
+}

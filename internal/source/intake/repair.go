@@ -1,0 +1,104 @@
+package intake
+
+import (
+	"cmp"
+	"context"
+	"database/sql"
+	"database/sql/driver"
+	"encoding/json"
+	"errors"
+	"maps"
+	"time"
+
+	"outlog/internal/base/damage"
+	"outlog/outbox"
+	"outlog/store"
+)
+
+// Repair restores a changed event from its row, as damage.WithRepair requires. The result must match the
+// event's checksum, so a row that has changed too restores nothing. intakes must have begun. Cost: it
+// reads the whole ledger.
+func Repair(ctx context.Context, db *store.DB, intakes []*Intake, position int64) error {
+	stored, err := damage.ScanEvent(db.Reader().QueryRowContext(ctx, `SELECT `+damage.EventColumns+`, checksum FROM outbox WHERE position = ?`, position))
+	if errors.Is(err, sql.ErrNoRows) {
+		return damage.ErrChanged
+	}
+	if err != nil {
+		return err
+	}
+	if damage.IsIntact(stored) { // another reader has restored it
+		return nil
+	}
+	var path string
+	var number int64
+	_, err = store.Found(db.Reader().QueryRowContext(ctx, `SELECT s.name, r.number FROM intake_rows r JOIN intake_sources s ON s.id = r.source WHERE r.position = ?`, position), &path, &number)
+	if err != nil {
+		return err
+	}
+	for _, in := range intakes {
+		if in.source.Name() == path {
+			return in.repair(ctx, stored, number)
+		}
+	}
+	return damage.ErrChanged
+}
+
+// repair may run alongside Run.
+func (in *Intake) repair(ctx context.Context, stored []driver.Value, number int64) error {
+	var found []*Row
+	err := WhileBusy(ctx, func() (err error) {
+		found, err = in.source.Find(ctx, []int64{number})
+		return err
+	})
+	if errors.Is(err, ErrBusy) || ctx.Err() != nil {
+		return cmp.Or(err, ctx.Err())
+	}
+	if err != nil {
+		return damage.ErrChanged
+	}
+	if found[0] == nil {
+		return damage.ErrChanged
+	}
+	e := found[0].received(in.opts.tenant)
+	restored := withEvent(stored, e)
+	if !damage.IsIntact(restored) {
+		return damage.ErrChanged
+	}
+	if err := in.db.Update(ctx, func(tx *store.Tx) error { return overwrite(ctx, tx, restored) }); err != nil {
+		return err
+	}
+	in.opts.Logger.Warn("an event had changed on the disk, and was restored from its row", "position", stored[0], "row", number, "advice", "the disk may be failing; `outlog verify` checks the whole log")
+	return nil
+}
+
+// withEvent returns the values of a stored event, with those that the log makes of e.
+func withEvent(stored []driver.Value, e outbox.Received) []driver.Value {
+	headers := map[string]string{}
+	if !e.CreatedAt.IsZero() {
+		headers[outbox.OccurredAt] = e.CreatedAt.UTC().Format(time.RFC3339Nano)
+	}
+	maps.Copy(headers, e.Headers)
+	maps.Copy(headers, e.Origin)
+	text, _ := json.Marshal(headers) // strings always encode
+	position, id, version, previous, createdAt, checksum := stored[0], stored[1], stored[4], stored[5], stored[11], stored[12]
+	return []driver.Value{position, id, e.AggregateType, e.AggregateID, version, previous, e.Type, int64(cmp.Or(e.SchemaVersion, 1)),
+		cmp.Or(e.ContentType, "application/json"), e.Payload, string(text), createdAt, checksum}
+}
+
+// overwrite is the only update of an event, so it lifts the log's guard for one statement.
+func overwrite(ctx context.Context, tx *store.Tx, v []driver.Value) error {
+	var guard string
+	if err := tx.QueryRowContext(ctx, `SELECT sql FROM sqlite_schema WHERE name = 'outbox_no_update'`).Scan(&guard); err != nil {
+		return err
+	}
+	if _, err := tx.ExecContext(ctx, `DROP TRIGGER outbox_no_update`); err != nil {
+		return err
+	}
+	_, err := tx.ExecContext(ctx, `UPDATE outbox SET aggregate_type = ?, aggregate_id = ?, type = ?, schema_version = ?, content_type = ?,
+		payload = coalesce(?, x''), headers = ? WHERE position = ?`, v[2], v[3], v[6], v[7], v[8], v[9], v[10], v[0])
+	if err != nil {
+		return err
+	}
+	_, err = tx.ExecContext(ctx, guard)
+	return err
+}

@@ -1,0 +1,113 @@
+package delivery
+
+import (
+	"context"
+	"database/sql"
+	"errors"
+
+	"outlog/internal/base/damage"
+	"outlog/store"
+)
+
+// Proof says which events were finished everywhere at one moment. An event counts as finished because
+// it has no parked row, which a damaged page could cause too. So a Proof exists only if the parked rows
+// that it has read agree with the tallies, which schema.sql explains.
+type Proof struct {
+	// Horizon is the result of that query, or -1 if the log has no reader.
+	Horizon int64
+	// Tallied is false for a log without tallies: that of a Go program, or one that is not migrated yet.
+	Tallied bool
+	// Parked is the number of parked rows, which is what the proof has cost.
+	Parked int
+
+	parked map[int64]uint64 // a bit for each position
+}
+
+// IsParked reports whether a consumer or relay has parked the event at a position.
+func (p *Proof) IsParked(position int64) bool { return p.parked[position/64]&(1<<(position%64)) != 0 }
+
+// Prove reads every parked row. All reads of q must see one snapshot. If the log contradicts its tallies,
+// the error matches sqlcode.ErrDamaged.
+func Prove(ctx context.Context, q store.Querier) (*Proof, error) {
+	p := &Proof{parked: map[int64]uint64{}}
+	var err error
+	if p.Tallied, err = HasTallies(ctx, q); err != nil {
+		return nil, err
+	}
+	tally := `0`
+	if p.Tallied {
+		tally = `tally`
+	}
+	var whole int64
+	err = q.QueryRowContext(ctx, `SELECT coalesce((`+Horizon+`), -1), coalesce(`+tally+`, 0)
+		- (SELECT coalesce(sum(created_at % 1000000007 + 2 * generation + paused), 0) FROM outlog_consumers) FROM outlog_meta`).Scan(&p.Horizon, &whole)
+	if errors.Is(err, sql.ErrNoRows) {
+		return nil, damage.Errorf("the log has lost its own record")
+	}
+	if err != nil {
+		return nil, err
+	}
+	queues, err := store.All(ctx, q, func(rows *sql.Rows, c *queue) error { return rows.Scan(&c.name, &c.tally) },
+		`SELECT coalesce(name, ''), coalesce(`+tally+` + position, -1) FROM outlog_consumers`)
+	if err != nil {
+		return nil, err
+	}
+	for _, c := range queues {
+		if err := p.add(ctx, q, c, "the unfinished events of "+c.name, `= ?1`); err != nil {
+			return nil, err
+		}
+	}
+	if err := p.add(ctx, q, queue{"relay", whole}, "the targets", `IN (?1, 'relay:upstream')`); err != nil {
+		return nil, err
+	}
+	return p, nil
+}
+
+// HasTallies reports whether a log keeps tallies.
+func HasTallies(ctx context.Context, q store.Querier) (has bool, err error) {
+	err = q.QueryRowContext(ctx, `SELECT EXISTS (SELECT 1 FROM sqlite_schema WHERE name = 'intake_tally_parked')`).Scan(&has)
+	return has, err
+}
+
+// queue is a consumer, with the sum that the weights of its parked events must have.
+type queue struct {
+	name  string
+	tally int64
+}
+
+// add reads the parked rows whose consumer meets a condition, and compares them with a tally.
+func (p *Proof) add(ctx context.Context, q store.Querier, c queue, what, condition string) error {
+	rows, err := q.QueryContext(ctx, `SELECT coalesce(position, 0), coalesce(position * 1588635695 % 2147483647 * position % 1000000007 + 1, 0)
+		FROM outlog_parked NOT INDEXED WHERE consumer `+condition, c.name)
+	if err != nil {
+		return err
+	}
+	defer rows.Close()
+	var sum, position, weight int64
+	for rows.Next() {
+		if err := rows.Scan(&position, &weight); err != nil {
+			return err
+		}
+		sum += weight
+		position = max(position, 0)
+		p.parked[position/64] |= 1 << (position % 64)
+		p.Parked++
+	}
+	if err := rows.Err(); err != nil {
+		return err
+	}
+	if p.Tallied && sum != c.tally {
+		return damage.Errorf("the list of %s does not match its tally", what)
+	}
+	return nil
+}
+
+// ProveNow is Prove on a snapshot of its own.
+func ProveNow(ctx context.Context, db *store.DB) (*Proof, error) {
+	snapshot, err := db.Reader().BeginTx(ctx, nil)
+	if err != nil {
+		return nil, err
+	}
+	defer snapshot.Rollback()
+	return Prove(ctx, snapshot)
+}
