@@ -85,6 +85,12 @@ func TestRandomAlarmsFit(t *testing.T) {
 	}
 }
 
+func TestClipLeavesNoPartOfACommand(t *testing.T) {
+	const text = "use `outlog retry --target crm2` now"
+	require.Equal(t, "use …", clip(text, strings.Index(text, "2")))
+	require.Equal(t, "use `outlog retry --target crm2` …", clip(text, strings.Index(text, "now")))
+}
+
 // TestOtherRefusalsShortenNothing, so that the retry brings the whole alarm.
 func TestOtherRefusalsShortenNothing(t *testing.T) {
 	for _, status := range []int{401, 403, 429, 502, 503} {

@@ -132,11 +132,16 @@ func TestRandomSilence(t *testing.T) {
 }
 
 // TestSilenceIsOneIncident, which ends with the next event. Skipped events do not end it, and
-// events that wait are no silence.
+// neither a weekend without outlog nor events that wait are silence.
 func TestSilenceIsOneIncident(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		b := newBox(t, health.Limit{SilentAfter: 5 * time.Minute})
-		b.traffic("Placed", accepted, 3, 4*time.Minute)
+		b.traffic("Placed", accepted, 1, time.Minute)
+		b.stop()
+		time.Sleep(48 * time.Hour)
+		b.start()
+		time.Sleep(3 * time.Minute)
+		b.traffic("Placed", accepted, 1, 4*time.Minute)
 		require.Empty(t, b.kinds())
 		b.traffic("Renamed", accepted, 3, time.Minute)
 		b.restart()
