@@ -42,11 +42,17 @@ func (seen sighting) show(s rules.State, f *Facts) []Reason {
 		return r.cause().Topic == rules.Flow && !r.NotReady && levels[r.incident()] == Critical
 	})
 	for _, k := range rules.Sorted(s.Incidents) {
-		if i := s.Incidents[k]; i.Open && levels[k] == OK {
+		if i := s.Incidents[k]; i.Open && levels[k] == OK && !seen.onlyDied(k, i) {
 			list = append(list, seen.notRecovered(k, i, f))
 		}
 	}
 	return Sort(list)
+}
+
+// onlyDied reports whether an incident is open only because its events have died, which has a reason of its own.
+func (seen sighting) onlyDied(k rules.Key, i rules.Incident) bool {
+	facts := seen.Stages[k.Stage]
+	return facts != nil && facts.Stuck > 0 && facts.Aside > 0 && !i.Owed && !i.NeedsProof
 }
 
 // notRecovered describes an open incident that has no cause which shows. It needs attention while its
