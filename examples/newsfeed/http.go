@@ -8,18 +8,13 @@ import (
 	"io"
 	"log/slog"
 	"mime"
-	"net"
 	"net/http"
 	"net/url"
-	"os"
 	"strconv"
 	"strings"
-	"time"
 	"unicode"
 	"unicode/utf8"
 
-	"outlog/internal/base/web"
-	"outlog/node"
 	"outlog/store"
 )
 
@@ -39,7 +34,7 @@ const (
 //	DELETE /follows/{follower}/{followee} 204
 //	GET    /feed/{user}?before=&limit=    200 {"entries": […], "next": 0}
 //
-// Everything else is answered with a problem document.
+// Errors are returned as problem documents.
 func (f *Feed) Routes(mux *http.ServeMux) {
 	mux.HandleFunc("POST /posts", f.servePost)
 	mux.HandleFunc("DELETE /posts/{id}", f.serveDelete)
@@ -67,7 +62,7 @@ func (f *Feed) servePost(w http.ResponseWriter, r *http.Request) {
 		return
 	}
 	w.Header().Set("Location", fmt.Sprintf("/posts/%d", e.PostID))
-	web.JSON(w, http.StatusCreated, e)
+	writeJSON(w, http.StatusCreated, e)
 }
 
 func (f *Feed) serveDelete(w http.ResponseWriter, r *http.Request) {
@@ -83,7 +78,7 @@ func (f *Feed) serveFollow(do func(ctx context.Context, follower, followee strin
 		follower, followee := r.PathValue("follower"), r.PathValue("followee")
 		err := errors.Join(checkName("follower", follower), checkName("followee", followee))
 		if err == nil && follower == followee {
-			err = &web.InputError{Status: http.StatusUnprocessableEntity, Field: "followee", Reason: "must be another user"}
+			err = &InputError{Status: http.StatusUnprocessableEntity, Field: "followee", Reason: "must be another user"}
 		}
 		if err == nil {
 			err = do(r.Context(), follower, followee)
@@ -104,7 +99,7 @@ func (f *Feed) serveFeed(w http.ResponseWriter, r *http.Request) {
 		fail(w, err)
 		return
 	}
-	web.JSON(w, http.StatusOK, struct {
+	writeJSON(w, http.StatusOK, struct {
 		Entries []Entry `json:"entries"`
 		Next    int64   `json:"next"`
 	}{entries, next})
@@ -116,16 +111,16 @@ func pageOf(q url.Values) (before int64, limit int, err error) {
 	for name, values := range q {
 		switch {
 		case name != "before" && name != "limit":
-			return 0, 0, web.Refuse(name, "is not known")
+			return 0, 0, refuse(name, "is not known")
 		case len(values) > 1:
-			return 0, 0, web.Refuse(name, "is there twice")
+			return 0, 0, refuse(name, "is there twice")
 		case values[0] == "": // before= is the first page
 			continue
 		case name == "before":
 			before, err = checkID(name, values[0])
 		default:
 			if limit, err = strconv.Atoi(values[0]); err != nil || limit < 1 || limit > maxLimit {
-				err = web.Refuse(name, fmt.Sprintf("must be 1 to %d", maxLimit))
+				err = refuse(name, fmt.Sprintf("must be 1 to %d", maxLimit))
 			}
 		}
 		if err != nil {
@@ -138,7 +133,7 @@ func pageOf(q url.Values) (before int64, limit int, err error) {
 func checkID(field, text string) (int64, error) {
 	id, err := strconv.ParseInt(text, 10, 64)
 	if err != nil || id < 1 || strconv.FormatInt(id, 10) != text {
-		return 0, web.Refuse(field, "must be the post_id of a post")
+		return 0, refuse(field, "must be the post_id of a post")
 	}
 	return id, nil
 }
@@ -150,14 +145,14 @@ func checkName(field, name string) error {
 		return r > unicode.MaxASCII || !allowed
 	}) < 0
 	if name == "" || len(name) > maxName || !plain || strings.Trim(name, ".") == "" {
-		return web.Refuse(field, fmt.Sprintf("must be 1 to %d of a-z, A-Z, 0-9, '-', '_' and '.'", maxName))
+		return refuse(field, fmt.Sprintf("must be 1 to %d of a-z, A-Z, 0-9, '-', '_' and '.'", maxName))
 	}
 	return nil
 }
 
 func checkText(body string) error {
 	if strings.TrimSpace(body) == "" || len(body) > maxBody || strings.ContainsRune(body, 0) {
-		return web.Refuse("body", fmt.Sprintf("must be text of 1 to %d bytes", maxBody))
+		return refuse("body", fmt.Sprintf("must be text of 1 to %d bytes", maxBody))
 	}
 	return nil
 }
@@ -165,22 +160,22 @@ func checkText(body string) error {
 // decode reads a JSON document and nothing else.
 func decode(w http.ResponseWriter, r *http.Request, into any) error {
 	if media, _, err := mime.ParseMediaType(r.Header.Get("Content-Type")); err != nil || media != "application/json" {
-		return &web.InputError{Status: http.StatusUnsupportedMediaType, Field: "Content-Type", Reason: "must be application/json"}
+		return &InputError{Status: http.StatusUnsupportedMediaType, Field: "Content-Type", Reason: "must be application/json"}
 	}
-	body, err := web.ReadBody(w, r, maxRequest, "request")
+	body, err := readBody(w, r, maxRequest, "request")
 	if err != nil {
 		return err
 	}
 	if !utf8.Valid(body) {
-		return web.Refuse("request", "is not UTF-8")
+		return refuse("request", "is not UTF-8")
 	}
 	d := json.NewDecoder(strings.NewReader(string(body)))
 	d.DisallowUnknownFields()
 	if err := d.Decode(into); err != nil {
-		return web.Refuse("request", "is not the JSON document that is wanted: "+err.Error())
+		return refuse("request", "is not the JSON document that is wanted: "+err.Error())
 	}
 	if _, err := d.Token(); err != io.EOF {
-		return web.Refuse("request", "goes on after its JSON document")
+		return refuse("request", "goes on after its JSON document")
 	}
 	return nil
 }
@@ -194,51 +189,17 @@ func done(w http.ResponseWriter, err error) {
 }
 
 func fail(w http.ResponseWriter, err error) {
-	input, isInput := errors.AsType[*web.InputError](err)
+	input, isInput := errors.AsType[*InputError](err)
 	switch {
 	case isInput:
-		web.Problem(w, input.Status, "", input.Error(), input.Field)
+		writeProblem(w, input.Status, input.Error(), input.Field)
 	case errors.Is(err, ErrNotFound):
-		web.Problem(w, http.StatusNotFound, "", ErrNotFound.Error(), "id")
+		writeProblem(w, http.StatusNotFound, ErrNotFound.Error(), "id")
 	case store.IsUnavailable(err), errors.Is(err, context.Canceled), errors.Is(err, context.DeadlineExceeded):
 		w.Header().Set("Retry-After", "1")
-		web.Problem(w, http.StatusServiceUnavailable, "", "the database does not answer now; nothing was stored", "")
+		writeProblem(w, http.StatusServiceUnavailable, "the database does not answer now; nothing was stored", "")
 	default:
 		slog.Error("request failed", "error", err)
-		web.Problem(w, http.StatusInternalServerError, "", "the log says more", "")
+		writeProblem(w, http.StatusInternalServerError, "the log says more", "")
 	}
-}
-
-// serve answers over HTTP until ctx ends.
-func serve(ctx context.Context, dir, listen string, out io.Writer) error {
-	if err := web.CheckListen(listen, ""); err != nil {
-		return err
-	}
-	n, err := node.Open(ctx, node.Options{Dir: dir, Migrations: []store.Migrations{migrations()}, Logger: slog.New(slog.NewTextHandler(os.Stderr, nil))})
-	if err != nil {
-		return err
-	}
-	f, err := New(n)
-	if err != nil {
-		return errors.Join(err, n.Close())
-	}
-	ln, err := net.Listen("tcp", listen)
-	if err != nil {
-		return errors.Join(err, n.Close())
-	}
-	mux := http.NewServeMux()
-	f.Routes(mux)
-	requests, stop := context.WithCancel(ctx)
-	defer stop()
-	moving, halt := context.WithCancel(context.WithoutCancel(ctx))
-	defer halt()
-	ran := make(chan error, 1)
-	go func() {
-		ran <- n.Run(moving)
-		stop() // it only ends early with an error
-	}()
-	_, err = fmt.Fprintf(out, "http://%s\n", ln.Addr())
-	served := web.Serve(requests, ln, web.Guard(web.Mux(mux), web.Access{Addr: listen}), 5*time.Second, slog.Default())
-	halt() // requests first, then the node
-	return errors.Join(err, served, <-ran, n.Close())
 }

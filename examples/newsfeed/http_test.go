@@ -11,17 +11,12 @@ import (
 	"time"
 
 	"github.com/stretchr/testify/require"
-
-	"outlog/internal/base/web"
-	"outlog/internal/dev/testkit"
 )
 
 // client talks to the service as it is served.
 func client(t *testing.T) (do func(method, path, contentType, body string) (int, string), r *rig) {
 	r = newRig(t, 3)
-	mux := http.NewServeMux()
-	r.feed.Routes(mux)
-	s := httptest.NewServer(web.Guard(web.Mux(mux), web.Access{Addr: "127.0.0.1:0"}))
+	s := httptest.NewServer(r.feed.handler())
 	t.Cleanup(s.Close)
 	return func(method, path, contentType, body string) (int, string) {
 		req, err := http.NewRequestWithContext(t.Context(), method, s.URL+path, strings.NewReader(body))
@@ -132,15 +127,34 @@ func TestServe(t *testing.T) {
 	address, ended := make(chan string, 1), make(chan error, 1)
 	dir := t.TempDir()
 	go func() { ended <- serve(ctx, dir, "127.0.0.1:0", lines(address)) }()
-	base := strings.TrimSpace(testkit.Receive(t, address))
+	var base string
+	select {
+	case line := <-address:
+		base = strings.TrimSpace(line)
+	case err := <-ended:
+		t.Fatal(err)
+	}
 	resp, err := http.Post(base+"/posts", jsonType, strings.NewReader(`{"author_id":"a","body":"b"}`))
 	require.NoError(t, err)
 	require.NoError(t, resp.Body.Close())
 	require.Equal(t, http.StatusCreated, resp.StatusCode)
 	stop()
-	require.NoError(t, testkit.Receive(t, ended))
+	require.NoError(t, <-ended)
 	require.NoError(t, withService(t.Context(), dir, func(f *Feed) error { return f.untilDelivered(t.Context(), 1) }))
 	require.ErrorContains(t, serve(t.Context(), dir, "0.0.0.0:0", io.Discard), "token")
+}
+
+// TestOtherSitesAreRefused: a page in a browser on this machine cannot use the service.
+func TestOtherSitesAreRefused(t *testing.T) {
+	t.Parallel()
+	handler := newRig(t, 3).feed.handler()
+	for url, status := range map[string]int{"http://localhost:8081": http.StatusForbidden, "http://other.example": http.StatusMisdirectedRequest} {
+		request := httptest.NewRequest("PUT", url+"/follows/ada/star", nil)
+		request.Header.Set("Origin", "http://other.example")
+		response := httptest.NewRecorder()
+		handler.ServeHTTP(response, request)
+		require.Equal(t, status, response.Code, url)
+	}
 }
 
 // lines is where a program says its address.

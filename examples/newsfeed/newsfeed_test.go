@@ -4,6 +4,8 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"net/http"
+	"net/http/httptest"
 	"strings"
 	"sync/atomic"
 	"testing"
@@ -13,8 +15,8 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"outlog/consumer"
-	"outlog/internal/admin"
 	"outlog/node"
+	"outlog/ops"
 	"outlog/outlogtest"
 	"outlog/store"
 )
@@ -234,9 +236,11 @@ func TestRedrivenPage(t *testing.T) {
 	r.Drain(t.Context())
 	require.Equal(t, "u000 u001 u002 u003", r.readers(t, post))
 	broken.Store(false)
-	n, err := admin.Redrive(t.Context(), r.Store(), admin.Selector{Consumer: consumerName}, "")
-	require.NoError(t, err)
-	require.Equal(t, 1, n)
+	retry := httptest.NewRequest("POST", "/status/act", strings.NewReader("do=redrive&confirm=yes&consumer="+consumerName))
+	retry.Header.Set("Content-Type", "application/x-www-form-urlencoded")
+	console := httptest.NewRecorder()
+	ops.Handler(r.Node.Node).ServeHTTP(console, retry)
+	require.Equal(t, http.StatusSeeOther, console.Code, console.Body)
 	require.NoError(t, until(t.Context(), func() (bool, error) {
 		at, err := r.feed.deliveredAt(t.Context(), post)
 		return !at.IsZero(), err

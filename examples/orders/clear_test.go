@@ -5,15 +5,16 @@ import (
 	"errors"
 	"fmt"
 	"math/rand/v2"
+	"net/http/httptest"
+	"strings"
 	"testing"
 	"time"
 
 	"github.com/stretchr/testify/require"
 
 	"outlog/consumer"
-	"outlog/internal/admin"
-	"outlog/internal/dev/testkit"
 	"outlog/node"
+	"outlog/ops"
 	"outlog/store"
 )
 
@@ -143,12 +144,15 @@ func TestResetOnANode(t *testing.T) {
 	go func() { stopped <- n.Run(ctx) }()
 	defer func() {
 		cancel()
-		require.NoError(t, testkit.Receive(t, stopped))
+		require.NoError(t, <-stopped)
 		require.NoError(t, n.Close())
 	}()
-	gone, err := admin.Discard(ctx, r.DB, admin.Selector{EventID: all[2].EventID}, "test")
-	require.NoError(t, err)
-	require.Equal(t, 2, gone.Count)
+	for _, name := range names {
+		discard := httptest.NewRequest("POST", "/status/act", strings.NewReader("do=discard&confirm=yes&reason=test&consumer="+name+"&event="+all[2].EventID))
+		discard.Header.Set("Content-Type", "application/x-www-form-urlencoded")
+		ops.Handler(n).ServeHTTP(httptest.NewRecorder(), discard)
+	}
+	require.EqualValues(t, 2, r.ask(`SELECT count(*) FROM outlog_attempts WHERE outcome = 'discarded' AND event_id <> ''`))
 	caughtUp := func() bool {
 		return r.ask(`SELECT min(position) FROM outlog_consumers`) == events && r.ask(`SELECT count(*) FROM outlog_parked`) == 0
 	}
@@ -166,8 +170,12 @@ func TestResetOnANode(t *testing.T) {
 	for _, name := range names {
 		want := r.effects(r.Reader(), name)
 		for after := range events + 1 {
-			_, err := admin.Reset(ctx, r.DB, name, consumer.ResetRequest{To: fmt.Sprint(after), KeepDiscarded: true})
-			require.NoError(t, err)
+			var request int64
+			require.NoError(t, n.Update(ctx, func(tx *store.Tx) (err error) {
+				request, err = consumer.RequestReset(ctx, tx, name, consumer.ResetRequest{To: fmt.Sprint(after), KeepDiscarded: true}, tx.Now())
+				return err
+			}))
+			require.NoError(t, consumer.AwaitReset(ctx, r.Reader(), request))
 			require.Empty(t, r.faults(), "%s on its way from %d", name, after)
 			require.Eventually(t, caughtUp, 10*time.Second, time.Millisecond)
 			require.Empty(t, r.faults())

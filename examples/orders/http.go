@@ -7,7 +7,6 @@ import (
 	"net/http"
 	"strings"
 
-	"outlog/internal/base/web"
 	"outlog/node"
 	"outlog/store"
 )
@@ -40,7 +39,7 @@ func (s *Service) servePlace(w http.ResponseWriter, r *http.Request) {
 		if err := checkContentType(r); err != nil {
 			return Receipt{}, err
 		}
-		body, err := web.ReadBody(w, r, maxBodyBytes, "body")
+		body, err := readBody(w, r, maxBodyBytes, "body")
 		if err != nil {
 			return Receipt{}, err
 		}
@@ -59,7 +58,7 @@ func (s *Service) serveCancel(w http.ResponseWriter, r *http.Request) {
 		if err != nil {
 			return Receipt{}, err
 		}
-		body, err := web.ReadBody(w, r, maxBodyBytes, "body")
+		body, err := readBody(w, r, maxBodyBytes, "body")
 		if err != nil {
 			return Receipt{}, err
 		}
@@ -91,7 +90,7 @@ func (s *Service) answer(w http.ResponseWriter, r *http.Request, status int, v a
 		s.fail(w, r, err)
 		return
 	}
-	web.JSON(w, status, v)
+	writeJSON(w, status, v)
 }
 
 // fail answers with the problem document for err.
@@ -99,13 +98,13 @@ func (s *Service) fail(w http.ResponseWriter, r *http.Request, err error) {
 	input, isInput := errors.AsType[*InputError](err)
 	switch {
 	case isInput:
-		web.Problem(w, input.Status, "", input.Error(), input.Field)
+		writeProblem(w, input.Status, input.Error(), input.Field)
 	case errors.Is(err, ErrNotFound):
-		web.Problem(w, http.StatusNotFound, "", err.Error(), "id")
+		writeProblem(w, http.StatusNotFound, err.Error(), "id")
 	case errors.Is(err, ErrCancelled):
-		web.Problem(w, http.StatusConflict, "", err.Error(), "id")
+		writeProblem(w, http.StatusConflict, err.Error(), "id")
 	case errors.Is(err, ErrKeyReused):
-		web.Problem(w, http.StatusUnprocessableEntity, "", err.Error()+": use a new one", keyHeader)
+		writeProblem(w, http.StatusUnprocessableEntity, err.Error()+": use a new one", keyHeader)
 	case store.IsUnavailable(err), errors.Is(err, context.Canceled), errors.Is(err, context.DeadlineExceeded):
 		detail := "the database does not answer now; nothing was lost, send the request again with the same " + keyHeader
 		switch {
@@ -115,10 +114,10 @@ func (s *Service) fail(w http.ResponseWriter, r *http.Request, err error) {
 			detail = "the disk is full; nothing can be written until there is space"
 		}
 		w.Header().Set("Retry-After", retryAfter)
-		web.Problem(w, http.StatusServiceUnavailable, "", detail, "")
+		writeProblem(w, http.StatusServiceUnavailable, detail, "")
 	default:
 		s.log.Error("request failed", "method", r.Method, "path", r.URL.Path, "error", err)
-		web.Problem(w, http.StatusInternalServerError, "", "the server's log says more", "")
+		writeProblem(w, http.StatusInternalServerError, "the server's log says more", "")
 	}
 }
 
@@ -130,17 +129,17 @@ func idempotencyKey(r *http.Request) (string, error) {
 	case len(keys) == 0:
 		return "", nil
 	case len(keys) > 1:
-		return "", web.Refuse(keyHeader, "is there twice")
+		return "", refuse(keyHeader, "is there twice")
 	}
 	key := keys[0]
 	if inner, ok := strings.CutPrefix(key, `"`); ok {
 		if inner, ok = strings.CutSuffix(inner, `"`); !ok {
-			return "", web.Refuse(keyHeader, "begins with a quote and does not end with one")
+			return "", refuse(keyHeader, "begins with a quote and does not end with one")
 		}
 		key = strings.NewReplacer(`\\`, `\`, `\"`, `"`).Replace(inner)
 	}
 	if key == "" {
-		return "", web.Refuse(keyHeader, "must not be empty")
+		return "", refuse(keyHeader, "must not be empty")
 	}
 	return key, nil
 }

@@ -66,8 +66,8 @@ func TestPlaceCancelShow(t *testing.T) {
 		requireProblem(t, send(t, "GET", srv.URL+"/orders/"+id, ""), 404, "id")
 		requireProblem(t, send(t, "POST", srv.URL+"/orders/"+id+"/cancel", ""), 404, "id")
 	}
-	requireProblem(t, send(t, "GET", srv.URL+"/orders", ""), 405, "")
-	requireProblem(t, send(t, "GET", srv.URL+"/order", ""), 404, "")
+	require.Equal(t, 405, send(t, "GET", srv.URL+"/orders", "").status)
+	require.Equal(t, 404, send(t, "GET", srv.URL+"/order", "").status)
 }
 
 // TestShowConsumers has one event in each state a consumer can have it in.

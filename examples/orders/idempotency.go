@@ -10,7 +10,6 @@ import (
 	"fmt"
 	"strings"
 
-	"outlog/internal/base/web"
 	"outlog/store"
 )
 
@@ -82,9 +81,9 @@ func digest(verb string, what any) []byte {
 func checkKey(key string) error {
 	switch {
 	case len(key) > MaxKeyBytes:
-		return web.Refuse(keyHeader, fmt.Sprintf("has %d bytes, the limit is %d", len(key), MaxKeyBytes))
+		return refuse(keyHeader, fmt.Sprintf("has %d bytes, the limit is %d", len(key), MaxKeyBytes))
 	case strings.ContainsFunc(key, func(r rune) bool { return r < ' ' || r > '~' }):
-		return web.Refuse(keyHeader, "must be printable ASCII")
+		return refuse(keyHeader, "must be printable ASCII")
 	}
 	return nil
 }

@@ -7,8 +7,6 @@ import (
 	"fmt"
 	"strconv"
 	"unicode/utf8"
-
-	"outlog/internal/base/web"
 )
 
 // A request's body is read token by token, because encoding/json cannot name
@@ -61,14 +59,14 @@ type reader struct{ dec *json.Decoder }
 
 func newReader(body []byte) (*reader, error) {
 	if !utf8.Valid(body) {
-		return nil, web.Refuse("body", "is not valid UTF-8")
+		return nil, refuse("body", "is not valid UTF-8")
 	}
 	if err := json.Unmarshal(body, new(json.RawMessage)); err != nil {
 		reason := "is not one JSON document: " + err.Error()
 		if syntax, ok := errors.AsType[*json.SyntaxError](err); ok {
 			reason += fmt.Sprintf(" (byte %d)", syntax.Offset)
 		}
-		return nil, web.Refuse("body", reason)
+		return nil, refuse("body", reason)
 	}
 	r := &reader{json.NewDecoder(bytes.NewReader(body))}
 	r.dec.UseNumber()
@@ -90,9 +88,9 @@ func (r *reader) object(path string, members []member) error {
 		i := indexOf(members, name)
 		switch {
 		case i < 0:
-			return web.Refuse(join(path, shorten(name)), "is not known here")
+			return refuse(join(path, shorten(name)), "is not known here")
 		case seen[i]:
-			return web.Refuse(join(path, name), "is there twice")
+			return refuse(join(path, name), "is there twice")
 		}
 		seen[i] = true
 		if err := members[i].read(join(path, name)); err != nil {
@@ -101,7 +99,7 @@ func (r *reader) object(path string, members []member) error {
 	}
 	for i, m := range members {
 		if !seen[i] {
-			return web.Refuse(join(path, m.name), "is required")
+			return refuse(join(path, m.name), "is required")
 		}
 	}
 	_, err := r.dec.Token()
@@ -130,7 +128,7 @@ func (r *reader) delim(path string, want json.Delim, what string) error {
 		if path == "" {
 			path = "body"
 		}
-		return web.Refuse(path, "must be "+what)
+		return refuse(path, "must be "+what)
 	}
 	return nil
 }
@@ -143,7 +141,7 @@ func (r *reader) text(into *string) func(path string) error {
 		}
 		s, ok := t.(string)
 		if !ok {
-			return web.Refuse(path, "must be a string")
+			return refuse(path, "must be a string")
 		}
 		*into = s
 		return nil
@@ -158,7 +156,7 @@ func (r *reader) integer(into *int64) func(path string) error {
 		}
 		n, _ := t.(json.Number)
 		if *into, err = strconv.ParseInt(string(n), 10, 64); err != nil {
-			return web.Refuse(path, "must be an integer that fits into 64 bits")
+			return refuse(path, "must be an integer that fits into 64 bits")
 		}
 		return nil
 	}

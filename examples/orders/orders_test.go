@@ -13,7 +13,6 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"outlog/consumer"
-	"outlog/internal/base/web"
 	"outlog/outbox"
 	"outlog/store"
 )
@@ -174,11 +173,11 @@ func applyOrPark(ctx context.Context, tx *store.Tx, name string, e outbox.Record
 	return err
 }
 
-// server serves the service as the program does.
+// server serves the service.
 func (r *rig) server() *httptest.Server {
 	mux := http.NewServeMux()
 	r.Routes(mux)
-	srv := httptest.NewServer(web.Mux(mux))
+	srv := httptest.NewServer(mux)
 	r.t.Cleanup(srv.Close)
 	return srv
 }

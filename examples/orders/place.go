@@ -9,7 +9,6 @@ import (
 	"strings"
 	"unicode"
 
-	"outlog/internal/base/web"
 	"outlog/outbox"
 	"outlog/store"
 )
@@ -101,7 +100,7 @@ func (o Order) check() (total int64, err error) {
 		return 0, err
 	}
 	if len(o.Lines) == 0 {
-		return 0, web.Refuse("lines", "must have at least one line")
+		return 0, refuse("lines", "must have at least one line")
 	}
 	for i, l := range o.Lines {
 		field := func(name string) string { return fmt.Sprintf("lines[%d].%s", i, name) }
@@ -110,13 +109,13 @@ func (o Order) check() (total int64, err error) {
 		}
 		switch {
 		case l.Qty < 1:
-			return 0, web.Refuse(field("qty"), "must be at least 1")
+			return 0, refuse(field("qty"), "must be at least 1")
 		case l.Qty > MaxQty:
-			return 0, web.Refuse(field("qty"), fmt.Sprintf("must be at most %d", MaxQty))
+			return 0, refuse(field("qty"), fmt.Sprintf("must be at most %d", MaxQty))
 		case l.UnitPriceCents < 0:
-			return 0, web.Refuse(field("unit_price_cents"), "must not be negative")
+			return 0, refuse(field("unit_price_cents"), "must not be negative")
 		case l.UnitPriceCents > (math.MaxInt64-total)/l.Qty:
-			return 0, web.Refuse(field("unit_price_cents"), fmt.Sprintf("makes the total exceed %d cents", int64(math.MaxInt64)))
+			return 0, refuse(field("unit_price_cents"), fmt.Sprintf("makes the total exceed %d cents", int64(math.MaxInt64)))
 		}
 		total += l.Qty * l.UnitPriceCents
 	}
@@ -126,11 +125,11 @@ func (o Order) check() (total int64, err error) {
 func checkName(field, value string) error {
 	switch {
 	case strings.TrimSpace(value) == "":
-		return web.Refuse(field, "must not be empty")
+		return refuse(field, "must not be empty")
 	case len(value) > MaxNameBytes:
-		return web.Refuse(field, fmt.Sprintf("has %d bytes, the limit is %d", len(value), MaxNameBytes))
+		return refuse(field, fmt.Sprintf("has %d bytes, the limit is %d", len(value), MaxNameBytes))
 	case strings.ContainsFunc(value, func(r rune) bool { return unicode.IsControl(r) || r == unicode.ReplacementChar }):
-		return web.Refuse(field, "has a control character, or one that is not valid UTF-8")
+		return refuse(field, "has a control character, or one that is not valid UTF-8")
 	}
 	return nil
 }

@@ -9,7 +9,6 @@ import (
 	"time"
 
 	"outlog/consumer"
-	"outlog/internal/base/web"
 )
 
 // maxWait bounds GET /orders/{id}?wait=.
@@ -43,7 +42,7 @@ func (s *Service) waitFor(r *http.Request, orderID string) error {
 	}
 	d, err := time.ParseDuration(text)
 	if err != nil || d <= 0 || d > maxWait {
-		return web.Refuse("wait", fmt.Sprintf("must be a duration up to %v, such as 2s", maxWait))
+		return refuse("wait", fmt.Sprintf("must be a duration up to %v, such as 2s", maxWait))
 	}
 	ctx, cancel := context.WithTimeout(r.Context(), d)
 	defer cancel()

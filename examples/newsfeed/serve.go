@@ -1,0 +1,78 @@
+package main
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"log/slog"
+	"net"
+	"net/http"
+	"net/url"
+	"os"
+	"time"
+
+	"outlog/node"
+	"outlog/store"
+)
+
+// serve answers over HTTP until ctx ends.
+func serve(ctx context.Context, dir, listen string, out io.Writer) (err error) {
+	if !isLoopback(listen) {
+		return fmt.Errorf("listen on %q: the example has no accounts or token; use an address such as 127.0.0.1:8081", listen)
+	}
+	n, err := node.Open(ctx, node.Options{Dir: dir, Migrations: []store.Migrations{migrations()}, Logger: slog.New(slog.NewTextHandler(os.Stderr, nil))})
+	if err != nil {
+		return err
+	}
+	defer func() { err = errors.Join(err, n.Close()) }()
+	f, err := New(n)
+	if err != nil {
+		return err
+	}
+	ln, err := net.Listen("tcp", listen)
+	if err != nil {
+		return err
+	}
+	fmt.Fprintf(out, "http://%s\n", ln.Addr())
+
+	server := &http.Server{Handler: f.handler(), ReadTimeout: 30 * time.Second, WriteTimeout: time.Minute}
+	ended := make(chan error, 2)
+	go func() { ended <- n.Run(context.WithoutCancel(ctx)) }() // Close stops it, after the last request
+	go func() { ended <- server.Serve(ln) }()
+	select {
+	case err = <-ended:
+	case <-ctx.Done():
+	}
+	stopping, cancel := context.WithTimeout(context.WithoutCancel(ctx), 10*time.Second)
+	defer cancel()
+	return errors.Join(err, server.Shutdown(stopping))
+}
+
+// handler returns the routes, guarded against the pages of other sites that a browser on this machine shows.
+func (f *Feed) handler() http.Handler {
+	mux := http.NewServeMux()
+	f.Routes(mux)
+	return http.NewCrossOriginProtection().Handler(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		if !isLoopback(r.Host) {
+			writeProblem(w, http.StatusMisdirectedRequest, "this server does not answer for that host name", "Host")
+			return
+		}
+		if _, pattern := mux.Handler(r); pattern == "" {
+			w = unrouted{w}
+		}
+		mux.ServeHTTP(w, r)
+	}))
+}
+
+// unrouted turns a mux's own answers, such as 404 and 405, into problem documents.
+type unrouted struct{ http.ResponseWriter }
+
+func (u unrouted) WriteHeader(status int)    { writeProblem(u.ResponseWriter, status, "", "") }
+func (unrouted) Write(p []byte) (int, error) { return len(p), nil }
+
+// isLoopback reports whether an address, with or without a port, is on this machine.
+func isLoopback(address string) bool {
+	host := (&url.URL{Host: address}).Hostname()
+	return host == "localhost" || net.ParseIP(host).IsLoopback()
+}

@@ -1,0 +1,31 @@
+package repo
+
+import (
+	"go/parser"
+	"go/token"
+	"strings"
+	"testing"
+
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+)
+
+// TestExamplesCanBeCopied: another module cannot import outlog's internal packages, so no example's folder does.
+func TestExamplesCanBeCopied(t *testing.T) {
+	files := 0
+	for _, file := range goFiles(t) {
+		if !strings.HasPrefix(file, "examples/") || strings.Count(file, "/") < 2 {
+			continue
+		}
+		if file == "examples/orders/errors.go" { // its InputError was released as an alias of an internal type
+			continue
+		}
+		files++
+		parsed, err := parser.ParseFile(token.NewFileSet(), file, nil, parser.ImportsOnly)
+		require.NoError(t, err)
+		for _, imported := range parsed.Imports {
+			assert.NotContains(t, imported.Path.Value, "outlog/internal/", file)
+		}
+	}
+	require.Greater(t, files, 40)
+}
