@@ -216,7 +216,9 @@ CREATE TABLE outlog_consumers (
     ahead_through INTEGER NOT NULL DEFAULT 0, -- events after the cursor up to here may be applied, parked or discarded already
     resendable INTEGER NOT NULL DEFAULT 0 CONSTRAINT outlog_consumers_resendable CHECK (resendable IN (0, 1)), -- 1: all its handlers are external, so a delivered event may be sent again
     checkpoint INTEGER NOT NULL DEFAULT 0, -- number of the dispatcher's last checkpoint: the records of its tail file up to this one are stored
-    tally INTEGER -- of its parked events and its cursor; see the intake's tallies. NULL in a Go program's database
+    tally INTEGER, -- of its parked events and its cursor; see the intake's tallies. NULL in a Go program's database
+    names TEXT NOT NULL DEFAULT '[]', -- JSON array of all names that lead to it; the ids of the events that it appends derive from the first. Empty: only name
+    retired TEXT NOT NULL DEFAULT '{}' -- JSON object: for each entry that has left types, the cursor at that time. Its events up to there need no new decision when it returns
 ) STRICT, WITHOUT ROWID;
 
 -- Which events a consumer has applied: written in the transaction of the effect,

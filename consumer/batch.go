@@ -159,7 +159,7 @@ func (b *run) handlePage() error {
 	p, from := &b.progress, b.progress.position
 	for ; p.rows < len(b.page) && !b.mustEnd(); p.rows++ {
 		r := &b.page[p.rows]
-		if passed, err := b.handleFresh(&item{Record: r, route: b.c.routes.of(r.Type)}); err != nil {
+		if passed, err := b.handleFresh(&item{Record: r, route: b.c.routeOf(r)}); err != nil {
 			return err
 		} else if !passed {
 			break

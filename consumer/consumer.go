@@ -3,6 +3,8 @@ package consumer
 import (
 	"context"
 	"errors"
+	"fmt"
+	"math"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -28,6 +30,10 @@ type Consumer struct {
 	routes routes
 	queue  parked.Queue
 	tracer *observe.Tracer // nil: no spans
+
+	releasedAt int64    // the log's head when the program took the consumer on; see retire
+	names      []string // see stored.Identity.All; set by begin
+	misfits    sync.Map // the routeKeys that routeOf has warned of
 
 	// Of the goroutine in Run:
 	mark         bool                // the next batch marks its events instead of handling them; see suspect.go
@@ -66,8 +72,8 @@ var (
 	// ErrRemoved is returned by Run when the consumer was removed while it ran.
 	ErrRemoved = errors.New("consumer was removed")
 	// ErrStuck is returned by Run when an Apply handler or Options.Clear blocks the
-	// shutdown for longer than Options.DrainTimeout. Run abandons that call, and its
-	// transaction is not committed. The caller should exit.
+	// shutdown for longer than Options.DrainTimeout, or a Do handler for twice as long. Run
+	// abandons that call, and its transaction is not committed. The caller should exit.
 	ErrStuck = errors.New("a handler does not return")
 )
 
@@ -91,6 +97,7 @@ func New(db *store.DB, log *outbox.Log, source Source, o Options) (*Consumer, er
 		c.effects = newEffects(c)
 	}
 	c.status.Name = o.Name
+	c.releasedAt = math.MaxInt64
 	return c, nil
 }
 
@@ -146,13 +153,20 @@ func (c *Consumer) Run(ctx context.Context) error {
 	err := c.loop(ctx, deliveries)
 	stopFetch()
 	wg.Wait()
-	if err == nil {
-		endCtx, cancel := context.WithTimeout(context.WithoutCancel(ctx), c.opts.DrainTimeout)
-		defer cancel()
-		// If this fails, the end counts as unclean, which is harmless.
-		_ = c.end(endCtx)
+	if err != nil {
+		return err
 	}
-	return err
+	endCtx, cancel := context.WithTimeout(context.WithoutCancel(ctx), c.opts.DrainTimeout)
+	defer cancel()
+	// If this fails, the end counts as unclean, which is harmless.
+	_ = c.end(endCtx)
+	if c.effects == nil || c.isTarget() {
+		return nil
+	}
+	if err := c.dispatcher.LeftBehind(); err != nil {
+		return fmt.Errorf("%w: consumer %s, %w", ErrStuck, c.opts.Name, err)
+	}
+	return nil
 }
 
 func (c *Consumer) setDispatcher(d *dispatch.Dispatcher) {

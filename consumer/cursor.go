@@ -59,23 +59,27 @@ func (c *Consumer) reload(ctx context.Context) error {
 // begin reads the consumer's row, or makes it when the consumer runs for the first time, and
 // notes that it runs. Parked events that were running, or wait for a start, are due again.
 func (c *Consumer) begin(ctx context.Context) error {
+	if _, err := removeInbox(ctx, c.db, c.opts.Name); err != nil {
+		return err
+	}
+	if err := c.adopt(ctx); err != nil {
+		return err
+	}
 	if err := dispatch.Recover(ctx, c.db, c.queue, c.opts.Logger); err != nil {
 		return fmt.Errorf("store the last results of consumer %s: %w", c.opts.Name, err)
 	}
 	patterns := c.routes.stored()
-	found, err := c.newTypes(ctx, patterns)
+	added, err := c.newTypes(ctx, c.opts.Name, patterns)
 	if err != nil {
 		return err
 	}
-	if _, err := removeInbox(ctx, c.db, c.opts.Name); err != nil {
-		return err
-	}
+	next := release{patterns: patterns, onDead: c.opts.OnDead, inFlight: c.leased(), added: added}
 	if err := c.journal.Load(ctx); err != nil {
 		return err
 	}
 	c.pace.ProvenAt = c.journal.ProvenAt()
 	var s state
-	var leftOut overtaken
+	var did released
 	err = c.db.Update(ctx, func(tx *store.Tx) (err error) {
 		if s, _, err = c.readState(ctx, tx); err != nil {
 			return err
@@ -87,19 +91,16 @@ func (c *Consumer) begin(ctx context.Context) error {
 		if s.position, err = start.cursor(ctx, tx); err != nil {
 			return err
 		}
-		if leftOut, err = c.admit(ctx, tx, patterns, found, c.leased()); err != nil {
+		if did, err = c.applyRelease(ctx, tx, next); err != nil {
 			return err
 		}
 		// The process died while the consumer ran; Recover may have noted that before.
 		if err := tx.QueryRowContext(ctx, `SELECT EXISTS (SELECT 1 FROM outlog_consumers WHERE name = ? AND (running OR died))`, c.opts.Name).Scan(&c.mark); err != nil {
 			return err
 		}
-		if _, err := tx.ExecContext(ctx, `INSERT INTO outlog_consumers (name, position, start_position, types, on_dead, running, created_at, updated_at, resendable)
-			VALUES (?1, ?2, ?2, ?3, ?4, 1, ?5, ?5, ?6) ON CONFLICT (name) DO UPDATE SET running = 1, died = 0, updated_at = ?5, resendable = ?6`,
-			c.opts.Name, s.position, patterns, c.opts.OnDead.String(), tx.Now().UnixMicro(), !c.routes.hasApply); err != nil {
-			return err
-		}
-		if err := c.storeRoutes(ctx, tx, patterns, c.opts.OnDead); err != nil {
+		if _, err := tx.ExecContext(ctx, `INSERT INTO outlog_consumers (name, position, start_position, types, on_dead, running, created_at, updated_at, resendable, names)
+			VALUES (?1, ?2, ?2, ?3, ?4, 1, ?5, ?5, ?6, ?7) ON CONFLICT (name) DO UPDATE SET running = 1, died = 0, updated_at = ?5, resendable = ?6, names = ?7`,
+			c.opts.Name, s.position, patterns, c.opts.OnDead.String(), tx.Now().UnixMicro(), !c.routes.hasApply, jsonList(c.names)); err != nil {
 			return err
 		}
 		if start == Beginning {
@@ -112,20 +113,12 @@ func (c *Consumer) begin(ctx context.Context) error {
 	if err != nil {
 		return fmt.Errorf("register consumer %s: %w", c.opts.Name, err)
 	}
-	c.warnOfOvertaken(leftOut)
+	c.logRelease(next, did)
 	c.setState(s)
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	c.status.ActiveSince, c.status.Position = time.Now(), s.position
 	return nil
-}
-
-// storeRoutes writes the consumer's types and what a dead event does.
-func (c *Consumer) storeRoutes(ctx context.Context, tx *store.Tx, patterns string, onDead OnDead) error {
-	_, err := tx.ExecContext(ctx, `UPDATE outlog_consumers SET types = ?2, on_dead = ?3,
-		unordered_through = CASE WHEN on_dead = 'skip' AND ?3 = 'block' THEN max(position, ahead_through) ELSE unordered_through END
-		WHERE name = ?1 AND (types <> ?2 OR on_dead <> ?3)`, c.opts.Name, patterns, onDead.String())
-	return err
 }
 
 // end stores the last records, and notes that the consumer has stopped cleanly.

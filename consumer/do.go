@@ -27,7 +27,7 @@ type callKey struct{}
 func (h handlers) Send(ctx context.Context, events []dispatch.Event) dispatch.Result {
 	c, whole := h.c, new(events[0].Record)
 	events[0].Payload = nil // so that only the handler holds it
-	it := &item{Record: &events[0].Record, route: c.routes.of(whole.Type), attempts: events[0].Attempts}
+	it := &item{Record: &events[0].Record, route: c.routeOf(whole), attempts: events[0].Attempts}
 	leave, ok := c.enterTrial(h.stop, it.EventID, events[0].Suspect)
 	if !ok {
 		return dispatch.Result{Verdict: dispatch.Unsent}
@@ -67,7 +67,7 @@ func resultOf(f *failure, reported *Response) dispatch.Result {
 func (h handlers) follower(ctx context.Context, route *Route) func() (Event[[]byte], bool) {
 	var over bool
 	return func() (Event[[]byte], bool) {
-		if next, ok := dispatch.Extend(ctx); ok && !over && h.c.routes.of(next.Type) == route {
+		if next, ok := dispatch.Extend(ctx); ok && !over && h.c.routeOf(&next.Record) == route {
 			if e, err := decode[[]byte](&next.Record, 1); err == nil {
 				return *e, true
 			}

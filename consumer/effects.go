@@ -9,7 +9,7 @@ import (
 	"outlog/internal/base/observe"
 	"outlog/internal/engine/dispatch"
 	"outlog/internal/engine/parked"
-	"outlog/internal/engine/stored"
+	"outlog/outbox"
 	"outlog/store"
 )
 
@@ -73,8 +73,12 @@ func (x *effects) dispatcher(stop context.Context, died bool) *dispatch.Dispatch
 	x.stop = stop
 	q := c.queue
 	q.Except = true
+	var routed func(*outbox.Record) bool
+	if !c.isTarget() {
+		routed = func(r *outbox.Record) bool { return c.routeOf(r).external }
+	}
 	return dispatch.New(dispatch.Options{DB: c.db, Log: c.log, Queue: q, Target: x, Journal: c.journal, Follows: !c.routes.hasApply,
-		RowFirst: died && !o.OutOfProcess, IsTarget: o.Routes[0].target != nil, Configure: x.configure, Stored: c.dispatched,
+		RowFirst: died && !o.OutOfProcess, IsTarget: c.isTarget(), Routed: routed, Configure: x.configure, Stored: c.dispatched,
 		Hook: c.hook, Poll: o.Poll, DrainTimeout: o.DrainTimeout, Logger: o.Logger})
 }
 
@@ -82,31 +86,25 @@ func (x *effects) dispatcher(stop context.Context, died bool) *dispatch.Dispatch
 // longer wants.
 func (x *effects) configure(ctx context.Context, s *dispatch.Settings, inFlight []string) (takes func(string) bool, err error) {
 	c, routes := x.c, x.c.routes
-	takes = func(eventType string) bool { return routes.of(eventType).external }
-	if c.opts.Routes[0].target == nil {
+	takes = func(eventType string) bool { return routes.narrowed[eventType] || routes.of(eventType, "").external }
+	if !c.isTarget() {
 		return takes, nil
 	}
 	if routes, err = newRoutes([]Route{anyRoute(s.Types)}, c.log.Registry()); err != nil {
 		return nil, err
 	}
-	found, err := c.newTypes(ctx, routes.stored())
-	if err != nil {
+	next := release{patterns: routes.stored(), inFlight: append(inFlight, c.leased()...)}
+	if s.SkipDead {
+		next.onDead = Skip
+	}
+	if next.added, err = c.newTypes(ctx, c.opts.Name, next.patterns); err != nil {
 		return nil, err
 	}
-	q, onDead := c.queue, map[bool]OnDead{true: Skip}[s.SkipDead]
+	q := c.queue
 	q.SkipDead = s.SkipDead
-	inFlight = append(inFlight, c.leased()...)
-	var dropped int64
-	var leftOut overtaken
+	var did released
 	err = c.db.UpdateLazy(ctx, func(tx *store.Tx) (err error) {
-		leftOut, err = c.admit(ctx, tx, routes.stored(), found, inFlight)
-		if err == nil {
-			err = c.storeRoutes(ctx, tx, routes.stored(), onDead)
-		}
-		if err == nil {
-			dropped, err = q.DropUnwanted(ctx, tx, `NOT `+stored.Takes("o.type", "?2"), routes.stored())
-		}
-		if err != nil {
+		if did, err = c.applyRelease(ctx, tx, next); err != nil {
 			return err
 		}
 		return q.ReleaseAll(ctx, tx) // with Skip, dead events no longer block
@@ -114,10 +112,7 @@ func (x *effects) configure(ctx context.Context, s *dispatch.Settings, inFlight 
 	if err != nil {
 		return nil, fmt.Errorf("store the settings of %s: %w", c.opts.Name, err)
 	}
-	c.warnOfOvertaken(leftOut)
-	if dropped > 0 {
-		c.opts.Logger.Warn("events that were waiting are left out, because the target no longer takes their types", "events", dropped)
-	}
+	c.logRelease(next, did)
 	return takes, nil
 }
 

@@ -68,15 +68,14 @@ func (c *Consumer) invoke(ctx context.Context, tx *store.Tx, it *item, whole *ou
 		}
 	}()
 	if it.route.exists() {
-		err = it.route.handle(outbox.WithInput(ctx, c.opts.Name, it.Record), tx, whole, it.attempts+1)
+		err = it.route.handle(outbox.WithInput(ctx, c.names[0], it.Record), tx, whole, it.attempts+1)
 	} else {
 		err = Permanent(errNoRoute)
 	}
 }
 
-// errNoRoute is why a parked event is dead whose type the program no longer
-// handles.
-var errNoRoute = errors.New("the consumer has no route for this event type any more")
+// errNoRoute is why a damaged event is dead whose type, once it is restored, has no route.
+var errNoRoute = errors.New("the consumer has no route for this event type")
 
 // slowHandler is how long a handler may hold the database before it is named.
 const slowHandler = 50 * time.Millisecond

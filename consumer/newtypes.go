@@ -1,14 +1,15 @@
 package consumer
 
 import (
-	"cmp"
 	"context"
 	"database/sql"
 	"database/sql/driver"
 	"fmt"
 	"slices"
+	"strconv"
 	"time"
 
+	"outlog/internal/base/human"
 	"outlog/internal/base/typepattern"
 	"outlog/internal/engine/parked"
 	"outlog/internal/engine/stored"
@@ -20,22 +21,36 @@ import (
 // and those after the cursor that a newer event of their aggregate has overtaken. It leaves both out,
 // or refuses to start.
 
-// newType is a type that a consumer has a route for now, and had none for when it last ran.
+// newType is a route that a consumer has now and lacked when it last ran, with the events that it has passed over.
 type newType struct {
-	pattern string
-	first   int64 // position of the first of its events that was passed over
-	events  int64 // how many were
+	pattern     string // as it is stored
+	first, last int64  // their positions
+	events      int64
+	aside       bool // earlier events of the type wait for the route to return
 }
 
-// newTypes returns the new ones among patterns, a JSON array, whose events the consumer has
+func (t newType) name() string { return typeOf(t.pattern) }
+
+// fits returns the condition that a stored route takes the event o.
+func fits(pattern string) string {
+	return fmt.Sprintf(`(o.type GLOB %[1]s OR %[2]s = %[1]s)`, pattern, parked.PairOf("o.type", "o.aggregate_type"))
+}
+
+// selectNewTypes does not count the events from before a route was removed: the inbox may have forgotten them.
+var selectNewTypes = `SELECT p.value, min(o.position), max(o.position), count(*),
+		EXISTS (SELECT 1` + fromParked + parked.IsUnrouted + ` AND ` + fits("p.value") + `)
+	FROM outlog_consumers c CROSS JOIN json_each(?2) p CROSS JOIN outbox o
+	WHERE c.name = ?1 AND p.value NOT IN (SELECT value FROM json_each(c.types))
+	  AND o.position > c.start_position AND o.position <= c.position AND ` + fits("p.value") + ` AND NOT ` + stored.Gets("o", "c.types") + `
+	  AND NOT ` + parked.IsPassed + ` AND NOT EXISTS (SELECT 1 FROM json_each(c.retired) r WHERE o.position <= r.value AND ` + fits("r.key") + `)
+	GROUP BY p.key ORDER BY p.key`
+
+// newTypes returns the new ones among patterns, a JSON array, whose events the consumer of that name has
 // passed over. It may read the log up to the cursor, so call it outside of a write transaction.
-func (c *Consumer) newTypes(ctx context.Context, patterns string) ([]newType, error) {
-	found, err := store.All(ctx, c.db.Reader(), func(rows *sql.Rows, t *newType) error { return rows.Scan(&t.pattern, &t.first, &t.events) }, `
-		SELECT p.value, min(o.position), count(*) FROM outlog_consumers c CROSS JOIN json_each(?2) p CROSS JOIN outbox o
-		WHERE c.name = ?1 AND p.value NOT IN (SELECT value FROM json_each(c.types))
-		  AND o.position > c.start_position AND o.position <= c.position AND o.type GLOB p.value AND NOT `+stored.Takes("o.type", "c.types")+`
-		  AND NOT EXISTS (SELECT 1 FROM outlog_inbox WHERE consumer = c.name AND event_id = o.event_id)
-		GROUP BY p.key ORDER BY p.key`, c.opts.Name, patterns)
+func (c *Consumer) newTypes(ctx context.Context, name, patterns string) ([]newType, error) {
+	found, err := store.All(ctx, c.db.Reader(), func(rows *sql.Rows, t *newType) error {
+		return rows.Scan(&t.pattern, &t.first, &t.last, &t.events, &t.aside)
+	}, selectNewTypes, name, patterns)
 	if err != nil {
 		return nil, fmt.Errorf("events of new types of consumer %s: %w", c.opts.Name, err)
 	}
@@ -43,28 +58,32 @@ func (c *Consumer) newTypes(ctx context.Context, patterns string) ([]newType, er
 }
 
 // admit refuses new types, or notes that the consumer leaves out the events that it has passed over.
-// Call it before the new patterns are stored. inFlight has the ids of the events whose calls may still succeed.
-func (c *Consumer) admit(ctx context.Context, tx *store.Tx, patterns string, found []newType, inFlight []string) (overtaken, error) {
+// Call it before the new patterns are stored.
+func (c *Consumer) admit(ctx context.Context, tx *store.Tx, r release) (overtaken, error) {
+	if err := c.refusal(r.added); err != nil {
+		return overtaken{}, err
+	}
 	s, _, err := c.readState(ctx, tx)
 	if err != nil {
 		return overtaken{}, err
 	}
-	for _, t := range found {
-		name := typepattern.FromGlob(t.pattern)
-		if c.refuses(name) {
-			return overtaken{}, c.refuse(name, s.position)
+	for _, t := range r.added {
+		glob := t.pattern
+		if eventType, _, isPair := parked.CutPair(glob); isPair {
+			glob = typepattern.ExactGlob(eventType)
 		}
-		if err := recordSkip(ctx, tx, c.opts.Name, t.pattern, t.first-1, s.position); err != nil {
+		if err := recordSkip(ctx, tx, c.opts.Name, glob, t.first-1, s.position); err != nil {
 			return overtaken{}, err
 		}
-		if c.opts.Routes[0].target == nil {
-			c.opts.Logger.Info("earlier events of a new type are skipped", "type", name, "events", t.events, "through", s.position)
-		} else {
-			c.opts.Logger.Warn("earlier events of a new type are left out, because the target had already passed them",
-				"type", name, "events", t.events, "advice", parked.ResetAdvice(c.opts.Name, t.first))
-		}
 	}
-	return c.admitAhead(ctx, tx, patterns, inFlight)
+	out, first, err := c.findAhead(ctx, tx, c.opts.Name, r.patterns, r.inFlight)
+	if err != nil {
+		return overtaken{}, err
+	}
+	if err := c.queue.LeaveOut(ctx, tx, out.positions); err != nil {
+		return overtaken{}, err
+	}
+	return out, c.queue.ParkBehind(ctx, tx, first) // the caller releases them
 }
 
 // overtaken is the events of new types that would follow a newer event of their aggregate.
@@ -77,17 +96,17 @@ type overtaken struct {
 // its stored patterns. ?3 has the ids of the events in flight.
 var selectAhead = `SELECT o.position, o.type, o.aggregate_type, o.aggregate_id, o.created_at,
 		o.event_id IN (SELECT value FROM json_each(?3)) OR ` + parked.WasAccepted + `, ` + parked.IsParked + `,
-		` + stored.Takes("o.type", "?2") + ` AND NOT ` + stored.Takes("o.type", "c.types") + ` AND NOT ` + parked.IsPassed + `
+		` + stored.Gets("o", "?2") + ` AND NOT ` + stored.Gets("o", "c.types") + ` AND NOT ` + parked.IsPassed + `
 	FROM outlog_consumers c CROSS JOIN outbox o
 	WHERE c.name = ?1 AND c.types <> ?2 AND o.position > c.position AND o.position <= c.ahead_through ORDER BY o.position DESC`
 
-// admitAhead keeps the order for the events of new types after the cursor. One that was overtaken is
-// left out. One that precedes a parked event is parked too, because that one may be due before the log is read.
-func (c *Consumer) admitAhead(ctx context.Context, tx *store.Tx, patterns string, inFlight []string) (out overtaken, err error) {
-	var first []int64
-	var refusal error
+// findAhead finds the events of new types after the cursor that would lose their order. Those that were
+// overtaken must be left out. Those that precede a parked event must be parked first, because that one may
+// be due before the log is read.
+func (c *Consumer) findAhead(ctx context.Context, from scanner, name, patterns string, inFlight []string) (out overtaken, first []int64, err error) {
+	var refused []newType // the latest first
 	newerSent, newerParked := map[outbox.Aggregate]bool{}, map[outbox.Aggregate]bool{}
-	err = tx.Scan(ctx, selectAhead, []any{c.opts.Name, patterns, jsonList(append([]string{}, inFlight...))}, func(v []driver.Value) bool {
+	err = from.Scan(ctx, selectAhead, []any{name, patterns, jsonList(append([]string{}, inFlight...))}, func(v []driver.Value) bool {
 		text := func(i int) string { s, _ := v[i].(string); return s }
 		number := func(i int) int64 { n, _ := v[i].(int64); return n }
 		position, eventType := number(0), text(1)
@@ -98,8 +117,8 @@ func (c *Consumer) admitAhead(ctx context.Context, tx *store.Tx, patterns string
 			newerSent[a] = true
 		case number(6) == 1:
 			newerParked[a] = true
-		case isNew && newerSent[a] && c.refuses(eventType):
-			refusal = c.refuse(eventType, position)
+		case isNew && newerSent[a] && c.refuses(routeKey{eventType, a.Type}):
+			refused = append(refused, newType{pattern: parked.Pair(eventType, a.Type), first: position})
 		case isNew && newerSent[a]:
 			out.positions = append(out.positions, position)
 			if at := time.UnixMicro(number(4)); out.since.IsZero() || at.Before(out.since) {
@@ -108,15 +127,27 @@ func (c *Consumer) admitAhead(ctx context.Context, tx *store.Tx, patterns string
 		case isNew && newerParked[a]:
 			first = append(first, position)
 		}
-		return refusal == nil
+		return true
 	})
-	if err != nil || refusal != nil {
-		return overtaken{}, cmp.Or(err, refusal)
+	if err != nil {
+		return overtaken{}, nil, err
 	}
-	if err := c.queue.LeaveOut(ctx, tx, out.positions); err != nil {
-		return overtaken{}, err
+	if len(refused) > 0 {
+		return overtaken{}, nil, c.refuse(summarize(refused))
 	}
-	return out, c.queue.ParkBehind(ctx, tx, first) // the caller releases them
+	return out, first, nil
+}
+
+// summarize returns the route of the earliest of some events, given the latest first, with all its events among them.
+func summarize(events []newType) newType {
+	t := events[len(events)-1]
+	for _, e := range events {
+		if e.pattern == t.pattern {
+			t.last = max(t.last, e.first)
+			t.events++
+		}
+	}
+	return t
 }
 
 // warnOfOvertaken logs the events that were left out.
@@ -131,18 +162,42 @@ func (c *Consumer) warnOfOvertaken(o overtaken) {
 	c.opts.Logger.Warn("events of a new type are left out, because a newer event of their aggregate was sent", "events", len(o.positions), "advice", advice)
 }
 
-// refuses reports whether the consumer may not leave out events of a new type. Types of DoAny are never refused.
-func (c *Consumer) refuses(eventType string) bool {
-	_, one := c.routes.one[eventType]
-	return one && c.opts.NewTypes != FromNow
+// refuses reports whether the consumer may not leave out some events of a new type. Those of DoAny are never refused.
+func (c *Consumer) refuses(events routeKey) bool {
+	route := c.routes.of(events.eventType, events.aggregate)
+	return route.exists() && route.matches == nil && c.opts.NewTypes != FromNow
 }
 
-// refuse names only ways out that the consumer has.
-func (c *Consumer) refuse(eventType string, position int64) error {
-	reset := ""
-	if c.opts.Clear != nil {
-		reset = "reset it to handle them, "
+// refusal returns the error for the first of some new types that the consumer refuses, or nil.
+func (c *Consumer) refusal(added []newType) error {
+	for _, t := range added {
+		_, aggregateType, _ := parked.CutPair(t.pattern)
+		if c.refuses(routeKey{t.name(), aggregateType}) {
+			return c.refuse(t)
+		}
 	}
-	return fmt.Errorf("%w: consumer %s has passed over events of type %s at or below position %d: %sset NewTypes: FromNow to leave them out, or handle the type in a consumer of another name",
-		ErrNewTypes, c.opts.Name, eventType, position, reset)
+	return nil
+}
+
+func (c *Consumer) refuse(t newType) error {
+	return fmt.Errorf("%w: consumer %s has passed over %s of type %s; to lose none, %s; to leave them out, set only NewTypes: FromNow",
+		ErrNewTypes, c.opts.Name, human.Count(t.events, "event", "events"), t.name(), c.losslessChoice(t))
+}
+
+// losslessChoice says how to handle the events of a new type that the consumer has passed over. It names only
+// ways that the consumer has.
+func (c *Consumer) losslessChoice(t newType) string {
+	choice := fmt.Sprintf("handle the type in a consumer of another name with Start: consumer.At(%d)", t.first-1)
+	if t.aside || c.opts.NewTypes == FromNow { // this consumer needs the route too
+		choice = fmt.Sprintf("keep the route here with NewTypes: FromNow, and add a consumer of another name with Start: consumer.At(%d) whose handler ignores positions after %d",
+			t.first-1, t.last)
+	}
+	if c.opts.Clear == nil {
+		return choice
+	}
+	to := strconv.FormatInt(t.first-1, 10)
+	if c.opts.ClearAll {
+		to = "beginning"
+	}
+	return fmt.Sprintf("%s, or reset it with `outlog targets reset %s --to %s --no-wait`", choice, human.Word(c.opts.Name), to)
 }

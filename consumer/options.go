@@ -51,11 +51,18 @@ type Options struct {
 	// this name. It has 1 to 64 printable characters, and may contain spaces. "relay" and
 	// "relay:upstream" are reserved.
 	Name string
+	// Formerly is the consumer's previous name, if it was renamed. Both names then lead to one
+	// stored consumer, so it continues at its cursor, and so does the previous release after a
+	// rollback. The ids of the events that it appends do not change. The database remembers both
+	// names, so Formerly can go once the consumer has run. If each name already has a cursor, the
+	// consumer is refused with ErrInvalidOption.
+	Formerly string
 	// Start is where the consumer begins when it runs for the first time. After that, it
 	// resumes at its cursor.
 	Start Start
 	// Routes assigns a handler to each event type, with one route per type. Events of
-	// other types are ignored.
+	// other types are ignored. Definitions of package event may share a type, if their aggregate
+	// types differ. If you remove a route, its unfinished events are set aside until it returns.
 	Routes []Route
 	// BatchRows is the maximum number of events in one transaction, from 1 to 4096.
 	// Defaults to 512.
@@ -173,8 +180,8 @@ const (
 	// missed silently.
 	Refuse NewTypes = iota
 	// FromNow handles a newly routed event type from the consumer's current position on.
-	// Earlier events of that type stay skipped unless the consumer is reset. The outlog
-	// command's lists and `outlog verify` show what was skipped.
+	// Earlier events of that type stay skipped unless the consumer is reset. A warning counts
+	// them, and the outlog command's lists and `outlog verify` show what was skipped.
 	FromNow
 )
 
@@ -202,6 +209,9 @@ const maxConcurrency = 1024
 func (o Options) withDefaults() (Options, error) {
 	if !parked.IsConsumer(o.Name) {
 		return o, invalid("Name", fmt.Sprintf("%q", o.Name), `1 to 64 printable characters, not "relay" nor "relay:upstream"`)
+	}
+	if o.Formerly != "" && (!parked.IsConsumer(o.Formerly) || o.Formerly == o.Name) {
+		return o, invalid("Formerly", fmt.Sprintf("%q", o.Formerly), "empty, or the consumer's previous name")
 	}
 	if o.Start.kind == startUnset || o.Start.position < 0 {
 		return o, invalid("Start", "none", "consumer.Beginning, consumer.Now or consumer.At(position), from 0: where a consumer begins when it runs for the first time")

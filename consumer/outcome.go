@@ -52,12 +52,12 @@ SELECT c.name,
             WHEN i.applied_at IN (0, ` + parked.Overtaken + `) THEN 'skipped'
             WHEN i.event_id IS NOT NULL THEN 'applied'
             WHEN EXISTS (SELECT 1 FROM outlog_skips s WHERE s.consumer = c.name AND (s.type IN ('', ?3) OR ?3 GLOB s.type) AND ?2 > s.after_position AND ?2 <= s.through_position) THEN 'skipped'
-            WHEN ?2 <= c.start_position OR NOT ` + stored.Takes("?3", "c.types") + ` THEN 'passed_over'
+            WHEN ?2 <= c.start_position OR NOT ` + stored.Gets("o", "c.types") + ` THEN 'passed_over'
             WHEN ?2 <= c.position THEN 'applied'
             ELSE 'pending' END,
        i.applied_at, k.state, k.attempts, k.last_error,
        CASE WHEN k.state IN ('retrying', 'delayed') THEN k.next_attempt_at END
-  FROM outlog_consumers c
+  FROM outlog_consumers c CROSS JOIN (SELECT ?3 AS type, coalesce((SELECT aggregate_type FROM outbox WHERE position = ?2), '') AS aggregate_type) o
   LEFT JOIN outlog_inbox i ON i.consumer = c.name AND i.event_id = ?1
   LEFT JOIN outlog_parked k ON k.consumer = c.name AND k.event_id = ?1
  ORDER BY c.name`
@@ -139,8 +139,8 @@ func (c *Consumer) isApplied(ctx context.Context, position int64) (bool, error) 
 			EXISTS (SELECT 1 FROM outlog_consumers c, outbox o WHERE c.name = ?1 AND c.ahead_through >= ?2 AND o.position = ?2 AND `+parked.IsPassed+`)
 		FROM (SELECT 1) LEFT JOIN outlog_parked k ON k.consumer = ?1 AND k.event_id = (SELECT event_id FROM outbox WHERE position = ?2)
 		LEFT JOIN outlog_parked h ON h.consumer = ?1 AND h.event_id = CASE WHEN k.state <> 'blocked' THEN k.event_id ELSE
-			(SELECT e.event_id FROM outlog_parked e WHERE e.consumer = ?1 AND e.aggregate_type = k.aggregate_type AND e.aggregate_id = k.aggregate_id
-				AND NOT (e.state = 'dead' AND (SELECT on_dead FROM outlog_consumers WHERE name = ?1) = 'skip') ORDER BY e.position LIMIT 1) END`,
+			(SELECT e.event_id FROM outlog_parked e INDEXED BY outlog_parked_aggregate WHERE e.consumer = ?1 AND e.aggregate_type = k.aggregate_type AND e.aggregate_id = k.aggregate_id
+				AND NOT `+parked.IsUnrouted+` AND NOT (e.state = 'dead' AND (SELECT on_dead FROM outlog_consumers WHERE name = ?1) = 'skip') ORDER BY e.position LIMIT 1) END`,
 		c.opts.Name, position).Scan(&cursor, &state, &head, &attempts, &reason, &passed)
 	switch {
 	case err != nil:

@@ -142,7 +142,8 @@ func (c *Consumer) reset(ctx context.Context, id int64, argument string) error {
 			return err
 		}
 		if _, err := tx.ExecContext(ctx, `UPDATE outlog_consumers SET position = ?1, start_position = min(start_position, ?1), inbox_through = min(inbox_through, ?1),
-				unordered_through = min(unordered_through, ?1), ahead_through = ?5, generation = generation + 1, updated_at = ?2 WHERE name = ?3;
+				unordered_through = min(unordered_through, ?1), ahead_through = ?5,
+				retired = (SELECT json_group_object(key, min(value, ?1)) FROM json_each(retired)), generation = generation + 1, updated_at = ?2 WHERE name = ?3;
 			UPDATE outlog_requests SET argument = json_set(argument, '$.position', ?1) WHERE id = ?4`, s.position, tx.Now().UnixMicro(), c.opts.Name, id, s.ahead); err != nil {
 			return err
 		}

@@ -10,6 +10,7 @@ import (
 
 	"outlog/internal/base/typepattern"
 	"outlog/internal/engine/dispatch"
+	"outlog/internal/engine/parked"
 	"outlog/outbox"
 	"outlog/store"
 )
@@ -40,6 +41,7 @@ type Event[T any] struct {
 // Create one with Apply, Do or DoAny.
 type Route struct {
 	eventType string                      // of DoAny the types, joined with ", "
+	aggregate string                      // the only aggregate type that it takes, or ""
 	patterns  []string                    // the types as they are stored; see routes
 	matches   func(eventType string) bool // only of DoAny
 	external  bool                        // of Do and DoAny: the handler runs outside of any transaction
@@ -52,6 +54,15 @@ type Route struct {
 // ", ".
 func (r Route) Type() string { return r.eventType }
 
+// narrow limits a route of Apply or Do to one aggregate type.
+func (r *Route) narrow(aggregateType string) {
+	if aggregateType == "" || r.eventType == "" || !r.exists() {
+		return
+	}
+	r.aggregate = aggregateType
+	r.patterns = []string{parked.Pair(r.eventType, aggregateType)}
+}
+
 // Apply routes the events of a type to a handler that writes to the database. The handler
 // runs in the transaction that records the event as applied, so its effect happens
 // once. The handler must write only through tx, and must not wait for anything else,
@@ -60,6 +71,9 @@ func (r Route) Type() string { return r.eventType }
 // If the handler returns an error, its writes are undone and the event is retried later.
 // Later events of the same aggregate wait for it, and other aggregates continue. See
 // Permanent, RetryAfter and Outage.
+//
+// eventType is compared as it is: only DoAny has wildcards. The route takes the events of all
+// aggregate types, unlike one that is made from a definition of package event.
 //
 // The payload is decoded as JSON. An event that cannot be decoded becomes a dead letter
 // at once. If e is applied again, events that the handler has appended before are not stored
@@ -118,23 +132,27 @@ func DoAny(types []string, handler func(ctx context.Context, e Event[[]byte]) er
 
 // Which events a consumer takes: those of a type that it has a route for. It stores
 // its types as GLOB patterns, in which only the * of a DoAny route is a wildcard, so
-// that SQL can ask the same question as Go.
+// that SQL can ask the same question as Go. A route for one aggregate type is stored as a parked.Pair.
+
+// routeKey is the events of a route. aggregate is "" if it takes all aggregate types.
+type routeKey struct{ eventType, aggregate string }
 
 // routes are a consumer's routes.
 type routes struct {
-	one             map[string]*Route // by event type
-	any             []*Route          // of DoAny, for the types that one lacks
-	patterns        []string          // of all, in order
+	one             map[routeKey]*Route // of Apply and Do
+	narrowed        map[string]bool     // the event types that have a route for one aggregate type
+	any             []*Route            // of DoAny, for the types that one lacks
+	patterns        []string            // of all, in order
 	hasApply, hasDo bool
 }
 
 // newRoutes checks routes, and leads those of registered types through their upcasters.
 func newRoutes(all []Route, reg *outbox.Registry) (routes, error) {
-	rs := routes{one: map[string]*Route{}}
+	rs := routes{one: map[routeKey]*Route{}, narrowed: map[string]bool{}}
 	for _, r := range all {
 		for _, p := range r.patterns {
 			if p == "" || slices.Contains(rs.patterns, p) {
-				return rs, invalidRoute(typepattern.FromGlob(p))
+				return rs, invalidRoute(typeOf(p))
 			}
 			rs.patterns = append(rs.patterns, p)
 		}
@@ -144,13 +162,24 @@ func newRoutes(all []Route, reg *outbox.Registry) (routes, error) {
 		case r.matches != nil:
 			rs.any = append(rs.any, &r)
 		default:
-			rs.one[r.eventType] = new(r.withUpcasters(reg))
+			rs.one[routeKey{r.eventType, r.aggregate}] = new(r.withUpcasters(reg))
+		}
+		if r.aggregate != "" {
+			rs.narrowed[r.eventType] = true
 		}
 		rs.hasApply = rs.hasApply || !r.external
 		rs.hasDo = rs.hasDo || r.external
 	}
 	slices.Sort(rs.patterns)
 	return rs, nil
+}
+
+// typeOf returns the event type, or the pattern of DoAny, that a stored route is for.
+func typeOf(pattern string) string {
+	if eventType, _, isPair := parked.CutPair(pattern); isPair {
+		return eventType
+	}
+	return typepattern.FromGlob(pattern)
 }
 
 func invalidRoute(eventType string) error {
@@ -160,15 +189,18 @@ func invalidRoute(eventType string) error {
 // stored returns the value of outlog_consumers.types.
 func (rs *routes) stored() string { return jsonList(rs.patterns) }
 
-// applied returns the types of the Apply routes as a JSON array if there are Do routes too, else "".
+// applied returns parked.Queue.Types for the Apply routes if there are Do routes too, else "".
 func (rs *routes) applied() string {
 	if !rs.hasApply || !rs.hasDo {
 		return ""
 	}
 	var types []string
-	for eventType, r := range rs.one {
-		if !r.external {
-			types = append(types, eventType)
+	for key, r := range rs.one {
+		switch {
+		case key.aggregate == "" && r.applies():
+			types = append(types, key.eventType)
+		case key.aggregate != "" && r.applies() != rs.of(key.eventType, "").applies():
+			types = append(types, parked.Pair(key.eventType, key.aggregate))
 		}
 	}
 	return jsonList(types)
@@ -179,9 +211,12 @@ func jsonList(texts []string) string {
 	return string(list)
 }
 
-// of returns the route for an event type, the zero Route if there is none.
-func (rs *routes) of(eventType string) *Route {
-	if r, ok := rs.one[eventType]; ok {
+// of returns the most specific route for an event, the zero Route if there is none.
+func (rs *routes) of(eventType, aggregateType string) *Route {
+	if r, ok := rs.one[routeKey{eventType, aggregateType}]; ok {
+		return r
+	}
+	if r, ok := rs.one[routeKey{eventType, ""}]; ok {
 		return r
 	}
 	for _, r := range rs.any {
@@ -196,3 +231,23 @@ var noRoute Route
 
 // exists reports whether a route is more than the zero Route.
 func (r Route) exists() bool { return r.handle != nil }
+
+// applies reports whether a route has an Apply handler.
+func (r Route) applies() bool { return r.exists() && !r.external }
+
+// routeOf returns the route for an event. If only its aggregate type keeps the event from a route, it warns
+// once for that pair, because a definition may have misspelt the type. Safe from any goroutine.
+func (c *Consumer) routeOf(r *outbox.Record) *Route {
+	route := c.routes.of(r.Type, r.AggregateType)
+	if route.exists() || !c.routes.narrowed[r.Type] {
+		return route
+	}
+	if _, warned := c.misfits.LoadOrStore(routeKey{r.Type, r.AggregateType}, true); !warned {
+		c.opts.Logger.Warn("events are left out, because their route is defined for another aggregate type",
+			"type", r.Type, "aggregate_type", r.AggregateType, "event", r.EventID)
+	}
+	return route
+}
+
+// isTarget reports whether the consumer delivers to a target, and has no handlers.
+func (c *Consumer) isTarget() bool { return c.opts.Routes[0].target != nil }

@@ -112,7 +112,7 @@ func (b *run) handleParked() (err error) {
 
 // item returns a parked event as an item. Its payload is read when its turn comes.
 func (c *Consumer) item(p *parked.Item) *item {
-	return &item{Record: &p.Record, route: c.routes.of(p.Type), isParked: true, missing: p.Missing, attempts: p.Attempts, failedAt: p.FailedAt}
+	return &item{Record: &p.Record, route: c.routeOf(&p.Record), isParked: true, missing: p.Missing, attempts: p.Attempts, failedAt: p.FailedAt}
 }
 
 // due applies a parked event whose time has come, and returns the id of the event that this released.
@@ -125,6 +125,9 @@ func (b *run) due(it *item) (next string, err error) {
 	}
 	if it.missing {
 		return "", b.park(it, failureOf(it.Record, dispatch.Missing))
+	}
+	if !it.route.exists() { // an operator has retried it
+		return "", b.c.queue.SetAsideOne(b.ctx, b.tx, it.Record)
 	}
 	if err := b.c.queue.Load(b.ctx, b.tx, it.Record); err != nil {
 		return "", err
@@ -209,7 +212,7 @@ const selectTriedAhead = `SELECT position FROM outbox o WHERE position > ?2 AND 
 // selectWaiting makes one search per event, however many events of its aggregate are parked,
 // and none for an aggregate's first event. Here and in selectApplied, "> 0" keeps SQLite from
 // making a join of the EXISTS.
-var selectWaiting = [...]string{Block: waiting(""), Skip: waiting(` AND state IN ('retrying', 'delayed', 'running', 'blocked')`)}
+var selectWaiting = [...]string{Block: waiting(` AND NOT ` + parked.IsUnrouted), Skip: waiting(` AND state IN ('retrying', 'delayed', 'running', 'blocked')`)}
 
 func waiting(states string) string {
 	return `SELECT position` + fromPage + ` AND aggregate_version > 1 AND EXISTS (SELECT 1 FROM outlog_parked INDEXED BY outlog_parked_aggregate

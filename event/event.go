@@ -17,6 +17,7 @@ import (
 	"context"
 
 	"outlog/consumer"
+	"outlog/internal/base/private"
 	"outlog/outbox"
 	"outlog/store"
 )
@@ -28,6 +29,9 @@ type Type[T any] struct{ aggregateType, name string }
 // name is the event's name in the past tense, such as "OrderPlaced". Call it once per
 // type, and keep the result in a package that both the appending and the handling code
 // import. Append and Handle validate the names.
+//
+// A route of the definition gets only the events with both names. So two aggregate types
+// may each define an event "Cancelled", and one consumer may have routes for both.
 func Define[T any](aggregateType, name string) Type[T] {
 	return Type[T]{aggregateType: aggregateType, name: name}
 }
@@ -44,11 +48,17 @@ func (t Type[T]) Event(aggregateID string, data T) outbox.Event {
 // Apply returns a route that passes events of this type to handler. Use it for a handler
 // that writes to the database; see consumer.Apply.
 func (t Type[T]) Apply(handler func(ctx context.Context, tx *store.Tx, e consumer.Event[T]) error) consumer.Route {
-	return consumer.Apply(t.name, handler)
+	return t.narrow(consumer.Apply(t.name, handler))
 }
 
 // Do returns a route that passes events of this type to handler. Use it for a handler
 // that acts outside the database; see consumer.Do.
 func (t Type[T]) Do(handler func(ctx context.Context, e consumer.Event[T]) error) consumer.Route {
-	return consumer.Do(t.name, handler)
+	return t.narrow(consumer.Do(t.name, handler))
+}
+
+// narrow limits a route to the definition's aggregate type.
+func (t Type[T]) narrow(r consumer.Route) consumer.Route {
+	private.Narrow(&r, t.aggregateType)
+	return r
 }

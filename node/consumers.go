@@ -9,11 +9,15 @@ import (
 
 	"outlog/broker"
 	"outlog/consumer"
+	"outlog/internal/base/private"
+	"outlog/internal/engine/stored"
+	"outlog/store"
 )
 
 // member is one of the node's consumers.
 type member struct {
 	*consumer.Consumer
+	about  private.Consumer
 	rate   float64            // Options.Rate
 	source consumer.Source    // its branch of Node.shared, nil without a stream
 	cancel context.CancelFunc // ends the consumer; nil before it began
@@ -25,15 +29,67 @@ type member struct {
 // after Handle has returned.
 //
 // Handle returns consumer.ErrInvalidOption for invalid options, ErrInvalidOption for a
-// name that is already in use, and ErrClosed after Close or the end of Run.
+// name that is already in use, and ErrClosed after Close or the end of Run. If the node is
+// running, Handle also returns the error with which the consumer would refuse to start, such
+// as consumer.ErrNewTypes, and the node keeps running. Otherwise Run returns that error.
 func (n *Node) Handle(o consumer.Options) error {
+	m, running, err := n.newMember(o)
+	if err != nil {
+		return err
+	}
+	m.about, err = private.Prepare(context.Background(), m.Consumer, running) // it may read much of the log, so without n.mu
+	if err == nil || store.IsUnavailable(err) {                               // the consumer waits for the database, and then checks the same
+		err = n.add(m)
+	}
+	if err != nil {
+		n.mu.Lock()
+		defer n.mu.Unlock()
+		n.forget(m)
+		return err
+	}
+	n.warnOfStars(m)
+	if running {
+		n.warnOfRenames(m)
+	}
+	return nil
+}
+
+// add makes a consumer one of the node's, and starts it if the node runs.
+func (n *Node) add(m *member) error {
 	n.mu.Lock()
 	defer n.mu.Unlock()
+	if err := n.checkFree(m.about.Names...); err != nil {
+		return err
+	}
+	n.consumers = append(n.consumers, m)
+	for _, name := range m.about.Names {
+		n.handled[name] = true
+	}
+	if n.begin != nil {
+		n.begin(m)
+	}
+	return nil
+}
+
+// checkFree returns an error unless the node can take a consumer with these names. The caller holds n.mu.
+func (n *Node) checkFree(names ...string) error {
 	if n.isClosed || n.over {
 		return ErrClosed
 	}
-	if n.member(o.Name) != nil {
-		return fmt.Errorf("%w: two consumers are named %q: one Handle for each, with all its routes", ErrInvalidOption, o.Name)
+	for _, name := range names {
+		if n.member(name) != nil {
+			return fmt.Errorf("%w: two consumers are named %q, now or formerly: one Handle for each, with all its routes", ErrInvalidOption, name)
+		}
+	}
+	return nil
+}
+
+// newMember returns a consumer that is not added yet, and whether Run has been called.
+func (n *Node) newMember(o consumer.Options) (m *member, running bool, err error) {
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	if err := n.checkFree(o.Name); err != nil {
+		return nil, false, err
 	}
 	o.Logger = cmp.Or(o.Logger, n.opts.logger("consumer"))
 	if o.TracerProvider == nil {
@@ -46,11 +102,11 @@ func (n *Node) Handle(o consumer.Options) error {
 	if o.Start == consumer.Now {
 		head, err := n.log.Head(context.Background())
 		if err != nil {
-			return fmt.Errorf("find where consumer %s starts: %w", o.Name, err)
+			return nil, false, fmt.Errorf("find where consumer %s starts: %w", o.Name, err)
 		}
 		o.Start = consumer.At(head)
 	}
-	m := &member{rate: o.Rate}
+	m = &member{rate: o.Rate}
 	if n.relay != nil { // else it follows the log without a source
 		if n.source == nil {
 			n.source = n.broker.Hints(n.startSeq)
@@ -61,16 +117,11 @@ func (n *Node) Handle(o consumer.Options) error {
 		}
 		m.source = n.shared.Source()
 	}
-	var err error
 	if m.Consumer, err = consumer.New(n.db, n.log, m.source, o); err != nil {
 		n.forget(m)
-		return err
+		return nil, false, err
 	}
-	n.consumers = append(n.consumers, m)
-	if n.begin != nil {
-		n.begin(m)
-	}
-	return nil
+	return m, n.cancel != nil, nil
 }
 
 // StopConsumer stops one consumer cleanly, while the others keep running. Call Handle
@@ -118,17 +169,31 @@ func (n *Node) RemoveConsumer(ctx context.Context, name string) error {
 	if err := n.StopConsumer(ctx, name); err != nil && !errors.Is(err, ErrNoConsumer) {
 		return err
 	}
-	_, err := consumer.Remove(ctx, n.db, name)
+	found, err := stored.Find(ctx, n.db.Reader(), name, "")
+	if err != nil {
+		return err
+	}
+	if len(found) == 1 { // it may have been renamed
+		name = found[0].Name
+	}
+	_, err = consumer.Remove(ctx, n.db, name)
 	return err
 }
 
-// member returns the consumer of that name, nil if there is none. The caller holds n.mu.
+// member returns the consumer to which a name leads, nil if there is none. The caller holds n.mu.
 func (n *Node) member(name string) *member {
-	i := slices.IndexFunc(n.consumers, func(m *member) bool { return m.Name() == name })
+	i := slices.IndexFunc(n.consumers, func(m *member) bool { return slices.Contains(m.about.Names, name) })
 	if i < 0 {
 		return nil
 	}
 	return n.consumers[i]
+}
+
+// members returns the node's consumers.
+func (n *Node) members() []*member {
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	return slices.Clone(n.consumers)
 }
 
 // forget drops a consumer that does not run. The caller holds n.mu.

@@ -75,17 +75,19 @@ type Node struct {
 	headquarters *headquarters.Headquarters // nil without Hub and Collect
 	hubAddress   string
 
-	mu        sync.Mutex
-	consumers []*member
-	begin     func(*member)   // starts a member; nil unless the node runs
-	over      bool            // Run has ended, or is ending
-	begun     chan struct{}   // closed when Run has begun
-	running   context.Context // ends when Run has returned
-	returned  context.CancelFunc
-	cancel    context.CancelFunc // ends Run; nil until Run is called
-	isClosed  bool
-	stuck     atomic.Bool // a handler did not return: the database cannot be closed
-	closed    sync.Once
+	mu         sync.Mutex
+	consumers  []*member
+	handled    map[string]bool // the names of all consumers that it has had
+	begin      func(*member)   // starts a member; nil unless the node runs
+	over       bool            // Run has ended, or is ending
+	begun      chan struct{}   // closed when Run has begun
+	running    context.Context // ends when Run has returned
+	returned   context.CancelFunc
+	cancel     context.CancelFunc // ends Run; nil until Run is called
+	isClosed   bool
+	stuck      atomic.Bool // a handler did not return from its transaction: the database cannot be closed
+	leftBehind atomic.Bool // a Do handler did not return
+	closed     sync.Once
 }
 
 var (
@@ -125,7 +127,7 @@ func Open(ctx context.Context, o Options) (*Node, error) {
 			return nil, fmt.Errorf("data directory: %w", err)
 		}
 	}
-	n := &Node{opts: o, begun: make(chan struct{}), token: siteToken{text: o.Join, url: hubURL}}
+	n := &Node{opts: o, handled: map[string]bool{}, begun: make(chan struct{}), token: siteToken{text: o.Join, url: hubURL}}
 	n.running, n.returned = context.WithCancel(context.Background())
 	if n.lock, err = acquire(ctx, dbPath, o.Standby); err != nil {
 		return nil, err
@@ -182,6 +184,7 @@ func (n *Node) open(ctx context.Context, dbPath, streamDir string) (err error) {
 		return err
 	}
 	n.log.Admit(n.budget.admit)
+	health.Register(&n.watch, n.reportRelease)
 	n.db.Register(relay.Checks...)
 	n.db.Register(consumer.Checks...)
 	if n.pruner, err = newPruner(n.db, n.log, n.budget, o); err != nil || o.NoBroker {
@@ -273,6 +276,11 @@ func (n *Node) Close() error {
 		return fmt.Errorf("close: %w; it holds the database, which stays open and owned until the process ends", consumer.ErrStuck)
 	}
 	var err error
-	n.closed.Do(func() { err = errors.Join(n.db.Close(), n.lock.Release()) })
+	n.closed.Do(func() {
+		err = errors.Join(n.db.Close(), n.lock.Release())
+		if n.leftBehind.Load() {
+			err = errors.Join(err, fmt.Errorf("close: %w; the database is closed, and its event is handled again at the next start", consumer.ErrStuck))
+		}
+	})
 	return err
 }

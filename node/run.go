@@ -4,13 +4,20 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"slices"
 	"sync"
 	"time"
 
 	"outlog/consumer"
+	"outlog/internal/base/private"
 	"outlog/internal/base/retry"
+	"outlog/internal/engine/dispatch"
 	"outlog/internal/upkeep/health"
 )
+
+func init() {
+	private.Begun = func(n any) <-chan struct{} { return n.(*Node).begun }
+}
 
 // Run delivers events until ctx ends, then stops cleanly and returns nil. It keeps running
 // through outages of the broker and the database, and returns early only with an error
@@ -21,8 +28,8 @@ import (
 //     mirror.ErrDiverged).
 //   - A consumer's options do not fit its stored state.
 //   - The broker hangs.
-//   - A handler does not return within DrainTimeout (consumer.ErrStuck). The process
-//     must then exit.
+//   - A handler does not return within DrainTimeout, or a Do handler within twice that
+//     time (consumer.ErrStuck). The process must then exit.
 //
 // Such an error is also logged, and Health reports it from then on.
 func (n *Node) Run(ctx context.Context) error {
@@ -115,6 +122,7 @@ func (n *Node) run(ctx context.Context, cancel context.CancelCauseFunc) error {
 	if n.mirror != nil {
 		relays.run(func(ctx context.Context) { fail("mirror", n.runMirror(ctx)) })
 	}
+	n.warnOfRenames(n.members()...)
 	consumers := newStage(ctx, "consumers")
 	n.beginConsumers(func(m *member) {
 		ctx, cancel := context.WithCancel(consumers.ctx)
@@ -122,7 +130,11 @@ func (n *Node) run(ctx context.Context, cancel context.CancelCauseFunc) error {
 		consumers.run(func(context.Context) {
 			defer close(m.ended)
 			defer cancel()
-			fail("consumer "+m.Name(), m.Run(ctx))
+			err := m.Run(ctx)
+			if errors.Is(err, dispatch.ErrLeftBehind) && consumers.ctx.Err() == nil {
+				return // only StopConsumer has stopped it, and the node is not affected
+			}
+			fail("consumer "+m.Name(), err)
 		})
 	})
 
@@ -139,7 +151,8 @@ func (n *Node) run(ctx context.Context, cancel context.CancelCauseFunc) error {
 	n.endConsumers()
 	n.halt(&failed, sites, pruning, consumers, relays, brokers, watch)
 	err := failed.join()
-	n.stuck.Store(errors.Is(err, consumer.ErrStuck))
+	n.stuck.Store(failed.holdsWriter())
+	n.leftBehind.Store(errors.Is(err, dispatch.ErrLeftBehind))
 	if err != nil {
 		n.opts.logger("node").Error("the node has stopped, and delivers no more events", "error", err)
 		health.Fail(&n.watch, err)
@@ -153,7 +166,7 @@ func (n *Node) run(ctx context.Context, cancel context.CancelCauseFunc) error {
 func (n *Node) halt(failed *failures, stages ...*stage) {
 	for _, s := range stages {
 		var limit <-chan time.Time
-		if errors.Is(failed.join(), consumer.ErrStuck) {
+		if failed.holdsWriter() {
 			limit = time.After(n.opts.DrainTimeout)
 		}
 		took, ended := s.stop(limit)
@@ -176,6 +189,15 @@ func (f *failures) add(err error) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	f.errs = append(f.errs, err)
+}
+
+// holdsWriter reports whether a handler that does not return has left its transaction open.
+func (f *failures) holdsWriter() bool {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	return slices.ContainsFunc(f.errs, func(err error) bool {
+		return errors.Is(err, consumer.ErrStuck) && !errors.Is(err, dispatch.ErrLeftBehind)
+	})
 }
 
 func (f *failures) join() error {

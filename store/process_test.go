@@ -7,6 +7,8 @@ import (
 	"testing"
 
 	"github.com/stretchr/testify/require"
+
+	"outlog/internal/base/platform"
 )
 
 // TestSecondSQLiteIsNamed: by the modules of the program; one that is C code is
@@ -32,7 +34,7 @@ func TestSecondSQLiteIsNamed(t *testing.T) {
 			[]string{"github.com/mutecomm/go-sqlcipher/v4", "github.com/ncruces/go-sqlite3"}},
 		{program("1", "github.com/mattn/go-sqlite3-tools"), nil},
 	} {
-		require.Equal(t, c.want, otherSQLites(c.program))
+		require.Equal(t, c.want, platform.OtherSQLites(c.program))
 		var said bytes.Buffer
 		Options{Path: "app.db", Logger: slog.New(slog.NewTextHandler(&said, nil))}.warnOfOtherSQLites(c.program)
 		require.Equal(t, len(c.want) > 0, said.Len() > 0)

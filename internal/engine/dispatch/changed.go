@@ -12,7 +12,10 @@ import (
 
 // mayWant reports whether the settings include an event. The type of a changed event cannot be trusted.
 func (d *Dispatcher) mayWant(r *outbox.Record) bool {
-	return r.RawHeaders == damage.Changed || d.takes(r.Type)
+	if r.RawHeaders == damage.Changed {
+		return true
+	}
+	return d.takes(r.Type) && (d.o.Routed == nil || d.o.Routed(r))
 }
 
 // restore replaces the changed events of a call. If the call must not be made, it returns its result.

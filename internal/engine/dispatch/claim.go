@@ -81,9 +81,13 @@ func (d *Dispatcher) claimLine(ctx context.Context, tx *store.Tx, p *checkpoint,
 	if err := q.Load(ctx, tx, &it.Record); err != nil {
 		return nil, err
 	}
-	if d.o.IsTarget && !d.mayWant(&it.Record) {
-		if n, err := q.DropUnwanted(ctx, tx, `o.position = ?2`, it.Position); err != nil || n > 0 {
+	if !d.mayWant(&it.Record) {
+		gone, err := d.decline(ctx, tx, &it.Record)
+		if err != nil {
 			return nil, err
+		}
+		if gone {
+			return nil, nil
 		}
 	}
 	left, err := q.TimeLeft(ctx, tx, &it.Record, tx.Now())
@@ -98,7 +102,7 @@ func (d *Dispatcher) claimLine(ctx context.Context, tx *store.Tx, p *checkpoint,
 	*bytes -= sizeOf(&it.Record)
 	if most > 1 && *bytes > 0 {
 		err = q.Line(ctx, tx, &it.Record, most-1, func(r *outbox.Record) bool {
-			if r.Wait(tx.Now()) > 0 || !d.takes(r.Type) {
+			if r.Wait(tx.Now()) > 0 || !d.mayWant(r) {
 				return false
 			}
 			r.Payload = d.share(r.Payload)
@@ -111,6 +115,23 @@ func (d *Dispatcher) claimLine(ctx context.Context, tx *store.Tx, p *checkpoint,
 		return nil, err
 	}
 	return events, q.Start(ctx, tx, it.EventID, false)
+}
+
+// decline takes a due event that is not wanted out of its line, and reports whether it did; see Options.IsTarget.
+func (d *Dispatcher) decline(ctx context.Context, tx *store.Tx, r *outbox.Record) (gone bool, err error) {
+	q := d.o.Queue
+	dropped, err := q.DropUnwanted(ctx, tx, `o.position = ?2`, r.Position)
+	if err != nil {
+		return false, err
+	}
+	if dropped > 0 {
+		d.locked(func() { d.w.declined = r.Position })
+		return true, nil
+	}
+	if d.o.IsTarget {
+		return false, nil
+	}
+	return true, q.SetAsideOne(ctx, tx, r)
 }
 
 func eventOf(it *parked.Item) Event {

@@ -3,8 +3,10 @@ package dispatch
 import (
 	"context"
 	"errors"
+	"fmt"
 	"log/slog"
 	"math"
+	"strings"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -28,9 +30,11 @@ type Options struct {
 	// RowFirst says that each event gets a row before its call, so that a death of the process
 	// can be blamed on it.
 	RowFirst bool
-	// IsTarget says that the sender is one of outlog's, and no handler. A parked event is then finished if
-	// its type is no longer wanted, unless it was redriven.
+	// IsTarget says that the sender is one of outlog's, and no handler. A parked event that is not wanted
+	// is dropped, unless it was redriven: then a target gets it anyway, and handlers set it aside.
 	IsTarget bool
+	// Routed, unless it is nil, reports whether an event of a wanted type has a handler.
+	Routed func(r *outbox.Record) bool
 	// Configure stores the types and SkipDead of settings before their first use. It gets the ids of the
 	// events in flight, and returns whether the settings include an event type.
 	Configure func(ctx context.Context, s *Settings, inFlight []string) (takes func(eventType string) bool, err error)
@@ -70,6 +74,7 @@ type Dispatcher struct {
 	beyond     beyond      // what is known of the log after a full window
 	retryAt    time.Time   // before then, by the store's clock, no due row can be claimed
 	repeated   int64       // the position of the last repeat
+	abandoned  []string    // the events whose calls have outlasted the stop
 
 	stale    atomic.Bool  // the consumer's row is known to have changed
 	trouble  retry.Outage // of the database
@@ -339,9 +344,22 @@ func (d *Dispatcher) cutOff() (again bool) {
 	case again:
 		d.o.Logger.Warn("deliveries did not end in time; they are cut off and repeated at the next start", "events", ids)
 	case len(ids) > 0:
+		d.abandoned = ids
 		d.o.Logger.Error("a handler ignores its context and is left behind", "events", ids)
 	}
 	return again
+}
+
+// ErrLeftBehind is returned by LeftBehind. Unlike a handler in a transaction, such a call holds nothing
+// of the database.
+var ErrLeftBehind = errors.New("its call ignores its context and is left behind")
+
+// LeftBehind returns an error if Run has returned while calls were in flight. Call it after Run.
+func (d *Dispatcher) LeftBehind() error {
+	if len(d.abandoned) == 0 {
+		return nil
+	}
+	return fmt.Errorf("%s: %w", strings.Join(d.abandoned, ", "), ErrLeftBehind)
 }
 
 // end closes the tail, and deletes it if all results are stored.

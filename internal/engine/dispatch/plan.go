@@ -187,7 +187,7 @@ func (w *window) parkNewest(e *outbox.Record) string {
 	case l != nil && l.queue == &w.ready[freshLines]:
 		l.queue.MoveToFront(l.place)
 		return w.parkFront()
-	case l != nil || e.Position <= w.read:
+	case l != nil || e.Position <= w.read || e.Position == w.declined:
 		return ""
 	}
 	w.park(w.lineOf(e.Aggregate()))

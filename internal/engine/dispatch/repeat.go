@@ -112,7 +112,7 @@ func (d *Dispatcher) nextToRepeat(ctx context.Context, now time.Time, unreachabl
 		return nil, err
 	}
 	d.repeated = it.Position
-	if it.Missing || !d.takes(it.Type) {
+	if it.Missing || !d.mayWant(&it.Record) {
 		return nil, nil
 	}
 	return it, q.Load(ctx, rd, &it.Record)

@@ -90,6 +90,8 @@ type window struct {
 	rowFirst bool // an event gets its row before each call
 	halted   bool // no call starts, and nothing is read
 
+	declined int64 // the position of the last event that a probe took by its type, and that is not routed
+
 	lines map[outbox.Aggregate]*line
 	ready [queues]list.List
 	turn  int      // the queue from which the last call came

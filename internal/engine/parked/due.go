@@ -4,6 +4,7 @@ import (
 	"context"
 	"database/sql"
 	"fmt"
+	"strings"
 	"time"
 
 	"outlog/outbox"
@@ -37,9 +38,24 @@ func items(ctx context.Context, rd store.Querier, where string, args ...any) ([]
 	}, selectItems+where, args...)
 }
 
+// Pair returns the text that stands for the events of one type and one aggregate type. Neither name
+// may contain the control character between them.
+func Pair(eventType, aggregateType string) string { return eventType + "\x1f" + aggregateType }
+
+// CutPair undoes Pair.
+func CutPair(text string) (eventType, aggregateType string, isPair bool) {
+	return strings.Cut(text, "\x1f")
+}
+
+// PairOf is Pair for SQL expressions.
+func PairOf(eventType, aggregateType string) string {
+	return fmt.Sprintf(`(%s || char(31) || %s)`, eventType, aggregateType)
+}
+
 // ofTypes returns the condition that the parked event k is one of the queue's; see Queue.Types.
 func ofTypes(k, types, except string) string {
-	return fmt.Sprintf(`(%[2]s = '' OR (coalesce((SELECT e.type FROM outbox e WHERE e.position = %[1]s.position), '') IN (SELECT value FROM json_each(%[2]s))) <> %[3]s)`, k, types, except)
+	return fmt.Sprintf(`(%[2]s = '' OR coalesce((SELECT (e.type IN (SELECT value FROM json_each(%[2]s))) <> (%[4]s IN (SELECT value FROM json_each(%[2]s)))
+		FROM outbox e WHERE e.position = %[1]s.position), 0) <> %[3]s)`, k, types, except, PairOf("e.type", "e.aggregate_type"))
 }
 
 var (

@@ -52,26 +52,33 @@ func (q Queue) Block(ctx context.Context, tx *store.Tx, r *outbox.Record) (bool,
 }
 
 // The statements for each event, for both values of SkipDead. Only the states that
-// block are looked for, each with one search of the index outlog_parked_line.
+// block are looked for, each with one search of the index outlog_parked_aggregate.
 var (
 	releaseNext = forms(`UPDATE outlog_parked AS k SET state = 'retrying', next_attempt_at = ?1, delay_us = 0
 		WHERE consumer = ?2 AND event_id = (SELECT event_id FROM outlog_parked WHERE consumer = ?2 AND aggregate_type = ?3 AND aggregate_id = ?4
 				AND state = 'blocked' ORDER BY position LIMIT 1)
-		  AND NOT EXISTS (SELECT 1 FROM outlog_parked WHERE consumer = ?2 AND aggregate_type = ?3 AND aggregate_id = ?4
+		  AND NOT EXISTS (SELECT 1 FROM outlog_parked INDEXED BY outlog_parked_aggregate WHERE consumer = ?2 AND aggregate_type = ?3 AND aggregate_id = ?4
 				AND state IN (BLOCKING) AND position < k.position)
 		  AND NOT EXISTS (SELECT 1 FROM outlog_parked WHERE consumer = ?2 AND aggregate_type = ?3 AND aggregate_id = ?4 AND state = 'running')
 		RETURNING event_id`)
 	blockAgain = forms(`UPDATE outlog_parked SET state = 'blocked' WHERE consumer = ?1 AND event_id = ?2 AND (
-		EXISTS (SELECT 1 FROM outlog_parked WHERE consumer = ?1 AND aggregate_type = ?3 AND aggregate_id = ?4 AND state IN ('blocked', BLOCKING) AND position < ?5)
+		EXISTS (SELECT 1 FROM outlog_parked INDEXED BY outlog_parked_aggregate WHERE consumer = ?1 AND aggregate_type = ?3 AND aggregate_id = ?4
+			AND state IN ('blocked', BLOCKING) AND position < ?5)
 		OR EXISTS (SELECT 1 FROM outlog_parked WHERE consumer = ?1 AND aggregate_type = ?3 AND aggregate_id = ?4 AND state = 'running' AND position > ?5))`)
 	releaseAll = forms(`UPDATE outlog_parked AS k SET state = 'retrying', next_attempt_at = ?1, delay_us = 0
-		WHERE consumer = ?2 AND state = 'blocked' AND NOT EXISTS (SELECT 1 FROM outlog_parked e WHERE e.consumer = ?2
+		WHERE consumer = ?2 AND state = 'blocked' AND NOT EXISTS (SELECT 1 FROM outlog_parked e INDEXED BY outlog_parked_aggregate WHERE e.consumer = ?2
 			AND e.aggregate_type = k.aggregate_type AND e.aggregate_id = k.aggregate_id AND e.state IN ('blocked', BLOCKING) AND e.position < k.position)
 		AND NOT EXISTS (SELECT 1 FROM outlog_parked e WHERE e.consumer = ?2 AND e.aggregate_type = k.aggregate_type AND e.aggregate_id = k.aggregate_id AND e.state = 'running')`)
 )
 
-// forms returns a statement without and with SkipDead.
+// forms returns a statement without and with SkipDead. BLOCKING must end a list of states of the
+// innermost table, which needs INDEXED BY: only its row tells that a dead event is unrouted, and blocks nothing.
 func forms(s string) [2]string {
+	return relayForms(strings.ReplaceAll(s, "BLOCKING)", "BLOCKING) AND NOT "+IsUnrouted))
+}
+
+// relayForms is forms for a relay, which has no routes.
+func relayForms(s string) [2]string {
 	return [2]string{strings.ReplaceAll(s, "BLOCKING", "'retrying', 'delayed', 'running', 'dead'"),
 		strings.ReplaceAll(s, "BLOCKING", "'retrying', 'delayed', 'running'")}
 }

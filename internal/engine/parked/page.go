@@ -41,7 +41,7 @@ func (q Queue) Passed(ctx context.Context, rd store.Querier, first, last int64) 
 	return out, err
 }
 
-var wherePassed = forms(`
+var wherePassed = relayForms(`
 WITH page AS (
 	SELECT o.position,
 	       EXISTS (SELECT 1 FROM outlog_parked k WHERE k.consumer = ?1 AND k.event_id = o.event_id) OR

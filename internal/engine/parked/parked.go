@@ -13,7 +13,8 @@
 //	            │  └─────PutBack─────────┘
 //	            └── Redrive ── dead ── Discard ──► gone, the next one is due
 //
-// With SkipDead a dead event leaves its place in the line, and the next one is due.
+// With SkipDead a dead event leaves its place in the line, and the next one is due. So does an
+// event whose route was removed; see unrouted.go.
 //
 // # Cost
 //
@@ -62,7 +63,8 @@ type Queue struct {
 	// back are due by then, and those that fail later are not.
 	DueBy time.Time
 	// Types, unless it is empty, is a JSON array: only events of these types count as due, or with
-	// Except only the others. A consumer with both kinds of routes has a queue for each.
+	// Except only the others. A Pair in it reverses that for its events. A consumer with both kinds of
+	// routes has a queue for each.
 	Types  string
 	Except bool
 }

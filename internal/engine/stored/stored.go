@@ -22,17 +22,6 @@ func Names(ctx context.Context, db *sql.DB) (names []string, err error) {
 	return names, nil
 }
 
-// Takes returns an SQL condition that is true if a consumer has a route for an event's
-// type. Both arguments are SQL expressions. eventType yields the event's type, and types
-// yields the column outlog_consumers.types.
-//
-// eventType may safely refer to a column named type, id or value, although json_each has
-// columns with these names.
-func Takes(eventType, types string) string {
-	return fmt.Sprintf(`(%[1]s IN (SELECT value FROM json_each(%[2]s)) OR substr(%[2]s, 2) GLOB '*[*?[]*'
-		AND EXISTS (SELECT 1 FROM (SELECT value AS taken_pattern FROM json_each(%[2]s)) WHERE %[1]s GLOB taken_pattern))`, eventType, types)
-}
-
 // Recover marks all consumers of db as stopped, because a crash may have left them marked
 // as running. Call it after this process has become the owner of db, and before any
 // consumer runs.
@@ -54,9 +43,9 @@ func Recover(ctx context.Context, db *store.DB) error {
 // later events of the same aggregate by then. Any other consumer reads its current batch
 // again.
 func Late(ctx context.Context, tx *store.Tx, r *outbox.Record) error {
-	names, err := store.All(ctx, tx, func(rows *sql.Rows, name *string) error { return rows.Scan(name) }, `SELECT name FROM outlog_consumers
-		WHERE start_position < ?1 AND position >= ?1 AND `+Takes("?2", "types")+`
-		  AND NOT EXISTS (SELECT 1 FROM outlog_inbox WHERE consumer = name AND event_id = ?3)`, r.Position, r.Type, r.EventID)
+	names, err := store.All(ctx, tx, func(rows *sql.Rows, name *string) error { return rows.Scan(name) }, `SELECT name
+		FROM outlog_consumers, (SELECT ?2 AS type, ?4 AS aggregate_type) o WHERE start_position < ?1 AND position >= ?1 AND `+Gets("o", "types")+`
+		  AND NOT EXISTS (SELECT 1 FROM outlog_inbox WHERE consumer = name AND event_id = ?3)`, r.Position, r.Type, r.EventID, r.AggregateType)
 	for _, name := range names {
 		if err == nil {
 			err = parked.Queue{Consumer: name}.Park(ctx, tx, r, parked.Wait{State: parked.Retrying, Reason: "it came late on the stream"})

@@ -1,0 +1,101 @@
+package consumer
+
+import (
+	"context"
+	"database/sql"
+	"maps"
+	"math"
+	"slices"
+
+	"outlog/internal/engine/parked"
+	"outlog/internal/engine/stored"
+	"outlog/store"
+)
+
+// A consumer that loses a route sets that route's unfinished events aside, and runs them when the route
+// returns; see parked.IsUnrouted. A target drops them instead, because its types are an operator's filter.
+
+// unreadOfOldTypes selects the events after the cursor of consumer ?1, up to position ?3, that its stored
+// routes take and the routes ?2 do not. A route that only becomes limited to an aggregate type is not removed.
+var unreadOfOldTypes = ` FROM outlog_consumers c CROSS JOIN outbox o
+	WHERE c.name = ?1 AND c.types <> ?2 AND o.position > c.position AND o.position <= ?3
+	  AND ` + stored.Gets("o", "c.types") + ` AND NOT ` + stored.Gets("o", "?2") + `
+	  AND (` + stored.HasPair("o", "c.types") + ` OR NOT ` + stored.Takes("o.type", "?2") + `) AND NOT ` + parked.IsPassed
+
+// fromParked joins the parked events of consumer ?1 with the log.
+const fromParked = ` FROM outlog_parked k CROSS JOIN outbox o ON o.position = k.position WHERE k.consumer = ?1 AND `
+
+// byType is the positions of some events, by event type.
+type byType map[string][]int64
+
+// selectByType runs a query whose text begins with FROM, and has the event o.
+func selectByType(ctx context.Context, tx *store.Tx, from string, args ...any) (byType, error) {
+	events := byType{}
+	_, err := store.All(ctx, tx, func(rows *sql.Rows, position *int64) error {
+		var eventType string
+		if err := rows.Scan(&eventType, position); err != nil {
+			return err
+		}
+		events[eventType] = append(events[eventType], *position)
+		return nil
+	}, `SELECT o.type, o.position`+from, args...)
+	return events, err
+}
+
+func (b byType) positions() []int64 { return slices.Concat(slices.Collect(maps.Values(b))...) }
+
+// retire sets aside the unfinished events that patterns, the consumer's new routes, do not take. An event
+// that is dead already stays as it is. Call retire before patterns are stored, and ReleaseAll after it.
+func (c *Consumer) retire(ctx context.Context, tx *store.Tx, patterns string) (byType, error) {
+	name := c.opts.Name
+	events, err := selectByType(ctx, tx, unreadOfOldTypes+` UNION ALL SELECT o.type, o.position`+fromParked+`k.state <> 'dead' AND NOT `+stored.Gets("o", "?2"),
+		name, patterns, c.releasedAt)
+	if err != nil {
+		return nil, err
+	}
+	for eventType, positions := range events {
+		if err := c.queue.SetAside(ctx, tx, eventType, positions); err != nil {
+			return nil, err
+		}
+	}
+	last := slices.Max(append(events.positions(), 0))
+	_, err = tx.ExecContext(ctx, `UPDATE outlog_consumers SET ahead_through = max(ahead_through, ?3),
+		retired = json_patch(retired, (SELECT json_group_object(value, position) FROM json_each(types) WHERE value NOT IN (SELECT value FROM json_each(?2))))
+		WHERE name = ?1`, name, patterns, last)
+	return events, err
+}
+
+// restore returns the events that were set aside to their lines, if patterns take them again. Call
+// ReleaseAll after it.
+func (c *Consumer) restore(ctx context.Context, tx *store.Tx, patterns string) (byType, error) {
+	name := c.opts.Name
+	events, err := selectByType(ctx, tx, fromParked+parked.IsUnrouted+` AND `+stored.Gets("o", "?2"), name, patterns)
+	if err != nil {
+		return nil, err
+	}
+	if len(events) == 0 {
+		return nil, nil
+	}
+	if err := c.queue.Restore(ctx, tx, events.positions()); err != nil {
+		return nil, err
+	}
+	// A parked event may be due before the log is read, so the unread ones that precede it are parked too.
+	earlier, err := selectByType(ctx, tx, ` FROM outlog_consumers c CROSS JOIN outbox o
+		WHERE c.name = ?1 AND o.position > c.position AND o.position <= c.ahead_through AND `+stored.Gets("o", "?2")+` AND NOT `+parked.IsPassed+`
+		  AND EXISTS (SELECT 1 FROM outlog_parked WHERE aggregate_id = o.aggregate_id AND aggregate_type = o.aggregate_type AND consumer = ?1
+			AND state = 'blocked' AND position > o.position)`, name, patterns)
+	if err != nil {
+		return nil, err
+	}
+	if err := c.queue.ParkBehind(ctx, tx, earlier.positions()); err != nil {
+		return nil, err
+	}
+	_, err = tx.ExecContext(ctx, `UPDATE outlog_consumers SET unordered_through = max(unordered_through, position, ahead_through) WHERE name = ?`, name)
+	return events, err
+}
+
+// countUnwanted counts the unread events that a target drops if patterns become its types.
+func (c *Consumer) countUnwanted(ctx context.Context, tx *store.Tx, patterns string) (n int64, err error) {
+	err = tx.QueryRowContext(ctx, `SELECT count(*)`+unreadOfOldTypes, c.opts.Name, patterns, int64(math.MaxInt64)).Scan(&n)
+	return n, err
+}

@@ -1,0 +1,73 @@
+package consumer
+
+import (
+	"context"
+	"slices"
+	"strings"
+
+	"outlog/internal/base/private"
+	"outlog/store"
+)
+
+func init() {
+	private.Narrow = func(route any, aggregateType string) { route.(*Route).narrow(aggregateType) }
+	private.Prepare = func(ctx context.Context, c any, check bool) (private.Consumer, error) {
+		return c.(*Consumer).prepare(ctx, check)
+	}
+}
+
+// prepare is private.Prepare.
+func (c *Consumer) prepare(ctx context.Context, check bool) (p private.Consumer, err error) {
+	p.Names = c.opts.names()
+	p.IsTarget = c.isTarget()
+	for key := range c.routes.one {
+		if strings.Contains(key.eventType, "*") {
+			p.Starred = append(p.Starred, key.eventType)
+		}
+	}
+	slices.Sort(p.Starred)
+	head, err := c.log.Head(ctx)
+	if err != nil {
+		return p, err
+	}
+	c.releasedAt = head
+	from, identity, err := c.identify(ctx)
+	if err != nil {
+		return p, err
+	}
+	p.Names = identity.All
+	p.IsNew = from == ""
+	if !check {
+		return p, nil
+	}
+	if p.IsNew {
+		return p, c.opts.Start.Check(ctx, c.db.Reader(), c.opts.Name)
+	}
+	return p, c.checkResume(ctx, from)
+}
+
+// checkResume returns the error with which begin would refuse the consumer that is stored under a name.
+func (c *Consumer) checkResume(ctx context.Context, name string) error {
+	resets, err := store.Found(c.db.Reader().QueryRowContext(ctx, `SELECT 1 FROM outlog_requests WHERE consumer = ? AND done_at = 0`, name), new(int))
+	if err != nil {
+		return err
+	}
+	if resets { // the start carries that out first, and it may remove the obstacle
+		return nil
+	}
+	if err := c.opts.Start.Check(ctx, c.db.Reader(), name); err != nil {
+		return err
+	}
+	if c.opts.NewTypes == FromNow {
+		return nil
+	}
+	found, err := c.newTypes(ctx, name, c.routes.stored())
+	if err != nil {
+		return err
+	}
+	if err := c.refusal(found); err != nil {
+		return err
+	}
+	_, _, err = c.findAhead(ctx, c.db, name, c.routes.stored(), nil)
+	return err
+}

@@ -1,0 +1,91 @@
+package consumer
+
+import (
+	"context"
+	"maps"
+	"slices"
+
+	"outlog/internal/engine/parked"
+	"outlog/internal/engine/stored"
+	"outlog/store"
+)
+
+// Each start compares the program's routes with the stored ones, and so does a target whose settings
+// change. newtypes.go has the rules for added routes, and oldtypes.go those for removed ones.
+
+// release is a consumer's next routes.
+type release struct {
+	patterns string // see routes.stored
+	onDead   OnDead
+	inFlight []string  // ids of the events whose calls may still succeed
+	added    []newType // of newTypes
+}
+
+// released is what a release has done to events.
+type released struct {
+	overtaken       overtaken
+	aside, restored byType
+	dropped         int64 // by a target
+}
+
+// applyRelease stores the routes of a release, and decides about the events that they gain or lose.
+// The caller must call ReleaseAll.
+func (c *Consumer) applyRelease(ctx context.Context, tx *store.Tx, r release) (did released, err error) {
+	if did.overtaken, err = c.admit(ctx, tx, r); err != nil {
+		return did, err
+	}
+	if c.isTarget() {
+		did.dropped, err = c.dropUnwanted(ctx, tx, r.patterns)
+	} else {
+		did.aside, err = c.retire(ctx, tx, r.patterns)
+	}
+	if err != nil {
+		return did, err
+	}
+	if did.restored, err = c.restore(ctx, tx, r.patterns); err != nil {
+		return did, err
+	}
+	_, err = tx.ExecContext(ctx, `UPDATE outlog_consumers SET types = ?2, on_dead = ?3,
+		unordered_through = CASE WHEN on_dead = 'skip' AND ?3 = 'block' THEN max(position, ahead_through) ELSE unordered_through END
+		WHERE name = ?1 AND (types <> ?2 OR on_dead <> ?3)`, c.opts.Name, r.patterns, r.onDead.String())
+	return did, err
+}
+
+// dropUnwanted removes a target's waiting events that patterns do not take. It returns their number,
+// including the unread ones.
+func (c *Consumer) dropUnwanted(ctx context.Context, tx *store.Tx, patterns string) (int64, error) {
+	unread, err := c.countUnwanted(ctx, tx, patterns)
+	if err != nil {
+		return 0, err
+	}
+	q, err := parked.Of(ctx, tx, c.opts.Name)
+	if err != nil {
+		return 0, err
+	}
+	waiting, err := q.DropUnwanted(ctx, tx, `NOT `+stored.Gets("o", "?2"), patterns)
+	return unread + waiting, err
+}
+
+// logRelease logs what a release has done, once it is committed.
+func (c *Consumer) logRelease(r release, did released) {
+	log := c.opts.Logger
+	for _, t := range r.added {
+		if c.isTarget() {
+			log.Warn("earlier events of a new type are left out, because the target had already passed them",
+				"type", t.name(), "events", t.events, "advice", parked.ResetAdvice(c.opts.Name, t.first))
+		} else {
+			log.Warn("earlier events of a new type are skipped", "type", t.name(), "events", t.events, "through", t.last, "advice", "to handle them, "+c.losslessChoice(t))
+		}
+	}
+	c.warnOfOvertaken(did.overtaken)
+	for _, eventType := range slices.Sorted(maps.Keys(did.aside)) {
+		log.Warn("events are set aside, because the program has no route for them any more", "type", eventType, "events", len(did.aside[eventType]),
+			"advice", "bring the route back until they have run, or discard them")
+	}
+	for _, eventType := range slices.Sorted(maps.Keys(did.restored)) {
+		log.Info("events that were set aside run now, because their route is back", "type", eventType, "events", len(did.restored[eventType]))
+	}
+	if did.dropped > 0 {
+		log.Warn("events that were waiting are left out, because the target no longer takes their types", "events", did.dropped)
+	}
+}

@@ -1,0 +1,39 @@
+// Package private lets outlog's public packages call each other without exporting more names. Each
+// function variable is set by the package that implements it, and takes a value of that package.
+package private
+
+import "context"
+
+// Consumer is what a node knows of a consumer beyond its exported methods.
+type Consumer struct {
+	// Names are all names that lead to it, in the program and in the database.
+	Names []string
+	// IsNew says that it has never run, and IsTarget that it delivers to a target.
+	IsNew, IsTarget bool
+	// Starred are the types of its Apply and Do routes that contain a *, which is no wildcard there.
+	Starred []string
+}
+
+var (
+	// Narrow limits a *consumer.Route to the events of one aggregate type.
+	Narrow func(route any, aggregateType string)
+	// Prepare tells a *consumer.Consumer that its release begins now, and reads what is stored of it. With
+	// check, it also returns the error with which Run would refuse to start. It writes nothing.
+	Prepare func(ctx context.Context, consumer any, check bool) (Consumer, error)
+	// Begun returns a channel that is closed once Run of a *node.Node has begun.
+	Begun func(node any) <-chan struct{}
+)
+
+type freshKey struct{}
+
+// WithFreshCopy returns a context for opening a database that was just copied from a migrated one, so that
+// it needs no inspection. sets is how many sets of migrations have run in it besides the log's.
+func WithFreshCopy(ctx context.Context, sets int) context.Context {
+	return context.WithValue(ctx, freshKey{}, sets)
+}
+
+// FreshCopy returns the number of WithFreshCopy, if ctx has one.
+func FreshCopy(ctx context.Context) (sets int, fresh bool) {
+	sets, fresh = ctx.Value(freshKey{}).(int)
+	return sets, fresh
+}

@@ -1,0 +1,44 @@
+package parked
+
+import (
+	"context"
+	"fmt"
+
+	"outlog/internal/base/retry"
+	"outlog/outbox"
+	"outlog/store"
+)
+
+// An unfinished event whose route a release has removed is unrouted. It is a dead letter, so retention
+// keeps it and an operator can discard it. But it has no place in its aggregate's line, and it returns
+// to that line when a later release has the route again.
+
+// IsUnrouted selects the rows of unrouted events. They are the only ones whose delay is Forever.
+const IsUnrouted = `(state = 'dead' AND delay_us < 0)`
+
+// SetAside makes the events of one type at some positions unrouted, whether or not they are parked.
+// The caller must call Next or ReleaseAll for their aggregates.
+func (q Queue) SetAside(ctx context.Context, tx *store.Tx, eventType string, positions []int64) error {
+	reason := retry.Shorten(fmt.Sprintf("the program has no route for %s any more; the event blocks no other, and runs when the route returns", eventType))
+	return forList(ctx, tx, positions, `INSERT INTO outlog_parked (consumer, event_id, position, aggregate_type, aggregate_id, state, delay_us,
+			last_error, fingerprint, failed_at, parked_at)
+		SELECT ?1, event_id, position, aggregate_type, aggregate_id, 'dead', -1, ?3, ?4, ?5, ?5 FROM json_each(?2) j CROSS JOIN outbox ON position = j.value WHERE true
+		ON CONFLICT (consumer, event_id) DO UPDATE SET state = 'dead', delay_us = -1, last_error = ?3, fingerprint = ?4, failed_at = ?5,
+			failing_since = 0, cause = '', status = 0, alone = 0`,
+		q.Consumer, reason, retry.Fingerprint(0, reason), tx.Now().UnixMicro())
+}
+
+// SetAsideOne is SetAside for one event, and makes the next one of its aggregate due.
+func (q Queue) SetAsideOne(ctx context.Context, tx *store.Tx, r *outbox.Record) error {
+	if err := q.SetAside(ctx, tx, r.Type, []int64{r.Position}); err != nil {
+		return err
+	}
+	_, err := q.Next(ctx, tx, r.Aggregate())
+	return err
+}
+
+// Restore puts the unrouted events at some positions back into their lines. The caller must call ReleaseAll.
+func (q Queue) Restore(ctx context.Context, tx *store.Tx, positions []int64) error {
+	return forList(ctx, tx, positions, `UPDATE outlog_parked SET state = 'blocked', delay_us = 0, last_error = ?3, fingerprint = '', failed_at = iif(attempts = 0, 0, failed_at)
+		WHERE consumer = ?1 AND event_id IN (SELECT event_id FROM json_each(?2) j CROSS JOIN outbox ON position = j.value)`, q.Consumer, WaitsInLine)
+}

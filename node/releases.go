@@ -1,0 +1,141 @@
+package node
+
+import (
+	"context"
+	"fmt"
+	"maps"
+	"runtime/debug"
+	"slices"
+	"strings"
+	"sync"
+
+	"outlog/internal/base/human"
+	"outlog/internal/base/platform"
+	"outlog/internal/engine/stored"
+	"outlog/internal/upkeep/health"
+	"outlog/store"
+)
+
+// This file has the warnings about a program that does not fit its database.
+
+// otherSQLites returns the SQLite libraries that the program contains besides outlog's.
+var otherSQLites = sync.OnceValue(func() []string {
+	program, _ := debug.ReadBuildInfo()
+	return platform.OtherSQLites(program)
+})
+
+// reportRelease is a health.Reporter.
+func (n *Node) reportRelease(ctx context.Context, r *health.Report) error {
+	if others := otherSQLites(); len(others) > 0 {
+		r.Add(health.SettingOdd.Of(health.DatabaseStage,
+			fmt.Sprintf("the program contains a second SQLite library, %s; if that opens this file as well, the file will be damaged", strings.Join(others, ", ")),
+			"open the file only through Store().OpenSQL() or the driver modernc.org/sqlite; see docs/go/appending.md"))
+	}
+	unrouted, err := stored.CountUnrouted(ctx, n.db.Reader())
+	if err != nil {
+		return err
+	}
+	r.Add(unroutedReasons(unrouted)...)
+	members := n.members()
+	for _, m := range members {
+		stars, err := n.starReasons(ctx, m)
+		if err != nil {
+			return err
+		}
+		r.Add(stars...)
+	}
+	renames, err := n.renameReasons(ctx, members)
+	if err != nil {
+		return err
+	}
+	r.Add(renames...)
+	return nil
+}
+
+// unroutedReasons returns a reason for each consumer that has set events aside.
+func unroutedReasons(all []stored.Unrouted) (list []Reason) {
+	counts := map[string][]string{}
+	for _, u := range all {
+		counts[u.Consumer] = append(counts[u.Consumer], human.Count(u.Events, "event", "events")+" of type "+human.Printable(u.Type))
+	}
+	for _, name := range slices.Sorted(maps.Keys(counts)) {
+		list = append(list, health.TypeUntaken.Of(health.Component(name),
+			fmt.Sprintf("%s has set aside %s, whose route the program no longer has", human.Printable(name), strings.Join(counts[name], " and ")),
+			fmt.Sprintf("they run when a release has the route again; to give them up, find them with `outlog deliveries --target %s --state dead`, and see `outlog discard --help`", human.Word(name))))
+	}
+	return list
+}
+
+// starReasons reports the routes of a consumer that take a * literally, unless a recent event has such a type.
+func (n *Node) starReasons(ctx context.Context, m *member) (list []Reason, err error) {
+	for _, eventType := range m.about.Starred {
+		occurs, err := store.Found(n.db.Reader().QueryRowContext(ctx,
+			`SELECT 1 FROM (SELECT type FROM outbox ORDER BY position DESC LIMIT 10000) WHERE type = ?`, eventType), new(int))
+		if err != nil {
+			return nil, err
+		}
+		if !occurs {
+			list = append(list, health.SettingOdd.Of(health.Component(m.Name()),
+				fmt.Sprintf("the route for %q matches no event, because Apply and Do take a * literally", eventType),
+				"add a route for each type, or use consumer.DoAny, which has wildcards"))
+		}
+	}
+	return list, nil
+}
+
+// renameReasons reports the stored consumers that the program lacks, and that one of members may have
+// replaced, because it began after them.
+func (n *Node) renameReasons(ctx context.Context, members []*member) (list []Reason, err error) {
+	lives, err := stored.Lives(ctx, n.db.Reader())
+	if err != nil {
+		return nil, err
+	}
+	began := map[string]int64{}
+	for _, l := range lives {
+		began[l.Name] = l.First
+	}
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	for _, old := range lives {
+		if n.handled[old.Name] {
+			continue
+		}
+		var successors []string
+		for _, m := range members {
+			later := m.about.IsNew || began[m.Name()] >= old.Last
+			if later && !m.about.IsTarget { // `outlog run` reports its removed targets itself
+				successors = append(successors, m.Name())
+			}
+		}
+		if len(successors) > 0 {
+			list = append(list, renameReason(old.Name, successors))
+		}
+	}
+	return list, nil
+}
+
+func renameReason(old string, successors []string) Reason {
+	return health.SettingOdd.Of(health.Component(old),
+		fmt.Sprintf("%s is stored but not in this program, which has the new consumer %s; without the option Formerly, a renamed consumer repeats or misses events",
+			human.Printable(old), human.Printable(strings.Join(successors, " and "))),
+		fmt.Sprintf("if it was renamed, remove the new consumer, and set Formerly: %q; if it is retired, run `outlog targets remove %s`", old, human.Word(old)))
+}
+
+// warnOfStars logs starReasons at once, and not only at the next check of health.
+func (n *Node) warnOfStars(m *member) {
+	list, _ := n.starReasons(context.Background(), m) // health reports a database that cannot be read
+	n.warnOf("a route matches no event", list)
+}
+
+// warnOfRenames logs renameReasons for those of members that start for the first time.
+func (n *Node) warnOfRenames(members ...*member) {
+	members = slices.DeleteFunc(members, func(m *member) bool { return !m.about.IsNew })
+	list, _ := n.renameReasons(context.Background(), members) // health reports a database that cannot be read
+	n.warnOf("a new consumer starts while a stored one is missing", list)
+}
+
+func (n *Node) warnOf(message string, list []Reason) {
+	for _, r := range inDir(list, n.adviceDir()) {
+		n.opts.logger("node").Warn(message, "detail", r.String(), "advice", r.Advice)
+	}
+}

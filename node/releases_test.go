@@ -1,0 +1,295 @@
+package node_test
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"regexp"
+	"strconv"
+	"sync/atomic"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"outlog/consumer"
+	"outlog/event"
+	"outlog/internal/admin"
+	"outlog/internal/dev/testkit"
+	"outlog/node"
+	"outlog/outbox"
+	"outlog/store"
+)
+
+// deploys runs one release after another on the same database.
+type deploys struct {
+	*node.Node
+	t    *testing.T
+	dir  string
+	log  *testkit.Lines // of the current release
+	stop func()
+}
+
+// release stops the running release, and starts one with these consumers.
+func (d *deploys) release(consumers ...consumer.Options) {
+	if d.stop != nil {
+		d.stop()
+	}
+	d.log = &testkit.Lines{}
+	d.Node, d.stop = start(d.t, node.Options{Dir: d.dir, NoBroker: true, Logger: d.log.Logger()}, consumers...)
+	d.drain()
+}
+
+func deploy(t *testing.T, consumers ...consumer.Options) *deploys {
+	d := &deploys{t: t, dir: t.TempDir()}
+	d.release(consumers...)
+	return d
+}
+
+func (d *deploys) drain() { require.NoError(d.t, d.Drain(testkit.Limited(d.t))) }
+
+func (d *deploys) health() string { return fmt.Sprint(d.Health(d.t.Context())) }
+
+func (d *deploys) count(query string, args ...any) (n int) {
+	require.NoError(d.t, d.Store().Reader().QueryRowContext(d.t.Context(), query, args...).Scan(&n))
+	return n
+}
+
+// withBothKinds runs a test with Apply handlers and with Do handlers, which both write to the table effects.
+func withBothKinds(t *testing.T, test func(t *testing.T, d *deploys, mail func(types ...string) consumer.Options)) {
+	t.Run("Apply", func(t *testing.T) {
+		test(t, deploy(t), func(types ...string) consumer.Options { return recorder("mail", types...) })
+	})
+	t.Run("Do", func(t *testing.T) {
+		d := deploy(t)
+		test(t, d, func(types ...string) consumer.Options {
+			o := recorder("mail")
+			for _, name := range types {
+				o.Routes = append(o.Routes, consumer.Do(name, func(ctx context.Context, e consumer.Event[placed]) error {
+					return d.Update(ctx, func(tx *store.Tx) error { return record("mail")(ctx, tx, e) })
+				}))
+			}
+			return o
+		})
+	})
+}
+
+// TestOperatorAndEventsWithoutRoute: a retry cannot make them block, and discarding them ends the warning.
+func TestOperatorAndEventsWithoutRoute(t *testing.T) {
+	withBothKinds(t, func(t *testing.T, d *deploys, mail func(...string) consumer.Options) {
+		d.release(mail("Placed", "Refunded"))
+		d.release()
+		refund := appendOne(t, d.Node, "1", "Refunded", 1)
+		d.release(mail("Placed"))
+		require.Equal(t, 1, d.log.With("events are set aside"))
+
+		retried, err := admin.Redrive(t.Context(), d.Store(), admin.Selector{EventID: refund.ID}, "")
+		require.NoError(t, err)
+		require.EqualValues(t, 1, retried)
+		appendOne(t, d.Node, "1", "Placed", 2)
+		d.drain()
+		require.Equal(t, []string{"1/2"}, effects(t, d.Node, "mail"))
+		require.Contains(t, d.health(), "mail has set aside 1 event of type Refunded")
+
+		_, err = admin.Discard(t.Context(), d.Store(), admin.Selector{EventID: refund.ID}, "retired")
+		require.NoError(t, err)
+		require.NotContains(t, d.health(), "Refunded")
+		d.release(mail("Placed", "Refunded"))
+		require.Equal(t, []string{"1/2"}, effects(t, d.Node, "mail"))
+	})
+}
+
+// TestAdviceOfNewTypesLosesNothing follows the error after a rollback, while the node keeps running.
+func TestAdviceOfNewTypesLosesNothing(t *testing.T) {
+	withBothKinds(t, func(t *testing.T, d *deploys, mail func(...string) consumer.Options) {
+		both := mail("Placed", "Refunded")
+		d.release(both)
+		appendOne(t, d.Node, "handled", "Refunded", 1)
+		d.drain()
+		d.release()
+		appendOne(t, d.Node, "unread", "Refunded", 1)
+		d.release(mail("Placed"))
+		appendOne(t, d.Node, "passed", "Refunded", 1)
+		d.drain()
+		d.release()
+		require.NoError(t, d.Update(t.Context(), func(tx *store.Tx) error { // as the inbox's window does
+			_, err := tx.ExecContext(t.Context(), `DELETE FROM outlog_inbox; UPDATE outlog_consumers SET inbox_through = 1`)
+			return err
+		}))
+
+		refusal := d.Handle(both)
+		require.ErrorIs(t, refusal, consumer.ErrNewTypes)
+		advice := regexp.MustCompile(`1 event of type Refunded; .*FromNow.* consumer.At\((\d+)\)`).FindStringSubmatch(refusal.Error())
+		require.NotNil(t, advice, refusal)
+		after, _ := strconv.ParseInt(advice[1], 10, 64)
+		second := recorder("second", "Refunded")
+		second.Start = consumer.At(after)
+		both.NewTypes = consumer.FromNow
+		require.NoError(t, errors.Join(d.Handle(both), d.Handle(second)))
+		d.drain()
+		require.Equal(t, []string{"handled/1", "unread/1"}, effects(t, d.Node, "mail"))
+		require.Equal(t, []string{"passed/1"}, effects(t, d.Node, "second"))
+	})
+}
+
+// TestHandleRefusesAStartBeyondTheLog, and the node keeps running.
+func TestHandleRefusesAStartBeyondTheLog(t *testing.T) {
+	d := deploy(t)
+	o := recorder("mail", "Placed")
+	o.Start = consumer.At(7)
+	require.ErrorIs(t, d.Handle(o), consumer.ErrInvalidOption)
+	require.NoError(t, d.Handle(recorder("mail", "Placed")))
+	d.drain()
+}
+
+func renamed(o consumer.Options, name, formerly string) consumer.Options {
+	o.Name, o.Formerly = name, formerly
+	return o
+}
+
+// TestFormerlyKeepsTheIDs: a handler that runs again under any name appends nothing new.
+func TestFormerlyKeepsTheIDs(t *testing.T) {
+	d := deploy(t)
+	var calls atomic.Int64
+	mail := consumer.Options{Name: "mail", Start: consumer.Beginning, Routes: []consumer.Route{
+		consumer.Do("Placed", func(ctx context.Context, _ consumer.Event[placed]) error {
+			calls.Add(1)
+			return consumer.Permanent(errors.Join(errors.New("no answer"), d.Update(ctx, func(tx *store.Tx) error {
+				_, err := d.Append(ctx, tx, outbox.Event{AggregateType: "mail", AggregateID: "1", Type: "Sent", Data: 1})
+				return err
+			})))
+		})}}
+	d.release(mail)
+	order := appendOne(t, d.Node, "1", "Placed", 1)
+	d.drain()
+	for i, o := range []consumer.Options{renamed(mail, "email", "mail"), renamed(mail, "email", ""), renamed(mail, "post", "email"), mail} {
+		d.release(o)
+		_, err := admin.Redrive(t.Context(), d.Store(), admin.Selector{Consumer: o.Name, EventID: order.ID}, "")
+		require.NoError(t, err)
+		d.drain()
+		require.EqualValues(t, i+2, calls.Load())
+		require.Equal(t, 1, d.count(`SELECT count(*) FROM outbox WHERE type = 'Sent'`))
+
+		tables, err := d.Store().Reader().QueryContext(t.Context(), `SELECT t.name FROM sqlite_schema t, pragma_table_info(t.name) c WHERE t.type = 'table' AND c.name = 'consumer'`)
+		require.NoError(t, err)
+		for tables.Next() {
+			var table string
+			require.NoError(t, tables.Scan(&table))
+			require.Zero(t, d.count(`SELECT count(*) FROM `+table+` WHERE consumer NOT IN ('', ?)`, o.Name), table)
+		}
+		require.NoError(t, tables.Err())
+	}
+}
+
+// TestRenameWithoutFormerly is reported until the old consumer is removed, and Formerly then comes too late.
+func TestRenameWithoutFormerly(t *testing.T) {
+	mail, email, stock := recorder("mail", "Placed"), recorder("email", "Placed"), recorder("stock", "Placed")
+	d := deploy(t, mail, stock)
+	appendOne(t, d.Node, "1", "Placed", 1)
+	d.drain()
+	d.release(stock)
+	require.NotContains(t, d.health()+d.log.String(), "Formerly", "no consumer is new")
+
+	d.release(email, stock)
+	require.Equal(t, 1, d.log.With(`Formerly: \"mail\"`))
+	require.Contains(t, d.health(), "mail is stored but not in this program, which has the new consumer email;")
+	d.release(email, stock)
+	require.Contains(t, d.health(), "Formerly")
+
+	d.release()
+	require.ErrorIs(t, d.Handle(renamed(email, "email", "mail")), consumer.ErrInvalidOption)
+	require.NoError(t, d.RemoveConsumer(t.Context(), "email"))
+	require.NoError(t, d.Handle(renamed(email, "email", "mail")))
+	require.ErrorIs(t, d.Handle(mail), node.ErrInvalidOption, "both names lead to one consumer")
+	require.NoError(t, d.Handle(stock))
+	d.drain()
+	require.Empty(t, d.Health(t.Context()))
+}
+
+// TestMisspeltAggregateType: such events are left out with one warning, and correcting the name is a new route.
+func TestMisspeltAggregateType(t *testing.T) {
+	mail := recorder("mail", "Placed")
+	d := deploy(t, mail)
+	d.release()
+	appendOne(t, d.Node, "1", "Placed", 1)
+	appendOne(t, d.Node, "2", "Placed", 1)
+	mail.Routes = []consumer.Route{event.Define[placed]("ordr", "Placed").Apply(record("mail"))}
+	d.release(mail)
+	require.Empty(t, effects(t, d.Node, "mail"))
+	require.Equal(t, 1, d.log.With("type=Placed aggregate_type=order"))
+	require.Empty(t, d.Health(t.Context()), "the route was not removed")
+
+	d.release()
+	mail.Routes = []consumer.Route{event.Define[placed]("order", "Placed").Apply(record("mail"))}
+	require.ErrorContains(t, d.Handle(mail), "2 events of type Placed")
+}
+
+// TestProbeOfAnotherAggregateType: during an outage the newest event is a probe, unless it has no route.
+func TestProbeOfAnotherAggregateType(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		back := time.Now().Add(time.Minute)
+		var sent atomic.Int64
+		d := deploy(t)
+		require.NoError(t, d.Update(t.Context(), func(tx *store.Tx) error {
+			events := make([]outbox.Event, 9000) // more than the dispatcher reads ahead
+			for i := range events {
+				events[i] = outbox.Event{AggregateType: "subscription", AggregateID: fmt.Sprint(i), Type: "Cancelled", Data: i}
+			}
+			for i := range 40 {
+				events[i].AggregateType = "order"
+			}
+			_, err := d.Append(t.Context(), tx, events...)
+			return err
+		}))
+		require.NoError(t, d.Handle(consumer.Options{Name: "mail", Start: consumer.Beginning, Routes: []consumer.Route{
+			event.Define[int]("order", "Cancelled").Do(func(context.Context, consumer.Event[int]) error {
+				if time.Now().Before(back) {
+					return consumer.Outage(errors.New("down"))
+				}
+				sent.Add(1)
+				return nil
+			})}}))
+		time.Sleep(2 * time.Minute)
+		require.EqualValues(t, 40, sent.Load())
+		require.Zero(t, d.count(`SELECT count(*) FROM outlog_parked`))
+	})
+}
+
+// TestStarInARoute is reported, unless events have such a type.
+func TestStarInARoute(t *testing.T) {
+	d := deploy(t, recorder("mail", "Order*"))
+	require.Equal(t, 1, d.log.With("DoAny"))
+	require.Contains(t, d.health(), `"Order*" matches no event`)
+	appendOne(t, d.Node, "1", "Order*", 1)
+	require.Empty(t, d.Health(t.Context()))
+}
+
+// TestDoHandlerThatNeverReturns: Run and Close say so, and the database is free for the next start.
+func TestDoHandlerThatNeverReturns(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		o := node.Options{Dir: t.TempDir(), NoBroker: true, Logger: new(testkit.Lines).Logger()}
+		n, err := node.Open(t.Context(), o)
+		require.NoError(t, err)
+		leave := make(chan struct{})
+		defer close(leave)
+		for _, name := range []string{"first", "second"} {
+			require.NoError(t, n.Handle(consumer.Options{Name: name, Start: consumer.Beginning, Routes: []consumer.Route{
+				consumer.Do("Placed", func(context.Context, consumer.Event[placed]) error { <-leave; return nil })}}))
+		}
+		appendOne(t, n, "1", "Placed", 1)
+		ctx, stop := context.WithCancel(t.Context())
+		ended := make(chan error, 1)
+		go func() { ended <- n.Run(ctx) }()
+		synctest.Wait()
+		require.NoError(t, n.StopConsumer(ctx, "first"))
+		synctest.Wait()
+		require.Empty(t, ended, "stopping one consumer does not stop the node")
+		stop()
+		require.ErrorIs(t, <-ended, consumer.ErrStuck)
+		require.ErrorIs(t, n.Close(), consumer.ErrStuck)
+		n, err = node.Open(t.Context(), o)
+		require.NoError(t, err)
+		require.NoError(t, n.Close())
+	})
+}
