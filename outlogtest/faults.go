@@ -202,7 +202,7 @@ func (n *Node) Reopen(ctx context.Context) {
 		n.t.Fatalf("outlogtest: the node ended with: %v", n.err)
 	}
 	n.faults.crash.Store(nil)
-	if err := n.open(); err != nil {
+	if err := n.open(context.Background()); err != nil {
 		n.t.Fatalf("outlogtest: reopen: %v", err)
 	}
 }

@@ -8,6 +8,7 @@ import (
 	"testing"
 	"time"
 
+	"outlog/internal/base/private"
 	"outlog/node"
 	"outlog/outbox"
 	"outlog/store"
@@ -37,9 +38,9 @@ func New(t testing.TB, opts ...Option) *Node {
 	n.config.defaults(t.TempDir())
 	n.config.node.Logger = cmp.Or(n.config.node.Logger, n.output.logger())
 	n.faults.next, n.config.node.Failpoint = n.config.node.Failpoint, n.faults.reach
-	err := newDatabase(context.Background(), n.config.node.Dir, n.config.node.Migrations)
+	opening, err := newDatabase(context.Background(), n.config.node.Dir, n.config.node.Migrations)
 	if err == nil {
-		err = n.open(n.config.schema...)
+		err = n.open(opening, n.config.schema...)
 	}
 	if err != nil {
 		t.Fatalf("outlogtest: %v", err)
@@ -48,15 +49,15 @@ func New(t testing.TB, opts ...Option) *Node {
 	return n
 }
 
-// open opens the node and runs it.
-func (n *Node) open(schema ...string) (err error) {
+// open opens the node in the context opening, and runs it.
+func (n *Node) open(opening context.Context, schema ...string) (err error) {
 	ctx, stop := context.WithCancel(context.Background())
 	defer func() {
 		if err != nil {
 			stop()
 		}
 	}()
-	if n.Node, err = node.Open(ctx, n.config.node); err != nil {
+	if n.Node, err = node.Open(opening, n.config.node); err != nil {
 		return err
 	}
 	for _, sql := range schema {
@@ -75,6 +76,10 @@ func (n *Node) open(schema ...string) (err error) {
 		defer close(ended)
 		n.err = running.Run(ctx)
 	}()
+	select { // so that a test's own Handle always meets a running node
+	case <-private.Begun(running):
+	case <-ended:
+	}
 	return nil
 }
 

@@ -9,10 +9,12 @@ import (
 	"errors"
 	"fmt"
 	"io/fs"
+	"log/slog"
 	"os"
 	"sync"
 
 	"outlog/internal/base/platform"
+	"outlog/internal/base/private"
 	"outlog/node"
 	"outlog/store"
 )
@@ -26,21 +28,25 @@ var templates struct {
 }
 
 type template struct {
-	file  []byte
-	logID []byte // occurs once in the file; each copy gets a new one
+	file   []byte
+	logID  []byte // occurs once in the file; each copy gets a new one
+	warned bool   // the migrations have caused a warning, which each test should show
 }
 
-// newDatabase writes a migrated database into dir.
-func newDatabase(ctx context.Context, dir string, migrations []store.Migrations) error {
+// newDatabase writes a migrated database into dir, and returns the context in which to open it.
+func newDatabase(ctx context.Context, dir string, migrations []store.Migrations) (context.Context, error) {
 	t, err := templateOf(ctx, migrations)
 	if err != nil {
-		return fmt.Errorf("template database: %w", err)
+		return nil, fmt.Errorf("template database: %w", err)
+	}
+	if !t.warned {
+		ctx = private.WithFreshCopy(ctx, len(migrations))
 	}
 	id := make([]byte, len(t.logID)/2)
 	_, _ = rand.Read(id) // it never fails
 	file := bytes.Replace(t.file, t.logID, []byte(hex.EncodeToString(id)), 1)
 	path := node.DatabasePath(dir)
-	return errors.Join(os.WriteFile(path, file, 0o600), platform.ForgoReserve(path))
+	return ctx, errors.Join(os.WriteFile(path, file, 0o600), platform.ForgoReserve(path))
 }
 
 func templateOf(ctx context.Context, migrations []store.Migrations) (template, error) {
@@ -68,7 +74,7 @@ func templateOf(ctx context.Context, migrations []store.Migrations) (template, e
 func fingerprint(migrations []store.Migrations) (string, error) {
 	h := sha256.New()
 	for _, m := range migrations {
-		fmt.Fprintf(h, "%q\n", m.Table)
+		fmt.Fprintf(h, "%q %q\n", m.Table, m.Dir)
 		err := fs.WalkDir(m.FS, ".", func(path string, d fs.DirEntry, err error) error {
 			if err != nil || d.IsDir() {
 				return err
@@ -91,10 +97,13 @@ func makeTemplate(ctx context.Context, migrations []store.Migrations) (t templat
 	}
 	defer os.RemoveAll(dir)
 	path := node.DatabasePath(dir)
-	db, err := store.Open(ctx, store.Options{Path: path, Synchronous: "NORMAL", Migrations: migrations})
+	var warnings bytes.Buffer
+	logger := slog.New(slog.NewTextHandler(&warnings, &slog.HandlerOptions{Level: slog.LevelWarn}))
+	db, err := store.Open(ctx, store.Options{Path: path, Synchronous: "NORMAL", Migrations: migrations, Logger: logger})
 	if err != nil {
 		return t, err
 	}
+	t.warned = warnings.Len() > 0
 	var id string
 	err = db.Reader().QueryRowContext(ctx, `SELECT log_id FROM outlog_meta`).Scan(&id)
 	if closeErr := db.Close(); err == nil { // which empties the write-ahead log

@@ -18,6 +18,7 @@ import (
 	sqlite3 "modernc.org/sqlite/lib"
 
 	"outlog/internal/base/platform"
+	"outlog/internal/base/private"
 	"outlog/internal/base/sqlcode"
 )
 
@@ -66,6 +67,9 @@ func (o Options) migrations() []Migrations {
 // migrate creates the database file if it is missing, and brings all sets up to date. An
 // existing file is copied first.
 func migrate(ctx context.Context, o Options, existed bool) (err error) {
+	if o.isFresh(ctx) {
+		return nil
+	}
 	if err := platform.CreateFile(o.Path); err != nil && !errors.Is(err, fs.ErrExist) {
 		return err
 	}
@@ -81,6 +85,9 @@ func migrate(ctx context.Context, o Options, existed bool) (err error) {
 		o.Logger.Warn("large sorts need the machine's temporary directory: they cannot be done next to the database", "error", err)
 	}
 
+	if err := restoreObjects(ctx, db, o); err != nil { // first, because a migration may rely on them
+		return err
+	}
 	var pending []migration
 	tables := map[string]bool{}
 	for _, m := range o.migrations() {
@@ -125,7 +132,19 @@ func migrate(ctx context.Context, o Options, existed bool) (err error) {
 	if err := up(ctx, o, pending, backup); err != nil {
 		return err
 	}
+	if err := restoreObjects(ctx, db, o); err != nil { // an application's migration may have dropped some
+		return err
+	}
+	if err := warnOfLostParents(ctx, db, o); err != nil {
+		return err
+	}
 	return o.hook("store.after-migration")
+}
+
+// isFresh reports whether the caller has just copied the file from one that all sets have migrated.
+func (o Options) isFresh(ctx context.Context) bool {
+	sets, fresh := private.FreshCopy(ctx)
+	return fresh && sets == len(o.Migrations)
 }
 
 // migration is a file that has not run yet.
@@ -167,6 +186,9 @@ func up(ctx context.Context, o Options, pending []migration, backup string) erro
 // checkSchema refuses a database of a newer program, or of another kind; for a reader also
 // an older one, and one without a log.
 func checkSchema(ctx context.Context, db *sql.DB, o Options, reader bool) (hasLog bool, err error) {
+	if o.isFresh(ctx) {
+		return true, nil
+	}
 	if hasLog, err = checkLog(ctx, db, o.Path, reader); err != nil {
 		return false, err
 	}
@@ -258,7 +280,7 @@ func appliedVersions(ctx context.Context, db *sql.DB, table string) ([]int64, er
 }
 
 // markUp is the line above the statements of a migration.
-var markUp = regexp.MustCompile(`(?m)^\s*--\s*\+goose\s+Up\b`)
+var markUp = regexp.MustCompile(`(?mi)^\s*--\s*\+goose\s+Up\b`)
 
 // versions returns the versions of a set's files, and 0.
 func versions(m Migrations) ([]int64, error) {

@@ -131,3 +131,18 @@ func countOrphans(ctx context.Context, q Querier) (total int64, err error) {
 	}
 	return total, nil
 }
+
+// warnOfLostParents warns of tables whose foreign keys refer to a table that is gone. That violates no key
+// while they are empty. It is no error, because the next release may drop them too.
+func warnOfLostParents(ctx context.Context, q Querier, o Options) error {
+	lost, err := All(ctx, q, func(r *sql.Rows, text *string) error { return r.Scan(text) },
+		`SELECT DISTINCT t.name || ' refers to ' || k."table" FROM sqlite_schema t, pragma_foreign_key_list(t.name) k
+		WHERE t.type = 'table' AND NOT EXISTS (SELECT 1 FROM sqlite_schema WHERE name = k."table" COLLATE NOCASE)`)
+	if err != nil {
+		return fmt.Errorf("list foreign keys: %w", err)
+	}
+	if len(lost) > 0 {
+		o.Logger.Warn("inserts will fail, because a foreign key refers to a table that is gone; rebuild a table by creating the new one first, not by renaming the old one", "keys", lost)
+	}
+	return nil
+}

@@ -1,0 +1,103 @@
+package store
+
+import (
+	"context"
+	"database/sql"
+	"fmt"
+	"io/fs"
+	"regexp"
+	"slices"
+	"strings"
+
+	"github.com/pressly/goose/v3"
+)
+
+// Schema tools drop views and triggers that they do not know, and dropping a view also drops its
+// triggers. Neither holds data, so Open makes outlog's own again from the migrations that have run.
+
+// object is a view or a trigger.
+type object struct{ name, definition string }
+
+// restoreObjects creates the missing views and triggers of outlog's own sets. It leaves changed ones alone,
+// because a mirror has triggers of its own.
+func restoreObjects(ctx context.Context, db *sql.DB, o Options) error {
+	present, err := All(ctx, db, func(r *sql.Rows, name *string) error { return r.Scan(name) }, `SELECT name FROM sqlite_schema`)
+	if err != nil {
+		return fmt.Errorf("read schema: %w", err)
+	}
+	for _, m := range o.migrations() {
+		if !slices.Contains(ownTables, m.Table) {
+			continue
+		}
+		ran, err := appliedVersions(ctx, db, m.Table)
+		if err != nil {
+			return err
+		}
+		objects, err := m.objects(slices.Max(ran))
+		if err != nil {
+			return fmt.Errorf("migrations of %s: %w", m.Table, err)
+		}
+		for _, missing := range slices.DeleteFunc(objects, func(x object) bool { return slices.Contains(present, x.name) }) {
+			if _, err := db.ExecContext(ctx, missing.definition); err != nil {
+				return fmt.Errorf("restore %s, which another tool has dropped from %s: %w", missing.name, o.Path, err)
+			}
+			o.Logger.Warn("a view or trigger of outlog was missing, and is restored; `outlog verify` checks what was written without it", "name", missing.name)
+		}
+	}
+	return nil
+}
+
+// objects returns the views and triggers that a set has at a version, in the order of their creation.
+func (m Migrations) objects(version int64) (objects []object, err error) {
+	files, err := m.files()
+	if err != nil {
+		return nil, err
+	}
+	names, err := fs.Glob(files, "*.sql") // sorted, and the numbers have equal lengths
+	if err != nil {
+		return nil, err
+	}
+	for _, name := range names {
+		number, err := goose.NumericComponent(name)
+		if err != nil {
+			return nil, err
+		}
+		if number > version {
+			break
+		}
+		text, err := fs.ReadFile(files, name)
+		if err != nil {
+			return nil, err
+		}
+		up, _, _ := strings.Cut(string(text), "-- +goose Down")
+		objects = afterStatements(objects, up)
+	}
+	return objects, nil
+}
+
+// objectStatement matches the beginning of a line that creates or drops a view or trigger.
+var objectStatement = regexp.MustCompile(`^(CREATE|DROP) (VIEW|TRIGGER) (?:IF (?:NOT )?EXISTS )?(\w+)`)
+
+// objectEnds has the text with which a definition ends.
+var objectEnds = map[string]string{"VIEW": ";\n", "TRIGGER": "\nEND;"}
+
+// afterStatements returns the views and triggers that exist after some of outlog's own statements.
+// TestDroppedObjectsAreRestored checks that each migration has a form that it understands.
+func afterStatements(objects []object, text string) []object {
+	for line := range strings.Lines(text) {
+		rest := text
+		text = text[len(line):]
+		m := objectStatement.FindStringSubmatch(line)
+		if m == nil {
+			continue
+		}
+		verb, name := m[1], m[3]
+		objects = slices.DeleteFunc(objects, func(x object) bool { return x.name == name })
+		if verb == "CREATE" {
+			end := objectEnds[m[2]]
+			body, _, _ := strings.Cut(rest, end)
+			objects = append(objects, object{name, body + end})
+		}
+	}
+	return objects
+}
