@@ -12,8 +12,6 @@ import (
 	"strings"
 	"testing"
 
-	"entgo.io/ent/dialect"
-	entsql "entgo.io/ent/dialect/sql"
 	"github.com/jmoiron/sqlx"
 	"github.com/stretchr/testify/require"
 	"github.com/uptrace/bun"
@@ -87,18 +85,13 @@ var libraries = map[string]place{
 			return then(tx.Statement.ConnPool)
 		})
 	},
-	// What a generated client does, ent.NewClient(ent.Driver(driver)), it does
-	// through this driver.
 	"ent": func(ctx context.Context, db *sql.DB, o order, then func(outbox.Execer) error) error {
 		tx, err := db.BeginTx(ctx, nil)
 		if err != nil {
 			return err
 		}
 		defer tx.Rollback()
-		driver := entsql.NewDriver(dialect.SQLite, entsql.Conn{ExecQuerier: tx})
-		query, args := entsql.Dialect(dialect.SQLite).Insert("orders").Columns("id").Values(o.ID).Query()
-		var done sql.Result
-		if err := driver.Exec(ctx, query, args, &done); err != nil {
+		if err := entClient(tx).Order.Create().SetID(o.ID).SetQty(1).Exec(ctx); err != nil {
 			return err
 		}
 		if err := then(tx); err != nil {
@@ -142,7 +135,7 @@ func TestAppendInTheTransactionOf(t *testing.T) {
 	for name, place := range libraries {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
-			n := outlogtest.New(t, outlogtest.Schema(`CREATE TABLE orders (id TEXT PRIMARY KEY) STRICT; CREATE TABLE parcels (order_id TEXT PRIMARY KEY) STRICT`),
+			n := outlogtest.New(t, outlogtest.Schema(`CREATE TABLE orders (id TEXT PRIMARY KEY, qty INTEGER) STRICT; CREATE TABLE parcels (order_id TEXT PRIMARY KEY) STRICT`),
 				outlogtest.Handle(parcels()))
 			db := n.Store().OpenSQL()
 			defer db.Close()
@@ -175,7 +168,7 @@ func TestAppendInTheTransactionOf(t *testing.T) {
 }
 
 // TestSecondSQLite: a program that contains the library that gorm's driver links
-// is told so when it opens a store; without cgo it contains none. A test binary
+// is told so by the log and by health; without cgo it contains none. A test binary
 // does not know its modules, so this is a program of its own.
 func TestSecondSQLite(t *testing.T) {
 	for cgo, said := range map[string]string{"0": "", "1": "library=github.com/mattn/go-sqlite3"} {
@@ -188,6 +181,7 @@ func TestSecondSQLite(t *testing.T) {
 		require.NoError(t, err, string(out))
 		require.Equal(t, said != "", strings.Contains(string(out), "second SQLite"), "cgo %s: %s", cgo, out)
 		require.Contains(t, string(out), said)
+		require.Equal(t, said != "", strings.Contains(string(out), "health: database: the program contains a second SQLite"), "cgo %s: %s", cgo, out)
 	}
 }
 
