@@ -9,17 +9,22 @@ import (
 	"go.uber.org/goleak"
 
 	"outlog/internal/dev/testkit"
+	"outlog/node"
 	"outlog/outlogtest"
 )
 
 // BenchmarkNew opens and ends nodes with a consumer; it reports the median of
 // New alone.
-func BenchmarkNew(b *testing.B) {
+func BenchmarkNew(b *testing.B) { benchmarkNew(b, node.Options{}) }
+
+func BenchmarkNoBroker(b *testing.B) { benchmarkNew(b, node.Options{NoBroker: true}) }
+
+func benchmarkNew(b *testing.B, o node.Options) {
 	var took []time.Duration
 	for b.Loop() {
 		t := &ending{TB: b, dir: b.TempDir()}
 		began := time.Now()
-		outlogtest.New(t, outlogtest.Schema(stockTable), stock())
+		outlogtest.New(t, outlogtest.With(o), outlogtest.Schema(stockTable), stock())
 		took = append(took, time.Since(began))
 		t.end()
 	}
