@@ -196,7 +196,7 @@ INSERT INTO outlog_relay (name) VALUES ('main');
 
 -- Each consumer's cursor and state.
 CREATE TABLE outlog_consumers (
-    name TEXT NOT NULL PRIMARY KEY CONSTRAINT outlog_consumers_name CHECK (name <> '' AND name <> 'relay'), -- the consumer's name for ever; relay is taken (see outlog_parked)
+    name TEXT NOT NULL PRIMARY KEY CONSTRAINT outlog_consumers_name CHECK (name <> '' AND name <> 'relay'), -- the name under which the consumer last ran; relay is taken (see outlog_parked)
     position INTEGER NOT NULL, -- cursor: all events up to here are applied or parked
     start_position INTEGER NOT NULL, -- where it began: it ignores events up to here
     generation INTEGER NOT NULL DEFAULT 1, -- raised by each reset: a batch that began before it does not commit after it
@@ -204,7 +204,7 @@ CREATE TABLE outlog_consumers (
     paused INTEGER NOT NULL DEFAULT 0 CONSTRAINT outlog_consumers_paused CHECK (paused IN (0, 1)), -- 1: takes no new events
     paused_at INTEGER NOT NULL DEFAULT 0, -- since when, 0 while it is not paused
     paused_reason TEXT NOT NULL DEFAULT '', -- the reason given for the pause
-    types TEXT NOT NULL, -- event types it had routes for when it last ran; a new one needs a decision about the events at or below the cursor
+    types TEXT NOT NULL, -- JSON array of the routes that it had when it last ran: a GLOB pattern of event types, or an event type, char(31) and an aggregate type; a new one needs a decision about the events at or below the cursor
     on_dead TEXT NOT NULL DEFAULT 'block' CONSTRAINT outlog_consumers_on_dead CHECK (on_dead IN ('block', 'skip')), -- whether a dead event makes the later ones of its aggregate wait
     unordered_through INTEGER NOT NULL DEFAULT 0, -- up to here on_dead was skip once, so later events of a dead one's aggregate may be applied
     running INTEGER NOT NULL DEFAULT 0 CONSTRAINT outlog_consumers_running CHECK (running IN (0, 1)), -- 1: it runs, or the process died while it ran and has not begun again
@@ -239,7 +239,7 @@ CREATE TABLE outlog_inbox (
 --
 --   state     retrying   failed, and due again at next_attempt_at
 --             running    its external effect is under way, or was when the process died
---             dead       failed permanently: a person redrives or discards it
+--             dead       failed permanently: a person redrives or discards it. With delay_us = -1 its route was removed: it blocks nothing, and runs when the route returns
 --             blocked    an earlier event of its aggregate is parked
 --             delayed    waits for its own time (header not_before), until next_attempt_at; or at the relay, for proof that the event is at fault and not the broker; or at a consumer, without a next_attempt_at, for a program that knows its schema version
 CREATE TABLE outlog_parked (
