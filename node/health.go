@@ -95,16 +95,8 @@ func (n *Node) facts(ctx context.Context, now time.Time) health.Facts {
 	// A handler in a transaction runs inside a callback of outlog, but is the program's code.
 	f.Database.OwnHolder = n.db.HolderIsOwn() && !slices.ContainsFunc(s.Consumers, func(c consumer.Status) bool { return c.Overdue })
 	f.Database.WAL, _ = n.db.WAL(ctx)
-	if found := n.damage.Load(); found != nil {
-		f.Database.Damaged = *found
-	}
-	for _, risk := range n.db.Risks() {
-		if sqlcode.IsDamaged(risk) {
-			f.Database.Damaged = risk
-		} else {
-			f.Database.Risks = append(f.Database.Risks, risk)
-		}
-	}
+	f.Database.Damage = n.damageNote()
+	f.Database.Risks = slices.DeleteFunc(n.db.Risks(), sqlcode.IsDamaged)
 	if h := n.pruner.Blocker(); h != nil {
 		f.Unpruned.Since = h.Since
 		f.Unpruned.Why, f.UnprunedAdvice = h.Explain()

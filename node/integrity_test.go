@@ -11,6 +11,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"outlog/internal/base/damage"
 	"outlog/node"
 	"outlog/outbox"
 	"outlog/store"
@@ -58,4 +59,25 @@ func TestDamageIsCritical(t *testing.T) {
 			stop()
 		})
 	}
+}
+
+// TestSuspectLogThatPassesIsSound: it is never called damaged, and the note that stops deletions goes.
+func TestSuspectLogThatPassesIsSound(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		o := node.Options{Dir: t.TempDir(), NoBroker: true, Synchronous: "NORMAL"}
+		n, err := node.Open(t.Context(), o)
+		require.NoError(t, err)
+		defer n.Close()
+		require.NoError(t, n.Start(t.Context()))
+		for range 3 {
+			damage.Suspect(n.Store().Path(), damage.Errorf("a read has failed"))
+			require.Contains(t, fmt.Sprint(n.NotReady(t.Context())), "database: it may be damaged")
+			for range 30 {
+				time.Sleep(time.Second)
+				require.NotContains(t, fmt.Sprint(n.NotReady(t.Context())), "it is damaged")
+			}
+			require.Empty(t, n.NotReady(t.Context()))
+			require.NoError(t, damage.MayDelete(n.Store().Path()))
+		}
+	})
 }

@@ -51,22 +51,22 @@ import (
 // Node owns a database, and runs the broker, relay and consumers that deliver its events.
 // A database has only one Node at a time.
 type Node struct {
-	opts    Options
-	lock    *platform.Lock
-	db      *store.DB
-	log     *outbox.Log
-	broker  *broker.Broker // nil with NoBroker
-	relay   *relay.Relay   // nil with NoBroker, and in a mirror
-	up      *relay.Relay   // to headquarters, nil without Site
-	source  *broker.Source // nil without relay or consumers; shared by all of them:
-	shared  *consumer.Shared
-	mirror  *mirror.Mirror // nil but in a mirror
-	tap     *broker.Tap    // the mirror's
-	pruner  *retention.Loop
-	budget  *budget // nil without MaxDisk
-	watch   health.Watch
-	damage  atomic.Pointer[error] // what the daily check has found
-	history history
+	opts      Options
+	lock      *platform.Lock
+	db        *store.DB
+	log       *outbox.Log
+	broker    *broker.Broker // nil with NoBroker
+	relay     *relay.Relay   // nil with NoBroker, and in a mirror
+	up        *relay.Relay   // to headquarters, nil without Site
+	source    *broker.Source // nil without relay or consumers; shared by all of them:
+	shared    *consumer.Shared
+	mirror    *mirror.Mirror // nil but in a mirror
+	tap       *broker.Tap    // the mirror's
+	pruner    *retention.Loop
+	budget    *budget // nil without MaxDisk
+	watch     health.Watch
+	integrity integrity
+	history   history
 
 	relayOptions relay.Options
 

@@ -19,16 +19,54 @@ import (
 	runner "outlog/internal/service/run"
 )
 
-type clearCmd struct {
+// replacing has the flags and the steps of the commands that give up a log: clear and recover.
+type replacing struct {
 	dataDir
 	jsonFlag
 	Yes bool `help:"Do not ask for a confirmation."`
 }
 
+// confirmed reports whether the user agrees.
+func (c *replacing) confirmed(ctx context.Context, out output, question string) bool {
+	return c.Yes || (!c.JSON && confirm(ctx, out.Err, question))
+}
+
+// moreThanEvents says what a database holds besides events and their deliveries, or returns "".
+func (c *replacing) moreThanEvents(ctx context.Context) (string, error) {
+	db, err := c.log().OpenReader(ctx)
+	if err != nil {
+		return "", err
+	}
+	defer db.Close()
+	prog, err := programOf(ctx, db)
+	if err != nil {
+		return "", err
+	}
+	if !prog.HasTargets || prog.MayRun(c.Dir) != nil {
+		return holdsOwnData, nil
+	}
+	collects, err := headquarters.Collects(ctx, db.Reader())
+	if collects {
+		return holdsSites, nil
+	}
+	return "", err
+}
+
+const (
+	holdsOwnData = "is not a log of outlog run, and may hold a program's own data"
+	holdsSites   = "also holds the tokens and cursors of a fleet's sites"
+)
+
+type clearCmd struct{ replacing }
+
 // Run owns the directory from the count to the deletion, so that the user confirms what is really lost.
 func (c *clearCmd) Run(ctx context.Context, out output) error {
-	if err := c.mayClear(ctx); err != nil {
+	more, err := c.moreThanEvents(ctx)
+	if err != nil {
 		return err
+	}
+	if more != "" {
+		return fmt.Errorf("%s %s; if you do not need that, delete it yourself", c.log().Database(), more)
 	}
 	lock, err := platform.Own(c.log().Database())
 	if err != nil {
@@ -44,34 +82,13 @@ func (c *clearCmd) Run(ctx context.Context, out output) error {
 		return err
 	}
 	c.printLoss(out.Err, loss)
-	if !c.Yes && (c.JSON || !confirm(ctx, out.Err, "Delete the log?")) {
+	if !c.confirmed(ctx, out, "Delete the log?") {
 		return errors.New("nothing was deleted; --yes deletes the log without asking")
 	}
 	if err := runner.DeleteLog(lock, c.log().Database(), c.log().Stream()); err != nil {
 		return err
 	}
 	return c.say(out.Out, loss, "The log is deleted, and the signing secrets are kept.\n")
-}
-
-// mayClear refuses a database that holds more than events and their deliveries.
-func (c *clearCmd) mayClear(ctx context.Context) error {
-	db, err := c.log().OpenReader(ctx)
-	if err != nil {
-		return err
-	}
-	defer db.Close()
-	prog, err := programOf(ctx, db)
-	if err != nil {
-		return err
-	}
-	if !prog.HasTargets || prog.MayRun(c.Dir) != nil {
-		return fmt.Errorf("%s is not a log of outlog run, and may hold a program's own data; if you do not need that, delete it yourself", db.Path())
-	}
-	collects, err := headquarters.Collects(ctx, db.Reader())
-	if collects {
-		return fmt.Errorf("%s also holds the tokens and cursors of a fleet's sites; if you do not need those, delete it yourself", db.Path())
-	}
-	return err
 }
 
 func (c *clearCmd) printLoss(w io.Writer, l admin.Loss) {

@@ -65,11 +65,12 @@ type commands struct {
 
 	Capture captureCmd `cmd:"" group:"Captured tables:" help:"List captured tables, accept their deletions, and resend their rows."`
 
-	Backup backupCmd `cmd:"" group:"Maintain:" help:"Copy the data directory and verify the copy. This works while the service runs."`
-	Prune  pruneCmd  `cmd:"" group:"Maintain:" help:"Delete old events that no target needs. They can be archived first."`
-	Trim   trimCmd   `cmd:"" group:"Maintain:" help:"Delete delivered rows from the application's outbox table."`
-	Clear  clearCmd  `cmd:"" group:"Maintain:" help:"Delete the log, to start afresh during development. The signing secrets and the application's file stay."`
-	Verify verifyCmd `cmd:"" group:"Maintain:" help:"Check that the log and the deliveries are consistent. It also checks the stream, if there is one."`
+	Backup  backupCmd  `cmd:"" group:"Maintain:" help:"Copy the data directory and verify the copy. This works while the service runs."`
+	Prune   pruneCmd   `cmd:"" group:"Maintain:" help:"Delete old events that no target needs. They can be archived first."`
+	Trim    trimCmd    `cmd:"" group:"Maintain:" help:"Delete delivered rows from the application's outbox table."`
+	Clear   clearCmd   `cmd:"" group:"Maintain:" help:"Delete the log, to start afresh during development. The signing secrets and the application's file stay."`
+	Recover recoverCmd `cmd:"" group:"Maintain:" help:"Set a damaged log aside, and continue from the application's rows. The signing secrets stay, and a sound log is left as it is."`
+	Verify  verifyCmd  `cmd:"" group:"Maintain:" help:"Check that the log and the deliveries are consistent. It also checks the stream, if there is one."`
 
 	Sites     sitesCmd     `cmd:"" group:"Fleets and NATS:" help:"Show the sites from which headquarters collects events."`
 	Reconcile reconcileCmd `cmd:"" group:"Fleets and NATS:" help:"Repair differences between the stream and the log."`

@@ -134,6 +134,7 @@ var samples = map[string]sample{
 	"tenants remove":   {needs: settled, forms: []string{"clone"}, unknown: []string{"nobody"}, wrong: []string{""}},
 	"reload":           {needs: settled, live: true, forms: []string{""}, wrong: []string{"surplus"}},
 	"clear":            {needs: settled, live: true, forms: []string{"--yes"}, wrong: []string{"surplus"}},
+	"recover":          {needs: settled, forms: []string{"", "--yes"}, wrong: []string{"surplus"}},
 	"trim":             {needs: settled, forms: []string{""}, wrong: []string{"surplus"}},
 	"backup":           {needs: settled, forms: []string{"copy"}, wrong: []string{"", "copy surplus"}},
 	"config":           {needs: nothing, forms: []string{"", "--file shop.yaml"}, wrong: []string{"--synchronous off"}},
@@ -350,7 +351,7 @@ var unfit = map[string]struct {
 	"truncated": {func(t *testing.T, dir string) {
 		settle(t, dir)
 		require.NoError(t, os.Truncate(node.DatabasePath(dir), 3*4096))
-	}, "restore a backup: docs/reference/backup.md", false},
+	}, "run `outlog recover.*docs/reference/damage.md|may hold a program's own data; .*restore a backup", false},
 	"newer": {func(t *testing.T, dir string) {
 		settle(t, dir)
 		change(t, dir, `INSERT INTO outlog_migrations (version_id, is_applied) VALUES (999, 1)`)

@@ -2,6 +2,7 @@ package cli
 
 import (
 	"context"
+	"database/sql"
 	"errors"
 	"fmt"
 	"regexp"
@@ -28,6 +29,7 @@ var hints = []struct {
 	{is(outbox.ErrNotFound), "`outlog events` lists the events in the log"},
 	{is(broker.ErrInsecure), "set the token with --nats-token or its variable, and the certificate with --nats-cert and --nats-key"},
 	{is(syscall.ENOTDIR), "--dir selects another directory"},
+	{is(sql.ErrNoRows), "the log may be damaged; `outlog recover` checks it, and says how to continue"},
 	{is(store.ErrNotSynced), "check the disk, which failed to write; committed events are available again after a restart, unless the power fails first"},
 	{func(err error) bool { return errors.As(err, new(*service.ListenError)) }, "--http 127.0.0.1:0 picks a free port"},
 }

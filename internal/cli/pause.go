@@ -5,7 +5,10 @@ import (
 	"fmt"
 
 	"outlog/internal/admin"
+	"outlog/internal/admin/reach"
 	"outlog/internal/base/human"
+	runner "outlog/internal/service/run"
+	"outlog/store"
 )
 
 type pauseCmd struct {
@@ -37,6 +40,7 @@ func (c *pauseCmd) Run(ctx context.Context, out output) error {
 	if err != nil {
 		return err
 	}
+	storeStakes(ctx, db, out)
 	return c.say(out.Out, pausedDocument{c.Name, true, changed, 0}, "%s %s\n", c.Name, map[bool]string{true: "paused", false: "was paused already"}[changed])
 }
 
@@ -51,6 +55,7 @@ func (c *resumeCmd) Run(ctx context.Context, out output) error {
 	if err != nil {
 		return err
 	}
+	storeStakes(ctx, db, out)
 	if dead, err := admin.ListDead(ctx, db, c.Name, 1); err == nil && len(dead) > 0 {
 		defer out.note(c.Dir, fmt.Sprintf("%s has dead events, which a resume does not send; `outlog retry --target %s` does", human.Printable(c.Name), human.Word(c.Name)))
 	}
@@ -61,4 +66,14 @@ func (c *resumeCmd) Run(ctx context.Context, out output) error {
 		what += ", and no event is waiting for a retry"
 	}
 	return c.say(out.Out, pausedDocument{c.Name, false, changed, retried}, "%s %s\n", c.Name, what)
+}
+
+// storeStakes records a pause outside the log too. A running service does that itself within a second.
+func storeStakes(ctx context.Context, db *store.DB, out output) {
+	if reach.Running(db.Path()) {
+		return
+	}
+	if err := runner.StoreStakes(ctx, db); err != nil {
+		fmt.Fprintln(out.Err, "warning: `on_damage: recover` will not know of this change before the next start:", human.Printable(err.Error()))
+	}
 }

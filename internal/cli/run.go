@@ -66,15 +66,16 @@ func (c *runCmd) serve(ctx context.Context, out output) error {
 	signal.Notify(reloads, syscall.SIGHUP) // before the start, which the signal would otherwise kill
 	defer signal.Stop(reloads)
 	defer process.ReleaseIdleMemory()()
+	var guard runner.Guard
 	for {
-		if err := c.start(ctx, reloads, out); !errors.Is(err, runner.ErrTakeOver) {
+		if err := c.start(ctx, &guard, reloads, out); !errors.Is(err, runner.ErrTakeOver) && !errors.Is(err, runner.ErrStartAgain) {
 			return err
 		}
 	}
 }
 
 // start reads the settings, and runs the service until it stops.
-func (c *runCmd) start(ctx context.Context, reloads chan os.Signal, out output) error {
+func (c *runCmd) start(ctx context.Context, guard *runner.Guard, reloads chan os.Signal, out output) error {
 	config, err := c.read()
 	if err != nil {
 		return err
@@ -88,10 +89,7 @@ func (c *runCmd) start(ctx context.Context, reloads chan os.Signal, out output) 
 		process.CollectEarly()
 	}
 	return asService(ctx, out, config.Config, func(p environment) error {
-		if err := mayRun(ctx, config.Dir); err != nil {
-			return err
-		}
-		o := runner.Options{From: config.From, Once: c.Once, Child: c.application(), Logger: p.logger, TracerProvider: p.traces, Reloads: reloads, Read: func() (*runner.Config, error) {
+		o := runner.Options{From: config.From, Once: c.Once, Child: c.application(), Guard: guard, Logger: p.logger, TracerProvider: p.traces, Reloads: reloads, Read: func() (*runner.Config, error) {
 			next, err := c.read()
 			if err == nil {
 				p.use(next.Config)
@@ -103,31 +101,43 @@ func (c *runCmd) start(ctx context.Context, reloads chan os.Signal, out output) 
 			defer feed.Flush()
 			o.Observe = feed.Add
 		}
-		r, err := runner.Open(ctx, config, o)
-		if c.Once {
-			err = adviseIfBusy(err, "a running service already delivers the events; if it is another `outlog run --once`, try again later")
-		}
-		if err != nil {
+		err := c.runWith(ctx, config, o, p, out)
+		if errors.As(err, new(exitError)) {
 			return err
 		}
-		if c.Once {
-			ok, err := runOnce(ctx, r, config, out)
-			if err = errors.Join(err, r.Close()); err == nil && !ok {
-				return exitError(exitFailed)
-			}
-			return err
-		}
-		if c.Print {
-			err = runAndPrint(ctx, r, config.Dir, p, out)
-		} else {
-			err = r.Run(ctx, p.ready)
-		}
-		closeErr := r.Close()
-		if status, ok := errors.AsType[child.ExitError](err); ok && closeErr == nil {
-			return exitError(status)
-		}
-		return errors.Join(err, closeErr)
+		return guard.After(ctx, config, p.logger.With(component, "run"), err)
 	})
+}
+
+// runWith opens the log, runs the service or makes one pass, and closes the log.
+func (c *runCmd) runWith(ctx context.Context, config *runner.Config, o runner.Options, p environment, out output) error {
+	if err := mayRun(ctx, config.Dir); err != nil {
+		return err
+	}
+	r, err := runner.Open(ctx, config, o)
+	if c.Once {
+		err = adviseIfBusy(err, "a running service already delivers the events; if it is another `outlog run --once`, try again later")
+	}
+	if err != nil {
+		return err
+	}
+	if c.Once {
+		ok, err := runOnce(ctx, r, config, out)
+		if err = errors.Join(err, r.Close()); err == nil && !ok {
+			return exitError(exitFailed)
+		}
+		return err
+	}
+	if c.Print {
+		err = runAndPrint(ctx, r, config.Dir, p, out)
+	} else {
+		err = r.Run(ctx, p.ready)
+	}
+	closeErr := r.Close()
+	if status, ok := errors.AsType[child.ExitError](err); ok && closeErr == nil {
+		return exitError(status)
+	}
+	return errors.Join(err, closeErr)
 }
 
 // runAndPrint runs the service, and prints the events that enter the log from now on. Printing is

@@ -40,6 +40,7 @@ func (c *verifyCmd) Run(ctx context.Context, out output) error {
 		}
 		d = newVerifyDocument(checks)
 	}
+	damaged := !d.OK
 	if !c.NoStream {
 		bar := newSpinner(out.Err, "comparing the stream with the log")
 		stream, err := verifyStream(ctx, c.dataDir, c.NATS.onlyServer(), c.Token)
@@ -50,6 +51,9 @@ func (c *verifyCmd) Run(ctx context.Context, out output) error {
 		d.add(stream)
 	}
 	err := c.write(out.Out, d, d.print)
+	if damaged {
+		out.note(c.Dir, "`outlog recover` says how to continue from a damaged log")
+	}
 	if err == nil && !d.OK {
 		err = errReported
 	}

@@ -118,13 +118,15 @@ func (d *Disk) apply(s step) error {
 		dir.change(c, map[string]*node{base: newDir()})
 	case stepRemove:
 		dir.change(c, map[string]*node{base: nil})
-	case stepRename:
+	case stepRename, stepLink:
 		to, toBase, err := d.parent(s.to)
 		switch {
 		case err != nil:
 			return err
 		case was == nil:
 			return fmt.Errorf("%s was never made", s.name)
+		case s.kind == stepLink:
+			to.change(c, map[string]*node{toBase: was})
 		case to == dir:
 			dir.change(c, map[string]*node{base: nil, toBase: was})
 		default:

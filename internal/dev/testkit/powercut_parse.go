@@ -52,7 +52,7 @@ type step struct {
 	at     int // when it began; of a sync, when it returned
 	until  int // when it had returned; of a sync, when it began
 	name   string
-	to     string // of a rename
+	to     string // of a rename or a link
 	offset int64  // of a write; of a truncation, the new size
 	data   []byte
 }
@@ -65,6 +65,7 @@ const (
 	stepWrite
 	stepTruncate
 	stepRename
+	stepLink
 	stepRemove
 	stepSync
 )
@@ -279,6 +280,8 @@ func (r *Recording) addNamed(c *call) error {
 	switch {
 	case strings.HasPrefix(c.name, "rename") && below[0] && below[1]:
 		s.kind, s.to = stepRename, names[1]
+	case strings.HasPrefix(c.name, "link") && below[0] && below[1]:
+		s.kind, s.to = stepLink, names[1]
 	case strings.HasPrefix(c.name, "unlink"), c.name == "rmdir":
 		s.kind = stepRemove
 	case strings.HasPrefix(c.name, "mkdir"):

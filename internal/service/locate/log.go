@@ -66,11 +66,17 @@ func (l Log) OpenReader(ctx context.Context, migrations ...store.Migrations) (*s
 // ErrNothingHere says that the command line names no log, and that the working directory has none.
 var ErrNothingHere = errors.New("this folder has no " + run.FileName + " and no log")
 
-// opened replaces the error for a missing log where its advice, to create one there, would mislead:
-// UsualDir is only a fallback, and a project's folder has its log elsewhere.
+// opened says that a log is damaged. It replaces the error for a missing log where its advice, to create one
+// there, would mislead: UsualDir is only a fallback, and a project's folder has its log elsewhere.
 func (l Log) opened(db *store.DB, err error) (*store.DB, error) {
+	if err == nil {
+		return db, nil
+	}
+	if dir := l.Options().Dir; dir != "" {
+		err = run.WhyNotOpened(dir, err)
+	}
 	if !errors.Is(err, store.ErrMissing) {
-		return db, err
+		return nil, err
 	}
 	if l == UsualDir && fileHere() == "" && len(LogsHere()) == 0 {
 		return nil, ErrNothingHere

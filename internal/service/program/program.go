@@ -16,16 +16,18 @@ type Program struct {
 	Words Words
 	// HasTargets says that the log's consumers are the targets of a configuration, which can be reloaded.
 	HasTargets bool
-	// Title, Migrations and Checks are those of a built-in application, and otherwise empty.
+	// Title and Migrations are those of a built-in application, and otherwise empty.
 	Title      string
 	Migrations []store.Migrations
-	Checks     []store.Check
+	Checks     []store.Check // of its own tables
 
 	builtIn *service.Plugin // or nil
 }
 
 // Run returns the program `outlog run`.
-func Run() Program { return Program{Words: targetWords, HasTargets: true} }
+func Run() Program {
+	return Program{Words: targetWords, HasTargets: true, Checks: []store.Check{intake.Check}}
+}
 
 // Embedding returns a Go program of which nothing more is known.
 func Embedding() Program { return Program{Words: consumerWords} }

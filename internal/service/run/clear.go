@@ -7,6 +7,7 @@ import (
 	"slices"
 	"strings"
 
+	"outlog/internal/base/damage"
 	"outlog/internal/base/platform"
 	"outlog/internal/deliver/targetfile"
 )
@@ -14,8 +15,15 @@ import (
 // DeleteLog deletes a log's database, its stream, and the files that refer to its events. The caller
 // holds the log's lock, and has closed the database. A crash leaves either the whole database or none.
 func DeleteLog(lock *platform.Lock, database, stream string) error {
-	dir := filepath.Dir(stream)
-	leases, err := withPrefix(filepath.Join(dir, targetfile.Leases+"-"))
+	if err := deleteDerived(lock, database, stream); err != nil {
+		return err
+	}
+	return deleteAll(database, database+"-wal", database+"-shm", damage.NotePath(database), stakesPath(database), recoveryPath(filepath.Dir(stream)))
+}
+
+// deleteDerived deletes the files that would mislead a new log.
+func deleteDerived(lock *platform.Lock, database, stream string) error {
+	leases, err := withPrefix(filepath.Join(filepath.Dir(stream), targetfile.Leases+"-"))
 	if err != nil {
 		return err
 	}
@@ -28,7 +36,11 @@ func DeleteLog(lock *platform.Lock, database, stream string) error {
 			return err
 		}
 	}
-	for _, path := range slices.Concat(leases, tails, []string{stream, database + ".pruning", database, database + "-wal", database + "-shm"}) {
+	return deleteAll(slices.Concat(leases, tails, []string{stream, database + ".pruning"})...)
+}
+
+func deleteAll(paths ...string) error {
+	for _, path := range paths {
 		if err := os.RemoveAll(path); err != nil {
 			return err
 		}

@@ -17,6 +17,7 @@ import (
 	"outlog/internal/fleet/headquarters"
 	"outlog/internal/service/notify"
 	"outlog/internal/service/settings"
+	"outlog/internal/source/intake"
 )
 
 // FileName is the configuration file that is read by default.
@@ -60,10 +61,14 @@ func Load(in settings.Input) (*Config, error) {
 		{[]string{"nats"}, c.checkStream},
 		{[]string{"upstream", "join"}, c.checkSite},
 		{[]string{"collect", "hub"}, c.checkHeadquarters},
+		{[]string{"on_damage", "database", "capture"}, c.checkOnDamage},
 	} {
 		if !slices.ContainsFunc(invalid, func(e *settings.Error) bool { return slices.Contains(check.keys, strings.Split(e.Key, ".")[0]) }) {
 			errs = append(errs, check.run())
 		}
+	}
+	if readRecovery(c.Dir).Pending { // `--from now` would skip the rows that the damaged log has not delivered
+		c.From = intake.Beginning
 	}
 	c.warnOfSyntax()
 	c.warnOfFormerLogs()

@@ -67,7 +67,7 @@ func (c *Config) mayRunOnce() error {
 func (r *Runner) Once(ctx context.Context) (Summary, error) {
 	running, stop := context.WithCancel(ctx)
 	defer stop()
-	running, prune := retention.WithRequests(running)
+	running, prune := retention.WithRequests(r.withRepair(running))
 	ended := make(chan error, 1)
 	go func() {
 		ended <- r.node.Run(running)
@@ -99,7 +99,7 @@ func (r *Runner) pass(ctx context.Context) (s Summary, err error) {
 		unread = errors.Join(unread, in.Drain(ctx))
 	}
 	unread = errors.Join(unread, r.drainTenants(ctx))
-	r.unlistSources(ctx)
+	r.sourcesHaveBegun(ctx)
 	uncaptured := false
 	for _, c := range r.captures {
 		complete, err := c.Drain(ctx)
@@ -125,6 +125,7 @@ func (r *Runner) pass(ctx context.Context) (s Summary, err error) {
 	}
 	s.Uncaptured, s.Unread = uncaptured, unread
 	s.Kept, err = r.removeRows(ctx)
+	r.noteStakes(ctx)
 	return s, err
 }
 
@@ -173,6 +174,9 @@ const refusedLimit = 5 * time.Second
 func (r *Runner) isBusy(ctx context.Context, name string, head int64) (busy bool, err error) {
 	if since, cause := r.node.Store().Trouble(); cause != nil && time.Since(since) > troubleLimit {
 		return false, fmt.Errorf("the log cannot be written: %w", cause)
+	}
+	if err := r.confirmedDamage(); err != nil { // the target may never come to its last event
+		return false, err
 	}
 	if c := r.live(name); !c.PausedSince.IsZero() && time.Since(c.PausedSince) > refusedLimit && time.Since(c.LastSuccessAt) > refusedLimit {
 		return c.Running > 0, nil

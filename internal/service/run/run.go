@@ -42,6 +42,8 @@ type Options struct {
 	// Child is the command line of an application that Run starts once it is ready, or nil. Run then
 	// ends after the application, with the error of child.Command.Run unless it has one of its own.
 	Child []string
+	// Guard, unless it is nil, lets Run end for a recovery. The caller passes the error to Guard.After.
+	Guard *Guard
 	// Observe is deliver.Set.Observe.
 	Observe func(target string, a dispatch.Attempt)
 	// Logger receives all messages. Required.
@@ -63,7 +65,8 @@ type Runner struct {
 	intakes  []*intake.Intake // of the listed files
 	tenants  *intake.Tenants  // nil without a pattern
 	captures []*capture.Capture
-	restored bool // the log is a backup that this start has opened first
+	restored bool          // the log is a backup that this start has opened first
+	begun    chan struct{} // closed when the sources have begun
 
 	targets *deliver.Set
 	keys    *keyring
@@ -104,12 +107,12 @@ func Open(ctx context.Context, c *Config, o Options) (*Runner, error) {
 		return nil, cmp.Or(service.StandBy(ctx, c.Dir, log), ErrTakeOver)
 	}
 	if err != nil {
-		return nil, err
+		return nil, WhyNotOpened(c.Dir, err)
 	}
 	if ownDir {
 		platform.IgnoreInGit(c.Dir)
 	}
-	r := &Runner{o: o, log: log, node: n, restored: restored, config: c, targets: deliver.NewSet(n, c.Dir), keys: &keyring{node: n, dir: c.Dir}}
+	r := &Runner{o: o, log: log, node: n, restored: restored, begun: make(chan struct{}), config: c, targets: deliver.NewSet(n, c.Dir), keys: &keyring{node: n, dir: c.Dir}}
 	r.targets.Secret = r.keys.text
 	r.targets.Observe = o.Observe
 	if o.Once {
@@ -139,6 +142,7 @@ func (r *Runner) open(ctx context.Context) error {
 	health.Register(r.node.Watch(), r.reportTables)
 	health.Register(r.node.Watch(), r.reportLeftovers)
 	r.node.AddReasons(r.filterReasons)
+	r.node.AddReasons(r.recoveryReasons)
 	r.node.AddReasons(everyMinute(r.fileReasons))
 	if err := r.openFleet(); err != nil {
 		return err
@@ -167,13 +171,27 @@ func (r *Runner) Close() error {
 	if r.tenants != nil {
 		r.tenants.Close()
 	}
+	var err error
+	for _, in := range r.intakes { // a repair may have opened the file again
+		err = errors.Join(err, in.Close())
+	}
 	r.targets.Close()
-	return r.node.Close()
+	return errors.Join(err, r.node.Close())
 }
 
 // Run delivers until ctx ends, then stops gracefully. It calls ready with the address of its
 // HTTP server once events are imported; an error from ready ends Run.
 func (r *Runner) Run(ctx context.Context, ready func(address string) error) error {
+	ctx, stop := r.untilRecovery(ctx)
+	defer stop()
+	err := r.serve(r.withRepair(ctx), ready)
+	if errors.Is(context.Cause(ctx), errRecover) {
+		return errRecover
+	}
+	return err
+}
+
+func (r *Runner) serve(ctx context.Context, ready func(address string) error) error {
 	c := r.config
 	tasks, err := Notifications(r.node, c.Config, r.restored)
 	if err != nil {
@@ -185,7 +203,7 @@ func (r *Runner) Run(ctx context.Context, ready func(address string) error) erro
 	o := service.Options{
 		HTTP:    service.HTTP{Access: access, Routes: r.routes, Wrap: r.withTargets, Drain: c.DrainTimeout, Logger: r.node.Logger("http"), Traces: r.o.TracerProvider},
 		Begin:   r.begin,
-		Tasks:   append(tasks, r.watchFilters, func(ctx context.Context) { reach.WatchReloads(ctx, c.Dir, r.o.Reloads) }),
+		Tasks:   append(tasks, r.watchFilters, r.watchStakes, func(ctx context.Context) { reach.WatchReloads(ctx, c.Dir, r.o.Reloads) }),
 		Ready:   ready,
 		Reloads: r.o.Reloads,
 		Reload:  func(ctx context.Context) error { return r.reloadAndAnswer(ctx, c.Dir) },

@@ -86,7 +86,7 @@ type started struct {
 func launch(t *testing.T, c *Config) *started {
 	t.Helper()
 	logged := &testkit.Lines{}
-	r, err := Open(t.Context(), c, Options{Logger: slog.New(slog.NewTextHandler(logged, &slog.HandlerOptions{Level: slog.LevelDebug}))})
+	r, err := Open(t.Context(), c, Options{From: c.From, Logger: slog.New(slog.NewTextHandler(logged, &slog.HandlerOptions{Level: slog.LevelDebug}))})
 	require.NoError(t, err)
 	ctx, cancel := context.WithCancel(context.WithoutCancel(t.Context()))
 	ready, ended := make(chan string, 1), make(chan error, 1)

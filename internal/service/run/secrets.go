@@ -87,7 +87,7 @@ func (k *keyring) text(name string) (string, error) {
 // record writes the hash of a secret that is in use, unless it is recorded.
 func (k *keyring) record(name string) {
 	if s, ok := k.inUse.Load(name); ok && recordedHash(k.dir, name) != hashOf(s.(webhook.Secret)) {
-		_ = platform.ReplaceFile(targetfile.Path(k.dir, targetfile.Signed, name), []byte(hashOf(s.(webhook.Secret)))) // reasons tries again
+		_ = platform.ReplaceFileDurably(targetfile.Path(k.dir, targetfile.Signed, name), []byte(hashOf(s.(webhook.Secret)))) // reasons tries again
 	}
 }
 

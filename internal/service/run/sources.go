@@ -8,7 +8,9 @@ import (
 	"path/filepath"
 	"slices"
 	"sync"
+	"time"
 
+	"outlog/internal/base/damage"
 	"outlog/internal/base/human"
 	"outlog/internal/base/platform"
 	"outlog/internal/service/check"
@@ -154,8 +156,30 @@ func (r *Runner) beginSources(ctx context.Context) error {
 	for _, c := range r.captures {
 		c.Begin(ctx)
 	}
-	r.unlistSources(ctx)
+	r.sourcesHaveBegun(ctx)
 	return nil
+}
+
+// sourcesHaveBegun stores what follows from the start of all sources.
+func (r *Runner) sourcesHaveBegun(ctx context.Context) {
+	r.unlistSources(ctx)
+	r.noteStakes(ctx)
+	r.endRecovery()
+	close(r.begun)
+}
+
+// withRepair returns a context in which a changed event is restored from its row.
+func (r *Runner) withRepair(running context.Context) context.Context {
+	return damage.WithRepair(running, func(ctx context.Context, position int64) error {
+		select {
+		case <-r.begun: // before that, the log may know a file under an earlier path
+			return intake.Repair(ctx, r.node.Store(), r.allIntakes(), position)
+		case <-running.Done():
+			return running.Err()
+		case <-time.After(StopTime):
+			return errors.New("the application's files are not open yet")
+		}
+	})
 }
 
 // unlistSources records and reports the outbox tables that the configuration no longer includes.

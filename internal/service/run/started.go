@@ -52,15 +52,15 @@ func hasForeignRecord(dir string) bool {
 // refuseEmptiedLog returns an error if the log of a recorded start has no bytes, which SQLite would
 // take for a new database. It removes the record of a deleted log, because a new log is empty at first.
 func (c *Config) refuseEmptiedLog() error {
-	if r, _ := readRecord(c.Dir); r.Dir == "" {
+	if !HasRunIn(c.Dir) {
 		return nil
 	}
-	log := node.DatabasePath(c.Dir)
-	info, err := os.Stat(log)
-	if errors.Is(err, os.ErrNotExist) {
+	if _, err := os.Stat(node.DatabasePath(c.Dir)); errors.Is(err, os.ErrNotExist) {
 		_ = os.Remove(filepath.Join(c.Dir, startedName)) // the node reports a directory that cannot be written
-	} else if err == nil && info.Size() == 0 {
-		return fmt.Errorf("%s is empty, although outlog has run there; restore a backup, or delete the file to begin a new log", log)
+		_ = os.Remove(stakesPath(logIn(c.Dir)))
+	}
+	if isEmptied(c.Dir) {
+		return damaged(c.Dir, errEmptied)
 	}
 	return nil
 }
@@ -135,10 +135,7 @@ func (c *Config) warnOfLostFile() {
 }
 
 func readRecord(dir string) (r startRecord, err error) {
-	text, err := os.ReadFile(filepath.Join(dir, startedName))
-	if err == nil {
-		err = json.Unmarshal(text, &r)
-	}
+	err = readJSON(filepath.Join(dir, startedName), &r)
 	return r, err
 }
 

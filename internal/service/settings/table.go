@@ -29,6 +29,7 @@ type Config struct {
 	RemoveRows *bool             // nil if it is not set
 	Capture    []capture.Spec
 	From       string
+	OnDamage   string
 	Webhook    string // of --webhook; it is also in Targets
 	Targets    []deliver.Spec
 
@@ -121,6 +122,8 @@ var table = []Row{
 		Help: "Time limit for each step of a graceful shutdown."},
 	{Key: "standby", Flag: "standby", Type: Bool, Field: func(c *Config) any { return &c.Standby },
 		Help: "Wait while another process owns the data directory, and take over when it exits."},
+	{Key: "on_damage", Flag: "on-damage", Arg: "ACTION", Only: Run, Type: Choice, Values: []string{"wait", "recover"}, Default: "wait", Field: func(c *Config) any { return &c.OnDamage },
+		Help: "With recover, a damaged log is set aside, and outlog continues from the application's rows and sends an alarm."},
 	{Key: "allow_network_fs", Flag: "allow-network-fs", Type: Bool, Field: func(c *Config) any { return &c.AllowNetworkFS },
 		Help: "Allow files on a network file system."},
 	{Key: "external_checkpoint", Flag: "external-checkpoint", Type: Bool, Field: func(c *Config) any { return &c.ExternalCheckpoint },

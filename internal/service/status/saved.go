@@ -6,6 +6,7 @@ import (
 
 	"outlog/consumer"
 	"outlog/internal/admin"
+	"outlog/internal/base/damage"
 	"outlog/internal/base/platform"
 	"outlog/internal/fleet"
 	"outlog/internal/service/run"
@@ -22,6 +23,7 @@ func savedReasons(ctx context.Context, db *store.DB, s admin.Status, owner *plat
 		return nil, err
 	}
 	f := health.Facts{Now: db.Now(), Head: s.Head, Stopped: owner == nil, Relay: health.RelayFacts{Relay: s.Relay}}
+	f.Database.Damage = damage.ReadNote(db.Path())
 	if f.Deaths, err = health.Deaths(ctx, db, f.Now.Add(-time.Hour), owner != nil); err != nil {
 		return nil, err
 	}

@@ -4,6 +4,7 @@ import (
 	"time"
 
 	"outlog/consumer"
+	"outlog/internal/base/damage"
 	"outlog/store"
 )
 
@@ -49,8 +50,8 @@ type Database struct {
 	OwnHolder   bool   // that callback is outlog's own, so only a slow machine can delay it
 	HolderSince time.Time
 	WAL         store.WAL
-	Risks       []error // dangers of its location
-	Damaged     error   // what a query or a check has found
+	Risks       []error      // dangers of its location
+	Damage      *damage.Note // what a query or a check has found
 }
 
 // Disk is the room on the disk of the database.

@@ -1,0 +1,151 @@
+package cli
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"slices"
+	"strings"
+
+	"outlog/internal/base/damage"
+	"outlog/internal/base/human"
+	"outlog/internal/base/platform"
+	"outlog/internal/service/check"
+	runner "outlog/internal/service/run"
+	"outlog/internal/upkeep/health"
+	"outlog/store"
+)
+
+type recoverCmd struct{ replacing }
+
+// recoveredDocument is the output of --json.
+type recoveredDocument struct {
+	Damage string `json:"damage,omitempty"`  // what is wrong; absent if the log is sound
+	OldLog string `json:"old_log,omitempty"` // where the damaged file is now
+}
+
+// Run leaves a sound log as it is.
+func (c *recoverCmd) Run(ctx context.Context, out output, service *runner.Config) error {
+	database := c.log().Database()
+	found, err := c.examine(ctx, out)
+	if err != nil {
+		return err
+	}
+	if found == nil {
+		if err := damage.Dismiss(database); err != nil {
+			return err
+		}
+		return c.say(out.Out, recoveredDocument{}, "The log is sound, so it stays as it is.\n")
+	}
+	why := strings.Join(strings.Fields(found.Error()), " ")
+	stakes := runner.ReadStakes(database)
+	if more := c.holdsMore(ctx, service, stakes); more != "" {
+		return fmt.Errorf("%s is damaged (%s), but it %s; keep a copy of it, and restore a backup: docs/reference/backup.md", database, why, more)
+	}
+	lock, err := platform.Own(database)
+	if err != nil {
+		return adviseIfBusy(err, "its log is damaged, so stop it, and run this command again")
+	}
+	defer lock.Release()
+	fmt.Fprintf(out.Err, "%s is damaged: %s\n", human.Printable(hideVariables(service, database)), human.Printable(why))
+	printRepeats(ctx, out.Err, service, stakes)
+	printOnlyInOldLog(out.Err, service, stakes)
+	if !c.confirmed(ctx, out, "Set the log aside?") {
+		return errors.New("nothing was changed; --yes sets the log aside without asking")
+	}
+	aside, err := runner.SetLogAside(lock, c.log().Options().Dir)
+	if err != nil {
+		return err
+	}
+	aside = hideVariables(service, aside)
+	return c.say(out.Out, recoveredDocument{why, aside}, "The damaged log is now %s, and the signing secrets are kept.\nStart outlog as usual; it needs no --from.\n", human.Printable(aside))
+}
+
+// examine makes the checks of `outlog verify`, and returns the first that fails.
+func (c *recoverCmd) examine(ctx context.Context, out output) (found, err error) {
+	bar := newSpinner(out.Err, "checking the database")
+	defer bar.Finish()
+	results, err := verifyDatabase(ctx, c.dataDir)
+	if ctx.Err() != nil {
+		return nil, ctx.Err()
+	}
+	if whole, ok := errors.AsType[*runner.DamagedError](err); ok {
+		return whole.Found, nil
+	}
+	if errors.Is(err, store.ErrForeign) || !platform.Exists(c.log().Database()) { // it has never been a log
+		return nil, err
+	}
+	if found := health.AsDamage(err); found != nil {
+		return found, nil
+	}
+	if i := slices.IndexFunc(results, func(r store.Result) bool { return !r.OK }); i >= 0 {
+		return errors.New(results[i].Detail), nil
+	}
+	return nil, err
+}
+
+// holdsMore is moreThanEvents for a log that may be unreadable.
+func (c *recoverCmd) holdsMore(ctx context.Context, service *runner.Config, stakes *runner.Stakes) string {
+	dir := c.log().Options().Dir
+	more, err := c.moreThanEvents(ctx)
+	switch {
+	case more != "":
+		return more
+	case dir == "" || (err != nil && !runner.HasRunIn(dir)):
+		return holdsOwnData
+	case stakes != nil && stakes.Headquarters, service != nil && (service.Collects || service.Hub != ""):
+		return holdsSites
+	}
+	return ""
+}
+
+// printRepeats says what the next start sends. service and stakes may be nil.
+func printRepeats(ctx context.Context, w io.Writer, service *runner.Config, stakes *runner.Stakes) {
+	fmt.Fprintln(w, "A new log sends every row that is still in an outbox table to all targets, with the same event ids:")
+	if service != nil {
+		printRows(ctx, w, service)
+	}
+	fmt.Fprintln(w, "  also those that a target has had or that were discarded, if they are not deleted yet")
+	if stakes == nil || stakes.Kept {
+		fmt.Fprintln(w, "  ALL delivered rows of a table that keeps them; delete those first if the receivers must not get them again")
+	}
+	if stakes == nil || stakes.Skipped {
+		fmt.Fprintln(w, "  the rows that --from now has SKIPPED; delete those first if the receivers must not get them")
+	}
+}
+
+func printRows(ctx context.Context, w io.Writer, service *runner.Config) {
+	for _, path := range service.Files() {
+		first, _ := check.FirstRows(ctx, service.Config, path) // the start reports a file that cannot be read
+		if len(first.Rows) == 0 {
+			continue
+		}
+		rows := human.Count(int64(len(first.Rows)), "row", "rows")
+		if first.More() {
+			rows = "up to " + human.Count(first.Last-first.Rows[0].Number+1, "row", "rows")
+		}
+		fmt.Fprintf(w, "  %s of %s\n", rows, human.Printable(service.Redact(path)))
+	}
+	if service.Pattern != nil {
+		fmt.Fprintln(w, "  the rows of all tenants' files; move copies and backups out of the pattern first")
+	}
+}
+
+// printOnlyInOldLog says what the new log lacks.
+func printOnlyInOldLog(w io.Writer, service *runner.Config, stakes *runner.Stakes) {
+	fmt.Fprintln(w, "Only the old file has:")
+	fmt.Fprintln(w, "  posted events, and others without a row; those that are undelivered will not be sent")
+	if service == nil || len(service.Capture) > 0 {
+		fmt.Fprintln(w, "  the undelivered and the unread changes of captured tables; `outlog capture resend TABLE` then sends the present rows, but no deletions")
+	}
+	if stakes == nil {
+		fmt.Fprintln(w, "  pauses: every target starts sending")
+	} else {
+		for _, name := range stakes.Paused {
+			fmt.Fprintf(w, "  the pause of %s, which starts sending\n", human.Printable(name))
+		}
+	}
+	fmt.Fprintln(w, "  the history of deliveries and incidents")
+	fmt.Fprintln(w, "Positions and aggregate versions begin again at 1.")
+}

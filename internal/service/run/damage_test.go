@@ -1,0 +1,474 @@
+package run
+
+import (
+	"bytes"
+	"context"
+	"database/sql"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"log/slog"
+	"maps"
+	"math/rand/v2"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+	"sync"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"outlog/internal/admin"
+	"outlog/internal/base/damage"
+	"outlog/internal/base/platform"
+	"outlog/internal/base/retry"
+	"outlog/internal/deliver/document"
+	"outlog/internal/deliver/kind"
+	"outlog/internal/dev/testkit"
+	"outlog/internal/engine/dispatch"
+	"outlog/internal/source/appfile"
+	"outlog/internal/source/intake"
+	"outlog/internal/upkeep/retention"
+	"outlog/node"
+	"outlog/outbox"
+	"outlog/store"
+)
+
+// row is a committed row, as the test's ledger knows it.
+type row struct {
+	aggregate, eventType, payload string
+	targets                       []string // that must get it
+}
+
+// shop is a folder with an application's file and a log, and a ledger of what was committed and what has arrived.
+type shop struct {
+	t       *testing.T
+	dir     string
+	targets string
+	rows    map[string]row // by the header source_row
+
+	mu      sync.Mutex
+	verdict func(target, aggregate string) dispatch.Verdict
+	arrived map[string]bool // "TARGET ROW"
+	changed []string        // the events that differed from their rows
+}
+
+// shopTarget is the receiver of a target.
+type shopTarget struct {
+	kind.Target
+	name string
+	shop *shop
+}
+
+func (r shopTarget) Open(kind.Env) (kind.Sender, error) { return r, nil }
+func (r shopTarget) Close()                             {}
+
+func (r shopTarget) Send(_ context.Context, e kind.Event) dispatch.Result {
+	s := r.shop
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	var d document.Event
+	_ = json.Unmarshal(e.Body, &d)
+	number := d.Headers[outbox.SourceRow]
+	if want := s.rows[number]; d.AggregateID != want.aggregate || d.Type != want.eventType || string(d.Payload) != want.payload {
+		s.changed = append(s.changed, fmt.Sprintf("%.300s", e.Body))
+	}
+	verdict := s.verdict(r.name, d.AggregateID)
+	if verdict == dispatch.Delivered {
+		s.arrived[r.name+" "+number] = true
+	}
+	return dispatch.Result{Verdict: verdict, Status: "as the test says"}
+}
+
+func accepts(string, string) dispatch.Verdict { return dispatch.Delivered }
+
+func (s *shop) database() string { return filepath.Join(s.dir, "app.db.outlog", "outlog.db") }
+
+func (s *shop) config() *Config {
+	path := filepath.Join(s.dir, FileName)
+	require.NoError(s.t, os.WriteFile(path, []byte("database: app.db\ndeliver:\n"+s.targets), 0o600))
+	c, err := Read(path)
+	require.NoError(s.t, err)
+	for i := range c.Targets {
+		c.Targets[i].To = shopTarget{c.Targets[i].To, c.Targets[i].Name, s}
+	}
+	return c
+}
+
+func (s *shop) inApplication(do func(*sql.DB) error) {
+	db, err := sql.Open("sqlite", filepath.Join(s.dir, "app.db"))
+	require.NoError(s.t, err)
+	require.NoError(s.t, errors.Join(do(db), db.Close()))
+}
+
+func (s *shop) commit(rows ...row) {
+	s.inApplication(func(db *sql.DB) error {
+		for _, r := range rows {
+			var number string
+			err := db.QueryRow(`INSERT INTO outbox (aggregate_type, aggregate_id, type, payload, headers) VALUES ('order', ?, ?, ?, '{"by":"<Zoë>"}') RETURNING id`,
+				r.aggregate, r.eventType, r.payload).Scan(&number)
+			if err != nil {
+				return err
+			}
+			s.rows[number] = r
+		}
+		return nil
+	})
+}
+
+// pass runs Once. With a damaged log that may fail in any way, and it is ended soon after a suspicion.
+func (s *shop) pass() error {
+	ctx, cancel := context.WithTimeout(s.t.Context(), testkit.Limit)
+	defer cancel()
+	r, err := Open(ctx, s.config(), Options{Once: true, From: intake.Beginning, Logger: slog.New(slog.DiscardHandler)})
+	if err != nil {
+		return err
+	}
+	var watching sync.WaitGroup
+	watching.Go(func() {
+		for retry.Pause(ctx, 20*time.Millisecond) {
+			if damage.ReadNote(s.database()) != nil || len(r.node.Store().Risks()) > 0 {
+				retry.Pause(ctx, 300*time.Millisecond)
+				cancel()
+			}
+		}
+	})
+	_, err = r.Once(ctx)
+	require.NotErrorIs(s.t, ctx.Err(), context.DeadlineExceeded, "the run hangs, and reports nothing")
+	cancel()
+	watching.Wait()
+	return errors.Join(err, r.Close())
+}
+
+// operate does what a command does.
+func (s *shop) operate(do func(context.Context, *store.DB) error) error {
+	db, err := store.Open(s.t.Context(), store.Options{Path: s.database(), NoMigrate: true})
+	if err != nil {
+		return err
+	}
+	return errors.Join(do(s.t.Context(), db), db.Close())
+}
+
+func trim(ctx context.Context, db *store.DB) error {
+	known, err := intake.KnownSources(ctx, db)
+	if err != nil || len(known) == 0 {
+		return err
+	}
+	proof, err := intake.Prove(ctx, db)
+	if err != nil {
+		return err
+	}
+	file, err := appfile.New(appfile.Options{Path: known[0].Path, Trim: true})
+	if err != nil {
+		return err
+	}
+	_, err = intake.Trim(ctx, db, known[0], file, proof)
+	return errors.Join(err, file.Close())
+}
+
+func pruneAll(ctx context.Context, db *store.DB) error {
+	log, err := outbox.OpenReader(ctx, db)
+	if err != nil {
+		return err
+	}
+	_, err = retention.Prune(ctx, db, log, retention.Options{Rule: retention.Rule{OlderThan: time.Microsecond}, Needs: outbox.Needs{NoRelay: true}})
+	return err
+}
+
+func resume(ctx context.Context, db *store.DB) error {
+	_, err := admin.Resume(ctx, db, "erp", "")
+	return err
+}
+
+// missing returns the deliveries that have not arrived, and those of them whose row is gone.
+func (s *shop) missing() (all, lost []string) {
+	var left []string
+	s.inApplication(func(db *sql.DB) (err error) {
+		left, err = store.All(s.t.Context(), db, scanText, `SELECT id FROM outbox`)
+		return err
+	})
+	for number, r := range s.rows {
+		for _, target := range r.targets {
+			if s.arrived[target+" "+number] {
+				continue
+			}
+			all = append(all, target+" "+number)
+			if !slices.Contains(left, number) {
+				lost = append(lost, target+" "+number)
+			}
+		}
+	}
+	return all, lost
+}
+
+// newShop plays a random history, and returns the contents that the log has had. At its end the log has
+// finished, pruned, failing, dead and waiting events, and the table has invalid rows and rows behind those.
+func newShop(t *testing.T, random *rand.Rand) (s *shop, contents [][]byte) {
+	a := newApp(t)
+	require.NoError(t, a.db.Close())
+	s = &shop{t: t, dir: a.dir, rows: map[string]row{}, arrived: map[string]bool{}}
+	const settings = `webhook: "https://shop.example", backoff: 1ms..1ms, attempts: 1000`
+	s.targets = "  crm: { " + settings + " }\n  erp: { " + settings + ", types: Invoiced }\n"
+	for round := range 6 {
+		if round == 3 {
+			s.targets += "  late: { " + settings + " }\n"
+			require.NoError(t, s.pass())
+		}
+		failing := map[string]bool{}
+		for range 4 {
+			failing[fmt.Sprint([]string{"crm", "erp", "late"}[random.IntN(3)], " a", random.IntN(12))] = round > 0
+		}
+		s.verdict = func(target, aggregate string) dispatch.Verdict {
+			switch {
+			case target == "crm" && aggregate == "dead":
+				return dispatch.Invalid
+			case failing[target+" "+aggregate]:
+				return dispatch.Failed
+			}
+			return dispatch.Delivered
+		}
+		s.commit(randomRows(random, round)...)
+		require.NoError(t, s.pass())
+		require.NoError(t, s.operate(func(ctx context.Context, db *store.DB) (err error) {
+			switch round {
+			case 1:
+				return errors.Join(trim(ctx, db), pruneAll(ctx, db))
+			case 4:
+				_, err = admin.Pause(ctx, db, "erp", "")
+			}
+			return err
+		}))
+		content, err := os.ReadFile(s.database())
+		require.NoError(t, err)
+		contents = append(contents, content)
+	}
+	return s, contents
+}
+
+func randomRows(random *rand.Rand, round int) (rows []row) {
+	for i := range 25 {
+		r := row{aggregate: fmt.Sprint("a", random.IntN(12)), eventType: "Placed", targets: []string{"crm"}}
+		r.payload = fmt.Sprintf(`{"amount":%d,"fill":"%s"}`, 1000+random.IntN(9000), strings.Repeat("x", []int{10, 10, 10, 300, 300, 300, 300, 9000}[random.IntN(8)]))
+		if random.IntN(3) == 0 {
+			r.eventType, r.targets = "Invoiced", []string{"crm", "erp"}
+		}
+		if round >= 3 {
+			r.targets = append(r.targets, "late")
+		}
+		switch {
+		case round >= 2 && i == 5:
+			r.aggregate = "dead"
+		case round == 3 && i == 10:
+			r.aggregate, r.payload = "invalid", "{"
+		case round > 3 && i == 10:
+			r.aggregate = "invalid"
+		}
+		rows = append(rows, r)
+	}
+	return rows
+}
+
+// copyWith returns a copy of the shop whose log has other content.
+func (s *shop) copyWith(t *testing.T, content []byte) *shop {
+	c := &shop{t: t, dir: t.TempDir(), targets: s.targets, rows: maps.Clone(s.rows), arrived: maps.Clone(s.arrived), verdict: s.verdict}
+	require.NoError(t, os.CopyFS(c.dir, os.DirFS(s.dir)))
+	require.NoError(t, os.WriteFile(c.database(), content, 0o600))
+	return c
+}
+
+// harm replaces bytes of a log.
+type harm struct {
+	name string
+	at   int
+	with []byte
+}
+
+const block = 4096
+
+// harms lists the ways in which each block of the last content can be damaged. vital are those to the blocks
+// that have changed most often, which hold the cursors and the unfinished events.
+func harms(random *rand.Rand, contents [][]byte) (vital, others []harm) {
+	now := contents[len(contents)-1]
+	for at := 0; at < len(now); at += block {
+		page := now[at : at+block]
+		var older []harm
+		for age, content := range contents {
+			isNew := func(h harm) bool { return !bytes.Equal(h.with, content[at:at+block]) }
+			if at < len(content) && isNew(harm{with: page}) && (older == nil || isNew(older[len(older)-1])) {
+				older = append(older, harm{fmt.Sprint("as after round ", age), at, content[at : at+block]})
+			}
+		}
+		if len(older) >= 3 {
+			vital = append(vital, older...)
+		} else {
+			others = append(others, older...)
+		}
+		others = append(others, harm{"zeroed", at, make([]byte, block)}, harm{"has a zeroed sector", at + 512*random.IntN(8), make([]byte, 512)})
+		for _, text := range []string{`"amount":`, "xxxxxxxx", "Invoice", "order", `source_row":"`} {
+			if i := bytes.Index(page[:block-1], []byte(text)); i >= 0 {
+				i += len(text)
+				others = append(others, harm{"has a changed bit after " + text, at + i, []byte{page[i] ^ 1}})
+			}
+		}
+	}
+	return vital, others
+}
+
+// TestRandomDamage checks the promise for one damaged block: each event that has a row arrives unchanged or
+// keeps its row. After a recovery, all of them arrive.
+func TestRandomDamage(t *testing.T) {
+	t.Parallel()
+	random := rand.New(rand.NewPCG(testkit.Seed(t), 0))
+	original, contents := newShop(t, random)
+	now := contents[len(contents)-1]
+	t.Run("sound", func(t *testing.T) {
+		s := original.copyWith(t, now)
+		require.NoError(t, s.live())
+		require.Nil(t, damage.ReadNote(s.database()))
+		var left []string
+		s.inApplication(func(db *sql.DB) (err error) {
+			left, err = store.All(t.Context(), db, scanText, `SELECT DISTINCT aggregate_id FROM outbox WHERE id < (SELECT max(id) FROM outbox) ORDER BY 1`)
+			return err
+		})
+		require.Equal(t, []string{"dead", "invalid"}, left, "all other rows are deleted")
+	})
+	vital, others := harms(random, contents)
+	sample := func(list []harm) []harm {
+		if *exhaustive {
+			return list
+		}
+		random.Shuffle(len(list), func(i, j int) { list[i], list[j] = list[j], list[i] })
+		return list[:min(len(list), testkit.Sized(5, 25))]
+	}
+	for _, h := range append(sample(vital), sample(others)...) {
+		t.Run(fmt.Sprint("block ", h.at/block, " ", h.name), func(t *testing.T) {
+			t.Parallel()
+			content := slices.Clone(now)
+			copy(content[h.at:], h.with)
+			s := original.copyWith(t, content)
+			_ = s.live()
+			_, lost := s.missing()
+			require.Empty(t, lost, "these have neither arrived nor kept their rows")
+
+			lock, err := platform.Own(s.database())
+			require.NoError(t, err)
+			_, err = SetLogAside(lock, filepath.Dir(s.database()))
+			require.NoError(t, errors.Join(err, lock.Release()))
+			require.NoError(t, s.pass())
+			missing, _ := s.missing()
+			require.Empty(t, slices.DeleteFunc(missing, func(m string) bool { return s.rows[strings.Fields(m)[1]].aggregate == "invalid" }))
+			require.Empty(t, s.changed)
+		})
+	}
+}
+
+// live does everything that deletes, first while the receivers still fail, and then after their repair. No
+// step may rely on the note of an earlier one, which a full disk can prevent.
+func (s *shop) live() error {
+	var errs []error
+	for _, step := range []func() error{
+		func() error { return s.operate(trim) },
+		s.pass,
+		func() error {
+			s.verdict = accepts
+			s.commit(row{"a1", "Invoiced", `{"amount":1}`, []string{"crm", "erp", "late"}})
+			return s.operate(resume)
+		},
+		s.pass,
+		func() error { return s.operate(pruneAll) },
+		func() error { return s.operate(trim) },
+	} {
+		require.NoError(s.t, damage.Dismiss(s.database()))
+		errs = append(errs, step())
+	}
+	return errors.Join(errs...)
+}
+
+// flip changes one bit of a text in the log.
+func flip(t *testing.T, dir, text string) {
+	content, err := os.ReadFile(node.DatabasePath(dir))
+	require.NoError(t, err)
+	require.Contains(t, string(content), text)
+	changed := text[:len(text)-1] + string(rune(text[len(text)-1]^1))
+	require.NoError(t, os.WriteFile(node.DatabasePath(dir), bytes.ReplaceAll(content, []byte(text), []byte(changed)), 0o600))
+}
+
+// TestChangedEvent: it is read from its row again, whether it was unread, failing or behind another one. Without
+// its row it is dead, and the events of other aggregates continue.
+func TestChangedEvent(t *testing.T) {
+	t.Parallel()
+	for _, text := range []string{`"amount":1250`, `"amount":2250`, "Invoiced", `"source_row":"2`} {
+		for _, failed := range []bool{false, true} {
+			for _, hasRow := range []bool{true, false} {
+				t.Run(fmt.Sprint(text, " failed=", failed, " row=", hasRow), func(t *testing.T) {
+					a, crm := newApp(t), newReceiver(t)
+					c := a.config("deliver: { crm: { webhook: " + crm.url + ", types: [Placed, Invoiced], backoff: 1ms } }\n")
+					once(t, c)
+					s := &shop{t: t, dir: a.dir}
+					pause := func(ctx context.Context, db *store.DB) error {
+						_, err := admin.Pause(ctx, db, "crm", "")
+						return err
+					}
+					if !failed {
+						require.NoError(t, s.operate(pause))
+					}
+					a.emit("1", "Placed", `{"amount":1250}`)
+					a.emit("1", "Invoiced", `{"amount":2250}`)
+					a.emit("2", "Placed", `{"amount":3250}`)
+					crm.answer(func(document.Event) int { return 500 })
+					once(t, c)
+					crm.answer(nil)
+					require.NoError(t, s.operate(func(ctx context.Context, db *store.DB) error {
+						_, err := admin.Resume(ctx, db, "crm", "")
+						return err
+					}))
+					content, err := os.ReadFile(s.database())
+					require.NoError(t, err)
+					if text == "Invoiced" { // the target's types have it too
+						content = bytes.ReplaceAll(content, []byte("Invoicedapplication"), []byte("Invoiceeapplication"))
+						require.NoError(t, os.WriteFile(s.database(), content, 0o600))
+					} else {
+						flip(t, c.Dir, text)
+					}
+					require.Contains(t, verified(t, c.Dir), "1 event has changed on the disk")
+					if !hasRow {
+						a.exec(`DELETE FROM outbox WHERE aggregate_id = '1'`)
+					}
+
+					summary := once(t, c)
+					got := crm.next(t, len(crm.got))
+					if hasRow {
+						require.ElementsMatch(t, []string{`{"amount":1250}`, `{"amount":2250}`, `{"amount":3250}`}, got)
+						require.Empty(t, verified(t, c.Dir))
+						return
+					}
+					require.Subset(t, []string{`{"amount":1250}`, `{"amount":3250}`}, got)
+					require.Contains(t, got, `{"amount":3250}`)
+					require.EqualValues(t, 1, summary.Targets[0].Dead)
+					require.NoError(t, s.operate(func(ctx context.Context, db *store.DB) error {
+						reasons, err := store.All(ctx, db.Reader(), scanText, `SELECT last_error FROM outlog_parked WHERE state = 'dead'`)
+						require.Equal(t, []string{damage.ErrChanged.Error()}, reasons)
+						return err
+					}))
+				})
+			}
+		}
+	}
+}
+
+// verified returns the findings of `outlog verify`.
+func verified(t *testing.T, dir string) (findings string) {
+	db, err := store.OpenReader(t.Context(), node.DatabasePath(dir))
+	require.NoError(t, err)
+	defer db.Close()
+	results, err := admin.Verify(t.Context(), db, intake.Check)
+	require.NoError(t, err)
+	for _, r := range results {
+		if !r.OK {
+			findings += r.Detail
+		}
+	}
+	return findings
+}

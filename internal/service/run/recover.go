@@ -1,0 +1,148 @@
+package run
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io/fs"
+	"os"
+	"path/filepath"
+	"time"
+
+	"outlog/internal/base/damage"
+	"outlog/internal/base/platform"
+	"outlog/internal/source/intake"
+	"outlog/internal/upkeep/health"
+	"outlog/node"
+	"outlog/store"
+)
+
+// recovery is the record of the last time that a damaged log was set aside.
+type recovery struct {
+	At       time.Time `json:"at"`
+	File     string    `json:"file"` // the old log's name
+	ByItself bool      `json:"by_itself"`
+	// Pending says that the new log does not know the application's files yet.
+	Pending bool `json:"pending"`
+}
+
+func recoveryPath(dir string) string { return node.DatabasePath(dir) + ".recovered" }
+
+// readRecovery returns the zero value if there is no record.
+func readRecovery(dir string) (r recovery) {
+	_ = readJSON(recoveryPath(dir), &r) // without it, the start asks where to begin
+	return r
+}
+
+func readJSON(path string, value any) error {
+	text, err := os.ReadFile(path)
+	if err != nil {
+		return err
+	}
+	return json.Unmarshal(text, value)
+}
+
+func writeJSON(path string, value any) error {
+	text, err := json.Marshal(value)
+	if err != nil {
+		return err
+	}
+	return platform.ReplaceFileDurably(path, append(text, '\n'))
+}
+
+// logIn returns the path of a directory's log, next to which its other files are.
+func logIn(dir string) string { return platform.Resolve(node.DatabasePath(dir)) }
+
+// SetLogAside renames a damaged log, and lets the next start import every row that is in the application's
+// tables. It returns the new path. The caller holds the log's lock, and has closed the database. After
+// a crash it can be repeated.
+func SetLogAside(lock *platform.Lock, dir string) (string, error) {
+	return setLogAside(lock, dir, false)
+}
+
+func setLogAside(lock *platform.Lock, dir string, byItself bool) (string, error) {
+	_, stream := node.Options{Dir: dir}.Paths()
+	database, now := logIn(dir), time.Now()
+	aside := database + ".damaged-" + now.UTC().Format("20060102T150405.000")
+	if err := writeJSON(recoveryPath(dir), recovery{At: now, File: filepath.Base(aside), ByItself: byItself, Pending: true}); err != nil {
+		return "", err
+	}
+	if err := deleteDerived(lock, database, stream); err != nil {
+		return "", err
+	}
+	for _, suffix := range []string{"-wal", ""} { // a start refuses a -wal without its database
+		if err := platform.Rename(database+suffix, aside+suffix); err != nil && !errors.Is(err, fs.ErrNotExist) {
+			return "", err
+		}
+	}
+	if err := deleteAll(database+"-shm", damage.NotePath(database), stakesPath(database)); err != nil {
+		return "", err
+	}
+	return aside, platform.SyncDir(filepath.Dir(database))
+}
+
+// endRecovery records that the new log knows every file, so that --from has its usual meaning again.
+func (r *Runner) endRecovery() {
+	dir := r.currentConfig().Dir
+	last := readRecovery(dir)
+	if !last.Pending {
+		return
+	}
+	for _, in := range r.intakes {
+		if s := in.Status(); !s.Read && s.State != intake.Unused {
+			return
+		}
+	}
+	last.Pending = false
+	if err := writeJSON(recoveryPath(dir), last); err != nil {
+		r.log.Warn("could not record the end of the recovery", "error", err)
+	}
+}
+
+// HasRunIn reports whether a directory is one of `outlog run`, without reading its log.
+func HasRunIn(dir string) bool {
+	started, _ := readRecord(dir)
+	return started.Dir != "" || platform.Exists(stakesPath(logIn(dir)))
+}
+
+// DamagedError says that a log is damaged.
+type DamagedError struct {
+	Database string
+	Found    error // matches sqlcode.ErrDamaged
+}
+
+func (e *DamagedError) Error() string { return fmt.Sprintf("%s is damaged: %v", e.Database, e.Found) }
+func (e *DamagedError) Unwrap() error { return e.Found }
+
+func damaged(dir string, found error) error { return &DamagedError{node.DatabasePath(dir), found} }
+
+// WhyNotOpened returns the error of opening the log in a directory. If `outlog run` has used the directory, a
+// file that is no log any more is damaged, and not another program's.
+func WhyNotOpened(dir string, err error) error {
+	if !HasRunIn(dir) {
+		return err
+	}
+	if isEmptied(dir) {
+		return damaged(dir, errEmptied)
+	}
+	if errors.Is(err, store.ErrForeign) && !errors.Is(err, store.ErrOlder) {
+		return damaged(dir, health.AsDamage(err))
+	}
+	return err
+}
+
+var errEmptied = damage.Errorf("it is empty, although outlog has run there")
+
+func isEmptied(dir string) bool {
+	info, err := os.Stat(node.DatabasePath(dir))
+	return err == nil && info.Size() == 0
+}
+
+// examine is health.Examine for the log in a directory of `outlog run`.
+func examine(ctx context.Context, dir string) (found, err error) {
+	if isEmptied(dir) {
+		return errEmptied, nil
+	}
+	return health.Examine(ctx, node.DatabasePath(dir), intake.Check)
+}

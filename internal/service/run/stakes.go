@@ -1,0 +1,120 @@
+package run
+
+import (
+	"context"
+	"errors"
+	"reflect"
+	"slices"
+	"time"
+
+	"outlog/internal/base/retry"
+	"outlog/internal/engine/stored"
+	"outlog/internal/fleet/headquarters"
+	"outlog/internal/source/intake"
+	"outlog/store"
+)
+
+// Stakes are the facts that decide whether a new log may replace a damaged one. They are stored in a file
+// next to the log, because a damaged log may not tell them.
+type Stakes struct {
+	Targets      []string `json:"targets"`
+	Paused       []string `json:"paused"`
+	Skipped      bool     `json:"skipped"` // a table has rows that --from now has skipped
+	Kept         bool     `json:"kept"`    // a table keeps its delivered rows
+	Headquarters bool     `json:"headquarters"`
+}
+
+func stakesPath(database string) string { return database + ".stakes" }
+
+// ReadStakes returns the stakes of a log as they were last stored, or nil if they are unknown.
+func ReadStakes(database string) *Stakes {
+	var s Stakes
+	if readJSON(stakesPath(database), &s) != nil {
+		return nil
+	}
+	return &s
+}
+
+// StoreStakes brings the stakes of a log up to date after a command has changed it. It leaves the
+// first record to the service, which knows whether rows are kept.
+func StoreStakes(ctx context.Context, db *store.DB) error {
+	before := ReadStakes(db.Path())
+	if before == nil {
+		return nil
+	}
+	return storeStakes(ctx, db, before, before.Kept)
+}
+
+func storeStakes(ctx context.Context, db *store.DB, before *Stakes, kept bool) error {
+	s := Stakes{Kept: kept}
+	var errs [4]error
+	s.Targets, errs[0] = stored.Names(ctx, db.Reader())
+	s.Paused, errs[1] = store.All(ctx, db.Reader(), scanText, `SELECT name FROM outlog_consumers WHERE paused ORDER BY name`)
+	s.Skipped, errs[2] = intake.AnySkipped(ctx, db.Reader())
+	s.Headquarters, errs[3] = headquarters.Collects(ctx, db.Reader())
+	if err := errors.Join(errs[:]...); err != nil {
+		return err
+	}
+	if before != nil && reflect.DeepEqual(*before, s) {
+		return nil
+	}
+	if _, err := intake.Prove(ctx, db); err != nil { // a damaged log may have lost a pause, so it can only add to them
+		if before == nil {
+			return err
+		}
+		s = s.union(*before)
+		if reflect.DeepEqual(*before, s) {
+			return nil
+		}
+	}
+	return writeJSON(stakesPath(db.Path()), s)
+}
+
+func (s Stakes) union(other Stakes) Stakes {
+	both := func(a, b []string) []string {
+		all := append(append([]string{}, a...), b...)
+		slices.Sort(all)
+		return slices.Compact(all)
+	}
+	return Stakes{Targets: both(s.Targets, other.Targets), Paused: both(s.Paused, other.Paused),
+		Skipped: s.Skipped || other.Skipped, Kept: s.Kept || other.Kept, Headquarters: s.Headquarters || other.Headquarters}
+}
+
+// noteStakes stores the stakes of the running service.
+func (r *Runner) noteStakes(ctx context.Context) {
+	db := r.node.Store()
+	before := ReadStakes(db.Path())
+	wereKept := before != nil && before.Kept
+	kept := slices.ContainsFunc(r.allIntakes(), func(in *intake.Intake) bool { return keepsRows(in.Status(), wereKept) })
+	if err := storeStakes(ctx, db, before, kept); err != nil {
+		r.log.Debug("the facts for a recovery are not stored yet", "error", err)
+	}
+}
+
+// keepsRows reports whether a table keeps its delivered rows. If this run cannot tell yet, that is as before.
+func keepsRows(s intake.Status, before bool) bool {
+	switch {
+	case s.Last == 0:
+		return before && s.State != intake.Following
+	case !s.Removes:
+		return true
+	case s.Stuck != nil:
+		return before || s.Stuck.Unshared || (s.Stuck.Rows >= stuckRows && time.Since(s.Stuck.Since) >= stuckPatience)
+	}
+	return before && !s.Swept
+}
+
+// watchStakes keeps the stakes up to date until ctx ends.
+func (r *Runner) watchStakes(ctx context.Context) {
+	commits, stop := r.node.Store().SubscribeAll()
+	defer stop()
+	defer r.noteStakes(context.WithoutCancel(ctx))
+	for retry.Pause(ctx, time.Second) {
+		r.noteStakes(ctx)
+		select {
+		case <-commits:
+		case <-time.After(time.Minute): // rows that stay cause no commit
+		case <-ctx.Done():
+		}
+	}
+}
