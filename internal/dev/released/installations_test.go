@@ -180,7 +180,7 @@ func requireDelivered(t *testing.T, r Record, want map[string]string, arrivals [
 func requireSigned(t *testing.T, a Arrival, eventID any, secret string) {
 	t.Helper()
 	require.Equal(t, "application/json", a.Header.Get("Content-Type"))
-	if a.Target == "bulk" {
+	if a.Target == "bulk" && !strings.HasPrefix(a.Name(), "counted-") { // in the installation "tenants", it has no batches
 		require.Regexp(t, `^\[`, string(a.Body))
 		require.Regexp(t, `^batch_\w+$`, a.Header.Get("webhook-id"))
 	} else {

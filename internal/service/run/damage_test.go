@@ -403,6 +403,7 @@ func TestChangedEvent(t *testing.T) {
 		for _, failed := range []bool{false, true} {
 			for _, hasRow := range []bool{true, false} {
 				t.Run(fmt.Sprint(text, " failed=", failed, " row=", hasRow), func(t *testing.T) {
+					t.Parallel()
 					a, crm := newApp(t), newReceiver(t)
 					c := a.config("deliver: { crm: { webhook: " + crm.url + ", types: [Placed, Invoiced], backoff: 1ms } }\n")
 					once(t, c)
