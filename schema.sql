@@ -700,11 +700,6 @@ END;
 -- The entries without an event in the log: those of held rows, and of skipped ones.
 CREATE INDEX intake_rows_eventless ON intake_rows (event_id) WHERE position IS NULL;
 
--- An entry without a position has a held row, so the lack of that row shows damage.
-CREATE TRIGGER intake_held_left AFTER DELETE ON intake_held BEGIN
-    UPDATE intake_rows SET position = coalesce((SELECT position FROM outbox WHERE event_id = OLD.event_id), 0) WHERE event_id = OLD.event_id AND position IS NULL;
-END;
-
 -- Pruning must not pass an event that the log has lost, which would then look pruned. The ledger is
 -- read only if the positions have a gap.
 CREATE TRIGGER intake_pruning BEFORE UPDATE OF pruned_through ON outlog_meta
@@ -749,6 +744,11 @@ CREATE INDEX intake_held_aggregate ON intake_held (aggregate_id, aggregate_type,
 CREATE INDEX intake_held_open ON intake_held (state, source, id) WHERE state IN ('dead', 'retrying');
 -- Discarded rows whose successors the intake has not made due yet.
 CREATE INDEX intake_held_unsettled ON intake_held (source) WHERE state = 'discarded' AND length(row) > 0;
+
+-- An entry without a position has a held row, so the lack of that row shows damage.
+CREATE TRIGGER intake_held_left AFTER DELETE ON intake_held BEGIN
+    UPDATE intake_rows SET position = coalesce((SELECT position FROM outbox WHERE event_id = OLD.event_id), 0) WHERE event_id = OLD.event_id AND position IS NULL;
+END;
 
 -- Events that programs have posted. The event's ULID cannot be made from their id, as
 -- that of a row can: a program that posts again may give another time.

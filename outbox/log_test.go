@@ -405,7 +405,7 @@ func TestCheckFindsRemovedEvents(t *testing.T) {
 			require.NoError(t, exec(t, db, `DELETE FROM outbox WHERE position = ?`, position))
 			results, err := db.Verify(t.Context())
 			require.NoError(t, err)
-			r := results[len(results)-1]
+			r := results[len(results)-2]
 			require.Equal(t, "contiguous versions", r.Name)
 			require.False(t, r.OK)
 			require.Contains(t, r.Detail, want)

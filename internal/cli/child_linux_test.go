@@ -1,9 +1,11 @@
 package cli_test
 
 import (
+	"cmp"
 	"database/sql"
 	"fmt"
 	"io"
+	"math/rand/v2"
 	"net/http"
 	"net/http/httptest"
 	"os"
@@ -34,12 +36,13 @@ func init() {
 		}
 		_ = db.Close()
 	}
-	// This one prints its signals, and ends half a second after the last.
+	// This one prints its signals, and ends half a second, or STOP_TIME, after the last.
 	programs["signals"] = func() {
 		caught := make(chan os.Signal, 8)
-		signal.Notify(caught, syscall.SIGINT, syscall.SIGTERM, syscall.SIGHUP)
+		signal.Notify(caught, syscall.SIGINT, syscall.SIGTERM, syscall.SIGHUP, syscall.SIGQUIT, syscall.SIGWINCH, syscall.SIGUSR1)
+		stopTime, _ := time.ParseDuration(cmp.Or(os.Getenv("STOP_TIME"), "500ms"))
 		fmt.Println("listening")
-		for wait := testkit.Limit; ; wait = 500 * time.Millisecond {
+		for wait := testkit.Limit; ; wait = stopTime {
 			select {
 			case s := <-caught:
 				fmt.Println("caught", s)
@@ -77,6 +80,36 @@ func newParent(t *testing.T, settings, script string, flags ...string) *parent {
 	p.WaitDelay = 10 * time.Second
 	require.NoError(t, os.WriteFile(filepath.Join(p.Dir, "outlog.yaml"), []byte("database: app.db\ndrain_timeout: 10m\n"+settings), 0o600))
 	return p
+}
+
+// unlimited removes drain_timeout, so that the default applies.
+func (p *parent) unlimited() *parent {
+	path := filepath.Join(p.Dir, "outlog.yaml")
+	text, err := os.ReadFile(path)
+	require.NoError(p.t, err)
+	require.NoError(p.t, os.WriteFile(path, []byte(strings.Replace(string(text), "drain_timeout: 10m\n", "", 1)), 0o600))
+	return p
+}
+
+// shell runs a script in the parent's folder, as a person in its container would.
+func (p *parent) shell(script string) string {
+	p.t.Helper()
+	cmd := exec.CommandContext(testkit.Limited(p.t), "sh", "-ec", script)
+	cmd.Dir = p.Dir
+	out, err := cmd.CombinedOutput()
+	require.NoError(p.t, err, "%s\n%s", out, &p.out)
+	return string(out)
+}
+
+// inNamespace makes outlog process 1 of a PID namespace, or skips the test.
+func (p *parent) inNamespace() {
+	unshare := []string{"unshare", "--map-root-user", "--pid", "--kill-child", "--mount-proc"}
+	trial := exec.Command(unshare[0], append(unshare[1:], "true")...)
+	if err := trial.Run(); err != nil {
+		p.t.Skip("no PID namespace: ", err)
+	}
+	p.Path = trial.Path
+	p.Args = append(unshare, p.Args...)
 }
 
 // onTerminal makes a new terminal the controlling one, and returns its keyboard.
@@ -141,11 +174,12 @@ func TestChildStatus(t *testing.T) {
 	for script, status := range map[string]int{"true": 0, "exit 42": 42, "kill -KILL $$": 137, "kill -TERM $$": 143} {
 		newParent(t, "", script).exits(status)
 	}
-	for program, status := range map[string]int{"no-such-program": 127, "./outlog.yaml": 126} {
+	for program, status := range map[string]int{"no-such-program": 127, "PORT=3000": 127, "./outlog.yaml": 126} {
 		p := newParent(t, "", "")
 		p.Args = []string{"outlog", "run", "--", program}
 		p.exits(status)
 		require.NoDirExists(t, filepath.Join(p.Dir, "app.db.outlog"))
+		require.Equal(t, program == "PORT=3000", strings.Contains(p.out.String(), "sh -c"))
 	}
 	p := newParent(t, "nonsense: 1", "touch ran")
 	p.exits(1)
@@ -270,11 +304,96 @@ func TestChildSignals(t *testing.T) {
 	})
 }
 
-func TestChildStopsWhenOutlogFails(t *testing.T) {
+// TestRandomWrappers: whatever shells lie between outlog and a server, that gets the host's stop signal once,
+// and finishes.
+func TestRandomWrappers(t *testing.T) {
+	wrappers := []string{
+		"exec %s",
+		"%s; true",
+		"exec bash -c '%s; true'",
+		`exec bash -c 'trap "echo left" EXIT; %s; true'`,
+		"sleep 200 & %s; true",
+	}
+	random := rand.New(rand.NewPCG(testkit.Seed(t), 0))
+	for range 12 {
+		s := []syscall.Signal{syscall.SIGINT, syscall.SIGTERM, syscall.SIGQUIT}[random.IntN(3)]
+		outer, inner := wrappers[random.IntN(len(wrappers))], wrappers[random.IntN(len(wrappers))]
+		t.Run(fmt.Sprint(s, " ", outer, " ", inner), func(t *testing.T) {
+			t.Parallel()
+			p := newParent(t, "", fmt.Sprintf(outer, "sh inner.sh")).unlimited()
+			require.NoError(t, os.WriteFile(filepath.Join(p.Dir, "inner.sh"), fmt.Appendf(nil, inner, "signals"), 0o600))
+			p.await("listening")
+			p.signal(s)
+			require.Equal(t, []string{"caught " + s.String()}, p.caught())
+			p.await("the application has ended")
+			_ = p.Wait() // the status is that of the outermost shell
+		})
+	}
+}
+
+// TestShellWithATrapDecides: its server gets only what the script sends.
+func TestShellWithATrapDecides(t *testing.T) {
+	p := newParent(t, "", `trap 'kill -USR1 $server' TERM; signals & server=$!; wait; wait $server`)
+	p.await("listening")
+	p.signal(syscall.SIGTERM)
+	require.Equal(t, []string{"caught user"}, p.caught())
+	_ = p.Wait()
+}
+
+// TestChildDecidesWhenItEnds takes longer than the default of drain_timeout.
+func TestChildDecidesWhenItEnds(t *testing.T) {
 	testkit.OnlyWhole(t)
-	p := newParent(t, toFile, "rm app.db.outlog/outlog.db; "+emit(1)+"exec signals")
-	p.exits(1)
-	require.Equal(t, []string{"caught terminated"}, p.caught())
+	for _, script := range []string{"exec signals", "signals; true"} {
+		t.Run(script, func(t *testing.T) {
+			t.Parallel()
+			p := newParent(t, "", "export STOP_TIME=7s; "+script).unlimited()
+			p.await("listening")
+			p.signal(syscall.SIGWINCH)
+			p.await("caught window")
+			p.signal(syscall.SIGTERM)
+			require.Equal(t, []string{"caught window", "caught terminated"}, p.caught())
+			_ = p.Wait()
+		})
+	}
+	t.Run("what it leaves behind has a limit", func(t *testing.T) {
+		t.Parallel()
+		p := newParent(t, "", "STOP_TIME=200s signals & until test -e end; do sleep 0.01; done").unlimited()
+		p.await("listening")
+		p.shell("touch end")
+		p.exits(0)
+		require.Contains(t, p.out.String(), "caught terminated")
+		require.NotContains(t, p.out.String(), "done")
+	})
+}
+
+func TestSecondSignal(t *testing.T) {
+	for _, second := range []syscall.Signal{syscall.SIGTERM, syscall.SIGINT} {
+		p := newParent(t, "", "STOP_TIME=2s exec signals")
+		p.await("listening")
+		p.signal(syscall.SIGINT)
+		p.await("caught interrupt") // that takes more than 0.1 s
+		p.signal(second)
+		if second == syscall.SIGINT {
+			p.exits(1)
+			require.NotContains(t, p.out.String(), "done")
+		} else {
+			p.exits(7)
+			require.Equal(t, []string{"caught interrupt", "caught terminated"}, p.caught())
+		}
+	}
+}
+
+// TestFailingChildIsCrashing, although each start is too short for a health check.
+func TestFailingChildIsCrashing(t *testing.T) {
+	testkit.OnlyWhole(t)
+	dir := t.TempDir()
+	for i, status := range []int{3, 3, 0, 3, 3, 3, 3, 3} {
+		p := newParent(t, "", fmt.Sprint("exit ", status), "--db", "app.db", "--notify", "tee -a alarms")
+		p.Dir = dir
+		p.exits(status)
+		alarms, _ := os.ReadFile(filepath.Join(dir, "alarms"))
+		require.Equal(t, min(1, i/6), strings.Count(string(alarms), `"kind":"alarm"`), "after start %d: %s", i, alarms)
+	}
 }
 
 func TestChildWaitsForStandby(t *testing.T) {
@@ -334,17 +453,11 @@ func TestKilledChildLeavesAUsableTerminal(t *testing.T) {
 
 // TestChildOfProcess1: the orphans of the child and of commands are reaped, and no exit status is lost.
 func TestChildOfProcess1(t *testing.T) {
-	unshare := []string{"unshare", "--map-root-user", "--pid", "--kill-child", "--mount-proc"}
-	trial := exec.Command(unshare[0], append(unshare[1:], "true")...)
-	if err := trial.Run(); err != nil {
-		t.Skip("no PID namespace: ", err)
-	}
 	p := newParent(t, `deliver: { crm: { command: [sh, -c, "sleep 0.05 >/dev/null 2>&1 & echo $! >> got"] } }`, emit(40)+`
 		touch got; until test $(wc -l < got) = 40; do sleep 0.01; done
 		for pid in $(sleep 0.05 & echo $!) $(cat got); do while test -e /proc/$pid; do sleep 0.01; done; done
 		grep -qx outlog /proc/1/comm && kill -TERM 1 && while sleep 0.01; do :; done`)
-	p.Path = trial.Path
-	p.Args = append(unshare, p.Args...)
+	p.inNamespace()
 	p.exits(143)
 	require.Equal(t, 40, p.delivered())
 	require.NotRegexp(t, `WARN|ERROR`, p.out.String())

@@ -28,7 +28,7 @@ var examples = map[string][]string{
 	"sites import":   {"outlog sites import shop-042.site --dir hq-2"},
 	"intake list":    {"outlog intake list --dir app.db.outlog"},
 	"clear":          {"outlog clear", "outlog clear --yes"},
-	"recover":        {"outlog recover", "outlog recover --yes"},
+	"recover":        {"outlog recover", "outlog recover --yes", "outlog recover --from now"},
 	"trim":           {"outlog trim --dir app.db.outlog"},
 	"run":            {"outlog run --db app.db --webhook http://localhost:3000/hook", "outlog run -- npm start", "outlog run --db app.db --print", "outlog run --file /etc/outlog.yaml"},
 	"check":          {"outlog check", "outlog check --db app.db --webhook http://localhost:3000/hook"},

@@ -7,59 +7,134 @@ import (
 	"io"
 	"slices"
 	"strings"
+	"time"
 
 	"outlog/internal/base/damage"
 	"outlog/internal/base/human"
 	"outlog/internal/base/platform"
 	"outlog/internal/service/check"
 	runner "outlog/internal/service/run"
+	"outlog/internal/source/intake"
 	"outlog/internal/upkeep/health"
 	"outlog/store"
 )
 
-type recoverCmd struct{ replacing }
+type recoverCmd struct {
+	replacing
+	From string `enum:"beginning,now," default:"" placeholder:"beginning|now" help:"Choose where to begin in a table whose rows the log does not know, as run --from does. With now, the rows from before the application's start are skipped."`
+}
+
+// releaseTime is how long a service may take to give its log up.
+const releaseTime = 2 * time.Minute
 
 // recoveredDocument is the output of --json.
 type recoveredDocument struct {
 	Damage string `json:"damage,omitempty"`  // what is wrong; absent if the log is sound
 	OldLog string `json:"old_log,omitempty"` // where the damaged file is now
+	From   string `json:"from,omitempty"`
 }
 
 // Run leaves a sound log as it is.
 func (c *recoverCmd) Run(ctx context.Context, out output, service *runner.Config) error {
 	database := c.log().Database()
+	examined := platform.FileID(database)
 	found, err := c.examine(ctx, out)
 	if err != nil {
 		return err
 	}
 	if found == nil {
-		if err := damage.Dismiss(database); err != nil {
-			return err
-		}
-		return c.say(out.Out, recoveredDocument{}, "The log is sound, so it stays as it is.\n")
+		return c.keepSound(ctx, out, service)
 	}
 	why := strings.Join(strings.Fields(found.Error()), " ")
 	stakes := runner.ReadStakes(database)
 	if more := c.holdsMore(ctx, service, stakes); more != "" {
 		return fmt.Errorf("%s is damaged (%s), but it %s; keep a copy of it, and restore a backup: docs/reference/backup.md", database, why, more)
 	}
-	lock, err := platform.Own(database)
-	if err != nil {
+	if err := c.mayOwn(); err != nil {
 		return adviseIfBusy(err, "its log is damaged, so stop it, and run this command again")
 	}
-	defer lock.Release()
 	fmt.Fprintf(out.Err, "%s is damaged: %s\n", human.Printable(hideVariables(service, database)), human.Printable(why))
-	printRepeats(ctx, out.Err, service, stakes)
+	if c.From == intake.Now {
+		fmt.Fprintln(out.Err, "With --from now, a new log SKIPS the rows from before the application's start, also the undelivered ones.")
+	} else {
+		printRepeats(ctx, out.Err, service, stakes)
+	}
 	printOnlyInOldLog(out.Err, service, stakes)
 	if !c.confirmed(ctx, out, "Set the log aside?") {
 		return errors.New("nothing was changed; --yes sets the log aside without asking")
 	}
-	aside, err := runner.SetLogAside(lock, c.log().Options().Dir)
+	var aside string
+	err = c.owning(ctx, out, func(lock *platform.Lock) (err error) {
+		if platform.FileID(database) != examined {
+			return errors.New("the log was replaced in the meantime, so nothing was changed")
+		}
+		if aside, err = runner.SetLogAside(lock, c.folder()); err != nil || c.From == "" {
+			return err
+		}
+		return runner.ChooseFrom(ctx, service, c.folder(), c.From)
+	})
 	if err != nil {
 		return err
 	}
 	aside = hideVariables(service, aside)
-	return c.say(out.Out, recoveredDocument{why, aside}, "The damaged log is now %s, and the signing secrets are kept.\nStart outlog as usual; it needs no --from.\n", human.Printable(aside))
+	return c.say(out.Out, recoveredDocument{why, aside, c.From}, "The damaged log is now %s, and the signing secrets are kept.\n%s\n", human.Printable(aside), nextStart)
+}
+
+const nextStart = "An outlog that waits continues by itself. Otherwise start it as usual; it needs no --from."
+
+func (c *recoverCmd) folder() string { return c.log().Options().Dir }
+
+// keepSound ends the suspicion of a log that has passed the checks, and stores the choice of --from.
+func (c *recoverCmd) keepSound(ctx context.Context, out output, service *runner.Config) error {
+	const sound = "The log is sound, so it stays as it is.\n"
+	if err := damage.Dismiss(c.log().Database()); err != nil {
+		return err
+	}
+	if c.From == "" {
+		return c.say(out.Out, recoveredDocument{}, sound)
+	}
+	if more, _ := c.moreThanEvents(ctx); more == holdsOwnData || c.folder() == "" {
+		return fmt.Errorf("%s is not a log of outlog run, so --from does not apply", c.log().Database())
+	}
+	if err := c.mayOwn(); err != nil {
+		return adviseIfBusy(err, "it has begun already, so there is nothing to choose")
+	}
+	err := c.owning(ctx, out, func(*platform.Lock) error { return runner.ChooseFrom(ctx, service, c.folder(), c.From) })
+	if err != nil {
+		return err
+	}
+	effect := "all their rows are delivered"
+	if c.From == intake.Now {
+		effect = "the rows from before the application's start are skipped"
+	}
+	return c.say(out.Out, recoveredDocument{From: c.From}, sound+"If there are tables that it does not know, %s.\n%s\n", effect, nextStart)
+}
+
+// mayOwn returns a *platform.OwnedError if a service runs that does not give its log up.
+func (c *recoverCmd) mayOwn() error {
+	owner, owned, err := platform.OwnerOf(c.log().Database())
+	if owned && owner.Address != "" && !runner.CanRelease(c.folder()) {
+		return &platform.OwnedError{Path: c.log().Database(), Owner: owner}
+	}
+	return err
+}
+
+// owning calls f with the log's lock. A service with an application makes way for that.
+func (c *recoverCmd) owning(ctx context.Context, out output, f func(*platform.Lock) error) error {
+	database := c.log().Database()
+	defer platform.AskToRelease(database)()
+	waiting, cancel := context.WithTimeout(ctx, releaseTime)
+	defer cancel()
+	bar := newSpinner(out.Err, "waiting for the service")
+	lock, err := platform.WaitToOwn(waiting, database)
+	bar.Finish()
+	if errors.Is(err, context.DeadlineExceeded) {
+		lock, err = platform.Own(database) // its error names the owner
+	}
+	if err != nil {
+		return adviseIfBusy(err, "stop it, and run this command again")
+	}
+	return errors.Join(f(lock), lock.Release())
 }
 
 // examine makes the checks of `outlog verify`, and returns the first that fails.
@@ -87,7 +162,7 @@ func (c *recoverCmd) examine(ctx context.Context, out output) (found, err error)
 
 // holdsMore is moreThanEvents for a log that may be unreadable.
 func (c *recoverCmd) holdsMore(ctx context.Context, service *runner.Config, stakes *runner.Stakes) string {
-	dir := c.log().Options().Dir
+	dir := c.folder()
 	more, err := c.moreThanEvents(ctx)
 	switch {
 	case more != "":

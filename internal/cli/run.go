@@ -24,7 +24,7 @@ type runCmd struct {
 	Supervised bool `help:"Exit with 78 instead of 1 if the settings are invalid or --from is needed, so that a service manager does not try again."`
 	runFlags
 
-	Command []string `arg:"" optional:"" passthrough:"partial" help:"After --, your application's command. outlog starts it, passes on a signal to stop, and exits with its status."`
+	Command []string `arg:"" optional:"" passthrough:"partial" help:"After --, your application's command. outlog starts it, passes signals on, and exits with its status. It also runs while outlog cannot."`
 }
 
 // Validate requires -- before a command, so that a stray word is never run.
@@ -67,19 +67,22 @@ func (c *runCmd) serve(ctx context.Context, out output) error {
 	defer signal.Stop(reloads)
 	defer process.ReleaseIdleMemory()()
 	var guard runner.Guard
-	for {
-		if err := c.start(ctx, &guard, reloads, out); !errors.Is(err, runner.ErrTakeOver) && !errors.Is(err, runner.ErrStartAgain) {
+	config, err := c.read()
+	for err == nil {
+		err = c.start(ctx, config, &guard, reloads, out)
+		if !errors.As(err, new(startAgain)) {
 			return err
 		}
+		config, err = config.ReadAgain(c.read)
 	}
+	return err
 }
 
-// start reads the settings, and runs the service until it stops.
-func (c *runCmd) start(ctx context.Context, guard *runner.Guard, reloads chan os.Signal, out output) error {
-	config, err := c.read()
-	if err != nil {
-		return err
-	}
+// startAgain says that the settings should be read again for another start.
+type startAgain struct{ error }
+
+// start runs the service until it stops, or with an application until that has ended.
+func (c *runCmd) start(ctx context.Context, config *runner.Config, guard *runner.Guard, reloads chan os.Signal, out output) error {
 	if args := c.application(); args != nil {
 		if err := child.Find(args[0]); err != nil {
 			return err
@@ -89,7 +92,8 @@ func (c *runCmd) start(ctx context.Context, guard *runner.Guard, reloads chan os
 		process.CollectEarly()
 	}
 	return asService(ctx, out, config.Config, func(p environment) error {
-		o := runner.Options{From: config.From, Once: c.Once, Child: c.application(), Guard: guard, Logger: p.logger, TracerProvider: p.traces, Reloads: reloads, Read: func() (*runner.Config, error) {
+		log := p.logger.With(component, "run")
+		o := runner.Options{Once: c.Once, Guard: guard, Logger: p.logger, TracerProvider: p.traces, Reloads: reloads, Read: func() (*runner.Config, error) {
 			next, err := c.read()
 			if err == nil {
 				p.use(next.Config)
@@ -101,12 +105,42 @@ func (c *runCmd) start(ctx context.Context, guard *runner.Guard, reloads chan os
 			defer feed.Flush()
 			o.Observe = feed.Add
 		}
-		err := c.runWith(ctx, config, o, p, out)
-		if errors.As(err, new(exitError)) {
-			return err
+		serve := func(ctx context.Context, config *runner.Config) error {
+			p.latest.Store(config.Config)
+			o.From = config.From
+			err := c.runWith(ctx, config, o, p, out)
+			if errors.As(err, new(exitError)) {
+				return err
+			}
+			return guard.After(ctx, config, log, err)
 		}
-		return guard.After(ctx, config, p.logger.With(component, "run"), err)
+		if c.application() == nil {
+			return orAgain(serve(ctx, config))
+		}
+		o.Application = &runner.Application{Args: c.application(), Signals: signalsIn(ctx), Reloads: reloads, Read: c.read, Serve: serve, Explain: explainWait, Log: log}
+		return applicationStatus(o.Application.Run(ctx, config))
 	})
+}
+
+// orAgain marks an error after which the start is repeated.
+func orAgain(err error) error {
+	if errors.Is(err, runner.ErrTakeOver) || errors.Is(err, runner.ErrStartAgain) {
+		return startAgain{err}
+	}
+	return err
+}
+
+// applicationStatus turns the result of an application's run into that of the command.
+func applicationStatus(err error) error {
+	if status, ok := errors.AsType[child.ExitError](err); ok {
+		return exitError(status)
+	}
+	return orAgain(err)
+}
+
+// explainWait says why the service of an application cannot run.
+func explainWait(c *runner.Config, err error) string {
+	return errorLine(context.Background(), redact(c.Config, adviseIfBusy(err, "this one takes over when that exits")))
 }
 
 // runWith opens the log, runs the service or makes one pass, and closes the log.
@@ -133,11 +167,7 @@ func (c *runCmd) runWith(ctx context.Context, config *runner.Config, o runner.Op
 	} else {
 		err = r.Run(ctx, p.ready)
 	}
-	closeErr := r.Close()
-	if status, ok := errors.AsType[child.ExitError](err); ok && closeErr == nil {
-		return exitError(status)
-	}
-	return errors.Join(err, closeErr)
+	return errors.Join(err, r.Close())
 }
 
 // runAndPrint runs the service, and prints the events that enter the log from now on. Printing is

@@ -14,49 +14,93 @@ import (
 	"outlog/internal/service/child"
 )
 
-// sameRequest is the time within which two signals count as one, if the second would kill an application.
-// Programs such as timeout signal their child, and then its whole group.
-const sameRequest = 100 * time.Millisecond
+const (
+	// sameRequest is the time within which two stop signals for an application count as one. Programs such as
+	// timeout signal their child, and then its whole group.
+	sameRequest = 100 * time.Millisecond
+	// impatience is the time within which a second SIGINT kills an application. A later one may be meant for a debugger.
+	impatience = 5 * time.Second
+)
 
-// untilSignal returns a context that ends with the first SIGINT or SIGTERM.
-// The second one exits at once: its sender does not want to wait.
+// signalsKey is the key of the context's value with the signals for an application.
+type signalsKey struct{}
+
+// signalsIn returns the signals that untilSignal has caught for an application.
+func signalsIn(ctx context.Context) <-chan os.Signal {
+	signals, _ := ctx.Value(signalsKey{}).(chan os.Signal)
+	return signals
+}
+
+// untilSignal returns a context that ends with the first stop signal. Without an application, the second
+// one exits at once: its sender does not want to wait.
 func untilSignal(hasChild bool) (context.Context, func()) {
-	ctx, cancel := context.WithCancelCause(context.Background())
-	signals := make(chan os.Signal, 2)
+	caught, passed := make(chan os.Signal, 8), make(chan os.Signal, 8)
+	ctx, cancel := context.WithCancel(context.WithValue(context.Background(), signalsKey{}, passed))
+	living, end := context.WithCancel(context.Background())
 	// A log reader that ends must not end the service. SIGPIPE is caught rather than ignored,
 	// because commands would inherit an ignored signal.
 	signal.Notify(make(chan os.Signal, 1), syscall.SIGPIPE)
-	go command.ReapOrphans(ctx)
-	signal.Notify(signals, os.Interrupt, syscall.SIGTERM)
-	stopWithWrapper(ctx, func() { cancel(nil) })
-	done := make(chan struct{})
+	go command.ReapOrphans(living)
+	signal.Notify(caught, os.Interrupt, syscall.SIGTERM)
+	if hasChild {
+		signal.Notify(caught, child.Passed...)
+	}
+	stopWithWrapper(living, func() {
+		cancel()
+		offer(passed, syscall.SIGTERM)
+	})
 	go func() {
-		var first time.Time
+		var stops stopRequests
 		for {
 			select {
-			case <-done:
+			case <-living.Done():
 				return
-			case s := <-signals:
-				if hasChild && time.Since(first) < sameRequest {
-					continue
-				}
-				if ctx.Err() != nil {
+			case s := <-caught:
+				pass, kill := stops.judge(s, time.Now())
+				if kill || (!hasChild && ctx.Err() != nil) {
 					os.Exit(exitFailed)
 				}
-				first = time.Now()
-				if s == os.Interrupt {
-					cancel(child.ErrInterrupt)
-				} else {
-					cancel(nil)
+				if child.IsStop(s) {
+					cancel()
+				}
+				if pass {
+					offer(passed, s)
 				}
 			}
 		}
 	}()
 	return ctx, func() {
-		signal.Stop(signals)
-		close(done)
-		cancel(nil)
+		signal.Stop(caught)
+		end()
+		cancel()
 	}
+}
+
+// offer drops a signal if many are waiting, as the system does.
+func offer(signals chan<- os.Signal, s os.Signal) {
+	select {
+	case signals <- s:
+	default:
+	}
+}
+
+// stopRequests has the times of the last stop signal and of the last SIGINT.
+type stopRequests struct{ last, interrupt time.Time }
+
+// judge says whether a signal is passed on to the application, or kills it together with outlog.
+func (r *stopRequests) judge(s os.Signal, now time.Time) (pass, kill bool) {
+	if !child.IsStop(s) {
+		return true, false
+	}
+	if now.Sub(r.last) < sameRequest {
+		return false, false
+	}
+	r.last = now
+	if s == os.Interrupt {
+		kill = now.Sub(r.interrupt) <= impatience
+		r.interrupt = now
+	}
+	return true, kill
 }
 
 // wrapperVariable holds the process id of the npm package's script, which is outlog's parent.

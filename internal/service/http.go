@@ -17,6 +17,8 @@ import (
 // HTTP describes the HTTP server of a node.
 type HTTP struct {
 	Access web.Access
+	// Listen opens the port. nil: net.Listen.
+	Listen func(network, address string) (net.Listener, error)
 	// Routes adds the routes. GET / redirects to /status.
 	Routes func(*http.ServeMux)
 	// Wrap adds middleware around the routes, inside the access checks. It may be nil.
@@ -61,7 +63,10 @@ func (h HTTP) listen(n *node.Node) (net.Listener, error) {
 	if err := web.CheckListen(h.Access.Addr, h.Access.Token); err != nil {
 		return nil, err
 	}
-	ln, err := net.Listen("tcp", h.Access.Addr)
+	if h.Listen == nil {
+		h.Listen = net.Listen
+	}
+	ln, err := h.Listen("tcp", h.Access.Addr)
 	if err != nil {
 		return nil, &ListenError{err}
 	}

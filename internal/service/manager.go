@@ -52,3 +52,9 @@ func feedWatchdog(ctx context.Context, log *slog.Logger, hung func(time.Time) st
 		}
 	}
 }
+
+// KeepAlive tells the service manager that the process is up although it runs no node, until ctx ends.
+func KeepAlive(ctx context.Context, log *slog.Logger) {
+	notifyManager(log, stateReady)
+	feedWatchdog(ctx, log, func(time.Time) string { return "" })
+}

@@ -79,6 +79,9 @@ type Options struct {
 	// Release is called at a stop, after the tasks have ended. It must end requests that would
 	// otherwise wait, such as long polls.
 	Release func()
+	// Continues reports at a stop whether the process will start the service again. A service manager
+	// is then not told of the stop.
+	Continues func() bool
 	// Log receives the messages of the service itself. Required.
 	Log *slog.Logger
 }
@@ -152,10 +155,12 @@ func (o Options) work(ctx context.Context, address string) error {
 		}
 	}
 	notifyManager(o.Log, stateReady)
-	defer notifyManager(o.Log, stateStopping)
 	for {
 		select {
 		case <-ctx.Done():
+			if o.Continues == nil || !o.Continues() {
+				notifyManager(o.Log, stateStopping)
+			}
 			return nil
 		case <-o.Reloads:
 			notifyManager(o.Log, stateReloading)

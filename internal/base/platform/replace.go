@@ -14,7 +14,8 @@ import (
 // the new content. Only its owner may read it, and it is not synced.
 func ReplaceFile(path string, content []byte) error { return replaceFile(path, content, false) }
 
-// ReplaceFileDurably is ReplaceFile for a file that must be whole after a power cut.
+// ReplaceFileDurably is ReplaceFile for a file that must be whole after a power cut. If root writes
+// it, it belongs to the folder's owner, whose service has to read it.
 func ReplaceFileDurably(path string, content []byte) error {
 	if err := replaceFile(path, content, true); err != nil {
 		return err
@@ -31,6 +32,7 @@ func replaceFile(path string, content []byte, sync bool) error {
 	}
 	_, err = f.Write(content)
 	if sync {
+		giveToFolderOwner(f)
 		err = errors.Join(err, f.Sync())
 	}
 	if err = errors.Join(err, f.Close()); err == nil {

@@ -4,3 +4,5 @@ package platform
 
 // IsTrusted trusts every file, because this system has no user ids to compare.
 func IsTrusted(string) bool { return true }
+
+func giveToFolderOwner(*os.File) {}

@@ -4,6 +4,7 @@ package platform
 
 import (
 	"os"
+	"path/filepath"
 	"syscall"
 )
 
@@ -15,4 +16,14 @@ func IsTrusted(path string) bool {
 	}
 	uid := int(info.Sys().(*syscall.Stat_t).Uid)
 	return uid == 0 || uid == os.Geteuid()
+}
+
+// giveToFolderOwner changes the owner of a file that root has just created.
+func giveToFolderOwner(f *os.File) {
+	folder, err := os.Stat(filepath.Dir(f.Name()))
+	if err != nil || os.Geteuid() != 0 {
+		return
+	}
+	owner := folder.Sys().(*syscall.Stat_t)
+	_ = f.Chown(int(owner.Uid), int(owner.Gid)) // some file systems have no owners
 }

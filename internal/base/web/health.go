@@ -33,3 +33,26 @@ func Health(mux *http.ServeMux, hung func() bool, check func(ctx context.Context
 		}{len(why) == 0, append([]string{}, why...), warnings})
 	})
 }
+
+// Unavailable answers for a service that is alive, but cannot work: GET /healthz with 200, and all else with
+// 503. Only a caller who could read the service's status gets the reason.
+func Unavailable(a Access, reason string) http.Handler {
+	answer := http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		w.Header().Set("Connection", "close") // the service may answer the next request
+		if isLiveness(r) {
+			JSON(w, http.StatusOK, map[string]string{"status": "ok"})
+			return
+		}
+		detail := "outlog is waiting; its log says why"
+		name, token, _ := sentToken(r)
+		if _, known := a.authenticate(name, token); known || a.Token == "" {
+			detail = "outlog is waiting: " + reason
+		}
+		w.Header().Set("Retry-After", "5")
+		Problem(w, http.StatusServiceUnavailable, "", detail, "")
+	})
+	if a.Token != "" { // Guard would answer 401 to the tokens of workers and posting programs
+		return answer
+	}
+	return Guard(answer, Access{Addr: a.Addr, PublicHost: a.PublicHost})
+}

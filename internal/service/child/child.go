@@ -9,12 +9,13 @@
 package child
 
 import (
-	"context"
 	"errors"
 	"fmt"
 	"io/fs"
 	"os"
 	"os/exec"
+	"strings"
+	"syscall"
 	"time"
 
 	"golang.org/x/term"
@@ -23,14 +24,19 @@ import (
 // KeeperArg is the first argument of a keeper. The program must pass the others to Keep.
 const KeeperArg = "keep-child"
 
-// ErrInterrupt is the cause with which the caller should cancel the context of Run after a SIGINT.
-var ErrInterrupt = fmt.Errorf("%w", context.Canceled)
-
 // Command is an application.
 type Command struct {
-	Args  []string      // the program and its arguments
-	Env   []string      // is added to outlog's environment
-	Grace time.Duration // from a request to stop until it is killed
+	Args []string // the program and its arguments
+	Env  []string // is added to outlog's environment
+	// Grace is the time until the processes that the application leaves behind are killed.
+	Grace time.Duration
+	// Limited makes Grace apply to the application too, from its first stop signal on. On Windows it always does.
+	Limited bool
+}
+
+// IsStop reports whether a signal asks a process to end.
+func IsStop(s os.Signal) bool {
+	return s == syscall.SIGINT || s == syscall.SIGTERM || s == syscall.SIGQUIT
 }
 
 // StartError is returned when the application cannot be started.
@@ -58,18 +64,22 @@ func (e ExitError) Error() string {
 
 // Find returns a *StartError unless a program exists and is executable.
 func Find(program string) error {
-	if _, err := exec.LookPath(program); err != nil {
-		return &StartError{err}
+	_, err := exec.LookPath(program)
+	if err == nil {
+		return nil
 	}
-	return nil
+	if strings.ContainsAny(program, " =") {
+		err = fmt.Errorf("%w; the command runs without a shell, so write -- sh -c 'COMMAND LINE'", err)
+	}
+	return &StartError{err}
 }
 
-// Run returns when the application and the processes that it has left behind have ended. It stops
-// them when ctx ends. Errors: *StartError and ExitError.
-func (c Command) Run(ctx context.Context) error {
+// Run returns when the application and the processes that it has left behind have ended. It passes
+// signals on. Errors: *StartError and ExitError.
+func (c Command) Run(signals <-chan os.Signal) error {
 	stdin := int(os.Stdin.Fd())
 	modes, _ := term.GetState(stdin) // nil without a terminal
-	status, err := c.run(ctx)
+	status, err := c.run(signals)
 	now, _ := term.GetState(stdin)
 	changed := modes != nil && now != nil && *now != *modes
 	if changed && ExitError(status) == Killed {

@@ -9,6 +9,7 @@ import (
 	"os"
 	"os/signal"
 	"runtime"
+	"slices"
 	"syscall"
 	"time"
 )
@@ -16,34 +17,43 @@ import (
 const (
 	// requestsFile is the descriptor of the pipe from outlog.
 	requestsFile = 3
-	// sameInterrupt is how long the keeper waits for its own copy of a SIGINT that outlog reports.
-	sameInterrupt = 100 * time.Millisecond
+	// copyWait is how long the keeper waits for its own copy of a signal that outlog reports, and copyAge how
+	// long before the report that copy may have come.
+	copyWait = 100 * time.Millisecond
+	copyAge  = time.Second
 	// orphanPoll is how often it checks for new orphans after the application's end. No signal reports them.
 	orphanPoll = 50 * time.Millisecond
 )
 
-// keeper signals only its own children, from the goroutine that collects them. So it never uses a
-// process id that another process has taken over.
+// ofTerminal lists the signals that a terminal sends to the whole process group. If the keeper gets one
+// too, the application has it already.
+var ofTerminal = []os.Signal{syscall.SIGINT, syscall.SIGQUIT, syscall.SIGWINCH}
+
+// keeper sends signals from the goroutine that collects its children. So it never uses the id of a child
+// that another process has taken over.
 type keeper struct {
 	application int // its process id, or 0 once it has ended
 	status      int // 1 until then
 	grace       time.Duration
-	deadline    <-chan time.Time // nil until the stop begins
-	interrupted bool             // a SIGINT went to the whole process group, as Ctrl-C does
-	asked       map[int]bool     // the children that were asked to stop
+	limited     bool
+	deadline    <-chan time.Time        // nil until the grace begins
+	copies      map[os.Signal]time.Time // when the keeper has last got a signal itself
+	stops       map[syscall.Signal]bool // the stop signals that outlog has reported
+	asked       map[int]bool            // the processes that were asked to stop
 }
 
 // Keep is the main function of a keeper. It returns the application's status.
 func Keep(args []string) int {
 	flags := flag.NewFlagSet(KeeperArg, flag.ContinueOnError)
-	grace := flags.Duration("grace", 0, "time until the application is killed")
+	grace := flags.Duration("grace", 0, "time until the processes are killed")
+	limited := flags.Bool("limited", false, "begin the grace with a stop signal")
 	nohup := flags.Bool("nohup", false, "ignore SIGHUP")
 	if err := flags.Parse(args); err != nil || flags.NArg() == 0 {
 		return 2
 	}
 	ended := catch(syscall.SIGCHLD)
-	interrupts := catch(syscall.SIGINT)
-	catch(syscall.SIGTERM, syscall.SIGHUP, syscall.SIGQUIT, syscall.SIGPIPE) // the application would inherit ignored ones
+	copies := catch(ofTerminal...)
+	catch(append(Passed, syscall.SIGHUP, syscall.SIGPIPE)...) // the application would inherit ignored ones
 	if *nohup {
 		signal.Ignore(syscall.SIGHUP)
 	}
@@ -56,13 +66,14 @@ func Keep(args []string) int {
 		fmt.Fprintln(os.Stderr, "outlog:", failure)
 		return failure.Status()
 	}
-	k := keeper{application: cmd.Process.Pid, grace: *grace, status: 1, asked: map[int]bool{}}
-	k.watch(ended, interrupts)
+	k := keeper{application: cmd.Process.Pid, grace: *grace, limited: *limited, status: 1,
+		copies: map[os.Signal]time.Time{}, stops: map[syscall.Signal]bool{}, asked: map[int]bool{}}
+	k.watch(ended, copies)
 	return k.status
 }
 
 func catch(signals ...os.Signal) <-chan os.Signal {
-	caught := make(chan os.Signal, 1)
+	caught := make(chan os.Signal, 8)
 	signal.Notify(caught, signals...)
 	return caught
 }
@@ -81,38 +92,36 @@ func readRequests(requests chan<- syscall.Signal) {
 }
 
 // watch returns when no child is left that the keeper could end.
-func (k *keeper) watch(ended, interrupts <-chan os.Signal) {
-	requests := make(chan syscall.Signal)
+func (k *keeper) watch(ended, copies <-chan os.Signal) {
+	requests, due := make(chan syscall.Signal), make(chan syscall.Signal)
 	go readRequests(requests)
-	var poll, interruptAt <-chan time.Time
+	var poll <-chan time.Time
 	for k.collect() {
 		if k.application == 0 && poll == nil {
-			k.beginStop()
 			poll = time.Tick(orphanPoll)
 		}
 		select {
 		case <-ended:
-		case <-interrupts:
-			k.interrupted = true
-		case request := <-requests:
-			k.beginStop()
-			if request == syscall.SIGKILL {
+		case s := <-copies:
+			k.copies[s] = time.Now()
+		case s := <-requests:
+			if s == syscall.SIGKILL {
 				k.killAll()
 				return
 			}
-			if request == syscall.SIGINT {
-				interruptAt = time.After(sameInterrupt)
+			k.note(s)
+			if slices.Contains(ofTerminal, os.Signal(s)) {
+				time.AfterFunc(copyWait, func() { due <- s })
 			} else {
-				k.signalOnce(k.application, request)
+				k.pass(s)
 			}
-		case <-interruptAt:
-			if len(interrupts) == 0 {
-				k.signalOnce(k.application, syscall.SIGINT)
+		case s := <-due:
+			for len(copies) > 0 {
+				k.copies[<-copies] = time.Now()
 			}
+			k.pass(s)
 		case <-poll:
-			for _, pid := range children() {
-				k.signalOnce(pid, syscall.SIGTERM)
-			}
+			k.stopOrphans()
 		case <-k.deadline:
 			k.killAll()
 			return
@@ -120,22 +129,60 @@ func (k *keeper) watch(ended, interrupts <-chan os.Signal) {
 	}
 }
 
-func (k *keeper) beginStop() {
+// note records a signal that outlog reports.
+func (k *keeper) note(s syscall.Signal) {
+	if !IsStop(s) {
+		return
+	}
+	k.stops[s] = true
+	if k.limited {
+		k.beginGrace()
+	}
+}
+
+func (k *keeper) beginGrace() {
 	if k.deadline == nil {
 		k.deadline = time.After(k.grace)
 	}
 }
 
-// signalOnce signals a child, unless that has been asked to stop before.
-func (k *keeper) signalOnce(pid int, s syscall.Signal) {
-	if pid == 0 || k.asked[pid] {
+// pass sends a signal to the application, and to the processes that its shells would keep it from.
+func (k *keeper) pass(s syscall.Signal) {
+	if k.application == 0 {
 		return
 	}
+	for _, pid := range append(behindShells(k.application), k.application) {
+		if IsStop(s) && !ignores(pid, s) {
+			k.asked[pid] = true
+		}
+		if !k.hasHad(pid, s, copyAge) {
+			_ = syscall.Kill(pid, s) // a process of another user cannot be stopped
+		}
+	}
+}
+
+// hasHad reports whether the terminal has sent a signal to a process recently.
+func (k *keeper) hasHad(pid int, s syscall.Signal, within time.Duration) bool {
 	group, _ := syscall.Getpgid(pid)
-	hadInterrupt := k.interrupted && group == syscall.Getpgrp()
-	if !hadInterrupt {
+	return time.Since(k.copies[s]) < within && group == syscall.Getpgrp()
+}
+
+// stopOrphans asks each process that the application has left behind to stop, once. If the application has
+// died of a stop signal, it was probably a shell or npm. Those that heed the request then have no time limit.
+func (k *keeper) stopOrphans() {
+	diedOf := syscall.Signal(k.status - 128)
+	wasWrapper := k.stops[diedOf] || (IsStop(diedOf) && !k.copies[diedOf].IsZero())
+	finishing := false
+	for _, pid := range childrenOf(os.Getpid()) {
+		interrupted := k.hasHad(pid, syscall.SIGINT, k.grace) && !ignores(pid, syscall.SIGINT)
+		if !k.asked[pid] && !interrupted {
+			_ = syscall.Kill(pid, syscall.SIGTERM) // as in pass
+		}
 		k.asked[pid] = true
-		_ = syscall.Kill(pid, s) // a process of another user cannot be stopped
+		finishing = finishing || !ignores(pid, syscall.SIGTERM)
+	}
+	if !wasWrapper || !finishing {
+		k.beginGrace()
 	}
 }
 
@@ -143,7 +190,7 @@ func (k *keeper) signalOnce(pid int, s syscall.Signal) {
 func (k *keeper) killAll() {
 	for killed := true; killed && k.collect(); time.Sleep(time.Millisecond) {
 		killed = false
-		for _, pid := range append(children(), k.application) {
+		for _, pid := range append(childrenOf(os.Getpid()), k.application) {
 			if pid != 0 && syscall.Kill(pid, syscall.SIGKILL) == nil {
 				killed = true
 			}

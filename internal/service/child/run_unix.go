@@ -3,8 +3,6 @@
 package child
 
 import (
-	"context"
-	"errors"
 	"fmt"
 	"os"
 	"os/signal"
@@ -16,9 +14,12 @@ import (
 // underNohup is read before outlog catches SIGHUP, after which a child would no longer inherit it.
 var underNohup = signal.Ignored(syscall.SIGHUP)
 
-// run starts a keeper with a pipe. A byte on the pipe is the signal with which to stop the
+// Passed lists the signals that the caller should catch for the application. SIGHUP is outlog's own.
+var Passed = []os.Signal{syscall.SIGINT, syscall.SIGTERM, syscall.SIGQUIT, syscall.SIGWINCH, syscall.SIGUSR1, syscall.SIGUSR2, syscall.SIGALRM}
+
+// run starts a keeper with a pipe. A byte on the pipe is a signal for the
 // application, and the end of the pipe means that outlog is gone.
-func (c Command) run(ctx context.Context) (status int, err error) {
+func (c Command) run(signals <-chan os.Signal) (status int, err error) {
 	self, err := executable()
 	if err != nil {
 		return 0, err
@@ -30,20 +31,25 @@ func (c Command) run(ctx context.Context) (status int, err error) {
 	defer keepersEnd.Close()
 	defer requests.Close()
 	cmd := attached(self)
-	cmd.Args = slices.Concat([]string{os.Args[0], KeeperArg, fmt.Sprint("-grace=", c.Grace), fmt.Sprint("-nohup=", underNohup), "--"}, c.Args)
+	flags := []string{fmt.Sprint("-grace=", c.Grace), fmt.Sprint("-limited=", c.Limited), fmt.Sprint("-nohup=", underNohup)}
+	cmd.Args = slices.Concat([]string{os.Args[0], KeeperArg}, flags, []string{"--"}, c.Args)
 	cmd.Env = append(os.Environ(), c.Env...)
 	cmd.ExtraFiles = []*os.File{keepersEnd}
 	if err := cmd.Start(); err != nil {
 		return 0, err
 	}
-	release := context.AfterFunc(ctx, func() {
-		request := syscall.SIGTERM
-		if errors.Is(context.Cause(ctx), ErrInterrupt) {
-			request = syscall.SIGINT
+	ended := make(chan struct{})
+	defer close(ended)
+	go func() {
+		for {
+			select {
+			case s := <-signals:
+				_, _ = requests.Write([]byte{byte(s.(syscall.Signal))}) // it fails only after the keeper has ended
+			case <-ended:
+				return
+			}
 		}
-		_, _ = requests.Write([]byte{byte(request)}) // it fails only after the keeper has ended
-	})
-	defer release()
+	}()
 	err = cmd.Wait()
 	if cmd.ProcessState == nil {
 		return 0, err

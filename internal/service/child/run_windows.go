@@ -1,16 +1,19 @@
 package child
 
 import (
-	"context"
 	"os"
+	"syscall"
 	"time"
 
 	"outlog/internal/base/platform"
 )
 
+// Passed lists the signals that the caller should catch for the application.
+var Passed = []os.Signal{syscall.SIGINT, syscall.SIGTERM}
+
 // run runs the application in a job. Windows has no signal to pass on: the console sends Ctrl-C to
 // the application itself.
-func (c Command) run(ctx context.Context) (status int, err error) {
+func (c Command) run(signals <-chan os.Signal) (status int, err error) {
 	cmd := attached(c.Args[0], c.Args[1:]...)
 	cmd.Env = append(os.Environ(), c.Env...)
 	job, err := platform.StartJob(cmd, 0)
@@ -20,12 +23,11 @@ func (c Command) run(ctx context.Context) (status int, err error) {
 	defer job.Close()
 	ended := make(chan error, 1)
 	go func() { ended <- cmd.Wait() }()
-	stop := ctx.Done()
 	var deadline <-chan time.Time
 	for {
 		select {
-		case <-stop:
-			stop = nil
+		case <-signals:
+			signals = nil
 			deadline = time.After(c.Grace)
 		case <-deadline:
 			job.Kill()

@@ -154,3 +154,12 @@ func (to *Recipient) Test(ctx context.Context) (shortenedTo int, err error) {
 	}
 	return to.post(ctx, m)
 }
+
+// Waiting sends the alarm of a service that cannot start, and so has no log that could store it.
+func (to *Recipient) Waiting(ctx context.Context, database, why string, since time.Time) error {
+	const summary = "outlog cannot start, so no events are delivered."
+	r := health.NotStarted.OfSince(health.ProcessStage, since, why, "remove the cause; the application runs, its rows wait, and outlog tries again by itself")
+	text := summary + "\n" + inert.Replace(sentence(why)) + " What to do: " + r.Advice
+	_, err := to.post(ctx, message{Text: text, Summary: summary, Kind: rules.Alarm, Alarm: true, Log: database, Health: []node.Reason{r}})
+	return err
+}

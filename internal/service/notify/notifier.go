@@ -106,7 +106,7 @@ func (s *notifier) send(ctx context.Context, m message) error {
 	return err
 }
 
-// sendLastAlarm sends an alarm if ctx has ended because the log is lost. The process then exits before
+// sendLastAlarm sends an alarm if ctx has ended because the log is lost. The service then ends before
 // an incident can open. The message has no link, because the console ends too.
 func (s *notifier) sendLastAlarm(ctx context.Context) {
 	cause := context.Cause(ctx)
@@ -119,7 +119,7 @@ func (s *notifier) sendLastAlarm(ctx context.Context) {
 	since, trouble := db.Trouble()
 	reasons := health.Evaluate(health.Facts{Now: time.Now(), Database: health.Database{Since: since, Unwritable: cmp.Or(trouble, cause)}}, rules.State{})
 	m := compose(ctx, db, health.Message{Kind: rules.Alarm, News: reasons}, reasons, "")
-	m.Text = "outlog is exiting. " + m.Text
+	m.Text = "outlog has stopped delivering. " + m.Text
 	if err := s.send(ctx, m); err != nil && !errors.Is(err, ErrSkipped) {
 		s.Logger.Warn("notification not sent", "to", s.to.Name, "summary", m.Summary, "error", retry.FirstLine(err.Error()))
 	}

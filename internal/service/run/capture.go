@@ -94,7 +94,7 @@ func (r *Runner) openCaptures(ctx context.Context, files []*appfile.File) error 
 	if err == nil {
 		err = capture.Register(ctx, db, c.Capture)
 	}
-	o := capture.Options{Restored: r.restored, Expected: r.o.Child != nil, Redact: c.Redact, Logger: r.o.Logger.With("component", "capture")}
+	o := capture.Options{Restored: r.restored, Expected: r.o.Application != nil, Redact: c.Redact, Logger: r.o.Logger.With("component", "capture")}
 	for i := 0; i < len(files) && err == nil; i++ {
 		if specs := c.Captured(paths[i]); len(specs) > 0 {
 			var next *capture.Capture

@@ -24,6 +24,7 @@ func (r *Runner) reportTables(ctx context.Context, report *health.Report) error 
 		if s.State == captured.Starting {
 			report.Untried(captured.Component(s.Table))
 		}
+		s.Since = r.countAwaited(s.Expected, s.Since)
 		report.Add(slices.Concat(uncaptured(s), partlyCaptured(s))...)
 	}
 	report.Add(slices.Concat(gaps(all, capture.NewCopy), gaps(all, capture.RestoredCopy))...)

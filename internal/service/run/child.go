@@ -9,69 +9,56 @@ import (
 	"outlog/internal/base/retry"
 	"outlog/internal/engine/dispatch"
 	"outlog/internal/service"
-	"outlog/internal/service/child"
 	"outlog/internal/upkeep/delivery"
+	"outlog/internal/upkeep/health"
+	"outlog/internal/upkeep/health/rules"
 )
 
-// migrationTime is how long a child may take to create its file or its tables. After that, a
-// mistake in the settings is the more likely cause.
-const migrationTime = 5 * time.Minute
+// crashAlarmTime bounds how long the alarm about a crash loop delays the exit. It has to wait for a check.
+const crashAlarmTime = 4 * rules.Check
 
-const expectedAdvice = "outlog waits for the application's migrations"
-
-// runWithChild runs the service for as long as the application runs. Once that has started, the end
-// of ctx stops only the application.
-func (r *Runner) runWithChild(ctx context.Context, o service.Options) error {
-	serving, stop := context.WithCancel(context.WithoutCancel(ctx))
-	defer stop()
-	detach := context.AfterFunc(ctx, stop)
-	defer detach()
-	listening := make(chan string, 1)
-	ready := o.Ready
-	o.Ready = func(address string) error {
-		err := ready(address)
-		if err == nil && detach() {
-			listening <- address
-		}
-		return err
-	}
-	var result error
-	o.Tasks = append(o.Tasks, func(serving context.Context) {
-		defer stop()
-		importing, stopImport := context.WithCancel(serving)
-		var sources sync.WaitGroup
-		sources.Go(func() { r.runSources(importing) })
-		select {
-		case address := <-listening:
-			result = r.runChild(ctx, serving, address)
-		case <-serving.Done():
-		}
-		stopImport()
-		sources.Wait()
-		if serving.Err() == nil {
-			r.deliverLast(serving)
-		}
-	})
-	if err := service.Run(serving, r.node, o); err != nil {
-		return err
-	}
-	return result
-}
-
-// runChild runs the application, and stops it when either context ends.
-func (r *Runner) runChild(ctx, serving context.Context, address string) error {
+// serveApplication runs the service until the application has ended, and its last events are delivered.
+func (r *Runner) serveApplication(ctx context.Context, o service.Options) error {
 	ctx, stop := context.WithCancel(ctx)
 	defer stop()
-	release := context.AfterFunc(serving, stop)
-	defer release()
-	err := child.Command{Args: r.o.Child, Env: []string{"OUTLOG_URL=http://" + address}, Grace: r.currentConfig().DrainTimeout}.Run(ctx)
-	status, failed := errors.AsType[child.ExitError](err)
-	if status == child.Killed && ctx.Err() != nil {
-		r.log.Warn("the application was killed during its stop", "advice", "raise drain_timeout if it needs more time")
-	} else if failed || err == nil {
-		r.log.Info("the application has ended", "status", int(status))
+	a, ready := r.o.Application, o.Ready
+	o.Listen = a.listener
+	o.Continues = func() bool { return a.running.Err() == nil }
+	o.Ready = func(address string) error {
+		err := ready(address)
+		if err == nil {
+			a.serviceIsReady()
+		}
+		return err
 	}
-	return err
+	o.Tasks = append(o.Tasks, r.recordAwaited, func(ctx context.Context) {
+		defer stop()
+		importing, stopImport := context.WithCancel(ctx)
+		defer stopImport()
+		defer context.AfterFunc(a.running, stopImport)()
+		r.runSources(importing)
+		<-importing.Done()
+		if ctx.Err() == nil {
+			r.deliverLast(ctx)
+			r.noteFailure(ctx)
+		}
+	})
+	return service.Run(ctx, r.node, o)
+}
+
+// noteFailure counts an application that has failed by itself towards a crash loop. Such starts may all be
+// shorter than a health check, so one of them stays for the alarm.
+func (r *Runner) noteFailure(ctx context.Context) {
+	a := r.o.Application
+	if a.result == nil || a.unasked.Err() != nil {
+		return
+	}
+	health.EndsInFailure(r.node.Watch())
+	ctx, cancel := context.WithTimeout(ctx, crashAlarmTime)
+	defer cancel()
+	defer context.AfterFunc(a.unasked, cancel)()
+	for r.currentConfig().Notify != nil && health.OwesCrashAlarm(r.node.Watch()) && retry.Pause(ctx, 100*time.Millisecond) {
+	}
 }
 
 // deliverLast imports the application's last changes and waits for their deliveries, within

@@ -18,7 +18,8 @@ func DeleteLog(lock *platform.Lock, database, stream string) error {
 	if err := deleteDerived(lock, database, stream); err != nil {
 		return err
 	}
-	return deleteAll(database, database+"-wal", database+"-shm", damage.NotePath(database), stakesPath(database), recoveryPath(filepath.Dir(stream)))
+	dir := filepath.Dir(stream)
+	return deleteAll(database, database+"-wal", database+"-shm", damage.NotePath(database), stakesPath(database), recoveryPath(dir), marksPath(dir), awaitedPath(dir))
 }
 
 // deleteDerived deletes the files that would mislead a new log.

@@ -17,7 +17,6 @@ import (
 	"outlog/internal/fleet/headquarters"
 	"outlog/internal/service/notify"
 	"outlog/internal/service/settings"
-	"outlog/internal/source/intake"
 )
 
 // FileName is the configuration file that is read by default.
@@ -67,9 +66,7 @@ func Load(in settings.Input) (*Config, error) {
 			errs = append(errs, check.run())
 		}
 	}
-	if readRecovery(c.Dir).Pending { // `--from now` would skip the rows that the damaged log has not delivered
-		c.From = intake.Beginning
-	}
+	c.takeChoice()
 	c.warnOfSyntax()
 	c.warnOfFormerLogs()
 	if in.Started != nil {
@@ -111,6 +108,15 @@ func (c *Config) Streams() bool { return c.Given("nats") }
 func (c *Config) isFromPipe() bool {
 	info, err := os.Stat(c.File)
 	return err == nil && !info.Mode().IsRegular()
+}
+
+// ReadAgain returns the settings for another start of the same process.
+func (c *Config) ReadAgain(read func() (*Config, error)) (*Config, error) {
+	if !c.isFromPipe() {
+		return read()
+	}
+	c.takeChoice()
+	return c, nil
 }
 
 // findDir checks the application's files, and sets the default data directory.

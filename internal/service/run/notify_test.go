@@ -45,7 +45,7 @@ func TestLastAlarm(t *testing.T) {
 	m := <-got
 	require.True(t, m.Alarm)
 	require.Equal(t, "The database file is gone.", m.Summary)
-	require.Contains(t, m.Text, "outlog is exiting.")
+	require.Contains(t, m.Text, "outlog has stopped delivering.")
 	require.NoDirExists(t, c.Dir)
 }
 

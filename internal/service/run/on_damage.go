@@ -78,7 +78,7 @@ func (c *Config) needsPerson() string {
 const notByItself = "outlog does not recover by itself, because "
 
 // ErrStartAgain is returned by Guard.After when the caller should repeat the start.
-var ErrStartAgain = errors.New("the log was examined")
+var ErrStartAgain = errors.New("it has made way for a recovery")
 
 // Guard carries out on_damage for the successive runs of one process. The zero value is ready.
 type Guard struct {
@@ -102,6 +102,9 @@ const (
 func (g *Guard) After(ctx context.Context, c *Config, log *slog.Logger, err error) error {
 	if errors.Is(err, errRecover) { // the service continues, with a new log or with its old one
 		g.try(ctx, c, log)
+		return ErrStartAgain
+	}
+	if errors.Is(err, errRelease) {
 		return ErrStartAgain
 	}
 	found := damageBehind(ctx, c.Dir, err)
@@ -193,8 +196,13 @@ func readThrough(paths ...string) error {
 	return nil
 }
 
-// errRecover ends a run so that Guard.After can recover.
-var errRecover = errors.New("the service has stopped for a recovery")
+// These errors end a run so that Guard.After or `outlog recover` can recover.
+var (
+	errRecover = errors.New("the service has stopped for a recovery")
+	errRelease = errors.New("the service has stopped for a command")
+)
+
+func isForRecovery(err error) bool { return errors.Is(err, errRecover) || errors.Is(err, errRelease) }
 
 // confirmedDamage returns why the node has found its log damaged, or nil.
 func (r *Runner) confirmedDamage() error {
@@ -205,10 +213,11 @@ func (r *Runner) confirmedDamage() error {
 	return damaged(r.currentConfig().Dir, damage.Errorf("%s", note.Reason))
 }
 
-// untilRecovery returns a context that ends with the cause errRecover when the service should stop for a
+// untilRecovery returns a context that ends with one of those causes when the service should stop for a
 // recovery. The caller must call stop.
 func (r *Runner) untilRecovery(ctx context.Context) (_ context.Context, stop func()) {
-	if r.o.Guard == nil || !r.config.recovers() {
+	releases := r.o.Application != nil // its user cannot stop outlog alone
+	if r.o.Guard == nil || (!r.config.recovers() && !releases) {
 		return ctx, func() {}
 	}
 	ctx, cancel := context.WithCancelCause(ctx)
@@ -216,7 +225,9 @@ func (r *Runner) untilRecovery(ctx context.Context) (_ context.Context, stop fun
 	go func() {
 		defer close(ended)
 		for retry.Pause(ctx, 2*time.Second) {
-			if r.confirmedDamage() != nil && r.o.Guard.wants(r.currentConfig()) {
+			if releases && platform.ReleaseAsked(r.node.Store().Path()) {
+				cancel(errRelease)
+			} else if r.confirmedDamage() != nil && r.o.Guard.wants(r.currentConfig()) {
 				cancel(errRecover)
 			}
 		}

@@ -18,13 +18,13 @@ import (
 	"outlog/store"
 )
 
-// recovery is the record of the last time that a damaged log was set aside.
+// recovery is the record of the last time that a damaged log was set aside, or a person chose where to begin.
 type recovery struct {
-	At       time.Time `json:"at"`
-	File     string    `json:"file"` // the old log's name
+	At       time.Time `json:"at,omitzero"`
+	File     string    `json:"file,omitempty"` // the old log's name
 	ByItself bool      `json:"by_itself"`
-	// Pending says that the new log does not know the application's files yet.
-	Pending bool `json:"pending"`
+	// From replaces that setting while the log does not know the application's files.
+	From string `json:"from,omitempty"`
 }
 
 func recoveryPath(dir string) string { return node.DatabasePath(dir) + ".recovered" }
@@ -65,7 +65,7 @@ func setLogAside(lock *platform.Lock, dir string, byItself bool) (string, error)
 	_, stream := node.Options{Dir: dir}.Paths()
 	database, now := logIn(dir), time.Now()
 	aside := database + ".damaged-" + now.UTC().Format("20060102T150405.000")
-	if err := writeJSON(recoveryPath(dir), recovery{At: now, File: filepath.Base(aside), ByItself: byItself, Pending: true}); err != nil {
+	if err := writeJSON(recoveryPath(dir), recovery{At: now, File: filepath.Base(aside), ByItself: byItself, From: intake.Beginning}); err != nil {
 		return "", err
 	}
 	if err := deleteDerived(lock, database, stream); err != nil {
@@ -82,28 +82,16 @@ func setLogAside(lock *platform.Lock, dir string, byItself bool) (string, error)
 	return aside, platform.SyncDir(filepath.Dir(database))
 }
 
-// endRecovery records that the new log knows every file, so that --from has its usual meaning again.
-func (r *Runner) endRecovery() {
-	dir := r.currentConfig().Dir
-	last := readRecovery(dir)
-	if !last.Pending {
-		return
-	}
-	for _, in := range r.intakes {
-		if s := in.Status(); !s.Read && s.State != intake.Unused {
-			return
-		}
-	}
-	last.Pending = false
-	if err := writeJSON(recoveryPath(dir), last); err != nil {
-		r.log.Warn("could not record the end of the recovery", "error", err)
-	}
-}
-
 // HasRunIn reports whether a directory is one of `outlog run`, without reading its log.
 func HasRunIn(dir string) bool {
 	started, _ := readRecord(dir)
 	return started.Dir != "" || platform.Exists(stakesPath(logIn(dir)))
+}
+
+// CanRelease reports whether the last service in a directory gives its log up when a command asks for it.
+func CanRelease(dir string) bool {
+	started, _ := readRecord(dir)
+	return started.Application
 }
 
 // DamagedError says that a log is damaged.

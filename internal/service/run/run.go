@@ -39,9 +39,8 @@ type Options struct {
 	From string
 	// Once prepares the Runner for Once instead of Run.
 	Once bool
-	// Child is the command line of an application that Run starts once it is ready, or nil. Run then
-	// ends after the application, with the error of child.Command.Run unless it has one of its own.
-	Child []string
+	// Application, unless it is nil, is started once Run is ready. Run then ends after it.
+	Application *Application
 	// Guard, unless it is nil, lets Run end for a recovery. The caller passes the error to Guard.After.
 	Guard *Guard
 	// Observe is deliver.Set.Observe.
@@ -66,6 +65,7 @@ type Runner struct {
 	tenants  *intake.Tenants  // nil without a pattern
 	captures []*capture.Capture
 	restored bool          // the log is a backup that this start has opened first
+	awaited  time.Duration // how long earlier starts have waited for the migrations
 	begun    chan struct{} // closed when the sources have begun
 
 	targets *deliver.Set
@@ -91,7 +91,7 @@ func Open(ctx context.Context, c *Config, o Options) (*Runner, error) {
 	if err := c.mayRunOnce(); o.Once && err != nil {
 		return nil, err
 	}
-	if err := c.mayStart(ctx); err != nil {
+	if err := c.mayStart(ctx, o.Application != nil); err != nil {
 		return nil, err
 	}
 	options, log := c.Options, o.Logger.With("component", "run")
@@ -112,7 +112,7 @@ func Open(ctx context.Context, c *Config, o Options) (*Runner, error) {
 	if ownDir {
 		platform.IgnoreInGit(c.Dir)
 	}
-	r := &Runner{o: o, log: log, node: n, restored: restored, begun: make(chan struct{}), config: c, targets: deliver.NewSet(n, c.Dir), keys: &keyring{node: n, dir: c.Dir}}
+	r := &Runner{o: o, log: log, node: n, restored: restored, awaited: readAwaited(c.Dir), begun: make(chan struct{}), config: c, targets: deliver.NewSet(n, c.Dir), keys: &keyring{node: n, dir: c.Dir}}
 	r.targets.Secret = r.keys.text
 	r.targets.Observe = o.Observe
 	if o.Once {
@@ -121,7 +121,7 @@ func Open(ctx context.Context, c *Config, o Options) (*Runner, error) {
 	if err := r.open(ctx); err != nil {
 		return nil, errors.Join(err, r.Close())
 	}
-	if err := c.recordStart(); err != nil {
+	if err := c.recordStart(o.Application != nil); err != nil {
 		log.Warn("could not record the settings for other commands", "error", err)
 	}
 	return r, nil
@@ -185,15 +185,16 @@ func (r *Runner) Run(ctx context.Context, ready func(address string) error) erro
 	ctx, stop := r.untilRecovery(ctx)
 	defer stop()
 	err := r.serve(r.withRepair(ctx), ready)
-	if errors.Is(context.Cause(ctx), errRecover) {
-		return errRecover
+	if cause := context.Cause(ctx); isForRecovery(cause) {
+		return cause
 	}
 	return err
 }
 
 func (r *Runner) serve(ctx context.Context, ready func(address string) error) error {
 	c := r.config
-	tasks, err := Notifications(r.node, c.Config, r.restored)
+	alarmed := r.o.Application != nil && r.o.Application.alarmed
+	tasks, err := Notifications(r.node, c.Config, r.restored || alarmed)
 	if err != nil {
 		return err
 	}
@@ -210,15 +211,17 @@ func (r *Runner) serve(ctx context.Context, ready func(address string) error) er
 		Release: r.targets.Release, // a stop does not wait for workers
 		Log:     r.log,
 	}
-	if r.o.Child != nil {
-		return r.runWithChild(ctx, o)
+	if r.o.Application != nil {
+		return r.serveApplication(ctx, o)
 	}
+	o.Continues = func() bool { return isForRecovery(context.Cause(ctx)) }
 	o.Tasks = append(o.Tasks, r.runSources)
 	return service.Run(ctx, r.node, o)
 }
 
 // Notifications returns the tasks that report a node's health: one for notify, and one for heartbeat.
-func Notifications(n *node.Node, c *settings.Config, restored bool) (tasks []func(context.Context), err error) {
+// owesAllClear says that the log may not know of the last alarm.
+func Notifications(n *node.Node, c *settings.Config, owesAllClear bool) (tasks []func(context.Context), err error) {
 	if monitor := notify.NewMonitor(c); monitor != nil {
 		tasks = append(tasks, func(ctx context.Context) { monitor.Run(ctx, n) })
 	}
@@ -231,7 +234,7 @@ func Notifications(n *node.Node, c *settings.Config, restored bool) (tasks []fun
 		n.AddReasons(everyMinute(func() []node.Reason { return keys.reasons("notify", notify.RecipientKey) }))
 	}
 	return append(tasks, func(ctx context.Context) {
-		notify.Run(ctx, n, to, notify.Options{Host: c.Access.PublicHost, Restored: restored, Logger: n.Logger("notify")})
+		notify.Run(ctx, n, to, notify.Options{Host: c.Access.PublicHost, Restored: owesAllClear, Logger: n.Logger("notify")})
 	}), err
 }
 

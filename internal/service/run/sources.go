@@ -57,9 +57,10 @@ func (c *Config) warnOfLinks() {
 
 // mayStart refuses an unusable application's file before the first start makes a data
 // directory. Other commands would find that directory, and it may have the wrong owner. It
-// also refuses root in the data directory of another user.
-func (c *Config) mayStart(ctx context.Context) error {
-	if owner := ownerBesideRoot(node.DatabasePath(c.Dir)); owner != "" {
+// also refuses root in the data directory of another user, unless there is an application: the start
+// script of a container often gives the whole volume to the server's user.
+func (c *Config) mayStart(ctx context.Context, hasApplication bool) error {
+	if owner := ownerBesideRoot(node.DatabasePath(c.Dir)); owner != "" && !hasApplication {
 		return fmt.Errorf("the log in %s belongs to %s, who could not open the files that root would add; run outlog as that user", c.Dir, owner)
 	}
 	if err := check.MayArchive(c.Config); err != nil {
@@ -103,7 +104,10 @@ func (c *Config) outboxFiles() (files []string) {
 // openSources creates an intake for each application file, and a capture where there are captured tables.
 func (r *Runner) openSources(ctx context.Context) error {
 	c, log := r.config, r.o.Logger.With("component", "intake")
-	o := intake.Options{From: r.o.From, Remove: c.RemoveRows, Restored: r.restored, Expected: r.o.Child != nil, Logger: log}
+	o := intake.Options{From: r.o.From, Marks: readMarks(c.Dir), Remove: c.RemoveRows, Restored: r.restored, Expected: r.o.Application != nil, Logger: log}
+	if o.Marks == nil && r.o.Application != nil {
+		o.Marks = r.o.Application.marks
+	}
 	o.Room = c.MaxDisk / 2 // the other half stays free for events
 	o.Group = intake.NewGroup(r.node.Store(), c.outboxFiles())
 	r.group = o.Group
@@ -131,7 +135,7 @@ func (r *Runner) openSources(ctx context.Context) error {
 			}
 			r.intakes = append(r.intakes, in)
 		}
-		if owner := ownerBesideRoot(path); owner != "" { // as in many containers, so it is no error
+		if owner := ownerBesideRoot(path); owner != "" && r.o.Application == nil { // as in many containers, so it is no error
 			r.log.Warn("outlog runs as root, and the application's user cannot open its log", "user", owner,
 				"advice", "before you run outlog as that user: `chown -R "+human.Word(owner)+" "+human.Word(c.Dir)+"`")
 		}
@@ -164,7 +168,7 @@ func (r *Runner) beginSources(ctx context.Context) error {
 func (r *Runner) sourcesHaveBegun(ctx context.Context) {
 	r.unlistSources(ctx)
 	r.noteStakes(ctx)
-	r.endRecovery()
+	r.endChoice()
 	close(r.begun)
 }
 

@@ -41,6 +41,7 @@ func (r *Runner) reportSources(ctx context.Context, report *health.Report) error
 	}
 	for _, in := range r.allIntakes() {
 		s := source{Status: in.Status(), busySince: in.BusySince()}
+		s.Since = r.countAwaited(s.Expected, s.Since)
 		s.stage = c.sourceStage(s.Source)
 		s.invalid = invalid[s.Source]
 		s.progress = progress[s.Source]

@@ -22,15 +22,17 @@ type startRecord struct {
 	File     string              `json:"file,omitempty"`
 	Flags    map[string][]string `json:"flags"`              // also those that were given as variables
 	Archives bool                `json:"archives,omitempty"` // it wrote events to an archive before deleting them
+	// Application says that it runs one as its child.
+	Application bool `json:"application,omitempty"`
 }
 
 // recordStart writes the record, unless a file of the user has its name. The caller owns the directory.
-func (c *Config) recordStart() error {
+func (c *Config) recordStart(hasApplication bool) error {
 	path := filepath.Join(c.Dir, startedName)
 	if hasForeignRecord(c.Dir) {
 		return fmt.Errorf("%s is not outlog's file, so it was kept; give outlog a directory of its own with dir", path)
 	}
-	text, err := json.MarshalIndent(startRecord{realPath(c.Dir), platform.Absolute(c.File), c.Overrides(), c.Archive != ""}, "", "  ")
+	text, err := json.MarshalIndent(startRecord{realPath(c.Dir), platform.Absolute(c.File), c.Overrides(), c.Archive != "", hasApplication}, "", "  ")
 	if err != nil {
 		return err
 	}

@@ -100,7 +100,8 @@ func (r *Runner) tenantReasons(ctx context.Context) (list []node.Reason, err err
 		list = append(list, health.TenantsUnread.Of(c.sourceStage(c.Pattern.String()), trouble.Error(), "rows wait in their files until the cause is fixed"))
 	}
 	if err := c.Pattern.CheckFolder(); err != nil { // reported like a listed file that is missing
-		folder := intake.Status{State: intake.Waiting, Reason: err.Error(), Since: r.tenants.LastMatch(), Expected: r.o.Child != nil}
+		folder := intake.Status{State: intake.Waiting, Reason: err.Error(), Since: r.tenants.LastMatch(), Expected: r.o.Application != nil}
+		folder.Since = r.countAwaited(folder.Expected, folder.Since)
 		list = append(list, source{Status: folder, stage: c.sourceStage(c.Pattern.String())}.unread()...)
 	}
 	troubled, err := intake.TroubledTenants(ctx, r.node.Store())

@@ -119,7 +119,7 @@ var table = []Row{
 	{Flag: "synchronous", Arg: "MODE", Only: Serve, Type: Choice, Values: []string{"full", "normal"}, Default: "full", Field: func(c *Config) any { return &c.Synchronous },
 		Help: "With full, accepted orders survive a power loss. With normal, the last ones may be lost."},
 	{Key: "drain_timeout", Flag: "drain-timeout", Arg: "DURATION", Type: Duration, Min: "1ms", Max: "10m", Default: "5s", Field: func(c *Config) any { return &c.DrainTimeout },
-		Help: "Time limit for each step of a graceful shutdown."},
+		Help: "Time limit for each step of a graceful shutdown. The application of `outlog run` has it only if you set it."},
 	{Key: "standby", Flag: "standby", Type: Bool, Field: func(c *Config) any { return &c.Standby },
 		Help: "Wait while another process owns the data directory, and take over when it exits."},
 	{Key: "on_damage", Flag: "on-damage", Arg: "ACTION", Only: Run, Type: Choice, Values: []string{"wait", "recover"}, Default: "wait", Field: func(c *Config) any { return &c.OnDamage },

@@ -124,7 +124,17 @@ func (in *Intake) start(ctx context.Context, s record, b Batch) (*Row, error) {
 	if b.IsMany() {
 		ask = &FromError{Source: in.source.Name(), Rows: len(b.Rows)}
 	}
-	awaited, waited := time.UnixMicro(s.awaitedAt), in.record.id != 0 // by this process
+	waited := in.record.id != 0 // by this process
+	if in.opts.Marks != nil && s.awaitedAt <= 0 && !waited {
+		skipped, decided, err := in.startAtMark(ctx)
+		if err != nil || decided {
+			return skipped, err
+		}
+		if in.opts.From == Now {
+			s.awaitedAt = in.opts.Marks.At.UnixMicro()
+		}
+	}
+	awaited := time.UnixMicro(s.awaitedAt)
 	switch {
 	case in.opts.From == "" && s.awaitedAt > 0:
 		return nil, nil

@@ -29,6 +29,8 @@ type Options struct {
 	// or Now. Empty: at the beginning, unless there are more than 100 rows; then
 	// Check and Begin return a *FromError.
 	From string
+	// Marks, unless it is nil, limits From to the rows that were there before the application started.
+	Marks *Marks
 	// Remove says whether finished rows are deleted from the source. nil: they are,
 	// unless the source says that other programs may need them.
 	Remove *bool

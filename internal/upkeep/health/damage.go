@@ -18,11 +18,6 @@ import (
 	"outlog/store"
 )
 
-var (
-	LogSuspect   = finding("suspect", Damaged, Critical) // it sends no alarm, because the check follows within seconds
-	LogRecovered = fault("recovered", Fresh, Degraded)
-)
-
 // ofDamage reports a note, which may be nil.
 func ofDamage(note *damage.Note) []Reason {
 	if note == nil {

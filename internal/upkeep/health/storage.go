@@ -132,7 +132,7 @@ func (f *Facts) reportProcess(r *Report, s rules.State) {
 		r.Add(RunFailed.Of(ProcessStage, "the node has stopped: "+human.Printable(f.runError.Error()), "correct the cause, and restart the program"))
 	}
 	if s.Crashing() && !f.Stopped {
-		r.Add(Crashing.Of(ProcessStage, fmt.Sprintf("the process was killed %d times in a row, each time within a minute of its start", s.ShortLives-1), advice))
+		r.Add(Crashing.Of(ProcessStage, fmt.Sprintf("the process was killed %d times in a row, each time within a minute of its start, or it ended because its application failed", s.ShortLives-1), advice))
 	}
 	if f.Deaths >= manyDeaths {
 		r.Add(OftenKilled.Of(ProcessStage, fmt.Sprintf("the process ended %d times in the last hour without a clean stop", f.Deaths), advice))

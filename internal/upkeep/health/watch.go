@@ -29,6 +29,7 @@ type Watch struct {
 	logged  map[key]Reason // and not over yet
 
 	runError error // with which the node has stopped
+	failed   bool  // the process ends because its application has failed
 
 	latest Check
 	next   chan struct{} // closed by the next check, if a caller waits for it
@@ -82,8 +83,25 @@ func (w *Watch) Begin(now time.Time, open []Incident) {
 func (w *Watch) End() {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	w.state = w.state.Survived()
+	if !w.failed {
+		w.state = w.state.Survived()
+	}
 	w.latest = Check{}
+}
+
+// EndsInFailure makes the coming stop count like a kill.
+func EndsInFailure(w *Watch) {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	w.failed = true
+}
+
+// OwesCrashAlarm reports whether the process is in a crash loop of which the recipient has not heard.
+func OwesCrashAlarm(w *Watch) bool {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	_, told := w.state.Told[Crashing.Of(ProcessStage, "", "").incident()]
+	return w.state.Crashing() && !told
 }
 
 // DatedReasons returns the reasons for some facts, together with those of other stages. It advances no timer.

@@ -1,0 +1,246 @@
+package cli_test
+
+import (
+	"cmp"
+	"fmt"
+	"io"
+	"math/rand/v2"
+	"net"
+	"net/http"
+	"os"
+	"path/filepath"
+	"regexp"
+	"slices"
+	"strconv"
+	"strings"
+	"syscall"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"outlog/internal/dev/testkit"
+)
+
+const (
+	// untilEnd prints outlog's address, and runs until the test creates the file "end".
+	untilEnd = `echo "serving $OUTLOG_URL"; until rm end 2>/dev/null; do sleep 0.01; done`
+	serving  = `serving (\S+)\n`
+	isReady  = `"event":"ready"`
+)
+
+func get(t *testing.T, url, token string) (status int, retryAfter, body string) {
+	t.Helper()
+	request, err := http.NewRequestWithContext(testkit.Limited(t), http.MethodGet, url, nil)
+	require.NoError(t, err)
+	if token != "" {
+		request.Header.Set("Authorization", "Bearer "+token)
+	}
+	response, err := http.DefaultClient.Do(request)
+	require.NoError(t, err)
+	defer response.Body.Close()
+	text, err := io.ReadAll(response.Body)
+	require.NoError(t, err)
+	return response.StatusCode, response.Header.Get("Retry-After"), string(text)
+}
+
+func (p *parent) awaitDelivered(n int) {
+	p.t.Helper()
+	require.Eventually(p.t, func() bool { return p.delivered() >= n }, testkit.Limit, 5*time.Millisecond, "%d events: %s", n, &p.out)
+}
+
+// TestWaitsAndContinues for each kind of trouble, with the same address and the same application.
+func TestWaitsAndContinues(t *testing.T) {
+	const ranBefore = "outlog run --once >/dev/null; "
+	for name, c := range map[string]struct{ cause, reason, cure string }{
+		"header zeroed":       {emit(1) + ranBefore + "dd if=/dev/zero of=app.db.outlog/outlog.db bs=4096 count=1 conv=notrunc", "is damaged.*outlog recover", "outlog recover --yes"},
+		"many unknown rows":   {emit(150), "outlog recover --from now", "outlog recover --from now"},
+		"directory is a file": {emit(1) + "touch app.db.outlog", "not a directory", "rm app.db.outlog"},
+		"table does not fit":  {`commit "CREATE TABLE outbox (x)"`, "AUTOINCREMENT", `commit "DROP TABLE outbox"; ` + emit(1)},
+	} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			p := newParent(t, toFile, untilEnd)
+			p.shell(c.cause)
+			url := p.await(serving)[0]
+			p.await(`"level":"ERROR".*outlog waits.*` + c.reason)
+			status, _, _ := get(t, url+"/healthz", "")
+			require.Equal(t, http.StatusOK, status)
+			status, retryAfter, body := get(t, url+"/readyz", "")
+			require.Equal(t, http.StatusServiceUnavailable, status)
+			require.NotEmpty(t, retryAfter)
+			require.Regexp(t, c.reason, body)
+
+			p.shell(c.cure)
+			p.await(isReady)
+			p.shell(emit(2) + "touch end")
+			p.exits(0)
+			require.Contains(t, p.out.String(), `"http":"`+strings.TrimPrefix(url, "http://"))
+			require.Equal(t, 1, strings.Count(p.out.String(), "serving"))
+			require.GreaterOrEqual(t, p.delivered(), 2)
+			require.Less(t, p.delivered(), 5)
+		})
+	}
+}
+
+// TestWaitingEndsWithTheChild, and tells its reason only to a caller with the token.
+func TestWaitingEndsWithTheChild(t *testing.T) {
+	const token = "0123456789abcdef0123"
+	for exit, want := range map[int]int{0: 1, 42: 42} {
+		p := newParent(t, toFile, untilEnd+fmt.Sprint("; exit ", exit))
+		p.Env = append(os.Environ(), "OUTLOG_TOKEN="+token)
+		p.shell(emit(150))
+		url := p.await(serving)[0]
+		for sent, tells := range map[string]bool{"": false, "of-a-worker": false, token: true} {
+			status, _, body := get(t, url+"/status", sent)
+			require.Equal(t, http.StatusServiceUnavailable, status)
+			require.Equal(t, tells, strings.Contains(body, "app.db"), body)
+		}
+		p.shell("touch end")
+		p.exits(want)
+	}
+}
+
+func TestWaitsForItsPort(t *testing.T) {
+	taken, err := net.Listen("tcp", "127.0.0.1:0")
+	require.NoError(t, err)
+	p := newParent(t, toFile, emit(150)+untilEnd, "--http", taken.Addr().String())
+	p.shell(emit(3))
+	require.Equal(t, "http://"+taken.Addr().String(), p.await(serving)[0])
+	require.NoError(t, taken.Close())
+	p.awaitDelivered(153) // no --from was needed when the application started
+	p.shell("touch end")
+	p.exits(0)
+}
+
+// TestRecoversBesideTheChild: the service runs with its damaged log, and makes way for the command.
+func TestRecoversBesideTheChild(t *testing.T) {
+	testkit.OnlyWhole(t)
+	p := newParent(t, toFile, untilEnd)
+	p.shell(emit(1) + `outlog run --once; outlog pause crm; ` + emit(3) + `outlog run --once || true
+		sed -i 's/OrderPlacedapplication/OrderPlacezapplication/g' app.db.outlog/outlog.db`)
+	p.await(serving)
+	require.Contains(t, p.shell("outlog recover --yes"), "the pause of crm")
+	p.awaitDelivered(4)
+	p.shell("touch end")
+	p.exits(0)
+	require.Equal(t, 1, strings.Count(p.out.String(), "serving"))
+}
+
+func TestChildOutlivesItsLog(t *testing.T) {
+	testkit.OnlyWhole(t)
+	p := newParent(t, toFile, "rm -r app.db.outlog; "+emit(2)+untilEnd)
+	p.await(`outlog waits`)
+	p.awaitDelivered(2)
+	p.shell("touch end")
+	p.exits(0)
+}
+
+func TestSecondStartAfterChown(t *testing.T) {
+	if os.Geteuid() != 0 {
+		t.Skip("only root can give a file away")
+	}
+	var dir string
+	for i := range 2 {
+		p := newParent(t, toFile, "chown -R 4711 app.db.outlog; "+emit(1))
+		p.Dir = cmp.Or(dir, p.Dir)
+		dir = p.Dir
+		p.exits(0)
+		require.Equal(t, i+1, p.delivered())
+	}
+}
+
+// TestRandomLivesBeforeTheChoice: however often the container restarts before a person chooses, "now" skips
+// exactly the rows from before the application's first start.
+func TestRandomLivesBeforeTheChoice(t *testing.T) {
+	random := rand.New(rand.NewPCG(testkit.Seed(t), 0))
+	for i := range 4 {
+		old, lives, inShell := 101+random.IntN(30), random.IntN(3), random.IntN(2) == 0
+		from := []string{"now", "beginning"}[i%2]
+		t.Run(fmt.Sprint(old, " rows, ", lives, " lives, ", from, ", in a shell: ", inShell), func(t *testing.T) {
+			t.Parallel()
+			last := newParent(t, toFile, emit(2)+untilEnd)
+			last.shell(emit(old))
+			for range lives {
+				p := newParent(t, "", emit(2))
+				p.Dir = last.Dir
+				p.exits(1)
+			}
+			if !inShell {
+				last.Args = slices.Insert(last.Args, 2, "--from", from)
+			}
+			last.await(serving)
+			if inShell {
+				last.shell("outlog recover --from " + from)
+			}
+			first := map[string]int{"now": old + 1, "beginning": 1}[from]
+			total := old + 2*(lives+1)
+			last.awaitDelivered(total - first + 1)
+			last.shell("touch end")
+			last.exits(0)
+			var want []int
+			for row := first; row <= total; row++ {
+				want = append(want, row)
+			}
+			require.ElementsMatch(t, want, last.deliveredRows())
+			require.NoFileExists(t, filepath.Join(last.Dir, "app.db.outlog", "outlog.db.marks"))
+		})
+	}
+}
+
+// deliveredRows returns the numbers of the rows that the target has got.
+func (p *parent) deliveredRows() (rows []int) {
+	got, _ := os.ReadFile(filepath.Join(p.Dir, "got"))
+	for _, found := range regexp.MustCompile(`"source_row":"(\d+)"`).FindAllSubmatch(got, -1) {
+		row, _ := strconv.Atoi(string(found[1]))
+		rows = append(rows, row)
+	}
+	return rows
+}
+
+// TestOverlappingDeployments is a host that stops the old container once the new one passes its health check.
+func TestOverlappingDeployments(t *testing.T) {
+	testkit.OnlyWhole(t)
+	// A site takes orders until it is stopped, and finishes the one in progress.
+	site := `trap 'stop=1' TERM; ` + emit(1) + `echo "serving $OUTLOG_URL"; until test $stop; do ` + emit(1) + `sleep 0.02; done`
+	var running *parent
+	for range 3 {
+		next := newParent(t, toFile, site)
+		if running != nil {
+			next.Dir = running.Dir
+		}
+		next.inNamespace()
+		health := next.await(serving)[0] + "/healthz"
+		isHealthy := func() {
+			status, _, _ := get(t, health, "")
+			require.Equal(t, http.StatusOK, status)
+		}
+		isHealthy()
+		if running != nil {
+			running.stopContainer()
+		}
+		for !strings.Contains(next.out.String(), isReady) {
+			isHealthy()
+		}
+		running = next
+	}
+	running.stopContainer()
+	require.NotRegexp(t, "WARN|ERROR", running.out.String())
+	running.shell(emit(1) + "outlog run --once")
+	rows := running.deliveredRows()
+	require.Len(t, rows, slices.Max(rows), "each row arrives once")
+	require.Len(t, slices.Compact(slices.Sorted(slices.Values(rows))), len(rows))
+}
+
+// stopContainer sends SIGTERM to process 1 of a parent in a namespace.
+func (p *parent) stopContainer() {
+	p.t.Helper()
+	text, err := os.ReadFile(fmt.Sprintf("/proc/%[1]d/task/%[1]d/children", p.Process.Pid))
+	if err != nil {
+		p.t.Skip("the kernel does not list children: ", err)
+	}
+	pid, err := strconv.Atoi(strings.TrimSpace(string(text)))
+	require.NoError(p.t, err)
+	require.NoError(p.t, syscall.Kill(pid, syscall.SIGTERM))
+	p.exits(0)
+}

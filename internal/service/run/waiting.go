@@ -1,0 +1,189 @@
+package run
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"net/http"
+	"os"
+	"sync/atomic"
+	"time"
+
+	"outlog/internal/base/human"
+	"outlog/internal/base/platform"
+	"outlog/internal/base/retry"
+	"outlog/internal/base/web"
+	"outlog/internal/deliver/webhook"
+	"outlog/internal/service"
+	"outlog/internal/service/notify"
+	"outlog/internal/source/intake"
+	"outlog/node"
+)
+
+const (
+	// The pause between two starts doubles. It is also ten times as long as the last one took, because that may
+	// have read the whole log.
+	shortestPause = time.Second
+	longestPause  = 30 * time.Second
+	// waitPoll is how often a pause checks whether the cause may be gone.
+	waitPoll = 100 * time.Millisecond
+	// alarmAfter outlasts a deployment or a repair.
+	alarmAfter = 5 * time.Minute
+
+	betweenRuns = "it is stopping, or about to start again"
+)
+
+// waiting is the state of an application's outlog while its service cannot run.
+type waiting struct {
+	handler atomic.Pointer[http.Handler]
+	triedAt time.Time // of the last start; zero if that became ready
+
+	stop    func() // nil while the service runs
+	reason  string
+	pause   time.Duration
+	since   time.Time // when an outlog last delivered
+	alarmAt time.Time // of the next attempt to send the alarm
+	alarmed bool
+}
+
+func (a *Application) setAnswer(reason string) {
+	a.handler.Store(new(web.Unavailable(a.config.Access, reason)))
+}
+
+func (a *Application) answer(w http.ResponseWriter, r *http.Request) {
+	(*a.handler.Load()).ServeHTTP(w, r)
+}
+
+func (a *Application) stopWaiting() {
+	if a.stop != nil {
+		a.stop()
+	}
+	a.stop, a.reason, a.pause, a.alarmed = nil, "", 0, false
+}
+
+// wait starts the application if necessary, and returns when the service should be started again, or the
+// application has ended. cause is why the service does not run.
+func (a *Application) wait(cause error) {
+	var cost time.Duration
+	if !a.triedAt.IsZero() {
+		cost = time.Since(a.triedAt)
+	}
+	a.triedAt = time.Time{}
+	if a.stop == nil {
+		ctx, stop := context.WithCancel(a.running)
+		go service.KeepAlive(ctx, a.Log)
+		a.stop = stop
+		a.delaySince(time.Now())
+	}
+	opened := a.openPort() == nil // the next start reports a port that is taken
+	a.report(cause)
+	if opened {
+		a.port.Answer()
+	}
+	isOwned := errors.Is(cause, platform.ErrOwned)
+	if !a.hasStarted() {
+		a.startFirst(isOwned)
+	}
+	if !isOwned {
+		_ = keepMarks(a.config.Dir, a.marks) // this process has them too
+	}
+	a.pause = min(max(2*a.pause, shortestPause), longestPause)
+	a.rest(max(a.pause, 10*cost), isHandOver(cause))
+}
+
+// isHandOver reports whether the service has only made way for another process, or for a recovery.
+func isHandOver(cause error) bool {
+	if owned, ok := errors.AsType[*platform.OwnedError](cause); ok {
+		return !owned.OtherName
+	}
+	return errors.Is(cause, ErrStartAgain) || errors.Is(cause, ErrTakeOver)
+}
+
+// report says why the service does not run.
+func (a *Application) report(cause error) {
+	if errors.Is(cause, intake.ErrFrom) {
+		cause = fmt.Errorf("%w. To choose without a restart, run `outlog recover --from beginning` or `outlog recover --from now`", cause)
+	}
+	reason := human.InDir(a.Explain(a.config, cause), a.config.Redact(platform.Absolute(a.config.Dir)))
+	a.setAnswer(reason)
+	if reason == a.reason {
+		return
+	}
+	a.reason = reason
+	if isHandOver(cause) {
+		a.Log.Info("outlog waits, and the application runs", "reason", reason)
+	} else {
+		a.Log.Error("outlog waits, and the application runs", "reason", reason)
+	}
+}
+
+// startFirst starts the application before the service.
+func (a *Application) startFirst(isOwned bool) {
+	if isOwned { // the owner reads the files
+		a.start(&intake.Marks{At: time.Now()})
+		return
+	}
+	if len(a.config.Capture) > 0 {
+		a.Log.Warn("the application starts before outlog; its changes before a table's first scan become no events of their own")
+	}
+	a.start(a.config.mark(a.unasked))
+}
+
+// rest returns after a pause, or sooner if a person may have removed the cause. It never returns while another
+// process needs the directory, and at once after a hand-over.
+func (a *Application) rest(pause time.Duration, handOver bool) {
+	database := node.DatabasePath(a.config.Dir)
+	until, changes := time.Now().Add(pause), a.lastChanges()
+	for retry.Pause(a.running, waitPoll) {
+		owner, owned, _ := platform.OwnerOf(database) // the next start reports an error
+		if owned && owner.Address != "" {
+			a.delaySince(time.Now())
+		}
+		a.alarmIfDue()
+		if owned || platform.ReleaseAsked(database) {
+			continue
+		}
+		select {
+		case <-a.Reloads:
+			return
+		default:
+		}
+		if handOver || time.Now().After(until) || a.lastChanges() != changes {
+			return
+		}
+	}
+}
+
+// lastChanges returns when the data directory and the configuration file were modified.
+func (a *Application) lastChanges() (times [2]int64) {
+	for i, path := range []string{a.config.Dir, a.config.File} {
+		if info, err := os.Stat(path); err == nil {
+			times[i] = info.ModTime().UnixNano()
+		}
+	}
+	return times
+}
+
+func (a *Application) delaySince(now time.Time) { a.since, a.alarmAt = now, now.Add(alarmAfter) }
+
+// alarmIfDue sends one alarm, and repeats a failed attempt each minute.
+func (a *Application) alarmIfDue() {
+	if a.alarmed || a.config.Notify == nil || time.Now().Before(a.alarmAt) {
+		return
+	}
+	secret := webhook.NewSecret() // most recipients check no signature, and the directory may be the trouble
+	if platform.Exists(a.config.Dir) {
+		if made, err := webhook.MadeSecret(a.config.Dir, notify.RecipientKey); err == nil {
+			secret = made
+		}
+	}
+	to := notify.NewRecipient(a.config.Config, secret)
+	err := to.Waiting(a.running, a.config.Redact(platform.Absolute(node.DatabasePath(a.config.Dir))), a.reason, a.since)
+	a.alarmed = err == nil || errors.Is(err, notify.ErrSkipped)
+	a.alarmAt = time.Now().Add(time.Minute)
+	if err == nil {
+		a.Log.Info("notification sent", "to", to.Name, "kind", "alarm")
+	} else if !a.alarmed {
+		a.Log.Warn("notification not sent, trying again", "to", to.Name, "error", retry.FirstLine(err.Error()))
+	}
+}

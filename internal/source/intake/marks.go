@@ -1,0 +1,82 @@
+package intake
+
+import (
+	"context"
+	"errors"
+	"time"
+)
+
+// Marks say which rows were in the sources before their application started. Only those count for
+// Options.From, however late the intake begins.
+type Marks struct {
+	At      time.Time       `json:"at"`
+	Sources map[string]mark `json:"sources,omitempty"` // by name; it lacks those that could not be read
+}
+
+// mark describes a source by its last row.
+type mark struct {
+	Absent  bool  `json:"absent,omitempty"`
+	Empty   bool  `json:"empty,omitempty"`
+	Many    bool  `json:"many,omitempty"`
+	Number  int64 `json:"number,omitempty"`
+	Key     int64 `json:"key,omitempty"`
+	Content int64 `json:"content,omitempty"`
+}
+
+func (m mark) place() Place { return Place{Number: m.Number, mark: m.Key, content: m.Content} }
+
+// Add marks a source, if it can be read. It does not close it.
+func (m *Marks) Add(ctx context.Context, source Source) {
+	var found mark
+	err := WhileBusy(ctx, func() (err error) {
+		found, err = markOf(ctx, source)
+		return err
+	})
+	if err != nil {
+		return
+	}
+	if m.Sources == nil {
+		m.Sources = map[string]mark{}
+	}
+	m.Sources[source.Name()] = found
+}
+
+func markOf(ctx context.Context, source Source) (mark, error) {
+	b, err := source.Read(ctx, beforeAll)
+	if errors.Is(err, ErrAbsent) {
+		return mark{Absent: true}, nil
+	}
+	if err != nil || len(b.Rows) == 0 {
+		return mark{Empty: true}, err
+	}
+	last, err := source.Find(ctx, []int64{b.Last})
+	if err != nil {
+		return mark{}, err
+	}
+	if last[0] == nil {
+		return mark{}, ErrBusy
+	}
+	p := last[0].Place()
+	return mark{Many: b.IsMany(), Number: p.Number, Key: p.mark, Content: p.content}, nil
+}
+
+// startAtMark is start for a source that has a mark. decided is false if the source is not the marked one any
+// more, or if only the times of its rows can tell the old ones.
+func (in *Intake) startAtMark(ctx context.Context) (skipped *Row, decided bool, err error) {
+	m, known := in.opts.Marks.Sources[in.source.Name()]
+	asks := in.opts.From == ""
+	if !known || m.Absent || m.Empty {
+		return nil, m.Empty || (m.Absent && asks), nil
+	}
+	found, err := in.source.Find(ctx, []int64{m.Number})
+	if err != nil || found[0] == nil {
+		return nil, false, err
+	}
+	switch {
+	case found[0].Place() != m.place():
+		return nil, false, nil
+	case asks:
+		return nil, !m.Many, nil
+	}
+	return found[0], true, nil
+}
