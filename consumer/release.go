@@ -62,7 +62,8 @@ func (c *Consumer) dropUnwanted(ctx context.Context, tx *store.Tx, patterns stri
 	if err != nil {
 		return 0, err
 	}
-	waiting, err := q.DropUnwanted(ctx, tx, `NOT `+stored.Gets("o", "?2"), patterns)
+	wasWanted := stored.Gets("o", `(SELECT types FROM outlog_consumers WHERE name = ?1)`) // otherwise the disk may have changed its type
+	waiting, err := q.DropUnwanted(ctx, tx, wasWanted+` AND NOT `+stored.Gets("o", "?2"), patterns)
 	return unread + waiting, err
 }
 

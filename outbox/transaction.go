@@ -1,6 +1,7 @@
 package outbox
 
 import (
+	"cmp"
 	"context"
 	"database/sql"
 	"errors"
@@ -26,7 +27,7 @@ func (l *Log) checkTx(ctx context.Context, tx Execer) error {
 	err := tx.QueryRowContext(ctx, `SELECT log_id FROM outlog_meta`).Scan(&id)
 	switch {
 	case errors.Is(err, sql.ErrTxDone) || ctx.Err() != nil || store.IsUnavailable(err):
-		return fmt.Errorf("look at the transaction: %w", err)
+		return fmt.Errorf("look at the transaction: %w", cmp.Or(err, ctx.Err()))
 	case err != nil:
 		return fmt.Errorf("%w: it has no log, which is in %s: %w", ErrTx, l.db.Path(), err)
 	case id != l.id:

@@ -110,7 +110,7 @@ const (
 
 // Conditions that also need the consumer's row c, which fromLog provides.
 var (
-	takes = stored.Takes("o.type", "c.types")
+	takes = stored.Gets("o", "c.types")
 	// isUnread holds for a waiting event that has no parked row.
 	isUnread = `o.position > c.position AND ` + takes + ` AND NOT ` + parked.IsPassed
 	// wasOffered holds for an event that was delivered, skipped by when, or overtaken. An inbox row proves
