@@ -8,6 +8,18 @@ import (
 	"net/http"
 )
 
+// InputError says what is wrong with a request. Nothing was stored.
+type InputError struct {
+	// Status is the HTTP status of the response: 400, 413, 415 or 422.
+	Status int
+	// Field is the invalid part, such as a key of the body, or a header's name.
+	Field string
+	// Reason completes a sentence that begins with Field, such as "must not be empty".
+	Reason string
+}
+
+func (e *InputError) Error() string { return e.Field + " " + e.Reason }
+
 // refuse returns the *InputError that is answered with 400.
 func refuse(field, reason string) error {
 	return &InputError{Status: http.StatusBadRequest, Field: field, Reason: reason}

@@ -1,10 +1,6 @@
 package orders
 
-import (
-	"errors"
-
-	"outlog/internal/base/web"
-)
+import "errors"
 
 var (
 	// ErrNotFound is returned for an order that does not exist.
@@ -15,6 +11,3 @@ var (
 	// request; the caller should use a new key.
 	ErrKeyReused = errors.New("the idempotency key was used for another request")
 )
-
-// InputError says what is wrong with a request. Nothing was written.
-type InputError = web.InputError

@@ -17,9 +17,6 @@ func TestExamplesCanBeCopied(t *testing.T) {
 		if !strings.HasPrefix(file, "examples/") || strings.Count(file, "/") < 2 {
 			continue
 		}
-		if file == "examples/orders/errors.go" { // its InputError was released as an alias of an internal type
-			continue
-		}
 		files++
 		parsed, err := parser.ParseFile(token.NewFileSet(), file, nil, parser.ImportsOnly)
 		require.NoError(t, err)

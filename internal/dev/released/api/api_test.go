@@ -101,6 +101,8 @@ var moved = strings.NewReplacer(
 	"outlog/internal/admin/web", "outlog/internal/base/web",
 	"outlog/internal/engine/delivery", "outlog/internal/upkeep/delivery",
 	"outlog/internal/engine/health", "outlog/internal/upkeep/health",
+	// The shop has taken this type over from an internal package, with its fields and its method.
+	"type InputError = web.InputError", "type InputError web.InputError\nfunc (*InputError) Error() string",
 )
 
 // TestProgramsStillCompile compares today's packages with those of each released version.
