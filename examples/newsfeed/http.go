@@ -175,7 +175,7 @@ func decode(w http.ResponseWriter, r *http.Request, into any) error {
 		return refuse("request", "is not the JSON document that is wanted: "+err.Error())
 	}
 	if _, err := d.Token(); err != io.EOF {
-		return refuse("request", "goes on after its JSON document")
+		return refuse("request", "continues after its JSON document")
 	}
 	return nil
 }

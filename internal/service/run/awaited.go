@@ -54,7 +54,9 @@ func (r *Runner) awaitsMigrations() bool {
 
 // recordAwaited keeps the record up to date until the migrations are done, or ctx ends.
 func (r *Runner) recordAwaited(ctx context.Context) {
-	path, began, stored := awaitedPath(r.currentConfig().Dir), time.Now(), r.awaited
+	path := awaitedPath(r.currentConfig().Dir)
+	began := time.Now()
+	stored := r.awaited
 	for running := true; running; {
 		running = retry.Pause(ctx, 15*time.Second)
 		if !r.awaitsMigrations() {

@@ -48,7 +48,7 @@ func (c *Config) mark(ctx context.Context) *intake.Marks {
 		paths = slices.AppendSeq(paths, maps.Values(tenants))
 	}
 	for _, path := range paths {
-		if source, err := c.Source(path, nil); err == nil && ctx.Err() == nil {
+		if source, err := c.Source(path, nil); err == nil {
 			m.Add(ctx, source)
 			_ = source.Close() // it was only read
 		}

@@ -58,7 +58,10 @@ func (a *Application) stopWaiting() {
 	if a.stop != nil {
 		a.stop()
 	}
-	a.stop, a.reason, a.pause, a.alarmed = nil, "", 0, false
+	a.stop = nil
+	a.reason = ""
+	a.pause = 0
+	a.alarmed = false
 }
 
 // wait starts the application if necessary, and returns when the service should be started again, or the

@@ -80,7 +80,9 @@ func withEvent(stored []driver.Value, e outbox.Received) []driver.Value {
 	maps.Copy(headers, e.Headers)
 	maps.Copy(headers, e.Origin)
 	text, _ := json.Marshal(headers) // strings always encode
-	position, id, version, previous, createdAt, checksum := stored[0], stored[1], stored[4], stored[5], stored[11], stored[12]
+	position, id := stored[0], stored[1]
+	version, previous := stored[4], stored[5]
+	createdAt, checksum := stored[11], stored[12]
 	return []driver.Value{position, id, e.AggregateType, e.AggregateID, version, previous, e.Type, int64(cmp.Or(e.SchemaVersion, 1)),
 		cmp.Or(e.ContentType, "application/json"), e.Payload, string(text), createdAt, checksum}
 }

@@ -266,7 +266,9 @@ func leaveTenants(in released.Installation) released.Left {
 		"audit orphan-1": http.StatusBadRequest, "picky postponed-1": http.StatusConflict})
 	in = in.Sending(r)
 	require.NoError(in.T, os.Mkdir(filepath.Join(in.Dir, "tenants"), 0o700))
-	acme, globex, gone := in.Tenant("acme"), in.Tenant("globex"), in.Tenant("gone")
+	acme := in.Tenant("acme")
+	globex := in.Tenant("globex")
+	gone := in.Tenant("gone")
 	for _, tenant := range []released.Installation{acme, globex, gone} {
 		tenant.CreateTable()
 	}

@@ -93,7 +93,7 @@ func (q *target) act(what string) {
 		q.streak = 0
 		q.resumedAt = s.now
 		s.note("> %s: resume", q.name)
-	case "mend": // single bad events remain
+	case "partial repair": // single bad events remain
 		q.receiver = "ok"
 		q.retry()
 	case "repair":
