@@ -91,7 +91,7 @@ func (a *Application) wait(cause error) {
 		_ = keepMarks(a.config.Dir, a.marks) // this process has them too
 	}
 	a.pause = min(max(2*a.pause, shortestPause), longestPause)
-	a.rest(max(a.pause, 10*cost), isHandOver(cause))
+	a.rest(cost, isHandOver(cause))
 }
 
 // isHandOver reports whether the service has only made way for another process, or for a recovery.
@@ -133,10 +133,11 @@ func (a *Application) startFirst(isOwned bool) {
 }
 
 // rest returns after a pause, or sooner if a person may have removed the cause. It never returns while another
-// process needs the directory, and at once after a hand-over.
-func (a *Application) rest(pause time.Duration, handOver bool) {
+// process needs the directory, and at once after a hand-over. cost is how long the last start took.
+func (a *Application) rest(cost time.Duration, handOver bool) {
+	pause := max(a.pause, 10*cost)
 	database := node.DatabasePath(a.config.Dir)
-	until, changes := time.Now().Add(pause), a.lastChanges()
+	began, changes := time.Now(), a.lastChanges()
 	for retry.Pause(a.running, waitPoll) {
 		owner, owned, _ := platform.OwnerOf(database) // the next start reports an error
 		if owned && owner.Address != "" {
@@ -151,7 +152,10 @@ func (a *Application) rest(pause time.Duration, handOver bool) {
 			return
 		default:
 		}
-		if handOver || time.Now().After(until) || a.lastChanges() != changes {
+		if a.lastChanges() != changes { // other programs may change the directory all the time
+			pause = min(pause, shortestPause+cost)
+		}
+		if handOver || time.Since(began) >= pause {
 			return
 		}
 	}
