@@ -17,6 +17,7 @@ import (
 	"outlog/event"
 	"outlog/internal/admin"
 	"outlog/internal/dev/testkit"
+	"outlog/internal/engine/parked"
 	"outlog/node"
 	"outlog/outbox"
 	"outlog/store"
@@ -97,6 +98,29 @@ func TestOperatorAndEventsWithoutRoute(t *testing.T) {
 		require.NotContains(t, d.health(), "Refunded")
 		d.release(mail("Placed", "Refunded"))
 		require.Equal(t, []string{"1/2"}, effects(t, d.Node, "mail"))
+	})
+}
+
+// TestRouteReturnsBeforeTheBacklogIsRead: events that were set aside do not overtake earlier unread ones.
+func TestRouteReturnsBeforeTheBacklogIsRead(t *testing.T) {
+	withBothKinds(t, func(t *testing.T, d *deploys, mail func(...string) consumer.Options) {
+		setPaused := func(paused bool) {
+			require.NoError(t, d.Update(t.Context(), func(tx *store.Tx) error {
+				_, err := parked.Queue{Consumer: "mail"}.SetPaused(t.Context(), tx, paused, "")
+				return err
+			}))
+		}
+		d.release(mail("Placed", "Refunded"))
+		d.release()
+		setPaused(true)
+		appendOne(t, d.Node, "1", "Placed", 1)
+		appendOne(t, d.Node, "1", "Refunded", 2)
+		require.NoError(t, d.Handle(mail("Placed")))
+		require.Eventually(t, func() bool { return d.log.With("events are set aside") > 0 }, testkit.Limit, time.Millisecond)
+		d.release()
+		setPaused(false)
+		d.release(mail("Placed", "Refunded"))
+		require.Equal(t, []string{"1/1", "1/2"}, effects(t, d.Node, "mail"))
 	})
 }
 
@@ -225,7 +249,7 @@ func TestMisspeltAggregateType(t *testing.T) {
 	require.ErrorContains(t, d.Handle(mail), "2 events of type Placed")
 }
 
-// TestProbeOfAnotherAggregateType: during an outage the newest event is a probe, unless it has no route.
+// TestProbeOfAnotherAggregateType: during a back-off the newest event is a probe, unless it has no route.
 func TestProbeOfAnotherAggregateType(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		back := time.Now().Add(time.Minute)
@@ -242,10 +266,10 @@ func TestProbeOfAnotherAggregateType(t *testing.T) {
 			_, err := d.Append(t.Context(), tx, events...)
 			return err
 		}))
-		require.NoError(t, d.Handle(consumer.Options{Name: "mail", Start: consumer.Beginning, Routes: []consumer.Route{
+		require.NoError(t, d.Handle(consumer.Options{Name: "mail", Start: consumer.Beginning, Concurrency: 1, Routes: []consumer.Route{
 			event.Define[int]("order", "Cancelled").Do(func(context.Context, consumer.Event[int]) error {
 				if time.Now().Before(back) {
-					return consumer.Outage(errors.New("down"))
+					return consumer.Throttled(errors.New("too many"), time.Until(back)) // no failed event is due meanwhile
 				}
 				sent.Add(1)
 				return nil
