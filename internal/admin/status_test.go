@@ -69,9 +69,9 @@ func TestReadStatus(t *testing.T) {
 		HeldBy:     &outbox.Holder{Kind: "parked", Name: "relay", Position: 0},
 		Cursors: health.Cursors{
 			Relay: health.Relay{Position: 3, StreamSeq: 3, Token: 7,
-				Backlog: delivery.Backlog{LagEvents: 2, LagSeconds: 2, DelaySeconds: 5, Parked: 1, Due: 3, Waiting: 2, Failing: 1, Oldest: relays, Retried: relays}},
+				Backlog: delivery.Backlog{LagEvents: 2, LagSeconds: 2, DelaySeconds: 5, Parked: 1, Due: 3, Waiting: 2, Failing: 1, Oldest: relays, Retried: relays, Typical: relays}},
 			Consumers: []health.Consumer{
-				{Name: "all", Position: 5, Generation: 1, Backlog: delivery.Backlog{DelaySeconds: 5, Parked: 2, Due: 2, Waiting: 2, Dead: 1, Oldest: failed("b", 2, "dead", 0, 9)},
+				{Name: "all", Position: 5, Generation: 1, Backlog: delivery.Backlog{DelaySeconds: 5, Parked: 2, Due: 2, Waiting: 2, Dead: 1, Oldest: failed("b", 2, "dead", 0, 9), TypicalDead: failed("b", 2, "dead", 0, 9)},
 					OnDead: "block", Executing: 1, Blocked: 1, Skipped: []health.Range{}},
 				{Name: "renames", Position: 2, Generation: 1, Paused: true, Backlog: delivery.Backlog{LagEvents: 2, LagSeconds: 3, DelaySeconds: 5, Parked: 1, Due: 2, Waiting: 3, Later: 1, LaterFrom: &later},
 					OnDead: "block", Delayed: 1, Skipped: []health.Range{}},

@@ -69,7 +69,7 @@ type commands struct {
 	Prune   pruneCmd   `cmd:"" group:"Maintain:" help:"Delete old events that no target needs. They can be archived first."`
 	Trim    trimCmd    `cmd:"" group:"Maintain:" help:"Delete delivered rows from the application's outbox table."`
 	Clear   clearCmd   `cmd:"" group:"Maintain:" help:"Delete the log, to start afresh during development. The signing secrets and the application's file stay."`
-	Recover recoverCmd `cmd:"" group:"Maintain:" help:"Set a damaged log aside, and continue from the application's rows. The signing secrets stay, and a sound log is left as it is."`
+	Recover recoverCmd `cmd:"" group:"Maintain:" help:"Replace a damaged log. The new one continues from the application's rows. The signing secrets stay, and a sound log is left as it is."`
 	Verify  verifyCmd  `cmd:"" group:"Maintain:" help:"Check that the log and the deliveries are consistent. It also checks the stream, if there is one."`
 
 	Sites     sitesCmd     `cmd:"" group:"Fleets and NATS:" help:"Show the sites from which headquarters collects events."`

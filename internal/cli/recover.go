@@ -21,7 +21,8 @@ import (
 
 type recoverCmd struct {
 	replacing
-	From string `enum:"beginning,now," default:"" placeholder:"beginning|now" help:"Choose where to begin in a table whose rows the log does not know, as run --from does. With now, the rows from before the application's start are skipped."`
+	Force bool   `help:"Replace the log although it passes the checks, which cannot find every changed bit."`
+	From  string `enum:"beginning,now," default:"" placeholder:"beginning|now" help:"Choose where to begin in a table whose rows the log does not know, as run --from does. With now, the rows from before the application's start are skipped."`
 }
 
 // releaseTime is how long a service may take to give its log up.
@@ -38,9 +39,15 @@ type recoveredDocument struct {
 func (c *recoverCmd) Run(ctx context.Context, out output, service *runner.Config) error {
 	database := c.log().Database()
 	examined := platform.FileID(database)
+	if !platform.Exists(database) && runner.IsRecovering(c.folder()) {
+		return c.keepSetAside(ctx, out, service)
+	}
 	found, err := c.examine(ctx, out)
 	if err != nil {
 		return err
+	}
+	if found == nil && c.Force {
+		found = errors.New("it passes the checks, but --force was given")
 	}
 	if found == nil {
 		return c.keepSound(ctx, out, service)
@@ -84,6 +91,16 @@ const nextStart = "An outlog that waits continues by itself. Otherwise start it 
 
 func (c *recoverCmd) folder() string { return c.log().Options().Dir }
 
+// keepSetAside answers a second call before the next start. That may change the choice of --from.
+func (c *recoverCmd) keepSetAside(ctx context.Context, out output, service *runner.Config) error {
+	if c.From != "" {
+		if err := runner.ChooseFrom(ctx, service, c.folder(), c.From); err != nil {
+			return err
+		}
+	}
+	return c.say(out.Out, recoveredDocument{From: c.From}, "The damaged log is set aside already.\n%s\n", nextStart)
+}
+
 // keepSound ends the suspicion of a log that has passed the checks, and stores the choice of --from.
 func (c *recoverCmd) keepSound(ctx context.Context, out output, service *runner.Config) error {
 	const sound = "The log is sound, so it stays as it is.\n"
@@ -91,7 +108,7 @@ func (c *recoverCmd) keepSound(ctx context.Context, out output, service *runner.
 		return err
 	}
 	if c.From == "" {
-		return c.say(out.Out, recoveredDocument{}, sound)
+		return c.say(out.Out, recoveredDocument{}, sound+"If outlog still fails with it, --force replaces it.\n")
 	}
 	if more, _ := c.moreThanEvents(ctx); more == holdsOwnData || c.folder() == "" {
 		return fmt.Errorf("%s is not a log of outlog run, so --from does not apply", c.log().Database())

@@ -56,7 +56,7 @@ func (c *Config) mark(ctx context.Context) *intake.Marks {
 	return m
 }
 
-// ChooseFrom makes the choice of --from for the next start. The caller holds the log's lock. c may be nil.
+// ChooseFrom makes the choice of --from for the next start. No service may be running. c may be nil.
 func ChooseFrom(ctx context.Context, c *Config, dir, from string) error {
 	if !platform.Exists(marksPath(dir)) {
 		marks := &intake.Marks{At: time.Now()}

@@ -88,6 +88,9 @@ func HasRunIn(dir string) bool {
 	return started.Dir != "" || platform.Exists(stakesPath(logIn(dir)))
 }
 
+// IsRecovering reports whether a recovery waits for the next start.
+func IsRecovering(dir string) bool { return readRecovery(dir).From != "" }
+
 // CanRelease reports whether the last service in a directory gives its log up when a command asks for it.
 func CanRelease(dir string) bool {
 	started, _ := readRecord(dir)

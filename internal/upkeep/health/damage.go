@@ -60,6 +60,9 @@ func examine(ctx context.Context, database string, more store.Check) error {
 	if err := db.Reader().QueryRowContext(ctx, `SELECT log_id FROM outlog_meta`).Scan(new(string)); err != nil {
 		return err
 	}
+	if err := db.Reader().QueryRowContext(ctx, `SELECT count(json(types)) FROM outlog_consumers`).Scan(new(int)); err != nil {
+		return err
+	}
 	return inSnapshot(ctx, db.Reader(), more)
 }
 

@@ -15,7 +15,7 @@ import (
 // Advice for errors of the database. Commands end their errors with these, too.
 const (
 	AdviceFull     = "free space outside the data directory, or remove old events with `outlog prune`, which has a reserve for that: docs/reference/retention.md, A full disk"
-	AdviceDamaged  = "stop the service, and run `outlog recover`, which checks the file again and says how to continue: docs/reference/damage.md"
+	AdviceDamaged  = "run `outlog recover`, which checks the file again and says how to continue: docs/reference/damage.md"
 	AdviceReplaced = "find the file and put it back before you start anything on this directory; if it is gone for good, see docs/reference/troubleshooting.md, The database file is gone"
 	AdviceReadOnly = "the data directory cannot be written; commands that only read still work"
 )
