@@ -304,7 +304,7 @@ func TestChildSignals(t *testing.T) {
 	})
 }
 
-// TestRandomWrappers: whatever shells lie between outlog and a server, that gets the host's stop signal once,
+// TestRandomWrappers: whatever shells lie between outlog and a server, that gets each of the host's signals once,
 // and finishes.
 func TestRandomWrappers(t *testing.T) {
 	wrappers := []string{
@@ -322,9 +322,12 @@ func TestRandomWrappers(t *testing.T) {
 			t.Parallel()
 			p := newParent(t, "", fmt.Sprintf(outer, "sh inner.sh")).unlimited()
 			require.NoError(t, os.WriteFile(filepath.Join(p.Dir, "inner.sh"), fmt.Appendf(nil, inner, "signals"), 0o600))
+			p.Env = append(os.Environ(), "STOP_TIME=2s")
 			p.await("listening")
+			p.signal(syscall.SIGUSR1)
+			p.await("caught user")
 			p.signal(s)
-			require.Equal(t, []string{"caught " + s.String()}, p.caught())
+			require.Equal(t, []string{"caught user", "caught " + s.String()}, p.caught())
 			p.await("the application has ended")
 			_ = p.Wait() // the status is that of the outermost shell
 		})
@@ -333,11 +336,14 @@ func TestRandomWrappers(t *testing.T) {
 
 // TestShellWithATrapDecides: its server gets only what the script sends.
 func TestShellWithATrapDecides(t *testing.T) {
-	p := newParent(t, "", `trap 'kill -USR1 $server' TERM; signals & server=$!; wait; wait $server`)
-	p.await("listening")
-	p.signal(syscall.SIGTERM)
-	require.Equal(t, []string{"caught user"}, p.caught())
-	_ = p.Wait()
+	for _, when := range []string{"TERM", "EXIT"} {
+		p := newParent(t, "", `exec bash -c 'signals & trap "kill -USR1 $!; wait" `+when+`; echo trapped; wait'`)
+		p.await("listening")
+		p.await("trapped")
+		p.signal(syscall.SIGTERM)
+		require.Equal(t, []string{"caught user"}, p.caught())
+		_ = p.Wait()
+	}
 }
 
 // TestChildDecidesWhenItEnds takes longer than the default of drain_timeout.

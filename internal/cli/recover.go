@@ -108,7 +108,7 @@ func (c *recoverCmd) keepSound(ctx context.Context, out output, service *runner.
 		return err
 	}
 	if c.From == "" {
-		return c.say(out.Out, recoveredDocument{}, sound+"If outlog still fails with it, --force replaces it.\n")
+		return c.say(out.Out, recoveredDocument{}, sound+"If outlog asks where to begin, add --from. If it keeps failing for no other reason, --force replaces the log.\n")
 	}
 	if more, _ := c.moreThanEvents(ctx); more == holdsOwnData || c.folder() == "" {
 		return fmt.Errorf("%s is not a log of outlog run, so --from does not apply", c.log().Database())

@@ -146,17 +146,20 @@ func (k *keeper) beginGrace() {
 	}
 }
 
-// pass sends a signal to the application, and to the processes that its shells would keep it from.
+// pass sends a signal to the application, or to the processes that its shells would keep it from.
 func (k *keeper) pass(s syscall.Signal) {
 	if k.application == 0 {
 		return
 	}
-	for _, pid := range append(behindShells(k.application), k.application) {
+	for _, pid := range recipients(k.application, s) {
 		if IsStop(s) && !ignores(pid, s) {
 			k.asked[pid] = true
 		}
-		if !k.hasHad(pid, s, copyAge) {
-			_ = syscall.Kill(pid, s) // a process of another user cannot be stopped
+		if k.hasHad(pid, s, copyAge) {
+			continue
+		}
+		if err := syscall.Kill(pid, s); errors.Is(err, syscall.EPERM) {
+			fmt.Fprintf(os.Stderr, "outlog: cannot pass a signal on to process %d, which runs as another user; that needs the capability KILL\n", pid)
 		}
 	}
 }
@@ -176,7 +179,7 @@ func (k *keeper) stopOrphans() {
 	for _, pid := range childrenOf(os.Getpid()) {
 		interrupted := k.hasHad(pid, syscall.SIGINT, k.grace) && !ignores(pid, syscall.SIGINT)
 		if !k.asked[pid] && !interrupted {
-			_ = syscall.Kill(pid, syscall.SIGTERM) // as in pass
+			_ = syscall.Kill(pid, syscall.SIGTERM) // a process of another user cannot be stopped
 		}
 		k.asked[pid] = true
 		finishing = finishing || !ignores(pid, syscall.SIGTERM)

@@ -57,27 +57,53 @@ func inMask(pid int, set string, s syscall.Signal) bool {
 
 func ignores(pid int, s syscall.Signal) bool { return inMask(pid, "SigIgn", s) }
 
-// behindShells returns the descendants of a process that get no signal from it, because a shell does not pass
-// signals on. npm does, but only to the shell that runs its script.
+// recipients returns the processes that should get a signal for an application.
+//
+// A shell dies of SIGTERM or runs its trap, and what it leaves behind is asked afterwards. But it holds SIGINT
+// back until its command has ended, and may ignore SIGQUIT. Any other signal is for a server that
+// expects it, and must not kill its shell or its helpers.
+func recipients(application int, s syscall.Signal) []int {
+	pids := append(behindShells(application), application)
+	switch {
+	case s == syscall.SIGTERM:
+		return []int{application}
+	case IsStop(s), !isShell(application) && !isNPM(application):
+		return pids
+	}
+	return slices.DeleteFunc(pids, func(pid int) bool { return isNPM(pid) || !handles(pid, s) })
+}
+
+// behindShells returns the descendants of a process that get no signal from it. npm passes signals on, but only to
+// the shell that runs its script. A script with a trap for SIGTERM decides for itself.
 func behindShells(pid int) (pids []int) {
-	program, _, _ := strings.Cut(readProc(pid, "cmdline"), "\x00")
-	isNPM := strings.HasPrefix(program, "npm ") // it sets its title to its command line
-	isShell := slices.Contains([]string{"sh", "ash", "dash", "bash", "ksh", "zsh"}, filepath.Base(program))
-	if !isNPM && (!isShell || handlesStop(pid)) {
+	isPlainShell := isShell(pid) && !handles(pid, syscall.SIGTERM) && !ignores(pid, syscall.SIGTERM)
+	if !isPlainShell && !isNPM(pid) {
 		return nil
 	}
 	for _, child := range childrenOf(pid) {
 		pids = append(pids, behindShells(child)...)
-		if isShell {
+		if isPlainShell {
 			pids = append(pids, child)
 		}
 	}
 	return pids
 }
 
-// handlesStop reports whether a shell's script has a trap for SIGTERM, and so decides itself what stops.
-// For a trap on EXIT, bash catches every fatal signal.
-func handlesStop(pid int) bool {
-	trapsExit := inMask(pid, "SigCgt", syscall.SIGVTALRM)
-	return ignores(pid, syscall.SIGTERM) || (inMask(pid, "SigCgt", syscall.SIGTERM) && !trapsExit)
+func programOf(pid int) string {
+	program, _, _ := strings.Cut(readProc(pid, "cmdline"), "\x00")
+	return program
+}
+
+func isShell(pid int) bool {
+	return slices.Contains([]string{"sh", "ash", "dash", "bash", "ksh", "zsh"}, filepath.Base(programOf(pid)))
+}
+
+// isNPM relies on npm's title, which is its command line.
+func isNPM(pid int) bool { return strings.HasPrefix(programOf(pid), "npm ") }
+
+// handles reports whether a process has a handler or a trap for a signal. For a trap on EXIT, bash catches
+// every fatal signal, and then dies.
+func handles(pid int, s syscall.Signal) bool {
+	trapsExit := isShell(pid) && inMask(pid, "SigCgt", syscall.SIGVTALRM)
+	return inMask(pid, "SigCgt", s) && !trapsExit
 }

@@ -16,7 +16,7 @@ func adopt(*exec.Cmd) {}
 // childrenOf returns none, because the keeper has no child besides the application.
 func childrenOf(int) []int { return nil }
 
-// behindShells returns none, because these systems have no /proc.
-func behindShells(int) []int { return nil }
+// recipients knows only the application, because these systems have no /proc.
+func recipients(application int, _ syscall.Signal) []int { return []int{application} }
 
 func ignores(int, syscall.Signal) bool { return false }

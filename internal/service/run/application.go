@@ -108,6 +108,8 @@ func (a *Application) serviceIsReady() {
 	a.triedAt = time.Time{}
 	if a.keep() && !a.hasStarted() {
 		a.start(&intake.Marks{At: time.Now()})
+	} else if a.hasStarted() { // if this log is lost, the next one asks as after a restart
+		a.marks = &intake.Marks{At: a.marks.At}
 	}
 }
 

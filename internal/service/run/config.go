@@ -26,6 +26,7 @@ const FileName = "outlog.yaml"
 // file checks them against each other.
 type Config struct {
 	*settings.Config
+	choice recovery // as it was when the settings were read
 }
 
 // Read returns the settings of a configuration file, or an error.

@@ -1,6 +1,7 @@
 package run
 
 import (
+	"cmp"
 	"context"
 	"maps"
 	"os"
@@ -75,9 +76,14 @@ func ChooseFrom(ctx context.Context, c *Config, dir, from string) error {
 // takeChoice lets the choice of a recovery replace the setting, because a forgotten `--from now` would skip
 // the rows that a damaged log has not delivered.
 func (c *Config) takeChoice() {
-	if from := readRecovery(c.Dir).From; from != "" {
-		c.From = from
-	}
+	c.choice = readRecovery(c.Dir)
+	c.From = cmp.Or(c.choice.From, c.From)
+}
+
+// hasNewChoice reports whether `outlog recover` has been run since takeChoice.
+func (c *Config) hasNewChoice() bool {
+	now := readRecovery(c.Dir)
+	return now.From != "" && (now.From != c.choice.From || now.File != c.choice.File)
 }
 
 // endChoice gives --from its usual meaning again, once the log knows every file.

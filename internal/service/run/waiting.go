@@ -78,7 +78,8 @@ func (a *Application) wait(cause error) {
 		a.stop = stop
 		a.delaySince(time.Now())
 	}
-	opened := a.openPort() == nil // the next start reports a port that is taken
+	a.alarmed = a.alarmed || service.LogIsLost(cause) // the service has sent that alarm
+	opened := a.openPort() == nil                     // the next start reports a port that is taken
 	a.report(cause)
 	if opened {
 		a.port.Answer()
@@ -152,7 +153,7 @@ func (a *Application) rest(cost time.Duration, handOver bool) {
 			return
 		default:
 		}
-		if a.lastChanges() != changes { // other programs may change the directory all the time
+		if a.lastChanges() != changes || a.config.hasNewChoice() { // other programs may change the directory all the time
 			pause = min(pause, shortestPause+cost)
 		}
 		if handOver || time.Since(began) >= pause {

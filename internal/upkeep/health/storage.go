@@ -127,7 +127,7 @@ func (f *Facts) reportPruning(r *Report) {
 }
 
 func (f *Facts) reportProcess(r *Report, s rules.State) {
-	advice := "`outlog history` shows when; check the service's log and " + systemLog
+	advice := "`outlog history` shows when; check the service's log, which has an application's exit status, and " + systemLog
 	if f.runError != nil {
 		r.Add(RunFailed.Of(ProcessStage, "the node has stopped: "+human.Printable(f.runError.Error()), "correct the cause, and restart the program"))
 	}
