@@ -100,7 +100,7 @@ func (s Spec) withDefaults() Spec {
 // Limit returns how late and how silent the target may be.
 func (s Spec) Limit() health.Limit {
 	return health.Limit{MaxDelay: cmp.Or(s.MaxDelay, health.DefaultMaxDelay), Patient: s.MaxDelay != 0 && s.To.Describe(s.Name).Pulled,
-		SilentAfter: s.SilentAfter}
+		SilentAfter: s.SilentAfter, Batch: s.Batch}
 }
 
 // schedule returns the target's settings for its dispatcher, without the sender's.

@@ -33,7 +33,7 @@ type box struct {
 	t        *testing.T
 	dir      string
 	limit    health.Limit
-	answer   atomic.Pointer[func() error]
+	answer   atomic.Pointer[func(context.Context) error]
 	errorOf  sync.Map // by an event's data; it takes precedence over answer
 	stop     func()
 	restored bool
@@ -55,7 +55,14 @@ func newBox(t *testing.T, limit health.Limit) *box {
 }
 
 func (b *box) answers(after time.Duration, err error) {
-	b.answer.Store(new(func() error { time.Sleep(after); return err }))
+	b.answer.Store(new(func(ctx context.Context) error {
+		select {
+		case <-time.After(after):
+			return err
+		case <-ctx.Done():
+			return ctx.Err()
+		}
+	}))
 }
 
 func (b *box) start() {
@@ -74,7 +81,7 @@ func (b *box) start() {
 			if err, ok := b.errorOf.Load(e.Data); ok {
 				return err.(error)
 			}
-			return (*b.answer.Load())()
+			return (*b.answer.Load())(ctx)
 		})}}))
 	n.Watch().SetLimits(func(string) health.Limit { return b.limit })
 	ctx, cancel := context.WithCancel(context.Background())
@@ -385,7 +392,7 @@ func (l *ledger) watch() {
 
 // accepts makes the receiver take a while for each event.
 func (l *ledger) accepts(after time.Duration) {
-	l.answer.Store(new(func() error {
+	l.answer.Store(new(func(context.Context) error {
 		time.Sleep(after)
 		l.delivered.Add(1)
 		return nil

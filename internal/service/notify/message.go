@@ -39,7 +39,7 @@ var kinds = map[rules.Kind]struct {
 }{
 	rules.Alarm:    {"", true},
 	rules.Worse:    {"It has become worse. ", true},
-	rules.Flapping: {"This keeps coming back, so short relapses are no longer reported. ", true},
+	rules.Flapping: {"This keeps coming back, so a relapse is now reported only once it has lasted 15 minutes. ", true},
 	rules.Reminder: {"Reminder: this is not over. ", true},
 	rules.Update:   {"It has become better, but it is not over. ", false},
 	rules.AllClear: {"", false},

@@ -167,6 +167,22 @@ func TestLongJobIsNoSilence(t *testing.T) {
 	})
 }
 
+// TestGivingUpIsNoRecovery, also at a target that has worked before.
+func TestGivingUpIsNoRecovery(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		b := newBox(t, health.Limit{})
+		b.traffic("Placed", accepted, 3, time.Second)
+		b.answers(0, errors.New("no"))
+		b.traffic("Placed", 1, 25, 2*time.Second)
+		_, err := admin.Discard(t.Context(), b.Store(), admin.Selector{Consumer: "crm", States: admin.Dead | admin.Retrying | admin.Rerunning}, "given up")
+		require.NoError(t, err)
+		time.Sleep(5 * time.Minute)
+		require.NotContains(t, b.kinds(), rules.AllClear)
+		b.traffic("Placed", accepted, 1, 2*time.Minute)
+		require.Contains(t, b.kinds(), rules.AllClear)
+	})
+}
+
 // TestForgottenPause sends a reminder, and stays a note.
 func TestForgottenPause(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {

@@ -31,7 +31,7 @@ func TestOf(t *testing.T) {
 			p, err := Of(t.Context(), db, []*service.Plugin{shop})
 			require.NoError(t, err)
 			require.Equal(t, c.finished, p.Words.Finished)
-			require.Equal(t, c.builtIn, len(p.Checks) > 0)
+			require.Equal(t, name != "unused", len(p.Checks) > 0)
 			require.Equal(t, c.builtIn, p.MayRun("data") != nil)
 			require.Contains(t, p.IdleAdvice(shop.Consumers()[0].Name), c.idle)
 			start, err := p.StartAdvice(t.Context(), db)

@@ -90,6 +90,7 @@ type Limit struct {
 	Patient  bool          // MaxDelay replaces the rule for stalls
 
 	SilentAfter time.Duration // 0: no limit
+	Batch       int           // most events in a call, each of which counts for its rate
 }
 
 // DefaultMaxDelay is how old a target's oldest undelivered event may be, unless max_delay is set.

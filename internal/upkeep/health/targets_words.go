@@ -90,7 +90,7 @@ func (c *ConsumerFacts) adviceFailing() string {
 		advice += "; `outlog explain " + human.Word(f.EventID) + "` shows a whole response"
 	}
 	if c.Live.NoRoom && c.Live.Running == 0 {
-		advice = "no worker is asking for events, so start one; " + advice
+		advice = "if no worker is running, start one; " + advice
 	}
 	if c.Waits.Progress.Last.Status == http.StatusTooManyRequests {
 		advice += "; " + adviceOutcome
