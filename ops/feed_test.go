@@ -347,25 +347,27 @@ func TestStop(t *testing.T) {
 
 // TestUnsyncedEventsWait: a client hears of an event when the disk has it.
 func TestUnsyncedEventsWait(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		synced := make(chan struct{})
-		db, err := store.Open(t.Context(), store.Options{Failpoint: fault.At(fault.StoreSync, 0, func() error { <-synced; return nil }),
-			Path: filepath.Join(t.TempDir(), "outlog.db")})
-		require.NoError(t, err)
-		log, err := outbox.Open(t.Context(), db)
-		require.NoError(t, err)
-		r := &rig{feed: newFeed(db, log), t: t}
-		go r.append("Created")
-		synctest.Wait()
-		w := recorder{httptest.NewRecorder()}
-		go r.serve(w, httptest.NewRequest(http.MethodGet, "/events", nil))
-		synctest.Wait()
-		require.Empty(t, w.Body.String())
-		close(synced)
-		synctest.Wait()
-		require.Equal(t, []int64{1}, positions(t, lines(t, bufio.NewReader(w.Body), -1)))
-		require.NoError(t, db.Close())
-	})
+	for _, mode := range []string{"FULL", "NORMAL"} {
+		synctest.Test(t, func(t *testing.T) {
+			synced := make(chan struct{})
+			db, err := store.Open(t.Context(), store.Options{Failpoint: fault.At(fault.StoreSync, 0, func() error { <-synced; return nil }),
+				Path: filepath.Join(t.TempDir(), "outlog.db"), Synchronous: mode})
+			require.NoError(t, err)
+			log, err := outbox.Open(t.Context(), db)
+			require.NoError(t, err)
+			r := &rig{feed: newFeed(db, log), t: t}
+			go r.append("Created")
+			synctest.Wait()
+			w := recorder{httptest.NewRecorder()}
+			go r.serve(w, httptest.NewRequest(http.MethodGet, "/events", nil))
+			synctest.Wait()
+			require.Empty(t, w.Body.String(), mode)
+			close(synced)
+			synctest.Wait()
+			require.Equal(t, []int64{1}, positions(t, lines(t, bufio.NewReader(w.Body), -1)))
+			require.NoError(t, db.Close())
+		})
+	}
 }
 
 // recorder is one that a client with patience reads from.

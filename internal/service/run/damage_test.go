@@ -459,6 +459,29 @@ func TestChangedEvent(t *testing.T) {
 	}
 }
 
+// TestPruningKeepsTheEvidence: it stops while the log is suspect, and before an event that the log has lost.
+func TestPruningKeepsTheEvidence(t *testing.T) {
+	t.Parallel()
+	a, crm := newApp(t), newReceiver(t)
+	c := a.config("remove_rows: false\ndeliver: { crm: { webhook: " + crm.url + " } }\n")
+	for i := range 4 {
+		a.emit(fmt.Sprint(i), "Placed", "{}")
+	}
+	once(t, c)
+	s := &shop{t: t, dir: a.dir}
+	damage.Suspect(s.database(), damage.Errorf("a read has failed"))
+	require.ErrorContains(t, s.operate(pruneAll), "may be damaged")
+
+	require.NoError(t, damage.Dismiss(s.database()))
+	require.NoError(t, s.operate(func(ctx context.Context, db *store.DB) error {
+		return db.Update(ctx, func(tx *store.Tx) error {
+			_, err := tx.ExecContext(ctx, `DROP TRIGGER outbox_no_delete; DELETE FROM outbox WHERE position = 2`)
+			return err
+		})
+	}))
+	require.ErrorContains(t, s.operate(pruneAll), "has lost the event of a row")
+}
+
 // verified returns the findings of `outlog verify`.
 func verified(t *testing.T, dir string) (findings string) {
 	db, err := store.OpenReader(t.Context(), node.DatabasePath(dir))
