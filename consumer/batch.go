@@ -153,9 +153,11 @@ func (b *run) handlePage() error {
 	if len(b.page) == 0 || b.mustEnd() {
 		return nil
 	}
+	began := time.Now()
 	if err := b.findAppliedAndBlocked(); err != nil {
 		return err
 	}
+	b.deadline = b.deadline.Add(time.Since(began)) // or a slow search would be repeated for each event
 	p, from := &b.progress, b.progress.position
 	for ; p.rows < len(b.page) && !b.mustEnd(); p.rows++ {
 		r := &b.page[p.rows]

@@ -212,9 +212,22 @@ const selectTriedAhead = `SELECT position FROM outbox o WHERE position > ?2 AND 
 // selectWaiting makes one search per event, however many events of its aggregate are parked,
 // and none for an aggregate's first event. Here and in selectApplied, "> 0" keeps SQLite from
 // making a join of the EXISTS.
-var selectWaiting = [...]string{Block: waiting(` AND NOT ` + parked.IsUnrouted), Skip: waiting(` AND state IN ('retrying', 'delayed', 'running', 'blocked')`)}
+//
+// Only its row tells that a dead event is unrouted, so those rows are read once for each aggregate of the page.
+var selectWaiting = [...]string{
+	Block: waiting(isParked("o", "") + ` AND (` + isParked("o", notDead) + ` OR (aggregate_type, aggregate_id) IN (
+		SELECT * FROM (SELECT DISTINCT aggregate_type, aggregate_id` + fromPage + ` LIMIT -1) a WHERE ` + isParked("a", ` AND NOT `+parked.IsUnrouted) + `))`),
+	Skip: waiting(isParked("o", notDead)),
+}
 
-func waiting(states string) string {
-	return `SELECT position` + fromPage + ` AND aggregate_version > 1 AND EXISTS (SELECT 1 FROM outlog_parked INDEXED BY outlog_parked_aggregate
-		WHERE consumer = ?3 AND aggregate_type = o.aggregate_type AND aggregate_id = o.aggregate_id` + states + `) > 0`
+const notDead = ` AND state IN ('retrying', 'delayed', 'running', 'blocked')`
+
+func waiting(condition string) string {
+	return `SELECT position` + fromPage + ` AND aggregate_version > 1 AND ` + condition
+}
+
+// isParked is the condition that the aggregate of an event has a parked event in some states.
+func isParked(event, states string) string {
+	return `EXISTS (SELECT 1 FROM outlog_parked INDEXED BY outlog_parked_aggregate
+		WHERE consumer = ?3 AND aggregate_type = ` + event + `.aggregate_type AND aggregate_id = ` + event + `.aggregate_id` + states + `) > 0`
 }

@@ -118,7 +118,7 @@ func renameReason(old string, successors []string) Reason {
 	return health.SettingOdd.Of(health.Component(old),
 		fmt.Sprintf("%s is stored but not in this program, which has the new consumer %s; without the option Formerly, a renamed consumer repeats or misses events",
 			human.Printable(old), human.Printable(strings.Join(successors, " and "))),
-		fmt.Sprintf("if it was renamed, remove the new consumer, and set Formerly: %q; if it is retired, run `outlog targets remove %s`", old, human.Word(old)))
+		fmt.Sprintf("if it was renamed, remove the new consumer, and set Formerly: %q, which repeats what the new one has handled; if it is retired, run `outlog targets remove %s`", old, human.Word(old)))
 }
 
 // warnOfStars logs starReasons at once, and not only at the next check of health.

@@ -124,6 +124,23 @@ func TestRouteReturnsBeforeTheBacklogIsRead(t *testing.T) {
 	})
 }
 
+// TestManyEventsSetAside of one aggregate do not hold its other events up. With a search among them for each
+// event, this would take many minutes.
+func TestManyEventsSetAside(t *testing.T) {
+	d := deploy(t, recorder("mail", "Placed", "Refunded"))
+	d.release()
+	require.NoError(t, d.Update(t.Context(), func(tx *store.Tx) error {
+		events := make([]outbox.Event, 2000)
+		for i := range events {
+			events[i] = outbox.Event{AggregateType: "order", AggregateID: "1", Type: []string{"Refunded", "Placed"}[i%2], Data: placed{}}
+		}
+		_, err := d.Append(t.Context(), tx, events...)
+		return err
+	}))
+	d.release(recorder("mail", "Placed"))
+	require.Len(t, effects(t, d.Node, "mail"), 1000)
+}
+
 // TestAdviceOfNewTypesLosesNothing follows the error after a rollback, while the node keeps running.
 func TestAdviceOfNewTypesLosesNothing(t *testing.T) {
 	withBothKinds(t, func(t *testing.T, d *deploys, mail func(...string) consumer.Options) {
