@@ -120,6 +120,11 @@ func (n *Node) drained(ctx context.Context) (busy string, err error) {
 
 // pendingWork returns the work that is left according to the tables, "" if there is none.
 func (n *Node) pendingWork(ctx context.Context) (head int64, busy string, err error) {
+	for _, m := range n.members() {
+		if m.Status().ActiveSince.IsZero() { // its start may put events back into their lines
+			return 0, "consumer " + m.Name() + " has not started yet", nil
+		}
+	}
 	due := int64(math.MaxInt64)
 	if deadline, ok := ctx.Deadline(); ok {
 		due = n.db.Now().Add(time.Until(deadline)).UnixMicro()
