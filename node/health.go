@@ -95,7 +95,7 @@ func (n *Node) facts(ctx context.Context, now time.Time) health.Facts {
 	// A handler in a transaction runs inside a callback of outlog, but is the program's code.
 	f.Database.OwnHolder = n.db.HolderIsOwn() && !slices.ContainsFunc(s.Consumers, func(c consumer.Status) bool { return c.Overdue })
 	f.Database.WAL, _ = n.db.WAL(ctx)
-	f.Database.Damage = n.damageNote()
+	f.Database.Damaged = n.damageNote().Err()
 	f.Database.Risks = slices.DeleteFunc(n.db.Risks(), sqlcode.IsDamaged)
 	if h := n.pruner.Blocker(); h != nil {
 		f.Unpruned.Since = h.Since

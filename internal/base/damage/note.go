@@ -28,6 +28,16 @@ type Note struct {
 	Confirmed bool `json:"confirmed"`
 }
 
+func (n *Note) Error() string { return n.Reason }
+
+// Err returns a note as an error, or nil for a nil note.
+func (n *Note) Err() error {
+	if n == nil {
+		return nil
+	}
+	return n
+}
+
 // NotePath returns the path of the note about a database.
 func NotePath(database string) string { return database + ".suspect" }
 

@@ -18,13 +18,13 @@ import (
 	"outlog/store"
 )
 
-// ofDamage reports a note, which may be nil.
-func ofDamage(note *damage.Note) []Reason {
-	if note == nil {
+// ofDamage reports Database.Damaged.
+func ofDamage(found error) []Reason {
+	if found == nil {
 		return nil
 	}
-	why := human.Printable(note.Reason)
-	if note.Confirmed {
+	why := human.Printable(found.Error())
+	if note, isNote := errors.AsType[*damage.Note](found); !isNote || note.Confirmed {
 		return []Reason{LogDamaged.Of(DatabaseStage, "it is damaged, so nothing is deleted: "+why, AdviceDamaged)}
 	}
 	return []Reason{LogSuspect.Of(DatabaseStage, "it may be damaged, so nothing is deleted until the whole file has passed a check: "+why,

@@ -4,7 +4,6 @@ import (
 	"time"
 
 	"outlog/consumer"
-	"outlog/internal/base/damage"
 	"outlog/store"
 )
 
@@ -50,8 +49,8 @@ type Database struct {
 	OwnHolder   bool   // that callback is outlog's own, so only a slow machine can delay it
 	HolderSince time.Time
 	WAL         store.WAL
-	Risks       []error      // dangers of its location
-	Damage      *damage.Note // what a query or a check has found
+	Risks       []error // dangers of its location
+	Damaged     error   // what a query or a check has found; a *damage.Note may be only a suspicion
 }
 
 // Disk is the room on the disk of the database.

@@ -31,7 +31,7 @@ func (f *Facts) reportStorage(r *Report) (writesFail bool) {
 			human.Size(d.WAL.Bytes), human.Duration(f.Now.Sub(read.Since)), human.Printable(read.Query))
 		r.Add(WALPinned.OfSince(DatabaseStage, read.Since, detail, "end that read, or restart the program"))
 	}
-	r.Add(ofDamage(d.Damage)...)
+	r.Add(ofDamage(d.Damaged)...)
 	r.Add(f.room()...)
 	for _, risk := range d.Risks {
 		r.Add(LogAtRisk.Of(DatabaseStage, risk.Error(), "move the database to a directory of its own on a local disk: `outlog backup` makes a copy that outlog can start from"))
