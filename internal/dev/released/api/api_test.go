@@ -8,7 +8,6 @@ import (
 	"maps"
 	"os"
 	"path/filepath"
-	"regexp"
 	"slices"
 	"strings"
 	"testing"
@@ -43,36 +42,29 @@ func (s stored) Import(path string) (p *types.Package, err error) {
 	return s.packages[path], nil
 }
 
-var (
-	privateMethod = regexp.MustCompile(`(?m)^(\t|func \(.*?\) )[a-z]\w*\(.*`)
-	imported      = regexp.MustCompile(`(?m)^import (\w+) "(.*)"`)
-)
-
-// usable returns the packages of an archive that a program can use: the public ones, and those
-// that they lead to. An unexported method leads nowhere, because no program can call it.
-func (s stored) usable() []string {
-	paths := slices.DeleteFunc(slices.Sorted(maps.Keys(s.sources)), isInternal)
-	for i := 0; i < len(paths); i++ {
-		source := privateMethod.ReplaceAllString(string(s.sources[paths[i]]), "")
-		for _, m := range imported.FindAllStringSubmatch(source, -1) {
-			if isOurs(m[2]) && strings.Contains(source, m[1]+".") && !slices.Contains(paths, m[2]) {
-				paths = append(paths, m[2])
-			}
-		}
+// unpack returns the version that an archive of declarations describes.
+func unpack(t *testing.T, archive []byte, today clone) (stored, clone) {
+	s := stored{map[string][]byte{}, map[string]*types.Package{}, today}
+	for _, f := range txtar.Parse(archive).Files {
+		s.sources[f.Name] = f.Data
 	}
-	return paths
+	require.NotEmpty(t, s.sources)
+	return s, clone{s, slices.DeleteFunc(slices.Sorted(maps.Keys(s.sources)), isInternal)}
 }
 
-// changes compares a clone with an archive of declarations. Internal packages count too, as far
-// as the archive has them: programs use the fields and methods of their types.
+// changes compares a clone with what an archive of declarations promises. The archives of the first
+// releases have more than a program can reach.
 func changes(t *testing.T, archive []byte, today clone) (incompatible, compatible []string) {
-	old := stored{map[string][]byte{}, map[string]*types.Package{}, today}
-	files := txtar.Parse(archive).Files
-	require.NotEmpty(t, files)
-	for _, f := range files {
-		old.sources[f.Name] = f.Data
-	}
-	for _, path := range old.usable() {
+	_, released := unpack(t, archive, today)
+	promised, err := released.declarations()
+	require.NoError(t, err)
+	_, reached, err := released.exported()
+	require.NoError(t, err)
+	old, _ := unpack(t, promised, today)
+	for _, path := range slices.Sorted(maps.Keys(old.sources)) {
+		if isInternal(path) && !reached.packages()[path] {
+			continue
+		}
 		before, err := old.Import(path)
 		require.NoError(t, err)
 		after, err := today.Import(path)
@@ -133,6 +125,7 @@ func TestProgramsStillCompile(t *testing.T) {
 // TestChangesAreNoticed stores the API of a small module, and then changes each of its lines.
 func TestChangesAreNoticed(t *testing.T) {
 	const sealing = `import "outlog/internal/u"; type I interface{ Open(); seal(u.Private) }; type K int; func (K) seal(u.Private) {}`
+	const leading = `import "outlog/internal/w"; func Take(w.Given) {}; func Open() (h w.Handle) { return }`
 	cases := []struct{ path, before, after, want string }{
 		{"p", "type Line struct{ name string }", "type Line struct{ proxy func() }", "Line: old is comparable, new is not"},
 		{"p", "type Open interface{ A() }", "type Open interface{ A(); B() }", "Open.B: added"},
@@ -151,6 +144,13 @@ func TestChangesAreNoticed(t *testing.T) {
 		{"internal/q", "type Row struct{ N int }; func Unreachable() {}", "type Row struct{ N string }", "Row.N: changed from int to string"},
 		{"s", sealing, sealing, ""},
 		{"internal/u", "type Private struct{ N int }", "type Private struct{}", ""},
+		{"v", leading, leading, ""},
+		{"internal/w", "type Given interface{ Get() Behind }; type Behind struct{ Private int }", "type Given interface{ Private() }", ""},
+		{"internal/w", "type Handle struct{}; type Key struct{ secret []int; Private int }; func (Handle) Private(Key) Behind { panic(0) }", "type Handle struct{}", ""},
+		{"internal/w", "type Ticket struct{ secret []int }; func (Handle) Ticket() (t Ticket) { return }", "type Ticket struct{ secret []int }; func (Handle) Ticket() (t Ticket) { return }", ""},
+		{"internal/w", "type Prize struct{ N int }; func (Handle) Redeem(Ticket) (p Prize) { return }", "type Prize struct{}; func (Handle) Redeem(Ticket) (p Prize) { return }", "Prize.N: removed"},
+		{"internal/w", "func (Handle) WithNil(*Key, []Behind) {}", "", "Handle.WithNil: removed"},
+		{"internal/w", "type Plain struct{ N int }; func (Handle) Literal(Plain) {}", "type Plain struct{ M int }; func (Handle) Literal(Plain) {}", "Plain.N: removed"},
 		{"r", "func F() {}", "", "package outlog/r: removed"},
 	}
 	module := func(changed bool) clone {

@@ -22,10 +22,26 @@ func text(t types.Type) string {
 	return types.TypeString(t, func(p *types.Package) string { return "\x00" + p.Path() + "\x00" })
 }
 
+// exported returns the public packages, and what a program can reach from them.
+func (c clone) exported() ([]*types.Package, reach, error) {
+	var public []*types.Package
+	for _, path := range c.public {
+		p, err := c.Import(path)
+		if err != nil {
+			return nil, nil, err
+		}
+		public = append(public, p)
+	}
+	return public, reachOf(public), nil
+}
+
 // declarations returns an archive with one Go file for each package, named by its import path.
-// It has the exported names of the public packages, and all of outlog's types that they lead
-// to, even unexported and internal ones.
+// It has the exported names of the public packages, and what is promised of the types that they refer to.
 func (c clone) declarations() ([]byte, error) {
+	public, reached, err := c.exported()
+	if err != nil {
+		return nil, err
+	}
 	declared := map[string]map[string]string{} // by package and name
 	var add func(path, name string) error
 	add = func(path, name string) error {
@@ -39,7 +55,7 @@ func (c clone) declarations() ([]byte, error) {
 		if declared[path] == nil {
 			declared[path] = map[string]string{}
 		}
-		declared[path][name] = declare(p.Scope().Lookup(name))
+		declared[path][name] = reached.declare(p.Scope().Lookup(name))
 		for _, m := range reference.FindAllStringSubmatch(declared[path][name], -1) {
 			if err := add(m[1], m[2]); err != nil {
 				return err
@@ -47,14 +63,10 @@ func (c clone) declarations() ([]byte, error) {
 		}
 		return nil
 	}
-	for _, path := range c.public {
-		p, err := c.Import(path)
-		if err != nil {
-			return nil, err
-		}
+	for _, p := range public {
 		for _, name := range p.Scope().Names() {
 			if token.IsExported(name) {
-				if err := add(path, name); err != nil {
+				if err := add(p.Path(), name); err != nil {
 					return nil, err
 				}
 			}
@@ -100,7 +112,7 @@ var notInIdentifier = regexp.MustCompile(`^.*/|\W`)
 func identifier(path string) string { return notInIdentifier.ReplaceAllString(path, "") }
 
 // declare returns the declaration of an object, without function bodies and variables' values.
-func declare(o types.Object) string {
+func (r reach) declare(o types.Object) string {
 	switch o := o.(type) {
 	case *types.Const:
 		return declareConst(o)
@@ -115,10 +127,13 @@ func declare(o types.Object) string {
 		if alias, ok := o.Type().(*types.Alias); ok {
 			return "type " + head + " = " + text(alias.Rhs())
 		}
+		if !r[o] {
+			return "type " + head + " " + r.opaque(o)
+		}
 		s := "type " + head + " " + text(withoutPrivateFields(o.Type().Underlying()))
 		for m := range o.Type().(*types.Named).Methods() {
-			if m.Exported() || isInInterface(m) {
-				s += "\nfunc (" + text(m.Signature().Recv().Type()) + ") " + strings.TrimPrefix(declare(m), "func ")
+			if (m.Exported() && r.promises(o, m)) || (!m.Exported() && isInInterface(m)) {
+				s += "\nfunc (" + text(m.Signature().Recv().Type()) + ") " + strings.TrimPrefix(r.declare(m), "func ")
 			}
 		}
 		return s
