@@ -74,18 +74,13 @@ func checkPlace(ctx context.Context, q store.Querier, name string) error {
 // DeadGroup holds the dead letters of one consumer that have the same error.
 type DeadGroup = delivery.DeadGroup
 
-// GroupDead returns the groups of dead letters of a consumer ("" for those of all, and
+// GroupFailed returns the groups of a consumer's deliveries in some states ("" for those of all, and
 // invalid rows), by consumer, the largest first. Errors: as ListDead.
-func GroupDead(ctx context.Context, db *store.DB, consumer string) ([]DeadGroup, error) {
-	return GroupFailed(ctx, db, consumer, Dead)
-}
-
-// GroupFailed is GroupDead for the deliveries in some states.
 func GroupFailed(ctx context.Context, db *store.DB, consumer string, states States) ([]DeadGroup, error) {
 	return Selector{Consumer: consumer, States: states}.Groups(ctx, db)
 }
 
-// Groups is GroupDead for a selection.
+// Groups is GroupFailed for a selection.
 func (s Selector) Groups(ctx context.Context, db *store.DB) ([]DeadGroup, error) {
 	rows, failures, err := s.rowsAndFailures(ctx, db)
 	if err != nil {

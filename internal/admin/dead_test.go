@@ -48,9 +48,9 @@ func TestListAndShow(t *testing.T) {
 
 	_, err := admin.ListDead(t.Context(), r.op, "nobody", 0)
 	require.ErrorIs(t, err, consumer.ErrUnknown)
-	_, err = admin.GroupDead(t.Context(), r.op, "nobody")
+	_, err = admin.GroupFailed(t.Context(), r.op, "nobody", admin.Dead)
 	require.ErrorIs(t, err, consumer.ErrUnknown)
-	groups, err := admin.GroupDead(t.Context(), r.op, "")
+	groups, err := admin.GroupFailed(t.Context(), r.op, "", admin.Dead)
 	require.NoError(t, err)
 	require.Equal(t, []admin.DeadGroup{
 		{Consumer: "mail", Fingerprint: "f00", Label: "no such host *: second line", Count: 2, First: time.UnixMicro(1).UTC(), Last: time.UnixMicro(3).UTC(), SampleEventID: r.id("b/1"), SampleError: "no such host 3", Answer: "no such host 3\nsecond line"},

@@ -91,11 +91,6 @@ func (q Queue) Store(ctx context.Context, tx *store.Tx, r Records) error {
 	return q.storeMinutes(ctx, tx, r.Minutes)
 }
 
-// NoteDelay stores the consumer's delay for the current minute at once. It stays because a released API leads to Queue.
-func (q Queue) NoteDelay(ctx context.Context, tx *store.Tx, delay time.Duration) error {
-	return q.storeMinutes(ctx, tx, []Minute{{Start: tx.Now(), Delay: delay}})
-}
-
 // storeMinutes adds to the counts per minute, and deletes the old ones.
 func (q Queue) storeMinutes(ctx context.Context, tx *store.Tx, minutes []Minute) error {
 	if len(minutes) == 0 {
