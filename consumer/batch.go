@@ -247,7 +247,7 @@ func (b *run) park(it *item, f *failure) error {
 		p.parked++
 	}
 	p.again = it.isParked
-	if err := b.c.opts.policy().Record(b.ctx, b.tx, b.c.queue, b.c.opts.Logger, &f.Failure); err != nil || !f.Counts() {
+	if err := b.c.opts.schedule().Record(b.ctx, b.tx, b.c.queue, b.c.opts.Logger, &f.Failure); err != nil || !f.Counts() {
 		return err
 	}
 	return b.c.hook("consumer.after-park")

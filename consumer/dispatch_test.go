@@ -68,8 +68,8 @@ func sending(s *sender, batch int, types ...string) consumer.Options {
 
 func sendingUpTo(attempts int, s *sender, batch int, types ...string) consumer.Options {
 	o := polling(options("c", nil), time.Second)
-	o.OutOfProcess, o.Routes = true, []consumer.Route{consumer.Dispatched(&dispatch.Settings{Sender: s, Types: types, Concurrency: 8, Batch: batch,
-		Policy: dispatch.Policy{MaxAttempts: attempts, BackoffMin: 10 * time.Second, BackoffMax: time.Hour}})}
+	o.OutOfProcess, o.Routes = true, []consumer.Route{consumer.Dispatched(&dispatch.Settings{Sender: s,
+		Schedule: dispatch.Schedule{Types: types, Concurrency: 8, Batch: batch, MaxAttempts: attempts, BackoffMin: 10 * time.Second, BackoffMax: time.Hour}})}
 	return o
 }
 

@@ -47,8 +47,7 @@ type effects struct {
 func newEffects(c *Consumer) *effects {
 	x, o := &effects{c: c, target: c.opts.Routes[0].target, calls: map[*busy]struct{}{}}, &c.opts
 	if x.target == nil {
-		x.target = &dispatch.Settings{Sender: handlers{x}, Policy: o.policy(), SkipDead: o.OnDead == Skip, Concurrency: o.Concurrency, Batch: 1,
-			Rate: o.Rate, Room: o.Room, RoomMade: o.RoomMade}
+		x.target = &dispatch.Settings{Sender: handlers{x}, Schedule: *o.schedule(), Room: o.Room, RoomMade: o.RoomMade}
 	}
 	return x
 }

@@ -52,7 +52,7 @@ func TestVerdicts(t *testing.T) {
 			require.NotEmpty(t, f.Status)
 			for range 50 {
 				f.Attempt = tc.n
-				state, delay := o.policy().AfterFailure(&f.Failure)
+				state, delay := o.schedule().AfterFailure(&f.Failure)
 				require.Equal(t, tc.state, state)
 				require.GreaterOrEqual(t, delay, tc.least)
 				require.LessOrEqual(t, delay, tc.most)

@@ -251,6 +251,8 @@ func (o Options) withDefaults() (Options, error) {
 	return o, nil
 }
 
-func (o *Options) policy() dispatch.Policy {
-	return dispatch.Policy{MaxAttempts: o.MaxAttempts, BackoffMin: o.BackoffMin, BackoffMax: o.BackoffMax}
+// schedule returns the options that say when Do handlers are called, and what follows a failure.
+func (o *Options) schedule() *dispatch.Schedule {
+	return &dispatch.Schedule{Concurrency: o.Concurrency, Batch: 1, MaxAttempts: o.MaxAttempts, BackoffMin: o.BackoffMin, BackoffMax: o.BackoffMax,
+		SkipDead: o.OnDead == Skip, Rate: dispatch.Rate{PerSecond: o.Rate}}
 }

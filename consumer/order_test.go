@@ -47,8 +47,8 @@ func (x *reloadable) setTypes(types ...string) {
 
 func newReloadable(s *sender, batch int, types ...string) *reloadable {
 	x := &reloadable{changed: make(chan struct{}, 1)}
-	x.settings.Store(&dispatch.Settings{Sender: s, Types: types, Concurrency: 4, Batch: batch,
-		Policy: dispatch.Policy{MaxAttempts: 100, BackoffMin: time.Second, BackoffMax: time.Second}})
+	x.settings.Store(&dispatch.Settings{Sender: s,
+		Schedule: dispatch.Schedule{Types: types, Concurrency: 4, Batch: batch, MaxAttempts: 100, BackoffMin: time.Second, BackoffMax: time.Second}})
 	return x
 }
 

@@ -43,7 +43,7 @@ func (c *Consumer) handled(span trace.Span, it *item, f *failure) handled {
 	h := handled{span: span, at: time.Now()}
 	if f != nil {
 		h.failure = f.Status
-		h.outcome, _ = c.opts.policy().AfterFailure(&dispatch.Failure{Result: f.Result, Attempt: it.attempts + 1})
+		h.outcome, _ = c.opts.schedule().AfterFailure(&dispatch.Failure{Result: f.Result, Attempt: it.attempts + 1})
 	}
 	return h
 }

@@ -23,6 +23,7 @@ import (
 	"outlog/internal/deliver/pull"
 	"outlog/internal/deliver/targetfile"
 	"outlog/internal/deliver/webhook"
+	"outlog/internal/engine/dispatch"
 	"outlog/node"
 )
 
@@ -137,8 +138,9 @@ func (o Options) spec(dir string) (deliver.Spec, error) {
 		return deliver.Spec{}, fmt.Errorf("%w: To and Start are required, and Timeout must not be negative", consumer.ErrInvalidOption)
 	}
 	to, err := o.To.target(dir)
-	return deliver.Spec{Name: o.Name, To: to, Start: o.Start, Types: o.Types, Concurrency: o.Concurrency, Timeout: o.Timeout, Attempts: o.MaxAttempts,
-		BackoffMin: o.BackoffMin, BackoffMax: o.BackoffMax, Rate: o.Rate, Skip: o.OnDead == consumer.Skip}, err
+	return deliver.Spec{Name: o.Name, To: to, Start: o.Start, Timeout: o.Timeout,
+		Schedule: dispatch.Schedule{Types: o.Types, Concurrency: o.Concurrency, MaxAttempts: o.MaxAttempts, BackoffMin: o.BackoffMin, BackoffMax: o.BackoffMax,
+			SkipDead: o.OnDead == consumer.Skip, Rate: dispatch.Rate{PerSecond: o.Rate}}}, err
 }
 
 // ServeHTTP answers the workers of Pull targets; mount it at "/pull/". It checks no

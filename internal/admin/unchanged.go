@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"outlog/internal/base/human"
+	"outlog/internal/engine/dispatch"
 	"outlog/internal/engine/parked"
 	"outlog/outbox"
 	"outlog/store"
@@ -101,36 +102,14 @@ var finishedStates = map[string]string{
 	"passed_over": "it does not receive this type, or started after this event",
 }
 
-// Rate is a target's settings rate and burst.
-type Rate struct {
-	PerSecond float64 // 0 means no limit
-	OfCalls   bool    // it counts requests instead of attempts
-	Burst     int
-}
-
 // WaitsForRate says that a rate limits how soon the delivery gets its next attempt. It returns "" if
 // there is no limit, or the delivery is not due.
-func (f *Fate) WaitsForRate(limit Rate, now time.Time) string {
+func (f *Fate) WaitsForRate(limit dispatch.Rate, now time.Time) string {
 	rate := limit.PerSecond
 	retryIsDue := f.Parked != nil && f.Parked.NextAttemptAt != nil && !f.Parked.NextAttemptAt.After(now)
 	due := f.State == "pending" || retryIsDue
 	if rate == 0 || f.Paused || f.LeasedUntil != nil || !due {
 		return ""
 	}
-	unit := "second"
-	for _, longer := range []string{"minute", "hour"} {
-		if rate < 0.9999 { // 1/m is not exact in binary
-			rate = rate * 60
-			unit = longer
-		}
-	}
-	counted := "attempts"
-	if limit.OfCalls {
-		counted = "requests"
-	}
-	text := fmt.Sprintf("the `rate` of %s limits its %s to %.7g per %s", f.Name, counted, rate, unit)
-	if limit.Burst > 1 {
-		text += fmt.Sprintf(", after a burst of %d", limit.Burst)
-	}
-	return text
+	return "the `rate` of " + f.Name + " limits it to " + limit.String()
 }

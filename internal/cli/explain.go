@@ -15,6 +15,7 @@ import (
 	"outlog/internal/admin"
 	"outlog/internal/base/human"
 	"outlog/internal/base/retry"
+	"outlog/internal/engine/dispatch"
 	"outlog/internal/engine/parked"
 	"outlog/internal/fleet/headquarters"
 	"outlog/internal/service/program"
@@ -174,17 +175,17 @@ func printExplanation(w io.Writer, x *admin.Explanation, dir string, words progr
 }
 
 // rateOf returns a target's rate, which is zero if it has none or the settings are unknown.
-func rateOf(service *runner.Config, name string) admin.Rate {
+func rateOf(service *runner.Config, name string) dispatch.Rate {
 	if service != nil {
 		if t, err := service.Target(name); err == nil {
-			return admin.Rate{PerSecond: t.Rate, OfCalls: t.RateOfCalls, Burst: t.Burst}
+			return t.Rate
 		}
 	}
-	return admin.Rate{}
+	return dispatch.Rate{}
 }
 
 // fateText says what has become of an event at a consumer, whose rate is zero if it has none.
-func fateText(x *admin.Explanation, c *admin.Fate, words program.Words, rate admin.Rate) string {
+func fateText(x *admin.Explanation, c *admin.Fate, words program.Words, rate dispatch.Rate) string {
 	switch c.Is {
 	case "":
 		return "passed over: it takes no events of this type, or began later"

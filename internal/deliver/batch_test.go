@@ -88,7 +88,7 @@ func TestBatchesAreFilled(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
 			w := newWarehouse(t, func([]ware) int { return http.StatusOK })
-			r := w.backlog(t, Spec{Batch: 50, Concurrency: 1}, func(r *running) {
+			r := w.backlog(t, Spec{Schedule: dispatch.Schedule{Batch: 50, Concurrency: 1}}, func(r *running) {
 				for n := range tc.events {
 					r.emit(fmt.Sprint(n%tc.aggregates), load{N: n, Text: strings.Repeat("x", tc.bytes)})
 				}
@@ -123,7 +123,8 @@ func TestRandomBatches(t *testing.T) {
 				return http.StatusOK
 			})
 			want, blocked, dead, waiting := map[string][]int{}, map[string]bool{}, 0, 0
-			spec := Spec{Batch: 16, Concurrency: 2, Attempts: 2, BackoffMax: time.Millisecond, Skip: skip, When: `.payload.kind != "unwanted"`}
+			spec := Spec{When: `.payload.kind != "unwanted"`,
+				Schedule: dispatch.Schedule{Batch: 16, Concurrency: 2, MaxAttempts: 2, BackoffMax: time.Millisecond, SkipDead: skip}}
 			r := w.backlog(t, spec, func(r *running) {
 				for n := range 120 {
 					order, kind := fmt.Sprint(random.IntN(6)), ""
@@ -159,7 +160,8 @@ func TestTestEventIsABatch(t *testing.T) {
 	defer server.Close()
 	e, err := Trial(TrialType, nil)
 	require.NoError(t, err)
-	r, err := SendOnce(t.Context(), Spec{Name: "wms", To: &webhook.Webhook{URL: server.URL}, Batch: 10, Body: `"an \(.type)"`}, t.TempDir(), e)
+	r, err := SendOnce(t.Context(), Spec{Name: "wms", To: &webhook.Webhook{URL: server.URL}, Body: `"an \(.type)"`,
+		Schedule: dispatch.Schedule{Batch: 10}}, t.TempDir(), e)
 	require.NoError(t, err)
 	require.Equal(t, dispatch.Delivered, r.Verdict)
 	require.Equal(t, `["an OutlogTest"]`, string(r.Sent))
@@ -167,7 +169,7 @@ func TestTestEventIsABatch(t *testing.T) {
 
 func TestFailureThatHalvingHidesIsLogged(t *testing.T) {
 	w := newWarehouse(t, func([]ware) int { return http.StatusOK })
-	r := w.backlog(t, Spec{Batch: 8, BatchBody: ".[] | [.]"}, func(r *running) {
+	r := w.backlog(t, Spec{BatchBody: ".[] | [.]", Schedule: dispatch.Schedule{Batch: 8}}, func(r *running) {
 		for n := range 8 {
 			r.emit("a", load{N: n})
 		}

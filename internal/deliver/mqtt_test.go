@@ -147,7 +147,8 @@ func TestMQTTOverTLS(t *testing.T) {
 func TestMQTTBrokerIsKilled(t *testing.T) {
 	t.Parallel()
 	m := newMosquitto(t, "")
-	spec := Spec{Name: "cloud", To: m.target("shop/{aggregate_id}"), Attempts: 1, Timeout: time.Hour}
+	spec := Spec{Name: "cloud", To: m.target("shop/{aggregate_id}"), Timeout: time.Hour,
+		Schedule: dispatch.Schedule{MaxAttempts: 1}}
 	r := start(t, spec)
 	r.emit("0", -1)
 	r.finished()

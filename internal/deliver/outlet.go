@@ -68,11 +68,11 @@ func (o *outlet) setSettings(s dispatch.Settings) {
 func (o *outlet) options(c *client, t dispatch.Target) consumer.Options {
 	s := c.spec
 	options := consumer.Options{Name: s.Name, Start: s.Start, Routes: []consumer.Route{consumer.Dispatched(t)}, DueBy: o.set.DueBy,
-		MaxAttempts: s.Attempts, BackoffMin: s.BackoffMin, BackoffMax: s.BackoffMax, Concurrency: s.Concurrency, Rate: s.Rate,
+		MaxAttempts: s.MaxAttempts, BackoffMin: s.BackoffMin, BackoffMax: s.BackoffMax, Concurrency: s.Concurrency, Rate: s.Rate.PerSecond,
 		NewTypes: consumer.FromNow, OutOfProcess: true,
 		HandlerTimeout: kind.LongestAttempt,                                          // each attempt has its own timeout
 		Clear:          func(context.Context, *store.Tx, int64) error { return nil }} // a replay sends again and undoes nothing
-	if s.Skip {
+	if s.SkipDead {
 		options.OnDead = consumer.Skip
 	}
 	return options
@@ -215,7 +215,7 @@ func (o *outlet) current() *client {
 func (o *outlet) apply(c *client) error {
 	o.mu.Lock()
 	old := o.client
-	keep := old != nil && !o.removed && old.link == c.link && same(old.spec.schedule(), c.spec.schedule())
+	keep := old != nil && !o.removed && old.link == c.link && same(old.spec.settings(), c.spec.settings())
 	if old != nil && old.link == c.link {
 		c.link.dropCredentials()
 	}
@@ -223,7 +223,7 @@ func (o *outlet) apply(c *client) error {
 	o.idle.Broadcast()
 	o.mu.Unlock()
 	if !keep {
-		s := c.spec.schedule()
+		s := c.spec.settings()
 		s.Sender = o
 		s.Receiver = c.link
 		s.Resumed = o.resumed

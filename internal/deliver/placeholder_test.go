@@ -176,13 +176,15 @@ func TestValuesOfPlaceholders(t *testing.T) {
 func TestRequestSettingsAreChecked(t *testing.T) {
 	const origin = "https://api.example"
 	for want, s := range map[string]Spec{
-		"only in the path and the query":     {To: &webhook.Webhook{URL: "https://{payload.team}.example/"}},
-		"not a URL":                          {To: &webhook.Webhook{URL: origin + ":{payload.port}/"}},
-		"must be a parameter's value":        {To: &webhook.Webhook{URL: origin + "/?{type}=1"}},
-		"not a host name":                    {To: &webhook.Webhook{URL: origin, Headers: map[string]string{"Host": "{type}"}}},
-		"the placeholders from the URL":      {Batch: 2, To: &webhook.Webhook{URL: origin + "/{type}"}},
-		"placeholders from the header X-Id":  {Batch: 2, To: &webhook.Webhook{URL: origin, Headers: map[string]string{"X-Id": "{event_id}"}}},
-		"the types from method":              {Batch: 2, To: &webhook.Webhook{URL: origin, Methods: map[string]string{"a*": "PUT"}}},
+		"only in the path and the query": {To: &webhook.Webhook{URL: "https://{payload.team}.example/"}},
+		"not a URL":                      {To: &webhook.Webhook{URL: origin + ":{payload.port}/"}},
+		"must be a parameter's value":    {To: &webhook.Webhook{URL: origin + "/?{type}=1"}},
+		"not a host name":                {To: &webhook.Webhook{URL: origin, Headers: map[string]string{"Host": "{type}"}}},
+		"the placeholders from the URL":  {To: &webhook.Webhook{URL: origin + "/{type}"}, Schedule: dispatch.Schedule{Batch: 2}},
+		"placeholders from the header X-Id": {To: &webhook.Webhook{URL: origin, Headers: map[string]string{"X-Id": "{event_id}"}},
+			Schedule: dispatch.Schedule{Batch: 2}},
+		"the types from method": {To: &webhook.Webhook{URL: origin, Methods: map[string]string{"a*": "PUT"}},
+			Schedule: dispatch.Schedule{Batch: 2}},
 		"is not POST, PUT, PATCH or DELETE":  {To: &webhook.Webhook{URL: origin, Methods: map[string]string{"*": "GET"}}},
 		"it has no effect without batch":     {BatchBody: ".", To: &webhook.Webhook{URL: origin}},
 		"is an assignment":                   {To: &webhook.Webhook{URL: origin, Success: ".status = 200"}},
@@ -190,7 +192,7 @@ func TestRequestSettingsAreChecked(t *testing.T) {
 	} {
 		require.ErrorContains(t, s.Check(), want)
 	}
-	require.NoError(t, Spec{Batch: 2, To: &webhook.Webhook{URL: origin, Methods: map[string]string{"*": "put"}}}.Check())
+	require.NoError(t, Spec{To: &webhook.Webhook{URL: origin, Methods: map[string]string{"*": "put"}}, Schedule: dispatch.Schedule{Batch: 2}}.Check())
 }
 
 func TestMostSpecificMethodWins(t *testing.T) {
@@ -212,8 +214,9 @@ func TestAttemptsKeepTheirRequest(t *testing.T) {
 	statuses <- 200
 	srv := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) { w.WriteHeader(<-statuses) }))
 	defer srv.Close()
-	r := start(t, Spec{Name: "crm", BackoffMin: 1e6, Known: []string{"hunter2"}, To: &webhook.Webhook{Methods: map[string]string{"*": "PUT"},
-		URL: srv.URL + "/hunter2/0123456789abcdef%2f/{aggregate_id}?api_key=abc&n={payload.n}&v=2"}})
+	r := start(t, Spec{Name: "crm", Known: []string{"hunter2"}, To: &webhook.Webhook{Methods: map[string]string{"*": "PUT"},
+		URL: srv.URL + "/hunter2/0123456789abcdef%2f/{aggregate_id}?api_key=abc&n={payload.n}&v=2"},
+		Schedule: dispatch.Schedule{BackoffMin: 1e6}})
 	r.emit("a b", map[string]int{"n": 7})
 	want := "PUT " + srv.URL + "/[secret]/[secret]/a%20b?api_key=[secret]&n=7&v=2"
 	r.await(want, `SELECT request FROM outlog_attempts WHERE outcome = 'failed'`)
@@ -235,7 +238,8 @@ func TestBatchBody(t *testing.T) {
 	for i, payload := range []any{1, 2, 3, "four", 5, 6, 7} {
 		r.emit(string(rune('a'+i)), payload)
 	}
-	r.apply(Spec{Name: "bulk", Batch: 10, Concurrency: 1, Body: "{n: .payload}", BatchBody: `map("\(.n + 10)\n") | add`, To: &webhook.Webhook{URL: srv.URL}})
+	r.apply(Spec{Name: "bulk", Body: "{n: .payload}", BatchBody: `map("\(.n + 10)\n") | add`, To: &webhook.Webhook{URL: srv.URL},
+		Schedule: dispatch.Schedule{Batch: 10, Concurrency: 1}})
 	var lines []string
 	for range 6 {
 		lines = append(lines, testkit.Receive(t, got))

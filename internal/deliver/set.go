@@ -152,7 +152,7 @@ func (s *Set) planOne(ctx context.Context, spec Spec) (p plan, err error) {
 	}
 	spec.Start = start
 	if p.after, err = newClient(spec, p.outlet.env, p.before); err == nil {
-		_, err = consumer.New(s.node.Store(), s.node.Log(), nil, p.outlet.options(p.after, new(p.after.spec.schedule())))
+		_, err = consumer.New(s.node.Store(), s.node.Log(), nil, p.outlet.options(p.after, new(p.after.spec.settings())))
 	}
 	if err != nil {
 		return p, fmt.Errorf("deliver.%s: %w", spec.Name, err)
@@ -265,16 +265,13 @@ func (s *Set) Names() (names []string) {
 type Info struct {
 	Name string
 	kind.Description
-	Types       []string // none means all
-	Rate        float64  // attempts per second; 0 means no limit
-	RateOfCalls bool     // Rate counts requests
-	Burst       int
-	CanTest     bool // SendTest works for it
+	dispatch.Schedule
+	CanTest bool // SendTest works for it
 }
 
 func (c *client) info() Info {
 	d := c.spec.Describe()
-	return Info{Name: c.spec.Name, Description: d, Types: c.spec.Types, Rate: c.spec.Rate, RateOfCalls: c.spec.RateOfCalls, Burst: c.spec.Burst, CanTest: !d.Pulled}
+	return Info{Name: c.spec.Name, Description: d, Schedule: c.spec.Schedule, CanTest: !d.Pulled}
 }
 
 // List describes the configured targets, sorted by name.

@@ -144,8 +144,8 @@ func TestReloadLetsDeliveriesFinish(t *testing.T) {
 	s := script()
 	for name, next := range map[string]Spec{
 		"the sender":   {To: s.as("new")},
-		"the consumer": {To: s.as("old"), Attempts: 3},
-		"both":         {To: s.as("new"), Types: []string{"Order*"}},
+		"the consumer": {To: s.as("old"), Schedule: dispatch.Schedule{MaxAttempts: 3}},
+		"both":         {To: s.as("new"), Schedule: dispatch.Schedule{Types: []string{"Order*"}}},
 	} {
 		t.Run(name, func(t *testing.T) {
 			r := start(t, Spec{Name: "crm", To: s.as("old"), Timeout: time.Hour})
@@ -224,7 +224,8 @@ func TestRandomReloads(t *testing.T) {
 		case 0:
 			r.apply()
 		case 1, 2, 3:
-			r.apply(Spec{Name: "crm", To: s.as(strconv.Itoa(random.IntN(2))), Concurrency: 1 + random.IntN(3), Timeout: time.Hour})
+			r.apply(Spec{Name: "crm", To: s.as(strconv.Itoa(random.IntN(2))), Timeout: time.Hour,
+				Schedule: dispatch.Schedule{Concurrency: 1 + random.IntN(3)}})
 		}
 		for len(s.Attempts) > 0 {
 			receive(<-s.Attempts)
@@ -256,7 +257,7 @@ func TestRefusedReloadChangesNothing(t *testing.T) {
 	testkit.Receive(t, s.Attempts).result <- accepted
 	for want, wrong := range map[string]Spec{
 		"deliver.audit.from: ": {Name: "audit", To: s, Start: consumer.At(5000)},
-		"MaxAttempts":          {Name: "audit", To: s, Attempts: 5000},
+		"MaxAttempts":          {Name: "audit", To: s, Schedule: dispatch.Schedule{MaxAttempts: 5000}},
 		"not in PATH":          {Name: "audit", To: &command.Command{Args: []string{"set_test.go"}}},
 		"Name":                 {Name: "relay", To: s},
 	} {
@@ -291,11 +292,11 @@ func TestWorkersAcrossReloads(t *testing.T) {
 		r.finished()
 	}
 	worker := waiting()
-	r.apply(Spec{Name: "reports", To: &pull.Pull{}, Attempts: 5, Token: "its-own"})
+	r.apply(Spec{Name: "reports", To: &pull.Pull{}, Token: "its-own", Schedule: dispatch.Schedule{MaxAttempts: 5}})
 	require.Equal(t, "its-own", r.Token("reports"))
 	r.emit("1", 1)
 	leased := testkit.Receive(t, worker)
-	r.apply(Spec{Name: "reports", To: &pull.Pull{}, Attempts: 6})
+	r.apply(Spec{Name: "reports", To: &pull.Pull{}, Schedule: dispatch.Schedule{MaxAttempts: 6}})
 	ack(leased) // it is stored although no worker asks for more
 
 	worker = waiting()
@@ -325,7 +326,7 @@ func TestOnDead(t *testing.T) {
 	t.Parallel()
 	for skip, want := range map[bool]string{false: "dead,blocked", true: "dead"} {
 		s := script()
-		r := start(t, Spec{Name: "crm", To: s, Attempts: 1, Skip: skip})
+		r := start(t, Spec{Name: "crm", To: s, Schedule: dispatch.Schedule{MaxAttempts: 1, SkipDead: skip}})
 		r.emit("1", 1)
 		r.emit("1", 2)
 		testkit.Receive(t, s.Attempts).result <- dispatch.Result{Status: "refused"}
@@ -340,7 +341,8 @@ func TestOnDead(t *testing.T) {
 func TestBackoffAndRateReachTheConsumer(t *testing.T) {
 	t.Parallel()
 	s, began := script(), time.Now()
-	r := start(t, Spec{Name: "crm", To: s, Attempts: 11, BackoffMin: time.Millisecond, BackoffMax: time.Millisecond, Rate: 20})
+	r := start(t, Spec{Name: "crm", To: s,
+		Schedule: dispatch.Schedule{MaxAttempts: 11, BackoffMin: time.Millisecond, BackoffMax: time.Millisecond, Rate: dispatch.Rate{PerSecond: 20}}})
 	r.emit("1", 1)
 	for range 11 {
 		testkit.Receive(t, s.Attempts).result <- dispatch.Result{Status: "refused"}
@@ -354,7 +356,7 @@ func TestBackoffAndRateReachTheConsumer(t *testing.T) {
 func TestFailuresAreGroupedByAnswer(t *testing.T) {
 	t.Parallel()
 	s := script()
-	r := start(t, Spec{Name: "mail", To: s, Attempts: 1}, Spec{Name: "reports", To: &pull.Pull{}, Attempts: 1})
+	r := start(t, Spec{Name: "mail", To: s, Schedule: dispatch.Schedule{MaxAttempts: 1}}, Spec{Name: "reports", To: &pull.Pull{}, Schedule: dispatch.Schedule{MaxAttempts: 1}})
 	for i, why := range []string{"card 17 expired", "card 18 expired", "database is down"} {
 		r.emit(strconv.Itoa(i), 123456789)
 		code := 1 + i/2
@@ -384,7 +386,8 @@ func TestSecretIsReadAgainAfter401(t *testing.T) {
 	valid.Store("new-token")
 	var read func() (Spec, error)
 	read = func() (Spec, error) {
-		return Spec{Name: "crm", To: &webhook.Webhook{URL: srv.URL, Headers: map[string]string{"X-Token": inFile.Load().(string)}}, Attempts: 1, Reread: read}, nil
+		return Spec{Name: "crm", To: &webhook.Webhook{URL: srv.URL, Headers: map[string]string{"X-Token": inFile.Load().(string)}}, Reread: read,
+			Schedule: dispatch.Schedule{MaxAttempts: 1}}, nil
 	}
 	spec, _ := read()
 	r := start(t, spec)
@@ -402,7 +405,8 @@ func TestSecretIsReadAgainAfter401(t *testing.T) {
 // TestWorkerSeesItsAttemptAndGivesUp: a postponed event keeps its number, and dead ends the retries.
 func TestWorkerSeesItsAttemptAndGivesUp(t *testing.T) {
 	t.Parallel()
-	r := start(t, Spec{Name: "reports", To: &pull.Pull{}, BackoffMin: time.Millisecond, BackoffMax: time.Millisecond})
+	r := start(t, Spec{Name: "reports", To: &pull.Pull{},
+		Schedule: dispatch.Schedule{BackoffMin: time.Millisecond, BackoffMax: time.Millisecond}})
 	r.emit("1", 1)
 	var attempts []int
 	for _, answer := range []string{`"error":"no"`, `"after":"1ms"`, `"dead":true`} {
@@ -430,7 +434,7 @@ func TestWorkerSeesItsAttemptAndGivesUp(t *testing.T) {
 func TestBeginningIncludesKeptEvents(t *testing.T) {
 	t.Parallel()
 	old, replacement := script(), script()
-	specs := []Spec{{Name: "old", To: old, BackoffMin: time.Hour}}
+	specs := []Spec{{Name: "old", To: old, Schedule: dispatch.Schedule{BackoffMin: time.Hour}}}
 	r := start(t, specs...)
 	r.emit("1", 1)
 	testkit.Receive(t, old.Attempts).result <- dispatch.Result{Status: "refused"}
@@ -440,7 +444,7 @@ func TestBeginningIncludesKeptEvents(t *testing.T) {
 	require.NoError(t, err)
 	require.Equal(t, []int64{2, 2}, []int64{pruned.Through, pruned.Kept})
 
-	r.apply(append(specs, Spec{Name: "crm", To: replacement}, Spec{Name: "other", To: script(), Types: []string{"Other"}})...)
+	r.apply(append(specs, Spec{Name: "crm", To: replacement}, Spec{Name: "other", To: script(), Schedule: dispatch.Schedule{Types: []string{"Other"}}})...)
 	for range 2 {
 		for _, want := range []int{1, 2} {
 			a := testkit.Receive(t, replacement.Attempts)

@@ -21,7 +21,7 @@ func (s Spec) Check() error {
 	if err := s.To.Check(); err != nil {
 		return err
 	}
-	if s.Burst > 0 && s.Rate == 0 {
+	if s.Rate.Burst > 0 && s.Rate.PerSecond == 0 {
 		return kind.Wrong("burst", "it has no effect without rate; add rate, or remove this key")
 	}
 	_, err := newShape(s)

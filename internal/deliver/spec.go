@@ -23,22 +23,14 @@ import (
 // Spec is a named target with the settings that all kinds share. A zero field means its
 // default.
 type Spec struct {
-	Name        string
-	To          kind.Target
-	Types       []string       // event types, with * as a wildcard; none means all
-	Concurrency int            // deliveries that run at once
-	Attempts    int            // failed attempts after which an event is dead
+	Name string
+	To   kind.Target
+	// With a Batch, each request is a JSON array of events. 0 sends plain events.
+	dispatch.Schedule
 	Timeout     time.Duration  // of one attempt; a pull target has leases instead
-	Skip        bool           // later events of an aggregate do not wait for a dead one
 	Start       consumer.Start // where the target begins the first time; see Begins for the default
-	Rate        float64        // attempts per second; 0 means no limit
-	RateOfCalls bool           // Rate counts requests, however many events they have
-	Burst       int            // how much of Rate may be used at once after a quiet time
-	Batch       int            // most events in one request, which is then a JSON array; 0 sends plain events
 	MaxDelay    time.Duration  // age of an undelivered event beyond which the target is degraded
 	SilentAfter time.Duration  // time without an event beyond which the target is degraded; 0 means never
-	// The delay before a retry starts at BackoffMin and doubles up to BackoffMax.
-	BackoffMin, BackoffMax time.Duration
 	// When and Body are jq expressions over the document. When selects the events to send,
 	// and Body replaces the document.
 	When, Body string
@@ -91,7 +83,7 @@ func (s Spec) withDefaults() Spec {
 		s.Concurrency, s.Timeout = cmp.Or(s.Concurrency, DefaultPullConcurrency), kind.LongestAttempt
 	}
 	s.Concurrency, s.Timeout = cmp.Or(s.Concurrency, DefaultConcurrency), cmp.Or(s.Timeout, kind.DefaultTimeout)
-	s.Attempts, s.Start = cmp.Or(s.Attempts, DefaultAttempts), cmp.Or(s.Start, consumer.Now)
+	s.MaxAttempts, s.Start = cmp.Or(s.MaxAttempts, DefaultAttempts), cmp.Or(s.Start, consumer.Now)
 	s.BackoffMin = cmp.Or(s.BackoffMin, min(DefaultBackoffMin, cmp.Or(s.BackoffMax, DefaultBackoffMin)))
 	s.BackoffMax = cmp.Or(s.BackoffMax, DefaultBackoffMax)
 	return s
@@ -103,11 +95,10 @@ func (s Spec) Limit() health.Limit {
 		SilentAfter: s.SilentAfter, Batch: s.Batch}
 }
 
-// schedule returns the target's settings for its dispatcher, without the sender's.
-func (s Spec) schedule() dispatch.Settings {
-	return dispatch.Settings{Policy: dispatch.Policy{MaxAttempts: s.Attempts, BackoffMin: s.BackoffMin, BackoffMax: s.BackoffMax},
-		Types: s.Types, SkipDead: s.Skip, Concurrency: s.Concurrency, Batch: max(s.Batch, 1), Bytes: dispatch.CallBytes,
-		Rate: s.Rate, RateOfCalls: s.RateOfCalls, Burst: s.Burst,
+// settings returns the target's settings for its dispatcher, without the sender's.
+func (s Spec) settings() dispatch.Settings {
+	s.Batch = max(s.Batch, 1)
+	return dispatch.Settings{Schedule: s.Schedule, Bytes: dispatch.CallBytes,
 		MaxLag: s.Limit().MaxDelay / 10} // health takes an event for undelivered until its success is stored
 }
 

@@ -5,6 +5,8 @@ import (
 	"time"
 
 	"github.com/stretchr/testify/require"
+
+	"outlog/internal/engine/dispatch"
 )
 
 func TestParseRate(t *testing.T) {
@@ -40,9 +42,9 @@ func TestRateOfRequestsReachesTheDispatcher(t *testing.T) {
 		require.True(t, ofCalls, text)
 	}
 	to := script()
-	r := start(t, Spec{Name: "crm", To: to, Rate: 2})
-	r.apply(Spec{Name: "crm", To: to, Rate: 2, RateOfCalls: true, Burst: 20})
+	r := start(t, Spec{Name: "crm", To: to, Schedule: dispatch.Schedule{Rate: dispatch.Rate{PerSecond: 2}}})
+	r.apply(Spec{Name: "crm", To: to, Schedule: dispatch.Schedule{Rate: dispatch.Rate{PerSecond: 2, OfCalls: true, Burst: 20}}})
 	reloaded := r.outlet("crm").Settings()
-	require.True(t, reloaded.RateOfCalls)
-	require.Equal(t, 20, reloaded.Burst)
+	require.True(t, reloaded.Rate.OfCalls)
+	require.Equal(t, 20, reloaded.Rate.Burst)
 }

@@ -7,7 +7,7 @@ import (
 	"regexp"
 	"strings"
 
-	"outlog/internal/admin"
+	"outlog/internal/engine/dispatch"
 )
 
 // Target describes a target of `outlog run`. It holds no secret.
@@ -16,7 +16,7 @@ type Target struct {
 	Kind     string   // webhook, command, pull, or a kind that a program has added
 	To       string   // the host or the program
 	Types    []string // the event types that it receives
-	Rate     admin.Rate
+	Rate     dispatch.Rate
 	Testable bool  // SendTest works for it
 	Skipped  int64 // events that its when has skipped in this process
 }

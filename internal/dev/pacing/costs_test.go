@@ -52,7 +52,7 @@ func (l *ledger) set(answer func(dispatch.Event) dispatch.Result) {
 }
 
 func (l *ledger) settings() dispatch.Settings {
-	return dispatch.Settings{Sender: l, Receiver: l, Batch: 1, MaxLag: time.Minute, Bytes: dispatch.CallBytes}
+	return dispatch.Settings{Sender: l, Receiver: l, MaxLag: time.Minute, Bytes: dispatch.CallBytes, Schedule: dispatch.Schedule{Batch: 1}}
 }
 
 func always(r dispatch.Result) func(dispatch.Event) dispatch.Result {

@@ -28,8 +28,8 @@ func TestRandomRatesAreKeptAndUsed(t *testing.T) {
 	seed := testkit.Seed(t)
 	random := rand.New(rand.NewPCG(seed, 4))
 	for range 24 {
-		s := dispatch.Settings{Rate: []float64{0.1, 2, 20}[random.IntN(3)], RateOfCalls: random.IntN(2) == 0,
-			Burst: []int{0, 1, 5, 20}[random.IntN(4)], Batch: []int{1, 10}[random.IntN(2)]}
+		s := dispatch.Settings{Schedule: dispatch.Schedule{Batch: []int{1, 10}[random.IntN(2)],
+			Rate: dispatch.Rate{PerSecond: []float64{0.1, 2, 20}[random.IntN(3)], OfCalls: random.IntN(2) == 0, Burst: []int{0, 1, 5, 20}[random.IntN(4)]}}}
 		synctest.Test(t, func(t *testing.T) {
 			const calls = 40
 			r, to := newRig(t), newReceiver(seed, calls*s.Batch, accepts)
@@ -40,17 +40,17 @@ func TestRandomRatesAreKeptAndUsed(t *testing.T) {
 			stop()
 			require.Equal(t, calls, to.passed, "%+v", s)
 			cost := float64(s.Batch)
-			if s.RateOfCalls {
+			if s.Rate.OfCalls {
 				cost = 1
 			}
-			burst := float64(max(s.Burst, 1))
+			burst := float64(max(s.Rate.Burst, 1))
 			for i := range calls {
 				for j := i + 1; j < calls; j++ {
 					period := to.times[j*s.Batch] - to.times[i*s.Batch] + 0.021 // timers may make up for 20 ms
-					require.LessOrEqual(t, float64(j-i)*cost+1, burst+period*s.Rate, "calls %d to %d of %+v", i, j, s)
+					require.LessOrEqual(t, float64(j-i)*cost+1, burst+period*s.Rate.PerSecond, "calls %d to %d of %+v", i, j, s)
 				}
 			}
-			needed := ((calls-1)*cost + 1 - burst) / s.Rate
+			needed := ((calls-1)*cost + 1 - burst) / s.Rate.PerSecond
 			require.InDelta(t, needed, to.times[to.want-1], 0.2, "%+v", s)
 		})
 	}
@@ -61,7 +61,7 @@ func TestCallThatReachesNobodyIsFree(t *testing.T) {
 		down := func(t float64, _ []dispatch.Event) bool { return t < 5 }
 		r, to := newRig(t), newReceiver(1, 2, when(down, dispatch.Result{Verdict: dispatch.Outage}))
 		r.add(distinct(2))
-		stop := r.run(dispatch.Settings{Sender: to, Batch: 1, Rate: 1.0 / 3600})
+		stop := r.run(dispatch.Settings{Sender: to, Schedule: dispatch.Schedule{Batch: 1, Rate: dispatch.Rate{PerSecond: 1.0 / 3600}}})
 		<-to.done
 		stop()
 		require.Less(t, to.times[0], 7.0)
@@ -74,7 +74,7 @@ func TestRestartKeepsASlowRate(t *testing.T) {
 		r, to := newRig(t), newReceiver(1, 0, accepts)
 		r.add(distinct(10))
 		for range 9 {
-			stop := r.run(dispatch.Settings{Sender: to, Batch: 1, Rate: 1.0 / 3600})
+			stop := r.run(dispatch.Settings{Sender: to, Schedule: dispatch.Schedule{Batch: 1, Rate: dispatch.Rate{PerSecond: 1.0 / 3600}}})
 			time.Sleep(10 * time.Minute)
 			stop()
 		}

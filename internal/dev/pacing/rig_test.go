@@ -113,7 +113,8 @@ func (r *rig) run(s dispatch.Settings) (stop func()) { return r.runAs("c", s) }
 
 func (r *rig) runAs(name string, s dispatch.Settings) (stop func()) {
 	s.Concurrency = 8
-	s.Policy = dispatch.Policy{MaxAttempts: cmp.Or(s.MaxAttempts, 25), BackoffMin: 10 * time.Second, BackoffMax: 345 * time.Minute}
+	s.MaxAttempts = cmp.Or(s.MaxAttempts, 25)
+	s.BackoffMin, s.BackoffMax = 10*time.Second, 345*time.Minute
 	c, err := consumer.New(r.db, r.log, nil, consumer.Options{Name: name, Start: consumer.Beginning, Poll: 5 * time.Second, Logger: silent,
 		OutOfProcess: true, Routes: []consumer.Route{consumer.Dispatched(&s)}})
 	require.NoError(r.t, err)

@@ -18,7 +18,7 @@ type checkpoint struct {
 	number   int64         // of its record in the tail
 	from     parked.Cursor // the consumer's row before it
 	epoch    int           // of the window
-	policy   Policy
+	schedule *Schedule
 	resuming []string // ids of events that the receiver holds
 	pressed  bool     // it does not wait for the checkpoints of others
 	flushed  awaited
@@ -100,7 +100,7 @@ func (d *Dispatcher) take(ctx context.Context) (err error) {
 	}
 	d.locked(func() {
 		now := d.now()
-		p := &checkpoint{claims: d.w.plan(now, d.room(), inLog, inRows), from: d.row, epoch: d.w.epoch, policy: d.w.Policy,
+		p := &checkpoint{claims: d.w.plan(now, d.room(), inLog, inRows), from: d.row, epoch: d.w.epoch, schedule: &d.w.Schedule,
 			pressed: pressed, flushed: d.flushed.take()}
 		if !d.stopping {
 			p.resuming = d.leased[:min(len(d.leased), resumeAtOnce)]
@@ -182,7 +182,7 @@ func (d *Dispatcher) storeChanges(ctx context.Context, tx *store.Tx, p *checkpoi
 		err = errors.Join(finish(ctx, tx, q, p.done), q.Release(ctx, tx, p.released), q.Reserve(ctx, tx, p.changes.reserved))
 	}
 	for i := 0; err == nil && i < len(p.failed); i++ {
-		if err = p.policy.Record(ctx, tx, q, d.o.Logger, p.failed[i]); err == nil && p.failed[i].Counts() {
+		if err = p.schedule.Record(ctx, tx, q, d.o.Logger, p.failed[i]); err == nil && p.failed[i].Counts() {
 			err = d.o.Hook("consumer.after-park")
 		}
 	}

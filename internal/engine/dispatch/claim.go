@@ -76,7 +76,7 @@ func (d *Dispatcher) claimLine(ctx context.Context, tx *store.Tx, p *checkpoint,
 		return nil, nil
 	}
 	if it.Missing {
-		return nil, p.policy.Record(ctx, tx, q, d.o.Logger, &Failure{Result: Missing, Event: &it.Record, Attempt: it.Attempts + 1})
+		return nil, p.schedule.Record(ctx, tx, q, d.o.Logger, &Failure{Result: Missing, Event: &it.Record, Attempt: it.Attempts + 1})
 	}
 	if err := q.Load(ctx, tx, &it.Record); err != nil {
 		return nil, err

@@ -55,19 +55,12 @@ func (f *Failure) cause() string {
 	return parked.Failed
 }
 
-// Policy says what becomes of an event that has failed.
-type Policy struct {
-	MaxAttempts int
-	// The delay before a retry starts at BackoffMin and doubles up to BackoffMax.
-	BackoffMin, BackoffMax time.Duration
-}
-
 // AfterFailure returns the state in which a failed event is parked and the delay until it is due, or what
 // is at fault instead of it. After an excused failure or an outage the event is due at once, because
 // the consumer's pace holds it back.
-func (p Policy) AfterFailure(f *Failure) (outcome string, delay time.Duration) {
+func (s *Schedule) AfterFailure(f *Failure) (outcome string, delay time.Duration) {
 	if f.own {
-		delay = retry.Backoff(p.BackoffMin, p.BackoffMax, 1)
+		delay = retry.Backoff(s.BackoffMin, s.BackoffMax, 1)
 	}
 	switch {
 	case f.Verdict == Trouble:
@@ -77,19 +70,19 @@ func (p Policy) AfterFailure(f *Failure) (outcome string, delay time.Duration) {
 	case f.Verdict == Unknown:
 		return parked.Delayed, parked.Forever
 	case f.waitsAlone() && f.After == 0:
-		return parked.Retrying, min(max(2*f.waited, p.BackoffMin), p.BackoffMax)
+		return parked.Retrying, min(max(2*f.waited, s.BackoffMin), s.BackoffMax)
 	case f.postpones():
 		return parked.Retrying, f.After
 	case f.refused() && !f.Counts():
 		return parked.Retrying, f.waitAfterRefusal()
 	case f.excused:
 		return parked.Retrying, delay
-	case f.Verdict == Invalid || f.Attempt >= p.MaxAttempts:
+	case f.Verdict == Invalid || f.Attempt >= s.MaxAttempts:
 		return parked.Dead, 0
 	case f.Verdict == Abandoned:
 		return parked.Retrying, f.After
 	}
-	return parked.Retrying, retry.Backoff(p.BackoffMin, p.BackoffMax, f.Attempt)
+	return parked.Retrying, retry.Backoff(s.BackoffMin, s.BackoffMax, f.Attempt)
 }
 
 // waitAfterRefusal returns the delay that the receiver has named, or one that doubles with each refusal if
@@ -106,13 +99,13 @@ func (f *Failure) waitAfterRefusal() time.Duration {
 }
 
 // Record parks an event after a failure that a Pace has weighed.
-func (p Policy) Record(ctx context.Context, tx *store.Tx, q parked.Queue, log *slog.Logger, f *Failure) error {
+func (s *Schedule) Record(ctx context.Context, tx *store.Tx, q parked.Queue, log *slog.Logger, f *Failure) error {
 	if f.unclaimed {
 		if rows, err := q.Get(ctx, tx, f.Event.EventID); len(rows) == 0 {
 			return err
 		}
 	}
-	state, delay := p.AfterFailure(f)
+	state, delay := s.AfterFailure(f)
 	if f.announced != nil {
 		state, delay = f.announced.state, f.announced.delay
 		log = slog.New(slog.DiscardHandler)

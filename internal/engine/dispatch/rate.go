@@ -41,10 +41,10 @@ func (s *spacer) take(now time.Time, b bucket, n int) {
 
 // rateBucket returns the bucket of Settings.Rate.
 func (w *window) rateBucket() bucket {
-	if w.Rate == 0 {
+	if w.Rate.PerSecond == 0 {
 		return bucket{}
 	}
-	return bucket{time.Duration(float64(time.Second) / w.Rate), w.Burst}
+	return bucket{time.Duration(float64(time.Second) / w.Rate.PerSecond), w.Rate.Burst}
 }
 
 // gapBucket returns the bucket of the pace. Probes have their own times.
@@ -75,7 +75,7 @@ func (w *window) untilAllowed(now time.Time) time.Duration {
 // charge takes the tokens of a call that begins.
 func (w *window) charge(now time.Time, c *call) {
 	c.cost = len(c.entries)
-	if w.RateOfCalls {
+	if w.Rate.OfCalls {
 		c.cost = 1
 	}
 	w.rate.take(now, w.rateBucket(), c.cost)

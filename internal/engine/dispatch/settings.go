@@ -41,24 +41,12 @@ type Settings struct {
 	Sender Sender
 	// Receiver is a comparable value that changes when the calls go to another place. It may be nil.
 	Receiver any
-	Policy
-	// Types lists the event types, in which * stands for any text. None means all.
-	Types []string
-	// SkipDead says that later events of an aggregate do not wait for a dead one.
-	SkipDead bool
-	// Concurrency limits the calls in flight, and Batch the events of one call.
-	Concurrency, Batch int
+	Schedule
 	// Bytes limits the payloads in flight: no call starts while they have so many, or have used up their
 	// part of the budget (memory.go). With 0, neither applies.
 	Bytes int
 	// MaxLag is how long a success may wait for the checkpoints of other targets; see beat.go.
 	MaxLag time.Duration
-	// Rate limits the events per second with which calls begin. 0 means no limit.
-	Rate float64
-	// RateOfCalls makes Rate count calls instead, however many events they have.
-	RateOfCalls bool
-	// Burst is how much of the rate may be used at once after a quiet time. 0 means 1.
-	Burst int
 	// Room returns how many more calls the receiver can take now, and RoomMade signals that this has
 	// grown. Both may be nil. With Room, each event has a row while it is in flight.
 	Room     func() int

@@ -315,7 +315,7 @@ func (w *window) configure(s *Settings) {
 		w.sizing = sizing{batch: s.Batch}
 		w.pace.Release()
 	}
-	if s.Rate != w.Rate || s.RateOfCalls != w.RateOfCalls || s.Receiver != w.Receiver {
+	if s.Rate.PerSecond != w.Rate.PerSecond || s.Rate.OfCalls != w.Rate.OfCalls || s.Receiver != w.Receiver {
 		w.rate = spacer{}
 	}
 	w.Settings = s

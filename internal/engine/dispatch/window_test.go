@@ -114,8 +114,9 @@ func TestRandomRefusalsAreNotRepeatedAtOnce(t *testing.T) {
 }
 
 func (m *world) settings() *Settings {
-	s := &Settings{Policy: Policy{1000, 10 * time.Millisecond, time.Second}, Concurrency: 1 + m.random.IntN(5), Receiver: "one", Bytes: CallBytes,
-		Batch: []int{1, 1, 8}[m.random.IntN(3)], Rate: []float64{0, 0, 50}[m.random.IntN(3)]}
+	s := &Settings{Receiver: "one", Bytes: CallBytes,
+		Schedule: Schedule{MaxAttempts: 1000, BackoffMin: 10 * time.Millisecond, BackoffMax: time.Second,
+			Concurrency: 1 + m.random.IntN(5), Batch: []int{1, 1, 8}[m.random.IntN(3)], Rate: Rate{PerSecond: []float64{0, 0, 50}[m.random.IntN(3)]}}}
 	if m.random.IntN(5) == 0 {
 		s.Room = func() int { return 2 }
 	}
@@ -398,23 +399,23 @@ func (m *world) unfinished() bool {
 // TestNewSettingsEndOldWaits: a higher rate and another receiver apply at once.
 func TestNewSettingsEndOldWaits(t *testing.T) {
 	now := Now{time.Unix(1000, 0), time.Unix(1000, 0)}
-	w := newWindow(&Settings{Concurrency: 8, Batch: 1, Rate: 1.0 / 3600})
+	w := newWindow(&Settings{Schedule: Schedule{Concurrency: 8, Batch: 1, Rate: Rate{PerSecond: 1.0 / 3600}}})
 	w.add(now, []arrival{{Record: &outbox.Record{Position: 1, AggregateID: "a"}}}, 1)
 	require.NotNil(t, w.next(now))
 	require.Zero(t, w.freeSlots(now.At))
-	w.configure(&Settings{Concurrency: 8, Batch: 1, Rate: 100})
+	w.configure(&Settings{Schedule: Schedule{Concurrency: 8, Batch: 1, Rate: Rate{PerSecond: 100}}})
 	require.NotZero(t, w.freeSlots(now.At))
 
 	w.pace.limit.gap = longest
-	w.configure(&Settings{Concurrency: 4, Batch: 1})
+	w.configure(&Settings{Schedule: Schedule{Concurrency: 4, Batch: 1}})
 	require.Equal(t, longest, w.gapBucket().interval)
-	w.configure(&Settings{Concurrency: 4, Batch: 1, Receiver: "another"})
+	w.configure(&Settings{Receiver: "another", Schedule: Schedule{Concurrency: 4, Batch: 1}})
 	require.Zero(t, w.gapBucket().interval)
 }
 
 // TestIsolationOutlastsDeadEvents: events are still sent alone after many others have left the window for good.
 func TestIsolationOutlastsDeadEvents(t *testing.T) {
-	w := newWindow(&Settings{Batch: 1})
+	w := newWindow(&Settings{Schedule: Schedule{Batch: 1}})
 	for i := range 2*maxAlone + 1 {
 		e := &entry{}
 		e.EventID = fmt.Sprint(i)
@@ -428,7 +429,7 @@ func TestIsolationOutlastsDeadEvents(t *testing.T) {
 func TestRepeatOfASuspectIsAlone(t *testing.T) {
 	now := Now{time.Unix(1000, 0), time.Unix(1000, 0)}
 	suspect := Event{Record: outbox.Record{Position: 1, EventID: "1", AggregateID: "a"}}
-	w := newWindow(&Settings{Concurrency: 8, Batch: 1})
+	w := newWindow(&Settings{Schedule: Schedule{Concurrency: 8, Batch: 1}})
 	w.alone[suspect.EventID] = true
 	w.add(now, []arrival{{Record: &outbox.Record{Position: 2, EventID: "2", AggregateID: "b"}}}, 2)
 	other := w.next(now)

@@ -10,6 +10,7 @@ import (
 	"outlog/internal/deliver"
 	"outlog/internal/deliver/document"
 	"outlog/internal/deliver/webhook"
+	"outlog/internal/engine/dispatch"
 	"outlog/outbox"
 )
 
@@ -19,7 +20,7 @@ func TestBatchBodyIsTried(t *testing.T) {
 		return slices.Values([]document.Event{e})
 	}
 	try := func(batchBody string, samples ...sample) string {
-		return tryBatchBody(deliver.Spec{To: &webhook.Webhook{}, Batch: 10, BatchBody: batchBody}, samples)
+		return tryBatchBody(deliver.Spec{To: &webhook.Webhook{}, BatchBody: batchBody, Schedule: dispatch.Schedule{Batch: 10}}, samples)
 	}
 	require.Contains(t, try(".[] | tojson"), "fails for two events")
 	require.Contains(t, try(".payload", recent), "fails for a recent event")

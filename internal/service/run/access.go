@@ -7,7 +7,6 @@ import (
 	"net/http"
 	"strings"
 
-	"outlog/internal/admin"
 	"outlog/internal/admin/console"
 	"outlog/internal/base/human"
 	"outlog/internal/base/web"
@@ -57,8 +56,7 @@ func (c consoleTargets) Redact(text string) string { return c.started.Redact(tex
 
 func (c consoleTargets) Targets() (list []console.Target) {
 	for _, t := range c.set.List() {
-		rate := admin.Rate{PerSecond: t.Rate, OfCalls: t.RateOfCalls, Burst: t.Burst}
-		list = append(list, console.Target{Name: t.Name, Kind: t.Kind, To: t.Host, Types: t.Types, Rate: rate, Testable: t.CanTest, Skipped: c.set.Skipped(t.Name)})
+		list = append(list, console.Target{Name: t.Name, Kind: t.Kind, To: t.Host, Types: t.Types, Rate: t.Rate, Testable: t.CanTest, Skipped: c.set.Skipped(t.Name)})
 	}
 	return list
 }

@@ -322,7 +322,7 @@ deliver:
 	crm, mail := c.Targets[0], c.Targets[1]
 	require.EqualValues(t, map[string]string{"X-Version": "1.10", "X-Shop": "007"}, crm.To.(*webhook.Webhook).Headers)
 	require.Equal(t, []string{"Placed, Shop"}, crm.Types)
-	require.Equal(t, 12, crm.Attempts)
+	require.Equal(t, 12, crm.MaxAttempts)
 	require.Equal(t, []string{"0644", "1.10", "+4930123", "True", "null"}, mail.To.(*command.Command).Args[1:])
 }
 

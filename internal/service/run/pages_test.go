@@ -78,7 +78,7 @@ func TestEventPageNamesTheRate(t *testing.T) {
 	a.emit("a", "Placed", `{}`)
 	require.NotContains(t, s.shows(s.eventPage(1), ">delivered<"), "rate</code>")
 	a.emit("b", "Placed", `{}`)
-	s.shows(s.eventPage(2), "the <code>rate</code> of crm limits its attempts to 2 per hour")
+	s.shows(s.eventPage(2), "the <code>rate</code> of crm limits it to 2 attempts per hour")
 }
 
 func TestEventPageNamesARateOfRequests(t *testing.T) {
@@ -87,7 +87,7 @@ func TestEventPageNamesARateOfRequests(t *testing.T) {
 	for range 3 {
 		a.emit("a", "Placed", `{}`)
 	}
-	s.shows(s.eventPage(3), "limits its requests to 2 per hour, after a burst of 2")
+	s.shows(s.eventPage(3), "limits it to 2 requests per hour, after a burst of 2")
 }
 
 // TestOperatorEndsALease: only a redrive that names the event and the target does, also while

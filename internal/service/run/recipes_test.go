@@ -188,8 +188,8 @@ func TestRecipesSurviveABacklog(t *testing.T) {
 		synctest.Test(t, func(t *testing.T) {
 			const rate = 1
 			s := all[spec.Name]
-			s.Target, s.speed, s.done = spec.To, rate/spec.Rate, make(chan struct{})
-			spec.To, spec.Rate, spec.Start = s, rate, consumer.Beginning
+			s.Target, s.speed, s.done = spec.To, rate/spec.Rate.PerSecond, make(chan struct{})
+			spec.To, spec.Rate.PerSecond, spec.Start = s, rate, consumer.Beginning
 			eventType := map[string]string{"users": "users.updated"}[spec.Name]
 			if eventType == "" {
 				eventType = "StockChanged"
@@ -268,7 +268,7 @@ func restRecipe(t *testing.T, api *usersAPI) (pass func(change string) (ok bool)
 	t.Cleanup(server.Close)
 	list := examples(t, "recipes.md", server.URL)
 	c := list[slices.IndexFunc(list, func(c *Config) bool { return c.Capture != nil })]
-	c.Targets[0].Rate = 0
+	c.Targets[0].Rate.PerSecond = 0
 	c.Targets[0].BackoffMin = time.Millisecond
 	c.Targets[0].BackoffMax = time.Millisecond
 	db, err := sql.Open("sqlite", c.Databases[0])

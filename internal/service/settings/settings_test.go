@@ -117,7 +117,7 @@ func TestDefaultsOfTargets(t *testing.T) {
 	c := mustLoad(t, "deliver: { a: { webhook: 'https://a.example' }, b: { pull: true } }")
 	hook, pull := c.Targets[0], c.Targets[1]
 	require.Equal(t, []any{deliver.DefaultConcurrency, deliver.DefaultPullConcurrency, deliver.DefaultAttempts, kind.DefaultTimeout},
-		[]any{hook.Concurrency, pull.Concurrency, hook.Attempts, hook.Timeout})
+		[]any{hook.Concurrency, pull.Concurrency, hook.MaxAttempts, hook.Timeout})
 	for _, r := range targetTable {
 		if r.Key == "backoff" {
 			first, longest, err := deliver.ParseBackoff(r.Otherwise)
@@ -137,7 +137,7 @@ func TestPrecedence(t *testing.T) {
 	require.Equal(t, []string{"c.db"}, c.Databases, "relative to the working directory")
 	require.Len(t, c.Targets, 1)
 	require.Equal(t, "https://flag.example", webhookOf(&c.Targets[0]).URL)
-	require.Equal(t, 3, c.Targets[0].Attempts)
+	require.Equal(t, 3, c.Targets[0].MaxAttempts)
 
 	t.Setenv("OUTLOG_RETENTION", "2h")
 	t.Setenv("OUTLOG_MAX_DISK", "1GB")

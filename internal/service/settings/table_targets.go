@@ -115,15 +115,15 @@ var targetTable = []Row{
 		Help: "Number of events that workers may hold at the same time."},
 	{Key: "rate", Otherwise: "no limit", Target: func(t *deliver.Spec) any {
 		return func(text string) (err error) {
-			t.Rate, t.RateOfCalls, err = deliver.ParseRate(text)
+			t.Rate.PerSecond, t.Rate.OfCalls, err = deliver.ParseRate(text)
 			return err
 		}
 	}, Help: "Highest rate of attempts, such as 10/s or 100/m. A rate such as 5 requests/s counts requests instead, however many events they have."},
-	{Key: "burst", Type: Int, Min: "1", Max: "1000000", Otherwise: "1", Target: func(t *deliver.Spec) any { return &t.Burst },
+	{Key: "burst", Type: Int, Min: "1", Max: "1000000", Otherwise: "1", Target: func(t *deliver.Spec) any { return &t.Rate.Burst },
 		Help: "Number of events, or of requests if rate counts those, that may be sent at once after a quiet time. It requires rate."},
 	{Key: "timeout", Kinds: pushed, Type: Duration, Min: "1s", Max: "24h", Default: "30s", Target: func(t *deliver.Spec) any { return &t.Timeout },
 		Help: "Time limit for one attempt."},
-	{Key: "attempts", Type: Int, Min: "1", Max: "1000", Default: "25", Target: func(t *deliver.Spec) any { return &t.Attempts },
+	{Key: "attempts", Type: Int, Min: "1", Max: "1000", Default: "25", Target: func(t *deliver.Spec) any { return &t.MaxAttempts },
 		Help: "Number of attempts before a delivery is dead. With the default backoff, 25 attempts take about three days."},
 	{Key: "backoff", Otherwise: "10s..5h45m", Target: func(t *deliver.Spec) any {
 		return func(text string) (err error) {
@@ -136,7 +136,7 @@ var targetTable = []Row{
 	{Key: "silent_after", Type: Duration, Min: "1s", Otherwise: "never", Target: func(t *deliver.Spec) any { return &t.SilentAfter },
 		Help: "Warn when no event has come for the target for this long, such as 2d. Events that its types or its when leave out do not count."},
 	{Key: "on_dead", Type: Choice, Values: []string{"block", "skip"}, Default: "block", Target: func(t *deliver.Spec) any {
-		return func(text string) error { t.Skip = text == "skip"; return nil }
+		return func(text string) error { t.SkipDead = text == "skip"; return nil }
 	}, Help: "With block, later events of an aggregate wait for its dead delivery. With skip, they are delivered."},
 }
 
