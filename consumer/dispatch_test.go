@@ -82,7 +82,7 @@ func TestLimitSlowsTheTarget(t *testing.T) {
 			s := &sender{answer: func([]dispatch.Event) (time.Duration, dispatch.Result) {
 				tokens, filled = min(5, tokens+rate*time.Since(filled).Seconds()), time.Now()
 				if tokens < 1 {
-					return time.Millisecond, dispatch.Result{Busy: true, Code: 429, Status: "answered 429"}
+					return time.Millisecond, dispatch.Result{Verdict: dispatch.Refused, Code: 429, Status: "answered 429"}
 				}
 				tokens--
 				return time.Millisecond, delivered
@@ -118,7 +118,7 @@ func TestFewRefusedEventsSlowNoOther(t *testing.T) {
 		r := newRig(t, store.Options{})
 		s := &sender{answer: func(events []dispatch.Event) (time.Duration, dispatch.Result) {
 			if events[0].AggregateID[0] == 'b' {
-				return time.Millisecond, dispatch.Result{Busy: true, Code: 502}
+				return time.Millisecond, dispatch.Result{Verdict: dispatch.Refused, Code: 502}
 			}
 			return time.Millisecond, delivered
 		}}
@@ -137,7 +137,7 @@ func TestFewRefusedEventsSlowNoOther(t *testing.T) {
 
 // TestManyRefusedEventsAreNoLimit: they look like one at first, but their retries never succeed.
 func TestManyRefusedEventsAreNoLimit(t *testing.T) {
-	for _, refusal := range []dispatch.Result{{Busy: true, Code: 502}, {Verdict: dispatch.Throttled, Code: 429, After: time.Second}} {
+	for _, refusal := range []dispatch.Result{{Verdict: dispatch.Refused, Code: 502}, {Verdict: dispatch.Throttled, Code: 429, After: time.Second}} {
 		synctest.Test(t, func(t *testing.T) {
 			r := newRig(t, store.Options{})
 			s := &sender{answer: func(events []dispatch.Event) (time.Duration, dispatch.Result) {

@@ -37,7 +37,7 @@ func (v *verdict) As(target any) bool {
 
 // Permanent wraps a handler's error to say that no retry can succeed. The event becomes a
 // dead letter at once. Permanent(nil) is nil.
-func Permanent(err error) error { return classify(err, dispatch.Invalid) }
+func Permanent(err error) error { return classify(err, dispatch.Dead) }
 
 // RetryAfter wraps a handler's error to schedule the next attempt after d, instead of the
 // usual backoff. The failure counts as an attempt. It does so even if err is nil.
@@ -52,7 +52,7 @@ func Outage(err error) error { return classify(err, dispatch.Outage) }
 // Later wraps a handler's error to postpone the event by delay. This does not count as an
 // attempt. Later events of the same aggregate wait for it, and all other events continue.
 // The event is postponed even if err is nil.
-func Later(err error, delay time.Duration) error { return postpone(err, dispatch.Deferred, delay) }
+func Later(err error, delay time.Duration) error { return postpone(err, dispatch.Later, delay) }
 
 // Throttled wraps a handler's error to say that the receiver is overloaded, for example
 // because it sent Retry-After. The failure does not count as an attempt. The event is

@@ -120,7 +120,7 @@ func (c *Consumer) runIsolated(ctx context.Context, fn func() error) error {
 			case took >= c.applyTimeLimit():
 				c.opts.Logger.Error("a handler does not return and is left behind; its event is dead", "type", b.Type, "event", b.EventID)
 				c.busy.CompareAndSwap(b, nil)
-				f := failureOf(b.Record, dispatch.Result{Verdict: dispatch.Invalid,
+				f := failureOf(b.Record, dispatch.Result{Verdict: dispatch.Dead,
 					Status: fmt.Sprintf("the handler did not return within %v and was left behind; what it had written is undone", c.applyTimeLimit())})
 				f.left = true
 				return f

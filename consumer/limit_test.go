@@ -17,9 +17,9 @@ import (
 
 // The ways in which a receiver refuses a call for its limit.
 var limitRefusals = []dispatch.Result{
-	{Busy: true, Code: 429},
-	{Verdict: dispatch.Throttled, Busy: true, Code: 429, After: 15 * time.Second},
-	{Busy: true, Code: 503},
+	{Verdict: dispatch.Refused, Code: 429},
+	{Verdict: dispatch.Throttled, Code: 429, After: 15 * time.Second},
+	{Verdict: dispatch.Refused, Code: 503},
 }
 
 // limitedReceiver keeps a ledger of the batches that it accepts.
@@ -137,7 +137,7 @@ func TestRandomRefusedEventsHoldNoOther(t *testing.T) {
 func TestProbesAtALimitTakeTurns(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		r, alone := newRig(t, store.Options{}), map[string]bool{}
-		l := newLimitedReceiver(dispatch.Result{Busy: true, Code: 503}, func(events []dispatch.Event) bool {
+		l := newLimitedReceiver(dispatch.Result{Verdict: dispatch.Refused, Code: 503}, func(events []dispatch.Event) bool {
 			if len(events) == 1 {
 				alone[events[0].AggregateID] = true
 			}
@@ -172,7 +172,7 @@ func TestRandomBatchAboveALimitShrinks(t *testing.T) {
 // TestRandomOutageLeavesBatchesLarge: while every call fails, the size is not the cause.
 func TestRandomOutageLeavesBatchesLarge(t *testing.T) {
 	random := rand.New(rand.NewPCG(testkit.Seed(t), 0))
-	for _, refusal := range append([]dispatch.Result{{Busy: true, Code: 502}, {Code: 500}, {Verdict: dispatch.Outage}}, limitRefusals...) {
+	for _, refusal := range append([]dispatch.Result{{Verdict: dispatch.Refused, Code: 502}, {Code: 500}, {Verdict: dispatch.Outage}}, limitRefusals...) {
 		t.Run(fmt.Sprint(refusal.Code, refusal.Verdict), func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				const events, batch = 1500, 50
@@ -206,7 +206,7 @@ func TestRefusalsAtALimitUseNoAttempts(t *testing.T) {
 	for _, code := range testkit.Sample([]int{429, 502, 503}) {
 		synctest.Test(t, func(t *testing.T) {
 			r := newRig(t, store.Options{})
-			l := newLimitedReceiver(dispatch.Result{Busy: true, Code: code}, oneCallIn(30*time.Second))
+			l := newLimitedReceiver(dispatch.Result{Verdict: dispatch.Refused, Code: code}, oneCallIn(30*time.Second))
 			r.append(named("a", 60)...)
 			r.run(nil, sending(&l.sender, 1))
 			l.await(t, 60, time.Hour)

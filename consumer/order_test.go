@@ -406,7 +406,7 @@ func TestRetryKeepsThePace(t *testing.T) {
 			if call[0].Position == 1 {
 				return 0, delivered
 			}
-			return 0, dispatch.Result{Verdict: dispatch.Throttled, Limit: true, Code: 429, Status: "answered 429"}
+			return 0, dispatch.Result{Verdict: dispatch.Limit, Code: 429, Status: "answered 429"}
 		}}
 		first := r.add(orderEvent("first", "Placed"))[0]
 		r.append(named("a", 100)...)

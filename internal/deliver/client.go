@@ -113,7 +113,7 @@ func (c *client) sendAll(ctx context.Context, events []dispatch.Event) dispatch.
 func (c *client) prepare(r outbox.Record) (kind.Event, *dispatch.Result) {
 	e, err := NewEvent(r)
 	if err != nil {
-		return e, &dispatch.Result{Verdict: dispatch.Invalid, Status: "the event cannot be encoded", Answer: err.Error()}
+		return e, &dispatch.Result{Verdict: dispatch.Dead, Status: "the event cannot be encoded", Answer: err.Error()}
 	}
 	return c.shape.apply(e)
 }
@@ -157,7 +157,7 @@ func (c *client) attempt(ctx context.Context, events []kind.Event) Sending {
 	if unanswered && errors.Is(context.Cause(ctx), kind.ErrTimeout) {
 		r.TooLarge = true
 	}
-	if r.Verdict == dispatch.Invalid && r.Code == 0 {
+	if r.Verdict == dispatch.Dead && r.Code == 0 {
 		sent = nil
 	}
 	return Sending{c.clean(r), sent}

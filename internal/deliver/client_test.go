@@ -38,7 +38,7 @@ func TestTimeoutMayBeDueToSize(t *testing.T) {
 
 func TestDeadResponseShowsWhatWasSent(t *testing.T) {
 	r := sendTo(t, webhook.Webhook{Outcomes: map[string]string{"404": "dead"}}, time.Minute, http.NotFound)
-	require.Equal(t, dispatch.Invalid, r.Verdict)
+	require.Equal(t, dispatch.Dead, r.Verdict)
 	require.Contains(t, string(r.Sent), TrialType)
 }
 
@@ -65,6 +65,6 @@ func TestURLsByType(t *testing.T) {
 	require.NotContains(t, locked.Request+locked.Answer, "k3y")
 
 	other := send("order.placed", `{}`)
-	require.Equal(t, dispatch.Invalid, other.Verdict)
+	require.Equal(t, dispatch.Dead, other.Verdict)
 	require.Contains(t, other.Status, "no URL for the event's type")
 }

@@ -74,10 +74,10 @@ func TestPlaceholdersKeepTheirPlace(t *testing.T) {
 			e.Fields = nil
 			r := c.send(t.Context(), e)
 			if value == "" || strings.ContainsAny(value[:1]+value[len(value)-1:], `/\`) {
-				require.Equal(t, dispatch.Invalid, r.Verdict, "%q", value)
+				require.Equal(t, dispatch.Dead, r.Verdict, "%q", value)
 				continue
 			}
-			if r.Verdict == dispatch.Invalid {
+			if r.Verdict == dispatch.Dead {
 				require.True(t, strings.Contains(value, "."), "%q is refused: %s", value, r.Status)
 				continue
 			}
@@ -110,7 +110,7 @@ func TestSlashesInAPath(t *testing.T) {
 			e.AggregateID, e.Type = id, "/in/a/query/"
 			r := c.send(t.Context(), e)
 			if !allowed {
-				require.Equal(t, dispatch.Invalid, r.Verdict, "%q with %q", id, setting)
+				require.Equal(t, dispatch.Dead, r.Verdict, "%q with %q", id, setting)
 				continue
 			}
 			require.NoError(t, r.Err())
@@ -166,7 +166,7 @@ func TestValuesOfPlaceholders(t *testing.T) {
 		`{"v":"","list":[1,2]}`: "payload.v is empty", `{"v":"..","list":[1,2]}`: "would change the path",
 	} {
 		r := c.send(t.Context(), withPayload(payload))
-		require.Equal(t, dispatch.Invalid, r.Verdict)
+		require.Equal(t, dispatch.Dead, r.Verdict)
 		require.Contains(t, r.Status, want)
 	}
 	require.Equal(t, dispatch.Skipped, c.send(t.Context(), withPayload(`{"skip":true}`)).Verdict, "an event that is not sent needs no value")

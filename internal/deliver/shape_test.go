@@ -68,7 +68,7 @@ func TestFailingExpressionMakesTheDeliveryDead(t *testing.T) {
 		"halt error":       {Body: `.payload.name | halt_error`},
 	} {
 		_, r := shaped(t, s)
-		require.Equal(t, dispatch.Invalid, r.Verdict, want)
+		require.Equal(t, dispatch.Dead, r.Verdict, want)
 		require.Contains(t, r.Answer, want)
 		require.Regexp(t, "^the (when|body) expression failed$", r.Status)
 	}

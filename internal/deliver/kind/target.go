@@ -87,7 +87,7 @@ type Templated interface {
 
 // Unfilled returns the result for an event that lacks a usable value for a placeholder.
 func Unfilled(err error) dispatch.Result {
-	return dispatch.Result{Verdict: dispatch.Invalid, Status: "a placeholder cannot be filled in: " + err.Error()}
+	return dispatch.Result{Verdict: dispatch.Dead, Status: "a placeholder cannot be filled in: " + err.Error()}
 }
 
 // Caching is a Sender that keeps credentials between attempts, such as tokens or connections.

@@ -128,11 +128,11 @@ type workerAnswer struct {
 // refusal returns the result that a nack stands for.
 func (a *workerAnswer) refusal() dispatch.Result {
 	if a.After != "" {
-		return dispatch.Result{Verdict: dispatch.Deferred, After: a.after, Status: "the worker postponed it", Answer: a.Error}
+		return dispatch.Result{Verdict: dispatch.Later, After: a.after, Status: "the worker postponed it", Answer: a.Error}
 	}
 	r := dispatch.Result{Status: "the worker refused it", Answer: a.Error, Group: "the worker refused it: " + strings.TrimSpace(a.Error)}
 	if a.Dead {
-		r.Verdict = dispatch.Invalid
+		r.Verdict = dispatch.Dead
 	}
 	return r
 }

@@ -13,6 +13,7 @@ import (
 	"outlog/internal/deliver/jq"
 	"outlog/internal/deliver/kind"
 	"outlog/internal/deliver/placeholder"
+	"outlog/internal/engine/dispatch"
 )
 
 // doubts are warnings about settings.
@@ -109,16 +110,16 @@ func (d *doubts) ofResponses(w *Webhook) {
 		advice = "begin it with `.status < 300 and`"
 	}
 	failure := j.decide(emptyExchange(http.MethodPost, http.StatusInternalServerError))
-	if failure.outcome == delivered {
+	if failure.outcome == dispatch.Delivered {
 		d.warn(key, "it accepts an empty 500, so events are lost when the receiver fails; %s", advice)
 	}
 	limited := j.decide(emptyExchange(http.MethodPost, http.StatusTooManyRequests))
-	if limited.outcome == dead {
+	if limited.outcome == dispatch.Dead {
 		d.warn(key, "a 429 makes its event dead, so a limit of the receiver ends a whole backlog; map 429 to limit")
-	} else if limited.outcome == delivered && failure.outcome != delivered {
+	} else if limited.outcome == dispatch.Delivered && failure.outcome != dispatch.Delivered {
 		d.warn(key, "it accepts an empty 429, so events are lost at a limit of the receiver; %s", advice)
 	}
-	if failure.outcome != delivered && acceptsProxy404(j) {
+	if failure.outcome != dispatch.Delivered && acceptsProxy404(j) {
 		d.warn(key, "it accepts the 404 that a proxy sends while its server restarts, so those events are lost; also test .body for the API's own error")
 	}
 	for status := http.StatusOK; status <= http.StatusGatewayTimeout; status++ {
@@ -135,7 +136,7 @@ func acceptsProxy404(j judge) bool {
 	return slices.ContainsFunc([]string{http.MethodPost, http.MethodDelete}, func(method string) bool {
 		x := emptyExchange(method, http.StatusNotFound)
 		x.body = []byte("404 page not found")
-		return j.decide(x).outcome == delivered
+		return j.decide(x).outcome == dispatch.Delivered
 	})
 }
 
@@ -148,7 +149,7 @@ func (d *doubts) ofAcceptingNothing(w *Webhook, j judge, key string) {
 	for _, method := range methods {
 		for _, status := range ordinaryStatuses {
 			x := emptyExchange(strings.ToUpper(method), status)
-			mayAccept = mayAccept || j.decide(x).outcome == delivered
+			mayAccept = mayAccept || j.decide(x).outcome == dispatch.Delivered
 			x.asInput(func(input any) { paths = append(paths, jq.PathsRead(cmp.Or(w.Success, w.Outcome), input)...) })
 		}
 	}

@@ -10,23 +10,17 @@ import (
 	"outlog/internal/engine/dispatch"
 )
 
-// outcome is what a response means.
-type outcome string
+// outcomes are the verdicts that the setting outcome may give.
+var outcomes = []dispatch.Verdict{dispatch.Delivered, dispatch.Failed, dispatch.Dead, dispatch.Later, dispatch.Limit, dispatch.Outage}
 
-// The outcomes. Only the defaults give the last two.
-const (
-	delivered outcome = "delivered"
-	failed    outcome = "failed"
-	dead      outcome = "dead"
-	later     outcome = "later"
-	limit     outcome = "limit"
-	outage    outcome = "outage"
-	refused   outcome = "refused"
-	gone      outcome = "gone"
-)
-
-// words are the outcomes that the setting outcome may give.
-var words = []outcome{delivered, failed, dead, later, limit, outage}
+// outcomeOf returns the verdict for a word of that setting.
+func outcomeOf(word string) (v dispatch.Verdict, known bool) {
+	i := slices.IndexFunc(outcomes, func(v dispatch.Verdict) bool { return v.String() == word })
+	if i < 0 {
+		return v, false
+	}
+	return outcomes[i], true
+}
 
 const wordList = "delivered, failed, dead, later, limit or outage"
 
@@ -36,20 +30,20 @@ type defaultRule struct {
 	// The rule applies only if the URL has a placeholder, or a Retry-After counts.
 	withPlaceholder, withRetryAfter bool
 
-	outcome outcome
+	outcome dispatch.Verdict
 	advice  string // for the attempt's status
 }
 
 // defaults are tried in order. The table in docs/reference/webhooks.md is generated from them.
 var defaults = []defaultRule{
-	{statuses: []string{"207"}, outcome: failed, advice: "a part of the request may have failed, so set `outcome` or `success` to say what this response means"},
-	{statuses: []string{"2xx"}, outcome: delivered},
-	{statuses: []string{"3xx"}, outcome: failed, advice: "redirects are not followed, so the target needs the new URL"},
-	{statuses: []string{"410"}, withPlaceholder: true, outcome: failed},
-	{statuses: []string{"410"}, outcome: gone},
-	{statuses: []string{"429", "502", "503", "504"}, outcome: refused},
-	{statuses: []string{"403"}, withRetryAfter: true, outcome: refused},
-	{outcome: failed},
+	{statuses: []string{"207"}, outcome: dispatch.Failed, advice: "a part of the request may have failed, so set `outcome` or `success` to say what this response means"},
+	{statuses: []string{"2xx"}, outcome: dispatch.Delivered},
+	{statuses: []string{"3xx"}, outcome: dispatch.Failed, advice: "redirects are not followed, so the target needs the new URL"},
+	{statuses: []string{"410"}, withPlaceholder: true, outcome: dispatch.Failed},
+	{statuses: []string{"410"}, outcome: dispatch.Gone},
+	{statuses: []string{"429", "502", "503", "504"}, outcome: dispatch.Refused},
+	{statuses: []string{"403"}, withRetryAfter: true, outcome: dispatch.Refused},
+	{outcome: dispatch.Failed},
 }
 
 // exchange is a response, with what is known of its request.
@@ -104,7 +98,7 @@ func (r defaultRule) matches(x exchange) bool {
 
 // meaning is an outcome with its reason.
 type meaning struct {
-	outcome outcome
+	outcome dispatch.Verdict
 	remark  string // continues the attempt's status, so it never quotes the response
 	err     error  // of an expression, which may quote the response
 }
@@ -121,37 +115,22 @@ func byDefault(x exchange) meaning {
 
 // result converts a response with this meaning for the dispatcher.
 func (m meaning) result(x exchange) dispatch.Result {
-	r := dispatch.Result{Code: x.StatusCode, Status: statusText(x.StatusCode) + m.remark, Answer: string(x.body)}
-	switch m.outcome {
-	case delivered:
-		r.Verdict = dispatch.Delivered
+	r := dispatch.Result{Verdict: m.outcome, Code: x.StatusCode, Status: statusText(x.StatusCode) + m.remark, Answer: string(x.body)}
+	switch r.Verdict {
+	case dispatch.Delivered:
 		return r
-	case failed:
-		r.Verdict = dispatch.Failed
-	case dead:
-		r.Verdict = dispatch.Invalid
-	case later:
-		r.Verdict = dispatch.Deferred
+	case dispatch.Later, dispatch.Limit:
 		r.After = x.askedWait()
-	case limit:
-		r.Verdict = dispatch.Throttled
-		r.Limit = true
-		r.After = x.askedWait()
-	case outage:
-		r.Verdict = dispatch.Outage
-	case refused:
-		r.Busy = true
+	case dispatch.Refused:
 		r.After = x.wait()
 		if r.After > 0 {
 			r.Verdict = dispatch.Throttled
 		}
-	case gone:
-		r.Verdict = dispatch.Gone
 	}
 	r.TooLarge = x.StatusCode == http.StatusRequestEntityTooLarge
 
 	// A 403 that asks outlog to wait is about a quota, for which new credentials do nothing.
-	asksToWait := r.Verdict == dispatch.Throttled || r.Verdict == dispatch.Deferred
+	asksToWait := r.Verdict == dispatch.Throttled || r.Verdict == dispatch.Limit || r.Verdict == dispatch.Later
 	forbidden := x.StatusCode == http.StatusForbidden && !asksToWait
 	r.Unauthorized = forbidden || x.StatusCode == http.StatusUnauthorized
 	if forbidden && x.unasked {

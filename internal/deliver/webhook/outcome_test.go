@@ -87,32 +87,32 @@ func TestOutcomes(t *testing.T) {
 		{plain, reply{301, "7", ""}, result{}, "redirects are not followed"},
 		{plain, reply{401, "7", ""}, result{Unauthorized: true}, ""},
 		{plain, reply{403, "", ""}, result{Unauthorized: true}, ""},
-		{plain, reply{403, "7", ""}, result{Verdict: dispatch.Throttled, After: wait, Busy: true}, ""},
+		{plain, reply{403, "7", ""}, result{Verdict: dispatch.Throttled, After: wait}, ""},
 		{plain, reply{410, "7", ""}, result{Verdict: dispatch.Gone}, ""},
 		{resource, reply{410, "7", ""}, result{}, ""},
 		{plain, reply{413, "", ""}, result{TooLarge: true}, ""},
-		{plain, reply{429, "", ""}, result{Busy: true}, ""},
+		{plain, reply{429, "", ""}, result{Verdict: dispatch.Refused}, ""},
 		{plain, reply{500, "", ""}, result{}, ""},
 		{plain, reply{422, "7", ""}, result{}, ""},
-		{plain, reply{429, "7", ""}, result{Verdict: dispatch.Throttled, After: wait, Busy: true}, ""},
+		{plain, reply{429, "7", ""}, result{Verdict: dispatch.Throttled, After: wait}, ""},
 		{plain, reply{500, "7", ""}, result{}, ""},
-		{plain, reply{502, "7", ""}, result{Busy: true}, ""},
-		{plain, reply{503, "7", ""}, result{Verdict: dispatch.Throttled, After: wait, Busy: true}, ""},
+		{plain, reply{502, "7", ""}, result{Verdict: dispatch.Refused}, ""},
+		{plain, reply{503, "7", ""}, result{Verdict: dispatch.Throttled, After: wait}, ""},
 
 		{mapped, reply{207, "", ""}, result{Verdict: dispatch.Delivered}, ""},
-		{mapped, reply{403, "", ""}, result{Verdict: dispatch.Throttled, Limit: true}, "outcome says limit"},
-		{mapped, reply{403, "7", ""}, result{Verdict: dispatch.Throttled, Limit: true, After: wait}, ""},
-		{mapped, reply{404, "", ""}, result{Verdict: dispatch.Deferred}, ""},
-		{mapped, reply{404, "7", ""}, result{Verdict: dispatch.Deferred, After: wait}, ""},
+		{mapped, reply{403, "", ""}, result{Verdict: dispatch.Limit}, "outcome says limit"},
+		{mapped, reply{403, "7", ""}, result{Verdict: dispatch.Limit, After: wait}, ""},
+		{mapped, reply{404, "", ""}, result{Verdict: dispatch.Later}, ""},
+		{mapped, reply{404, "7", ""}, result{Verdict: dispatch.Later, After: wait}, ""},
 		{mapped, reply{429, "7", ""}, result{}, ""},
-		{mapped, reply{410, "", ""}, result{Verdict: dispatch.Invalid}, ""},
+		{mapped, reply{410, "", ""}, result{Verdict: dispatch.Dead}, ""},
 		{mapped, reply{500, "", ""}, result{Verdict: dispatch.Outage}, ""},
-		{mapped, reply{503, "", ""}, result{Busy: true}, ""},
+		{mapped, reply{503, "", ""}, result{Verdict: dispatch.Refused}, ""},
 
-		{computed, reply{200, "", `{"next":"dead"}`}, result{Verdict: dispatch.Invalid}, ""},
-		{computed, reply{200, "", "\uFEFF" + `{"next":"later"}`}, result{Verdict: dispatch.Deferred}, ""},
+		{computed, reply{200, "", `{"next":"dead"}`}, result{Verdict: dispatch.Dead}, ""},
+		{computed, reply{200, "", "\uFEFF" + `{"next":"later"}`}, result{Verdict: dispatch.Later}, ""},
 		{computed, reply{200, "", `{}`}, result{Verdict: dispatch.Delivered}, ""},
-		{computed, reply{429, "", `{}`}, result{Busy: true}, ""},
+		{computed, reply{429, "", `{}`}, result{Verdict: dispatch.Refused}, ""},
 		{computed, reply{200, "", `{"next":"gone"}`}, result{}, "did not yield one outcome"},
 		{computed, reply{200, "", `{"next":true}`}, result{}, "did not yield one outcome"},
 		{computed, reply{429, "7", "<h1>Slow down</h1>"}, result{}, "the outcome expression failed"},
@@ -121,7 +121,7 @@ func TestOutcomes(t *testing.T) {
 		{Webhook{Success: ".body.ok"}, reply{207, "", "\uFEFF" + `{"ok":true}`}, result{Verdict: dispatch.Delivered}, ""},
 	} {
 		r := resultFor(t, c.to, c.reply)
-		got := result{Verdict: r.Verdict, After: r.After, Busy: r.Busy, Limit: r.Limit, TooLarge: r.TooLarge, Unauthorized: r.Unauthorized}
+		got := result{Verdict: r.Verdict, After: r.After, TooLarge: r.TooLarge, Unauthorized: r.Unauthorized}
 		require.Equal(t, c.want, got, "case %d: %s", i, r.Status)
 		require.Contains(t, r.Status, c.remark, "case %d", i)
 	}

@@ -2,7 +2,6 @@ package webhook
 
 import (
 	"bytes"
-	"cmp"
 	"encoding/json"
 	"errors"
 	"fmt"
@@ -23,7 +22,7 @@ import (
 
 // judge decides what responses mean. At most one of its fields is set, and the defaults decide the rest.
 type judge struct {
-	byStatus map[string]outcome // by status or class
+	byStatus map[string]dispatch.Verdict // by status or class
 	outcome  *jq.Expression
 	success  *jq.Expression
 }
@@ -62,17 +61,17 @@ func (w *Webhook) Judge(method string, status int, header http.Header, body []by
 
 var statusOrClass = regexp.MustCompile(`^[2-5](\d\d|xx)$`)
 
-func parseOutcomes(given map[string]string) (map[string]outcome, error) {
-	byStatus := map[string]outcome{}
+func parseOutcomes(given map[string]string) (map[string]dispatch.Verdict, error) {
+	byStatus := map[string]dispatch.Verdict{}
 	var errs []error
 	for _, status := range slices.Sorted(maps.Keys(given)) {
-		word := outcome(given[status])
+		verdict, known := outcomeOf(given[status])
 		if !statusOrClass.MatchString(status) {
 			errs = append(errs, kind.Wrong("outcome."+status, "not a status from 200 to 599 or a class; write it like 409 or 4xx"))
-		} else if !slices.Contains(words, word) {
+		} else if !known {
 			errs = append(errs, kind.Wrong("outcome."+status, "must be %s", wordList))
 		}
-		byStatus[status] = word
+		byStatus[status] = verdict
 	}
 	return byStatus, errors.Join(errs...)
 }
@@ -124,18 +123,20 @@ func (j judge) decide(x exchange) meaning {
 	case j.outcome != nil:
 		return j.byExpression(x)
 	}
-	if word := cmp.Or(j.byStatus[x.status()], j.byStatus[x.class()]); word != "" {
-		return stated(word)
+	for _, key := range []string{x.status(), x.class()} {
+		if verdict, given := j.byStatus[key]; given {
+			return stated(verdict)
+		}
 	}
 	return byDefault(x)
 }
 
-// stated returns the meaning of a word that the setting outcome has given.
-func stated(word outcome) meaning {
-	if word == delivered {
-		return meaning{outcome: delivered}
+// stated returns the meaning of a verdict that the setting outcome has given.
+func stated(v dispatch.Verdict) meaning {
+	if v == dispatch.Delivered {
+		return meaning{outcome: v}
 	}
-	return meaning{outcome: word, remark: ", for which outcome says " + string(word)}
+	return meaning{outcome: v, remark: ", for which outcome says " + v.String()}
 }
 
 // notAccepted returns a failure for a 2xx, and the default for any other status.
@@ -143,7 +144,7 @@ func notAccepted(x exchange, remark string, err error) meaning {
 	if x.class() != "2xx" {
 		return byDefault(x)
 	}
-	return meaning{outcome: failed, remark: remark, err: err}
+	return meaning{outcome: dispatch.Failed, remark: remark, err: err}
 }
 
 func (j judge) bySuccess(x exchange) meaning {
@@ -153,7 +154,7 @@ func (j judge) bySuccess(x exchange) meaning {
 	wrong, mistyped := errors.AsType[jq.NotBoolean](err)
 	switch {
 	case accepted:
-		return meaning{outcome: delivered}
+		return meaning{outcome: dispatch.Delivered}
 	case mistyped:
 		return notAccepted(x, ", but the success expression "+wrong.Error(), nil)
 	case err != nil:
@@ -170,19 +171,20 @@ func (j judge) byExpression(x exchange) meaning {
 	var err error
 	x.asInput(func(input any) { results, err = j.outcome.First(2, input) })
 	if err != nil {
-		return meaning{outcome: failed, remark: ", but the outcome expression failed", err: err}
+		return meaning{outcome: dispatch.Failed, remark: ", but the outcome expression failed", err: err}
 	}
 	if len(results) == 0 {
 		return byDefault(x)
 	}
 	word, _ := results[0].(string)
+	verdict, known := outcomeOf(word)
 	switch {
 	case len(results) == 1 && results[0] == nil:
 		return byDefault(x)
-	case len(results) == 1 && slices.Contains(words, outcome(word)):
-		return stated(outcome(word))
+	case len(results) == 1 && known:
+		return stated(verdict)
 	}
-	return meaning{outcome: failed, remark: ", but the outcome expression did not yield one outcome", err: errNoWord}
+	return meaning{outcome: dispatch.Failed, remark: ", but the outcome expression did not yield one outcome", err: errNoWord}
 }
 
 // asInput calls use with the response as the input of an expression.

@@ -281,7 +281,7 @@ func (h *hook) DropCredentials() {
 func (h *hook) Send(ctx context.Context, e kind.Event) (r dispatch.Result) {
 	to, found := h.addresses.Lookup(e.Type)
 	if !found {
-		return dispatch.Result{Verdict: dispatch.Invalid, Status: "webhook has no URL for the event's type; add an entry for it, or leave it out of types"}
+		return dispatch.Result{Verdict: dispatch.Dead, Status: "webhook has no URL for the event's type; add an entry for it, or leave it out of types"}
 	}
 	u, shown, err := to.fill(e, h.slashes)
 	if err != nil {
@@ -313,7 +313,7 @@ func (h *hook) call(ctx context.Context, method string, to address, build func()
 	}
 	x := exchange{response: resp, method: method, hasPlaceholder: to.hasPlaceholder, routine: h.routine.Load()}
 	m := h.judge.decide(x)
-	if m.outcome == delivered {
+	if m.outcome == dispatch.Delivered {
 		_, has := retryAfter(x.Header, time.Now())
 		h.routine.Store(has)
 	}

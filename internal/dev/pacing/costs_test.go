@@ -136,7 +136,7 @@ func TestRandomOutagesWriteNothing(t *testing.T) {
 // TestDiscardDuringARepeat: whatever the result of the call is, the event does not come back, and the next
 // one of its aggregate waits for that result.
 func TestDiscardDuringARepeat(t *testing.T) {
-	for _, verdict := range []dispatch.Verdict{dispatch.Outage, dispatch.Invalid, dispatch.Deferred, dispatch.Delivered} {
+	for _, verdict := range []dispatch.Verdict{dispatch.Outage, dispatch.Dead, dispatch.Later, dispatch.Delivered} {
 		synctest.Test(t, func(t *testing.T) {
 			r, to := meteredRig(t), &ledger{answer: always(dispatch.Result{Verdict: dispatch.Outage})}
 			r.add([]string{"a", "a"})

@@ -15,7 +15,10 @@ var ok = dispatch.Result{Verdict: dispatch.Delivered}
 
 // status returns a response with Retry-After, if after is not 0.
 func status(code int, after float64) dispatch.Result {
-	r := dispatch.Result{Code: code, Status: fmt.Sprint("answered ", code), Busy: code == 429 || (code >= 502 && code <= 504)}
+	r := dispatch.Result{Code: code, Status: fmt.Sprint("answered ", code)}
+	if code == 429 || (code >= 502 && code <= 504) {
+		r.Verdict = dispatch.Refused
+	}
 	if after > 0 {
 		r.Verdict, r.After = dispatch.Throttled, time.Duration(math.Ceil(after))*time.Second
 	}
@@ -149,7 +152,7 @@ func saysLimit(a answer) answer {
 	return func(t float64, flying int, events []dispatch.Event) (time.Duration, dispatch.Result) {
 		took, r := a(t, flying, events)
 		if !r.OK() {
-			r.Verdict, r.Limit = dispatch.Throttled, true
+			r.Verdict = dispatch.Limit
 		}
 		return took, r
 	}

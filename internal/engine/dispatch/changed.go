@@ -30,7 +30,7 @@ func (d *Dispatcher) restore(ctx context.Context, events []Event) *Result {
 			return &Result{Verdict: Trouble, Status: err.Error()}
 		}
 		if len(read) == 0 || read[0].RawHeaders == damage.Changed {
-			return &Result{Verdict: Invalid, Status: damage.ErrChanged.Error()}
+			return &Result{Verdict: Dead, Status: damage.ErrChanged.Error()}
 		}
 		if read[0].Wait(d.o.DB.Now()) > 0 { // the next claim sees its time
 			return &Result{Verdict: Returned, Status: outbox.WaitsForTime}

@@ -45,7 +45,7 @@ func (f *Failure) Counts() bool { return f.mayBeEventsFault() && !f.excused }
 // cause returns why an event waits after a failure.
 func (f *Failure) cause() string {
 	switch {
-	case f.Verdict == Throttled || (f.excused && f.refused()):
+	case f.throttled() || (f.excused && f.refused()):
 		return parked.Throttled
 	case f.excused || f.IsOutage():
 		return parked.Outage
@@ -77,7 +77,7 @@ func (s *Schedule) AfterFailure(f *Failure) (outcome string, delay time.Duration
 		return parked.Retrying, f.waitAfterRefusal()
 	case f.excused:
 		return parked.Retrying, delay
-	case f.Verdict == Invalid || f.Attempt >= s.MaxAttempts:
+	case f.Verdict == Dead || f.Attempt >= s.MaxAttempts:
 		return parked.Dead, 0
 	case f.Verdict == Abandoned:
 		return parked.Retrying, f.After
@@ -128,4 +128,4 @@ func (s *Schedule) Record(ctx context.Context, tx *store.Tx, q parked.Queue, log
 }
 
 // Missing is the result for a parked event that the log does not hold.
-var Missing = Result{Verdict: Invalid, Status: "the event is not in the log any more"}
+var Missing = Result{Verdict: Dead, Status: "the event is not in the log any more"}

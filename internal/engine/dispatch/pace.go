@@ -141,7 +141,7 @@ func (p *Pace) explains(f *Failure) bool {
 func (p *Pace) hopeless(f *Failure) bool {
 	const several = 3
 	named := f.After == 0 || (f.own && f.FailedAt.Sub(f.since) >= several*f.After)
-	return !f.Limit && f.waited >= longest && named && p.limit.gap < slowGap
+	return f.Verdict != Limit && f.waited >= longest && named && p.limit.gap < slowGap
 }
 
 // slowed reports whether that limit spaces the calls.
@@ -174,17 +174,17 @@ func (p *Pace) isProbe(began time.Time) bool { return p.Probing() && !began.Befo
 
 // Weigh decides whether a failure is the event's own, and whether it is excused.
 func (p *Pace) Weigh(f *Failure) {
-	f.own = !f.Limit && !f.FailedAt.IsZero() && p.ProvenAt.After(f.FailedAt)
+	f.own = f.Verdict != Limit && !f.FailedAt.IsZero() && p.ProvenAt.After(f.FailedAt)
 	if f.Shared && f.own && f.Verdict == Outage { // the connection works for other events
 		f.Verdict = Failed
 	}
-	switch {
-	case f.Verdict != Failed:
-		f.excused = false
-	case f.Busy:
+	switch f.Verdict {
+	case Refused:
 		f.excused = f.patient || (p.slowed() && f.Code == p.limit.code) || p.Probing()
-	default:
+	case Failed:
 		f.excused = !f.own && len(p.failed) >= probeAfterFailures
+	default:
+		f.excused = false
 	}
 }
 
@@ -197,14 +197,14 @@ func (p *Pace) noteResult(now time.Time, f *Failure) {
 	if p.refused {
 		p.refusal = f.Code
 	}
-	if f.Limit {
+	if f.Verdict == Limit {
 		p.prove(now, f.Code)
 	}
-	if f.Verdict == Failed && p.overtaken(f) && !f.own {
+	if f.Verdict == Refused && p.overtaken(f) && !f.own {
 		return
 	}
 	f.inRow = again && p.slowed()
-	doubtful := f.Verdict != Throttled && (f.own || f.Code >= http.StatusInternalServerError)
+	doubtful := f.Verdict == Refused && (f.own || f.Code >= http.StatusInternalServerError)
 	if p.explains(f) && (again || !doubtful) && !p.isProbe(f.Began) {
 		p.limit.gap = min(max(scaled(p.limit.gap, slower), firstGap, p.apart), longest)
 		p.limit.passed = 0
@@ -237,7 +237,7 @@ func (p *Pace) backOff(now time.Time, f *Failure) {
 		}
 		p.failed[f.Event.Aggregate()] = struct{}{}
 	}
-	holds := f.Verdict == Throttled && f.After > 0 && (f.Limit || len(p.failed) >= holdAfter)
+	holds := f.throttled() && f.After > 0 && (f.Verdict == Limit || len(p.failed) >= holdAfter)
 	many := len(p.failed) >= probeAfterFailures || (f.refused() && len(p.failed) >= probeAfterRefusals)
 	switch {
 	case (down || holds || many) && (f.refused() || !p.Once):

@@ -25,12 +25,8 @@ type Result struct {
 	Expression string
 	// Stack is that of a handler's panic.
 	Stack string
-	// After is the delay that was asked for, with Abandoned, Throttled and Deferred.
+	// After is the delay that was asked for, with Abandoned, Throttled, Limit and Later.
 	After time.Duration
-	// Busy says that a Failed call may have met a limit of the receiver, such as 429 or 503.
-	Busy bool
-	// Limit says that a Throttled call is known to have met a limit, because the user has said so.
-	Limit bool
 	// TooLarge says that the call may have failed because of its size: it got 413, or no answer in time.
 	TooLarge bool
 	// Shared says that something failed which all calls in flight use, such as a connection.
@@ -45,17 +41,19 @@ type Result struct {
 	Took time.Duration
 }
 
-// Verdict says what follows a call.
+// Verdict says what follows a call. Those that the setting outcome can give have its words.
 type Verdict int
 
-// Only Failed, Abandoned and Invalid count as attempts. If a handler's error has several of the
+// Only Failed, Refused, Abandoned and Dead can count as attempts. If a handler's error has several of the
 // verdicts up to Trouble, the highest counts.
 const (
 	Failed    Verdict = iota // the event is retried after its back-off
+	Refused                  // the same, unless the receiver turns out to have a limit
 	Abandoned                // the event is retried after Result.After, whatever its back-off
 	Throttled                // the receiver is overloaded, and asks for a delay
-	Deferred                 // the receiver wants this event again after a delay
-	Invalid                  // no retry can help; the event is dead
+	Limit                    // the same, and the user has said that this means a limit
+	Later                    // the receiver wants this event again after a delay
+	Dead                     // no retry can help
 	Unknown                  // the event waits for a program that knows its schema version
 	Outage                   // the receiver is unreachable; the whole consumer backs off
 	Trouble                  // the database has failed under a handler
@@ -66,7 +64,7 @@ const (
 	Skipped                  // the event is not meant for the receiver; it is finished
 )
 
-var verdictNames = [...]string{"failed", "abandoned", "throttled", "deferred", "invalid", "unknown", "outage", "trouble", "gone", "returned", "unsent", "delivered", "skipped"}
+var verdictNames = [...]string{"failed", "refused", "abandoned", "throttled", "limit", "later", "dead", "unknown", "outage", "trouble", "gone", "returned", "unsent", "delivered", "skipped"}
 
 func (v Verdict) String() string { return verdictNames[v] }
 
@@ -95,14 +93,17 @@ func (r Result) IsOutage() bool {
 }
 
 // postpones reports whether the events are to come again without having failed.
-func (r Result) postpones() bool { return r.Verdict == Deferred || r.Verdict == Returned }
+func (r Result) postpones() bool { return r.Verdict == Later || r.Verdict == Returned }
 
 // waitsAlone reports whether a response has postponed an event, without saying which of its batch. A worker
 // postpones what it means to.
-func (r Result) waitsAlone() bool { return r.Verdict == Deferred && r.Code != 0 }
+func (r Result) waitsAlone() bool { return r.Verdict == Later && r.Code != 0 }
 
 // refused reports whether the call may have met a limit of the receiver.
-func (r Result) refused() bool { return r.Verdict == Throttled || (r.Verdict == Failed && r.Busy) }
+func (r Result) refused() bool { return r.Verdict == Refused || r.throttled() }
+
+// throttled reports whether the receiver or the user has said that a refusal is about the load.
+func (r Result) throttled() bool { return r.Verdict == Throttled || r.Verdict == Limit }
 
 // reachedNobody reports whether no receiver has seen the call.
 func (r Result) reachedNobody() bool {
@@ -111,5 +112,5 @@ func (r Result) reachedNobody() bool {
 
 // mayBeEventsFault reports whether an event of the call may be the cause of its failure.
 func (r Result) mayBeEventsFault() bool {
-	return r.Verdict == Failed || r.Verdict == Abandoned || r.Verdict == Invalid
+	return r.Verdict == Failed || r.Verdict == Refused || r.Verdict == Abandoned || r.Verdict == Dead
 }

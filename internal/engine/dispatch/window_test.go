@@ -86,7 +86,7 @@ func TestWindowModel(t *testing.T) {
 func TestRandomRefusalsAreNotRepeatedAtOnce(t *testing.T) {
 	seed := testkit.Seed(t)
 	refusals := slices.DeleteFunc(slices.Clone(troubles), func(r Result) bool { return r.postpones() || r.Verdict == Unsent })
-	refusals = append(refusals, Result{Verdict: Failed, Busy: true, Code: 503})
+	refusals = append(refusals, Result{Verdict: Refused, Code: 503})
 	for history := range 30 * len(refusals) {
 		m, r := newWorld(t, seed, uint64(history)), refusals[history%len(refusals)]
 		s, aggregates := m.settings(), 1+m.random.IntN(12)
@@ -213,8 +213,8 @@ func (m *world) begin(c *call) {
 	m.calls = append(m.calls, c)
 }
 
-var troubles = []Result{{Verdict: Failed}, {Verdict: Failed, Busy: true, Code: 429}, {Verdict: Failed, Shared: true}, {Verdict: Outage, Shared: true},
-	{Verdict: Outage}, {Verdict: Throttled, After: time.Second}, {Verdict: Deferred}, {Verdict: Unsent}}
+var troubles = []Result{{Verdict: Failed}, {Verdict: Refused, Code: 429}, {Verdict: Failed, Shared: true}, {Verdict: Outage, Shared: true},
+	{Verdict: Outage}, {Verdict: Throttled, After: time.Second}, {Verdict: Later}, {Verdict: Unsent}}
 
 // answer ends a random call.
 func (m *world) answer(trouble bool) {
@@ -230,7 +230,7 @@ func (m *world) answer(trouble bool) {
 	r.Taken = len(c.events) - m.random.IntN(len(c.events))*m.random.IntN(2)
 	taken := c.events[:r.Taken]
 	if r.OK() && slices.ContainsFunc(taken, func(e Event) bool { return m.poison[e.Position] }) {
-		r.Verdict = Invalid
+		r.Verdict = Dead
 	}
 	for _, e := range taken {
 		m.delivered[e.Position] = r.OK()

@@ -105,6 +105,6 @@ func sendOnce(ctx context.Context, spec deliver.Spec, to kind.Target, d Document
 // mayConcernSize reports whether the recipient has refused a document without giving another cause. Few
 // answer 413: ntfy and Discord answer 400, and a command only has an exit status.
 func mayConcernSize(r dispatch.Result) bool {
-	refused := r.Code != 0 && (r.Verdict == dispatch.Failed || r.Verdict == dispatch.Invalid)
-	return r.Code == http.StatusRequestEntityTooLarge || (refused && !r.Busy && !r.Unauthorized)
+	refused := r.Code != 0 && (r.Verdict == dispatch.Failed || r.Verdict == dispatch.Dead)
+	return r.Code == http.StatusRequestEntityTooLarge || (refused && !r.Unauthorized)
 }

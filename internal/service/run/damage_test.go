@@ -223,7 +223,7 @@ func newShop(t *testing.T, random *rand.Rand) (s *shop, contents [][]byte) {
 		s.verdict = func(target, aggregate string) dispatch.Verdict {
 			switch {
 			case target == "crm" && aggregate == "dead":
-				return dispatch.Invalid
+				return dispatch.Dead
 			case failing[target+" "+aggregate]:
 				return dispatch.Failed
 			}
