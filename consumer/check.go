@@ -3,7 +3,6 @@ package consumer
 import (
 	"context"
 	"fmt"
-	"strings"
 
 	"outlog/internal/base/human"
 	"outlog/internal/engine/parked"
@@ -57,14 +56,7 @@ SELECT k.consumer, o.position FROM outlog_parked k JOIN outlog_aggregates a ON a
 const resent = `EXISTS (SELECT 1 FROM outlog_attempts r WHERE r.consumer = k.consumer AND r.event_id = k.event_id AND r.outcome = 'resent')`
 
 func checkConsumers(ctx context.Context, q store.Querier) (string, error) {
-	current, err := parked.HasRecords(ctx, q)
-	if err != nil {
-		return "", err
-	}
 	for _, c := range contradictions {
-		if !current {
-			c.query = strings.ReplaceAll(c.query, "c.ahead_through", "0")
-		}
 		var name string
 		var position int64
 		found, err := store.Found(q.QueryRowContext(ctx, c.query+" LIMIT 1"), &name, &position)
@@ -76,7 +68,7 @@ func checkConsumers(ctx context.Context, q store.Querier) (string, error) {
 		}
 	}
 	var consumers, applied, waiting, skipped int64
-	err = q.QueryRowContext(ctx, `SELECT (SELECT count(*) FROM outlog_consumers), (SELECT count(*) FROM outlog_inbox),
+	err := q.QueryRowContext(ctx, `SELECT (SELECT count(*) FROM outlog_consumers), (SELECT count(*) FROM outlog_inbox),
 		(SELECT count(*) FROM outlog_parked WHERE consumer NOT IN ('relay', 'relay:upstream')),
 		(SELECT count(*) FROM outlog_consumers c JOIN outlog_skips s ON s.consumer = c.name
 			JOIN outbox o ON o.position > s.after_position AND o.position <= s.through_position AND (s.type IN ('', o.type) OR o.type GLOB s.type)

@@ -128,7 +128,7 @@ func integrity(ctx context.Context, q Querier, table string) error {
 		of = "(" + checked + ")"
 	}
 	var s string
-	if err := q.QueryRowContext(ctx, "PRAGMA integrity_check("+checked+")").Scan(&s); err != nil {
+	if err := q.QueryRowContext(ctx, "PRAGMA main.integrity_check("+checked+")").Scan(&s); err != nil {
 		return err
 	}
 	if s != "ok" {
@@ -136,7 +136,7 @@ func integrity(ctx context.Context, q Querier, table string) error {
 	}
 	var child, parent string
 	var rowid, fk sql.NullInt64
-	violated, err := Found(q.QueryRowContext(ctx, "PRAGMA foreign_key_check"+of), &child, &rowid, &parent, &fk)
+	violated, err := Found(q.QueryRowContext(ctx, "PRAGMA main.foreign_key_check"+of), &child, &rowid, &parent, &fk)
 	if violated {
 		err = fmt.Errorf("foreign key of %s row %d to %s is violated", child, rowid.Int64, parent)
 	}

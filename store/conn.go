@@ -29,12 +29,13 @@ type damage = atomic.Pointer[error]
 // connector opens wrapped connections without registering a driver globally.
 type connector struct {
 	driver.Connector
-	role     role
-	pragma   []pragma
-	readings *readings // nil: reads are not tracked
-	writer   *writer   // of the same DB, for roleSQL
-	path     string    // of the database
-	damage   *damage   // nil: it is not noted
+	role      role
+	pragma    []pragma
+	readings  *readings // nil: reads are not tracked
+	writer    *writer   // of the same DB, for roleSQL
+	path      string    // of the database
+	damage    *damage   // nil: it is not noted
+	asCurrent bool      // an older log is shown in today's format; see older.go
 }
 
 // Connect opens a connection, applies the settings and reads them back.
@@ -44,11 +45,7 @@ func (c *connector) Connect(ctx context.Context) (driver.Conn, error) {
 		return nil, markUnavailable(err)
 	}
 	k := &conn{sqliteConn: dc.(sqliteConn), role: c.role, readings: c.readings, writer: c.writer, path: c.path, damage: c.damage, stmts: map[string]*cachedStmt{}}
-	err = k.configure(ctx, c.pragma)
-	if err == nil && c.role == roleWriter {
-		err = dc.(sqlite.AuthorizerRegisterer).RegisterAuthorizer(k.authorize)
-	}
-	if err != nil {
+	if err := c.prepare(ctx, k); err != nil {
 		_ = dc.Close()
 		return nil, markUnavailable(err)
 	}
@@ -62,6 +59,20 @@ func (c *connector) Connect(ctx context.Context) (driver.Conn, error) {
 		})
 	}
 	return k, nil
+}
+
+// prepare makes a new connection fit for its role.
+func (c *connector) prepare(ctx context.Context, k *conn) error {
+	if err := k.configure(ctx, c.pragma); err != nil {
+		return err
+	}
+	if c.role == roleWriter {
+		return k.sqliteConn.(sqlite.AuthorizerRegisterer).RegisterAuthorizer(k.authorize)
+	}
+	if c.asCurrent {
+		return k.showAsCurrent(ctx)
+	}
+	return nil
 }
 
 // sqliteConn is what every modernc connection implements.
@@ -92,6 +103,7 @@ type conn struct {
 	path     string
 	readings *readings
 	damage   *damage
+	standIns *standIns // nil unless it reads an older log
 
 	running    int   // calls into SQLite that have not returned
 	inTx       bool  // a transaction has begun

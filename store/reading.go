@@ -44,7 +44,7 @@ func (k *conn) IsValid() bool {
 		defer r.mu.Unlock()
 		delete(r.open, k)
 	}
-	return k.sqliteConn.IsValid()
+	return k.sqliteConn.IsValid() && !k.standIns.isOutdated()
 }
 
 // oldest returns the read that has run longest, nil if none runs.

@@ -140,7 +140,7 @@ func (k *conn) statement(ctx context.Context, query string) (*cachedStmt, error)
 		s.busy = true
 		return s, nil
 	}
-	ds, err := k.sqliteConn.PrepareContext(ctx, query)
+	ds, err := k.sqliteConn.PrepareContext(ctx, k.standIns.adapt(query))
 	if sqlcode.Of(err) == sqlite3.SQLITE_AUTH {
 		err = fmt.Errorf("%w: %w", ErrControl, err)
 	}

@@ -133,7 +133,7 @@ func (o Options) inspectFile(ctx context.Context) (existed bool, err error) {
 //
 // For packages internal/cli and internal/service/run of this module.
 func OpenReader(ctx context.Context, path string, migrations ...Migrations) (*DB, error) {
-	o, err := Options{Path: path, MustExist: true, Migrations: migrations}.withDefaults()
+	o, err := Options{Path: path, NoMigrate: true, Migrations: migrations}.withDefaults()
 	if err != nil {
 		return nil, err
 	}
@@ -185,6 +185,7 @@ func openPool(o Options, r role, size int, of *DB, first ...pragma) *sql.DB {
 	c := &connector{path: o.Path, Connector: mustConnector(o.dsn()), role: r, pragma: append(first, o.pragmas(r)...)}
 	if of != nil {
 		c.damage = &of.damage
+		c.asCurrent = r == roleReader && o.NoMigrate
 		if r != roleWriter {
 			c.readings = of.reads
 		}

@@ -58,8 +58,7 @@ func (s Selector) rowsAndFailures(ctx context.Context, db *store.DB) (list []Dea
 				Error: retry.FirstLine(h.Reason), Fingerprint: retry.Fingerprint(0, h.Reason), FailedAt: h.HeldAt, Waiting: h.Waiting})
 		}
 	}
-	failures, err = s.failures(ctx, db.Reader())
-	return list, failures, err
+	return list, s.failures(), nil
 }
 
 // checkPlace returns an error for an unknown consumer; "" means all. An empty list for a
@@ -190,13 +189,8 @@ func places(ctx context.Context, q store.Querier, r *outbox.Record, consumer str
 	return list, nil
 }
 
-// selectHistory also reads a database that an older version made, whose outlog_attempts has
-// fewer columns: then those names stand for the values of the outer query.
-const selectHistory = `SELECT at, attempt, outcome, error, stack, corrected, corrected IS NOT NULL, code, took / 1000.0, who, sent FROM (
-	SELECT a.id, at, attempt, outcome, error, stack, (SELECT payload FROM outlog_attempts WHERE id = a.id) AS corrected,
-	       (SELECT status FROM outlog_attempts WHERE id = a.id) AS code, (SELECT duration_us FROM outlog_attempts WHERE id = a.id) AS took,
-	       (SELECT actor FROM outlog_attempts WHERE id = a.id) AS who, (SELECT request FROM outlog_attempts WHERE id = a.id) AS sent
-	  FROM (SELECT NULL AS payload, 0 AS status, 0 AS duration_us, '' AS actor, '' AS request) CROSS JOIN outlog_attempts a WHERE consumer = ? AND event_id = ?) ORDER BY id`
+const selectHistory = `SELECT at, attempt, outcome, error, stack, payload, payload IS NOT NULL, status, duration_us / 1000.0, actor, request
+	FROM outlog_attempts WHERE consumer = ? AND event_id = ? ORDER BY id`
 
 func history(ctx context.Context, q store.Querier, consumer, eventID string) ([]Attempt, error) {
 	return store.All(ctx, q, func(rows *sql.Rows, a *Attempt) error {

@@ -19,9 +19,6 @@ func (s Selector) delayed(ctx context.Context, db *store.DB) (found []selected, 
 		return nil, nil
 	}
 	q := db.Reader()
-	if records, err := parked.HasRecords(ctx, q); err != nil || !records {
-		return nil, err
-	}
 	r, err := outbox.GetFrom(ctx, q, s.EventID)
 	if errors.Is(err, outbox.ErrNotFound) {
 		return nil, nil

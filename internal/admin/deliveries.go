@@ -2,7 +2,6 @@ package admin
 
 import (
 	"context"
-	"errors"
 	"strconv"
 	"strings"
 
@@ -19,11 +18,6 @@ import (
 func ListDeliveries(ctx context.Context, db *store.DB, page delivery.Page) ([]delivery.Delivery, error) {
 	if err := checkPlace(ctx, db.Reader(), page.Consumer); err != nil {
 		return nil, err
-	}
-	if records, err := parked.HasRecords(ctx, db.Reader()); err != nil {
-		return nil, err
-	} else if !records {
-		return nil, errors.New("this log is from an older version, which did not record deliveries; start this version on it once")
 	}
 	names, states := []string{page.Consumer}, []string{page.State}
 	if page.State == "" {

@@ -89,15 +89,21 @@ func selectForDiscard(ctx context.Context, db *store.DB, s Selector) (Selector, 
 	if s.States&Retrying != 0 {
 		s.States |= Rerunning
 	}
+	s, err := s.forAction(ctx, db)
+	if err != nil {
+		return s, selection{}, err
+	}
 	found, err := s.read(ctx, db)
 	wholeAggregate := s.Aggregate != nil && s.Consumer == ""
 	if s.All || wholeAggregate { // a row that is given up cannot be brought back, so it must be asked for by name
 		found.rows = nil
 	}
-	noneDead := errors.Is(err, ErrNotFound) || (err == nil && len(found.events)+len(found.rows) == 0)
-	if byID && noneDead {
-		s.States = Dead | Retrying | Rerunning
-		found, err = s.read(ctx, db)
+	if err != nil && !errors.Is(err, ErrNotFound) {
+		return s, found, err
+	}
+	if byID && len(found.events)+len(found.rows) == 0 {
+		s.States = Dead | Retrying
+		return selectForDiscard(ctx, db, s)
 	}
 	return s, found, err
 }
@@ -105,14 +111,6 @@ func selectForDiscard(ctx context.Context, db *store.DB, s Selector) (Selector, 
 // discardEvents gives up the events that are still in a selected state. A row that says running belongs
 // to the dispatcher, which releases it on request unless its call is in flight.
 func discardEvents(ctx context.Context, db *store.DB, s Selector, events []selected, reason string) (d Discarded, err error) {
-	inState, err := s.condition(ctx, db.Reader())
-	if err != nil {
-		return d, err
-	}
-	records, err := parked.HasRecords(ctx, db.Reader())
-	if err != nil {
-		return d, err
-	}
 	var claimed []selected
 	b := bulk{outcome: "discarded", note: parked.Note{Reason: reason}}
 	b.change = func(tx *store.Tx, q parked.Queue, note parked.Note, part []selected) (int, error) {
@@ -120,7 +118,7 @@ func discardEvents(ctx context.Context, db *store.DB, s Selector, events []selec
 		if err != nil {
 			return 0, err
 		}
-		condition := inState
+		condition := s.condition()
 		if runs {
 			condition += ` AND state <> '` + parked.Running + `'`
 		}
@@ -129,7 +127,7 @@ func discardEvents(ctx context.Context, db *store.DB, s Selector, events []selec
 			return 0, err
 		}
 		delayed, err := cancelDelayed(ctx, tx, q, note, part)
-		if err == nil && records && s.States&Rerunning != 0 && failed+delayed < len(part) {
+		if err == nil && s.States&Rerunning != 0 && failed+delayed < len(part) {
 			var busy []selected
 			busy, err = askBack(ctx, tx, q, part)
 			claimed = append(claimed, busy...)

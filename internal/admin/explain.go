@@ -374,17 +374,13 @@ const maxResponses = 20
 
 // readResponses sets Responses.
 func (f *Fate) readResponses(ctx context.Context, q store.Querier, eventID string) error {
-	if records, err := parked.HasRecords(ctx, q); err != nil || !records {
-		return err
-	}
 	responses, err := store.All(ctx, q, func(rows *sql.Rows, a *Attempt) error {
 		var at int64
 		err := rows.Scan(&at, &a.Attempt, &a.Outcome, &a.Error, &a.Status, &a.Milliseconds, &a.Request)
 		a.At = instant(at)
 		return err
 	}, `SELECT at, attempt, iif(failed, 'postponed', 'delivered'), answer, status, duration_us / 1000.0, request
-		FROM outlog_responses NATURAL LEFT JOIN (SELECT '' AS request) -- an older log lacks that column
-		WHERE consumer = ? AND event_id = ? ORDER BY at DESC LIMIT ?`, f.Name, eventID, maxResponses)
+		FROM outlog_responses WHERE consumer = ? AND event_id = ? ORDER BY at DESC LIMIT ?`, f.Name, eventID, maxResponses)
 	for _, a := range slices.Backward(responses) {
 		f.Responses = append(f.Responses, a)
 	}

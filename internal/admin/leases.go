@@ -46,9 +46,6 @@ func endLease(ctx context.Context, db *store.DB, s Selector, reason string) (n i
 	if s.EventID == "" || s.Consumer == "" || s.States&Retrying == 0 || leasedUntil(db, s.Consumer, s.EventID) == nil {
 		return 0, nil
 	}
-	if records, err := parked.HasRecords(ctx, db.Reader()); err != nil || !records { // an older service reads no such request
-		return 0, err
-	}
 	note := parked.Note{Reason: strings.TrimSuffix(delivery.EndsLease+": "+reason, ": ")}
 	b := bulk{change: func(tx *store.Tx, q parked.Queue, _ parked.Note, _ []selected) (int, error) {
 		return q.Recall(ctx, tx, note, s.EventID)

@@ -38,6 +38,10 @@ func redrive(ctx context.Context, db *store.DB, s Selector, note parked.Note) (i
 	if len(note.Reason) > MaxReasonBytes {
 		return 0, ErrNoReason
 	}
+	s, err := s.forAction(ctx, db)
+	if err != nil {
+		return 0, fmt.Errorf("retry: %w", err)
+	}
 	if n, err := endLease(ctx, db, s, note.Reason); err != nil || n > 0 {
 		return n, err
 	}
@@ -59,7 +63,7 @@ func redrive(ctx context.Context, db *store.DB, s Selector, note parked.Note) (i
 		if err != nil {
 			return 0, err
 		}
-		return n + revived + hurried, q.NudgeUnlessSlowed(ctx, tx)
+		return n + revived + hurried, q.NudgeUnlessSlowed(ctx, tx, db.Reader())
 	}}
 	if slices.ContainsFunc(found.events, isDead) {
 		b.outcome = "redriven"

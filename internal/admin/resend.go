@@ -16,9 +16,6 @@ import (
 // Resendable reports whether a consumer can get an event twice: all its routes have external
 // effects, as those of a target have.
 func Resendable(ctx context.Context, q store.Querier, name string) (is bool, err error) {
-	if records, err := parked.HasRecords(ctx, q); err != nil || !records {
-		return false, err
-	}
 	_, err = store.Found(q.QueryRowContext(ctx, `SELECT resendable FROM outlog_consumers WHERE name = ?`, name), &is)
 	return is, err
 }
@@ -113,7 +110,7 @@ func resend(ctx context.Context, db *store.DB, name string, positions []int64, r
 		if err != nil {
 			return 0, err
 		}
-		return n, q.NudgeUnlessSlowed(ctx, tx)
+		return n, q.NudgeUnlessSlowed(ctx, tx, db.Reader())
 	}}
 	n, err := b.run(ctx, db, events)
 	if err != nil {

@@ -52,19 +52,21 @@ func RequestResetAsOf(ctx context.Context, db *store.DB, name string, q consumer
 		return nil, fmt.Errorf("request reset: %w", err)
 	}
 	p := &PendingReset{db: db, name: name, leftOut: leftOut}
-	err = db.Update(ctx, func(tx *store.Tx) error {
-		known, err := store.Found(tx.QueryRowContext(ctx, `SELECT position, max(position, (SELECT ahead_through FROM outlog_consumers WHERE name = ?1))
-			FROM (SELECT position, 0 AS ahead_through FROM outlog_consumers WHERE name = ?1)`, name), &p.from, &p.reached) // an older log lacks ahead_through
-		if err == nil && !known {
-			err = unknown(name)
+	_, err = store.Found(db.Reader().QueryRowContext(ctx, `SELECT position, max(position, ahead_through) FROM outlog_consumers WHERE name = ?`, name), &p.from, &p.reached)
+	if err != nil {
+		return nil, fmt.Errorf("request reset: %w", err)
+	}
+	err = db.Update(ctx, func(tx *store.Tx) (err error) {
+		if err := CheckKnown(ctx, tx, name); err != nil {
+			return err
 		}
-		if err == nil {
-			p.ID, err = consumer.RequestReset(ctx, tx, name, q, tx.Now())
+		if p.ID, err = consumer.RequestReset(ctx, tx, name, q, tx.Now()); err != nil {
+			return err
 		}
-		if err == nil {
-			_, err = tx.ExecContext(ctx, `UPDATE outlog_requests SET argument = json_set(argument, '$.head', min(argument ->> 'head', ?)) WHERE id = ?`, head, p.ID)
+		if _, err := tx.ExecContext(ctx, `UPDATE outlog_requests SET argument = json_set(argument, '$.head', min(argument ->> 'head', ?)) WHERE id = ?`, head, p.ID); err != nil {
+			return err
 		}
-		if user := parked.Actor(ctx); err == nil && user != "" { // the history gets the argument when the reset is done
+		if user := parked.Actor(ctx); user != "" { // the history gets the argument when the reset is done
 			_, err = tx.ExecContext(ctx, `UPDATE outlog_requests SET argument = json_set(argument, '$.user', ?) WHERE id = ?`, user, p.ID)
 		}
 		return err

@@ -7,14 +7,9 @@ import (
 	"outlog/store"
 )
 
-// importsRows reports whether a log has the tables for an application's rows.
-func importsRows(ctx context.Context, q store.Querier) (bool, error) {
-	return store.Found(q.QueryRowContext(ctx, `SELECT 1 FROM sqlite_schema WHERE name = 'intake_sources'`), new(int))
-}
-
 // InvalidRows returns the application's rows that cannot become events, oldest first.
 func InvalidRows(ctx context.Context, db *store.DB) ([]intake.Held, error) {
-	if is, err := importsRows(ctx, db.Reader()); !is {
+	if is, err := intake.IsIn(ctx, db.Reader()); !is {
 		return nil, err
 	}
 	return intake.ListHeld(ctx, db, 0)
@@ -23,7 +18,7 @@ func InvalidRows(ctx context.Context, db *store.DB) ([]intake.Held, error) {
 // FindRow returns the first row with an event id or aggregate id that is not in the log,
 // because it is invalid or waits for an invalid one.
 func FindRow(ctx context.Context, db *store.DB, id string) (h intake.Held, found bool, err error) {
-	if is, err := importsRows(ctx, db.Reader()); !is {
+	if is, err := intake.IsIn(ctx, db.Reader()); !is {
 		return h, false, err
 	}
 	return intake.FindHeld(ctx, db, id)

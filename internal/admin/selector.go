@@ -109,32 +109,38 @@ type selection struct {
 	rows   []string   // event ids of invalid rows
 }
 
+// forAction returns the selector without the states that the log's service lets no operator change.
+func (s Selector) forAction(ctx context.Context, db *store.DB) (Selector, error) {
+	basic, err := parked.IsBasic(ctx, db.Reader())
+	if basic {
+		s.States &= Dead
+	}
+	return s, err
+}
+
 // condition returns the selected states as a condition on a parked row. Retrying includes a
-// postponed event only if it is named by its id. A log that an older service owns does not record
-// which events wait for a retry.
-func (s Selector) condition(ctx context.Context, q store.Querier) (string, error) {
-	records, err := parked.HasRecords(ctx, q)
+// postponed event only if it is named by its id.
+func (s Selector) condition() string {
 	var any []string
 	if s.States&Dead != 0 {
 		any = append(any, parked.IsDead)
 	}
-	if s.States&Retrying != 0 && records {
+	if s.States&Retrying != 0 {
 		any = append(any, parked.AwaitsRetry)
 	}
 	namesOne := s.States&Retrying != 0 && s.EventID != ""
-	if (s.States&postponed != 0 || namesOne) && records {
+	if s.States&postponed != 0 || namesOne {
 		any = append(any, parked.IsPostponed)
 	}
-	if s.States&Rerunning != 0 && records {
+	if s.States&Rerunning != 0 {
 		any = append(any, delivery.IsRerunning)
 	}
-	return "(" + cmp.Or(strings.Join(any, " OR "), "0") + ")", err
+	return "(" + cmp.Or(strings.Join(any, " OR "), "0") + ")"
 }
 
 // failures returns the events that the selector matches.
-func (s Selector) failures(ctx context.Context, q store.Querier) (delivery.Failures, error) {
-	condition, err := s.condition(ctx, q)
-	return delivery.Failures{EventID: s.EventID, Fingerprint: s.Fingerprint, Consumer: s.Consumer, Condition: condition, Filter: *cmp.Or(s.Filter, &delivery.Filter{})}, err
+func (s Selector) failures() delivery.Failures {
+	return delivery.Failures{EventID: s.EventID, Fingerprint: s.Fingerprint, Consumer: s.Consumer, Condition: s.condition(), Filter: *cmp.Or(s.Filter, &delivery.Filter{})}
 }
 
 // read returns what the selector matches now. An event that never failed and a consumer that
@@ -143,12 +149,7 @@ func (s Selector) read(ctx context.Context, db *store.DB) (found selection, err 
 	if err := s.Check(); err != nil {
 		return found, err
 	}
-	q := db.Reader()
-	failures, err := s.failures(ctx, q)
-	if err != nil {
-		return found, err
-	}
-	events, err := failures.Keys(ctx, q)
+	events, err := s.failures().Keys(ctx, db.Reader())
 	if err != nil {
 		return found, err
 	}
@@ -256,16 +257,18 @@ func (s Selector) Preview(ctx context.Context, db *store.DB) (p Preview, err err
 
 // countBlocked counts the events that wait for the selected ones.
 func (s Selector) countBlocked(ctx context.Context, q store.Querier, events []selected) (n int64, err error) {
-	failures, err := s.failures(ctx, q)
-	if err == nil {
-		n, err = failures.CountBlocked(ctx, q)
+	if n, err = s.failures().CountBlocked(ctx, q); err != nil {
+		return 0, err
 	}
 	for _, e := range events {
-		if err == nil && e.delayed != nil {
-			var behind int64
-			behind, _, err = delivery.BlockedBy(ctx, q, e.consumer, e.delayed, 0)
-			n += behind
+		if e.delayed == nil {
+			continue
 		}
+		behind, _, err := delivery.BlockedBy(ctx, q, e.consumer, e.delayed, 0)
+		if err != nil {
+			return 0, err
+		}
+		n += behind
 	}
-	return n, err
+	return n, nil
 }

@@ -9,6 +9,7 @@ import (
 	"outlog/internal/base/platform"
 	"outlog/internal/engine/parked"
 	"outlog/internal/source/captured"
+	"outlog/internal/source/intake"
 	"outlog/internal/upkeep/delivery"
 	"outlog/internal/upkeep/health"
 	"outlog/internal/upkeep/retention"
@@ -52,9 +53,11 @@ func ReadStatus(ctx context.Context, db *store.DB) (s Status, err error) {
 
 func statusFrom(ctx context.Context, q store.Querier, now time.Time, owned bool) (s Status, err error) {
 	if err := q.QueryRowContext(ctx, `SELECT log_id, pruned_through,
-			max(pruned_through, coalesce((SELECT max(position) FROM outbox), 0)) ,
-			EXISTS (SELECT 1 FROM sqlite_schema WHERE name = 'intake_migrations') FROM outlog_meta`).
-		Scan(&s.LogID, &s.PrunedThrough, &s.Head, &s.Run); err != nil {
+			max(pruned_through, coalesce((SELECT max(position) FROM outbox), 0)) FROM outlog_meta`).
+		Scan(&s.LogID, &s.PrunedThrough, &s.Head); err != nil {
+		return s, err
+	}
+	if s.Run, err = intake.IsIn(ctx, q); err != nil {
 		return s, err
 	}
 	passes, err := retention.PassesParked(ctx, q)

@@ -32,7 +32,7 @@ func (c *intakeListCmd) Run(ctx context.Context, out output, service *runner.Con
 	}
 	defer db.Close()
 	held := []intake.Held{}
-	if takes, err := hasIntake(ctx, db); err != nil {
+	if takes, err := intake.IsIn(ctx, db.Reader()); err != nil {
 		return err
 	} else if takes {
 		if held, err = intake.ListHeld(ctx, db, 0); err != nil {
@@ -96,7 +96,7 @@ func (d dataDir) decide(ctx context.Context, out output, f jsonFlag, eventID, ve
 		return err
 	}
 	defer db.Close()
-	takes, err := hasIntake(ctx, db)
+	takes, err := intake.IsIn(ctx, db.Reader())
 	var n int64
 	if takes {
 		n, err = do(db)
@@ -113,10 +113,4 @@ func (d dataDir) decide(ctx context.Context, out output, f jsonFlag, eventID, ve
 		_, err := fmt.Fprintf(w, "%s: %d; the running service continues from there\n", verb, n)
 		return err
 	})
-}
-
-// hasIntake reports whether rows of applications come into a log.
-func hasIntake(ctx context.Context, db *store.DB) (takes bool, err error) {
-	err = db.Reader().QueryRowContext(ctx, `SELECT EXISTS (SELECT 1 FROM sqlite_schema WHERE name = 'intake_sources')`).Scan(&takes)
-	return takes, err
 }

@@ -55,7 +55,7 @@ func withStream(ctx context.Context, dir dataDir, nats broker.NATS, fn func(*nod
 func (d dataDir) publishesOutside(ctx context.Context) (marked bool) {
 	if db, err := d.log().OpenReader(ctx); err == nil {
 		defer db.Close()
-		_ = db.Reader().QueryRowContext(ctx, `SELECT mark NOT IN ('', '*') FROM outlog_relay WHERE name = 'main'`).Scan(&marked) // an older log has no marks
+		_ = db.Reader().QueryRowContext(ctx, `SELECT mark NOT IN ('', '*') FROM outlog_relay WHERE name = 'main'`).Scan(&marked) // a log that cannot be read fails later
 	}
 	return marked
 }

@@ -106,7 +106,7 @@ func knownFiles(ctx context.Context, db *store.DB, out output) ([]intake.Known, 
 		}
 		return intake.KnownSources(ctx, db)
 	}
-	old, err := hasIntake(ctx, db)
+	old, err := intake.IsIn(ctx, db.Reader())
 	if old {
 		fmt.Fprintln(out.Err, "an earlier version wrote this data directory, and did not record which rows are delivered; start `outlog run` once, then trim again")
 	}

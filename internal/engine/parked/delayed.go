@@ -54,8 +54,7 @@ func (q Queue) ParkForTime(ctx context.Context, tx *store.Tx, r *outbox.Record) 
 	return q.Park(ctx, tx, r, ForTime(left))
 }
 
-// IsUntried selects the rows of events that no receiver has got and no dispatcher has claimed. It
-// requires records.
+// IsUntried selects the rows of events that no receiver has got and no dispatcher has claimed.
 const IsUntried = `state IN ('delayed', 'blocked', 'retrying') AND failed_at = 0 AND cause = ''`
 
 // Hurry ends an event's wait for its time, and reports whether it was waiting. The event still waits

@@ -60,7 +60,7 @@ const WasDiscarded = "discarded: "
 // The entry of a single discard is also the operator's action in the log's history, which must
 // not lose it. So that entry stays as one about no event, and the event gets a copy.
 func (q Queue) undiscard(ctx context.Context, tx *store.Tx, condition string, value any, why string) error {
-	records, err := HasRecords(ctx, tx)
+	basic, err := IsBasic(ctx, tx)
 	if err != nil {
 		return err
 	}
@@ -70,7 +70,7 @@ func (q Queue) undiscard(ctx context.Context, tx *store.Tx, condition string, va
 	}
 	discards := ` WHERE ` + condition + ` AND event_id <> '' AND outcome = 'discarded'`
 	statements := `UPDATE outlog_attempts SET outcome = 'reset', error = ?3 || error` + discards
-	if records {
+	if !basic {
 		statements = `INSERT INTO outlog_attempts (consumer, event_id, position, attempt, outcome, error, at, actor)
 				SELECT consumer, event_id, position, attempt, 'reset', ?3 || error, at, actor FROM outlog_attempts` + discards + ` AND part_of = 0;
 			UPDATE outlog_attempts SET error = error || ' (event ' || event_id || '` + undone + `)', event_id = '', position = 0, attempt = 0, events = 1` +

@@ -20,12 +20,6 @@ const (
 	KeptMinutes = 7 * 24 * time.Hour
 )
 
-// HasRecords reports whether the log has the tables and columns of its third migration.
-// Commands also work on a log that an older service owns, which lacks them.
-func HasRecords(ctx context.Context, q store.Querier) (bool, error) {
-	return store.Found(q.QueryRowContext(ctx, `SELECT 1 FROM sqlite_schema WHERE name = 'outlog_progress'`), new(int))
-}
-
 // Response is how one call of a handler ended.
 type Response struct {
 	EventID  string
@@ -130,55 +124,37 @@ func (q Queue) storeResponses(ctx context.Context, tx *store.Tx, all []Response)
 
 // removeRecords deletes all records of the consumer.
 func (q Queue) removeRecords(ctx context.Context, tx *store.Tx) error {
-	if ok, err := HasRecords(ctx, tx); err != nil || !ok {
-		return err
-	}
-	_, err := tx.ExecContext(ctx, `DELETE FROM outlog_progress WHERE consumer = ?1; DELETE FROM outlog_responses WHERE consumer = ?1;
+	_, err := execUnlessBasic(ctx, tx, `DELETE FROM outlog_progress WHERE consumer = ?1; DELETE FROM outlog_responses WHERE consumer = ?1;
 		DELETE FROM outlog_minutes WHERE consumer = ?1`, q.Consumer)
 	return err
 }
 
 // ReadProgress returns a consumer's progress, or the zero value if no call has ended yet.
-func ReadProgress(ctx context.Context, q store.Querier, consumer string) (Progress, error) {
-	// In a log that an older service owns, the name of a missing column stands for the 0 of the outer query.
-	found, err := readRecords(ctx, q, func(rows *sql.Rows, p *Progress) error {
-		return rows.Scan(instant{&p.SucceededAt}, instant{&p.FailingSince}, instant{&p.Last.At}, &p.Last.Failed, &p.Last.Status,
-			&p.Last.Duration, &p.Last.Answer, instant{&p.NextProbeAt}, &p.Gap, &p.Done)
-	}, `SELECT succeeded_at, failing_since, last_at, last_failed, last_status, last_duration_us * 1000, last_answer, next_probe_at,
-			(SELECT (SELECT gap_us * 1000 FROM outlog_progress WHERE consumer = ?1) FROM (SELECT 0 AS gap_us)),
-			(SELECT (SELECT done FROM outlog_progress WHERE consumer = ?1) FROM (SELECT 0 AS done))
-		FROM outlog_progress WHERE consumer = ?1`, consumer)
-	if len(found) == 0 {
-		return Progress{}, err
-	}
-	return found[0], err
+func ReadProgress(ctx context.Context, q store.Querier, consumer string) (p Progress, err error) {
+	_, err = store.Found(q.QueryRowContext(ctx, `SELECT succeeded_at, failing_since, last_at, last_failed, last_status, last_duration_us * 1000, last_answer,
+			next_probe_at, gap_us * 1000, done FROM outlog_progress WHERE consumer = ?`, consumer),
+		instant{&p.SucceededAt}, instant{&p.FailingSince}, instant{&p.Last.At}, &p.Last.Failed, &p.Last.Status, &p.Last.Duration, &p.Last.Answer,
+		instant{&p.NextProbeAt}, &p.Gap, &p.Done)
+	return p, err
 }
 
 // ReadResponses returns up to limit of a consumer's latest successes, newest first. With
 // failed, it returns the failures that did not count as attempts instead.
 func ReadResponses(ctx context.Context, q store.Querier, consumer string, failed bool, limit int) ([]Response, error) {
-	return readRecords(ctx, q, func(rows *sql.Rows, r *Response) error {
+	return store.All(ctx, q, func(rows *sql.Rows, r *Response) error {
 		return rows.Scan(&r.EventID, &r.Position, &r.Attempt, &r.Failed, &r.Status, &r.Duration, &r.Answer, instant{&r.At})
 	}, `SELECT event_id, position, attempt, failed, status, duration_us * 1000, answer, at FROM outlog_responses
 		WHERE consumer = ? AND failed = ? ORDER BY seq DESC LIMIT ?`, consumer, failed, limit)
 }
 
 // ReadMinutes returns a consumer's counts from the minute of from to the minute of to,
-// oldest first. Minutes without a call or a delay are left out. It requires the current format.
+// oldest first. Minutes without a call or a delay are left out.
 func ReadMinutes(ctx context.Context, q store.Querier, consumer string, from, to time.Time) ([]Minute, error) {
-	return readRecords(ctx, q, func(rows *sql.Rows, m *Minute) error {
+	return store.All(ctx, q, func(rows *sql.Rows, m *Minute) error {
 		return rows.Scan(instant{&m.Start}, &m.Delivered, &m.Failed, &m.Delay)
 	},
 		`SELECT minute * 60000000, delivered, failed, delay_s * 1000000000 FROM outlog_minutes WHERE consumer = ? AND minute BETWEEN ? AND ? ORDER BY minute`,
 		consumer, from.Unix()/60, to.Unix()/60)
-}
-
-// readRecords is store.All, and returns nothing for a log without records.
-func readRecords[T any](ctx context.Context, q store.Querier, scan func(*sql.Rows, *T) error, query string, args ...any) ([]T, error) {
-	if ok, err := HasRecords(ctx, q); err != nil || !ok {
-		return nil, err
-	}
-	return store.All(ctx, q, scan, query, args...)
 }
 
 // micros converts a time to a column in which 0 stands for none.

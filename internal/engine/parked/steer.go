@@ -12,7 +12,7 @@ import (
 
 // This file has the operator's actions. Each takes up to a few thousand
 // events, changes those that are in the expected state, and returns how many it changed. They
-// also work on a log without records (see HasRecords), except for Retry and Resend.
+// also work on a basic log (see IsBasic), except for Retry and Resend.
 
 // InvalidRows stands in the place of a consumer's name for rows of an application that cannot
 // become events.
@@ -39,14 +39,14 @@ type Note struct {
 }
 
 // NoteAction adds one history entry for an action on several events, and returns its id. On a
-// log without records it does nothing and returns 0.
+// basic log it does nothing and returns 0.
 func (q Queue) NoteAction(ctx context.Context, tx *store.Tx, outcome, reason string, events int64) (id int64, err error) {
-	if ok, err := HasRecords(ctx, tx); err != nil || !ok {
+	inserted, err := execUnlessBasic(ctx, tx, `INSERT INTO outlog_attempts (consumer, outcome, error, at, actor, events) VALUES (?, ?, ?, ?, ?, ?)`,
+		q.Consumer, outcome, reason, tx.Now().UnixMicro(), Actor(ctx), events)
+	if inserted == nil {
 		return 0, err
 	}
-	err = tx.QueryRowContext(ctx, `INSERT INTO outlog_attempts (consumer, outcome, error, at, actor, events) VALUES (?, ?, ?, ?, ?, ?) RETURNING id`,
-		q.Consumer, outcome, reason, tx.Now().UnixMicro(), Actor(ctx), events).Scan(&id)
-	return id, err
+	return inserted.LastInsertId()
 }
 
 // CountAction sets the number of events in an entry of NoteAction, and deletes an entry without any.
@@ -61,10 +61,7 @@ func CountAction(ctx context.Context, tx *store.Tx, id, events int64) error {
 // Sign attributes the consumer's newest history entry with one of some outcomes to the actor.
 // It is for entries that a trigger has written.
 func (q Queue) Sign(ctx context.Context, tx *store.Tx, outcomes ...string) error {
-	if ok, err := HasRecords(ctx, tx); err != nil || !ok {
-		return err
-	}
-	_, err := tx.ExecContext(ctx, `UPDATE outlog_attempts SET actor = ? WHERE id = (SELECT max(id) FROM outlog_attempts
+	_, err := execUnlessBasic(ctx, tx, `UPDATE outlog_attempts SET actor = ? WHERE id = (SELECT max(id) FROM outlog_attempts
 		WHERE consumer = ? AND event_id = '' AND outcome IN (SELECT value FROM json_each(?)))`, Actor(ctx), q.Consumer, jsonOf(outcomes))
 	return err
 }
@@ -74,10 +71,10 @@ const (
 	// IsDead selects dead events.
 	IsDead = `state = 'dead'`
 	// AwaitsRetry selects events that have failed and wait for another attempt. Postponing an
-	// event clears failing_since, but keeps its attempts. It requires records.
+	// event clears failing_since, but keeps its attempts.
 	AwaitsRetry = `state IN ('retrying', 'delayed') AND (failing_since > 0 OR cause = 'later' AND attempts > 0)`
 	// IsPostponed selects events that their handler has put back without a failure. A target does
-	// that at a stop or a reload, so they may never have been sent. It requires records.
+	// that at a stop or a reload, so they may never have been sent.
 	IsPostponed = `state IN ('retrying', 'delayed') AND cause = 'later'`
 )
 
@@ -87,14 +84,14 @@ const listed = `consumer = ?1 AND event_id IN (SELECT value FROM json_each(?2))`
 // note adds an outcome to the history of those events that meet a condition, and returns
 // their ids as a JSON array, and their number.
 func (q Queue) note(ctx context.Context, tx *store.Tx, eventIDs []string, condition, outcome string, n Note) (noted string, count int, err error) {
-	records, err := HasRecords(ctx, tx)
+	basic, err := IsBasic(ctx, tx)
 	if err != nil {
 		return "", 0, err
 	}
 	columns := ""
 	values := ""
 	args := []any{q.Consumer, jsonOf(eventIDs), outcome, n.Reason, tx.Now().UnixMicro(), n.Payload}
-	if records {
+	if !basic {
 		columns = ", actor, part_of"
 		values = ", ?7, ?8"
 		args = append(args, Actor(ctx), n.PartOf)
@@ -207,21 +204,20 @@ func (q Queue) Resend(ctx context.Context, tx *store.Tx, n Note, positions ...in
 }
 
 // NudgeUnlessSlowed is Nudge for an action on events. It leaves a consumer alone that has slowed down
-// for a limit of its receiver, because that pace was learned from refusals.
-func (q Queue) NudgeUnlessSlowed(ctx context.Context, tx *store.Tx) error {
-	p, err := ReadProgress(ctx, tx, q.Consumer)
-	if err != nil || p.Gap > 0 {
+// for a limit of its receiver, because that pace was learned from refusals. rd is a reading connection.
+func (q Queue) NudgeUnlessSlowed(ctx context.Context, tx *store.Tx, rd store.Querier) error {
+	p, err := ReadProgress(ctx, rd, q.Consumer)
+	if err != nil {
 		return err
+	}
+	if p.Gap > 0 {
+		return nil
 	}
 	return q.Nudge(ctx, tx)
 }
 
-// Nudge ends the back-off of the whole consumer, also if another process runs it. It does
-// nothing on a log without records (see HasRecords).
+// Nudge ends the back-off of the whole consumer, also if another process runs it.
 func (q Queue) Nudge(ctx context.Context, tx *store.Tx) error {
-	if ok, err := HasRecords(ctx, tx); err != nil || !ok {
-		return err
-	}
-	_, err := tx.ExecContext(ctx, `UPDATE outlog_consumers SET nudged_at = max(nudged_at + 1, ?) WHERE name = ?`, tx.Now().UnixMicro(), q.Consumer)
+	_, err := execUnlessBasic(ctx, tx, `UPDATE outlog_consumers SET nudged_at = max(nudged_at + 1, ?) WHERE name = ?`, tx.Now().UnixMicro(), q.Consumer)
 	return err
 }

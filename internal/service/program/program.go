@@ -6,6 +6,7 @@ import (
 	"context"
 
 	"outlog/consumer"
+	"outlog/internal/engine/parked"
 	"outlog/internal/service"
 	"outlog/internal/source/intake"
 	"outlog/store"
@@ -35,7 +36,7 @@ func Embedding() Program { return Program{Words: consumerWords} }
 // Of returns the program of a log. It reads only the schema, so it also works if tables are damaged.
 func Of(ctx context.Context, db *store.DB, builtIn []*service.Plugin) (Program, error) {
 	p := Embedding()
-	isRun, err := hasMigrations(ctx, db, intake.Migrations)
+	isRun, err := parked.HasTable(ctx, db.Reader(), intake.Migrations.Table)
 	if err != nil {
 		return Program{}, err
 	}
@@ -43,7 +44,7 @@ func Of(ctx context.Context, db *store.DB, builtIn []*service.Plugin) (Program, 
 		p = Run()
 	}
 	for _, app := range builtIn {
-		owns, err := hasMigrations(ctx, db, app.Migrations)
+		owns, err := parked.HasTable(ctx, db.Reader(), app.Migrations.Table)
 		if err != nil {
 			return Program{}, err
 		}
@@ -61,10 +62,4 @@ func Of(ctx context.Context, db *store.DB, builtIn []*service.Plugin) (Program, 
 // Consumer returns the program's consumer of that name, if its code is built in.
 func (p Program) Consumer(name string) (o consumer.Options, builtIn bool) {
 	return p.builtIn.Consumer(name)
-}
-
-// hasMigrations reports whether a set of migrations has ever run on a database.
-func hasMigrations(ctx context.Context, db *store.DB, m store.Migrations) (has bool, err error) {
-	err = db.Reader().QueryRowContext(ctx, `SELECT EXISTS (SELECT 1 FROM sqlite_schema WHERE name = ?)`, m.Table).Scan(&has)
-	return has, err
 }

@@ -14,6 +14,7 @@ import (
 	"time"
 
 	"outlog/internal/base/human"
+	"outlog/internal/engine/parked"
 	"outlog/internal/upkeep/health"
 	"outlog/store"
 )
@@ -180,7 +181,7 @@ func List(ctx context.Context, q store.Querier) ([]Table, error) {
 
 // RecordsIfAny is ReadRecords for a log that may be too old to have captured tables.
 func RecordsIfAny(ctx context.Context, q store.Querier) ([]Record, error) {
-	if has, err := store.Found(q.QueryRowContext(ctx, `SELECT 1 FROM sqlite_schema WHERE name = 'capture_tables'`), new(int)); !has {
+	if has, err := parked.HasTable(ctx, q, "capture_tables"); !has {
 		return nil, err
 	}
 	return ReadRecords(ctx, q)

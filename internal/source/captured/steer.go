@@ -97,7 +97,7 @@ func Remove(ctx context.Context, db *store.DB, table string) error {
 
 // HasIDs reports whether the log has the table capture_ids. One that an older version has left has an index instead.
 func HasIDs(ctx context.Context, q store.Querier) (bool, error) {
-	return store.Found(q.QueryRowContext(ctx, `SELECT 1 FROM sqlite_schema WHERE name = 'capture_ids'`), new(int))
+	return parked.HasTable(ctx, q, "capture_ids")
 }
 
 // deletePart deletes some rows of a copy, or once they are gone, some of its entries in capture_ids.

@@ -11,6 +11,7 @@ import (
 
 	"github.com/oklog/ulid/v2"
 
+	"outlog/internal/engine/parked"
 	"outlog/outbox"
 	"outlog/store"
 )
@@ -117,7 +118,7 @@ const mostEventIDs = 100
 // EventIDs returns the ids of the events that were made from rows with the application's own
 // id, at most 100. It returns none for a log without an intake.
 func EventIDs(ctx context.Context, db *store.DB, key string) ([]string, error) {
-	if ok, err := hasTable(ctx, db, "intake_imported"); err != nil || !ok || key == "" {
+	if ok, err := parked.HasTable(ctx, db.Reader(), "intake_imported"); err != nil || !ok || key == "" {
 		return nil, err
 	}
 	text, _ := canonical(key)
@@ -132,10 +133,10 @@ func EventIDs(ctx context.Context, db *store.DB, key string) ([]string, error) {
 
 // Current reports whether the log has an intake that this version has migrated.
 func Current(ctx context.Context, db *store.DB) (bool, error) {
-	return hasTable(ctx, db, "intake_offered")
+	return parked.HasTable(ctx, db.Reader(), "intake_offered")
 }
 
-func hasTable(ctx context.Context, db *store.DB, name string) (ok bool, err error) {
-	err = db.Reader().QueryRowContext(ctx, `SELECT EXISTS (SELECT 1 FROM sqlite_schema WHERE name = ?)`, name).Scan(&ok)
-	return ok, err
+// IsIn reports whether a log has an intake, of any format.
+func IsIn(ctx context.Context, q store.Querier) (bool, error) {
+	return parked.HasTable(ctx, q, "intake_sources")
 }

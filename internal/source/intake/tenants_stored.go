@@ -54,7 +54,7 @@ func (t Tenant) isGone() bool {
 
 // ListTenants returns the tenants in the order of their names. It returns none for a log of an earlier format.
 func ListTenants(ctx context.Context, db *store.DB) ([]Tenant, error) {
-	if ok, err := hasTable(ctx, db, "intake_tenants"); err != nil || !ok {
+	if ok, err := parked.HasTable(ctx, db.Reader(), "intake_tenants"); err != nil || !ok {
 		return nil, err
 	}
 	return readTenants(ctx, db.Reader(), `true`)
@@ -136,7 +136,7 @@ func AcceptTenants(ctx context.Context, db *store.DB, names []string, reason str
 
 // actOnTenants runs an operator's action on each tenant, and adds it to the history.
 func actOnTenants(ctx context.Context, db *store.DB, names []string, outcome, what, reason string, do func(*store.Tx, Tenant) error) error {
-	current, err := hasTable(ctx, db, "intake_tenants")
+	current, err := parked.HasTable(ctx, db.Reader(), "intake_tenants")
 	if err != nil {
 		return err
 	}

@@ -105,7 +105,7 @@ func EndedLeases(ctx context.Context, q store.Querier, target string) (map[strin
 }
 
 // IsUntried reports whether a consumer or relay has yet to make its first attempt for the event at a
-// position. A relay counts only if it has parked the event. It requires records.
+// position. A relay counts only if it has parked the event.
 func IsUntried(ctx context.Context, q store.Querier, name string, position int64) (is bool, err error) {
 	err = q.QueryRowContext(ctx, `SELECT EXISTS (SELECT 1`+fromLog+`o.position = ?2 AND `+isUnread+`) OR EXISTS (SELECT 1 FROM outlog_parked
 		WHERE consumer = ?1 AND event_id = (SELECT event_id FROM outbox WHERE position = ?2) AND (`+parked.IsUntried+`) IS TRUE)`, name, position).Scan(&is)

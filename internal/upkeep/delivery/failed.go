@@ -17,11 +17,11 @@ type Failures struct {
 	// Condition selects their states: parked.IsDead, parked.AwaitsRetry, parked.IsPostponed,
 	// IsRerunning, or several of them in parentheses. It is required.
 	Condition string
-	Filter    Filter // it requires records, unless it is zero
+	Filter    Filter
 }
 
 // IsRerunning selects events that have failed, and whose next attempt is claimed or waits for its
-// turn: failing events, and dead ones that an operator has retried. It requires records.
+// turn: failing events, and dead ones that an operator has retried.
 const IsRerunning = `(failing_since > 0 AND +state IN ('running', 'blocked') OR ` + wasDead + `)`
 
 // wasDead selects retried events that have not failed again. Only a death empties the cause of a failure.
@@ -159,14 +159,6 @@ func (s Failures) labelGroups(ctx context.Context, q store.Querier, groups []Dea
 
 // countGroups is Groups without the labels.
 func (s Failures) countGroups(ctx context.Context, q store.Querier) ([]DeadGroup, error) {
-	records, err := parked.HasRecords(ctx, q)
-	if err != nil {
-		return nil, err
-	}
-	status := "0"
-	if records {
-		status = "k.status"
-	}
 	return store.All(ctx, q, func(rows *sql.Rows, g *DeadGroup) error {
 		var first, last int64
 		err := rows.Scan(&g.Consumer, &g.Fingerprint, &g.Count, &first, &last, &g.SampleEventID, &g.Answer, &g.Status)
@@ -174,7 +166,7 @@ func (s Failures) countGroups(ctx context.Context, q store.Querier) ([]DeadGroup
 		g.Last = instant(last)
 		g.SampleError = retry.FirstLine(g.Answer)
 		return err
-	}, `SELECT k.consumer, k.fingerprint, g.n, g.first, g.last, k.event_id, k.last_error, `+status+`
+	}, `SELECT k.consumer, k.fingerprint, g.n, g.first, g.last, k.event_id, k.last_error, k.status
 		FROM (SELECT consumer, fingerprint, count(*) AS n, min(failed_at) AS first, max(failed_at) AS last, max(failed_at || event_id) AS newest
 		        FROM outlog_parked WHERE `+s.where()+` GROUP BY consumer, fingerprint) g
 		JOIN outlog_parked k ON k.consumer = g.consumer AND k.event_id = substr(g.newest, -26)

@@ -42,7 +42,7 @@ func (d Delivery) Summary() string {
 	return parked.Summary(d.Answer)
 }
 
-// Page selects a page of one consumer's deliveries, in a log with records.
+// Page selects a page of one consumer's deliveries.
 type Page struct {
 	Consumer    string
 	State       string
@@ -140,7 +140,7 @@ type Offered struct {
 }
 
 // ListOffered returns those of a consumer's events at the positions from first and below beyond
-// that were appended in a period, given in microseconds. It requires records.
+// that were appended in a period, given in microseconds.
 func ListOffered(ctx context.Context, q store.Querier, name string, first, beyond, since, until int64) ([]Offered, error) {
 	return store.All(ctx, q, func(rows *sql.Rows, e *Offered) error { return rows.Scan(&e.Position, &e.Skipped) },
 		`SELECT o.position, `+wasNotSent+fromLog+`o.position >= ?2 AND o.position < ?3 AND o.created_at BETWEEN ?4 AND ?5 AND `+wasOffered+` ORDER BY o.position`,
@@ -188,7 +188,7 @@ func CountOvertaken(ctx context.Context, q store.Querier, name string, after int
 }
 
 // CountReset returns how many events a reset to a position would skip, and how many it would
-// repeat. It requires records.
+// repeat.
 func CountReset(ctx context.Context, q store.Querier, name string, to int64) (skipped, repeated int64, err error) {
 	err = q.QueryRowContext(ctx, `SELECT (SELECT count(*)`+fromLog+`o.position <= ?2 AND `+isUnread+`)
 			+ (SELECT count(*) FROM outlog_consumers c CROSS JOIN outlog_parked k WHERE c.name = ?1 AND c.resendable

@@ -6,6 +6,7 @@ import (
 	"errors"
 
 	"outlog/internal/base/damage"
+	"outlog/internal/engine/parked"
 	"outlog/store"
 )
 
@@ -34,12 +35,8 @@ func Prove(ctx context.Context, q store.Querier) (*Proof, error) {
 	if p.Tallied, err = HasTallies(ctx, q); err != nil {
 		return nil, err
 	}
-	tally := `0`
-	if p.Tallied {
-		tally = `tally`
-	}
 	var whole int64
-	err = q.QueryRowContext(ctx, `SELECT coalesce((`+Horizon+`), -1), coalesce(`+tally+`, 0)
+	err = q.QueryRowContext(ctx, `SELECT coalesce((`+Horizon+`), -1), coalesce(tally, 0)
 		- (SELECT coalesce(sum(created_at % 1000000007 + 2 * generation + paused), 0) FROM outlog_consumers) FROM outlog_meta`).Scan(&p.Horizon, &whole)
 	if errors.Is(err, sql.ErrNoRows) {
 		return nil, damage.Errorf("the log has lost its own record")
@@ -48,7 +45,7 @@ func Prove(ctx context.Context, q store.Querier) (*Proof, error) {
 		return nil, err
 	}
 	queues, err := store.All(ctx, q, func(rows *sql.Rows, c *queue) error { return rows.Scan(&c.name, &c.tally) },
-		`SELECT coalesce(name, ''), coalesce(`+tally+` + position, -1) FROM outlog_consumers`)
+		`SELECT coalesce(name, ''), coalesce(tally + position, -1) FROM outlog_consumers`)
 	if err != nil {
 		return nil, err
 	}
@@ -64,9 +61,8 @@ func Prove(ctx context.Context, q store.Querier) (*Proof, error) {
 }
 
 // HasTallies reports whether a log keeps tallies.
-func HasTallies(ctx context.Context, q store.Querier) (has bool, err error) {
-	err = q.QueryRowContext(ctx, `SELECT EXISTS (SELECT 1 FROM sqlite_schema WHERE name = 'intake_tally_parked')`).Scan(&has)
-	return has, err
+func HasTallies(ctx context.Context, q store.Querier) (bool, error) {
+	return parked.HasTable(ctx, q, "intake_tally_parked")
 }
 
 // queue is a consumer, with the sum that the weights of its parked events must have.

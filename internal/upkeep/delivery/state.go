@@ -5,9 +5,6 @@
 // it, up to outlog_consumers.ahead_through, may be delivered, skipped, parked or given up. So an
 // event's own rows decide first, and the cursor decides only for an event without any. Such an
 // event after the cursor is called unread here.
-//
-// Commands also read logs that an older service owns. Functions that do not work there say that
-// they require records (see parked.HasRecords).
 package delivery
 
 import (
@@ -78,21 +75,8 @@ func (o *Outcome) refine(ctx context.Context, q store.Querier, eventID string) e
 		o.Is = Dead
 		return nil
 	}
-	records, err := parked.HasRecords(ctx, q)
-	if err != nil {
-		return err
-	}
-	return q.QueryRowContext(ctx, `SELECT iif(EXISTS (SELECT 1 FROM outlog_parked WHERE consumer = ? AND event_id = ? AND `+isFailing(records)+`), ?, ?)`,
+	return q.QueryRowContext(ctx, `SELECT iif(EXISTS (SELECT 1 FROM outlog_parked WHERE consumer = ? AND event_id = ? AND failing_since > 0), ?, ?)`,
 		o.Name, eventID, Failing, Waiting).Scan(&o.Is)
-}
-
-// isFailing returns the condition that a parked event is failing. records is the result of
-// parked.HasRecords: an older log only knows of failures that counted as attempts.
-func isFailing(records bool) string {
-	if records {
-		return `failing_since > 0`
-	}
-	return `state IN ('retrying', 'running') AND attempts > 0`
 }
 
 // Conditions on the event o of the log, for consumer ?1.
@@ -114,7 +98,7 @@ var (
 	// isUnread holds for a waiting event that has no parked row.
 	isUnread = `o.position > c.position AND ` + takes + ` AND NOT ` + parked.IsPassed
 	// wasOffered holds for an event that was delivered, skipped by when, or overtaken. An inbox row proves
-	// that, also after the cursor and inside a skipped range. It requires records.
+	// that, also after the cursor and inside a skipped range.
 	wasOffered = `o.position > c.start_position AND o.position <= max(c.position, c.ahead_through) AND ` + takes + `
 		AND (` + WasHandled + ` OR o.position <= c.position AND NOT ` + parked.IsPassed + `
 			AND NOT EXISTS (SELECT 1 FROM outlog_skips s WHERE s.consumer = ?1 AND ` + inSkip + `))`

@@ -21,9 +21,7 @@ type reader struct {
 
 func readerAt(ctx context.Context, q store.Querier, name string, cursor int64) (reader, error) {
 	r := reader{name: name, cursor: cursor}
-	// In a log without the column ahead_through, that name stands for the 0 of the outer query.
-	_, err := store.Found(q.QueryRowContext(ctx, `SELECT coalesce((SELECT ahead_through FROM outlog_consumers WHERE name = ?1), 0),
-		coalesce((SELECT types FROM outlog_consumers WHERE name = ?1), '') FROM (SELECT 0 AS ahead_through)`, name), &r.ahead, &r.types)
+	_, err := store.Found(q.QueryRowContext(ctx, `SELECT ahead_through, types FROM outlog_consumers WHERE name = ?`, name), &r.ahead, &r.types)
 	return r, err
 }
 

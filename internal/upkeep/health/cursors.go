@@ -112,19 +112,15 @@ type Range struct {
 // ReadCursors reads cursors, pauses and parked events. It leaves out lags and skipped ranges,
 // so its cost does not grow with the log. owned says that the database has a live owner.
 func ReadCursors(ctx context.Context, q store.Querier, owned bool) (c Cursors, err error) {
-	records, err := parked.HasRecords(ctx, q)
-	if err != nil {
-		return Cursors{}, fmt.Errorf("read cursors and parked events: %w", err)
-	}
-	relay, err := readRelay(ctx, q, `name IN ('main', 'mirror')`, parked.Relay, records)
+	relay, err := readRelay(ctx, q, `name IN ('main', 'mirror')`, parked.Relay)
 	if relay != nil {
 		c.Relay = *relay
 	}
 	if err == nil {
-		c.Upstream, err = readRelay(ctx, q, `name = 'upstream'`, parked.Upstream, records)
+		c.Upstream, err = readRelay(ctx, q, `name = 'upstream'`, parked.Upstream)
 	}
 	if err == nil {
-		c.Consumers, err = readConsumers(ctx, q, owned, records)
+		c.Consumers, err = readConsumers(ctx, q, owned)
 	}
 	if err != nil {
 		return Cursors{}, fmt.Errorf("read cursors and parked events: %w", err)
@@ -134,19 +130,19 @@ func ReadCursors(ctx context.Context, q store.Querier, owned bool) (c Cursors, e
 
 // readRelay reads the relay whose row meets a condition, nil if there is none. A mirror's row
 // takes the place of the main relay's.
-func readRelay(ctx context.Context, q store.Querier, condition, queue string, records bool) (*Relay, error) {
+func readRelay(ctx context.Context, q store.Querier, condition, queue string) (*Relay, error) {
 	var r Relay
 	found, err := store.Found(q.QueryRowContext(ctx, `SELECT name = 'mirror' AS mirror, position, stream_seq, max(token, 0), token < 0
 		FROM outlog_relay WHERE `+condition+` ORDER BY mirror DESC`), &r.Mirror, &r.Position, &r.StreamSeq, &r.Token, &r.retired)
 	if err != nil || !found {
 		return nil, err
 	}
-	_, err = r.ReadParked(ctx, q, queue, records)
+	_, err = r.ReadParked(ctx, q, queue)
 	return &r, err
 }
 
 // readConsumers reads all consumers, ordered by name.
-func readConsumers(ctx context.Context, q store.Querier, owned, records bool) ([]Consumer, error) {
+func readConsumers(ctx context.Context, q store.Querier, owned bool) ([]Consumer, error) {
 	list, err := store.All(ctx, q, func(rows *sql.Rows, c *Consumer) error {
 		var pausedAt sql.Null[int64]
 		err := rows.Scan(&c.Name, &c.Position, &c.Generation, &c.Paused, &pausedAt, &c.PausedReason, &c.StartPosition, &c.Running, &c.OnDead, &c.ResetPending)
@@ -157,7 +153,7 @@ func readConsumers(ctx context.Context, q store.Querier, owned, records bool) ([
 		FROM outlog_consumers ORDER BY name`)
 	for i := range list {
 		c := &list[i]
-		counts, err := c.ReadParked(ctx, q, c.Name, records)
+		counts, err := c.ReadParked(ctx, q, c.Name)
 		var p parked.Progress
 		if err == nil {
 			p, err = parked.ReadProgress(ctx, q, c.Name)

@@ -85,7 +85,7 @@ func AsDamage(err error) error {
 // checkPages runs SQLite's check for a table, or with "1" for the whole file.
 func checkPages(ctx context.Context, q store.Querier, of string) error {
 	var result string
-	if err := q.QueryRowContext(ctx, `PRAGMA integrity_check(`+of+`)`).Scan(&result); err != nil {
+	if err := q.QueryRowContext(ctx, `PRAGMA main.integrity_check(`+of+`)`).Scan(&result); err != nil {
 		return err
 	}
 	if result != "ok" {

@@ -8,7 +8,6 @@ import (
 	"strings"
 	"time"
 
-	"outlog/internal/engine/parked"
 	"outlog/internal/upkeep/health/rules"
 	"outlog/outbox"
 	"outlog/store"
@@ -56,30 +55,12 @@ func Note(ctx context.Context, tx outbox.Execer, at time.Time, what, detail stri
 	return nil
 }
 
-// hasHistory reports whether the database is of a version that keeps one.
-func hasHistory(ctx context.Context, db *store.DB) (ok bool, err error) {
-	err = db.Reader().QueryRowContext(ctx, `SELECT EXISTS (SELECT 1 FROM sqlite_schema WHERE name = 'outlog_attempts_history')`).Scan(&ok)
-	return ok, err
-}
-
 // ReadHistory returns the last limit entries after an entry, the oldest first. An action on
 // several events is one entry.
 func ReadHistory(ctx context.Context, db *store.DB, after int64, limit int) ([]Happening, error) {
-	if ok, err := hasHistory(ctx, db); err != nil || !ok {
-		return nil, err
-	}
-	records, err := parked.HasRecords(ctx, db.Reader())
-	if err != nil {
-		return nil, err
-	}
-	columns, whole := `'', 0`, ``
-	if records {
-		columns, whole = `iif(outcome = 'reset' AND json_valid(error), coalesce(error ->> 'user', ''), actor), events`, ` AND part_of = 0`
-	}
-	// In a log without the column incident, that name stands for the '' of the outer query.
-	list, err := store.All(ctx, db.Reader(), scanHappening, `SELECT h.*, (SELECT incident FROM outlog_attempts WHERE id = h.id)
-		FROM (SELECT '' AS incident), (SELECT id, at, outcome, consumer, event_id, error, `+columns+` FROM outlog_attempts
-		WHERE id > ? AND outcome <> 'failed' AND (outcome <> 'reset' OR event_id = '')`+whole+` ORDER BY id DESC LIMIT ?) h ORDER BY id`, after, limit)
+	list, err := store.All(ctx, db.Reader(), scanHappening, `SELECT * FROM (SELECT id, at, outcome, consumer, event_id, error,
+			iif(outcome = 'reset' AND json_valid(error), coalesce(error ->> 'user', ''), actor), events, incident FROM outlog_attempts
+		WHERE id > ? AND outcome <> 'failed' AND (outcome <> 'reset' OR event_id = '') AND part_of = 0 ORDER BY id DESC LIMIT ?) ORDER BY id`, after, limit)
 	if err != nil {
 		return nil, fmt.Errorf("read history: %w", err)
 	}

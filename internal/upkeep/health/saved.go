@@ -50,11 +50,8 @@ func (u *unsaved) addNote(at time.Time, what, detail string) {
 
 // ReadSaved returns the saved state of the rules. found is false if the log has none that can be read.
 func ReadSaved(ctx context.Context, q store.Querier) (s rules.State, found bool, err error) {
-	found, err = store.Found(q.QueryRowContext(ctx, `SELECT 1 FROM sqlite_schema WHERE name = 'outlog_health'`), new(int))
 	var text []byte
-	if found { // an older service may own the log
-		found, err = store.Found(q.QueryRowContext(ctx, `SELECT state FROM outlog_health`), &text)
-	}
+	found, err = store.Found(q.QueryRowContext(ctx, `SELECT state FROM outlog_health`), &text)
 	if err != nil {
 		return s, false, fmt.Errorf("read the saved health: %w", err)
 	}

@@ -24,13 +24,6 @@ func (c *ConsumerFacts) readSilence(ctx context.Context, q store.Querier, now ti
 	if unread := c.Waits.Delay.UnreadSince; !unread.IsZero() && !unread.After(settled) {
 		return time.Time{}, nil
 	}
-	records, err := parked.HasRecords(ctx, q)
-	if err != nil {
-		return time.Time{}, err
-	}
-	if !records { // an older service owns the log
-		return time.Time{}, nil
-	}
 	since, err := delivery.LastArrival(ctx, q, c.Name, settled)
 	if err != nil {
 		return time.Time{}, err

@@ -11,6 +11,7 @@ import (
 
 	"github.com/oklog/ulid/v2"
 
+	"outlog/internal/engine/parked"
 	"outlog/outbox"
 	"outlog/store"
 )
@@ -52,9 +53,6 @@ func markBefore(ctx context.Context, q store.Querier, t time.Time) (m mark, err 
 // position is 0 if none is known.
 func PrunedSince(ctx context.Context, q store.Querier, t time.Time) (through int64, at time.Time, err error) {
 	var micros int64
-	if has, err := hasTable(ctx, q, "outlog_pruned_times"); err != nil || !has {
-		return 0, at, err
-	}
 	_, err = store.Found(q.QueryRowContext(ctx, `SELECT through, newest_at FROM outlog_pruned_times WHERE newest_at >= ? ORDER BY through LIMIT 1`, t.UnixMicro()), &through, &micros)
 	return through, time.UnixMicro(micros), err
 }
@@ -62,14 +60,8 @@ func PrunedSince(ctx context.Context, q store.Querier, t time.Time) (through int
 // NewestPruned returns when the newest pruned event was appended, or the zero time if nothing was pruned.
 // A log that was pruned without marks knows only the time in that event's id.
 func NewestPruned(ctx context.Context, q store.Querier) (time.Time, error) {
-	marked := `0`
-	if has, err := hasTable(ctx, q, "outlog_pruned_times"); err != nil {
-		return time.Time{}, err
-	} else if has {
-		marked = `coalesce((SELECT max(newest_at) FROM outlog_pruned_times), 0)`
-	}
 	var micros int64
-	if err := q.QueryRowContext(ctx, `SELECT max(pruned_created_at, `+marked+`) FROM outlog_meta`).Scan(&micros); err != nil || micros == 0 {
+	if err := q.QueryRowContext(ctx, `SELECT max(pruned_created_at, coalesce((SELECT max(newest_at) FROM outlog_pruned_times), 0)) FROM outlog_meta`).Scan(&micros); err != nil || micros == 0 {
 		return time.Time{}, err
 	}
 	return time.UnixMicro(micros), nil
@@ -128,7 +120,7 @@ func forget(ctx context.Context, db *store.DB, m mark, written time.Time, p *pac
 
 // forget sweeps the table, if the log has it, and returns how many records were old.
 func (t records) forget(ctx context.Context, db *store.DB, m mark, p *pace) (int64, error) {
-	has, err := hasTable(ctx, db.Reader(), t.table)
+	has, err := parked.HasTable(ctx, db.Reader(), t.table)
 	s := sweep{records: t, db: db, mark: m}
 	if has && t.event != "NULL" {
 		s.rows, err = readLedger(ctx, db)
@@ -260,8 +252,4 @@ func MeasureRecords(ctx context.Context, q store.Querier) (bytes, events int64, 
 		}
 	}
 	return bytes, events, nil
-}
-
-func hasTable(ctx context.Context, q store.Querier, name string) (bool, error) {
-	return store.Found(q.QueryRowContext(ctx, `SELECT 1 FROM sqlite_schema WHERE name = ?`, name), new(int))
 }

@@ -127,7 +127,7 @@ func (l *Loop) HasRun() bool { return l.hasRun.Load() }
 // file is then mostly that program's own, and keeps all its events anyway.
 func (l *Loop) erase(ctx context.Context, bytes int64) error {
 	if l.opts.Rule == (Rule{}) && l.opts.Forget == 0 {
-		if imports, err := hasTable(ctx, l.db.Reader(), "intake_sources"); err != nil || !imports {
+		if imports, err := parked.HasTable(ctx, l.db.Reader(), "intake_sources"); err != nil || !imports {
 			return err
 		}
 	}

@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"outlog/internal/base/damage"
+	"outlog/internal/engine/parked"
 	"outlog/internal/engine/stored"
 	"outlog/outbox"
 	"outlog/relay"
@@ -142,7 +143,7 @@ func (r *run) all(ctx context.Context) error {
 // PassesParked reports whether pruning passes parked events. It does not in a log of format 4 or older,
 // whose service expects no event below the horizon, and which has no table for marks.
 func PassesParked(ctx context.Context, q store.Querier) (bool, error) {
-	return hasTable(ctx, q, "outlog_pruned_times")
+	return parked.HasTable(ctx, q, "outlog_pruned_times")
 }
 
 // isOutdated reports whether events have got a holder, or another process has pruned, since they were read.

@@ -4,6 +4,7 @@ import (
 	"context"
 	"fmt"
 
+	"outlog/internal/engine/parked"
 	"outlog/outbox"
 	"outlog/store"
 )
@@ -28,7 +29,7 @@ SELECT edge FROM (SELECT pruned_through AS edge FROM outlog_meta UNION SELECT th
 // to a log that imports an application's rows and has no target, stream or headquarters.
 func Unoffered(ctx context.Context, q store.Querier) (*outbox.Holder, error) {
 	h := outbox.Holder{Kind: KindUnoffered}
-	found, err := hasTable(ctx, q, "intake_offered")
+	found, err := parked.HasTable(ctx, q, "intake_offered")
 	if found {
 		found, err = store.Found(q.QueryRowContext(ctx, selectUnoffered), &h.Position)
 	}
