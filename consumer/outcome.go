@@ -138,9 +138,7 @@ func (c *Consumer) isApplied(ctx context.Context, position int64) (bool, error) 
 			coalesce(k.state, ''), coalesce(h.state, ''), coalesce(h.attempts, 0), coalesce(h.last_error, ''),
 			EXISTS (SELECT 1 FROM outlog_consumers c, outbox o WHERE c.name = ?1 AND c.ahead_through >= ?2 AND o.position = ?2 AND `+parked.IsPassed+`)
 		FROM (SELECT 1) LEFT JOIN outlog_parked k ON k.consumer = ?1 AND k.event_id = (SELECT event_id FROM outbox WHERE position = ?2)
-		LEFT JOIN outlog_parked h ON h.consumer = ?1 AND h.event_id = CASE WHEN k.state <> 'blocked' THEN k.event_id ELSE
-			(SELECT e.event_id FROM outlog_parked e INDEXED BY outlog_parked_aggregate WHERE e.consumer = ?1 AND e.aggregate_type = k.aggregate_type AND e.aggregate_id = k.aggregate_id
-				AND NOT `+parked.IsUnrouted+` AND NOT (e.state = 'dead' AND (SELECT on_dead FROM outlog_consumers WHERE name = ?1) = 'skip') ORDER BY e.position LIMIT 1) END`,
+		LEFT JOIN outlog_parked h ON h.consumer = ?1 AND h.event_id = iif(k.state <> 'blocked', k.event_id, `+parked.FirstAhead("k")+`)`,
 		c.opts.Name, position).Scan(&cursor, &state, &head, &attempts, &reason, &passed)
 	switch {
 	case err != nil:

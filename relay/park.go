@@ -56,7 +56,7 @@ func (r *Relay) sift(ctx context.Context, page []outbox.Record) (entries []entry
 			waiting[e.Aggregate()] = true
 			r.checkParkedWithin(wait)
 		case blocked, len(waiting) > 0 && waiting[e.Aggregate()]:
-			asides = append(asides, aside{e, parked.Wait{State: parked.Blocked, Reason: "waits for an earlier event of its aggregate"}})
+			asides = append(asides, aside{e, parked.Wait{State: parked.Blocked, Reason: parked.WaitsInLine}})
 		default:
 			entries = append(entries, entry{Record: *e, after: after})
 		}
@@ -73,7 +73,7 @@ func (r *Relay) parkBlocker(ctx context.Context, e *outbox.Record) error {
 	r.blame.passed++
 	wait := r.retryIn(1)
 	r.checkParkedWithin(wait)
-	return r.setAside(ctx, []aside{{e, parked.Wait{State: parked.Delayed, For: wait, Reason: cause.Error()}}})
+	return r.setAside(ctx, []aside{{e, parked.Wait{State: parked.Delayed, For: wait, Reason: cause.Error(), Cause: parked.Outage}}})
 }
 
 // setAside parks events for the first time.

@@ -272,7 +272,7 @@ func (r *Relay) step(ctx context.Context) (int, error) {
 	case isRefused(err):
 		return n + 1, r.fail(ctx, e, err, wasParked)
 	case wasParked && ctx.Err() == nil && errors.Is(err, ErrOutage):
-		if err := r.postpone(ctx, e, parked.Wait{State: parked.Delayed, For: r.retryIn(r.failed + 1), Reason: err.Error()}); err != nil {
+		if err := r.postpone(ctx, e, parked.Wait{State: parked.Delayed, For: r.retryIn(r.failed + 1), Reason: err.Error(), Cause: parked.Outage}); err != nil {
 			return 0, err
 		}
 		if r.blame.alone {

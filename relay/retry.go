@@ -83,7 +83,7 @@ func (r *Relay) sendable(ctx context.Context, line []parked.Item, now time.Time,
 
 // failures returns how often an event has failed, including a failure that counted no attempt.
 func failures(it parked.Item) int {
-	if it.State == parked.Delayed && it.Reason != outbox.WaitsForTime {
+	if it.State == parked.Delayed && it.Cause != "" {
 		return it.Attempts + 1
 	}
 	return it.Attempts

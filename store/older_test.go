@@ -7,6 +7,7 @@ import (
 	"path/filepath"
 	"strings"
 	"testing"
+	"time"
 
 	"github.com/stretchr/testify/require"
 
@@ -75,9 +76,5 @@ func TestReaderFollowsAMigration(t *testing.T) {
 	defer db.Close()
 	migrateFromOutside(t, path, 7, 7)
 	outside(t, path, `INSERT INTO outlog_health VALUES (1, '{}')`)
-	testkit.Until(t, "the new table is seen", func() bool {
-		var n int
-		require.NoError(t, db.Reader().QueryRow(`SELECT count(*) FROM outlog_health`).Scan(&n))
-		return n == 1
-	})
+	require.Eventually(t, func() bool { return db.Reader().QueryRow(`SELECT 1 FROM outlog_health`).Scan(new(int)) == nil }, testkit.Limit, 50*time.Millisecond)
 }

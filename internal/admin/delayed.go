@@ -2,8 +2,10 @@ package admin
 
 import (
 	"context"
-	"errors"
+	"fmt"
+	"slices"
 
+	"outlog/internal/base/human"
 	"outlog/internal/engine/parked"
 	"outlog/internal/engine/stored"
 	"outlog/internal/upkeep/delivery"
@@ -11,20 +13,30 @@ import (
 	"outlog/store"
 )
 
-// An event that waits for the time in its not_before header has not failed, so only its id selects it.
+// An event that waits for the time in its not_before header has not failed. So only its id selects it, or its
+// aggregate together with the state Delayed.
 
-// delayed returns the places at which the selected event waits for its time.
+// delayedIDs returns the ids of the events that the selector takes if they wait for their time.
+func (s Selector) delayedIDs() []string {
+	switch {
+	case s.EventID != "" && s.States&(Retrying|Delayed) != 0:
+		return []string{s.EventID}
+	case s.Aggregate != nil && s.States&Delayed != 0:
+		return s.Aggregate.ids
+	}
+	return nil
+}
+
+// delayed returns the selected deliveries that wait for their time.
 func (s Selector) delayed(ctx context.Context, db *store.DB) (found []selected, err error) {
-	if s.EventID == "" || s.States&Retrying == 0 {
-		return nil, nil
-	}
 	q := db.Reader()
-	r, err := outbox.GetFrom(ctx, q, s.EventID)
-	if errors.Is(err, outbox.ErrNotFound) {
-		return nil, nil
-	}
-	if err != nil || r.Wait(db.Now()) <= 0 {
+	events, err := eventsOf(ctx, q, s.delayedIDs())
+	if err != nil {
 		return nil, err
+	}
+	events = slices.DeleteFunc(events, func(r outbox.Record) bool { return r.Wait(db.Now()) <= 0 })
+	if len(events) == 0 {
+		return nil, nil
 	}
 	names := []string{s.Consumer}
 	if s.Consumer == "" {
@@ -34,47 +46,60 @@ func (s Selector) delayed(ctx context.Context, db *store.DB) (found []selected, 
 		names = append(names, parked.Relay, parked.Upstream)
 	}
 	for _, name := range names {
-		untried, err := delivery.IsUntried(ctx, q, name, r.Position)
-		if err != nil {
-			return nil, err
-		}
-		if untried && s.Shown.hasEvent(name, r.Position) {
-			found = append(found, selected{consumer: name, eventID: r.EventID, position: r.Position, delayed: &r})
+		for i, r := range events {
+			untried, err := delivery.IsUntried(ctx, q, name, r.Position)
+			if err != nil {
+				return nil, err
+			}
+			if untried && s.Shown.hasEvent(name, r.Position) {
+				found = append(found, selected{consumer: name, eventID: r.EventID, position: r.Position, delayed: &events[i]})
+			}
 		}
 	}
 	return found, nil
 }
 
-// stillDelayed returns the delayed event among one consumer's selected ones if it still waits, or nil.
-func stillDelayed(ctx context.Context, tx *store.Tx, part []selected) (*outbox.Record, error) {
+// DelayedHint says how to cancel the delayed events of a selected aggregate. It returns "" if there are none.
+func DelayedHint(ctx context.Context, db *store.DB, s Selector) (string, error) {
+	if s.Aggregate == nil {
+		return "", nil
+	}
+	s.States = Delayed
+	found, err := s.delayed(ctx, db)
+	if err != nil {
+		return "", err
+	}
+	if len(found) == 0 {
+		return "", nil
+	}
+	command := "outlog discard " + s.Aggregate.word()
+	if s.Consumer != "" {
+		command += " --target " + human.Word(s.Consumer)
+	}
+	return fmt.Sprintf("%s delayed, which `%s --delayed --reason TEXT` cancels", human.Count(int64(len(found)), "delivery is", "deliveries are"), command), nil
+}
+
+// changeDelayed calls change for those of one consumer's selected events that still wait for their time,
+// and returns how many it has changed.
+func changeDelayed(ctx context.Context, tx *store.Tx, part []selected, change func(*outbox.Record) (bool, error)) (n int, err error) {
 	for _, e := range part {
 		if e.delayed == nil || e.delayed.Wait(tx.Now()) <= 0 {
 			continue
 		}
-		if untried, err := delivery.IsUntried(ctx, tx, e.consumer, e.position); err != nil || untried {
-			return e.delayed, err
+		untried, err := delivery.IsUntried(ctx, tx, e.consumer, e.position)
+		if err != nil {
+			return 0, err
+		}
+		if !untried {
+			continue
+		}
+		changed, err := change(e.delayed)
+		if err != nil {
+			return 0, err
+		}
+		if changed {
+			n++
 		}
 	}
-	return nil, nil
-}
-
-// hurryDelayed sends the delayed event among one consumer's selected ones now, and returns 1 if there is one.
-func hurryDelayed(ctx context.Context, tx *store.Tx, q parked.Queue, note parked.Note, part []selected) (int, error) {
-	r, err := stillDelayed(ctx, tx, part)
-	if err != nil || r == nil {
-		return 0, err
-	}
-	if hurried, err := q.Hurry(ctx, tx, note, r); err != nil || !hurried {
-		return 0, err
-	}
-	return 1, nil
-}
-
-// cancelDelayed gives up the delayed event among one consumer's selected ones, and returns 1 if there is one.
-func cancelDelayed(ctx context.Context, tx *store.Tx, q parked.Queue, note parked.Note, part []selected) (int, error) {
-	r, err := stillDelayed(ctx, tx, part)
-	if err != nil || r == nil {
-		return 0, err
-	}
-	return 1, q.Cancel(ctx, tx, note, r)
+	return n, nil
 }

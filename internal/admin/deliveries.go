@@ -19,9 +19,9 @@ func ListDeliveries(ctx context.Context, db *store.DB, page delivery.Page) ([]de
 	if err := checkPlace(ctx, db.Reader(), page.Consumer); err != nil {
 		return nil, err
 	}
-	names, states := []string{page.Consumer}, []string{page.State}
+	names, states := []string{page.Consumer}, []delivery.State{page.State}
 	if page.State == "" {
-		states = []string{delivery.Dead, delivery.Failing}
+		states = []delivery.State{delivery.Dead, delivery.Failing}
 	}
 	if page.Consumer == "" {
 		all, err := stored.Names(ctx, db.Reader())

@@ -14,6 +14,7 @@ import (
 	"outlog/internal/engine/parked"
 	"outlog/internal/source/intake"
 	"outlog/internal/upkeep/delivery"
+	"outlog/outbox"
 	"outlog/store"
 )
 
@@ -126,7 +127,7 @@ func discardEvents(ctx context.Context, db *store.DB, s Selector, events []selec
 		if err != nil {
 			return 0, err
 		}
-		delayed, err := cancelDelayed(ctx, tx, q, note, part)
+		delayed, err := changeDelayed(ctx, tx, part, func(r *outbox.Record) (bool, error) { return true, q.Cancel(ctx, tx, note, r) })
 		if err == nil && s.States&Rerunning != 0 && failed+delayed < len(part) {
 			var busy []selected
 			busy, err = askBack(ctx, tx, q, part)

@@ -53,36 +53,7 @@ type Publication struct {
 	PublishedAt *time.Time       `json:"published_at,omitempty"`
 	Parked      *consumer.Parked `json:"parked,omitempty"`
 	Trouble
-}
-
-// IsDelayed reports whether the event is next in its aggregate, and waits for its time.
-func (p Publication) IsDelayed() bool {
-	return p.Parked != nil && p.Parked.State == parked.Delayed && p.Parked.LastError == outbox.WaitsForTime
-}
-
-// Fate is an event's state at a consumer.
-type Fate struct {
-	consumer.Outcome
-	Is       string `json:"-"`                 // see delivery.Outcome
-	Attempts int    `json:"attempts"`          // those on record, including the successful one
-	Position int64  `json:"position"`          // the consumer's cursor
-	Paused   bool   `json:"paused"`            // by a person
-	Failing  bool   `json:"failing,omitempty"` // it was tried without success, and is not dead
-	// Filtered says that the state is skipped because the target's when did not accept the event.
-	Filtered bool `json:"filtered,omitempty"`
-	// Overtaken says that the state is skipped because a newer event of its aggregate had been sent
-	// when its type was added.
-	Overtaken bool `json:"-"`
-	// DelayedUntil is the event's not_before time, if it still waits for that.
-	DelayedUntil *time.Time `json:"-"`
-	// Interrupted says that the event is parked as running, but no process runs its consumer.
-	Interrupted bool `json:"-"`
-	// LeasedUntil is when the lease of the worker that holds the event ends.
-	LeasedUntil *time.Time `json:"leased_until,omitempty"`
-	// Responses are the successes, and the latest failures that did not count as attempts, as
-	// far as they are still kept. The oldest is first.
-	Responses []Attempt `json:"responses,omitempty"`
-	Trouble
+	Account *Account `json:"-"` // nil unless it is parked
 }
 
 // Trouble holds an event's failures at one consumer or relay.
@@ -117,11 +88,8 @@ func Explain(ctx context.Context, db *store.DB, what string) (list []Explanation
 		records, beyond, err := find(ctx, q, what, ids)
 		more = beyond
 		for i := range records {
-			x, err := explain(ctx, q, &records[i])
+			x, err := explain(ctx, db, q, &records[i])
 			if err != nil {
-				return err
-			}
-			if err := x.readWaits(ctx, db, q, &records[i]); err != nil {
 				return err
 			}
 			list = append(list, x)
@@ -135,40 +103,13 @@ func Explain(ctx context.Context, db *store.DB, what string) (list []Explanation
 func ExplainEvent(ctx context.Context, db *store.DB, id string) (x Explanation, err error) {
 	err = inSnapshot(ctx, db, func(q store.Querier) error {
 		r, err := outbox.GetFrom(ctx, q, strings.ToUpper(id))
-		if err == nil {
-			x, err = explain(ctx, q, &r)
-		}
 		if err != nil {
 			return err
 		}
-		return x.readWaits(ctx, db, q, &r)
+		x, err = explain(ctx, db, q, &r)
+		return err
 	})
 	return x, err
-}
-
-// readWaits sets the fields of each unfinished delivery that depend on the time or on other processes.
-func (x *Explanation) readWaits(ctx context.Context, db *store.DB, q store.Querier, r *outbox.Record) error {
-	x.readLeases(db)
-	for i := range x.Consumers {
-		f := &x.Consumers[i]
-		if f.Is == delivery.Waiting {
-			left, err := parked.Queue{Consumer: f.Name}.TimeLeft(ctx, q, r, db.Now())
-			if err != nil {
-				return err
-			}
-			if left > 0 {
-				f.DelayedUntil = new(r.DueAt())
-			}
-		}
-		if f.Parked != nil && f.Parked.State == parked.Running {
-			runs, err := isRunning(ctx, db, q, f.Name)
-			if err != nil {
-				return err
-			}
-			f.Interrupted = !runs
-		}
-	}
-	return nil
 }
 
 func inSnapshot(ctx context.Context, db *store.DB, fn func(store.Querier) error) error {
@@ -252,18 +193,18 @@ SELECT aggregate_type, aggregate_id FROM types JOIN outlog_aggregates ON aggrega
 	return list, err
 }
 
-func explain(ctx context.Context, q store.Querier, r *outbox.Record) (x Explanation, err error) {
+func explain(ctx context.Context, db *store.DB, q store.Querier, r *outbox.Record) (x Explanation, err error) {
 	x.Event = document.NewEvent(r, true)
 	if sc := observe.RemoteSpan(r.RawHeaders); sc.IsValid() {
 		x.TraceID = sc.TraceID().String()
 	}
-	if x.Relay, err = publication(ctx, q, r); err != nil {
+	if x.Relay, err = publication(ctx, db, q, r); err != nil {
 		return x, err
 	}
-	if x.Headquarters, err = upstream(ctx, q, r); err != nil {
+	if x.Headquarters, err = upstream(ctx, db, q, r); err != nil {
 		return x, err
 	}
-	if x.Consumers, err = fates(ctx, q, r); err != nil {
+	if x.Consumers, err = fates(ctx, db, q, r); err != nil {
 		return x, err
 	}
 	if x.Causes, err = causes(ctx, q, r); err != nil {
@@ -273,7 +214,7 @@ func explain(ctx context.Context, q store.Querier, r *outbox.Record) (x Explanat
 	return x, err
 }
 
-func publication(ctx context.Context, q store.Querier, r *outbox.Record) (p Publication, err error) {
+func publication(ctx context.Context, db *store.DB, q store.Querier, r *outbox.Record) (p Publication, err error) {
 	var seq, at sql.Null[int64] // below the prune horizon, the record of a publication may be gone
 	err = q.QueryRowContext(ctx, `SELECT iif(position <= pruned_through AND state = 'skipped', 'unpublished', state), iif(position <= pruned_through, NULL, stream_seq), published_at
 		FROM outbox_status, outlog_meta WHERE position = ?`, r.Position).
@@ -293,12 +234,12 @@ func publication(ctx context.Context, q store.Querier, r *outbox.Record) (p Publ
 	if !relay && p.State == "pending" {
 		p.State = "unpublished"
 	}
-	err = p.readParked(ctx, q, parked.Relay, r)
+	err = p.readParked(ctx, db, q, parked.Relay, r)
 	return p, err
 }
 
 // upstream returns an event's state at the relay to headquarters, nil if there is no such relay.
-func upstream(ctx context.Context, q store.Querier, r *outbox.Record) (*Publication, error) {
+func upstream(ctx context.Context, db *store.DB, q store.Querier, r *outbox.Record) (*Publication, error) {
 	var cursor, pruned int64
 	if site, err := store.Found(q.QueryRowContext(ctx, `SELECT position, pruned_through FROM outlog_relay, outlog_meta WHERE name = 'upstream'`), &cursor, &pruned); !site {
 		return nil, err
@@ -310,7 +251,7 @@ func upstream(ctx context.Context, q store.Querier, r *outbox.Record) (*Publicat
 		return nil, err
 	}
 	p := &Publication{State: "pending"}
-	err = p.readParked(ctx, q, parked.Upstream, r)
+	err = p.readParked(ctx, db, q, parked.Upstream, r)
 	switch {
 	case p.Parked != nil && p.Parked.State == parked.Dead:
 		p.State = "dead"
@@ -326,72 +267,23 @@ func upstream(ctx context.Context, q store.Querier, r *outbox.Record) (*Publicat
 	return p, err
 }
 
-// readParked sets Parked and Trouble for one of the relays.
-func (p *Publication) readParked(ctx context.Context, q store.Querier, relay string, r *outbox.Record) error {
-	var err error
+// readParked sets Parked, Trouble and Account for one of the relays.
+func (p *Publication) readParked(ctx context.Context, db *store.DB, q store.Querier, relay string, r *outbox.Record) (err error) {
 	if p.Parked, err = delivery.ParkedAt(ctx, q, relay, r.EventID); err != nil {
 		return err
 	}
-	p.Trouble, err = trouble(ctx, q, relay, r)
-	return err
-}
-
-func fates(ctx context.Context, q store.Querier, r *outbox.Record) ([]Fate, error) {
-	outcomes, err := delivery.Outcomes(ctx, q, r.EventID, r.Position, r.Type)
-	if err != nil {
-		return nil, err
-	}
-	list := make([]Fate, len(outcomes))
-	for i, o := range outcomes {
-		f := &list[i]
-		*f = Fate{Outcome: o.Outcome, Is: o.Is, Failing: o.Is == delivery.Failing, Filtered: o.Filtered, Overtaken: o.Overtaken}
-		if err := q.QueryRowContext(ctx, `SELECT position, paused FROM outlog_consumers WHERE name = ?`, o.Name).Scan(&f.Position, &f.Paused); err != nil {
-			return nil, err
-		}
-		if f.Trouble, err = trouble(ctx, q, o.Name, r); err != nil {
-			return nil, err
-		}
-		if f.Parked == nil { // later events that are blocked wait for another one
-			f.Waiting = 0
-		}
-		if err := f.readResponses(ctx, q, r.EventID); err != nil {
-			return nil, err
-		}
-		for _, a := range f.History {
-			if a.Outcome == "failed" {
-				f.Attempts++
-			}
-		}
-		if f.State == "applied" {
-			f.Attempts++
-		}
-	}
-	return list, nil
-}
-
-// maxResponses is how many of an event's responses are read for each consumer.
-const maxResponses = 20
-
-// readResponses sets Responses.
-func (f *Fate) readResponses(ctx context.Context, q store.Querier, eventID string) error {
-	responses, err := store.All(ctx, q, func(rows *sql.Rows, a *Attempt) error {
-		var at int64
-		err := rows.Scan(&at, &a.Attempt, &a.Outcome, &a.Error, &a.Status, &a.Milliseconds, &a.Request)
-		a.At = instant(at)
+	if p.Trouble, err = trouble(ctx, q, relay, r); err != nil {
 		return err
-	}, `SELECT at, attempt, iif(failed, 'postponed', 'delivered'), answer, status, duration_us / 1000.0, request
-		FROM outlog_responses WHERE consumer = ? AND event_id = ? ORDER BY at DESC LIMIT ?`, f.Name, eventID, maxResponses)
-	for _, a := range slices.Backward(responses) {
-		f.Responses = append(f.Responses, a)
 	}
-	return err
-}
-
-// Timeline returns History and Responses together, oldest first.
-func (f *Fate) Timeline() []Attempt {
-	all := slices.Concat(f.History, f.Responses)
-	slices.SortStableFunc(all, func(a, b Attempt) int { return a.At.Compare(b.At) })
-	return all
+	if p.Parked == nil {
+		return nil
+	}
+	facts, err := delivery.ReadFacts(ctx, q, relay, r.EventID, "")
+	if err != nil {
+		return err
+	}
+	p.Account = &Account{Standing: facts.At(db.Now()), Target: relay, event: link(r), attempts: p.Parked.Attempts, lastError: p.Parked.LastError, trouble: p.Trouble}
+	return nil
 }
 
 func trouble(ctx context.Context, q store.Querier, consumer string, r *outbox.Record) (t Trouble, err error) {

@@ -59,7 +59,7 @@ func redrive(ctx context.Context, db *store.DB, s Selector, note parked.Note) (i
 		if err != nil {
 			return 0, err
 		}
-		hurried, err := hurryDelayed(ctx, tx, q, note, part)
+		hurried, err := changeDelayed(ctx, tx, part, func(r *outbox.Record) (bool, error) { return q.Hurry(ctx, tx, note, r) })
 		if err != nil {
 			return 0, err
 		}

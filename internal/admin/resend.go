@@ -76,18 +76,12 @@ func (a *Aggregate) IsUnderWay(ctx context.Context, db *store.DB, name string) (
 			return false, err
 		}
 		for _, f := range x.Consumers {
-			open := f.Is == delivery.Waiting || f.Is == delivery.Failing
-			if f.Name == name && (open || f.Is == delivery.Delivered) {
-				return open, nil
+			if is := f.Account.Is; f.Name == name && (is.IsOpen() || is == delivery.Delivered) {
+				return is.IsOpen(), nil
 			}
 		}
 	}
 	return false, nil
-}
-
-// Finished reports whether the event was delivered, given up, skipped by when, or overtaken.
-func (f *Fate) Finished() bool {
-	return f.State == "applied" || f.State == "discarded" || f.Filtered || f.Overtaken
 }
 
 func resend(ctx context.Context, db *store.DB, name string, positions []int64, reason string) (int, error) {

@@ -41,6 +41,7 @@ const (
 	Dead      States = 1 << iota // no further attempt is planned; also invalid rows
 	Retrying                     // it has failed, and waits for another attempt; by its id also a delayed event
 	Rerunning                    // it has failed, and another attempt is claimed or waits for its turn
+	Delayed                      // it waits for the time in its not_before header; only of an aggregate or an id
 	postponed                    // it was put back without a failure, and may never have been sent
 )
 

@@ -43,8 +43,8 @@ func TestWhatAnActionSelects(t *testing.T) {
 		{name: "all", n: 1, after: "b/1 retrying, b/2 blocked, c/1 running, d/1 delayed"},
 		{name: "all with retrying", states: admin.Dead | admin.Retrying, n: 2, after: "b/2 retrying, c/1 running, d/1 delayed"},
 		{name: "retrying by id", event: "b/1", n: 1, after: "a/1 dead, b/2 retrying, c/1 running, d/1 delayed"},
-		{name: "blocked", event: "b/2", after: before, why: "mail: waiting for the earlier event"},
-		{name: "running", event: "c/1", after: before, why: "mail: its attempt was interrupted"},
+		{name: "blocked", event: "b/2", after: before, why: "at mail the event is waiting: it waits for the earlier event"},
+		{name: "running", event: "c/1", after: before, why: "at mail the event is waiting: its attempt was interrupted"},
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			r := newRig(t)

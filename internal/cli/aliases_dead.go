@@ -57,7 +57,7 @@ type deadDiscardCmd struct {
 }
 
 func (c *deadDiscardCmd) today() *discardCmd {
-	return &discardCmd{c.dataDir, c.jsonFlag, c.selection(), c.Retrying, c.Reason}
+	return &discardCmd{c.dataDir, c.jsonFlag, c.selection(), c.Retrying, false, c.Reason}
 }
 
 func (c *deadDiscardCmd) Validate() error { return c.today().Validate() }

@@ -20,14 +20,14 @@ import (
 type deliveriesCmd struct {
 	dataDir
 	jsonFlag
-	Target string    `predictor:"consumer" placeholder:"NAME" help:"Only the deliveries to this target."`
-	State  *string   `enum:"failing,dead,waiting,delivered" placeholder:"STATE" help:"failing, dead, waiting, or delivered (the latest 1,000 of each target). Default: dead and failing."`
-	Type   string    `placeholder:"TYPE" help:"Only events of this type; * matches any text."`
-	Status statusArg `placeholder:"CODE" help:"Only those whose last response had this status, such as 422 or 5xx."`
-	Since  sinceArg  `placeholder:"TIME" help:"Only events stored then or later: 2026-12-01, '2026-12-01 03:10' (UTC), or 2h for two hours ago."`
-	Until  sinceArg  `placeholder:"TIME" help:"Only events stored up to then."`
-	Group  bool      `help:"Count the dead and failing deliveries by their error, and show the fingerprint of each group."`
-	Limit  int       `default:"100" placeholder:"N" help:"Show at most this many, or all with 0 (${default})."`
+	Target string          `predictor:"consumer" placeholder:"NAME" help:"Only the deliveries to this target."`
+	State  *delivery.State `enum:"failing,dead,waiting,delivered" placeholder:"STATE" help:"failing, dead, waiting, or delivered (the latest 1,000 of each target). Default: dead and failing."`
+	Type   string          `placeholder:"TYPE" help:"Only events of this type; * matches any text."`
+	Status statusArg       `placeholder:"CODE" help:"Only those whose last response had this status, such as 422 or 5xx."`
+	Since  sinceArg        `placeholder:"TIME" help:"Only events stored then or later: 2026-12-01, '2026-12-01 03:10' (UTC), or 2h for two hours ago."`
+	Until  sinceArg        `placeholder:"TIME" help:"Only events stored up to then."`
+	Group  bool            `help:"Count the dead and failing deliveries by their error, and show the fingerprint of each group."`
+	Limit  int             `default:"100" placeholder:"N" help:"Show at most this many, or all with 0 (${default})."`
 }
 
 // statusArg is a range of response statuses.
@@ -56,7 +56,7 @@ func (c *deliveriesCmd) failedStates() admin.States {
 	if c.State == nil {
 		return admin.Dead | failing
 	}
-	return map[string]admin.States{delivery.Dead: admin.Dead, delivery.Failing: failing}[*c.State]
+	return map[delivery.State]admin.States{delivery.Dead: admin.Dead, delivery.Failing: failing}[*c.State]
 }
 
 // Run prints the deliveries, or their groups.
@@ -97,7 +97,7 @@ func (c *deliveriesCmd) Run(ctx context.Context, out output) error {
 	}
 	list := make([]deliveryDocument, len(found))
 	for i, d := range found {
-		list[i] = deliveryDocument{d.Link, d.Consumer, d.State, d.Attempts, d.Status, d.Answer, d.At, d.NextAt, d.Summary()}
+		list[i] = deliveryDocument{d.Link, d.Consumer, d.Is, d.Attempts, d.Status, d.Answer, d.At, d.NextAt, d.Summary()}
 	}
 	return show(out.Out, c.JSON, list, printDeliveries)
 }
@@ -105,13 +105,13 @@ func (c *deliveriesCmd) Run(ctx context.Context, out output) error {
 // deliveryDocument is a line of deliveries --json.
 type deliveryDocument struct {
 	delivery.Link
-	Target      string     `json:"target"`
-	State       string     `json:"state"`
-	Attempts    int        `json:"attempts"`
-	Status      int        `json:"status,omitempty"`
-	Response    string     `json:"response,omitempty"` // or the error, or why the event waits
-	LastAttempt *time.Time `json:"last_attempt"`
-	NextAttempt *time.Time `json:"next_attempt"`
+	Target      string         `json:"target"`
+	State       delivery.State `json:"state"`
+	Attempts    int            `json:"attempts"`
+	Status      int            `json:"status,omitempty"`
+	Response    string         `json:"response,omitempty"` // or the error, or why the event waits
+	LastAttempt *time.Time     `json:"last_attempt"`
+	NextAttempt *time.Time     `json:"next_attempt"`
 
 	summary string // Response as one line
 }

@@ -2,6 +2,7 @@ package cli
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"strings"
 
@@ -15,7 +16,27 @@ type discardCmd struct {
 	jsonFlag
 	selection
 	Failing bool   `help:"Also give up failing events, which would be retried. An event that is named by its id needs no flag."`
+	Delayed bool   `help:"Cancel the delayed events of the named aggregate, instead of giving up its dead ones."`
 	Reason  string `required:"" placeholder:"TEXT" help:"Your reason, which is kept with each event."`
+}
+
+// Validate refuses a selection that could mean several things.
+func (c *discardCmd) Validate() error {
+	if c.Delayed && c.EventID == "" {
+		return errors.New("--delayed is for one aggregate or event: name it, as in reminder/42")
+	}
+	return c.selection.Validate()
+}
+
+// states returns the states that the flags select, or 0 for the default.
+func (c *discardCmd) states() (s admin.States) {
+	if c.Failing {
+		s |= admin.Dead | admin.Retrying
+	}
+	if c.Delayed {
+		s |= admin.Delayed
+	}
+	return s
 }
 
 // Run gives up the selected deliveries.
@@ -31,10 +52,9 @@ func (c *discardCmd) run(ctx context.Context, out output, check func(context.Con
 	}
 	defer db.Close()
 	var d admin.Discarded
-	_, err = c.act(ctx, db, out, c.Dir, func(ctx context.Context, s admin.Selector) (_ int, err error) {
-		if c.Failing {
-			s.States = admin.Dead | admin.Retrying
-		}
+	var chosen admin.Selector
+	n, err := c.act(ctx, db, out, c.Dir, c.states(), func(ctx context.Context, s admin.Selector) (_ int, err error) {
+		chosen = s
 		if err := check(ctx, db, s); err != nil {
 			return 0, err
 		}
@@ -43,6 +63,9 @@ func (c *discardCmd) run(ctx context.Context, out output, check func(context.Con
 	})
 	if err != nil {
 		return err
+	}
+	if hint, _ := admin.DelayedHint(ctx, db, chosen); n > 0 && hint != "" { // the action itself is done
+		out.note(c.Dir, human.Printable(hint))
 	}
 	if len(d.InFlight) > 0 {
 		fmt.Fprintln(out.Err, "outlog:", human.Printable(d.InFlightText()))

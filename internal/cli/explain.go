@@ -1,7 +1,6 @@
 package cli
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -11,10 +10,8 @@ import (
 	"strings"
 	"time"
 
-	"outlog/consumer"
 	"outlog/internal/admin"
 	"outlog/internal/base/human"
-	"outlog/internal/base/retry"
 	"outlog/internal/engine/dispatch"
 	"outlog/internal/engine/parked"
 	"outlog/internal/fleet/headquarters"
@@ -156,19 +153,20 @@ func printExplanation(w io.Writer, x *admin.Explanation, dir string, words progr
 		place, published = "mirror", "received from the stream"
 	}
 	if x.Relay.State != "unpublished" {
-		printFate(t, x.EventID, place, published, x.Relay.Parked, &x.Relay.Trouble, dir)
+		printFate(t, place, publicationText(&x.Relay, published), &x.Relay.Trouble, dir)
 	}
 	if h := x.Headquarters; h != nil {
 		sent := h.State + ": not at headquarters"
 		if h.PublishedAt != nil {
 			sent = fmt.Sprintf("stored at headquarters %s%s", stamp(*h.PublishedAt), later(x, *h.PublishedAt))
 		}
-		printFate(t, x.EventID, parked.Upstream, sent, h.Parked, &h.Trouble, dir)
+		printFate(t, parked.Upstream, publicationText(h, sent), &h.Trouble, dir)
 	}
 	for i := range x.Consumers {
 		c := x.Consumers[i]
 		c.History = c.Timeline()
-		printFate(t, x.EventID, c.Name, inDir(fateText(x, &c, words, rateOf(service, c.Name)), dir), nil, &c.Trouble, dir)
+		c.Account.Rate = rateOf(service, c.Name)
+		printFate(t, c.Name, fateText(x, &c, words), &c.Trouble, dir)
 	}
 	printLinks(t, "led to", x.Effects)
 	return t.Flush()
@@ -184,56 +182,36 @@ func rateOf(service *runner.Config, name string) dispatch.Rate {
 	return dispatch.Rate{}
 }
 
-// fateText says what has become of an event at a consumer, whose rate is zero if it has none.
-func fateText(x *admin.Explanation, c *admin.Fate, words program.Words, rate dispatch.Rate) string {
-	switch c.Is {
-	case "":
-		return "passed over: it takes no events of this type, or began later"
-	case delivery.Delivered:
-		text := words.Finished
-		if c.AppliedAt != nil {
-			text += " " + stamp(*c.AppliedAt) + later(x, *c.AppliedAt)
-		}
-		if c.AppliedAt != nil && c.Attempts > 1 {
-			text += fmt.Sprint(", at attempt ", c.Attempts)
-		}
-		return text
-	case delivery.Skipped:
-		if c.Overtaken {
-			return "not sent: " + c.Describe()
-		}
-		return words.Skipped(c)
-	case delivery.Dead:
-		return parkedText(x.EventID, c.Name, c.Parked, &c.Trouble)
-	case delivery.Waiting, delivery.Failing:
-		return waitText(x.EventID, c, words, c.WaitsForRate(rate, time.Now()))
+// fateText says what has become of an event at a consumer.
+func fateText(x *admin.Explanation, c *admin.Fate, words program.Words) string {
+	if c.Account.Is != delivery.Delivered {
+		return accountText(c.Account)
 	}
-	return c.State
+	text := words.Finished
+	if c.AppliedAt != nil {
+		text += " " + stamp(*c.AppliedAt) + later(x, *c.AppliedAt)
+	}
+	if c.AppliedAt != nil && c.Attempts > 1 {
+		text += fmt.Sprint(", at attempt ", c.Attempts)
+	}
+	return text
 }
 
-// waitText says what a waiting or failing event waits for. limit describes a rate that holds it back.
-func waitText(id string, c *admin.Fate, words program.Words, limit string) string {
-	p := c.Parked
-	planned := p != nil && p.NextAttemptAt != nil
-	switch {
-	case c.LeasedUntil != nil:
-		return "running: " + c.Describe() + c.LeaseAdvice(id)
-	case c.DelayedUntil != nil:
-		return fmt.Sprintf("%s, %s; %s", outbox.WaitsForTime, stamp(*c.DelayedUntil), delayedAdvice(id, c.Name))
-	case c.Interrupted:
-		return "waiting: " + c.Describe()
-	case planned && c.Paused:
-		return fmt.Sprintf("waiting, because %s is paused; `outlog resume %s` continues", c.Name, human.Word(c.Name))
-	case planned && c.Failing && p.NextAttemptAt.Before(time.Now()):
-		return "failing, and its retry is due; " + cmp.Or(limit, "`outlog status` shows whether deliveries are stopped or stalled")
-	case limit != "":
-		return "waiting for its turn: " + limit
-	case planned && c.Failing && p.Attempts == 0:
-		return fmt.Sprintf("failing, with no attempt counted; next one %s: %s", stamp(*p.NextAttemptAt), retry.FirstLine(p.LastError))
-	case p != nil:
-		return parkedText(id, c.Name, p, &c.Trouble)
+// publicationText says why an event is parked at a relay, or else returns unparked.
+func publicationText(p *admin.Publication, unparked string) string {
+	if p.Account == nil {
+		return unparked
 	}
-	return words.Pending(c)
+	return accountText(*p.Account)
+}
+
+// accountText returns the state of a delivery with its reason, and with advice if it is unfinished.
+func accountText(a admin.Account) string {
+	text := a.Describe(time.Now())
+	if advice := a.Advice(); advice != "" && (a.Is.IsOpen() || a.Is == delivery.Dead) {
+		text += "; " + advice
+	}
+	return text
 }
 
 // later formats the time since the event began, if the clocks allow.
@@ -246,11 +224,8 @@ func later(x *admin.Explanation, at time.Time) string {
 }
 
 // printFate prints what became of an event at one place, and how.
-func printFate(t io.Writer, id, name, fate string, parked *consumer.Parked, trouble *admin.Trouble, dir string) {
-	if parked != nil {
-		fate = inDir(parkedText(id, name, parked, trouble), dir)
-	}
-	fmt.Fprintf(t, "%s\t%s\n", human.Printable(name), human.Printable(fate))
+func printFate(t io.Writer, name, fate string, trouble *admin.Trouble, dir string) {
+	fmt.Fprintf(t, "%s\t%s\n", human.Printable(name), human.Printable(inDir(fate, dir)))
 	for _, a := range trouble.History {
 		a.Outcome = todaysWord(a.Outcome)
 		fmt.Fprintf(t, "\t  %s %s\n", stamp(a.At), attemptText(&a))
@@ -259,36 +234,6 @@ func printFate(t io.Writer, id, name, fate string, parked *consumer.Parked, trou
 	if trouble.Waiting > 0 {
 		fmt.Fprintf(t, "\t  later events of its aggregate wait for it: %d\n", trouble.Waiting)
 	}
-}
-
-func parkedText(id, place string, p *consumer.Parked, trouble *admin.Trouble) string {
-	switch {
-	case p.State == "blocked" && trouble.WaitsFor != nil:
-		w := trouble.WaitsFor
-		return strings.TrimSuffix(fmt.Sprintf("waits for %s at position %d: %s", w.EventID, w.Position, retry.FirstLine(trouble.Why)), ": ")
-	case p.State == "running":
-		return "running: an attempt has begun or is about to, and has no result yet"
-	case p.State == "dead":
-		here := human.Word(id) + " --target " + human.Word(place) // elsewhere it may be dead for another reason
-		return fmt.Sprintf("dead at attempt %d; `outlog retry %s` tries again, `outlog discard %s --reason TEXT` gives it up", p.Attempts, here, here)
-	case p.State == "delayed" && p.LastError == outbox.WaitsForTime && p.NextAttemptAt != nil:
-		return fmt.Sprintf("%s, %s; %s", p.LastError, stamp(*p.NextAttemptAt), delayedAdvice(id, place))
-	case p.NextAttemptAt != nil && p.NextAttemptAt.Before(time.Now()):
-		return "waiting for its turn; `outlog status` shows whether deliveries are stalled"
-	case p.NextAttemptAt != nil && p.Attempts == 0:
-		return strings.TrimSuffix(fmt.Sprintf("waiting, next attempt %s: %s", stamp(*p.NextAttemptAt), retry.FirstLine(p.LastError)), ": ")
-	case p.NextAttemptAt != nil:
-		return fmt.Sprintf("%s after attempt %d, next one %s; `outlog retry %s --target %s` sends it now",
-			p.State, p.Attempts, stamp(*p.NextAttemptAt), human.Word(id), human.Word(place))
-	default:
-		return p.State + ": " + retry.FirstLine(p.LastError)
-	}
-}
-
-// delayedAdvice names the commands that end the wait of a delayed event.
-func delayedAdvice(id, place string) string {
-	here := human.Word(id) + " --target " + human.Word(place)
-	return fmt.Sprintf("`outlog retry %s` sends it now, `outlog discard %s --reason TEXT` cancels it", here, here)
 }
 
 func printLinks(t io.Writer, what string, links []admin.Link) {

@@ -37,7 +37,9 @@ func (c *retryCmd) run(ctx context.Context, out output, verb string) error {
 		return err
 	}
 	defer db.Close()
-	n, err := c.act(ctx, db, out, c.Dir, func(ctx context.Context, s admin.Selector) (int, error) { return c.retry(ctx, db, s) })
+	n, err := c.act(ctx, db, out, c.Dir, admin.Dead|admin.Retrying, func(ctx context.Context, s admin.Selector) (int, error) {
+		return c.retry(ctx, db, s)
+	})
 	if err == nil && n > 0 {
 		err = noteIdleTargets(ctx, db, out, c.Dir, string(c.Target))
 	}

@@ -14,6 +14,7 @@ import (
 	"outlog/internal/admin"
 	"outlog/internal/base/human"
 	"outlog/internal/engine/parked"
+	"outlog/internal/upkeep/delivery"
 	"outlog/store"
 )
 
@@ -30,7 +31,7 @@ func asUser(ctx context.Context) context.Context {
 }
 
 // noteWhyUnchanged prints why an action found nothing to change. For one event it also names
-// the command that would send it.
+// the commands that would change it.
 func noteWhyUnchanged(ctx context.Context, db *store.DB, out output, dir string, s admin.Selector) error {
 	why, err := admin.WhyUnchanged(ctx, db, s)
 	if err != nil {
@@ -42,20 +43,10 @@ func noteWhyUnchanged(ctx context.Context, db *store.DB, out output, dir string,
 		return nil
 	}
 	for _, f := range x.Consumers {
-		if s.Consumer != "" && s.Consumer != f.Name {
-			continue
-		}
-		var command string
-		if p := f.Parked; p != nil && (p.State == parked.Dead || (f.Failing && p.NextAttemptAt != nil)) {
-			command = fmt.Sprintf("`outlog retry %s --target %s` sends it now", x.EventID, human.Word(f.Name))
-		} else if resendable, _ := admin.Resendable(ctx, db.Reader(), f.Name); resendable && f.Finished() {
-			command = fmt.Sprintf("`outlog resend --target %s %s` sends it again", human.Word(f.Name), x.EventID)
-		} else if resendable && s.Consumer != "" && (f.State == "skipped" || f.State == "passed_over") {
-			command = fmt.Sprintf("if the types of %s include %s, `outlog targets reset %s --to %d` sends it, and all later events again",
-				human.Printable(f.Name), human.Printable(x.Type), human.Word(f.Name), x.Position-1)
-		}
-		if command != "" {
-			fmt.Fprintln(out.Err, "outlog:", inDir(command, dir))
+		named := s.Consumer == f.Name
+		concerned := named || (s.Consumer == "" && f.Account.Is != delivery.NotSubscribed)
+		if advice := f.Account.Advice(); concerned && advice != "" {
+			out.note(dir, advice)
 		}
 	}
 	return nil
@@ -115,8 +106,10 @@ func (s *selection) selector() admin.Selector {
 }
 
 // act runs an action on the selection, and prints why if it changes nothing.
-func (s *selection) act(ctx context.Context, db *store.DB, out output, dir string, do func(context.Context, admin.Selector) (int, error)) (n int, err error) {
+func (s *selection) act(ctx context.Context, db *store.DB, out output, dir string, states admin.States,
+	do func(context.Context, admin.Selector) (int, error)) (n int, err error) {
 	typed, chosen := string(s.EventID), s.selector()
+	chosen.States = states
 	if chosen.EventID, err = admin.OneEventID(ctx, db, typed); err != nil {
 		return 0, err
 	}

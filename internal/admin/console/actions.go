@@ -28,14 +28,14 @@ import (
 // action is a change that an operator requests. A request without confirm shows what the action
 // would do. The buttons of harmless actions set confirm at once.
 type action struct {
-	Do           string // a key of buttons
-	Consumer     string // or a captured table
-	Event        string // this event
-	Group        string // or all with this fingerprint; neither: all of the consumer
-	State        string // "dead" or "failing"; "": the action's default
-	To           string // reset: beginning, now or a position; accept: the number of deletions
-	Head         string // reset: the log's head when the effect was shown
-	Since, Until string // replay
+	Do           string         // a key of buttons
+	Consumer     string         // or a captured table
+	Event        string         // this event
+	Group        string         // or all with this fingerprint; neither: all of the consumer
+	State        delivery.State // "dead" or "failing"; "": the action's default
+	To           string         // reset: beginning, now or a position; accept: the number of deletions
+	Head         string         // reset: the log's head when the effect was shown
+	Since, Until string         // replay
 	// Filters is the query of the list of all deliveries, if the action comes from there. Without
 	// Consumer, it is then for all consumers.
 	Filters string
@@ -73,7 +73,7 @@ func (a action) Page() string {
 	case a.Event != "" && a.Back != "list":
 		return "event/" + url.PathEscape(a.Event) + "?"
 	case a.Back == "list":
-		return a.kind + "/" + url.PathEscape(a.Consumer) + "?state=" + url.QueryEscape(a.State) + "&"
+		return a.kind + "/" + url.PathEscape(a.Consumer) + "?state=" + url.QueryEscape(string(a.State)) + "&"
 	}
 	return a.kind + "/" + url.PathEscape(a.Consumer) + "?"
 }
@@ -96,7 +96,7 @@ func (c *console) act(w http.ResponseWriter, r *http.Request) {
 	}
 	r.Body = http.MaxBytesReader(w, r.Body, maxForm)
 	field := func(name string) string { return strings.ReplaceAll(r.PostFormValue(name), "\r\n", "\n") } // browsers send these
-	a := action{Do: field("do"), Consumer: field("consumer"), Event: field("event"), Group: field("group"), State: field("state"), To: field("to"), Head: field("head"), Since: field("since"), Until: field("until"), Filters: field("filters"),
+	a := action{Do: field("do"), Consumer: field("consumer"), Event: field("event"), Group: field("group"), State: delivery.State(field("state")), To: field("to"), Head: field("head"), Since: field("since"), Until: field("until"), Filters: field("filters"),
 		Payload: field("payload"), Reason: strings.TrimSpace(field("reason")), Back: field("back"), Ticket: field("shown"), kind: kindOf(r.Context())}
 	user := cmp.Or(web.Caller(r), "console")
 	ctx, db := parked.WithActor(r.Context(), user), c.node.Store()

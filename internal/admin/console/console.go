@@ -20,12 +20,14 @@ import (
 	"bytes"
 	"embed"
 	"errors"
+	"fmt"
 	"html/template"
 	"io"
 	"log/slog"
 	"net/http"
 	"net/url"
 	"path"
+	"slices"
 	"strings"
 	"sync"
 	"time"
@@ -137,12 +139,29 @@ func (f frame) With(part any) frame {
 
 // Form returns the frame for the template "form": an action for a consumer, with pairs of
 // further field names and values.
-func (f frame) Form(consumer string, pairs ...string) frame {
+func (f frame) Form(consumer string, pairs ...any) frame {
 	fields := map[string]string{"consumer": consumer}
 	for i := 0; i+1 < len(pairs); i += 2 {
-		fields[pairs[i]] = pairs[i+1]
+		fields[fmt.Sprint(pairs[i])] = fmt.Sprint(pairs[i+1])
 	}
 	return f.With(fields)
+}
+
+// Buttons returns the frame for the template "buttons": the actions on a delivery, with pairs as for Form.
+func (f frame) Buttons(a admin.Account, pairs ...any) frame {
+	type button struct {
+		admin.Action
+		Form frame
+	}
+	var list []button
+	for _, x := range a.Buttons() {
+		fields := pairs
+		if x.AtOnce {
+			fields = slices.Concat(pairs, []any{"confirm", "yes"})
+		}
+		list = append(list, button{x, f.Form(a.Target, fields...)})
+	}
+	return f.With(list)
 }
 
 // show renders a page. name is a template in pages/.

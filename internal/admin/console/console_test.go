@@ -168,7 +168,7 @@ func TestDelayedEventHasBothButtons(t *testing.T) {
 	require.ErrorIs(t, n.WaitApplied(testkit.Limited(t), "stock & co", added[2].Position), consumer.ErrParked)
 	for _, page := range []string{"event/" + added[0].ID, "event/" + added[1].ID, "consumer/stock%20&%20co?state=waiting", "deliveries?state=waiting"} {
 		_, body := get(t, pages, "/status/"+page)
-		require.Contains(t, body, `value="redrive">Send now…</button> <button name="do" value="discard">Give up…`, page)
+		require.Regexp(t, `value="redrive">Send now…</button></form>\s*<form .*value="discard">Give up…`, body, page)
 	}
 	_, body := get(t, pages, "/status/consumer/stock%20&%20co")
 	require.Contains(t, body, "2 events wait")

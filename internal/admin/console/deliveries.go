@@ -39,13 +39,13 @@ func (p deliveriesPage) Filters() string {
 }
 
 // States returns the choices for the field state, apart from the default.
-func (deliveriesPage) States() []string {
-	return []string{delivery.Failing, delivery.Dead, delivery.Waiting, delivery.Delivered}
+func (deliveriesPage) States() []delivery.State {
+	return []delivery.State{delivery.Failing, delivery.Dead, delivery.Waiting, delivery.Delivered}
 }
 
 // Failed reports whether the list has failing or dead deliveries.
 func (p deliveriesPage) Failed() bool {
-	return len(p.List) > 0 && (p.List[0].State == delivery.Failing || p.List[0].State == delivery.Dead)
+	return len(p.List) > 0 && (p.List[0].Is == delivery.Failing || p.List[0].Is == delivery.Dead)
 }
 
 func (c *console) deliveries(w http.ResponseWriter, r *http.Request) {
@@ -58,7 +58,7 @@ func (c *console) deliveries(w http.ResponseWriter, r *http.Request) {
 		return
 	}
 	skip, _ := strconv.Atoi(p.Query.Get("skip"))
-	page := delivery.Page{Consumer: p.Query.Get("target"), State: p.Query.Get("state"), Offset: min(max(skip, 0), mostSkipped), Limit: 2*deliveriesPerPage + 1}
+	page := delivery.Page{Consumer: p.Query.Get("target"), State: delivery.State(p.Query.Get("state")), Offset: min(max(skip, 0), mostSkipped), Limit: 2*deliveriesPerPage + 1}
 	if page.Filter, err = filterIn(p.Query, db.Now()); err != nil {
 		p.Wrong = err.Error()
 		c.show(w, r, http.StatusBadRequest, "deliveries", "Deliveries – outlog", p)

@@ -2,7 +2,6 @@ package console
 
 import (
 	"bytes"
-	"cmp"
 	"context"
 	"encoding/base64"
 	"encoding/json"
@@ -24,8 +23,7 @@ import (
 // event is the page of one event.
 type event struct {
 	admin.Explanation
-	Text       string // the payload, formatted
-	Deliveries []fate
+	Text string // the payload, formatted
 }
 
 // Occurred returns the time of the event's row or sender, or nil if it has none.
@@ -34,14 +32,6 @@ func (e event) Occurred() *time.Time {
 		return &at
 	}
 	return nil
-}
-
-// fate is the event's state at one consumer.
-type fate struct {
-	*admin.Fate
-	Label      string
-	Resendable bool
-	Limit      string // the rate that it waits for, in words
 }
 
 func (c *console) event(w http.ResponseWriter, r *http.Request) {
@@ -53,17 +43,14 @@ func (c *console) event(w http.ResponseWriter, r *http.Request) {
 		web.SeeOther(w, "../find?q="+url.QueryEscape(id))
 		return
 	}
-	page := event{Explanation: x, Text: readable(x.Body)}
-	for i := 0; err == nil && i < len(x.Consumers); i++ {
-		d := fate{Fate: &x.Consumers[i], Label: cmp.Or(x.Consumers[i].Is, notReceived)}
-		d.Limit = d.WaitsForRate(targetOf(ctx, d.Name).Rate, db.Now())
-		d.Resendable, err = admin.Resendable(ctx, db.Reader(), d.Name)
-		page.Deliveries = append(page.Deliveries, d)
-	}
 	if err != nil {
 		c.fail(w, r, err)
 		return
 	}
+	for i, f := range x.Consumers {
+		x.Consumers[i].Account.Rate = targetOf(ctx, f.Name).Rate
+	}
+	page := event{Explanation: x, Text: readable(x.Body)}
 	c.show(w, r, http.StatusOK, "event", x.Type+" "+x.AggregateID+" – outlog", page)
 }
 
@@ -87,13 +74,10 @@ func timelineOf(history []admin.Attempt) timeline {
 	return timeline{all[:n], all[n:]}
 }
 
-// notReceived is the state of an event that is not meant for a consumer.
-const notReceived = "not subscribed"
-
 // listed is an event in a list, with its state at each consumer that receives it.
 type listed struct {
 	document.Event
-	States []struct{ Name, State string }
+	States []delivery.Outcome
 }
 
 func withStates(ctx context.Context, db *store.DB, events []document.Event) ([]listed, error) {
@@ -105,8 +89,8 @@ func withStates(ctx context.Context, db *store.DB, events []document.Event) ([]l
 		}
 		list[i].Event = e
 		for _, o := range outcomes {
-			if o.Is != "" {
-				list[i].States = append(list[i].States, struct{ Name, State string }{o.Name, o.Is})
+			if o.Is() != delivery.NotSubscribed {
+				list[i].States = append(list[i].States, o)
 			}
 		}
 	}

@@ -89,12 +89,12 @@ type targetPage struct {
 // errorGroup is the failing or the dead events that have the same error.
 type errorGroup struct {
 	admin.DeadGroup
-	State string
+	State delivery.State
 }
 
 // tab is a filter of the list of deliveries.
 type tab struct {
-	State string
+	State delivery.State
 	Count string // "" if it is not counted
 }
 
@@ -148,7 +148,7 @@ func (c *console) readTarget(r *http.Request) (*targetPage, error) {
 		return nil, err
 	}
 	offset, _ := strconv.Atoi(query.Get("skip"))
-	p.List = delivery.Page{Consumer: name, State: cmp.Or(query.Get("state"), p.firstTab()), Fingerprint: query.Get("error"), Offset: min(max(offset, 0), 1<<30), Limit: deliveriesPerPage + 1}
+	p.List = delivery.Page{Consumer: name, State: cmp.Or(delivery.State(query.Get("state")), p.firstTab()), Fingerprint: query.Get("error"), Offset: min(max(offset, 0), 1<<30), Limit: deliveriesPerPage + 1}
 	p.Tabs = []tab{{delivery.Waiting, health.Number(p.Waiting)}, {delivery.Failing, health.Number(p.Failing)}, {delivery.Dead, health.Number(p.Dead)}, {delivery.Delivered, ""}}
 	if p.IsRelay() {
 		p.Tabs = p.Tabs[1:3]
@@ -160,7 +160,7 @@ func (c *console) readTarget(r *http.Request) (*targetPage, error) {
 }
 
 // firstTab returns the state that most needs attention.
-func (p *targetPage) firstTab() string {
+func (p *targetPage) firstTab() delivery.State {
 	switch {
 	case p.Failing > 0:
 		return delivery.Failing
@@ -180,7 +180,7 @@ func (p *targetPage) readErrors(ctx context.Context, db *store.DB) error {
 		}
 		p.MoreErrors += max(len(groups)-errorGroups, 0)
 		for _, g := range groups[:min(len(groups), errorGroups)] {
-			p.Errors = append(p.Errors, errorGroup{g, []string{delivery.Failing, delivery.Dead}[i]})
+			p.Errors = append(p.Errors, errorGroup{g, []delivery.State{delivery.Failing, delivery.Dead}[i]})
 		}
 	}
 	return nil

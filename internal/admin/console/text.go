@@ -47,7 +47,9 @@ var functions = template.FuncMap{
 	"response":       response,
 	"timeline":       timelineOf,
 	"body":           func(b *document.Body) string { return text(*b) },
-	"mood":           func(word string) string { return moods[word] },
+	"mood":           func(word any) string { return moods[fmt.Sprint(word)] },
+	"account":        admin.AccountOf,
+	"sentence":       sentence,
 	"reasonMood":     func(r health.Reason) string { return colourOf(max(r.Level(), health.Degraded)) },
 	"hasButton":      func(r health.Reason) bool { return slices.Contains(solvedByButtons, r.Symptom) },
 	"aboutRows":      func(r health.Reason) bool { return r.Symptom == health.Rows },
@@ -63,11 +65,22 @@ var solvedByButtons = []string{health.Still, health.Gone, health.Retried, health
 
 // moods has the colour of each state of a delivery, and of each outcome of an attempt.
 var moods = map[string]string{
-	delivery.Delivered: "good", "published": "good", delivery.Failing: "warn", "parked": "warn", "postponed": "warn", delivery.Dead: "bad", "failed": "bad",
+	string(delivery.Delivered): "good", "published": "good", string(delivery.Failing): "warn", "parked": "warn", "postponed": "warn", string(delivery.Dead): "bad", "failed": "bad",
 }
 
 // verbs has the pages' word for an entry of the history, where it differs from the stored one.
 var verbs = map[string]string{"redriven": "retried", "discarded": "gave up", "postponed": "failed, not counted"}
+
+// sentence makes a sentence of a clause. It leaves a name at its beginning as it is.
+func sentence(clause, name string) string {
+	if clause == "" {
+		return ""
+	}
+	if strings.HasPrefix(clause, name+" ") {
+		return clause + "."
+	}
+	return strings.ToUpper(clause[:1]) + clause[1:] + "."
+}
 
 // response returns the first line of a response, with its status unless the line has it.
 func response(status int, answer string) string {

@@ -136,5 +136,5 @@ func (d *Dispatcher) decline(ctx context.Context, tx *store.Tx, r *outbox.Record
 
 func eventOf(it *parked.Item) Event {
 	return Event{Record: it.Record, Attempts: it.Attempts, FailedAt: it.FailedAt, FailingSince: it.FailingSince,
-		Waited: it.Waited, Refused: it.Throttled, Code: it.Status}
+		Waited: it.Waited, Refused: it.Cause == parked.Throttled, Code: it.Status}
 }

@@ -43,7 +43,7 @@ type judgement struct {
 func (f *Failure) Counts() bool { return f.mayBeEventsFault() && !f.excused }
 
 // cause returns why an event waits after a failure.
-func (f *Failure) cause() string {
+func (f *Failure) cause() parked.Cause {
 	switch {
 	case f.throttled() || (f.excused && f.refused()):
 		return parked.Throttled

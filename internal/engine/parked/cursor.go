@@ -146,8 +146,7 @@ func (q Queue) Notes(ctx context.Context, db *store.DB, c Cursor, first, last in
 
 var selectNotes = forms(`SELECT * FROM (SELECT position, CASE
 		WHEN ` + InInbox + ` OR position <= ?4 AND (` + IsParked + ` OR ` + IsDiscarded + `) THEN 1
-		WHEN ?5 AND aggregate_version > 1 AND EXISTS (SELECT 1 FROM outlog_parked INDEXED BY outlog_parked_aggregate
-			WHERE consumer = ?1 AND aggregate_type = o.aggregate_type AND aggregate_id = o.aggregate_id AND state IN ('blocked', BLOCKING)) > 0 THEN 2 END AS note
+		WHEN ?5 AND aggregate_version > 1 AND EXISTS (` + inLineOf("o") + ` AND e.state IN ('blocked', BLOCKING)) > 0 THEN 2 END AS note
 	FROM outbox o WHERE position BETWEEN ?2 AND ?3 LIMIT -1) WHERE note`)
 
 // WaitsInLine is why a blocked event waits.
@@ -279,8 +278,7 @@ const probeWindow = 4096
 func (q Queue) NewestAhead(ctx context.Context, from Scanner, cursor int64, takes func(eventType string) bool) (r *outbox.Record, err error) {
 	const finished = `(` + InInbox + ` OR ` + IsDiscarded + `)`
 	err = from.Scan(ctx, `SELECT position, type, aggregate_type, aggregate_id FROM outbox o WHERE position > max(?2, (SELECT max(position) FROM outbox) - ?3)
-		AND NOT EXISTS (SELECT 1 FROM outlog_parked INDEXED BY outlog_parked_aggregate
-			WHERE aggregate_id = o.aggregate_id AND aggregate_type = o.aggregate_type AND consumer = ?1)
+		AND NOT EXISTS (`+inLineOf("o")+`)
 		AND NOT `+finished+` ORDER BY position DESC`, []any{q.Consumer, cursor, probeWindow}, func(v []driver.Value) bool {
 		if takes(as[string](v[1])) {
 			r = &outbox.Record{Position: as[int64](v[0]), AggregateType: as[string](v[2]), AggregateID: as[string](v[3])}

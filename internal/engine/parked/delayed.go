@@ -36,6 +36,9 @@ func ForTime(left time.Duration) Wait {
 	return Wait{State: Delayed, For: left, Reason: outbox.WaitsForTime}
 }
 
+// IsForTime selects the rows of that wait.
+const IsForTime = `(state = 'delayed' AND cause = '' AND next_attempt_at IS NOT NULL)`
+
 // ParkForTime parks an event that was delayed when it was read, unless it is parked already. If an
 // operator has discarded it since, it gets no row. The caller must call Next for its aggregate.
 func (q Queue) ParkForTime(ctx context.Context, tx *store.Tx, r *outbox.Record) error {

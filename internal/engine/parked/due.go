@@ -20,21 +20,21 @@ type Item struct {
 	FailedAt     time.Time     // when it last failed, zero if it has not
 	FailingSince time.Time     // when it first failed, zero if it is not failing
 	Waited       time.Duration // its last delay
-	Throttled    bool          // its cause is Throttled
-	Status       int           // of its last failure
+	Cause        Cause
+	Status       int // of its last failure
 	Reason       string
 	Missing      bool // the log does not hold it any more
 }
 
 const selectItems = `SELECT k.position, k.event_id, k.aggregate_type, k.aggregate_id, coalesce(o.aggregate_version, 0),
 		coalesce(o.previous_position, 0), coalesce(o.type, ''), coalesce(o.schema_version, 0), coalesce(o.content_type, ''),
-		k.state, k.attempts, k.failed_at, k.failing_since, 1000 * k.delay_us, k.cause = 'throttled', k.status, k.last_error, o.position IS NULL
+		k.state, k.attempts, k.failed_at, k.failing_since, 1000 * k.delay_us, k.cause, k.status, k.last_error, o.position IS NULL
 	FROM outlog_parked k LEFT JOIN outbox o ON o.position = k.position AND o.event_id = k.event_id WHERE `
 
 func items(ctx context.Context, rd store.Querier, where string, args ...any) ([]Item, error) {
 	return store.All(ctx, rd, func(rows *sql.Rows, i *Item) error {
 		return rows.Scan(&i.Position, &i.EventID, &i.AggregateType, &i.AggregateID, &i.AggregateVersion, &i.Previous,
-			&i.Type, &i.SchemaVersion, &i.ContentType, &i.State, &i.Attempts, instant{&i.FailedAt}, instant{&i.FailingSince}, &i.Waited, &i.Throttled, &i.Status, &i.Reason, &i.Missing)
+			&i.Type, &i.SchemaVersion, &i.ContentType, &i.State, &i.Attempts, instant{&i.FailedAt}, instant{&i.FailingSince}, &i.Waited, &i.Cause, &i.Status, &i.Reason, &i.Missing)
 	}, selectItems+where, args...)
 }
 
@@ -128,11 +128,7 @@ func (q Queue) NextFailed(ctx context.Context, rd store.Querier, now time.Time, 
 
 var whereNextFailed = forms(`k.consumer = ?1 AND k.event_id = (SELECT event_id FROM outlog_parked d INDEXED BY outlog_parked_waiting
 	WHERE consumer = ?1 AND state = 'retrying' AND position > ?3 AND next_attempt_at <= ?2 AND failed_at > 0 AND deaths < ?4
-	  AND NOT EXISTS (` + sameLine + ` AND e.state IN ('blocked', BLOCKING) AND e.position < d.position)
-	  AND NOT EXISTS (` + sameLine + ` AND e.state = 'running') ORDER BY position LIMIT 1)`)
-
-const sameLine = `SELECT 1 FROM outlog_parked e INDEXED BY outlog_parked_aggregate
-	WHERE e.aggregate_id = d.aggregate_id AND e.aggregate_type = d.aggregate_type AND e.consumer = ?1`
+	  AND NOT ` + isOutOfTurn("d") + ` ORDER BY position LIMIT 1)`)
 
 // Wake makes the events due now that first failed at or after since and wait out their own
 // back-off. Events whose delay a receiver or handler has named keep it.

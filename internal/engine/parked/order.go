@@ -2,6 +2,7 @@ package parked
 
 import (
 	"context"
+	"fmt"
 	"strings"
 	"time"
 
@@ -24,7 +25,7 @@ func (q Queue) Done(ctx context.Context, tx *store.Tx, eventID string) (next str
 
 // ReleaseAll makes every blocked event due that no other one blocks. It reads all blocked events.
 func (q Queue) ReleaseAll(ctx context.Context, tx *store.Tx) error {
-	_, err := tx.ExecContext(ctx, q.form(releaseAll), q.clock(tx.Now()).UnixMicro(), q.Consumer)
+	_, err := tx.ExecContext(ctx, q.form(releaseAll), q.Consumer, q.clock(tx.Now()).UnixMicro())
 	return err
 }
 
@@ -36,7 +37,7 @@ func (q Queue) Next(ctx context.Context, tx *store.Tx, a outbox.Aggregate) (even
 
 // NextIn is Next in a transaction that is not the store's.
 func (q Queue) NextIn(ctx context.Context, tx outbox.Execer, a outbox.Aggregate, now time.Time) (eventID string, err error) {
-	_, err = store.Found(tx.QueryRowContext(ctx, q.form(releaseNext), q.clock(now).UnixMicro(), q.Consumer, a.Type, a.ID), &eventID)
+	_, err = store.Found(tx.QueryRowContext(ctx, q.form(releaseNext), q.Consumer, q.clock(now).UnixMicro(), a.Type, a.ID), &eventID)
 	return eventID, err
 }
 
@@ -44,31 +45,58 @@ func (q Queue) NextIn(ctx context.Context, tx outbox.Execer, a outbox.Aggregate,
 // reports whether that is so: an earlier one, because a person has redriven both, or a
 // later one that is running, which only SkipDead allows.
 func (q Queue) Block(ctx context.Context, tx *store.Tx, r *outbox.Record) (bool, error) {
-	n, err := store.Affected(tx.ExecContext(ctx, q.form(blockAgain), q.Consumer, r.EventID, r.AggregateType, r.AggregateID, r.Position))
+	n, err := store.Affected(tx.ExecContext(ctx, q.form(blockAgain), q.Consumer, r.EventID))
 	if n > 0 { // if it was running, an earlier one may have waited for that
 		_, err = q.Next(ctx, tx, r.Aggregate())
 	}
 	return n > 0, err
 }
 
-// The statements for each event, for both values of SkipDead. Only the states that
-// block are looked for, each with one search of the index outlog_parked_aggregate.
+// Who blocks whom is defined twice here, and nowhere else: for a queue, which knows its SkipDead and runs
+// statements for each event, and for readers of any queue.
+
+// inLineOf begins a query for the rows e of consumer ?1 that have the aggregate of the row or event k.
+func inLineOf(k string) string {
+	return fmt.Sprintf(`SELECT 1 FROM outlog_parked e INDEXED BY outlog_parked_aggregate
+		WHERE e.aggregate_id = %[1]s.aggregate_id AND e.aggregate_type = %[1]s.aggregate_type AND e.consumer = ?1`, k)
+}
+
+// hasEarlier returns the condition that an earlier event holds up k. It costs one search for each state
+// that blocks, and must pass through forms.
+func hasEarlier(k string) string {
+	return `EXISTS (` + inLineOf(k) + ` AND e.state IN ('blocked', BLOCKING) AND e.position < ` + k + `.position)`
+}
+
+// isOutOfTurn is hasEarlier, or that a later event is running.
+func isOutOfTurn(k string) string {
+	return `(` + hasEarlier(k) + ` OR EXISTS (` + inLineOf(k) + ` AND e.state = 'running' AND e.position > ` + k + `.position))`
+}
+
+// Blocks returns the condition that the row e holds up the row b, for readers.
+func Blocks(e, b string) string {
+	return fmt.Sprintf(`%[2]s.state = 'blocked' AND %[1]s.position < %[2]s.position
+		AND %[1]s.aggregate_id = %[2]s.aggregate_id AND %[1]s.aggregate_type = %[2]s.aggregate_type AND %[1]s.consumer = %[2]s.consumer AND `, e, b) + KeepsPlace(e)
+}
+
+// KeepsPlace returns the condition that the row e has a place in its line. A dead event has none if it is
+// unrouted, or if its consumer skips dead events.
+func KeepsPlace(e string) string {
+	return fmt.Sprintf(`NOT (%[1]s.state = 'dead' AND (%[1]s.delay_us < 0 OR %[1]s.consumer IN (SELECT name FROM outlog_consumers WHERE on_dead = 'skip')))`, e)
+}
+
+// FirstAhead returns an expression for the id of the first event that holds up the row b. It is NULL if none does.
+func FirstAhead(b string) string {
+	return `(SELECT e.event_id FROM outlog_parked e INDEXED BY outlog_parked_aggregate WHERE ` + Blocks("e", b) + ` ORDER BY e.position LIMIT 1)`
+}
+
+// The statements for each event, for both values of SkipDead.
 var (
-	releaseNext = forms(`UPDATE outlog_parked AS k SET state = 'retrying', next_attempt_at = ?1, delay_us = 0
-		WHERE consumer = ?2 AND event_id = (SELECT event_id FROM outlog_parked WHERE consumer = ?2 AND aggregate_type = ?3 AND aggregate_id = ?4
-				AND state = 'blocked' ORDER BY position LIMIT 1)
-		  AND NOT EXISTS (SELECT 1 FROM outlog_parked INDEXED BY outlog_parked_aggregate WHERE consumer = ?2 AND aggregate_type = ?3 AND aggregate_id = ?4
-				AND state IN (BLOCKING) AND position < k.position)
-		  AND NOT EXISTS (SELECT 1 FROM outlog_parked WHERE consumer = ?2 AND aggregate_type = ?3 AND aggregate_id = ?4 AND state = 'running')
-		RETURNING event_id`)
-	blockAgain = forms(`UPDATE outlog_parked SET state = 'blocked' WHERE consumer = ?1 AND event_id = ?2 AND (
-		EXISTS (SELECT 1 FROM outlog_parked INDEXED BY outlog_parked_aggregate WHERE consumer = ?1 AND aggregate_type = ?3 AND aggregate_id = ?4
-			AND state IN ('blocked', BLOCKING) AND position < ?5)
-		OR EXISTS (SELECT 1 FROM outlog_parked WHERE consumer = ?1 AND aggregate_type = ?3 AND aggregate_id = ?4 AND state = 'running' AND position > ?5))`)
-	releaseAll = forms(`UPDATE outlog_parked AS k SET state = 'retrying', next_attempt_at = ?1, delay_us = 0
-		WHERE consumer = ?2 AND state = 'blocked' AND NOT EXISTS (SELECT 1 FROM outlog_parked e INDEXED BY outlog_parked_aggregate WHERE e.consumer = ?2
-			AND e.aggregate_type = k.aggregate_type AND e.aggregate_id = k.aggregate_id AND e.state IN ('blocked', BLOCKING) AND e.position < k.position)
-		AND NOT EXISTS (SELECT 1 FROM outlog_parked e WHERE e.consumer = ?2 AND e.aggregate_type = k.aggregate_type AND e.aggregate_id = k.aggregate_id AND e.state = 'running')`)
+	releaseNext = forms(`UPDATE outlog_parked AS k SET state = 'retrying', next_attempt_at = ?2, delay_us = 0
+		WHERE consumer = ?1 AND event_id = (SELECT event_id FROM outlog_parked WHERE consumer = ?1 AND aggregate_type = ?3 AND aggregate_id = ?4
+			AND state = 'blocked' ORDER BY position LIMIT 1) AND NOT ` + isOutOfTurn("k") + ` RETURNING event_id`)
+	blockAgain = forms(`UPDATE outlog_parked AS k SET state = 'blocked' WHERE consumer = ?1 AND event_id = ?2 AND ` + isOutOfTurn("k"))
+	releaseAll = forms(`UPDATE outlog_parked AS k SET state = 'retrying', next_attempt_at = ?2, delay_us = 0
+		WHERE consumer = ?1 AND state = 'blocked' AND NOT ` + isOutOfTurn("k"))
 )
 
 // forms returns a statement without and with SkipDead. BLOCKING must end a list of states of the

@@ -46,7 +46,6 @@ WITH page AS (
 	SELECT o.position,
 	       EXISTS (SELECT 1 FROM outlog_parked k WHERE k.consumer = ?1 AND k.event_id = o.event_id) OR
 	       EXISTS (SELECT 1 FROM outlog_attempts d WHERE d.consumer = ?1 AND d.event_id = o.event_id AND d.outcome = 'discarded') AS finished,
-	       EXISTS (SELECT 1 FROM outlog_parked k WHERE k.consumer = ?1 AND k.aggregate_type = o.aggregate_type AND k.aggregate_id = o.aggregate_id
-	                  AND k.state IN ('blocked', BLOCKING) AND k.position < o.position) AS waits
+	       ` + hasEarlier("o") + ` AS waits
 	  FROM outbox o WHERE o.position BETWEEN ?2 AND ?3)
 SELECT position, finished FROM page WHERE finished OR waits`)

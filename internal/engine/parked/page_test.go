@@ -37,6 +37,6 @@ func TestPassed(t *testing.T) {
 		}
 		require.Equal(t, want, got)
 		require.Contains(t, testkit.QueryPlan(t, r.db.Reader(), r.queue.form(wherePassed), "c", 1, 6),
-			"SEARCH k USING COVERING INDEX outlog_parked_aggregate (aggregate_id=? AND aggregate_type=? AND consumer=? AND state=? AND position<?)")
+			"SEARCH e USING COVERING INDEX outlog_parked_aggregate (aggregate_id=? AND aggregate_type=? AND consumer=? AND state=? AND position<?)")
 	}
 }

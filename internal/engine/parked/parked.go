@@ -101,15 +101,18 @@ type Wait struct {
 	State  string
 	For    time.Duration // 0: due now; Forever
 	Reason string
-	Cause  string // Later, or empty
+	Cause  Cause // Later, Outage, or none
 }
 
-// The causes of a parked event's delay. An event that only waits for its turn has none.
+// Cause says what has set the time of a parked event. One that waits only for its turn or its not_before has none.
+type Cause string
+
+// The causes.
 const (
-	Failed    = "failed"    // it failed, and waits out its own back-off
-	Outage    = "outage"    // it failed while the whole consumer did, and waits only for that to end
-	Throttled = "throttled" // it failed, and the receiver or handler named the time of the retry
-	Later     = "later"     // its handler postponed it, which is no failure
+	Failed    Cause = "failed"    // it failed, and waits out its own back-off
+	Outage    Cause = "outage"    // it failed while the whole consumer did, and waits only for that to end
+	Throttled Cause = "throttled" // it failed, and the receiver or handler named the time of the retry
+	Later     Cause = "later"     // its handler postponed it, which is no failure
 )
 
 // Park sets an event aside. One that is parked already stays as it is.
@@ -142,7 +145,7 @@ func (q Queue) insert(ctx context.Context, tx *store.Tx, r *outbox.Record, w Wai
 	_, err := tx.ExecContext(ctx, `INSERT INTO outlog_parked (consumer, event_id, position, aggregate_type, aggregate_id, state,
 			next_attempt_at, delay_us, last_error, parked_at, cause) VALUES (?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?) ON CONFLICT `+conflict,
 		q.Consumer, r.EventID, r.Position, r.AggregateType, r.AggregateID, w.State,
-		dueAt(now, w.For), max(w.For, 0).Microseconds(), retry.Shorten(w.Reason), now.UnixMicro(), w.Cause)
+		dueAt(now, w.For), max(w.For, 0).Microseconds(), retry.Shorten(w.Reason), now.UnixMicro(), string(w.Cause))
 	return err
 }
 
@@ -160,7 +163,7 @@ type Failure struct {
 	Excused  bool          // it does not count as an attempt, and the history does not keep it
 	Dead     bool          // there is no further attempt
 	Retry    time.Duration // until the next attempt, or Forever
-	Cause    string        // Failed if empty
+	Cause    Cause         // Failed if empty
 	Error    string
 	Stack    string // of a panic
 	Status   int    // HTTP or exit status, 0 if there is none
@@ -200,7 +203,7 @@ func (q Queue) Fail(ctx context.Context, tx *store.Tx, r *outbox.Record, f Failu
 	fingerprint, former := f.fingerprints(text)
 	if _, err := tx.ExecContext(ctx, upsertFailed, q.Consumer, r.EventID, r.Position, r.AggregateType, r.AggregateID, state, attempts,
 		dueAt(now, f.Retry), max(f.Retry, 0).Microseconds(), text, fingerprint, now.UnixMicro(),
-		since, cause, f.Status, f.Duration.Microseconds(), former); err != nil {
+		since, string(cause), f.Status, f.Duration.Microseconds(), former); err != nil {
 		return err
 	}
 	if !f.Excused {

@@ -124,17 +124,11 @@ func (q Queue) Redrive(ctx context.Context, tx *store.Tx, n Note, eventIDs ...st
 
 // blockOutOfTurn blocks those of some due events that another event of their aggregate precedes.
 func (q Queue) blockOutOfTurn(ctx context.Context, tx *store.Tx, ids string) error {
-	const sameAggregate = `SELECT 1 FROM outlog_parked e WHERE e.aggregate_id = k.aggregate_id AND e.aggregate_type = k.aggregate_type AND e.consumer = ?1`
-	behind, err := store.All(ctx, tx, func(rows *sql.Rows, r *outbox.Record) error {
-		return rows.Scan(&r.EventID, &r.Position, &r.AggregateType, &r.AggregateID)
-	}, `SELECT event_id, position, aggregate_type, aggregate_id FROM outlog_parked k WHERE `+listed+` AND (
-		EXISTS (`+sameAggregate+` AND e.state IN ('blocked', 'retrying', 'delayed', 'dead') AND e.position < k.position)
-		OR EXISTS (`+sameAggregate+` AND e.state = 'running')) ORDER BY position`, q.Consumer, ids)
-	for i := 0; err == nil && i < len(behind); i++ {
-		_, err = q.Block(ctx, tx, &behind[i])
-	}
+	_, err := tx.ExecContext(ctx, q.form(blockListed), q.Consumer, ids)
 	return err
 }
+
+var blockListed = forms(`UPDATE outlog_parked AS k SET state = 'blocked' WHERE ` + listed + ` AND ` + isOutOfTurn("k"))
 
 // Retry makes events due now that wait for another attempt or were postponed. Their attempts still count.
 func (q Queue) Retry(ctx context.Context, tx *store.Tx, n Note, eventIDs ...string) (int, error) {

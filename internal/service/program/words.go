@@ -4,7 +4,6 @@ import (
 	"cmp"
 	"fmt"
 
-	"outlog/internal/admin"
 	"outlog/internal/engine/parked"
 	"outlog/internal/upkeep/health"
 	"outlog/outbox"
@@ -18,8 +17,6 @@ type Words struct {
 	Untaken       string // precedes the types that no consumer takes
 	UntakenAdvice string
 
-	Skipped func(*admin.Fate) string   // why an event was skipped
-	Pending func(*admin.Fate) string   // an event waits, and is in no trouble
 	Behind  func(outbox.Holder) string // a consumer keeps events from being pruned
 	Finding func(health.Reason) string // a reason with its component
 
@@ -43,13 +40,6 @@ var targetWords = Words{
 	Relay:         "(NATS stream)",
 	Untaken:       "no target receives events of type",
 	UntakenAdvice: "compare the spelling in your application with the targets' types; ignore this if you do not want them delivered",
-	Skipped: func(f *admin.Fate) string {
-		if f.Filtered {
-			return "not sent: " + f.Describe()
-		}
-		return "skipped, because a reset passed it or the target's types left it out"
-	},
-	Pending: func(f *admin.Fate) string { return "waiting: " + f.Describe() },
 	Behind: func(h outbox.Holder) string {
 		return fmt.Sprintf("%s has not received the events after position %d", h.Name, h.Position)
 	},
@@ -67,13 +57,6 @@ var consumerWords = Words{
 	Relay:         parked.Relay,
 	Untaken:       "no consumer has a route for",
 	UntakenAdvice: "compare the spelling where events are appended and handled; ignore this if only other readers of the stream want them",
-	Skipped:       func(f *admin.Fate) string { return f.State },
-	Pending: func(f *admin.Fate) string {
-		if f.Paused {
-			return fmt.Sprintf("pending: a person has paused it at position %d", f.Position)
-		}
-		return fmt.Sprintf("pending: its cursor is at position %d", f.Position)
-	},
-	Behind:  outbox.Holder.String,
-	Finding: health.Reason.String,
+	Behind:        outbox.Holder.String,
+	Finding:       health.Reason.String,
 }

@@ -54,27 +54,25 @@ type Blocked struct {
 
 // BlockedBy returns how many events r blocks, and up to limit of them.
 func BlockedBy(ctx context.Context, q store.Querier, consumer string, r *outbox.Record, limit int) (n int64, list []Blocked, err error) {
-	const blocked = ` FROM outlog_parked k LEFT JOIN outbox o ON o.position = k.position WHERE k.consumer = ?1
-		AND k.aggregate_type = ?2 AND k.aggregate_id = ?3 AND k.position > ?4 AND k.state = 'blocked'`
-	err = q.QueryRowContext(ctx, `SELECT count(*)`+blocked, consumer, r.AggregateType, r.AggregateID, r.Position).Scan(&n)
-	if err != nil {
+	blocked := ` FROM outlog_parked k CROSS JOIN outlog_parked b ON ` + parked.Blocks("k", "b") + `
+		LEFT JOIN outbox o ON o.position = b.position WHERE k.consumer = ?1 AND k.event_id = ?2`
+	if err := q.QueryRowContext(ctx, `SELECT count(*)`+blocked, consumer, r.EventID).Scan(&n); err != nil {
 		return 0, nil, err
 	}
 	list, err = store.All(ctx, q, func(rows *sql.Rows, b *Blocked) error {
 		return rows.Scan(&b.EventID, &b.Type, &b.AggregateVersion, &b.Position)
-	}, `SELECT k.event_id, coalesce(o.type, ''), coalesce(o.aggregate_version, 0), k.position`+blocked+` ORDER BY k.position LIMIT ?5`,
-		consumer, r.AggregateType, r.AggregateID, r.Position, limit)
+	}, `SELECT b.event_id, coalesce(o.type, ''), coalesce(o.aggregate_version, 0), b.position`+blocked+` ORDER BY b.position LIMIT ?3`,
+		consumer, r.EventID, limit)
 	return n, list, err
 }
 
-// WaitsFor returns the id and position of the event for which r waits, and that event's last
-// error. It is the first parked event of the aggregate, or nil if r is not blocked.
+// WaitsFor returns the id and position of the first event that holds up r, and that event's last
+// error. It returns nil if none does.
 func WaitsFor(ctx context.Context, q store.Querier, consumer string, r *outbox.Record) (_ *Link, why string, err error) {
 	var first Link
-	waits, err := store.Found(q.QueryRowContext(ctx, `SELECT event_id, position, last_error FROM outlog_parked
-		WHERE consumer = ?1 AND aggregate_type = ?2 AND aggregate_id = ?3 AND position < ?4
-		  AND (SELECT state FROM outlog_parked WHERE consumer = ?1 AND event_id = ?5) = 'blocked' ORDER BY position LIMIT 1`,
-		consumer, r.AggregateType, r.AggregateID, r.Position, r.EventID), &first.EventID, &first.Position, &why)
+	waits, err := store.Found(q.QueryRowContext(ctx, `SELECT h.event_id, h.position, h.last_error FROM outlog_parked b
+		CROSS JOIN outlog_parked h ON h.consumer = ?1 AND h.event_id = `+parked.FirstAhead("b")+` WHERE b.consumer = ?1 AND b.event_id = ?2`,
+		consumer, r.EventID), &first.EventID, &first.Position, &why)
 	if !waits {
 		return nil, "", err
 	}

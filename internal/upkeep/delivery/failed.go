@@ -85,8 +85,7 @@ type DeadLetter struct {
 	Retrying         bool      `json:"retrying,omitempty"` // it is not dead
 }
 
-const selectWaiting = `(SELECT count(*) FROM outlog_parked b WHERE b.consumer = k.consumer AND b.aggregate_type = k.aggregate_type
-	AND b.aggregate_id = k.aggregate_id AND b.position > k.position AND b.state = 'blocked')`
+var selectWaiting = `(SELECT count(*) FROM outlog_parked b WHERE ` + parked.Blocks("k", "b") + `)`
 
 // List returns up to limit of the selected events, by consumer and position.
 func (s Failures) List(ctx context.Context, q store.Querier, limit int) ([]DeadLetter, error) {
@@ -175,9 +174,8 @@ func (s Failures) countGroups(ctx context.Context, q store.Querier) ([]DeadGroup
 
 // CountBlocked counts the events that wait for the selected ones.
 func (s Failures) CountBlocked(ctx context.Context, q store.Querier) (n int64, err error) {
-	err = q.QueryRowContext(ctx, `SELECT coalesce(sum((SELECT count(*) FROM outlog_parked b WHERE b.aggregate_id = m.aggregate_id
-			AND b.aggregate_type = m.aggregate_type AND b.consumer = m.consumer AND b.state = 'blocked' AND b.position > m.first)), 0)
-		FROM (SELECT consumer, aggregate_type, aggregate_id, min(position) AS first FROM outlog_parked WHERE `+s.where()+`
-			GROUP BY +aggregate_id, aggregate_type, consumer) m`, s.args()...).Scan(&n)
+	err = q.QueryRowContext(ctx, `SELECT coalesce(sum(`+selectWaiting+`), 0)
+		FROM (SELECT consumer, aggregate_type, aggregate_id, state, delay_us, min(position) AS position FROM outlog_parked
+			WHERE `+s.where()+` AND `+parked.KeepsPlace("outlog_parked")+` GROUP BY +aggregate_id, aggregate_type, consumer) k`, s.args()...).Scan(&n)
 	return n, err
 }

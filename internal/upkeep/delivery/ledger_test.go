@@ -1,6 +1,7 @@
 package delivery_test
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"maps"
@@ -25,9 +26,9 @@ import (
 // entry is what the ledger knows of one event.
 type entry struct {
 	outbox.Record
-	state    string // "" for a type that the target does not get
-	read     bool   // the dispatcher has finished or parked it
-	filtered bool   // skipped by when
+	state    delivery.State // "" for a type that the target does not get
+	read     bool           // the dispatcher has finished or parked it
+	filtered bool           // skipped by when
 }
 
 // history changes the tables of the target crm as a dispatcher and an operator do, and keeps a
@@ -67,7 +68,7 @@ func (h *history) exec(statement string, args ...any) {
 }
 
 // append adds an event of a new aggregate.
-func (h *history) append(eventType, state string) {
+func (h *history) append(eventType string, state delivery.State) {
 	position := int64(len(h.ledger) + 1)
 	h.do(func(ctx context.Context, tx *store.Tx) error {
 		_, err := h.log.Append(ctx, tx, outbox.Event{AggregateType: "order", AggregateID: fmt.Sprint(position), Type: eventType, Data: 1})
@@ -90,7 +91,7 @@ func (h *history) where(match func(*entry) bool) (positions []int64) {
 
 func (h *history) count(match func(*entry) bool) int64 { return int64(len(h.where(match))) }
 
-func in(states ...string) func(*entry) bool {
+func in(states ...delivery.State) func(*entry) bool {
 	return func(e *entry) bool { return slices.Contains(states, e.state) }
 }
 
@@ -194,7 +195,7 @@ func (h *history) check() {
 	require.NoError(t, facts.ReadWaits(ctx, q, h.db.Now()))
 	require.Equal(t, waiting, facts.Waits.Unread+facts.Waiting, "health")
 
-	for _, state := range []string{delivery.Waiting, delivery.Failing, delivery.Dead, delivery.Delivered} {
+	for _, state := range []delivery.State{delivery.Waiting, delivery.Failing, delivery.Dead, delivery.Delivered} {
 		page, err := delivery.Page{Consumer: "crm", State: state, Limit: len(h.ledger)}.List(ctx, h.db)
 		require.NoError(t, err)
 		var listed []int64
@@ -222,14 +223,15 @@ func (h *history) check() {
 		}
 		outcomes, err := delivery.Outcomes(ctx, q, e.EventID, e.Position, e.Type)
 		require.NoError(t, err)
-		require.Equal(t, []any{e.state, e.filtered}, []any{outcomes[0].Is, outcomes[0].Filtered}, "the event at position %d", e.Position)
+		got := outcomes[0].At(h.db.Now())
+		require.Equal(t, []any{cmp.Or(e.state, delivery.NotSubscribed), e.filtered}, []any{got.Is, got.Why == delivery.Filtered}, "the event at position %d", e.Position)
 	}
 }
 
 // TestReadersAgreeWithTheLedger: after each step of a random history, all counts, lists and
 // states are those of the ledger, on both sides of the cursor.
 func TestReadersAgreeWithTheLedger(t *testing.T) {
-	seed, afterCursor := testkit.Seed(t), map[string]bool{}
+	seed, afterCursor := testkit.Seed(t), map[delivery.State]bool{}
 	for round := uint64(0); round < 2 || round < 50 && len(afterCursor) < 6; round++ {
 		h := newHistory(t, seed+round)
 		for range 8 {

@@ -11,7 +11,6 @@ import (
 
 	"outlog/internal/engine/parked"
 	"outlog/internal/engine/stored"
-	"outlog/outbox"
 	"outlog/store"
 )
 
@@ -22,8 +21,7 @@ var ErrState = errors.New("unknown state")
 type Delivery struct {
 	Link
 	Consumer string
-	State    string
-	Parked   string // its state in outlog_parked, "" if it is not parked
+	Standing
 	Attempts int
 	Status   int // of the last response, 0 if there is none
 	Duration time.Duration
@@ -36,7 +34,7 @@ type Delivery struct {
 
 // Summary returns Answer as one line.
 func (d Delivery) Summary() string {
-	if d.State == Delivered { // a success is stored without a first line of outlog's own
+	if d.Is == Delivered { // a success is stored without a first line of outlog's own
 		return parked.Summary("\n" + d.Answer)
 	}
 	return parked.Summary(d.Answer)
@@ -45,7 +43,7 @@ func (d Delivery) Summary() string {
 // Page selects a page of one consumer's deliveries.
 type Page struct {
 	Consumer    string
-	State       string
+	State       State
 	Fingerprint string // of failing and dead ones; "": any error
 	Filter
 	Offset, Limit int
@@ -53,9 +51,9 @@ type Page struct {
 
 const (
 	eventColumns  = `o.event_id, o.position, o.type, o.aggregate_type, o.aggregate_id, o.aggregate_version, o.created_at`
-	parkedColumns = eventColumns + `, k.state, k.attempts, k.status, k.duration_us, k.last_error, nullif(k.failed_at, 0),
-		CASE WHEN k.state IN ('retrying', 'delayed') THEN k.next_attempt_at END, iif(k.failing_since > 0, k.failing_since, o.position)`
-	onePage = ` LIMIT ?3 OFFSET ?4`
+	parkedColumns = eventColumns + `, ` + rowColumns + `, k.attempts, k.status, k.duration_us, k.last_error, nullif(k.failed_at, 0), iif(k.failing_since > 0, k.failing_since, o.position)`
+	noRow         = `, '', 0, 0, 0, NULL`
+	onePage       = ` LIMIT ?3 OFFSET ?4`
 )
 
 var fromParked = ` FROM outlog_parked k CROSS JOIN outbox o ON o.position = k.position WHERE k.consumer = ?1 AND (?2 = '' OR k.fingerprint = ?2) AND ` + matches("k.status") + ` AND `
@@ -67,18 +65,18 @@ func waitingIn(state string) string {
 
 // deliveryQueries has the query of each state. None reads more than its page needs, apart from
 // events of other types.
-var deliveryQueries = map[string]string{
+var deliveryQueries = map[State]string{
 	Dead:    `SELECT ` + parkedColumns + fromParked + `k.state = 'dead' ORDER BY k.position` + onePage,
 	Failing: `SELECT ` + parkedColumns + fromParked + `k.failing_since > 0 ORDER BY k.failing_since` + onePage,
 	Waiting: waitingIn(parked.Running) + waitingIn(parked.Retrying) + waitingIn(parked.Blocked) + waitingIn(parked.Delayed) +
-		`SELECT * FROM (SELECT ` + eventColumns + `, '', 0, 0, 0, '', NULL, NULL, o.position` + fromLog + isUnread + ` AND ` + matches("0") + ` ORDER BY o.position LIMIT ?3 + ?4) ORDER BY 2` + onePage,
-	Delivered: `SELECT ` + eventColumns + `, '', r.attempt, r.status, r.duration_us, r.answer, r.at, NULL, -r.at
+		`SELECT * FROM (SELECT ` + eventColumns + noRow + `, 0, 0, 0, '', NULL, o.position` + fromLog + isUnread + ` AND ` + matches("0") + ` ORDER BY o.position LIMIT ?3 + ?4) ORDER BY 2` + onePage,
+	Delivered: `SELECT ` + eventColumns + noRow + `, r.attempt, r.status, r.duration_us, r.answer, r.at, -r.at
 		FROM outlog_responses r CROSS JOIN outbox o ON o.position = r.position WHERE r.consumer = ?1 AND r.failed = 0 AND ?2 = '' AND ` + matches("r.status") + ` ORDER BY r.seq DESC` + onePage,
 }
 
 // deliveredWithoutResponses is for consumers that apply events in the database, and for
 // deliveries of earlier versions.
-var deliveredWithoutResponses = `SELECT ` + eventColumns + `, '', 0, 0, 0, '', (SELECT applied_at FROM outlog_inbox i WHERE i.consumer = ?1 AND i.event_id = o.event_id), NULL, -o.created_at` +
+var deliveredWithoutResponses = `SELECT ` + eventColumns + noRow + `, 0, 0, 0, '', (SELECT applied_at FROM outlog_inbox i WHERE i.consumer = ?1 AND i.event_id = o.event_id), -o.created_at` +
 	fromLog + wasOffered + ` AND ?2 = '' AND NOT ` + wasNotSent + ` AND ` + matches("0") + ` ORDER BY o.position DESC` + onePage
 
 // List returns the page: delivered events newest first, all others oldest first.
@@ -92,15 +90,22 @@ func (s Page) List(ctx context.Context, db *store.DB) ([]Delivery, error) {
 			query = deliveredWithoutResponses
 		}
 	}
+	facts, err := factsOfConsumer(ctx, db.Reader(), s.Consumer)
+	if err != nil {
+		return nil, fmt.Errorf("list %s deliveries: %w", s.State, err)
+	}
+	facts.unparked = s.State
 	list, err := store.All(ctx, db.Reader(), func(rows *sql.Rows, d *Delivery) error {
 		var created, micros int64
-		var at, next sql.Null[int64]
-		err := rows.Scan(&d.EventID, &d.Position, &d.Type, &d.AggregateType, &d.AggregateID, &d.AggregateVersion, &created, &d.Parked, &d.Attempts, &d.Status, &micros, &d.Answer, &at, &next, &d.order)
-		d.Consumer, d.State = s.Consumer, s.State
+		var at sql.Null[int64]
+		event := []any{&d.EventID, &d.Position, &d.Type, &d.AggregateType, &d.AggregateID, &d.AggregateVersion, &created}
+		err := rows.Scan(slices.Concat(event, facts.row.fields(), []any{&d.Attempts, &d.Status, &micros, &d.Answer, &at, &d.order})...)
+		d.Consumer = s.Consumer
+		d.Standing = facts.At(db.Now())
 		d.CreatedAt = instant(created)
 		d.Duration = time.Duration(micros) * time.Microsecond
 		d.At = optional(at)
-		d.NextAt = optional(next)
+		d.NextAt = optional(facts.row.next)
 		return err
 	}, query, append([]any{s.Consumer, s.Fingerprint, s.Limit, s.Offset}, s.args()...)...)
 	if err != nil {
@@ -111,7 +116,7 @@ func (s Page) List(ctx context.Context, db *store.DB) ([]Delivery, error) {
 
 // Across returns the page for several consumers and states instead of its own. The states follow
 // each other. It reads Offset more deliveries of each than it returns.
-func (s Page) Across(ctx context.Context, db *store.DB, consumers, states []string) (all []Delivery, err error) {
+func (s Page) Across(ctx context.Context, db *store.DB, consumers []string, states []State) (all []Delivery, err error) {
 	one := s
 	one.Offset, one.Limit = 0, s.Offset+s.Limit
 	for _, one.State = range states {
@@ -126,11 +131,6 @@ func (s Page) Across(ctx context.Context, db *store.DB, consumers, states []stri
 		slices.SortStableFunc(all[first:], func(a, b Delivery) int { return cmp.Compare(a.order, b.order) })
 	}
 	return all[min(s.Offset, len(all)):min(one.Limit, len(all))], nil
-}
-
-// Scheduled reports whether the event waits for the time in its not_before header.
-func (d Delivery) Scheduled() bool {
-	return d.Parked == parked.Delayed && d.Answer == outbox.WaitsForTime
 }
 
 // Offered is an event that was delivered, skipped by when, or overtaken.
@@ -178,7 +178,7 @@ func CountPassedOver(ctx context.Context, q store.Querier, name, earlier string)
 	return n, first, err
 }
 
-// CountOvertaken counts a consumer's overtaken events after a position (see Outcome.Overtaken), and
+// CountOvertaken counts a consumer's overtaken events after a position (see Overtaken), and
 // returns when the earliest was appended.
 func CountOvertaken(ctx context.Context, q store.Querier, name string, after int64) (n int64, since time.Time, err error) {
 	var at int64

@@ -18,15 +18,23 @@ import (
 	"outlog/store"
 )
 
+// State is one of the manual's states of a delivery.
+type State string
+
 // The states of a delivery.
 const (
-	Waiting   = "waiting"   // it has not failed: it is not tried yet, or its first attempt is running
-	Failing   = "failing"   // an attempt failed, and another is planned or running
-	Dead      = "dead"      // no further attempt is planned
-	Delivered = "delivered" // an attempt succeeded
-	Skipped   = "skipped"   // by the target's when, or by a reset
-	GivenUp   = "given up"  // an operator has discarded it
+	Waiting   State = "waiting"   // it has not failed: it is not tried yet, or its first attempt is running
+	Failing   State = "failing"   // an attempt failed, and another is planned or running
+	Dead      State = "dead"      // no further attempt is planned
+	Delivered State = "delivered" // an attempt succeeded
+	Skipped   State = "skipped"   // by the target's when, or by a reset
+	GivenUp   State = "given up"  // an operator has discarded it
+	// NotSubscribed says that there is no delivery, because the event is not meant for the consumer.
+	NotSubscribed State = "not subscribed"
 )
+
+// IsOpen reports whether an attempt is planned or running.
+func (s State) IsOpen() bool { return s == Waiting || s == Failing }
 
 // Link identifies an event.
 type Link struct {
@@ -42,41 +50,24 @@ type Link struct {
 // Outcome is what a consumer has done with an event.
 type Outcome struct {
 	consumer.Outcome
-	// Is names the state of the delivery. It is "" if the consumer does not get the event.
-	Is string
-	// Filtered says that the target's when did not accept the event.
-	Filtered bool
-	// Overtaken says that its type was added after a newer event of its aggregate had been sent.
-	Overtaken bool
+	Facts
 }
 
-// unparked has the state for each state of a consumer.Outcome without a parked row.
-var unparked = map[string]string{"pending": Waiting, "applied": Delivered, "skipped": Skipped, "discarded": GivenUp}
-
-// Outcomes returns the state of an event at each consumer, by name.
+// Outcomes returns the state of an event at each consumer, by name. It leaves out the facts that depend on
+// the time or on other processes.
 func Outcomes(ctx context.Context, q store.Querier, eventID string, position int64, eventType string) ([]Outcome, error) {
 	all, err := consumer.Outcomes(ctx, q, eventID, position, eventType)
+	if err != nil {
+		return nil, err
+	}
 	list := make([]Outcome, len(all))
-	for i := 0; i < len(all) && err == nil; i++ {
-		list[i] = Outcome{Outcome: all[i], Is: unparked[all[i].State]}
-		err = list[i].refine(ctx, q, eventID)
+	for i, o := range all {
+		list[i].Outcome = o
+		if list[i].Facts, err = ReadFacts(ctx, q, o.Name, eventID, o.State); err != nil {
+			return nil, err
+		}
 	}
-	return list, err
-}
-
-// refine reads what a consumer.Outcome leaves open: why the event was skipped, or whether it has failed.
-func (o *Outcome) refine(ctx context.Context, q store.Querier, eventID string) error {
-	switch {
-	case o.Is == Skipped:
-		return q.QueryRowContext(ctx, `SELECT `+isFiltered+`, `+isOvertaken+` FROM (SELECT ?2 AS event_id) o`, o.Name, eventID).Scan(&o.Filtered, &o.Overtaken)
-	case o.Parked == nil:
-		return nil
-	case o.Parked.State == parked.Dead:
-		o.Is = Dead
-		return nil
-	}
-	return q.QueryRowContext(ctx, `SELECT iif(EXISTS (SELECT 1 FROM outlog_parked WHERE consumer = ? AND event_id = ? AND failing_since > 0), ?, ?)`,
-		o.Name, eventID, Failing, Waiting).Scan(&o.Is)
+	return list, nil
 }
 
 // Conditions on the event o of the log, for consumer ?1.

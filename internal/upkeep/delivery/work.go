@@ -6,7 +6,6 @@ import (
 	"time"
 
 	"outlog/internal/engine/parked"
-	"outlog/outbox"
 	"outlog/store"
 )
 
@@ -87,7 +86,7 @@ type Unsent struct {
 // count, nor those behind them unless another event has failed.
 func ReadUnsent(ctx context.Context, q store.Querier, cursor int64) (b Unsent, err error) {
 	err = q.QueryRowContext(ctx, `WITH
-		waiting AS (SELECT * FROM outlog_parked WHERE consumer = ?2 AND NOT (state = 'delayed' AND last_error = ?3)),
+		waiting AS (SELECT * FROM outlog_parked WHERE consumer = ?2 AND NOT `+parked.IsForTime+`),
 		failed AS (SELECT event_id, position, last_error FROM waiting WHERE state <> 'blocked' OR attempts > 0 ORDER BY position LIMIT 1),
 		next AS (SELECT event_id, created_at FROM outbox WHERE position > max(?1, (SELECT pruned_through FROM outlog_meta)) ORDER BY position LIMIT 1),
 		head AS (SELECT event_id, position FROM outbox WHERE position > (SELECT pruned_through FROM outlog_meta) ORDER BY position DESC LIMIT 1)
@@ -96,6 +95,6 @@ func ReadUnsent(ctx context.Context, q store.Querier, cursor int64) (b Unsent, e
 			CASE WHEN failed.position IS NULL THEN 0 ELSE (SELECT count(*) FROM waiting) END,
 			coalesce((SELECT created_at FROM outbox WHERE position = failed.position), next.created_at, 0)
 		FROM outlog_meta m LEFT JOIN next LEFT JOIN head LEFT JOIN failed`,
-		cursor, parked.Upstream, outbox.WaitsForTime).Scan(&b.Head, &b.NextID, &b.HeadID, &b.FailedID, &b.Failure, &b.Parked, &b.Oldest)
+		cursor, parked.Upstream).Scan(&b.Head, &b.NextID, &b.HeadID, &b.FailedID, &b.Failure, &b.Parked, &b.Oldest)
 	return b, err
 }

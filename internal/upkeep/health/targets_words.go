@@ -100,11 +100,11 @@ func (c *ConsumerFacts) adviceFailing() string {
 
 // waiting returns the end of a sentence that says how many events are waiting and failing, or "" if none is.
 func (c *ConsumerFacts) waiting() string {
-	are := func(n int64, state string) string {
+	are := func(n int64, state delivery.State) string {
 		if n == 1 {
-			return "1 event is " + state
+			return "1 event is " + string(state)
 		}
-		return Number(n) + " events are " + state
+		return Number(n) + " events are " + string(state)
 	}
 	switch waiting := c.Waits.Unread + c.Waiting; {
 	case waiting > 0 && c.Failing > 0:

@@ -1,0 +1,167 @@
+package admin
+
+import (
+	"fmt"
+	"slices"
+	"strconv"
+	"strings"
+	"time"
+
+	"outlog/internal/base/human"
+	"outlog/internal/base/retry"
+	"outlog/internal/engine/dispatch"
+	"outlog/internal/engine/parked"
+	"outlog/internal/upkeep/delivery"
+)
+
+// Action is something that an operator can do about a delivery.
+type Action struct {
+	command, effect string // either may have the placeholders of a reason
+
+	// The console's button, if it has one. Without AtOnce it first asks for a confirmation.
+	Do, Button string
+	AtOnce     bool
+}
+
+const here = " {event} --target {target}"
+
+var (
+	retryNow = Action{"retry" + here, "sends it now", "redrive", "Retry now", true}
+	sendNow  = Action{"retry" + here, "sends it now", "redrive", "Send now…", false}
+	takeBack = Action{"retry" + here, "ends the lease, if that worker has died", "redrive", "Retry now", true}
+	correct  = Action{Do: "correct", Button: "Correct the payload…"}
+	giveUp   = Action{"discard" + here + " --reason TEXT", "gives it up", "discard", "Give up…", false}
+	cancel   = Action{"discard" + here + " --reason TEXT", "cancels it", "discard", "Give up…", false}
+	resume   = Action{command: "resume {target}", effect: "continues"}
+	look     = Action{command: "status", effect: "shows whether deliveries are stopped or stalled"}
+	again    = Action{"resend --target {target} {event}", "sends it again", "resend", "Resend…", false}
+	reset    = Action{command: "targets reset {target} --to {before}", effect: "sends it and all later events again, if the target's types include it"}
+)
+
+// reason puts a delivery.Why into words, and says what can be done.
+type reason struct {
+	text  string // with placeholders; see Account.fill
+	short string // what it waits for, in a list
+	// The actions that always apply, those for a failing delivery, and those for a target that can get an event twice.
+	actions, ifFailing, ifResendable []Action
+}
+
+var reasons = [delivery.Reasons]reason{
+	delivery.NoReason: {ifResendable: []Action{again}},
+
+	delivery.Turn:         {text: "it waits for its turn{rate}", short: "its turn", ifFailing: []Action{retryNow, giveUp, look}},
+	delivery.EarlierEvent: {text: "it waits for {behind}{its error}", short: "an earlier event of its aggregate", ifFailing: []Action{giveUp}},
+	delivery.ItsTime:      {text: "its not_before header delays it until {until}", short: "its not_before time", actions: []Action{sendNow, cancel}},
+	delivery.Backoff:      {text: "the next attempt is at {until}", short: "its next attempt", actions: []Action{retryNow, giveUp}},
+	delivery.Postponed:    {text: "it was postponed until {until}{error}", short: "its next attempt"},
+	delivery.Probe:        {text: "{name} backs off, and sends its next event at {until}", short: "the next probe", ifFailing: []Action{retryNow, giveUp}},
+	delivery.Paused:       {text: "{name} is paused", short: "the end of the pause", actions: []Action{resume}, ifFailing: []Action{retryNow, giveUp}},
+	delivery.Attempt:      {text: "an attempt is running or about to begin", short: "its attempt", ifFailing: []Action{giveUp}},
+	delivery.Lease:        {text: "a worker holds it until {until}, or longer if it extends its lease", short: "a worker", actions: []Action{takeBack}},
+	delivery.Interrupted:  {text: "its attempt was interrupted, and the next start repeats it", short: "the next start", ifFailing: []Action{giveUp}},
+	delivery.NewProgram:   {text: "it waits for a program that knows its schema version{error}", short: "the next start", actions: []Action{retryNow, giveUp}},
+
+	delivery.Person: {text: "no more attempts are planned after {attempts}", actions: []Action{retryNow, correct, giveUp}},
+	delivery.Route:  {text: "the program has no route for its type any more; it blocks no other event, and runs when the route returns", actions: []Action{giveUp}},
+
+	delivery.Filtered:  {text: "{filter}", ifResendable: []Action{again}},
+	delivery.Overtaken: {text: "a newer event of its aggregate had been sent when its type was added", ifResendable: []Action{again}},
+	delivery.LeftOut:   {text: "a reset has passed it, or its type was not taken at that time", ifResendable: []Action{reset}},
+	delivery.OtherType: {text: "{name} takes no events of this type, or began later", ifResendable: []Action{reset}},
+}
+
+// Account answers the question "why does it wait?" for one delivery. Commands and pages show nothing else about that.
+type Account struct {
+	delivery.Standing
+	Target     string // or a consumer or relay
+	Resendable bool
+	Rate       dispatch.Rate // the caller may set it
+
+	event     Link
+	hasWhen   bool // the consumer is a target of `outlog run`
+	attempts  int64
+	lastError string
+	trouble   Trouble
+}
+
+// AccountOf returns the account of a delivery in a list. It has all that Short and Buttons need.
+func AccountOf(d delivery.Delivery, resendable bool) Account {
+	return Account{Standing: d.Standing, Target: d.Consumer, Resendable: resendable, event: d.Link}
+}
+
+// Short says in a few words what an open delivery waits for.
+func (a Account) Short() string { return reasons[a.Why].short }
+
+// Text returns the reason as a clause, or "" for an event that was delivered or given up.
+func (a Account) Text(now time.Time) string { return a.fill(reasons[a.Why].text, now) }
+
+// Describe returns the state with its reason.
+func (a Account) Describe(now time.Time) string {
+	return strings.TrimSuffix(string(a.Is)+": "+a.Text(now), ": ")
+}
+
+func (a Account) actions() []Action {
+	r := reasons[a.Why]
+	list := slices.Clone(r.actions)
+	if a.Is == delivery.Failing {
+		list = append(list, r.ifFailing...)
+	}
+	if a.Resendable {
+		list = append(list, r.ifResendable...)
+	}
+	if parked.IsRelay(a.Target) { // the stream carries events as they were appended
+		list = slices.DeleteFunc(list, func(x Action) bool { return x == correct })
+	}
+	return list
+}
+
+// Buttons returns the actions that the console offers.
+func (a Account) Buttons() []Action {
+	return slices.DeleteFunc(a.actions(), func(x Action) bool { return x.Button == "" })
+}
+
+// Advice names the commands that can be run, or is "" if there is none.
+func (a Account) Advice() string {
+	var parts []string
+	for _, x := range a.actions() {
+		if x.command != "" {
+			parts = append(parts, a.fill("`outlog "+x.command+"` "+x.effect, time.Time{}))
+		}
+	}
+	return strings.Join(parts, ", ")
+}
+
+// fill replaces the placeholders in a text of the table.
+func (a Account) fill(text string, now time.Time) string {
+	behind, rate, filter := "another event of its aggregate", "", "its handler has left it out"
+	if w := a.trouble.WaitsFor; w != nil {
+		behind = fmt.Sprintf("the earlier event %s of its aggregate", w.EventID)
+	}
+	if a.Rate.PerSecond > 0 {
+		rate = fmt.Sprintf(", and the `rate` of %s limits it to %s", a.Target, a.Rate)
+	}
+	if a.hasWhen {
+		filter = "the target's `when` expression did not accept it"
+	}
+	return strings.NewReplacer(
+		"{name}", a.Target,
+		"{target}", human.Word(a.Target),
+		"{event}", human.Word(a.event.EventID),
+		"{before}", strconv.FormatInt(a.event.Position-1, 10),
+		"{until}", a.Until.UTC().Format(time.RFC3339)+" (in "+human.Duration(max(a.Until.Sub(now), time.Second))+")",
+		"{attempts}", human.Count(a.attempts, "attempt", "attempts"),
+		"{error}", quoted(a.lastError),
+		"{its error}", quoted(a.trouble.Why),
+		"{behind}", behind,
+		"{rate}", rate,
+		"{filter}", filter,
+	).Replace(text)
+}
+
+// quoted returns the first line of an error as the end of a sentence.
+func quoted(text string) string {
+	if text == "" {
+		return ""
+	}
+	return " (" + retry.FirstLine(text) + ")"
+}

@@ -1,0 +1,99 @@
+package admin_test
+
+import (
+	"fmt"
+	"math/rand/v2"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"outlog/internal/admin"
+	"outlog/internal/dev/testkit"
+	"outlog/internal/upkeep/delivery"
+)
+
+func TestEveryReasonHasWords(t *testing.T) {
+	for why := delivery.Turn; why < delivery.Reasons; why++ {
+		a := admin.Account{Standing: delivery.Standing{Is: delivery.Failing, Why: why}, Target: "crm", Resendable: true}
+		require.NotEmpty(t, a.Text(time.Now()), "reason %d", why)
+		require.NotContains(t, a.Text(time.Now())+a.Advice(), "{", "reason %d", why)
+		require.Equal(t, why < delivery.Person, a.Short() != "", "reason %d", why)
+	}
+}
+
+// TestRandomBlame: every command blames the event that a user must deal with first, and counts the same events behind it.
+func TestRandomBlame(t *testing.T) {
+	t.Parallel()
+	random := rand.New(rand.NewPCG(testkit.Seed(t), 0))
+	for round := range 12 {
+		r, ctx, skip := newRig(t), t.Context(), round%2 == 0
+		var events []string
+		ahead, behind := map[string]string{}, map[string]int64{}
+		var blocked int64
+		for _, aggregate := range []string{"a", "b", "c"} {
+			var first string
+			for version := 1; version <= 5; version++ {
+				r.append(aggregate)
+				event, state := fmt.Sprint(aggregate, "/", version), []string{"dead", "dead", "retrying"}[random.IntN(3)]
+				switch {
+				case first != "":
+					state, ahead[event] = "blocked", first
+					behind[first]++
+					blocked++
+				case state == "retrying" || !skip:
+					first = event
+				}
+				events = append(events, event+" "+state)
+			}
+		}
+		r.park("crm", events...)
+		r.failing()
+		r.exec(`UPDATE outlog_consumers SET on_dead = iif(?, 'skip', 'block')`, skip)
+
+		letters, err := admin.ListFailed(ctx, r.op, "crm", admin.Dead|admin.Retrying, 0)
+		require.NoError(t, err)
+		for _, d := range letters {
+			require.Equal(t, behind[fmt.Sprint(d.AggregateID, "/", d.AggregateVersion)], d.Waiting, events)
+		}
+		preview, err := admin.Selector{All: true, States: admin.Dead | admin.Retrying}.Preview(ctx, r.op)
+		require.NoError(t, err)
+		require.Equal(t, blocked, preview.Blocked, events)
+		for _, e := range events {
+			event, state, _ := strings.Cut(e, " ")
+			f := r.explain(r.id(event)).Consumers[0]
+			if state != "blocked" {
+				require.Equal(t, behind[event], f.Waiting, "%s of %v", event, events)
+				continue
+			}
+			require.Equal(t, delivery.EarlierEvent, f.Account.Why)
+			require.Equal(t, r.id(ahead[event]), f.WaitsFor.EventID, "%s of %v", event, events)
+		}
+	}
+}
+
+func TestDelayedEventsOfAnAggregateAreCancelled(t *testing.T) {
+	t.Parallel()
+	r, ctx := newRig(t), t.Context()
+	r.append("a")
+	r.park("crm", "a/1 dead")
+	r.remind("a", time.Now().Add(time.Hour))
+	r.remind("b", time.Now().Add(time.Hour))
+	r.remind("a", time.Now().Add(time.Hour))
+	r.append("a")
+	a, err := admin.FindAggregate(ctx, r.op, "a")
+	require.NoError(t, err)
+	hint, err := admin.DelayedHint(ctx, r.op, admin.Selector{Aggregate: a})
+	require.NoError(t, err)
+	require.Equal(t, "2 deliveries are delayed, which `outlog discard order/a --delayed --reason TEXT` cancels", hint)
+
+	for _, want := range []int{2, 0} {
+		gone, err := admin.Discard(ctx, r.op, admin.Selector{Aggregate: a, States: admin.Delayed}, "paid")
+		require.NoError(t, err)
+		require.Equal(t, want, gone.Count)
+	}
+	for event, want := range map[string]delivery.State{"a/1": delivery.Dead, "a/2": delivery.GivenUp, "a/3": delivery.GivenUp, "a/4": delivery.Waiting, "b/1": delivery.Waiting} {
+		require.Equal(t, want, r.explain(r.id(event)).Consumers[0].Account.Is, event)
+	}
+}
