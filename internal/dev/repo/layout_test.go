@@ -29,7 +29,7 @@ var layers = [][]string{
 	{"internal/engine/dispatch", "internal/engine/stored", "internal/deliver/jq"},
 	{"relay", "consumer"},
 	{"internal/upkeep/delivery"},
-	{"internal/source/intake"},
+	{"internal/source/intake", "internal/source/posted"},
 	{"mirror", "event", "internal/deliver/kind", "internal/source/appfile", "internal/upkeep/health", "internal/upkeep/retention"},
 	{"broker", "internal/source/captured", "internal/deliver/network", "internal/deliver/placeholder"},
 	{"internal/deliver/webhook", "internal/deliver/command", "internal/deliver/pull", "internal/deliver/mqtt"},

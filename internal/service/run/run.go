@@ -25,6 +25,7 @@ import (
 	"outlog/internal/source/appfile"
 	"outlog/internal/source/capture"
 	"outlog/internal/source/intake"
+	"outlog/internal/source/posted"
 	"outlog/internal/upkeep/health"
 	"outlog/node"
 	"outlog/ops"
@@ -275,5 +276,5 @@ func (r *Runner) awaitTargets(ctx context.Context) error {
 func (r *Runner) routes(mux *http.ServeMux) {
 	ops.Routes(mux, r.node)
 	r.targets.Routes(mux)
-	intake.PostHandler(mux, r.node.Store(), r.node.Log(), r.node.Logger("http"))
+	posted.Handler(mux, r.node.Store(), r.node.Log(), r.node.Logger("http"))
 }

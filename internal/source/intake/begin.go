@@ -21,129 +21,144 @@ func (b Batch) IsMany() bool {
 	return len(b.Rows) > manyRows || (b.More() && b.Last-b.Rows[0].Number > manyRows)
 }
 
-// auditAtStart bounds how long Begin spends on rows that were there before it.
-const auditAtStart = 2 * time.Second
-
-// Begin decides where the intake starts, so that every row that is committed afterwards is
-// imported. It fails only with a *FromError or when ctx ends; Status reports other trouble,
-// and Run tries again.
-func (in *Intake) Begin(ctx context.Context) error {
-	err := WhileBusy(ctx, func() error { return in.begin(ctx, true) })
-	if errors.Is(err, ErrBusy) {
-		in.busySince = time.Now().Add(-busyPatience)
-	}
-	for end := time.Now().Add(auditAtStart); err == nil && in.record.settling() && time.Now().Before(end); {
-		_, err = in.step(ctx)
-	}
-	if errors.Is(err, ErrFrom) {
-		return err
-	}
-	in.recordResult(ctx, err)
-	return ctx.Err()
+// origin decides which file a source is: which record belongs to it (recognise.go, tenancy.go), where a new one
+// begins (this file, marks.go), and whether it is a copy (copies.go).
+type origin struct {
+	*subject
+	required bool // the source has been read, by this run or an earlier one
 }
 
-// begin finds the source's record, or decides where a new source starts. If write is set it
-// stores the result, and Options.From no longer applies.
-func (in *Intake) begin(ctx context.Context, write bool) error {
-	read := in.source.Follow
-	if !write { // it takes milliseconds to end a subscription to changes
-		read = in.source.Read
+// finding is what the first read of a source has led to.
+type finding struct {
+	record
+	first   Batch
+	unread  error // why there is no first
+	fresh   bool  // the source had not begun
+	skipped *Row  // the last row that Options.From skips
+}
+
+// find finds the source's record, or decides where a new source starts.
+func (o *origin) find(ctx context.Context, read func(context.Context, int64) (Batch, error)) (f finding, err error) {
+	f.first, f.unread = read(ctx, beforeAll)
+	if f.record, err = o.findRecord(ctx, f.first, f.unread == nil); err != nil {
+		return f, err
 	}
-	b, unread := read(ctx, beforeAll)
-	s, err := in.findRecord(ctx, b, unread == nil)
-	if err == nil {
-		err = s.readTenancy(ctx, in.db.Reader())
+	if err := f.readTenancy(ctx, o.db.Reader()); err != nil {
+		return f, err
 	}
+	o.required = o.required || f.wasRead()
+	f.fresh = f.id == 0 || f.awaitedAt != 0
+	switch {
+	case !f.fresh:
+		return f, nil
+	case f.unread == nil:
+		f.skipped, err = o.start(ctx, f.record, f.first)
+		f.awaitedAt = 0
+		if errors.Is(err, ErrFrom) {
+			return f, errors.Join(err, o.noteAsked(ctx))
+		}
+		return f, err
+	case errors.Is(f.unread, ErrAbsent) || o.opts.From == Now || o.opts.tenant != "":
+		f.awaitedAt = cmp.Or(f.awaitedAt, time.Now().UnixMicro())
+		return f, nil
+	}
+	return f, f.unread
+}
+
+// noteAsked stores that the operator has been asked where an awaited source begins.
+func (o *origin) noteAsked(ctx context.Context) error {
+	if o.record.awaitedAt <= 0 {
+		return nil
+	}
+	return o.change(ctx, func(tx *store.Tx, s *record) error {
+		s.awaitedAt = asked
+		return s.save(ctx, tx)
+	})
+}
+
+// check is settle without storing the record.
+func (o *origin) check(ctx context.Context) error {
+	f, err := o.find(ctx, o.source.Read) // it takes milliseconds to end a subscription to changes
+	return cmp.Or(err, f.unread)
+}
+
+// settle stores the result of find, and Options.From no longer applies. It fails if the source cannot be read.
+func (o *origin) settle(ctx context.Context) error {
+	f, err := o.find(ctx, o.source.Follow)
 	if err != nil {
 		return err
 	}
-	in.required = in.required || s.wasRead()
-	fresh := s.id == 0 || s.awaitedAt != 0
-	var skipped *Row // the last one
-	switch {
-	case fresh && unread == nil:
-		skipped, err = in.start(ctx, s, b)
-		if errors.Is(err, ErrFrom) && in.record.awaitedAt > 0 {
-			err = errors.Join(err, in.change(ctx, func(tx *store.Tx, s *record) error {
-				s.awaitedAt = asked
-				return s.save(ctx, tx)
-			}))
-		}
-		if err != nil {
-			return err
-		}
-		s.awaitedAt = 0
-	case fresh && (errors.Is(unread, ErrAbsent) || in.opts.From == Now || in.opts.tenant != ""):
-		s.awaitedAt = cmp.Or(s.awaitedAt, time.Now().UnixMicro())
-	case fresh:
-		return unread
+	if registered := o.record.id != 0 && o.record.id == f.id; f.unread != nil && registered {
+		return f.unread
 	}
-	if registered := in.record.id != 0 && in.record.id == s.id; !write || (unread != nil && registered) {
-		return unread
-	}
-	logFile := platform.FileID(in.db.Path())
-	otherLogFile := s.logFile != "" && s.logFile != logFile
-	copied := !fresh && (in.opts.Restored || otherLogFile)
+	logFile := platform.FileID(o.db.Path())
+	otherLogFile := f.logFile != "" && f.logFile != logFile
+	copied := !f.fresh && (o.opts.Restored || otherLogFile)
 	var used bool // the log has events, so the data directory is not new
-	if err := in.db.Reader().QueryRowContext(ctx, `SELECT EXISTS (SELECT 1 FROM outbox)`).Scan(&used); err != nil {
+	if err := o.db.Reader().QueryRowContext(ctx, `SELECT EXISTS (SELECT 1 FROM outbox)`).Scan(&used); err != nil {
 		return err
 	}
-	if s, err = in.register(ctx, s, fresh, logFile, skipped); err != nil {
+	s, err := o.register(ctx, f.record, f.fresh, logFile, f.skipped)
+	if err != nil {
 		return err
 	}
-	in.record, in.opts.Restored = s, false
+	o.record, o.opts.Restored = s, false
 	switch {
 	case copied:
-		in.notice(Fresh, "the data directory is a copy or was restored: events that were delivered since it was saved may be sent again with the same ids, "+
+		o.noticeFresh("the data directory is a copy or was restored: events that were delivered since it was saved may be sent again with the same ids, " +
 			"also after later events of their aggregate, and aggregate versions continue from the saved ones")
-	case fresh && unread == nil:
-		in.reportExistingRows(b, skipped, used)
+	case f.fresh && f.unread == nil:
+		o.reportExistingRows(f.first, f.skipped, used)
 	}
-	if unread != nil {
-		return unread
+	return f.unread
+}
+
+// noticeFresh reports a new or restored data directory, once for all tenants.
+func (o *origin) noticeFresh(text string) {
+	if o.opts.tenant == "" || !o.opts.Group.fresh.Swap(true) {
+		o.notice(Fresh, text)
 	}
-	return in.resume(ctx)
 }
 
 // start decides what becomes of the rows that a new source has at its first read. It returns
 // the last one to skip, nil for none.
-func (in *Intake) start(ctx context.Context, s record, b Batch) (*Row, error) {
-	if in.opts.From == Beginning || len(b.Rows) == 0 {
+func (o *origin) start(ctx context.Context, s record, b Batch) (*Row, error) {
+	if o.opts.From == Beginning || len(b.Rows) == 0 {
 		return nil, nil
 	}
-	if known, err := in.anyImported(ctx, b.Rows); err != nil || known {
+	if known, err := o.anyImported(ctx, b.Rows); err != nil || known {
 		return nil, err
 	}
-	if in.opts.tenant != "" { // a copy must not get a cursor, or it would never be held
-		s.tenant = in.opts.tenant
-		if copied, err := s.findOriginal(ctx, in.db.Reader(), b.Rows); err != nil || copied.row != 0 {
+	if o.opts.tenant != "" { // a copy must not get a cursor, or it would never be held
+		s.tenant = o.opts.tenant
+		if copied, err := s.findOriginal(ctx, o.db.Reader(), b.Rows); err != nil || copied.row != 0 {
 			return nil, err
 		}
 	}
 	var ask error
 	if b.IsMany() {
-		ask = &FromError{Source: in.source.Name(), Rows: len(b.Rows)}
+		ask = &FromError{Source: o.source.Name(), Rows: len(b.Rows)}
 	}
-	waited := in.record.id != 0 // by this process
-	if in.opts.Marks != nil && s.awaitedAt <= 0 && !waited {
-		skipped, decided, err := in.startAtMark(ctx)
+	waited := o.record.id != 0 // by this process
+	if o.opts.Marks != nil && s.awaitedAt <= 0 && !waited {
+		skipped, decided, err := o.startAtMark(ctx)
 		if err != nil || decided {
 			return skipped, err
 		}
-		if in.opts.From == Now {
-			s.awaitedAt = in.opts.Marks.At.UnixMicro()
+		if o.opts.From == Now {
+			s.awaitedAt = o.opts.Marks.At.UnixMicro()
 		}
 	}
 	awaited := time.UnixMicro(s.awaitedAt)
 	switch {
-	case in.opts.From == "" && s.awaitedAt > 0:
+	case o.opts.From == "" && s.awaitedAt > 0:
 		return nil, nil
-	case in.opts.From == "", s.awaitedAt == asked && waited:
+	case o.opts.From == "", s.awaitedAt == asked && waited:
 		return nil, ask
 	}
-	last, err := in.source.Find(ctx, []int64{b.Last})
+	last, err := o.source.Find(ctx, []int64{b.Last})
 	if err != nil || last[0] == nil {
-		return nil, cmp.Or(err, fmt.Errorf("%s %w: it has changed meanwhile", in.source.Name(), ErrBusy))
+		return nil, cmp.Or(err, fmt.Errorf("%s %w: it has changed meanwhile", o.source.Name(), ErrBusy))
 	}
 	// A file that appears late may have rows from before the start, which are skipped, and
 	// rows from after it, which are not. If many rows do not show which they are, the
@@ -169,11 +184,11 @@ const clockTick = 20 * time.Millisecond
 const asked = -1
 
 // anyImported reports whether one of the rows has a globally unique key that the log knows.
-func (in *Intake) anyImported(ctx context.Context, rows []Row) (known bool, err error) {
+func (o *origin) anyImported(ctx context.Context, rows []Row) (known bool, err error) {
 	for i := 0; i < len(rows) && !known && err == nil; i++ {
 		if key, global := canonical(rows[i].KeyText); global {
 			id := idOfKey(rows[i].Key, rows[i].IDTime)
-			err = in.db.Reader().QueryRowContext(ctx, `SELECT EXISTS (SELECT 1 FROM intake_imported WHERE key = ? AND scope = 0)
+			err = o.db.Reader().QueryRowContext(ctx, `SELECT EXISTS (SELECT 1 FROM intake_imported WHERE key = ? AND scope = 0)
 				OR EXISTS (SELECT 1 FROM intake_known WHERE event_id = ?)`, hash64(key), id[:]).Scan(&known)
 		}
 	}
@@ -182,30 +197,30 @@ func (in *Intake) anyImported(ctx context.Context, rows []Row) (known bool, err 
 
 // register stores that a record belongs to the source at its current path, with its held rows. It
 // writes nothing if that is known already. fresh says that begin has changed the record.
-func (in *Intake) register(ctx context.Context, found record, fresh bool, logFile string, skipped *Row) (s record, err error) {
-	path := in.source.Name()
+func (o *origin) register(ctx context.Context, found record, fresh bool, logFile string, skipped *Row) (s record, err error) {
+	path := o.source.Name()
 	placed := found
 	placed.path = path
-	placed.relative = relativeTo(in.db, path)
+	placed.relative = relativeTo(o.db, path)
 	placed.logFile = logFile
 	placed.listed = true
 	placed.file = cmp.Or(platform.FileID(path), found.file)
-	placed.keep = in.opts.Remove != nil && !*in.opts.Remove
-	placed.tenant = in.opts.tenant
+	placed.keep = o.opts.Remove != nil && !*o.opts.Remove
+	placed.tenant = o.opts.tenant
 	placed.missingSince = 0
 	if placed.tenant == "" {
 		placed.tenancy = tenancy{}
 	}
-	if !fresh && reflect.DeepEqual(placed, found) && in.opts.Group.relays.Load() {
+	if !fresh && reflect.DeepEqual(placed, found) && o.opts.Group.relays.Load() {
 		return found, nil
 	}
-	err = in.db.Update(ctx, func(tx *store.Tx) (err error) {
+	err = o.db.Update(ctx, func(tx *store.Tx) (err error) {
 		s = placed
-		if err := errors.Join(in.displace(ctx, tx, found), noteRelays(ctx, tx)); err != nil {
+		if err := errors.Join(o.displace(ctx, tx, found), noteRelays(ctx, tx)); err != nil {
 			return err
 		}
 		if s.label == "" {
-			if s.label, err = in.freeLabel(ctx, tx); err != nil {
+			if s.label, err = o.freeLabel(ctx, tx); err != nil {
 				return err
 			}
 		}
@@ -222,16 +237,16 @@ func (in *Intake) register(ctx context.Context, found record, fresh bool, logFil
 	if err != nil {
 		return s, fmt.Errorf("store where to begin in %s: %w", path, err)
 	}
-	in.opts.Group.relays.Store(true)
+	o.opts.Group.relays.Store(true)
 	return s, nil
 }
 
 // freeLabel returns a label that no other source has, because two sources must not make the same ids.
-func (in *Intake) freeLabel(ctx context.Context, tx *store.Tx) (string, error) {
-	path := filepath.ToSlash(in.source.Name())
-	first := in.opts.Group.labelOf(path)
-	if in.opts.tenant != "" {
-		first = "tenant " + in.opts.tenant
+func (o *origin) freeLabel(ctx context.Context, tx *store.Tx) (string, error) {
+	path := filepath.ToSlash(o.source.Name())
+	first := o.opts.Group.labelOf(path)
+	if o.opts.tenant != "" {
+		first = "tenant " + o.opts.tenant
 	}
 	for _, label := range []string{first, path} {
 		if others, err := readRecords(ctx, tx, `label = ?`, label); err != nil || len(others) == 0 {
@@ -243,9 +258,9 @@ func (in *Intake) freeLabel(ctx context.Context, tx *store.Tx) (string, error) {
 
 // displace frees the source's path and tenant for its record s, and moves the held rows of s there. The record
 // of a file that was read stays for good, so that no other file gets its id.
-func (in *Intake) displace(ctx context.Context, tx *store.Tx, s record) error {
-	path := in.source.Name()
-	if _, err := tx.ExecContext(ctx, `UPDATE intake_sources SET listed = 0 WHERE `+isNamed, in.opts.tenant); err != nil {
+func (o *origin) displace(ctx context.Context, tx *store.Tx, s record) error {
+	path := o.source.Name()
+	if _, err := tx.ExecContext(ctx, `UPDATE intake_sources SET listed = 0 WHERE `+isNamed, o.opts.tenant); err != nil {
 		return err
 	}
 	all, err := readRecords(ctx, tx, `id = ? OR name = ? OR relative = ''`, s.id, path)
@@ -264,7 +279,7 @@ func (in *Intake) displace(ctx context.Context, tx *store.Tx, s record) error {
 			moveHeld(path, former)
 			_, failed = tx.ExecContext(ctx, `UPDATE intake_sources SET name = ?, listed = 0 WHERE id = ?`, former, other.id)
 		// A missing file gets an empty record, and format 1 left one behind at each move.
-		case other.path == path, s.wasRead() && other.relative == "" && other.movedTo(path) && !in.opts.Group.claims(other):
+		case other.path == path, s.wasRead() && other.relative == "" && other.movedTo(path) && !o.opts.Group.claims(other):
 			same = append(same, other.path)
 			failed = deleteRecord(ctx, tx, other.id)
 		}
@@ -278,37 +293,21 @@ func (in *Intake) displace(ctx context.Context, tx *store.Tx, s record) error {
 
 // reportExistingRows says what follows for the rows that a new source already has. used says that
 // the source joins a log with events, whose data directory must not be called new or be deleted.
-func (in *Intake) reportExistingRows(b Batch, skipped *Row, used bool) {
+func (o *origin) reportExistingRows(b Batch, skipped *Row, used bool) {
 	advice := "if this data directory replaces a lost one, stop outlog, delete the directory and start with --from beginning"
 	if used {
 		advice = "to deliver one of them, insert it again with a new event_id"
 	}
 	switch {
 	case skipped != nil:
-		in.opts.Logger.Warn("--from now skips the rows that were already in the table; they are not delivered and not deleted", "through_row", skipped.Number, "advice", advice)
+		o.opts.Logger.Warn("--from now skips the rows that were already in the table; they are not delivered and not deleted", "through_row", skipped.Number, "advice", advice)
 	case len(b.Rows) > 0 && b.Rows[0].Number > 1 && !used: // earlier rows were deleted, probably by outlog
-		in.notice(Fresh, "the data directory is new, but the table was used before: "+afterLoss)
-	case len(b.Rows) > 0 && b.Rows[0].Number > 1 && in.opts.tenant == "":
-		in.opts.Logger.Warn("the rows that are already in the table will be delivered", "note", "if another data directory has read this file, its events may be sent again with the same ids")
-	case len(b.Rows) > 0 && in.opts.tenant == "":
-		in.opts.Logger.Info("the rows that are already in the table will be delivered")
+		o.noticeFresh("the data directory is new, but the table was used before: " + afterLoss)
+	case len(b.Rows) > 0 && b.Rows[0].Number > 1 && o.opts.tenant == "":
+		o.opts.Logger.Warn("the rows that are already in the table will be delivered", "note", "if another data directory has read this file, its events may be sent again with the same ids")
+	case len(b.Rows) > 0 && o.opts.tenant == "":
+		o.opts.Logger.Info("the rows that are already in the table will be delivered")
 	}
 }
 
 const afterLoss = "events may be sent again with the same ids, aggregate versions start again at 1, and generated signing secrets are new unless their files were kept"
-
-// resume loads what the intake keeps in memory about its source.
-func (in *Intake) resume(ctx context.Context) error {
-	if err := in.db.Reader().QueryRowContext(ctx, `SELECT EXISTS (SELECT 1 FROM intake_known)`).Scan(&in.legacy); err != nil {
-		return err
-	}
-	if err := in.resumeHeld(ctx); err != nil {
-		return err
-	}
-	in.begun = true
-	in.behind = true
-	in.decided = true
-	in.audit.wanted, in.removal.wanted = true, true
-	in.update(func(s *Status) { s.Number, s.Read = in.record.cursor, true })
-	return nil
-}

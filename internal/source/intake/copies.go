@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"errors"
+	"path/filepath"
 	"slices"
 	"strconv"
 	"strings"
@@ -62,21 +63,45 @@ func (s *record) findOriginal(ctx context.Context, q store.Querier, rows []Row) 
 	return evidence{}, nil
 }
 
+// vet returns errCopy if a read shows a tenant's file to be a copy. Call done when the rows are imported.
+func (o *origin) vet(ctx context.Context, b Batch) (done func(), err error) {
+	done = func() {}
+	if o.record.tenant == "" {
+		return done, nil
+	}
+	if o.record.cursor == 0 {
+		if len(b.Rows) > 0 {
+			syncAbove(filepath.Dir(b.File))
+		}
+		o.opts.Group.firstRows.Lock() // or two copies could both be found to be the first
+		done = o.opts.Group.firstRows.Unlock
+	}
+	return done, o.holdIfCopy(ctx, b)
+}
+
+// syncAbove makes the name of a folder survive a power cut, because a new tenant may have a new folder. It
+// leaves out the folders that this user may not read, where the application makes none either.
+func syncAbove(folder string) {
+	for ; folder != filepath.Dir(folder); folder = filepath.Dir(folder) {
+		_ = platform.SyncDir(filepath.Dir(folder))
+	}
+}
+
 // holdIfCopy stores what a read shows about the origin of a tenant's file. It returns errCopy for a
 // copy that no operator has accepted.
-func (in *Intake) holdIfCopy(ctx context.Context, b Batch) (err error) {
-	was := &in.record
+func (o *origin) holdIfCopy(ctx context.Context, b Batch) (err error) {
+	was := &o.record
 	now := was.tenancy
 	now.copied = evidence{}
 	if was.cursor == 0 {
-		if now.copied, err = was.findOriginal(ctx, in.db.Reader(), b.Rows); err != nil {
+		if now.copied, err = was.findOriginal(ctx, o.db.Reader(), b.Rows); err != nil {
 			return err
 		}
 		now.wasEmpty = now.wasEmpty || b.Last == 0
 	}
 	now.accepted = now.accepted && now.copied == was.copied
 	if file := platform.FileID(b.File); now != was.tenancy || (file != "" && file != was.file) {
-		err = in.change(ctx, func(tx *store.Tx, s *record) error {
+		err = o.change(ctx, func(tx *store.Tx, s *record) error {
 			s.tenancy, s.file = now, file
 			return errors.Join(s.save(ctx, tx), s.saveTenancy(ctx, tx))
 		})
@@ -107,7 +132,7 @@ func (t *Tenants) standingOf(ctx context.Context, name, path string) standing {
 		return unknown
 	}
 	defer in.Close()
-	s, err := in.findTenantRecord(ctx)
+	s, err := in.origin.findTenantRecord(ctx)
 	if err != nil || s.id == 0 || s.readTenancy(ctx, t.db.Reader()) != nil || s.copied.row != 0 {
 		return unknown
 	}

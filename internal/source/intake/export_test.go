@@ -8,20 +8,20 @@ import (
 // Step does what Run does between two waits, as if all pauses had passed. more reports that
 // there is more to do at once.
 func (in *Intake) Step(ctx context.Context) (more bool, err error) {
-	in.audit.due, in.removal.due = time.Time{}, time.Time{}
-	in.audit.resetDelay()
+	in.rows.audit.due, in.removal.due = time.Time{}, time.Time{}
+	in.rows.audit.resetDelay()
 	in.removal.resetDelay()
 	if a := in.opts.Group.prover.last(); a != nil {
 		<-a.done
 		a.restUntil = time.Time{}
 	}
 	_, err = in.step(ctx)
-	return in.behind || in.decided || in.audit.running || in.audit.wanted || in.removal.running, err
+	return in.rows.behind || in.held.decided || in.rows.audit.running || in.rows.audit.wanted || in.removal.running, err
 }
 
 // Wake schedules all work, as changes of the source and of the log do.
 func (in *Intake) Wake() {
-	in.behind, in.audit.wanted, in.removal.wanted = true, true, true
+	in.rows.behind, in.rows.audit.wanted, in.removal.wanted = true, true, true
 	in.logChanged()
 }
 

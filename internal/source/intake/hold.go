@@ -7,6 +7,7 @@ import (
 	"fmt"
 
 	"outlog/internal/base/retry"
+	"outlog/internal/engine/parked"
 	"outlog/store"
 )
 
@@ -30,7 +31,7 @@ const heldOverhead = 300
 type heldSize struct{ rows, bytes int64 }
 
 // room is the source's share of Options.Room.
-func (in *Intake) room() int64 { return in.opts.Room / in.opts.Group.size() }
+func (m *importer) room() int64 { return m.opts.Room / m.opts.Group.size() }
 
 // roomFor reports whether a copy fits. Copies get half of the room; the rest is for
 // the entries of rows without one.
@@ -46,7 +47,7 @@ func (t *importing) copyOf(r *Row, state string) ([]byte, error) {
 		}
 	}
 	c := rowCopy{Row: Row{Number: r.Number}, Partial: true}
-	if state != "blocked" {
+	if state != parked.Blocked {
 		c.Event.Payload = r.Event.Payload[:min(len(r.Event.Payload), previewBytes)]
 	}
 	return json.Marshal(c)
@@ -97,7 +98,7 @@ func (t *importing) relink(ctx context.Context, r *Row, eventID string) error {
 // isBlocked reports whether an earlier row of a row's aggregate is held. A row that
 // names no aggregate waits for none.
 func (t *importing) isBlocked(ctx context.Context, r *Row) (is bool, err error) {
-	if r.Event.AggregateType == "" || r.Event.AggregateID == "" {
+	if t.held.rows == 0 || r.Event.AggregateType == "" || r.Event.AggregateID == "" {
 		return false, nil
 	}
 	err = t.tx.QueryRowContext(ctx, `SELECT EXISTS (SELECT 1 FROM intake_held WHERE aggregate_type = ? AND aggregate_id = ? AND state <> 'discarded' AND source = ?)`,

@@ -56,33 +56,50 @@ const (
 	Now       = "now"
 )
 
-// Intake imports the rows of one source into a log.
+// Intake imports the rows of one source into a log. It gives turns to its four jobs, each of which has a state
+// of its own. Only the goroutine in Begin or Run uses them.
 type Intake struct {
+	*subject
+	origin  origin   // which file this is, and where it begins
+	rows    importer // which rows are new
+	held    releaser // what becomes of invalid rows
+	removal remover  // which rows are deleted
+
+	begun     bool  // the record is settled, and the source has been read
+	cursors   int64 // the sum of those of the targets that are far behind
+	busySince time.Time
+	outage    retry.Outage
+	stepBegan atomic.Pointer[time.Time] // nil between the steps of Run
+}
+
+// subject is what the jobs of an intake share: the source, and what is known of it.
+type subject struct {
 	db     *store.DB
-	log    *outbox.Log
 	source Source
 	opts   Options
+	record record
+	seen   sighting
+	board
+}
 
-	// Owned by the goroutine in Begin or Run:
-	record        record
-	begun         bool  // record is settled, and the source has been read
-	required      bool  // the source has been read, by this run or an earlier one
-	legacy        bool  // the log has rows that format 1 imported
-	behind        bool  // the source has to be read, whether or not it changes
-	decided       bool  // an operator may have redriven or discarded a row
-	rereadThrough int64 // up to this number, rows that were imported before are expected
-	cursors       int64 // the sum of those of the targets that are far behind
-	held          heldSize
-	audit         pass
-	removal       removal
-	file, shared  string // as of the last read
-	modified      time.Time
-	busySince     time.Time
-	outage        retry.Outage
-	logged        map[Kind]time.Time
+// sighting is what the last read has said about the source as a whole; see Batch.
+type sighting struct {
+	file, shared string
+	modified     time.Time
+}
 
-	status    atomic.Pointer[Status]
-	stepBegan atomic.Pointer[time.Time] // nil between the steps of Run
+// change stores a change of the source's record.
+func (j *subject) change(ctx context.Context, do func(*store.Tx, *record) error) error {
+	var s record
+	err := j.db.UpdateLazy(ctx, func(tx *store.Tx) error {
+		s = j.record
+		return do(tx, &s)
+	})
+	if err != nil {
+		return err
+	}
+	j.record = s
+	return nil
 }
 
 // New returns an intake that fills log, which is db's. It does no I/O. db must have
@@ -98,7 +115,10 @@ func New(db *store.DB, log *outbox.Log, source Source, o Options) (*Intake, erro
 		o.Group = NewGroup(db, []string{source.Name()})
 	}
 	o.Logger = o.Logger.With("source", source.Name())
-	in := &Intake{db: db, log: log, source: source, opts: o, logged: map[Kind]time.Time{}}
+	s := &subject{db: db, source: source, opts: o, board: board{logger: o.Logger, logged: map[Kind]time.Time{}}}
+	in := &Intake{subject: s, origin: origin{subject: s}, removal: remover{subject: s}}
+	in.rows = importer{subject: s, log: log, origin: &in.origin, removal: &in.removal}
+	in.held = releaser{subject: s, rows: &in.rows, removal: &in.removal}
 	in.status.Store(&Status{Source: source.Name(), Tenant: o.tenant, Optional: o.Optional, State: Starting, Since: time.Now()})
 	return in, nil
 }
@@ -108,11 +128,50 @@ func New(db *store.DB, log *outbox.Log, source Source, o Options) (*Intake, erro
 //
 // Errors: *FromError, the source's own, or the store's.
 func (in *Intake) Check(ctx context.Context) error {
-	err := in.begin(ctx, false)
+	err := in.origin.check(ctx)
 	if errors.Is(err, ErrAbsent) || errors.Is(err, ErrBusy) {
 		err = nil
 	}
 	return errors.Join(err, in.source.Close())
+}
+
+// auditAtStart bounds how long Begin spends on rows that were there before it.
+const auditAtStart = 2 * time.Second
+
+// Begin decides where the intake starts, so that every row that is committed afterwards is
+// imported. It fails only with a *FromError or when ctx ends; Status reports other trouble,
+// and Run tries again.
+func (in *Intake) Begin(ctx context.Context) error {
+	err := WhileBusy(ctx, func() error { return in.begin(ctx) })
+	if errors.Is(err, ErrBusy) {
+		in.busySince = time.Now().Add(-busyPatience)
+	}
+	for end := time.Now().Add(auditAtStart); err == nil && in.record.settling() && time.Now().Before(end); {
+		_, err = in.step(ctx)
+	}
+	if errors.Is(err, ErrFrom) {
+		return err
+	}
+	in.recordResult(ctx, err)
+	return ctx.Err()
+}
+
+// begin settles the source's record, and loads what the jobs keep in memory.
+func (in *Intake) begin(ctx context.Context) error {
+	if err := in.origin.settle(ctx); err != nil {
+		return err
+	}
+	if err := in.rows.resume(ctx); err != nil {
+		return err
+	}
+	if err := in.held.resume(ctx); err != nil {
+		return err
+	}
+	in.begun = true
+	in.held.decided = true
+	in.removal.wanted = true
+	in.update(func(s *Status) { s.Number, s.Read = in.record.cursor, true })
+	return nil
 }
 
 // Close releases the source. Run does that itself when it ends.
@@ -157,29 +216,36 @@ func (in *Intake) Run(ctx context.Context) error {
 		idle, err := in.step(ctx)
 		in.stepBegan.Store(nil)
 		endTurn()
-		switch reported := in.recordResult(ctx, err); {
-		case err == nil && idle != 0:
+		reported := in.recordResult(ctx, err)
+		switch {
+		case err != nil:
+			in.waitAfter(ctx, err, reported)
+		case idle != 0:
 			in.waitForWork(ctx, idle, commits)
-		case err == nil && in.behind && in.targetsCatchUp(ctx):
+		case in.rows.behind && in.targetsCatchUp(ctx):
 			retry.Pause(ctx, 2*time.Since(began))
-		case err == nil:
-			continue
-		case errors.Is(err, errCopy), in.unused(err) && in.opts.tenant != "":
-			retry.Pause(ctx, busyEvery)
-			in.wait(ctx, -1)
-		case in.unused(err):
-			retry.Pause(ctx, retryUnused)
-			if errors.Is(err, ErrAbsent) {
-				in.wait(ctx, -1)
-			}
-		case !reported:
-			in.wait(ctx, busyEvery)
-			retry.Pause(ctx, time.Millisecond)
-		case retry.Pause(ctx, retryEvery) && !store.IsUnavailable(err) && !errors.Is(err, ErrBusy):
-			in.wait(ctx, retryUnchanged)
 		}
 	}
 	return in.source.Close()
+}
+
+// waitAfter waits until a step that has failed is worth repeating. reported is the result of recordResult.
+func (in *Intake) waitAfter(ctx context.Context, err error, reported bool) {
+	switch {
+	case errors.Is(err, errCopy), in.unused(err) && in.opts.tenant != "":
+		retry.Pause(ctx, busyEvery)
+		in.wait(ctx, -1)
+	case in.unused(err):
+		retry.Pause(ctx, retryUnused)
+		if errors.Is(err, ErrAbsent) {
+			in.wait(ctx, -1)
+		}
+	case !reported:
+		in.wait(ctx, busyEvery)
+		retry.Pause(ctx, time.Millisecond)
+	case retry.Pause(ctx, retryEvery) && !store.IsUnavailable(err) && !errors.Is(err, ErrBusy):
+		in.wait(ctx, retryUnchanged)
+	}
 }
 
 // awaitTurn waits until the group has room for another step, and reports false if ctx ends first. A busy
@@ -202,7 +268,7 @@ func (in *Intake) awaitTurn(ctx context.Context) (end func(), ok bool) {
 func (in *Intake) Drain(ctx context.Context) (err error) {
 	defer func() { err = errors.Join(err, in.source.Close()) }()
 	defer in.removal.proving.Wait()
-	in.behind = true
+	in.rows.behind = true
 
 	through := int64(-1) // the source's last row at the first read
 	for ctx.Err() == nil {
@@ -220,7 +286,7 @@ func (in *Intake) Drain(ctx context.Context) (err error) {
 		if through < 0 || last < through {
 			through = last
 		}
-		if in.record.cursor >= through && !in.decided && !in.audit.running {
+		if in.record.cursor >= through && !in.held.decided && !in.rows.audit.running {
 			return nil
 		}
 	}
@@ -231,9 +297,9 @@ func (in *Intake) Drain(ctx context.Context) (err error) {
 // because a new tenant has no table yet.
 func (in *Intake) unused(err error) bool {
 	if in.opts.tenant != "" {
-		return !in.begun && !in.required && errors.Is(err, ErrAbsent)
+		return !in.begun && !in.origin.required && errors.Is(err, ErrAbsent)
 	}
-	return in.opts.Optional && !in.begun && !in.required && (errors.Is(err, ErrAbsent) || errors.Is(err, ErrBusy))
+	return in.opts.Optional && !in.begun && !in.origin.required && (errors.Is(err, ErrAbsent) || errors.Is(err, ErrBusy))
 }
 
 // farBehind is how many events a target must have waiting before the import slows down for it.
@@ -250,14 +316,14 @@ func (in *Intake) targetsCatchUp(ctx context.Context) bool {
 
 // logChanged schedules the work that depends on targets and operators.
 func (in *Intake) logChanged() {
-	in.decided = in.decided || in.held.rows > 0
+	in.held.decided = in.held.decided || in.rows.held.rows > 0
 	in.removal.wanted = in.removal.wanted || in.removal.sweep.waiting || in.removal.running // its proof may be older
 }
 
 // waitForWork is wait, and also returns soon after a commit to the log if logChanged would then
 // schedule work.
 func (in *Intake) waitForWork(ctx context.Context, limit time.Duration, commits <-chan struct{}) {
-	if in.held.rows == 0 && (in.removal.wanted || !in.removal.sweep.waiting) {
+	if in.rows.held.rows == 0 && (in.removal.wanted || !in.removal.sweep.waiting) {
 		in.wait(ctx, limit)
 		return
 	}
@@ -294,39 +360,40 @@ func (in *Intake) wait(ctx context.Context, limit time.Duration) {
 // unless the source or the log changes, -1 for no limit.
 func (in *Intake) step(ctx context.Context) (idle time.Duration, err error) {
 	if !in.begun {
-		if err := in.begin(ctx, true); err != nil {
+		if err := in.begin(ctx); err != nil {
 			return 0, err
 		}
 	}
-	var stalled error // the other work may be what makes room in the log
-	if in.behind || in.source.Changed() {
-		if stalled = in.follow(ctx); stalled != nil {
-			in.behind = true
-			if errors.Is(stalled, ErrAbsent) || errors.Is(stalled, ErrBusy) || errors.Is(stalled, errCopy) || in.file == "" {
-				return 0, stalled
-			}
-		}
+	stalled := in.rows.followIfDue(ctx) // the other work may be what makes room in the log
+	unreadable := errors.Is(stalled, ErrAbsent) || errors.Is(stalled, ErrBusy) || errors.Is(stalled, errCopy) || in.seen.file == ""
+	if stalled != nil && unreadable {
+		return 0, stalled
 	}
-	if !in.behind || stalled != nil || in.record.settling() {
-		err = in.auditNext(ctx)
+	if !in.rows.behind || stalled != nil || in.record.settling() {
+		err = in.rows.auditNext(ctx)
 	}
 	if in.record.legacyThrough == 0 { // before that, the ledger does not show which rows are held
-		err = cmp.Or(err, in.releaseNext(ctx))
+		err = cmp.Or(err, in.held.step(ctx))
 	}
-	if err = cmp.Or(stalled, err); err == nil && !in.behind {
-		err = in.removeNext(ctx)
+	if err := cmp.Or(stalled, err); err != nil {
+		in.rows.behind = true
+		return 0, err
 	}
-	in.behind = in.behind || err != nil
+	if in.rows.behind {
+		return 0, nil
+	}
+	err = in.removal.step(ctx)
+	in.rows.behind = err != nil
 	return in.idle(), err
 }
 
 // idle returns the time until work is due that needs no change of the source or the log, -1 for none.
 func (in *Intake) idle() time.Duration {
-	if in.behind || in.decided {
+	if in.rows.behind || in.held.decided {
 		return 0
 	}
 	var waits []time.Duration
-	for _, p := range []*pass{&in.audit, &in.removal.pass} {
+	for _, p := range []*pass{&in.rows.audit, &in.removal.pass} {
 		if wait, ok := p.pending(); ok {
 			waits = append(waits, max(wait, 0))
 		}

@@ -36,12 +36,12 @@ func legacyKeys(r *Row) (keys []string) {
 
 // legacyEvent returns the event that format 1 made of a row. The id is "" if it made none of
 // a row that it knew, or has pruned it: such a row may have been skipped, so it stays.
-func (in *Intake) legacyEvent(ctx context.Context, tx *store.Tx, r *Row, who identity) (eventID string, found bool, err error) {
-	passed := r.Number > 0 && r.Number <= in.record.legacyThrough // format 1 has read this row, or one with its number
-	if passed && in.held.rows > 0 {
+func (m *importer) legacyEvent(ctx context.Context, tx *store.Tx, r *Row, who identity) (eventID string, found bool, err error) {
+	passed := r.Number > 0 && r.Number <= m.record.legacyThrough // format 1 has read this row, or one with its number
+	if passed && m.held.rows > 0 {
 		found, err := store.Found(tx.QueryRowContext(ctx, `SELECT event_id FROM intake_held
 			WHERE aggregate_id = ? AND aggregate_type = ? AND state <> 'discarded' AND source = ? AND number = ?`,
-			validText(r.Event.AggregateID), validText(r.Event.AggregateType), in.source.Name(), r.Number), &eventID)
+			validText(r.Event.AggregateID), validText(r.Event.AggregateType), m.source.Name(), r.Number), &eventID)
 		if err != nil || found {
 			return eventID, found, err
 		}
@@ -58,7 +58,7 @@ func (in *Intake) legacyEvent(ctx context.Context, tx *store.Tx, r *Row, who ide
 			if id != own && id.Time() != 0 && own.Time() != 0 && !passed {
 				continue
 			}
-			if eventID, found, err = in.legacyMatch(ctx, tx, r, who, id, own, passed); err != nil || found {
+			if eventID, found, err = m.legacyMatch(ctx, tx, r, who, id, own, passed); err != nil || found {
 				return eventID, found, err
 			}
 		}
@@ -68,7 +68,7 @@ func (in *Intake) legacyEvent(ctx context.Context, tx *store.Tx, r *Row, who ide
 
 // legacyMatch reports whether format 1 gave id to this row, which has the same key. own is the
 // id that it would give the row today.
-func (in *Intake) legacyMatch(ctx context.Context, tx *store.Tx, r *Row, who identity, id, own ulid.ULID, passed bool) (eventID string, found bool, err error) {
+func (m *importer) legacyMatch(ctx context.Context, tx *store.Tx, r *Row, who identity, id, own ulid.ULID, passed bool) (eventID string, found bool, err error) {
 	var e outbox.Event
 	logged, err := store.Found(tx.QueryRowContext(ctx, `SELECT aggregate_type, aggregate_id, type, payload FROM outbox WHERE event_id = ?`, id.String()),
 		&e.AggregateType, &e.AggregateID, &e.Type, &e.Payload)
@@ -82,7 +82,7 @@ func (in *Intake) legacyMatch(ctx context.Context, tx *store.Tx, r *Row, who ide
 	case err != nil || claimed:
 		return "", false, err
 	case logged: // with other content: it is the same row only if it is now read through other columns
-		return id.String(), passed && in.shared != "" && (id == own || id.Time() == 0 || own.Time() == 0), nil
+		return id.String(), passed && m.seen.shared != "" && (id == own || id.Time() == 0 || own.Time() == 0), nil
 	case held:
 		return id.String(), true, nil
 	}

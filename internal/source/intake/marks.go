@@ -62,13 +62,13 @@ func markOf(ctx context.Context, source Source) (mark, error) {
 
 // startAtMark is start for a source that has a mark. decided is false if the source is not the marked one any
 // more, or if only the times of its rows can tell the old ones.
-func (in *Intake) startAtMark(ctx context.Context) (skipped *Row, decided bool, err error) {
-	m, known := in.opts.Marks.Sources[in.source.Name()]
-	asks := in.opts.From == ""
+func (o *origin) startAtMark(ctx context.Context) (skipped *Row, decided bool, err error) {
+	m, known := o.opts.Marks.Sources[o.source.Name()]
+	asks := o.opts.From == ""
 	if !known || m.Absent || m.Empty {
 		return nil, m.Empty || (m.Absent && asks), nil
 	}
-	found, err := in.source.Find(ctx, []int64{m.Number})
+	found, err := o.source.Find(ctx, []int64{m.Number})
 	if err != nil || found[0] == nil {
 		return nil, false, err
 	}

@@ -2,6 +2,7 @@ package intake
 
 import (
 	"cmp"
+	"errors"
 	"fmt"
 	"strings"
 
@@ -12,11 +13,17 @@ import (
 var columnOf = map[string]string{"AggregateType": "aggregate_type", "AggregateID": "aggregate_id", "Type": "type", "Payload": "payload",
 	"Headers": "headers", "ContentType": "content_type", "SchemaVersion": "schema_version"}
 
-// reasonOf says why the log has refused a row, in terms of the table's columns.
-func reasonOf(e *outbox.InvalidEventError) string {
-	subject := cmp.Or(columnOf[e.Field], e.Field)
-	if e.Value != "" {
-		subject += fmt.Sprintf(" %q", e.Value)
+// whyRefused says why the log has refused a row, in terms of the table's columns. It returns "" for any other error.
+func whyRefused(err error) string {
+	if e, ok := errors.AsType[*outbox.InvalidEventError](err); ok {
+		subject := cmp.Or(columnOf[e.Field], e.Field)
+		if e.Value != "" {
+			subject += fmt.Sprintf(" %q", e.Value)
+		}
+		return subject + " " + strings.Replace(e.Reason, "which ContentType", "which content_type", 1)
 	}
-	return subject + " " + strings.Replace(e.Reason, "which ContentType", "which content_type", 1)
+	if errors.Is(err, outbox.ErrInvalidEvent) || errors.Is(err, outbox.ErrUnknownVersion) {
+		return err.Error()
+	}
+	return ""
 }

@@ -19,6 +19,14 @@ const (
 	releaseBytes = 8 << 20
 )
 
+// releaser carries out what operators decide about invalid rows.
+type releaser struct {
+	*subject
+	rows    *importer
+	removal *remover
+	decided bool // an operator may have redriven or discarded a row
+}
+
 // heldRow is a held row that is to be tried.
 type heldRow struct {
 	id, number                 int64
@@ -27,76 +35,76 @@ type heldRow struct {
 	size                       int64 // of its copy
 }
 
-// resumeHeld counts the source's held rows, and makes the first one of each aggregate due
+// resume counts the source's held rows, and makes the first one of each aggregate due
 // unless it is invalid.
-func (in *Intake) resumeHeld(ctx context.Context) error {
-	if err := in.countHeld(ctx); err != nil || in.held.rows == 0 {
+func (rl *releaser) resume(ctx context.Context) error {
+	if err := rl.count(ctx); err != nil || rl.rows.held.rows == 0 {
 		return err
 	}
-	return in.db.UpdateLazy(ctx, func(tx *store.Tx) error {
+	return rl.db.UpdateLazy(ctx, func(tx *store.Tx) error {
 		_, err := tx.ExecContext(ctx, `UPDATE intake_held SET state = 'retrying' WHERE state = 'blocked'
-			AND id IN (SELECT min(id) FROM intake_held WHERE source = ? AND state <> 'discarded' GROUP BY aggregate_id, aggregate_type)`, in.record.path)
+			AND id IN (SELECT min(id) FROM intake_held WHERE source = ? AND state <> 'discarded' GROUP BY aggregate_id, aggregate_type)`, rl.record.path)
 		return err
 	})
 }
 
-func (in *Intake) countHeld(ctx context.Context) error {
-	err := in.db.Reader().QueryRowContext(ctx, `SELECT count(*), coalesce(sum(length(row) + ?), 0) FROM intake_held WHERE source = ? AND state <> 'discarded'`,
-		heldOverhead, in.record.path).Scan(&in.held.rows, &in.held.bytes)
-	in.update(func(s *Status) { s.Held = in.held.rows })
+func (rl *releaser) count(ctx context.Context) error {
+	err := rl.db.Reader().QueryRowContext(ctx, `SELECT count(*), coalesce(sum(length(row) + ?), 0) FROM intake_held WHERE source = ? AND state <> 'discarded'`,
+		heldOverhead, rl.record.path).Scan(&rl.rows.held.rows, &rl.rows.held.bytes)
+	rl.update(func(s *Status) { s.Held = rl.rows.held.rows })
 	return err
 }
 
-// releaseNext carries out what operators have decided about invalid rows.
-func (in *Intake) releaseNext(ctx context.Context) error {
-	if !in.decided {
+// step carries out what operators have decided about invalid rows.
+func (rl *releaser) step(ctx context.Context) error {
+	if !rl.decided {
 		return nil
 	}
-	if err := in.settleDiscarded(ctx); err != nil {
+	if err := rl.settleDiscarded(ctx); err != nil {
 		return err
 	}
-	due, err := in.dueRows(ctx)
+	due, err := rl.dueRows(ctx)
 	if err == nil && len(due) > 0 {
-		err = in.release(ctx, due)
+		err = rl.release(ctx, due)
 	}
 	if err != nil {
 		return err
 	}
-	in.decided = len(due) > 0
+	rl.decided = len(due) > 0
 	return nil
 }
 
 // settleDiscarded drops the copies of newly discarded rows, and makes the rows after them due.
-func (in *Intake) settleDiscarded(ctx context.Context) error {
+func (rl *releaser) settleDiscarded(ctx context.Context) error {
 	const unsettled = `state = 'discarded' AND length(row) > 0 AND source = ?`
 	var any bool
-	if err := in.db.Reader().QueryRowContext(ctx, `SELECT EXISTS (SELECT 1 FROM intake_held WHERE `+unsettled+`)`, in.record.path).Scan(&any); err != nil || !any {
+	if err := rl.db.Reader().QueryRowContext(ctx, `SELECT EXISTS (SELECT 1 FROM intake_held WHERE `+unsettled+`)`, rl.record.path).Scan(&any); err != nil || !any {
 		return err
 	}
-	err := in.db.UpdateLazy(ctx, func(tx *store.Tx) error {
-		_, err := tx.ExecContext(ctx, `UPDATE intake_held SET row = x'' WHERE `+unsettled, in.record.path)
+	err := rl.db.UpdateLazy(ctx, func(tx *store.Tx) error {
+		_, err := tx.ExecContext(ctx, `UPDATE intake_held SET row = x'' WHERE `+unsettled, rl.record.path)
 		return err
 	})
 	if err != nil {
 		return err
 	}
-	in.removal.wanted = true
-	return in.resumeHeld(ctx)
+	rl.removal.wanted = true
+	return rl.resume(ctx)
 }
 
 // dueRows returns the rows to try in this step, in order: each due row, and then the rows
 // that wait for it.
-func (in *Intake) dueRows(ctx context.Context) (list []heldRow, err error) {
+func (rl *releaser) dueRows(ctx context.Context) (list []heldRow, err error) {
 	const columns = `SELECT id, number, event_id, aggregate_type, aggregate_id, length(row) FROM intake_held `
 	scan := func(rows *sql.Rows, h *heldRow) error {
 		return rows.Scan(&h.id, &h.number, &h.eventID, &h.aggregateType, &h.aggregateID, &h.size)
 	}
-	heads, err := store.All(ctx, in.db.Reader(), scan, columns+`WHERE state IN ('dead', 'retrying') AND state = 'retrying' AND source = ? ORDER BY id LIMIT ?`, in.record.path, releaseRows)
+	heads, err := store.All(ctx, rl.db.Reader(), scan, columns+`WHERE state IN ('dead', 'retrying') AND state = 'retrying' AND source = ? ORDER BY id LIMIT ?`, rl.record.path, releaseRows)
 	for _, h := range heads {
 		var waiting []heldRow
 		if err == nil && h.aggregateType != "" && h.aggregateID != "" {
-			waiting, err = store.All(ctx, in.db.Reader(), scan, columns+`WHERE aggregate_id = ? AND aggregate_type = ? AND id > ? AND state <> 'discarded'
-				AND state = 'blocked' AND source = ? ORDER BY id LIMIT ?`, h.aggregateID, h.aggregateType, h.id, in.record.path, releaseRows/len(heads))
+			waiting, err = store.All(ctx, rl.db.Reader(), scan, columns+`WHERE aggregate_id = ? AND aggregate_type = ? AND id > ? AND state <> 'discarded'
+				AND state = 'blocked' AND source = ? ORDER BY id LIMIT ?`, h.aggregateID, h.aggregateType, h.id, rl.record.path, releaseRows/len(heads))
 		}
 		list = append(append(list, h), waiting...)
 	}
@@ -111,16 +119,16 @@ func (in *Intake) dueRows(ctx context.Context) (list []heldRow, err error) {
 }
 
 // release tries held rows in one transaction, with the content that they now have in the source.
-func (in *Intake) release(ctx context.Context, list []heldRow) error {
+func (rl *releaser) release(ctx context.Context, list []heldRow) error {
 	numbers := make([]int64, len(list))
 	for i := range list {
 		numbers[i] = list[i].number
 	}
-	current, err := in.source.Find(ctx, numbers)
+	current, err := rl.source.Find(ctx, numbers)
 	if err != nil {
 		return err
 	}
-	return in.transact(ctx, auditing, func(t *importing) error {
+	return rl.rows.transact(ctx, auditing, func(t *importing) error {
 		type aggregate struct{ kind, id string }
 		stopped := map[aggregate]bool{} // by a row that is still invalid
 		for i, r := range current {
@@ -137,7 +145,7 @@ func (in *Intake) release(ctx context.Context, list []heldRow) error {
 		}
 		for a := range stopped {
 			if _, err := t.tx.ExecContext(ctx, `UPDATE intake_held SET state = 'retrying' WHERE state = 'blocked' AND id =
-				(SELECT id FROM intake_held WHERE aggregate_id = ? AND aggregate_type = ? AND state <> 'discarded' AND source = ? ORDER BY id LIMIT 1)`, a.id, a.kind, in.record.path); err != nil {
+				(SELECT id FROM intake_held WHERE aggregate_id = ? AND aggregate_type = ? AND state <> 'discarded' AND source = ? ORDER BY id LIMIT 1)`, a.id, a.kind, rl.record.path); err != nil {
 				return err
 			}
 		}

@@ -1,16 +1,13 @@
 package intake
 
 import (
-	"cmp"
 	"context"
 	"database/sql"
 	"errors"
 	"fmt"
-	"sync"
 	"time"
 
 	"outlog/internal/base/damage"
-	"outlog/internal/base/sqlcode"
 	"outlog/internal/upkeep/delivery"
 	"outlog/store"
 )
@@ -178,8 +175,8 @@ func (in *Intake) Tidy(ctx context.Context, proof *delivery.Proof) (kept int, wh
 		return 0, "", nil
 	}
 	defer func() { err = errors.Join(err, in.source.Close()) }()
-	if !in.removes() {
-		why = in.shared + ", and remove_rows is not true"
+	if !in.removal.removes() {
+		why = in.seen.shared + ", and remove_rows is not true"
 	}
 	for w := newSweep(proof); !w.done; {
 		rows, err := w.finished(ctx, in.db, &in.record)
@@ -198,139 +195,4 @@ func (in *Intake) Tidy(ctx context.Context, proof *delivery.Proof) (kept int, wh
 	}
 	in.update(func(s *Status) { s.Swept = why == "" })
 	return kept, why, ctx.Err()
-}
-
-// removal is the running intake's schedule for deleting rows.
-type removal struct {
-	pass
-	sweep sweep
-	// outdated is the group's last proof from before the pass, and proving runs the one that the intake has begun.
-	outdated *attempt
-	proving  sync.WaitGroup
-	pause    time.Duration // grows each time a pass is blocked; otherwise 0
-	rows     int64         // imported or deleted since the last pass began
-}
-
-// count notes imported or deleted rows, and hurries the next pass once they are many.
-func (r *removal) count(rows int64) {
-	r.rows += rows
-	if r.rows >= worthAPass {
-		r.resetDelay()
-	}
-}
-
-// removes reports whether the intake deletes finished rows.
-func (in *Intake) removes() bool {
-	if in.opts.Remove != nil {
-		return *in.opts.Remove
-	}
-	return in.shared == ""
-}
-
-// removeNext does one step of a removal, if one is due. What keeps it from deleting rows is
-// reported in the status, and does not stop the import.
-func (in *Intake) removeNext(ctx context.Context) error {
-	r := &in.removal
-	if !in.removes() {
-		r.wanted, r.running = false, false
-		in.update(func(s *Status) { s.Stuck = nil })
-		return nil
-	}
-	if !r.running {
-		r.sweep.done = true
-	}
-	if !r.start() {
-		return nil
-	}
-	if r.sweep.done {
-		r.sweep, r.rows = newSweep(nil), 0
-		r.outdated = in.opts.Group.prover.last()
-	}
-	rows, again, blocked := in.nextFinished(ctx)
-	if again > 0 {
-		r.due = time.Now().Add(again)
-		return nil
-	}
-	if blocked != nil && !sqlcode.IsDamaged(blocked) {
-		r.end(0)
-		r.wanted = true
-		return blocked
-	}
-	var deleted int64
-	if blocked == nil {
-		deleted, blocked = in.record.remove(ctx, in.db, in.source, rows)
-	}
-	var err error
-	in.update(func(s *Status) {
-		s.Removed += deleted
-		s.Swept = s.Swept || (blocked == nil && r.sweep.done)
-		switch {
-		case deleted > 0, blocked == nil && r.sweep.done: // before the end of a pass, a later step may still be blocked
-			s.Stuck = nil
-		case blocked != nil:
-			since := cmp.Or(s.Stuck, &Stuck{Since: time.Now()}).Since
-			s.Stuck = &Stuck{Since: since, Rows: len(rows), Reason: blocked.Error(), Unshared: errors.Is(blocked, ErrUnshared)}
-		}
-	})
-	switch {
-	case blocked != nil:
-		if deleted > 0 {
-			r.pause = 0
-		}
-		r.pause = min(max(2*r.pause, removeMin), removeMax)
-		r.end(r.pause)
-		r.wanted = true
-	case r.sweep.done:
-		r.pause = 0
-		r.sweep.unfinished, r.sweep.proof = nil, nil
-		r.outdated = nil
-		r.end(removeMin)
-		r.slowDown(removeMin)
-		err = in.checkBacklog(ctx)
-	case len(rows) > 0:
-		r.due = time.Now().Add(removePause)
-	}
-	r.count(deleted)
-	return err
-}
-
-// nextFinished returns the next rows of the running pass, or how long it has to wait for its proof.
-func (in *Intake) nextFinished(ctx context.Context) (rows []Place, again time.Duration, err error) {
-	r := &in.removal
-	if r.sweep.proof == nil {
-		a, again := in.opts.Group.prover.after(ctx, in.db, r.outdated, &r.proving)
-		if a == nil {
-			return nil, again, nil
-		}
-		if a.err != nil {
-			return nil, 0, a.err
-		}
-		r.sweep.proof = a.proof
-	}
-	began := time.Now()
-	rows, err = r.sweep.finished(ctx, in.db, &in.record)
-	if len(rows) == 0 { // deleting is useful work, and earns no pause
-		r.charge(began, r.sweep.seen)
-	}
-	return rows, 0, err
-}
-
-// checkBacklog updates whether events from before the upgrade to format 2 are unfinished.
-func (in *Intake) checkBacklog(ctx context.Context) error {
-	if in.record.legacyHead == 0 {
-		return nil
-	}
-	waits, err := in.record.legacyBacklog(ctx, in.db.Reader())
-	if err != nil {
-		return err
-	}
-	in.removal.sweep.waiting = in.removal.sweep.waiting || waits
-	in.update(func(s *Status) { s.Unprotected = waits })
-	if waits {
-		return nil
-	}
-	return in.change(ctx, func(tx *store.Tx, s *record) error {
-		s.legacyHead = 0
-		return s.save(ctx, tx)
-	})
 }

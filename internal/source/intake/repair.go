@@ -44,10 +44,10 @@ func Repair(ctx context.Context, db *store.DB, intakes []*Intake, position int64
 }
 
 // repair may run alongside Run.
-func (in *Intake) repair(ctx context.Context, stored []driver.Value, number int64) error {
+func (j *subject) repair(ctx context.Context, stored []driver.Value, number int64) error {
 	var found []*Row
 	err := WhileBusy(ctx, func() (err error) {
-		found, err = in.source.Find(ctx, []int64{number})
+		found, err = j.source.Find(ctx, []int64{number})
 		return err
 	})
 	if errors.Is(err, ErrBusy) || ctx.Err() != nil {
@@ -59,15 +59,15 @@ func (in *Intake) repair(ctx context.Context, stored []driver.Value, number int6
 	if found[0] == nil {
 		return damage.ErrChanged
 	}
-	e := found[0].received(in.opts.tenant)
+	e := found[0].received(j.opts.tenant)
 	restored := withEvent(stored, e)
 	if !damage.IsIntact(restored) {
 		return damage.ErrChanged
 	}
-	if err := in.db.Update(ctx, func(tx *store.Tx) error { return overwrite(ctx, tx, restored) }); err != nil {
+	if err := j.db.Update(ctx, func(tx *store.Tx) error { return overwrite(ctx, tx, restored) }); err != nil {
 		return err
 	}
-	in.opts.Logger.Warn("an event had changed on the disk, and was restored from its row", "position", stored[0], "row", number, "advice", "the disk may be failing; `outlog verify` checks the whole log")
+	j.opts.Logger.Warn("an event had changed on the disk, and was restored from its row", "position", stored[0], "row", number, "advice", "the disk may be failing; `outlog verify` checks the whole log")
 	return nil
 }
 

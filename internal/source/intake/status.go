@@ -3,7 +3,9 @@ package intake
 import (
 	"context"
 	"errors"
+	"log/slog"
 	"slices"
+	"sync/atomic"
 	"time"
 
 	"outlog/store"
@@ -82,38 +84,42 @@ const (
 	invalid              // a row was held; it is only logged, because held rows are listed
 )
 
+// board holds the status of an intake, which its jobs change and any goroutine reads.
+type board struct {
+	status atomic.Pointer[Status]
+	logger *slog.Logger
+	logged map[Kind]time.Time
+}
+
 // Status returns what the intake does. Safe from any goroutine.
-func (in *Intake) Status() Status { return *in.status.Load() }
+func (b *board) Status() Status { return *b.status.Load() }
 
 // BusySince returns when the running step of the import began, or nil if none runs. Safe from any goroutine.
 func (in *Intake) BusySince() *time.Time { return in.stepBegan.Load() }
 
 // update changes the status. Only the goroutine in Begin or Run calls it.
-func (in *Intake) update(change func(*Status)) {
-	s := in.Status()
+func (b *board) update(change func(*Status)) {
+	s := b.Status()
 	change(&s)
-	in.status.Store(&s)
+	b.status.Store(&s)
 }
 
 // logEvery limits each kind of notice in the log, because every row may cause one.
 const logEvery = time.Minute
 
 // notice records and logs a notice.
-func (in *Intake) notice(kind Kind, text string) {
-	if kind == Fresh && in.opts.tenant != "" && in.opts.Group.fresh.Swap(true) { // it is the same for all tenants
-		return
-	}
+func (b *board) notice(kind Kind, text string) {
 	now := time.Now()
 	if kind != invalid {
-		in.update(func(s *Status) {
+		b.update(func(s *Status) {
 			s.Notices = append(slices.DeleteFunc(slices.Clone(s.Notices), func(n Notice) bool { return n.Kind == kind }), Notice{kind, now, text})
 		})
 	}
-	if now.Sub(in.logged[kind]) < logEvery {
+	if now.Sub(b.logged[kind]) < logEvery {
 		return
 	}
-	in.logged[kind] = now
-	switch log := in.opts.Logger; kind {
+	b.logged[kind] = now
+	switch log := b.logger; kind {
 	case Fresh:
 		log.Warn("the data directory is new or restored", "reason", text)
 	case Reread:
@@ -152,7 +158,7 @@ func (in *Intake) recordResult(ctx context.Context, err error) (reported bool) {
 	if s := in.Status(); s.State == state && s.Reason == reason {
 		return true
 	}
-	expected := state == Waiting && in.opts.Expected && !in.begun && !in.required
+	expected := state == Waiting && in.opts.Expected && !in.begun && !in.origin.required
 	if !expected {
 		in.outage.Report(ctx, in.opts.Logger, err, "rows cannot be imported", "rows are imported again")
 	} else if !in.Status().Expected {
@@ -164,7 +170,7 @@ func (in *Intake) recordResult(ctx context.Context, err error) (reported bool) {
 			s.State, s.Since = state, time.Now()
 		}
 		s.Reason = reason
-		s.WasRead = in.begun || in.required
+		s.WasRead = in.begun || in.origin.required
 		s.Full = errors.Is(err, store.ErrUnavailable)
 	})
 	return true

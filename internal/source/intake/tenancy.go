@@ -67,9 +67,9 @@ const (
 
 // findTenantRecord returns the record that belongs to a tenant's file, or an empty one. Equal rows do
 // not suffice here as they do for a listed file, because no operator has chosen the file: it may be a backup.
-func (in *Intake) findTenantRecord(ctx context.Context) (record, error) {
-	q := in.db.Reader()
-	named, err := readRecords(ctx, q, isNamed, in.opts.tenant)
+func (o *origin) findTenantRecord(ctx context.Context) (record, error) {
+	q := o.db.Reader()
+	named, err := readRecords(ctx, q, isNamed, o.opts.tenant)
 	if err != nil {
 		return record{}, err
 	}
@@ -77,11 +77,11 @@ func (in *Intake) findTenantRecord(ctx context.Context) (record, error) {
 	if len(named) > 0 { // an accepted copy takes the place of an original that is gone
 		vacant, err = readRecords(ctx, q, isVacant+` AND id = (SELECT copy_of FROM intake_tenants WHERE source = ? AND accepted)`, named[0].id)
 	} else { // the file was renamed, or was read under other settings
-		l := locate(in.db, in.source.Name())
+		l := locate(o.db, o.source.Name())
 		vacant, err = readRecords(ctx, q, isVacant+` AND (file = nullif(?, '') OR name = ? AND listed OR relative = ? AND listed)`, platform.FileID(l.path), l.path, l.relative)
 	}
 	for _, s := range vacant {
-		if !in.opts.Group.claims(s) {
+		if !o.opts.Group.claims(s) {
 			return s, err
 		}
 	}

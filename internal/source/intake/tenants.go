@@ -265,7 +265,7 @@ func (in *Intake) importFirstRows(ctx context.Context, patience *time.Duration) 
 		began := time.Now()
 		_, err := in.step(ctx)
 		in.recordResult(ctx, err)
-		if err == nil && in.behind && in.record.cursor == 0 { // the table is read again
+		if err == nil && in.rows.behind && in.record.cursor == 0 { // the table is read again
 			continue
 		}
 		if !errors.Is(err, ErrBusy) || *patience <= 0 || !retry.Pause(ctx, busyEvery) {

@@ -1,4 +1,4 @@
-package intake
+package posted
 
 import (
 	"context"
@@ -9,27 +9,27 @@ import (
 	"outlog/store"
 )
 
-// Posted is an event that a program hands over by itself. Source and SourceID identify it
+// event is an event that a program hands over by itself. Source and SourceID identify it
 // together.
-type Posted struct {
+type event struct {
 	Source, SourceID string
 	outbox.Received  // without an ID
 }
 
-// PostReceipt says what became of a posted event.
-type PostReceipt struct {
+// Receipt says what became of a posted event.
+type Receipt struct {
 	EventID  string `json:"event_id"`           // the event's ULID in the log
 	Position int64  `json:"position,omitempty"` // its place in the log, 0 if it was pruned since
 	Known    bool   `json:"known"`              // it had been posted before, and nothing was stored now
 }
 
-// Post puts events into the log, all or none, each once however often it is posted. It
+// storeAll puts events into the log, all or none, each once however often it is posted. It
 // returns when they are on the disk. Errors: those of outbox.Log.Receive and store.Update.
-func Post(ctx context.Context, db *store.DB, log *outbox.Log, events []Posted) (receipts []PostReceipt, err error) {
+func storeAll(ctx context.Context, db *store.DB, log *outbox.Log, events []event) (receipts []Receipt, err error) {
 	err = db.Update(ctx, func(tx *store.Tx) error {
-		receipts = make([]PostReceipt, 0, len(events))
+		receipts = make([]Receipt, 0, len(events))
 		for i := range events {
-			r, err := post(ctx, tx, log, db.NewID(), &events[i])
+			r, err := storeOne(ctx, tx, log, db.NewID(), &events[i])
 			if err != nil {
 				return fmt.Errorf("event %d of %d: %w", i+1, len(events), err)
 			}
@@ -40,7 +40,7 @@ func Post(ctx context.Context, db *store.DB, log *outbox.Log, events []Posted) (
 	return receipts, err
 }
 
-func post(ctx context.Context, tx *store.Tx, log *outbox.Log, id string, e *Posted) (r PostReceipt, err error) {
+func storeOne(ctx context.Context, tx *store.Tx, log *outbox.Log, id string, e *event) (r Receipt, err error) {
 	sum := sha256.Sum256([]byte(e.Source + "\x00" + e.SourceID))
 	key := sum[:16]
 	r.Known, err = store.Found(tx.QueryRowContext(ctx, `SELECT p.event_id, coalesce(o.position, 0) FROM intake_posted p LEFT JOIN outbox o ON o.event_id = p.event_id WHERE key = ?`, key),

@@ -1,4 +1,4 @@
-package intake
+package posted
 
 import (
 	"context"
@@ -27,14 +27,14 @@ const (
 	waitForRoom = 10 * time.Second
 )
 
-// PostAnswer is the body of an answer with status 200: one receipt for each event, in the
+// Answer is the body of an answer with status 200: one receipt for each event, in the
 // order of the request.
-type PostAnswer struct {
-	Events []PostReceipt `json:"events"`
+type Answer struct {
+	Events []Receipt `json:"events"`
 }
 
-// PostHandler answers POST /events on mux. db must have been opened with Migrations.
-func PostHandler(mux *http.ServeMux, db *store.DB, log *outbox.Log, logger *slog.Logger) {
+// Handler answers POST /events on mux. db must have been opened with intake.Migrations.
+func Handler(mux *http.ServeMux, db *store.DB, log *outbox.Log, logger *slog.Logger) {
 	room := semaphore.NewWeighted(bodiesAtOnce)
 	mux.HandleFunc("POST /events", func(w http.ResponseWriter, r *http.Request) {
 		body := &admitted{ReadCloser: r.Body, ctx: r.Context(), room: room, size: r.ContentLength}
@@ -47,9 +47,9 @@ func PostHandler(mux *http.ServeMux, db *store.DB, log *outbox.Log, logger *slog
 			return
 		}
 		if err == nil {
-			var receipts []PostReceipt
-			if receipts, err = Post(r.Context(), db, log, events); err == nil {
-				web.JSON(w, http.StatusOK, PostAnswer{receipts})
+			var receipts []Receipt
+			if receipts, err = storeAll(r.Context(), db, log, events); err == nil {
+				web.JSON(w, http.StatusOK, Answer{receipts})
 				return
 			}
 		}

@@ -1,4 +1,4 @@
-package intake
+package posted
 
 import (
 	"bytes"
@@ -23,7 +23,7 @@ import (
 type attributes map[string]string
 
 // read returns the events of a request in any of the three modes.
-func read(w http.ResponseWriter, r *http.Request) ([]Posted, error) {
+func read(w http.ResponseWriter, r *http.Request) ([]event, error) {
 	body, err := web.ReadBody(w, r, maxBody, "body")
 	if err != nil {
 		return nil, err
@@ -38,7 +38,7 @@ func read(w http.ResponseWriter, r *http.Request) ([]Posted, error) {
 	switch media {
 	case "application/cloudevents+json":
 		e, err := structured(body)
-		return []Posted{e}, err
+		return []event{e}, err
 	case "application/cloudevents-batch+json":
 		return batch(body)
 	}
@@ -47,10 +47,10 @@ func read(w http.ResponseWriter, r *http.Request) ([]Posted, error) {
 			Reason: "must be application/cloudevents+json or application/cloudevents-batch+json, or the request must have the headers ce-specversion, ce-id, ce-source and ce-type"}
 	}
 	e, err := binary(r.Header, body)
-	return []Posted{e}, err
+	return []event{e}, err
 }
 
-func batch(body []byte) ([]Posted, error) {
+func batch(body []byte) ([]event, error) {
 	if n := countParts(body); n > maxEvents {
 		return nil, web.Refuse("body", fmt.Sprintf("has %d events, the limit is %d", n, maxEvents))
 	}
@@ -58,7 +58,7 @@ func batch(body []byte) ([]Posted, error) {
 	if err := json.Unmarshal(body, &list); err != nil {
 		return nil, notJSON(body, err, "array of events")
 	}
-	events, attributes := make([]Posted, 0, len(list)), 0
+	events, attributes := make([]event, 0, len(list)), 0
 	for i, one := range list {
 		e, err := structured(one)
 		if err != nil {
@@ -97,7 +97,7 @@ func countParts(text []byte) (n int) {
 }
 
 // structured reads an event that is one JSON object.
-func structured(body []byte) (e Posted, err error) {
+func structured(body []byte) (e event, err error) {
 	if n := countParts(body); n > maxAttributes && bytes.HasPrefix(bytes.TrimSpace(body), []byte("{")) {
 		return e, web.Refuse("body", fmt.Sprintf("has an event with %d attributes, the limit is %d", n, maxAttributes))
 	}
@@ -187,7 +187,7 @@ func isJSON(contentType string) bool {
 }
 
 // binary reads an event whose attributes are headers and whose data is the body.
-func binary(h http.Header, body []byte) (e Posted, err error) {
+func binary(h http.Header, body []byte) (e event, err error) {
 	a := attributes{"datacontenttype": h.Get("Content-Type")}
 	for header, values := range h {
 		name, is := strings.CutPrefix(strings.ToLower(header), "ce-")
@@ -219,7 +219,7 @@ func unquote(value string) string {
 }
 
 // event makes an event of a CloudEvent's attributes and data.
-func (a attributes) event(data []byte) (e Posted, err error) {
+func (a attributes) event(data []byte) (e event, err error) {
 	if a["specversion"] != "1.0" {
 		return e, web.Refuse("specversion", "must be 1.0")
 	}

@@ -1,4 +1,4 @@
-package intake_test
+package posted_test
 
 import (
 	"encoding/json"
@@ -14,6 +14,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"outlog/internal/source/intake"
+	"outlog/internal/source/posted"
 	"outlog/outbox"
 	"outlog/store"
 )
@@ -31,12 +32,12 @@ func newPoster(t *testing.T) *poster {
 	log, err := outbox.Open(t.Context(), db)
 	require.NoError(t, err)
 	r := &poster{t: t, mux: http.NewServeMux(), log: log}
-	intake.PostHandler(r.mux, db, log, slog.New(slog.DiscardHandler))
+	posted.Handler(r.mux, db, log, slog.New(slog.DiscardHandler))
 	return r
 }
 
 // post sends a body with headers, written "Name: value", and returns the answer.
-func (r *poster) post(body string, headers ...string) (status int, answer intake.PostAnswer, text string) {
+func (r *poster) post(body string, headers ...string) (status int, answer posted.Answer, text string) {
 	request := httptest.NewRequest("POST", "/events", strings.NewReader(body))
 	for _, h := range headers {
 		name, value, _ := strings.Cut(h, ": ")
@@ -67,7 +68,7 @@ func TestOncePerID(t *testing.T) {
 	r := newPoster(t)
 	status, first, _ := r.post(fmt.Sprintf(event, "a", `{"sku": "tea"}`), one)
 	require.Equal(t, http.StatusOK, status)
-	require.Equal(t, []intake.PostReceipt{{EventID: first.Events[0].EventID, Position: 1}}, first.Events)
+	require.Equal(t, []posted.Receipt{{EventID: first.Events[0].EventID, Position: 1}}, first.Events)
 
 	_, again, _ := r.post("["+fmt.Sprintf(event, "b", `1`)+","+fmt.Sprintf(event, "a", `{"sku": "tea"}`)+","+fmt.Sprintf(event, "b", `1`)+"]", many)
 	require.Equal(t, []bool{false, true, true}, []bool{again.Events[0].Known, again.Events[1].Known, again.Events[2].Known})

@@ -1,0 +1,64 @@
+package intake
+
+import (
+	"context"
+	"errors"
+
+	"github.com/oklog/ulid/v2"
+)
+
+// This file has the rows whose key or content was seen before.
+
+// findEarlier returns what earlier rows say about a row. byKey is the id that its key gives.
+func (t *importing) findEarlier(ctx context.Context, r *Row, who identity, byKey ulid.ULID) (verdict, error) {
+	v, err := t.record.findEarlierUses(ctx, t.tx, who, byKey)
+	if err != nil {
+		return v, err
+	}
+	if v.repeat && t.how == following && r.Number > t.rereadThrough {
+		t.note(Repeated, "row %d has the event_id and the content of an earlier row, so it is not delivered again", r.Number)
+	}
+	if !v.repeat && t.legacy && !r.again {
+		v.eventID, v.repeat, err = t.legacyEvent(ctx, t.tx, r, who)
+	}
+	return v, err
+}
+
+// link records that a row belongs to an event that exists already, or was skipped.
+func (t *importing) link(ctx context.Context, r *Row, p Place, eventID string) error {
+	t.known++
+	if t.held.rows > 0 {
+		if err := t.relink(ctx, r, eventID); err != nil {
+			return err
+		}
+	}
+	who, err := t.identify(ctx, r, p.content, eventID)
+	if err != nil {
+		return err
+	}
+	return errors.Join(remember(ctx, t.tx, who, eventID), t.record.enter(ctx, t.tx, p, eventID))
+}
+
+// appendAgain is append for a row whose id the log has already. The id of its content is either free, or the same event.
+func (t *importing) appendAgain(ctx context.Context, r *Row, id string) (used, reason string, err error) {
+	if byContent := t.record.idOfContent(r).String(); byContent != id {
+		return t.append(ctx, r, byContent)
+	}
+	t.known++
+	return id, "", nil
+}
+
+// noteOddities notes what an operator should know about a row that has become an event, for which wanted was the first id.
+func (t *importing) noteOddities(r *Row, earlier verdict, wanted, eventID string) {
+	switch {
+	case r.again:
+		t.note(Reused, "row %d has the event_id and the content of an earlier row but another created_at, so it became an event of its own, %s", r.Number, eventID)
+	case earlier.reused && r.Key != "", eventID != wanted:
+		t.note(Reused, "row %d has the event_id of an earlier row but other content, so it became an event of its own, %s", r.Number, eventID)
+	case t.how == auditing:
+		t.note(Late, "row %d appeared or changed after later rows were imported, so its event %s is delivered after theirs", r.Number, eventID)
+	}
+	if r.Remark != "" {
+		t.note(Unclear, "row %d: %s", r.Number, r.Remark)
+	}
+}
