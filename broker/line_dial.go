@@ -86,8 +86,11 @@ func tunnel(conn net.Conn, host string, user *url.Userinfo) error {
 	}
 	// The buffer swallows nothing of the tunnel, because the client speaks first in it.
 	response, err := http.ReadResponse(bufio.NewReader(conn), request)
-	if err == nil && response.StatusCode/100 != 2 {
-		err = fmt.Errorf("it responded %q to CONNECT %s", response.Status, host)
+	if err != nil {
+		return err
 	}
-	return err
+	if response.StatusCode/100 != 2 {
+		return fmt.Errorf("it responded %q to CONNECT %s", response.Status, host)
+	}
+	return nil
 }

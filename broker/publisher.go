@@ -273,7 +273,10 @@ func (p *publisher) sendWithOneAck(ctx context.Context, l *link, base uint64, ms
 		}
 	}
 	_, err := p.window(ctx, l, base+uint64(last), msgs[last:])
-	if err == nil && !p.broker.oneWriter() {
+	if err != nil {
+		return 0, unconfirmed{err}
+	}
+	if !p.broker.oneWriter() {
 		err = errOtherWriter // a message of this window may be missing
 	}
 	if err != nil {
@@ -291,7 +294,10 @@ type unconfirmed struct{ error }
 // sendWithAllAcks sends msgs, the first alone, and waits for an answer to each.
 func (p *publisher) sendWithAllAcks(ctx context.Context, l *link, base uint64, msgs []relay.Message) (int, error) {
 	stored, err := p.window(ctx, l, base, msgs[:1])
-	if err == nil && len(msgs) > 1 {
+	if err != nil {
+		return stored, err
+	}
+	if len(msgs) > 1 {
 		stored, err = p.window(ctx, l, base+1, msgs[1:])
 		stored++
 	}

@@ -110,7 +110,10 @@ func (b *Broker) start() (*server.Server, *serverLogger, error) {
 		b.log.Error("an earlier start of the broker hung or died: its store was moved away, the stream will be rebuilt from the log",
 			"moved_to", b.dir.quarantined())
 	}
-	if err == nil && moved {
+	if err != nil {
+		return nil, nil, err
+	}
+	if moved {
 		err = b.opts.hook("broker.after-quarantine")
 	}
 	if err == nil {

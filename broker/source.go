@@ -94,8 +94,11 @@ func (s *Source) Fetch(ctx context.Context, max int) ([]consumer.Delivery, error
 		return nil, ErrClosed
 	}
 	if !s.hasUsableReader() {
-		if err := s.open(ctx); err != nil || !s.durable {
+		if err := s.open(ctx); err != nil {
 			return nil, err
+		}
+		if !s.durable {
+			return nil, nil
 		}
 	}
 	r := s.reader.Load()

@@ -1,7 +1,6 @@
 package broker
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -131,8 +130,11 @@ func (b *Broker) recreate(ctx context.Context, l *link, config jetstream.StreamC
 	// A caller that gives up still waits for this: see awaitRebuild.
 	answer, end := context.WithTimeout(context.WithoutCancel(ctx), b.opts.PublishTimeout)
 	defer end()
-	if _, err := l.js.CreateStream(answer, config); err != nil || !*cleared {
-		return cmp.Or(err, errOldMessages)
+	if _, err := l.js.CreateStream(answer, config); err != nil {
+		return err
+	}
+	if !*cleared {
+		return errOldMessages
 	}
 	info, err := b.info(ctx, l)
 	if err != nil {

@@ -77,11 +77,11 @@ func (t *Tap) Close() { t.Restart() }
 // Errors: relay.ErrOutage, ErrNoStream.
 func (t *Tap) Last(ctx context.Context) (mirror.Message, error) {
 	tail, err := t.look.Tail(ctx)
-	if err == nil && !tail.Exists {
-		err = ErrNoStream
-	}
 	if err != nil {
 		return mirror.Message{}, err
+	}
+	if !tail.Exists {
+		return mirror.Message{}, ErrNoStream
 	}
 	m, err := t.look.Get(ctx, tail.LastSeq)
 	if errors.Is(err, relay.ErrNoMessage) { // expired

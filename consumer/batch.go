@@ -37,7 +37,10 @@ var errChanged = errors.New("the consumer's state was changed")
 // changedOne returns the error of a statement, or errChanged unless it hit exactly one row.
 func changedOne(r sql.Result, err error) error {
 	n, err := store.Affected(r, err)
-	if err == nil && n != 1 {
+	if err != nil {
+		return err
+	}
+	if n != 1 {
 		return errChanged
 	}
 	return err
@@ -171,8 +174,11 @@ func (b *run) handlePage() error {
 	if err := b.writeAside(); err != nil {
 		return err
 	}
-	if err := b.writeInbox(); err != nil || p.rows == 0 {
+	if err := b.writeInbox(); err != nil {
 		return err
+	}
+	if p.rows == 0 {
+		return nil
 	}
 	return changedOne(b.tx.ExecContext(b.ctx, `UPDATE outlog_consumers SET position = ?, updated_at = ?
 		WHERE name = ? AND generation = ? AND position = ?`, p.position, b.now.UnixMicro(), b.c.opts.Name, p.generation, from))
@@ -247,8 +253,11 @@ func (b *run) park(it *item, f *failure) error {
 		p.parked++
 	}
 	p.again = it.isParked
-	if err := b.c.opts.schedule().Record(b.ctx, b.tx, b.c.queue, b.c.opts.Logger, &f.Failure); err != nil || !f.Counts() {
+	if err := b.c.opts.schedule().Record(b.ctx, b.tx, b.c.queue, b.c.opts.Logger, &f.Failure); err != nil {
 		return err
+	}
+	if !f.Counts() {
+		return nil
 	}
 	return b.c.hook("consumer.after-park")
 }

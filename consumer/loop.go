@@ -133,8 +133,11 @@ func (c *Consumer) rescheduleOrphans(ctx context.Context) error {
 	}
 	running, err := c.queue.Running(ctx, c.db.Reader())
 	running = slices.DeleteFunc(running, func(i parked.Item) bool { return slices.Contains(c.marked, i.EventID) })
-	if err != nil || len(running) == 0 {
+	if err != nil {
 		return err
+	}
+	if len(running) == 0 {
+		return nil
 	}
 	return c.db.Update(ctx, func(tx *store.Tx) error {
 		for _, i := range running {
@@ -210,7 +213,10 @@ func (c *Consumer) step(ctx context.Context) (again bool, err error) {
 		_ = c.findNextDue(ctx) // tick says what is wrong
 	}
 	again, done, err := c.next(ctx)
-	if done && err == nil {
+	if err != nil {
+		return again, err
+	}
+	if done {
 		return c.runSuspect(ctx)
 	}
 	return again, err
@@ -281,8 +287,11 @@ func (c *Consumer) next(ctx context.Context) (again, done bool, err error) {
 // nextPage reads up to limit events after the cursor.
 func (c *Consumer) nextPage(ctx context.Context, limit int) ([]outbox.Record, error) {
 	page, err := c.log.Follow(ctx, c.state.position, outbox.Page{Rows: limit, Bytes: maxPageBytes})
-	if err != nil || len(page) == 0 {
+	if err != nil {
 		return nil, err
+	}
+	if len(page) == 0 {
+		return nil, nil
 	}
 	corrected, err := c.queue.Corrected(ctx, c.db.Reader(), page[0].Position, page[len(page)-1].Position)
 	if len(corrected) > 0 { // only after a reset

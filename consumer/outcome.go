@@ -115,8 +115,11 @@ func (c *Consumer) WaitApplied(ctx context.Context, position int64) error {
 		if err != nil && !errors.Is(err, ErrParked) {
 			err = fmt.Errorf("wait for %s to apply position %d: %w", c.opts.Name, position, err)
 		}
-		if done || err != nil {
+		if err != nil {
 			return err
+		}
+		if done {
+			return nil
 		}
 		select {
 		case <-moved:

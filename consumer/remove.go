@@ -1,7 +1,6 @@
 package consumer
 
 import (
-	"cmp"
 	"context"
 	"fmt"
 
@@ -34,8 +33,11 @@ func Remove(ctx context.Context, db *store.DB, name string) (Removed, error) {
 	r := Removed{Consumer: name}
 	var rest bool
 	err := db.Update(ctx, func(tx *store.Tx) (err error) {
-		if err := tx.QueryRowContext(ctx, halfRemoved, name).Scan(&rest); err != nil || rest {
+		if err := tx.QueryRowContext(ctx, halfRemoved, name).Scan(&rest); err != nil {
 			return err
+		}
+		if rest {
+			return nil
 		}
 		r.Parked, err = removeConsumer(ctx, tx, name)
 		return err
@@ -52,8 +54,11 @@ func Remove(ctx context.Context, db *store.DB, name string) (Removed, error) {
 // removeConsumer deletes all but the inbox rows, and returns how many events were parked.
 func removeConsumer(ctx context.Context, tx *store.Tx, name string) (events int64, err error) {
 	n, err := store.Affected(tx.ExecContext(ctx, `DELETE FROM outlog_consumers WHERE name = ?`, name))
-	if err != nil || n != 1 {
-		return 0, cmp.Or(err, fmt.Errorf("%w: %s", ErrUnknown, name))
+	if err != nil {
+		return 0, err
+	}
+	if n != 1 {
+		return 0, fmt.Errorf("%w: %s", ErrUnknown, name)
 	}
 	if _, err := tx.ExecContext(ctx, `DELETE FROM outlog_skips WHERE consumer = ?1;
 		UPDATE outlog_requests SET done_at = ?2, error = 'the consumer was removed' WHERE consumer = ?1 AND done_at = 0`, name, tx.Now().UnixMicro()); err != nil {
@@ -72,8 +77,11 @@ const removeChunk = 5000
 func removeInbox(ctx context.Context, db *store.DB, name string) (total int64, err error) {
 	for {
 		var rest bool
-		if err := db.Reader().QueryRowContext(ctx, halfRemoved, name).Scan(&rest); err != nil || !rest {
+		if err := db.Reader().QueryRowContext(ctx, halfRemoved, name).Scan(&rest); err != nil {
 			return total, err
+		}
+		if !rest {
+			return total, nil
 		}
 		n, err := change(ctx, db, `DELETE FROM outlog_inbox WHERE consumer = ?1
 			AND event_id IN (SELECT event_id FROM outlog_inbox WHERE consumer = ?1 LIMIT ?2)`, name, removeChunk)

@@ -283,10 +283,13 @@ func RequestReset(ctx context.Context, tx outbox.Execer, name string, q ResetReq
 		SELECT name, 'reset', json_set(?, '$.head', max(pruned_through, coalesce((SELECT max(position) FROM outbox), 0)),
 			'$.history', coalesce((SELECT max(id) FROM outlog_attempts), 0)), ?
 		FROM outlog_consumers, outlog_meta WHERE name = ? RETURNING id`, string(argument), now.UnixMicro(), name), &id)
-	if err == nil && !found {
-		err = fmt.Errorf("%w: %s", ErrUnknown, name)
+	if err != nil {
+		return id, err
 	}
-	return id, err
+	if !found {
+		return id, fmt.Errorf("%w: %s", ErrUnknown, name)
+	}
+	return id, nil
 }
 
 // ErrUnknown is returned for a consumer that has never run on this database.

@@ -36,8 +36,11 @@ func (c *Consumer) takeKept(ctx context.Context, tx *store.Tx, keepDiscarded boo
 	positions, err := store.All(ctx, tx, func(rows *sql.Rows, p *int64) error { return rows.Scan(p) },
 		`SELECT o.position FROM outlog_consumers c CROSS JOIN outbox o ON o.position <= (SELECT pruned_through FROM outlog_meta) WHERE c.name = ?1 AND `+stored.Gets("o", "c.types")+`
 		AND NOT (?2 AND EXISTS (SELECT 1 FROM outlog_attempts WHERE consumer = ?1 AND event_id = o.event_id AND outcome = 'discarded'))`, c.opts.Name, keepDiscarded)
-	if err != nil || len(positions) == 0 {
+	if err != nil {
 		return err
+	}
+	if len(positions) == 0 {
+		return nil
 	}
 	const reason = "retention had kept it, and the consumer began with the oldest event"
 	action, err := c.queue.NoteAction(ctx, tx, "resent", reason, int64(len(positions)))

@@ -33,8 +33,11 @@ func (c *Consumer) runSuspect(ctx context.Context) (ran bool, err error) {
 		return false, nil
 	}
 	found, err := c.queue.Suspect(ctx, c.db.Reader(), c.db.Now())
-	if err != nil || len(found) == 0 {
+	if err != nil {
 		return false, err
+	}
+	if len(found) == 0 {
+		return false, nil
 	}
 	c.warnOfSuspect(found[0].EventID)
 	if c.trial.Acquire(ctx, everything) != nil {
@@ -42,10 +45,14 @@ func (c *Consumer) runSuspect(ctx context.Context) (ran bool, err error) {
 	}
 	defer c.trial.Release(everything)
 	p, err := c.batch(ctx, plan{marked: found[0].EventID, mark: true, alone: true, probe: true})
-	if err == nil {
-		err = c.hook("consumer.after-mark")
+	if err != nil {
+		return false, err
 	}
-	if err == nil && len(p.marked) > 0 {
+	err = c.hook("consumer.after-mark")
+	if err != nil {
+		return false, err
+	}
+	if len(p.marked) > 0 {
 		p, err = c.batch(ctx, plan{marked: p.marked[0]})
 	}
 	if err == nil {

@@ -38,8 +38,12 @@ func (b *run) handleFresh(it *item) (passed bool, err error) {
 	if err := b.writeAside(); err != nil {
 		return false, err
 	}
-	if ok, err := b.handle(it); err != nil || !ok {
-		return err == nil && !b.progress.failure.IsOutage(), err
+	handled, err := b.handle(it)
+	if err != nil {
+		return false, err
+	}
+	if !handled {
+		return !b.progress.failure.IsOutage(), nil
 	}
 	b.inbox = append(b.inbox, it.Position)
 	return true, nil
@@ -85,7 +89,10 @@ func (b *run) writeAside() error {
 func (b *run) handleParked() (err error) {
 	if b.marked != "" {
 		found, err := b.c.queue.Get(b.ctx, b.tx, b.marked)
-		if err == nil && len(found) > 0 {
+		if err != nil {
+			return err
+		}
+		if len(found) > 0 {
 			_, err = b.due(b.c.item(&found[0]))
 		}
 		return err
@@ -120,8 +127,12 @@ func (b *run) due(it *item) (next string, err error) {
 	if it.route.external { // it stays due, for the dispatcher
 		return "", nil
 	}
-	if blocked, err := b.c.queue.Block(b.ctx, b.tx, it.Record); err != nil || blocked {
+	blocked, err := b.c.queue.Block(b.ctx, b.tx, it.Record)
+	if err != nil {
 		return "", err
+	}
+	if blocked {
+		return "", nil
 	}
 	if it.missing {
 		return "", b.park(it, failureOf(it.Record, dispatch.Missing))
@@ -151,8 +162,12 @@ func (b *run) due(it *item) (next string, err error) {
 			return b.c.queue.Done(b.ctx, b.tx, it.EventID)
 		}
 	}
-	if ok, err := b.handle(it); err != nil || !ok {
+	ok, err := b.handle(it)
+	if err != nil {
 		return "", err
+	}
+	if !ok {
+		return "", nil
 	}
 	return b.c.queue.Done(b.ctx, b.tx, it.EventID)
 }
@@ -173,15 +188,21 @@ func (b *run) findAppliedAndBlocked() (err error) {
 		whole, overlaps = v[0] == int64(len(b.page)), v[1] != int64(0)
 		return true
 	})
-	if err == nil && !whole {
+	if err != nil {
+		return err
+	}
+	if !whole {
 		return errChanged
 	}
-	if err == nil && b.progress.ahead > b.progress.position {
+	if b.progress.ahead > b.progress.position {
 		b.applied, err = b.positions(selectTriedAhead, b.c.opts.Name, args[0], args[1])
-	} else if err == nil && overlaps {
+	} else if overlaps {
 		b.applied, err = b.positions(selectApplied, args...)
 	}
-	if err == nil && b.anyParked {
+	if err != nil {
+		return err
+	}
+	if b.anyParked {
 		b.waiting, err = b.positions(selectWaiting[b.c.opts.OnDead], args...)
 	}
 	return err

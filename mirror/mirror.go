@@ -185,8 +185,11 @@ func (m *Mirror) handleMessage(ctx context.Context, tx *store.Tx, msg *Message, 
 	}
 	d.Imported++
 	d.Position = max(d.Position, r.Position)
-	if err := m.log.Import(ctx, tx, r, d.place); err != nil || r.Position > k.Head {
+	if err := m.log.Import(ctx, tx, r, d.place); err != nil {
 		return err
+	}
+	if r.Position > k.Head {
+		return nil
 	}
 	d.Late++
 	return stored.Late(ctx, tx, r)

@@ -101,8 +101,11 @@ func (n *Node) whileRunning(ctx context.Context, wait func(context.Context) erro
 // the source in between, so that no event can be on its way from one to the other.
 func (n *Node) drained(ctx context.Context) (busy string, err error) {
 	head, busy, err := n.pendingWork(ctx)
-	if busy != "" || err != nil {
+	if err != nil {
 		return busy, err
+	}
+	if busy != "" {
+		return busy, nil
 	}
 	if source := n.streamSource(); source != nil {
 		soon, cancel := context.WithTimeout(ctx, drainPoll) // the last consumer may stop meanwhile
@@ -112,7 +115,10 @@ func (n *Node) drained(ctx context.Context) (busy string, err error) {
 		}
 	}
 	again, busy, err := n.pendingWork(ctx)
-	if busy == "" && err == nil && again != head {
+	if err != nil {
+		return busy, err
+	}
+	if busy == "" && again != head {
 		busy = "events were appended meanwhile"
 	}
 	return busy, err

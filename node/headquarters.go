@@ -42,8 +42,11 @@ func (n *Node) openHeadquarters(ctx context.Context, isBackup bool) (err error) 
 	}
 	n.headquarters = headquarters.New(n.db, n.log, line, headquarters.Options{Subjects: o.CollectSubjects, KeepIDs: o.KeepIDs, Logger: log})
 	health.Register(&n.watch, n.headquarters.Report)
-	if err := n.headquarters.NoteStart(ctx, isBackup); err != nil || o.Hub == "" {
+	if err := n.headquarters.NoteStart(ctx, isBackup); err != nil {
 		return err
+	}
+	if o.Hub == "" {
+		return nil
 	}
 	address, err := headquarters.ParseHub(o.Hub)
 	if err == nil {

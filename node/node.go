@@ -187,8 +187,11 @@ func (n *Node) open(ctx context.Context, dbPath, streamDir string) (err error) {
 	health.Register(&n.watch, n.reportRelease)
 	n.db.Register(relay.Checks...)
 	n.db.Register(consumer.Checks...)
-	if n.pruner, err = newPruner(n.db, n.log, n.budget, o); err != nil || o.NoBroker {
+	if n.pruner, err = newPruner(n.db, n.log, n.budget, o); err != nil {
 		return err
+	}
+	if o.NoBroker {
+		return nil
 	}
 	b := broker.Options{Dir: streamDir, LogID: n.log.ID(), NATS: o.NATS, MaxAge: o.StreamMaxAge, MaxBytes: o.StreamMaxBytes, Logger: o.logger("broker"), Failpoint: o.Failpoint}
 	if o.mirrors() {

@@ -168,12 +168,18 @@ func (a *audit) run(ctx context.Context) error {
 // passTo reports the hole before seq, if there is one and it has not just expired.
 func (a *audit) passTo(ctx context.Context, seq uint64) error {
 	first, last, err := a.expected.skipTo(ctx, seq)
-	if err != nil || a.seq+1 >= seq {
+	if err != nil {
 		return err
 	}
+	if a.seq+1 >= seq {
+		return nil
+	}
 	now, err := a.node.broker.Tail(ctx)
-	if err != nil || seq <= now.FirstSeq {
+	if err != nil {
 		return err
+	}
+	if seq <= now.FirstSeq {
+		return nil
 	}
 	h := StreamFault{Kind: FaultHole, FirstSeq: a.seq + 1, LastSeq: seq - 1, FirstPosition: first, LastPosition: last}
 	a.result.add(h, "sequences %d to %d are missing on the stream%s", h.FirstSeq, h.LastSeq, h.events())

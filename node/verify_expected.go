@@ -58,8 +58,11 @@ func (p *published) from(seq uint64) {
 
 // at returns the event that should be at a sequence, and goes on after it.
 func (p *published) at(ctx context.Context, seq uint64) (e publishedEvent, ok bool, err error) {
-	if _, _, err := p.skipTo(ctx, seq); err != nil || len(p.page) == 0 || p.page[0].seq != seq {
+	if _, _, err := p.skipTo(ctx, seq); err != nil {
 		return e, false, err
+	}
+	if len(p.page) == 0 || p.page[0].seq != seq {
+		return e, false, nil
 	}
 	e, p.page = p.page[0], p.page[1:]
 	return e, true, nil

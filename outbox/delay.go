@@ -54,8 +54,11 @@ func (r *Record) NotBefore() (time.Time, error) {
 		return time.Time{}, nil
 	}
 	h, err := r.Headers()
-	if err != nil || h[NotBefore] == "" {
+	if err != nil {
 		return time.Time{}, err
+	}
+	if h[NotBefore] == "" {
+		return time.Time{}, nil
 	}
 	at, err := time.Parse(time.RFC3339Nano, h[NotBefore])
 	if err != nil {

@@ -97,8 +97,11 @@ func (l *Log) derive(ctx context.Context, tx Execer, in *input, p *prepared) (Ap
 		p.ID = in.ids.ID(content, in.next[content])
 		in.next[content]++
 		taken, err := store.Found(tx.QueryRowContext(ctx, `SELECT 1 FROM outbox WHERE event_id = ?`, p.ID), new(int))
-		if err != nil || !taken {
+		if err != nil {
 			return Appended{}, err
+		}
+		if !taken {
+			return Appended{}, nil
 		}
 	}
 }
@@ -110,8 +113,11 @@ func (l *Log) readEarlier(ctx context.Context, tx Execer, in *input) error {
 		in.next = map[derived.Content]uint64{}
 	}
 	in.appends++
-	if err := l.readNumbered(ctx, tx, in); err != nil || in.rangeRead {
+	if err := l.readNumbered(ctx, tx, in); err != nil {
 		return err
+	}
+	if in.rangeRead {
+		return nil
 	}
 	first, last := in.ids.Range()
 	events, err := recordsWhere(ctx, tx, `event_id BETWEEN ? AND ?`, first, last)

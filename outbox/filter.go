@@ -112,8 +112,11 @@ func (r *Reader) Next(ctx context.Context) (found []Record, more bool, err error
 	}
 	if late > r.late && len(r.past) == 0 {
 		missed, err := r.missed(ctx, late)
-		if err != nil || len(missed) > 0 || r.late < late {
-			return missed, true, err // what was read is read again
+		if err != nil {
+			return missed, true, err
+		}
+		if len(missed) > 0 || r.late < late {
+			return missed, true, nil
 		}
 	}
 	return found, r.advance(through), nil
@@ -240,7 +243,10 @@ func (r *Reader) findSince(ctx context.Context) error {
 func (r *Reader) findPast(ctx context.Context) (err error) {
 	r.past, err = store.All(ctx, r.log.db.Reader(), func(rows *sql.Rows, at *int64) error { return rows.Scan(at) },
 		chainSQL+`SELECT at FROM chain WHERE at > ?3 ORDER BY at`, r.filter.Aggregate.Type, r.filter.Aggregate.ID, r.after)
-	if err == nil && len(r.past) == 0 {
+	if err != nil {
+		return err
+	}
+	if len(r.past) == 0 {
 		r.after = max(r.after, r.head)
 	}
 	return err

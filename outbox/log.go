@@ -52,7 +52,10 @@ func Open(ctx context.Context, db *store.DB) (*Log, error) {
 	}
 	var floor, seq int64
 	err = db.Reader().QueryRowContext(ctx, floorSQL).Scan(&floor, &seq)
-	if err == nil && floor > seq {
+	if err != nil {
+		return nil, fmt.Errorf("raise the log's sequence: %w", err)
+	}
+	if floor > seq {
 		err = db.Update(ctx, func(tx *store.Tx) error {
 			_, err := tx.ExecContext(ctx, raiseSQL, floor)
 			return err
@@ -210,8 +213,11 @@ func (l *Log) append(ctx context.Context, tx Execer, e Event, now time.Time) (a 
 	default:
 		p.ID = l.db.NewID()
 	}
-	if err != nil || a.Repeat {
+	if err != nil {
 		return a, err
+	}
+	if a.Repeat {
+		return a, nil
 	}
 	if in != nil { // a reset of such a consumer has to be forced
 		if _, err := tx.ExecContext(ctx, `UPDATE outlog_consumers SET appends = 1 WHERE name = ? AND appends = 0`, in.ids.Consumer); err != nil {
@@ -245,10 +251,13 @@ func (l *Log) insert(ctx context.Context, tx Execer, p prepared, now time.Time) 
 		return Appended{}, err
 	}
 	position, err := r.LastInsertId()
-	if t, ok := tx.(interface{ Appended(position int64) }); ok && err == nil { // a transaction of the store
+	if err != nil {
+		return Appended{}, err
+	}
+	if t, ok := tx.(interface{ Appended(position int64) }); ok { // a transaction of the store
 		t.Appended(position)
 	}
-	return Appended{ID: p.ID, Position: position, Version: last + 1}, err
+	return Appended{ID: p.ID, Position: position, Version: last + 1}, nil
 }
 
 // insertion returns the statement that stores an event, with its arguments. A column's default costs
@@ -311,8 +320,11 @@ func sameHeaders(existing, given string) bool {
 // holds none, the time in the id is checked, because the clock may have been set since.
 func (l *Log) checkDuplicate(ctx context.Context, tx Execer, p prepared, now time.Time) (Appended, error) {
 	a, existing, err := l.findByID(ctx, tx, p)
-	if err != nil || existing {
+	if err != nil {
 		return a, err
+	}
+	if existing {
+		return a, nil
 	}
 	var horizon int64
 	var pruned bool

@@ -200,7 +200,10 @@ func (l *Log) Import(ctx context.Context, tx *store.Tx, r *Record, p Place) erro
 	_, err = tx.ExecContext(ctx, `INSERT INTO outbox (`+columns+`) VALUES (?, ?, ?, ?, ?, ?, ?, ?, ?, coalesce(?, x''), ?, ?)`,
 		r.Position, r.EventID, r.AggregateType, r.AggregateID, r.AggregateVersion, previous,
 		r.Type, r.SchemaVersion, r.ContentType, r.Payload, r.RawHeaders, r.CreatedAt.UnixMicro())
-	if err == nil && previous > r.Position {
+	if err != nil {
+		return err
+	}
+	if previous > r.Position {
 		err = link(ctx, tx, r.Position, previous)
 	}
 	if err == nil {
@@ -220,8 +223,11 @@ WITH RECURSIVE chain (at, previous) AS (
 	SELECT o.position, o.previous_position FROM chain CROSS JOIN outbox o ON o.position = chain.previous WHERE chain.previous > ?1
 )
 SELECT at, previous FROM chain ORDER BY at LIMIT 1`, position, later), &next, &previous)
-	if err != nil || !found { // pruned, as this one will be
+	if err != nil {
 		return err
+	}
+	if !found { // pruned, as this one will be
+		return nil
 	}
 	_, err = tx.ExecContext(ctx, `UPDATE outbox SET previous_position = CASE position WHEN ?1 THEN ?3 ELSE ?1 END WHERE position IN (?1, ?2)`, position, next, previous)
 	return err

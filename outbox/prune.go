@@ -113,10 +113,13 @@ func (l *Log) Prune(ctx context.Context, tx *store.Tx, events []Extent, n Needs)
 		return err
 	}
 	deleted, err := store.Affected(tx.ExecContext(ctx, `DELETE FROM outbox WHERE position IN (SELECT value FROM json_each(?))`, string(list)))
-	if err == nil && deleted != int64(len(positions)) {
-		err = ErrHorizonMoved
+	if err != nil {
+		return err
 	}
-	return err
+	if deleted != int64(len(positions)) {
+		return ErrHorizonMoved
+	}
+	return nil
 }
 
 // advanceHorizon moves pruned_through past events that have no holder, and remembers their ids.
@@ -125,8 +128,11 @@ func (l *Log) advanceHorizon(ctx context.Context, tx *store.Tx, events []Extent,
 	var horizon, remembered, oldest, count int64
 	err := tx.QueryRowContext(ctx, `SELECT pruned_through, pruned_created_at, coalesce((SELECT min(position) FROM outbox WHERE position > pruned_through), 0),
 		(SELECT count(*) FROM outbox WHERE position BETWEEN ? AND ?) FROM outlog_meta`, first, last).Scan(&horizon, &remembered, &oldest, &count)
-	if err != nil || last <= horizon {
+	if err != nil {
 		return err
+	}
+	if last <= horizon {
+		return nil
 	}
 	if oldest != first {
 		return ErrHorizonMoved

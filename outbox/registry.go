@@ -168,8 +168,11 @@ func (r *Registry) check(e *Event) error {
 		return nil
 	}
 	list, err := r.from(e.Type, e.SchemaVersion)
-	if err != nil || list[0].compiled == nil {
+	if err != nil {
 		return err
+	}
+	if list[0].compiled == nil {
+		return nil
 	}
 	if !mediatype.IsJSON(e.ContentType) {
 		return refuse("ContentType", e.ContentType, "is not JSON, which the schema of %s describes", e.Type)

@@ -37,10 +37,13 @@ func (l *Log) checkTx(ctx context.Context, tx Execer) error {
 		return nil
 	}
 	in, err := inTransaction(ctx, tx)
-	if err == nil && !in {
-		err = fmt.Errorf("%w: %T would commit each statement by itself; begin a transaction", ErrTx, tx)
+	if err != nil {
+		return err
 	}
-	return err
+	if !in {
+		return fmt.Errorf("%w: %T would commit each statement by itself; begin a transaction", ErrTx, tx)
+	}
+	return nil
 }
 
 // inTransaction reports whether the statements of q are in one transaction. SQLite
@@ -49,8 +52,11 @@ func (l *Log) checkTx(ctx context.Context, tx Execer) error {
 // is on already was made in the transaction.
 func inTransaction(ctx context.Context, q Execer) (in bool, err error) {
 	const setting = `PRAGMA defer_foreign_keys`
-	if err := q.QueryRowContext(ctx, setting).Scan(&in); err != nil || in {
+	if err := q.QueryRowContext(ctx, setting).Scan(&in); err != nil {
 		return in, err
+	}
+	if in {
+		return in, nil
 	}
 	if _, err := q.ExecContext(ctx, setting+` = 1`); errors.Is(err, store.ErrControl) {
 		return true, nil // the transaction of an Update callback, in another type

@@ -76,8 +76,11 @@ func fingerprint(migrations []store.Migrations) (string, error) {
 	for _, m := range migrations {
 		fmt.Fprintf(h, "%q %q\n", m.Table, m.Dir)
 		err := fs.WalkDir(m.FS, ".", func(path string, d fs.DirEntry, err error) error {
-			if err != nil || d.IsDir() {
+			if err != nil {
 				return err
+			}
+			if d.IsDir() {
+				return nil
 			}
 			b, err := fs.ReadFile(m.FS, path)
 			fmt.Fprintf(h, "%q %q\n", path, b)
@@ -113,8 +116,11 @@ func makeTemplate(ctx context.Context, migrations []store.Migrations) (t templat
 		return t, err
 	}
 	t.logID = []byte(id)
-	if t.file, err = os.ReadFile(path); err == nil && bytes.Count(t.file, t.logID) != 1 {
-		err = fmt.Errorf("the log's id %s is not in the file once", id)
+	if t.file, err = os.ReadFile(path); err != nil {
+		return t, err
 	}
-	return t, err
+	if bytes.Count(t.file, t.logID) != 1 {
+		return t, fmt.Errorf("the log's id %s is not in the file once", id)
+	}
+	return t, nil
 }

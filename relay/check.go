@@ -47,8 +47,11 @@ func checkPublications(ctx context.Context, q store.Querier) (string, error) {
 		return "", err
 	}
 	detail, err := ofStream.check(ctx, q)
-	if err != nil || !upstream {
+	if err != nil {
 		return detail, err
+	}
+	if !upstream {
+		return detail, nil
 	}
 	there, err := ofHeadquarters.check(ctx, q)
 	if err != nil {

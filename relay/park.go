@@ -84,7 +84,10 @@ func (r *Relay) setAside(ctx context.Context, asides []aside) error {
 	err := r.guardedDurable(ctx, func(tx *store.Tx) error {
 		for _, a := range asides {
 			err := r.parked.Park(ctx, tx, a.event, a.wait)
-			if err == nil && a.wait.State == parked.Blocked { // the blocking event may have been discarded since
+			if err != nil {
+				return err
+			}
+			if a.wait.State == parked.Blocked { // the blocking event may have been discarded since
 				_, err = r.parked.Next(ctx, tx, a.event.Aggregate())
 			}
 			if err != nil {

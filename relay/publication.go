@@ -73,11 +73,11 @@ func (r *Relay) write(ctx context.Context, tx *store.Tx, done *progress) error {
 			ON CONFLICT (first_position) DO UPDATE SET last_position = excluded.last_position, last_stream_seq = excluded.last_stream_seq,
 				published_at = excluded.published_at WHERE first_stream_seq = excluded.first_stream_seq`),
 			p.firstPosition, p.lastPosition, p.firstSeq, p.lastSeq, p.at.UnixMicro()))
-		if err == nil && n != 1 {
-			err = fmt.Errorf("position %d is on the stream at another sequence than %d", p.firstPosition, p.firstSeq)
-		}
 		if err != nil {
 			return fmt.Errorf("write publication: %w", err)
+		}
+		if n != 1 {
+			return fmt.Errorf("write publication: position %d is on the stream at another sequence than %d", p.firstPosition, p.firstSeq)
 		}
 	}
 	for _, id := range done.late {
@@ -97,11 +97,13 @@ func (r *Relay) cutAfterSeq(ctx context.Context, tx *store.Tx, c Cursor) error {
 	}, r.rows.in(`SELECT o.event_id, o.position, o.aggregate_type, o.aggregate_id
 		  FROM outlog_publications p JOIN outbox o ON o.position BETWEEN p.first_position AND p.last_position
 		 WHERE p.first_stream_seq > ? AND o.position <= ? AND `+notPassed), c.StreamSeq, c.Position)
-	for i := 0; i < len(lost) && err == nil; i++ {
-		err = r.parked.Park(ctx, tx, &lost[i], parked.Wait{State: parked.Retrying, Reason: "the stream has lost it"})
-	}
 	if err != nil {
 		return fmt.Errorf("park what the stream has lost: %w", err)
+	}
+	for i := range lost {
+		if err = r.parked.Park(ctx, tx, &lost[i], parked.Wait{State: parked.Retrying, Reason: "the stream has lost it"}); err != nil {
+			return fmt.Errorf("park what the stream has lost: %w", err)
+		}
 	}
 	return r.rows.exec(ctx, tx, "cut publications", []any{c.StreamSeq, c.EventPosition},
 		`DELETE FROM outlog_publications WHERE first_stream_seq > ?1`,

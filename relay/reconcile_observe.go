@@ -15,12 +15,19 @@ func (r *Relay) observe(ctx context.Context, c Cursor) (o observed, err error) {
 	if o.tail, err = r.pub.Tail(ctx); err != nil {
 		return o, err
 	}
-	if o.highest, err = r.highestSeq(ctx); err != nil || !o.tail.Exists {
+	if o.highest, err = r.highestSeq(ctx); err != nil {
 		return o, err
 	}
+	if !o.tail.Exists {
+		return o, nil
+	}
 	known, err := r.ownsMark(ctx, o.tail.Mark)
-	if o.stranger = !known; err != nil || o.stranger {
+	if err != nil {
 		return o, err
+	}
+	o.stranger = !known
+	if o.stranger {
+		return o, nil
 	}
 	if o.tail.LastSeq >= o.tail.FirstSeq {
 		if o.last, err = r.get(ctx, o.tail.LastSeq); err != nil {

@@ -27,8 +27,11 @@ func RegisterUpstream(ctx context.Context, db *store.DB) error {
 // For package internal/service/run of this module.
 func Retire(ctx context.Context, db *store.DB) error {
 	var token int64
-	if err := db.Reader().QueryRowContext(ctx, `SELECT token FROM outlog_relay WHERE name = 'main'`).Scan(&token); err != nil || token < 0 {
+	if err := db.Reader().QueryRowContext(ctx, `SELECT token FROM outlog_relay WHERE name = 'main'`).Scan(&token); err != nil {
 		return err
+	}
+	if token < 0 {
+		return nil
 	}
 	return db.Update(ctx, func(tx *store.Tx) error { // it must still rise from owner to owner
 		_, err := tx.ExecContext(ctx, `UPDATE outlog_relay SET token = -max(token, 1) WHERE name = 'main' AND token >= 0`)
@@ -39,8 +42,11 @@ func Retire(ctx context.Context, db *store.DB) error {
 func (w rows) register(ctx context.Context, db *store.DB) error {
 	var token int64
 	found, err := store.Found(db.Reader().QueryRowContext(ctx, w.in(`SELECT token FROM outlog_relay WHERE name = 'main'`)), &token)
-	if err != nil || (found && token > 0) {
+	if err != nil {
 		return err
+	}
+	if found && token > 0 {
+		return nil
 	}
 	return db.Update(ctx, func(tx *store.Tx) error {
 		_, err := tx.ExecContext(ctx, w.in(`INSERT INTO outlog_relay (name, token) VALUES ('main', 1)

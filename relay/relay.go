@@ -312,8 +312,11 @@ func (r *Relay) nextWindow(ctx context.Context) (page []outbox.Record, entries [
 		read = r.log.Follow
 	}
 	page, err = read(ctx, r.cursor.Position, outbox.Page{Rows: r.opts.WindowRows, Bytes: r.opts.WindowBytes})
-	if err != nil || len(page) == 0 {
+	if err != nil {
 		return nil, nil, err
+	}
+	if len(page) == 0 {
+		return nil, nil, nil
 	}
 	entries, asides, err := r.sift(ctx, page)
 	if err != nil {

@@ -60,16 +60,23 @@ func (r *Relay) due(ctx context.Context) (late []entry, err error) {
 func (r *Relay) sendable(ctx context.Context, line []parked.Item, now time.Time, size int) (events []entry, err error) {
 	for i := 0; i < len(line) && size > 0 && line[i].Position <= r.cursor.Position; i++ { // after a rebuild its turn comes with the log
 		e, err := r.log.Read(ctx, line[i].Position-1, outbox.Page{Rows: 1, Through: line[i].Position})
-		if err != nil || len(e) == 0 {
+		if err != nil {
 			return events, err
+		}
+		if len(e) == 0 {
+			return events, nil
 		}
 		wait, err := r.parked.TimeLeft(ctx, r.db.Reader(), &e[0], now)
 		if err != nil {
 			return events, err
 		}
 		if i == 0 {
-			if kept, err := r.keepParked(ctx, &e[0], wait); kept || err != nil {
+			kept, err := r.keepParked(ctx, &e[0], wait)
+			if err != nil {
 				return nil, err
+			}
+			if kept {
+				return nil, nil
 			}
 		}
 		if wait > 0 {
@@ -94,7 +101,10 @@ func failures(it parked.Item) int {
 func (r *Relay) keepParked(ctx context.Context, e *outbox.Record, wait time.Duration) (kept bool, err error) {
 	err = r.guarded(ctx, func(tx *store.Tx) (err error) {
 		kept, err = r.parked.Block(ctx, tx, e)
-		if err == nil && !kept && wait > 0 {
+		if err != nil {
+			return err
+		}
+		if !kept && wait > 0 {
 			kept, err = true, r.parked.Postpone(ctx, tx, e, parked.ForTime(wait))
 		}
 		return err

@@ -58,10 +58,14 @@ func (r *Relay) save(ctx context.Context) error {
 		return nil
 	}
 	err := r.hook("relay.before-cursor")
-	if err == nil {
-		err = r.guarded(ctx, func(tx *store.Tx) error { return r.write(ctx, tx, &r.progress) })
+	if err != nil {
+		return err
 	}
-	if err == nil && r.opts.Upstream {
+	err = r.guarded(ctx, func(tx *store.Tx) error { return r.write(ctx, tx, &r.progress) })
+	if err != nil {
+		return err
+	}
+	if r.opts.Upstream {
 		err = r.db.Sync()
 	}
 	if err == nil {

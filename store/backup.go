@@ -53,7 +53,10 @@ func (db *DB) Backup(ctx context.Context, path string) error {
 func markSiteBackup(ctx context.Context, copied *sql.DB) error {
 	var isSite bool
 	err := copied.QueryRowContext(ctx, `SELECT EXISTS (SELECT 1 FROM outlog_relay WHERE name = 'upstream')`).Scan(&isSite)
-	if err == nil && isSite {
+	if err != nil {
+		return err
+	}
+	if isSite {
 		_, err = copied.ExecContext(ctx, `UPDATE outlog_relay SET file = 'backup' WHERE name = 'upstream'`)
 	}
 	return err

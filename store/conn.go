@@ -190,10 +190,16 @@ func (k *conn) leave(savepoint bool, err error) error {
 		err = k.cleanUp()
 	}
 	k.guarded, k.temps = false, false // after an error, the rollback ends them
-	if err == nil && k.wrote {
+	if err != nil {
+		return err
+	}
+	if k.wrote {
 		err = k.checkForeignKeys()
 	}
-	if err == nil && savepoint {
+	if err != nil {
+		return err
+	}
+	if savepoint {
 		err = k.control("RELEASE " + savepointName)
 	}
 	if err == nil {
@@ -205,10 +211,13 @@ func (k *conn) leave(savepoint bool, err error) error {
 // checkForeignKeys returns ErrForeignKey if a deferred foreign key is violated now.
 func (k *conn) checkForeignKeys() error {
 	n, _, err := k.Status(sqlite.DBStatusDeferredFKs, false)
-	if err == nil && n != 0 {
-		err = ErrForeignKey
+	if err != nil {
+		return err
 	}
-	return err
+	if n != 0 {
+		return ErrForeignKey
+	}
+	return nil
 }
 
 func (k *conn) Close() error {

@@ -79,8 +79,11 @@ func (k *conn) dropTemporary() error {
 		return err
 	}
 	left, err := k.text(context.Background(), "SELECT count(*) FROM sqlite_temp_schema")
-	if err != nil || left == "0" {
+	if err != nil {
 		return err
+	}
+	if left == "0" {
+		return nil
 	}
 	// AUTOINCREMENT leaves temp.sqlite_sequence, which hides the real one and cannot be dropped.
 	return k.control("PRAGMA writable_schema = ON; DELETE FROM sqlite_temp_schema; PRAGMA writable_schema = RESET")

@@ -260,7 +260,10 @@ func checkLog(ctx context.Context, db *sql.DB, path string, reader bool) (hasLog
 		return false, foreign(path, "has no log in it")
 	}
 	var encoding string
-	if err = db.QueryRowContext(ctx, "PRAGMA encoding").Scan(&encoding); err == nil && encoding != "UTF-8" {
+	if err = db.QueryRowContext(ctx, "PRAGMA encoding").Scan(&encoding); err != nil {
+		return false, err
+	}
+	if encoding != "UTF-8" {
 		err = foreign(path, "stores text as "+encoding+", and the log needs UTF-8")
 	}
 	return false, err

@@ -37,8 +37,11 @@ const keptFree = 256
 //
 // For package internal/upkeep/retention of this module.
 func (tx *Tx) GiveBack(pages int64) (left int64, err error) {
-	if left, err = tx.releasablePages(); err != nil || left == 0 {
+	if left, err = tx.releasablePages(); err != nil {
 		return 0, err
+	}
+	if left == 0 {
+		return 0, nil
 	}
 	err = tx.raw(func(k *conn) error {
 		k.internal = true

@@ -61,7 +61,10 @@ func Open(ctx context.Context, o Options) (*DB, error) {
 		return nil, err
 	}
 	existed, err := o.inspectFile(ctx)
-	if err == nil && !o.NoMigrate {
+	if err != nil {
+		return nil, err
+	}
+	if !o.NoMigrate {
 		err = migrate(ctx, o, existed)
 	}
 	if err != nil {
@@ -107,17 +110,24 @@ func Look(ctx context.Context, o Options) error {
 // on a file that belongs to another program.
 func (o Options) inspectFile(ctx context.Context) (existed bool, err error) {
 	existed, err = o.checkFile()
-	if err == nil {
-		err = o.checkPlace(existed)
+	if err != nil {
+		return existed, err
 	}
-	if err == nil && existed {
+	err = o.checkPlace(existed)
+	if err != nil {
+		return existed, err
+	}
+	if existed {
 		err = platform.OwnedElsewhere(o.Path)
 	}
-	if err == nil && (fileSystem(o.Path).ReadOnly || fileSystem(filepath.Dir(o.Path)).ReadOnly) {
-		err = fmt.Errorf("%w: %s", ErrReadOnlyFS, o.Path)
-	}
-	if err != nil || (!existed && !o.NoMigrate) {
+	if err != nil {
 		return existed, err
+	}
+	if fileSystem(o.Path).ReadOnly || fileSystem(filepath.Dir(o.Path)).ReadOnly {
+		return existed, fmt.Errorf("%w: %s", ErrReadOnlyFS, o.Path)
+	}
+	if !existed && !o.NoMigrate {
+		return existed, nil
 	}
 	db := openPool(o, roleReader, 1, nil)
 	hasLog, err := checkSchema(ctx, db, o, o.NoMigrate)

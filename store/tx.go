@@ -70,10 +70,16 @@ func (tx *Tx) Scan(_ context.Context, query string, args []any, row func([]drive
 			return true
 		})
 	})
-	for err == nil && len(all) > 0 && row(all[:columns]) {
-		all = all[columns:]
+	if err != nil {
+		return err
 	}
-	return err
+	for len(all) > 0 && row(all[:columns]) {
+		all = all[columns:]
+		if err != nil {
+			return err
+		}
+	}
+	return nil
 }
 
 // raw runs fn with the wrapped connection, which no statement uses meanwhile. fn must not call

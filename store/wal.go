@@ -80,8 +80,12 @@ func walBytes(database string) (int64, error) {
 // writes at this moment. It should not wait for that long, because writers would wait for it.
 // It does not change the data_version of any connection.
 func (db *DB) truncate(ctx context.Context, conn *sql.Conn) (done bool, err error) {
-	if size, err := db.WALBytes(); err != nil || size == 0 {
-		return err == nil, err
+	size, err := db.WALBytes()
+	if err != nil {
+		return false, err
+	}
+	if size == 0 {
+		return true, nil
 	}
 	var busy, frames, moved int
 	if err := conn.QueryRowContext(ctx, "PRAGMA wal_checkpoint(TRUNCATE)").Scan(&busy, &frames, &moved); err != nil {

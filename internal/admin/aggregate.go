@@ -31,13 +31,20 @@ func FindAggregate(ctx context.Context, db *store.DB, text string) (*Aggregate, 
 	if text == "" {
 		return nil, nil
 	}
-	if ids, err := EventIDs(ctx, db, text); err != nil || len(ids) > 0 {
+	ids, err := EventIDs(ctx, db, text)
+	if err != nil {
 		return nil, err
+	}
+	if len(ids) > 0 {
+		return nil, nil
 	}
 	rows, err := InvalidRows(ctx, db)
 	namesRow := slices.ContainsFunc(rows, func(h intake.Held) bool { return strings.EqualFold(h.EventID, text) })
-	if err != nil || namesRow {
+	if err != nil {
 		return nil, err
+	}
+	if namesRow {
+		return nil, nil
 	}
 	candidates, err := aggregates(ctx, db.Reader(), text)
 	if err != nil {

@@ -60,7 +60,10 @@ func (b *bulk) commit(ctx context.Context, db *store.DB, part []selected) error 
 	err := db.Update(ctx, func(tx *store.Tx) error {
 		note = b.note
 		q, err := parked.Of(ctx, tx, part[0].consumer)
-		if err == nil && b.several && b.done == 0 {
+		if err != nil {
+			return fmt.Errorf("at %s: %w", q.Consumer, err)
+		}
+		if b.several && b.done == 0 {
 			note.PartOf, err = b.whole.NoteAction(ctx, tx, b.outcome, note.Reason, 0)
 		}
 		if err == nil {
@@ -71,7 +74,10 @@ func (b *bulk) commit(ctx context.Context, db *store.DB, part []selected) error 
 		}
 		return parked.CountAction(ctx, tx, note.PartOf, int64(b.done+n))
 	})
-	if err == nil && n > 0 {
+	if err != nil {
+		return err
+	}
+	if n > 0 {
 		b.note = note
 		b.done += n
 	}

@@ -158,10 +158,13 @@ func ShowParked(ctx context.Context, db *store.DB, eventID, consumer string) (p 
 		}
 		p.Event = document.NewEvent(&r, true)
 		p.Places, err = places(ctx, q, &r, consumer)
-		if err == nil && len(p.Places) == 0 {
-			err = fmt.Errorf("%w: %s has never failed; `outlog deliveries` lists those that have", ErrNotFound, eventID)
+		if err != nil {
+			return err
 		}
-		return err
+		if len(p.Places) == 0 {
+			return fmt.Errorf("%w: %s has never failed; `outlog deliveries` lists those that have", ErrNotFound, eventID)
+		}
+		return nil
 	})
 	return p, err
 }

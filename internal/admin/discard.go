@@ -72,7 +72,10 @@ func Discard(ctx context.Context, db *store.DB, s Selector, reason string) (d Di
 	if err == nil {
 		d, err = discardEvents(ctx, db, s, found.events, reason)
 	}
-	if err == nil && len(found.rows) > 0 {
+	if err != nil {
+		return d, fmt.Errorf("discard: %w", err)
+	}
+	if len(found.rows) > 0 {
 		var rows int64
 		rows, err = intake.DiscardRows(ctx, db, found.rows, reason)
 		d.Count += int(rows)
@@ -128,7 +131,10 @@ func discardEvents(ctx context.Context, db *store.DB, s Selector, events []selec
 			return 0, err
 		}
 		delayed, err := changeDelayed(ctx, tx, part, func(r *outbox.Record) (bool, error) { return true, q.Cancel(ctx, tx, note, r) })
-		if err == nil && s.States&Rerunning != 0 && failed+delayed < len(part) {
+		if err != nil {
+			return failed + delayed, err
+		}
+		if s.States&Rerunning != 0 && failed+delayed < len(part) {
 			var busy []selected
 			busy, err = askBack(ctx, tx, q, part)
 			claimed = append(claimed, busy...)

@@ -125,8 +125,11 @@ func inSnapshot(ctx context.Context, db *store.DB, fn func(store.Querier) error)
 // They come last, so that an application's id 42 hides neither the aggregate nor the position 42.
 func find(ctx context.Context, q store.Querier, what string, ids []string) (found []outbox.Record, more int, err error) {
 	if len(ids) == 1 && ids[0] == strings.ToUpper(what) {
-		if found, err = eventsOf(ctx, q, ids); err != nil || len(found) > 0 {
+		if found, err = eventsOf(ctx, q, ids); err != nil {
 			return found, 0, err
+		}
+		if len(found) > 0 {
+			return found, 0, nil
 		}
 	}
 	aggregates, err := aggregates(ctx, q, what)
@@ -151,8 +154,11 @@ func find(ctx context.Context, q store.Querier, what string, ids []string) (foun
 			return []outbox.Record{r}, 0, err
 		}
 	}
-	if found, err = eventsOf(ctx, q, ids); err != nil || len(found) > 0 {
+	if found, err = eventsOf(ctx, q, ids); err != nil {
 		return found, 0, err
+	}
+	if len(found) > 0 {
+		return found, 0, nil
 	}
 	var pruned int64
 	if err := q.QueryRowContext(ctx, `SELECT pruned_through FROM outlog_meta`).Scan(&pruned); err != nil {
@@ -293,8 +299,11 @@ func trouble(ctx context.Context, q store.Querier, consumer string, r *outbox.Re
 	if t.Waiting, _, err = delivery.BlockedBy(ctx, q, consumer, r, 0); err != nil {
 		return t, err
 	}
-	if t.WaitsFor, t.Why, err = delivery.WaitsFor(ctx, q, consumer, r); err != nil || t.WaitsFor == nil {
+	if t.WaitsFor, t.Why, err = delivery.WaitsFor(ctx, q, consumer, r); err != nil {
 		return t, err
+	}
+	if t.WaitsFor == nil {
+		return t, nil
 	}
 	if known, err := outbox.GetFrom(ctx, q, t.WaitsFor.EventID); err == nil {
 		*t.WaitsFor = link(&known)
@@ -309,11 +318,14 @@ func causes(ctx context.Context, q store.Querier, r *outbox.Record) ([]Link, err
 	for e := *r; len(list) < maxCauses; {
 		headers, _ := e.Headers() // damaged headers end the chain
 		cause, err := outbox.GetFrom(ctx, q, headers[outbox.CausationID])
-		if errors.Is(err, outbox.ErrNotFound) || (err == nil && cause.Position >= e.Position) {
+		if errors.Is(err, outbox.ErrNotFound) {
 			break
 		}
 		if err != nil {
 			return nil, err
+		}
+		if cause.Position >= e.Position {
+			break
 		}
 		list = append(list, link(&cause))
 		e = cause

@@ -98,10 +98,16 @@ func (s Search) scan(ctx context.Context, db *store.DB, from, before int64, dead
 // span returns the first position of the search's period, and the position after its last.
 func (s Search) span(ctx context.Context, q store.Querier) (lowest, beyond int64, err error) {
 	err = q.QueryRowContext(ctx, `SELECT coalesce((SELECT min(position) FROM outbox), 1), coalesce((SELECT max(position) FROM outbox), 0) + 1`).Scan(&lowest, &beyond)
-	if err == nil && !s.Until.IsZero() {
+	if err != nil {
+		return lowest, beyond, err
+	}
+	if !s.Until.IsZero() {
 		beyond, err = firstAfter(ctx, q, s.Until.UnixMicro(), lowest, beyond)
 	}
-	if err == nil && !s.Since.IsZero() {
+	if err != nil {
+		return lowest, beyond, err
+	}
+	if !s.Since.IsZero() {
 		lowest, err = firstAfter(ctx, q, s.Since.UnixMicro()-1, lowest, beyond)
 	}
 	return lowest, beyond, err
@@ -117,10 +123,12 @@ func firstAfter(ctx context.Context, q store.Querier, micros, lowest, beyond int
 		var position, at int64
 		err := q.QueryRowContext(ctx, `SELECT position, created_at FROM outbox WHERE position >= ? ORDER BY position LIMIT 1`, middle).Scan(&position, &at)
 		switch {
-		case errors.Is(err, sql.ErrNoRows), err == nil && (at > micros || position >= beyond):
+		case errors.Is(err, sql.ErrNoRows):
 			beyond = middle
 		case err != nil:
 			return 0, err
+		case at > micros || position >= beyond:
+			beyond = middle
 		default:
 			lowest = position + 1
 		}

@@ -24,15 +24,25 @@ func EventIDs(ctx context.Context, db *store.DB, text string) ([]string, error) 
 		return store.All(ctx, db.Reader(), func(rows *sql.Rows, id *string) error { return rows.Scan(id) }, query, args...)
 	}
 	ids, err := read(`SELECT event_id FROM outbox WHERE event_id = ?`, strings.ToUpper(text))
-	if err == nil && len(ids) == 0 {
-		ids, err = intake.EventIDs(ctx, db, text)
+	if err != nil {
+		return nil, err
 	}
+	if len(ids) > 0 {
+		return ids, nil
+	}
+	ids, err = intake.EventIDs(ctx, db, text)
 	prefix := strings.ToUpper(strings.TrimSuffix(text, "…"))
-	if err != nil || len(ids) > 0 || !idPrefix.MatchString(prefix) {
+	if err != nil {
 		return ids, err
 	}
+	if len(ids) > 0 || !idPrefix.MatchString(prefix) {
+		return ids, nil
+	}
 	ids, err = delivery.ParkedIDs(ctx, db.Reader(), prefix, 2)
-	if err == nil && len(ids) == 0 {
+	if err != nil {
+		return ids, err
+	}
+	if len(ids) == 0 {
 		ids, err = read(`SELECT event_id FROM outbox WHERE event_id > ?1 AND event_id < ?1 || '~' LIMIT 2`, prefix)
 	}
 	return ids, err
@@ -46,8 +56,10 @@ func OneEventID(ctx context.Context, db *store.DB, text string) (string, error) 
 	}
 	ids, err := EventIDs(ctx, db, text)
 	switch {
-	case err != nil || len(ids) == 0:
-		return strings.ToUpper(text), err
+	case err != nil:
+		return "", err
+	case len(ids) == 0:
+		return strings.ToUpper(text), nil
 	case len(ids) > 1:
 		return "", fmt.Errorf("%s matches several events, such as %s and %s; give the whole id of one", text, ids[0], ids[1])
 	}

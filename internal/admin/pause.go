@@ -55,11 +55,17 @@ func setPaused(ctx context.Context, db *store.DB, name string, paused bool, reas
 	err = db.Update(ctx, func(tx *store.Tx) (err error) {
 		q := parked.Queue{Consumer: name}
 		changed, err = q.SetPaused(ctx, tx, paused, reason)
-		if err == nil && paused && !changed {
+		if err != nil {
+			return err
+		}
+		if paused && !changed {
 			changed, err = q.TakeOverPause(ctx, tx, health.GoneReason, reason)
 		}
-		if err != nil || changed {
+		if err != nil {
 			return err
+		}
+		if changed {
+			return nil
 		}
 		return CheckKnown(ctx, tx, name)
 	})
@@ -70,7 +76,10 @@ func setPaused(ctx context.Context, db *store.DB, name string, paused bool, reas
 func CheckKnown(ctx context.Context, q store.Querier, name string) error {
 	var ok bool
 	err := q.QueryRowContext(ctx, `SELECT EXISTS (SELECT 1 FROM outlog_consumers WHERE name = ?)`, name).Scan(&ok)
-	if err == nil && !ok {
+	if err != nil {
+		return err
+	}
+	if !ok {
 		return unknown(name)
 	}
 	return err

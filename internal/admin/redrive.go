@@ -42,8 +42,12 @@ func redrive(ctx context.Context, db *store.DB, s Selector, note parked.Note) (i
 	if err != nil {
 		return 0, fmt.Errorf("retry: %w", err)
 	}
-	if n, err := endLease(ctx, db, s, note.Reason); err != nil || n > 0 {
-		return n, err
+	ended, err := endLease(ctx, db, s, note.Reason)
+	if err != nil {
+		return 0, err
+	}
+	if ended > 0 {
+		return ended, nil
 	}
 	found, err := s.read(ctx, db)
 	if err != nil {
@@ -69,7 +73,10 @@ func redrive(ctx context.Context, db *store.DB, s Selector, note parked.Note) (i
 		b.outcome = "redriven"
 	}
 	n, err := b.run(ctx, db, found.events)
-	if err == nil && len(found.rows) > 0 {
+	if err != nil {
+		return n, fmt.Errorf("retry: %w", err)
+	}
+	if len(found.rows) > 0 {
 		var rows int64
 		rows, err = intake.RedriveRows(ctx, db, found.rows, "")
 		n += int(rows)

@@ -53,11 +53,11 @@ func Remove(ctx context.Context, db *store.DB, name string) (r Removed, err erro
 func removeUpstream(ctx context.Context, db *store.DB) (r Removed, err error) {
 	r.Consumer = parked.Upstream
 	owner, owned, err := platform.OwnerOf(db.Path())
-	if err == nil && owned {
-		err = fmt.Errorf("%w: a node runs (pid %d); stop it, remove headquarters, and start it without a site", ErrInUse, owner.PID)
-	}
 	if err != nil {
 		return r, fmt.Errorf("remove: %w", err)
+	}
+	if owned {
+		return r, fmt.Errorf("remove: %w: a node runs (pid %d); stop it, remove headquarters, and start it without a site", ErrInUse, owner.PID)
 	}
 	var deleted int64
 	err = db.Update(ctx, func(tx *store.Tx) error {
@@ -74,18 +74,24 @@ func removeUpstream(ctx context.Context, db *store.DB) (r Removed, err error) {
 		deleted, err = store.Affected(tx.ExecContext(ctx, `DELETE FROM outlog_relay WHERE name = 'upstream'`))
 		return err
 	})
-	if err == nil && deleted == 0 {
-		err = fmt.Errorf("remove: %w", unknown(r.Consumer))
+	if err != nil {
+		return r, err
 	}
-	return r, err
+	if deleted == 0 {
+		return r, fmt.Errorf("remove: %w", unknown(r.Consumer))
+	}
+	return r, nil
 }
 
 // unused returns ErrInUse when a live owner runs the consumer. A consumer that starts between
 // this check and the removal ends with consumer.ErrRemoved.
 func unused(ctx context.Context, db *store.DB, name string) error {
 	runs, err := isRunning(ctx, db, db.Reader(), name)
-	if err != nil || !runs {
+	if err != nil {
 		return err
+	}
+	if !runs {
+		return nil
 	}
 	owner, _, _ := platform.OwnerOf(db.Path()) // only for the message
 	return fmt.Errorf("%w: %s is run by the owner of the database (pid %d); stop that, or take the consumer out of it", ErrInUse, name, owner.PID)
@@ -95,8 +101,11 @@ func unused(ctx context.Context, db *store.DB, name string) error {
 func isRunning(ctx context.Context, db *store.DB, q store.Querier, name string) (bool, error) {
 	var running bool
 	_, err := store.Found(q.QueryRowContext(ctx, `SELECT running FROM outlog_consumers WHERE name = ?`, name), &running)
-	if err != nil || !running {
+	if err != nil {
 		return false, err
+	}
+	if !running {
+		return false, nil
 	}
 	_, owned, err := platform.OwnerOf(db.Path())
 	return owned, err

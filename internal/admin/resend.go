@@ -25,10 +25,13 @@ func checkResendable(ctx context.Context, q store.Querier, name string) error {
 		return err
 	}
 	is, err := Resendable(ctx, q, name)
-	if err == nil && !is {
-		err = fmt.Errorf("%w: %s applies events in the database, or an older version runs it; `outlog targets reset` can move it back", ErrResend, name)
+	if err != nil {
+		return err
 	}
-	return err
+	if !is {
+		return fmt.Errorf("%w: %s applies events in the database, or an older version runs it; `outlog targets reset` can move it back", ErrResend, name)
+	}
+	return nil
 }
 
 // Resend sends an event to a consumer again, with the same id. It reports false unless the
@@ -41,8 +44,11 @@ func Resend(ctx context.Context, db *store.DB, name, eventID, reason string) (bo
 		return false, err
 	}
 	x, err := ExplainEvent(ctx, db, eventID)
-	if err != nil || !slices.ContainsFunc(x.Consumers, func(f Fate) bool { return f.Name == name && f.Finished() }) {
+	if err != nil {
 		return false, err
+	}
+	if !slices.ContainsFunc(x.Consumers, func(f Fate) bool { return f.Name == name && f.Finished() }) {
+		return false, nil
 	}
 	n, err := resend(ctx, db, name, []int64{x.Position}, reason)
 	return n == 1, err

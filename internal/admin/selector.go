@@ -195,11 +195,18 @@ func (s Selector) invalidRows(ctx context.Context, db *store.DB) ([]intake.Held,
 
 // checkKnown returns an error for an unknown consumer, or an event that is not in the log.
 func (s Selector) checkKnown(ctx context.Context, db *store.DB) error {
-	if err := checkPlace(ctx, db.Reader(), s.Consumer); err != nil || s.EventID == "" {
+	if err := checkPlace(ctx, db.Reader(), s.Consumer); err != nil {
 		return err
 	}
-	if places, err := delivery.Places(ctx, db.Reader(), s.EventID, ""); err != nil || len(places) > 0 {
+	if s.EventID == "" {
+		return nil
+	}
+	places, err := delivery.Places(ctx, db.Reader(), s.EventID, "")
+	if err != nil {
 		return err
+	}
+	if len(places) > 0 {
+		return nil
 	}
 	why, err := whyNotEvent(ctx, db, s)
 	if err != nil {

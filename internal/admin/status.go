@@ -99,11 +99,13 @@ func statusFrom(ctx context.Context, q store.Querier, now time.Time, owned bool)
 
 // AddRecent sets Recent for each target of `outlog run`. ReadStatus leaves it out because of its cost.
 func (s *Status) AddRecent(ctx context.Context, q store.Querier) (err error) {
-	for i := 0; s.Run && i < len(s.Consumers) && err == nil; i++ {
+	for i := 0; s.Run && i < len(s.Consumers); i++ {
 		c := &s.Consumers[i]
-		c.Recent, err = delivery.ReadRecent(ctx, q, c.Name, c.Position)
+		if c.Recent, err = delivery.ReadRecent(ctx, q, c.Name, c.Position); err != nil {
+			return err
+		}
 	}
-	return err
+	return nil
 }
 
 // appendRate measures the last minute, or the last 10,000 events if they span less.

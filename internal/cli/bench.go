@@ -32,7 +32,10 @@ type benchCmd struct {
 
 // AfterApply reads the floors. A file without floors and an unknown scenario are usage errors.
 func (c *benchCmd) AfterApply() (err error) {
-	if _, err = bench.New(bench.Options{Only: c.Only}); err == nil && c.Check != "" {
+	if _, err = bench.New(bench.Options{Only: c.Only}); err != nil {
+		return err
+	}
+	if c.Check != "" {
 		c.floors, err = bench.ReadFloors(c.Check)
 	}
 	return err
@@ -98,8 +101,11 @@ func (c *benchCmd) check(ctx context.Context, o bench.Options, out output) error
 		return err
 	}
 	dropped, err := c.floors.Below(report)
-	if err != nil || len(dropped) == 0 {
+	if err != nil {
 		return err
+	}
+	if len(dropped) == 0 {
+		return nil
 	}
 	o.Only = nil
 	for _, f := range dropped {
@@ -108,8 +114,11 @@ func (c *benchCmd) check(ctx context.Context, o bench.Options, out output) error
 	if report, err = measure(ctx, o, out.Err); err != nil {
 		return err
 	}
-	if dropped, err = c.floors.Of(dropped).Below(report); err != nil || len(dropped) == 0 {
+	if dropped, err = c.floors.Of(dropped).Below(report); err != nil {
 		return err
+	}
+	if len(dropped) == 0 {
+		return nil
 	}
 	for _, f := range dropped {
 		fmt.Fprintf(out.Err, "%s is %.2f, below its floor of %.2f in both of two runs\n", f.Key(), f.Value, f.Target)

@@ -62,8 +62,11 @@ func newDataDir(command, name string) (dir string, temporary bool, err error) {
 		return "", false, err
 	}
 	entries, err := os.ReadDir(dir)
-	if err == nil && len(entries) > 0 {
-		err = fmt.Errorf("%s is not empty; give %s a directory of its own", dir, command)
+	if err != nil {
+		return dir, false, err
 	}
-	return dir, false, err
+	if len(entries) > 0 {
+		return dir, false, fmt.Errorf("%s is not empty; give %s a directory of its own", dir, command)
+	}
+	return dir, false, nil
 }

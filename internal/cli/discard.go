@@ -84,8 +84,11 @@ func checkOneTarget(ctx context.Context, db *store.DB, s admin.Selector) error {
 		s.States |= admin.Rerunning
 	}
 	groups, err := s.Groups(ctx, db)
-	if err != nil || len(groups) < 2 {
+	if err != nil {
 		return err
+	}
+	if len(groups) < 2 {
+		return nil
 	}
 	var names []string
 	for _, g := range groups {

@@ -40,8 +40,11 @@ func (c *doctorCmd) Run(ctx context.Context, out output) error {
 		f.Detail, f.Advice = config.Redact(f.Detail), config.Redact(inDir(f.Advice, config.Dir))
 	}
 	d := doctorDocument{report, readVersions()}
-	if err := c.write(out.Out, d, d.print); err != nil || d.Healthy {
+	if err := c.write(out.Out, d, d.print); err != nil {
 		return err
+	}
+	if d.Healthy {
+		return nil
 	}
 	return errReported
 }

@@ -102,10 +102,12 @@ func (c *eventsCmd) withID(ctx context.Context, db *store.DB, log *outbox.Log, w
 		}
 	}
 	show := c.printer(w)
-	for i := 0; err == nil && i < len(found); i++ {
-		err = show(&found[i])
+	for i := range found {
+		if err = show(&found[i]); err != nil {
+			return err
+		}
 	}
-	return err
+	return nil
 }
 
 func (c *eventsCmd) filter() (f outbox.Filter) {

@@ -38,7 +38,10 @@ func helpPrinter(all bool) kong.HelpPrinter {
 			hidden = hideSettings(command)
 		}
 		err := kong.DefaultHelpPrinter(options, line)
-		if err == nil && hidden > 0 {
+		if err != nil {
+			return err
+		}
+		if hidden > 0 {
 			_, err = fmt.Fprintf(line.Stdout, "\n\"outlog help %s --all\" also lists the flags of %d more settings.\n", command.Name, hidden)
 		}
 		return err

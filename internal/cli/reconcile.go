@@ -44,10 +44,13 @@ func (c *reconcileCmd) Run(ctx context.Context, out output) error {
 	}
 	d := reconcileDocument{p, p.String(), c.DryRun || p.Refused}
 	err = c.write(out.Out, d, d.print)
-	if err == nil && p.Refused {
-		err = errReported
+	if err != nil {
+		return err
 	}
-	return err
+	if p.Refused {
+		return errReported
+	}
+	return nil
 }
 
 func (d reconcileDocument) print(w io.Writer) error {

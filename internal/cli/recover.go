@@ -75,8 +75,11 @@ func (c *recoverCmd) Run(ctx context.Context, out output, service *runner.Config
 		if platform.FileID(database) != examined {
 			return errors.New("the log was replaced in the meantime, so nothing was changed")
 		}
-		if aside, err = runner.SetLogAside(lock, c.folder()); err != nil || c.From == "" {
+		if aside, err = runner.SetLogAside(lock, c.folder()); err != nil {
 			return err
+		}
+		if c.From == "" {
+			return nil
 		}
 		return runner.ChooseFrom(ctx, service, c.folder(), c.From)
 	})

@@ -40,7 +40,10 @@ func (c *retryCmd) run(ctx context.Context, out output, verb string) error {
 	n, err := c.act(ctx, db, out, c.Dir, admin.Dead|admin.Retrying, func(ctx context.Context, s admin.Selector) (int, error) {
 		return c.retry(ctx, db, s)
 	})
-	if err == nil && n > 0 {
+	if err != nil {
+		return err
+	}
+	if n > 0 {
 		err = noteIdleTargets(ctx, db, out, c.Dir, string(c.Target))
 	}
 	if err != nil {
@@ -61,8 +64,11 @@ func (c *retryCmd) retry(ctx context.Context, db *store.DB, s admin.Selector) (i
 		return 0, err
 	}
 	done, err := admin.Correct(ctx, db, s.EventID, s.Consumer, payload, c.Reason)
-	if !done || err != nil {
+	if err != nil {
 		return 0, err
+	}
+	if !done {
+		return 0, nil
 	}
 	return 1, nil
 }

@@ -157,7 +157,10 @@ func (c *runCmd) runWith(ctx context.Context, config *runner.Config, o runner.Op
 	}
 	if c.Once {
 		ok, err := runOnce(ctx, r, config, out)
-		if err = errors.Join(err, r.Close()); err == nil && !ok {
+		if err = errors.Join(err, r.Close()); err != nil {
+			return err
+		}
+		if !ok {
 			return exitError(exitFailed)
 		}
 		return err

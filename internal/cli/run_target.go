@@ -163,7 +163,10 @@ func (c *sendTestCmd) Run(ctx context.Context, out output) error {
 		}
 		return nil
 	})
-	if err == nil && !d.OK {
+	if err != nil {
+		return err
+	}
+	if !d.OK {
 		return errReported
 	}
 	return err

@@ -60,10 +60,13 @@ func (c *schemaCheckCmd) Run(out output) error {
 	}
 	r.Compatible = r.Breaking == 0
 	err := c.write(out.Out, r, r.print)
-	if err == nil && !r.Compatible {
-		err = errReported
+	if err != nil {
+		return err
 	}
-	return err
+	if !r.Compatible {
+		return errReported
+	}
+	return nil
 }
 
 func (r schemaReport) print(w io.Writer) error {

@@ -95,8 +95,11 @@ func mayServe(ctx context.Context, dir string) error {
 		return err
 	}
 	other, err := prog.Other(ctx, db)
-	if err == nil && other != "" {
-		err = fmt.Errorf("the log in %s belongs to %s, not to the order service; start that program instead. `outlog status` and the other commands work on any log", dir, other)
+	if err != nil {
+		return err
 	}
-	return err
+	if other != "" {
+		return fmt.Errorf("the log in %s belongs to %s, not to the order service; start that program instead. `outlog status` and the other commands work on any log", dir, other)
+	}
+	return nil
 }

@@ -128,8 +128,10 @@ func (s *selection) act(ctx context.Context, db *store.DB, out output, dir strin
 		return 0, fmt.Errorf("%s is a target, not an event; write --target %s", human.Printable(typed), human.Word(typed))
 	case missing && strings.Contains(typed, "/"):
 		return 0, errNoAggregate(typed)
-	case err != nil || n > 0:
+	case err != nil:
 		return n, err
+	case n > 0:
+		return n, nil
 	}
 	if err := deadElsewhere(ctx, db, chosen); err != nil {
 		return 0, err
@@ -148,8 +150,11 @@ func deadElsewhere(ctx context.Context, db *store.DB, s admin.Selector) error {
 		return nil
 	}
 	names, err := admin.DeadAt(ctx, db, s.EventID, s.Fingerprint)
-	if err != nil || len(names) == 0 || slices.Contains(names, s.Consumer) {
+	if err != nil {
 		return err
+	}
+	if len(names) == 0 || slices.Contains(names, s.Consumer) {
+		return nil
 	}
 	why, err := admin.WhyUnchanged(ctx, db, s)
 	if err != nil {

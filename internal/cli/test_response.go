@@ -39,7 +39,10 @@ func (c *testResponseCmd) Run(out output) error {
 		header.Set(name, value)
 	}
 	result, err := testWebhook(config).Judge(r.Method, r.Status, header, r.Body)
-	if err == nil && !result.OK() {
+	if err != nil {
+		return err
+	}
+	if !result.OK() {
 		_, err = fmt.Fprint(out.Out, result.Status)
 	}
 	return err

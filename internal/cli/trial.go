@@ -39,13 +39,19 @@ func (t trialRun) report(ctx context.Context, out output) error {
 	}
 	people := out.Out
 	if t.JSON {
-		if err := writeJSON(out.Out, v); err != nil || v.Kept() {
+		if err := writeJSON(out.Out, v); err != nil {
 			return err
+		}
+		if v.Kept() {
+			return nil
 		}
 		people = out.Err // why it is not ok
 	}
-	if err = v.Print(people, kept); err == nil && !v.Kept() {
-		err = errReported
+	if err = v.Print(people, kept); err != nil {
+		return err
 	}
-	return err
+	if !v.Kept() {
+		return errReported
+	}
+	return nil
 }

@@ -100,10 +100,11 @@ type trimmedFile struct {
 
 // knownFiles lists the files whose rows a log has imported.
 func knownFiles(ctx context.Context, db *store.DB, out output) ([]intake.Known, error) {
-	if current, err := intake.Current(ctx, db); current || err != nil {
-		if err != nil {
-			return nil, err
-		}
+	current, err := intake.Current(ctx, db)
+	if err != nil {
+		return nil, err
+	}
+	if current {
 		return intake.KnownSources(ctx, db)
 	}
 	old, err := intake.IsIn(ctx, db.Reader())

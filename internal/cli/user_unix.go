@@ -15,8 +15,11 @@ import (
 // refuseRoot refuses root where the database is another user's.
 func refuseRoot(database string) error {
 	info, err := os.Stat(database)
-	if err != nil || os.Geteuid() != 0 {
+	if err != nil {
 		return err
+	}
+	if os.Geteuid() != 0 {
+		return nil
 	}
 	uid := info.Sys().(*syscall.Stat_t).Uid
 	if uid == 0 {

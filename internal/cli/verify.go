@@ -54,10 +54,13 @@ func (c *verifyCmd) Run(ctx context.Context, out output) error {
 	if damaged {
 		out.note(c.Dir, "`outlog recover` says how to continue from a damaged log")
 	}
-	if err == nil && !d.OK {
-		err = errReported
+	if err != nil {
+		return err
 	}
-	return err
+	if !d.OK {
+		return errReported
+	}
+	return nil
 }
 
 func newVerifyDocument(checks []store.Result) verifyDocument {

@@ -281,7 +281,10 @@ func (o *outlet) pause(ctx context.Context, reason string) error {
 		changed, err = parked.Queue{Consumer: o.env.Name}.SetPaused(ctx, tx, true, reason)
 		return err
 	})
-	if err == nil && changed {
+	if err != nil {
+		return err
+	}
+	if changed {
 		retry.Pause(ctx, parked.PauseTakes)
 	}
 	return err

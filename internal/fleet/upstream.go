@@ -133,7 +133,10 @@ func (u *Upstream) askForTail(ctx context.Context, s stored) (leave bool, err er
 	} else if a.Reported != nil && q.Probe {
 		return u.askForTail(ctx, s)
 	}
-	if err == nil && (s.contact.Peer != u.used.peer || s.file != file) {
+	if err != nil {
+		return leave, err
+	}
+	if s.contact.Peer != u.used.peer || s.file != file {
 		s.contact.Peer = u.used.peer
 		err = u.remember(ctx, u.name, file, s.contact)
 	}

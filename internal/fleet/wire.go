@@ -226,7 +226,10 @@ func Decode(data []byte) (*Question, error) {
 	if q.Report != nil {
 		q.Report.shorten()
 	}
-	for err == nil && len(b) > 0 {
+	if err != nil {
+		return q, err
+	}
+	for len(b) > 0 {
 		var e Event
 		if part, err = next(); err == nil {
 			err = json.Unmarshal(part, &e)
@@ -237,8 +240,11 @@ func Decode(data []byte) (*Question, error) {
 		if q.Items = append(q.Items, e); len(q.Items) > maxItems {
 			return nil, fmt.Errorf("it has more than %d events", maxItems)
 		}
+		if err != nil {
+			return q, err
+		}
 	}
-	return q, err
+	return q, nil
 }
 
 // parseAnswer reads a response. Any subscriber of the subject may have sent it: a stream, for

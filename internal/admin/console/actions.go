@@ -172,7 +172,10 @@ func (a action) selector() admin.Selector {
 
 func (a action) replay(now time.Time) (admin.Replay, error) {
 	since, until, err := periodIn(url.Values{"since": {a.Since}, "until": {a.Until}}, now)
-	if err == nil && since.IsZero() {
+	if err != nil {
+		return admin.Replay{Consumer: a.Consumer, Since: since, Until: until, Shown: a.shown}, err
+	}
+	if since.IsZero() {
 		err = web.Refuse("since:", "is missing")
 	}
 	return admin.Replay{Consumer: a.Consumer, Since: since, Until: until, Shown: a.shown}, err

@@ -95,8 +95,11 @@ func awaitBroker(n *node.Node) {
 // must decide, the plan says so.
 func Reconcile(ctx context.Context, n *node.Node, dryRun bool) (p relay.Plan, err error) {
 	awaitBroker(n)
-	if p, err = n.Plan(ctx); err != nil || dryRun || p.Refused {
+	if p, err = n.Plan(ctx); err != nil {
 		return p, err
+	}
+	if dryRun || p.Refused {
+		return p, nil
 	}
 	return n.Reconcile(ctx)
 }

@@ -107,7 +107,10 @@ func (d *descent) visit(old *node, number uint32, span Span, depth int) (*node, 
 
 func (d *descent) read(number uint32) ([]byte, error) {
 	data, err := d.Page(number)
-	if err == nil && len(data) != d.pageSize {
+	if err != nil {
+		return data, err
+	}
+	if len(data) != d.pageSize {
 		err = unclear(number)
 	}
 	return data, err
@@ -138,10 +141,12 @@ func (d *descent) leaf(n, old *node, p page, span Span) error {
 		n.unwatched = true
 		return nil
 	}
-	for i := 0; i < len(p.cells) && err == nil; i++ {
-		_, err = d.watchOverflow(n, p.cells[i], false)
+	for i := range p.cells {
+		if _, err = d.watchOverflow(n, p.cells[i], false); err != nil {
+			return err
+		}
 	}
-	return err
+	return nil
 }
 
 func (p page) spilled() (size int64) {

@@ -52,7 +52,10 @@ func (f *lockFile) lock() (bool, error) {
 	if errors.Is(err, unix.EINVAL) || errors.Is(err, unix.ENOLCK) || errors.Is(err, unix.EOPNOTSUPP) { // of file systems without such locks
 		return true, nil
 	}
-	if err == nil && f.elsewhere() {
+	if err != nil {
+		return false, err
+	}
+	if f.elsewhere() {
 		return false, f.call(setLock, unix.F_UNLCK)
 	}
 	return err == nil, err

@@ -54,7 +54,7 @@ func (a announced) Close() error {
 // Reachable is where programs on this machine find a listener: one on every
 // interface is also on loopback.
 func Reachable(a net.Addr) string {
-	if t, ok := a.(*net.TCPAddr); ok && t.IP.IsUnspecified() {
+	if t, ok := a.(*net.TCPAddr); ok && (t.IP == nil || t.IP.IsUnspecified()) {
 		return (&net.TCPAddr{IP: net.IPv4(127, 0, 0, 1), Port: t.Port}).String()
 	}
 	return a.String()

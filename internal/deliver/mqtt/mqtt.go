@@ -97,7 +97,10 @@ func (m *MQTT) parse() (*publisher, error) {
 	case m.Proxy == "" && m.Guard(u.Hostname(), p.plain).Precheck() != nil:
 		return nil, kind.Wrong("mqtt", "plain mqtt is allowed only to this machine and private networks; use mqtts or wss, or, if the name belongs to a private network, list that network in allow")
 	}
-	if p.route, err = m.Route("mqtt", u.Hostname(), p.plain, m.Proxy); err == nil && p.plain && m.Proxy == "" {
+	if p.route, err = m.Route("mqtt", u.Hostname(), p.plain, m.Proxy); err != nil {
+		return p, err
+	}
+	if p.plain && m.Proxy == "" {
 		err = m.WithoutTLS()
 	}
 	return p, err

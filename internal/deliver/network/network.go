@@ -157,8 +157,11 @@ func (n *Network) TLSConfig() (*tls.Config, error) {
 // AddAuthorities adds the certificates of a PEM file to a pool.
 func AddAuthorities(pool *x509.CertPool, path string) error {
 	text, err := readPEM("ca", path)
-	if err != nil || pool.AppendCertsFromPEM(text) {
+	if err != nil {
 		return err
+	}
+	if pool.AppendCertsFromPEM(text) {
+		return nil
 	}
 	for block, rest := pem.Decode(text); block != nil; block, rest = pem.Decode(rest) {
 		if _, err := x509.ParseCertificate(block.Bytes); err != nil && block.Type == "CERTIFICATE" {

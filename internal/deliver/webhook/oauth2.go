@@ -230,8 +230,12 @@ func (t *tokens) reset() {
 // get returns a valid token. Concurrent callers share one request for it.
 func (t *tokens) get(ctx context.Context) (*token, error) {
 	fetched := t.fetching.DoChan("", func() (any, error) {
-		if current, err := t.cached(); current != nil || err != nil {
+		current, err := t.cached()
+		if err != nil {
 			return current, err
+		}
+		if current != nil {
+			return current, nil
 		}
 		noRedirect := func(*http.Request, []*http.Request) error { return http.ErrUseLastResponse }
 		ctx, cancel := context.WithTimeoutCause(context.Background(), kind.DefaultTimeout, kind.ErrTimeout)
@@ -330,8 +334,12 @@ func (t *tokens) RoundTrip(r *http.Request) (*http.Response, error) {
 		return t.post(r, form)
 	}
 	if !t.verbatim.Load() {
-		if resp, err := t.post(r, form); err != nil || !refusesClient(resp.StatusCode) {
+		resp, err := t.post(r, form)
+		if err != nil {
 			return resp, err
+		}
+		if !refusesClient(resp.StatusCode) {
+			return resp, nil
 		}
 	}
 	r = r.Clone(r.Context())

@@ -97,7 +97,10 @@ func (w *Webhook) Check() error {
 // Open implements kind.Target.
 func (w *Webhook) Open(env kind.Env) (kind.Sender, error) {
 	h, err := w.parse()
-	if err == nil && len(h.keys) == 0 {
+	if err != nil {
+		return nil, err
+	}
+	if len(h.keys) == 0 {
 		h.keys = make([]Secret, 1)
 		h.keys[0], err = madeSecretIn(env)
 	}

@@ -100,8 +100,11 @@ func openLog(dir string) (*sql.DB, error) {
 func reaches(ctx context.Context, log *sql.DB, query string) error {
 	for {
 		var done sql.NullBool
-		if err := log.QueryRowContext(ctx, query).Scan(&done); err != nil || done.Bool {
+		if err := log.QueryRowContext(ctx, query).Scan(&done); err != nil {
 			return err
+		}
+		if done.Bool {
+			return nil
 		}
 		retry.Pause(ctx, 20*time.Millisecond)
 	}

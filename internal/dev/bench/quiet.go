@@ -17,7 +17,10 @@ func (b *Bench) quiet(ctx context.Context) error {
 		before, after, err = b.trickle(ctx, dir, n/3, n) // the first seconds still have work of the start
 		return s, err
 	}})
-	if err == nil && after.RSS != 0 { // otherwise the system does not say
+	if err != nil {
+		return err
+	}
+	if after.RSS != 0 { // otherwise the system does not say
 		b.found("quiet", one("processor time per event at one a second", "ms", ms(after.CPU-before.CPU)/float64(n)),
 			one("written per event at one a second", "KB", float64(after.Written-before.Written)/1000/float64(n)).atMost(45))
 	}

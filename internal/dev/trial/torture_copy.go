@@ -150,8 +150,11 @@ func (s *service) stopAndAudit(ctx context.Context) error {
 		return err
 	}
 	v, err := audit(ctx, node.Options{Dir: s.dir, NATS: s.nats}, s.orders, nil)
-	if err == nil && !v.kept() {
-		err = fmt.Errorf("a promise is broken: %+v", v)
+	if err != nil {
+		return err
 	}
-	return err
+	if !v.kept() {
+		return fmt.Errorf("a promise is broken: %+v", v)
+	}
+	return nil
 }

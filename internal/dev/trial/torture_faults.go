@@ -92,8 +92,11 @@ func (t *faultInjector) deleteStreamLive(ctx context.Context, _ *rand.Rand) erro
 // cutTail cuts off the end of a file.
 func (t *faultInjector) cutTail(random *rand.Rand) error {
 	name, size, err := t.pick(random)
-	if err != nil || name == "" {
+	if err != nil {
 		return err
+	}
+	if name == "" {
+		return nil
 	}
 	cut := 1 + random.Int64N(size)
 	t.log.Info("cut", "file", name, "size", size, "cut", cut)
@@ -103,8 +106,11 @@ func (t *faultInjector) cutTail(random *rand.Rand) error {
 // flipBits flips one to eight bits of a file.
 func (t *faultInjector) flipBits(random *rand.Rand) error {
 	name, size, err := t.pick(random)
-	if err != nil || name == "" {
+	if err != nil {
 		return err
+	}
+	if name == "" {
+		return nil
 	}
 	f, err := os.OpenFile(name, os.O_RDWR, 0)
 	if err != nil {
@@ -132,12 +138,18 @@ func (t *faultInjector) pick(random *rand.Rand) (name string, size int64, err er
 	sizes := map[string]int64{}
 	var blocks, others []string
 	err = filepath.WalkDir(t.stream(), func(path string, d fs.DirEntry, err error) error {
-		if err != nil || !d.Type().IsRegular() {
+		if err != nil {
 			return err
 		}
+		if !d.Type().IsRegular() {
+			return nil
+		}
 		st, err := d.Info()
-		if err != nil || st.Size() == 0 {
+		if err != nil {
 			return err
+		}
+		if st.Size() == 0 {
+			return nil
 		}
 		sizes[path] = st.Size()
 		if filepath.Ext(path) == ".blk" {

@@ -92,7 +92,10 @@ func (d *Dispatcher) take(ctx context.Context) (err error) {
 	if newest && d.o.Follows {
 		inLog, err = d.o.Queue.NewestAhead(ctx, d.o.DB, d.row.Position, d.takes)
 	}
-	if newest && err == nil {
+	if err != nil {
+		return err
+	}
+	if newest {
 		inRows, err = d.o.Queue.NewestUntried(ctx, d.o.DB.Reader(), d.o.DB.Now())
 	}
 	if err != nil {
@@ -131,18 +134,19 @@ func (d *Dispatcher) store(ctx context.Context, p *checkpoint) error {
 			return errChanged
 		}
 		if row.Checkpoint != p.number {
-			err = d.storeChanges(ctx, tx, p)
+			if err := d.storeChanges(ctx, tx, p); err != nil {
+				return err
+			}
 		}
-		if err == nil && d.orphans {
-			err = d.putBackOrphans(ctx, tx)
+		if d.orphans {
+			if err := d.putBackOrphans(ctx, tx); err != nil {
+				return err
+			}
 		}
 		p.claimed = nil
 		p.resumed = 0
 		p.oldest = false
-		if err == nil {
-			err = d.claim(ctx, tx, p, row.Paused)
-		}
-		if err != nil {
+		if err := d.claim(ctx, tx, p, row.Paused); err != nil {
 			return err
 		}
 		position := row.Position
@@ -174,22 +178,34 @@ func (d *Dispatcher) store(ctx context.Context, p *checkpoint) error {
 // storeChanges writes what the window has decided.
 func (d *Dispatcher) storeChanges(ctx context.Context, tx *store.Tx, p *checkpoint) error {
 	q := d.o.Queue
-	err := q.ParkBehind(ctx, tx, p.blocked)
-	for i := 0; err == nil && i < len(p.delayed); i++ {
-		err = q.ParkForTime(ctx, tx, &p.delayed[i].Record)
+	if err := q.ParkBehind(ctx, tx, p.blocked); err != nil {
+		return err
 	}
-	if err == nil {
-		err = errors.Join(finish(ctx, tx, q, p.done), q.Release(ctx, tx, p.released), q.Reserve(ctx, tx, p.changes.reserved))
-	}
-	for i := 0; err == nil && i < len(p.failed); i++ {
-		if err = p.schedule.Record(ctx, tx, q, d.o.Logger, p.failed[i]); err == nil && p.failed[i].Counts() {
-			err = d.o.Hook("consumer.after-park")
+	for _, e := range p.delayed {
+		if err := q.ParkForTime(ctx, tx, &e.Record); err != nil {
+			return err
 		}
 	}
-	for i := 0; err == nil && i < len(p.changes.lines); i++ {
-		_, err = q.Next(ctx, tx, p.changes.lines[i])
+	if err := errors.Join(finish(ctx, tx, q, p.done), q.Release(ctx, tx, p.released), q.Reserve(ctx, tx, p.changes.reserved)); err != nil {
+		return err
 	}
-	return err
+	for _, f := range p.failed {
+		if err := p.schedule.Record(ctx, tx, q, d.o.Logger, f); err != nil {
+			return err
+		}
+		if !f.Counts() {
+			continue
+		}
+		if err := d.o.Hook("consumer.after-park"); err != nil {
+			return err
+		}
+	}
+	for _, a := range p.changes.lines {
+		if _, err := q.Next(ctx, tx, a); err != nil {
+			return err
+		}
+	}
+	return nil
 }
 
 // finish stores that events are finished.
@@ -219,10 +235,15 @@ func (d *Dispatcher) putBackOrphans(ctx context.Context, tx *store.Tx) error {
 			return d.w.voided > 0 || inUse
 		})
 	})
-	for i := 0; err == nil && i < len(running); i++ {
-		err = d.o.Queue.PutBack(ctx, tx, running[i].EventID)
+	if err != nil {
+		return err
 	}
-	return err
+	for i := range running {
+		if err = d.o.Queue.PutBack(ctx, tx, running[i].EventID); err != nil {
+			return err
+		}
+	}
+	return nil
 }
 
 // committed passes a stored checkpoint to the window and to the consumer.

@@ -12,13 +12,16 @@ import (
 func (d *Dispatcher) claim(ctx context.Context, tx *store.Tx, p *checkpoint, paused bool) error {
 	q, bytes := d.o.Queue, p.bytes
 	take := func(items []parked.Item, err error) error {
-		for i := 0; err == nil && i < len(items) && bytes > 0; i++ {
+		for i := 0; i < len(items) && bytes > 0; i++ {
 			var events []Event
 			if events, err = d.claimLine(ctx, tx, p, &items[i], &bytes); len(events) > 0 {
 				p.claimed = append(p.claimed, events)
 			}
+			if err != nil {
+				return err
+			}
 		}
-		return err
+		return nil
 	}
 	for _, id := range p.resuming {
 		bytes = wholeBudget[inStoredLines]
@@ -67,8 +70,12 @@ func (d *Dispatcher) claimLine(ctx context.Context, tx *store.Tx, p *checkpoint,
 	// A row that cannot be claimed must not stay due, or checkpoints would follow each other without a
 	// pause. So it is blocked first. If only the window has what goes first, the next checkpoint stores that.
 	q := d.o.Queue
-	if blocked, err := q.Block(ctx, tx, &it.Record); err != nil || blocked {
+	blocked, err := q.Block(ctx, tx, &it.Record)
+	if err != nil {
 		return nil, err
+	}
+	if blocked {
+		return nil, nil
 	}
 	var free bool
 	d.locked(func() { free = d.w.yield(it.Aggregate()) })

@@ -227,8 +227,11 @@ func (d *Dispatcher) work(ctx context.Context, stale bool) error {
 			return err
 		}
 	}
-	if err := d.checkpoint(ctx); err != nil || d.row.Generation == 0 {
+	if err := d.checkpoint(ctx); err != nil {
 		return err
+	}
+	if d.row.Generation == 0 {
+		return nil
 	}
 	if err := d.configure(ctx); err != nil {
 		return err

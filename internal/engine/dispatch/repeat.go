@@ -84,8 +84,11 @@ func (d *Dispatcher) repeat(ctx context.Context, now Now) error {
 		return nil
 	}
 	it, err := d.nextToRepeat(ctx, now.Stored, unreachable)
-	if it == nil || err != nil {
+	if err != nil {
 		return err
+	}
+	if it == nil {
+		return nil
 	}
 	d.locked(func() {
 		if d.w.epoch != epoch || !d.w.mayRepeat(now) {
@@ -103,13 +106,20 @@ func (d *Dispatcher) repeat(ctx context.Context, now Now) error {
 func (d *Dispatcher) nextToRepeat(ctx context.Context, now time.Time, unreachable bool) (*parked.Item, error) {
 	q, rd := d.o.Queue, d.o.DB.Reader()
 	if !unreachable {
-		if untried, err := q.HasUntried(ctx, rd, now); untried || err != nil {
+		untried, err := q.HasUntried(ctx, rd, now)
+		if err != nil {
 			return nil, err
+		}
+		if untried {
+			return nil, nil
 		}
 	}
 	it, err := q.NextFailed(ctx, rd, now, d.repeated)
-	if it == nil || err != nil {
+	if err != nil {
 		return nil, err
+	}
+	if it == nil {
+		return nil, nil
 	}
 	d.repeated = it.Position
 	if it.Missing || !d.mayWant(&it.Record) {

@@ -75,7 +75,10 @@ func (t *tail) write(list []done) (err error) {
 			return err
 		}
 	}
-	for len(list) > 0 && err == nil {
+	if err != nil {
+		return err
+	}
+	for len(list) > 0 {
 		slot := next % tailSlots
 		n := min(len(list), int(tailSlots-slot))
 		b := make([]byte, 0, n*recordSize)
@@ -85,8 +88,11 @@ func (t *tail) write(list []done) (err error) {
 		}
 		_, err = t.file.WriteAt(b, slot*recordSize)
 		list = list[n:]
+		if err != nil {
+			return err
+		}
 	}
-	return err
+	return nil
 }
 
 // checkpoint writes the record of a checkpoint, and returns its number.
@@ -147,16 +153,26 @@ func storeTail(ctx context.Context, db *store.DB, q parked.Queue, content []byte
 	var t tail
 	t.begin(row)
 	c, err := t.replay(ctx, db, content)
-	if err != nil || len(c.done) == 0 {
+	if err != nil {
 		return err
 	}
+	if len(c.done) == 0 {
+		return nil
+	}
 	return db.UpdateLazy(ctx, func(tx *store.Tx) error {
-		if running, err := runs(tx); running || err != nil {
+		running, err := runs(tx)
+		if err != nil {
 			return err
 		}
+		if running {
+			return nil
+		}
 		now, err := q.Cursor(ctx, tx)
-		if err != nil || now.Checkpoint != row.Checkpoint || now.Generation != row.Generation {
+		if err != nil {
 			return err
+		}
+		if now.Checkpoint != row.Checkpoint || now.Generation != row.Generation {
+			return nil
 		}
 		if err := finish(ctx, tx, q, c.done); err != nil {
 			return err

@@ -68,11 +68,17 @@ func (q Queue) SetPaused(ctx context.Context, tx *store.Tx, paused bool, reason 
 	n, err := store.Affected(tx.ExecContext(ctx, `UPDATE outlog_consumers SET paused = ?4, paused_at = iif(?4, ?1, 0), paused_reason = ?3, updated_at = ?1
 		WHERE name = ?2 AND paused <> ?4`, tx.Now().UnixMicro(), q.Consumer, reason, paused))
 	changed = n == 1
-	if err == nil && changed { // the history has the reason of a resume
+	if err != nil {
+		return changed, err
+	}
+	if changed { // the history has the reason of a resume
 		_, err = tx.ExecContext(ctx, `UPDATE outlog_consumers SET paused_reason = '' WHERE name = ? AND paused = 0`, q.Consumer)
 		err = errors.Join(err, q.Sign(ctx, tx, "paused", "resumed"))
 	}
-	if err == nil && !paused {
+	if err != nil {
+		return changed, err
+	}
+	if !paused {
 		err = q.Nudge(ctx, tx)
 	}
 	return changed, err
@@ -82,8 +88,11 @@ func (q Queue) SetPaused(ctx context.Context, tx *store.Tx, paused bool, reason 
 func (q Queue) TakeOverPause(ctx context.Context, tx *store.Tx, from, to string) (changed bool, err error) {
 	n, err := store.Affected(tx.ExecContext(ctx, `UPDATE outlog_consumers SET paused_reason = ?3, updated_at = ?4
 		WHERE name = ?1 AND paused = 1 AND paused_reason = ?2 AND ?2 <> ?3`, q.Consumer, from, to, tx.Now().UnixMicro()))
-	if err != nil || n == 0 {
+	if err != nil {
 		return false, err
+	}
+	if n == 0 {
+		return false, nil
 	}
 	_, err = tx.ExecContext(ctx, `INSERT INTO outlog_attempts (at, outcome, consumer, error) VALUES (?, 'paused', ?, ?)`, tx.Now().UnixMicro(), q.Consumer, to)
 	return true, errors.Join(err, q.Sign(ctx, tx, "paused"))
@@ -285,8 +294,11 @@ func (q Queue) NewestAhead(ctx context.Context, from Scanner, cursor int64, take
 		}
 		return r == nil
 	})
-	if err != nil || r == nil {
+	if err != nil {
 		return nil, err
+	}
+	if r == nil {
+		return nil, nil
 	}
 	var previous int64
 	err = from.Scan(ctx, `WITH RECURSIVE line (position, previous, type, event_id, finished) AS (
@@ -300,8 +312,11 @@ func (q Queue) NewestAhead(ctx context.Context, from Scanner, cursor int64, take
 		}
 		return true
 	})
-	if err != nil || previous > cursor { // a mirror may lack a predecessor
+	if err != nil {
 		return nil, err
+	}
+	if previous > cursor { // a mirror may lack a predecessor
+		return nil, nil
 	}
 	return r, nil
 }

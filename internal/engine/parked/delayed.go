@@ -64,8 +64,11 @@ const IsUntried = `state IN ('delayed', 'blocked', 'retrying') AND failed_at = 0
 // for the earlier ones of its aggregate. The caller must check that the event is unfinished and untried.
 func (q Queue) Hurry(ctx context.Context, tx *store.Tx, n Note, r *outbox.Record) (bool, error) {
 	left, err := q.TimeLeft(ctx, tx, r, tx.Now())
-	if err != nil || left == 0 {
+	if err != nil {
 		return false, err
+	}
+	if left == 0 {
+		return false, nil
 	}
 	if err := q.noteEvent(ctx, tx, r, "retried", n); err != nil {
 		return false, err

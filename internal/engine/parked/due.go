@@ -104,8 +104,12 @@ var selectUntried = `SELECT event_id, position FROM (SELECT event_id, position, 
 
 // HasUntried reports whether NewestUntried finds an event, or a delayed event is due.
 func (q Queue) HasUntried(ctx context.Context, rd store.Querier, now time.Time) (bool, error) {
-	if r, err := q.NewestUntried(ctx, rd, now); r != nil || err != nil {
+	r, err := q.NewestUntried(ctx, rd, now)
+	if err != nil {
 		return r != nil, err
+	}
+	if r != nil {
+		return r != nil, nil
 	}
 	return store.Found(rd.QueryRowContext(ctx, `SELECT 1 FROM outlog_parked WHERE consumer = ? AND state = 'delayed' AND next_attempt_at <= ? LIMIT 1`,
 		q.Consumer, now.UnixMicro()), new(int))
@@ -181,8 +185,11 @@ func (q Queue) Reschedule(ctx context.Context, db *store.DB) error {
 	now := db.Now().UnixMicro()
 	var found bool
 	err := db.Reader().QueryRowContext(ctx, `SELECT EXISTS (SELECT 1`+fromTooFar+`)`, q.Consumer, now).Scan(&found)
-	if err != nil || !found {
+	if err != nil {
 		return err
+	}
+	if !found {
+		return nil
 	}
 	return db.Update(ctx, func(tx *store.Tx) error {
 		_, err := tx.ExecContext(ctx, `UPDATE outlog_parked SET next_attempt_at = ?2, delay_us = 0

@@ -33,7 +33,10 @@ func (q Queue) Drop(ctx context.Context, tx *store.Tx, condition string, args ..
 		first = min(first, as[int64](v[0]))
 		return true
 	})
-	if err == nil && n > 0 {
+	if err != nil {
+		return n, first, err
+	}
+	if n > 0 {
 		err = q.ReleaseAll(ctx, tx)
 	}
 	return n, first, err
@@ -133,8 +136,11 @@ func TrimHistory(ctx context.Context, db *store.DB, age time.Duration, limit int
 		return []any{now.Add(-age).UnixMicro(), now.UnixMicro(), limit, int64(math.MaxInt64)}
 	}
 	var some bool
-	if err := db.Reader().QueryRowContext(ctx, `SELECT EXISTS (`+oldAttempts+`)`, args(db.Now())...).Scan(&some); err != nil || !some {
+	if err := db.Reader().QueryRowContext(ctx, `SELECT EXISTS (`+oldAttempts+`)`, args(db.Now())...).Scan(&some); err != nil {
 		return false, err
+	}
+	if !some {
+		return false, nil
 	}
 	err = db.UpdateLazy(ctx, func(tx *store.Tx) error {
 		n, err := store.Affected(tx.ExecContext(ctx, `DELETE FROM outlog_attempts WHERE id IN (`+oldAttempts+`)`, args(tx.Now())...))

@@ -17,8 +17,11 @@ func (q Queue) Done(ctx context.Context, tx *store.Tx, eventID string) (next str
 	var a outbox.Aggregate
 	found, err := store.Found(tx.QueryRowContext(ctx, `DELETE FROM outlog_parked WHERE consumer = ? AND event_id = ?
 		RETURNING aggregate_type, aggregate_id`, q.Consumer, eventID), &a.Type, &a.ID)
-	if err != nil || !found {
+	if err != nil {
 		return "", err
+	}
+	if !found {
+		return "", nil
 	}
 	return q.Next(ctx, tx, a)
 }

@@ -27,8 +27,11 @@ func (q Queue) Passed(ctx context.Context, rd store.Querier, first, last int64) 
 	var any bool
 	err := rd.QueryRowContext(ctx, `SELECT EXISTS (SELECT 1 FROM outlog_parked WHERE consumer = ?1)
 		OR EXISTS (SELECT 1 FROM outlog_attempts WHERE consumer = ?1 AND event_id > '')`, q.Consumer).Scan(&any)
-	if err != nil || !any {
+	if err != nil {
 		return nil, err
+	}
+	if !any {
+		return nil, nil
 	}
 	out := map[int64]bool{}
 	_, err = store.All(ctx, rd, func(rows *sql.Rows, _ *struct{}) error {

@@ -68,8 +68,11 @@ func (q Queue) Store(ctx context.Context, tx *store.Tx, r Records) error {
 			last_status, last_duration_us, last_answer, next_probe_at, gap_us, done) SELECT name, ?, ?, ?, ?, ?, ?, ?, ?, ?, ? FROM outlog_consumers WHERE name = ?`,
 		micros(p.SucceededAt), micros(p.FailingSince), micros(last.At), last.Failed, last.Status, last.Duration.Microseconds(), last.Answer,
 		micros(p.NextProbeAt), p.Gap.Microseconds(), p.Done, q.Consumer))
-	if err != nil || n == 0 {
+	if err != nil {
 		return err
+	}
+	if n == 0 {
+		return nil
 	}
 	for _, responses := range [][]Response{r.Successes, r.Excused} {
 		if err := q.storeResponses(ctx, tx, responses); err != nil {

@@ -112,8 +112,11 @@ func jsonOf[T string | int64](list []T) string {
 // blocked if an earlier one of its aggregate is parked.
 func (q Queue) Redrive(ctx context.Context, tx *store.Tx, n Note, eventIDs ...string) (int, error) {
 	ids, count, err := q.note(ctx, tx, eventIDs, IsDead, "redriven", n)
-	if err != nil || count == 0 {
+	if err != nil {
 		return 0, err
+	}
+	if count == 0 {
+		return 0, nil
 	}
 	if _, err := tx.ExecContext(ctx, `UPDATE outlog_parked SET state = 'retrying', attempts = 0, next_attempt_at = ?3, delay_us = 0, deaths = 0, alone = 0
 		WHERE `+listed, q.Consumer, ids, tx.Now().UnixMicro()); err != nil {
@@ -157,8 +160,11 @@ func (q Queue) AskBack(ctx context.Context, tx *store.Tx, hold time.Duration, ev
 // makes the next event of each aggregate due.
 func (q Queue) Discard(ctx context.Context, tx *store.Tx, condition string, n Note, eventIDs ...string) (int, error) {
 	ids, count, err := q.note(ctx, tx, eventIDs, condition, "discarded", n)
-	if err != nil || count == 0 {
+	if err != nil {
 		return 0, err
+	}
+	if count == 0 {
+		return 0, nil
 	}
 	lines, err := store.All(ctx, tx, func(rows *sql.Rows, a *outbox.Aggregate) error { return rows.Scan(&a.Type, &a.ID) },
 		`SELECT DISTINCT aggregate_type, aggregate_id FROM outlog_parked k WHERE `+listed+` AND EXISTS (SELECT 1 FROM outlog_parked
@@ -167,10 +173,15 @@ func (q Queue) Discard(ctx context.Context, tx *store.Tx, condition string, n No
 		return 0, err
 	}
 	_, err = tx.ExecContext(ctx, `DELETE FROM outlog_parked WHERE `+listed, q.Consumer, ids)
-	for i := 0; err == nil && i < len(lines); i++ {
-		_, err = q.Next(ctx, tx, lines[i])
+	if err != nil {
+		return count, err
 	}
-	return count, err
+	for i := range lines {
+		if _, err = q.Next(ctx, tx, lines[i]); err != nil {
+			return count, err
+		}
+	}
+	return count, nil
 }
 
 // Resend parks events of the log again that the consumer has finished, so that it sends them

@@ -45,13 +45,19 @@ const inboxSpan = `SELECT max(c.inbox_through, c.start_position, m.pruned_throug
 func TrimInbox(ctx context.Context, db *store.DB, name string, window int64, limit int) (more bool, err error) {
 	var from, through int64
 	found, err := store.Found(db.Reader().QueryRowContext(ctx, inboxSpan, name, window), &from, &through)
-	if err != nil || !found || through-from < int64(limit) {
+	if err != nil {
 		return false, err
+	}
+	if !found || through-from < int64(limit) {
+		return false, nil
 	}
 	err = db.UpdateLazy(ctx, func(tx *store.Tx) error {
 		more = false
-		if found, err = store.Found(tx.QueryRowContext(ctx, inboxSpan, name, window), &from, &through); err != nil || !found || through <= from {
+		if found, err = store.Found(tx.QueryRowContext(ctx, inboxSpan, name, window), &from, &through); err != nil {
 			return err
+		}
+		if !found || through <= from {
+			return nil
 		}
 		var last int64 // of limit events; positions may have gaps
 		full, err := store.Found(tx.QueryRowContext(ctx, `SELECT position FROM outbox WHERE position > ? AND position <= ? ORDER BY position LIMIT 1 OFFSET ?`,
@@ -68,7 +74,10 @@ func TrimInbox(ctx context.Context, db *store.DB, name string, window int64, lim
 			return err
 		}
 		n, err := store.Affected(tx.ExecContext(ctx, `UPDATE outlog_consumers SET inbox_through = ?1 WHERE name = ?2 AND position >= ?1`, through, name))
-		if err == nil && n != 1 {
+		if err != nil {
+			return err
+		}
+		if n != 1 {
 			return fmt.Errorf("the cursor is below %d", through)
 		}
 		return err

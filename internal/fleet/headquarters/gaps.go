@@ -111,17 +111,22 @@ func isRow(e *fleet.Event) bool {
 // l.takenRows after each event that was stored.
 func (l *siteLog) countReturned(ctx context.Context, tx *store.Tx, events []fleet.Event, taken []int64) error {
 	awaited, err := l.awaited(ctx, tx)
-	for i := 0; err == nil && i < len(awaited); i++ {
+	if err != nil {
+		return err
+	}
+	for i := range awaited {
 		b := &awaited[i]
 		for last := len(taken) - 1; last >= 0; last-- {
 			if _, named := slices.BinarySearch(b.ids, events[last].ID); named {
 				b.brought += taken[last]
-				err = b.store(ctx, tx, l.site)
+				if err := b.store(ctx, tx, l.site); err != nil {
+					return err
+				}
 				break
 			}
 		}
 	}
-	return err
+	return nil
 }
 
 // previousLog is the log that the node of a Begin leaves, as headquarters has it.
@@ -147,12 +152,14 @@ func (l *siteLog) takeOver(ctx context.Context, tx *store.Tx, q *fleet.Question)
 		return err
 	}
 	awaited, err := l.awaited(ctx, tx)
-	for i := 0; err == nil && i < len(awaited); i++ {
-		awaited[i].brought = 0
-		err = awaited[i].store(ctx, tx, l.site)
-	}
 	if err != nil {
 		return err
+	}
+	for i := range awaited {
+		awaited[i].brought = 0
+		if err = awaited[i].store(ctx, tx, l.site); err != nil {
+			return err
+		}
 	}
 	return l.noteGap(ctx, tx, q, f)
 }

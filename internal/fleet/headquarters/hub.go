@@ -109,7 +109,10 @@ type storedHub struct {
 func readHub(ctx context.Context, tx *store.Tx) (s storedHub, err error) {
 	var der []byte
 	found, err := store.Found(tx.QueryRowContext(ctx, `SELECT private_key, url, plain FROM fleet_hub`), &der, &s.url, &s.plain)
-	if err == nil && !found {
+	if err != nil {
+		return s, fmt.Errorf("read the hub's key: %w", err)
+	}
+	if !found {
 		der, err = makeKey(ctx, tx)
 	}
 	if err != nil {

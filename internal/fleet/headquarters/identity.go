@@ -81,8 +81,11 @@ func (l *siteLog) isRepeat(ctx context.Context, tx *store.Tx, e *fleet.Event, id
 	var site, logID string
 	err = tx.QueryRowContext(ctx, `SELECT k.content, k.appended_at, coalesce(l.site, ''), coalesce(l.log_id, '')
 		FROM fleet_known k LEFT JOIN fleet_logs l ON l.number = k.log WHERE k.event_id = ?`, id[:]).Scan(&known, &appendedAt, &site, &logID)
-	if err != nil || known != 0 {
+	if err != nil {
 		return known == content && (site == l.site || appendedAt == e.CreatedAt), err
+	}
+	if known != 0 {
+		return known == content && (site == l.site || appendedAt == e.CreatedAt), nil
 	}
 	// An older version stored no hash, so the event itself is compared while the log has it.
 	var sameContent, sameTime bool
@@ -120,8 +123,11 @@ func hasArrived(ctx context.Context, r store.Querier, site, ids string) (has boo
 		renamed := renamedID(site, id)
 		err = r.QueryRowContext(ctx, `SELECT EXISTS (SELECT 1 FROM fleet_known k JOIN fleet_logs l ON l.number = k.log
 			WHERE k.event_id IN (?1, ?2) AND ?3 IN (l.site, l.via))`, id[:], renamed[:], site).Scan(&has)
-		if err != nil || !has {
+		if err != nil {
 			return false, err
+		}
+		if !has {
+			return false, nil
 		}
 	}
 	return has, nil

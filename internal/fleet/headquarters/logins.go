@@ -136,8 +136,12 @@ type Access struct {
 
 // ReadAccess returns the zero value for a log without a hub.
 func ReadAccess(ctx context.Context, q store.Querier) (a Access, err error) {
-	if v, err := version(ctx, q); err != nil || v != migrated {
+	v, err := version(ctx, q)
+	if err != nil {
 		return a, err
+	}
+	if v != migrated {
+		return a, nil
 	}
 	var opened, restored int64
 	var confirmed bool

@@ -18,7 +18,10 @@ func (h *Headquarters) NoteStart(ctx context.Context, isBackup bool) error {
 	var last string
 	file := platform.FileID(h.db.Path())
 	err := h.db.Reader().QueryRowContext(ctx, `SELECT file FROM fleet_state`).Scan(&last)
-	if err == nil && (isBackup || file != last) {
+	if err != nil {
+		return fmt.Errorf("check whether headquarters was restored: %w", err)
+	}
+	if isBackup || file != last {
 		err = h.db.Update(ctx, func(tx *store.Tx) error {
 			_, err := tx.ExecContext(ctx, `UPDATE fleet_state SET file = ?1, restored_at = iif(?2, ?3, restored_at), confirmed = confirmed AND NOT ?2`,
 				file, isBackup || (last != "" && file != ""), tx.Now().UnixMicro())
@@ -84,8 +87,11 @@ func (h *Headquarters) forgetFuture(ctx context.Context) error {
 	err := h.db.Reader().QueryRowContext(ctx, `SELECT max(coalesce(opened_at, 0), restored_at) > ?1 OR EXISTS (SELECT 1 FROM fleet_logs WHERE seen_at > ?1)
 		OR EXISTS (SELECT 1 FROM fleet_old_tokens WHERE rejected_at > ?1) OR EXISTS (SELECT 1 FROM fleet_rejections WHERE rejected_at > ?1) FROM fleet_state`,
 		h.db.Now().Add(clockSlack).UnixMicro()).Scan(&ahead)
-	if err != nil || !ahead {
+	if err != nil {
 		return err
+	}
+	if !ahead {
+		return nil
 	}
 	return h.db.UpdateLazy(ctx, func(tx *store.Tx) error {
 		return execAll(ctx, tx, []any{tx.Now().UnixMicro(), tx.Now().Add(-SilentAfter - time.Second).UnixMicro()},

@@ -42,10 +42,13 @@ func Split(ctx context.Context, db *store.DB, site, log, as string) error {
 			return fmt.Errorf("%w: %s", ErrTaken, as)
 		}
 		n, err := store.Affected(tx.ExecContext(ctx, `UPDATE fleet_logs SET site = ?, via = CASE via WHEN '' THEN site ELSE via END, parted = 0 WHERE site = ? AND name = ?`, as, site, log))
-		if err == nil && n == 0 {
-			err = fmt.Errorf("%w: log %s of %s", ErrUnknown, log, site)
+		if err != nil {
+			return err
 		}
-		return err
+		if n == 0 {
+			return fmt.Errorf("%w: log %s of %s", ErrUnknown, log, site)
+		}
+		return nil
 	})
 }
 
@@ -215,8 +218,11 @@ func Import(ctx context.Context, db *store.DB, r io.Reader) (logs int, err error
 			}
 			return nil
 		})
-		if err != nil || l.End {
+		if err != nil {
 			return len(numbers), err
+		}
+		if l.End {
+			return len(numbers), nil
 		}
 	}
 }

@@ -86,7 +86,10 @@ func (h *Headquarters) takeInTurn(ctx context.Context, site string, q *fleet.Que
 	if !h.turns.do(ctx, len(q.Items), func() { a, err = h.take(ctx, site, q) }) {
 		return a, errBusy
 	}
-	if q.Do == fleet.TakeParts && err == nil {
+	if err != nil {
+		return a, err
+	}
+	if q.Do == fleet.TakeParts {
 		h.uploads.remove(site, q.Upload)
 	}
 	return a, err
@@ -100,8 +103,11 @@ func (h *Headquarters) reportTail(ctx context.Context, site string, q *fleet.Que
 	case err != nil:
 		return a, err // a node that hears that its log is unknown would begin another one
 	case !found:
-		if a, err = unknown(ctx, r, site, a); err != nil || a.Error != "" {
+		if a, err = unknown(ctx, r, site, a); err != nil {
 			return a, err
+		}
+		if a.Error != "" {
+			return a, nil
 		}
 	case q.Report != nil && (q.Seq != l.lastSeq || q.Last.ID != l.eventID), q.Copy && l.unheard:
 		// The node may be a copy, whose report says nothing about this log; it asks again once it agrees.
@@ -129,8 +135,10 @@ func (h *Headquarters) part(ctx context.Context, site string, q *fleet.Question)
 	l, found, err := find(ctx, h.db.Reader(), site, q.Name)
 	a = l.answer()
 	switch {
-	case err != nil || l.moved:
+	case err != nil:
 		return a, err
+	case l.moved:
+		return a, nil
 	case !found:
 		return unknown(ctx, h.db.Reader(), site, fleet.Answer{Error: fleet.Conflict})
 	case q.Seq != l.lastSeq:

@@ -1,7 +1,6 @@
 package headquarters
 
 import (
-	"cmp"
 	"context"
 	"database/sql"
 	"encoding/json"
@@ -167,8 +166,11 @@ var ErrOld = errors.New("an older version of outlog has written this headquarter
 func change(ctx context.Context, db *store.DB, fn func(tx *store.Tx, version int) error) error {
 	return db.Update(ctx, func(tx *store.Tx) error {
 		v, err := version(ctx, tx)
-		if err != nil || v < withTokens {
-			return cmp.Or(err, ErrOld)
+		if err != nil {
+			return err
+		}
+		if v < withTokens {
+			return ErrOld
 		}
 		return fn(tx, v)
 	})
@@ -194,8 +196,11 @@ func Collects(ctx context.Context, q store.Querier) (is bool, err error) {
 // has none. Cost: a row for each log and each token.
 func Sites(ctx context.Context, q store.Querier, name string, now time.Time) (sites []Site, err error) {
 	v, err := version(ctx, q)
-	if err != nil || v == absent {
+	if err != nil {
 		return nil, err
+	}
+	if v == absent {
+		return nil, nil
 	}
 	if sites, err = readLogs(ctx, q, name, v); err == nil && v >= withTokens {
 		sites, err = addTokens(ctx, q, name, v, sites, now)

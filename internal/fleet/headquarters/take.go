@@ -78,11 +78,17 @@ func (h *Headquarters) begin(ctx context.Context, site string, q *fleet.Question
 	err = h.db.Update(ctx, func(tx *store.Tx) error {
 		l, found, err := find(ctx, tx, site, q.Name)
 		a = l.answer()
-		if err != nil || found { // the request came twice
+		if err != nil {
 			return err
 		}
-		if a, err = unknown(ctx, tx, site, fleet.Answer{}); err != nil || a.Error != "" {
+		if found { // the request came twice
+			return nil
+		}
+		if a, err = unknown(ctx, tx, site, fleet.Answer{}); err != nil {
 			return err
+		}
+		if a.Error != "" {
+			return nil
 		}
 		_, err = tx.ExecContext(ctx, `DELETE FROM fleet_logs WHERE site = ? AND log_id = ? AND last_seq < first_seq
 			AND missing_through = 0 AND pruned <= 0 AND lost = 0 AND unsent = '' AND gap = '' AND seen_at < ?`, site, q.LogID, tx.Now().Add(-SilentAfter).UnixMicro())
@@ -176,11 +182,17 @@ func (h *Headquarters) takeEvent(ctx context.Context, tx *store.Tx, l *siteLog, 
 		return "its id is not a ULID", nil
 	}
 	isNew, reason, err := h.receive(ctx, tx, l, e, id)
-	if err == nil && reason == "" && !isNew {
+	if err != nil {
+		return reason, err
+	}
+	if reason == "" && !isNew {
 		l.known++
 	}
-	if err != nil || reason != "" {
+	if err != nil {
 		return reason, err
+	}
+	if reason != "" {
+		return reason, nil
 	}
 	if isNew {
 		l.taken++

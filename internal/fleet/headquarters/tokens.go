@@ -140,18 +140,25 @@ func Revoke(ctx context.Context, db *store.DB, site string) error {
 			}
 		}
 		n, err := store.Affected(tx.ExecContext(ctx, `UPDATE fleet_tokens SET hash = NULL, changed_at = ?, revision = `+nextRevision+` WHERE site = ?`, tx.Now().UnixMicro(), site))
-		if err == nil && n == 0 {
-			err = fmt.Errorf("%s: %w", site, ErrNoToken)
+		if err != nil {
+			return err
 		}
-		return err
+		if n == 0 {
+			return fmt.Errorf("%s: %w", site, ErrNoToken)
+		}
+		return nil
 	})
 }
 
 // NextInvitation returns the URL and the NoPin that a new site gets by default. The URL is empty
 // before the first token.
 func NextInvitation(ctx context.Context, q store.Querier) (in Invitation, err error) {
-	if v, err := version(ctx, q); err != nil || v != migrated {
+	v, err := version(ctx, q)
+	if err != nil {
 		return in, err
+	}
+	if v != migrated {
+		return in, nil
 	}
 	_, err = store.Found(q.QueryRowContext(ctx, `SELECT url, no_pin FROM fleet_hub`), &in.URL, &in.NoPin)
 	return in, err

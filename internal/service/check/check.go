@@ -222,8 +222,12 @@ func notConnected(ctx context.Context, c *settings.Config, db *store.DB) (string
 	if t, err := fleet.ParseToken(c.Join); err == nil || c.Join == "" {
 		peer = fleet.PeerOf(c.Site, cmp.Or(c.Upstream.URL, t.URL))
 	}
-	if has, err := fleet.HasConnected(ctx, db.Reader(), peer); has || err != nil {
+	has, err := fleet.HasConnected(ctx, db.Reader(), peer)
+	if err != nil {
 		return "", err
+	}
+	if has {
+		return "", nil
 	}
 	return fleet.NotConnected("no response has arrived with these settings").Detail, nil
 }

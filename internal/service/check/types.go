@@ -37,8 +37,11 @@ func FindUnmatched(ctx context.Context, db *store.DB, targets []deliver.Spec) (l
 	}
 	recent, err := store.All(ctx, db.Reader(), func(r *sql.Rows, s *string) error { return r.Scan(s) },
 		`SELECT DISTINCT type FROM (SELECT type FROM outbox ORDER BY position DESC LIMIT ?) ORDER BY type`, recentLimit)
-	if err != nil || len(recent) == 0 {
+	if err != nil {
 		return nil, err
+	}
+	if len(recent) == 0 {
+		return nil, nil
 	}
 	for _, t := range targets {
 		skipped := slices.DeleteFunc(slices.Clone(recent), typepattern.Matcher(t.Types...))

@@ -28,19 +28,29 @@ type log struct {
 
 // unofferedRows reports the rows that stay in the application's tables because no target was offered their events.
 func (l log) unofferedRows(ctx context.Context) (list []health.Reason, err error) {
-	if current, err := intake.Current(ctx, l.db); err != nil || !current {
+	current, err := intake.Current(ctx, l.db)
+	if err != nil {
 		return nil, err
 	}
+	if !current {
+		return nil, nil
+	}
 	files, err := intake.KnownSources(ctx, l.db)
-	for i := 0; i < len(files) && err == nil; i++ {
+	if err != nil {
+		return list, err
+	}
+	for i := range files {
 		var n int64
 		if _, n, err = files[i].Remaining(ctx, l.db); n > 0 && !files[i].Keep {
 			list = append(list, health.RowsKept.Of(health.Stage(health.SourceStage, files[i].Path),
 				human.Count(n, "row stays", "rows stay")+", because no target was offered the events",
 				"a new target with `from: beginning` gets those that are still in the log; delete the rows yourself if no target needs them"))
 		}
+		if err != nil {
+			return list, err
+		}
 	}
-	return list, err
+	return list, nil
 }
 
 // pages runs SQLite's quick check. Cost: it reads the whole file.
@@ -50,8 +60,11 @@ func (l log) pages(ctx context.Context) ([]health.Reason, error) {
 	if sqlcode.Of(err)&0xff == sqlite3.SQLITE_ERROR {
 		return nil, nil // a table needs a collation or function of the application: it cannot be checked here
 	}
-	if err != nil || first == "ok" {
+	if err != nil {
 		return nil, err
+	}
+	if first == "ok" {
+		return nil, nil
 	}
 	return []health.Reason{health.LogDamaged.Of(health.DatabaseStage, first, health.AdviceDamaged)}, nil
 }
@@ -63,8 +76,11 @@ func (l log) types(ctx context.Context) ([]health.Reason, error) {
 			SELECT DISTINCT type FROM (SELECT type FROM outbox ORDER BY position DESC LIMIT 10000) ORDER BY type) e
 		WHERE EXISTS (SELECT 1 FROM outlog_consumers)
 			AND NOT EXISTS (SELECT 1 FROM outlog_consumers c WHERE `+stored.Takes("e.type", "c.types")+`)`).Scan(&types)
-	if err != nil || types == "" {
+	if err != nil {
 		return nil, err
+	}
+	if types == "" {
+		return nil, nil
 	}
 	return []health.Reason{health.TypeUntaken.Of("consumers", l.words.Untaken+" "+types, l.words.UntakenAdvice)}, nil
 }
@@ -73,8 +89,11 @@ func (l log) types(ctx context.Context) ([]health.Reason, error) {
 func (l log) clock(ctx context.Context) ([]health.Reason, error) {
 	var ahead int64 // microseconds
 	err := l.db.Reader().QueryRowContext(ctx, `SELECT coalesce((SELECT created_at FROM outbox ORDER BY position DESC LIMIT 1), 0) - ?`, l.db.Now().UnixMicro()).Scan(&ahead)
-	if err != nil || ahead < time.Minute.Microseconds() {
+	if err != nil {
 		return nil, err
+	}
+	if ahead < time.Minute.Microseconds() {
+		return nil, nil
 	}
 	detail := fmt.Sprintf("the last event was committed %s in the future", human.Duration(time.Duration(ahead)*time.Microsecond))
 	tool := platform.BySystem("`timedatectl status`", "`sntp time.apple.com`", "`w32tm /query /status`")
@@ -84,8 +103,11 @@ func (l log) clock(ctx context.Context) ([]health.Reason, error) {
 // modes reports a directory that other users may enter.
 func (l log) modes(context.Context) ([]health.Reason, error) {
 	info, err := os.Stat(l.folder)
-	if err != nil || runtime.GOOS == "windows" || info.Mode().Perm()&0o077 == 0 {
+	if err != nil {
 		return nil, err
+	}
+	if runtime.GOOS == "windows" || info.Mode().Perm()&0o077 == 0 {
+		return nil, nil
 	}
 	detail := fmt.Sprintf("%s has mode %#o", l.folder, info.Mode().Perm())
 	return []health.Reason{health.DirectoryOpen.Of(directory, detail, "`chmod 700 "+human.Word(l.folder)+"`")}, nil

@@ -158,8 +158,12 @@ func (r Request) Doubt(found string) (string, error) {
 	if r.File != "" || r.NamedDir() != "" || len(r.Flags["db"]) > 0 {
 		return "", nil
 	}
-	if dir, err := dirOfVariable(); dir != "" || err != nil {
+	dir, err := dirOfVariable()
+	if err != nil {
 		return "", err
+	}
+	if dir != "" {
+		return "", nil
 	}
 	return doubtHere(found), nil
 }

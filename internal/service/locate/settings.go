@@ -75,7 +75,10 @@ func Load(r Request) (*run.Config, error) {
 	if c == nil && errors.Is(err, fs.ErrNotExist) {
 		return nil, fmt.Errorf("%w; --file names the configuration, which is %s by default", err, run.FileName)
 	}
-	if err == nil && r.Purpose&(Start|Check) != 0 && r.File == "" && in.Started == nil {
+	if err != nil {
+		return c, err
+	}
+	if r.Purpose&(Start|Check) != 0 && r.File == "" && in.Started == nil {
 		c.Warnings = append(c.Warnings, filesPassedOver(in.File)...)
 	}
 	return c, err

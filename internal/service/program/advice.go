@@ -27,8 +27,11 @@ func (p Program) Other(ctx context.Context, db *store.DB) (string, error) {
 	}
 	var used bool
 	err = db.Reader().QueryRowContext(ctx, `SELECT pruned_through > 0 OR EXISTS (SELECT 1 FROM outbox) FROM outlog_meta`).Scan(&used)
-	if err != nil || !used {
+	if err != nil {
 		return "", err
+	}
+	if !used {
+		return "", nil
 	}
 	return "a program without consumers", nil
 }

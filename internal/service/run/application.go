@@ -4,7 +4,6 @@ import (
 	"cmp"
 	"context"
 	"errors"
-	"fmt"
 	"log/slog"
 	"net"
 	"net/http"
@@ -144,10 +143,11 @@ func (a *Application) address() string {
 	if a.port != nil {
 		return web.Reachable(a.port.Addr())
 	}
-	if addr, err := net.ResolveTCPAddr("tcp", a.config.Access.Addr); err == nil && (addr.IP == nil || addr.IP.IsUnspecified()) {
-		return net.JoinHostPort("127.0.0.1", fmt.Sprint(addr.Port))
+	addr, err := net.ResolveTCPAddr("tcp", a.config.Access.Addr)
+	if err != nil {
+		return a.config.Access.Addr
 	}
-	return a.config.Access.Addr
+	return web.Reachable(addr)
 }
 
 // openPort listens on the configured address. The socket stays open from one start to the next, because the

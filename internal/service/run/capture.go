@@ -88,19 +88,27 @@ func (r *Runner) openCaptures(ctx context.Context, files []*appfile.File) error 
 	c, db := r.config, r.node.Store()
 	paths := c.Files()
 	known, err := captured.List(ctx, db.Reader())
-	for i := 0; i < len(files) && err == nil; i++ {
-		err = mayCapture(ctx, files[i], c.Captured(paths[i]), known)
+	if err != nil {
+		return err
 	}
-	if err == nil {
-		err = capture.Register(ctx, db, c.Capture)
+	for i, file := range files {
+		if err := mayCapture(ctx, file, c.Captured(paths[i]), known); err != nil {
+			return err
+		}
+	}
+	if err := capture.Register(ctx, db, c.Capture); err != nil {
+		return err
 	}
 	o := capture.Options{Restored: r.restored, Expected: r.o.Application != nil, Redact: c.Redact, Logger: r.o.Logger.With("component", "capture")}
-	for i := 0; i < len(files) && err == nil; i++ {
+	for i := range files {
 		if specs := c.Captured(paths[i]); len(specs) > 0 {
 			var next *capture.Capture
 			next, err = capture.New(ctx, r.node, files[i].Reader(), specs, o)
 			r.captures = append(r.captures, next)
 		}
+		if err != nil {
+			return err
+		}
 	}
-	return err
+	return nil
 }

@@ -23,16 +23,22 @@ func (r *Runner) HurryDelayed(ctx context.Context, within time.Duration) error {
 	q := parked.Queue{Consumer: r.config.Targets[0].Name}
 	for after := int64(0); ; {
 		page, err := r.node.Log().Read(ctx, after, outbox.Page{Rows: 100})
-		if err != nil || len(page) == 0 {
+		if err != nil {
 			return err
 		}
+		if len(page) == 0 {
+			return nil
+		}
 		err = r.node.Store().UpdateLazy(ctx, func(tx *store.Tx) (err error) {
-			for i := 0; i < len(page) && err == nil; i++ {
+			for i := range page {
 				if page[i].Wait(tx.Now()) <= within {
 					_, err = q.Hurry(ctx, tx, parked.Note{}, &page[i])
 				}
+				if err != nil {
+					return err
+				}
 			}
-			return err
+			return nil
 		})
 		if err != nil {
 			return err

@@ -131,8 +131,11 @@ func (r *Runner) pass(ctx context.Context) (s Summary, err error) {
 
 // drainTenants imports the rows of all tenants. Its error names each one that is not read, unless that only waits for its table.
 func (r *Runner) drainTenants(ctx context.Context) error {
-	if err := r.beginTenants(ctx); err != nil || r.tenants == nil {
+	if err := r.beginTenants(ctx); err != nil {
 		return err
+	}
+	if r.tenants == nil {
+		return nil
 	}
 	var errs []error
 	for _, in := range r.tenants.Intakes() {

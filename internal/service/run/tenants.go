@@ -83,8 +83,11 @@ func (r *Runner) reportTenants(ctx context.Context, report *health.Report) error
 		report.Add(health.FileExpected.Of(c.sourceStage(c.Pattern.String()), "no file matches the pattern yet",
 			"files are read as soon as they appear; if there are some already, correct database in the configuration, and restart"))
 	}
-	if scanned || err != nil {
+	if err != nil {
 		return err
+	}
+	if scanned {
+		return nil
 	}
 	report.Untried(c.sourceStage(c.Pattern.String()))
 	known, err := intake.ListTenants(ctx, r.node.Store())

@@ -362,8 +362,10 @@ func (d *reader) path(text string, mustExist, pattern bool) (string, error) {
 	text, err := d.expand(text)
 	path := d.relative(text)
 	switch {
-	case err != nil || exists(path):
+	case err != nil:
 		return path, err
+	case exists(path):
+		return path, nil
 	case d.service == Serve:
 		return path, nil
 	case pattern && !notAPath.MatchString(strings.ReplaceAll(text, "*", "x")):
@@ -414,16 +416,20 @@ func (d *reader) command(v *value) (words []string, err error) {
 		}
 		words = append(words, item.text)
 	}
-	if err == nil && (len(words) == 0 || words[0] == "") {
-		err = errors.New("the command is empty")
+	if err != nil {
+		return words, err
 	}
-	if err == nil {
-		words[0], err = d.expand(words[0])
+	if len(words) == 0 || words[0] == "" {
+		return words, errors.New("the command is empty")
 	}
-	if err == nil && (isEscaped(d.relative(words[0])) || escapedStart.MatchString(v.text)) {
-		err = errEscaped
+	words[0], err = d.expand(words[0])
+	if err != nil {
+		return words, err
 	}
-	return words, err
+	if isEscaped(d.relative(words[0])) || escapedStart.MatchString(v.text) {
+		return words, errEscaped
+	}
+	return words, nil
 }
 
 // SplitWords splits a command at white space. Single or double quotes keep words together. No

@@ -147,7 +147,10 @@ func (d *document) convertTagged(n *ast.TagNode) (*value, error) {
 		return nil, d.errorAt(positionOf(n.Start), "YAML tags are not supported; write ${NAME} for an environment variable, or put quotes around a value that begins with !")
 	}
 	v, err := d.convert(n.Value)
-	if err == nil && tag == "!!str" {
+	if err != nil {
+		return v, err
+	}
+	if tag == "!!str" {
 		text := *v
 		text.quoted, text.null = true, false
 		v = &text
@@ -159,8 +162,11 @@ func (d *document) convertTagged(n *ast.TagNode) (*value, error) {
 // has no space after its colon, for a mapping.
 func (d *document) convertItem(node ast.Node) (*value, error) {
 	v, err := d.convert(node)
-	if err != nil || v.shape != mapping || len(v.pairs) != 1 {
+	if err != nil {
 		return v, err
+	}
+	if v.shape != mapping || len(v.pairs) != 1 {
+		return v, nil
 	}
 	p := v.pairs[0]
 	if p.value.shape == scalar && p.value.position == (position{p.line, p.column + utf8.RuneCountInString(p.key) + 1}) {

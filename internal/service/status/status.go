@@ -119,8 +119,11 @@ func countTenants(ctx context.Context, db *store.DB, reasons []health.Reason, co
 // readStored is admin.ReadStatus, and also knows that `outlog run` keeps the events that no target has had.
 func readStored(ctx context.Context, db *store.DB, log locate.Log) (admin.Status, error) {
 	s, err := admin.ReadStatus(ctx, db)
-	if err != nil || !s.Run || run.Archived(log.Folder()) {
+	if err != nil {
 		return s, err
+	}
+	if !s.Run || run.Archived(log.Folder()) {
+		return s, nil
 	}
 	h, err := retention.Unoffered(ctx, db.Reader())
 	if h != nil && h.Position < s.PrunableThrough {

@@ -159,7 +159,10 @@ func (h *handles) openIndex() bool {
 	if h.index != nil && !h.connected && (err != nil || !os.SameFile(h.indexInfo, info)) {
 		h.closeIndex()
 	}
-	if err == nil && h.index == nil {
+	if err != nil {
+		return false
+	}
+	if h.index == nil {
 		if index, err := openHandle(h.path+"-shm", h.access()); err == nil {
 			h.index, h.indexInfo = index, info
 		}

@@ -101,7 +101,10 @@ func (f *File) read(ctx context.Context, q store.Querier, from int64) (intake.Ba
 	t := f.table
 	b := intake.Batch{File: f.handles.path, Layout: intake.Layout{Table: t.layout.Table, Columns: maps.Clone(t.layout.Columns)}, Shared: t.shared, Modified: f.handles.stamp().latest()}
 	err := q.QueryRowContext(ctx, `SELECT coalesce(max(`+t.id+`), 0) FROM `+t.name).Scan(&b.Last)
-	if err == nil && b.Last >= from {
+	if err != nil {
+		return b, err
+	}
+	if b.Last >= from {
 		b.Rows, err = t.rows(ctx, q, from, b.Last)
 	}
 	return b, err

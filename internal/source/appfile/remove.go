@@ -67,7 +67,10 @@ func (f *File) Remove(ctx context.Context, rows []intake.Place) (deleted, done i
 	}
 	err = f.write(context.WithoutCancel(ctx), func() error {
 		remove, err := f.prepareRemoval(ctx)
-		for tries := removeTries; err == nil && done < len(rows); {
+		if err != nil {
+			return err
+		}
+		for tries := removeTries; done < len(rows); {
 			if err := f.handles.checkInPlace(); err != nil {
 				return err
 			}
@@ -81,8 +84,11 @@ func (f *File) Remove(ctx context.Context, rows []intake.Place) (deleted, done i
 				err = nil
 				time.Sleep(removePause) // most reads are short
 			}
+			if err != nil {
+				return err
+			}
 		}
-		return err
+		return nil
 	})
 	f.ownWrite = f.handles.proof.stamp
 	switch {

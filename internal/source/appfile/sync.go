@@ -37,7 +37,10 @@ func syncChanged(synced *fs.FileInfo, stat func() (fs.FileInfo, error), sync fun
 	}
 	rests := err == nil && stamp{modified: now.ModTime().UnixNano()}.unchangedFor(restTime) // before the sync, which takes time
 	*synced = nil
-	if err = sync(); err == nil && rests {
+	if err = sync(); err != nil {
+		return err
+	}
+	if rests {
 		*synced = now
 	}
 	return err

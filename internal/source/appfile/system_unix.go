@@ -129,8 +129,11 @@ func (f *File) removeFromWAL(ctx context.Context, rows []intake.Place) (deleted,
 	}
 	defer tx.Rollback()                              // does nothing after Commit
 	query, examined, err := f.removal(ctx, tx, rows) // this reads, so our own connection takes its lock
-	if err != nil || query == "" {
+	if err != nil {
 		return 0, examined, err
+	}
+	if query == "" {
+		return 0, examined, nil
 	}
 	if !f.handles.holdReaders() {
 		return 0, 0, errReaders

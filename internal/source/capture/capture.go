@@ -239,8 +239,11 @@ func (c *Capture) readLog(ctx context.Context, at appfile.Snapshot, files appfil
 // beyond the last known frame, a restore could undo them without a trace.
 func (c *Capture) keepUp(ctx context.Context, at appfile.Snapshot) error {
 	files, err := at.Files()
-	if err != nil || bytes.Equal(files.Index, c.index) {
+	if err != nil {
 		return err
+	}
+	if bytes.Equal(files.Index, c.index) {
+		return nil
 	}
 	return c.readLog(ctx, at, files)
 }

@@ -131,8 +131,12 @@ func (s *scan) mayBeOverwritten(ctx context.Context) (may bool, err error) {
 
 // rowsUpTo counts the rows in the file up to a limit. A missing table has none.
 func (t *table) rowsUpTo(ctx context.Context, at appfile.Snapshot, limit int64) (int64, error) {
-	if d, err := definitionOf(ctx, at, t.Table); err != nil || d.root == 0 {
+	d, err := definitionOf(ctx, at, t.Table)
+	if err != nil {
 		return 0, err
+	}
+	if d.root == 0 {
+		return 0, nil
 	}
 	return countUpTo(ctx, at, t.Table, limit)
 }

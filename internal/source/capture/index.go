@@ -98,16 +98,20 @@ func (s *scan) fillIndex(ctx context.Context) error {
 	s.indexing.filled = next
 	s.copy.index = indexAhead
 	return s.copy.update(ctx, func(tx *store.Tx) error {
-		_, err := s.copy.log.Append(ctx, tx) // applies the disk budget
-		for i := 0; i < keys.len() && err == nil; i++ {
+		if _, err := s.copy.log.Append(ctx, tx); err != nil { // applies the disk budget
+			return err
+		}
+		for i := range keys.len() {
 			r := keys.at(i)
 			var order []driver.Value
 			for _, v := range unpack(r.values[r.keyLen:]) {
 				order = append(order, v)
 			}
-			_, err = tx.ExecContext(ctx, insertEntry, s.copy.source, idOf(r.key()), s.shape.order.Append(nil, order))
+			if _, err := tx.ExecContext(ctx, insertEntry, s.copy.source, idOf(r.key()), s.shape.order.Append(nil, order)); err != nil {
+				return err
+			}
 		}
-		return err
+		return nil
 	})
 }
 

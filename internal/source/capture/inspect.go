@@ -107,7 +107,10 @@ func Measure(ctx context.Context, file *appfile.Reader, spec Spec, db *store.DB,
 		return nil
 	})
 	m.Took = meter.cost(0)
-	if err == nil && sample != nil {
+	if err != nil {
+		return m, err
+	}
+	if sample != nil {
 		_, err = s.events(ctx, sh, []*change{sample}) // tries the lookups
 	}
 	if err != nil {
@@ -230,8 +233,11 @@ func (m *Measurement) countNextEvents(ctx context.Context, s *scan, peers []Peer
 		}
 		return err
 	})
-	if err != nil || gone <= 0 {
+	if err != nil {
 		return err
+	}
+	if gone <= 0 {
+		return nil
 	}
 	m.Deletions = gone
 	if s.Deletions == Ignore {
@@ -263,7 +269,10 @@ type Candidate struct {
 // Candidates lists the tables of a file, without those that belong to SQLite.
 func Candidates(ctx context.Context, file *appfile.Reader) (list []Candidate, err error) {
 	names, err := TableNames(ctx, file)
-	for i := 0; i < len(names) && err == nil; i++ {
+	if err != nil {
+		return list, err
+	}
+	for i := range names {
 		c, s := Candidate{Name: names[i]}, newSource(file, Spec{Table: names[i], All: true}, captured.Record{})
 		err = intake.WhileBusy(ctx, func() error {
 			return file.Read(ctx, func(ctx context.Context, at appfile.Snapshot) error {
@@ -287,8 +296,11 @@ func Candidates(ctx context.Context, file *appfile.Reader) (list []Candidate, er
 			c.Secret = s.shape.secrets(c.Name)
 		}
 		list = append(list, c)
+		if err != nil {
+			return list, err
+		}
 	}
-	return list, err
+	return list, nil
 }
 
 // storesVirtual matches the last part of the name of a table that holds the data of a virtual table.

@@ -117,8 +117,11 @@ func (s *source) chooseKey(ctx context.Context, q store.Querier, keys []uniqueKe
 		return k, nil, nil
 	}
 	for _, k := range keys {
-		if renames, err = s.renamesTo(ctx, q, k, all); renames != nil || err != nil {
+		if renames, err = s.renamesTo(ctx, q, k, all); err != nil {
 			return k, renames, err
+		}
+		if renames != nil {
+			return k, renames, nil
 		}
 	}
 	return k, nil, s.unfit("no longer has a unique index on its key "+strings.Join(s.known.Columns[:s.known.Keys], ", "), fix)
@@ -177,12 +180,18 @@ func (s *source) hasCopiedKeys(ctx context.Context, q store.Querier, k uniqueKey
 		return false, err
 	}
 	rows, err := countUpTo(ctx, q, s.Table, int64(len(sample)))
+	if err != nil {
+		return false, err
+	}
 	var found int64
-	for i := 0; i < len(sample) && err == nil; i++ {
-		var has bool
-		if has, err = store.Found(q.QueryRowContext(ctx, `SELECT 1 FROM `+quote(s.Table)+` WHERE `+k.match(), sample[i]...), new(int)); has {
+	for i := range sample {
+		has, err := store.Found(q.QueryRowContext(ctx, `SELECT 1 FROM `+quote(s.Table)+` WHERE `+k.match(), sample[i]...), new(int))
+		if err != nil {
+			return false, err
+		}
+		if has {
 			found++
 		}
 	}
-	return err == nil && (2*found > rows || (rows == 0 && k.isRowid)), err
+	return 2*found > rows || (rows == 0 && k.isRowid), nil
 }

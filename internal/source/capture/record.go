@@ -39,17 +39,25 @@ func RecordFor(known []captured.Record, specs []Spec, s Spec) (found captured.Re
 // Register stores which tables the configuration of this start has. The copies of the others stay.
 func Register(ctx context.Context, db *store.DB, specs []Spec) error {
 	known, err := captured.ReadRecords(ctx, db.Reader())
-	if err != nil || len(known)+len(specs) == 0 {
+	if err != nil {
 		return err
+	}
+	if len(known)+len(specs) == 0 {
+		return nil
 	}
 	err = db.Update(ctx, func(tx *store.Tx) error {
 		_, err := tx.ExecContext(ctx, `UPDATE capture_tables SET listed = 0, state = 'starting', reason = ''`)
-		for i := 0; i < len(specs) && err == nil; i++ {
-			name := cmp.Or(RecordFor(known, specs, specs[i]).Name, specs[i].Table)
-			_, err = tx.ExecContext(ctx, `INSERT INTO capture_tables (name, event_name) VALUES (?3, ?2)
-				ON CONFLICT DO UPDATE SET name = ?1, event_name = ?2, listed = 1`, specs[i].Table, specs[i].Name(), name)
+		if err != nil {
+			return err
 		}
-		return err
+		for i := range specs {
+			name := cmp.Or(RecordFor(known, specs, specs[i]).Name, specs[i].Table)
+			if _, err = tx.ExecContext(ctx, `INSERT INTO capture_tables (name, event_name) VALUES (?3, ?2)
+				ON CONFLICT DO UPDATE SET name = ?1, event_name = ?2, listed = 1`, specs[i].Table, specs[i].Name(), name); err != nil {
+				return err
+			}
+		}
+		return nil
 	})
 	if err != nil {
 		return fmt.Errorf("store the list of captured tables: %w", err)

@@ -63,8 +63,11 @@ func (s *scan) compare(ctx context.Context, p *part) (err error) {
 			s.walk.repeat(p)
 		}
 	}()
-	if err != nil || len(differing)+len(left) == 0 {
+	if err != nil {
 		return err
+	}
+	if len(differing)+len(left) == 0 {
+		return nil
 	}
 	began, ids := time.Now(), make([]string, len(differing))
 	for i, r := range differing {
@@ -185,8 +188,12 @@ func (s *scan) deleteMissing(ctx context.Context) error {
 	}
 	began := time.Now()
 	missing, err := s.copy.missingAfter(ctx, s.confirmed)
-	if s.deleted = len(missing) == 0; err != nil || s.deleted {
+	if err != nil {
 		return err
+	}
+	s.deleted = len(missing) == 0
+	if s.deleted {
+		return nil
 	}
 	states, keys := make([]state, len(missing)), make([][]byte, len(missing))
 	for i, old := range missing {
@@ -212,7 +219,10 @@ func (s *scan) deleteMissing(ctx context.Context) error {
 	}
 	stored, err := s.commit(ctx, edits, began)
 	s.confirmed = missing[len(missing)-1].id
-	if err == nil && stored < len(edits) {
+	if err != nil {
+		return err
+	}
+	if stored < len(edits) {
 		s.confirmed = edits[stored-1].old.id
 	}
 	return err
@@ -257,12 +267,14 @@ func (s *scan) resend(ctx context.Context) (more bool, err error) {
 	}
 	rows, err := s.copy.list(ctx, selectAfter, after)
 	changes := make([]*change, len(rows))
-	for i := 0; i < len(rows) && err == nil; i++ {
-		changes[i] = &change{kind: snapshot, id: rows[i].id}
-		changes[i].after, err = s.copy.stateOf(rows[i])
-	}
 	if err != nil {
 		return false, err
+	}
+	for i := range rows {
+		changes[i] = &change{kind: snapshot, id: rows[i].id}
+		if changes[i].after, err = s.copy.stateOf(rows[i]); err != nil {
+			return false, err
+		}
 	}
 	events, err := s.events(ctx, s.shape, changes)
 	if err != nil {

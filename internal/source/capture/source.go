@@ -65,8 +65,11 @@ func (s *source) read(ctx context.Context, began *shape, do func(context.Context
 			if refused, err = next.inspect(ctx, at); refused == nil && began != nil && next.shape != began {
 				refused = settlingError{} // the file was replaced by an old one, which needed no time to settle
 			}
-			if err != nil || refused != nil || do == nil {
+			if err != nil {
 				return err
+			}
+			if refused != nil || do == nil {
+				return nil
 			}
 			return do(ctx, at)
 		})

@@ -136,12 +136,15 @@ func (w *walk) next(ctx context.Context, s *source, into *part) error {
 
 // all calls visit with each part of a whole table.
 func (w *walk) all(ctx context.Context, s *source, visit func(*part) error) (err error) {
-	for p := new(part); err == nil && w.pending(); {
+	for p := new(part); w.pending(); {
 		if err = w.next(ctx, s, p); err == nil {
 			err = visit(p)
 		}
+		if err != nil {
+			return err
+		}
 	}
-	return err
+	return nil
 }
 
 // checkIntegrity returns an error if SQLite finds a table damaged. Its rows must then not be
@@ -189,10 +192,13 @@ func (tx transaction) Rows(s pages.Span) (count, size int, err error) {
 		return inOrder
 	})
 	tx.into.addSpan(s)
-	if err == nil && !inOrder {
-		err = fmt.Errorf("%w: its rows are not in the order of their keys", pages.ErrUnclear)
+	if err != nil {
+		return count, size, err
 	}
-	return count, size, err
+	if !inOrder {
+		return count, size, fmt.Errorf("%w: its rows are not in the order of their keys", pages.ErrUnclear)
+	}
+	return count, size, nil
 }
 
 // partBytes limits a part of large rows.
@@ -213,10 +219,13 @@ func (tx transaction) following(after pages.Bound, limit int) (pages.Bound, erro
 		return false
 	})
 	tx.into.addSpan(s)
-	if err == nil && s.Through.At == after.At {
-		err = errors.New("a table cannot be read in the order of its key; run PRAGMA integrity_check on the file")
+	if err != nil {
+		return s.Through, err
 	}
-	return s.Through, err
+	if s.Through.At == after.At {
+		return s.Through, errors.New("a table cannot be read in the order of its key; run PRAGMA integrity_check on the file")
+	}
+	return s.Through, nil
 }
 
 // scan adds the captured rows of a span to the part. It calls more with each row of the table, until
@@ -245,8 +254,11 @@ func (tx transaction) scan(s pages.Span, more func(position []byte, key []driver
 		if sh.unfiltered != "" && sqlcode.Of(err)&0xff == sqlite3.SQLITE_ERROR {
 			return tx.explainWhereFailure(c, passed, err)
 		}
-		if err != nil || !reading {
+		if err != nil {
 			return err
+		}
+		if !reading {
+			return nil
 		}
 	}
 	return nil

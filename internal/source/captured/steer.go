@@ -29,8 +29,11 @@ func Find(ctx context.Context, q store.Querier, name string) (Table, error) {
 
 func findRecord(ctx context.Context, q store.Querier, name string) (Record, error) {
 	all, err := RecordsIfAny(ctx, q)
-	if r := RecordOf(all, name); err != nil || r.ID != 0 {
-		return r, err
+	if err != nil {
+		return Record{}, err
+	}
+	if r := RecordOf(all, name); r.ID != 0 {
+		return r, nil
 	}
 	for _, r := range all {
 		if r.As == name {
@@ -80,9 +83,13 @@ func Remove(ctx context.Context, db *store.DB, table string) error {
 	for more := true; more; {
 		err := act(ctx, db, table, func(tx *store.Tx, r Record) error {
 			n, entries, err := deletePart(ctx, tx, r.ID)
-			if more = n+entries > 0; err == nil && more {
+			if err != nil {
+				return err
+			}
+			more = n+entries > 0
+			if more {
 				_, err = tx.ExecContext(ctx, `UPDATE capture_tables SET row_count = row_count - ?2, first_scan = NULL WHERE id = ?1`, r.ID, n)
-			} else if err == nil {
+			} else {
 				_, err = tx.ExecContext(ctx, `DELETE FROM capture_tables WHERE id = ?`, r.ID)
 				err = errors.Join(err, note(ctx, tx, r, "removed", "deleted the copy", ""))
 			}
@@ -114,7 +121,10 @@ func deletePart(ctx context.Context, tx *store.Tx, source int64) (rows, entries 
 		return rows, 0, err
 	}
 	rows, err = deleteFrom("capture_rows", "position, id")
-	if err == nil && rows == 0 {
+	if err != nil {
+		return rows, entries, err
+	}
+	if rows == 0 {
 		entries, err = deleteFrom("capture_ids", "id")
 	}
 	return rows, entries, err

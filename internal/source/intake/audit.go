@@ -48,8 +48,11 @@ func (m *importer) auditNext(ctx context.Context) error {
 	})
 	delete(entries, cursor) // if that row is gone, follow needs its entry to notice
 	a.charge(began, len(b.Rows))
-	if err := m.auditRows(ctx, rows); err != nil || m.record.cursor != cursor {
+	if err := m.auditRows(ctx, rows); err != nil {
 		return err
+	}
+	if m.record.cursor != cursor {
+		return nil
 	}
 	if err := m.record.forget(ctx, m.db, slices.Collect(maps.Keys(entries))); err != nil {
 		return err
@@ -87,7 +90,10 @@ func (m *importer) endAudit(ctx context.Context, last int64) error {
 	var stale bool // entries of rows that a rebuild or a restore has taken away
 	beyond := max(last, m.record.cursor)
 	err := m.db.Reader().QueryRowContext(ctx, `SELECT EXISTS (SELECT 1 FROM intake_rows WHERE source = ? AND number > ?)`, m.record.id, beyond).Scan(&stale)
-	if err == nil && (stale || m.record.settling()) {
+	if err != nil {
+		return err
+	}
+	if stale || m.record.settling() {
 		err = m.change(ctx, func(tx *store.Tx, s *record) error {
 			if _, err := tx.ExecContext(ctx, `DELETE FROM intake_rows WHERE source = ? AND number > ?`, s.id, beyond); err != nil {
 				return err

@@ -126,13 +126,21 @@ func (o *origin) start(ctx context.Context, s record, b Batch) (*Row, error) {
 	if o.opts.From == Beginning || len(b.Rows) == 0 {
 		return nil, nil
 	}
-	if known, err := o.anyImported(ctx, b.Rows); err != nil || known {
+	known, err := o.anyImported(ctx, b.Rows)
+	if err != nil {
 		return nil, err
+	}
+	if known {
+		return nil, nil
 	}
 	if o.opts.tenant != "" { // a copy must not get a cursor, or it would never be held
 		s.tenant = o.opts.tenant
-		if copied, err := s.findOriginal(ctx, o.db.Reader(), b.Rows); err != nil || copied.row != 0 {
+		copied, err := s.findOriginal(ctx, o.db.Reader(), b.Rows)
+		if err != nil {
 			return nil, err
+		}
+		if copied.row != 0 {
+			return nil, nil
 		}
 	}
 	var ask error
@@ -142,8 +150,11 @@ func (o *origin) start(ctx context.Context, s record, b Batch) (*Row, error) {
 	waited := o.record.id != 0 // by this process
 	if o.opts.Marks != nil && s.awaitedAt <= 0 && !waited {
 		skipped, decided, err := o.startAtMark(ctx)
-		if err != nil || decided {
+		if err != nil {
 			return skipped, err
+		}
+		if decided {
+			return skipped, nil
 		}
 		if o.opts.From == Now {
 			s.awaitedAt = o.opts.Marks.At.UnixMicro()
@@ -157,8 +168,11 @@ func (o *origin) start(ctx context.Context, s record, b Batch) (*Row, error) {
 		return nil, ask
 	}
 	last, err := o.source.Find(ctx, []int64{b.Last})
-	if err != nil || last[0] == nil {
-		return nil, cmp.Or(err, fmt.Errorf("%s %w: it has changed meanwhile", o.source.Name(), ErrBusy))
+	if err != nil {
+		return nil, err
+	}
+	if last[0] == nil {
+		return nil, fmt.Errorf("%s %w: it has changed meanwhile", o.source.Name(), ErrBusy)
 	}
 	// A file that appears late may have rows from before the start, which are skipped, and
 	// rows from after it, which are not. If many rows do not show which they are, the
@@ -185,14 +199,17 @@ const asked = -1
 
 // anyImported reports whether one of the rows has a globally unique key that the log knows.
 func (o *origin) anyImported(ctx context.Context, rows []Row) (known bool, err error) {
-	for i := 0; i < len(rows) && !known && err == nil; i++ {
+	for i := 0; i < len(rows) && !known; i++ {
 		if key, global := canonical(rows[i].KeyText); global {
 			id := idOfKey(rows[i].Key, rows[i].IDTime)
 			err = o.db.Reader().QueryRowContext(ctx, `SELECT EXISTS (SELECT 1 FROM intake_imported WHERE key = ? AND scope = 0)
 				OR EXISTS (SELECT 1 FROM intake_known WHERE event_id = ?)`, hash64(key), id[:]).Scan(&known)
 		}
+		if err != nil {
+			return known, err
+		}
 	}
-	return known, err
+	return known, nil
 }
 
 // register stores that a record belongs to the source at its current path, with its held rows. It
@@ -228,8 +245,11 @@ func (o *origin) register(ctx context.Context, found record, fresh bool, logFile
 			s.cursor = max(skipped.Number, 0)
 			s.skipThrough = cmp.Or(s.cursor, -1)
 		}
-		if err := errors.Join(s.save(ctx, tx), s.saveTenancy(ctx, tx)); err != nil || skipped == nil {
+		if err := errors.Join(s.save(ctx, tx), s.saveTenancy(ctx, tx)); err != nil {
 			return err
+		}
+		if skipped == nil {
+			return nil
 		}
 		p := skipped.Place()
 		return errors.Join(s.enter(ctx, tx, p, ""), remember(ctx, tx, s.identify(skipped, p.content), ""))
@@ -249,8 +269,12 @@ func (o *origin) freeLabel(ctx context.Context, tx *store.Tx) (string, error) {
 		first = "tenant " + o.opts.tenant
 	}
 	for _, label := range []string{first, path} {
-		if others, err := readRecords(ctx, tx, `label = ?`, label); err != nil || len(others) == 0 {
+		others, err := readRecords(ctx, tx, `label = ?`, label)
+		if err != nil {
 			return label, err
+		}
+		if len(others) == 0 {
+			return label, nil
 		}
 	}
 	return fmt.Sprint(path, "#", tx.Now().UnixMicro()), nil

@@ -106,7 +106,10 @@ func (o *origin) holdIfCopy(ctx context.Context, b Batch) (err error) {
 			return errors.Join(s.save(ctx, tx), s.saveTenancy(ctx, tx))
 		})
 	}
-	if err == nil && now.copied.row != 0 && !now.accepted {
+	if err != nil {
+		return err
+	}
+	if now.copied.row != 0 && !now.accepted {
 		return errCopy
 	}
 	return err

@@ -130,8 +130,11 @@ func (g *Group) readOrphans(ctx context.Context, q store.Querier) ([]orphan, err
 func (g *Group) Unlist(ctx context.Context, db *store.DB) (dropped []string, err error) {
 	records, err := g.unclaimed(ctx, db.Reader())
 	records = slices.DeleteFunc(records, func(s record) bool { return !s.listed })
-	if err != nil || len(records) == 0 {
+	if err != nil {
 		return nil, err
+	}
+	if len(records) == 0 {
+		return nil, nil
 	}
 	for _, s := range records {
 		if s.wasRead() {

@@ -53,7 +53,10 @@ func readHeld(ctx context.Context, db *store.DB, where string, arg any) ([]Held,
 		err := rows.Scan(&h.EventID, &h.Source, &h.Number, &h.AggregateType, &h.AggregateID, &h.Type, &h.State, &h.Reason, &at, &stored, &h.Waiting)
 		h.HeldAt = time.UnixMicro(at).UTC()
 		var c rowCopy
-		if err == nil && json.Unmarshal(stored, &c) == nil { // a discarded row has no copy
+		if err != nil {
+			return err
+		}
+		if json.Unmarshal(stored, &c) == nil { // a discarded row has no copy
 			h.Payload = validText(string(c.Event.Payload[:min(len(c.Event.Payload), previewBytes)]))
 		}
 		return err
@@ -125,13 +128,17 @@ func oneOrAll(ctx context.Context, db *store.DB, eventID string, do func(ids []s
 	if eventID == "" {
 		ids, err = store.All(ctx, db.Reader(), func(rows *sql.Rows, id *string) error { return rows.Scan(id) }, `SELECT event_id FROM intake_held WHERE state = 'dead'`)
 	}
-	if err == nil {
-		n, err = do(ids)
+	if err != nil {
+		return n, err
 	}
-	if err == nil && n == 0 && eventID != "" {
-		err = fmt.Errorf("%w: %s", ErrNotHeld, eventID)
+	n, err = do(ids)
+	if err != nil {
+		return n, err
 	}
-	return n, err
+	if n == 0 && eventID != "" {
+		return n, fmt.Errorf("%w: %s", ErrNotHeld, eventID)
+	}
+	return n, nil
 }
 
 // RedriveRows is Redrive for a list of rows. It ignores ids that no invalid row has.
@@ -154,12 +161,18 @@ func DiscardRows(ctx context.Context, db *store.DB, ids []string, reason string)
 // statement gets the reason as ?2.
 func decide(ctx context.Context, db *store.DB, ids []string, outcome, reason, update string) (n int64, err error) {
 	list, err := json.Marshal(ids)
-	if err != nil || len(ids) == 0 {
+	if err != nil {
 		return 0, err
+	}
+	if len(ids) == 0 {
+		return 0, nil
 	}
 	err = db.Update(ctx, func(tx *store.Tx) error {
 		n, err = store.Affected(tx.ExecContext(ctx, update+` AND event_id IN (SELECT value FROM json_each(?1))`, string(list), reason))
-		if err == nil && n > 0 {
+		if err != nil {
+			return err
+		}
+		if n > 0 {
 			_, err = parked.Queue{Consumer: parked.InvalidRows}.NoteAction(ctx, tx, outcome, reason, n)
 		}
 		return err

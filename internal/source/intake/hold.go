@@ -42,8 +42,12 @@ func (t *importing) roomFor(bytes int) bool {
 // copyOf returns what is stored of a row: all of it if there is room.
 func (t *importing) copyOf(r *Row, state string) ([]byte, error) {
 	if t.roomFor(len(r.Event.Payload)) {
-		if whole, err := json.Marshal(rowCopy{Row: *r}); err != nil || t.roomFor(len(whole)) {
+		whole, err := json.Marshal(rowCopy{Row: *r})
+		if err != nil {
 			return whole, err
+		}
+		if t.roomFor(len(whole)) {
+			return whole, nil
 		}
 	}
 	c := rowCopy{Row: Row{Number: r.Number}, Partial: true}
@@ -69,10 +73,13 @@ func (t *importing) hold(ctx context.Context, r *Row, id, state, reason string) 
 		n, err := store.Affected(t.tx.ExecContext(ctx, `INSERT INTO intake_held (event_id, source, number, key, aggregate_type, aggregate_id, type, row, state, reason, held_at)
 			VALUES (?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?) ON CONFLICT (event_id) DO NOTHING`, id, t.record.path, r.Number, short(r.KeyText),
 			short(e.AggregateType), short(e.AggregateID), short(e.Type), stored, state, retry.Shorten(reason), t.tx.Now().UnixMicro()))
-		if err != nil || n == 1 {
+		if err != nil {
+			return "", err
+		}
+		if n == 1 {
 			t.stuck++
 			t.held = heldSize{t.held.rows + 1, t.held.bytes + heldOverhead + int64(len(stored))}
-			return id, err
+			return id, nil
 		}
 	}
 	return t.record.idOfContent(r).String(), nil // the same row is held already
@@ -85,8 +92,11 @@ func (t *importing) relink(ctx context.Context, r *Row, eventID string) error {
 	var size int64
 	found, err := store.Found(t.tx.QueryRowContext(ctx, `SELECT state, length(row) FROM intake_held WHERE event_id = ? AND source = ? AND state <> 'discarded'`,
 		eventID, t.record.path), &state, &size)
-	if err != nil || !found {
+	if err != nil {
 		return err
+	}
+	if !found {
+		return nil
 	}
 	t.held.bytes -= size
 	stored, err := t.copyOf(r, state)

@@ -43,8 +43,11 @@ func (s *record) findEarlierUses(ctx context.Context, tx *store.Tx, who identity
 		v.reused = v.reused || scope == lowest || scope == s.id
 		return err
 	}, `SELECT event_id, scope FROM intake_imported WHERE key = ? AND scope BETWEEN ? AND ? LIMIT ?`, who.key, lowest, highest, usesCompared)
-	if err != nil || len(uses) == 0 {
+	if err != nil {
 		return v, err
+	}
+	if len(uses) == 0 {
+		return v, nil
 	}
 	v.repeat, err = store.Found(tx.QueryRowContext(ctx, `SELECT event_id FROM intake_imported WHERE key = ? AND scope IN (?, ?) AND content = ?`,
 		who.key, lowest, s.id, who.content), idText{&v.eventID})
@@ -67,12 +70,18 @@ func (t *importing) identify(ctx context.Context, r *Row, content int64, eventID
 	var at sql.Null[int64]
 	found, err := store.Found(t.tx.QueryRowContext(ctx, `SELECT event_id, created_at FROM intake_imported WHERE key = ? AND scope = ? AND content = ?`,
 		first.key, first.scope, first.content), idText{&firstID}, &at)
+	if err != nil {
+		return first, err
+	}
 	var logged string
-	if err == nil && found && !at.Valid {
+	if found && !at.Valid {
 		_, err = store.Found(t.tx.QueryRowContext(ctx, `SELECT coalesce(headers ->> ?, '') FROM outbox WHERE event_id = ?`, outbox.OccurredAt, firstID), &logged)
 	}
-	if err != nil || !found {
+	if err != nil {
 		return t.record.identify(r, content), err
+	}
+	if !found {
+		return t.record.identify(r, content), nil
 	}
 	switch {
 	case eventID != "" && firstID != "":
@@ -118,8 +127,12 @@ const mostEventIDs = 100
 // EventIDs returns the ids of the events that were made from rows with the application's own
 // id, at most 100. It returns none for a log without an intake.
 func EventIDs(ctx context.Context, db *store.DB, key string) ([]string, error) {
-	if ok, err := parked.HasTable(ctx, db.Reader(), "intake_imported"); err != nil || !ok || key == "" {
+	ok, err := parked.HasTable(ctx, db.Reader(), "intake_imported")
+	if err != nil {
 		return nil, err
+	}
+	if !ok || key == "" {
+		return nil, nil
 	}
 	text, _ := canonical(key)
 	ids, err := store.All(ctx, db.Reader(), func(rows *sql.Rows, id *string) error { return rows.Scan(idText{id}) },

@@ -42,8 +42,11 @@ func (m *importer) legacyEvent(ctx context.Context, tx *store.Tx, r *Row, who id
 		found, err := store.Found(tx.QueryRowContext(ctx, `SELECT event_id FROM intake_held
 			WHERE aggregate_id = ? AND aggregate_type = ? AND state <> 'discarded' AND source = ? AND number = ?`,
 			validText(r.Event.AggregateID), validText(r.Event.AggregateType), m.source.Name(), r.Number), &eventID)
-		if err != nil || found {
+		if err != nil {
 			return eventID, found, err
+		}
+		if found {
+			return eventID, found, nil
 		}
 	}
 	for _, key := range legacyKeys(r) {
@@ -58,8 +61,11 @@ func (m *importer) legacyEvent(ctx context.Context, tx *store.Tx, r *Row, who id
 			if id != own && id.Time() != 0 && own.Time() != 0 && !passed {
 				continue
 			}
-			if eventID, found, err = m.legacyMatch(ctx, tx, r, who, id, own, passed); err != nil || found {
+			if eventID, found, err = m.legacyMatch(ctx, tx, r, who, id, own, passed); err != nil {
 				return eventID, found, err
+			}
+			if found {
+				return eventID, found, nil
 			}
 		}
 	}
@@ -72,15 +78,21 @@ func (m *importer) legacyMatch(ctx context.Context, tx *store.Tx, r *Row, who id
 	var e outbox.Event
 	logged, err := store.Found(tx.QueryRowContext(ctx, `SELECT aggregate_type, aggregate_id, type, payload FROM outbox WHERE event_id = ?`, id.String()),
 		&e.AggregateType, &e.AggregateID, &e.Type, &e.Payload)
-	if err != nil || (logged && contentOf(&e) == who.content) {
-		return id.String(), err == nil, err
+	if err != nil {
+		return "", false, err
+	}
+	if logged && contentOf(&e) == who.content {
+		return id.String(), true, nil
 	}
 	var claimed, held bool // by an earlier row with this key; as an invalid or waiting row
 	err = tx.QueryRowContext(ctx, `SELECT EXISTS (SELECT 1 FROM intake_imported WHERE key = ?1 AND scope = ?2 AND (event_id = ?3 OR event_id IS NULL)),
 		EXISTS (SELECT 1 FROM intake_held WHERE event_id = ?4)`, who.key, who.scope, id[:], id.String()).Scan(&claimed, &held)
-	switch {
-	case err != nil || claimed:
+	if err != nil {
 		return "", false, err
+	}
+	switch {
+	case claimed:
+		return "", false, nil
 	case logged: // with other content: it is the same row only if it is now read through other columns
 		return id.String(), passed && m.seen.shared != "" && (id == own || id.Time() == 0 || own.Time() == 0), nil
 	case held:
@@ -93,7 +105,10 @@ func (m *importer) legacyMatch(ctx context.Context, tx *store.Tx, r *Row, who id
 // isLegacy reports whether format 1 gave out an id.
 func (t *importing) isLegacy(ctx context.Context, eventID string) (is bool, err error) {
 	id, err := ulid.ParseStrict(eventID)
-	if err == nil && t.legacy {
+	if err != nil {
+		return is, err
+	}
+	if t.legacy {
 		err = t.tx.QueryRowContext(ctx, `SELECT EXISTS (SELECT 1 FROM intake_known WHERE event_id = ?)`, id[:]).Scan(&is)
 	}
 	return is, err

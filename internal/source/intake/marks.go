@@ -46,8 +46,11 @@ func markOf(ctx context.Context, source Source) (mark, error) {
 	if errors.Is(err, ErrAbsent) {
 		return mark{Absent: true}, nil
 	}
-	if err != nil || len(b.Rows) == 0 {
+	if err != nil {
 		return mark{Empty: true}, err
+	}
+	if len(b.Rows) == 0 {
+		return mark{Empty: true}, nil
 	}
 	last, err := source.Find(ctx, []int64{b.Last})
 	if err != nil {
@@ -69,8 +72,11 @@ func (o *origin) startAtMark(ctx context.Context) (skipped *Row, decided bool, e
 		return nil, m.Empty || (m.Absent && asks), nil
 	}
 	found, err := o.source.Find(ctx, []int64{m.Number})
-	if err != nil || found[0] == nil {
+	if err != nil {
 		return nil, false, err
+	}
+	if found[0] == nil {
+		return nil, false, nil
 	}
 	switch {
 	case found[0].Place() != m.place():

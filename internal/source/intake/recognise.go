@@ -22,11 +22,18 @@ func (o *origin) findRecord(ctx context.Context, b Batch, readable bool) (here r
 		here = listed[i]
 	}
 	started := here.id != 0 && here.awaitedAt == 0
-	if err != nil || started || !readable || len(b.Rows) == 0 {
+	if err != nil {
 		return here, err
 	}
-	if s, err := o.findOrphan(ctx, b); err != nil || s.id != 0 {
+	if started || !readable || len(b.Rows) == 0 {
+		return here, nil
+	}
+	s, err := o.findOrphan(ctx, b)
+	if err != nil {
 		return s, err
+	}
+	if s.id != 0 {
+		return s, nil
 	}
 	return here, nil
 }
@@ -63,8 +70,12 @@ func (o *origin) findOrphan(ctx context.Context, b Batch) (record, error) {
 				return record{}, err
 			}
 			for _, s := range slices.DeleteFunc(now, o.opts.Group.claims) {
-				if same, err := o.recognises(ctx, s, r, sameFile); err != nil || same {
+				same, err := o.recognises(ctx, s, r, sameFile)
+				if err != nil {
 					return s, err
+				}
+				if same {
+					return s, nil
 				}
 			}
 		}
@@ -75,8 +86,12 @@ func (o *origin) findOrphan(ctx context.Context, b Batch) (record, error) {
 // recognises reports whether r is a record's last row, and that cannot be chance. Two
 // tenants' files often begin with equal rows, and taking one for the other would drop its events.
 func (o *origin) recognises(ctx context.Context, s record, r *Row, sameFile bool) (bool, error) {
-	if same, err := s.atCursor(ctx, o.db.Reader(), r); err != nil || !same {
+	same, err := s.atCursor(ctx, o.db.Reader(), r)
+	if err != nil {
 		return false, err
+	}
+	if !same {
+		return false, nil
 	}
 	if _, global := canonical(r.KeyText); global || sameFile {
 		return true, nil
@@ -87,7 +102,7 @@ func (o *origin) recognises(ctx context.Context, s record, r *Row, sameFile bool
 	}
 	// Format 1 did not record which file a row came from.
 	var several bool
-	err := o.db.Reader().QueryRowContext(ctx, `SELECT EXISTS (SELECT 1 FROM intake_imported WHERE scope = ? LIMIT 1 OFFSET 1)
+	err = o.db.Reader().QueryRowContext(ctx, `SELECT EXISTS (SELECT 1 FROM intake_imported WHERE scope = ? LIMIT 1 OFFSET 1)
 		OR ? > 1 AND EXISTS (SELECT 1 FROM intake_known LIMIT 1 OFFSET 1)`, s.id, s.legacyThrough).Scan(&several)
 	return several, err
 }
@@ -98,8 +113,12 @@ func (s *record) atCursor(ctx context.Context, q store.Querier, r *Row) (bool, e
 		return false, nil
 	}
 	entries, err := s.entries(ctx, q, s.cursor, s.cursor)
-	if e, ok := entries[s.cursor]; ok || err != nil {
+	e, ok := entries[s.cursor]
+	if err != nil {
 		return ok && e.is(r, r.Place()), err
+	}
+	if ok {
+		return ok && e.is(r, r.Place()), nil
 	}
 	return s.legacyThrough == s.cursor && slices.Contains(legacyKeys(r), s.legacyKey), nil
 }

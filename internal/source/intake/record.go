@@ -46,8 +46,11 @@ func readRecords(ctx context.Context, q store.Querier, where string, args ...any
 		var layout []byte
 		err := rows.Scan(&s.id, &s.path, &s.relative, &s.label, &s.logFile, &s.legacyKey, &layout, &s.keep, &s.cursor,
 			&s.awaitedAt, &s.skipThrough, &s.legacyThrough, &s.legacyHead, &s.listed, &s.timedSince, &s.file)
-		if err != nil || len(layout) == 0 {
+		if err != nil {
 			return err
+		}
+		if len(layout) == 0 {
+			return nil
 		}
 		return json.Unmarshal(layout, &s.layout)
 	}, `SELECT id, name, relative, label, log_file, key, layout, keep, number, awaited_at, skip_through, legacy_through, legacy_head, listed, timed_since, file
@@ -213,8 +216,12 @@ func KnownSources(ctx context.Context, db *store.DB) (list []Known, err error) {
 
 // WasRead reports whether a log has read the outbox table of a file, and still expects it.
 func WasRead(ctx context.Context, db *store.DB, path string) (bool, error) {
-	if ok, err := Current(ctx, db); err != nil || !ok {
+	ok, err := Current(ctx, db)
+	if err != nil {
 		return false, err
+	}
+	if !ok {
+		return false, nil
 	}
 	here, err := listedAt(ctx, db, path)
 	return slices.ContainsFunc(here, func(s record) bool { return s.wasRead() }), err

@@ -38,8 +38,11 @@ type heldRow struct {
 // resume counts the source's held rows, and makes the first one of each aggregate due
 // unless it is invalid.
 func (rl *releaser) resume(ctx context.Context) error {
-	if err := rl.count(ctx); err != nil || rl.rows.held.rows == 0 {
+	if err := rl.count(ctx); err != nil {
 		return err
+	}
+	if rl.rows.held.rows == 0 {
+		return nil
 	}
 	return rl.db.UpdateLazy(ctx, func(tx *store.Tx) error {
 		_, err := tx.ExecContext(ctx, `UPDATE intake_held SET state = 'retrying' WHERE state = 'blocked'
@@ -64,7 +67,10 @@ func (rl *releaser) step(ctx context.Context) error {
 		return err
 	}
 	due, err := rl.dueRows(ctx)
-	if err == nil && len(due) > 0 {
+	if err != nil {
+		return err
+	}
+	if len(due) > 0 {
 		err = rl.release(ctx, due)
 	}
 	if err != nil {
@@ -78,8 +84,11 @@ func (rl *releaser) step(ctx context.Context) error {
 func (rl *releaser) settleDiscarded(ctx context.Context) error {
 	const unsettled = `state = 'discarded' AND length(row) > 0 AND source = ?`
 	var any bool
-	if err := rl.db.Reader().QueryRowContext(ctx, `SELECT EXISTS (SELECT 1 FROM intake_held WHERE `+unsettled+`)`, rl.record.path).Scan(&any); err != nil || !any {
+	if err := rl.db.Reader().QueryRowContext(ctx, `SELECT EXISTS (SELECT 1 FROM intake_held WHERE `+unsettled+`)`, rl.record.path).Scan(&any); err != nil {
 		return err
+	}
+	if !any {
+		return nil
 	}
 	err := rl.db.UpdateLazy(ctx, func(tx *store.Tx) error {
 		_, err := tx.ExecContext(ctx, `UPDATE intake_held SET row = x'' WHERE `+unsettled, rl.record.path)
@@ -100,22 +109,29 @@ func (rl *releaser) dueRows(ctx context.Context) (list []heldRow, err error) {
 		return rows.Scan(&h.id, &h.number, &h.eventID, &h.aggregateType, &h.aggregateID, &h.size)
 	}
 	heads, err := store.All(ctx, rl.db.Reader(), scan, columns+`WHERE state IN ('dead', 'retrying') AND state = 'retrying' AND source = ? ORDER BY id LIMIT ?`, rl.record.path, releaseRows)
+	if err != nil {
+		return nil, err
+	}
 	for _, h := range heads {
-		var waiting []heldRow
-		if err == nil && h.aggregateType != "" && h.aggregateID != "" {
-			waiting, err = store.All(ctx, rl.db.Reader(), scan, columns+`WHERE aggregate_id = ? AND aggregate_type = ? AND id > ? AND state <> 'discarded'
-				AND state = 'blocked' AND source = ? ORDER BY id LIMIT ?`, h.aggregateID, h.aggregateType, h.id, rl.record.path, releaseRows/len(heads))
+		list = append(list, h)
+		if h.aggregateType == "" || h.aggregateID == "" {
+			continue
 		}
-		list = append(append(list, h), waiting...)
+		waiting, err := store.All(ctx, rl.db.Reader(), scan, columns+`WHERE aggregate_id = ? AND aggregate_type = ? AND id > ? AND state <> 'discarded'
+				AND state = 'blocked' AND source = ? ORDER BY id LIMIT ?`, h.aggregateID, h.aggregateType, h.id, rl.record.path, releaseRows/len(heads))
+		if err != nil {
+			return nil, err
+		}
+		list = append(list, waiting...)
 	}
 	var size int64
 	for i := range list {
 		size += list[i].size
 		if size > releaseBytes {
-			return list[:i+1], err
+			return list[:i+1], nil
 		}
 	}
-	return list, err
+	return list, nil
 }
 
 // release tries held rows in one transaction, with the content that they now have in the source.
@@ -158,8 +174,11 @@ func (rl *releaser) release(ctx context.Context, list []heldRow) error {
 func (t *importing) releaseRow(ctx context.Context, h heldRow, r *Row) (released bool, err error) {
 	var stored []byte
 	found, err := store.Found(t.tx.QueryRowContext(ctx, `SELECT row FROM intake_held WHERE id = ? AND state <> 'discarded'`, h.id), &stored)
-	if err != nil || !found {
+	if err != nil {
 		return true, err
+	}
+	if !found {
+		return true, nil
 	}
 	var c rowCopy
 	if err := json.Unmarshal(stored, &c); err != nil {
@@ -172,8 +191,11 @@ func (t *importing) releaseRow(ctx context.Context, h heldRow, r *Row) (released
 	id := h.eventID
 	inSource := r != nil && entries[h.number].eventID == id && entries[h.number].is(r, r.Place())
 	legacy, err := t.isLegacy(ctx, id)
+	if err != nil {
+		return false, err
+	}
 	var who identity
-	if err == nil && inSource {
+	if inSource {
 		who, err = t.identify(ctx, r, contentOf(&r.Event), "")
 	}
 	switch {
@@ -197,7 +219,10 @@ func (t *importing) releaseRow(ctx context.Context, h heldRow, r *Row) (released
 		_, err = t.tx.ExecContext(ctx, `DELETE FROM intake_held WHERE id = ?`, h.id)
 		t.held = heldSize{t.held.rows - 1, t.held.bytes - heldOverhead - int64(len(stored))}
 	}
-	if err == nil && inSource {
+	if err != nil {
+		return reason == "", err
+	}
+	if inSource {
 		t.known-- // link counts a row that needed no event
 		err = t.link(ctx, r, r.Place(), id)
 	}

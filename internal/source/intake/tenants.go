@@ -108,8 +108,12 @@ func (t *Tenants) isFirstStart(ctx context.Context) (first bool, err error) {
 
 // Check returns a *FromError if a first start must be told where to begin. No other trouble of a file prevents a start.
 func (t *Tenants) Check(ctx context.Context) error {
-	if first, err := t.isFirstStart(ctx); err != nil || !first || t.opts.From != "" {
+	first, err := t.isFirstStart(ctx)
+	if err != nil {
 		return err
+	}
+	if !first || t.opts.From != "" {
+		return nil
 	}
 	files, _ := t.folder.Files() // Begin reports that
 	for _, name := range slices.Sorted(maps.Keys(files)) {

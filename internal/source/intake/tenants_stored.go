@@ -54,8 +54,12 @@ func (t Tenant) isGone() bool {
 
 // ListTenants returns the tenants in the order of their names. It returns none for a log of an earlier format.
 func ListTenants(ctx context.Context, db *store.DB) ([]Tenant, error) {
-	if ok, err := parked.HasTable(ctx, db.Reader(), "intake_tenants"); err != nil || !ok {
+	ok, err := parked.HasTable(ctx, db.Reader(), "intake_tenants")
+	if err != nil {
 		return nil, err
+	}
+	if !ok {
+		return nil, nil
 	}
 	return readTenants(ctx, db.Reader(), `true`)
 }

@@ -45,8 +45,11 @@ func storeOne(ctx context.Context, tx *store.Tx, log *outbox.Log, id string, e *
 	key := sum[:16]
 	r.Known, err = store.Found(tx.QueryRowContext(ctx, `SELECT p.event_id, coalesce(o.position, 0) FROM intake_posted p LEFT JOIN outbox o ON o.event_id = p.event_id WHERE key = ?`, key),
 		&r.EventID, &r.Position)
-	if err != nil || r.Known {
+	if err != nil {
 		return r, err
+	}
+	if r.Known {
+		return r, nil
 	}
 	received := e.Received
 	received.ID = id

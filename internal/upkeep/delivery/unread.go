@@ -77,8 +77,11 @@ func (b *Backlog) ReadLag(ctx context.Context, q store.Querier, name string, cur
 	if t.oldest.Valid {
 		b.LagSeconds = max(0, now.Sub(instant(t.oldest.V)).Seconds()) // the writer's clock may have been ahead
 	}
-	if err != nil || (b.Due == 0 && b.Parked == 0) {
+	if err != nil {
 		return err
+	}
+	if b.Due == 0 && b.Parked == 0 {
+		return nil
 	}
 	delay, err := ReadDelay(ctx, q, name, cursor, now)
 	b.DelaySeconds = delay.Age.Seconds()

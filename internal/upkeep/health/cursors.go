@@ -134,8 +134,11 @@ func readRelay(ctx context.Context, q store.Querier, condition, queue string) (*
 	var r Relay
 	found, err := store.Found(q.QueryRowContext(ctx, `SELECT name = 'mirror' AS mirror, position, stream_seq, max(token, 0), token < 0
 		FROM outlog_relay WHERE `+condition+` ORDER BY mirror DESC`), &r.Mirror, &r.Position, &r.StreamSeq, &r.Token, &r.retired)
-	if err != nil || !found {
+	if err != nil {
 		return nil, err
+	}
+	if !found {
+		return nil, nil
 	}
 	_, err = r.ReadParked(ctx, q, queue)
 	return &r, err

@@ -81,8 +81,11 @@ func readStart(ctx context.Context, q store.Querier) (rules.State, []Incident, e
 		return rules.State{}, nil, err
 	}
 	saved, found, err := ReadSaved(ctx, q)
-	if err != nil || found {
+	if err != nil {
 		return saved, open, err
+	}
+	if found {
+		return saved, open, nil
 	}
 	saved = adopt(open)
 	unwell, err := lastMessageWasBad(ctx, q)

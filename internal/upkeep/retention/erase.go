@@ -115,10 +115,13 @@ type scanner interface {
 func readFile(ctx context.Context, from scanner) (pages.File, error) {
 	first, err := readPage(ctx, from, 1)
 	file := pages.FileOf(first)
-	if err == nil && file.Pages == 0 {
-		err = errors.New("the first page of the database does not give its size")
+	if err != nil {
+		return file, err
 	}
-	return file, err
+	if file.Pages == 0 {
+		return file, errors.New("the first page of the database does not give its size")
+	}
+	return file, nil
 }
 
 // readPage returns no bytes for a page after the end of the file.

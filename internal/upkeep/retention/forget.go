@@ -61,8 +61,11 @@ func PrunedSince(ctx context.Context, q store.Querier, t time.Time) (through int
 // A log that was pruned without marks knows only the time in that event's id.
 func NewestPruned(ctx context.Context, q store.Querier) (time.Time, error) {
 	var micros int64
-	if err := q.QueryRowContext(ctx, `SELECT max(pruned_created_at, coalesce((SELECT max(newest_at) FROM outlog_pruned_times), 0)) FROM outlog_meta`).Scan(&micros); err != nil || micros == 0 {
+	if err := q.QueryRowContext(ctx, `SELECT max(pruned_created_at, coalesce((SELECT max(newest_at) FROM outlog_pruned_times), 0)) FROM outlog_meta`).Scan(&micros); err != nil {
 		return time.Time{}, err
+	}
+	if micros == 0 {
+		return time.Time{}, nil
 	}
 	return time.UnixMicro(micros), nil
 }
@@ -125,7 +128,10 @@ func (t records) forget(ctx context.Context, db *store.DB, m mark, p *pace) (int
 	if has && t.event != "NULL" {
 		s.rows, err = readLedger(ctx, db)
 	}
-	if has && err == nil {
+	if err != nil {
+		return s.deleted, fmt.Errorf("forget old records in %s: %w", t.table, err)
+	}
+	if has {
 		err = p.repeat(ctx, func() (bool, error) { return s.next(ctx) })
 	}
 	if err != nil {
@@ -182,8 +188,11 @@ func (s *sweep) next(ctx context.Context) (more bool, err error) {
 		seen++
 		return seen < chunkRows
 	})
-	if err != nil || len(old) == 0 {
-		return err == nil && seen == chunkRows, err
+	if err != nil {
+		return false, err
+	}
+	if len(old) == 0 {
+		return seen == chunkRows, nil
 	}
 	var deleted int64
 	err = s.db.UpdateLazy(ctx, func(tx *store.Tx) error {

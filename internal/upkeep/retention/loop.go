@@ -127,8 +127,12 @@ func (l *Loop) HasRun() bool { return l.hasRun.Load() }
 // file is then mostly that program's own, and keeps all its events anyway.
 func (l *Loop) erase(ctx context.Context, bytes int64) error {
 	if l.opts.Rule == (Rule{}) && l.opts.Forget == 0 {
-		if imports, err := parked.HasTable(ctx, l.db.Reader(), "intake_sources"); err != nil || !imports {
+		imports, err := parked.HasTable(ctx, l.db.Reader(), "intake_sources")
+		if err != nil {
 			return err
+		}
+		if !imports {
+			return nil
 		}
 	}
 	select {

@@ -45,8 +45,12 @@ func (p *pace) pause(ctx context.Context, took time.Duration) error {
 func (p *pace) repeat(ctx context.Context, fn func() (more bool, err error)) error {
 	for {
 		start := time.Now()
-		if more, err := fn(); err != nil || !more {
+		more, err := fn()
+		if err != nil {
 			return err
+		}
+		if !more {
+			return nil
 		}
 		if err := p.pause(ctx, time.Since(start)); err != nil {
 			return err

@@ -1,7 +1,6 @@
 package retention
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -94,8 +93,11 @@ type run struct {
 // store's. The Result is true in any case.
 func Prune(ctx context.Context, db *store.DB, log *outbox.Log, o Options) (Result, error) {
 	result, err := prune(ctx, db, log, o, &memory{})
-	if err != nil || o.DryRun {
+	if err != nil {
 		return result, err
+	}
+	if o.DryRun {
+		return result, nil
 	}
 	return result, Erase(ctx, db)
 }
@@ -176,8 +178,11 @@ func (r *run) revisitKept(ctx context.Context) error {
 
 // readLogStart reads where the log begins, and its size if the rule has one.
 func (r *run) readLogStart(ctx context.Context) (err error) {
-	if r.result.Through, err = r.log.Horizon(ctx); err != nil || r.MaxBytes == 0 {
+	if r.result.Through, err = r.log.Horizon(ctx); err != nil {
 		return err
+	}
+	if r.MaxBytes == 0 {
+		return nil
 	}
 	return r.sizer.update(ctx, r.log, r.result.Through)
 }
@@ -213,14 +218,20 @@ func (r *run) unneeded(ctx context.Context, after int64, events []outbox.Extent)
 	}
 	last := events[len(events)-1].Position
 	blocking, err := outbox.Holders(ctx, r.db.Reader(), after, last, r.db.Now(), r.Needs)
-	if err == nil && r.Archive == nil && !r.WouldArchive {
+	if err != nil {
+		return events, err
+	}
+	if r.Archive == nil && !r.WouldArchive {
 		var h *outbox.Holder
 		if h, err = Unoffered(ctx, r.db.Reader()); h != nil && h.Position < last && (len(blocking) == 0 || h.Position < blocking[0].Position) {
 			blocking = append([]outbox.Holder{*h}, blocking...)
 		}
 	}
-	if err != nil || len(blocking) == 0 {
+	if err != nil {
 		return events, err
+	}
+	if len(blocking) == 0 {
+		return events, nil
 	}
 	r.result.Holders = blocking
 	return before(events, blocking[0].Position), nil
@@ -261,8 +272,11 @@ func (r *run) transact(ctx context.Context, events []outbox.Extent) (took time.D
 		start := time.Now()
 		defer func() { took = time.Since(start) }()
 		var moved bool // then the log was smaller than gather took it to be
-		if err := tx.QueryRowContext(ctx, `SELECT pruned_through <> ? FROM outlog_meta`, r.result.Through).Scan(&moved); err != nil || moved {
-			return cmp.Or(err, outbox.ErrHorizonMoved)
+		if err := tx.QueryRowContext(ctx, `SELECT pruned_through <> ? FROM outlog_meta`, r.result.Through).Scan(&moved); err != nil {
+			return err
+		}
+		if moved {
+			return outbox.ErrHorizonMoved
 		}
 		if err := r.dropCopies(ctx, tx, events); err != nil {
 			return err

@@ -61,10 +61,13 @@ func (r Rule) expired(ctx context.Context, log *outbox.Log, page []outbox.Extent
 		return page, nil
 	}
 	at, found, err := log.NextBefore(ctx, page[len(page)-1].Position, now.Add(wrongClock))
-	if err == nil && found && at.Before(cutoff) {
-		n = len(page)
+	if err != nil {
+		return page[:n], err
 	}
-	return page[:n], err
+	if found && at.Before(cutoff) {
+		return page, nil
+	}
+	return page[:n], nil
 }
 
 // bytesOf adds up the payloads and headers of events.
@@ -95,8 +98,11 @@ func (s *sizer) update(ctx context.Context, log *outbox.Log, horizon int64) erro
 	}
 	for {
 		page, err := log.Extents(ctx, s.through, sizePage)
-		if err != nil || len(page) == 0 {
+		if err != nil {
 			return err
+		}
+		if len(page) == 0 {
+			return nil
 		}
 		s.bytes += sizeOf(page)
 		s.through = page[len(page)-1].Position

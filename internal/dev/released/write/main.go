@@ -246,8 +246,11 @@ func liveWith(ctx context.Context, a released.App, do func(*node.Node) error) er
 func reaches(ctx context.Context, db *store.DB, query string) error {
 	for {
 		var is sql.NullBool
-		if err := db.Reader().QueryRowContext(ctx, query).Scan(&is); err != nil || is.Bool {
+		if err := db.Reader().QueryRowContext(ctx, query).Scan(&is); err != nil {
 			return err
+		}
+		if is.Bool {
+			return nil
 		}
 		select {
 		case <-ctx.Done():
