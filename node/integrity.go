@@ -124,23 +124,31 @@ func (n *Node) setNote(note *damage.Note) {
 	n.integrity.note.Store(note)
 }
 
-// searchForDamage compares the tallies at once, and reads the whole log every day.
+// searchForDamage looks at the unfinished events after the start, and reads the whole log every day.
 func (n *Node) searchForDamage(ctx context.Context) {
-	n.suspect(ctx, compareTallies(ctx, n.db))
+	n.suspect(ctx, checkUnfinished(ctx, n.db))
 	for wait := firstCheck; retry.Pause(ctx, wait); wait = checkEvery {
 		n.suspect(ctx, health.FindDamage(ctx, n.db.Reader(), intake.Check))
 	}
 }
 
-func compareTallies(ctx context.Context, db *store.DB) error {
+// checkUnfinished compares the parked rows with their tallies, and then with their indexes. An index that has
+// lost a write deletes no row, but hides events that are due. The pause spares a short run that cost.
+func checkUnfinished(ctx context.Context, db *store.DB) error {
 	tallied, err := delivery.HasTallies(ctx, db.Reader())
 	if err != nil {
 		return err
 	}
-	if tallied {
-		_, err = delivery.ProveNow(ctx, db)
+	if !tallied {
+		return nil
 	}
-	return err
+	if _, err := delivery.ProveNow(ctx, db); err != nil {
+		return err
+	}
+	if !retry.Pause(ctx, examineSoonest) {
+		return nil
+	}
+	return health.CheckPages(ctx, db.Reader(), "outlog_parked")
 }
 
 // suspect takes the result of a search.

@@ -13,6 +13,7 @@ import (
 	"outlog/internal/fleet"
 	"outlog/internal/service/check"
 	"outlog/internal/service/locate"
+	runner "outlog/internal/service/run"
 	"outlog/internal/service/settings"
 )
 
@@ -40,7 +41,7 @@ func (c *checkCmd) Run(ctx context.Context, out output) error {
 	}
 	report, err := check.Config(ctx, config.Config)
 	if err != nil {
-		return redact(config.Config, err)
+		return redact(config.Config, runner.WhyNotOpened(config.Dir, err))
 	}
 	if report.IsSite {
 		addLinkTrouble(ctx, config, &report)

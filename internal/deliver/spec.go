@@ -3,6 +3,7 @@ package deliver
 import (
 	"cmp"
 	"context"
+	"errors"
 	"fmt"
 	"math"
 	"strconv"
@@ -17,6 +18,7 @@ import (
 	"outlog/internal/engine/dispatch"
 	"outlog/internal/source/intake"
 	"outlog/internal/upkeep/health"
+	"outlog/outbox"
 	"outlog/store"
 )
 
@@ -124,6 +126,9 @@ func (s Spec) Begins(ctx context.Context, db *store.DB) (consumer.Start, error) 
 	}
 	if err == nil {
 		err = start.Check(ctx, db.Reader(), s.Name)
+	}
+	if errors.Is(err, outbox.ErrPruned) && s.Start == (consumer.Start{}) { // so the position is a stored cursor
+		return start, fmt.Errorf("target %s: %w; unless events were pruned by force, the disk has lost a write, and `outlog recover --force` continues from the rows", s.Name, err)
 	}
 	if err != nil {
 		return start, fmt.Errorf("deliver.%s.from: %w", s.Name, err)

@@ -62,7 +62,22 @@ func Checksum(v []driver.Value) int64 {
 }
 
 // IsIntact reports whether an event matches its checksum, or has none.
-func IsIntact(v []driver.Value) bool { return v[checksum] == nil || v[checksum] == Checksum(v) }
+func IsIntact(v []driver.Value) bool {
+	return v[checksum] == nil || (v[checksum] == Checksum(v) && hasItsTypes(v))
+}
+
+// hasItsTypes reports whether only the payload is a BLOB. One bit of a record tells that from TEXT, and the
+// checksum does not cover it.
+func hasItsTypes(v []driver.Value) bool {
+	for i, value := range v[:checksum] {
+		_, isText := value.(string)
+		_, isBlob := value.([]byte)
+		if (isText && i == payload) || (isBlob && i != payload) {
+			return false
+		}
+	}
+	return true
+}
 
 // Changed replaces the headers of an event that does not match its checksum. It is not JSON, so code that
 // does not look for it refuses the event too.
@@ -77,7 +92,7 @@ func Withhold(v []driver.Value) {
 }
 
 // ErrChanged is why such an event is not sent.
-var ErrChanged = errors.New("the event has changed on the disk, and no row can restore it")
+var ErrChanged = errors.New("the event has changed on the disk, and cannot be restored; if it has an intact row, `outlog recover` sends that, and a discard deletes it")
 
 type repairKey struct{}
 

@@ -64,6 +64,8 @@ func (c *Config) needsPerson() string {
 		return "rows that --from now has skipped would be delivered"
 	case s.Kept || (c.RemoveRows != nil && !*c.RemoveRows):
 		return "the table keeps its delivered rows, which would all be sent again"
+	case s.Rowless:
+		return "undelivered events have no row any more, and would be lost"
 	case len(s.Paused) > 0:
 		return human.Printable(s.Paused[0]) + " is paused, and would be resumed"
 	}

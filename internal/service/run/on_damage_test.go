@@ -64,6 +64,12 @@ func TestOnDamageWaitsForAPerson(t *testing.T) {
 			}))
 			return text
 		},
+		"undelivered events have no row": func(a *app, text string) string {
+			a.emit("lost", "Placed", `{}`)
+			once(t, a.config(text))
+			a.exec(`DELETE FROM outbox`)
+			return text
+		},
 		"erp is no longer in the configuration": func(a *app, text string) string {
 			once(t, a.config(text+"  erp: { pull: true }\n"))
 			return text

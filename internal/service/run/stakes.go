@@ -21,6 +21,7 @@ type Stakes struct {
 	Paused       []string `json:"paused"`
 	Skipped      bool     `json:"skipped"` // a table has rows that --from now has skipped
 	Kept         bool     `json:"kept"`    // a table keeps its delivered rows
+	Rowless      bool     `json:"rowless"` // an unfinished event has lost its row
 	Headquarters bool     `json:"headquarters"`
 }
 
@@ -47,11 +48,12 @@ func StoreStakes(ctx context.Context, db *store.DB) error {
 
 func storeStakes(ctx context.Context, db *store.DB, before *Stakes, kept bool) error {
 	s := Stakes{Kept: kept}
-	var errs [4]error
+	var errs [5]error
 	s.Targets, errs[0] = stored.Names(ctx, db.Reader())
 	s.Paused, errs[1] = store.All(ctx, db.Reader(), scanText, `SELECT name FROM outlog_consumers WHERE paused ORDER BY name`)
 	s.Skipped, errs[2] = intake.AnySkipped(ctx, db.Reader())
 	s.Headquarters, errs[3] = headquarters.Collects(ctx, db.Reader())
+	s.Rowless, errs[4] = intake.AnyRowless(ctx, db.Reader())
 	if err := errors.Join(errs[:]...); err != nil {
 		return err
 	}
@@ -77,7 +79,7 @@ func (s Stakes) union(other Stakes) Stakes {
 		return slices.Compact(all)
 	}
 	return Stakes{Targets: both(s.Targets, other.Targets), Paused: both(s.Paused, other.Paused),
-		Skipped: s.Skipped || other.Skipped, Kept: s.Kept || other.Kept, Headquarters: s.Headquarters || other.Headquarters}
+		Skipped: s.Skipped || other.Skipped, Kept: s.Kept || other.Kept, Rowless: s.Rowless || other.Rowless, Headquarters: s.Headquarters || other.Headquarters}
 }
 
 // noteStakes stores the stakes of the running service.
@@ -109,8 +111,10 @@ func (r *Runner) watchStakes(ctx context.Context) {
 	commits, stop := r.node.Store().SubscribeAll()
 	defer stop()
 	defer r.noteStakes(context.WithoutCancel(ctx))
-	for retry.Pause(ctx, time.Second) {
+	for rest := time.Second; retry.Pause(ctx, rest); {
+		began := time.Now()
 		r.noteStakes(ctx)
+		rest = min(max(time.Second, 50*time.Since(began)), time.Minute) // the cost grows with the backlog
 		select {
 		case <-commits:
 		case <-time.After(time.Minute): // rows that stay cause no commit

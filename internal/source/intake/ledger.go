@@ -5,6 +5,8 @@ import (
 	"database/sql"
 	"fmt"
 
+	"outlog/internal/upkeep/delivery"
+	"outlog/outbox"
 	"outlog/store"
 )
 
@@ -77,5 +79,12 @@ func (s *record) forget(ctx context.Context, db *store.DB, numbers []int64) erro
 // AnySkipped reports whether a table has rows that Options.From has skipped.
 func AnySkipped(ctx context.Context, q store.Querier) (is bool, err error) {
 	err = q.QueryRowContext(ctx, `SELECT EXISTS (SELECT 1 FROM intake_rows WHERE event_id = '' AND position IS NULL)`).Scan(&is)
+	return is, err
+}
+
+// AnyRowless reports whether an unfinished event was made of a row that has left its table, as after a restore.
+func AnyRowless(ctx context.Context, q store.Querier) (is bool, err error) {
+	err = q.QueryRowContext(ctx, `SELECT EXISTS (SELECT 1 FROM (`+delivery.Unfinished+` EXCEPT SELECT position FROM intake_rows) u
+		CROSS JOIN outbox o USING (position) WHERE iif(json_valid(o.headers), o.headers ->> ?, NULL) IS NOT NULL)`, outbox.SourceRow).Scan(&is)
 	return is, err
 }

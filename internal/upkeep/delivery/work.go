@@ -13,6 +13,9 @@ import (
 // every event, and NULL if the log has no reader.
 const Horizon = `SELECT min(position) FROM (SELECT position FROM outlog_consumers UNION ALL SELECT position FROM outlog_relay WHERE token > 0)`
 
+// Unfinished gives the positions of the events that a reader of the log has yet to finish. Some may come twice.
+const Unfinished = `SELECT position FROM outbox WHERE position > (` + Horizon + `) UNION ALL SELECT position FROM outlog_parked`
+
 // AnyUnfinished reports whether a consumer or relay has yet to finish an event up to a position.
 func AnyUnfinished(ctx context.Context, q store.Querier, through int64) (is bool, err error) {
 	err = q.QueryRowContext(ctx, `SELECT coalesce((`+Horizon+`), ?1) < ?1 OR EXISTS (SELECT 1 FROM outlog_parked WHERE position <= ?1)`, through).Scan(&is)

@@ -50,9 +50,9 @@ func examine(ctx context.Context, database string, more store.Check) error {
 		return err
 	}
 	defer db.Close()
-	err = checkPages(ctx, db.Reader(), "1")
+	err = CheckPages(ctx, db.Reader(), "1")
 	if sqlcode.Of(err)&0xff == sqlite3.SQLITE_ERROR { // a table needs a collation or function that this program lacks
-		err = checkPages(ctx, db.Reader(), "outbox")
+		err = CheckPages(ctx, db.Reader(), "outbox")
 	}
 	if err != nil {
 		return err
@@ -82,8 +82,8 @@ func AsDamage(err error) error {
 	return damage.Errorf("%v", err)
 }
 
-// checkPages runs SQLite's check for a table, or with "1" for the whole file.
-func checkPages(ctx context.Context, q store.Querier, of string) error {
+// CheckPages runs SQLite's check for a table, or with "1" for the whole file.
+func CheckPages(ctx context.Context, q store.Querier, of string) error {
 	var result string
 	if err := q.QueryRowContext(ctx, `PRAGMA main.integrity_check(`+of+`)`).Scan(&result); err != nil {
 		return err
@@ -114,7 +114,7 @@ func FindDamage(ctx context.Context, db *sql.DB, more store.Check) error {
 		return err
 	}
 	for _, table := range tables {
-		if err := runThrottled(ctx, func() error { return checkPages(ctx, db, table) }); err != nil {
+		if err := runThrottled(ctx, func() error { return CheckPages(ctx, db, table) }); err != nil {
 			return err
 		}
 	}
