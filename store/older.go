@@ -24,7 +24,7 @@ import (
 const standInsLast = time.Second
 
 // ownTable matches the definition of one of the log's tables.
-var ownTable = regexp.MustCompile(`(?ms)^CREATE TABLE (outlog_\w+) (\(.*?^\)[^;]*);`)
+var ownTable = regexp.MustCompile(`(?ms)^CREATE TABLE (outlog_\w+) (\(.*?\) STRICT[^;]*);`)
 
 // wasFailing is the condition with which format 3 has filled two new columns of outlog_parked.
 const wasFailing = `state <> 'dead' AND attempts > 0 OR state = 'delayed' AND next_attempt_at IS NULL`

@@ -68,12 +68,9 @@ func (c *resumeCmd) Run(ctx context.Context, out output) error {
 	return c.say(out.Out, pausedDocument{c.Name, false, changed, retried}, "%s %s\n", c.Name, what)
 }
 
-// storeStakes records a pause outside the log too. A running service does that itself within a second.
+// storeStakes records a pause outside the log too. It does not leave that to a running service, which may be killed first.
 func storeStakes(ctx context.Context, db *store.DB, out output) {
-	if reach.Running(db.Path()) {
-		return
-	}
-	if err := runner.StoreStakes(ctx, db); err != nil {
+	if err := runner.StoreStakes(ctx, db); err != nil && !reach.Running(db.Path()) {
 		fmt.Fprintln(out.Err, "warning: `on_damage: recover` will not know of this change before the next start:", human.Printable(err.Error()))
 	}
 }

@@ -3,6 +3,7 @@ package pacing
 import (
 	"fmt"
 	"math"
+	"math/rand/v2"
 	"slices"
 	"time"
 
@@ -41,6 +42,30 @@ func bucket(rate, burst float64, took time.Duration, code int, says bool) answer
 			return took, status(code, (1-tokens)/rate)
 		}
 		return took, status(code, 0)
+	}
+}
+
+// leaky is nginx's limit_req without burst. Calls arrive up to 3 ms late.
+func leaky(random *rand.Rand, rate float64, code int) answer {
+	last := math.Inf(-1)
+	return func(t float64, _ int, _ []dispatch.Event) (time.Duration, dispatch.Result) {
+		late := time.Duration(random.Int64N(int64(3 * time.Millisecond)))
+		t += late.Seconds()
+		if t-last < 1/rate {
+			return late + time.Millisecond, status(code, 0)
+		}
+		last = t
+		return late + 2*time.Millisecond, ok
+	}
+}
+
+// until is a receiver that accepts everything from a time on.
+func until(end float64, a answer) answer {
+	return func(t float64, flying int, events []dispatch.Event) (time.Duration, dispatch.Result) {
+		if t < end {
+			return a(t, flying, events)
+		}
+		return rtt, ok
 	}
 }
 
