@@ -55,12 +55,15 @@ func (f *Failure) cause() parked.Cause {
 	return parked.Failed
 }
 
+// backoff is random, so transcripts replace it.
+var backoff = retry.Backoff
+
 // AfterFailure returns the state in which a failed event is parked and the delay until it is due, or what
 // is at fault instead of it. After an excused failure or an outage the event is due at once, because
 // the consumer's pace holds it back.
 func (s *Schedule) AfterFailure(f *Failure) (outcome string, delay time.Duration) {
 	if f.own {
-		delay = retry.Backoff(s.BackoffMin, s.BackoffMax, 1)
+		delay = backoff(s.BackoffMin, s.BackoffMax, 1)
 	}
 	switch {
 	case f.Verdict == Trouble:
@@ -82,7 +85,7 @@ func (s *Schedule) AfterFailure(f *Failure) (outcome string, delay time.Duration
 	case f.Verdict == Abandoned:
 		return parked.Retrying, f.After
 	}
-	return parked.Retrying, retry.Backoff(s.BackoffMin, s.BackoffMax, f.Attempt)
+	return parked.Retrying, backoff(s.BackoffMin, s.BackoffMax, f.Attempt)
 }
 
 // waitAfterRefusal returns the delay that the receiver has named, or one that doubles with each refusal if
