@@ -78,7 +78,7 @@ func (w *window) sendsWithoutRows() bool { return !w.rowFirst && w.Room == nil &
 // callSize returns how many events a call may have. A probe has one, unless calls are what the
 // receiver limits.
 func (w *window) callSize() int {
-	if w.pace.Probing() && !w.pace.limited() {
+	if w.pace.Probing() && !w.pace.limit.isProven() {
 		return 1
 	}
 	return w.batch
@@ -340,11 +340,11 @@ func (w *window) succeed(now Now, c *call, r Result, n int) (o outcome) {
 	}
 	o.recovered = w.pace.Succeed(now, c.began)
 	// The success of a halved batch is no first proof: the refusal may have been about its other half.
-	if first := o.sent[0]; w.pace.isRefusal(&first.Event) && (first.batch == 0 || w.pace.slowed()) {
+	if first := o.sent[0]; w.pace.isRefusal(&first.Event) && (first.batch == 0 || w.pace.limit.spaces()) {
 		w.proveLimit(now.At, first.Code)
 	}
 	w.anySize = false
-	if !w.pace.limited() { // a batch above a limit on events would starve again
+	if !w.pace.limit.isProven() { // a batch above a limit on events would starve again
 		w.grow(now.At, w.Batch)
 	}
 	return o
@@ -352,7 +352,7 @@ func (w *window) succeed(now Now, c *call, r Result, n int) (o outcome) {
 
 // proveLimit notes a limit. The batches that were halved before it was known are whole again.
 func (w *window) proveLimit(now time.Time, code int) {
-	if !w.pace.limited() {
+	if !w.pace.limit.isProven() {
 		for _, l := range w.lines {
 			for _, e := range l.entries {
 				if e.Attempts == 0 {
@@ -361,7 +361,7 @@ func (w *window) proveLimit(now time.Time, code int) {
 			}
 		}
 	}
-	w.pace.prove(now, code)
+	w.pace.limit.prove(now, code)
 }
 
 func later(a, b time.Time) time.Time {
@@ -376,7 +376,7 @@ func (w *window) fail(now Now, c *call, r Result, n int) []*Failure {
 	worst := slices.MaxFunc(c.entries[:n], func(a, b *entry) int { return cmp.Compare(a.Waited, b.Waited) })
 	whole := w.failureOf(c, worst, r)
 	w.pace.Weigh(whole)
-	w.pace.noteResult(now.At, whole)
+	w.pace.adjustLimit(now.At, whole)
 	if n > 1 && w.splits(whole) {
 		w.halve(now, c, r, n)
 		whole.excused = true // it is for the journal, and counts for no event
@@ -416,7 +416,7 @@ func (w *window) starvingSince(entries []*entry, now Now) time.Time {
 // slows the target, a refused batch stays whole until it looks hopeless.
 func (w *window) splits(f *Failure) bool {
 	if f.refused() {
-		return !w.pace.slowed() || !w.pace.explains(f)
+		return !w.pace.limit.spaces() || !f.explained
 	}
 	return f.mayBeEventsFault() || f.waitsAlone()
 }

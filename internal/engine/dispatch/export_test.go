@@ -26,10 +26,10 @@ func PaceOf(db *store.DB) (text string) {
 		if !p.probes.hold.IsZero() {
 			text = fmt.Sprintf("held until %.2fs", p.probes.hold.Sub(d.began).Seconds())
 		}
-		if p.limited() {
+		if p.limit.isProven() {
 			text += fmt.Sprintf(", limit %d", p.limit.code)
 		}
-		if p.slowed() {
+		if p.limit.spaces() {
 			text += fmt.Sprintf(", gap %.3fs", p.limit.gap.Seconds())
 		}
 		if d.w.batch != d.w.Batch {

@@ -31,14 +31,6 @@ type Failure struct {
 	judgement
 }
 
-// judgement is what a Pace makes of a failure.
-type judgement struct {
-	own     bool // the event failed before, and another call has succeeded since
-	excused bool // it counts no attempt
-	held    bool // the consumer probes because of it
-	inRow   bool // it follows another refusal while a limit slows the consumer, so it says little about the event
-}
-
 // Counts reports whether the failure uses up one of the event's attempts.
 func (f *Failure) Counts() bool { return f.mayBeEventsFault() && !f.excused }
 

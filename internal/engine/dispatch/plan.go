@@ -54,7 +54,7 @@ func (c *claims) fits(lines [][]Event, e *Event) int {
 
 // pacesBatches reports whether the rate or the pace spaces the calls, and each can have many lines.
 func (w *window) pacesBatches() bool {
-	spaced := w.Rate.PerSecond > 0 || w.pace.slowed() || w.pace.Probing()
+	spaced := w.Rate.PerSecond > 0 || w.pace.limit.spaces() || w.pace.Probing()
 	return spaced && w.callSize() > 1 && w.Room == nil
 }
 
@@ -75,7 +75,7 @@ func (w *window) linesToClaim(now Now, room int) int {
 		return 0
 	case w.pace.Probing():
 		return max(min(n, 1-w.claimed()), 0)
-	case w.Room != nil || w.Rate.PerSecond > 0 || w.pace.slowed(): // a row that says running for long could not be discarded
+	case w.Room != nil || w.Rate.PerSecond > 0 || w.pace.limit.spaces(): // a row that says running for long could not be discarded
 		return max(n, 0)
 	}
 	if perRound := min(w.Concurrency*w.batch, enoughLines); w.claimed() < perRound {
@@ -241,7 +241,7 @@ func (w *window) tick(now Now, room int) time.Duration {
 	if w.dueAt.IsZero() && len(w.lines) == 0 && !w.more && !w.dirty() {
 		w.pace.Idle(now.At)
 	}
-	soon(w.pace.forget(now.At))
+	soon(w.pace.limit.expire(now.At))
 	soon(w.untilProbe(now.At))
 	if !w.dueAt.IsZero() {
 		soon(w.dueAt.Sub(now.Stored))

@@ -23,7 +23,7 @@ type streak struct {
 func (p *Pace) noteStreak(now time.Time, f *Failure) bool {
 	s := &p.probes.streak
 	aboutReceiver := f.held && !f.own && !f.Counts() && !f.Shared
-	if !aboutReceiver || f.After > 0 || p.limited() {
+	if !aboutReceiver || f.After > 0 || p.limit.isProven() {
 		*s = streak{}
 		return false
 	}

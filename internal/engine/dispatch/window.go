@@ -165,7 +165,7 @@ func (w *window) claim(events []Event) *line {
 		w.bytes[inStoredLines] += sizeOf(&e.Record)
 	}
 	// An event that may be to blame goes alone, so that it holds up no other. A limit blames none.
-	if first := events[0]; first.Attempts > 0 || (first.Waited > 0 && !first.FailedAt.IsZero() && !w.pace.limited()) {
+	if first := events[0]; first.Attempts > 0 || (first.Waited > 0 && !first.FailedAt.IsZero() && !w.pace.limit.isProven()) {
 		l.entries[0].most = 1
 	}
 	w.settle(l)

@@ -1,0 +1,96 @@
+package dispatch
+
+import (
+	"net/http"
+
+	"outlog/internal/base/retry"
+)
+
+// This file decides what a failure means, and changes nothing. pace.go reacts.
+
+// suspect says whom a failure is evidence against.
+type suspect int
+
+const (
+	theEvent      suspect = iota // or nobody; the other events continue
+	theReceiver                  // several such failures in a row lead to probes
+	theConnection                // or the database; one is enough
+)
+
+// judgement is what a Pace makes of a failure.
+type judgement struct {
+	against   suspect
+	own       bool // the event failed before, and another call has succeeded since
+	excused   bool // it counts no attempt
+	explained bool // a limit of the receiver accounts for it
+	slows     bool // it lengthens the gap of that limit
+	inRow     bool // it follows another refusal while a limit slows the consumer, so it says little about the event
+
+	held bool // the consumer probes after it; Pace.Fail sets this
+}
+
+// Weigh judges a failure. Fail then acts on it.
+func (p *Pace) Weigh(f *Failure) {
+	f.own = f.Verdict != Limit && !f.FailedAt.IsZero() && p.ProvenAt.After(f.FailedAt)
+	if f.Shared && f.own && f.Verdict == Outage { // the connection works for other events
+		f.Verdict = Failed
+	}
+	f.explained = f.Verdict == Limit || p.limit.explains(f)
+	f.against = p.suspectOf(f)
+	f.excused = p.excuses(f)
+
+	// An event that others have overtaken slows the pace at most once between two successes. Otherwise a
+	// hopeless one would slow an idle consumer more and more.
+	if f.Verdict == Refused && p.overtaken(f) && !f.own {
+		f.slows, f.inRow = false, false
+		return
+	}
+	doubtful := f.Verdict == Refused && (f.own || f.Code >= http.StatusInternalServerError)
+	f.slows = f.explained && (p.refused || !doubtful) && !p.isProbe(f.Began)
+	f.inRow = p.refused && p.limit.spaces()
+}
+
+// suspectOf returns whom a failure is evidence against. The refusal of an event that others have ever overtaken
+// is about the receiver only at a known limit. Otherwise hopeless events would start probes whenever nothing else
+// is left to send.
+func (p *Pace) suspectOf(f *Failure) suspect {
+	switch {
+	case f.Verdict == Trouble:
+		return theConnection
+	case f.own:
+		return theEvent
+	case f.IsOutage():
+		return theConnection
+	case f.refused() && (f.explained || !p.overtaken(f)), f.Verdict == Failed, f.Verdict == Abandoned:
+		return theReceiver
+	}
+	return theEvent
+}
+
+// excuses reports whether a failure that could be the event's fault uses no attempt.
+func (p *Pace) excuses(f *Failure) bool {
+	switch f.Verdict {
+	case Refused:
+		return f.patient || (p.limit.spaces() && f.Code == p.limit.code) || p.Probing()
+	case Failed:
+		return !f.own && len(p.failed) >= probeAfterFailures
+	}
+	return false
+}
+
+// overtaken reports whether a call has succeeded since the event first failed.
+func (p *Pace) overtaken(f *Failure) bool { return !f.since.IsZero() && p.ProvenAt.After(f.since) }
+
+// isRefusal reports whether an event's last failure was a refusal, whether or not that used an attempt.
+func (p *Pace) isRefusal(e *Event) bool { return e.Refused || (e.Code != 0 && e.Code == p.refusal) }
+
+// reasonToProbe says to people why a failure leads to probes.
+func (f *Failure) reasonToProbe() string {
+	switch {
+	case f.IsOutage():
+		return "outage: " + retry.FirstLine(f.Status)
+	case f.refused():
+		return "the receiver is overloaded: " + retry.FirstLine(f.Status)
+	}
+	return "events of many aggregates fail in a row"
+}
