@@ -341,7 +341,10 @@ CREATE TABLE outlog_progress (
     last_answer TEXT NOT NULL, -- the receiver's response, or the error
     next_probe_at INTEGER NOT NULL, -- while the consumer backs off as a whole, when it tries again; otherwise 0
     gap_us INTEGER NOT NULL DEFAULT 0, -- while a limit of the receiver slows the consumer down, the time between its calls; otherwise 0
-    done INTEGER NOT NULL DEFAULT 0 -- successes since this column exists; an outage ends only when it grows
+    done INTEGER NOT NULL DEFAULT 0, -- successes since this column exists; an outage ends only when it grows
+    next_token_at INTEGER NOT NULL DEFAULT 0, -- when its rate allows the next call; earlier by what is left of its burst; 0 without a rate
+    limit_met_at INTEGER NOT NULL DEFAULT 0, -- when a limit of the receiver was last measured, 0 if none was
+    limit_per_second REAL NOT NULL DEFAULT 0 -- the calls that it accepted then
 ) STRICT, WITHOUT ROWID;
 
 -- What the health checks remember across a restart. It has no sentences, and no ids of events or aggregates.

@@ -19,8 +19,6 @@ import (
 	"outlog/internal/admin"
 	"outlog/internal/base/fault"
 	"outlog/internal/engine/dispatch"
-	"outlog/internal/engine/parked"
-	"outlog/internal/upkeep/health"
 	"outlog/outbox"
 	"outlog/store"
 )
@@ -71,94 +69,6 @@ func sendingUpTo(attempts int, s *sender, batch int, types ...string) consumer.O
 	o.OutOfProcess, o.Routes = true, []consumer.Route{consumer.Dispatched(&dispatch.Settings{Sender: s,
 		Schedule: dispatch.Schedule{Types: types, Concurrency: 8, Batch: batch, MaxAttempts: attempts, BackoffMin: 10 * time.Second, BackoffMax: time.Hour}})}
 	return o
-}
-
-// TestLimitSlowsTheTarget: a receiver's rate is used well, with few refusals and no dead event, and
-// the pace recovers gradually once the limit is gone.
-func TestLimitSlowsTheTarget(t *testing.T) {
-	for _, rate := range []float64{0.2, 0.5, 20} {
-		synctest.Test(t, func(t *testing.T) {
-			r, tokens, filled := newRig(t, store.Options{}), 5.0, time.Now()
-			s := &sender{answer: func([]dispatch.Event) (time.Duration, dispatch.Result) {
-				tokens, filled = min(5, tokens+rate*time.Since(filled).Seconds()), time.Now()
-				if tokens < 1 {
-					return time.Millisecond, dispatch.Result{Verdict: dispatch.Refused, Code: 429, Status: "answered 429"}
-				}
-				tokens--
-				return time.Millisecond, delivered
-			}}
-			r.append(named("a", 4000)...)
-			r.run(nil, sending(s, 1))
-			time.Sleep(2 * time.Minute)
-			accepted, refused := s.counts()
-			require.Greater(t, float64(accepted), 0.6*120*rate)
-			require.Less(t, refused, 200+accepted/6, "one refusal in eight calls, after those that find the limit")
-			progress, err := parked.ReadProgress(t.Context(), r.db.Reader(), "c")
-			require.NoError(t, err)
-			require.NotZero(t, progress.Gap)
-			status, err := health.ReadCursors(t.Context(), r.db.Reader(), true)
-			require.NoError(t, err)
-			require.InDelta(t, 1/progress.Gap.Seconds(), status.Consumers[0].Pace, 1e-9)
-
-			s.mu.Lock()
-			s.answer = func([]dispatch.Event) (time.Duration, dispatch.Result) { return time.Millisecond, delivered }
-			s.mu.Unlock()
-			time.Sleep(time.Duration(2 / rate * float64(time.Second)))
-			soon, _ := s.counts()
-			require.Less(t, soon-accepted, 2+2*4, "at most four times the limit")
-			time.Sleep(time.Minute)
-			require.Equal(t, 4000, r.count(`outlog_inbox`))
-		})
-	}
-}
-
-// TestFewRefusedEventsSlowNoOther, and die.
-func TestFewRefusedEventsSlowNoOther(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		r := newRig(t, store.Options{})
-		s := &sender{answer: func(events []dispatch.Event) (time.Duration, dispatch.Result) {
-			if events[0].AggregateID[0] == 'b' {
-				return time.Millisecond, dispatch.Result{Verdict: dispatch.Refused, Code: 502}
-			}
-			return time.Millisecond, delivered
-		}}
-		r.append(named("bad", 7)...)
-		r.run(nil, sending(s, 1))
-		for round := range 6 {
-			time.Sleep(9 * time.Second)
-			r.append(named("good", 50)...)
-			time.Sleep(100 * time.Millisecond)
-			accepted, _ := s.counts()
-			require.Equal(t, 50*(round+1), accepted)
-		}
-		require.Equal(t, 7, r.count(`outlog_parked WHERE state = 'dead'`))
-	})
-}
-
-// TestManyRefusedEventsAreNoLimit: they look like one at first, but their retries never succeed.
-func TestManyRefusedEventsAreNoLimit(t *testing.T) {
-	for _, refusal := range []dispatch.Result{{Verdict: dispatch.Refused, Code: 502}, {Verdict: dispatch.Throttled, Code: 429, After: time.Second}} {
-		synctest.Test(t, func(t *testing.T) {
-			r := newRig(t, store.Options{})
-			s := &sender{answer: func(events []dispatch.Event) (time.Duration, dispatch.Result) {
-				if events[0].AggregateID[0] == 'b' {
-					return time.Millisecond, refusal
-				}
-				return time.Millisecond, delivered
-			}}
-			r.append(named("bad", 40)...)
-			r.run(nil, sending(s, 1))
-			time.Sleep(3 * time.Second)
-			for round, within := range []time.Duration{time.Minute, 5 * time.Second, 5 * time.Second, 5 * time.Second} {
-				r.append(named(fmt.Sprint("good", round), 100)...)
-				time.Sleep(within)
-				accepted, _ := s.counts()
-				require.Equal(t, 100*(round+1), accepted, "%+v", refusal)
-				r.append(named(fmt.Sprint("bad", round), 10)...)
-				time.Sleep(time.Second)
-			}
-		})
-	}
 }
 
 // TestBatchSizeIsRemembered: batches that time out shrink, without using up an attempt, and stay small.

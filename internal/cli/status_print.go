@@ -230,7 +230,11 @@ func (d *statusDocument) printCursors(w io.Writer) error {
 // printReasons writes every reason with its advice, and then the events that are for later.
 func (d *statusDocument) printReasons(w io.Writer) error {
 	t := newTable(terminal.Paint(w))
-	for _, r := range d.Health {
+	reasons := d.Health
+	if d.config != nil {
+		reasons = slices.Concat(reasons, d.RateAdvice(d.config.Targets))
+	}
+	for _, r := range reasons {
 		fmt.Fprintf(t, "\n%s\t%s%s\n", health.Word(r.Level()), human.Printable(r.String()), alarmIf(r.Level() != health.OK))
 		if r.Since != nil && !r.NotReady {
 			fmt.Fprintf(t, "\tsince %s\n", second(*r.Since))

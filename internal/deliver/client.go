@@ -73,7 +73,7 @@ func newClient(spec Spec, env kind.Env, previous *client) (*client, error) {
 }
 
 // sendAll makes one attempt for the first events of a call. It stops before one that does not fit
-// into the request or cannot be sent, unless that is the first.
+// into the request, takes another route or cannot be sent, unless that is the first.
 func (c *client) sendAll(ctx context.Context, events []dispatch.Event) dispatch.Result {
 	var list []kind.Event
 	var left map[int]bool
@@ -94,7 +94,7 @@ func (c *client) sendAll(ctx context.Context, events []dispatch.Event) dispatch.
 		}
 		// A failure is blamed on the call's first event, so that one must be in the request.
 		size += len(e.Body)
-		complete := taken > 0 && (size > batchBytes || len(list) == 0)
+		complete := taken > 0 && (size > batchBytes || len(list) == 0 || !c.link.sharesRoute(list[0].Type, e.Type))
 		if instead != nil || complete {
 			break
 		}
@@ -141,6 +141,9 @@ func (c *client) attempt(ctx context.Context, events []kind.Event) Sending {
 		if e, instead = c.shape.wrap(events); instead != nil {
 			return Sending{Result: c.clean(*instead)}
 		}
+		if _, ok := c.link.Sender.(kind.Routed); ok {
+			e.Type = events[0].Type
+		}
 	}
 	e.Body = intern.Bytes(e.Body)
 	clear(events) // or they would keep their own copies
@@ -182,6 +185,12 @@ func excerpt(text string) string {
 func (l *link) puller() kind.Puller {
 	p, _ := l.Sender.(kind.Puller)
 	return p
+}
+
+// sharesRoute reports whether events of two types can be sent in one request.
+func (l *link) sharesRoute(a, b string) bool {
+	r, ok := l.Sender.(kind.Routed)
+	return !ok || a == b || r.RouteOf(a) == r.RouteOf(b)
 }
 
 // dropCredentials makes the sender forget those that it has cached.

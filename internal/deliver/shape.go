@@ -119,17 +119,17 @@ func (s shape) wrap(events []kind.Event) (request kind.Event, instead *dispatch.
 	return request, nil
 }
 
-// BatchBodyFails reports whether the target's batch_body fails for a batch that has an event so many
-// times. It reports false if the target would not send the event.
-func (s Spec) BatchBodyFails(e kind.Event, times int) bool {
+// TryBatchBody returns what the target's batch_body yields for a batch that has an event so many times, or that
+// it fails. body is nil if the target would not send the event.
+func (s Spec) TryBatchBody(e kind.Event, times int) (body []byte, fails bool) {
 	shape, err := newShape(s)
 	if err != nil {
-		return false
+		return nil, false
 	}
 	e, instead := shape.apply(e)
 	if instead != nil {
-		return false
+		return nil, false
 	}
-	_, instead = shape.wrap(slices.Repeat([]kind.Event{e}, times))
-	return instead != nil
+	e, instead = shape.wrap(slices.Repeat([]kind.Event{e}, times))
+	return e.Body, instead != nil
 }

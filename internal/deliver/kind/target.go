@@ -81,8 +81,14 @@ type Confidential interface {
 // Templated is a Target whose requests depend on more of an event than its body.
 type Templated interface {
 	// Placeholders returns the names of those that it uses, by the patterns of a typepattern.Table.
-	// varying describes a setting that depends on the event, and is "" if none does.
+	// varying describes a setting that has one, and is "" if none does.
 	Placeholders() (byType map[string][]string, varying string)
+}
+
+// Routed is a Sender whose requests depend on the event's type. A batch has events of one route, and the type of its first.
+type Routed interface {
+	// RouteOf returns a text that is equal for the types that may share a request.
+	RouteOf(eventType string) string
 }
 
 // Unfilled returns the result for an event that lacks a usable value for a placeholder.

@@ -15,6 +15,7 @@ import (
 
 // address is a URL whose path and query may have placeholders.
 type address struct {
+	text   string  // as it was configured
 	origin url.URL // without path and query
 	// The parts are escaped as they are sent. Each parameter has its name and its value.
 	segments, parameters []part
@@ -44,6 +45,7 @@ func parseAddress(key, text string, hidden hiddenWords) (a address, plain string
 		return a, plain, kind.Wrong(key, "a placeholder is allowed only in the path and the query")
 	}
 	a.origin = url.URL{Scheme: u.Scheme, Host: u.Host, ForceQuery: u.ForceQuery}
+	a.text = text
 	a.hasPlaceholder = len(whole.Names) > 0
 	take := func(text string) (t placeholder.Template) {
 		t.Texts = strings.Split(text, mark)

@@ -78,7 +78,7 @@ func newHTTPClient(key, address, proxy string, n network.Network) (*httpClient, 
 	case !network.HasValidPort(u):
 		return nil, kind.Wrong(key, "the port must be 1 to 65535")
 	case u.User != nil:
-		return nil, kind.Wrong(key, "user and password are not allowed in the URL; remove them, and write headers: {Authorization: env:NAME}")
+		return nil, kind.Wrong(key, "user and password are not allowed in the URL; remove them, write headers: {Authorization: env:NAME}, and set that variable to \"Basic \" and the output of `printf %%s USER:PASSWORD | base64`")
 	}
 	route, err := n.Route(key, u.Hostname(), u.Scheme != "https", proxy)
 	if err != nil {

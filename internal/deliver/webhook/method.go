@@ -34,9 +34,3 @@ func (h *hook) methodOf(eventType string) string {
 	method, _ := h.methods.Lookup(eventType)
 	return cmp.Or(method, http.MethodPost)
 }
-
-// variesByType reports whether a setting by type pattern may differ between events.
-func variesByType(byPattern map[string]string) bool {
-	_, hasAny := byPattern[AnyType]
-	return len(byPattern) > 1 || (len(byPattern) == 1 && !hasAny)
-}

@@ -112,12 +112,6 @@ func (w *Webhook) Open(env kind.Env) (kind.Sender, error) {
 
 // Placeholders implements kind.Templated.
 func (w *Webhook) Placeholders() (byType map[string][]string, varying string) {
-	if variesByType(w.Methods) {
-		varying = "the types from method"
-	}
-	if variesByType(w.URLs) {
-		varying = "the types from webhook"
-	}
 	byType = map[string][]string{}
 	for pattern, text := range w.urls() {
 		byType[pattern] = placeholder.Parse(text).Names
@@ -278,6 +272,12 @@ func (h *hook) DropCredentials() {
 	if h.tokens != nil {
 		h.tokens.reset()
 	}
+}
+
+// RouteOf implements kind.Routed.
+func (h *hook) RouteOf(eventType string) string {
+	to, _ := h.addresses.Lookup(eventType)
+	return h.methodOf(eventType) + " " + to.text
 }
 
 // Send implements kind.Sender.

@@ -242,6 +242,7 @@ func (w *window) finish(now Now, c *call, r Result) (o outcome) {
 		n = min(n, r.Taken)
 	}
 	probed := w.pace.Probing()
+	w.refundUnsent(now.At, c, n)
 	if r.reachedNobody() {
 		w.refund(now.At, c)
 	}

@@ -102,8 +102,8 @@ func New(o Options) *Dispatcher {
 	d.w.halted = true
 	d.w.pace.Once = !o.Queue.DueBy.IsZero()
 	d.w.pace.ProvenAt = o.Journal.ProvenAt()
-	if at := o.Journal.ReachedAt(); !at.IsZero() {
-		d.w.resumeRate(d.began, o.DB.Now().Sub(at))
+	if reached, next := o.Journal.lastRate(); !reached.IsZero() {
+		d.w.resumeRate(Now{At: d.began, Stored: o.DB.Now()}, reached, next)
 	}
 	d.checked.Store(math.MinInt64 / 2)
 	d.limits.Store(&Limits{})
@@ -396,6 +396,7 @@ func (d *Dispatcher) report(now Now) {
 	if l != d.Limits() {
 		d.limits.Store(new(l))
 	}
+	d.o.Journal.noteRates(now, w.nextToken(now), w.pace.meter)
 	d.o.Journal.Paced(Effects, w.pace.State())
 }
 

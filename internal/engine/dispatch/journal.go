@@ -77,15 +77,28 @@ func (j *Journal) ProvenAt() time.Time {
 	return j.unstored.Progress.SucceededAt.Add(-j.unstored.Progress.Last.Duration)
 }
 
-// ReachedAt returns when the last call began that is known to have reached the receiver, or the zero time.
-func (j *Journal) ReachedAt() time.Time {
+// lastRate returns when the last call began that is known to have reached the receiver, and when the rate
+// allowed the next one. Either may be the zero time.
+func (j *Journal) lastRate() (reached, nextToken time.Time) {
 	j.mu.Lock()
 	defer j.mu.Unlock()
 	p := j.unstored.Progress
 	if p.Last.Status != 0 {
-		return p.Last.At.Add(-p.Last.Duration)
+		return p.Last.At.Add(-p.Last.Duration), p.NextTokenAt
 	}
-	return p.SucceededAt
+	return p.SucceededAt, p.NextTokenAt
+}
+
+// noteRates notes the state of the consumer's rate, and what was measured of its receiver's. Both change
+// with calls, so they are stored with those.
+func (j *Journal) noteRates(now Now, nextToken time.Time, m meter) {
+	j.mu.Lock()
+	defer j.mu.Unlock()
+	r := &j.unstored.Progress.Rates
+	r.NextTokenAt = nextToken
+	if !m.at.IsZero() {
+		r.LimitMetAt, r.LimitPerSecond = now.Stored.Add(m.at.Sub(now.At)), m.perSecond
+	}
 }
 
 // Succeeded notes calls that succeeded, of which last is the latest. It is kept among the responses
@@ -99,7 +112,7 @@ func (j *Journal) Succeeded(calls int, last parked.Response, recovered bool) {
 	if !since.IsZero() && j.recovered.IsZero() && (recovered || last.At.Sub(since) >= longOutage) {
 		j.recovered = since
 	}
-	r.Progress = parked.Progress{Done: r.Progress.Done + int64(calls), SucceededAt: last.At, Last: last}
+	r.Progress = parked.Progress{Done: r.Progress.Done + int64(calls), SucceededAt: last.At, Last: last, Rates: r.Progress.Rates}
 	j.failure = nil
 	j.minute(last.At).Delivered += int64(calls)
 	if last.EventID != "" {

@@ -46,6 +46,7 @@ type Pace struct {
 	state  state
 	probes probes // zero while flowing
 	limit  limit
+	meter  meter
 
 	failed  map[outbox.Aggregate]struct{} // whose failures were evidence against the receiver, since the last success
 	refused bool                          // the last call was refused
@@ -85,6 +86,11 @@ func (p *Pace) adjustLimit(now time.Time, f *Failure) {
 	}
 	if f.slows {
 		p.limit.slowDown(p.apart)
+	}
+	if f.explained && p.limit.spaces() {
+		p.meter.refused(now)
+	} else if f.against == theConnection {
+		p.meter.interrupt()
 	}
 }
 
@@ -126,12 +132,14 @@ func (p *Pace) Succeed(now Now, began time.Time) (recovered bool) {
 	p.refused = false
 	p.apart /= 2
 	p.limit.speedUp()
+	p.meter.accepted++
 	p.becomeFlowing()
 	return recovered
 }
 
-// Idle ends the probing when nothing is left that could succeed, because the events that failed are dead.
+// Idle notes that nothing is left to send. That ends the probing, because the events that failed are dead.
 func (p *Pace) Idle(now time.Time) {
+	p.meter.interrupt()
 	if p.Probing() && p.wait(now, false) <= 0 {
 		clear(p.failed)
 		p.becomeFlowing()
@@ -142,6 +150,7 @@ func (p *Pace) Idle(now time.Time) {
 // so asking too early costs no attempts.
 func (p *Pace) Release() {
 	p.limit, p.apart = limit{}, 0
+	p.meter.interrupt()
 	p.becomeFlowing()
 }
 

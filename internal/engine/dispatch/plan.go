@@ -242,6 +242,9 @@ func (w *window) tick(now Now, room int) time.Duration {
 		w.pace.Idle(now.At)
 	}
 	soon(w.pace.limit.expire(now.At))
+	if w.halted || !w.pace.limit.isProven() {
+		w.pace.meter.interrupt()
+	}
 	soon(w.untilProbe(now.At))
 	if !w.dueAt.IsZero() {
 		soon(w.dueAt.Sub(now.Stored))

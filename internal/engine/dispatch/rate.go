@@ -90,8 +90,28 @@ func (w *window) refund(now time.Time, c *call) {
 	}
 }
 
-// resumeRate continues the rate of an earlier run, whose last call reached the receiver a while ago.
-// Its bucket counts as empty then.
-func (w *window) resumeRate(now time.Time, ago time.Duration) {
-	w.rate.next = now.Add(w.rateBucket().interval - max(ago, 0))
+// refundUnsent returns the tokens of the events that a call has left for a later one.
+func (w *window) refundUnsent(now time.Time, c *call, sent int) {
+	if c.cost > sent {
+		w.rate.take(now, w.rateBucket(), sent-c.cost)
+		c.cost = sent
+	}
+}
+
+// resumeRate continues the rate of an earlier run, whose last call reached the receiver at reached. next is what
+// nextToken has said then. The rate may have changed, so the bucket is at worst empty after that call.
+func (w *window) resumeRate(now Now, reached, next time.Time) {
+	wait := w.rateBucket().interval - max(now.Stored.Sub(reached), 0)
+	if !next.IsZero() {
+		wait = min(wait, next.Sub(now.Stored))
+	}
+	w.rate.next = now.At.Add(wait)
+}
+
+// nextToken returns the state of the rate's bucket by the store's clock, or the zero time if there is none.
+func (w *window) nextToken(now Now) time.Time {
+	if w.Rate.PerSecond == 0 || w.rate.next.IsZero() {
+		return time.Time{}
+	}
+	return now.Stored.Add(w.rate.next.Sub(now.At))
 }

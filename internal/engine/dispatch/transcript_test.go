@@ -33,7 +33,7 @@ var update = flag.Bool("update", false, "rewrite the transcripts in testdata")
 //	append NAME…        one event for each aggregate; x*3 stands for x1 x2 x3
 //	answer STATUS [to=PREFIX] [after=D] [every=D] [each=N] [above=N] [as=VERDICT]
 //	heal [to=PREFIX]    removes the answers for that prefix
-//	run D               prints each request, and the pace when that changes
+//	run D [to=PREFIX]   prints each request, and the pace when that changes
 //	skip D              prints only how many requests were accepted
 //
 // A request is accepted unless an answer applies to it. to selects the requests with such an aggregate, and after
@@ -67,12 +67,13 @@ type stage struct {
 	log   *outbox.Log
 	began time.Time
 
-	mu                sync.Mutex
-	answers           []*answer
-	printed           []string
-	prints            bool
-	pace              string
-	accepted, refused int
+	mu                  sync.Mutex
+	answers             []*answer
+	printed             []string
+	prints, printedLast bool // requests, and the last of them
+	shown               string
+	pace                string
+	accepted, refused   int
 }
 
 // answer is how the receiver treats some requests.
@@ -125,6 +126,7 @@ func play(t *testing.T, commands string) string {
 		case "heal":
 			s.answers = slices.DeleteFunc(s.answers, func(a *answer) bool { return a.to == o["to"] })
 		case "run", "skip":
+			s.shown = o["to"]
 			s.pass(words[1], words[0] == "run")
 		default:
 			t.Fatalf("unknown command %q", line)
@@ -221,14 +223,14 @@ func (s *stage) Send(_ context.Context, events []dispatch.Event) dispatch.Result
 	} else {
 		s.accepted++
 	}
-	if s.prints {
+	if s.printedLast = s.prints && hasOne(names, s.shown); s.printedLast {
 		s.print(strings.Join(names, " ") + ": " + r.Status)
 	}
 	return r
 }
 
 func (a *answer) applies(names []string) bool {
-	if len(names) <= a.above || !slices.ContainsFunc(names, func(name string) bool { return strings.HasPrefix(name, a.to) }) {
+	if len(names) <= a.above || !hasOne(names, a.to) {
 		return false
 	}
 	if a.every > 0 && time.Since(a.passedAt) >= a.every {
@@ -239,11 +241,15 @@ func (a *answer) applies(names []string) bool {
 	return a.seen%a.each == 0
 }
 
+func hasOne(names []string, prefix string) bool {
+	return slices.ContainsFunc(names, func(name string) bool { return strings.HasPrefix(name, prefix) })
+}
+
 // observe adds to the last line what has followed from its result.
 func (s *stage) observe(a dispatch.Attempt) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if !s.prints {
+	if !s.printedLast {
 		return
 	}
 	last := &s.printed[len(s.printed)-1]

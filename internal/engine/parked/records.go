@@ -41,6 +41,14 @@ type Progress struct {
 	Last         Response      // without its event and attempt
 	NextProbeAt  time.Time     // while the consumer backs off as a whole
 	Gap          time.Duration // between its calls, while a limit of the receiver slows it down
+	Rates
+}
+
+// Rates is what a consumer keeps of its own rate and of its receiver's.
+type Rates struct {
+	NextTokenAt    time.Time // when its rate allows the next call; what is left of the burst makes that earlier
+	LimitMetAt     time.Time // when a limit of the receiver was last measured
+	LimitPerSecond float64   // the calls that it accepted then
 }
 
 // Minute counts the calls that ended within one minute.
@@ -65,9 +73,10 @@ type Records struct {
 func (q Queue) Store(ctx context.Context, tx *store.Tx, r Records) error {
 	p, last := r.Progress, r.Progress.Last
 	n, err := store.Affected(tx.ExecContext(ctx, `INSERT OR REPLACE INTO outlog_progress (consumer, succeeded_at, failing_since, last_at, last_failed,
-			last_status, last_duration_us, last_answer, next_probe_at, gap_us, done) SELECT name, ?, ?, ?, ?, ?, ?, ?, ?, ?, ? FROM outlog_consumers WHERE name = ?`,
+			last_status, last_duration_us, last_answer, next_probe_at, gap_us, done, next_token_at, limit_met_at, limit_per_second)
+		SELECT name, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ? FROM outlog_consumers WHERE name = ?`,
 		micros(p.SucceededAt), micros(p.FailingSince), micros(last.At), last.Failed, last.Status, last.Duration.Microseconds(), last.Answer,
-		micros(p.NextProbeAt), p.Gap.Microseconds(), p.Done, q.Consumer))
+		micros(p.NextProbeAt), p.Gap.Microseconds(), p.Done, micros(p.NextTokenAt), micros(p.LimitMetAt), p.LimitPerSecond, q.Consumer))
 	if err != nil {
 		return err
 	}
@@ -135,9 +144,9 @@ func (q Queue) removeRecords(ctx context.Context, tx *store.Tx) error {
 // ReadProgress returns a consumer's progress, or the zero value if no call has ended yet.
 func ReadProgress(ctx context.Context, q store.Querier, consumer string) (p Progress, err error) {
 	_, err = store.Found(q.QueryRowContext(ctx, `SELECT succeeded_at, failing_since, last_at, last_failed, last_status, last_duration_us * 1000, last_answer,
-			next_probe_at, gap_us * 1000, done FROM outlog_progress WHERE consumer = ?`, consumer),
+			next_probe_at, gap_us * 1000, done, next_token_at, limit_met_at, limit_per_second FROM outlog_progress WHERE consumer = ?`, consumer),
 		instant{&p.SucceededAt}, instant{&p.FailingSince}, instant{&p.Last.At}, &p.Last.Failed, &p.Last.Status, &p.Last.Duration, &p.Last.Answer,
-		instant{&p.NextProbeAt}, &p.Gap, &p.Done)
+		instant{&p.NextProbeAt}, &p.Gap, &p.Done, instant{&p.NextTokenAt}, instant{&p.LimitMetAt}, &p.LimitPerSecond)
 	return p, err
 }
 

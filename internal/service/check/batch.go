@@ -1,6 +1,7 @@
 package check
 
 import (
+	"bytes"
 	"encoding/json"
 	"fmt"
 
@@ -9,7 +10,7 @@ import (
 	"outlog/internal/deliver/kind"
 )
 
-// tryBatchBodies returns a warning for each target whose batch_body fails.
+// tryBatchBodies returns a warning for each target whose batch_body fails, or drops events.
 func tryBatchBodies(targets []deliver.Spec, samples ...sample) (warnings []string) {
 	for _, t := range targets {
 		if t.BatchBody == "" {
@@ -29,12 +30,17 @@ func tryBatchBody(t deliver.Spec, samples []sample) (doubt string) {
 	if !isReal {
 		e, _ = deliver.Trial(deliver.TrialType, nil) // the default payload always encodes
 	}
-	alone := t.BatchBodyFails(e, 1)
-	if alone && isReal {
+	one, failsAlone := t.TryBatchBody(e, 1)
+	two, fails := t.TryBatchBody(e, 2)
+	switch {
+	case failsAlone && isReal:
 		return "it fails for a recent event; its input is an array, and `outlog send-test NAME --payload JSON` shows the error"
-	}
-	if !alone && t.BatchBodyFails(e, min(2, t.Batch)) {
+	case failsAlone || t.Batch < 2:
+		return ""
+	case fails:
 		return `it fails for two events, so each would be sent alone; it must yield one value, as map(tojson + "\n") | add does`
+	case one != nil && bytes.Equal(one, two) && (isReal || bytes.Contains(one, []byte(e.ID))):
+		return "it yields the same for an event twice as for that event once; the events that it leaves out of a batch would count as delivered"
 	}
 	return ""
 }

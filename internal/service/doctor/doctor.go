@@ -147,7 +147,7 @@ func (r Request) examineLog(ctx context.Context, d *Report) error {
 	if err != nil {
 		return err
 	}
-	d.Findings = slices.Concat(d.Findings, suspectSettings(unmatched), diagnose(&s, d.Forecast, start))
+	d.Findings = slices.Concat(d.Findings, suspectSettings(unmatched), diagnose(&s, d.Forecast, start), s.RateAdvice(r.Config.Targets))
 	l := log{db, r.log().Folder(), d.Words}
 	for _, look := range []func(context.Context) ([]health.Reason, error){l.unofferedRows, l.pages, l.types, l.clock, l.modes} {
 		found, err := look(ctx)

@@ -178,7 +178,7 @@ func services() map[string]*limitedService {
 func TestRecipesSurviveABacklog(t *testing.T) {
 	all := services()
 	list := examples(t, "recipes.md", "http://127.0.0.1")
-	list = slices.DeleteFunc(list, func(c *Config) bool { return c.Targets[0].Name == "search" }) // it has no rate, and its own test
+	list = slices.DeleteFunc(list, func(c *Config) bool { return c.Targets[0].Rate.PerSecond == 0 }) // those have their own tests
 	require.Len(t, list, len(all))
 	for _, c := range list {
 		spec := c.Targets[0]
@@ -262,12 +262,12 @@ func (a *usersAPI) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	}
 }
 
-// restRecipe returns a function that changes the table of the REST recipe, and makes one pass.
-func restRecipe(t *testing.T, api *usersAPI) (pass func(change string) (ok bool)) {
+// tableRecipe returns a function that changes the table of a target's recipe, and makes one pass.
+func tableRecipe(t *testing.T, target string, api http.Handler) (pass func(change string) (ok bool)) {
 	server := httptest.NewServer(api)
 	t.Cleanup(server.Close)
 	list := examples(t, "recipes.md", server.URL)
-	c := list[slices.IndexFunc(list, func(c *Config) bool { return c.Capture != nil })]
+	c := list[slices.IndexFunc(list, func(c *Config) bool { return c.Targets[0].Name == target })]
 	c.Targets[0].Rate.PerSecond = 0
 	c.Targets[0].BackoffMin = time.Millisecond
 	c.Targets[0].BackoffMax = time.Millisecond
@@ -291,7 +291,7 @@ const usersTable = `CREATE TABLE users (id INTEGER PRIMARY KEY, name, team); INS
 // and has lost another.
 func TestRecipeFollowsATable(t *testing.T) {
 	api := &usersAPI{users: map[string]string{"/v1/users/4": `{"id":4,"name":"d","team":"y"}`}}
-	pass := restRecipe(t, api)
+	pass := tableRecipe(t, "users", api)
 	require.True(t, pass(usersTable+`(1, 'a', 'x'), (2, 'b', 'x'), (3, 'c', 'y'), (4, 'd', 'y'), (5, 'e', 'y')`))
 	delete(api.users, "/v1/users/3")
 	require.True(t, pass(`UPDATE users SET team = 'z' WHERE id = 1; DELETE FROM users WHERE id IN (2, 3); INSERT INTO users VALUES (6, 'f', 'x')`))
@@ -303,7 +303,7 @@ func TestRecipeFollowsATable(t *testing.T) {
 func TestRecipeTrustsOnlyTheAPI(t *testing.T) {
 	for _, page := range []string{"404 page not found", "<h1>Not Found</h1>", `{"message":"no route"}`, `{"error":"Not Found"}`, `[]`} {
 		api := &usersAPI{users: map[string]string{"/v1/users/9": `{"name":"b"}`}}
-		pass := restRecipe(t, api)
+		pass := tableRecipe(t, "users", api)
 		require.False(t, pass(usersTable+`(1, 'a', 'x'), (2, 'b', 'x')`))
 		api.absent = page
 		require.False(t, pass(`DELETE FROM users WHERE id = 1`))
@@ -312,6 +312,38 @@ func TestRecipeTrustsOnlyTheAPI(t *testing.T) {
 		require.True(t, pass(`SELECT 1`))
 		require.Equal(t, map[string]string{"/v1/users/2": `{"id":2,"name":"b","team":"x"}`}, api.users, page)
 	}
+}
+
+// TestSearchRecipeFollowsATable: the index ends with the table's rows, in few requests.
+func TestSearchRecipeFollowsATable(t *testing.T) {
+	var mu sync.Mutex
+	index, requests := map[int]string{}, 0
+	pass := tableRecipe(t, "index", http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		mu.Lock()
+		defer mu.Unlock()
+		requests++
+		var ids []int
+		var documents []struct {
+			ID   int
+			Name string
+		}
+		into := map[string]any{"/indexes/products/documents": &documents, "/indexes/products/documents/delete-batch": &ids}[r.URL.Path]
+		if json.NewDecoder(r.Body).Decode(into) != nil {
+			w.WriteHeader(http.StatusBadRequest)
+		}
+		for _, id := range ids {
+			delete(index, id)
+		}
+		for _, d := range documents {
+			index[d.ID] = d.Name
+		}
+	}))
+	require.True(t, pass(`CREATE TABLE products (id INTEGER PRIMARY KEY, name, price);
+		WITH n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n WHERE i < 300) INSERT INTO products SELECT i, 'old', 1 FROM n`))
+	require.True(t, pass(`DELETE FROM products WHERE id BETWEEN 101 AND 150; UPDATE products SET name = 'new' WHERE id > 100; INSERT INTO products VALUES (301, 'added', 1)`))
+	require.Len(t, index, 251)
+	require.Equal(t, []string{"old", "", "", "new", "added"}, []string{index[100], index[101], index[150], index[151], index[301]})
+	require.Less(t, requests, 12)
 }
 
 // bulkAPI stores documents by their ids. It is overloaded at its first request, and refuses one order.

@@ -14,6 +14,7 @@ import (
 	"outlog/internal/admin/reach"
 	"outlog/internal/base/human"
 	"outlog/internal/base/platform"
+	"outlog/internal/deliver"
 	"outlog/internal/service"
 	"outlog/internal/service/locate"
 	"outlog/internal/service/program"
@@ -174,4 +175,14 @@ func SizesOf(log locate.Log) (s Sizes, err error) {
 		s.Free = room.Free
 	}
 	return s, nil
+}
+
+// RateAdvice returns a note for each of some targets whose receiver has a limit that the target does not keep.
+func (d *Document) RateAdvice(targets []deliver.Spec) (notes []health.Reason) {
+	for _, c := range d.Consumers {
+		if i := slices.IndexFunc(targets, func(t deliver.Spec) bool { return t.Name == c.Name }); i >= 0 {
+			notes = append(notes, health.RateAdvice(c, targets[i].Rate.PerSecond, d.At)...)
+		}
+	}
+	return notes
 }

@@ -4,11 +4,9 @@ import (
 	"context"
 	"database/sql"
 	"fmt"
-	"math"
 	"strings"
 	"time"
 
-	"outlog/internal/base/human"
 	"outlog/internal/engine/parked"
 	"outlog/internal/upkeep/delivery"
 	"outlog/store"
@@ -62,25 +60,8 @@ type Consumer struct {
 	// Recent is nil unless it is a target, and a command has counted its recent events.
 	Recent *delivery.Recent `json:"recent,omitempty"`
 
-	done int64 // successes, ever
-}
-
-// isHeld reports whether a consumer sends nothing for longer than between any two probes, as its receiver has asked.
-func isHeld(p parked.Progress, now time.Time) bool { return p.NextProbeAt.Sub(now) > 10*time.Second }
-
-// PaceText returns the pace in words, or "" if the consumer is not slowed.
-func (c Consumer) PaceText() string {
-	switch {
-	case c.Pace == 0:
-		return ""
-	case c.Pace > 0.96 && c.Pace < 1.05:
-		return "one request per second"
-	case c.Pace < 1:
-		return fmt.Sprintf("one request every %g s", math.Round(10/c.Pace)/10)
-	case c.Pace < 10:
-		return fmt.Sprintf("%.2g requests per second", c.Pace)
-	}
-	return human.Number(int64(math.Round(c.Pace))) + " requests per second"
+	done  int64 // successes, ever
+	rates parked.Rates
 }
 
 // State returns "running", or the reasons why the consumer is not.
@@ -165,8 +146,9 @@ func readConsumers(ctx context.Context, q store.Querier, owned bool) ([]Consumer
 			return nil, fmt.Errorf("consumer %s: %w", c.Name, err)
 		}
 		c.LastSuccess, c.done = timeOrNil(p.SucceededAt), p.Done
-		if c.Running && p.Gap > 0 && !isHeld(p, time.Now()) {
-			c.Pace = 1 / p.Gap.Seconds()
+		c.rates = p.Rates
+		if c.Running {
+			c.Pace = paceOf(p, time.Now())
 		}
 		c.Retrying = counts[parked.Retrying]
 		c.Delayed = counts[parked.Delayed]

@@ -37,6 +37,7 @@ const (
 	Copy       = "The copy of a removed table is kept"
 	Still      = "A consumer does not move"
 	Behind     = "A target is behind"
+	Limited    = "A receiver has a limit"
 	NoEvents   = "No events come for a target"
 	Unproven   = "A target has not recovered yet"
 	Gone       = "A receiver answered 410 Gone"

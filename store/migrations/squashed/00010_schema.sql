@@ -300,7 +300,7 @@ CREATE TABLE outlog_progress (
     last_duration_us INTEGER NOT NULL,
     last_answer TEXT NOT NULL,
     next_probe_at INTEGER NOT NULL
-, gap_us INTEGER NOT NULL DEFAULT 0, done INTEGER NOT NULL DEFAULT 0) STRICT, WITHOUT ROWID;
+, gap_us INTEGER NOT NULL DEFAULT 0, done INTEGER NOT NULL DEFAULT 0, next_token_at INTEGER NOT NULL DEFAULT 0, limit_met_at INTEGER NOT NULL DEFAULT 0, limit_per_second REAL NOT NULL DEFAULT 0) STRICT, WITHOUT ROWID;
 
 CREATE TABLE outlog_minutes (
     consumer TEXT NOT NULL,
@@ -340,5 +340,5 @@ SELECT o.position, o.event_id, o.aggregate_type, o.aggregate_id, o.aggregate_ver
 INSERT INTO outlog_meta (id, log_id, created_at)
 VALUES (1, lower(hex(randomblob(8))), CAST((julianday('now') - 2440587.5) * 86400000000 AS INTEGER));
 INSERT INTO outlog_relay (name) VALUES ('main');
-INSERT INTO outlog_migrations (version_id, is_applied) VALUES (1, 1), (2, 1), (3, 1), (4, 1), (5, 1), (6, 1), (7, 1), (8, 1);
+INSERT INTO outlog_migrations (version_id, is_applied) VALUES (1, 1), (2, 1), (3, 1), (4, 1), (5, 1), (6, 1), (7, 1), (8, 1), (9, 1);
 -- +goose StatementEnd
