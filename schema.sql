@@ -279,6 +279,17 @@ CREATE INDEX outlog_parked_failing ON outlog_parked (consumer, failing_since) WH
 -- The waiting events in log order. Running ones are left out: each delivery would
 -- enter and leave the index.
 CREATE INDEX outlog_parked_waiting ON outlog_parked (consumer, state, position) WHERE state = 'retrying' OR state = 'blocked' OR state = 'delayed';
+-- A log with tenants also has the index outlog_parked_turns: what is due next for each
+-- tenant. It is made when a target first needs it, so that other logs do not pay for it.
+
+-- Each time that a new tenant has taken the name of a removed one. The events up to
+-- then are not sent, unless a person retries them by their ids.
+CREATE TABLE outlog_successions (
+    id INTEGER PRIMARY KEY, -- in the order it happened
+    tenant TEXT NOT NULL, -- the name
+    through_position INTEGER NOT NULL, -- the last position of the log at that time
+    through_history INTEGER NOT NULL -- the last id in outlog_attempts at that time: only a later retry counts
+) STRICT;
 
 -- The history: every failed attempt, what became of a parked event when a person
 -- or a reset took it away, what people did to consumers, and the starts, stops and
@@ -607,11 +618,18 @@ CREATE TABLE intake_tenants (
     was_empty INTEGER NOT NULL DEFAULT 0, -- 1: its table was seen before it had rows
     reread_at INTEGER NOT NULL DEFAULT 0, -- in ms since 1970: when its table was last found emptied or replaced; 0 for never
     copy_of INTEGER NOT NULL DEFAULT 0, -- of a copy: intake_imported.scope of the original's row
-    copied_row INTEGER NOT NULL DEFAULT 0, -- hash of a row that another file has had; 0 if the file is no copy
+    copied_row INTEGER NOT NULL DEFAULT 0, -- hash of a row that another file has had; 2 for the original's own file, moved aside; 0 if the file is no copy
     accepted INTEGER NOT NULL DEFAULT 0 -- 1: an operator has accepted the copy, and its import has yet to begin
 ) STRICT;
 -- The source of a tenant.
 CREATE INDEX intake_tenants_tenant ON intake_tenants (tenant);
+
+-- What `outlog tenants close` has asked for, and the files that are closed and still there.
+CREATE TABLE intake_closings (
+    tenant TEXT NOT NULL PRIMARY KEY, -- its name
+    file TEXT NOT NULL DEFAULT '', -- once it is closed: the identity, size and time of its file, which is not read while they stay the same
+    error TEXT NOT NULL DEFAULT '' -- why it could not be closed
+) STRICT, WITHOUT ROWID;
 
 -- Has a row once a start with a pattern was completed. After that, --from applies to no tenant.
 CREATE TABLE intake_pattern (

@@ -31,6 +31,8 @@ type Selector struct {
 	Filter *delivery.Filter
 	// Shown limits the selection to what a preview has counted. nil: no limit.
 	Shown *Shown
+
+	sparesPredecessors bool // it leaves out parked.IsOfPredecessor
 }
 
 // States is a set of states of a delivery.
@@ -136,7 +138,11 @@ func (s Selector) condition() string {
 	if s.States&Rerunning != 0 {
 		any = append(any, delivery.IsRerunning)
 	}
-	return "(" + cmp.Or(strings.Join(any, " OR "), "0") + ")"
+	condition := "(" + cmp.Or(strings.Join(any, " OR "), "0") + ")"
+	if s.sparesPredecessors {
+		condition += " AND NOT " + parked.IsOfPredecessor
+	}
+	return condition
 }
 
 // failures returns the events that the selector matches.

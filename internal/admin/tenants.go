@@ -1,8 +1,13 @@
 package admin
 
 import (
+	"context"
+	"math"
+
 	"outlog/internal/source/intake"
+	"outlog/internal/upkeep/delivery"
 	"outlog/internal/upkeep/health"
+	"outlog/store"
 )
 
 // Tenant is a tenant as operators see it.
@@ -29,4 +34,19 @@ func TenantsWith(stored []intake.Tenant, reasons []health.Reason, redact func(st
 		}
 	}
 	return tenants
+}
+
+// CountUnfinished returns how many of a tenant's events some target has yet to deliver or give up.
+func CountUnfinished(ctx context.Context, db *store.DB, tenant string) (int64, error) {
+	events := map[string]bool{}
+	for _, state := range []delivery.State{delivery.Waiting, delivery.Failing, delivery.Dead} {
+		found, err := ListDeliveries(ctx, db, delivery.Page{State: state, Filter: delivery.Filter{Tenant: tenant}, Limit: math.MaxInt32})
+		if err != nil {
+			return 0, err
+		}
+		for _, d := range found {
+			events[d.EventID] = true
+		}
+	}
+	return int64(len(events)), nil
 }

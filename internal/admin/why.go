@@ -61,8 +61,9 @@ var reasons = [delivery.Reasons]reason{
 	delivery.Interrupted:  {text: "its attempt was interrupted, and the next start repeats it", short: "the next start", ifFailing: []Action{giveUp}},
 	delivery.NewProgram:   {text: "it waits for a program that knows its schema version{error}", short: "the next start", actions: []Action{retryNow, giveUp}},
 
-	delivery.Person: {text: "no more attempts are planned after {attempts}", actions: []Action{retryNow, correct, giveUp}},
-	delivery.Route:  {text: "the program has no route for its type any more; it blocks no other event, and runs when the route returns", actions: []Action{giveUp}},
+	delivery.Person:    {text: "no more attempts are planned after {attempts}", actions: []Action{retryNow, correct, giveUp}},
+	delivery.Route:     {text: "the program has no route for its type any more; it blocks no other event, and runs when the route returns", actions: []Action{giveUp}},
+	delivery.Successor: {text: parked.OfPredecessor, actions: []Action{retryNow, giveUp}},
 
 	delivery.Filtered:  {text: "{filter}", ifResendable: []Action{again}},
 	delivery.Overtaken: {text: "a newer event of its aggregate had been sent when its type was added", ifResendable: []Action{again}},

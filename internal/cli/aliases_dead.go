@@ -27,7 +27,7 @@ type deadSelection struct {
 }
 
 func (s deadSelection) selection() selection {
-	return selection{oneWord(s.EventID), oneWord(s.Target), oneWord(s.Fingerprint), s.All}
+	return selection{EventID: oneWord(s.EventID), Target: oneWord(s.Target), Fingerprint: oneWord(s.Fingerprint), All: s.All}
 }
 
 type deadRedriveCmd struct {

@@ -22,6 +22,7 @@ type deliveriesCmd struct {
 	jsonFlag
 	Target string          `predictor:"consumer" placeholder:"NAME" help:"Only the deliveries to this target."`
 	State  *delivery.State `enum:"failing,dead,waiting,delivered" placeholder:"STATE" help:"failing, dead, waiting, or delivered (the latest 1,000 of each target). Default: dead and failing."`
+	Tenant oneWord         `placeholder:"NAME" help:"Only events of this tenant."`
 	Type   string          `placeholder:"TYPE" help:"Only events of this type; * matches any text."`
 	Status statusArg       `placeholder:"CODE" help:"Only those whose last response had this status, such as 422 or 5xx."`
 	Since  sinceArg        `placeholder:"TIME" help:"Only events stored then or later: 2026-12-01, '2026-12-01 03:10' (UTC), or 2h for two hours ago."`
@@ -70,7 +71,7 @@ func (c *deliveriesCmd) Run(ctx context.Context, out output) error {
 	if err != nil {
 		return err
 	}
-	filter := delivery.Filter{Type: c.Type, Since: time.Time(c.Since), Until: time.Time(c.Until), LowestStatus: c.Status.lowest, HighestStatus: c.Status.highest}
+	filter := delivery.Filter{Type: c.Type, Tenant: string(c.Tenant), Since: time.Time(c.Since), Until: time.Time(c.Until), LowestStatus: c.Status.lowest, HighestStatus: c.Status.highest}
 	if rows, err := admin.InvalidRows(ctx, db); err == nil && len(rows) > 0 {
 		defer out.note(c.Dir, human.Count(int64(len(rows)), "row", "rows")+" of the application cannot become events; `outlog intake list` says why")
 	}

@@ -22,8 +22,8 @@ type discardCmd struct {
 
 // Validate refuses a selection that could mean several things.
 func (c *discardCmd) Validate() error {
-	if c.Delayed && c.EventID == "" {
-		return errors.New("--delayed is for one aggregate or event: name it, as in reminder/42")
+	if c.Delayed && (c.EventID == "" || c.Tenant != "") {
+		return errors.New("--delayed is for one aggregate or event: name it, as in reminder/42, without --tenant")
 	}
 	return c.selection.Validate()
 }

@@ -28,6 +28,7 @@ type eventsCmd struct {
 	Aggregate *aggregateArg `placeholder:"TYPE/ID" xor:"which" help:"Only the events of this aggregate."`
 	ID        string        `name:"id" placeholder:"ID" xor:"which,follow" help:"Only the event with this id, or with this id of the application's."`
 	Type      string        `placeholder:"TYPE" help:"Only events of this type; * matches any text."`
+	Tenant    oneWord       `placeholder:"NAME" help:"Only events of this tenant."`
 	Site      string        `placeholder:"NAME" help:"Only events from this site, at headquarters."`
 	Payload   bool          `help:"Show payloads."`
 	Follow    bool          `short:"f" xor:"follow" help:"Print new events as they are appended, until interrupted."`
@@ -142,7 +143,8 @@ func (c *eventsCmd) each(ctx context.Context, db *store.DB, log *outbox.Log, sho
 			return err
 		}
 		for i := range found {
-			if c.Site != "" && !isFrom(&found[i], c.Site) {
+			ofOtherTenant := c.Tenant != "" && !strings.HasPrefix(found[i].AggregateID, string(c.Tenant)+":")
+			if ofOtherTenant || (c.Site != "" && !isFrom(&found[i], c.Site)) {
 				continue
 			}
 			if err := show(&found[i]); err != nil {

@@ -14,7 +14,7 @@ import (
 )
 
 // readDeliveries lists the commands whose result depends on the latest deliveries.
-var readDeliveries = []string{"status", "targets", "deliveries", "explain", "retry", "discard", "resend", "prune", "trim", "backup", "dead", "consumers"}
+var readDeliveries = []string{"status", "targets", "deliveries", "explain", "retry", "discard", "resend", "prune", "trim", "backup", "tenants", "dead", "consumers"}
 
 // flushService has the running service store its latest results before such a command reads them. A
 // monitor's `status --check` does not, because it would cause writes day and night.

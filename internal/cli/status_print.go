@@ -227,6 +227,9 @@ func (d *statusDocument) printCursors(w io.Writer) error {
 	return t.Flush()
 }
 
+// shownAlike is for how many tenants status describes the same trouble.
+const shownAlike = 3
+
 // printReasons writes every reason with its advice, and then the events that are for later.
 func (d *statusDocument) printReasons(w io.Writer) error {
 	t := newTable(terminal.Paint(w))
@@ -234,7 +237,14 @@ func (d *statusDocument) printReasons(w io.Writer) error {
 	if d.config != nil {
 		reasons = slices.Concat(reasons, d.RateAdvice(d.config.Targets))
 	}
-	for _, r := range reasons {
+	alike := map[string]int{}
+	for i, r := range reasons {
+		if alike[r.Symptom]++; alike[r.Symptom] > shownAlike && (r.Symptom == health.Vanished || r.Symptom == health.Duplicate) {
+			if !slices.ContainsFunc(reasons[i+1:], func(later health.Reason) bool { return later.Symptom == r.Symptom }) {
+				fmt.Fprintf(t, "\n\tand %d more like it; %s\n", alike[r.Symptom]-shownAlike, inDir("`outlog tenants` lists them", d.Dir))
+			}
+			continue
+		}
 		fmt.Fprintf(t, "\n%s\t%s%s\n", health.Word(r.Level()), human.Printable(r.String()), alarmIf(r.Level() != health.OK))
 		if r.Since != nil && !r.NotReady {
 			fmt.Fprintf(t, "\tsince %s\n", second(*r.Since))

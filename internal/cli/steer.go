@@ -90,19 +90,25 @@ type selection struct {
 	EventID     oneWord `arg:"" optional:"" name:"event-id" help:"Id of the event, its beginning, the application's own id, or an aggregate such as order/17."`
 	Target      oneWord `predictor:"consumer" placeholder:"NAME" help:"Select the events of this target. The name intake:invalid selects the invalid rows."`
 	Fingerprint oneWord `placeholder:"HEX" help:"Select the events with this error, as \"outlog deliveries --group\" shows it."`
+	Tenant      oneWord `placeholder:"NAME" help:"Select only the events of this tenant."`
 	All         bool    `help:"Select the events of all targets."`
 }
 
 // Validate refuses a selection that could mean several things.
 func (s *selection) Validate() error {
 	if s.selector().Check() != nil {
-		return errors.New("give an event's id, --target NAME, --fingerprint HEX or --all; only --target can be added to an id or a fingerprint")
+		return errors.New("give an event's id, --target NAME, --tenant NAME, --fingerprint HEX or --all; only --target and --tenant can be added to another")
 	}
 	return nil
 }
 
 func (s *selection) selector() admin.Selector {
-	return admin.Selector{EventID: strings.ToUpper(string(s.EventID)), Fingerprint: string(s.Fingerprint), Consumer: string(s.Target), All: s.All}
+	chosen := admin.Selector{EventID: strings.ToUpper(string(s.EventID)), Fingerprint: string(s.Fingerprint), Consumer: string(s.Target), All: s.All}
+	if s.Tenant != "" {
+		chosen.Filter = &delivery.Filter{Tenant: string(s.Tenant)}
+		chosen.All = s.All || s.EventID+s.Fingerprint+s.Target == ""
+	}
+	return chosen
 }
 
 // act runs an action on the selection, and prints why if it changes nothing.

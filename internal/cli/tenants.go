@@ -2,6 +2,7 @@ package cli
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"io"
 	"maps"
@@ -20,6 +21,7 @@ import (
 type tenantsCmd struct {
 	List   tenantsListCmd   `cmd:"" default:"withargs" help:"List the tenants. Each has its state, its events and why it is not read."`
 	Accept tenantsAcceptCmd `cmd:"" help:"Read a file that is held as a copy. All its rows are sent, unless its original is gone: then it continues where that stopped."`
+	Close  tenantsCloseCmd  `cmd:"" help:"Prepare the deletion of a tenant's file. It returns when outlog has imported the last rows, released the file and removed the tenant."`
 	Remove tenantsRemoveCmd `cmd:"" help:"Confirm that a tenant's file is gone for good. Its imported events are still delivered."`
 }
 
@@ -81,8 +83,8 @@ type someTenants struct {
 	Reason string   `placeholder:"TEXT" help:"Why; it is kept in the history."`
 }
 
-// act runs an action, and prints result for each tenant.
-func (c *someTenants) act(ctx context.Context, out output, do func(context.Context, *store.DB, []string, string) error, result string) error {
+// act runs an action, and prints result for each tenant. With ends, it adds how many of its events are unfinished.
+func (c *someTenants) act(ctx context.Context, out output, do func(context.Context, *store.DB, []string, string) error, result string, ends bool) error {
 	db, err := c.log().OpenWriter(ctx)
 	if err != nil {
 		return err
@@ -91,9 +93,24 @@ func (c *someTenants) act(ctx context.Context, out output, do func(context.Conte
 	if err := do(asUser(ctx), db, c.Names, c.Reason); err != nil {
 		return err
 	}
-	return c.write(out.Out, map[string]any{"tenants": c.Names}, func(w io.Writer) error {
+	d := struct {
+		Tenants    []string         `json:"tenants"`
+		Unfinished map[string]int64 `json:"unfinished,omitempty"`
+	}{c.Names, map[string]int64{}}
+	for i := 0; ends && i < len(c.Names); i++ {
+		if d.Unfinished[c.Names[i]], err = admin.CountUnfinished(ctx, db, c.Names[i]); err != nil {
+			return err
+		}
+	}
+	return c.write(out.Out, d, func(w io.Writer) error {
 		for _, name := range c.Names {
-			fmt.Fprintln(w, human.Printable(name), result)
+			fmt.Fprint(w, human.Printable(name), " ", result)
+			if n := d.Unfinished[name]; n > 0 {
+				fmt.Fprintf(w, "; %s unfinished, and will be dead if a new tenant takes the name first", human.Count(n, "event is", "events are"))
+			} else if ends {
+				fmt.Fprint(w, "; none of its events is unfinished")
+			}
+			fmt.Fprintln(w)
 		}
 		return nil
 	})
@@ -102,11 +119,26 @@ func (c *someTenants) act(ctx context.Context, out output, do func(context.Conte
 type tenantsAcceptCmd struct{ someTenants }
 
 func (c *tenantsAcceptCmd) Run(ctx context.Context, out output) error {
-	return c.act(ctx, out, intake.AcceptTenants, "is accepted; outlog reads its file within seconds, or at its next start")
+	return c.act(ctx, out, intake.AcceptTenants, "is accepted; outlog reads its file within seconds, or at its next start", false)
+}
+
+type tenantsCloseCmd struct{ someTenants }
+
+func (c *tenantsCloseCmd) Run(ctx context.Context, out output) error {
+	return c.act(ctx, out, func(ctx context.Context, db *store.DB, names []string, reason string) error {
+		owner, err := reach.Owner(db.Path())
+		if err != nil {
+			return err
+		}
+		if owner == nil {
+			return errors.New("outlog is not running, so it cannot import the last rows; keep the file, and start outlog")
+		}
+		return intake.CloseTenants(ctx, db, names, reason)
+	}, "is closed, and its file can be deleted", true)
 }
 
 type tenantsRemoveCmd struct{ someTenants }
 
 func (c *tenantsRemoveCmd) Run(ctx context.Context, out output) error {
-	return c.act(ctx, out, intake.RemoveTenants, "is removed; its imported events are still delivered")
+	return c.act(ctx, out, intake.RemoveTenants, "is removed", true)
 }

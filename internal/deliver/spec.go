@@ -40,6 +40,8 @@ type Spec struct {
 	BatchBody string
 	// Token lets a worker use this pull target and nothing else.
 	Token string
+	// Tenants says that the events come from the files of a pattern, which take turns.
+	Tenants bool
 	// Known lists secret values. They are masked wherever a receiver quotes them.
 	Known []string
 	// Redact replaces the values of variables by their names. It may be nil.
@@ -100,7 +102,7 @@ func (s Spec) Limit() health.Limit {
 // settings returns the target's settings for its dispatcher, without the sender's.
 func (s Spec) settings() dispatch.Settings {
 	s.Batch = max(s.Batch, 1)
-	return dispatch.Settings{Schedule: s.Schedule, Bytes: dispatch.CallBytes,
+	return dispatch.Settings{Schedule: s.Schedule, Tenants: s.Tenants, Bytes: dispatch.CallBytes,
 		MaxLag: s.Limit().MaxDelay / 10} // health takes an event for undelivered until its success is stored
 }
 

@@ -119,7 +119,7 @@ func (r *rig) runAs(name string, s dispatch.Settings) (stop func()) {
 		OutOfProcess: true, Routes: []consumer.Route{consumer.Dispatched(&s)}})
 	require.NoError(r.t, err)
 	ctx, cancel := context.WithCancel(r.t.Context())
-	ended := make(chan error)
+	ended := make(chan error, 1)
 	go func() { ended <- c.Run(ctx) }()
 	return func() {
 		cancel()

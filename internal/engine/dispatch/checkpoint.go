@@ -24,9 +24,10 @@ type checkpoint struct {
 	flushed  awaited
 
 	row     parked.Cursor // the consumer's row after it
-	claimed [][]Event     // the first rows of some aggregates; those of resuming come first
-	resumed int           // how many those are
-	oldest  bool          // it has claimed a row for being due the longest
+	owed    []parked.TenantDue
+	claimed [][]Event // the first rows of some aggregates; those of resuming come first
+	resumed int       // how many those are
+	oldest  bool      // it has claimed a row for being due the longest
 }
 
 // resumeAtOnce bounds the payloads that a checkpoint loads for the events of Settings.Leased.
@@ -163,6 +164,9 @@ func (d *Dispatcher) store(ctx context.Context, p *checkpoint) error {
 		if p.row, err = q.Cursor(ctx, tx); err != nil {
 			return err
 		}
+		if p.owed, err = d.owed(ctx, tx, p.row); err != nil {
+			return err
+		}
 		return d.o.Hook("consumer.after-handler")
 	})
 	var last int64
@@ -191,6 +195,9 @@ func (d *Dispatcher) storeChanges(ctx context.Context, tx *store.Tx, p *checkpoi
 	}
 	for _, f := range p.failed {
 		if err := p.schedule.Record(ctx, tx, q, d.o.Logger, f); err != nil {
+			return err
+		}
+		if _, err := q.Withhold(ctx, tx, d.successions, f.Event); err != nil {
 			return err
 		}
 		if !f.Counts() {
@@ -266,17 +273,17 @@ func (d *Dispatcher) committed(p *checkpoint) {
 				w.release(l)
 			}
 		}
-		if p.claims.lines > 0 && len(p.claimed) == 0 && !w.urgent && !p.row.DueAt.IsZero() && !p.row.DueAt.After(now.Stored) { // only suspects are due
+		if p.claims.lines > 0 && (!p.byTenant || len(p.turns) > 0) && len(p.claimed) == 0 && !w.urgent && !p.row.DueAt.IsZero() && !p.row.DueAt.After(now.Stored) { // only suspects are due
 			d.retryAt = now.Stored.Add(10 * time.Millisecond)
 		}
-		d.setDue(p.row)
+		d.setDue(p.row, p.owed)
 	})
 	d.row.Position = moved
 	d.row.Ahead = p.row.Ahead
 	d.row.AnyParked = p.row.AnyParked
 	d.row.Checkpoint = p.number
 	cursorDiffers := d.o.Follows && moved != p.cursor
-	if p.row.Paused != d.row.Paused || p.row.Late != d.row.Late || cursorDiffers {
+	if p.row.Paused != d.row.Paused || p.row.Late != d.row.Late || p.row.Successions != d.row.Successions || cursorDiffers {
 		d.stale.Store(true)
 		d.nudge()
 	}

@@ -12,6 +12,9 @@ import (
 func (d *Dispatcher) claim(ctx context.Context, tx *store.Tx, p *checkpoint, paused bool) error {
 	q, bytes := d.o.Queue, p.bytes
 	take := func(items []parked.Item, err error) error {
+		if err != nil {
+			return err
+		}
 		for i := 0; i < len(items) && bytes > 0; i++ {
 			var events []Event
 			if events, err = d.claimLine(ctx, tx, p, &items[i], &bytes); len(events) > 0 {
@@ -40,6 +43,15 @@ func (d *Dispatcher) claim(ctx context.Context, tx *store.Tx, p *checkpoint, pau
 		}
 	}
 	p.oldest = p.frontFirst || len(p.claimed) == p.resumed
+	if p.byTenant {
+		for i := 0; i < len(p.turns) && left() > 0; i++ {
+			waiting := len(p.turns) - i
+			if err := take(d.dueOf(ctx, tx, p.turns[i], (left()+waiting-1)/waiting)); err != nil {
+				return err
+			}
+		}
+		return nil
+	}
 	if p.oneCall && len(p.claimed) == p.resumed { // the first line decides what fits, so it must take turns
 		if err := take(q.Due(ctx, tx, tx.Now(), 1)); err != nil {
 			return err
@@ -61,6 +73,24 @@ func (d *Dispatcher) claim(ctx context.Context, tx *store.Tx, p *checkpoint, pau
 	return err
 }
 
+// dueOf returns the rows for a tenant's turn, at most most.
+func (d *Dispatcher) dueOf(ctx context.Context, tx *store.Tx, t turn, most int) (items []parked.Item, err error) {
+	q := d.o.Queue
+	switch {
+	case t.newest:
+		items, err = q.NewestUntriedOfTenant(ctx, tx, t.prefix, tx.Now())
+	case t.refused:
+		items, err = q.NextFailedOfTenant(ctx, tx, t.prefix, tx.Now())
+	}
+	if err != nil {
+		return nil, err
+	}
+	if len(items) > 0 {
+		return items, nil
+	}
+	return q.DueOfTenant(ctx, tx, t.prefix, tx.Now(), min(t.lines, most))
+}
+
 // claimLine returns a due event and those that wait only for it, or none if it is not its turn.
 func (d *Dispatcher) claimLine(ctx context.Context, tx *store.Tx, p *checkpoint, it *parked.Item, bytes *int) (events []Event, err error) {
 	most := p.fits(p.claimed, new(eventOf(it)))
@@ -80,6 +110,13 @@ func (d *Dispatcher) claimLine(ctx context.Context, tx *store.Tx, p *checkpoint,
 	var free bool
 	d.locked(func() { free = d.w.yield(it.Aggregate()) })
 	if !free {
+		return nil, nil
+	}
+	withheld, err := q.Withhold(ctx, tx, d.successions, &it.Record)
+	if err != nil {
+		return nil, err
+	}
+	if withheld {
 		return nil, nil
 	}
 	if it.Missing {
@@ -109,7 +146,7 @@ func (d *Dispatcher) claimLine(ctx context.Context, tx *store.Tx, p *checkpoint,
 	*bytes -= sizeOf(&it.Record)
 	if most > 1 && *bytes > 0 {
 		err = q.Line(ctx, tx, &it.Record, most-1, func(r *outbox.Record) bool {
-			if r.Wait(tx.Now()) > 0 || !d.mayWant(r) {
+			if r.Wait(tx.Now()) > 0 || !d.mayWant(r) || d.successions.Supersede(r) {
 				return false
 			}
 			r.Payload = d.share(r.Payload)

@@ -65,16 +65,17 @@ type Dispatcher struct {
 	wake  chan struct{}      // capacity 1
 
 	// Of the goroutine in Run:
-	row        parked.Cursor // as last read
-	configured *Settings
-	takes      func(eventType string) bool
-	leased     []string    // of Settings.Leased, not claimed yet
-	pending    *checkpoint // taken, and not known to be stored
-	orphans    bool        // rows may say running that the window does not have
-	beyond     beyond      // what is known of the log after a full window
-	retryAt    time.Time   // before then, by the store's clock, no due row can be claimed
-	repeated   int64       // the position of the last repeat
-	abandoned  []string    // the events whose calls have outlasted the stop
+	row         parked.Cursor // as last read
+	configured  *Settings
+	takes       func(eventType string) bool
+	leased      []string    // of Settings.Leased, not claimed yet
+	pending     *checkpoint // taken, and not known to be stored
+	orphans     bool        // rows may say running that the window does not have
+	successions parked.Successions
+	beyond      beyond    // what is known of the log after a full window
+	retryAt     time.Time // before then, by the store's clock, no due row can be claimed
+	repeated    int64     // the position of the last repeat
+	abandoned   []string  // the events whose calls have outlasted the stop
 
 	stale    atomic.Bool  // the consumer's row is known to have changed
 	trouble  retry.Outage // of the database
@@ -189,6 +190,7 @@ func (d *Dispatcher) turn(ctx context.Context, stale, more bool) (wait time.Dura
 	d.locked(func() {
 		d.w.more = d.w.more || more
 		d.w.searched = d.w.searched && !more
+		d.w.everyoneIn = d.w.everyoneIn && !more
 		d.wakesAt = time.Time{}
 	})
 	err := d.work(ctx, stale)
@@ -279,6 +281,11 @@ func (d *Dispatcher) configure(ctx context.Context) error {
 	})
 	if s == nil {
 		return nil
+	}
+	if d.w.hasTenants {
+		if err := parked.IndexTenants(ctx, d.o.DB); err != nil {
+			return err
+		}
 	}
 	takes, err := d.o.Configure(ctx, s, inFlight)
 	if err != nil {

@@ -4,6 +4,7 @@ import (
 	"net/http"
 
 	"outlog/internal/base/retry"
+	"outlog/outbox"
 )
 
 // This file decides what a failure means, and changes nothing. pace.go reacts.
@@ -20,11 +21,12 @@ const (
 // judgement is what a Pace makes of a failure.
 type judgement struct {
 	against   suspect
-	own       bool // the event failed before, and another call has succeeded since
-	excused   bool // it counts no attempt
-	explained bool // a limit of the receiver accounts for it
-	slows     bool // it lengthens the gap of that limit
-	inRow     bool // it follows another refusal while a limit slows the consumer, so it says little about the event
+	witness   outbox.Aggregate // failures with the same one count once as evidence
+	own       bool             // the event failed before, and another call has succeeded since
+	excused   bool             // it counts no attempt
+	explained bool             // a limit of the receiver accounts for it
+	slows     bool             // it lengthens the gap of that limit
+	inRow     bool             // it follows another refusal while a limit slows the consumer, so it says little about the event
 
 	held bool // the consumer probes after it; Pace.Fail sets this
 }
@@ -36,7 +38,7 @@ func (p *Pace) Weigh(f *Failure) {
 		f.Verdict = Failed
 	}
 	f.explained = f.Verdict == Limit || p.limit.explains(f)
-	f.against = p.suspectOf(f)
+	f.against, f.witness = p.suspectOf(f), f.Event.Aggregate()
 	f.excused = p.excuses(f)
 
 	// An event that others have overtaken slows the pace at most once between two successes. Otherwise a

@@ -29,10 +29,11 @@ const (
 )
 
 const (
-	soonest      = 100 * time.Millisecond // the first probe, and the first retry after a refusal
-	longest      = 10 * time.Second       // between probes, between paced calls, and between retries after refusals
-	longestPlain = time.Second            // between probes after plain failures, which may be the events' fault
-	probeShare   = 4                      // probes are a quarter of the probing's age apart
+	soonest         = 100 * time.Millisecond // the first probe, and the first retry after a refusal
+	longest         = 10 * time.Second       // between probes, between paced calls, and between retries after refusals
+	longestPlain    = time.Second            // between probes after plain failures, which may be the events' fault
+	longestOfTenant = 30 * time.Second       // between the probes of a tenant
+	probeShare      = 4                      // probes are a quarter of the probing's age apart
 
 	longestHold = 15 * time.Minute
 	earlyProbes = 3 // untried events that need not wait for a hold
@@ -42,6 +43,8 @@ const (
 type Pace struct {
 	Once     bool      // each event gets one call, so only refusals lead to probes
 	ProvenAt time.Time // when the last successful call began, by the store's clock
+
+	ofTenant bool // it judges the calls of one tenant, whose probes cost checkpoints
 
 	state  state
 	probes probes // zero while flowing
@@ -110,7 +113,7 @@ func (p *Pace) backOff(now time.Time, f *Failure) {
 		if p.failed == nil {
 			p.failed = map[outbox.Aggregate]struct{}{}
 		}
-		p.failed[f.Event.Aggregate()] = struct{}{}
+		p.failed[f.witness] = struct{}{}
 	}
 	many := len(p.failed) >= probeAfterFailures || (f.refused() && len(p.failed) >= probeAfterRefusals)
 	switch {
@@ -121,7 +124,7 @@ func (p *Pace) backOff(now time.Time, f *Failure) {
 	case wasProbe && !f.refused(): // the receiver is back, and has judged this event
 		p.becomeFlowing()
 	}
-	f.held = p.Probing()
+	f.held = f.held || p.Probing()
 }
 
 // Succeed notes a call that began at the given time and succeeded, and reports whether that ends a back-off.
@@ -166,9 +169,14 @@ func (p *Pace) becomeProbing(now time.Time, f *Failure) {
 		p.state = probing
 		p.probes = probes{began: now, next: now.Add(max(soonest, p.limit.gap)), newest: !p.oldFirst}
 	}
-	p.probes.reason, p.probes.most = f.reasonToProbe(), longestPlain
-	if f.IsOutage() || f.refused() {
+	p.probes.reason = f.reasonToProbe()
+	switch {
+	case p.ofTenant:
+		p.probes.most = longestOfTenant
+	case f.IsOutage() || f.refused():
 		p.probes.most = longest
+	default:
+		p.probes.most = longestPlain
 	}
 }
 

@@ -28,6 +28,8 @@ type claims struct {
 	first      []string // ids of events to take before the others that are due
 	frontFirst bool     // first has the oldest event that has no row
 	probe      bool
+	byTenant   bool // the rows that are due are taken in turns
+	turns      []turn
 	events     int  // at most so many of each line
 	bytes      int  // and of all payloads
 	suspects   bool // a suspect may be taken if nothing else is due
@@ -63,10 +65,26 @@ func (w *window) untilProbe(now time.Time) time.Duration {
 	return w.pace.wait(now, w.ready[freshLines].Len() > 0)
 }
 
-// claimed returns how many stored lines are ready.
-func (w *window) claimed() int { return w.ready[storedLines].Len() + w.ready[retryLines].Len() }
+// claimed returns how many stored lines are ready, and may take a free slot.
+func (w *window) claimed() int {
+	return w.ready[storedLines].Len() + w.ready[retryLines].Len() - w.stuck()
+}
 
-func (w *window) rowsDue(now Now) bool { return !w.dueAt.IsZero() && !w.dueAt.After(now.Stored) }
+// nextFresh returns the fresh line that goes next, or nil.
+func (w *window) nextFresh(now Now) *line { return w.front(now.At, &w.ready[freshLines], nil) }
+
+func (w *window) rowsDue(now Now) bool {
+	at := w.nextDue(now)
+	return !at.IsZero() && !at.After(now.Stored)
+}
+
+// claimsExactly reports whether rows are claimed only for free slots. A row that says running for long could not be discarded.
+func (w *window) claimsExactly() bool {
+	return w.Room != nil || w.Rate.PerSecond > 0 || w.pace.limit.spaces()
+}
+
+// perRound returns how many lines fill all slots once.
+func (w *window) perRound() int { return min(w.Concurrency*w.batch, enoughLines) }
 
 // linesToClaim returns how many lines a checkpoint may claim. room is what Settings.Room leaves.
 func (w *window) linesToClaim(now Now, room int) int {
@@ -75,10 +93,10 @@ func (w *window) linesToClaim(now Now, room int) int {
 		return 0
 	case w.pace.Probing():
 		return max(min(n, 1-w.claimed()), 0)
-	case w.Room != nil || w.Rate.PerSecond > 0 || w.pace.limit.spaces(): // a row that says running for long could not be discarded
+	case w.claimsExactly():
 		return max(n, 0)
 	}
-	if perRound := min(w.Concurrency*w.batch, enoughLines); w.claimed() < perRound {
+	if perRound := w.perRound(); w.claimed() < perRound {
 		return min(claimAhead*perRound, enoughLines+perRound) - w.claimed()
 	}
 	return 0
@@ -86,7 +104,7 @@ func (w *window) linesToClaim(now Now, room int) int {
 
 // waits reports whether an event waits for a claim.
 func (w *window) waits(now Now) bool {
-	freshNeedRows := !w.sendsWithoutRows() && w.ready[freshLines].Len() > 0
+	freshNeedRows := !w.sendsWithoutRows() && w.nextFresh(now) != nil
 	return w.rowsDue(now) || freshNeedRows
 }
 
@@ -122,6 +140,9 @@ func (w *window) untilCheckpoint(now Now, room int) (time.Duration, bool) {
 // the newest untried events without and with a row, for a probe that takes a new one. Both may be nil.
 func (w *window) plan(now Now, room int, inLog, inRows *outbox.Record) claims {
 	c := claims{lines: w.linesToClaim(now, room), probe: w.pace.Probing(), events: 1, bytes: w.spare(inStoredLines)}
+	if c.byTenant = w.takesTurns(); c.byTenant && c.lines > 0 {
+		c.turns = w.turnsToClaim(now)
+	}
 	fresh := &w.ready[freshLines]
 	c.suspects = fresh.Len() == 0 && w.claimed() == 0 && (!w.more || w.safeCursor() == w.read)
 	switch {
@@ -140,7 +161,7 @@ func (w *window) plan(now Now, room int, inLog, inRows *outbox.Record) claims {
 	}
 	if c.probe && c.lines > 0 && w.pace.Newest() {
 		var id string
-		if inLog != nil && (inRows == nil || inLog.Position > inRows.Position) {
+		if inLog != nil && (inRows == nil || inLog.Position > inRows.Position || len(w.troubled) > 0) {
 			id = w.parkNewest(inLog)
 		}
 		if id == "" && inRows != nil {
@@ -149,7 +170,7 @@ func (w *window) plan(now Now, room int, inLog, inRows *outbox.Record) claims {
 		if id != "" {
 			c.first = []string{id}
 			for len(c.first) < c.lines && fresh.Len() > 0 {
-				c.first = append(c.first, w.parkFront())
+				c.first = append(c.first, w.parkFresh(w.nextFresh(now)))
 			}
 			return c
 		}
@@ -165,17 +186,17 @@ func (w *window) plan(now Now, room int, inLog, inRows *outbox.Record) claims {
 			n, w.turn = min(n, (c.lines+1)/2), freshLines
 		}
 	}
-	for range n {
-		c.first = append(c.first, w.parkFront())
+	for l := w.nextFresh(now); l != nil && len(c.first) < n; l = w.nextFresh(now) {
+		c.first = append(c.first, w.parkFresh(l))
 		c.frontFirst = true
 	}
 	return c
 }
 
-// parkFront gives the first fresh line rows, and returns the id of its first event.
-func (w *window) parkFront() string {
-	l := w.ready[freshLines].Front().Value.(*line)
+// parkFresh gives a fresh line rows, and returns the id of its first event.
+func (w *window) parkFresh(l *line) string {
 	id := l.entries[0].EventID
+	w.serve(l.tenant)
 	w.park(l)
 	return id
 }
@@ -185,8 +206,7 @@ func (w *window) parkFront() string {
 func (w *window) parkNewest(e *outbox.Record) string {
 	switch l := w.lines[e.Aggregate()]; {
 	case l != nil && l.queue == &w.ready[freshLines]:
-		l.queue.MoveToFront(l.place)
-		return w.parkFront()
+		return w.parkFresh(l)
 	case l != nil || e.Position <= w.read || e.Position == w.declined:
 		return ""
 	}
@@ -205,10 +225,15 @@ func (w *window) readable() (positions, bytes int) {
 	return positions, bytes
 }
 
+// isFull reports whether the window would read more of the log if it had room.
+func (w *window) isFull() bool {
+	positions, _ := w.readable()
+	return positions == 0 && w.more && !w.rewound && w.safeCursor() < w.read
+}
+
 // isMonopolized reports whether a few aggregates fill the window although a slot is free.
 func (w *window) isMonopolized(now Now) bool {
-	positions, _ := w.readable()
-	return positions == 0 && w.more && !w.searched && !w.rewound && w.ready[freshLines].Len() == 0 && w.freeSlots(now.At) > 0 && w.safeCursor() < w.read
+	return !w.searched && w.ready[freshLines].Len() == 0 && w.isFull() && w.freeSlots(now.At) > 0
 }
 
 // evict gives rows to the line that holds the cursor, so that other aggregates get into the window.
@@ -238,6 +263,7 @@ func (w *window) tick(now Now, room int) time.Duration {
 			}
 		}
 	}
+	w.restTroubled(now.At)
 	if w.dueAt.IsZero() && len(w.lines) == 0 && !w.more && !w.dirty() {
 		w.pace.Idle(now.At)
 	}
@@ -246,13 +272,13 @@ func (w *window) tick(now Now, room int) time.Duration {
 		w.pace.meter.interrupt()
 	}
 	soon(w.untilProbe(now.At))
-	if !w.dueAt.IsZero() {
-		soon(w.dueAt.Sub(now.Stored))
+	if at := w.nextDue(now); !at.IsZero() {
+		soon(at.Sub(now.Stored))
 	}
 	if w.backlog(now) {
 		soon(w.untilAllowed(now.At))
 	}
-	if positions, _ := w.readable(); positions > 0 || w.isMonopolized(now) {
+	if positions, _ := w.readable(); positions > 0 || w.isMonopolized(now) || w.isCrowded() {
 		return 0
 	}
 	if d, needed := w.untilCheckpoint(now, room); needed {

@@ -2,11 +2,11 @@ package dispatch
 
 import (
 	"context"
-	"database/sql/driver"
 	"slices"
 
 	"outlog/internal/engine/parked"
 	"outlog/outbox"
+	"outlog/store"
 )
 
 // pageRows is how many events are read at a time.
@@ -17,6 +17,15 @@ func (d *Dispatcher) refresh(ctx context.Context) error {
 	row, err := d.o.Queue.Cursor(ctx, d.o.DB)
 	if err != nil {
 		return err
+	}
+	owed, err := d.owed(ctx, d.o.DB.Reader(), row)
+	if err != nil {
+		return err
+	}
+	if row.Successions != d.row.Successions && d.o.IsTarget {
+		if d.successions, err = parked.ReadSuccessions(ctx, d.o.DB.Reader()); err != nil {
+			return err
+		}
 	}
 	before := d.row
 	d.row = row
@@ -32,10 +41,12 @@ func (d *Dispatcher) refresh(ctx context.Context) error {
 			w.cursor = row.Position
 			w.rewind(row.Position)
 			d.beyond = beyond{}
+		case row.Successions != before.Successions:
+			w.rewind(w.read)
 		}
 		resumed := before.Paused && !row.Paused
 		if row.Generation != before.Generation || row.NudgedAt != before.NudgedAt || resumed {
-			w.pace.Release()
+			w.releaseAll()
 			if resumed := d.o.Target.Settings().Resumed; resumed != nil && before.Generation != 0 {
 				resumed()
 			}
@@ -44,7 +55,7 @@ func (d *Dispatcher) refresh(ctx context.Context) error {
 			w.releaseClaimed()
 		}
 		d.paused = row.Paused || row.Generation == 0
-		d.setDue(row)
+		d.setDue(row, owed)
 	})
 	if row.Position != before.Position || row.Generation != before.Generation {
 		d.o.Stored(Progress{Cursor: row.Position})
@@ -52,28 +63,40 @@ func (d *Dispatcher) refresh(ctx context.Context) error {
 	return nil
 }
 
+// owed returns when the rows of each tenant are due. It returns nothing for a consumer without tenants.
+func (d *Dispatcher) owed(ctx context.Context, rd store.Querier, row parked.Cursor) ([]parked.TenantDue, error) {
+	if d.configured == nil || !d.w.hasTenants || row.DueAt.IsZero() {
+		return nil, nil
+	}
+	return d.o.Queue.NextDueByTenant(ctx, rd)
+}
+
 // setDue tells the window when a row is due. The caller holds d.mu.
-func (d *Dispatcher) setDue(row parked.Cursor) {
+func (d *Dispatcher) setDue(row parked.Cursor, owed []parked.TenantDue) {
 	d.w.dueAt = row.DueAt
 	if !row.DueAt.IsZero() && row.DueAt.Before(d.retryAt) {
 		d.w.dueAt = d.retryAt
 	}
+	d.w.setOwed(owed, d.retryAt)
 }
 
 // read adds the next page of the log to the window, if that has room.
 func (d *Dispatcher) read(ctx context.Context) error {
 	var after int64
 	var rows, bytes, epoch int
-	var crowded bool
+	var monopolized, crowded bool
 	d.locked(func() {
 		after, epoch = d.w.read, d.w.epoch
 		if rows, bytes = d.w.readable(); rows > 0 {
 			d.w.more = false
-		} else if d.w.isMonopolized(d.now()) {
-			crowded = true
+		} else {
+			monopolized, crowded = d.w.isMonopolized(d.now()), d.w.isCrowded()
 		}
 	})
 	if crowded {
+		return d.makeRoomForTenant(ctx, after)
+	}
+	if monopolized {
 		return d.makeRoom(ctx, after)
 	}
 	if rows == 0 {
@@ -115,61 +138,8 @@ func (d *Dispatcher) unfinished(ctx context.Context, page []outbox.Record) (even
 			r.Payload = note.Payload
 		}
 		if !note.Passed && d.mayWant(r) {
-			events = append(events, arrival{r, note.Behind})
+			events = append(events, arrival{r, note.Behind || d.successions.Supersede(r)})
 		}
 	}
 	return events, d.o.DB.Durable(last) // the world must not hear of an event that a power cut may take back
-}
-
-// beyond is what a search has found in the log after a full window.
-type beyond struct {
-	through int64                      // the last position that was searched
-	last    map[outbox.Aggregate]int64 // the position of each aggregate's last event there
-}
-
-// keptOut reports whether an aggregate with an event after position read has no line in the window.
-func (b *beyond) keptOut(w *window, read int64) bool {
-	for a, position := range b.last {
-		if position <= read {
-			delete(b.last, a)
-		} else if w.lines[a] == nil {
-			return true
-		}
-	}
-	return false
-}
-
-// makeRoom evicts a line if the aggregates that crowd the window keep an event of another one out. It
-// searches each event of the log once, because it remembers the aggregates that it has met.
-func (d *Dispatcher) makeRoom(ctx context.Context, read int64) (err error) {
-	b := &d.beyond
-	if b.through <= read {
-		*b = beyond{through: read, last: map[outbox.Aggregate]int64{}}
-	}
-	var found bool
-	d.locked(func() { found = b.keptOut(d.w, read) })
-	if !found {
-		err = d.o.DB.Scan(ctx, `SELECT position, aggregate_type, aggregate_id, type FROM outbox WHERE position > ? ORDER BY position`, []any{b.through}, func(v []driver.Value) bool {
-			text := func(i int) string { s, _ := v[i].(string); return s }
-			b.through, _ = v[0].(int64)
-			if !d.takes(text(3)) {
-				return true
-			}
-			a := outbox.Aggregate{Type: text(1), ID: text(2)}
-			_, met := b.last[a]
-			b.last[a] = b.through
-			if !met {
-				d.locked(func() { found = b.keptOut(d.w, read) })
-			}
-			return !found
-		})
-	}
-	d.locked(func() {
-		if b.keptOut(d.w, read) {
-			d.w.evict()
-		} else {
-			d.w.searched = err == nil && !found
-		}
-	})
-	return err
 }

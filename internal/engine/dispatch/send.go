@@ -97,6 +97,12 @@ func (d *Dispatcher) finish(now Now, c *call, r Result) {
 	o := d.w.finish(now, c, r)
 	d.noteTailWrite(d.tail.write(o.done))
 	d.w.observe(now, r, o)
+	if t := o.troubled; t != nil {
+		d.o.Logger.Warn("a tenant's events keep failing, so it gets only probes; other tenants are not affected", "tenant", t.name(), "error", retry.FirstLine(r.Status))
+	}
+	if t := o.healed; t != nil {
+		d.o.Logger.Info("a tenant's deliveries have resumed", "tenant", t.name())
+	}
 	for _, e := range o.sent {
 		d.o.Journal.Succeeded(1, parked.Response{EventID: e.EventID, Position: e.Position, Attempt: e.Attempts + 1, Status: r.Code, Request: r.Request, Answer: r.Answer, Duration: r.Took, At: now.Stored}, o.recovered)
 	}

@@ -42,6 +42,8 @@ type Settings struct {
 	// Receiver is a comparable value that changes when the calls go to another place. It may be nil.
 	Receiver any
 	Schedule
+	// Tenants says that aggregates belong to tenants, which take turns; see tenants.go. Only its first value counts.
+	Tenants bool
 	// Bytes limits the payloads in flight: no call starts while they have so many, or have used up their
 	// part of the budget (memory.go). With 0, neither applies.
 	Bytes int

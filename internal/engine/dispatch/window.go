@@ -5,6 +5,7 @@ import (
 	"slices"
 	"time"
 
+	"outlog/internal/engine/parked"
 	"outlog/outbox"
 )
 
@@ -20,7 +21,7 @@ import (
 // aggregate's rows, of which the first says running, so that no operator changes them. What has to
 // be stored collects in changes, and the window behaves as if it were stored already.
 //
-// This file has the lines, calls.go the calls, and plan.go what the driver is to do next.
+// This file has the lines, calls.go the calls, results.go their ends, and plan.go what the driver is to do next.
 
 // Bounds of a window. memory.go bounds its bytes.
 const (
@@ -45,12 +46,14 @@ func sizeOf(r *outbox.Record) int { return len(r.Payload) + len(r.RawHeaders) + 
 // line is the events of one aggregate that are in a window.
 type line struct {
 	aggregate outbox.Aggregate
+	tenant    *tenant // nil without Settings.Tenants
 	entries   []*entry
 	flying    int // how many of the first entries are in a call
 	stored    bool
 	changed   bool          // changes.lines has it
 	queue     *list.List    // in which it waits for a call, or nil
 	place     *list.Element // there
+	kind      int           // of that queue
 }
 
 // Lines that are ready wait in three queues, which take turns so that none starves another.
@@ -86,9 +89,10 @@ type done struct {
 
 type window struct {
 	*Settings
-	pace     Pace
-	rowFirst bool // an event gets its row before each call
-	halted   bool // no call starts, and nothing is read
+	pace       Pace
+	hasTenants bool // Settings.Tenants, as it was at first
+	rowFirst   bool // an event gets its row before each call
+	halted     bool // no call starts, and nothing is read
 
 	declined int64 // the position of the last event that a probe took by its type, and that is not routed
 
@@ -109,6 +113,7 @@ type window struct {
 	dueAt    time.Time // of the earliest row, by the store's clock; zero if none will be due
 
 	calls
+	tenancy
 	changes  changes
 	touched  []*line   // those of changes.lines
 	urgent   bool      // the changes should be stored at once
@@ -119,7 +124,8 @@ type window struct {
 }
 
 func newWindow(s *Settings) *window {
-	return &window{Settings: s, allowed: wholeBudget, lines: map[outbox.Aggregate]*line{}, calls: calls{sizing: sizing{batch: s.Batch}, alone: map[string]bool{}}}
+	return &window{Settings: s, hasTenants: s.Tenants, allowed: wholeBudget, lines: map[outbox.Aggregate]*line{}, calls: calls{sizing: sizing{batch: s.Batch}, alone: map[string]bool{}},
+		tenancy: tenancy{tenants: map[string]*tenant{}}}
 }
 
 // arrival is an event of the log that the consumer has to send.
@@ -153,7 +159,7 @@ func (w *window) add(now Now, events []arrival, through int64) {
 		w.changes.waiting++
 		w.changes.ahead = max(w.changes.ahead, a.Position)
 	}
-	w.read, w.searched = through, false
+	w.read, w.searched, w.everyoneIn = through, false, false
 }
 
 // claim takes the first rows of an aggregate, of which a checkpoint has marked the first as running.
@@ -177,35 +183,57 @@ func (w *window) lineOf(a outbox.Aggregate) *line {
 	if l == nil {
 		l = &line{aggregate: a}
 		w.lines[a] = l
+		if w.hasTenants {
+			l.tenant = w.tenantOf(parked.PrefixOf(a))
+			l.tenant.lines++
+		}
 	}
 	return l
 }
 
 // settle puts a line into its queue if it is ready, and forgets it if nothing is left of it.
 func (w *window) settle(l *line) {
-	var queue *list.List
 	switch {
-	case len(l.entries) == 0 && !l.changed:
-		delete(w.lines, l.aggregate)
-		w.searched = false
 	case len(l.entries) == 0 || l.flying > 0:
-		queue = nil // it has nothing to send now
+		w.dequeue(l) // it has nothing to send now
 	case !l.stored:
-		queue = &w.ready[freshLines]
+		w.enqueue(l, freshLines)
 	case l.entries[0].FailedAt.IsZero():
-		queue = &w.ready[storedLines]
+		w.enqueue(l, storedLines)
 	default:
-		queue = &w.ready[retryLines]
+		w.enqueue(l, retryLines)
 	}
-	if l.queue == queue {
+	if len(l.entries) > 0 || l.changed || w.lines[l.aggregate] != l {
 		return
 	}
-	if l.queue != nil {
-		l.queue.Remove(l.place)
+	delete(w.lines, l.aggregate)
+	w.searched = false
+	if t := l.tenant; t != nil {
+		t.lines--
+		w.everyoneIn = w.everyoneIn && t.lines > 0
 	}
-	l.queue = queue
-	if queue != nil {
-		l.place = queue.PushBack(l)
+}
+
+func (w *window) enqueue(l *line, kind int) {
+	if l.queue == &w.ready[kind] {
+		return
+	}
+	w.dequeue(l)
+	l.queue, l.kind = &w.ready[kind], kind
+	l.place = l.queue.PushBack(l)
+	if l.tenant != nil {
+		l.tenant.ready[kind]++
+	}
+}
+
+func (w *window) dequeue(l *line) {
+	if l.queue == nil {
+		return
+	}
+	l.queue.Remove(l.place)
+	l.queue = nil
+	if l.tenant != nil {
+		l.tenant.ready[l.kind]--
 	}
 }
 
@@ -313,7 +341,7 @@ func (w *window) configure(s *Settings) {
 	}
 	if s.Receiver != w.Receiver { // what was learned about the old one does not apply
 		w.sizing = sizing{batch: s.Batch}
-		w.pace.Release()
+		w.releaseAll()
 	}
 	if s.Rate.PerSecond != w.Rate.PerSecond || s.Rate.OfCalls != w.Rate.OfCalls || s.Receiver != w.Receiver {
 		w.rate = spacer{}
@@ -335,6 +363,7 @@ func (w *window) reset(cursor int64) {
 	for i := range w.ready {
 		w.ready[i].Init()
 	}
+	w.tenancy = tenancy{tenants: map[string]*tenant{}}
 	w.fresh = nil
 	w.touched = nil
 	w.changes = changes{}

@@ -36,6 +36,7 @@ type Cursor struct {
 	Checkpoint      int64
 	NudgedAt        int64 // a change ends a back-off
 	Late            int64 // changes when a mirror receives an event below others
+	Successions     int64 // changes when a new tenant takes the name of a removed one
 	Paused          bool  // see Queue.Paused
 	AnyParked       bool
 	DueAt           time.Time // as of NextDue
@@ -47,7 +48,7 @@ func (q Queue) Cursor(ctx context.Context, from Scanner) (c Cursor, err error) {
 	err = from.Scan(ctx, selectCursor, []any{q.Consumer, q.Types, q.Except}, func(v []driver.Value) bool {
 		c = Cursor{Position: as[int64](v[0]), Ahead: as[int64](v[1]), Generation: as[int64](v[2]), CreatedAt: as[int64](v[3]),
 			Checkpoint: as[int64](v[4]), NudgedAt: as[int64](v[5]), Late: as[int64](v[6]), Paused: v[7] != int64(0),
-			AnyParked: v[8] != int64(0), DueAt: q.dueTime(v[9]), AskedBackUntil: as[int64](v[10])}
+			AnyParked: v[8] != int64(0), DueAt: q.dueTime(v[9]), AskedBackUntil: as[int64](v[10]), Successions: as[int64](v[11])}
 		return true
 	})
 	return c, err
@@ -55,7 +56,8 @@ func (q Queue) Cursor(ctx context.Context, from Scanner) (c Cursor, err error) {
 
 var selectCursor = `SELECT position, ahead_through, generation, created_at, checkpoint, nudged_at, (SELECT max(id) FROM outlog_late), ` + isPaused + `,
 	EXISTS (SELECT 1 FROM outlog_parked WHERE consumer = ?1), (` + selectNextDue + `),
-	(SELECT max(next_attempt_at) FROM outlog_parked WHERE consumer = ?1 AND state = 'running') FROM outlog_consumers WHERE name = ?1`
+	(SELECT max(next_attempt_at) FROM outlog_parked WHERE consumer = ?1 AND state = 'running'),
+	(SELECT max(id) FROM outlog_successions) FROM outlog_consumers WHERE name = ?1`
 
 const isPaused = `(paused OR EXISTS (SELECT 1 FROM outlog_requests WHERE consumer = ?1 AND done_at = 0))`
 

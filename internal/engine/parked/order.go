@@ -82,7 +82,7 @@ func Blocks(e, b string) string {
 }
 
 // KeepsPlace returns the condition that the row e has a place in its line. A dead event has none if it is
-// unrouted, or if its consumer skips dead events.
+// set aside, or if its consumer skips dead events.
 func KeepsPlace(e string) string {
 	return fmt.Sprintf(`NOT (%[1]s.state = 'dead' AND (%[1]s.delay_us < 0 OR %[1]s.consumer IN (SELECT name FROM outlog_consumers WHERE on_dead = 'skip')))`, e)
 }
@@ -103,9 +103,9 @@ var (
 )
 
 // forms returns a statement without and with SkipDead. BLOCKING must end a list of states of the
-// innermost table, which needs INDEXED BY: only its row tells that a dead event is unrouted, and blocks nothing.
+// innermost table, which needs INDEXED BY: only its row tells that a dead event is set aside, and blocks nothing.
 func forms(s string) [2]string {
-	return relayForms(strings.ReplaceAll(s, "BLOCKING)", "BLOCKING) AND NOT "+IsUnrouted))
+	return relayForms(strings.ReplaceAll(s, "BLOCKING)", "BLOCKING) AND NOT "+IsAside))
 }
 
 // relayForms is forms for a relay, which has no routes.

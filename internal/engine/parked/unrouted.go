@@ -13,8 +13,11 @@ import (
 // keeps it and an operator can discard it. But it has no place in its aggregate's line, and it returns
 // to that line when a later release has the route again.
 
-// IsUnrouted selects the rows of unrouted events. They are the only ones whose delay is Forever.
-const IsUnrouted = `(state = 'dead' AND delay_us < 0)`
+// IsUnrouted selects the rows of unrouted events.
+const IsUnrouted = `(state = 'dead' AND delay_us = -1)`
+
+// IsAside selects the dead events without a place in their line: IsUnrouted and IsOfPredecessor.
+const IsAside = `(state = 'dead' AND delay_us < 0)`
 
 // SetAside makes the events of one type at some positions unrouted, whether or not they are parked.
 // The caller must call Next or ReleaseAll for their aggregates.

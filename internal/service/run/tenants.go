@@ -1,6 +1,7 @@
 package run
 
 import (
+	"cmp"
 	"context"
 	"log/slog"
 	"path/filepath"
@@ -8,6 +9,7 @@ import (
 	"strings"
 
 	"outlog/internal/base/human"
+	"outlog/internal/deliver"
 	"outlog/internal/service/settings"
 	"outlog/internal/source/appfile"
 	"outlog/internal/source/intake"
@@ -34,6 +36,9 @@ func (c *Config) findPattern() error {
 			c.Pattern = p
 		}
 	}
+	for i := range c.Targets {
+		c.Targets[i].Tenants = c.Pattern != nil
+	}
 	return nil
 }
 
@@ -52,7 +57,16 @@ type tenantFolder struct {
 
 func (f tenantFolder) Files() (map[string]string, error)       { return f.config.TenantFiles() }
 func (f tenantFolder) Open(path string) (intake.Source, error) { return f.config.Source(path, f.log) }
-func (f tenantFolder) Capacity() int                           { return appfile.Capacity() }
+
+func (f tenantFolder) Capacity() int {
+	connections := 0
+	for _, t := range f.config.Targets {
+		if !t.Describe().Pulled {
+			connections += cmp.Or(t.Concurrency, deliver.DefaultConcurrency)
+		}
+	}
+	return appfile.Capacity(connections)
+}
 
 // beginTenants gives an intake to each file that the pattern matches, if there is a pattern.
 func (r *Runner) beginTenants(ctx context.Context) error {
@@ -110,6 +124,14 @@ func (r *Runner) tenantReasons(ctx context.Context) (list []node.Reason, err err
 	troubled, err := intake.TroubledTenants(ctx, r.node.Store())
 	for _, t := range troubled {
 		stage, name := c.sourceStage(t.File), human.Word(t.Name)
+		if strings.HasPrefix(t.Name, "-") {
+			name = "-- " + name
+		}
+		if t.State == intake.Copy && t.MovedAside {
+			list = append(list, health.TenantCopied.Of(stage, human.Printable(t.Note()),
+				"move it out of the pattern, or give its name a leading dot; if the tenant was renamed, `outlog tenants accept "+name+"` continues with it"))
+			continue
+		}
 		if t.State == intake.Missing {
 			list = append(list, health.TenantMissing.OfSince(stage, t.MissingSince, t.Note(),
 				"put the file or the pattern back, or confirm that the tenant has left with `outlog tenants remove "+name+"`"))

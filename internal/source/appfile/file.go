@@ -14,6 +14,7 @@ import (
 	"time"
 
 	"outlog/internal/base/platform"
+	"outlog/internal/source/intake"
 )
 
 // File is an application's SQLite file. Its methods read the outbox table, and serve one
@@ -68,7 +69,7 @@ func (f *File) locate() error {
 	info, err := identify(f.opts.Path)
 	switch {
 	case errors.Is(err, fs.ErrNotExist):
-		f.handles.release()
+		f.release()
 		return absent("there is no file %s", f.opts.Path)
 	case err != nil:
 		return err
@@ -89,7 +90,16 @@ func (f *File) locate() error {
 	if err := mayRead(path, info); err != nil {
 		return err
 	}
-	return f.handles.open(path, info)
+	if f.handles.same(info) {
+		f.handles.path = path
+		return nil
+	}
+	f.release()
+	if err := f.handles.open(path); err != nil {
+		return err
+	}
+	f.putBack()
+	return nil
 }
 
 // Modes of a connection.
@@ -165,7 +175,7 @@ const readTimeout = time.Second
 func (f *File) connect(ctx context.Context, mode string) (err error) {
 	f.mode = mode
 	dsn := fmt.Sprintf("file:%s?mode=%s&_pragma=wal_autocheckpoint(0)&_pragma=busy_timeout(%d)",
-		(&url.URL{Path: uriPath(f.handles.path)}).EscapedPath(), mode, readTimeout.Milliseconds())
+		(&url.URL{Path: uriPath(f.handles.path)}).EscapedPath(), mode, intake.LockWait(ctx, readTimeout).Milliseconds())
 	if f.db, err = sql.Open("sqlite", dsn); err != nil {
 		return err
 	}

@@ -5,6 +5,8 @@ import (
 	"io/fs"
 	"os"
 	"time"
+
+	"outlog/internal/base/platform"
 )
 
 // stamp changes with each write to the file or its -wal. An empty -wal counts as none, because
@@ -67,6 +69,7 @@ type handles struct {
 
 	file      *handle // claimed for this process, unless unclaimed
 	fileInfo  fs.FileInfo
+	fileID    string
 	index     *handle
 	indexInfo fs.FileInfo
 	proof     proof
@@ -74,13 +77,9 @@ type handles struct {
 	appending bool                               // at the last look, another connection held the lock for writing to the -wal
 }
 
-// open opens the file that info describes, and claims it for this process.
-func (h *handles) open(path string, info fs.FileInfo) error {
-	h.path = path
-	if h.same(info) {
-		return nil
-	}
-	h.release()
+// open opens a file, and claims it for this process. The handles must be released.
+func (h *handles) open(path string) error {
+	h.path, h.fileID = path, platform.FileID(path)
 	h.readOnly = onReadOnlyMount(path)
 	open := func(path string) (*handle, error) { return openClaimed(path, h.access()) }
 	if h.unclaimed {

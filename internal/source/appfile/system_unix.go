@@ -178,8 +178,10 @@ func (h *handles) lockReadMarks(kind int16) bool {
 	return unix.FcntlFlock(h.index.Fd(), unix.F_SETLK, &l) == nil
 }
 
-// Capacity returns how many Files the process can follow, and still have descriptors for its log and its sockets.
-func Capacity() int {
+// Capacity returns how many Files the process can follow, and still have descriptors for its log, its
+// listener, and so many connections of its targets. Those are rarely all open, so the Files get at least a quarter.
+func Capacity(connections int) int {
+	const own = 64
 	var limit unix.Rlimit
 	if unix.Getrlimit(unix.RLIMIT_NOFILE, &limit) != nil {
 		return math.MaxInt
@@ -189,5 +191,5 @@ func Capacity() int {
 		each += 4 // kqueue opens those too, and the -wal and the folder
 	}
 	all := int(min(limit.Cur, math.MaxInt32))
-	return (all - all/4) / each
+	return max(all-max(all/4, own+connections), all/4) / each
 }

@@ -200,4 +200,4 @@ func (f *File) removeFromWAL(ctx context.Context, rows []intake.Place) (deleted,
 }
 
 // Capacity returns how many Files the process can follow. Windows allows 16 million handles.
-func Capacity() int { return 1 << 22 }
+func Capacity(int) int { return 1 << 22 }

@@ -156,7 +156,7 @@ func (w *follower) Close() error {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	f.tidy()
-	f.handles.release()
+	f.release()
 	w.notices.close()
 	w.notices = nil
 	w.pace.setBlind(false)

@@ -233,7 +233,7 @@ func (o *origin) register(ctx context.Context, found record, fresh bool, logFile
 	}
 	err = o.db.Update(ctx, func(tx *store.Tx) (err error) {
 		s = placed
-		if err := errors.Join(o.displace(ctx, tx, found), noteRelays(ctx, tx)); err != nil {
+		if err := errors.Join(o.noteSuccession(ctx, tx, found), o.displace(ctx, tx, found), noteRelays(ctx, tx)); err != nil {
 			return err
 		}
 		if s.label == "" {

@@ -25,12 +25,18 @@ type evidence struct {
 	row    int64 // fingerprint of a row that both have had
 }
 
+// movedAside is evidence.row for the original's own file, under a name that contains the original's. Fingerprints are odd.
+const movedAside = 2
+
 func fingerprint(r *Row) int64 {
 	return hash64(r.Key, millis(r.CreatedAt), strconv.FormatInt(contentOf(&r.Event), 10)) | 1
 }
 
 // findOriginal compares the first rows of a tenant's file with those of other files.
 func (s *record) findOriginal(ctx context.Context, q store.Querier, rows []Row) (evidence, error) {
+	if s.copied.row == movedAside {
+		return s.copied, nil
+	}
 	for i := range rows { // the original's rows may have been forgotten since
 		if fingerprint(&rows[i]) == s.copied.row {
 			return s.copied, nil
@@ -93,14 +99,19 @@ func (o *origin) holdIfCopy(ctx context.Context, b Batch) (err error) {
 	was := &o.record
 	now := was.tenancy
 	now.copied = evidence{}
+	file := platform.FileID(b.File)
 	if was.cursor == 0 {
-		if now.copied, err = was.findOriginal(ctx, o.db.Reader(), b.Rows); err != nil {
+		known := *was
+		if file != was.file && was.copied.row == movedAside { // another file has taken its name
+			known.copied = evidence{}
+		}
+		if now.copied, err = known.findOriginal(ctx, o.db.Reader(), b.Rows); err != nil {
 			return err
 		}
 		now.wasEmpty = now.wasEmpty || b.Last == 0
 	}
 	now.accepted = now.accepted && now.copied == was.copied
-	if file := platform.FileID(b.File); now != was.tenancy || (file != "" && file != was.file) {
+	if now != was.tenancy || (file != "" && file != was.file) {
 		err = o.change(ctx, func(tx *store.Tx, s *record) error {
 			s.tenancy, s.file = now, file
 			return errors.Join(s.save(ctx, tx), s.saveTenancy(ctx, tx))
@@ -120,7 +131,8 @@ func (o *origin) holdIfCopy(ctx context.Context, b Batch) (err error) {
 type standing int64
 
 const (
-	hasLastRow   standing = iota // it has the last row that was imported
+	hasNoRow     standing = iota // its table is empty
+	hasLastRow                   // it has the last row that was imported
 	hasNextRow                   // it is the same file, and continues with the next number
 	hasLaterRows                 // it is the same file, and continues after a gap
 	rewritten                    // it is the same file, but does not continue
@@ -139,7 +151,10 @@ func (t *Tenants) standingOf(ctx context.Context, name, path string) standing {
 	if err != nil || s.id == 0 || s.readTenancy(ctx, t.db.Reader()) != nil || s.copied.row != 0 {
 		return unknown
 	}
-	b, err := in.source.Read(ctx, max(s.cursor, 1))
+	b, err := in.source.Read(impatient(ctx), max(s.cursor, 1))
+	if err == nil && b.Last == 0 {
+		return hasNoRow
+	}
 	var first int64
 	if err == nil && len(b.Rows) > 0 {
 		first = b.Rows[0].Number
@@ -159,14 +174,16 @@ func (t *Tenants) standingOf(ctx context.Context, name, path string) standing {
 }
 
 // sortOriginalsFirst orders tenants so that a file comes before its likely copies: by their standing,
-// then those whose names extend fewer other names, then the older files.
-func (t *Tenants) sortOriginalsFirst(ctx context.Context, names []string, files map[string]string) {
+// then those whose names extend fewer other names, then the older files. It reports whether one of them may be
+// a copy, so that the order matters.
+func (t *Tenants) sortOriginalsFirst(ctx context.Context, names []string, files map[string]string) (matters bool) {
 	ranks := make(map[string][]int64, len(names))
 	for _, name := range names {
 		path := files[name]
 		ranks[name] = []int64{int64(t.standingOf(ctx, name, path)), namesWithin(name, files), platform.Born(path).UnixMicro(), int64(len(name))}
 	}
 	slices.SortFunc(names, func(a, b string) int { return cmp.Or(slices.Compare(ranks[a], ranks[b]), cmp.Compare(a, b)) })
+	return len(names) > 0 && standing(ranks[names[len(names)-1]][0]) > hasLaterRows
 }
 
 // namesWithin counts the other tenants with whose name this one begins or ends, as acme.bak and old-acme do with acme.

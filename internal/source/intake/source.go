@@ -75,3 +75,18 @@ type Layout struct {
 	Table   string
 	Columns map[string]string // by outlog's name: the column, or a constant in single quotes
 }
+
+type impatientKey struct{}
+
+// impatient returns a context in which a source's reads do not wait for a lock, so that the caller can wait once for many.
+func impatient(ctx context.Context) context.Context {
+	return context.WithValue(ctx, impatientKey{}, true)
+}
+
+// LockWait returns how long a read of a source may wait for a lock.
+func LockWait(ctx context.Context, usual time.Duration) time.Duration {
+	if ctx.Value(impatientKey{}) != nil {
+		return 0
+	}
+	return usual
+}

@@ -5,8 +5,11 @@ import (
 	"database/sql"
 	"errors"
 	"maps"
+	"slices"
+	"strings"
 
 	"outlog/internal/base/platform"
+	"outlog/internal/engine/parked"
 	"outlog/outbox"
 	"outlog/store"
 )
@@ -80,13 +83,46 @@ func (o *origin) findTenantRecord(ctx context.Context) (record, error) {
 		l := locate(o.db, o.source.Name())
 		vacant, err = readRecords(ctx, q, isVacant+` AND (file = nullif(?, '') OR name = ? AND listed OR relative = ? AND listed)`, platform.FileID(l.path), l.path, l.relative)
 	}
-	for _, s := range vacant {
-		if !o.opts.Group.claims(s) {
-			return s, err
-		}
+	if err != nil {
+		return record{}, err
 	}
-	if len(named) > 0 {
-		return named[0], err
+	vacant = slices.DeleteFunc(vacant, o.opts.Group.claims)
+	switch {
+	case len(vacant) == 0 && len(named) == 0:
+		return record{}, nil
+	case len(vacant) == 0:
+		return named[0], nil
+	case len(named) > 0:
+		return vacant[0], nil
 	}
-	return record{}, err
+	return o.unlessMovedAside(ctx, vacant[0])
+}
+
+// unlessMovedAside returns the record of a file that has another name now. If that contains its old one, as acme.old
+// does, the file may only make way for a backup. Then it returns a new record, which is held as a copy.
+func (o *origin) unlessMovedAside(ctx context.Context, s record) (record, error) {
+	if err := s.readTenancy(ctx, o.db.Reader()); err != nil {
+		return record{}, err
+	}
+	if s.tenant == "" || s.tenant == o.opts.tenant || !strings.Contains(o.opts.tenant, s.tenant) || s.path == o.source.Name() {
+		return s, nil
+	}
+	return record{tenancy: tenancy{copied: evidence{s.id, movedAside}}}, nil
+}
+
+// noteSuccession keeps the events of a removed tenant from the one whose record found takes its name now.
+func (o *origin) noteSuccession(ctx context.Context, tx *store.Tx, found record) error {
+	if o.opts.tenant == "" || (found.tenant == o.opts.tenant && found.listed) {
+		return nil
+	}
+	var last int64 // of the removed tenants with that name
+	err := tx.QueryRowContext(ctx, `SELECT coalesce(max(id), 0) FROM intake_tenants CROSS JOIN intake_sources ON id = source WHERE tenant = ? AND NOT listed`,
+		o.opts.tenant).Scan(&last)
+	if err != nil {
+		return err
+	}
+	if last == 0 || last == found.id {
+		return nil
+	}
+	return parked.Succeed(ctx, tx, o.opts.tenant)
 }

@@ -116,12 +116,13 @@ func (t *Tenants) Check(ctx context.Context) error {
 		return nil
 	}
 	files, _ := t.folder.Files() // Begin reports that
+	locks := patience(busyPatience)
 	for _, name := range slices.Sorted(maps.Keys(files)) {
 		in, err := t.newIntake(name, files[name], "")
 		if err != nil {
 			return err
 		}
-		if err := in.Check(ctx); errors.Is(err, ErrFrom) {
+		if err := errors.Join(locks.whileBusy(ctx, in.origin.check), in.Close()); errors.Is(err, ErrFrom) {
 			return err
 		}
 	}
@@ -154,11 +155,22 @@ func (t *Tenants) Run(ctx context.Context) {
 				m.stop = launch(ctx, m.Intake)
 			}
 		}
-		if !retry.Pause(ctx, max(scanEvery, time.Duration(len(t.members))*scanPerFile)) {
+		if !t.awaitScan(ctx) {
 			return
 		}
 		t.scan(ctx, Beginning)
 	}
+}
+
+// awaitScan returns when the next scan is due or a command waits for it, and false if ctx ends first.
+func (t *Tenants) awaitScan(ctx context.Context) bool {
+	due := time.Now().Add(time.Duration(len(t.members)) * scanPerFile)
+	for retry.Pause(ctx, scanEvery) {
+		if time.Now().After(due) || t.isAskedToClose(ctx) {
+			return true
+		}
+	}
+	return false
 }
 
 func launch(ctx context.Context, in *Intake) (stop func()) {
@@ -180,8 +192,10 @@ func (t *Tenants) Close() {
 
 // scan makes the members agree with the folder and the log.
 func (t *Tenants) scan(ctx context.Context, from string) {
+	asked, errAsked := readClosings(ctx, t.db.Reader(), `file = '' AND error = ''`) // first, so that the files include theirs
 	files, unlisted := t.folder.Files()
 	stored, err := readTenants(ctx, t.db.Reader(), `true`)
+	err = cmp.Or(errAsked, err, t.leaveClosed(ctx, files))
 	known := make(map[string]Tenant, len(stored))
 	for _, tenant := range stored {
 		known[tenant.Name] = tenant
@@ -190,7 +204,7 @@ func (t *Tenants) scan(ctx context.Context, from string) {
 		}
 	}
 	if err == nil { // in this order, so that a renamed file finds its record vacant
-		err = cmp.Or(t.dismiss(ctx, files, known), t.admit(ctx, files, from))
+		err = cmp.Or(t.dismiss(ctx, files, known), t.admit(ctx, files, from), t.closeAsked(ctx, asked))
 	}
 	t.opts.Group.tenants.Store(int64(len(t.members)))
 	t.opts.Restored = false
@@ -199,9 +213,14 @@ func (t *Tenants) scan(ctx context.Context, from string) {
 	if len(files) > 0 {
 		t.matched = time.Now()
 	}
-	if ctx.Err() == nil {
-		t.scanned, t.trouble = true, cmp.Or(unlisted, err)
+	if ctx.Err() != nil {
+		return
 	}
+	trouble := cmp.Or(unlisted, err)
+	if trouble != nil && t.trouble == nil && t.opts.Logger != nil {
+		t.opts.Logger.Warn("some tenants' files are not read", "error", trouble)
+	}
+	t.scanned, t.trouble = true, trouble
 }
 
 // dismiss ends the members whose files are gone, and those that must begin again after an operator's decision.
@@ -211,10 +230,7 @@ func (t *Tenants) dismiss(ctx context.Context, files map[string]string, known ma
 		removed := s.Read && known[name].id == 0
 		accepted := s.State == Copy && known[name].accepted
 		if files[name] == "" || removed || accepted {
-			m.close()
-			t.mu.Lock()
-			delete(t.members, name)
-			t.mu.Unlock()
+			t.drop(name)
 		}
 	}
 	var gone []string
@@ -229,6 +245,14 @@ func (t *Tenants) dismiss(ctx context.Context, files map[string]string, known ma
 	return markGone(ctx, t.db, gone)
 }
 
+// drop ends a member.
+func (t *Tenants) drop(name string) {
+	t.members[name].close()
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	delete(t.members, name)
+}
+
 // admit makes a member for each file without one. The files import their first rows
 // here, one after the other, because of two files with the same rows the second counts as the copy.
 func (t *Tenants) admit(ctx context.Context, files map[string]string, from string) error {
@@ -238,10 +262,10 @@ func (t *Tenants) admit(ctx context.Context, files map[string]string, from strin
 			names = append(names, name)
 		}
 	}
-	if t.hasRoom() { // sorting reads the files
-		t.sortOriginalsFirst(ctx, names, files)
+	var locks patience
+	if t.hasRoom() && t.sortOriginalsFirst(ctx, names, files) { // sorting reads the files
+		locks = patience(busyPatience)
 	}
-	patience := busyPatience // for all locked files together
 	for i, name := range names {
 		if !t.hasRoom() {
 			return fmt.Errorf("%d of %d files are not read, because the limit of open files is too low; raise it (LimitNOFILE, ulimit -n) and restart", len(names)-i, len(files))
@@ -250,7 +274,7 @@ func (t *Tenants) admit(ctx context.Context, files map[string]string, from strin
 		if err != nil {
 			return err
 		}
-		if err := in.importFirstRows(ctx, &patience); errors.Is(err, store.ErrUnavailable) || ctx.Err() != nil {
+		if err := locks.whileBusy(ctx, in.importFirstRows); errors.Is(err, store.ErrUnavailable) || ctx.Err() != nil {
 			return errors.Join(err, in.Close())
 		}
 		t.mu.Lock()
@@ -263,18 +287,30 @@ func (t *Tenants) admit(ctx context.Context, files map[string]string, from strin
 func (t *Tenants) hasRoom() bool { return len(t.members)+len(t.opts.Group.paths) < t.folder.Capacity() }
 
 // importFirstRows runs steps until the intake has a cursor, or finds no row.
-// It takes the time that it waits for a busy source from patience.
-func (in *Intake) importFirstRows(ctx context.Context, patience *time.Duration) error {
+func (in *Intake) importFirstRows(ctx context.Context) error {
 	for {
-		began := time.Now()
 		_, err := in.step(ctx)
 		in.recordResult(ctx, err)
-		if err == nil && in.rows.behind && in.record.cursor == 0 { // the table is read again
-			continue
-		}
-		if !errors.Is(err, ErrBusy) || *patience <= 0 || !retry.Pause(ctx, busyEvery) {
+		if err != nil {
 			return err
 		}
-		*patience -= time.Since(began)
+		if !in.rows.behind || in.record.cursor != 0 { // otherwise the table is read again
+			return nil
+		}
+	}
+}
+
+// patience is how much longer all locked files together are waited for.
+type patience time.Duration
+
+// whileBusy repeats a read while its file is locked and there is patience left.
+func (p *patience) whileBusy(ctx context.Context, read func(context.Context) error) error {
+	for {
+		began := time.Now()
+		err := read(impatient(ctx))
+		if !errors.Is(err, ErrBusy) || *p <= 0 || !retry.Pause(ctx, busyEvery) {
+			return err
+		}
+		*p -= patience(time.Since(began))
 	}
 }

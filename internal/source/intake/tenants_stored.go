@@ -8,6 +8,7 @@ import (
 	"io/fs"
 	"os"
 	"slices"
+	"strconv"
 	"time"
 
 	"outlog/internal/engine/parked"
@@ -25,6 +26,8 @@ type Tenant struct {
 	// CopyOf is the original's tenant, or "" if the original is a listed file.
 	CopyOf       string    `json:"copy_of,omitempty"`
 	MissingSince time.Time `json:"missing_since,omitzero"`
+	// MovedAside says of a copy that it is the original's own file.
+	MovedAside bool `json:"-"`
 
 	id        int64
 	accepted  bool
@@ -37,7 +40,9 @@ func (t Tenant) Note() string {
 	case t.State == Waiting:
 		return "it has no readable outbox table yet"
 	case t.State == Missing:
-		return "its file is gone or no longer matches the pattern; the events that were imported are still delivered"
+		return "its file is gone or no longer matches the pattern; the events that were imported are still delivered, but the last ones may be missing"
+	case t.State == Copy && t.MovedAside:
+		return "it is the file of tenant " + t.CopyOf + " under a longer name, so it is held as a backup"
 	case t.State == Copy && t.CopyOf == "":
 		return "it has rows of a listed file, so it is held as a copy"
 	case t.State == Copy:
@@ -74,7 +79,7 @@ func readTenants(ctx context.Context, q store.Querier, where string, args ...any
 		var missing int64
 		var held, awaited bool
 		var original string
-		err := rows.Scan(&t.id, &t.Name, &t.File, &t.Events, &t.accepted, &t.untouched, &missing, &held, &awaited, &original)
+		err := rows.Scan(&t.id, &t.Name, &t.File, &t.Events, &t.accepted, &t.untouched, &missing, &held, &awaited, &original, &t.MovedAside)
 		switch {
 		case missing != 0:
 			t.State, t.MissingSince = Missing, time.UnixMicro(missing).UTC()
@@ -87,7 +92,7 @@ func readTenants(ctx context.Context, q store.Querier, where string, args ...any
 		}
 		return err
 	}, `SELECT id, tenant, name, done, accepted, number = 0 AND reread_at = 0 AND done + stuck = 0, missing_since, copied_row <> 0 AND NOT accepted, awaited_at <> 0,
-			coalesce((SELECT o.tenant FROM intake_tenants o WHERE o.source = t.copy_of), '')
+			coalesce((SELECT o.tenant FROM intake_tenants o WHERE o.source = t.copy_of), ''), copied_row = `+strconv.Itoa(movedAside)+`
 		FROM intake_tenants t CROSS JOIN intake_sources ON id = source WHERE listed AND (`+where+`) ORDER BY +tenant`, args...)
 	if err != nil {
 		return nil, fmt.Errorf("read the list of tenants: %w", err)
@@ -120,7 +125,7 @@ func markGone(ctx context.Context, db *store.DB, names []string) error {
 func RemoveTenants(ctx context.Context, db *store.DB, names []string, reason string) error {
 	return actOnTenants(ctx, db, names, "removed", "confirmed that its file is gone", reason, func(tx *store.Tx, t Tenant) error {
 		if !t.isGone() {
-			return fmt.Errorf("tenant %s still has its file; delete it, or move it out of the pattern, first", t.Name)
+			return fmt.Errorf("tenant %s still has its file; run `outlog tenants close` instead, and then delete it", t.Name)
 		}
 		return unlist(ctx, tx, t.id)
 	})
@@ -147,9 +152,6 @@ func actOnTenants(ctx context.Context, db *store.DB, names []string, outcome, wh
 	if !current {
 		return ErrNoTenant
 	}
-	if reason != "" {
-		what += ": " + reason
-	}
 	return db.Update(ctx, func(tx *store.Tx) error {
 		for _, name := range slices.Compact(slices.Sorted(slices.Values(names))) {
 			found, err := readTenants(ctx, tx, `tenant = ?`, name)
@@ -162,10 +164,18 @@ func actOnTenants(ctx context.Context, db *store.DB, names []string, outcome, wh
 			if err := do(tx, found[0]); err != nil {
 				return err
 			}
-			if _, err := (parked.Queue{}).NoteAction(ctx, tx, outcome, "tenant "+name+": "+what, 0); err != nil {
+			if err := noteTenantAction(ctx, tx, name, outcome, what, reason); err != nil {
 				return err
 			}
 		}
 		return nil
 	})
+}
+
+func noteTenantAction(ctx context.Context, tx *store.Tx, name, outcome, what, reason string) error {
+	if reason != "" {
+		what += ": " + reason
+	}
+	_, err := (parked.Queue{}).NoteAction(ctx, tx, outcome, "tenant "+name+": "+what, 0)
+	return err
 }

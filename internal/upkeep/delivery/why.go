@@ -28,8 +28,9 @@ const (
 	Interrupted // its attempt has ended with its process
 	NewProgram  // that knows its schema version
 
-	Person // it is dead
-	Route  // it is dead, because a release has removed its route
+	Person    // it is dead
+	Route     // it is dead, because a release has removed its route
+	Successor // it is dead, because a new tenant has taken the name of its own
 
 	Filtered  // by the target's when, or by a handler
 	Overtaken // its type was added after a newer event of its aggregate had been sent
@@ -63,15 +64,17 @@ type Facts struct {
 
 // row is what the parked row of a delivery says. Its state is "" if there is none.
 type row struct {
-	state                      string
-	failing, forTime, unrouted bool
-	next                       sql.Null[int64]
+	state                                  string
+	failing, forTime, unrouted, superseded bool
+	next                                   sql.Null[int64]
 }
 
 // rowColumns are the fields of a row, from outlog_parked.
-const rowColumns = `state, failing_since > 0, ` + parked.IsForTime + `, ` + parked.IsUnrouted + `, iif(state IN ('retrying', 'delayed'), next_attempt_at, NULL)`
+const rowColumns = `state, failing_since > 0, ` + parked.IsForTime + `, ` + parked.IsUnrouted + `, ` + parked.IsOfPredecessor + `, iif(state IN ('retrying', 'delayed'), next_attempt_at, NULL)`
 
-func (r *row) fields() []any { return []any{&r.state, &r.failing, &r.forTime, &r.unrouted, &r.next} }
+func (r *row) fields() []any {
+	return []any{&r.state, &r.failing, &r.forTime, &r.unrouted, &r.superseded, &r.next}
+}
 
 // stateWithoutRow converts the states of a consumer.Outcome.
 var stateWithoutRow = map[string]State{"pending": Waiting, "applied": Delivered, "skipped": Skipped, "discarded": GivenUp, "passed_over": NotSubscribed}
@@ -122,6 +125,8 @@ func (f Facts) At(now time.Time) Standing {
 		s.Why, s.Until = f.whyOpen(now)
 	case s.Is == Dead && f.row.unrouted:
 		s.Why = Route
+	case s.Is == Dead && f.row.superseded:
+		s.Why = Successor
 	case s.Is == Dead:
 		s.Why = Person
 	case s.Is == Skipped:

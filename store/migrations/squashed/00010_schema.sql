@@ -337,6 +337,13 @@ SELECT o.position, o.event_id, o.aggregate_type, o.aggregate_id, o.aggregate_ver
    AND p.last_position >= o.position
   LEFT JOIN outlog_parked k ON k.consumer = 'relay' AND k.event_id = o.event_id;
 
+CREATE TABLE outlog_successions (
+    id INTEGER PRIMARY KEY,
+    tenant TEXT NOT NULL,
+    through_position INTEGER NOT NULL,
+    through_history INTEGER NOT NULL
+) STRICT;
+
 INSERT INTO outlog_meta (id, log_id, created_at)
 VALUES (1, lower(hex(randomblob(8))), CAST((julianday('now') - 2440587.5) * 86400000000 AS INTEGER));
 INSERT INTO outlog_relay (name) VALUES ('main');

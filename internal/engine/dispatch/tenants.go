@@ -1,0 +1,305 @@
+package dispatch
+
+import (
+	"cmp"
+	"container/list"
+	"slices"
+	"strings"
+	"time"
+
+	"outlog/internal/engine/parked"
+	"outlog/outbox"
+)
+
+// With Settings.Tenants, a tenant is to its aggregates what an aggregate is to its events: it keeps no other
+// one waiting. The queues, the rows and the pace stay as they are, with three more rules.
+//
+//   - Turns. The tenant that has waited longest goes next, in the queues and among the rows that are due. One with a
+//     call in flight does not get the last slot.
+//   - Room. Tenants that fill the window move into rows when another one waits outside; see room.go.
+//   - Blame. Each tenant has a Pace for its own failures. For the target's pace, they count as those of one aggregate.
+//
+// While the whole target probes, none of this applies.
+
+// share is how many events a tenant may keep in a full window while another one waits outside.
+const share = 32
+
+// tenant is the aggregates whose ids have one prefix; see parked.PrefixOf.
+type tenant struct {
+	prefix string
+	pace   Pace
+	served int       // the number of its last turn
+	failed bool      // its last call did, so it shares no batch
+	dueAt  time.Time // as window.dueAt
+
+	lines  int         // in the window
+	ready  [queues]int // of those
+	flying int         // calls that have one of its events
+	fresh  int         // its events without rows; only crowding keeps that current
+}
+
+func (t *tenant) name() string { return strings.TrimSuffix(t.prefix, ":") }
+
+// tenancy is the part of a window that knows its tenants. It is empty without Settings.Tenants.
+type tenancy struct {
+	tenants  map[string]*tenant // those with lines, or with rows that will be due
+	owed     []*tenant          // the latter
+	troubled []*tenant          // those that are probed
+	turns    int
+
+	everyoneIn bool // the rest of the log has only tenants that are in the window
+}
+
+func (w *window) takesTurns() bool { return w.hasTenants && !w.pace.Probing() }
+
+// tenantOf returns the tenant with a prefix. A new one goes behind those that wait already.
+func (w *window) tenantOf(prefix string) *tenant {
+	t := w.tenants[prefix]
+	if t == nil {
+		t = &tenant{prefix: prefix, served: w.turns - 1, pace: Pace{ofTenant: true}}
+		w.tenants[prefix] = t
+	}
+	return t
+}
+
+// setOwed takes over which tenants have rows that will be due, but none before notBefore. It forgets the
+// tenants that have nothing left to send, and with them their failures.
+func (w *window) setOwed(all []parked.TenantDue, notBefore time.Time) {
+	for _, t := range w.owed {
+		t.dueAt = time.Time{}
+	}
+	w.owed = w.owed[:0]
+	for _, due := range all {
+		if !due.At.IsZero() {
+			t := w.tenantOf(due.Prefix)
+			t.dueAt = later(due.At, notBefore)
+			w.owed = append(w.owed, t)
+		}
+	}
+	for prefix, t := range w.tenants {
+		if t.lines == 0 && t.dueAt.IsZero() {
+			delete(w.tenants, prefix)
+			t.pace.Release()
+		}
+	}
+}
+
+// hasSlot reports whether a tenant may have another call in flight.
+func (w *window) hasSlot(t *tenant) bool {
+	return t.flying == 0 || (!t.pace.Probing() && w.flying.Len() < w.Concurrency-1)
+}
+
+// mayCall reports whether a tenant may begin a call now, as far as the others are concerned.
+func (w *window) mayCall(now time.Time, t *tenant) bool {
+	return w.hasSlot(t) && t.pace.wait(now, false) <= 0
+}
+
+// mayShare reports whether a tenant's events may be in a batch with those of others. A call in flight may hang.
+func (t *tenant) mayShare() bool { return t.flying == 0 && !t.failed && !t.pace.Probing() }
+
+// front returns the line of a queue that goes next, or nil. c is the call that it is to join, or nil.
+func (w *window) front(now time.Time, queue *list.List, c *call) *line {
+	var best *line
+	for at := queue.Front(); at != nil; at = at.Next() {
+		l := at.Value.(*line)
+		if !w.takesTurns() {
+			return l
+		}
+		t := l.tenant
+		if best != nil && t.served >= best.tenant.served {
+			continue
+		}
+		allowed := c == nil && w.mayCall(now, t)
+		if c != nil {
+			allowed = t == c.tenants[0] || (t.mayShare() && c.tenants[0].mayShare())
+		}
+		if allowed {
+			best = l
+		}
+		if best != nil && len(w.tenants) == 1 {
+			break
+		}
+	}
+	return best
+}
+
+// serve notes that a tenant has had its turn.
+func (w *window) serve(t *tenant) {
+	if t != nil {
+		w.turns++
+		t.served = w.turns
+	}
+}
+
+// stuck returns how many stored lines are ready, but wait for a slot that their tenant may not have.
+func (w *window) stuck() (n int) {
+	if !w.takesTurns() {
+		return 0
+	}
+	var counted []*tenant
+	for c := range w.eachCall {
+		for _, t := range c.tenants {
+			if t.claimed() > 0 && !w.hasSlot(t) && !slices.Contains(counted, t) {
+				counted = append(counted, t)
+				n += t.claimed()
+			}
+		}
+	}
+	return n
+}
+
+func (t *tenant) claimed() int { return t.ready[storedLines] + t.ready[retryLines] }
+
+// linesOf returns how many more of a tenant's rows may be claimed when their time has come.
+func (w *window) linesOf(t *tenant) int {
+	switch {
+	case t.pace.Probing() && w.hasSlot(t):
+		return 1 - t.claimed()
+	case t.pace.Probing(), w.claimsExactly() && !w.hasSlot(t), t.claimed() >= w.perRound():
+		return 0
+	}
+	return claimAhead*w.perRound() - t.claimed()
+}
+
+// claimableAt returns when a row of a tenant can be claimed, or the zero time if that waits for a call.
+func (w *window) claimableAt(now Now, t *tenant) time.Time {
+	if w.linesOf(t) <= 0 {
+		return time.Time{}
+	}
+	if wait := t.pace.wait(now.At, false); wait > 0 {
+		return later(t.dueAt, now.Stored.Add(wait))
+	}
+	return t.dueAt
+}
+
+// nextDue returns when a row can be claimed, by the store's clock, or the zero time.
+func (w *window) nextDue(now Now) (first time.Time) {
+	if !w.takesTurns() {
+		return w.dueAt
+	}
+	for _, t := range w.owed {
+		if at := w.claimableAt(now, t); !at.IsZero() {
+			first = sooner(first, at)
+			if !at.After(now.Stored) {
+				break
+			}
+		}
+	}
+	return first
+}
+
+// turn is a tenant's part of a claim.
+type turn struct {
+	prefix string
+	lines  int // at most
+	// A probe takes an untried event, or else one that was refused, whose success would prove a limit.
+	newest, refused bool
+}
+
+// turnsToClaim returns the tenants whose rows may be claimed now, in their order.
+func (w *window) turnsToClaim(now Now) (turns []turn) {
+	slices.SortStableFunc(w.owed, func(a, b *tenant) int { return cmp.Compare(a.served, b.served) })
+	for _, t := range w.owed {
+		if at := w.claimableAt(now, t); !at.IsZero() && !at.After(now.Stored) {
+			turns = append(turns, turn{t.prefix, w.linesOf(t), t.pace.Newest(), t.pace.Probing() && t.pace.refused})
+		}
+	}
+	return turns
+}
+
+// blamed returns the tenant whose own pace judges a failure that the target's has weighed, or nil if it concerns the
+// whole target. A limit does, unless the tenant was in trouble before.
+func (w *window) blamed(c *call, f *Failure) *tenant {
+	if !w.takesTurns() || w.pace.Once || len(c.tenants) != 1 || f.IsOutage() || f.Verdict == Limit {
+		return nil
+	}
+	if t := c.tenants[0]; !f.explained || t.pace.Probing() {
+		return t
+	}
+	return nil
+}
+
+// backOffTenant lets a tenant's pace act on a failure, and adds its judgement to the target's. It reports whether
+// the tenant's probes begin with it.
+func (w *window) backOffTenant(now time.Time, t *tenant, f *Failure) (begins bool) {
+	own, was := *f, t.pace.Probing()
+	t.pace.Weigh(&own)
+	t.pace.Fail(now, &own)
+	if t.pace.Probing() && !slices.Contains(w.troubled, t) {
+		w.troubled = append(w.troubled, t)
+	}
+	f.own, f.excused, f.held = own.own, f.excused || own.excused, own.held
+	f.witness = outbox.Aggregate{ID: t.prefix}
+	if was || own.against == theEvent {
+		f.against = theEvent
+	}
+	return t.pace.Probing() && !was
+}
+
+// restTroubled leaves the events of the tenants that are probed to their rows, so that the cursor moves on.
+func (w *window) restTroubled(now time.Time) {
+	w.troubled = slices.DeleteFunc(w.troubled, func(t *tenant) bool { return !t.pace.Probing() })
+	rests := func(t *tenant) bool { return t.pace.Probing() && t.ready != [queues]int{} && !w.mayCall(now, t) }
+	if !w.takesTurns() || !slices.ContainsFunc(w.troubled, rests) {
+		return
+	}
+	for queue := range w.ready {
+		for at := w.ready[queue].Front(); at != nil; {
+			l := at.Value.(*line)
+			if at = at.Next(); rests(l.tenant) {
+				w.release(l)
+			}
+		}
+	}
+}
+
+// releaseAll ends the back-off of the target and of each tenant.
+func (w *window) releaseAll() {
+	w.pace.Release()
+	for _, t := range w.troubled {
+		t.pace.Release()
+	}
+}
+
+// isCrowded reports whether the window is full, and a tenant has more than its share of it.
+func (w *window) isCrowded() bool {
+	if !w.takesTurns() || w.everyoneIn || w.halted || w.voided > 0 || !w.isFull() {
+		return false
+	}
+	for _, e := range w.fresh {
+		if e.line != nil {
+			e.line.tenant.fresh = 0
+		}
+	}
+	crowded := w.read-w.safeCursor() > maxSpan/2 || w.spare(inFreshLines) <= 0
+	for _, e := range w.fresh {
+		if e.line != nil {
+			e.line.tenant.fresh++
+			crowded = crowded || e.line.tenant.fresh > share
+		}
+	}
+	return crowded
+}
+
+// evictCrowd gives rows to the tenants that have more than their share, or else to the line that holds the cursor.
+func (w *window) evictCrowd() {
+	if !w.isCrowded() {
+		return
+	}
+	found := false
+	for _, e := range w.fresh {
+		if e.line != nil && e.line.tenant.fresh > share {
+			found = true
+			w.park(e.line)
+		}
+	}
+	if !found {
+		w.evict()
+	}
+}
+
+// lacksTenant reports whether the tenant that an aggregate stands for has no event that is sent or due.
+func (w *window) lacksTenant(now Now, a outbox.Aggregate) bool {
+	t := w.tenants[a.ID]
+	return t == nil || (t.lines == 0 && (t.dueAt.IsZero() || t.dueAt.After(now.Stored)))
+}

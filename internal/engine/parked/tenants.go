@@ -1,0 +1,76 @@
+package parked
+
+import (
+	"context"
+	"database/sql"
+	"strings"
+	"time"
+
+	"outlog/outbox"
+	"outlog/store"
+)
+
+// The id of a tenant's aggregate begins with the tenant's name and a colon. This file lets tenants take turns.
+
+// PrefixOf returns the part of an aggregate's id that names its tenant, with the colon. It is "" if there is none.
+func PrefixOf(a outbox.Aggregate) string { return a.ID[:strings.IndexByte(a.ID, ':')+1] }
+
+const (
+	prefix  = `substr(aggregate_id, 1, instr(aggregate_id, ':'))`
+	hasTime = `(state = 'retrying' OR state = 'delayed') AND next_attempt_at IS NOT NULL`
+	byTurn  = ` FROM outlog_parked INDEXED BY outlog_parked_turns WHERE consumer = ?1 AND ` + hasTime
+)
+
+// IndexTenants makes the index that the functions below need. A log without tenants does not pay for it.
+func IndexTenants(ctx context.Context, db *store.DB) error {
+	const name = "outlog_parked_turns"
+	exists, err := HasTable(ctx, db.Reader(), name)
+	if err != nil {
+		return err
+	}
+	if exists {
+		return nil
+	}
+	return db.Update(ctx, func(tx *store.Tx) error {
+		_, err := tx.ExecContext(ctx, `CREATE INDEX IF NOT EXISTS `+name+` ON outlog_parked (consumer, `+prefix+`, next_attempt_at) WHERE `+hasTime)
+		return err
+	})
+}
+
+// TenantDue is NextDue for the aggregates with one prefix.
+type TenantDue struct {
+	Prefix string
+	At     time.Time
+}
+
+// NextDueByTenant returns when the earliest event of each tenant is due. It costs two searches for each tenant
+// that has one.
+func (q Queue) NextDueByTenant(ctx context.Context, rd store.Querier) ([]TenantDue, error) {
+	return store.All(ctx, rd, func(rows *sql.Rows, t *TenantDue) error {
+		var at any
+		err := rows.Scan(&t.Prefix, &at)
+		t.At = q.dueTime(at)
+		return err
+	}, `WITH RECURSIVE t(name) AS (SELECT (SELECT `+prefix+byTurn+` ORDER BY 1 LIMIT 1)
+			UNION ALL SELECT (SELECT `+prefix+byTurn+` AND `+prefix+` > name ORDER BY 1 LIMIT 1) FROM t WHERE name IS NOT NULL)
+		SELECT name, (SELECT next_attempt_at`+byTurn+` AND `+prefix+` = name ORDER BY 1 LIMIT 1) FROM t WHERE name IS NOT NULL`, q.Consumer)
+}
+
+// DueOfTenant is Due for the aggregates with one prefix.
+func (q Queue) DueOfTenant(ctx context.Context, rd store.Querier, tenant string, now time.Time, limit int) ([]Item, error) {
+	return items(ctx, rd, `k.consumer = ?1 AND k.event_id IN (SELECT event_id`+byTurn+` AND `+prefix+` = ?2 AND next_attempt_at <= ?3
+		ORDER BY next_attempt_at LIMIT +?4) ORDER BY k.position`, q.Consumer, tenant, q.clock(now).UnixMicro(), limit)
+}
+
+// NewestUntriedOfTenant is NewestUntried for the aggregates with one prefix.
+func (q Queue) NewestUntriedOfTenant(ctx context.Context, rd store.Querier, tenant string, now time.Time) ([]Item, error) {
+	return items(ctx, rd, `k.consumer = ?1 AND k.event_id = (SELECT event_id FROM (SELECT event_id, failed_at`+byTurn+` AND `+prefix+` = ?2
+		AND next_attempt_at <= ?3 ORDER BY next_attempt_at DESC LIMIT +?4) WHERE failed_at = 0 LIMIT 1)`, q.Consumer, tenant, now.UnixMicro(), probeWindow)
+}
+
+// NextFailedOfTenant returns the event with one prefix that has been due the longest after a failure, or none. It
+// reads all failing events.
+func (q Queue) NextFailedOfTenant(ctx context.Context, rd store.Querier, tenant string, now time.Time) ([]Item, error) {
+	return items(ctx, rd, `k.consumer = ?1 AND k.event_id = (SELECT event_id FROM outlog_parked INDEXED BY outlog_parked_failing WHERE consumer = ?1
+		AND failing_since > 0 AND state = 'retrying' AND `+prefix+` = ?2 AND next_attempt_at <= ?3 ORDER BY next_attempt_at LIMIT 1)`, q.Consumer, tenant, now.UnixMicro())
+}

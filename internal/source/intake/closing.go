@@ -1,0 +1,168 @@
+package intake
+
+import (
+	"context"
+	"database/sql"
+	"errors"
+	"fmt"
+	"os"
+	"time"
+
+	"outlog/internal/base/platform"
+	"outlog/internal/base/retry"
+	"outlog/internal/engine/parked"
+	"outlog/store"
+)
+
+// Closing is the safe way to delete a tenant. A command asks for it in the log. The service imports the file's last
+// rows, removes the tenant, and does not touch the file again unless it changes.
+
+// closing is a row of intake_closings.
+type closing struct{ tenant, file, err string }
+
+func (c closing) isOpen() bool { return c.file == "" && c.err == "" }
+
+func readClosings(ctx context.Context, q store.Querier, where string, args ...any) ([]closing, error) {
+	return store.All(ctx, q, func(rows *sql.Rows, c *closing) error { return rows.Scan(&c.tenant, &c.file, &c.err) },
+		`SELECT tenant, file, error FROM intake_closings WHERE `+where, args...)
+}
+
+// stateOf returns a text that changes with each commit to a file. It is "" if there is no file.
+func stateOf(path string) string {
+	info, err := os.Stat(path)
+	if err != nil {
+		return ""
+	}
+	state := fmt.Sprint(platform.FileID(path), " ", info.Size(), " ", info.ModTime().UnixNano())
+	if wal, err := os.Stat(platform.Resolve(path) + "-wal"); err == nil && wal.Size() > 0 {
+		state += fmt.Sprint(" ", wal.Size(), " ", wal.ModTime().UnixNano())
+	}
+	return state
+}
+
+// isAskedToClose reports whether a command waits for a closing.
+func (t *Tenants) isAskedToClose(ctx context.Context) bool {
+	open, _ := readClosings(ctx, t.db.Reader(), `file = '' AND error = ''`) // the next scan reports an error
+	return len(open) > 0
+}
+
+// leaveClosed takes the closed files out of files, and forgets the closings whose files have changed or are gone.
+func (t *Tenants) leaveClosed(ctx context.Context, files map[string]string) error {
+	done, err := readClosings(ctx, t.db.Reader(), `file <> ''`)
+	if err != nil {
+		return err
+	}
+	for _, c := range done {
+		if stateOf(files[c.tenant]) == c.file {
+			delete(files, c.tenant)
+		} else if err := forgetClosing(ctx, t.db, c); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+func forgetClosing(ctx context.Context, db *store.DB, c closing) error {
+	return db.Update(ctx, func(tx *store.Tx) error {
+		_, err := tx.ExecContext(ctx, `DELETE FROM intake_closings WHERE tenant = ? AND file = ? AND error = ?`, c.tenant, c.file, c.err)
+		return err
+	})
+}
+
+// closeAsked carries out the closings that were asked for before the members were last admitted.
+func (t *Tenants) closeAsked(ctx context.Context, asked []closing) error {
+	for _, c := range asked {
+		id, state, failed := t.finish(ctx, c.tenant)
+		if ctx.Err() != nil {
+			return ctx.Err()
+		}
+		err := t.db.Update(ctx, func(tx *store.Tx) error {
+			if failed != nil {
+				_, err := tx.ExecContext(ctx, `UPDATE intake_closings SET error = ? WHERE tenant = ?`, failed.Error(), c.tenant)
+				return err
+			}
+			if _, err := tx.ExecContext(ctx, `INSERT OR REPLACE INTO intake_closings (tenant, file) VALUES (?, ?)`, c.tenant, state); err != nil {
+				return err
+			}
+			return unlist(ctx, tx, id)
+		})
+		if err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// finish imports the rest of a tenant's file and releases it. It returns the tenant's record and the state of the file.
+func (t *Tenants) finish(ctx context.Context, name string) (id int64, state string, err error) {
+	m := t.members[name]
+	if m == nil {
+		return 0, "", errors.New("outlog does not read a file of that name")
+	}
+	t.drop(name)
+	for range 3 { // the first pass may change the file itself, by deleting rows
+		state = stateOf(m.source.Name())
+		if err := m.Drain(ctx); err != nil {
+			return 0, "", err
+		}
+		if m.Status().State == Copy {
+			return 0, "", errors.New("its file is held as a copy, so none of its rows is imported")
+		}
+		if state != "" && state == stateOf(m.source.Name()) {
+			return m.record.id, state, nil
+		}
+	}
+	return 0, "", errors.New("its file is still changing; close the application's connections to it first")
+}
+
+// closeWithin bounds how long CloseTenants waits for each tenant.
+const closeWithin = time.Minute
+
+// CloseTenants has the running service import the last rows of some tenants, release their files, and remove
+// them. When it returns nil, the files can be deleted.
+func CloseTenants(ctx context.Context, db *store.DB, names []string, reason string) error {
+	current, err := parked.HasTable(ctx, db.Reader(), "intake_closings")
+	if err != nil {
+		return err
+	}
+	if !current {
+		return errors.New("the running service is too old for this, or has no tenants; restart it with this version")
+	}
+	err = db.Update(ctx, func(tx *store.Tx) error {
+		for _, name := range names {
+			if _, err := tx.ExecContext(ctx, `INSERT OR REPLACE INTO intake_closings (tenant) VALUES (?)`, name); err != nil {
+				return err
+			}
+		}
+		return nil
+	})
+	if err != nil {
+		return err
+	}
+	var errs []error
+	for _, name := range names {
+		if err := awaitClosing(ctx, db, name); err != nil {
+			errs = append(errs, fmt.Errorf("tenant %s is not closed, so keep its file: %w", name, err))
+			continue
+		}
+		errs = append(errs, db.Update(ctx, func(tx *store.Tx) error { return noteTenantAction(ctx, tx, name, "removed", "closed its file", reason) }))
+	}
+	return errors.Join(errs...)
+}
+
+func awaitClosing(ctx context.Context, db *store.DB, name string) error {
+	for end := time.Now().Add(closeWithin); time.Now().Before(end) && retry.Pause(ctx, busyEvery); {
+		found, err := readClosings(ctx, db.Reader(), `tenant = ?`, name)
+		switch {
+		case err != nil:
+			return err
+		case len(found) == 0:
+			return errors.New("its file has changed again")
+		case found[0].err != "":
+			return errors.Join(errors.New(found[0].err), forgetClosing(ctx, db, found[0]))
+		case !found[0].isOpen():
+			return nil
+		}
+	}
+	return errors.Join(errors.New("the service has not finished it; `outlog status` may say why"), forgetClosing(context.WithoutCancel(ctx), db, closing{tenant: name}))
+}
