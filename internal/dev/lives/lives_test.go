@@ -83,7 +83,8 @@ type life struct {
 	names   int    // of folders made so far
 	story   []string
 
-	hasPattern bool // applications may be added as tenants
+	leastConcurrency int
+	hasPattern       bool // applications may be added as tenants
 }
 
 // event is what the ledger knows about a committed row or a posted event. Its payload has its
@@ -92,7 +93,7 @@ type event struct {
 	app       *application // nil for a posted one
 	aggregate string
 	kind      string
-	mayLack   bool // it was posted, and the data directory was lost since
+	mayLack   bool // it was posted, and the data directory was lost since; or its tenant has a successor
 }
 
 func newLife(t *testing.T, n int, random *rand.Rand) *life {
@@ -126,7 +127,7 @@ func (l *life) configure() {
 	}
 	text += fmt.Sprintf("http: 127.0.0.1:0\nnotify: %s\ndeliver:\n", l.pager.url)
 	for _, r := range l.targets {
-		text += fmt.Sprintf("  %s: { webhook: %q, types: %q, concurrency: %d, attempts: 1000, timeout: 2s, backoff: 20ms..200ms }\n", r.name, r.url, r.types, 1+l.random.IntN(8))
+		text += fmt.Sprintf("  %s: { webhook: %q, types: %q, concurrency: %d, attempts: 1000, timeout: 2s, backoff: 20ms..200ms }\n", r.name, r.url, r.types, max(1+l.random.IntN(8), l.leastConcurrency))
 	}
 	next := filepath.Join(l.root, "next.yaml") // a reload that is under way must not read half of it
 	require.NoError(l.t, os.WriteFile(next, []byte(text), 0o600))

@@ -102,6 +102,9 @@ func (s Page) List(ctx context.Context, db *store.DB) ([]Delivery, error) {
 		err := rows.Scan(slices.Concat(event, facts.row.fields(), []any{&d.Attempts, &d.Status, &micros, &d.Answer, &at, &d.order})...)
 		d.Consumer = s.Consumer
 		d.Standing = facts.At(db.Now())
+		if d.Answer == parked.WaitsInLine && d.Why != EarlierEvent { // its row keeps that text when its turn comes
+			d.Answer = ""
+		}
 		d.CreatedAt = instant(created)
 		d.Duration = time.Duration(micros) * time.Microsecond
 		d.At = optional(at)

@@ -1,0 +1,76 @@
+//go:build !asmacos
+
+package appfile_test
+
+import (
+	"os"
+	"path/filepath"
+	"strings"
+	"testing"
+
+	"github.com/stretchr/testify/require"
+
+	"outlog/internal/base/platform"
+	"outlog/internal/dev/testkit"
+	"outlog/internal/source/appfile"
+	"outlog/internal/source/intake"
+)
+
+// leaveWAL commits a row, and takes the file away during a read. It returns once outlog has decided about the -wal.
+func leaveWAL(t *testing.T, options string, closes bool) (r *rig, f *appfile.File, said *testkit.Lines) {
+	r, said = newRig(t), new(testkit.Lines)
+	if platform.FileID(r.path) == "" {
+		t.Skip("files have no identity here")
+	}
+	r.disconnect()
+	f = r.file(appfile.Options{Logger: said.Logger()})
+	t.Cleanup(func() { require.NoError(t, f.Close()) })
+	app := r.start(options)
+	app.exec(`PRAGMA locking_mode = `+map[bool]string{true: "normal", false: "exclusive"}[options == ""], insertOf(`'"last"'`))
+	_, _ = duringARead(t, f, func() { // the read itself may fail in any way
+		if closes && options == "" {
+			app.close()
+		} else if closes {
+			app.kill()
+		}
+		require.NoError(t, os.Rename(r.path, r.path+".archived"))
+	})
+	_, err := f.Read(t.Context(), 1)
+	require.ErrorIs(t, err, intake.ErrAbsent)
+	require.FileExists(t, r.path+"-wal", "a file that is replaced at once keeps its -wal")
+	r.eventually(func() bool { return strings.Contains(said.String(), "a file is gone") }, "a warning")
+	return r, f, said
+}
+
+func TestWALLeavesAndReturnsWithItsFile(t *testing.T) {
+	t.Parallel()
+	r, f, said := leaveWAL(t, "", true)
+	require.NoFileExists(t, r.path+"-wal")
+	require.Contains(t, said.String(), "moved aside")
+
+	// An equal copy is another file.
+	require.NoError(t, os.WriteFile(r.path, contentOf(t, r.path+".archived"), 0o600))
+	b, err := f.Read(t.Context(), 1)
+	require.NoError(t, err)
+	require.Empty(t, b.Rows)
+
+	require.NoError(t, os.Rename(r.path+".archived", r.path))
+	b, err = f.Read(t.Context(), 1)
+	require.NoError(t, err)
+	require.Len(t, b.Rows, 1)
+	aside, err := filepath.Glob(filepath.Join(filepath.Dir(r.path), ".*"))
+	require.NoError(t, err)
+	require.Empty(t, aside)
+}
+
+func TestWALStaysIfItMayBeInUse(t *testing.T) {
+	t.Parallel()
+	for name, options := range map[string]string{"it is open": "", "its writer took no locks": "vfs=unix-none"} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			r, _, said := leaveWAL(t, options, options != "")
+			require.FileExists(t, r.path+"-wal")
+			require.Contains(t, said.String(), "still there")
+		})
+	}
+}
