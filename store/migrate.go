@@ -12,6 +12,7 @@ import (
 	"path/filepath"
 	"regexp"
 	"slices"
+	"strconv"
 	"strings"
 
 	"github.com/pressly/goose/v3"
@@ -75,7 +76,7 @@ func migrate(ctx context.Context, o Options, existed bool) (err error) {
 	}
 	var first []pragma
 	if !existed { // space management can only be chosen before the first table
-		first = []pragma{{"auto_vacuum", "2"}}
+		first = []pragma{{"page_size", strconv.Itoa(cmp.Or(o.ownPages, 4096))}, {"auto_vacuum", "2"}}
 	}
 	db := openPool(o, rolePlain, 1, nil, first...)
 	defer func() { err = errors.Join(err, db.Close()) }()

@@ -61,6 +61,7 @@ type Options struct {
 	// and an error from it makes that step fail.
 	Failpoint func(point string) error
 
+	ownPages  int  // see private.WithOwnLog
 	immutable bool // the file is read without log and locks, see filesystem.go
 }
 

@@ -17,6 +17,9 @@ type pragma struct{ name, value string }
 // beside each, and the allocator of the driver then gives it the next power of two.
 const cacheCost = 2
 
+// usualCheckpoint stands for 1,000 pages, or for as many bytes as 1,000 usual pages if they are smaller.
+const usualCheckpoint = "usual"
+
 // pragmas lists the settings of a connection in the order they must be applied.
 func (o Options) pragmas(r role) []pragma {
 	sync := map[string]string{"FULL": "2", "NORMAL": "1"}[o.Synchronous]
@@ -31,7 +34,7 @@ func (o Options) pragmas(r role) []pragma {
 	if r == roleReader {
 		ps = append(ps, pragma{"query_only", "1"})
 	} else {
-		pages := "1000"
+		pages := usualCheckpoint
 		if o.ExternalCheckpoint {
 			pages = "0"
 		}
@@ -58,6 +61,12 @@ func (o Options) pragmas(r role) []pragma {
 // unknown names and impossible values silently.
 func (k *conn) configure(ctx context.Context, settings []pragma) error {
 	for _, p := range settings {
+		if p.value == usualCheckpoint {
+			var err error
+			if p.value, err = k.text(ctx, "SELECT max(1000, 4096000 / page_size) FROM pragma_page_size"); err != nil {
+				return fmt.Errorf("read page_size: %w", err)
+			}
+		}
 		if _, err := k.sqliteConn.ExecContext(ctx, fmt.Sprintf("PRAGMA %s = %s", p.name, p.value), nil); err != nil {
 			return fmt.Errorf("set %s: %w", p.name, err)
 		}

@@ -19,11 +19,13 @@ import (
 	"modernc.org/sqlite"
 
 	"outlog/internal/base/platform"
+	"outlog/internal/base/private"
 )
 
 // DB is an open SQLite database. It has a pool of connections for reading, and one
 // connection for writing. Concurrent writes share a commit.
 type DB struct {
+	erased   atomic.Bool // the write-ahead log may hold data that was erased
 	damage   damage
 	opts     Options
 	files    []openedFile
@@ -60,6 +62,7 @@ func Open(ctx context.Context, o Options) (*DB, error) {
 	if err != nil {
 		return nil, err
 	}
+	o.ownPages = private.OwnLog(ctx)
 	existed, err := o.inspectFile(ctx)
 	if err != nil {
 		return nil, err
@@ -271,6 +274,9 @@ func (o Options) hook(point string) error { return platform.Failpoint(o.Failpoin
 // database.
 func (db *DB) Close() error {
 	var errs []error
+	if db.erased.Load() && !db.opts.ExternalCheckpoint && db.Replaced() == nil { // a service that has the file open too would take its time
+		db.truncateOnce()
+	}
 	if db.wpool != nil {
 		errs = append(errs, db.writer.close(), db.durable.log.Close(), db.wpool.Close())
 	}

@@ -8,6 +8,8 @@ import (
 	"io/fs"
 	"os"
 	"time"
+
+	"outlog/internal/base/private"
 )
 
 // SQLite makes a checkpoint in a COMMIT about every thousand pages, and then uses the
@@ -17,6 +19,20 @@ import (
 
 // idleCheckpoint is how long the database must be idle before Run empties the log.
 const idleCheckpoint = 5 * time.Second
+
+// ownCheckpoint replaces it for outlog's own log, unless data was erased. Emptying
+// the log after each event would double what a rare event writes.
+const ownCheckpoint = 10 * time.Minute
+
+func init() { private.Erased = func(db any) { db.(*DB).erased.Store(true) } }
+
+// idleUntilEmptied returns how long the database must be idle now before Run empties the log.
+func (db *DB) idleUntilEmptied() time.Duration {
+	if db.opts.ownPages == 0 || db.erased.Load() {
+		return idleCheckpoint
+	}
+	return ownCheckpoint
+}
 
 // busyCheckpoint is how often Run empties the log of a database that is never idle. Until
 // then the log may hold rows that were deleted.
@@ -94,8 +110,19 @@ func (db *DB) truncate(ctx context.Context, conn *sql.Conn) (done bool, err erro
 	return busy == 0, nil
 }
 
-// dropCache frees the page cache of a writer that has nothing to do. That costs it nothing:
-// SQLite discards the cache anyway once another connection has emptied the log.
+// truncateOnce tries truncate. If that fails, the next checkpoint of any program does the work.
+func (db *DB) truncateOnce() {
+	ctx, cancel := context.WithTimeout(context.Background(), time.Second)
+	defer cancel()
+	if conn, err := db.reader.Conn(ctx); err == nil {
+		_, _ = conn.ExecContext(ctx, "PRAGMA busy_timeout = 100")
+		_, _ = db.truncate(ctx, conn)
+		_ = conn.Close()
+	}
+}
+
+// dropCache frees the page cache of a writer that has nothing to do. That costs it little:
+// the system has cached the same pages.
 func (w *writer) dropCache() {
 	w.mu.Lock()
 	defer w.mu.Unlock()

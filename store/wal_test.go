@@ -12,6 +12,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"outlog/internal/base/private"
 	"outlog/internal/dev/testkit"
 	"outlog/store"
 )
@@ -25,8 +26,12 @@ func walBytes(t *testing.T, db *store.DB) int64 {
 
 // watched runs the database's watch until the test ends.
 func watched(t *testing.T, o store.Options) *store.DB {
+	return watchedIn(t.Context(), t, o)
+}
+
+func watchedIn(opening context.Context, t *testing.T, o store.Options) *store.DB {
 	o.Path = t.TempDir() + "/outlog.db"
-	db, err := store.Open(t.Context(), o)
+	db, err := store.Open(opening, o)
 	require.NoError(t, err)
 	ctx, cancel := context.WithCancel(t.Context())
 	done := make(chan error, 1)
@@ -80,6 +85,33 @@ func TestIdleDatabaseEmptiesItsLog(t *testing.T) {
 		write(t, db)
 		time.Sleep(11 * time.Second) // in a bubble it is seen up to 5 s later
 		require.Zero(t, walBytes(t, db), "after the next burst too")
+	})
+}
+
+// TestOwnLogIsEmptiedRarely, unless it may hold erased data, which a command may have erased too.
+func TestOwnLogIsEmptiedRarely(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		db := watchedIn(private.WithOwnLog(t.Context(), 1024), t, store.Options{})
+		pages, err := store.WriterPragma(db, "wal_autocheckpoint")
+		require.NoError(t, err)
+		require.Equal(t, "4000", pages)
+		write(t, db)
+		time.Sleep(9 * time.Minute)
+		require.Positive(t, walBytes(t, db))
+		time.Sleep(2 * time.Minute)
+		require.Zero(t, walBytes(t, db))
+
+		write(t, db)
+		private.Erased(db)
+		time.Sleep(11 * time.Second)
+		require.Zero(t, walBytes(t, db))
+
+		command, err := store.Open(t.Context(), store.Options{Path: db.Path(), NoMigrate: true})
+		require.NoError(t, err)
+		write(t, command)
+		private.Erased(command)
+		require.NoError(t, command.Close())
+		require.Zero(t, walBytes(t, db))
 	})
 }
 

@@ -53,7 +53,7 @@ func (db *DB) Run(ctx context.Context) error {
 	looked := time.Now()
 	tried := time.Now()
 	wrote := time.Now()
-	emptied := false
+	emptied, cached := false, true
 	emptyBy := time.Now().Add(busyCheckpoint)
 	written, asked := newWritten(db.opts.Path), false
 	defer written.close()
@@ -94,18 +94,23 @@ func (db *DB) Run(ctx context.Context) error {
 			version = v
 			ownCommits = own
 			wrote = time.Now()
-			emptied = false
+			emptied, cached = false, true
 			db.signal.fire()
 			db.commits.fire()
 		} else {
 			wait = min(2*wait, watchMax)
 		}
-		if !emptied && (time.Since(wrote) >= idleCheckpoint || time.Now().After(emptyBy)) && !db.opts.ExternalCheckpoint {
-			emptyBy = time.Now().Add(busyCheckpoint)
-			if emptied, err = db.truncate(context.WithoutCancel(ctx), watch); err != nil || !emptied {
-				wrote, emptyBy = time.Now(), time.Now().Add(idleCheckpoint) // another connection is in the way: try again after the same time
-			}
+		if cached && time.Since(wrote) >= idleCheckpoint {
+			cached = false
 			db.writer.dropCache()
+		}
+		if !emptied && (time.Since(wrote) >= db.idleUntilEmptied() || time.Now().After(emptyBy)) && !db.opts.ExternalCheckpoint {
+			emptyBy = time.Now().Add(busyCheckpoint)
+			erased := db.erased.Swap(false)
+			if emptied, err = db.truncate(context.WithoutCancel(ctx), watch); err != nil || !emptied {
+				wrote, emptyBy = time.Now(), time.Now().Add(idleCheckpoint) // another connection is in the way: try again soon
+				db.erased.CompareAndSwap(false, erased)
+			}
 		}
 		pause := wait
 		if quiet := time.Since(wrote); quiet >= rest.after && !failing {

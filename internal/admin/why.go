@@ -27,7 +27,7 @@ const here = " {event} --target {target}"
 
 var (
 	retryNow = Action{"retry" + here, "sends it now", "redrive", "Retry now", true}
-	sendNow  = Action{"retry" + here, "sends it now", "redrive", "Send now…", false}
+	sendNow  = Action{"retry" + here, "ends that delay", "redrive", "Send now…", false}
 	takeBack = Action{"retry" + here, "ends the lease, if that worker has died", "redrive", "Retry now", true}
 	correct  = Action{Do: "correct", Button: "Correct the payload…"}
 	giveUp   = Action{"discard" + here + " --reason TEXT", "gives it up", "discard", "Give up…", false}
@@ -51,10 +51,10 @@ var reasons = [delivery.Reasons]reason{
 
 	delivery.Turn:         {text: "it waits for its turn{rate}", short: "its turn", ifFailing: []Action{retryNow, giveUp, look}},
 	delivery.EarlierEvent: {text: "it waits for {behind}{its error}", short: "an earlier event of its aggregate", ifFailing: []Action{giveUp}},
-	delivery.ItsTime:      {text: "its not_before header delays it until {until}", short: "its not_before time", actions: []Action{sendNow, cancel}},
+	delivery.ItsTime:      {text: "its not_before header delays it until {until}{also behind}", short: "its not_before time", actions: []Action{sendNow, cancel}},
 	delivery.Backoff:      {text: "the next attempt is at {until}", short: "its next attempt", actions: []Action{retryNow, giveUp}},
 	delivery.Postponed:    {text: "it was postponed until {until}{error}", short: "its next attempt"},
-	delivery.Probe:        {text: "{name} backs off, and sends its next event at {until}", short: "the next probe", ifFailing: []Action{retryNow, giveUp}},
+	delivery.Probe:        {text: "{name} backs off, and sends its next event at {until}", short: "the next probe", actions: []Action{resume}, ifFailing: []Action{giveUp}},
 	delivery.Paused:       {text: "{name} is paused", short: "the end of the pause", actions: []Action{resume}, ifFailing: []Action{retryNow, giveUp}},
 	delivery.Attempt:      {text: "an attempt is running or about to begin", short: "its attempt", ifFailing: []Action{giveUp}},
 	delivery.Lease:        {text: "a worker holds it until {until}, or longer if it extends its lease", short: "a worker", actions: []Action{takeBack}},
@@ -135,8 +135,10 @@ func (a Account) Advice() string {
 // fill replaces the placeholders in a text of the table.
 func (a Account) fill(text string, now time.Time) string {
 	behind, rate, filter := "another event of its aggregate", "", "its handler has left it out"
+	alsoBehind := ""
 	if w := a.trouble.WaitsFor; w != nil {
 		behind = fmt.Sprintf("the earlier event %s of its aggregate", w.EventID)
+		alsoBehind = ", and it also waits for " + behind + quoted(a.trouble.Why)
 	}
 	if a.Rate.PerSecond > 0 {
 		rate = fmt.Sprintf(", and the `rate` of %s limits it to %s", a.Target, a.Rate)
@@ -154,6 +156,7 @@ func (a Account) fill(text string, now time.Time) string {
 		"{error}", quoted(a.lastError),
 		"{its error}", quoted(a.trouble.Why),
 		"{behind}", behind,
+		"{also behind}", alsoBehind,
 		"{rate}", rate,
 		"{filter}", filter,
 	).Replace(text)

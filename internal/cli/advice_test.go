@@ -34,7 +34,7 @@ var (
 // command, and a flag, variable or key that it names alone exists for each command that can print
 // the text.
 func TestAdviceExists(t *testing.T) {
-	model := newParser(t.Context(), output{}, nil).Model
+	model := newParser(t.Context(), &commands{}, output{}, nil).Model
 	commands := map[string]*kong.Node{}
 	for _, leaf := range model.Leaves(false) {
 		commands[commandOf(leaf)] = leaf

@@ -6,7 +6,9 @@ import (
 	"fmt"
 	"io"
 	"os"
+	"reflect"
 	"slices"
+	"strings"
 	"syscall"
 
 	"github.com/alecthomas/kong"
@@ -131,11 +133,9 @@ func run(ctx context.Context, args []string, out output) (status int) {
 	}()
 	exit := func(code int) { panic(exited(code)) }
 	args, all := rewriteHelpArgs(args)
-	parser := newParser(ctx, out, exit, kong.Help(helpPrinter(all)))
-	if os.Getenv("COMP_LINE") != "" {
-		completeLine(ctx, parser)
-	}
-	command, err := parser.Parse(args)
+	parser, command, err := parse(ctx, args, func(grammar any) *kong.Kong {
+		return newParser(ctx, grammar, out, exit, kong.Help(helpPrinter(all)))
+	})
 	switch {
 	case errors.Is(err, syscall.EPIPE): // the reader of --help has seen enough
 		return exitFailed
@@ -202,9 +202,29 @@ func isUsage(err error) bool {
 	return slices.ContainsFunc(settings.Errors(err), func(e *settings.Error) bool { return e.Usage })
 }
 
-// newParser returns the parser of the command line; --help calls exit.
-func newParser(ctx context.Context, out output, exit func(int), more ...kong.Option) *kong.Kong {
-	parser, err := kong.New(&commands{}, append(more,
+// parse reads the command line. Building the whole grammar takes longer than most commands, so it tries
+// with the named command alone first.
+func parse(ctx context.Context, args []string, parserOf func(grammar any) *kong.Kong) (*kong.Kong, *kong.Context, error) {
+	completes := os.Getenv("COMP_LINE") != ""
+	for field := range reflect.TypeFor[commands]().Fields() {
+		if len(args) > 0 && args[0] == strings.ToLower(field.Name) && args[0] != "man" && !completes {
+			parser := parserOf(reflect.New(reflect.StructOf([]reflect.StructField{field})).Interface())
+			if command, err := parser.Parse(args); err == nil {
+				return parser, command, nil
+			}
+		}
+	}
+	parser := parserOf(&commands{})
+	if completes {
+		completeLine(ctx, parser)
+	}
+	command, err := parser.Parse(args)
+	return parser, command, err
+}
+
+// newParser returns the parser of commands, or of some of them; --help calls exit.
+func newParser(ctx context.Context, grammar any, out output, exit func(int), more ...kong.Option) *kong.Kong {
+	parser, err := kong.New(grammar, append(more,
 		kong.Name("outlog"),
 		kong.Description("outlog delivers the events that your application commits to its SQLite file."),
 		kong.Writers(out.Out, out.Err),

@@ -159,7 +159,7 @@ func (s sample) lines(command string, args []string) (lines []string) {
 
 // TestSamplesAreAllCommands: none is forgotten, and none is called wrongly.
 func TestSamplesAreAllCommands(t *testing.T) {
-	parser := newParser(t.Context(), output{io.Discard, io.Discard}, func(int) {})
+	parser := newParser(t.Context(), &commands{}, output{io.Discard, io.Discard}, func(int) {})
 	var have, want []string
 	for _, leaf := range parser.Model.Leaves(false) {
 		if leaf.Name != "test-requests" && leaf.Name != "test-response" { // testdata/test_requests.txtar
@@ -176,7 +176,7 @@ func TestSamplesAreAllCommands(t *testing.T) {
 // shows.
 func TestExamples(t *testing.T) {
 	atWork(t, nil)
-	leaves := newParser(t.Context(), output{io.Discard, io.Discard}, func(int) {}).Model.Leaves(true)
+	leaves := newParser(t.Context(), &commands{}, output{io.Discard, io.Discard}, func(int) {}).Model.Leaves(true)
 	require.Len(t, examples, len(leaves))
 	for _, leaf := range leaves {
 		command := commandOf(leaf)
@@ -187,7 +187,7 @@ func TestExamples(t *testing.T) {
 			require.Contains(t, help.stdout, "\n    "+example+"\n", command)
 			line := regexp.MustCompile(`outlog [^)]*`).FindString(example)
 			args := strings.Fields(line)[1:]
-			parsed, err := newParser(t.Context(), output{io.Discard, io.Discard}, func(int) {}).Parse(args)
+			parsed, err := newParser(t.Context(), &commands{}, output{io.Discard, io.Discard}, func(int) {}).Parse(args)
 			require.NoError(t, err, example)
 			require.Equal(t, command, commandOf(parsed.Selected()))
 		}
@@ -457,7 +457,7 @@ func TestCommandsNamingNothing(t *testing.T) {
 // TestCommandsSpeakJSON: with --json each document is a line, and there is nothing
 // else on stdout, nor on stderr.
 func TestCommandsSpeakJSON(t *testing.T) {
-	for _, leaf := range newParser(t.Context(), output{io.Discard, io.Discard}, func(int) {}).Model.Leaves(false) {
+	for _, leaf := range newParser(t.Context(), &commands{}, output{io.Discard, io.Discard}, func(int) {}).Model.Leaves(false) {
 		command := commandOf(leaf)
 		s, ok := samples[command]
 		if !ok {

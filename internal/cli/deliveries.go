@@ -98,6 +98,9 @@ func (c *deliveriesCmd) Run(ctx context.Context, out output) error {
 	}
 	list := make([]deliveryDocument, len(found))
 	for i, d := range found {
+		if d.Is == delivery.Waiting && d.Answer == "" {
+			d.Answer = "waits for " + admin.AccountOf(d, false).Short()
+		}
 		list[i] = deliveryDocument{d.Link, d.Consumer, d.Is, d.Attempts, d.Status, d.Answer, d.At, d.NextAt, d.Summary()}
 	}
 	return show(out.Out, c.JSON, list, printDeliveries)

@@ -22,7 +22,7 @@ func TestHelpFitsTheScreen(t *testing.T) {
 	for _, name := range mainCommands {
 		assert.Contains(t, short, "\n  "+name+" ")
 	}
-	for _, leaf := range newParser(t.Context(), output{}, nil).Model.Leaves(true) {
+	for _, leaf := range newParser(t.Context(), &commands{}, output{}, nil).Model.Leaves(true) {
 		command := commandOf(leaf)
 		assert.Contains(t, all, "\n  "+command+" ")
 		short, all := call(t, t.Context(), command+" --help").stdout, call(t, t.Context(), "help "+command+" --all").stdout
@@ -39,7 +39,7 @@ func TestHelpFitsTheScreen(t *testing.T) {
 // TestOnlyTodaysWords: no message and no page of the manual names a hidden command, except the aliases' own
 // messages and the page that lists them.
 func TestOnlyTodaysWords(t *testing.T) {
-	model := newParser(t.Context(), output{}, nil).Model
+	model := newParser(t.Context(), &commands{}, output{}, nil).Model
 	hidden := []string{"outlog dead", "outlog consumers", "--consumer", "--retrying"}
 	for _, leaf := range model.Leaves(false) {
 		if command := commandOf(leaf); strings.Contains(command, " ") && !slices.Contains(model.Leaves(true), leaf) {

@@ -90,6 +90,8 @@ func (c *runCmd) start(ctx context.Context, config *runner.Config, guard *runner
 	}
 	if config.Streams() {
 		process.CollectEarly()
+	} else {
+		process.CollectLate()
 	}
 	return asService(ctx, out, config.Config, func(p environment) error {
 		log := p.logger.With(component, "run")

@@ -20,6 +20,8 @@ var (
 	// Prepare tells a *consumer.Consumer that its release begins now, and reads what is stored of it. With
 	// check, it also returns the error with which Run would refuse to start. It writes nothing.
 	Prepare func(ctx context.Context, consumer any, check bool) (Consumer, error)
+	// Erased tells a *store.DB that a commit has removed data which must not stay in its write-ahead log.
+	Erased func(db any)
 	// Begun returns a channel that is closed once Run of a *node.Node has begun.
 	Begun func(node any) <-chan struct{}
 )
@@ -36,4 +38,18 @@ func WithFreshCopy(ctx context.Context, sets int) context.Context {
 func FreshCopy(ctx context.Context) (sets int, fresh bool) {
 	sets, fresh = ctx.Value(freshKey{}).(int)
 	return sets, fresh
+}
+
+type ownLogKey struct{}
+
+// WithOwnLog returns a context for opening a database that has only outlog's own tables. It then spares the
+// disk: if it is new, it gets pages of so many bytes, and its write-ahead log is emptied less often.
+func WithOwnLog(ctx context.Context, pageBytes int) context.Context {
+	return context.WithValue(ctx, ownLogKey{}, pageBytes)
+}
+
+// OwnLog returns the number of WithOwnLog, or 0.
+func OwnLog(ctx context.Context) (pageBytes int) {
+	pageBytes, _ = ctx.Value(ownLogKey{}).(int)
+	return pageBytes
 }

@@ -145,7 +145,7 @@ func TestAdvisedRateAvoidsRefusals(t *testing.T) {
 
 			notes := health.RateAdvice(target, 0, time.Now())
 			require.Len(t, notes, 1, name)
-			rate, ofCalls, err := deliver.ParseRate(regexp.MustCompile("`rate: (.*)`").FindStringSubmatch(notes[0].Advice)[1])
+			rate, ofCalls, err := deliver.ParseRate(regexp.MustCompile("`rate: (.*?)`").FindStringSubmatch(notes[0].Advice)[1])
 			require.NoError(t, err)
 			require.True(t, ofCalls)
 			require.InDelta(t, 0.75*c.limit, rate, 0.2*c.limit, name)

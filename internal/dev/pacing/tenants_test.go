@@ -159,6 +159,23 @@ func TestRandomTenantsTakeTurns(t *testing.T) {
 	}
 }
 
+// TestBacklogsShareTheTarget: no backlog waits for another. Events in the window and in rows take turns too, so the parts differ.
+func TestBacklogsShareTheTarget(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		random := rand.New(rand.NewPCG(testkit.Seed(t), 0))
+		r, to := newRig(t), newLandlord(t, dispatch.Result{}, rtt)
+		r.add(slices.Concat(ofTenant(random, "a", 1200, 5000), ofTenant(random, "b", 600, 5000), ofTenant(random, "c", 150, 5000)))
+		s := to.settings(1)
+		s.Rate.PerSecond = 10
+		stop := r.run(s)
+		pass(30 * time.Second)
+		stop()
+		for _, tenant := range []string{"a", "b", "c"} {
+			require.Greater(t, to.accepted[tenant], 70, "%v", to.accepted)
+		}
+	})
+}
+
 // TestTroubleOfAllTenantsConcernsTheTarget: an outage and a limit cost no more calls than without tenants.
 func TestTroubleOfAllTenantsConcernsTheTarget(t *testing.T) {
 	seed := testkit.Seed(t)

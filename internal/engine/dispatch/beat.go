@@ -4,6 +4,7 @@ import (
 	"context"
 	"time"
 
+	"outlog/internal/engine/parked"
 	"outlog/store"
 )
 
@@ -12,7 +13,7 @@ import (
 // the pages written per second stay about the same. The tail has each success meanwhile.
 
 const (
-	fewTargets    = 4 // have no beat
+	fewTargets    = parked.FewTargets // have no beat
 	beatPerTarget = 200 * time.Millisecond
 	slowestBeat   = 5 * time.Second
 

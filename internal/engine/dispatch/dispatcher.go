@@ -259,7 +259,7 @@ func (d *Dispatcher) sync() {
 	}
 	s := d.o.Target.Settings()
 	if s != d.w.Settings {
-		d.w.configure(s)
+		d.w.configure(time.Now(), s)
 		d.nudge()
 	}
 	d.w.halt(d.paused || d.stopping || s.Stopped || s != d.configured)

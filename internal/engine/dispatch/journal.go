@@ -116,6 +116,9 @@ func (j *Journal) Succeeded(calls int, last parked.Response, recovered bool) {
 	j.failure = nil
 	j.minute(last.At).Delivered += int64(calls)
 	if last.EventID != "" {
+		if j.group.Load().period() > 0 {
+			r.Successes = r.Successes[:0]
+		}
 		r.Successes = keep(r.Successes, last)
 	}
 	j.repeating = false

@@ -3,7 +3,7 @@ package dispatch
 import "time"
 
 // meter measures how many calls a limit accepts, so that people can be advised a rate. The pace does not use it.
-// It counts from one refusal to another, because the receiver has nothing saved up at either.
+// It counts from the beginning of one run of refusals to that of another, because the receiver has nothing saved up at either.
 type meter struct {
 	since    time.Time // the first refusal; zero while it does not measure
 	accepted int
@@ -18,7 +18,7 @@ const (
 	meterTime  = 2 * time.Second
 )
 
-// refused notes a refusal at a limit.
+// refused notes the first refusal of a run at a limit.
 func (m *meter) refused(now time.Time) {
 	if m.since.IsZero() {
 		m.since, m.accepted = now, 0

@@ -80,6 +80,7 @@ func (p *Pace) Fail(now time.Time, f *Failure) {
 
 // adjustLimit is the part of Fail that also applies to a batch which is halved.
 func (p *Pace) adjustLimit(now time.Time, f *Failure) {
+	first := !p.refused
 	p.refused = f.refused()
 	if p.refused {
 		p.refusal = f.Code
@@ -90,7 +91,7 @@ func (p *Pace) adjustLimit(now time.Time, f *Failure) {
 	if f.slows {
 		p.limit.slowDown(p.apart)
 	}
-	if f.explained && p.limit.spaces() {
+	if first && f.explained && p.limit.spaces() {
 		p.meter.refused(now)
 	} else if f.against == theConnection {
 		p.meter.interrupt()

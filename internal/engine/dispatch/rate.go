@@ -39,6 +39,12 @@ func (s *spacer) take(now time.Time, b bucket, n int) {
 	s.next = s.due(now, b).Add(time.Duration(n) * b.interval)
 }
 
+// convert keeps the tokens for another rate, and at least one, so that a higher rate applies at once.
+func (s *spacer) convert(now time.Time, from, to bucket) {
+	left := max(s.tokens(now, from, max(from.size, 1)), 1)
+	s.next = now.Add(-time.Duration(min(float64(left-1)*float64(to.interval), 1<<60)))
+}
+
 // rateBucket returns the bucket of Settings.Rate.
 func (w *window) rateBucket() bucket {
 	if w.Rate.PerSecond == 0 {
@@ -99,10 +105,14 @@ func (w *window) refundUnsent(now time.Time, c *call, sent int) {
 }
 
 // resumeRate continues the rate of an earlier run, whose last call reached the receiver at reached. next is what
-// nextToken has said then. The rate may have changed, so the bucket is at worst empty after that call.
+// nextToken has said then. The rate may have changed, so at worst that call was full, and emptied the bucket.
 func (w *window) resumeRate(now Now, reached, next time.Time) {
-	wait := w.rateBucket().interval - max(now.Stored.Sub(reached), 0)
+	interval, ago := w.rateBucket().interval, max(now.Stored.Sub(reached), 0)
+	wait := interval - ago
 	if !next.IsZero() {
+		if !w.Rate.OfCalls {
+			wait = time.Duration(max(w.Batch, 1))*interval - ago
+		}
 		wait = min(wait, next.Sub(now.Stored))
 	}
 	w.rate.next = now.At.Add(wait)

@@ -335,7 +335,7 @@ func (w *window) halt(halted bool) {
 }
 
 // configure switches to other settings.
-func (w *window) configure(s *Settings) {
+func (w *window) configure(now time.Time, s *Settings) {
 	if s.Batch != w.Batch {
 		w.sizing = sizing{batch: s.Batch}
 	}
@@ -343,10 +343,13 @@ func (w *window) configure(s *Settings) {
 		w.sizing = sizing{batch: s.Batch}
 		w.releaseAll()
 	}
-	if s.Rate.PerSecond != w.Rate.PerSecond || s.Rate.OfCalls != w.Rate.OfCalls || s.Receiver != w.Receiver {
-		w.rate = spacer{}
-	}
+	before, moved := w.rateBucket(), s.Receiver != w.Receiver
 	w.Settings = s
+	if after := w.rateBucket(); moved || before.interval == 0 {
+		w.rate = spacer{}
+	} else if after.interval != before.interval {
+		w.rate.convert(now, before, after)
+	}
 	w.rewind(w.read)
 }
 

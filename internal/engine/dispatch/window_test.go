@@ -94,7 +94,7 @@ func TestRandomRefusalsAreNotRepeatedAtOnce(t *testing.T) {
 		for i := range int64(1 + m.random.IntN(20)) {
 			m.log = append(m.log, outbox.Record{Position: i + 1, EventID: fmt.Sprint(i + 1), AggregateID: fmt.Sprint(m.random.IntN(aggregates)), Payload: []byte("{}")})
 		}
-		m.w.configure(s)
+		m.w.configure(m.now.At, s)
 		m.w.more = true
 		calls := 0
 		for range 1000 {
@@ -160,7 +160,7 @@ func (m *world) step(trouble bool) {
 	case n < 13 && trouble:
 		m.w.halt(m.random.IntN(3) == 0)
 	case n < 14 && trouble:
-		m.w.configure(m.settings())
+		m.w.configure(m.now.At, m.settings())
 	case n < 15 && trouble:
 		m.down = !m.down
 	case n < 16 && trouble:
@@ -403,13 +403,13 @@ func TestNewSettingsEndOldWaits(t *testing.T) {
 	w.add(now, []arrival{{Record: &outbox.Record{Position: 1, AggregateID: "a"}}}, 1)
 	require.NotNil(t, w.next(now))
 	require.Zero(t, w.freeSlots(now.At))
-	w.configure(&Settings{Schedule: Schedule{Concurrency: 8, Batch: 1, Rate: Rate{PerSecond: 100}}})
+	w.configure(now.At, &Settings{Schedule: Schedule{Concurrency: 8, Batch: 1, Rate: Rate{PerSecond: 100}}})
 	require.NotZero(t, w.freeSlots(now.At))
 
 	w.pace.limit.gap = longest
-	w.configure(&Settings{Schedule: Schedule{Concurrency: 4, Batch: 1}})
+	w.configure(now.At, &Settings{Schedule: Schedule{Concurrency: 4, Batch: 1}})
 	require.Equal(t, longest, w.gapBucket().interval)
-	w.configure(&Settings{Receiver: "another", Schedule: Schedule{Concurrency: 4, Batch: 1}})
+	w.configure(now.At, &Settings{Receiver: "another", Schedule: Schedule{Concurrency: 4, Batch: 1}})
 	require.Zero(t, w.gapBucket().interval)
 }
 
@@ -439,4 +439,18 @@ func TestRepeatOfASuspectIsAlone(t *testing.T) {
 	w.finish(now, other, Result{Verdict: Delivered})
 	require.NotNil(t, w.repeat(now, suspect))
 	require.Zero(t, w.freeSlots(now.At))
+}
+
+// TestNewRateKeepsTheBurst: a reload neither refills it nor takes it away.
+func TestNewRateKeepsTheBurst(t *testing.T) {
+	now := time.Unix(1000, 0)
+	with := func(perHour float64) *Settings {
+		return &Settings{Schedule: Schedule{Batch: 1, Rate: Rate{PerSecond: perHour / 3600, Burst: 30}}}
+	}
+	w := newWindow(with(10))
+	w.charge(now, &call{entries: make([]*entry, 18)})
+	for _, perHour := range []float64{20, 5} {
+		w.configure(now, with(perHour))
+		require.Equal(t, 12, w.allowedCalls(now, 100))
+	}
 }

@@ -16,6 +16,9 @@ const (
 	// KeptResponses is how many successes are kept per consumer, and how many failures
 	// that did not count as attempts.
 	KeptResponses = 1000
+	// FewTargets is how many targets have each success among their responses. With more, each write keeps only
+	// the latest, because every target fills pages of its own.
+	FewTargets = 4
 	// KeptMinutes is how long the counts per minute are kept.
 	KeptMinutes = 7 * 24 * time.Hour
 )

@@ -11,9 +11,14 @@ import (
 // CollectEarly makes Go collect garbage when the heap has grown by 40 %, unless GOGC is set.
 // It is for a service with a stream. Under load, half of that service's heap is the stream's
 // blocks, so Go's default of 100 % costs 30 MiB more for a tenth more speed.
-func CollectEarly() {
+func CollectEarly() { collectAt(40) }
+
+// CollectLate is for a service without a stream, whose heap is small: letting it triple saves a twentieth of the work.
+func CollectLate() { collectAt(200) }
+
+func collectAt(percent int) {
 	if os.Getenv("GOGC") == "" {
-		debug.SetGCPercent(40)
+		debug.SetGCPercent(percent)
 	}
 }
 

@@ -105,6 +105,16 @@ func readDir(in settings.Input) (string, error) {
 // targets read the log directly.
 func (c *Config) Streams() bool { return c.Given("nats") }
 
+// pageBytes returns the size of a new log's pages. An event changes a few hundred bytes on each of about ten
+// pages, and each is written whole. The copy of a captured table needs larger ones: with rows of 500 bytes it would
+// be twice as large, and each scan would take half as long again.
+func (c *Config) pageBytes() int {
+	if len(c.Capture) > 0 {
+		return 4096
+	}
+	return 1024
+}
+
 // isFromPipe reports whether the configuration file can be read only once.
 func (c *Config) isFromPipe() bool {
 	info, err := os.Stat(c.File)

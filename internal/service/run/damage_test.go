@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"context"
 	"database/sql"
+	"encoding/binary"
 	"encoding/json"
 	"errors"
 	"fmt"
@@ -242,7 +243,7 @@ func newShop(t *testing.T, random *rand.Rand) (s *shop, contents [][]byte) {
 		}))
 		content, err := os.ReadFile(s.database())
 		require.NoError(t, err)
-		contents = append(contents, content)
+		contents = append(contents, append(content, make([]byte, -len(content)&(block-1))...)) // whole blocks
 	}
 	return s, contents
 }
@@ -301,7 +302,7 @@ func harms(random *rand.Rand, contents [][]byte) (vital, others []harm) {
 			}
 		}
 		if len(older) >= 3 {
-			vital = append(vital, older...)
+			vital = slices.Concat(vital, older, pagesOf(older[random.IntN(len(older))], now))
 		} else {
 			others = append(others, older...)
 		}
@@ -316,6 +317,17 @@ func harms(random *rand.Rand, contents [][]byte) (vital, others []harm) {
 	return vital, others
 }
 
+// pagesOf returns a harm for each page that the harm to a block changes.
+func pagesOf(h harm, now []byte) (list []harm) {
+	size := int(binary.BigEndian.Uint16(now[16:]))
+	for i := 0; i < block; i += size {
+		if page := h.with[i : i+size]; !bytes.Equal(page, now[h.at+i:][:size]) {
+			list = append(list, harm{fmt.Sprint("page ", i/size, " ", h.name), h.at + i, page})
+		}
+	}
+	return list
+}
+
 // TestRandomDamage checks the promise for one damaged block: each event that has a row arrives unchanged or
 // keeps its row. After a recovery, all of them arrive.
 func TestRandomDamage(t *testing.T) {
@@ -327,6 +339,12 @@ func TestRandomDamage(t *testing.T) {
 		s := original.copyWith(t, now)
 		require.NoError(t, s.live())
 		require.Nil(t, damage.ReadNote(s.database()))
+		require.NoError(t, s.operate(func(ctx context.Context, db *store.DB) error {
+			blocks, err := store.All(ctx, db.Reader(), scanText, `SELECT DISTINCT (rootpage - 1) * page_size / 4096 FROM sqlite_schema, pragma_page_size
+				WHERE page_size = 1024 AND name IN ('outlog_meta', 'outlog_consumers', 'outlog_parked', 'intake_rows')`)
+			require.Len(t, blocks, 4, "tables that check each other must not share a block")
+			return err
+		}))
 		var left []string
 		s.inApplication(func(db *sql.DB) (err error) {
 			left, err = store.All(t.Context(), db, scanText, `SELECT DISTINCT aggregate_id FROM outbox WHERE id < (SELECT max(id) FROM outbox) ORDER BY 1`)

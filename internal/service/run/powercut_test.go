@@ -64,7 +64,7 @@ func powerService(dir string) error {
 	if err != nil {
 		return err
 	}
-	r, err := Open(ctx, c, Options{Logger: slog.New(slog.DiscardHandler)})
+	r, err := Open(ctx, c, Options{Logger: slog.New(slog.DiscardHandler), pageBytes: 1024}) // as without capture
 	if err != nil {
 		return err
 	}

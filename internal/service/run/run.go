@@ -15,6 +15,7 @@ import (
 
 	"outlog/internal/admin/reach"
 	"outlog/internal/base/platform"
+	"outlog/internal/base/private"
 	"outlog/internal/base/web"
 	"outlog/internal/deliver"
 	"outlog/internal/deliver/webhook"
@@ -54,6 +55,8 @@ type Options struct {
 	// it sends the requests of `outlog reload` too.
 	Read    func() (*Config, error)
 	Reloads chan os.Signal
+
+	pageBytes int // for tests
 }
 
 // Runner is a node with its sources and targets.
@@ -103,7 +106,7 @@ func Open(ctx context.Context, c *Config, o Options) (*Runner, error) {
 	ownDir := !platform.Exists(c.Dir) || strings.HasSuffix(c.Dir, appfile.DirSuffix) // any other may hold the user's files
 	restored := platform.IsBackup(node.DatabasePath(c.Dir))
 	options.Standby = c.Standby && c.isFromPipe() // that cannot be read again, so the node itself waits
-	n, err := service.Open(ctx, options, log)
+	n, err := service.Open(private.WithOwnLog(ctx, cmp.Or(o.pageBytes, c.pageBytes())), options, log)
 	if owned, ok := errors.AsType[*platform.OwnedError](err); ok && c.Standby && !owned.OtherName {
 		return nil, cmp.Or(service.StandBy(ctx, c.Dir, log), ErrTakeOver)
 	}

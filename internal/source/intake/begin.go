@@ -252,7 +252,8 @@ func (o *origin) register(ctx context.Context, found record, fresh bool, logFile
 			return nil
 		}
 		p := skipped.Place()
-		return errors.Join(s.enter(ctx, tx, p, ""), remember(ctx, tx, s.identify(skipped, p.content), ""))
+		r := imported{who: s.identify(skipped, p.content), place: p}
+		return errors.Join(s.enter(ctx, tx, r), remember(ctx, tx, r))
 	})
 	if err != nil {
 		return s, fmt.Errorf("store where to begin in %s: %w", path, err)

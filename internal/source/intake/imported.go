@@ -98,14 +98,19 @@ func (t *importing) identify(ctx context.Context, r *Row, content int64, eventID
 	return t.record.identify(r, content), nil
 }
 
-// remember records that a row belongs to an event, or was skipped if eventID is "".
-func remember(ctx context.Context, tx *store.Tx, who identity, eventID string) error {
-	var stored any
-	if id, err := ulid.ParseStrict(eventID); err == nil {
-		stored = id[:]
+var rememberRows = forRows(`INSERT OR REPLACE INTO intake_imported (key, scope, content, event_id, created_at, read_s) VALUES ROWS`, `(?, ?, ?, ?, ?, ?)`)
+
+// remember records that rows belong to their events, or were skipped if they have none.
+func remember(ctx context.Context, tx *store.Tx, rows ...imported) error {
+	args := make([]any, 0, 6*len(rows))
+	for _, r := range rows {
+		var stored any
+		if id, err := ulid.ParseStrict(r.eventID); err == nil {
+			stored = id[:]
+		}
+		args = append(args, r.who.key, r.who.scope, r.who.content, stored, r.who.time, tx.Now().Unix())
 	}
-	_, err := tx.ExecContext(ctx, `INSERT OR REPLACE INTO intake_imported (key, scope, content, event_id, created_at, read_s) VALUES (?, ?, ?, ?, ?, ?)`,
-		who.key, who.scope, who.content, stored, who.time, tx.Now().Unix())
+	_, err := tx.ExecContext(ctx, rememberRows(len(rows)), args...)
 	return err
 }
 

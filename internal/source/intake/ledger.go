@@ -50,14 +50,20 @@ func (s *record) entries(ctx context.Context, q store.Querier, from, through int
 	return byNumber, nil
 }
 
-// enter records which event a row belongs to. A new entry whose event is neither in the log nor held gets the
+var enterRows = forRows(`INSERT OR FAIL INTO intake_rows (source, number, mark, content, event_id, position)
+	SELECT ?, column1, column2, column3, column4, coalesce((SELECT position FROM outbox WHERE event_id = column4),
+		iif(column4 = '' OR EXISTS (SELECT 1 FROM intake_held WHERE event_id = column4), NULL, 0)) FROM (VALUES ROWS) WHERE true
+	ON CONFLICT DO UPDATE SET mark = excluded.mark, content = excluded.content, event_id = excluded.event_id,
+		position = iif(excluded.position > 0 OR event_id <> excluded.event_id, excluded.position, position)`, `(?, ?, ?, ?)`)
+
+// enter records which events rows belong to. A new entry whose event is neither in the log nor held gets the
 // position 0: its row has come back after the event was pruned. An entry that exists keeps what it knows.
-func (s *record) enter(ctx context.Context, tx *store.Tx, p Place, eventID string) error {
-	_, err := tx.ExecContext(ctx, `INSERT INTO intake_rows (source, number, mark, content, event_id, position)
-		VALUES (?1, ?2, ?3, ?4, ?5, coalesce((SELECT position FROM outbox WHERE event_id = ?5),
-			iif(?5 = '' OR EXISTS (SELECT 1 FROM intake_held WHERE event_id = ?5), NULL, 0)))
-		ON CONFLICT DO UPDATE SET mark = ?3, content = ?4, event_id = ?5, position = iif(excluded.position > 0 OR event_id <> ?5, excluded.position, position)`,
-		s.id, p.Number, p.mark, p.content, eventID)
+func (s *record) enter(ctx context.Context, tx *store.Tx, rows ...imported) error {
+	args := append(make([]any, 0, 1+4*len(rows)), s.id)
+	for _, r := range rows {
+		args = append(args, r.place.Number, r.place.mark, r.place.content, r.eventID)
+	}
+	_, err := tx.ExecContext(ctx, enterRows(len(rows)), args...)
 	return err
 }
 

@@ -2,7 +2,6 @@ package intake
 
 import (
 	"context"
-	"errors"
 
 	"github.com/oklog/ulid/v2"
 )
@@ -10,10 +9,11 @@ import (
 // This file has the rows whose key or content was seen before.
 
 // findEarlier returns what earlier rows say about a row. byKey is the id that its key gives.
-func (t *importing) findEarlier(ctx context.Context, r *Row, who identity, byKey ulid.ULID) (verdict, error) {
-	v, err := t.record.findEarlierUses(ctx, t.tx, who, byKey)
-	if err != nil {
-		return v, err
+func (t *importing) findEarlier(ctx context.Context, r *Row, who identity, byKey ulid.ULID) (v verdict, err error) {
+	if !t.isNew[who.key] {
+		if v, err = t.record.findEarlierUses(ctx, t.tx, who, byKey); err != nil {
+			return v, err
+		}
 	}
 	if v.repeat && t.how == following && r.Number > t.rereadThrough {
 		t.note(Repeated, "row %d has the event_id and the content of an earlier row, so it is not delivered again", r.Number)
@@ -36,7 +36,7 @@ func (t *importing) link(ctx context.Context, r *Row, p Place, eventID string) e
 	if err != nil {
 		return err
 	}
-	return errors.Join(remember(ctx, t.tx, who, eventID), t.record.enter(ctx, t.tx, p, eventID))
+	return t.store(ctx, imported{who, p, eventID})
 }
 
 // appendAgain is append for a row whose id the log has already. The id of its content is either free, or the same event.

@@ -2,7 +2,6 @@ package intake
 
 import (
 	"context"
-	"errors"
 	"fmt"
 	"math"
 	"strconv"
@@ -94,10 +93,16 @@ func (m *importer) take(ctx context.Context, rows []Row, how arrival) error {
 		if err != nil {
 			return err
 		}
+		if err := t.findNewKeys(ctx, rows); err != nil {
+			return err
+		}
 		for i := range rows {
 			if err := t.takeRow(ctx, &rows[i], entries); err != nil {
 				return err
 			}
+		}
+		if err := t.storeBulk(ctx); err != nil {
+			return err
 		}
 		if how == following {
 			_, err = t.tx.ExecContext(ctx, `UPDATE intake_sources SET number = ?, updated_at = ? WHERE name = ?`, last, t.tx.Now().UnixMicro(), m.record.path)
@@ -124,6 +129,7 @@ type importing struct {
 	events, known int64
 	stuck         int64 // rows that were held after the last of the events
 	notices       []Notice
+	bulk
 }
 
 // transact runs do in one transaction. A power cut undoes all of it, and the rows are then
@@ -182,7 +188,7 @@ func (t *importing) takeRow(ctx context.Context, r *Row, ledger map[int64]entry)
 		return fmt.Errorf("row %d: %w", r.Number, err)
 	}
 	t.noteOddities(r, earlier, id.String(), eventID)
-	return errors.Join(remember(ctx, t.tx, who, eventID), t.record.enter(ctx, t.tx, p, eventID))
+	return t.recordRow(ctx, imported{who, p, eventID})
 }
 
 // admit appends a new row's event, or holds the row. It returns the id that it has used.

@@ -74,10 +74,14 @@ var deliveryQueries = map[State]string{
 		FROM outlog_responses r CROSS JOIN outbox o ON o.position = r.position WHERE r.consumer = ?1 AND r.failed = 0 AND ?2 = '' AND ` + matches("r.status") + ` ORDER BY r.seq DESC` + onePage,
 }
 
-// deliveredWithoutResponses is for consumers that apply events in the database, and for
-// deliveries of earlier versions.
-var deliveredWithoutResponses = `SELECT ` + eventColumns + noRow + `, 0, 0, 0, '', (SELECT applied_at FROM outlog_inbox i WHERE i.consumer = ?1 AND i.event_id = o.event_id), -o.created_at` +
-	fromLog + wasOffered + ` AND ?2 = '' AND NOT ` + wasNotSent + ` AND ` + matches("0") + ` ORDER BY o.position DESC` + onePage
+// deliveredFromLog is for consumers without a response for each success: those that apply events in the
+// database, those of earlier versions, and many targets.
+var deliveredFromLog = `WITH r AS MATERIALIZED (SELECT position, attempt, status, duration_us, answer, max(at) AS at FROM outlog_responses
+		WHERE consumer = ?1 AND failed = 0 GROUP BY position)
+	SELECT ` + eventColumns + noRow + `, coalesce(r.attempt, 0), coalesce(r.status, 0), coalesce(r.duration_us, 0), coalesce(r.answer, ''),
+		coalesce(r.at, (SELECT applied_at FROM outlog_inbox i WHERE i.consumer = ?1 AND i.event_id = o.event_id)), -o.created_at
+	FROM (SELECT ` + eventColumns + fromLog + wasOffered + ` AND ?2 = '' AND NOT ` + wasNotSent + ` AND ` + matches("coalesce((SELECT status FROM r WHERE ?8 > 0 AND r.position = o.position), 0)") + `
+		ORDER BY o.position DESC` + onePage + `) o LEFT JOIN r USING (position) ORDER BY o.position DESC`
 
 // List returns the page: delivered events newest first, all others oldest first.
 func (s Page) List(ctx context.Context, db *store.DB) ([]Delivery, error) {
@@ -86,8 +90,13 @@ func (s Page) List(ctx context.Context, db *store.DB) ([]Delivery, error) {
 		return nil, fmt.Errorf("%w %q; use waiting, failing, dead or delivered", ErrState, s.State)
 	}
 	if s.State == Delivered {
-		if some, err := parked.ReadResponses(ctx, db.Reader(), s.Consumer, false, 1); err == nil && len(some) == 0 {
-			query = deliveredWithoutResponses
+		var complete bool
+		if err := db.Reader().QueryRowContext(ctx, `SELECT EXISTS (SELECT 1 FROM outlog_responses WHERE consumer = ? AND failed = 0)
+			AND (SELECT count(*) FROM outlog_consumers) <= ?`, s.Consumer, parked.FewTargets).Scan(&complete); err != nil {
+			return nil, fmt.Errorf("list %s deliveries: %w", s.State, err)
+		}
+		if !complete {
+			query = deliveredFromLog
 		}
 	}
 	facts, err := factsOfConsumer(ctx, db.Reader(), s.Consumer)

@@ -60,7 +60,7 @@ func RateAdvice(c Consumer, rate float64, now time.Time) []Reason {
 	}
 	detail := fmt.Sprintf("%s met a limit of its receiver %s ago, which accepted about %s", human.Printable(c.Name), human.Duration(max(ago, time.Second)), perSecondText(limit))
 	return []Reason{LimitMet.Of(Component(c.Name), detail,
-		"to avoid refusals, give the target `rate: "+rateText(rateMargin*limit)+"`, or a little less than the receiver's documented limit")}
+		"to avoid refusals, give the target `rate: "+rateText(rateMargin*limit)+"`, or a little less than the receiver's documented limit; a `burst` must be within that too")}
 }
 
 // rateText writes requests per second as a value of the setting rate, rounded down to a whole number of at least 5.

@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"outlog/internal/base/pages"
+	"outlog/internal/base/private"
 	"outlog/store"
 )
 
@@ -22,6 +23,7 @@ const blockPages = 128
 // Erase overwrites what is left of deleted and changed rows in the whole file. It reads every page,
 // and writes those that have such remains.
 func Erase(ctx context.Context, db *store.DB) error {
+	defer private.Erased(db)
 	e := eraser{db: db, pace: &pace{}, dirty: true}
 	return e.advance(ctx, math.MaxInt64)
 }
@@ -134,4 +136,10 @@ func readPage(ctx context.Context, from scanner, number uint32) (data []byte, er
 		return nil, fmt.Errorf("read page %d: %w", number, err)
 	}
 	return data, nil
+}
+
+// erasing is UpdateLazy for a transaction that removes data for good.
+func erasing(ctx context.Context, db *store.DB, do func(*store.Tx) error) error {
+	defer private.Erased(db)
+	return db.UpdateLazy(ctx, do)
 }

@@ -195,7 +195,7 @@ func (s *sweep) next(ctx context.Context) (more bool, err error) {
 		return seen == chunkRows, nil
 	}
 	var deleted int64
-	err = s.db.UpdateLazy(ctx, func(tx *store.Tx) error {
+	err = erasing(ctx, s.db, func(tx *store.Tx) error {
 		deleted = 0
 		statement := fmt.Sprintf(`%s WHERE (%s) = (%s) AND %s AND NOT EXISTS (SELECT 1 FROM outbox WHERE event_id = ?%d)`, s.action(), key, values, s.old, len(s.key)+3)
 		for _, c := range old {

@@ -268,7 +268,7 @@ func (r *run) transact(ctx context.Context, events []outbox.Extent) (took time.D
 		return 0, nil
 	}
 	last := events[len(events)-1].Position
-	err = r.db.UpdateLazy(ctx, func(tx *store.Tx) error {
+	err = erasing(ctx, r.db, func(tx *store.Tx) error {
 		start := time.Now()
 		defer func() { took = time.Since(start) }()
 		var moved bool // then the log was smaller than gather took it to be
