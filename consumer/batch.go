@@ -242,10 +242,11 @@ func (b *run) park(it *item, f *failure) error {
 	p := &b.progress
 	p.failure = f
 	f.Attempt = it.attempts + 1
-	f.FailedAt = it.failedAt
-	if f.IsOutage() {
+	if f.IsOutage() { // it is never the event's own, because the event is not parked for it
+		b.c.pace.Weigh(&f.Failure)
 		return nil
 	}
+	f.FailedAt = it.failedAt
 	b.c.pace.Weigh(&f.Failure)
 	p.done++
 	b.anyParked = true

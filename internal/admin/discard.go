@@ -93,8 +93,14 @@ func selectForDiscard(ctx context.Context, db *store.DB, s Selector) (Selector, 
 	if s.States&Retrying != 0 {
 		s.States |= Rerunning
 	}
-	s, err := s.forAction(ctx, db)
+	left, err := s.namesRemovedTenant(ctx, db)
 	if err != nil {
+		return s, selection{}, err
+	}
+	if left && s.States&Retrying != 0 { // a failing tenant gets only probes, so most of its events are never tried
+		s.States |= untried
+	}
+	if s, err = s.forAction(ctx, db); err != nil {
 		return s, selection{}, err
 	}
 	found, err := s.read(ctx, db)

@@ -45,6 +45,7 @@ const (
 	Rerunning                    // it has failed, and another attempt is claimed or waits for its turn
 	Delayed                      // it waits for the time in its not_before header; only of an aggregate or an id
 	postponed                    // it was put back without a failure, and may never have been sent
+	untried                      // it has a row, and waits for its turn
 )
 
 // Shown is the set of deliveries or rows that a preview has counted.
@@ -134,6 +135,9 @@ func (s Selector) condition() string {
 	namesOne := s.States&Retrying != 0 && s.EventID != ""
 	if s.States&postponed != 0 || namesOne {
 		any = append(any, parked.IsPostponed)
+	}
+	if s.States&untried != 0 {
+		any = append(any, `state IN ('retrying', 'delayed', 'blocked')`)
 	}
 	if s.States&Rerunning != 0 {
 		any = append(any, delivery.IsRerunning)

@@ -50,3 +50,11 @@ func CountUnfinished(ctx context.Context, db *store.DB, tenant string) (int64, e
 	}
 	return int64(len(events)), nil
 }
+
+// namesRemovedTenant reports whether the selection is limited to a tenant that has been removed, and has no successor.
+func (s Selector) namesRemovedTenant(ctx context.Context, db *store.DB) (bool, error) {
+	if s.Filter == nil || s.Filter.Tenant == "" {
+		return false, nil
+	}
+	return intake.IsRemoved(ctx, db, s.Filter.Tenant)
+}

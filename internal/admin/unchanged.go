@@ -46,6 +46,8 @@ func WhyUnchanged(ctx context.Context, db *store.DB, s Selector) (string, error)
 		return "no selected event is dead or waiting for a retry; " + hint, nil
 	case s.Aggregate != nil:
 		return "no selected event is dead or waiting for a retry; " + s.Aggregate.explain(), nil
+	case s.Filter != nil && s.Filter.Tenant != "":
+		return "no selected event of tenant " + s.Filter.Tenant + " is dead or waiting for a retry; `outlog tenants` lists the names", nil
 	case s.Fingerprint != "":
 		return "no event with this error is dead or waiting for a retry; `outlog deliveries --group` shows the errors", nil
 	}

@@ -131,6 +131,7 @@ var samples = map[string]sample{
 	"capture remove":   {needs: settled, forms: []string{"notes"}, unknown: []string{"nothing"}, wrong: []string{""}},
 	"tenants list":     {needs: settled, forms: []string{""}, wrong: []string{"surplus"}},
 	"tenants accept":   {needs: settled, forms: []string{"clone"}, unknown: []string{"nobody"}, wrong: []string{""}},
+	"tenants close":    {needs: settled, live: true, forms: []string{"clone"}, wrong: []string{""}},
 	"tenants remove":   {needs: settled, forms: []string{"clone"}, unknown: []string{"nobody"}, wrong: []string{""}},
 	"reload":           {needs: settled, live: true, forms: []string{""}, wrong: []string{"surplus"}},
 	"clear":            {needs: settled, live: true, forms: []string{"--yes"}, wrong: []string{"surplus"}},

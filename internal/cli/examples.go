@@ -16,6 +16,7 @@ var examples = map[string][]string{
 	"capture remove": {"outlog capture remove tasks"},
 	"tenants list":   {"outlog tenants"},
 	"tenants accept": {"outlog tenants accept acme"},
+	"tenants close":  {"outlog tenants close acme"},
 	"tenants remove": {"outlog tenants remove acme --reason cancelled"},
 	"sites list":     {"outlog sites --dir hq", "outlog sites --dir hq --json"},
 	"sites show":     {"outlog sites show shop-042 --dir hq"},

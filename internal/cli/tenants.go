@@ -140,5 +140,16 @@ func (c *tenantsCloseCmd) Run(ctx context.Context, out output) error {
 type tenantsRemoveCmd struct{ someTenants }
 
 func (c *tenantsRemoveCmd) Run(ctx context.Context, out output) error {
-	return c.act(ctx, out, intake.RemoveTenants, "is removed", true)
+	return c.act(ctx, out, func(ctx context.Context, db *store.DB, names []string, reason string) error {
+		known, err := intake.ListTenants(ctx, db)
+		if err != nil {
+			return err
+		}
+		for _, t := range known {
+			if slices.Contains(names, t.Name) && intake.HasStrayWAL(t.File) {
+				out.note(c.Dir, "the file of "+human.Printable(t.Name)+" is gone. "+intake.StrayWAL)
+			}
+		}
+		return intake.RemoveTenants(ctx, db, names, reason)
+	}, "is removed", true)
 }

@@ -183,8 +183,6 @@ func TestRequestSettingsAreChecked(t *testing.T) {
 		"the placeholders from the URL":  {To: &webhook.Webhook{URL: origin + "/{type}"}, Schedule: dispatch.Schedule{Batch: 2}},
 		"placeholders from the header X-Id": {To: &webhook.Webhook{URL: origin, Headers: map[string]string{"X-Id": "{event_id}"}},
 			Schedule: dispatch.Schedule{Batch: 2}},
-		"the types from method": {To: &webhook.Webhook{URL: origin, Methods: map[string]string{"a*": "PUT"}},
-			Schedule: dispatch.Schedule{Batch: 2}},
 		"is not POST, PUT, PATCH or DELETE":  {To: &webhook.Webhook{URL: origin, Methods: map[string]string{"*": "GET"}}},
 		"it has no effect without batch":     {BatchBody: ".", To: &webhook.Webhook{URL: origin}},
 		"is an assignment":                   {To: &webhook.Webhook{URL: origin, Success: ".status = 200"}},
@@ -192,7 +190,7 @@ func TestRequestSettingsAreChecked(t *testing.T) {
 	} {
 		require.ErrorContains(t, s.Check(), want)
 	}
-	require.NoError(t, Spec{To: &webhook.Webhook{URL: origin, Methods: map[string]string{"*": "put"}}, Schedule: dispatch.Schedule{Batch: 2}}.Check())
+	require.NoError(t, Spec{To: &webhook.Webhook{URL: origin, Methods: map[string]string{"a*": "put"}}, Schedule: dispatch.Schedule{Batch: 2}}.Check())
 }
 
 func TestMostSpecificMethodWins(t *testing.T) {

@@ -123,9 +123,16 @@ func (l *life) succeedTenant() {
 		require.NoError(l.t, os.RemoveAll(old.path+suffix))
 	}
 	last := len(l.ledger)
-	acceptsFrom.Store(int64(last))
-
-	next := newApplication(l.t, old.path, old.habit)
+	var next *application
+	if l.random.IntN(2) == 0 {
+		l.restart(func() {
+			next = newApplication(l.t, old.path, old.habit)
+			acceptsFrom.Store(0) // from its start on, the service must not even try the old events
+		})
+	} else {
+		next = newApplication(l.t, old.path, old.habit)
+		acceptsFrom.Store(int64(last))
+	}
 	next.tenant = old.tenant
 	l.apps[slices.Index(l.apps, old)] = next
 	for _, e := range l.ledger[first:last] {

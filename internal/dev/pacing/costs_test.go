@@ -16,6 +16,7 @@ import (
 	"outlog/internal/dev/testkit"
 	"outlog/internal/engine/dispatch"
 	"outlog/internal/engine/parked"
+	"outlog/internal/upkeep/delivery"
 	"outlog/outbox"
 	"outlog/store"
 )
@@ -193,9 +194,12 @@ func TestManyTargetsShareTheirWrites(t *testing.T) {
 			}
 			written = r.written() - before
 			dispatch.Flush(t.Context(), r.db)
-			for _, table := range []string{"outlog_inbox", "outlog_responses"} {
-				require.EqualValues(t, targets*(backlog+events), r.number(`SELECT count(*) FROM `+table))
-			}
+			require.EqualValues(t, targets*(backlog+events), r.number(`SELECT count(*) FROM outlog_inbox WHERE applied_at > 0`))
+			listed, err := delivery.Page{Consumer: "t0", State: delivery.Delivered, Limit: 1000}.List(t.Context(), r.db)
+			require.NoError(t, err)
+			require.Len(t, listed, backlog+events, "each delivery is listed, whether or not its response was kept")
+			require.NotZero(t, listed[0].Attempts)
+			require.NotNil(t, listed[1].At)
 		})
 		return written
 	}

@@ -271,3 +271,18 @@ func TestRandomSuccessorsGetNoOldEvents(t *testing.T) {
 		})
 	}
 }
+
+// TestFewHeldTenantsHoldNoOther: each has a Retry-After of its own.
+func TestFewHeldTenantsHoldNoOther(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		random := rand.New(rand.NewPCG(testkit.Seed(t), 0))
+		r, to := newRig(t), newReceiver(1, 5, when(hasBad, status(429, 600)))
+		r.add(slices.Concat(ofTenant(random, "bad1", 20, 5000), ofTenant(random, "bad2", 20, 5000), ofTenant(random, "bad3", 20, 5000)))
+		stop := r.run(dispatch.Settings{Sender: to, Tenants: true, Schedule: dispatch.Schedule{Batch: 1}})
+		pass(10 * time.Second)
+		r.add(slices.Concat(ofTenant(random, "good", 5, 5000), ofTenant(random, "bad1", 20, 5000)))
+		pass(time.Second)
+		stop()
+		require.Len(t, to.times, 5)
+	})
+}

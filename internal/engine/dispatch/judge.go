@@ -22,6 +22,7 @@ const (
 type judgement struct {
 	against   suspect
 	witness   outbox.Aggregate // failures with the same one count once as evidence
+	oneOfMany bool             // its witness is a tenant, whose own pace holds it
 	own       bool             // the event failed before, and another call has succeeded since
 	excused   bool             // it counts no attempt
 	explained bool             // a limit of the receiver accounts for it

@@ -117,8 +117,9 @@ func (p *Pace) backOff(now time.Time, f *Failure) {
 		p.failed[f.witness] = struct{}{}
 	}
 	many := len(p.failed) >= probeAfterFailures || (f.refused() && len(p.failed) >= probeAfterRefusals)
+	several := many || (len(p.failed) >= holdAfter && !f.oneOfMany)
 	switch {
-	case f.throttled() && f.After > 0 && (f.Verdict == Limit || len(p.failed) >= holdAfter):
+	case f.throttled() && f.After > 0 && (f.Verdict == Limit || several):
 		p.becomeHeld(now, f, wasProbe)
 	case (f.against == theConnection || many) && (f.refused() || !p.Once):
 		p.becomeProbing(now, f)

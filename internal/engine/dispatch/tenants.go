@@ -229,7 +229,7 @@ func (w *window) backOffTenant(now time.Time, t *tenant, f *Failure) (begins boo
 		w.troubled = append(w.troubled, t)
 	}
 	f.own, f.excused, f.held = own.own, f.excused || own.excused, own.held
-	f.witness = outbox.Aggregate{ID: t.prefix}
+	f.witness, f.oneOfMany = outbox.Aggregate{ID: t.prefix}, true
 	if was || own.against == theEvent {
 		f.against = theEvent
 	}

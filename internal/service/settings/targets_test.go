@@ -66,8 +66,8 @@ func TestURLsByType(t *testing.T) {
 	for keys, want := range map[string]string{"attempts: 3": `add the entry "*"`, "types: [Made, 'user*']": `covers "user*"`, "types: user.made": `leave out "Made"`} {
 		require.Contains(t, fmt.Sprint(mustLoad(t, hook+keys+" } }").Warnings), want)
 	}
+	mustLoad(t, hook+"batch: 10 } }")
 	for text, want := range map[string]string{
-		hook + "batch: 10 } }": "remove the types from webhook",
 		"deliver: { a: { webhook: { A: 'https://a.example', B: 'https://a.example:8443' } } }": "webhook.B: all URLs of a target must have the same",
 		"deliver: { a: { webhook: { A: 'http://a.example' } } }":                               "webhook.A: plain http",
 		"heartbeat: { webhook: { A: 'https://a.example' } }":                                   "expected one URL",

@@ -12,8 +12,8 @@ import (
 // In a backlog, most keys are new. Then one query serves all rows of a read, and their records are written many
 // to a statement. No other row of the transaction has such a key, so none misses a record that is written late.
 
-// bulkRows is how many rows one statement writes.
-const bulkRows = 50
+// bulkRows is how many rows one statement writes. The driver binds arguments in quadratic time, so more are slower.
+const bulkRows = 10
 
 // bulk is the part of an import that handles its rows with new keys.
 type bulk struct {

@@ -3,6 +3,7 @@ package intake
 import (
 	"cmp"
 	"context"
+	"database/sql"
 	"errors"
 	"fmt"
 	"maps"
@@ -106,16 +107,20 @@ func (t *Tenants) isFirstStart(ctx context.Context) (first bool, err error) {
 	return first, err
 }
 
-// Check returns a *FromError if a first start must be told where to begin. No other trouble of a file prevents a start.
+// Check must be called before any target runs. It returns a *FromError if a first start must be told where to begin.
+// No other trouble of a file prevents a start.
 func (t *Tenants) Check(ctx context.Context) error {
 	first, err := t.isFirstStart(ctx)
 	if err != nil {
 		return err
 	}
-	if !first || t.opts.From != "" {
+	files, _ := t.folder.Files() // Begin reports that
+	if !first {
+		return t.noteSuccessions(ctx, files)
+	}
+	if t.opts.From != "" {
 		return nil
 	}
-	files, _ := t.folder.Files() // Begin reports that
 	locks := patience(busyPatience)
 	for _, name := range slices.Sorted(maps.Keys(files)) {
 		in, err := t.newIntake(name, files[name], "")
@@ -127,6 +132,32 @@ func (t *Tenants) Check(ctx context.Context) error {
 		}
 	}
 	return ctx.Err()
+}
+
+// noteSuccessions finds the names of removed tenants that were taken while no service ran.
+func (t *Tenants) noteSuccessions(ctx context.Context, files map[string]string) error {
+	free, err := store.All(ctx, t.db.Reader(), func(rows *sql.Rows, name *string) error { return rows.Scan(name) },
+		`SELECT tenant FROM intake_tenants CROSS JOIN intake_sources ON id = source GROUP BY tenant HAVING NOT max(listed)`)
+	if err != nil {
+		return err
+	}
+	for _, name := range free {
+		if files[name] == "" {
+			continue
+		}
+		in, err := t.newIntake(name, files[name], "")
+		if err != nil {
+			return err
+		}
+		found, err := in.origin.findTenantRecord(ctx)
+		if err != nil {
+			return err
+		}
+		if err := t.db.Update(ctx, func(tx *store.Tx) error { return in.origin.noteSuccession(ctx, tx, found) }); err != nil {
+			return err
+		}
+	}
+	return nil
 }
 
 // Begin gives each present file an intake. Call it after Check. LastScan and the intakes report trouble with files.

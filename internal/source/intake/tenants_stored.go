@@ -11,6 +11,7 @@ import (
 	"strconv"
 	"time"
 
+	"outlog/internal/base/platform"
 	"outlog/internal/engine/parked"
 	"outlog/store"
 )
@@ -39,16 +40,29 @@ func (t Tenant) Note() string {
 	switch {
 	case t.State == Waiting:
 		return "it has no readable outbox table yet"
+	case t.State == Missing && HasStrayWAL(t.File):
+		return "its file is gone, so its last events may be missing. " + StrayWAL
 	case t.State == Missing:
 		return "its file is gone or no longer matches the pattern; the events that were imported are still delivered, but the last ones may be missing"
 	case t.State == Copy && t.MovedAside:
 		return "it is the file of tenant " + t.CopyOf + " under a longer name, so it is held as a backup"
+	case t.State == Copy && t.CopyOf == t.Name:
+		return "it has rows of the removed tenant of that name, so it is held: it is a copy of that file, or has got its -wal"
 	case t.State == Copy && t.CopyOf == "":
 		return "it has rows of a listed file, so it is held as a copy"
 	case t.State == Copy:
 		return "it has rows of tenant " + t.CopyOf + ", so it is held as a copy"
 	}
 	return ""
+}
+
+// StrayWAL is the warning for HasStrayWAL.
+const StrayWAL = "Its -wal is still there: move or delete that too, or SQLite applies it to the next file of that name"
+
+// HasStrayWAL reports whether a file is gone, but has left commits in its -wal.
+func HasStrayWAL(path string) bool {
+	wal, err := os.Stat(path + "-wal")
+	return err == nil && wal.Size() > 0 && !platform.Exists(path)
 }
 
 // isGone reports whether the file is certain to be missing, even if no scan has found that yet.
@@ -178,4 +192,17 @@ func noteTenantAction(ctx context.Context, tx *store.Tx, name, outcome, what, re
 	}
 	_, err := (parked.Queue{}).NoteAction(ctx, tx, outcome, "tenant "+name+": "+what, 0)
 	return err
+}
+
+// IsRemoved reports whether a name has belonged to a tenant, and belongs to none now.
+func IsRemoved(ctx context.Context, db *store.DB, name string) (bool, error) {
+	ok, err := parked.HasTable(ctx, db.Reader(), "intake_tenants")
+	if err != nil {
+		return false, err
+	}
+	if !ok {
+		return false, nil
+	}
+	return store.Found(db.Reader().QueryRowContext(ctx, `SELECT 1 FROM intake_tenants CROSS JOIN intake_sources ON id = source WHERE tenant = ?
+		GROUP BY tenant HAVING NOT max(listed)`, name), new(int))
 }
