@@ -134,8 +134,8 @@ func (a Account) Advice() string {
 
 // fill replaces the placeholders in a text of the table.
 func (a Account) fill(text string, now time.Time) string {
-	behind, rate, filter := "another event of its aggregate", "", "its handler has left it out"
-	alsoBehind := ""
+	behind, filter := "another event of its aggregate", "its handler has left it out"
+	var rate, alsoBehind string
 	if w := a.trouble.WaitsFor; w != nil {
 		behind = fmt.Sprintf("the earlier event %s of its aggregate", w.EventID)
 		alsoBehind = ", and it also waits for " + behind + quoted(a.trouble.Why)

@@ -7,7 +7,7 @@ type natsServerFlags struct {
 	URL      string `name:"nats-url" placeholder:"URL" help:"Use the NATS servers at these addresses, separated by commas, instead of the embedded one."`
 	Replicas int    `name:"nats-replicas" default:"1" placeholder:"N" help:"Number of servers in the cluster that store the stream (${default})."`
 	Subject  string `name:"nats-subject" default:"outlog" placeholder:"PREFIX" help:"Prefix of every subject (${default})."`
-	Name     string `name:"nats-name" placeholder:"NAME" help:"Name of the log on the NATS servers, for credentials that allow only the stream OUTLOG_NAME and replies to _INBOX_NAME."`
+	Name     string `name:"nats-name" placeholder:"NAME" help:"Name of the log on the NATS servers, for credentials that allow only the stream OUTLOG_<name> and replies to _INBOX_<name>."`
 	Creds    string `name:"nats-creds" placeholder:"FILE" help:"Credentials for the NATS servers."`
 	Token    string `name:"nats-token" placeholder:"TOKEN" help:"Token for the NATS servers."`
 	CA       string `name:"nats-ca" placeholder:"FILE" help:"CA certificates that verify the NATS servers."`

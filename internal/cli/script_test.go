@@ -114,7 +114,7 @@ func scriptUntil(ts *testscript.TestScript, neg bool, args []string) {
 	arguments(ts, neg, len(args) > 1, "until REGEXP COMMAND [ARG...]")
 	want, err := regexp.Compile("(?m)" + args[0])
 	ts.Check(err)
-	for began := time.Now(); time.Since(began) < testkit.Limit; time.Sleep(10 * time.Millisecond) {
+	for began := time.Now(); time.Since(began) < testkit.Limit; time.Sleep(min(time.Since(began), 300*time.Millisecond)) { // each try is a process
 		ts.Check(ts.Exec(args[1], args[2:]...))
 		if want.MatchString(ts.ReadFile("stdout")) {
 			return

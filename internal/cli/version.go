@@ -17,7 +17,7 @@ type versionCmd struct {
 
 // versions is the output of version.
 type versions struct {
-	Version    string `json:"version"` // "(devel)" when it was not built from a tagged version
+	Version    string `json:"version"` // the tag that it was built from, or else release
 	Revision   string `json:"revision,omitempty"`
 	Go         string `json:"go"`
 	SQLite     string `json:"sqlite"`
@@ -42,12 +42,15 @@ func (c *versionCmd) Run(out output) error {
 }
 
 func readVersions() versions {
-	v := versions{Version: "(devel)", Go: runtime.Version(), SQLite: sqlite3.SQLITE_VERSION, NATSServer: broker.ServerVersion}
+	v := versions{Version: release, Go: runtime.Version(), SQLite: sqlite3.SQLITE_VERSION, NATSServer: broker.ServerVersion}
 	if info, ok := debug.ReadBuildInfo(); ok {
 		v.read(info)
 	}
 	return v
 }
+
+// release is the version of this source. Raise it with the first change after a release, and give it a section in upgrading.md.
+const release = "v0.6.0"
 
 // module is the path of this module.
 const module = "outlog"
@@ -66,7 +69,7 @@ func (v *versions) read(info *debug.BuildInfo) {
 		ours = ours.Replace
 	}
 	madeUp, untagged := strings.CutPrefix(ours.Version, "v0.0.0-")
-	if ours.Version != "" && !untagged {
+	if strings.HasPrefix(ours.Version, "v") && !untagged {
 		v.Version = ours.Version
 	}
 	if _, revision, _ := strings.Cut(madeUp, "-"); untagged && strings.Trim(revision, "0") != "" {

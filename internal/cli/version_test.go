@@ -1,14 +1,16 @@
 package cli
 
 import (
+	"os"
 	"runtime/debug"
+	"strings"
 	"testing"
 
 	"github.com/stretchr/testify/require"
 )
 
 // TestVersionOfEachBuild: the version is this module's, however it came into the
-// program, and "(devel)" where a build has none.
+// program, and that of the source where a build has none.
 func TestVersionOfEachBuild(t *testing.T) {
 	ours := func(version string, replaced *debug.Module) *debug.Module {
 		return &debug.Module{Path: module, Version: version, Replace: replaced}
@@ -19,17 +21,23 @@ func TestVersionOfEachBuild(t *testing.T) {
 		info debug.BuildInfo
 		want versions
 	}{
-		"go build":                    {debug.BuildInfo{Main: *ours("(devel)", nil), Settings: revision}, versions{Version: "(devel)", Revision: "abc"}},
+		"go build":                    {debug.BuildInfo{Main: *ours("(devel)", nil), Settings: revision}, versions{Version: release, Revision: "abc"}},
 		"go install of a tag":         {debug.BuildInfo{Main: *ours("v1.2.3", nil)}, versions{Version: "v1.2.3"}},
 		"a dependency":                {debug.BuildInfo{Main: main, Deps: []*debug.Module{ours("v1.2.3", nil)}, Settings: revision}, versions{Version: "v1.2.3"}},
-		"replaced by a directory":     {debug.BuildInfo{Main: main, Deps: []*debug.Module{ours("v0.0.0-00010101000000-000000000000", &debug.Module{Path: "../outlog"})}}, versions{Version: "(devel)"}},
+		"replaced by a directory":     {debug.BuildInfo{Main: main, Deps: []*debug.Module{ours("v0.0.0-00010101000000-000000000000", &debug.Module{Path: "../outlog"})}}, versions{Version: release}},
 		"replaced by another version": {debug.BuildInfo{Main: main, Deps: []*debug.Module{ours("v0.0.0-00010101000000-000000000000", &debug.Module{Path: "example.com/outlog", Version: "v1.3.0"})}}, versions{Version: "v1.3.0"}},
-		"a clone without tags":        {debug.BuildInfo{Main: *ours("v0.0.0-20261224191024-3d11ee99dbf0", nil), Settings: revision}, versions{Version: "(devel)", Revision: "abc"}},
-		"a dependency without tags":   {debug.BuildInfo{Main: main, Deps: []*debug.Module{ours("v0.0.0-20261224191024-3d11ee99dbf0", nil)}, Settings: revision}, versions{Version: "(devel)", Revision: "3d11ee99dbf0"}},
-		"a tool of the module itself": {debug.BuildInfo{Main: *ours("v0.0.0-00010101000000-000000000000", nil)}, versions{Version: "(devel)"}},
+		"a clone without tags":        {debug.BuildInfo{Main: *ours("v0.0.0-20261224191024-3d11ee99dbf0", nil), Settings: revision}, versions{Version: release, Revision: "abc"}},
+		"a dependency without tags":   {debug.BuildInfo{Main: main, Deps: []*debug.Module{ours("v0.0.0-20261224191024-3d11ee99dbf0", nil)}, Settings: revision}, versions{Version: release, Revision: "3d11ee99dbf0"}},
+		"a tool of the module itself": {debug.BuildInfo{Main: *ours("v0.0.0-00010101000000-000000000000", nil)}, versions{Version: release}},
 	} {
-		got := versions{Version: "(devel)"}
+		got := versions{Version: release}
 		got.read(&c.info)
 		require.Equal(t, c.want, got, name)
 	}
+}
+
+func TestUpgradingHasThisVersion(t *testing.T) {
+	page, err := os.ReadFile("../../docs/reference/upgrading.md")
+	require.NoError(t, err)
+	require.Contains(t, string(page), "\n## "+release[1:strings.LastIndex(release, ".")]+"\n")
 }

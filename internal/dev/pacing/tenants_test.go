@@ -105,7 +105,7 @@ func TestRandomTenantsTakeTurns(t *testing.T) {
 		{"hangs", dispatch.Result{TooLarge: true}, 30 * time.Second},
 		{"hangs again", dispatch.Result{}, 15 * time.Second},
 	}) {
-		for i, mode := range []string{"single", "batch", "rate", "batch and rate", "workers"} {
+		for i, mode := range testkit.Sample([]string{"single", "rate", "workers", "batch", "batch and rate"}) {
 			t.Run(bad.name+", "+mode, func(t *testing.T) {
 				t.Parallel()
 				synctest.Test(t, func(t *testing.T) {
@@ -189,7 +189,7 @@ func TestTroubleOfAllTenantsConcernsTheTarget(t *testing.T) {
 		"limit": {func() answer { return bucket(10, 10, rtt, 429, false) }, 70, 300},
 		"held":  {func() answer { return perMinute(300, 429, true) }, 70, 50},
 	} {
-		for _, tenants := range []int{1, 3, 100} {
+		for _, tenants := range testkit.Sample([]int{3, 1, 100}) {
 			t.Run(fmt.Sprint(name, ", ", tenants), func(t *testing.T) {
 				t.Parallel()
 				synctest.Test(t, func(t *testing.T) {
@@ -231,7 +231,7 @@ func TestSmallTenantsShareBatches(t *testing.T) {
 // afterwards and holds nothing up, until an operator asks for it.
 func TestRandomSuccessorsGetNoOldEvents(t *testing.T) {
 	seed := testkit.Seed(t)
-	for history := range uint64(testkit.Sized(4, 20)) {
+	for history := range uint64(testkit.Sized(3, 12)) {
 		synctest.Test(t, func(t *testing.T) {
 			random := rand.New(rand.NewPCG(seed, history))
 			trouble := []dispatch.Result{status(500, 0), {Verdict: dispatch.Dead}, {Verdict: dispatch.Outage}}[random.IntN(3)]

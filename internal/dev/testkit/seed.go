@@ -1,6 +1,7 @@
 package testkit
 
 import (
+	"cmp"
 	"os"
 	"strconv"
 	"testing"
@@ -13,12 +14,12 @@ import (
 // finds the packages that call Seed, and runs their randomized tests with a new seed.
 func Seed(t testing.TB) uint64 {
 	t.Helper()
-	seed := uint64(1)
-	if text := os.Getenv("OUTLOG_TEST_SEED"); text != "" {
-		var err error
-		seed, err = strconv.ParseUint(text, 10, 64)
-		require.NoError(t, err, "OUTLOG_TEST_SEED")
-	}
+	seed, err := seedOfRun()
+	require.NoError(t, err, "OUTLOG_TEST_SEED")
 	t.Logf("OUTLOG_TEST_SEED=%d", seed)
 	return seed
+}
+
+func seedOfRun() (uint64, error) {
+	return strconv.ParseUint(cmp.Or(os.Getenv("OUTLOG_TEST_SEED"), "1"), 10, 64)
 }

@@ -25,10 +25,12 @@ func OnlyWhole(t testing.TB) {
 	}
 }
 
-// Sample returns all cases of a long table where tests run to their full length, and else
-// every third.
+// Sample returns all cases of a long table where tests run to their full length, and else every third.
+// Which third depends on the seed.
 func Sample[T any](cases []T) (some []T) {
-	for i := 0; i < len(cases); i += Sized(3, 1) {
+	step := Sized(3, 1)
+	seed, _ := seedOfRun() // Seed reports a wrong one
+	for i := int((seed - 1) % uint64(max(min(step, len(cases)), 1))); i < len(cases); i += step {
 		some = append(some, cases[i])
 	}
 	return some

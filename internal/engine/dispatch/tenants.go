@@ -228,7 +228,8 @@ func (w *window) backOffTenant(now time.Time, t *tenant, f *Failure) (begins boo
 	if t.pace.Probing() && !slices.Contains(w.troubled, t) {
 		w.troubled = append(w.troubled, t)
 	}
-	f.own, f.excused, f.held = own.own, f.excused || own.excused, own.held
+	f.own, f.held = own.own, own.held
+	f.excused = f.excused || own.excused
 	f.witness, f.oneOfMany = outbox.Aggregate{ID: t.prefix}, true
 	if was || own.against == theEvent {
 		f.against = theEvent
@@ -246,7 +247,8 @@ func (w *window) restTroubled(now time.Time) {
 	for queue := range w.ready {
 		for at := w.ready[queue].Front(); at != nil; {
 			l := at.Value.(*line)
-			if at = at.Next(); rests(l.tenant) {
+			at = at.Next()
+			if rests(l.tenant) {
 				w.release(l)
 			}
 		}

@@ -159,7 +159,8 @@ func (w *window) add(now Now, events []arrival, through int64) {
 		w.changes.waiting++
 		w.changes.ahead = max(w.changes.ahead, a.Position)
 	}
-	w.read, w.searched, w.everyoneIn = through, false, false
+	w.read = through
+	w.searched, w.everyoneIn = false, false
 }
 
 // claim takes the first rows of an aggregate, of which a checkpoint has marked the first as running.

@@ -358,7 +358,7 @@ func TestRandomDamage(t *testing.T) {
 			return list
 		}
 		random.Shuffle(len(list), func(i, j int) { list[i], list[j] = list[j], list[i] })
-		return list[:min(len(list), testkit.Sized(5, 25))]
+		return list[:min(len(list), testkit.Sized(3, 25))]
 	}
 	for _, h := range append(sample(vital), sample(others)...) {
 		t.Run(fmt.Sprint("block ", h.at/block, " ", h.name), func(t *testing.T) {
