@@ -116,7 +116,7 @@ func (t *Tenants) Check(ctx context.Context) error {
 	}
 	files, _ := t.folder.Files() // Begin reports that
 	if !first {
-		return t.noteSuccessions(ctx, files)
+		return cmp.Or(t.leaveClosed(ctx, files), t.noteSuccessions(ctx, files))
 	}
 	if t.opts.From != "" {
 		return nil
