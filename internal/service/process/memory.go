@@ -5,21 +5,44 @@ import (
 	"runtime"
 	"runtime/debug"
 	"runtime/metrics"
+	"sync"
 	"time"
 )
 
 // CollectEarly makes Go collect garbage when the heap has grown by 40 %, unless GOGC is set.
 // It is for a service with a stream. Under load, half of that service's heap is the stream's
 // blocks, so Go's default of 100 % costs 30 MiB more for a tenth more speed.
-func CollectEarly() { collectAt(40) }
-
-// CollectLate is for a service without a stream, whose heap is small: letting it triple saves a twentieth of the work.
-func CollectLate() { collectAt(200) }
-
-func collectAt(percent int) {
+func CollectEarly() {
 	if os.Getenv("GOGC") == "" {
-		debug.SetGCPercent(percent)
+		debug.SetGCPercent(40)
 	}
+}
+
+// smallHeap is the live size below which CollectLate applies.
+const smallHeap = 16 << 20
+
+// CollectLate lets a small heap triple before Go collects garbage, unless GOGC is set. That saves work in a
+// backlog. A larger heap only doubles, or large events would need half as much memory again.
+func CollectLate() {
+	if os.Getenv("GOGC") == "" {
+		lateOnce.Do(func() { adaptCollection(0) })
+	}
+}
+
+var lateOnce sync.Once
+
+// adaptCollection runs again after each collection. percent is the present setting.
+func adaptCollection(percent int) {
+	live := []metrics.Sample{{Name: "/gc/heap/live:bytes"}}
+	metrics.Read(live)
+	want := 100
+	if live[0].Value.Uint64() < smallHeap {
+		want = 200
+	}
+	if want != percent {
+		debug.SetGCPercent(want)
+	}
+	runtime.AddCleanup(new([64]byte), adaptCollection, want)
 }
 
 // A process is idle if it allocates less than idleBelow during idleLook. An idle process

@@ -1,6 +1,9 @@
 package process
 
 import (
+	"os"
+	"os/exec"
+	"runtime"
 	"runtime/debug"
 	"runtime/metrics"
 	"sync/atomic"
@@ -42,4 +45,30 @@ func TestGarbageIsLimitedUnlessGOGCIsSet(t *testing.T) {
 	CollectEarly()
 	metrics.Read(percent)
 	require.Equal(t, uint64(40), percent[0].Value.Uint64())
+}
+
+// TestOnlyASmallHeapTriples runs in a process of its own, because CollectLate never ends.
+func TestOnlyASmallHeapTriples(t *testing.T) {
+	const role = "OUTLOG_TEST_COLLECT_LATE"
+	if os.Getenv(role) == "" {
+		cmd := exec.Command(os.Args[0], "-test.run=^"+t.Name()+"$")
+		cmd.Env = append(os.Environ(), role+"=1", "GOGC=")
+		out, err := cmd.CombinedOutput()
+		require.NoError(t, err, "%s", out)
+		return
+	}
+	becomes := func(want uint64) {
+		require.Eventually(t, func() bool {
+			runtime.GC()
+			percent := []metrics.Sample{{Name: "/gc/gogc:percent"}}
+			metrics.Read(percent)
+			return percent[0].Value.Uint64() == want
+		}, time.Minute, time.Millisecond)
+	}
+	CollectLate()
+	becomes(200)
+	large := make([]byte, 2*smallHeap)
+	becomes(100)
+	runtime.KeepAlive(large)
+	becomes(200)
 }
