@@ -274,9 +274,6 @@ func (o Options) hook(point string) error { return platform.Failpoint(o.Failpoin
 // database.
 func (db *DB) Close() error {
 	var errs []error
-	if db.erased.Load() && !db.opts.ExternalCheckpoint && db.Replaced() == nil { // a service that has the file open too would take its time
-		db.truncateOnce()
-	}
 	if db.wpool != nil {
 		errs = append(errs, db.writer.close(), db.durable.log.Close(), db.wpool.Close())
 	}

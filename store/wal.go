@@ -20,15 +20,21 @@ import (
 // idleCheckpoint is how long the database must be idle before Run empties the log.
 const idleCheckpoint = 5 * time.Second
 
-// ownCheckpoint replaces it for outlog's own log, unless data was erased. Emptying
+// ownCheckpoint replaces it for outlog's own log, unless data may have been erased or the log is large. Emptying
 // the log after each event would double what a rare event writes.
 const ownCheckpoint = 10 * time.Minute
+
+// largeWAL is twice the size at which SQLite makes a checkpoint.
+const largeWAL = 8 << 20
 
 func init() { private.Erased = func(db any) { db.(*DB).erased.Store(true) } }
 
 // idleUntilEmptied returns how long the database must be idle now before Run empties the log.
 func (db *DB) idleUntilEmptied() time.Duration {
 	if db.opts.ownPages == 0 || db.erased.Load() {
+		return idleCheckpoint
+	}
+	if size, _ := db.WALBytes(); size > largeWAL { // truncate reports an error
 		return idleCheckpoint
 	}
 	return ownCheckpoint
@@ -110,23 +116,21 @@ func (db *DB) truncate(ctx context.Context, conn *sql.Conn) (done bool, err erro
 	return busy == 0, nil
 }
 
-// truncateOnce tries truncate. If that fails, the next checkpoint of any program does the work.
-func (db *DB) truncateOnce() {
-	ctx, cancel := context.WithTimeout(context.Background(), time.Second)
-	defer cancel()
-	if conn, err := db.reader.Conn(ctx); err == nil {
-		_, _ = conn.ExecContext(ctx, "PRAGMA busy_timeout = 100")
-		_, _ = db.truncate(ctx, conn)
-		_ = conn.Close()
-	}
-}
-
-// dropCache frees the page cache of a writer that has nothing to do. That costs it little:
-// the system has cached the same pages.
-func (w *writer) dropCache() {
+// rest frees the page cache of a writer that has nothing to do, and reports whether it is such a writer. That costs it
+// little, because the system has cached the same pages. It also notes commits of other programs, which may be a prune.
+func (w *writer) rest(version *string) (rests bool) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	if !w.batonTaken && !w.closed {
-		_ = w.raw(func(k *conn) error { return k.control("PRAGMA shrink_memory") })
+	if w.batonTaken || w.closed {
+		return false
 	}
+	_ = w.raw(func(k *conn) error {
+		now, err := k.text(context.Background(), "PRAGMA data_version") // its own commits do not change that
+		if err != nil || now != *version {
+			w.db.erased.Store(true)
+		}
+		*version = now
+		return k.control("PRAGMA shrink_memory")
+	})
+	return true
 }

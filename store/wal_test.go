@@ -88,13 +88,14 @@ func TestIdleDatabaseEmptiesItsLog(t *testing.T) {
 	})
 }
 
-// TestOwnLogIsEmptiedRarely, unless it may hold erased data, which a command may have erased too.
+// TestOwnLogIsEmptiedRarely, unless it is large, or may hold data that the service or a command has erased.
 func TestOwnLogIsEmptiedRarely(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		db := watchedIn(private.WithOwnLog(t.Context(), 1024), t, store.Options{})
 		pages, err := store.WriterPragma(db, "wal_autocheckpoint")
 		require.NoError(t, err)
 		require.Equal(t, "4000", pages)
+		time.Sleep(11 * time.Second)
 		write(t, db)
 		time.Sleep(9 * time.Minute)
 		require.Positive(t, walBytes(t, db))
@@ -109,8 +110,16 @@ func TestOwnLogIsEmptiedRarely(t *testing.T) {
 		command, err := store.Open(t.Context(), store.Options{Path: db.Path(), NoMigrate: true})
 		require.NoError(t, err)
 		write(t, command)
-		private.Erased(command)
 		require.NoError(t, command.Close())
+		write(t, db)
+		time.Sleep(11 * time.Second)
+		require.Zero(t, walBytes(t, db))
+
+		require.NoError(t, db.Update(t.Context(), func(tx *store.Tx) error {
+			_, err := tx.ExecContext(t.Context(), `CREATE TABLE large AS SELECT zeroblob(9000000)`)
+			return err
+		}))
+		time.Sleep(11 * time.Second)
 		require.Zero(t, walBytes(t, db))
 	})
 }

@@ -50,6 +50,7 @@ func (db *DB) Run(ctx context.Context) error {
 		return err
 	}
 	var version, ownCommits int64
+	var atRest string // the writer's data_version
 	looked := time.Now()
 	tried := time.Now()
 	wrote := time.Now()
@@ -101,10 +102,10 @@ func (db *DB) Run(ctx context.Context) error {
 			wait = min(2*wait, watchMax)
 		}
 		if cached && time.Since(wrote) >= idleCheckpoint {
-			cached = false
-			db.writer.dropCache()
+			cached = !db.writer.rest(&atRest)
 		}
-		if !emptied && (time.Since(wrote) >= db.idleUntilEmptied() || time.Now().After(emptyBy)) && !db.opts.ExternalCheckpoint {
+		isIdle := time.Since(wrote) >= idleCheckpoint && !emptied && time.Since(wrote) >= db.idleUntilEmptied()
+		if !emptied && (isIdle || time.Now().After(emptyBy)) && !db.opts.ExternalCheckpoint {
 			emptyBy = time.Now().Add(busyCheckpoint)
 			erased := db.erased.Swap(false)
 			if emptied, err = db.truncate(context.WithoutCancel(ctx), watch); err != nil || !emptied {

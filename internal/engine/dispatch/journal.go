@@ -116,8 +116,8 @@ func (j *Journal) Succeeded(calls int, last parked.Response, recovered bool) {
 	j.failure = nil
 	j.minute(last.At).Delivered += int64(calls)
 	if last.EventID != "" {
-		if j.group.Load().period() > 0 {
-			r.Successes = r.Successes[:0]
+		if n := len(r.Successes); n > 0 && j.group.Load().period() > 0 && saysNoMore(r.Successes[n-1], last) {
+			r.Successes = r.Successes[:n-1]
 		}
 		r.Successes = keep(r.Successes, last)
 	}
@@ -127,6 +127,11 @@ func (j *Journal) Succeeded(calls int, last parked.Response, recovered bool) {
 	} else {
 		j.storeNews()
 	}
+}
+
+// saysNoMore reports whether a response to a first attempt is like the next one.
+func saysNoMore(r, next parked.Response) bool {
+	return r.Attempt <= 1 && r.Status == next.Status && r.Answer == next.Answer
 }
 
 // Failed notes a failure that a Pace has weighed.

@@ -17,7 +17,7 @@ const (
 	// that did not count as attempts.
 	KeptResponses = 1000
 	// FewTargets is how many targets have each success among their responses. With more, each write keeps only
-	// the latest, because every target fills pages of its own.
+	// the last of equal ones in a row, because every target fills pages of its own.
 	FewTargets = 4
 	// KeptMinutes is how long the counts per minute are kept.
 	KeptMinutes = 7 * 24 * time.Hour

@@ -78,7 +78,7 @@ var deliveryQueries = map[State]string{
 // database, those of earlier versions, and many targets.
 var deliveredFromLog = `WITH r AS MATERIALIZED (SELECT position, attempt, status, duration_us, answer, max(at) AS at FROM outlog_responses
 		WHERE consumer = ?1 AND failed = 0 GROUP BY position)
-	SELECT ` + eventColumns + noRow + `, coalesce(r.attempt, 0), coalesce(r.status, 0), coalesce(r.duration_us, 0), coalesce(r.answer, ''),
+	SELECT ` + eventColumns + noRow + `, coalesce(r.attempt, EXISTS (SELECT 1 FROM outlog_responses WHERE consumer = ?1 AND failed = 0)), coalesce(r.status, 0), coalesce(r.duration_us, 0), coalesce(r.answer, ''),
 		coalesce(r.at, (SELECT applied_at FROM outlog_inbox i WHERE i.consumer = ?1 AND i.event_id = o.event_id)), -o.created_at
 	FROM (SELECT ` + eventColumns + fromLog + wasOffered + ` AND ?2 = '' AND NOT ` + wasNotSent + ` AND ` + matches("coalesce((SELECT status FROM r WHERE ?8 > 0 AND r.position = o.position), 0)") + `
 		ORDER BY o.position DESC` + onePage + `) o LEFT JOIN r USING (position) ORDER BY o.position DESC`

@@ -17,13 +17,12 @@ import (
 // old copies in their unused space, which outlive the rows themselves. Erasure zeroes that space in
 // every page of the file, so it needs no list of the tables that hold personal data.
 
-// blockPages is how many pages are read in a row, and rewritten in one transaction at most.
-const blockPages = 128
+// blockBytes is how much is read in a row, and rewritten in one transaction at most.
+const blockBytes = 512 << 10
 
 // Erase overwrites what is left of deleted and changed rows in the whole file. It reads every page,
 // and writes those that have such remains.
 func Erase(ctx context.Context, db *store.DB) error {
-	defer private.Erased(db)
 	e := eraser{db: db, pace: &pace{}, dirty: true}
 	return e.advance(ctx, math.MaxInt64)
 }
@@ -55,7 +54,7 @@ func (e *eraser) advance(ctx context.Context, bytes int64) error {
 		if e.next == 0 || e.next > file.Pages {
 			e.next = file.Pages
 		}
-		count := min(e.next, blockPages)
+		count := min(e.next, blockBytes/file.PageSize)
 		if err := e.eraseBlock(ctx, file, e.next-count+1, e.next); err != nil {
 			return fmt.Errorf("erase the remains of deleted rows: %w", err)
 		}

@@ -22,8 +22,8 @@ const (
 	chunkRows    = 1000
 	chunkRowsMin = 20
 	chunkTime    = 2 * time.Millisecond
-	// chunkPages is how many free pages a transaction gives back.
-	chunkPages = 200
+	// chunkSpace is how many bytes of free pages a transaction gives back.
+	chunkSpace = 800 << 10
 
 	// Limits of one archive file.
 	fileRows  = 100_000
@@ -292,7 +292,7 @@ func (r *run) transact(ctx context.Context, events []outbox.Extent) (took time.D
 				return err
 			}
 		}
-		_, err := tx.GiveBack(chunkPages)
+		_, err := giveBackChunk(ctx, tx)
 		return err
 	})
 	return took, err
@@ -352,9 +352,18 @@ func giveBack(ctx context.Context, db *store.DB, p *pace) error {
 	return p.repeat(ctx, func() (bool, error) {
 		var left int64
 		err := db.UpdateLazy(ctx, func(tx *store.Tx) (err error) {
-			left, err = tx.GiveBack(chunkPages)
+			left, err = giveBackChunk(ctx, tx)
 			return err
 		})
 		return left > 0, err
 	})
+}
+
+// giveBackChunk shrinks the file by up to chunkSpace, and returns how many more pages could be given back.
+func giveBackChunk(ctx context.Context, tx *store.Tx) (left int64, err error) {
+	var pageSize int64
+	if err := tx.QueryRowContext(ctx, `SELECT page_size FROM pragma_page_size`).Scan(&pageSize); err != nil {
+		return 0, err
+	}
+	return tx.GiveBack(chunkSpace / pageSize)
 }
