@@ -9,6 +9,7 @@ import (
 	"fmt"
 	"io/fs"
 	"os"
+	"path"
 	"path/filepath"
 	"regexp"
 	"slices"
@@ -48,9 +49,10 @@ var coreFiles embed.FS
 // coreTable remembers which of the log's own migrations have run.
 const coreTable = "outlog_migrations"
 
-// squashed holds what they make as one migration, for a database without a log. SQLite reads
-// the whole schema again for each ALTER TABLE, which would be most of a first start.
-const squashed = "migrations/squashed"
+// squashed is a folder in each of outlog's own sets. It holds what the set makes as one migration, for a
+// database without a log. SQLite reads the whole schema again for each ALTER TABLE, which would be most of a
+// first start. An existing log gets every step, because some derive rows from it.
+const squashed = "squashed"
 
 // oldestReadable is the lowest version of them whose tables this program can read
 // and write: commands work beside an older service.
@@ -59,6 +61,18 @@ const oldestReadable = 1
 // ownTables are the tables of the sets that belong to outlog. It refuses a newer version of those.
 // Whether an application can run on a newer schema of its own is that application's decision.
 var ownTables = []string{coreTable, "intake_migrations", "fleet_migrations"}
+
+// inOneStep returns the squashed form of one of outlog's own sets, and any other set as it is.
+func (m Migrations) inOneStep() Migrations {
+	dir := path.Join(m.Dir, squashed)
+	if _, err := fs.Stat(m.FS, dir); err != nil {
+		return m
+	}
+	if slices.Contains(ownTables, m.Table) {
+		m.Dir = dir
+	}
+	return m
+}
 
 // migrations are the log's own, and then the application's.
 func (o Options) migrations() []Migrations {
@@ -90,14 +104,18 @@ func migrate(ctx context.Context, o Options, existed bool) (err error) {
 		return err
 	}
 	var pending []migration
+	var newLog bool
 	tables := map[string]bool{}
 	for _, m := range o.migrations() {
 		ran, err := appliedVersions(ctx, db, m.Table)
 		if err != nil {
 			return err
 		}
-		if m.Table == coreTable && slices.Max(ran) == 0 {
-			m.Dir = squashed
+		if m.Table == coreTable {
+			newLog = slices.Max(ran) == 0
+		}
+		if newLog {
+			m = m.inOneStep()
 		}
 		set, err := newMigrator(db, m)
 		if err != nil {

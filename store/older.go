@@ -66,7 +66,7 @@ func (k *conn) showAsCurrent(ctx context.Context) error {
 	if pending == "" {
 		return nil
 	}
-	schema, err := textOf(squashed, func(int64) bool { return true })
+	schema, err := textOf("migrations/"+squashed, func(int64) bool { return true })
 	if err != nil {
 		return err
 	}

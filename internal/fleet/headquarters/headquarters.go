@@ -21,7 +21,7 @@ import (
 	"outlog/store"
 )
 
-//go:embed migrations/*.sql
+//go:embed migrations
 var files embed.FS
 
 // Migrations makes headquarters' tables in its log's database.

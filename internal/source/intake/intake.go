@@ -16,7 +16,7 @@ import (
 	"outlog/store"
 )
 
-//go:embed migrations/*.sql
+//go:embed migrations
 var files embed.FS
 
 // Migrations makes the intake's tables in the log's database: for
