@@ -18,6 +18,7 @@ import (
 	"outlog/consumer"
 	"outlog/internal/admin"
 	"outlog/internal/base/fault"
+	"outlog/internal/dev/testkit"
 	"outlog/internal/engine/dispatch"
 	"outlog/outbox"
 	"outlog/store"
@@ -213,6 +214,7 @@ func TestNoCallAfterPause(t *testing.T) {
 
 // TestLongLineKeepsNoOtherOut: an aggregate that fills the window gets rows only if another one waits.
 func TestLongLineKeepsNoOtherOut(t *testing.T) {
+	testkit.OnlyWhole(t)
 	synctest.Test(t, func(t *testing.T) {
 		r := newRig(t, store.Options{})
 		s := &sender{answer: func([]dispatch.Event) (time.Duration, dispatch.Result) { return 100 * time.Millisecond, delivered }}

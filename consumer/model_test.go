@@ -43,7 +43,7 @@ import (
 //	go test ./consumer -run TestModel -seed 42 -v     replays one
 var (
 	modelSeed      = flag.Uint64("seed", 0, "play this one history of TestModel")
-	modelHistories = flag.Int("histories", testkit.Sized(12, 50), "histories that TestModel plays; ten times as many when OUTLOG_SOAK is set")
+	modelHistories = flag.Int("histories", testkit.Sized(4, 50), "histories that TestModel plays; ten times as many when OUTLOG_SOAK is set")
 )
 
 func TestModel(t *testing.T) {

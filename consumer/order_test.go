@@ -84,7 +84,7 @@ func (r *rig) number(query string) (n int64) {
 func TestRandomWiderTypes(t *testing.T) {
 	seed := testkit.Seed(t)
 	var leftOutInAll int64
-	for n := range testkit.Sized(12, 40) {
+	for n := range testkit.Sized(4, 40) {
 		synctest.Test(t, func(t *testing.T) {
 			random := rand.New(rand.NewPCG(seed, uint64(n)))
 			r := newRig(t, store.Options{})

@@ -20,7 +20,7 @@ import (
 // own ledger against the rules of scheduling.
 func TestScheduleModel(t *testing.T) {
 	seed := testkit.Seed(t)
-	for history := range uint64(6) {
+	for history := range uint64(testkit.Sized(2, 6)) {
 		t.Run(fmt.Sprint("history ", history), func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) { playSchedule(t, rand.New(rand.NewPCG(seed, history))) })
 		})

@@ -16,6 +16,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"outlog/consumer"
+	"outlog/internal/dev/testkit"
 	"outlog/internal/engine/parked"
 	"outlog/outbox"
 	"outlog/store"
@@ -386,6 +387,7 @@ func TestOtherTypesNeedFewBatches(t *testing.T) {
 // TestPayloadsInMemoryAreBounded: neither handlers that wait nor effects that wait for them keep
 // all their payloads in memory.
 func TestPayloadsInMemoryAreBounded(t *testing.T) {
+	testkit.OnlyWhole(t)
 	for _, concurrency := range []int{16, 128} {
 		synctest.Test(t, func(t *testing.T) {
 			const events, size = 128, 512 << 10

@@ -13,6 +13,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"outlog/consumer"
+	"outlog/internal/dev/testkit"
 	"outlog/node"
 	"outlog/outbox"
 	"outlog/store"
@@ -21,6 +22,7 @@ import (
 // TestMaxDisk: appends are refused before the budget is used up, and what a
 // handler appends is not; after pruning they are taken again.
 func TestMaxDisk(t *testing.T) {
+	testkit.OnlyWhole(t)
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		const limit = 64 << 20

@@ -12,6 +12,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"outlog/internal/base/damage"
+	"outlog/internal/dev/testkit"
 	"outlog/node"
 	"outlog/outbox"
 	"outlog/store"
@@ -19,7 +20,7 @@ import (
 
 // TestDamageIsCritical: the daily check finds a page that no query reads, and a restart does not hide it.
 func TestDamageIsCritical(t *testing.T) {
-	for _, text := range []string{"payload-100-", "aggregate-100-"} {
+	for _, text := range testkit.Sample([]string{"payload-100-", "aggregate-100-"}) {
 		synctest.Test(t, func(t *testing.T) {
 			o := node.Options{Dir: t.TempDir(), NoBroker: true, Synchronous: "NORMAL"}
 			open := func() (*node.Node, func()) {

@@ -366,7 +366,7 @@ func goOn(t *testing.T, dir string) *node.Node {
 func TestPowerCut(t *testing.T) {
 	p := recordPower(t, "FULL")
 	d := p.Disk()
-	cuts := testkit.Sized(10, 200)
+	cuts := testkit.Sized(5, 200)
 	for i, m := range p.moments(cuts) {
 		require.NoError(t, d.Advance(m))
 		loss := testkit.AnyLoss(p.random)
@@ -424,9 +424,10 @@ func TestPowerCutAtNormal(t *testing.T) {
 // nothing, and the stream keeps everything. So the stream holds events that the
 // log does not have; they are never applied, and the next start removes them.
 func TestPowerCutWithLyingDisk(t *testing.T) {
+	testkit.OnlyWhole(t)
 	p := recordPower(t, "FULL")
 	ghosts := 0
-	for range testkit.Sized(3, 8) {
+	for range 8 {
 		promised := slices.Sorted(maps.Values(p.published))
 		lies := promised[p.random.IntN(len(promised)-50)]
 		m := promised[len(promised)-1-p.random.IntN(40)]

@@ -68,7 +68,7 @@ type releases struct {
 // with a backlog. Each event is handled once and in order, or the service has said that it leaves it out.
 func TestRandomReleases(t *testing.T) {
 	seed := testkit.Seed(t)
-	for history := range uint64(testkit.Sized(9, 150)) {
+	for history := range uint64(testkit.Sized(3, 150)) {
 		t.Run(fmt.Sprint(history), func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				r := &releases{t: t, random: rand.New(rand.NewPCG(seed, history)), dir: t.TempDir(), kinds: int(history % 3)}

@@ -268,6 +268,7 @@ func TestMisspeltAggregateType(t *testing.T) {
 
 // TestProbeOfAnotherAggregateType: during a back-off the newest event is a probe, unless it has no route.
 func TestProbeOfAnotherAggregateType(t *testing.T) {
+	testkit.OnlyWhole(t)
 	synctest.Test(t, func(t *testing.T) {
 		back := time.Now().Add(time.Minute)
 		var sent atomic.Int64

@@ -158,6 +158,7 @@ func (l *receiverLedger) change(f func()) {
 // TestStallRuleRandom runs random histories of events, failing receivers, pauses and restarts,
 // and compares the node's health with the ledger every few seconds.
 func TestStallRuleRandom(t *testing.T) {
+	testkit.OnlyWhole(t)
 	seen := map[string]int{}
 	for history := range uint64(6) {
 		synctest.Test(t, func(t *testing.T) {
@@ -261,6 +262,7 @@ func stallHistory(t *testing.T, random *rand.Rand, seen map[string]int) {
 // waiting events, although events of other types keep the cursor moving. A restart does not
 // clear it; a delivery does.
 func TestStallNamesTheCause(t *testing.T) {
+	testkit.OnlyWhole(t)
 	synctest.Test(t, func(t *testing.T) {
 		l := &receiverLedger{mode: "refuse", queues: map[string][]*ledgerEvent{}}
 		o := node.Options{Dir: t.TempDir(), NoBroker: true, Logger: slog.New(slog.DiscardHandler)}

@@ -64,7 +64,7 @@ func republish(change func([]relay.Message) []relay.Message) func(*testing.T, st
 // TestVerifyStreamNamesFaults: each difference between stream and log is reported with its
 // kind and place.
 func TestVerifyStreamNamesFaults(t *testing.T) {
-	for _, tc := range []struct {
+	for _, tc := range testkit.Sample([]struct {
 		name string
 		do   func(t *testing.T, dir string)
 		want []node.StreamFault // without event ids and details
@@ -108,7 +108,7 @@ func TestVerifyStreamNamesFaults(t *testing.T) {
 		{"one missing in the middle", republish(func(m []relay.Message) []relay.Message { return append(m[:2], m[3:]...) }), []node.StreamFault{
 			single(node.FaultOrder, 3, 4), single(node.FaultOrder, 4, 5), {Kind: node.FaultTail, FirstSeq: 5, LastSeq: 5, FirstPosition: 5, LastPosition: 5}},
 			"1 tail, 2 order: sequence 3", false},
-	} {
+	}) {
 		t.Run(tc.name, func(t *testing.T) {
 			t.Parallel()
 			dir := filled(t)

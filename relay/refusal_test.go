@@ -379,7 +379,7 @@ func TestStreamLosesTailWithParkedEvents(t *testing.T) {
 // Each subtest is named after its seed.
 func TestRandomFaults(t *testing.T) {
 	t.Parallel()
-	histories := testkit.Sized(10, 40)
+	histories := testkit.Sized(5, 40)
 	if testing.Short() {
 		histories = 10
 	}

@@ -238,7 +238,7 @@ func TestChildCapture(t *testing.T) {
 
 // TestFirstStartHasNoWarning, unless the table shows that an earlier data directory is lost.
 func TestFirstStartHasNoWarning(t *testing.T) {
-	for _, c := range []struct {
+	for _, c := range testkit.Sample([]struct {
 		settings, before string
 		warns            bool
 	}{
@@ -246,7 +246,7 @@ func TestFirstStartHasNoWarning(t *testing.T) {
 		{toFile, emit(1), false},
 		{toFile + "\ncapture: { users: { columns: [name] } }", `commit "CREATE TABLE users (id INTEGER PRIMARY KEY, name)"`, false},
 		{toFile, emit(2) + `commit "DELETE FROM outbox WHERE id = 1"`, true},
-	} {
+	}) {
 		p := newParent(t, c.settings, "outlog status --check")
 		before := exec.Command("sh", "-c", c.before)
 		before.Dir = p.Dir
@@ -315,7 +315,7 @@ func TestRandomWrappers(t *testing.T) {
 		"sleep 200 & %s; true",
 	}
 	random := rand.New(rand.NewPCG(testkit.Seed(t), 0))
-	for range 12 {
+	for range testkit.Sized(3, 12) {
 		s := []syscall.Signal{syscall.SIGINT, syscall.SIGTERM, syscall.SIGQUIT}[random.IntN(3)]
 		outer, inner := wrappers[random.IntN(len(wrappers))], wrappers[random.IntN(len(wrappers))]
 		t.Run(fmt.Sprint(s, " ", outer, " ", inner), func(t *testing.T) {

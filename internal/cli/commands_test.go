@@ -407,7 +407,7 @@ func TestCommandsBesideAnOwner(t *testing.T) {
 		"":            {`pid \d+.*; (end|stop) it`, health.Locked},
 		"127.0.0.1:1": {`does not answer: .*; look at its log|pid \d+(, http://127.0.0.1:1|\) would keep the old id).*; stop it`, health.Silent},
 	} {
-		for command, s := range samples {
+		for command, s := range testkit.SampleOf(samples) {
 			if s.needs != settled && s.needs != makes || s.live {
 				continue
 			}
@@ -436,7 +436,7 @@ func TestCommandsBesideAnOwner(t *testing.T) {
 // TestCommandsUsedWrongly: status 2, before anything is made.
 func TestCommandsUsedWrongly(t *testing.T) {
 	atWork(t, nil)
-	for command, s := range samples {
+	for command, s := range testkit.SampleOf(samples) {
 		refused(t, exitUsage, s.lines(command, s.forms)[0]+" --nonsense", "unknown flag --nonsense")
 		for _, line := range s.lines(command, s.wrong) {
 			refused(t, exitUsage, line, "Usage: outlog "+command)

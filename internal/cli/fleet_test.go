@@ -19,21 +19,13 @@ func TestFleet(t *testing.T) {
 	hub.Start()
 	t.Cleanup(func() { hub.Shutdown(); hub.WaitForShutdown() })
 	require.True(t, hub.ReadyForConnections(time.Minute))
-	testscript.Run(t, testscript.Params{
-		Dir:                 "testdata/fleet",
-		RequireExplicitExec: true,
-		Setup: func(env *testscript.Env) error {
-			env.Values[runningKey] = running{}
-			env.Setenv("HUB", hub.ClientURL())
-			free, err := net.Listen("tcp", "127.0.0.1:0")
-			if err != nil {
-				return err
-			}
-			env.Setenv("PORT", strconv.Itoa(free.Addr().(*net.TCPAddr).Port))
-			return free.Close()
-		},
-		Cmds: map[string]func(*testscript.TestScript, bool, []string){
-			"append": scriptAppend, "http": scriptHTTP, "id": scriptID, "serve": scriptServe, "sql": scriptSQL, "until": scriptUntil,
-		},
+	runScripts(t, "testdata/fleet", func(env *testscript.Env) error {
+		env.Setenv("HUB", hub.ClientURL())
+		free, err := net.Listen("tcp", "127.0.0.1:0")
+		if err != nil {
+			return err
+		}
+		env.Setenv("PORT", strconv.Itoa(free.Addr().(*net.TCPAddr).Port))
+		return free.Close()
 	})
 }

@@ -11,6 +11,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"outlog/internal/base/platform"
+	"outlog/internal/dev/testkit"
 	"outlog/internal/service/locate"
 	"outlog/node"
 )
@@ -18,7 +19,7 @@ import (
 // TestWhichSettingsACommandFinds: each file has a target that is named after it, so the output of a
 // command shows which file it has read. "-" stands for none.
 func TestWhichSettingsACommandFinds(t *testing.T) {
-	for _, c := range []struct {
+	for _, c := range testkit.Sample([]struct {
 		name                 string
 		files                string // NAME=FILE:DIR, a configuration with the target from-NAME
 		started              string // the flags of an earlier run
@@ -41,7 +42,7 @@ func TestWhichSettingsACommandFinds(t *testing.T) {
 		{name: "the installed service, before its first start", files: "installed=etc/outlog.yaml:log", check: "installed", config: "-", start: "-"},
 		{name: "the installed service", files: "installed=etc/outlog.yaml:log", started: "--file etc/outlog.yaml", check: "installed", config: "installed", start: "-"},
 		{name: "the file here before the installed one", files: "here=outlog.yaml:log installed=etc/outlog.yaml:log", started: "--file etc/outlog.yaml", check: "here", config: "here", start: "here"},
-	} {
+	}) {
 		t.Run(c.name, func(t *testing.T) {
 			atWork(t, nil)
 			installed := locate.InstalledFile

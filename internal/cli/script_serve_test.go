@@ -87,7 +87,7 @@ func runningServers(ts *testscript.TestScript) running { return ts.Value(running
 // is in $URL.
 func scriptServe(ts *testscript.TestScript, neg bool, args []string) {
 	arguments(ts, neg, len(args) > 0, "serve DIR [ARG...]")
-	env := os.Environ()
+	env := ownEnvironment()
 	for _, e := range []string{"OUTLOG_TOKEN"} {
 		env = append(env, e+"="+ts.Getenv(e))
 	}

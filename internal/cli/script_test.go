@@ -4,12 +4,10 @@ import (
 	"context"
 	"database/sql"
 	"errors"
-	"fmt"
 	"io/fs"
+	"log/slog"
 	"os"
-	"os/exec"
 	"path/filepath"
-	"regexp"
 	"strconv"
 	"strings"
 	"testing"
@@ -35,36 +33,27 @@ func TestMain(m *testing.M) { testscript.Main(m, programs) }
 
 // TestScripts runs testdata/*.txtar, which also document the commands.
 func TestScripts(t *testing.T) {
-	testscript.Run(t, testscript.Params{
-		Dir:                 "testdata",
-		RequireExplicitExec: true,
-		RequireUniqueNames:  true,
-		Setup: func(env *testscript.Env) error {
-			env.Values[runningKey] = running{}
-			env.Setenv("OUTLOG_LOG_FORMAT", "text")
-			return nil
-		},
-		Condition: func(name string) (bool, error) {
-			if name != "whole" {
-				return false, fmt.Errorf("unknown condition %s", name)
-			}
-			return testkit.Whole(), nil
-		},
-		Cmds: map[string]func(*testscript.TestScript, bool, []string){ // a name of testscript's own, such as stop or kill, would never be called
-			"append": scriptAppend,
-			"exits":  scriptExits,
-			"hold":   scriptHold,
-			"http":   scriptHTTP,
-			"id":     scriptID,
-			"crash":  scriptCrash,
-			"mode":   scriptMode,
-			"murder": scriptMurder,
-			"serve":  scriptServe,
-			"sql":    scriptSQL,
-			"end":    scriptEnd,
-			"until":  scriptUntil,
-		},
+	runScripts(t, "testdata", func(env *testscript.Env) error {
+		env.Setenv("OUTLOG_LOG_FORMAT", "text")
+		return nil
 	})
+}
+
+// A name of testscript's own, such as stop or kill, would never be called.
+var scriptCommands = map[string]func(*testscript.TestScript, bool, []string){
+	"append": scriptAppend,
+	"call":   scriptCall,
+	"crash":  scriptCrash,
+	"end":    scriptEnd,
+	"exits":  scriptExits,
+	"hold":   scriptHold,
+	"http":   scriptHTTP,
+	"id":     scriptID,
+	"mode":   scriptMode,
+	"murder": scriptMurder,
+	"serve":  scriptServe,
+	"sql":    scriptSQL,
+	"until":  scriptUntil,
 }
 
 // arguments fails the script when a command is used wrongly.
@@ -81,7 +70,8 @@ func scriptAppend(ts *testscript.TestScript, neg bool, args []string) {
 	dir := ts.MkAbs(args[0])
 	ts.Check(os.MkdirAll(dir, 0o700))
 	ctx := context.Background()
-	db, err := store.Open(ctx, store.Options{Path: filepath.Join(dir, "outlog.db"), Migrations: []store.Migrations{orders.Migrations()}})
+	db, err := store.Open(ctx, store.Options{Path: filepath.Join(dir, "outlog.db"), Logger: slog.New(slog.DiscardHandler),
+		Migrations: []store.Migrations{orders.Migrations()}})
 	ts.Check(err)
 	log, err := outbox.Open(ctx, db)
 	ts.Check(err)
@@ -92,35 +82,6 @@ func scriptAppend(ts *testscript.TestScript, neg bool, args []string) {
 		return err
 	}))
 	ts.Check(db.Close())
-}
-
-// scriptExits runs a command that must end with this status.
-func scriptExits(ts *testscript.TestScript, neg bool, args []string) {
-	arguments(ts, neg, len(args) > 1, "exits STATUS COMMAND [ARG...]")
-	status := 0
-	err := ts.Exec(args[1], args[2:]...)
-	if exit, ok := errors.AsType[*exec.ExitError](err); ok {
-		status = exit.ExitCode()
-	} else {
-		ts.Check(err)
-	}
-	if strconv.Itoa(status) != args[0] {
-		ts.Fatalf("%s exits with status %d, want %s", args[1], status, args[0])
-	}
-}
-
-// scriptUntil repeats a command until its output matches.
-func scriptUntil(ts *testscript.TestScript, neg bool, args []string) {
-	arguments(ts, neg, len(args) > 1, "until REGEXP COMMAND [ARG...]")
-	want, err := regexp.Compile("(?m)" + args[0])
-	ts.Check(err)
-	for began := time.Now(); time.Since(began) < testkit.Limit; time.Sleep(min(time.Since(began), 300*time.Millisecond)) { // each try is a process
-		ts.Check(ts.Exec(args[1], args[2:]...))
-		if want.MatchString(ts.ReadFile("stdout")) {
-			return
-		}
-	}
-	ts.Fatalf("never printed %s", args[0])
 }
 
 // scriptID puts the id of the event at a position into $ID.

@@ -52,12 +52,12 @@ func (p *parent) awaitDelivered(n int) {
 // TestWaitsAndContinues for each kind of trouble, with the same address and the same application.
 func TestWaitsAndContinues(t *testing.T) {
 	const ranBefore = "outlog run --once >/dev/null; "
-	for name, c := range map[string]struct{ cause, reason, cure string }{
+	for name, c := range testkit.SampleOf(map[string]struct{ cause, reason, cure string }{
 		"header zeroed":       {emit(1) + ranBefore + "dd if=/dev/zero of=app.db.outlog/outlog.db bs=4096 count=1 conv=notrunc", "is damaged.*outlog recover", "outlog recover --yes"},
 		"many unknown rows":   {emit(150), "outlog recover --from now", "outlog recover --from now"},
 		"directory is a file": {emit(1) + "touch app.db.outlog", "not a directory", "rm app.db.outlog"},
 		"table does not fit":  {`commit "CREATE TABLE outbox (x)"`, "AUTOINCREMENT", `commit "DROP TABLE outbox"; ` + emit(1)},
-	} {
+	}) {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
 			p := newParent(t, toFile, untilEnd)
@@ -154,7 +154,7 @@ func TestSecondStartAfterChown(t *testing.T) {
 // exactly the rows from before the application's first start.
 func TestRandomLivesBeforeTheChoice(t *testing.T) {
 	random := rand.New(rand.NewPCG(testkit.Seed(t), 0))
-	for i := range 4 {
+	for i := range testkit.Sized(1, 4) {
 		old, lives, inShell := 101+random.IntN(30), random.IntN(3), random.IntN(2) == 0
 		from := []string{"now", "beginning"}[i%2]
 		t.Run(fmt.Sprint(old, " rows, ", lives, " lives, ", from, ", in a shell: ", inShell), func(t *testing.T) {

@@ -14,7 +14,6 @@ import (
 
 	"github.com/oklog/ulid/v2"
 
-	"outlog/internal/base/intern"
 	"outlog/internal/deliver/kind"
 	"outlog/internal/deliver/mask"
 	"outlog/internal/engine/dispatch"
@@ -145,7 +144,7 @@ func (c *client) attempt(ctx context.Context, events []kind.Event) Sending {
 			e.Type = events[0].Type
 		}
 	}
-	e.Body = intern.Bytes(e.Body)
+	e.Body = dispatch.Intern(e.Body)
 	clear(events) // or they would keep their own copies
 	ctx, cancel := context.WithTimeoutCause(ctx, c.spec.Timeout, kind.ErrTimeout)
 	defer cancel()

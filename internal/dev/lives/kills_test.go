@@ -21,7 +21,7 @@ import (
 func TestManyKills(t *testing.T) {
 	t.Parallel()
 	const aggregates = 4
-	kills := testkit.Sized(8, 30)
+	kills := testkit.Sized(4, 30)
 	l := newLife(t, 0, rand.New(rand.NewPCG(testkit.Seed(t), 0)))
 	l.targets = l.targets[:1]
 	app, crm := l.apps[0], l.targets[0]

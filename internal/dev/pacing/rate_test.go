@@ -30,7 +30,7 @@ func distinct(n int) (ids []string) {
 func TestRandomRatesAreKeptAndUsed(t *testing.T) {
 	seed := testkit.Seed(t)
 	random := rand.New(rand.NewPCG(seed, 4))
-	for range 24 {
+	for range testkit.Sized(6, 24) {
 		s := dispatch.Settings{Schedule: dispatch.Schedule{Batch: []int{1, 10}[random.IntN(2)],
 			Rate: dispatch.Rate{PerSecond: []float64{0.1, 2, 20}[random.IntN(3)], OfCalls: random.IntN(2) == 0, Burst: []int{0, 1, 5, 20}[random.IntN(4)]}}}
 		synctest.Test(t, func(t *testing.T) {
@@ -123,7 +123,7 @@ func TestEventsThatACallLeavesAreFree(t *testing.T) {
 // TestAdvisedRateAvoidsRefusals: status names the receiver's real pace, and a rate that is safe and not much slower.
 func TestAdvisedRateAvoidsRefusals(t *testing.T) {
 	seed := testkit.Seed(t)
-	for name, c := range map[string]struct {
+	for name, c := range testkit.SampleOf(map[string]struct {
 		limit    float64
 		receiver func() answer
 	}{
@@ -131,7 +131,7 @@ func TestAdvisedRateAvoidsRefusals(t *testing.T) {
 		"Retry-After": {1, func() answer { return bucket(1, 5, rtt, 429, true) }},
 		"per minute":  {100.0 / 60, func() answer { return perMinute(100, 429, false) }},
 		"nginx":       {2, func() answer { return leaky(rand.New(rand.NewPCG(seed, 0)), 2, 503) }},
-	} {
+	}) {
 		synctest.Test(t, func(t *testing.T) {
 			r, to := newRig(t), newReceiver(seed, 0, c.receiver())
 			r.add(distinct(500))

@@ -178,6 +178,7 @@ func TestBacklogsShareTheTarget(t *testing.T) {
 
 // TestTroubleOfAllTenantsConcernsTheTarget: an outage and a limit cost no more calls than without tenants.
 func TestTroubleOfAllTenantsConcernsTheTarget(t *testing.T) {
+	testkit.OnlyWhole(t)
 	seed := testkit.Seed(t)
 	during := func(t float64, _ []dispatch.Event) bool { return t < 60 }
 	for name, c := range map[string]struct {
@@ -189,7 +190,7 @@ func TestTroubleOfAllTenantsConcernsTheTarget(t *testing.T) {
 		"limit": {func() answer { return bucket(10, 10, rtt, 429, false) }, 70, 300},
 		"held":  {func() answer { return perMinute(300, 429, true) }, 70, 50},
 	} {
-		for _, tenants := range testkit.Sample([]int{3, 1, 100}) {
+		for _, tenants := range []int{3, 1, 100} {
 			t.Run(fmt.Sprint(name, ", ", tenants), func(t *testing.T) {
 				t.Parallel()
 				synctest.Test(t, func(t *testing.T) {

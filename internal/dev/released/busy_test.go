@@ -8,6 +8,8 @@ import (
 	"time"
 
 	"github.com/stretchr/testify/require"
+
+	"outlog/internal/dev/testkit"
 )
 
 // unpackBusy unpacks the installation "busy". Whatever the date is, its retries are due, and its
@@ -32,6 +34,7 @@ func unpackBusy(t *testing.T, version string, delayedUntil time.Time) Installati
 
 // TestBusyResumes upgrades an installation that was killed at work, in place and in another folder.
 func TestBusyResumes(t *testing.T) {
+	testkit.OnlyWhole(t)
 	want := map[string]string{
 		"crm tailed": "3 4", // the tail file holds the successes of 1 and 2
 		"crm other":  "1",   // nothing of the aggregate "delayed" arrives

@@ -196,6 +196,7 @@ func requireSigned(t *testing.T, a Arrival, eventID any, secret string) {
 
 // TestRunResumesInPlace upgrades the binary of an installation that stays where it is.
 func TestRunResumesInPlace(t *testing.T) {
+	testkit.OnlyWhole(t)
 	eachVersionWith(t, "run", func(t *testing.T, version string) {
 		r := record(t, version, "run")
 		in := unpackRun(t, version, r.Left)

@@ -8,6 +8,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"outlog/internal/base/platform"
+	"outlog/internal/dev/testkit"
 )
 
 // unpackTenants unpacks the installation "tenants". Whatever the date is, its retries are due, and
@@ -34,6 +35,7 @@ func keepTenantsInPlace(t *testing.T, in Installation) {
 
 // TestTenantsResume upgrades an installation with tenants, in place and in another folder.
 func TestTenantsResume(t *testing.T) {
+	testkit.OnlyWhole(t)
 	want := map[string]string{ // nothing comes from the copy
 		"crm sending": "1 2 3", "crm unread": "1 2", "bulk counted": "2 3", "picky postponed": "1 2", "sync synced": "2",
 		"erp dead": "1 2", "audit orphan": "1",

@@ -1,7 +1,10 @@
 package testkit
 
 import (
+	"cmp"
+	"maps"
 	"os"
+	"slices"
 	"testing"
 )
 
@@ -32,6 +35,15 @@ func Sample[T any](cases []T) (some []T) {
 	seed, _ := seedOfRun() // Seed reports a wrong one
 	for i := int((seed - 1) % uint64(max(min(step, len(cases)), 1))); i < len(cases); i += step {
 		some = append(some, cases[i])
+	}
+	return some
+}
+
+// SampleOf is Sample for a table whose cases have names.
+func SampleOf[K cmp.Ordered, T any](cases map[K]T) map[K]T {
+	some := map[K]T{}
+	for _, name := range Sample(slices.Sorted(maps.Keys(cases))) {
+		some[name] = cases[name]
 	}
 	return some
 }

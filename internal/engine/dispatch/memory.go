@@ -1,10 +1,6 @@
 package dispatch
 
-import (
-	"sync/atomic"
-
-	"outlog/internal/base/intern"
-)
+import "sync/atomic"
 
 // The dispatchers of a group have one budget for each use of memory. A dispatcher takes more events while
 // that budget is not used up, or while it holds less than an equal share. So one that works alone has the
@@ -70,5 +66,5 @@ func (d *Dispatcher) share(payload []byte) []byte {
 	if !d.o.IsTarget {
 		return payload
 	}
-	return intern.Bytes(payload)
+	return Intern(payload)
 }

@@ -97,7 +97,7 @@ func TestRandomFleetLives(t *testing.T) {
 				steps = steps[sized(10, 0):]
 				steps = append(steps, l.replaceToken, l.overlapTokens, l.revokeToken, l.tryStrangers, l.reviveToken)
 			}
-			for _, i := range l.random.Perm(len(steps)) {
+			for _, i := range l.random.Perm(len(steps))[:sized(testkit.Sized(2, len(steps)), len(steps))] {
 				b := l.stores[l.random.IntN(len(l.stores))]
 				t.Logf("%s at %s", runtime.FuncForPC(reflect.ValueOf(steps[i]).Pointer()).Name(), b.name)
 				l.deliver(b, 1+l.random.IntN(3))

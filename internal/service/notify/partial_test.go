@@ -46,6 +46,7 @@ func (b *box) pauseFor(d time.Duration) {
 
 // TestGrowthNamesTheCommonestError of failing and of dead events, with its response.
 func TestGrowthNamesTheCommonestError(t *testing.T) {
+	testkit.OnlyWhole(t)
 	for state, wrap := range map[string]func(error) error{"failing": func(err error) error { return err }, "dead": consumer.Permanent} {
 		synctest.Test(t, func(t *testing.T) {
 			b := newBox(t, health.Limit{})
@@ -95,8 +96,9 @@ func TestPartialRepairOutlastsARestart(t *testing.T) {
 // TestRandomSilence: a target is silent exactly when outlog has run for silent_after without an event for it,
 // whatever has become of the earlier ones.
 func TestRandomSilence(t *testing.T) {
+	testkit.OnlyWhole(t)
 	const limit = 4 * time.Minute
-	for round := range uint64(testkit.Sized(1, 6)) {
+	for round := range uint64(6) {
 		synctest.Test(t, func(t *testing.T) {
 			random := rand.New(rand.NewPCG(testkit.Seed(t), round))
 			b := newBox(t, health.Limit{SilentAfter: limit})

@@ -358,7 +358,7 @@ func TestRandomDamage(t *testing.T) {
 			return list
 		}
 		random.Shuffle(len(list), func(i, j int) { list[i], list[j] = list[j], list[i] })
-		return list[:min(len(list), testkit.Sized(3, 25))]
+		return list[:min(len(list), testkit.Sized(1, 25))]
 	}
 	for _, h := range append(sample(vital), sample(others)...) {
 		t.Run(fmt.Sprint("block ", h.at/block, " ", h.name), func(t *testing.T) {
@@ -417,7 +417,7 @@ func flip(t *testing.T, dir, text string) {
 // its row it is dead, and the events of other aggregates continue.
 func TestChangedEvent(t *testing.T) {
 	t.Parallel()
-	for _, text := range []string{`"amount":1250`, `"amount":2250`, "Invoiced", `"source_row":"2`} {
+	for _, text := range testkit.Sample([]string{`"amount":1250`, `"amount":2250`, "Invoiced", `"source_row":"2`}) {
 		for _, failed := range []bool{false, true} {
 			for _, hasRow := range []bool{true, false} {
 				t.Run(fmt.Sprint(text, " failed=", failed, " row=", hasRow), func(t *testing.T) {

@@ -42,7 +42,7 @@ func afterFailedStart(t *testing.T, c *Config) error {
 // no longer say so.
 func TestOnDamageWaitsForAPerson(t *testing.T) {
 	t.Parallel()
-	for want, before := range map[string]func(a *app, text string) (after string){
+	for want, before := range testkit.SampleOf(map[string]func(a *app, text string) (after string){
 		"is damaged: it cannot be read as a log any more": func(*app, string) string { return "" },
 		"rows that --from now has skipped": func(a *app, text string) string {
 			a.emit("old", "Placed", `{}`)
@@ -74,7 +74,7 @@ func TestOnDamageWaitsForAPerson(t *testing.T) {
 			once(t, a.config(text+"  erp: { pull: true }\n"))
 			return text
 		},
-	} {
+	}) {
 		a := newApp(t)
 		c := a.config(before(a, "on_damage: recover\ndeliver:\n  crm: { pull: true }\n"))
 		a.emit("1", "Placed", `{}`)

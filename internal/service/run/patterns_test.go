@@ -18,7 +18,7 @@ import (
 // TestPatternsCountLikeExactTypes wherever waiting events are counted, listed or kept.
 func TestPatternsCountLikeExactTypes(t *testing.T) {
 	t.Parallel()
-	for _, types := range []string{`[OrderPlaced, "Order[1]"]`, `"Order*"`, `["*Placed", "Order[*"]`, `[OrderPlaced, "O*]", "Invoic?"]`} {
+	for _, types := range testkit.Sample([]string{`[OrderPlaced, "Order[1]"]`, `"Order*"`, `["*Placed", "Order[*"]`, `[OrderPlaced, "O*]", "Invoic?"]`}) {
 		t.Run(types, func(t *testing.T) {
 			t.Parallel()
 			a, ctx := newApp(t), testkit.Limited(t)

@@ -272,7 +272,7 @@ func TestPowerCut(t *testing.T) {
 	require.NoError(t, err)
 	p := readPowerRecord(t, recording, dir)
 	random := rand.New(rand.NewPCG(testkit.Seed(t), 0))
-	n := testkit.Sized(3, 40)
+	n := testkit.Sized(1, 40)
 	if *exhaustive {
 		n = 600
 	}

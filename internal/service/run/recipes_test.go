@@ -176,6 +176,7 @@ func services() map[string]*limitedService {
 
 // TestRecipesSurviveABacklog runs each recipe with the real dispatcher, under a fake clock.
 func TestRecipesSurviveABacklog(t *testing.T) {
+	testkit.OnlyWhole(t)
 	all := services()
 	list := examples(t, "recipes.md", "http://127.0.0.1")
 	list = slices.DeleteFunc(list, func(c *Config) bool { return c.Targets[0].Rate.PerSecond == 0 }) // those have their own tests
@@ -301,7 +302,7 @@ func TestRecipeFollowsATable(t *testing.T) {
 
 // TestRecipeTrustsOnlyTheAPI: neither a proxy's 404 nor a 409 about another user's name finishes an event.
 func TestRecipeTrustsOnlyTheAPI(t *testing.T) {
-	for _, page := range []string{"404 page not found", "<h1>Not Found</h1>", `{"message":"no route"}`, `{"error":"Not Found"}`, `[]`} {
+	for _, page := range testkit.Sample([]string{"404 page not found", "<h1>Not Found</h1>", `{"message":"no route"}`, `{"error":"Not Found"}`, `[]`}) {
 		api := &usersAPI{users: map[string]string{"/v1/users/9": `{"name":"b"}`}}
 		pass := tableRecipe(t, "users", api)
 		require.False(t, pass(usersTable+`(1, 'a', 'x'), (2, 'b', 'x')`))

@@ -15,6 +15,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"outlog/internal/deliver/document"
+	"outlog/internal/dev/testkit"
 	"outlog/internal/service/check"
 	"outlog/internal/source/appfile"
 	"outlog/internal/source/intake"
@@ -28,7 +29,7 @@ func TestOutboxStaysRequired(t *testing.T) {
 	t.Parallel()
 	const noKey = `CREATE TABLE outbox (id INTEGER PRIMARY KEY, event_id, aggregate_type, aggregate_id, type, payload)`
 	const mails = `CREATE TABLE outbox (id INTEGER PRIMARY KEY, recipient, type)`
-	for name, c := range map[string]struct {
+	for name, c := range testkit.SampleOf(map[string]struct {
 		read  bool
 		table string
 		want  error
@@ -38,7 +39,7 @@ func TestOutboxStaysRequired(t *testing.T) {
 		"dropped":            {true, "SELECT 1", intake.ErrAbsent},
 		"replaced":           {true, mails, intake.ErrAbsent},
 		"the application's":  {false, mails, nil},
-	} {
+	}) {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
 			a := newApp(t)
@@ -69,7 +70,7 @@ func TestOutboxStaysRequired(t *testing.T) {
 // unless from says otherwise. Then the earlier rows stay.
 func TestFirstTarget(t *testing.T) {
 	t.Parallel()
-	for from, want := range map[string]int64{"": 4, ", from: now": 1, ", from: 2": 2} {
+	for from, want := range testkit.SampleOf(map[string]int64{"": 4, ", from: now": 1, ", from: 2": 2}) {
 		a, crm := newApp(t), newReceiver(t)
 		for i := range 3 {
 			a.emit(fmt.Sprint(i), "Placed", `{}`)

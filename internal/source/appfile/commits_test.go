@@ -9,6 +9,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"outlog/internal/dev/testkit"
 	"outlog/internal/source/appfile"
 	"outlog/internal/source/intake"
 )
@@ -16,7 +17,7 @@ import (
 // TestEveryCommitIsRead: each commit is read soon, although the system's notice comes
 // before the commit is visible and nothing else happens afterwards.
 func TestEveryCommitIsRead(t *testing.T) {
-	for _, mode := range []string{"wal", "delete", "truncate", "persist"} {
+	for _, mode := range testkit.Sample([]string{"wal", "delete", "truncate", "persist"}) {
 		t.Run(mode, func(t *testing.T) {
 			r := newRig(t)
 			r.exec("PRAGMA journal_mode = " + mode)

@@ -12,6 +12,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"outlog/internal/dev/testkit"
 	"outlog/internal/source/appfile"
 	"outlog/internal/source/intake"
 )
@@ -196,6 +197,7 @@ func TestRemovalLeavesReadersAlone(t *testing.T) {
 // TestTrimKeepsTheWALShort: deleting many rows next to an idle application does not grow its -wal
 // beyond SQLite's usual 4 MiB.
 func TestTrimKeepsTheWALShort(t *testing.T) {
+	testkit.OnlyWhole(t)
 	t.Parallel()
 	r := newRig(t, ddl, `WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n WHERE i < 500)
 		INSERT INTO outbox (aggregate_type, aggregate_id, type, payload) SELECT 'order', i, 'T', zeroblob(2500) FROM n`)

@@ -10,6 +10,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"outlog/internal/dev/testkit"
 	"outlog/internal/source/appfile"
 	"outlog/internal/source/intake"
 )
@@ -76,6 +77,7 @@ func TestApplicationInAVirtualMachine(t *testing.T) {
 // TestRequestsInAVirtualMachine: an application there that closes the file after each request
 // looks like a local one whose lock was missed, so its rows stay.
 func TestRequestsInAVirtualMachine(t *testing.T) {
+	testkit.OnlyWhole(t)
 	t.Parallel()
 	r := newRig(t)
 	r.disconnect()

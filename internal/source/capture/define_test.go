@@ -9,6 +9,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"outlog/internal/dev/testkit"
 	"outlog/internal/source/appfile"
 	"outlog/internal/source/captured"
 )
@@ -155,6 +156,7 @@ func TestRefusedLookups(t *testing.T) {
 }
 
 func TestSlowLookups(t *testing.T) {
+	testkit.OnlyWhole(t)
 	r := newRig(t, people(1))
 	r.spec.Lookup = map[string]string{"n": `WITH RECURSIVE n (i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n WHERE i < 10000 OR :name = 'endless') SELECT max(i) FROM n`}
 	r.start()

@@ -8,6 +8,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"outlog/internal/base/platform"
+	"outlog/internal/dev/testkit"
 	"outlog/internal/source/captured"
 )
 
@@ -110,7 +111,7 @@ func TestDeletionsSetting(t *testing.T) {
 // TestEmptiedFileIsHeld as a whole, but a small table that is emptied in a healthy file is not.
 func TestEmptiedFileIsHeld(t *testing.T) {
 	const schema = `CREATE TABLE t (id INTEGER PRIMARY KEY, name TEXT); CREATE TABLE other (id INTEGER PRIMARY KEY, name TEXT);`
-	for name, c := range map[string]struct {
+	for name, c := range testkit.SampleOf(map[string]struct {
 		others, mode string
 		replace      bool
 		held         bool
@@ -121,7 +122,7 @@ func TestEmptiedFileIsHeld(t *testing.T) {
 		"overwritten, with many rows":    {"300", Hold, false, true},
 		"overwritten, with a few rows":   {"5", Hold, false, true},
 		"overwritten, deletions ignored": {"5", Ignore, false, true},
-	} {
+	}) {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
 			r := newRig(t, schema)

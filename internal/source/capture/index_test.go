@@ -7,6 +7,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"outlog/internal/base/platform"
+	"outlog/internal/dev/testkit"
 	"outlog/internal/source/captured"
 	"outlog/store"
 )
@@ -28,6 +29,7 @@ const (
 
 // TestRandomKeysAreWrittenInOrder by a first scan, and after a rebuild that renumbers the rows.
 func TestRandomKeysAreWrittenInOrder(t *testing.T) {
+	testkit.OnlyWhole(t)
 	written := func() int64 {
 		f, _ := platform.FootprintOf(os.Getpid())
 		return f.Written
@@ -54,6 +56,7 @@ func TestRandomKeysAreWrittenInOrder(t *testing.T) {
 // TestEntriesWithoutRowsAreDeleted after a restart at any step, and the keys of rows that where
 // excludes are never stored.
 func TestEntriesWithoutRowsAreDeleted(t *testing.T) {
+	testkit.OnlyWhole(t)
 	for step := 1; step <= 8; step++ {
 		r := newRig(t, `CREATE TABLE t `+withRandomKeys, `INSERT INTO t VALUES ('0 hidden', NULL)`)
 		r.exec(fillRandomKeys, 100)

@@ -17,7 +17,7 @@ import (
 	"outlog/internal/source/captured"
 )
 
-var histories = flag.Int("histories", testkit.Sized(3, 12), "how many histories TestRandomHistories runs")
+var histories = flag.Int("histories", testkit.Sized(1, 12), "how many histories TestRandomHistories runs")
 
 // layouts are definitions of a table with the key id.
 var layouts = []string{

@@ -8,6 +8,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"outlog/internal/dev/testkit"
 	"outlog/internal/source/captured"
 )
 
@@ -52,7 +53,7 @@ func TestRenamedColumns(t *testing.T) {
 	const edit = `UPDATE t SET a = 1 WHERE id = 1;`
 	both, swap := alter("RENAME a TO x", "RENAME b TO y"), alter("RENAME a TO z", "RENAME b TO a", "RENAME z TO b")
 	replace := alter("DROP a", "ADD x DEFAULT 1")
-	for name, c := range map[string]struct {
+	for name, c := range testkit.SampleOf(map[string]struct {
 		statements, columns string
 		renamed             renames
 		want                string
@@ -76,7 +77,7 @@ func TestRenamedColumns(t *testing.T) {
 		"chain that edits hide": {alter("RENAME b TO x", "RENAME a TO b") + `UPDATE t SET b = x`, "b x", renames{"a": "b", "b": "x"}, "1:b 2:b"},
 		"old column stays":      {alter("ADD x") + `UPDATE t SET x = a; UPDATE t SET x = 1 WHERE id = 1`, "x b", renames{"a": "x"}, "1:x"},
 		"old name used again":   {edit + alter("RENAME a TO x", "ADD a"), "x b", renames{"a": "x"}, "1:x"},
-	} {
+	}) {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
 			r := newRig(t, bits)

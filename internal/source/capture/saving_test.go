@@ -7,6 +7,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"outlog/internal/dev/testkit"
 	"outlog/internal/source/captured"
 )
 
@@ -47,6 +48,7 @@ func TestScansWithoutChangesAreStoredRarely(t *testing.T) {
 
 // TestUnchangedTablesCostNoQuery counts allocations, of which a query needs dozens.
 func TestUnchangedTablesCostNoQuery(t *testing.T) {
+	testkit.OnlyWhole(t)
 	for journal, most := range map[string]float64{"wal": 10, "delete": 30} {
 		allocations := func(others int) float64 {
 			r := newRigOf(t, format{pageSize: 512, encoding: "UTF-8", journal: journal}, people(1))
@@ -74,6 +76,7 @@ func TestOtherDefinitionUnderTheSameSchemaVersion(t *testing.T) {
 
 // TestScanAfterAVacuumIsFree: its cost must not delay the changes that follow it.
 func TestScanAfterAVacuumIsFree(t *testing.T) {
+	testkit.OnlyWhole(t)
 	r := newRig(t, people(20000), `DELETE FROM t WHERE id % 7 = 3`)
 	r.start()
 	before := r.table().credit

@@ -95,7 +95,7 @@ func TestIDs(t *testing.T) {
 
 // TestKeys reads tables of each layout over several pages, and finds rows in them by an index.
 func TestKeys(t *testing.T) {
-	for name, c := range map[string]struct{ table, key string }{
+	for name, c := range testkit.SampleOf(map[string]struct{ table, key string }{
 		"text":               {`(a TEXT PRIMARY KEY, b, v)`, `'k' || i, 0`},
 		"blob":               {`(a BLOB PRIMARY KEY, b, v) WITHOUT ROWID`, `iif(i = 1, x'', CAST(i AS BLOB)), 0`},
 		"composite":          {`(a, b, v, PRIMARY KEY (b, a)) WITHOUT ROWID`, `i % 7, i / 7`},
@@ -110,7 +110,7 @@ func TestKeys(t *testing.T) {
 		"without case":       {`(a TEXT PRIMARY KEY COLLATE NOCASE, b, v) WITHOUT ROWID`, `substr('aB_', 1 + i % 3, 1) || i, 0`},
 		"long":               {`(a TEXT PRIMARY KEY COLLATE RTRIM, b, v) WITHOUT ROWID`, `hex(zeroblob(150)) || i || iif(i % 2, ' ', ''), 0`},
 		"column named rowid": {`(a TEXT PRIMARY KEY, b, v, _rowid_ DEFAULT 1, rowid DEFAULT 1)`, `i, 0`},
-	} {
+	}) {
 		t.Run(name, func(t *testing.T) {
 			r := newRig(t, `CREATE TABLE t `+c.table, `WITH RECURSIVE n (i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n WHERE i < 90) INSERT INTO t (a, b, v) SELECT `+c.key+`, i FROM n`)
 			r.spec.Existing, r.limits.partRows = Send, 1

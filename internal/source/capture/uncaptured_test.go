@@ -49,7 +49,7 @@ func TestUncapturedOrderIsNotStored(t *testing.T) {
 // TestNullKeysInTheOrder: a unique index allows many rows with NULL, which then have one position.
 // They hide no other row, and only one of them is captured.
 func TestNullKeysInTheOrder(t *testing.T) {
-	for _, index := range []string{"a, b", "a DESC, b", "a, b DESC"} {
+	for _, index := range testkit.Sample([]string{"a, b", "a DESC, b", "a, b DESC"}) {
 		t.Run(index, func(t *testing.T) { testNullKeys(t, index) })
 	}
 }

@@ -15,7 +15,7 @@ import (
 
 // TestOnlyChangedPagesAreRead counts the transactions of a scan, of which a whole table needs 100.
 func TestOnlyChangedPagesAreRead(t *testing.T) {
-	for journal, method := range map[string]Method{"wal": ByLog, "delete": BySweep} {
+	for journal, method := range testkit.SampleOf(map[string]Method{"wal": ByLog, "delete": BySweep}) {
 		for _, suffix := range []string{"", "WITHOUT ROWID"} {
 			r := newRigOf(t, format{pageSize: 512, encoding: "UTF-16le", journal: journal}, `CREATE TABLE other (a); CREATE TABLE t (id INT PRIMARY KEY, name) `+suffix+`;`+fill(1, 3000))
 			r.start()
@@ -99,6 +99,7 @@ func TestDamagedFile(t *testing.T) {
 // TestLargeValuesAreJudgedByTheWholeTable, wherever they are. A captured value that follows one is
 // overwritten in its overflow page.
 func TestLargeValuesAreJudgedByTheWholeTable(t *testing.T) {
+	testkit.OnlyWhole(t)
 	for _, c := range []struct {
 		from, to int
 		journal  string

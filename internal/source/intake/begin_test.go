@@ -11,6 +11,7 @@ import (
 
 	"outlog/consumer"
 	"outlog/internal/base/platform"
+	"outlog/internal/dev/testkit"
 	"outlog/internal/source/appfile"
 	"outlog/internal/source/intake"
 	"outlog/store"
@@ -146,7 +147,7 @@ func TestRowsThatNoTargetWasOffered(t *testing.T) {
 func TestRecognitionNeedsEvidence(t *testing.T) {
 	t.Parallel()
 	const uuid = "0123456789abcdef0123456789abcdef"
-	for name, c := range map[string]struct {
+	for name, c := range testkit.SampleOf(map[string]struct {
 		key, at any
 		rows    int
 		old     string // what becomes of the old file
@@ -161,7 +162,7 @@ func TestRecognitionNeedsEvidence(t *testing.T) {
 		"time, without key":     {nil, aTime, 2, "removed", true},
 		"renamed":               {1, nil, 1, "renamed", true},
 		"listed again":          {1, nil, 1, "listed again", true},
-	} {
+	}) {
 		t.Run(name, func(t *testing.T) {
 			r := newRig(t, store.Options{})
 			fill := func() {

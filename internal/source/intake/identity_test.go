@@ -285,7 +285,7 @@ func (r *rig) numbered(number int, createdAt any) {
 func TestRandomRestores(t *testing.T) {
 	t.Parallel()
 	seed := testkit.Seed(t)
-	for life := range uint64(testkit.Sized(4, 12)) {
+	for life := range uint64(testkit.Sized(2, 12)) {
 		random := rand.New(rand.NewPCG(seed, life))
 		format := []string{time.DateTime, time.RFC1123Z}[life%2]
 		r := newRig(t, store.Options{})

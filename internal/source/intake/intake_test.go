@@ -8,6 +8,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"outlog/internal/dev/testkit"
 	"outlog/internal/source/intake"
 	"outlog/outbox"
 	"outlog/store"
@@ -108,7 +109,7 @@ func TestDiscardLetsTheAggregateGoOn(t *testing.T) {
 // says so.
 func TestFirstStart(t *testing.T) {
 	t.Parallel()
-	for from, want := range map[string]int{"": 0, intake.Beginning: 701, intake.Now: 1} {
+	for from, want := range testkit.SampleOf(map[string]int{"": 0, intake.Beginning: 701, intake.Now: 1}) {
 		t.Run("from "+from, func(t *testing.T) {
 			r := newRig(t, store.Options{})
 			for i := range 700 {

@@ -185,6 +185,7 @@ func TestReadsParquetWithoutRaw(t *testing.T) {
 
 // TestBuildTagLeavesParquetOut: it is a fifth of a program that does not need it.
 func TestBuildTagLeavesParquetOut(t *testing.T) {
+	testkit.OnlyWhole(t)
 	t.Parallel()
 	deps, err := exec.Command("go", "list", "-tags", "noparquet", "-deps", "outlog/node").Output()
 	require.NoError(t, err)

@@ -101,6 +101,7 @@ func TestLoopKeepsEverything(t *testing.T) {
 // TestClockStep: when the clock is set by more than an hour, pruning by age stops
 // for an hour. A smaller step does not stop it, and pruning by size goes on.
 func TestClockStep(t *testing.T) {
+	testkit.OnlyWhole(t)
 	synctest.Test(t, func(t *testing.T) {
 		r := newRig(t)
 		r.append(100, 0)
@@ -129,6 +130,7 @@ func TestClockStep(t *testing.T) {
 // TestLoopArchivesNotEveryMinute: a file is written when there is enough for
 // one, or an hour has passed.
 func TestLoopArchivesNotEveryMinute(t *testing.T) {
+	testkit.OnlyWhole(t)
 	synctest.Test(t, func(t *testing.T) {
 		r := newRig(t)
 		d, _ := r.archive(retention.NDJSON)

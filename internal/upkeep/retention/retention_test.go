@@ -126,7 +126,7 @@ func unpaused(t *testing.T, test func(*testing.T)) {
 // TestRules: each rule prunes what it says, the oldest first, and a dry run
 // says the same and prunes nothing.
 func TestRules(t *testing.T) {
-	for name, c := range map[string]struct {
+	for name, c := range testkit.SampleOf(map[string]struct {
 		rule    retention.Rule
 		through int64
 	}{
@@ -138,7 +138,7 @@ func TestRules(t *testing.T) {
 		"or":                         {retention.Rule{Through: 10, OlderThan: 3 * day}, 2000},
 		"size":                       {retention.Rule{MaxBytes: 1000 * (3 + 2 + 256)}, 3000},
 		"size, none to spare":        {retention.Rule{MaxBytes: 1 << 40}, 0},
-	} {
+	}) {
 		t.Run(name, func(t *testing.T) {
 			unpaused(t, func(t *testing.T) {
 				r := newRig(t)
@@ -396,9 +396,10 @@ func TestLargeEventsDoNotWait(t *testing.T) {
 // consumers come that want all there is: each gets every event from where it
 // began, or is told that it cannot, and no new event is lost.
 func TestBesideAppendsAndNewConsumers(t *testing.T) {
+	testkit.OnlyWhole(t)
 	t.Parallel()
 	r := newRig(t)
-	old := testkit.Sized(1500, 4000) // more than a page
+	old := 4000 // more than a page
 	r.append(old, 10*day)
 	ctx, cancel := context.WithCancel(testkit.Limited(t))
 	defer cancel()
@@ -491,6 +492,7 @@ func (silent) Fetch(context.Context, int) ([]consumer.Delivery, error) {
 
 // TestFileShrinks: the space of pruned events goes back to the file system.
 func TestFileShrinks(t *testing.T) {
+	testkit.OnlyWhole(t)
 	unpaused(t, func(t *testing.T) {
 		r := newRig(t)
 		r.append(20_000, 10*day)

@@ -1,4 +1,4 @@
-package intern
+package dispatch
 
 import (
 	"bytes"
@@ -11,12 +11,12 @@ import (
 
 func TestEqualSlicesAreHeldOnce(t *testing.T) {
 	large := func(letter string) []byte { return bytes.Repeat([]byte(letter), worthSharing) }
-	first := Bytes(large("a"))
-	require.Same(t, &first[0], &Bytes(large("a"))[0])
-	require.Equal(t, large("b"), Bytes(large("b")))
+	first := Intern(large("a"))
+	require.Same(t, &first[0], &Intern(large("a"))[0])
+	require.Equal(t, large("b"), Intern(large("b")))
 
 	unused := weak.Make(&first[0])
 	runtime.GC()
 	require.Nil(t, unused.Value())
-	require.Equal(t, large("a"), Bytes(large("a")))
+	require.Equal(t, large("a"), Intern(large("a")))
 }
