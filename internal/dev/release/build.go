@@ -7,6 +7,7 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"regexp"
 	"runtime"
 	"slices"
 	"strings"
@@ -43,8 +44,8 @@ func build(root, work, target string) (*binary, error) {
 	if b.info, err = buildinfo.ReadFile(b.path); err != nil {
 		return nil, err
 	}
-	if b.version, ok = strings.CutPrefix(b.info.Main.Version, "v"); !ok {
-		return nil, errors.New("the version is unknown: build in a git clone")
+	if b.version, err = versionOf(root, b.info.Main.Version); err != nil {
+		return nil, err
 	}
 	for _, s := range b.info.Settings {
 		if s.Key == "vcs.time" {
@@ -52,6 +53,28 @@ func build(root, work, target string) (*binary, error) {
 		}
 	}
 	return b, err
+}
+
+// versionOf returns the version of the packages, without v. Without any tag, Go makes one up from 0.0.0,
+// the time and the revision. That becomes a prerelease of the version that the source names.
+func versionOf(root, ofModule string) (string, error) {
+	version, ok := strings.CutPrefix(ofModule, "v")
+	if !ok {
+		return "", errors.New("the version is unknown: build in a git clone")
+	}
+	commit, untagged := strings.CutPrefix(version, "0.0.0-")
+	if !untagged {
+		return version, nil
+	}
+	source, err := os.ReadFile(filepath.Join(root, "internal", "cli", "version.go"))
+	if err != nil {
+		return "", err
+	}
+	named := regexp.MustCompile(`(?m)^const release = "v(.+)"`).FindSubmatch(source)
+	if named == nil {
+		return "", errors.New("internal/cli/version.go names no release")
+	}
+	return string(named[1]) + "-" + commit, nil
 }
 
 // file is a file of a release, with its place in a package for Linux.

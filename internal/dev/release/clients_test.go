@@ -24,6 +24,19 @@ func TestWheelVersion(t *testing.T) {
 	}
 }
 
+func TestVersionOfPackages(t *testing.T) {
+	for ofModule, want := range map[string]string{
+		"v1.2.3":                             `^1\.2\.3$`,
+		"v0.0.0-20261226070000-0123456789ab": `^(0\.[1-9]\d*|[1-9]\d*\.\d+)\.\d+-20261226070000-0123456789ab$`,
+	} {
+		version, err := versionOf("../../..", ofModule)
+		require.NoError(t, err)
+		require.Regexp(t, want, version)
+	}
+	_, err := versionOf("../../..", "(devel)")
+	require.ErrorContains(t, err, "git clone")
+}
+
 func TestEveryTargetHasAWheel(t *testing.T) {
 	for target := range strings.FieldsSeq(allTargets) {
 		require.Contains(t, wheelPlatforms, target)

@@ -5,8 +5,9 @@
 //	make release                              # into dist/
 //	make release TARGETS="linux/amd64 darwin/arm64"
 //
-// The version is the tag of the commit, all times are the commit's, and nothing else
-// of the machine gets in: two runs for one commit give the same sums.
+// The version is the tag of the commit, or else the source's with the commit's time and revision.
+// All times are the commit's, and nothing else of the machine gets in: two runs for one commit give
+// the same sums.
 package main
 
 import (
