@@ -222,6 +222,7 @@ func TestClientCannotTouchOurDurable(t *testing.T) {
 // TestAbandonedDurables: the server takes 11 ms to stop for each, so there may not be
 // many.
 func TestAbandonedDurables(t *testing.T) {
+	testkit.OnlyWhole(t)
 	t.Parallel()
 	b, _ := listening(t, NATS{})
 	_, js := olderClient(t, b)

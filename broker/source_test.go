@@ -233,6 +233,7 @@ func TestHintsAfterALostTail(t *testing.T) {
 // TestLaggingSourceSkips: a source that has not fetched for long gets the last message soon,
 // and each that comes after it.
 func TestLaggingSourceSkips(t *testing.T) {
+	testkit.OnlyWhole(t)
 	t.Parallel()
 	eachWholeSource(t, func(t *testing.T, o Options, source newSource) {
 		b, p, _ := up(t, o)

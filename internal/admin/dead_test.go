@@ -11,6 +11,7 @@ import (
 
 	"outlog/consumer"
 	"outlog/internal/admin"
+	"outlog/internal/dev/testkit"
 	"outlog/node"
 	"outlog/outbox"
 )
@@ -75,7 +76,7 @@ func TestListAndShow(t *testing.T) {
 // second time there is nothing to do.
 func TestSelectors(t *testing.T) {
 	t.Parallel()
-	for _, c := range []struct {
+	for _, c := range testkit.Sample([]struct {
 		name     string
 		selector func(r *rig) admin.Selector
 		want     int
@@ -95,7 +96,7 @@ func TestSelectors(t *testing.T) {
 		{"all of one", func(*rig) admin.Selector { return admin.Selector{All: true, Consumer: "mail"} }, 0, admin.ErrSelector},
 		{"two", func(*rig) admin.Selector { return admin.Selector{EventID: "x", Fingerprint: "f00"} }, 0, admin.ErrSelector},
 		{"none", func(*rig) admin.Selector { return admin.Selector{} }, 0, admin.ErrSelector},
-	} {
+	}) {
 		for verb, do := range map[string]func(context.Context, *rig, admin.Selector) (int, error){
 			"redrive": func(ctx context.Context, r *rig, s admin.Selector) (int, error) {
 				return admin.Redrive(ctx, r.op, s, "")

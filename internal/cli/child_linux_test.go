@@ -229,6 +229,7 @@ func TestChildWithManyTargets(t *testing.T) {
 }
 
 func TestChildCapture(t *testing.T) {
+	testkit.OnlyWhole(t)
 	p := newParent(t, toFile+"\ncapture: { users: { columns: [name] } }", `commit "CREATE TABLE users (id INTEGER PRIMARY KEY, name); INSERT INTO users VALUES (1, 'a')"
 		until test -s got; do sleep 0.01; done; commit "UPDATE users SET name = 'b'"`)
 	p.exits(0)

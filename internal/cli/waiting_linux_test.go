@@ -102,6 +102,7 @@ func TestWaitingEndsWithTheChild(t *testing.T) {
 }
 
 func TestWaitsForItsPort(t *testing.T) {
+	testkit.OnlyWhole(t)
 	taken, err := net.Listen("tcp", "127.0.0.1:0")
 	require.NoError(t, err)
 	p := newParent(t, toFile, emit(150)+untilEnd, "--http", taken.Addr().String())

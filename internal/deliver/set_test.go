@@ -432,6 +432,7 @@ func TestWorkerSeesItsAttemptAndGivesUp(t *testing.T) {
 // TestBeginningIncludesKeptEvents: a target that replaces a failing one gets the events that pruning has
 // passed, in order. A reset to the beginning sends them again, and drops none that still fail.
 func TestBeginningIncludesKeptEvents(t *testing.T) {
+	testkit.OnlyWhole(t)
 	t.Parallel()
 	old, replacement := script(), script()
 	specs := []Spec{{Name: "old", To: old, Schedule: dispatch.Schedule{BackoffMin: time.Hour}}}

@@ -5,6 +5,8 @@ import (
 	"time"
 
 	"github.com/stretchr/testify/require"
+
+	"outlog/internal/dev/testkit"
 )
 
 var order = []byte(`{"type":"OrderPlaced","payload":{"id":12345678901234567891,"total":500.10,"name":"Müller <&>","lines":[1,200]}}`)
@@ -23,6 +25,7 @@ func evaluate(t *testing.T, text string, document []byte) (result string, err er
 }
 
 func TestLoopsEnd(t *testing.T) {
+	testkit.OnlyWhole(t)
 	_, err := evaluate(t, `until(false; .)`, order)
 	require.ErrorIs(t, err, errSteps)
 	x, err := Compile(`until(false; "x" * 1000000 | length)`)
