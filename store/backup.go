@@ -6,6 +6,7 @@ import (
 	"database/sql/driver"
 	"errors"
 	"fmt"
+	"io/fs"
 	"os"
 	"path/filepath"
 
@@ -16,10 +17,23 @@ import (
 	"outlog/internal/base/sqlcode"
 )
 
-// backupBeside copies the database next to itself and returns the copy's name.
+// backupBeside copies the database next to itself and returns the copy's name. Only a complete copy has
+// such a name, because an operator may put it in the log's place.
 func backupBeside(ctx context.Context, db *sql.DB, o Options) (string, error) {
+	unfinished := o.Path + ".copying"
+	for _, left := range []string{unfinished, unfinished + "-journal"} { // by a process that was killed
+		if err := os.Remove(left); err != nil && !errors.Is(err, fs.ErrNotExist) {
+			return "", err
+		}
+	}
+	if err := vacuumInto(ctx, db, unfinished, o); err != nil {
+		return "", err
+	}
 	path := fmt.Sprintf("%s.before-migration-%s", o.Path, o.Now().UTC().Format("20060102T150405.000000"))
-	return path, vacuumInto(ctx, db, path, o)
+	if err := os.Rename(unfinished, path); err != nil {
+		return "", err
+	}
+	return path, platform.SyncDir(filepath.Dir(path))
 }
 
 // Backup writes a consistent copy of the database to path, which must not exist. Writers

@@ -244,6 +244,32 @@ func backups(t *testing.T, dir string) []string {
 	return files
 }
 
+// TestOnlyAWholeCopyHasItsName: a start that is killed while it copies leaves nothing that looks like a backup.
+func TestOnlyAWholeCopyHasItsName(t *testing.T) {
+	dir := t.TempDir()
+	o := store.Options{Path: filepath.Join(dir, "outlog.db")}
+	db, err := store.Open(t.Context(), o)
+	require.NoError(t, err)
+	require.NoError(t, db.Close())
+	require.NoError(t, os.WriteFile(o.Path+".copying", []byte("of a killed start"), 0o600))
+
+	o.Migrations = []store.Migrations{{Table: "app_migrations", FS: fstest.MapFS{"00001_a.sql": {Data: []byte("-- +goose Up\nCREATE TABLE a (b);")}}}}
+	copied := false
+	o.Failpoint = func(point string) error {
+		if point == "store.after-copy" {
+			copied = true
+			require.Empty(t, backups(t, dir), "it is not synced yet")
+		}
+		return nil
+	}
+	db, err = store.Open(t.Context(), o)
+	require.NoError(t, err)
+	require.NoError(t, db.Close())
+	require.True(t, copied)
+	require.Len(t, backups(t, dir), 1)
+	require.NoFileExists(t, o.Path+".copying")
+}
+
 func TestBackupBesideWriter(t *testing.T) {
 	db := open(t, store.Options{})
 	require.NoError(t, db.Update(t.Context(), func(tx *store.Tx) error { return insert(tx, 1) }))
