@@ -27,14 +27,19 @@ func (s Selector) delayedIDs() []string {
 	return nil
 }
 
+// delayedEvents returns those of them whose time is still ahead.
+func (s Selector) delayedEvents(ctx context.Context, db *store.DB) ([]outbox.Record, error) {
+	events, err := eventsOf(ctx, db.Reader(), s.delayedIDs())
+	return slices.DeleteFunc(events, func(r outbox.Record) bool { return r.Wait(db.Now()) <= 0 }), err
+}
+
 // delayed returns the selected deliveries that wait for their time.
 func (s Selector) delayed(ctx context.Context, db *store.DB) (found []selected, err error) {
 	q := db.Reader()
-	events, err := eventsOf(ctx, q, s.delayedIDs())
+	events, err := s.delayedEvents(ctx, db)
 	if err != nil {
 		return nil, err
 	}
-	events = slices.DeleteFunc(events, func(r outbox.Record) bool { return r.Wait(db.Now()) <= 0 })
 	if len(events) == 0 {
 		return nil, nil
 	}
@@ -102,4 +107,33 @@ func changeDelayed(ctx context.Context, tx *store.Tx, part []selected, change fu
 		}
 	}
 	return n, nil
+}
+
+// UnreachedWarning says which relay has not read a selected delayed event yet, such as the link of an offline
+// site. A relay can cancel only what it has parked. It returns "" if there is none.
+func UnreachedWarning(ctx context.Context, db *store.DB, s Selector) (string, error) {
+	events, err := s.delayedEvents(ctx, db)
+	if err != nil {
+		return "", err
+	}
+	for _, relay := range []struct{ name, inUse, title string }{
+		{parked.Upstream, `name = 'upstream'`, "the link to headquarters"},
+		{parked.Relay, `name = 'main' AND position > 0`, "the stream"},
+	} {
+		if s.Consumer != "" && s.Consumer != relay.name {
+			continue
+		}
+		for _, r := range events {
+			unread, err := store.Found(db.Reader().QueryRowContext(ctx, `SELECT 1 FROM outlog_relay WHERE `+relay.inUse+` AND position < ?1
+				AND NOT EXISTS (SELECT 1 FROM outlog_parked WHERE consumer = ?2 AND event_id = ?3)
+				AND NOT EXISTS (SELECT 1 FROM outlog_attempts WHERE consumer = ?2 AND event_id = ?3)`, r.Position, relay.name, r.EventID), new(int))
+			if err != nil {
+				return "", err
+			}
+			if unread {
+				return fmt.Sprintf("%s has not reached the delayed event %s, and will still send it; repeat this command once it has caught up", relay.title, r.EventID), nil
+			}
+		}
+	}
+	return "", nil
 }

@@ -31,7 +31,7 @@ func WhyUnchanged(ctx context.Context, db *store.DB, s Selector) (string, error)
 	failing := human.Count(int64(len(found.events)), "is failing", "are failing")
 	switch {
 	case asked == Delayed:
-		return "the aggregate has no delayed event; " + s.Aggregate.explain(), nil
+		return "no target has a delayed event of the aggregate; " + s.Aggregate.explain(), nil
 	case len(found.rows) > 0 && len(found.events) == 0 && s.Aggregate != nil:
 		return "the aggregate has an invalid row; add --target " + parked.InvalidRows + " to give that up", nil
 	case len(found.rows) > 0 && len(found.events) == 0:

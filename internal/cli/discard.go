@@ -61,6 +61,9 @@ func (c *discardCmd) run(ctx context.Context, out output, check func(context.Con
 		d, err = admin.Discard(ctx, db, s, c.Reason)
 		return d.Count + len(d.InFlight), err
 	})
+	if warning, _ := admin.UnreachedWarning(ctx, db, chosen); warning != "" { // also if no target had the event
+		fmt.Fprintln(out.Err, "outlog:", warning)
+	}
 	if err != nil {
 		return err
 	}

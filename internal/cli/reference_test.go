@@ -52,7 +52,7 @@ func describeCommand(leaf *kong.Node) string {
 		case slices.Contains([]string{"dir", "file", "json", "token"}, f.Name):
 			common = append(common, "`--"+f.Name+"`")
 		default:
-			rows = append(rows, fmt.Sprintf("| `%s` | %s |\n", strings.ReplaceAll(f.String(), "|", `\|`), escape(f.Help)))
+			rows = append(rows, fmt.Sprintf("| `%s` | %s |\n", strings.ReplaceAll(f.String(), "|", `\|`), escape(f.Help)+map[bool]string{true: " Required."}[f.Required]))
 		}
 	}
 	if hasSettings {

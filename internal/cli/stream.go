@@ -37,7 +37,7 @@ func onStream(ctx context.Context, dir dataDir, nats broker.NATS, token string, 
 // longer open the stream.
 func withStream(ctx context.Context, dir dataDir, nats broker.NATS, fn func(*node.Node) error) (err error) {
 	if err := store.Look(ctx, store.Options{Path: dir.log().Database(), NoMigrate: true}); err != nil {
-		return err // node.Open would make or migrate it
+		return err // node.Open would make it
 	}
 	if err := refuseRoot(dir.log().Database()); err != nil {
 		return err
@@ -58,4 +58,18 @@ func (d dataDir) publishesOutside(ctx context.Context) (marked bool) {
 		_ = db.Reader().QueryRowContext(ctx, `SELECT mark NOT IN ('', '*') FROM outlog_relay WHERE name = 'main'`).Scan(&marked) // a log that cannot be read fails later
 	}
 	return marked
+}
+
+// neverHadStream reports whether the directory has no stream's files, and no event was ever published.
+func (d dataDir) neverHadStream(ctx context.Context) (never bool) {
+	if _, err := os.Stat(d.log().Stream()); !errors.Is(err, fs.ErrNotExist) {
+		return false
+	}
+	db, err := d.log().OpenReader(ctx)
+	if err != nil {
+		return false // it fails again later
+	}
+	defer db.Close()
+	_ = db.Reader().QueryRowContext(ctx, `SELECT position = 0 AND mark IN ('', '*') FROM outlog_relay WHERE name = 'main'`).Scan(&never) // the same
+	return never
 }

@@ -65,7 +65,7 @@ func (r *replica) copy() map[string]string {
 // random. Every event must be a committed state and continue the previous one, and in the end the
 // events must give the table. The file has an outbox too, whose rows must all arrive.
 func TestCaptureLives(t *testing.T) {
-	testkit.OnlyWhole(t)
+	onlyWholeOrSoak(t)
 	t.Parallel()
 	seed := testkit.Seed(t)
 	for n := range min(*lives, max(4, *lives/10)) {
@@ -88,7 +88,7 @@ func TestCaptureLives(t *testing.T) {
 			l.start()
 
 			committed, table := map[string]bool{}, map[string]string{}
-			steps := 90
+			steps := testkit.Sized(45, 90)
 			for step := range steps {
 				app.exec(l.statement(step, step >= steps*2/3))
 				app.insert(nil, &event{aggregate: "1", kind: "Paid"}, step, payloadOf(step))

@@ -27,7 +27,7 @@ import (
 // checkpoints, the counts of `outlog status` equal those of the ledger. At the end, each target has
 // got exactly the events that were meant for it.
 func TestConfigurationLives(t *testing.T) {
-	testkit.OnlyWhole(t)
+	onlyWholeOrSoak(t)
 	t.Parallel()
 	seed := testkit.Seed(t)
 	for n := range max(min(*lives, 4), *lives/3) {

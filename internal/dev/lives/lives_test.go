@@ -21,6 +21,13 @@ import (
 
 var lives = flag.Int("lives", testkit.Sized(1, 6), "how many lives TestDeploymentLives runs; TestConfigurationLives and TestCaptureLives run up to 4, or a third and a tenth")
 
+// onlyWholeOrSoak skips a test, unless tests run to their full length or -lives asks for several lives.
+func onlyWholeOrSoak(t *testing.T) {
+	if *lives == 1 {
+		testkit.OnlyWhole(t)
+	}
+}
+
 // stepsPerLife is the length of a life.
 const stepsPerLife = 40
 

@@ -24,14 +24,14 @@ import (
 // after a newer one of its aggregate unless the operator has resent it, no event is missing that the
 // operator has not skipped, and no delayed event arrives before the operator has asked for it.
 func TestOrderLives(t *testing.T) {
-	testkit.OnlyWhole(t)
+	onlyWholeOrSoak(t)
 	t.Parallel()
 	seed := testkit.Seed(t)
 	for n := range max(min(*lives, 3), *lives/3) {
 		t.Run(fmt.Sprint("life ", n), func(t *testing.T) {
 			t.Parallel()
 			s := newSteered(t, rand.New(rand.NewPCG(seed, uint64(n))))
-			for range 2 {
+			for range testkit.Sized(1, 2) {
 				for _, i := range s.random.Perm(len(steering)) {
 					s.story = append(s.story, steering[i].name)
 					steering[i].do(s)

@@ -36,7 +36,7 @@ var tenantSteps = []step{
 // TestTenantLives: tenants end, return and misbehave in all the ways that the manual allows. Each event arrives
 // under its own tenant, and no tenant delays another.
 func TestTenantLives(t *testing.T) {
-	testkit.OnlyWhole(t)
+	onlyWholeOrSoak(t)
 	t.Parallel()
 	seed := testkit.Seed(t)
 	changes := []step{
@@ -56,7 +56,7 @@ func TestTenantLives(t *testing.T) {
 			l.addTenant()
 			l.addTenant()
 			l.start()
-			for _, i := range l.random.Perm(len(changes)) {
+			for _, i := range l.random.Perm(len(changes))[:testkit.Sized(3, len(changes))] {
 				l.story = append(l.story, changes[i].name)
 				changes[i].do(l)
 				l.maybeStopped(func() { l.commitIn(l.tenant()) })

@@ -217,6 +217,17 @@ func TestRunResumesInAnotherFolder(t *testing.T) {
 	})
 }
 
+// TestVerifyMigratesNothing: the released version can still open a log that today's has checked.
+func TestVerifyMigratesNothing(t *testing.T) {
+	eachVersionWith(t, "run", func(t *testing.T, version string) {
+		in := today(t, unpack(t, version, "run"))
+		require.Regexp(t, `ok +events on the stream +nothing is published, and there is no stream`, in.Do("verify"))
+		copies, err := filepath.Glob(filepath.Join(in.Dir, "*", "outlog.db.before-migration-*"))
+		require.NoError(t, err)
+		require.Empty(t, copies)
+	})
+}
+
 // TestAttemptsStillCount lets a delivery fail again that has failed once under the released
 // version. That attempt counts together with the new ones.
 func TestAttemptsStillCount(t *testing.T) {
