@@ -5,8 +5,6 @@ import (
 	"testing"
 
 	"github.com/stretchr/testify/require"
-
-	"outlog/internal/dev/testkit"
 )
 
 // scene is a database with orders in every state.
@@ -43,7 +41,7 @@ func (s *scene) prune(through int64) {
 func TestTamper(t *testing.T) {
 	t.Parallel()
 	const orders, notified, stock = "orders and their events", "one notification per event", "reserved stock"
-	for _, c := range testkit.Sample([]struct {
+	for _, c := range []struct {
 		name   string
 		tamper func(s *scene)
 		seen   []string
@@ -164,7 +162,7 @@ func TestTamper(t *testing.T) {
 			s.prune(s.parked.Position)
 			s.exec(`UPDATE reservations SET qty = 2 * qty WHERE order_id = ?`, s.kept.OrderID)
 		}, []string{stock}},
-	}) {
+	} {
 		t.Run(c.name, func(t *testing.T) {
 			s := newScene(t)
 			c.tamper(s)

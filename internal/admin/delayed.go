@@ -116,21 +116,16 @@ func UnreachedWarning(ctx context.Context, db *store.DB, s Selector) (string, er
 	if err != nil {
 		return "", err
 	}
-	for _, relay := range []struct{ name, inUse, title string }{
-		{parked.Upstream, `name = 'upstream'`, "the link to headquarters"},
-		{parked.Relay, `name = 'main' AND position > 0`, "the stream"},
-	} {
+	for _, relay := range []struct{ name, title string }{{parked.Upstream, "the link to headquarters"}, {parked.Relay, "the stream"}} {
 		if s.Consumer != "" && s.Consumer != relay.name {
 			continue
 		}
 		for _, r := range events {
-			unread, err := store.Found(db.Reader().QueryRowContext(ctx, `SELECT 1 FROM outlog_relay WHERE `+relay.inUse+` AND position < ?1
-				AND NOT EXISTS (SELECT 1 FROM outlog_parked WHERE consumer = ?2 AND event_id = ?3)
-				AND NOT EXISTS (SELECT 1 FROM outlog_attempts WHERE consumer = ?2 AND event_id = ?3)`, r.Position, relay.name, r.EventID), new(int))
+			unreached, err := delivery.IsUnreached(ctx, db.Reader(), relay.name, r.Position)
 			if err != nil {
 				return "", err
 			}
-			if unread {
+			if unreached {
 				return fmt.Sprintf("%s has not reached the delayed event %s, and will still send it; repeat this command once it has caught up", relay.title, r.EventID), nil
 			}
 		}

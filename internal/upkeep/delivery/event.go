@@ -109,3 +109,15 @@ func IsUntried(ctx context.Context, q store.Querier, name string, position int64
 		WHERE consumer = ?1 AND event_id = (SELECT event_id FROM outbox WHERE position = ?2) AND (`+parked.IsUntried+`) IS TRUE)`, name, position).Scan(&is)
 	return is, err
 }
+
+// IsUnreached reports whether a relay is in use, and has yet to read the event at a position. It parks an
+// event before its cursor passes it.
+func IsUnreached(ctx context.Context, q store.Querier, relay string, position int64) (bool, error) {
+	inUse := `r.name = 'main' AND r.position > 0`
+	if relay == parked.Upstream {
+		inUse = `r.name = 'upstream'`
+	}
+	return store.Found(q.QueryRowContext(ctx, `SELECT 1 FROM outlog_relay r, outbox o WHERE `+inUse+` AND o.position = ?2 AND r.position < ?2
+		AND NOT EXISTS (SELECT 1 FROM outlog_parked WHERE consumer = ?1 AND event_id = o.event_id)
+		AND NOT EXISTS (SELECT 1 FROM outlog_attempts WHERE consumer = ?1 AND event_id = o.event_id)`, relay, position), new(int))
+}
