@@ -109,7 +109,7 @@ func verifyDatabase(ctx context.Context, dir dataDir) ([]store.Result, error) {
 func verifyStream(ctx context.Context, dir dataDir, nats broker.NATS, token string) (r node.StreamResult, err error) {
 	if nats.URL == "" && dir.neverHadStream(ctx) && !reach.Running(dir.log().Database()) { // a node would migrate an older log
 		r.Result = store.Result{Name: "events on the stream", OK: true, Detail: "nothing is published, and there is no stream"}
-		return r, nil
+		return r, refuseRoot(dir.log().Database())
 	}
 	err = onStream(ctx, dir, nats, token, func(n *node.Node) error {
 		r, err = reach.VerifyStream(ctx, n)
