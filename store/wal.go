@@ -126,7 +126,7 @@ func (w *writer) rest(version *string) (rests bool) {
 	}
 	_ = w.raw(func(k *conn) error {
 		now, err := k.text(context.Background(), "PRAGMA data_version") // its own commits do not change that
-		if err != nil || now != *version {
+		if unchanged := err == nil && now == *version; !unchanged {     // after a failed read, assume a change
 			w.db.erased.Store(true)
 		}
 		*version = now

@@ -104,8 +104,7 @@ func (db *DB) Run(ctx context.Context) error {
 		if cached && time.Since(wrote) >= idleCheckpoint {
 			cached = !db.writer.rest(&atRest)
 		}
-		isIdle := time.Since(wrote) >= idleCheckpoint && !emptied && time.Since(wrote) >= db.idleUntilEmptied()
-		if !emptied && (isIdle || time.Now().After(emptyBy)) && !db.opts.ExternalCheckpoint {
+		if !emptied && (db.isIdle(wrote) || time.Now().After(emptyBy)) && !db.opts.ExternalCheckpoint {
 			emptyBy = time.Now().Add(busyCheckpoint)
 			erased := db.erased.Swap(false)
 			if emptied, err = db.truncate(context.WithoutCancel(ctx), watch); err != nil || !emptied {
@@ -127,4 +126,10 @@ func (db *DB) Run(ctx context.Context) error {
 		}
 		timer.Reset(pause)
 	}
+}
+
+// isIdle reports whether the last write is old enough to empty the write-ahead log.
+func (db *DB) isIdle(wrote time.Time) bool {
+	quiet := time.Since(wrote)
+	return quiet >= idleCheckpoint && quiet >= db.idleUntilEmptied()
 }

@@ -30,7 +30,10 @@ func (s Selector) delayedIDs() []string {
 // delayedEvents returns those of them whose time is still ahead.
 func (s Selector) delayedEvents(ctx context.Context, db *store.DB) ([]outbox.Record, error) {
 	events, err := eventsOf(ctx, db.Reader(), s.delayedIDs())
-	return slices.DeleteFunc(events, func(r outbox.Record) bool { return r.Wait(db.Now()) <= 0 }), err
+	if err != nil {
+		return nil, err
+	}
+	return slices.DeleteFunc(events, func(r outbox.Record) bool { return r.Wait(db.Now()) <= 0 }), nil
 }
 
 // delayed returns the selected deliveries that wait for their time.

@@ -87,8 +87,11 @@ func (c *backupCmd) take(ctx context.Context, db *store.DB, checks []store.Check
 // nextStep says how to start from the copy of db.
 func (c *backupCmd) nextStep(ctx context.Context, db *store.DB, prog program.Program) (string, error) {
 	next, err := prog.RestoreAdvice(ctx, db, c.log().Folder(), c.To)
-	if c.publishesOutside(ctx) {
+	if err != nil {
+		return "", err
+	}
+	if c.streamPlace(ctx) == streamOutside {
 		next += fmt.Sprintf("\nthe stream is on an external NATS server: first run `outlog identity keep --dir %s` if the copy replaces the original, or `outlog identity new --dir %[1]s` if both will run", human.Word(c.To))
 	}
-	return next, err
+	return next, nil
 }

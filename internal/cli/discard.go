@@ -61,9 +61,7 @@ func (c *discardCmd) run(ctx context.Context, out output, check func(context.Con
 		d, err = admin.Discard(ctx, db, s, c.Reason)
 		return d.Count + len(d.InFlight), err
 	})
-	if warning, _ := admin.UnreachedWarning(ctx, db, chosen); warning != "" { // also if no target had the event
-		fmt.Fprintln(out.Err, "outlog:", warning)
-	}
+	warnOfUnreached(ctx, db, out, chosen) // also if no target had the event
 	if err != nil {
 		return err
 	}
@@ -74,6 +72,17 @@ func (c *discardCmd) run(ctx context.Context, out output, check func(context.Con
 		fmt.Fprintln(out.Err, "outlog:", human.Printable(d.InFlightText()))
 	}
 	return c.say(out.Out, d, "%d discarded\n", d.Count)
+}
+
+// warnOfUnreached warns if a relay will still send a selected delayed event, or if that cannot be found out.
+func warnOfUnreached(ctx context.Context, db *store.DB, out output, s admin.Selector) {
+	warning, err := admin.UnreachedWarning(ctx, db, s)
+	if err != nil {
+		warning = fmt.Sprintf("cannot tell whether the stream or headquarters will still get a delayed event: %v; repeat this command", err)
+	}
+	if warning != "" {
+		fmt.Fprintln(out.Err, "outlog:", human.Printable(warning))
+	}
 }
 
 // checkOneTarget refuses a fingerprint that selects events at several targets. Different receivers

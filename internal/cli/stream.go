@@ -42,7 +42,7 @@ func withStream(ctx context.Context, dir dataDir, nats broker.NATS, fn func(*nod
 	if err := refuseRoot(dir.log().Database()); err != nil {
 		return err
 	}
-	if _, err := os.Stat(dir.log().Stream()); nats.URL == "" && errors.Is(err, fs.ErrNotExist) && dir.publishesOutside(ctx) {
+	if nats.URL == "" && dir.lacksStreamFiles() && dir.streamPlace(ctx) == streamOutside {
 		return fmt.Errorf("the stream of %s is on an external NATS server; name it with --nats-url, as for the service", dir.Dir) // an embedded one would move the cursor
 	}
 	o := dir.log().Options()
@@ -50,26 +50,38 @@ func withStream(ctx context.Context, dir dataDir, nats broker.NATS, fn func(*nod
 	return reach.AsOwner(ctx, o, fn)
 }
 
-// publishesOutside reports whether the log has been published to an external NATS server: only
-// then does the relay keep a mark.
-func (d dataDir) publishesOutside(ctx context.Context) (marked bool) {
-	if db, err := d.log().OpenReader(ctx); err == nil {
-		defer db.Close()
-		_ = db.Reader().QueryRowContext(ctx, `SELECT mark NOT IN ('', '*') FROM outlog_relay WHERE name = 'main'`).Scan(&marked) // a log that cannot be read fails later
-	}
-	return marked
+// lacksStreamFiles reports whether the directory has no files of an embedded stream.
+func (d dataDir) lacksStreamFiles() bool {
+	_, err := os.Stat(d.log().Stream())
+	return errors.Is(err, fs.ErrNotExist)
 }
 
-// neverHadStream reports whether the directory has no stream's files, and no event was ever published.
-func (d dataDir) neverHadStream(ctx context.Context) (never bool) {
-	if _, err := os.Stat(d.log().Stream()); !errors.Is(err, fs.ErrNotExist) {
-		return false
-	}
+// streamPlace says where a log has been published.
+type streamPlace int
+
+const (
+	streamEmbedded streamPlace = iota // in the directory
+	streamOutside                     // on an external NATS server
+	streamNowhere                     // no event was ever published
+)
+
+// streamPlace asks the log where its stream is. Only the relay to an external server keeps a mark.
+// A log that cannot be read counts as embedded: the node that opens it next reports the error.
+func (d dataDir) streamPlace(ctx context.Context) streamPlace {
 	db, err := d.log().OpenReader(ctx)
 	if err != nil {
-		return false // it fails again later
+		return streamEmbedded
 	}
 	defer db.Close()
-	_ = db.Reader().QueryRowContext(ctx, `SELECT position = 0 AND mark IN ('', '*') FROM outlog_relay WHERE name = 'main'`).Scan(&never) // the same
-	return never
+	var marked, published bool
+	err = db.Reader().QueryRowContext(ctx, `SELECT mark NOT IN ('', '*'), position > 0 FROM outlog_relay WHERE name = 'main'`).Scan(&marked, &published)
+	switch {
+	case err != nil:
+		return streamEmbedded
+	case marked:
+		return streamOutside
+	case published:
+		return streamEmbedded
+	}
+	return streamNowhere
 }

@@ -107,7 +107,8 @@ func verifyDatabase(ctx context.Context, dir dataDir) ([]store.Result, error) {
 
 // verifyStream compares the stream with the log.
 func verifyStream(ctx context.Context, dir dataDir, nats broker.NATS, token string) (r node.StreamResult, err error) {
-	if nats.URL == "" && dir.neverHadStream(ctx) && !reach.Running(dir.log().Database()) { // a node would migrate an older log
+	neverHadStream := nats.URL == "" && dir.lacksStreamFiles() && dir.streamPlace(ctx) == streamNowhere
+	if neverHadStream && !reach.Running(dir.log().Database()) { // a node would migrate an older log
 		r.Result = store.Result{Name: "events on the stream", OK: true, Detail: "nothing is published, and there is no stream"}
 		return r, refuseRoot(dir.log().Database())
 	}
