@@ -156,11 +156,9 @@ func (b *run) handlePage() error {
 	if len(b.page) == 0 || b.mustEnd() {
 		return nil
 	}
-	began := time.Now()
-	if err := b.findAppliedAndBlocked(); err != nil {
+	if err := b.search(b.findAppliedAndBlocked); err != nil {
 		return err
 	}
-	b.deadline = b.deadline.Add(time.Since(began)) // or a slow search would be repeated for each event
 	p, from := &b.progress, b.progress.position
 	for ; p.rows < len(b.page) && !b.mustEnd(); p.rows++ {
 		r := &b.page[p.rows]
@@ -182,6 +180,15 @@ func (b *run) handlePage() error {
 	}
 	return changedOne(b.tx.ExecContext(b.ctx, `UPDATE outlog_consumers SET position = ?, updated_at = ?
 		WHERE name = ? AND generation = ? AND position = ?`, p.position, b.now.UnixMicro(), b.c.opts.Name, p.generation, from))
+}
+
+// search runs a query that prepares many events, and does not count its time against the batch.
+// Otherwise a slow search would end each batch after one event, and be repeated for the next.
+func (b *run) search(find func() error) error {
+	began := time.Now()
+	err := find()
+	b.deadline = b.deadline.Add(time.Since(began))
+	return err
 }
 
 // mustEnd reports whether the batch has to end: its time or number is up, the

@@ -1,12 +1,15 @@
 package consumer_test
 
 import (
+	"strconv"
+	"strings"
 	"testing"
 	"time"
 
 	"github.com/stretchr/testify/require"
 
 	"outlog/consumer"
+	"outlog/internal/dev/testkit"
 	"outlog/store"
 )
 
@@ -32,6 +35,40 @@ func TestBatchThatEndsEarly(t *testing.T) {
 	require.Equal(t, position, inbox, "inbox rows beside the cursor")
 	require.Equal(t, last, commits)
 	require.Equal(t, "a1 b1 a2 c1 b2 a3", r.effects("x"))
+}
+
+// TestSlowSearchServesManyEvents: the search for due events passes many suspects, and takes longer
+// than a batch may. The batch still handles more than one of the events that it has found.
+func TestSlowSearchServesManyEvents(t *testing.T) {
+	testkit.OnlyWhole(t)
+	const events = 10
+	r := newRig(t, store.Options{})
+	o := options("x", failing("x", fine))
+	c, stop := r.run(down{}, o)
+	require.NoError(t, r.wait(c, r.append("first")))
+	stop()
+	r.exec(`UPDATE outlog_consumers SET position = ?`, r.append(strings.Split("abcdefghij", "")...))
+	const park = `INSERT INTO outlog_parked (consumer, event_id, position, aggregate_type, aggregate_id, state, next_attempt_at, parked_at, deaths) `
+	r.exec(park + `SELECT 'x', event_id, position, aggregate_type, aggregate_id, 'retrying', 2, 1, 0 FROM outbox WHERE position > 1`)
+	r.exec(`WITH RECURSIVE n (i) AS (SELECT 100 UNION ALL SELECT i + 1 FROM n WHERE i < 30000) ` +
+		park + `SELECT 'x', printf('%026d', i), i, 'other', i, 'retrying', 1, 1, 3 FROM n`)
+	applied := map[int]bool{} // how many events each commit has left applied
+	o.Failpoint = func(point string) error {
+		if point != "consumer.after-commit" {
+			return nil
+		}
+		var n int
+		err := r.db.Reader().QueryRow(`SELECT count(*) FROM outlog_inbox WHERE position > 1`).Scan(&n)
+		applied[n] = true
+		return err
+	}
+	_, stop = r.run(down{}, o)
+	r.eventually(strconv.Itoa(events), `SELECT count(*) FROM outlog_inbox WHERE position > 1`)
+	stop()
+	r.exec(`DELETE FROM outlog_parked WHERE aggregate_type = 'other'`) // the log never had them
+	delete(applied, 0)
+	delete(applied, events)
+	require.Less(t, len(applied), events-1, "each event had a batch of its own")
 }
 
 // TestAppliedBeforeAmongOthers: one event has its inbox row from before; those

@@ -68,7 +68,8 @@ type Options struct {
 	// Defaults to 512.
 	BatchRows int
 	// BatchTime limits how long one transaction blocks other writers, from 1 ms to 1
-	// second. A batch always handles at least one event. Defaults to 10 ms.
+	// second. The search for its events comes on top, and a batch always handles at
+	// least one event. Defaults to 10 ms.
 	BatchTime time.Duration
 	// MaxAttempts is the number of failed attempts after which an event becomes a dead
 	// letter, from 1 to 1000. Defaults to 20, which takes 40 minutes with the default

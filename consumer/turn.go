@@ -100,7 +100,11 @@ func (b *run) handleParked() (err error) {
 	if !b.anyParked || b.skipParked {
 		return nil
 	}
-	due, err := b.c.queue.Due(b.ctx, b.tx, b.now, b.c.opts.BatchRows)
+	var due []parked.Item
+	err = b.search(func() (err error) {
+		due, err = b.c.queue.Due(b.ctx, b.tx, b.now, b.c.opts.BatchRows)
+		return err
+	})
 	for err == nil && len(due) > 0 && !b.mustEnd() {
 		var next string
 		if next, err = b.due(b.c.item(&due[0])); err != nil {
