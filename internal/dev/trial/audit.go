@@ -5,6 +5,7 @@ import (
 	"database/sql"
 	"errors"
 	"fmt"
+	"math"
 	"slices"
 	"time"
 
@@ -25,27 +26,40 @@ var Consumers = []string{orders.Inventory, orders.Notifications}
 // row, and one restore skips more positions than the default window has.
 const keepInbox = "--inbox-window=-1"
 
-// AwaitQuiet waits until relay and consumers are at the head of the log. After
-// the limit it returns too: the audit finds the missing effects.
+// AwaitQuiet waits until relay and consumers are at the head of the log. It also returns when they
+// have come no closer for as long as the limit: the audit then finds the missing effects.
 func AwaitQuiet(ctx context.Context, dir string, limit time.Duration) error {
 	db, err := store.OpenReader(ctx, node.DatabasePath(dir))
 	if err != nil {
 		return err
 	}
 	defer db.Close()
-	limited, cancel := context.WithTimeout(ctx, limit)
-	defer cancel()
-	for retry.Pause(limited, 20*time.Millisecond) {
+	return awaitNone(ctx, limit, func() (int64, error) {
 		s, err := admin.ReadStatus(ctx, db)
 		if err != nil {
-			return err
+			return 0, err
+		}
+		if len(s.Consumers) != len(Consumers) {
+			return math.MaxInt64, nil
 		}
 		lag := s.Relay.LagEvents
 		for _, c := range s.Consumers {
 			lag += c.LagEvents + c.Parked
 		}
-		if lag == 0 && len(s.Consumers) == len(Consumers) {
-			return nil
+		return lag, nil
+	})
+}
+
+// awaitNone waits until the work that is left is 0, or has not reached a new low for as long as the limit.
+func awaitNone(ctx context.Context, limit time.Duration, left func() (int64, error)) error {
+	lowest, since := int64(math.MaxInt64), time.Now()
+	for lowest > 0 && time.Since(since) < limit && retry.Pause(ctx, 20*time.Millisecond) {
+		n, err := left()
+		if err != nil {
+			return err
+		}
+		if n < lowest {
+			lowest, since = n, time.Now()
 		}
 	}
 	return ctx.Err()

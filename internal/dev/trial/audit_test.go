@@ -2,6 +2,8 @@ package trial
 
 import (
 	"testing"
+	"testing/synctest"
+	"time"
 
 	"github.com/stretchr/testify/require"
 
@@ -64,6 +66,19 @@ func TestCompareDatabase(t *testing.T) {
 			var v verdict
 			v.compareDatabase(f, list, []string{"gone"})
 			require.Equal(t, c.want, counts{v.Lost, v.Duplicated, v.OutOfOrder, v.Ghosts})
+		})
+	}
+}
+
+// A slow service has lost nothing, so the wait ends only when the work is done or stands still.
+func TestAwaitNone(t *testing.T) {
+	for _, stopsAt := range []int64{0, 3} {
+		synctest.Test(t, func(t *testing.T) {
+			began := time.Now()
+			left := func() (int64, error) { return max(10-int64(time.Since(began)/time.Minute), stopsAt), nil }
+			require.NoError(t, awaitNone(t.Context(), 2*time.Minute, left))
+			want := map[int64]time.Duration{0: 10 * time.Minute, 3: 9 * time.Minute}[stopsAt]
+			require.WithinDuration(t, began.Add(want), time.Now(), time.Second)
 		})
 	}
 }

@@ -17,8 +17,8 @@ type Demo struct {
 	Seed   uint64
 }
 
-// catchUp bounds the wait for relay and consumers before the service is told to stop. An event
-// that is not applied by then counts as lost.
+// catchUp is how long relay and consumers may make no progress before the service is told to stop.
+// An event that is not applied by then counts as lost.
 const catchUp = 20 * time.Second
 
 // Run does it in an empty directory, with a progress bar. An error means that
