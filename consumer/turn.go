@@ -105,20 +105,25 @@ func (b *run) handleParked() (err error) {
 		due, err = b.c.queue.Due(b.ctx, b.tx, b.now, b.c.opts.BatchRows)
 		return err
 	})
-	for err == nil && len(due) > 0 && !b.mustEnd() {
-		var next string
-		if next, err = b.due(b.c.item(&due[0])); err != nil {
+	if err != nil {
+		return err
+	}
+	for len(due) > 0 && !b.mustEnd() {
+		next, err := b.due(b.c.item(&due[0]))
+		if err != nil {
 			return err
 		}
 		due = due[1:]
 		if next != "" {
-			var released []parked.Item
-			released, err = b.c.queue.Get(b.ctx, b.tx, next)
+			released, err := b.c.queue.Get(b.ctx, b.tx, next)
+			if err != nil {
+				return err
+			}
 			due = append(released, due...)
 		}
 	}
 	b.progress.retried = b.progress.done > 0 || b.progress.failure != nil
-	return err
+	return nil
 }
 
 // item returns a parked event as an item. Its payload is read when its turn comes.

@@ -125,12 +125,21 @@ func (w *writer) rest(version *string) (rests bool) {
 		return false
 	}
 	_ = w.raw(func(k *conn) error {
-		now, err := k.text(context.Background(), "PRAGMA data_version") // its own commits do not change that
-		if unchanged := err == nil && now == *version; !unchanged {     // after a failed read, assume a change
+		if othersMayHaveCommitted(k, version) {
 			w.db.erased.Store(true)
 		}
-		*version = now
 		return k.control("PRAGMA shrink_memory")
 	})
 	return true
+}
+
+// othersMayHaveCommitted compares the connection's data_version with the last one, and notes it. The
+// connection's own commits do not change it.
+func othersMayHaveCommitted(k *conn, version *string) bool {
+	last := *version
+	var err error
+	if *version, err = k.text(context.Background(), "PRAGMA data_version"); err != nil {
+		return true
+	}
+	return *version != last
 }
