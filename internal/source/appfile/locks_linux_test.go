@@ -253,3 +253,29 @@ func TestPathIsFollowed(t *testing.T) {
 	}
 	require.Contains(t, in.Status().Notices[0].Text, "now leads to")
 }
+
+// TestClaimEndsWhileCommandsStart: a child process shares every descriptor until it runs its program.
+// The import at a stop opens the file again at once, while a target may start a command.
+func TestClaimEndsWhileCommandsStart(t *testing.T) {
+	r := newRig(t)
+	r.order(1, `{}`)
+	ended := make(chan struct{})
+	go func() {
+		defer close(ended)
+		for range 100 {
+			_ = exec.Command("true").Run()
+		}
+	}()
+	defer func() { <-ended }()
+	f := r.file(appfile.Options{})
+	for {
+		_, err := f.Read(t.Context(), 1)
+		require.NoError(t, err)
+		require.NoError(t, f.Close())
+		select {
+		case <-ended:
+			return
+		default:
+		}
+	}
+}

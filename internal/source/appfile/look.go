@@ -90,7 +90,7 @@ func (h *handles) open(path string) error {
 		return err
 	}
 	if h.fileInfo, err = file.Stat(); err != nil {
-		_ = file.Close()
+		closeClaimed(file)
 		return err
 	}
 	h.file = file
@@ -180,7 +180,7 @@ func (h *handles) closeIndex() {
 func (h *handles) release() {
 	h.closeIndex()
 	if h.file != nil {
-		_ = h.file.Close()
+		closeClaimed(h.file)
 	}
 	h.file = nil
 	h.fileInfo = nil

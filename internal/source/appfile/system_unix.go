@@ -59,7 +59,7 @@ func openClaimed(path string, access int) (*os.File, error) {
 	}
 	err = unix.FcntlFlock(f.Fd(), setOwn, &l)
 	if errors.Is(err, unix.EAGAIN) || errors.Is(err, unix.EACCES) || isLocked(f, getOwn, unix.F_WRLCK, claimedByte, 1) {
-		_ = f.Close()
+		closeClaimed(f)
 		return nil, ownedError(path)
 	}
 	return f, nil // without such locks, every process may read
@@ -76,6 +76,13 @@ func openMarked(path string) (*os.File, error) {
 		_ = unix.FcntlFlock(f.Fd(), setOwn, &unix.Flock_t{Type: unix.F_RDLCK, Whence: io.SeekStart, Start: markedByte, Len: 1})
 	}
 	return f, err
+}
+
+// closeClaimed ends the claim or the mark, and closes the file. Closing alone would leave both with a
+// child process that is being started, which shares the descriptor until it runs its program.
+func closeClaimed(f *os.File) {
+	_ = unix.FcntlFlock(f.Fd(), setOwn, &unix.Flock_t{Type: unix.F_UNLCK, Whence: io.SeekStart, Start: claimedByte, Len: markedByte - claimedByte + 1})
+	_ = f.Close()
 }
 
 // marked reports whether such a command has the file open.

@@ -108,7 +108,7 @@ func openNamed(path, prefix string) (h *handle, existed bool, err error) {
 func openClaimed(path string, _ int) (*handle, error) {
 	h, existed, err := openNamed(path, claimPrefix)
 	if existed {
-		_ = h.Close()
+		closeClaimed(h)
 		return nil, ownedError(path)
 	}
 	return h, err
@@ -119,6 +119,9 @@ func openMarked(path string) (*handle, error) {
 	h, _, err := openNamed(path, markPrefix)
 	return h, err
 }
+
+// closeClaimed ends the claim or the mark.
+func closeClaimed(h *handle) { _ = h.Close() }
 
 // marked reports whether such a command has the file open.
 func (h *handles) marked() bool {
