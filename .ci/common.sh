@@ -1,6 +1,9 @@
 # shellcheck shell=bash
 # What .ci/run and .ci/full share: the environment, installing tools, and running sections.
 # A section is a function; each script lists its sections and calls main.
+#
+# Run a test with -count=1 if it builds or loads outlog through the go command. The test
+# cache cannot see the code that such a test depends on, and would repeat an old result.
 
 set -euo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")/.."
