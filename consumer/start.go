@@ -42,10 +42,16 @@ func (c *Consumer) takeKept(ctx context.Context, tx *store.Tx, keepDiscarded boo
 	if len(positions) == 0 {
 		return nil
 	}
-	const reason = "retention had kept it, and the consumer began with the oldest event"
-	action, err := c.queue.NoteAction(ctx, tx, "resent", reason, int64(len(positions)))
-	if err == nil {
-		_, err = c.queue.Resend(ctx, tx, parked.Note{Reason: reason, PartOf: action}, positions...)
+
+	queue, err := parked.Of(ctx, tx, c.opts.Name) // A reload may have changed on_dead since c.queue was made.
+	if err != nil {
+		return err
 	}
+	const reason = "retention had kept it, and the consumer began with the oldest event"
+	action, err := queue.NoteAction(ctx, tx, "resent", reason, int64(len(positions)))
+	if err != nil {
+		return err
+	}
+	_, err = queue.Resend(ctx, tx, parked.Note{Reason: reason, PartOf: action}, positions...)
 	return err
 }

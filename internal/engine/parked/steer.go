@@ -118,11 +118,25 @@ func (q Queue) Redrive(ctx context.Context, tx *store.Tx, n Note, eventIDs ...st
 	if count == 0 {
 		return 0, nil
 	}
+	if err := q.noteOvertaken(ctx, tx, ids); err != nil {
+		return 0, err
+	}
 	if _, err := tx.ExecContext(ctx, `UPDATE outlog_parked SET state = 'retrying', attempts = 0, next_attempt_at = ?3, delay_us = 0, deaths = 0, alone = 0
 		WHERE `+listed, q.Consumer, ids, tx.Now().UnixMicro()); err != nil {
 		return 0, err
 	}
 	return count, q.blockOutOfTurn(ctx, tx, ids)
+}
+
+// noteOvertaken exempts the events so far from verify's check of the order, if one of some dead events was
+// set aside. Later events of its aggregate did not wait for it.
+func (q Queue) noteOvertaken(ctx context.Context, tx *store.Tx, ids string) error {
+	_, err := execUnlessBasic(ctx, tx, `
+		UPDATE outlog_consumers
+		SET unordered_through = max(unordered_through, (SELECT coalesce(max(position), 0) FROM outbox))
+		WHERE name = ?1
+		  AND EXISTS (SELECT 1 FROM outlog_parked WHERE `+listed+` AND `+IsAside+` IS TRUE)`, q.Consumer, ids)
+	return err
 }
 
 // blockOutOfTurn blocks those of some due events that another event of their aggregate precedes.
