@@ -13,6 +13,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"outlog/consumer"
 	"outlog/internal/dev/testkit"
 	"outlog/internal/engine/dispatch"
 	"outlog/internal/engine/parked"
@@ -257,18 +258,24 @@ func TestRandomSuccessorsGetNoOldEvents(t *testing.T) {
 			require.Equal(t, map[string]int{"bad": 20, "badge": 1}, to.accepted)
 			require.Equal(t, old, r.count(`outlog_parked WHERE `+parked.IsOfPredecessor))
 
-			var id string
-			require.NoError(t, r.db.Reader().QueryRow(`SELECT event_id FROM outbox WHERE position = 1`).Scan(&id))
+			var id, aggregate string
+			require.NoError(t, r.db.Reader().QueryRow(`SELECT event_id, aggregate_id FROM outbox WHERE position = 1`).Scan(&id, &aggregate))
+			r.add([]string{aggregate}) // It overtakes the event that the operator retries.
+			pass(time.Minute)
 			to.mu.Lock()
 			clear(to.versions)
 			to.mu.Unlock()
 			require.NoError(t, r.db.Update(t.Context(), func(tx *store.Tx) error {
 				_, err := parked.Queue{Consumer: "c"}.Redrive(t.Context(), tx, parked.Note{}, id)
+				if err != nil {
+					return err
+				}
+				_, err = consumer.Checks[0].Run(t.Context(), tx)
 				return err
 			}))
 			pass(time.Minute)
 			stop()
-			require.Equal(t, 21, to.accepted["bad"])
+			require.Equal(t, 22, to.accepted["bad"])
 		})
 	}
 }
@@ -286,4 +293,52 @@ func TestFewHeldTenantsHoldNoOther(t *testing.T) {
 		stop()
 		require.Len(t, to.times, 5)
 	})
+}
+
+// TestValidEventsPassRejectedOnesOfTheirTenant also checks that a tenant whose every request fails costs
+// few requests and no attempts.
+func TestValidEventsPassRejectedOnesOfTheirTenant(t *testing.T) {
+	seed := testkit.Seed(t)
+	for _, code := range []int{422, 500} {
+		for _, mode := range testkit.Sample([]string{"single", "workers", "batch"}) {
+			t.Run(fmt.Sprint(code, ", ", mode), func(t *testing.T) {
+				synctest.Test(t, func(t *testing.T) {
+					random := rand.New(rand.NewPCG(seed, uint64(code)))
+					hasContact := func(_ float64, events []dispatch.Event) bool {
+						return slices.ContainsFunc(events, func(e dispatch.Event) bool { return strings.Contains(e.AggregateID, "contact") })
+					}
+					contacts := func(n int) []string { return ofTenant(random, "acme:contact", n, 1<<30) }
+
+					r, to := newRig(t), newReceiver(seed, 1, when(hasContact, status(code, 0)))
+					s := dispatch.Settings{Sender: to, Tenants: true, Schedule: dispatch.Schedule{Batch: 1}}
+					switch mode {
+					case "workers":
+						s.Room = func() int { return 8 }
+					case "batch":
+						s.Batch = 4
+					}
+					requests := func() (refused, passed int) {
+						to.mu.Lock()
+						defer to.mu.Unlock()
+						return to.refused, to.passed
+					}
+
+					r.add(contacts(100))
+					defer r.run(s)()
+					pass(3 * time.Minute)
+					before, _ := requests()
+					pass(2*time.Minute + time.Duration(random.IntN(30_000))*time.Millisecond)
+					after, _ := requests()
+					require.InDelta(t, 5, after-before, 2, "probes")
+					require.LessOrEqual(t, r.count(`outlog_parked WHERE attempts > 0`), 20)
+
+					newer := map[int]int{422: 15, 500: 1}[code]
+					r.add(slices.Concat(contacts(5+random.IntN(10)), []string{"acme:order"}, contacts(newer)))
+					pass(5 * time.Second)
+					_, passed := requests()
+					require.Equal(t, 1, passed, "the order")
+				})
+			})
+		}
+	}
 }

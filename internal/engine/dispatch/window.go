@@ -146,6 +146,9 @@ func (w *window) add(now Now, events []arrival, through int64) {
 			w.fresh = append(w.fresh, e)
 			w.bytes[inFreshLines] += e.size
 			w.settle(l)
+			if l.tenant != nil {
+				l.tenant.mayHaveUntried = true
+			}
 			continue
 		}
 		behind := behindRows || len(l.entries) > 0
@@ -176,6 +179,9 @@ func (w *window) claim(events []Event) *line {
 		l.entries[0].most = 1
 	}
 	w.settle(l)
+	if l.tenant != nil {
+		l.tenant.noteClaim()
+	}
 	return l
 }
 
