@@ -94,12 +94,38 @@ func (u *Upstream) needsNewLog(ctx context.Context, s stored) (must bool, err er
 	case a.Unheard:
 		must = true
 	case a.Reported != nil && a.Reported.Position > s.position:
-		err = u.db.Reader().QueryRowContext(ctx, `SELECT NOT EXISTS (SELECT 1 FROM outbox WHERE position = ? AND event_id = ?)`,
-			a.Reported.Position, a.Reported.ID).Scan(&must)
+		hasReported, err := u.hasEvent(ctx, a.Reported.Position, a.Reported.ID)
+		return !hasReported, err
 	case a.Exists && a.LastSeq < s.seq:
 		var f *From
 		f, err = u.from(ctx, s, s.pruned)
 		must = f != nil && f.Lost(a.LastSeq) > 0
 	}
 	return must, err
+}
+
+// isIntact returns From.Intact for the log that the last Look has described.
+func (u *Upstream) isIntact(ctx context.Context, s stored) (bool, error) {
+	if !u.looked.Exists || u.name != s.contact.Name {
+		return false, nil
+	}
+
+	hasLostEvents, err := u.needsNewLog(ctx, s)
+	if err != nil {
+		return false, err
+	}
+	if hasLostEvents {
+		return false, nil
+	}
+
+	if u.looked.EventID == "" {
+		return true, nil
+	}
+	return u.hasEvent(ctx, u.looked.Position, u.looked.EventID)
+}
+
+func (u *Upstream) hasEvent(ctx context.Context, position int64, eventID string) (bool, error) {
+	const query = `SELECT 1 FROM outbox WHERE position = ? AND event_id = ?`
+
+	return store.Found(u.db.Reader().QueryRowContext(ctx, query, position, eventID), new(int))
 }

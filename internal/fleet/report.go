@@ -11,7 +11,6 @@ import (
 
 	"outlog/internal/upkeep/delivery"
 	"outlog/internal/upkeep/health"
-	"outlog/store"
 )
 
 // rivalsShown is how long a site reports two headquarters after both last responded. An idle
@@ -109,11 +108,11 @@ func (u *Upstream) report(ctx context.Context, q *Question, cursor int64) error 
 		return err
 	}
 	defer tx.Rollback()
+	s, err := readStored(ctx, tx)
+	if err != nil {
+		return err
+	}
 	if len(q.Items) > 0 { // parked events lie before the cursor
-		s, err := readStored(ctx, tx)
-		if err != nil {
-			return err
-		}
 		cursor = max(cursor, s.position)
 	}
 	b, err := delivery.ReadUnsent(ctx, tx, cursor)
@@ -131,9 +130,11 @@ func (u *Upstream) report(ctx context.Context, q *Question, cursor int64) error 
 	if q.Probe { // a site that is cut off pays for each try
 		named = 0
 	}
-	if q.Report.Backlog, err = u.backlog(ctx, tx, cursor, b.Head, named); err != nil {
+	events, ids, err := u.backlog.Read(ctx, tx, s.position, cursor, named)
+	if err != nil {
 		return err
 	}
+	q.Report.Backlog = &Backlog{Events: events, IDs: ids}
 	if q.Report.Backlog.Events > 0 || q.Do != Look {
 		q.Report.Unsent = strings.TrimSpace(b.NextID + " " + b.HeadID)
 	}
@@ -142,25 +143,4 @@ func (u *Upstream) report(ctx context.Context, q *Question, cursor int64) error 
 	u.reporter.mu.Unlock()
 	q.Report.shorten()
 	return nil
-}
-
-// span is a range of positions, from after to through.
-type span struct{ after, through int64 }
-
-// backlog counts the events that are parked or lie after cursor, and names up to n at each end.
-// It remembers which positions have no gap, so a long backlog is read once and not per request.
-func (u *Upstream) backlog(ctx context.Context, q store.Querier, cursor, head int64, n int) (*Backlog, error) {
-	if cursor < u.gapless.after || cursor > u.gapless.through {
-		u.gapless = span{cursor, cursor}
-	}
-	var later int64
-	if err := q.QueryRowContext(ctx, `SELECT count(*) FROM outbox WHERE position > ?`, u.gapless.through).Scan(&later); err != nil {
-		return nil, err
-	}
-	ids, parked, err := delivery.NameUnsent(ctx, q, cursor, n)
-	b := &Backlog{Events: parked + u.gapless.through - cursor + later, IDs: ids}
-	if u.gapless.through+later == head {
-		u.gapless.through = head
-	}
-	return b, err
 }

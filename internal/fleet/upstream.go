@@ -13,6 +13,7 @@ import (
 	"outlog/broker"
 	"outlog/internal/base/platform"
 	"outlog/internal/source/captured"
+	"outlog/internal/upkeep/delivery"
 	"outlog/outbox"
 	"outlog/relay"
 	"outlog/store"
@@ -38,7 +39,7 @@ type Upstream struct {
 	looked    Answer    // the response to the last Look
 	pieces    bool      // headquarters accepts a payload in pieces
 	captures  bool      // the site captures tables
-	gapless   span      // of unsent events
+	backlog   delivery.SiteBacklog
 	size      size
 	upload    Upload // the last one, with the offset of its next piece
 }
@@ -208,6 +209,11 @@ func (u *Upstream) Recreate(ctx context.Context, firstSeq uint64) error {
 	}
 	if q.From, err = u.from(ctx, s, q.Prev); err != nil {
 		return err
+	}
+	if q.From != nil {
+		if q.From.Intact, err = u.isIntact(ctx, s); err != nil {
+			return err
+		}
 	}
 	name := rand.Text()[:10]
 	if err := u.remember(ctx, name, s.file, s.contact); err != nil {

@@ -75,6 +75,9 @@ type From struct {
 	// First and After are Seq and Prev of the log's Begin. First is 0 if an older version began it.
 	First uint64 `json:"first,omitempty"`
 	After int64  `json:"after,omitempty"`
+	// Intact says that the node still has the last event that it sent in this log, and the last one
+	// that it reported. It leaves the log only because it cannot tell which parked events arrived.
+	Intact bool `json:"intact,omitempty"`
 }
 
 // Lost returns how many confirmed events will not come again to a headquarters at which the log
@@ -105,7 +108,7 @@ type Report struct {
 	Rivals []string `json:"rivals,omitempty"`
 }
 
-// Backlog is what a site still has to send after a request, including its parked events. If the
+// Backlog is what a site still has to send after a request, apart from delayed events. If the
 // site loses its log, headquarters counts which of these events arrive another way.
 type Backlog struct {
 	Events int64 `json:"events"`

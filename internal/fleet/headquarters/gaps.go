@@ -133,13 +133,25 @@ func (l *siteLog) countReturned(ctx context.Context, tx *store.Tx, events []flee
 type previousLog struct {
 	number  int64 // 0 if headquarters does not have it
 	lastSeq uint64
+	head    int64
+}
+
+// continuesIn reports whether the node that begins a log with q has kept the backlog of f. Events
+// that it has pruned are counted separately.
+func (f previousLog) continuesIn(q *fleet.Question) bool {
+	if f.number == 0 || q.Copy {
+		return false
+	}
+	isAhead := q.From.Seq > f.lastSeq
+	isIntact := q.From.Intact && q.Head >= f.head
+	return isAhead || isIntact
 }
 
 // takeOver records what is missing between the site's earlier logs and the new log l.
 func (l *siteLog) takeOver(ctx context.Context, tx *store.Tx, q *fleet.Question) error {
 	var f previousLog
 	if q.From != nil { // it is another site's if the node is a copy with a token of its own
-		_, err := store.Found(tx.QueryRowContext(ctx, `SELECT number, last_seq FROM fleet_logs WHERE name = ? AND log_id = ?`, q.From.Name, l.logID), &f.number, &f.lastSeq)
+		_, err := store.Found(tx.QueryRowContext(ctx, `SELECT number, last_seq, head FROM fleet_logs WHERE name = ? AND log_id = ?`, q.From.Name, l.logID), &f.number, &f.lastSeq, &f.head)
 		if err != nil {
 			return err
 		}
@@ -147,7 +159,7 @@ func (l *siteLog) takeOver(ctx context.Context, tx *store.Tx, q *fleet.Question)
 	if err := l.countPruned(ctx, tx, q, f); err != nil {
 		return err
 	}
-	if f.number != 0 && q.From.Seq > f.lastSeq && !q.Copy { // the node is ahead, so it still has that backlog, or it is among the pruned events
+	if f.continuesIn(q) {
 		_, err := tx.ExecContext(ctx, `UPDATE fleet_logs SET returned = `+backlogEvents+` WHERE number = ? AND site = ?`, f.number, l.site)
 		return err
 	}

@@ -2,20 +2,133 @@ package delivery
 
 import (
 	"context"
+	"encoding/json"
+	"slices"
 
 	"outlog/internal/engine/parked"
+	"outlog/outbox"
 	"outlog/store"
 )
 
-// NameUnsent returns the ids of the events that a site's log holds for headquarters, separated by
-// spaces: at most n of those that are parked up to a position, the first n after it, and the last
-// n. It also returns how many are parked up to the position, in any state.
-func NameUnsent(ctx context.Context, q store.Querier, cursor int64, n int) (ids string, nParked int64, err error) {
-	err = q.QueryRowContext(ctx, `WITH aside AS (SELECT event_id, position FROM outlog_parked WHERE consumer = ?2 AND position <= ?1)
-		SELECT coalesce(group_concat(event_id, ' '), ''), (SELECT count(*) FROM aside) FROM (
-			SELECT * FROM (SELECT event_id FROM aside ORDER BY position LIMIT ?3)
-			UNION SELECT * FROM (SELECT event_id FROM outbox WHERE position > ?1 ORDER BY position LIMIT ?3)
-			UNION SELECT * FROM (SELECT event_id FROM outbox WHERE position > ?1 ORDER BY position DESC LIMIT ?3))`,
-		cursor, parked.Upstream, n).Scan(&ids, &nParked)
-	return ids, nParked, err
+// These are conditions on a row of outbox with the alias o.
+const (
+	sqlHasNotBefore = `iif(json_valid(o.headers), coalesce(o.headers ->> '` + outbox.NotBefore + `', '') <> '', false)`
+
+	sqlFollowsParkedDelay = `EXISTS (
+		SELECT 1 FROM outlog_parked INDEXED BY outlog_parked_aggregate
+		WHERE aggregate_id = o.aggregate_id AND aggregate_type = o.aggregate_type
+			AND consumer = '` + parked.Upstream + `' AND position < o.position AND ` + parked.IsForTime + `)`
+)
+
+// SiteBacklog counts the events that headquarters can expect from a site. It leaves out delayed
+// events, which may be cancelled or not be due for months, and the events that wait behind them.
+//
+// It remembers what it has read, so that a long backlog is not read again for each request. The
+// zero value is ready to use. It is not safe for concurrent use.
+type SiteBacklog struct {
+	scanned     positionRange
+	expected    []positionRange            // They are sorted, and have an event at every position.
+	lastDelayed map[outbox.Aggregate]int64 // The values are positions.
+}
+
+type positionRange struct{ after, through int64 }
+
+// Read counts the expected events that are parked or lie after cursor. It also returns some of
+// their ids, separated by spaces: up to n of the parked ones, and the first and last n of the
+// others. savedCursor is behind cursor while a request is in flight.
+func (b *SiteBacklog) Read(
+	ctx context.Context, q store.Querier, savedCursor, cursor int64, n int,
+) (count int64, ids string, err error) {
+	const query = `
+		WITH failed AS (
+			SELECT o.position
+			FROM (
+				SELECT position FROM outlog_parked
+				WHERE consumer = '` + parked.Upstream + `' AND position <= ?1 AND NOT ` + parked.IsForTime + `
+			) CROSS JOIN outbox o USING (position)
+			WHERE NOT ` + sqlFollowsParkedDelay + ` AND NOT ` + sqlHasNotBefore + `
+		)
+		SELECT (SELECT count(*) FROM failed), coalesce(group_concat(event_id, ' '), '')
+		FROM outbox
+		WHERE position IN (
+			SELECT * FROM (SELECT position FROM failed ORDER BY position LIMIT ?2)
+			UNION ALL SELECT value FROM json_each(?3))`
+
+	if err := b.scan(ctx, q, min(savedCursor, cursor)); err != nil {
+		return 0, "", err
+	}
+	unread, ends := b.expectedAfter(cursor, n)
+	positions, err := json.Marshal(ends)
+	if err != nil {
+		return 0, "", err
+	}
+
+	var failed int64
+	err = q.QueryRowContext(ctx, query, cursor, n, string(positions)).Scan(&failed, &ids)
+	return failed + unread, ids, err
+}
+
+// scan reads the events after cursor that it has not read before.
+func (b *SiteBacklog) scan(ctx context.Context, q store.Querier, cursor int64) error {
+	const query = `
+		SELECT position, aggregate_type, aggregate_id, ` + sqlHasNotBefore + `, ` + sqlFollowsParkedDelay + `
+		FROM outbox o
+		WHERE position > ?
+		ORDER BY position`
+
+	if cursor < b.scanned.after || cursor >= b.scanned.through {
+		*b = SiteBacklog{scanned: positionRange{cursor, cursor}, lastDelayed: map[outbox.Aggregate]int64{}}
+	}
+
+	rows, err := q.QueryContext(ctx, query, b.scanned.through)
+	if err != nil {
+		return err
+	}
+	defer rows.Close()
+
+	for rows.Next() {
+		var position int64
+		var aggregate outbox.Aggregate
+		var isDelayed, followsParkedDelay bool
+		if err := rows.Scan(&position, &aggregate.Type, &aggregate.ID, &isDelayed, &followsParkedDelay); err != nil {
+			return err
+		}
+
+		if isDelayed {
+			b.lastDelayed[aggregate] = position
+		}
+		mustWait := followsParkedDelay || b.lastDelayed[aggregate] > cursor
+		if !mustWait {
+			b.expect(position)
+		}
+		b.scanned.through = position
+	}
+	return rows.Err()
+}
+
+func (b *SiteBacklog) expect(position int64) {
+	if last := len(b.expected) - 1; last >= 0 && b.expected[last].through == position-1 {
+		b.expected[last].through = position
+		return
+	}
+	b.expected = append(b.expected, positionRange{position - 1, position})
+}
+
+// expectedAfter counts the expected events after cursor, and returns the positions of the first
+// and the last n.
+func (b *SiteBacklog) expectedAfter(cursor int64, n int) (count int64, ends []int64) {
+	var first, last []int64
+	for _, r := range b.expected {
+		after := max(r.after, cursor)
+		count += max(0, r.through-after)
+		for position := after + 1; position <= r.through && len(first) < n; position++ {
+			first = append(first, position)
+		}
+	}
+	for _, r := range slices.Backward(b.expected) {
+		for position := r.through; position > max(r.after, cursor) && len(last) < n; position-- {
+			last = append(last, position)
+		}
+	}
+	return count, append(first, last...)
 }
