@@ -280,3 +280,47 @@ func TestPoolRefusesAMovedFile(t *testing.T) {
 	_, err = pool.Exec(`CREATE TABLE orders (id)`)
 	require.ErrorIs(t, err, store.ErrReplaced)
 }
+
+// DB.Run is not running here, so no poll can cause the wake-up.
+func TestEveryKindOfPoolCommitWakesSubscribers(t *testing.T) {
+	db := open(t, store.Options{})
+	pool := db.OpenSQL()
+	defer pool.Close()
+	conn, err := pool.Conn(t.Context())
+	require.NoError(t, err)
+	defer conn.Close()
+
+	wakeups, unsubscribe := db.Subscribe()
+	defer unsubscribe()
+	requireWakeup := func(after string) {
+		require.Len(t, wakeups, 1, after)
+		<-wakeups
+	}
+	execute := func(statement string) {
+		_, err := conn.ExecContext(t.Context(), statement)
+		require.NoError(t, err)
+	}
+
+	tx, err := pool.Begin()
+	require.NoError(t, err)
+	_, err = tx.Exec(`INSERT INTO t (id) VALUES (1)`)
+	require.NoError(t, err)
+	require.Empty(t, wakeups)
+	require.NoError(t, tx.Commit())
+	requireWakeup("Commit")
+
+	execute(`INSERT INTO t (id) VALUES (2)`)
+	requireWakeup("a single statement")
+
+	require.NoError(t, pool.QueryRow(`INSERT INTO t (id) VALUES (3) RETURNING id`).Scan(new(int)))
+	requireWakeup("RETURNING")
+
+	execute(`BEGIN IMMEDIATE`)
+	execute(`INSERT INTO t (id) VALUES (4)`)
+	require.Empty(t, wakeups)
+	execute(`COMMIT`)
+	requireWakeup("COMMIT as a statement")
+
+	require.NoError(t, pool.QueryRow(`SELECT count(*) FROM t`).Scan(new(int)))
+	require.Empty(t, wakeups, "a read")
+}
