@@ -10,11 +10,18 @@ import (
 	"github.com/HdrHistogram/hdrhistogram-go"
 )
 
-// callers is how many place orders at once.
-const callers = 64
+const manyCallers = 32
 
-// append places orders from many callers for a time, with no worker running.
-func (o options) append(ctx context.Context, s system, r *result) error {
+func (o options) appendAlone(ctx context.Context, s system, r *result) error {
+	return o.append(ctx, s, 1, &r.appendAlone)
+}
+
+func (o options) appendConcurrently(ctx context.Context, s system, r *result) error {
+	return o.append(ctx, s, manyCallers, &r.appendConcurrently)
+}
+
+// append places orders for a time, with no worker running, and adds their rate to rates.
+func (o options) append(ctx context.Context, s system, callers int, rates *[]float64) error {
 	var next atomic.Int64
 	errs := make([]error, callers)
 	begin := time.Now()
@@ -27,7 +34,7 @@ func (o options) append(ctx context.Context, s system, r *result) error {
 		})
 	}
 	wg.Wait()
-	r.append = append(r.append, float64(next.Load())/time.Since(begin).Seconds())
+	*rates = append(*rates, float64(next.Load())/time.Since(begin).Seconds())
 	return errors.Join(errs...)
 }
 

@@ -2,7 +2,8 @@ package main
 
 import (
 	"context"
-	"sync"
+	"database/sql"
+	"errors"
 
 	"outlog/consumer"
 	"outlog/node"
@@ -10,13 +11,16 @@ import (
 	"outlog/store"
 )
 
+// outlogSystem appends with Update, and has an Apply handler. Its broker and relay always run.
 type outlogSystem struct {
 	node *node.Node
-	stop context.CancelFunc
-	wg   sync.WaitGroup
 }
 
 func openOutlog(ctx context.Context, dir, synchronous string) (system, error) {
+	return startNode(ctx, dir, synchronous)
+}
+
+func startNode(ctx context.Context, dir, synchronous string) (*outlogSystem, error) {
 	n, err := node.Open(ctx, node.Options{Dir: dir, Synchronous: synchronous})
 	if err != nil {
 		return nil, err
@@ -25,7 +29,14 @@ func openOutlog(ctx context.Context, dir, synchronous string) (system, error) {
 		_, err := tx.ExecContext(ctx, tables)
 		return err
 	})
-	return &outlogSystem{node: n, stop: func() {}}, err
+	if err != nil {
+		return nil, err
+	}
+
+	if err := n.Start(ctx); err != nil {
+		return nil, err
+	}
+	return &outlogSystem{node: n}, n.Broker().WaitUp(ctx)
 }
 
 func event(o order) outbox.Event {
@@ -33,13 +44,15 @@ func event(o order) outbox.Event {
 }
 
 func (s *outlogSystem) Place(ctx context.Context, o order) error {
-	return s.node.Update(ctx, func(tx *store.Tx) error {
-		if err := o.insert(ctx, tx); err != nil {
-			return err
-		}
-		_, err := s.node.Append(ctx, tx, event(o))
+	return s.node.Update(ctx, func(tx *store.Tx) error { return s.placeIn(ctx, tx, o) })
+}
+
+func (s *outlogSystem) placeIn(ctx context.Context, tx outbox.Execer, o order) error {
+	if err := o.insert(ctx, tx); err != nil {
 		return err
-	})
+	}
+	_, err := s.node.Append(ctx, tx, event(o))
+	return err
 }
 
 func (s *outlogSystem) Fill(ctx context.Context, orders []order) error {
@@ -53,9 +66,9 @@ func (s *outlogSystem) Fill(ctx context.Context, orders []order) error {
 	})
 }
 
-func (s *outlogSystem) Work(ctx context.Context, done func(int)) error {
+func (s *outlogSystem) Work(_ context.Context, done func(int)) error {
 	var batch []int
-	err := s.node.Handle(consumer.Options{Name: "notify", Start: consumer.Beginning,
+	return s.node.Handle(consumer.Options{Name: "notify", Start: consumer.Beginning,
 		Routes: []consumer.Route{consumer.Apply("OrderPlaced", func(ctx context.Context, tx *store.Tx, e consumer.Event[order]) error {
 			batch = append(batch, e.Data.Seq)
 			return e.Data.notify(ctx, tx)
@@ -69,16 +82,43 @@ func (s *outlogSystem) Work(ctx context.Context, done func(int)) error {
 			}
 			return nil
 		}})
-	if err != nil {
-		return err
-	}
-	ctx, s.stop = context.WithCancel(ctx)
-	s.wg.Go(func() { _ = s.node.Run(ctx) })
-	return nil
 }
 
-func (s *outlogSystem) Close() error {
-	s.stop()
-	s.wg.Wait()
-	return s.node.Close()
+func (s *outlogSystem) Close() error { return s.node.Close() }
+
+// outlogPoolSystem uses outlog as the job queues are used: it appends through OpenSQL, and its Do
+// handler commits each effect separately.
+type outlogPoolSystem struct {
+	*outlogSystem
+	db *sql.DB
+}
+
+func openOutlogPool(ctx context.Context, dir, synchronous string) (system, error) {
+	s, err := startNode(ctx, dir, synchronous)
+	if err != nil {
+		return nil, err
+	}
+
+	db := s.node.Store().OpenSQL()
+	db.SetMaxOpenConns(1) // The other queues have one connection too; see openDB.
+	return &outlogPoolSystem{outlogSystem: s, db: db}, nil
+}
+
+func (s *outlogPoolSystem) Place(ctx context.Context, o order) error {
+	return inTx(ctx, s.db, func(tx *sql.Tx) error { return s.placeIn(ctx, tx, o) })
+}
+
+func (s *outlogPoolSystem) Work(_ context.Context, done func(int)) error {
+	notify := consumer.Do("OrderPlaced", func(ctx context.Context, e consumer.Event[order]) error {
+		if err := e.Data.notify(ctx, s.db); err != nil {
+			return err
+		}
+		done(e.Data.Seq)
+		return nil
+	})
+	return s.node.Handle(consumer.Options{Name: "notify", Start: consumer.Beginning, Routes: []consumer.Route{notify}})
+}
+
+func (s *outlogPoolSystem) Close() error {
+	return errors.Join(s.node.Close(), s.db.Close())
 }
