@@ -39,6 +39,7 @@ SELECT d.consumer, d.position FROM (SELECT consumer, event_id, position FROM out
 SELECT name, inbox_through FROM outlog_consumers WHERE inbox_through > position`},
 	{"is parked although the inbox is pruned there", `
 SELECT k.consumer, k.position FROM outlog_parked k JOIN outlog_consumers c ON c.name = k.consumer WHERE k.position <= c.inbox_through
+   AND k.position > c.unordered_through -- a returned route parks the events that it has missed
    AND NOT ` + resent + ` AND NOT EXISTS (SELECT 1 FROM outlog_relay WHERE name = 'mirror')`}, // where events come late
 	{"is blocked by no event", `
 SELECT k.consumer, k.position FROM outlog_parked k LEFT JOIN outlog_consumers c ON c.name = k.consumer WHERE k.state = 'blocked' AND NOT EXISTS (SELECT 1 FROM outlog_parked e INDEXED BY outlog_parked_aggregate

@@ -35,7 +35,8 @@ const (
 )
 
 var (
-	// Beginning starts with the oldest event in the log.
+	// Beginning starts with the oldest event in the log. If earlier events were pruned, the
+	// consumer logs a warning.
 	Beginning = Start{kind: startBeginning}
 	// Now starts with the first event appended after node.Node.Handle was called, or, without a
 	// node, after Run has begun. The position is stored when the consumer first runs.
@@ -135,7 +136,9 @@ type Options struct {
 	// long for running Do handlers. Defaults to 5 seconds.
 	DrainTimeout time.Duration
 	// NewTypes says what Run does if you add a route to an existing consumer, and the
-	// consumer has already skipped events of that type. Defaults to Refuse.
+	// consumer has already skipped events of that type. It does not apply to a route that
+	// returns within seven days of its removal: the events that such a route has missed
+	// become dead letters. Defaults to Refuse.
 	NewTypes NewTypes
 	// Clear undoes the handlers' effects when the consumer is reset to an earlier
 	// position. It must undo exactly the events with a position greater than after. It

@@ -11,6 +11,7 @@ import (
 
 	"outlog/internal/base/human"
 	"outlog/internal/base/platform"
+	"outlog/internal/engine/parked"
 	"outlog/internal/engine/stored"
 	"outlog/internal/upkeep/health"
 	"outlog/store"
@@ -52,18 +53,41 @@ func (n *Node) reportRelease(ctx context.Context, r *health.Report) error {
 	return nil
 }
 
-// unroutedReasons returns a reason for each consumer that has set events aside.
+// unroutedReasons returns a reason for each consumer that has set events aside, or has missed some.
 func unroutedReasons(all []stored.Unrouted) (list []Reason) {
-	counts := map[string][]string{}
-	for _, u := range all {
-		counts[u.Consumer] = append(counts[u.Consumer], human.Count(u.Events, "event", "events")+" of type "+human.Printable(u.Type))
+	byConsumer := map[string][]stored.Unrouted{}
+	for _, group := range all {
+		byConsumer[group.Consumer] = append(byConsumer[group.Consumer], group)
 	}
-	for _, name := range slices.Sorted(maps.Keys(counts)) {
-		list = append(list, health.TypeUntaken.Of(health.Component(name),
-			fmt.Sprintf("%s has set aside %s, whose route the program no longer has", human.Printable(name), strings.Join(counts[name], " and ")),
-			fmt.Sprintf("they run when a release has the route again; to give them up, find them with `outlog deliveries --target %s --state dead`, and see `outlog discard --help`", human.Word(name))))
+	for _, name := range slices.Sorted(maps.Keys(byConsumer)) {
+		list = append(list, unroutedReason(name, byConsumer[name]))
 	}
 	return list
+}
+
+// unroutedReason covers all of a consumer's types, because health keeps only one reason of each
+// kind for a component.
+func unroutedReason(name string, groups []stored.Unrouted) Reason {
+	var setAside, findings, advice []string
+	for _, group := range groups {
+		eventType := human.Printable(group.Type)
+		events := human.Count(group.Events, "event", "events") + " of type " + eventType
+		if !group.Missed {
+			setAside = append(setAside, events)
+			continue
+		}
+		findings = append(findings, "missed "+events+" while that route was absent")
+		advice = append(advice, "for the missed "+eventType+" events, "+parked.MissedAdvice(name, group.Type))
+	}
+
+	if len(setAside) > 0 {
+		findings = append(findings, "has set aside "+strings.Join(setAside, " and ")+", whose route the program no longer has")
+		advice = append(advice, "events that were set aside run when a release has the route again, and a retry does not help; "+
+			"to give them up, find them with `outlog deliveries --target "+human.Word(name)+" --state dead`, and see `outlog discard --help`")
+	}
+
+	text := human.Printable(name) + " " + strings.Join(findings, ", and ")
+	return health.TypeUntaken.Of(health.Component(name), text, strings.Join(advice, "; "))
 }
 
 // starReasons reports the routes of a consumer that take a * literally, unless a recent event has such a type.

@@ -18,6 +18,7 @@ import (
 
 	"outlog/consumer"
 	"outlog/event"
+	"outlog/internal/admin"
 	"outlog/internal/dev/testkit"
 	"outlog/node"
 	"outlog/outbox"
@@ -47,7 +48,14 @@ type entry struct {
 	id       string // of the aggregate
 	owed     bool   // it was appended while the service had its route, or just before the route came
 	unrouted bool   // a release without its route has run while it was unhandled
+	missed   bool   // it was appended while its route was absent for at most a week, and awaits an operator
 	handled  bool
+}
+
+// removal is the start of a release that has dropped a route.
+type removal struct {
+	at   time.Time
+	head int
 }
 
 // releases plays the life of a service, and keeps the ledger.
@@ -59,6 +67,8 @@ type releases struct {
 	past   []program
 	kinds  int // 0: only Apply; 1: only Do; 2: both
 
+	removals map[definition]removal // the latest of each route
+
 	mu      sync.Mutex
 	events  []*entry // by position, from 1
 	failing string   // the id of the aggregates whose handlers fail in this release
@@ -66,12 +76,14 @@ type releases struct {
 
 // TestRandomReleases: routes come and go, the consumer is renamed and releases are rolled back, always
 // with a backlog. Each event is handled once and in order, or the service has said that it leaves it out.
+// A route that returns within a week starts, and what it has missed runs only after a retry.
 func TestRandomReleases(t *testing.T) {
 	seed := testkit.Seed(t)
 	for history := range uint64(testkit.Sized(3, 150)) {
 		t.Run(fmt.Sprint(history), func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				r := &releases{t: t, random: rand.New(rand.NewPCG(seed, history)), dir: t.TempDir(), kinds: int(history % 3)}
+				r.removals = map[definition]removal{}
 				for range 9 {
 					r.run(r.next(), false)
 				}
@@ -148,7 +160,7 @@ func (r *releases) handle(d definition, e consumer.Event[int]) error {
 		return consumer.Later(errors.New("not now"), time.Hour)
 	}
 	this := r.events[e.Position-1]
-	if this.definition != d || this.handled {
+	if this.definition != d || this.handled || this.missed {
 		r.t.Errorf("the handler of %v gets event %d: %+v", d, e.Position, *this)
 	}
 	for i, earlier := range r.events[:e.Position-1] {
@@ -183,6 +195,9 @@ func (r *releases) append(n *node.Node, p program, most int) (added []*entry) {
 func (r *releases) run(p program, final bool) {
 	t, ctx := r.t, r.t.Context()
 	time.Sleep(2 * time.Hour) // postponed events are due
+	if r.random.IntN(4) == 0 {
+		time.Sleep(4 * 24 * time.Hour)
+	}
 	n, err := node.Open(ctx, node.Options{Dir: r.dir, NoBroker: true, Logger: r.log.Logger()})
 	require.NoError(t, err)
 	defer func() { require.NoError(t, n.Close()) }()
@@ -197,6 +212,7 @@ func (r *releases) run(p program, final bool) {
 	for _, e := range r.append(n, before, 8) {
 		e.owed = e.owed || p.has(e.definition)
 	}
+	hasNewRoute := r.compareRoutes(before, p)
 	r.failing = ""
 	if !final {
 		r.failing = fmt.Sprint(r.random.IntN(6))
@@ -209,6 +225,7 @@ func (r *releases) run(p program, final bool) {
 	require.NoError(t, n.Start(ctx))
 	err = n.Handle(r.options(p))
 	if errors.Is(err, consumer.ErrNewTypes) {
+		require.True(t, hasNewRoute, "a rollback is refused: %v", err)
 		require.ErrorContains(t, err, "to lose none")
 		p.fromNow = true
 		err = n.Handle(r.options(p))
@@ -222,8 +239,55 @@ func (r *releases) run(p program, final bool) {
 		synctest.Wait()
 		r.append(n, p, 4) // the stop races with these
 	}
+	if final {
+		r.retryMissed(n, p)
+	}
 	require.NoError(t, n.StopConsumer(ctx, p.name))
 	verify(t, n)
+}
+
+// compareRoutes notes the routes that a release removes, and the events that returning routes have missed.
+func (r *releases) compareRoutes(before, next program) (hasNewRoute bool) {
+	for _, d := range definitions {
+		if before.has(d) && !next.has(d) {
+			r.removals[d] = removal{at: time.Now(), head: len(r.events)}
+		}
+		if before.has(d) || !next.has(d) {
+			continue
+		}
+
+		removed := r.removals[d]
+		if time.Since(removed.at) > 7*24*time.Hour {
+			hasNewRoute = true
+			continue
+		}
+		for _, e := range r.events[removed.head:] {
+			if e.definition == d {
+				e.missed, e.owed = true, false
+			}
+		}
+	}
+	return hasNewRoute
+}
+
+func (r *releases) retryMissed(n *node.Node, p program) {
+	missed := 0
+	r.mu.Lock()
+	for _, e := range r.events {
+		if e.missed {
+			e.missed, e.owed = false, true
+			missed++
+		}
+	}
+	r.mu.Unlock()
+
+	if missed > 0 {
+		retried, err := admin.Redrive(r.t.Context(), n.Store(), admin.Selector{Consumer: p.name}, "")
+		require.NoError(r.t, err)
+		require.EqualValues(r.t, missed, retried)
+	}
+	r.checkIdle(n, p)
+	require.NotContains(r.t, fmt.Sprint(n.Health(r.t.Context())), "missed")
 }
 
 // checkIdle: what has a route is handled, and health names the types of the events that wait for theirs.
@@ -240,6 +304,8 @@ func (r *releases) checkIdle(n *node.Node, p program) {
 	for i, e := range r.events {
 		switch {
 		case e.handled:
+		case e.missed:
+			require.Regexp(r.t, `missed \d+ events? of type `+e.name, health, "event %d", i+1)
 		case !p.has(e.definition) && e.owed:
 			require.Contains(r.t, health, "of type "+e.name, "event %d", i+1)
 			mayWait = true

@@ -18,6 +18,7 @@ import (
 	"outlog/internal/admin"
 	"outlog/internal/dev/testkit"
 	"outlog/internal/engine/parked"
+	"outlog/internal/engine/stored"
 	"outlog/node"
 	"outlog/outbox"
 	"outlog/store"
@@ -141,7 +142,7 @@ func TestManyEventsSetAside(t *testing.T) {
 	require.Len(t, effects(t, d.Node, "mail"), 1000)
 }
 
-// TestAdviceOfNewTypesLosesNothing follows the error after a rollback, while the node keeps running.
+// TestAdviceOfNewTypesLosesNothing follows the error for a route that returns after an unknown time, while the node keeps running.
 func TestAdviceOfNewTypesLosesNothing(t *testing.T) {
 	withBothKinds(t, func(t *testing.T, d *deploys, mail func(...string) consumer.Options) {
 		both := mail("Placed", "Refunded")
@@ -154,8 +155,8 @@ func TestAdviceOfNewTypesLosesNothing(t *testing.T) {
 		appendOne(t, d.Node, "passed", "Refunded", 1)
 		d.drain()
 		d.release()
-		require.NoError(t, d.Update(t.Context(), func(tx *store.Tx) error { // as the inbox's window does
-			_, err := tx.ExecContext(t.Context(), `DELETE FROM outlog_inbox; UPDATE outlog_consumers SET inbox_through = 1`)
+		require.NoError(t, d.Update(t.Context(), func(tx *store.Tx) error { // as the inbox's window does, and as 0.6 left it
+			_, err := tx.ExecContext(t.Context(), `DELETE FROM outlog_inbox; UPDATE outlog_consumers SET inbox_through = 1, retired_at = '{}'`)
 			return err
 		}))
 
@@ -171,6 +172,58 @@ func TestAdviceOfNewTypesLosesNothing(t *testing.T) {
 		d.drain()
 		require.Equal(t, []string{"handled/1", "unread/1"}, effects(t, d.Node, "mail"))
 		require.Equal(t, []string{"passed/1"}, effects(t, d.Node, "second"))
+	})
+}
+
+func TestMissedEventsAreRetriedByTypeAfterTheInboxWasTrimmed(t *testing.T) {
+	withBothKinds(t, func(t *testing.T, d *deploys, mail func(...string) consumer.Options) {
+		all := mail("Placed", "Sent.1", "Sent.2")
+		d.release(all)
+		d.release(mail("Placed"))
+		appendOne(t, d.Node, "1", "Sent.1", 1)
+		appendOne(t, d.Node, "1", "Sent.2", 2)
+		d.drain()
+		_, err := stored.TrimInbox(t.Context(), d.Store(), "mail", 0, 2)
+		require.NoError(t, err)
+
+		d.release(all)
+		appendOne(t, d.Node, "1", "Placed", 3)
+		d.drain()
+		verify(t, d.Node)
+
+		advice := regexp.MustCompile(`type=Sent.2 .*?--fingerprint (\w+)`).FindStringSubmatch(d.log.String())
+		require.NotNil(t, advice, d.log.String())
+		_, err = admin.Redrive(t.Context(), d.Store(), admin.Selector{Consumer: "mail", Fingerprint: advice[1]}, "")
+		require.NoError(t, err)
+		d.drain()
+		require.Equal(t, []string{"1/3", "1/2"}, effects(t, d.Node, "mail"))
+		require.Contains(t, d.health(), "mail missed 1 event of type Sent.1")
+		require.NotContains(t, d.health(), "Sent.2")
+	})
+}
+
+func TestConsumersAreToldOfPrunedEvents(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		var log testkit.Lines
+		options := node.Options{Dir: t.TempDir(), NoBroker: true, Retention: time.Minute, Logger: log.Logger()}
+		release := func(consumers ...consumer.Options) {
+			n, stop := start(t, options, consumers...)
+			defer stop()
+			appendOne(t, n, "1", "Shipped", 1)
+			time.Sleep(5 * time.Minute)
+		}
+		mail, sales, recent := recorder("mail", "Placed", "Shipped"), recorder("sales", "Shipped"), recorder("recent", "Shipped")
+		recent.Start = consumer.Now
+
+		release(mail)
+		release(recorder("mail", "Placed"))
+		release(mail, sales, recent)
+		release(mail, sales, recent)
+
+		require.Equal(t, 1, log.With("misses the earlier events"))
+		require.Regexp(t, `WARN .*misses the earlier events.* consumer=sales pruned_through=2 `, log.String())
+		require.Equal(t, 1, log.With("pruned while a route was absent"))
+		require.Contains(t, log.String(), "consumer=mail type=Shipped from=2 through=2")
 	})
 }
 

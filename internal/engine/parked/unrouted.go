@@ -2,8 +2,11 @@ package parked
 
 import (
 	"context"
+	"crypto/sha256"
+	"encoding/hex"
 	"fmt"
 
+	"outlog/internal/base/human"
 	"outlog/internal/base/retry"
 	"outlog/outbox"
 	"outlog/store"
@@ -16,7 +19,11 @@ import (
 // IsUnrouted selects the rows of unrouted events.
 const IsUnrouted = `(state = 'dead' AND delay_us = -1)`
 
-// IsAside selects the dead events without a place in their line: IsUnrouted and IsOfPredecessor.
+// IsMissed selects the events that were appended while their route was absent. They block nothing
+// either, but run only if an operator retries them.
+const IsMissed = `(state = 'dead' AND delay_us = -3)`
+
+// IsAside selects the dead events that block nothing: IsUnrouted, IsMissed and IsOfPredecessor.
 const IsAside = `(state = 'dead' AND delay_us < 0)`
 
 // SetAside makes the events of one type at some positions unrouted, whether or not they are parked.
@@ -44,4 +51,29 @@ func (q Queue) SetAsideOne(ctx context.Context, tx *store.Tx, r *outbox.Record) 
 func (q Queue) Restore(ctx context.Context, tx *store.Tx, positions []int64) error {
 	return forList(ctx, tx, positions, `UPDATE outlog_parked SET state = 'blocked', delay_us = 0, last_error = ?3, fingerprint = '', failed_at = iif(attempts = 0, 0, failed_at)
 		WHERE consumer = ?1 AND event_id IN (SELECT event_id FROM json_each(?2) j CROSS JOIN outbox ON position = j.value)`, q.Consumer, WaitsInLine)
+}
+
+// ParkMissed parks the events of one type at some positions as dead letters; see IsMissed.
+func (q Queue) ParkMissed(ctx context.Context, tx *store.Tx, eventType string, positions []int64) error {
+	const query = `
+		INSERT OR IGNORE INTO outlog_parked (consumer, event_id, position, aggregate_type, aggregate_id,
+			state, delay_us, last_error, fingerprint, failed_at, parked_at)
+		SELECT ?1, event_id, position, aggregate_type, aggregate_id, 'dead', -3, ?3, ?4, ?5, ?5
+		FROM json_each(?2) j CROSS JOIN outbox ON position = j.value`
+
+	reason := fmt.Sprintf("the program had no route for %s when the event was appended", eventType)
+	return forList(ctx, tx, positions, query, q.Consumer, reason, missedFingerprint(eventType), tx.Now().UnixMicro())
+}
+
+// missedFingerprint lets an operator decide on each type separately. The usual fingerprint
+// ignores digits, so it would mix up types such as "mail.v1" and "mail.v2".
+func missedFingerprint(eventType string) string {
+	sum := sha256.Sum256([]byte("missed " + eventType))
+	return hex.EncodeToString(sum[:6])
+}
+
+// MissedAdvice names the commands that act on a consumer's missed events of one type.
+func MissedAdvice(consumer, eventType string) string {
+	selection := fmt.Sprintf("--target %s --fingerprint %s", human.Word(consumer), missedFingerprint(eventType))
+	return fmt.Sprintf("`outlog retry %s` runs them, and `outlog discard %[1]s --reason TEXT` gives them up", selection)
 }

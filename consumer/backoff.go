@@ -1,0 +1,72 @@
+package consumer
+
+import (
+	"context"
+	"time"
+
+	"outlog/internal/engine/dispatch"
+	"outlog/internal/engine/parked"
+)
+
+// waitsOnlyForProbe reports whether a circuit breaker that has tripped since the given time holds
+// back all of the consumer's due events. Apply and Do handlers have separate breakers, so one
+// kind may still be working. It is safe for concurrent use.
+func (c *Consumer) waitsOnlyForProbe(ctx context.Context, trippedSince time.Time) (bool, error) {
+	applyTripped := !c.journal.ProbingSince(dispatch.Transactions).Before(trippedSince)
+	doTripped := !c.journal.ProbingSince(dispatch.Effects).Before(trippedSince)
+	if !applyTripped && !doTripped {
+		return false, nil
+	}
+
+	if c.routes.hasApply && !applyTripped {
+		busy, err := c.hasApplyWork(ctx)
+		if err != nil {
+			return false, err
+		}
+		if busy {
+			return false, nil
+		}
+	}
+
+	if doTripped {
+		c.mu.Lock()
+		dispatcher := c.dispatcher
+		c.mu.Unlock()
+		return dispatcher != nil && dispatcher.IsBetweenProbes(ctx), nil
+	}
+	if !c.routes.hasDo {
+		return true, nil
+	}
+
+	doQueue := c.queue
+	doQueue.Except = true
+	busy, err := c.hasDueOrRunning(ctx, doQueue)
+	return !busy, err
+}
+
+func (c *Consumer) hasApplyWork(ctx context.Context) (bool, error) {
+	head, err := c.log.Head(ctx)
+	if err != nil {
+		return false, err
+	}
+	if c.Status().Position < head {
+		return true, nil
+	}
+	return c.hasDueOrRunning(ctx, c.queue)
+}
+
+func (c *Consumer) hasDueOrRunning(ctx context.Context, queue parked.Queue) (bool, error) {
+	// An event may change between the two states, so both queries need the same snapshot.
+	snapshot, err := c.db.Reader().BeginTx(ctx, nil)
+	if err != nil {
+		return false, err
+	}
+	defer func() { _ = snapshot.Rollback() }()
+
+	due, err := queue.Due(ctx, snapshot, c.db.Now(), 1)
+	if err != nil {
+		return false, err
+	}
+	running, err := queue.Running(ctx, snapshot)
+	return len(due) > 0 || len(running) > 0, err
+}

@@ -1,0 +1,121 @@
+package consumer
+
+import (
+	"context"
+	"database/sql"
+	"fmt"
+	"maps"
+	"slices"
+	"time"
+
+	"outlog/internal/engine/parked"
+	"outlog/internal/engine/stored"
+	"outlog/store"
+)
+
+// rollbackWindow is how long a route may be absent before it counts as new.
+const rollbackWindow = 7 * 24 * time.Hour
+
+// returnedRoutes are the routes that a recent release removed, and that the program has again.
+//
+// That usually is a rollback, which must start without a new build. So Options.NewTypes does
+// not apply. But a route may also have been switched off on purpose, so the events that it
+// missed become dead letters, and an operator decides whether they run.
+type returnedRoutes []returnedRoute
+
+type returnedRoute struct {
+	pattern string
+
+	// cursorAtRemoval is less than prunedThrough if missed events may have been pruned.
+	cursorAtRemoval int64
+	prunedThrough   int64
+}
+
+// findReturnedRoutes compares the program's routes with those that are stored under name.
+func (c *Consumer) findReturnedRoutes(ctx context.Context, name string) (returnedRoutes, error) {
+	const query = `
+		SELECT route.key, route.value, m.pruned_through
+		FROM outlog_meta m, outlog_consumers c, json_each(c.retired) route
+		JOIN json_each(c.retired_at) removal ON removal.key = route.key
+		WHERE c.name = ?1 AND removal.value >= ?3
+			AND route.key IN (SELECT value FROM json_each(?2) EXCEPT SELECT value FROM json_each(c.types))`
+
+	if c.isTarget() {
+		return nil, nil
+	}
+
+	scan := func(rows *sql.Rows, route *returnedRoute) error {
+		return rows.Scan(&route.pattern, &route.cursorAtRemoval, &route.prunedThrough)
+	}
+	removedSince := c.db.Now().Add(-rollbackWindow)
+	return store.All(ctx, c.db.Reader(), scan, query, name, c.routes.stored(), removedSince.UnixMicro())
+}
+
+// patterns returns the routes as a JSON array, in the form of outlog_consumers.types.
+func (routes returnedRoutes) patterns() string {
+	patterns := make([]string, len(routes))
+	for i, route := range routes {
+		patterns[i] = route.pattern
+	}
+	return jsonList(patterns)
+}
+
+var fromMissedEvents = `
+	FROM outlog_consumers c CROSS JOIN outbox o
+	WHERE c.name = ?1 AND o.position > max(?3, c.start_position) AND o.position <= ?4
+		AND ` + stored.Gets("o", "?2") + ` AND NOT ` + stored.Gets("o", "c.types") + `
+		AND NOT ` + parked.IsPassed + ` AND NOT ` + precedesRemoval
+
+// findMissedEvents returns the events that were appended while the routes were absent, whether
+// or not the cursor has passed them. It may read a week of the log, so call it outside of a
+// write transaction.
+func (c *Consumer) findMissedEvents(ctx context.Context, routes returnedRoutes) (byType, error) {
+	if len(routes) == 0 {
+		return nil, nil
+	}
+
+	after := routes[0].cursorAtRemoval
+	for _, route := range routes {
+		after = min(after, route.cursorAtRemoval)
+	}
+
+	missed, err := selectByType(ctx, c.db.Reader(), fromMissedEvents, c.opts.Name, routes.patterns(), after, c.headWhenAdded)
+	if err != nil {
+		return nil, fmt.Errorf("find the events that consumer %s has missed: %w", c.opts.Name, err)
+	}
+	return missed, nil
+}
+
+// parkMissedEvents turns the result of findMissedEvents into dead letters.
+func (c *Consumer) parkMissedEvents(ctx context.Context, tx *store.Tx, missed byType) error {
+	const query = `
+		UPDATE outlog_consumers
+		SET ahead_through = max(ahead_through, ?2), unordered_through = max(unordered_through, position)
+		WHERE name = ?1`
+
+	if len(missed) == 0 {
+		return nil
+	}
+
+	for eventType, positions := range missed {
+		if err := c.queue.ParkMissed(ctx, tx, eventType, positions); err != nil {
+			return err
+		}
+	}
+	_, err := tx.ExecContext(ctx, query, c.opts.Name, slices.Max(missed.positions()))
+	return err
+}
+
+func (c *Consumer) warnOfMissedEvents(routes returnedRoutes, missed byType) {
+	for _, eventType := range slices.Sorted(maps.Keys(missed)) {
+		c.opts.Logger.Warn("events that were appended while their route was absent are now dead letters",
+			"type", eventType, "events", len(missed[eventType]), "advice", parked.MissedAdvice(c.opts.Name, eventType))
+	}
+
+	for _, route := range routes {
+		if route.cursorAtRemoval < route.prunedThrough {
+			c.opts.Logger.Warn("the log was pruned while a route was absent, so its events in this range cannot be handled",
+				"type", typeOf(route.pattern), "from", route.cursorAtRemoval+1, "through", route.prunedThrough)
+		}
+	}
+}
