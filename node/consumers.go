@@ -95,6 +95,7 @@ func (n *Node) newMember(o consumer.Options) (m *member, running bool, err error
 	if o.TracerProvider == nil {
 		o.TracerProvider = n.opts.TracerProvider
 	}
+	n.defaultBackoff.ApplyTo(&o.BackoffMin, &o.BackoffMax)
 	o.DrainTimeout = cmp.Or(o.DrainTimeout, n.opts.DrainTimeout)
 	if o.Failpoint == nil {
 		o.Failpoint = n.opts.Failpoint

@@ -16,6 +16,7 @@ import (
 	"time"
 
 	"outlog/consumer"
+	"outlog/internal/base/private"
 	"outlog/internal/deliver"
 	"outlog/internal/deliver/command"
 	"outlog/internal/deliver/kind"
@@ -118,6 +119,7 @@ func Add(ctx context.Context, n *node.Node, targets ...Options) (*Set, error) {
 	dir := n.Store().Path() + targetfile.DirSuffix
 	specs := make([]deliver.Spec, len(targets))
 	for i, o := range targets {
+		private.DefaultBackoff(n).ApplyTo(&o.BackoffMin, &o.BackoffMax)
 		var err error
 		if specs[i], err = o.spec(dir); err != nil {
 			return nil, fmt.Errorf("target %q: %w", o.Name, err)
