@@ -39,7 +39,7 @@ func Compile(text string) (*Expression, error) {
 	if text == "" {
 		return nil, nil
 	}
-	query, err := gojq.Parse(text)
+	query, err := parse(text)
 	if syntax, ok := errors.AsType[*gojq.ParseError](err); ok {
 		err = fmt.Errorf("%w at byte %d", err, max(syntax.Offset-len(syntax.Token), 0)+1)
 	}

@@ -26,13 +26,13 @@ func ConstantOperand(text string) (operator string) {
 
 // IsConstant reports whether a whole expression is a text or a number.
 func IsConstant(text string) bool {
-	query, err := gojq.Parse(text)
+	query, err := parse(text)
 	return err == nil && isLiteral(query)
 }
 
 // Texts returns the constant parts of an expression's strings, or nil if the expression is invalid.
 func Texts(expression string) (texts []string) {
-	query, err := gojq.Parse(expression)
+	query, err := parse(expression)
 	if err != nil {
 		return nil
 	}
@@ -58,7 +58,7 @@ func isLiteral(q *gojq.Query) bool {
 
 // firstOperator returns the operator of the first part of an expression that matches, or "".
 func firstOperator(text string, matches func(*gojq.Query) bool) (operator string) {
-	query, err := gojq.Parse(text)
+	query, err := parse(text)
 	if err != nil {
 		return ""
 	}

@@ -39,7 +39,7 @@ const (
 
 // TryWhen evaluates a when for up to 1,000 events or 32 MiB of them, and stops at the deadline.
 func TryWhen(when string, events iter.Seq[document.Event], deadline time.Time) (WhenTrial, error) {
-	query, err := gojq.Parse(when)
+	query, err := parse(when)
 	if err != nil {
 		return WhenTrial{}, err
 	}
@@ -313,7 +313,7 @@ func (t *trial) findings() (list []string) {
 // PathsRead evaluates a valid expression, and returns the paths of keys that it has looked up in an
 // object. For .a.b, those are [a] and [a b].
 func PathsRead(text string, input any) (paths [][]string) {
-	query, err := gojq.Parse(text)
+	query, err := parse(text)
 	if err != nil {
 		return nil
 	}

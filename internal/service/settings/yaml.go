@@ -11,6 +11,7 @@ import (
 
 	"github.com/goccy/go-yaml"
 	"github.com/goccy/go-yaml/ast"
+	"github.com/goccy/go-yaml/lexer"
 	"github.com/goccy/go-yaml/parser"
 	"github.com/goccy/go-yaml/token"
 )
@@ -81,7 +82,11 @@ func parse(file string, text []byte) (*value, error) {
 	if err := d.checkCharacters(text); err != nil {
 		return nil, err
 	}
-	tree, err := parser.ParseBytes(directive.ReplaceAll(text, nil), 0)
+	tokens := lexer.Tokenize(string(directive.ReplaceAll(text, nil)))
+	if err := d.checkNesting(tokens); err != nil {
+		return nil, err
+	}
+	tree, err := parser.Parse(tokens, 0)
 	if err != nil {
 		return nil, d.explain(err, text)
 	}

@@ -1,0 +1,18 @@
+package console
+
+import (
+	"strings"
+	"testing"
+
+	"github.com/stretchr/testify/require"
+
+	"outlog/internal/deliver/document"
+)
+
+func TestDeepPayloadIsNotIndented(t *testing.T) {
+	deepestIndented := strings.Repeat("[", maxIndentedDepth) + `"[[", 1e999` + strings.Repeat("]", maxIndentedDepth)
+	require.Contains(t, readable(document.Body{Payload: []byte(deepestIndented)}), "\n")
+
+	deeper := `{"n":1e999,"a":` + deepestIndented + `}`
+	require.Equal(t, deeper, readable(document.Body{Payload: []byte(deeper)}))
+}

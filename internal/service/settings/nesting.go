@@ -1,0 +1,39 @@
+package settings
+
+import (
+	"fmt"
+
+	"github.com/goccy/go-yaml/token"
+)
+
+// maxNesting is how many levels of lists and mappings a file may have.
+const maxNesting = 200
+
+// checkNesting refuses a file with more than maxNesting levels. It runs before the parser, whose
+// memory grows with the square of the depth.
+func (d *document) checkNesting(tokens token.Tokens) error {
+	brackets := 0
+	var indents []int // the columns of the open lists and mappings outside brackets
+	for _, t := range tokens {
+		switch t.Type {
+		case token.SequenceStartType, token.MappingStartType:
+			brackets++
+		case token.SequenceEndType, token.MappingEndType:
+			brackets = max(brackets-1, 0)
+		}
+
+		isKey := t.NextType() == token.MappingValueType
+		isEntry := t.Type == token.SequenceEntryType || t.Type == token.MappingKeyType
+		if isEntry || (isKey && brackets == 0) {
+			for len(indents) > 0 && indents[len(indents)-1] >= t.Position.Column {
+				indents = indents[:len(indents)-1]
+			}
+			indents = append(indents, t.Position.Column)
+		}
+
+		if brackets+len(indents) > maxNesting {
+			return d.errorAt(positionOf(t), fmt.Sprintf("lists and mappings are nested more than %d levels deep; check the brackets and the indentation", maxNesting))
+		}
+	}
+	return nil
+}
