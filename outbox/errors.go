@@ -51,6 +51,9 @@ type InvalidEventError struct {
 }
 
 func (e *InvalidEventError) Error() string {
+	if e.Value == "" {
+		return fmt.Sprintf("%v: %s %s", ErrInvalidEvent, e.Field, e.Reason)
+	}
 	return fmt.Sprintf("%v: %s %q %s", ErrInvalidEvent, e.Field, e.Value, e.Reason)
 }
 

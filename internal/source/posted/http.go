@@ -42,6 +42,8 @@ func Handler(mux *http.ServeMux, db *store.DB, log *outbox.Log, logger *slog.Log
 		r.Body = body
 		events, err := read(w, r)
 		if body.err != nil {
+			// Many clients read no response until they have sent the whole request.
+			_, _ = io.CopyN(io.Discard, body.ReadCloser, maxBody)
 			w.Header().Set("Retry-After", "1") // s
 			web.Problem(w, http.StatusServiceUnavailable, "", "too many large requests are in progress; send this one again", "")
 			return
