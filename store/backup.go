@@ -9,23 +9,85 @@ import (
 	"io/fs"
 	"os"
 	"path/filepath"
+	"slices"
 
 	"modernc.org/sqlite"
 	sqlite3 "modernc.org/sqlite/lib"
 
+	"outlog/internal/base/human"
 	"outlog/internal/base/platform"
+	"outlog/internal/base/private"
 	"outlog/internal/base/sqlcode"
 )
+
+// unfinishedSuffix ends the name of the copy before a migration until it is complete.
+const unfinishedSuffix = ".copying"
+
+// checkSpaceForUpgrade returns an error that matches IsFull if a migration is pending, and the
+// copy that precedes it would not fit on the disk.
+func checkSpaceForUpgrade(ctx context.Context, db *sql.DB, o Options) error {
+	if o.NoMigrate || o.isFresh(ctx) {
+		return nil
+	}
+	pending, err := hasPendingMigration(ctx, db, o)
+	if err != nil {
+		return err
+	}
+	disk, _ := platform.SpaceOf(filepath.Dir(o.Path)) // It is zero if the system does not report it.
+	if !pending || disk.Total == 0 {
+		return nil
+	}
+
+	var copyBytes int64
+	err = db.QueryRowContext(ctx, `
+		SELECT (page_count - freelist_count) * page_size
+		FROM pragma_page_count, pragma_freelist_count, pragma_page_size`).Scan(&copyBytes)
+	if err != nil {
+		return err
+	}
+	needed := copyBytes
+	if private.OwnLog(ctx) > 0 {
+		needed += disk.Headroom()
+	}
+
+	leftover, err := platform.Used(o.Path + unfinishedSuffix) // backupBeside deletes it first.
+	if err != nil {
+		return err
+	}
+	if free := disk.Free + leftover; free < needed {
+		return fmt.Errorf("%w: the upgrade first copies %s (%s), so it needs %s of free space, but the disk has %s; free %s more, or keep running the previous version",
+			errNoRoom, o.Path, human.Size(copyBytes), human.Size(needed), human.Size(free), human.Size(needed-free))
+	}
+	return nil
+}
+
+func hasPendingMigration(ctx context.Context, db *sql.DB, o Options) (bool, error) {
+	for _, m := range o.migrations() {
+		applied, err := appliedVersions(ctx, db, m.Table)
+		if err != nil {
+			return false, err
+		}
+		known, err := versions(m)
+		if err != nil {
+			return false, err
+		}
+		if slices.Max(applied) < slices.Max(known) {
+			return true, nil
+		}
+	}
+	return false, nil
+}
 
 // backupBeside copies the database next to itself and returns the copy's name. Only a complete copy has
 // such a name, because an operator may put it in the log's place.
 func backupBeside(ctx context.Context, db *sql.DB, o Options) (string, error) {
-	unfinished := o.Path + ".copying"
+	unfinished := o.Path + unfinishedSuffix
 	for _, left := range []string{unfinished, unfinished + "-journal"} { // by a process that was killed
 		if err := os.Remove(left); err != nil && !errors.Is(err, fs.ErrNotExist) {
 			return "", err
 		}
 	}
+	o.Logger.Info("copying the database before it is migrated; a large one can take minutes", "path", o.Path)
 	if err := vacuumInto(ctx, db, unfinished, o); err != nil {
 		return "", err
 	}

@@ -16,6 +16,10 @@ type Space struct {
 	Total int64
 }
 
+// Headroom returns how many bytes `outlog run` leaves free for the application: 64 MiB, or a
+// sixteenth of a file system below 1 GiB.
+func (s Space) Headroom() int64 { return min(64<<20, s.Total/16) }
+
 // Used adds up the files below path. It opens none of them; one that vanishes
 // meanwhile counts nothing, and so does a path that is not there.
 func Used(path string) (bytes int64, err error) {

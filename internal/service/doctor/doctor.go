@@ -149,7 +149,7 @@ func (r Request) examineLog(ctx context.Context, d *Report) error {
 	}
 	d.Findings = slices.Concat(d.Findings, suspectSettings(unmatched), diagnose(&s, d.Forecast, start), s.RateAdvice(r.Config.Targets))
 	l := log{db, r.log().Folder(), d.Words}
-	for _, look := range []func(context.Context) ([]health.Reason, error){l.unofferedRows, l.pages, l.types, l.clock, l.modes} {
+	for _, look := range []func(context.Context) ([]health.Reason, error){l.unofferedRows, l.pages, l.types, l.clock, l.modes, l.upgradeCopies} {
 		found, err := look(ctx)
 		if err != nil {
 			return err

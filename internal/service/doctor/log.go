@@ -4,7 +4,9 @@ import (
 	"context"
 	"fmt"
 	"os"
+	"path/filepath"
 	"runtime"
+	"strings"
 	"time"
 
 	sqlite3 "modernc.org/sqlite/lib"
@@ -111,4 +113,25 @@ func (l log) modes(context.Context) ([]health.Reason, error) {
 	}
 	detail := fmt.Sprintf("%s has mode %#o", l.folder, info.Mode().Perm())
 	return []health.Reason{health.DirectoryOpen.Of(directory, detail, "`chmod 700 "+human.Word(l.folder)+"`")}, nil
+}
+
+// upgradeCopies lists the copies of the log that upgrades have left, with their sizes.
+func (l log) upgradeCopies(context.Context) (list []health.Reason, err error) {
+	entries, err := os.ReadDir(l.folder)
+	if err != nil {
+		return nil, err
+	}
+	for _, entry := range entries {
+		if !strings.HasPrefix(entry.Name(), filepath.Base(l.db.Path())+".before-migration-") {
+			continue
+		}
+		path := filepath.Join(l.folder, entry.Name())
+		size, err := platform.Used(path)
+		if err != nil {
+			return nil, err
+		}
+		list = append(list, health.UpgradeCopyKept.Of(health.DiskStage, human.Size(size)+" in "+entry.Name(),
+			"`"+platform.ByShell("rm ", "cmd /c del ")+human.Word(path)+"` once you trust the new version"))
+	}
+	return list, nil
 }

@@ -54,6 +54,7 @@ const (
 	WAL        = "The WAL grows"
 	Full       = "The disk is full"
 	Filling    = "The disk fills"
+	OldLog     = "An upgrade has left a copy of the log"
 	Quarantine = "The broker's store was set aside"
 	Clock      = "Events come from the future"
 	Modes      = "Other users can read the directory"

@@ -1,0 +1,29 @@
+package check
+
+import (
+	"context"
+
+	"outlog/internal/base/private"
+	"outlog/internal/fleet/headquarters"
+	"outlog/internal/service/settings"
+	"outlog/internal/source/intake"
+	"outlog/store"
+)
+
+// checkSpaceForUpgrade returns the error with which a start would refuse to copy an older log.
+func checkSpaceForUpgrade(ctx context.Context, c *settings.Config, db *store.DB) error {
+	space, err := db.Space(ctx)
+	if err != nil {
+		return err
+	}
+	options := store.Options{Path: db.Path(), AllowNetworkFS: c.AllowNetworkFS, Migrations: []store.Migrations{intake.Migrations}}
+	if c.Hub != "" || c.Collect.URL != "" {
+		options.Migrations = append(options.Migrations, headquarters.Migrations)
+	}
+
+	err = store.Look(private.WithOwnLog(ctx, int(space.PageBytes)), options)
+	if store.IsFull(err) {
+		return err
+	}
+	return nil // Other refusals, such as of a read-only mount, may not apply to the service.
+}
