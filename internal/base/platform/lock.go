@@ -77,12 +77,24 @@ func acquire(ctx context.Context, dbPath string, every time.Duration) (*Lock, er
 	if err != nil {
 		return nil, fmt.Errorf("lock %s: %w", dbPath, errors.Join(err, l.file.Close()))
 	}
-	// The lock is the ownership. An owner that cannot write its file, on a full disk, must
-	// still be able to start.
-	if writeOwner(l.path, l.owner) != nil {
-		_ = os.Remove(ownerFile(l.path)) // of a killed predecessor, whose pid another process may have by now
-	}
+	l.publishOwner()
 	return l, nil
+}
+
+// publishOwner writes the owner file if it can. The lock is the ownership, so an owner must
+// be able to start without that file, as on a full disk.
+func (l *Lock) publishOwner() {
+	if writeOwner(l.path, l.owner) != nil {
+		_ = os.Remove(ownerFile(l.path)) // It is outdated, and may have the pid of a killed predecessor.
+	}
+}
+
+// SetExternalCheckpoint makes Owner.ExternalCheckpoint known to OwnerOf.
+func (l *Lock) SetExternalCheckpoint() {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	l.owner.ExternalCheckpoint = true
+	l.publishOwner()
 }
 
 // errOtherName is why ctx ended in lockSelf.
@@ -177,4 +189,13 @@ func OwnerOf(dbPath string) (owner Owner, owned bool, err error) {
 	}
 	owner, err = readOwner(path)
 	return owner, true, err
+}
+
+// MayBeOwned reports whether the database has an owner, or its lock cannot be read.
+func MayBeOwned(dbPath string) bool {
+	_, owned, err := OwnerOf(dbPath)
+	if err != nil {
+		return true
+	}
+	return owned
 }

@@ -15,6 +15,8 @@ type Owner struct {
 	PID       int       `json:"pid"`
 	Address   string    `json:"http,omitempty"` // host:port of its HTTP server, if it has one
 	StartedAt time.Time `json:"started_at"`     // UTC
+	// ExternalCheckpoint says that the owner leaves checkpoints to another program, so commands must too.
+	ExternalCheckpoint bool `json:"external_checkpoint,omitempty"`
 }
 
 // ErrOwned matches every OwnedError.

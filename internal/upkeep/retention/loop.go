@@ -166,6 +166,10 @@ func (l *Loop) events(ctx context.Context) error {
 		o.MinArchive = fileEvents
 	}
 	r, err := prune(ctx, l.db, l.log, o, &l.memory)
+	if isLogFull(err) && UseReserve(l.db.Path(), l.opts.Logger) {
+		l.memory.hurry()
+		r, err = prune(ctx, l.db, l.log, o, &l.memory)
+	}
 	l.noteHolder(r.Holders)
 	if len(r.Files) > 0 {
 		l.FiledAt = time.Now()

@@ -4,6 +4,7 @@ import (
 	"context"
 	"time"
 
+	"outlog/internal/base/platform"
 	"outlog/internal/base/retry"
 )
 
@@ -17,6 +18,8 @@ const (
 // growth, it leaves them half of the time.
 type pace struct {
 	long int // rounds in a row that have outlasted the pause between rounds
+	// database is set for a command, which pauses only while a service owns that file.
+	database string
 }
 
 // noteRound records how long a round took. One long round may be a backlog. Two show that pruning is
@@ -33,6 +36,10 @@ func (p *pace) hurry() { p.long = max(p.long, 2) }
 
 // pause waits after a transaction that took so long.
 func (p *pace) pause(ctx context.Context, took time.Duration) error {
+	if p.database != "" && !platform.MayBeOwned(p.database) {
+		return ctx.Err()
+	}
+
 	rest := usualRest * took
 	if p.long >= 2 {
 		rest = hurriedRest * took

@@ -1,11 +1,14 @@
 package retention
 
 import (
+	"path/filepath"
 	"testing"
 	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/require"
+
+	"outlog/internal/base/platform"
 )
 
 // TestPaceKeepsUp: whatever share of the time the deletions need, up to a third, rounds do not grow for ever.
@@ -30,4 +33,19 @@ func TestPaceKeepsUp(t *testing.T) {
 			}
 		})
 	}
+}
+
+func TestCommandPausesOnlyForAService(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		p := pace{database: filepath.Join(t.TempDir(), "outlog.db")}
+		began := time.Now()
+		require.NoError(t, p.pause(t.Context(), time.Millisecond))
+		require.Zero(t, time.Since(began))
+
+		service, err := platform.Own(p.database)
+		require.NoError(t, err)
+		defer service.Release()
+		require.NoError(t, p.pause(t.Context(), time.Millisecond))
+		require.Equal(t, usualRest*time.Millisecond, time.Since(began))
+	})
 }

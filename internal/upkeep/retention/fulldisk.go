@@ -1,0 +1,43 @@
+package retention
+
+import (
+	"context"
+	"errors"
+	"log/slog"
+
+	"outlog/internal/base/platform"
+	"outlog/internal/base/sqlcode"
+	"outlog/store"
+)
+
+// SQLite needs space even to delete, because each changed page is first appended to the
+// write-ahead log. This file lets pruning work with only the space of the reserve file.
+
+// UseReserve deletes the reserve file of a database, and reports whether that freed it.
+func UseReserve(database string, logger *slog.Logger) bool {
+	deleted, err := platform.GiveUpReserve(database)
+	if err != nil {
+		logger.Warn("could not delete the reserve file", "error", err)
+	}
+	if deleted {
+		logger.Warn("the disk is full, so the reserve file was deleted to let retention work")
+	}
+	return deleted
+}
+
+// isLogFull reports whether err is a lack of space for the database, and not for an archive.
+func isLogFull(err error) bool { return store.IsFull(err) && sqlcode.Of(err) != 0 }
+
+// update is UpdateLazy. On a full disk it makes a checkpoint and tries once more, because the
+// transaction can then reuse the space of the write-ahead log.
+func update(ctx context.Context, db *store.DB, change func(*store.Tx) error) error {
+	err := db.UpdateLazy(ctx, change)
+	if !store.IsFull(err) {
+		return err
+	}
+
+	if _, checkpointErr := db.Reader().ExecContext(ctx, `PRAGMA wal_checkpoint(RESTART)`); checkpointErr != nil {
+		return errors.Join(err, checkpointErr)
+	}
+	return db.UpdateLazy(ctx, change)
+}
