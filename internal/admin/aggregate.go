@@ -8,18 +8,13 @@ import (
 
 	"outlog/internal/base/human"
 	"outlog/internal/source/intake"
+	"outlog/internal/upkeep/delivery"
 	"outlog/outbox"
 	"outlog/store"
 )
 
 // Aggregate is an aggregate that an action is for. As a filter, nil passes everything.
-type Aggregate struct {
-	outbox.Aggregate
-	positions []int64  // of its events, sorted
-	ids       []string // in the same order
-}
-
-func (a *Aggregate) hasEvent(position int64) bool { return a == nil || inSorted(a.positions, position) }
+type Aggregate struct{ outbox.Aggregate }
 
 func (a *Aggregate) hasRow(h intake.Held) bool {
 	return a == nil || (h.AggregateType == a.Type && h.AggregateID == a.ID)
@@ -52,16 +47,12 @@ func FindAggregate(ctx context.Context, db *store.DB, text string) (*Aggregate, 
 	}
 	var found *Aggregate
 	for _, candidate := range candidates {
-		records, err := outbox.AggregateFrom(ctx, db.Reader(), candidate)
+		inLog, err := hasEvents(ctx, db.Reader(), candidate)
 		if err != nil {
 			return nil, err
 		}
 		a := &Aggregate{Aggregate: candidate}
-		for _, r := range records {
-			a.positions = append(a.positions, r.Position)
-			a.ids = append(a.ids, r.EventID)
-		}
-		if len(records) == 0 && !slices.ContainsFunc(rows, a.hasRow) {
+		if !inLog && !slices.ContainsFunc(rows, a.hasRow) {
 			continue
 		}
 		if found != nil {
@@ -71,4 +62,71 @@ func FindAggregate(ctx context.Context, db *store.DB, text string) (*Aggregate, 
 		found = a
 	}
 	return found, nil
+}
+
+// ResolveAggregate corrects the result of ParseAggregate if the type contains a slash. It returns
+// the first reading of TYPE/ID that has events, or parsed if none has.
+func ResolveAggregate(ctx context.Context, q store.Querier, parsed outbox.Aggregate) (outbox.Aggregate, error) {
+	for _, candidate := range splitAtEachSlash(parsed.Type + "/" + parsed.ID) {
+		inLog, err := hasEvents(ctx, q, candidate)
+		if err != nil {
+			return parsed, err
+		}
+		if inLog {
+			return candidate, nil
+		}
+	}
+	return parsed, nil
+}
+
+// splitAtEachSlash returns all readings of a text as TYPE/ID, because both parts may contain slashes.
+func splitAtEachSlash(text string) (readings []outbox.Aggregate) {
+	for i := 1; i < len(text)-1 && i <= outbox.MaxNameBytes; i++ {
+		if text[i] == '/' {
+			readings = append(readings, outbox.Aggregate{Type: text[:i], ID: text[i+1:]})
+		}
+	}
+	return readings
+}
+
+func hasEvents(ctx context.Context, q store.Querier, a outbox.Aggregate) (bool, error) {
+	return store.Found(q.QueryRowContext(ctx, `
+		SELECT 1
+		FROM outlog_aggregates a
+		CROSS JOIN outbox ON position = a.last_position
+		WHERE a.aggregate_type = ? AND a.aggregate_id = ?`, a.Type, a.ID), new(int))
+}
+
+// positions returns the positions of all its events, in log order.
+func (a *Aggregate) positions(ctx context.Context, q store.Querier) (positions []int64, err error) {
+	for event, err := range NewestFirst(ctx, q, a.Aggregate) {
+		if err != nil {
+			return nil, err
+		}
+		positions = append(positions, event.Position)
+	}
+	slices.Reverse(positions)
+	return positions, nil
+}
+
+// delayedIDs returns the ids of its events whose time is still ahead, in log order. It does not
+// read the history that all consumers and relays have finished.
+func (a *Aggregate) delayedIDs(ctx context.Context, db *store.DB) (ids []string, err error) {
+	finished, err := delivery.FinishedThrough(ctx, db.Reader(), a.Aggregate)
+	if err != nil {
+		return nil, err
+	}
+	for event, err := range NewestFirst(ctx, db.Reader(), a.Aggregate) {
+		if err != nil {
+			return nil, err
+		}
+		if event.Position <= finished {
+			break
+		}
+		if event.Wait(db.Now()) > 0 {
+			ids = append(ids, event.EventID)
+		}
+	}
+	slices.Reverse(ids)
+	return ids, nil
 }

@@ -14,18 +14,18 @@ import (
 )
 
 // Named returns the events that match a name, as for Explain: an event id, an aggregate id or
-// a position. more is how many events the aggregates have beyond the first 100 of each.
+// a position. The events may lack their payloads.
 // Errors: outbox.ErrNotFound.
-func Named(ctx context.Context, db *store.DB, what string) (list []outbox.Record, more int, err error) {
+func Named(ctx context.Context, db *store.DB, what string) (list []outbox.Record, cut []outbox.Aggregate, err error) {
 	ids, err := EventIDs(ctx, db, what)
 	if err != nil {
-		return nil, 0, err
+		return nil, nil, err
 	}
 	err = inSnapshot(ctx, db, func(q store.Querier) (err error) {
-		list, more, err = find(ctx, q, what, ids)
+		list, cut, err = find(ctx, q, what, ids)
 		return err
 	})
-	return list, more, err
+	return list, cut, err
 }
 
 // Search looks for events, the newest first. Its zero value finds all.

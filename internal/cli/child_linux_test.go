@@ -114,14 +114,7 @@ func (p *parent) inNamespace() {
 
 // onTerminal makes a new terminal the controlling one, and returns its keyboard.
 func (p *parent) onTerminal() io.Writer {
-	master, err := os.OpenFile("/dev/ptmx", os.O_RDWR|unix.O_NOCTTY, 0)
-	require.NoError(p.t, err)
-	require.NoError(p.t, unix.IoctlSetPointerInt(int(master.Fd()), unix.TIOCSPTLCK, 0))
-	n, err := unix.IoctlGetInt(int(master.Fd()), unix.TIOCGPTN)
-	require.NoError(p.t, err)
-	tty, err := os.OpenFile(fmt.Sprint("/dev/pts/", n), os.O_RDWR|unix.O_NOCTTY, 0)
-	require.NoError(p.t, err)
-	p.t.Cleanup(func() { _, _ = tty.Close(), master.Close() })
+	master, tty := testkit.OpenTerminal(p.t)
 	p.Stdin = tty
 	p.Stdout = tty
 	p.Stderr = tty

@@ -6,12 +6,14 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"slices"
 	"strings"
 	"time"
 
 	"outlog/internal/admin"
 	"outlog/internal/base/human"
 	"outlog/internal/base/retry"
+	"outlog/internal/base/typepattern"
 	"outlog/internal/cli/terminal"
 	"outlog/internal/deliver/document"
 	"outlog/internal/fleet/headquarters"
@@ -22,7 +24,7 @@ import (
 type eventsCmd struct {
 	dataDir
 	jsonFlag
-	After     int64         `default:"0" placeholder:"POSITION" help:"Start with the first event after this position."`
+	After     *int64        `placeholder:"POSITION" help:"Start with the first event after this position."`
 	Since     *sinceArg     `placeholder:"TIME" help:"Only events appended then or later: 2026-12-01, '2026-12-01 03:10' (UTC), or 10m for ten minutes ago."`
 	Limit     *int          `placeholder:"N" help:"Show at most this many events; 0: all (100, with --follow all)."`
 	Aggregate *aggregateArg `placeholder:"TYPE/ID" xor:"which" help:"Only the events of this aggregate."`
@@ -61,7 +63,7 @@ func (s *sinceArg) UnmarshalText(text []byte) error {
 
 // Validate refuses flag values that no log can match.
 func (c *eventsCmd) Validate() error {
-	if c.After < 0 || (c.Limit != nil && *c.Limit < 0) {
+	if (c.After != nil && *c.After < 0) || (c.Limit != nil && *c.Limit < 0) {
 		return errors.New("--after and --limit are not negative")
 	}
 	return nil
@@ -81,7 +83,75 @@ func (c *eventsCmd) Run(ctx context.Context, out output) error {
 	if c.ID != "" {
 		return c.withID(ctx, db, log, out.Out)
 	}
-	return c.each(ctx, db, log, c.printer(out.Out))
+	if c.Aggregate != nil {
+		resolved, err := admin.ResolveAggregate(ctx, db.Reader(), outbox.Aggregate(*c.Aggregate))
+		if err != nil {
+			return err
+		}
+		*c.Aggregate = aggregateArg(resolved)
+	}
+
+	hasStart := c.After != nil || c.Since != nil || c.Follow
+	isForPerson := terminal.Shows(out.Out) && !c.JSON
+	if isForPerson && !hasStart && c.limit() > 0 {
+		return c.printNewest(ctx, db, log, out)
+	}
+	return c.printFromStart(ctx, db, log, out)
+}
+
+// limit returns how many events to show, or 0 for all.
+func (c *eventsCmd) limit() int {
+	if c.Limit != nil {
+		return *c.Limit
+	}
+	if c.Follow {
+		return 0
+	}
+	return 100
+}
+
+// matches reports whether an event has the selected type, tenant and site.
+func (c *eventsCmd) matches(r *outbox.Record) bool {
+	hasType := c.Type == "" || typepattern.Match(c.Type, r.Type)
+	hasTenant := c.Tenant == "" || strings.HasPrefix(r.AggregateID, string(c.Tenant)+":")
+	return hasType && hasTenant && (c.Site == "" || isFrom(r, c.Site))
+}
+
+// printNewest prints the last of the selected events, in log order.
+func (c *eventsCmd) printNewest(ctx context.Context, db *store.DB, log *outbox.Log, out output) error {
+	var positions []int64
+	isCut := false
+	for event, err := range admin.NewestFirst(ctx, db.Reader(), c.filter().Aggregate) {
+		if err != nil {
+			return err
+		}
+		if !c.matches(&event) {
+			continue
+		}
+		if len(positions) == c.limit() {
+			isCut = true
+			break
+		}
+		positions = append(positions, event.Position)
+	}
+
+	show := c.printer(out.Out)
+	for _, position := range slices.Backward(positions) {
+		found, err := log.Read(ctx, position-1, outbox.Page{Through: position})
+		if err != nil {
+			return err
+		}
+		if len(found) == 0 { // It was pruned meanwhile.
+			continue
+		}
+		if err := show(&found[0]); err != nil {
+			return err
+		}
+	}
+	if isCut {
+		out.note(c.Dir, "there are older events; --after 0 starts with the oldest, and --limit 0 shows all")
+	}
+	return nil
 }
 
 // withID prints the events that --id names.
@@ -125,33 +195,38 @@ func (c *eventsCmd) filter() (f outbox.Filter) {
 // followPoll is how often the log is polled for new events.
 const followPoll = 100 * time.Millisecond
 
-// each calls show for every selected event, in log order. An interrupt is the
+// printFromStart prints the first of the selected events, in log order. An interrupt is the
 // normal way to stop following.
-func (c *eventsCmd) each(ctx context.Context, db *store.DB, log *outbox.Log, show func(*outbox.Record) error) error {
-	reader := log.NewReader(c.After, c.filter())
-	shown := 0
-	limit := 100
-	switch {
-	case c.Limit != nil:
-		limit = *c.Limit
-	case c.Follow:
-		limit = 0
+func (c *eventsCmd) printFromStart(ctx context.Context, db *store.DB, log *outbox.Log, out output) error {
+	var after int64
+	if c.After != nil {
+		after = *c.After
 	}
+	reader := log.NewReader(after, c.filter())
+	show := c.printer(out.Out)
+	shown := 0
+	limit := c.limit()
+	reportsCut := !c.JSON && !c.Follow
+
 	for ctx.Err() == nil {
 		found, more, err := reader.Next(ctx)
 		if err != nil && ctx.Err() == nil {
 			return err
 		}
 		for i := range found {
-			ofOtherTenant := c.Tenant != "" && !strings.HasPrefix(found[i].AggregateID, string(c.Tenant)+":")
-			if ofOtherTenant || (c.Site != "" && !isFrom(&found[i], c.Site)) {
+			if !c.matches(&found[i]) {
 				continue
+			}
+			if limit > 0 && shown == limit {
+				out.note(c.Dir, fmt.Sprintf("there are more; --after %d continues, and --limit 0 shows all", after))
+				return nil
 			}
 			if err := show(&found[i]); err != nil {
 				return err
 			}
+			after = found[i].Position
 			shown++
-			if shown == limit {
+			if shown == limit && !reportsCut {
 				return nil
 			}
 		}

@@ -7,7 +7,6 @@ import (
 	"io"
 	"slices"
 	"strconv"
-	"strings"
 	"time"
 
 	"outlog/internal/admin"
@@ -39,7 +38,7 @@ func (c *explainCmd) Run(ctx context.Context, out output, service *runner.Config
 	if err != nil {
 		return err
 	}
-	list, more, err := admin.Explain(ctx, db, c.What)
+	list, cut, err := admin.Explain(ctx, db, c.What)
 	if held != "" && errors.Is(err, outbox.ErrNotFound) {
 		return errors.New(held)
 	}
@@ -52,8 +51,8 @@ func (c *explainCmd) Run(ctx context.Context, out output, service *runner.Config
 	if err != nil {
 		return err
 	}
-	if more > 0 {
-		defer fmt.Fprintln(out.Err, inDir(fmt.Sprintf("outlog: there are %d more; %s", more, strings.Join(rest(list), ", ")), c.Dir))
+	for _, a := range cut {
+		defer out.note(c.Dir, fmt.Sprintf("these are the newest %d events, and any older one that blocks them; `%s` lists all", admin.MaxEvents, admin.ListCommand(a)))
 	}
 	if !c.JSON {
 		if err := errors.Join(c.noteOtherPosition(ctx, db, list, out.Err), c.noteOtherID(ctx, db, list, out.Err)); err != nil {
@@ -65,19 +64,6 @@ func (c *explainCmd) Run(ctx context.Context, out output, service *runner.Config
 		return err
 	}
 	return show(out.Out, c.JSON, list, func(w io.Writer, list []admin.Explanation) error { return c.print(w, list, prog.Words, service) })
-}
-
-// rest are the commands that list the events beyond those that were shown.
-func rest(list []admin.Explanation) (commands []string) {
-	shown := map[string]int{}
-	for _, x := range list {
-		aggregate := x.AggregateType + "/" + x.AggregateID
-		shown[aggregate]++
-		if shown[aggregate] == admin.MaxEvents {
-			commands = append(commands, fmt.Sprintf("`outlog events --aggregate %s --after %d` lists them", human.Word(aggregate), x.Position))
-		}
-	}
-	return commands
 }
 
 // heldRow describes an application row that has this id or aggregate and is not in the log. It

@@ -34,9 +34,14 @@ func (c *historyCmd) Run(ctx context.Context, out output) error {
 		return err
 	}
 	defer db.Close()
-	list, err := health.ReadHistory(ctx, db, 0, cmp.Or(c.Limit, math.MaxInt32))
+	limit := cmp.Or(c.Limit, math.MaxInt32-1)
+	list, err := health.ReadHistory(ctx, db, 0, limit+1)
 	if err != nil {
 		return err
+	}
+	if len(list) > limit {
+		list = list[1:]
+		defer out.note(c.Dir, "there are older entries; --limit 0 shows all")
 	}
 	return show(out.Out, c.JSON, list, printHistory)
 }

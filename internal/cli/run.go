@@ -182,7 +182,7 @@ func runAndPrint(ctx context.Context, r *runner.Runner, dir string, p environmen
 	if err != nil {
 		return err
 	}
-	events := &eventsCmd{dataDir: dataDir{dir}, jsonFlag: jsonFlag{JSON: true}, After: head, Payload: true, Follow: true}
+	events := &eventsCmd{dataDir: dataDir{dir}, jsonFlag: jsonFlag{JSON: true}, After: &head, Payload: true, Follow: true}
 	printing, stop := context.WithCancel(ctx)
 	defer stop()
 	return r.Run(ctx, func(address string) error {

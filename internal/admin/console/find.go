@@ -27,7 +27,7 @@ type finding struct {
 	Events []listed     // the newest first
 	Named  bool         // they are those that q names, not those that contain it
 	Row    *intake.Held // a row with the id that is not in the log
-	More   int          // later events of the named aggregates that are not listed
+	Cut    []string     // for each named aggregate that is not listed whole, the command that does so
 	Next   template.URL // the query for the next page, "" at the end
 	Wrong  string       // why the search failed
 }
@@ -78,7 +78,7 @@ func (f *finding) named(ctx context.Context, db *store.DB) (events []document.Ev
 	} else if found {
 		f.Row = &row
 	}
-	found, more, err := admin.Named(ctx, db, what)
+	found, cut, err := admin.Named(ctx, db, what)
 	switch {
 	case !errors.Is(err, outbox.ErrNotFound):
 		f.Named = true
@@ -99,7 +99,9 @@ func (f *finding) named(ctx context.Context, db *store.DB) (events []document.Ev
 	for i := range found {
 		events = append(events, document.NewEvent(&found[i], false))
 	}
-	f.More = more
+	for _, a := range cut {
+		f.Cut = append(f.Cut, admin.ListCommand(a))
+	}
 	return events, err
 }
 

@@ -30,6 +30,9 @@ func Paint(w io.Writer) io.Writer {
 	return &lines{w: w, colour: terminalOf(w) != nil && os.Getenv("NO_COLOR") == "" && os.Getenv("TERM") != "dumb"}
 }
 
+// Shows reports whether a writer leads to a terminal.
+func Shows(w io.Writer) bool { return terminalOf(w) != nil }
+
 // terminalOf returns the terminal that a writer leads to, nil if there is none.
 func terminalOf(w io.Writer) *os.File {
 	if s, ok := w.(*Screen); ok {

@@ -88,8 +88,10 @@ func KeepsPlace(e string) string {
 }
 
 // FirstAhead returns an expression for the id of the first event that holds up the row b. It is NULL if none does.
+// The list of all states lets SQLite search the index once for each, instead of sorting the aggregate's rows.
 func FirstAhead(b string) string {
-	return `(SELECT e.event_id FROM outlog_parked e INDEXED BY outlog_parked_aggregate WHERE ` + Blocks("e", b) + ` ORDER BY e.position LIMIT 1)`
+	return `(SELECT e.event_id FROM outlog_parked e INDEXED BY outlog_parked_aggregate WHERE ` + Blocks("e", b) + `
+		AND e.state IN ('blocked', 'dead', 'delayed', 'retrying', 'running') ORDER BY e.position LIMIT 1)`
 }
 
 // The statements for each event, for both values of SkipDead.

@@ -54,14 +54,19 @@ type Blocked struct {
 
 // BlockedBy returns how many events r blocks, and up to limit of them.
 func BlockedBy(ctx context.Context, q store.Querier, consumer string, r *outbox.Record, limit int) (n int64, list []Blocked, err error) {
-	blocked := ` FROM outlog_parked k CROSS JOIN outlog_parked b ON ` + parked.Blocks("k", "b") + `
-		LEFT JOIN outbox o ON o.position = b.position WHERE k.consumer = ?1 AND k.event_id = ?2`
+	blocked := `
+		FROM outlog_parked k
+		CROSS JOIN outlog_parked b INDEXED BY outlog_parked_aggregate ON ` + parked.Blocks("k", "b") + `
+		WHERE k.consumer = ?1 AND k.event_id = ?2`
 	if err := q.QueryRowContext(ctx, `SELECT count(*)`+blocked, consumer, r.EventID).Scan(&n); err != nil {
 		return 0, nil, err
 	}
 	list, err = store.All(ctx, q, func(rows *sql.Rows, b *Blocked) error {
 		return rows.Scan(&b.EventID, &b.Type, &b.AggregateVersion, &b.Position)
-	}, `SELECT b.event_id, coalesce(o.type, ''), coalesce(o.aggregate_version, 0), b.position`+blocked+` ORDER BY b.position LIMIT ?3`,
+	}, `SELECT b.event_id, coalesce(o.type, ''), coalesce(o.aggregate_version, 0), b.position
+		FROM (SELECT b.event_id, b.position`+blocked+` ORDER BY b.position LIMIT ?3) b
+		LEFT JOIN outbox o ON o.position = b.position
+		ORDER BY b.position`,
 		consumer, r.EventID, limit)
 	return n, list, err
 }

@@ -3,10 +3,12 @@ package delivery
 import (
 	"context"
 	"database/sql"
+	"slices"
 	"time"
 
 	"outlog/internal/base/retry"
 	"outlog/internal/engine/parked"
+	"outlog/outbox"
 	"outlog/store"
 )
 
@@ -18,6 +20,7 @@ type Failures struct {
 	// IsRerunning, or several of them in parentheses. It is required.
 	Condition string
 	Filter    Filter
+	Aggregate outbox.Aggregate
 }
 
 // IsRerunning selects events that have failed, and whose next attempt is claimed or waits for its
@@ -27,7 +30,15 @@ const IsRerunning = `(failing_since > 0 AND +state IN ('running', 'blocked') OR 
 // wasDead selects retried events that have not failed again. Only a death empties the cause of a failure.
 const wasDead = `(failed_at > 0 AND cause = '' AND +state IN ('retrying', 'running', 'blocked'))`
 
-// where returns the selection as a condition on outlog_parked for args.
+// from returns the FROM and WHERE clauses of the selection, for args.
+func (s Failures) from() string {
+	if s.Aggregate == (outbox.Aggregate{}) {
+		return `FROM outlog_parked WHERE ` + s.where()
+	}
+	return `FROM outlog_parked INDEXED BY outlog_parked_aggregate
+		WHERE aggregate_type = ?11 AND aggregate_id = ?12 AND ` + s.where()
+}
+
 func (s Failures) where() string {
 	where := `consumer IN (SELECT name FROM outlog_consumers UNION ALL VALUES ('relay'), ('relay:upstream')) AND ?3 = ''`
 	if s.Consumer != "" {
@@ -47,7 +58,7 @@ func (s Failures) args() []any { return s.limited(0) }
 
 // limited returns args with a limit as ?4.
 func (s Failures) limited(limit int) []any {
-	return append([]any{s.EventID, s.Fingerprint, s.Consumer, limit}, s.Filter.args()...)
+	return slices.Concat([]any{s.EventID, s.Fingerprint, s.Consumer, limit}, s.Filter.args(), []any{s.Aggregate.Type, s.Aggregate.ID})
 }
 
 // Key identifies a parked event at a consumer.
@@ -60,12 +71,12 @@ type Key struct {
 // Keys returns the selected events, by consumer and position.
 func (s Failures) Keys(ctx context.Context, q store.Querier) ([]Key, error) {
 	return store.All(ctx, q, func(rows *sql.Rows, k *Key) error { return rows.Scan(&k.Consumer, &k.EventID, &k.Position, &k.Dead) },
-		`SELECT consumer, event_id, position, state = 'dead' FROM outlog_parked WHERE `+s.where()+` ORDER BY consumer, position`, s.args()...)
+		`SELECT consumer, event_id, position, state = 'dead' `+s.from()+` ORDER BY consumer, position`, s.args()...)
 }
 
 // Consumers returns the names of the consumers that have selected events, in order.
 func (s Failures) Consumers(ctx context.Context, q store.Querier) ([]string, error) {
-	return store.All(ctx, q, scanOne[string], `SELECT DISTINCT consumer FROM outlog_parked WHERE `+s.where()+` ORDER BY consumer`, s.args()...)
+	return store.All(ctx, q, scanOne[string], `SELECT DISTINCT consumer `+s.from()+` ORDER BY consumer`, s.args()...)
 }
 
 // DeadLetter is a delivery that is dead or waits for a retry, or an invalid row.
@@ -97,7 +108,7 @@ func (s Failures) List(ctx context.Context, q store.Querier, limit int) ([]DeadL
 		return err
 	}, `SELECT k.consumer, k.event_id, coalesce(o.type, ''), k.aggregate_type, k.aggregate_id, coalesce(o.aggregate_version, 0), k.position,
 			k.attempts, k.last_error, k.fingerprint, k.failed_at, `+selectWaiting+`, k.state <> 'dead'
-		FROM (SELECT * FROM outlog_parked WHERE `+s.where()+` ORDER BY consumer, position LIMIT ?4) k
+		FROM (SELECT * `+s.from()+` ORDER BY consumer, position LIMIT ?4) k
 		LEFT JOIN outbox o ON o.position = k.position ORDER BY k.consumer, k.position`, s.limited(limit)...)
 }
 
@@ -137,7 +148,7 @@ func (s Failures) labelGroups(ctx context.Context, q store.Querier, groups []Dea
 		err := rows.Scan(&k.consumer, &k.fingerprint, &text)
 		errorsOf[*k] = append(errorsOf[*k], text)
 		return err
-	}, `SELECT consumer, fingerprint, last_error FROM outlog_parked WHERE `+s.where()+` LIMIT ?4`, s.limited(comparedErrors)...)
+	}, `SELECT consumer, fingerprint, last_error `+s.from()+` LIMIT ?4`, s.limited(comparedErrors)...)
 	if err != nil {
 		return err
 	}
@@ -167,7 +178,7 @@ func (s Failures) countGroups(ctx context.Context, q store.Querier) ([]DeadGroup
 		return err
 	}, `SELECT k.consumer, k.fingerprint, g.n, g.first, g.last, k.event_id, k.last_error, k.status
 		FROM (SELECT consumer, fingerprint, count(*) AS n, min(failed_at) AS first, max(failed_at) AS last, max(failed_at || event_id) AS newest
-		        FROM outlog_parked WHERE `+s.where()+` GROUP BY consumer, fingerprint) g
+		        `+s.from()+` GROUP BY consumer, fingerprint) g
 		JOIN outlog_parked k ON k.consumer = g.consumer AND k.event_id = substr(g.newest, -26)
 		ORDER BY k.consumer, g.n DESC, k.fingerprint`, s.args()...)
 }
@@ -175,7 +186,7 @@ func (s Failures) countGroups(ctx context.Context, q store.Querier) ([]DeadGroup
 // CountBlocked counts the events that wait for the selected ones.
 func (s Failures) CountBlocked(ctx context.Context, q store.Querier) (n int64, err error) {
 	err = q.QueryRowContext(ctx, `SELECT coalesce(sum(`+selectWaiting+`), 0)
-		FROM (SELECT consumer, aggregate_type, aggregate_id, state, delay_us, min(position) AS position FROM outlog_parked
-			WHERE `+s.where()+` AND `+parked.KeepsPlace("outlog_parked")+` GROUP BY +aggregate_id, aggregate_type, consumer) k`, s.args()...).Scan(&n)
+		FROM (SELECT consumer, aggregate_type, aggregate_id, state, delay_us, min(position) AS position
+			`+s.from()+` AND `+parked.KeepsPlace("outlog_parked")+` GROUP BY +aggregate_id, aggregate_type, consumer) k`, s.args()...).Scan(&n)
 	return n, err
 }

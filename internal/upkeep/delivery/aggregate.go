@@ -1,0 +1,49 @@
+package delivery
+
+import (
+	"context"
+
+	"outlog/internal/engine/parked"
+	"outlog/outbox"
+	"outlog/store"
+)
+
+// withFirstParked defines the table first_parked. For the aggregate ?1, ?2, it has the first parked
+// row in each state at each consumer and relay. Each row costs one search of an index.
+const withFirstParked = `
+	WITH readers (name) AS (SELECT name FROM outlog_consumers UNION ALL VALUES ('relay'), ('relay:upstream')),
+	states (name) AS (VALUES ('blocked'), ('dead'), ('delayed'), ('retrying'), ('running')),
+	first_parked AS (
+		SELECT k.*
+		FROM readers
+		CROSS JOIN states
+		CROSS JOIN outlog_parked k ON k.consumer = readers.name AND k.event_id = (
+			SELECT event_id
+			FROM outlog_parked INDEXED BY outlog_parked_aggregate
+			WHERE aggregate_type = ?1 AND aggregate_id = ?2 AND consumer = readers.name AND state = states.name
+			ORDER BY position
+			LIMIT 1))`
+
+// Blockers returns the ids of the events below a position that hold up an aggregate at any consumer
+// or relay, in log order. They include its first dead event, even if that blocks no other.
+func Blockers(ctx context.Context, q store.Querier, a outbox.Aggregate, below int64) ([]string, error) {
+	return store.All(ctx, q, scanOne[string], withFirstParked+`
+		SELECT o.event_id
+		FROM first_parked f
+		CROSS JOIN outbox o ON o.event_id = iif(f.state = 'blocked', `+parked.FirstAhead("f")+`, f.event_id)
+		WHERE o.position < ?3
+		GROUP BY o.position
+		ORDER BY o.position`, a.Type, a.ID, below)
+}
+
+// FinishedThrough returns a position up to which all consumers and relays have finished the events
+// of an aggregate.
+func FinishedThrough(ctx context.Context, q store.Querier, a outbox.Aggregate) (position int64, err error) {
+	err = q.QueryRowContext(ctx, withFirstParked+`
+		SELECT coalesce(min(position), 0)
+		FROM (
+			SELECT position - 1 AS position FROM first_parked
+			UNION ALL SELECT position FROM outlog_consumers
+			UNION ALL SELECT position FROM outlog_relay WHERE name = 'upstream' OR position > 0)`, a.Type, a.ID).Scan(&position)
+	return position, err
+}
