@@ -41,8 +41,15 @@
 //	tenants.json    the documents that the version delivered when it resumed from there
 //	tenants.txt     metrics and JSON keys that it showed meanwhile
 //
-// All of it is written by ./write in a clone of that version. The latest one, 011e50f0, has
-// format 7 of the log, format 10 of the intake and format 4 of headquarters.
+// A version that has checksums also has:
+//
+//	reminders.tar.gz  a folder of tenants' files, left by a kill, with delayed events that are due
+//	                  by now, and one that was cancelled
+//	reminders.json    the documents that the version delivered when it resumed from there
+//	reminders.txt     JSON keys that it showed afterwards
+//
+// All of it is written by ./write in a clone of that version. The latest one, 8d570eb7 (0.6), has
+// format 10 of the log, format 12 of the intake and format 4 of headquarters.
 //
 // Additions are allowed. A missing or changed item fails the tests. A new release adds a
 // directory of its own; the older ones stay.

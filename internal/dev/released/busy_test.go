@@ -16,19 +16,15 @@ import (
 // delayed event waits until the given time.
 func unpackBusy(t *testing.T, version string, delayedUntil time.Time) Installation {
 	in := today(t, unpack(t, version, "busy"))
-	db := in.Open(logFile)
-	defer db.Close()
-	var guard string
-	require.NoError(t, db.QueryRow(`SELECT sql FROM sqlite_schema WHERE name = 'outbox_no_update'`).Scan(&guard))
-	exec := func(statement string, args ...any) {
-		_, err := db.Exec(statement, args...)
-		require.NoError(t, err, statement)
+	changeEvents(t, in, `
+		UPDATE outbox SET headers = json_set(headers, '$.not_before', ?)
+		WHERE headers ->> 'not_before' IS NOT NULL`, delayedUntil.UTC().Format(time.RFC3339Nano))
+	if hasColumn(t, in, logFile, "outbox", "checksum") {
+		changeEvents(t, in, `UPDATE outbox SET checksum = NULL WHERE headers ->> 'not_before' IS NOT NULL`)
 	}
-	exec(`DROP TRIGGER outbox_no_update`)
-	exec(`UPDATE outbox SET headers = json_set(headers, '$.not_before', ?) WHERE headers ->> 'not_before' IS NOT NULL`, delayedUntil.UTC().Format(time.RFC3339Nano))
-	exec(guard)
-	exec(`UPDATE outlog_parked SET next_attempt_at = ? WHERE state = 'delayed'`, delayedUntil.UnixMicro())
-	exec(`UPDATE outlog_parked SET next_attempt_at = min(next_attempt_at, ?) WHERE state = 'retrying'`, time.Now().UnixMicro())
+
+	in.Exec(logFile, `UPDATE outlog_parked SET next_attempt_at = ? WHERE state = 'delayed'`, delayedUntil.UnixMicro())
+	in.Exec(logFile, `UPDATE outlog_parked SET next_attempt_at = min(next_attempt_at, ?) WHERE state = 'retrying'`, time.Now().UnixMicro())
 	return in
 }
 

@@ -104,14 +104,29 @@ func stayInPlace(t *testing.T, in Installation) {
 		if _, err := os.Stat(filepath.Join(in.Dir, c.file)); errors.Is(err, fs.ErrNotExist) {
 			continue
 		}
-		db := in.Open(c.file)
-		var exists bool
-		require.NoError(t, db.QueryRow(`SELECT count(*) FROM pragma_table_info(?) WHERE name = ?`, c.table, c.column).Scan(&exists))
-		require.NoError(t, db.Close())
-		if exists {
+		if hasColumn(t, in, c.file, c.table, c.column) {
 			in.Exec(c.file, fmt.Sprintf(`UPDATE %s SET %s = ? WHERE %[2]s <> ''`, c.table, c.column), c.value)
 		}
 	}
+}
+
+func hasColumn(t *testing.T, in Installation, file, table, column string) (exists bool) {
+	db := in.Open(file)
+	defer db.Close()
+	require.NoError(t, db.QueryRow(`SELECT count(*) FROM pragma_table_info(?) WHERE name = ?`, table, column).Scan(&exists))
+	return exists
+}
+
+// changeEvents runs an UPDATE on the log, without the trigger that forbids it.
+func changeEvents(t *testing.T, in Installation, update string, args ...any) {
+	db := in.Open(logFile)
+	defer db.Close()
+	var createTrigger string
+	require.NoError(t, db.QueryRow(`SELECT sql FROM sqlite_schema WHERE name = 'outbox_no_update'`).Scan(&createTrigger))
+
+	in.Exec(logFile, `DROP TRIGGER outbox_no_update`)
+	in.Exec(logFile, update, args...)
+	in.Exec(logFile, createTrigger)
 }
 
 // unfinished lists what each target must get for each aggregate, in order, when the

@@ -81,6 +81,12 @@ func installations(ctx context.Context, outlog, dir, out string) {
 	arrivals, surface = released.ResumeTenants(in)
 	store("tenants", released.Record{Left: left}, arrivals, surface)
 
+	in = folder("reminders")
+	left = leaveReminders(in)
+	pack("reminders")
+	arrivals, surface = released.ResumeReminders(in)
+	store("reminders", released.Record{Left: left}, arrivals, surface)
+
 	in = folder("fleet")
 	left = leaveFleet(released.NewFleet(in))
 	pack("fleet")
