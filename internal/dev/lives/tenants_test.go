@@ -153,9 +153,18 @@ func (l *life) succeedTenant() {
 	}
 }
 
-// archiveTenant closes a tenant right after a commit, moves its file away, and brings it back.
+// archiveTenant closes a tenant right after a commit, moves its file away, and brings it back. An invalid row
+// prevents the closing until it is corrected.
 func (l *life) archiveTenant() {
 	app, archive := l.tenant(), l.newName("archive")
+	n, e := l.enter(app)
+	app.insert(nil, e, n, invalid+payloadOf(n))
+	app.wroteInvalid = true
+	refusal, err := l.command(l.folder, "tenants", "close", app.tenant).CombinedOutput()
+	require.Error(l.t, err)
+	require.Contains(l.t, string(refusal), "invalid or held")
+	l.settle()
+
 	l.commitIn(app)
 	app.close()
 	l.outlog(l.folder, "tenants", "close", app.tenant)

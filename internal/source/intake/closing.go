@@ -6,8 +6,10 @@ import (
 	"errors"
 	"fmt"
 	"os"
+	"strings"
 	"time"
 
+	"outlog/internal/base/human"
 	"outlog/internal/base/platform"
 	"outlog/internal/base/retry"
 	"outlog/internal/engine/parked"
@@ -100,6 +102,8 @@ func (t *Tenants) finish(ctx context.Context, name string) (id int64, state stri
 		return 0, "", errors.New("outlog does not read a file of that name")
 	}
 	t.drop(name)
+	m.held.decided = true // An operator may just have retried or discarded a row.
+
 	for range 3 { // the first pass may change the file itself, by deleting rows
 		state = stateOf(m.source.Name())
 		if err := m.Drain(ctx); err != nil {
@@ -108,11 +112,41 @@ func (t *Tenants) finish(ctx context.Context, name string) (id int64, state stri
 		if m.Status().State == Copy {
 			return 0, "", errors.New("its file is held as a copy, so none of its rows is imported")
 		}
+		if err := refuseHeldRows(ctx, t.db.Reader(), m.record.path); err != nil {
+			return 0, "", err
+		}
 		if state != "" && state == stateOf(m.source.Name()) {
 			return m.record.id, state, nil
 		}
 	}
 	return 0, "", errors.New("its file is still changing; close the application's connections to it first")
+}
+
+// heldRowsNamed is how many row numbers the error of refuseHeldRows lists.
+const heldRowsNamed = 10
+
+// refuseHeldRows returns an error if a source has rows that are invalid, or wait behind an invalid one.
+// They can only become events while their file is read.
+func refuseHeldRows(ctx context.Context, q store.Querier, source string) error {
+	var total int64
+	numbers, err := store.All(ctx, q, func(rows *sql.Rows, number *string) error { return rows.Scan(number, &total) }, `
+		SELECT number, count(*) OVER ()
+		FROM intake_held
+		WHERE source = ? AND state <> 'discarded'
+		ORDER BY id
+		LIMIT ?`, source, heldRowsNamed)
+	if err != nil {
+		return err
+	}
+	if total == 0 {
+		return nil
+	}
+
+	if total > heldRowsNamed {
+		numbers = append(numbers, "…")
+	}
+	return fmt.Errorf("%s invalid or held behind an invalid one (id %s); `outlog intake list` shows which to correct or discard first",
+		human.Count(total, "row is", "rows are"), strings.Join(numbers, ", "))
 }
 
 // closeWithin bounds how long CloseTenants waits for each tenant.
