@@ -65,7 +65,8 @@ func newDataDir(command, name string) (dir string, temporary bool, err error) {
 	if err != nil {
 		return dir, false, err
 	}
-	if len(entries) > 0 {
+	isEmptyVolume := len(entries) == 1 && entries[0].Name() == "lost+found"
+	if len(entries) > 0 && !isEmptyVolume {
 		return dir, false, fmt.Errorf("%s is not empty; give %s a directory of its own", dir, command)
 	}
 	return dir, false, nil

@@ -39,6 +39,8 @@ type Options struct {
 
 // Take copies the database into an empty directory, checks the copy, and only then gives it its
 // final name. It adds the secrets and the record of the last start. The stream is left out: it is rebuilt.
+//
+// If the copy is readable but fails a check, Take keeps it as outlog.db.failed-verify, and returns an error.
 func Take(ctx context.Context, db *store.DB, dir string, o Options) (Result, error) {
 	size, err := copySize(ctx, db)
 	if err != nil {
@@ -57,6 +59,10 @@ func Take(ctx context.Context, db *store.DB, dir string, o Options) (Result, err
 		o.Checking()
 		err = r.check(ctx, partial, o.Checks)
 	}
+	failed := r.failedCheck()
+	if failed != nil {
+		final += ".failed-verify"
+	}
 	if err == nil {
 		err = errors.Join(webhook.CopySecrets(from, dir), run.CopyRecord(from, dir))
 	}
@@ -66,6 +72,9 @@ func Take(ctx context.Context, db *store.DB, dir string, o Options) (Result, err
 	if err != nil {
 		_ = os.Remove(partial)
 		return Result{}, fmt.Errorf("backup to %s: %w", dir, err)
+	}
+	if failed != nil {
+		return Result{}, fmt.Errorf("the copy does not pass %q: %s; it is kept as %s; `outlog verify` shows whether the database passes", failed.Name, failed.Detail, final)
 	}
 	r.Seconds = time.Since(began).Seconds()
 	r.Bytes, err = platform.Used(final)
@@ -107,12 +116,20 @@ func (r *Result) check(ctx context.Context, path string, application []store.Che
 	if r.Checks, err = admin.Verify(ctx, db, application...); err != nil {
 		return err
 	}
-	for _, c := range r.Checks {
-		if !c.OK {
-			return fmt.Errorf("the copy does not pass %q: %s; `outlog verify` shows whether the database does", c.Name, c.Detail)
-		}
+	if r.failedCheck() != nil {
+		return nil // Take reports it.
 	}
 	s, err := admin.ReadStatus(ctx, db)
 	r.LogID, r.Head = s.LogID, s.Head
 	return err
+}
+
+// failedCheck returns the first check that the copy has failed, or nil.
+func (r *Result) failedCheck() *store.Result {
+	for _, c := range r.Checks {
+		if !c.OK {
+			return &c
+		}
+	}
+	return nil
 }
