@@ -4,12 +4,13 @@ import (
 	"context"
 	"fmt"
 
+	"outlog/internal/base/damage"
 	"outlog/internal/base/human"
 	"outlog/store"
 )
 
 // checks are the log's own consistency checks, for verify.
-var checks = []store.Check{{Name: "contiguous versions", Run: checkVersions}, {Name: "unchanged events", Run: checkSums}}
+var checks = []store.Check{{Name: "contiguous versions", Run: checkVersions}, {Name: damage.ChecksumCheck, Run: checkSums}}
 
 // checkVersions proves that above the prune horizon each event follows the one
 // before it of its aggregate, and that each aggregate ends where

@@ -15,7 +15,7 @@ import (
 // format 7 or older has no such column, and commands use it until its service migrates it.
 
 // hasChecksums is the condition that the log has the column.
-const hasChecksums = `EXISTS (SELECT 1 FROM pragma_table_info('outbox') WHERE name = 'checksum')`
+const hasChecksums = damage.HasChecksums
 
 // checkedColumns returns the columns for recordOf.
 func (l *Log) checkedColumns() string {
@@ -70,36 +70,12 @@ func (l *Log) checkOrder(after int64, page []Record) error {
 
 // checkSums compares every event with its checksum.
 func checkSums(ctx context.Context, q store.Querier) (string, error) {
-	var has bool
-	if err := q.QueryRowContext(ctx, `SELECT `+hasChecksums).Scan(&has); err != nil {
-		return "", err
-	}
-	if !has {
-		return "this log has no checksums yet", nil
-	}
-	rows, err := q.QueryContext(ctx, `SELECT `+columns+`, checksum FROM outbox WHERE checksum IS NOT NULL`)
+	checked, changed, err := damage.CheckEvents(ctx, q)
 	if err != nil {
 		return "", err
 	}
-	defer rows.Close()
-	var events, changed int64
-	var first driver.Value
-	for rows.Next() {
-		v, err := damage.ScanEvent(rows)
-		if err != nil {
-			return "", err
-		}
-		events++
-		if damage.IsIntact(v) {
-			continue
-		}
-		changed++
-		if changed == 1 {
-			first = v[0]
-		}
+	if len(changed) > 0 {
+		return "", damage.Errorf("%s changed on the disk, the first at position %d", human.Count(int64(len(changed)), "event has", "events have"), changed[0])
 	}
-	if changed > 0 {
-		return "", damage.Errorf("%s changed on the disk, the first at position %v", human.Count(changed, "event has", "events have"), first)
-	}
-	return human.Count(events, "event matches its checksum", "events match their checksums"), rows.Err()
+	return human.Count(checked, "event matches its checksum", "events match their checksums"), nil
 }

@@ -2,8 +2,11 @@ package admin
 
 import (
 	"context"
+	"slices"
 
 	"outlog/consumer"
+	"outlog/internal/base/damage"
+	"outlog/internal/upkeep/delivery"
 	"outlog/outbox"
 	"outlog/relay"
 	"outlog/store"
@@ -20,4 +23,19 @@ func Verify(ctx context.Context, db *store.DB, application ...store.Check) ([]st
 	db.Register(consumer.Checks...)
 	db.Register(application...)
 	return db.Verify(ctx)
+}
+
+// NeedsRecovery reports whether a failed check of Verify is a reason to replace the log. A disagreement in
+// the records of deliveries is none, and neither is a changed event that every target has finished.
+func NeedsRecovery(ctx context.Context, db *store.DB, failed store.Result) bool {
+	if failed.Name == damage.ChecksumCheck {
+		changed, err := delivery.FindChanged(ctx, db)
+		if err != nil {
+			return true
+		}
+		return len(changed.Unfinished) > 0
+	}
+
+	ofDeliveries := slices.Concat(consumer.Checks, relay.Checks)
+	return !slices.ContainsFunc(ofDeliveries, func(c store.Check) bool { return c.Name == failed.Name })
 }

@@ -1,0 +1,47 @@
+package damage
+
+import (
+	"context"
+	"database/sql"
+)
+
+// ChecksumCheck is the name under which `outlog verify` reports the result of CheckEvents.
+const ChecksumCheck = "unchanged events"
+
+// HasChecksums is the condition that a log has the column checksum.
+const HasChecksums = `EXISTS (SELECT 1 FROM pragma_table_info('outbox') WHERE name = 'checksum')`
+
+type querier interface {
+	QueryContext(ctx context.Context, query string, args ...any) (*sql.Rows, error)
+	QueryRowContext(ctx context.Context, query string, args ...any) *sql.Row
+}
+
+// CheckEvents returns how many events of a log have a checksum, and the positions of those that do not match it.
+func CheckEvents(ctx context.Context, q querier) (checked int64, changed []int64, err error) {
+	var hasChecksums bool
+	if err := q.QueryRowContext(ctx, `SELECT `+HasChecksums).Scan(&hasChecksums); err != nil {
+		return 0, nil, err
+	}
+	if !hasChecksums {
+		return 0, nil, nil
+	}
+
+	rows, err := q.QueryContext(ctx, `SELECT `+EventColumns+`, checksum, position FROM outbox WHERE checksum IS NOT NULL`)
+	if err != nil {
+		return 0, nil, err
+	}
+	defer rows.Close()
+
+	for rows.Next() {
+		var at int64
+		values, err := ScanEvent(rows, &at)
+		if err != nil {
+			return 0, nil, err
+		}
+		checked++
+		if !IsIntact(values) {
+			changed = append(changed, at)
+		}
+	}
+	return checked, changed, rows.Err()
+}
