@@ -15,6 +15,7 @@ import (
 	runner "outlog/internal/service/run"
 	"outlog/internal/service/settings"
 	"outlog/internal/source/intake"
+	"outlog/store"
 )
 
 // runCmd runs a node alongside an application in any language.
@@ -113,6 +114,9 @@ func (c *runCmd) start(ctx context.Context, config *runner.Config, guard *runner
 			err := c.runWith(ctx, config, o, p, out)
 			if errors.As(err, new(exitError)) {
 				return err
+			}
+			if o.Application != nil && errors.Is(err, store.ErrReplaced) {
+				return err // A backup that is half copied would look damaged.
 			}
 			return guard.After(ctx, config, log, err)
 		}

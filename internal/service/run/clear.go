@@ -19,7 +19,7 @@ func DeleteLog(lock *platform.Lock, database, stream string) error {
 		return err
 	}
 	dir := filepath.Dir(stream)
-	return deleteAll(database, database+"-wal", database+"-shm", damage.NotePath(database), stakesPath(database), recoveryPath(dir), marksPath(dir), awaitedPath(dir))
+	return deleteAll(database, database+"-wal", database+"-shm", damage.NotePath(database), stakesPath(database), recoveryPath(dir), marksPath(dir), awaitedPath(dir), overlapPath(dir))
 }
 
 // deleteDerived deletes the files that would mislead a new log.

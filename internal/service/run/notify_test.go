@@ -1,6 +1,7 @@
 package run
 
 import (
+	"context"
 	"encoding/json"
 	"log/slog"
 	"net/http"
@@ -12,6 +13,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"outlog/internal/dev/testkit"
 	"outlog/internal/upkeep/health"
 	"outlog/store"
 )
@@ -47,6 +49,30 @@ func TestLastAlarm(t *testing.T) {
 	require.Equal(t, "The database file is gone.", m.Summary)
 	require.Contains(t, m.Text, "outlog has stopped delivering.")
 	require.NoDirExists(t, c.Dir)
+}
+
+// TestNewLogOwesAnAllClearAfterARecovery, because only the old log knew of the alarm.
+func TestNewLogOwesAnAllClearAfterARecovery(t *testing.T) {
+	testkit.OnlyWhole(t)
+	t.Parallel()
+	server := httptest.NewServer(http.HandlerFunc(func(http.ResponseWriter, *http.Request) {}))
+	defer server.Close()
+	c := newApp(t).config("notify: " + server.URL + "\n")
+	require.NoError(t, AllowNewLog(c.Dir, ""))
+	r, err := Open(t.Context(), c, Options{Logger: slog.New(slog.DiscardHandler)})
+	require.NoError(t, err)
+	defer r.Close()
+
+	ctx, stop := context.WithCancel(t.Context())
+	defer stop()
+	require.NoError(t, r.Run(ctx, func(string) error {
+		defer stop()
+		require.Eventually(t, func() bool {
+			saved, _, _ := health.ReadSaved(ctx, r.node.Store().Reader())
+			return len(saved.Told) > 0
+		}, testkit.Limit, 100*time.Millisecond)
+		return nil
+	}))
 }
 
 func TestNotifyWhenIsTried(t *testing.T) {

@@ -25,6 +25,8 @@ type recovery struct {
 	ByItself bool      `json:"by_itself"`
 	// From replaces that setting while the log does not know the application's files.
 	From string `json:"from,omitempty"`
+	// Unreported is true until the new log has the recovery in its history.
+	Unreported bool `json:"unreported,omitempty"`
 }
 
 func recoveryPath(dir string) string { return node.DatabasePath(dir) + ".recovered" }
@@ -65,7 +67,7 @@ func setLogAside(lock *platform.Lock, dir string, byItself bool) (string, error)
 	_, stream := node.Options{Dir: dir}.Paths()
 	database, now := logIn(dir), time.Now()
 	aside := database + ".damaged-" + now.UTC().Format("20060102T150405.000")
-	if err := writeJSON(recoveryPath(dir), recovery{At: now, File: filepath.Base(aside), ByItself: byItself, From: intake.Beginning}); err != nil {
+	if err := writeJSON(recoveryPath(dir), recovery{At: now, File: filepath.Base(aside), ByItself: byItself, From: intake.Beginning, Unreported: true}); err != nil {
 		return "", err
 	}
 	if err := deleteDerived(lock, database, stream); err != nil {
@@ -80,6 +82,28 @@ func setLogAside(lock *platform.Lock, dir string, byItself bool) (string, error)
 		return "", err
 	}
 	return aside, platform.SyncDir(filepath.Dir(database))
+}
+
+// reportRecovery adds the last recovery to the history of the new log. After an error, the next start tries again.
+func (r *Runner) reportRecovery(ctx context.Context) {
+	dir := r.currentConfig().Dir
+	last := readRecovery(dir)
+	if !last.Unreported {
+		return
+	}
+
+	detail := "a new log has replaced one that had disappeared"
+	if last.File != "" {
+		detail = "a new log has replaced the one in " + last.File
+	}
+	err := r.node.Store().Update(ctx, func(tx *store.Tx) error { return health.Note(ctx, tx, last.At, "recovered", detail) })
+	if err != nil {
+		r.log.Warn("could not add the recovery to the history", "error", err)
+		return
+	}
+
+	last.Unreported = false
+	_ = writeJSON(recoveryPath(dir), last) // health.Note ignores a repeat.
 }
 
 // HasRunIn reports whether a directory is one of `outlog run`, without reading its log.

@@ -141,7 +141,7 @@ var noticeTexts = map[intake.Kind]struct {
 	advice string
 }{
 	intake.Fresh:    {health.DirectoryFresh, "receivers must skip each event_id that they know; if they now refuse the signature, give them the secret that `outlog secret NAME` prints"},
-	intake.Reread:   {health.TableReread, "check that this was intended; rows that were imported before are skipped, and all others are delivered"},
+	intake.Reread:   {health.TableReread, "check that this was intended; rows that were imported before are skipped, and all others are delivered; if you have reset a development database, `outlog clear` resets the log too"},
 	intake.Reused:   {health.RowOdd, "give each row an event_id of its own, or leave the column to its default"},
 	intake.Repeated: {health.RowOdd, "if it was meant as another event, insert it with an event_id of its own"},
 	intake.Late:     {health.RowOdd, "leave the column id to SQLite, and do not change a row after its commit"},

@@ -85,6 +85,9 @@ func (s Stakes) union(other Stakes) Stakes {
 // noteStakes stores the stakes of the running service.
 func (r *Runner) noteStakes(ctx context.Context) {
 	db := r.node.Store()
+	if db.Replaced() != nil { // The directory may be a backup by now.
+		return
+	}
 	before := ReadStakes(db.Path())
 	wereKept := before != nil && before.Kept
 	kept := slices.ContainsFunc(r.allIntakes(), func(in *intake.Intake) bool { return keepsRows(in.Status(), wereKept) })

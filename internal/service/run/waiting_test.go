@@ -4,9 +4,11 @@ import (
 	"context"
 	"encoding/json"
 	"log/slog"
+	"net"
 	"net/http"
 	"net/http/httptest"
 	"os"
+	"path/filepath"
 	"slices"
 	"testing"
 	"time"
@@ -14,6 +16,8 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"outlog/internal/base/platform"
+	"outlog/internal/base/web"
+	"outlog/internal/service/settings"
 	"outlog/internal/upkeep/health"
 	"outlog/node"
 )
@@ -32,6 +36,7 @@ func TestAlarmWhileWaiting(t *testing.T) {
 	statuses <- http.StatusBadGateway
 	statuses <- http.StatusOK
 	a := &Application{config: newApp(t).config("notify: " + recipient.URL + "\n"), Log: slog.New(slog.DiscardHandler)}
+	a.Read = func() (*Config, error) { return a.config, nil }
 	a.reason = "the log is damaged"
 	after := func(waited time.Duration) int {
 		ctx, cancel := context.WithCancel(t.Context())
@@ -86,4 +91,76 @@ func TestMigrationTimeOutlastsARestart(t *testing.T) {
 	a.exec(`ALTER TABLE later RENAME TO outbox`)
 	start()
 	require.Zero(t, readAwaited(c.Dir))
+}
+
+func TestRestoreIsPendingUntilTheCopyIsComplete(t *testing.T) {
+	dir := filepath.Join(t.TempDir(), "data")
+	write := func(name, content string) {
+		require.NoError(t, os.MkdirAll(dir, 0o700))
+		require.NoError(t, os.WriteFile(filepath.Join(dir, name), []byte(content), 0o600))
+	}
+	var w restoreWatch
+	now := time.Now()
+	pendingAfter := func(d time.Duration) bool {
+		w.poll(dir, now)
+		now = now.Add(d)
+		w.poll(dir, now)
+		return w.pending
+	}
+
+	require.False(t, pendingAfter(0), "a first start")
+	write("outlog.db.lock", "")
+	require.False(t, pendingAfter(0))
+	require.NoError(t, os.RemoveAll(dir))
+	require.True(t, pendingAfter(time.Hour))
+	write("settings.json", "{}")
+	require.True(t, pendingAfter(time.Hour))
+	for _, copied := range []string{"a", "ab", "abc"} {
+		write("outlog.db", copied)
+		require.True(t, pendingAfter(2*time.Second))
+	}
+	require.False(t, pendingAfter(2*time.Second))
+}
+
+func TestWaitingIsCriticalUnlessAnotherOutlogDelivers(t *testing.T) {
+	dir := t.TempDir()
+	note, err := waitNote{Reason: "the port is taken"}.publish(dir)
+	require.NoError(t, err)
+	require.Equal(t, health.Critical, WhyWaiting(dir).Level())
+
+	other, err := platform.Own(node.DatabasePath(dir))
+	require.NoError(t, err)
+	defer other.Release()
+	require.NoError(t, other.SetAddress("127.0.0.1:1"))
+	require.Equal(t, health.OK, WhyWaiting(dir).Level())
+
+	require.NoError(t, note.Close()) // A kill leaves the file.
+	require.Nil(t, WhyWaiting(dir))
+}
+
+func TestChildKeepsItsOwnSocketIfTheDefaultPortIsTaken(t *testing.T) {
+	taken, err := net.Listen("tcp", anyFreePort)
+	require.NoError(t, err)
+	c, err := Load(settings.Input{Flags: map[string][]string{"dir": {t.TempDir()}}})
+	require.NoError(t, err)
+	c.Access.Addr = taken.Addr().String() // It stands for the default.
+	a := &Application{config: c, Log: slog.New(slog.DiscardHandler)}
+	a.port = web.NewPort(http.NotFoundHandler(), a.Log)
+	defer a.port.Close()
+	start := func() string {
+		ln, err := a.listener("", "")
+		require.NoError(t, err)
+		return ln.Addr().String()
+	}
+
+	a.childAddress = start()
+	require.NotEqual(t, c.Access.Addr, a.childAddress)
+	require.NoError(t, taken.Close())
+	require.Equal(t, c.Access.Addr, start())
+
+	c.Access.Addr = anyFreePort // The file was edited.
+	start()
+	conn, err := net.Dial("tcp", a.childAddress)
+	require.NoError(t, err)
+	require.NoError(t, conn.Close())
 }

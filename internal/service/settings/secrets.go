@@ -50,7 +50,7 @@ func (d *reader) expand(text string) (_ string, err error) {
 func (d *reader) variable(name string) (string, error) {
 	value := os.Getenv(name)
 	if value == "" {
-		return "", unavailableError{fmt.Errorf("the environment variable %s is not set; set it before outlog starts", name)}
+		return "", unavailableError{fmt.Errorf("the environment variable %s is not set; set it before outlog starts, which reads no .env file", name)}
 	}
 	d.secrets = append(d.secrets, value)
 	return value, nil

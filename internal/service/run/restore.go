@@ -1,0 +1,84 @@
+package run
+
+import (
+	"cmp"
+	"errors"
+	"fmt"
+	"io/fs"
+	"os"
+	"strings"
+	"time"
+
+	"outlog/internal/base/platform"
+	"outlog/internal/source/intake"
+	"outlog/node"
+)
+
+// restoreQuietTime is how long a directory must stay unchanged before a copy into it counts as complete.
+const restoreQuietTime = 3 * time.Second
+
+var errAwaitsRestore = errors.New("the data directory or its log has disappeared, and outlog does not replace it with an empty one; " +
+	"it continues a few seconds after you put a backup there; to begin a new log instead, run `outlog recover` or restart outlog")
+
+// restoreWatch keeps a waiting outlog out of a data directory that has disappeared, because an operator
+// may be restoring a backup.
+type restoreWatch struct {
+	// lockID identifies the directory by its lock file, which outlasts `recover` and `clear`. It is
+	// empty until that file has been seen.
+	lockID string
+
+	pending   bool // The directory has disappeared, and is not back yet.
+	listing   string
+	changedAt time.Time
+}
+
+// poll updates pending.
+func (w *restoreWatch) poll(dir string, now time.Time) {
+	lockID := ""
+	if lock := logIn(dir) + ".lock"; platform.Exists(lock) {
+		lockID = cmp.Or(platform.FileID(lock), "unknown")
+	}
+	if w.lockID != "" && w.lockID != lockID {
+		w.pending = true
+	}
+	w.lockID = lockID
+	if !w.pending {
+		return
+	}
+
+	if listing := listFiles(dir); listing != w.listing {
+		w.listing = listing
+		w.changedAt = now
+	}
+	canStart := platform.Exists(node.DatabasePath(dir)) || IsRecovering(dir)
+	isComplete := canStart && now.Sub(w.changedAt) >= restoreQuietTime
+	if isComplete || isServed(dir) {
+		*w = restoreWatch{lockID: lockID}
+	}
+}
+
+// listFiles returns a text that changes while files are copied into a directory.
+func listFiles(dir string) string {
+	var listing strings.Builder
+	_ = fs.WalkDir(os.DirFS(dir), ".", func(path string, entry fs.DirEntry, err error) error {
+		if err != nil {
+			return nil // The next start reports what cannot be read.
+		}
+		if info, err := entry.Info(); err == nil {
+			fmt.Fprintln(&listing, path, info.Size(), info.ModTime().UnixNano())
+		}
+		return nil
+	})
+	return listing.String()
+}
+
+// AllowNewLog lets a waiting outlog replace a log that has disappeared. from is the choice of --from, or "".
+func AllowNewLog(dir, from string) error {
+	if !platform.Exists(dir) {
+		if err := os.MkdirAll(dir, 0o700); err != nil {
+			return err
+		}
+		platform.IgnoreInGit(dir)
+	}
+	return writeJSON(recoveryPath(dir), recovery{At: time.Now(), From: cmp.Or(from, intake.Beginning), Unreported: true})
+}

@@ -1,0 +1,155 @@
+package run
+
+import (
+	"crypto/sha256"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io"
+	"os"
+	"path/filepath"
+	"slices"
+	"time"
+
+	"github.com/gofrs/flock"
+
+	"outlog/internal/base/platform"
+	"outlog/internal/upkeep/health"
+	"outlog/node"
+)
+
+// waitNote reports to commands why an outlog is waiting. Each waiting process has a file of its own, which
+// counts only while the process holds its lock. The file is in the data directory, or else in the folder for
+// temporary files.
+type waitNote struct {
+	Reason        string    `json:"reason"`
+	Since         time.Time `json:"since"`
+	AwaitsRestore bool      `json:"awaits_restore"`
+}
+
+// lockedByte begins the file, because on Windows other processes cannot read the byte that is locked.
+const lockedByte = "\n"
+
+func waitNotePrefix(dir string) string { return node.DatabasePath(dir) + ".waiter-" }
+
+func temporaryWaitNotePrefix(dir string) string {
+	hash := sha256.Sum256([]byte(platform.Resolve(platform.Absolute(dir))))
+	return filepath.Join(os.TempDir(), fmt.Sprintf("outlog-waiter-%x-", hash[:8]))
+}
+
+// publish writes the note about a data directory. The caller passes the result to withdrawWaitNote.
+func (n waitNote) publish(dir string) (*flock.Flock, error) {
+	if !n.AwaitsRestore {
+		if lock, err := n.write(waitNotePrefix(dir)); err == nil {
+			return lock, nil
+		}
+	}
+	return n.write(temporaryWaitNotePrefix(dir))
+}
+
+func (n waitNote) write(prefix string) (*flock.Flock, error) {
+	others, _ := withPrefix(prefix) // CreateTemp reports a missing folder.
+	for _, path := range others {
+		if platform.IsTrusted(path) && !isLocked(path) {
+			_ = os.Remove(path) // Its process was killed.
+		}
+	}
+
+	text, err := json.Marshal(n)
+	if err != nil {
+		return nil, err
+	}
+	file, err := os.CreateTemp(filepath.Dir(prefix), filepath.Base(prefix))
+	if err != nil {
+		return nil, err
+	}
+
+	lock := flock.New(file.Name(), flock.SetFlag(os.O_RDWR))
+	_, err = file.WriteString(lockedByte + string(text))
+	if err := errors.Join(err, file.Close(), lock.Lock()); err != nil {
+		withdrawWaitNote(lock)
+		return nil, err
+	}
+	return lock, nil
+}
+
+// withdrawWaitNote deletes a published note. lock may be nil.
+func withdrawWaitNote(lock *flock.Flock) {
+	if lock != nil {
+		_ = lock.Close()
+		_ = os.Remove(lock.Path()) // Commands ignore a file that is not locked.
+	}
+}
+
+func isLocked(path string) bool {
+	probe := flock.New(path, flock.SetFlag(os.O_RDONLY))
+	defer probe.Close()
+
+	free, err := probe.TryRLock()
+	if err != nil {
+		return false
+	}
+	return !free
+}
+
+// readWaitNotes returns the notes of the processes that wait for a data directory.
+func readWaitNotes(dir string) (notes []waitNote) {
+	if dir == "" {
+		return nil
+	}
+	paths, _ := withPrefix(waitNotePrefix(dir)) // The directory may be missing.
+	temporary, _ := withPrefix(temporaryWaitNotePrefix(dir))
+	temporary = slices.DeleteFunc(temporary, func(path string) bool { return !platform.IsTrusted(path) })
+
+	for _, path := range slices.Concat(paths, temporary) {
+		if !isLocked(path) {
+			continue
+		}
+		if note, err := readWaitNote(path); err == nil { // Otherwise it has just been withdrawn.
+			notes = append(notes, note)
+		}
+	}
+	return notes
+}
+
+func readWaitNote(path string) (note waitNote, err error) {
+	file, err := os.Open(path)
+	if err != nil {
+		return note, err
+	}
+	defer file.Close()
+
+	if _, err := file.Seek(int64(len(lockedByte)), io.SeekStart); err != nil {
+		return note, err
+	}
+	err = json.NewDecoder(file).Decode(&note)
+	return note, err
+}
+
+// WhyWaiting returns why an outlog waits for a data directory, or nil if none does. The reason is critical
+// unless another outlog delivers from that directory.
+func WhyWaiting(dir string) *health.Reason {
+	notes := readWaitNotes(dir)
+	if len(notes) == 0 {
+		return nil
+	}
+
+	note := notes[0]
+	if isServed(dir) {
+		return new(health.SuccessorWaits.OfSince(health.ProcessStage, note.Since, "a second outlog is waiting: "+note.Reason,
+			"this is normal during a deployment; otherwise stop one of the two"))
+	}
+	return new(health.NotStarted.OfSince(health.ProcessStage, note.Since, "outlog is waiting, so nothing is delivered: "+note.Reason,
+		"remove the cause; the application runs, its rows wait, and outlog tries again by itself"))
+}
+
+// AwaitsRestore reports whether an outlog waits because its data directory has disappeared.
+func AwaitsRestore(dir string) bool {
+	return slices.ContainsFunc(readWaitNotes(dir), func(n waitNote) bool { return n.AwaitsRestore })
+}
+
+// isServed reports whether a service, and not just a command, owns a data directory.
+func isServed(dir string) bool {
+	owner, owned, _ := platform.OwnerOf(node.DatabasePath(dir)) // A start reports the error.
+	return owned && owner.Address != ""
+}
