@@ -5,10 +5,10 @@ import (
 	"errors"
 	"fmt"
 	"io"
-	"slices"
 	"strings"
 	"time"
 
+	"outlog/internal/admin"
 	"outlog/internal/base/damage"
 	"outlog/internal/base/human"
 	"outlog/internal/base/platform"
@@ -42,6 +42,9 @@ func (c *recoverCmd) Run(ctx context.Context, out output, service *runner.Config
 	if !platform.Exists(database) && runner.IsRecovering(c.folder()) {
 		return c.keepSetAside(ctx, out, service)
 	}
+	if !platform.Exists(database) && runner.AwaitsRestore(c.folder()) {
+		return c.replaceLost(ctx, out, service)
+	}
 	found, err := c.examine(ctx, out)
 	if err != nil {
 		return err
@@ -61,11 +64,7 @@ func (c *recoverCmd) Run(ctx context.Context, out output, service *runner.Config
 		return adviseIfBusy(err, "its log is damaged, so stop it, and run this command again")
 	}
 	fmt.Fprintf(out.Err, "%s is damaged: %s\n", human.Printable(hideVariables(service, database)), human.Printable(why))
-	if c.From == intake.Now {
-		fmt.Fprintln(out.Err, "With --from now, a new log SKIPS the rows from before the application's start, also the undelivered ones.")
-	} else {
-		printRepeats(ctx, out.Err, service, stakes)
-	}
+	c.printRepeats(ctx, out.Err, service, stakes)
 	printOnlyInOldLog(out.Err, service, stakes)
 	if !c.confirmed(ctx, out, "Set the log aside?") {
 		return errors.New("nothing was changed; --yes sets the log aside without asking")
@@ -94,6 +93,25 @@ const nextStart = "An outlog that waits continues by itself. Otherwise start it 
 
 func (c *recoverCmd) folder() string { return c.log().Options().Dir }
 
+// replaceLost lets an outlog that waits for a restore begin a new log instead.
+func (c *recoverCmd) replaceLost(ctx context.Context, out output, service *runner.Config) error {
+	fmt.Fprintln(out.Err, "The log has disappeared, and outlog waits for a backup.")
+	c.printRepeats(ctx, out.Err, service, nil)
+	printOnlyInOldLog(out.Err, service, nil)
+	fmt.Fprintln(out.Err, "Generated signing secrets change, unless their files are still there.")
+	if !c.confirmed(ctx, out, "Begin a new log?") {
+		return errors.New("nothing was changed; --yes begins a new log without asking")
+	}
+
+	if platform.Exists(c.log().Database()) {
+		return errors.New("a log has appeared in the meantime, so nothing was changed")
+	}
+	if err := runner.AllowNewLog(c.folder(), c.From); err != nil {
+		return err
+	}
+	return c.say(out.Out, recoveredDocument{From: c.From}, "outlog begins a new log within seconds.\n")
+}
+
 // keepSetAside answers a second call before the next start. That may change the choice of --from.
 func (c *recoverCmd) keepSetAside(ctx context.Context, out output, service *runner.Config) error {
 	if c.From != "" {
@@ -111,7 +129,11 @@ func (c *recoverCmd) keepSound(ctx context.Context, out output, service *runner.
 		return err
 	}
 	if c.From == "" {
-		return c.say(out.Out, recoveredDocument{}, sound+"If outlog asks where to begin, add --from. If it keeps failing for no other reason, --force replaces the log.\n")
+		next := "If outlog asks where to begin, add --from."
+		if waiting := runner.WhyWaiting(c.folder()); waiting != nil {
+			next = human.Printable(waiting.Detail)
+		}
+		return c.say(out.Out, recoveredDocument{}, sound+"%s\n", next)
 	}
 	if more, _ := c.moreThanEvents(ctx); more == holdsOwnData || c.folder() == "" {
 		return fmt.Errorf("%s is not a log of outlog run, so --from does not apply", c.log().Database())
@@ -157,11 +179,11 @@ func (c *recoverCmd) owning(ctx context.Context, out output, f func(*platform.Lo
 	return errors.Join(f(lock), lock.Release())
 }
 
-// examine makes the checks of `outlog verify`, and returns the first that fails.
+// examine makes the checks of `outlog verify`, and returns the first failure that calls for a new log.
 func (c *recoverCmd) examine(ctx context.Context, out output) (found, err error) {
 	bar := newSpinner(out.Err, "checking the database")
-	defer bar.Finish()
 	results, err := verifyDatabase(ctx, c.dataDir)
+	bar.Finish()
 	if ctx.Err() != nil {
 		return nil, ctx.Err()
 	}
@@ -174,10 +196,25 @@ func (c *recoverCmd) examine(ctx context.Context, out output) (found, err error)
 	if found := health.AsDamage(err); found != nil {
 		return found, nil
 	}
-	if i := slices.IndexFunc(results, func(r store.Result) bool { return !r.OK }); i >= 0 {
-		return errors.New(results[i].Detail), nil
+	if err != nil {
+		return nil, err
 	}
-	return nil, err
+
+	db, err := c.log().OpenReader(ctx)
+	if err != nil {
+		return nil, err
+	}
+	defer db.Close()
+	for _, r := range results {
+		if r.OK {
+			continue
+		}
+		if admin.NeedsRecovery(ctx, db, r) {
+			return errors.New(r.Detail), ctx.Err()
+		}
+		out.note(c.Dir, "`outlog verify` has a finding that requires no new log: "+human.Printable(r.Detail))
+	}
+	return nil, nil
 }
 
 // holdsMore is moreThanEvents for a log that may be unreadable.
@@ -196,7 +233,11 @@ func (c *recoverCmd) holdsMore(ctx context.Context, service *runner.Config, stak
 }
 
 // printRepeats says what the next start sends. service and stakes may be nil.
-func printRepeats(ctx context.Context, w io.Writer, service *runner.Config, stakes *runner.Stakes) {
+func (c *recoverCmd) printRepeats(ctx context.Context, w io.Writer, service *runner.Config, stakes *runner.Stakes) {
+	if c.From == intake.Now {
+		fmt.Fprintln(w, "With --from now, a new log SKIPS the rows from before the application's start, also the undelivered ones.")
+		return
+	}
 	fmt.Fprintln(w, "A new log sends every row that is still in an outbox table to all targets, with the same event ids:")
 	if service != nil {
 		printRows(ctx, w, service)

@@ -39,6 +39,9 @@ func (c *checkCmd) Run(ctx context.Context, out output) error {
 	if err != nil {
 		return err
 	}
+	if waiting := runner.WhyWaiting(config.Dir); waiting != nil {
+		config.Warnings = append(config.Warnings, waiting.Detail)
+	}
 	report, err := check.Config(ctx, config.Config)
 	if err != nil {
 		return redact(config.Config, runner.WhyNotOpened(config.Dir, err))

@@ -1,6 +1,7 @@
 package cli
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"io"
@@ -11,6 +12,7 @@ import (
 	"outlog/internal/cli/terminal"
 	runner "outlog/internal/service/run"
 	"outlog/internal/service/status"
+	"outlog/internal/upkeep/health"
 	"outlog/store"
 )
 
@@ -44,10 +46,7 @@ func (c *statusCmd) Run(ctx context.Context, out output, config *runner.Config) 
 	c.config = config
 	db, err := c.log().OpenReader(ctx)
 	if err != nil {
-		if c.Check {
-			return pluginError(ctx, out.Out, err)
-		}
-		return err
+		return c.reportUnopened(ctx, out, err)
 	}
 	defer db.Close()
 	if c.Check {
@@ -81,6 +80,21 @@ func (c *statusCmd) Run(ctx context.Context, out output, config *runner.Config) 
 		}
 		before.before = nil
 	}
+}
+
+// reportUnopened reports a log that cannot be opened. If an outlog waits for it, its reason replaces err.
+func (c *statusCmd) reportUnopened(ctx context.Context, out output, err error) error {
+	waiting := runner.WhyWaiting(cmp.Or(c.log().Options().Dir, c.Dir)) // A file may be in the directory's place.
+	isWaiting := waiting != nil && waiting.Level() == health.Critical
+	switch {
+	case isWaiting && c.Check:
+		return pluginResult(out.Out, exitCritical, waiting.Detail)
+	case isWaiting:
+		return errors.New(waiting.Detail)
+	case c.Check:
+		return pluginError(ctx, out.Out, err)
+	}
+	return err
 }
 
 func (c *statusCmd) read(ctx context.Context, db *store.DB) (d statusDocument, err error) {

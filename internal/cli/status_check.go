@@ -38,6 +38,8 @@ func (c *statusCmd) check(ctx context.Context, db *store.DB, w io.Writer) error 
 // verdict returns the exit status of status --check, and the text of its line.
 func (d *statusDocument) verdict() (status int, text string) {
 	switch {
+	case d.IsWaiting():
+		return exitCritical, d.Waiting.Detail
 	case d.Owner == nil:
 		return exitCritical, "outlog is not running."
 	case d.Silent:

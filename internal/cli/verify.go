@@ -52,7 +52,7 @@ func (c *verifyCmd) Run(ctx context.Context, out output) error {
 	}
 	err := c.write(out.Out, d, d.print)
 	if damaged {
-		out.note(c.Dir, "`outlog recover` says how to continue from a damaged log")
+		out.note(c.Dir, "`outlog recover` says whether the log has to be replaced, and how to continue")
 	}
 	if err != nil {
 		return err

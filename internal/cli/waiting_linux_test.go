@@ -19,6 +19,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"outlog/internal/base/platform"
 	"outlog/internal/dev/testkit"
 )
 
@@ -49,6 +50,11 @@ func (p *parent) awaitDelivered(n int) {
 	require.Eventually(p.t, func() bool { return p.delivered() >= n }, testkit.Limit, 5*time.Millisecond, "%d events: %s", n, &p.out)
 }
 
+// statusOf returns the output of a command of outlog, followed by its exit status.
+func (p *parent) statusOf(command string) string {
+	return p.shell("set +e; outlog " + command + "; echo status $?")
+}
+
 // TestWaitsAndContinues for each kind of trouble, with the same address and the same application.
 func TestWaitsAndContinues(t *testing.T) {
 	const ranBefore = "outlog run --once >/dev/null; "
@@ -70,6 +76,9 @@ func TestWaitsAndContinues(t *testing.T) {
 			require.Equal(t, http.StatusServiceUnavailable, status)
 			require.NotEmpty(t, retryAfter)
 			require.Regexp(t, c.reason, body)
+			for command, status := range map[string]string{"doctor": "1", "status --check": "2", "status": "[01]"} {
+				require.Regexp(t, "outlog is waiting.*"+c.reason+"(?s:.*)status "+status, p.statusOf(command))
+			}
 
 			p.shell(c.cure)
 			p.await(isReady)
@@ -107,9 +116,15 @@ func TestWaitsForItsPort(t *testing.T) {
 	require.NoError(t, err)
 	p := newParent(t, toFile, emit(150)+untilEnd, "--http", taken.Addr().String())
 	p.shell(emit(3))
-	require.Equal(t, "http://"+taken.Addr().String(), p.await(serving)[0])
+	own, configured := p.await(serving)[0], "http://"+taken.Addr().String()
+	require.NotEqual(t, configured, own)
+	require.Regexp(t, "outlog is waiting.*in use(?s:.*)status 0", p.statusOf("check"))
 	require.NoError(t, taken.Close())
 	p.awaitDelivered(153) // no --from was needed when the application started
+	for _, url := range []string{own, configured} {
+		_, _, body := get(t, url+"/events", "")
+		require.Contains(t, body, "OrderPlaced")
+	}
 	p.shell("touch end")
 	p.exits(0)
 }
@@ -131,10 +146,37 @@ func TestRecoversBesideTheChild(t *testing.T) {
 func TestChildOutlivesItsLog(t *testing.T) {
 	testkit.OnlyWhole(t)
 	p := newParent(t, toFile, "rm -r app.db.outlog; "+emit(2)+untilEnd)
-	p.await(`outlog waits`)
+	p.await(`outlog waits.*has disappeared`)
+	require.Regexp(t, "has disappeared.*\nstatus 2", p.statusOf("status --check"))
+	require.Contains(t, p.statusOf("recover"), "nothing was changed")
+	require.Never(t, func() bool { return platform.Exists(filepath.Join(p.Dir, "app.db.outlog")) }, 4*time.Second, 50*time.Millisecond)
+	p.shell("outlog recover --yes")
 	p.awaitDelivered(2)
 	p.shell("touch end")
 	p.exits(0)
+}
+
+// TestManualRestoresInAContainer runs the commands of backup.md and upgrading.md next to the application.
+func TestManualRestoresInAContainer(t *testing.T) {
+	testkit.OnlyWhole(t)
+	for _, page := range []string{"backup.md", "upgrading.md"} {
+		t.Run(page, func(t *testing.T) {
+			t.Parallel()
+			text, err := os.ReadFile("../../docs/reference/" + page)
+			require.NoError(t, err)
+			steps := regexp.MustCompile("(?s)# In a container.*?```sh\n(.*?)```").FindStringSubmatch(string(text))[1]
+
+			p := newParent(t, toFile, untilEnd)
+			p.await(serving)
+			p.shell(`outlog pause crm; outlog backup monday; outlog resume crm
+				cp monday/outlog.db app.db.outlog/outlog.db.before-migration-TIME`)
+			p.shell(strings.ReplaceAll(steps, "/mnt/backup/", ""))
+			p.await(`(?s)has disappeared.*` + isReady)
+			require.Contains(t, p.shell("outlog verify; outlog targets"), "paused")
+			p.shell("touch end")
+			p.exits(0)
+		})
+	}
 }
 
 func TestSecondStartAfterChown(t *testing.T) {
@@ -231,6 +273,34 @@ func TestOverlappingDeployments(t *testing.T) {
 	rows := running.deliveredRows()
 	require.Len(t, rows, slices.Max(rows), "each row arrives once")
 	require.Len(t, slices.Compact(slices.Sorted(slices.Values(rows))), len(rows))
+}
+
+// TestTargetBeginsWhenAWaitingOutlogFirstHadIt, also if that has read it from an edited file and was then killed.
+func TestTargetBeginsWhenAWaitingOutlogFirstHadIt(t *testing.T) {
+	t.Parallel()
+	const oldTarget = "deliver:\n  old: { command: [tee, -a, old] }\n"
+	const newTargets = "  crm: { command: [tee, -a, got] }\n  late: { command: [tee, -a, late], from: now }"
+	old := newParent(t, oldTarget, untilEnd)
+	old.await(serving)
+	commit := func(row int) {
+		old.shell(emit(1) + fmt.Sprintf(`until grep -qs '"source_row":"%d"' old; do sleep 0.01; done`, row))
+	}
+
+	waiting := newParent(t, "", `echo "serving $OUTLOG_URL"; exec sleep 600`)
+	waiting.Dir = old.Dir
+	waiting.await(serving)
+	commit(1)
+	old.shell("echo '" + newTargets + "' >> outlog.yaml; until grep -qs late app.db.outlog/outlog.db.overlap; do sleep 0.01; done")
+	commit(2)
+	require.NoError(t, waiting.Process.Kill())
+	waiting.exits(-1)
+	old.shell("touch end")
+	old.exits(0)
+
+	old.shell("outlog run --once")
+	require.Equal(t, []int{2}, old.deliveredRows())
+	require.NoFileExists(t, filepath.Join(old.Dir, "late"))
+	require.NoFileExists(t, filepath.Join(old.Dir, "app.db.outlog", "outlog.db.overlap"))
 }
 
 // stopContainer sends SIGTERM to process 1 of a parent in a namespace.

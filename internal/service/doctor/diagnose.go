@@ -33,6 +33,8 @@ func diagnose(s *status.Document, f admin.Forecast, start string) []health.Reaso
 // diagnoseProcess reports a node that could not be asked.
 func diagnoseProcess(s *status.Document, start string) []health.Reason {
 	switch {
+	case s.IsWaiting(): // s.Health has the reason.
+		return nil
 	case s.Owner == nil:
 		return []health.Reason{health.NotRunning.Of(health.ProcessStage, "outlog is not running, so nothing is delivered; stored events are safe", start)}
 	case s.Owner.Address == "":

@@ -57,11 +57,11 @@ func Examine(ctx context.Context, r Request) (Report, error) {
 		d.Findings = append(d.Findings, unstarted)
 		d.Words = program.Run().Words
 	} else if err := r.examineLog(ctx, &d); err != nil {
-		kind, advice := health.OfError(err)
-		if kind == nil {
+		findings := r.explainUnreadable(err)
+		if len(findings) == 0 {
 			return d, errors.Join(r.Invalid, err)
 		}
-		d.Findings = append(d.Findings, kind.Of(health.DatabaseStage, err.Error(), advice))
+		d.Findings = append(d.Findings, findings...)
 	}
 	d.Places = placesOf(r.Config)
 	d.Findings = append(d.Findings, diagnosePlaces(d.Places)...)
@@ -69,7 +69,21 @@ func Examine(ctx context.Context, r Request) (Report, error) {
 	return d, nil
 }
 
+// explainUnreadable returns the findings for a log that could not be examined, or none if the cause is unknown.
+func (r Request) explainUnreadable(err error) (list []health.Reason) {
+	if waiting := run.WhyWaiting(r.Config.Dir); waiting != nil && waiting.Level() == health.Critical {
+		list = append(list, *waiting)
+	}
+	if kind, advice := health.OfError(err); kind != nil {
+		list = append(list, kind.Of(health.DatabaseStage, err.Error(), advice))
+	}
+	return list
+}
+
 func (r Request) isUnstartedSite() bool {
+	if run.WhyWaiting(r.Config.Dir) != nil {
+		return false
+	}
 	_, err := os.Stat(r.log().Database())
 	return errors.Is(err, fs.ErrNotExist) && (r.Config.Site != "" || r.Config.Join != "")
 }
@@ -149,7 +163,7 @@ func (r Request) examineLog(ctx context.Context, d *Report) error {
 	}
 	d.Findings = slices.Concat(d.Findings, suspectSettings(unmatched), diagnose(&s, d.Forecast, start), s.RateAdvice(r.Config.Targets))
 	l := log{db, r.log().Folder(), d.Words}
-	for _, look := range []func(context.Context) ([]health.Reason, error){l.unofferedRows, l.pages, l.types, l.clock, l.modes, l.upgradeCopies} {
+	for _, look := range []func(context.Context) ([]health.Reason, error){l.unofferedRows, l.pages, l.changedEvents, l.types, l.clock, l.modes, l.upgradeCopies} {
 		found, err := look(ctx)
 		if err != nil {
 			return err

@@ -17,6 +17,7 @@ import (
 	"outlog/internal/engine/stored"
 	"outlog/internal/service/program"
 	"outlog/internal/source/intake"
+	"outlog/internal/upkeep/delivery"
 	"outlog/internal/upkeep/health"
 	"outlog/store"
 )
@@ -69,6 +70,25 @@ func (l log) pages(ctx context.Context) ([]health.Reason, error) {
 		return nil, nil
 	}
 	return []health.Reason{health.LogDamaged.Of(health.DatabaseStage, first, health.AdviceDamaged)}, nil
+}
+
+// changedEvents reports the events that do not match their checksums. It reads the whole log.
+func (l log) changedEvents(ctx context.Context) (list []health.Reason, err error) {
+	changed, err := delivery.FindChanged(ctx, l.db)
+	if err != nil {
+		return nil, err
+	}
+
+	add := func(positions []int64, state, advice string) {
+		if len(positions) > 0 {
+			events := human.Count(int64(len(positions)), state+" event has", state+" events have")
+			detail := fmt.Sprintf("%s changed on the disk, the first at position %d", events, positions[0])
+			list = append(list, health.EventsChanged.Of(health.DatabaseStage, detail, "check the disk; "+advice))
+		}
+	}
+	add(changed.Finished, "delivered", "no delivery is affected, but verify and backup fail until such events are pruned")
+	add(changed.Unfinished, "undelivered", "outlog restores such an event from its row before it sends it, or else makes it dead")
+	return list, nil
 }
 
 // types reports the types of recent events that no consumer has a route for.

@@ -3,6 +3,7 @@
 package status
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"io/fs"
@@ -47,6 +48,7 @@ type Document struct {
 	// WAL names the oldest read of the running node.
 	WAL store.WAL `json:"wal"`
 
+	Waiting *health.Reason  `json:"-"` // why an outlog waits, or nil; Health has it too
 	Program program.Program `json:"-"`
 	At      time.Time       `json:"-"`
 	Silent  bool            `json:"-"` // a process owns the log and announced an address, but gave no response
@@ -88,6 +90,11 @@ func Read(ctx context.Context, db *store.DB, r Request) (Document, error) {
 		}
 	} else if reasons, err = savedReasons(ctx, db, stored, d.Owner, r.Config); err != nil {
 		return d, err
+	}
+	d.Waiting = run.WhyWaiting(r.Log.Options().Dir)
+	if d.Waiting != nil {
+		reasons = slices.Insert(reasons, 0, *d.Waiting)
+		slices.SortStableFunc(reasons, func(a, b health.Reason) int { return cmp.Compare(b.Level(), a.Level()) })
 	}
 	d.Snapshot = stored.With(reasons)
 	if d.Tenants, err = countTenants(ctx, db, reasons, r.Config); err != nil {
@@ -132,6 +139,9 @@ func readStored(ctx context.Context, db *store.DB, log locate.Log) (admin.Status
 	}
 	return s, err
 }
+
+// IsWaiting reports whether an outlog waits, and no other one delivers.
+func (d *Document) IsWaiting() bool { return d.Waiting != nil && d.Waiting.Level() == health.Critical }
 
 // AwaitsTarget reports whether events cannot be pruned because no target has had them.
 func (d *Document) AwaitsTarget() bool {
