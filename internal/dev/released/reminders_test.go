@@ -27,6 +27,6 @@ func TestReleasedChecksumsDetectAChangedEvent(t *testing.T) {
 		changeEvents(t, in, `UPDATE outbox SET type = 'Changed' WHERE aggregate_id = 'globex:other'`)
 		output, status := in.Try("verify")
 		require.NotZero(t, status)
-		require.Regexp(t, `(?i)fail.*checksum`, output)
+		require.Regexp(t, `FAILED +unchanged events +2 events have changed`, output)
 	})
 }
