@@ -120,5 +120,6 @@ func (s *outlogPoolSystem) Work(_ context.Context, done func(int)) error {
 }
 
 func (s *outlogPoolSystem) Close() error {
-	return errors.Join(s.node.Close(), s.db.Close())
+	_ = s.node.StopConsumer(context.Background(), "notify") // It exists only after Work.
+	return errors.Join(s.db.Close(), s.node.Close())
 }
