@@ -4,8 +4,10 @@ import (
 	"context"
 	"fmt"
 	"slices"
+	"time"
 
 	"outlog/internal/base/platform"
+	"outlog/internal/base/retry"
 	"outlog/internal/engine/parked"
 	"outlog/store"
 )
@@ -45,10 +47,16 @@ func (b *bulk) run(ctx context.Context, db *store.DB, events []selected) (int, e
 		if other := slices.IndexFunc(part, func(e selected) bool { return e.consumer != part[0].consumer }); other > 0 {
 			part = part[:other]
 		}
+		began := time.Now()
 		if err := b.commit(ctx, db, part); err != nil {
 			return b.done, err
 		}
 		events = events[len(part):]
+
+		// SQLite's write lock has no queue, so the service gets it only during a pause.
+		if len(events) > 0 && platform.MayBeOwned(db.Path()) {
+			retry.Pause(ctx, min(time.Since(began), time.Second))
+		}
 	}
 	return b.done, nil
 }

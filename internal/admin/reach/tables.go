@@ -5,6 +5,7 @@ import (
 	"errors"
 	"time"
 
+	"outlog/internal/base/platform"
 	"outlog/internal/engine/dispatch"
 	"outlog/internal/engine/stored"
 	"outlog/store"
@@ -17,20 +18,29 @@ const databaseWait = 15 * time.Second
 // OpenTables opens a log's database for a command's changes, whether or not a service is running. It first
 // stores the successes that a killed service has left in its tail files.
 func OpenTables(ctx context.Context, database string) (*store.DB, error) {
-	// While a service runs, checkpoints are left to it or to its external checkpointer.
-	owner, err := Owner(database)
 	db, err := store.Open(ctx, store.Options{Path: database, NoMigrate: true, Readers: 2, CacheMiB: 8,
-		ExternalCheckpoint: owner != nil || err != nil, BusyTimeout: databaseWait})
+		ExternalCheckpoint: mayHaveExternalCheckpointer(database), BusyTimeout: databaseWait})
 	if err != nil {
 		return nil, err
 	}
 	names, _ := stored.Names(ctx, db.Reader()) // the command itself reports a log that cannot be read
-	err = dispatch.RecoverStopped(ctx, db, names, func() bool {
-		owner, err := Owner(database)
-		return owner != nil || err != nil
-	})
+	err = dispatch.RecoverStopped(ctx, db, names, func() bool { return platform.MayBeOwned(database) })
 	if err != nil && !store.IsFull(err) { // prune must still be able to make room
 		return nil, errors.Join(err, db.Close())
 	}
 	return db, nil
+}
+
+// mayHaveExternalCheckpointer reports whether a running service leaves checkpoints to a program such
+// as Litestream, or has not said whether it does. Otherwise a command makes its own checkpoints,
+// because the service makes none until it writes or the log is idle.
+func mayHaveExternalCheckpointer(database string) bool {
+	owner, err := Owner(database)
+	if err != nil {
+		return true
+	}
+	if owner == nil {
+		return false
+	}
+	return owner.ExternalCheckpoint || owner.PID == 0
 }

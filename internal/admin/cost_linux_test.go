@@ -1,0 +1,116 @@
+package admin_test
+
+import (
+	"fmt"
+	"os"
+	"slices"
+	"testing"
+
+	"github.com/stretchr/testify/require"
+
+	"outlog/internal/admin"
+	"outlog/internal/admin/reach"
+	"outlog/internal/dev/testkit"
+	"outlog/internal/engine/stored"
+	"outlog/node"
+	"outlog/store"
+)
+
+// bytesRead returns how much this process has read from files.
+func bytesRead(t *testing.T) (bytes int) {
+	text, err := os.ReadFile("/proc/self/io")
+	if err != nil {
+		t.Skip(err)
+	}
+	_, err = fmt.Sscanf(string(text), "rchar: %d", &bytes)
+	require.NoError(t, err)
+	return bytes
+}
+
+// appendDead adds dead events of the aggregates order/0, order/1 and so on.
+func (r *rig) appendDead(events int) {
+	ids := make([]string, events)
+	for i := range ids {
+		ids[i] = fmt.Sprint(i)
+	}
+	r.append(ids...)
+	r.parkFrom("mail", 1, "dead")
+}
+
+// lookUpCosts returns how many bytes each look-up reads with an empty cache.
+func (r *rig) lookUpCosts() map[string]int {
+	ctx := r.t.Context()
+	costs := map[string]int{}
+	measure := func(name string, lookUp func(*store.DB) error) {
+		db, err := store.Open(ctx, store.Options{Path: r.op.Path(), NoMigrate: true, CacheMiB: 8})
+		require.NoError(r.t, err)
+		defer db.Close()
+		before := bytesRead(r.t)
+		require.NoError(r.t, lookUp(db))
+		costs[name] = bytesRead(r.t) - before
+	}
+
+	measure("explain", func(db *store.DB) error {
+		_, _, err := admin.Explain(ctx, db, "order/7")
+		return err
+	})
+	measure("health", func(db *store.DB) error {
+		_, err := stored.CountUnrouted(ctx, db.Reader())
+		return err
+	})
+	measure("retry", func(db *store.DB) error {
+		aggregate, err := admin.FindAggregate(ctx, db, "order/7")
+		require.NoError(r.t, err)
+		_, err = admin.Redrive(ctx, db, admin.Selector{Aggregate: aggregate}, "")
+		return err
+	})
+	return costs
+}
+
+func TestLookUpsCostAtMostOnePassOverAnIndex(t *testing.T) {
+	const few, indexEntryBytes = 1000, 100
+	many := testkit.Sized(8000, 30_000)
+	for history, write := range map[string]func(r *rig, events int){
+		"delivered": func(r *rig, events int) {
+			r.append(slices.Repeat([]string{"7"}, events)...)
+			r.park("mail")
+		},
+		"behind a dead one": func(r *rig, events int) {
+			r.append(slices.Repeat([]string{"7"}, events)...)
+			r.parkFrom("mail", 1, "dead")
+		},
+		"dead": (*rig).appendDead,
+	} {
+		small, large := newRig(t), newRig(t)
+		write(small, few)
+		write(large, many)
+		smallCosts := small.lookUpCosts()
+		for name, cost := range large.lookUpCosts() {
+			require.Less(t, cost, smallCosts[name]+(many-few)*indexEntryBytes, "%s, %s", name, history)
+		}
+	}
+}
+
+func TestBulkActionMakesCheckpointsUnlessTheyAreExternal(t *testing.T) {
+	const events = 3000
+	for _, external := range []bool{false, true} {
+		r := newRig(t)
+		r.appendDead(events)
+		r.exec(`UPDATE outlog_parked SET last_error = hex(zeroblob(2000))`)
+		_, err := r.op.Reader().Exec(`PRAGMA wal_checkpoint(TRUNCATE)`)
+		require.NoError(t, err)
+		service, err := node.Open(t.Context(), node.Options{Dir: r.dir, NoBroker: true, ExternalCheckpoint: external})
+		require.NoError(t, err)
+		defer service.Close()
+		command, err := reach.OpenTables(t.Context(), r.op.Path())
+		require.NoError(t, err)
+		defer command.Close()
+
+		discarded, err := admin.Discard(t.Context(), command, admin.Selector{All: true}, "obsolete")
+		require.NoError(t, err)
+		require.Equal(t, events, discarded.Count)
+		wal, err := command.WALBytes()
+		require.NoError(t, err)
+		require.Equal(t, external, wal > 8<<20, "the write-ahead log has %d bytes", wal)
+	}
+}
