@@ -18,7 +18,7 @@ import (
 // application's -wal from being reset.
 const (
 	maxRows  = 500
-	maxBytes = 8 << 20
+	maxBytes = 2 << 20 // An import needs twice this on the disk, within platform.Space.Headroom.
 )
 
 // Read returns the rows with a number from the given one on.

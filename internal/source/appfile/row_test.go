@@ -56,7 +56,7 @@ func TestColumnsAsPeopleHaveThem(t *testing.T) {
 	require.Equal(t, "Paid", rows[2].Event.Type)
 }
 
-// TestReadIsBounded: a read takes at most 8 MiB, and no value that is too large for an event.
+// TestReadIsBounded: a read ends after 2 MiB, and no value that is too large for an event.
 func TestReadIsBounded(t *testing.T) {
 	t.Parallel()
 	r := newRig(t, ddl, `ALTER TABLE outbox ADD COLUMN headers`)
@@ -65,7 +65,7 @@ func TestReadIsBounded(t *testing.T) {
 		r.exec(`INSERT INTO outbox (aggregate_type, aggregate_id, type, payload) VALUES ('order', 1, 'T', zeroblob(700 * 1024))`)
 	}
 	rows := r.read(appfile.Options{})
-	require.Len(t, rows, 2+12)
+	require.Len(t, rows, 2+3)
 	require.Equal(t, "headers has 1000000 bytes, the limit is 786432", rows[0].Invalid)
 	require.Equal(t, "payload has 1000000 bytes, the limit is 786432", rows[1].Invalid)
 	require.Empty(t, rows[1].Event.Payload)

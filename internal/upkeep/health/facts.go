@@ -56,8 +56,9 @@ type Database struct {
 // Disk is the room on the disk of the database.
 type Disk struct {
 	Free, Total int64  // bytes; a zero Total: not known
-	Spent       string // why Options.MaxDisk refuses appends
+	Spent       string // why the disk budget refuses appends
 	Narrow      string // why it will soon
+	IsLimit     bool   // the free space limits the budget, and not Options.MaxDisk
 	Log         int64  // the size of the database
 	Records     int64  // the size of the records that only forget deletes, if it is a large part of MaxDisk
 }

@@ -75,8 +75,11 @@ func (f *Facts) holder() []Reason {
 
 // room describes a disk or a budget that is full, or soon will be.
 func (f *Facts) room() []Reason {
-	const raise = "; or raise max_disk (--max-disk) and restart"
 	d := f.Disk
+	raise := "; or raise max_disk (--max-disk) and restart"
+	if d.IsLimit {
+		raise = "; or enlarge the disk"
+	}
 	cause, advice := f.whyFull()
 	advice = cmp.Or(advice, "`outlog prune --help` shows how to remove old events")
 	switch {
@@ -102,11 +105,11 @@ func (d Disk) little() int64 { return min(littleRoom, d.Total/20) }
 // if pruning is all that it takes.
 func (f *Facts) whyFull() (cause, advice string) {
 	d := f.Disk
-	withinBudget := d.Spent == "" && d.Narrow == ""
+	withinMaxDisk := d.IsLimit || (d.Spent == "" && d.Narrow == "")
 	switch {
 	case d.Records > 0:
 		return "", "set `forget`, such as 90d, and restart: pruning does not delete the records of rows and aggregates"
-	case withinBudget && d.Log > 0 && d.Log < d.little():
+	case withinMaxDisk && d.Log > 0 && d.Log < d.little():
 		return "", "free space outside the data directory: outlog's log takes only " + human.Size(d.Log)
 	case f.Unpruned.Why != "":
 		return "; old events cannot be deleted, because " + human.Printable(f.Unpruned.Why), f.UnprunedAdvice

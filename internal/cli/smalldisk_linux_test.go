@@ -1,0 +1,167 @@
+package cli
+
+import (
+	"context"
+	"fmt"
+	"math/rand/v2"
+	"os"
+	"path/filepath"
+	"strings"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"outlog/internal/base/platform"
+	"outlog/internal/base/private"
+	"outlog/internal/dev/testkit"
+	"outlog/internal/dev/trial"
+	"outlog/internal/source/intake"
+	"outlog/internal/upkeep/retention"
+	"outlog/node"
+	"outlog/outbox"
+	"outlog/store"
+)
+
+// mountSmallData mounts a disk of 48 MiB as the directory data. Its reserve file has 3 MiB,
+// which is less than the write-ahead log takes between two regular checkpoints.
+func mountSmallData(t *testing.T) {
+	if err := trial.FillDiskImpossible(); err != nil {
+		t.Skip(err)
+	}
+	atWork(t, nil)
+	mountSmall(t, "data", "size=48m")
+}
+
+// openAsRun opens the directory data as `outlog run` does.
+func openAsRun(t *testing.T, o node.Options) (*node.Node, error) {
+	o.Dir = "data"
+	o.NoBroker = true
+	return node.Open(private.WithOwnLog(t.Context(), 1024), o)
+}
+
+// appendRandomSize appends a small event, a large one or one of about the largest size.
+func appendRandomSize(t *testing.T, n *node.Node, random *rand.Rand) error {
+	sizes := []int{100, 100_000, outbox.MaxEventBytes - 100}
+	event := outbox.Event{AggregateType: "scan", AggregateID: fmt.Sprint(random.IntN(9)), Type: "Scanned", ContentType: "text/plain",
+		Payload: []byte(strings.Repeat("x", sizes[random.IntN(len(sizes))]))}
+	return n.Update(t.Context(), func(tx *store.Tx) error {
+		_, err := n.Append(t.Context(), tx, event)
+		return err
+	})
+}
+
+func freeInData(t *testing.T) int64 {
+	disk, err := platform.SpaceOf("data")
+	require.NoError(t, err)
+	return disk.Free
+}
+
+// writeLargeLog leaves a log that takes more than half of the disk, and its reserve file.
+func writeLargeLog(t *testing.T) {
+	random := rand.New(rand.NewPCG(testkit.Seed(t), 0))
+	n, err := openAsRun(t, node.Options{})
+	require.NoError(t, err)
+	require.NoError(t, platform.KeepReserve("data/outlog.db"))
+	for freeInData(t) > 16<<20 {
+		require.NoError(t, appendRandomSize(t, n, random))
+	}
+	require.NoError(t, n.Close())
+}
+
+func TestRunLeavesSpaceForTheApplication(t *testing.T) {
+	for _, maxDisk := range []int64{0, 10 << 30} {
+		t.Run(fmt.Sprint("max_disk ", maxDisk), func(t *testing.T) {
+			mountSmallData(t)
+			synctest.Test(t, func(t *testing.T) {
+				random := rand.New(rand.NewPCG(testkit.Seed(t), 0))
+				require.NoError(t, os.WriteFile("data/other", make([]byte, 20<<20), 0o600))
+				n, err := openAsRun(t, node.Options{MaxDisk: maxDisk})
+				require.NoError(t, err)
+				defer n.Close()
+
+				for err == nil {
+					time.Sleep(20 * time.Millisecond)
+					err = appendRandomSize(t, n, random)
+					require.Greater(t, freeInData(t), int64(1<<20))
+				}
+				require.ErrorIs(t, err, node.ErrDiskBudget)
+				require.Less(t, freeInData(t), int64(10<<20), "most of the disk can be used")
+				health := fmt.Sprintf("%#v", n.Health(t.Context()))
+				require.Contains(t, health, "outlog keeps 3 MiB free")
+				require.NotContains(t, health, "raise max_disk")
+
+				require.NoError(t, os.Remove("data/other"))
+				time.Sleep(time.Second)
+				require.NoError(t, appendRandomSize(t, n, random))
+			})
+		})
+	}
+}
+
+func TestPruningNeedsOnlyTheReserve(t *testing.T) {
+	runRetention := func(t *testing.T, afterStart func()) {
+		n, err := openAsRun(t, node.Options{RetentionBytes: 2 << 20})
+		require.NoError(t, err)
+		defer n.Close()
+		afterStart()
+
+		ctx, stop := context.WithCancel(t.Context())
+		ctx, runRound := retention.WithRequests(ctx)
+		done := make(chan error)
+		go func() {
+			err := n.Run(ctx)
+			stop()
+			done <- err
+		}()
+		runRound()
+		stop()
+		require.NoError(t, <-done)
+	}
+
+	for name, fillAndPrune := range map[string]func(*testing.T){
+		"command": func(t *testing.T) {
+			fill(t, "data/filler")
+			c := call(t, t.Context(), "prune --max-bytes 2MiB --dir data")
+			require.Zero(t, c.status, c.errs)
+		},
+		"full before the start": func(t *testing.T) {
+			fill(t, "data/filler")
+			runRetention(t, func() {})
+		},
+		"full after the start": func(t *testing.T) {
+			runRetention(t, func() { fill(t, "data/filler") })
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			mountSmallData(t)
+			writeLargeLog(t)
+			fillAndPrune(t)
+			require.Greater(t, freeInData(t), int64(16<<20))
+		})
+	}
+}
+
+func TestUpgradeChecksSpaceForItsCopy(t *testing.T) {
+	mountSmallData(t)
+	writeLargeLog(t)
+	newer := node.Options{Migrations: []store.Migrations{intake.Migrations}}
+	const refusal = `first copies \S+ \([\d.]+ MiB\), so it needs [\d.]+ MiB of free space, but the disk has [\d.]+ MiB`
+
+	_, err := openAsRun(t, newer)
+	require.True(t, store.IsFull(err), "%v", err)
+	require.Regexp(t, refusal, err.Error())
+	c := call(t, t.Context(), "check --file shop.yaml --dir=data")
+	require.NotZero(t, c.status)
+	require.Regexp(t, refusal, c.errs)
+
+	require.Zero(t, call(t, t.Context(), "prune --max-bytes 2MiB --dir data").status)
+	n, err := openAsRun(t, newer)
+	require.NoError(t, err)
+	require.NoError(t, n.Close())
+	copies, err := filepath.Glob("data/outlog.db.before-migration-*")
+	require.NoError(t, err)
+	require.Len(t, copies, 1)
+	require.Contains(t, call(t, t.Context(), "doctor --dir data").stdout, "iB in "+filepath.Base(copies[0]))
+}
