@@ -52,7 +52,7 @@ type Page struct {
 const (
 	eventColumns  = `o.event_id, o.position, o.type, o.aggregate_type, o.aggregate_id, o.aggregate_version, o.created_at`
 	parkedColumns = eventColumns + `, ` + rowColumns + `, k.attempts, k.status, k.duration_us, k.last_error, nullif(k.failed_at, 0), iif(k.failing_since > 0, k.failing_since, o.position)`
-	noRow         = `, '', 0, 0, 0, 0, NULL`
+	noRow         = `, '', 0, 0, 0, 0, 0, NULL`
 	onePage       = ` LIMIT ?3 OFFSET ?4`
 )
 
