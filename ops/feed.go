@@ -1,6 +1,7 @@
 package ops
 
 import (
+	"context"
 	"errors"
 	"fmt"
 	"net/http"
@@ -48,7 +49,7 @@ func newFeed(db *store.DB, log *outbox.Log) *feed {
 	return &feed{db: db, log: log, seat: make(chan struct{}, clients), turn: make(chan struct{}, 1), patience: patience, beat: beat}
 }
 
-// Routes adds to mux GET /events, with the parameters after, since, type,
+// Routes adds to mux GET /events, with the parameters after, after_id, since, type,
 // aggregate, limit, follow and payload, and GET /events/{id}, the history of one
 // event.
 func (f *feed) Routes(mux *http.ServeMux) {
@@ -84,6 +85,18 @@ func (f *feed) serve(w http.ResponseWriter, r *http.Request) {
 	}
 	ctx, release := web.UntilStop(r.Context())
 	defer release()
+
+	replaced, err := f.isReplaced(ctx, q.lastRead)
+	if err != nil {
+		askToRetry(w, q, time.Second, err.Error())
+		return
+	}
+	if replaced {
+		detail := fmt.Sprintf("the log was restored or recovered, and does not have this event at position %d; read it again from the beginning", q.lastRead.position)
+		web.Problem(w, http.StatusGone, "", detail, "after_id")
+		return
+	}
+
 	read := f.log.NewReader
 	if q.follow {
 		read = f.log.Resume
@@ -105,6 +118,20 @@ func (f *feed) serve(w http.ResponseWriter, r *http.Request) {
 	if err := c.stream(ctx, w); err != nil {
 		panic(http.ErrAbortHandler) // so that it does not look like the end
 	}
+}
+
+// isReplaced reports whether the log contradicts the last event that a client has read. A pruned
+// position contradicts nothing.
+func (f *feed) isReplaced(ctx context.Context, lastRead eventRef) (replaced bool, err error) {
+	const query = `
+		SELECT coalesce((SELECT event_id <> ?2 FROM outbox WHERE position = ?1), ?1 > pruned_through)
+		FROM outlog_meta`
+
+	if lastRead.id == "" {
+		return false, nil
+	}
+	err = f.db.Reader().QueryRowContext(ctx, query, lastRead.position, lastRead.id).Scan(&replaced)
+	return replaced, err
 }
 
 // askToRetry asks a client to come back after a delay. A browser's EventSource does so only

@@ -1,6 +1,7 @@
 package ops
 
 import (
+	"cmp"
 	"fmt"
 	"mime"
 	"net/http"
@@ -16,12 +17,18 @@ import (
 
 // query holds a client's parameters.
 type query struct {
-	after   int64
-	filter  outbox.Filter
-	limit   int // 0: all
-	follow  bool
-	payload bool
-	sse     bool
+	after    int64
+	lastRead eventRef // Its id is "" without after_id.
+	filter   outbox.Filter
+	limit    int // 0: all
+	follow   bool
+	payload  bool
+	sse      bool
+}
+
+type eventRef struct {
+	position int64
+	id       string
 }
 
 // parse reads a request, or returns a *web.InputError. Last-Event-ID wins over
@@ -37,27 +44,34 @@ func parse(r *http.Request, now time.Time) (q query, err error) {
 	for name, all := range values {
 		read, ok := q.parameters(now)[name]
 		if !ok {
-			return q, web.Refuse(name, "is no parameter: after, since, type, aggregate, limit, follow, payload are")
+			return q, web.Refuse(name, "is no parameter: after, after_id, since, type, aggregate, limit, follow, payload are")
 		}
 		if err := read(all[len(all)-1]); err != nil {
 			return q, web.Refuse(name, err.Error())
 		}
 	}
+	afterInURL := q.after
 	if id := r.Header.Get("Last-Event-ID"); id != "" {
 		if err := number(&q.after)(id); err != nil {
 			return q, web.Refuse("Last-Event-ID", err.Error())
 		}
+	}
+
+	q.lastRead.position = cmp.Or(afterInURL, q.after)
+	if q.lastRead.id != "" && q.lastRead.position == 0 {
+		return q, web.Refuse("after_id", "requires after, the position of that event")
 	}
 	return q, nil
 }
 
 func (q *query) parameters(now time.Time) map[string]func(string) error {
 	return map[string]func(string) error{
-		"after":   number(&q.after),
-		"limit":   number(&q.limit),
-		"type":    func(s string) error { q.filter.Type = s; return nil },
-		"follow":  boolean(&q.follow),
-		"payload": boolean(&q.payload),
+		"after":    number(&q.after),
+		"after_id": func(s string) error { q.lastRead.id = s; return nil },
+		"limit":    number(&q.limit),
+		"type":     func(s string) error { q.filter.Type = s; return nil },
+		"follow":   boolean(&q.follow),
+		"payload":  boolean(&q.payload),
 		"aggregate": func(s string) (err error) {
 			q.filter.Aggregate, err = admin.ParseAggregate(s)
 			return err

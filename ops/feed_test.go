@@ -374,3 +374,20 @@ func TestUnsyncedEventsWait(t *testing.T) {
 type recorder struct{ *httptest.ResponseRecorder }
 
 func (recorder) SetWriteDeadline(time.Time) error { return nil }
+
+func TestAfterIDDetectsAReplacedLog(t *testing.T) {
+	r := newRig(t)
+	r.append("Made", "Sold", "Sold")
+	events, err := r.log.Read(t.Context(), 0, outbox.Page{})
+	require.NoError(t, err)
+	second := "?limit=1&after_id=" + events[1].EventID
+
+	require.Equal(t, http.StatusOK, r.get(second+"&after=2").StatusCode)
+	require.Equal(t, http.StatusGone, r.get(second+"&after=1").StatusCode)
+	require.Equal(t, http.StatusGone, r.get(second, sse, "Last-Event-ID: 1").StatusCode)
+	require.Equal(t, http.StatusOK, r.get(second+"&after=2", sse, "Last-Event-ID: 3").StatusCode, "a browser repeats its URL")
+	require.Equal(t, r.get("?after=x").StatusCode, r.get(second).StatusCode, "it is invalid without a position")
+
+	r.prune(2)
+	require.Equal(t, http.StatusOK, r.get(second+"&after=2").StatusCode, "the client has missed nothing")
+}
