@@ -20,6 +20,9 @@ const (
 	codeNoResources             jetstream.ErrorCode = 10023
 	codeSubjectOverlap          jetstream.ErrorCode = 10065
 	codeNoStorage               jetstream.ErrorCode = 10047
+	codeNoMemory                jetstream.ErrorCode = 10028
+	codeAccountFull             jetstream.ErrorCode = 10002
+	codeStreamTooLarge          jetstream.ErrorCode = 10122
 )
 
 // outage wraps err as relay.ErrOutage.
@@ -52,6 +55,11 @@ func (p *publisher) classify(position int64, err error) error {
 }
 
 func (p *publisher) classifyCode(position int64, api *jetstream.APIError) error {
+	// A stream that discards new messages reports its limit as a failure of its store.
+	if p.broker.external() && (isOutOfSpace(api) || api.ErrorCode == codeStoreFailed) {
+		return outage("append", streamFullError(api))
+	}
+
 	switch api.ErrorCode {
 	case codeWrongLastSequence, codeWrongLastSequenceQuorum:
 		return fmt.Errorf("append: %w: %w", relay.ErrConflict, api)

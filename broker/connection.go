@@ -16,8 +16,9 @@ import (
 // link is one connection to the server. It ends with the embedded one, and comes
 // back by itself to an external one.
 type link struct {
-	conn *nats.Conn
-	js   jetstream.JetStream
+	conn   *nats.Conn
+	js     jetstream.JetStream
+	socket *socket
 	// refused ends when the server refuses something for lack of a permission; its
 	// cause says what. The client library only waits for an answer then.
 	refused context.Context
@@ -32,6 +33,9 @@ func (l *link) explainError(err error) error {
 func withRemedy(err error) error {
 	if _, ok := errors.AsType[x509.UnknownAuthorityError](err); ok {
 		return fmt.Errorf("%w; name the authority's certificate with --nats-ca, ca in outlog.yaml, or NATS.CA", err)
+	}
+	if errors.Is(err, context.Canceled) {
+		return fmt.Errorf("no response from the server: %w", err)
 	}
 	if errors.Is(err, nats.ErrNoResponders) {
 		return fmt.Errorf("%w; JetStream is starting, or is off for this server or account (nats-server -js)", err)
@@ -95,14 +99,17 @@ func (b *Broker) newLink(name string) (*link, error) {
 	url, opts := "nats://outlog.invalid", b.inProcessOptions
 	// The broker wakes a connection as soon as the embedded server is back.
 	ping, wait := 10*time.Second, 100*time.Millisecond
+	dial, publishTimeout := b.dial, b.opts.PublishTimeout
 	if b.external() {
+		dial = b.sockets[name].track(dial)
+		publishTimeout = 0 // See watchExchange.
 		url, opts = b.opts.NATS.URL, b.opts.NATS.connectOptions
 		ping, wait = nats.DefaultPingInterval, b.opts.BackoffMax
 	}
 	refused, refuse := context.WithCancelCause(context.Background())
 	conn, err := nats.Connect(url, append(opts(),
 		nats.Name(name),
-		nats.SetCustomDialer(b.dial),
+		nats.SetCustomDialer(dial),
 		nats.MaxReconnects(-1),
 		nats.PingInterval(ping),
 		// A publish while the server is down fails at once. Buffered, it would
@@ -111,7 +118,7 @@ func (b *Broker) newLink(name string) (*link, error) {
 		nats.ReconnectWait(wait),
 		nats.ReconnectJitter(10*time.Millisecond, 0),
 		nats.Timeout(b.opts.PublishTimeout),
-		nats.FlusherTimeout(b.opts.PublishTimeout),
+		nats.FlusherTimeout(publishTimeout),
 		nats.DisconnectErrHandler(func(*nats.Conn, error) {
 			b.suspect(suspicion{reason: "a connection was lost"})
 		}),
@@ -127,14 +134,14 @@ func (b *Broker) newLink(name string) (*link, error) {
 		return nil, withRemedy(err)
 	}
 	js, err := jetstream.New(conn,
-		jetstream.WithPublishAsyncTimeout(b.opts.PublishTimeout),
+		jetstream.WithPublishAsyncTimeout(publishTimeout),
 		jetstream.WithPublishAsyncMaxPending(inFlight),
 		jetstream.WithDefaultTimeout(b.opts.PublishTimeout))
 	if err != nil {
 		conn.Close()
 		return nil, err
 	}
-	return &link{conn, js, refused}, nil
+	return &link{conn, js, b.sockets[name], refused}, nil
 }
 
 // Names of the two connections, which the server shows. With one for both the relay and
@@ -148,18 +155,31 @@ func (b *Broker) connect(ctx context.Context) error {
 	if b.links == nil {
 		b.links = map[string]*link{}
 	}
-	ctx, cancel := context.WithTimeout(ctx, b.opts.PublishTimeout)
-	defer cancel()
 	for _, name := range []string{relayName, consumerName} {
 		l, err := b.relink(name)
-		if err == nil {
-			err = l.awaitReconnect(ctx)
+		if err != nil {
+			return err
 		}
+
+		limited, done := b.limitRequest(ctx, l)
+		err = l.awaitReconnect(limited)
+		done()
 		if err != nil {
 			return err
 		}
 	}
 	return nil
+}
+
+// limitRequest returns a context that ends when the response to a small request is overdue.
+func (b *Broker) limitRequest(ctx context.Context, l *link) (_ context.Context, done func()) {
+	if !b.external() || !l.conn.IsConnected() {
+		return context.WithTimeout(ctx, b.opts.PublishTimeout)
+	}
+
+	ctx, sent, done := b.watchExchange(ctx, l)
+	sent()
+	return ctx, done
 }
 
 // link returns a connection, or ErrDown.
@@ -242,7 +262,7 @@ func (b *Broker) request(ctx context.Context, name string) (l *link, req context
 	if l, err = b.link(name); err != nil {
 		return nil, nil, nil, err
 	}
-	req, cancel := context.WithTimeout(ctx, b.opts.PublishTimeout)
+	req, cancel := b.limitRequest(ctx, l)
 	down, refused := context.AfterFunc(life, cancel), context.AfterFunc(l.refused, cancel)
 	return l, req, func() { cancel(); down(); refused() }, nil
 }

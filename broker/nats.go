@@ -22,17 +22,16 @@ type NATS struct {
 	// servers of a cluster with commas. If empty, the embedded server is used.
 	URL string
 	// Replicas is the number of servers in the external cluster that store the stream,
-	// from 1 to 5. Defaults to 1.
+	// from 1 to 5. Defaults to 1, but an existing stream then keeps its replicas.
 	Replicas int
 	// Subject is the prefix of the stream's subjects. It has 1 to 64 characters: letters,
 	// digits, '-' and '_', with dots between tokens. Logs that share a server need
 	// different prefixes. Defaults to "outlog".
 	Subject string
-	// Name identifies the log on an external server. It makes the NATS names predictable,
-	// so that an operator can issue narrow credentials in advance. The stream is named
-	// "OUTLOG_" + Name, and responses go to "_INBOX_" + Name. Name has 1 to 64 letters,
-	// digits, '-' and '_'. If empty, the stream is named after the log's id, and
-	// responses go to _INBOX.
+	// Name makes the NATS names predictable, so that readers can be configured and narrow
+	// credentials issued in advance. The stream is named "OUTLOG_" + Name, and an external
+	// server's responses go to "_INBOX_" + Name. Name has 1 to 64 letters, digits, '-' and
+	// '_'. If empty, the stream is named after the log's id, and responses go to _INBOX.
 	Name string
 	// Creds is the path of a credentials file (JWT and seed) for the external server, if
 	// it requires one.
@@ -87,8 +86,8 @@ func (n NATS) validate() error {
 		return bad("Token", "a secret", "printable ASCII without spaces")
 	case (n.Cert == "") != (n.Key == ""):
 		return bad("Cert", "one of two", "both Cert and Key, or neither")
-	case n.Name != "" && (n.URL == "" || !logIDForm.MatchString(n.Name)):
-		return bad("Name", fmt.Sprintf("%q", n.Name), "1 to 64 letters, digits, '-' and '_', and only with NATS.URL")
+	case n.Name != "" && !logIDForm.MatchString(n.Name):
+		return bad("Name", fmt.Sprintf("%q", n.Name), "1 to 64 letters, digits, '-' and '_'")
 	case n.Creds != "" && n.URL == "":
 		return bad("Creds", "given", "nothing without NATS.URL")
 	}

@@ -381,3 +381,17 @@ func TestPayloadAboveTheFileStoresLimit(t *testing.T) {
 	require.ErrorAs(t, err, &refused)
 	require.EqualValues(t, 2, refused.Position)
 }
+
+func TestFirstStreamIsCreatedOnce(t *testing.T) {
+	b, _ := run(t, quick(t))
+	require.NoError(t, b.WaitUp(deadline(t)))
+	l, err := b.link(relayName)
+	require.NoError(t, err)
+	requests, err := l.conn.SubscribeSync("$JS.API.STREAM.CREATE.>")
+	require.NoError(t, err)
+
+	require.NoError(t, b.Publisher().Recreate(deadline(t), 1))
+	count, _, err := requests.Pending()
+	require.NoError(t, err)
+	require.Equal(t, 1, count)
+}

@@ -197,11 +197,18 @@ func (s *Source) bindHints(ctx context.Context, js jetstream.JetStream) (jetstre
 		return nil, fmt.Errorf("start sequence: %w", err)
 	}
 	from = max(from, s.at.Load()+1)
-	s.at.Store(from - 1)
 	name := s.name
-	if s.broker.external() { // a copy of the database would read under the same name
-		name = ""
+	if s.broker.external() {
+		name = "" // A copy of the database would read under the same name.
+
+		// A stream that an administrator has created again starts at sequence 1.
+		stream, err := js.Stream(ctx, s.broker.stream)
+		if err != nil {
+			return nil, err
+		}
+		from = min(from, stream.CachedInfo().State.LastSeq+1)
 	}
+	s.at.Store(from - 1)
 	return s.broker.temporary(name, from, true)(ctx, js)
 }
 

@@ -99,3 +99,9 @@ func (d storeDir) removeIndexes() error {
 func (d storeDir) messages(stream string) string {
 	return filepath.Join(string(d), "jetstream", "$G", "streams", stream, "msgs")
 }
+
+// hasStream reports whether a stream may have a directory.
+func (d storeDir) hasStream(stream string) bool {
+	_, err := os.Stat(filepath.Dir(d.messages(stream)))
+	return !errors.Is(err, fs.ErrNotExist)
+}

@@ -36,6 +36,7 @@ func (b *Broker) suspect(s suspicion) {
 // cleared says that the server acknowledged a publish.
 func (b *Broker) cleared() {
 	b.strikes.Store(0)
+	b.progressed.Store(true)
 	if b.idle.Swap(false) {
 		select {
 		case b.roused <- struct{}{}:

@@ -1,0 +1,183 @@
+package broker
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"math"
+	"strconv"
+	"strings"
+
+	"github.com/nats-io/nats.go/jetstream"
+
+	"outlog/internal/base/private"
+	"outlog/relay"
+)
+
+// An external server reserves a stream's whole size limit in the account. So the limit starts
+// small, and grows with the stream up to its ceiling, Options.MaxBytes. A stream drops its
+// oldest messages at its limit, so below the ceiling the publisher sends only what fits.
+const (
+	initialLimit    = 16 << 20
+	minInitialLimit = 64 << 10 // for accounts that have less than initialLimit
+)
+
+// These keys of the stream's metadata tell outlog's size limit from an administrator's.
+const (
+	// ownLimitKey holds the limit that outlog has set, or "none".
+	ownLimitKey = "outlog-max-bytes"
+
+	// ownLimitMarkKey holds the stream's mark at that time. Releases before 0.7 set the limit
+	// and a new mark at each start, and leave these keys alone.
+	ownLimitMarkKey = "outlog-max-bytes-mark"
+)
+
+// ownsLimit reports whether outlog may change the stream's size limit.
+func (b *Broker) ownsLimit(config jetstream.StreamConfig) bool {
+	ownLimit, isRecorded := config.Metadata[ownLimitKey]
+	createdByEarlierRelease := !isRecorded && strings.HasPrefix(config.Description, descriptionPrefix)
+	claimedByEarlierRelease := config.Metadata[markKey] != config.Metadata[ownLimitMarkKey]
+	isUnchanged := ownLimit == strconv.FormatInt(config.MaxBytes, 10)
+	return b.explicit.maxBytes || isUnchanged || createdByEarlierRelease || claimedByEarlierRelease
+}
+
+func recordLimit(config *jetstream.StreamConfig, isOwn bool) {
+	ownLimit := "none"
+	if isOwn {
+		ownLimit = strconv.FormatInt(config.MaxBytes, 10)
+	}
+	setMetadata(config, ownLimitKey, ownLimit)
+	setMetadata(config, ownLimitMarkKey, config.Metadata[markKey])
+}
+
+// limitWithinCeiling returns the size limit of an existing stream whose ceiling the user has set.
+func (b *Broker) limitWithinCeiling(stream *jetstream.StreamInfo) int64 {
+	limit := stream.Config.MaxBytes
+	if limit <= 0 {
+		limit = int64(stream.State.Bytes) + initialLimit
+	}
+	return min(limit, b.opts.MaxBytes)
+}
+
+// createSmall creates an external stream with initialLimit, or with as much as the account has.
+func (b *Broker) createSmall(ctx context.Context, l *link, config jetstream.StreamConfig) error {
+	config.MaxBytes = min(config.MaxBytes, initialLimit)
+	for {
+		recordLimit(&config, true)
+		_, err := l.js.CreateStream(ctx, config)
+		if !isOutOfSpace(err) {
+			return err
+		}
+
+		config.MaxBytes /= 2
+		if config.MaxBytes < minInitialLimit {
+			return streamFullError(err)
+		}
+	}
+}
+
+// reserve returns how many of the leading messages fit into the stream, which is at least one
+// unless it fails. It raises the stream's size limit if necessary.
+func (p *publisher) reserve(ctx context.Context, msgs []relay.Message) (count int, err error) {
+	if !p.broker.external() {
+		return len(msgs), nil
+	}
+
+	var total int64
+	for i := range msgs {
+		total += maxStoredSize(&msgs[i])
+	}
+	if total > p.freeBytes {
+		p.freeBytes, err = p.broker.grow(ctx, maxStoredSize(&msgs[0]), total)
+		if err != nil {
+			return 0, err
+		}
+	}
+
+	for count < len(msgs) && maxStoredSize(&msgs[count]) <= p.freeBytes {
+		p.freeBytes -= maxStoredSize(&msgs[count])
+		count++
+	}
+	return count, nil
+}
+
+// grow raises the stream's size limit until wanted bytes are free, or as far as the account
+// allows. It returns the free bytes, or an error if they are fewer than required.
+func (b *Broker) grow(ctx context.Context, required, wanted int64) (free int64, err error) {
+	l, ctx, done, err := b.request(ctx, relayName)
+	if err != nil {
+		return 0, err
+	}
+	defer done()
+
+	stream, err := b.info(ctx, l)
+	if err != nil {
+		return 0, l.explainError(err)
+	}
+
+	step := max(stream.Config.MaxBytes, wanted)
+	for b.freeBytes(stream) < wanted {
+		larger := stream.Config
+		larger.MaxBytes = min(larger.MaxBytes+step, b.opts.MaxBytes)
+		recordLimit(&larger, true)
+
+		err := b.updateStream(ctx, l, stream.Config, larger)
+		isRefused := isOutOfSpace(err) || l.refused.Err() != nil
+		switch {
+		case err == nil:
+			stream.Config = larger
+		case !isRefused:
+			return 0, err
+		case isOutOfSpace(err) && step > required:
+			step = max(step/4, required)
+		case b.freeBytes(stream) >= required:
+			return b.freeBytes(stream), nil
+		default:
+			return 0, streamFullError(err)
+		}
+	}
+	return b.freeBytes(stream), nil
+}
+
+// freeBytes returns how much may be published before the size limit must grow. There is no
+// bound at the ceiling or with an administrator's limit, which are meant to drop messages.
+func (b *Broker) freeBytes(stream *jetstream.StreamInfo) int64 {
+	limit := stream.Config.MaxBytes
+	isBelowCeiling := limit > 0 && (limit < b.opts.MaxBytes || b.opts.MaxBytes < 0)
+	if !isBelowCeiling || !b.ownsLimit(stream.Config) {
+		return math.MaxInt64
+	}
+	return limit - int64(stream.State.Bytes)
+}
+
+// maxStoredSize returns an upper bound of the bytes that a message takes in the stream.
+func maxStoredSize(m *relay.Message) int64 {
+	const (
+		fixedHeaders = 1 << 10
+		escaped      = 3 // A byte may become %XX.
+		repeated     = 8 // A type is escaped in the subject, and up to twice in a header.
+	)
+
+	r := &m.Record
+	headers := escaped * (len(r.RawHeaders) + len(r.AggregateID) + len(r.ContentType))
+	types := repeated * (len(r.AggregateType) + len(r.Type))
+	return int64(fixedHeaders + headers + types + len(r.Payload))
+}
+
+func isOutOfSpace(err error) bool {
+	api, ok := errors.AsType[*jetstream.APIError](err)
+	if !ok {
+		return false
+	}
+
+	switch api.ErrorCode {
+	case codeAccountFull, codeNoResources, codeNoMemory, codeNoStorage, codeStreamTooLarge:
+		return true
+	}
+	return false
+}
+
+func streamFullError(cause error) error {
+	return fmt.Errorf("%w: %w; events wait in the log until you give the NATS account more storage, "+
+		"or set the stream's max_bytes yourself so that it drops its oldest messages", private.ErrStreamFull, cause)
+}
