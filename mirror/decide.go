@@ -30,7 +30,7 @@ func decide(logID string, k outbox.Known, m *Message) (v verdict, why string) {
 	case m.LogID == "":
 		return foreign, ""
 	case m.LogID != logID:
-		return diverged, "it is of log " + m.LogID
+		return diverged, "it is of log " + m.LogID + ", so the mirrored log was recovered or replaced"
 	case k.Holds == m.Record.EventID:
 		return seen, ""
 	case k.Holds != "":

@@ -162,6 +162,16 @@ func (m *Mirror) handleMessage(ctx context.Context, tx *store.Tx, msg *Message, 
 		return err
 	}
 	v, why := decide(m.opts.Log, k, msg)
+	if msg.LogID == m.opts.Log {
+		restored, err := continuesOlderState(ctx, tx, d.place, msg)
+		if err != nil {
+			return err
+		}
+		if restored {
+			v, why = diverged, "it does not follow the message before it, so the mirrored log was restored from a backup"
+		}
+	}
+
 	switch {
 	case v == foreign:
 		d.Foreign++
@@ -193,6 +203,17 @@ func (m *Mirror) handleMessage(ctx context.Context, tx *store.Tx, msg *Message, 
 	}
 	d.Late++
 	return stored.Late(ctx, tx, r)
+}
+
+// continuesOlderState reports whether a message comes right after the last one on the stream, but
+// names an earlier event as its predecessor. That happens when a restored log takes over a stream.
+func continuesOlderState(ctx context.Context, tx *store.Tx, last outbox.Place, msg *Message) (bool, error) {
+	if msg.Seq != last.Seq+1 {
+		return false, nil
+	}
+
+	const query = `SELECT 1 FROM outbox WHERE event_id = ? AND position > ?`
+	return store.Found(tx.QueryRowContext(ctx, query, last.EventID, msg.Prev), new(int))
 }
 
 // leaveOut records the events whose loss a person has accepted, as far as positions show

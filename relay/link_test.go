@@ -1,0 +1,56 @@
+package relay_test
+
+import (
+	"context"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"outlog/relay"
+)
+
+// flappingLink breaks after each message that it has stored.
+type flappingLink struct{ relay.Publisher }
+
+func (l flappingLink) Append(ctx context.Context, base uint64, msgs []relay.Message) (int, error) {
+	stored, err := l.Publisher.Append(ctx, base, msgs[:1])
+	return stored, errOr(err, errTimeout)
+}
+
+func TestProgressResetsTheBackoff(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		r, stream := newLog(t), &memory{}
+		r.append(30)
+		_, stop := r.start(flappingLink{stream}, relay.Options{BackoffMax: 2 * time.Minute})
+		defer stop()
+
+		time.Sleep(2 * time.Second)
+		require.Equal(t, 30, stream.stored())
+	})
+}
+
+// slowLink carries ten messages a second.
+type slowLink struct{ relay.Publisher }
+
+func (l slowLink) Append(ctx context.Context, base uint64, msgs []relay.Message) (int, error) {
+	time.Sleep(time.Duration(len(msgs)) * 100 * time.Millisecond)
+	return l.Publisher.Append(ctx, base, msgs)
+}
+
+func TestCursorKeepsMovingOnASlowLink(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		r, stream := newLog(t), &memory{}
+		later(r, "reminder", 20*time.Second)
+		r.append(500)
+		re, stop := r.start(slowLink{stream}, relay.Options{External: true})
+		defer stop()
+
+		for range 55 {
+			time.Sleep(time.Second)
+			require.Less(t, time.Since(re.Status().MovedAt), 15*time.Second)
+		}
+		require.Len(t, r.stream(stream), 501)
+	})
+}

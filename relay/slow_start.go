@@ -1,0 +1,45 @@
+package relay
+
+import "time"
+
+const (
+	minWindowBytes = 32 << 10 // This takes 4 s at 64 kbit/s.
+
+	// targetWindowTime is well below the 30 s after which health calls the relay stalled.
+	targetWindowTime = 8 * time.Second
+
+	usualHeaderBytes = 512
+)
+
+// slowStart sizes the windows for an external server, so that the cursor moves every few
+// seconds even on a slow link. Like TCP's slow start, it begins small after each pause or
+// failure, and grows while windows are acknowledged quickly. Its zero value is ready to use.
+type slowStart struct {
+	limitBytes int
+	sentBytes  int
+}
+
+// trim returns the leading events that fit into the next window. The first always fits.
+func (s *slowStart) trim(events []outgoingEvent) []outgoingEvent {
+	s.sentBytes = 0
+	for i := range events {
+		size := usualHeaderBytes + len(events[i].RawHeaders) + len(events[i].Payload)
+		if i > 0 && s.sentBytes+size > max(s.limitBytes, minWindowBytes) {
+			return events[:i]
+		}
+		s.sentBytes += size
+	}
+	return events
+}
+
+// record sets the size of the next window from the result of the last one.
+func (s *slowStart) record(elapsed time.Duration, err error) {
+	const maxGrowth = 4
+
+	if err != nil {
+		s.limitBytes = 0
+		return
+	}
+	growth := min(maxGrowth, targetWindowTime.Seconds()/elapsed.Seconds())
+	s.limitBytes = int(growth * float64(s.sentBytes))
+}
