@@ -1,0 +1,106 @@
+"""Applies headquarters' prices and commands to a site's database, once and in order.
+
+READ_TOKEN=... python3 follow.py https://hq.example shop-042
+"""
+
+import argparse
+import http.client
+import json
+import logging
+import os
+import sqlite3
+import time
+import urllib.error
+import urllib.parse
+import urllib.request
+from typing import Any
+
+Event = dict[str, Any]
+
+PAGE_SIZE = 500
+
+SCHEMA = """
+CREATE TABLE IF NOT EXISTS prices (sku TEXT PRIMARY KEY, cents INTEGER NOT NULL);
+CREATE TABLE IF NOT EXISTS commands (
+    event_id TEXT PRIMARY KEY, type TEXT NOT NULL, payload TEXT NOT NULL, done_at TEXT
+);
+CREATE TABLE IF NOT EXISTS follow_cursor AS SELECT 0 AS position, '' AS event_id;
+"""
+
+
+def fetch_page(url: str, position: int, event_id: str) -> list[Event]:
+    """Returns the events after the given one."""
+    query = urllib.parse.urlencode({"after": position, "after_id": event_id, "limit": PAGE_SIZE})
+    headers = {"Authorization": "Bearer " + os.environ["READ_TOKEN"]}
+    request = urllib.request.Request(f"{url}/events?{query}", headers=headers)
+    with urllib.request.urlopen(request, timeout=60) as response:
+        return [json.loads(line) for line in response]
+
+
+def apply_event(db: sqlite3.Connection, site: str, event: Event) -> None:
+    payload = event["payload"]
+    if event["type"] == "price.deleted":
+        db.execute("DELETE FROM prices WHERE sku = :sku", payload["key"])
+    elif event["aggregate_type"] == "price":
+        db.execute("REPLACE INTO prices (sku, cents) VALUES (:sku, :cents)", payload["after"])
+    elif event["aggregate_type"] == "site" and event["aggregate_id"] in (site, "all"):
+        # Keep finished commands in this table, so that reading the log again repeats none.
+        db.execute(
+            "INSERT OR IGNORE INTO commands (event_id, type, payload) VALUES (?, ?, ?)",
+            (event["event_id"], event["type"], json.dumps(payload)),
+        )
+
+
+def apply_next_page(db: sqlite3.Connection, url: str, site: str) -> int:
+    """Applies the next events in one transaction with the cursor, and returns their number."""
+    position, event_id = db.execute("SELECT position, event_id FROM follow_cursor").fetchone()
+    try:
+        events = fetch_page(url, position, event_id)
+    except urllib.error.HTTPError as error:
+        if error.code != http.HTTPStatus.GONE:
+            raise
+        logging.warning("headquarters' log was replaced; reading it from the beginning")
+        position = 0
+        events = fetch_page(url, position, "")
+
+    if not events:
+        return 0
+
+    with db:
+        if position == 0:
+            db.execute("DELETE FROM prices")
+        for event in events:
+            apply_event(db, site, event)
+
+        last = events[-1]
+        db.execute("UPDATE follow_cursor SET position = :position, event_id = :event_id", last)
+        # The site's own outlog sends this receipt to headquarters.
+        db.execute(
+            """INSERT INTO outbox (aggregate_type, aggregate_id, type, payload)
+            VALUES ('follower', 'headquarters', 'Applied', json_object('through', :position))""",
+            last,
+        )
+    return len(events)
+
+
+def main() -> None:
+    parser = argparse.ArgumentParser(description=__doc__)
+    parser.add_argument("url", help="address of the outlog that has the downward events")
+    parser.add_argument("site", help="name of this site")
+    parser.add_argument("--db", default="app.db", help="the site's database, with its outbox table")
+    parser.add_argument("--interval", type=float, default=60, help="seconds between polls")
+    args = parser.parse_args()
+
+    db = sqlite3.connect(args.db, timeout=30)
+    db.executescript(SCHEMA)
+    while True:
+        try:
+            if apply_next_page(db, args.url, args.site) == PAGE_SIZE:
+                continue
+        except (OSError, ValueError, http.client.HTTPException, sqlite3.OperationalError) as error:
+            logging.warning("will try again: %s", error)
+        time.sleep(args.interval)
+
+
+if __name__ == "__main__":
+    main()
