@@ -8,6 +8,7 @@ import (
 	"strings"
 
 	"outlog/internal/engine/parked"
+	"outlog/internal/engine/stored"
 	"outlog/relay"
 	"outlog/store"
 )
@@ -125,6 +126,11 @@ func (n *Node) verifyStream(ctx context.Context) (r StreamResult, err error) {
 	if err != nil {
 		return r, err
 	}
+	takeover, err := stored.ReadTakeover(ctx, n.db)
+	if err != nil {
+		return r, err
+	}
+	tail.FirstSeq = max(tail.FirstSeq, takeover.AfterSeq+1) // Earlier messages need not match the log.
 	expected.from(tail.FirstSeq)
 	a := &audit{node: n, result: &r, tail: tail, expected: expected, seq: max(tail.FirstSeq, 1) - 1}
 	if tail.Exists {
@@ -150,7 +156,7 @@ type audit struct {
 
 func (a *audit) run(ctx context.Context) error {
 	err := a.node.broker.Scan(ctx, func(seq uint64, m relay.Message) error {
-		if seq > a.tail.LastSeq {
+		if seq < a.tail.FirstSeq || seq > a.tail.LastSeq {
 			return nil
 		}
 		if err := a.passTo(ctx, seq); err != nil {

@@ -6,6 +6,7 @@ import (
 	"fmt"
 
 	"outlog/internal/base/platform"
+	"outlog/internal/engine/stored"
 	"outlog/relay"
 )
 
@@ -41,8 +42,17 @@ func (c *identityKeepCmd) Run(ctx context.Context, out output) error {
 	if err := relay.KeepStream(ctx, db); err != nil {
 		return err
 	}
+	takeover, err := stored.ReadTakeover(ctx, db)
+	if err != nil {
+		return err
+	}
+
+	const query = `
+		SELECT log_id, coalesce(nullif(stream, ''), 'OUTLOG_' || ?)
+		FROM outlog_meta, outlog_relay
+		WHERE name = 'main'`
 	d := identityDocument{}
-	if err := db.Reader().QueryRowContext(ctx, `SELECT log_id, 'OUTLOG_' || log_id FROM outlog_meta`).Scan(&d.LogID, &d.Stream); err != nil {
+	if err := db.Reader().QueryRowContext(ctx, query, takeover.StreamID).Scan(&d.LogID, &d.Stream); err != nil {
 		return err
 	}
 	return c.say(out.Out, d, "log %s continues with the stream %s, whichever database wrote to it\n", d.LogID, d.Stream)

@@ -19,6 +19,7 @@ import (
 	"time"
 
 	"outlog/internal/base/platform"
+	"outlog/internal/base/private"
 	"outlog/internal/base/retry"
 	"outlog/internal/base/web"
 	"outlog/node"
@@ -131,6 +132,7 @@ func Run(ctx context.Context, n *node.Node, o Options) error {
 		for _, task := range o.Tasks {
 			tasks.Go(func() { task(serving) })
 		}
+		private.AwaitStream(serving, n)
 		err = o.work(serving, web.Reachable(ln.Addr()))
 	}
 	if serving.Err() != nil && errors.Is(err, context.Canceled) {

@@ -10,6 +10,7 @@ import (
 	"outlog/internal/base/damage"
 	"outlog/internal/base/platform"
 	"outlog/internal/deliver/targetfile"
+	"outlog/internal/engine/stored"
 )
 
 // DeleteLog deletes a log's database, its stream, and the files that refer to its events. The caller
@@ -19,7 +20,8 @@ func DeleteLog(lock *platform.Lock, database, stream string) error {
 		return err
 	}
 	dir := filepath.Dir(stream)
-	return deleteAll(database, database+"-wal", database+"-shm", damage.NotePath(database), stakesPath(database), recoveryPath(dir), marksPath(dir), awaitedPath(dir), overlapPath(dir))
+	return deleteAll(database, database+"-wal", database+"-shm", damage.NotePath(database), stakesPath(database), stored.StreamClaimPath(database),
+		recoveryPath(dir), marksPath(dir), awaitedPath(dir), overlapPath(dir))
 }
 
 // deleteDerived deletes the files that would mislead a new log.

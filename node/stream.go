@@ -1,0 +1,49 @@
+package node
+
+import (
+	"context"
+	"fmt"
+	"time"
+
+	"outlog/internal/base/private"
+	"outlog/internal/engine/stored"
+)
+
+func init() {
+	private.AwaitStream = func(ctx context.Context, n any) { n.(*Node).awaitStream(ctx) }
+}
+
+// streamID returns the log id after which the stream is named. On an external server, that is
+// the id of the first log that published there.
+func (n *Node) streamID(ctx context.Context) (string, error) {
+	if n.opts.NATS.URL == "" {
+		return n.log.ID(), nil
+	}
+
+	if err := stored.InheritStream(ctx, n.db); err != nil {
+		return "", fmt.Errorf("check for the stream of an earlier log: %w", err)
+	}
+	takeover, err := stored.ReadTakeover(ctx, n.db)
+	return takeover.StreamID, err
+}
+
+// prepareStream creates or repairs an embedded stream that clients can read, and then releases
+// awaitStream. It tries only once, because a broken stream must not block the application.
+func (n *Node) prepareStream(ctx context.Context) {
+	defer close(n.streamPrepared)
+
+	if n.opts.NATS.Listen != "" && n.broker.AwaitStart(time.Minute) {
+		_, _ = n.relay.Settle(ctx) // The relay's Run tries again, and reports the error.
+	}
+}
+
+func (n *Node) awaitStream(ctx context.Context) {
+	if n.relay == nil {
+		return
+	}
+
+	select {
+	case <-n.streamPrepared:
+	case <-ctx.Done():
+	}
+}
