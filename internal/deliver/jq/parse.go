@@ -33,8 +33,12 @@ func parse(text string) (*gojq.Query, error) {
 // checkDepth checks a node that lies inside so many levels and operators.
 func checkDepth(node any, levels, operators int) (err error) {
 	switch node := node.(type) {
-	case *gojq.Term, *gojq.Pattern, *gojq.FuncDef:
+	case *gojq.Term:
+		levels += 1 + len(node.SuffixList) // Each step of a path such as .a.b goes one level down.
+	case *gojq.Pattern, *gojq.FuncDef:
 		levels++
+	case *gojq.If:
+		operators += len(node.Elif)
 	case *gojq.Query:
 		if node.Left != nil {
 			operators++
