@@ -58,6 +58,10 @@ func (r *rig) lookUpCosts() map[string]int {
 		_, err := stored.CountUnrouted(ctx, db.Reader())
 		return err
 	})
+	measure("dead list", func(db *store.DB) error {
+		_, err := admin.ListDead(ctx, db, "", 100)
+		return err
+	})
 	measure("retry", func(db *store.DB) error {
 		aggregate, err := admin.FindAggregate(ctx, db, "order/7")
 		require.NoError(r.t, err)

@@ -21,6 +21,8 @@ type Failures struct {
 	Condition string
 	Filter    Filter
 	Aggregate outbox.Aggregate
+	// OnlyDead says that Condition requires parked.IsDead, so that the index of dead events can be used.
+	OnlyDead bool
 }
 
 // IsRerunning selects events that have failed, and whose next attempt is claimed or waits for its
@@ -32,11 +34,14 @@ const wasDead = `(failed_at > 0 AND cause = '' AND +state IN ('retrying', 'runni
 
 // from returns the FROM and WHERE clauses of the selection, for args.
 func (s Failures) from() string {
-	if s.Aggregate == (outbox.Aggregate{}) {
-		return `FROM outlog_parked WHERE ` + s.where()
+	switch {
+	case s.Aggregate != (outbox.Aggregate{}):
+		return `FROM outlog_parked INDEXED BY outlog_parked_aggregate
+			WHERE aggregate_type = ?11 AND aggregate_id = ?12 AND ` + s.where()
+	case s.OnlyDead && s.EventID == "":
+		return `FROM outlog_parked INDEXED BY outlog_parked_dead WHERE ` + s.where()
 	}
-	return `FROM outlog_parked INDEXED BY outlog_parked_aggregate
-		WHERE aggregate_type = ?11 AND aggregate_id = ?12 AND ` + s.where()
+	return `FROM outlog_parked WHERE ` + s.where()
 }
 
 func (s Failures) where() string {
@@ -131,6 +136,9 @@ func (s Failures) Groups(ctx context.Context, q store.Querier) ([]DeadGroup, err
 	groups, err := s.countGroups(ctx, q)
 	if err != nil {
 		return nil, err
+	}
+	if len(groups) == 0 {
+		return groups, nil
 	}
 	return groups, s.labelGroups(ctx, q, groups)
 }
