@@ -35,7 +35,8 @@ type restoreWatch struct {
 // poll updates pending.
 func (w *restoreWatch) poll(dir string, now time.Time) {
 	lockID := ""
-	if lock := logIn(dir) + ".lock"; platform.Exists(lock) {
+	lock := logIn(dir) + ".lock"
+	if _, err := os.Stat(lock); err == nil {
 		lockID = cmp.Or(platform.FileID(lock), "unknown")
 	}
 	if w.lockID != "" && w.lockID != lockID {
