@@ -2,7 +2,7 @@
 //
 // A life is a seeded sequence of what people and machines do around the service: commits and
 // rollbacks, failing receivers, kills, reloads, backups, restores, a deleted data directory, a
-// moved folder, and in every second life tenants that come, go and are copied.
+// moved folder, overlapping releases, and in every second life tenants that come, go and are copied.
 // The test keeps its own ledger of committed rows, and compares it with what the
 // receivers got and with the application's files. The lives of configuration_test.go change the
 // targets, their filters and the list of files instead, those of order_test.go have an operator steer

@@ -127,13 +127,15 @@ func (l *life) newName(what string) string {
 }
 
 // configure writes outlog.yaml.
-func (l *life) configure() {
+func (l *life) configure() { l.configureWith(l.targets) }
+
+func (l *life) configureWith(targets []*receiver) {
 	text := fmt.Sprintf("database:\n  - %s\n  - %s\n", filepath.Base(l.apps[0].path), filepath.Base(l.apps[1].path))
 	if l.hasPattern {
 		text += "  - " + tenantPattern + "\ndir: data.outlog\n"
 	}
 	text += fmt.Sprintf("http: 127.0.0.1:0\nnotify: %s\ndeliver:\n", l.pager.url)
-	for _, r := range l.targets {
+	for _, r := range targets {
 		text += fmt.Sprintf("  %s: { webhook: %q, types: %q, concurrency: %d, attempts: 1000, timeout: 2s, backoff: 20ms..200ms }\n", r.name, r.url, r.types, max(1+l.random.IntN(8), l.leastConcurrency))
 	}
 	next := filepath.Join(l.root, "next.yaml") // a reload that is under way must not read half of it

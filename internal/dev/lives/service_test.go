@@ -52,21 +52,27 @@ func (l *life) said() []byte {
 }
 
 // start starts the service, and returns at its ready line.
-func (l *life) start() {
+func (l *life) start() { l.launch()() }
+
+// launch starts outlog. Each call of awaitReady waits for its next ready line, and makes it the life's service.
+func (l *life) launch(args ...string) (awaitReady func()) {
 	log, err := os.OpenFile(l.logPath(), os.O_CREATE|os.O_APPEND|os.O_WRONLY, 0o600)
 	require.NoError(l.t, err)
 	defer log.Close()
-	cmd := l.command(l.folder, "run", "--from", l.from)
+	cmd := l.command(l.folder, append([]string{"run", "--from", l.from}, args...)...)
 	cmd.Stderr = log
 	out, err := cmd.StdoutPipe()
 	require.NoError(l.t, err)
 	require.NoError(l.t, cmd.Start())
 	l.t.Cleanup(func() { _ = cmd.Wait() }) // the test's context has killed it
-	var ready struct{ HTTP string }
-	read := make(chan error, 1)
-	go func() { read <- json.NewDecoder(out).Decode(&ready) }()
-	require.NoError(l.t, testkit.Receive(l.t, read), "outlog did not start")
-	l.service = &service{l.t, cmd, "http://" + ready.HTTP}
+	lines := json.NewDecoder(out)
+	return func() {
+		var ready struct{ HTTP string }
+		read := make(chan error, 1)
+		go func() { read <- lines.Decode(&ready) }()
+		require.NoError(l.t, testkit.Receive(l.t, read), "outlog did not start")
+		l.service = &service{l.t, cmd, "http://" + ready.HTTP}
+	}
 }
 
 func (s *service) signal(signal os.Signal) { require.NoError(s.t, s.cmd.Process.Signal(signal)) }

@@ -42,6 +42,8 @@ var steps = []step{
 	{"reload", 3, func(l *life) { l.configure(); l.service.signal(syscall.SIGHUP) }},
 	{"back up", 3, (*life).backUp},
 	{"restore", 3, (*life).restore},
+	{"restore next to a child", testkit.Sized(0, 1), (*life).restoreNextToChild},
+	{"overlapping releases", 2, (*life).overlapReleases},
 	{"delete the data directory", 3, func(l *life) { l.restart(l.loseDirectory) }},
 	{"move", 2, (*life).move},
 	{"trim a copy", 2, (*life).trimCopy},
@@ -194,6 +196,10 @@ func (l *life) directory() string {
 // loseDirectory deletes the data directory. Posted events have no row, so they may be lost.
 func (l *life) loseDirectory() {
 	require.NoError(l.t, os.RemoveAll(l.directory()))
+	l.losePostedEvents()
+}
+
+func (l *life) losePostedEvents() {
 	for _, e := range l.ledger {
 		e.mayLack = e.app == nil
 	}

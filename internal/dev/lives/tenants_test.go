@@ -164,6 +164,7 @@ func (l *life) archiveTenant() {
 	require.Error(l.t, err)
 	require.Contains(l.t, string(refusal), "invalid or held")
 	l.settle()
+	app.wroteInvalid = false
 
 	l.commitIn(app)
 	app.close()
