@@ -107,11 +107,14 @@ func printReport(w io.Writer, r check.Report) error {
 			fmt.Fprintf(t, "\t\t%s\n", trialText(*target.When))
 		}
 	}
+	if r.Streams {
+		fmt.Fprintln(t, "to\tNATS stream\tall types")
+	}
 	if r.NotConnected != "" {
 		fmt.Fprintf(t, "to\theadquarters\t%s\n", human.Printable(r.NotConnected))
 	} else if r.IsSite {
 		fmt.Fprintln(t, "to\theadquarters\tall types")
-	} else if len(r.Targets) == 0 {
+	} else if len(r.Targets) == 0 && !r.Streams {
 		fmt.Fprintln(t, "to\tnothing\tevents are kept in the log; add targets below deliver")
 	}
 	for _, name := range r.TakenOut {
