@@ -11,6 +11,7 @@ import (
 	"github.com/stretchr/testify/require"
 	"modernc.org/sqlite"
 
+	"outlog/internal/base/private"
 	"outlog/internal/dev/testkit"
 	"outlog/store"
 )
@@ -152,7 +153,7 @@ func TestReadIsPlannedOnce(t *testing.T) {
 	l, err := Open(t.Context(), db)
 	require.NoError(t, err)
 	plans := 0
-	c, err := db.Reader().Conn(t.Context())
+	c, err := private.Reader(db).Conn(t.Context())
 	require.NoError(t, err)
 	require.NoError(t, c.Raw(func(dc any) error {
 		inner := dc.(interface{ Unwrap() driver.Conn }).Unwrap()

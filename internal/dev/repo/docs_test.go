@@ -56,7 +56,7 @@ func TestGuideIsTheQuickstart(t *testing.T) {
 	program, err := os.ReadFile("examples/quickstart/main.go")
 	require.NoError(t, err)
 	blocks := regexp.MustCompile("(?s)```go\n(.*?)```").FindAllStringSubmatch(documents(t)["docs/go/quickstart.md"], -1)
-	require.Len(t, blocks, 1)
+	require.Len(t, blocks, 2, "the program, and how to read")
 	require.Equal(t, string(program), blocks[0][1], "copy examples/quickstart/main.go into docs/go/quickstart.md")
 	require.LessOrEqual(t, strings.Count(string(program), "\n"), 56, "the guide's program must stay short")
 	tables, err := os.ReadFile("examples/quickstart/00001_shop.sql")

@@ -1,0 +1,60 @@
+package store
+
+import (
+	"context"
+	"database/sql"
+	"database/sql/driver"
+	"errors"
+
+	"outlog/internal/base/private"
+)
+
+// idleAppReaders is how many connections DB.Reader keeps open if it has no limit. Opening one
+// costs far more than a small query, because SQLite must parse the schema.
+const idleAppReaders = 16
+
+func init() {
+	private.Reader = func(db interface{ Reader() *sql.DB }) private.ReadPool {
+		pool := db.(*DB).reader
+		return private.ReadPool{DB: pool.DB, RawScanner: pool}
+	}
+}
+
+// Reader returns the application's pool of read-only connections. The relay and the consumers
+// have their own, so they never wait for it.
+//
+// By default the pool opens as many connections as are needed, so a query inside a loop over
+// rows cannot deadlock. Options.Readers or SetMaxOpenConns limits it. The write-ahead log cannot
+// be reset while a read is open, so split large reads into several queries.
+func (db *DB) Reader() *sql.DB { return db.appReader.DB }
+
+// Scan runs a read-only query for hot paths, at a third of the cost of sql.Rows.Scan. It
+// calls the function row with the raw values of each result row, and stops if row returns
+// false. The function may keep the values, but not the slice. ctx only limits the wait
+// for a connection of Reader, and does not cancel the query.
+func (db *DB) Scan(ctx context.Context, query string, args []any, row func([]driver.Value) bool) error {
+	return db.appReader.Scan(ctx, query, args, row)
+}
+
+// readPool is a pool of read-only connections.
+type readPool struct{ *sql.DB }
+
+// openAppReader returns the pool of DB.Reader. It opens no connection until it is used.
+func openAppReader(db *DB) readPool {
+	pool := openPool(db.opts, roleReader, db.opts.maxAppReaders, db)
+	if db.opts.maxAppReaders == 0 {
+		pool.SetMaxIdleConns(idleAppReaders)
+	}
+	return readPool{pool}
+}
+
+func (p readPool) Scan(ctx context.Context, query string, args []any, row func([]driver.Value) bool) error {
+	c, err := p.Conn(ctx)
+	if err != nil {
+		return err
+	}
+	defer c.Close()
+	return c.Raw(func(dc any) error { return dc.(*conn).scan(query, args, row) })
+}
+
+func (db *DB) closeReaders() error { return errors.Join(db.appReader.Close(), db.reader.Close()) }
