@@ -4,6 +4,7 @@ import (
 	"context"
 	"time"
 
+	"outlog/internal/base/private"
 	"outlog/internal/engine/dispatch"
 	"outlog/internal/engine/parked"
 )
@@ -57,7 +58,7 @@ func (c *Consumer) hasApplyWork(ctx context.Context) (bool, error) {
 
 func (c *Consumer) hasDueOrRunning(ctx context.Context, queue parked.Queue) (bool, error) {
 	// An event may change between the two states, so both queries need the same snapshot.
-	snapshot, err := c.db.Reader().BeginTx(ctx, nil)
+	snapshot, err := private.Reader(c.db).BeginTx(ctx, nil)
 	if err != nil {
 		return false, err
 	}

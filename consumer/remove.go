@@ -4,6 +4,7 @@ import (
 	"context"
 	"fmt"
 
+	"outlog/internal/base/private"
 	"outlog/internal/engine/parked"
 	"outlog/store"
 )
@@ -77,7 +78,7 @@ const removeChunk = 5000
 func removeInbox(ctx context.Context, db *store.DB, name string) (total int64, err error) {
 	for {
 		var rest bool
-		if err := db.Reader().QueryRowContext(ctx, halfRemoved, name).Scan(&rest); err != nil {
+		if err := private.Reader(db).QueryRowContext(ctx, halfRemoved, name).Scan(&rest); err != nil {
 			return total, err
 		}
 		if !rest {

@@ -6,6 +6,7 @@ import (
 	"slices"
 
 	"outlog/internal/base/human"
+	"outlog/internal/base/private"
 	"outlog/internal/engine/dispatch"
 	"outlog/internal/engine/parked"
 	"outlog/internal/engine/stored"
@@ -26,7 +27,7 @@ func (o *Options) names() []string {
 // identify returns the name under which the consumer is stored, "" if it has never run, and the
 // identity that it has from this start on.
 func (c *Consumer) identify(ctx context.Context) (from string, to stored.Identity, err error) {
-	found, err := stored.Find(ctx, c.db.Reader(), c.opts.Name, c.opts.Formerly)
+	found, err := stored.Find(ctx, private.Reader(c.db), c.opts.Name, c.opts.Formerly)
 	if err != nil {
 		return "", to, err
 	}
@@ -57,7 +58,7 @@ func (c *Consumer) adopt(ctx context.Context) error {
 	if from == "" || from == to.Name {
 		return nil
 	}
-	q, err := parked.Of(ctx, c.db.Reader(), from)
+	q, err := parked.Of(ctx, private.Reader(c.db), from)
 	if err != nil {
 		return err
 	}

@@ -8,6 +8,7 @@ import (
 	"slices"
 	"time"
 
+	"outlog/internal/base/private"
 	"outlog/internal/engine/parked"
 	"outlog/internal/engine/stored"
 	"outlog/store"
@@ -48,7 +49,7 @@ func (c *Consumer) findReturnedRoutes(ctx context.Context, name string) (returne
 		return rows.Scan(&route.pattern, &route.cursorAtRemoval, &route.prunedThrough)
 	}
 	removedSince := c.db.Now().Add(-rollbackWindow)
-	return store.All(ctx, c.db.Reader(), scan, query, name, c.routes.stored(), removedSince.UnixMicro())
+	return store.All(ctx, private.Reader(c.db), scan, query, name, c.routes.stored(), removedSince.UnixMicro())
 }
 
 // patterns returns the routes as a JSON array, in the form of outlog_consumers.types.
@@ -79,7 +80,7 @@ func (c *Consumer) findMissedEvents(ctx context.Context, routes returnedRoutes) 
 		after = min(after, route.cursorAtRemoval)
 	}
 
-	missed, err := selectByType(ctx, c.db.Reader(), fromMissedEvents, c.opts.Name, routes.patterns(), after, c.headWhenAdded)
+	missed, err := selectByType(ctx, private.Reader(c.db), fromMissedEvents, c.opts.Name, routes.patterns(), after, c.headWhenAdded)
 	if err != nil {
 		return nil, fmt.Errorf("find the events that consumer %s has missed: %w", c.opts.Name, err)
 	}

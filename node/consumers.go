@@ -170,7 +170,7 @@ func (n *Node) RemoveConsumer(ctx context.Context, name string) error {
 	if err := n.StopConsumer(ctx, name); err != nil && !errors.Is(err, ErrNoConsumer) {
 		return err
 	}
-	found, err := stored.Find(ctx, n.db.Reader(), name, "")
+	found, err := stored.Find(ctx, private.Reader(n.db), name, "")
 	if err != nil {
 		return err
 	}
@@ -243,7 +243,7 @@ func (n *Node) streamSource() *broker.Source {
 // startSeq returns the sequence at which the consumers' source begins: that of the last
 // published message, which wakes them for all earlier events too.
 func (n *Node) startSeq(ctx context.Context) (seq uint64, err error) {
-	err = n.db.Reader().QueryRowContext(ctx, `SELECT stream_seq FROM outlog_relay WHERE name = 'main'`).Scan(&seq)
+	err = private.Reader(n.db).QueryRowContext(ctx, `SELECT stream_seq FROM outlog_relay WHERE name = 'main'`).Scan(&seq)
 	return seq, err
 }
 

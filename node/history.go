@@ -5,6 +5,7 @@ import (
 	"sync"
 	"time"
 
+	"outlog/internal/base/private"
 	"outlog/internal/upkeep/health"
 	"outlog/internal/upkeep/health/rules"
 )
@@ -53,7 +54,7 @@ func (n *Node) History() []Sample {
 func (n *Node) sample(ctx context.Context, stalled bool) {
 	s := Sample{At: time.Now().UTC(), HeldUp: stalled}
 	add := func(name string, position int64) {
-		s.Parts = append(s.Parts, PartSample{name, position, health.OldestPending(ctx, n.db.Reader(), position, n.db.Now())})
+		s.Parts = append(s.Parts, PartSample{name, position, health.OldestPending(ctx, private.Reader(n.db), position, n.db.Now())})
 	}
 	status := n.Status()
 	switch {

@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"outlog/internal/base/damage"
+	"outlog/internal/base/private"
 	"outlog/internal/base/retry"
 	"outlog/internal/base/sqlcode"
 	"outlog/internal/source/intake"
@@ -128,14 +129,14 @@ func (n *Node) setNote(note *damage.Note) {
 func (n *Node) searchForDamage(ctx context.Context) {
 	n.suspect(ctx, checkUnfinished(ctx, n.db))
 	for wait := firstCheck; retry.Pause(ctx, wait); wait = checkEvery {
-		n.suspect(ctx, health.FindDamage(ctx, n.db.Reader(), intake.Check))
+		n.suspect(ctx, health.FindDamage(ctx, private.Reader(n.db).DB, intake.Check))
 	}
 }
 
 // checkUnfinished compares the parked rows with their tallies, and then with their indexes. An index that has
 // lost a write deletes no row, but hides events that are due. The pause spares a short run that cost.
 func checkUnfinished(ctx context.Context, db *store.DB) error {
-	tallied, err := delivery.HasTallies(ctx, db.Reader())
+	tallied, err := delivery.HasTallies(ctx, private.Reader(db))
 	if err != nil {
 		return err
 	}
@@ -148,7 +149,7 @@ func checkUnfinished(ctx context.Context, db *store.DB) error {
 	if !retry.Pause(ctx, examineSoonest) {
 		return nil
 	}
-	return health.CheckPages(ctx, db.Reader(), "outlog_parked")
+	return health.CheckPages(ctx, private.Reader(db), "outlog_parked")
 }
 
 // suspect takes the result of a search.

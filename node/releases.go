@@ -11,6 +11,7 @@ import (
 
 	"outlog/internal/base/human"
 	"outlog/internal/base/platform"
+	"outlog/internal/base/private"
 	"outlog/internal/engine/parked"
 	"outlog/internal/engine/stored"
 	"outlog/internal/upkeep/health"
@@ -32,7 +33,7 @@ func (n *Node) reportRelease(ctx context.Context, r *health.Report) error {
 			fmt.Sprintf("the program contains a second SQLite library, %s; if that opens this file as well, the file will be damaged", strings.Join(others, ", ")),
 			"open the file only through Store().OpenSQL() or the driver modernc.org/sqlite; see docs/go/appending.md"))
 	}
-	unrouted, err := stored.CountUnrouted(ctx, n.db.Reader())
+	unrouted, err := stored.CountUnrouted(ctx, private.Reader(n.db))
 	if err != nil {
 		return err
 	}
@@ -93,7 +94,7 @@ func unroutedReason(name string, groups []stored.Unrouted) Reason {
 // starReasons reports the routes of a consumer that take a * literally, unless a recent event has such a type.
 func (n *Node) starReasons(ctx context.Context, m *member) (list []Reason, err error) {
 	for _, eventType := range m.about.Starred {
-		occurs, err := store.Found(n.db.Reader().QueryRowContext(ctx,
+		occurs, err := store.Found(private.Reader(n.db).QueryRowContext(ctx,
 			`SELECT 1 FROM (SELECT type FROM outbox ORDER BY position DESC LIMIT 10000) WHERE type = ?`, eventType), new(int))
 		if err != nil {
 			return nil, err
@@ -110,7 +111,7 @@ func (n *Node) starReasons(ctx context.Context, m *member) (list []Reason, err e
 // renameReasons reports the stored consumers that the program lacks, and that one of members may have
 // replaced, because it began after them.
 func (n *Node) renameReasons(ctx context.Context, members []*member) (list []Reason, err error) {
-	lives, err := stored.Lives(ctx, n.db.Reader())
+	lives, err := stored.Lives(ctx, private.Reader(n.db))
 	if err != nil {
 		return nil, err
 	}

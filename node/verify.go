@@ -7,6 +7,7 @@ import (
 	"slices"
 	"strings"
 
+	"outlog/internal/base/private"
 	"outlog/internal/engine/parked"
 	"outlog/internal/engine/stored"
 	"outlog/relay"
@@ -118,7 +119,7 @@ func (n *Node) VerifyStream(ctx context.Context) (StreamResult, error) {
 func (n *Node) verifyStream(ctx context.Context) (r StreamResult, err error) {
 	r.Name = streamCheck
 	// In this order: the stream holds at least the events at or below a cursor stored before.
-	expected, err := readPublished(ctx, n.db.Reader())
+	expected, err := readPublished(ctx, private.Reader(n.db).DB)
 	if err != nil {
 		return r, err
 	}
@@ -274,7 +275,7 @@ func (a *audit) message(ctx context.Context, seq uint64, m *relay.Message) error
 // may come late, at this sequence: it is, or was until now, parked at the relay. pruned is
 // the last position that was pruned.
 func (n *Node) findInLog(ctx context.Context, seq uint64, position int64, eventID string) (known, late bool, pruned int64, err error) {
-	err = n.db.Reader().QueryRowContext(ctx, `SELECT
+	err = private.Reader(n.db).QueryRowContext(ctx, `SELECT
 		EXISTS (SELECT 1 FROM outbox WHERE position = ?1 AND event_id = ?2),
 		EXISTS (SELECT 1 FROM `+parked.OfRelay+` WHERE event_id = ?2)
 		OR EXISTS (SELECT 1 FROM outlog_publications WHERE first_position = ?1 AND first_stream_seq = ?3),

@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"outlog/internal/admin"
+	"outlog/internal/base/private"
 	"outlog/internal/base/web"
 	"outlog/outbox"
 	"outlog/store"
@@ -130,7 +131,7 @@ func (f *feed) isReplaced(ctx context.Context, lastRead eventRef) (replaced bool
 	if lastRead.id == "" {
 		return false, nil
 	}
-	err = f.db.Reader().QueryRowContext(ctx, query, lastRead.position, lastRead.id).Scan(&replaced)
+	err = private.Reader(f.db).QueryRowContext(ctx, query, lastRead.position, lastRead.id).Scan(&replaced)
 	return replaced, err
 }
 

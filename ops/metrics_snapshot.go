@@ -10,6 +10,7 @@ import (
 	"outlog/internal/admin"
 	"outlog/internal/base/observe"
 	"outlog/internal/base/platform"
+	"outlog/internal/base/private"
 	queue "outlog/internal/engine/parked"
 	"outlog/internal/fleet/headquarters"
 	"outlog/internal/source/captured"
@@ -82,11 +83,11 @@ func read(ctx context.Context, n *node.Node) *snapshot {
 	}
 	s.now = db.Now()
 	if err == nil {
-		s.sites, err = headquarters.Sites(ctx, db.Reader(), "", s.now)
+		s.sites, err = headquarters.Sites(ctx, private.Reader(db), "", s.now)
 		s.sites = slices.DeleteFunc(s.sites, func(x headquarters.Site) bool { return !x.Expected() })
 	}
 	if err == nil {
-		s.tables, err = captured.List(ctx, db.Reader())
+		s.tables, err = captured.List(ctx, private.Reader(db))
 		s.tables = admin.TablesWith(s.tables, s.health)
 	}
 	s.readable = err == nil
@@ -102,7 +103,7 @@ func (s *snapshot) readRows(ctx context.Context, db *store.DB) error {
 		}
 		return max(0, now.Sub(time.UnixMicro(at.Int64)).Seconds())
 	}
-	q, err := db.Reader().BeginTx(ctx, nil) // one snapshot, so that no event counts in two states
+	q, err := private.Reader(db).BeginTx(ctx, nil) // one snapshot, so that no event counts in two states
 	if err != nil {
 		return err
 	}

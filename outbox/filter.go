@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"outlog/internal/base/damage"
+	"outlog/internal/base/private"
 	"outlog/internal/base/typepattern"
 	"outlog/store"
 )
@@ -100,7 +101,7 @@ func (r *Reader) Next(ctx context.Context) (found []Record, more bool, err error
 		late, _ = v[14].(int64)
 	})
 	if err == nil && pruned < 0 { // there was no row to say it
-		err = r.log.db.Reader().QueryRowContext(ctx, `SELECT pruned_through, `+r.lastLate()+` FROM outlog_meta`).Scan(&pruned, &late)
+		err = private.Reader(r.log.db).QueryRowContext(ctx, `SELECT pruned_through, `+r.lastLate()+` FROM outlog_meta`).Scan(&pruned, &late)
 	}
 	switch {
 	case err != nil:
@@ -126,7 +127,7 @@ func (r *Reader) Next(ctx context.Context) (found []Record, more bool, err error
 // it reads. full: it has stopped at the limits of Next.
 func (r *Reader) scan(ctx context.Context, query string, args []any, seen func([]driver.Value)) (found []Record, full bool, err error) {
 	bytes := 0
-	err = r.log.db.Scan(ctx, query, args, func(v []driver.Value) bool {
+	err = private.Reader(r.log.db).Scan(ctx, query, args, func(v []driver.Value) bool {
 		seen(v)
 		rec := recordOf(v)
 		if rec.RawHeaders == damage.Changed || r.filter.match(&rec) {
@@ -202,7 +203,7 @@ func (r *Reader) begin(ctx context.Context) (err error) {
 		return &aheadError{r.after, r.head}
 	}
 	if r.log.mirror {
-		err := r.log.db.Reader().QueryRowContext(ctx, `SELECT coalesce((SELECT min(id) - 1 FROM outlog_late WHERE ? AND head >= ?), `+r.lastLate()+`)`,
+		err := private.Reader(r.log.db).QueryRowContext(ctx, `SELECT coalesce((SELECT min(id) - 1 FROM outlog_late WHERE ? AND head >= ?), `+r.lastLate()+`)`,
 			r.resume, r.after).Scan(&r.late)
 		if err != nil {
 			return err
@@ -224,7 +225,7 @@ func (r *Reader) findSince(ctx context.Context) error {
 	for low < high {
 		var position, at int64
 		middle := low + (high-low)/2
-		found, err := store.Found(r.log.db.Reader().QueryRowContext(ctx,
+		found, err := store.Found(private.Reader(r.log.db).QueryRowContext(ctx,
 			`SELECT position, created_at FROM outbox WHERE position > max(?, (SELECT pruned_through FROM outlog_meta)) ORDER BY position LIMIT 1`, middle), &position, &at)
 		switch {
 		case !found: // an error, or pruned meanwhile
@@ -241,7 +242,7 @@ func (r *Reader) findSince(ctx context.Context) error {
 
 // findPast finds where the aggregate's events are.
 func (r *Reader) findPast(ctx context.Context) (err error) {
-	r.past, err = store.All(ctx, r.log.db.Reader(), func(rows *sql.Rows, at *int64) error { return rows.Scan(at) },
+	r.past, err = store.All(ctx, private.Reader(r.log.db), func(rows *sql.Rows, at *int64) error { return rows.Scan(at) },
 		chainSQL+`SELECT at FROM chain WHERE at > ?3 ORDER BY at`, r.filter.Aggregate.Type, r.filter.Aggregate.ID, r.after)
 	if err != nil {
 		return err

@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"strings"
 
+	"outlog/internal/base/private"
 	"outlog/store"
 )
 
@@ -171,7 +172,7 @@ func (l *Log) Known(ctx context.Context, tx *store.Tx, r *Record, prev int64) (k
 // Place returns the mirror's cursor in the stream. begun is false until the mirror has
 // read a message or BeginBehind was called.
 func (l *Log) Place(ctx context.Context) (p Place, begun bool, err error) {
-	err = l.db.Reader().QueryRowContext(ctx, `SELECT event_id, stream_seq, stream_seq > 0 OR token > 0 FROM outlog_relay WHERE name = 'mirror'`).
+	err = private.Reader(l.db).QueryRowContext(ctx, `SELECT event_id, stream_seq, stream_seq > 0 OR token > 0 FROM outlog_relay WHERE name = 'mirror'`).
 		Scan(&p.EventID, &p.Seq, &begun)
 	return p, begun, err
 }

@@ -108,7 +108,7 @@ func makeTemplate(ctx context.Context, migrations []store.Migrations) (t templat
 	}
 	t.warned = warnings.Len() > 0
 	var id string
-	err = db.Reader().QueryRowContext(ctx, `SELECT log_id FROM outlog_meta`).Scan(&id)
+	err = private.Reader(db).QueryRowContext(ctx, `SELECT log_id FROM outlog_meta`).Scan(&id)
 	if closeErr := db.Close(); err == nil { // which empties the write-ahead log
 		err = closeErr
 	}

@@ -7,6 +7,7 @@ import (
 	"strings"
 
 	"outlog/internal/base/human"
+	"outlog/internal/base/private"
 	"outlog/internal/source/intake"
 	"outlog/internal/upkeep/delivery"
 	"outlog/outbox"
@@ -41,13 +42,13 @@ func FindAggregate(ctx context.Context, db *store.DB, text string) (*Aggregate, 
 	if namesRow {
 		return nil, nil
 	}
-	candidates, err := aggregates(ctx, db.Reader(), text)
+	candidates, err := aggregates(ctx, private.Reader(db), text)
 	if err != nil {
 		return nil, err
 	}
 	var found *Aggregate
 	for _, candidate := range candidates {
-		inLog, err := hasEvents(ctx, db.Reader(), candidate)
+		inLog, err := hasEvents(ctx, private.Reader(db), candidate)
 		if err != nil {
 			return nil, err
 		}
@@ -112,11 +113,11 @@ func (a *Aggregate) positions(ctx context.Context, q store.Querier) (positions [
 // delayedIDs returns the ids of its events whose time is still ahead, in log order. It does not
 // read the history that all consumers and relays have finished.
 func (a *Aggregate) delayedIDs(ctx context.Context, db *store.DB) (ids []string, err error) {
-	finished, err := delivery.FinishedThrough(ctx, db.Reader(), a.Aggregate)
+	finished, err := delivery.FinishedThrough(ctx, private.Reader(db), a.Aggregate)
 	if err != nil {
 		return nil, err
 	}
-	for event, err := range NewestFirst(ctx, db.Reader(), a.Aggregate) {
+	for event, err := range NewestFirst(ctx, private.Reader(db), a.Aggregate) {
 		if err != nil {
 			return nil, err
 		}

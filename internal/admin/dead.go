@@ -7,6 +7,7 @@ import (
 	"math"
 	"time"
 
+	"outlog/internal/base/private"
 	"outlog/internal/base/retry"
 	"outlog/internal/deliver/document"
 	"outlog/internal/engine/parked"
@@ -35,7 +36,7 @@ func ListFailed(ctx context.Context, db *store.DB, consumer string, states State
 	if limit <= 0 {
 		limit = math.MaxInt32
 	}
-	events, err := failures.List(ctx, db.Reader(), limit)
+	events, err := failures.List(ctx, private.Reader(db), limit)
 	if err != nil {
 		return nil, fmt.Errorf("list dead letters: %w", err)
 	}
@@ -45,7 +46,7 @@ func ListFailed(ctx context.Context, db *store.DB, consumer string, states State
 
 // rowsAndFailures returns the selected invalid rows as dead letters, and the selection of events.
 func (s Selector) rowsAndFailures(ctx context.Context, db *store.DB) (list []DeadLetter, failures delivery.Failures, err error) {
-	if err := checkPlace(ctx, db.Reader(), s.Consumer); err != nil {
+	if err := checkPlace(ctx, private.Reader(db), s.Consumer); err != nil {
 		return nil, failures, err
 	}
 	if s.States&Dead != 0 {
@@ -85,7 +86,7 @@ func (s Selector) Groups(ctx context.Context, db *store.DB) ([]DeadGroup, error)
 	if err != nil {
 		return nil, err
 	}
-	list, err := failures.Groups(ctx, db.Reader())
+	list, err := failures.Groups(ctx, private.Reader(db))
 	if err != nil {
 		return nil, fmt.Errorf("group dead letters: %w", err)
 	}

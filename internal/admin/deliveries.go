@@ -5,6 +5,7 @@ import (
 	"strconv"
 	"strings"
 
+	"outlog/internal/base/private"
 	"outlog/internal/engine/parked"
 	"outlog/internal/engine/stored"
 	"outlog/internal/upkeep/delivery"
@@ -16,7 +17,7 @@ import (
 //
 // Errors: consumer.ErrUnknown, delivery.ErrState, or the store's.
 func ListDeliveries(ctx context.Context, db *store.DB, page delivery.Page) ([]delivery.Delivery, error) {
-	if err := checkPlace(ctx, db.Reader(), page.Consumer); err != nil {
+	if err := checkPlace(ctx, private.Reader(db), page.Consumer); err != nil {
 		return nil, err
 	}
 	names, states := []string{page.Consumer}, []delivery.State{page.State}
@@ -24,7 +25,7 @@ func ListDeliveries(ctx context.Context, db *store.DB, page delivery.Page) ([]de
 		states = []delivery.State{delivery.Dead, delivery.Failing}
 	}
 	if page.Consumer == "" {
-		all, err := stored.Names(ctx, db.Reader())
+		all, err := stored.Names(ctx, private.Reader(db))
 		if err != nil {
 			return nil, err
 		}

@@ -7,6 +7,7 @@ import (
 	"errors"
 	"time"
 
+	"outlog/internal/base/private"
 	"outlog/internal/base/typepattern"
 	"outlog/internal/deliver/document"
 	"outlog/outbox"
@@ -53,7 +54,7 @@ const (
 // Find searches for at most a quarter of a second, so that a long log does not hold up
 // other readers and writers. The caller continues with Before = Next.
 func (s Search) Find(ctx context.Context, db *store.DB) (f Found, err error) {
-	q := db.Reader()
+	q := private.Reader(db)
 	lowest, before, err := s.span(ctx, q)
 	if err != nil {
 		return f, err
@@ -77,7 +78,7 @@ func (s Search) Find(ctx context.Context, db *store.DB) (f Found, err error) {
 // that it has searched. It stops early when f is full, or at a deadline.
 func (s Search) scan(ctx context.Context, db *store.DB, from, before int64, deadline time.Time, f *Found) (through int64, err error) {
 	through, wanted := from, fold([]byte(s.Text))
-	err = db.Scan(ctx, `SELECT position, event_id, aggregate_type, aggregate_id, aggregate_version, type, created_at, iif(?4, payload, NULL), iif(?4, headers, NULL) FROM outbox
+	err = private.Reader(db).Scan(ctx, `SELECT position, event_id, aggregate_type, aggregate_id, aggregate_version, type, created_at, iif(?4, payload, NULL), iif(?4, headers, NULL) FROM outbox
 		WHERE position >= ?1 AND position < ?2 AND (?3 = '' OR type GLOB ?3) ORDER BY position DESC`, []any{from, before, typepattern.Glob(s.Type), s.Text != ""}, func(v []driver.Value) bool {
 		text := func(i int) string { t, _ := v[i].(string); return t }
 		number := func(i int) int64 { n, _ := v[i].(int64); return n }

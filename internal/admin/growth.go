@@ -6,6 +6,7 @@ import (
 	"math"
 	"time"
 
+	"outlog/internal/base/private"
 	"outlog/internal/upkeep/retention"
 	"outlog/store"
 )
@@ -27,22 +28,22 @@ func ReadGrowth(ctx context.Context, db *store.DB) (Growth, error) {
 	now := db.Now()
 	var pruned, head int64
 	var created int64 // when the log, or its oldest event, was made
-	err := db.Reader().QueryRowContext(ctx, `SELECT pruned_through, max(pruned_through, coalesce((SELECT max(position) FROM outbox), 0)),
+	err := private.Reader(db).QueryRowContext(ctx, `SELECT pruned_through, max(pruned_through, coalesce((SELECT max(position) FROM outbox), 0)),
 			coalesce((SELECT created_at FROM outbox WHERE position > pruned_through ORDER BY position LIMIT 1), created_at) FROM outlog_meta`).Scan(&pruned, &head, &created)
 	var first int64
 	if err == nil {
-		first, err = firstAfter(ctx, db.Reader(), now.Add(-growthSpan).UnixMicro()-1, pruned+1, head+1)
+		first, err = firstAfter(ctx, private.Reader(db), now.Add(-growthSpan).UnixMicro()-1, pruned+1, head+1)
 	}
 	if err == nil && first == pruned+1 { // the week may have begun among the pruned events
 		var through int64
 		var at time.Time
-		if through, at, err = retention.PrunedSince(ctx, db.Reader(), now.Add(-growthSpan)); through > 0 {
+		if through, at, err = retention.PrunedSince(ctx, private.Reader(db), now.Add(-growthSpan)); through > 0 {
 			first, created = through+1, at.UnixMicro()
 		}
 	}
 	var g Growth
 	if err == nil {
-		err = db.Reader().QueryRowContext(ctx, `SELECT count(*) FILTER (WHERE position > ?), count(*) FILTER (WHERE position >= ?) FROM outbox`,
+		err = private.Reader(db).QueryRowContext(ctx, `SELECT count(*) FILTER (WHERE position > ?), count(*) FILTER (WHERE position >= ?) FROM outbox`,
 			pruned, max(first, pruned+1)).Scan(&g.Kept, &g.Events)
 	}
 	if err != nil {

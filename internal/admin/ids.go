@@ -7,6 +7,7 @@ import (
 	"regexp"
 	"strings"
 
+	"outlog/internal/base/private"
 	"outlog/internal/source/intake"
 	"outlog/internal/upkeep/delivery"
 	"outlog/store"
@@ -21,7 +22,7 @@ var idPrefix = regexp.MustCompile(`^[0-7][0-9A-HJKMNP-TV-Z]{7,24}$`)
 // several with that beginning it prefers those that are parked.
 func EventIDs(ctx context.Context, db *store.DB, text string) ([]string, error) {
 	read := func(query string, args ...any) ([]string, error) {
-		return store.All(ctx, db.Reader(), func(rows *sql.Rows, id *string) error { return rows.Scan(id) }, query, args...)
+		return store.All(ctx, private.Reader(db), func(rows *sql.Rows, id *string) error { return rows.Scan(id) }, query, args...)
 	}
 	ids, err := read(`SELECT event_id FROM outbox WHERE event_id = ?`, strings.ToUpper(text))
 	if err != nil {
@@ -38,7 +39,7 @@ func EventIDs(ctx context.Context, db *store.DB, text string) ([]string, error) 
 	if len(ids) > 0 || !idPrefix.MatchString(prefix) {
 		return ids, nil
 	}
-	ids, err = delivery.ParkedIDs(ctx, db.Reader(), prefix, 2)
+	ids, err = delivery.ParkedIDs(ctx, private.Reader(db), prefix, 2)
 	if err != nil {
 		return ids, err
 	}

@@ -3,6 +3,7 @@ package admin
 import (
 	"context"
 
+	"outlog/internal/base/private"
 	"outlog/internal/source/captured"
 	"outlog/internal/source/intake"
 	"outlog/internal/upkeep/delivery"
@@ -29,7 +30,7 @@ func CountLoss(ctx context.Context, db *store.DB) (Loss, error) {
 		return l, err
 	}
 	for _, c := range s.Consumers {
-		types, err := delivery.CountUndelivered(ctx, db.Reader(), c.Name)
+		types, err := delivery.CountUndelivered(ctx, private.Reader(db), c.Name)
 		if err != nil {
 			return l, err
 		}
@@ -49,11 +50,11 @@ func CountLoss(ctx context.Context, db *store.DB) (Loss, error) {
 	for _, count := range held {
 		l.InvalidRows += count.Dead + count.Retried
 	}
-	tables, err := captured.RecordsIfAny(ctx, db.Reader())
+	tables, err := captured.RecordsIfAny(ctx, private.Reader(db))
 	if err != nil {
 		return l, err
 	}
 	l.Copies = int64(len(tables))
-	err = db.Reader().QueryRowContext(ctx, `SELECT count(*) FROM outbox`).Scan(&l.Events)
+	err = private.Reader(db).QueryRowContext(ctx, `SELECT count(*) FROM outbox`).Scan(&l.Events)
 	return l, err
 }

@@ -4,6 +4,7 @@ import (
 	"context"
 
 	"outlog/internal/base/platform"
+	"outlog/internal/base/private"
 	"outlog/internal/base/retry"
 	"outlog/internal/engine/parked"
 	"outlog/internal/upkeep/health"
@@ -39,7 +40,7 @@ func Resume(ctx context.Context, db *store.DB, name, reason string) (changed boo
 // Wake resumes a consumer if it is paused, ends its back-off, and sends the events that wait
 // for a retry now. It returns how many those are. Errors: as Resume.
 func Wake(ctx context.Context, db *store.DB, name, reason string) (resumed bool, retried int, err error) {
-	if err := CheckKnown(ctx, db.Reader(), name); err != nil {
+	if err := CheckKnown(ctx, private.Reader(db), name); err != nil {
 		return false, 0, err
 	}
 	// Resuming comes last, so that the oldest events are due when the consumer starts.

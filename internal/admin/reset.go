@@ -8,6 +8,7 @@ import (
 
 	"outlog/consumer"
 	"outlog/internal/base/platform"
+	"outlog/internal/base/private"
 	"outlog/internal/engine/parked"
 	"outlog/internal/engine/stored"
 	"outlog/internal/upkeep/delivery"
@@ -47,12 +48,12 @@ func RequestReset(ctx context.Context, db *store.DB, name string, q consumer.Res
 // one whose effect was previewed.
 func RequestResetAsOf(ctx context.Context, db *store.DB, name string, q consumer.ResetRequest, head int64) (*PendingReset, error) {
 	defer platform.AskOwner(db.Path())()
-	leftOut, err := delivery.CountLeftOut(ctx, db.Reader(), name)
+	leftOut, err := delivery.CountLeftOut(ctx, private.Reader(db), name)
 	if err != nil {
 		return nil, fmt.Errorf("request reset: %w", err)
 	}
 	p := &PendingReset{db: db, name: name, leftOut: leftOut}
-	_, err = store.Found(db.Reader().QueryRowContext(ctx, `SELECT position, max(position, ahead_through) FROM outlog_consumers WHERE name = ?`, name), &p.from, &p.reached)
+	_, err = store.Found(private.Reader(db).QueryRowContext(ctx, `SELECT position, max(position, ahead_through) FROM outlog_consumers WHERE name = ?`, name), &p.from, &p.reached)
 	if err != nil {
 		return nil, fmt.Errorf("request reset: %w", err)
 	}
@@ -83,20 +84,20 @@ func RequestResetAsOf(ctx context.Context, db *store.DB, name string, q consumer
 // Errors: *consumer.RefusedError with the reason, ctx's (nothing was changed),
 // or the store's.
 func (p *PendingReset) Wait(ctx context.Context) (ResetResult, error) {
-	err := consumer.AwaitReset(ctx, p.db.Reader(), p.ID)
+	err := consumer.AwaitReset(ctx, private.Reader(p.db).DB, p.ID)
 	late := context.WithoutCancel(ctx) // the request must not stay pending
 	if _, refused := errors.AsType[*consumer.RefusedError](err); err != nil && !refused {
 		if err = p.withdraw(late, err); err == nil {
-			err = consumer.AwaitReset(late, p.db.Reader(), p.ID)
+			err = consumer.AwaitReset(late, private.Reader(p.db).DB, p.ID)
 		}
 	}
 	r := ResetResult{Consumer: p.name, From: p.from, Reached: p.reached}
 	if err == nil {
-		err = p.db.Reader().QueryRowContext(late, `SELECT q.argument ->> 'position', c.generation FROM outlog_requests q JOIN outlog_consumers c ON c.name = q.consumer WHERE q.id = ?`, p.ID).
+		err = private.Reader(p.db).QueryRowContext(late, `SELECT q.argument ->> 'position', c.generation FROM outlog_requests q JOIN outlog_consumers c ON c.name = q.consumer WHERE q.id = ?`, p.ID).
 			Scan(&r.To, &r.Generation)
 	}
 	if err == nil {
-		r.Skipped, err = delivery.CountLeftOut(late, p.db.Reader(), p.name)
+		r.Skipped, err = delivery.CountLeftOut(late, private.Reader(p.db), p.name)
 		r.Skipped = max(r.Skipped-p.leftOut, 0)
 	}
 	if err != nil {

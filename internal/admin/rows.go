@@ -3,13 +3,14 @@ package admin
 import (
 	"context"
 
+	"outlog/internal/base/private"
 	"outlog/internal/source/intake"
 	"outlog/store"
 )
 
 // InvalidRows returns the application's rows that cannot become events, oldest first.
 func InvalidRows(ctx context.Context, db *store.DB) ([]intake.Held, error) {
-	if is, err := intake.IsIn(ctx, db.Reader()); !is {
+	if is, err := intake.IsIn(ctx, private.Reader(db)); !is {
 		return nil, err
 	}
 	return intake.ListHeld(ctx, db, 0)
@@ -18,7 +19,7 @@ func InvalidRows(ctx context.Context, db *store.DB) ([]intake.Held, error) {
 // FindRow returns the first row with an event id or aggregate id that is not in the log,
 // because it is invalid or waits for an invalid one.
 func FindRow(ctx context.Context, db *store.DB, id string) (h intake.Held, found bool, err error) {
-	if is, err := intake.IsIn(ctx, db.Reader()); !is {
+	if is, err := intake.IsIn(ctx, private.Reader(db)); !is {
 		return h, false, err
 	}
 	return intake.FindHeld(ctx, db, id)

@@ -11,6 +11,7 @@ import (
 	"outlog/internal/admin"
 	"outlog/internal/admin/reach"
 	"outlog/internal/base/human"
+	"outlog/internal/base/private"
 	runner "outlog/internal/service/run"
 	"outlog/internal/source/capture"
 	"outlog/internal/source/captured"
@@ -37,7 +38,7 @@ func (c *captureListCmd) Run(ctx context.Context, out output) error {
 		return err
 	}
 	defer db.Close()
-	tables, err := captured.List(ctx, db.Reader())
+	tables, err := captured.List(ctx, private.Reader(db))
 	if err != nil {
 		return err
 	}
@@ -85,7 +86,7 @@ func (c *oneTable) act(ctx context.Context, out output, do func(ctx context.Cont
 		return err
 	}
 	defer db.Close()
-	t, err := captured.Find(ctx, db.Reader(), c.Table)
+	t, err := captured.Find(ctx, private.Reader(db), c.Table)
 	if err != nil {
 		return err
 	}

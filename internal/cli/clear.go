@@ -14,6 +14,7 @@ import (
 	"outlog/internal/admin"
 	"outlog/internal/base/human"
 	"outlog/internal/base/platform"
+	"outlog/internal/base/private"
 	"outlog/internal/cli/terminal"
 	"outlog/internal/fleet/headquarters"
 	runner "outlog/internal/service/run"
@@ -45,7 +46,7 @@ func (c *replacing) moreThanEvents(ctx context.Context) (string, error) {
 	if !prog.HasTargets || prog.MayRun(c.Dir) != nil {
 		return holdsOwnData, nil
 	}
-	collects, err := headquarters.Collects(ctx, db.Reader())
+	collects, err := headquarters.Collects(ctx, private.Reader(db))
 	if collects {
 		return holdsSites, nil
 	}

@@ -13,6 +13,7 @@ import (
 	"github.com/willabides/kongplete"
 
 	"outlog/internal/base/human"
+	"outlog/internal/base/private"
 	"outlog/internal/engine/stored"
 	"outlog/internal/service/locate"
 	"outlog/internal/service/settings"
@@ -109,6 +110,6 @@ func consumerNames(ctx context.Context, a complete.Args) []string {
 		return nil
 	}
 	defer db.Close()
-	names, _ := stored.Names(ctx, db.Reader())
+	names, _ := stored.Names(ctx, private.Reader(db))
 	return names
 }

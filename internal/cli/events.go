@@ -12,6 +12,7 @@ import (
 
 	"outlog/internal/admin"
 	"outlog/internal/base/human"
+	"outlog/internal/base/private"
 	"outlog/internal/base/retry"
 	"outlog/internal/base/typepattern"
 	"outlog/internal/cli/terminal"
@@ -84,7 +85,7 @@ func (c *eventsCmd) Run(ctx context.Context, out output) error {
 		return c.withID(ctx, db, log, out.Out)
 	}
 	if c.Aggregate != nil {
-		resolved, err := admin.ResolveAggregate(ctx, db.Reader(), outbox.Aggregate(*c.Aggregate))
+		resolved, err := admin.ResolveAggregate(ctx, private.Reader(db), outbox.Aggregate(*c.Aggregate))
 		if err != nil {
 			return err
 		}
@@ -121,7 +122,7 @@ func (c *eventsCmd) matches(r *outbox.Record) bool {
 func (c *eventsCmd) printNewest(ctx context.Context, db *store.DB, log *outbox.Log, out output) error {
 	var positions []int64
 	isCut := false
-	for event, err := range admin.NewestFirst(ctx, db.Reader(), c.filter().Aggregate) {
+	for event, err := range admin.NewestFirst(ctx, private.Reader(db), c.filter().Aggregate) {
 		if err != nil {
 			return err
 		}

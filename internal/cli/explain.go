@@ -11,6 +11,7 @@ import (
 
 	"outlog/internal/admin"
 	"outlog/internal/base/human"
+	"outlog/internal/base/private"
 	"outlog/internal/engine/dispatch"
 	"outlog/internal/engine/parked"
 	"outlog/internal/fleet/headquarters"
@@ -42,7 +43,7 @@ func (c *explainCmd) Run(ctx context.Context, out output, service *runner.Config
 	if held != "" && errors.Is(err, outbox.ErrNotFound) {
 		return errors.New(held)
 	}
-	if errors.Is(err, outbox.ErrNotFound) && admin.CheckKnown(ctx, db.Reader(), c.What) == nil {
+	if errors.Is(err, outbox.ErrNotFound) && admin.CheckKnown(ctx, private.Reader(db), c.What) == nil {
 		return fmt.Errorf("%s is a target, not an event; `outlog deliveries --target %s` lists its failed events", human.Printable(c.What), human.Word(c.What))
 	}
 	if held != "" {
@@ -92,7 +93,7 @@ func (c *explainCmd) noteOtherPosition(ctx context.Context, db *store.DB, list [
 	if err != nil || slices.ContainsFunc(list, func(x admin.Explanation) bool { return x.Position == position }) {
 		return nil
 	}
-	r, err := outbox.AtFrom(ctx, db.Reader(), position)
+	r, err := outbox.AtFrom(ctx, private.Reader(db), position)
 	if errors.Is(err, outbox.ErrNotFound) {
 		return nil
 	}

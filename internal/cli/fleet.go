@@ -11,6 +11,7 @@ import (
 
 	"outlog/internal/admin/reach"
 	"outlog/internal/base/human"
+	"outlog/internal/base/private"
 	"outlog/internal/fleet/headquarters"
 	"outlog/internal/service/locate"
 	"outlog/internal/upkeep/delivery"
@@ -264,7 +265,7 @@ func (d dataDir) collects(ctx context.Context) bool {
 		return false
 	}
 	defer db.Close()
-	is, _ := headquarters.Collects(ctx, db.Reader())
+	is, _ := headquarters.Collects(ctx, private.Reader(db))
 	return is
 }
 
@@ -275,7 +276,7 @@ func (d dataDir) openHeadquarters(ctx context.Context) (*store.DB, error) {
 	if err != nil {
 		return nil, err
 	}
-	collects, err := headquarters.Collects(ctx, db.Reader())
+	collects, err := headquarters.Collects(ctx, private.Reader(db))
 	if err == nil && !collects {
 		err = fmt.Errorf("%s is not a headquarters: `outlog run --collect` has never run there; name its directory with --dir", d.Dir)
 	}
@@ -294,11 +295,11 @@ func (d dataDir) sites(ctx context.Context, name string, warnings io.Writer) (si
 		return sitesDocument{}, err
 	}
 	defer db.Close()
-	access, err := headquarters.ReadAccess(ctx, db.Reader())
+	access, err := headquarters.ReadAccess(ctx, private.Reader(db))
 	if err != nil {
 		return sitesDocument{}, err
 	}
-	sites, err := headquarters.Sites(ctx, db.Reader(), name, db.Now())
+	sites, err := headquarters.Sites(ctx, private.Reader(db), name, db.Now())
 	if owner, unknown := reach.Owner(d.log().Database()); len(sites) > 0 && unknown == nil && owner == nil {
 		fmt.Fprintln(warnings, "outlog: headquarters is not running, so events wait at the sites and this is what it last heard from them")
 	}

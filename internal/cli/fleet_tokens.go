@@ -7,6 +7,7 @@ import (
 	"io"
 
 	"outlog/internal/base/human"
+	"outlog/internal/base/private"
 	"outlog/internal/fleet/headquarters"
 )
 
@@ -35,7 +36,7 @@ func (c *sitesAddCmd) Run(ctx context.Context, out output) error {
 		return err
 	}
 	defer db.Close()
-	before, err := headquarters.Sites(ctx, db.Reader(), c.Name, db.Now())
+	before, err := headquarters.Sites(ctx, private.Reader(db), c.Name, db.Now())
 	if err != nil {
 		return err
 	}

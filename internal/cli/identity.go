@@ -6,6 +6,7 @@ import (
 	"fmt"
 
 	"outlog/internal/base/platform"
+	"outlog/internal/base/private"
 	"outlog/internal/engine/stored"
 	"outlog/relay"
 )
@@ -52,7 +53,7 @@ func (c *identityKeepCmd) Run(ctx context.Context, out output) error {
 		FROM outlog_meta, outlog_relay
 		WHERE name = 'main'`
 	d := identityDocument{}
-	if err := db.Reader().QueryRowContext(ctx, query, takeover.StreamID).Scan(&d.LogID, &d.Stream); err != nil {
+	if err := private.Reader(db).QueryRowContext(ctx, query, takeover.StreamID).Scan(&d.LogID, &d.Stream); err != nil {
 		return err
 	}
 	return c.say(out.Out, d, "log %s continues with the stream %s, whichever database wrote to it\n", d.LogID, d.Stream)

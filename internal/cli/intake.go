@@ -7,6 +7,7 @@ import (
 	"io"
 
 	"outlog/internal/base/human"
+	"outlog/internal/base/private"
 	runner "outlog/internal/service/run"
 	"outlog/internal/source/intake"
 	"outlog/store"
@@ -32,7 +33,7 @@ func (c *intakeListCmd) Run(ctx context.Context, out output, service *runner.Con
 	}
 	defer db.Close()
 	held := []intake.Held{}
-	if takes, err := intake.IsIn(ctx, db.Reader()); err != nil {
+	if takes, err := intake.IsIn(ctx, private.Reader(db)); err != nil {
 		return err
 	} else if takes {
 		if held, err = intake.ListHeld(ctx, db, 0); err != nil {
@@ -96,7 +97,7 @@ func (d dataDir) decide(ctx context.Context, out output, f jsonFlag, eventID, ve
 		return err
 	}
 	defer db.Close()
-	takes, err := intake.IsIn(ctx, db.Reader())
+	takes, err := intake.IsIn(ctx, private.Reader(db))
 	var n int64
 	if takes {
 		n, err = do(db)

@@ -8,6 +8,7 @@ import (
 	"slices"
 	"time"
 
+	"outlog/internal/base/private"
 	"outlog/internal/base/retry"
 	"outlog/internal/cli/terminal"
 	runner "outlog/internal/service/run"
@@ -60,7 +61,7 @@ func (c *statusCmd) Run(ctx context.Context, out output, config *runner.Config) 
 	for {
 		d, err := c.read(ctx, db)
 		if err == nil {
-			err = d.AddRecent(ctx, db.Reader())
+			err = d.AddRecent(ctx, private.Reader(db))
 		}
 		if err == nil {
 			d.before, before = before, &d

@@ -13,6 +13,7 @@ import (
 
 	"outlog/internal/admin"
 	"outlog/internal/base/human"
+	"outlog/internal/base/private"
 	"outlog/internal/engine/parked"
 	"outlog/internal/upkeep/delivery"
 	"outlog/store"
@@ -130,7 +131,7 @@ func (s *selection) act(ctx context.Context, db *store.DB, out output, dir strin
 	}
 	n, err = do(asUser(ctx), chosen)
 	switch missing := errors.Is(err, admin.ErrNotFound); {
-	case missing && admin.CheckKnown(ctx, db.Reader(), typed) == nil:
+	case missing && admin.CheckKnown(ctx, private.Reader(db), typed) == nil:
 		return 0, fmt.Errorf("%s is a target, not an event; write --target %s", human.Printable(typed), human.Word(typed))
 	case missing && strings.Contains(typed, "/"):
 		return 0, errNoAggregate(typed)

@@ -10,6 +10,7 @@ import (
 	"outlog/broker"
 	"outlog/internal/admin/reach"
 	"outlog/internal/base/platform"
+	"outlog/internal/base/private"
 	"outlog/node"
 	"outlog/store"
 )
@@ -74,7 +75,7 @@ func (d dataDir) streamPlace(ctx context.Context) streamPlace {
 	}
 	defer db.Close()
 	var marked, published bool
-	err = db.Reader().QueryRowContext(ctx, `SELECT mark NOT IN ('', '*'), position > 0 FROM outlog_relay WHERE name = 'main'`).Scan(&marked, &published)
+	err = private.Reader(db).QueryRowContext(ctx, `SELECT mark NOT IN ('', '*'), position > 0 FROM outlog_relay WHERE name = 'main'`).Scan(&marked, &published)
 	switch {
 	case err != nil:
 		return streamEmbedded

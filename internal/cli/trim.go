@@ -7,6 +7,7 @@ import (
 	"strings"
 
 	"outlog/internal/base/human"
+	"outlog/internal/base/private"
 	runner "outlog/internal/service/run"
 	"outlog/internal/source/appfile"
 	"outlog/internal/source/intake"
@@ -107,7 +108,7 @@ func knownFiles(ctx context.Context, db *store.DB, out output) ([]intake.Known, 
 	if current {
 		return intake.KnownSources(ctx, db)
 	}
-	old, err := intake.IsIn(ctx, db.Reader())
+	old, err := intake.IsIn(ctx, private.Reader(db))
 	if old {
 		fmt.Fprintln(out.Err, "an earlier version wrote this data directory, and did not record which rows are delivered; start `outlog run` once, then trim again")
 	}

@@ -6,6 +6,7 @@ import (
 	"encoding/hex"
 	"encoding/json"
 
+	"outlog/internal/base/private"
 	"outlog/store"
 )
 
@@ -80,7 +81,7 @@ func (u *Upstream) from(ctx context.Context, s stored, after int64) (*From, erro
 	}
 	// Rows are counted, because a backup and retention both leave gaps in positions. An event
 	// that was parked has a publication of its own, with the number under which it was sent.
-	err := u.db.Reader().QueryRowContext(ctx, `SELECT count(*) FROM outlog_upstream_publications p
+	err := private.Reader(u.db).QueryRowContext(ctx, `SELECT count(*) FROM outlog_upstream_publications p
 		JOIN outbox o ON o.position BETWEEN p.first_position AND p.last_position
 		WHERE p.last_stream_seq > ?1 AND o.position > max(?2, iif(p.first_stream_seq <= ?1, ?3, 0))`, int64(has), after, position).Scan(&f.Resent)
 	return f, err
@@ -127,5 +128,5 @@ func (u *Upstream) isIntact(ctx context.Context, s stored) (bool, error) {
 func (u *Upstream) hasEvent(ctx context.Context, position int64, eventID string) (bool, error) {
 	const query = `SELECT 1 FROM outbox WHERE position = ? AND event_id = ?`
 
-	return store.Found(u.db.Reader().QueryRowContext(ctx, query, position, eventID), new(int))
+	return store.Found(private.Reader(u.db).QueryRowContext(ctx, query, position, eventID), new(int))
 }

@@ -9,6 +9,7 @@ import (
 	"sync"
 	"time"
 
+	"outlog/internal/base/private"
 	"outlog/internal/upkeep/delivery"
 	"outlog/internal/upkeep/health"
 )
@@ -30,7 +31,7 @@ type reporter struct {
 // state of the parked events, has changed since the last call; the caller should then make the
 // relay send a request. Safe from any goroutine.
 func (u *Upstream) Notice(ctx context.Context, reasons []health.Reason) (changed bool) {
-	b, err := delivery.ReadUnsent(ctx, u.db.Reader(), 0)
+	b, err := delivery.ReadUnsent(ctx, private.Reader(u.db), 0)
 	state := fmt.Sprint(b.Parked, b.FailedID, err != nil, u.Rivals())
 	var stopping, others []Problem
 	for _, r := range reasons {
@@ -103,7 +104,7 @@ func (r *reporter) respondedTwice(first, second []byte) {
 // report fills in what a request says about the site's backlog and health. cursor is the last
 // position that headquarters has after the request.
 func (u *Upstream) report(ctx context.Context, q *Question, cursor int64) error {
-	tx, err := u.db.Reader().BeginTx(ctx, nil)
+	tx, err := private.Reader(u.db).BeginTx(ctx, nil)
 	if err != nil {
 		return err
 	}

@@ -12,6 +12,7 @@ import (
 
 	"outlog/broker"
 	"outlog/internal/base/platform"
+	"outlog/internal/base/private"
 	"outlog/internal/source/captured"
 	"outlog/internal/upkeep/delivery"
 	"outlog/outbox"
@@ -84,7 +85,7 @@ func (u *Upstream) Connected(ctx context.Context) bool {
 	if last := u.connected.Load(); last != nil && *last == peer {
 		return true
 	}
-	has, err := HasConnected(ctx, u.db.Reader(), peer)
+	has, err := HasConnected(ctx, private.Reader(u.db), peer)
 	return has || err != nil // the node itself reports an unreadable log
 }
 
@@ -93,7 +94,7 @@ func (u *Upstream) Answers() int64 { return u.answers.Load() }
 
 // Tail is relay.Publisher.
 func (u *Upstream) Tail(ctx context.Context) (relay.Tail, error) {
-	s, err := readStored(ctx, u.db.Reader())
+	s, err := readStored(ctx, private.Reader(u.db))
 	if err != nil {
 		return relay.Tail{}, err
 	}
@@ -117,7 +118,7 @@ func (u *Upstream) Tail(ctx context.Context) (relay.Tail, error) {
 func (u *Upstream) askForTail(ctx context.Context, s stored) (leave bool, err error) {
 	q := Question{Do: Look, Seq: s.seq, Last: s.last, Probe: !u.responded, Copy: u.isCopy(s)}
 	if q.Probe {
-		tables, err := captured.List(ctx, u.db.Reader())
+		tables, err := captured.List(ctx, private.Reader(u.db))
 		if err != nil {
 			return false, err
 		}
@@ -199,7 +200,7 @@ func (u *Upstream) take(ctx context.Context, seq uint64, msgs []relay.Message) (
 // Recreate is relay.Publisher. The name is stored first, so a crash leaves at most an empty
 // log at headquarters, which users do not see.
 func (u *Upstream) Recreate(ctx context.Context, firstSeq uint64) error {
-	s, err := readStored(ctx, u.db.Reader())
+	s, err := readStored(ctx, private.Reader(u.db))
 	if err != nil {
 		return err
 	}

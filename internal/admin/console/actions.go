@@ -17,6 +17,7 @@ import (
 	"outlog/consumer"
 	"outlog/internal/admin"
 	"outlog/internal/base/human"
+	"outlog/internal/base/private"
 	"outlog/internal/base/web"
 	"outlog/internal/engine/parked"
 	"outlog/internal/source/captured"
@@ -144,12 +145,12 @@ func (a *action) check(ctx context.Context, db *store.DB) error {
 	case a.Button() == "":
 		return web.Refuse("do", "is not a known action")
 	case a.isAboutTable():
-		_, err := captured.Find(ctx, db.Reader(), a.Consumer)
+		_, err := captured.Find(ctx, private.Reader(db), a.Consumer)
 		return err
 	case (a.Do == "redrive" || a.Do == "discard") && (parked.IsRelay(a.Consumer) || a.Consumer == parked.InvalidRows || (a.Consumer == "" && a.filter != nil)):
 		return nil
 	}
-	return admin.CheckKnown(ctx, db.Reader(), a.Consumer)
+	return admin.CheckKnown(ctx, private.Reader(db), a.Consumer)
 }
 
 // selector returns the deliveries that redrive or discard are for.

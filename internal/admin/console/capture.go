@@ -7,6 +7,7 @@ import (
 	"strconv"
 
 	"outlog/internal/base/human"
+	"outlog/internal/base/private"
 	"outlog/internal/base/web"
 	"outlog/internal/source/captured"
 	"outlog/store"
@@ -28,7 +29,7 @@ func (a action) isAboutTable() bool { return a.Do == "accept" || a.Do == "snapsh
 
 // askAboutTable sets the question. An acceptance keeps the number that it has shown in To.
 func (a *action) askAboutTable(ctx context.Context, db *store.DB) error {
-	t, err := captured.Find(ctx, db.Reader(), a.Consumer)
+	t, err := captured.Find(ctx, private.Reader(db), a.Consumer)
 	switch {
 	case a.Do == "snapshot":
 		a.Question = fmt.Sprintf("Send %s of %s?", human.Count(t.Rows, "row", "rows"), t.Name)

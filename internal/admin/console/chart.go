@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"outlog/internal/base/human"
+	"outlog/internal/base/private"
 	"outlog/internal/engine/parked"
 	"outlog/store"
 )
@@ -69,7 +70,7 @@ func (c chart) Half() int64 { return c.Top / 2 }
 
 func readChart(ctx context.Context, db *store.DB, name string, p period) (chart, error) {
 	from := db.Now().UTC().Truncate(p.bar).Add(-time.Duration(p.bars-1) * p.bar)
-	minutes, err := parked.ReadMinutes(ctx, db.Reader(), name, from, db.Now())
+	minutes, err := parked.ReadMinutes(ctx, private.Reader(db), name, from, db.Now())
 	return drawChart(minutes, from, p), err
 }
 

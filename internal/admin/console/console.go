@@ -34,6 +34,7 @@ import (
 
 	"outlog/consumer"
 	"outlog/internal/admin"
+	"outlog/internal/base/private"
 	"outlog/internal/base/web"
 	"outlog/internal/engine/dispatch"
 	"outlog/internal/engine/parked"
@@ -167,7 +168,7 @@ func (f frame) Buttons(a admin.Account, pairs ...any) frame {
 // show renders a page. name is a template in pages/.
 func (c *console) show(w http.ResponseWriter, r *http.Request, status int, name, title string, data any) {
 	f := frame{Name: name, Root: root(r), Title: title, Now: c.node.Store().Now().UTC(), MayAct: web.MayAct(r), Who: web.Caller(r), LoggedIn: web.LoggedIn(r), Kind: kindOf(r.Context()), Page: data}
-	f.Sites, _ = headquarters.Collects(r.Context(), c.node.Store().Reader()) // without an answer there is no link
+	f.Sites, _ = headquarters.Collects(r.Context(), private.Reader(c.node.Store())) // without an answer there is no link
 	f.Done, _ = c.results.get(r.URL.Query().Get("done"))
 	var body bytes.Buffer
 	if err := pages().ExecuteTemplate(&body, name, f); err != nil {

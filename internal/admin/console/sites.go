@@ -6,6 +6,7 @@ import (
 	"net/http"
 	"strings"
 
+	"outlog/internal/base/private"
 	"outlog/internal/base/web"
 	"outlog/internal/fleet"
 	"outlog/internal/fleet/headquarters"
@@ -46,12 +47,12 @@ func (c *console) sites(w http.ResponseWriter, r *http.Request) {
 
 func (c *console) showSites(w http.ResponseWriter, r *http.Request, status int, p sitesPage) {
 	db := c.node.Store()
-	last, err := headquarters.NextInvitation(r.Context(), db.Reader())
+	last, err := headquarters.NextInvitation(r.Context(), private.Reader(db))
 	if err == nil {
-		p.Access, err = headquarters.ReadAccess(r.Context(), db.Reader())
+		p.Access, err = headquarters.ReadAccess(r.Context(), private.Reader(db))
 	}
 	if err == nil {
-		p.Sites, err = headquarters.Sites(r.Context(), db.Reader(), "", db.Now())
+		p.Sites, err = headquarters.Sites(r.Context(), private.Reader(db), "", db.Now())
 	}
 	if err != nil && p.Token == "" { // a new token must not get lost
 		c.fail(w, r, err)
@@ -76,7 +77,7 @@ func (c *console) actOnSite(w http.ResponseWriter, r *http.Request) {
 	db := c.node.Store()
 	p := sitesPage{Site: strings.TrimSpace(r.PostFormValue("site")), URL: strings.TrimSpace(r.PostFormValue("url")), NoPin: r.PostFormValue("no_pin") != ""}
 	if a, ok := siteActions[do]; ok && r.PostFormValue("confirm") == "" {
-		sites, err := headquarters.Sites(ctx, db.Reader(), p.Site, db.Now())
+		sites, err := headquarters.Sites(ctx, private.Reader(db), p.Site, db.Now())
 		if err != nil {
 			c.fail(w, r, err)
 			return

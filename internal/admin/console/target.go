@@ -11,6 +11,7 @@ import (
 
 	"outlog/consumer"
 	"outlog/internal/admin"
+	"outlog/internal/base/private"
 	"outlog/internal/engine/parked"
 	"outlog/internal/upkeep/delivery"
 	"outlog/internal/upkeep/health"
@@ -66,7 +67,7 @@ func readers(ctx context.Context, s admin.Snapshot, stream bool) []reader {
 
 // readRecords reads its last results and its chart.
 func (p *reader) readRecords(ctx context.Context, db *store.DB, over period) (err error) {
-	if p.Progress, err = parked.ReadProgress(ctx, db.Reader(), p.Name); err == nil {
+	if p.Progress, err = parked.ReadProgress(ctx, private.Reader(db), p.Name); err == nil {
 		p.Chart, err = readChart(ctx, db, p.Name, over)
 	}
 	return err
@@ -130,15 +131,15 @@ func (c *console) readTarget(r *http.Request) (*targetPage, error) {
 	if err := p.readRecords(ctx, db, periodOf(query.Get("period"))); err != nil {
 		return nil, err
 	}
-	if p.Resendable, err = admin.Resendable(ctx, db.Reader(), name); err != nil {
+	if p.Resendable, err = admin.Resendable(ctx, private.Reader(db), name); err != nil {
 		return nil, err
 	}
 	if s.Run {
-		if p.Recent, err = delivery.ReadRecent(ctx, db.Reader(), name, p.Position); err != nil {
+		if p.Recent, err = delivery.ReadRecent(ctx, private.Reader(db), name, p.Position); err != nil {
 			return nil, err
 		}
 	}
-	if p.NextAttempt, err = delivery.NextAttempt(ctx, db.Reader(), name); err != nil {
+	if p.NextAttempt, err = delivery.NextAttempt(ctx, private.Reader(db), name); err != nil {
 		return nil, err
 	}
 	if probe := p.Progress.NextProbeAt; probe.After(db.Now()) {

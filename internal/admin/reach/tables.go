@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"outlog/internal/base/platform"
+	"outlog/internal/base/private"
 	"outlog/internal/engine/dispatch"
 	"outlog/internal/engine/stored"
 	"outlog/store"
@@ -23,7 +24,7 @@ func OpenTables(ctx context.Context, database string) (*store.DB, error) {
 	if err != nil {
 		return nil, err
 	}
-	names, _ := stored.Names(ctx, db.Reader()) // the command itself reports a log that cannot be read
+	names, _ := stored.Names(ctx, private.Reader(db)) // the command itself reports a log that cannot be read
 	err = dispatch.RecoverStopped(ctx, db, names, func() bool { return platform.MayBeOwned(database) })
 	if err != nil && !store.IsFull(err) { // prune must still be able to make room
 		return nil, errors.Join(err, db.Close())

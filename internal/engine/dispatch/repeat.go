@@ -4,6 +4,7 @@ import (
 	"context"
 	"time"
 
+	"outlog/internal/base/private"
 	"outlog/internal/base/retry"
 	"outlog/internal/engine/parked"
 )
@@ -104,7 +105,7 @@ func (d *Dispatcher) repeat(ctx context.Context, now Now) error {
 
 // nextToRepeat returns the row after the one that was repeated last, with its payload, or nil.
 func (d *Dispatcher) nextToRepeat(ctx context.Context, now time.Time, unreachable bool) (*parked.Item, error) {
-	q, rd := d.o.Queue, d.o.DB.Reader()
+	q, rd := d.o.Queue, private.Reader(d.o.DB)
 	if !unreachable {
 		untried, err := q.HasUntried(ctx, rd, now)
 		if err != nil {

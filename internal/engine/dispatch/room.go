@@ -4,6 +4,7 @@ import (
 	"context"
 	"database/sql/driver"
 
+	"outlog/internal/base/private"
 	"outlog/internal/engine/parked"
 	"outlog/outbox"
 )
@@ -56,7 +57,7 @@ func (d *Dispatcher) search(ctx context.Context, s *search, read int64, key func
 	look := func() { found = s.keptOut(read, lacks) }
 	d.locked(look)
 	if !found {
-		err = d.o.DB.Scan(ctx, `SELECT position, aggregate_type, aggregate_id, type FROM outbox WHERE position > ? ORDER BY position`, []any{s.through}, func(v []driver.Value) bool {
+		err = private.Reader(d.o.DB).Scan(ctx, `SELECT position, aggregate_type, aggregate_id, type FROM outbox WHERE position > ? ORDER BY position`, []any{s.through}, func(v []driver.Value) bool {
 			text := func(i int) string { s, _ := v[i].(string); return s }
 			s.through, _ = v[0].(int64)
 			if !d.takes(text(3)) {

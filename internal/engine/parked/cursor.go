@@ -9,6 +9,7 @@ import (
 
 	"outlog/internal/base/damage"
 	"outlog/internal/base/human"
+	"outlog/internal/base/private"
 	"outlog/outbox"
 	"outlog/store"
 )
@@ -17,7 +18,7 @@ import (
 // the first event that is neither finished nor parked, so events after the cursor, up to
 // outlog_consumers.ahead_through, may have rows in the inbox or here.
 
-// Scanner is a *store.DB or a *store.Tx.
+// Scanner is a private.ReadPool or a *store.Tx.
 type Scanner interface {
 	Scan(ctx context.Context, query string, args []any, row func([]driver.Value) bool) error
 }
@@ -139,14 +140,14 @@ type PageNote struct {
 // Notes returns the notes for the events at positions first to last, by position. Most have none.
 func (q Queue) Notes(ctx context.Context, db *store.DB, c Cursor, first, last int64) (map[int64]PageNote, error) {
 	notes := map[int64]PageNote{}
-	err := db.Scan(ctx, q.form(selectNotes), []any{q.Consumer, first, last, c.Ahead, c.AnyParked}, func(v []driver.Value) bool {
+	err := private.Reader(db).Scan(ctx, q.form(selectNotes), []any{q.Consumer, first, last, c.Ahead, c.AnyParked}, func(v []driver.Value) bool {
 		notes[as[int64](v[0])] = PageNote{Passed: v[1] == int64(1), Behind: v[1] == int64(2)}
 		return true
 	})
 	if err != nil {
 		return nil, err
 	}
-	corrected, err := q.Corrected(ctx, db.Reader(), first, last)
+	corrected, err := q.Corrected(ctx, private.Reader(db), first, last)
 	for position, payload := range corrected { // only after a reset
 		note := notes[position]
 		note.Payload = append([]byte{}, payload...)

@@ -7,6 +7,7 @@ import (
 	"strings"
 	"time"
 
+	"outlog/internal/base/private"
 	"outlog/outbox"
 	"outlog/store"
 )
@@ -184,7 +185,7 @@ var whereFollowing = forms(following)
 func (q Queue) Reschedule(ctx context.Context, db *store.DB) error {
 	now := db.Now().UnixMicro()
 	var found bool
-	err := db.Reader().QueryRowContext(ctx, `SELECT EXISTS (SELECT 1`+fromTooFar+`)`, q.Consumer, now).Scan(&found)
+	err := private.Reader(db).QueryRowContext(ctx, `SELECT EXISTS (SELECT 1`+fromTooFar+`)`, q.Consumer, now).Scan(&found)
 	if err != nil {
 		return err
 	}

@@ -6,6 +6,7 @@ import (
 	"strings"
 	"time"
 
+	"outlog/internal/base/private"
 	"outlog/outbox"
 	"outlog/store"
 )
@@ -24,7 +25,7 @@ const (
 // IndexTenants makes the index that the functions below need. A log without tenants does not pay for it.
 func IndexTenants(ctx context.Context, db *store.DB) error {
 	const name = "outlog_parked_turns"
-	exists, err := HasTable(ctx, db.Reader(), name)
+	exists, err := HasTable(ctx, private.Reader(db), name)
 	if err != nil {
 		return err
 	}

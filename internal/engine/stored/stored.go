@@ -14,7 +14,7 @@ import (
 )
 
 // Names returns the sorted names of the consumers that have run on this database.
-func Names(ctx context.Context, db *sql.DB) (names []string, err error) {
+func Names(ctx context.Context, db store.Querier) (names []string, err error) {
 	names, err = store.All(ctx, db, func(rows *sql.Rows, name *string) error { return rows.Scan(name) }, `SELECT name FROM outlog_consumers ORDER BY name`)
 	if err != nil {
 		return nil, fmt.Errorf("list consumers: %w", err)

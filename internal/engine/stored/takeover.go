@@ -9,6 +9,7 @@ import (
 	"path/filepath"
 
 	"outlog/internal/base/platform"
+	"outlog/internal/base/private"
 	"outlog/store"
 )
 
@@ -30,7 +31,7 @@ func ReadTakeover(ctx context.Context, db *store.DB) (t Takeover, err error) {
 		FROM outlog_meta
 		LEFT JOIN outlog_relay ON name = 'takeover'`
 
-	err = db.Reader().QueryRowContext(ctx, query, platform.FileID(db.Path())).Scan(&t.StreamID, &t.Allowed, &t.AfterSeq)
+	err = private.Reader(db).QueryRowContext(ctx, query, platform.FileID(db.Path())).Scan(&t.StreamID, &t.Allowed, &t.AfterSeq)
 	return t, err
 }
 

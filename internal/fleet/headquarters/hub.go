@@ -15,6 +15,7 @@ import (
 	"strings"
 
 	"outlog/broker"
+	"outlog/internal/base/private"
 	"outlog/internal/fleet"
 	"outlog/store"
 )
@@ -76,7 +77,7 @@ func (h *Headquarters) Close() {
 // hashOf is broker.HubOptions.Hash. It reads the database each time, so a token that another
 // process has made or revoked counts from that commit on.
 func (h *Headquarters) hashOf(ctx context.Context, site string) (hash []byte, err error) {
-	_, err = store.Found(h.db.Reader().QueryRowContext(ctx, `SELECT hash FROM fleet_tokens WHERE site = ?`, site), &hash)
+	_, err = store.Found(private.Reader(h.db).QueryRowContext(ctx, `SELECT hash FROM fleet_tokens WHERE site = ?`, site), &hash)
 	return hash, err
 }
 
@@ -87,7 +88,7 @@ func (h *Headquarters) expel(ctx context.Context, after int64) (latest int64) {
 		return after
 	}
 	latest = after
-	sites, err := store.All(ctx, h.db.Reader(), func(rows *sql.Rows, site *string) error { return rows.Scan(site, &latest) },
+	sites, err := store.All(ctx, private.Reader(h.db), func(rows *sql.Rows, site *string) error { return rows.Scan(site, &latest) },
 		`SELECT site, revision FROM fleet_tokens WHERE revision > ? ORDER BY revision`, after)
 	if err != nil {
 		return after

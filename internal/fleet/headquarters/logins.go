@@ -7,6 +7,7 @@ import (
 	"sync"
 	"time"
 
+	"outlog/internal/base/private"
 	"outlog/internal/fleet"
 	"outlog/store"
 )
@@ -70,7 +71,7 @@ func (r *rejections) take() map[string]Rejection {
 func (h *Headquarters) login(ctx context.Context, name string, hash []byte, from string) {
 	var valid, next, listed bool
 	var rejectedAt sql.NullInt64 // of an old token
-	_, err := store.Found(h.db.Reader().QueryRowContext(ctx, `SELECT coalesce(hash = ?2, 0), coalesce(next_hash = ?2, 0),
+	_, err := store.Found(private.Reader(h.db).QueryRowContext(ctx, `SELECT coalesce(hash = ?2, 0), coalesce(next_hash = ?2, 0),
 			EXISTS (SELECT 1 FROM fleet_rejections WHERE name = ?1) OR EXISTS (SELECT 1 FROM fleet_old_tokens WHERE site = ?1 AND rejected_at > 0),
 			(SELECT rejected_at FROM fleet_old_tokens WHERE site = ?1 AND hash = ?2)
 		FROM fleet_tokens WHERE site = ?1`, name, hash), &valid, &next, &listed, &rejectedAt)

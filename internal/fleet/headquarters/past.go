@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"outlog/internal/base/platform"
+	"outlog/internal/base/private"
 	"outlog/store"
 )
 
@@ -17,7 +18,7 @@ import (
 func (h *Headquarters) NoteStart(ctx context.Context, isBackup bool) error {
 	var last string
 	file := platform.FileID(h.db.Path())
-	err := h.db.Reader().QueryRowContext(ctx, `SELECT file FROM fleet_state`).Scan(&last)
+	err := private.Reader(h.db).QueryRowContext(ctx, `SELECT file FROM fleet_state`).Scan(&last)
 	if err != nil {
 		return fmt.Errorf("check whether headquarters was restored: %w", err)
 	}
@@ -84,7 +85,7 @@ const clockSlack = 10 * time.Second
 // it is silent until its next request. Its log stays the latest of the site.
 func (h *Headquarters) forgetFuture(ctx context.Context) error {
 	var ahead bool
-	err := h.db.Reader().QueryRowContext(ctx, `SELECT max(coalesce(opened_at, 0), restored_at) > ?1 OR EXISTS (SELECT 1 FROM fleet_logs WHERE seen_at > ?1)
+	err := private.Reader(h.db).QueryRowContext(ctx, `SELECT max(coalesce(opened_at, 0), restored_at) > ?1 OR EXISTS (SELECT 1 FROM fleet_logs WHERE seen_at > ?1)
 		OR EXISTS (SELECT 1 FROM fleet_old_tokens WHERE rejected_at > ?1) OR EXISTS (SELECT 1 FROM fleet_rejections WHERE rejected_at > ?1) FROM fleet_state`,
 		h.db.Now().Add(clockSlack).UnixMicro()).Scan(&ahead)
 	if err != nil {

@@ -11,6 +11,7 @@ import (
 	"slices"
 	"strings"
 
+	"outlog/internal/base/private"
 	"outlog/internal/fleet"
 	"outlog/store"
 )
@@ -96,7 +97,7 @@ func Export(ctx context.Context, db *store.DB, w io.Writer, sites ...string) err
 	if err != nil {
 		return err
 	}
-	v, err := version(ctx, db.Reader())
+	v, err := version(ctx, private.Reader(db))
 	if err != nil {
 		return err
 	}
@@ -115,7 +116,7 @@ func Export(ctx context.Context, db *store.DB, w io.Writer, sites ...string) err
 			fields = append(fields, "'"+c.name+"', l."+c.name)
 		}
 	}
-	rows, err := db.Reader().QueryContext(ctx, `SELECT l.number, json_object(`+strings.Join(fields, ", ")+`)`+chosen+` ORDER BY l.number`, string(names))
+	rows, err := private.Reader(db).QueryContext(ctx, `SELECT l.number, json_object(`+strings.Join(fields, ", ")+`)`+chosen+` ORDER BY l.number`, string(names))
 	if err != nil {
 		return err
 	}
@@ -135,7 +136,7 @@ func Export(ctx context.Context, db *store.DB, w io.Writer, sites ...string) err
 	if err := rows.Err(); err != nil {
 		return err
 	}
-	known, err := db.Reader().QueryContext(ctx, `SELECT k.log, k.event_id, `+contents+` FROM fleet_known k WHERE k.log IN (SELECT l.number`+chosen+`)`, string(names))
+	known, err := private.Reader(db).QueryContext(ctx, `SELECT k.log, k.event_id, `+contents+` FROM fleet_known k WHERE k.log IN (SELECT l.number`+chosen+`)`, string(names))
 	if err != nil {
 		return err
 	}

@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"outlog/internal/base/human"
+	"outlog/internal/base/private"
 	"outlog/internal/fleet"
 	"outlog/internal/upkeep/health"
 	"outlog/store"
@@ -30,7 +31,7 @@ func (h *Headquarters) Report(ctx context.Context, r *health.Report) error {
 			"run `outlog status` at the site; if it runs an older version, check that no other process collects the same subject"))
 	}
 	now := h.db.Now()
-	sites, err := Sites(ctx, h.db.Reader(), "", now)
+	sites, err := Sites(ctx, private.Reader(h.db), "", now)
 	if err != nil {
 		return err
 	}
@@ -46,7 +47,7 @@ func (h *Headquarters) Report(ctx context.Context, r *health.Report) error {
 			r.Add(n.kind.Of(fleet.Component, "site "+with[0].Name+andMore(len(with))+": "+n.detail(with[0]), fmt.Sprintf(n.advice, with[0].Name)))
 		}
 	}
-	access, err := ReadAccess(ctx, h.db.Reader())
+	access, err := ReadAccess(ctx, private.Reader(h.db))
 	if err != nil {
 		return err
 	}
@@ -103,7 +104,7 @@ func (r Rejection) Who() string {
 func Watchful(db *store.DB, limit time.Duration) health.Reporter {
 	return func(ctx context.Context, r *health.Report) error {
 		now := db.Now()
-		sites, err := Sites(ctx, db.Reader(), "", now)
+		sites, err := Sites(ctx, private.Reader(db), "", now)
 		var silent, stopped []Site
 		for _, s := range sites {
 			if s.Expected() && now.Sub(s.quietSince(now)) > limit {
@@ -207,7 +208,7 @@ func WithoutHub(db *store.DB) health.Reporter {
 	return func(ctx context.Context, r *health.Report) error {
 		var sites int
 		var first string
-		err := db.Reader().QueryRowContext(ctx, `SELECT count(*), coalesce(min(site), '') FROM fleet_tokens WHERE hash IS NOT NULL`).Scan(&sites, &first)
+		err := private.Reader(db).QueryRowContext(ctx, `SELECT count(*), coalesce(min(site), '') FROM fleet_tokens WHERE hash IS NOT NULL`).Scan(&sites, &first)
 		if sites > 0 {
 			r.Add(health.SiteHeldUp.Of(fleet.Component, "site "+first+andMore(sites)+" has a token, but the hub is not running, so its events wait at the site",
 				"restart with --hub and its address, such as --hub :8443; or, if the site no longer uses the hub, run `outlog sites revoke "+first+"`"))

@@ -8,6 +8,7 @@ import (
 	"fmt"
 	"strings"
 
+	"outlog/internal/base/private"
 	"outlog/internal/fleet"
 	"outlog/store"
 )
@@ -97,7 +98,7 @@ func (h *Headquarters) takeInTurn(ctx context.Context, site string, q *fleet.Que
 
 // reportTail says where a site's log ends here.
 func (h *Headquarters) reportTail(ctx context.Context, site string, q *fleet.Question) (a fleet.Answer, err error) {
-	r := h.db.Reader()
+	r := private.Reader(h.db)
 	l, found, err := find(ctx, r, site, q.Name)
 	switch {
 	case err != nil:
@@ -132,7 +133,7 @@ func (h *Headquarters) reportTail(ctx context.Context, site string, q *fleet.Que
 
 // part keeps a piece of a large payload.
 func (h *Headquarters) part(ctx context.Context, site string, q *fleet.Question) (a fleet.Answer, err error) {
-	l, found, err := find(ctx, h.db.Reader(), site, q.Name)
+	l, found, err := find(ctx, private.Reader(h.db), site, q.Name)
 	a = l.answer()
 	switch {
 	case err != nil:
@@ -140,7 +141,7 @@ func (h *Headquarters) part(ctx context.Context, site string, q *fleet.Question)
 	case l.moved:
 		return a, nil
 	case !found:
-		return unknown(ctx, h.db.Reader(), site, fleet.Answer{Error: fleet.Conflict})
+		return unknown(ctx, private.Reader(h.db), site, fleet.Answer{Error: fleet.Conflict})
 	case q.Seq != l.lastSeq:
 		a.Error = fleet.Conflict
 		return a, nil

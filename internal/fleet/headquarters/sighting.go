@@ -7,6 +7,7 @@ import (
 	"strings"
 	"time"
 
+	"outlog/internal/base/private"
 	"outlog/internal/fleet"
 	"outlog/store"
 )
@@ -89,7 +90,7 @@ func (h *Headquarters) reported(l *siteLog, q *fleet.Question) *fleet.Reported {
 
 // noteSighting remembers a request that stores nothing itself.
 func (h *Headquarters) noteSighting(ctx context.Context, l *siteLog, q *fleet.Question) error {
-	s, err := sightingOf(ctx, h.db.Reader(), l, q, h.db.Now())
+	s, err := sightingOf(ctx, private.Reader(h.db), l, q, h.db.Now())
 	if err == nil {
 		h.mu.Lock()
 		h.seen[l.number] = s

@@ -12,6 +12,7 @@ import (
 	"outlog/internal/admin"
 	"outlog/internal/base/human"
 	"outlog/internal/base/platform"
+	"outlog/internal/base/private"
 	"outlog/internal/deliver/webhook"
 	"outlog/internal/service/run"
 	"outlog/node"
@@ -83,7 +84,7 @@ func Take(ctx context.Context, db *store.DB, dir string, o Options) (Result, err
 
 // copySize is about how large a copy will be.
 func copySize(ctx context.Context, db *store.DB) (bytes int64, err error) {
-	err = db.Reader().QueryRowContext(ctx, `SELECT (page_count - freelist_count) * page_size FROM pragma_page_count, pragma_freelist_count, pragma_page_size`).Scan(&bytes)
+	err = private.Reader(db).QueryRowContext(ctx, `SELECT (page_count - freelist_count) * page_size FROM pragma_page_count, pragma_freelist_count, pragma_page_size`).Scan(&bytes)
 	return bytes, err
 }
 

@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"outlog/internal/base/human"
+	"outlog/internal/base/private"
 	"outlog/internal/service/settings"
 	"outlog/internal/source/appfile"
 	"outlog/internal/source/capture"
@@ -47,7 +48,7 @@ type CaptureReport struct {
 func checkCaptured(ctx context.Context, c *settings.Config, path string, db *store.DB) (list []CaptureReport, err error) {
 	var known []captured.Record
 	if db != nil {
-		if known, err = captured.RecordsIfAny(ctx, db.Reader()); err != nil {
+		if known, err = captured.RecordsIfAny(ctx, private.Reader(db)); err != nil {
 			return nil, err
 		}
 	}

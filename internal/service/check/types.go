@@ -9,6 +9,7 @@ import (
 	"strings"
 	"unicode"
 
+	"outlog/internal/base/private"
 	"outlog/internal/base/typepattern"
 	"outlog/internal/deliver"
 	"outlog/internal/deliver/webhook"
@@ -35,7 +36,7 @@ func FindUnmatched(ctx context.Context, db *store.DB, targets []deliver.Spec) (l
 	if !slices.ContainsFunc(targets, func(t deliver.Spec) bool { return len(t.Types)+len(entriesByType(t)) > 0 }) {
 		return nil, nil
 	}
-	recent, err := store.All(ctx, db.Reader(), func(r *sql.Rows, s *string) error { return r.Scan(s) },
+	recent, err := store.All(ctx, private.Reader(db), func(r *sql.Rows, s *string) error { return r.Scan(s) },
 		`SELECT DISTINCT type FROM (SELECT type FROM outbox ORDER BY position DESC LIMIT ?) ORDER BY type`, recentLimit)
 	if err != nil {
 		return nil, err

@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"outlog/internal/base/mediatype"
+	"outlog/internal/base/private"
 	"outlog/internal/base/typepattern"
 	"outlog/internal/deliver"
 	"outlog/internal/deliver/document"
@@ -56,13 +57,13 @@ func tryWhens(targets []deliver.Spec, samples ...sample) (trials map[string]*jq.
 func recentEvents(ctx context.Context, db *store.DB) sample {
 	return func(takes func(string) bool) iter.Seq[document.Event] {
 		return func(yield func(document.Event) bool) {
-			recent, _ := store.All(ctx, db.Reader(), func(rows *sql.Rows, r *outbox.Record) error { return rows.Scan(&r.Position, &r.Type) },
+			recent, _ := store.All(ctx, private.Reader(db), func(rows *sql.Rows, r *outbox.Record) error { return rows.Scan(&r.Position, &r.Type) },
 				`SELECT position, type FROM outbox ORDER BY position DESC LIMIT ?`, recentLimit)
 			for _, e := range recent {
 				if !takes(e.Type) {
 					continue
 				}
-				if r, err := outbox.AtFrom(ctx, db.Reader(), e.Position); ctx.Err() != nil || (err == nil && !yield(document.NewEvent(&r, true))) {
+				if r, err := outbox.AtFrom(ctx, private.Reader(db), e.Position); ctx.Err() != nil || (err == nil && !yield(document.NewEvent(&r, true))) {
 					return
 				}
 			}

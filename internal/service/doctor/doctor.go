@@ -13,6 +13,7 @@ import (
 
 	"outlog/internal/admin"
 	"outlog/internal/admin/reach"
+	"outlog/internal/base/private"
 	"outlog/internal/fleet"
 	"outlog/internal/service"
 	"outlog/internal/service/check"
@@ -182,7 +183,7 @@ func (r Request) forecast(ctx context.Context, db *store.DB, s *status.Document,
 	c := r.Config
 	u := admin.Usage{Used: s.Bytes.Database + s.Bytes.Stream, Events: growth.Kept, Free: s.Bytes.Free,
 		Retention: c.Retention, Forget: c.Forget, RetentionBytes: c.RetentionBytes, MaxDisk: c.MaxDisk}
-	if u.Records, u.Recorded, err = retention.MeasureRecords(ctx, db.Reader()); err != nil {
+	if u.Records, u.Recorded, err = retention.MeasureRecords(ctx, private.Reader(db)); err != nil {
 		return err
 	}
 	if u.Recorded == 0 || u.Forget == 0 {

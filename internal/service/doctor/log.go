@@ -13,6 +13,7 @@ import (
 
 	"outlog/internal/base/human"
 	"outlog/internal/base/platform"
+	"outlog/internal/base/private"
 	"outlog/internal/base/sqlcode"
 	"outlog/internal/engine/stored"
 	"outlog/internal/service/program"
@@ -59,7 +60,7 @@ func (l log) unofferedRows(ctx context.Context) (list []health.Reason, err error
 // pages runs SQLite's quick check. Cost: it reads the whole file.
 func (l log) pages(ctx context.Context) ([]health.Reason, error) {
 	var first string
-	err := l.db.Reader().QueryRowContext(ctx, `PRAGMA quick_check(1)`).Scan(&first)
+	err := private.Reader(l.db).QueryRowContext(ctx, `PRAGMA quick_check(1)`).Scan(&first)
 	if sqlcode.Of(err)&0xff == sqlite3.SQLITE_ERROR {
 		return nil, nil // a table needs a collation or function of the application: it cannot be checked here
 	}
@@ -94,7 +95,7 @@ func (l log) changedEvents(ctx context.Context) (list []health.Reason, err error
 // types reports the types of recent events that no consumer has a route for.
 func (l log) types(ctx context.Context) ([]health.Reason, error) {
 	var types string
-	err := l.db.Reader().QueryRowContext(ctx, `SELECT coalesce(group_concat(e.type, ', '), '') FROM (
+	err := private.Reader(l.db).QueryRowContext(ctx, `SELECT coalesce(group_concat(e.type, ', '), '') FROM (
 			SELECT DISTINCT type FROM (SELECT type FROM outbox ORDER BY position DESC LIMIT 10000) ORDER BY type) e
 		WHERE EXISTS (SELECT 1 FROM outlog_consumers)
 			AND NOT EXISTS (SELECT 1 FROM outlog_consumers c WHERE `+stored.Takes("e.type", "c.types")+`)`).Scan(&types)
@@ -110,7 +111,7 @@ func (l log) types(ctx context.Context) ([]health.Reason, error) {
 // clock compares the clock with the last event's time.
 func (l log) clock(ctx context.Context) ([]health.Reason, error) {
 	var ahead int64 // microseconds
-	err := l.db.Reader().QueryRowContext(ctx, `SELECT coalesce((SELECT created_at FROM outbox ORDER BY position DESC LIMIT 1), 0) - ?`, l.db.Now().UnixMicro()).Scan(&ahead)
+	err := private.Reader(l.db).QueryRowContext(ctx, `SELECT coalesce((SELECT created_at FROM outbox ORDER BY position DESC LIMIT 1), 0) - ?`, l.db.Now().UnixMicro()).Scan(&ahead)
 	if err != nil {
 		return nil, err
 	}

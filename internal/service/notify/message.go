@@ -9,6 +9,7 @@ import (
 	"strings"
 	"time"
 
+	"outlog/internal/base/private"
 	"outlog/internal/base/retry"
 	"outlog/internal/engine/parked"
 	"outlog/internal/upkeep/health"
@@ -133,7 +134,7 @@ func lastResponse(ctx context.Context, db *store.DB, r node.Reason) string {
 	if !isTarget || health.TargetSilent.Is(r) {
 		return ""
 	}
-	p, err := parked.ReadProgress(ctx, db.Reader(), name)
+	p, err := parked.ReadProgress(ctx, private.Reader(db), name)
 	summary := parked.Summary(p.Last.Answer)
 	if err != nil || !p.Last.Failed || summary == retry.FirstLine(p.Last.Answer) {
 		return ""

@@ -7,6 +7,7 @@ import (
 
 	"outlog/internal/base/human"
 	"outlog/internal/base/platform"
+	"outlog/internal/base/private"
 	"outlog/internal/engine/stored"
 	"outlog/node"
 	"outlog/store"
@@ -18,7 +19,7 @@ func (p Program) Other(ctx context.Context, db *store.DB) (string, error) {
 	if p.builtIn != nil {
 		return "", nil
 	}
-	names, err := stored.Names(ctx, db.Reader())
+	names, err := stored.Names(ctx, private.Reader(db))
 	if err != nil {
 		return "", err
 	}
@@ -26,7 +27,7 @@ func (p Program) Other(ctx context.Context, db *store.DB) (string, error) {
 		return "the program with the consumers " + human.Printable(strings.Join(names, ", ")), nil
 	}
 	var used bool
-	err = db.Reader().QueryRowContext(ctx, `SELECT pruned_through > 0 OR EXISTS (SELECT 1 FROM outbox) FROM outlog_meta`).Scan(&used)
+	err = private.Reader(db).QueryRowContext(ctx, `SELECT pruned_through > 0 OR EXISTS (SELECT 1 FROM outbox) FROM outlog_meta`).Scan(&used)
 	if err != nil {
 		return "", err
 	}

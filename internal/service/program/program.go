@@ -6,6 +6,7 @@ import (
 	"context"
 
 	"outlog/consumer"
+	"outlog/internal/base/private"
 	"outlog/internal/engine/parked"
 	"outlog/internal/service"
 	"outlog/internal/source/intake"
@@ -36,7 +37,7 @@ func Embedding() Program { return Program{Words: consumerWords} }
 // Of returns the program of a log. It reads only the schema, so it also works if tables are damaged.
 func Of(ctx context.Context, db *store.DB, builtIn []*service.Plugin) (Program, error) {
 	p := Embedding()
-	isRun, err := parked.HasTable(ctx, db.Reader(), intake.Migrations.Table)
+	isRun, err := parked.HasTable(ctx, private.Reader(db), intake.Migrations.Table)
 	if err != nil {
 		return Program{}, err
 	}
@@ -44,7 +45,7 @@ func Of(ctx context.Context, db *store.DB, builtIn []*service.Plugin) (Program, 
 		p = Run()
 	}
 	for _, app := range builtIn {
-		owns, err := parked.HasTable(ctx, db.Reader(), app.Migrations.Table)
+		owns, err := parked.HasTable(ctx, private.Reader(db), app.Migrations.Table)
 		if err != nil {
 			return Program{}, err
 		}

@@ -7,6 +7,7 @@ import (
 	"slices"
 	"strings"
 
+	"outlog/internal/base/private"
 	"outlog/internal/base/typepattern"
 	"outlog/internal/service/settings"
 	"outlog/internal/source/appfile"
@@ -87,7 +88,7 @@ func knownAs(known []captured.Table, s capture.Spec) (t captured.Table) {
 func (r *Runner) openCaptures(ctx context.Context, files []*appfile.File) error {
 	c, db := r.config, r.node.Store()
 	paths := c.Files()
-	known, err := captured.List(ctx, db.Reader())
+	known, err := captured.List(ctx, private.Reader(db))
 	if err != nil {
 		return err
 	}

@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"outlog/internal/base/human"
+	"outlog/internal/base/private"
 	"outlog/internal/source/capture"
 	"outlog/internal/source/captured"
 	"outlog/internal/upkeep/health"
@@ -28,7 +29,7 @@ func (r *Runner) reportTables(ctx context.Context, report *health.Report) error 
 		report.Add(slices.Concat(uncaptured(s), partlyCaptured(s))...)
 	}
 	report.Add(slices.Concat(gaps(all, capture.NewCopy), gaps(all, capture.RestoredCopy))...)
-	known, err := captured.List(ctx, r.node.Store().Reader())
+	known, err := captured.List(ctx, private.Reader(r.node.Store()))
 	for _, t := range known {
 		if !t.Listed && t.Rows > 0 {
 			report.Add(health.CopyKept.Of(captured.Component(t.Name),

@@ -6,6 +6,7 @@ import (
 	"sync"
 	"time"
 
+	"outlog/internal/base/private"
 	"outlog/internal/base/retry"
 	"outlog/internal/engine/dispatch"
 	"outlog/internal/service"
@@ -100,6 +101,6 @@ func (r *Runner) isDelivering(ctx context.Context, name string) bool {
 		return false
 	}
 	db := r.node.Store()
-	busy, err := delivery.IsBusy(ctx, db.Reader(), name, head, db.Now())
+	busy, err := delivery.IsBusy(ctx, private.Reader(db), name, head, db.Now())
 	return err == nil && busy
 }

@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"outlog/internal/admin"
+	"outlog/internal/base/private"
 	"outlog/internal/engine/parked"
 	"outlog/outbox"
 	"outlog/store"
@@ -49,7 +50,7 @@ func (r *Runner) HurryDelayed(ctx context.Context, within time.Duration) error {
 
 // Position returns the position of an event in the log, or 0 if there is no event with this id.
 func (r *Runner) Position(ctx context.Context, eventID string) (position int64, err error) {
-	err = r.node.Store().Reader().QueryRowContext(ctx, `SELECT coalesce(max(position), 0) FROM outbox WHERE event_id = ?`, eventID).Scan(&position)
+	err = private.Reader(r.node.Store()).QueryRowContext(ctx, `SELECT coalesce(max(position), 0) FROM outbox WHERE event_id = ?`, eventID).Scan(&position)
 	return position, err
 }
 

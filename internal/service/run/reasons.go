@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"outlog/internal/base/human"
+	"outlog/internal/base/private"
 	"outlog/internal/deliver"
 	"outlog/internal/deliver/kind"
 	"outlog/internal/engine/stored"
@@ -87,7 +88,7 @@ func (c *Config) redacted(list []node.Reason) []node.Reason {
 
 // reportLeftovers reports the targets that have left the configuration, but not the log.
 func (r *Runner) reportLeftovers(ctx context.Context, report *health.Report) error {
-	names, err := stored.Names(ctx, r.node.Store().Reader())
+	names, err := stored.Names(ctx, private.Reader(r.node.Store()))
 	for _, name := range names {
 		if !r.targets.Has(name) {
 			report.Add(health.TargetLeftOver.Of(health.Component(name),

@@ -11,6 +11,7 @@ import (
 	"outlog/internal/admin"
 	"outlog/internal/base/human"
 	"outlog/internal/base/platform"
+	"outlog/internal/base/private"
 	"outlog/internal/deliver"
 	"outlog/internal/deliver/targetfile"
 	"outlog/internal/deliver/webhook"
@@ -62,7 +63,7 @@ func (k *keyring) secret(name string) (webhook.Secret, error) {
 		return s.(webhook.Secret), nil
 	}
 	isNew := !platform.Exists(targetfile.Path(k.dir, targetfile.Secret, name))
-	lost := isNew && admin.CheckKnown(context.Background(), k.node.Store().Reader(), name) == nil // the record may be lost too
+	lost := isNew && admin.CheckKnown(context.Background(), private.Reader(k.node.Store()), name) == nil // the record may be lost too
 	s, err := webhook.MadeSecret(k.dir, name)
 	if err != nil {
 		return s, err

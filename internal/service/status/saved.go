@@ -8,6 +8,7 @@ import (
 	"outlog/internal/admin"
 	"outlog/internal/base/damage"
 	"outlog/internal/base/platform"
+	"outlog/internal/base/private"
 	"outlog/internal/fleet"
 	"outlog/internal/service/run"
 	"outlog/internal/upkeep/health"
@@ -17,7 +18,7 @@ import (
 // savedReasons returns the health of a log whose node does not run, or cannot be asked. It applies the
 // node's saved timers to what the log shows now. owner is nil if no node runs.
 func savedReasons(ctx context.Context, db *store.DB, s admin.Status, owner *platform.Owner, config *run.Config) ([]health.Reason, error) {
-	q := db.Reader()
+	q := private.Reader(db)
 	saved, _, err := health.ReadSaved(ctx, q)
 	if err != nil {
 		return nil, err

@@ -15,6 +15,7 @@ import (
 	"outlog/internal/admin/reach"
 	"outlog/internal/base/human"
 	"outlog/internal/base/platform"
+	"outlog/internal/base/private"
 	"outlog/internal/deliver"
 	"outlog/internal/service"
 	"outlog/internal/service/locate"
@@ -133,7 +134,7 @@ func readStored(ctx context.Context, db *store.DB, log locate.Log) (admin.Status
 	if !s.Run || run.Archived(log.Folder()) {
 		return s, nil
 	}
-	h, err := retention.Unoffered(ctx, db.Reader())
+	h, err := retention.Unoffered(ctx, private.Reader(db))
 	if h != nil && h.Position < s.PrunableThrough {
 		s.HeldBy, s.PrunableThrough = h, h.Position
 	}

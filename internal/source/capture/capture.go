@@ -12,6 +12,7 @@ import (
 
 	"outlog/internal/base/pages"
 	"outlog/internal/base/platform"
+	"outlog/internal/base/private"
 	"outlog/internal/base/retry"
 	"outlog/internal/source/appfile"
 	"outlog/internal/source/captured"
@@ -47,7 +48,7 @@ type Capture struct {
 
 // New returns the capture of some tables of a file. Register must have been called with them.
 func New(ctx context.Context, log Log, file *appfile.Reader, specs []Spec, o Options) (*Capture, error) {
-	records, err := captured.ReadRecords(ctx, log.Store().Reader())
+	records, err := captured.ReadRecords(ctx, private.Reader(log.Store()))
 	if err != nil {
 		return nil, err
 	}
@@ -251,7 +252,7 @@ func (c *Capture) keepUp(ctx context.Context, at appfile.Snapshot) error {
 // turn gives a turn to each of the chosen tables that has work. It reports whether any has more.
 func (c *Capture) turn(ctx context.Context, chosen func(*table) bool) (more bool) {
 	m := startMeter()
-	requests, unreadable := captured.ReadRequests(ctx, c.log.Store().Reader())
+	requests, unreadable := captured.ReadRequests(ctx, private.Reader(c.log.Store()))
 	for _, t := range c.tables {
 		r, requested := requests[t.copy.source]
 		state := t.status.Load().State

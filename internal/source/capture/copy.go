@@ -9,6 +9,7 @@ import (
 	"fmt"
 
 	"outlog/internal/base/pages"
+	"outlog/internal/base/private"
 	"outlog/internal/source/captured"
 	"outlog/outbox"
 	"outlog/store"
@@ -56,7 +57,7 @@ func (r *copiedRow) equal(other *copiedRow) bool {
 
 // count reads the numbers that the copy keeps in memory.
 func (c *tableCopy) count(ctx context.Context) error {
-	return c.db.Reader().QueryRowContext(ctx, `SELECT row_count, missing, iif(missing, rows_before, row_count), app_file
+	return private.Reader(c.db).QueryRowContext(ctx, `SELECT row_count, missing, iif(missing, rows_before, row_count), app_file
 		FROM capture_tables, (SELECT count(*) AS missing FROM capture_rows WHERE source = ?1 AND position = x'') WHERE id = ?1`, c.source).Scan(&c.rows, &c.missing, &c.before, &c.fileID)
 }
 
@@ -103,7 +104,7 @@ const (
 // list returns the first rows after an id that a query selects.
 func (c *tableCopy) list(ctx context.Context, query, after string) (found []*copiedRow, err error) {
 	size := 0
-	err = c.db.Scan(ctx, query, []any{c.source, after}, func(v []driver.Value) bool {
+	err = private.Reader(c.db).Scan(ctx, query, []any{c.source, after}, func(v []driver.Value) bool {
 		r := copiedRowOf(v)
 		found = append(found, r)
 		size += len(r.data)
@@ -122,7 +123,7 @@ func (c *tableCopy) missingAfter(ctx context.Context, id string) ([]*copiedRow, 
 // someKeys returns the keys of the first rows that have the newest layout.
 func (c *tableCopy) someKeys(ctx context.Context) (keys [][]any, err error) {
 	newest := len(c.layouts) - 1
-	err = c.db.Scan(ctx, `SELECT data FROM capture_rows WHERE source = ? AND layout = ? LIMIT ?`, []any{c.source, int64(newest), int64(listRows)}, func(v []driver.Value) bool {
+	err = private.Reader(c.db).Scan(ctx, `SELECT data FROM capture_rows WHERE source = ? AND layout = ? LIMIT ?`, []any{c.source, int64(newest), int64(listRows)}, func(v []driver.Value) bool {
 		data, _ := v[0].([]byte)
 		if values, n := unpack(data), c.layouts[newest].Keys; len(values) >= n {
 			keys = append(keys, unpack(packAll(values[:n]))) // the other values must not stay in memory
@@ -138,7 +139,7 @@ func (c *tableCopy) someKeys(ctx context.Context) (keys [][]any, err error) {
 func (c *tableCopy) differences(ctx context.Context, p *part, layout int64, spare int) (differing []row, left []*copiedRow, whole bool, err error) {
 	next, most := 0, p.len()+spare
 	for i := 0; i < len(p.spans) && err == nil && len(left) <= most; i++ {
-		err = c.db.Scan(ctx, selectSpan, []any{c.source, []byte(p.spans[i].after), []byte(p.spans[i].through), layout}, func(v []driver.Value) bool {
+		err = private.Reader(c.db).Scan(ctx, selectSpan, []any{c.source, []byte(p.spans[i].after), []byte(p.spans[i].through), layout}, func(v []driver.Value) bool {
 			position, _ := v[1].([]byte)
 			data, _ := v[2].([]byte)
 			for ; next < p.len() && bytes.Compare(p.at(next).position, position) < 0; next++ {
@@ -171,7 +172,7 @@ func (c *tableCopy) load(ctx context.Context, query string, ids []string) (map[s
 	if len(ids) == 0 {
 		return found, nil
 	}
-	return found, c.db.Scan(ctx, query, []any{c.source, jsonList(ids)}, func(v []driver.Value) bool {
+	return found, private.Reader(c.db).Scan(ctx, query, []any{c.source, jsonList(ids)}, func(v []driver.Value) bool {
 		r := copiedRowOf(v)
 		found[r.id] = r
 		return true

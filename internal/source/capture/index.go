@@ -7,6 +7,7 @@ import (
 	"strings"
 
 	"outlog/internal/base/pages"
+	"outlog/internal/base/private"
 	"outlog/internal/source/appfile"
 	"outlog/internal/source/captured"
 	"outlog/store"
@@ -120,7 +121,7 @@ func (s *scan) tidyIndex(ctx context.Context) error {
 	c, after := &s.copy, s.indexing.tidied
 	if after == "" {
 		var entries int64
-		if err := c.db.Reader().QueryRowContext(ctx, `SELECT count(*) FROM capture_ids WHERE source = ?`, c.source).Scan(&entries); err != nil {
+		if err := private.Reader(c.db).QueryRowContext(ctx, `SELECT count(*) FROM capture_ids WHERE source = ?`, c.source).Scan(&entries); err != nil {
 			return err
 		}
 		if entries == c.rows {
@@ -128,7 +129,7 @@ func (s *scan) tidyIndex(ctx context.Context) error {
 			return nil
 		}
 	}
-	err := c.db.Reader().QueryRowContext(ctx, `SELECT coalesce(max(id), '') FROM (SELECT id FROM capture_ids WHERE source = ? AND id > ? ORDER BY id LIMIT ?)`,
+	err := private.Reader(c.db).QueryRowContext(ctx, `SELECT coalesce(max(id), '') FROM (SELECT id FROM capture_ids WHERE source = ? AND id > ? ORDER BY id LIMIT ?)`,
 		c.source, after, 2*s.limits.partRows).Scan(&s.indexing.tidied)
 	if err != nil {
 		return err

@@ -13,6 +13,7 @@ import (
 
 	"outlog/internal/base/pages"
 	"outlog/internal/base/platform"
+	"outlog/internal/base/private"
 	"outlog/internal/base/sqlcode"
 	"outlog/internal/source/appfile"
 	"outlog/internal/source/captured"
@@ -173,7 +174,7 @@ func (m *Measurement) countNextEvents(ctx context.Context, s *scan, peers []Peer
 		if s.shape.is(p.layouts[i]) {
 			continue
 		}
-		used, err := store.Found(copy.db.Reader().QueryRowContext(ctx, `SELECT 1 FROM capture_rows WHERE source = ? AND layout = ? LIMIT 1`, copy.source, i), new(int))
+		used, err := store.Found(private.Reader(copy.db).QueryRowContext(ctx, `SELECT 1 FROM capture_rows WHERE source = ? AND layout = ? LIMIT 1`, copy.source, i), new(int))
 		if err != nil {
 			return err
 		}
@@ -191,7 +192,7 @@ func (m *Measurement) countNextEvents(ctx context.Context, s *scan, peers []Peer
 		}
 	}
 	gone, sh := copy.rows, s.shape
-	hasIDs, err := captured.HasIDs(ctx, copy.db.Reader())
+	hasIDs, err := captured.HasIDs(ctx, private.Reader(copy.db))
 	if err != nil {
 		return err
 	}

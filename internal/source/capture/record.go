@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"slices"
 
+	"outlog/internal/base/private"
 	"outlog/internal/source/captured"
 	"outlog/store"
 )
@@ -38,7 +39,7 @@ func RecordFor(known []captured.Record, specs []Spec, s Spec) (found captured.Re
 
 // Register stores which tables the configuration of this start has. The copies of the others stay.
 func Register(ctx context.Context, db *store.DB, specs []Spec) error {
-	known, err := captured.ReadRecords(ctx, db.Reader())
+	known, err := captured.ReadRecords(ctx, private.Reader(db))
 	if err != nil {
 		return err
 	}

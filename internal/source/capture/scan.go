@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"outlog/internal/base/pages"
+	"outlog/internal/base/private"
 	"outlog/internal/source/captured"
 	"outlog/store"
 )
@@ -262,7 +263,7 @@ func (s *scan) commit(ctx context.Context, edits []edit, began time.Time) (store
 func (s *scan) resend(ctx context.Context) (more bool, err error) {
 	began := time.Now()
 	var after string
-	if err := s.copy.db.Reader().QueryRowContext(ctx, `SELECT resend_after FROM capture_tables WHERE id = ?`, s.copy.source).Scan(&after); err != nil {
+	if err := private.Reader(s.copy.db).QueryRowContext(ctx, `SELECT resend_after FROM capture_tables WHERE id = ?`, s.copy.source).Scan(&after); err != nil {
 		return false, err
 	}
 	rows, err := s.copy.list(ctx, selectAfter, after)

@@ -13,6 +13,7 @@ import (
 
 	"outlog/internal/base/pages"
 	"outlog/internal/base/platform"
+	"outlog/internal/base/private"
 	"outlog/internal/source/appfile"
 	"outlog/internal/source/captured"
 	"outlog/internal/source/intake"
@@ -154,7 +155,7 @@ func (t *table) begin(ctx context.Context, requested bool) (s *scan, err error) 
 
 // readBasis reads the table's record, and stores the layouts that its shape needs.
 func (t *table) readBasis(ctx context.Context) error {
-	r, err := captured.ReadRecord(ctx, t.copy.db.Reader(), t.copy.source)
+	r, err := captured.ReadRecord(ctx, private.Reader(t.copy.db), t.copy.source)
 	if err != nil {
 		return err
 	}

@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"outlog/internal/base/platform"
+	"outlog/internal/base/private"
 	"outlog/store"
 )
 
@@ -43,7 +44,7 @@ func (o *origin) find(ctx context.Context, read func(context.Context, int64) (Ba
 	if f.record, err = o.findRecord(ctx, f.first, f.unread == nil); err != nil {
 		return f, err
 	}
-	if err := f.readTenancy(ctx, o.db.Reader()); err != nil {
+	if err := f.readTenancy(ctx, private.Reader(o.db)); err != nil {
 		return f, err
 	}
 	o.required = o.required || f.wasRead()
@@ -95,7 +96,7 @@ func (o *origin) settle(ctx context.Context) error {
 	otherLogFile := f.logFile != "" && f.logFile != logFile
 	copied := !f.fresh && (o.opts.Restored || otherLogFile)
 	var used bool // the log has events, so the data directory is not new
-	if err := o.db.Reader().QueryRowContext(ctx, `SELECT EXISTS (SELECT 1 FROM outbox)`).Scan(&used); err != nil {
+	if err := private.Reader(o.db).QueryRowContext(ctx, `SELECT EXISTS (SELECT 1 FROM outbox)`).Scan(&used); err != nil {
 		return err
 	}
 	s, err := o.register(ctx, f.record, f.fresh, logFile, f.skipped)
@@ -135,7 +136,7 @@ func (o *origin) start(ctx context.Context, s record, b Batch) (*Row, error) {
 	}
 	if o.opts.tenant != "" { // a copy must not get a cursor, or it would never be held
 		s.tenant = o.opts.tenant
-		copied, err := s.findOriginal(ctx, o.db.Reader(), b.Rows)
+		copied, err := s.findOriginal(ctx, private.Reader(o.db), b.Rows)
 		if err != nil {
 			return nil, err
 		}
@@ -202,7 +203,7 @@ func (o *origin) anyImported(ctx context.Context, rows []Row) (known bool, err e
 	for i := 0; i < len(rows) && !known; i++ {
 		if key, global := canonical(rows[i].KeyText); global {
 			id := idOfKey(rows[i].Key, rows[i].IDTime)
-			err = o.db.Reader().QueryRowContext(ctx, `SELECT EXISTS (SELECT 1 FROM intake_imported WHERE key = ? AND scope = 0)
+			err = private.Reader(o.db).QueryRowContext(ctx, `SELECT EXISTS (SELECT 1 FROM intake_imported WHERE key = ? AND scope = 0)
 				OR EXISTS (SELECT 1 FROM intake_known WHERE event_id = ?)`, hash64(key), id[:]).Scan(&known)
 		}
 		if err != nil {

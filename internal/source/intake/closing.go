@@ -11,6 +11,7 @@ import (
 
 	"outlog/internal/base/human"
 	"outlog/internal/base/platform"
+	"outlog/internal/base/private"
 	"outlog/internal/base/retry"
 	"outlog/internal/engine/parked"
 	"outlog/store"
@@ -44,13 +45,13 @@ func stateOf(path string) string {
 
 // isAskedToClose reports whether a command waits for a closing.
 func (t *Tenants) isAskedToClose(ctx context.Context) bool {
-	open, _ := readClosings(ctx, t.db.Reader(), `file = '' AND error = ''`) // the next scan reports an error
+	open, _ := readClosings(ctx, private.Reader(t.db), `file = '' AND error = ''`) // the next scan reports an error
 	return len(open) > 0
 }
 
 // leaveClosed takes the closed files out of files, and forgets the closings whose files have changed or are gone.
 func (t *Tenants) leaveClosed(ctx context.Context, files map[string]string) error {
-	done, err := readClosings(ctx, t.db.Reader(), `file <> ''`)
+	done, err := readClosings(ctx, private.Reader(t.db), `file <> ''`)
 	if err != nil {
 		return err
 	}
@@ -112,7 +113,7 @@ func (t *Tenants) finish(ctx context.Context, name string) (id int64, state stri
 		if m.Status().State == Copy {
 			return 0, "", errors.New("its file is held as a copy, so none of its rows is imported")
 		}
-		if err := refuseHeldRows(ctx, t.db.Reader(), m.record.path); err != nil {
+		if err := refuseHeldRows(ctx, private.Reader(t.db), m.record.path); err != nil {
 			return 0, "", err
 		}
 		if state != "" && state == stateOf(m.source.Name()) {
@@ -155,7 +156,7 @@ const closeWithin = time.Minute
 // CloseTenants has the running service import the last rows of some tenants, release their files, and remove
 // them. When it returns nil, the files can be deleted.
 func CloseTenants(ctx context.Context, db *store.DB, names []string, reason string) error {
-	current, err := parked.HasTable(ctx, db.Reader(), "intake_closings")
+	current, err := parked.HasTable(ctx, private.Reader(db), "intake_closings")
 	if err != nil {
 		return err
 	}
@@ -186,7 +187,7 @@ func CloseTenants(ctx context.Context, db *store.DB, names []string, reason stri
 
 func awaitClosing(ctx context.Context, db *store.DB, name string) error {
 	for end := time.Now().Add(closeWithin); time.Now().Before(end) && retry.Pause(ctx, busyEvery); {
-		found, err := readClosings(ctx, db.Reader(), `tenant = ?`, name)
+		found, err := readClosings(ctx, private.Reader(db), `tenant = ?`, name)
 		switch {
 		case err != nil:
 			return err

@@ -10,6 +10,7 @@ import (
 	"strings"
 
 	"outlog/internal/base/platform"
+	"outlog/internal/base/private"
 	"outlog/store"
 )
 
@@ -105,7 +106,7 @@ func (o *origin) holdIfCopy(ctx context.Context, b Batch) (err error) {
 		if file != was.file && was.copied.row == movedAside { // another file has taken its name
 			known.copied = evidence{}
 		}
-		if now.copied, err = known.findOriginal(ctx, o.db.Reader(), b.Rows); err != nil {
+		if now.copied, err = known.findOriginal(ctx, private.Reader(o.db), b.Rows); err != nil {
 			return err
 		}
 		now.wasEmpty = now.wasEmpty || b.Last == 0
@@ -148,7 +149,7 @@ func (t *Tenants) standingOf(ctx context.Context, name, path string) standing {
 	}
 	defer in.Close()
 	s, err := in.origin.findTenantRecord(ctx)
-	if err != nil || s.id == 0 || s.readTenancy(ctx, t.db.Reader()) != nil || s.copied.row != 0 {
+	if err != nil || s.id == 0 || s.readTenancy(ctx, private.Reader(t.db)) != nil || s.copied.row != 0 {
 		return unknown
 	}
 	b, err := in.source.Read(impatient(ctx), max(s.cursor, 1))
@@ -158,7 +159,7 @@ func (t *Tenants) standingOf(ctx context.Context, name, path string) standing {
 	var first int64
 	if err == nil && len(b.Rows) > 0 {
 		first = b.Rows[0].Number
-		if same, _ := s.atCursor(ctx, t.db.Reader(), &b.Rows[0]); same {
+		if same, _ := s.atCursor(ctx, private.Reader(t.db), &b.Rows[0]); same {
 			return hasLastRow
 		}
 	}

@@ -8,6 +8,7 @@ import (
 	"sync"
 	"sync/atomic"
 
+	"outlog/internal/base/private"
 	"outlog/store"
 )
 
@@ -128,7 +129,7 @@ func (g *Group) readOrphans(ctx context.Context, q store.Querier) ([]orphan, err
 // Unlist records that only the group's files are sources now, and returns those that were read until now
 // and no longer are. Call it when the intakes have begun.
 func (g *Group) Unlist(ctx context.Context, db *store.DB) (dropped []string, err error) {
-	records, err := g.unclaimed(ctx, db.Reader())
+	records, err := g.unclaimed(ctx, private.Reader(db))
 	records = slices.DeleteFunc(records, func(s record) bool { return !s.listed })
 	if err != nil {
 		return nil, err

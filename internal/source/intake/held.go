@@ -8,6 +8,7 @@ import (
 	"strings"
 	"time"
 
+	"outlog/internal/base/private"
 	"outlog/internal/engine/parked"
 	"outlog/store"
 )
@@ -47,7 +48,7 @@ func FindHeld(ctx context.Context, db *store.DB, id string) (h Held, found bool,
 }
 
 func readHeld(ctx context.Context, db *store.DB, where string, arg any) ([]Held, error) {
-	list, err := store.All(ctx, db.Reader(), func(rows *sql.Rows, h *Held) error {
+	list, err := store.All(ctx, private.Reader(db), func(rows *sql.Rows, h *Held) error {
 		var at int64
 		var stored sql.RawBytes
 		err := rows.Scan(&h.EventID, &h.Source, &h.Number, &h.AggregateType, &h.AggregateID, &h.Type, &h.State, &h.Reason, &at, &stored, &h.Waiting)
@@ -80,7 +81,7 @@ type HeldCount struct {
 // CountHeld returns a count for each source that has held rows, by its path.
 func CountHeld(ctx context.Context, db *store.DB) (map[string]HeldCount, error) {
 	counts := map[string]HeldCount{}
-	_, err := store.All(ctx, db.Reader(), func(rows *sql.Rows, c *HeldCount) error {
+	_, err := store.All(ctx, private.Reader(db), func(rows *sql.Rows, c *HeldCount) error {
 		var source string
 		var at int64
 		err := rows.Scan(&source, &c.Dead, &c.Retried, &at)
@@ -99,7 +100,7 @@ type Progress struct {
 // ReadProgress returns the progress of each source that has made any, by its path. It requires the current format.
 func ReadProgress(ctx context.Context, db *store.DB) (map[string]Progress, error) {
 	all := map[string]Progress{}
-	_, err := store.All(ctx, db.Reader(), func(rows *sql.Rows, p *Progress) error {
+	_, err := store.All(ctx, private.Reader(db), func(rows *sql.Rows, p *Progress) error {
 		var source string
 		err := rows.Scan(&source, &p.Done, &p.Stuck)
 		all[source] = *p
@@ -126,7 +127,7 @@ func Discard(ctx context.Context, db *store.DB, eventID, reason string) (int64, 
 func oneOrAll(ctx context.Context, db *store.DB, eventID string, do func(ids []string) (int64, error)) (n int64, err error) {
 	ids := []string{strings.ToUpper(eventID)}
 	if eventID == "" {
-		ids, err = store.All(ctx, db.Reader(), func(rows *sql.Rows, id *string) error { return rows.Scan(id) }, `SELECT event_id FROM intake_held WHERE state = 'dead'`)
+		ids, err = store.All(ctx, private.Reader(db), func(rows *sql.Rows, id *string) error { return rows.Scan(id) }, `SELECT event_id FROM intake_held WHERE state = 'dead'`)
 	}
 	if err != nil {
 		return n, err

@@ -11,6 +11,7 @@ import (
 
 	"github.com/oklog/ulid/v2"
 
+	"outlog/internal/base/private"
 	"outlog/internal/engine/parked"
 	"outlog/outbox"
 	"outlog/store"
@@ -132,7 +133,7 @@ const mostEventIDs = 100
 // EventIDs returns the ids of the events that were made from rows with the application's own
 // id, at most 100. It returns none for a log without an intake.
 func EventIDs(ctx context.Context, db *store.DB, key string) ([]string, error) {
-	ok, err := parked.HasTable(ctx, db.Reader(), "intake_imported")
+	ok, err := parked.HasTable(ctx, private.Reader(db), "intake_imported")
 	if err != nil {
 		return nil, err
 	}
@@ -140,7 +141,7 @@ func EventIDs(ctx context.Context, db *store.DB, key string) ([]string, error) {
 		return nil, nil
 	}
 	text, _ := canonical(key)
-	ids, err := store.All(ctx, db.Reader(), func(rows *sql.Rows, id *string) error { return rows.Scan(idText{id}) },
+	ids, err := store.All(ctx, private.Reader(db), func(rows *sql.Rows, id *string) error { return rows.Scan(idText{id}) },
 		`SELECT event_id FROM intake_imported WHERE key = ?1 AND event_id IS NOT NULL
 		UNION SELECT event_id FROM intake_known WHERE substr(event_id, 7) = ?2 LIMIT ?3`, hash64(text), idOfKey(key, time.Time{}).Entropy(), mostEventIDs)
 	if err != nil {
@@ -151,7 +152,7 @@ func EventIDs(ctx context.Context, db *store.DB, key string) ([]string, error) {
 
 // Current reports whether the log has an intake that this version has migrated.
 func Current(ctx context.Context, db *store.DB) (bool, error) {
-	return parked.HasTable(ctx, db.Reader(), "intake_offered")
+	return parked.HasTable(ctx, private.Reader(db), "intake_offered")
 }
 
 // IsIn reports whether a log has an intake, of any format.

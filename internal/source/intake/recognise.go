@@ -5,6 +5,7 @@ import (
 	"slices"
 
 	"outlog/internal/base/platform"
+	"outlog/internal/base/private"
 	"outlog/store"
 )
 
@@ -40,7 +41,7 @@ func (o *origin) findRecord(ctx context.Context, b Batch, readable bool) (here r
 
 // findOrphan returns the unclaimed record whose last row the source has, or an empty one. b has its first rows.
 func (o *origin) findOrphan(ctx context.Context, b Batch) (record, error) {
-	orphans, err := o.opts.Group.readOrphans(ctx, o.db.Reader())
+	orphans, err := o.opts.Group.readOrphans(ctx, private.Reader(o.db))
 	if err != nil {
 		return record{}, err
 	}
@@ -65,7 +66,7 @@ func (o *origin) findOrphan(ctx context.Context, b Batch) (record, error) {
 			if r == nil || (other.last.mark.Valid && !other.last.is(r, r.Place())) {
 				continue
 			}
-			now, err := readRecords(ctx, o.db.Reader(), `id = ?`, other.id)
+			now, err := readRecords(ctx, private.Reader(o.db), `id = ?`, other.id)
 			if err != nil {
 				return record{}, err
 			}
@@ -86,7 +87,7 @@ func (o *origin) findOrphan(ctx context.Context, b Batch) (record, error) {
 // recognises reports whether r is a record's last row, and that cannot be chance. Two
 // tenants' files often begin with equal rows, and taking one for the other would drop its events.
 func (o *origin) recognises(ctx context.Context, s record, r *Row, sameFile bool) (bool, error) {
-	same, err := s.atCursor(ctx, o.db.Reader(), r)
+	same, err := s.atCursor(ctx, private.Reader(o.db), r)
 	if err != nil {
 		return false, err
 	}
@@ -102,7 +103,7 @@ func (o *origin) recognises(ctx context.Context, s record, r *Row, sameFile bool
 	}
 	// Format 1 did not record which file a row came from.
 	var several bool
-	err = o.db.Reader().QueryRowContext(ctx, `SELECT EXISTS (SELECT 1 FROM intake_imported WHERE scope = ? LIMIT 1 OFFSET 1)
+	err = private.Reader(o.db).QueryRowContext(ctx, `SELECT EXISTS (SELECT 1 FROM intake_imported WHERE scope = ? LIMIT 1 OFFSET 1)
 		OR ? > 1 AND EXISTS (SELECT 1 FROM intake_known LIMIT 1 OFFSET 1)`, s.id, s.legacyThrough).Scan(&several)
 	return several, err
 }

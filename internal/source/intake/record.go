@@ -13,6 +13,7 @@ import (
 	"strings"
 
 	"outlog/internal/base/platform"
+	"outlog/internal/base/private"
 	"outlog/store"
 )
 
@@ -146,7 +147,7 @@ func (s *record) isAt(l location) bool {
 // listedAt returns the listed records that were last seen at a path, in the sense of isAt.
 func listedAt(ctx context.Context, db *store.DB, path string) ([]record, error) {
 	l := locate(db, path)
-	list, err := readRecords(ctx, db.Reader(), `listed AND (name = ? OR name = ? OR relative = ?)`, l.path, l.resolved, l.relative)
+	list, err := readRecords(ctx, private.Reader(db), `listed AND (name = ? OR name = ? OR relative = ?)`, l.path, l.resolved, l.relative)
 	return slices.DeleteFunc(list, func(s record) bool { return !s.isAt(l) }), err
 }
 
@@ -196,7 +197,7 @@ type Known struct {
 
 // KnownSources returns the files whose rows a log has imported, by path.
 func KnownSources(ctx context.Context, db *store.DB) (list []Known, err error) {
-	records, err := readRecords(ctx, db.Reader(), `true`)
+	records, err := readRecords(ctx, private.Reader(db), `true`)
 	taken := map[string]bool{} // the places of listed files
 	for _, s := range records {
 		taken[s.relative] = taken[s.relative] || s.listed

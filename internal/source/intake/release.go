@@ -6,6 +6,7 @@ import (
 	"encoding/json"
 	"fmt"
 
+	"outlog/internal/base/private"
 	"outlog/internal/base/retry"
 	"outlog/store"
 )
@@ -52,7 +53,7 @@ func (rl *releaser) resume(ctx context.Context) error {
 }
 
 func (rl *releaser) count(ctx context.Context) error {
-	err := rl.db.Reader().QueryRowContext(ctx, `SELECT count(*), coalesce(sum(length(row) + ?), 0) FROM intake_held WHERE source = ? AND state <> 'discarded'`,
+	err := private.Reader(rl.db).QueryRowContext(ctx, `SELECT count(*), coalesce(sum(length(row) + ?), 0) FROM intake_held WHERE source = ? AND state <> 'discarded'`,
 		heldOverhead, rl.record.path).Scan(&rl.rows.held.rows, &rl.rows.held.bytes)
 	rl.update(func(s *Status) { s.Held = rl.rows.held.rows })
 	return err
@@ -84,7 +85,7 @@ func (rl *releaser) step(ctx context.Context) error {
 func (rl *releaser) settleDiscarded(ctx context.Context) error {
 	const unsettled = `state = 'discarded' AND length(row) > 0 AND source = ?`
 	var any bool
-	if err := rl.db.Reader().QueryRowContext(ctx, `SELECT EXISTS (SELECT 1 FROM intake_held WHERE `+unsettled+`)`, rl.record.path).Scan(&any); err != nil {
+	if err := private.Reader(rl.db).QueryRowContext(ctx, `SELECT EXISTS (SELECT 1 FROM intake_held WHERE `+unsettled+`)`, rl.record.path).Scan(&any); err != nil {
 		return err
 	}
 	if !any {
@@ -108,7 +109,7 @@ func (rl *releaser) dueRows(ctx context.Context) (list []heldRow, err error) {
 	scan := func(rows *sql.Rows, h *heldRow) error {
 		return rows.Scan(&h.id, &h.number, &h.eventID, &h.aggregateType, &h.aggregateID, &h.size)
 	}
-	heads, err := store.All(ctx, rl.db.Reader(), scan, columns+`WHERE state IN ('dead', 'retrying') AND state = 'retrying' AND source = ? ORDER BY id LIMIT ?`, rl.record.path, releaseRows)
+	heads, err := store.All(ctx, private.Reader(rl.db), scan, columns+`WHERE state IN ('dead', 'retrying') AND state = 'retrying' AND source = ? ORDER BY id LIMIT ?`, rl.record.path, releaseRows)
 	if err != nil {
 		return nil, err
 	}
@@ -117,7 +118,7 @@ func (rl *releaser) dueRows(ctx context.Context) (list []heldRow, err error) {
 		if h.aggregateType == "" || h.aggregateID == "" {
 			continue
 		}
-		waiting, err := store.All(ctx, rl.db.Reader(), scan, columns+`WHERE aggregate_id = ? AND aggregate_type = ? AND id > ? AND state <> 'discarded'
+		waiting, err := store.All(ctx, private.Reader(rl.db), scan, columns+`WHERE aggregate_id = ? AND aggregate_type = ? AND id > ? AND state <> 'discarded'
 				AND state = 'blocked' AND source = ? ORDER BY id LIMIT ?`, h.aggregateID, h.aggregateType, h.id, rl.record.path, releaseRows/len(heads))
 		if err != nil {
 			return nil, err

@@ -7,6 +7,7 @@ import (
 	"sync"
 	"time"
 
+	"outlog/internal/base/private"
 	"outlog/internal/base/sqlcode"
 	"outlog/store"
 )
@@ -136,7 +137,7 @@ func (r *remover) checkBacklog(ctx context.Context) error {
 	if r.record.legacyHead == 0 {
 		return nil
 	}
-	waits, err := r.record.legacyBacklog(ctx, r.db.Reader())
+	waits, err := r.record.legacyBacklog(ctx, private.Reader(r.db))
 	if err != nil {
 		return err
 	}

@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"outlog/internal/base/damage"
+	"outlog/internal/base/private"
 	"outlog/outbox"
 	"outlog/store"
 )
@@ -19,7 +20,7 @@ import (
 // event's checksum, so a row that has changed too restores nothing. intakes must have begun. Cost: it
 // reads the whole ledger.
 func Repair(ctx context.Context, db *store.DB, intakes []*Intake, position int64) error {
-	stored, err := damage.ScanEvent(db.Reader().QueryRowContext(ctx, `SELECT `+damage.EventColumns+`, checksum FROM outbox WHERE position = ?`, position))
+	stored, err := damage.ScanEvent(private.Reader(db).QueryRowContext(ctx, `SELECT `+damage.EventColumns+`, checksum FROM outbox WHERE position = ?`, position))
 	if errors.Is(err, sql.ErrNoRows) {
 		return damage.ErrChanged
 	}
@@ -31,7 +32,7 @@ func Repair(ctx context.Context, db *store.DB, intakes []*Intake, position int64
 	}
 	var path string
 	var number int64
-	_, err = store.Found(db.Reader().QueryRowContext(ctx, `SELECT s.name, r.number FROM intake_rows r JOIN intake_sources s ON s.id = r.source WHERE r.position = ?`, position), &path, &number)
+	_, err = store.Found(private.Reader(db).QueryRowContext(ctx, `SELECT s.name, r.number FROM intake_rows r JOIN intake_sources s ON s.id = r.source WHERE r.position = ?`, position), &path, &number)
 	if err != nil {
 		return err
 	}

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 
+	"outlog/internal/base/private"
 	"outlog/store"
 )
 
@@ -42,7 +43,7 @@ func (m *importer) afterCursor(ctx context.Context, rows []Row) (after []Row, co
 	if len(rows) == 0 {
 		return nil, false, nil
 	}
-	continues, err = m.record.atCursor(ctx, m.db.Reader(), &rows[0])
+	continues, err = m.record.atCursor(ctx, private.Reader(m.db), &rows[0])
 	return rows[1:], continues, err
 }
 

@@ -9,6 +9,7 @@ import (
 	"strings"
 
 	"outlog/internal/base/platform"
+	"outlog/internal/base/private"
 	"outlog/internal/engine/parked"
 	"outlog/outbox"
 	"outlog/store"
@@ -71,7 +72,7 @@ const (
 // findTenantRecord returns the record that belongs to a tenant's file, or an empty one. Equal rows do
 // not suffice here as they do for a listed file, because no operator has chosen the file: it may be a backup.
 func (o *origin) findTenantRecord(ctx context.Context) (record, error) {
-	q := o.db.Reader()
+	q := private.Reader(o.db)
 	named, err := readRecords(ctx, q, isNamed, o.opts.tenant)
 	if err != nil {
 		return record{}, err
@@ -101,7 +102,7 @@ func (o *origin) findTenantRecord(ctx context.Context) (record, error) {
 // unlessMovedAside returns the record of a file that has another name now. If that contains its old one, as acme.old
 // does, the file may only make way for a backup. Then it returns a new record, which is held as a copy.
 func (o *origin) unlessMovedAside(ctx context.Context, s record) (record, error) {
-	if err := s.readTenancy(ctx, o.db.Reader()); err != nil {
+	if err := s.readTenancy(ctx, private.Reader(o.db)); err != nil {
 		return record{}, err
 	}
 	if s.tenant == "" || s.tenant == o.opts.tenant || !strings.Contains(o.opts.tenant, s.tenant) || s.path == o.source.Name() {

@@ -11,6 +11,7 @@ import (
 	"sync"
 	"time"
 
+	"outlog/internal/base/private"
 	"outlog/internal/base/retry"
 	"outlog/outbox"
 	"outlog/store"
@@ -103,7 +104,7 @@ func (t *Tenants) newIntake(name, path, from string) (*Intake, error) {
 
 // isFirstStart reports whether no start with a pattern has been completed.
 func (t *Tenants) isFirstStart(ctx context.Context) (first bool, err error) {
-	err = t.db.Reader().QueryRowContext(ctx, `SELECT NOT EXISTS (SELECT 1 FROM intake_pattern)`).Scan(&first)
+	err = private.Reader(t.db).QueryRowContext(ctx, `SELECT NOT EXISTS (SELECT 1 FROM intake_pattern)`).Scan(&first)
 	return first, err
 }
 
@@ -136,7 +137,7 @@ func (t *Tenants) Check(ctx context.Context) error {
 
 // noteSuccessions finds the names of removed tenants that were taken while no service ran.
 func (t *Tenants) noteSuccessions(ctx context.Context, files map[string]string) error {
-	free, err := store.All(ctx, t.db.Reader(), func(rows *sql.Rows, name *string) error { return rows.Scan(name) },
+	free, err := store.All(ctx, private.Reader(t.db), func(rows *sql.Rows, name *string) error { return rows.Scan(name) },
 		`SELECT tenant FROM intake_tenants CROSS JOIN intake_sources ON id = source GROUP BY tenant HAVING NOT max(listed)`)
 	if err != nil {
 		return err
@@ -223,9 +224,9 @@ func (t *Tenants) Close() {
 
 // scan makes the members agree with the folder and the log.
 func (t *Tenants) scan(ctx context.Context, from string) {
-	asked, errAsked := readClosings(ctx, t.db.Reader(), `file = '' AND error = ''`) // first, so that the files include theirs
+	asked, errAsked := readClosings(ctx, private.Reader(t.db), `file = '' AND error = ''`) // first, so that the files include theirs
 	files, unlisted := t.folder.Files()
-	stored, err := readTenants(ctx, t.db.Reader(), `true`)
+	stored, err := readTenants(ctx, private.Reader(t.db), `true`)
 	err = cmp.Or(errAsked, err, t.leaveClosed(ctx, files))
 	known := make(map[string]Tenant, len(stored))
 	for _, tenant := range stored {

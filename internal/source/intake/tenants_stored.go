@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"outlog/internal/base/platform"
+	"outlog/internal/base/private"
 	"outlog/internal/engine/parked"
 	"outlog/store"
 )
@@ -73,19 +74,19 @@ func (t Tenant) isGone() bool {
 
 // ListTenants returns the tenants in the order of their names. It returns none for a log of an earlier format.
 func ListTenants(ctx context.Context, db *store.DB) ([]Tenant, error) {
-	ok, err := parked.HasTable(ctx, db.Reader(), "intake_tenants")
+	ok, err := parked.HasTable(ctx, private.Reader(db), "intake_tenants")
 	if err != nil {
 		return nil, err
 	}
 	if !ok {
 		return nil, nil
 	}
-	return readTenants(ctx, db.Reader(), `true`)
+	return readTenants(ctx, private.Reader(db), `true`)
 }
 
 // TroubledTenants returns the tenants that wait for an operator. It requires the current format.
 func TroubledTenants(ctx context.Context, db *store.DB) ([]Tenant, error) {
-	return readTenants(ctx, db.Reader(), `missing_since <> 0 OR copied_row <> 0 AND NOT accepted`)
+	return readTenants(ctx, private.Reader(db), `missing_since <> 0 OR copied_row <> 0 AND NOT accepted`)
 }
 
 func readTenants(ctx context.Context, q store.Querier, where string, args ...any) ([]Tenant, error) {
@@ -159,7 +160,7 @@ func AcceptTenants(ctx context.Context, db *store.DB, names []string, reason str
 
 // actOnTenants runs an operator's action on each tenant, and adds it to the history.
 func actOnTenants(ctx context.Context, db *store.DB, names []string, outcome, what, reason string, do func(*store.Tx, Tenant) error) error {
-	current, err := parked.HasTable(ctx, db.Reader(), "intake_tenants")
+	current, err := parked.HasTable(ctx, private.Reader(db), "intake_tenants")
 	if err != nil {
 		return err
 	}
@@ -196,13 +197,13 @@ func noteTenantAction(ctx context.Context, tx *store.Tx, name, outcome, what, re
 
 // IsRemoved reports whether a name has belonged to a tenant, and belongs to none now.
 func IsRemoved(ctx context.Context, db *store.DB, name string) (bool, error) {
-	ok, err := parked.HasTable(ctx, db.Reader(), "intake_tenants")
+	ok, err := parked.HasTable(ctx, private.Reader(db), "intake_tenants")
 	if err != nil {
 		return false, err
 	}
 	if !ok {
 		return false, nil
 	}
-	return store.Found(db.Reader().QueryRowContext(ctx, `SELECT 1 FROM intake_tenants CROSS JOIN intake_sources ON id = source WHERE tenant = ?
+	return store.Found(private.Reader(db).QueryRowContext(ctx, `SELECT 1 FROM intake_tenants CROSS JOIN intake_sources ON id = source WHERE tenant = ?
 		GROUP BY tenant HAVING NOT max(listed)`, name), new(int))
 }

@@ -4,6 +4,7 @@ import (
 	"context"
 
 	"outlog/internal/base/damage"
+	"outlog/internal/base/private"
 	"outlog/store"
 )
 
@@ -15,7 +16,7 @@ type ChangedEvents struct {
 
 // FindChanged reads the whole log, and returns its changed events.
 func FindChanged(ctx context.Context, db *store.DB) (changed ChangedEvents, err error) {
-	_, positions, err := damage.CheckEvents(ctx, db.Reader())
+	_, positions, err := damage.CheckEvents(ctx, private.Reader(db))
 	if err != nil {
 		return changed, err
 	}

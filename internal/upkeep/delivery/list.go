@@ -9,6 +9,7 @@ import (
 	"slices"
 	"time"
 
+	"outlog/internal/base/private"
 	"outlog/internal/engine/parked"
 	"outlog/internal/engine/stored"
 	"outlog/store"
@@ -91,7 +92,7 @@ func (s Page) List(ctx context.Context, db *store.DB) ([]Delivery, error) {
 	}
 	if s.State == Delivered {
 		var complete bool
-		if err := db.Reader().QueryRowContext(ctx, `SELECT EXISTS (SELECT 1 FROM outlog_responses WHERE consumer = ? AND failed = 0)
+		if err := private.Reader(db).QueryRowContext(ctx, `SELECT EXISTS (SELECT 1 FROM outlog_responses WHERE consumer = ? AND failed = 0)
 			AND (SELECT count(*) FROM outlog_consumers) <= ?`, s.Consumer, parked.FewTargets).Scan(&complete); err != nil {
 			return nil, fmt.Errorf("list %s deliveries: %w", s.State, err)
 		}
@@ -99,12 +100,12 @@ func (s Page) List(ctx context.Context, db *store.DB) ([]Delivery, error) {
 			query = deliveredFromLog
 		}
 	}
-	facts, err := factsOfConsumer(ctx, db.Reader(), s.Consumer)
+	facts, err := factsOfConsumer(ctx, private.Reader(db), s.Consumer)
 	if err != nil {
 		return nil, fmt.Errorf("list %s deliveries: %w", s.State, err)
 	}
 	facts.unparked = s.State
-	list, err := store.All(ctx, db.Reader(), func(rows *sql.Rows, d *Delivery) error {
+	list, err := store.All(ctx, private.Reader(db), func(rows *sql.Rows, d *Delivery) error {
 		var created, micros int64
 		var at sql.Null[int64]
 		event := []any{&d.EventID, &d.Position, &d.Type, &d.AggregateType, &d.AggregateID, &d.AggregateVersion, &created}

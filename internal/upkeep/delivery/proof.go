@@ -6,6 +6,7 @@ import (
 	"errors"
 
 	"outlog/internal/base/damage"
+	"outlog/internal/base/private"
 	"outlog/internal/engine/parked"
 	"outlog/store"
 )
@@ -100,7 +101,7 @@ func (p *Proof) add(ctx context.Context, q store.Querier, c queue, what, conditi
 
 // ProveNow is Prove on a snapshot of its own.
 func ProveNow(ctx context.Context, db *store.DB) (*Proof, error) {
-	snapshot, err := db.Reader().BeginTx(ctx, nil)
+	snapshot, err := private.Reader(db).BeginTx(ctx, nil)
 	if err != nil {
 		return nil, err
 	}

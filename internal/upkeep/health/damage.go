@@ -13,6 +13,7 @@ import (
 	"outlog/internal/base/damage"
 	"outlog/internal/base/human"
 	"outlog/internal/base/platform"
+	"outlog/internal/base/private"
 	"outlog/internal/base/retry"
 	"outlog/internal/base/sqlcode"
 	"outlog/store"
@@ -50,20 +51,20 @@ func examine(ctx context.Context, database string, more store.Check) error {
 		return err
 	}
 	defer db.Close()
-	err = CheckPages(ctx, db.Reader(), "1")
+	err = CheckPages(ctx, private.Reader(db), "1")
 	if sqlcode.Of(err)&0xff == sqlite3.SQLITE_ERROR { // a table needs a collation or function that this program lacks
-		err = CheckPages(ctx, db.Reader(), "outbox")
+		err = CheckPages(ctx, private.Reader(db), "outbox")
 	}
 	if err != nil {
 		return err
 	}
-	if err := db.Reader().QueryRowContext(ctx, `SELECT log_id FROM outlog_meta`).Scan(new(string)); err != nil {
+	if err := private.Reader(db).QueryRowContext(ctx, `SELECT log_id FROM outlog_meta`).Scan(new(string)); err != nil {
 		return err
 	}
-	if err := db.Reader().QueryRowContext(ctx, `SELECT count(json(types)) FROM outlog_consumers`).Scan(new(int)); err != nil {
+	if err := private.Reader(db).QueryRowContext(ctx, `SELECT count(json(types)) FROM outlog_consumers`).Scan(new(int)); err != nil {
 		return err
 	}
-	return inSnapshot(ctx, db.Reader(), more)
+	return inSnapshot(ctx, private.Reader(db).DB, more)
 }
 
 // AsDamage returns an error that matches sqlcode.ErrDamaged, for an error of reading a file that is known to be

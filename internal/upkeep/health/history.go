@@ -8,6 +8,7 @@ import (
 	"strings"
 	"time"
 
+	"outlog/internal/base/private"
 	"outlog/internal/upkeep/health/rules"
 	"outlog/outbox"
 	"outlog/store"
@@ -58,7 +59,7 @@ func Note(ctx context.Context, tx outbox.Execer, at time.Time, what, detail stri
 // ReadHistory returns the last limit entries after an entry, the oldest first. An action on
 // several events is one entry.
 func ReadHistory(ctx context.Context, db *store.DB, after int64, limit int) ([]Happening, error) {
-	list, err := store.All(ctx, db.Reader(), scanHappening, `SELECT * FROM (SELECT id, at, outcome, consumer, event_id, error,
+	list, err := store.All(ctx, private.Reader(db), scanHappening, `SELECT * FROM (SELECT id, at, outcome, consumer, event_id, error,
 			iif(outcome = 'reset' AND json_valid(error), coalesce(error ->> 'user', ''), actor), events, incident FROM outlog_attempts
 		WHERE id > ? AND outcome <> 'failed' AND (outcome <> 'reset' OR event_id = '') AND part_of = 0 ORDER BY id DESC LIMIT ?) ORDER BY id`, after, limit)
 	if err != nil {

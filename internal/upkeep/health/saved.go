@@ -8,6 +8,7 @@ import (
 	"sync"
 	"time"
 
+	"outlog/internal/base/private"
 	"outlog/internal/upkeep/health/rules"
 	"outlog/outbox"
 	"outlog/store"
@@ -64,7 +65,7 @@ func ReadSaved(ctx context.Context, q store.Querier) (s rules.State, found bool,
 // Start begins the regular checks of a process with what the log has saved, and returns the open entries of
 // the history. After an error the checks begin without them. Save must follow.
 func Start(ctx context.Context, db *store.DB, w *Watch) ([]Incident, error) {
-	saved, open, err := readStart(context.WithoutCancel(ctx), db.Reader()) // a stop must not replace the saved state by an empty one
+	saved, open, err := readStart(context.WithoutCancel(ctx), private.Reader(db)) // a stop must not replace the saved state by an empty one
 	w.mu.Lock()
 	w.state = saved
 	w.unsaved.saved = saved

@@ -11,6 +11,7 @@ import (
 
 	"github.com/oklog/ulid/v2"
 
+	"outlog/internal/base/private"
 	"outlog/internal/engine/parked"
 	"outlog/outbox"
 	"outlog/store"
@@ -123,7 +124,7 @@ func forget(ctx context.Context, db *store.DB, m mark, written time.Time, p *pac
 
 // forget sweeps the table, if the log has it, and returns how many records were old.
 func (t records) forget(ctx context.Context, db *store.DB, m mark, p *pace) (int64, error) {
-	has, err := parked.HasTable(ctx, db.Reader(), t.table)
+	has, err := parked.HasTable(ctx, private.Reader(db), t.table)
 	s := sweep{records: t, db: db, mark: m}
 	if has && t.event != "NULL" {
 		s.rows, err = readLedger(ctx, db)
@@ -173,7 +174,7 @@ func (s *sweep) next(ctx context.Context) (more bool, err error) {
 	}
 	var old []candidate
 	var seen int
-	err = s.db.Scan(ctx, query+` ORDER BY `+key, append([]any{s.through, s.newestAt}, s.after...), func(v []driver.Value) bool {
+	err = private.Reader(s.db).Scan(ctx, query+` ORDER BY `+key, append([]any{s.through, s.newestAt}, s.after...), func(v []driver.Value) bool {
 		c := candidate{key: make([]any, len(s.key))}
 		for i := range c.key {
 			c.key[i] = v[2+i]
@@ -238,7 +239,7 @@ func (l ledger) mayHave(eventID string) bool {
 
 func readLedger(ctx context.Context, db *store.DB) (ledger, error) {
 	l := ledger{maphash.MakeSeed(), make([]byte, ledgerBytes)}
-	err := db.Scan(ctx, `SELECT event_id FROM intake_rows`, nil, func(v []driver.Value) bool {
+	err := private.Reader(db).Scan(ctx, `SELECT event_id FROM intake_rows`, nil, func(v []driver.Value) bool {
 		id, _ := v[0].(string)
 		b, bit := l.bit(id)
 		*b |= bit

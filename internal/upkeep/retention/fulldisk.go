@@ -6,6 +6,7 @@ import (
 	"log/slog"
 
 	"outlog/internal/base/platform"
+	"outlog/internal/base/private"
 	"outlog/internal/base/sqlcode"
 	"outlog/store"
 )
@@ -36,7 +37,7 @@ func update(ctx context.Context, db *store.DB, change func(*store.Tx) error) err
 		return err
 	}
 
-	if _, checkpointErr := db.Reader().ExecContext(ctx, `PRAGMA wal_checkpoint(RESTART)`); checkpointErr != nil {
+	if _, checkpointErr := private.Reader(db).ExecContext(ctx, `PRAGMA wal_checkpoint(RESTART)`); checkpointErr != nil {
 		return errors.Join(err, checkpointErr)
 	}
 	return db.UpdateLazy(ctx, change)

@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"outlog/internal/base/human"
+	"outlog/internal/base/private"
 	"outlog/internal/base/retry"
 	"outlog/internal/engine/parked"
 	"outlog/internal/engine/stored"
@@ -127,7 +128,7 @@ func (l *Loop) HasRun() bool { return l.hasRun.Load() }
 // file is then mostly that program's own, and keeps all its events anyway.
 func (l *Loop) erase(ctx context.Context, bytes int64) error {
 	if l.opts.Rule == (Rule{}) && l.opts.Forget == 0 {
-		imports, err := parked.HasTable(ctx, l.db.Reader(), "intake_sources")
+		imports, err := parked.HasTable(ctx, private.Reader(l.db), "intake_sources")
 		if err != nil {
 			return err
 		}
@@ -243,7 +244,7 @@ func (l *Loop) records(ctx context.Context) error {
 // forget deletes the records that have an age. For an age below Forget, it does nothing unless a
 // further event has reached that age.
 func (l *Loop) forget(ctx context.Context, now time.Time, age time.Duration) error {
-	m, err := markBefore(ctx, l.db.Reader(), now.Add(-age))
+	m, err := markBefore(ctx, private.Reader(l.db), now.Add(-age))
 	if err != nil {
 		return err
 	}
@@ -268,7 +269,7 @@ func (l *Loop) inboxes(ctx context.Context) error {
 	if l.opts.InboxWindow < 0 {
 		return nil
 	}
-	names, err := stored.Names(ctx, l.db.Reader())
+	names, err := stored.Names(ctx, private.Reader(l.db))
 	for _, name := range names {
 		if err == nil {
 			err = l.memory.repeat(ctx, func() (bool, error) { return stored.TrimInbox(ctx, l.db, name, l.opts.InboxWindow, chunkRows) })
