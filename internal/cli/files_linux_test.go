@@ -117,9 +117,9 @@ func TestBackupNeedsRoom(t *testing.T) {
 	require.Empty(t, left)
 }
 
-// TestWritersLeaveCheckpointsToTheService: a command that writes beside a
-// service moves nothing into the database file, however much it writes.
-func TestWritersLeaveCheckpointsToTheService(t *testing.T) {
+// TestWritersRespectExternalCheckpoint: a command moves nothing into the database file, however
+// much it writes, if the running service leaves checkpoints to another program.
+func TestWritersRespectExternalCheckpoint(t *testing.T) {
 	dir := t.TempDir()
 	d := dataDir{dir}
 	used(t, dir, func(string) {})
@@ -145,6 +145,8 @@ func TestWritersLeaveCheckpointsToTheService(t *testing.T) {
 	l, err := platform.Own(d.log().Database())
 	require.NoError(t, err)
 	defer l.Release()
+	require.Less(t, written(), int64(all), "an idle service would let the write-ahead log grow")
+	l.SetExternalCheckpoint()
 	require.GreaterOrEqual(t, written(), int64(all))
 }
 
