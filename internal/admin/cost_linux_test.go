@@ -62,6 +62,10 @@ func (r *rig) lookUpCosts() map[string]int {
 		_, err := admin.ListDead(ctx, db, "", 100)
 		return err
 	})
+	measure("inbox", func(db *store.DB) error {
+		_, err := stored.TrimInbox(ctx, db, "mail", 1_000_000, 1000)
+		return err
+	})
 	measure("retry", func(db *store.DB) error {
 		aggregate, err := admin.FindAggregate(ctx, db, "order/7")
 		require.NoError(r.t, err)

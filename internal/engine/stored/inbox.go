@@ -31,8 +31,14 @@ func Forget(ctx context.Context, tx *store.Tx, after, through int64) error {
 
 // inboxSpan reads what a consumer's inbox may lose: the rows of the events
 // after from, up to through, which is window positions below what it needs.
+// It searches the parked events by state, because no index has all of them in log order.
 const inboxSpan = `SELECT max(c.inbox_through, c.start_position, m.pruned_through),
-	min(c.position, coalesce((SELECT min(position) - 1 FROM outlog_parked WHERE consumer = c.name), c.position)) - ?2
+	min(c.position, coalesce((SELECT min(position) - 1 FROM (
+		SELECT min(position) AS position FROM outlog_parked INDEXED BY outlog_parked_dead WHERE consumer = ?1 AND state = 'dead'
+		UNION ALL SELECT min(position) FROM outlog_parked INDEXED BY outlog_parked_due WHERE consumer = ?1 AND state = 'running'
+		UNION ALL SELECT min(position) FROM outlog_parked INDEXED BY outlog_parked_waiting WHERE consumer = ?1 AND state = 'retrying'
+		UNION ALL SELECT min(position) FROM outlog_parked INDEXED BY outlog_parked_waiting WHERE consumer = ?1 AND state = 'blocked'
+		UNION ALL SELECT min(position) FROM outlog_parked INDEXED BY outlog_parked_waiting WHERE consumer = ?1 AND state = 'delayed')), c.position)) - ?2
 	FROM outlog_consumers c, outlog_meta m WHERE c.name = ?1`
 
 // TrimInbox deletes old rows from a consumer's inbox, the table that records which events

@@ -82,18 +82,23 @@ func (s Stakes) union(other Stakes) Stakes {
 		Skipped: s.Skipped || other.Skipped, Kept: s.Kept || other.Kept, Rowless: s.Rowless || other.Rowless, Headquarters: s.Headquarters || other.Headquarters}
 }
 
-// noteStakes stores the stakes of the running service.
-func (r *Runner) noteStakes(ctx context.Context) {
+// noteStakes stores the stakes of the running service, and reports whether it could.
+func (r *Runner) noteStakes(ctx context.Context) bool {
 	db := r.node.Store()
 	if db.Replaced() != nil { // The directory may be a backup by now.
-		return
+		return false
 	}
 	before := ReadStakes(db.Path())
-	wereKept := before != nil && before.Kept
-	kept := slices.ContainsFunc(r.allIntakes(), func(in *intake.Intake) bool { return keepsRows(in.Status(), wereKept) })
-	if err := storeStakes(ctx, db, before, kept); err != nil {
+	err := storeStakes(ctx, db, before, r.anyKeepsRows(before != nil && before.Kept))
+	if err != nil {
 		r.log.Debug("the facts for a recovery are not stored yet", "error", err)
 	}
+	return err == nil
+}
+
+// anyKeepsRows is keepsRows for all tables.
+func (r *Runner) anyKeepsRows(before bool) bool {
+	return slices.ContainsFunc(r.allIntakes(), func(in *intake.Intake) bool { return keepsRows(in.Status(), before) })
 }
 
 // keepsRows reports whether a table keeps its delivered rows. If this run cannot tell yet, that is as before.
@@ -114,12 +119,18 @@ func (r *Runner) watchStakes(ctx context.Context) {
 	commits, stop := r.node.Store().SubscribeAll()
 	defer stop()
 	defer r.noteStakes(context.WithoutCancel(ctx))
+	hasReadLog := false // since its last commit
 	for rest := time.Second; retry.Pause(ctx, rest); {
 		began := time.Now()
-		r.noteStakes(ctx)
+		stakes := ReadStakes(r.node.Store().Path())
+		isCurrent := hasReadLog && stakes != nil && stakes.Kept == r.anyKeepsRows(stakes.Kept)
+		if !isCurrent {
+			hasReadLog = r.noteStakes(ctx)
+		}
 		rest = min(max(time.Second, 50*time.Since(began)), time.Minute) // the cost grows with the backlog
 		select {
 		case <-commits:
+			hasReadLog = false
 		case <-time.After(time.Minute): // rows that stay cause no commit
 		case <-ctx.Done():
 		}
