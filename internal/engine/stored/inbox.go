@@ -4,6 +4,7 @@ import (
 	"context"
 	"fmt"
 
+	"outlog/internal/base/private"
 	"outlog/store"
 )
 
@@ -50,7 +51,7 @@ const inboxSpan = `SELECT max(c.inbox_through, c.start_position, m.pruned_throug
 // does nothing until at least limit positions can be trimmed.
 func TrimInbox(ctx context.Context, db *store.DB, name string, window int64, limit int) (more bool, err error) {
 	var from, through int64
-	found, err := store.Found(db.Reader().QueryRowContext(ctx, inboxSpan, name, window), &from, &through)
+	found, err := store.Found(private.Reader(db).QueryRowContext(ctx, inboxSpan, name, window), &from, &through)
 	if err != nil {
 		return false, err
 	}

@@ -7,6 +7,7 @@ import (
 	"slices"
 	"time"
 
+	"outlog/internal/base/private"
 	"outlog/internal/base/retry"
 	"outlog/internal/engine/stored"
 	"outlog/internal/fleet/headquarters"
@@ -49,11 +50,11 @@ func StoreStakes(ctx context.Context, db *store.DB) error {
 func storeStakes(ctx context.Context, db *store.DB, before *Stakes, kept bool) error {
 	s := Stakes{Kept: kept}
 	var errs [5]error
-	s.Targets, errs[0] = stored.Names(ctx, db.Reader())
-	s.Paused, errs[1] = store.All(ctx, db.Reader(), scanText, `SELECT name FROM outlog_consumers WHERE paused ORDER BY name`)
-	s.Skipped, errs[2] = intake.AnySkipped(ctx, db.Reader())
-	s.Headquarters, errs[3] = headquarters.Collects(ctx, db.Reader())
-	s.Rowless, errs[4] = intake.AnyRowless(ctx, db.Reader())
+	s.Targets, errs[0] = stored.Names(ctx, private.Reader(db))
+	s.Paused, errs[1] = store.All(ctx, private.Reader(db), scanText, `SELECT name FROM outlog_consumers WHERE paused ORDER BY name`)
+	s.Skipped, errs[2] = intake.AnySkipped(ctx, private.Reader(db))
+	s.Headquarters, errs[3] = headquarters.Collects(ctx, private.Reader(db))
+	s.Rowless, errs[4] = intake.AnyRowless(ctx, private.Reader(db))
 	if err := errors.Join(errs[:]...); err != nil {
 		return err
 	}
