@@ -342,3 +342,36 @@ func TestValidEventsPassRejectedOnesOfTheirTenant(t *testing.T) {
 		}
 	}
 }
+
+func TestRejectedTenantLeavesTheRateToTheOthers(t *testing.T) {
+	seed := testkit.Seed(t)
+	synctest.Test(t, func(t *testing.T) {
+		random := rand.New(rand.NewPCG(seed, 0))
+		isBad := func(_ float64, events []dispatch.Event) bool { return strings.HasPrefix(events[0].AggregateID, "bad:") }
+		r, to := newRig(t), newReceiver(seed, 1, when(isBad, status(422, 0)))
+		r.add(ofTenant(random, "bad", 400, 1<<30))
+		defer r.run(dispatch.Settings{Sender: to, Tenants: true, Schedule: dispatch.Schedule{Batch: 1, Rate: dispatch.Rate{PerSecond: 5}}})()
+		pass(20 * time.Second)
+
+		r.add(ofTenant(random, "good", 50, 1<<30))
+		pass(12 * time.Second)
+		to.mu.Lock()
+		defer to.mu.Unlock()
+		require.Equal(t, 50, to.passed)
+	})
+}
+
+func TestRejectedImportSparesTheReceiversQuota(t *testing.T) {
+	seed := testkit.Seed(t)
+	synctest.Test(t, func(t *testing.T) {
+		always := func(float64, []dispatch.Event) bool { return true }
+		r, to := newRig(t), newReceiver(seed, 1, when(always, status(422, 0)))
+		r.add(ofTenant(rand.New(rand.NewPCG(seed, 0)), "bad", 500, 1<<30))
+		defer r.run(dispatch.Settings{Sender: to, Tenants: true, Schedule: dispatch.Schedule{Batch: 1}})()
+		pass(time.Minute)
+
+		to.mu.Lock()
+		defer to.mu.Unlock()
+		require.Less(t, to.refused, 150)
+	})
+}
