@@ -146,7 +146,7 @@ func applicationStatus(err error) error {
 
 // explainWait says why the service of an application cannot run.
 func explainWait(c *runner.Config, err error) string {
-	return errorLine(context.Background(), redact(c.Config, adviseIfBusy(err, "this one takes over when that exits")))
+	return errorLine(context.Background(), redact(c.Config, adviseIfBusy(err, "the waiting outlog takes over when that process exits")))
 }
 
 // runWith opens the log, runs the service or makes one pass, and closes the log.

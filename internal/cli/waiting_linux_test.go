@@ -2,6 +2,7 @@ package cli_test
 
 import (
 	"cmp"
+	"encoding/json"
 	"fmt"
 	"io"
 	"math/rand/v2"
@@ -292,6 +293,8 @@ func TestTargetBeginsWhenAWaitingOutlogFirstHadIt(t *testing.T) {
 	commit(1)
 	old.shell("echo '" + newTargets + "' >> outlog.yaml; until grep -qs late app.db.outlog/outlog.db.overlap; do sleep 0.01; done")
 	commit(2)
+	old.shell("outlog backup during")
+	require.FileExists(t, filepath.Join(old.Dir, "during", "outlog.db.overlap"))
 	require.NoError(t, waiting.Process.Kill())
 	waiting.exits(-1)
 	old.shell("touch end")
@@ -301,6 +304,42 @@ func TestTargetBeginsWhenAWaitingOutlogFirstHadIt(t *testing.T) {
 	require.Equal(t, []int{2}, old.deliveredRows())
 	require.NoFileExists(t, filepath.Join(old.Dir, "late"))
 	require.NoFileExists(t, filepath.Join(old.Dir, "app.db.outlog", "outlog.db.overlap"))
+}
+
+func TestLeasedEventComesAgainAfterOneThatTheOverlapMissed(t *testing.T) {
+	t.Parallel()
+	type leased struct{ Type, Receipt string }
+	post := func(url, body string) (response struct{ Events []leased }) {
+		r, err := http.Post(url, "application/json", strings.NewReader(body))
+		require.NoError(t, err)
+		defer r.Body.Close()
+		require.NoError(t, json.NewDecoder(r.Body).Decode(&response))
+		return response
+	}
+	lease := func(url, wantType string) (receipt string) {
+		events := post(url+"/pull/jobs?wait=30s&lease=1h", "").Events
+		require.Len(t, events, 1)
+		require.Equal(t, wantType, events[0].Type)
+		return events[0].Receipt
+	}
+
+	old := newParent(t, "deliver:\n  jobs: { pull: true, types: [Old] }\n", untilEnd)
+	oldURL := old.await(serving)[0]
+	old.shell(`sed -i 's/Old/Old, New/' outlog.yaml`)
+	next := newParent(t, "", `echo "serving $OUTLOG_URL"; exec sleep 600`)
+	next.Dir = old.Dir
+	nextURL := next.await(serving)[0]
+
+	old.shell(strings.Replace(emit(1), "OrderPlaced", "New", 1) + strings.Replace(emit(1), "OrderPlaced", "Old", 1))
+	heldReceipt := lease(oldURL, "Old")
+	old.shell("touch end")
+	old.exits(0)
+	next.await(isReady)
+
+	for _, receipt := range []string{heldReceipt, lease(nextURL, "New")} {
+		post(nextURL+"/pull/jobs/ack", fmt.Sprintf(`{"receipts": [%q]}`, receipt))
+	}
+	lease(nextURL, "Old")
 }
 
 // stopContainer sends SIGTERM to process 1 of a parent in a namespace.

@@ -149,15 +149,21 @@ func Archived(dir string) bool {
 }
 
 // CopyRecord copies the record into a backup, if there is one. It applies again once the backup
-// is restored to the original's path.
+// is restored to the original's path. It also copies the times of an overlapping deployment.
 func CopyRecord(from, to string) error {
-	text, err := os.ReadFile(filepath.Join(from, startedName))
-	if errors.Is(err, os.ErrNotExist) {
-		return nil
-	} else if err != nil {
-		return err
+	for _, name := range []string{startedName, filepath.Base(overlapPath(from))} {
+		text, err := os.ReadFile(filepath.Join(from, name))
+		if errors.Is(err, os.ErrNotExist) {
+			continue
+		}
+		if err != nil {
+			return err
+		}
+		if err := os.WriteFile(filepath.Join(to, name), text, 0o600); err != nil {
+			return err
+		}
 	}
-	return os.WriteFile(filepath.Join(to, startedName), text, 0o600)
+	return nil
 }
 
 // Describes reports whether a configuration file has this data directory.

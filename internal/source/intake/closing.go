@@ -146,7 +146,8 @@ func refuseHeldRows(ctx context.Context, q store.Querier, source string) error {
 	if total > heldRowsNamed {
 		numbers = append(numbers, "…")
 	}
-	return fmt.Errorf("%s invalid or held behind an invalid one (id %s); `outlog intake list` shows which to correct or discard first",
+	return fmt.Errorf("%s invalid or held behind an invalid one (id %s); find the invalid ones with `outlog intake list`, "+
+		"then correct each and run `outlog retry ID`, or run `outlog discard ID --reason TEXT`",
 		human.Count(total, "row is", "rows are"), strings.Join(numbers, ", "))
 }
 
