@@ -11,6 +11,7 @@ import (
 	"outlog/internal/admin"
 	"outlog/internal/admin/reach"
 	"outlog/internal/dev/testkit"
+	"outlog/internal/engine/parked"
 	"outlog/internal/engine/stored"
 	"outlog/node"
 	"outlog/store"
@@ -65,6 +66,9 @@ func (r *rig) lookUpCosts() map[string]int {
 	measure("inbox", func(db *store.DB) error {
 		_, err := stored.TrimInbox(ctx, db, "mail", 1_000_000, 1000)
 		return err
+	})
+	measure("start", func(db *store.DB) error {
+		return db.Update(ctx, func(tx *store.Tx) error { return parked.Queue{Consumer: "mail"}.ReleaseAll(ctx, tx) })
 	})
 	measure("retry", func(db *store.DB) error {
 		aggregate, err := admin.FindAggregate(ctx, db, "order/7")

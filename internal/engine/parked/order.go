@@ -100,8 +100,18 @@ var (
 		WHERE consumer = ?1 AND event_id = (SELECT event_id FROM outlog_parked WHERE consumer = ?1 AND aggregate_type = ?3 AND aggregate_id = ?4
 			AND state = 'blocked' ORDER BY position LIMIT 1) AND NOT ` + isOutOfTurn("k") + ` RETURNING event_id`)
 	blockAgain = forms(`UPDATE outlog_parked AS k SET state = 'blocked' WHERE consumer = ?1 AND event_id = ?2 AND ` + isOutOfTurn("k"))
-	releaseAll = forms(`UPDATE outlog_parked AS k SET state = 'retrying', next_attempt_at = ?2, delay_us = 0
-		WHERE consumer = ?1 AND state = 'blocked' AND NOT ` + isOutOfTurn("k"))
+
+	// Only the first blocked event of an aggregate can be free. Each + makes SQLite read the consumer's
+	// rows in the table's order, instead of looking them up at random from an index.
+	releaseAll = forms(`
+		UPDATE outlog_parked AS k SET state = 'retrying', next_attempt_at = ?2, delay_us = 0
+		WHERE consumer = ?1 AND event_id IN (
+			SELECT event_id FROM (
+				SELECT event_id, min(position) FROM outlog_parked
+				WHERE consumer = (SELECT consumer FROM outlog_parked WHERE consumer = ?1 AND state = 'blocked')
+					AND +state = 'blocked'
+				GROUP BY +aggregate_id, +aggregate_type))
+			AND NOT ` + isOutOfTurn("k"))
 )
 
 // forms returns a statement without and with SkipDead. BLOCKING must end a list of states of the
