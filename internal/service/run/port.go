@@ -39,7 +39,8 @@ func (a *Application) address() string {
 	return web.Reachable(a.port.Addr())
 }
 
-// listener is service.HTTP.Listen. It fails if an explicit address is taken, but not if the default is.
+// listener is service.HTTP.Listen. It fails if an explicit address is taken, but not if another
+// program has the default.
 func (a *Application) listener(string, string) (net.Listener, error) {
 	err := a.openPort()
 	deadline := time.Now().Add(portHandOverTime)
@@ -49,7 +50,9 @@ func (a *Application) listener(string, string) (net.Listener, error) {
 	}
 
 	if err != nil {
-		if a.config.Given("http") || a.port.Addr() == nil {
+		// Other programs know a predecessor's port, so it is worth waiting for.
+		predecessorHasPort := waiterListensOn(a.config.Dir, a.config.Access.Addr)
+		if a.config.Given("http") || predecessorHasPort || a.port.Addr() == nil {
 			return nil, err
 		}
 		a.Log.Warn("the default port is taken, so outlog uses a free one", "http", a.address(),

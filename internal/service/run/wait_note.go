@@ -25,6 +25,7 @@ type waitNote struct {
 	Reason        string    `json:"reason"`
 	Since         time.Time `json:"since"`
 	AwaitsRestore bool      `json:"awaits_restore"`
+	Address       string    `json:"http"`
 }
 
 // lockedByte begins the file, because on Windows other processes cannot read the byte that is locked.
@@ -146,6 +147,11 @@ func WhyWaiting(dir string) *health.Reason {
 // AwaitsRestore reports whether an outlog waits because its data directory has disappeared.
 func AwaitsRestore(dir string) bool {
 	return slices.ContainsFunc(readWaitNotes(dir), func(n waitNote) bool { return n.AwaitsRestore })
+}
+
+// waiterListensOn reports whether an outlog that waits for a data directory has an address.
+func waiterListensOn(dir, address string) bool {
+	return slices.ContainsFunc(readWaitNotes(dir), func(n waitNote) bool { return n.Address == address })
 }
 
 // isServed reports whether a service, and not just a command, owns a data directory.

@@ -153,6 +153,12 @@ func TestChildKeepsItsOwnSocketIfTheDefaultPortIsTaken(t *testing.T) {
 		return ln.Addr().String()
 	}
 
+	predecessor, err := waitNote{Address: c.Access.Addr}.publish(c.Dir)
+	require.NoError(t, err)
+	_, err = a.listener("", "")
+	require.Error(t, err, "it waits for the port of a predecessor")
+	withdrawWaitNote(predecessor)
+
 	a.childAddress = start()
 	require.NotEqual(t, c.Access.Addr, a.childAddress)
 	require.NoError(t, taken.Close())
