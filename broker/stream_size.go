@@ -179,5 +179,5 @@ func isOutOfSpace(err error) bool {
 
 func streamFullError(cause error) error {
 	return fmt.Errorf("%w: %w; events wait in the log until you give the NATS account more storage, "+
-		"or set the stream's max_bytes yourself so that it drops its oldest messages", private.ErrStreamFull, cause)
+		"or lower the stream's max_bytes by at least a tenth, so that it drops its oldest messages", private.ErrStreamFull, cause)
 }

@@ -53,7 +53,7 @@ type DivergedError struct {
 }
 
 func (e *DivergedError) Error() string {
-	return fmt.Sprintf("%v: sequence %d is event %s at position %d, but %s; begin a new mirror in an empty database",
+	return fmt.Sprintf("%v: sequence %d is event %s at position %d, but %s; begin a new mirror in an empty database, with the option Now if the stream still has messages from before a recovery or restore",
 		ErrDiverged, e.Seq, e.EventID, e.Position, e.Reason)
 }
 

@@ -310,3 +310,24 @@ func TestNamedEmbeddedStreamIsReadableAfterDrain(t *testing.T) {
 	m, _ := start(t, node.Options{NATS: broker.NATS{URL: url, Name: "shop"}, Mirror: mirror.Options{Log: n.Log().ID()}}, recorder("a", "Placed"))
 	require.Eventually(t, func() bool { return len(effectIDs(t, m, "a")) == int(last) }, testkit.Limit, time.Millisecond)
 }
+
+func TestUnneededTakeoverExpires(t *testing.T) {
+	t.Parallel()
+	c := startServers(t, 1)
+	original, replacement := node.Options{Dir: t.TempDir()}, node.Options{Dir: t.TempDir()}
+
+	n, stop := c.external(1, original)
+	waitPublished(t, n, appendMany(t, n, 1))
+	require.NoError(t, relay.KeepStream(t.Context(), n.Store()))
+	waitPublished(t, n, appendMany(t, n, 1))
+	require.NoError(t, n.Store().Backup(t.Context(), node.DatabasePath(replacement.Dir)))
+	stop()
+
+	n, stop = c.external(1, replacement)
+	require.NoError(t, relay.KeepStream(t.Context(), n.Store()))
+	waitPublished(t, n, appendMany(t, n, 1))
+	stop()
+
+	n, _ = c.external(1, original)
+	waitRelayError(t, n, "outlog identity keep")
+}

@@ -20,21 +20,39 @@ Event = dict[str, Any]
 PAGE_SIZE = 500
 
 SCHEMA = """
-CREATE TABLE IF NOT EXISTS prices (sku TEXT PRIMARY KEY, cents INTEGER NOT NULL);
+CREATE TABLE IF NOT EXISTS prices (sku TEXT PRIMARY KEY, cents INTEGER);
 CREATE TABLE IF NOT EXISTS commands (
     event_id TEXT PRIMARY KEY, type TEXT NOT NULL, payload TEXT NOT NULL, done_at TEXT
 );
-CREATE TABLE IF NOT EXISTS follow_cursor AS SELECT 0 AS position, '' AS event_id;
+CREATE TABLE IF NOT EXISTS follow_cursor AS SELECT 0 AS position, '' AS event_id, '' AS created_at;
 """
 
 
-def fetch_page(url: str, position: int, event_id: str) -> list[Event]:
-    """Returns the events after the given one."""
-    query = urllib.parse.urlencode({"after": position, "after_id": event_id, "limit": PAGE_SIZE})
+def fetch_page(url: str, after: int, limit: int) -> list[Event]:
+    """Returns the events after a position."""
+    query = urllib.parse.urlencode({"after": after, "limit": limit})
     headers = {"Authorization": "Bearer " + os.environ["READ_TOKEN"]}
     request = urllib.request.Request(f"{url}/events?{query}", headers=headers)
     with urllib.request.urlopen(request, timeout=60) as response:
         return [json.loads(line) for line in response]
+
+
+def fetch_following(url: str, position: int, event_id: str, created_at: str) -> list[Event] | None:
+    """Returns the events after the given one, or None if the log was replaced.
+
+    A recovered log can import a command again with the same id and position, after other prices.
+    The parameter after_id would miss that, so this also compares the time of the import.
+    """
+    try:
+        events = fetch_page(url, position - 1, 1 + PAGE_SIZE)
+    except urllib.error.HTTPError as error:
+        if error.code != http.HTTPStatus.GONE:
+            raise
+        return None
+
+    if not events or (events[0]["event_id"], events[0]["created_at"]) != (event_id, created_at):
+        return None
+    return events[1:]
 
 
 def apply_event(db: sqlite3.Connection, site: str, event: Event) -> None:
@@ -53,16 +71,13 @@ def apply_event(db: sqlite3.Connection, site: str, event: Event) -> None:
 
 def apply_next_page(db: sqlite3.Connection, url: str, site: str) -> int:
     """Applies the next events in one transaction with the cursor, and returns their number."""
-    position, event_id = db.execute("SELECT position, event_id FROM follow_cursor").fetchone()
-    try:
-        events = fetch_page(url, position, event_id)
-    except urllib.error.HTTPError as error:
-        if error.code != http.HTTPStatus.GONE:
-            raise
-        logging.warning("headquarters' log was replaced; reading it from the beginning")
+    position, event_id, created_at = db.execute("SELECT * FROM follow_cursor").fetchone()
+    events = fetch_following(url, position, event_id, created_at) if position > 0 else None
+    if events is None:
+        if position > 0:
+            logging.warning("headquarters' log was replaced; reading it from the beginning")
         position = 0
-        events = fetch_page(url, position, "")
-
+        events = fetch_page(url, position, PAGE_SIZE)
     if not events:
         return 0
 
@@ -73,7 +88,11 @@ def apply_next_page(db: sqlite3.Connection, url: str, site: str) -> int:
             apply_event(db, site, event)
 
         last = events[-1]
-        db.execute("UPDATE follow_cursor SET position = :position, event_id = :event_id", last)
+        db.execute(
+            """UPDATE follow_cursor
+            SET position = :position, event_id = :event_id, created_at = :created_at""",
+            last,
+        )
         # The site's own outlog sends this receipt to headquarters.
         db.execute(
             """INSERT INTO outbox (aggregate_type, aggregate_id, type, payload)

@@ -91,7 +91,8 @@ func (c *backupCmd) nextStep(ctx context.Context, db *store.DB, prog program.Pro
 		return "", err
 	}
 	if c.streamPlace(ctx) == streamOutside {
-		next += fmt.Sprintf("\nthe stream is on an external NATS server: first run `outlog identity keep --dir %s` if the copy replaces the original, or `outlog identity new --dir %[1]s` if both will run", human.Word(c.To))
+		next += "\nthe stream is on an external NATS server: once the copy is in its place, run `outlog identity keep` there if it replaces the original, " +
+			"or `outlog identity new` if both will run"
 	}
 	return next, nil
 }
