@@ -87,24 +87,18 @@ func (c *Consumer) findMissedEvents(ctx context.Context, routes returnedRoutes) 
 	return missed, nil
 }
 
-// parkMissedEvents turns the result of findMissedEvents into dead letters.
+// parkMissedEvents turns the result of findMissedEvents into dead letters; see setAside.
 func (c *Consumer) parkMissedEvents(ctx context.Context, tx *store.Tx, missed byType) error {
-	const query = `
-		UPDATE outlog_consumers
-		SET ahead_through = max(ahead_through, ?2), unordered_through = max(unordered_through, position)
-		WHERE name = ?1`
+	const query = `UPDATE outlog_consumers SET unordered_through = max(unordered_through, position) WHERE name = ?`
 
 	if len(missed) == 0 {
 		return nil
 	}
 
-	for eventType, positions := range missed {
-		if err := c.queue.ParkMissed(ctx, tx, eventType, positions); err != nil {
-			return err
-		}
+	if _, err := tx.ExecContext(ctx, query, c.opts.Name); err != nil {
+		return err
 	}
-	_, err := tx.ExecContext(ctx, query, c.opts.Name, slices.Max(missed.positions()))
-	return err
+	return c.setAside(ctx, tx, missed, c.queue.ParkMissed)
 }
 
 func (c *Consumer) warnOfMissedEvents(routes returnedRoutes, missed byType) {

@@ -37,8 +37,8 @@ func (n *Node) reportRelease(ctx context.Context, r *health.Report) error {
 	if err != nil {
 		return err
 	}
-	r.Add(unroutedReasons(unrouted)...)
 	members := n.members()
+	r.Add(unroutedReasons(unrouted, members)...)
 	for _, m := range members {
 		stars, err := n.starReasons(ctx, m)
 		if err != nil {
@@ -55,13 +55,18 @@ func (n *Node) reportRelease(ctx context.Context, r *health.Report) error {
 }
 
 // unroutedReasons returns a reason for each consumer that has set events aside, or has missed some.
-func unroutedReasons(all []stored.Unrouted) (list []Reason) {
+func unroutedReasons(all []stored.Unrouted, members []*member) (list []Reason) {
 	byConsumer := map[string][]stored.Unrouted{}
 	for _, group := range all {
 		byConsumer[group.Consumer] = append(byConsumer[group.Consumer], group)
 	}
 	for _, name := range slices.Sorted(maps.Keys(byConsumer)) {
-		list = append(list, unroutedReason(name, byConsumer[name]))
+		isTarget := slices.ContainsFunc(members, func(m *member) bool { return m.Name() == name && m.about.IsTarget })
+		if isTarget {
+			list = append(list, keptDelayedReason(name, byConsumer[name]))
+		} else {
+			list = append(list, unroutedReason(name, byConsumer[name]))
+		}
 	}
 	return list
 }
@@ -88,6 +93,18 @@ func unroutedReason(name string, groups []stored.Unrouted) Reason {
 	}
 
 	text := human.Printable(name) + " " + strings.Join(findings, ", and ")
+	return health.TypeUntaken.Of(health.Component(name), text, strings.Join(advice, "; "))
+}
+
+// keptDelayedReason is unroutedReason for a target.
+func keptDelayedReason(name string, groups []stored.Unrouted) Reason {
+	var events, advice []string
+	for _, group := range groups {
+		events = append(events, human.Count(group.Events, "delayed event", "delayed events")+" of type "+human.Printable(group.Type))
+		advice = append(advice, parked.DelayedAdvice(name, group.Type))
+	}
+
+	text := human.Printable(name) + " has set aside " + strings.Join(events, " and ") + ", which it no longer takes"
 	return health.TypeUntaken.Of(health.Component(name), text, strings.Join(advice, "; "))
 }
 

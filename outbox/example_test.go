@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"os"
 	"path/filepath"
+	"time"
 
 	"outlog/outbox"
 	"outlog/store"
@@ -76,4 +77,16 @@ func check(err error) {
 	if err != nil {
 		panic(err)
 	}
+}
+
+// An event that supersedes cancels the earlier delayed events of its aggregate.
+func ExampleEvent_supersedes() {
+	var visit, page struct{}
+	tomorrow, in30Seconds := time.Now().AddDate(0, 0, 1), time.Now().Add(30*time.Second)
+
+	move := outbox.Event{AggregateType: "visit-reminder", AggregateID: "42", Type: "ReminderDue", Data: visit, NotBefore: tomorrow, Supersedes: true}
+	debounce := outbox.Event{AggregateType: "reindex", AggregateID: "7", Type: "ReindexDue", Data: page, NotBefore: in30Seconds, Supersedes: true}
+	cancel := outbox.Event{AggregateType: "visit-reminder", AggregateID: "42", Type: "ReminderCancelled", Data: visit, Supersedes: true}
+
+	_ = []outbox.Event{move, debounce, cancel} // Append each in the transaction of the change.
 }

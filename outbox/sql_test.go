@@ -61,17 +61,19 @@ func (e sqlEvent) insert(t *testing.T, db *store.DB) error {
 func TestPlainSQLIsChecked(t *testing.T) {
 	db, log := open(t, store.Options{Synchronous: "NORMAL"})
 	notBefore := func(s string) sqlEvent { return sqlEvent{aggregate: "1", headers: `{"not_before":"` + s + `"}`} }
+	supersedes := func(s string) sqlEvent { return sqlEvent{aggregate: "1", headers: `{"outlog_supersedes":"` + s + `"}`} }
 	year := time.Now().Year() + 1
 	for want, events := range map[string][]sqlEvent{
 		"": {{aggregate: "1"}, {aggregate: "1", headers: ""}, {aggregate: "1", headers: "{}"}, {aggregate: "1", headers: "null"},
 			{aggregate: "1", headers: `{"a":"b","c":null}`}, notBefore(""), notBefore(fmt.Sprint(year, "-01-10T00:00:00Z")),
 			notBefore(fmt.Sprint(year, "-01-10T23:59:59.123456789+05:30")), {aggregate: "Müller 5° 日本 🎈"},
 			{aggregate: "1", payload: `{"a":"Müller 5° «日本» \uffff"}`}, {aggregate: "1", payload: []byte{0xff, 0}, contentType: "image/png"},
-			{aggregate: "1", payload: "not JSON"}, {aggregate: "1", id: "01JZZZZZZZZZZZZZZZZZZZZZZZ"}},
+			supersedes("2026-01-10T00:00:00.123+01:00"), {aggregate: "1", payload: "not JSON"}, {aggregate: "1", id: "01JZZZZZZZZZZZZZZZZZZZZZZZ"}},
 		"headers must be a JSON object of strings": {{aggregate: "1", headers: "not json"}, {aggregate: "1", headers: "[]"}, {aggregate: "1", headers: 5},
 			{aggregate: "1", headers: `{"correlation_id":42}`}, {aggregate: "1", headers: `{"a":{}}`}, {aggregate: "1", headers: `{"a":"b"`}},
 		"not_before must be a time": {notBefore("soon"), notBefore("2026-01-10"), notBefore("2026-01-10 00:00:00"), notBefore("2026-01-10T00:00:00"),
 			notBefore("2026-02-30T00:00:00Z"), notBefore("2026-01-10T24:00:00Z"), notBefore("2026-01-10T00:00Z"), notBefore("2026-01-10T00:00:00 Z")},
+		"outlog_supersedes must be the current time": {supersedes(""), supersedes("true"), supersedes("now"), supersedes("2026-01-10 00:00:00"), supersedes("2026-01-10T00:00:00.123")},
 		"event_id must be a ULID": {{aggregate: "1", id: strings.Repeat("Z", 26)}, {aggregate: "1", id: "8" + strings.Repeat("0", 25)}, {aggregate: "1", id: "01J"},
 			{aggregate: "1", id: "01jzzzzzzzzzzzzzzzzzzzzzzz"}, {aggregate: "1", id: ""}},
 		"more than an hour in the future": {{aggregate: "1", id: "7" + strings.Repeat("Z", 25)}, {aggregate: "1", id: ulid.MustNew(ulid.Timestamp(time.Now().Add(2*time.Hour)), nil).String()}},

@@ -31,7 +31,12 @@ func ListDeliveries(ctx context.Context, db *store.DB, page delivery.Page) ([]de
 		}
 		names = append(all, parked.Relay, parked.Upstream)
 	}
-	return page.Across(ctx, db, names, states)
+
+	list, err := page.Across(ctx, db, names, states)
+	if err != nil {
+		return nil, err
+	}
+	return list, AddLiveState(ctx, db, list)
 }
 
 // WithStatus puts a response's status before its text, unless the text has it or it is 0.

@@ -12,7 +12,6 @@ import (
 	"outlog/internal/admin"
 	"outlog/internal/base/human"
 	"outlog/internal/base/private"
-	"outlog/internal/engine/dispatch"
 	"outlog/internal/engine/parked"
 	"outlog/internal/fleet/headquarters"
 	"outlog/internal/service/program"
@@ -152,21 +151,21 @@ func printExplanation(w io.Writer, x *admin.Explanation, dir string, words progr
 	for i := range x.Consumers {
 		c := x.Consumers[i]
 		c.History = c.Timeline()
-		c.Account.Rate = rateOf(service, c.Name)
+		c.Account = withTarget(c.Account, service)
 		printFate(t, c.Name, fateText(x, &c, words), &c.Trouble, dir)
 	}
 	printLinks(t, "led to", x.Effects)
 	return t.Flush()
 }
 
-// rateOf returns a target's rate, which is zero if it has none or the settings are unknown.
-func rateOf(service *runner.Config, name string) dispatch.Rate {
+// withTarget adds the settings of an account's target, if they are known. service may be nil.
+func withTarget(a admin.Account, service *runner.Config) admin.Account {
 	if service != nil {
-		if t, err := service.Target(name); err == nil {
-			return t.Rate
+		if t, err := service.Target(a.Target); err == nil {
+			return a.WithTarget(t.Rate, t.Describe().Pulled)
 		}
 	}
-	return dispatch.Rate{}
+	return a
 }
 
 // fateText says what has become of an event at a consumer.

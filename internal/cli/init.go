@@ -15,6 +15,7 @@ import (
 type initCmd struct {
 	DB      string `arg:"" optional:"" name:"db" predictor:"file" help:"SQLite file of the application, to see whether it needs one."`
 	For     string `default:"sql" enum:"sql,django,rails,alembic,drizzle,prisma,laravel,ef" placeholder:"TOOL" help:"The application's migration tool: sql, django, rails, alembic, drizzle, prisma, laravel or ef (${default})."`
+	Headers bool   `help:"Add the column headers to the SQL, which delayed events need. The models of the other tools always have it."`
 	Capture bool   `help:"Print an outlog.yaml that captures the file's tables instead, for an application that you cannot change."`
 }
 
@@ -54,6 +55,10 @@ func (c *initCmd) Run(ctx context.Context, out output) error {
 	text, err := appfile.Definition(c.For)
 	if err != nil {
 		return err
+	}
+	if c.Headers && c.For == "sql" {
+		const payload = "    payload TEXT NOT NULL,\n"
+		text = strings.Replace(text, payload, payload+"    headers TEXT,\n", 1)
 	}
 	if advice != "" {
 		fmt.Fprintln(out.Err, human.Printable(advice))

@@ -34,7 +34,8 @@ type targetsListCmd struct {
 type targetDocument struct {
 	Name          string     `json:"name"`
 	State         string     `json:"state"`
-	Waiting       int64      `json:"waiting"`
+	Waiting       int64      `json:"waiting"` // includes Delayed
+	Delayed       int64      `json:"delayed,omitempty"`
 	Failing       int64      `json:"failing"`
 	Dead          int64      `json:"dead"`
 	OldestSeconds float64    `json:"oldest_seconds"`
@@ -58,7 +59,7 @@ func (c *targetsListCmd) Run(ctx context.Context, out output, config *runner.Con
 	}
 	var list []targetDocument
 	for _, r := range rows {
-		list = append(list, targetDocument{r.name, r.state, r.Waiting, r.Failing, r.Dead, r.DelaySeconds, r.lastSuccess})
+		list = append(list, targetDocument{r.name, r.state, r.Waiting, r.Scheduled, r.Failing, r.Dead, r.DelaySeconds, r.lastSuccess})
 	}
 	return show(out.Out, c.JSON, list, func(w io.Writer, _ []targetDocument) error {
 		if err := d.printTargets(w); err != nil {

@@ -84,8 +84,12 @@ func (c *testRequestsCmd) Run(ctx context.Context, out output) error {
 		}
 	}
 	var d testRequestsDocument
+	var hasEvents bool
 	err = withTestRunner(ctx, config, func(r *runner.Runner) (err error) {
-		d, err = received.record(ctx, r)
+		if d, err = received.record(ctx, r); err != nil {
+			return err
+		}
+		hasEvents, err = r.HasEventsForTarget(ctx)
 		return err
 	})
 	if err != nil {
@@ -93,8 +97,8 @@ func (c *testRequestsCmd) Run(ctx context.Context, out output) error {
 	}
 	d.Judged = judged
 	if len(d.Requests) == 0 && d.Undelivered == "" {
-		if captures {
-			return fmt.Errorf("nothing was sent, but %s has captured tables, which a test helper does not read; test with a file without capture", c.File)
+		if captures && !hasEvents {
+			return fmt.Errorf("nothing was sent, but %s has captured tables for %s, which a test helper does not read; test it with `outlog run --once`, or leave them out of its types", c.File, c.Target)
 		}
 		if err := c.requireCommitted(ctx); err != nil {
 			return err

@@ -80,10 +80,13 @@ func (u *Upstream) from(ctx context.Context, s stored, after int64) (*From, erro
 		has, position = u.looked.LastSeq, u.looked.Position
 	}
 	// Rows are counted, because a backup and retention both leave gaps in positions. An event
-	// that was parked has a publication of its own, with the number under which it was sent.
+	// that was parked has a publication of its own, with the number under which it was sent. The
+	// relay sends it again even if pruning has passed it.
 	err := private.Reader(u.db).QueryRowContext(ctx, `SELECT count(*) FROM outlog_upstream_publications p
 		JOIN outbox o ON o.position BETWEEN p.first_position AND p.last_position
-		WHERE p.last_stream_seq > ?1 AND o.position > max(?2, iif(p.first_stream_seq <= ?1, ?3, 0))`, int64(has), after, position).Scan(&f.Resent)
+		WHERE p.last_stream_seq > ?1
+			AND (o.position > max(?2, iif(p.first_stream_seq <= ?1, ?3, 0)) OR p.last_position <= ?4 AND NOT ?5)`,
+		int64(has), after, position, s.pruned, u.looked.Kept).Scan(&f.Resent)
 	return f, err
 }
 

@@ -69,6 +69,7 @@ func (c *console) deliveries(w http.ResponseWriter, r *http.Request) {
 		c.fail(w, r, err)
 		return
 	}
+	addTargets(ctx, p.List)
 	if len(p.List) == page.Limit {
 		p.List = p.List[:page.Limit-1]
 		if page.Offset < mostSkipped {

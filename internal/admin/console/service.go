@@ -7,7 +7,9 @@ import (
 	"regexp"
 	"strings"
 
+	"outlog/internal/admin"
 	"outlog/internal/engine/dispatch"
+	"outlog/internal/upkeep/delivery"
 )
 
 // Target describes a target of `outlog run`. It holds no secret.
@@ -19,6 +21,16 @@ type Target struct {
 	Rate     dispatch.Rate
 	Testable bool  // SendTest works for it
 	Skipped  int64 // events that its when has skipped in this process
+}
+
+// addTo completes the account of a delivery to the target.
+func (t Target) addTo(a admin.Account) admin.Account { return a.WithTarget(t.Rate, t.Kind == "pull") }
+
+// addTargets completes the reasons in a list of deliveries.
+func addTargets(ctx context.Context, list []delivery.Delivery) {
+	for i, d := range list {
+		list[i].Standing = targetOf(ctx, d.Consumer).addTo(admin.AccountOf(d, false)).Standing
+	}
 }
 
 // Service is what the console needs from `outlog run`, in addition to its node.

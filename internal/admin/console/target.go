@@ -150,14 +150,29 @@ func (c *console) readTarget(r *http.Request) (*targetPage, error) {
 	}
 	offset, _ := strconv.Atoi(query.Get("skip"))
 	p.List = delivery.Page{Consumer: name, State: cmp.Or(delivery.State(query.Get("state")), p.firstTab()), Fingerprint: query.Get("error"), Offset: min(max(offset, 0), 1<<30), Limit: deliveriesPerPage + 1}
-	p.Tabs = []tab{{delivery.Waiting, health.Number(p.Waiting)}, {delivery.Failing, health.Number(p.Failing)}, {delivery.Dead, health.Number(p.Dead)}, {delivery.Delivered, ""}}
+	p.Tabs = []tab{{delivery.Waiting, p.waitingCount()}, {delivery.Failing, health.Number(p.Failing)}, {delivery.Dead, health.Number(p.Dead)}, {delivery.Delivered, ""}}
 	if p.IsRelay() {
 		p.Tabs = p.Tabs[1:3]
 	}
-	if p.Deliveries, err = p.List.List(ctx, db); len(p.Deliveries) > deliveriesPerPage {
+	if p.Deliveries, err = p.List.List(ctx, db); err != nil {
+		return nil, err
+	}
+	if err := admin.AddLiveState(ctx, db, p.Deliveries); err != nil {
+		return nil, err
+	}
+	addTargets(ctx, p.Deliveries)
+	if len(p.Deliveries) > deliveriesPerPage {
 		p.Deliveries, p.Next = p.Deliveries[:deliveriesPerPage], p.List.Offset+deliveriesPerPage
 	}
-	return p, err
+	return p, nil
+}
+
+// waitingCount returns the count on the tab waiting, whose list includes the delayed events.
+func (p *targetPage) waitingCount() string {
+	if p.Scheduled == 0 {
+		return health.Number(p.Waiting)
+	}
+	return health.Number(p.WaitingNow()) + " + " + health.Number(p.Scheduled) + " delayed"
 }
 
 // firstTab returns the state that most needs attention.

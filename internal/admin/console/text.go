@@ -45,6 +45,8 @@ var functions = template.FuncMap{
 	"firstLine":      retry.FirstLine,
 	"rest":           func(text string) string { return strings.TrimSpace(strings.TrimPrefix(text, retry.FirstLine(text))) },
 	"response":       response,
+	"summary":        parked.Summary,
+	"responseOf":     health.ResponseOf,
 	"timeline":       timelineOf,
 	"body":           func(b *document.Body) string { return text(*b) },
 	"mood":           func(word any) string { return moods[fmt.Sprint(word)] },

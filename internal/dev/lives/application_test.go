@@ -50,6 +50,7 @@ func newApplication(t *testing.T, path string, h habit) *application {
 	table, err := appfile.Definition("sql")
 	require.NoError(t, err)
 	a.exec(table)
+	a.exec(`ALTER TABLE outbox ADD headers TEXT`)
 	a.exec(`CREATE TABLE ballast (bytes BLOB)`)
 	return a
 }

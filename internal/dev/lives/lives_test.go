@@ -97,10 +97,11 @@ type life struct {
 // event is what the ledger knows about a committed row or a posted event. Its payload has its
 // index in the ledger.
 type event struct {
-	app       *application // nil for a posted one
-	aggregate string
-	kind      string
-	mayLack   bool // it was posted, and the data directory was lost since; or its tenant has a successor
+	app        *application // nil for a posted one
+	aggregate  string
+	kind       string
+	mayLack    bool // it was posted, and the data directory was lost since; or its tenant has a successor
+	superseded bool
 }
 
 func newLife(t *testing.T, n int, random *rand.Rand) *life {
@@ -148,7 +149,7 @@ func (l *life) missing() (list []int) {
 	for _, r := range l.targets {
 		got := r.got()
 		for n, e := range l.ledger {
-			if _, ok := got[n]; !ok && r.wants(e.kind) && !e.mayLack {
+			if _, ok := got[n]; !ok && r.wants(e.kind) && !e.mayLack && !e.superseded {
 				list = append(list, n)
 			}
 		}
@@ -198,6 +199,7 @@ func (l *life) checkArrivals() {
 			n := a.Payload.N
 			require.True(l.t, n >= 0 && n < len(l.ledger), "%s got an event that was never committed", r.name)
 			e := l.ledger[n]
+			require.False(l.t, e.superseded, "%s got the superseded event %d", r.name, n)
 			tenant, aggregateID := e.delivered()
 			require.True(l.t, r.wants(e.kind) && a.Type == e.kind && a.AggregateID == aggregateID && a.Headers.Tenant == tenant, "%s got %+v for %+v", r.name, a, e)
 			if _, ok := idOf[n]; !ok {

@@ -76,7 +76,6 @@ func newSteered(t *testing.T, random *rand.Rand) *steered {
 	l := newLife(t, 0, random)
 	s := &steered{life: l, app: l.apps[0], crm: l.targets[0], withheld: map[int]bool{}, resent: map[int]bool{}}
 	s.targets = s.targets[:1]
-	s.app.exec(`ALTER TABLE outbox ADD headers TEXT`)
 	s.setTypes("*")
 	s.start()
 	return s

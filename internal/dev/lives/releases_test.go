@@ -33,9 +33,11 @@ func (l *life) overlapReleases() {
 	for _, types := range []string{"Paid", "*"} {
 		audit.types = types
 		l.configureWith(append(slices.Clone(l.targets), audit))
+		moveReminder := l.scheduleReminder()
 		awaitTakeOver := l.launchWithChild()
 
 		first := len(l.ledger)
+		moveReminder()
 		for range 3 {
 			l.commit()
 		}
@@ -55,6 +57,23 @@ func (l *life) overlapReleases() {
 		l.configure()
 		l.outlog(l.folder, "targets", "remove", audit.name)
 	})
+}
+
+// scheduleReminder commits an event for next week. move commits one that supersedes it, and is due in a moment.
+func (l *life) scheduleReminder() (move func()) {
+	app, aggregate := l.app(), fmt.Sprint("reminder-", len(l.ledger))
+	remind := func(delay string) *event {
+		n, e := l.enter(app)
+		e.aggregate = aggregate
+		app.exec(`INSERT INTO outbox (aggregate_type, aggregate_id, type, payload, event_id, headers)
+			VALUES ('order', ?, ?, ?, ?, json_object('outlog_supersedes', strftime('%FT%H:%M:%fZ'), 'not_before', strftime('%FT%H:%M:%fZ', 'now', ?)))`,
+			aggregate, e.kind, payloadOf(n), app.key(n), delay)
+		return e
+	}
+
+	first := remind("+7 days")
+	first.superseded = true
+	return func() { remind("+0.3 seconds") }
 }
 
 // isUpToDate reports whether a receiver has its events from an index of the ledger on, and got the newest of each

@@ -32,7 +32,11 @@ func (d *Dispatcher) restore(ctx context.Context, events []Event) *Result {
 		if len(read) == 0 || read[0].RawHeaders == damage.Changed {
 			return &Result{Verdict: Dead, Status: damage.ErrChanged.Error()}
 		}
-		if read[0].Wait(d.o.DB.Now()) > 0 { // the next claim sees its time
+		delayed, err := d.isDelayed(ctx, &read[0])
+		if err != nil {
+			return &Result{Verdict: Trouble, Status: err.Error()}
+		}
+		if delayed { // the next claim sees its time
 			return &Result{Verdict: Returned, Status: outbox.WaitsForTime}
 		}
 		corrected := e.Payload

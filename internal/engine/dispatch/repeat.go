@@ -123,7 +123,7 @@ func (d *Dispatcher) nextToRepeat(ctx context.Context, now time.Time, unreachabl
 		return nil, nil
 	}
 	d.repeated = it.Position
-	if it.Missing || !d.mayWant(&it.Record) || d.successions.Supersede(&it.Record) {
+	if it.Missing || !d.mayWant(&it.Record) || d.successions.BelongsToPredecessor(&it.Record) {
 		return nil, nil
 	}
 	return it, q.Load(ctx, rd, &it.Record)

@@ -131,17 +131,17 @@ func newWindow(s *Settings) *window {
 // arrival is an event of the log that the consumer has to send.
 type arrival struct {
 	*outbox.Record
-	behind bool // its aggregate has rows that go first
+	behind  bool // its aggregate has rows that go first
+	delayed bool // see Dispatcher.isDelayed
 }
 
 // add takes the unfinished events of the log up to position through.
-func (w *window) add(now Now, events []arrival, through int64) {
+func (w *window) add(events []arrival, through int64) {
 	for _, a := range events {
 		l := w.lineOf(a.Aggregate())
 		e := &entry{Event: Event{Record: *a.Record}, line: l, size: sizeOf(a.Record)}
-		delayed := a.Wait(now.Stored) > 0
 		behindRows := a.behind || l.stored
-		if !delayed && !behindRows {
+		if !a.delayed && !behindRows {
 			l.entries = append(l.entries, e)
 			w.fresh = append(w.fresh, e)
 			w.bytes[inFreshLines] += e.size
@@ -156,7 +156,7 @@ func (w *window) add(now Now, events []arrival, through int64) {
 		if behind {
 			w.changes.blocked = append(w.changes.blocked, a.Position)
 		}
-		if delayed {
+		if a.delayed {
 			w.changes.delayed = append(w.changes.delayed, &e.Event)
 		}
 		w.changes.waiting++

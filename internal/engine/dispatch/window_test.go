@@ -269,11 +269,11 @@ func (m *world) drive() {
 		var events []arrival
 		for i, r := range page {
 			if !m.inbox[r.Position] && m.rows[r.Position] == nil {
-				events = append(events, arrival{&page[i], len(m.line(r.AggregateID)) > 0})
+				events = append(events, arrival{&page[i], len(m.line(r.AggregateID)) > 0, r.Wait(m.now.Stored) > 0})
 			}
 		}
 		w.more = len(page) > 0
-		w.add(m.now, events, w.read+int64(len(page)))
+		w.add(events, w.read+int64(len(page)))
 	}
 }
 
@@ -400,7 +400,7 @@ func (m *world) unfinished() bool {
 func TestNewSettingsEndOldWaits(t *testing.T) {
 	now := Now{time.Unix(1000, 0), time.Unix(1000, 0)}
 	w := newWindow(&Settings{Schedule: Schedule{Concurrency: 8, Batch: 1, Rate: Rate{PerSecond: 1.0 / 3600}}})
-	w.add(now, []arrival{{Record: &outbox.Record{Position: 1, AggregateID: "a"}}}, 1)
+	w.add([]arrival{{Record: &outbox.Record{Position: 1, AggregateID: "a"}}}, 1)
 	require.NotNil(t, w.next(now))
 	require.Zero(t, w.freeSlots(now.At))
 	w.configure(now.At, &Settings{Schedule: Schedule{Concurrency: 8, Batch: 1, Rate: Rate{PerSecond: 100}}})
@@ -431,7 +431,7 @@ func TestRepeatOfASuspectIsAlone(t *testing.T) {
 	suspect := Event{Record: outbox.Record{Position: 1, EventID: "1", AggregateID: "a"}}
 	w := newWindow(&Settings{Schedule: Schedule{Concurrency: 8, Batch: 1}})
 	w.alone[suspect.EventID] = true
-	w.add(now, []arrival{{Record: &outbox.Record{Position: 2, EventID: "2", AggregateID: "b"}}}, 2)
+	w.add([]arrival{{Record: &outbox.Record{Position: 2, EventID: "2", AggregateID: "b"}}}, 2)
 	other := w.next(now)
 	require.NotNil(t, other)
 	require.Nil(t, w.repeat(now, suspect))

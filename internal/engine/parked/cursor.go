@@ -217,7 +217,8 @@ func (q Queue) LeaveOut(ctx context.Context, tx *store.Tx, positions []int64) er
 
 // Reserve marks blocked events as running, so that they and the events behind them stay as they are.
 func (q Queue) Reserve(ctx context.Context, tx *store.Tx, eventIDs []string) error {
-	return forList(ctx, tx, eventIDs, `UPDATE outlog_parked SET state = 'running', last_error = iif(failed_at = 0, '', last_error) WHERE `+listed+` AND +state = 'blocked'`, q.Consumer)
+	return forList(ctx, tx, eventIDs, `UPDATE outlog_parked SET state = 'running', started_at = ?3, last_error = iif(failed_at = 0, '', last_error)
+		WHERE `+listed+` AND +state = 'blocked'`, q.Consumer, tx.Now().UnixMicro())
 }
 
 // Release makes running events due, or keeps the time that AskBack has set. The caller must call Next

@@ -11,7 +11,7 @@ import (
 // checks in SQL.
 const (
 	OfRelay          = `(SELECT position, event_id FROM outlog_parked WHERE consumer = 'relay')`
-	DiscardedAtRelay = `(SELECT event_id FROM outlog_attempts WHERE consumer = 'relay' AND outcome = 'discarded')`
+	DiscardedAtRelay = `(SELECT position, event_id FROM outlog_attempts WHERE consumer = 'relay' AND outcome = 'discarded')`
 )
 
 // Count returns how many events are parked.

@@ -234,7 +234,8 @@ const upsertFailed = `INSERT INTO outlog_parked (consumer, event_id, position, a
 
 // Start marks a parked event as running, a suspect as running alone.
 func (q Queue) Start(ctx context.Context, tx *store.Tx, eventID string, alone bool) error {
-	_, err := tx.ExecContext(ctx, `UPDATE outlog_parked SET state = 'running', alone = ? WHERE consumer = ? AND event_id = ?`, alone, q.Consumer, eventID)
+	_, err := tx.ExecContext(ctx, `UPDATE outlog_parked SET state = 'running', alone = ?, started_at = ? WHERE consumer = ? AND event_id = ?`,
+		alone, tx.Now().UnixMicro(), q.Consumer, eventID)
 	return err
 }
 

@@ -50,8 +50,8 @@ func (all Successions) of(r *outbox.Record) (s succession, precedes bool) {
 	return s, precedes
 }
 
-// Supersede reports whether an event is a predecessor's.
-func (all Successions) Supersede(r *outbox.Record) bool {
+// BelongsToPredecessor reports whether an event is a predecessor's.
+func (all Successions) BelongsToPredecessor(r *outbox.Record) bool {
 	_, precedes := all.of(r)
 	return precedes
 }

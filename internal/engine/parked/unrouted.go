@@ -30,12 +30,28 @@ const IsAside = `(state = 'dead' AND delay_us < 0)`
 // The caller must call Next or ReleaseAll for their aggregates.
 func (q Queue) SetAside(ctx context.Context, tx *store.Tx, eventType string, positions []int64) error {
 	reason := retry.Shorten(fmt.Sprintf("the program has no route for %s any more; the event blocks no other, and runs when the route returns", eventType))
+	return q.setAside(ctx, tx, positions, reason, retry.Fingerprint(0, reason))
+}
+
+// SetAsideDelayed is SetAside for the delayed events of a target that has lost their type.
+func (q Queue) SetAsideDelayed(ctx context.Context, tx *store.Tx, eventType string, positions []int64) error {
+	reason := fmt.Sprintf("the target no longer takes %s; the delayed event is kept until that type returns", eventType)
+	return q.setAside(ctx, tx, positions, reason, typeFingerprint("delayed", eventType))
+}
+
+// DelayedAdvice says what becomes of the events of SetAsideDelayed, and how to discard them.
+func DelayedAdvice(target, eventType string) string {
+	return fmt.Sprintf("they are sent when %s returns to the target's types; if you removed it on purpose, run `outlog discard --target %s --fingerprint %s --reason TEXT`",
+		human.Printable(eventType), human.Word(target), typeFingerprint("delayed", eventType))
+}
+
+func (q Queue) setAside(ctx context.Context, tx *store.Tx, positions []int64, reason, fingerprint string) error {
 	return forList(ctx, tx, positions, `INSERT INTO outlog_parked (consumer, event_id, position, aggregate_type, aggregate_id, state, delay_us,
 			last_error, fingerprint, failed_at, parked_at)
 		SELECT ?1, event_id, position, aggregate_type, aggregate_id, 'dead', -1, ?3, ?4, ?5, ?5 FROM json_each(?2) j CROSS JOIN outbox ON position = j.value WHERE true
 		ON CONFLICT (consumer, event_id) DO UPDATE SET state = 'dead', delay_us = -1, last_error = ?3, fingerprint = ?4, failed_at = ?5,
 			failing_since = 0, cause = '', status = 0, alone = 0`,
-		q.Consumer, reason, retry.Fingerprint(0, reason), tx.Now().UnixMicro())
+		q.Consumer, reason, fingerprint, tx.Now().UnixMicro())
 }
 
 // SetAsideOne is SetAside for one event, and makes the next one of its aggregate due.
@@ -62,18 +78,18 @@ func (q Queue) ParkMissed(ctx context.Context, tx *store.Tx, eventType string, p
 		FROM json_each(?2) j CROSS JOIN outbox ON position = j.value`
 
 	reason := fmt.Sprintf("the program had no route for %s when the event was appended", eventType)
-	return forList(ctx, tx, positions, query, q.Consumer, reason, missedFingerprint(eventType), tx.Now().UnixMicro())
+	return forList(ctx, tx, positions, query, q.Consumer, reason, typeFingerprint("missed", eventType), tx.Now().UnixMicro())
 }
 
-// missedFingerprint lets an operator decide on each type separately. The usual fingerprint
+// typeFingerprint lets an operator decide on each type separately. The usual fingerprint
 // ignores digits, so it would mix up types such as "mail.v1" and "mail.v2".
-func missedFingerprint(eventType string) string {
-	sum := sha256.Sum256([]byte("missed " + eventType))
+func typeFingerprint(cause, eventType string) string {
+	sum := sha256.Sum256([]byte(cause + " " + eventType))
 	return hex.EncodeToString(sum[:6])
 }
 
 // MissedAdvice names the commands that act on a consumer's missed events of one type.
 func MissedAdvice(consumer, eventType string) string {
-	selection := fmt.Sprintf("--target %s --fingerprint %s", human.Word(consumer), missedFingerprint(eventType))
+	selection := fmt.Sprintf("--target %s --fingerprint %s", human.Word(consumer), typeFingerprint("missed", eventType))
 	return fmt.Sprintf("`outlog retry %s` runs them, and `outlog discard %[1]s --reason TEXT` gives them up", selection)
 }

@@ -14,6 +14,7 @@ import (
 	"outlog/internal/dev/testkit"
 	"outlog/internal/fleet/headquarters"
 	"outlog/internal/upkeep/delivery"
+	"outlog/internal/upkeep/retention"
 	"outlog/node"
 	"outlog/outbox"
 	"outlog/store"
@@ -111,5 +112,37 @@ func TestBacklogNamesWhatArrives(t *testing.T) {
 		require.ElementsMatch(t, arrived, strings.Fields(ids))
 		require.Len(t, arrived, int(count))
 		site.stop()
+	}
+}
+
+func TestKeptReminderOutlastsARestoreOfHeadquarters(t *testing.T) {
+	t.Parallel()
+	hub := newHub(t, server.Options{})
+	hq := collect(t, t.TempDir(), hub.nats(), headquarters.Options{})
+	options := node.Options{Dir: t.TempDir(), NoBroker: true}
+	site := open(t, "shop", hub.nats(), options)
+	reminderID := site.appendDelayed("later", time.Hour)
+	site.sell(3)
+	hq.waitFor(3)
+	eventually(t, "pruning to pass the reminder", func() bool {
+		_, err := retention.Prune(t.Context(), site.node.Store(), site.node.Log(),
+			retention.Options{Rule: retention.Rule{Through: 4}, Needs: outbox.Needs{NoRelay: true}})
+		require.NoError(t, err)
+		return len(site.events()) == 1
+	})
+	site.stop()
+	hq.stop()
+
+	// The second restore loses the reminder after it was sent.
+	backup := hq.dir
+	options.Now = func() time.Time { return time.Now().Add(2 * time.Hour) }
+	for range 2 {
+		hq = collect(t, copyDir(t, backup), hub.nats(), headquarters.Options{})
+		site = open(t, "shop", hub.nats(), options)
+		hq.waitFor(4)
+		require.Equal(t, reminderID, hq.events()[3].EventID)
+		require.NotEqual(t, headquarters.Incomplete, hq.site("shop").State)
+		site.stop()
+		hq.stop()
 	}
 }

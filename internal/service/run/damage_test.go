@@ -41,6 +41,7 @@ import (
 type row struct {
 	aggregate, eventType, payload string
 	targets                       []string // that must get it
+	headers                       string   // JSON members, each after a comma
 }
 
 // shop is a folder with an application's file and a log, and a ledger of what was committed and what has arrived.
@@ -76,6 +77,9 @@ func (r shopTarget) Send(_ context.Context, e kind.Event) dispatch.Result {
 	if want := s.rows[number]; d.AggregateID != want.aggregate || d.Type != want.eventType || string(d.Payload) != want.payload {
 		s.changed = append(s.changed, fmt.Sprintf("%.300s", e.Body))
 	}
+	if row, known := s.rows[number]; known && row.targets == nil {
+		s.t.Errorf("the superseded row %s was sent", number)
+	}
 	verdict := s.verdict(r.name, d.AggregateID)
 	if verdict == dispatch.Delivered {
 		s.arrived[r.name+" "+number] = true
@@ -108,8 +112,8 @@ func (s *shop) commit(rows ...row) {
 	s.inApplication(func(db *sql.DB) error {
 		for _, r := range rows {
 			var number string
-			err := db.QueryRow(`INSERT INTO outbox (aggregate_type, aggregate_id, type, payload, headers) VALUES ('order', ?, ?, ?, '{"by":"<Zoë>"}') RETURNING id`,
-				r.aggregate, r.eventType, r.payload).Scan(&number)
+			err := db.QueryRow(`INSERT INTO outbox (aggregate_type, aggregate_id, type, payload, headers) VALUES ('order', ?, ?, ?, '{"by":"<Zoë>"' || ? || '}') RETURNING id`,
+				r.aggregate, r.eventType, r.payload, r.headers).Scan(&number)
 			if err != nil {
 				return err
 			}
@@ -259,6 +263,11 @@ func randomRows(random *rand.Rand, round int) (rows []row) {
 			r.targets = append(r.targets, "late")
 		}
 		switch {
+		case i == 0:
+			r.aggregate, r.headers = "reminder", supersedesAt(time.Now())+notBefore(time.Now().Add(-time.Second))
+		case i == 1 && round < 5: // The next round moves it.
+			r.aggregate, r.headers = "reminder", notBefore(time.Now().Add(24*time.Hour))
+			r.targets = nil
 		case round >= 2 && i == 5:
 			r.aggregate = "dead"
 		case round == 3 && i == 10:
@@ -391,7 +400,7 @@ func (s *shop) live() error {
 		s.pass,
 		func() error {
 			s.verdict = accepts
-			s.commit(row{"a1", "Invoiced", `{"amount":1}`, []string{"crm", "erp", "late"}})
+			s.commit(row{"a1", "Invoiced", `{"amount":1}`, []string{"crm", "erp", "late"}, ""})
 			return s.operate(resume)
 		},
 		s.pass,

@@ -3,11 +3,13 @@ package run
 import (
 	"context"
 	"fmt"
+	"slices"
 	"strings"
 	"time"
 
 	"outlog/internal/admin"
 	"outlog/internal/base/private"
+	"outlog/internal/base/typepattern"
 	"outlog/internal/engine/parked"
 	"outlog/outbox"
 	"outlog/store"
@@ -52,6 +54,12 @@ func (r *Runner) HurryDelayed(ctx context.Context, within time.Duration) error {
 func (r *Runner) Position(ctx context.Context, eventID string) (position int64, err error) {
 	err = private.Reader(r.node.Store()).QueryRowContext(ctx, `SELECT coalesce(max(position), 0) FROM outbox WHERE event_id = ?`, eventID).Scan(&position)
 	return position, err
+}
+
+// HasEventsForTarget reports whether the log has an event of one of the target's types.
+func (r *Runner) HasEventsForTarget(ctx context.Context) (bool, error) {
+	types, err := store.All(ctx, private.Reader(r.node.Store()), scanText, `SELECT DISTINCT type FROM outbox`)
+	return slices.ContainsFunc(types, typepattern.Matcher(r.config.Targets[0].Types...)), err
 }
 
 // Undelivered explains a Summary that is not OK: it counts the invalid rows and the failed

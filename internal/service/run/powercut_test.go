@@ -42,7 +42,7 @@ const powerRole = "OUTLOG_TEST_POWER_ROLE"
 var powerRoles = map[string]func(dir string) error{"application": powerApplication, "service": powerService}
 
 const powerSchema = `CREATE TABLE outbox (id INTEGER PRIMARY KEY AUTOINCREMENT, event_id TEXT NOT NULL DEFAULT (lower(hex(randomblob(16)))),
-		aggregate_type TEXT NOT NULL, aggregate_id TEXT NOT NULL, type TEXT NOT NULL, payload TEXT NOT NULL, created_at TEXT NOT NULL DEFAULT CURRENT_TIMESTAMP);
+		aggregate_type TEXT NOT NULL, aggregate_id TEXT NOT NULL, type TEXT NOT NULL, payload TEXT NOT NULL, headers TEXT, created_at TEXT NOT NULL DEFAULT CURRENT_TIMESTAMP);
 	CREATE TABLE orders (name TEXT PRIMARY KEY);
 	CREATE TABLE items (id INTEGER PRIMARY KEY, name TEXT);
 	INSERT INTO items VALUES (1, 'first'), (2, 'second')`
@@ -85,9 +85,13 @@ func openApplication(path string) (*sql.DB, error) {
 	return db, nil
 }
 
+// place commits an order. In one aggregate, its event arrives only if it supersedes a reminder.
 func place(db *sql.DB, name string, aggregate int) error {
 	_, err := db.Exec(`BEGIN IMMEDIATE; INSERT INTO orders VALUES (?1);
-		INSERT INTO outbox (aggregate_type, aggregate_id, type, payload) VALUES ('order', ?2, 'Placed', json_object('name', ?1)); COMMIT`, name, aggregate)
+		INSERT INTO outbox (aggregate_type, aggregate_id, type, payload, headers)
+		SELECT 'order', ?2, 'Placed', '{"name":"reminder-1"}', json_object('not_before', strftime('%FT%H:%M:%fZ', 'now', '+1 day')) WHERE ?2 = 1;
+		INSERT INTO outbox (aggregate_type, aggregate_id, type, payload, headers)
+		VALUES ('order', ?2, 'Placed', json_object('name', ?1), json_object('outlog_supersedes', strftime('%FT%H:%M:%fZ'))); COMMIT`, name, aggregate)
 	return err
 }
 
@@ -217,7 +221,7 @@ type powerRecord struct {
 	secret           string
 }
 
-var shownEvent = regexp.MustCompile(`"position":(\d+),"event_id":"(\w+)".*?"name":"((?:order|tenant|item)-[\d-]+)"`)
+var shownEvent = regexp.MustCompile(`"position":(\d+),"event_id":"(\w+)".*?"name":"((?:order|tenant|item|reminder)-[\d-]+)"`)
 
 func readPowerRecord(t *testing.T, r *testkit.Recording, dir string) powerRecord {
 	p := powerRecord{ready: r.Moments(), signed: r.Moments(), accepted: map[string]int{}}
@@ -352,7 +356,8 @@ func (p powerRecord) check(t *testing.T, dir string, moment int) {
 		if s.at > moment {
 			continue
 		}
-		require.True(t, strings.HasPrefix(s.name, "item") || slices.Contains(orders, s.name), "%s was sent, and its commit is undone", s.name)
+		hasNoOrder := strings.HasPrefix(s.name, "item") || s.name == "reminder-1"
+		require.True(t, hasNoOrder || slices.Contains(orders, s.name), "%s was sent, and its commit is undone", s.name)
 		ids, err := store.All(t.Context(), db.Reader(), scanText, `SELECT event_id FROM outbox WHERE position = ?`, s.position)
 		require.NoError(t, err)
 		require.Equal(t, []string{s.id}, ids, "position %d was shown with %s", s.position, s.name)
@@ -366,6 +371,7 @@ func (p powerRecord) check(t *testing.T, dir string, moment int) {
 	for len(crm.got) > 0 {
 		sent[nameOf(<-crm.got)] = true
 	}
+	require.False(t, wasAccepted("reminder-1") || sent["reminder-1"], "a superseded event has arrived")
 	for _, name := range orders {
 		require.True(t, wasAccepted(name) || sent[name], "%s never arrives", name)
 	}

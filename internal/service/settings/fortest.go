@@ -7,6 +7,9 @@ import (
 	"regexp"
 	"slices"
 	"strings"
+
+	"outlog/internal/base/typepattern"
+	"outlog/internal/source/capture"
 )
 
 // A test takes only these keys from a project's file: those that say how rows become events, and
@@ -32,7 +35,7 @@ type Test struct {
 }
 
 // LoadTest returns the default settings of run with the one target of a test. It reads no flags
-// and no OUTLOG_ variables. captures is true if the file has captured tables, which are left out.
+// and no OUTLOG_ variables. captures is true if the target takes events of captured tables, which are left out.
 func LoadTest(t Test) (c *Config, captures bool, err error) {
 	c = &Config{origins: origins{service: Run, given: map[string]*given{}, expanded: map[string]string{}}}
 	root, target := &value{shape: mapping}, &value{shape: mapping}
@@ -61,7 +64,25 @@ func LoadTest(t Test) (c *Config, captures bool, err error) {
 		errs = append(errs, (&reader{Config: c}).read(r, r.name(), r.Field(c)))
 	}
 	errs = append(errs, c.readTargets([]pair{{key: name, value: kept}}))
-	return c, root.get(captureKey) != nil, errors.Join(errs...)
+	if err := errors.Join(errs...); err != nil {
+		return c, false, err
+	}
+	return c, takesCapturedEvents(root, c.Targets[0].Types), nil
+}
+
+// takesCapturedEvents reports whether a target's types match an event of one of a file's captured tables.
+func takesCapturedEvents(root *value, types []string) bool {
+	takes := typepattern.Matcher(types...)
+	for _, table := range cmp.Or(root.get(captureKey), &value{}).pairs {
+		spec := capture.Spec{Table: table.key}
+		if as := table.value.get("as"); as != nil {
+			spec.As = as.text
+		}
+		if slices.ContainsFunc(spec.EventTypes(), takes) {
+			return true
+		}
+	}
+	return false
 }
 
 // dropUnavailable removes those of some keys whose values need a variable or a file that is missing.

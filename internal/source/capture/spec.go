@@ -51,6 +51,12 @@ const (
 	snapshot = "snapshot"
 )
 
+// EventTypes returns the types that the table's events can have.
+func (s *Spec) EventTypes() []string {
+	prefix := s.Name() + "."
+	return []string{prefix + created, prefix + updated, prefix + deleted, prefix + snapshot}
+}
+
 // maxName leaves room in an event type for its last part.
 const maxName = 100
 

@@ -27,3 +27,11 @@ func (in *Intake) Wake() {
 
 // Scan does what Run does between two pauses, without running the intakes.
 func (t *Tenants) Scan(ctx context.Context) { t.scan(ctx, Beginning) }
+
+// StepAndRecord is one iteration of Run, without its waits.
+func (in *Intake) StepAndRecord(ctx context.Context) error {
+	in.rows.wake()
+	_, err := in.step(ctx)
+	in.recordResult(ctx, err)
+	return err
+}

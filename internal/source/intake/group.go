@@ -30,7 +30,8 @@ type Group struct {
 	relays    atomic.Bool   // noteRelays has run
 	fresh     atomic.Bool   // a tenant has reported a new or restored data directory
 
-	prover prover
+	prover  prover
+	lagging laggingImports
 
 	mu      sync.Mutex
 	orphans []orphan // nil until they are read

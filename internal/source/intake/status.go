@@ -144,6 +144,8 @@ func (in *Intake) recordResult(ctx context.Context, err error) (reported bool) {
 	if !in.busySince.IsZero() && time.Since(in.busySince) < busyPatience {
 		return false
 	}
+	in.rows.endStep(err != nil)
+
 	state, reason := Following, ""
 	if in.unused(err) {
 		state, err = Unused, nil

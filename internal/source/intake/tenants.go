@@ -280,6 +280,7 @@ func (t *Tenants) dismiss(ctx context.Context, files map[string]string, known ma
 // drop ends a member.
 func (t *Tenants) drop(name string) {
 	t.members[name].close()
+	t.members[name].rows.releaseDueEvents()
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	delete(t.members, name)

@@ -12,6 +12,7 @@ import (
 	"outlog/internal/base/private"
 	"outlog/internal/engine/parked"
 	"outlog/internal/engine/stored"
+	"outlog/outbox"
 	"outlog/store"
 )
 
@@ -23,6 +24,7 @@ type Delivery struct {
 	Link
 	Consumer string
 	Standing
+	Facts    Facts // on which Standing is based
 	Attempts int
 	Status   int // of the last response, 0 if there is none
 	Duration time.Duration
@@ -30,7 +32,8 @@ type Delivery struct {
 	At       *time.Time // of the last attempt
 	NextAt   *time.Time // of the next one, if it has a time
 
-	order int64 // within its state
+	order   int64 // within its state
+	headers string
 }
 
 // Summary returns Answer as one line.
@@ -51,9 +54,9 @@ type Page struct {
 }
 
 const (
-	eventColumns  = `o.event_id, o.position, o.type, o.aggregate_type, o.aggregate_id, o.aggregate_version, o.created_at`
+	eventColumns  = `o.event_id, o.position, o.type, o.aggregate_type, o.aggregate_id, o.aggregate_version, o.created_at, o.headers`
 	parkedColumns = eventColumns + `, ` + rowColumns + `, k.attempts, k.status, k.duration_us, k.last_error, nullif(k.failed_at, 0), iif(k.failing_since > 0, k.failing_since, o.position)`
-	noRow         = `, '', 0, 0, 0, 0, 0, NULL`
+	noRow         = `, '', 0, 0, 0, 0, 0, NULL, 0`
 	onePage       = ` LIMIT ?3 OFFSET ?4`
 )
 
@@ -70,7 +73,7 @@ var deliveryQueries = map[State]string{
 	Dead:    `SELECT ` + parkedColumns + fromParked + `k.state = 'dead' ORDER BY k.position` + onePage,
 	Failing: `SELECT ` + parkedColumns + fromParked + `k.failing_since > 0 ORDER BY k.failing_since` + onePage,
 	Waiting: waitingIn(parked.Running) + waitingIn(parked.Retrying) + waitingIn(parked.Blocked) + waitingIn(parked.Delayed) +
-		`SELECT * FROM (SELECT ` + eventColumns + noRow + `, 0, 0, 0, '', NULL, o.position` + fromLog + isUnread + ` AND ` + matches("0") + ` ORDER BY o.position LIMIT ?3 + ?4) ORDER BY 2` + onePage,
+		`SELECT * FROM (SELECT ` + eventColumns + noRow + `, 0, 0, 0, '', NULL, o.position` + fromLog + isUnread + ` AND NOT ` + parked.IsSuperseded + ` AND ` + matches("0") + ` ORDER BY o.position LIMIT ?3 + ?4) ORDER BY 2` + onePage,
 	Delivered: `SELECT ` + eventColumns + noRow + `, r.attempt, r.status, r.duration_us, r.answer, r.at, -r.at
 		FROM outlog_responses r CROSS JOIN outbox o ON o.position = r.position WHERE r.consumer = ?1 AND r.failed = 0 AND ?2 = '' AND ` + matches("r.status") + ` ORDER BY r.seq DESC` + onePage,
 }
@@ -108,9 +111,10 @@ func (s Page) List(ctx context.Context, db *store.DB) ([]Delivery, error) {
 	list, err := store.All(ctx, private.Reader(db), func(rows *sql.Rows, d *Delivery) error {
 		var created, micros int64
 		var at sql.Null[int64]
-		event := []any{&d.EventID, &d.Position, &d.Type, &d.AggregateType, &d.AggregateID, &d.AggregateVersion, &created}
+		event := []any{&d.EventID, &d.Position, &d.Type, &d.AggregateType, &d.AggregateID, &d.AggregateVersion, &created, &d.headers}
 		err := rows.Scan(slices.Concat(event, facts.row.fields(), []any{&d.Attempts, &d.Status, &micros, &d.Answer, &at, &d.order})...)
 		d.Consumer = s.Consumer
+		d.Facts = facts
 		d.Standing = facts.At(db.Now())
 		if d.Answer == parked.WaitsInLine && d.Why != EarlierEvent { // its row keeps that text when its turn comes
 			d.Answer = ""
@@ -123,6 +127,15 @@ func (s Page) List(ctx context.Context, db *store.DB) ([]Delivery, error) {
 	}, query, append([]any{s.Consumer, s.Fingerprint, s.Limit, s.Offset}, s.args()...)...)
 	if err != nil {
 		return nil, fmt.Errorf("list %s deliveries: %w", s.State, err)
+	}
+
+	for i := 0; s.State == Waiting && i < len(list); i++ {
+		d := &list[i]
+		event := outbox.Record{Position: d.Position, EventID: d.EventID, RawHeaders: d.headers, CreatedAt: d.CreatedAt}
+		if err := d.Facts.AddDelay(ctx, private.Reader(db), s.Consumer, &event, db.Now()); err != nil {
+			return nil, fmt.Errorf("list %s deliveries: %w", s.State, err)
+		}
+		d.Standing = d.Facts.At(db.Now())
 	}
 	return list, nil
 }
@@ -153,10 +166,11 @@ type Offered struct {
 }
 
 // ListOffered returns those of a consumer's events at the positions from first and below beyond
-// that were appended in a period, given in microseconds.
+// that were appended in a period, given in microseconds. It leaves out superseded events, which are never sent again.
 func ListOffered(ctx context.Context, q store.Querier, name string, first, beyond, since, until int64) ([]Offered, error) {
 	return store.All(ctx, q, func(rows *sql.Rows, e *Offered) error { return rows.Scan(&e.Position, &e.Skipped) },
-		`SELECT o.position, `+wasNotSent+fromLog+`o.position >= ?2 AND o.position < ?3 AND o.created_at BETWEEN ?4 AND ?5 AND `+wasOffered+` ORDER BY o.position`,
+		`SELECT o.position, `+wasNotSent+fromLog+`o.position >= ?2 AND o.position < ?3 AND o.created_at BETWEEN ?4 AND ?5 AND `+wasOffered+`
+			AND NOT `+parked.IsSuperseded+` ORDER BY o.position`,
 		name, first, beyond, since, until)
 }
 
@@ -165,13 +179,17 @@ type Undelivered struct {
 	Type string
 	Open int64 // waiting or failing
 	Dead int64
+	// Delayed counts those of Open that have a not_before.
+	Delayed int64
 }
 
 // CountUndelivered counts a consumer's waiting, failing and dead events exactly, by type. It reads all of them.
 func CountUndelivered(ctx context.Context, q store.Querier, name string) ([]Undelivered, error) {
-	return store.All(ctx, q, func(rows *sql.Rows, u *Undelivered) error { return rows.Scan(&u.Type, &u.Open, &u.Dead) },
-		`SELECT type, sum(NOT dead), sum(dead) FROM (SELECT o.type, 0 AS dead`+fromLog+isUnread+`
-			UNION ALL SELECT o.type, k.state = 'dead' FROM outlog_parked k CROSS JOIN outbox o ON o.position = k.position WHERE k.consumer = ?1) GROUP BY type`, name)
+	return store.All(ctx, q, func(rows *sql.Rows, u *Undelivered) error { return rows.Scan(&u.Type, &u.Open, &u.Dead, &u.Delayed) },
+		`SELECT type, sum(NOT dead), sum(dead), sum(delayed AND NOT dead) FROM (
+			SELECT o.type, 0 AS dead, `+parked.HasNotBefore+` AS delayed`+fromLog+isUnread+` AND NOT `+parked.IsSuperseded+`
+			UNION ALL SELECT o.type, k.state = 'dead', `+parked.HasNotBefore+`
+			FROM outlog_parked k CROSS JOIN outbox o ON o.position = k.position WHERE k.consumer = ?1) GROUP BY type`, name)
 }
 
 // CountLeftOut counts the events in the log that a consumer has skipped without its when. It

@@ -27,7 +27,7 @@ const (
 	Failing   State = "failing"   // an attempt failed, and another is planned or running
 	Dead      State = "dead"      // no further attempt is planned
 	Delivered State = "delivered" // an attempt succeeded
-	Skipped   State = "skipped"   // by the target's when, or by a reset
+	Skipped   State = "skipped"   // by the target's when, by a reset, or because it is superseded
 	GivenUp   State = "given up"  // an operator has discarded it
 	// NotSubscribed says that there is no delivery, because the event is not meant for the consumer.
 	NotSubscribed State = "not subscribed"
@@ -63,7 +63,7 @@ func Outcomes(ctx context.Context, q store.Querier, eventID string, position int
 	list := make([]Outcome, len(all))
 	for i, o := range all {
 		list[i].Outcome = o
-		if list[i].Facts, err = ReadFacts(ctx, q, o.Name, eventID, o.State); err != nil {
+		if list[i].Facts, err = ReadFacts(ctx, q, o.Name, eventID, position, o.State); err != nil {
 			return nil, err
 		}
 	}
@@ -74,11 +74,13 @@ func Outcomes(ctx context.Context, q store.Querier, eventID string, position int
 const (
 	isFiltered  = `EXISTS (SELECT 1 FROM outlog_inbox WHERE consumer = ?1 AND event_id = o.event_id AND applied_at = 0) > 0`
 	isOvertaken = `EXISTS (SELECT 1 FROM outlog_inbox WHERE consumer = ?1 AND event_id = o.event_id AND applied_at = ` + parked.Overtaken + `) > 0`
-	wasNotSent  = `(` + isFiltered + ` OR ` + isOvertaken + `)`
+	// isWithdrawn holds for a superseded event, unless it had been sent by then.
+	isWithdrawn = `(` + parked.IsSuperseded + ` AND NOT ` + parked.WasAccepted + `)`
+	wasNotSent  = `(` + isFiltered + ` OR ` + isOvertaken + ` OR ` + isWithdrawn + `)`
 	inSkip      = `(s.type IN ('', o.type) OR o.type GLOB s.type) AND o.position > s.after_position AND o.position <= s.through_position`
 
 	// WasHandled holds if a handler has succeeded for the event, as far as the inbox remembers.
-	WasHandled = parked.InInbox + ` AND NOT ` + parked.IsDiscarded
+	WasHandled = parked.InInbox + ` AND NOT ` + parked.IsDiscarded + ` AND NOT ` + isWithdrawn
 	// IsDead holds if the event is dead.
 	IsDead = `EXISTS (SELECT 1 FROM outlog_parked WHERE consumer = ?1 AND event_id = o.event_id AND ` + parked.IsDead + `)`
 )

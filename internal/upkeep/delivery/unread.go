@@ -83,6 +83,9 @@ func (b *Backlog) ReadLag(ctx context.Context, q store.Querier, name string, cur
 	if b.Due == 0 && b.Parked == 0 {
 		return nil
 	}
+	if err := b.countScheduled(ctx, q, name, now); err != nil {
+		return err
+	}
 	delay, err := ReadDelay(ctx, q, name, cursor, now)
 	b.DelaySeconds = delay.Age.Seconds()
 	return err
@@ -115,9 +118,9 @@ func ReadRecent(ctx context.Context, q store.Querier, name string, cursor int64)
 	var n Recent
 	r, err := readerAt(ctx, q, name, cursor)
 	if err == nil {
-		err = q.QueryRowContext(ctx, `SELECT count(*) FILTER (WHERE i.applied_at NOT IN (0, `+parked.Overtaken+`)), count(*) FILTER (WHERE i.applied_at = 0)
-			FROM (SELECT * FROM (SELECT event_id FROM outbox WHERE position <= ?2 ORDER BY position DESC LIMIT ?4)
-				UNION ALL SELECT * FROM (SELECT event_id FROM outbox WHERE position > ?2 AND position <= ?3 ORDER BY position LIMIT ?4)) o
+		err = q.QueryRowContext(ctx, `SELECT count(*) FILTER (WHERE i.applied_at NOT IN (0, `+parked.Overtaken+`)), count(*) FILTER (WHERE i.applied_at = 0 AND NOT `+parked.IsSuperseded+`)
+			FROM (SELECT * FROM (SELECT position, event_id FROM outbox WHERE position <= ?2 ORDER BY position DESC LIMIT ?4)
+				UNION ALL SELECT * FROM (SELECT position, event_id FROM outbox WHERE position > ?2 AND position <= ?3 ORDER BY position LIMIT ?4)) o
 			CROSS JOIN outlog_inbox i ON i.consumer = ?1 AND i.event_id = o.event_id WHERE NOT `+parked.IsDiscarded, name, cursor, r.ahead, CountLimit).Scan(&n.Delivered, &n.Skipped)
 	}
 	if err != nil {

@@ -10,15 +10,11 @@ import (
 	"outlog/store"
 )
 
-// These are conditions on a row of outbox with the alias o.
-const (
-	sqlHasNotBefore = `iif(json_valid(o.headers), coalesce(o.headers ->> '` + outbox.NotBefore + `', '') <> '', false)`
-
-	sqlFollowsParkedDelay = `EXISTS (
+// sqlFollowsParkedDelay is a condition on a row of outbox with the alias o.
+const sqlFollowsParkedDelay = `EXISTS (
 		SELECT 1 FROM outlog_parked INDEXED BY outlog_parked_aggregate
 		WHERE aggregate_id = o.aggregate_id AND aggregate_type = o.aggregate_type
 			AND consumer = '` + parked.Upstream + `' AND position < o.position AND ` + parked.IsForTime + `)`
-)
 
 // SiteBacklog counts the events that headquarters can expect from a site. It leaves out delayed
 // events, which may be cancelled or not be due for months, and the events that wait behind them.
@@ -46,7 +42,7 @@ func (b *SiteBacklog) Read(
 				SELECT position FROM outlog_parked
 				WHERE consumer = '` + parked.Upstream + `' AND position <= ?1 AND NOT ` + parked.IsForTime + `
 			) CROSS JOIN outbox o USING (position)
-			WHERE NOT ` + sqlFollowsParkedDelay + ` AND NOT ` + sqlHasNotBefore + `
+			WHERE NOT ` + sqlFollowsParkedDelay + ` AND NOT ` + parked.HasNotBefore + `
 		)
 		SELECT (SELECT count(*) FROM failed), coalesce(group_concat(event_id, ' '), '')
 		FROM outbox
@@ -71,7 +67,7 @@ func (b *SiteBacklog) Read(
 // scan reads the events after cursor that it has not read before.
 func (b *SiteBacklog) scan(ctx context.Context, q store.Querier, cursor int64) error {
 	const query = `
-		SELECT position, aggregate_type, aggregate_id, ` + sqlHasNotBefore + `, ` + sqlFollowsParkedDelay + `
+		SELECT position, aggregate_type, aggregate_id, ` + parked.HasNotBefore + `, ` + sqlFollowsParkedDelay + `
 		FROM outbox o
 		WHERE position > ?
 		ORDER BY position`

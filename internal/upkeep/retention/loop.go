@@ -193,7 +193,7 @@ func (h *Blocker) Explain() (why, advice string) {
 	case "consumer":
 		return h.Name + " has not received them", fmt.Sprintf("`outlog resume %[1]s` if it is paused, or start its worker; if it is gone for good, `outlog targets remove %[1]s` forgets it", human.Word(h.Name))
 	case "parked":
-		return h.String(), "`outlog deliveries` shows it if it is dead; otherwise it waits for its not_before, or for the server"
+		return h.String(), "`outlog deliveries` shows why it has failed"
 	case KindUnoffered:
 		return h.String(), UnofferedAdvice
 	}

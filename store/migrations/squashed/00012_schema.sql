@@ -117,7 +117,7 @@ CREATE TABLE outlog_parked (
     last_error TEXT NOT NULL DEFAULT '',
     fingerprint TEXT NOT NULL DEFAULT '',
     failed_at INTEGER NOT NULL DEFAULT 0,
-    parked_at INTEGER NOT NULL, deaths INTEGER NOT NULL DEFAULT 0, alone INTEGER NOT NULL DEFAULT 0 CONSTRAINT outlog_parked_alone CHECK (alone IN (0, 1)), failing_since INTEGER NOT NULL DEFAULT 0, cause TEXT NOT NULL DEFAULT '' CONSTRAINT outlog_parked_cause CHECK (cause = '' OR cause = 'failed' OR cause = 'outage' OR cause = 'throttled' OR cause = 'later'), status INTEGER NOT NULL DEFAULT 0, duration_us INTEGER NOT NULL DEFAULT 0,
+    parked_at INTEGER NOT NULL, deaths INTEGER NOT NULL DEFAULT 0, alone INTEGER NOT NULL DEFAULT 0 CONSTRAINT outlog_parked_alone CHECK (alone IN (0, 1)), failing_since INTEGER NOT NULL DEFAULT 0, cause TEXT NOT NULL DEFAULT '' CONSTRAINT outlog_parked_cause CHECK (cause = '' OR cause = 'failed' OR cause = 'outage' OR cause = 'throttled' OR cause = 'later'), status INTEGER NOT NULL DEFAULT 0, duration_us INTEGER NOT NULL DEFAULT 0, started_at INTEGER NOT NULL DEFAULT 0,
     PRIMARY KEY (consumer, event_id)
 ) STRICT, WITHOUT ROWID;
 
@@ -344,8 +344,74 @@ CREATE TABLE outlog_successions (
     through_history INTEGER NOT NULL
 ) STRICT;
 
+CREATE TABLE outlog_superseded (
+    position INTEGER PRIMARY KEY,
+    by_event_id TEXT NOT NULL,
+    superseded_at INTEGER NOT NULL
+) STRICT;
+
+CREATE TRIGGER outbox_supersedes AFTER INSERT ON outbox
+WHEN instr(NEW.headers, '"outlog_supersedes"') AND json_valid(NEW.headers)
+BEGIN
+    INSERT INTO outlog_superseded (position, by_event_id, superseded_at)
+    SELECT position, NEW.event_id, min(NEW.created_at, CAST((day - 2440587.5) * 86400000000 AS INTEGER))
+      FROM (WITH RECURSIVE chain (position, previous, headers, day) AS (
+                SELECT NEW.position, NEW.previous_position, '{}', julianday(json_extract(NEW.headers, '$.outlog_supersedes'))
+                UNION ALL
+                SELECT o.position, o.previous_position, iif(json_valid(o.headers), o.headers, '{}'), c.day
+                  FROM chain c CROSS JOIN outbox o ON o.position = coalesce(
+                       (SELECT position FROM outbox WHERE position = c.previous AND position < c.position),
+                       (SELECT max(position) FROM outlog_parked
+                         WHERE aggregate_id = NEW.aggregate_id AND aggregate_type = NEW.aggregate_type AND position < c.position))
+                 WHERE (julianday(json_extract(c.headers, '$.outlog_supersedes')) <= c.day) IS NOT 1)
+            SELECT * FROM chain)
+     WHERE julianday(json_extract(headers, '$.not_before')) > day
+    ON CONFLICT DO NOTHING;
+END;
+
+CREATE TRIGGER outlog_superseded_skips AFTER INSERT ON outlog_superseded
+BEGIN
+    INSERT INTO outlog_inbox (consumer, event_id, position, applied_at)
+    SELECT k.consumer, k.event_id, k.position, 0
+      FROM outbox o CROSS JOIN outlog_consumers c CROSS JOIN outlog_parked k ON k.consumer = c.name AND k.event_id = o.event_id
+     WHERE o.position = NEW.position
+       AND CASE k.state WHEN 'delayed' THEN 1 WHEN 'dead' THEN k.delay_us < 0 ELSE k.failed_at = 0 AND NOT EXISTS (
+           SELECT 1 FROM outlog_parked INDEXED BY outlog_parked_aggregate
+            WHERE aggregate_id = k.aggregate_id AND aggregate_type = k.aggregate_type AND consumer = c.name AND state = 'running') END
+    ON CONFLICT DO NOTHING;
+    DELETE FROM outlog_parked
+     WHERE (consumer, event_id) IN (
+           SELECT i.consumer, i.event_id
+             FROM outbox o CROSS JOIN outlog_consumers c CROSS JOIN outlog_inbox i ON i.consumer = c.name AND i.event_id = o.event_id
+            WHERE o.position = NEW.position AND i.applied_at = 0);
+    UPDATE outlog_parked SET state = 'retrying', next_attempt_at = NEW.superseded_at, delay_us = 0
+     WHERE (consumer, event_id) IN (
+           SELECT k.consumer, k.event_id
+             FROM outbox o CROSS JOIN outlog_consumers c CROSS JOIN outlog_parked k ON k.consumer = c.name AND k.event_id = (
+                  SELECT event_id FROM outlog_parked INDEXED BY outlog_parked_aggregate
+                   WHERE aggregate_id = o.aggregate_id AND aggregate_type = o.aggregate_type AND consumer = c.name AND state = 'blocked'
+                   ORDER BY position LIMIT 1)
+            WHERE o.position = NEW.position AND NOT EXISTS (
+                  SELECT 1 FROM outlog_parked INDEXED BY outlog_parked_aggregate
+                   WHERE aggregate_id = o.aggregate_id AND aggregate_type = o.aggregate_type AND consumer = c.name
+                     AND state IN ('dead', 'delayed', 'retrying', 'running') AND (position < k.position OR state = 'running')
+                     AND NOT (state = 'dead' AND (delay_us < 0 OR c.on_dead = 'skip'))));
+    UPDATE outlog_parked SET next_attempt_at = NEW.superseded_at, delay_us = 0
+     WHERE consumer IN ('relay', 'relay:upstream') AND event_id = (SELECT event_id FROM outbox WHERE position = NEW.position) AND +state = 'delayed';
+END;
+
+CREATE TRIGGER outbox_append_supersedes INSTEAD OF INSERT ON outbox_append
+WHEN instr(NEW.headers, '"outlog_supersedes"') AND json_valid(NEW.headers)
+BEGIN
+    SELECT RAISE(ABORT, 'outlog: header outlog_supersedes must be the current time, like 2006-01-02T15:04:05.000Z')
+      FROM (SELECT json_extract(NEW.headers, '$.outlog_supersedes') AS at)
+     WHERE at IS NOT NULL
+       AND (julianday(at) IS NULL OR instr(at, ' ') OR at NOT GLOB '*Z' AND at NOT GLOB '*[+-][0-9][0-9]:[0-9][0-9]'
+            OR strftime('%Y-%m-%dT%H:%M:%S', substr(at, 1, 19), '+0 seconds') IS NOT substr(at, 1, 19));
+END;
+
 INSERT INTO outlog_meta (id, log_id, created_at)
 VALUES (1, lower(hex(randomblob(8))), CAST((julianday('now') - 2440587.5) * 86400000000 AS INTEGER));
 INSERT INTO outlog_relay (name) VALUES ('main');
-INSERT INTO outlog_migrations (version_id, is_applied) VALUES (1, 1), (2, 1), (3, 1), (4, 1), (5, 1), (6, 1), (7, 1), (8, 1), (9, 1), (10, 1);
+INSERT INTO outlog_migrations (version_id, is_applied) VALUES (1, 1), (2, 1), (3, 1), (4, 1), (5, 1), (6, 1), (7, 1), (8, 1), (9, 1), (10, 1), (11, 1);
 -- +goose StatementEnd

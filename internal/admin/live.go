@@ -1,0 +1,61 @@
+package admin
+
+import (
+	"context"
+	"time"
+
+	"outlog/internal/base/platform"
+	"outlog/internal/base/private"
+	"outlog/internal/engine/parked"
+	"outlog/internal/upkeep/delivery"
+	"outlog/store"
+)
+
+// liveState is what other processes are doing for a consumer or relay.
+type liveState struct {
+	hasOwner, runs bool
+	leaseEnds      map[string]time.Time // by event id
+}
+
+func readLiveState(ctx context.Context, db *store.DB, q store.Querier, name string) (s liveState, err error) {
+	if _, s.hasOwner, err = platform.OwnerOf(db.Path()); err != nil {
+		return s, err
+	}
+	if parked.IsRelay(name) {
+		s.runs = s.hasOwner
+		return s, nil
+	}
+
+	s.leaseEnds = leaseEnds(db, name)
+	s.runs, err = isRunning(ctx, db, q, name)
+	return s, err
+}
+
+func (s liveState) addTo(facts *delivery.Facts, eventID string) {
+	facts.Stopped = !s.runs
+	facts.Removed = !s.runs && s.hasOwner
+	facts.LeasedUntil = s.leaseEnds[eventID]
+}
+
+// AddLiveState updates the open deliveries of a list with the workers' leases, and with whether their
+// consumers are running.
+func AddLiveState(ctx context.Context, db *store.DB, list []delivery.Delivery) error {
+	states := map[string]liveState{}
+	for i := range list {
+		d := &list[i]
+		if !d.Is.IsOpen() {
+			continue
+		}
+
+		if _, known := states[d.Consumer]; !known {
+			state, err := readLiveState(ctx, db, private.Reader(db), d.Consumer)
+			if err != nil {
+				return err
+			}
+			states[d.Consumer] = state
+		}
+		states[d.Consumer].addTo(&d.Facts, d.EventID)
+		d.Standing = d.Facts.At(db.Now())
+	}
+	return nil
+}

@@ -1,0 +1,54 @@
+package intake_test
+
+import (
+	"context"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"outlog/internal/source/intake"
+	"outlog/store"
+)
+
+func TestDueEventsWaitOnlyForAWorkingImport(t *testing.T) {
+	t.Parallel()
+	r := newRig(t, store.Options{})
+	group := intake.NewGroup(r.db, []string{r.path})
+	r.begin(intake.Options{From: intake.Beginning, Group: group})
+	commit := func(rows int) time.Time {
+		r.exec(`WITH RECURSIVE n (i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n WHERE i < ?)
+			INSERT INTO outbox (aggregate_type, aggregate_id, type, payload) SELECT 'order', i, 'Placed', '{}' FROM n`, rows)
+		return time.Now()
+	}
+	step := func() { require.NoError(t, r.in.StepAndRecord(t.Context())) }
+
+	// A step imports 500 rows.
+	first := commit(600)
+	step()
+	require.Positive(t, group.ImportWait(first))
+	second := commit(600)
+	step()
+	require.Zero(t, group.ImportWait(first), "later rows do not count")
+	require.Positive(t, group.ImportWait(second))
+
+	// The application commits while the last step runs.
+	var during time.Time
+	r.log.Admit(func(context.Context) error {
+		if during.IsZero() {
+			during = commit(1)
+		}
+		return nil
+	})
+	step()
+	require.Zero(t, group.ImportWait(second))
+	require.Positive(t, group.ImportWait(during))
+
+	r.log.Admit(func(context.Context) error { return store.ErrUnavailable })
+	require.Error(t, r.in.StepAndRecord(t.Context()))
+	require.Zero(t, group.ImportWait(during), "a stopped import holds up no event")
+
+	r.log.Admit(nil)
+	step()
+	require.Zero(t, group.ImportWait(time.Now()), "nor does an idle one")
+}

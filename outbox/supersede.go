@@ -1,0 +1,70 @@
+package outbox
+
+import (
+	"context"
+	"maps"
+	"regexp"
+	"time"
+
+	"outlog/internal/base/private"
+	"outlog/store"
+)
+
+// The trigger outbox_supersedes in schema.sql decides which events are superseded, so that the
+// rule also holds for programs that append with plain SQL.
+
+// sqlHasSuperseded is false if a command works on the log of a service older than 0.7.
+const sqlHasSuperseded = `EXISTS (SELECT 1 FROM main.sqlite_schema WHERE name = 'outlog_superseded')`
+
+// sqliteTime excludes the forms that time.Parse accepts and the trigger cannot read, such as a
+// decimal comma.
+var sqliteTime = regexp.MustCompile(`T\d\d:[\d:.]+(Z|[+-](0\d|1[0-4]):[0-5]\d)$`)
+
+// withSupersedes returns the headers of an event with its Supersedes among them.
+func withSupersedes(e *Event, now time.Time) (map[string]string, error) {
+	if given, has := e.Headers[private.SupersedesHeader]; has {
+		if !isValidSupersedes(given) {
+			return nil, refuse("Headers", given,
+				"is not an RFC 3339 time, as %s needs; write the current time, like 2027-01-31T10:00:00.123Z", private.SupersedesHeader)
+		}
+		return e.Headers, nil
+	}
+	if !e.Supersedes {
+		return e.Headers, nil
+	}
+
+	headers := map[string]string{private.SupersedesHeader: now.UTC().Format(time.RFC3339Nano)}
+	maps.Copy(headers, e.Headers)
+	return headers, nil
+}
+
+func isValidSupersedes(value string) bool {
+	if _, err := time.Parse(time.RFC3339Nano, value); err != nil {
+		return false
+	}
+	return sqliteTime.MatchString(value)
+}
+
+// ignoreSupersedesTime prepares headers for a comparison. A repeated append has a later time, but
+// is the same event.
+func ignoreSupersedesTime(headers map[string]string) {
+	if _, has := headers[private.SupersedesHeader]; has {
+		headers[private.SupersedesHeader] = ""
+	}
+}
+
+// forgetSuperseded deletes the records of the pruned events at some positions, a JSON array.
+func forgetSuperseded(ctx context.Context, tx *store.Tx, positions string) error {
+	const query = `DELETE FROM outlog_superseded WHERE position IN (SELECT value FROM json_each(?))`
+
+	var hasTable bool
+	if err := tx.QueryRowContext(ctx, `SELECT `+sqlHasSuperseded).Scan(&hasTable); err != nil {
+		return err
+	}
+	if !hasTable {
+		return nil
+	}
+
+	_, err := tx.ExecContext(ctx, query, positions)
+	return err
+}

@@ -1,0 +1,128 @@
+package relay_test
+
+import (
+	"fmt"
+	"log/slog"
+	"math/rand/v2"
+	"slices"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"outlog/internal/dev/testkit"
+	"outlog/internal/upkeep/retention"
+	"outlog/outbox"
+	"outlog/relay"
+	"outlog/store"
+)
+
+// TestRandomRemindersWithPruning prunes as much as possible, while the stream loses its newest messages or
+// is deleted. A reader must still get exactly the events that are not superseded, in order and without a gap.
+func TestRandomRemindersWithPruning(t *testing.T) {
+	seed := testkit.Seed(t)
+	for history := range uint64(testkit.Sized(2, 12)) {
+		synctest.Test(t, func(t *testing.T) {
+			h := &reminderHistory{rig: newLog(t), random: rand.New(rand.NewPCG(seed, history)), stream: &memory{first: 1}}
+			h.append(outbox.Event{AggregateID: "next year", NotBefore: time.Now().AddDate(0, 11, 0)})
+			for range 30 {
+				h.appendSome()
+				h.publishAndLose()
+				time.Sleep(10 * time.Minute)
+				h.prune()
+			}
+
+			time.Sleep(time.Hour)
+			h.publishAndLose()
+			time.Sleep(time.Hour)
+			h.prune()
+			require.Equal(t, []string{"next year"}, h.list(`SELECT aggregate_id FROM outbox`))
+			require.Empty(t, h.list(`SELECT position FROM outlog_superseded`))
+
+			time.Sleep(outbox.MaxDelay)
+			h.publishAndLose()
+			for i, e := range h.appended {
+				require.Equal(t, !e.superseded, e.received, "event %d", i+1)
+			}
+		})
+	}
+}
+
+type reminderHistory struct {
+	*rig
+	random   *rand.Rand
+	stream   *memory
+	appended []*reminder // by position, from 1
+}
+
+type reminder struct {
+	outbox.Event
+	superseded, received bool
+}
+
+func (h *reminderHistory) appendSome() {
+	for range h.random.IntN(4) {
+		event := outbox.Event{AggregateID: fmt.Sprint(h.random.IntN(6)), Supersedes: h.random.IntN(3) == 0}
+		if h.random.IntN(3) > 0 {
+			event.NotBefore = time.Now().Add(time.Duration(5+10*h.random.IntN(4)) * time.Minute)
+		}
+		h.append(event)
+	}
+}
+
+func (h *reminderHistory) append(event outbox.Event) {
+	for _, earlier := range h.appended {
+		if event.Supersedes && earlier.AggregateID == event.AggregateID && earlier.NotBefore.After(time.Now()) {
+			earlier.superseded = true
+		}
+	}
+	h.appended = append(h.appended, &reminder{Event: event})
+
+	event.AggregateType, event.Type, event.Data = "visit", "Remind", 1
+	require.NoError(h.t, h.db.UpdateLazy(h.t.Context(), func(tx *store.Tx) error {
+		_, err := h.log.Append(h.t.Context(), tx, event)
+		return err
+	}))
+}
+
+func (h *reminderHistory) publish() {
+	_, stop := h.start(h.stream, relay.Options{Poll: time.Second, Logger: slog.New(slog.DiscardHandler)})
+	time.Sleep(5 * time.Second)
+	stop()
+}
+
+func (h *reminderHistory) prune() {
+	_, err := retention.Prune(h.t.Context(), h.db, h.log, retention.Options{Rule: retention.Rule{OlderThan: time.Second}})
+	require.NoError(h.t, err)
+
+	for _, check := range relay.Checks {
+		_, err := check.Run(h.t.Context(), h.db.Reader())
+		require.NoError(h.t, err)
+	}
+}
+
+func (h *reminderHistory) publishAndLose() {
+	before := h.stream.stored()
+	h.publish()
+	h.prune()
+
+	if h.random.IntN(3) == 0 {
+		h.stream = &memory{}
+	} else {
+		h.stream.cut(before + h.random.IntN(3))
+	}
+	h.publish()
+
+	for _, message := range h.stream.msgs {
+		position := message.Record.Position
+		event := h.appended[position-1]
+		isOvertaken := func(earlier *reminder) bool {
+			return earlier.AggregateID == event.AggregateID && !earlier.superseded && !earlier.received
+		}
+		require.False(h.t, slices.ContainsFunc(h.appended[:position-1], isOvertaken), "event %d is out of order", position)
+		require.False(h.t, event.NotBefore.After(time.Now()), "event %d is early", position)
+		require.True(h.t, message.Prev == 0 || h.appended[message.Prev-1].received, "a mirror misses event %d", message.Prev)
+		event.received = true
+	}
+}
