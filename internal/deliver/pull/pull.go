@@ -77,6 +77,8 @@ type queue struct {
 
 // request is a worker that waits for events.
 type request struct {
+	id     string // chosen by the worker, or ""
+	cancel context.CancelFunc
 	most   int
 	lease  time.Duration
 	offers []offer
@@ -284,8 +286,11 @@ func (q *queue) extend(receipt string, d time.Duration) bool {
 
 // ask waits for up to most events, and leases them for d. It returns none when wait is over,
 // ctx ends or the queue is released.
-func (q *queue) ask(ctx context.Context, most int, wait, d time.Duration) []offer {
-	r := &request{most: most, lease: d, begun: make(chan struct{}), full: make(chan struct{})}
+func (q *queue) ask(ctx context.Context, id string, most int, wait, d time.Duration) []offer {
+	ctx, cancel := context.WithCancel(ctx)
+	defer cancel()
+
+	r := &request{id: id, cancel: cancel, most: most, lease: d, begun: make(chan struct{}), full: make(chan struct{})}
 	q.mu.Lock()
 	if !kind.IsClosed(q.released) {
 		q.asking = append(q.asking, r)
@@ -300,6 +305,19 @@ func (q *queue) ask(ctx context.Context, most int, wait, d time.Duration) []offe
 	defer q.mu.Unlock()
 	q.asking = slices.DeleteFunc(q.asking, func(other *request) bool { return other == r })
 	return r.offers
+}
+
+// cancel ends the wait of the requests with an id, and returns their number.
+func (q *queue) cancel(id string) (n int) {
+	q.mu.Lock()
+	defer q.mu.Unlock()
+	for _, r := range q.asking {
+		if r.id == id {
+			r.cancel()
+			n++
+		}
+	}
+	return n
 }
 
 // await returns when a request can be answered.

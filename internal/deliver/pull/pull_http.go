@@ -31,7 +31,8 @@ const (
 //
 //   - POST /pull/NAME?max=1&wait=30s&lease=60s answers {"events":[…]}, each event
 //     with its receipt and the number of its attempt, as soon as there is one, or none after wait;
-//   - POST /pull/NAME/ack, /nack and /extend take {"receipts":[…]}.
+//   - POST /pull/NAME/ack, /nack and /extend take {"receipts":[…]};
+//   - POST /pull/NAME/cancel?request=ID ends the wait of the request that has the same parameter.
 func (q *queue) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	var err error
 	switch r.PathValue("action") {
@@ -41,6 +42,8 @@ func (q *queue) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 		err = q.serveAnswer(w, r, func(receipt string, a workerAnswer) bool { return q.endLease(receipt, "nack", a.refusal()) })
 	case "/extend":
 		err = q.serveAnswer(w, r, func(receipt string, a workerAnswer) bool { return q.extend(receipt, a.lease) })
+	case "/cancel":
+		err = q.serveCancel(w, r)
 	default:
 		err = q.serveEvents(w, r)
 	}
@@ -76,12 +79,23 @@ func (q *queue) serveEvents(w http.ResponseWriter, r *http.Request) error {
 	_ = http.NewResponseController(w).SetWriteDeadline(time.Now().Add(wait + answerTime)) // without it the answer is cut off early, but the lease remains
 	ctx, release := web.UntilStop(r.Context())
 	defer release()
-	offers := q.ask(ctx, most, wait, lease)
+	offers := q.ask(ctx, query.Get("request"), most, wait, lease)
 	if r.Context().Err() != nil || writeOffers(w, offers) != nil { // the worker has disconnected
 		for _, o := range offers {
 			q.endLease(o.receipt, "", NoWorker)
 		}
 	}
+	return nil
+}
+
+// serveCancel lets a worker stop at once. If it closed its connection instead, a response with an
+// event might be on its way, and that event would lose an attempt.
+func (q *queue) serveCancel(w http.ResponseWriter, r *http.Request) error {
+	id := r.URL.Query().Get("request")
+	if id == "" {
+		return web.Refuse("request", "must be the value that the request for events has")
+	}
+	web.JSON(w, http.StatusOK, map[string]int{"requests": q.cancel(id)})
 	return nil
 }
 
@@ -119,6 +133,7 @@ func duration(q url.Values, name string, usual, low, high time.Duration) (time.D
 type workerAnswer struct {
 	Receipts []string `json:"receipts"`
 	Error    string   `json:"error"` // of nack: kept with the attempt
+	Stack    string   `json:"stack"` // of nack: a traceback, kept with the attempt
 	After    string   `json:"after"` // of nack: gives the event back without counting an attempt
 	Dead     bool     `json:"dead"`  // of nack: the event is not retried
 
@@ -130,7 +145,8 @@ func (a *workerAnswer) refusal() dispatch.Result {
 	if a.After != "" {
 		return dispatch.Result{Verdict: dispatch.Later, After: a.after, Status: "the worker postponed it", Answer: a.Error}
 	}
-	r := dispatch.Result{Status: "the worker refused it", Answer: a.Error, Group: "the worker refused it: " + strings.TrimSpace(a.Error)}
+	// Stored fingerprints depend on the text of Group.
+	r := dispatch.Result{Status: "the worker failed", Answer: a.Error, Stack: a.Stack, Group: "the worker refused it: " + strings.TrimSpace(a.Error)}
 	if a.Dead {
 		r.Verdict = dispatch.Dead
 	}
@@ -184,7 +200,7 @@ func readAnswer(w http.ResponseWriter, r *http.Request) (a workerAnswer, err err
 
 // Routes adds the routes below /pull/ to mux. find returns the target of a name, or nil.
 func Routes(mux *http.ServeMux, find func(name string) kind.Puller) {
-	for _, action := range []string{"", "/ack", "/nack", "/extend"} {
+	for _, action := range []string{"", "/ack", "/nack", "/extend", "/cancel"} {
 		mux.HandleFunc("POST /pull/{name}"+action, func(w http.ResponseWriter, r *http.Request) {
 			p := find(r.PathValue("name"))
 			if p == nil {

@@ -166,7 +166,7 @@ func TestPullRefuses(t *testing.T) {
 		got, _ := d.pull(t, "")
 		status, text := d.post(t, "/pull/reports/nack", `{"receipts":["`+got[0]+`"],"error":"no such card"}`)
 		require.Equal(t, 200, status, text)
-		require.EqualError(t, <-a, "the worker refused it\nno such card")
+		require.EqualError(t, <-a, "the worker failed\nno such card")
 	})
 }
 
@@ -381,5 +381,18 @@ func TestLeaseOutlastsALongDowntime(t *testing.T) {
 		require.Equal(t, time.Second, time.Since(began))
 		require.Equal(t, leaseOver, <-busy.result)
 		require.Equal(t, time.Minute, time.Since(began))
+	})
+}
+
+func TestCancelEndsOnlyItsRequest(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		d := newDesk(t)
+		for id, want := range map[string]time.Duration{"mine": time.Second, "other": defaultWait} {
+			began := time.Now()
+			time.AfterFunc(time.Second, func() { d.post(t, "/pull/reports/cancel?request=mine", "") })
+			got, _ := d.pull(t, "?request="+id)
+			require.Empty(t, got)
+			require.Equal(t, want, time.Since(began))
+		}
 	})
 }
