@@ -5,12 +5,14 @@ import { types } from 'node:util'
 import { chain, driverOf, type AsyncConnection, type Connection, type Driver, type Result } from './driver.js'
 import type { Event } from './event.js'
 
-/** Both options require the column headers in the table outbox. */
+/** All options require the column headers in the table outbox. */
 export interface EmitOptions {
   /** Headers of the event, such as traceparent. */
   headers?: Record<string, string>
   /** The event is not delivered for this many seconds. */
   delay?: number
+  /** Cancels the aggregate's earlier delayed events that are not due yet. With delay, that moves or debounces a reminder. */
+  supersedes?: boolean
 }
 
 type EmitArguments = [aggregateType: string, aggregateId: string | number | bigint, type: string, payload: unknown, options?: EmitOptions]
@@ -53,7 +55,11 @@ export function emit(connection: Connection | AsyncConnection, ...[aggregateType
     () => (written.hasSubscribers ? publishFile(db) : undefined),
     (cause) => {
       if (!String(cause).includes('no column named headers')) throw cause
-      throw new TypeError('headers and delay require a column; add `headers TEXT` to the table outbox', { cause })
+      throw new TypeError(
+        'headers, delay and supersedes require a column; add `headers TEXT` to the table outbox, as `outlog init --headers` does. ' +
+          "For the test helper's table, pass { headers: true } to startOutbox",
+        { cause },
+      )
     },
   )
 }
@@ -91,7 +97,18 @@ function idText(id: string | number | bigint): string {
   return String(id)
 }
 
+function isJsonText(payload: unknown): boolean {
+  if (typeof payload !== 'string' || !/^[[{]/.test(payload)) return false
+  try {
+    JSON.parse(payload)
+    return true
+  } catch {
+    return false
+  }
+}
+
 export function payloadText(payload: unknown): string {
+  if (isJsonText(payload)) console.warn('outlog: the payload is JSON text, so receivers get a string; pass the value without JSON.stringify')
   const text = JSON.stringify(payload, encode) as string | undefined
   if (text === undefined) throw new TypeError('the payload cannot be written as JSON; pass {} if the event has no data')
   return text
@@ -107,12 +124,14 @@ function encode(this: Record<string, unknown>, key: string, value: unknown): unk
   return typeof value === 'bigint' ? String(value) : value
 }
 
-function headersColumn({ headers = {}, delay }: EmitOptions): { headers?: string } {
+function headersColumn({ headers = {}, delay, supersedes }: EmitOptions): { headers?: string } {
   if (Symbol.iterator in headers) throw new TypeError('headers must be a plain object; convert it with Object.fromEntries')
   for (const [key, value] of Object.entries(headers)) {
     if (typeof value !== 'string') throw new TypeError(`the header ${JSON.stringify(key)} is not text; pass a string as its value`)
     if (name('header name', key, maxNameBytes) === 'not_before') throw new RangeError('the header not_before is reserved; pass delay instead')
+    if (key === 'outlog_supersedes') throw new RangeError('the header outlog_supersedes is reserved; pass supersedes: true instead')
   }
+  if (supersedes) headers = { ...headers, outlog_supersedes: new Date().toISOString() }
   if (delay !== undefined) {
     if (typeof delay !== 'number' || !(delay <= maxDelayDays * 86400)) throw new RangeError(`invalid delay ${delay}; pass seconds, for up to ${maxDelayDays} days`)
     headers = { ...headers, not_before: new Date(Date.now() + Math.max(delay, 0) * 1000).toISOString() }

@@ -41,6 +41,11 @@ interface RunOptions {
   ahead?: number
 }
 
+interface TableOptions {
+  /** If the helper creates the table outbox, it adds the column headers, which delayed events need. */
+  headers?: boolean
+}
+
 export interface Outbox<DB> {
   /** The path of the SQLite file, for the code under test. */
   database: string
@@ -93,11 +98,13 @@ const databases: string[] = [] // of the helpers that are not closed yet
  * also be a function that opens a temporary file, and may run your migrations; the table is then
  * created if it is still missing. With the test's context t, the helper is closed when the test ends.
  */
-export function startOutbox<DB extends Database>(t: TestContext, open: (path: string) => DB): Promise<Outbox<DB>>
-export function startOutbox<DB extends Database>(open: (path: string) => DB): Promise<Outbox<DB>>
+export function startOutbox<DB extends Database>(t: TestContext, open: (path: string) => DB, options?: TableOptions): Promise<Outbox<DB>>
+export function startOutbox<DB extends Database>(open: (path: string) => DB, options?: TableOptions): Promise<Outbox<DB>>
 export function startOutbox(t: TestContext, database: string): Promise<Outbox<undefined>>
 export function startOutbox(database: string): Promise<Outbox<undefined>>
 export async function startOutbox(...args: unknown[]): Promise<Outbox<Database | undefined>> {
+  const hasOptions = args.length === 3 || (typeof args[0] === 'function' && typeof args[1] === 'object')
+  const options = hasOptions ? (args.pop() as TableOptions | undefined) : undefined
   const source = args.pop() as string | ((path: string) => Database)
   const t = args.pop() as TestContext | undefined
   if (typeof source !== 'function' && (typeof source !== 'string' || !existsSync(source))) {
@@ -107,7 +114,7 @@ export async function startOutbox(...args: unknown[]): Promise<Outbox<Database |
   try {
     if (t && 'after' in t) t.after(helper.close)
     else t?.onTestFinished(helper.close)
-    await helper.open(source)
+    await helper.open(source, options)
   } catch (error) {
     helper.close()
     throw error
@@ -133,11 +140,11 @@ class Helper implements Outbox<Database | undefined> {
     written.subscribe(this.#watch)
   }
 
-  async open(source: string | ((path: string) => Database)): Promise<void> {
+  async open(source: string | ((path: string) => Database), { headers }: TableOptions = {}): Promise<void> {
     if (typeof source === 'string') return
     const db = (this.db = source(this.database))
     db.exec('PRAGMA journal_mode = wal')
-    if (!db.prepare("SELECT 1 FROM sqlite_master WHERE name = 'outbox'").get()) db.exec(await outlog(['init']))
+    if (!db.prepare("SELECT 1 FROM sqlite_master WHERE name = 'outbox'").get()) db.exec(await outlog(headers ? ['init', '--headers'] : ['init']))
     if (!existsSync(this.database)) throw new TypeError("outlog cannot see the application's rows: open must connect to the path that it is given")
   }
 

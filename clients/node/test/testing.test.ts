@@ -120,3 +120,10 @@ test('ahead releases delayed events once', async (t) => {
   assert.equal((await outbox.deliver(remind, { ahead: 3600 })).length, 1)
   assert.equal((await outbox.deliver(remind)).length, 0)
 })
+
+test('a reminder is moved', async (t) => {
+  const outbox = await startOutbox(t, (path) => new Database(path), { headers: true })
+  const { db } = outbox
+  for (const payload of ['first', 'moved']) db.transaction(() => emit(db, 'reminder', 1, 'Due', payload, { delay: 3600, supersedes: true }))()
+  assert.deepEqual((await outbox.deliver(undefined, { ahead: 3600 })).map((event) => event.payload), ['moved'])
+})

@@ -74,6 +74,15 @@ test('a handler sees its attempt, postpones, and gives up', async (t) => {
   assert.deepEqual(calls.map((call) => call.attempt), [1, 2, 2])
   assert.ok(calls[2]!.at - calls[1]!.at >= 300)
   for (const deadline = Date.now() + 120_000; !service.command('dead', 'list', '--json').includes('OrderPlaced'); ) assert.ok(Date.now() < deadline)
+  assert.match(service.command('explain', 'order/1', '--json'), /"stack":"Error: failed\\n +at /)
+})
+
+test('an idle worker makes one request, and cancels it to stop', async (t) => {
+  const { url } = await new Service(t, jobs).start()
+  const { mock } = t.mock.method(globalThis, 'fetch')
+  await work('jobs', () => {}, { url, signal: AbortSignal.timeout(1500) })
+  const paths = mock.calls.map((call) => new URL(call.arguments[0] as string).pathname)
+  assert.deepEqual(paths.slice(0, 2), ['/pull/jobs', '/pull/jobs/cancel'])
 })
 
 const server = "const server = (await import('node:http')).createServer().listen(0, '127.0.0.1');"

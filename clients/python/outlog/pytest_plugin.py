@@ -15,7 +15,13 @@ def outbox_database(tmp_path: Path) -> Path:
 
 
 @pytest.fixture
-def outbox(tmp_path_factory: pytest.TempPathFactory, outbox_database: Path | str) -> Iterator[Outbox]:
+def outbox_headers() -> bool:
+    """Override this fixture to return True if the helper's table needs the column headers, as for delayed events."""
+    return False
+
+
+@pytest.fixture
+def outbox(tmp_path_factory: pytest.TempPathFactory, outbox_database: Path | str, outbox_headers: bool) -> Iterator[Outbox]:
     """Delivers the events of one test with a real outlog."""
-    with Outbox(tmp_path_factory.mktemp("outlog"), outbox_database) as helper:
+    with Outbox(tmp_path_factory.mktemp("outlog"), outbox_database, headers=outbox_headers) as helper:
         yield helper

@@ -101,8 +101,11 @@ class Outbox:
     It also reads the table outbox of Django's test database, if that is in memory.
     """
 
-    def __init__(self, directory: Path | str | None = None, database: Path | str | None = None) -> None:
-        """Keep outlog's files in directory, or in a temporary one. The table outbox is created if the database lacks it."""
+    def __init__(self, directory: Path | str | None = None, database: Path | str | None = None, *, headers: bool = False) -> None:
+        """Keep outlog's files in directory, or in a temporary one.
+
+        The table outbox is created if the database lacks it. With headers, it gets the column that delayed events need.
+        """
         if str(database).startswith((":memory:", "file:")) or database == "":
             if not str(database).startswith("file:memorydb_") or _django_memory() is None:
                 raise ValueError(f"outlog is another process, so it cannot read the database {str(database)!r}; pass the path of a file")
@@ -113,7 +116,8 @@ class Outbox:
         with closing(sqlite3.connect(self._database, timeout=30)) as db:
             db.execute("PRAGMA journal_mode = wal")
             if not _outbox_table(db):
-                db.executescript(subprocess.check_output([binary(), "init"], text=True, env=_environment()))
+                flags = ["--headers"] if headers else []
+                db.executescript(subprocess.check_output([binary(), "init", *flags], text=True, env=_environment()))
         self._known = False  # whether the application can know the database's path
         self._rows = 0
         self._targets: dict[_Run, tuple[str, deque[Any]]] = {}  # the data directory and what waits for a handler

@@ -4,6 +4,7 @@ from collections.abc import Callable, Iterator
 from contextlib import AbstractContextManager, closing, contextmanager
 from datetime import date, datetime, timedelta, timezone
 from decimal import Decimal
+from enum import Enum
 from pathlib import Path
 from typing import Any
 from uuid import UUID
@@ -16,7 +17,7 @@ import sqlalchemy.ext.asyncio
 import sqlalchemy.orm
 
 import outlog
-from outlog.testing import Outbox
+from outlog.testing import Outbox, make_event
 
 Transaction = Callable[[Path], AbstractContextManager[Any]]
 
@@ -189,3 +190,14 @@ def test_emit_writes_headers_and_a_delay(outbox: Outbox, transaction: Transactio
         outlog.emit(connection, "order", 3, "Later", {}, delay=timedelta(days=366))
     now, overdue = outbox.deliver()
     assert (now.headers["a"], overdue.type) == (largest["a"], "Overdue")
+
+
+def test_enums_and_models_in_a_payload() -> None:
+    class Size(Enum):
+        LARGE = "large"
+
+    class Model:
+        def model_dump(self, mode: str) -> dict[str, str]:
+            return {"mode": mode}
+
+    assert make_event("Placed", [Size.LARGE, Model()]).payload == ["large", {"mode": "json"}]

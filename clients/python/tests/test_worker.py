@@ -54,7 +54,23 @@ def test_the_worker_survives_restarts_and_failures(service: Service) -> None:
     restarts[0].start()
     outlog.work("jobs", handler, url=service.url, stop=stop)
     assert calls == ["killed", "fails", "fails", "last"]
-    assert "no such card" in service.command("explain", "order/1", "--json")
+    explained = service.command("explain", "order/1", "--json")
+    assert "KeyError: 'no such card'" in explained and ", in handler" in explained
+
+
+def test_a_worker_that_stops_loses_no_event(service: Service) -> None:
+    service.start(JOBS)
+    queue, stop = Queue(service.url, "jobs", None, 3600), threading.Event()
+    stop.set()
+    began = time.monotonic()
+    assert queue.lease(LIMIT, stop) is None
+    assert time.monotonic() - began < LIMIT / 2
+
+    for number in range(10):
+        service.emit(number)
+        leased = queue.lease(LIMIT, stop) or queue.lease(LIMIT)
+        assert leased and (leased[1].payload, leased[1].attempt) == (number, 1)
+        queue.handle(*leased, lambda _: None)
 
 
 def test_a_signal_stops_the_worker_after_the_current_event(service: Service) -> None:

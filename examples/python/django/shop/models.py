@@ -12,6 +12,7 @@ class Outbox(models.Model):
     aggregate_id = models.TextField()
     type = models.TextField()
     payload = models.TextField()
+    headers = models.TextField(null=True, blank=True)
     # The database identifies the row: leave both out.
     event_id = models.TextField(null=True, editable=False, db_default=Func(Func(Func(Value(16), function="randomblob"), function="hex"), function="lower"))
     created_at = models.DateTimeField(null=True, editable=False, db_default=Now())

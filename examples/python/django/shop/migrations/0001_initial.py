@@ -26,6 +26,7 @@ class Migration(migrations.Migration):
                 ('aggregate_id', models.TextField()),
                 ('type', models.TextField()),
                 ('payload', models.TextField()),
+                ('headers', models.TextField(blank=True, null=True)),
                 ('event_id', models.TextField(db_default=models.Func(models.Func(models.Func(models.Value(16), function='randomblob'), function='hex'), function='lower'), editable=False, null=True)),
                 ('created_at', models.DateTimeField(db_default=django.db.models.functions.datetime.Now(), editable=False, null=True)),
             ],
