@@ -42,7 +42,7 @@ func (c *checkCmd) Run(ctx context.Context, out output) error {
 	if waiting := runner.WhyWaiting(config.Dir); waiting != nil {
 		config.Warnings = append(config.Warnings, waiting.Detail)
 	}
-	report, err := check.Config(ctx, config.Config)
+	report, err := check.ConfigAfterOverlap(ctx, config.Config, runner.OverlapStarts(config.Dir))
 	if err != nil {
 		return redact(config.Config, runner.WhyNotOpened(config.Dir, err))
 	}
