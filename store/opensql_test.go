@@ -324,3 +324,21 @@ func TestEveryKindOfPoolCommitWakesSubscribers(t *testing.T) {
 	require.NoError(t, pool.QueryRow(`SELECT count(*) FROM t`).Scan(new(int)))
 	require.Empty(t, wakeups, "a read")
 }
+
+func TestLoopOfPoolTransactionsLetsUpdateThrough(t *testing.T) {
+	db := open(t, store.Options{Synchronous: "NORMAL"})
+	pool := db.OpenSQL()
+	defer pool.Close()
+
+	updated := make(chan error, 1)
+	for i := 0; len(updated) == 0; i++ {
+		tx, err := pool.Begin()
+		require.NoError(t, err)
+		if i == 0 {
+			go func() { updated <- exec(t, db, `INSERT INTO t (id) VALUES (1)`) }()
+		}
+		time.Sleep(50 * time.Millisecond)
+		require.NoError(t, tx.Commit())
+	}
+	require.NoError(t, <-updated)
+}

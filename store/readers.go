@@ -9,10 +9,6 @@ import (
 	"outlog/internal/base/private"
 )
 
-// idleAppReaders is how many connections DB.Reader keeps open if it has no limit. Opening one
-// costs far more than a small query, because SQLite must parse the schema.
-const idleAppReaders = 16
-
 func init() {
 	private.Reader = func(db interface{ Reader() *sql.DB }) private.ReadPool {
 		pool := db.(*DB).reader
@@ -41,10 +37,12 @@ type readPool struct{ *sql.DB }
 
 // openAppReader returns the pool of DB.Reader. It opens no connection until it is used.
 func openAppReader(db *DB) readPool {
-	pool := openPool(db.opts, roleReader, db.opts.maxAppReaders, db)
-	if db.opts.maxAppReaders == 0 {
-		pool.SetMaxIdleConns(idleAppReaders)
+	if limit := db.opts.maxAppReaders; limit > 0 {
+		return readPool{openPool(db.opts, roleReader, limit, db)}
 	}
+
+	pool := sql.OpenDB(newElasticPool(newConnector(db.opts, roleReader, db)))
+	pool.SetMaxIdleConns(0) // The elasticPool keeps them.
 	return readPool{pool}
 }
 

@@ -1,0 +1,130 @@
+package store
+
+import (
+	"context"
+	"database/sql/driver"
+	"errors"
+	"sync"
+	"sync/atomic"
+	"time"
+)
+
+const (
+	// usualReaders is how many connections an elasticPool opens without waiting, and keeps open.
+	// Opening one costs far more than a small query, because SQLite must parse the schema.
+	usualReaders = 16
+
+	// busyReaders is the number of running queries at which one more connection would not help.
+	busyReaders = 4
+
+	growthInterval = time.Millisecond
+)
+
+// elasticPool supplies the connections of DB.Reader. A fixed limit would deadlock callers that
+// hold one connection and need a second. Without any limit, a burst of slow queries would use up
+// the process's file descriptors. So callers wait while SQLite is busy with other queries, and
+// the pool grows while its connections are only being held.
+//
+// It is a driver.Connector, because database/sql has no such policy. That also leaves
+// SetMaxOpenConns to the application.
+type elasticPool struct {
+	driver.Connector
+
+	running  atomic.Int64  // It counts the connections that are inside a call to SQLite.
+	front    chan struct{} // The caller that gets the next connection holds its only slot.
+	returned chan struct{} // It wakes that caller.
+
+	mu     sync.Mutex
+	idle   []*conn
+	open   int
+	closed bool
+}
+
+func newElasticPool(c driver.Connector) *elasticPool {
+	return &elasticPool{Connector: c, front: make(chan struct{}, 1), returned: make(chan struct{}, 1)}
+}
+
+// Connect returns an idle connection, or a new one.
+func (p *elasticPool) Connect(ctx context.Context) (driver.Conn, error) {
+	select {
+	case p.front <- struct{}{}:
+		defer func() { <-p.front }()
+	case <-ctx.Done():
+		return nil, ctx.Err()
+	}
+
+	for isStalled := false; ; {
+		idle, open := p.takeIdle()
+		if idle != nil {
+			return idle, nil
+		}
+		if open < usualReaders || isStalled {
+			return p.grow(ctx)
+		}
+
+		select {
+		case <-p.returned:
+		case <-time.After(growthInterval):
+			isStalled = p.running.Load() < busyReaders
+		case <-ctx.Done():
+			return nil, ctx.Err()
+		}
+	}
+}
+
+func (p *elasticPool) takeIdle() (idle *conn, open int) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+
+	if last := len(p.idle) - 1; last >= 0 {
+		idle = p.idle[last]
+		p.idle = p.idle[:last]
+	}
+	return idle, p.open
+}
+
+func (p *elasticPool) grow(ctx context.Context) (driver.Conn, error) {
+	opened, err := p.Connector.Connect(ctx)
+	if err != nil {
+		return nil, err
+	}
+	opened.(*conn).pool = p
+
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	p.open++
+	return opened, nil
+}
+
+// takeBack reports whether the pool keeps a connection that database/sql is closing.
+func (p *elasticPool) takeBack(k *conn) (kept bool) {
+	isUsable := k.IsValid() && k.running == 0
+	p.running.Add(-int64(k.running)) // A panic may have left it inside SQLite.
+
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	if !isUsable || p.closed || len(p.idle) >= usualReaders {
+		p.open--
+		return false
+	}
+
+	p.idle = append(p.idle, k)
+	select {
+	case p.returned <- struct{}{}:
+	default:
+	}
+	return true
+}
+
+// Close closes the idle connections. sql.DB.Close calls it.
+func (p *elasticPool) Close() (err error) {
+	p.mu.Lock()
+	idle := p.idle
+	p.idle, p.closed = nil, true
+	p.mu.Unlock()
+
+	for _, k := range idle {
+		err = errors.Join(err, k.Close())
+	}
+	return err
+}
