@@ -35,10 +35,21 @@ const (
 // ownsLimit reports whether outlog may change the stream's size limit.
 func (b *Broker) ownsLimit(config jetstream.StreamConfig) bool {
 	ownLimit, isRecorded := config.Metadata[ownLimitKey]
+	if last := b.lastOwnLimit.Load(); !isRecorded && last != 0 { // An administrator has replaced the metadata.
+		return b.explicit.maxBytes || config.MaxBytes == last
+	}
+
 	createdByEarlierRelease := !isRecorded && strings.HasPrefix(config.Description, descriptionPrefix)
 	claimedByEarlierRelease := config.Metadata[markKey] != config.Metadata[ownLimitMarkKey]
 	isUnchanged := ownLimit == strconv.FormatInt(config.MaxBytes, 10)
+
 	return b.explicit.maxBytes || isUnchanged || createdByEarlierRelease || claimedByEarlierRelease
+}
+
+// rememberLimit keeps a copy of what recordLimit has written to the stream.
+func (b *Broker) rememberLimit(config jetstream.StreamConfig) {
+	ownLimit, _ := strconv.ParseInt(config.Metadata[ownLimitKey], 10, 64) // It is 0 for "none".
+	b.lastOwnLimit.Store(ownLimit)
 }
 
 func recordLimit(config *jetstream.StreamConfig, isOwn bool) {

@@ -44,7 +44,7 @@ func parse(r *http.Request, now time.Time) (q query, err error) {
 	for name, all := range values {
 		read, ok := q.parameters(now)[name]
 		if !ok {
-			return q, web.Refuse(name, "is no parameter: after, after_id, since, type, aggregate, limit, follow, payload are")
+			return q, web.Refuse(name, "is no parameter; use after, after_id, since, type, aggregate, limit, follow or payload")
 		}
 		if err := read(all[len(all)-1]); err != nil {
 			return q, web.Refuse(name, err.Error())

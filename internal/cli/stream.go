@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"io/fs"
 	"os"
+	"strings"
 
 	"outlog/broker"
 	"outlog/internal/admin/reach"
@@ -48,7 +49,25 @@ func withStream(ctx context.Context, dir dataDir, nats broker.NATS, fn func(*nod
 	}
 	o := dir.log().Options()
 	o.NATS = nats
+	if nats.URL == "" && nats.Name == "" && !dir.lacksStreamFiles() {
+		if o.NATS.Name, err = dir.lastStreamName(ctx); err != nil {
+			return err
+		}
+	}
 	return reach.AsOwner(ctx, o, fn)
+}
+
+// lastStreamName returns the NATS.Name that selects the stream to which the log has last published.
+func (d dataDir) lastStreamName(ctx context.Context) (string, error) {
+	db, err := d.log().OpenReader(ctx)
+	if err != nil {
+		return "", err
+	}
+	defer db.Close()
+
+	var stream string
+	err = private.Reader(db).QueryRowContext(ctx, `SELECT stream FROM outlog_relay WHERE name = 'main'`).Scan(&stream)
+	return strings.TrimPrefix(stream, "OUTLOG_"), err
 }
 
 // lacksStreamFiles reports whether the directory has no files of an embedded stream.

@@ -204,7 +204,7 @@ func setAside(stage, queue string, b delivery.Backlog, runs bool, now time.Time)
 		} else if b.Dead == 1 {
 			events = "1 dead event,"
 		}
-		advice := fmt.Sprintf("`outlog explain %s` shows why; then use `outlog retry --target %s`, or see `outlog discard --help`", human.Word(f.EventID), human.Word(queue))
+		advice := fmt.Sprintf("`outlog explain %s` shows why, and whether a retry helps; then use `outlog retry --target %s`, or see `outlog discard --help`", human.Word(f.EventID), human.Word(queue))
 		list = append(list, failed(EventsDead, stage, subject+events, first.Since, f, advice))
 	}
 	return list
