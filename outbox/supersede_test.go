@@ -4,6 +4,7 @@ import (
 	"database/sql"
 	"fmt"
 	"math/rand/v2"
+	"os"
 	"slices"
 	"testing"
 	"time"
@@ -23,9 +24,34 @@ func supersededPositions(t *testing.T, db *store.DB) []int {
 	return positions
 }
 
-// TestSupersedingFollowsItsDefinition uses writers whose clocks and zones disagree.
 func TestSupersedingFollowsItsDefinition(t *testing.T) {
 	db, _ := open(t, store.Options{Synchronous: "NORMAL"})
+	want := appendRandomReminders(t, db)
+	require.ElementsMatch(t, want, supersededPositions(t, db))
+}
+
+func TestMigrationFindsSupersededEvents(t *testing.T) {
+	const undoMigration = `
+		DROP TRIGGER outbox_supersedes;
+		DROP TRIGGER outbox_append_supersedes;
+		DROP TABLE outlog_superseded;
+		ALTER TABLE outlog_parked DROP COLUMN started_at;`
+	migration, err := os.ReadFile("../store/migrations/00012_superseded.sql")
+	require.NoError(t, err)
+
+	db, _ := open(t, store.Options{Synchronous: "NORMAL"})
+	want := appendRandomReminders(t, db)
+	require.NoError(t, db.Update(t.Context(), func(tx *store.Tx) error {
+		_, err := tx.ExecContext(t.Context(), undoMigration+string(migration))
+		return err
+	}))
+
+	require.ElementsMatch(t, want, supersededPositions(t, db))
+}
+
+// appendRandomReminders uses writers whose clocks and zones disagree. It returns the positions
+// that the manual's definition calls superseded.
+func appendRandomReminders(t *testing.T, db *store.DB) (want []int) {
 	random := rand.New(rand.NewPCG(testkit.Seed(t), 0))
 	header := func(ms int) string {
 		if ms < 0 {
@@ -44,7 +70,6 @@ func TestSupersedingFollowsItsDefinition(t *testing.T) {
 		events = append(events, e)
 	}
 
-	var want []int
 	for i, e := range events {
 		supersedes := func(later event) bool {
 			return later.aggregate == e.aggregate && later.supersedes >= 0 && e.notBefore > later.supersedes
@@ -53,7 +78,8 @@ func TestSupersedingFollowsItsDefinition(t *testing.T) {
 			want = append(want, i+1)
 		}
 	}
-	require.ElementsMatch(t, want, supersededPositions(t, db))
+	require.NotEmpty(t, want)
+	return want
 }
 
 func TestSupersedingCrossesAPrunedLink(t *testing.T) {

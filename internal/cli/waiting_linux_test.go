@@ -293,7 +293,7 @@ func TestTargetBeginsWhenAWaitingOutlogFirstHadIt(t *testing.T) {
 	commit(1)
 	old.shell("echo '" + newTargets + "' >> outlog.yaml; until grep -qs late app.db.outlog/outlog.db.overlap; do sleep 0.01; done")
 	commit(2)
-	require.Regexp(t, `crm .*when a waiting outlog first had it; 1 earlier`, old.shell("outlog check"))
+	require.Regexp(t, `crm .*\n.*when a waiting outlog first had it; 1 earlier`, old.shell("outlog check"))
 	old.shell("outlog backup during")
 	require.FileExists(t, filepath.Join(old.Dir, "during", "outlog.db.overlap"))
 	require.NoError(t, waiting.Process.Kill())
