@@ -7,6 +7,7 @@ import (
 
 	"outlog/internal/base/human"
 	"outlog/internal/upkeep/health/rules"
+	"outlog/store"
 )
 
 // Trouble below these thresholds is not reported.
@@ -111,6 +112,10 @@ func (f *Facts) whyFull() (cause, advice string) {
 		return "", "set `forget`, such as 90d, and restart: pruning does not delete the records of rows and aggregates"
 	case withinMaxDisk && d.Log > 0 && d.Log < d.little():
 		return "", "free space outside the data directory: outlog's log takes only " + human.Size(d.Log)
+	case f.Unpruned.Why != "" && store.IsFull(f.Database.Unwritable):
+		// No target can catch up while its results cannot be stored, so the target is not the remedy.
+		return "; old events cannot be deleted, because " + human.Printable(f.Unpruned.Why),
+			"free space outside the data directory; or restart outlog once the receivers work, which frees its reserve so that deliveries can continue"
 	case f.Unpruned.Why != "":
 		return "; old events cannot be deleted, because " + human.Printable(f.Unpruned.Why), f.UnprunedAdvice
 	}
