@@ -124,7 +124,9 @@ func Run(ctx context.Context, n *node.Node, o Options) error {
 	if err != nil {
 		_ = ln.Close()
 	} else {
+		web.Activate(ln)
 		httpDone.Go(func() {
+			defer ln.Close()
 			httpErr = o.serve(serving, ln, n)
 			stopServing(nil)
 		})
