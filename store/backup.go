@@ -45,9 +45,10 @@ func checkSpaceForUpgrade(ctx context.Context, db *sql.DB, o Options) error {
 	if err != nil {
 		return err
 	}
-	needed := copyBytes
+	needed, headroomText := copyBytes, ""
 	if private.OwnLog(ctx) > 0 {
 		needed += disk.Headroom()
+		headroomText = " and leaves " + human.Size(disk.Headroom()) + " to the application"
 	}
 
 	leftover, err := platform.Used(o.Path + unfinishedSuffix) // backupBeside deletes it first.
@@ -55,8 +56,8 @@ func checkSpaceForUpgrade(ctx context.Context, db *sql.DB, o Options) error {
 		return err
 	}
 	if free := disk.Free + leftover; free < needed {
-		return fmt.Errorf("%w: the upgrade first copies %s (%s), so it needs %s of free space, but the disk has %s; free %s more, or keep running the previous version",
-			errNoRoom, o.Path, human.Size(copyBytes), human.Size(needed), human.Size(free), human.Size(needed-free))
+		return fmt.Errorf("%w: the upgrade first copies %s (%s)%s, so it needs %s of free space, but the disk has %s; free %s more, or keep running the previous version",
+			errNoRoom, o.Path, human.Size(copyBytes), headroomText, human.Size(needed), human.Size(free), human.Size(needed-free))
 	}
 	return nil
 }

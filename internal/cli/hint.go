@@ -15,6 +15,7 @@ import (
 	"outlog/internal/service"
 	"outlog/internal/service/locate"
 	"outlog/internal/upkeep/health"
+	"outlog/node"
 	"outlog/outbox"
 	"outlog/store"
 )
@@ -30,6 +31,7 @@ var hints = []struct {
 	{is(broker.ErrInsecure), "set the token with --nats-token or its variable, and the certificate with --nats-cert and --nats-key"},
 	{is(syscall.ENOTDIR), "--dir selects another directory"},
 	{is(sql.ErrNoRows), "the log may be damaged; `outlog recover` checks it, and says how to continue"},
+	{is(node.ErrDiskBudget), "the rows wait in the application's table; free some space, raise max_disk, or see `outlog prune --help`"},
 	{is(store.ErrNotSynced), "check the disk, which failed to write; committed events are available again after a restart, unless the power fails first"},
 	{func(err error) bool { return errors.As(err, new(*service.ListenError)) }, "--http 127.0.0.1:0 picks a free port"},
 }

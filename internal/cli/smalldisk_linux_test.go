@@ -147,7 +147,7 @@ func TestUpgradeChecksSpaceForItsCopy(t *testing.T) {
 	mountSmallData(t)
 	writeLargeLog(t)
 	newer := node.Options{Migrations: []store.Migrations{intake.Migrations}}
-	const refusal = `first copies \S+ \([\d.]+ MiB\), so it needs [\d.]+ MiB of free space, but the disk has [\d.]+ MiB`
+	const refusal = `first copies \S+ \([\d.]+ MiB\) and leaves [\d.]+ MiB to the application, so it needs [\d.]+ MiB of free space, but the disk has [\d.]+ MiB`
 
 	_, err := openAsRun(t, newer)
 	require.True(t, store.IsFull(err), "%v", err)

@@ -13,7 +13,7 @@ import (
 const (
 	largest = 16 << 20 // bytes of the file: enough for the write-ahead log of pruning
 	share   = 16       // of a small disk it takes one part in so many
-	spare   = 4        // it is made where so many of it are free
+	spare   = 3        // it is made where so many of it are free beyond the headroom
 )
 
 func path(database string) string { return database + ".reserve" }
@@ -27,11 +27,12 @@ func KeepReserve(database string) error {
 	if _, err := os.Stat(name); !errors.Is(err, fs.ErrNotExist) {
 		return err
 	}
-	room, err := SpaceOf(filepath.Dir(database))
-	size := min(largest, room.Total/share)
-	if err != nil || size == 0 || room.Free < spare*size {
+	room, _ := SpaceOf(filepath.Dir(database)) // It is zero if the system does not report it.
+	size := reserveSize(room)
+	if size == 0 {
 		return nil
 	}
+
 	f, err := os.OpenFile(name, os.O_CREATE|os.O_EXCL|os.O_WRONLY, 0o600)
 	if err != nil {
 		return fmt.Errorf("keep a reserve: %w", err)
@@ -42,6 +43,15 @@ func KeepReserve(database string) error {
 		return errors.Join(fmt.Errorf("keep a reserve: %w", err), os.Remove(name))
 	}
 	return nil
+}
+
+// reserveSize returns 0 if the disk has so little space that the file could stop the import.
+func reserveSize(disk Space) int64 {
+	size := min(largest, disk.Total/share)
+	if disk.Free < disk.Headroom()+spare*size {
+		return 0
+	}
+	return size
 }
 
 // ForgoReserve makes an empty reserve, so that KeepReserve writes none.

@@ -23,3 +23,15 @@ func TestReserve(t *testing.T) {
 	require.NoError(t, err)
 	require.False(t, given)
 }
+
+func TestReserveLeavesEnoughForImportsToResume(t *testing.T) {
+	for total := int64(16 << 20); total < 1<<40; total *= 2 {
+		for free := int64(0); free < min(total, 200<<20); free += 1 << 20 {
+			disk := Space{Total: total, Free: free}
+			if size := reserveSize(disk); size > 0 {
+				require.Greater(t, free-size, disk.Headroom()*5/4, "%+v", disk)
+			}
+		}
+		require.Positive(t, reserveSize(Space{Total: total, Free: total / 2}))
+	}
+}

@@ -31,7 +31,7 @@ func Recover(ctx context.Context, db *store.DB) error {
 		return err
 	})
 	if err != nil {
-		return fmt.Errorf("note that no consumer runs: %w", err)
+		return fmt.Errorf("mark the consumers as stopped: %w", err)
 	}
 	return nil
 }

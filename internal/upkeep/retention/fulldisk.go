@@ -3,6 +3,7 @@ package retention
 import (
 	"context"
 	"errors"
+	"fmt"
 	"log/slog"
 
 	"outlog/internal/base/platform"
@@ -37,8 +38,15 @@ func update(ctx context.Context, db *store.DB, change func(*store.Tx) error) err
 		return err
 	}
 
-	if _, checkpointErr := private.Reader(db).ExecContext(ctx, `PRAGMA wal_checkpoint(RESTART)`); checkpointErr != nil {
+	var isBlocked bool
+	checkpoint := private.Reader(db).QueryRowContext(ctx, `PRAGMA wal_checkpoint(RESTART)`)
+	if checkpointErr := checkpoint.Scan(&isBlocked, new(int64), new(int64)); checkpointErr != nil {
 		return errors.Join(err, checkpointErr)
 	}
-	return db.UpdateLazy(ctx, change)
+
+	err = db.UpdateLazy(ctx, change)
+	if isBlocked && store.IsFull(err) {
+		return fmt.Errorf("%w, and an open transaction keeps the write-ahead log from being reused; first end the program that holds it", err)
+	}
+	return err
 }
