@@ -52,3 +52,23 @@ func TestDueEventsWaitOnlyForAWorkingImport(t *testing.T) {
 	step()
 	require.Zero(t, group.ImportWait(time.Now()), "nor does an idle one")
 }
+
+func TestDueEventsKeepWaitingWhileTheLogCannotBeWritten(t *testing.T) {
+	t.Parallel()
+	r := newRig(t, store.Options{BusyTimeout: 1500 * time.Millisecond})
+	group := intake.NewGroup(r.db, []string{r.path})
+	r.begin(intake.Options{From: intake.Beginning, Group: group})
+	r.exec(`INSERT INTO outbox (aggregate_type, aggregate_id, type, payload) VALUES ('visit', 1, 'Cancelled', '{}')`)
+
+	pool := r.db.OpenSQL()
+	defer pool.Close()
+	writeLock, err := pool.Begin()
+	require.NoError(t, err)
+	require.Error(t, r.in.StepAndRecord(t.Context()))
+	require.NoError(t, writeLock.Rollback())
+
+	due := time.Now()
+	require.Positive(t, group.ImportWait(due), "the cancellation is not imported yet")
+	require.NoError(t, r.in.StepAndRecord(t.Context()))
+	require.Zero(t, group.ImportWait(due))
+}

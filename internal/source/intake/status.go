@@ -144,7 +144,7 @@ func (in *Intake) recordResult(ctx context.Context, err error) (reported bool) {
 	if !in.busySince.IsZero() && time.Since(in.busySince) < busyPatience {
 		return false
 	}
-	in.rows.endStep(err != nil)
+	in.rows.endStep(err)
 
 	state, reason := Following, ""
 	if in.unused(err) {
