@@ -121,6 +121,13 @@ func (q Queue) Redrive(ctx context.Context, tx *store.Tx, n Note, eventIDs ...st
 	if err := q.noteOvertaken(ctx, tx, ids); err != nil {
 		return 0, err
 	}
+
+	// A missed event has never failed, so it can be claimed together with the others of its aggregate.
+	const markUntried = `UPDATE outlog_parked SET failed_at = 0 WHERE ` + listed + ` AND ` + IsMissed + ` IS TRUE`
+	if _, err := execUnlessBasic(ctx, tx, markUntried, q.Consumer, ids); err != nil {
+		return 0, err
+	}
+
 	if _, err := tx.ExecContext(ctx, `UPDATE outlog_parked SET state = 'retrying', attempts = 0, next_attempt_at = ?3, delay_us = 0, deaths = 0, alone = 0
 		WHERE `+listed, q.Consumer, ids, tx.Now().UnixMicro()); err != nil {
 		return 0, err

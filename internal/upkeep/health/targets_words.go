@@ -205,6 +205,9 @@ func setAside(stage, queue string, b delivery.Backlog, runs bool, now time.Time)
 			events = "1 dead event,"
 		}
 		advice := fmt.Sprintf("`outlog explain %s` shows why, and whether a retry helps; then use `outlog retry --target %s`, or see `outlog discard --help`", human.Word(f.EventID), human.Word(queue))
+		if f.IsUnrouted {
+			advice = fmt.Sprintf("bring the type back, or give its events up with `outlog discard --target %s --fingerprint %s --reason TEXT`", human.Word(queue), f.Fingerprint)
+		}
 		list = append(list, failed(EventsDead, stage, subject+events, first.Since, f, advice))
 	}
 	return list
