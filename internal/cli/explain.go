@@ -132,7 +132,10 @@ func printExplanation(w io.Writer, x *admin.Explanation, dir string, words progr
 	}
 	published := x.Relay.State
 	if at := x.Relay.PublishedAt; at != nil {
-		published = fmt.Sprintf("published %s%s, stream sequence %d", stamp(*at), later(x, *at), x.Relay.StreamSeq)
+		published = "published " + stamp(*at) + later(x, *at)
+		if x.Relay.StreamSeq > 0 { // Pruning removes that record.
+			published += fmt.Sprintf(", stream sequence %d", x.Relay.StreamSeq)
+		}
 	}
 	place := "relay"
 	if x.Relay.State == "received" {

@@ -136,6 +136,9 @@ func (s *selection) act(ctx context.Context, db *store.DB, out output, dir strin
 	case missing && strings.Contains(typed, "/"):
 		return 0, errNoAggregate(typed)
 	case err != nil:
+		if n > 0 {
+			out.note(dir, "the command has changed "+human.Count(int64(n), "event", "events")+" so far; repeat it for the others")
+		}
 		return n, err
 	case n > 0:
 		return n, nil

@@ -60,6 +60,7 @@ type Disk struct {
 	Narrow      string // why it will soon
 	IsLimit     bool   // the free space limits the budget, and not Options.MaxDisk
 	Log         int64  // the size of the database
+	Stream      int64  // the size of the embedded stream, once the budget is narrow
 	Records     int64  // the size of the records that only forget deletes, if it is a large part of MaxDisk
 }
 

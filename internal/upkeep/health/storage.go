@@ -110,6 +110,8 @@ func (f *Facts) whyFull() (cause, advice string) {
 	switch {
 	case d.Records > 0:
 		return "", "set `forget`, such as 90d, and restart: pruning does not delete the records of rows and aggregates"
+	case d.IsLimit && d.Stream > max(d.Log, d.little()):
+		return "; the NATS stream takes " + human.Size(d.Stream), "set a max_disk that fits the disk, and restart: the stream then gets a quarter of it"
 	case withinMaxDisk && d.Log > 0 && d.Log < d.little():
 		return "", "free space outside the data directory: outlog's log takes only " + human.Size(d.Log)
 	case f.Unpruned.Why != "" && store.IsFull(f.Database.Unwritable):
