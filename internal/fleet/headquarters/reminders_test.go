@@ -11,6 +11,7 @@ import (
 	"github.com/nats-io/nats-server/v2/server"
 	"github.com/stretchr/testify/require"
 
+	"outlog/internal/admin"
 	"outlog/internal/dev/testkit"
 	"outlog/internal/fleet/headquarters"
 	"outlog/internal/upkeep/delivery"
@@ -145,4 +146,20 @@ func TestKeptReminderOutlastsARestoreOfHeadquarters(t *testing.T) {
 		site.stop()
 		hq.stop()
 	}
+}
+
+func TestEventBehindAReminderDoesNotHoldItsSite(t *testing.T) {
+	t.Parallel()
+	hub := newHub(t, server.Options{})
+	hq := collect(t, t.TempDir(), hub.nats(), headquarters.Options{})
+	site := open(t, "shop", hub.nats(), node.Options{Dir: t.TempDir(), NoBroker: true})
+	reminderID := site.appendDelayed("visit", time.Hour)
+	site.appendDelayed("visit", 0)
+	site.sell(1)
+	hq.waitFor(1)
+
+	_, err := admin.Discard(t.Context(), site.node.Store(), admin.Selector{EventID: reminderID, States: admin.Delayed}, "cancelled")
+	require.NoError(t, err)
+	hq.waitFor(2)
+	require.Equal(t, headquarters.Current, hq.site("shop").State)
 }

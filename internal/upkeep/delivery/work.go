@@ -90,7 +90,10 @@ type Unsent struct {
 func ReadUnsent(ctx context.Context, q store.Querier, cursor int64) (b Unsent, err error) {
 	err = q.QueryRowContext(ctx, `WITH
 		waiting AS (SELECT * FROM outlog_parked WHERE consumer = ?2 AND NOT `+parked.IsForTime+`),
-		failed AS (SELECT event_id, position, last_error FROM waiting WHERE state <> 'blocked' OR attempts > 0 ORDER BY position LIMIT 1),
+		failed AS (
+			SELECT event_id, position, last_error FROM waiting
+			WHERE attempts > 0 OR state <> 'blocked' AND NOT (`+parked.IsUntried+`)
+			ORDER BY position LIMIT 1),
 		next AS (SELECT event_id, created_at FROM outbox WHERE position > max(?1, (SELECT pruned_through FROM outlog_meta)) ORDER BY position LIMIT 1),
 		head AS (SELECT event_id, position FROM outbox WHERE position > (SELECT pruned_through FROM outlog_meta) ORDER BY position DESC LIMIT 1)
 		SELECT coalesce(head.position, m.pruned_through), coalesce(next.event_id, ''), coalesce(head.event_id, ''),
