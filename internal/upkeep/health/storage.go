@@ -102,6 +102,9 @@ func (f *Facts) room() []Reason {
 // little returns the number of bytes that count as little on this disk.
 func (d Disk) little() int64 { return min(littleRoom, d.Total/20) }
 
+// unusualWALBytes is four times what the write-ahead log holds between two regular checkpoints.
+const unusualWALBytes = 16 << 20
+
 // whyFull returns the root cause of a lack of room as the end of a sentence, and its remedy. Both are ""
 // if pruning is all that it takes.
 func (f *Facts) whyFull() (cause, advice string) {
@@ -110,6 +113,9 @@ func (f *Facts) whyFull() (cause, advice string) {
 	switch {
 	case d.Records > 0:
 		return "", "set `forget`, such as 90d, and restart: pruning does not delete the records of rows and aggregates"
+	case f.Database.WAL.Pending > max(d.Log, d.little(), unusualWALBytes):
+		return "; the write-ahead log takes " + human.Size(f.Database.WAL.Bytes),
+			"end any long read of the database; with external_checkpoint, make sure that the other tool makes checkpoints"
 	case d.IsLimit && d.Stream > max(d.Log, d.little()):
 		return "; the NATS stream takes " + human.Size(d.Stream), "set a max_disk that fits the disk, and restart: the stream then gets a quarter of it"
 	case withinMaxDisk && d.Log > 0 && d.Log < d.little():
