@@ -72,3 +72,19 @@ func TestDueEventsKeepWaitingWhileTheLogCannotBeWritten(t *testing.T) {
 	require.NoError(t, r.in.StepAndRecord(t.Context()))
 	require.Zero(t, group.ImportWait(due))
 }
+
+func TestDueEventsWaitForAFileThatIsLockedAtTheStart(t *testing.T) {
+	t.Parallel()
+	r := newRig(t, store.Options{})
+	group := intake.NewGroup(r.db, []string{r.path})
+	r.begin(intake.Options{From: intake.Beginning, Group: group})
+	due := time.Now()
+
+	r.exec(`PRAGMA journal_mode = delete; BEGIN EXCLUSIVE`)
+	require.ErrorIs(t, r.in.StepAndRecord(t.Context()), intake.ErrBusy)
+	require.Positive(t, group.ImportWait(due))
+
+	r.exec(`COMMIT`)
+	require.NoError(t, r.in.StepAndRecord(t.Context()))
+	require.Zero(t, group.ImportWait(due))
+}

@@ -142,6 +142,7 @@ func (in *Intake) recordResult(ctx context.Context, err error) (reported bool) {
 		in.busySince = time.Now()
 	}
 	if !in.busySince.IsZero() && time.Since(in.busySince) < busyPatience {
+		in.rows.holdDueEvents() // The file may have been locked before its first read.
 		return false
 	}
 	in.rows.endStep(err)
