@@ -10,7 +10,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"outlog/consumer"
-	"outlog/internal/base/fault"
+	"outlog/internal/base/failpoint"
 	"outlog/internal/dev/testkit"
 	"outlog/store"
 )
@@ -20,10 +20,10 @@ import (
 func TestAckComesAfterCommit(t *testing.T) {
 	r := newRig(t, store.Options{})
 	src := newScript()
-	gate := fault.NewGate()
+	gate := failpoint.NewGate()
 	defer gate.Open()
 	o := polling(options("c", failing("c", fine)), time.Minute)
-	o.Failpoint = fault.At(fault.ConsumerAfterHandler, 1, gate.Wait)
+	o.Failpoint = failpoint.At(failpoint.ConsumerAfterHandler, 1, gate.Wait)
 	c, _ := r.run(src, o)
 	r.eventually("1", `SELECT count(*) FROM outlog_consumers`)
 	last := r.append("a")
@@ -47,7 +47,7 @@ func TestInstanceKilledBetweenEffectAndAck(t *testing.T) {
 		var dies atomic.Bool
 		committed, killed := make(chan struct{}, 10), make(chan struct{})
 		dying.Failpoint = func(point string) error {
-			if point != fault.ConsumerAfterCommit || !dies.Load() {
+			if point != failpoint.ConsumerAfterCommit || !dies.Load() {
 				return nil
 			}
 			committed <- struct{}{}

@@ -5,8 +5,8 @@ import (
 	"fmt"
 
 	"outlog/internal/base/human"
+	"outlog/internal/engine/consumerstate"
 	"outlog/internal/engine/parked"
-	"outlog/internal/engine/stored"
 	"outlog/store"
 )
 
@@ -18,7 +18,7 @@ var Checks = []store.Check{{Name: "consumers agree", Run: checkConsumers}}
 var contradictions = []struct{ what, query string }{
 	{"is neither applied nor parked although the consumer is past it", `
 SELECT c.name, o.position FROM outlog_consumers c JOIN outbox o ON o.position > max(c.start_position, c.inbox_through) AND o.position <= c.position
- WHERE ` + stored.Gets("o", "c.types") + `
+ WHERE ` + consumerstate.Gets("o", "c.types") + `
    AND NOT EXISTS (SELECT 1 FROM outlog_inbox i WHERE i.consumer = c.name AND i.event_id = o.event_id)
    AND NOT EXISTS (SELECT 1 FROM outlog_parked k WHERE k.consumer = c.name AND k.event_id = o.event_id)
    AND NOT EXISTS (SELECT 1 FROM outlog_attempts d WHERE d.consumer = c.name AND d.event_id = o.event_id AND d.outcome = 'discarded')

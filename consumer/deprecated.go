@@ -6,8 +6,8 @@ import (
 	"iter"
 	"time"
 
+	"outlog/internal/engine/consumerstate"
 	"outlog/internal/engine/parked"
-	"outlog/internal/engine/stored"
 	"outlog/outbox"
 	"outlog/store"
 )
@@ -64,7 +64,7 @@ func Following(ctx context.Context, limit int) iter.Seq[Event[[]byte]] {
 //
 // Deprecated: it is meant for outlog itself.
 func Forget(ctx context.Context, tx *store.Tx, after, through int64) error {
-	return stored.Forget(ctx, tx, after, through)
+	return consumerstate.Forget(ctx, tx, after, through)
 }
 
 // TrimInbox deletes old rows from a consumer's inbox, the table that records which events it has
@@ -72,7 +72,7 @@ func Forget(ctx context.Context, tx *store.Tx, after, through int64) error {
 //
 // Deprecated: it is meant for outlog itself.
 func TrimInbox(ctx context.Context, db *store.DB, name string, window int64, limit int) (more bool, err error) {
-	return stored.TrimInbox(ctx, db, name, window, limit)
+	return consumerstate.TrimInbox(ctx, db, name, window, limit)
 }
 
 // TrimAttempts deletes up to limit records of failed attempts that are older than age.
@@ -87,7 +87,7 @@ func TrimAttempts(ctx context.Context, db *store.DB, age time.Duration, limit in
 //
 // Deprecated: it is meant for outlog itself.
 func Recover(ctx context.Context, db *store.DB) error {
-	return stored.Recover(ctx, db)
+	return consumerstate.Recover(ctx, db)
 }
 
 // Late notifies all consumers that a mirror has received the event r out of order, after events
@@ -95,26 +95,26 @@ func Recover(ctx context.Context, db *store.DB) error {
 //
 // Deprecated: it is meant for outlog itself.
 func Late(ctx context.Context, tx *store.Tx, r *outbox.Record) error {
-	return stored.Late(ctx, tx, r)
+	return consumerstate.Late(ctx, tx, r)
 }
 
 // Names returns the sorted names of the consumers that have run on this database.
 //
 // Deprecated: it is meant for outlog itself.
 func Names(ctx context.Context, db *sql.DB) (names []string, err error) {
-	return stored.Names(ctx, db)
+	return consumerstate.Names(ctx, db)
 }
 
 // Takes returns an SQL condition that is true if a consumer has a route for an event's type.
 //
 // Deprecated: it is meant for outlog itself.
 func Takes(eventType, types string) string {
-	return stored.Takes(eventType, types)
+	return consumerstate.Takes(eventType, types)
 }
 
 // WithdrawReset cancels a reset request that has not been executed yet.
 //
 // Deprecated: it is meant for outlog itself.
 func WithdrawReset(ctx context.Context, tx outbox.Execer, id int64, now time.Time) (bool, error) {
-	return stored.WithdrawReset(ctx, tx, id, now)
+	return consumerstate.WithdrawReset(ctx, tx, id, now)
 }

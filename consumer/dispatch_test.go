@@ -17,7 +17,7 @@ import (
 
 	"outlog/consumer"
 	"outlog/internal/admin"
-	"outlog/internal/base/fault"
+	"outlog/internal/base/failpoint"
 	"outlog/internal/dev/testkit"
 	"outlog/internal/engine/dispatch"
 	"outlog/outbox"
@@ -194,7 +194,7 @@ func TestNoCallAfterPause(t *testing.T) {
 		s := &sender{answer: func([]dispatch.Event) (time.Duration, dispatch.Result) { return time.Millisecond, delivered }}
 		r.append(slices.Repeat([]string{"a"}, 500)...)
 		o, slow := sending(s, 1), atomic.Bool{}
-		o.Failpoint = fault.At(fault.ConsumerAfterCommit, 0, func() error {
+		o.Failpoint = failpoint.At(failpoint.ConsumerAfterCommit, 0, func() error {
 			if slow.CompareAndSwap(false, true) {
 				time.Sleep(time.Second)
 			}
@@ -243,7 +243,7 @@ func TestBatchPassesNoDeadEvent(t *testing.T) {
 // TestClaimedEventsWaitForTheDisk: a transaction may park events that are not on disk yet.
 func TestClaimedEventsWaitForTheDisk(t *testing.T) {
 	var syncs atomic.Int64
-	db, err := store.Open(t.Context(), store.Options{Failpoint: fault.At(fault.StoreSync, 0, func() error { syncs.Add(1); return nil }), Path: emptyDB(t), Synchronous: "NORMAL"})
+	db, err := store.Open(t.Context(), store.Options{Failpoint: failpoint.At(failpoint.StoreSync, 0, func() error { syncs.Add(1); return nil }), Path: emptyDB(t), Synchronous: "NORMAL"})
 	require.NoError(t, err)
 	events, err := outbox.Open(t.Context(), db)
 	require.NoError(t, err)

@@ -20,7 +20,7 @@ import (
 
 	"outlog/consumer"
 	"outlog/internal/admin"
-	"outlog/internal/base/fault"
+	"outlog/internal/base/failpoint"
 	"outlog/internal/dev/testkit"
 	"outlog/outbox"
 	"outlog/store"
@@ -174,7 +174,7 @@ func TestEffectBehindAnOutage(t *testing.T) {
 // TestOutageIsOneSpell: an effect that still waits for the disk ends no outage.
 func TestOutageIsOneSpell(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		slow := fault.At(fault.StoreSync, 0, func() error { time.Sleep(20 * time.Millisecond); return nil })
+		slow := failpoint.At(failpoint.StoreSync, 0, func() error { time.Sleep(20 * time.Millisecond); return nil })
 		db, err := store.Open(t.Context(), store.Options{Failpoint: slow, Path: emptyDB(t), Synchronous: "NORMAL"})
 		require.NoError(t, err)
 		events, err := outbox.Open(t.Context(), db)
@@ -335,7 +335,7 @@ func TestEffectIsCalledAgainAfterACrash(t *testing.T) {
 		return ctx.Err()
 	}}
 	o := doing(p)
-	o.Failpoint = fault.At(fault.ConsumerAfterHandler, 0, func() error { return errors.New("dead") })
+	o.Failpoint = failpoint.At(failpoint.ConsumerAfterHandler, 0, func() error { return errors.New("dead") })
 	o.DrainTimeout = 10 * time.Millisecond
 	_, stop := r.run(down{}, o)
 	testkit.Receive(t, died)
@@ -607,7 +607,7 @@ func TestResultNotStoredIsTwoLines(t *testing.T) {
 	o := doing(&endpoint{})
 	o.Logger = slog.New(slog.NewTextHandler(&out, nil))
 	o.Failpoint = func(point string) error {
-		if point == fault.ConsumerAfterHandler {
+		if point == failpoint.ConsumerAfterHandler {
 			if failures++; failures <= 3 {
 				return errors.New("disk full")
 			}

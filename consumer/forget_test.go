@@ -10,15 +10,15 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"outlog/consumer"
+	"outlog/internal/engine/consumerstate"
 	"outlog/internal/engine/parked"
-	"outlog/internal/engine/stored"
 	"outlog/outbox"
 	"outlog/store"
 )
 
 func (r *rig) trim(window int64, limit int) (more bool) {
 	r.t.Helper()
-	more, err := stored.TrimInbox(r.t.Context(), r.db, "c", window, limit)
+	more, err := consumerstate.TrimInbox(r.t.Context(), r.db, "c", window, limit)
 	require.NoError(r.t, err)
 	return more
 }
@@ -56,7 +56,7 @@ func TestTrimInbox(t *testing.T) {
 	for r.trim(0, 1) {
 	}
 	r.eventually("", inbox)
-	more, err := stored.TrimInbox(t.Context(), r.db, "unknown", 0, 1)
+	more, err := consumerstate.TrimInbox(t.Context(), r.db, "unknown", 0, 1)
 	require.NoError(t, err)
 	require.False(t, more)
 }
@@ -113,7 +113,7 @@ func (r *rig) prune(n int) error {
 	events, err := r.log.Extents(ctx, 0, n)
 	require.NoError(r.t, err)
 	return r.db.Update(ctx, func(tx *store.Tx) error {
-		if err := stored.Forget(ctx, tx, events[0].Position-1, events[len(events)-1].Position); err != nil {
+		if err := consumerstate.Forget(ctx, tx, events[0].Position-1, events[len(events)-1].Position); err != nil {
 			return err
 		}
 		return r.log.Prune(ctx, tx, events, outbox.Needs{})

@@ -14,7 +14,7 @@ import (
 
 	"outlog/consumer"
 	"outlog/internal/dev/testkit"
-	"outlog/internal/engine/stored"
+	"outlog/internal/engine/consumerstate"
 	"outlog/outbox"
 	"outlog/store"
 )
@@ -39,7 +39,7 @@ func (r *rig) imports(position, version int64) {
 		if err := r.log.Import(context.Background(), tx, &e, outbox.Place{EventID: e.EventID, Seq: uint64(position)}); err != nil {
 			return err
 		}
-		return stored.Late(context.Background(), tx, &e)
+		return consumerstate.Late(context.Background(), tx, &e)
 	}))
 }
 

@@ -24,7 +24,7 @@ import (
 	"outlog/consumer"
 	"outlog/internal/admin"
 	"outlog/internal/dev/testkit"
-	"outlog/internal/engine/stored"
+	"outlog/internal/engine/consumerstate"
 	"outlog/outbox"
 	"outlog/store"
 )
@@ -540,7 +540,7 @@ func (w *world) prune() {
 	ctx := w.t.Context()
 	if w.rng.IntN(2) == 0 {
 		window := w.rng.Int64N(3)
-		_, err := stored.TrimInbox(ctx, w.db, modelName, window, 1+w.rng.IntN(4))
+		_, err := consumerstate.TrimInbox(ctx, w.db, modelName, window, 1+w.rng.IntN(4))
 		require.NoError(w.t, err)
 		w.tell("trim the inbox, window %d", window)
 		return
@@ -552,7 +552,7 @@ func (w *world) prune() {
 	}
 	first, last := events[0].Position, events[len(events)-1].Position
 	err = w.db.Update(ctx, func(tx *store.Tx) error {
-		if err := stored.Forget(ctx, tx, first-1, last); err != nil {
+		if err := consumerstate.Forget(ctx, tx, first-1, last); err != nil {
 			return err
 		}
 		return w.log.Prune(ctx, tx, events, outbox.Needs{})

@@ -21,7 +21,7 @@ import (
 	"outlog/internal/dev/testkit"
 	"outlog/internal/engine/dispatch"
 	"outlog/internal/engine/parked"
-	"outlog/internal/upkeep/delivery"
+	"outlog/internal/maintenance/delivery"
 	"outlog/outbox"
 	"outlog/store"
 )

@@ -7,9 +7,9 @@ import (
 
 	"outlog/internal/base/human"
 	"outlog/internal/base/private"
+	"outlog/internal/engine/consumerstate"
 	"outlog/internal/engine/dispatch"
 	"outlog/internal/engine/parked"
-	"outlog/internal/engine/stored"
 	"outlog/store"
 )
 
@@ -26,8 +26,8 @@ func (o *Options) names() []string {
 
 // identify returns the name under which the consumer is stored, "" if it has never run, and the
 // identity that it has from this start on.
-func (c *Consumer) identify(ctx context.Context) (from string, to stored.Identity, err error) {
-	found, err := stored.Find(ctx, private.Reader(c.db), c.opts.Name, c.opts.Formerly)
+func (c *Consumer) identify(ctx context.Context) (from string, to consumerstate.Identity, err error) {
+	found, err := consumerstate.Find(ctx, private.Reader(c.db), c.opts.Name, c.opts.Formerly)
 	if err != nil {
 		return "", to, err
 	}
@@ -65,7 +65,7 @@ func (c *Consumer) adopt(ctx context.Context) error {
 	if err := dispatch.Recover(ctx, c.db, q, c.opts.Logger); err != nil {
 		return fmt.Errorf("store the last results of consumer %s: %w", from, err)
 	}
-	if err := c.db.Update(ctx, func(tx *store.Tx) error { return stored.Rename(ctx, tx, from, to) }); err != nil {
+	if err := c.db.Update(ctx, func(tx *store.Tx) error { return consumerstate.Rename(ctx, tx, from, to) }); err != nil {
 		return fmt.Errorf("rename consumer %s to %s: %w", from, to.Name, err)
 	}
 	c.opts.Logger.Info("the consumer was renamed, and continues at its cursor", "formerly", from)

@@ -11,7 +11,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"outlog/consumer"
-	"outlog/internal/base/fault"
+	"outlog/internal/base/failpoint"
 	"outlog/outbox"
 	"outlog/store"
 )
@@ -20,7 +20,7 @@ import (
 // effect waits for that.
 func TestEffectsOfABatchShareASync(t *testing.T) {
 	var syncs, batches atomic.Int64
-	counted := fault.At(fault.StoreSync, 0, func() error { syncs.Add(1); return nil })
+	counted := failpoint.At(failpoint.StoreSync, 0, func() error { syncs.Add(1); return nil })
 	db, err := store.Open(t.Context(), store.Options{Failpoint: counted, Path: emptyDB(t), Synchronous: "NORMAL"})
 	require.NoError(t, err)
 	events, err := outbox.Open(t.Context(), db)
@@ -35,7 +35,7 @@ func TestEffectsOfABatchShareASync(t *testing.T) {
 		}
 		return nil
 	}})
-	o.Failpoint = fault.At(fault.ConsumerAfterHandler, 0, func() error { batches.Add(1); return nil })
+	o.Failpoint = failpoint.At(failpoint.ConsumerAfterHandler, 0, func() error { batches.Add(1); return nil })
 	c, _ := r.run(down{}, o)
 	require.NoError(t, r.wait(c, last))
 	r.eventually("100", `SELECT count(*) FROM outlog_inbox`)

@@ -9,8 +9,8 @@ import (
 	"time"
 
 	"outlog/internal/base/private"
+	"outlog/internal/engine/consumerstate"
 	"outlog/internal/engine/parked"
-	"outlog/internal/engine/stored"
 	"outlog/store"
 )
 
@@ -64,7 +64,7 @@ func (routes returnedRoutes) patterns() string {
 var fromMissedEvents = `
 	FROM outlog_consumers c CROSS JOIN outbox o
 	WHERE c.name = ?1 AND o.position > max(?3, c.start_position) AND o.position <= ?4
-		AND ` + stored.Gets("o", "?2") + ` AND NOT ` + stored.Gets("o", "c.types") + `
+		AND ` + consumerstate.Gets("o", "?2") + ` AND NOT ` + consumerstate.Gets("o", "c.types") + `
 		AND NOT ` + parked.IsPassed + ` AND NOT ` + precedesRemoval
 
 // findMissedEvents returns the events that were appended while the routes were absent, whether

@@ -4,8 +4,8 @@ import (
 	"context"
 	"database/sql"
 
+	"outlog/internal/engine/consumerstate"
 	"outlog/internal/engine/parked"
-	"outlog/internal/engine/stored"
 	"outlog/store"
 )
 
@@ -34,7 +34,7 @@ func (c *Consumer) takeKept(ctx context.Context, tx *store.Tx, keepDiscarded boo
 		return nil
 	}
 	positions, err := store.All(ctx, tx, func(rows *sql.Rows, p *int64) error { return rows.Scan(p) },
-		`SELECT o.position FROM outlog_consumers c CROSS JOIN outbox o ON o.position <= (SELECT pruned_through FROM outlog_meta) WHERE c.name = ?1 AND `+stored.Gets("o", "c.types")+`
+		`SELECT o.position FROM outlog_consumers c CROSS JOIN outbox o ON o.position <= (SELECT pruned_through FROM outlog_meta) WHERE c.name = ?1 AND `+consumerstate.Gets("o", "c.types")+`
 		AND NOT (?2 AND EXISTS (SELECT 1 FROM outlog_attempts WHERE consumer = ?1 AND event_id = o.event_id AND outcome = 'discarded'))`, c.opts.Name, keepDiscarded)
 	if err != nil {
 		return err

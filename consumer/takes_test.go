@@ -6,7 +6,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"outlog/internal/engine/stored"
+	"outlog/internal/engine/consumerstate"
 )
 
 // TestTakesReadsTheCallersColumn also if json_each has a column of the same name.
@@ -19,7 +19,7 @@ func TestTakesReadsTheCallersColumn(t *testing.T) {
 		for types, want := range map[string]string{`["OrderPlaced"]`: "OrderPlaced", `["Order*"]`: "OrderPaid OrderPlaced", `["*Paid","Invoice"]`: "Invoice OrderPaid", `["t*"]`: ""} {
 			var got string
 			require.NoError(t, db.QueryRowContext(t.Context(), `WITH e (`+name+`) AS (VALUES ('Invoice'), ('OrderPaid'), ('OrderPlaced'))
-				SELECT coalesce(group_concat(`+column+`, ' '), '') FROM e WHERE `+stored.Takes(column, "?1"), types).Scan(&got))
+				SELECT coalesce(group_concat(`+column+`, ' '), '') FROM e WHERE `+consumerstate.Takes(column, "?1"), types).Scan(&got))
 			require.Equal(t, want, got, "%s in %s", column, types)
 		}
 	}

@@ -10,7 +10,7 @@ import (
 	"time"
 
 	"outlog/internal/base/retry"
-	"outlog/internal/engine/stored"
+	"outlog/internal/engine/consumerstate"
 	"outlog/outbox"
 	"outlog/store"
 )
@@ -202,7 +202,7 @@ func (m *Mirror) handleMessage(ctx context.Context, tx *store.Tx, msg *Message, 
 		return nil
 	}
 	d.Late++
-	return stored.Late(ctx, tx, r)
+	return consumerstate.Late(ctx, tx, r)
 }
 
 // continuesOlderState reports whether a message comes right after the last one on the stream, but

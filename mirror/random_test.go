@@ -14,7 +14,7 @@ import (
 
 	"outlog/consumer"
 	"outlog/internal/dev/testkit"
-	"outlog/internal/engine/stored"
+	"outlog/internal/engine/consumerstate"
 	"outlog/mirror"
 	"outlog/outbox"
 	"outlog/store"
@@ -162,7 +162,7 @@ func (w *world) prune() {
 		return
 	}
 	_ = w.db.Update(context.Background(), func(tx *store.Tx) error { // refused if an event has a holder
-		if err := stored.Forget(context.Background(), tx, horizon, old[len(old)-1].Position); err != nil {
+		if err := consumerstate.Forget(context.Background(), tx, horizon, old[len(old)-1].Position); err != nil {
 			return err
 		}
 		return w.rig.log.Prune(context.Background(), tx, old, outbox.Needs{NoRelay: true})

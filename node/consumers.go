@@ -10,7 +10,7 @@ import (
 	"outlog/broker"
 	"outlog/consumer"
 	"outlog/internal/base/private"
-	"outlog/internal/engine/stored"
+	"outlog/internal/engine/consumerstate"
 	"outlog/store"
 )
 
@@ -170,7 +170,7 @@ func (n *Node) RemoveConsumer(ctx context.Context, name string) error {
 	if err := n.StopConsumer(ctx, name); err != nil && !errors.Is(err, ErrNoConsumer) {
 		return err
 	}
-	found, err := stored.Find(ctx, private.Reader(n.db), name, "")
+	found, err := consumerstate.Find(ctx, private.Reader(n.db), name, "")
 	if err != nil {
 		return err
 	}

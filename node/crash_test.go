@@ -17,7 +17,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"outlog/internal/base/fault"
+	"outlog/internal/base/failpoint"
 	"outlog/internal/dev/testkit"
 	"outlog/node"
 	"outlog/outbox"
@@ -133,7 +133,7 @@ func runChild(t *testing.T, dir, spec string, killAfter int) (acked []string) {
 	}
 	err = cmd.Wait()
 	require.Error(t, err, "the child must have been killed")
-	if code := cmd.ProcessState.ExitCode(); code != -1 && code != fault.ExitStatus {
+	if code := cmd.ProcessState.ExitCode(); code != -1 && code != failpoint.ExitStatus {
 		t.Fatalf("the child ended with status %d", code)
 	}
 	return acked

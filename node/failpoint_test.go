@@ -20,7 +20,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"outlog/consumer"
-	"outlog/internal/base/fault"
+	"outlog/internal/base/failpoint"
 	"outlog/internal/dev/testkit"
 	"outlog/node"
 	"outlog/outbox"
@@ -48,25 +48,25 @@ type pointScene struct {
 }
 
 var pointScenes = map[string]pointScene{
-	fault.NodeAfterLock:       {hit: 1},
-	fault.StoreAfterCopy:      {hit: 1, options: anotherMigration},
-	fault.StoreAfterMigration: {hit: 1, options: anotherMigration},
-	fault.BrokerAfterQuarantine: {hit: 1, prepare: func(t *testing.T, dir string) {
+	failpoint.NodeAfterLock:       {hit: 1},
+	failpoint.StoreAfterCopy:      {hit: 1, options: anotherMigration},
+	failpoint.StoreAfterMigration: {hit: 1, options: anotherMigration},
+	failpoint.BrokerAfterQuarantine: {hit: 1, prepare: func(t *testing.T, dir string) {
 		require.NoError(t, os.WriteFile(filepath.Join(dir, "jetstream", "starting"), nil, 0o600))
 	}},
-	fault.BrokerAfterMark:  {hit: 1},
-	fault.BrokerAfterStart: {hit: 1},
-	fault.RelayAfterRecreate: {hit: 1, prepare: func(t *testing.T, dir string) {
+	failpoint.BrokerAfterMark:  {hit: 1},
+	failpoint.BrokerAfterStart: {hit: 1},
+	failpoint.RelayAfterRecreate: {hit: 1, prepare: func(t *testing.T, dir string) {
 		require.NoError(t, os.RemoveAll(filepath.Join(dir, "jetstream")))
 	}},
-	fault.RelayBeforePark: {hit: 1, during: func(ctx context.Context, n *node.Node) bool {
+	failpoint.RelayBeforePark: {hit: 1, during: func(ctx context.Context, n *node.Node) bool {
 		return n.Update(ctx, func(tx *store.Tx) error {
 			_, err := tx.ExecContext(ctx, `INSERT INTO outbox_append (aggregate_type, aggregate_id, type, payload)
 				VALUES ('order', 'large', 'Placed', ?)`, `{"n":2}`+strings.Repeat(" ", 3<<20))
 			return err
 		}) != nil
 	}},
-	fault.ConsumerAfterMark: {hit: 1, prepare: func(t *testing.T, dir string) {
+	failpoint.ConsumerAfterMark: {hit: 1, prepare: func(t *testing.T, dir string) {
 		n, err := node.Open(t.Context(), node.Options{Dir: dir, NoBroker: true})
 		require.NoError(t, err)
 		require.NoError(t, n.Update(t.Context(), func(tx *store.Tx) error {
@@ -78,7 +78,7 @@ var pointScenes = map[string]pointScene{
 		}))
 		require.NoError(t, n.Close())
 	}},
-	fault.ConsumerAfterClear: {hit: 1, during: func(ctx context.Context, n *node.Node) bool {
+	failpoint.ConsumerAfterClear: {hit: 1, during: func(ctx context.Context, n *node.Node) bool {
 		return n.Update(ctx, func(tx *store.Tx) error {
 			_, err := consumer.RequestReset(ctx, tx, "a", consumer.ResetRequest{To: "beginning"}, tx.Now())
 			return err
@@ -99,12 +99,12 @@ func childOptions(dir, spec string) (node.Options, []consumer.Options, error) {
 	if spec == "" {
 		return o, consumers, nil
 	}
-	s, err := fault.Parse(spec)
+	s, err := failpoint.Parse(spec)
 	if err != nil {
 		return o, nil, err
 	}
-	report := fault.At(s.Point, s.Hit, func() error { reached.Store(true); fmt.Println("reached"); return nil })
-	o.Failpoint = unavailable(oneAtATime(fault.All(report, s.Hook())))
+	report := failpoint.At(s.Point, s.Hit, func() error { reached.Store(true); fmt.Println("reached"); return nil })
+	o.Failpoint = unavailable(oneAtATime(failpoint.All(report, s.Hook())))
 	if f := pointScenes[s.Point].options; f != nil {
 		f(&o)
 	}
@@ -132,7 +132,7 @@ var reached atomic.Bool
 
 // oneAtATime keeps the report and what follows it together, for a point that
 // several goroutines come to.
-func oneAtATime(hook fault.Hook) fault.Hook {
+func oneAtATime(hook failpoint.Hook) failpoint.Hook {
 	var mu sync.Mutex
 	return func(point string) error {
 		mu.Lock()
@@ -144,10 +144,10 @@ func oneAtATime(hook fault.Hook) fault.Hook {
 // unavailable makes of a full disk, and of any COMMIT that fails, what SQLite's
 // error for it is to the callers. Which of them it meets is chance: an untyped
 // one would end the node when it meets the start of a consumer.
-func unavailable(hook fault.Hook) fault.Hook {
+func unavailable(hook failpoint.Hook) failpoint.Hook {
 	return func(point string) error {
 		err := hook(point)
-		if errors.Is(err, fault.ErrFull) || err != nil && strings.HasPrefix(point, "store.") {
+		if errors.Is(err, failpoint.ErrFull) || err != nil && strings.HasPrefix(point, "store.") {
 			err = fmt.Errorf("%w: %w", store.ErrUnavailable, err)
 		}
 		return err
@@ -157,7 +157,7 @@ func unavailable(hook fault.Hook) fault.Hook {
 // finishCell waits until the child has reached its point and appended some more,
 // stops appending, and returns 0 when everything has caught up.
 func finishCell(ctx context.Context, n *node.Node, spec string, stopAppending func()) int {
-	s, err := fault.Parse(spec)
+	s, err := failpoint.Parse(spec)
 	if err != nil {
 		return 3
 	}
@@ -219,7 +219,7 @@ func isCaughtUp(ctx context.Context, n *node.Node) bool {
 
 // runCell runs a child to its point, and returns how it ended in the words of
 // the table, and the events it acknowledged.
-func runCell(t *testing.T, dir string, spec fault.Spec) (outcome string, acked []string) {
+func runCell(t *testing.T, dir string, spec failpoint.Spec) (outcome string, acked []string) {
 	cmd := exec.CommandContext(t.Context(), os.Args[0])
 	cmd.Env = append(os.Environ(), childDir+"="+dir, childFailpoint+"="+spec.String())
 	var trouble strings.Builder
@@ -243,7 +243,7 @@ func runCell(t *testing.T, dir string, spec fault.Spec) (outcome string, acked [
 		return "recovers", acked
 	case code == startFailed:
 		return "start fails", acked
-	case code == fault.ExitStatus && spec.Action == fault.ActionExit, code == -1 && spec.Action == fault.ActionKill:
+	case code == failpoint.ExitStatus && spec.Action == failpoint.ActionExit, code == -1 && spec.Action == failpoint.ActionKill:
 		return "dies", acked
 	}
 	t.Fatalf("the child: %v %s", cmd.ProcessState, &trouble)
@@ -253,7 +253,7 @@ func runCell(t *testing.T, dir string, spec fault.Spec) (outcome string, acked [
 // cell is one cell of the table.
 type cell struct {
 	point  string
-	action fault.Action
+	action failpoint.Action
 	want   string
 	rest   string // the last column
 }
@@ -272,7 +272,7 @@ func failpointTable(t *testing.T) (points []string, cells []cell) {
 			columns[i] = strings.Trim(columns[i], " `")
 		}
 		points = append(points, columns[0])
-		for i, action := range []fault.Action{fault.ActionError, fault.ActionExit, fault.ActionKill, fault.ActionFull} {
+		for i, action := range []failpoint.Action{failpoint.ActionError, failpoint.ActionExit, failpoint.ActionKill, failpoint.ActionFull} {
 			cells = append(cells, cell{columns[0], action, columns[1+i], columns[5]})
 		}
 	}
@@ -284,12 +284,12 @@ func failpointTable(t *testing.T) (points []string, cells []cell) {
 // point that is not listed.
 func TestFailpointTableIsComplete(t *testing.T) {
 	points, cells := failpointTable(t)
-	require.ElementsMatch(t, fault.Points, points)
-	require.Len(t, cells, len(fault.Points)*len(fault.Actions))
+	require.ElementsMatch(t, failpoint.Points, points)
+	require.Len(t, cells, len(failpoint.Points)*len(failpoint.Actions))
 	for _, c := range cells {
 		require.Contains(t, []string{"recovers", "start fails", "dies", "—"}, c.want, "%s × %s", c.point, c.action)
 		if c.want == "—" {
-			require.Equal(t, fault.ActionFull, c.action, "only a full disk may not apply")
+			require.Equal(t, failpoint.ActionFull, c.action, "only a full disk may not apply")
 			require.Regexp(t, `; no full disk: \S+`, c.rest, "%s: why not", c.point)
 		}
 	}
@@ -308,7 +308,7 @@ func TestFailpointTableIsComplete(t *testing.T) {
 			}
 		}
 	}
-	for _, p := range slices.Concat(fault.Points, fault.Surroundings) {
+	for _, p := range slices.Concat(failpoint.Points, failpoint.Surroundings) {
 		require.True(t, used[p], "no code reaches %s", p)
 		delete(used, p)
 	}
@@ -321,7 +321,7 @@ func TestCrash(t *testing.T) {
 	_, cells := failpointTable(t)
 	template := filled(t)
 	cells = slices.DeleteFunc(cells, func(c cell) bool {
-		return c.want == "—" || c.action == fault.ActionExit && !testkit.Whole() // an exit leaves what a SIGKILL leaves
+		return c.want == "—" || c.action == failpoint.ActionExit && !testkit.Whole() // an exit leaves what a SIGKILL leaves
 	})
 	for _, c := range testkit.Sample(cells) {
 		t.Run(c.point+"/"+string(c.action), func(t *testing.T) {
@@ -336,7 +336,7 @@ func TestCrash(t *testing.T) {
 			if hit == 0 {
 				hit = 20 // in full flight
 			}
-			got, acked := runCell(t, dir, fault.Spec{Point: c.point, Hit: hit, Action: c.action})
+			got, acked := runCell(t, dir, failpoint.Spec{Point: c.point, Hit: hit, Action: c.action})
 			require.Equal(t, c.want, got)
 			requireApplied(t, dir, acked)
 		})

@@ -7,7 +7,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"outlog/consumer"
-	"outlog/internal/base/fault"
+	"outlog/internal/base/failpoint"
 )
 
 // pairs is a source that delivers the next two sequences with each Fetch.
@@ -20,8 +20,8 @@ func (s *pairs) Fetch(context.Context, int) ([]consumer.Delivery, error) {
 
 // TestFaultySource doubles the second delivery and loses the first acknowledgement.
 func TestFaultySource(t *testing.T) {
-	fail := fault.Fail(fault.ErrInjected)
-	f := repeatingSource{Source: &pairs{}, hook: fault.All(fault.At(fault.SourceDuplicate, 2, fail), fault.At(fault.SourceAck, 1, fail))}
+	fail := failpoint.Fail(failpoint.ErrInjected)
+	f := repeatingSource{Source: &pairs{}, hook: failpoint.All(failpoint.At(failpoint.SourceDuplicate, 2, fail), failpoint.At(failpoint.SourceAck, 1, fail))}
 	for _, want := range [][]uint64{{1, 2, 2}, {1, 2}, {3, 4}} {
 		got, err := f.Fetch(t.Context(), 10)
 		require.NoError(t, err)

@@ -17,7 +17,7 @@ import (
 
 	"outlog/broker"
 	"outlog/consumer"
-	"outlog/internal/upkeep/retention"
+	"outlog/internal/maintenance/retention"
 	"outlog/mirror"
 	"outlog/node"
 	"outlog/outbox"

@@ -9,8 +9,8 @@ import (
 	"outlog/internal/base/platform"
 	"outlog/internal/base/retry"
 	"outlog/internal/engine/dispatch"
-	"outlog/internal/upkeep/health"
-	"outlog/internal/upkeep/health/rules"
+	"outlog/internal/maintenance/health"
+	"outlog/internal/maintenance/health/rules"
 )
 
 const (

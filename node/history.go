@@ -6,8 +6,8 @@ import (
 	"time"
 
 	"outlog/internal/base/private"
-	"outlog/internal/upkeep/health"
-	"outlog/internal/upkeep/health/rules"
+	"outlog/internal/maintenance/health"
+	"outlog/internal/maintenance/health/rules"
 )
 
 // Sample records the progress of the relay and the consumers at one moment.

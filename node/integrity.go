@@ -12,9 +12,9 @@ import (
 	"outlog/internal/base/private"
 	"outlog/internal/base/retry"
 	"outlog/internal/base/sqlcode"
+	"outlog/internal/maintenance/delivery"
+	"outlog/internal/maintenance/health"
 	"outlog/internal/source/intake"
-	"outlog/internal/upkeep/delivery"
-	"outlog/internal/upkeep/health"
 	"outlog/store"
 )
 

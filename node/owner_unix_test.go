@@ -19,7 +19,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"outlog/broker"
-	"outlog/internal/base/fault"
+	"outlog/internal/base/failpoint"
 	"outlog/node"
 	"outlog/outbox"
 	"outlog/relay"
@@ -41,7 +41,7 @@ const fencedStatus = 7
 func stoppedOwner(dir, url, point string) int {
 	ctx, cancel := context.WithTimeout(context.Background(), time.Minute)
 	defer cancel()
-	stop := fault.At(point, 1, func() error {
+	stop := failpoint.At(point, 1, func() error {
 		fmt.Println("there")
 		_, err := os.Stdin.Read(make([]byte, 1))
 		return err
@@ -73,7 +73,7 @@ func stoppedOwner(dir, url, point string) int {
 // another one goes on. When the first wakes up, its pending window is refused by
 // the stream, or its cursor by the token: it ends, and has changed nothing.
 func TestStoppedOwnerIsFenced(t *testing.T) {
-	for _, point := range []string{fault.RelayBeforePublish, fault.RelayAfterPublish, fault.RelayBeforeCursor} {
+	for _, point := range []string{failpoint.RelayBeforePublish, failpoint.RelayAfterPublish, failpoint.RelayBeforeCursor} {
 		t.Run(point, func(t *testing.T) {
 			c := startServers(t, 1)
 			dir := prepareDir(t)

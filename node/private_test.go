@@ -11,7 +11,7 @@ import (
 
 	"outlog/broker"
 	"outlog/consumer"
-	"outlog/internal/base/fault"
+	"outlog/internal/base/failpoint"
 	"outlog/internal/dev/testkit"
 	"outlog/node"
 )
@@ -24,7 +24,7 @@ func TestWhatLeavesWaitsForTheDisk(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			var held atomic.Bool
 			syncs, release := make(chan struct{}, 100), make(chan struct{})
-			hold := fault.At(fault.StoreSync, 0, func() error {
+			hold := failpoint.At(failpoint.StoreSync, 0, func() error {
 				if held.Load() {
 					syncs <- struct{}{}
 					<-release

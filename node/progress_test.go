@@ -10,7 +10,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"outlog/consumer"
-	"outlog/internal/upkeep/health"
+	"outlog/internal/maintenance/health"
 	"outlog/node"
 	"outlog/store"
 )

@@ -12,9 +12,9 @@ import (
 	"outlog/internal/base/human"
 	"outlog/internal/base/platform"
 	"outlog/internal/base/private"
+	"outlog/internal/engine/consumerstate"
 	"outlog/internal/engine/parked"
-	"outlog/internal/engine/stored"
-	"outlog/internal/upkeep/health"
+	"outlog/internal/maintenance/health"
 	"outlog/store"
 )
 
@@ -33,7 +33,7 @@ func (n *Node) reportRelease(ctx context.Context, r *health.Report) error {
 			fmt.Sprintf("the program contains a second SQLite library, %s; if that opens this file as well, the file will be damaged", strings.Join(others, ", ")),
 			"open the file only through Store().OpenSQL() or the driver modernc.org/sqlite; see docs/go/appending.md"))
 	}
-	unrouted, err := stored.CountUnrouted(ctx, private.Reader(n.db))
+	unrouted, err := consumerstate.CountUnrouted(ctx, private.Reader(n.db))
 	if err != nil {
 		return err
 	}
@@ -55,8 +55,8 @@ func (n *Node) reportRelease(ctx context.Context, r *health.Report) error {
 }
 
 // unroutedReasons returns a reason for each consumer that has set events aside, or has missed some.
-func unroutedReasons(all []stored.Unrouted, members []*member) (list []Reason) {
-	byConsumer := map[string][]stored.Unrouted{}
+func unroutedReasons(all []consumerstate.Unrouted, members []*member) (list []Reason) {
+	byConsumer := map[string][]consumerstate.Unrouted{}
 	for _, group := range all {
 		byConsumer[group.Consumer] = append(byConsumer[group.Consumer], group)
 	}
@@ -73,7 +73,7 @@ func unroutedReasons(all []stored.Unrouted, members []*member) (list []Reason) {
 
 // unroutedReason covers all of a consumer's types, because health keeps only one reason of each
 // kind for a component.
-func unroutedReason(name string, groups []stored.Unrouted) Reason {
+func unroutedReason(name string, groups []consumerstate.Unrouted) Reason {
 	var setAside, findings, advice []string
 	for _, group := range groups {
 		eventType := human.Printable(group.Type)
@@ -97,7 +97,7 @@ func unroutedReason(name string, groups []stored.Unrouted) Reason {
 }
 
 // keptDelayedReason is unroutedReason for a target.
-func keptDelayedReason(name string, groups []stored.Unrouted) Reason {
+func keptDelayedReason(name string, groups []consumerstate.Unrouted) Reason {
 	var events, advice []string
 	for _, group := range groups {
 		events = append(events, human.Count(group.Events, "delayed event", "delayed events")+" of type "+human.Printable(group.Type))
@@ -128,7 +128,7 @@ func (n *Node) starReasons(ctx context.Context, m *member) (list []Reason, err e
 // renameReasons reports the stored consumers that the program lacks, and that one of members may have
 // replaced, because it began after them.
 func (n *Node) renameReasons(ctx context.Context, members []*member) (list []Reason, err error) {
-	lives, err := stored.Lives(ctx, private.Reader(n.db))
+	lives, err := consumerstate.Lives(ctx, private.Reader(n.db))
 	if err != nil {
 		return nil, err
 	}

@@ -17,8 +17,8 @@ import (
 	"outlog/event"
 	"outlog/internal/admin"
 	"outlog/internal/dev/testkit"
+	"outlog/internal/engine/consumerstate"
 	"outlog/internal/engine/parked"
-	"outlog/internal/engine/stored"
 	"outlog/node"
 	"outlog/outbox"
 	"outlog/store"
@@ -183,7 +183,7 @@ func TestMissedEventsAreRetriedByTypeAfterTheInboxWasTrimmed(t *testing.T) {
 		appendOne(t, d.Node, "1", "Sent.1", 1)
 		appendOne(t, d.Node, "1", "Sent.2", 2)
 		d.drain()
-		_, err := stored.TrimInbox(t.Context(), d.Store(), "mail", 0, 2)
+		_, err := consumerstate.TrimInbox(t.Context(), d.Store(), "mail", 0, 2)
 		require.NoError(t, err)
 
 		d.release(all)

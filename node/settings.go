@@ -7,7 +7,7 @@ import (
 	"time"
 
 	"outlog/broker"
-	"outlog/internal/upkeep/retention"
+	"outlog/internal/maintenance/retention"
 	"outlog/relay"
 )
 

@@ -9,7 +9,7 @@ import (
 
 	"outlog/consumer"
 	"outlog/internal/dev/testkit"
-	"outlog/internal/engine/stored"
+	"outlog/internal/engine/consumerstate"
 	"outlog/node"
 	"outlog/outbox"
 	"outlog/store"
@@ -35,7 +35,7 @@ func TestStart(t *testing.T) {
 
 	n := release("Placed")
 	require.NoError(t, n.Start(ctx))
-	names, err := stored.Names(ctx, n.Store().Reader())
+	names, err := consumerstate.Names(ctx, n.Store().Reader())
 	require.NoError(t, err)
 	require.Equal(t, []string{"mail"}, names)
 	require.ErrorIs(t, n.Start(ctx), node.ErrRunning)

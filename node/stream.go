@@ -6,7 +6,7 @@ import (
 	"time"
 
 	"outlog/internal/base/private"
-	"outlog/internal/engine/stored"
+	"outlog/internal/engine/consumerstate"
 )
 
 func init() {
@@ -20,10 +20,10 @@ func (n *Node) streamID(ctx context.Context) (string, error) {
 		return n.log.ID(), nil
 	}
 
-	if err := stored.InheritStream(ctx, n.db); err != nil {
+	if err := consumerstate.InheritStream(ctx, n.db); err != nil {
 		return "", fmt.Errorf("check for the stream of an earlier log: %w", err)
 	}
-	takeover, err := stored.ReadTakeover(ctx, n.db)
+	takeover, err := consumerstate.ReadTakeover(ctx, n.db)
 	return takeover.StreamID, err
 }
 

@@ -8,8 +8,8 @@ import (
 	"strings"
 
 	"outlog/internal/base/private"
+	"outlog/internal/engine/consumerstate"
 	"outlog/internal/engine/parked"
-	"outlog/internal/engine/stored"
 	"outlog/relay"
 	"outlog/store"
 )
@@ -127,7 +127,7 @@ func (n *Node) verifyStream(ctx context.Context) (r StreamResult, err error) {
 	if err != nil {
 		return r, err
 	}
-	takeover, err := stored.ReadTakeover(ctx, n.db)
+	takeover, err := consumerstate.ReadTakeover(ctx, n.db)
 	if err != nil {
 		return r, err
 	}

@@ -11,7 +11,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"outlog/consumer"
-	"outlog/internal/base/fault"
+	"outlog/internal/base/failpoint"
 	"outlog/internal/dev/testkit"
 	"outlog/node"
 	"outlog/outbox"
@@ -155,8 +155,8 @@ func TestNewsAfterALongBacklog(t *testing.T) {
 	testkit.OnlyWhole(t)
 	t.Parallel()
 	const backlog = 20_000
-	gate := fault.NewGate() // between two batches, where a consumer holds up no writer
-	o := consumer.Options{Name: "a", Start: consumer.Beginning, Poll: time.Minute, Failpoint: fault.At(fault.ConsumerAfterCommit, 1, gate.Wait), Routes: []consumer.Route{
+	gate := failpoint.NewGate() // between two batches, where a consumer holds up no writer
+	o := consumer.Options{Name: "a", Start: consumer.Beginning, Poll: time.Minute, Failpoint: failpoint.At(failpoint.ConsumerAfterCommit, 1, gate.Wait), Routes: []consumer.Route{
 		consumer.Apply("Placed", func(context.Context, *store.Tx, consumer.Event[placed]) error { return nil })}}
 	n, _ := start(t, node.Options{}, o)
 	first := appendOne(t, n, "first", "Placed", 0).Position

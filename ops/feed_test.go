@@ -18,7 +18,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"outlog/internal/base/fault"
+	"outlog/internal/base/failpoint"
 	"outlog/internal/base/web"
 	"outlog/internal/dev/testkit"
 	"outlog/outbox"
@@ -350,7 +350,7 @@ func TestUnsyncedEventsWait(t *testing.T) {
 	for _, mode := range []string{"FULL", "NORMAL"} {
 		synctest.Test(t, func(t *testing.T) {
 			synced := make(chan struct{})
-			db, err := store.Open(t.Context(), store.Options{Failpoint: fault.At(fault.StoreSync, 0, func() error { <-synced; return nil }),
+			db, err := store.Open(t.Context(), store.Options{Failpoint: failpoint.At(failpoint.StoreSync, 0, func() error { <-synced; return nil }),
 				Path: filepath.Join(t.TempDir(), "outlog.db"), Synchronous: mode})
 			require.NoError(t, err)
 			log, err := outbox.Open(t.Context(), db)

@@ -1,9 +1,9 @@
 package ops
 
-import "outlog/internal/source/captured"
+import "outlog/internal/source/capturestate"
 
 // ofTable is a gauge that each captured table has, unless it is no longer listed.
-func ofTable(name, help string, read func(captured.Table) float64) metric {
+func ofTable(name, help string, read func(capturestate.Table) float64) metric {
 	return metric{name, "gauge", []string{"table"}, help, func(s *snapshot, add adder) {
 		for _, t := range s.tables {
 			if t.Listed {
@@ -15,7 +15,7 @@ func ofTable(name, help string, read func(captured.Table) float64) metric {
 
 func captureStates(s *snapshot, add adder) {
 	for _, t := range s.tables {
-		for _, state := range []captured.State{captured.Starting, captured.Watching, captured.Waiting, captured.NeedsAccept, captured.Failing} {
+		for _, state := range []capturestate.State{capturestate.Starting, capturestate.Watching, capturestate.Waiting, capturestate.NeedsAccept, capturestate.Failing} {
 			if t.Listed {
 				add(flag(t.State == state), t.Name, string(state))
 			}
@@ -23,7 +23,7 @@ func captureStates(s *snapshot, add adder) {
 	}
 }
 
-func lastScan(t captured.Table) float64 {
+func lastScan(t capturestate.Table) float64 {
 	if t.ScannedAt == nil {
 		return 0
 	}

@@ -13,9 +13,9 @@ import (
 	"outlog/internal/base/private"
 	queue "outlog/internal/engine/parked"
 	"outlog/internal/fleet/headquarters"
-	"outlog/internal/source/captured"
-	"outlog/internal/upkeep/delivery"
-	"outlog/internal/upkeep/health"
+	"outlog/internal/maintenance/delivery"
+	"outlog/internal/maintenance/health"
+	"outlog/internal/source/capturestate"
 	"outlog/node"
 	"outlog/store"
 )
@@ -36,7 +36,7 @@ type snapshot struct {
 	cursors  []cursor
 	parked   []parked
 	sites    []headquarters.Site // empty except at headquarters
-	tables   []captured.Table
+	tables   []capturestate.Table
 	now      time.Time
 
 	histogram func(h observe.Snapshot, labels ...string)
@@ -87,7 +87,7 @@ func read(ctx context.Context, n *node.Node) *snapshot {
 		s.sites = slices.DeleteFunc(s.sites, func(x headquarters.Site) bool { return !x.Expected() })
 	}
 	if err == nil {
-		s.tables, err = captured.List(ctx, private.Reader(db))
+		s.tables, err = capturestate.List(ctx, private.Reader(db))
 		s.tables = admin.TablesWith(s.tables, s.health)
 	}
 	s.readable = err == nil

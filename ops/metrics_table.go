@@ -8,8 +8,8 @@ import (
 	"outlog/consumer"
 	"outlog/internal/base/observe"
 	"outlog/internal/fleet/headquarters"
-	"outlog/internal/source/captured"
-	"outlog/internal/upkeep/health"
+	"outlog/internal/maintenance/health"
+	"outlog/internal/source/capturestate"
 )
 
 func counter(name, help string, read func(*snapshot) float64) metric {
@@ -181,9 +181,9 @@ var table = []metric{
 	ofSite("gauge", "outlog_site_lag_seconds", "Age of the oldest of those events at that time; 0 if there was none.", func(_ *snapshot, x *headquarters.Site) float64 { return x.LagSeconds }),
 
 	{"outlog_capture_state", "gauge", []string{"table", "state"}, "1 for the state of each captured table: starting, watching, waiting, held or failing. The other states are 0.", captureStates},
-	ofTable("outlog_capture_rows", "Rows in the copy of the table.", func(t captured.Table) float64 { return float64(t.Rows) }),
-	ofTable("outlog_capture_held_deletions", "Deletions that wait for an operator.", func(t captured.Table) float64 { return float64(t.Deletions) }),
-	ofTable("outlog_capture_scan_seconds", "Duration of the last complete scan.", func(t captured.Table) float64 { return t.ScanSeconds }),
+	ofTable("outlog_capture_rows", "Rows in the copy of the table.", func(t capturestate.Table) float64 { return float64(t.Rows) }),
+	ofTable("outlog_capture_held_deletions", "Deletions that wait for an operator.", func(t capturestate.Table) float64 { return float64(t.Deletions) }),
+	ofTable("outlog_capture_scan_seconds", "Duration of the last complete scan.", func(t capturestate.Table) float64 { return t.ScanSeconds }),
 	ofTable("outlog_capture_last_scan_time_seconds", "When that scan ended, as Unix time; 0 if there was none. An idle file is not scanned.", lastScan),
 
 	stored("outlog_database_bytes", "Size of the database pages that are in use.", func(s *snapshot) float64 { return float64(s.space.PageBytes * (s.space.Pages - s.space.Free)) }),

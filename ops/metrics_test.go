@@ -16,7 +16,7 @@ import (
 
 	"outlog/consumer"
 	"outlog/internal/dev/testkit"
-	"outlog/internal/upkeep/health"
+	"outlog/internal/maintenance/health"
 	"outlog/node"
 	"outlog/outbox"
 	"outlog/outlogtest"

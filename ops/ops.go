@@ -22,7 +22,7 @@ import (
 	"time"
 
 	"outlog/internal/admin/console"
-	"outlog/internal/admin/reach"
+	"outlog/internal/admin/serviceclient"
 	"outlog/internal/base/web"
 	"outlog/internal/service"
 	"outlog/node"
@@ -102,5 +102,5 @@ func Routes(mux *http.ServeMux, n *node.Node) {
 	mux.Handle("GET /status", pages)
 	mux.Handle("/status/", pages)
 	newFeed(n.Store(), n.Log()).Routes(mux)
-	reach.PeerRoutes(mux, n)
+	serviceclient.PeerRoutes(mux, n)
 }

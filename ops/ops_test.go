@@ -10,7 +10,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"outlog/internal/admin/reach"
+	"outlog/internal/admin/serviceclient"
 	"outlog/node"
 	"outlog/ops"
 )
@@ -53,6 +53,6 @@ func TestHandler(t *testing.T) {
 		require.NoError(t, errors.Join(err, resp.Body.Close()))
 		require.Contains(t, string(body), want, path)
 	}
-	_, err = reach.Peer{Address: strings.TrimPrefix(server.URL, "http://") + "/outlog"}.Status(t.Context())
+	_, err = serviceclient.Peer{Address: strings.TrimPrefix(server.URL, "http://") + "/outlog"}.Status(t.Context())
 	require.NoError(t, err)
 }

@@ -11,7 +11,7 @@ import (
 	"github.com/oklog/ulid/v2"
 	"github.com/stretchr/testify/require"
 
-	"outlog/internal/base/derived"
+	"outlog/internal/base/derivedid"
 	"outlog/internal/dev/testkit"
 	"outlog/outbox"
 	"outlog/store"
@@ -208,7 +208,7 @@ func TestRandomCallsOfAHandler(t *testing.T) {
 			return outbox.Event{AggregateType: "list", AggregateID: input.EventID, Type: "Sent", Data: n}
 		}
 		ledger := map[int][]string{} // the ids of each item's events
-		ids := derived.Input{Consumer: "c", EventID: input.EventID, CreatedAt: input.CreatedAt}
+		ids := derivedid.Input{Consumer: "c", EventID: input.EventID, CreatedAt: input.CreatedAt}
 		for ordinal := random.IntN(3); ordinal < 20 && random.IntN(8) > 0; ordinal += 1 + random.IntN(3) {
 			n := random.IntN(6)
 			e := item(n)
@@ -253,6 +253,6 @@ func TestRandomCallsOfAHandler(t *testing.T) {
 
 // TestNumberedIDsStay pins an id that released versions have stored.
 func TestNumberedIDsStay(t *testing.T) {
-	in := derived.Input{Consumer: "billing", EventID: "01ARZ3NDEKTSV4RRFFQ69G5FAV", CreatedAt: time.UnixMilli(1700000000000)}
+	in := derivedid.Input{Consumer: "billing", EventID: "01ARZ3NDEKTSV4RRFFQ69G5FAV", CreatedAt: time.UnixMilli(1700000000000)}
 	require.Equal(t, "01HF7YAT00Z5SGT53726BWR12K", in.Numbered(1))
 }

@@ -6,7 +6,7 @@ import (
 	"sync"
 	"sync/atomic"
 
-	"outlog/internal/base/fault"
+	"outlog/internal/base/failpoint"
 	"outlog/relay"
 )
 
@@ -26,25 +26,25 @@ type Point string
 const (
 	// BeforeCommit is reached when the callbacks of Update have run, but nothing is
 	// stored.
-	BeforeCommit Point = fault.StoreBeforeCommit
+	BeforeCommit Point = failpoint.StoreBeforeCommit
 	// AfterCommit is reached when the transaction is stored, but Update has not returned.
-	AfterCommit Point = fault.StoreAfterCommit
+	AfterCommit Point = failpoint.StoreAfterCommit
 	// BeforePublish is reached when the event is in the log, but not on the stream.
-	BeforePublish Point = fault.RelayBeforePublish
+	BeforePublish Point = failpoint.RelayBeforePublish
 	// AfterPublish is reached when the event is on the stream, but the relay has not yet
 	// recorded the publish.
-	AfterPublish Point = fault.RelayAfterPublish
+	AfterPublish Point = failpoint.RelayAfterPublish
 	// BeforeCursor is reached when the relay has recorded the publish in memory, but has
 	// not yet stored its cursor.
-	BeforeCursor Point = fault.RelayBeforeCursor
+	BeforeCursor Point = failpoint.RelayBeforeCursor
 	// AfterHandler is reached when Apply handlers have run, but their effects are not
 	// stored.
-	AfterHandler Point = fault.ConsumerAfterHandler
+	AfterHandler Point = failpoint.ConsumerAfterHandler
 	// AfterApply is reached just after the writes of Apply handlers are committed, before
 	// the consumer does anything else.
-	AfterApply Point = fault.ConsumerAfterCommit
+	AfterApply Point = failpoint.ConsumerAfterCommit
 	// AfterEffect is reached when a Do handler has run, but its result is not stored.
-	AfterEffect Point = fault.ConsumerAfterEffect
+	AfterEffect Point = failpoint.ConsumerAfterEffect
 )
 
 // countdown fails the n-th call of many.
@@ -84,16 +84,16 @@ func injected(hit bool) error {
 // commit, each publish and each acknowledgement passes a point.
 func (f *faults) reach(point string) error {
 	switch point {
-	case fault.SourceDuplicate:
+	case failpoint.SourceDuplicate:
 		return injected(f.duplicate.Load())
-	case fault.SourceAck:
+	case failpoint.SourceAck:
 		return injected(f.lost.Load() > 0 && f.lost.Add(-1) >= 0)
-	case fault.NodeAppend:
+	case failpoint.NodeAppend:
 		return injected(f.appends.hit())
-	case fault.StoreCommit:
+	case failpoint.StoreCommit:
 		return injected(f.commits.hit())
 	}
-	if c := f.crash.Load(); c != nil && point != fault.StoreSync { // commits survive a crash
+	if c := f.crash.Load(); c != nil && point != failpoint.StoreSync { // commits survive a crash
 		if point == string(c.point) && c.hits.hit() {
 			c.once.Do(func() { close(c.happened) })
 		}

@@ -11,7 +11,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"outlog/internal/dev/testkit"
-	"outlog/internal/upkeep/retention"
+	"outlog/internal/maintenance/retention"
 	"outlog/relay"
 )
 

@@ -9,7 +9,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"outlog/internal/base/fault"
+	"outlog/internal/base/failpoint"
 	"outlog/outbox"
 	"outlog/relay"
 	"outlog/store"
@@ -20,7 +20,7 @@ import (
 func diskRigs(t *testing.T, synchronous string) (r *rig, cut *atomic.Bool, after func() *rig) {
 	dir, disk := t.TempDir(), t.TempDir()
 	cut = &atomic.Bool{}
-	copied := fault.At(fault.StoreSync, 0, func() error {
+	copied := failpoint.At(failpoint.StoreSync, 0, func() error {
 		for _, name := range []string{"outlog.db", "outlog.db-wal"} {
 			b, err := os.ReadFile(filepath.Join(dir, name))
 			if err == nil && !cut.Load() {

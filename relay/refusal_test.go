@@ -12,7 +12,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"outlog/internal/base/fault"
+	"outlog/internal/base/failpoint"
 	"outlog/internal/dev/testkit"
 	"outlog/relay"
 )
@@ -297,7 +297,7 @@ func TestCrashAfterEveryPublish(t *testing.T) {
 	r := newRig(t)
 	o := quick
 	o.WindowRows = 3
-	o.Failpoint = fault.At(fault.RelayAfterPublish, 0, fault.Fail(errors.New("crash")))
+	o.Failpoint = failpoint.At(failpoint.RelayAfterPublish, 0, failpoint.Fail(errors.New("crash")))
 	pub := &scripted{Publisher: r.broker.Publisher(), fault: only("a", 2, refused)}
 	r.of("a", "a", "b", "a", "c", "b", "a")
 	o.MaxAttempts = 1
@@ -398,7 +398,7 @@ func randomFaults(t *testing.T, seed uint64) {
 	o := quick
 	o.MaxAttempts, o.WindowRows = 3, 1+random.IntN(12)
 	o.Failpoint = func(point string) error {
-		if point != fault.RelayAfterPublish {
+		if point != failpoint.RelayAfterPublish {
 			return nil
 		}
 		if ofRelay.IntN(10) == 0 {

@@ -14,7 +14,7 @@ import (
 
 	"outlog/broker"
 	"outlog/internal/dev/testkit"
-	"outlog/internal/upkeep/retention"
+	"outlog/internal/maintenance/retention"
 	"outlog/outbox"
 	"outlog/relay"
 	"outlog/store"

@@ -63,7 +63,7 @@ func (db *DB) Settle() {
 // Sync flushes all commits so far to disk, including those of other processes. It may
 // return ErrNotSynced or ErrReplaced.
 //
-// For packages internal/source/intake, internal/upkeep/retention, internal/service/run and relay of this module.
+// For packages internal/source/intake, internal/maintenance/retention, internal/service/run and relay of this module.
 func (db *DB) Sync() error { return db.sync(0) }
 
 // sync is Sync that also notes the events up to a position, which must be committed, as durable.

@@ -15,7 +15,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"outlog/internal/base/fault"
+	"outlog/internal/base/failpoint"
 	"outlog/internal/dev/testkit"
 	"outlog/store"
 )
@@ -40,7 +40,7 @@ func (d *disk) sync() error {
 
 // openDisk opens a store on d, and forgets the syncs it took.
 func openDisk(t *testing.T, o store.Options, d *disk) *store.DB {
-	o.Failpoint = fault.At(fault.StoreSync, 0, d.sync)
+	o.Failpoint = failpoint.At(failpoint.StoreSync, 0, d.sync)
 	db := open(t, o)
 	d.syncs.Store(0)
 	return db
@@ -110,7 +110,7 @@ func TestOnlyWhoAskedWaitsForTheDisk(t *testing.T) {
 func TestCloseWaitsForTheDisk(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		d := newDisk()
-		db, err := store.Open(t.Context(), store.Options{Failpoint: fault.At(fault.StoreSync, 0, d.sync), Path: filepath.Join(t.TempDir(), "outlog.db")})
+		db, err := store.Open(t.Context(), store.Options{Failpoint: failpoint.At(failpoint.StoreSync, 0, d.sync), Path: filepath.Join(t.TempDir(), "outlog.db")})
 		require.NoError(t, err)
 		d.slow.Store(true)
 		update := begin(func() error { return db.Update(t.Context(), func(*store.Tx) error { return nil }) })
@@ -201,7 +201,7 @@ func TestFailedSyncIsTheEnd(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "outlog.db")
 	synctest.Test(t, func(t *testing.T) {
 		d := newDisk()
-		db, err := store.Open(t.Context(), store.Options{Failpoint: fault.At(fault.StoreSync, 0, d.sync), Path: path})
+		db, err := store.Open(t.Context(), store.Options{Failpoint: failpoint.At(failpoint.StoreSync, 0, d.sync), Path: path})
 		require.NoError(t, err)
 		require.NoError(t, db.Update(t.Context(), func(tx *store.Tx) error {
 			_, err := tx.ExecContext(t.Context(), `CREATE TABLE t (id INTEGER PRIMARY KEY, v TEXT) STRICT`)

@@ -35,7 +35,7 @@ const keptFree = 256
 // or if the database was created without auto_vacuum. The size on disk changes at the
 // next checkpoint. Removing a page costs one page write.
 //
-// For package internal/upkeep/retention of this module.
+// For package internal/maintenance/retention of this module.
 func (tx *Tx) GiveBack(pages int64) (left int64, err error) {
 	if left, err = tx.releasablePages(); err != nil {
 		return 0, err

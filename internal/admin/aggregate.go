@@ -8,8 +8,8 @@ import (
 
 	"outlog/internal/base/human"
 	"outlog/internal/base/private"
+	"outlog/internal/maintenance/delivery"
 	"outlog/internal/source/intake"
-	"outlog/internal/upkeep/delivery"
 	"outlog/outbox"
 	"outlog/store"
 )

@@ -9,10 +9,10 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"outlog/internal/admin"
-	"outlog/internal/admin/reach"
+	"outlog/internal/admin/serviceclient"
 	"outlog/internal/dev/testkit"
+	"outlog/internal/engine/consumerstate"
 	"outlog/internal/engine/parked"
-	"outlog/internal/engine/stored"
 	"outlog/node"
 	"outlog/store"
 )
@@ -56,7 +56,7 @@ func (r *rig) lookUpCosts() map[string]int {
 		return err
 	})
 	measure("health", func(db *store.DB) error {
-		_, err := stored.CountUnrouted(ctx, db.Reader())
+		_, err := consumerstate.CountUnrouted(ctx, db.Reader())
 		return err
 	})
 	measure("dead list", func(db *store.DB) error {
@@ -64,7 +64,7 @@ func (r *rig) lookUpCosts() map[string]int {
 		return err
 	})
 	measure("inbox", func(db *store.DB) error {
-		_, err := stored.TrimInbox(ctx, db, "mail", 1_000_000, 1000)
+		_, err := consumerstate.TrimInbox(ctx, db, "mail", 1_000_000, 1000)
 		return err
 	})
 	measure("start", func(db *store.DB) error {
@@ -114,7 +114,7 @@ func TestBulkActionMakesCheckpointsUnlessTheyAreExternal(t *testing.T) {
 		service, err := node.Open(t.Context(), node.Options{Dir: r.dir, NoBroker: true, ExternalCheckpoint: external})
 		require.NoError(t, err)
 		defer service.Close()
-		command, err := reach.OpenTables(t.Context(), r.op.Path())
+		command, err := serviceclient.OpenTables(t.Context(), r.op.Path())
 		require.NoError(t, err)
 		defer command.Close()
 

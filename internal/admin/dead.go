@@ -11,7 +11,7 @@ import (
 	"outlog/internal/base/retry"
 	"outlog/internal/deliver/document"
 	"outlog/internal/engine/parked"
-	"outlog/internal/upkeep/delivery"
+	"outlog/internal/maintenance/delivery"
 	"outlog/outbox"
 	"outlog/store"
 )

@@ -6,9 +6,9 @@ import (
 	"strings"
 
 	"outlog/internal/base/private"
+	"outlog/internal/engine/consumerstate"
 	"outlog/internal/engine/parked"
-	"outlog/internal/engine/stored"
-	"outlog/internal/upkeep/delivery"
+	"outlog/internal/maintenance/delivery"
 	"outlog/store"
 )
 
@@ -25,7 +25,7 @@ func ListDeliveries(ctx context.Context, db *store.DB, page delivery.Page) ([]de
 		states = []delivery.State{delivery.Dead, delivery.Failing}
 	}
 	if page.Consumer == "" {
-		all, err := stored.Names(ctx, private.Reader(db))
+		all, err := consumerstate.Names(ctx, private.Reader(db))
 		if err != nil {
 			return nil, err
 		}

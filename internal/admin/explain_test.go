@@ -11,7 +11,7 @@ import (
 
 	"outlog/consumer"
 	"outlog/internal/admin"
-	"outlog/internal/upkeep/delivery"
+	"outlog/internal/maintenance/delivery"
 	"outlog/outbox"
 	"outlog/store"
 )

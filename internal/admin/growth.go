@@ -7,7 +7,7 @@ import (
 	"time"
 
 	"outlog/internal/base/private"
-	"outlog/internal/upkeep/retention"
+	"outlog/internal/maintenance/retention"
 	"outlog/store"
 )
 

@@ -8,8 +8,8 @@ import (
 	"strings"
 
 	"outlog/internal/base/private"
+	"outlog/internal/maintenance/delivery"
 	"outlog/internal/source/intake"
-	"outlog/internal/upkeep/delivery"
 	"outlog/store"
 )
 

@@ -8,7 +8,7 @@ import (
 
 	"outlog/internal/deliver/targetfile"
 	"outlog/internal/engine/parked"
-	"outlog/internal/upkeep/delivery"
+	"outlog/internal/maintenance/delivery"
 	"outlog/store"
 )
 

@@ -7,7 +7,7 @@ import (
 	"outlog/internal/base/platform"
 	"outlog/internal/base/private"
 	"outlog/internal/engine/parked"
-	"outlog/internal/upkeep/delivery"
+	"outlog/internal/maintenance/delivery"
 	"outlog/store"
 )
 

@@ -4,9 +4,9 @@ import (
 	"context"
 
 	"outlog/internal/base/private"
-	"outlog/internal/source/captured"
+	"outlog/internal/maintenance/delivery"
+	"outlog/internal/source/capturestate"
 	"outlog/internal/source/intake"
-	"outlog/internal/upkeep/delivery"
 	"outlog/store"
 )
 
@@ -50,7 +50,7 @@ func CountLoss(ctx context.Context, db *store.DB) (Loss, error) {
 	for _, count := range held {
 		l.InvalidRows += count.Dead + count.Retried
 	}
-	tables, err := captured.RecordsIfAny(ctx, private.Reader(db))
+	tables, err := capturestate.RecordsIfAny(ctx, private.Reader(db))
 	if err != nil {
 		return l, err
 	}

@@ -6,7 +6,7 @@ import (
 	"slices"
 
 	"outlog/internal/base/human"
-	"outlog/internal/upkeep/delivery"
+	"outlog/internal/maintenance/delivery"
 	"outlog/outbox"
 	"outlog/store"
 )

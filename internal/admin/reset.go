@@ -9,9 +9,9 @@ import (
 	"outlog/consumer"
 	"outlog/internal/base/platform"
 	"outlog/internal/base/private"
+	"outlog/internal/engine/consumerstate"
 	"outlog/internal/engine/parked"
-	"outlog/internal/engine/stored"
-	"outlog/internal/upkeep/delivery"
+	"outlog/internal/maintenance/delivery"
 	"outlog/store"
 )
 
@@ -110,7 +110,7 @@ func (p *PendingReset) Wait(ctx context.Context) (ResetResult, error) {
 func (p *PendingReset) withdraw(ctx context.Context, why error) error {
 	var ok bool
 	err := p.db.Update(ctx, func(tx *store.Tx) (err error) {
-		ok, err = stored.WithdrawReset(ctx, tx, p.ID, tx.Now())
+		ok, err = consumerstate.WithdrawReset(ctx, tx, p.ID, tx.Now())
 		return err
 	})
 	if err == nil && !ok {

@@ -4,8 +4,8 @@ import (
 	"slices"
 
 	"outlog/internal/engine/parked"
-	"outlog/internal/source/captured"
-	"outlog/internal/upkeep/health"
+	"outlog/internal/maintenance/health"
+	"outlog/internal/source/capturestate"
 )
 
 // Snapshot is a status together with its health. Commands, pages and metrics only show it, and judge nothing.
@@ -22,13 +22,13 @@ func (s Status) With(reasons []health.Reason) Snapshot {
 }
 
 // TablesWith returns captured tables with the state that a service cannot store, because its log takes no writes.
-func TablesWith(tables []captured.Table, reasons []health.Reason) []captured.Table {
+func TablesWith(tables []capturestate.Table, reasons []health.Reason) []capturestate.Table {
 	tables = slices.Clone(tables)
 	for i := range tables {
 		t := &tables[i]
 		for _, r := range reasons {
-			if health.ChangesUnstored.Is(r) && r.Component == captured.Component(t.Name) {
-				t.State, t.Reason = captured.Failing, r.Detail
+			if health.ChangesUnstored.Is(r) && r.Component == capturestate.Component(t.Name) {
+				t.State, t.Reason = capturestate.Failing, r.Detail
 			}
 		}
 	}

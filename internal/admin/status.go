@@ -8,11 +8,11 @@ import (
 
 	"outlog/internal/base/platform"
 	"outlog/internal/engine/parked"
-	"outlog/internal/source/captured"
+	"outlog/internal/maintenance/delivery"
+	"outlog/internal/maintenance/health"
+	"outlog/internal/maintenance/retention"
+	"outlog/internal/source/capturestate"
 	"outlog/internal/source/intake"
-	"outlog/internal/upkeep/delivery"
-	"outlog/internal/upkeep/health"
-	"outlog/internal/upkeep/retention"
 	"outlog/outbox"
 	"outlog/store"
 )
@@ -30,7 +30,7 @@ type Status struct {
 	HeldBy          *outbox.Holder `json:"held_by"`
 	health.Cursors
 	// Capture lists the tables that are compared with a copy.
-	Capture []captured.Table `json:"capture,omitempty"`
+	Capture []capturestate.Table `json:"capture,omitempty"`
 	// Run says that the log belongs to `outlog run`, whose consumers are called targets.
 	Run bool `json:"-"`
 }
@@ -90,7 +90,7 @@ func statusFrom(ctx context.Context, q store.Querier, now time.Time, owned bool)
 			return s, fmt.Errorf("consumer %s: %w", s.Consumers[i].Name, err)
 		}
 	}
-	if s.Capture, err = captured.List(ctx, q); err != nil {
+	if s.Capture, err = capturestate.List(ctx, q); err != nil {
 		return s, err
 	}
 	s.AppendRate, err = appendRate(ctx, q, now)

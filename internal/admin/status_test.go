@@ -8,8 +8,8 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"outlog/internal/admin"
-	"outlog/internal/upkeep/delivery"
-	"outlog/internal/upkeep/health"
+	"outlog/internal/maintenance/delivery"
+	"outlog/internal/maintenance/health"
 	"outlog/outbox"
 	"outlog/store"
 )

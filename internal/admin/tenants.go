@@ -4,9 +4,9 @@ import (
 	"context"
 	"math"
 
+	"outlog/internal/maintenance/delivery"
+	"outlog/internal/maintenance/health"
 	"outlog/internal/source/intake"
-	"outlog/internal/upkeep/delivery"
-	"outlog/internal/upkeep/health"
 	"outlog/store"
 )
 

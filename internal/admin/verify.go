@@ -6,7 +6,7 @@ import (
 
 	"outlog/consumer"
 	"outlog/internal/base/damage"
-	"outlog/internal/upkeep/delivery"
+	"outlog/internal/maintenance/delivery"
 	"outlog/outbox"
 	"outlog/relay"
 	"outlog/store"

@@ -11,7 +11,7 @@ import (
 
 	"outlog/internal/admin"
 	"outlog/internal/dev/testkit"
-	"outlog/internal/upkeep/delivery"
+	"outlog/internal/maintenance/delivery"
 	"outlog/store"
 )
 

@@ -14,7 +14,7 @@ import (
 
 	"outlog/examples/orders"
 	"outlog/internal/dev/bench"
-	"outlog/internal/dev/trial"
+	"outlog/internal/dev/chaos"
 	runner "outlog/internal/service/run"
 	"outlog/outbox"
 )
@@ -168,12 +168,12 @@ func benchService() bench.Service {
 	return bench.Service{
 		Migrations: orders.Migrations(),
 		Placed: func(id string, seq int) outbox.Event {
-			o := trial.Order(1, seq)
+			o := chaos.Order(1, seq)
 			return outbox.Event{AggregateType: orders.AggregateType, AggregateID: id, Type: orders.TypeOrderCreated,
 				Data: orders.OrderCreated{OrderID: id, CustomerID: o.CustomerID, Lines: o.Lines}}
 		},
 		Start: func(ctx context.Context, dir string) (bench.Process, error) {
-			s := trial.NewServer(dir)
+			s := chaos.NewServer(dir)
 			return s, s.Start(ctx)
 		},
 	}

@@ -9,12 +9,12 @@ import (
 	"time"
 
 	"outlog/internal/admin"
-	"outlog/internal/admin/reach"
+	"outlog/internal/admin/serviceclient"
 	"outlog/internal/base/human"
 	"outlog/internal/base/private"
 	runner "outlog/internal/service/run"
 	"outlog/internal/source/capture"
-	"outlog/internal/source/captured"
+	"outlog/internal/source/capturestate"
 	"outlog/store"
 )
 
@@ -38,17 +38,17 @@ func (c *captureListCmd) Run(ctx context.Context, out output) error {
 		return err
 	}
 	defer db.Close()
-	tables, err := captured.List(ctx, private.Reader(db))
+	tables, err := capturestate.List(ctx, private.Reader(db))
 	if err != nil {
 		return err
 	}
-	owner, err := reach.Owner(db.Path())
+	owner, err := serviceclient.Owner(db.Path())
 	if err != nil {
 		return err
 	}
 	running := owner != nil
-	tables = admin.TablesWith(tables, reach.Reasons(ctx, owner, c.Token))
-	return c.write(out.Out, map[string]any{"tables": append([]captured.Table{}, tables...), "running": running}, func(w io.Writer) error {
+	tables = admin.TablesWith(tables, serviceclient.Reasons(ctx, owner, c.Token))
+	return c.write(out.Out, map[string]any{"tables": append([]capturestate.Table{}, tables...), "running": running}, func(w io.Writer) error {
 		if len(tables) == 0 {
 			_, err := fmt.Fprintln(w, "No table is captured. `outlog init app.db --capture` prints the settings for a file.")
 			return err
@@ -58,7 +58,7 @@ func (c *captureListCmd) Run(ctx context.Context, out output) error {
 }
 
 // printCaptured writes a line for each table.
-func printCaptured(w io.Writer, tables []captured.Table, running bool, now time.Time) error {
+func printCaptured(w io.Writer, tables []capturestate.Table, running bool, now time.Time) error {
 	t := newList(w)
 	fmt.Fprintln(t, "TABLE\tSTATE\tROWS\tLAST SCAN\tNOTE")
 	for _, table := range tables {
@@ -67,7 +67,7 @@ func printCaptured(w io.Writer, tables []captured.Table, running bool, now time.
 			last = human.Duration(max(0, now.Sub(*table.ScannedAt))) + " ago"
 		}
 		fmt.Fprintf(t, "%s\t%s\t%s\t%s\t%s%s\n", human.Printable(table.Name), state, human.Number(table.Rows), last, human.Printable(table.Note()),
-			alarmIf(state == string(captured.NeedsAccept) || state == string(captured.Failing)))
+			alarmIf(state == string(capturestate.NeedsAccept) || state == string(capturestate.Failing)))
 	}
 	return t.Flush()
 }
@@ -80,17 +80,17 @@ type oneTable struct {
 }
 
 // act runs an action, and prints its result. running says whether a service has the log.
-func (c *oneTable) act(ctx context.Context, out output, do func(ctx context.Context, db *store.DB, t captured.Table, running bool) (text string, rows int64, err error)) error {
+func (c *oneTable) act(ctx context.Context, out output, do func(ctx context.Context, db *store.DB, t capturestate.Table, running bool) (text string, rows int64, err error)) error {
 	db, err := c.log().OpenWriter(ctx)
 	if err != nil {
 		return err
 	}
 	defer db.Close()
-	t, err := captured.Find(ctx, private.Reader(db), c.Table)
+	t, err := capturestate.Find(ctx, private.Reader(db), c.Table)
 	if err != nil {
 		return err
 	}
-	owner, err := reach.Owner(db.Path())
+	owner, err := serviceclient.Owner(db.Path())
 	if err != nil {
 		return err
 	}
@@ -118,8 +118,8 @@ type captureAcceptCmd struct {
 }
 
 func (c *captureAcceptCmd) Run(ctx context.Context, out output) error {
-	return c.act(ctx, out, func(ctx context.Context, db *store.DB, t captured.Table, running bool) (string, int64, error) {
-		n, err := captured.Accept(ctx, db, t.Name, captured.All, c.Reason)
+	return c.act(ctx, out, func(ctx context.Context, db *store.DB, t capturestate.Table, running bool) (string, int64, error) {
+		n, err := capturestate.Accept(ctx, db, t.Name, capturestate.All, c.Reason)
 		return fmt.Sprintf("accepted the deletion of %s rows of %s; the events are sent %s", human.Number(n), t.Name, whenSent(running)), n, err
 	})
 }
@@ -130,19 +130,19 @@ type captureResendCmd struct {
 }
 
 func (c *captureResendCmd) Run(ctx context.Context, out output) error {
-	return c.act(ctx, out, func(ctx context.Context, db *store.DB, t captured.Table, running bool) (string, int64, error) {
+	return c.act(ctx, out, func(ctx context.Context, db *store.DB, t capturestate.Table, running bool) (string, int64, error) {
 		text := fmt.Sprintf("each row of %s is sent as %s.snapshot %s", t.Name, t.As, whenSent(running))
-		if running && t.Reason != "" && t.State != captured.Watching {
+		if running && t.Reason != "" && t.State != capturestate.Watching {
 			text += ", but the table is " + string(t.State) + " now: " + t.Reason
 		}
-		return text, t.Rows, captured.Resend(ctx, db, t.Name, c.Reason)
+		return text, t.Rows, capturestate.Resend(ctx, db, t.Name, c.Reason)
 	})
 }
 
 type captureRemoveCmd struct{ oneTable }
 
 func (c *captureRemoveCmd) Run(ctx context.Context, out output, service *runner.Config) error {
-	return c.act(ctx, out, func(ctx context.Context, db *store.DB, t captured.Table, running bool) (string, int64, error) {
+	return c.act(ctx, out, func(ctx context.Context, db *store.DB, t capturestate.Table, running bool) (string, int64, error) {
 		listed := t.Listed
 		if !running && service != nil && service.File != "" { // it may have been edited since the last start
 			listed = slices.ContainsFunc(service.Capture, func(s capture.Spec) bool { return strings.EqualFold(s.Table, t.Name) })
@@ -150,6 +150,6 @@ func (c *captureRemoveCmd) Run(ctx context.Context, out output, service *runner.
 		if listed {
 			return "", 0, fmt.Errorf("table %s is still captured, and would lose changes without its copy; take it out of capture and restart outlog first", t.Name)
 		}
-		return fmt.Sprintf("deleted the copy of %s; if the table is captured again, it begins with a first scan", t.Name), t.Rows, captured.Remove(ctx, db, t.Name)
+		return fmt.Sprintf("deleted the copy of %s; if the table is captured again, it begins with a first scan", t.Name), t.Rows, capturestate.Remove(ctx, db, t.Name)
 	})
 }

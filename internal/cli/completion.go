@@ -14,7 +14,7 @@ import (
 
 	"outlog/internal/base/human"
 	"outlog/internal/base/private"
-	"outlog/internal/engine/stored"
+	"outlog/internal/engine/consumerstate"
 	"outlog/internal/service/locate"
 	"outlog/internal/service/settings"
 )
@@ -110,6 +110,6 @@ func consumerNames(ctx context.Context, a complete.Args) []string {
 		return nil
 	}
 	defer db.Close()
-	names, _ := stored.Names(ctx, private.Reader(db))
+	names, _ := consumerstate.Names(ctx, private.Reader(db))
 	return names
 }

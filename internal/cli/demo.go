@@ -7,7 +7,7 @@ import (
 	"fmt"
 	"math/rand/v2"
 
-	"outlog/internal/dev/trial"
+	"outlog/internal/dev/chaos"
 )
 
 type demoCmd struct {
@@ -33,6 +33,6 @@ func (c *demoCmd) Validate() error {
 // outside that every promise was kept.
 func (c *demoCmd) Run(ctx context.Context, out output) error {
 	c.Seed = cmp.Or(c.Seed, rand.Uint64())
-	run := trial.Demo{Orders: c.Orders, Kills: c.Kills, Seed: c.Seed}.Run
+	run := chaos.Demo{Orders: c.Orders, Kills: c.Kills, Seed: c.Seed}.Run
 	return trialRun{c.jsonFlag, "demo", fmt.Sprintf("--seed %d", c.Seed), c.Dir, run}.report(ctx, out)
 }

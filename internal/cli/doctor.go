@@ -7,9 +7,9 @@ import (
 	"io"
 
 	"outlog/internal/base/human"
+	"outlog/internal/maintenance/health"
 	"outlog/internal/service/doctor"
 	"outlog/internal/service/process"
-	"outlog/internal/upkeep/health"
 )
 
 // doctorCmd accepts the flags of run and serve, because it checks the settings too.

@@ -14,9 +14,9 @@ import (
 	"outlog/internal/base/private"
 	"outlog/internal/engine/parked"
 	"outlog/internal/fleet/headquarters"
+	"outlog/internal/maintenance/delivery"
 	"outlog/internal/service/program"
 	runner "outlog/internal/service/run"
-	"outlog/internal/upkeep/delivery"
 	"outlog/outbox"
 	"outlog/store"
 )

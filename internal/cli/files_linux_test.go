@@ -19,9 +19,9 @@ import (
 	"golang.org/x/sys/unix"
 
 	"outlog/internal/base/platform"
-	"outlog/internal/dev/trial"
+	"outlog/internal/dev/chaos"
+	"outlog/internal/maintenance/health"
 	"outlog/internal/service/status"
-	"outlog/internal/upkeep/health"
 	"outlog/store"
 )
 
@@ -31,12 +31,12 @@ func used(t *testing.T, dir string, look func(base string)) {
 	t.Helper()
 	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 	defer cancel()
-	s := trial.NewServer(dir)
+	s := chaos.NewServer(dir)
 	s.Name = "outlog" // not the test
 	require.NoError(t, s.Start(ctx))
 	defer s.Kill()
 	placeOne(t, s.Address(), http.StatusCreated)
-	require.NoError(t, trial.AwaitQuiet(ctx, dir, time.Hour)) // only the end of ctx is an error
+	require.NoError(t, chaos.AwaitQuiet(ctx, dir, time.Hour)) // only the end of ctx is an error
 	look(s.Address())
 }
 
@@ -71,7 +71,7 @@ func TestFileModes(t *testing.T) {
 // be written, after an orderly stop and after a kill; those that change
 // something say that they cannot.
 func TestReadOnlyDirectory(t *testing.T) {
-	if err := trial.FillDiskImpossible(); err != nil {
+	if err := chaos.FillDiskImpossible(); err != nil {
 		t.Skip(err)
 	}
 	for _, killed := range []bool{true, false} {
@@ -103,7 +103,7 @@ func TestReadOnlyDirectory(t *testing.T) {
 
 // TestBackupNeedsRoom: it is refused before it fills the disk that it goes to.
 func TestBackupNeedsRoom(t *testing.T) {
-	if err := trial.FillDiskImpossible(); err != nil {
+	if err := chaos.FillDiskImpossible(); err != nil {
 		t.Skip(err)
 	}
 	dir, to := t.TempDir(), filepath.Join(t.TempDir(), "small")

@@ -9,12 +9,12 @@ import (
 	"path/filepath"
 	"slices"
 
-	"outlog/internal/admin/reach"
+	"outlog/internal/admin/serviceclient"
 	"outlog/internal/base/human"
 	"outlog/internal/base/private"
 	"outlog/internal/fleet/headquarters"
+	"outlog/internal/maintenance/delivery"
 	"outlog/internal/service/locate"
-	"outlog/internal/upkeep/delivery"
 	"outlog/node"
 	"outlog/store"
 )
@@ -249,7 +249,7 @@ func (d dataDir) orHeadquartersHere(ctx context.Context) dataDir {
 	}
 	files, _ := filepath.Glob(node.DatabasePath("*")) // fails for a bad pattern
 	files = slices.DeleteFunc(files, func(file string) bool {
-		owner, err := reach.Owner(file)
+		owner, err := serviceclient.Owner(file)
 		return err != nil || owner == nil || !(dataDir{Dir: filepath.Dir(file)}).collects(ctx)
 	})
 	if len(files) == 1 {
@@ -300,7 +300,7 @@ func (d dataDir) sites(ctx context.Context, name string, warnings io.Writer) (si
 		return sitesDocument{}, err
 	}
 	sites, err := headquarters.Sites(ctx, private.Reader(db), name, db.Now())
-	if owner, unknown := reach.Owner(d.log().Database()); len(sites) > 0 && unknown == nil && owner == nil {
+	if owner, unknown := serviceclient.Owner(d.log().Database()); len(sites) > 0 && unknown == nil && owner == nil {
 		fmt.Fprintln(warnings, "outlog: headquarters is not running, so events wait at the sites and this is what it last heard from them")
 	}
 	return sitesDocument{append([]headquarters.Site{}, sites...), access}, err

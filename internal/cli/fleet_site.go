@@ -3,21 +3,21 @@ package cli
 import (
 	"context"
 
-	"outlog/internal/admin/reach"
+	"outlog/internal/admin/serviceclient"
 	"outlog/internal/fleet"
+	"outlog/internal/maintenance/health"
 	"outlog/internal/service/check"
 	runner "outlog/internal/service/run"
-	"outlog/internal/upkeep/health"
 	"outlog/node"
 )
 
 // addLinkTrouble asks a running site why it does not reach headquarters, and adds that to a report.
 func addLinkTrouble(ctx context.Context, config *runner.Config, report *check.Report) {
-	owner, err := reach.Owner(node.DatabasePath(config.Dir))
+	owner, err := serviceclient.Owner(node.DatabasePath(config.Dir))
 	if err != nil {
 		return
 	}
-	for _, r := range reach.Reasons(ctx, owner, config.Access.Token) {
+	for _, r := range serviceclient.Reasons(ctx, owner, config.Access.Token) {
 		if r.Symptom == health.Unconnected && report.NotConnected != "" {
 			report.NotConnected = r.Detail
 		} else if r.Symptom == health.Apart || r.Component == fleet.Credentials {

@@ -7,7 +7,7 @@ import (
 
 	"github.com/alecthomas/kong"
 
-	"outlog/internal/admin/reach"
+	"outlog/internal/admin/serviceclient"
 	"outlog/internal/service/locate"
 	runner "outlog/internal/service/run"
 	"outlog/internal/service/settings"
@@ -23,7 +23,7 @@ func flushService(ctx context.Context, line *kong.Context, load func() (*runner.
 	if !slices.Contains(readDeliveries, name) || isPluginCall(line.Args) {
 		return
 	}
-	reach.Flush(ctx, locate.Log(dirOf(line)).Database(), func() string {
+	serviceclient.Flush(ctx, locate.Log(dirOf(line)).Database(), func() string {
 		if flag := findFlag(line.Selected(), "token"); flag != nil {
 			return flag.Target.String()
 		}

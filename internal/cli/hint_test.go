@@ -12,7 +12,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"outlog/broker"
-	"outlog/internal/upkeep/health"
+	"outlog/internal/maintenance/health"
 	"outlog/outbox"
 	"outlog/store"
 )

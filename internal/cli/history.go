@@ -10,7 +10,7 @@ import (
 	"strings"
 
 	"outlog/internal/base/human"
-	"outlog/internal/upkeep/health"
+	"outlog/internal/maintenance/health"
 )
 
 type historyCmd struct {

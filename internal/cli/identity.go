@@ -7,7 +7,7 @@ import (
 
 	"outlog/internal/base/platform"
 	"outlog/internal/base/private"
-	"outlog/internal/engine/stored"
+	"outlog/internal/engine/consumerstate"
 	"outlog/relay"
 )
 
@@ -43,7 +43,7 @@ func (c *identityKeepCmd) Run(ctx context.Context, out output) error {
 	if err := relay.KeepStream(ctx, db); err != nil {
 		return err
 	}
-	takeover, err := stored.ReadTakeover(ctx, db)
+	takeover, err := consumerstate.ReadTakeover(ctx, db)
 	if err != nil {
 		return err
 	}

@@ -5,7 +5,7 @@ import (
 	"fmt"
 
 	"outlog/internal/admin"
-	"outlog/internal/admin/reach"
+	"outlog/internal/admin/serviceclient"
 	"outlog/internal/base/human"
 	runner "outlog/internal/service/run"
 	"outlog/store"
@@ -70,7 +70,7 @@ func (c *resumeCmd) Run(ctx context.Context, out output) error {
 
 // storeStakes records a pause outside the log too. It does not leave that to a running service, which may be killed first.
 func storeStakes(ctx context.Context, db *store.DB, out output) {
-	if err := runner.StoreStakes(ctx, db); err != nil && !reach.Running(db.Path()) {
+	if err := runner.StoreStakes(ctx, db); err != nil && !serviceclient.Running(db.Path()) {
 		fmt.Fprintln(out.Err, "warning: `on_damage: recover` will not know of this change before the next start:", human.Printable(err.Error()))
 	}
 }

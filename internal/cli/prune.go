@@ -11,10 +11,10 @@ import (
 	"outlog/internal/admin"
 	"outlog/internal/base/human"
 	"outlog/internal/base/platform"
+	"outlog/internal/maintenance/health"
+	"outlog/internal/maintenance/retention"
 	"outlog/internal/service/program"
 	runner "outlog/internal/service/run"
-	"outlog/internal/upkeep/health"
-	"outlog/internal/upkeep/retention"
 	"outlog/outbox"
 	"outlog/store"
 )

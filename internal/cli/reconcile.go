@@ -5,7 +5,7 @@ import (
 	"fmt"
 	"io"
 
-	"outlog/internal/admin/reach"
+	"outlog/internal/admin/serviceclient"
 	"outlog/internal/base/human"
 	"outlog/node"
 	"outlog/relay"
@@ -32,9 +32,9 @@ func (c *reconcileCmd) Run(ctx context.Context, out output) error {
 	var p relay.Plan
 	bar := newSpinner(out.Err, "reconciling the stream with the log")
 	err := onStream(ctx, c.dataDir, c.NATS.onlyServer(), c.Token, func(n *node.Node) (err error) {
-		p, err = reach.Reconcile(ctx, n, c.DryRun)
+		p, err = serviceclient.Reconcile(ctx, n, c.DryRun)
 		return err
-	}, func(peer reach.Peer) (err error) {
+	}, func(peer serviceclient.Peer) (err error) {
 		p, err = peer.Reconcile(ctx, c.DryRun)
 		return err
 	})

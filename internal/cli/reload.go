@@ -5,7 +5,7 @@ import (
 	"fmt"
 	"strings"
 
-	"outlog/internal/admin/reach"
+	"outlog/internal/admin/serviceclient"
 	"outlog/internal/base/human"
 )
 
@@ -29,7 +29,7 @@ func (c *reloadCmd) Run(ctx context.Context, out output) error {
 	if !prog.HasTargets {
 		return fmt.Errorf("the log in %s does not belong to `outlog run`, so it has no configuration to reload; restart its program instead", c.log().Folder())
 	}
-	result, err := reach.RequestReload(ctx, c.log().Folder())
+	result, err := serviceclient.RequestReload(ctx, c.log().Folder())
 	switch {
 	case err != nil:
 		return err

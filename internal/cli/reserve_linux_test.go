@@ -6,12 +6,12 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"outlog/internal/base/platform"
-	"outlog/internal/dev/trial"
+	"outlog/internal/dev/chaos"
 )
 
 // TestPruneOnAFullDisk: the advice that a full disk gives works on one.
 func TestPruneOnAFullDisk(t *testing.T) {
-	if err := trial.FillDiskImpossible(); err != nil {
+	if err := chaos.FillDiskImpossible(); err != nil {
 		t.Skip(err)
 	}
 	atWork(t, nil)

@@ -8,7 +8,7 @@ import (
 	"os/signal"
 	"syscall"
 
-	"outlog/internal/admin/reach"
+	"outlog/internal/admin/serviceclient"
 	"outlog/internal/service/child"
 	"outlog/internal/service/locate"
 	"outlog/internal/service/process"
@@ -209,7 +209,7 @@ func mayRun(ctx context.Context, dir string) error {
 		return nil // the node reports this error more precisely
 	}
 	defer db.Close()
-	if reach.Running(db.Path()) {
+	if serviceclient.Running(db.Path()) {
 		return nil // the node also reports who owns the directory
 	}
 	prog, err := programOf(ctx, db)

@@ -8,7 +8,7 @@ import (
 	"net/http"
 
 	"outlog/examples/orders"
-	"outlog/internal/dev/trial"
+	"outlog/internal/dev/chaos"
 	"outlog/internal/service"
 	"outlog/internal/service/locate"
 	"outlog/internal/service/process"
@@ -26,7 +26,7 @@ func plugins() []*service.Plugin { return []*service.Plugin{shop("")} }
 func shop(fault string) *service.Plugin {
 	return &service.Plugin{Title: "the order service", Command: "serve", Migrations: orders.Migrations(), Consumers: orders.Consumers, Checks: orders.Checks,
 		Routes: func(mux *http.ServeMux, n *node.Node, log *slog.Logger) {
-			orders.New(trial.Wrap(fault, n), log.With(component, "orders")).Routes(mux)
+			orders.New(chaos.Wrap(fault, n), log.With(component, "orders")).Routes(mux)
 		}}
 }
 
@@ -51,7 +51,7 @@ func (c *serveCmd) Run(ctx context.Context, out output) error {
 		o.Migrations = []store.Migrations{app.Migrations}
 		o.Logger = p.logger
 		o.TracerProvider = p.traces
-		trial.Inject(c.Fault, &o)
+		chaos.Inject(c.Fault, &o)
 		n, err := service.Open(ctx, o, p.logger.With(component, "serve"))
 		if err != nil {
 			return err

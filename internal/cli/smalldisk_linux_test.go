@@ -15,10 +15,10 @@ import (
 
 	"outlog/internal/base/platform"
 	"outlog/internal/base/private"
+	"outlog/internal/dev/chaos"
 	"outlog/internal/dev/testkit"
-	"outlog/internal/dev/trial"
+	"outlog/internal/maintenance/retention"
 	"outlog/internal/source/intake"
-	"outlog/internal/upkeep/retention"
 	"outlog/node"
 	"outlog/outbox"
 	"outlog/store"
@@ -27,7 +27,7 @@ import (
 // mountSmallData mounts a disk of 48 MiB as the directory data. Its reserve file has 3 MiB,
 // which is less than the write-ahead log takes between two regular checkpoints.
 func mountSmallData(t *testing.T) {
-	if err := trial.FillDiskImpossible(); err != nil {
+	if err := chaos.FillDiskImpossible(); err != nil {
 		t.Skip(err)
 	}
 	atWork(t, nil)

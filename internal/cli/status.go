@@ -11,9 +11,9 @@ import (
 	"outlog/internal/base/private"
 	"outlog/internal/base/retry"
 	"outlog/internal/cli/terminal"
+	"outlog/internal/maintenance/health"
 	runner "outlog/internal/service/run"
 	"outlog/internal/service/status"
-	"outlog/internal/upkeep/health"
 	"outlog/store"
 )
 

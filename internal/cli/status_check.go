@@ -9,7 +9,7 @@ import (
 
 	"outlog/internal/base/human"
 	"outlog/internal/base/sqlcode"
-	"outlog/internal/upkeep/health"
+	"outlog/internal/maintenance/health"
 	"outlog/store"
 )
 

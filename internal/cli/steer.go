@@ -15,7 +15,7 @@ import (
 	"outlog/internal/base/human"
 	"outlog/internal/base/private"
 	"outlog/internal/engine/parked"
-	"outlog/internal/upkeep/delivery"
+	"outlog/internal/maintenance/delivery"
 	"outlog/store"
 )
 

@@ -9,7 +9,7 @@ import (
 	"strings"
 
 	"outlog/broker"
-	"outlog/internal/admin/reach"
+	"outlog/internal/admin/serviceclient"
 	"outlog/internal/base/platform"
 	"outlog/internal/base/private"
 	"outlog/node"
@@ -24,13 +24,13 @@ type tokenFlag struct {
 // onStream runs an operation on the stream, which belongs to the directory's owner.
 // It asks a running owner at its address; without one, this process becomes the
 // owner briefly.
-func onStream(ctx context.Context, dir dataDir, nats broker.NATS, token string, asOwner func(*node.Node) error, ask func(reach.Peer) error) error {
+func onStream(ctx context.Context, dir dataDir, nats broker.NATS, token string, asOwner func(*node.Node) error, ask func(serviceclient.Peer) error) error {
 	own := func() error { return withStream(ctx, dir, nats, asOwner) }
-	return reach.OwnOrAsk(dir.log().Database(), own, func(owner platform.Owner) error {
+	return serviceclient.OwnOrAsk(dir.log().Database(), own, func(owner platform.Owner) error {
 		if owner.Address == "" {
 			return fmt.Errorf("the owner of %s (pid %d) serves no HTTP; stop it and run this command again. A Go program can answer such requests with ops.Serve; see docs/go/embedding.md", dir.Dir, owner.PID)
 		}
-		return ask(reach.Peer{Address: owner.Address, Token: token})
+		return ask(serviceclient.Peer{Address: owner.Address, Token: token})
 	})
 }
 
@@ -54,7 +54,7 @@ func withStream(ctx context.Context, dir dataDir, nats broker.NATS, fn func(*nod
 			return err
 		}
 	}
-	return reach.AsOwner(ctx, o, fn)
+	return serviceclient.AsOwner(ctx, o, fn)
 }
 
 // lastStreamName returns the NATS.Name that selects the stream to which the log has last published.

@@ -6,8 +6,8 @@ import (
 	"time"
 
 	"outlog/internal/base/human"
+	"outlog/internal/maintenance/health"
 	runner "outlog/internal/service/run"
-	"outlog/internal/upkeep/health"
 )
 
 // targetsCmd is about the targets of `outlog run`, and the consumers of a Go program.

@@ -10,7 +10,7 @@ import (
 	"strings"
 
 	"outlog/internal/admin"
-	"outlog/internal/admin/reach"
+	"outlog/internal/admin/serviceclient"
 	"outlog/internal/base/human"
 	runner "outlog/internal/service/run"
 	"outlog/internal/source/intake"
@@ -41,11 +41,11 @@ func (c *tenantsListCmd) Run(ctx context.Context, out output, service *runner.Co
 	if err != nil {
 		return err
 	}
-	owner, err := reach.Owner(db.Path())
+	owner, err := serviceclient.Owner(db.Path())
 	if err != nil {
 		return err
 	}
-	tenants := admin.TenantsWith(stored, reach.Reasons(ctx, owner, c.Token), func(path string) string { return hideVariables(service, path) })
+	tenants := admin.TenantsWith(stored, serviceclient.Reasons(ctx, owner, c.Token), func(path string) string { return hideVariables(service, path) })
 	return c.write(out.Out, map[string]any{"tenants": tenants, "running": owner != nil}, func(w io.Writer) error {
 		if len(tenants) == 0 {
 			_, err := fmt.Fprintln(w, "There is no tenant. With a pattern such as tenants/*.db in database, each file is one.")
@@ -126,7 +126,7 @@ type tenantsCloseCmd struct{ someTenants }
 
 func (c *tenantsCloseCmd) Run(ctx context.Context, out output) error {
 	return c.act(ctx, out, func(ctx context.Context, db *store.DB, names []string, reason string) error {
-		owner, err := reach.Owner(db.Path())
+		owner, err := serviceclient.Owner(db.Path())
 		if err != nil {
 			return err
 		}

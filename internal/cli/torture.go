@@ -8,7 +8,7 @@ import (
 	"math/rand/v2"
 	"time"
 
-	"outlog/internal/dev/trial"
+	"outlog/internal/dev/chaos"
 )
 
 type tortureCmd struct {
@@ -30,6 +30,6 @@ func (c *tortureCmd) Validate() error {
 // from outside that every promise was kept.
 func (c *tortureCmd) Run(ctx context.Context, out output) error {
 	c.Seed = cmp.Or(c.Seed, rand.Uint64())
-	run := trial.Torture{For: c.For, Seed: c.Seed}.Run
+	run := chaos.Torture{For: c.For, Seed: c.Seed}.Run
 	return trialRun{c.jsonFlag, "torture", fmt.Sprintf("--seed %d --for %v", c.Seed, c.For), c.Dir, run}.report(ctx, out)
 }

@@ -7,7 +7,7 @@ import (
 	"io"
 	"os"
 
-	"outlog/internal/dev/trial"
+	"outlog/internal/dev/chaos"
 )
 
 // trialRun is a command that tests a service in its own directory, and checks from
@@ -17,7 +17,7 @@ type trialRun struct {
 	name string // of the command
 	how  string // its flags, so that it can be repeated
 	dir  string // the user's, "" for a temporary one
-	run  func(ctx context.Context, dir string, bar io.Writer) (trial.Result, error)
+	run  func(ctx context.Context, dir string, bar io.Writer) (chaos.Result, error)
 }
 
 // report runs the trial and prints its verdict. A temporary directory is kept if

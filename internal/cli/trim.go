@@ -8,10 +8,10 @@ import (
 
 	"outlog/internal/base/human"
 	"outlog/internal/base/private"
+	"outlog/internal/maintenance/delivery"
 	runner "outlog/internal/service/run"
 	"outlog/internal/source/appfile"
 	"outlog/internal/source/intake"
-	"outlog/internal/upkeep/delivery"
 	"outlog/store"
 )
 

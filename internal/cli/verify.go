@@ -7,7 +7,7 @@ import (
 
 	"outlog/broker"
 	"outlog/internal/admin"
-	"outlog/internal/admin/reach"
+	"outlog/internal/admin/serviceclient"
 	"outlog/internal/base/human"
 	"outlog/node"
 	"outlog/store"
@@ -108,14 +108,14 @@ func verifyDatabase(ctx context.Context, dir dataDir) ([]store.Result, error) {
 // verifyStream compares the stream with the log.
 func verifyStream(ctx context.Context, dir dataDir, nats broker.NATS, token string) (r node.StreamResult, err error) {
 	neverHadStream := nats.URL == "" && dir.lacksStreamFiles() && dir.streamPlace(ctx) == streamNowhere
-	if neverHadStream && !reach.Running(dir.log().Database()) { // a node would migrate an older log
+	if neverHadStream && !serviceclient.Running(dir.log().Database()) { // a node would migrate an older log
 		r.Result = store.Result{Name: "events on the stream", OK: true, Detail: "nothing is published, and there is no stream"}
 		return r, refuseRoot(dir.log().Database())
 	}
 	err = onStream(ctx, dir, nats, token, func(n *node.Node) error {
-		r, err = reach.VerifyStream(ctx, n)
+		r, err = serviceclient.VerifyStream(ctx, n)
 		return err
-	}, func(peer reach.Peer) error {
+	}, func(peer serviceclient.Peer) error {
 		r, err = peer.VerifyStream(ctx)
 		return err
 	})

@@ -16,7 +16,7 @@ import (
 	"outlog/internal/deliver/pull"
 	"outlog/internal/engine/dispatch"
 	"outlog/internal/engine/parked"
-	"outlog/internal/upkeep/health"
+	"outlog/internal/maintenance/health"
 	"outlog/store"
 )
 

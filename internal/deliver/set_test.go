@@ -24,7 +24,7 @@ import (
 	"outlog/internal/deliver/webhook"
 	"outlog/internal/dev/testkit"
 	"outlog/internal/engine/dispatch"
-	"outlog/internal/upkeep/retention"
+	"outlog/internal/maintenance/retention"
 	"outlog/node"
 	"outlog/outbox"
 	"outlog/store"

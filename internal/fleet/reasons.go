@@ -7,7 +7,7 @@ import (
 
 	"outlog/broker"
 	"outlog/internal/base/human"
-	"outlog/internal/upkeep/health"
+	"outlog/internal/maintenance/health"
 )
 
 // expiryShown is how long before credentials expire a warning says so.

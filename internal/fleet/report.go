@@ -10,8 +10,8 @@ import (
 	"time"
 
 	"outlog/internal/base/private"
-	"outlog/internal/upkeep/delivery"
-	"outlog/internal/upkeep/health"
+	"outlog/internal/maintenance/delivery"
+	"outlog/internal/maintenance/health"
 )
 
 // rivalsShown is how long a site reports two headquarters after both last responded. An idle

@@ -13,8 +13,8 @@ import (
 	"outlog/broker"
 	"outlog/internal/base/platform"
 	"outlog/internal/base/private"
-	"outlog/internal/source/captured"
-	"outlog/internal/upkeep/delivery"
+	"outlog/internal/maintenance/delivery"
+	"outlog/internal/source/capturestate"
 	"outlog/outbox"
 	"outlog/relay"
 	"outlog/store"
@@ -118,11 +118,11 @@ func (u *Upstream) Tail(ctx context.Context) (relay.Tail, error) {
 func (u *Upstream) askForTail(ctx context.Context, s stored) (leave bool, err error) {
 	q := Question{Do: Look, Seq: s.seq, Last: s.last, Probe: !u.responded, Copy: u.isCopy(s)}
 	if q.Probe {
-		tables, err := captured.List(ctx, private.Reader(u.db))
+		tables, err := capturestate.List(ctx, private.Reader(u.db))
 		if err != nil {
 			return false, err
 		}
-		u.captures = slices.ContainsFunc(tables, func(t captured.Table) bool { return t.Listed })
+		u.captures = slices.ContainsFunc(tables, func(t capturestate.Table) bool { return t.Listed })
 	}
 	if u.looked, err = u.ask(ctx, q, s.position); err != nil {
 		return false, err

@@ -20,8 +20,8 @@ import (
 	"outlog/internal/base/private"
 	"outlog/internal/base/web"
 	"outlog/internal/engine/parked"
-	"outlog/internal/source/captured"
-	"outlog/internal/upkeep/delivery"
+	"outlog/internal/maintenance/delivery"
+	"outlog/internal/source/capturestate"
 	"outlog/outbox"
 	"outlog/store"
 )
@@ -145,7 +145,7 @@ func (a *action) check(ctx context.Context, db *store.DB) error {
 	case a.Button() == "":
 		return web.Refuse("do", "is not a known action")
 	case a.isAboutTable():
-		_, err := captured.Find(ctx, private.Reader(db), a.Consumer)
+		_, err := capturestate.Find(ctx, private.Reader(db), a.Consumer)
 		return err
 	case (a.Do == "redrive" || a.Do == "discard") && (parked.IsRelay(a.Consumer) || a.Consumer == parked.InvalidRows || (a.Consumer == "" && a.filter != nil)):
 		return nil

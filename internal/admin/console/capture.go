@@ -9,16 +9,16 @@ import (
 	"outlog/internal/base/human"
 	"outlog/internal/base/private"
 	"outlog/internal/base/web"
-	"outlog/internal/source/captured"
+	"outlog/internal/source/capturestate"
 	"outlog/store"
 )
 
 // tableMood returns the colour of a captured table.
-func tableMood(t captured.Table) string {
+func tableMood(t capturestate.Table) string {
 	switch {
-	case t.Listed && (t.State == captured.NeedsAccept || t.State == captured.Failing):
+	case t.Listed && (t.State == capturestate.NeedsAccept || t.State == capturestate.Failing):
 		return "bad"
-	case !t.Listed || t.State == captured.Waiting:
+	case !t.Listed || t.State == capturestate.Waiting:
 		return "warn"
 	}
 	return "good"
@@ -29,7 +29,7 @@ func (a action) isAboutTable() bool { return a.Do == "accept" || a.Do == "snapsh
 
 // askAboutTable sets the question. An acceptance keeps the number that it has shown in To.
 func (a *action) askAboutTable(ctx context.Context, db *store.DB) error {
-	t, err := captured.Find(ctx, private.Reader(db), a.Consumer)
+	t, err := capturestate.Find(ctx, private.Reader(db), a.Consumer)
 	switch {
 	case a.Do == "snapshot":
 		a.Question = fmt.Sprintf("Send %s of %s?", human.Count(t.Rows, "row", "rows"), t.Name)
@@ -47,16 +47,16 @@ func (a *action) askAboutTable(ctx context.Context, db *store.DB) error {
 
 func (a action) runOnTable(ctx context.Context, db *store.DB) (result, error) {
 	if a.Do == "snapshot" {
-		return done("Sending a snapshot of %s with its next scan.", a.Consumer), captured.Resend(ctx, db, a.Consumer, a.Reason)
+		return done("Sending a snapshot of %s with its next scan.", a.Consumer), capturestate.Resend(ctx, db, a.Consumer, a.Reason)
 	}
 	shown, err := strconv.ParseInt(a.To, 10, 64)
 	if err != nil {
 		return result{}, web.Refuse("to", "must be the number of deletions")
 	}
-	n, err := captured.Accept(ctx, db, a.Consumer, shown, a.Reason)
-	if errors.Is(err, captured.ErrNothingToAccept) {
+	n, err := capturestate.Accept(ctx, db, a.Consumer, shown, a.Reason)
+	if errors.Is(err, capturestate.ErrNothingToAccept) {
 		return result{"Nothing changed: no deletions are waiting in " + a.Consumer + ".", "warn"}, nil
-	} else if errors.Is(err, captured.ErrMore) {
+	} else if errors.Is(err, capturestate.ErrMore) {
 		return result{"Nothing changed: more rows of " + a.Consumer + " are gone by now. Check the number and accept again.", "warn"}, nil
 	}
 	return done("Accepted the deletion of %s.", human.Count(n, "row", "rows")), err

@@ -39,8 +39,8 @@ import (
 	"outlog/internal/engine/dispatch"
 	"outlog/internal/engine/parked"
 	"outlog/internal/fleet/headquarters"
-	"outlog/internal/source/captured"
-	"outlog/internal/upkeep/delivery"
+	"outlog/internal/maintenance/delivery"
+	"outlog/internal/source/capturestate"
 	"outlog/node"
 	"outlog/outbox"
 )
@@ -200,7 +200,7 @@ func (c *console) fail(w http.ResponseWriter, r *http.Request, err error) {
 	status := http.StatusServiceUnavailable
 	var input *web.InputError
 	switch {
-	case errors.Is(err, outbox.ErrNotFound), errors.Is(err, admin.ErrNotFound), errors.Is(err, consumer.ErrUnknown), errors.Is(err, captured.ErrUnknown):
+	case errors.Is(err, outbox.ErrNotFound), errors.Is(err, admin.ErrNotFound), errors.Is(err, consumer.ErrUnknown), errors.Is(err, capturestate.ErrUnknown):
 		status = http.StatusNotFound
 	case errors.As(err, &input), errors.Is(err, admin.ErrSelector), errors.Is(err, delivery.ErrState), errors.Is(err, admin.ErrResend):
 		status = http.StatusBadRequest

@@ -11,8 +11,8 @@ import (
 	"outlog/internal/admin"
 	"outlog/internal/base/private"
 	"outlog/internal/base/web"
-	"outlog/internal/engine/stored"
-	"outlog/internal/upkeep/delivery"
+	"outlog/internal/engine/consumerstate"
+	"outlog/internal/maintenance/delivery"
 )
 
 // deliveriesPage lists the deliveries of all targets.
@@ -54,7 +54,7 @@ func (c *console) deliveries(w http.ResponseWriter, r *http.Request) {
 	db := c.node.Store()
 	p := deliveriesPage{Query: r.URL.Query()}
 	var err error
-	if p.Targets, err = stored.Names(ctx, private.Reader(db)); err != nil {
+	if p.Targets, err = consumerstate.Names(ctx, private.Reader(db)); err != nil {
 		c.fail(w, r, err)
 		return
 	}

@@ -11,7 +11,7 @@ import (
 	"time"
 
 	"outlog/consumer"
-	"outlog/internal/upkeep/health"
+	"outlog/internal/maintenance/health"
 )
 
 // entries is how much of the history is read for the page.

@@ -4,7 +4,7 @@ import (
 	"testing"
 	"time"
 
-	"outlog/internal/upkeep/health"
+	"outlog/internal/maintenance/health"
 
 	"github.com/stretchr/testify/require"
 )

@@ -8,9 +8,9 @@ import (
 	"slices"
 
 	"outlog/internal/admin"
-	"outlog/internal/admin/reach"
+	"outlog/internal/admin/serviceclient"
 	"outlog/internal/base/platform"
-	"outlog/internal/upkeep/health"
+	"outlog/internal/maintenance/health"
 	"outlog/node"
 	"outlog/store"
 )
@@ -18,7 +18,7 @@ import (
 // overview is the first page.
 type overview struct {
 	admin.Snapshot
-	Node     reach.Status
+	Node     serviceclient.Status
 	Readers  []reader  // those in trouble first
 	Latest   []listed  // the newest first
 	Troubles []trouble // the latest first
@@ -80,7 +80,7 @@ func (c *console) overview(w http.ResponseWriter, r *http.Request) {
 
 func (c *console) readOverview(ctx context.Context) (o overview, err error) {
 	db := c.node.Store()
-	o.Node, o.Disk = reach.StatusOf(ctx, c.node), sizesOf(ctx, db)
+	o.Node, o.Disk = serviceclient.StatusOf(ctx, c.node), sizesOf(ctx, db)
 	s, err := admin.ReadStatus(ctx, db)
 	if err != nil {
 		return o, err

@@ -9,7 +9,7 @@ import (
 
 	"outlog/internal/admin"
 	"outlog/internal/engine/dispatch"
-	"outlog/internal/upkeep/delivery"
+	"outlog/internal/maintenance/delivery"
 )
 
 // Target describes a target of `outlog run`. It holds no secret.

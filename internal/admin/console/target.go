@@ -13,8 +13,8 @@ import (
 	"outlog/internal/admin"
 	"outlog/internal/base/private"
 	"outlog/internal/engine/parked"
-	"outlog/internal/upkeep/delivery"
-	"outlog/internal/upkeep/health"
+	"outlog/internal/maintenance/delivery"
+	"outlog/internal/maintenance/health"
 	"outlog/store"
 )
 

@@ -19,8 +19,8 @@ import (
 	"outlog/internal/base/retry"
 	"outlog/internal/deliver/document"
 	"outlog/internal/engine/parked"
-	"outlog/internal/upkeep/delivery"
-	"outlog/internal/upkeep/health"
+	"outlog/internal/maintenance/delivery"
+	"outlog/internal/maintenance/health"
 )
 
 // functions format values in the templates.

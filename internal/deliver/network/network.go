@@ -21,7 +21,7 @@ import (
 	"time"
 
 	"outlog/internal/deliver/kind"
-	"outlog/internal/upkeep/health"
+	"outlog/internal/maintenance/health"
 )
 
 // Network holds the connection settings that all kinds with a server share.

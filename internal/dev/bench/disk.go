@@ -6,7 +6,7 @@ import (
 	"fmt"
 	"time"
 
-	"outlog/internal/base/fault"
+	"outlog/internal/base/failpoint"
 	"outlog/node"
 )
 
@@ -19,7 +19,7 @@ func (b *Bench) slowDisk(ctx context.Context) error {
 	perCaller := max(1, b.size.appends/200)
 	for _, callers := range []int{1, 8, 64} {
 		outlog := side{"outlog", "orders/s", func(ctx context.Context, dir string) (s sample, err error) {
-			slow := fault.At(fault.StoreSync, 0, func() error { time.Sleep(slowSync); return nil })
+			slow := failpoint.At(failpoint.StoreSync, 0, func() error { time.Sleep(slowSync); return nil })
 			nd, err := openNode(ctx, dir, node.Options{Failpoint: slow})
 			if err != nil {
 				return s, err

@@ -15,8 +15,8 @@ import (
 	"outlog/examples/orders"
 	"outlog/internal/dev/testkit"
 	"outlog/internal/fleet/headquarters"
+	"outlog/internal/maintenance/health"
 	"outlog/internal/source/intake"
-	"outlog/internal/upkeep/health"
 	"outlog/outbox"
 	"outlog/store"
 )

@@ -8,7 +8,7 @@
 //  2. The cursor passes an event only together with its inbox row or its parked row
 //     (TestWindowModel).
 //  3. A kill repeats only the calls that were in flight, and never sends an older event of an
-//     aggregate after a newer one (lives.TestManyKills).
+//     aggregate after a newer one (simulation.TestManyKills).
 //  4. An event uses up an attempt only if it has failed alone (TestWindowModel).
 //  5. An event leaves only once it is on disk (consumer.TestEffectsOfABatchShareASync).
 //

@@ -22,7 +22,7 @@ import (
 	"outlog/internal/dev/testkit"
 	"outlog/internal/fleet"
 	"outlog/internal/fleet/headquarters"
-	"outlog/internal/upkeep/retention"
+	"outlog/internal/maintenance/retention"
 	"outlog/node"
 	"outlog/outbox"
 	"outlog/relay"

@@ -12,7 +12,7 @@ import (
 	"outlog/broker"
 	"outlog/internal/base/retry"
 	"outlog/internal/fleet"
-	"outlog/internal/upkeep/health"
+	"outlog/internal/maintenance/health"
 	"outlog/store"
 )
 

@@ -17,7 +17,7 @@ import (
 	"outlog/broker"
 	"outlog/internal/dev/testkit"
 	"outlog/internal/fleet/headquarters"
-	"outlog/internal/upkeep/retention"
+	"outlog/internal/maintenance/retention"
 	"outlog/node"
 	"outlog/outbox"
 	"outlog/store"

@@ -11,7 +11,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"outlog/internal/fleet"
-	"outlog/internal/upkeep/health"
+	"outlog/internal/maintenance/health"
 	"outlog/store"
 )
 

@@ -16,7 +16,7 @@ import (
 
 	"outlog/internal/dev/testkit"
 	"outlog/internal/service/run"
-	"outlog/internal/source/captured"
+	"outlog/internal/source/capturestate"
 	"outlog/node"
 	"outlog/outbox"
 	"outlog/store"
@@ -85,7 +85,7 @@ func (l *life) startTill(dir string) {
 	require.NoError(l.t, err)
 	defer db.Close()
 	eventually(l.t, "the table is scanned", func() bool {
-		tables, err := captured.List(l.t.Context(), db.Reader())
+		tables, err := capturestate.List(l.t.Context(), db.Reader())
 		return err == nil && tables[0].ScannedAt != nil
 	})
 }

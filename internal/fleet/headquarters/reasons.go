@@ -11,7 +11,7 @@ import (
 	"outlog/internal/base/human"
 	"outlog/internal/base/private"
 	"outlog/internal/fleet"
-	"outlog/internal/upkeep/health"
+	"outlog/internal/maintenance/health"
 	"outlog/store"
 )
 

@@ -14,7 +14,7 @@ import (
 	"outlog/internal/dev/testkit"
 	"outlog/internal/engine/parked"
 	"outlog/internal/fleet/headquarters"
-	"outlog/internal/upkeep/health"
+	"outlog/internal/maintenance/health"
 	"outlog/node"
 	"outlog/store"
 )

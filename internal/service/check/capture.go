@@ -13,7 +13,7 @@ import (
 	"outlog/internal/service/settings"
 	"outlog/internal/source/appfile"
 	"outlog/internal/source/capture"
-	"outlog/internal/source/captured"
+	"outlog/internal/source/capturestate"
 	"outlog/internal/source/intake"
 	"outlog/store"
 )
@@ -46,9 +46,9 @@ type CaptureReport struct {
 // checkCaptured scans the captured tables of a file, without storing anything. It does not claim
 // the file, so it also works while the service runs. db is nil before the first start.
 func checkCaptured(ctx context.Context, c *settings.Config, path string, db *store.DB) (list []CaptureReport, err error) {
-	var known []captured.Record
+	var known []capturestate.Record
 	if db != nil {
-		if known, err = captured.RecordsIfAny(ctx, private.Reader(db)); err != nil {
+		if known, err = capturestate.RecordsIfAny(ctx, private.Reader(db)); err != nil {
 			return nil, err
 		}
 	}
@@ -82,7 +82,7 @@ func checkCaptured(ctx context.Context, c *settings.Config, path string, db *sto
 }
 
 // formerTables tells how a new table continues with each copy that has rows and is no longer used.
-func formerTables(c *settings.Config, known []captured.Record) (advice []string) {
+func formerTables(c *settings.Config, known []capturestate.Record) (advice []string) {
 	used := map[int64]bool{}
 	for _, s := range c.Capture {
 		used[capture.RecordFor(known, c.Capture, s).ID] = true
@@ -95,7 +95,7 @@ func formerTables(c *settings.Config, known []captured.Record) (advice []string)
 	return advice
 }
 
-func checkTable(ctx context.Context, reader *appfile.Reader, spec capture.Spec, db *store.DB, known captured.Record, peers []capture.Peer) CaptureReport {
+func checkTable(ctx context.Context, reader *appfile.Reader, spec capture.Spec, db *store.DB, known capturestate.Record, peers []capture.Peer) CaptureReport {
 	r := CaptureReport{Table: spec.Table, Path: spec.Database, OK: true}
 	m, err := capture.Measure(ctx, reader, spec, db, known, peers...)
 	switch {
@@ -143,7 +143,7 @@ func checkTable(ctx context.Context, reader *appfile.Reader, spec capture.Spec, 
 }
 
 // storedAdvice says where values of columns that are not captured are stored anyway.
-func storedAdvice(m capture.Measurement, known captured.Record) (advice []string) {
+func storedAdvice(m capture.Measurement, known capturestate.Record) (advice []string) {
 	if m.Rowid != "" {
 		advice = append(advice, "the column "+m.Rowid+" is in no event, but outlog's copy and its backups have it, because it is the table's rowid")
 	}

@@ -9,9 +9,9 @@ import (
 	"outlog/internal/admin"
 	"outlog/internal/base/human"
 	"outlog/internal/base/platform"
+	"outlog/internal/maintenance/health"
 	"outlog/internal/service/locate"
 	"outlog/internal/service/status"
-	"outlog/internal/upkeep/health"
 )
 
 // Thresholds above which a figure becomes a finding.

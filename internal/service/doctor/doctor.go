@@ -12,9 +12,11 @@ import (
 	"strings"
 
 	"outlog/internal/admin"
-	"outlog/internal/admin/reach"
+	"outlog/internal/admin/serviceclient"
 	"outlog/internal/base/private"
 	"outlog/internal/fleet"
+	"outlog/internal/maintenance/health"
+	"outlog/internal/maintenance/retention"
 	"outlog/internal/service"
 	"outlog/internal/service/check"
 	"outlog/internal/service/locate"
@@ -22,8 +24,6 @@ import (
 	"outlog/internal/service/run"
 	"outlog/internal/service/settings"
 	"outlog/internal/service/status"
-	"outlog/internal/upkeep/health"
-	"outlog/internal/upkeep/retention"
 	"outlog/store"
 )
 
@@ -94,7 +94,7 @@ func (r Request) examineSettings() []health.Reason {
 	list := []health.Reason{}
 	if r.Invalid != nil {
 		kind, advice := health.SettingsRefused, "`outlog config` shows where each setting comes from"
-		running := reach.Running(r.log().Database())
+		running := serviceclient.Running(r.log().Database())
 		errs := settings.Errors(r.Invalid)
 		onlyUnavailable := len(errs) > 0 && !slices.ContainsFunc(errs, func(e *settings.Error) bool { return !e.Unavailable })
 		if running && onlyUnavailable {

@@ -7,11 +7,11 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"outlog/internal/admin"
-	"outlog/internal/admin/reach"
+	"outlog/internal/admin/serviceclient"
 	"outlog/internal/base/platform"
+	"outlog/internal/maintenance/delivery"
+	"outlog/internal/maintenance/health"
 	"outlog/internal/service/status"
-	"outlog/internal/upkeep/delivery"
-	"outlog/internal/upkeep/health"
 )
 
 // TestDiagnose: each state of a directory has its symptom, a healthy one none.
@@ -45,7 +45,7 @@ func TestDiagnose(t *testing.T) {
 		"set aside":       {func(s *status.Document) { s.Bytes.Quarantine = 1 }, 0, want{health.Quarantine: health.Warning}},
 	} {
 		s := status.Document{Dir: "data", Owner: &platform.Owner{PID: 1, Address: "127.0.0.1:1"},
-			Running: &reach.Status{Stream: reach.Stream{Name: "S", Up: true}}}
+			Running: &serviceclient.Status{Stream: serviceclient.Stream{Name: "S", Up: true}}}
 		s.Bytes.Free = 1 << 40
 		c.change(&s)
 		got := want{}

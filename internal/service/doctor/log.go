@@ -15,11 +15,11 @@ import (
 	"outlog/internal/base/platform"
 	"outlog/internal/base/private"
 	"outlog/internal/base/sqlcode"
-	"outlog/internal/engine/stored"
+	"outlog/internal/engine/consumerstate"
+	"outlog/internal/maintenance/delivery"
+	"outlog/internal/maintenance/health"
 	"outlog/internal/service/program"
 	"outlog/internal/source/intake"
-	"outlog/internal/upkeep/delivery"
-	"outlog/internal/upkeep/health"
 	"outlog/store"
 )
 
@@ -98,7 +98,7 @@ func (l log) types(ctx context.Context) ([]health.Reason, error) {
 	err := private.Reader(l.db).QueryRowContext(ctx, `SELECT coalesce(group_concat(e.type, ', '), '') FROM (
 			SELECT DISTINCT type FROM (SELECT type FROM outbox ORDER BY position DESC LIMIT 10000) ORDER BY type) e
 		WHERE EXISTS (SELECT 1 FROM outlog_consumers)
-			AND NOT EXISTS (SELECT 1 FROM outlog_consumers c WHERE `+stored.Takes("e.type", "c.types")+`)`).Scan(&types)
+			AND NOT EXISTS (SELECT 1 FROM outlog_consumers c WHERE `+consumerstate.Takes("e.type", "c.types")+`)`).Scan(&types)
 	if err != nil {
 		return nil, err
 	}

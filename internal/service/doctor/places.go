@@ -10,9 +10,9 @@ import (
 
 	"outlog/internal/base/human"
 	"outlog/internal/base/platform"
+	"outlog/internal/maintenance/health"
 	"outlog/internal/service/locate"
 	"outlog/internal/service/settings"
-	"outlog/internal/upkeep/health"
 	"outlog/store"
 )
 

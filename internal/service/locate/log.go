@@ -11,7 +11,7 @@ import (
 	"slices"
 	"strings"
 
-	"outlog/internal/admin/reach"
+	"outlog/internal/admin/serviceclient"
 	"outlog/internal/base/platform"
 	"outlog/internal/service/run"
 	"outlog/internal/service/settings"
@@ -90,7 +90,7 @@ func (l Log) opened(db *store.DB, err error) (*store.DB, error) {
 // OpenWriter opens the directory's database for writing, whether or not a node is
 // running. The database must be at this program's version.
 func (l Log) OpenWriter(ctx context.Context) (*store.DB, error) {
-	return l.opened(reach.OpenTables(ctx, l.Database()))
+	return l.opened(serviceclient.OpenTables(ctx, l.Database()))
 }
 
 const dirVariable = "OUTLOG_DIR"
@@ -174,7 +174,7 @@ func doubtHere(found string) string {
 	former := run.LogsOf(file)
 	isFound := func(dir string) bool { return platform.Absolute(dir) == platform.Absolute(found) }
 	for _, dir := range former {
-		if !isFound(dir) && (!IsLog(found) || reach.Running(node.DatabasePath(dir))) {
+		if !isFound(dir) && (!IsLog(found) || serviceclient.Running(node.DatabasePath(dir))) {
 			return fmt.Sprintf("%s no longer leads to the log in %s, which it has used; --dir names that log", file, dir)
 		}
 	}

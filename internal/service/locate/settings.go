@@ -12,7 +12,7 @@ import (
 	"slices"
 	"strings"
 
-	"outlog/internal/admin/reach"
+	"outlog/internal/admin/serviceclient"
 	"outlog/internal/service/run"
 	"outlog/internal/service/settings"
 )
@@ -143,7 +143,7 @@ func settingsOf(log Log, named bool) (settings.Input, bool) {
 		return settings.Input{}, false
 	}
 	started, recorded := run.Started(dir)
-	if recorded && reach.Running(log.Database()) {
+	if recorded && serviceclient.Running(log.Database()) {
 		return started, true
 	}
 	here := fileHere()

@@ -24,8 +24,8 @@ import (
 
 	"outlog/internal/deliver/webhook"
 	"outlog/internal/dev/testkit"
-	"outlog/internal/upkeep/health"
-	"outlog/internal/upkeep/health/rules"
+	"outlog/internal/maintenance/health"
+	"outlog/internal/maintenance/health/rules"
 	"outlog/node"
 )
 

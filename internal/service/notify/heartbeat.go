@@ -8,7 +8,7 @@ import (
 
 	"outlog/internal/base/human"
 	"outlog/internal/base/retry"
-	"outlog/internal/upkeep/health"
+	"outlog/internal/maintenance/health"
 	"outlog/node"
 )
 

@@ -8,8 +8,8 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"outlog/internal/upkeep/health"
-	"outlog/internal/upkeep/health/rules"
+	"outlog/internal/maintenance/health"
+	"outlog/internal/maintenance/health/rules"
 )
 
 // TestUnknownCheckEndsWithASuccess, and not with another failure.

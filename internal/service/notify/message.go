@@ -12,8 +12,8 @@ import (
 	"outlog/internal/base/private"
 	"outlog/internal/base/retry"
 	"outlog/internal/engine/parked"
-	"outlog/internal/upkeep/health"
-	"outlog/internal/upkeep/health/rules"
+	"outlog/internal/maintenance/health"
+	"outlog/internal/maintenance/health/rules"
 	"outlog/node"
 	"outlog/store"
 )

@@ -12,9 +12,9 @@ import (
 
 	"outlog/internal/base/human"
 	"outlog/internal/base/retry"
+	"outlog/internal/maintenance/health"
+	"outlog/internal/maintenance/health/rules"
 	"outlog/internal/service"
-	"outlog/internal/upkeep/health"
-	"outlog/internal/upkeep/health/rules"
 	"outlog/node"
 )
 

@@ -13,8 +13,8 @@ import (
 	"outlog/consumer"
 	"outlog/internal/admin"
 	"outlog/internal/dev/testkit"
-	"outlog/internal/upkeep/health"
-	"outlog/internal/upkeep/health/rules"
+	"outlog/internal/maintenance/health"
+	"outlog/internal/maintenance/health/rules"
 	"outlog/outbox"
 	"outlog/store"
 )

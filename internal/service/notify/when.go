@@ -9,9 +9,9 @@ import (
 
 	"outlog/internal/deliver/document"
 	"outlog/internal/deliver/jq"
+	"outlog/internal/maintenance/health"
+	"outlog/internal/maintenance/health/rules"
 	"outlog/internal/service/settings"
-	"outlog/internal/upkeep/health"
-	"outlog/internal/upkeep/health/rules"
 	"outlog/node"
 )
 

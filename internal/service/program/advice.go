@@ -8,7 +8,7 @@ import (
 	"outlog/internal/base/human"
 	"outlog/internal/base/platform"
 	"outlog/internal/base/private"
-	"outlog/internal/engine/stored"
+	"outlog/internal/engine/consumerstate"
 	"outlog/node"
 	"outlog/store"
 )
@@ -19,7 +19,7 @@ func (p Program) Other(ctx context.Context, db *store.DB) (string, error) {
 	if p.builtIn != nil {
 		return "", nil
 	}
-	names, err := stored.Names(ctx, private.Reader(db))
+	names, err := consumerstate.Names(ctx, private.Reader(db))
 	if err != nil {
 		return "", err
 	}

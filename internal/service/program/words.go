@@ -5,7 +5,7 @@ import (
 	"fmt"
 
 	"outlog/internal/engine/parked"
-	"outlog/internal/upkeep/health"
+	"outlog/internal/maintenance/health"
 	"outlog/outbox"
 )
 

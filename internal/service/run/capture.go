@@ -12,7 +12,7 @@ import (
 	"outlog/internal/service/settings"
 	"outlog/internal/source/appfile"
 	"outlog/internal/source/capture"
-	"outlog/internal/source/captured"
+	"outlog/internal/source/capturestate"
 )
 
 // checkCapture assigns each captured table to one of the application's files.
@@ -66,7 +66,7 @@ func (c *Config) warnOfCapturedTypes(s capture.Spec) {
 
 // mayCapture refuses a table that was never captured and cannot be. Trouble with a known table
 // does not prevent a start, because the other tables and the deliveries must continue.
-func mayCapture(ctx context.Context, file *appfile.File, specs []capture.Spec, known []captured.Table) (err error) {
+func mayCapture(ctx context.Context, file *appfile.File, specs []capture.Spec, known []capturestate.Table) (err error) {
 	reader := file.Reader()
 	for _, s := range specs {
 		if knownAs(known, s).Since == nil {
@@ -77,8 +77,8 @@ func mayCapture(ctx context.Context, file *appfile.File, specs []capture.Spec, k
 }
 
 // knownAs returns what the log knows about a table, or the zero value.
-func knownAs(known []captured.Table, s capture.Spec) (t captured.Table) {
-	if i := slices.IndexFunc(known, func(t captured.Table) bool { return strings.EqualFold(t.Name, s.Table) }); i >= 0 {
+func knownAs(known []capturestate.Table, s capture.Spec) (t capturestate.Table) {
+	if i := slices.IndexFunc(known, func(t capturestate.Table) bool { return strings.EqualFold(t.Name, s.Table) }); i >= 0 {
 		t = known[i]
 	}
 	return t
@@ -88,7 +88,7 @@ func knownAs(known []captured.Table, s capture.Spec) (t captured.Table) {
 func (r *Runner) openCaptures(ctx context.Context, files []*appfile.File) error {
 	c, db := r.config, r.node.Store()
 	paths := c.Files()
-	known, err := captured.List(ctx, private.Reader(db))
+	known, err := capturestate.List(ctx, private.Reader(db))
 	if err != nil {
 		return err
 	}

@@ -9,9 +9,9 @@ import (
 
 	"outlog/internal/base/human"
 	"outlog/internal/base/private"
+	"outlog/internal/maintenance/health"
 	"outlog/internal/source/capture"
-	"outlog/internal/source/captured"
-	"outlog/internal/upkeep/health"
+	"outlog/internal/source/capturestate"
 	"outlog/node"
 )
 
@@ -22,17 +22,17 @@ func (r *Runner) reportTables(ctx context.Context, report *health.Report) error 
 		all = append(all, c.Status()...)
 	}
 	for _, s := range all {
-		if s.State == captured.Starting {
-			report.Untried(captured.Component(s.Table))
+		if s.State == capturestate.Starting {
+			report.Untried(capturestate.Component(s.Table))
 		}
 		s.Since = r.countAwaited(s.Expected, s.Since)
 		report.Add(slices.Concat(uncaptured(s), partlyCaptured(s))...)
 	}
 	report.Add(slices.Concat(gaps(all, capture.NewCopy), gaps(all, capture.RestoredCopy))...)
-	known, err := captured.List(ctx, private.Reader(r.node.Store()))
+	known, err := capturestate.List(ctx, private.Reader(r.node.Store()))
 	for _, t := range known {
 		if !t.Listed && t.Rows > 0 {
-			report.Add(health.CopyKept.Of(captured.Component(t.Name),
+			report.Add(health.CopyKept.Of(capturestate.Component(t.Name),
 				"it is no longer listed under capture, but the copy of its "+human.Count(t.Rows, "row", "rows")+" is kept",
 				"`outlog capture remove "+human.Word(t.Name)+"` deletes the copy; if you list the table again instead, the changes in between become events"))
 		}
@@ -45,27 +45,27 @@ func uncaptured(s capture.Status) []node.Reason {
 	var kind *health.Kind
 	var advice string
 	switch {
-	case s.State == captured.NeedsAccept:
+	case s.State == capturestate.NeedsAccept:
 		kind = health.TableEmptied
 		advice = "if that was intended, `outlog capture accept " + human.Word(s.Table) + "` sends the deletions; if not, put the rows or the file back. For a table that is purged regularly, set `deletions: send` or `deletions: ignore`"
 	case s.Expected && time.Since(s.Since) < migrationTime:
 		kind, advice = health.TableExpected, expectedAdvice
-	case s.State == captured.Waiting && s.Absent:
+	case s.State == capturestate.Waiting && s.Absent:
 		kind = health.TableAbsent
 		advice = "start the application or finish its migration; if the table was renamed, list its new name under capture with `as: " + human.Printable(s.As) + "`, and restart"
-	case s.State == captured.Waiting:
+	case s.State == capturestate.Waiting:
 		kind = health.TableUnsettled
 		advice = "outlog continues 5 s after the last change of the schema"
 	case s.Full:
 		kind = health.ChangesUnstored
 		advice = "make room: the copy of the table counts towards max_disk, and pruning does not shrink it, so raise max_disk or capture fewer columns if it does not fit"
-	case s.State == captured.Failing:
+	case s.State == capturestate.Failing:
 		kind = health.TableUncaptured
 		advice = "the changes in between become events once the cause is fixed; a change of the configuration requires a restart"
 	default:
 		return nil
 	}
-	return []node.Reason{kind.OfSince(captured.Component(s.Table), s.Since, s.Reason, advice)}
+	return []node.Reason{kind.OfSince(capturestate.Component(s.Table), s.Since, s.Reason, advice)}
 }
 
 // partlyCaptured reports changes of a table that make no events.
@@ -88,7 +88,7 @@ func partlyCaptured(s capture.Status) []node.Reason {
 	if len(details) == 0 {
 		return nil
 	}
-	return []node.Reason{kind.Of(captured.Component(s.Table), strings.Join(details, "; "), strings.Join(advice, "; "))}
+	return []node.Reason{kind.Of(capturestate.Component(s.Table), strings.Join(details, "; "), strings.Join(advice, "; "))}
 }
 
 // gaps reports, in one reason, the tables that recently had a kind of gap.
@@ -97,7 +97,7 @@ func gaps(all []capture.Status, gap capture.Gap) []node.Reason {
 	if len(all) == 0 {
 		return nil
 	}
-	component, table := captured.Component(all[0].Table), human.Word(all[0].Table)
+	component, table := capturestate.Component(all[0].Table), human.Word(all[0].Table)
 	if len(all) > 1 {
 		component, table = fmt.Sprint(len(all), " captured tables"), "TABLE"
 	}

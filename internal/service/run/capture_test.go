@@ -16,12 +16,12 @@ import (
 
 	"outlog/internal/admin"
 	"outlog/internal/dev/testkit"
+	"outlog/internal/maintenance/health"
+	"outlog/internal/maintenance/health/rules"
 	"outlog/internal/service/check"
 	"outlog/internal/source/capture"
-	"outlog/internal/source/captured"
+	"outlog/internal/source/capturestate"
 	"outlog/internal/source/intake"
-	"outlog/internal/upkeep/health"
-	"outlog/internal/upkeep/health/rules"
 	"outlog/node"
 )
 
@@ -216,9 +216,9 @@ func TestEmptyWhereIsRefused(t *testing.T) {
 
 // TestFullLogShowsAsFailing, although that state cannot be stored.
 func TestFullLogShowsAsFailing(t *testing.T) {
-	tables := []captured.Table{{Name: "users", State: captured.Watching}, {Name: "tasks", State: captured.Watching}}
-	tables = admin.TablesWith(tables, uncaptured(capture.Status{Table: "users", State: captured.Failing, Full: true, Reason: "the disk is full"}))
-	require.Equal(t, []captured.State{captured.Failing, captured.Watching}, []captured.State{tables[0].State, tables[1].State})
+	tables := []capturestate.Table{{Name: "users", State: capturestate.Watching}, {Name: "tasks", State: capturestate.Watching}}
+	tables = admin.TablesWith(tables, uncaptured(capture.Status{Table: "users", State: capturestate.Failing, Full: true, Reason: "the disk is full"}))
+	require.Equal(t, []capturestate.State{capturestate.Failing, capturestate.Watching}, []capturestate.State{tables[0].State, tables[1].State})
 }
 
 func TestStoredReasonHidesVariables(t *testing.T) {
@@ -232,7 +232,7 @@ func TestStoredReasonHidesVariables(t *testing.T) {
 }
 
 func TestHealthOfAWaitingTable(t *testing.T) {
-	settling := capture.Status{State: captured.Waiting, Since: time.Now()}
+	settling := capture.Status{State: capturestate.Waiting, Since: time.Now()}
 	absent := settling
 	absent.Absent = true
 	after := func(d time.Duration, s capture.Status) []node.Reason {

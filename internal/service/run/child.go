@@ -9,10 +9,10 @@ import (
 	"outlog/internal/base/private"
 	"outlog/internal/base/retry"
 	"outlog/internal/engine/dispatch"
+	"outlog/internal/maintenance/delivery"
+	"outlog/internal/maintenance/health"
+	"outlog/internal/maintenance/health/rules"
 	"outlog/internal/service"
-	"outlog/internal/upkeep/delivery"
-	"outlog/internal/upkeep/health"
-	"outlog/internal/upkeep/health/rules"
 )
 
 // crashAlarmTime bounds how long the alarm about a crash loop delays the exit. It has to wait for a check.

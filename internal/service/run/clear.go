@@ -10,7 +10,7 @@ import (
 	"outlog/internal/base/damage"
 	"outlog/internal/base/platform"
 	"outlog/internal/deliver/targetfile"
-	"outlog/internal/engine/stored"
+	"outlog/internal/engine/consumerstate"
 )
 
 // DeleteLog deletes a log's database, its stream, and the files that refer to its events. The caller
@@ -20,7 +20,7 @@ func DeleteLog(lock *platform.Lock, database, stream string) error {
 		return err
 	}
 	dir := filepath.Dir(stream)
-	return deleteAll(database, database+"-wal", database+"-shm", damage.NotePath(database), stakesPath(database), stored.StreamClaimPath(database),
+	return deleteAll(database, database+"-wal", database+"-shm", damage.NotePath(database), stakesPath(database), consumerstate.StreamClaimPath(database),
 		recoveryPath(dir), marksPath(dir), awaitedPath(dir), overlapPath(dir))
 }
 

@@ -20,10 +20,10 @@ import (
 
 	"outlog/internal/admin"
 	"outlog/internal/dev/testkit"
+	"outlog/internal/maintenance/delivery"
+	"outlog/internal/maintenance/health"
 	"outlog/internal/service/check"
 	"outlog/internal/source/intake"
-	"outlog/internal/upkeep/delivery"
-	"outlog/internal/upkeep/health"
 	"outlog/node"
 	"outlog/store"
 )

@@ -6,8 +6,8 @@ import (
 	"time"
 
 	"outlog/internal/base/retry"
+	"outlog/internal/maintenance/health"
 	"outlog/internal/service/check"
-	"outlog/internal/upkeep/health"
 	"outlog/node"
 )
 

@@ -2,7 +2,7 @@ package run
 
 import (
 	"outlog/internal/fleet/headquarters"
-	"outlog/internal/upkeep/health"
+	"outlog/internal/maintenance/health"
 )
 
 // openFleet lets a site read its token again, and a headquarters report silent and stopped sites.

@@ -16,8 +16,8 @@ import (
 
 	"outlog/internal/fleet"
 	"outlog/internal/fleet/headquarters"
+	"outlog/internal/maintenance/health"
 	"outlog/internal/service/settings"
-	"outlog/internal/upkeep/health"
 	"outlog/store"
 )
 

@@ -14,7 +14,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"outlog/internal/dev/testkit"
-	"outlog/internal/upkeep/health"
+	"outlog/internal/maintenance/health"
 	"outlog/store"
 )
 

@@ -16,8 +16,8 @@ import (
 	"outlog/internal/base/platform"
 	"outlog/internal/base/retry"
 	"outlog/internal/base/sqlcode"
+	"outlog/internal/maintenance/health"
 	"outlog/internal/service/settings"
-	"outlog/internal/upkeep/health"
 	"outlog/node"
 )
 

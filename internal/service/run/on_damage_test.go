@@ -17,8 +17,8 @@ import (
 	"outlog/internal/deliver/document"
 	"outlog/internal/deliver/webhook"
 	"outlog/internal/dev/testkit"
+	"outlog/internal/maintenance/health"
 	"outlog/internal/source/intake"
-	"outlog/internal/upkeep/health"
 	"outlog/node"
 	"outlog/store"
 )

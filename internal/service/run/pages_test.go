@@ -20,7 +20,7 @@ import (
 	"outlog/internal/admin"
 	"outlog/internal/base/platform"
 	"outlog/internal/dev/testkit"
-	"outlog/internal/upkeep/health"
+	"outlog/internal/maintenance/health"
 	"outlog/node"
 	"outlog/outbox"
 	"outlog/store"

@@ -9,10 +9,10 @@ import (
 
 	"outlog/internal/admin"
 	"outlog/internal/dev/testkit"
+	"outlog/internal/maintenance/delivery"
+	"outlog/internal/maintenance/health"
+	"outlog/internal/maintenance/health/rules"
 	"outlog/internal/service/check"
-	"outlog/internal/upkeep/delivery"
-	"outlog/internal/upkeep/health"
-	"outlog/internal/upkeep/health/rules"
 )
 
 // TestPatternsCountLikeExactTypes wherever waiting events are counted, listed or kept.

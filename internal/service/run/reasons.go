@@ -11,8 +11,8 @@ import (
 	"outlog/internal/base/private"
 	"outlog/internal/deliver"
 	"outlog/internal/deliver/kind"
-	"outlog/internal/engine/stored"
-	"outlog/internal/upkeep/health"
+	"outlog/internal/engine/consumerstate"
+	"outlog/internal/maintenance/health"
 	"outlog/node"
 )
 
@@ -88,7 +88,7 @@ func (c *Config) redacted(list []node.Reason) []node.Reason {
 
 // reportLeftovers reports the targets that have left the configuration, but not the log.
 func (r *Runner) reportLeftovers(ctx context.Context, report *health.Report) error {
-	names, err := stored.Names(ctx, private.Reader(r.node.Store()))
+	names, err := consumerstate.Names(ctx, private.Reader(r.node.Store()))
 	for _, name := range names {
 		if !r.targets.Has(name) {
 			report.Add(health.TargetLeftOver.Of(health.Component(name),

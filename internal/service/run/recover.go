@@ -12,8 +12,8 @@ import (
 
 	"outlog/internal/base/damage"
 	"outlog/internal/base/platform"
+	"outlog/internal/maintenance/health"
 	"outlog/internal/source/intake"
-	"outlog/internal/upkeep/health"
 	"outlog/node"
 	"outlog/store"
 )

@@ -8,8 +8,8 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"outlog/internal/dev/testkit"
+	"outlog/internal/maintenance/health"
 	"outlog/internal/service/check"
-	"outlog/internal/upkeep/health"
 	"outlog/node"
 	"outlog/store"
 )

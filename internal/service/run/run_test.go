@@ -26,9 +26,9 @@ import (
 	"outlog/internal/deliver/document"
 	"outlog/internal/deliver/webhook"
 	"outlog/internal/dev/testkit"
+	"outlog/internal/maintenance/health"
 	"outlog/internal/service/check"
 	"outlog/internal/service/settings"
-	"outlog/internal/upkeep/health"
 	"outlog/node"
 	"outlog/outbox"
 )

@@ -15,7 +15,7 @@ import (
 	"outlog/internal/deliver"
 	"outlog/internal/deliver/targetfile"
 	"outlog/internal/deliver/webhook"
-	"outlog/internal/upkeep/health"
+	"outlog/internal/maintenance/health"
 	"outlog/node"
 )
 

@@ -8,11 +8,11 @@ import (
 
 	"outlog/internal/base/human"
 	"outlog/internal/engine/parked"
+	"outlog/internal/maintenance/health"
+	"outlog/internal/maintenance/health/rules"
 	"outlog/internal/service/settings"
 	"outlog/internal/source/appfile"
 	"outlog/internal/source/intake"
-	"outlog/internal/upkeep/health"
-	"outlog/internal/upkeep/health/rules"
 	"outlog/node"
 )
 

@@ -16,9 +16,9 @@ import (
 
 	"outlog/internal/deliver/document"
 	"outlog/internal/dev/testkit"
+	"outlog/internal/maintenance/health"
+	"outlog/internal/maintenance/health/rules"
 	"outlog/internal/source/intake"
-	"outlog/internal/upkeep/health"
-	"outlog/internal/upkeep/health/rules"
 	"outlog/node"
 )
 

@@ -9,7 +9,7 @@ import (
 
 	"outlog/internal/base/private"
 	"outlog/internal/base/retry"
-	"outlog/internal/engine/stored"
+	"outlog/internal/engine/consumerstate"
 	"outlog/internal/fleet/headquarters"
 	"outlog/internal/source/intake"
 	"outlog/store"
@@ -50,7 +50,7 @@ func StoreStakes(ctx context.Context, db *store.DB) error {
 func storeStakes(ctx context.Context, db *store.DB, before *Stakes, kept bool) error {
 	s := Stakes{Kept: kept}
 	var errs [5]error
-	s.Targets, errs[0] = stored.Names(ctx, private.Reader(db))
+	s.Targets, errs[0] = consumerstate.Names(ctx, private.Reader(db))
 	s.Paused, errs[1] = store.All(ctx, private.Reader(db), scanText, `SELECT name FROM outlog_consumers WHERE paused ORDER BY name`)
 	s.Skipped, errs[2] = intake.AnySkipped(ctx, private.Reader(db))
 	s.Headquarters, errs[3] = headquarters.Collects(ctx, private.Reader(db))

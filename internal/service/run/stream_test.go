@@ -8,7 +8,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"outlog/internal/admin"
-	"outlog/internal/upkeep/health"
+	"outlog/internal/maintenance/health"
 )
 
 // TestStreamOnlyForReaders: without a program that could read a stream there is none, and

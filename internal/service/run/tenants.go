@@ -10,10 +10,10 @@ import (
 
 	"outlog/internal/base/human"
 	"outlog/internal/deliver"
+	"outlog/internal/maintenance/health"
 	"outlog/internal/service/settings"
 	"outlog/internal/source/appfile"
 	"outlog/internal/source/intake"
-	"outlog/internal/upkeep/health"
 	"outlog/node"
 )
 

@@ -10,8 +10,8 @@ import (
 
 	"outlog/internal/deliver/document"
 	"outlog/internal/dev/testkit"
+	"outlog/internal/maintenance/health"
 	"outlog/internal/service/check"
-	"outlog/internal/upkeep/health"
 	"outlog/node"
 )
 

@@ -14,7 +14,7 @@ import (
 	"github.com/gofrs/flock"
 
 	"outlog/internal/base/platform"
-	"outlog/internal/upkeep/health"
+	"outlog/internal/maintenance/health"
 	"outlog/node"
 )
 

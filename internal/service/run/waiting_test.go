@@ -17,8 +17,8 @@ import (
 
 	"outlog/internal/base/platform"
 	"outlog/internal/base/web"
+	"outlog/internal/maintenance/health"
 	"outlog/internal/service/settings"
-	"outlog/internal/upkeep/health"
 	"outlog/node"
 )
 

@@ -15,8 +15,8 @@ import (
 
 	"outlog/internal/admin"
 	"outlog/internal/dev/testkit"
+	"outlog/internal/maintenance/health"
 	"outlog/internal/service/check"
-	"outlog/internal/upkeep/health"
 	"outlog/node"
 )
 

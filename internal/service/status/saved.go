@@ -10,8 +10,8 @@ import (
 	"outlog/internal/base/platform"
 	"outlog/internal/base/private"
 	"outlog/internal/fleet"
+	"outlog/internal/maintenance/health"
 	"outlog/internal/service/run"
-	"outlog/internal/upkeep/health"
 	"outlog/store"
 )
 

@@ -12,8 +12,8 @@ import (
 
 	"outlog/consumer"
 	"outlog/internal/admin"
+	"outlog/internal/maintenance/health"
 	"outlog/internal/service/locate"
-	"outlog/internal/upkeep/health"
 	"outlog/node"
 	"outlog/outbox"
 	"outlog/store"

@@ -12,18 +12,18 @@ import (
 	"time"
 
 	"outlog/internal/admin"
-	"outlog/internal/admin/reach"
+	"outlog/internal/admin/serviceclient"
 	"outlog/internal/base/human"
 	"outlog/internal/base/platform"
 	"outlog/internal/base/private"
 	"outlog/internal/deliver"
+	"outlog/internal/maintenance/health"
+	"outlog/internal/maintenance/retention"
 	"outlog/internal/service"
 	"outlog/internal/service/locate"
 	"outlog/internal/service/program"
 	"outlog/internal/service/run"
 	"outlog/internal/source/intake"
-	"outlog/internal/upkeep/health"
-	"outlog/internal/upkeep/retention"
 	"outlog/store"
 )
 
@@ -40,8 +40,8 @@ type Document struct {
 	Dir   string          `json:"dir"`
 	Owner *platform.Owner `json:"owner"` // null: no node is running
 	// Running is null when no node runs, or it cannot be asked: RunningError.
-	Running      *reach.Status `json:"running"`
-	RunningError string        `json:"running_error,omitempty"`
+	Running      *serviceclient.Status `json:"running"`
+	RunningError string                `json:"running_error,omitempty"`
 	admin.Snapshot
 	// Tenants counts the tenants in each state.
 	Tenants map[intake.State]int64 `json:"tenants,omitempty"`
@@ -76,7 +76,7 @@ func Read(ctx context.Context, db *store.DB, r Request) (Document, error) {
 	if d.Program, err = program.Of(ctx, db, r.Plugins); err != nil {
 		return d, err
 	}
-	d.Owner, err = reach.Owner(r.Log.Database())
+	d.Owner, err = serviceclient.Owner(r.Log.Database())
 	if err != nil {
 		return d, err
 	}
@@ -155,7 +155,7 @@ func (d *Document) ask(ctx context.Context, token string) {
 		d.RunningError = "it serves no HTTP to ask"
 		return
 	}
-	r, err := reach.Peer{Address: d.Owner.Address, Token: token}.Status(ctx)
+	r, err := serviceclient.Peer{Address: d.Owner.Address, Token: token}.Status(ctx)
 	if err != nil {
 		_, d.Silent = errors.AsType[*url.Error](err)
 		d.RunningError = err.Error()

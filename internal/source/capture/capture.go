@@ -15,7 +15,7 @@ import (
 	"outlog/internal/base/private"
 	"outlog/internal/base/retry"
 	"outlog/internal/source/appfile"
-	"outlog/internal/source/captured"
+	"outlog/internal/source/capturestate"
 	"outlog/internal/source/intake"
 )
 
@@ -48,7 +48,7 @@ type Capture struct {
 
 // New returns the capture of some tables of a file. Register must have been called with them.
 func New(ctx context.Context, log Log, file *appfile.Reader, specs []Spec, o Options) (*Capture, error) {
-	records, err := captured.ReadRecords(ctx, private.Reader(log.Store()))
+	records, err := capturestate.ReadRecords(ctx, private.Reader(log.Store()))
 	if err != nil {
 		return nil, err
 	}
@@ -57,7 +57,7 @@ func New(ctx context.Context, log Log, file *appfile.Reader, specs []Spec, o Opt
 		o.Redact = func(text string) string { return text }
 	}
 	for i, spec := range specs {
-		r := captured.RecordOf(records, spec.Table)
+		r := capturestate.RecordOf(records, spec.Table)
 		t := newTable(file, spec, log.Store(), r)
 		t.copy.log = log
 		t.peers = c.tables
@@ -70,7 +70,7 @@ func New(ctx context.Context, log Log, file *appfile.Reader, specs []Spec, o Opt
 		}
 		t.beforePages = c.keepUp
 		t.schema = schemaWatch{known: r.Schema.Valid, version: r.Schema.Int64}
-		t.saved = Status{Table: spec.Table, As: spec.Name(), State: captured.Starting, Since: time.Now()}
+		t.saved = Status{Table: spec.Table, As: spec.Name(), State: capturestate.Starting, Since: time.Now()}
 		t.status.Store(new(t.saved))
 		c.tables[i] = t
 	}
@@ -145,7 +145,7 @@ func everyTable(*table) bool { return true }
 func (c *Capture) Drain(ctx context.Context) (complete bool, err error) {
 	pending := func(t *table) bool {
 		s := t.status.Load()
-		return s.State == captured.Starting || (s.State == captured.Waiting && !s.Absent)
+		return s.State == capturestate.Starting || (s.State == capturestate.Waiting && !s.Absent)
 	}
 	c.followedAt = time.Time{}
 	c.round(ctx, func(t *table) bool { return t.scan != nil }) // Run has left these, and they may miss the last commits
@@ -157,7 +157,7 @@ func (c *Capture) Drain(ctx context.Context) (complete bool, err error) {
 		}
 	}
 	c.save(ctx)
-	complete = !slices.ContainsFunc(c.Status(), func(s Status) bool { return s.State != captured.Watching })
+	complete = !slices.ContainsFunc(c.Status(), func(s Status) bool { return s.State != capturestate.Watching })
 	return complete, c.Close()
 }
 
@@ -229,7 +229,7 @@ func (c *Capture) readLog(ctx context.Context, at appfile.Snapshot, files appfil
 	// This may be another file with the same schema version. One query serves all tables.
 	defined, unread := definitions(ctx, at, `true`)
 	for _, t := range c.tables {
-		if unread != nil || defined[captured.FoldName(t.Table)] != t.definition { // its own read reports an error
+		if unread != nil || defined[capturestate.FoldName(t.Table)] != t.definition { // its own read reports an error
 			t.redefined = true
 		}
 	}
@@ -252,12 +252,12 @@ func (c *Capture) keepUp(ctx context.Context, at appfile.Snapshot) error {
 // turn gives a turn to each of the chosen tables that has work. It reports whether any has more.
 func (c *Capture) turn(ctx context.Context, chosen func(*table) bool) (more bool) {
 	m := startMeter()
-	requests, unreadable := captured.ReadRequests(ctx, private.Reader(c.log.Store()))
+	requests, unreadable := capturestate.ReadRequests(ctx, private.Reader(c.log.Store()))
 	for _, t := range c.tables {
 		r, requested := requests[t.copy.source]
 		state := t.status.Load().State
-		accepted := r.Accepted > 0 && state == captured.NeedsAccept
-		resending := r.Resending && state == captured.Watching
+		accepted := r.Accepted > 0 && state == capturestate.NeedsAccept
+		resending := r.Resending && state == capturestate.Watching
 		retrying := !t.retryAt.IsZero() && !time.Now().Before(t.retryAt)
 		hasWork := t.scan != nil || t.due || t.recounting || accepted || resending || retrying
 		if !chosen(t) || !hasWork {

@@ -13,7 +13,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"outlog/internal/dev/testkit"
-	"outlog/internal/source/captured"
+	"outlog/internal/source/capturestate"
 	"outlog/store"
 )
 
@@ -32,11 +32,11 @@ func TestRunFollowsCommitsAndRequests(t *testing.T) {
 	arrive(1)
 	r.exec(`CREATE INDEX name ON t (name); UPDATE t SET name = '' WHERE id = 2`) // no commit follows the wait
 	arrive(2)
-	require.NoError(t, captured.Resend(t.Context(), r.db, "t", ""))
+	require.NoError(t, capturestate.Resend(t.Context(), r.db, "t", ""))
 	arrive(202)
 	r.exec(`DELETE FROM t`)
-	r.eventually(func() bool { return r.stored().Deletions == 200 && r.stored().State == captured.NeedsAccept })
-	_, err := captured.Accept(t.Context(), r.db, "t", captured.All, "")
+	r.eventually(func() bool { return r.stored().Deletions == 200 && r.stored().State == capturestate.NeedsAccept })
+	_, err := capturestate.Accept(t.Context(), r.db, "t", capturestate.All, "")
 	require.NoError(t, err)
 	arrive(402)
 	r.exec(fill(1, 1))
@@ -113,9 +113,9 @@ func TestLargeTableDoesNotDelayASmallOne(t *testing.T) {
 	stop := r.run()
 	r.exec(`INSERT INTO small VALUES (1)`)
 	r.eventually(func() bool { return len(r.events()) == 1 })
-	require.Equal(t, captured.Starting, r.status().State)
+	require.Equal(t, capturestate.Starting, r.status().State)
 	arrived.Store(true)
-	r.eventually(func() bool { return r.status().State == captured.Watching })
+	r.eventually(func() bool { return r.status().State == capturestate.Watching })
 	stop()
 
 	r.table().credit = -time.Hour
@@ -128,9 +128,9 @@ func TestLargeTableDoesNotDelayASmallOne(t *testing.T) {
 func TestResendContinuesAfterAFailure(t *testing.T) {
 	r := newRig(t, people(600))
 	r.start()
-	require.NoError(t, captured.Resend(t.Context(), r.db, "T", ""))
+	require.NoError(t, capturestate.Resend(t.Context(), r.db, "T", ""))
 	r.failAppend(2)
-	require.Equal(t, captured.Failing, r.round().State)
+	require.Equal(t, capturestate.Failing, r.round().State)
 	r.open()
 	seen := map[string]bool{}
 	for _, e := range r.scan() {
@@ -147,16 +147,16 @@ func TestRemovedTable(t *testing.T) {
 	r.stop()
 	require.NoError(t, Register(t.Context(), r.db, nil))
 	require.Equal(t, "removed", r.stored().Label(true))
-	require.ErrorContains(t, captured.Resend(t.Context(), r.db, "t", ""), "no longer listed")
+	require.ErrorContains(t, capturestate.Resend(t.Context(), r.db, "t", ""), "no longer listed")
 	r.exec(`DELETE FROM t WHERE id = 1`)
 	require.Equal(t, []string{"deleted 1"}, r.start(), "the copy was kept")
 
 	r.stop()
-	require.NoError(t, captured.Remove(t.Context(), r.db, "t"))
+	require.NoError(t, capturestate.Remove(t.Context(), r.db, "t"))
 	var left int
 	require.NoError(t, r.db.Reader().QueryRow(`SELECT (SELECT count(*) FROM capture_rows) + (SELECT count(*) FROM capture_ids) + (SELECT count(*) FROM capture_tables)`).Scan(&left))
 	require.Zero(t, left)
-	require.ErrorIs(t, captured.Remove(t.Context(), r.db, "t"), captured.ErrUnknown)
+	require.ErrorIs(t, capturestate.Remove(t.Context(), r.db, "t"), capturestate.ErrUnknown)
 	r.exec(`DELETE FROM t WHERE id = 2`)
 	require.Empty(t, r.start())
 }

@@ -10,7 +10,7 @@ import (
 
 	"outlog/internal/base/pages"
 	"outlog/internal/base/private"
-	"outlog/internal/source/captured"
+	"outlog/internal/source/capturestate"
 	"outlog/outbox"
 	"outlog/store"
 )
@@ -27,7 +27,7 @@ type tableCopy struct {
 	log     Log
 	db      *store.DB
 	source  int64
-	layouts []captured.Layout
+	layouts []capturestate.Layout
 	synced  int64 // the number of reads when the application's file was last synced
 
 	recordChanged bool // by set, since it was last read
@@ -179,7 +179,7 @@ func (c *tableCopy) load(ctx context.Context, query string, ids []string) (map[s
 	})
 }
 
-func jsonList[T string | captured.Layout](items []T) string {
+func jsonList[T string | capturestate.Layout](items []T) string {
 	text, _ := json.Marshal(items) // these types cannot fail
 	return string(text)
 }

@@ -11,7 +11,7 @@ import (
 
 	"outlog/internal/dev/testkit"
 	"outlog/internal/source/appfile"
-	"outlog/internal/source/captured"
+	"outlog/internal/source/capturestate"
 )
 
 const bookmarks = `CREATE TABLE t (id INTEGER PRIMARY KEY, url TEXT UNIQUE, title, private DEFAULT 0);
@@ -94,7 +94,7 @@ func TestWhere(t *testing.T) {
 	r.start()
 	r.exec(alter("DROP private"))
 	s := r.round()
-	require.Equal(t, captured.Failing, s.State)
+	require.Equal(t, capturestate.Failing, s.State)
 	require.Contains(t, s.Reason, "no such column: private")
 }
 
@@ -136,7 +136,7 @@ func TestLookup(t *testing.T) {
 	require.Empty(t, lookups(`UPDATE users SET name = 'Ada' WHERE id = 1`), "results are not compared")
 	require.Contains(t, lookups(`DELETE FROM t WHERE id = 1`)[0], `"owner":"Ada"`)
 	require.Contains(t, lookups(`UPDATE users SET name = hex(zeroblob(30000)); UPDATE t SET owner_id = 2`)[0], `"owner":{"omitted":60000`)
-	require.NoError(t, captured.Resend(t.Context(), r.db, "t", ""))
+	require.NoError(t, capturestate.Resend(t.Context(), r.db, "t", ""))
 	require.Len(t, lookups(`UPDATE users SET name = 'bob'`), 1)
 
 	r.exec(`ALTER TABLE users RENAME TO people; UPDATE t SET owner_id = 1`)
@@ -161,7 +161,7 @@ func TestSlowLookups(t *testing.T) {
 	r.spec.Lookup = map[string]string{"n": `WITH RECURSIVE n (i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n WHERE i < 10000 OR :name = 'endless') SELECT max(i) FROM n`}
 	r.start()
 	require.Len(t, r.scan(fill(2, 40)), 39, "a part is stored in pieces")
-	require.NoError(t, captured.Resend(t.Context(), r.db, "t", ""))
+	require.NoError(t, capturestate.Resend(t.Context(), r.db, "t", ""))
 	require.Len(t, r.scan(), 40)
 	require.Len(t, r.scan(`DELETE FROM t WHERE id > 1`), 39)
 

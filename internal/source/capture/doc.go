@@ -7,7 +7,7 @@
 // # Invariants, each with its guard
 //
 //  1. Every event is a committed state of its row, the events of a row are in order, and the
-//     last one matches the table (TestRandomHistories, lives.TestCaptureLives).
+//     last one matches the table (TestRandomHistories, simulation.TestCaptureLives).
 //  2. An event and the copy of its row commit together (TestRandomHistories).
 //  3. A row is deleted only after a look-up by its key has failed (TestRowThatMovesIsNotDeleted).
 //  4. No read counts until the schema has rested for five seconds (TestRebuildMakesNoEvents).

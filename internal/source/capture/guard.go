@@ -8,7 +8,7 @@ import (
 	"outlog/internal/base/human"
 	"outlog/internal/base/platform"
 	"outlog/internal/source/appfile"
-	"outlog/internal/source/captured"
+	"outlog/internal/source/capturestate"
 )
 
 // needsAcceptError says that a table's deletions wait for an operator.
@@ -52,7 +52,7 @@ func (s *scan) guard(ctx context.Context) error {
 		return err
 	}
 	// A table that was emptied during the scan has lost further rows in the parts that were read first.
-	if !s.recounting && (gone >= captured.ManyDeletions || fileID != s.fileID) && (s.due || s.file.Changed()) {
+	if !s.recounting && (gone >= capturestate.ManyDeletions || fileID != s.fileID) && (s.due || s.file.Changed()) {
 		return errRecount
 	}
 	return nil
@@ -67,11 +67,11 @@ func (s *scan) guardDeletions(ctx context.Context, gone int64, fileID string) (e
 	case 2*gone <= rows || s.Deletions == Send:
 		return nil
 	case s.record.Accepted > 0: // a consent also covers a few more rows, or it would always be out of date on a busy table
-		if gone-s.record.Accepted >= captured.ManyDeletions {
+		if gone-s.record.Accepted >= capturestate.ManyDeletions {
 			return refusal
 		}
 		return nil
-	case holds && gone >= captured.ManyDeletions:
+	case holds && gone >= capturestate.ManyDeletions:
 		return refusal
 	}
 	otherFile := s.copy.fileID != "" && fileID != s.copy.fileID
@@ -89,7 +89,7 @@ func (s *scan) guardDeletions(ctx context.Context, gone int64, fileID string) (e
 	if err != nil {
 		return err
 	}
-	refusal.emptied = 2*lost > all && (replaced || lost >= captured.ManyDeletions)
+	refusal.emptied = 2*lost > all && (replaced || lost >= capturestate.ManyDeletions)
 	stillHeld := holds && s.record.Deletions > 0
 	if refusal.emptied || stillHeld {
 		return refusal

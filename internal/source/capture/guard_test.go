@@ -9,7 +9,7 @@ import (
 
 	"outlog/internal/base/platform"
 	"outlog/internal/dev/testkit"
-	"outlog/internal/source/captured"
+	"outlog/internal/source/capturestate"
 )
 
 func TestLimitsOfTheGuard(t *testing.T) {
@@ -20,7 +20,7 @@ func TestLimitsOfTheGuard(t *testing.T) {
 		r := newRig(t, people(c.rows))
 		r.start()
 		r.exec(`DELETE FROM t WHERE id <= ?`, c.gone)
-		require.Equal(t, c.held, r.round().State == captured.NeedsAccept, "%+v", c)
+		require.Equal(t, c.held, r.round().State == capturestate.NeedsAccept, "%+v", c)
 		require.Len(t, r.events(), map[bool]int{false: c.gone}[c.held], "%+v", c)
 	}
 }
@@ -28,8 +28,8 @@ func TestLimitsOfTheGuard(t *testing.T) {
 func TestMassDeletionIsHeld(t *testing.T) {
 	r := newRig(t, people(300))
 	r.start()
-	_, err := captured.Accept(t.Context(), r.db, "t", captured.All, "")
-	require.ErrorIs(t, err, captured.ErrNothingToAccept, "consent cannot be given in advance")
+	_, err := capturestate.Accept(t.Context(), r.db, "t", capturestate.All, "")
+	require.ErrorIs(t, err, capturestate.ErrNothingToAccept, "consent cannot be given in advance")
 
 	r.exec(`DELETE FROM t; INSERT INTO t VALUES (1, 'admin');` + fill(1000, 1400))
 	require.Regexp(t, "299 of its 300 rows are gone.* also has 401 rows with new ids", r.round().Reason)
@@ -42,15 +42,15 @@ func TestMassDeletionIsHeld(t *testing.T) {
 	require.Zero(t, r.stored().Deletions)
 
 	r.exec(`DELETE FROM t WHERE id > 100`)
-	require.Equal(t, captured.NeedsAccept, r.round().State)
+	require.Equal(t, capturestate.NeedsAccept, r.round().State)
 	r.stop()
-	n, err := captured.Accept(t.Context(), r.db, "t", captured.All, "cleanup")
+	n, err := capturestate.Accept(t.Context(), r.db, "t", capturestate.All, "cleanup")
 	require.NoError(t, err)
 	require.EqualValues(t, 200, n)
 	require.Len(t, r.start(), 200)
 
 	r.exec(`DELETE FROM t`)
-	require.Equal(t, captured.NeedsAccept, r.round().State, "the consent is used up")
+	require.Equal(t, capturestate.NeedsAccept, r.round().State, "the consent is used up")
 }
 
 func TestConsentCoversOnlyWhatWasShown(t *testing.T) {
@@ -58,18 +58,18 @@ func TestConsentCoversOnlyWhatWasShown(t *testing.T) {
 	r.start()
 	r.exec(`DELETE FROM t WHERE id > 400`)
 	r.round()
-	_, err := captured.Accept(t.Context(), r.db, "t", captured.All, "")
+	_, err := capturestate.Accept(t.Context(), r.db, "t", capturestate.All, "")
 	require.NoError(t, err)
 	r.exec(`DELETE FROM t WHERE id > 300`)
-	require.Equal(t, captured.NeedsAccept, r.round().State)
+	require.Equal(t, capturestate.NeedsAccept, r.round().State)
 	require.Equal(t, []int64{700, 0}, []int64{r.stored().Deletions, r.stored().Accepted})
 
-	_, err = captured.Accept(t.Context(), r.db, "t", 600, "")
-	require.ErrorIs(t, err, captured.ErrMore, "the page had shown the earlier number")
+	_, err = capturestate.Accept(t.Context(), r.db, "t", 600, "")
+	require.ErrorIs(t, err, capturestate.ErrMore, "the page had shown the earlier number")
 
 	r.exec(fill(301, 400))
 	r.round()
-	_, err = captured.Accept(t.Context(), r.db, "t", captured.All, "")
+	_, err = capturestate.Accept(t.Context(), r.db, "t", capturestate.All, "")
 	require.NoError(t, err)
 	require.Empty(t, r.events())
 	require.Len(t, r.scan(`DELETE FROM t WHERE id > 301`), 699, "a few more need no new consent")
@@ -80,10 +80,10 @@ func TestConsentOutlastsAnInterruption(t *testing.T) {
 	r.start()
 	r.exec(`DELETE FROM t`)
 	r.round()
-	_, err := captured.Accept(t.Context(), r.db, "t", captured.All, "")
+	_, err := capturestate.Accept(t.Context(), r.db, "t", capturestate.All, "")
 	require.NoError(t, err)
 	r.failAppend(2)
-	require.Equal(t, captured.Failing, r.round().State)
+	require.Equal(t, capturestate.Failing, r.round().State)
 	require.Len(t, r.start(), 1000)
 }
 
@@ -136,7 +136,7 @@ func TestEmptiedFileIsHeld(t *testing.T) {
 			r.start()
 			r.restore(empty, c.replace)
 			for range 2 {
-				require.Equal(t, c.held, r.round().State == captured.NeedsAccept)
+				require.Equal(t, c.held, r.round().State == capturestate.NeedsAccept)
 				r.open()
 			}
 			if c.held {
@@ -176,10 +176,10 @@ func TestOverwrittenFileWithOneTable(t *testing.T) {
 			require.True(t, r.measure().NeedsAccept)
 			r.open()
 		}
-		require.Equal(t, captured.NeedsAccept, r.round().State)
+		require.Equal(t, capturestate.NeedsAccept, r.round().State)
 		r.exec(fill(1, 1))
 		r.open()
-		require.Equal(t, captured.NeedsAccept, r.round().State)
+		require.Equal(t, capturestate.NeedsAccept, r.round().State)
 		r.restore(full, false)
 		require.Empty(t, r.scan())
 		require.Empty(t, r.scan(`DELETE FROM t`), "the application may empty the table")

@@ -9,7 +9,7 @@ import (
 	"outlog/internal/base/pages"
 	"outlog/internal/base/private"
 	"outlog/internal/source/appfile"
-	"outlog/internal/source/captured"
+	"outlog/internal/source/capturestate"
 	"outlog/store"
 )
 
@@ -69,7 +69,7 @@ func keyShape(table string, keys []uniqueKey, key, order uniqueKey, encoding, wh
 	if where != "" {
 		conditions = append(conditions, where)
 	}
-	sh := &shape{Layout: captured.Layout{Columns: slices.Concat(key.columns, order.columns), Keys: len(key.columns)}, order: pages.Order{Encoding: encoding}}
+	sh := &shape{Layout: capturestate.Layout{Columns: slices.Concat(key.columns, order.columns), Keys: len(key.columns)}, order: pages.Order{Encoding: encoding}}
 	sh.orderLike(index)
 	sh.writeQueries(table, key, index, `(`+strings.Join(conditions, " AND ")+`)`)
 	return sh

@@ -8,7 +8,7 @@ import (
 
 	"outlog/internal/base/platform"
 	"outlog/internal/dev/testkit"
-	"outlog/internal/source/captured"
+	"outlog/internal/source/capturestate"
 	"outlog/store"
 )
 
@@ -64,7 +64,7 @@ func TestEntriesWithoutRowsAreDeleted(t *testing.T) {
 		r.spec.Deletions = Ignore
 		r.open()
 		r.failAppend(step)
-		require.Equal(t, captured.Failing, r.round().State)
+		require.Equal(t, capturestate.Failing, r.round().State)
 		require.False(t, r.logHas("hidden"))
 		r.exec(`DELETE FROM t WHERE rowid > 6`) // the next scan has no reason to fill the index
 		require.Empty(t, r.start())
@@ -81,7 +81,7 @@ func TestRemoveBeforeTheMigration(t *testing.T) {
 		_, err := tx.ExecContext(t.Context(), `DROP TABLE capture_ids`)
 		return err
 	}))
-	require.NoError(t, captured.Remove(t.Context(), r.db, "t"))
+	require.NoError(t, capturestate.Remove(t.Context(), r.db, "t"))
 	var left int
 	require.NoError(t, r.db.Reader().QueryRow(`SELECT count(*) FROM capture_rows`).Scan(&left))
 	require.Zero(t, left)

@@ -16,7 +16,7 @@ import (
 	"outlog/internal/base/private"
 	"outlog/internal/base/sqlcode"
 	"outlog/internal/source/appfile"
-	"outlog/internal/source/captured"
+	"outlog/internal/source/capturestate"
 	"outlog/internal/source/intake"
 	"outlog/store"
 )
@@ -26,7 +26,7 @@ import (
 // Usable returns an *appfile.TableError if a table cannot be captured as specified. A table that
 // is missing, or a file that cannot be read, is no such error.
 func Usable(ctx context.Context, file *appfile.Reader, spec Spec) error {
-	s := newSource(file, spec, captured.Record{})
+	s := newSource(file, spec, capturestate.Record{})
 	if err := s.read(ctx, nil, nil); errors.Is(err, appfile.ErrTable) {
 		return err
 	}
@@ -80,11 +80,11 @@ const (
 // Peer is another captured table of the same file.
 type Peer struct {
 	Spec   Spec
-	Record captured.Record
+	Record capturestate.Record
 }
 
 // Measure reads a table as the first scan of a start does. r is its record in db, or an empty one.
-func Measure(ctx context.Context, file *appfile.Reader, spec Spec, db *store.DB, r captured.Record, peers ...Peer) (m Measurement, err error) {
+func Measure(ctx context.Context, file *appfile.Reader, spec Spec, db *store.DB, r capturestate.Record, peers ...Peer) (m Measurement, err error) {
 	s := newTable(file, spec, db, r)
 	var logged bool
 	err = s.read(ctx, nil, func(_ context.Context, at appfile.Snapshot) error { logged = at.WAL; return nil })
@@ -192,7 +192,7 @@ func (m *Measurement) countNextEvents(ctx context.Context, s *scan, peers []Peer
 		}
 	}
 	gone, sh := copy.rows, s.shape
-	hasIDs, err := captured.HasIDs(ctx, private.Reader(copy.db))
+	hasIDs, err := capturestate.HasIDs(ctx, private.Reader(copy.db))
 	if err != nil {
 		return err
 	}
@@ -274,7 +274,7 @@ func Candidates(ctx context.Context, file *appfile.Reader) (list []Candidate, er
 		return list, err
 	}
 	for i := range names {
-		c, s := Candidate{Name: names[i]}, newSource(file, Spec{Table: names[i], All: true}, captured.Record{})
+		c, s := Candidate{Name: names[i]}, newSource(file, Spec{Table: names[i], All: true}, capturestate.Record{})
 		err = intake.WhileBusy(ctx, func() error {
 			return file.Read(ctx, func(ctx context.Context, at appfile.Snapshot) error {
 				keys, _ := uniqueKeys(ctx, at, c.Name) // the next read reports an error

@@ -6,7 +6,7 @@ import (
 	"slices"
 	"strings"
 
-	"outlog/internal/source/captured"
+	"outlog/internal/source/capturestate"
 	"outlog/store"
 )
 
@@ -156,7 +156,7 @@ func (s *source) renamesTo(ctx context.Context, q store.Querier, k uniqueKey, al
 	renames := map[string]string{}
 	for i, old := range s.known.Present()[:s.known.Keys] {
 		stated, _ := entryOf(s.Renamed, old)
-		if captured.SameName(old, k.columns[i]) || captured.SameName(stated, k.columns[i]) {
+		if capturestate.SameName(old, k.columns[i]) || capturestate.SameName(stated, k.columns[i]) {
 			continue
 		}
 		if old == "" || indexOf(all, old) >= 0 {

@@ -13,13 +13,13 @@ import (
 
 	"github.com/go-json-experiment/json/jsontext"
 
-	"outlog/internal/source/captured"
+	"outlog/internal/source/capturestate"
 	"outlog/outbox"
 )
 
 // state is a row at one time. The zero value is a row that does not exist.
 type state struct {
-	captured.Layout
+	capturestate.Layout
 	values []any
 }
 

@@ -14,7 +14,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"outlog/internal/dev/testkit"
-	"outlog/internal/source/captured"
+	"outlog/internal/source/capturestate"
 )
 
 var histories = flag.Int("histories", testkit.Sized(1, 12), "how many histories TestRandomHistories runs")
@@ -87,11 +87,11 @@ func (h *history) stir() {
 	}
 	for range 4 {
 		h.commit(h.statement())
-		if h.round().State == captured.Failing || h.random.IntN(8) == 0 {
+		if h.round().State == capturestate.Failing || h.random.IntN(8) == 0 {
 			h.open()
 		}
 		if h.random.IntN(20) == 0 {
-			require.NoError(h.t, captured.Resend(h.t.Context(), h.db, "t", ""))
+			require.NoError(h.t, capturestate.Resend(h.t.Context(), h.db, "t", ""))
 		}
 		h.checkEvents()
 	}
@@ -101,12 +101,12 @@ func (h *history) stir() {
 func (h *history) rest() {
 	h.afterRead, h.refuse = nil, nil
 	h.table().retryAt = h.db.Now()
-	if h.round().State == captured.NeedsAccept {
-		_, err := captured.Accept(h.t.Context(), h.db, "t", captured.All, "")
+	if h.round().State == capturestate.NeedsAccept {
+		_, err := capturestate.Accept(h.t.Context(), h.db, "t", capturestate.All, "")
 		require.NoError(h.t, err)
 	}
 	s := h.round()
-	require.Equal(h.t, captured.Watching, s.State, s.Reason)
+	require.Equal(h.t, capturestate.Watching, s.State, s.Reason)
 	h.checkEvents()
 	rows := h.rows()
 	for id := range h.ledger {

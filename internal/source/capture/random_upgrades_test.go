@@ -11,7 +11,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"outlog/internal/source/captured"
+	"outlog/internal/source/capturestate"
 )
 
 // upgrades is a table whose columns are renamed, dropped and added. Its values are 0 and 1, so that
@@ -131,7 +131,7 @@ func (u *upgrades) attempt() int {
 		return nil
 	}
 	u.open()
-	if s := u.round(); s.State != captured.Watching {
+	if s := u.round(); s.State != capturestate.Watching {
 		require.Contains(u.t, s.Reason, "killed")
 	}
 	return u.receive(u.events())

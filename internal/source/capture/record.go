@@ -7,7 +7,7 @@ import (
 	"slices"
 
 	"outlog/internal/base/private"
-	"outlog/internal/source/captured"
+	"outlog/internal/source/capturestate"
 	"outlog/store"
 )
 
@@ -15,7 +15,7 @@ import (
 const done = "done"
 
 // kindOfNew returns the event that a row without a copy makes, or Skip.
-func kindOfNew(r captured.Record) string {
+func kindOfNew(r capturestate.Record) string {
 	if r.FirstScan == done {
 		return created
 	}
@@ -25,12 +25,12 @@ func kindOfNew(r captured.Record) string {
 // RecordFor returns the record with which one of the specs continues, or an empty one. A new table
 // replaces one that is no longer listed and whose events had the same name, because receivers have
 // the rows of that copy.
-func RecordFor(known []captured.Record, specs []Spec, s Spec) (found captured.Record) {
-	if own := captured.RecordOf(known, s.Table); own.ID != 0 {
+func RecordFor(known []capturestate.Record, specs []Spec, s Spec) (found capturestate.Record) {
+	if own := capturestate.RecordOf(known, s.Table); own.ID != 0 {
 		return own
 	}
 	for _, r := range known {
-		if r.As == s.Name() && r.Since != nil && !slices.ContainsFunc(specs, func(other Spec) bool { return captured.SameName(other.Table, r.Name) }) {
+		if r.As == s.Name() && r.Since != nil && !slices.ContainsFunc(specs, func(other Spec) bool { return capturestate.SameName(other.Table, r.Name) }) {
 			found = r
 		}
 	}
@@ -39,7 +39,7 @@ func RecordFor(known []captured.Record, specs []Spec, s Spec) (found captured.Re
 
 // Register stores which tables the configuration of this start has. The copies of the others stay.
 func Register(ctx context.Context, db *store.DB, specs []Spec) error {
-	known, err := captured.ReadRecords(ctx, private.Reader(db))
+	known, err := capturestate.ReadRecords(ctx, private.Reader(db))
 	if err != nil {
 		return err
 	}

@@ -6,14 +6,14 @@ import (
 	"maps"
 	"slices"
 
-	"outlog/internal/source/captured"
+	"outlog/internal/source/capturestate"
 )
 
 // This file decides which columns of a row's copy each column of the table is compared with.
 
 // indexOf returns the position of a column, or -1.
 func indexOf(columns []string, name string) int {
-	return slices.IndexFunc(columns, func(own string) bool { return captured.SameName(own, name) })
+	return slices.IndexFunc(columns, func(own string) bool { return capturestate.SameName(own, name) })
 }
 
 // has reports whether the table has a column, captured or not.
@@ -22,7 +22,7 @@ func (s *shape) has(name string) bool {
 }
 
 // is reports whether rows with a layout have the table's present columns.
-func (s *shape) is(l captured.Layout) bool { return l.Now == nil && l.Equal(s.Layout) }
+func (s *shape) is(l capturestate.Layout) bool { return l.Now == nil && l.Equal(s.Layout) }
 
 // pairing relates a layout of the copy to the table.
 type pairing struct {
@@ -38,7 +38,7 @@ const newInKey = -1
 // pair relates a layout to the table. A column that only one side has is paired with none, so that
 // adding or removing a column makes no events. But if columns were lost and others gained, each
 // gained column is paired with each lost one, because values cannot prove a rename.
-func (s *shape) pair(l captured.Layout) pairing {
+func (s *shape) pair(l capturestate.Layout) pairing {
 	p, names := pairing{earlier: make([][]int, len(s.Columns))}, l.Present()
 	var lost []int
 	for i, name := range names {
@@ -87,15 +87,15 @@ func (p pairing) changed(before, after state) (names []string) {
 
 // plan is the layouts of a copy, made ready for a scan.
 type plan struct {
-	layouts  []captured.Layout // oldest first
-	current  int64             // the number of the table's own layout
-	pairings []pairing         // of each layout
-	ignored  []string          // entries of Spec.Renamed that name an unknown column
+	layouts  []capturestate.Layout // oldest first
+	current  int64                 // the number of the table's own layout
+	pairings []pairing             // of each layout
+	ignored  []string              // entries of Spec.Renamed that name an unknown column
 }
 
 // plan adds the table's layout to the stored ones, and notes in these what Spec.Renamed says. Each
 // entry applies once, so that it says nothing about a later migration.
-func (s *shape) plan(stored []captured.Layout, renamed map[string]string) plan {
+func (s *shape) plan(stored []capturestate.Layout, renamed map[string]string) plan {
 	p, applied := plan{layouts: slices.Clone(stored)}, renamed // a first scan has nothing to rename
 	if len(stored) > 0 {
 		applied = p.apply(s, renamed, stored[0].Applied)
@@ -119,10 +119,10 @@ func (p *plan) apply(s *shape, renamed, spent map[string]string) map[string]stri
 	fresh, applied := map[string]string{}, maps.Clone(renamed)
 	for _, old := range slices.Sorted(maps.Keys(renamed)) {
 		name := renamed[old]
-		known := slices.ContainsFunc(p.layouts, func(l captured.Layout) bool {
+		known := slices.ContainsFunc(p.layouts, func(l capturestate.Layout) bool {
 			return indexOf(l.Present(), old) >= 0 || indexOf(l.Columns[:l.Keys], old) >= 0 // a key's rename may be noted already
 		})
-		if earlier, ok := entryOf(spent, old); ok && captured.SameName(earlier, name) {
+		if earlier, ok := entryOf(spent, old); ok && capturestate.SameName(earlier, name) {
 			continue
 		}
 		if known && (name == "" || s.has(name)) {
@@ -161,7 +161,7 @@ func (p *plan) dropped(s *shape, renamed, fresh map[string]string) []string {
 }
 
 // follows reports whether a layout is from after the migration that the entries describe.
-func (s *shape) follows(l captured.Layout, entries map[string]string) bool {
+func (s *shape) follows(l capturestate.Layout, entries map[string]string) bool {
 	for old := range entries {
 		if indexOf(l.Columns, old) < 0 {
 			return s.is(l)
@@ -171,7 +171,7 @@ func (s *shape) follows(l captured.Layout, entries map[string]string) bool {
 }
 
 // rename gives a layout's columns their present names.
-func (s *shape) rename(l *captured.Layout, entries map[string]string, dropped []string) {
+func (s *shape) rename(l *capturestate.Layout, entries map[string]string, dropped []string) {
 	names := slices.Clone(l.Present())
 	for i, old := range names {
 		if name, ok := entryOf(entries, old); ok {
@@ -204,7 +204,7 @@ func followRenames(wanted, all []string, renamed map[string]string) (names []str
 
 func entryOf(renamed map[string]string, column string) (string, bool) {
 	for old, name := range renamed {
-		if captured.SameName(old, column) {
+		if capturestate.SameName(old, column) {
 			return name, true
 		}
 	}

@@ -9,7 +9,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"outlog/internal/dev/testkit"
-	"outlog/internal/source/captured"
+	"outlog/internal/source/capturestate"
 )
 
 type renames = map[string]string
@@ -24,7 +24,7 @@ func alter(clauses ...string) string {
 
 // measure stops the service, and returns what `outlog check` finds.
 func (r *rig) measure() Measurement {
-	records, err := captured.ReadRecords(r.t.Context(), r.db.Reader())
+	records, err := capturestate.ReadRecords(r.t.Context(), r.db.Reader())
 	require.NoError(r.t, err)
 	r.stop()
 	file := r.reader()
@@ -112,7 +112,7 @@ func TestRenamedAfterAnInterruption(t *testing.T) {
 	r.spec = Spec{Table: "t", Columns: []string{"b", "x", "y"}}
 	r.open()
 	r.failAppend(3)
-	require.Equal(t, captured.Failing, r.round().State)
+	require.Equal(t, capturestate.Failing, r.round().State)
 	require.NotEmpty(t, r.events())
 	require.Equal(t, "100:b", r.upgrade(`UPDATE t SET b = '' WHERE id = 100`, "b x y", renames{"name": "b", "b": "x"}))
 }

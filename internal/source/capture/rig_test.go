@@ -17,7 +17,7 @@ import (
 
 	"outlog/internal/dev/testkit"
 	"outlog/internal/source/appfile"
-	"outlog/internal/source/captured"
+	"outlog/internal/source/capturestate"
 	"outlog/internal/source/intake"
 	"outlog/outbox"
 	"outlog/store"
@@ -185,8 +185,8 @@ func (r *rig) eventually(condition func() bool) {
 	require.Eventually(r.t, condition, testkit.Limit, 2*time.Millisecond)
 }
 
-func (r *rig) stored() captured.Table {
-	t, err := captured.Find(r.t.Context(), r.db.Reader(), r.spec.Table)
+func (r *rig) stored() capturestate.Table {
+	t, err := capturestate.Find(r.t.Context(), r.db.Reader(), r.spec.Table)
 	require.NoError(r.t, err)
 	return t
 }
@@ -218,7 +218,7 @@ func (r *rig) scan(statements ...string) []event {
 		r.exec(s)
 	}
 	s := r.round()
-	require.Equal(r.t, captured.Watching, s.State, s.Reason)
+	require.Equal(r.t, capturestate.Watching, s.State, s.Reason)
 	return r.events()
 }
 

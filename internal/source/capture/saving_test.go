@@ -8,7 +8,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"outlog/internal/dev/testkit"
-	"outlog/internal/source/captured"
+	"outlog/internal/source/capturestate"
 )
 
 // TestScansWithoutChangesAreStoredRarely, and in one transaction for all tables.
@@ -39,7 +39,7 @@ func TestScansWithoutChangesAreStoredRarely(t *testing.T) {
 	times := map[time.Time]bool{}
 	for range 20 {
 		commitsIn(1, `UPDATE t SET name = random()`)
-		other, err := captured.Find(t.Context(), r.db.Reader(), "other0")
+		other, err := capturestate.Find(t.Context(), r.db.Reader(), "other0")
 		require.NoError(t, err)
 		times[*other.ScannedAt] = true
 	}

@@ -7,7 +7,7 @@ import (
 
 	"outlog/internal/base/pages"
 	"outlog/internal/base/private"
-	"outlog/internal/source/captured"
+	"outlog/internal/source/capturestate"
 	"outlog/store"
 )
 
@@ -19,10 +19,10 @@ type scan struct {
 	*table
 	shape  *shape
 	plan   plan
-	record captured.Record // as it was when the scan began
-	fileID string          // of the application's file at that time
-	size   int64           // of that file
-	logged bool            // the write-ahead log has shown every commit since the last scan
+	record capturestate.Record // as it was when the scan began
+	fileID string              // of the application's file at that time
+	size   int64               // of that file
+	logged bool                // the write-ahead log has shown every commit since the last scan
 	took   time.Duration
 
 	part      part

@@ -17,7 +17,7 @@ import (
 	"outlog/internal/base/pages"
 	"outlog/internal/dev/testkit"
 	"outlog/internal/source/appfile"
-	"outlog/internal/source/captured"
+	"outlog/internal/source/capturestate"
 	"outlog/store"
 )
 
@@ -173,7 +173,7 @@ func TestRowThatMovesAndReturns(t *testing.T) {
 	r.limits.settle = time.Hour
 	r.open()
 	r.atRead(3, `CREATE TABLE other (a)`)
-	require.Equal(t, captured.Waiting, r.round().State)
+	require.Equal(t, capturestate.Waiting, r.round().State)
 	r.table().limits.settle = 0
 	require.Empty(t, r.scan(`UPDATE t SET rowid = 80 WHERE id = '80'`))
 	require.Zero(t, r.table().copy.missing)
@@ -261,10 +261,10 @@ func TestRebuildMakesNoEvents(t *testing.T) {
 	r.start()
 	for _, step := range []string{`CREATE TABLE saved AS SELECT * FROM t`, `DROP TABLE t`, `CREATE TABLE t (id INTEGER PRIMARY KEY, name TEXT)`, `INSERT INTO t SELECT * FROM saved WHERE id < 20`} {
 		r.exec(step)
-		require.Equal(t, captured.Waiting, r.round().State, step)
+		require.Equal(t, capturestate.Waiting, r.round().State, step)
 	}
 	r.open()
-	require.Equal(t, captured.Waiting, r.round().State, "also after a restart")
+	require.Equal(t, capturestate.Waiting, r.round().State, "also after a restart")
 	r.table().limits.settle = 0
 	require.Empty(t, r.scan(`INSERT INTO t SELECT * FROM saved WHERE id >= 20`))
 
@@ -273,7 +273,7 @@ func TestRebuildMakesNoEvents(t *testing.T) {
 	r.atRead(2, `DROP TABLE t; CREATE TABLE t (id INTEGER PRIMARY KEY, name TEXT)`)
 	r.exec(`DELETE FROM saved`)
 	r.table().walk = nil
-	require.Equal(t, captured.Waiting, r.round().State, "a change during a scan ends it")
+	require.Equal(t, capturestate.Waiting, r.round().State, "a change during a scan ends it")
 	require.Empty(t, r.events())
 }
 
@@ -283,13 +283,13 @@ func TestScanEndsAWait(t *testing.T) {
 	r.limits.settle = time.Hour
 	r.start()
 	r.exec(`CREATE TABLE other (id)`)
-	require.Equal(t, captured.Waiting, r.round().State)
+	require.Equal(t, capturestate.Waiting, r.round().State)
 	r.table().reportScanning()
 	r.capture.saveStates(t.Context())
-	require.Equal(t, []captured.State{captured.Starting, captured.Starting}, []captured.State{r.status().State, r.stored().State})
+	require.Equal(t, []capturestate.State{capturestate.Starting, capturestate.Starting}, []capturestate.State{r.status().State, r.stored().State})
 	r.table().limits.settle = 0
 	require.Len(t, r.scan(`UPDATE t SET name = 'new' WHERE id = 1`), 1)
-	require.Equal(t, captured.Watching, r.status().State)
+	require.Equal(t, capturestate.Watching, r.status().State)
 }
 
 func TestScratchTablesDoNotStopScans(t *testing.T) {
@@ -329,7 +329,7 @@ func TestTableThatAppearsLater(t *testing.T) {
 	r := newRig(t, `CREATE TABLE other (a)`)
 	r.open()
 	s := r.round()
-	require.True(t, s.State == captured.Waiting && s.Absent)
+	require.True(t, s.State == capturestate.Waiting && s.Absent)
 	require.Equal(t, []string{"created 1", "created 2"}, r.changes(people(2)))
 	require.Empty(t, r.status().Gap)
 }
@@ -361,7 +361,7 @@ func TestInterruptedFirstScan(t *testing.T) {
 			}
 			return nil
 		}
-		require.Equal(t, captured.Failing, r.round().State)
+		require.Equal(t, capturestate.Failing, r.round().State)
 		r.refuse = nil
 		got := r.start()
 		require.Len(t, got, want)

@@ -6,7 +6,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"outlog/internal/source/captured"
+	"outlog/internal/source/capturestate"
 )
 
 func TestLooksSecret(t *testing.T) {
@@ -55,7 +55,7 @@ func TestSecretColumns(t *testing.T) {
 		"orders id author total status description shipping_address",
 	} {
 		fields := strings.Fields(line)
-		s, want := shape{Layout: captured.Layout{Keys: 1}}, []string(nil)
+		s, want := shape{Layout: capturestate.Layout{Keys: 1}}, []string(nil)
 		for _, field := range fields[1:] {
 			name, hidden := strings.CutPrefix(field, "-")
 			if s.Columns = append(s.Columns, name); hidden {

@@ -14,7 +14,7 @@ import (
 	"outlog/internal/base/pages"
 	"outlog/internal/base/sqlcode"
 	"outlog/internal/source/appfile"
-	"outlog/internal/source/captured"
+	"outlog/internal/source/capturestate"
 	"outlog/internal/source/intake"
 	"outlog/store"
 )
@@ -28,7 +28,7 @@ type definition struct {
 
 func definitionOf(ctx context.Context, at appfile.Snapshot, table string) (definition, error) {
 	found, err := definitions(ctx, at, `tbl_name = ? COLLATE NOCASE`, table)
-	return found[captured.FoldName(table)], err
+	return found[capturestate.FoldName(table)], err
 }
 
 // definitions returns those of the tables that meet a condition, by their folded names.
@@ -36,7 +36,7 @@ func definitions(ctx context.Context, at appfile.Snapshot, condition string, arg
 	found := map[string]definition{}
 	err := at.Scan(ctx, `SELECT type || '', coalesce(sql, '') || '', CAST(coalesce(rootpage, 0) AS INTEGER), coalesce(tbl_name, '') || '' FROM sqlite_schema
 		WHERE `+condition+` AND (type IN ('table', 'view') OR sql LIKE 'CREATE UNIQUE INDEX%') ORDER BY name`, args, func(v []driver.Value) bool {
-		table := captured.FoldName(v[3].(string))
+		table := capturestate.FoldName(v[3].(string))
 		d := found[table]
 		if kind, _ := v[0].(string); kind == "index" {
 			d.indexes += v[1].(string)
@@ -53,7 +53,7 @@ func definitions(ctx context.Context, at appfile.Snapshot, condition string, arg
 
 // shape is how a table is read.
 type shape struct {
-	captured.Layout
+	capturestate.Layout
 	dropped []string // listed columns that have left the table; the copy keeps their values
 	live    []string // the other captured columns
 	others  []string // the columns that are not captured
@@ -163,7 +163,7 @@ func scanText(r *sql.Rows, s *string) error { return r.Scan(s) }
 // chooseColumns returns a shape with the captured columns. A listed column that the table lacks is
 // a mistake, unless the copy has it.
 func (s *source) chooseColumns(key, all []string) (*shape, error) {
-	sh, wanted := &shape{Layout: captured.Layout{Columns: slices.Clone(key), Keys: len(key)}, live: slices.Clone(key)}, s.wanted
+	sh, wanted := &shape{Layout: capturestate.Layout{Columns: slices.Clone(key), Keys: len(key)}, live: slices.Clone(key)}, s.wanted
 	if wanted == nil {
 		wanted = all
 	} else if s.All {

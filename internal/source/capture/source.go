@@ -7,7 +7,7 @@ import (
 	"time"
 
 	"outlog/internal/source/appfile"
-	"outlog/internal/source/captured"
+	"outlog/internal/source/capturestate"
 	"outlog/internal/source/intake"
 )
 
@@ -16,8 +16,8 @@ type source struct {
 	Spec
 	file   *appfile.Reader
 	limits limits
-	wanted []string        // the columns; nil means all
-	known  captured.Layout // the newest layout of the copy; empty before the first scan
+	wanted []string            // the columns; nil means all
+	known  capturestate.Layout // the newest layout of the copy; empty before the first scan
 	schema schemaWatch
 	// beforePages runs first in each transaction that reads pages.
 	beforePages func(context.Context, appfile.Snapshot) error
@@ -40,7 +40,7 @@ type limits struct {
 var usualLimits = limits{partRows: 1000, lookupTime: time.Second, settle: 5 * time.Second, afterRead: func() {}}
 
 // newSource returns the reader of a table. r is its record, or an empty one.
-func newSource(file *appfile.Reader, spec Spec, r captured.Record) source {
+func newSource(file *appfile.Reader, spec Spec, r capturestate.Record) source {
 	s := source{Spec: spec, file: file, limits: usualLimits, wanted: spec.Columns, beforePages: func(context.Context, appfile.Snapshot) error { return nil }}
 	if spec.All {
 		s.wanted = r.AllColumns

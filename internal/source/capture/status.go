@@ -8,7 +8,7 @@ import (
 
 	"outlog/internal/base/human"
 	"outlog/internal/source/appfile"
-	"outlog/internal/source/captured"
+	"outlog/internal/source/capturestate"
 	"outlog/internal/source/intake"
 	"outlog/store"
 )
@@ -17,7 +17,7 @@ import (
 type Status struct {
 	Table    string
 	As       string // the name of its events
-	State    captured.State
+	State    capturestate.State
 	Since    time.Time // of the state
 	Reason   string    // for Waiting, NeedsAccept and Failing, and for dropped columns
 	Absent   bool      // it waits because the file or the table is missing
@@ -93,11 +93,11 @@ func (s Spec) DroppedAdvice() string {
 
 // reportScanning ends a wait as soon as a scan is under way, because that scan may take long.
 func (t *table) reportScanning() {
-	if t.status.Load().State != captured.Waiting {
+	if t.status.Load().State != capturestate.Waiting {
 		return
 	}
 	t.update(func(s *Status) {
-		s.State, s.Since = captured.Starting, time.Now()
+		s.State, s.Since = capturestate.Starting, time.Now()
 		s.Reason, s.Absent = "", false
 		s.Expected = false
 	})
@@ -105,23 +105,23 @@ func (t *table) reportScanning() {
 
 // report records how a scan has ended.
 func (t *table) report(err error) {
-	state, reason := captured.Watching, ""
+	state, reason := capturestate.Watching, ""
 	_, settling := errors.AsType[settlingError](err)
 	unfit, isUnfit := errors.AsType[*appfile.TableError](err)
 	_, needsAccept := errors.AsType[needsAcceptError](err)
 	switch {
 	case settling, errors.Is(err, intake.ErrAbsent):
-		state, reason = captured.Waiting, err.Error()
+		state, reason = capturestate.Waiting, err.Error()
 	case needsAccept:
-		state, reason = captured.NeedsAccept, err.Error()
+		state, reason = capturestate.NeedsAccept, err.Error()
 	case isUnfit: // the table's name is shown next to the reason
-		state, reason = captured.Failing, "it "+unfit.Problem+"; "+unfit.Fix
+		state, reason = capturestate.Failing, "it "+unfit.Problem+"; "+unfit.Fix
 	case err != nil:
-		state, reason = captured.Failing, err.Error()
+		state, reason = capturestate.Failing, err.Error()
 	case t.shape.dropped != nil:
 		reason = "these listed columns have left the table: " + strings.Join(t.shape.dropped, ", ")
 	}
-	t.expected = t.expected && state == captured.Waiting
+	t.expected = t.expected && state == capturestate.Waiting
 	before, reason := *t.status.Load(), t.redact(reason)
 	t.update(func(s *Status) {
 		if s.State != state {
@@ -132,11 +132,11 @@ func (t *table) report(err error) {
 		s.Absent = errors.Is(err, intake.ErrAbsent)
 		s.Full = errors.Is(err, store.ErrUnavailable)
 	})
-	if state == before.State && (state != captured.Waiting || reason == before.Reason) {
+	if state == before.State && (state != capturestate.Waiting || reason == before.Reason) {
 		return
 	}
 	switch {
-	case state == captured.Watching:
+	case state == capturestate.Watching:
 		t.logger.Info("a table is captured")
 	case settling, t.expected:
 		t.logger.Info("a captured table waits", "reason", reason)

@@ -10,7 +10,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"outlog/internal/source/appfile"
-	"outlog/internal/source/captured"
+	"outlog/internal/source/capturestate"
 )
 
 // TestScanKeepsTheLocks of this process, which the system drops when any descriptor of a file is closed.
@@ -60,7 +60,7 @@ func TestReadOnlyMount(t *testing.T) {
 		r.path = readOnly
 		r.start()
 		second := r.reader()
-		_, err := Measure(t.Context(), second, r.spec, nil, captured.Record{})
+		_, err := Measure(t.Context(), second, r.spec, nil, capturestate.Record{})
 		require.ErrorContains(t, err, "another outlog process")
 		require.NoError(t, second.Close())
 

@@ -15,7 +15,7 @@ import (
 	"outlog/internal/base/platform"
 	"outlog/internal/base/private"
 	"outlog/internal/source/appfile"
-	"outlog/internal/source/captured"
+	"outlog/internal/source/capturestate"
 	"outlog/internal/source/intake"
 	"outlog/store"
 )
@@ -57,7 +57,7 @@ type table struct {
 }
 
 // newTable returns a table that can be read and compared with its copy. r is its record in db.
-func newTable(file *appfile.Reader, spec Spec, db *store.DB, r captured.Record) *table {
+func newTable(file *appfile.Reader, spec Spec, db *store.DB, r capturestate.Record) *table {
 	t := &table{source: newSource(file, spec, r), copy: tableCopy{db: db, source: r.ID, layouts: r.Layouts}, credit: maxCredit}
 	t.basis.record = r
 	t.copiedKeys = t.copy.someKeys
@@ -69,7 +69,7 @@ func newTable(file *appfile.Reader, spec Spec, db *store.DB, r captured.Record) 
 type basis struct {
 	shape  *shape
 	plan   plan
-	record captured.Record // its statistics and its number of rows may be out of date
+	record capturestate.Record // its statistics and its number of rows may be out of date
 }
 
 // skipped is the rows that the last scan has left out, because other rows have their ids.
@@ -155,7 +155,7 @@ func (t *table) begin(ctx context.Context, requested bool) (s *scan, err error) 
 
 // readBasis reads the table's record, and stores the layouts that its shape needs.
 func (t *table) readBasis(ctx context.Context) error {
-	r, err := captured.ReadRecord(ctx, private.Reader(t.copy.db), t.copy.source)
+	r, err := capturestate.ReadRecord(ctx, private.Reader(t.copy.db), t.copy.source)
 	if err != nil {
 		return err
 	}
@@ -217,7 +217,7 @@ func (s *scan) end(ctx context.Context, err error) error {
 }
 
 // prepare stores what only the first scan decides, and says which changes are unknown.
-func (t *table) prepare(ctx context.Context, r captured.Record) (captured.Record, error) {
+func (t *table) prepare(ctx context.Context, r capturestate.Record) (capturestate.Record, error) {
 	logFile := platform.FileID(t.copy.db.Path())
 	renamed := len(t.Renamed) > 0 && !slices.Equal(r.AllColumns, t.shape.Columns)
 	pins, first := t.All && (r.AllColumns == nil || renamed), r.FirstScan == ""

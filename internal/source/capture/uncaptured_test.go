@@ -10,8 +10,8 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"outlog/internal/dev/testkit"
-	"outlog/internal/source/captured"
-	"outlog/internal/upkeep/retention"
+	"outlog/internal/maintenance/retention"
+	"outlog/internal/source/capturestate"
 	"outlog/store"
 )
 
@@ -102,7 +102,7 @@ func TestRemovedCopyIsErased(t *testing.T) {
 	}))
 	r.stop()
 	require.True(t, r.logHas("gone!"))
-	require.NoError(t, captured.Remove(t.Context(), r.db, "t"))
+	require.NoError(t, capturestate.Remove(t.Context(), r.db, "t"))
 	require.False(t, r.logHas("gone!"))
 }
 

@@ -10,7 +10,7 @@ import (
 
 	"outlog/internal/base/pages"
 	"outlog/internal/dev/testkit"
-	"outlog/internal/source/captured"
+	"outlog/internal/source/capturestate"
 )
 
 // TestOnlyChangedPagesAreRead counts the transactions of a scan, of which a whole table needs 100.
@@ -85,7 +85,7 @@ func TestDamagedFile(t *testing.T) {
 				damaged[512*page+offset] = value
 			}
 			r.restore(backup{"": {data: damaged}}, true)
-			if r.round().State == captured.Failing {
+			if r.round().State == capturestate.Failing {
 				failures++
 			}
 			require.Empty(t, r.events(), "page %d has %d at %d", page+1, value, offset)

@@ -8,7 +8,7 @@ import (
 
 	"outlog/internal/base/damage"
 	"outlog/internal/base/human"
-	"outlog/internal/upkeep/delivery"
+	"outlog/internal/maintenance/delivery"
 	"outlog/store"
 )
 

@@ -9,8 +9,8 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"outlog/internal/maintenance/retention"
 	"outlog/internal/source/intake"
-	"outlog/internal/upkeep/retention"
 	"outlog/outbox"
 	"outlog/store"
 )

@@ -5,7 +5,7 @@ import (
 	"database/sql"
 	"fmt"
 
-	"outlog/internal/upkeep/delivery"
+	"outlog/internal/maintenance/delivery"
 	"outlog/outbox"
 	"outlog/store"
 )

@@ -10,7 +10,7 @@ import (
 
 	"github.com/oklog/ulid/v2"
 
-	"outlog/internal/upkeep/delivery"
+	"outlog/internal/maintenance/delivery"
 	"outlog/outbox"
 	"outlog/store"
 )

@@ -88,11 +88,12 @@ func changes(t *testing.T, archive []byte, today clone) (incompatible, compatibl
 var moved = strings.NewReplacer(
 	"outlog/internal/histogram", "outlog/internal/base/observe",
 	"outlog/internal/observe", "outlog/internal/base/observe",
-	"outlog/internal/health", "outlog/internal/upkeep/health",
+	"outlog/internal/health", "outlog/internal/maintenance/health",
 	"outlog/internal/web", "outlog/internal/base/web",
 	"outlog/internal/admin/web", "outlog/internal/base/web",
-	"outlog/internal/engine/delivery", "outlog/internal/upkeep/delivery",
-	"outlog/internal/engine/health", "outlog/internal/upkeep/health",
+	"outlog/internal/engine/delivery", "outlog/internal/maintenance/delivery",
+	"outlog/internal/engine/health", "outlog/internal/maintenance/health",
+	"outlog/internal/upkeep/", "outlog/internal/maintenance/",
 	// The shop has taken this type over from an internal package, with its fields and its method.
 	"type InputError = web.InputError", "type InputError web.InputError\nfunc (*InputError) Error() string",
 )

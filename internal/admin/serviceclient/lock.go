@@ -1,0 +1,18 @@
+package serviceclient
+
+import "outlog/internal/base/platform"
+
+// Owner returns the process that holds the lock of a log's database, or nil if none does.
+func Owner(database string) (*platform.Owner, error) {
+	owner, owned, err := platform.OwnerOf(database)
+	if !owned {
+		return nil, err
+	}
+	return &owner, err
+}
+
+// Running reports whether a process is known to hold the lock. It is false if the lock cannot be read.
+func Running(database string) bool {
+	owner, _ := Owner(database)
+	return owner != nil
+}

@@ -1,0 +1,119 @@
+package serviceclient
+
+import (
+	"context"
+	"fmt"
+	"strings"
+	"time"
+
+	"outlog/internal/maintenance/health"
+	"outlog/node"
+	"outlog/store"
+)
+
+// Status is the part of a status that only the running node knows.
+type Status struct {
+	Guarantee string   `json:"guarantee"`
+	Stream    Stream   `json:"stream"`
+	HeldUp    []string `json:"held_up"` // why writes fail or events stand still
+	// Health lists all problems and warnings; HeldUp has the sentences of those that stop
+	// events. An older node sends only those.
+	Health []node.Reason `json:"health,omitempty"`
+	// Kinds has the names of health.KindNames, on the way to a command only.
+	Kinds []string `json:"kinds,omitempty"`
+	// Consumers that pause by themselves.
+	Paused []Paused `json:"paused"`
+	// OldestReading is null if it reads nothing now.
+	OldestReading *store.Reading `json:"oldest_reading"`
+}
+
+// Stream is the state of the stream.
+type Stream struct {
+	Name     string `json:"name"`
+	Server   string `json:"server"` // embedded, or its addresses
+	Up       bool   `json:"up"`
+	Reason   string `json:"reason,omitempty"` // why it is not
+	Exists   bool   `json:"exists"`
+	Messages uint64 `json:"messages"`
+	FirstSeq uint64 `json:"first_seq"`
+	LastSeq  uint64 `json:"last_seq"`
+	Restarts int    `json:"restarts"` // of the embedded server, or connections to another
+}
+
+// Paused is a consumer that pauses because going on would do harm.
+type Paused struct {
+	Consumer string    `json:"consumer"`
+	Since    time.Time `json:"since"`
+	Reason   string    `json:"reason"`
+}
+
+// StatusOf asks a node of this process.
+func StatusOf(ctx context.Context, n *node.Node) Status {
+	text, _ := n.Guarantee()
+	reasons := n.Health(ctx)
+	s := Status{Guarantee: text, Stream: streamOf(ctx, n), HeldUp: append([]string{}, health.Sentences(reasons)...), Health: reasons,
+		Kinds: health.KindNames(reasons), Paused: []Paused{}}
+	for _, c := range n.Status().Consumers {
+		if !c.PausedSince.IsZero() {
+			s.Paused = append(s.Paused, Paused{c.Name, c.PausedSince.UTC(), c.PausedReason})
+		}
+	}
+	if wal, err := n.Store().WAL(ctx); err == nil {
+		s.OldestReading = wal.Oldest
+	}
+	return s
+}
+
+// received completes a status that was read from JSON.
+func (s *Status) received() {
+	health.SetKinds(s.Health, s.Kinds)
+	s.Kinds = nil
+	if len(s.Health) > 0 {
+		return
+	}
+	for _, sentence := range s.HeldUp { // the first release sends nothing else
+		component, detail, _ := strings.Cut(sentence, ": ")
+		s.Health = append(s.Health, health.FromSentence(component, detail))
+	}
+}
+
+func streamOf(ctx context.Context, n *node.Node) Stream {
+	b := n.Broker()
+	if b == nil {
+		return Stream{}
+	}
+	state := b.State()
+	s := Stream{Name: b.StreamName(), Server: b.Server(), Up: state.Up, Reason: state.Reason, Restarts: state.Restarts}
+	if !s.Up {
+		return s
+	}
+	ctx, cancel := context.WithTimeout(ctx, time.Second)
+	defer cancel()
+	tail, err := b.Tail(ctx)
+	if err != nil {
+		s.Reason = err.Error()
+		return s
+	}
+	s.Exists = tail.Exists
+	s.Messages = tail.Msgs
+	s.FirstSeq = tail.FirstSeq
+	s.LastSeq = tail.LastSeq
+	return s
+}
+
+func (s Stream) String() string {
+	switch {
+	case s.Name == "":
+		return "there is none: the node runs without a broker"
+	case !s.Up:
+		return fmt.Sprintf("%s is down: %s", s.Name, s.Reason)
+	case s.Reason != "":
+		return fmt.Sprintf("%s does not answer: %s", s.Name, s.Reason)
+	case !s.Exists:
+		return s.Name + " is up, and was never published to"
+	case s.Messages == 0:
+		return s.Name + " is up and empty"
+	default:
+		return fmt.Sprintf("%s is up, %d messages, sequences %d to %d", s.Name, s.Messages, s.FirstSeq, s.LastSeq)
+	}
+}

@@ -1,0 +1,61 @@
+// Package derivedid computes the ids of the events that a handler appends without an id. Such an id is a
+// ULID of three parts:
+//
+//	48 bits   the time of the event being handled, called the input
+//	48 bits   a hash of the consumer's name and the input's id
+//	32 bits   a hash of the event's content, and of how many equal events came before it
+//
+// So the same event gets the same id again, and all events of one consumer and input are one range of
+// the log's index of ids.
+//
+// Earlier versions numbered the events of a call instead. Logs keep those ids: see Input.Numbered.
+package derivedid
+
+import (
+	"crypto/sha256"
+	"encoding/binary"
+	"math"
+	"time"
+
+	"github.com/oklog/ulid/v2"
+)
+
+// Input is an event that a consumer handles.
+type Input struct {
+	Consumer  string
+	EventID   string
+	CreatedAt time.Time
+}
+
+// Content is the hash of all that makes two events equal.
+type Content [sha256.Size]byte
+
+// ID returns the id of an event that follows n equal ones.
+func (in Input) ID(c Content, n uint64) string {
+	sum := sha256.Sum256(binary.BigEndian.AppendUint64(c[:], n))
+	return in.endingIn(binary.BigEndian.Uint32(sum[:]))
+}
+
+// Range returns the lowest and the highest result of ID.
+func (in Input) Range() (first, last string) { return in.endingIn(0), in.endingIn(math.MaxUint32) }
+
+func (in Input) endingIn(end uint32) string {
+	sum := sha256.Sum256(in.name())
+	return in.ulid(binary.BigEndian.AppendUint32(sum[:6], end))
+}
+
+// Numbered returns the id that earlier versions gave to the event with this ordinal, counted from 0.
+// An event that was rolled back left its ordinal unused.
+func (in Input) Numbered(ordinal uint64) string {
+	sum := sha256.Sum256(binary.BigEndian.AppendUint64(in.name(), ordinal))
+	return in.ulid(sum[:10])
+}
+
+func (in Input) name() []byte { return []byte(in.Consumer + "\x00" + in.EventID + "\x00") }
+
+func (in Input) ulid(entropy []byte) string {
+	var u ulid.ULID
+	_ = u.SetTime(ulid.Timestamp(in.CreatedAt)) // fails after the year 10889
+	_ = u.SetEntropy(entropy)
+	return u.String()
+}

@@ -1,0 +1,151 @@
+package chaos
+
+import (
+	"bytes"
+	"context"
+	"encoding/json"
+	"fmt"
+	"io"
+	"math/rand/v2"
+	"net/http"
+	"sync"
+	"time"
+
+	"outlog/examples/orders"
+	"outlog/internal/base/retry"
+	"outlog/internal/base/web"
+)
+
+// order is an order that a client places, with the ids from the answer.
+type order struct {
+	body    orders.Order
+	key     string // Idempotency-Key
+	cancel  bool   // it is cancelled once it is accepted
+	id      string // order_id, "" until accepted
+	eventID string // of its OrderCreated
+}
+
+// newOrder makes the i-th order of a seed, the same for any client at any time.
+func newOrder(seed uint64, i int) order {
+	r := rand.New(rand.NewPCG(seed, uint64(i)))
+	o := order{key: fmt.Sprintf("demo-%d-%d", seed, i), cancel: r.IntN(10) == 0}
+	o.body.CustomerID = fmt.Sprintf("customer-%d", r.IntN(500))
+	for range 1 + r.IntN(3) {
+		o.body.Lines = append(o.body.Lines, orders.Line{SKU: fmt.Sprintf("SKU-%02d", r.IntN(40)), Qty: 1 + r.Int64N(5), UnitPriceCents: 100 + r.Int64N(9900)})
+	}
+	return o
+}
+
+// Order returns the body of the i-th order of a seed.
+func Order(seed uint64, i int) orders.Order { return newOrder(seed, i).body }
+
+// client sends HTTP requests to a serve process that may restart.
+type client struct {
+	server *Server
+	http   *http.Client
+}
+
+// clients is how many send requests at once.
+const clients = 16
+
+func newClient(server *Server) *client {
+	return &client{server, &http.Client{Timeout: 10 * time.Second, Transport: &http.Transport{MaxIdleConnsPerHost: clients}}}
+}
+
+// runConcurrently runs do for several clients at once. The first error ends them all, and
+// so does a server that ends by itself.
+func (c *client) runConcurrently(ctx context.Context, n int, do func(context.Context) error) error {
+	ctx, cancel := context.WithCancelCause(ctx)
+	defer cancel(nil)
+	go func() {
+		select {
+		case err := <-c.server.crashed:
+			cancel(err)
+		case <-ctx.Done():
+		}
+	}()
+	var all sync.WaitGroup
+	for range n {
+		all.Go(func() {
+			if err := do(ctx); err != nil {
+				cancel(err)
+			}
+		})
+	}
+	all.Wait()
+	return context.Cause(ctx)
+}
+
+// answer is the final answer to a request.
+type answer struct {
+	orders.Receipt
+	run int // of serve, from 1
+}
+
+// refusal is an answer that a retry would not change.
+type refusal struct {
+	status int
+	detail string
+}
+
+func (r *refusal) Error() string { return fmt.Sprintf("answered %d: %s", r.status, r.detail) }
+
+// place sends an order until it is answered. The key makes sure that it is
+// placed once, however often it was sent.
+func (c *client) place(ctx context.Context, o *order) (answer, error) {
+	return c.send(ctx, "/orders", o.key, o.body, http.StatusCreated)
+}
+
+// cancelOrder cancels an accepted order.
+func (c *client) cancelOrder(ctx context.Context, o *order) (answer, error) {
+	return c.send(ctx, "/orders/"+o.id+"/cancel", o.key+"-cancel", struct{}{}, http.StatusOK)
+}
+
+// sendAgain is the pause before a request is sent again to a server that is up
+// and did not answer.
+const sendAgain = 10 * time.Millisecond
+
+// send posts a document, with the same key each time, until the answer is not a
+// server error. Errors: *refusal, ctx's.
+func (c *client) send(ctx context.Context, path, key string, document any, want int) (answer, error) {
+	body, err := json.Marshal(document)
+	if err != nil {
+		return answer{}, err
+	}
+	for {
+		p, err := c.server.up(ctx)
+		if err != nil {
+			return answer{}, err
+		}
+		status, text, err := c.post(ctx, p.base+path, key, body)
+		switch {
+		case err == nil && status == want:
+			a := answer{run: p.run}
+			if err := json.Unmarshal(text, &a.Receipt); err != nil {
+				return a, fmt.Errorf("answer %q: %w", text, err)
+			}
+			return a, nil
+		case err == nil && status < http.StatusInternalServerError:
+			return answer{}, &refusal{status, web.ProblemDetail(text)}
+		}
+		if !retry.Pause(ctx, sendAgain) {
+			return answer{}, ctx.Err()
+		}
+	}
+}
+
+func (c *client) post(ctx context.Context, url, key string, body []byte) (int, []byte, error) {
+	req, err := http.NewRequestWithContext(ctx, http.MethodPost, url, bytes.NewReader(body))
+	if err != nil {
+		return 0, nil, err
+	}
+	req.Header.Set("Content-Type", "application/json")
+	req.Header.Set("Idempotency-Key", key)
+	resp, err := c.http.Do(req)
+	if err != nil {
+		return 0, nil, err
+	}
+	defer resp.Body.Close()
+	text, err := io.ReadAll(io.LimitReader(resp.Body, 1<<20))
+	return resp.StatusCode, text, err
+}

@@ -1,0 +1,160 @@
+package chaos
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"math/rand/v2"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/nats-io/nats-server/v2/server"
+
+	"outlog/broker"
+	"outlog/internal/admin/serviceclient"
+	"outlog/internal/base/retry"
+	"outlog/internal/cli/terminal"
+	"outlog/node"
+)
+
+// startCopy starts a service on a NATS server of its own, copies its data directory, and
+// starts the copy on the same server. The copy must be held up, and never the original,
+// until `outlog identity new` gives the copy a stream of its own.
+func (t *faultInjector) startCopy(ctx context.Context, random *rand.Rand) (err error) {
+	dir, err := os.MkdirTemp(t.dir, "copy-")
+	if err != nil {
+		return err
+	}
+	defer func() {
+		if err == nil {
+			err = os.RemoveAll(dir)
+		}
+	}()
+	nats, err := startNATS(filepath.Join(dir, "nats"))
+	if err != nil {
+		return err
+	}
+	defer func() { nats.Shutdown(); nats.WaitForShutdown() }()
+
+	original := t.beside(filepath.Join(dir, "original"), nats.ClientURL())
+	defer original.Kill()
+	if err := original.serve(ctx, random.Uint64()); err != nil {
+		return err
+	}
+	if err := original.Stop(ctx); err != nil {
+		return err
+	}
+	second := t.beside(filepath.Join(dir, "copy"), nats.ClientURL())
+	defer second.Kill()
+	second.orders = slices.Clone(original.orders)
+	if err := os.CopyFS(second.dir, os.DirFS(original.dir)); err != nil {
+		return err
+	}
+
+	both := []*service{original, second}
+	random.Shuffle(len(both), func(i, j int) { both[i], both[j] = both[j], both[i] })
+	for _, s := range both {
+		if err := s.serve(ctx, random.Uint64()); err != nil {
+			return err
+		}
+	}
+	if err := second.awaitRefusal(ctx); err != nil {
+		return err
+	}
+	if err := original.stopAndAudit(ctx); err != nil {
+		return fmt.Errorf("the original beside its copy: %w", err)
+	}
+
+	if err := second.Stop(ctx); err != nil {
+		return err
+	}
+	if out, err := exec.CommandContext(ctx, os.Args[0], "identity", "new", "--dir", second.dir).CombinedOutput(); err != nil {
+		return fmt.Errorf("outlog identity new: %w: %s", err, out)
+	}
+	second.nats.Subject = "copy"
+	if err := second.serve(ctx, random.Uint64()); err != nil {
+		return err
+	}
+	if err := second.stopAndAudit(ctx); err != nil {
+		return fmt.Errorf("the copy with a stream of its own: %w", err)
+	}
+	return nil
+}
+
+// startNATS starts a server on loopback that belongs to no service.
+func startNATS(dir string) (*server.Server, error) {
+	s, err := server.NewServer(&server.Options{Host: "127.0.0.1", Port: server.RANDOM_PORT, NoSigs: true, NoLog: true, JetStream: true, StoreDir: dir})
+	if err != nil {
+		return nil, err
+	}
+	s.Start()
+	if !s.ReadyForConnections(10 * time.Second) {
+		s.Shutdown()
+		return nil, errors.New("the NATS server does not start")
+	}
+	return s, nil
+}
+
+// service is one beside the tortured service, with the orders it has accepted.
+type service struct {
+	*Server
+	nats   broker.NATS
+	orders []order
+}
+
+func (t *faultInjector) beside(dir, url string) *service {
+	s := &service{Server: NewServer(dir, keepInbox), nats: broker.NATS{URL: url, Subject: "outlog"}}
+	s.log = t.server.log
+	return s
+}
+
+// serve starts the service and places some orders.
+func (s *service) serve(ctx context.Context, seed uint64) error {
+	s.extra = []string{"--nats-url", s.nats.URL, "--nats-subject", s.nats.Subject}
+	if err := s.Start(ctx); err != nil {
+		return err
+	}
+	load := newDemoLoad(seed, 50, 0, s.Server)
+	defer load.http.CloseIdleConnections()
+	err := load.run(ctx, terminal.Progress{})
+	s.orders = append(s.orders, load.list...)
+	return err
+}
+
+// awaitRefusal waits until the service says that the stream is not its own.
+func (s *service) awaitRefusal(ctx context.Context) error {
+	limited, cancel := context.WithTimeout(ctx, backWithin)
+	defer cancel()
+	peer := serviceclient.Peer{Address: strings.TrimPrefix(s.Address(), "http://")}
+	said := ""
+	for retry.Pause(limited, 20*time.Millisecond) {
+		status, err := peer.Status(limited)
+		if said = strings.Join(status.HeldUp, "; "); err == nil && strings.Contains(said, "outlog identity new") {
+			return nil
+		}
+	}
+	return errors.Join(ctx.Err(), fmt.Errorf("a copy is not held up at the original's stream for %v; it says %q", backWithin, said))
+}
+
+// stopAndAudit stops the service when it has caught up, and audits it.
+func (s *service) stopAndAudit(ctx context.Context) error {
+	err := AwaitQuiet(ctx, s.dir, catchUp)
+	if err == nil {
+		err = s.Stop(ctx)
+	}
+	if err != nil {
+		return err
+	}
+	v, err := audit(ctx, node.Options{Dir: s.dir, NATS: s.nats}, s.orders, nil)
+	if err != nil {
+		return err
+	}
+	if !v.kept() {
+		return fmt.Errorf("a promise is broken: %+v", v)
+	}
+	return nil
+}

@@ -1,0 +1,172 @@
+package chaos
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io/fs"
+	"math/rand/v2"
+	"os"
+	"path/filepath"
+	"time"
+
+	"outlog/internal/base/retry"
+	"outlog/node"
+	"outlog/store"
+)
+
+const (
+	// noticeWithin is how long the service may accept orders after its database was
+	// taken away: it checks at each sync, and this allows for answers in flight.
+	noticeWithin = 2 * time.Second
+	// endWithin is how long it may then run, to tell its clients why.
+	endWithin = 20 * time.Second
+)
+
+// restoreDatabase copies the database beside the running service, lets more be
+// accepted, and puts the copy back; or puts back the copy of the last time.
+func (t *faultInjector) restoreDatabase(ctx context.Context, random *rand.Rand) error {
+	if t.lastCopy == nil || random.IntN(3) > 0 {
+		if err := t.copyAndGoOn(ctx, random); err != nil {
+			return err
+		}
+	}
+	if err := t.down(ctx, random); err != nil {
+		return err
+	}
+	return t.putBack(ctx)
+}
+
+// emptyDatabase truncates the database, as a command that creates a fresh one does,
+// and puts back a copy when the service has ended.
+func (t *faultInjector) emptyDatabase(ctx context.Context, random *rand.Rand) error {
+	if err := t.copyAndGoOn(ctx, random); err != nil {
+		return err
+	}
+	if err := t.endsAfter(ctx, func() error { return os.Truncate(t.database(), 0) }); err != nil {
+		return fmt.Errorf("the database was emptied: %w", err)
+	}
+	return t.putBack(ctx)
+}
+
+// removeWAL removes the write-ahead log, and starts the service on what is left.
+func (t *faultInjector) removeWAL(ctx context.Context, random *rand.Rand) error {
+	if err := t.copyAndGoOn(ctx, random); err != nil {
+		return err
+	}
+	if err := t.endsAfter(ctx, func() error { return os.Remove(t.database() + "-wal") }); err != nil {
+		return fmt.Errorf("the write-ahead log was removed: %w", err)
+	}
+	left, err := eventIDs(ctx, t.database())
+	if err != nil {
+		return fmt.Errorf("read what is left: %w", err)
+	}
+	t.undo(restore{copied: t.lastCopy.copied, had: t.lastCopy.holds, holds: left})
+	return t.server.Start(ctx)
+}
+
+// endsAfter takes something away from the running service, which must accept no
+// more orders and end with an error.
+func (t *faultInjector) endsAfter(ctx context.Context, take func() error) error {
+	p, _ := t.server.current()
+	p.expected.Store(true)
+	if err := take(); err != nil {
+		return err
+	}
+	ended := func(within time.Duration) bool {
+		timeout := time.NewTimer(within)
+		defer timeout.Stop()
+		select {
+		case <-p.done:
+			return true
+		case <-timeout.C:
+		case <-ctx.Done():
+		}
+		return false
+	}
+	if !ended(noticeWithin) {
+		before := t.load.accepted.Load()
+		switch done := ended(endWithin); {
+		case ctx.Err() != nil:
+			return context.Cause(ctx)
+		case t.load.accepted.Load() != before:
+			return fmt.Errorf("serve accepted orders for more than %v", noticeWithin)
+		case !done:
+			return fmt.Errorf("serve still runs after %v", noticeWithin+endWithin)
+		}
+	}
+	t.server.set(nil)
+	if p.err == nil {
+		return errors.New("serve ended without an error")
+	}
+	return nil
+}
+
+// copyAndGoOn copies the database and lets more orders be accepted.
+func (t *faultInjector) copyAndGoOn(ctx context.Context, random *rand.Rand) error {
+	if err := t.copyDatabase(ctx, t.older()); err != nil {
+		return fmt.Errorf("copy the database: %w", err)
+	}
+	retry.Pause(ctx, between(random, 100*time.Millisecond, time.Second))
+	return nil
+}
+
+// older is the directory of the last copy.
+func (t *faultInjector) older() string { return filepath.Join(t.copies, "database") }
+
+// copyDatabase makes a consistent copy in dir and notes what is in it.
+func (t *faultInjector) copyDatabase(ctx context.Context, dir string) error {
+	r := restore{copied: time.Now()}
+	if err := errors.Join(os.RemoveAll(dir), os.Mkdir(dir, 0o700)); err != nil {
+		return err
+	}
+	path := node.DatabasePath(dir)
+	db, err := store.OpenReader(ctx, t.database())
+	if err != nil {
+		return err
+	}
+	if err := errors.Join(db.Backup(ctx, path), db.Close()); err != nil {
+		return err
+	}
+	r.holds, err = eventIDs(ctx, path)
+	t.lastCopy = &r
+	return err
+}
+
+// eventIDs returns the events of a database.
+func eventIDs(ctx context.Context, path string) (map[string]bool, error) {
+	db, err := store.OpenReader(ctx, path)
+	if err != nil {
+		return nil, err
+	}
+	ids := map[string]bool{}
+	err = eachRow(ctx, db.Reader(), `SELECT event_id FROM outbox`, func(scan func(...any) error) error {
+		var id string
+		err := scan(&id)
+		ids[id] = true
+		return err
+	})
+	return ids, errors.Join(err, db.Close())
+}
+
+// putBack starts the service, which is down, with the last copy.
+func (t *faultInjector) putBack(ctx context.Context) error {
+	t.undo(*t.lastCopy)
+	for _, suffix := range []string{"", "-wal", "-shm"} {
+		if err := os.Remove(t.database() + suffix); err != nil && !errors.Is(err, fs.ErrNotExist) {
+			return err
+		}
+	}
+	if err := os.CopyFS(t.dir, os.DirFS(t.older())); err != nil {
+		return err
+	}
+	return t.server.Start(ctx)
+}
+
+// undo records that only r is left of all runs so far.
+func (t *faultInjector) undo(r restore) {
+	t.server.mu.Lock()
+	r.run = t.server.runs
+	t.server.mu.Unlock()
+	t.restores = append(t.restores, r)
+}

@@ -1,0 +1,202 @@
+package chaos
+
+import (
+	"context"
+	"errors"
+	"io/fs"
+	"math/rand/v2"
+	"os"
+	"path/filepath"
+	"time"
+
+	"outlog/internal/base/retry"
+)
+
+// faultKind is something that is done to the service.
+type faultKind struct {
+	name, what string
+	do         func(*faultInjector, context.Context, *rand.Rand) error
+	impossible func() error // why it cannot be done here; nil: it always can
+}
+
+// faultKinds are all kinds; the first ends every schedule.
+var faultKinds = []faultKind{
+	{"kill", "SIGKILL and a new start", (*faultInjector).restart, nil},
+	{"pause", "SIGSTOP, some time, SIGCONT", (*faultInjector).freeze, freezeImpossible},
+	{"disk_full", "no space left for some time", (*faultInjector).fillDisk, FillDiskImpossible},
+	{"stream_deleted", "the stream's directory is gone at a start", damage((*faultInjector).deleteStream), nil},
+	{"stream_deleted_live", "it is deleted under the running service", (*faultInjector).deleteStreamLive, nil},
+	{"tail_cut", "a file of the stream has lost its end at a start", damage((*faultInjector).cutTail), nil},
+	{"bit_flip", "bits of a file of the stream are wrong at a start", damage((*faultInjector).flipBits), nil},
+	{"stream_restored", "an older copy of the stream is there at a start", (*faultInjector).restoreStream, nil},
+	{"database_restored", "an older copy of the database is there at a start", (*faultInjector).restoreDatabase, nil},
+	{"database_emptied", "it is cut to nothing under the running service, which must end", (*faultInjector).emptyDatabase, openFilesLocked},
+	{"wal_removed", "its write-ahead log is removed under the running service, which must end", (*faultInjector).removeWAL, openFilesLocked},
+	{"second_name", "a second service is started on a hard link to the database, and must be refused", (*faultInjector).startSecondName, nil},
+	{"no_temp_dir", "a start without a temporary directory", (*faultInjector).startWithoutTempDir, nil},
+	{"clock_set", "the clock jumps a day ahead, and then two days back", startWithFault(JumpingClock), nil},
+	{"savepoint_open", "callbacks leave savepoints open, and roll back to those of others", startWithFault(OpenSavepoints), nil},
+	{"database_copied", "a copy is started on the original's NATS server, and must leave its stream alone", (*faultInjector).startCopy, nil},
+	{"no_descriptors", "no file can be opened for some time", (*faultInjector).takeDescriptors, takeDescriptorsImpossible},
+}
+
+// down ends the service: mostly as SIGKILL does, sometimes gracefully.
+func (t *faultInjector) down(ctx context.Context, random *rand.Rand) error {
+	if random.IntN(4) == 0 {
+		return t.server.Stop(ctx)
+	}
+	t.server.Kill()
+	return nil
+}
+
+func (t *faultInjector) restart(ctx context.Context, _ *rand.Rand) error {
+	t.server.Kill()
+	return t.server.Start(ctx)
+}
+
+// freeze stops the process and lets it go on, as a laptop's lid does.
+func (t *faultInjector) freeze(ctx context.Context, random *rand.Rand) error {
+	p, _ := t.server.current()
+	if err := p.freeze(); err != nil {
+		return err
+	}
+	retry.Pause(ctx, between(random, 50*time.Millisecond, 2*time.Second))
+	return p.thaw()
+}
+
+// damage returns a fault that alters the stream's files while the service is down.
+func damage(do func(*faultInjector, *rand.Rand) error) func(*faultInjector, context.Context, *rand.Rand) error {
+	return func(t *faultInjector, ctx context.Context, random *rand.Rand) error {
+		if err := t.down(ctx, random); err != nil {
+			return err
+		}
+		if err := do(t, random); err != nil {
+			return err
+		}
+		return t.server.Start(ctx)
+	}
+}
+
+func (t *faultInjector) deleteStream(*rand.Rand) error { return os.RemoveAll(t.stream()) }
+
+// deleteStreamLive deletes while the server may be adding files.
+func (t *faultInjector) deleteStreamLive(ctx context.Context, _ *rand.Rand) error {
+	for range 100 {
+		if os.RemoveAll(t.stream()) == nil {
+			return nil
+		}
+	}
+	return os.RemoveAll(t.stream())
+}
+
+// cutTail cuts off the end of a file.
+func (t *faultInjector) cutTail(random *rand.Rand) error {
+	name, size, err := t.pick(random)
+	if err != nil {
+		return err
+	}
+	if name == "" {
+		return nil
+	}
+	cut := 1 + random.Int64N(size)
+	t.log.Info("cut", "file", name, "size", size, "cut", cut)
+	return os.Truncate(name, size-cut)
+}
+
+// flipBits flips one to eight bits of a file.
+func (t *faultInjector) flipBits(random *rand.Rand) error {
+	name, size, err := t.pick(random)
+	if err != nil {
+		return err
+	}
+	if name == "" {
+		return nil
+	}
+	f, err := os.OpenFile(name, os.O_RDWR, 0)
+	if err != nil {
+		return err
+	}
+	for range 1 + random.IntN(8) {
+		at := random.Int64N(size)
+		bit := byte(1) << random.IntN(8)
+		b := []byte{0}
+		if _, err := f.ReadAt(b, at); err != nil {
+			return errors.Join(err, f.Close())
+		}
+		b[0] ^= bit
+		if _, err := f.WriteAt(b, at); err != nil {
+			return errors.Join(err, f.Close())
+		}
+		t.log.Info("flip", "file", name, "size", size, "at", at, "bit", bit)
+	}
+	return f.Close()
+}
+
+// pick chooses a file of the stream that is not empty: half of the time a message
+// file. "" if there is none.
+func (t *faultInjector) pick(random *rand.Rand) (name string, size int64, err error) {
+	sizes := map[string]int64{}
+	var blocks, others []string
+	err = filepath.WalkDir(t.stream(), func(path string, d fs.DirEntry, err error) error {
+		if err != nil {
+			return err
+		}
+		if !d.Type().IsRegular() {
+			return nil
+		}
+		st, err := d.Info()
+		if err != nil {
+			return err
+		}
+		if st.Size() == 0 {
+			return nil
+		}
+		sizes[path] = st.Size()
+		if filepath.Ext(path) == ".blk" {
+			blocks = append(blocks, path)
+		} else {
+			others = append(others, path)
+		}
+		return nil
+	})
+	if errors.Is(err, fs.ErrNotExist) || len(sizes) == 0 {
+		return "", 0, nil
+	}
+	from := others
+	if len(blocks) > 0 && (len(others) == 0 || random.IntN(2) == 0) {
+		from = blocks
+	}
+	name = from[random.IntN(len(from))]
+	return name, sizes[name], err
+}
+
+// restoreStream copies the stream's directory, lets more be published, and puts
+// the copy back.
+func (t *faultInjector) restoreStream(ctx context.Context, random *rand.Rand) error {
+	older := filepath.Join(t.copies, "jetstream")
+	if err := t.down(ctx, random); err != nil {
+		return err
+	}
+	if err := errors.Join(os.RemoveAll(older), os.CopyFS(older, os.DirFS(t.stream()))); err != nil && !errors.Is(err, fs.ErrNotExist) {
+		return err
+	}
+	if err := t.server.Start(ctx); err != nil {
+		return err
+	}
+	if _, err := t.awaitOrder(ctx); err != nil {
+		return err
+	}
+	retry.Pause(ctx, between(random, 100*time.Millisecond, time.Second))
+	if err := t.down(ctx, random); err != nil {
+		return err
+	}
+	if err := errors.Join(os.RemoveAll(t.stream()), os.Rename(older, t.stream())); err != nil && !errors.Is(err, fs.ErrNotExist) {
+		return err
+	}
+	return t.server.Start(ctx)
+}
+
+// between is a time from low to high.
+func between(random *rand.Rand, low, high time.Duration) time.Duration {
+	return low + time.Duration(random.Int64N(int64(high-low)))
+}

@@ -1,0 +1,209 @@
+package chaos
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"log/slog"
+	"math/rand/v2"
+	"path/filepath"
+	"sync/atomic"
+	"time"
+
+	"outlog/internal/base/platform"
+	"outlog/internal/base/retry"
+	"outlog/internal/cli/terminal"
+	"outlog/node"
+)
+
+const (
+	// backWithin is how long the service may take to accept orders after a fault.
+	backWithin = 30 * time.Second
+	// rssLimit is how much memory it may have at any time.
+	rssLimit = 512 << 20
+)
+
+// faultInjector injects faults into a service under load.
+type faultInjector struct {
+	seed       uint64
+	dir        string
+	copies     string // directory for what is to be put back
+	server     *Server
+	load       *tortureLoad
+	log        *slog.Logger
+	memory     atomic.Int64 // the service's peak memory
+	disk       fullDisk
+	impossible []string // kinds of faults left out, and why
+
+	counts     map[string]int // faults done, by kind
+	recoveries []time.Duration
+	restores   []restore
+	lastCopy   *restore // of the database, "database" in copies
+}
+
+func newTorment(seed uint64, dir, copies string, log *slog.Logger) *faultInjector {
+	server := NewServer(dir, keepInbox)
+	t := &faultInjector{seed: seed, dir: dir, copies: copies, server: server, log: log, counts: map[string]int{},
+		load: &tortureLoad{client: newClient(server), seed: seed}}
+	for _, k := range faultKinds {
+		t.counts[k.name] = 0
+		if k.impossible == nil {
+			continue
+		}
+		if err := k.impossible(); err != nil {
+			t.impossible = append(t.impossible, fmt.Sprintf("%s: %v", k.name, err))
+		}
+	}
+	return t
+}
+
+func (t *faultInjector) stream() string   { return filepath.Join(t.dir, "jetstream") }
+func (t *faultInjector) database() string { return node.DatabasePath(t.dir) }
+
+// run injects faults under load for the given time, and ends with a last kill, so
+// that the service has looked at everything before it is judged.
+func (t *faultInjector) run(ctx context.Context, long time.Duration, bar terminal.Progress) error {
+	defer bar.Finish()
+	ctx, cancel := context.WithCancelCause(ctx)
+	defer cancel(nil)
+	defer t.disk.release(t)
+	go t.watchMemory(ctx, cancel)
+	stop, loaded := make(chan struct{}), make(chan error, 1)
+	go func() {
+		err := t.load.run(ctx, stop)
+		if err != nil {
+			cancel(err)
+		}
+		loaded <- err
+	}()
+	err := t.injectFaults(ctx, long, bar)
+	if err != nil {
+		cancel(err)
+	}
+	close(stop)
+	last := <-loaded // it may be the cause
+	return errors.Join(context.Cause(ctx), ignore(last, context.Cause(ctx)))
+}
+
+// watchMemory polls until ctx ends, and gives up on a service that takes too much:
+// one wrong bit in a file must not cost the machine its memory.
+func (t *faultInjector) watchMemory(ctx context.Context, giveUp func(error)) {
+	for retry.Pause(ctx, 50*time.Millisecond) {
+		p, _ := t.server.current()
+		if p == nil {
+			continue
+		}
+		now, _ := platform.FootprintOf(p.cmd.Process.Pid) // nothing when it has just ended
+		t.memory.Store(max(t.memory.Load(), now.Peak))
+		if now.Peak > rssLimit {
+			giveUp(fmt.Errorf("the service has taken %d MiB of memory, more than %d", now.Peak>>20, rssLimit>>20))
+			return
+		}
+	}
+}
+
+// ignore returns err, or nil if it matches known.
+func ignore(err, known error) error {
+	if known != nil && errors.Is(err, known) {
+		return nil
+	}
+	return err
+}
+
+// injectFaults injects fault after fault.
+func (t *faultInjector) injectFaults(ctx context.Context, long time.Duration, bar terminal.Progress) error {
+	began, shown := time.Now(), 0
+	s := newSchedule(t.seed)
+	for {
+		for ; shown < int(min(time.Since(began), long)/time.Second); shown++ {
+			bar.Add()
+		}
+		step := s.next()
+		if time.Since(began)+step.pause > long {
+			return t.inject(ctx, step.last())
+		}
+		if !retry.Pause(ctx, step.pause) {
+			return context.Cause(ctx)
+		}
+		if err := t.inject(ctx, step); err != nil {
+			return err
+		}
+	}
+}
+
+// inject does one fault and waits until orders are accepted again.
+func (t *faultInjector) inject(ctx context.Context, s step) error {
+	if s.kind.impossible != nil && s.kind.impossible() != nil {
+		return nil
+	}
+	t.log.Info("fault", "kind", s.kind.name, "step", s.number)
+	err := s.kind.do(t, ctx, s.random)
+	if errors.Is(err, errors.ErrUnsupported) { // by the directory's file system
+		t.log.Warn("left out", "kind", s.kind.name, "error", err)
+		return nil
+	}
+	if err != nil {
+		return fmt.Errorf("step %d, %s: %w", s.number, s.kind.name, err)
+	}
+	t.counts[s.kind.name]++
+	took, err := t.awaitOrder(ctx)
+	if err != nil {
+		return fmt.Errorf("after step %d, %s: %w", s.number, s.kind.name, err)
+	}
+	t.recoveries = append(t.recoveries, took)
+	t.log.Info("orders are accepted", "after", took, "accepted", t.load.accepted.Load())
+	return nil
+}
+
+// awaitOrder waits until one more order is accepted.
+func (t *faultInjector) awaitOrder(ctx context.Context) (time.Duration, error) {
+	began, before := time.Now(), t.load.accepted.Load()
+	for t.load.accepted.Load() == before {
+		if time.Since(began) > backWithin {
+			return 0, errors.Join(fmt.Errorf("no order was accepted for %v", backWithin), t.server.trouble())
+		}
+		if !retry.Pause(ctx, time.Millisecond) {
+			return 0, context.Cause(ctx)
+		}
+	}
+	return time.Since(began), nil
+}
+
+// schedule is a sequence of faults that depends on nothing but the seed.
+type schedule struct {
+	seed   uint64
+	random *rand.Rand
+	number int
+	deck   []faultKind
+}
+
+// step is one fault of a schedule. Its random decides on details.
+type step struct {
+	number int
+	kind   faultKind
+	pause  time.Duration // before it
+	random *rand.Rand
+}
+
+func newSchedule(seed uint64) *schedule {
+	return &schedule{seed: seed, random: rand.New(rand.NewPCG(seed, 1<<62))}
+}
+
+// next deals the kinds like cards: each comes once before any comes again.
+func (s *schedule) next() step {
+	if len(s.deck) == 0 {
+		s.deck = append(s.deck, faultKinds...)
+		s.random.Shuffle(len(s.deck), func(i, j int) { s.deck[i], s.deck[j] = s.deck[j], s.deck[i] })
+	}
+	kind := s.deck[0]
+	s.deck = s.deck[1:]
+	s.number++
+	return step{s.number, kind, time.Duration(s.random.Int64N(int64(800 * time.Millisecond))),
+		rand.New(rand.NewPCG(s.seed, 1<<61+uint64(s.number)))}
+}
+
+// last turns a step into the kill that ends a schedule.
+func (s step) last() step {
+	s.kind = faultKinds[0]
+	return s
+}

@@ -1,0 +1,67 @@
+package chaos
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"math/rand/v2"
+	"os"
+	"path/filepath"
+	"strings"
+	"time"
+
+	"outlog/internal/base/retry"
+	"outlog/node"
+)
+
+// startSecondName starts a second service on a hard link to the database. Two
+// names have two write-ahead logs, so it must be refused, and the first goes on.
+func (t *faultInjector) startSecondName(ctx context.Context, _ *rand.Rand) (err error) {
+	dir, err := os.MkdirTemp(t.dir, "second-name-")
+	if err != nil {
+		return err
+	}
+	defer func() { err = errors.Join(err, os.RemoveAll(dir)) }()
+	if err := os.Link(t.database(), node.DatabasePath(dir)); err != nil {
+		return errors.Join(errors.ErrUnsupported, err)
+	}
+	second := NewServer(dir)
+	second.log = t.server.log
+	defer second.Kill()
+	err = second.Start(ctx)
+	switch {
+	case err == nil:
+		return errors.New("a second service runs on a hard link to the database")
+	case ctx.Err() != nil:
+		return context.Cause(ctx)
+	case !strings.Contains(err.Error(), "in use by another process"):
+		return fmt.Errorf("a second service was not refused for its hard link to the database: %w", err)
+	}
+	return nil
+}
+
+// startWithoutTempDir starts the service with a temporary directory that no process
+// can make: its parent is a file.
+func (t *faultInjector) startWithoutTempDir(ctx context.Context, random *rand.Rand) error {
+	if err := t.down(ctx, random); err != nil {
+		return err
+	}
+	none := filepath.Join(t.dir, tortureLog, "none")
+	return t.server.Start(ctx, "TMPDIR="+none, "TMP="+none, "TEMP="+none)
+}
+
+// startWithFault starts the service with a fault that it injects itself, until its next start.
+func startWithFault(fault string) func(*faultInjector, context.Context, *rand.Rand) error {
+	return func(t *faultInjector, ctx context.Context, random *rand.Rand) error {
+		if err := t.down(ctx, random); err != nil {
+			return err
+		}
+		t.server.extra = []string{"--fault", fault}
+		err := t.server.Start(ctx)
+		t.server.extra = nil
+		if err == nil {
+			retry.Pause(ctx, between(random, time.Second, 5*time.Second))
+		}
+		return err
+	}
+}

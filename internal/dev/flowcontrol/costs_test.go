@@ -1,0 +1,242 @@
+package flowcontrol
+
+import (
+	"context"
+	"fmt"
+	"math/rand/v2"
+	"strings"
+	"sync"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"outlog/consumer"
+	"outlog/internal/dev/testkit"
+	"outlog/internal/engine/dispatch"
+	"outlog/internal/engine/parked"
+	"outlog/internal/maintenance/delivery"
+	"outlog/outbox"
+	"outlog/store"
+)
+
+// ledger is a receiver whose answers a test changes while it runs.
+type ledger struct {
+	mu       sync.Mutex
+	answer   func(dispatch.Event) dispatch.Result // nil accepts everything
+	calls    int
+	accepted []string // ids of aggregates
+}
+
+func (l *ledger) Send(_ context.Context, events []dispatch.Event) dispatch.Result {
+	l.mu.Lock()
+	l.calls++
+	answer := l.answer
+	l.mu.Unlock()
+	r := dispatch.Result{Verdict: dispatch.Delivered}
+	if answer != nil {
+		r = answer(events[0])
+	}
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	if r.OK() {
+		l.accepted = append(l.accepted, events[0].AggregateID)
+	}
+	return r
+}
+
+func (l *ledger) set(answer func(dispatch.Event) dispatch.Result) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	l.answer = answer
+}
+
+func (l *ledger) settings() dispatch.Settings {
+	return dispatch.Settings{Sender: l, Receiver: l, MaxLag: time.Minute, Bytes: dispatch.CallBytes, Schedule: dispatch.Schedule{Batch: 1}}
+}
+
+func always(r dispatch.Result) func(dispatch.Event) dispatch.Result {
+	return func(dispatch.Event) dispatch.Result { return r }
+}
+
+// pass lets time pass, until everything that is due then has happened.
+func pass(d time.Duration) {
+	time.Sleep(d)
+	synctest.Wait()
+}
+
+// meteredRig has a write-ahead log that only grows, and checks the consumers' tables at the end.
+func meteredRig(t *testing.T) *rig {
+	r := rigWith(t, store.Options{ExternalCheckpoint: true})
+	t.Cleanup(func() {
+		_, err := consumer.Checks[0].Run(context.Background(), r.db.Reader())
+		require.NoError(t, err)
+	})
+	return r
+}
+
+func (r *rig) written() int64 {
+	n, err := r.db.WALBytes()
+	require.NoError(r.t, err)
+	return n
+}
+
+func (r *rig) number(query string) (n int64) {
+	require.NoError(r.t, r.db.Reader().QueryRow(query).Scan(&n))
+	return n
+}
+
+func aggregates(n int) (ids []string) {
+	for i := range n {
+		ids = append(ids, fmt.Sprint("a", i))
+	}
+	return ids
+}
+
+// TestRandomOutagesWriteNothing: probes that fail like the last one continue without a write, are all
+// counted, and still find the one event that the receiver accepts again.
+func TestRandomOutagesWriteNothing(t *testing.T) {
+	random := rand.New(rand.NewPCG(testkit.Seed(t), 4))
+	for _, failure := range []dispatch.Result{{Verdict: dispatch.Outage}, status(503, 0), status(500, 0)} {
+		synctest.Test(t, func(t *testing.T) {
+			r, to := meteredRig(t), &ledger{answer: always(failure)}
+			ids := aggregates(22 + random.IntN(10))
+			r.add(append(ids, ids...))
+			defer r.run(to.settings())()
+			pass(5 * time.Minute)
+
+			written, calls := r.written(), to.calls
+			pass(4 * time.Minute)
+			require.Equal(t, written, r.written())
+			require.GreaterOrEqual(t, to.calls-calls, 23)
+			dispatch.Flush(t.Context(), r.db)
+			require.EqualValues(t, to.calls, r.number(`SELECT sum(failed) FROM outlog_minutes`))
+			require.WithinDuration(t, time.Now(), time.UnixMicro(r.number(`SELECT max(failed_at) FROM outlog_parked`)), 10*time.Second)
+
+			if failure.Code != 0 {
+				good := ids[random.IntN(len(ids))]
+				to.set(func(e dispatch.Event) dispatch.Result {
+					if e.AggregateID == good {
+						return dispatch.Result{Verdict: dispatch.Delivered}
+					}
+					return failure
+				})
+				for probes := 0; len(to.accepted) == 0; probes++ {
+					require.LessOrEqual(t, probes, len(ids))
+					pass(10 * time.Second)
+				}
+			}
+			to.set(nil)
+			pass(2 * time.Minute)
+			require.ElementsMatch(t, append(ids, ids...), to.accepted)
+		})
+	}
+}
+
+// TestDiscardDuringARepeat: whatever the result of the call is, the event does not come back, and the next
+// one of its aggregate waits for that result.
+func TestDiscardDuringARepeat(t *testing.T) {
+	for _, verdict := range []dispatch.Verdict{dispatch.Outage, dispatch.Dead, dispatch.Later, dispatch.Delivered} {
+		synctest.Test(t, func(t *testing.T) {
+			r, to := meteredRig(t), &ledger{answer: always(dispatch.Result{Verdict: dispatch.Outage})}
+			r.add([]string{"a", "a"})
+			defer r.run(to.settings())()
+			pass(2 * time.Minute)
+			began := make(chan string)
+			to.set(func(e dispatch.Event) dispatch.Result {
+				to.set(nil)
+				began <- e.EventID
+				time.Sleep(25 * time.Second)
+				return dispatch.Result{Verdict: verdict}
+			})
+			id := <-began
+			calls := to.calls
+			var discarded int
+			require.NoError(t, r.db.Update(t.Context(), func(tx *store.Tx) (err error) {
+				discarded, err = parked.Queue{Consumer: "c"}.Discard(t.Context(), tx, parked.AwaitsRetry, parked.Note{}, id)
+				return err
+			}))
+			require.Equal(t, 1, discarded)
+			written := r.written()
+			pass(24 * time.Second)
+			require.Equal(t, calls, to.calls)
+			require.Equal(t, written, r.written())
+			pass(time.Minute)
+			require.Equal(t, calls+1, to.calls)
+			require.Zero(t, r.number(`SELECT count(*) FROM outlog_parked`))
+		})
+	}
+}
+
+// TestManyTargetsShareTheirWrites: with receivers of random speeds, 30 targets write a few times as much as
+// one, and a reader who asks sees every success at once.
+func TestManyTargetsShareTheirWrites(t *testing.T) {
+	random := rand.New(rand.NewPCG(testkit.Seed(t), 5))
+	const backlog, events = 100, 61 // after the backlog, each target has pages of its own
+	cost := func(targets int) (written int64) {
+		synctest.Test(t, func(t *testing.T) {
+			r := meteredRig(t)
+			r.add(aggregates(backlog))
+			for i := range targets {
+				takes := time.Duration(random.IntN(500)) * time.Millisecond
+				to := &ledger{answer: func(dispatch.Event) dispatch.Result {
+					time.Sleep(takes)
+					return dispatch.Result{Verdict: dispatch.Delivered}
+				}}
+				defer r.runAs(fmt.Sprint("t", i), to.settings())()
+			}
+			pass(61 * time.Second)
+			before := r.written()
+			for _, id := range aggregates(events) {
+				r.add([]string{id})
+				pass(time.Second)
+			}
+			written = r.written() - before
+			dispatch.Flush(t.Context(), r.db)
+			require.EqualValues(t, targets*(backlog+events), r.number(`SELECT count(*) FROM outlog_inbox WHERE applied_at > 0`))
+			listed, err := delivery.Page{Consumer: "t0", State: delivery.Delivered, Limit: 1000}.List(t.Context(), r.db)
+			require.NoError(t, err)
+			require.Len(t, listed, backlog+events, "each delivery is listed, whether or not its response was kept")
+			require.NotZero(t, listed[0].Attempts)
+			require.NotNil(t, listed[1].At)
+		})
+		return written
+	}
+	ratio := float64(cost(30)) / float64(cost(1))
+	t.Logf("30 targets write %.1f times as much as one", ratio)
+	require.Less(t, ratio, 3.0)
+}
+
+// TestHangingTargetsStarveNoOther: targets that hang hold a bounded number of large events between them, and
+// one that starts later still delivers everything.
+func TestHangingTargetsStarveNoOther(t *testing.T) {
+	const targets, events, size = 16, 10, 700_000
+	synctest.Test(t, func(t *testing.T) {
+		r := newRig(t)
+		released := make(chan struct{})
+		hanging := &ledger{answer: func(dispatch.Event) dispatch.Result {
+			<-released
+			return dispatch.Result{Verdict: dispatch.Delivered}
+		}}
+		for i := range targets {
+			defer r.runAs(fmt.Sprint("t", i), hanging.settings())()
+		}
+		defer close(released)
+		synctest.Wait()
+		for _, id := range aggregates(events) {
+			require.NoError(t, r.db.Update(t.Context(), func(tx *store.Tx) error {
+				_, err := r.log.Append(t.Context(), tx, outbox.Event{AggregateType: "order", AggregateID: id, Type: "Placed", Data: id + strings.Repeat("x", size)})
+				return err
+			}))
+		}
+		pass(10 * time.Second)
+		require.GreaterOrEqual(t, hanging.calls, targets)
+		require.LessOrEqual(t, hanging.calls*size, 32<<20+targets*size)
+
+		healthy := &ledger{}
+		defer r.run(healthy.settings())()
+		pass(time.Second)
+		require.ElementsMatch(t, aggregates(events), healthy.accepted)
+	})
+}

@@ -1,0 +1,128 @@
+package flowcontrol
+
+import (
+	"cmp"
+	"context"
+	"log/slog"
+	"math/rand/v2"
+	"path/filepath"
+	"slices"
+	"sync"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"outlog/consumer"
+	"outlog/internal/engine/dispatch"
+	"outlog/outbox"
+	"outlog/store"
+)
+
+// receiver keeps a ledger of its calls.
+type receiver struct {
+	answer answer
+	began  time.Time
+	want   int           // events
+	done   chan struct{} // closed when they are accepted
+
+	mu                      sync.Mutex
+	random                  *rand.Rand
+	flying, refused, passed int       // calls
+	times                   []float64 // at which each event was accepted, in seconds
+}
+
+func newReceiver(seed uint64, want int, a answer) *receiver {
+	return &receiver{answer: a, began: time.Now(), want: want, done: make(chan struct{}), random: rand.New(rand.NewPCG(seed, 3))}
+}
+
+func (s *receiver) Send(_ context.Context, events []dispatch.Event) dispatch.Result {
+	took, r := s.begin(events)
+	time.Sleep(took)
+	if r.OK() {
+		s.mu.Lock()
+		defer s.mu.Unlock()
+		s.flying--
+	}
+	return r
+}
+
+// begin decides a call, and varies its duration by a tenth.
+func (s *receiver) begin(events []dispatch.Event) (time.Duration, dispatch.Result) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	t := time.Since(s.began).Seconds()
+	took, r := s.answer(t, s.flying, events)
+	took += time.Duration(s.random.Int64N(int64(took/5))) - took/10
+	if !r.OK() {
+		s.refused++
+		return took, r
+	}
+	s.flying++
+	s.passed++
+	for range events {
+		s.times = append(s.times, t)
+		if len(s.times) == s.want {
+			close(s.done)
+		}
+	}
+	return took, r
+}
+
+// rig is a log for targets.
+type rig struct {
+	t   *testing.T
+	db  *store.DB
+	log *outbox.Log
+}
+
+var silent = slog.New(slog.DiscardHandler)
+
+func newRig(t *testing.T) *rig {
+	return rigWith(t, store.Options{})
+}
+
+func rigWith(t *testing.T, o store.Options) *rig {
+	o.Path = filepath.Join(t.TempDir(), "outlog.db")
+	o.Synchronous = "NORMAL"
+	o.Logger = silent
+	db, err := store.Open(t.Context(), o)
+	require.NoError(t, err)
+	t.Cleanup(func() { require.NoError(t, db.Close()) })
+	log, err := outbox.Open(t.Context(), db)
+	require.NoError(t, err)
+	return &rig{t, db, log}
+}
+
+// add appends an event for each aggregate.
+func (r *rig) add(aggregates []string) {
+	events := make([]outbox.Event, len(aggregates))
+	for i, id := range aggregates {
+		events[i] = outbox.Event{AggregateType: "order", AggregateID: id, Type: "Placed", Data: i}
+	}
+	for part := range slices.Chunk(events, 1000) {
+		require.NoError(r.t, r.db.Update(r.t.Context(), func(tx *store.Tx) error {
+			_, err := r.log.Append(r.t.Context(), tx, part...)
+			return err
+		}))
+	}
+}
+
+// run starts a target with the default concurrency and back-off, and returns a function that stops it.
+func (r *rig) run(s dispatch.Settings) (stop func()) { return r.runAs("c", s) }
+
+func (r *rig) runAs(name string, s dispatch.Settings) (stop func()) {
+	s.Concurrency = 8
+	s.MaxAttempts = cmp.Or(s.MaxAttempts, 25)
+	s.BackoffMin, s.BackoffMax = 10*time.Second, 345*time.Minute
+	c, err := consumer.New(r.db, r.log, nil, consumer.Options{Name: name, Start: consumer.Beginning, Poll: 5 * time.Second, Logger: silent,
+		OutOfProcess: true, Routes: []consumer.Route{consumer.Dispatched(&s)}})
+	require.NoError(r.t, err)
+	ctx, cancel := context.WithCancel(r.t.Context())
+	ended := make(chan error, 1)
+	go func() { ended <- c.Run(ctx) }()
+	return func() {
+		cancel()
+		require.NoError(r.t, <-ended)
+	}
+}

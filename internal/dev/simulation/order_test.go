@@ -1,0 +1,311 @@
+//go:build unix
+
+package simulation
+
+import (
+	"database/sql"
+	"encoding/json"
+	"fmt"
+	"math/rand/v2"
+	"net/http"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"outlog/internal/dev/testkit"
+)
+
+// TestOrderLives has an operator steer one target during backlogs and failures. No event is accepted
+// after a newer one of its aggregate unless the operator has resent it, no event is missing that the
+// operator has not skipped, and no delayed event arrives before the operator has asked for it.
+func TestOrderLives(t *testing.T) {
+	onlyWholeOrSoak(t)
+	t.Parallel()
+	seed := testkit.Seed(t)
+	for n := range max(min(*lives, 3), *lives/3) {
+		t.Run(fmt.Sprint("life ", n), func(t *testing.T) {
+			t.Parallel()
+			s := newSteered(t, rand.New(rand.NewPCG(seed, uint64(n))))
+			for range testkit.Sized(1, 2) {
+				for _, i := range s.random.Perm(len(steering)) {
+					s.story = append(s.story, steering[i].name)
+					steering[i].do(s)
+					s.checkOrder()
+				}
+			}
+			s.rest()
+			s.service.stop()
+			s.checkOrder()
+			s.outlog(s.folder, "verify")
+		})
+	}
+}
+
+var steering = []struct {
+	name string
+	do   func(*steered)
+}{
+	{"commit", (*steered).commit},
+	{"wider types", (*steered).widen},
+	{"reset", (*steered).reset},
+	{"resend and retry", (*steered).resend},
+	{"delay", (*steered).delay},
+	{"delay", (*steered).delay},
+	{"end a delay", (*steered).endDelay},
+	{"receiver fails", func(s *steered) { s.crm.answer(some(status(http.StatusInternalServerError, ""))); s.commit() }},
+	{"kill", func(s *steered) { s.commit(); s.restart(func() {}); s.drain() }},
+	{"rest", (*steered).rest},
+}
+
+// steered is a life with one application and one target.
+type steered struct {
+	*life
+	app      *application
+	crm      *receiver
+	delayed  []int        // the ledger's indexes of the events that wait for their time
+	withheld map[int]bool // those, and the ones that were cancelled or skipped
+	resent   map[int]bool
+}
+
+func newSteered(t *testing.T, random *rand.Rand) *steered {
+	l := newLife(t, 0, random)
+	s := &steered{life: l, app: l.apps[0], crm: l.targets[0], withheld: map[int]bool{}, resent: map[int]bool{}}
+	s.targets = s.targets[:1]
+	s.setTypes("*")
+	s.start()
+	return s
+}
+
+func (s *steered) setTypes(types string) {
+	text := fmt.Sprintf("database: %s\nhttp: 127.0.0.1:0\ndeliver:\n  crm: { webhook: %q, types: %q, concurrency: 4, attempts: 1000, backoff: 20ms..200ms }\n",
+		filepath.Base(s.app.path), s.crm.url, types)
+	require.NoError(s.t, os.WriteFile(filepath.Join(s.folder, "outlog.yaml"), []byte(text), 0o600))
+}
+
+// add commits an event of each kind for one aggregate, and returns the ledger's index of the last.
+func (s *steered) add(aggregate string, kinds ...string) int {
+	for _, kind := range kinds {
+		n, e := s.enter(s.app)
+		e.aggregate, e.kind = aggregate, kind
+		s.app.insert(nil, e, n, payloadOf(n))
+	}
+	return len(s.ledger) - 1
+}
+
+func (s *steered) commit() {
+	s.app.exec(`BEGIN IMMEDIATE`)
+	for range 5 + s.random.IntN(20) {
+		n, e := s.enter(s.app)
+		s.app.insert(nil, e, n, payloadOf(n))
+	}
+	s.app.exec(`COMMIT`)
+}
+
+// number reads a number from the log.
+func (s *steered) number(query string) (n int64) {
+	db, err := sql.Open("sqlite", "file:"+filepath.Join(s.directory(), "outlog.db")+"?mode=ro&_pragma=busy_timeout(60000)")
+	require.NoError(s.t, err)
+	defer db.Close()
+	require.NoError(s.t, db.QueryRow(query).Scan(&n))
+	return n
+}
+
+func (s *steered) awaitImport() {
+	s.await("the import", testkit.Limit, func() bool { return s.number(`SELECT count(*) FROM outbox`) == int64(len(s.ledger)) })
+}
+
+// idOf returns the id of the ledger's event n, which is at position n+1 of the log.
+func (s *steered) idOf(n int) string {
+	s.awaitImport()
+	var e arrival
+	require.NoError(s.t, json.Unmarshal([]byte(s.outlog(s.folder, "events", "--json", "--after", fmt.Sprint(n), "--limit", "1")), &e))
+	return e.EventID
+}
+
+// drain repairs the receiver, ends all delays, and waits until the target has finished every event.
+func (s *steered) drain() {
+	s.crm.answer(healthy)
+	for len(s.delayed) > 0 {
+		s.endDelay()
+	}
+	s.awaitImport()
+	s.await("the target to finish", testkit.Limit, func() bool {
+		return s.number(`SELECT position - (SELECT count(*) FROM outlog_parked) FROM outlog_consumers`) == int64(len(s.ledger))
+	})
+	require.Empty(s.t, s.missing())
+}
+
+// rest checks that a target with nothing to send makes no checkpoints.
+func (s *steered) rest() {
+	s.drain()
+	const checkpoint = `SELECT checkpoint FROM outlog_consumers`
+	before := s.number(checkpoint)
+	time.Sleep(300 * time.Millisecond)
+	require.Equal(s.t, before, s.number(checkpoint))
+}
+
+// slowly is a receiver that needs some time for each event.
+var slowly = behaviour{respond: func(http.ResponseWriter, *http.Request, arrival) bool {
+	time.Sleep(10 * time.Millisecond)
+	return true
+}}
+
+// widen adds a type during a backlog, in which one busy aggregate holds the cursor back. It then
+// follows the warning's advice, after which nothing is missing.
+func (s *steered) widen() {
+	s.drain()
+	s.setTypes("Paid")
+	s.outlog(s.folder, "reload")
+	s.crm.answer(slowly)
+	first := len(s.ledger)
+	s.app.exec(`BEGIN IMMEDIATE`)
+	s.add(fmt.Sprint("busy-", first), slices.Repeat([]string{"Paid"}, 60)...)
+	for i := range 60 {
+		s.add(fmt.Sprint("order-", first, "-", i%30), "Placed", "Paid")
+	}
+	s.app.exec(`COMMIT`)
+	sent := s.crm.requests() + 10 + s.random.IntN(30)
+	s.await("some deliveries", testkit.Limit, func() bool { return s.crm.requests() >= sent })
+	s.setTypes("*")
+	var reloaded struct{ Warnings []string }
+	require.NoError(s.t, json.Unmarshal([]byte(s.outlog(s.folder, "reload", "--json")), &reloaded))
+	passed := s.number(`SELECT coalesce(max(through_position), 0) FROM outlog_skips`) // on a slow machine, the cursor may have got there
+	for n, e := range s.ledger[first:] {
+		e.mayLack = e.kind == "Placed"
+		s.withheld[first+n] = e.mayLack && int64(first+n) < passed
+	}
+	s.drain()
+	s.checkOrder()
+
+	var leftOut, passedOver []int
+	got := s.crm.got()
+	for n := first; n < len(s.ledger); n++ {
+		if _, arrived := got[n]; !arrived && s.withheld[n] {
+			passedOver = append(passedOver, n)
+		} else if !arrived {
+			leftOut = append(leftOut, n)
+		}
+	}
+	if at := slices.IndexFunc(reloaded.Warnings, func(w string) bool { return strings.Contains(w, "`outlog targets reset") }); at < 0 {
+		require.Empty(s.t, passedOver, "no warning counts the events that the cursor had passed")
+	} else {
+		var counted int
+		_, err := fmt.Sscanf(reloaded.Warnings[at], "crm leaves out %d earlier", &counted)
+		require.NoError(s.t, err)
+		require.GreaterOrEqual(s.t, counted, len(passedOver))
+		require.LessOrEqual(s.t, counted, len(s.ledger)-len(got), "it may count what earlier steps have left out, but nothing that has arrived")
+		reloaded.Warnings = slices.Delete(reloaded.Warnings, at, at+1)
+	}
+	if len(leftOut) == 0 {
+		require.Empty(s.t, reloaded.Warnings)
+		return
+	}
+	require.Len(s.t, reloaded.Warnings, 1)
+	require.Contains(s.t, reloaded.Warnings[0], fmt.Sprintf("leaves out %d event", len(leftOut)))
+	advice := strings.Fields(strings.Split(reloaded.Warnings[0], "`")[1])
+	for n := range s.ledger { // the period begins at a whole second
+		s.resent[n] = true
+	}
+	for _, n := range leftOut {
+		s.ledger[n].mayLack = false
+	}
+	s.outlog(s.folder, advice[1:]...)
+	s.drain()
+}
+
+// reset skips a backlog while the receiver hangs, and commits more before the reset can be carried out.
+func (s *steered) reset() {
+	free := make(chan struct{})
+	s.crm.answer(behaviour{respond: func(http.ResponseWriter, *http.Request, arrival) bool { <-free; return true }})
+	defer s.crm.answer(slowly)
+	s.commit()
+	s.awaitImport()
+	s.outlog(s.folder, "targets", "reset", "crm", "--to", "now", "--no-wait")
+	for _, e := range s.ledger {
+		e.mayLack = true
+	}
+	s.delayed = nil
+	s.commit()
+	s.awaitImport()
+	close(free)
+	s.await("the reset", testkit.Limit, func() bool { return s.number(`SELECT count(*) FROM outlog_requests WHERE done_at = 0`) == 0 })
+}
+
+// resend sends an event again while the next one of its aggregate fails, and retries that one.
+func (s *steered) resend() {
+	aggregate := fmt.Sprint(healthyAggregate, len(s.ledger))
+	first := s.add(aggregate, "Paid")
+	id := s.idOf(first)
+	s.await("the first event", testkit.Limit, func() bool { return strings.Contains(s.outlog(s.folder, "explain", id, "--json"), `"state":"applied"`) })
+	s.crm.answer(behaviour{respond: func(w http.ResponseWriter, r *http.Request, a arrival) bool {
+		if a.Payload.N == first+1 {
+			w.WriteHeader(http.StatusInternalServerError)
+			return false
+		}
+		return slowly.respond(w, r, a)
+	}})
+	second := s.idOf(s.add(aggregate, "Paid"))
+	s.await("its failure", testkit.Limit, func() bool {
+		return strings.Contains(s.outlog(s.folder, "explain", second, "--json"), `"failing":true`)
+	})
+	s.add(aggregate, "Paid")
+	s.resent[first] = true
+	s.outlog(s.folder, "resend", "--target", "crm", id)
+	s.outlog(s.folder, "retry", second)
+	other := s.add(fmt.Sprint(healthyAggregate, len(s.ledger)), "Paid")
+	s.await("another aggregate's event", testkit.Limit, func() bool { _, ok := s.crm.got()[other]; return ok })
+}
+
+// delay commits an event for next week, with others behind it, and checks that no selection of many
+// events takes it.
+func (s *steered) delay() {
+	n, e := s.enter(s.app)
+	headers := fmt.Sprintf(`{"not_before":%q}`, time.Now().Add(7*24*time.Hour).UTC().Format(time.RFC3339))
+	s.app.exec(`INSERT INTO outbox (aggregate_type, aggregate_id, type, payload, headers) VALUES ('order', ?, ?, ?, ?)`, e.aggregate, e.kind, payloadOf(n), headers)
+	s.delayed = append(s.delayed, n)
+	s.withheld[n] = true
+	s.add(e.aggregate, "Paid")
+	s.awaitImport()
+	s.outlog(s.folder, "retry", "--all")
+	s.outlog(s.folder, "retry", "--target", "crm")
+}
+
+// endDelay sends any delayed event now, or cancels it.
+func (s *steered) endDelay() {
+	if len(s.delayed) == 0 {
+		return
+	}
+	i := s.random.IntN(len(s.delayed))
+	n := s.delayed[i]
+	s.delayed = slices.Delete(s.delayed, i, i+1)
+	if s.random.IntN(2) == 0 {
+		s.ledger[n].mayLack = true
+		require.Equal(s.t, "1 discarded\n", s.outlog(s.folder, "discard", s.idOf(n), "--reason", "paid already"))
+		return
+	}
+	s.checkOrder()
+	s.withheld[n] = false
+	require.Equal(s.t, "1 retried\n", s.outlog(s.folder, "retry", s.idOf(n)))
+}
+
+// checkOrder compares the accepted events with the ledger. An event may repeat the last one of its
+// aggregate, as after a kill.
+func (s *steered) checkOrder() {
+	last := map[string]int{}
+	for _, a := range s.crm.all() {
+		n := a.Payload.N
+		require.False(s.t, s.withheld[n], "event %d must not be sent", n)
+		if !a.accepted {
+			continue
+		}
+		if !s.resent[n] {
+			require.LessOrEqual(s.t, last[a.AggregateID], n, "the events of %s are out of order", a.AggregateID)
+		}
+		last[a.AggregateID] = max(last[a.AggregateID], n)
+	}
+}

@@ -1,0 +1,96 @@
+package consumerstate
+
+import (
+	"context"
+	"fmt"
+
+	"outlog/internal/base/private"
+	"outlog/store"
+)
+
+// An event is applied if no parked row says otherwise and its inbox row is
+// there, or the cursor is past it. So inbox rows below the cursor are only a
+// second proof, and old ones can go. What keeps that true:
+//
+//   - rows go in log order, up to outlog_consumers.inbox_through, which stays
+//     below the cursor and below every parked event of the consumer;
+//   - a reset, the only thing that moves a cursor back, undoes the effects of
+//     the events it will handle again, and lowers inbox_through to its target.
+
+// Forget deletes the consumers' records of having applied a range of events. The range is
+// after < position <= through. Call Forget before outbox.Log.Prune deletes these events,
+// in the same transaction.
+func Forget(ctx context.Context, tx *store.Tx, after, through int64) error {
+	_, err := tx.ExecContext(ctx, `DELETE FROM outlog_inbox WHERE (consumer, event_id) IN (
+		SELECT c.name, o.event_id FROM outlog_consumers c CROSS JOIN outbox o
+		 WHERE o.position > ?1 AND o.position <= ?2)`, after, through)
+	if err != nil {
+		return fmt.Errorf("forget inbox rows: %w", err)
+	}
+	return nil
+}
+
+// inboxSpan reads what a consumer's inbox may lose: the rows of the events
+// after from, up to through, which is window positions below what it needs.
+// It searches the parked events by state, because no index has all of them in log order.
+const inboxSpan = `SELECT max(c.inbox_through, c.start_position, m.pruned_through),
+	min(c.position, coalesce((SELECT min(position) - 1 FROM (
+		SELECT min(position) AS position FROM outlog_parked INDEXED BY outlog_parked_dead WHERE consumer = ?1 AND state = 'dead'
+		UNION ALL SELECT min(position) FROM outlog_parked INDEXED BY outlog_parked_due WHERE consumer = ?1 AND state = 'running'
+		UNION ALL SELECT min(position) FROM outlog_parked INDEXED BY outlog_parked_waiting WHERE consumer = ?1 AND state = 'retrying'
+		UNION ALL SELECT min(position) FROM outlog_parked INDEXED BY outlog_parked_waiting WHERE consumer = ?1 AND state = 'blocked'
+		UNION ALL SELECT min(position) FROM outlog_parked INDEXED BY outlog_parked_waiting WHERE consumer = ?1 AND state = 'delayed')), c.position)) - ?2
+	FROM outlog_consumers c, outlog_meta m WHERE c.name = ?1`
+
+// TrimInbox deletes old rows from a consumer's inbox, the table that records which events
+// it has applied. One call covers up to limit events, and reports whether more rows can
+// be deleted.
+//
+// TrimInbox keeps the rows of the last window positions before the consumer's cursor. If
+// an earlier event is still unfinished, the window ends at that event instead. TrimInbox
+// does nothing until at least limit positions can be trimmed.
+func TrimInbox(ctx context.Context, db *store.DB, name string, window int64, limit int) (more bool, err error) {
+	var from, through int64
+	found, err := store.Found(private.Reader(db).QueryRowContext(ctx, inboxSpan, name, window), &from, &through)
+	if err != nil {
+		return false, err
+	}
+	if !found || through-from < int64(limit) {
+		return false, nil
+	}
+	err = db.UpdateLazy(ctx, func(tx *store.Tx) error {
+		more = false
+		if found, err = store.Found(tx.QueryRowContext(ctx, inboxSpan, name, window), &from, &through); err != nil {
+			return err
+		}
+		if !found || through <= from {
+			return nil
+		}
+		var last int64 // of limit events; positions may have gaps
+		full, err := store.Found(tx.QueryRowContext(ctx, `SELECT position FROM outbox WHERE position > ? AND position <= ? ORDER BY position LIMIT 1 OFFSET ?`,
+			from, through, limit-1), &last)
+		if err != nil {
+			return err
+		}
+		more = full
+		if full {
+			through = last
+		}
+		if _, err := tx.ExecContext(ctx, `DELETE FROM outlog_inbox WHERE consumer = ?1 AND event_id IN (
+			SELECT event_id FROM outbox WHERE position > ?2 AND position <= ?3)`, name, from, through); err != nil {
+			return err
+		}
+		n, err := store.Affected(tx.ExecContext(ctx, `UPDATE outlog_consumers SET inbox_through = ?1 WHERE name = ?2 AND position >= ?1`, through, name))
+		if err != nil {
+			return err
+		}
+		if n != 1 {
+			return fmt.Errorf("the cursor is below %d", through)
+		}
+		return err
+	})
+	if err != nil {
+		return false, fmt.Errorf("trim the inbox of %s: %w", name, err)
+	}
+	return more, nil
+}

@@ -1,0 +1,67 @@
+package consumerstate
+
+import (
+	"context"
+	"database/sql"
+	"encoding/json"
+	"fmt"
+
+	"outlog/store"
+)
+
+// Identity is the names of a stored consumer.
+type Identity struct {
+	// Name is the one under which it ran last, and under which its rows are stored.
+	Name string
+	// All has every name that leads to it. The ids of the events that it appends derive from the first.
+	All []string
+}
+
+// Find returns the stored consumers to which one of two names leads.
+func Find(ctx context.Context, q store.Querier, name, formerly string) ([]Identity, error) {
+	found, err := store.All(ctx, q, func(rows *sql.Rows, i *Identity) error {
+		var all []byte
+		if err := rows.Scan(&i.Name, &all); err != nil {
+			return err
+		}
+		return json.Unmarshal(all, &i.All)
+	}, `SELECT name, iif(names = '[]', json_array(name), names) FROM outlog_consumers
+		WHERE name IN (?1, ?2) OR EXISTS (SELECT 1 FROM json_each(names) WHERE value IN (?1, ?2)) ORDER BY name`, name, formerly)
+	if err != nil {
+		return nil, fmt.Errorf("look up consumer %s: %w", name, err)
+	}
+	return found, nil
+}
+
+// consumerTables are the tables that have a consumer's name in the column consumer.
+var consumerTables = []string{"outlog_attempts", "outlog_inbox", "outlog_minutes", "outlog_parked", "outlog_progress", "outlog_requests", "outlog_responses", "outlog_skips"}
+
+// Rename moves all rows of a consumer to another name, and stores the names that lead to it. The
+// consumer must not be running, and its tail must be stored. It rewrites the consumer's whole inbox.
+func Rename(ctx context.Context, tx *store.Tx, from string, to Identity) error {
+	all, err := json.Marshal(to.All)
+	if err != nil {
+		return err
+	}
+	if _, err := tx.ExecContext(ctx, `UPDATE outlog_consumers SET name = ?2, names = ?3 WHERE name = ?1`, from, to.Name, string(all)); err != nil {
+		return err
+	}
+	for _, table := range consumerTables {
+		if _, err := tx.ExecContext(ctx, `UPDATE `+table+` SET consumer = ?2 WHERE consumer = ?1`, from, to.Name); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// Life says when a stored consumer first ran, and when its row last changed, in microseconds.
+type Life struct {
+	Name        string
+	First, Last int64
+}
+
+// Lives returns the life of each stored consumer, by name.
+func Lives(ctx context.Context, q store.Querier) ([]Life, error) {
+	return store.All(ctx, q, func(rows *sql.Rows, l *Life) error { return rows.Scan(&l.Name, &l.First, &l.Last) },
+		`SELECT name, created_at, updated_at FROM outlog_consumers ORDER BY name`)
+}

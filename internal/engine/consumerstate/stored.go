@@ -1,0 +1,69 @@
+// Package consumerstate reads and changes the stored state of consumers, for the parts of outlog that do not
+// run them.
+package consumerstate
+
+import (
+	"context"
+	"database/sql"
+	"fmt"
+	"time"
+
+	"outlog/internal/engine/parked"
+	"outlog/outbox"
+	"outlog/store"
+)
+
+// Names returns the sorted names of the consumers that have run on this database.
+func Names(ctx context.Context, db store.Querier) (names []string, err error) {
+	names, err = store.All(ctx, db, func(rows *sql.Rows, name *string) error { return rows.Scan(name) }, `SELECT name FROM outlog_consumers ORDER BY name`)
+	if err != nil {
+		return nil, fmt.Errorf("list consumers: %w", err)
+	}
+	return names, nil
+}
+
+// Recover marks all consumers of db as stopped, because a crash may have left them marked
+// as running. Call it after this process has become the owner of db, and before any
+// consumer runs.
+func Recover(ctx context.Context, db *store.DB) error {
+	err := db.Update(ctx, func(tx *store.Tx) error {
+		_, err := tx.ExecContext(ctx, `UPDATE outlog_consumers SET running = 0, died = 1 WHERE running = 1`)
+		return err
+	})
+	if err != nil {
+		return fmt.Errorf("mark the consumers as stopped: %w", err)
+	}
+	return nil
+}
+
+// Late notifies all consumers that a mirror has received the event r out of order, after
+// events with higher positions. Call it in the transaction that inserts r.
+//
+// A consumer that is already past the position of r gets r next. It may have handled
+// later events of the same aggregate by then. Any other consumer reads its current batch
+// again.
+func Late(ctx context.Context, tx *store.Tx, r *outbox.Record) error {
+	names, err := store.All(ctx, tx, func(rows *sql.Rows, name *string) error { return rows.Scan(name) }, `SELECT name
+		FROM outlog_consumers, (SELECT ?2 AS type, ?4 AS aggregate_type) o WHERE start_position < ?1 AND position >= ?1 AND `+Gets("o", "types")+`
+		  AND NOT EXISTS (SELECT 1 FROM outlog_inbox WHERE consumer = name AND event_id = ?3)`, r.Position, r.Type, r.EventID, r.AggregateType)
+	for _, name := range names {
+		if err == nil {
+			err = parked.Queue{Consumer: name}.Park(ctx, tx, r, parked.Wait{State: parked.Retrying, Reason: "it came late on the stream"})
+		}
+	}
+	if err == nil {
+		_, err = tx.ExecContext(ctx, `UPDATE outlog_consumers SET unordered_through = max(unordered_through, position, ahead_through)
+			WHERE start_position < ?1 AND max(position, ahead_through) >= ?1`, r.Position)
+	}
+	if err != nil {
+		return fmt.Errorf("tell consumers of a late event: %w", err)
+	}
+	return nil
+}
+
+// WithdrawReset cancels a reset request that has not been executed yet. It returns false
+// if it is too late; AwaitReset then returns the result.
+func WithdrawReset(ctx context.Context, tx outbox.Execer, id int64, now time.Time) (bool, error) {
+	n, err := store.Affected(tx.ExecContext(ctx, `UPDATE outlog_requests SET done_at = ?, error = 'withdrawn' WHERE id = ? AND done_at = 0`, now.UnixMicro(), id))
+	return n == 1, err
+}

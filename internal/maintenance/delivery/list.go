@@ -1,0 +1,231 @@
+package delivery
+
+import (
+	"cmp"
+	"context"
+	"database/sql"
+	"errors"
+	"fmt"
+	"slices"
+	"time"
+
+	"outlog/internal/base/private"
+	"outlog/internal/engine/consumerstate"
+	"outlog/internal/engine/parked"
+	"outlog/outbox"
+	"outlog/store"
+)
+
+// ErrState is returned for a state that cannot be listed.
+var ErrState = errors.New("unknown state")
+
+// Delivery is one event for one consumer.
+type Delivery struct {
+	Link
+	Consumer string
+	Standing
+	Facts    Facts // on which Standing is based
+	Attempts int
+	Status   int // of the last response, 0 if there is none
+	Duration time.Duration
+	Answer   string     // the last response or error, or why it waits
+	At       *time.Time // of the last attempt
+	NextAt   *time.Time // of the next one, if it has a time
+
+	order   int64 // within its state
+	headers string
+}
+
+// Summary returns Answer as one line.
+func (d Delivery) Summary() string {
+	if d.Is == Delivered { // a success is stored without a first line of outlog's own
+		return parked.Summary("\n" + d.Answer)
+	}
+	return parked.Summary(d.Answer)
+}
+
+// Page selects a page of one consumer's deliveries.
+type Page struct {
+	Consumer    string
+	State       State
+	Fingerprint string // of failing and dead ones; "": any error
+	Filter
+	Offset, Limit int
+}
+
+const (
+	eventColumns  = `o.event_id, o.position, o.type, o.aggregate_type, o.aggregate_id, o.aggregate_version, o.created_at, o.headers`
+	parkedColumns = eventColumns + `, ` + rowColumns + `, k.attempts, k.status, k.duration_us, k.last_error, nullif(k.failed_at, 0), iif(k.failing_since > 0, k.failing_since, o.position)`
+	noRow         = `, '', 0, 0, 0, 0, 0, NULL, 0`
+	onePage       = ` LIMIT ?3 OFFSET ?4`
+)
+
+var fromParked = ` FROM outlog_parked k CROSS JOIN outbox o ON o.position = k.position WHERE k.consumer = ?1 AND (?2 = '' OR k.fingerprint = ?2) AND ` + matches("k.status") + ` AND `
+
+// waitingIn selects enough parked events of a state that have not failed to fill a page.
+func waitingIn(state string) string {
+	return `SELECT * FROM (SELECT ` + parkedColumns + fromParked + `k.state = '` + state + `' AND k.failing_since = 0 ORDER BY k.position LIMIT ?3 + ?4) UNION ALL `
+}
+
+// deliveryQueries has the query of each state. None reads more than its page needs, apart from
+// events of other types.
+var deliveryQueries = map[State]string{
+	Dead:    `SELECT ` + parkedColumns + fromParked + `k.state = 'dead' ORDER BY k.position` + onePage,
+	Failing: `SELECT ` + parkedColumns + fromParked + `k.failing_since > 0 ORDER BY k.failing_since` + onePage,
+	Waiting: waitingIn(parked.Running) + waitingIn(parked.Retrying) + waitingIn(parked.Blocked) + waitingIn(parked.Delayed) +
+		`SELECT * FROM (SELECT ` + eventColumns + noRow + `, 0, 0, 0, '', NULL, o.position` + fromLog + isUnread + ` AND NOT ` + parked.IsSuperseded + ` AND ` + matches("0") + ` ORDER BY o.position LIMIT ?3 + ?4) ORDER BY 2` + onePage,
+	Delivered: `SELECT ` + eventColumns + noRow + `, r.attempt, r.status, r.duration_us, r.answer, r.at, -r.at
+		FROM outlog_responses r CROSS JOIN outbox o ON o.position = r.position WHERE r.consumer = ?1 AND r.failed = 0 AND ?2 = '' AND ` + matches("r.status") + ` ORDER BY r.seq DESC` + onePage,
+}
+
+// deliveredFromLog is for consumers without a response for each success: those that apply events in the
+// database, those of earlier versions, and many targets.
+var deliveredFromLog = `WITH r AS MATERIALIZED (SELECT position, attempt, status, duration_us, answer, max(at) AS at FROM outlog_responses
+		WHERE consumer = ?1 AND failed = 0 GROUP BY position)
+	SELECT ` + eventColumns + noRow + `, coalesce(r.attempt, EXISTS (SELECT 1 FROM outlog_responses WHERE consumer = ?1 AND failed = 0)), coalesce(r.status, 0), coalesce(r.duration_us, 0), coalesce(r.answer, ''),
+		coalesce(r.at, (SELECT applied_at FROM outlog_inbox i WHERE i.consumer = ?1 AND i.event_id = o.event_id)), -o.created_at
+	FROM (SELECT ` + eventColumns + fromLog + wasOffered + ` AND ?2 = '' AND NOT ` + wasNotSent + ` AND ` + matches("coalesce((SELECT status FROM r WHERE ?8 > 0 AND r.position = o.position), 0)") + `
+		ORDER BY o.position DESC` + onePage + `) o LEFT JOIN r USING (position) ORDER BY o.position DESC`
+
+// List returns the page: delivered events newest first, all others oldest first.
+func (s Page) List(ctx context.Context, db *store.DB) ([]Delivery, error) {
+	query, ok := deliveryQueries[s.State]
+	if !ok {
+		return nil, fmt.Errorf("%w %q; use waiting, failing, dead or delivered", ErrState, s.State)
+	}
+	if s.State == Delivered {
+		var complete bool
+		if err := private.Reader(db).QueryRowContext(ctx, `SELECT EXISTS (SELECT 1 FROM outlog_responses WHERE consumer = ? AND failed = 0)
+			AND (SELECT count(*) FROM outlog_consumers) <= ?`, s.Consumer, parked.FewTargets).Scan(&complete); err != nil {
+			return nil, fmt.Errorf("list %s deliveries: %w", s.State, err)
+		}
+		if !complete {
+			query = deliveredFromLog
+		}
+	}
+	facts, err := factsOfConsumer(ctx, private.Reader(db), s.Consumer)
+	if err != nil {
+		return nil, fmt.Errorf("list %s deliveries: %w", s.State, err)
+	}
+	facts.unparked = s.State
+	list, err := store.All(ctx, private.Reader(db), func(rows *sql.Rows, d *Delivery) error {
+		var created, micros int64
+		var at sql.Null[int64]
+		event := []any{&d.EventID, &d.Position, &d.Type, &d.AggregateType, &d.AggregateID, &d.AggregateVersion, &created, &d.headers}
+		err := rows.Scan(slices.Concat(event, facts.row.fields(), []any{&d.Attempts, &d.Status, &micros, &d.Answer, &at, &d.order})...)
+		d.Consumer = s.Consumer
+		d.Facts = facts
+		d.Standing = facts.At(db.Now())
+		if d.Answer == parked.WaitsInLine && d.Why != EarlierEvent { // its row keeps that text when its turn comes
+			d.Answer = ""
+		}
+		d.CreatedAt = instant(created)
+		d.Duration = time.Duration(micros) * time.Microsecond
+		d.At = optional(at)
+		d.NextAt = optional(facts.row.next)
+		return err
+	}, query, append([]any{s.Consumer, s.Fingerprint, s.Limit, s.Offset}, s.args()...)...)
+	if err != nil {
+		return nil, fmt.Errorf("list %s deliveries: %w", s.State, err)
+	}
+
+	for i := 0; s.State == Waiting && i < len(list); i++ {
+		d := &list[i]
+		event := outbox.Record{Position: d.Position, EventID: d.EventID, RawHeaders: d.headers, CreatedAt: d.CreatedAt}
+		if err := d.Facts.AddDelay(ctx, private.Reader(db), s.Consumer, &event, db.Now()); err != nil {
+			return nil, fmt.Errorf("list %s deliveries: %w", s.State, err)
+		}
+		d.Standing = d.Facts.At(db.Now())
+	}
+	return list, nil
+}
+
+// Across returns the page for several consumers and states instead of its own. The states follow
+// each other. It reads Offset more deliveries of each than it returns.
+func (s Page) Across(ctx context.Context, db *store.DB, consumers []string, states []State) (all []Delivery, err error) {
+	one := s
+	one.Offset, one.Limit = 0, s.Offset+s.Limit
+	for _, one.State = range states {
+		first := len(all)
+		for _, one.Consumer = range consumers {
+			list, err := one.List(ctx, db)
+			if err != nil {
+				return nil, err
+			}
+			all = append(all, list...)
+		}
+		slices.SortStableFunc(all[first:], func(a, b Delivery) int { return cmp.Compare(a.order, b.order) })
+	}
+	return all[min(s.Offset, len(all)):min(one.Limit, len(all))], nil
+}
+
+// Offered is an event that was delivered, skipped by when, or overtaken.
+type Offered struct {
+	Position int64
+	Skipped  bool // it was not delivered
+}
+
+// ListOffered returns those of a consumer's events at the positions from first and below beyond
+// that were appended in a period, given in microseconds. It leaves out superseded events, which are never sent again.
+func ListOffered(ctx context.Context, q store.Querier, name string, first, beyond, since, until int64) ([]Offered, error) {
+	return store.All(ctx, q, func(rows *sql.Rows, e *Offered) error { return rows.Scan(&e.Position, &e.Skipped) },
+		`SELECT o.position, `+wasNotSent+fromLog+`o.position >= ?2 AND o.position < ?3 AND o.created_at BETWEEN ?4 AND ?5 AND `+wasOffered+`
+			AND NOT `+parked.IsSuperseded+` ORDER BY o.position`,
+		name, first, beyond, since, until)
+}
+
+// Undelivered counts a consumer's events of one type.
+type Undelivered struct {
+	Type string
+	Open int64 // waiting or failing
+	Dead int64
+	// Delayed counts those of Open that have a not_before.
+	Delayed int64
+}
+
+// CountUndelivered counts a consumer's waiting, failing and dead events exactly, by type. It reads all of them.
+func CountUndelivered(ctx context.Context, q store.Querier, name string) ([]Undelivered, error) {
+	return store.All(ctx, q, func(rows *sql.Rows, u *Undelivered) error { return rows.Scan(&u.Type, &u.Open, &u.Dead, &u.Delayed) },
+		`SELECT type, sum(NOT dead), sum(dead), sum(delayed AND NOT dead) FROM (
+			SELECT o.type, 0 AS dead, `+parked.HasNotBefore+` AS delayed`+fromLog+isUnread+` AND NOT `+parked.IsSuperseded+`
+			UNION ALL SELECT o.type, k.state = 'dead', `+parked.HasNotBefore+`
+			FROM outlog_parked k CROSS JOIN outbox o ON o.position = k.position WHERE k.consumer = ?1) GROUP BY type`, name)
+}
+
+// CountLeftOut counts the events in the log that a consumer has skipped without its when. It
+// reads all events of the skipped ranges.
+func CountLeftOut(ctx context.Context, q store.Querier, name string) (n int64, err error) {
+	err = q.QueryRowContext(ctx, `SELECT count(DISTINCT o.position) FROM outlog_consumers c CROSS JOIN outlog_skips s CROSS JOIN outbox o
+		WHERE c.name = ?1 AND s.consumer = ?1 AND `+inSkip+` AND `+takes+` AND NOT `+parked.IsPassed, name).Scan(&n)
+	return n, err
+}
+
+// CountPassedOver counts the events up to a consumer's cursor that it takes now, and that it has
+// skipped because its earlier patterns (a JSON array) lacked their type. It also returns the first position.
+func CountPassedOver(ctx context.Context, q store.Querier, name, earlier string) (n, first int64, err error) {
+	err = q.QueryRowContext(ctx, `SELECT count(DISTINCT o.position), coalesce(min(o.position), 0) FROM outlog_consumers c CROSS JOIN outlog_skips s CROSS JOIN outbox o
+		WHERE c.name = ?1 AND s.consumer = ?1 AND s.type <> '' AND `+inSkip+` AND `+takes+` AND NOT `+consumerstate.Takes("o.type", "?2")+` AND NOT `+parked.IsPassed,
+		name, earlier).Scan(&n, &first)
+	return n, first, err
+}
+
+// CountOvertaken counts a consumer's overtaken events after a position (see Overtaken), and
+// returns when the earliest was appended.
+func CountOvertaken(ctx context.Context, q store.Querier, name string, after int64) (n int64, since time.Time, err error) {
+	var at int64
+	err = q.QueryRowContext(ctx, `SELECT count(*), coalesce(min(o.created_at), 0)`+fromLog+`o.position > ?2 AND o.position <= c.ahead_through AND `+isOvertaken,
+		name, after).Scan(&n, &at)
+	return n, instant(at), err
+}
+
+// CountReset returns how many events a reset to a position would skip, and how many it would
+// repeat.
+func CountReset(ctx context.Context, q store.Querier, name string, to int64) (skipped, repeated int64, err error) {
+	err = q.QueryRowContext(ctx, `SELECT (SELECT count(*)`+fromLog+`o.position <= ?2 AND `+isUnread+`)
+			+ (SELECT count(*) FROM outlog_consumers c CROSS JOIN outlog_parked k WHERE c.name = ?1 AND c.resendable
+				AND (c.position < ?2 OR ?2 >= (SELECT max(position) FROM outbox))
+				AND k.consumer = ?1 AND k.position <= ?2 AND k.state <> 'dead'),
+		(SELECT count(*)`+fromLog+`o.position > ?2 AND o.position <= max(c.position, c.ahead_through) AND `+takes+`
+			AND (o.position <= c.position OR `+parked.IsPassed+`))`, name, to).Scan(&skipped, &repeated)
+	return skipped, repeated, err
+}

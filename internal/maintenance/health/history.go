@@ -1,0 +1,179 @@
+package health
+
+import (
+	"context"
+	"database/sql"
+	"encoding/json"
+	"fmt"
+	"strings"
+	"time"
+
+	"outlog/internal/base/private"
+	"outlog/internal/maintenance/health/rules"
+	"outlog/outbox"
+	"outlog/store"
+)
+
+// Happening is something that a person or a process did to a log, or a trouble
+// that the node had.
+type Happening struct {
+	ID       int64     `json:"id"`
+	At       time.Time `json:"at"`
+	What     string    `json:"what"`     // started, stopped, trouble, recovered, paused, resumed, reset, removed, redriven, retried, resent, discarded
+	Consumer string    `json:"consumer"` // "" if it is about none
+	EventID  string    `json:"event_id"` // "" if it is about none
+	Detail   string    `json:"detail"`
+	User     string    `json:"user,omitempty"`   // the operator, if known
+	Events   int64     `json:"events,omitempty"` // how many events an action on several has changed
+	// Incident says what a trouble or a recovery is about. It is nil in entries of earlier formats.
+	Incident *Key `json:"incident,omitempty"`
+}
+
+// notified is what the history calls a notification that was sent.
+const notified = "notified"
+
+// Well is the summary of a log in which nothing needs attention.
+const Well = "Events are flowing."
+
+// lastMessageWasBad reports whether a notification was sent, and the last one was no all-clear. It is for logs of
+// earlier formats, which have only the summaries.
+func lastMessageWasBad(ctx context.Context, q store.Querier) (bad bool, err error) {
+	_, err = store.Found(q.QueryRowContext(ctx, `SELECT error NOT IN (?, 'Events move.') FROM outlog_attempts INDEXED BY outlog_attempts_history
+		WHERE `+isHistory+` AND outcome = 'notified' ORDER BY id DESC LIMIT 1`, Well), &bad)
+	return bad, err
+}
+
+// isHistory is the condition of the index outlog_attempts_history.
+const isHistory = `outcome <> 'failed' AND (outcome <> 'reset' OR event_id = '') AND part_of = 0`
+
+// Note adds a happening to the history, unless an earlier try has done so.
+func Note(ctx context.Context, tx outbox.Execer, at time.Time, what, detail string) error {
+	_, err := tx.ExecContext(ctx, `INSERT INTO outlog_attempts (at, outcome, error) SELECT ?1, ?2, ?3 WHERE NOT EXISTS (SELECT 1 FROM outlog_attempts
+		WHERE id > (SELECT max(id) FROM outlog_attempts) - 1000 AND at = ?1 AND outcome = ?2 AND error = ?3)`, at.UnixMicro(), what, detail)
+	if err != nil {
+		return fmt.Errorf("note in the history: %w", err)
+	}
+	return nil
+}
+
+// ReadHistory returns the last limit entries after an entry, the oldest first. An action on
+// several events is one entry.
+func ReadHistory(ctx context.Context, db *store.DB, after int64, limit int) ([]Happening, error) {
+	list, err := store.All(ctx, private.Reader(db), scanHappening, `SELECT * FROM (SELECT id, at, outcome, consumer, event_id, error,
+			iif(outcome = 'reset' AND json_valid(error), coalesce(error ->> 'user', ''), actor), events, incident FROM outlog_attempts
+		WHERE id > ? AND outcome <> 'failed' AND (outcome <> 'reset' OR event_id = '') AND part_of = 0 ORDER BY id DESC LIMIT ?) ORDER BY id`, after, limit)
+	if err != nil {
+		return nil, fmt.Errorf("read history: %w", err)
+	}
+	return list, nil
+}
+
+func scanHappening(rows *sql.Rows, h *Happening) error {
+	var at int64
+	var incident string
+	if err := rows.Scan(&h.ID, &at, &h.What, &h.Consumer, &h.EventID, &h.Detail, &h.User, &h.Events, &incident); err != nil {
+		return err
+	}
+	h.At = time.UnixMicro(at).UTC()
+	if incident == "" {
+		return nil
+	}
+	return json.Unmarshal([]byte(incident), &h.Incident)
+}
+
+// Note adds the change to the history, unless an earlier try has done so.
+func (c Change) Note(ctx context.Context, tx outbox.Execer) error {
+	at, what := c.Since, "trouble"
+	if !c.Ended.IsZero() {
+		at, what = c.Ended, "recovered"
+	}
+	key, err := json.Marshal(storedKey{c.Key, c.topic})
+	if err != nil {
+		return err
+	}
+	name, isConsumer := c.Consumer()
+	if !isConsumer {
+		name = ""
+	}
+	_, err = tx.ExecContext(ctx, `INSERT INTO outlog_attempts (at, outcome, error, incident, consumer) SELECT ?1, ?2, ?3, ?4, ?5 WHERE NOT EXISTS (SELECT 1 FROM
+		(SELECT at, outcome FROM outlog_attempts WHERE id > (SELECT max(id) FROM outlog_attempts) - 1000 AND incident = ?4 ORDER BY id DESC LIMIT 1) WHERE at = ?1 AND outcome = ?2)`,
+		at.UnixMicro(), what, c.Component+": "+c.Detail, string(key), name)
+	return err
+}
+
+// storedKey is the column incident.
+type storedKey struct {
+	Key
+	Topic rules.Topic `json:"topic,omitempty"`
+}
+
+// ReadOpen returns the entries that have begun and not ended. It requires the current format.
+func ReadOpen(ctx context.Context, q store.Querier) ([]Incident, error) {
+	const entries = `FROM outlog_attempts INDEXED BY outlog_attempts_history WHERE ` + isHistory
+	return store.All(ctx, q, func(rows *sql.Rows, i *Incident) error {
+		var text []byte
+		var at int64
+		if err := rows.Scan(&text, &at, &i.Detail, &i.Notified); err != nil {
+			return err
+		}
+		var key storedKey
+		err := json.Unmarshal(text, &key)
+		i.Key, i.topic = key.Key, key.Topic
+		i.Since = time.UnixMicro(at).UTC()
+		i.Detail = strings.TrimPrefix(i.Detail, i.Component+": ")
+		i.Restored = true
+		return err
+	}, `SELECT incident, at, error, last < (SELECT coalesce(max(id), 0) `+entries+` AND outcome = 'notified')
+		FROM (SELECT max(id) AS last, incident, at, error, outcome `+entries+` AND incident <> '' GROUP BY incident) WHERE outcome = 'trouble' ORDER BY last`)
+}
+
+// Deaths counts how often a process that owned the log ended without an orderly
+// stop since a time. owned: the last one still lives.
+func Deaths(ctx context.Context, db *store.DB, since time.Time, owned bool) (n int, err error) {
+	list, err := ReadHistory(ctx, db, 0, 100)
+	if err != nil {
+		return 0, err
+	}
+	for alive := owned; len(list) > 0; list = list[:len(list)-1] { // the latest first
+		switch h := list[len(list)-1]; {
+		case h.At.Before(since):
+			return n, nil
+		case h.What == "stopped":
+			alive = true // the start before it belongs to this stop
+		case h.What == "started":
+			if !alive {
+				n++
+			}
+			alive = false
+		}
+	}
+	return n, nil
+}
+
+// searchedEntries is how many of the latest entries of the history a check searches.
+const searchedEntries = 1000
+
+// lastResume returns when a person last resumed a consumer, or the zero time.
+func lastResume(ctx context.Context, q store.Querier, name string) (time.Time, error) {
+	var at int64
+	found, err := store.Found(q.QueryRowContext(ctx, `SELECT at FROM (SELECT id, at, outcome FROM outlog_attempts INDEXED BY outlog_attempts_event
+		WHERE consumer = ? AND event_id = '' ORDER BY id DESC LIMIT ?) WHERE outcome = 'resumed' ORDER BY id DESC LIMIT 1`, name, searchedEntries), &at)
+	if err != nil {
+		return time.Time{}, err
+	}
+	if !found {
+		return time.Time{}, nil
+	}
+	return time.UnixMicro(at), nil
+}
+
+// stoppedFor adds up the times from each clean stop after a time to the next start. When a killed process
+// ended is not known.
+func stoppedFor(ctx context.Context, q store.Querier, after time.Time) (time.Duration, error) {
+	var micros int64
+	err := q.QueryRowContext(ctx, `SELECT coalesce(sum(max(0, next_at - at)), 0) FROM (SELECT at, outcome, lead(at) OVER (ORDER BY id) AS next_at
+		FROM (SELECT id, at, outcome FROM outlog_attempts INDEXED BY outlog_attempts_event
+			WHERE consumer = '' AND event_id = '' ORDER BY id DESC LIMIT ?2) WHERE outcome IN ('started', 'stopped'))
+		WHERE outcome = 'stopped' AND at >= ?1`, after.UnixMicro(), searchedEntries).Scan(&micros)
+	return time.Duration(micros) * time.Microsecond, err
+}

@@ -1,0 +1,58 @@
+package health
+
+import (
+	"context"
+	"fmt"
+	"slices"
+	"time"
+
+	"outlog/internal/base/human"
+	"outlog/internal/engine/parked"
+	"outlog/internal/maintenance/delivery"
+	"outlog/internal/maintenance/health/rules"
+	"outlog/store"
+)
+
+// readSilence returns since when no event has come for a target, or the zero time if that is within its limit.
+// It requires c.Waits.Delay.
+func (c *ConsumerFacts) readSilence(ctx context.Context, q store.Querier, now time.Time) (time.Time, error) {
+	if c.SilentAfter == 0 || now.Sub(c.lastSuccess(now)) <= c.SilentAfter {
+		return time.Time{}, nil
+	}
+	// An event that waits has come. One that when skips waits only for a moment.
+	settled := now.Add(-rules.Confirm)
+	if unread := c.Waits.Delay.UnreadSince; !unread.IsZero() && !unread.After(settled) {
+		return time.Time{}, nil
+	}
+	since, err := delivery.LastArrival(ctx, q, c.Name, settled)
+	if err != nil {
+		return time.Time{}, err
+	}
+	p, err := parked.ReadProgress(ctx, q, c.Name)
+	if err != nil {
+		return time.Time{}, err
+	}
+	lastAttempt := p.SucceededAt
+	if c.Failing == 0 { // so it was not the retry of an old event. Its event may have been discarded since
+		lastAttempt = p.Last.At
+	}
+	since = slices.MaxFunc([]time.Time{since, lastAttempt, c.lastSuccess(now)}, time.Time.Compare)
+	if now.Sub(since) <= c.SilentAfter {
+		return time.Time{}, nil
+	}
+	stopped, err := stoppedFor(ctx, q, since)
+	if err != nil {
+		return time.Time{}, err
+	}
+	if now.Sub(since)-stopped <= c.SilentAfter {
+		return time.Time{}, nil
+	}
+	return since, nil
+}
+
+// silent describes a target for which no event has come for longer than its limit.
+func (c *ConsumerFacts) silent(now time.Time) Reason {
+	detail := fmt.Sprintf("%s has had no new event since %s", human.Printable(c.Name), clock(c.Waits.SilentSince, now))
+	return TargetSilent.Of(Component(c.Name), detail, "check that the application still writes its events, and compare the target's types and when with `outlog events`; "+
+		"if "+human.Duration(c.SilentAfter)+" without an event is normal, raise the target's silent_after")
+}

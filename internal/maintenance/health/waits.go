@@ -1,0 +1,169 @@
+package health
+
+import (
+	"cmp"
+	"context"
+	"math"
+	"time"
+
+	"outlog/internal/base/retry"
+	"outlog/internal/engine/parked"
+	"outlog/internal/maintenance/delivery"
+	"outlog/internal/maintenance/health/rules"
+	"outlog/store"
+)
+
+// Waits is what the log says about a consumer's unfinished events. A time is zero if no such event exists.
+type Waits struct {
+	// Untried is since when an event has been due that has not failed.
+	Untried time.Time
+	// Overdue is since when the retry of a failed event has been due, if that is a Check ago.
+	Overdue time.Time
+	// Recent has a time for each of the first two aggregates that began to fail after the last success.
+	Recent []time.Time
+	// Stuck counts the events that have failed, died or been blocked since then, at least up to rules.Many.
+	Stuck int64
+	// Lasting counts the events that have each been failing for rules.Long.
+	Lasting int64
+	// Unread counts the waiting events that have no parked row. It is only read when a sentence may need it.
+	Unread int64
+	// Delay describes the oldest undelivered event.
+	Delay delivery.Delay
+	// Resumed is when a person last resumed the consumer. It is only read if Delay exceeds MaxDelay.
+	Resumed time.Time
+	// SilentSince is since when no event has come, if that is longer than SilentAfter.
+	SilentSince time.Time
+	// Due estimates the waiting and failing events, once the delay is half of MaxDelay.
+	Due int64
+	// Progress has the stored result of the last attempt, which survives a restart.
+	Progress parked.Progress
+	// WasDown says that this attempt met an outage, and that none has finished since the restart.
+	WasDown bool
+}
+
+// clockSlack is how far a stored time may lie ahead before the clock counts as set back. It
+// covers what happens between the start of a health check and its reads.
+const clockSlack = 2 * rules.Check
+
+// ReadWaits sets c.Waits. Every query has a limit, so the cost does not grow with the backlog.
+func (c *ConsumerFacts) ReadWaits(ctx context.Context, q store.Querier, now time.Time) (err error) {
+	w := &c.Waits
+	if w.Delay, err = delivery.ReadDelay(ctx, q, c.Name, c.Position, now); err != nil {
+		return err
+	}
+	if w.SilentSince, err = c.readSilence(ctx, q, now); err != nil {
+		return err
+	}
+	if c.MaxDelay > 0 && w.Delay.Age > c.MaxDelay {
+		if w.Resumed, err = lastResume(ctx, q, c.Name); err != nil {
+			return err
+		}
+	}
+	pausedByPerson := c.Paused && c.PausedReason != GoneReason
+	finished := w.Delay.Floor == 0 && c.Parked+c.Dead == 0
+	if c.Live == nil || pausedByPerson || finished {
+		return nil
+	}
+	w.Untried = w.Delay.UnreadSince
+	success := c.lastSuccess(now)
+	if c.Paused || c.nearLimit() || now.Sub(success) >= rules.Patience {
+		backlog := c.Backlog
+		if err := backlog.ReadLag(ctx, q, c.Name, c.Position, now, false); err != nil {
+			return err
+		}
+		w.Due, w.Unread = backlog.Due, backlog.LagEvents
+	}
+	if w.Progress, err = parked.ReadProgress(ctx, q, c.Name); err != nil {
+		return err
+	}
+	return c.readParked(ctx, q, success, now)
+}
+
+// readParked looks at the parked events that are due, and at those that have had trouble since a success.
+func (c *ConsumerFacts) readParked(ctx context.Context, q store.Querier, success, now time.Time) (err error) {
+	w := &c.Waits
+	for state, n := range map[string]int64{parked.Retrying: c.Retrying, parked.Delayed: c.Delayed, parked.Running: c.Executing} {
+		if n == 0 {
+			continue
+		}
+		untried, failed, err := delivery.DueSince(ctx, q, c.Name, state, now)
+		if err != nil {
+			return err
+		}
+		w.Untried = earlierOf(w.Untried, untried)
+		if state != parked.Running && now.Sub(failed) >= rules.Check {
+			w.Overdue = earlierOf(w.Overdue, failed)
+		}
+	}
+	if c.Failing+c.Dead == 0 {
+		return nil
+	}
+	if c.failedBeforeStart() {
+		if w.WasDown, err = delivery.MetOutage(ctx, q, c.Name, w.Progress.Last.At); err != nil {
+			return err
+		}
+	}
+	if failingFor(c.Backlog, now) >= rules.Long {
+		if w.Lasting, err = delivery.CountLasting(ctx, q, c.Name, now.Add(-rules.Long)); err != nil {
+			return err
+		}
+	}
+	if w.Recent, err = delivery.BeganToFail(ctx, q, c.Name, success); err != nil {
+		return err
+	}
+	w.Stuck, err = delivery.CountStuck(ctx, q, c.Name, success)
+	return err
+}
+
+// failingFor returns for how long the oldest failing event has been failing. After the clock was set
+// back that is unknown, and only the stopwatch counts.
+func failingFor(b delivery.Backlog, now time.Time) time.Duration {
+	switch {
+	case b.Retried == nil:
+		return 0
+	case b.Retried.Since.After(now.Add(clockSlack)):
+		return math.MaxInt64
+	}
+	return max(0, now.Sub(b.Retried.Since))
+}
+
+// lastSuccess returns when the consumer last delivered an event, or the zero time. A time in
+// the future was taken before the clock was set back, so it does not count.
+func (c *ConsumerFacts) lastSuccess(now time.Time) (at time.Time) {
+	stored, live := *cmp.Or(c.LastSuccess, &time.Time{}), time.Time{}
+	if c.Live != nil {
+		live = c.Live.LastSuccessAt.Round(0)
+	}
+	for _, t := range []time.Time{stored, live} {
+		if t.After(at) && !t.After(now.Add(clockSlack)) {
+			at = t
+		}
+	}
+	return at
+}
+
+// lastFailure returns the first line of the last finished attempt's error, or "" if that attempt
+// did not fail. Until an attempt has finished in this process, the stored one counts.
+func (c *ConsumerFacts) lastFailure() string {
+	switch last := c.Waits.Progress.Last; {
+	case !c.Live.LastFailureAt.IsZero():
+		return cmp.Or(retry.FirstLine(c.Live.LastFailure), "no reason given")
+	case c.failedBeforeStart():
+		return cmp.Or(retry.FirstLine(last.Answer), "no reason given")
+	}
+	return ""
+}
+
+// failedBeforeStart reports whether the last finished attempt is a stored failure of an earlier process.
+func (c *ConsumerFacts) failedBeforeStart() bool {
+	last := c.Waits.Progress.Last
+	return c.Live.LastFailureAt.IsZero() && last.Failed && last.At.After(c.Live.LastSuccessAt) && last.At.Before(c.Live.ActiveSince)
+}
+
+// earlierOf returns the earlier of two times that may be unset.
+func earlierOf(a, b time.Time) time.Time {
+	if a.IsZero() || (!b.IsZero() && b.Before(a)) {
+		return b
+	}
+	return a
+}

@@ -1,0 +1,343 @@
+package health
+
+import (
+	"context"
+	"database/sql"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"outlog/consumer"
+	"outlog/internal/dev/testkit"
+	"outlog/internal/maintenance/delivery"
+	"outlog/internal/maintenance/health/rules"
+	"outlog/store"
+)
+
+var now = time.Date(2026, 1, 2, 3, 4, 5, 0, time.UTC)
+
+func ago(d time.Duration) time.Time { return now.Add(-d) }
+
+// checker makes the regular checks of a watch.
+type checker struct {
+	Watch
+	at      time.Time
+	changes []Change
+}
+
+// checkerAt returns one whose first check is at a time.
+func checkerAt(at time.Time) *checker {
+	c := &checker{at: at.Add(-rules.Check)}
+	c.Begin(c.at, nil)
+	return c
+}
+
+// check finds the same for a while, and returns the reasons of the last check.
+func (c *checker) check(d time.Duration, f Facts, others ...Reason) (list []Reason) {
+	for range d / rules.Check {
+		c.at = c.at.Add(rules.Check)
+		f.Now = c.at
+		c.changes = append(c.changes, c.Update(f, others)...)
+		list = c.DatedReasons(f, others)
+		c.Publish(c.at, list)
+	}
+	return list
+}
+
+// history returns the changes so far.
+func (c *checker) history() (lines []string) {
+	for _, change := range c.changes {
+		sign := "+"
+		if !change.Ended.IsZero() {
+			sign = "-"
+		}
+		lines = append(lines, fmt.Sprint(sign, change.Component, ": ", change.Kind))
+	}
+	return lines
+}
+
+// lasted returns the reasons now, for facts that have been the same for a while.
+func lasted(d time.Duration, f Facts) []Reason { return checkerAt(ago(d)).check(d+rules.Check, f) }
+
+// named are consumers a, b, …, each with this state.
+func named(n int, live consumer.Status, w Waits) (list []ConsumerFacts) {
+	for i := range n {
+		c := live
+		c.Name, c.ActiveSince = string(rune('a'+i)), ago(time.Hour)
+		list = append(list, ConsumerFacts{Consumer: Consumer{Name: c.Name}, Live: &c, Waits: w})
+	}
+	return list
+}
+
+// TestEachTroubleIsFound after a minute, as what it is, and only at the stage that causes it. The symptoms
+// and components are released.
+func TestEachTroubleIsFound(t *testing.T) {
+	event := &delivery.Failed{EventID: "E", AggregateType: "order", AggregateID: "1", Error: "no such host", Since: ago(time.Hour)}
+	stands := Stands{Still: time.Minute, Waits: time.Minute}
+	waits := Waits{Untried: ago(time.Minute)}
+	for name, c := range map[string]struct {
+		facts Facts
+		want  []string // component, not_ready, symptom
+	}{
+		"healthy": {Facts{Consumers: named(3, consumer.Status{}, Waits{})}, nil},
+		"writes fail, and so all wait": {Facts{Database: Database{Unwritable: errors.New("disk I/O error"), Since: ago(time.Second)},
+			Relay: RelayFacts{Stands: stands, Outage: Spell{ago(time.Minute), "x"}}, Consumers: named(3, consumer.Status{TroubleSince: ago(time.Minute)}, waits)},
+			[]string{"database true " + NoWrites}},
+		"a callback holds the writer, and so all wait": {Facts{Database: Database{Holder: "f", HolderSince: ago(time.Minute)}, Relay: RelayFacts{Stands: stands}, Consumers: named(9, consumer.Status{}, waits)},
+			[]string{"database true " + Holding}},
+		"an own write on a busy machine": {Facts{Database: Database{Holder: "f", OwnHolder: true, HolderSince: ago(slowOwnCallbackAfter)}}, nil},
+		"an own write hangs":             {Facts{Database: Database{Holder: "f", OwnHolder: true, HolderSince: ago(time.Minute)}}, []string{"database true " + NoWrites}},
+		"a short callback":               {Facts{Database: Database{Holder: "f", HolderSince: ago(time.Second / 2)}}, nil},
+		"the file is gone":               {Facts{Database: Database{Unwritable: fmt.Errorf("look: %w", store.ErrReplaced)}}, []string{"database true " + Replaced}},
+		"another program writes":         {Facts{Database: Database{Unwritable: store.ErrLocked}}, []string{"database true " + Busy}},
+		"a read keeps the WAL":           {Facts{Database: Database{WAL: store.WAL{Bytes: pinnedBytes, Oldest: &store.Reading{Since: ago(pinnedAfter)}}}}, []string{"database true " + WAL}},
+		"the broker is down":             {Facts{Broker: "no room", Source: Spell{ago(time.Minute), "x"}, Relay: RelayFacts{Outage: Spell{ago(time.Minute), "x"}, Stands: stands}}, []string{"broker true " + Unstreamed}},
+		"the relay is held up":           {Facts{Relay: RelayFacts{Outage: Spell{ago(time.Minute), "x"}, Stands: stands}}, []string{"relay true " + Unstreamed}},
+		"the relay stands still":         {Facts{Relay: RelayFacts{Stands: stands}}, []string{"relay true " + Unstreamed}},
+		"the mirror is held up":          {Facts{Relay: RelayFacts{Relay: Relay{Mirror: true}, Outage: Spell{ago(time.Minute), "x"}}}, []string{"mirror true " + Unstreamed}},
+		"consumers without the stream":   {Facts{Source: Spell{ago(time.Minute), "permission denied"}}, []string{"stream false " + SourceDown}},
+		"a handler holds the writer": {Facts{Database: Database{Holder: "f", HolderSince: ago(time.Minute)}, Consumers: named(1, consumer.Status{Overdue: true}, Waits{})},
+			[]string{"database true " + Holding, "consumer a true " + Hanging}},
+		"a consumer is stalled": {Facts{Consumers: named(1, consumer.Status{}, waits)}, []string{"consumer a true " + Still}},
+		"dead":                  {Facts{Consumers: []ConsumerFacts{{Consumer: Consumer{Name: "a", Backlog: delivery.Backlog{Dead: 2, Oldest: event}}}}}, []string{"consumer a false " + Dead}},
+		"tried again": {Facts{Consumers: []ConsumerFacts{{Consumer: Consumer{Name: "a", Backlog: delivery.Backlog{Parked: 1, Retried: event}}, Live: &consumer.Status{ActiveSince: now}}}},
+			[]string{"consumer a false " + Retried}},
+		"refused by the broker":         {Facts{Relay: RelayFacts{Relay: Relay{Backlog: delivery.Backlog{Dead: 1, Oldest: event}}}}, []string{"relay false " + Dead}},
+		"effects under way, and later":  {Facts{Consumers: []ConsumerFacts{{Consumer: Consumer{Backlog: delivery.Backlog{Parked: 5, Later: 2}}, Live: &consumer.Status{}}}}, nil},
+		"pruning fails":                 {Facts{Pruning: Spell{ago(time.Minute), "no such directory"}}, []string{"pruning false " + Pruning}},
+		"appends are refused":           {Facts{Disk: Disk{Spent: "63 of 64 MiB are used"}}, []string{"disk true " + Filling}},
+		"appends will be refused":       {Facts{Disk: Disk{Narrow: "58 of 64 MiB are used"}}, []string{"disk false " + Filling}},
+		"little room on a large disk":   {Facts{Disk: Disk{Free: littleRoom - 1, Total: 1 << 40}}, []string{"disk false " + Filling}},
+		"the same room on a small disk": {Facts{Disk: Disk{Free: littleRoom - 1, Total: 1 << 30}}, nil},
+		"a site without a line":         {Facts{Upstream: RelayFacts{Relay: Relay{Token: 1}, Outage: Spell{ago(time.Minute), "x"}}}, []string{"headquarters false " + Apart}},
+		"no longer a site":              {Facts{Upstream: RelayFacts{Relay: Relay{Token: 1}, Gone: true}}, []string{"headquarters false " + Apart}},
+		"the stream loses messages":     {Facts{Relay: RelayFacts{Risk: "work-queue"}}, []string{"stream false " + Lossy}},
+		"the file is on a network":      {Facts{Database: Database{Risks: []error{store.ErrNetworkFS}}}, []string{"database false " + Risky}},
+		"killed again and again":        {Facts{Deaths: manyDeaths}, []string{"node false " + Killed}},
+	} {
+		var got []string
+		for _, r := range lasted(time.Minute, c.facts) {
+			got = append(got, fmt.Sprintf("%s %v %s", r.Component, r.NotReady, r.Symptom))
+			require.NotEmpty(t, r.Detail, name)
+			require.NotEmpty(t, r.Advice, name)
+			require.Contains(t, symptoms(t), r.Symptom, name)
+			require.False(t, r.NotReady && r.Severity != Problem, name)
+		}
+		require.Equal(t, c.want, got, name)
+	}
+}
+
+// TestBriefTroubleIsLeftOut until its cause has lasted.
+func TestBriefTroubleIsLeftOut(t *testing.T) {
+	require.Empty(t, lasted(0, Facts{Relay: RelayFacts{Outage: Spell{now, "x"}}}))
+	require.Empty(t, lasted(30*time.Second, Facts{Upstream: RelayFacts{Relay: Relay{Token: 1}, Outage: Spell{now, "x"}}}))
+}
+
+// TestWatchLogsTwoLines for each reason, however often it is seen, and dates it by the first check.
+func TestWatchLogsTwoLines(t *testing.T) {
+	c := checkerAt(now)
+	var log testkit.Lines
+	look := func(f Facts) []Reason {
+		list := c.check(rules.Check, f)
+		c.Log(log.Logger(), c.at, list)
+		return list
+	}
+	look(Facts{Broker: "no room"})
+	require.Equal(t, now, *look(Facts{Broker: "still no room"})[0].Since)
+	require.Equal(t, 1, log.With("level=ERROR msg=\"trouble found\" reason=\"broker: no room\""))
+	look(Facts{})
+	look(Facts{})
+	require.Equal(t, 1, log.With("level=INFO msg=\"trouble ended\""))
+	require.Equal(t, 1, log.With("trouble found"))
+	look(Facts{Broker: "no room"})
+	require.Equal(t, 2, log.With("trouble found"))
+}
+
+var waitingTarget = Facts{Consumers: named(1, consumer.Status{}, Waits{Untried: ago(time.Minute)})}
+
+// TestAskingChangesNothing, however often and for however long.
+func TestAskingChangesNothing(t *testing.T) {
+	c := checkerAt(now)
+	c.check(rules.Check, waitingTarget)
+	f := waitingTarget
+	for f.Now = now; f.Now.Before(now.Add(time.Hour)); f.Now = f.Now.Add(time.Minute) {
+		require.Empty(t, c.DatedReasons(f, nil))
+	}
+	require.Equal(t, Critical, LevelOf(c.check(rules.Patience, waitingTarget)))
+}
+
+// TestSlowCheckKeepsTheLastAnswer: it neither blames the storage nor forgets trouble, and is trouble itself if it lasts.
+func TestSlowCheckKeepsTheLastAnswer(t *testing.T) {
+	c, invalid := checkerAt(now), RowsInvalid.Of("source app.db", "1 row cannot become an event", "correct it")
+	before := c.check(time.Minute, waitingTarget, invalid)
+	expired, cancel := context.WithTimeout(t.Context(), 0)
+	defer cancel()
+	slow := Facts{Database: Database{Unreadable: expired.Err()}}
+	require.Empty(t, Gather(expired, &c.Watch, &slow))
+
+	during := c.check(45*time.Second, slow)
+	require.Equal(t, before, during[:2])
+	require.Len(t, during, 3)
+	require.Equal(t, []any{Slow, OK}, []any{during[2].Symptom, during[2].Level()})
+	require.Equal(t, []string{"+source app.db: " + Rows, "+consumer a: stall"}, c.history())
+
+	c.check(time.Minute, slow)
+	require.Equal(t, before, c.check(rules.Check, waitingTarget, invalid))
+	require.Equal(t, []string{"+node: " + Slow, "-node: " + Slow}, c.history()[2:])
+}
+
+// TestUnreadableStageEndsNothing: an error of a reporter is the database's.
+func TestUnreadableStageEndsNothing(t *testing.T) {
+	c := checkerAt(now)
+	c.check(time.Minute, Facts{}, RowsInvalid.Of("source app.db", "1 row cannot become an event", "correct it"))
+	Register(&c.Watch, func(context.Context, *Report) error { return errors.New("disk I/O error") })
+	var f Facts
+	require.Empty(t, Gather(t.Context(), &c.Watch, &f))
+	require.Len(t, c.check(time.Minute, f), 2)
+	require.Equal(t, []string{"+source app.db: " + Rows, "+database: " + NoWrites}, c.history())
+}
+
+// TestOnlyStorageAlarms while it blocks other stages. The error that a source still has afterwards is no
+// incident either, unless it stays.
+func TestOnlyStorageAlarms(t *testing.T) {
+	unstored := RowsUnstored.Of("source app.db", "the disk is full", "make room")
+	failing := waitingTarget
+	failing.Database.Unwritable = errors.New("disk I/O error")
+	for symptom, f := range map[string]Facts{"database: " + NoWrites: failing, "disk: " + Filling: {Disk: Disk{Spent: "64 MiB are used"}}} {
+		c := checkerAt(now)
+		c.check(time.Hour, f, unstored)
+		c.check(rules.Settle, Facts{}, unstored)
+		require.Equal(t, []string{"+" + symptom, "-" + symptom}, c.history())
+		c.check(rules.Check, Facts{}, unstored)
+		require.Equal(t, []string{"+source app.db: " + Unread}, c.history()[2:])
+	}
+}
+
+// TestFullBudgetHidesNoStall, because targets can still work.
+func TestFullBudgetHidesNoStall(t *testing.T) {
+	c, f := checkerAt(now), waitingTarget
+	f.Disk.Spent = "64 MiB are used"
+	c.check(time.Minute, f)
+	require.Contains(t, c.history(), "+consumer a: stall")
+}
+
+// TestFullDiskNamesItsRootCause, although that is only a note by itself.
+func TestFullDiskNamesItsRootCause(t *testing.T) {
+	for _, disk := range []Disk{{Narrow: "58 MiB are used"}, {Spent: "64 MiB are used"}, {Free: 1 << 20, Total: 1 << 30, Log: 1 << 29}} {
+		r := lasted(0, Facts{Disk: disk, Unpruned: Spell{now, "legacy has not received them"}, UnprunedAdvice: "resume legacy"})[0]
+		require.Greater(t, r.Level(), OK)
+		require.Contains(t, r.Detail, "because legacy has not received them")
+		require.Contains(t, r.Advice, "resume legacy")
+	}
+}
+
+// TestUntriedStageKeepsItsIncident after a restart, and says so.
+func TestUntriedStageKeepsItsIncident(t *testing.T) {
+	c := checkerAt(now)
+	c.check(3*time.Minute, Facts{Pruning: Spell{now, "no such directory"}})
+	c.Begin(c.at, c.entries)
+	list := c.check(time.Minute, Facts{PruningUntried: true})
+	require.Len(t, list, 1)
+	require.Equal(t, []any{Unproven, Degraded}, []any{list[0].Symptom, list[0].Level()})
+	require.Len(t, c.history(), 1)
+	require.Empty(t, c.check(rules.Check, Facts{}))
+	require.Len(t, c.history(), 2)
+}
+
+// TestLockedOutSiteNeedsAnAnswer of headquarters, whose count begins again at each start.
+func TestLockedOutSiteNeedsAnAnswer(t *testing.T) {
+	link := func(answers int64, outage string) Facts {
+		u := RelayFacts{Relay: Relay{Token: 1}, Answers: answers, NeedsPerson: outage == "rejected"}
+		if outage != "" {
+			u.Outage = Spell{now, outage}
+		}
+		return Facts{Upstream: u}
+	}
+	c := checkerAt(now)
+	c.check(time.Minute, link(1, "rejected"))
+	c.Begin(c.at, c.entries)
+	c.check(time.Hour, link(0, "no route"))
+	require.Equal(t, []string{"+headquarters: " + Apart}, c.history())
+	c.check(rules.Check, link(1, ""))
+	require.Len(t, c.history(), 2)
+}
+
+// TestEarlierIncidentsAreAdopted from a history without a saved state: they go on under their entries, and are not told again.
+func TestEarlierIncidentsAreAdopted(t *testing.T) {
+	open := []Incident{
+		{Key: Key{"consumer a", Stall, Critical}, Notified: true},
+		{Key: Key{"source app.db", Rows, Degraded}, Notified: true},
+		{Key: Key{"disk", Filling, Degraded}, Notified: true},
+	}
+	c := checkerAt(now)
+	c.state = adopt(open)
+	c.Begin(c.at, open)
+	f := waitingTarget
+	f.Disk.Narrow = "58 MiB are used"
+	f.report.Flow("source app.db", rules.Facts{Aside: 30})
+	for range 20 {
+		c.check(rules.Check, f, RowsInvalid.Of("source app.db", "30 rows", "correct them"))
+		require.Empty(t, c.state.Due().Kind)
+	}
+	require.Empty(t, c.history())
+
+	delivered := Facts{Consumers: named(1, consumer.Status{}, Waits{})}
+	delivered.Consumers[0].done = 1
+	require.Empty(t, c.check(rules.Settle+rules.Check, delivered))
+	require.Len(t, c.history(), 3)
+	require.Equal(t, rules.AllClear, c.state.Due().Kind)
+}
+
+// TestKindsSurviveJSON by their names, of which no two are equal.
+func TestKindsSurviveJSON(t *testing.T) {
+	var sent, received []Reason
+	for _, k := range catalogue {
+		require.Contains(t, symptoms(t), k.symptom)
+		sent = append(sent, k.Of("stage", "detail", "advice"))
+	}
+	text, err := json.Marshal(sent)
+	require.NoError(t, err)
+	require.NoError(t, json.Unmarshal(text, &received))
+	SetKinds(received, KindNames(sent))
+	for i, k := range catalogue {
+		require.True(t, k.Is(received[i]), k.name)
+		require.Equal(t, Level(k.cause.Level), received[i].Level(), k.name)
+	}
+}
+
+func TestRenewalOverdue(t *testing.T) {
+	const day = 24 * time.Hour
+	overdue := func(life, left time.Duration) bool { return RenewalOverdue(now.Add(left-life), now.Add(left), now) }
+	require.Equal(t, []bool{false, true, false, true, true}, []bool{overdue(365*day, 8*day), overdue(365*day, 6*day), overdue(day, 3*time.Hour), overdue(day, 2*time.Hour), overdue(day, -day)})
+	require.True(t, RenewalOverdue(time.Time{}, now.Add(6*day), now))
+}
+
+func TestStoppedTargetHasNoNextAttempt(t *testing.T) {
+	c := ConsumerFacts{Consumer: Consumer{Name: "crm", Backlog: delivery.Backlog{Failing: 1, Retried: &delivery.Failed{Since: now}}}}
+	require.Contains(t, Evaluate(Facts{Now: now, Consumers: []ConsumerFacts{c}}, rules.State{})[0].Advice, "no attempt is made")
+}
+
+func TestTargetIsNotTheRemedyWhileNothingCanBeStored(t *testing.T) {
+	f := Facts{Unpruned: Spell{now, "crm has not received them"}, UnprunedAdvice: "remove crm"}
+	db, err := sql.Open("sqlite", ":memory:")
+	require.NoError(t, err)
+	defer db.Close()
+	_, f.Database.Unwritable = db.Exec(`PRAGMA max_page_count = 1; CREATE TABLE t (x)`)
+
+	require.Contains(t, lasted(time.Minute, f)[0].Advice, "free space")
+}
+
+func TestFullDiskNamesALargeStream(t *testing.T) {
+	disk := Disk{Spent: "6 MiB are left", IsLimit: true, Total: 96 << 20, Free: 6 << 20, Log: 4 << 20, Stream: 64 << 20}
+	require.Contains(t, lasted(0, Facts{Disk: disk})[0].Advice, "set a max_disk")
+}
+
+func TestFullDiskNamesALargeWriteAheadLog(t *testing.T) {
+	f := Facts{Disk: Disk{Spent: "6 MiB are left", IsLimit: true, Total: 96 << 20, Free: 6 << 20, Log: 100 << 10}}
+	f.Database.WAL = store.WAL{Bytes: 77 << 20, Pending: 77 << 20}
+	require.Contains(t, lasted(0, f)[0].Advice, "external_checkpoint")
+}

@@ -1,0 +1,203 @@
+// Package capturestate holds what a log stores about its captured tables, and an operator's actions on
+// them. Package capture scans the tables. This part is separate, so that commands and pages do not
+// depend on reading an application's file.
+package capturestate
+
+import (
+	"cmp"
+	"context"
+	"database/sql"
+	"encoding/json"
+	"fmt"
+	"slices"
+	"strings"
+	"time"
+
+	"outlog/internal/base/human"
+	"outlog/internal/engine/parked"
+	"outlog/internal/maintenance/health"
+	"outlog/store"
+)
+
+// State says what capture does with a table.
+type State string
+
+// The states of a table.
+const (
+	Starting    State = "starting" // the first scan after a start or a wait has not ended
+	Watching    State = "watching" // the last scan was complete
+	Waiting     State = "waiting"  // the table is missing, or may be in a migration
+	NeedsAccept State = "held"     // most rows are gone, and their deletions wait for an operator
+	Failing     State = "failing"  // the table cannot be read, or its changes cannot be stored
+)
+
+// Table is what a log knows about a captured table.
+type Table struct {
+	Name string `json:"table"`
+	As   string `json:"as"`
+	// Listed is false for a table that the configuration no longer had at the last start.
+	Listed bool   `json:"listed"`
+	State  State  `json:"state"`            // as the service last reported it
+	Reason string `json:"reason,omitempty"` // for Waiting, NeedsAccept and Failing, and for dropped columns
+	Rows   int64  `json:"rows"`             // in the copy
+	// Since is when the first scan began. Earlier changes are unknown.
+	Since       *time.Time `json:"since"`
+	ScannedAt   *time.Time `json:"scanned_at"` // when the last complete scan ended
+	ScanSeconds float64    `json:"scan_seconds"`
+	Deletions   int64      `json:"held_deletions"`     // that wait for Accept
+	Accepted    int64      `json:"accepted_deletions"` // that the next scan may send
+	Resending   bool       `json:"resending"`
+	// AllColumns are the columns that `columns: all` stands for.
+	AllColumns []string `json:"all_columns,omitempty"`
+}
+
+// Label returns the state for people. running says whether a service has the log.
+func (t Table) Label(running bool) string {
+	switch {
+	case !t.Listed:
+		return "removed"
+	case !running:
+		return "stopped"
+	case t.State == Starting && t.ScannedAt == nil:
+		return "first scan"
+	}
+	return string(t.State)
+}
+
+// Note returns why the table waits, or what else it is doing, or "".
+func (t Table) Note() string {
+	switch {
+	case t.Accepted > 0 && (t.State == NeedsAccept || t.Reason == ""):
+		return "the deletion of " + human.Count(t.Accepted, "row", "rows") + " is accepted, and not yet sent in full"
+	case t.Resending && t.Reason == "":
+		return "a snapshot is requested, and not yet sent in full"
+	}
+	return t.Reason
+}
+
+// Component returns what the reasons of health call a table.
+func Component(table string) string { return health.Stage(health.TableStage, table) }
+
+// Record is a table's row in capture_tables; schema.sql explains each column.
+type Record struct {
+	Table
+	ID                 int64
+	LogFile, FirstScan string
+	Layouts            []Layout
+	Schema             sql.NullInt64
+}
+
+// Layout names the values of a row in the copy.
+type Layout struct {
+	Columns []string `json:"columns"`
+	Keys    int      `json:"keys"` // how many of the first columns are the key
+	// Now has what each column is called after the renames that the operator has stated, and ""
+	// for a dropped one. It is nil if the names are those of Columns.
+	Now []string `json:"now,omitempty"`
+	// Applied has the entries of the setting renamed that must not apply again. It is about all
+	// layouts of a table, and is kept in the first.
+	Applied map[string]string `json:"applied,omitzero"`
+}
+
+// Present returns what the columns are called now, as far as that is known.
+func (l Layout) Present() []string {
+	if l.Now != nil {
+		return l.Now
+	}
+	return l.Columns
+}
+
+// Equal reports whether two layouts have the same columns and key.
+func (l Layout) Equal(other Layout) bool {
+	return l.Keys == other.Keys && slices.Equal(l.Columns, other.Columns)
+}
+
+// ReadRecords returns the record of each table, by name.
+func ReadRecords(ctx context.Context, q store.Querier) ([]Record, error) {
+	return readRecords(ctx, q, `ORDER BY name`)
+}
+
+// ReadRecord returns the record with an id, or ErrUnknown.
+func ReadRecord(ctx context.Context, q store.Querier, id int64) (Record, error) {
+	list, err := readRecords(ctx, q, `WHERE id = ?`, id)
+	if len(list) == 0 {
+		return Record{}, cmp.Or(err, ErrUnknown)
+	}
+	return list[0], nil
+}
+
+// ReadRequests returns the records that have an operator's request, by their ids.
+func ReadRequests(ctx context.Context, q store.Querier) (map[int64]Record, error) {
+	list, err := readRecords(ctx, q, `WHERE accepted > 0 OR resend_after IS NOT NULL`)
+	found := map[int64]Record{}
+	for _, r := range list {
+		found[r.ID] = r
+	}
+	return found, err
+}
+
+func readRecords(ctx context.Context, q store.Querier, clause string, args ...any) ([]Record, error) {
+	list, err := store.All(ctx, q, func(rows *sql.Rows, r *Record) error {
+		var begun, scanned int64
+		var columns, layouts []byte
+		err := rows.Scan(&r.ID, &r.Name, &r.As, &r.Listed, &r.LogFile, &columns, &layouts, &r.FirstScan, &begun, &r.Rows, &r.Schema, &scanned, &r.ScanSeconds,
+			&r.State, &r.Reason, &r.Deletions, &r.Accepted, &r.Resending)
+		r.Since, r.ScannedAt = instant(begun), instant(scanned)
+		return cmp.Or(err, json.Unmarshal(columns, &r.AllColumns), json.Unmarshal(layouts, &r.Layouts))
+	}, `SELECT id, name, event_name, listed, log_file, coalesce(all_columns, 'null'), layouts, coalesce(first_scan, ''), begun_at, row_count, schema_version, scanned_at, scan_micros / 1e6,
+		state, reason, held, accepted, resend_after IS NOT NULL FROM capture_tables `+clause, args...)
+	if err != nil {
+		return nil, fmt.Errorf("read the list of captured tables: %w", err)
+	}
+	return list, nil
+}
+
+func instant(micros int64) *time.Time {
+	if micros == 0 {
+		return nil
+	}
+	return new(time.UnixMicro(micros).UTC())
+}
+
+// RecordOf returns the record of a table, or an empty one.
+func RecordOf(all []Record, table string) Record {
+	for _, r := range all {
+		if SameName(r.Name, table) {
+			return r
+		}
+	}
+	return Record{}
+}
+
+// List returns the captured tables of a log, by name. A log that cannot have any has none.
+func List(ctx context.Context, q store.Querier) ([]Table, error) {
+	records, err := RecordsIfAny(ctx, q)
+	var tables []Table
+	for _, r := range records {
+		tables = append(tables, r.Table)
+	}
+	return tables, err
+}
+
+// RecordsIfAny is ReadRecords for a log that may be too old to have captured tables.
+func RecordsIfAny(ctx context.Context, q store.Querier) ([]Record, error) {
+	if has, err := parked.HasTable(ctx, q, "capture_tables"); !has {
+		return nil, err
+	}
+	return ReadRecords(ctx, q)
+}
+
+// SameName compares names as SQLite does, which ignores the case of ASCII letters only.
+func SameName(a, b string) bool {
+	return len(a) == len(b) && strings.EqualFold(a, b) && FoldName(a) == FoldName(b)
+}
+
+// FoldName returns one spelling for all names that SameName takes for the same.
+func FoldName(name string) string {
+	return strings.Map(func(r rune) rune {
+		if 'A' <= r && r <= 'Z' {
+			return r + 'a' - 'A'
+		}
+		return r
+	}, name)
+}
