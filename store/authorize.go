@@ -6,8 +6,8 @@ import (
 	"modernc.org/sqlite"
 )
 
-// harmlessPragmas take an argument and only read, or change something that is part of the
-// file and of the transaction.
+// allowedPragmas are the pragmas that a callback may run with an argument. They either only read,
+// or change a value in the database file as part of the transaction.
 var harmlessPragmas = map[string]bool{
 	"table_info": true, "table_xinfo": true, "table_list": true,
 	"index_info": true, "index_xinfo": true, "index_list": true,
@@ -16,12 +16,13 @@ var harmlessPragmas = map[string]bool{
 	"user_version": true, "application_id": true,
 }
 
-// authorize refuses BEGIN, COMMIT and ROLLBACK in any spelling, and the
-// writer's own savepoint, to callbacks.
+// authorize is the writer's SQLite authorizer. It prevents callbacks from controlling the shared
+// transaction, attaching databases, using outlog's savepoints and changing connection settings.
 func (k *conn) authorize(action sqlite.AuthorizerActionCode, arg1, arg2, _, _ string) sqlite.AuthorizerReturnCode {
 	if k.internal {
 		return sqlite.AuthorizerOK
 	}
+
 	switch action {
 	case sqlite.AuthTransaction, sqlite.AuthAttach, sqlite.AuthDetach:
 		return sqlite.AuthorizerDeny

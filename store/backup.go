@@ -20,7 +20,7 @@ import (
 	"outlog/internal/base/sqlcode"
 )
 
-// unfinishedSuffix ends the name of the copy before a migration until it is complete.
+// unfinishedSuffix marks the file of a pre-migration backup while it is being written.
 const unfinishedSuffix = ".copying"
 
 // checkSpaceForUpgrade returns an error that matches IsFull if a migration is pending, and the
@@ -29,10 +29,12 @@ func checkSpaceForUpgrade(ctx context.Context, db *sql.DB, o Options) error {
 	if o.NoMigrate || o.isFresh(ctx) {
 		return nil
 	}
+
 	pending, err := hasPendingMigration(ctx, db, o)
 	if err != nil {
 		return err
 	}
+
 	disk, _ := platform.SpaceOf(filepath.Dir(o.Path)) // It is zero if the system does not report it.
 	if !pending || disk.Total == 0 {
 		return nil
@@ -45,13 +47,14 @@ func checkSpaceForUpgrade(ctx context.Context, db *sql.DB, o Options) error {
 	if err != nil {
 		return err
 	}
+
 	needed, headroomText := copyBytes, ""
 	if private.OwnLog(ctx) > 0 {
 		needed += disk.Headroom()
 		headroomText = " and leaves " + human.Size(disk.Headroom()) + " to the application"
 	}
 
-	leftover, err := platform.Used(o.Path + unfinishedSuffix) // backupBeside deletes it first.
+	leftover, err := platform.Used(o.Path + unfinishedSuffix) // backUpBeforeMigration deletes it first.
 	if err != nil {
 		return err
 	}
@@ -68,10 +71,12 @@ func hasPendingMigration(ctx context.Context, db *sql.DB, o Options) (bool, erro
 		if err != nil {
 			return false, err
 		}
+
 		known, err := versions(m)
 		if err != nil {
 			return false, err
 		}
+
 		if slices.Max(applied) < slices.Max(known) {
 			return true, nil
 		}
@@ -79,19 +84,22 @@ func hasPendingMigration(ctx context.Context, db *sql.DB, o Options) (bool, erro
 	return false, nil
 }
 
-// backupBeside copies the database next to itself and returns the copy's name. Only a complete copy has
-// such a name, because an operator may put it in the log's place.
+// backUpBeforeMigration copies the database into its own directory, and returns the copy's path.
+// The copy gets its final name only when it is complete, because an operator may restore it.
 func backupBeside(ctx context.Context, db *sql.DB, o Options) (string, error) {
+	// A process that was killed during a backup leaves these files behind.
 	unfinished := o.Path + unfinishedSuffix
-	for _, left := range []string{unfinished, unfinished + "-journal"} { // by a process that was killed
+	for _, left := range []string{unfinished, unfinished + "-journal"} {
 		if err := os.Remove(left); err != nil && !errors.Is(err, fs.ErrNotExist) {
 			return "", err
 		}
 	}
+
 	o.Logger.Info("copying the database before it is migrated; a large one can take minutes", "path", o.Path)
 	if err := vacuumInto(ctx, db, unfinished, o); err != nil {
 		return "", err
 	}
+
 	path := fmt.Sprintf("%s.before-migration-%s", o.Path, o.Now().UTC().Format("20060102T150405.000000"))
 	if err := os.Rename(unfinished, path); err != nil {
 		return "", err
@@ -125,21 +133,24 @@ func (db *DB) Backup(ctx context.Context, path string) error {
 	return err
 }
 
-// markSiteBackup lets a site notice the restore even if the backup is written into the original's
-// file. A log that is no site's may be too old to have the column.
+// markSiteBackup marks the backup of a site, so that the site notices a restore even if the backup
+// is written over the original file in place. Other databases are not updated, because their
+// schema may be too old to have the column.
 func markSiteBackup(ctx context.Context, copied *sql.DB) error {
 	var isSite bool
 	err := copied.QueryRowContext(ctx, `SELECT EXISTS (SELECT 1 FROM outlog_relay WHERE name = 'upstream')`).Scan(&isSite)
 	if err != nil {
 		return err
 	}
+
 	if isSite {
 		_, err = copied.ExecContext(ctx, `UPDATE outlog_relay SET file = 'backup' WHERE name = 'upstream'`)
 	}
 	return err
 }
 
-// restoredGap is how many positions a copy leaves out; the log takes up to a million.
+// backupPositionGap is how many positions a restored backup skips. The log accepts a gap of up to
+// a million.
 const restoredGap = 500_000
 
 // copyPages copies the database page by page, without reading its tables. It does so in one
@@ -150,6 +161,7 @@ func copyPages(ctx context.Context, db *sql.DB, path string) error {
 		return err
 	}
 	defer c.Close()
+
 	return c.Raw(func(dc any) error {
 		b, err := dc.(*conn).sqliteConn.(interface {
 			NewBackup(to string) (*sqlite.Backup, error)
@@ -169,6 +181,7 @@ func copyPages(ctx context.Context, db *sql.DB, path string) error {
 	})
 }
 
+// writeBackup copies the database into a new file at path, and syncs that file.
 func vacuumInto(ctx context.Context, db *sql.DB, path string, o Options) error {
 	if err := platform.CreateFile(path); err != nil {
 		return err

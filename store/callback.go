@@ -8,7 +8,7 @@ import (
 	"time"
 )
 
-// runCallback calls fn. insideUpdate finds it on the stack.
+// runCallback calls fn. Its stack frame is the marker that isInsideUpdate searches for.
 //
 //go:noinline
 func runCallback(fn func(*Tx) error, tx *Tx) error { return fn(tx) }
@@ -27,7 +27,9 @@ func callbackName(fn func(*Tx) error) string {
 // an example or a test.
 func isOwnCallback(fn func(*Tx) error) bool {
 	pkg, _, _ := strings.Cut(runtime.FuncForPC(callbackKey(fn)).Name(), ".")
-	return strings.HasPrefix(pkg, "outlog/") && !strings.HasPrefix(pkg, "outlog/examples/") && !strings.HasSuffix(pkg, "_test")
+	return strings.HasPrefix(pkg, "outlog/") &&
+		!strings.HasPrefix(pkg, "outlog/examples/") &&
+		!strings.HasSuffix(pkg, "_test")
 }
 
 // Holder returns the name of the Update callback that is running, and the time when it
@@ -56,10 +58,15 @@ func (db *DB) HolderIsOwn() bool {
 // the write returns ErrNested instead of deadlocking.
 //
 // For package consumer of this module.
-func Inside(fn func()) { _ = runCallback(func(*Tx) error { fn(); return nil }, nil) }
+func Inside(fn func()) {
+	_ = runCallback(func(*Tx) error {
+		fn()
+		return nil
+	}, nil)
+}
 
-// nested returns ErrNested for a write by another connection inside a callback of this
-// writer, which would wait for itself.
+// checkNotNested returns ErrNested if the caller is inside one of this writer's callbacks. A write
+// through another connection would deadlock there, because the callback holds the write lock.
 func (w *writer) nested() error {
 	if w.holder.Load() == nil || !insideUpdate() {
 		return nil
@@ -69,13 +76,16 @@ func (w *writer) nested() error {
 
 // insideUpdate reports whether this goroutine is inside an Update callback.
 func insideUpdate() bool {
+	// Grow the buffer until the whole stack fits.
 	var pcs []uintptr
 	n := 0
-	for n == len(pcs) { // there may be more
+	for n == len(pcs) {
 		pcs = make([]uintptr, 2*n+256)
 		n = runtime.Callers(2, pcs)
 	}
+
 	return slices.ContainsFunc(pcs[:n], func(pc uintptr) bool {
-		return runtime.FuncForPC(pc-1).Name() == runCallbackName // pc is the address after the call
+		// pc is a return address, so the call itself is at pc-1.
+		return runtime.FuncForPC(pc-1).Name() == runCallbackName
 	})
 }

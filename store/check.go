@@ -37,6 +37,7 @@ func All[T any](ctx context.Context, q Querier, scan func(*sql.Rows, *T) error, 
 		return nil, err
 	}
 	defer rows.Close()
+
 	all := []T{}
 	for rows.Next() {
 		var v T
@@ -83,6 +84,7 @@ func (db *DB) Verify(ctx context.Context) ([]Result, error) {
 		return nil, fmt.Errorf("verify: %w", err)
 	}
 	defer tx.Rollback()
+
 	results := make([]Result, 0, len(db.checks))
 	for _, c := range db.checks {
 		r := Result{Name: c.Name, OK: true}

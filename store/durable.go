@@ -7,19 +7,26 @@ import (
 	"sync/atomic"
 )
 
-// Commits and the disk. The writer's connection commits without a sync. The writer then
-// passes the baton on (writer.go) and syncs the write-ahead log: one fsync for a group, as
-// with SQLite's own synchronous=FULL, but lazy callers need not wait for it. Synchronous is a
-// setting of a connection, not of the file: other programs and lazy callers may have committed
-// rows that a power loss would undo. So the relay and the consumers call Durable before an
-// event has an effect outside the database.
+// The writer's connection commits without a sync. The leader (see writer.go) then gives up the
+// leadership, and syncs the write-ahead log. That costs one fsync for each group, like SQLite's own
+// synchronous=FULL, but the callers of UpdateLazy need not wait for it.
+//
+// A visible row is therefore not always durable. The same holds for the rows of other programs,
+// because synchronous is a setting of each connection. So the relay and the consumers call Durable
+// before an event has an effect outside the database.
 
-// durable knows which events are on the disk. Positions rise from commit to commit, and a
-// sync covers every commit so far, so one position is enough.
+// syncState tracks which events are on disk.
 type durable struct {
-	log     *os.File      // the write-ahead log, which stays the same file while the writer's connection is open
-	syncing chan struct{} // capacity 1: one sync at a time, because the system reports a failure only once
-	through atomic.Int64  // all events up to here are on the disk; only the holder of syncing raises it
+	// walFile stays valid, because SQLite keeps the file while the writer's connection is open.
+	log *os.File
+
+	// lock is a semaphore with one slot. Syncs must not overlap, because the operating system
+	// reports a failure to only one of them.
+	syncing chan struct{}
+
+	// syncedThrough is the position up to which all events are on disk. One position is enough,
+	// because positions rise and a sync covers all earlier commits. Raising it requires lock.
+	through atomic.Int64
 }
 
 func (d *durable) covers(through int64) bool { return through <= d.through.Load() }
@@ -34,14 +41,17 @@ func (db *DB) Durable(through int64) error {
 	if db.durable.covers(through) {
 		return nil
 	}
+
+	// A sync that is already running may cover the events.
 	db.Settle()
 	if db.durable.covers(through) {
 		return nil
 	}
+
 	d := &db.durable
 	d.syncing <- struct{}{}
 	defer func() { <-d.syncing }()
-	if d.covers(through) { // another caller has synced them meanwhile
+	if d.covers(through) { // Another caller has synced the events meanwhile.
 		return nil
 	}
 	return db.syncLog(through)
@@ -55,6 +65,7 @@ func (db *DB) Settle() {
 	db.writer.mu.Lock()
 	g := db.writer.syncing
 	db.writer.mu.Unlock()
+
 	if g != nil {
 		<-g.over
 	}
@@ -63,17 +74,19 @@ func (db *DB) Settle() {
 // Sync flushes all commits so far to disk, including those of other processes. It may
 // return ErrNotSynced or ErrReplaced.
 //
-// For packages internal/source/intake, internal/maintenance/retention, internal/service/run and relay of this module.
+// For packages internal/source/intake, internal/maintenance/retention, internal/service/run and
+// relay of this module.
 func (db *DB) Sync() error { return db.sync(0) }
 
-// sync is Sync that also notes the events up to a position, which must be committed, as durable.
+// syncThrough is like Sync, and also records that the events up to position are durable. These
+// events must already be committed.
 func (db *DB) sync(through int64) error {
 	db.durable.syncing <- struct{}{}
 	defer func() { <-db.durable.syncing }()
 	return db.syncLog(through)
 }
 
-// syncLog is sync for a caller that holds durable.syncing.
+// syncLocked is syncThrough for a caller that holds syncState.lock.
 func (db *DB) syncLog(through int64) error {
 	if err := db.writer.refused(); err != nil { // a disk may report a failure once, and forget what it had
 		return err
@@ -87,6 +100,7 @@ func (db *DB) syncLog(through int64) error {
 		db.writer.refuse(err)
 		return err
 	}
+
 	if err := db.Replaced(); err != nil { // a file without a name is lost, synced or not
 		return err
 	}

@@ -14,9 +14,10 @@ const (
 	// Opening one costs far more than a small query, because SQLite must parse the schema.
 	usualReaders = 16
 
-	// busyReaders is the number of running queries at which one more connection would not help.
+	// maxRunningQueries is the number of running queries at which another connection would not help.
 	busyReaders = 4
 
+	// growthInterval is how long a caller waits for a connection before the pool may grow.
 	growthInterval = time.Millisecond
 )
 
@@ -31,7 +32,7 @@ type elasticPool struct {
 	driver.Connector
 
 	running  atomic.Int64  // It counts the connections that are inside a call to SQLite.
-	front    chan struct{} // The caller that gets the next connection holds its only slot.
+	front    chan struct{} // It is a semaphore, held by the caller that gets the next connection.
 	returned chan struct{} // It wakes that caller.
 
 	mu     sync.Mutex
@@ -41,7 +42,11 @@ type elasticPool struct {
 }
 
 func newElasticPool(c driver.Connector) *elasticPool {
-	return &elasticPool{Connector: c, front: make(chan struct{}, 1), returned: make(chan struct{}, 1)}
+	return &elasticPool{
+		Connector: c,
+		front:     make(chan struct{}, 1),
+		returned:  make(chan struct{}, 1),
+	}
 }
 
 // Connect returns an idle connection, or a new one.
@@ -72,6 +77,7 @@ func (p *elasticPool) Connect(ctx context.Context) (driver.Conn, error) {
 	}
 }
 
+// takeIdle removes an idle connection from the pool, or returns nil if there is none.
 func (p *elasticPool) takeIdle() (idle *conn, open int) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -96,10 +102,11 @@ func (p *elasticPool) grow(ctx context.Context) (driver.Conn, error) {
 	return opened, nil
 }
 
-// takeBack reports whether the pool keeps a connection that database/sql is closing.
+// tryKeep takes a connection that database/sql is closing, and keeps it for reuse if possible. If
+// tryKeep returns false, the caller must close the connection.
 func (p *elasticPool) takeBack(k *conn) (kept bool) {
 	isUsable := k.IsValid() && k.running == 0
-	p.running.Add(-int64(k.running)) // A panic may have left it inside SQLite.
+	p.running.Add(-int64(k.running)) // A call that has panicked is still counted.
 
 	p.mu.Lock()
 	defer p.mu.Unlock()

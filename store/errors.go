@@ -89,19 +89,19 @@ var (
 	ErrUnavailable = errors.New("database unavailable")
 )
 
-// olderError matches ErrForeign, without its text.
+// olderError makes an error match ErrForeign without including ErrForeign's text.
 type olderError struct{ error }
 
 func (olderError) Is(target error) bool { return target == ErrForeign }
 
-// unavailableError matches ErrUnavailable. It marks errors of this package's connections; the same
-// error of a SQLite file that the application has opened is not marked.
+// unavailableError makes an error match ErrUnavailable. Only errors of this package's connections
+// are wrapped, which tells them from the errors of an application's other SQLite files.
 type unavailableError struct{ error }
 
 func (t unavailableError) Unwrap() error      { return t.error }
 func (unavailableError) Is(target error) bool { return target == ErrUnavailable }
 
-// markUnavailable marks an error of one of this package's connections.
+// markUnavailable makes err match ErrUnavailable if IsUnavailable accepts it. err may be nil.
 func markUnavailable(err error) error {
 	if err != nil && IsUnavailable(err) {
 		return unavailableError{err}
@@ -129,8 +129,10 @@ func IsUnavailable(err error) bool {
 // IsFull reports whether err says that the disk is full, or that a quota or the database's
 // page limit is reached.
 func IsFull(err error) bool {
-	// SHMSIZE: no room for the -shm, which the first to open a database makes.
-	return sqlcode.Of(err)&0xff == sqlite3.SQLITE_FULL || errors.Is(err, errNoRoom) || sqlcode.Of(err) == sqlite3.SQLITE_IOERR_SHMSIZE
+	// SQLITE_IOERR_SHMSIZE means that there was no space to create the -shm file.
+	return sqlcode.Of(err)&0xff == sqlite3.SQLITE_FULL ||
+		errors.Is(err, errNoRoom) ||
+		sqlcode.Of(err) == sqlite3.SQLITE_IOERR_SHMSIZE
 }
 
 // IsConstraint reports whether err is a violated constraint or a RAISE(ABORT)
@@ -148,9 +150,9 @@ func invalid(field string, value any, rng string) error {
 // errNoRoom marks a write that failed because the disk or a quota is full.
 var errNoRoom = errors.New("no room on the disk")
 
-// whyNotWritten adds errNoRoom to a failed write if the disk or a quota is full. SQLite's
-// error is the same for a full quota and a dying disk, so it tries to write beside the
-// database.
+// detectFullDisk adds errDiskFull to the error of a failed write if the disk or a quota is full.
+// SQLite reports a full quota and a failing disk with the same code, so detectFullDisk makes a test
+// write in the database's directory.
 func (k *conn) whyNotWritten(err error) error {
 	if sqlcode.Of(err) != sqlite3.SQLITE_IOERR_WRITE || k.path == "" {
 		return err

@@ -69,20 +69,20 @@ func PretendRemote(t interface{ Cleanup(func()) }, names map[string]string) {
 	t.Cleanup(func() { fileSystem = before })
 }
 
-// EmptyLog empties the write-ahead log as Run does, which looks through conn.
+// EmptyLog truncates the write-ahead log through conn, as Run does.
 func EmptyLog(ctx context.Context, db *DB, conn *sql.Conn) (done bool, err error) {
 	return db.truncate(ctx, conn)
 }
 
-// RestAtOnce makes Run rest as soon as writes stop, and not poll after that. It
-// calls begins before each rest.
+// StopPollingWhenIdle makes Run rely only on the file watcher as soon as writes stop. It calls
+// onIdle after each idle poll.
 func RestAtOnce(t interface{ Cleanup(func()) }, begins func()) {
 	before := rest
 	rest.after, rest.slow, rest.look, rest.begins = 0, 0, time.Hour, begins
 	t.Cleanup(func() { rest = before })
 }
 
-// CountRests counts the looks after which Run rests.
+// CountIdlePolls counts the polls after which Run finds the database idle.
 func CountRests(t interface{ Cleanup(func()) }) *atomic.Int64 {
 	before, n := rest, new(atomic.Int64)
 	rest.begins = func() { n.Add(1) }

@@ -7,8 +7,8 @@ import (
 	"syscall"
 )
 
-// fdatasync puts a file's contents, and its length, on the disk. fsync would
-// force its timestamps as well, and with them the file system's journal.
+// fdatasync flushes a file's contents and length to disk. It is cheaper than fsync, which also
+// flushes the timestamps, and with them the file system's journal.
 func fdatasync(f *os.File) error {
 	for {
 		if err := syscall.Fdatasync(int(f.Fd())); err != syscall.EINTR {

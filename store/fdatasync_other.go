@@ -4,5 +4,5 @@ package store
 
 import "os"
 
-// fdatasync puts a file's contents, and its length, on the disk.
+// fdatasync flushes a file's contents and length to disk.
 func fdatasync(f *os.File) error { return f.Sync() }

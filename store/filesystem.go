@@ -10,28 +10,30 @@ import (
 	"outlog/internal/base/platform"
 )
 
-// Where the file is. SQLite finds its write-ahead log by the database's name, and relies on
-// shared memory and on the file system's locks. On a file system of another machine, or in a
-// file with several names, two writers do not see each other, and damage the file silently.
+// This file checks that the database is stored in a safe location. SQLite finds the write-ahead log
+// by the database's name, and relies on shared memory and file locks. On a network file system, or
+// if the file has several names, two writers do not see each other and silently damage the file.
 
-// fileSystem is what a path is on. A variable for tests.
+// fileSystemOf returns the file system that holds a path. Tests replace it.
 var fileSystem = platform.FileSystemOf
 
-// checkPlace refuses a place where the file would be damaged. A file that has a log
-// already is refused on known network file systems only, and Risks names the rest.
+// checkLocation returns an error if the database could be damaged where it is stored. A database
+// that already has an event log is refused only if it is certainly on a network file system.
+// DB.Risks reports its other problems.
 func (o Options) checkPlace(hasLog bool) error {
 	on := fileSystem(filepath.Dir(o.Path))
 	if on.Network && !o.AllowNetworkFS && !(hasLog && on.Unsure) {
 		return fmt.Errorf("%w: %s is on %s; put it on a disk of this machine", ErrNetworkFS, o.Path, on.Name)
 	}
+
 	if hasLog {
 		return nil
 	}
 	return severalNames(o.Path)
 }
 
-// severalNames returns an ErrSeveralNames for a file whose -wal is not beside each of
-// its names.
+// checkSingleName returns ErrSeveralNames if the file can also be opened under another name, for
+// which SQLite would use a different -wal file.
 func severalNames(path string) error {
 	if platform.IsMount(path) {
 		return fmt.Errorf("%w: %s is mounted without the files beside it, and its -wal would be lost; mount its directory instead", ErrSeveralNames, path)
@@ -50,7 +52,8 @@ func (db *DB) Risks() (risks []error) {
 		risks = append(risks, *err)
 	}
 	if on := db.storedOn(); on.Network {
-		risks = append(risks, fmt.Errorf("%w: %s is on %s; move it to a disk of this machine", ErrNetworkFS, db.opts.Path, on.Name))
+		risks = append(risks, fmt.Errorf("%w: %s is on %s; move it to a disk of this machine",
+			ErrNetworkFS, db.opts.Path, on.Name))
 	}
 	if err := severalNames(db.opts.Path); err != nil {
 		risks = append(risks, err)
@@ -58,8 +61,8 @@ func (db *DB) Risks() (risks []error) {
 	return risks
 }
 
-// checkName refuses the names that SQL drivers take for a database, unless there is
-// such a file.
+// checkNotDSN returns an error if path looks like a data source name of an SQLite driver, unless a
+// file with that name exists.
 func checkName(path string) error {
 	isPlainPath := path != ":memory:" && !strings.HasPrefix(path, "file:") && !parameter.MatchString(filepath.Base(path))
 	if isPlainPath || platform.Links(path) > 0 {
@@ -71,13 +74,13 @@ func checkName(path string) error {
 // parameter matches a parameter of the SQLite drivers in a data source name.
 var parameter = regexp.MustCompile(`\?(.*&)?(_\w+|mode|cache|vfs)=`)
 
-// A WAL database that is not in use has neither log nor shared memory, and
-// SQLite would make both to read it. On a read-only file system it cannot, and
-// need not: there no other program opens it for writing. A user who may only read the file
-// must not: both would belong to that user, and its owner could not write any more.
-
-// immutable reports whether a file must be read without log and locks. If its shared memory
-// exists, another mount may have it in use, and SQLite reads it as usual.
+// needsImmutableMode reports whether a reader must open the file with immutable=1, which uses no
+// locks and no write-ahead log.
+//
+// A database that is not in use has no -wal and -shm files, and SQLite normally creates both to
+// read it. On a read-only file system that is impossible, and unnecessary because there are no
+// writers. For a user without write permission it is harmful: the two files would belong to that
+// user, and the database's owner could no longer write.
 func immutable(path string) (bool, error) {
 	if _, err := os.Stat(path + "-shm"); err == nil || (!fileSystem(path).ReadOnly && platform.Writable(path)) {
 		return false, nil

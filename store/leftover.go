@@ -7,33 +7,40 @@ import (
 	"strings"
 )
 
-// What a callback may leave on the writer's connection, which the next caller's
-// callback uses: a savepoint that is still open, and temporary tables, views and
-// triggers, which hide others of the same name. Both end with the callback.
+// All callbacks use the same connection, so one callback must leave nothing behind for the next.
+// This file removes open savepoints, and temporary tables, views and triggers, which would hide
+// permanent objects with the same names.
 
-// guardName is the savepoint around those of a callback: to release it releases
-// them all, whatever their names are.
+// guardSavepoint encloses all savepoints of a callback. Releasing it releases them too, whatever
+// their names are.
 const guardName = "outlog_callback"
 
-// traits are what a statement may do, by its text. One may be true although the statement
-// does not do it: the text may be a script, or have the word in a string.
+// statementTraits says what a statement may do, judging by its text. False positives are possible,
+// because the text may be a script, or contain a keyword inside a string.
 type traits struct {
 	writes    bool
-	savepoint bool // begins or ends a savepoint
+	savepoint bool
 	rollsBack bool
-	temporary bool // makes a temporary table, view or trigger
+	temporary bool
 }
 
 func traitsOf(query string) traits {
 	if len(query) > 6 && strings.EqualFold(query[:6], "SELECT") && !strings.Contains(query, ";") {
 		return traits{}
 	}
+
 	q := strings.ToLower(query)
 	has := func(word string) bool { return strings.Contains(q, word) }
-	return traits{writes: true, savepoint: has("savepoint"), rollsBack: has("rollback"), temporary: has("temp") && has("create")}
+	return traits{
+		writes:    true,
+		savepoint: has("savepoint"),
+		rollsBack: has("rollback"),
+		temporary: has("temp") && has("create"),
+	}
 }
 
-// enter notes what a callback's statement may leave on the connection, before it runs.
+// beforeStatement runs before each statement. On a connection of OpenSQL, it checks that a write
+// outside a transaction is safe. On the writer, it records what the statement may leave behind.
 func (k *conn) enter(s *cachedStmt) error {
 	if k.role == roleSQL && s.locks && !k.inTx {
 		return errors.Join(k.writer.nested(), k.writer.checkFiles())
@@ -41,9 +48,11 @@ func (k *conn) enter(s *cachedStmt) error {
 	if k.role != roleWriter {
 		return nil
 	}
+
 	k.wrote = k.wrote || s.writes
 	k.undone = k.undone || s.rollsBack
 	k.temps = k.temps || s.temporary
+
 	if !s.savepoint || k.guarded {
 		return nil
 	}
@@ -51,8 +60,7 @@ func (k *conn) enter(s *cachedStmt) error {
 	return k.control("SAVEPOINT " + guardName)
 }
 
-// cleanUp ends the savepoints that a callback left open, and drops what it made
-// in the temporary schema.
+// cleanUp releases the savepoints that a callback has left open, and drops its temporary objects.
 func (k *conn) cleanUp() error {
 	if k.guarded {
 		if err := k.control("RELEASE " + guardName); err != nil {
@@ -64,6 +72,7 @@ func (k *conn) cleanUp() error {
 			return fmt.Errorf("drop what the callback made in the temporary schema: %w", err)
 		}
 	}
+
 	k.guarded, k.temps = false, false
 	return nil
 }
@@ -78,6 +87,7 @@ func (k *conn) dropTemporary() error {
 	if err := k.control(drops); err != nil {
 		return err
 	}
+
 	left, err := k.text(context.Background(), "SELECT count(*) FROM sqlite_temp_schema")
 	if err != nil {
 		return err
@@ -85,6 +95,7 @@ func (k *conn) dropTemporary() error {
 	if left == "0" {
 		return nil
 	}
+
 	// AUTOINCREMENT leaves temp.sqlite_sequence, which hides the real one and cannot be dropped.
 	return k.control("PRAGMA writable_schema = ON; DELETE FROM sqlite_temp_schema; PRAGMA writable_schema = RESET")
 }

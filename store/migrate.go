@@ -46,23 +46,25 @@ func (m Migrations) files() (fs.FS, error) { return fs.Sub(m.FS, cmp.Or(m.Dir, "
 //go:embed migrations
 var coreFiles embed.FS
 
-// coreTable remembers which of the log's own migrations have run.
+// coreTable records which of the event log's own migrations have run.
 const coreTable = "outlog_migrations"
 
-// squashed is a folder in each of outlog's own sets. It holds what the set makes as one migration, for a
-// database without a log. SQLite reads the whole schema again for each ALTER TABLE, which would be most of a
-// first start. An existing log gets every step, because some derive rows from it.
+// squashedDir is a subdirectory of each of outlog's own migration sets. It holds a single migration
+// that creates the set's whole schema, for a database without an event log. That saves most of the
+// time of a first start, because SQLite parses the schema again after each ALTER TABLE. An existing
+// log runs every step, because some steps derive rows from its data.
 const squashed = "squashed"
 
-// oldestReadable is the lowest version of them whose tables this program can read
-// and write: commands work beside an older service.
+// oldestUsableVersion is the oldest schema of the event log that this program can read and write
+// without migrating it. Commands must work while an older service owns the database.
 const oldestReadable = 1
 
-// ownTables are the tables of the sets that belong to outlog. It refuses a newer version of those.
-// Whether an application can run on a newer schema of its own is that application's decision.
+// ownMigrationTables identifies outlog's own migration sets. Open refuses a database that has a
+// newer version of one of them. An application decides for itself whether it can run on a newer
+// version of its own schema.
 var ownTables = []string{coreTable, "intake_migrations", "fleet_migrations"}
 
-// inOneStep returns the squashed form of one of outlog's own sets, and any other set as it is.
+// squashed returns the single-step form of one of outlog's own sets. Other sets are unchanged.
 func (m Migrations) inOneStep() Migrations {
 	dir := path.Join(m.Dir, squashed)
 	if _, err := fs.Stat(m.FS, dir); err != nil {
@@ -74,7 +76,7 @@ func (m Migrations) inOneStep() Migrations {
 	return m
 }
 
-// migrations are the log's own, and then the application's.
+// migrationSets returns the event log's set, followed by the application's sets.
 func (o Options) migrations() []Migrations {
 	return append([]Migrations{{Table: coreTable, FS: coreFiles, Dir: "migrations"}}, o.Migrations...)
 }
@@ -88,13 +90,15 @@ func migrate(ctx context.Context, o Options, existed bool) (err error) {
 	if err := platform.CreateFile(o.Path); err != nil && !errors.Is(err, fs.ErrExist) {
 		return err
 	}
+
 	var first []pragma
-	if !existed { // space management can only be chosen before the first table
+	if !existed { // These settings can only be chosen before the first table is created.
 		first = []pragma{{"page_size", strconv.Itoa(cmp.Or(o.ownPages, 4096))}, {"auto_vacuum", "2"}}
 	}
 	db := openPool(o, rolePlain, 1, nil, first...)
 	defer func() { err = errors.Join(err, db.Close()) }()
-	// Large sorts write files, and a service must not need another directory than its own.
+
+	// Large sorts write temporary files, and a service should need only its own directory.
 	dir := strings.ReplaceAll(filepath.Dir(o.Path), "'", "''")
 	if _, err := db.ExecContext(ctx, "PRAGMA temp_store_directory = '"+dir+"'"); err != nil {
 		o.Logger.Warn("large sorts need the machine's temporary directory: they cannot be done next to the database", "error", err)
@@ -160,7 +164,8 @@ func migrate(ctx context.Context, o Options, existed bool) (err error) {
 	return o.hook("store.after-migration")
 }
 
-// isFresh reports whether the caller has just copied the file from one that all sets have migrated.
+// isFreshCopy reports whether the caller has just copied the file from a fully migrated database,
+// as package outlogtest does. Such a file needs no checks and no migrations.
 func (o Options) isFresh(ctx context.Context) bool {
 	sets, fresh := private.FreshCopy(ctx)
 	return fresh && sets == len(o.Migrations)
@@ -172,8 +177,8 @@ type migration struct {
 	file *goose.Source
 }
 
-// up runs the migrations. If one fails before any commit, up removes the backup: each further
-// start would add another.
+// runMigrations runs the pending migrations. If a migration fails before anything was committed,
+// runMigrations removes the backup, because each failed start would otherwise add another one.
 func up(ctx context.Context, o Options, pending []migration, backup string) error {
 	other := openPool(o, roleReader, 1, nil)
 	defer other.Close()
@@ -202,12 +207,13 @@ func up(ctx context.Context, o Options, pending []migration, backup string) erro
 	return nil
 }
 
-// checkSchema refuses a database of a newer program, or of another kind; for a reader also
-// an older one, and one without a log.
+// checkSchema returns an error if the database belongs to a newer program, or cannot hold an event
+// log. With noMigrate, it also refuses a database that is too old, or has no event log yet.
 func checkSchema(ctx context.Context, db *sql.DB, o Options, reader bool) (hasLog bool, err error) {
 	if o.isFresh(ctx) {
 		return true, nil
 	}
+
 	if hasLog, err = checkLog(ctx, db, o.Path, reader); err != nil {
 		return false, err
 	}
@@ -229,17 +235,20 @@ func (m Migrations) checkVersion(ctx context.Context, db *sql.DB, path string, r
 	if err != nil {
 		return err
 	}
+
 	applied, known := slices.Max(ran), slices.Max(files)
 	if applied > known && slices.Contains(ownTables, m.Table) {
 		return fmt.Errorf("%w: %s has version %d of %s, this program knows %d; use the newer program or restore a backup",
 			ErrNewer, path, applied, m.Table, known)
 	}
+
 	for _, v := range files {
 		if v < applied && !slices.Contains(ran, v) {
 			return invalid("Migrations", fmt.Sprintf("version %d of %s", v, m.Table),
 				fmt.Sprintf("above %d, which has run in %s; give the new file a higher number", applied, path))
 		}
 	}
+
 	if reader && applied < known && (m.Table != coreTable || applied < oldestReadable) {
 		return fmt.Errorf("%w: %s has version %d of %s, this program needs %d; its service migrates it when it starts",
 			ErrOlder, path, applied, m.Table, known)
@@ -247,8 +256,9 @@ func (m Migrations) checkVersion(ctx context.Context, db *sql.DB, path string, r
 	return nil
 }
 
-// checkLog reports whether the database has a log. It refuses one that cannot take a log, and
-// one with only a part of the log's schema: some migration tools drop tables that they do not know.
+// checkEventLog reports whether the database has an event log. It returns an error if no log can
+// be added to the database, or if only a part of the log's schema is left. That happens because
+// some migration tools drop the tables that they do not know.
 func checkLog(ctx context.Context, db *sql.DB, path string, reader bool) (hasLog bool, err error) {
 	ran, err := appliedVersions(ctx, db, coreTable)
 	if sqlcode.Of(err)&0xff == sqlite3.SQLITE_NOTADB {
@@ -278,6 +288,7 @@ func checkLog(ctx context.Context, db *sql.DB, path string, reader bool) (hasLog
 	case reader:
 		return false, foreign(path, "has no log in it")
 	}
+
 	var encoding string
 	if err = db.QueryRowContext(ctx, "PRAGMA encoding").Scan(&encoding); err != nil {
 		return false, err
@@ -288,7 +299,8 @@ func checkLog(ctx context.Context, db *sql.DB, path string, reader bool) (hasLog
 	return false, err
 }
 
-// appliedVersions returns the versions of a set that have run in the database, and 0.
+// appliedVersions returns the versions of a migration set that have run in the database. The result
+// always includes 0, so that it has a maximum.
 func appliedVersions(ctx context.Context, db *sql.DB, table string) ([]int64, error) {
 	exists, err := Found(db.QueryRowContext(ctx, `SELECT 1 FROM sqlite_schema WHERE type IN ('table', 'view') AND name = ?`, table), new(int))
 	if err != nil {
@@ -301,10 +313,11 @@ func appliedVersions(ctx context.Context, db *sql.DB, table string) ([]int64, er
 	return append(applied, 0), err
 }
 
-// markUp is the line above the statements of a migration.
+// gooseUpPattern matches the line that must precede the statements of a migration.
 var markUp = regexp.MustCompile(`(?mi)^\s*--\s*\+goose\s+Up\b`)
 
-// versions returns the versions of a set's files, and 0.
+// fileVersions returns the versions of a migration set's files. The result always includes 0, so
+// that it has a maximum.
 func versions(m Migrations) ([]int64, error) {
 	files, err := m.files()
 	if err != nil {
@@ -314,12 +327,14 @@ func versions(m Migrations) ([]int64, error) {
 	if err != nil {
 		return nil, err
 	}
+
 	known := []int64{0}
 	for _, f := range names {
 		v, err := goose.NumericComponent(f)
-		if err != nil { // goose leaves it out as well
-			continue
+		if err != nil {
+			continue // goose also ignores a file without a version number.
 		}
+
 		text, err := fs.ReadFile(files, f)
 		if err != nil {
 			return nil, fmt.Errorf("migrations of %s: %w", m.Table, err)

@@ -15,31 +15,37 @@ import (
 	"outlog/internal/base/sqlcode"
 )
 
-// Commands also read a log that an older service owns, and that only its service may migrate. Their reading
-// connections see it in today's format, so that queries are written for one schema: a temporary table stands
-// in for each table that it lacks, and a temporary view adds the missing columns with their defaults.
-// Writers see the log as it is. The table outbox is left alone, because users' programs query it.
+// Commands must be able to read a database that an older service owns, and only that service may
+// migrate it. So that queries can be written for a single schema, read-only connections emulate
+// the current one. An empty temporary table replaces each missing table, and a temporary view adds
+// missing columns with their default values.
+//
+// Writers see the real schema. The table outbox is never emulated, because users' programs query it.
 
-// standInsLast is how long a connection with stand-ins is used again. The log may be migrated at any time.
+// compatConnLifetime is how long a connection with an emulated schema is reused. It is short,
+// because the service may migrate the database at any time.
 const standInsLast = time.Second
 
-// ownTable matches the definition of one of the log's tables.
+// createTablePattern matches one of outlog's CREATE TABLE statements, and captures the table's name
+// and its definition.
 var ownTable = regexp.MustCompile(`(?ms)^CREATE TABLE (outlog_\w+) (\(.*?\) STRICT[^;]*);`)
 
-// wasFailing is the condition with which format 3 has filled two new columns of outlog_parked.
+// wasFailingSQL is the condition that migration 3 uses to fill two new columns of outlog_parked.
 const wasFailing = `state <> 'dead' AND attempts > 0 OR state = 'delayed' AND next_attempt_at IS NULL`
 
+// derivedColumns replaces the defaults of those columns with the values that the migration computes.
 var derivedColumns = strings.NewReplacer(
 	`0 AS failing_since`, `iif(`+wasFailing+`, parked_at, 0) AS failing_since`,
 	`'' AS cause`, `iif(`+wasFailing+`, 'failed', '') AS cause`)
 
-// standIns describes the temporary objects of a connection to an older log.
+// compatSchema is the state of a connection that emulates the current schema.
 type standIns struct {
 	since time.Time
-	hints *regexp.Regexp // matches INDEXED BY on one of them, which has no indexes
+	hints *regexp.Regexp // It matches the INDEXED BY clauses for the emulated tables.
 }
 
-// adapt returns a query as it runs on the connection. s may be nil.
+// removeIndexHints removes a query's INDEXED BY clauses for emulated tables, which have no indexes.
+// If s is nil, the query is unchanged.
 func (s *standIns) adapt(query string) string {
 	if s == nil {
 		return query
@@ -50,15 +56,17 @@ func (s *standIns) adapt(query string) string {
 // isOutdated reports whether the connection should be replaced. s may be nil.
 func (s *standIns) isOutdated() bool { return s != nil && time.Since(s.since) > standInsLast }
 
-// showAsCurrent makes the stand-ins, if the log is of an older format.
+// emulateCurrentSchema emulates each table that a pending migration would create or change. It does
+// nothing if the database is up to date.
 func (k *conn) showAsCurrent(ctx context.Context) error {
 	version, err := k.text(ctx, `SELECT coalesce(max(version_id), 0) FROM `+coreTable+` WHERE is_applied`)
-	if sqlcode.Of(err) == sqlite3.SQLITE_ERROR { // the file has no log, which checkSchema reports
-		return nil
+	if sqlcode.Of(err) == sqlite3.SQLITE_ERROR {
+		return nil // The database has no event log, which checkSchema reports.
 	}
 	if err != nil {
 		return err
 	}
+
 	pending, err := pendingText(version)
 	if err != nil {
 		return err
@@ -66,10 +74,13 @@ func (k *conn) showAsCurrent(ctx context.Context) error {
 	if pending == "" {
 		return nil
 	}
+
 	schema, err := textOf("migrations/"+squashed, func(int64) bool { return true })
 	if err != nil {
 		return err
 	}
+
+	// query_only also forbids temporary tables.
 	if err := k.control("PRAGMA query_only = 0"); err != nil {
 		return err
 	}
@@ -85,11 +96,13 @@ func (k *conn) showAsCurrent(ctx context.Context) error {
 		}
 		names = append(names, name)
 	}
+
 	k.standIns = &standIns{time.Now(), regexp.MustCompile(`INDEXED BY (` + strings.Join(names, "|") + `)_\w+`)}
 	return k.control("PRAGMA query_only = 1")
 }
 
-// standIn hides a table behind one with today's definition.
+// emulateTable makes a table appear to have the given definition. A new table becomes an empty
+// temporary table. An existing table is hidden by a temporary view that adds the missing columns.
 func (k *conn) standIn(ctx context.Context, name, definition string, isNew bool) error {
 	if err := k.control("CREATE TEMP TABLE " + name + " " + definition); err != nil {
 		return err
@@ -105,8 +118,8 @@ func (k *conn) standIn(ctx context.Context, name, definition string, isNew bool)
 	return k.control(fmt.Sprintf(`DROP TABLE temp.%s; CREATE TEMP VIEW %[1]s AS SELECT *%s FROM main.%[1]s`, name, derivedColumns.Replace(added)))
 }
 
-// pendingText returns the text of the log's migrations after a version. It is empty for a log whose first
-// migration has not ended.
+// pendingMigrationSQL returns the SQL of the event log's migrations after a version. It returns ""
+// for version 0, which means that the first migration has not finished.
 func pendingText(version string) (string, error) {
 	ran, err := strconv.ParseInt(version, 10, 64)
 	if err != nil {
@@ -115,12 +128,13 @@ func pendingText(version string) (string, error) {
 	return textOf("migrations", func(v int64) bool { return ran > 0 && v > ran })
 }
 
-// textOf joins those of the log's migrations in a folder whose versions are wanted.
+// concatMigrations returns the SQL of the embedded migrations in dir whose versions include accepts.
 func textOf(dir string, wanted func(version int64) bool) (string, error) {
 	names, err := fs.Glob(coreFiles, dir+"/*.sql")
 	if err != nil {
 		return "", err
 	}
+
 	var all strings.Builder
 	for _, name := range names {
 		version, err := goose.NumericComponent(name)
@@ -130,6 +144,7 @@ func textOf(dir string, wanted func(version int64) bool) (string, error) {
 		if !wanted(version) {
 			continue
 		}
+
 		text, err := coreFiles.ReadFile(name)
 		if err != nil {
 			return "", err

@@ -10,7 +10,7 @@ import (
 	"strconv"
 )
 
-// pragma is a setting and its value, spelled as SQLite reads it back.
+// pragma is a connection setting. Its value must have the form in which SQLite reports it.
 type pragma struct{ name, value string }
 
 // cacheCost is how much memory a cached page takes, in pages: SQLite keeps 0.3 KiB
@@ -57,8 +57,8 @@ func (o Options) pragmas(r role) []pragma {
 	return ps
 }
 
-// configure applies the settings in order and verifies each: SQLite ignores
-// unknown names and impossible values silently.
+// configure applies the settings in order. It reads each one back, because SQLite silently ignores
+// unknown names and impossible values.
 func (k *conn) configure(ctx context.Context, settings []pragma) error {
 	for _, p := range settings {
 		if p.value == usualCheckpoint {
@@ -67,9 +67,11 @@ func (k *conn) configure(ctx context.Context, settings []pragma) error {
 				return fmt.Errorf("read page_size: %w", err)
 			}
 		}
+
 		if _, err := k.sqliteConn.ExecContext(ctx, fmt.Sprintf("PRAGMA %s = %s", p.name, p.value), nil); err != nil {
 			return fmt.Errorf("set %s: %w", p.name, err)
 		}
+
 		got, err := k.text(ctx, "PRAGMA "+p.name)
 		if err != nil {
 			return fmt.Errorf("read back %s: %w", p.name, err)
@@ -81,13 +83,14 @@ func (k *conn) configure(ctx context.Context, settings []pragma) error {
 	return nil
 }
 
-// text runs a query for one value past the cache of statements. It returns "" if there is no
-// row, as for a setting that SQLite does not know.
+// queryText runs a query for a single value, without using the statement cache. It returns "" if
+// there is no row, as for a pragma that SQLite does not know.
 func (k *conn) text(ctx context.Context, query string) (string, error) {
 	rows, err := k.sqliteConn.QueryContext(ctx, query, nil)
 	if err != nil {
 		return "", err
 	}
+
 	row := []driver.Value{""}
 	if err = rows.Next(row); err == io.EOF {
 		err = nil

@@ -9,11 +9,12 @@ import (
 	"outlog/internal/base/platform"
 )
 
-// SQLite syncs with fdatasync from here on. It is as durable as fsync, without forcing the
-// file's timestamps, and with them the file system's journal, to the disk at every commit.
+// This makes SQLite use fdatasync in the whole process. It is as durable as fsync, but does not
+// flush the file's timestamps, and with them the file system's journal, at every commit.
 var _, _ = sqlite.Fdatasync(true)
 
-// warnOfLocks warns if SQLite's locks end when the process closes the database file elsewhere.
+// warnOfFragileLocks warns if SQLite would lose its file locks as soon as any other code in this
+// process closes the database file.
 func (o Options) warnOfLocks() {
 	if err := platform.FragileLocks(); err != nil {
 		o.Logger.Warn("SQLite's locks end when any part of this program closes the database file; open it through SQLite only, and use no SQLite before package store is initialised",
@@ -21,8 +22,8 @@ func (o Options) warnOfLocks() {
 	}
 }
 
-// warnOfOtherSQLites warns of a second SQLite library in the program. It cannot refuse: a library that is linked
-// need not open this file, and gorm's driver links one that it may never use.
+// warnOfOtherSQLites warns if the program contains a second SQLite library. That is not an error,
+// because the library may never open this file. For example, GORM's driver always links one.
 func (o Options) warnOfOtherSQLites(info *debug.BuildInfo) {
 	if others := platform.OtherSQLites(info); len(others) > 0 {
 		o.Logger.Warn("this program contains a second SQLite library; if it opens this file as well, the file will be damaged",

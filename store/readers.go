@@ -42,7 +42,7 @@ func openAppReader(db *DB) readPool {
 	}
 
 	pool := sql.OpenDB(newElasticPool(newConnector(db.opts, roleReader, db)))
-	pool.SetMaxIdleConns(0) // The elasticPool keeps them.
+	pool.SetMaxIdleConns(0) // The elasticPool keeps the idle connections.
 	return readPool{pool}
 }
 

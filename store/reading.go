@@ -5,10 +5,9 @@ import (
 	"time"
 )
 
-// A read sees the database as it was when the read began, and SQLite cannot use the
-// write-ahead log again from its beginning before the read has ended: with one that never
-// ends, the log grows without bound. So the store knows the reads of this process by name,
-// and not those of other processes.
+// SQLite cannot reset the write-ahead log while a read still uses an old snapshot. A read that
+// never ends therefore makes the file grow without limit. The store tracks the open reads of this
+// process, so that it can report the query at fault. It cannot see the reads of other processes.
 
 // Reading describes a query or read transaction of this process that is still open.
 type Reading struct {
@@ -17,8 +16,8 @@ type Reading struct {
 	Query string `json:"query"`
 }
 
-// readings are the reads that run now, by their connection. One begins with the first query
-// after database/sql has taken the connection from the pool, and ends when it puts it back.
+// readTracker records the open read of each connection. A read begins with the first query after
+// database/sql has taken the connection from the pool, and ends when the connection is returned.
 type readings struct {
 	mu   sync.Mutex
 	open map[*conn]Reading
@@ -26,10 +25,13 @@ type readings struct {
 
 func newReadings() *readings { return &readings{open: map[*conn]Reading{}} }
 
+// recordQuery records the start of a read, unless the connection already has one. The tracker may
+// be nil.
 func (r *readings) begin(k *conn, query string) {
 	if r == nil {
 		return
 	}
+
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	if _, ok := r.open[k]; !ok {
@@ -37,7 +39,8 @@ func (r *readings) begin(k *conn, query string) {
 	}
 }
 
-// IsValid is called by database/sql when it puts the connection back into the pool.
+// IsValid reports whether the connection can be reused. database/sql calls it when the connection
+// returns to the pool, so IsValid also records the end of the connection's read.
 func (k *conn) IsValid() bool {
 	if r := k.readings; r != nil {
 		r.mu.Lock()
@@ -47,10 +50,11 @@ func (k *conn) IsValid() bool {
 	return k.sqliteConn.IsValid() && !k.standIns.isOutdated()
 }
 
-// oldest returns the read that has run longest, nil if none runs.
+// oldest returns the read that has been open longest, or nil if there is none.
 func (r *readings) oldest() *Reading {
 	r.mu.Lock()
 	defer r.mu.Unlock()
+
 	var oldest *Reading
 	for _, o := range r.open {
 		if oldest == nil || o.Since.Before(oldest.Since) {

@@ -16,10 +16,10 @@ import (
 	"outlog/internal/base/sqlcode"
 )
 
-// With foreign keys on, DROP TABLE first deletes the table's rows, and with them the rows that refer to
-// them. A migration cannot prevent that, because SQLite ignores the pragma inside a transaction. So a
-// migration that may rebuild a table follows https://sqlite.org/lang_altertable.html#otheralter: it runs
-// with foreign keys off, and they are checked before its commit.
+// With foreign keys on, DROP TABLE first deletes the table's rows, and that cascades to other
+// tables. A migration cannot turn foreign keys off, because SQLite ignores the pragma inside a
+// transaction. So the migrator turns them off for a migration that may rebuild a table, and checks
+// them before the commit. See https://sqlite.org/lang_altertable.html#otheralter.
 
 var (
 	markDown   = regexp.MustCompile(`(?mi)^\s*--\s*\+goose\s+Down\b`)
@@ -32,17 +32,18 @@ func mayRebuild(text string) bool {
 	return rebuilding.MatchString(quoted.ReplaceAllString(up, " "))
 }
 
-// migrator runs the files of one set. It is also goose's record of versions, because goose writes that
-// record as the last step of a migration's transaction.
+// migrator runs the files of one migration set. It also wraps goose's version store, because goose
+// calls Insert as the last step of a migration's transaction, when foreign keys must be checked.
 type migrator struct {
 	database.Store
-	db       *sql.DB // has one connection
+	db       *sql.DB // It has a single connection, so pragmas apply to the migrations too.
 	files    fs.FS
 	provider *goose.Provider
 
-	// Of the migration that is running:
+	// These fields describe the running migration. A database can have violations before the
+	// migration if it was written with foreign keys off.
 	keysOff       bool
-	orphansBefore int64 // a file that was written without foreign keys may have some
+	orphansBefore int64
 }
 
 func newMigrator(db *sql.DB, set Migrations) (m *migrator, err error) {
@@ -53,7 +54,9 @@ func newMigrator(db *sql.DB, set Migrations) (m *migrator, err error) {
 	if m.Store, err = database.NewStore(database.DialectSQLite3, set.Table); err != nil {
 		return nil, err
 	}
-	m.provider, err = goose.NewProvider(goose.DialectCustom, db, m.files, goose.WithStore(m), goose.WithDisableGlobalRegistry(true))
+
+	m.provider, err = goose.NewProvider(goose.DialectCustom, db, m.files,
+		goose.WithStore(m), goose.WithDisableGlobalRegistry(true))
 	return m, err
 }
 
@@ -63,6 +66,7 @@ func (m *migrator) run(ctx context.Context, file *goose.Source) error {
 	if err != nil {
 		return err
 	}
+
 	m.keysOff = mayRebuild(string(text))
 	if _, err := m.db.ExecContext(ctx, fmt.Sprint("PRAGMA foreign_keys = ", !m.keysOff)); err != nil {
 		return err
@@ -72,22 +76,26 @@ func (m *migrator) run(ctx context.Context, file *goose.Source) error {
 			return err
 		}
 	}
+
 	if _, err := m.provider.UpTo(ctx, file.Version); err != nil {
 		return fmt.Errorf("%s: %w", file.Path, err)
 	}
+
+	// BEGIN fails if the migration has left a transaction open.
 	if _, err := m.db.ExecContext(ctx, "BEGIN; ROLLBACK"); err != nil {
 		return fmt.Errorf("%s has BEGIN without COMMIT: %w", file.Path, err)
 	}
 	return nil
 }
 
-// ignoredFiles returns the names of the SQL files that goose does not take for migrations.
+// ignoredFiles returns the names of the SQL files that goose does not recognise as migrations.
 func (m *migrator) ignoredFiles() (names []string) {
 	taken := map[string]bool{}
 	for _, source := range m.provider.ListSources() {
 		taken[source.Path] = true
 	}
-	entries, _ := fs.ReadDir(m.files, ".") // goose has just read them
+
+	entries, _ := fs.ReadDir(m.files, ".") // goose has just read this directory successfully.
 	for _, e := range entries {
 		if strings.EqualFold(path.Ext(e.Name()), ".sql") && !taken[e.Name()] {
 			names = append(names, e.Name())
@@ -111,14 +119,15 @@ func (m *migrator) Insert(ctx context.Context, tx database.DBTxConn, r database.
 	return m.Store.Insert(ctx, tx, r)
 }
 
-// countOrphans returns how many rows violate a foreign key. A table that SQLite cannot check, because
-// its key refers to columns that are not unique, counts as one.
+// countOrphans returns how many rows violate a foreign key. SQLite cannot check a table whose key
+// refers to columns that are not unique. Such a table counts as one violation.
 func countOrphans(ctx context.Context, q Querier) (total int64, err error) {
 	tables, err := All(ctx, q, func(r *sql.Rows, name *string) error { return r.Scan(name) },
 		`SELECT DISTINCT t.name FROM sqlite_schema t, pragma_foreign_key_list(t.name) WHERE t.type = 'table'`)
 	if err != nil {
 		return 0, fmt.Errorf("list foreign keys: %w", err)
 	}
+
 	for _, table := range tables {
 		var n int64
 		err := q.QueryRowContext(ctx, `SELECT count(*) FROM pragma_foreign_key_check(?)`, table).Scan(&n)
@@ -132,8 +141,9 @@ func countOrphans(ctx context.Context, q Querier) (total int64, err error) {
 	return total, nil
 }
 
-// warnOfLostParents warns of tables whose foreign keys refer to a table that is gone. That violates no key
-// while they are empty. It is no error, because the next release may drop them too.
+// warnOfMissingParentTables warns of foreign keys whose parent table no longer exists. SQLite
+// reports no violation while the child table is empty. This is only a warning, because the
+// application's next release may drop the child table too.
 func warnOfLostParents(ctx context.Context, q Querier, o Options) error {
 	lost, err := All(ctx, q, func(r *sql.Rows, text *string) error { return r.Scan(text) },
 		`SELECT DISTINCT t.name || ' refers to ' || k."table" FROM sqlite_schema t, pragma_foreign_key_list(t.name) k
@@ -141,6 +151,7 @@ func warnOfLostParents(ctx context.Context, q Querier, o Options) error {
 	if err != nil {
 		return fmt.Errorf("list foreign keys: %w", err)
 	}
+
 	if len(lost) > 0 {
 		o.Logger.Warn("inserts will fail, because a foreign key refers to a table that is gone; rebuild a table by creating the new one first, not by renaming the old one", "keys", lost)
 	}

@@ -12,9 +12,8 @@ import (
 	"outlog/internal/base/platform"
 )
 
-// Whether the files that SQLite has open are still those of the database. What is
-// committed to a file that has lost its name, or its content, is lost with the last
-// connection to it.
+// This file detects that one of the database's files was deleted, replaced or emptied while SQLite
+// has it open. Commits to such a file succeed, but are lost when the last connection closes.
 
 // openedFile is one of SQLite's files as it was found at Open.
 type openedFile struct {
@@ -22,13 +21,15 @@ type openedFile struct {
 	info os.FileInfo
 }
 
-// is reports whether now describes the same file. Windows lets no program remove or replace a
-// file that SQLite has open, and os.SameFile there is false for one that it cannot open.
+// isSameFile reports whether current describes the file that was opened. On Windows it is always
+// true: an open file cannot be removed or replaced there, and os.SameFile would wrongly return
+// false for a file that it cannot open.
 func (f openedFile) is(now os.FileInfo) bool {
 	return runtime.GOOS == "windows" || os.SameFile(f.info, now)
 }
 
-// remember notes which files the connections have open.
+// recordOpenedFiles records the identity of the database's files, which Replaced compares later.
+// Each suffix is appended to the database's path.
 func (db *DB) remember(suffixes ...string) error {
 	for _, suffix := range suffixes {
 		info, err := os.Stat(db.opts.Path + suffix)
@@ -116,11 +117,13 @@ func bytesOf(path string, offsets ...int64) []byte {
 	if !platform.MayLook() {
 		return nil
 	}
+
 	f, err := os.Open(path)
 	if err != nil {
 		return nil
 	}
 	defer f.Close()
+
 	b := make([]byte, len(offsets))
 	for i, at := range offsets {
 		if _, err := f.ReadAt(b[i:i+1], at); err != nil && err != io.EOF {

@@ -13,22 +13,25 @@ import (
 )
 
 // Schema tools drop views and triggers that they do not know, and dropping a view also drops its
-// triggers. Neither holds data, so Open makes outlog's own again from the migrations that have run.
+// triggers. Neither holds data, so Open recreates outlog's views and triggers. It takes their
+// definitions from the migrations that have run.
 
 // object is a view or a trigger.
 type object struct{ name, definition string }
 
-// restoreObjects creates the missing views and triggers of outlog's own sets. It leaves changed ones alone,
-// because a mirror has triggers of its own.
+// restoreViewsAndTriggers recreates the missing views and triggers of outlog's own migration sets.
+// It does not repair changed definitions, because a mirror has its own versions of some triggers.
 func restoreObjects(ctx context.Context, db *sql.DB, o Options) error {
 	present, err := All(ctx, db, func(r *sql.Rows, name *string) error { return r.Scan(name) }, `SELECT name FROM sqlite_schema`)
 	if err != nil {
 		return fmt.Errorf("read schema: %w", err)
 	}
+
 	for _, m := range o.migrations() {
 		if !slices.Contains(ownTables, m.Table) {
 			continue
 		}
+
 		ran, err := appliedVersions(ctx, db, m.Table)
 		if err != nil {
 			return err
@@ -47,16 +50,19 @@ func restoreObjects(ctx context.Context, db *sql.DB, o Options) error {
 	return nil
 }
 
-// objects returns the views and triggers that a set has at a version, in the order of their creation.
+// objectsAt returns the views and triggers that the set has at a version, in creation order.
 func (m Migrations) objects(version int64) (objects []object, err error) {
 	files, err := m.files()
 	if err != nil {
 		return nil, err
 	}
-	names, err := fs.Glob(files, "*.sql") // sorted, and the numbers have equal lengths
+
+	// Glob sorts by name, which is also by version, because the numbers are padded with zeros.
+	names, err := fs.Glob(files, "*.sql")
 	if err != nil {
 		return nil, err
 	}
+
 	for _, name := range names {
 		number, err := goose.NumericComponent(name)
 		if err != nil {
@@ -65,6 +71,7 @@ func (m Migrations) objects(version int64) (objects []object, err error) {
 		if number > version {
 			break
 		}
+
 		text, err := fs.ReadFile(files, name)
 		if err != nil {
 			return nil, err
@@ -78,11 +85,12 @@ func (m Migrations) objects(version int64) (objects []object, err error) {
 // objectStatement matches the beginning of a line that creates or drops a view or trigger.
 var objectStatement = regexp.MustCompile(`^(CREATE|DROP) (VIEW|TRIGGER) (?:IF (?:NOT )?EXISTS )?(\w+)`)
 
-// objectEnds has the text with which a definition ends.
+// definitionTerminators has the text that ends the definition of each kind of object.
 var objectEnds = map[string]string{"VIEW": ";\n", "TRIGGER": "\nEND;"}
 
-// afterStatements returns the views and triggers that exist after some of outlog's own statements.
-// TestDroppedObjectsAreRestored checks that each migration has a form that it understands.
+// applyDDL adds the views and triggers that a migration creates to objects, and removes those that
+// it drops. applyDDL understands only the formatting of outlog's own migrations, which
+// TestDroppedObjectsAreRestored checks.
 func afterStatements(objects []object, text string) []object {
 	for line := range strings.Lines(text) {
 		rest := text

@@ -4,8 +4,7 @@ import (
 	"sync"
 )
 
-// signal tells followers that something may have been appended. A wake-up is a
-// hint: followers look again by themselves as well.
+// notifier wakes subscribers after a commit. A wake-up is only a hint, so subscribers also poll.
 type signal struct {
 	mu   sync.Mutex
 	subs map[chan struct{}]struct{}
@@ -13,10 +12,11 @@ type signal struct {
 
 func newSignal() *signal { return &signal{subs: map[chan struct{}]struct{}{}} }
 
-// fire wakes every subscriber; one that has not yet looked is not woken twice.
+// notify wakes every subscriber without blocking. A subscriber has at most one pending wake-up.
 func (s *signal) fire() {
 	s.mu.Lock()
 	defer s.mu.Unlock()
+
 	for c := range s.subs {
 		select {
 		case c <- struct{}{}:
@@ -40,6 +40,7 @@ func (s *signal) subscribe() (<-chan struct{}, func()) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.subs[c] = struct{}{}
+
 	return c, func() {
 		s.mu.Lock()
 		defer s.mu.Unlock()

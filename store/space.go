@@ -26,8 +26,8 @@ func (db *DB) Space(ctx context.Context) (s Space, err error) {
 	return s, err
 }
 
-// keptFree is how many free pages stay in the file: giving back what the next
-// transactions take again would be work for nothing.
+// reservedFreePages is how many free pages stay in the file. Removing them would be wasted work,
+// because the next transactions would grow the file again.
 const keptFree = 256
 
 // GiveBack shrinks the database file by up to the given number of free pages. It returns
@@ -43,6 +43,7 @@ func (tx *Tx) GiveBack(pages int64) (left int64, err error) {
 	if left == 0 {
 		return 0, nil
 	}
+
 	err = tx.raw(func(k *conn) error {
 		k.internal = true
 		defer func() { k.internal = false }()
@@ -55,7 +56,8 @@ func (tx *Tx) GiveBack(pages int64) (left int64, err error) {
 	return tx.releasablePages()
 }
 
-// releasablePages is how many pages could be given back.
+// releasablePages returns how many pages GiveBack could remove. That is 0 unless auto_vacuum is
+// INCREMENTAL (2).
 func (tx *Tx) releasablePages() (pages int64, err error) {
 	err = tx.QueryRowContext(context.Background(), `SELECT iif(auto_vacuum = 2, max(0, freelist_count - ?), 0)
 		FROM pragma_auto_vacuum, pragma_freelist_count`, keptFree).Scan(&pages)

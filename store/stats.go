@@ -28,29 +28,35 @@ type Stats struct {
 	Slow map[string]int64
 }
 
-// counts gathers Stats.
+// writerMetrics collects the values of Stats.
 type counts struct {
 	failed                 atomic.Int64
 	commits, groups, holds *observe.Histogram
-	slow                   map[string]int64         // under the writer's mu; the names are those of functions in the program, so they are few
-	warned                 map[string]*retry.Rarely // by the same names; only the holder of the baton uses it
+
+	// The keys of both maps are the names of callback functions, so the maps stay small.
+	slow   map[string]int64         // writer.mu guards it.
+	warned map[string]*retry.Rarely // Only the leader uses it.
 }
 
 func newCounts() counts {
-	return counts{commits: observe.Durations(), groups: observe.Sizes(), holds: observe.Durations(), slow: map[string]int64{},
-		warned: map[string]*retry.Rarely{}}
+	return counts{
+		commits: observe.Durations(),
+		groups:  observe.Sizes(),
+		holds:   observe.Durations(),
+		slow:    map[string]int64{},
+		warned:  map[string]*retry.Rarely{},
+	}
 }
 
-// countHold counts a callback that has ended, and warns if it held the writer for too long. An
-// application's callback is named, because its author can shorten it. outlog's own callbacks are
-// only slow when the machine is, so they get a later warning without a name. Each warning is
-// repeated at most every 10 minutes.
+// recordCallbackDuration adds a finished callback to the metrics, and warns if it has blocked other
+// writers for too long. Each warning is repeated at most every 10 minutes.
 func (w *writer) countHold(tx *Tx) {
 	took := time.Since(tx.since)
 	w.counts.holds.Observe(int64(took))
 	if took <= slowHold {
 		return
 	}
+
 	name := callbackName(tx.fn)
 	w.mu.Lock()
 	w.counts.slow[name]++
@@ -64,7 +70,8 @@ func (w *writer) countHold(tx *Tx) {
 	}
 }
 
-// warningDue reports whether the warning for a callback's name is due. The caller holds the baton.
+// allowWarning reports whether a warning about the named callback may be logged now. Only the
+// leader may call it.
 func (c *counts) warningDue(name string) bool {
 	if c.warned[name] == nil {
 		c.warned[name] = new(retry.Rarely)
@@ -75,7 +82,13 @@ func (c *counts) warningDue(name string) bool {
 // Stats returns metrics about the database's write transactions since Open.
 func (db *DB) Stats() Stats {
 	w, c := db.writer, &db.writer.counts
-	s := Stats{Failed: c.failed.Load(), Commits: c.commits.Snapshot(), Groups: c.groups.Snapshot(), Holds: c.holds.Snapshot()}
+	s := Stats{
+		Failed:  c.failed.Load(),
+		Commits: c.commits.Snapshot(),
+		Groups:  c.groups.Snapshot(),
+		Holds:   c.holds.Snapshot(),
+	}
+
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	s.Waiting, s.Slow = len(w.queue), maps.Clone(c.slow)

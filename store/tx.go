@@ -16,19 +16,19 @@ import (
 // back the work of all callbacks that share the transaction.
 type Tx struct {
 	db       *DB
-	mu       sync.Mutex // held during each statement, so that revoke is final
+	mu       sync.Mutex // Each statement holds it, so that none is still running after revoke.
 	conn     *sql.Conn
 	now      time.Time
-	fn       func(*Tx) error // the callback
-	since    time.Time       // when it began to hold up other writers
-	stmts    []*sql.Stmt     // of PrepareContext
+	fn       func(*Tx) error
+	since    time.Time // It is the real time, whereas now comes from Options.Now.
+	stmts    []*sql.Stmt
 	done     bool
 	undone   bool
-	appended int64 // the last log position given out, 0 if none
+	appended int64 // It is 0 if the callback has appended no event.
 }
 
-// revokedCtx makes QueryRowContext of a finished Tx return a Row that holds
-// ErrTxDone: a *sql.Row cannot be made otherwise.
+// revokedCtx is already cancelled. A revoked Tx runs QueryRowContext with it, because that is the
+// only way to create a *sql.Row that holds an error.
 var revokedCtx = func() context.Context {
 	ctx, cancel := context.WithCancelCause(context.Background())
 	cancel(ErrTxDone)
@@ -45,10 +45,13 @@ func (tx *Tx) ExecContext(ctx context.Context, query string, args ...any) (sql.R
 	if !arePlainArgs(args) {
 		return tx.conn.ExecContext(context.WithoutCancel(ctx), query, args...)
 	}
+
+	// This is the fast path. A panic is raised again outside of Raw, because Raw would otherwise
+	// close the connection, and wait for its open rows.
 	var r sql.Result
 	var panicked any
 	err := tx.conn.Raw(func(dc any) (err error) {
-		defer func() { panicked = recover() }() // Raw would close the connection, and wait for open rows
+		defer func() { panicked = recover() }()
 		r, err = dc.(*conn).exec(query, args)
 		return err
 	})
@@ -61,7 +64,7 @@ func (tx *Tx) ExecContext(ctx context.Context, query string, args ...any) (sql.R
 // Scan is like DB.Scan, but runs in the transaction. Use it only for small results,
 // because it reads the whole result into memory first. The function row may use the Tx.
 func (tx *Tx) Scan(_ context.Context, query string, args []any, row func([]driver.Value) bool) error {
-	var all []driver.Value // of all rows, one after another
+	var all []driver.Value // It holds the values of all rows, one row after another.
 	columns := 0
 	err := tx.raw(func(k *conn) error {
 		return k.scan(query, args, func(values []driver.Value) bool {
@@ -82,8 +85,8 @@ func (tx *Tx) Scan(_ context.Context, query string, args []any, row func([]drive
 	return nil
 }
 
-// raw runs fn with the wrapped connection, which no statement uses meanwhile. fn must not call
-// the program's code: a panic would close the connection, and the Tx is locked.
+// withConn gives fn exclusive use of the underlying connection. fn must not call the application's
+// code, because the Tx is locked, and a panic would close the connection.
 func (tx *Tx) raw(fn func(*conn) error) error {
 	tx.mu.Lock()
 	defer tx.mu.Unlock()
@@ -122,6 +125,7 @@ func (tx *Tx) PrepareContext(ctx context.Context, query string) (*sql.Stmt, erro
 	if tx.done {
 		return nil, ErrTxDone
 	}
+
 	s, err := tx.conn.PrepareContext(context.WithoutCancel(ctx), query)
 	if err != nil {
 		return nil, err
@@ -137,6 +141,7 @@ func (tx *Tx) PrepareContext(ctx context.Context, query string) (*sql.Stmt, erro
 //   - ErrForeignKey, if a deferred foreign key is currently violated.
 func (tx *Tx) Err() error { return tx.raw((*conn).err) }
 
+// txError implements Tx.Err.
 func (k *conn) err() error {
 	if k.dead {
 		return k.aborted()
@@ -169,12 +174,13 @@ func (tx *Tx) Appended(position int64) {
 	tx.appended = max(tx.appended, position)
 }
 
-// revoke ends the Tx: after it returns, each statement of it fails.
+// revoke makes every later use of the Tx fail, and closes its prepared statements.
 func (tx *Tx) revoke() {
 	tx.mu.Lock()
 	defer tx.mu.Unlock()
+
 	tx.done = true
 	for _, s := range tx.stmts {
-		_ = s.Close() // waits if another goroutine is running it
+		_ = s.Close() // Close waits if another goroutine is running the statement.
 	}
 }

@@ -8,10 +8,9 @@ import (
 	"github.com/oklog/ulid/v2"
 )
 
-// idSource makes ULIDs that rise strictly within the process: a clock that
-// steps back, or more ids in a millisecond than there is entropy for, raise
-// the last id instead. Order never comes from ids; rising ones only keep the
-// indexes on them dense.
+// idSource generates ULIDs that strictly increase within the process, even if the clock steps back
+// or a millisecond's entropy runs out. Events are never ordered by id. Increasing ids only keep the
+// indexes on them compact.
 type idSource struct {
 	now func() time.Time
 
@@ -21,15 +20,17 @@ type idSource struct {
 }
 
 func newIDSource(now func() time.Time) *idSource {
-	return &idSource{now: now, entropy: ulid.Monotonic(rand.Reader, 0)} // it buffers: each id takes a few bytes
+	// ulid.Monotonic buffers rand.Reader, because each id needs only a few bytes.
+	return &idSource{now: now, entropy: ulid.Monotonic(rand.Reader, 0)}
 }
 
 func (s *idSource) next() string {
 	s.mu.Lock()
 	defer s.mu.Unlock()
+
 	ms := max(ulid.Timestamp(s.now()), s.last.Time())
 	id, err := ulid.New(ms, s.entropy)
-	if err != nil { // entropy of this millisecond is used up
+	if err != nil { // The entropy of this millisecond is used up.
 		id, _ = ulid.New(ms+1, s.entropy)
 	}
 	s.last = id

@@ -14,43 +14,53 @@ import (
 	"outlog/internal/base/sqlcode"
 )
 
-// Whether writes succeed now. Health needs this: while the database refuses every write, no
-// event moves, and it looks idle.
+// This file tracks whether writes are failing. Health checks need to know, because a database that
+// refuses every write would otherwise just look idle.
 
 const (
-	lockedAfter  = time.Second // waiting longer than this for the file's write lock is a failure
-	retryWrite   = time.Second // how often a write is tried while writes fail
-	forgetFailed = time.Minute // a callback that has not failed again for this long is forgotten
+	// maxHealthyLockWait is how long BEGIN may wait for the write lock before that is a failure.
+	lockedAfter = time.Second
+
+	// writeProbeInterval is how often Run tries a write while writes are failing.
+	retryWrite = time.Second
+
+	// callbackFailureTTL is how long a callback's failure is reported if it does not recur.
+	forgetFailed = time.Minute
 )
 
-// failures are the writes that failed and have not succeeded since.
+// failureTracker records the writes that have failed, and have not succeeded since.
 type failures struct {
 	mu sync.Mutex
-	// by holds a failure per callback, because one statement may always fail while
+
+	// byCallback has one entry for each callbackKey, because one callback may always fail while
 	// all others succeed.
-	by    map[uintptr]failure
-	began time.Time // when the BEGIN under way was sent, zero if there is none
+	by map[uintptr]failure
+
+	// beginStartedAt is zero unless a BEGIN statement is running.
+	began time.Time
 }
 
-// forAll is the key of a failed BEGIN or COMMIT, which is no single callback's.
+// txFailureKey is the key for a failed BEGIN or COMMIT, which belongs to no single callback.
 const forAll = 0
 
+// writeFailure is a series of consecutive failures. err is the latest error.
 type failure struct {
 	since, last time.Time
 	err         error
 }
 
-// begin notes when a BEGIN is sent, and the zero time when it is answered.
+// setBeginStartedAt records when BEGIN has started. Pass the zero time when BEGIN has returned.
 func (f *failures) begin(at time.Time) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	f.began = at
 }
 
-// add notes a failed write.
+// record records a failed write. key is a callbackKey, or txFailureKey.
 func (f *failures) add(key uintptr, err error) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
+
 	now := time.Now()
 	since := now
 	if old, ok := f.by[key]; ok {
@@ -59,23 +69,26 @@ func (f *failures) add(key uintptr, err error) {
 	f.by[key] = failure{since, now, err}
 }
 
-// committed forgets the failures of callbacks that a commit shows to work again.
+// recordSuccess clears the failures of the callbacks in a committed group, and of BEGIN and COMMIT.
 func (f *failures) committed(group []*call) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	if len(f.by) == 0 {
 		return
 	}
+
 	delete(f.by, forAll)
 	for _, c := range group {
 		delete(f.by, callbackKey(c.fn))
 	}
 }
 
-// oldest returns the failure that has lasted longest; its err is nil if there is none.
+// oldest returns the failure that has lasted longest, or the zero value if there is none. It also
+// removes expired failures.
 func (f *failures) oldest() (oldest failure) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
+
 	now := time.Now()
 	if !f.began.IsZero() && now.Sub(f.began) > lockedAfter {
 		oldest = failure{f.began, now, ErrLocked}
@@ -105,6 +118,7 @@ func (db *DB) Trouble() (since time.Time, err error) {
 	if f := db.writer.refusal.Load(); f != nil {
 		return f.since, f.err
 	}
+
 	f := db.writer.failures.oldest()
 	if errors.Is(f.err, ErrLocked) {
 		switch pid := platform.WritingProcess(db.opts.Path); pid {
@@ -118,8 +132,8 @@ func (db *DB) Trouble() (since time.Time, err error) {
 	return f.since, f.err
 }
 
-// writeNothing writes a page and leaves its content as it was. One UPDATE that
-// changes nothing would not reach the disk.
+// probeWrite tests whether the database can be written. It changes a value and changes it back,
+// because an UPDATE that changes nothing would not reach the disk.
 func writeNothing(tx *Tx) error {
 	for _, by := range []int{1, -1} {
 		if _, err := tx.ExecContext(context.Background(), `UPDATE outlog_meta SET created_at = created_at + ?`, by); err != nil {
@@ -129,7 +143,7 @@ func writeNothing(tx *Tx) error {
 	return nil
 }
 
-// explainBusy adds to the error of a BEGIN that has waited for BusyTimeout what it waited for.
+// explainBusy turns an SQLITE_BUSY from BEGIN into ErrLocked or ErrNested. Other errors are unchanged.
 func explainBusy(err error) error {
 	switch {
 	case sqlcode.Of(err)&0xff != sqlite3.SQLITE_BUSY:

@@ -12,36 +12,36 @@ import (
 	"outlog/internal/base/private"
 )
 
-// SQLite makes a checkpoint in a COMMIT about every thousand pages, and then uses the
-// write-ahead log again from its beginning. The file never gets shorter that way. So Run
-// empties it once the database is idle: the disk gets the room back, and a copy of the
-// database file alone is complete.
+// SQLite runs a WAL checkpoint about every thousand pages, and then reuses the write-ahead log from
+// its beginning. That never shrinks the file. So Run truncates the write-ahead log once the
+// database is idle. This frees disk space, and makes the database file complete by itself.
 
-// idleCheckpoint is how long the database must be idle before Run empties the log.
+// idleDelay is how long the database must be idle before Run truncates the write-ahead log.
 const idleCheckpoint = 5 * time.Second
 
-// ownCheckpoint replaces it for outlog's own log, unless data may have been erased or the log is large. Emptying
-// the log after each event would double what a rare event writes.
+// ownLogIdleDelay replaces idleDelay for a database that has only outlog's tables. If events are
+// rare, truncating after each of them would double the writes to the disk.
 const ownCheckpoint = 10 * time.Minute
 
-// largeWAL is twice the size at which SQLite makes a checkpoint.
+// largeWALBytes is twice the size at which SQLite runs a WAL checkpoint.
 const largeWAL = 8 << 20
 
 func init() { private.Erased = func(db any) { db.(*DB).erased.Store(true) } }
 
-// idleUntilEmptied returns how long the database must be idle now before Run empties the log.
+// truncateDelay returns how long the database must be idle before Run truncates the write-ahead
+// log. The longer delay applies only while that file is small, and holds no erased data.
 func (db *DB) idleUntilEmptied() time.Duration {
 	if db.opts.ownPages == 0 || db.erased.Load() {
 		return idleCheckpoint
 	}
-	if size, _ := db.WALBytes(); size > largeWAL { // truncate reports an error
+	if size, _ := db.WALBytes(); size > largeWAL { // truncateWAL handles an error of WALBytes.
 		return idleCheckpoint
 	}
 	return ownCheckpoint
 }
 
-// busyCheckpoint is how often Run empties the log of a database that is never idle. Until
-// then the log may hold rows that were deleted.
+// maxTruncateInterval is how often Run truncates the write-ahead log of a database that is never
+// idle. It limits how long deleted rows stay in that file.
 const busyCheckpoint = time.Hour
 
 // WAL is the state of the write-ahead log.
@@ -64,7 +64,8 @@ func (db *DB) WAL(ctx context.Context) (w WAL, err error) {
 	if w.Bytes, err = db.WALBytes(); err != nil {
 		return w, err
 	}
-	st, err := os.Stat(db.opts.Path) // only a checkpoint writes to it
+
+	st, err := os.Stat(db.opts.Path) // Only a WAL checkpoint writes to the database file.
 	if err != nil {
 		return w, err
 	}
@@ -82,7 +83,7 @@ func (db *DB) WAL(ctx context.Context) (w WAL, err error) {
 	return w, err
 }
 
-// WALBytes is the size of the write-ahead log, 0 when there is none.
+// WALBytes returns the size of the write-ahead log, or 0 if there is none.
 //
 // For package node of this module.
 func (db *DB) WALBytes() (int64, error) { return walBytes(db.opts.Path) }
@@ -98,9 +99,9 @@ func walBytes(database string) (int64, error) {
 	return st.Size(), nil
 }
 
-// truncate empties the write-ahead log, unless another connection reads an old part of it or
-// writes at this moment. It should not wait for that long, because writers would wait for it.
-// It does not change the data_version of any connection.
+// truncateWAL empties the write-ahead log. It returns false if another connection is writing, or is
+// reading an old snapshot. conn should have a short busy timeout, because writers are blocked while
+// it waits. Truncating does not change the data_version of any connection.
 func (db *DB) truncate(ctx context.Context, conn *sql.Conn) (done bool, err error) {
 	size, err := db.WALBytes()
 	if err != nil {
@@ -109,6 +110,7 @@ func (db *DB) truncate(ctx context.Context, conn *sql.Conn) (done bool, err erro
 	if size == 0 {
 		return true, nil
 	}
+
 	var busy, frames, moved int
 	if err := conn.QueryRowContext(ctx, "PRAGMA wal_checkpoint(TRUNCATE)").Scan(&busy, &frames, &moved); err != nil {
 		return false, fmt.Errorf("empty the write-ahead log: %w", err)
@@ -116,25 +118,28 @@ func (db *DB) truncate(ctx context.Context, conn *sql.Conn) (done bool, err erro
 	return busy == 0, nil
 }
 
-// rest frees the page cache of a writer that has nothing to do, and reports whether it is such a writer. That costs it
-// little, because the system has cached the same pages. It also notes commits of other programs, which may be a prune.
+// releaseCacheIfIdle frees the writer's page cache, unless the writer is busy or closed. Refilling
+// the cache is cheap, because the operating system has cached the same pages.
+//
+// It also checks for commits of other programs. dataVersion keeps the state between such checks.
 func (w *writer) rest(version *string) (rests bool) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	if w.batonTaken || w.closed {
 		return false
 	}
+
 	_ = w.raw(func(k *conn) error {
 		if othersMayHaveCommitted(k, version) {
-			w.db.erased.Store(true)
+			w.db.erased.Store(true) // The other program may have pruned events.
 		}
 		return k.control("PRAGMA shrink_memory")
 	})
 	return true
 }
 
-// othersMayHaveCommitted compares the connection's data_version with the last one, and notes it. The
-// connection's own commits do not change it.
+// othersMayHaveCommitted reports whether the connection's data_version differs from *dataVersion,
+// and updates *dataVersion. Only the commits of other connections change that value.
 func othersMayHaveCommitted(k *conn, version *string) bool {
 	last := *version
 	var err error

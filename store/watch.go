@@ -7,22 +7,27 @@ import (
 	"time"
 )
 
-// Run looks for commits of other connections every watchMin after it has seen one, and
-// less and less often, down to every watchMax, while there are none. A look takes 4 µs, but
-// to wake an idle processor for it a hundred times that: after watchMax without a
-// commit Run asks the kernel to report the next write.
+// Run polls for commits of other connections. After such a commit it polls every minPollInterval,
+// and doubles the interval up to maxPollInterval while there are no more.
 const (
 	watchMin = 2 * time.Millisecond
 	watchMax = 100 * time.Millisecond
-	fileLook = time.Second // how often Run makes sure that the file is still there
+
+	// fileCheckInterval is how often Run checks that the database's files were not replaced.
+	fileLook = time.Second
 )
 
-// rest says after how long without a commit Run rests, and how often it looks even then,
-// should the kernel report nothing. A write may still wait for the disk before it becomes a
-// commit, so the pauses grow gradually for the time slow. A variable for tests.
+// idlePolling configures how Run waits while there are no commits. A poll takes only 4 µs, but
+// waking an idle processor costs a hundred times as much. So Run asks the kernel to report the next
+// write, and polls less often. Tests change these values.
 var rest = struct {
+	// Idle polling begins startAfter after the last write. The pauses grow gradually until rampUp
+	// has passed, because a write may wait for the disk before it becomes a commit. Then Run polls
+	// once per interval, in case the kernel reports nothing.
 	after, slow, look time.Duration
-	begins            func()
+
+	// onIdle is a test hook that runs after each idle poll.
+	begins func()
 }{watchMax, idleCheckpoint, 5 * time.Second, func() {}}
 
 // Run does the store's background work until ctx ends, and then returns nil. The work is:

@@ -10,27 +10,31 @@ import (
 	"outlog/internal/base/platform"
 )
 
-// written reports that a program writes to the write-ahead log, or removes one of the files.
-// The kernel reports it (inotify) once, and must then be asked again: otherwise it would wake
-// a busy process for each page.
+// fileWatcher uses inotify to report that a program has written to the database or its write-ahead
+// log, or has removed one of them. It must be armed again after each report, because a permanent
+// watch would wake a busy process for every page.
 type written struct {
-	path   string        // of the database
-	once   chan struct{} // capacity 1
+	path   string
+	once   chan struct{} // It holds at most one pending report.
 	fd     int
 	events *os.File
 	ended  chan struct{}
 }
 
-func newWritten(path string) *written { return &written{path: path, once: make(chan struct{}, 1)} }
+func newWritten(path string) *written {
+	return &written{path: path, once: make(chan struct{}, 1)}
+}
 
-// ask makes once receive the next report, and returns whether there will be one: the kernel
-// limits how many files it watches. In a testing/synctest bubble, which cannot wait for the
-// kernel, it returns true: there the time until the next look costs nothing.
+// arm requests a report of the next change on w.changed. It returns false if that is not possible,
+// for example because the kernel limits the number of watches.
 func (w *written) ask() bool {
 	if w.events == nil {
+		// A testing/synctest bubble cannot wait for the kernel. It needs no report either, because
+		// waiting for the next poll takes no real time there.
 		if platform.InBubble() {
 			return true
 		}
+
 		fd, err := unix.InotifyInit1(unix.IN_CLOEXEC | unix.IN_NONBLOCK)
 		if err != nil {
 			return false
@@ -50,9 +54,12 @@ func (w *written) ask() bool {
 // lost is reported, once, when a file loses its name.
 const lost = unix.IN_ATTRIB | unix.IN_MOVE_SELF | unix.IN_ONESHOT
 
+// forwardEvents turns inotify events into reports on w.changed, until the watcher is closed.
 func (w *written) read() {
 	defer close(w.ended)
-	var events [16 * unix.SizeofInotifyEvent]byte // which have no names
+
+	// The events have a fixed size, because watches on single files report no file names.
+	var events [16 * unix.SizeofInotifyEvent]byte
 	for {
 		if _, err := w.events.Read(events[:]); err != nil {
 			return

@@ -2,7 +2,7 @@
 
 package store
 
-// written reports nothing on this system.
+// fileWatcher reports nothing on this system, so DB.Run keeps polling.
 type written struct{ once chan struct{} }
 
 func newWritten(string) *written { return &written{} }
