@@ -17,7 +17,6 @@ import (
 	"outlog/internal/base/human"
 	"outlog/internal/base/platform"
 	"outlog/internal/base/private"
-	"outlog/internal/base/sqlcode"
 )
 
 // unfinishedSuffix marks the file of a pre-migration backup while it is being written.
@@ -59,8 +58,10 @@ func checkSpaceForUpgrade(ctx context.Context, db *sql.DB, o Options) error {
 		return err
 	}
 	if free := disk.Free + leftover; free < needed {
-		return fmt.Errorf("%w: the upgrade first copies %s (%s)%s, so it needs %s of free space, but the disk has %s; free %s more, or keep running the previous version",
-			errNoRoom, o.Path, human.Size(copyBytes), headroomText, human.Size(needed), human.Size(free), human.Size(needed-free))
+		return fmt.Errorf("%w: the upgrade first copies %s (%s)%s, so it needs %s of free space, "+
+			"but the disk has %s; free %s more, or keep running the previous version",
+			errNoRoom, o.Path, human.Size(copyBytes), headroomText, human.Size(needed),
+			human.Size(free), human.Size(needed-free))
 	}
 	return nil
 }
@@ -121,16 +122,27 @@ func (db *DB) Backup(ctx context.Context, path string) error {
 	if err := vacuumInto(ctx, plain, path, db.opts); err != nil {
 		return err
 	}
+
 	copied := sql.OpenDB(mustConnector(Options{Path: path}.dsn()))
-	_, err := copied.ExecContext(ctx, `UPDATE sqlite_sequence SET seq = seq + ? WHERE name = 'outbox' AND seq > 0
-		AND NOT EXISTS (SELECT 1 FROM outlog_relay WHERE name = 'mirror')`, restoredGap) // a mirror has the positions of its original
-	if err == nil {
-		err = markSiteBackup(ctx, copied)
+	prepareErr := prepareForRestore(ctx, copied)
+	if err := errors.Join(prepareErr, copied.Close()); err != nil {
+		return errors.Join(fmt.Errorf("prepare the backup for a restore: %w", err), os.Remove(path))
 	}
-	if err = errors.Join(err, copied.Close()); err != nil {
-		err = errors.Join(fmt.Errorf("leave a gap after the copied log: %w", err), os.Remove(path))
+	return nil
+}
+
+// prepareForRestore makes a backup skip the positions that the original uses after the backup. A
+// mirror skips none, because it must have the same positions as the log that it follows.
+func prepareForRestore(ctx context.Context, copied *sql.DB) error {
+	_, err := copied.ExecContext(ctx, `
+		UPDATE sqlite_sequence
+		SET seq = seq + ?
+		WHERE name = 'outbox' AND seq > 0
+			AND NOT EXISTS (SELECT 1 FROM outlog_relay WHERE name = 'mirror')`, restoredGap)
+	if err != nil {
+		return err
 	}
-	return err
+	return markSiteBackup(ctx, copied)
 }
 
 // markSiteBackup marks the backup of a site, so that the site notices a restore even if the backup
@@ -163,21 +175,27 @@ func copyPages(ctx context.Context, db *sql.DB, path string) error {
 	defer c.Close()
 
 	return c.Raw(func(dc any) error {
-		b, err := dc.(*conn).sqliteConn.(interface {
+		source := dc.(*conn).sqliteConn.(interface {
 			NewBackup(to string) (*sqlite.Backup, error)
-		}).NewBackup(Options{Path: path}.dsn())
+		})
+		backup, err := source.NewBackup(Options{Path: path}.dsn())
 		if err != nil {
 			return err
 		}
-		_, err = b.Step(-1)
-		to, e := b.Commit()
-		if e != nil {
-			return errors.Join(err, e)
+
+		const allPages = -1
+		_, stepErr := backup.Step(allPages)
+		destination, err := backup.Commit()
+		if err != nil {
+			return errors.Join(stepErr, err)
 		}
-		if err == nil { // one file, as VACUUM INTO makes it
-			_, err = to.(driver.ExecerContext).ExecContext(ctx, "PRAGMA journal_mode = DELETE", nil)
+		if stepErr != nil {
+			return errors.Join(stepErr, destination.Close())
 		}
-		return errors.Join(err, to.Close())
+
+		// Without WAL mode the copy is a single file, like the result of VACUUM INTO.
+		_, err = destination.(driver.ExecerContext).ExecContext(ctx, "PRAGMA journal_mode = DELETE", nil)
+		return errors.Join(err, destination.Close())
 	})
 }
 
@@ -186,15 +204,21 @@ func vacuumInto(ctx context.Context, db *sql.DB, path string, o Options) error {
 	if err := platform.CreateFile(path); err != nil {
 		return err
 	}
-	_, err := db.ExecContext(ctx, "VACUUM INTO ?", path)
-	if sqlcode.Of(err)&0xff == sqlite3.SQLITE_ERROR { // such as a collation that only the application knows
-		err = copyPages(ctx, db, path)
-	}
-	if err == nil {
-		err = o.hook("store.after-copy")
-	}
-	if err != nil {
+	if err := copyDatabase(ctx, db, path, o); err != nil {
 		return errors.Join(fmt.Errorf("copy to %s: %w", path, err), os.Remove(path))
 	}
 	return errors.Join(syncFile(path), platform.SyncDir(filepath.Dir(path)))
+}
+
+// copyDatabase copies the database into the empty file at path.
+func copyDatabase(ctx context.Context, db *sql.DB, path string, o Options) error {
+	_, err := db.ExecContext(ctx, "VACUUM INTO ?", path)
+	if primaryCode(err) == sqlite3.SQLITE_ERROR {
+		// VACUUM fails if, for example, a table uses a collation that only the application has.
+		err = copyPages(ctx, db, path)
+	}
+	if err != nil {
+		return err
+	}
+	return o.hook("store.after-copy")
 }

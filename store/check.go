@@ -8,8 +8,6 @@ import (
 	"strings"
 
 	sqlite3 "modernc.org/sqlite/lib"
-
-	"outlog/internal/base/sqlcode"
 )
 
 // Querier runs queries on a database or in a transaction. When Verify passes a Querier to
@@ -48,6 +46,9 @@ func All[T any](ctx context.Context, q Querier, scan func(*sql.Rows, *T) error, 
 	}
 	return all, rows.Err()
 }
+
+// scanColumn is the scan function of All for a query with a single column.
+func scanColumn[T any](rows *sql.Rows, value *T) error { return rows.Scan(value) }
 
 // Affected takes the results of ExecContext, and returns the number of rows that the
 // statement changed, or its error.
@@ -99,48 +100,65 @@ func (db *DB) Verify(ctx context.Context) ([]Result, error) {
 	return results, nil
 }
 
-// integrityCheck is SQLite's own: pages, indexes, constraints.
-var integrityCheck = Check{Name: "database integrity", Run: func(ctx context.Context, q Querier) (string, error) {
-	err := integrity(ctx, q, "")
-	if sqlcode.Of(err)&0xff != sqlite3.SQLITE_ERROR {
-		return "integrity_check and foreign_key_check ok", err
+// integrityCheck runs SQLite's own checks of pages, indexes and constraints.
+var integrityCheck = Check{Name: "database integrity", Run: runIntegrityCheck}
+
+func runIntegrityCheck(ctx context.Context, q Querier) (detail string, err error) {
+	const passed = "integrity_check and foreign_key_check ok"
+
+	err = integrity(ctx, q, "")
+	if primaryCode(err) != sqlite3.SQLITE_ERROR {
+		return passed, err
 	}
-	// A collation or function that only the application has: check the other tables.
-	tables, err := All(ctx, q, func(r *sql.Rows, name *string) error { return r.Scan(name) }, `SELECT name FROM sqlite_schema WHERE type = 'table' ORDER BY name`)
+
+	// SQLITE_ERROR means that some table uses a collation or function that only the application
+	// has. The other tables can still be checked one by one.
+	tables, err := All(ctx, q, scanColumn[string], `SELECT name FROM sqlite_schema WHERE type = 'table' ORDER BY name`)
 	if err != nil {
 		return "", err
 	}
-	var unknown []string
+
+	var skipped []string
 	for _, table := range tables {
-		switch err := integrity(ctx, q, table); {
-		case sqlcode.Of(err)&0xff == sqlite3.SQLITE_ERROR:
-			unknown = append(unknown, table)
-		case err != nil:
+		err := integrity(ctx, q, table)
+		if primaryCode(err) == sqlite3.SQLITE_ERROR {
+			skipped = append(skipped, table)
+			continue
+		}
+		if err != nil {
 			return "", err
 		}
 	}
-	return "integrity_check and foreign_key_check ok, except for tables that only the application can check: " + strings.Join(unknown, ", "), nil
-}}
+	return passed + ", except for tables that only the application can check: " + strings.Join(skipped, ", "), nil
+}
 
-// integrity checks a table, or all if it is none.
+// checkIntegrity returns the first problem that SQLite finds in a table. If table is empty, it
+// checks the whole database.
 func integrity(ctx context.Context, q Querier, table string) error {
-	of, checked := "", "1"
+	integrityQuery := "PRAGMA main.integrity_check(1)" // Stop at the first problem.
+	foreignKeyQuery := "PRAGMA main.foreign_key_check"
 	if table != "" {
-		checked = `"` + strings.ReplaceAll(table, `"`, `""`) + `"`
-		of = "(" + checked + ")"
+		quotedTable := `"` + strings.ReplaceAll(table, `"`, `""`) + `"`
+		integrityQuery = "PRAGMA main.integrity_check(" + quotedTable + ")"
+		foreignKeyQuery = "PRAGMA main.foreign_key_check(" + quotedTable + ")"
 	}
-	var s string
-	if err := q.QueryRowContext(ctx, "PRAGMA main.integrity_check("+checked+")").Scan(&s); err != nil {
+
+	var result string
+	if err := q.QueryRowContext(ctx, integrityQuery).Scan(&result); err != nil {
 		return err
 	}
-	if s != "ok" {
-		return fmt.Errorf("integrity_check: %s", s)
+	if result != "ok" {
+		return fmt.Errorf("integrity_check: %s", result)
 	}
+
 	var child, parent string
-	var rowid, fk sql.NullInt64
-	violated, err := Found(q.QueryRowContext(ctx, "PRAGMA main.foreign_key_check"+of), &child, &rowid, &parent, &fk)
-	if violated {
-		err = fmt.Errorf("foreign key of %s row %d to %s is violated", child, rowid.Int64, parent)
+	var rowid, keyID sql.NullInt64
+	isViolated, err := Found(q.QueryRowContext(ctx, foreignKeyQuery), &child, &rowid, &parent, &keyID)
+	if err != nil {
+		return err
 	}
-	return err
+	if isViolated {
+		return fmt.Errorf("foreign key of %s row %d to %s is violated", child, rowid.Int64, parent)
+	}
+	return nil
 }

@@ -43,5 +43,5 @@ func IsRefused(err error) bool {
 //
 // Deprecated: it is meant for outlog itself.
 func IsReadOnly(err error) bool {
-	return sqlcode.Of(err)&0xff == sqlite3.SQLITE_READONLY || errors.Is(err, ErrReadOnlyFS)
+	return primaryCode(err) == sqlite3.SQLITE_READONLY || errors.Is(err, ErrReadOnlyFS)
 }

@@ -88,24 +88,32 @@ func (db *DB) sync(through int64) error {
 
 // syncLocked is syncThrough for a caller that holds syncState.lock.
 func (db *DB) syncLog(through int64) error {
-	if err := db.writer.refused(); err != nil { // a disk may report a failure once, and forget what it had
+	// After a failed sync, no later sync can be trusted: the disk may report the failure only
+	// once, and discard the data.
+	if err := db.writer.refused(); err != nil {
 		return err
 	}
-	err := fdatasync(db.durable.log)
-	if err == nil {
-		err = db.opts.hook("store.sync")
-	}
-	if err != nil {
+
+	if err := db.flushWAL(); err != nil {
 		err = fmt.Errorf("%w: %w", ErrNotSynced, err)
 		db.writer.refuse(err)
 		return err
 	}
 
-	if err := db.Replaced(); err != nil { // a file without a name is lost, synced or not
+	// Syncing a deleted file succeeds, but its data is lost anyway.
+	if err := db.Replaced(); err != nil {
 		return err
 	}
+
 	db.durable.through.Store(max(through, db.durable.through.Load()))
 	return nil
+}
+
+func (db *DB) flushWAL() error {
+	if err := fdatasync(db.durable.log); err != nil {
+		return err
+	}
+	return db.opts.hook("store.sync")
 }
 
 // syncFile syncs a file that is not open.

@@ -58,7 +58,9 @@ func (p *elasticPool) Connect(ctx context.Context) (driver.Conn, error) {
 		return nil, ctx.Err()
 	}
 
-	for isStalled := false; ; {
+	// The pool is stalled if callers hold all of its connections, but few of them run queries.
+	isStalled := false
+	for {
 		idle, open := p.takeIdle()
 		if idle != nil {
 			return idle, nil

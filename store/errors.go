@@ -103,11 +103,17 @@ func (unavailableError) Is(target error) bool { return target == ErrUnavailable 
 
 // markUnavailable makes err match ErrUnavailable if IsUnavailable accepts it. err may be nil.
 func markUnavailable(err error) error {
-	if err != nil && IsUnavailable(err) {
+	if err == nil {
+		return nil
+	}
+	if IsUnavailable(err) {
 		return unavailableError{err}
 	}
 	return err
 }
+
+// primaryCode returns SQLite's primary result code, which is the low byte of the extended code.
+func primaryCode(err error) int { return sqlcode.Of(err) & 0xff }
 
 // IsUnavailable reports whether err means that the database cannot be used at the moment,
 // so that the caller should try again later. That covers a database that is busy, full,
@@ -117,7 +123,7 @@ func markUnavailable(err error) error {
 // SQLITE_LOCKED does not count, because it means that the caller's own open rows block
 // the statement.
 func IsUnavailable(err error) bool {
-	switch sqlcode.Of(err) & 0xff {
+	switch primaryCode(err) {
 	case sqlite3.SQLITE_BUSY, sqlite3.SQLITE_FULL, sqlite3.SQLITE_IOERR,
 		sqlite3.SQLITE_NOMEM, sqlite3.SQLITE_INTERRUPT, sqlite3.SQLITE_READONLY, sqlite3.SQLITE_CANTOPEN,
 		sqlite3.SQLITE_PROTOCOL:
@@ -130,14 +136,14 @@ func IsUnavailable(err error) bool {
 // page limit is reached.
 func IsFull(err error) bool {
 	// SQLITE_IOERR_SHMSIZE means that there was no space to create the -shm file.
-	return sqlcode.Of(err)&0xff == sqlite3.SQLITE_FULL ||
+	return primaryCode(err) == sqlite3.SQLITE_FULL ||
 		errors.Is(err, errNoRoom) ||
 		sqlcode.Of(err) == sqlite3.SQLITE_IOERR_SHMSIZE
 }
 
 // IsConstraint reports whether err is a violated constraint or a RAISE(ABORT)
 // of a trigger.
-func IsConstraint(err error) bool { return sqlcode.Of(err)&0xff == sqlite3.SQLITE_CONSTRAINT }
+func IsConstraint(err error) bool { return primaryCode(err) == sqlite3.SQLITE_CONSTRAINT }
 
 func foreign(path, why string) error {
 	return fmt.Errorf("%w: %s %s; use another file", ErrForeign, path, why)
@@ -157,7 +163,9 @@ func (k *conn) whyNotWritten(err error) error {
 	if sqlcode.Of(err) != sqlite3.SQLITE_IOERR_WRITE || k.path == "" {
 		return err
 	}
-	if e := platform.TryWrite(filepath.Dir(k.path)); errors.Is(e, syscall.ENOSPC) || errors.Is(e, syscall.EDQUOT) {
+
+	probeErr := platform.TryWrite(filepath.Dir(k.path))
+	if errors.Is(probeErr, syscall.ENOSPC) || errors.Is(probeErr, syscall.EDQUOT) {
 		return fmt.Errorf("%w: %w", errNoRoom, err)
 	}
 	return err

@@ -22,7 +22,8 @@ var fileSystem = platform.FileSystemOf
 // DB.Risks reports its other problems.
 func (o Options) checkPlace(hasLog bool) error {
 	on := fileSystem(filepath.Dir(o.Path))
-	if on.Network && !o.AllowNetworkFS && !(hasLog && on.Unsure) {
+	isTolerated := o.AllowNetworkFS || (hasLog && on.Unsure)
+	if on.Network && !isTolerated {
 		return fmt.Errorf("%w: %s is on %s; put it on a disk of this machine", ErrNetworkFS, o.Path, on.Name)
 	}
 
@@ -36,10 +37,12 @@ func (o Options) checkPlace(hasLog bool) error {
 // which SQLite would use a different -wal file.
 func severalNames(path string) error {
 	if platform.IsMount(path) {
-		return fmt.Errorf("%w: %s is mounted without the files beside it, and its -wal would be lost; mount its directory instead", ErrSeveralNames, path)
+		return fmt.Errorf("%w: %s is mounted as a single file, so its -wal would be lost; "+
+			"mount its directory instead", ErrSeveralNames, path)
 	}
 	if n := platform.Links(path); n > 1 {
-		return fmt.Errorf("%w: %s has %d names on its file system (hard links), each with a -wal of its own; keep one, and make the others with `ln -s`", ErrSeveralNames, path, n)
+		return fmt.Errorf("%w: %s has %d names on its file system (hard links), each with a -wal of its own; "+
+			"keep one, and make the others with `ln -s`", ErrSeveralNames, path, n)
 	}
 	return nil
 }
@@ -64,11 +67,18 @@ func (db *DB) Risks() (risks []error) {
 // checkNotDSN returns an error if path looks like a data source name of an SQLite driver, unless a
 // file with that name exists.
 func checkName(path string) error {
-	isPlainPath := path != ":memory:" && !strings.HasPrefix(path, "file:") && !parameter.MatchString(filepath.Base(path))
-	if isPlainPath || platform.Links(path) > 0 {
+	looksLikeDSN := path == ":memory:" ||
+		strings.HasPrefix(path, "file:") ||
+		parameter.MatchString(filepath.Base(path))
+	if !looksLikeDSN {
 		return nil
 	}
-	return invalid("Path", fmt.Sprintf("%q", path), "the name of a file, and no data source name: settings are fields of Options, and a database in memory would lose events")
+	if exists := platform.Links(path) > 0; exists {
+		return nil
+	}
+
+	return invalid("Path", fmt.Sprintf("%q", path), "the name of a file, not a data source name; "+
+		"put settings into Options (an in-memory database is not supported, because it would lose events)")
 }
 
 // parameter matches a parameter of the SQLite drivers in a data source name.
@@ -82,11 +92,17 @@ var parameter = regexp.MustCompile(`\?(.*&)?(_\w+|mode|cache|vfs)=`)
 // writers. For a user without write permission it is harmful: the two files would belong to that
 // user, and the database's owner could no longer write.
 func immutable(path string) (bool, error) {
-	if _, err := os.Stat(path + "-shm"); err == nil || (!fileSystem(path).ReadOnly && platform.Writable(path)) {
+	// If the -shm file exists, the database may be in use through another mount.
+	if _, err := os.Stat(path + "-shm"); err == nil {
 		return false, nil
 	}
+	if !fileSystem(path).ReadOnly && platform.Writable(path) {
+		return false, nil
+	}
+
 	if wal, _ := walBytes(path); wal > 0 {
-		return false, fmt.Errorf("%w: %s-wal holds commits, and %s-shm is missing; copy it to where it may be written", ErrReadOnlyFS, path, path)
+		return false, fmt.Errorf("%w: %s-wal holds commits, and %s-shm is missing; "+
+			"copy the database and its -wal to a writable directory", ErrReadOnlyFS, path, path)
 	}
 	return true, nil
 }

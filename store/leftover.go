@@ -25,7 +25,9 @@ type traits struct {
 }
 
 func traitsOf(query string) traits {
-	if len(query) > 6 && strings.EqualFold(query[:6], "SELECT") && !strings.Contains(query, ";") {
+	const keyword = "SELECT"
+	isSelect := len(query) > len(keyword) && strings.EqualFold(query[:len(keyword)], keyword)
+	if isSelect && !strings.Contains(query, ";") {
 		return traits{}
 	}
 
@@ -69,7 +71,7 @@ func (k *conn) cleanUp() error {
 	}
 	if k.temps {
 		if err := k.dropTemporary(); err != nil {
-			return fmt.Errorf("drop what the callback made in the temporary schema: %w", err)
+			return fmt.Errorf("drop the callback's temporary objects: %w", err)
 		}
 	}
 
@@ -78,9 +80,14 @@ func (k *conn) cleanUp() error {
 }
 
 func (k *conn) dropTemporary() error {
-	// Triggers and views before tables, the newest table first: it may refer to older ones.
-	drops, err := k.text(context.Background(), `SELECT ifnull(group_concat(format('DROP %s IF EXISTS temp."%w"', type, name), ';' ORDER BY type = 'table', rowid DESC), '')
-		FROM sqlite_temp_schema WHERE type <> 'index' AND name NOT LIKE 'sqlite\_%' ESCAPE '\'`)
+	// Triggers and views are dropped before tables. Newer tables are dropped first, because they
+	// may refer to older ones.
+	drops, err := k.text(context.Background(), `
+		SELECT ifnull(group_concat(
+			format('DROP %s IF EXISTS temp."%w"', type, name), ';'
+			ORDER BY type = 'table', rowid DESC), '')
+		FROM sqlite_temp_schema
+		WHERE type <> 'index' AND name NOT LIKE 'sqlite\_%' ESCAPE '\'`)
 	if err != nil {
 		return err
 	}

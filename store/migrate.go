@@ -21,7 +21,6 @@ import (
 
 	"outlog/internal/base/platform"
 	"outlog/internal/base/private"
-	"outlog/internal/base/sqlcode"
 )
 
 // Migrations is a set of versioned schema changes, written as goose SQL files
@@ -93,7 +92,10 @@ func migrate(ctx context.Context, o Options, existed bool) (err error) {
 
 	var first []pragma
 	if !existed { // These settings can only be chosen before the first table is created.
-		first = []pragma{{"page_size", strconv.Itoa(cmp.Or(o.ownPages, 4096))}, {"auto_vacuum", "2"}}
+		first = []pragma{
+			{"page_size", strconv.Itoa(cmp.Or(o.ownPages, defaultPageSize))},
+			{"auto_vacuum", strconv.Itoa(autoVacuumIncremental)},
+		}
 	}
 	db := openPool(o, rolePlain, 1, nil, first...)
 	defer func() { err = errors.Join(err, db.Close()) }()
@@ -101,50 +103,23 @@ func migrate(ctx context.Context, o Options, existed bool) (err error) {
 	// Large sorts write temporary files, and a service should need only its own directory.
 	dir := strings.ReplaceAll(filepath.Dir(o.Path), "'", "''")
 	if _, err := db.ExecContext(ctx, "PRAGMA temp_store_directory = '"+dir+"'"); err != nil {
-		o.Logger.Warn("large sorts need the machine's temporary directory: they cannot be done next to the database", "error", err)
+		o.Logger.Warn("large sorts will use the system's temporary directory, because the database's directory cannot be used",
+			"error", err)
 	}
 
-	if err := restoreObjects(ctx, db, o); err != nil { // first, because a migration may rely on them
+	// A migration may rely on views and triggers that another tool has dropped.
+	if err := restoreObjects(ctx, db, o); err != nil {
 		return err
 	}
-	var pending []migration
-	var newLog bool
-	tables := map[string]bool{}
-	for _, m := range o.migrations() {
-		ran, err := appliedVersions(ctx, db, m.Table)
-		if err != nil {
-			return err
-		}
-		if m.Table == coreTable {
-			newLog = slices.Max(ran) == 0
-		}
-		if newLog {
-			m = m.inOneStep()
-		}
-		set, err := newMigrator(db, m)
-		if err != nil {
-			return fmt.Errorf("migrations of %s: %w", m.Table, err)
-		}
-		files := set.provider.ListSources()
-		if known := files[len(files)-1].Version; slices.Max(ran) > known {
-			o.Logger.Warn("the application's schema is newer than this program's migrations", "table", m.Table, "version", slices.Max(ran), "known", known)
-		}
-		if ignored := set.ignoredFiles(); ignored != nil {
-			o.Logger.Warn("some SQL files are not run, because their names are not like 00001_name.sql", "table", m.Table, "files", ignored)
-		}
-		if tables[m.Table] {
-			o.Logger.Warn("two sets of migrations have the same Table, so files with equal numbers are skipped; give each its own", "table", m.Table)
-		}
-		tables[m.Table] = true
-		for _, file := range files {
-			if file.Version > slices.Max(ran) {
-				pending = append(pending, migration{set, file})
-			}
-		}
+
+	pending, err := findPendingMigrations(ctx, db, o)
+	if err != nil {
+		return err
 	}
 	if len(pending) == 0 {
 		return nil
 	}
+
 	backup := ""
 	if existed {
 		if backup, err = backupBeside(ctx, db, o); err != nil {
@@ -155,13 +130,65 @@ func migrate(ctx context.Context, o Options, existed bool) (err error) {
 	if err := up(ctx, o, pending, backup); err != nil {
 		return err
 	}
-	if err := restoreObjects(ctx, db, o); err != nil { // an application's migration may have dropped some
+
+	// An application's migration may have dropped some of outlog's views and triggers.
+	if err := restoreObjects(ctx, db, o); err != nil {
 		return err
 	}
 	if err := warnOfLostParents(ctx, db, o); err != nil {
 		return err
 	}
 	return o.hook("store.after-migration")
+}
+
+// findPendingMigrations returns the files of all sets that have not run yet, in the order in which
+// they must run. It also warns of likely mistakes in the sets.
+func findPendingMigrations(ctx context.Context, db *sql.DB, o Options) ([]migration, error) {
+	var pending []migration
+	var isNewLog bool
+	seenTables := map[string]bool{}
+
+	for _, set := range o.migrations() {
+		applied, err := appliedVersions(ctx, db, set.Table)
+		if err != nil {
+			return nil, err
+		}
+		dbVersion := slices.Max(applied)
+
+		if set.Table == coreTable { // This set always comes first.
+			isNewLog = dbVersion == 0
+		}
+		if isNewLog {
+			set = set.inOneStep()
+		}
+
+		migrator, err := newMigrator(db, set)
+		if err != nil {
+			return nil, fmt.Errorf("migrations of %s: %w", set.Table, err)
+		}
+		files := migrator.provider.ListSources()
+
+		if programVersion := files[len(files)-1].Version; dbVersion > programVersion {
+			o.Logger.Warn("the application's schema is newer than this program's migrations",
+				"table", set.Table, "version", dbVersion, "known", programVersion)
+		}
+		if ignored := migrator.ignoredFiles(); ignored != nil {
+			o.Logger.Warn("some SQL files are not run, because their names are not like 00001_name.sql",
+				"table", set.Table, "files", ignored)
+		}
+		if seenTables[set.Table] {
+			o.Logger.Warn("two sets of migrations have the same Table, so files with equal numbers are skipped; "+
+				"give each its own", "table", set.Table)
+		}
+		seenTables[set.Table] = true
+
+		for _, file := range files {
+			if file.Version > dbVersion {
+				pending = append(pending, migration{migrator, file})
+			}
+		}
+	}
+	return pending, nil
 }
 
 // isFreshCopy reports whether the caller has just copied the file from a fully migrated database,
@@ -180,27 +207,38 @@ type migration struct {
 // runMigrations runs the pending migrations. If a migration fails before anything was committed,
 // runMigrations removes the backup, because each failed start would otherwise add another one.
 func up(ctx context.Context, o Options, pending []migration, backup string) error {
-	other := openPool(o, roleReader, 1, nil)
-	defer other.Close()
-	commits := func() (version int64, err error) {
-		err = other.QueryRowContext(context.WithoutCancel(ctx), "PRAGMA data_version").Scan(&version)
+	// A connection's data_version changes only when another connection commits.
+	observer := openPool(o, roleReader, 1, nil)
+	defer observer.Close()
+	readDataVersion := func() (version int64, err error) {
+		err = observer.QueryRowContext(context.WithoutCancel(ctx), "PRAGMA data_version").Scan(&version)
 		return version, err
 	}
-	before, err := commits()
+
+	versionBefore, err := readDataVersion()
 	if err != nil {
 		return err
 	}
+	isUnchanged := func() bool {
+		version, err := readDataVersion()
+		if err != nil {
+			return false
+		}
+		return version == versionBefore
+	}
+
 	var names []string
 	for _, m := range pending {
 		if err := m.set.run(ctx, m.file); err != nil {
 			err = fmt.Errorf("migrate %s: %w", o.Path, err)
-			if now, e := commits(); backup != "" && e == nil && now == before {
+			if isUnchanged() && backup != "" {
 				err = errors.Join(err, os.Remove(backup))
 			}
 			return err
 		}
 		names = append(names, filepath.Base(m.file.Path))
 	}
+
 	if backup != "" {
 		o.Logger.Info("schema migrated", "migrations", names)
 	}
@@ -236,21 +274,26 @@ func (m Migrations) checkVersion(ctx context.Context, db *sql.DB, path string, r
 		return err
 	}
 
-	applied, known := slices.Max(ran), slices.Max(files)
+	applied := slices.Max(ran)
+	known := slices.Max(files)
 	if applied > known && slices.Contains(ownTables, m.Table) {
-		return fmt.Errorf("%w: %s has version %d of %s, this program knows %d; use the newer program or restore a backup",
+		return fmt.Errorf("%w: %s has version %d of %s, this program knows %d; "+
+			"use the newer program or restore a backup",
 			ErrNewer, path, applied, m.Table, known)
 	}
 
 	for _, v := range files {
-		if v < applied && !slices.Contains(ran, v) {
+		wasSkipped := v < applied && !slices.Contains(ran, v)
+		if wasSkipped {
 			return invalid("Migrations", fmt.Sprintf("version %d of %s", v, m.Table),
 				fmt.Sprintf("above %d, which has run in %s; give the new file a higher number", applied, path))
 		}
 	}
 
-	if reader && applied < known && (m.Table != coreTable || applied < oldestReadable) {
-		return fmt.Errorf("%w: %s has version %d of %s, this program needs %d; its service migrates it when it starts",
+	isUsableAsIs := applied >= known || (m.Table == coreTable && applied >= oldestReadable)
+	if reader && !isUsableAsIs {
+		return fmt.Errorf("%w: %s has version %d of %s, this program needs %d; "+
+			"start the current version of its service to migrate it",
 			ErrOlder, path, applied, m.Table, known)
 	}
 	return nil
@@ -261,55 +304,73 @@ func (m Migrations) checkVersion(ctx context.Context, db *sql.DB, path string, r
 // some migration tools drop the tables that they do not know.
 func checkLog(ctx context.Context, db *sql.DB, path string, reader bool) (hasLog bool, err error) {
 	ran, err := appliedVersions(ctx, db, coreTable)
-	if sqlcode.Of(err)&0xff == sqlite3.SQLITE_NOTADB {
-		return false, foreign(path, "is no SQLite database, or an encrypted one")
+	if primaryCode(err) == sqlite3.SQLITE_NOTADB {
+		return false, foreign(path, "is not an SQLite database, or is encrypted")
 	}
 	if err != nil {
 		return false, err
 	}
-	names, err := All(ctx, db, func(r *sql.Rows, name *string) error { return r.Scan(name) }, `SELECT name FROM sqlite_schema
-		WHERE type IN ('table', 'view') AND (name GLOB 'outlog_*' OR name IN ('outbox', 'outbox_status', 'outbox_append')) ORDER BY type, name`)
+
+	names, err := All(ctx, db, scanColumn[string], `
+		SELECT name
+		FROM sqlite_schema
+		WHERE type IN ('table', 'view')
+			AND (name GLOB 'outlog_*' OR name IN ('outbox', 'outbox_status', 'outbox_append'))
+		ORDER BY type, name`)
 	if err != nil {
 		return false, fmt.Errorf("read schema: %w", err)
 	}
 	has := func(name string) bool { return slices.Contains(names, name) }
-	hasLog, migrated := has(coreTable), slices.Max(ran) > 0
+	hasMigrationTable := has(coreTable)
 	names = slices.DeleteFunc(names, func(name string) bool { return name == coreTable })
+
+	wasMigrated := slices.Max(ran) > 0
+	hasMainTables := has("outlog_meta") && has("outbox") && has("outlog_aggregates")
+	// A table named outbox without any of the others may belong to the application.
+	hasLogObjects := len(names) > 0 && !slices.Equal(names, []string{"outbox"})
+
 	switch {
-	case migrated && has("outlog_meta") && has("outbox") && has("outlog_aggregates"):
+	case wasMigrated && hasMainTables:
 		return true, nil
-	case migrated, len(names) > 0 && !slices.Equal(names, []string{"outbox"}):
-		return false, fmt.Errorf("%w: %s has only a part of the log's schema left (%s), as a tool leaves it that drops tables; restore a backup, or drop these to begin a new log",
+	case wasMigrated || hasLogObjects:
+		return false, fmt.Errorf("%w: %s has only a part of the log's schema left (%s), "+
+			"probably because another tool dropped tables; restore a backup, or drop these to begin a new log",
 			ErrForeign, path, strings.Join(names, ", "))
-	case hasLog: // its first migration has not ended
+	case hasMigrationTable: // The first migration has not finished.
 		return true, nil
 	case has("outbox"):
 		return false, foreign(path, "has a table of its own named outbox")
 	case reader:
 		return false, foreign(path, "has no log in it")
 	}
+	return false, checkEncoding(ctx, db, path)
+}
 
+// checkEncoding returns an error unless the database stores text as UTF-8.
+func checkEncoding(ctx context.Context, db *sql.DB, path string) error {
 	var encoding string
-	if err = db.QueryRowContext(ctx, "PRAGMA encoding").Scan(&encoding); err != nil {
-		return false, err
+	if err := db.QueryRowContext(ctx, "PRAGMA encoding").Scan(&encoding); err != nil {
+		return err
 	}
 	if encoding != "UTF-8" {
-		err = foreign(path, "stores text as "+encoding+", and the log needs UTF-8")
+		return foreign(path, "stores text as "+encoding+", and the log needs UTF-8")
 	}
-	return false, err
+	return nil
 }
 
 // appliedVersions returns the versions of a migration set that have run in the database. The result
 // always includes 0, so that it has a maximum.
 func appliedVersions(ctx context.Context, db *sql.DB, table string) ([]int64, error) {
-	exists, err := Found(db.QueryRowContext(ctx, `SELECT 1 FROM sqlite_schema WHERE type IN ('table', 'view') AND name = ?`, table), new(int))
+	row := db.QueryRowContext(ctx, `SELECT 1 FROM sqlite_schema WHERE type IN ('table', 'view') AND name = ?`, table)
+	exists, err := Found(row, new(int))
 	if err != nil {
 		return nil, fmt.Errorf("read schema: %w", err)
 	}
 	if !exists {
 		return []int64{0}, nil
 	}
-	applied, err := All(ctx, db, func(r *sql.Rows, v *int64) error { return r.Scan(v) }, `SELECT version_id FROM "`+table+`" WHERE is_applied`)
+
+	applied, err := All(ctx, db, scanColumn[int64], `SELECT version_id FROM "`+table+`" WHERE is_applied`)
 	return append(applied, 0), err
 }
 

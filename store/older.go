@@ -86,18 +86,26 @@ func (k *conn) showAsCurrent(ctx context.Context) error {
 	}
 	var names []string
 	for _, m := range ownTable.FindAllStringSubmatch(schema, -1) {
-		name, definition := m[1], strings.ReplaceAll(m[2], " AUTOINCREMENT", "")
-		if !strings.Contains(pending, " TABLE "+name+" ") {
+		name := m[1]
+		definition := strings.ReplaceAll(m[2], " AUTOINCREMENT", "")
+		willChange := strings.Contains(pending, " TABLE "+name+" ")
+		if !willChange {
 			continue
 		}
-		isNew := strings.Contains(pending, "CREATE TABLE "+name+" ") && !strings.Contains(pending, "DROP TABLE "+name+";")
+
+		// A table that is both dropped and created is only being rebuilt.
+		isNew := strings.Contains(pending, "CREATE TABLE "+name+" ") &&
+			!strings.Contains(pending, "DROP TABLE "+name+";")
 		if err := k.standIn(ctx, name, definition, isNew); err != nil {
-			return fmt.Errorf("show %s in today's format: %w", name, err)
+			return fmt.Errorf("emulate the current schema of %s: %w", name, err)
 		}
 		names = append(names, name)
 	}
 
-	k.standIns = &standIns{time.Now(), regexp.MustCompile(`INDEXED BY (` + strings.Join(names, "|") + `)_\w+`)}
+	k.standIns = &standIns{
+		since: time.Now(),
+		hints: regexp.MustCompile(`INDEXED BY (` + strings.Join(names, "|") + `)_\w+`),
+	}
 	return k.control("PRAGMA query_only = 1")
 }
 
@@ -110,12 +118,18 @@ func (k *conn) standIn(ctx context.Context, name, definition string, isNew bool)
 	if isNew {
 		return nil
 	}
-	added, err := k.text(ctx, fmt.Sprintf(`SELECT coalesce(group_concat(', ' || coalesce(dflt_value, 'NULL') || ' AS ' || name, ''), '')
-		FROM pragma_table_info('%s', 'temp') WHERE name NOT IN (SELECT name FROM pragma_table_info('%[1]s', 'main'))`, name))
+
+	// Compare the two tables, and build ", <default> AS <name>" for each missing column.
+	added, err := k.text(ctx, fmt.Sprintf(`
+		SELECT coalesce(group_concat(', ' || coalesce(dflt_value, 'NULL') || ' AS ' || name, ''), '')
+		FROM pragma_table_info('%s', 'temp')
+		WHERE name NOT IN (SELECT name FROM pragma_table_info('%[1]s', 'main'))`, name))
 	if err != nil {
 		return err
 	}
-	return k.control(fmt.Sprintf(`DROP TABLE temp.%s; CREATE TEMP VIEW %[1]s AS SELECT *%s FROM main.%[1]s`, name, derivedColumns.Replace(added)))
+
+	return k.control(fmt.Sprintf(`DROP TABLE temp.%s; CREATE TEMP VIEW %[1]s AS SELECT *%s FROM main.%[1]s`,
+		name, derivedColumns.Replace(added)))
 }
 
 // pendingMigrationSQL returns the SQL of the event log's migrations after a version. It returns ""

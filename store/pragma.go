@@ -13,48 +13,67 @@ import (
 // pragma is a connection setting. Its value must have the form in which SQLite reports it.
 type pragma struct{ name, value string }
 
-// cacheCost is how much memory a cached page takes, in pages: SQLite keeps 0.3 KiB
-// beside each, and the allocator of the driver then gives it the next power of two.
-const cacheCost = 2
+const (
+	// cacheOverheadFactor is the memory that a cached page uses, relative to the page's size. SQLite
+	// adds 0.3 KiB to each page, and the driver's allocator rounds up to the next power of two.
+	cacheCost = 2
 
-// usualCheckpoint stands for 1,000 pages, or for as many bytes as 1,000 usual pages if they are smaller.
-const usualCheckpoint = "usual"
+	// readerCacheDivisor is how many times smaller a reader's page cache is than the writer's.
+	readerCacheDivisor = 16
+
+	// defaultCheckpointPages is a placeholder for the value of wal_autocheckpoint, which depends on
+	// the page size. configure replaces it with 1,000 pages, or with about 4 MB of smaller pages.
+	usualCheckpoint = "usual"
+
+	defaultPageSize  = 4096
+	journalSizeLimit = 64 << 20
+
+	// autoVacuumIncremental is SQLite's number for auto_vacuum = INCREMENTAL.
+	autoVacuumIncremental = 2
+)
+
+// synchronousLevels maps Options.Synchronous to SQLite's numbers.
+var synchronousLevels = map[string]string{"FULL": "2", "NORMAL": "1"}
 
 // pragmas lists the settings of a connection in the order they must be applied.
 func (o Options) pragmas(r role) []pragma {
-	sync := map[string]string{"FULL": "2", "NORMAL": "1"}[o.Synchronous]
-	if r == roleWriter { // the writer syncs after the commit, see durable.go
-		sync = "1"
+	synchronous := synchronousLevels[o.Synchronous]
+	if r == roleWriter { // The writer syncs after the commit instead. See durable.go.
+		synchronous = synchronousLevels["NORMAL"]
 	}
-	cache := o.CacheMiB * 1024 / cacheCost
+
+	cacheKiB := o.CacheMiB * 1024 / cacheCost
 	if r == roleReader {
-		cache /= 16
+		cacheKiB /= readerCacheDivisor
 	}
-	ps := []pragma{{"busy_timeout", strconv.FormatInt(o.BusyTimeout.Milliseconds(), 10)}}
+
+	checkpointPages := usualCheckpoint
+	if o.ExternalCheckpoint {
+		checkpointPages = "0"
+	}
+
+	settings := []pragma{{"busy_timeout", strconv.FormatInt(o.BusyTimeout.Milliseconds(), 10)}}
 	if r == roleReader {
-		ps = append(ps, pragma{"query_only", "1"})
+		settings = append(settings, pragma{"query_only", "1"})
 	} else {
-		pages := usualCheckpoint
-		if o.ExternalCheckpoint {
-			pages = "0"
-		}
-		if !o.immutable { // a read-only file has no log and gets none
-			ps = append(ps, pragma{"journal_mode", "wal"})
+		if !o.immutable {
+			settings = append(settings, pragma{"journal_mode", "wal"})
 		}
 		// secure_delete overwrites deleted rows, so that pruned payloads cannot be read from the file.
-		ps = append(ps, pragma{"wal_autocheckpoint", pages}, pragma{"secure_delete", "1"})
+		settings = append(settings, pragma{"wal_autocheckpoint", checkpointPages}, pragma{"secure_delete", "1"})
 	}
-	ps = append(ps,
-		pragma{"synchronous", sync},
+
+	settings = append(settings,
+		pragma{"synchronous", synchronous},
 		pragma{"foreign_keys", "1"},
-		pragma{"cache_size", strconv.Itoa(-cache)},
-		pragma{"journal_size_limit", "67108864"},
+		pragma{"cache_size", strconv.Itoa(-cacheKiB)}, // A negative size is in KiB.
+		pragma{"journal_size_limit", strconv.Itoa(journalSizeLimit)},
 		pragma{"recursive_triggers", "0"},
 	)
-	if runtime.GOOS == "darwin" { // there, fsync alone does not reach the disk
-		ps = append(ps, pragma{"fullfsync", "1"}, pragma{"checkpoint_fullfsync", "1"})
+	if runtime.GOOS == "darwin" { // On macOS, fsync alone does not reach the disk.
+		settings = append(settings, pragma{"fullfsync", "1"}, pragma{"checkpoint_fullfsync", "1"})
 	}
-	return ps
+	return settings
 }
 
 // configure applies the settings in order. It reads each one back, because SQLite silently ignores

@@ -17,7 +17,8 @@ var _, _ = sqlite.Fdatasync(true)
 // process closes the database file.
 func (o Options) warnOfLocks() {
 	if err := platform.FragileLocks(); err != nil {
-		o.Logger.Warn("SQLite's locks end when any part of this program closes the database file; open it through SQLite only, and use no SQLite before package store is initialised",
+		o.Logger.Warn("SQLite loses its locks when any part of this program closes the database file; "+
+			"open the file only through SQLite, and do not use SQLite before package store is initialised",
 			"file", o.Path, "error", err)
 	}
 }

@@ -113,7 +113,9 @@ func (m *migrator) Insert(ctx context.Context, tx database.DBTxConn, r database.
 		}
 		if orphans > m.orphansBefore {
 			return fmt.Errorf("%w: PRAGMA foreign_key_check finds %d violations, and found %d before; "+
-				"a migration that drops a table runs without ON DELETE actions, so delete rows in a file of their own, and rebuild a table by creating the new one first", ErrForeignKey, orphans, m.orphansBefore)
+				"a migration that drops a table runs without ON DELETE actions, "+
+				"so delete rows in a file of their own, and rebuild a table by creating the new one first",
+				ErrForeignKey, orphans, m.orphansBefore)
 		}
 	}
 	return m.Store.Insert(ctx, tx, r)
@@ -122,8 +124,10 @@ func (m *migrator) Insert(ctx context.Context, tx database.DBTxConn, r database.
 // countOrphans returns how many rows violate a foreign key. SQLite cannot check a table whose key
 // refers to columns that are not unique. Such a table counts as one violation.
 func countOrphans(ctx context.Context, q Querier) (total int64, err error) {
-	tables, err := All(ctx, q, func(r *sql.Rows, name *string) error { return r.Scan(name) },
-		`SELECT DISTINCT t.name FROM sqlite_schema t, pragma_foreign_key_list(t.name) WHERE t.type = 'table'`)
+	tables, err := All(ctx, q, scanColumn[string], `
+		SELECT DISTINCT t.name
+		FROM sqlite_schema t, pragma_foreign_key_list(t.name)
+		WHERE t.type = 'table'`)
 	if err != nil {
 		return 0, fmt.Errorf("list foreign keys: %w", err)
 	}
@@ -145,15 +149,18 @@ func countOrphans(ctx context.Context, q Querier) (total int64, err error) {
 // reports no violation while the child table is empty. This is only a warning, because the
 // application's next release may drop the child table too.
 func warnOfLostParents(ctx context.Context, q Querier, o Options) error {
-	lost, err := All(ctx, q, func(r *sql.Rows, text *string) error { return r.Scan(text) },
-		`SELECT DISTINCT t.name || ' refers to ' || k."table" FROM sqlite_schema t, pragma_foreign_key_list(t.name) k
-		WHERE t.type = 'table' AND NOT EXISTS (SELECT 1 FROM sqlite_schema WHERE name = k."table" COLLATE NOCASE)`)
+	lost, err := All(ctx, q, scanColumn[string], `
+		SELECT DISTINCT t.name || ' refers to ' || k."table"
+		FROM sqlite_schema t, pragma_foreign_key_list(t.name) k
+		WHERE t.type = 'table'
+			AND NOT EXISTS (SELECT 1 FROM sqlite_schema WHERE name = k."table" COLLATE NOCASE)`)
 	if err != nil {
 		return fmt.Errorf("list foreign keys: %w", err)
 	}
 
 	if len(lost) > 0 {
-		o.Logger.Warn("inserts will fail, because a foreign key refers to a table that is gone; rebuild a table by creating the new one first, not by renaming the old one", "keys", lost)
+		o.Logger.Warn("inserts will fail, because a foreign key refers to a table that is gone; "+
+			"rebuild a table by creating the new one first, not by renaming the old one", "keys", lost)
 	}
 	return nil
 }

@@ -47,88 +47,127 @@ func (db *DB) remember(suffixes ...string) error {
 //
 // For package internal/cli of this module.
 func (db *DB) Replaced() error {
-	if size, err := db.WALBytes(); db.opts.immutable && err == nil && size > 0 {
-		return fmt.Errorf("%w: %s is in use since it was opened for reading without locks; open it again", ErrUnavailable, db.opts.Path)
+	// An immutable reader takes no locks, so it is only safe while no other process writes.
+	walSize, _ := db.WALBytes() // It is 0 after an error.
+	if db.opts.immutable && walSize > 0 {
+		return fmt.Errorf("%w: %s was opened for reading without locks, and another process now writes to it; "+
+			"open it again", ErrUnavailable, db.opts.Path)
 	}
-	for _, f := range db.files {
-		now, err := os.Stat(f.path)
-		switch {
-		case err != nil && !errors.Is(err, fs.ErrNotExist):
-			continue
-		case err == nil && f.is(now) && (f.path != db.opts.Path || db.hasItsContent(now)):
-			continue
+
+	for _, file := range db.files {
+		if db.isReplaced(file) {
+			err := fmt.Errorf("%w: %s", ErrReplaced, file.path)
+			db.writer.refuse(err)
+			return err
 		}
-		err = fmt.Errorf("%w: %s", ErrReplaced, f.path)
-		db.writer.refuse(err)
-		return err
 	}
 	return nil
 }
 
-// overwritten reports whether the database file is a backup, or was emptied and got some of
-// its pages back by a checkpoint.
+// isReplaced reports whether a file is known to have been removed, replaced or emptied.
+func (db *DB) isReplaced(file openedFile) bool {
+	current, err := os.Stat(file.path)
+	if err != nil {
+		return errors.Is(err, fs.ErrNotExist)
+	}
+	if !file.is(current) {
+		return true
+	}
+
+	isMainFile := file.path == db.opts.Path
+	if !isMainFile {
+		return false
+	}
+	if current.Size() == 0 {
+		return true
+	}
+
+	hasWriter := db.wpool != nil
+	return hasWriter && db.overwritten()
+}
+
+// isOverwritten reports whether the database file has lost its content in place. Either a backup
+// was copied over it, or it was truncated, and a WAL checkpoint has since written some pages back.
 func (db *DB) overwritten() bool {
-	b := bytesOf(db.opts.Path, writeVersion, db.landmark.Load())
-	if b == nil {
+	values := bytesOf(db.opts.Path, writeVersion, db.landmark.Load())
+	if values == nil {
 		return false
 	}
-	return b[0] == isBackup || (b[1] == 0 && !db.findLandmark())
-}
 
-// hasItsContent reports whether the open file was neither emptied nor overwritten.
-func (db *DB) hasItsContent(file fs.FileInfo) bool {
-	return file.Size() > 0 && (db.wpool == nil || !db.overwritten())
-}
-
-// findLandmark notes where the file has the first byte of the table of migrations, and
-// reports whether that is elsewhere than before: VACUUM moves pages. The byte is never 0, and
-// only a migration writes its page. While the page is not in the file yet, the landmark is
-// the file's first byte, which is never 0 either.
-func (db *DB) findLandmark() (moved bool) {
-	var at int64
-	err := db.reader.QueryRowContext(context.Background(), `SELECT (rootpage - 1) * page_size FROM sqlite_schema, pragma_page_size WHERE name = ?`, coreTable).Scan(&at)
-	if err != nil || at == db.landmark.Load() {
+	version, canary := values[0], values[1]
+	if version == isBackup {
+		return true
+	}
+	if canary != 0 {
 		return false
 	}
-	if b := bytesOf(db.opts.Path, at); b == nil || b[0] == 0 {
-		at = 0
+
+	// The zero is harmless if VACUUM has moved the canary to another page.
+	hasMoved := db.findLandmark()
+	return !hasMoved
+}
+
+// locateCanary updates db.canaryOffset, and reports whether the canary has moved.
+//
+// The canary is a byte that reveals a truncated file. It is the first byte of the migration table's
+// root page, which is never 0. Only a migration writes that page, so after a truncation no WAL
+// checkpoint restores it, and the byte reads as 0.
+func (db *DB) findLandmark() (hasMoved bool) {
+	var offset int64
+	err := db.reader.QueryRowContext(context.Background(), `
+		SELECT (rootpage - 1) * page_size
+		FROM sqlite_schema, pragma_page_size
+		WHERE name = ?`, coreTable).Scan(&offset)
+	if err != nil {
+		return false
 	}
-	db.landmark.Store(at)
+	if offset == db.landmark.Load() {
+		return false
+	}
+
+	// If the page is still only in the write-ahead log, use the file's first byte, which is never
+	// 0 either.
+	values := bytesOf(db.opts.Path, offset)
+	isPageInFile := values != nil && values[0] != 0
+	if !isPageInFile {
+		offset = 0
+	}
+	db.landmark.Store(offset)
 	return true
 }
 
-// The byte of SQLite's header that says how to write the file. It is isBackup in a file that
-// a backup or VACUUM INTO made and that never had a write-ahead log, and 2 once it had one.
+// The "write version" is a byte in SQLite's file header. It is 2 in WAL mode, and 1 in a backup that
+// has never been opened in WAL mode.
 const (
 	writeVersion = 18
 	isBackup     = 1
 )
 
-// isCopy reports whether a database file is a backup. SQLite would mix it with any
-// write-ahead log that it finds.
+// isBackupFile reports whether a database file is an unused backup. Such a file must not be opened
+// next to an old write-ahead log, because SQLite would apply that log to it.
 func isCopy(path string) bool {
-	b := bytesOf(path, writeVersion)
-	return b != nil && b[0] == isBackup
+	values := bytesOf(path, writeVersion)
+	return values != nil && values[0] == isBackup
 }
 
-// bytesOf reads single bytes of a database file, 0 for one after its end. It returns nil if
-// this process may not open the file beside SQLite.
+// readBytesAt reads one byte at each offset of a database file. A byte beyond the end reads as 0.
+// The result is nil after an error, or if closing the file would release SQLite's locks.
 func bytesOf(path string, offsets ...int64) []byte {
 	if !platform.MayLook() {
 		return nil
 	}
 
-	f, err := os.Open(path)
+	file, err := os.Open(path)
 	if err != nil {
 		return nil
 	}
-	defer f.Close()
+	defer file.Close()
 
-	b := make([]byte, len(offsets))
-	for i, at := range offsets {
-		if _, err := f.ReadAt(b[i:i+1], at); err != nil && err != io.EOF {
+	values := make([]byte, len(offsets))
+	for i, offset := range offsets {
+		if _, err := file.ReadAt(values[i:i+1], offset); err != nil && err != io.EOF {
 			return nil
 		}
 	}
-	return b
+	return values
 }

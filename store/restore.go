@@ -22,7 +22,7 @@ type object struct{ name, definition string }
 // restoreViewsAndTriggers recreates the missing views and triggers of outlog's own migration sets.
 // It does not repair changed definitions, because a mirror has its own versions of some triggers.
 func restoreObjects(ctx context.Context, db *sql.DB, o Options) error {
-	present, err := All(ctx, db, func(r *sql.Rows, name *string) error { return r.Scan(name) }, `SELECT name FROM sqlite_schema`)
+	present, err := All(ctx, db, scanColumn[string], `SELECT name FROM sqlite_schema`)
 	if err != nil {
 		return fmt.Errorf("read schema: %w", err)
 	}
@@ -40,11 +40,16 @@ func restoreObjects(ctx context.Context, db *sql.DB, o Options) error {
 		if err != nil {
 			return fmt.Errorf("migrations of %s: %w", m.Table, err)
 		}
-		for _, missing := range slices.DeleteFunc(objects, func(x object) bool { return slices.Contains(present, x.name) }) {
-			if _, err := db.ExecContext(ctx, missing.definition); err != nil {
-				return fmt.Errorf("restore %s, which another tool has dropped from %s: %w", missing.name, o.Path, err)
+
+		for _, object := range objects {
+			if slices.Contains(present, object.name) {
+				continue
 			}
-			o.Logger.Warn("a view or trigger of outlog was missing, and is restored; `outlog verify` checks what was written without it", "name", missing.name)
+			if _, err := db.ExecContext(ctx, object.definition); err != nil {
+				return fmt.Errorf("restore %s, which another tool has dropped from %s: %w", object.name, o.Path, err)
+			}
+			o.Logger.Warn("a view or trigger of outlog was missing, and is restored; "+
+				"`outlog verify` checks what was written without it", "name", object.name)
 		}
 	}
 	return nil
@@ -92,18 +97,23 @@ var objectEnds = map[string]string{"VIEW": ";\n", "TRIGGER": "\nEND;"}
 // it drops. applyDDL understands only the formatting of outlog's own migrations, which
 // TestDroppedObjectsAreRestored checks.
 func afterStatements(objects []object, text string) []object {
+	offset := 0
 	for line := range strings.Lines(text) {
-		rest := text
-		text = text[len(line):]
-		m := objectStatement.FindStringSubmatch(line)
-		if m == nil {
+		lineStart := offset
+		offset += len(line)
+
+		match := objectStatement.FindStringSubmatch(line)
+		if match == nil {
 			continue
 		}
-		verb, name := m[1], m[3]
-		objects = slices.DeleteFunc(objects, func(x object) bool { return x.name == name })
+		verb := match[1]
+		kind := match[2]
+		name := match[3]
+
+		objects = slices.DeleteFunc(objects, func(old object) bool { return old.name == name })
 		if verb == "CREATE" {
-			end := objectEnds[m[2]]
-			body, _, _ := strings.Cut(rest, end)
+			end := objectEnds[kind]
+			body, _, _ := strings.Cut(text[lineStart:], end)
 			objects = append(objects, object{name, body + end})
 		}
 	}

@@ -20,9 +20,11 @@ type Space struct {
 // Space returns the size of the database in pages, and how many of them are free.
 func (db *DB) Space(ctx context.Context) (s Space, err error) {
 	var auto int
-	err = db.reader.QueryRowContext(ctx, `SELECT page_size, page_count, freelist_count, auto_vacuum
-		FROM pragma_page_size, pragma_page_count, pragma_freelist_count, pragma_auto_vacuum`).Scan(&s.PageBytes, &s.Pages, &s.Free, &auto)
-	s.GivesBack = auto == 2
+	err = db.reader.QueryRowContext(ctx, `
+		SELECT page_size, page_count, freelist_count, auto_vacuum
+		FROM pragma_page_size, pragma_page_count, pragma_freelist_count, pragma_auto_vacuum`,
+	).Scan(&s.PageBytes, &s.Pages, &s.Free, &auto)
+	s.GivesBack = auto == autoVacuumIncremental
 	return s, err
 }
 
@@ -59,7 +61,8 @@ func (tx *Tx) GiveBack(pages int64) (left int64, err error) {
 // releasablePages returns how many pages GiveBack could remove. That is 0 unless auto_vacuum is
 // INCREMENTAL (2).
 func (tx *Tx) releasablePages() (pages int64, err error) {
-	err = tx.QueryRowContext(context.Background(), `SELECT iif(auto_vacuum = 2, max(0, freelist_count - ?), 0)
+	err = tx.QueryRowContext(context.Background(), `
+		SELECT iif(auto_vacuum = 2, max(0, freelist_count - ?), 0)
 		FROM pragma_auto_vacuum, pragma_freelist_count`, keptFree).Scan(&pages)
 	return pages, err
 }

@@ -62,11 +62,19 @@ func (w *writer) countHold(tx *Tx) {
 	w.counts.slow[name]++
 	times := w.counts.slow[name]
 	w.mu.Unlock()
-	switch own := isOwnCallback(tx.fn); {
-	case own && took > overloadedHold && w.counts.warningDue(""):
-		w.db.opts.Logger.Warn("database writes are slow; check the load of this machine's processors and disk", "took", took.Round(time.Millisecond))
-	case !own && w.counts.warningDue(name):
-		w.db.opts.Logger.Warn("slow Update callback blocked all writers", "callback", name, "held", took, "times", times)
+
+	// outlog's own callbacks are only slow when the machine is, so they share one warning with a
+	// higher threshold. An application's callback is named, because its author can shorten it.
+	if isOwnCallback(tx.fn) {
+		if took > overloadedHold && w.counts.warningDue("") {
+			w.db.opts.Logger.Warn("database writes are slow; check the load of this machine's processors and disk",
+				"took", took.Round(time.Millisecond))
+		}
+		return
+	}
+	if w.counts.warningDue(name) {
+		w.db.opts.Logger.Warn("slow Update callback blocked all writers",
+			"callback", name, "held", took, "times", times)
 	}
 }
 
@@ -91,8 +99,9 @@ func (db *DB) Stats() Stats {
 
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	s.Waiting, s.Slow = len(w.queue), maps.Clone(c.slow)
-	if w.opening.Load() {
+	s.Waiting = len(w.queue)
+	s.Slow = maps.Clone(c.slow)
+	if w.opening.Load() { // The leader has left the queue, but still waits for the write lock.
 		s.Waiting++
 	}
 	return s

@@ -76,11 +76,12 @@ func (tx *Tx) Scan(_ context.Context, query string, args []any, row func([]drive
 	if err != nil {
 		return err
 	}
-	for len(all) > 0 && row(all[:columns]) {
-		all = all[columns:]
-		if err != nil {
-			return err
+
+	for len(all) > 0 {
+		if !row(all[:columns]) {
+			break
 		}
+		all = all[columns:]
 	}
 	return nil
 }

@@ -11,7 +11,6 @@ import (
 	sqlite3 "modernc.org/sqlite/lib"
 
 	"outlog/internal/base/platform"
-	"outlog/internal/base/sqlcode"
 )
 
 // This file tracks whether writes are failing. Health checks need to know, because a database that
@@ -66,7 +65,7 @@ func (f *failures) add(key uintptr, err error) {
 	if old, ok := f.by[key]; ok {
 		since = old.since
 	}
-	f.by[key] = failure{since, now, err}
+	f.by[key] = failure{since: since, last: now, err: err}
 }
 
 // recordSuccess clears the failures of the callbacks in a committed group, and of BEGIN and COMMIT.
@@ -90,13 +89,20 @@ func (f *failures) oldest() (oldest failure) {
 	defer f.mu.Unlock()
 
 	now := time.Now()
-	if !f.began.IsZero() && now.Sub(f.began) > lockedAfter {
-		oldest = failure{f.began, now, ErrLocked}
+	isLockedOut := !f.began.IsZero() && now.Sub(f.began) > lockedAfter
+	if isLockedOut {
+		oldest = failure{since: f.began, last: now, err: ErrLocked}
 	}
+
 	for key, one := range f.by {
-		if key != forAll && now.Sub(one.last) > forgetFailed {
+		isExpired := key != forAll && now.Sub(one.last) > forgetFailed
+		if isExpired {
 			delete(f.by, key)
-		} else if oldest.err == nil || one.since.Before(oldest.since) {
+			continue
+		}
+
+		isFirst := oldest.err == nil
+		if isFirst || one.since.Before(oldest.since) {
 			oldest = one
 		}
 	}
@@ -121,22 +127,29 @@ func (db *DB) Trouble() (since time.Time, err error) {
 
 	f := db.writer.failures.oldest()
 	if errors.Is(f.err, ErrLocked) {
-		switch pid := platform.WritingProcess(db.opts.Path); pid {
-		case 0:
-		case os.Getpid():
-			f.err = fmt.Errorf("%w: one of this program, whose transaction does not end", f.err)
-		default:
-			f.err = fmt.Errorf("%w: process %d, whose transaction does not end", f.err, pid)
-		}
+		return f.since, db.addLockOwner(f.err)
 	}
 	return f.since, f.err
+}
+
+// addLockOwner adds the process that holds the write lock to err, if the system reports it.
+func (db *DB) addLockOwner(err error) error {
+	switch pid := platform.WritingProcess(db.opts.Path); pid {
+	case 0:
+		return err
+	case os.Getpid():
+		return fmt.Errorf("%w: a connection of this program, whose transaction does not end", err)
+	default:
+		return fmt.Errorf("%w: process %d, whose transaction does not end", err, pid)
+	}
 }
 
 // probeWrite tests whether the database can be written. It changes a value and changes it back,
 // because an UPDATE that changes nothing would not reach the disk.
 func writeNothing(tx *Tx) error {
 	for _, by := range []int{1, -1} {
-		if _, err := tx.ExecContext(context.Background(), `UPDATE outlog_meta SET created_at = created_at + ?`, by); err != nil {
+		_, err := tx.ExecContext(context.Background(), `UPDATE outlog_meta SET created_at = created_at + ?`, by)
+		if err != nil {
 			return err
 		}
 	}
@@ -145,10 +158,10 @@ func writeNothing(tx *Tx) error {
 
 // explainBusy turns an SQLITE_BUSY from BEGIN into ErrLocked or ErrNested. Other errors are unchanged.
 func explainBusy(err error) error {
-	switch {
-	case sqlcode.Of(err)&0xff != sqlite3.SQLITE_BUSY:
+	if primaryCode(err) != sqlite3.SQLITE_BUSY {
 		return err
-	case insideUpdate(): // of another DB on the same file
+	}
+	if insideUpdate() { // The caller is in a callback of another DB that has the same file open.
 		return ErrNested
 	}
 	return fmt.Errorf("%w: %w", ErrLocked, err)

@@ -31,7 +31,8 @@ func init() { private.Erased = func(db any) { db.(*DB).erased.Store(true) } }
 // truncateDelay returns how long the database must be idle before Run truncates the write-ahead
 // log. The longer delay applies only while that file is small, and holds no erased data.
 func (db *DB) idleUntilEmptied() time.Duration {
-	if db.opts.ownPages == 0 || db.erased.Load() {
+	isOwnLog := db.opts.ownPages != 0
+	if !isOwnLog || db.erased.Load() {
 		return idleCheckpoint
 	}
 	if size, _ := db.WALBytes(); size > largeWAL { // truncateWAL handles an error of WALBytes.
@@ -70,17 +71,28 @@ func (db *DB) WAL(ctx context.Context) (w WAL, err error) {
 		return w, err
 	}
 	w.CheckpointedAt = st.ModTime()
-	var busy, pages, moved, size int64
-	err = db.reader.QueryRowContext(ctx, "PRAGMA page_size").Scan(&size)
-	if err == nil {
-		err = db.reader.QueryRowContext(ctx, "PRAGMA wal_checkpoint(NOOP)").Scan(&busy, &pages, &moved)
-	}
+
+	w.Pending, err = db.pendingWALBytes(ctx)
 	if IsReadOnly(err) {
 		w.Pending = -1
 		return w, nil
 	}
-	w.Pending = max(0, pages-moved) * size
 	return w, err
+}
+
+// pendingWALBytes returns how much of the write-ahead log is not yet in the database file.
+func (db *DB) pendingWALBytes(ctx context.Context) (int64, error) {
+	var pageSize int64
+	if err := db.reader.QueryRowContext(ctx, "PRAGMA page_size").Scan(&pageSize); err != nil {
+		return 0, err
+	}
+
+	var busy, frames, copiedFrames int64
+	err := db.reader.QueryRowContext(ctx, "PRAGMA wal_checkpoint(NOOP)").Scan(&busy, &frames, &copiedFrames)
+	if err != nil {
+		return 0, err
+	}
+	return max(0, frames-copiedFrames) * pageSize, nil
 }
 
 // WALBytes returns the size of the write-ahead log, or 0 if there is none.

@@ -2,6 +2,7 @@ package store
 
 import (
 	"context"
+	"database/sql"
 	"database/sql/driver"
 	"fmt"
 	"time"
@@ -38,103 +39,201 @@ var rest = struct {
 // Run returns ErrNotSynced if a sync has failed, and ErrReplaced if the file was removed
 // or replaced. Update refuses all writes from then on, because they would be lost.
 func (db *DB) Run(ctx context.Context) error {
-	watch, err := db.reader.Conn(ctx)
+	pollConn, err := db.reader.Conn(ctx)
 	if err != nil {
 		if ctx.Err() != nil {
 			return nil
 		}
-		return fmt.Errorf("watch for foreign commits: %w", err)
+		return fmt.Errorf("watch for commits of other connections: %w", err)
 	}
-	defer func() { _ = watch.Raw(func(any) error { return driver.ErrBadConn }) }() // closes it, with the settings that follow
-	err = watch.Raw(func(dc any) error {
+
+	// The connection gets its own settings, so it must not return to the pool. ErrBadConn makes
+	// database/sql close it.
+	defer func() { _ = pollConn.Raw(func(any) error { return driver.ErrBadConn }) }()
+	err = pollConn.Raw(func(dc any) error {
 		k := dc.(*conn)
-		k.readings = nil // its short reads are of no interest
+		k.readings = nil // Polls are too short to be worth tracking.
 		return k.configure(context.WithoutCancel(ctx), []pragma{{"busy_timeout", "1"}})
 	})
 	if err != nil {
 		return err
 	}
-	var version, ownCommits int64
-	var atRest string // the writer's data_version
-	looked := time.Now()
-	tried := time.Now()
-	wrote := time.Now()
-	emptied, cached := false, true
-	emptyBy := time.Now().Add(busyCheckpoint)
-	written, asked := newWritten(db.opts.Path), false
-	defer written.close()
-	wait := watchMax
-	timer := time.NewTimer(wait)
+
+	return newMonitor(db, pollConn).run(ctx)
+}
+
+// monitor does the background work of DB.Run.
+type monitor struct {
+	db   *DB
+	conn *sql.Conn
+
+	watcher        *written
+	isWatcherArmed bool
+	pollInterval   time.Duration
+
+	// These are conn's data_version and the writer's commit count when the last commit was seen.
+	dataVersion int64
+	ownCommits  int64
+
+	// writerDataVersion is the state of releaseCacheIfIdle.
+	writerDataVersion string
+
+	idleSince        time.Time
+	filesCheckedAt   time.Time
+	writeProbedAt    time.Time
+	truncateDeadline time.Time
+
+	// Each commit resets these two fields.
+	isWALTruncated  bool
+	isCacheReleased bool
+}
+
+func newMonitor(db *DB, conn *sql.Conn) *monitor {
+	now := time.Now()
+	return &monitor{
+		db:               db,
+		conn:             conn,
+		watcher:          newWritten(db.opts.Path),
+		pollInterval:     watchMax,
+		idleSince:        now,
+		filesCheckedAt:   now,
+		writeProbedAt:    now,
+		truncateDeadline: now.Add(busyCheckpoint),
+	}
+}
+
+func (m *monitor) run(ctx context.Context) error {
+	defer m.watcher.close()
+	timer := time.NewTimer(m.pollInterval)
 	defer timer.Stop()
+
 	for {
 		select {
 		case <-ctx.Done():
 			return nil
 		case <-timer.C:
-		case <-written.once: // its commit comes when it has synced
-			wait = watchMin
-			wrote = time.Now()
-			asked = false
+		case <-m.watcher.once:
+			// The write may not be committed until its program has synced, so keep polling.
+			m.pollInterval = watchMin
+			m.idleSince = time.Now()
+			m.isWatcherArmed = false
 		}
-		if err := db.writer.refused(); err != nil {
+
+		if err := m.checkForFatalError(); err != nil {
 			return err
 		}
-		if time.Since(looked) >= fileLook {
-			looked = time.Now()
-			if err := db.Replaced(); err != nil {
-				return err
-			}
+
+		areWritesFailing := m.db.writer.failures.oldest().err != nil
+		if areWritesFailing && time.Since(m.writeProbedAt) >= retryWrite {
+			_ = m.db.UpdateLazy(ctx, writeNothing) // DB.Trouble reports the error.
+			m.writeProbedAt = time.Now()
 		}
-		failing := db.writer.failures.oldest().err != nil
-		if failing && time.Since(tried) >= retryWrite {
-			_ = db.UpdateLazy(ctx, writeNothing) // Trouble has the error
-			tried = time.Now()
+
+		if sawCommit := m.pollForCommit(ctx); !sawCommit {
+			m.pollInterval = min(2*m.pollInterval, watchMax)
 		}
-		own := db.writer.commits.Load()
-		var v int64
-		if err := watch.QueryRowContext(context.WithoutCancel(ctx), "PRAGMA data_version").Scan(&v); err == nil && v != version {
-			wait = watchMax
-			if own == ownCommits {
-				wait = watchMin
-			}
-			version = v
-			ownCommits = own
-			wrote = time.Now()
-			emptied, cached = false, true
-			db.signal.fire()
-			db.commits.fire()
-		} else {
-			wait = min(2*wait, watchMax)
+
+		if !m.isCacheReleased && time.Since(m.idleSince) >= idleCheckpoint {
+			m.isCacheReleased = m.db.writer.rest(&m.writerDataVersion)
 		}
-		if cached && time.Since(wrote) >= idleCheckpoint {
-			cached = !db.writer.rest(&atRest)
-		}
-		if !emptied && (db.isIdle(wrote) || time.Now().After(emptyBy)) && !db.opts.ExternalCheckpoint {
-			emptyBy = time.Now().Add(busyCheckpoint)
-			erased := db.erased.Swap(false)
-			if emptied, err = db.truncate(context.WithoutCancel(ctx), watch); err != nil || !emptied {
-				wrote, emptyBy = time.Now(), time.Now().Add(idleCheckpoint) // another connection is in the way: try again soon
-				db.erased.CompareAndSwap(false, erased)
-			}
-		}
-		pause := wait
-		if quiet := time.Since(wrote); quiet >= rest.after && !failing {
-			rest.begins()
-			switch {
-			case !asked: // and look once more, for a write before the kernel was asked
-				asked = written.ask()
-			case quiet < rest.slow:
-				pause = min(quiet, rest.slow-quiet)
-			default:
-				pause = rest.look
-			}
-		}
-		timer.Reset(pause)
+		m.truncateWALIfDue(ctx)
+
+		timer.Reset(m.nextPause(areWritesFailing))
 	}
 }
 
-// isIdle reports whether the last write is old enough to empty the write-ahead log.
-func (db *DB) isIdle(wrote time.Time) bool {
-	quiet := time.Since(wrote)
-	return quiet >= idleCheckpoint && quiet >= db.idleUntilEmptied()
+// checkForFatalError returns an error if the store can no longer accept writes.
+func (m *monitor) checkForFatalError() error {
+	if err := m.db.writer.refused(); err != nil {
+		return err
+	}
+
+	if time.Since(m.filesCheckedAt) < fileLook {
+		return nil
+	}
+	m.filesCheckedAt = time.Now()
+	return m.db.Replaced()
+}
+
+// pollForCommit wakes the subscribers if any connection has committed since the last poll.
+func (m *monitor) pollForCommit(ctx context.Context) (sawCommit bool) {
+	ownCommits := m.db.writer.commits.Load()
+	var dataVersion int64
+	err := m.conn.QueryRowContext(context.WithoutCancel(ctx), "PRAGMA data_version").Scan(&dataVersion)
+	if err != nil {
+		return false
+	}
+	if dataVersion == m.dataVersion {
+		return false
+	}
+
+	// The writer wakes the subscribers itself, so only other connections need fast polling.
+	m.pollInterval = watchMax
+	if isExternalCommit := ownCommits == m.ownCommits; isExternalCommit {
+		m.pollInterval = watchMin
+	}
+
+	m.dataVersion = dataVersion
+	m.ownCommits = ownCommits
+	m.idleSince = time.Now()
+	m.isWALTruncated = false
+	m.isCacheReleased = false
+
+	m.db.signal.fire()
+	m.db.commits.fire()
+	return true
+}
+
+// truncateWALIfDue truncates the write-ahead log if the database is idle, or the deadline has passed.
+func (m *monitor) truncateWALIfDue(ctx context.Context) {
+	if m.isWALTruncated || m.db.opts.ExternalCheckpoint {
+		return
+	}
+	isDue := m.db.isIdle(m.idleSince) || time.Now().After(m.truncateDeadline)
+	if !isDue {
+		return
+	}
+
+	m.truncateDeadline = time.Now().Add(busyCheckpoint)
+	hadErasedData := m.db.erased.Swap(false)
+	m.isWALTruncated, _ = m.db.truncate(context.WithoutCancel(ctx), m.conn)
+	if m.isWALTruncated {
+		return
+	}
+
+	// The attempt has failed, usually because another connection is busy. Try again soon.
+	m.idleSince = time.Now()
+	m.truncateDeadline = time.Now().Add(idleCheckpoint)
+	if hadErasedData {
+		m.db.erased.Store(true)
+	}
+}
+
+// nextPause returns the time until the next poll. If the database is idle, it also arms the file
+// watcher, which allows longer pauses. See idlePolling.
+func (m *monitor) nextPause(areWritesFailing bool) time.Duration {
+	idleTime := time.Since(m.idleSince)
+	if idleTime < rest.after || areWritesFailing {
+		return m.pollInterval
+	}
+	rest.begins()
+
+	if !m.isWatcherArmed {
+		// Poll once more at the usual interval, in case of a write just before the watcher is armed.
+		m.isWatcherArmed = m.watcher.ask()
+		return m.pollInterval
+	}
+	if idleTime < rest.slow {
+		return min(idleTime, rest.slow-idleTime)
+	}
+	return rest.look
+}
+
+// isIdle reports whether the last write is old enough to truncate the write-ahead log.
+func (db *DB) isIdle(lastWriteAt time.Time) bool {
+	idleTime := time.Since(lastWriteAt)
+	if idleTime < idleCheckpoint {
+		return false // This spares the system call in truncateDelay.
+	}
+	return idleTime >= db.idleUntilEmptied()
 }

@@ -44,15 +44,19 @@ func (w *written) ask() bool {
 		w.ended = make(chan struct{})
 		go w.read()
 	}
-	_, err := unix.InotifyAddWatch(w.fd, w.path+"-wal", unix.IN_MODIFY|lost)
-	if err == nil { // checkpoints write to the database file, seldom, and so does a program that empties it
-		_, err = unix.InotifyAddWatch(w.fd, w.path, unix.IN_MODIFY|lost)
+
+	if _, err := unix.InotifyAddWatch(w.fd, w.path+"-wal", watchMask); err != nil {
+		return false
 	}
+
+	// The database file itself is rarely written: by a WAL checkpoint, or by a program that
+	// truncates it.
+	_, err := unix.InotifyAddWatch(w.fd, w.path, watchMask)
 	return err == nil
 }
 
-// lost is reported, once, when a file loses its name.
-const lost = unix.IN_ATTRIB | unix.IN_MOVE_SELF | unix.IN_ONESHOT
+// watchMask requests a single event when a file is written, unlinked (IN_ATTRIB) or renamed.
+const watchMask = unix.IN_MODIFY | unix.IN_ATTRIB | unix.IN_MOVE_SELF | unix.IN_ONESHOT
 
 // forwardEvents turns inotify events into reports on w.changed, until the watcher is closed.
 func (w *written) read() {
