@@ -8,7 +8,7 @@ import (
 
 // allowedPragmas are the pragmas that a callback may run with an argument. They either only read,
 // or change a value in the database file as part of the transaction.
-var harmlessPragmas = map[string]bool{
+var allowedPragmas = map[string]bool{
 	"table_info": true, "table_xinfo": true, "table_list": true,
 	"index_info": true, "index_xinfo": true, "index_list": true,
 	"foreign_key_list": true, "foreign_key_check": true,
@@ -18,8 +18,8 @@ var harmlessPragmas = map[string]bool{
 
 // authorize is the writer's SQLite authorizer. It prevents callbacks from controlling the shared
 // transaction, attaching databases, using outlog's savepoints and changing connection settings.
-func (k *conn) authorize(action sqlite.AuthorizerActionCode, arg1, arg2, _, _ string) sqlite.AuthorizerReturnCode {
-	if k.internal {
+func (c *conn) authorize(action sqlite.AuthorizerActionCode, arg1, arg2, _, _ string) sqlite.AuthorizerReturnCode {
+	if c.skipAuthorizer {
 		return sqlite.AuthorizerOK
 	}
 
@@ -27,12 +27,12 @@ func (k *conn) authorize(action sqlite.AuthorizerActionCode, arg1, arg2, _, _ st
 	case sqlite.AuthTransaction, sqlite.AuthAttach, sqlite.AuthDetach:
 		return sqlite.AuthorizerDeny
 	case sqlite.AuthSavepoint:
-		if strings.EqualFold(arg2, savepointName) || strings.EqualFold(arg2, guardName) {
+		if strings.EqualFold(arg2, updateSavepoint) || strings.EqualFold(arg2, guardSavepoint) {
 			return sqlite.AuthorizerDeny
 		}
 	case sqlite.AuthPragma:
 		// A changed setting of the connection would outlive the callback.
-		if arg2 != "" && !harmlessPragmas[strings.ToLower(arg1)] {
+		if arg2 != "" && !allowedPragmas[strings.ToLower(arg1)] {
 			return sqlite.AuthorizerDeny
 		}
 	}

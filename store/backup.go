@@ -24,18 +24,18 @@ const unfinishedSuffix = ".copying"
 
 // checkSpaceForUpgrade returns an error that matches IsFull if a migration is pending, and the
 // copy that precedes it would not fit on the disk.
-func checkSpaceForUpgrade(ctx context.Context, db *sql.DB, o Options) error {
-	if o.NoMigrate || o.isFresh(ctx) {
+func checkSpaceForUpgrade(ctx context.Context, db *sql.DB, opts Options) error {
+	if opts.NoMigrate || opts.isFreshCopy(ctx) {
 		return nil
 	}
 
-	pending, err := hasPendingMigration(ctx, db, o)
+	isPending, err := hasPendingMigration(ctx, db, opts)
 	if err != nil {
 		return err
 	}
 
-	disk, _ := platform.SpaceOf(filepath.Dir(o.Path)) // It is zero if the system does not report it.
-	if !pending || disk.Total == 0 {
+	disk, _ := platform.SpaceOf(filepath.Dir(opts.Path)) // It is zero if the system does not report it.
+	if !isPending || disk.Total == 0 {
 		return nil
 	}
 
@@ -47,38 +47,38 @@ func checkSpaceForUpgrade(ctx context.Context, db *sql.DB, o Options) error {
 		return err
 	}
 
-	needed, headroomText := copyBytes, ""
+	neededBytes, headroomText := copyBytes, ""
 	if private.OwnLog(ctx) > 0 {
-		needed += disk.Headroom()
+		neededBytes += disk.Headroom()
 		headroomText = " and leaves " + human.Size(disk.Headroom()) + " to the application"
 	}
 
-	leftover, err := platform.Used(o.Path + unfinishedSuffix) // backUpBeforeMigration deletes it first.
+	leftoverBytes, err := platform.Used(opts.Path + unfinishedSuffix) // backUpBeforeMigration deletes it first.
 	if err != nil {
 		return err
 	}
-	if free := disk.Free + leftover; free < needed {
+	if free := disk.Free + leftoverBytes; free < neededBytes {
 		return fmt.Errorf("%w: the upgrade first copies %s (%s)%s, so it needs %s of free space, "+
 			"but the disk has %s; free %s more, or keep running the previous version",
-			errNoRoom, o.Path, human.Size(copyBytes), headroomText, human.Size(needed),
-			human.Size(free), human.Size(needed-free))
+			errDiskFull, opts.Path, human.Size(copyBytes), headroomText, human.Size(neededBytes),
+			human.Size(free), human.Size(neededBytes-free))
 	}
 	return nil
 }
 
-func hasPendingMigration(ctx context.Context, db *sql.DB, o Options) (bool, error) {
-	for _, m := range o.migrations() {
-		applied, err := appliedVersions(ctx, db, m.Table)
+func hasPendingMigration(ctx context.Context, db *sql.DB, opts Options) (bool, error) {
+	for _, set := range opts.migrationSets() {
+		applied, err := appliedVersions(ctx, db, set.Table)
 		if err != nil {
 			return false, err
 		}
 
-		known, err := versions(m)
+		available, err := fileVersions(set)
 		if err != nil {
 			return false, err
 		}
 
-		if slices.Max(applied) < slices.Max(known) {
+		if slices.Max(applied) < slices.Max(available) {
 			return true, nil
 		}
 	}
@@ -87,22 +87,22 @@ func hasPendingMigration(ctx context.Context, db *sql.DB, o Options) (bool, erro
 
 // backUpBeforeMigration copies the database into its own directory, and returns the copy's path.
 // The copy gets its final name only when it is complete, because an operator may restore it.
-func backupBeside(ctx context.Context, db *sql.DB, o Options) (string, error) {
+func backUpBeforeMigration(ctx context.Context, db *sql.DB, opts Options) (string, error) {
 	// A process that was killed during a backup leaves these files behind.
-	unfinished := o.Path + unfinishedSuffix
-	for _, left := range []string{unfinished, unfinished + "-journal"} {
-		if err := os.Remove(left); err != nil && !errors.Is(err, fs.ErrNotExist) {
+	tempPath := opts.Path + unfinishedSuffix
+	for _, leftover := range []string{tempPath, tempPath + "-journal"} {
+		if err := os.Remove(leftover); err != nil && !errors.Is(err, fs.ErrNotExist) {
 			return "", err
 		}
 	}
 
-	o.Logger.Info("copying the database before it is migrated; a large one can take minutes", "path", o.Path)
-	if err := vacuumInto(ctx, db, unfinished, o); err != nil {
+	opts.Logger.Info("copying the database before it is migrated; a large one can take minutes", "path", opts.Path)
+	if err := writeBackup(ctx, db, tempPath, opts); err != nil {
 		return "", err
 	}
 
-	path := fmt.Sprintf("%s.before-migration-%s", o.Path, o.Now().UTC().Format("20060102T150405.000000"))
-	if err := os.Rename(unfinished, path); err != nil {
+	path := fmt.Sprintf("%s.before-migration-%s", opts.Path, opts.Now().UTC().Format("20060102T150405.000000"))
+	if err := os.Rename(tempPath, path); err != nil {
 		return "", err
 	}
 	return path, platform.SyncDir(filepath.Dir(path))
@@ -117,15 +117,15 @@ func backupBeside(ctx context.Context, db *sql.DB, o Options) (string, error) {
 // mirror keeps its numbering.
 func (db *DB) Backup(ctx context.Context, path string) error {
 	path = platform.Absolute(path)
-	plain := openPool(db.opts, rolePlain, 1, db)
-	defer plain.Close()
-	if err := vacuumInto(ctx, plain, path, db.opts); err != nil {
+	source := openPool(db.opts, roleMaintenance, 1, db)
+	defer source.Close()
+	if err := writeBackup(ctx, source, path, db.opts); err != nil {
 		return err
 	}
 
-	copied := sql.OpenDB(mustConnector(Options{Path: path}.dsn()))
-	prepareErr := prepareForRestore(ctx, copied)
-	if err := errors.Join(prepareErr, copied.Close()); err != nil {
+	backup := sql.OpenDB(mustConnector(Options{Path: path}.dsn()))
+	prepareErr := prepareForRestore(ctx, backup)
+	if err := errors.Join(prepareErr, backup.Close()); err != nil {
 		return errors.Join(fmt.Errorf("prepare the backup for a restore: %w", err), os.Remove(path))
 	}
 	return nil
@@ -133,49 +133,49 @@ func (db *DB) Backup(ctx context.Context, path string) error {
 
 // prepareForRestore makes a backup skip the positions that the original uses after the backup. A
 // mirror skips none, because it must have the same positions as the log that it follows.
-func prepareForRestore(ctx context.Context, copied *sql.DB) error {
-	_, err := copied.ExecContext(ctx, `
+func prepareForRestore(ctx context.Context, backup *sql.DB) error {
+	_, err := backup.ExecContext(ctx, `
 		UPDATE sqlite_sequence
 		SET seq = seq + ?
 		WHERE name = 'outbox' AND seq > 0
-			AND NOT EXISTS (SELECT 1 FROM outlog_relay WHERE name = 'mirror')`, restoredGap)
+			AND NOT EXISTS (SELECT 1 FROM outlog_relay WHERE name = 'mirror')`, backupPositionGap)
 	if err != nil {
 		return err
 	}
-	return markSiteBackup(ctx, copied)
+	return markSiteBackup(ctx, backup)
 }
 
 // markSiteBackup marks the backup of a site, so that the site notices a restore even if the backup
 // is written over the original file in place. Other databases are not updated, because their
 // schema may be too old to have the column.
-func markSiteBackup(ctx context.Context, copied *sql.DB) error {
+func markSiteBackup(ctx context.Context, backup *sql.DB) error {
 	var isSite bool
-	err := copied.QueryRowContext(ctx, `SELECT EXISTS (SELECT 1 FROM outlog_relay WHERE name = 'upstream')`).Scan(&isSite)
+	err := backup.QueryRowContext(ctx, `SELECT EXISTS (SELECT 1 FROM outlog_relay WHERE name = 'upstream')`).Scan(&isSite)
 	if err != nil {
 		return err
 	}
 
 	if isSite {
-		_, err = copied.ExecContext(ctx, `UPDATE outlog_relay SET file = 'backup' WHERE name = 'upstream'`)
+		_, err = backup.ExecContext(ctx, `UPDATE outlog_relay SET file = 'backup' WHERE name = 'upstream'`)
 	}
 	return err
 }
 
 // backupPositionGap is how many positions a restored backup skips. The log accepts a gap of up to
 // a million.
-const restoredGap = 500_000
+const backupPositionGap = 500_000
 
 // copyPages copies the database page by page, without reading its tables. It does so in one
 // step, because a copy in several steps restarts at each write.
 func copyPages(ctx context.Context, db *sql.DB, path string) error {
-	c, err := db.Conn(ctx)
+	sqlConn, err := db.Conn(ctx)
 	if err != nil {
 		return err
 	}
-	defer c.Close()
+	defer sqlConn.Close()
 
-	return c.Raw(func(dc any) error {
-		source := dc.(*conn).sqliteConn.(interface {
+	return sqlConn.Raw(func(driverConn any) error {
+		source := driverConn.(*conn).sqliteConn.(interface {
 			NewBackup(to string) (*sqlite.Backup, error)
 		})
 		backup, err := source.NewBackup(Options{Path: path}.dsn())
@@ -200,18 +200,18 @@ func copyPages(ctx context.Context, db *sql.DB, path string) error {
 }
 
 // writeBackup copies the database into a new file at path, and syncs that file.
-func vacuumInto(ctx context.Context, db *sql.DB, path string, o Options) error {
+func writeBackup(ctx context.Context, db *sql.DB, path string, opts Options) error {
 	if err := platform.CreateFile(path); err != nil {
 		return err
 	}
-	if err := copyDatabase(ctx, db, path, o); err != nil {
+	if err := copyDatabase(ctx, db, path, opts); err != nil {
 		return errors.Join(fmt.Errorf("copy to %s: %w", path, err), os.Remove(path))
 	}
 	return errors.Join(syncFile(path), platform.SyncDir(filepath.Dir(path)))
 }
 
 // copyDatabase copies the database into the empty file at path.
-func copyDatabase(ctx context.Context, db *sql.DB, path string, o Options) error {
+func copyDatabase(ctx context.Context, db *sql.DB, path string, opts Options) error {
 	_, err := db.ExecContext(ctx, "VACUUM INTO ?", path)
 	if primaryCode(err) == sqlite3.SQLITE_ERROR {
 		// VACUUM fails if, for example, a table uses a collation that only the application has.
@@ -220,5 +220,5 @@ func copyDatabase(ctx context.Context, db *sql.DB, path string, o Options) error
 	if err != nil {
 		return err
 	}
-	return o.hook("store.after-copy")
+	return opts.failpoint("store.after-copy")
 }

@@ -11,9 +11,9 @@ import (
 	"outlog/store"
 )
 
-// TestCacheTakesWhatItMay works on a table that is larger than the page cache, and
+// TestPageCacheStaysWithinItsLimit works on a table that is larger than the page cache, and
 // measures the memory that the cache has taken.
-func TestCacheTakesWhatItMay(t *testing.T) {
+func TestPageCacheStaysWithinItsLimit(t *testing.T) {
 	testkit.OnlyWhole(t)
 	const mib = 1 << 20
 	resident := func() int64 {

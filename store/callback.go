@@ -19,8 +19,8 @@ var runCallbackName = runtime.FuncForPC(reflect.ValueOf(runCallback).Pointer()).
 func callbackKey(fn func(*Tx) error) uintptr { return reflect.ValueOf(fn).Pointer() }
 
 func callbackName(fn func(*Tx) error) string {
-	n := runtime.FuncForPC(callbackKey(fn)).Name()
-	return n[strings.LastIndexByte(n, '/')+1:]
+	name := runtime.FuncForPC(callbackKey(fn)).Name()
+	return name[strings.LastIndexByte(name, '/')+1:]
 }
 
 // isOwnCallback reports whether a callback belongs to outlog itself, and not to an application,
@@ -37,11 +37,11 @@ func isOwnCallback(fn func(*Tx) error) bool {
 //
 // For packages internal/admin, internal/cli and ops of this module.
 func (db *DB) Holder() (name string, since time.Time, ok bool) {
-	tx := db.writer.holder.Load()
+	tx := db.writer.runningTx.Load()
 	if tx == nil {
 		return "", time.Time{}, false
 	}
-	return callbackName(tx.fn), tx.since, true
+	return callbackName(tx.callback), tx.startedAt, true
 }
 
 // HolderIsOwn reports whether the running Update callback belongs to outlog itself, and
@@ -49,8 +49,8 @@ func (db *DB) Holder() (name string, since time.Time, ok bool) {
 //
 // For package node of this module.
 func (db *DB) HolderIsOwn() bool {
-	tx := db.writer.holder.Load()
-	return tx != nil && isOwnCallback(tx.fn)
+	tx := db.writer.runningTx.Load()
+	return tx != nil && isOwnCallback(tx.callback)
 }
 
 // Inside runs fn as if fn were part of an Update callback. Use it when a callback starts
@@ -67,15 +67,15 @@ func Inside(fn func()) {
 
 // checkNotNested returns ErrNested if the caller is inside one of this writer's callbacks. A write
 // through another connection would deadlock there, because the callback holds the write lock.
-func (w *writer) nested() error {
-	if w.holder.Load() == nil || !insideUpdate() {
+func (w *writer) checkNotNested() error {
+	if w.runningTx.Load() == nil || !isInsideUpdate() {
 		return nil
 	}
 	return ErrNested
 }
 
-// insideUpdate reports whether this goroutine is inside an Update callback.
-func insideUpdate() bool {
+// isInsideUpdate reports whether this goroutine is inside an Update callback.
+func isInsideUpdate() bool {
 	// Grow the buffer until the whole stack fits.
 	var pcs []uintptr
 	n := 0

@@ -36,15 +36,15 @@ func All[T any](ctx context.Context, q Querier, scan func(*sql.Rows, *T) error, 
 	}
 	defer rows.Close()
 
-	all := []T{}
+	results := []T{}
 	for rows.Next() {
 		var v T
 		if err := scan(rows, &v); err != nil {
 			return nil, err
 		}
-		all = append(all, v)
+		results = append(results, v)
 	}
-	return all, rows.Err()
+	return results, rows.Err()
 }
 
 // scanColumn is the scan function of All for a query with a single column.
@@ -87,15 +87,15 @@ func (db *DB) Verify(ctx context.Context) ([]Result, error) {
 	defer tx.Rollback()
 
 	results := make([]Result, 0, len(db.checks))
-	for _, c := range db.checks {
-		r := Result{Name: c.Name, OK: true}
-		if r.Detail, err = c.Run(ctx, tx); err != nil {
+	for _, check := range db.checks {
+		result := Result{Name: check.Name, OK: true}
+		if result.Detail, err = check.Run(ctx, tx); err != nil {
 			if ctx.Err() != nil {
 				return nil, ctx.Err()
 			}
-			r.OK, r.Detail = false, err.Error()
+			result.OK, result.Detail = false, err.Error()
 		}
-		results = append(results, r)
+		results = append(results, result)
 	}
 	return results, nil
 }
@@ -106,7 +106,7 @@ var integrityCheck = Check{Name: "database integrity", Run: runIntegrityCheck}
 func runIntegrityCheck(ctx context.Context, q Querier) (detail string, err error) {
 	const passed = "integrity_check and foreign_key_check ok"
 
-	err = integrity(ctx, q, "")
+	err = checkIntegrity(ctx, q, "")
 	if primaryCode(err) != sqlite3.SQLITE_ERROR {
 		return passed, err
 	}
@@ -120,7 +120,7 @@ func runIntegrityCheck(ctx context.Context, q Querier) (detail string, err error
 
 	var skipped []string
 	for _, table := range tables {
-		err := integrity(ctx, q, table)
+		err := checkIntegrity(ctx, q, table)
 		if primaryCode(err) == sqlite3.SQLITE_ERROR {
 			skipped = append(skipped, table)
 			continue
@@ -134,7 +134,7 @@ func runIntegrityCheck(ctx context.Context, q Querier) (detail string, err error
 
 // checkIntegrity returns the first problem that SQLite finds in a table. If table is empty, it
 // checks the whole database.
-func integrity(ctx context.Context, q Querier, table string) error {
+func checkIntegrity(ctx context.Context, q Querier, table string) error {
 	integrityQuery := "PRAGMA main.integrity_check(1)" // Stop at the first problem.
 	foreignKeyQuery := "PRAGMA main.foreign_key_check"
 	if table != "" {

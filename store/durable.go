@@ -16,20 +16,20 @@ import (
 // before an event has an effect outside the database.
 
 // syncState tracks which events are on disk.
-type durable struct {
+type syncState struct {
 	// walFile stays valid, because SQLite keeps the file while the writer's connection is open.
-	log *os.File
+	walFile *os.File
 
 	// lock is a semaphore with one slot. Syncs must not overlap, because the operating system
 	// reports a failure to only one of them.
-	syncing chan struct{}
+	lock chan struct{}
 
 	// syncedThrough is the position up to which all events are on disk. One position is enough,
 	// because positions rise and a sync covers all earlier commits. Raising it requires lock.
-	through atomic.Int64
+	syncedThrough atomic.Int64
 }
 
-func (d *durable) covers(through int64) bool { return through <= d.through.Load() }
+func (s *syncState) isSynced(position int64) bool { return position <= s.syncedThrough.Load() }
 
 // Durable blocks until all events up to position through are on disk, and flushes them if
 // necessary. These events must already be committed.
@@ -38,23 +38,23 @@ func (d *durable) covers(through int64) bool { return through <= d.through.Load(
 //
 // For packages consumer and relay of this module.
 func (db *DB) Durable(through int64) error {
-	if db.durable.covers(through) {
+	if db.syncState.isSynced(through) {
 		return nil
 	}
 
 	// A sync that is already running may cover the events.
 	db.Settle()
-	if db.durable.covers(through) {
+	if db.syncState.isSynced(through) {
 		return nil
 	}
 
-	d := &db.durable
-	d.syncing <- struct{}{}
-	defer func() { <-d.syncing }()
-	if d.covers(through) { // Another caller has synced the events meanwhile.
+	state := &db.syncState
+	state.lock <- struct{}{}
+	defer func() { <-state.lock }()
+	if state.isSynced(through) { // Another caller has synced the events meanwhile.
 		return nil
 	}
-	return db.syncLog(through)
+	return db.syncLocked(through)
 }
 
 // Settle waits until the current flush to disk has finished, if there is one. Every
@@ -63,11 +63,11 @@ func (db *DB) Durable(through int64) error {
 // For packages node and ops of this module.
 func (db *DB) Settle() {
 	db.writer.mu.Lock()
-	g := db.writer.syncing
+	group := db.writer.syncingGroup
 	db.writer.mu.Unlock()
 
-	if g != nil {
-		<-g.over
+	if group != nil {
+		<-group.syncDone
 	}
 }
 
@@ -76,27 +76,27 @@ func (db *DB) Settle() {
 //
 // For packages internal/source/intake, internal/maintenance/retention, internal/service/run and
 // relay of this module.
-func (db *DB) Sync() error { return db.sync(0) }
+func (db *DB) Sync() error { return db.syncThrough(0) }
 
 // syncThrough is like Sync, and also records that the events up to position are durable. These
 // events must already be committed.
-func (db *DB) sync(through int64) error {
-	db.durable.syncing <- struct{}{}
-	defer func() { <-db.durable.syncing }()
-	return db.syncLog(through)
+func (db *DB) syncThrough(position int64) error {
+	db.syncState.lock <- struct{}{}
+	defer func() { <-db.syncState.lock }()
+	return db.syncLocked(position)
 }
 
 // syncLocked is syncThrough for a caller that holds syncState.lock.
-func (db *DB) syncLog(through int64) error {
+func (db *DB) syncLocked(position int64) error {
 	// After a failed sync, no later sync can be trusted: the disk may report the failure only
 	// once, and discard the data.
-	if err := db.writer.refused(); err != nil {
+	if err := db.writer.fatalError(); err != nil {
 		return err
 	}
 
 	if err := db.flushWAL(); err != nil {
 		err = fmt.Errorf("%w: %w", ErrNotSynced, err)
-		db.writer.refuse(err)
+		db.writer.setFatalError(err)
 		return err
 	}
 
@@ -105,15 +105,15 @@ func (db *DB) syncLog(through int64) error {
 		return err
 	}
 
-	db.durable.through.Store(max(through, db.durable.through.Load()))
+	db.syncState.syncedThrough.Store(max(position, db.syncState.syncedThrough.Load()))
 	return nil
 }
 
 func (db *DB) flushWAL() error {
-	if err := fdatasync(db.durable.log); err != nil {
+	if err := fdatasync(db.syncState.walFile); err != nil {
 		return err
 	}
-	return db.opts.hook("store.sync")
+	return db.opts.failpoint("store.sync")
 }
 
 // syncFile syncs a file that is not open.

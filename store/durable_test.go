@@ -68,8 +68,8 @@ func appends(id int) func(*store.Tx) error {
 	}
 }
 
-// TestOnlyWhoAskedWaitsForTheDisk checks what can proceed while a group is synced.
-func TestOnlyWhoAskedWaitsForTheDisk(t *testing.T) {
+// TestOnlyLazyCallersProceedDuringASync checks what can proceed while a group is synced.
+func TestOnlyLazyCallersProceedDuringASync(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		d := newDisk()
 		db := openDisk(t, store.Options{}, d)
@@ -149,9 +149,9 @@ func TestSyncs(t *testing.T) {
 	}
 }
 
-// TestPositionGivenOutAgain: what a callback has appended and undone by a savepoint of
+// TestReusedPositionIsNotDurable: what a callback has appended and undone by a savepoint of
 // its own is not durable when its position comes again.
-func TestPositionGivenOutAgain(t *testing.T) {
+func TestReusedPositionIsNotDurable(t *testing.T) {
 	d := newDisk()
 	db := openDisk(t, store.Options{}, d)
 	for range 2 { // the second time, all statements were prepared before
@@ -195,9 +195,9 @@ func TestALazyCallerInAGroup(t *testing.T) {
 	})
 }
 
-// TestFailedSyncIsTheEnd: a disk reports a failed sync once and may then confirm
+// TestFailedSyncStopsAllWrites: a disk reports a failed sync once and may then confirm
 // what it has forgotten. So after that nothing is reported as durable.
-func TestFailedSyncIsTheEnd(t *testing.T) {
+func TestFailedSyncStopsAllWrites(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "outlog.db")
 	synctest.Test(t, func(t *testing.T) {
 		d := newDisk()

@@ -10,12 +10,12 @@ import (
 )
 
 const (
-	// usualReaders is how many connections an elasticPool opens without waiting, and keeps open.
+	// basePoolSize is how many connections an elasticPool opens without waiting, and keeps open.
 	// Opening one costs far more than a small query, because SQLite must parse the schema.
-	usualReaders = 16
+	basePoolSize = 16
 
 	// maxRunningQueries is the number of running queries at which another connection would not help.
-	busyReaders = 4
+	maxRunningQueries = 4
 
 	// growthInterval is how long a caller waits for a connection before the pool may grow.
 	growthInterval = time.Millisecond
@@ -31,29 +31,29 @@ const (
 type elasticPool struct {
 	driver.Connector
 
-	running  atomic.Int64  // It counts the connections that are inside a call to SQLite.
-	front    chan struct{} // It is a semaphore, held by the caller that gets the next connection.
-	returned chan struct{} // It wakes that caller.
+	runningCalls atomic.Int64  // It counts the connections that are inside a call to SQLite.
+	firstWaiter  chan struct{} // It is a semaphore, held by the caller that gets the next connection.
+	connReturned chan struct{} // It wakes that caller.
 
-	mu     sync.Mutex
-	idle   []*conn
-	open   int
-	closed bool
+	mu        sync.Mutex
+	idle      []*conn
+	openCount int
+	closed    bool
 }
 
 func newElasticPool(c driver.Connector) *elasticPool {
 	return &elasticPool{
-		Connector: c,
-		front:     make(chan struct{}, 1),
-		returned:  make(chan struct{}, 1),
+		Connector:    c,
+		firstWaiter:  make(chan struct{}, 1),
+		connReturned: make(chan struct{}, 1),
 	}
 }
 
 // Connect returns an idle connection, or a new one.
 func (p *elasticPool) Connect(ctx context.Context) (driver.Conn, error) {
 	select {
-	case p.front <- struct{}{}:
-		defer func() { <-p.front }()
+	case p.firstWaiter <- struct{}{}:
+		defer func() { <-p.firstWaiter }()
 	case <-ctx.Done():
 		return nil, ctx.Err()
 	}
@@ -61,18 +61,18 @@ func (p *elasticPool) Connect(ctx context.Context) (driver.Conn, error) {
 	// The pool is stalled if callers hold all of its connections, but few of them run queries.
 	isStalled := false
 	for {
-		idle, open := p.takeIdle()
+		idle, openCount := p.takeIdle()
 		if idle != nil {
 			return idle, nil
 		}
-		if open < usualReaders || isStalled {
+		if openCount < basePoolSize || isStalled {
 			return p.grow(ctx)
 		}
 
 		select {
-		case <-p.returned:
+		case <-p.connReturned:
 		case <-time.After(growthInterval):
-			isStalled = p.running.Load() < busyReaders
+			isStalled = p.runningCalls.Load() < maxRunningQueries
 		case <-ctx.Done():
 			return nil, ctx.Err()
 		}
@@ -80,7 +80,7 @@ func (p *elasticPool) Connect(ctx context.Context) (driver.Conn, error) {
 }
 
 // takeIdle removes an idle connection from the pool, or returns nil if there is none.
-func (p *elasticPool) takeIdle() (idle *conn, open int) {
+func (p *elasticPool) takeIdle() (idle *conn, openCount int) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 
@@ -88,38 +88,38 @@ func (p *elasticPool) takeIdle() (idle *conn, open int) {
 		idle = p.idle[last]
 		p.idle = p.idle[:last]
 	}
-	return idle, p.open
+	return idle, p.openCount
 }
 
 func (p *elasticPool) grow(ctx context.Context) (driver.Conn, error) {
-	opened, err := p.Connector.Connect(ctx)
+	newConn, err := p.Connector.Connect(ctx)
 	if err != nil {
 		return nil, err
 	}
-	opened.(*conn).pool = p
+	newConn.(*conn).pool = p
 
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	p.open++
-	return opened, nil
+	p.openCount++
+	return newConn, nil
 }
 
 // tryKeep takes a connection that database/sql is closing, and keeps it for reuse if possible. If
 // tryKeep returns false, the caller must close the connection.
-func (p *elasticPool) takeBack(k *conn) (kept bool) {
-	isUsable := k.IsValid() && k.running == 0
-	p.running.Add(-int64(k.running)) // A call that has panicked is still counted.
+func (p *elasticPool) tryKeep(conn *conn) (kept bool) {
+	isUsable := conn.IsValid() && conn.runningCalls == 0
+	p.runningCalls.Add(-int64(conn.runningCalls)) // A call that has panicked is still counted.
 
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	if !isUsable || p.closed || len(p.idle) >= usualReaders {
-		p.open--
+	if !isUsable || p.closed || len(p.idle) >= basePoolSize {
+		p.openCount--
 		return false
 	}
 
-	p.idle = append(p.idle, k)
+	p.idle = append(p.idle, conn)
 	select {
-	case p.returned <- struct{}{}:
+	case p.connReturned <- struct{}{}:
 	default:
 	}
 	return true
@@ -132,8 +132,8 @@ func (p *elasticPool) Close() (err error) {
 	p.idle, p.closed = nil, true
 	p.mu.Unlock()
 
-	for _, k := range idle {
-		err = errors.Join(err, k.Close())
+	for _, conn := range idle {
+		err = errors.Join(err, conn.Close())
 	}
 	return err
 }

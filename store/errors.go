@@ -98,7 +98,7 @@ func (olderError) Is(target error) bool { return target == ErrForeign }
 // are wrapped, which tells them from the errors of an application's other SQLite files.
 type unavailableError struct{ error }
 
-func (t unavailableError) Unwrap() error      { return t.error }
+func (e unavailableError) Unwrap() error      { return e.error }
 func (unavailableError) Is(target error) bool { return target == ErrUnavailable }
 
 // markUnavailable makes err match ErrUnavailable if IsUnavailable accepts it. err may be nil.
@@ -137,7 +137,7 @@ func IsUnavailable(err error) bool {
 func IsFull(err error) bool {
 	// SQLITE_IOERR_SHMSIZE means that there was no space to create the -shm file.
 	return primaryCode(err) == sqlite3.SQLITE_FULL ||
-		errors.Is(err, errNoRoom) ||
+		errors.Is(err, errDiskFull) ||
 		sqlcode.Of(err) == sqlite3.SQLITE_IOERR_SHMSIZE
 }
 
@@ -145,28 +145,28 @@ func IsFull(err error) bool {
 // of a trigger.
 func IsConstraint(err error) bool { return primaryCode(err) == sqlite3.SQLITE_CONSTRAINT }
 
-func foreign(path, why string) error {
-	return fmt.Errorf("%w: %s %s; use another file", ErrForeign, path, why)
+func foreignFileError(path, reason string) error {
+	return fmt.Errorf("%w: %s %s; use another file", ErrForeign, path, reason)
 }
 
-func invalid(field string, value any, rng string) error {
-	return fmt.Errorf("%w: %s = %v, must be %s", ErrInvalidOption, field, value, rng)
+func invalidOptionError(field string, value any, requirement string) error {
+	return fmt.Errorf("%w: %s = %v, must be %s", ErrInvalidOption, field, value, requirement)
 }
 
-// errNoRoom marks a write that failed because the disk or a quota is full.
-var errNoRoom = errors.New("no room on the disk")
+// errDiskFull marks a write that failed because the disk or a quota is full.
+var errDiskFull = errors.New("no room on the disk")
 
 // detectFullDisk adds errDiskFull to the error of a failed write if the disk or a quota is full.
 // SQLite reports a full quota and a failing disk with the same code, so detectFullDisk makes a test
 // write in the database's directory.
-func (k *conn) whyNotWritten(err error) error {
-	if sqlcode.Of(err) != sqlite3.SQLITE_IOERR_WRITE || k.path == "" {
+func (c *conn) detectFullDisk(err error) error {
+	if sqlcode.Of(err) != sqlite3.SQLITE_IOERR_WRITE || c.dbPath == "" {
 		return err
 	}
 
-	probeErr := platform.TryWrite(filepath.Dir(k.path))
+	probeErr := platform.TryWrite(filepath.Dir(c.dbPath))
 	if errors.Is(probeErr, syscall.ENOSPC) || errors.Is(probeErr, syscall.EDQUOT) {
-		return fmt.Errorf("%w: %w", errNoRoom, err)
+		return fmt.Errorf("%w: %w", errDiskFull, err)
 	}
 	return err
 }

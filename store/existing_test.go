@@ -23,8 +23,8 @@ func outside(t *testing.T, path string, queries ...string) {
 	}
 }
 
-// TestPartOfTheSchema: tools drop tables that they do not know, or some of them.
-func TestPartOfTheSchema(t *testing.T) {
+// TestPartialSchemaIsRefused: tools drop tables that they do not know, or some of them.
+func TestPartialSchemaIsRefused(t *testing.T) {
 	for _, dropped := range []string{"outlog_meta", "outlog_aggregates", "outlog_migrations"} {
 		path := filepath.Join(t.TempDir(), "outlog.db")
 		require.NoError(t, os.WriteFile(path, database(t), 0o600))

@@ -13,22 +13,22 @@ import (
 
 // SetMaxPages limits the database's size as a full disk would.
 func SetMaxPages(db *DB, pages string) error {
-	return db.writer.raw(func(k *conn) error { return k.control("PRAGMA max_page_count = " + pages) })
+	return db.writer.withConn(func(conn *conn) error { return conn.execInternal("PRAGMA max_page_count = " + pages) })
 }
 
 // OpenOutsider opens a connection as another program would.
-func OpenOutsider(path string, patience time.Duration) (*sql.DB, error) {
-	o, err := Options{Path: path, BusyTimeout: patience}.withDefaults()
+func OpenOutsider(path string, busyTimeout time.Duration) (*sql.DB, error) {
+	opts, err := Options{Path: path, BusyTimeout: busyTimeout}.withDefaults()
 	if err != nil {
 		return nil, err
 	}
-	return openPool(o, rolePlain, 1, nil), nil
+	return openPool(opts, roleMaintenance, 1, nil), nil
 }
 
 // WriterPragma reads a setting of the writer's connection.
 func WriterPragma(db *DB, name string) (v string, err error) {
-	err = db.writer.raw(func(k *conn) error {
-		v, err = k.text(context.Background(), "PRAGMA "+name)
+	err = db.writer.withConn(func(conn *conn) error {
+		v, err = conn.queryText(context.Background(), "PRAGMA "+name)
 		return err
 	})
 	return v, err
@@ -36,56 +36,56 @@ func WriterPragma(db *DB, name string) (v string, err error) {
 
 // WriterCache returns the bytes of the writer's page cache.
 func WriterCache(db *DB) (bytes int, err error) {
-	err = db.writer.raw(func(k *conn) error {
-		bytes, _, err = k.Status(sqlite.DBStatusCacheUsed, false)
+	err = db.writer.withConn(func(conn *conn) error {
+		bytes, _, err = conn.Status(sqlite.DBStatusCacheUsed, false)
 		return err
 	})
 	return bytes, err
 }
 
 // KnownDurable reports up to where positions need no sync.
-func KnownDurable(db *DB) (through int64) { return db.durable.through.Load() }
+func KnownDurable(db *DB) (through int64) { return db.syncState.syncedThrough.Load() }
 
 // TryPragma opens a connection with one more setting.
 func TryPragma(ctx context.Context, path, name, value string) error {
-	o, err := Options{Path: path}.withDefaults()
+	opts, err := Options{Path: path}.withDefaults()
 	if err != nil {
 		return err
 	}
-	c := &connector{Connector: mustConnector(o.dsn()), role: rolePlain, pragma: append(o.pragmas(rolePlain), pragma{name, value})}
-	k, err := c.Connect(ctx)
+	c := &connector{Connector: mustConnector(opts.dsn()), role: roleMaintenance, pragmas: append(opts.pragmas(roleMaintenance), pragma{name, value})}
+	conn, err := c.Connect(ctx)
 	if err != nil {
 		return err
 	}
-	return k.Close()
+	return conn.Close()
 }
 
 // PretendRemote makes directories look as if they were on network file systems.
 func PretendRemote(t interface{ Cleanup(func()) }, names map[string]string) {
-	before := fileSystem
-	fileSystem = func(dir string) platform.FileSystem {
+	before := fileSystemOf
+	fileSystemOf = func(dir string) platform.FileSystem {
 		return platform.FileSystem{Name: names[dir], Network: names[dir] != ""}
 	}
-	t.Cleanup(func() { fileSystem = before })
+	t.Cleanup(func() { fileSystemOf = before })
 }
 
 // EmptyLog truncates the write-ahead log through conn, as Run does.
 func EmptyLog(ctx context.Context, db *DB, conn *sql.Conn) (done bool, err error) {
-	return db.truncate(ctx, conn)
+	return db.truncateWAL(ctx, conn)
 }
 
 // StopPollingWhenIdle makes Run rely only on the file watcher as soon as writes stop. It calls
 // onIdle after each idle poll.
-func RestAtOnce(t interface{ Cleanup(func()) }, begins func()) {
-	before := rest
-	rest.after, rest.slow, rest.look, rest.begins = 0, 0, time.Hour, begins
-	t.Cleanup(func() { rest = before })
+func StopPollingWhenIdle(t interface{ Cleanup(func()) }, onIdle func()) {
+	before := idlePolling
+	idlePolling.startAfter, idlePolling.rampUp, idlePolling.interval, idlePolling.onIdle = 0, 0, time.Hour, onIdle
+	t.Cleanup(func() { idlePolling = before })
 }
 
 // CountIdlePolls counts the polls after which Run finds the database idle.
-func CountRests(t interface{ Cleanup(func()) }) *atomic.Int64 {
-	before, n := rest, new(atomic.Int64)
-	rest.begins = func() { n.Add(1) }
-	t.Cleanup(func() { rest = before })
+func CountIdlePolls(t interface{ Cleanup(func()) }) *atomic.Int64 {
+	before, n := idlePolling, new(atomic.Int64)
+	idlePolling.onIdle = func() { n.Add(1) }
+	t.Cleanup(func() { idlePolling = before })
 	return n
 }

@@ -15,27 +15,27 @@ import (
 // if the file has several names, two writers do not see each other and silently damage the file.
 
 // fileSystemOf returns the file system that holds a path. Tests replace it.
-var fileSystem = platform.FileSystemOf
+var fileSystemOf = platform.FileSystemOf
 
 // checkLocation returns an error if the database could be damaged where it is stored. A database
 // that already has an event log is refused only if it is certainly on a network file system.
 // DB.Risks reports its other problems.
-func (o Options) checkPlace(hasLog bool) error {
-	on := fileSystem(filepath.Dir(o.Path))
-	isTolerated := o.AllowNetworkFS || (hasLog && on.Unsure)
-	if on.Network && !isTolerated {
-		return fmt.Errorf("%w: %s is on %s; put it on a disk of this machine", ErrNetworkFS, o.Path, on.Name)
+func (o Options) checkLocation(hasLog bool) error {
+	fileSystem := fileSystemOf(filepath.Dir(o.Path))
+	isTolerated := o.AllowNetworkFS || (hasLog && fileSystem.Unsure)
+	if fileSystem.Network && !isTolerated {
+		return fmt.Errorf("%w: %s is on %s; put it on a disk of this machine", ErrNetworkFS, o.Path, fileSystem.Name)
 	}
 
 	if hasLog {
 		return nil
 	}
-	return severalNames(o.Path)
+	return checkSingleName(o.Path)
 }
 
 // checkSingleName returns ErrSeveralNames if the file can also be opened under another name, for
 // which SQLite would use a different -wal file.
-func severalNames(path string) error {
+func checkSingleName(path string) error {
 	if platform.IsMount(path) {
 		return fmt.Errorf("%w: %s is mounted as a single file, so its -wal would be lost; "+
 			"mount its directory instead", ErrSeveralNames, path)
@@ -51,14 +51,14 @@ func severalNames(path string) error {
 // reason is an error that matches ErrNetworkFS or ErrSeveralNames. If a statement has
 // already found corruption, the list also contains the error of the latest such statement.
 func (db *DB) Risks() (risks []error) {
-	if err := db.damage.Load(); err != nil {
+	if err := db.lastDamage.Load(); err != nil {
 		risks = append(risks, *err)
 	}
-	if on := db.storedOn(); on.Network {
+	if fileSystem := db.fileSystem(); fileSystem.Network {
 		risks = append(risks, fmt.Errorf("%w: %s is on %s; move it to a disk of this machine",
-			ErrNetworkFS, db.opts.Path, on.Name))
+			ErrNetworkFS, db.opts.Path, fileSystem.Name))
 	}
-	if err := severalNames(db.opts.Path); err != nil {
+	if err := checkSingleName(db.opts.Path); err != nil {
 		risks = append(risks, err)
 	}
 	return risks
@@ -66,10 +66,10 @@ func (db *DB) Risks() (risks []error) {
 
 // checkNotDSN returns an error if path looks like a data source name of an SQLite driver, unless a
 // file with that name exists.
-func checkName(path string) error {
+func checkNotDSN(path string) error {
 	looksLikeDSN := path == ":memory:" ||
 		strings.HasPrefix(path, "file:") ||
-		parameter.MatchString(filepath.Base(path))
+		dsnParameterPattern.MatchString(filepath.Base(path))
 	if !looksLikeDSN {
 		return nil
 	}
@@ -77,12 +77,12 @@ func checkName(path string) error {
 		return nil
 	}
 
-	return invalid("Path", fmt.Sprintf("%q", path), "the name of a file, not a data source name; "+
+	return invalidOptionError("Path", fmt.Sprintf("%q", path), "the name of a file, not a data source name; "+
 		"put settings into Options (an in-memory database is not supported, because it would lose events)")
 }
 
-// parameter matches a parameter of the SQLite drivers in a data source name.
-var parameter = regexp.MustCompile(`\?(.*&)?(_\w+|mode|cache|vfs)=`)
+// dsnParameterPattern matches a parameter of the SQLite drivers in a data source name.
+var dsnParameterPattern = regexp.MustCompile(`\?(.*&)?(_\w+|mode|cache|vfs)=`)
 
 // needsImmutableMode reports whether a reader must open the file with immutable=1, which uses no
 // locks and no write-ahead log.
@@ -91,16 +91,16 @@ var parameter = regexp.MustCompile(`\?(.*&)?(_\w+|mode|cache|vfs)=`)
 // read it. On a read-only file system that is impossible, and unnecessary because there are no
 // writers. For a user without write permission it is harmful: the two files would belong to that
 // user, and the database's owner could no longer write.
-func immutable(path string) (bool, error) {
+func needsImmutableMode(path string) (bool, error) {
 	// If the -shm file exists, the database may be in use through another mount.
 	if _, err := os.Stat(path + "-shm"); err == nil {
 		return false, nil
 	}
-	if !fileSystem(path).ReadOnly && platform.Writable(path) {
+	if !fileSystemOf(path).ReadOnly && platform.Writable(path) {
 		return false, nil
 	}
 
-	if wal, _ := walBytes(path); wal > 0 {
+	if walSize, _ := walBytes(path); walSize > 0 {
 		return false, fmt.Errorf("%w: %s-wal holds commits, and %s-shm is missing; "+
 			"copy the database and its -wal to a writable directory", ErrReadOnlyFS, path, path)
 	}

@@ -52,67 +52,67 @@ const coreTable = "outlog_migrations"
 // that creates the set's whole schema, for a database without an event log. That saves most of the
 // time of a first start, because SQLite parses the schema again after each ALTER TABLE. An existing
 // log runs every step, because some steps derive rows from its data.
-const squashed = "squashed"
+const squashedDir = "squashed"
 
 // oldestUsableVersion is the oldest schema of the event log that this program can read and write
 // without migrating it. Commands must work while an older service owns the database.
-const oldestReadable = 1
+const oldestUsableVersion = 1
 
 // ownMigrationTables identifies outlog's own migration sets. Open refuses a database that has a
 // newer version of one of them. An application decides for itself whether it can run on a newer
 // version of its own schema.
-var ownTables = []string{coreTable, "intake_migrations", "fleet_migrations"}
+var ownMigrationTables = []string{coreTable, "intake_migrations", "fleet_migrations"}
 
 // squashed returns the single-step form of one of outlog's own sets. Other sets are unchanged.
-func (m Migrations) inOneStep() Migrations {
-	dir := path.Join(m.Dir, squashed)
+func (m Migrations) squashed() Migrations {
+	dir := path.Join(m.Dir, squashedDir)
 	if _, err := fs.Stat(m.FS, dir); err != nil {
 		return m
 	}
-	if slices.Contains(ownTables, m.Table) {
+	if slices.Contains(ownMigrationTables, m.Table) {
 		m.Dir = dir
 	}
 	return m
 }
 
 // migrationSets returns the event log's set, followed by the application's sets.
-func (o Options) migrations() []Migrations {
+func (o Options) migrationSets() []Migrations {
 	return append([]Migrations{{Table: coreTable, FS: coreFiles, Dir: "migrations"}}, o.Migrations...)
 }
 
 // migrate creates the database file if it is missing, and brings all sets up to date. An
 // existing file is copied first.
-func migrate(ctx context.Context, o Options, existed bool) (err error) {
-	if o.isFresh(ctx) {
+func migrate(ctx context.Context, opts Options, existed bool) (err error) {
+	if opts.isFreshCopy(ctx) {
 		return nil
 	}
-	if err := platform.CreateFile(o.Path); err != nil && !errors.Is(err, fs.ErrExist) {
+	if err := platform.CreateFile(opts.Path); err != nil && !errors.Is(err, fs.ErrExist) {
 		return err
 	}
 
-	var first []pragma
+	var initialPragmas []pragma
 	if !existed { // These settings can only be chosen before the first table is created.
-		first = []pragma{
-			{"page_size", strconv.Itoa(cmp.Or(o.ownPages, defaultPageSize))},
+		initialPragmas = []pragma{
+			{"page_size", strconv.Itoa(cmp.Or(opts.ownLogPageSize, defaultPageSize))},
 			{"auto_vacuum", strconv.Itoa(autoVacuumIncremental)},
 		}
 	}
-	db := openPool(o, rolePlain, 1, nil, first...)
+	db := openPool(opts, roleMaintenance, 1, nil, initialPragmas...)
 	defer func() { err = errors.Join(err, db.Close()) }()
 
 	// Large sorts write temporary files, and a service should need only its own directory.
-	dir := strings.ReplaceAll(filepath.Dir(o.Path), "'", "''")
+	dir := strings.ReplaceAll(filepath.Dir(opts.Path), "'", "''")
 	if _, err := db.ExecContext(ctx, "PRAGMA temp_store_directory = '"+dir+"'"); err != nil {
-		o.Logger.Warn("large sorts will use the system's temporary directory, because the database's directory cannot be used",
+		opts.Logger.Warn("large sorts will use the system's temporary directory, because the database's directory cannot be used",
 			"error", err)
 	}
 
 	// A migration may rely on views and triggers that another tool has dropped.
-	if err := restoreObjects(ctx, db, o); err != nil {
+	if err := restoreViewsAndTriggers(ctx, db, opts); err != nil {
 		return err
 	}
 
-	pending, err := findPendingMigrations(ctx, db, o)
+	pending, err := findPendingMigrations(ctx, db, opts)
 	if err != nil {
 		return err
 	}
@@ -120,35 +120,35 @@ func migrate(ctx context.Context, o Options, existed bool) (err error) {
 		return nil
 	}
 
-	backup := ""
+	backupPath := ""
 	if existed {
-		if backup, err = backupBeside(ctx, db, o); err != nil {
+		if backupPath, err = backUpBeforeMigration(ctx, db, opts); err != nil {
 			return fmt.Errorf("backup before migrating: %w", err)
 		}
-		o.Logger.Info("schema will be migrated, the database was copied first", "backup", backup)
+		opts.Logger.Info("schema will be migrated, the database was copied first", "backup", backupPath)
 	}
-	if err := up(ctx, o, pending, backup); err != nil {
+	if err := runMigrations(ctx, opts, pending, backupPath); err != nil {
 		return err
 	}
 
 	// An application's migration may have dropped some of outlog's views and triggers.
-	if err := restoreObjects(ctx, db, o); err != nil {
+	if err := restoreViewsAndTriggers(ctx, db, opts); err != nil {
 		return err
 	}
-	if err := warnOfLostParents(ctx, db, o); err != nil {
+	if err := warnOfMissingParentTables(ctx, db, opts); err != nil {
 		return err
 	}
-	return o.hook("store.after-migration")
+	return opts.failpoint("store.after-migration")
 }
 
 // findPendingMigrations returns the files of all sets that have not run yet, in the order in which
 // they must run. It also warns of likely mistakes in the sets.
-func findPendingMigrations(ctx context.Context, db *sql.DB, o Options) ([]migration, error) {
-	var pending []migration
+func findPendingMigrations(ctx context.Context, db *sql.DB, opts Options) ([]pendingMigration, error) {
+	var pending []pendingMigration
 	var isNewLog bool
 	seenTables := map[string]bool{}
 
-	for _, set := range o.migrations() {
+	for _, set := range opts.migrationSets() {
 		applied, err := appliedVersions(ctx, db, set.Table)
 		if err != nil {
 			return nil, err
@@ -159,7 +159,7 @@ func findPendingMigrations(ctx context.Context, db *sql.DB, o Options) ([]migrat
 			isNewLog = dbVersion == 0
 		}
 		if isNewLog {
-			set = set.inOneStep()
+			set = set.squashed()
 		}
 
 		migrator, err := newMigrator(db, set)
@@ -169,22 +169,22 @@ func findPendingMigrations(ctx context.Context, db *sql.DB, o Options) ([]migrat
 		files := migrator.provider.ListSources()
 
 		if programVersion := files[len(files)-1].Version; dbVersion > programVersion {
-			o.Logger.Warn("the application's schema is newer than this program's migrations",
+			opts.Logger.Warn("the application's schema is newer than this program's migrations",
 				"table", set.Table, "version", dbVersion, "known", programVersion)
 		}
 		if ignored := migrator.ignoredFiles(); ignored != nil {
-			o.Logger.Warn("some SQL files are not run, because their names are not like 00001_name.sql",
+			opts.Logger.Warn("some SQL files are not run, because their names are not like 00001_name.sql",
 				"table", set.Table, "files", ignored)
 		}
 		if seenTables[set.Table] {
-			o.Logger.Warn("two sets of migrations have the same Table, so files with equal numbers are skipped; "+
+			opts.Logger.Warn("two sets of migrations have the same Table, so files with equal numbers are skipped; "+
 				"give each its own", "table", set.Table)
 		}
 		seenTables[set.Table] = true
 
 		for _, file := range files {
 			if file.Version > dbVersion {
-				pending = append(pending, migration{migrator, file})
+				pending = append(pending, pendingMigration{migrator, file})
 			}
 		}
 	}
@@ -193,22 +193,22 @@ func findPendingMigrations(ctx context.Context, db *sql.DB, o Options) ([]migrat
 
 // isFreshCopy reports whether the caller has just copied the file from a fully migrated database,
 // as package outlogtest does. Such a file needs no checks and no migrations.
-func (o Options) isFresh(ctx context.Context) bool {
-	sets, fresh := private.FreshCopy(ctx)
-	return fresh && sets == len(o.Migrations)
+func (o Options) isFreshCopy(ctx context.Context) bool {
+	migratedSets, isCopy := private.FreshCopy(ctx)
+	return isCopy && migratedSets == len(o.Migrations)
 }
 
-// migration is a file that has not run yet.
-type migration struct {
-	set  *migrator
-	file *goose.Source
+// pendingMigration is a file that has not run yet.
+type pendingMigration struct {
+	migrator *migrator
+	file     *goose.Source
 }
 
 // runMigrations runs the pending migrations. If a migration fails before anything was committed,
 // runMigrations removes the backup, because each failed start would otherwise add another one.
-func up(ctx context.Context, o Options, pending []migration, backup string) error {
+func runMigrations(ctx context.Context, opts Options, pending []pendingMigration, backupPath string) error {
 	// A connection's data_version changes only when another connection commits.
-	observer := openPool(o, roleReader, 1, nil)
+	observer := openPool(opts, roleReader, 1, nil)
 	defer observer.Close()
 	readDataVersion := func() (version int64, err error) {
 		err = observer.QueryRowContext(context.WithoutCancel(ctx), "PRAGMA data_version").Scan(&version)
@@ -228,35 +228,35 @@ func up(ctx context.Context, o Options, pending []migration, backup string) erro
 	}
 
 	var names []string
-	for _, m := range pending {
-		if err := m.set.run(ctx, m.file); err != nil {
-			err = fmt.Errorf("migrate %s: %w", o.Path, err)
-			if isUnchanged() && backup != "" {
-				err = errors.Join(err, os.Remove(backup))
+	for _, migration := range pending {
+		if err := migration.migrator.run(ctx, migration.file); err != nil {
+			err = fmt.Errorf("migrate %s: %w", opts.Path, err)
+			if isUnchanged() && backupPath != "" {
+				err = errors.Join(err, os.Remove(backupPath))
 			}
 			return err
 		}
-		names = append(names, filepath.Base(m.file.Path))
+		names = append(names, filepath.Base(migration.file.Path))
 	}
 
-	if backup != "" {
-		o.Logger.Info("schema migrated", "migrations", names)
+	if backupPath != "" {
+		opts.Logger.Info("schema migrated", "migrations", names)
 	}
 	return nil
 }
 
 // checkSchema returns an error if the database belongs to a newer program, or cannot hold an event
 // log. With noMigrate, it also refuses a database that is too old, or has no event log yet.
-func checkSchema(ctx context.Context, db *sql.DB, o Options, reader bool) (hasLog bool, err error) {
-	if o.isFresh(ctx) {
+func checkSchema(ctx context.Context, db *sql.DB, opts Options, noMigrate bool) (hasLog bool, err error) {
+	if opts.isFreshCopy(ctx) {
 		return true, nil
 	}
 
-	if hasLog, err = checkLog(ctx, db, o.Path, reader); err != nil {
+	if hasLog, err = checkEventLog(ctx, db, opts.Path, noMigrate); err != nil {
 		return false, err
 	}
-	for _, m := range o.migrations() {
-		if err := m.checkVersion(ctx, db, o.Path, reader); err != nil {
+	for _, set := range opts.migrationSets() {
+		if err := set.checkVersion(ctx, db, opts.Path, noMigrate); err != nil {
 			return false, err
 		}
 	}
@@ -264,37 +264,37 @@ func checkSchema(ctx context.Context, db *sql.DB, o Options, reader bool) (hasLo
 }
 
 // checkVersion compares the set's files with the versions that have run in the database.
-func (m Migrations) checkVersion(ctx context.Context, db *sql.DB, path string, reader bool) error {
-	ran, err := appliedVersions(ctx, db, m.Table)
+func (m Migrations) checkVersion(ctx context.Context, db *sql.DB, path string, noMigrate bool) error {
+	applied, err := appliedVersions(ctx, db, m.Table)
 	if err != nil {
 		return err
 	}
-	files, err := versions(m)
+	available, err := fileVersions(m)
 	if err != nil {
 		return err
 	}
 
-	applied := slices.Max(ran)
-	known := slices.Max(files)
-	if applied > known && slices.Contains(ownTables, m.Table) {
+	dbVersion := slices.Max(applied)
+	programVersion := slices.Max(available)
+	if dbVersion > programVersion && slices.Contains(ownMigrationTables, m.Table) {
 		return fmt.Errorf("%w: %s has version %d of %s, this program knows %d; "+
 			"use the newer program or restore a backup",
-			ErrNewer, path, applied, m.Table, known)
+			ErrNewer, path, dbVersion, m.Table, programVersion)
 	}
 
-	for _, v := range files {
-		wasSkipped := v < applied && !slices.Contains(ran, v)
+	for _, version := range available {
+		wasSkipped := version < dbVersion && !slices.Contains(applied, version)
 		if wasSkipped {
-			return invalid("Migrations", fmt.Sprintf("version %d of %s", v, m.Table),
-				fmt.Sprintf("above %d, which has run in %s; give the new file a higher number", applied, path))
+			return invalidOptionError("Migrations", fmt.Sprintf("version %d of %s", version, m.Table),
+				fmt.Sprintf("above %d, which has run in %s; give the new file a higher number", dbVersion, path))
 		}
 	}
 
-	isUsableAsIs := applied >= known || (m.Table == coreTable && applied >= oldestReadable)
-	if reader && !isUsableAsIs {
+	isUsableAsIs := dbVersion >= programVersion || (m.Table == coreTable && dbVersion >= oldestUsableVersion)
+	if noMigrate && !isUsableAsIs {
 		return fmt.Errorf("%w: %s has version %d of %s, this program needs %d; "+
 			"start the current version of its service to migrate it",
-			ErrOlder, path, applied, m.Table, known)
+			ErrOlder, path, dbVersion, m.Table, programVersion)
 	}
 	return nil
 }
@@ -302,10 +302,10 @@ func (m Migrations) checkVersion(ctx context.Context, db *sql.DB, path string, r
 // checkEventLog reports whether the database has an event log. It returns an error if no log can
 // be added to the database, or if only a part of the log's schema is left. That happens because
 // some migration tools drop the tables that they do not know.
-func checkLog(ctx context.Context, db *sql.DB, path string, reader bool) (hasLog bool, err error) {
-	ran, err := appliedVersions(ctx, db, coreTable)
+func checkEventLog(ctx context.Context, db *sql.DB, path string, noMigrate bool) (hasLog bool, err error) {
+	applied, err := appliedVersions(ctx, db, coreTable)
 	if primaryCode(err) == sqlite3.SQLITE_NOTADB {
-		return false, foreign(path, "is not an SQLite database, or is encrypted")
+		return false, foreignFileError(path, "is not an SQLite database, or is encrypted")
 	}
 	if err != nil {
 		return false, err
@@ -324,7 +324,7 @@ func checkLog(ctx context.Context, db *sql.DB, path string, reader bool) (hasLog
 	hasMigrationTable := has(coreTable)
 	names = slices.DeleteFunc(names, func(name string) bool { return name == coreTable })
 
-	wasMigrated := slices.Max(ran) > 0
+	wasMigrated := slices.Max(applied) > 0
 	hasMainTables := has("outlog_meta") && has("outbox") && has("outlog_aggregates")
 	// A table named outbox without any of the others may belong to the application.
 	hasLogObjects := len(names) > 0 && !slices.Equal(names, []string{"outbox"})
@@ -339,9 +339,9 @@ func checkLog(ctx context.Context, db *sql.DB, path string, reader bool) (hasLog
 	case hasMigrationTable: // The first migration has not finished.
 		return true, nil
 	case has("outbox"):
-		return false, foreign(path, "has a table of its own named outbox")
-	case reader:
-		return false, foreign(path, "has no log in it")
+		return false, foreignFileError(path, "has a table of its own named outbox")
+	case noMigrate:
+		return false, foreignFileError(path, "has no log in it")
 	}
 	return false, checkEncoding(ctx, db, path)
 }
@@ -353,7 +353,7 @@ func checkEncoding(ctx context.Context, db *sql.DB, path string) error {
 		return err
 	}
 	if encoding != "UTF-8" {
-		return foreign(path, "stores text as "+encoding+", and the log needs UTF-8")
+		return foreignFileError(path, "stores text as "+encoding+", and the log needs UTF-8")
 	}
 	return nil
 }
@@ -375,35 +375,35 @@ func appliedVersions(ctx context.Context, db *sql.DB, table string) ([]int64, er
 }
 
 // gooseUpPattern matches the line that must precede the statements of a migration.
-var markUp = regexp.MustCompile(`(?mi)^\s*--\s*\+goose\s+Up\b`)
+var gooseUpPattern = regexp.MustCompile(`(?mi)^\s*--\s*\+goose\s+Up\b`)
 
 // fileVersions returns the versions of a migration set's files. The result always includes 0, so
 // that it has a maximum.
-func versions(m Migrations) ([]int64, error) {
-	files, err := m.files()
+func fileVersions(set Migrations) ([]int64, error) {
+	files, err := set.files()
 	if err != nil {
-		return nil, fmt.Errorf("migrations of %s: %w", m.Table, err)
+		return nil, fmt.Errorf("migrations of %s: %w", set.Table, err)
 	}
 	names, err := fs.Glob(files, "*.sql")
 	if err != nil {
 		return nil, err
 	}
 
-	known := []int64{0}
-	for _, f := range names {
-		v, err := goose.NumericComponent(f)
+	versions := []int64{0}
+	for _, name := range names {
+		version, err := goose.NumericComponent(name)
 		if err != nil {
 			continue // goose also ignores a file without a version number.
 		}
 
-		text, err := fs.ReadFile(files, f)
+		text, err := fs.ReadFile(files, name)
 		if err != nil {
-			return nil, fmt.Errorf("migrations of %s: %w", m.Table, err)
+			return nil, fmt.Errorf("migrations of %s: %w", set.Table, err)
 		}
-		if !markUp.Match(text) {
-			return nil, invalid("Migrations", f, "a file with the line `-- +goose Up` above its statements")
+		if !gooseUpPattern.Match(text) {
+			return nil, invalidOptionError("Migrations", name, "a file with the line `-- +goose Up` above its statements")
 		}
-		known = append(known, v)
+		versions = append(versions, version)
 	}
-	return known, nil
+	return versions, nil
 }

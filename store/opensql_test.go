@@ -68,10 +68,10 @@ func TestOpenSQLTakesTheLockAtOnce(t *testing.T) {
 	require.NoError(t, tx.Commit())
 }
 
-// TestOpenSQLAfterARollbackOfSQLites: statements that follow SQLite's own rollback
+// TestOpenSQLAfterAnAbortedTransaction: statements that follow SQLite's own rollback
 // are not autocommitted, and the commit returns an error. The next transaction
 // works.
-func TestOpenSQLAfterARollbackOfSQLites(t *testing.T) {
+func TestOpenSQLAfterAnAbortedTransaction(t *testing.T) {
 	db := open(t, store.Options{})
 	pool := db.OpenSQL()
 	pool.SetMaxOpenConns(1)

@@ -16,14 +16,14 @@ type pragma struct{ name, value string }
 const (
 	// cacheOverheadFactor is the memory that a cached page uses, relative to the page's size. SQLite
 	// adds 0.3 KiB to each page, and the driver's allocator rounds up to the next power of two.
-	cacheCost = 2
+	cacheOverheadFactor = 2
 
 	// readerCacheDivisor is how many times smaller a reader's page cache is than the writer's.
 	readerCacheDivisor = 16
 
 	// defaultCheckpointPages is a placeholder for the value of wal_autocheckpoint, which depends on
 	// the page size. configure replaces it with 1,000 pages, or with about 4 MB of smaller pages.
-	usualCheckpoint = "usual"
+	defaultCheckpointPages = "usual"
 
 	defaultPageSize  = 4096
 	journalSizeLimit = 64 << 20
@@ -36,24 +36,24 @@ const (
 var synchronousLevels = map[string]string{"FULL": "2", "NORMAL": "1"}
 
 // pragmas lists the settings of a connection in the order they must be applied.
-func (o Options) pragmas(r role) []pragma {
+func (o Options) pragmas(role connRole) []pragma {
 	synchronous := synchronousLevels[o.Synchronous]
-	if r == roleWriter { // The writer syncs after the commit instead. See durable.go.
+	if role == roleWriter { // The writer syncs after the commit instead. See durable.go.
 		synchronous = synchronousLevels["NORMAL"]
 	}
 
-	cacheKiB := o.CacheMiB * 1024 / cacheCost
-	if r == roleReader {
+	cacheKiB := o.CacheMiB * 1024 / cacheOverheadFactor
+	if role == roleReader {
 		cacheKiB /= readerCacheDivisor
 	}
 
-	checkpointPages := usualCheckpoint
+	checkpointPages := defaultCheckpointPages
 	if o.ExternalCheckpoint {
 		checkpointPages = "0"
 	}
 
 	settings := []pragma{{"busy_timeout", strconv.FormatInt(o.BusyTimeout.Milliseconds(), 10)}}
-	if r == roleReader {
+	if role == roleReader {
 		settings = append(settings, pragma{"query_only", "1"})
 	} else {
 		if !o.immutable {
@@ -78,25 +78,25 @@ func (o Options) pragmas(r role) []pragma {
 
 // configure applies the settings in order. It reads each one back, because SQLite silently ignores
 // unknown names and impossible values.
-func (k *conn) configure(ctx context.Context, settings []pragma) error {
-	for _, p := range settings {
-		if p.value == usualCheckpoint {
+func (c *conn) configure(ctx context.Context, settings []pragma) error {
+	for _, setting := range settings {
+		if setting.value == defaultCheckpointPages {
 			var err error
-			if p.value, err = k.text(ctx, "SELECT max(1000, 4096000 / page_size) FROM pragma_page_size"); err != nil {
+			if setting.value, err = c.queryText(ctx, "SELECT max(1000, 4096000 / page_size) FROM pragma_page_size"); err != nil {
 				return fmt.Errorf("read page_size: %w", err)
 			}
 		}
 
-		if _, err := k.sqliteConn.ExecContext(ctx, fmt.Sprintf("PRAGMA %s = %s", p.name, p.value), nil); err != nil {
-			return fmt.Errorf("set %s: %w", p.name, err)
+		if _, err := c.sqliteConn.ExecContext(ctx, fmt.Sprintf("PRAGMA %s = %s", setting.name, setting.value), nil); err != nil {
+			return fmt.Errorf("set %s: %w", setting.name, err)
 		}
 
-		got, err := k.text(ctx, "PRAGMA "+p.name)
+		got, err := c.queryText(ctx, "PRAGMA "+setting.name)
 		if err != nil {
-			return fmt.Errorf("read back %s: %w", p.name, err)
+			return fmt.Errorf("read back %s: %w", setting.name, err)
 		}
-		if got != p.value {
-			return fmt.Errorf("%w: %s is %q, want %q", ErrPragma, p.name, got, p.value)
+		if got != setting.value {
+			return fmt.Errorf("%w: %s is %q, want %q", ErrPragma, setting.name, got, setting.value)
 		}
 	}
 	return nil
@@ -104,8 +104,8 @@ func (k *conn) configure(ctx context.Context, settings []pragma) error {
 
 // queryText runs a query for a single value, without using the statement cache. It returns "" if
 // there is no row, as for a pragma that SQLite does not know.
-func (k *conn) text(ctx context.Context, query string) (string, error) {
-	rows, err := k.sqliteConn.QueryContext(ctx, query, nil)
+func (c *conn) queryText(ctx context.Context, query string) (string, error) {
+	rows, err := c.sqliteConn.QueryContext(ctx, query, nil)
 	if err != nil {
 		return "", err
 	}

@@ -52,7 +52,7 @@ func (p readPool) Scan(ctx context.Context, query string, args []any, row func([
 		return err
 	}
 	defer c.Close()
-	return c.Raw(func(dc any) error { return dc.(*conn).scan(query, args, row) })
+	return c.Raw(func(driverConn any) error { return driverConn.(*conn).scan(query, args, row) })
 }
 
 func (db *DB) closeReaders() error { return errors.Join(db.appReader.Close(), db.reader.Close()) }

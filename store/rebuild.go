@@ -22,14 +22,14 @@ import (
 // them before the commit. See https://sqlite.org/lang_altertable.html#otheralter.
 
 var (
-	markDown   = regexp.MustCompile(`(?mi)^\s*--\s*\+goose\s+Down\b`)
-	rebuilding = regexp.MustCompile(`(?i)\bdrop\s+table\b|\bpragma\s+foreign_keys\s*[=(]\s*(off|0|false|no)\b`)
+	gooseDownPattern = regexp.MustCompile(`(?mi)^\s*--\s*\+goose\s+Down\b`)
+	rebuildPattern   = regexp.MustCompile(`(?i)\bdrop\s+table\b|\bpragma\s+foreign_keys\s*[=(]\s*(off|0|false|no)\b`)
 )
 
 // mayRebuild reports whether a migration drops a table, or asks for foreign keys to be off.
 func mayRebuild(text string) bool {
-	up := markDown.Split(text, 2)[0]
-	return rebuilding.MatchString(quoted.ReplaceAllString(up, " "))
+	upSection := gooseDownPattern.Split(text, 2)[0]
+	return rebuildPattern.MatchString(quotedSQLPattern.ReplaceAllString(upSection, " "))
 }
 
 // migrator runs the files of one migration set. It also wraps goose's version store, because goose
@@ -42,8 +42,8 @@ type migrator struct {
 
 	// These fields describe the running migration. A database can have violations before the
 	// migration if it was written with foreign keys off.
-	keysOff       bool
-	orphansBefore int64
+	foreignKeysOff bool
+	orphansBefore  int64
 }
 
 func newMigrator(db *sql.DB, set Migrations) (m *migrator, err error) {
@@ -67,11 +67,11 @@ func (m *migrator) run(ctx context.Context, file *goose.Source) error {
 		return err
 	}
 
-	m.keysOff = mayRebuild(string(text))
-	if _, err := m.db.ExecContext(ctx, fmt.Sprint("PRAGMA foreign_keys = ", !m.keysOff)); err != nil {
+	m.foreignKeysOff = mayRebuild(string(text))
+	if _, err := m.db.ExecContext(ctx, fmt.Sprint("PRAGMA foreign_keys = ", !m.foreignKeysOff)); err != nil {
 		return err
 	}
-	if m.keysOff {
+	if m.foreignKeysOff {
 		if m.orphansBefore, err = countOrphans(ctx, m.db); err != nil {
 			return err
 		}
@@ -90,23 +90,23 @@ func (m *migrator) run(ctx context.Context, file *goose.Source) error {
 
 // ignoredFiles returns the names of the SQL files that goose does not recognise as migrations.
 func (m *migrator) ignoredFiles() (names []string) {
-	taken := map[string]bool{}
+	isMigration := map[string]bool{}
 	for _, source := range m.provider.ListSources() {
-		taken[source.Path] = true
+		isMigration[source.Path] = true
 	}
 
 	entries, _ := fs.ReadDir(m.files, ".") // goose has just read this directory successfully.
-	for _, e := range entries {
-		if strings.EqualFold(path.Ext(e.Name()), ".sql") && !taken[e.Name()] {
-			names = append(names, e.Name())
+	for _, entry := range entries {
+		if strings.EqualFold(path.Ext(entry.Name()), ".sql") && !isMigration[entry.Name()] {
+			names = append(names, entry.Name())
 		}
 	}
 	return names
 }
 
 // Insert records that a migration has run, unless it has broken foreign keys.
-func (m *migrator) Insert(ctx context.Context, tx database.DBTxConn, r database.InsertRequest) error {
-	if m.keysOff {
+func (m *migrator) Insert(ctx context.Context, tx database.DBTxConn, request database.InsertRequest) error {
+	if m.foreignKeysOff {
 		orphans, err := countOrphans(ctx, tx)
 		if err != nil {
 			return err
@@ -118,7 +118,7 @@ func (m *migrator) Insert(ctx context.Context, tx database.DBTxConn, r database.
 				ErrForeignKey, orphans, m.orphansBefore)
 		}
 	}
-	return m.Store.Insert(ctx, tx, r)
+	return m.Store.Insert(ctx, tx, request)
 }
 
 // countOrphans returns how many rows violate a foreign key. SQLite cannot check a table whose key
@@ -133,14 +133,14 @@ func countOrphans(ctx context.Context, q Querier) (total int64, err error) {
 	}
 
 	for _, table := range tables {
-		var n int64
-		err := q.QueryRowContext(ctx, `SELECT count(*) FROM pragma_foreign_key_check(?)`, table).Scan(&n)
+		var orphans int64
+		err := q.QueryRowContext(ctx, `SELECT count(*) FROM pragma_foreign_key_check(?)`, table).Scan(&orphans)
 		if sqlcode.Of(err) == sqlite3.SQLITE_ERROR {
-			n = 1
+			orphans = 1
 		} else if err != nil {
 			return 0, fmt.Errorf("check the foreign keys of %s: %w", table, err)
 		}
-		total += n
+		total += orphans
 	}
 	return total, nil
 }
@@ -148,8 +148,8 @@ func countOrphans(ctx context.Context, q Querier) (total int64, err error) {
 // warnOfMissingParentTables warns of foreign keys whose parent table no longer exists. SQLite
 // reports no violation while the child table is empty. This is only a warning, because the
 // application's next release may drop the child table too.
-func warnOfLostParents(ctx context.Context, q Querier, o Options) error {
-	lost, err := All(ctx, q, scanColumn[string], `
+func warnOfMissingParentTables(ctx context.Context, q Querier, opts Options) error {
+	brokenKeys, err := All(ctx, q, scanColumn[string], `
 		SELECT DISTINCT t.name || ' refers to ' || k."table"
 		FROM sqlite_schema t, pragma_foreign_key_list(t.name) k
 		WHERE t.type = 'table'
@@ -158,9 +158,9 @@ func warnOfLostParents(ctx context.Context, q Querier, o Options) error {
 		return fmt.Errorf("list foreign keys: %w", err)
 	}
 
-	if len(lost) > 0 {
-		o.Logger.Warn("inserts will fail, because a foreign key refers to a table that is gone; "+
-			"rebuild a table by creating the new one first, not by renaming the old one", "keys", lost)
+	if len(brokenKeys) > 0 {
+		opts.Logger.Warn("inserts will fail, because a foreign key refers to a table that is gone; "+
+			"rebuild a table by creating the new one first, not by renaming the old one", "keys", brokenKeys)
 	}
 	return nil
 }

@@ -24,19 +24,19 @@ type openedFile struct {
 // isSameFile reports whether current describes the file that was opened. On Windows it is always
 // true: an open file cannot be removed or replaced there, and os.SameFile would wrongly return
 // false for a file that it cannot open.
-func (f openedFile) is(now os.FileInfo) bool {
-	return runtime.GOOS == "windows" || os.SameFile(f.info, now)
+func (f openedFile) isSameFile(current os.FileInfo) bool {
+	return runtime.GOOS == "windows" || os.SameFile(f.info, current)
 }
 
 // recordOpenedFiles records the identity of the database's files, which Replaced compares later.
 // Each suffix is appended to the database's path.
-func (db *DB) remember(suffixes ...string) error {
+func (db *DB) recordOpenedFiles(suffixes ...string) error {
 	for _, suffix := range suffixes {
 		info, err := os.Stat(db.opts.Path + suffix)
 		if err != nil {
 			return err
 		}
-		db.files = append(db.files, openedFile{db.opts.Path + suffix, info})
+		db.openedFiles = append(db.openedFiles, openedFile{db.opts.Path + suffix, info})
 	}
 	return nil
 }
@@ -54,10 +54,10 @@ func (db *DB) Replaced() error {
 			"open it again", ErrUnavailable, db.opts.Path)
 	}
 
-	for _, file := range db.files {
+	for _, file := range db.openedFiles {
 		if db.isReplaced(file) {
 			err := fmt.Errorf("%w: %s", ErrReplaced, file.path)
-			db.writer.refuse(err)
+			db.writer.setFatalError(err)
 			return err
 		}
 	}
@@ -70,7 +70,7 @@ func (db *DB) isReplaced(file openedFile) bool {
 	if err != nil {
 		return errors.Is(err, fs.ErrNotExist)
 	}
-	if !file.is(current) {
+	if !file.isSameFile(current) {
 		return true
 	}
 
@@ -82,20 +82,20 @@ func (db *DB) isReplaced(file openedFile) bool {
 		return true
 	}
 
-	hasWriter := db.wpool != nil
-	return hasWriter && db.overwritten()
+	hasWriter := db.writerPool != nil
+	return hasWriter && db.isOverwritten()
 }
 
 // isOverwritten reports whether the database file has lost its content in place. Either a backup
 // was copied over it, or it was truncated, and a WAL checkpoint has since written some pages back.
-func (db *DB) overwritten() bool {
-	values := bytesOf(db.opts.Path, writeVersion, db.landmark.Load())
+func (db *DB) isOverwritten() bool {
+	values := readBytesAt(db.opts.Path, writeVersionOffset, db.canaryOffset.Load())
 	if values == nil {
 		return false
 	}
 
 	version, canary := values[0], values[1]
-	if version == isBackup {
+	if version == backupWriteVersion {
 		return true
 	}
 	if canary != 0 {
@@ -103,7 +103,7 @@ func (db *DB) overwritten() bool {
 	}
 
 	// The zero is harmless if VACUUM has moved the canary to another page.
-	hasMoved := db.findLandmark()
+	hasMoved := db.locateCanary()
 	return !hasMoved
 }
 
@@ -112,7 +112,7 @@ func (db *DB) overwritten() bool {
 // The canary is a byte that reveals a truncated file. It is the first byte of the migration table's
 // root page, which is never 0. Only a migration writes that page, so after a truncation no WAL
 // checkpoint restores it, and the byte reads as 0.
-func (db *DB) findLandmark() (hasMoved bool) {
+func (db *DB) locateCanary() (hasMoved bool) {
 	var offset int64
 	err := db.reader.QueryRowContext(context.Background(), `
 		SELECT (rootpage - 1) * page_size
@@ -121,38 +121,38 @@ func (db *DB) findLandmark() (hasMoved bool) {
 	if err != nil {
 		return false
 	}
-	if offset == db.landmark.Load() {
+	if offset == db.canaryOffset.Load() {
 		return false
 	}
 
 	// If the page is still only in the write-ahead log, use the file's first byte, which is never
 	// 0 either.
-	values := bytesOf(db.opts.Path, offset)
+	values := readBytesAt(db.opts.Path, offset)
 	isPageInFile := values != nil && values[0] != 0
 	if !isPageInFile {
 		offset = 0
 	}
-	db.landmark.Store(offset)
+	db.canaryOffset.Store(offset)
 	return true
 }
 
 // The "write version" is a byte in SQLite's file header. It is 2 in WAL mode, and 1 in a backup that
 // has never been opened in WAL mode.
 const (
-	writeVersion = 18
-	isBackup     = 1
+	writeVersionOffset = 18
+	backupWriteVersion = 1
 )
 
 // isBackupFile reports whether a database file is an unused backup. Such a file must not be opened
 // next to an old write-ahead log, because SQLite would apply that log to it.
-func isCopy(path string) bool {
-	values := bytesOf(path, writeVersion)
-	return values != nil && values[0] == isBackup
+func isBackupFile(path string) bool {
+	values := readBytesAt(path, writeVersionOffset)
+	return values != nil && values[0] == backupWriteVersion
 }
 
 // readBytesAt reads one byte at each offset of a database file. A byte beyond the end reads as 0.
 // The result is nil after an error, or if closing the file would release SQLite's locks.
-func bytesOf(path string, offsets ...int64) []byte {
+func readBytesAt(path string, offsets ...int64) []byte {
 	if !platform.MayLook() {
 		return nil
 	}

@@ -18,19 +18,19 @@ type Space struct {
 }
 
 // Space returns the size of the database in pages, and how many of them are free.
-func (db *DB) Space(ctx context.Context) (s Space, err error) {
-	var auto int
+func (db *DB) Space(ctx context.Context) (space Space, err error) {
+	var autoVacuum int
 	err = db.reader.QueryRowContext(ctx, `
 		SELECT page_size, page_count, freelist_count, auto_vacuum
 		FROM pragma_page_size, pragma_page_count, pragma_freelist_count, pragma_auto_vacuum`,
-	).Scan(&s.PageBytes, &s.Pages, &s.Free, &auto)
-	s.GivesBack = auto == autoVacuumIncremental
-	return s, err
+	).Scan(&space.PageBytes, &space.Pages, &space.Free, &autoVacuum)
+	space.GivesBack = autoVacuum == autoVacuumIncremental
+	return space, err
 }
 
 // reservedFreePages is how many free pages stay in the file. Removing them would be wasted work,
 // because the next transactions would grow the file again.
-const keptFree = 256
+const reservedFreePages = 256
 
 // GiveBack shrinks the database file by up to the given number of free pages. It returns
 // how many more pages could be removed. That number is 0 if at most 256 pages are free,
@@ -38,18 +38,18 @@ const keptFree = 256
 // next checkpoint. Removing a page costs one page write.
 //
 // For package internal/maintenance/retention of this module.
-func (tx *Tx) GiveBack(pages int64) (left int64, err error) {
-	if left, err = tx.releasablePages(); err != nil {
+func (tx *Tx) GiveBack(pages int64) (releasable int64, err error) {
+	if releasable, err = tx.releasablePages(); err != nil {
 		return 0, err
 	}
-	if left == 0 {
+	if releasable == 0 {
 		return 0, nil
 	}
 
-	err = tx.raw(func(k *conn) error {
-		k.internal = true
-		defer func() { k.internal = false }()
-		_, err := k.exec(fmt.Sprintf("PRAGMA incremental_vacuum(%d)", min(pages, left)), nil)
+	err = tx.withConn(func(conn *conn) error {
+		conn.skipAuthorizer = true
+		defer func() { conn.skipAuthorizer = false }()
+		_, err := conn.execPlain(fmt.Sprintf("PRAGMA incremental_vacuum(%d)", min(pages, releasable)), nil)
 		return err
 	})
 	if err != nil {
@@ -63,6 +63,6 @@ func (tx *Tx) GiveBack(pages int64) (left int64, err error) {
 func (tx *Tx) releasablePages() (pages int64, err error) {
 	err = tx.QueryRowContext(context.Background(), `
 		SELECT iif(auto_vacuum = 2, max(0, freelist_count - ?), 0)
-		FROM pragma_auto_vacuum, pragma_freelist_count`, keptFree).Scan(&pages)
+		FROM pragma_auto_vacuum, pragma_freelist_count`, reservedFreePages).Scan(&pages)
 	return pages, err
 }

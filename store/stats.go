@@ -29,80 +29,80 @@ type Stats struct {
 }
 
 // writerMetrics collects the values of Stats.
-type counts struct {
-	failed                 atomic.Int64
-	commits, groups, holds *observe.Histogram
+type writerMetrics struct {
+	failedTxs                                      atomic.Int64
+	commitDurations, groupSizes, callbackDurations *observe.Histogram
 
 	// The keys of both maps are the names of callback functions, so the maps stay small.
-	slow   map[string]int64         // writer.mu guards it.
-	warned map[string]*retry.Rarely // Only the leader uses it.
+	slowCallbacks   map[string]int64         // writer.mu guards it.
+	warningLimiters map[string]*retry.Rarely // Only the leader uses it.
 }
 
-func newCounts() counts {
-	return counts{
-		commits: observe.Durations(),
-		groups:  observe.Sizes(),
-		holds:   observe.Durations(),
-		slow:    map[string]int64{},
-		warned:  map[string]*retry.Rarely{},
+func newWriterMetrics() writerMetrics {
+	return writerMetrics{
+		commitDurations:   observe.Durations(),
+		groupSizes:        observe.Sizes(),
+		callbackDurations: observe.Durations(),
+		slowCallbacks:     map[string]int64{},
+		warningLimiters:   map[string]*retry.Rarely{},
 	}
 }
 
 // recordCallbackDuration adds a finished callback to the metrics, and warns if it has blocked other
 // writers for too long. Each warning is repeated at most every 10 minutes.
-func (w *writer) countHold(tx *Tx) {
-	took := time.Since(tx.since)
-	w.counts.holds.Observe(int64(took))
-	if took <= slowHold {
+func (w *writer) recordCallbackDuration(tx *Tx) {
+	duration := time.Since(tx.startedAt)
+	w.metrics.callbackDurations.Observe(int64(duration))
+	if duration <= slowCallbackThreshold {
 		return
 	}
 
-	name := callbackName(tx.fn)
+	name := callbackName(tx.callback)
 	w.mu.Lock()
-	w.counts.slow[name]++
-	times := w.counts.slow[name]
+	w.metrics.slowCallbacks[name]++
+	slowCount := w.metrics.slowCallbacks[name]
 	w.mu.Unlock()
 
 	// outlog's own callbacks are only slow when the machine is, so they share one warning with a
 	// higher threshold. An application's callback is named, because its author can shorten it.
-	if isOwnCallback(tx.fn) {
-		if took > overloadedHold && w.counts.warningDue("") {
+	if isOwnCallback(tx.callback) {
+		if duration > slowOwnCallbackThreshold && w.metrics.allowWarning("") {
 			w.db.opts.Logger.Warn("database writes are slow; check the load of this machine's processors and disk",
-				"took", took.Round(time.Millisecond))
+				"took", duration.Round(time.Millisecond))
 		}
 		return
 	}
-	if w.counts.warningDue(name) {
+	if w.metrics.allowWarning(name) {
 		w.db.opts.Logger.Warn("slow Update callback blocked all writers",
-			"callback", name, "held", took, "times", times)
+			"callback", name, "held", duration, "times", slowCount)
 	}
 }
 
 // allowWarning reports whether a warning about the named callback may be logged now. Only the
 // leader may call it.
-func (c *counts) warningDue(name string) bool {
-	if c.warned[name] == nil {
-		c.warned[name] = new(retry.Rarely)
+func (m *writerMetrics) allowWarning(name string) bool {
+	if m.warningLimiters[name] == nil {
+		m.warningLimiters[name] = new(retry.Rarely)
 	}
-	return c.warned[name].Allow()
+	return m.warningLimiters[name].Allow()
 }
 
 // Stats returns metrics about the database's write transactions since Open.
 func (db *DB) Stats() Stats {
-	w, c := db.writer, &db.writer.counts
-	s := Stats{
-		Failed:  c.failed.Load(),
-		Commits: c.commits.Snapshot(),
-		Groups:  c.groups.Snapshot(),
-		Holds:   c.holds.Snapshot(),
+	w, metrics := db.writer, &db.writer.metrics
+	stats := Stats{
+		Failed:  metrics.failedTxs.Load(),
+		Commits: metrics.commitDurations.Snapshot(),
+		Groups:  metrics.groupSizes.Snapshot(),
+		Holds:   metrics.callbackDurations.Snapshot(),
 	}
 
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	s.Waiting = len(w.queue)
-	s.Slow = maps.Clone(c.slow)
-	if w.opening.Load() { // The leader has left the queue, but still waits for the write lock.
-		s.Waiting++
+	stats.Waiting = len(w.queue)
+	stats.Slow = maps.Clone(metrics.slowCallbacks)
+	if w.isBeginning.Load() { // The leader has left the queue, but still waits for the write lock.
+		stats.Waiting++
 	}
-	return s
+	return stats
 }

@@ -15,16 +15,16 @@ import (
 // Cancelling a statement's context does not interrupt it, because SQLite would then roll
 // back the work of all callbacks that share the transaction.
 type Tx struct {
-	db       *DB
-	mu       sync.Mutex // Each statement holds it, so that none is still running after revoke.
-	conn     *sql.Conn
-	now      time.Time
-	fn       func(*Tx) error
-	since    time.Time // It is the real time, whereas now comes from Options.Now.
-	stmts    []*sql.Stmt
-	done     bool
-	undone   bool
-	appended int64 // It is 0 if the callback has appended no event.
+	db            *DB
+	mu            sync.Mutex // Each statement holds it, so that none is still running after revoke.
+	conn          *sql.Conn
+	now           time.Time
+	callback      func(*Tx) error
+	startedAt     time.Time // It is the real time, whereas now comes from Options.Now.
+	preparedStmts []*sql.Stmt
+	isRevoked     bool
+	isUndone      bool
+	lastPosition  int64 // It is 0 if the callback has appended no event.
 }
 
 // revokedCtx is already cancelled. A revoked Tx runs QueryRowContext with it, because that is the
@@ -39,7 +39,7 @@ var revokedCtx = func() context.Context {
 func (tx *Tx) ExecContext(ctx context.Context, query string, args ...any) (sql.Result, error) {
 	tx.mu.Lock()
 	defer tx.mu.Unlock()
-	if tx.done {
+	if tx.isRevoked {
 		return nil, ErrTxDone
 	}
 	if !arePlainArgs(args) {
@@ -48,27 +48,27 @@ func (tx *Tx) ExecContext(ctx context.Context, query string, args ...any) (sql.R
 
 	// This is the fast path. A panic is raised again outside of Raw, because Raw would otherwise
 	// close the connection, and wait for its open rows.
-	var r sql.Result
-	var panicked any
-	err := tx.conn.Raw(func(dc any) (err error) {
-		defer func() { panicked = recover() }()
-		r, err = dc.(*conn).exec(query, args)
+	var result sql.Result
+	var panicValue any
+	err := tx.conn.Raw(func(driverConn any) (err error) {
+		defer func() { panicValue = recover() }()
+		result, err = driverConn.(*conn).execPlain(query, args)
 		return err
 	})
-	if panicked != nil {
-		panic(panicked)
+	if panicValue != nil {
+		panic(panicValue)
 	}
-	return r, err
+	return result, err
 }
 
 // Scan is like DB.Scan, but runs in the transaction. Use it only for small results,
 // because it reads the whole result into memory first. The function row may use the Tx.
 func (tx *Tx) Scan(_ context.Context, query string, args []any, row func([]driver.Value) bool) error {
-	var all []driver.Value // It holds the values of all rows, one row after another.
+	var buffer []driver.Value // It holds the values of all rows, one row after another.
 	columns := 0
-	err := tx.raw(func(k *conn) error {
-		return k.scan(query, args, func(values []driver.Value) bool {
-			all = append(all, values...)
+	err := tx.withConn(func(conn *conn) error {
+		return conn.scan(query, args, func(values []driver.Value) bool {
+			buffer = append(buffer, values...)
 			columns = len(values)
 			return true
 		})
@@ -77,31 +77,31 @@ func (tx *Tx) Scan(_ context.Context, query string, args []any, row func([]drive
 		return err
 	}
 
-	for len(all) > 0 {
-		if !row(all[:columns]) {
+	for len(buffer) > 0 {
+		if !row(buffer[:columns]) {
 			break
 		}
-		all = all[columns:]
+		buffer = buffer[columns:]
 	}
 	return nil
 }
 
 // withConn gives fn exclusive use of the underlying connection. fn must not call the application's
 // code, because the Tx is locked, and a panic would close the connection.
-func (tx *Tx) raw(fn func(*conn) error) error {
+func (tx *Tx) withConn(fn func(*conn) error) error {
 	tx.mu.Lock()
 	defer tx.mu.Unlock()
-	if tx.done {
+	if tx.isRevoked {
 		return ErrTxDone
 	}
-	return tx.conn.Raw(func(dc any) error { return fn(dc.(*conn)) })
+	return tx.conn.Raw(func(driverConn any) error { return fn(driverConn.(*conn)) })
 }
 
 // QueryContext runs a query. Its rows return ErrTxDone once the callback has returned.
 func (tx *Tx) QueryContext(ctx context.Context, query string, args ...any) (*sql.Rows, error) {
 	tx.mu.Lock()
 	defer tx.mu.Unlock()
-	if tx.done {
+	if tx.isRevoked {
 		return nil, ErrTxDone
 	}
 	return tx.conn.QueryContext(context.WithoutCancel(ctx), query, args...)
@@ -111,7 +111,7 @@ func (tx *Tx) QueryContext(ctx context.Context, query string, args ...any) (*sql
 func (tx *Tx) QueryRowContext(ctx context.Context, query string, args ...any) *sql.Row {
 	tx.mu.Lock()
 	defer tx.mu.Unlock()
-	if tx.done {
+	if tx.isRevoked {
 		return tx.db.reader.QueryRowContext(revokedCtx, query, args...)
 	}
 	return tx.conn.QueryRowContext(context.WithoutCancel(ctx), query, args...)
@@ -123,16 +123,16 @@ func (tx *Tx) QueryRowContext(ctx context.Context, query string, args ...any) *s
 func (tx *Tx) PrepareContext(ctx context.Context, query string) (*sql.Stmt, error) {
 	tx.mu.Lock()
 	defer tx.mu.Unlock()
-	if tx.done {
+	if tx.isRevoked {
 		return nil, ErrTxDone
 	}
 
-	s, err := tx.conn.PrepareContext(context.WithoutCancel(ctx), query)
+	stmt, err := tx.conn.PrepareContext(context.WithoutCancel(ctx), query)
 	if err != nil {
 		return nil, err
 	}
-	tx.stmts = append(tx.stmts, s)
-	return s, nil
+	tx.preparedStmts = append(tx.preparedStmts, stmt)
+	return stmt, nil
 }
 
 // Err returns an error if the transaction can no longer commit. It finds failures even if
@@ -140,17 +140,17 @@ func (tx *Tx) PrepareContext(ctx context.Context, query string) (*sql.Stmt, erro
 //   - ErrTxAborted with its cause, if SQLite has rolled back the whole transaction;
 //   - the first error of a statement for which IsUnavailable is true;
 //   - ErrForeignKey, if a deferred foreign key is currently violated.
-func (tx *Tx) Err() error { return tx.raw((*conn).err) }
+func (tx *Tx) Err() error { return tx.withConn((*conn).txError) }
 
 // txError implements Tx.Err.
-func (k *conn) err() error {
-	if k.dead {
-		return k.aborted()
+func (c *conn) txError() error {
+	if c.txAborted {
+		return c.abortError()
 	}
-	if k.trouble != nil {
-		return k.trouble
+	if c.unavailableErr != nil {
+		return c.unavailableErr
 	}
-	return k.checkForeignKeys()
+	return c.checkForeignKeys()
 }
 
 // Of reports whether this is a transaction of db.
@@ -162,7 +162,7 @@ func (tx *Tx) Of(db *DB) bool { return tx.db == db }
 // can still change until Update returns or calls the callback again.
 //
 // For package outbox of this module.
-func (tx *Tx) Undone() bool { return tx.undone }
+func (tx *Tx) Undone() bool { return tx.isUndone }
 
 // Now returns the transaction's timestamp, which stays the same for the whole callback.
 func (tx *Tx) Now() time.Time { return tx.now }
@@ -172,7 +172,7 @@ func (tx *Tx) Now() time.Time { return tx.now }
 func (tx *Tx) Appended(position int64) {
 	tx.mu.Lock()
 	defer tx.mu.Unlock()
-	tx.appended = max(tx.appended, position)
+	tx.lastPosition = max(tx.lastPosition, position)
 }
 
 // revoke makes every later use of the Tx fail, and closes its prepared statements.
@@ -180,8 +180,8 @@ func (tx *Tx) revoke() {
 	tx.mu.Lock()
 	defer tx.mu.Unlock()
 
-	tx.done = true
-	for _, s := range tx.stmts {
-		_ = s.Close() // Close waits if another goroutine is running the statement.
+	tx.isRevoked = true
+	for _, stmt := range tx.preparedStmts {
+		_ = stmt.Close() // Close waits if another goroutine is running the statement.
 	}
 }

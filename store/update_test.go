@@ -69,9 +69,9 @@ func TestRowNotScannedDoesNotOutliveCallback(t *testing.T) {
 	require.Error(t, leaked.QueryRowContext(t.Context(), `SELECT 1`).Scan(&n))
 }
 
-// TestScanCallsForeignCode: what happens in Tx.Scan's row function concerns its
+// TestScanIsolatesItsRowFunction: what happens in Tx.Scan's row function concerns its
 // callback only, and it may use the Tx.
-func TestScanCallsForeignCode(t *testing.T) {
+func TestScanIsolatesItsRowFunction(t *testing.T) {
 	db := open(t, store.Options{})
 	scan := func(row func(tx *store.Tx, v driver.Value) bool) error {
 		return db.Update(t.Context(), func(tx *store.Tx) error {
@@ -143,8 +143,8 @@ func TestNestedUpdateIsAnError(t *testing.T) {
 	require.Equal(t, map[int]bool{1: true}, stored(t, db))
 }
 
-// TestWaitForTurnIsCancellable cancels a caller that waits for a slow one.
-func TestWaitForTurnIsCancellable(t *testing.T) {
+// TestQueuedUpdateIsCancellable cancels a caller that waits for a slow one.
+func TestQueuedUpdateIsCancellable(t *testing.T) {
 	db := open(t, store.Options{})
 	holding, release := make(chan struct{}), make(chan struct{})
 	var wg sync.WaitGroup
@@ -159,7 +159,7 @@ func TestWaitForTurnIsCancellable(t *testing.T) {
 	require.ErrorIs(t, testkit.Receive(t, cancelled), context.Canceled)
 	name, _, ok := db.Holder()
 	require.True(t, ok)
-	require.Contains(t, name, "TestWaitForTurnIsCancellable")
+	require.Contains(t, name, "TestQueuedUpdateIsCancellable")
 	close(release)
 	join(t, &wg)
 	require.Equal(t, map[int]bool{1: true}, stored(t, db))
@@ -234,9 +234,9 @@ func TestFullDatabaseIsUnavailable(t *testing.T) {
 	require.NoError(t, db.Update(t.Context(), func(tx *store.Tx) error { return insert(tx, 1_000_000) }))
 }
 
-// TestOutsiderGetsIn saturates the writer and inserts through another
+// TestOtherProgramCanWriteUnderLoad saturates the writer and inserts through another
 // connection, as another program would, with a short patience.
-func TestOutsiderGetsIn(t *testing.T) {
+func TestOtherProgramCanWriteUnderLoad(t *testing.T) {
 	db := open(t, store.Options{Synchronous: "NORMAL"})
 	ctx, cancel := context.WithCancel(t.Context())
 	var wg sync.WaitGroup
@@ -265,9 +265,9 @@ func TestOutsiderGetsIn(t *testing.T) {
 	}
 }
 
-// TestSaturatedWriterLeavesGaps lets one transaction follow the other, from one caller and from a queue.
+// TestSaturatedWriterPauses lets one transaction follow the other, from one caller and from a queue.
 // The outsider looks at moments at which one is open, unless the writer has paused.
-func TestSaturatedWriterLeavesGaps(t *testing.T) {
+func TestSaturatedWriterPauses(t *testing.T) {
 	for _, callers := range []int{1, 8} {
 		synctest.Test(t, func(t *testing.T) {
 			db := open(t, store.Options{})
@@ -297,9 +297,9 @@ func TestSaturatedWriterLeavesGaps(t *testing.T) {
 	}
 }
 
-// TestPoolGetsItsTurn: next to a writer that never pauses, a write through OpenSQL usually waits for the
+// TestOpenSQLIsNotStarved: next to a writer that never pauses, a write through OpenSQL usually waits for the
 // current transaction only. It counts transactions, because a busy machine stretches times.
-func TestPoolGetsItsTurn(t *testing.T) {
+func TestOpenSQLIsNotStarved(t *testing.T) {
 	db := open(t, store.Options{Synchronous: "NORMAL"})
 	pool := db.OpenSQL()
 	defer pool.Close()
@@ -348,8 +348,8 @@ func TestPoolGetsItsTurn(t *testing.T) {
 	}
 }
 
-// TestPausesCountAsGaps: a writer that leaves the file unlocked a tenth of the time owes others nothing.
-func TestPausesCountAsGaps(t *testing.T) {
+// TestIdleTimeCountsAsFairnessPause: a writer that leaves the file unlocked a tenth of the time owes others nothing.
+func TestIdleTimeCountsAsFairnessPause(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		db := open(t, store.Options{})
 		const rounds, hold, pause = 20, 20 * time.Millisecond, 5 * time.Millisecond
@@ -430,9 +430,9 @@ func failureRunsTheGroupAgainOnce(t *testing.T) {
 	require.False(t, stored(t, db)[1002])
 }
 
-// TestCallersWhoComeBackShareASync: the first of many callers is not synced alone
+// TestReturningCallersShareASync: the first of many callers is not synced alone
 // while the others are on their way.
-func TestCallersWhoComeBackShareASync(t *testing.T) {
+func TestReturningCallersShareASync(t *testing.T) {
 	const callers, rounds = 8, 20
 	defer runtime.GOMAXPROCS(runtime.GOMAXPROCS(1)) // so that no caller is running on another core
 	db := open(t, store.Options{Synchronous: "FULL"})

@@ -17,33 +17,33 @@ import (
 // database is idle. This frees disk space, and makes the database file complete by itself.
 
 // idleDelay is how long the database must be idle before Run truncates the write-ahead log.
-const idleCheckpoint = 5 * time.Second
+const idleDelay = 5 * time.Second
 
 // ownLogIdleDelay replaces idleDelay for a database that has only outlog's tables. If events are
 // rare, truncating after each of them would double the writes to the disk.
-const ownCheckpoint = 10 * time.Minute
+const ownLogIdleDelay = 10 * time.Minute
 
 // largeWALBytes is twice the size at which SQLite runs a WAL checkpoint.
-const largeWAL = 8 << 20
+const largeWALBytes = 8 << 20
 
-func init() { private.Erased = func(db any) { db.(*DB).erased.Store(true) } }
+func init() { private.Erased = func(db any) { db.(*DB).walMayHoldErasedData.Store(true) } }
 
 // truncateDelay returns how long the database must be idle before Run truncates the write-ahead
 // log. The longer delay applies only while that file is small, and holds no erased data.
-func (db *DB) idleUntilEmptied() time.Duration {
-	isOwnLog := db.opts.ownPages != 0
-	if !isOwnLog || db.erased.Load() {
-		return idleCheckpoint
+func (db *DB) truncateDelay() time.Duration {
+	isOwnLog := db.opts.ownLogPageSize != 0
+	if !isOwnLog || db.walMayHoldErasedData.Load() {
+		return idleDelay
 	}
-	if size, _ := db.WALBytes(); size > largeWAL { // truncateWAL handles an error of WALBytes.
-		return idleCheckpoint
+	if size, _ := db.WALBytes(); size > largeWALBytes { // truncateWAL handles an error of WALBytes.
+		return idleDelay
 	}
-	return ownCheckpoint
+	return ownLogIdleDelay
 }
 
 // maxTruncateInterval is how often Run truncates the write-ahead log of a database that is never
 // idle. It limits how long deleted rows stay in that file.
-const busyCheckpoint = time.Hour
+const maxTruncateInterval = time.Hour
 
 // WAL is the state of the write-ahead log.
 type WAL struct {
@@ -60,24 +60,24 @@ type WAL struct {
 }
 
 // WAL returns the state of the write-ahead log.
-func (db *DB) WAL(ctx context.Context) (w WAL, err error) {
-	w.Oldest = db.reads.oldest()
-	if w.Bytes, err = db.WALBytes(); err != nil {
-		return w, err
+func (db *DB) WAL(ctx context.Context) (state WAL, err error) {
+	state.Oldest = db.reads.oldest()
+	if state.Bytes, err = db.WALBytes(); err != nil {
+		return state, err
 	}
 
-	st, err := os.Stat(db.opts.Path) // Only a WAL checkpoint writes to the database file.
+	info, err := os.Stat(db.opts.Path) // Only a WAL checkpoint writes to the database file.
 	if err != nil {
-		return w, err
+		return state, err
 	}
-	w.CheckpointedAt = st.ModTime()
+	state.CheckpointedAt = info.ModTime()
 
-	w.Pending, err = db.pendingWALBytes(ctx)
+	state.Pending, err = db.pendingWALBytes(ctx)
 	if IsReadOnly(err) {
-		w.Pending = -1
-		return w, nil
+		state.Pending = -1
+		return state, nil
 	}
-	return w, err
+	return state, err
 }
 
 // pendingWALBytes returns how much of the write-ahead log is not yet in the database file.
@@ -100,21 +100,21 @@ func (db *DB) pendingWALBytes(ctx context.Context) (int64, error) {
 // For package node of this module.
 func (db *DB) WALBytes() (int64, error) { return walBytes(db.opts.Path) }
 
-func walBytes(database string) (int64, error) {
-	st, err := os.Stat(database + "-wal")
+func walBytes(dbPath string) (int64, error) {
+	info, err := os.Stat(dbPath + "-wal")
 	if errors.Is(err, fs.ErrNotExist) {
 		return 0, nil
 	}
 	if err != nil {
 		return 0, err
 	}
-	return st.Size(), nil
+	return info.Size(), nil
 }
 
 // truncateWAL empties the write-ahead log. It returns false if another connection is writing, or is
 // reading an old snapshot. conn should have a short busy timeout, because writers are blocked while
 // it waits. Truncating does not change the data_version of any connection.
-func (db *DB) truncate(ctx context.Context, conn *sql.Conn) (done bool, err error) {
+func (db *DB) truncateWAL(ctx context.Context, conn *sql.Conn) (done bool, err error) {
 	size, err := db.WALBytes()
 	if err != nil {
 		return false, err
@@ -123,8 +123,8 @@ func (db *DB) truncate(ctx context.Context, conn *sql.Conn) (done bool, err erro
 		return true, nil
 	}
 
-	var busy, frames, moved int
-	if err := conn.QueryRowContext(ctx, "PRAGMA wal_checkpoint(TRUNCATE)").Scan(&busy, &frames, &moved); err != nil {
+	var busy, frames, copiedFrames int
+	if err := conn.QueryRowContext(ctx, "PRAGMA wal_checkpoint(TRUNCATE)").Scan(&busy, &frames, &copiedFrames); err != nil {
 		return false, fmt.Errorf("empty the write-ahead log: %w", err)
 	}
 	return busy == 0, nil
@@ -134,29 +134,29 @@ func (db *DB) truncate(ctx context.Context, conn *sql.Conn) (done bool, err erro
 // the cache is cheap, because the operating system has cached the same pages.
 //
 // It also checks for commits of other programs. dataVersion keeps the state between such checks.
-func (w *writer) rest(version *string) (rests bool) {
+func (w *writer) releaseCacheIfIdle(dataVersion *string) (wasIdle bool) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	if w.batonTaken || w.closed {
+	if w.hasLeader || w.closed {
 		return false
 	}
 
-	_ = w.raw(func(k *conn) error {
-		if othersMayHaveCommitted(k, version) {
-			w.db.erased.Store(true) // The other program may have pruned events.
+	_ = w.withConn(func(conn *conn) error {
+		if othersMayHaveCommitted(conn, dataVersion) {
+			w.db.walMayHoldErasedData.Store(true) // The other program may have pruned events.
 		}
-		return k.control("PRAGMA shrink_memory")
+		return conn.execInternal("PRAGMA shrink_memory")
 	})
 	return true
 }
 
 // othersMayHaveCommitted reports whether the connection's data_version differs from *dataVersion,
 // and updates *dataVersion. Only the commits of other connections change that value.
-func othersMayHaveCommitted(k *conn, version *string) bool {
-	last := *version
+func othersMayHaveCommitted(conn *conn, dataVersion *string) bool {
+	previous := *dataVersion
 	var err error
-	if *version, err = k.text(context.Background(), "PRAGMA data_version"); err != nil {
+	if *dataVersion, err = conn.queryText(context.Background(), "PRAGMA data_version"); err != nil {
 		return true
 	}
-	return *version != last
+	return *dataVersion != previous
 }

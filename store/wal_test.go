@@ -56,9 +56,9 @@ func write(t *testing.T, db *store.DB) {
 	}))
 }
 
-// TestIdleDatabaseEmptiesItsLog: the write-ahead log is emptied once, after a while
+// TestIdleDatabaseTruncatesItsWAL: the write-ahead log is emptied once, after a while
 // without writes, and not while a reader uses it. Subscribers are not woken.
-func TestIdleDatabaseEmptiesItsLog(t *testing.T) {
+func TestIdleDatabaseTruncatesItsWAL(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		db := watched(t, store.Options{})
 		write(t, db)
@@ -88,8 +88,8 @@ func TestIdleDatabaseEmptiesItsLog(t *testing.T) {
 	})
 }
 
-// TestOwnLogIsEmptiedRarely, unless it is large, or may hold data that the service or a command has erased.
-func TestOwnLogIsEmptiedRarely(t *testing.T) {
+// TestOwnLogTruncatesItsWALRarely, unless it is large, or may hold data that the service or a command has erased.
+func TestOwnLogTruncatesItsWALRarely(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		db := watchedIn(private.WithOwnLog(t.Context(), 1024), t, store.Options{})
 		pages, err := store.WriterPragma(db, "wal_autocheckpoint")
@@ -140,9 +140,9 @@ func TestIdleWriterFreesItsCache(t *testing.T) {
 	})
 }
 
-// TestEmptyingTheLogHidesNoCommit: it looks like none itself, and one that came
+// TestTruncatingTheWALHidesNoCommit: it looks like none itself, and one that came
 // just before it is still seen after it.
-func TestEmptyingTheLogHidesNoCommit(t *testing.T) {
+func TestTruncatingTheWALHidesNoCommit(t *testing.T) {
 	db := open(t, store.Options{})
 	conn, err := db.Reader().Conn(t.Context())
 	require.NoError(t, err)
@@ -182,9 +182,9 @@ func TestExternalCheckpoint(t *testing.T) {
 	})
 }
 
-// TestWALNamesTheOldestReading: what keeps the log from being used again, since
+// TestWALReportsTheOldestRead: what keeps the log from being used again, since
 // when, whether it is a query or a transaction; and not what is over.
-func TestWALNamesTheOldestReading(t *testing.T) {
+func TestWALReportsTheOldestRead(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		db := watched(t, store.Options{ExternalCheckpoint: true})
 		write(t, db)
@@ -239,9 +239,9 @@ func TestWALPending(t *testing.T) {
 	require.WithinDuration(t, time.Now(), after.CheckpointedAt, time.Minute)
 }
 
-// TestLogLeftAtClose: another program that reads keeps the newest commits out of the
+// TestCloseWarnsOfARemainingWAL: another program that reads keeps the newest commits out of the
 // database file, which may be copied now. An orderly stop says so.
-func TestLogLeftAtClose(t *testing.T) {
+func TestCloseWarnsOfARemainingWAL(t *testing.T) {
 	for _, reads := range []bool{false, true} {
 		var said bytes.Buffer
 		db, err := store.Open(t.Context(), store.Options{Path: filepath.Join(t.TempDir(), "outlog.db"), Logger: slog.New(slog.NewTextHandler(&said, nil))})

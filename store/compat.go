@@ -24,42 +24,44 @@ import (
 
 // compatConnLifetime is how long a connection with an emulated schema is reused. It is short,
 // because the service may migrate the database at any time.
-const standInsLast = time.Second
+const compatConnLifetime = time.Second
 
 // createTablePattern matches one of outlog's CREATE TABLE statements, and captures the table's name
 // and its definition.
-var ownTable = regexp.MustCompile(`(?ms)^CREATE TABLE (outlog_\w+) (\(.*?\) STRICT[^;]*);`)
+var createTablePattern = regexp.MustCompile(`(?ms)^CREATE TABLE (outlog_\w+) (\(.*?\) STRICT[^;]*);`)
 
 // wasFailingSQL is the condition that migration 3 uses to fill two new columns of outlog_parked.
-const wasFailing = `state <> 'dead' AND attempts > 0 OR state = 'delayed' AND next_attempt_at IS NULL`
+const wasFailingSQL = `state <> 'dead' AND attempts > 0 OR state = 'delayed' AND next_attempt_at IS NULL`
 
 // derivedColumns replaces the defaults of those columns with the values that the migration computes.
 var derivedColumns = strings.NewReplacer(
-	`0 AS failing_since`, `iif(`+wasFailing+`, parked_at, 0) AS failing_since`,
-	`'' AS cause`, `iif(`+wasFailing+`, 'failed', '') AS cause`)
+	`0 AS failing_since`, `iif(`+wasFailingSQL+`, parked_at, 0) AS failing_since`,
+	`'' AS cause`, `iif(`+wasFailingSQL+`, 'failed', '') AS cause`)
 
 // compatSchema is the state of a connection that emulates the current schema.
-type standIns struct {
-	since time.Time
-	hints *regexp.Regexp // It matches the INDEXED BY clauses for the emulated tables.
+type compatSchema struct {
+	createdAt  time.Time
+	indexHints *regexp.Regexp // It matches the INDEXED BY clauses for the emulated tables.
 }
 
 // removeIndexHints removes a query's INDEXED BY clauses for emulated tables, which have no indexes.
 // If s is nil, the query is unchanged.
-func (s *standIns) adapt(query string) string {
+func (s *compatSchema) removeIndexHints(query string) string {
 	if s == nil {
 		return query
 	}
-	return s.hints.ReplaceAllString(query, "")
+	return s.indexHints.ReplaceAllString(query, "")
 }
 
 // isOutdated reports whether the connection should be replaced. s may be nil.
-func (s *standIns) isOutdated() bool { return s != nil && time.Since(s.since) > standInsLast }
+func (s *compatSchema) isOutdated() bool {
+	return s != nil && time.Since(s.createdAt) > compatConnLifetime
+}
 
 // emulateCurrentSchema emulates each table that a pending migration would create or change. It does
 // nothing if the database is up to date.
-func (k *conn) showAsCurrent(ctx context.Context) error {
-	version, err := k.text(ctx, `SELECT coalesce(max(version_id), 0) FROM `+coreTable+` WHERE is_applied`)
+func (c *conn) emulateCurrentSchema(ctx context.Context) error {
+	version, err := c.queryText(ctx, `SELECT coalesce(max(version_id), 0) FROM `+coreTable+` WHERE is_applied`)
 	if sqlcode.Of(err) == sqlite3.SQLITE_ERROR {
 		return nil // The database has no event log, which checkSchema reports.
 	}
@@ -67,52 +69,52 @@ func (k *conn) showAsCurrent(ctx context.Context) error {
 		return err
 	}
 
-	pending, err := pendingText(version)
+	pendingSQL, err := pendingMigrationSQL(version)
 	if err != nil {
 		return err
 	}
-	if pending == "" {
+	if pendingSQL == "" {
 		return nil
 	}
 
-	schema, err := textOf("migrations/"+squashed, func(int64) bool { return true })
+	currentSchema, err := concatMigrations("migrations/"+squashedDir, func(int64) bool { return true })
 	if err != nil {
 		return err
 	}
 
 	// query_only also forbids temporary tables.
-	if err := k.control("PRAGMA query_only = 0"); err != nil {
+	if err := c.execInternal("PRAGMA query_only = 0"); err != nil {
 		return err
 	}
-	var names []string
-	for _, m := range ownTable.FindAllStringSubmatch(schema, -1) {
-		name := m[1]
-		definition := strings.ReplaceAll(m[2], " AUTOINCREMENT", "")
-		willChange := strings.Contains(pending, " TABLE "+name+" ")
+	var emulatedTables []string
+	for _, match := range createTablePattern.FindAllStringSubmatch(currentSchema, -1) {
+		name := match[1]
+		definition := strings.ReplaceAll(match[2], " AUTOINCREMENT", "")
+		willChange := strings.Contains(pendingSQL, " TABLE "+name+" ")
 		if !willChange {
 			continue
 		}
 
 		// A table that is both dropped and created is only being rebuilt.
-		isNew := strings.Contains(pending, "CREATE TABLE "+name+" ") &&
-			!strings.Contains(pending, "DROP TABLE "+name+";")
-		if err := k.standIn(ctx, name, definition, isNew); err != nil {
+		isNew := strings.Contains(pendingSQL, "CREATE TABLE "+name+" ") &&
+			!strings.Contains(pendingSQL, "DROP TABLE "+name+";")
+		if err := c.emulateTable(ctx, name, definition, isNew); err != nil {
 			return fmt.Errorf("emulate the current schema of %s: %w", name, err)
 		}
-		names = append(names, name)
+		emulatedTables = append(emulatedTables, name)
 	}
 
-	k.standIns = &standIns{
-		since: time.Now(),
-		hints: regexp.MustCompile(`INDEXED BY (` + strings.Join(names, "|") + `)_\w+`),
+	c.compat = &compatSchema{
+		createdAt:  time.Now(),
+		indexHints: regexp.MustCompile(`INDEXED BY (` + strings.Join(emulatedTables, "|") + `)_\w+`),
 	}
-	return k.control("PRAGMA query_only = 1")
+	return c.execInternal("PRAGMA query_only = 1")
 }
 
 // emulateTable makes a table appear to have the given definition. A new table becomes an empty
 // temporary table. An existing table is hidden by a temporary view that adds the missing columns.
-func (k *conn) standIn(ctx context.Context, name, definition string, isNew bool) error {
-	if err := k.control("CREATE TEMP TABLE " + name + " " + definition); err != nil {
+func (c *conn) emulateTable(ctx context.Context, name, definition string, isNew bool) error {
+	if err := c.execInternal("CREATE TEMP TABLE " + name + " " + definition); err != nil {
 		return err
 	}
 	if isNew {
@@ -120,7 +122,7 @@ func (k *conn) standIn(ctx context.Context, name, definition string, isNew bool)
 	}
 
 	// Compare the two tables, and build ", <default> AS <name>" for each missing column.
-	added, err := k.text(ctx, fmt.Sprintf(`
+	missingColumns, err := c.queryText(ctx, fmt.Sprintf(`
 		SELECT coalesce(group_concat(', ' || coalesce(dflt_value, 'NULL') || ' AS ' || name, ''), '')
 		FROM pragma_table_info('%s', 'temp')
 		WHERE name NOT IN (SELECT name FROM pragma_table_info('%[1]s', 'main'))`, name))
@@ -128,34 +130,34 @@ func (k *conn) standIn(ctx context.Context, name, definition string, isNew bool)
 		return err
 	}
 
-	return k.control(fmt.Sprintf(`DROP TABLE temp.%s; CREATE TEMP VIEW %[1]s AS SELECT *%s FROM main.%[1]s`,
-		name, derivedColumns.Replace(added)))
+	return c.execInternal(fmt.Sprintf(`DROP TABLE temp.%s; CREATE TEMP VIEW %[1]s AS SELECT *%s FROM main.%[1]s`,
+		name, derivedColumns.Replace(missingColumns)))
 }
 
 // pendingMigrationSQL returns the SQL of the event log's migrations after a version. It returns ""
 // for version 0, which means that the first migration has not finished.
-func pendingText(version string) (string, error) {
-	ran, err := strconv.ParseInt(version, 10, 64)
+func pendingMigrationSQL(version string) (string, error) {
+	dbVersion, err := strconv.ParseInt(version, 10, 64)
 	if err != nil {
 		return "", err
 	}
-	return textOf("migrations", func(v int64) bool { return ran > 0 && v > ran })
+	return concatMigrations("migrations", func(v int64) bool { return dbVersion > 0 && v > dbVersion })
 }
 
 // concatMigrations returns the SQL of the embedded migrations in dir whose versions include accepts.
-func textOf(dir string, wanted func(version int64) bool) (string, error) {
+func concatMigrations(dir string, include func(version int64) bool) (string, error) {
 	names, err := fs.Glob(coreFiles, dir+"/*.sql")
 	if err != nil {
 		return "", err
 	}
 
-	var all strings.Builder
+	var script strings.Builder
 	for _, name := range names {
 		version, err := goose.NumericComponent(name)
 		if err != nil {
 			return "", err
 		}
-		if !wanted(version) {
+		if !include(version) {
 			continue
 		}
 
@@ -163,7 +165,7 @@ func textOf(dir string, wanted func(version int64) bool) (string, error) {
 		if err != nil {
 			return "", err
 		}
-		all.Write(text)
+		script.Write(text)
 	}
-	return all.String(), nil
+	return script.String(), nil
 }

@@ -28,7 +28,7 @@ func migrateFromOutside(t *testing.T, path string, from, through int) {
 	}
 }
 
-func TestOlderLogsReadLikeTodays(t *testing.T) {
+func TestReadersEmulateTheCurrentSchema(t *testing.T) {
 	t.Parallel()
 	today := filepath.Join(t.TempDir(), "outlog.db")
 	require.NoError(t, os.WriteFile(today, database(t), 0o600))

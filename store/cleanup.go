@@ -13,76 +13,76 @@ import (
 
 // guardSavepoint encloses all savepoints of a callback. Releasing it releases them too, whatever
 // their names are.
-const guardName = "outlog_callback"
+const guardSavepoint = "outlog_callback"
 
 // statementTraits says what a statement may do, judging by its text. False positives are possible,
 // because the text may be a script, or contain a keyword inside a string.
-type traits struct {
-	writes    bool
-	savepoint bool
-	rollsBack bool
-	temporary bool
+type statementTraits struct {
+	writes            bool
+	usesSavepoint     bool
+	rollsBack         bool
+	createsTempObject bool
 }
 
-func traitsOf(query string) traits {
+func traitsOf(query string) statementTraits {
 	const keyword = "SELECT"
 	isSelect := len(query) > len(keyword) && strings.EqualFold(query[:len(keyword)], keyword)
 	if isSelect && !strings.Contains(query, ";") {
-		return traits{}
+		return statementTraits{}
 	}
 
-	q := strings.ToLower(query)
-	has := func(word string) bool { return strings.Contains(q, word) }
-	return traits{
-		writes:    true,
-		savepoint: has("savepoint"),
-		rollsBack: has("rollback"),
-		temporary: has("temp") && has("create"),
+	lowerQuery := strings.ToLower(query)
+	has := func(word string) bool { return strings.Contains(lowerQuery, word) }
+	return statementTraits{
+		writes:            true,
+		usesSavepoint:     has("savepoint"),
+		rollsBack:         has("rollback"),
+		createsTempObject: has("temp") && has("create"),
 	}
 }
 
 // beforeStatement runs before each statement. On a connection of OpenSQL, it checks that a write
 // outside a transaction is safe. On the writer, it records what the statement may leave behind.
-func (k *conn) enter(s *cachedStmt) error {
-	if k.role == roleSQL && s.locks && !k.inTx {
-		return errors.Join(k.writer.nested(), k.writer.checkFiles())
+func (c *conn) beforeStatement(stmt *cachedStmt) error {
+	if c.role == roleOpenSQL && stmt.takesWriteLock && !c.inTx {
+		return errors.Join(c.writer.checkNotNested(), c.writer.checkNotReplaced())
 	}
-	if k.role != roleWriter {
+	if c.role != roleWriter {
 		return nil
 	}
 
-	k.wrote = k.wrote || s.writes
-	k.undone = k.undone || s.rollsBack
-	k.temps = k.temps || s.temporary
+	c.mayHaveWritten = c.mayHaveWritten || stmt.writes
+	c.mayHaveRolledBack = c.mayHaveRolledBack || stmt.rollsBack
+	c.mayHaveTempObjects = c.mayHaveTempObjects || stmt.createsTempObject
 
-	if !s.savepoint || k.guarded {
+	if !stmt.usesSavepoint || c.hasGuardSavepoint {
 		return nil
 	}
-	k.guarded = true
-	return k.control("SAVEPOINT " + guardName)
+	c.hasGuardSavepoint = true
+	return c.execInternal("SAVEPOINT " + guardSavepoint)
 }
 
 // cleanUp releases the savepoints that a callback has left open, and drops its temporary objects.
-func (k *conn) cleanUp() error {
-	if k.guarded {
-		if err := k.control("RELEASE " + guardName); err != nil {
+func (c *conn) cleanUp() error {
+	if c.hasGuardSavepoint {
+		if err := c.execInternal("RELEASE " + guardSavepoint); err != nil {
 			return err
 		}
 	}
-	if k.temps {
-		if err := k.dropTemporary(); err != nil {
+	if c.mayHaveTempObjects {
+		if err := c.dropTempObjects(); err != nil {
 			return fmt.Errorf("drop the callback's temporary objects: %w", err)
 		}
 	}
 
-	k.guarded, k.temps = false, false
+	c.hasGuardSavepoint, c.mayHaveTempObjects = false, false
 	return nil
 }
 
-func (k *conn) dropTemporary() error {
+func (c *conn) dropTempObjects() error {
 	// Triggers and views are dropped before tables. Newer tables are dropped first, because they
 	// may refer to older ones.
-	drops, err := k.text(context.Background(), `
+	dropScript, err := c.queryText(context.Background(), `
 		SELECT ifnull(group_concat(
 			format('DROP %s IF EXISTS temp."%w"', type, name), ';'
 			ORDER BY type = 'table', rowid DESC), '')
@@ -91,20 +91,20 @@ func (k *conn) dropTemporary() error {
 	if err != nil {
 		return err
 	}
-	if err := k.control(drops); err != nil {
+	if err := c.execInternal(dropScript); err != nil {
 		return err
 	}
 
-	left, err := k.text(context.Background(), "SELECT count(*) FROM sqlite_temp_schema")
+	remainingCount, err := c.queryText(context.Background(), "SELECT count(*) FROM sqlite_temp_schema")
 	if err != nil {
 		return err
 	}
-	if left == "0" {
+	if remainingCount == "0" {
 		return nil
 	}
 
 	// AUTOINCREMENT leaves temp.sqlite_sequence, which hides the real one and cannot be dropped.
-	return k.control("PRAGMA writable_schema = ON; DELETE FROM sqlite_temp_schema; PRAGMA writable_schema = RESET")
+	return c.execInternal("PRAGMA writable_schema = ON; DELETE FROM sqlite_temp_schema; PRAGMA writable_schema = RESET")
 }
 
 // Clean releases the rows, savepoints and temporary tables, views and triggers that an
@@ -114,11 +114,11 @@ func (k *conn) dropTemporary() error {
 //
 // For package consumer of this module.
 func (tx *Tx) Clean() error {
-	return tx.raw(func(k *conn) error {
-		k.closeOpenRows()
-		if k.dead {
-			return k.aborted()
+	return tx.withConn(func(conn *conn) error {
+		conn.closeOpenRows()
+		if conn.txAborted {
+			return conn.abortError()
 		}
-		return errors.Join(k.cleanUp(), k.err())
+		return errors.Join(conn.cleanUp(), conn.txError())
 	})
 }

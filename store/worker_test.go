@@ -36,10 +36,10 @@ func inCompany(t *testing.T, db *store.DB, fn func()) {
 //go:noinline
 func hereIsTheCaller(fn func()) { fn(); runtime.KeepAlive(fn) }
 
-// TestUnwindingTakesItsCourseAtTheCaller: the callbacks of queued callers run on
+// TestPanicOnWorkerRepeatsOnTheCaller: the callbacks of queued callers run on
 // one goroutine. A panic there is not lost and ends no other caller: the callback
 // runs again where it was called from, with that stack.
-func TestUnwindingTakesItsCourseAtTheCaller(t *testing.T) {
+func TestPanicOnWorkerRepeatsOnTheCaller(t *testing.T) {
 	for name, unwind := range map[string]func(){"panic": func() { panic("no tea") }, "goexit": runtime.Goexit} {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
@@ -71,9 +71,9 @@ func TestUnwindingTakesItsCourseAtTheCaller(t *testing.T) {
 	}
 }
 
-// TestNestedInCompany: a nested Update returns an error instead of deadlocking,
+// TestNestedUpdateFailsWhenQueued: a nested Update returns an error instead of deadlocking,
 // even if the callback is not on its caller's goroutine.
-func TestNestedInCompany(t *testing.T) {
+func TestNestedUpdateFailsWhenQueued(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		db := open(t, store.Options{})
 		inCompany(t, db, func() {

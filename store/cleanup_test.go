@@ -91,9 +91,9 @@ func TestClean(t *testing.T) {
 	require.Len(t, stored(t, db), 3)
 }
 
-// TestStatementsAreForgotten: query builders write texts of ever new lengths. Their
+// TestStatementCacheIsBounded: query builders write texts of ever new lengths. Their
 // prepared statements do not stay in memory.
-func TestStatementsAreForgotten(t *testing.T) {
+func TestStatementCacheIsBounded(t *testing.T) {
 	testkit.OnlyWhole(t)
 	db := open(t, store.Options{})
 	taken := func() int64 {

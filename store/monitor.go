@@ -11,25 +11,25 @@ import (
 // Run polls for commits of other connections. After such a commit it polls every minPollInterval,
 // and doubles the interval up to maxPollInterval while there are no more.
 const (
-	watchMin = 2 * time.Millisecond
-	watchMax = 100 * time.Millisecond
+	minPollInterval = 2 * time.Millisecond
+	maxPollInterval = 100 * time.Millisecond
 
 	// fileCheckInterval is how often Run checks that the database's files were not replaced.
-	fileLook = time.Second
+	fileCheckInterval = time.Second
 )
 
 // idlePolling configures how Run waits while there are no commits. A poll takes only 4 µs, but
 // waking an idle processor costs a hundred times as much. So Run asks the kernel to report the next
 // write, and polls less often. Tests change these values.
-var rest = struct {
+var idlePolling = struct {
 	// Idle polling begins startAfter after the last write. The pauses grow gradually until rampUp
 	// has passed, because a write may wait for the disk before it becomes a commit. Then Run polls
 	// once per interval, in case the kernel reports nothing.
-	after, slow, look time.Duration
+	startAfter, rampUp, interval time.Duration
 
 	// onIdle is a test hook that runs after each idle poll.
-	begins func()
-}{watchMax, idleCheckpoint, 5 * time.Second, func() {}}
+	onIdle func()
+}{maxPollInterval, idleDelay, 5 * time.Second, func() {}}
 
 // Run does the store's background work until ctx ends, and then returns nil. The work is:
 //   - to wake subscribers after commits of other processes and other connections;
@@ -50,10 +50,10 @@ func (db *DB) Run(ctx context.Context) error {
 	// The connection gets its own settings, so it must not return to the pool. ErrBadConn makes
 	// database/sql close it.
 	defer func() { _ = pollConn.Raw(func(any) error { return driver.ErrBadConn }) }()
-	err = pollConn.Raw(func(dc any) error {
-		k := dc.(*conn)
-		k.readings = nil // Polls are too short to be worth tracking.
-		return k.configure(context.WithoutCancel(ctx), []pragma{{"busy_timeout", "1"}})
+	err = pollConn.Raw(func(driverConn any) error {
+		conn := driverConn.(*conn)
+		conn.reads = nil // Polls are too short to be worth tracking.
+		return conn.configure(context.WithoutCancel(ctx), []pragma{{"busy_timeout", "1"}})
 	})
 	if err != nil {
 		return err
@@ -67,7 +67,7 @@ type monitor struct {
 	db   *DB
 	conn *sql.Conn
 
-	watcher        *written
+	watcher        *fileWatcher
 	isWatcherArmed bool
 	pollInterval   time.Duration
 
@@ -93,12 +93,12 @@ func newMonitor(db *DB, conn *sql.Conn) *monitor {
 	return &monitor{
 		db:               db,
 		conn:             conn,
-		watcher:          newWritten(db.opts.Path),
-		pollInterval:     watchMax,
+		watcher:          newFileWatcher(db.opts.Path),
+		pollInterval:     maxPollInterval,
 		idleSince:        now,
 		filesCheckedAt:   now,
 		writeProbedAt:    now,
-		truncateDeadline: now.Add(busyCheckpoint),
+		truncateDeadline: now.Add(maxTruncateInterval),
 	}
 }
 
@@ -112,9 +112,9 @@ func (m *monitor) run(ctx context.Context) error {
 		case <-ctx.Done():
 			return nil
 		case <-timer.C:
-		case <-m.watcher.once:
+		case <-m.watcher.changed:
 			// The write may not be committed until its program has synced, so keep polling.
-			m.pollInterval = watchMin
+			m.pollInterval = minPollInterval
 			m.idleSince = time.Now()
 			m.isWatcherArmed = false
 		}
@@ -124,17 +124,17 @@ func (m *monitor) run(ctx context.Context) error {
 		}
 
 		areWritesFailing := m.db.writer.failures.oldest().err != nil
-		if areWritesFailing && time.Since(m.writeProbedAt) >= retryWrite {
-			_ = m.db.UpdateLazy(ctx, writeNothing) // DB.Trouble reports the error.
+		if areWritesFailing && time.Since(m.writeProbedAt) >= writeProbeInterval {
+			_ = m.db.UpdateLazy(ctx, probeWrite) // DB.Trouble reports the error.
 			m.writeProbedAt = time.Now()
 		}
 
 		if sawCommit := m.pollForCommit(ctx); !sawCommit {
-			m.pollInterval = min(2*m.pollInterval, watchMax)
+			m.pollInterval = min(2*m.pollInterval, maxPollInterval)
 		}
 
-		if !m.isCacheReleased && time.Since(m.idleSince) >= idleCheckpoint {
-			m.isCacheReleased = m.db.writer.rest(&m.writerDataVersion)
+		if !m.isCacheReleased && time.Since(m.idleSince) >= idleDelay {
+			m.isCacheReleased = m.db.writer.releaseCacheIfIdle(&m.writerDataVersion)
 		}
 		m.truncateWALIfDue(ctx)
 
@@ -144,11 +144,11 @@ func (m *monitor) run(ctx context.Context) error {
 
 // checkForFatalError returns an error if the store can no longer accept writes.
 func (m *monitor) checkForFatalError() error {
-	if err := m.db.writer.refused(); err != nil {
+	if err := m.db.writer.fatalError(); err != nil {
 		return err
 	}
 
-	if time.Since(m.filesCheckedAt) < fileLook {
+	if time.Since(m.filesCheckedAt) < fileCheckInterval {
 		return nil
 	}
 	m.filesCheckedAt = time.Now()
@@ -157,7 +157,7 @@ func (m *monitor) checkForFatalError() error {
 
 // pollForCommit wakes the subscribers if any connection has committed since the last poll.
 func (m *monitor) pollForCommit(ctx context.Context) (sawCommit bool) {
-	ownCommits := m.db.writer.commits.Load()
+	ownCommits := m.db.writer.commitCount.Load()
 	var dataVersion int64
 	err := m.conn.QueryRowContext(context.WithoutCancel(ctx), "PRAGMA data_version").Scan(&dataVersion)
 	if err != nil {
@@ -168,9 +168,9 @@ func (m *monitor) pollForCommit(ctx context.Context) (sawCommit bool) {
 	}
 
 	// The writer wakes the subscribers itself, so only other connections need fast polling.
-	m.pollInterval = watchMax
+	m.pollInterval = maxPollInterval
 	if isExternalCommit := ownCommits == m.ownCommits; isExternalCommit {
-		m.pollInterval = watchMin
+		m.pollInterval = minPollInterval
 	}
 
 	m.dataVersion = dataVersion
@@ -179,8 +179,8 @@ func (m *monitor) pollForCommit(ctx context.Context) (sawCommit bool) {
 	m.isWALTruncated = false
 	m.isCacheReleased = false
 
-	m.db.signal.fire()
-	m.db.commits.fire()
+	m.db.appendNotifier.notify()
+	m.db.commitNotifier.notify()
 	return true
 }
 
@@ -194,18 +194,18 @@ func (m *monitor) truncateWALIfDue(ctx context.Context) {
 		return
 	}
 
-	m.truncateDeadline = time.Now().Add(busyCheckpoint)
-	hadErasedData := m.db.erased.Swap(false)
-	m.isWALTruncated, _ = m.db.truncate(context.WithoutCancel(ctx), m.conn)
+	m.truncateDeadline = time.Now().Add(maxTruncateInterval)
+	hadErasedData := m.db.walMayHoldErasedData.Swap(false)
+	m.isWALTruncated, _ = m.db.truncateWAL(context.WithoutCancel(ctx), m.conn)
 	if m.isWALTruncated {
 		return
 	}
 
 	// The attempt has failed, usually because another connection is busy. Try again soon.
 	m.idleSince = time.Now()
-	m.truncateDeadline = time.Now().Add(idleCheckpoint)
+	m.truncateDeadline = time.Now().Add(idleDelay)
 	if hadErasedData {
-		m.db.erased.Store(true)
+		m.db.walMayHoldErasedData.Store(true)
 	}
 }
 
@@ -213,27 +213,27 @@ func (m *monitor) truncateWALIfDue(ctx context.Context) {
 // watcher, which allows longer pauses. See idlePolling.
 func (m *monitor) nextPause(areWritesFailing bool) time.Duration {
 	idleTime := time.Since(m.idleSince)
-	if idleTime < rest.after || areWritesFailing {
+	if idleTime < idlePolling.startAfter || areWritesFailing {
 		return m.pollInterval
 	}
-	rest.begins()
+	idlePolling.onIdle()
 
 	if !m.isWatcherArmed {
 		// Poll once more at the usual interval, in case of a write just before the watcher is armed.
-		m.isWatcherArmed = m.watcher.ask()
+		m.isWatcherArmed = m.watcher.arm()
 		return m.pollInterval
 	}
-	if idleTime < rest.slow {
-		return min(idleTime, rest.slow-idleTime)
+	if idleTime < idlePolling.rampUp {
+		return min(idleTime, idlePolling.rampUp-idleTime)
 	}
-	return rest.look
+	return idlePolling.interval
 }
 
 // isIdle reports whether the last write is old enough to truncate the write-ahead log.
 func (db *DB) isIdle(lastWriteAt time.Time) bool {
 	idleTime := time.Since(lastWriteAt)
-	if idleTime < idleCheckpoint {
+	if idleTime < idleDelay {
 		return false // This spares the system call in truncateDelay.
 	}
-	return idleTime >= db.idleUntilEmptied()
+	return idleTime >= db.truncateDelay()
 }

@@ -15,13 +15,13 @@ import (
 	"outlog/store"
 )
 
-// TestRestingStoreHearsOfCommits: without writes Run does not poll, and still wakes
+// TestIdleStoreNoticesCommits: without writes Run does not poll, and still wakes
 // the subscribers when another program commits, whether just before or after Run
 // asks the kernel for notifications.
-func TestRestingStoreHearsOfCommits(t *testing.T) {
+func TestIdleStoreNoticesCommits(t *testing.T) {
 	var db *store.DB
 	opened := make(chan struct{})
-	store.RestAtOnce(t, func() {
+	store.StopPollingWhenIdle(t, func() {
 		<-opened
 		other, err := store.OpenOutsider(db.Path(), time.Second)
 		require.NoError(t, err)
@@ -38,9 +38,9 @@ func TestRestingStoreHearsOfCommits(t *testing.T) {
 	}
 }
 
-// TestRestingStoreMissesItsFile: a resting store does not poll for its file, and
+// TestIdleStoreNoticesARemovedFile: a resting store does not poll for its file, and
 // still notices when the file is gone.
-func TestRestingStoreMissesItsFile(t *testing.T) {
+func TestIdleStoreNoticesARemovedFile(t *testing.T) {
 	for name, take := range map[string]func(path string) error{
 		"removed": os.Remove,
 		"moved":   func(path string) error { return os.Rename(path, path+".old") },
@@ -48,7 +48,7 @@ func TestRestingStoreMissesItsFile(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			path := filepath.Join(t.TempDir(), "outlog.db")
 			rests := 0
-			store.RestAtOnce(t, func() {
+			store.StopPollingWhenIdle(t, func() {
 				if rests++; rests == 2 { // the kernel was asked at the first
 					require.NoError(t, take(path))
 				}
@@ -61,10 +61,10 @@ func TestRestingStoreMissesItsFile(t *testing.T) {
 	}
 }
 
-// TestStoreRestsBetweenCommits: Run stops polling soon after a commit, but gradually, so that it finds a
+// TestPollingSlowsBetweenCommits: Run stops polling soon after a commit, but gradually, so that it finds a
 // commit that had to wait for the disk. In virtual time the kernel reports nothing.
-func TestStoreRestsBetweenCommits(t *testing.T) {
-	rests := store.CountRests(t)
+func TestPollingSlowsBetweenCommits(t *testing.T) {
+	rests := store.CountIdlePolls(t)
 	synctest.Test(t, func(t *testing.T) {
 		db := watched(t, store.Options{})
 		other, err := store.OpenOutsider(db.Path(), time.Second)

@@ -18,47 +18,47 @@ type Reading struct {
 
 // readTracker records the open read of each connection. A read begins with the first query after
 // database/sql has taken the connection from the pool, and ends when the connection is returned.
-type readings struct {
-	mu   sync.Mutex
-	open map[*conn]Reading
+type readTracker struct {
+	mu     sync.Mutex
+	byConn map[*conn]Reading
 }
 
-func newReadings() *readings { return &readings{open: map[*conn]Reading{}} }
+func newReadTracker() *readTracker { return &readTracker{byConn: map[*conn]Reading{}} }
 
 // recordQuery records the start of a read, unless the connection already has one. The tracker may
 // be nil.
-func (r *readings) begin(k *conn, query string) {
-	if r == nil {
+func (t *readTracker) recordQuery(conn *conn, query string) {
+	if t == nil {
 		return
 	}
 
-	r.mu.Lock()
-	defer r.mu.Unlock()
-	if _, ok := r.open[k]; !ok {
-		r.open[k] = Reading{time.Now(), query}
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	if _, ok := t.byConn[conn]; !ok {
+		t.byConn[conn] = Reading{time.Now(), query}
 	}
 }
 
 // IsValid reports whether the connection can be reused. database/sql calls it when the connection
 // returns to the pool, so IsValid also records the end of the connection's read.
-func (k *conn) IsValid() bool {
-	if r := k.readings; r != nil {
-		r.mu.Lock()
-		defer r.mu.Unlock()
-		delete(r.open, k)
+func (c *conn) IsValid() bool {
+	if tracker := c.reads; tracker != nil {
+		tracker.mu.Lock()
+		defer tracker.mu.Unlock()
+		delete(tracker.byConn, c)
 	}
-	return k.sqliteConn.IsValid() && !k.standIns.isOutdated()
+	return c.sqliteConn.IsValid() && !c.compat.isOutdated()
 }
 
 // oldest returns the read that has been open longest, or nil if there is none.
-func (r *readings) oldest() *Reading {
-	r.mu.Lock()
-	defer r.mu.Unlock()
+func (t *readTracker) oldest() *Reading {
+	t.mu.Lock()
+	defer t.mu.Unlock()
 
 	var oldest *Reading
-	for _, o := range r.open {
-		if oldest == nil || o.Since.Before(oldest.Since) {
-			oldest = &o
+	for _, read := range t.byConn {
+		if oldest == nil || read.Since.Before(oldest.Since) {
+			oldest = &read
 		}
 	}
 	return oldest

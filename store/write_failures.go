@@ -18,92 +18,92 @@ import (
 
 const (
 	// maxHealthyLockWait is how long BEGIN may wait for the write lock before that is a failure.
-	lockedAfter = time.Second
+	maxHealthyLockWait = time.Second
 
 	// writeProbeInterval is how often Run tries a write while writes are failing.
-	retryWrite = time.Second
+	writeProbeInterval = time.Second
 
 	// callbackFailureTTL is how long a callback's failure is reported if it does not recur.
-	forgetFailed = time.Minute
+	callbackFailureTTL = time.Minute
 )
 
 // failureTracker records the writes that have failed, and have not succeeded since.
-type failures struct {
+type failureTracker struct {
 	mu sync.Mutex
 
 	// byCallback has one entry for each callbackKey, because one callback may always fail while
 	// all others succeed.
-	by map[uintptr]failure
+	byCallback map[uintptr]writeFailure
 
 	// beginStartedAt is zero unless a BEGIN statement is running.
-	began time.Time
+	beginStartedAt time.Time
 }
 
 // txFailureKey is the key for a failed BEGIN or COMMIT, which belongs to no single callback.
-const forAll = 0
+const txFailureKey = 0
 
 // writeFailure is a series of consecutive failures. err is the latest error.
-type failure struct {
-	since, last time.Time
-	err         error
+type writeFailure struct {
+	firstAt, lastAt time.Time
+	err             error
 }
 
 // setBeginStartedAt records when BEGIN has started. Pass the zero time when BEGIN has returned.
-func (f *failures) begin(at time.Time) {
-	f.mu.Lock()
-	defer f.mu.Unlock()
-	f.began = at
+func (t *failureTracker) setBeginStartedAt(at time.Time) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	t.beginStartedAt = at
 }
 
 // record records a failed write. key is a callbackKey, or txFailureKey.
-func (f *failures) add(key uintptr, err error) {
-	f.mu.Lock()
-	defer f.mu.Unlock()
+func (t *failureTracker) record(key uintptr, err error) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
 
 	now := time.Now()
-	since := now
-	if old, ok := f.by[key]; ok {
-		since = old.since
+	firstAt := now
+	if old, ok := t.byCallback[key]; ok {
+		firstAt = old.firstAt
 	}
-	f.by[key] = failure{since: since, last: now, err: err}
+	t.byCallback[key] = writeFailure{firstAt: firstAt, lastAt: now, err: err}
 }
 
 // recordSuccess clears the failures of the callbacks in a committed group, and of BEGIN and COMMIT.
-func (f *failures) committed(group []*call) {
-	f.mu.Lock()
-	defer f.mu.Unlock()
-	if len(f.by) == 0 {
+func (t *failureTracker) recordSuccess(group []*updateCall) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	if len(t.byCallback) == 0 {
 		return
 	}
 
-	delete(f.by, forAll)
-	for _, c := range group {
-		delete(f.by, callbackKey(c.fn))
+	delete(t.byCallback, txFailureKey)
+	for _, call := range group {
+		delete(t.byCallback, callbackKey(call.callback))
 	}
 }
 
 // oldest returns the failure that has lasted longest, or the zero value if there is none. It also
 // removes expired failures.
-func (f *failures) oldest() (oldest failure) {
-	f.mu.Lock()
-	defer f.mu.Unlock()
+func (t *failureTracker) oldest() (oldest writeFailure) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
 
 	now := time.Now()
-	isLockedOut := !f.began.IsZero() && now.Sub(f.began) > lockedAfter
+	isLockedOut := !t.beginStartedAt.IsZero() && now.Sub(t.beginStartedAt) > maxHealthyLockWait
 	if isLockedOut {
-		oldest = failure{since: f.began, last: now, err: ErrLocked}
+		oldest = writeFailure{firstAt: t.beginStartedAt, lastAt: now, err: ErrLocked}
 	}
 
-	for key, one := range f.by {
-		isExpired := key != forAll && now.Sub(one.last) > forgetFailed
+	for key, failure := range t.byCallback {
+		isExpired := key != txFailureKey && now.Sub(failure.lastAt) > callbackFailureTTL
 		if isExpired {
-			delete(f.by, key)
+			delete(t.byCallback, key)
 			continue
 		}
 
 		isFirst := oldest.err == nil
-		if isFirst || one.since.Before(oldest.since) {
-			oldest = one
+		if isFirst || failure.firstAt.Before(oldest.firstAt) {
+			oldest = failure
 		}
 	}
 	return oldest
@@ -121,15 +121,15 @@ func (f *failures) oldest() (oldest failure) {
 // of SQLite (see IsFull and IsReadOnly). Use Holder to find a callback that blocks other
 // writers.
 func (db *DB) Trouble() (since time.Time, err error) {
-	if f := db.writer.refusal.Load(); f != nil {
-		return f.since, f.err
+	if failure := db.writer.fatalFailure.Load(); failure != nil {
+		return failure.firstAt, failure.err
 	}
 
-	f := db.writer.failures.oldest()
-	if errors.Is(f.err, ErrLocked) {
-		return f.since, db.addLockOwner(f.err)
+	failure := db.writer.failures.oldest()
+	if errors.Is(failure.err, ErrLocked) {
+		return failure.firstAt, db.addLockOwner(failure.err)
 	}
-	return f.since, f.err
+	return failure.firstAt, failure.err
 }
 
 // addLockOwner adds the process that holds the write lock to err, if the system reports it.
@@ -146,9 +146,9 @@ func (db *DB) addLockOwner(err error) error {
 
 // probeWrite tests whether the database can be written. It changes a value and changes it back,
 // because an UPDATE that changes nothing would not reach the disk.
-func writeNothing(tx *Tx) error {
-	for _, by := range []int{1, -1} {
-		_, err := tx.ExecContext(context.Background(), `UPDATE outlog_meta SET created_at = created_at + ?`, by)
+func probeWrite(tx *Tx) error {
+	for _, delta := range []int{1, -1} {
+		_, err := tx.ExecContext(context.Background(), `UPDATE outlog_meta SET created_at = created_at + ?`, delta)
 		if err != nil {
 			return err
 		}
@@ -161,7 +161,7 @@ func explainBusy(err error) error {
 	if primaryCode(err) != sqlite3.SQLITE_BUSY {
 		return err
 	}
-	if insideUpdate() { // The caller is in a callback of another DB that has the same file open.
+	if isInsideUpdate() { // The caller is in a callback of another DB that has the same file open.
 		return ErrNested
 	}
 	return fmt.Errorf("%w: %w", ErrLocked, err)

@@ -16,39 +16,39 @@ import (
 // triggers. Neither holds data, so Open recreates outlog's views and triggers. It takes their
 // definitions from the migrations that have run.
 
-// object is a view or a trigger.
-type object struct{ name, definition string }
+// schemaObject is a view or a trigger.
+type schemaObject struct{ name, definition string }
 
 // restoreViewsAndTriggers recreates the missing views and triggers of outlog's own migration sets.
 // It does not repair changed definitions, because a mirror has its own versions of some triggers.
-func restoreObjects(ctx context.Context, db *sql.DB, o Options) error {
-	present, err := All(ctx, db, scanColumn[string], `SELECT name FROM sqlite_schema`)
+func restoreViewsAndTriggers(ctx context.Context, db *sql.DB, opts Options) error {
+	existingNames, err := All(ctx, db, scanColumn[string], `SELECT name FROM sqlite_schema`)
 	if err != nil {
 		return fmt.Errorf("read schema: %w", err)
 	}
 
-	for _, m := range o.migrations() {
-		if !slices.Contains(ownTables, m.Table) {
+	for _, set := range opts.migrationSets() {
+		if !slices.Contains(ownMigrationTables, set.Table) {
 			continue
 		}
 
-		ran, err := appliedVersions(ctx, db, m.Table)
+		applied, err := appliedVersions(ctx, db, set.Table)
 		if err != nil {
 			return err
 		}
-		objects, err := m.objects(slices.Max(ran))
+		objects, err := set.objectsAt(slices.Max(applied))
 		if err != nil {
-			return fmt.Errorf("migrations of %s: %w", m.Table, err)
+			return fmt.Errorf("migrations of %s: %w", set.Table, err)
 		}
 
 		for _, object := range objects {
-			if slices.Contains(present, object.name) {
+			if slices.Contains(existingNames, object.name) {
 				continue
 			}
 			if _, err := db.ExecContext(ctx, object.definition); err != nil {
-				return fmt.Errorf("restore %s, which another tool has dropped from %s: %w", object.name, o.Path, err)
+				return fmt.Errorf("restore %s, which another tool has dropped from %s: %w", object.name, opts.Path, err)
 			}
-			o.Logger.Warn("a view or trigger of outlog was missing, and is restored; "+
+			opts.Logger.Warn("a view or trigger of outlog was missing, and is restored; "+
 				"`outlog verify` checks what was written without it", "name", object.name)
 		}
 	}
@@ -56,7 +56,7 @@ func restoreObjects(ctx context.Context, db *sql.DB, o Options) error {
 }
 
 // objectsAt returns the views and triggers that the set has at a version, in creation order.
-func (m Migrations) objects(version int64) (objects []object, err error) {
+func (m Migrations) objectsAt(version int64) (objects []schemaObject, err error) {
 	files, err := m.files()
 	if err != nil {
 		return nil, err
@@ -69,11 +69,11 @@ func (m Migrations) objects(version int64) (objects []object, err error) {
 	}
 
 	for _, name := range names {
-		number, err := goose.NumericComponent(name)
+		fileVersion, err := goose.NumericComponent(name)
 		if err != nil {
 			return nil, err
 		}
-		if number > version {
+		if fileVersion > version {
 			break
 		}
 
@@ -81,28 +81,28 @@ func (m Migrations) objects(version int64) (objects []object, err error) {
 		if err != nil {
 			return nil, err
 		}
-		up, _, _ := strings.Cut(string(text), "-- +goose Down")
-		objects = afterStatements(objects, up)
+		upSection, _, _ := strings.Cut(string(text), "-- +goose Down")
+		objects = applyDDL(objects, upSection)
 	}
 	return objects, nil
 }
 
-// objectStatement matches the beginning of a line that creates or drops a view or trigger.
-var objectStatement = regexp.MustCompile(`^(CREATE|DROP) (VIEW|TRIGGER) (?:IF (?:NOT )?EXISTS )?(\w+)`)
+// objectDDLPattern matches the beginning of a line that creates or drops a view or trigger.
+var objectDDLPattern = regexp.MustCompile(`^(CREATE|DROP) (VIEW|TRIGGER) (?:IF (?:NOT )?EXISTS )?(\w+)`)
 
 // definitionTerminators has the text that ends the definition of each kind of object.
-var objectEnds = map[string]string{"VIEW": ";\n", "TRIGGER": "\nEND;"}
+var definitionTerminators = map[string]string{"VIEW": ";\n", "TRIGGER": "\nEND;"}
 
 // applyDDL adds the views and triggers that a migration creates to objects, and removes those that
 // it drops. applyDDL understands only the formatting of outlog's own migrations, which
 // TestDroppedObjectsAreRestored checks.
-func afterStatements(objects []object, text string) []object {
+func applyDDL(objects []schemaObject, text string) []schemaObject {
 	offset := 0
 	for line := range strings.Lines(text) {
 		lineStart := offset
 		offset += len(line)
 
-		match := objectStatement.FindStringSubmatch(line)
+		match := objectDDLPattern.FindStringSubmatch(line)
 		if match == nil {
 			continue
 		}
@@ -110,11 +110,11 @@ func afterStatements(objects []object, text string) []object {
 		kind := match[2]
 		name := match[3]
 
-		objects = slices.DeleteFunc(objects, func(old object) bool { return old.name == name })
+		objects = slices.DeleteFunc(objects, func(old schemaObject) bool { return old.name == name })
 		if verb == "CREATE" {
-			end := objectEnds[kind]
-			body, _, _ := strings.Cut(text[lineStart:], end)
-			objects = append(objects, object{name, body + end})
+			terminator := definitionTerminators[kind]
+			body, _, _ := strings.Cut(text[lineStart:], terminator)
+			objects = append(objects, schemaObject{name, body + terminator})
 		}
 	}
 	return objects
