@@ -36,13 +36,18 @@ func Define[T any](aggregateType, name string) Type[T] {
 	return Type[T]{aggregateType: aggregateType, name: name}
 }
 
-// Name is the event type's name, as in outbox.Event.Type.
+// Name returns the event type's name, as in outbox.Event.Type.
 func (t Type[T]) Name() string { return t.name }
 
 // Event returns an event about one aggregate, for Append. Set further fields of
 // the result as needed: ID, Version, Headers, NotBefore.
 func (t Type[T]) Event(aggregateID string, data T) outbox.Event {
-	return outbox.Event{AggregateType: t.aggregateType, AggregateID: aggregateID, Type: t.name, Data: data}
+	return outbox.Event{
+		AggregateType: t.aggregateType,
+		AggregateID:   aggregateID,
+		Type:          t.name,
+		Data:          data,
+	}
 }
 
 // Apply returns a route that passes events of this type to handler. Use it for a handler

@@ -9,8 +9,11 @@ import (
 	"outlog/store"
 )
 
-// checks are the log's own consistency checks, for verify.
-var checks = []store.Check{{Name: "contiguous versions", Run: checkVersions}, {Name: damage.ChecksumCheck, Run: checkSums}}
+// consistencyChecks are the log's checks for store.DB.Verify.
+var checks = []store.Check{{
+	Name: "contiguous versions",
+	Run:  checkVersions,
+}, {Name: damage.ChecksumCheck, Run: checkSums}}
 
 // checkVersions proves that above the prune horizon each event follows the one
 // before it of its aggregate, and that each aggregate ends where

@@ -11,13 +11,13 @@ import (
 	"outlog/store"
 )
 
-// An event gets a checksum when it is appended, and every read for a delivery compares it. A log of
-// format 7 or older has no such column, and commands use it until its service migrates it.
+// An event gets a checksum when it is appended, and every read for a delivery verifies it. The
+// column was added by migration 8. Commands must also work on a log that is not migrated yet.
 
-// hasChecksums is the condition that the log has the column.
+// sqlHasChecksums is true if the table outbox has the column checksum.
 const hasChecksums = damage.HasChecksums
 
-// checkedColumns returns the columns for recordOf.
+// columnsWithChecksum returns the select list that recordFromValues expects.
 func (l *Log) checkedColumns() string {
 	if l.checksums {
 		return columns + `, checksum`
@@ -27,16 +27,31 @@ func (l *Log) checkedColumns() string {
 
 // checksumOf returns the checksum of an event that is about to be stored.
 func checksumOf(p *prepared, version, createdAt int64) int64 {
-	return damage.Checksum([]driver.Value{nil, p.ID, p.AggregateType, p.AggregateID, version, nil,
-		p.Type, int64(p.SchemaVersion), p.ContentType, p.Payload, p.headers, createdAt})
+	// The values are in the order of recordColumns. The checksum does not cover the two positions.
+	return damage.Checksum([]driver.Value{
+		nil,
+		p.ID,
+		p.AggregateType,
+		p.AggregateID,
+		version,
+		nil,
+		p.Type,
+		int64(p.SchemaVersion),
+		p.ContentType,
+		p.Payload,
+		p.headers,
+		createdAt,
+	})
 }
 
-// repair replaces each changed event of a list that can be restored.
+// repairDamaged tries to restore each record that does not match its checksum, and replaces it in
+// the slice. A record that cannot be restored stays marked as damaged.
 func (l *Log) repair(ctx context.Context, list []Record) error {
 	for i := range list {
 		if list[i].RawHeaders != damage.Changed {
 			continue
 		}
+
 		position := list[i].Position
 		err := damage.Repair(ctx, position)
 		if errors.Is(err, damage.ErrChanged) {
@@ -45,6 +60,7 @@ func (l *Log) repair(ctx context.Context, list []Record) error {
 		if err != nil {
 			return fmt.Errorf("restore the changed event at position %d: %w", position, err)
 		}
+
 		restored, err := l.readPage(ctx, position-1, Page{Through: position})
 		if err != nil {
 			return err
@@ -54,8 +70,8 @@ func (l *Log) repair(ctx context.Context, list []Record) error {
 	return nil
 }
 
-// checkOrder refuses a page whose positions do not rise. SQLite returns what a damaged page holds, and a
-// cursor must not follow that.
+// checkOrder returns an error, and marks the database as suspect, unless the positions of the
+// records increase. A damaged file can return rows in any order, and a cursor must not follow them.
 func (l *Log) checkOrder(after int64, page []Record) error {
 	for i := range page {
 		if page[i].Position <= after {
@@ -74,8 +90,10 @@ func checkSums(ctx context.Context, q store.Querier) (string, error) {
 	if err != nil {
 		return "", err
 	}
+
 	if len(changed) > 0 {
-		return "", damage.Errorf("%s changed on the disk, the first at position %d", human.Count(int64(len(changed)), "event has", "events have"), changed[0])
+		return "", damage.Errorf("%s changed on the disk, the first at position %d",
+			human.Count(int64(len(changed)), "event has", "events have"), changed[0])
 	}
 	return human.Count(checked, "event matches its checksum", "events match their checksums"), nil
 }

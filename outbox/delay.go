@@ -20,7 +20,8 @@ const MaxDelay = 366 * 24 * time.Hour
 // The relay and the consumers record it as the reason for the wait.
 const WaitsForTime = "waits for its time"
 
-// withNotBefore returns the headers of an event with its NotBefore among them.
+// headersWithNotBefore validates an event's delay, and returns its headers including not_before.
+// The caller may set either the field NotBefore or the header, but not both.
 func withNotBefore(e *Event, now time.Time) (map[string]string, error) {
 	given, has := e.Headers[NotBefore]
 	at := e.NotBefore
@@ -53,6 +54,7 @@ func (r *Record) NotBefore() (time.Time, error) {
 	if !strings.Contains(r.RawHeaders, NotBefore) {
 		return time.Time{}, nil
 	}
+
 	h, err := r.Headers()
 	if err != nil {
 		return time.Time{}, err
@@ -60,6 +62,7 @@ func (r *Record) NotBefore() (time.Time, error) {
 	if h[NotBefore] == "" {
 		return time.Time{}, nil
 	}
+
 	at, err := time.Parse(time.RFC3339Nano, h[NotBefore])
 	if err != nil {
 		return time.Time{}, fmt.Errorf("header %s of event %s at position %d: %w", NotBefore, r.EventID, r.Position, err)

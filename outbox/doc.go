@@ -12,13 +12,13 @@
 //
 //  1. An event is in the log if and only if its transaction committed
 //     (TestRollbackExposesNothing).
-//  2. Positions are never given out twice, also after everything was pruned
-//     (TestSequenceOutlivesPruning; triggers outbox_after_insert).
-//  3. Versions of an aggregate are contiguous from 1, also after pruning, unless
+//  2. A position is never used twice, even after all events were pruned
+//     (TestSequenceOutlivesPruning; trigger outbox_after_insert).
+//  3. Versions of an aggregate are contiguous from 1, even after pruning, unless
 //     node.Options.Forget is set (trigger outbox_after_insert; check "contiguous versions").
 //  4. Rows are never changed, and removed only up to pruned_through
 //     (triggers outbox_no_update, outbox_no_delete).
 //  5. Append is idempotent per event id (TestAppendSameID).
 //
-// Start reading at log.go.
+// Start reading at append.go.
 package outbox

@@ -76,6 +76,7 @@ func (e *SchemaError) Error() string {
 
 func (e *SchemaError) Unwrap() error { return ErrInvalidEvent }
 
+// invalidField returns an *InvalidEventError. format and args give its Reason.
 func refuse(field, value, format string, args ...any) error {
 	if len(value) > 64 {
 		value = value[:64] + "…"

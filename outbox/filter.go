@@ -38,18 +38,27 @@ func (f *Filter) match(r *Record) bool {
 // A mirror (a copy of another log) may get an event out of order, at a position that the
 // Reader has already passed. The Reader then returns that event next, and only once.
 type Reader struct {
-	log     *Log
-	filter  Filter
-	after   int64
-	past    []int64 // positions of the aggregate's events that were not returned yet
-	head    int64   // of the log when they were found
-	horizon int64   // pruned_through when a reader from position 0 began; its aggregate may have events below that
-	begun   bool    // begin has run
-	resume  bool    // the caller has followed the log up to after
-	late    int64   // rows of outlog_late up to here are done with
+	log    *Log
+	filter Filter
+	after  int64 // It is the last position that was scanned.
+
+	// With Filter.Aggregate, the reader first returns the aggregate's existing events without
+	// scanning the log. history has their remaining positions. The scan continues at initialHead.
+	past []int64
+	head int64
+
+	// initialHorizon is pruned_through at the time when a reader left position 0. Such a reader
+	// has missed nothing below it, although the aggregate's history may have kept events there.
+	horizon int64
+
+	begun  bool
+	resume bool // See Log.Resume.
+
+	// lateCursor is the id of the last row of outlog_late that the reader has handled.
+	late int64
 }
 
-// What Next reads at most, and returns at most.
+// These are the limits of one call of Reader.Next.
 const (
 	readerScan  = 2000
 	readerBytes = 1 << 20

@@ -11,8 +11,8 @@ import (
 	"strings"
 )
 
-// decodeExact is json.Unmarshal, except that a number in an any (of a map, for example) is a
-// json.Number if a float64 would change its value.
+// decodeExact is like json.Unmarshal, but never rounds a number that it decodes into an interface
+// value. Such a number becomes a float64 if that is exact, and a json.Number otherwise.
 func decodeExact(payload []byte, into any) error {
 	d := json.NewDecoder(bytes.NewReader(payload))
 	d.UseNumber()
@@ -22,17 +22,20 @@ func decodeExact(payload []byte, into any) error {
 	if _, err := d.Token(); err != io.EOF {
 		return errors.New("more follows the JSON value")
 	}
+
 	numbersToFloats(reflect.ValueOf(into))
 	return nil
 }
 
-// numbersToFloats replaces json.Numbers in interfaces by float64, if that does not change their value.
+// numbersToFloats walks a decoded value, and replaces each json.Number in an interface value with a
+// float64, if that is exact. It skips values that have their own UnmarshalJSON method.
 func numbersToFloats(v reflect.Value) {
 	if v.CanAddr() && v.Addr().CanInterface() {
-		if _, own := v.Addr().Interface().(json.Unmarshaler); own { // it has decoded itself
+		if _, own := v.Addr().Interface().(json.Unmarshaler); own {
 			return
 		}
 	}
+
 	switch v.Kind() {
 	case reflect.Pointer:
 		numbersToFloats(v.Elem())
@@ -53,7 +56,8 @@ func numbersToFloats(v reflect.Value) {
 			return
 		}
 		for _, key := range v.MapKeys() {
-			value := reflect.New(v.Type().Elem()).Elem() // what is in a map cannot be set
+			// A map's elements are not addressable, so convert a copy and store it.
+			value := reflect.New(v.Type().Elem()).Elem()
 			value.Set(v.MapIndex(key))
 			numbersToFloats(value)
 			v.SetMapIndex(key, value)
@@ -68,17 +72,20 @@ func numbersToFloats(v reflect.Value) {
 	}
 }
 
-// isScalar reports whether values of a type hold no others.
+// isScalar reports whether t is a boolean, numeric or string type.
 func isScalar(t reflect.Type) bool {
 	return t.Kind() <= reflect.Complex128 || t.Kind() == reflect.String
 }
 
-// isExact reports whether f, written again, has the value of the JSON number n.
+// isExact reports whether encoding float as JSON gives a number with the same value as number.
 func isExact(n json.Number, f float64) bool {
-	if f == 0 { // also of 1e-999999, for which big.Rat would need a number of a million digits
+	// A tiny number such as 1e-999999 also becomes 0. Check only its mantissa, because big.Rat
+	// would need a million digits for it.
+	if f == 0 {
 		mantissa, _, _ := strings.Cut(strings.ToLower(string(n)), "e")
 		return !strings.ContainsAny(mantissa, "123456789")
 	}
+
 	before, ok := new(big.Rat).SetString(string(n))
 	after, _ := new(big.Rat).SetString(strconv.FormatFloat(f, 'e', -1, 64))
 	return ok && before.Cmp(after) == 0

@@ -11,18 +11,17 @@ import (
 	"outlog/store"
 )
 
-// A mirror is a log that another process fills from the stream of the log it
-// mirrors: with the same id, positions, versions and times, so that all that
-// reads a log works on it. Append refuses. A row of outlog_relay, named mirror, makes a
-// database a mirror. It names the last message of the stream that the mirror has seen.
+// A mirror is a copy of another log, which package mirror fills from that log's stream. It has the
+// original's id, positions, versions and times, so all code that reads a log works on it. A database
+// is a mirror if outlog_relay has a row named "mirror". That row is the mirror's stream cursor.
 //
-// A mirror has its own triggers, because it takes positions and versions as they come:
-// it may begin in the middle of an aggregate, and an event that the relay of its log had
-// parked comes late, below others. They refuse every event but the one that the row
-// names. OpenMirror writes them, since a migration may have replaced them.
+// A mirror must accept positions and versions as they arrive. It may begin in the middle of an
+// aggregate. And an event that the original's relay had parked arrives late, after events with
+// higher positions. So a mirror has its own triggers, which accept only the event that the cursor
+// points to.
 //
-// A late event takes its place in the chain of its aggregate's events (link), and gets a
-// row in outlog_late, by which a Reader that is past its position finds it.
+// A late event is linked into its aggregate's history (see linkLateEvent). It also gets a row in
+// outlog_late, so that a Reader that has passed its position still finds it.
 
 // ErrMirror is returned by Append and Open when the database is a mirror, which is a
 // read-only copy of another log. The caller should append to the original log.
@@ -60,7 +59,8 @@ func OpenMirror(ctx context.Context, db *store.DB, logID string) (*Log, error) {
 	return OpenReader(ctx, db)
 }
 
-// becomeMirror makes an empty log a mirror, and refuses another one.
+// becomeMirror turns an unused database into a mirror of a log. It does nothing if the database
+// already mirrors that log, and returns ErrMirror in all other cases.
 func becomeMirror(ctx context.Context, tx *store.Tx, logID string) error {
 	var id string
 	var is, used bool
@@ -82,7 +82,8 @@ func becomeMirror(ctx context.Context, tx *store.Tx, logID string) error {
 
 const isMirror = `EXISTS (SELECT 1 FROM outlog_relay WHERE name = 'mirror')`
 
-// mirrorGuards are the triggers of a mirror.
+// mirrorTriggers replace the log's triggers of the same names. Their text is compared with the
+// stored schema.
 var mirrorGuards = map[string]string{
 	"outbox_before_insert": `CREATE TRIGGER outbox_before_insert BEFORE INSERT ON outbox
 BEGIN
@@ -107,7 +108,8 @@ BEGIN
 END`,
 }
 
-// guardMirror writes the triggers of a mirror, unless they are there.
+// installMirrorTriggers creates those of the mirror's triggers that are missing or different. It runs
+// at every open, because a migration may have replaced them.
 func guardMirror(ctx context.Context, tx *store.Tx) error {
 	for name, want := range mirrorGuards {
 		var have string
@@ -117,6 +119,7 @@ func guardMirror(ctx context.Context, tx *store.Tx) error {
 		if strings.TrimSpace(have) == want {
 			continue
 		}
+
 		if _, err := tx.ExecContext(ctx, `DROP TRIGGER IF EXISTS `+name+`; `+want); err != nil {
 			return err
 		}
@@ -164,6 +167,7 @@ func (l *Log) Known(ctx context.Context, tx *store.Tx, r *Record, prev int64) (k
 				OR EXISTS (SELECT 1 FROM outlog_skips WHERE consumer = 'relay' AND ?3 > after_position AND ?3 <= through_position)
 		FROM outlog_relay r, outlog_meta m WHERE r.name = 'mirror'`, r.Position, r.EventID, prev, r.AggregateType, r.AggregateID).
 		Scan(&k.EventID, &k.Seq, &k.Head, &k.Pruned, &newest, &version, &k.Holds, &k.HeldAt, &k.Before)
+
 	k.Ahead = r.AggregateVersion > version
 	k.Newer = r.CreatedAt.UnixMicro() > newest
 	return k, err

@@ -126,7 +126,7 @@ func TestReader(t *testing.T) {
 }
 
 // TestReaderOfAnotherPast: the log was restored from a backup, and a client comes back
-// with a position that it never came to.
+// with a position that the log has never reached.
 func TestReaderOfAnotherPast(t *testing.T) {
 	db, log := open(t, store.Options{})
 	_, err := add(t, db, log, event("1"), event("2"))

@@ -24,8 +24,8 @@ const (
 	SourceRow = "source_row"
 )
 
-// maxOriginBytes is the longest value with which OccurredAt, SourceEventID and SourceRow count
-// towards no limit.
+// maxOriginBytes is the length up to which the headers OccurredAt, SourceEventID and SourceRow are
+// exempt from the size limits.
 const maxOriginBytes = 1100
 
 // Received is an event for Log.Receive. It comes from a trusted source, such as another
@@ -69,6 +69,7 @@ func (l *Log) Receive(ctx context.Context, tx Execer, e Received) (r Receipt, er
 			return r, err
 		}
 	}
+
 	now, err := l.begin(ctx, tx)
 	if err != nil {
 		return r, err

@@ -40,10 +40,10 @@ type Schema struct {
 // registered are not validated. A Registry is immutable and safe for concurrent use.
 type Registry struct{ types map[string][]version }
 
-// version is a registered Schema, compiled.
+// compiledSchema is a registered Schema with its compiled JSON Schema.
 type version struct {
 	Schema
-	compiled *jsonschema.Schema // nil: not checked
+	compiled *jsonschema.Schema // It is nil if payloads are not validated.
 }
 
 // NewRegistry returns a registry of these schemas, in any order.
@@ -59,6 +59,7 @@ func NewRegistry(schemas ...Schema) (*Registry, error) {
 		}
 		r.types[s.Type] = append(r.types[s.Type], version{s, compiled})
 	}
+
 	for t, list := range r.types {
 		slices.SortFunc(list, func(a, b version) int { return a.Version - b.Version })
 		for i, v := range list {
@@ -70,6 +71,7 @@ func NewRegistry(schemas ...Schema) (*Registry, error) {
 	return r, nil
 }
 
+// compileSchema checks a Schema, and compiles its JSON Schema. It returns nil if there is none.
 func compile(s Schema) (*jsonschema.Schema, error) {
 	if err := checkName("Type", s.Type, MaxNameBytes); err != nil {
 		return nil, err
@@ -80,13 +82,15 @@ func compile(s Schema) (*jsonschema.Schema, error) {
 	if s.JSONSchema == "" {
 		return nil, nil
 	}
+
 	document, err := jsonschema.UnmarshalJSON(strings.NewReader(s.JSONSchema))
 	if err != nil {
 		return nil, err
 	}
+
 	const url = "outlog:schema"
 	c := jsonschema.NewCompiler()
-	c.UseLoader(jsonschema.SchemeURLLoader{})
+	c.UseLoader(jsonschema.SchemeURLLoader{}) // An empty loader forbids references to other documents.
 	if err := c.AddResource(url, document); err != nil {
 		return nil, err
 	}
@@ -126,13 +130,16 @@ func (r *Registry) Upcast(e *Record) (Record, error) {
 	if err != nil {
 		return *e, err
 	}
+
 	out := *e
 	for _, v := range list[1:] {
 		out.SchemaVersion = v.Version
 		if v.Upcast == nil {
 			continue
 		}
-		payload, err := v.Upcast(bytes.Clone(out.Payload)) // others read the record too
+
+		// The upcaster gets a copy, because other goroutines share the record.
+		payload, err := v.Upcast(bytes.Clone(out.Payload))
 		if err != nil {
 			return *e, fmt.Errorf("upcast %s %s to version %d: %w", e.Type, e.EventID, v.Version, err)
 		}
@@ -141,7 +148,7 @@ func (r *Registry) Upcast(e *Record) (Record, error) {
 	return out, nil
 }
 
-// from returns a registered type's version v and those after it.
+// versionsFrom returns the schemas of a registered type, from the given version to the newest.
 func (r *Registry) from(eventType string, v int) ([]version, error) {
 	list := r.types[eventType]
 	at := v - list[0].Version
@@ -152,8 +159,7 @@ func (r *Registry) from(eventType string, v int) ([]version, error) {
 	return list[at:], nil
 }
 
-// newest is the version that this program writes, 0 if the type is not
-// registered.
+// newestVersion returns a type's highest schema version, or 0 if the type is not registered.
 func (r *Registry) newest(eventType string) int {
 	if !r.Has(eventType) {
 		return 0
@@ -162,11 +168,12 @@ func (r *Registry) newest(eventType string) int {
 	return list[len(list)-1].Version
 }
 
-// check refuses an event that is not as its type's schema says.
+// validate checks an event's payload against the JSON Schema of its type and version, if it has one.
 func (r *Registry) check(e *Event) error {
 	if !r.Has(e.Type) {
 		return nil
 	}
+
 	list, err := r.from(e.Type, e.SchemaVersion)
 	if err != nil {
 		return err
@@ -174,6 +181,7 @@ func (r *Registry) check(e *Event) error {
 	if list[0].compiled == nil {
 		return nil
 	}
+
 	if !mediatype.IsJSON(e.ContentType) {
 		return refuse("ContentType", e.ContentType, "is not JSON, which the schema of %s describes", e.Type)
 	}
@@ -221,23 +229,30 @@ func longNumber(value any) (at []string) {
 	return nil
 }
 
-// schemaError says what is wrong first: the innermost cause.
+// newSchemaError converts the validator's error. It reports the innermost cause of the first problem.
 func schemaError(e *Event, wrong *jsonschema.ValidationError) error {
 	for len(wrong.Causes) > 0 {
 		wrong = wrong.Causes[0]
 	}
+
+	// For a missing or unexpected property, point to the property instead of its object.
 	field := slices.Clone(wrong.InstanceLocation)
-	switch k := wrong.ErrorKind.(type) { // name the field that is missing from an object, or too much in it
+	switch k := wrong.ErrorKind.(type) {
 	case *kind.Required:
 		field = append(field, k.Missing[0])
 	case *kind.AdditionalProperties:
 		field = append(field, k.Properties[0])
 	}
-	return &SchemaError{Type: e.Type, Version: e.SchemaVersion, Field: pointer(field),
-		Reason: wrong.ErrorKind.LocalizedString(message.NewPrinter(language.English))}
+
+	return &SchemaError{
+		Type:    e.Type,
+		Version: e.SchemaVersion,
+		Field:   pointer(field),
+		Reason:  wrong.ErrorKind.LocalizedString(message.NewPrinter(language.English)),
+	}
 }
 
-// pointer writes a place in a document as a JSON Pointer.
+// jsonPointer formats a path in a JSON document as a JSON Pointer.
 func pointer(tokens []string) string {
 	var b strings.Builder
 	for _, t := range tokens {

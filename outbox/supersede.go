@@ -20,12 +20,14 @@ const sqlHasSuperseded = `EXISTS (SELECT 1 FROM main.sqlite_schema WHERE name = 
 // decimal comma.
 var sqliteTime = regexp.MustCompile(`T\d\d:[\d:.]+(Z|[+-](0\d|1[0-4]):[0-5]\d)$`)
 
-// withSupersedes returns the headers of an event with its Supersedes among them.
+// headersWithSupersedes returns an event's headers, including outlog_supersedes if Event.Supersedes
+// is set. If the caller has set that header directly, it is validated and kept.
 func withSupersedes(e *Event, now time.Time) (map[string]string, error) {
 	if given, has := e.Headers[private.SupersedesHeader]; has {
 		if !isValidSupersedes(given) {
 			return nil, refuse("Headers", given,
-				"is not an RFC 3339 time, as %s needs; write the current time, like 2027-01-31T10:00:00.123Z", private.SupersedesHeader)
+				"is not an RFC 3339 time, as %s needs; write the current time, like 2027-01-31T10:00:00.123Z",
+				private.SupersedesHeader)
 		}
 		return e.Headers, nil
 	}
@@ -53,7 +55,7 @@ func ignoreSupersedesTime(headers map[string]string) {
 	}
 }
 
-// forgetSuperseded deletes the records of the pruned events at some positions, a JSON array.
+// forgetSuperseded deletes the rows of outlog_superseded for events that have been pruned.
 func forgetSuperseded(ctx context.Context, tx *store.Tx, positions string) error {
 	const query = `DELETE FROM outlog_superseded WHERE position IN (SELECT value FROM json_each(?))`
 

@@ -6,24 +6,29 @@ import (
 	"sync"
 )
 
-// tailBytes bounds what the tail keeps. Go's heap grows to twice its live size, so each of
-// these megabytes costs the process two.
+// maxTailBytes limits the size of the tailCache. The process uses twice as much memory for it,
+// because Go's heap grows to twice its live size.
 const tailBytes = 3 << 20
 
-// recordBytes is roughly what a record takes apart from its payload and headers.
+// recordOverheadBytes is roughly the memory that a record uses apart from its payload and headers.
 const recordBytes = 400
 
 func (r *Record) size() int { return recordBytes + len(r.Payload) + len(r.RawHeaders) }
 
-// tail keeps the newest events that were read. Relay and consumers follow the same end of
-// the log, so all but the first find them here. No event is ever inserted below others, so the
-// tail never becomes stale. In a mirror that can happen: it has no tail.
+// tailCache holds the newest events that were read. The relay and the consumers all follow the end
+// of the log, so only the first of them needs to query the database.
+//
+// The cache never becomes stale, because events are only added at the end of the log. That is not
+// true of a mirror, so a mirror caches nothing.
 type tail struct {
-	turn chan struct{} // capacity 1: held by the follower that reads the next events for all
+	// loadSlot is a semaphore with one slot, held by the follower that loads new events for all.
+	turn chan struct{}
 
+	// records has every event from position after (exclusive) to its last element. Callers share
+	// the slice, so its elements are never modified.
 	mu    sync.Mutex
-	after int64    // rows are all events after this position, up to the last of them
-	rows  []Record // shared with readers: only appended to
+	after int64
+	rows  []Record
 	bytes int
 }
 
@@ -32,7 +37,9 @@ type tail struct {
 //
 // For packages consumer and relay of this module.
 func (l *Log) Follow(ctx context.Context, after int64, p Page) ([]Record, error) {
-	if after == l.tail.last() { // one commit wakes all followers at once
+	// A commit wakes all followers at once. Only one of them should query the database, while the
+	// others wait, and then find the events in the cache.
+	if after == l.tail.last() {
 		select {
 		case l.tail.turn <- struct{}{}:
 			defer func() { <-l.tail.turn }()
@@ -40,6 +47,7 @@ func (l *Log) Follow(ctx context.Context, after int64, p Page) ([]Record, error)
 			return nil, ctx.Err()
 		}
 	}
+
 	if rows := l.tail.find(after, p); len(rows) > 0 {
 		return rows, nil
 	}
@@ -59,7 +67,8 @@ func (l *Log) ReadAhead(ctx context.Context, last int64, rows int) (wait func())
 	return reading.Wait
 }
 
-// find returns what the tail holds of a page, none if its first event is not there.
+// get returns the cached events after a position, within the limits of page. It returns nothing
+// unless the cache has the first of those events.
 func (t *tail) find(after int64, p Page) []Record {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -75,14 +84,14 @@ func (t *tail) find(after int64, p Page) []Record {
 	return rows[:n:n]
 }
 
-// last is end for a caller without the lock.
+// lastPosition returns the position of the newest event that was added to the cache.
 func (t *tail) last() int64 {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	return t.end()
 }
 
-// end returns the position of the last event that was read. The caller holds t.mu.
+// lastPositionLocked is lastPosition for a caller that holds t.mu.
 func (t *tail) end() int64 {
 	if len(t.rows) == 0 {
 		return t.after
@@ -90,7 +99,8 @@ func (t *tail) end() int64 {
 	return t.rows[len(t.rows)-1].Position
 }
 
-// add keeps events that were read after a position, unless the tail has newer ones.
+// add caches the result of a read that began after the given position. Only records beyond the end
+// of the cache are added. The oldest records are evicted when the cache is full.
 func (t *tail) add(after int64, rows []Record) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -101,7 +111,9 @@ func (t *tail) add(after int64, rows []Record) {
 		t.bytes = 0
 		end = after
 	}
-	if n := len(t.rows) + len(rows); n > cap(t.rows) { // append would copy them all four times as often
+
+	// Double the capacity. append grows large slices by a quarter, and would copy four times as often.
+	if n := len(t.rows) + len(rows); n > cap(t.rows) {
 		t.rows = append(make([]Record, 0, n+len(t.rows)), t.rows...)
 	}
 	for i := range rows {

@@ -9,16 +9,20 @@ import (
 	"outlog/internal/base/observe"
 )
 
-// appendTraced is appendAll with a span, which the events then name as theirs.
-// Of several events of one call the span names the type and the aggregate only
-// if there is but one.
+// appendTraced runs appendAll in a new span, which becomes the traceparent of the events. The span
+// describes the event if there is exactly one, and otherwise records their number.
 func (l *Log) appendTraced(ctx context.Context, tx Execer, events []Event) (out []Appended, err error) {
 	var e observe.SpanEvent
 	if len(events) == 1 {
-		e = observe.SpanEvent{Type: events[0].Type, AggregateType: events[0].AggregateType, AggregateID: events[0].AggregateID}
+		e = observe.SpanEvent{
+			Type:          events[0].Type,
+			AggregateType: events[0].AggregateType,
+			AggregateID:   events[0].AggregateID,
+		}
 	}
 	ctx, span := l.tracer.Start(ctx, observe.Append, e, time.Now())
 	defer span.End()
+
 	out, err = l.appendAll(ctx, tx, events)
 	switch {
 	case err != nil:

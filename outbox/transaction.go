@@ -10,9 +10,7 @@ import (
 	"outlog/store"
 )
 
-// checkTx returns ErrTx unless tx is a transaction on the log's database. A store.Tx knows
-// its store. With any other Execer it reads the log's id, which takes 10 µs. If the type has
-// no method Commit, it also checks that there is a transaction.
+// checkTx returns ErrTx unless tx is a transaction on the log's database.
 func (l *Log) checkTx(ctx context.Context, tx Execer) error {
 	switch t := tx.(type) {
 	case nil:
@@ -46,12 +44,15 @@ func (l *Log) checkTx(ctx context.Context, tx Execer) error {
 	return nil
 }
 
-// inTransaction reports whether the statements of q are in one transaction. SQLite
-// forgets the setting defer_foreign_keys when a transaction ends, and outside of one
-// each statement is a transaction. The caller has just read a table, so a setting that
-// is on already was made in the transaction.
+// isInTransaction reports whether the statements of q run in one transaction. It tests whether the
+// pragma defer_foreign_keys stays on across a read of a table. SQLite turns that pragma off at the
+// end of each transaction, and in autocommit mode each statement is a transaction.
+//
+// The caller must have just read a table through q.
 func inTransaction(ctx context.Context, q Execer) (in bool, err error) {
 	const setting = `PRAGMA defer_foreign_keys`
+
+	// If the pragma is already on, it has survived the caller's read.
 	if err := q.QueryRowContext(ctx, setting).Scan(&in); err != nil {
 		return in, err
 	}
