@@ -23,28 +23,33 @@ const WaitsForTime = "waits for its time"
 // headersWithNotBefore validates an event's delay, and returns its headers including not_before.
 // The caller may set either the field NotBefore or the header, but not both.
 func withNotBefore(e *Event, now time.Time) (map[string]string, error) {
-	given, has := e.Headers[NotBefore]
-	at := e.NotBefore
-	switch {
-	case at.IsZero() && !has:
+	headerValue, hasHeader := e.Headers[NotBefore]
+	hasField := !e.NotBefore.IsZero()
+	if !hasHeader && !hasField {
 		return e.Headers, nil
-	case at.IsZero():
+	}
+	if hasHeader && hasField {
+		return nil, refuse("Headers", headerValue, "is given for %s, but NotBefore is set too; set only one", NotBefore)
+	}
+
+	notBefore := e.NotBefore
+	if hasHeader {
 		var err error
-		if at, err = time.Parse(time.RFC3339Nano, given); err != nil {
-			return nil, refuse("Headers", given, "is not an RFC 3339 time, as %s needs; write it like 2027-01-31T10:00:00Z", NotBefore)
+		if notBefore, err = time.Parse(time.RFC3339Nano, headerValue); err != nil {
+			return nil, refuse("Headers", headerValue,
+				"is not an RFC 3339 time, as %s needs; write it like 2027-01-31T10:00:00Z", NotBefore)
 		}
-	case has:
-		return nil, refuse("Headers", given, "is given for %s, beside NotBefore", NotBefore)
 	}
-	if at.After(now.Add(MaxDelay)) {
-		return nil, refuse("NotBefore", at.Format(time.RFC3339), "lies more than %v in the future", MaxDelay)
+	if notBefore.After(now.Add(MaxDelay)) {
+		return nil, refuse("NotBefore", notBefore.Format(time.RFC3339), "lies more than %v in the future", MaxDelay)
 	}
-	if has {
+	if hasHeader {
 		return e.Headers, nil
 	}
-	h := map[string]string{NotBefore: at.UTC().Format(time.RFC3339Nano)}
-	maps.Copy(h, e.Headers)
-	return h, nil
+
+	headers := map[string]string{NotBefore: notBefore.UTC().Format(time.RFC3339Nano)}
+	maps.Copy(headers, e.Headers)
+	return headers, nil
 }
 
 // NotBefore returns the earliest time at which the event may be delivered, or the zero
@@ -75,16 +80,25 @@ func (r *Record) NotBefore() (time.Time, error) {
 // so that a consumer gets the event and reports the error.
 func (r *Record) Wait(now time.Time) time.Duration {
 	at, err := r.NotBefore()
-	if err != nil || at.IsZero() {
+	if err != nil {
 		return 0
 	}
-	return at.Truncate(time.Microsecond).Sub(now) // the database keeps microseconds; both must agree on whether it is due
+	if at.IsZero() {
+		return 0
+	}
+
+	// The database stores microseconds, and must agree with this result on whether the event is due.
+	return at.Truncate(time.Microsecond).Sub(now)
 }
 
 // DueAt returns the earliest time at which the event could be delivered, which is the
 // later of its CreatedAt and its NotBefore time.
 func (r *Record) DueAt() time.Time {
-	if at, err := r.NotBefore(); err == nil && at.After(r.CreatedAt) {
+	at, err := r.NotBefore()
+	if err != nil {
+		return r.CreatedAt
+	}
+	if at.After(r.CreatedAt) {
 		return at
 	}
 	return r.CreatedAt

@@ -78,8 +78,9 @@ func (e *SchemaError) Unwrap() error { return ErrInvalidEvent }
 
 // invalidField returns an *InvalidEventError. format and args give its Reason.
 func refuse(field, value, format string, args ...any) error {
-	if len(value) > 64 {
-		value = value[:64] + "…"
+	const maxValueBytes = 64
+	if len(value) > maxValueBytes {
+		value = value[:maxValueBytes] + "…"
 	}
 	return &InvalidEventError{Field: field, Value: value, Reason: fmt.Sprintf(format, args...)}
 }

@@ -27,8 +27,13 @@ type Filter struct {
 }
 
 func (f *Filter) match(r *Record) bool {
-	return (f.Type == "" || typepattern.Match(f.Type, r.Type)) && !r.CreatedAt.Before(f.Since) &&
-		(f.Aggregate == Aggregate{} || r.Aggregate() == f.Aggregate)
+	if f.Type != "" && !typepattern.Match(f.Type, r.Type) {
+		return false
+	}
+	if r.CreatedAt.Before(f.Since) {
+		return false
+	}
+	return f.Aggregate == Aggregate{} || r.Aggregate() == f.Aggregate
 }
 
 // Reader reads the events that match a Filter, in log order. It holds no snapshot or
@@ -96,95 +101,164 @@ func (r *Reader) Next(ctx context.Context) (found []Record, more bool, err error
 			return nil, false, fmt.Errorf("begin to read the log: %w", err)
 		}
 	}
-	where, from := ` WHERE position > max(?, (SELECT pruned_through FROM outlog_meta)) ORDER BY position LIMIT ?`, any(r.after)
-	if len(r.past) > 0 {
-		list, _ := json.Marshal(r.past[:min(len(r.past), readerRows)])
-		where, from = ` WHERE position IN (SELECT value FROM json_each(?)) ORDER BY position LIMIT ?`, string(list)
-	}
-	through := r.after
-	pruned := int64(-1)
-	late := int64(0)
-	found, _, err = r.scan(ctx, `SELECT `+r.log.checkedColumns()+`, (SELECT pruned_through FROM outlog_meta), `+r.lastLate()+` FROM outbox`+where, []any{from, int64(readerScan)}, func(v []driver.Value) {
-		through, _ = v[0].(int64)
-		pruned, _ = v[13].(int64)
-		late, _ = v[14].(int64)
-	})
-	if err == nil && pruned < 0 { // there was no row to say it
-		err = private.Reader(r.log.db).QueryRowContext(ctx, `SELECT pruned_through, `+r.lastLate()+` FROM outlog_meta`).Scan(&pruned, &late)
-	}
-	switch {
-	case err != nil:
+
+	page, err := r.readPage(ctx)
+	if err != nil {
 		return nil, false, fmt.Errorf("read log after %d: %w", r.after, err)
-	case r.after == 0:
-		r.horizon = pruned
-	case r.after < pruned && pruned > r.horizon:
-		return nil, false, fmt.Errorf("%w: %d; the log begins after position %d", ErrPruned, r.after, pruned)
 	}
-	if late > r.late && len(r.past) == 0 {
-		missed, err := r.missed(ctx, late)
+
+	if r.after == 0 {
+		r.horizon = page.prunedThrough
+	}
+	hasMissedPrunedEvents := r.after < page.prunedThrough && page.prunedThrough > r.horizon
+	if hasMissedPrunedEvents {
+		return nil, false, fmt.Errorf("%w: %d; the log begins after position %d",
+			ErrPruned, r.after, page.prunedThrough)
+	}
+
+	// Late events come first. The page is then dropped, and the next call reads it again.
+	hasLateEvents := page.lastLateID > r.late
+	if hasLateEvents && len(r.past) == 0 {
+		lateEvents, err := r.missed(ctx, page.lastLateID)
 		if err != nil {
-			return missed, true, err
+			return nil, true, err
 		}
-		if len(missed) > 0 || r.late < late {
-			return missed, true, nil
+		hasMoreLateEvents := r.late < page.lastLateID
+		if len(lateEvents) > 0 || hasMoreLateEvents {
+			return lateEvents, true, nil
 		}
 	}
-	return found, r.advance(through), nil
+
+	more = r.advance(page.scannedThrough)
+	return page.matches, more, nil
 }
 
-// scan returns the events of a query that the filter selects, and calls seen for each row that
-// it reads. full: it has stopped at the limits of Next.
-func (r *Reader) scan(ctx context.Context, query string, args []any, seen func([]driver.Value)) (found []Record, full bool, err error) {
-	bytes := 0
-	err = private.Reader(r.log.db).Scan(ctx, query, args, func(v []driver.Value) bool {
-		seen(v)
-		rec := recordOf(v)
-		if rec.RawHeaders == damage.Changed || r.filter.match(&rec) {
-			found = append(found, rec)
+// readerPage is the result of one scan, and the state of the log at that time.
+type readerPage struct {
+	matches        []Record
+	scannedThrough int64
+	prunedThrough  int64
+	lastLateID     int64
+}
+
+// firstExtraColumn is the index of the first column after those of Log.columnsWithChecksum.
+const firstExtraColumn = 13
+
+// readPage reads the next events of the aggregate's history, or else those after the cursor. It
+// does not move the cursor.
+func (r *Reader) readPage(ctx context.Context) (readerPage, error) {
+	condition := `position > max(?, (SELECT pruned_through FROM outlog_meta))`
+	var conditionArg any = r.after
+	if len(r.past) > 0 {
+		positionsJSON, _ := json.Marshal(r.past[:min(len(r.past), readerRows)])
+		condition = `position IN (SELECT value FROM json_each(?))`
+		conditionArg = string(positionsJSON)
+	}
+
+	// Each row also carries the state of the log, so that both come from the same snapshot.
+	query := `
+		SELECT ` + r.log.checkedColumns() + `, (SELECT pruned_through FROM outlog_meta), ` + r.lastLate() + `
+		FROM outbox
+		WHERE ` + condition + `
+		ORDER BY position
+		LIMIT ?`
+
+	page := readerPage{scannedThrough: r.after}
+	hasRows := false
+	matches, _, err := r.scan(ctx, query, []any{conditionArg, int64(readerScan)}, func(values []driver.Value) {
+		hasRows = true
+		page.scannedThrough, _ = values[0].(int64)
+		page.prunedThrough, _ = values[firstExtraColumn].(int64)
+		page.lastLateID, _ = values[firstExtraColumn+1].(int64)
+	})
+	if err != nil {
+		return readerPage{}, err
+	}
+	page.matches = matches
+	if hasRows {
+		return page, nil
+	}
+
+	stateQuery := `SELECT pruned_through, ` + r.lastLate() + ` FROM outlog_meta`
+	err = private.Reader(r.log.db).QueryRowContext(ctx, stateQuery).Scan(&page.prunedThrough, &page.lastLateID)
+	return page, err
+}
+
+// scan runs a query for events, and returns those that match the filter. It calls onRow for every
+// row that it reads, matching or not. hitLimit is true if it has stopped at the limits of Next.
+func (r *Reader) scan(
+	ctx context.Context, query string, args []any, onRow func([]driver.Value),
+) (matches []Record, hitLimit bool, err error) {
+	scannedBytes := 0
+	err = private.Reader(r.log.db).Scan(ctx, query, args, func(values []driver.Value) bool {
+		onRow(values)
+		record := recordOf(values)
+
+		// A damaged event's fields may be wrong, so it is filtered only after its repair.
+		isDamaged := record.RawHeaders == damage.Changed
+		if isDamaged || r.filter.match(&record) {
+			matches = append(matches, record)
 		}
-		bytes += len(rec.Payload) + len(rec.RawHeaders)
-		full = len(found) == readerRows || bytes >= readerBytes
-		return !full
+
+		scannedBytes += len(record.Payload) + len(record.RawHeaders)
+		hitLimit = len(matches) == readerRows || scannedBytes >= readerBytes
+		return !hitLimit
 	})
 	if err != nil {
 		return nil, false, err
 	}
-	if err := r.log.repair(ctx, found); err != nil {
+
+	if err := r.log.repair(ctx, matches); err != nil {
 		return nil, false, err
 	}
-	return slices.DeleteFunc(found, func(rec Record) bool { return !r.filter.match(&rec) }), full, nil
+	matches = slices.DeleteFunc(matches, func(record Record) bool { return !r.filter.match(&record) })
+	return matches, hitLimit, nil
 }
 
-// missed returns events that came below the reader's position, by rows of outlog_late up
-// to through. Those above its position are read in their place.
-func (r *Reader) missed(ctx context.Context, through int64) ([]Record, error) {
-	found, full, err := r.scan(ctx, `SELECT `+r.log.checkedColumns()+`, id`+fromLate, []any{r.late, through, r.after}, func(v []driver.Value) { r.late, _ = v[13].(int64) })
+// readLateEvents returns events that a mirror has received at positions that the reader has already
+// passed. It moves r.lateCursor towards lastLateID. Late events ahead of the reader are left to the
+// normal scan.
+func (r *Reader) missed(ctx context.Context, lastLateID int64) ([]Record, error) {
+	query := `
+		SELECT ` + r.log.checkedColumns() + `, id
+		FROM outlog_late CROSS JOIN outbox USING (position)
+		WHERE id > ? AND id <= ? AND position <= ?
+		ORDER BY id`
+
+	matches, hitLimit, err := r.scan(ctx, query, []any{r.late, lastLateID, r.after}, func(values []driver.Value) {
+		r.late, _ = values[firstExtraColumn].(int64)
+	})
 	if err != nil {
 		return nil, fmt.Errorf("read late events: %w", err)
 	}
-	if !full {
-		r.late = through
+
+	if !hitLimit {
+		r.late = lastLateID
 	}
-	return found, nil
+	return matches, nil
 }
 
-// advance moves the reader to where it has looked, and reports whether that is
-// further than it was.
-func (r *Reader) advance(through int64) (moved bool) {
+// advance moves the cursor to the last scanned position. Once the aggregate's history is finished,
+// it skips ahead to r.initialHead.
+func (r *Reader) advance(position int64) (hasMoved bool) {
 	if len(r.past) > 0 {
-		left, _ := slices.BinarySearch(r.past, through+1)
-		if r.past = r.past[left:]; len(r.past) == 0 || through == r.after { // or they were pruned meanwhile
-			r.past, through = nil, max(through, r.head)
+		firstUnread, _ := slices.BinarySearch(r.past, position+1)
+		r.past = r.past[firstUnread:]
+
+		wasHistoryPruned := position == r.after // The scan has found none of the events.
+		if len(r.past) == 0 || wasHistoryPruned {
+			r.past = nil
+			position = max(position, r.head)
 		}
 	}
-	moved = through > r.after
-	r.after = through
-	return moved
+
+	hasMoved = position > r.after
+	r.after = position
+	return hasMoved
 }
 
-const fromLate = ` FROM outlog_late CROSS JOIN outbox USING (position) WHERE id > ? AND id <= ? AND position <= ? ORDER BY id`
-
-// lastLate is the SQL of the newest row of outlog_late. Only a mirror has any.
+// sqlLastLateID returns an SQL expression for the highest id in outlog_late, or 0. Only a mirror has
+// late events.
 func (r *Reader) lastLate() string {
 	if r.log.mirror {
 		return `(SELECT coalesce(max(id), 0) FROM outlog_late)`
@@ -192,72 +266,105 @@ func (r *Reader) lastLate() string {
 	return `0`
 }
 
-// aheadError is ErrPruned for a position that the log never came to.
+// beyondHeadError reports a cursor beyond the end of the log. It matches ErrPruned.
 type aheadError struct{ after, head int64 }
 
 func (e *aheadError) Error() string {
-	return fmt.Sprintf("the log ends at position %d and never came to %d: it was restored from a backup, or is another one", e.head, e.after)
+	return fmt.Sprintf("the log ends at position %d and has never reached %d: "+
+		"it was restored from a backup, or replaced", e.head, e.after)
 }
 
 func (e *aheadError) Unwrap() error { return ErrPruned }
 
-// begin refuses a position that the log never came to, and passes over events that need not
-// be read.
+// initialize runs before the first read. It validates the cursor, and uses the filter to skip
+// events that need not be scanned.
 func (r *Reader) begin(ctx context.Context) (err error) {
-	// First: what is appended in between is found twice, and returned once.
+	// The head must be read before the aggregate's history. In the opposite order, an event that
+	// is appended in between would be skipped.
 	if r.head, err = r.log.Head(ctx); err != nil {
 		return err
 	}
 	if r.after > r.head {
-		return &aheadError{r.after, r.head}
+		return &aheadError{after: r.after, head: r.head}
 	}
+
 	if r.log.mirror {
-		err := private.Reader(r.log.db).QueryRowContext(ctx, `SELECT coalesce((SELECT min(id) - 1 FROM outlog_late WHERE ? AND head >= ?), `+r.lastLate()+`)`,
-			r.resume, r.after).Scan(&r.late)
-		if err != nil {
+		if err := r.initLateCursor(ctx); err != nil {
 			return err
 		}
 	}
+
 	switch {
 	case r.filter.Aggregate != Aggregate{}:
 		err = r.findPast(ctx)
 	case !r.filter.Since.IsZero():
 		err = r.findSince(ctx)
 	}
-	r.begun = err == nil
-	return err
+	if err != nil {
+		return err
+	}
+
+	r.begun = true
+	return nil
 }
 
-// findSince finds the first event at or after Since, by halving the log.
+// initLateCursor decides which late events the reader returns. A new reader returns only those that
+// arrive from now on. A resumed reader also returns those that its client may have missed, which
+// arrived after the log's head had reached the cursor.
+func (r *Reader) initLateCursor(ctx context.Context) error {
+	query := `SELECT coalesce((SELECT min(id) - 1 FROM outlog_late WHERE ? AND head >= ?), ` + r.lastLate() + `)`
+	return private.Reader(r.log.db).QueryRowContext(ctx, query, r.resume, r.after).Scan(&r.late)
+}
+
+// seekToSince moves the cursor past the events that are older than Filter.Since, by binary search.
 func (r *Reader) findSince(ctx context.Context) error {
-	low, high := r.after, r.head // young ones are after low, and high is young or the end
+	const nextEventQuery = `
+		SELECT position, created_at
+		FROM outbox
+		WHERE position > max(?, (SELECT pruned_through FROM outlog_meta))
+		ORDER BY position
+		LIMIT 1`
+
+	// The events up to low can be skipped, and those after high are new enough.
+	low, high := r.after, r.head
 	for low < high {
-		var position, at int64
 		middle := low + (high-low)/2
-		found, err := store.Found(private.Reader(r.log.db).QueryRowContext(ctx,
-			`SELECT position, created_at FROM outbox WHERE position > max(?, (SELECT pruned_through FROM outlog_meta)) ORDER BY position LIMIT 1`, middle), &position, &at)
-		switch {
-		case !found: // an error, or pruned meanwhile
+
+		var position, createdAt int64
+		row := private.Reader(r.log.db).QueryRowContext(ctx, nextEventQuery, middle)
+		found, err := store.Found(row, &position, &createdAt)
+		if err != nil {
 			return err
-		case at < r.filter.Since.UnixMicro():
+		}
+		if !found {
+			return nil // The events have been pruned.
+		}
+
+		if createdAt < r.filter.Since.UnixMicro() {
 			low = position
-		default:
+		} else {
 			high = middle
 		}
 	}
+
 	r.after = low
 	return nil
 }
 
-// findPast finds where the aggregate's events are.
+// loadHistory loads the positions of the filtered aggregate's events after the cursor. If there are
+// none, it moves the cursor to the head of the log.
 func (r *Reader) findPast(ctx context.Context) (err error) {
-	r.past, err = store.All(ctx, private.Reader(r.log.db), func(rows *sql.Rows, at *int64) error { return rows.Scan(at) },
-		chainSQL+`SELECT at FROM chain WHERE at > ?3 ORDER BY at`, r.filter.Aggregate.Type, r.filter.Aggregate.ID, r.after)
+	const query = chainSQL + `SELECT at FROM chain WHERE at > ?3 ORDER BY at`
+	scanPosition := func(rows *sql.Rows, position *int64) error { return rows.Scan(position) }
+
+	aggregate := r.filter.Aggregate
+	r.past, err = store.All(ctx, private.Reader(r.log.db), scanPosition, query, aggregate.Type, aggregate.ID, r.after)
 	if err != nil {
 		return err
 	}
+
 	if len(r.past) == 0 {
 		r.after = max(r.after, r.head)
 	}
-	return err
+	return nil
 }

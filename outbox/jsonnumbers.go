@@ -20,7 +20,7 @@ func decodeExact(payload []byte, into any) error {
 		return err
 	}
 	if _, err := d.Token(); err != io.EOF {
-		return errors.New("more follows the JSON value")
+		return errors.New("unexpected data after the JSON value")
 	}
 
 	numbersToFloats(reflect.ValueOf(into))
@@ -40,10 +40,17 @@ func numbersToFloats(v reflect.Value) {
 	case reflect.Pointer:
 		numbersToFloats(v.Elem())
 	case reflect.Interface:
-		if n, ok := v.Interface().(json.Number); !ok {
+		number, isNumber := v.Interface().(json.Number)
+		if !isNumber {
 			numbersToFloats(v.Elem())
-		} else if f, err := n.Float64(); err == nil && isExact(n, f) {
-			v.Set(reflect.ValueOf(f))
+			return
+		}
+		float, err := number.Float64()
+		if err != nil {
+			return // The number is out of range.
+		}
+		if isExact(number, float) {
+			v.Set(reflect.ValueOf(float))
 		}
 	case reflect.Struct:
 		for i := range v.NumField() {

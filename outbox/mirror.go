@@ -28,7 +28,7 @@ import (
 //
 // OpenMirror returns ErrMirror when the database already holds a different log. The
 // caller should give each mirror its own database.
-var ErrMirror = errors.New("a mirror takes its events from the stream alone")
+var ErrMirror = errors.New("a mirror accepts events only from its stream")
 
 // Place is a mirror's cursor in the stream. It identifies the message that the mirror
 // read last.
@@ -62,21 +62,35 @@ func OpenMirror(ctx context.Context, db *store.DB, logID string) (*Log, error) {
 // becomeMirror turns an unused database into a mirror of a log. It does nothing if the database
 // already mirrors that log, and returns ErrMirror in all other cases.
 func becomeMirror(ctx context.Context, tx *store.Tx, logID string) error {
-	var id string
-	var is, used bool
-	err := tx.QueryRowContext(ctx, `SELECT log_id, `+isMirror+`, pruned_through > 0 OR EXISTS (SELECT 1 FROM outbox)
-		OR EXISTS (SELECT 1 FROM outlog_relay WHERE token > 0) OR EXISTS (SELECT 1 FROM outlog_consumers) FROM outlog_meta`).Scan(&id, &is, &used)
-	switch {
-	case err != nil:
+	const query = `
+		SELECT
+			log_id,
+			` + isMirror + `,
+			pruned_through > 0
+				OR EXISTS (SELECT 1 FROM outbox)
+				OR EXISTS (SELECT 1 FROM outlog_relay WHERE token > 0)
+				OR EXISTS (SELECT 1 FROM outlog_consumers)
+		FROM outlog_meta`
+
+	var currentID string
+	var is, isUsed bool
+	if err := tx.QueryRowContext(ctx, query).Scan(&currentID, &is, &isUsed); err != nil {
 		return err
-	case is && id == logID:
+	}
+
+	switch {
+	case is && currentID == logID:
 		return nil
 	case is:
-		return fmt.Errorf("%w: this one is of log %s; give the other its own database", ErrMirror, id)
-	case used:
-		return fmt.Errorf("%w: this database holds a log of its own, %s; a mirror needs an empty one", ErrMirror, id)
+		return fmt.Errorf("%w: this database mirrors log %s; give each mirror its own database", ErrMirror, currentID)
+	case isUsed:
+		return fmt.Errorf("%w: this database holds a log of its own, %s; a mirror needs an empty database",
+			ErrMirror, currentID)
 	}
-	_, err = tx.ExecContext(ctx, `UPDATE outlog_meta SET log_id = ?; INSERT INTO outlog_relay (name) VALUES ('mirror')`, logID)
+
+	_, err := tx.ExecContext(ctx, `
+		UPDATE outlog_meta SET log_id = ?;
+		INSERT INTO outlog_relay (name) VALUES ('mirror')`, logID)
 	return err
 }
 
@@ -111,9 +125,11 @@ END`,
 // installMirrorTriggers creates those of the mirror's triggers that are missing or different. It runs
 // at every open, because a migration may have replaced them.
 func guardMirror(ctx context.Context, tx *store.Tx) error {
+	const query = `SELECT sql FROM sqlite_schema WHERE type = 'trigger' AND name = ?`
+
 	for name, want := range mirrorGuards {
 		var have string
-		if _, err := store.Found(tx.QueryRowContext(ctx, `SELECT sql FROM sqlite_schema WHERE type = 'trigger' AND name = ?`, name), &have); err != nil {
+		if _, err := store.Found(tx.QueryRowContext(ctx, query, name), &have); err != nil {
 			return err
 		}
 		if strings.TrimSpace(have) == want {
@@ -159,14 +175,29 @@ type Known struct {
 //
 // For package mirror of this module.
 func (l *Log) Known(ctx context.Context, tx *store.Tx, r *Record, prev int64) (k Known, err error) {
-	var newest, version int64
-	err = tx.QueryRowContext(ctx, `SELECT r.event_id, r.stream_seq, max(r.position, m.pruned_through), m.pruned_through, m.pruned_created_at,
+	const query = `
+		SELECT
+			r.event_id,
+			r.stream_seq,
+			max(r.position, m.pruned_through) AS head,
+			m.pruned_through,
+			m.pruned_created_at,
 			coalesce((SELECT version FROM outlog_aggregates WHERE aggregate_type = ?4 AND aggregate_id = ?5), 0),
-			coalesce((SELECT event_id FROM outbox WHERE position = ?1), ''), coalesce((SELECT position FROM outbox WHERE event_id = ?2), 0),
-			?3 <= m.pruned_through OR EXISTS (SELECT 1 FROM outbox WHERE position = ?3)
-				OR EXISTS (SELECT 1 FROM outlog_skips WHERE consumer = 'relay' AND ?3 > after_position AND ?3 <= through_position)
-		FROM outlog_relay r, outlog_meta m WHERE r.name = 'mirror'`, r.Position, r.EventID, prev, r.AggregateType, r.AggregateID).
-		Scan(&k.EventID, &k.Seq, &k.Head, &k.Pruned, &newest, &version, &k.Holds, &k.HeldAt, &k.Before)
+			coalesce((SELECT event_id FROM outbox WHERE position = ?1), '') AS holds,
+			coalesce((SELECT position FROM outbox WHERE event_id = ?2), 0) AS held_at,
+			?3 <= m.pruned_through
+				OR EXISTS (SELECT 1 FROM outbox WHERE position = ?3)
+				OR EXISTS (
+					SELECT 1 FROM outlog_skips
+					WHERE consumer = 'relay' AND ?3 > after_position AND ?3 <= through_position
+				) AS follows_without_gap
+		FROM outlog_relay r, outlog_meta m
+		WHERE r.name = 'mirror'`
+
+	var newest, version int64
+	row := tx.QueryRowContext(ctx, query, r.Position, r.EventID, prev, r.AggregateType, r.AggregateID)
+	err = row.Scan(&k.EventID, &k.Seq, &k.Head, &k.Pruned, &newest, &version,
+		&k.Holds, &k.HeldAt, &k.Before)
 
 	k.Ahead = r.AggregateVersion > version
 	k.Newer = r.CreatedAt.UnixMicro() > newest
@@ -176,8 +207,13 @@ func (l *Log) Known(ctx context.Context, tx *store.Tx, r *Record, prev int64) (k
 // Place returns the mirror's cursor in the stream. begun is false until the mirror has
 // read a message or BeginBehind was called.
 func (l *Log) Place(ctx context.Context) (p Place, begun bool, err error) {
-	err = private.Reader(l.db).QueryRowContext(ctx, `SELECT event_id, stream_seq, stream_seq > 0 OR token > 0 FROM outlog_relay WHERE name = 'mirror'`).
-		Scan(&p.EventID, &p.Seq, &begun)
+	// BeginBehind sets the token, because the sequence stays 0 on an empty stream.
+	const query = `
+		SELECT event_id, stream_seq, stream_seq > 0 OR token > 0
+		FROM outlog_relay
+		WHERE name = 'mirror'`
+
+	err = private.Reader(l.db).QueryRowContext(ctx, query).Scan(&p.EventID, &p.Seq, &begun)
 	return p, begun, err
 }
 
@@ -185,7 +221,8 @@ func (l *Log) Place(ctx context.Context) (p Place, begun bool, err error) {
 //
 // For package mirror of this module.
 func (l *Log) Pass(ctx context.Context, tx *store.Tx, p Place) error {
-	_, err := tx.ExecContext(ctx, `UPDATE outlog_relay SET event_id = ?, stream_seq = ? WHERE name = 'mirror'`, p.EventID, int64(p.Seq))
+	const query = `UPDATE outlog_relay SET event_id = ?, stream_seq = ? WHERE name = 'mirror'`
+	_, err := tx.ExecContext(ctx, query, p.EventID, int64(p.Seq))
 	return err
 }
 
@@ -194,61 +231,88 @@ func (l *Log) Pass(ctx context.Context, tx *store.Tx, p Place) error {
 //
 // For package mirror of this module.
 func (l *Log) Import(ctx context.Context, tx *store.Tx, r *Record, p Place) error {
-	if _, err := tx.ExecContext(ctx, `UPDATE outlog_relay SET position = max(position, ?), event_id = ?, stream_seq = ? WHERE name = 'mirror'`,
-		r.Position, p.EventID, int64(p.Seq)); err != nil {
+	// The cursor moves first, because the triggers accept only the event that it points to.
+	const moveCursor = `
+		UPDATE outlog_relay
+		SET position = max(position, ?), event_id = ?, stream_seq = ?
+		WHERE name = 'mirror'`
+	if _, err := tx.ExecContext(ctx, moveCursor, r.Position, p.EventID, int64(p.Seq)); err != nil {
 		return err
 	}
-	_, previous, err := lastOf(ctx, tx, r.AggregateType, r.AggregateID)
+
+	_, aggregateHead, err := lastOf(ctx, tx, r.AggregateType, r.AggregateID)
 	if err != nil {
 		return err
 	}
-	_, err = tx.ExecContext(ctx, `INSERT INTO outbox (`+columns+`) VALUES (?, ?, ?, ?, ?, ?, ?, ?, ?, coalesce(?, x''), ?, ?)`,
-		r.Position, r.EventID, r.AggregateType, r.AggregateID, r.AggregateVersion, previous,
+	const insert = `INSERT INTO outbox (` + columns + `) VALUES (?, ?, ?, ?, ?, ?, ?, ?, ?, coalesce(?, x''), ?, ?)`
+	_, err = tx.ExecContext(ctx, insert,
+		r.Position, r.EventID, r.AggregateType, r.AggregateID, r.AggregateVersion, aggregateHead,
 		r.Type, r.SchemaVersion, r.ContentType, r.Payload, r.RawHeaders, r.CreatedAt.UnixMicro())
 	if err != nil {
 		return err
 	}
-	if previous > r.Position {
-		err = link(ctx, tx, r.Position, previous)
+
+	isLateInAggregate := aggregateHead > r.Position
+	if isLateInAggregate {
+		if err := link(ctx, tx, r.Position, aggregateHead); err != nil {
+			return err
+		}
 	}
-	if err == nil {
-		tx.Appended(r.Position)
-	}
-	return err
+	tx.Appended(r.Position)
+	return nil
 }
 
-// link puts a late event between its aggregate's events before and after it. Its row
-// names a later one as its previous. Cost: a row read for each event in between.
-func link(ctx context.Context, tx *store.Tx, position, later int64) error {
+// linkLateEvent inserts the event at position into its aggregate's history, which is a list linked
+// by previous_position. It walks back from laterPosition, which is any later event of the aggregate,
+// and reads one row for each event in between.
+func link(ctx context.Context, tx *store.Tx, position, laterPosition int64) error {
+	const findNeighbours = `
+		WITH RECURSIVE chain (at, previous) AS (
+			SELECT position, previous_position FROM outbox WHERE position = ?2
+			UNION ALL
+			SELECT o.position, o.previous_position
+			FROM chain CROSS JOIN outbox o ON o.position = chain.previous
+			WHERE chain.previous > ?1
+		)
+		SELECT at, previous FROM chain ORDER BY at LIMIT 1`
+
 	var next, previous int64
-	found, err := store.Found(tx.QueryRowContext(ctx, `
-WITH RECURSIVE chain (at, previous) AS (
-	SELECT position, previous_position FROM outbox WHERE position = ?2
-	UNION ALL
-	SELECT o.position, o.previous_position FROM chain CROSS JOIN outbox o ON o.position = chain.previous WHERE chain.previous > ?1
-)
-SELECT at, previous FROM chain ORDER BY at LIMIT 1`, position, later), &next, &previous)
+	found, err := store.Found(tx.QueryRowContext(ctx, findNeighbours, position, laterPosition), &next, &previous)
 	if err != nil {
 		return err
 	}
-	if !found { // pruned, as this one will be
-		return nil
+	if !found {
+		return nil // The later event has been pruned, and the late event will be pruned too.
 	}
-	_, err = tx.ExecContext(ctx, `UPDATE outbox SET previous_position = CASE position WHEN ?1 THEN ?3 ELSE ?1 END WHERE position IN (?1, ?2)`, position, next, previous)
+
+	// The late event now points to previous, and next points to the late event.
+	_, err = tx.ExecContext(ctx, `
+		UPDATE outbox
+		SET previous_position = CASE position WHEN ?1 THEN ?3 ELSE ?1 END
+		WHERE position IN (?1, ?2)`, position, next, previous)
 	return err
 }
 
-// linkAll puts those events into their aggregates' histories that an earlier version of
-// this package left out. Cost: it reads the log, about 0.1 µs for each event.
+// linkAllLateEvents links the late events that an older release has left out of their aggregates'
+// histories. It scans the whole log, at about 0.1 µs for each event.
 func linkAll(ctx context.Context, tx *store.Tx) error {
-	late, err := store.All(ctx, tx, func(rows *sql.Rows, at *[2]int64) error { return rows.Scan(&at[0], &at[1]) },
-		`SELECT position, previous_position FROM outbox WHERE previous_position > position`)
-	for _, at := range late {
-		if err == nil {
-			err = link(ctx, tx, at[0], at[1])
+	type unlinkedEvent struct{ position, laterPosition int64 }
+	scan := func(rows *sql.Rows, event *unlinkedEvent) error {
+		return rows.Scan(&event.position, &event.laterPosition)
+	}
+
+	const query = `SELECT position, previous_position FROM outbox WHERE previous_position > position`
+	events, err := store.All(ctx, tx, scan, query)
+	if err != nil {
+		return err
+	}
+
+	for _, event := range events {
+		if err := link(ctx, tx, event.position, event.laterPosition); err != nil {
+			return err
 		}
 	}
-	return err
+	return nil
 }
 
 // LeaveOut records that the mirror skips a range of events on purpose. The range is
@@ -256,8 +320,12 @@ func linkAll(ctx context.Context, tx *store.Tx) error {
 //
 // For package mirror of this module.
 func (l *Log) LeaveOut(ctx context.Context, tx *store.Tx, after, through int64) error {
-	_, err := tx.ExecContext(ctx, `INSERT INTO outlog_skips (consumer, after_position, through_position, skipped_at) VALUES ('relay', ?1, ?2, ?3)
-		ON CONFLICT DO UPDATE SET through_position = max(through_position, excluded.through_position)`, after, through, tx.Now().UnixMicro())
+	const query = `
+		INSERT INTO outlog_skips (consumer, after_position, through_position, skipped_at)
+		VALUES ('relay', ?1, ?2, ?3)
+		ON CONFLICT DO UPDATE SET through_position = max(through_position, excluded.through_position)`
+
+	_, err := tx.ExecContext(ctx, query, after, through, tx.Now().UnixMicro())
 	return err
 }
 
@@ -267,10 +335,17 @@ func (l *Log) LeaveOut(ctx context.Context, tx *store.Tx, after, through int64) 
 //
 // For package mirror of this module.
 func (l *Log) BeginBehind(ctx context.Context, tx *store.Tx, r *Record, p Place) error {
-	newest := max(r.CreatedAt.UnixMicro(), tx.Now().UnixMicro())
-	if _, err := tx.ExecContext(ctx, `UPDATE outlog_meta SET pruned_through = ?, pruned_created_at = ?`, r.Position, newest); err != nil {
+	// The skipped events are treated as if they had been pruned.
+	const moveHorizon = `UPDATE outlog_meta SET pruned_through = ?, pruned_created_at = ?`
+	prunedCreatedAt := max(r.CreatedAt.UnixMicro(), tx.Now().UnixMicro())
+	if _, err := tx.ExecContext(ctx, moveHorizon, r.Position, prunedCreatedAt); err != nil {
 		return err
 	}
-	_, err := tx.ExecContext(ctx, `UPDATE outlog_relay SET position = ?, event_id = ?, stream_seq = ?, token = 1 WHERE name = 'mirror'`, r.Position, p.EventID, int64(p.Seq))
+
+	const moveCursor = `
+		UPDATE outlog_relay
+		SET position = ?, event_id = ?, stream_seq = ?, token = 1
+		WHERE name = 'mirror'`
+	_, err := tx.ExecContext(ctx, moveCursor, r.Position, p.EventID, int64(p.Seq))
 	return err
 }

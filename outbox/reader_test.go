@@ -135,6 +135,6 @@ func TestReaderOfAnotherPast(t *testing.T) {
 	for _, r := range []*outbox.Reader{log.NewReader(3, outbox.Filter{}), log.Resume(3, outbox.Filter{Type: "Placed"})} {
 		_, _, err = r.Next(t.Context())
 		require.ErrorIs(t, err, outbox.ErrPruned)
-		require.ErrorContains(t, err, "the log ends at position 2 and never came to 3")
+		require.ErrorContains(t, err, "the log ends at position 2 and has never reached 3")
 	}
 }

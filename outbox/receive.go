@@ -84,34 +84,53 @@ func (l *Log) receive(ctx context.Context, tx Execer, e Received, now time.Time)
 	if e.ID == "" {
 		return r, refuse("ID", "", "is empty; a received event needs the ID that its source gave it")
 	}
-	added := map[string]string{}
-	if !e.CreatedAt.IsZero() {
-		added[OccurredAt] = e.CreatedAt.UTC().Format(time.RFC3339Nano)
+
+	ownHeaders, originHeaders := e.splitHeaders()
+	e.Headers = ownHeaders
+	event, err := l.prepare(e.Event, originHeaders, now)
+	if err != nil {
+		return Receipt{}, err
 	}
-	// An earlier log may have added these. They did not count there, so they do not count here.
+
+	// Duplicates are rare, and a trigger refuses them. So the id is only looked up after a failure.
+	appended, insertErr := l.insert(ctx, tx, event, now)
+	if insertErr == nil {
+		return Receipt{Appended: appended}, nil
+	}
+	if store.IsUnavailable(insertErr) {
+		return Receipt{}, insertErr
+	}
+
+	existing, isDuplicate, conflictErr := l.findByID(ctx, tx, event)
+	if !isDuplicate {
+		return Receipt{}, insertErr
+	}
+	return Receipt{Appended: existing, Known: true, Differs: conflictErr != nil}, nil
+}
+
+// splitHeaders separates the event's own headers, which count towards the size limits, from the
+// headers that describe its origin, which do not.
+func (r *Received) splitHeaders() (own, origin map[string]string) {
+	origin = map[string]string{}
+	if !r.CreatedAt.IsZero() {
+		origin[OccurredAt] = r.CreatedAt.UTC().Format(time.RFC3339Nano)
+	}
+
+	// The source log may have added these headers. They were exempt there, so they are exempt here.
 	for _, name := range []string{OccurredAt, SourceEventID, SourceRow} {
-		if value, ok := e.Headers[name]; ok && len(value) <= maxOriginBytes {
-			added[name] = value
+		if value, ok := r.Headers[name]; ok && len(value) <= maxOriginBytes {
+			origin[name] = value
 		}
 	}
-	maps.Copy(added, e.Origin)
-	e.Headers = maps.Clone(e.Headers)
-	maps.DeleteFunc(e.Headers, func(name, value string) bool {
-		moved, ok := added[name]
-		return ok && (moved == value || e.Origin[name] != "")
-	})
-	p, err := l.prepare(e.Event, added, now)
-	if err != nil {
-		return r, err
+	maps.Copy(origin, r.Origin)
+
+	own = maps.Clone(r.Headers)
+	for name, value := range origin {
+		wasMoved := own[name] == value
+		isOverridden := r.Origin[name] != ""
+		if wasMoved || isOverridden {
+			delete(own, name)
+		}
 	}
-	r.Appended, err = l.insert(ctx, tx, p, now)
-	if err == nil || store.IsUnavailable(err) {
-		return r, err
-	}
-	// Known events are rare, and a trigger refuses them.
-	a, known, conflict := l.findByID(ctx, tx, p)
-	if !known {
-		return r, err
-	}
-	return Receipt{Appended: a, Known: true, Differs: conflict != nil}, nil
+	return own, origin
 }

@@ -64,7 +64,8 @@ func NewRegistry(schemas ...Schema) (*Registry, error) {
 		slices.SortFunc(list, func(a, b version) int { return a.Version - b.Version })
 		for i, v := range list {
 			if want := list[0].Version + i; v.Version != want {
-				return nil, fmt.Errorf("%w: %s has version %d where %d should be: each once, without a gap", ErrInvalidSchema, t, v.Version, want)
+				return nil, fmt.Errorf("%w: %s has version %d where %d is expected; "+
+					"register each version once, without gaps", ErrInvalidSchema, t, v.Version, want)
 			}
 		}
 	}
@@ -186,47 +187,58 @@ func (r *Registry) check(e *Event) error {
 		return refuse("ContentType", e.ContentType, "is not JSON, which the schema of %s describes", e.Type)
 	}
 	payload, err := jsonschema.UnmarshalJSON(bytes.NewReader(e.Payload))
-	if at := longNumber(payload); at != nil {
-		return &SchemaError{Type: e.Type, Version: e.SchemaVersion, Field: pointer(at),
-			Reason: fmt.Sprintf("is a number with more than %d digits", maxDigits)}
+	if err != nil {
+		return err
 	}
-	if err == nil {
-		err = list[0].compiled.Validate(payload)
+	if path, found := longNumber(payload); found {
+		return &SchemaError{
+			Type:    e.Type,
+			Version: e.SchemaVersion,
+			Field:   pointer(path),
+			Reason:  fmt.Sprintf("is a number with more than %d digits", maxDigits),
+		}
 	}
+
+	err = list[0].compiled.Validate(payload)
 	if wrong, ok := errors.AsType[*jsonschema.ValidationError](err); ok {
 		return schemaError(e, wrong)
 	}
 	return err
 }
 
-// longNumber finds a number that has more than maxDigits, written out, and returns
-// where it is. A schema's rules are checked in exact fractions, so that one of a few
-// bytes could hold up all writers, or end the process.
-func longNumber(value any) (at []string) {
-	switch v := value.(type) {
+// findHugeNumber searches decoded JSON for a number that has more than maxNumberDigits when it is
+// written without an exponent, and returns its path. The validator uses exact arithmetic, so a number
+// such as 1e999999999 could block all writers, or crash the process.
+func longNumber(value any) (path []string, found bool) {
+	switch value := value.(type) {
 	case json.Number:
-		digits := len(v)
-		if e := strings.IndexAny(string(v), "eE"); e > 0 {
-			exponent, _ := strconv.Atoi(strings.TrimLeft(string(v[e+1:]), "+-")) // the highest int if it is higher
-			digits = max(digits, exponent)
-		}
-		if digits > maxDigits {
-			return []string{}
-		}
+		return nil, estimateDigits(value) > maxDigits
 	case []any:
-		for i, e := range v {
-			if at := longNumber(e); at != nil {
-				return append([]string{strconv.Itoa(i)}, at...)
+		for i, element := range value {
+			if path, found := longNumber(element); found {
+				return append([]string{strconv.Itoa(i)}, path...), true
 			}
 		}
 	case map[string]any:
-		for name, e := range v {
-			if at := longNumber(e); at != nil {
-				return append([]string{name}, at...)
+		for name, element := range value {
+			if path, found := longNumber(element); found {
+				return append([]string{name}, path...), true
 			}
 		}
 	}
-	return nil
+	return nil, false
+}
+
+// estimateDigits returns roughly how many digits a number has when it is written without an exponent.
+func estimateDigits(number json.Number) int {
+	i := strings.IndexAny(string(number), "eE")
+	if i <= 0 {
+		return len(number)
+	}
+
+	// If the exponent is out of range, Atoi returns the largest int.
+	exponent, _ := strconv.Atoi(strings.TrimLeft(string(number[i+1:]), "+-"))
+	return max(len(number), exponent)
 }
 
 // newSchemaError converts the validator's error. It reports the innermost cause of the first problem.

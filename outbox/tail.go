@@ -60,9 +60,16 @@ func (l *Log) Follow(ctx context.Context, after int64, p Page) ([]Record, error)
 //
 // For packages consumer and relay of this module.
 func (l *Log) ReadAhead(ctx context.Context, last int64, rows int) (wait func()) {
+	// Loading is useless if the cache already has the events, or does not reach the caller's position.
+	cacheEnd := l.tail.last()
+	isWorthLoading := cacheEnd >= last && cacheEnd < last+int64(rows)
+
 	var reading sync.WaitGroup
-	if end := l.tail.last(); end >= last && end < last+int64(rows) { // else they are there already, or would not be kept
-		reading.Go(func() { _, _ = l.Follow(ctx, end, Page{Rows: rows, Bytes: tailBytes / 4}) }) // the caller's own read reports an error
+	if isWorthLoading {
+		reading.Go(func() {
+			// The caller's own read will report any error.
+			_, _ = l.Follow(ctx, cacheEnd, Page{Rows: rows, Bytes: tailBytes / 4})
+		})
 	}
 	return reading.Wait
 }
@@ -75,13 +82,20 @@ func (t *tail) find(after int64, p Page) []Record {
 	if after < t.after {
 		return nil
 	}
-	rows := t.rows[sort.Search(len(t.rows), func(i int) bool { return t.rows[i].Position > after }):]
-	n, bytes := 0, 0
-	for n < len(rows) && (p.Rows <= 0 || n < p.Rows) && (p.Through <= 0 || rows[n].Position <= p.Through) && (p.Bytes <= 0 || bytes < p.Bytes) {
-		bytes += len(rows[n].Payload) + len(rows[n].RawHeaders)
-		n++
+
+	start := sort.Search(len(t.rows), func(i int) bool { return t.rows[i].Position > after })
+	rows := t.rows[start:]
+
+	count, bytes := 0, 0
+	for count < len(rows) && !p.isFull(count, bytes) {
+		record := &rows[count]
+		if p.Through > 0 && record.Position > p.Through {
+			break
+		}
+		bytes += len(record.Payload) + len(record.RawHeaders)
+		count++
 	}
-	return rows[:n:n]
+	return rows[:count:count] // The capacity keeps a caller's append out of the cache.
 }
 
 // lastPosition returns the position of the newest event that was added to the cache.
@@ -104,8 +118,11 @@ func (t *tail) end() int64 {
 func (t *tail) add(after int64, rows []Record) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
+
+	// The cache must have no gaps, so it starts again if the read began beyond its end.
 	end := t.end()
-	if after > end && len(rows) > 0 { // what lies between was not read
+	wouldLeaveGap := after > end && len(rows) > 0
+	if wouldLeaveGap {
 		t.after = after
 		t.rows = nil
 		t.bytes = 0
@@ -122,8 +139,10 @@ func (t *tail) add(after int64, rows []Record) {
 			t.bytes += rows[i].size()
 		}
 	}
+
 	for t.bytes > tailBytes {
 		t.bytes -= t.rows[0].size()
-		t.after, t.rows = t.rows[0].Position, t.rows[1:]
+		t.after = t.rows[0].Position
+		t.rows = t.rows[1:]
 	}
 }

@@ -17,20 +17,26 @@ func (l *Log) checkTx(ctx context.Context, tx Execer) error {
 		return fmt.Errorf("%w: it is nil", ErrTx)
 	case *store.Tx:
 		if !t.Of(l.db) {
-			return fmt.Errorf("%w: it is of another store than %s", ErrTx, l.db.Path())
+			return fmt.Errorf("%w: it belongs to another store than %s", ErrTx, l.db.Path())
 		}
 		return nil
 	}
+
+	// For any other type, the log's id identifies the database. Reading it takes 10 µs.
 	var id string
 	err := tx.QueryRowContext(ctx, `SELECT log_id FROM outlog_meta`).Scan(&id)
-	switch {
-	case errors.Is(err, sql.ErrTxDone) || ctx.Err() != nil || store.IsUnavailable(err):
-		return fmt.Errorf("look at the transaction: %w", cmp.Or(err, ctx.Err()))
-	case err != nil:
-		return fmt.Errorf("%w: it has no log, which is in %s: %w", ErrTx, l.db.Path(), err)
-	case id != l.id:
-		return fmt.Errorf("%w: it is on the database of log %s, this is %s in %s", ErrTx, id, l.id, l.db.Path())
+	isInconclusive := errors.Is(err, sql.ErrTxDone) || ctx.Err() != nil || store.IsUnavailable(err)
+	if isInconclusive {
+		return fmt.Errorf("check the transaction: %w", cmp.Or(err, ctx.Err()))
 	}
+	if err != nil {
+		return fmt.Errorf("%w: it has no log (the log is in %s): %w", ErrTx, l.db.Path(), err)
+	}
+	if id != l.id {
+		return fmt.Errorf("%w: it is on the database of log %s, but this is log %s in %s", ErrTx, id, l.id, l.db.Path())
+	}
+
+	// A type with a Commit method is a transaction. Another type may be a pool or a connection.
 	if _, ok := tx.(interface{ Commit() error }); ok {
 		return nil
 	}
@@ -59,13 +65,18 @@ func inTransaction(ctx context.Context, q Execer) (in bool, err error) {
 	if in {
 		return in, nil
 	}
-	if _, err := q.ExecContext(ctx, setting+` = 1`); errors.Is(err, store.ErrControl) {
-		return true, nil // the transaction of an Update callback, in another type
-	} else if err != nil {
+
+	_, err = q.ExecContext(ctx, setting+` = 1`)
+	if errors.Is(err, store.ErrControl) {
+		return true, nil // q wraps the Tx of an Update callback, which may not change settings.
+	}
+	if err != nil {
 		return false, err
 	}
-	var id int
-	err = errors.Join(q.QueryRowContext(ctx, `SELECT id FROM outlog_meta`).Scan(&id), q.QueryRowContext(ctx, setting).Scan(&in))
-	_, off := q.ExecContext(context.WithoutCancel(ctx), setting+` = 0`)
-	return in, errors.Join(err, off)
+
+	// The pragma must be turned off again even if a read fails.
+	tableErr := q.QueryRowContext(ctx, `SELECT id FROM outlog_meta`).Scan(new(int))
+	pragmaErr := q.QueryRowContext(ctx, setting).Scan(&in)
+	_, resetErr := q.ExecContext(context.WithoutCancel(ctx), setting+` = 0`)
+	return in, errors.Join(tableErr, pragmaErr, resetErr)
 }
