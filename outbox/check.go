@@ -10,10 +10,10 @@ import (
 )
 
 // consistencyChecks are the log's checks for store.DB.Verify.
-var checks = []store.Check{{
+var consistencyChecks = []store.Check{{
 	Name: "contiguous versions",
 	Run:  checkVersions,
-}, {Name: damage.ChecksumCheck, Run: checkSums}}
+}, {Name: damage.ChecksumCheck, Run: verifyChecksums}}
 
 // checkVersions detects events that were removed other than by pruning. Each event is referenced
 // either by its aggregate's next event or by outlog_aggregates, so it checks both references.
@@ -42,7 +42,7 @@ func checkPreviousEvents(ctx context.Context, q store.Querier) error {
 		WHERE CASE
 			WHEN o.previous_position <= m.pruned_through AND o.previous_position > 0
 				THEN 0
-			WHEN ` + isMirror + `
+			WHEN ` + sqlIsMirror + `
 				THEN o.previous_position > 0
 					AND (p.aggregate_type, p.aggregate_id) IS NOT (o.aggregate_type, o.aggregate_id)
 			WHEN o.previous_position = 0

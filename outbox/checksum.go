@@ -15,44 +15,44 @@ import (
 // column was added by migration 8. Commands must also work on a log that is not migrated yet.
 
 // sqlHasChecksums is true if the table outbox has the column checksum.
-const hasChecksums = damage.HasChecksums
+const sqlHasChecksums = damage.HasChecksums
 
 // columnsWithChecksum returns the select list that recordFromValues expects.
-func (l *Log) checkedColumns() string {
-	if l.checksums {
-		return columns + `, checksum`
+func (l *Log) columnsWithChecksum() string {
+	if l.hasChecksums {
+		return recordColumns + `, checksum`
 	}
-	return columns + `, NULL`
+	return recordColumns + `, NULL`
 }
 
 // checksumOf returns the checksum of an event that is about to be stored.
-func checksumOf(p *prepared, version, createdAt int64) int64 {
+func checksumOf(event *preparedEvent, version, createdAt int64) int64 {
 	// The values are in the order of recordColumns. The checksum does not cover the two positions.
 	return damage.Checksum([]driver.Value{
 		nil,
-		p.ID,
-		p.AggregateType,
-		p.AggregateID,
+		event.ID,
+		event.AggregateType,
+		event.AggregateID,
 		version,
 		nil,
-		p.Type,
-		int64(p.SchemaVersion),
-		p.ContentType,
-		p.Payload,
-		p.headers,
+		event.Type,
+		int64(event.SchemaVersion),
+		event.ContentType,
+		event.Payload,
+		event.headersJSON,
 		createdAt,
 	})
 }
 
 // repairDamaged tries to restore each record that does not match its checksum, and replaces it in
 // the slice. A record that cannot be restored stays marked as damaged.
-func (l *Log) repair(ctx context.Context, list []Record) error {
-	for i := range list {
-		if list[i].RawHeaders != damage.Changed {
+func (l *Log) repairDamaged(ctx context.Context, records []Record) error {
+	for i := range records {
+		if records[i].RawHeaders != damage.Changed {
 			continue
 		}
 
-		position := list[i].Position
+		position := records[i].Position
 		err := damage.Repair(ctx, position)
 		if errors.Is(err, damage.ErrChanged) {
 			continue
@@ -65,35 +65,35 @@ func (l *Log) repair(ctx context.Context, list []Record) error {
 		if err != nil {
 			return err
 		}
-		copy(list[i:i+1], restored)
+		copy(records[i:i+1], restored)
 	}
 	return nil
 }
 
 // checkOrder returns an error, and marks the database as suspect, unless the positions of the
 // records increase. A damaged file can return rows in any order, and a cursor must not follow them.
-func (l *Log) checkOrder(after int64, page []Record) error {
-	for i := range page {
-		if page[i].Position <= after {
-			err := damage.Errorf("the log has position %d after position %d", page[i].Position, after)
+func (l *Log) checkOrder(after int64, records []Record) error {
+	for i := range records {
+		if records[i].Position <= after {
+			err := damage.Errorf("the log has position %d after position %d", records[i].Position, after)
 			damage.Suspect(l.db.Path(), err)
 			return err
 		}
-		after = page[i].Position
+		after = records[i].Position
 	}
 	return nil
 }
 
-// checkSums compares every event with its checksum.
-func checkSums(ctx context.Context, q store.Querier) (string, error) {
-	checked, changed, err := damage.CheckEvents(ctx, q)
+// verifyChecksums compares every event with its checksum.
+func verifyChecksums(ctx context.Context, q store.Querier) (string, error) {
+	checkedCount, damagedPositions, err := damage.CheckEvents(ctx, q)
 	if err != nil {
 		return "", err
 	}
 
-	if len(changed) > 0 {
+	if len(damagedPositions) > 0 {
 		return "", damage.Errorf("%s changed on the disk, the first at position %d",
-			human.Count(int64(len(changed)), "event has", "events have"), changed[0])
+			human.Count(int64(len(damagedPositions)), "event has", "events have"), damagedPositions[0])
 	}
-	return human.Count(checked, "event matches its checksum", "events match their checksums"), nil
+	return human.Count(checkedCount, "event matches its checksum", "events match their checksums"), nil
 }

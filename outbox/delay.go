@@ -22,33 +22,33 @@ const WaitsForTime = "waits for its time"
 
 // headersWithNotBefore validates an event's delay, and returns its headers including not_before.
 // The caller may set either the field NotBefore or the header, but not both.
-func withNotBefore(e *Event, now time.Time) (map[string]string, error) {
-	headerValue, hasHeader := e.Headers[NotBefore]
-	hasField := !e.NotBefore.IsZero()
+func headersWithNotBefore(event *Event, now time.Time) (map[string]string, error) {
+	headerValue, hasHeader := event.Headers[NotBefore]
+	hasField := !event.NotBefore.IsZero()
 	if !hasHeader && !hasField {
-		return e.Headers, nil
+		return event.Headers, nil
 	}
 	if hasHeader && hasField {
-		return nil, refuse("Headers", headerValue, "is given for %s, but NotBefore is set too; set only one", NotBefore)
+		return nil, invalidField("Headers", headerValue, "is given for %s, but NotBefore is set too; set only one", NotBefore)
 	}
 
-	notBefore := e.NotBefore
+	notBefore := event.NotBefore
 	if hasHeader {
 		var err error
 		if notBefore, err = time.Parse(time.RFC3339Nano, headerValue); err != nil {
-			return nil, refuse("Headers", headerValue,
+			return nil, invalidField("Headers", headerValue,
 				"is not an RFC 3339 time, as %s needs; write it like 2027-01-31T10:00:00Z", NotBefore)
 		}
 	}
 	if notBefore.After(now.Add(MaxDelay)) {
-		return nil, refuse("NotBefore", notBefore.Format(time.RFC3339), "lies more than %v in the future", MaxDelay)
+		return nil, invalidField("NotBefore", notBefore.Format(time.RFC3339), "lies more than %v in the future", MaxDelay)
 	}
 	if hasHeader {
-		return e.Headers, nil
+		return event.Headers, nil
 	}
 
 	headers := map[string]string{NotBefore: notBefore.UTC().Format(time.RFC3339Nano)}
-	maps.Copy(headers, e.Headers)
+	maps.Copy(headers, event.Headers)
 	return headers, nil
 }
 
@@ -60,46 +60,46 @@ func (r *Record) NotBefore() (time.Time, error) {
 		return time.Time{}, nil
 	}
 
-	h, err := r.Headers()
+	headers, err := r.Headers()
 	if err != nil {
 		return time.Time{}, err
 	}
-	if h[NotBefore] == "" {
+	if headers[NotBefore] == "" {
 		return time.Time{}, nil
 	}
 
-	at, err := time.Parse(time.RFC3339Nano, h[NotBefore])
+	notBefore, err := time.Parse(time.RFC3339Nano, headers[NotBefore])
 	if err != nil {
 		return time.Time{}, fmt.Errorf("header %s of event %s at position %d: %w", NotBefore, r.EventID, r.Position, err)
 	}
-	return at.UTC(), nil
+	return notBefore.UTC(), nil
 }
 
 // Wait returns the time left from now until the event's NotBefore time. The result is 0
 // or less if the event is due. An event with an invalid not_before header counts as due,
 // so that a consumer gets the event and reports the error.
 func (r *Record) Wait(now time.Time) time.Duration {
-	at, err := r.NotBefore()
+	notBefore, err := r.NotBefore()
 	if err != nil {
 		return 0
 	}
-	if at.IsZero() {
+	if notBefore.IsZero() {
 		return 0
 	}
 
 	// The database stores microseconds, and must agree with this result on whether the event is due.
-	return at.Truncate(time.Microsecond).Sub(now)
+	return notBefore.Truncate(time.Microsecond).Sub(now)
 }
 
 // DueAt returns the earliest time at which the event could be delivered, which is the
 // later of its CreatedAt and its NotBefore time.
 func (r *Record) DueAt() time.Time {
-	at, err := r.NotBefore()
+	notBefore, err := r.NotBefore()
 	if err != nil {
 		return r.CreatedAt
 	}
-	if at.After(r.CreatedAt) {
-		return at
+	if notBefore.After(r.CreatedAt) {
+		return notBefore
 	}
 	return r.CreatedAt
 }

@@ -73,9 +73,9 @@ func TestNotBefore(t *testing.T) {
 	}
 }
 
-// TestNotBeforeFromAnotherNow: a handler that is called again counts the time from
+// TestHandlerRepeatIgnoresNotBefore: a handler that is called again counts the time from
 // another now, and finds its event. Under an id of the caller's it is another event.
-func TestNotBeforeFromAnotherNow(t *testing.T) {
+func TestHandlerRepeatIgnoresNotBefore(t *testing.T) {
 	db, log := open(t, store.Options{})
 	input := outbox.Record{EventID: db.NewID(), CreatedAt: time.Now()}
 	e := event("a")

@@ -144,9 +144,9 @@ func TestUndoneAndAppendedAgain(t *testing.T) {
 	}
 }
 
-// TestOtherwiseAfterAFailure: what a handler appends instead of an event that was
+// TestDifferentEventAfterARollbackIsNew: what a handler appends instead of an event that was
 // undone is another event, also where only the payload differs.
-func TestOtherwiseAfterAFailure(t *testing.T) {
+func TestDifferentEventAfterARollbackIsNew(t *testing.T) {
 	db, log := open(t, store.Options{Synchronous: "NORMAL"})
 	input := outbox.Record{EventID: db.NewID(), CreatedAt: time.Now()}
 	for range 2 { // the second call does the same, and appends nothing new
@@ -166,9 +166,9 @@ func TestOtherwiseAfterAFailure(t *testing.T) {
 	require.EqualValues(t, 1, head)
 }
 
-// TestCause: what a consumer appends names its input as the cause, unless the
+// TestCausationAndCorrelationHeaders: what a consumer appends names its input as the cause, unless the
 // handler names another, and belongs to whatever the input belonged to.
-func TestCause(t *testing.T) {
+func TestCausationAndCorrelationHeaders(t *testing.T) {
 	db, log := open(t, store.Options{Synchronous: "NORMAL"})
 	input := func(headers string) outbox.Record {
 		return outbox.Record{EventID: ulid.Make().String(), CreatedAt: time.Now(), RawHeaders: headers}
@@ -251,8 +251,8 @@ func TestRandomCallsOfAHandler(t *testing.T) {
 	}
 }
 
-// TestNumberedIDsStay pins an id that released versions have stored.
-func TestNumberedIDsStay(t *testing.T) {
+// TestLegacyDerivedIDsAreStable pins an id that released versions have stored.
+func TestLegacyDerivedIDsAreStable(t *testing.T) {
 	in := derivedid.Input{Consumer: "billing", EventID: "01ARZ3NDEKTSV4RRFFQ69G5FAV", CreatedAt: time.UnixMilli(1700000000000)}
 	require.Equal(t, "01HF7YAT00Z5SGT53726BWR12K", in.Numbered(1))
 }

@@ -77,7 +77,7 @@ func (e *SchemaError) Error() string {
 func (e *SchemaError) Unwrap() error { return ErrInvalidEvent }
 
 // invalidField returns an *InvalidEventError. format and args give its Reason.
-func refuse(field, value, format string, args ...any) error {
+func invalidField(field, value, format string, args ...any) error {
 	const maxValueBytes = 64
 	if len(value) > maxValueBytes {
 		value = value[:maxValueBytes] + "…"

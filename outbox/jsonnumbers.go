@@ -14,12 +14,12 @@ import (
 // decodeExact is like json.Unmarshal, but never rounds a number that it decodes into an interface
 // value. Such a number becomes a float64 if that is exact, and a json.Number otherwise.
 func decodeExact(payload []byte, into any) error {
-	d := json.NewDecoder(bytes.NewReader(payload))
-	d.UseNumber()
-	if err := d.Decode(into); err != nil {
+	decoder := json.NewDecoder(bytes.NewReader(payload))
+	decoder.UseNumber()
+	if err := decoder.Decode(into); err != nil {
 		return err
 	}
-	if _, err := d.Token(); err != io.EOF {
+	if _, err := decoder.Token(); err != io.EOF {
 		return errors.New("unexpected data after the JSON value")
 	}
 
@@ -31,7 +31,7 @@ func decodeExact(payload []byte, into any) error {
 // float64, if that is exact. It skips values that have their own UnmarshalJSON method.
 func numbersToFloats(v reflect.Value) {
 	if v.CanAddr() && v.Addr().CanInterface() {
-		if _, own := v.Addr().Interface().(json.Unmarshaler); own {
+		if _, isUnmarshaler := v.Addr().Interface().(json.Unmarshaler); isUnmarshaler {
 			return
 		}
 	}
@@ -54,7 +54,7 @@ func numbersToFloats(v reflect.Value) {
 		}
 	case reflect.Struct:
 		for i := range v.NumField() {
-			if f := v.Type().Field(i); f.IsExported() || f.Anonymous {
+			if field := v.Type().Field(i); field.IsExported() || field.Anonymous {
 				numbersToFloats(v.Field(i))
 			}
 		}
@@ -85,15 +85,15 @@ func isScalar(t reflect.Type) bool {
 }
 
 // isExact reports whether encoding float as JSON gives a number with the same value as number.
-func isExact(n json.Number, f float64) bool {
+func isExact(number json.Number, float float64) bool {
 	// A tiny number such as 1e-999999 also becomes 0. Check only its mantissa, because big.Rat
 	// would need a million digits for it.
-	if f == 0 {
-		mantissa, _, _ := strings.Cut(strings.ToLower(string(n)), "e")
+	if float == 0 {
+		mantissa, _, _ := strings.Cut(strings.ToLower(string(number)), "e")
 		return !strings.ContainsAny(mantissa, "123456789")
 	}
 
-	before, ok := new(big.Rat).SetString(string(n))
-	after, _ := new(big.Rat).SetString(strconv.FormatFloat(f, 'e', -1, 64))
-	return ok && before.Cmp(after) == 0
+	original, ok := new(big.Rat).SetString(string(number))
+	roundTripped, _ := new(big.Rat).SetString(strconv.FormatFloat(float, 'e', -1, 64))
+	return ok && original.Cmp(roundTripped) == 0
 }

@@ -232,8 +232,8 @@ func TestAppendSameID(t *testing.T) {
 	require.Len(t, rows, 2)
 }
 
-// TestAppendSameIDByAnotherClock: the clock is set back, and the event is still known.
-func TestAppendSameIDByAnotherClock(t *testing.T) {
+// TestAppendSameIDAfterAClockChange: the clock is set back, and the event is still known.
+func TestAppendSameIDAfterAClockChange(t *testing.T) {
 	now := noon.Add(24 * time.Hour)
 	db, log := open(t, store.Options{Now: func() time.Time { return now }})
 	e := event("1")

@@ -48,10 +48,10 @@ func OpenMirror(ctx context.Context, db *store.DB, logID string) (*Log, error) {
 		if err := becomeMirror(ctx, tx, logID); err != nil {
 			return err
 		}
-		if err := guardMirror(ctx, tx); err != nil {
+		if err := installMirrorTriggers(ctx, tx); err != nil {
 			return err
 		}
-		return linkAll(ctx, tx)
+		return linkAllLateEvents(ctx, tx)
 	})
 	if err != nil {
 		return nil, fmt.Errorf("open %s as a mirror of log %s: %w", db.Path(), logID, err)
@@ -65,7 +65,7 @@ func becomeMirror(ctx context.Context, tx *store.Tx, logID string) error {
 	const query = `
 		SELECT
 			log_id,
-			` + isMirror + `,
+			` + sqlIsMirror + `,
 			pruned_through > 0
 				OR EXISTS (SELECT 1 FROM outbox)
 				OR EXISTS (SELECT 1 FROM outlog_relay WHERE token > 0)
@@ -73,15 +73,15 @@ func becomeMirror(ctx context.Context, tx *store.Tx, logID string) error {
 		FROM outlog_meta`
 
 	var currentID string
-	var is, isUsed bool
-	if err := tx.QueryRowContext(ctx, query).Scan(&currentID, &is, &isUsed); err != nil {
+	var isMirror, isUsed bool
+	if err := tx.QueryRowContext(ctx, query).Scan(&currentID, &isMirror, &isUsed); err != nil {
 		return err
 	}
 
 	switch {
-	case is && currentID == logID:
+	case isMirror && currentID == logID:
 		return nil
-	case is:
+	case isMirror:
 		return fmt.Errorf("%w: this database mirrors log %s; give each mirror its own database", ErrMirror, currentID)
 	case isUsed:
 		return fmt.Errorf("%w: this database holds a log of its own, %s; a mirror needs an empty database",
@@ -94,11 +94,11 @@ func becomeMirror(ctx context.Context, tx *store.Tx, logID string) error {
 	return err
 }
 
-const isMirror = `EXISTS (SELECT 1 FROM outlog_relay WHERE name = 'mirror')`
+const sqlIsMirror = `EXISTS (SELECT 1 FROM outlog_relay WHERE name = 'mirror')`
 
 // mirrorTriggers replace the log's triggers of the same names. Their text is compared with the
 // stored schema.
-var mirrorGuards = map[string]string{
+var mirrorTriggers = map[string]string{
 	"outbox_before_insert": `CREATE TRIGGER outbox_before_insert BEFORE INSERT ON outbox
 BEGIN
     SELECT RAISE(ABORT, 'outlog: this database is a mirror: append to the log that it mirrors')
@@ -124,19 +124,19 @@ END`,
 
 // installMirrorTriggers creates those of the mirror's triggers that are missing or different. It runs
 // at every open, because a migration may have replaced them.
-func guardMirror(ctx context.Context, tx *store.Tx) error {
+func installMirrorTriggers(ctx context.Context, tx *store.Tx) error {
 	const query = `SELECT sql FROM sqlite_schema WHERE type = 'trigger' AND name = ?`
 
-	for name, want := range mirrorGuards {
-		var have string
-		if _, err := store.Found(tx.QueryRowContext(ctx, query, name), &have); err != nil {
+	for name, definition := range mirrorTriggers {
+		var storedDefinition string
+		if _, err := store.Found(tx.QueryRowContext(ctx, query, name), &storedDefinition); err != nil {
 			return err
 		}
-		if strings.TrimSpace(have) == want {
+		if strings.TrimSpace(storedDefinition) == definition {
 			continue
 		}
 
-		if _, err := tx.ExecContext(ctx, `DROP TRIGGER IF EXISTS `+name+`; `+want); err != nil {
+		if _, err := tx.ExecContext(ctx, `DROP TRIGGER IF EXISTS `+name+`; `+definition); err != nil {
 			return err
 		}
 	}
@@ -174,7 +174,7 @@ type Known struct {
 // event before r on the stream.
 //
 // For package mirror of this module.
-func (l *Log) Known(ctx context.Context, tx *store.Tx, r *Record, prev int64) (k Known, err error) {
+func (l *Log) Known(ctx context.Context, tx *store.Tx, r *Record, prev int64) (known Known, err error) {
 	const query = `
 		SELECT
 			r.event_id,
@@ -194,14 +194,14 @@ func (l *Log) Known(ctx context.Context, tx *store.Tx, r *Record, prev int64) (k
 		FROM outlog_relay r, outlog_meta m
 		WHERE r.name = 'mirror'`
 
-	var newest, version int64
+	var prunedCreatedAt, lastVersion int64
 	row := tx.QueryRowContext(ctx, query, r.Position, r.EventID, prev, r.AggregateType, r.AggregateID)
-	err = row.Scan(&k.EventID, &k.Seq, &k.Head, &k.Pruned, &newest, &version,
-		&k.Holds, &k.HeldAt, &k.Before)
+	err = row.Scan(&known.EventID, &known.Seq, &known.Head, &known.Pruned, &prunedCreatedAt, &lastVersion,
+		&known.Holds, &known.HeldAt, &known.Before)
 
-	k.Ahead = r.AggregateVersion > version
-	k.Newer = r.CreatedAt.UnixMicro() > newest
-	return k, err
+	known.Ahead = r.AggregateVersion > lastVersion
+	known.Newer = r.CreatedAt.UnixMicro() > prunedCreatedAt
+	return known, err
 }
 
 // Place returns the mirror's cursor in the stream. begun is false until the mirror has
@@ -240,11 +240,11 @@ func (l *Log) Import(ctx context.Context, tx *store.Tx, r *Record, p Place) erro
 		return err
 	}
 
-	_, aggregateHead, err := lastOf(ctx, tx, r.AggregateType, r.AggregateID)
+	_, aggregateHead, err := readAggregateHead(ctx, tx, r.AggregateType, r.AggregateID)
 	if err != nil {
 		return err
 	}
-	const insert = `INSERT INTO outbox (` + columns + `) VALUES (?, ?, ?, ?, ?, ?, ?, ?, ?, coalesce(?, x''), ?, ?)`
+	const insert = `INSERT INTO outbox (` + recordColumns + `) VALUES (?, ?, ?, ?, ?, ?, ?, ?, ?, coalesce(?, x''), ?, ?)`
 	_, err = tx.ExecContext(ctx, insert,
 		r.Position, r.EventID, r.AggregateType, r.AggregateID, r.AggregateVersion, aggregateHead,
 		r.Type, r.SchemaVersion, r.ContentType, r.Payload, r.RawHeaders, r.CreatedAt.UnixMicro())
@@ -254,7 +254,7 @@ func (l *Log) Import(ctx context.Context, tx *store.Tx, r *Record, p Place) erro
 
 	isLateInAggregate := aggregateHead > r.Position
 	if isLateInAggregate {
-		if err := link(ctx, tx, r.Position, aggregateHead); err != nil {
+		if err := linkLateEvent(ctx, tx, r.Position, aggregateHead); err != nil {
 			return err
 		}
 	}
@@ -265,7 +265,7 @@ func (l *Log) Import(ctx context.Context, tx *store.Tx, r *Record, p Place) erro
 // linkLateEvent inserts the event at position into its aggregate's history, which is a list linked
 // by previous_position. It walks back from laterPosition, which is any later event of the aggregate,
 // and reads one row for each event in between.
-func link(ctx context.Context, tx *store.Tx, position, laterPosition int64) error {
+func linkLateEvent(ctx context.Context, tx *store.Tx, position, laterPosition int64) error {
 	const findNeighbours = `
 		WITH RECURSIVE chain (at, previous) AS (
 			SELECT position, previous_position FROM outbox WHERE position = ?2
@@ -295,7 +295,7 @@ func link(ctx context.Context, tx *store.Tx, position, laterPosition int64) erro
 
 // linkAllLateEvents links the late events that an older release has left out of their aggregates'
 // histories. It scans the whole log, at about 0.1 µs for each event.
-func linkAll(ctx context.Context, tx *store.Tx) error {
+func linkAllLateEvents(ctx context.Context, tx *store.Tx) error {
 	type unlinkedEvent struct{ position, laterPosition int64 }
 	scan := func(rows *sql.Rows, event *unlinkedEvent) error {
 		return rows.Scan(&event.position, &event.laterPosition)
@@ -308,7 +308,7 @@ func linkAll(ctx context.Context, tx *store.Tx) error {
 	}
 
 	for _, event := range events {
-		if err := link(ctx, tx, event.position, event.laterPosition); err != nil {
+		if err := linkLateEvent(ctx, tx, event.position, event.laterPosition); err != nil {
 			return err
 		}
 	}

@@ -73,9 +73,9 @@ func TestPruneKeepsWhatIsNeeded(t *testing.T) {
 	}
 }
 
-// TestPruneTakesTheOldest: not events that are gone already, nor any out of the
+// TestPruneAcceptsOnlyTheOldestEvents: not events that are gone already, nor any out of the
 // middle.
-func TestPruneTakesTheOldest(t *testing.T) {
+func TestPruneAcceptsOnlyTheOldestEvents(t *testing.T) {
 	db, log := open(t, store.Options{})
 	for i := range 6 {
 		_, err := add(t, db, log, event(fmt.Sprint(i)))
@@ -96,10 +96,10 @@ func TestPruneTakesTheOldest(t *testing.T) {
 	require.Equal(t, events[2:], left)
 }
 
-// TestPrunedIDIsNotTakenForNew: a client's clock may be ahead of the log's. When its event
+// TestPrunedIDFromAFastClockIsRefused: a client's clock may be ahead of the log's. When its event
 // is pruned, its id is refused, by Append and by SQL, and no other id is refused because
 // of it.
-func TestPrunedIDIsNotTakenForNew(t *testing.T) {
+func TestPrunedIDFromAFastClockIsRefused(t *testing.T) {
 	now := time.Now()
 	db, log := open(t, store.Options{Now: func() time.Time { return now }})
 	id := func(in time.Duration) string {

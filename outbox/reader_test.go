@@ -125,9 +125,9 @@ func TestReader(t *testing.T) {
 	require.Empty(t, rest(t, log.NewReader(0, outbox.Filter{Aggregate: outbox.Aggregate{Type: "a", ID: "1"}})))
 }
 
-// TestReaderOfAnotherPast: the log was restored from a backup, and a client comes back
+// TestReaderRefusesACursorBeyondTheHead: the log was restored from a backup, and a client comes back
 // with a position that the log has never reached.
-func TestReaderOfAnotherPast(t *testing.T) {
+func TestReaderRefusesACursorBeyondTheHead(t *testing.T) {
 	db, log := open(t, store.Options{})
 	_, err := add(t, db, log, event("1"), event("2"))
 	require.NoError(t, err)

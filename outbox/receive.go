@@ -63,31 +63,31 @@ type Receipt struct {
 // versions. An event costs two statements.
 //
 // For packages internal/fleet/headquarters and internal/source/intake of this module.
-func (l *Log) Receive(ctx context.Context, tx Execer, e Received) (r Receipt, err error) {
+func (l *Log) Receive(ctx context.Context, tx Execer, received Received) (receipt Receipt, err error) {
 	if l.admit != nil {
 		if err := l.admit(ctx); err != nil {
-			return r, err
+			return receipt, err
 		}
 	}
 
-	now, err := l.begin(ctx, tx)
+	now, err := l.beginAppend(ctx, tx)
 	if err != nil {
-		return r, err
+		return receipt, err
 	}
-	if r, err = l.receive(ctx, tx, e, now); err != nil {
-		return Receipt{}, fmt.Errorf("receive event (%s %s): %w", e.Type, e.ID, err)
+	if receipt, err = l.receive(ctx, tx, received, now); err != nil {
+		return Receipt{}, fmt.Errorf("receive event (%s %s): %w", received.Type, received.ID, err)
 	}
-	return r, nil
+	return receipt, nil
 }
 
-func (l *Log) receive(ctx context.Context, tx Execer, e Received, now time.Time) (r Receipt, err error) {
-	if e.ID == "" {
-		return r, refuse("ID", "", "is empty; a received event needs the ID that its source gave it")
+func (l *Log) receive(ctx context.Context, tx Execer, received Received, now time.Time) (receipt Receipt, err error) {
+	if received.ID == "" {
+		return receipt, invalidField("ID", "", "is empty; a received event needs the ID that its source gave it")
 	}
 
-	ownHeaders, originHeaders := e.splitHeaders()
-	e.Headers = ownHeaders
-	event, err := l.prepare(e.Event, originHeaders, now)
+	ownHeaders, originHeaders := received.splitHeaders()
+	received.Headers = ownHeaders
+	event, err := l.prepare(received.Event, originHeaders, now)
 	if err != nil {
 		return Receipt{}, err
 	}

@@ -33,9 +33,9 @@ func receive(t *testing.T, db *store.DB, log *outbox.Log, events ...outbox.Recei
 	return out, err
 }
 
-// TestReceiveTakesAnyTime: a source may have been away for weeks, and its clock may be
+// TestReceiveAcceptsAnyTimestamp: a source may have been away for weeks, and its clock may be
 // anywhere. Its events get versions of this log, which keeps its own time.
-func TestReceiveTakesAnyTime(t *testing.T) {
+func TestReceiveAcceptsAnyTimestamp(t *testing.T) {
 	db, log := open(t, store.Options{})
 	_, err := add(t, db, log, event("a"))
 	require.NoError(t, err)
@@ -54,8 +54,8 @@ func TestReceiveTakesAnyTime(t *testing.T) {
 	}
 }
 
-// TestReceiveAgain: what is here already is passed over, and the rest is appended.
-func TestReceiveAgain(t *testing.T) {
+// TestReceiveSkipsDuplicates: what is here already is passed over, and the rest is appended.
+func TestReceiveSkipsDuplicates(t *testing.T) {
 	db, log := open(t, store.Options{})
 	first, second, other := received("a", time.Now()), received("b", time.Now()), received("a", time.Now())
 	_, err := receive(t, db, log, first)
@@ -98,8 +98,8 @@ func TestReceiveRefusesWhatAppendDoes(t *testing.T) {
 	require.ErrorIs(t, err, outbox.ErrTx)
 }
 
-// TestAddedHeadersAreNotMeasured: an event that its source could append can be received.
-func TestAddedHeadersAreNotMeasured(t *testing.T) {
+// TestOriginHeadersAreExemptFromLimits: an event that its source could append can be received.
+func TestOriginHeadersAreExemptFromLimits(t *testing.T) {
 	db, log := open(t, store.Options{})
 	e := received("a", time.Now())
 	e.Headers = map[string]string{"k": strings.Repeat("x", outbox.MaxHeaderBytes-len(`{"k":""}`))}

@@ -38,12 +38,12 @@ type Schema struct {
 
 // Registry contains the schema versions of event types. Events of a type that is not
 // registered are not validated. A Registry is immutable and safe for concurrent use.
-type Registry struct{ types map[string][]version }
+type Registry struct{ types map[string][]compiledSchema }
 
 // compiledSchema is a registered Schema with its compiled JSON Schema.
-type version struct {
+type compiledSchema struct {
 	Schema
-	compiled *jsonschema.Schema // It is nil if payloads are not validated.
+	validator *jsonschema.Schema // It is nil if payloads are not validated.
 }
 
 // NewRegistry returns a registry of these schemas, in any order.
@@ -51,21 +51,21 @@ type version struct {
 // It returns ErrInvalidSchema for an invalid name or version, a duplicate version, a gap
 // between versions, or a JSON Schema that does not compile.
 func NewRegistry(schemas ...Schema) (*Registry, error) {
-	r := &Registry{types: map[string][]version{}}
-	for _, s := range schemas {
-		compiled, err := compile(s)
+	r := &Registry{types: map[string][]compiledSchema{}}
+	for _, schema := range schemas {
+		validator, err := compileSchema(schema)
 		if err != nil {
-			return nil, fmt.Errorf("%w: %s version %d: %w", ErrInvalidSchema, s.Type, s.Version, err)
+			return nil, fmt.Errorf("%w: %s version %d: %w", ErrInvalidSchema, schema.Type, schema.Version, err)
 		}
-		r.types[s.Type] = append(r.types[s.Type], version{s, compiled})
+		r.types[schema.Type] = append(r.types[schema.Type], compiledSchema{schema, validator})
 	}
 
-	for t, list := range r.types {
-		slices.SortFunc(list, func(a, b version) int { return a.Version - b.Version })
-		for i, v := range list {
-			if want := list[0].Version + i; v.Version != want {
+	for eventType, versions := range r.types {
+		slices.SortFunc(versions, func(a, b compiledSchema) int { return a.Version - b.Version })
+		for i, schema := range versions {
+			if want := versions[0].Version + i; schema.Version != want {
 				return nil, fmt.Errorf("%w: %s has version %d where %d is expected; "+
-					"register each version once, without gaps", ErrInvalidSchema, t, v.Version, want)
+					"register each version once, without gaps", ErrInvalidSchema, eventType, schema.Version, want)
 			}
 		}
 	}
@@ -73,29 +73,29 @@ func NewRegistry(schemas ...Schema) (*Registry, error) {
 }
 
 // compileSchema checks a Schema, and compiles its JSON Schema. It returns nil if there is none.
-func compile(s Schema) (*jsonschema.Schema, error) {
-	if err := checkName("Type", s.Type, MaxNameBytes); err != nil {
+func compileSchema(schema Schema) (*jsonschema.Schema, error) {
+	if err := checkName("Type", schema.Type, MaxNameBytes); err != nil {
 		return nil, err
 	}
-	if s.Version < 1 || s.Version > maxSchemaVersion {
+	if schema.Version < 1 || schema.Version > maxSchemaVersion {
 		return nil, fmt.Errorf("versions are 1 to %d", maxSchemaVersion)
 	}
-	if s.JSONSchema == "" {
+	if schema.JSONSchema == "" {
 		return nil, nil
 	}
 
-	document, err := jsonschema.UnmarshalJSON(strings.NewReader(s.JSONSchema))
+	document, err := jsonschema.UnmarshalJSON(strings.NewReader(schema.JSONSchema))
 	if err != nil {
 		return nil, err
 	}
 
 	const url = "outlog:schema"
-	c := jsonschema.NewCompiler()
-	c.UseLoader(jsonschema.SchemeURLLoader{}) // An empty loader forbids references to other documents.
-	if err := c.AddResource(url, document); err != nil {
+	compiler := jsonschema.NewCompiler()
+	compiler.UseLoader(jsonschema.SchemeURLLoader{}) // An empty loader forbids references to other documents.
+	if err := compiler.AddResource(url, document); err != nil {
 		return nil, err
 	}
-	return c.Compile(url)
+	return compiler.Compile(url)
 }
 
 // Upcaster builds a function for Schema.Upcast from convert, which works on decoded
@@ -127,81 +127,81 @@ func (r *Registry) Upcast(e *Record) (Record, error) {
 	if !r.Has(e.Type) {
 		return *e, nil
 	}
-	list, err := r.from(e.Type, e.SchemaVersion)
+	versions, err := r.versionsFrom(e.Type, e.SchemaVersion)
 	if err != nil {
 		return *e, err
 	}
 
-	out := *e
-	for _, v := range list[1:] {
-		out.SchemaVersion = v.Version
-		if v.Upcast == nil {
+	result := *e
+	for _, schema := range versions[1:] {
+		result.SchemaVersion = schema.Version
+		if schema.Upcast == nil {
 			continue
 		}
 
 		// The upcaster gets a copy, because other goroutines share the record.
-		payload, err := v.Upcast(bytes.Clone(out.Payload))
+		payload, err := schema.Upcast(bytes.Clone(result.Payload))
 		if err != nil {
-			return *e, fmt.Errorf("upcast %s %s to version %d: %w", e.Type, e.EventID, v.Version, err)
+			return *e, fmt.Errorf("upcast %s %s to version %d: %w", e.Type, e.EventID, schema.Version, err)
 		}
-		out.Payload = payload
+		result.Payload = payload
 	}
-	return out, nil
+	return result, nil
 }
 
 // versionsFrom returns the schemas of a registered type, from the given version to the newest.
-func (r *Registry) from(eventType string, v int) ([]version, error) {
-	list := r.types[eventType]
-	at := v - list[0].Version
-	if at < 0 || at >= len(list) {
+func (r *Registry) versionsFrom(eventType string, version int) ([]compiledSchema, error) {
+	versions := r.types[eventType]
+	index := version - versions[0].Version
+	if index < 0 || index >= len(versions) {
 		return nil, fmt.Errorf("%w: %s is of version %d, this program knows %d to %d", ErrUnknownVersion,
-			eventType, v, list[0].Version, list[len(list)-1].Version)
+			eventType, version, versions[0].Version, versions[len(versions)-1].Version)
 	}
-	return list[at:], nil
+	return versions[index:], nil
 }
 
 // newestVersion returns a type's highest schema version, or 0 if the type is not registered.
-func (r *Registry) newest(eventType string) int {
+func (r *Registry) newestVersion(eventType string) int {
 	if !r.Has(eventType) {
 		return 0
 	}
-	list := r.types[eventType]
-	return list[len(list)-1].Version
+	versions := r.types[eventType]
+	return versions[len(versions)-1].Version
 }
 
 // validate checks an event's payload against the JSON Schema of its type and version, if it has one.
-func (r *Registry) check(e *Event) error {
-	if !r.Has(e.Type) {
+func (r *Registry) validate(event *Event) error {
+	if !r.Has(event.Type) {
 		return nil
 	}
 
-	list, err := r.from(e.Type, e.SchemaVersion)
+	versions, err := r.versionsFrom(event.Type, event.SchemaVersion)
 	if err != nil {
 		return err
 	}
-	if list[0].compiled == nil {
+	if versions[0].validator == nil {
 		return nil
 	}
 
-	if !mediatype.IsJSON(e.ContentType) {
-		return refuse("ContentType", e.ContentType, "is not JSON, which the schema of %s describes", e.Type)
+	if !mediatype.IsJSON(event.ContentType) {
+		return invalidField("ContentType", event.ContentType, "is not JSON, which the schema of %s describes", event.Type)
 	}
-	payload, err := jsonschema.UnmarshalJSON(bytes.NewReader(e.Payload))
+	payload, err := jsonschema.UnmarshalJSON(bytes.NewReader(event.Payload))
 	if err != nil {
 		return err
 	}
-	if path, found := longNumber(payload); found {
+	if path, found := findHugeNumber(payload); found {
 		return &SchemaError{
-			Type:    e.Type,
-			Version: e.SchemaVersion,
-			Field:   pointer(path),
-			Reason:  fmt.Sprintf("is a number with more than %d digits", maxDigits),
+			Type:    event.Type,
+			Version: event.SchemaVersion,
+			Field:   jsonPointer(path),
+			Reason:  fmt.Sprintf("is a number with more than %d digits", maxNumberDigits),
 		}
 	}
 
-	err = list[0].compiled.Validate(payload)
-	if wrong, ok := errors.AsType[*jsonschema.ValidationError](err); ok {
-		return schemaError(e, wrong)
+	err = versions[0].validator.Validate(payload)
+	if violation, ok := errors.AsType[*jsonschema.ValidationError](err); ok {
+		return newSchemaError(event, violation)
 	}
 	return err
 }
@@ -209,19 +209,19 @@ func (r *Registry) check(e *Event) error {
 // findHugeNumber searches decoded JSON for a number that has more than maxNumberDigits when it is
 // written without an exponent, and returns its path. The validator uses exact arithmetic, so a number
 // such as 1e999999999 could block all writers, or crash the process.
-func longNumber(value any) (path []string, found bool) {
+func findHugeNumber(value any) (path []string, found bool) {
 	switch value := value.(type) {
 	case json.Number:
-		return nil, estimateDigits(value) > maxDigits
+		return nil, estimateDigits(value) > maxNumberDigits
 	case []any:
 		for i, element := range value {
-			if path, found := longNumber(element); found {
+			if path, found := findHugeNumber(element); found {
 				return append([]string{strconv.Itoa(i)}, path...), true
 			}
 		}
 	case map[string]any:
 		for name, element := range value {
-			if path, found := longNumber(element); found {
+			if path, found := findHugeNumber(element); found {
 				return append([]string{name}, path...), true
 			}
 		}
@@ -242,30 +242,30 @@ func estimateDigits(number json.Number) int {
 }
 
 // newSchemaError converts the validator's error. It reports the innermost cause of the first problem.
-func schemaError(e *Event, wrong *jsonschema.ValidationError) error {
-	for len(wrong.Causes) > 0 {
-		wrong = wrong.Causes[0]
+func newSchemaError(event *Event, violation *jsonschema.ValidationError) error {
+	for len(violation.Causes) > 0 {
+		violation = violation.Causes[0]
 	}
 
 	// For a missing or unexpected property, point to the property instead of its object.
-	field := slices.Clone(wrong.InstanceLocation)
-	switch k := wrong.ErrorKind.(type) {
+	path := slices.Clone(violation.InstanceLocation)
+	switch k := violation.ErrorKind.(type) {
 	case *kind.Required:
-		field = append(field, k.Missing[0])
+		path = append(path, k.Missing[0])
 	case *kind.AdditionalProperties:
-		field = append(field, k.Properties[0])
+		path = append(path, k.Properties[0])
 	}
 
 	return &SchemaError{
-		Type:    e.Type,
-		Version: e.SchemaVersion,
-		Field:   pointer(field),
-		Reason:  wrong.ErrorKind.LocalizedString(message.NewPrinter(language.English)),
+		Type:    event.Type,
+		Version: event.SchemaVersion,
+		Field:   jsonPointer(path),
+		Reason:  violation.ErrorKind.LocalizedString(message.NewPrinter(language.English)),
 	}
 }
 
 // jsonPointer formats a path in a JSON document as a JSON Pointer.
-func pointer(tokens []string) string {
+func jsonPointer(tokens []string) string {
 	var b strings.Builder
 	for _, t := range tokens {
 		b.WriteString("/" + strings.NewReplacer("~", "~0", "/", "~1").Replace(t))

@@ -99,8 +99,8 @@ func TestPlainSQLIsChecked(t *testing.T) {
 	}
 }
 
-// TestOneAggregateForEachDriver: some bind 5 as a real number, some as text.
-func TestOneAggregateForEachDriver(t *testing.T) {
+// TestNumericAggregateIDIsTheSameForAllDrivers: some bind 5 as a real number, some as text.
+func TestNumericAggregateIDIsTheSameForAllDrivers(t *testing.T) {
 	db, log := open(t, store.Options{})
 	for _, id := range []any{5, 5.0, "5", int64(9007199254740991), 9007199254740991.0, math.Copysign(0, -1), 0} {
 		require.NoError(t, sqlEvent{aggregate: id}.insert(t, db))

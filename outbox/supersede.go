@@ -16,27 +16,27 @@ import (
 // sqlHasSuperseded is false if a command works on the log of a service older than 0.7.
 const sqlHasSuperseded = `EXISTS (SELECT 1 FROM main.sqlite_schema WHERE name = 'outlog_superseded')`
 
-// sqliteTime excludes the forms that time.Parse accepts and the trigger cannot read, such as a
+// sqliteTimePattern excludes the forms that time.Parse accepts and the trigger cannot read, such as a
 // decimal comma.
-var sqliteTime = regexp.MustCompile(`T\d\d:[\d:.]+(Z|[+-](0\d|1[0-4]):[0-5]\d)$`)
+var sqliteTimePattern = regexp.MustCompile(`T\d\d:[\d:.]+(Z|[+-](0\d|1[0-4]):[0-5]\d)$`)
 
 // headersWithSupersedes returns an event's headers, including outlog_supersedes if Event.Supersedes
 // is set. If the caller has set that header directly, it is validated and kept.
-func withSupersedes(e *Event, now time.Time) (map[string]string, error) {
-	if given, has := e.Headers[private.SupersedesHeader]; has {
-		if !isValidSupersedes(given) {
-			return nil, refuse("Headers", given,
+func headersWithSupersedes(event *Event, now time.Time) (map[string]string, error) {
+	if value, hasHeader := event.Headers[private.SupersedesHeader]; hasHeader {
+		if !isValidSupersedes(value) {
+			return nil, invalidField("Headers", value,
 				"is not an RFC 3339 time, as %s needs; write the current time, like 2027-01-31T10:00:00.123Z",
 				private.SupersedesHeader)
 		}
-		return e.Headers, nil
+		return event.Headers, nil
 	}
-	if !e.Supersedes {
-		return e.Headers, nil
+	if !event.Supersedes {
+		return event.Headers, nil
 	}
 
 	headers := map[string]string{private.SupersedesHeader: now.UTC().Format(time.RFC3339Nano)}
-	maps.Copy(headers, e.Headers)
+	maps.Copy(headers, event.Headers)
 	return headers, nil
 }
 
@@ -44,19 +44,19 @@ func isValidSupersedes(value string) bool {
 	if _, err := time.Parse(time.RFC3339Nano, value); err != nil {
 		return false
 	}
-	return sqliteTime.MatchString(value)
+	return sqliteTimePattern.MatchString(value)
 }
 
 // ignoreSupersedesTime prepares headers for a comparison. A repeated append has a later time, but
 // is the same event.
 func ignoreSupersedesTime(headers map[string]string) {
-	if _, has := headers[private.SupersedesHeader]; has {
+	if _, hasHeader := headers[private.SupersedesHeader]; hasHeader {
 		headers[private.SupersedesHeader] = ""
 	}
 }
 
 // forgetSuperseded deletes the rows of outlog_superseded for events that have been pruned.
-func forgetSuperseded(ctx context.Context, tx *store.Tx, positions string) error {
+func forgetSuperseded(ctx context.Context, tx *store.Tx, positionsJSON string) error {
 	const query = `DELETE FROM outlog_superseded WHERE position IN (SELECT value FROM json_each(?))`
 
 	var hasTable bool
@@ -67,6 +67,6 @@ func forgetSuperseded(ctx context.Context, tx *store.Tx, positions string) error
 		return nil
 	}
 
-	_, err := tx.ExecContext(ctx, query, positions)
+	_, err := tx.ExecContext(ctx, query, positionsJSON)
 	return err
 }

@@ -72,22 +72,22 @@ func TestTailServesWhatWasRead(t *testing.T) {
 // TestTailJoinsPages: a reader that lags gets what others read in small pieces at once,
 // and keeps it while the tail goes on.
 func TestTailJoinsPages(t *testing.T) {
-	var l tail
+	var l tailCache
 	for i := range int64(10) {
 		l.add(3*i, []Record{{Position: 3*i + 1, Payload: []byte("12")}, {Position: 3*i + 3, Payload: []byte("34")}})
 	}
 	l.add(0, []Record{{Position: 1}, {Position: 3}}) // a reader far below
-	require.Equal(t, []int64{4, 6, 7, 9, 10}, positions(l.find(3, Page{Rows: 5})))
-	require.Equal(t, []int64{3, 4, 6, 7}, positions(l.find(2, Page{Through: 8})))
-	require.Equal(t, []int64{3, 4, 6}, positions(l.find(1, Page{Bytes: 5})))
-	found := l.find(0, Page{})
+	require.Equal(t, []int64{4, 6, 7, 9, 10}, positions(l.get(3, Page{Rows: 5})))
+	require.Equal(t, []int64{3, 4, 6, 7}, positions(l.get(2, Page{Through: 8})))
+	require.Equal(t, []int64{3, 4, 6}, positions(l.get(1, Page{Bytes: 5})))
+	found := l.get(0, Page{})
 	require.Len(t, found, 20)
 	_ = append(found, Record{Position: -1})
 	l.add(12, []Record{{Position: 30}, {Position: 31}})
-	require.Equal(t, []int64{30, 31}, positions(l.find(28, Page{})))
+	require.Equal(t, []int64{30, 31}, positions(l.get(28, Page{})))
 	l.add(50, []Record{{Position: 51}})
-	require.Empty(t, l.find(31, Page{}), "position 40 may be there")
-	require.Equal(t, []int64{51}, positions(l.find(50, Page{})))
+	require.Empty(t, l.get(31, Page{}), "position 40 may be there")
+	require.Equal(t, []int64{51}, positions(l.get(50, Page{})))
 }
 
 // TestTailNeverSkips reads at random while events are appended: whatever the
@@ -125,23 +125,23 @@ func TestTailNeverSkips(t *testing.T) {
 }
 
 func TestTailIsBounded(t *testing.T) {
-	var l tail
+	var l tailCache
 	for i := range int64(1000) {
-		l.add(i, []Record{{Position: i + 1, Payload: make([]byte, tailBytes/100-recordBytes)}})
+		l.add(i, []Record{{Position: i + 1, Payload: make([]byte, maxTailBytes/100-recordOverheadBytes)}})
 	}
-	require.Len(t, l.find(900, Page{}), 100)
-	require.Empty(t, l.find(899, Page{}))
-	l.add(1000, []Record{{Position: 1001, Payload: make([]byte, tailBytes)}})
-	require.Empty(t, l.rows)
+	require.Len(t, l.get(900, Page{}), 100)
+	require.Empty(t, l.get(899, Page{}))
+	l.add(1000, []Record{{Position: 1001, Payload: make([]byte, maxTailBytes)}})
+	require.Empty(t, l.records)
 	require.Zero(t, l.bytes)
 	l.add(1001, []Record{{Position: 1002}})
-	require.Equal(t, []int64{1002}, positions(l.find(1001, Page{})))
+	require.Equal(t, []int64{1002}, positions(l.get(1001, Page{})))
 }
 
 // TestPageIsARangeOfRowids pins how the log is read.
 func TestPageIsARangeOfRowids(t *testing.T) {
 	l := open(t)
-	require.Equal(t, []string{"SEARCH outbox USING INTEGER PRIMARY KEY (rowid>? AND rowid<?)"}, testkit.QueryPlan(t, l.db.Reader(), l.selectPage, 1, 2))
+	require.Equal(t, []string{"SEARCH outbox USING INTEGER PRIMARY KEY (rowid>? AND rowid<?)"}, testkit.QueryPlan(t, l.db.Reader(), l.pageQuery, 1, 2))
 }
 
 // TestReadIsPlannedOnce: the relay and the consumers ask for pages of different
@@ -179,6 +179,6 @@ func TestReadAheadKeepsOnePageReady(t *testing.T) {
 	require.NoError(t, err)
 	for range 2 {
 		l.ReadAhead(t.Context(), 3, 3)()
-		require.Equal(t, []int64{4, 5, 6}, positions(l.tail.find(3, Page{})))
+		require.Equal(t, []int64{4, 5, 6}, positions(l.tail.get(3, Page{})))
 	}
 }

@@ -40,11 +40,11 @@ func (l *Log) checkTx(ctx context.Context, tx Execer) error {
 	if _, ok := tx.(interface{ Commit() error }); ok {
 		return nil
 	}
-	in, err := inTransaction(ctx, tx)
+	inTx, err := isInTransaction(ctx, tx)
 	if err != nil {
 		return err
 	}
-	if !in {
+	if !inTx {
 		return fmt.Errorf("%w: %T would commit each statement by itself; begin a transaction", ErrTx, tx)
 	}
 	return nil
@@ -55,18 +55,18 @@ func (l *Log) checkTx(ctx context.Context, tx Execer) error {
 // end of each transaction, and in autocommit mode each statement is a transaction.
 //
 // The caller must have just read a table through q.
-func inTransaction(ctx context.Context, q Execer) (in bool, err error) {
-	const setting = `PRAGMA defer_foreign_keys`
+func isInTransaction(ctx context.Context, q Execer) (inTx bool, err error) {
+	const pragma = `PRAGMA defer_foreign_keys`
 
 	// If the pragma is already on, it has survived the caller's read.
-	if err := q.QueryRowContext(ctx, setting).Scan(&in); err != nil {
-		return in, err
+	if err := q.QueryRowContext(ctx, pragma).Scan(&inTx); err != nil {
+		return inTx, err
 	}
-	if in {
-		return in, nil
+	if inTx {
+		return inTx, nil
 	}
 
-	_, err = q.ExecContext(ctx, setting+` = 1`)
+	_, err = q.ExecContext(ctx, pragma+` = 1`)
 	if errors.Is(err, store.ErrControl) {
 		return true, nil // q wraps the Tx of an Update callback, which may not change settings.
 	}
@@ -76,7 +76,7 @@ func inTransaction(ctx context.Context, q Execer) (in bool, err error) {
 
 	// The pragma must be turned off again even if a read fails.
 	tableErr := q.QueryRowContext(ctx, `SELECT id FROM outlog_meta`).Scan(new(int))
-	pragmaErr := q.QueryRowContext(ctx, setting).Scan(&in)
-	_, resetErr := q.ExecContext(context.WithoutCancel(ctx), setting+` = 0`)
-	return in, errors.Join(tableErr, pragmaErr, resetErr)
+	pragmaErr := q.QueryRowContext(ctx, pragma).Scan(&inTx)
+	_, resetErr := q.ExecContext(context.WithoutCancel(ctx), pragma+` = 0`)
+	return inTx, errors.Join(tableErr, pragmaErr, resetErr)
 }

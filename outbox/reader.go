@@ -26,7 +26,7 @@ type Filter struct {
 	Since time.Time
 }
 
-func (f *Filter) match(r *Record) bool {
+func (f *Filter) matches(r *Record) bool {
 	if f.Type != "" && !typepattern.Match(f.Type, r.Type) {
 		return false
 	}
@@ -45,34 +45,34 @@ func (f *Filter) match(r *Record) bool {
 type Reader struct {
 	log    *Log
 	filter Filter
-	after  int64 // It is the last position that was scanned.
+	cursor int64 // It is the last position that was scanned.
 
 	// With Filter.Aggregate, the reader first returns the aggregate's existing events without
 	// scanning the log. history has their remaining positions. The scan continues at initialHead.
-	past []int64
-	head int64
+	history     []int64
+	initialHead int64
 
 	// initialHorizon is pruned_through at the time when a reader left position 0. Such a reader
 	// has missed nothing below it, although the aggregate's history may have kept events there.
-	horizon int64
+	initialHorizon int64
 
-	begun  bool
-	resume bool // See Log.Resume.
+	isInitialized bool
+	isResumed     bool // See Log.Resume.
 
 	// lateCursor is the id of the last row of outlog_late that the reader has handled.
-	late int64
+	lateCursor int64
 }
 
 // These are the limits of one call of Reader.Next.
 const (
-	readerScan  = 2000
-	readerBytes = 1 << 20
-	readerRows  = 200
+	maxScannedRows  = 2000
+	maxScannedBytes = 1 << 20
+	maxReturnedRows = 200
 )
 
 // NewReader returns a reader of the events after a position. It does no I/O.
 func (l *Log) NewReader(after int64, f Filter) *Reader {
-	return &Reader{log: l, filter: f, after: after}
+	return &Reader{log: l, filter: f, cursor: after}
 }
 
 // Resume is like NewReader, for a client that reconnects after reading up to position
@@ -82,12 +82,12 @@ func (l *Log) NewReader(after int64, f Filter) *Reader {
 //
 // For package ops of this module.
 func (l *Log) Resume(after int64, f Filter) *Reader {
-	return &Reader{log: l, filter: f, after: after, resume: true}
+	return &Reader{log: l, filter: f, cursor: after, isResumed: true}
 }
 
 // Position returns the last position that the reader has scanned. Pass it to NewReader to
 // continue from there.
-func (r *Reader) Position() int64 { return r.after }
+func (r *Reader) Position() int64 { return r.cursor }
 
 // Next returns the next matching events, up to 200 events or about 1 MiB. more is false
 // once the reader has reached the end of the log. more may be true even if found is
@@ -96,34 +96,34 @@ func (r *Reader) Position() int64 { return r.after }
 // Next returns ErrPruned if events after the reader's position are gone. A reader at
 // position 0 starts with the oldest event instead.
 func (r *Reader) Next(ctx context.Context) (found []Record, more bool, err error) {
-	if !r.begun {
-		if err := r.begin(ctx); err != nil {
+	if !r.isInitialized {
+		if err := r.initialize(ctx); err != nil {
 			return nil, false, fmt.Errorf("begin to read the log: %w", err)
 		}
 	}
 
 	page, err := r.readPage(ctx)
 	if err != nil {
-		return nil, false, fmt.Errorf("read log after %d: %w", r.after, err)
+		return nil, false, fmt.Errorf("read log after %d: %w", r.cursor, err)
 	}
 
-	if r.after == 0 {
-		r.horizon = page.prunedThrough
+	if r.cursor == 0 {
+		r.initialHorizon = page.prunedThrough
 	}
-	hasMissedPrunedEvents := r.after < page.prunedThrough && page.prunedThrough > r.horizon
+	hasMissedPrunedEvents := r.cursor < page.prunedThrough && page.prunedThrough > r.initialHorizon
 	if hasMissedPrunedEvents {
 		return nil, false, fmt.Errorf("%w: %d; the log begins after position %d",
-			ErrPruned, r.after, page.prunedThrough)
+			ErrPruned, r.cursor, page.prunedThrough)
 	}
 
 	// Late events come first. The page is then dropped, and the next call reads it again.
-	hasLateEvents := page.lastLateID > r.late
-	if hasLateEvents && len(r.past) == 0 {
-		lateEvents, err := r.missed(ctx, page.lastLateID)
+	hasLateEvents := page.lastLateID > r.lateCursor
+	if hasLateEvents && len(r.history) == 0 {
+		lateEvents, err := r.readLateEvents(ctx, page.lastLateID)
 		if err != nil {
 			return nil, true, err
 		}
-		hasMoreLateEvents := r.late < page.lastLateID
+		hasMoreLateEvents := r.lateCursor < page.lastLateID
 		if len(lateEvents) > 0 || hasMoreLateEvents {
 			return lateEvents, true, nil
 		}
@@ -148,24 +148,24 @@ const firstExtraColumn = 13
 // does not move the cursor.
 func (r *Reader) readPage(ctx context.Context) (readerPage, error) {
 	condition := `position > max(?, (SELECT pruned_through FROM outlog_meta))`
-	var conditionArg any = r.after
-	if len(r.past) > 0 {
-		positionsJSON, _ := json.Marshal(r.past[:min(len(r.past), readerRows)])
+	var conditionArg any = r.cursor
+	if len(r.history) > 0 {
+		positionsJSON, _ := json.Marshal(r.history[:min(len(r.history), maxReturnedRows)])
 		condition = `position IN (SELECT value FROM json_each(?))`
 		conditionArg = string(positionsJSON)
 	}
 
 	// Each row also carries the state of the log, so that both come from the same snapshot.
 	query := `
-		SELECT ` + r.log.checkedColumns() + `, (SELECT pruned_through FROM outlog_meta), ` + r.lastLate() + `
+		SELECT ` + r.log.columnsWithChecksum() + `, (SELECT pruned_through FROM outlog_meta), ` + r.sqlLastLateID() + `
 		FROM outbox
 		WHERE ` + condition + `
 		ORDER BY position
 		LIMIT ?`
 
-	page := readerPage{scannedThrough: r.after}
+	page := readerPage{scannedThrough: r.cursor}
 	hasRows := false
-	matches, _, err := r.scan(ctx, query, []any{conditionArg, int64(readerScan)}, func(values []driver.Value) {
+	matches, _, err := r.scan(ctx, query, []any{conditionArg, int64(maxScannedRows)}, func(values []driver.Value) {
 		hasRows = true
 		page.scannedThrough, _ = values[0].(int64)
 		page.prunedThrough, _ = values[firstExtraColumn].(int64)
@@ -179,7 +179,7 @@ func (r *Reader) readPage(ctx context.Context) (readerPage, error) {
 		return page, nil
 	}
 
-	stateQuery := `SELECT pruned_through, ` + r.lastLate() + ` FROM outlog_meta`
+	stateQuery := `SELECT pruned_through, ` + r.sqlLastLateID() + ` FROM outlog_meta`
 	err = private.Reader(r.log.db).QueryRowContext(ctx, stateQuery).Scan(&page.prunedThrough, &page.lastLateID)
 	return page, err
 }
@@ -192,48 +192,48 @@ func (r *Reader) scan(
 	scannedBytes := 0
 	err = private.Reader(r.log.db).Scan(ctx, query, args, func(values []driver.Value) bool {
 		onRow(values)
-		record := recordOf(values)
+		record := recordFromValues(values)
 
 		// A damaged event's fields may be wrong, so it is filtered only after its repair.
 		isDamaged := record.RawHeaders == damage.Changed
-		if isDamaged || r.filter.match(&record) {
+		if isDamaged || r.filter.matches(&record) {
 			matches = append(matches, record)
 		}
 
 		scannedBytes += len(record.Payload) + len(record.RawHeaders)
-		hitLimit = len(matches) == readerRows || scannedBytes >= readerBytes
+		hitLimit = len(matches) == maxReturnedRows || scannedBytes >= maxScannedBytes
 		return !hitLimit
 	})
 	if err != nil {
 		return nil, false, err
 	}
 
-	if err := r.log.repair(ctx, matches); err != nil {
+	if err := r.log.repairDamaged(ctx, matches); err != nil {
 		return nil, false, err
 	}
-	matches = slices.DeleteFunc(matches, func(record Record) bool { return !r.filter.match(&record) })
+	matches = slices.DeleteFunc(matches, func(record Record) bool { return !r.filter.matches(&record) })
 	return matches, hitLimit, nil
 }
 
 // readLateEvents returns events that a mirror has received at positions that the reader has already
 // passed. It moves r.lateCursor towards lastLateID. Late events ahead of the reader are left to the
 // normal scan.
-func (r *Reader) missed(ctx context.Context, lastLateID int64) ([]Record, error) {
+func (r *Reader) readLateEvents(ctx context.Context, lastLateID int64) ([]Record, error) {
 	query := `
-		SELECT ` + r.log.checkedColumns() + `, id
+		SELECT ` + r.log.columnsWithChecksum() + `, id
 		FROM outlog_late CROSS JOIN outbox USING (position)
 		WHERE id > ? AND id <= ? AND position <= ?
 		ORDER BY id`
 
-	matches, hitLimit, err := r.scan(ctx, query, []any{r.late, lastLateID, r.after}, func(values []driver.Value) {
-		r.late, _ = values[firstExtraColumn].(int64)
+	matches, hitLimit, err := r.scan(ctx, query, []any{r.lateCursor, lastLateID, r.cursor}, func(values []driver.Value) {
+		r.lateCursor, _ = values[firstExtraColumn].(int64)
 	})
 	if err != nil {
 		return nil, fmt.Errorf("read late events: %w", err)
 	}
 
 	if !hitLimit {
-		r.late = lastLateID
+		r.lateCursor = lastLateID
 	}
 	return matches, nil
 }
@@ -241,54 +241,54 @@ func (r *Reader) missed(ctx context.Context, lastLateID int64) ([]Record, error)
 // advance moves the cursor to the last scanned position. Once the aggregate's history is finished,
 // it skips ahead to r.initialHead.
 func (r *Reader) advance(position int64) (hasMoved bool) {
-	if len(r.past) > 0 {
-		firstUnread, _ := slices.BinarySearch(r.past, position+1)
-		r.past = r.past[firstUnread:]
+	if len(r.history) > 0 {
+		firstUnread, _ := slices.BinarySearch(r.history, position+1)
+		r.history = r.history[firstUnread:]
 
-		wasHistoryPruned := position == r.after // The scan has found none of the events.
-		if len(r.past) == 0 || wasHistoryPruned {
-			r.past = nil
-			position = max(position, r.head)
+		wasHistoryPruned := position == r.cursor // The scan has found none of the events.
+		if len(r.history) == 0 || wasHistoryPruned {
+			r.history = nil
+			position = max(position, r.initialHead)
 		}
 	}
 
-	hasMoved = position > r.after
-	r.after = position
+	hasMoved = position > r.cursor
+	r.cursor = position
 	return hasMoved
 }
 
 // sqlLastLateID returns an SQL expression for the highest id in outlog_late, or 0. Only a mirror has
 // late events.
-func (r *Reader) lastLate() string {
-	if r.log.mirror {
+func (r *Reader) sqlLastLateID() string {
+	if r.log.isMirror {
 		return `(SELECT coalesce(max(id), 0) FROM outlog_late)`
 	}
 	return `0`
 }
 
 // beyondHeadError reports a cursor beyond the end of the log. It matches ErrPruned.
-type aheadError struct{ after, head int64 }
+type beyondHeadError struct{ cursor, head int64 }
 
-func (e *aheadError) Error() string {
+func (e *beyondHeadError) Error() string {
 	return fmt.Sprintf("the log ends at position %d and has never reached %d: "+
-		"it was restored from a backup, or replaced", e.head, e.after)
+		"it was restored from a backup, or replaced", e.head, e.cursor)
 }
 
-func (e *aheadError) Unwrap() error { return ErrPruned }
+func (e *beyondHeadError) Unwrap() error { return ErrPruned }
 
 // initialize runs before the first read. It validates the cursor, and uses the filter to skip
 // events that need not be scanned.
-func (r *Reader) begin(ctx context.Context) (err error) {
+func (r *Reader) initialize(ctx context.Context) (err error) {
 	// The head must be read before the aggregate's history. In the opposite order, an event that
 	// is appended in between would be skipped.
-	if r.head, err = r.log.Head(ctx); err != nil {
+	if r.initialHead, err = r.log.Head(ctx); err != nil {
 		return err
 	}
-	if r.after > r.head {
-		return &aheadError{after: r.after, head: r.head}
+	if r.cursor > r.initialHead {
+		return &beyondHeadError{cursor: r.cursor, head: r.initialHead}
 	}
 
-	if r.log.mirror {
+	if r.log.isMirror {
 		if err := r.initLateCursor(ctx); err != nil {
 			return err
 		}
@@ -296,15 +296,15 @@ func (r *Reader) begin(ctx context.Context) (err error) {
 
 	switch {
 	case r.filter.Aggregate != Aggregate{}:
-		err = r.findPast(ctx)
+		err = r.loadHistory(ctx)
 	case !r.filter.Since.IsZero():
-		err = r.findSince(ctx)
+		err = r.seekToSince(ctx)
 	}
 	if err != nil {
 		return err
 	}
 
-	r.begun = true
+	r.isInitialized = true
 	return nil
 }
 
@@ -312,12 +312,12 @@ func (r *Reader) begin(ctx context.Context) (err error) {
 // arrive from now on. A resumed reader also returns those that its client may have missed, which
 // arrived after the log's head had reached the cursor.
 func (r *Reader) initLateCursor(ctx context.Context) error {
-	query := `SELECT coalesce((SELECT min(id) - 1 FROM outlog_late WHERE ? AND head >= ?), ` + r.lastLate() + `)`
-	return private.Reader(r.log.db).QueryRowContext(ctx, query, r.resume, r.after).Scan(&r.late)
+	query := `SELECT coalesce((SELECT min(id) - 1 FROM outlog_late WHERE ? AND head >= ?), ` + r.sqlLastLateID() + `)`
+	return private.Reader(r.log.db).QueryRowContext(ctx, query, r.isResumed, r.cursor).Scan(&r.lateCursor)
 }
 
 // seekToSince moves the cursor past the events that are older than Filter.Since, by binary search.
-func (r *Reader) findSince(ctx context.Context) error {
+func (r *Reader) seekToSince(ctx context.Context) error {
 	const nextEventQuery = `
 		SELECT position, created_at
 		FROM outbox
@@ -326,7 +326,7 @@ func (r *Reader) findSince(ctx context.Context) error {
 		LIMIT 1`
 
 	// The events up to low can be skipped, and those after high are new enough.
-	low, high := r.after, r.head
+	low, high := r.cursor, r.initialHead
 	for low < high {
 		middle := low + (high-low)/2
 
@@ -347,24 +347,24 @@ func (r *Reader) findSince(ctx context.Context) error {
 		}
 	}
 
-	r.after = low
+	r.cursor = low
 	return nil
 }
 
 // loadHistory loads the positions of the filtered aggregate's events after the cursor. If there are
 // none, it moves the cursor to the head of the log.
-func (r *Reader) findPast(ctx context.Context) (err error) {
-	const query = chainSQL + `SELECT at FROM chain WHERE at > ?3 ORDER BY at`
+func (r *Reader) loadHistory(ctx context.Context) (err error) {
+	const query = sqlWithChain + `SELECT at FROM chain WHERE at > ?3 ORDER BY at`
 	scanPosition := func(rows *sql.Rows, position *int64) error { return rows.Scan(position) }
 
 	aggregate := r.filter.Aggregate
-	r.past, err = store.All(ctx, private.Reader(r.log.db), scanPosition, query, aggregate.Type, aggregate.ID, r.after)
+	r.history, err = store.All(ctx, private.Reader(r.log.db), scanPosition, query, aggregate.Type, aggregate.ID, r.cursor)
 	if err != nil {
 		return err
 	}
 
-	if len(r.past) == 0 {
-		r.after = max(r.after, r.head)
+	if len(r.history) == 0 {
+		r.cursor = max(r.cursor, r.initialHead)
 	}
 	return nil
 }

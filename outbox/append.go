@@ -1,0 +1,225 @@
+package outbox
+
+import (
+	"cmp"
+	"context"
+	"database/sql/driver"
+	"fmt"
+	"time"
+
+	"go.opentelemetry.io/otel/trace"
+
+	"outlog/internal/base/observe"
+	"outlog/store"
+)
+
+// Append adds events to the log, in order, in the caller's transaction. They are stored if
+// and only if the transaction commits. The result has one element per event.
+//
+// Append is idempotent. If the log already has an event with the same ID and content,
+// Append returns that event's position and stores nothing. For this comparison, the
+// stored event is converted to the newest schema version, and the traceparent header is
+// ignored.
+//
+// An event that a handler appends without an ID is a repeat if an earlier call of that
+// handler, for the same event, has appended an equal one. This comparison also ignores
+// NotBefore. Any other event is new, and never causes ErrEventConflict. Items that must each
+// count therefore need something in their events that tells them apart.
+//
+// Appended.Repeat reports both kinds of repeat.
+//
+// If ctx has a span, Append sets the traceparent header of each event that has none.
+//
+// Append returns ErrTx if tx is not a transaction on this database, and ErrMirror if the
+// log is a mirror. It refuses a single event with an *InvalidEventError, a *SchemaError,
+// ErrUnknownVersion, ErrVersionConflict, ErrEventConflict or ErrEventTooOld. The
+// transaction is then still usable, and contains the events before the refused one.
+//
+// Each event costs two statements (about 20 µs), or one if its Version is 1. An event with
+// an ID costs an additional look-up.
+func (l *Log) Append(ctx context.Context, tx Execer, events ...Event) ([]Appended, error) {
+	if l.tracer != nil && trace.SpanContextFromContext(ctx).IsValid() {
+		return l.appendTraced(ctx, tx, events)
+	}
+	return l.appendAll(ctx, tx, events)
+}
+
+func (l *Log) appendAll(ctx context.Context, tx Execer, events []Event) ([]Appended, error) {
+	now, err := l.beginAppend(ctx, tx)
+	if err != nil {
+		return nil, err
+	}
+
+	results := make([]Appended, 0, len(events))
+	for i, event := range events {
+		result, err := l.appendOne(ctx, tx, event, now)
+		if err != nil {
+			return nil, fmt.Errorf("append event %d of %d (%s): %w", i+1, len(events), event.Type, err)
+		}
+		results = append(results, result)
+	}
+	return results, nil
+}
+
+// beginAppend checks that events can be appended in tx, and returns the timestamp for them.
+func (l *Log) beginAppend(ctx context.Context, tx Execer) (now time.Time, err error) {
+	if l.isMirror {
+		return now, fmt.Errorf("%w: append to log %s itself", ErrMirror, l.id)
+	}
+	if err := l.checkTx(ctx, tx); err != nil {
+		return now, err
+	}
+
+	if storeTx, ok := tx.(interface{ Now() time.Time }); ok {
+		return storeTx.Now(), nil
+	}
+	return l.db.Now(), nil
+}
+
+// appendOne validates an event, gives it an id if it has none, and stores it unless it is a repeat.
+func (l *Log) appendOne(ctx context.Context, tx Execer, event Event, now time.Time) (result Appended, err error) {
+	call := handlerCallOf(ctx)
+	traceparent := observe.Traceparent(ctx)
+	if call != nil {
+		var inputTraceparent string
+		event.Headers, inputTraceparent = call.inheritHeaders(event.Headers)
+		traceparent = cmp.Or(traceparent, inputTraceparent)
+	}
+	var extraHeaders map[string]string
+	if traceparent != "" {
+		extraHeaders = map[string]string{observe.TraceHeader: traceparent}
+	}
+
+	prepared, err := l.prepare(event, extraHeaders, now)
+	if err != nil {
+		return result, err
+	}
+
+	switch {
+	case prepared.ID != "":
+		result, err = l.checkDuplicate(ctx, tx, prepared, now)
+	case call != nil:
+		result, err = l.findRepeatOrDeriveID(ctx, tx, call, &prepared)
+	default:
+		prepared.ID = l.db.NewID()
+	}
+	if err != nil {
+		return result, err
+	}
+	if result.Repeat {
+		return result, nil
+	}
+
+	// Record that this consumer appends events, because resetting it must then be forced.
+	if call != nil {
+		const query = `UPDATE outlog_consumers SET appends = 1 WHERE name = ? AND appends = 0`
+		if _, err := tx.ExecContext(ctx, query, call.ids.Consumer); err != nil {
+			return result, err
+		}
+	}
+	return l.insert(ctx, tx, prepared, now)
+}
+
+// insert stores a new event as its aggregate's next version.
+func (l *Log) insert(ctx context.Context, tx Execer, event preparedEvent, now time.Time) (Appended, error) {
+	// An event that claims version 1 needs no look-up. A trigger refuses it if the aggregate exists.
+	claimsFirstVersion := event.Version == 1
+
+	var lastVersion, previousPosition int64
+	if !claimsFirstVersion {
+		var err error
+		lastVersion, previousPosition, err = readAggregateHead(ctx, tx, event.AggregateType, event.AggregateID)
+		if err != nil {
+			return Appended{}, err
+		}
+		if event.Version != 0 && event.Version != lastVersion+1 {
+			return Appended{}, versionConflict(event, lastVersion)
+		}
+	}
+
+	query, args := l.buildInsert(&event, lastVersion+1, previousPosition, now)
+	result, err := tx.ExecContext(ctx, query, args...)
+	if err != nil {
+		if claimsFirstVersion {
+			return Appended{}, explainFailedFirstInsert(ctx, tx, event, err)
+		}
+		return Appended{}, err
+	}
+
+	position, err := result.LastInsertId()
+	if err != nil {
+		return Appended{}, err
+	}
+	if storeTx, ok := tx.(interface{ Appended(position int64) }); ok {
+		storeTx.Appended(position)
+	}
+	return Appended{ID: event.ID, Position: position, Version: lastVersion + 1}, nil
+}
+
+// explainFailedFirstInsert returns ErrVersionConflict if an event with version 1 could not be
+// inserted because its aggregate already exists. Otherwise it returns insertErr.
+func explainFailedFirstInsert(ctx context.Context, tx Execer, event preparedEvent, insertErr error) error {
+	lastVersion, _, err := readAggregateHead(ctx, tx, event.AggregateType, event.AggregateID)
+	if err != nil {
+		return insertErr
+	}
+	if lastVersion > 0 {
+		return versionConflict(event, lastVersion)
+	}
+	return insertErr
+}
+
+// buildInsert returns the statement that stores an event, and its arguments.
+func (l *Log) buildInsert(event *preparedEvent, version, previous int64, now time.Time) (query string, args []any) {
+	const maxArgs = 12
+	args = make([]any, 0, maxArgs)
+	args = append(args, event.ID, event.AggregateType, event.AggregateID, version, previous,
+		event.Type, event.Payload, now.UnixMicro())
+	if !l.hasChecksums {
+		return sqlInsertWithoutChecksum, append(args, event.SchemaVersion, event.ContentType, event.headersJSON)
+	}
+	args = append(args, checksumOf(event, version, now.UnixMicro()))
+
+	// A column's default value is cheaper than a bound argument.
+	usesDefaults := event.SchemaVersion == 1 && event.ContentType == jsonContentType && event.headersJSON == "{}"
+	if usesDefaults {
+		return sqlInsertWithDefaults, args
+	}
+	return sqlInsertAllColumns, append(args, event.SchemaVersion, event.ContentType, event.headersJSON)
+}
+
+const (
+	sqlInsertPrefix = `INSERT INTO outbox (event_id, aggregate_type, aggregate_id, aggregate_version, ` +
+		`previous_position, type, payload, created_at`
+
+	sqlInsertWithDefaults = sqlInsertPrefix +
+		`, checksum) VALUES (?, ?, ?, ?, ?, ?, ?, ?, ?)`
+	sqlInsertAllColumns = sqlInsertPrefix +
+		`, checksum, schema_version, content_type, headers) VALUES (?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?)`
+	sqlInsertWithoutChecksum = sqlInsertPrefix +
+		`, schema_version, content_type, headers) VALUES (?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?)`
+)
+
+func versionConflict(event preparedEvent, lastVersion int64) error {
+	return fmt.Errorf("%w: %s %s is at version %d, the event says %d",
+		ErrVersionConflict, event.AggregateType, event.AggregateID, lastVersion, event.Version)
+}
+
+// readAggregateHead returns the version and position of an aggregate's last event. Both are 0 if
+// the aggregate has no events.
+func readAggregateHead(ctx context.Context, tx Execer, aggregateType, id string) (version, position int64, err error) {
+	const query = `SELECT version, last_position FROM outlog_aggregates WHERE aggregate_type = ? AND aggregate_id = ?`
+
+	// store.Tx.Scan costs half as much as an sql.Row.
+	if tx, ok := tx.(*store.Tx); ok {
+		err = tx.Scan(ctx, query, []any{aggregateType, id}, func(values []driver.Value) bool {
+			version, _ = values[0].(int64)
+			position, _ = values[1].(int64)
+			return true
+		})
+		return version, position, err
+	}
+
+	_, err = store.Found(tx.QueryRowContext(ctx, query, aggregateType, id), &version, &position)
+	return version, position, err
+}

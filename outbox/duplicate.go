@@ -1,0 +1,123 @@
+package outbox
+
+import (
+	"context"
+	"database/sql"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"maps"
+	"time"
+
+	"outlog/internal/base/observe"
+)
+
+// checkDuplicate handles an event whose id the caller has supplied. If the log already has the event,
+// the result describes it. The result is zero if the event is new, and may be stored.
+func (l *Log) checkDuplicate(ctx context.Context, tx Execer, event preparedEvent, now time.Time) (Appended, error) {
+	existing, found, err := l.findByID(ctx, tx, event)
+	if err != nil {
+		return existing, err
+	}
+	if found {
+		return existing, nil
+	}
+
+	// Only new ids are checked. A repeat must be recognised even if the clock was changed meanwhile.
+	return Appended{}, checkIDTime(ctx, tx, event.ID, now)
+}
+
+// checkIDTime returns an error if the timestamp in a new event id is too far in the future, or if
+// the id could belong to an event that has been pruned.
+func checkIDTime(ctx context.Context, tx Execer, id string, now time.Time) error {
+	const query = `
+		SELECT pruned_created_at, EXISTS (SELECT 1 FROM outlog_pruned_ids WHERE event_id = ?)
+		FROM outlog_meta`
+
+	var cutoffMicros int64
+	var wasPruned bool
+	if err := tx.QueryRowContext(ctx, query, id).Scan(&cutoffMicros, &wasPruned); err != nil {
+		return err
+	}
+
+	timestamp := idTime(id)
+	switch {
+	case timestamp.After(now.Add(maxIDTimeAhead)):
+		return invalidField("ID", id, "lies more than %v in the future", maxIDTimeAhead)
+	case wasPruned:
+		return fmt.Errorf("%w: the event %s was pruned", ErrEventTooOld, id)
+	case timestamp.UnixMicro() <= cutoffMicros:
+		return fmt.Errorf("%w: %s has the timestamp %s, and events up to %s are pruned", ErrEventTooOld,
+			id, timestamp.Format(time.RFC3339), time.UnixMicro(cutoffMicros).UTC().Format(time.RFC3339))
+	}
+	return nil
+}
+
+// findByID looks for a stored event with the same id as event. If that event has different content,
+// findByID returns it together with ErrEventConflict.
+func (l *Log) findByID(ctx context.Context, tx Execer, event preparedEvent) (existing Appended, found bool, err error) {
+	record, err := scanRecord(tx.QueryRowContext(ctx, sqlSelectRecord+` WHERE event_id = ?`, event.ID))
+	if errors.Is(err, sql.ErrNoRows) {
+		return existing, false, nil
+	}
+	if err != nil {
+		return existing, false, err
+	}
+	existing = Appended{ID: record.EventID, Position: record.Position, Version: record.AggregateVersion}
+
+	// An older program may have appended the event. If upcasting fails, it is compared unchanged.
+	if record.SchemaVersion < event.SchemaVersion {
+		record, _ = l.registry.Upcast(&record)
+	}
+	if field := differingField(&record, &event); field != "" {
+		return existing, true, fmt.Errorf("%w: %s is at position %d, and differs in its %s",
+			ErrEventConflict, event.ID, record.Position, field)
+	}
+
+	existing.Repeat = true
+	return existing, true, nil
+}
+
+// differingField names the first difference between a stored event and one that is appended with
+// the same id. It returns "" for a repeat.
+func differingField(stored *Record, incoming *preparedEvent) string {
+	switch {
+	case stored.AggregateType != incoming.AggregateType, stored.AggregateID != incoming.AggregateID:
+		return "aggregate"
+	case stored.Type != incoming.Type:
+		return "type"
+	case stored.SchemaVersion != incoming.SchemaVersion:
+		return "schema version"
+	case stored.ContentType != incoming.ContentType:
+		return "content type"
+	case !sameHeaders(stored.RawHeaders, incoming.headersJSON):
+		return "headers or its not_before time"
+	case string(stored.Payload) != string(incoming.Payload):
+		return "payload"
+	case incoming.Version != 0 && incoming.Version != stored.AggregateVersion:
+		return "aggregate version"
+	}
+	return ""
+}
+
+// sameHeaders reports whether a stored event and a repeated append have the same headers. It ignores
+// the trace and the time of superseding, which differ from one attempt to the next.
+func sameHeaders(storedJSON, incomingJSON string) bool {
+	if storedJSON == incomingJSON {
+		return true
+	}
+
+	var stored, incoming map[string]string
+	if err := json.Unmarshal([]byte(storedJSON), &stored); err != nil {
+		return false
+	}
+	if err := json.Unmarshal([]byte(incomingJSON), &incoming); err != nil {
+		return false
+	}
+
+	delete(stored, observe.TraceHeader)
+	delete(incoming, observe.TraceHeader)
+	ignoreSupersedesTime(stored)
+	ignoreSupersedesTime(incoming)
+	return maps.Equal(stored, incoming)
+}
