@@ -6,24 +6,20 @@ import (
 	"outlog/outbox"
 )
 
-// verdict says what the mirror does with a message.
+// messageClass says how a message relates to the mirror's log.
 type verdict int
 
 const (
-	next     verdict = iota // the log's next event
-	late                    // an event at a lower position than others that are here
-	seen                    // here already
-	foreign                 // not written by a relay
-	missing                 // there are events before it that are not here
-	diverged                // contradicts what the mirror holds
+	next     verdict = iota // The event continues the log.
+	late                    // The event is new, but the mirror already has higher positions.
+	seen                    // The mirror has the event, or has pruned it.
+	foreign                 // The message was not published by a relay.
+	missing                 // Events before this one are missing.
+	diverged                // The event contradicts the mirror's log.
 )
 
-// decide judges a message by what the mirror knows about its event. why says what has
-// diverged.
-//
-// Pruned events cannot be looked up. But an aggregate's events come in the order of their
-// versions, except for a dead event that the relay has skipped and that comes late; and a
-// new stream repeats events in the order of the log.
+// classify compares a message with what the mirror knows about its event. reason is set only for
+// classDiverged.
 func decide(logID string, k outbox.Known, m *Message) (v verdict, why string) {
 	p := m.Record.Position
 	switch {

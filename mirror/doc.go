@@ -6,12 +6,12 @@
 //
 // # Model
 //
-//	stream ─► Fetch ─► decide ─► one transaction: events, place on the stream
-//	             ▲                     │
-//	             └── after the place ──┘
+//	stream ─► Fetch ─► classify ─► one transaction: the events and the cursor
+//	            ▲                      │
+//	            └── after the cursor ──┘
 //
 // The mirror's log has the stream's events, with their original positions, ids, versions
-// and times. The mirror stores the last message that it has seen (its place) together with
+// and times. The mirror stores the last message that it has seen (its cursor) together with
 // them, so the server keeps no state for it. After a crash, an outage or a rebuild of the
 // stream, the mirror resumes after that message if the stream still has it. Otherwise it
 // reads from the stream's oldest message, and skips the events that it already has by
@@ -33,11 +33,11 @@
 //
 //  1. Each event is imported once, even if it is delivered repeatedly or by a rebuilt
 //     stream (TestRandomStream).
-//  2. The mirror has every event before its place, except those that an operator has
-//     left out after a GapError (TestRandomStream, TestDecide).
+//  2. The mirror has every event before its cursor, except those that an operator has
+//     left out after a GapError (TestRandomStream, TestClassify).
 //  3. After ErrGap and ErrDiverged neither that message nor a later one is stored
 //     (TestGap, TestDiverged).
-//  4. Events and place commit together (TestCommitFails).
+//  4. The events and the cursor are committed together (TestCommitFails).
 //
 // Start reading at mirror.go.
 package mirror

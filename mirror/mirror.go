@@ -22,11 +22,11 @@ type Mirror struct {
 	source Source
 	opts   Options
 
-	// Owned by the goroutine in Run:
-	refused bool // the messages fetched last were not imported
+	// Only the goroutine in Run uses these fields.
+	refused bool
 	place   outbox.Place
-	begun   bool // place was read
-	asked   bool // the stream was read again for a gap since the last import
+	begun   bool
+	asked   bool // The stream was read again for a gap, and nothing was imported since.
 
 	outage retry.Outage
 	status atomic.Pointer[Status]
@@ -39,12 +39,13 @@ func New(db *store.DB, log *outbox.Log, source Source, o Options) (*Mirror, erro
 		return nil, err
 	}
 	o.Logger = cmp.Or(o.Logger, slog.New(slog.DiscardHandler))
+
 	m := &Mirror{db: db, log: log, source: source, opts: o}
 	m.status.Store(&Status{})
 	return m, nil
 }
 
-// fetchMax bounds the messages of a transaction.
+// maxBatchSize limits the messages that are imported in one transaction.
 const fetchMax = 512
 
 // Run imports the events of the stream until ctx ends, then returns nil. While the broker,
@@ -95,21 +96,23 @@ func (m *Mirror) step(ctx context.Context) error {
 	return err
 }
 
-// begin reads the place. For a new mirror with Options.Now it is the stream's last
-// message.
+// loadCursor reads the stored cursor. For a new mirror with Options.Now, it sets the cursor to the
+// stream's last message.
 func (m *Mirror) begin(ctx context.Context) (err error) {
 	var begun bool
 	if m.place, begun, err = m.log.Place(ctx); err != nil {
 		return err
 	}
+
 	if m.opts.Now && !begun {
 		last, err := m.source.Last(ctx)
 		if err != nil {
 			return fmt.Errorf("look where the stream ends: %w", err)
 		}
 		if last.LogID != m.opts.Log {
-			last = Message{Seq: last.Seq}
+			last = Message{Seq: last.Seq} // It has no event of the mirrored log.
 		}
+
 		err = m.db.Update(ctx, func(tx *store.Tx) error {
 			return m.log.BeginBehind(ctx, tx, &last.Record, last.place())
 		})
@@ -118,19 +121,21 @@ func (m *Mirror) begin(ctx context.Context) (err error) {
 		}
 		m.place = last.place()
 	}
+
 	m.begun = true
 	m.status.Store(&Status{Seq: m.place.Seq})
 	return nil
 }
 
-// batchResult is the mirror's state as a transaction leaves it.
+// batchResult is the state that the mirror will have once a batch is committed.
 type batchResult struct {
 	Status
 	place outbox.Place
-	stop  error // a *GapError or *DivergedError that ended it early
+	stop  error // It is the *GapError or *DivergedError that has ended the batch early.
 }
 
-// batch imports messages in one transaction, up to the first that it cannot take.
+// importBatch imports messages in one transaction. At a gap or a diverged message, it commits the
+// earlier messages, and returns a *GapError or a *DivergedError.
 func (m *Mirror) batch(ctx context.Context, msgs []Message) error {
 	before := m.status.Load()
 	var d batchResult
@@ -146,6 +151,7 @@ func (m *Mirror) batch(ctx context.Context, msgs []Message) error {
 	if err != nil {
 		return fmt.Errorf("import: %w", err)
 	}
+
 	if d.Imported > before.Imported {
 		m.asked = false
 	}
@@ -154,13 +160,15 @@ func (m *Mirror) batch(ctx context.Context, msgs []Message) error {
 	return d.stop
 }
 
-// handleMessage judges a message and carries out the verdict.
+// handleMessage classifies a message, imports its event if that is new, and updates result. It
+// returns only database errors. A gap or a divergence is reported in result.stopErr.
 func (m *Mirror) handleMessage(ctx context.Context, tx *store.Tx, msg *Message, d *batchResult) error {
 	r := &msg.Record
 	k, err := m.log.Known(ctx, tx, r, msg.Prev)
 	if err != nil {
 		return err
 	}
+
 	v, why := decide(m.opts.Log, k, msg)
 	if msg.LogID == m.opts.Log {
 		restored, err := continuesOlderState(ctx, tx, d.place, msg)
@@ -188,16 +196,19 @@ func (m *Mirror) handleMessage(ctx context.Context, tx *store.Tx, msg *Message, 
 			return err
 		}
 	}
+
 	d.place = msg.place()
 	if v == seen {
 		d.Seen++
 		return nil
 	}
+
 	d.Imported++
 	d.Position = max(d.Position, r.Position)
 	if err := m.log.Import(ctx, tx, r, d.place); err != nil {
 		return err
 	}
+
 	if r.Position > k.Head {
 		return nil
 	}
@@ -205,8 +216,8 @@ func (m *Mirror) handleMessage(ctx context.Context, tx *store.Tx, msg *Message, 
 	return consumerstate.Late(ctx, tx, r)
 }
 
-// continuesOlderState reports whether a message comes right after the last one on the stream, but
-// names an earlier event as its predecessor. That happens when a restored log takes over a stream.
+// isFromRestoredLog reports whether msg directly follows the cursor on the stream, but names an
+// earlier event as its predecessor. That happens when a restored log takes over a stream.
 func continuesOlderState(ctx context.Context, tx *store.Tx, last outbox.Place, msg *Message) (bool, error) {
 	if msg.Seq != last.Seq+1 {
 		return false, nil
@@ -216,14 +227,17 @@ func continuesOlderState(ctx context.Context, tx *store.Tx, last outbox.Place, m
 	return store.Found(tx.QueryRowContext(ctx, query, last.EventID, msg.Prev), new(int))
 }
 
-// leaveOut records the events whose loss a person has accepted, as far as positions show
-// them: those in between, and the late event before this one. See GapError.
+// recordAcceptedGap records the positions that are missing before msg, after an operator has accepted
+// their loss. The record can be incomplete, because a message reveals only its direct predecessor.
 func (m *Mirror) leaveOut(ctx context.Context, tx *store.Tx, k outbox.Known, msg *Message) error {
+	// A predecessor below the mirror's head is a late event that is missing.
 	if msg.Prev < k.Head {
 		if err := m.log.LeaveOut(ctx, tx, msg.Prev-1, msg.Prev); err != nil {
 			return err
 		}
 	}
+
+	// Everything between the mirror's head and this message is missing too.
 	if through := max(msg.Record.Position-1, msg.Prev); through > k.Head {
 		return m.log.LeaveOut(ctx, tx, k.Head, through)
 	}

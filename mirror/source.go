@@ -20,6 +20,7 @@ type Message struct {
 	Record outbox.Record
 }
 
+// cursor returns the mirror's cursor after it has read the message.
 func (m *Message) place() outbox.Place { return outbox.Place{EventID: m.Record.EventID, Seq: m.Seq} }
 
 // Source reads a stream. Its methods are called from one goroutine at a time.

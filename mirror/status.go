@@ -23,7 +23,7 @@ type Status struct {
 	LastError string
 }
 
-// Status returns the mirror's state. Safe from any goroutine.
+// Status returns the mirror's state. It is safe for concurrent use.
 func (m *Mirror) Status() Status {
 	s := *m.status.Load()
 	s.OutageSince, s.LastError = m.outage.Status()

@@ -18,25 +18,24 @@ import (
 // feed serves the log over HTTP: GET /events as NDJSON or, for clients that accept
 // text/event-stream, as server-sent events.
 //
-// Its invariants, each with its guard:
+// These are its invariants, and the tests that check them:
 //
-//  1. Every event that the query selects is sent once, in log order, also to a
-//     client that comes back with the id of the last one it got; one that comes
-//     back too late is told so (TestFeed, TestResume).
-//  2. A slow client harms no other: it holds no snapshot and no connection of the
-//     database while it is written to, what is kept for it is bounded, and it is cut
-//     off (TestSlowClient).
-//  3. Clients take turns in reading and encoding, so that together they use one
-//     database reader and one core (TestTurns), and a stop does not
-//     wait for them (TestStop).
+//  1. Every event that the query selects is sent once, in log order, even if the client reconnects
+//     with the last id that it has received. If events were pruned meanwhile, the client gets an
+//     error (TestFeed, TestResume).
+//  2. A slow client does not harm others. It holds no snapshot or database connection during a
+//     write, its buffer is bounded, and it is eventually disconnected (TestSlowClient).
+//  3. Only one client at a time reads and encodes events, so all clients together use one database
+//     connection and one core (TestClientsShareOneReader).
+//  4. A shutdown does not wait for clients (TestShutdownDoesNotWaitForClients).
 type feed struct {
 	db   *store.DB
 	log  *outbox.Log
-	seat chan struct{} // one for each client that is served
-	turn chan struct{} // capacity 1: held by the client that reads the log
+	seat chan struct{} // This semaphore limits the number of clients.
+	turn chan struct{} // This semaphore lets one client at a time read the log.
 
-	patience time.Duration // time for a client to read what it is sent
-	beat     time.Duration // between keep-alives
+	patience time.Duration // A client must receive each chunk of its response within this time.
+	beat     time.Duration
 }
 
 const (
@@ -45,9 +44,15 @@ const (
 	beat     = 15 * time.Second
 )
 
-// newFeed returns a feed of a log.
 func newFeed(db *store.DB, log *outbox.Log) *feed {
-	return &feed{db: db, log: log, seat: make(chan struct{}, clients), turn: make(chan struct{}, 1), patience: patience, beat: beat}
+	return &feed{
+		db:       db,
+		log:      log,
+		seat:     make(chan struct{}, clients),
+		turn:     make(chan struct{}, 1),
+		patience: patience,
+		beat:     beat,
+	}
 }
 
 // Routes adds to mux GET /events, with the parameters after, after_id, since, type,
@@ -58,6 +63,7 @@ func (f *feed) Routes(mux *http.ServeMux) {
 	mux.HandleFunc("GET /events/{id}", f.explain)
 }
 
+// serveExplanation handles GET /events/{id}.
 func (f *feed) explain(w http.ResponseWriter, r *http.Request) {
 	x, err := admin.ExplainEvent(r.Context(), f.db, r.PathValue("id"))
 	switch {
@@ -71,12 +77,14 @@ func (f *feed) explain(w http.ResponseWriter, r *http.Request) {
 	}
 }
 
+// serveEvents handles GET /events.
 func (f *feed) serve(w http.ResponseWriter, r *http.Request) {
 	q, err := parse(r, f.db.Now())
 	if bad, ok := errors.AsType[*web.InputError](err); ok {
 		web.Problem(w, bad.Status, "", bad.Reason, bad.Field)
 		return
 	}
+
 	select {
 	case f.seat <- struct{}{}:
 		defer func() { <-f.seat }()
@@ -84,6 +92,7 @@ func (f *feed) serve(w http.ResponseWriter, r *http.Request) {
 		askToRetry(w, q, 5*time.Second, fmt.Sprintf("%d clients read events already", cap(f.seat)))
 		return
 	}
+
 	ctx, release := web.UntilStop(r.Context())
 	defer release()
 
@@ -103,6 +112,8 @@ func (f *feed) serve(w http.ResponseWriter, r *http.Request) {
 		read = f.log.Resume
 	}
 	c := &client{feed: f, query: q, reader: read(q.after, q.filter)}
+
+	// The first page is read before the headers are sent, so that an error can set the status.
 	err = c.next(ctx)
 	switch {
 	case errors.Is(err, outbox.ErrPruned):
@@ -112,17 +123,19 @@ func (f *feed) serve(w http.ResponseWriter, r *http.Request) {
 		askToRetry(w, q, time.Second, err.Error())
 		return
 	}
+
 	q.header(w)
 	if r.Method == http.MethodHead {
 		return
 	}
 	if err := c.stream(ctx, w); err != nil {
-		panic(http.ErrAbortHandler) // so that it does not look like the end
+		// Abort the connection, so that the client does not mistake the response for a complete one.
+		panic(http.ErrAbortHandler)
 	}
 }
 
-// isReplaced reports whether the log contradicts the last event that a client has read. A pruned
-// position contradicts nothing.
+// isLogReplaced reports whether the last event that a client has read is no longer at its position.
+// If that position was pruned, the log is assumed to be the same.
 func (f *feed) isReplaced(ctx context.Context, lastRead eventRef) (replaced bool, err error) {
 	const query = `
 		SELECT coalesce((SELECT event_id <> ?2 FROM outbox WHERE position = ?1), ?1 > pruned_through)
@@ -135,23 +148,24 @@ func (f *feed) isReplaced(ctx context.Context, lastRead eventRef) (replaced bool
 	return replaced, err
 }
 
-// askToRetry asks a client to come back after a delay. A browser's EventSource does so only
-// after an answer with status 200: any other ends it for good.
+// askToRetry responds with a request to try again after a delay. A client of server-sent events gets
+// status 200, because a browser's EventSource never reconnects after any other status.
 func askToRetry(w http.ResponseWriter, q query, delay time.Duration, reason string) {
 	if !q.sse {
 		w.Header().Set("Retry-After", fmt.Sprint(int(delay.Seconds())))
 		web.Problem(w, http.StatusServiceUnavailable, "", reason, "")
 		return
 	}
+
 	q.header(w)
 	fmt.Fprintf(w, ": %s\nretry: %d\n\n", strings.Join(strings.Fields(reason), " "), delay.Milliseconds())
 }
 
-// header sets the header fields of an answer with events.
+// setResponseHeaders sets the headers of a response that contains events.
 func (q query) header(w http.ResponseWriter) {
 	h := w.Header()
 	h.Set("Content-Type", map[bool]string{true: "text/event-stream", false: "application/x-ndjson"}[q.sse])
 	h.Set("Cache-Control", "no-store")
 	h.Set("X-Content-Type-Options", "nosniff")
-	h.Set("X-Accel-Buffering", "no") // nginx would keep events back until it has a page of them
+	h.Set("X-Accel-Buffering", "no") // nginx would otherwise delay events until its buffer is full.
 }

@@ -14,50 +14,58 @@ import (
 	"outlog/outbox"
 )
 
-// client is one answer under way.
+// feedClient is the state of one request for events.
 type client struct {
 	feed   *feed
 	query  query
 	reader *outbox.Reader
-	page   bytes.Buffer // what is to be sent next
-	events int          // in it
-	sent   int          // with these
-	more   bool         // the log has more events after it
-	lastID int64        // highest position sent as an id
+
+	page   bytes.Buffer // It holds the encoded events that are sent next.
+	events int
+	sent   int   // It includes the current page.
+	more   bool  // The log may have more events after the current page.
+	lastID int64 // It is the highest position that was sent as an event's id.
 }
 
 const (
-	// breath is the minimum time between two reads for a client that has caught up, so
-	// that under load each read finds many events.
+	// minReadInterval is the shortest time between two reads for a client that has caught up.
+	// Under load, each read then finds many events.
 	breath = 10 * time.Millisecond
-	// look is how often such a client polls without being woken.
+
+	// pollInterval is how often a client that has caught up reads the log without a wake-up.
 	look = time.Second
-	// piece is how many bytes a client must read within one time-out.
+
+	// chunkBytes is how many bytes a client must receive within one write timeout.
 	piece = 32 << 10
-	// parting is how long a client may take to receive the end of its answer
-	// when the server stops.
+
+	// shutdownWriteTimeout is how long a client may take to receive the end of its response when
+	// the server stops.
 	parting = time.Second
 )
 
-// next reads and encodes the next page when it is the client's turn. Afterwards all clients
-// pause for as long as that took: the write-ahead log can only be reset while no client
-// reads, and other work has priority for the CPU.
+// readPage waits for the feed's read slot, and then reads and encodes the next page.
 func (c *client) next(ctx context.Context) error {
 	select {
 	case c.feed.turn <- struct{}{}:
+		// The slot stays taken afterwards for as long as the read took. That leaves the CPU to other
+		// work, and lets SQLite reset the write-ahead log, which it cannot do during a read.
 		began := time.Now()
 		defer func() { time.AfterFunc(time.Since(began), func() { <-c.feed.turn }) }()
 	case <-ctx.Done():
 		return ctx.Err()
 	}
+
 	found, more, err := c.reader.Next(ctx)
 	if err != nil {
 		return err
 	}
-	// A client resumes after a position that it has seen, so a power cut must not give that to another event.
+
+	// Only durable events are sent. After a power cut, another event could otherwise get a position
+	// that the client has already passed.
 	if err := c.feed.db.Durable(c.reader.Position()); err != nil {
 		return err
 	}
+
 	found = slices.DeleteFunc(found, func(r outbox.Record) bool { return r.RawHeaders == damage.Changed })
 	if limit := c.query.limit; limit > 0 {
 		found = found[:min(len(found), limit-c.sent)]
@@ -67,14 +75,16 @@ func (c *client) next(ctx context.Context) error {
 	return c.encode(found)
 }
 
+// encodePage replaces the content of c.page with events, as NDJSON or as server-sent events.
 func (c *client) encode(events []outbox.Record) error {
 	c.page.Reset()
 	enc := json.NewEncoder(&c.page)
 	enc.SetEscapeHTML(false)
+
 	for i := range events {
 		if c.query.sse {
-			// A mirror receives some events late, below others. The client comes back
-			// with the last id, which must not fall.
+			// A mirror can return a late event with a lower position. That event gets no id, because
+			// the client resumes after the last id that it has received.
 			if events[i].Position > c.lastID {
 				c.lastID = events[i].Position
 				fmt.Fprintf(&c.page, "id: %d\n", c.lastID)
@@ -91,17 +101,24 @@ func (c *client) encode(events []outbox.Record) error {
 	return nil
 }
 
-// done reports whether the client has got as many events as it asked for.
+// hasReachedLimit reports whether as many events have been read as the client asked for.
 func (c *client) done() bool { return c.query.limit > 0 && c.sent == c.query.limit }
 
-// stream sends pages, starting with the one already read, until there are no more,
-// or for ever. It returns nil when the answer may end where it is: it is complete,
-// or the server stops after the client has caught up.
+// stream sends the page that was already read, and then further pages. It returns nil if the response
+// may end normally: either it is complete, or ctx has ended between two pages of a client that
+// follows the log.
 func (c *client) stream(ctx context.Context, w http.ResponseWriter) error {
-	out := &deadlineWriter{ctx: ctx, control: http.NewResponseController(w), w: w, patience: c.feed.patience}
+	out := &deadlineWriter{
+		ctx:      ctx,
+		control:  http.NewResponseController(w),
+		w:        w,
+		patience: c.feed.patience,
+	}
 	defer out.leave()()
+
 	wake, unsubscribe := c.feed.db.Subscribe()
 	defer unsubscribe()
+
 	if c.query.sse {
 		fmt.Fprint(w, "retry: 1000\n\n")
 	}
@@ -135,7 +152,7 @@ func (c *client) stream(ctx context.Context, w http.ResponseWriter) error {
 	}
 }
 
-// deadlineWriter writes to a client with a time-out for each piece.
+// deadlineWriter writes a response in chunks, each with its own timeout.
 type deadlineWriter struct {
 	ctx      context.Context
 	control  *http.ResponseController
@@ -148,7 +165,9 @@ func (p *deadlineWriter) send(page []byte) error {
 		if err := p.control.SetWriteDeadline(time.Now().Add(p.patience)); err != nil {
 			return err
 		}
-		if err := p.ctx.Err(); err != nil { // in this order: a stop sets a deadline, too
+		// This check must come second, because the call above may have replaced the short deadline
+		// of a shutdown.
+		if err := p.ctx.Err(); err != nil {
 			return err
 		}
 		if _, err := p.w.Write(b); err != nil {
@@ -158,21 +177,26 @@ func (p *deadlineWriter) send(page []byte) error {
 	return p.control.Flush()
 }
 
-// leave keeps a stop from waiting for the client. It returns a function that clears
-// the deadlines.
+// shortenDeadlineOnCancel sets a short write deadline as soon as the context ends, so that a slow
+// client cannot delay a shutdown. Call the returned function at the end of the response.
 func (p *deadlineWriter) leave() func() {
-	attached := context.AfterFunc(p.ctx, func() { _ = p.control.SetWriteDeadline(time.Now().Add(parting)) })
+	attached := context.AfterFunc(p.ctx, func() {
+		_ = p.control.SetWriteDeadline(time.Now().Add(parting))
+	})
+
 	return func() {
-		if attached() { // else the connection ends
+		// Clear the deadline unless the context has ended, in which case the connection is closing.
+		if attached() {
 			_ = p.control.SetWriteDeadline(time.Time{})
 		}
 	}
 }
 
-// wait lasts until d is over, wake receives, or ctx ends.
+// sleepOrWake returns after the duration d, or earlier if wake receives or ctx ends.
 func wait(ctx context.Context, d time.Duration, wake <-chan struct{}) {
 	timer := time.NewTimer(d)
 	defer timer.Stop()
+
 	select {
 	case <-ctx.Done():
 	case <-wake:

@@ -15,12 +15,12 @@ import (
 	"outlog/outbox"
 )
 
-// query holds a client's parameters.
+// feedQuery holds the parameters of GET /events.
 type query struct {
 	after    int64
 	lastRead eventRef // Its id is "" without after_id.
 	filter   outbox.Filter
-	limit    int // 0: all
+	limit    int // Zero means no limit.
 	follow   bool
 	payload  bool
 	sse      bool
@@ -31,14 +31,14 @@ type eventRef struct {
 	id       string
 }
 
-// parse reads a request, or returns a *web.InputError. Last-Event-ID wins over
-// after: a browser that comes back repeats the URL it began with.
+// parseFeedQuery parses a request, or returns a *web.InputError.
 func parse(r *http.Request, now time.Time) (q query, err error) {
 	q.payload = true
 	values, err := url.ParseQuery(r.URL.RawQuery)
 	if err != nil {
 		return q, web.Refuse("query", err.Error())
 	}
+
 	q.sse = accepts(r, "text/event-stream")
 	q.follow = q.sse
 	for name, all := range values {
@@ -50,6 +50,8 @@ func parse(r *http.Request, now time.Time) (q query, err error) {
 			return q, web.Refuse(name, err.Error())
 		}
 	}
+
+	// Last-Event-ID overrides after, because a browser reconnects with its original URL.
 	afterInURL := q.after
 	if id := r.Header.Get("Last-Event-ID"); id != "" {
 		if err := number(&q.after)(id); err != nil {
@@ -57,6 +59,7 @@ func parse(r *http.Request, now time.Time) (q query, err error) {
 		}
 	}
 
+	// after_id is part of the URL, so it refers to the URL's position if there is one.
 	q.lastRead.position = cmp.Or(afterInURL, q.after)
 	if q.lastRead.id != "" && q.lastRead.position == 0 {
 		return q, web.Refuse("after_id", "requires after, the position of that event")
@@ -64,6 +67,7 @@ func parse(r *http.Request, now time.Time) (q query, err error) {
 	return q, nil
 }
 
+// parameterParsers returns, for each URL parameter, a function that parses its value into q.
 func (q *query) parameters(now time.Time) map[string]func(string) error {
 	return map[string]func(string) error{
 		"after":    number(&q.after),

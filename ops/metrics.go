@@ -14,29 +14,27 @@ import (
 	"outlog/node"
 )
 
-// scrapeTime bounds the reads of a scrape; Prometheus gives up after ten seconds.
+// scrapeTimeout limits the database reads of a scrape. Prometheus gives up after ten seconds.
 const scrapeTime = 5 * time.Second
 
 // metric describes one metric and the source of its values.
 type metric struct {
 	name   string
-	kind   string // counter, gauge or histogram
+	kind   string // It is "counter", "gauge" or "histogram".
 	labels []string
 	help   string
 	read   func(s *snapshot, add adder)
 }
 
-// adder takes one value with its labels.
+// emitFunc reports one sample of a counter or gauge. Histograms use snapshot.emitHistogram.
 type adder func(value float64, labels ...string)
 
-// metricsHandler answers GET /metrics for n. Nothing is counted here: the parts of a node
-// count for themselves (their Status and Stats), and a scrape reads that, and the database,
-// at that moment. So it costs nothing between scrapes, and takes no lock that a writer
-// waits for (TestScrape).
+// metricsHandler serves GET /metrics for n. It keeps no counters of its own. Each scrape reads the
+// database, and the Status and Stats of the node's parts. So metrics cost nothing between scrapes,
+// and a scrape takes no lock that a writer waits for (TestScrape).
 //
-// A scrape in which the database could not be read has outlog_database_readable 0, and the
-// metrics that need no database. At most two scrapes are computed at a time. A computed scrape
-// no longer holds up others, however slowly its client reads.
+// If the database cannot be read, the response has outlog_database_readable 0, and the metrics that
+// need no database.
 func metricsHandler(n *node.Node) http.Handler {
 	r := prometheus.NewRegistry()
 	c := newCollector(n)
@@ -51,11 +49,13 @@ func metricsHandler(n *node.Node) http.Handler {
 	})
 }
 
-// collector reads a node at each scrape.
+// collector is the prometheus.Collector for a node.
 type collector struct {
 	node  *node.Node
-	descs []*prometheus.Desc // of table, by index
-	// service is that of `outlog run`, which comes with each request. A collector gets no context.
+	descs []*prometheus.Desc // It has the same order as allMetrics.
+
+	// service is only set in `outlog run`. The handler copies it from the request's context,
+	// because Collect gets no context.
 	service atomic.Pointer[console.Service]
 }
 
@@ -76,13 +76,18 @@ func (c *collector) Describe(ch chan<- *prometheus.Desc) {
 func (c *collector) Collect(ch chan<- prometheus.Metric) {
 	ctx, cancel := context.WithTimeout(context.Background(), scrapeTime)
 	defer cancel()
+
 	s := read(ctx, c.node)
 	if service := c.service.Load(); service != nil {
 		for _, t := range (*service).Targets() {
 			s.skipped[t.Name] = t.Skipped
 		}
 	}
-	kinds := map[string]prometheus.ValueType{"counter": prometheus.CounterValue, "gauge": prometheus.GaugeValue}
+
+	kinds := map[string]prometheus.ValueType{
+		"counter": prometheus.CounterValue,
+		"gauge":   prometheus.GaugeValue,
+	}
 	for i, m := range table {
 		desc := c.descs[i]
 		if m.kind == "histogram" {

@@ -2,7 +2,7 @@ package ops
 
 import "outlog/internal/source/capturestate"
 
-// ofTable is a gauge that each captured table has, unless it is no longer listed.
+// perTableGauge returns a gauge with one sample for each table that is configured for capture.
 func ofTable(name, help string, read func(capturestate.Table) float64) metric {
 	return metric{name, "gauge", []string{"table"}, help, func(s *snapshot, add adder) {
 		for _, t := range s.tables {
@@ -13,6 +13,7 @@ func ofTable(name, help string, read func(capturestate.Table) float64) metric {
 	}}
 }
 
+// collectCaptureStates reports 1 for each captured table's current state, and 0 for the other states.
 func captureStates(s *snapshot, add adder) {
 	for _, t := range s.tables {
 		for _, state := range []capturestate.State{capturestate.Starting, capturestate.Watching, capturestate.Waiting, capturestate.NeedsAccept, capturestate.Failing} {

@@ -25,49 +25,58 @@ type snapshot struct {
 	node    node.Status
 	writer  store.Stats
 	health  []node.Reason
-	holding time.Duration
-	skipped map[string]int64 // by the when of each target
+	holding time.Duration    // It is 0 unless an Update callback is running.
+	skipped map[string]int64 // It counts the events that each target's `when` has skipped.
 
-	readable bool // the rest is valid
+	// If isDBReadable is false, the values from the database are incomplete.
+	readable bool
 	wal      store.WAL
 	space    store.Space
-	free     int64 // of the disk, -1: the system does not say
+	free     int64 // It is -1 if the system does not report it.
 	log      logRows
 	cursors  []cursor
 	parked   []parked
-	sites    []headquarters.Site // empty except at headquarters
+	sites    []headquarters.Site // Only headquarters has sites.
 	tables   []capturestate.Table
 	now      time.Time
 
+	// emitHistogram reports a sample of the histogram that is being collected.
 	histogram func(h observe.Snapshot, labels ...string)
 }
 
-// logRows is the stored state of the log and its relay.
+// logState is the stored state of the log and its relay. Both lags are 0 without a relay.
 type logRows struct {
 	head, pruned, relay int64
-	relayLags           int64   // positions; 0 without a relay, as relayLag
-	relayLag            float64 // seconds
+	relayLags           int64
+	relayLag            float64
 }
 
-// cursor is how far a consumer is.
+// consumerCursor is the stored progress of a consumer.
 type cursor struct {
 	health.Consumer
-	lag float64 // seconds
+	lag float64
 }
 
-// parked counts the events that are set aside.
+// parkedCount describes the events that are parked in one state at one consumer or relay.
 type parked struct {
 	consumer, state string
 	count           float64
-	oldest          float64 // seconds
+	oldest          float64
 }
 
-// started is roughly when the program began.
+// processStartedAt is approximate, because it is set when the package is initialised.
 var started = time.Now()
 
 func read(ctx context.Context, n *node.Node) *snapshot {
 	db := n.Store()
-	s := &snapshot{node: n.Status(), writer: db.Stats(), health: n.Health(ctx), skipped: map[string]int64{}, free: -1}
+	s := &snapshot{
+		node:    n.Status(),
+		writer:  db.Stats(),
+		health:  n.Health(ctx),
+		skipped: map[string]int64{},
+		free:    -1,
+	}
+
 	if _, since, writing := db.Holder(); writing {
 		s.holding = time.Since(since)
 	}

@@ -20,7 +20,7 @@ func gauge(name, help string, read func(*snapshot) float64) metric {
 	return metric{name, "gauge", nil, help, func(s *snapshot, add adder) { add(read(s)) }}
 }
 
-// stored is a gauge that the database has to be read for.
+// databaseGauge returns a gauge that is left out if the database cannot be read.
 func stored(name, help string, read func(*snapshot) float64) metric {
 	return metric{name, "gauge", nil, help, func(s *snapshot, add adder) {
 		if s.readable {
@@ -33,7 +33,7 @@ func observed(name, help string, read func(*snapshot) observe.Snapshot) metric {
 	return metric{name, "histogram", nil, help, func(s *snapshot, _ adder) { s.histogram(read(s)) }}
 }
 
-// ofConsumer is a metric that each consumer of the program has.
+// perConsumer returns a metric with one sample for each consumer that the program runs.
 func ofConsumer(kind, name, help string, read func(consumer.Status) float64) metric {
 	return metric{name, kind, []string{"consumer"}, help, func(s *snapshot, add adder) {
 		for _, c := range s.node.Consumers {
@@ -50,8 +50,8 @@ func ofConsumerObserved(name, help string, read func(consumer.Status) observe.Sn
 	}}
 }
 
-// ofCursor is one that each consumer in the database has, also one that the
-// program does not know any more.
+// perCursorGauge returns a gauge with one sample for each consumer in the database, including those
+// that the program no longer runs.
 func ofCursor(name, help string, read func(*snapshot, cursor) float64) metric {
 	return metric{name, "gauge", []string{"consumer"}, help, func(s *snapshot, add adder) {
 		for _, c := range s.cursors {
@@ -60,6 +60,7 @@ func ofCursor(name, help string, read func(*snapshot, cursor) float64) metric {
 	}}
 }
 
+// perParkedStateGauge returns a gauge with one sample for each consumer and state with parked events.
 func ofParked(name, help string, read func(parked) float64) metric {
 	return metric{name, "gauge", []string{"consumer", "state"}, help, func(s *snapshot, add adder) {
 		for _, p := range s.parked {
@@ -68,7 +69,7 @@ func ofParked(name, help string, read func(parked) float64) metric {
 	}}
 }
 
-// ofSite is one that each site has, at headquarters.
+// perSite returns a metric with one sample for each site. Only headquarters reports it.
 func ofSite(kind, name, help string, read func(*snapshot, *headquarters.Site) float64) metric {
 	return metric{name, kind, []string{"site"}, help, func(s *snapshot, add adder) {
 		for i := range s.sites {
@@ -84,11 +85,15 @@ func flag(b bool) float64 {
 	return 0
 }
 
-// table is every metric. Names end in what they count: _total, _seconds, _bytes,
-// _events; a position is the number of an event in the log.
+// allMetrics defines every metric. A name ends in its unit or kind, such as _total, _seconds, _bytes,
+// _events or _position. docs/reference/metrics.md is generated from this list.
 var table = []metric{
-	gauge("outlog_start_time_seconds", "When the process started, as Unix time.", func(*snapshot) float64 { return float64(started.UnixMilli()) / 1000 }),
-	gauge("outlog_not_ready_reasons", "Number of reasons for which GET /readyz answers 503; 0 when it answers 200.", func(s *snapshot) float64 { return float64(len(health.Sentences(s.health))) }),
+	gauge("outlog_start_time_seconds",
+		"When the process started, as Unix time.",
+		func(*snapshot) float64 { return float64(started.UnixMilli()) / 1000 }),
+	gauge("outlog_not_ready_reasons",
+		"Number of reasons for which GET /readyz answers 503; 0 when it answers 200.",
+		func(s *snapshot) float64 { return float64(len(health.Sentences(s.health))) }),
 	{"outlog_health", "gauge", []string{"component", "symptom", "severity"}, "1 for each note, warning or critical reason. The symptom is a heading of docs/reference/troubleshooting.md.", func(s *snapshot, add adder) {
 		for _, r := range s.health {
 			add(1, r.Component, r.Symptom, r.Severity)
@@ -99,41 +104,77 @@ var table = []metric{
 			add(float64(r.Level()), r.Component, r.Symptom)
 		}
 	}},
-	gauge("outlog_database_readable", "1 if this scrape could read the database. If not, the metrics that come from it are missing.", func(s *snapshot) float64 { return flag(s.readable) }),
+	gauge("outlog_database_readable",
+		"1 if this scrape could read the database. If not, the metrics that come from it are missing.",
+		func(s *snapshot) float64 { return flag(s.readable) }),
 
-	stored("outlog_log_head_position", "Position of the newest event. Its rate is the number of new events per second.", func(s *snapshot) float64 { return float64(s.log.head) }),
-	stored("outlog_log_pruned_position", "Events up to this position may have been deleted.", func(s *snapshot) float64 { return float64(s.log.pruned) }),
+	stored("outlog_log_head_position",
+		"Position of the newest event. Its rate is the number of new events per second.",
+		func(s *snapshot) float64 { return float64(s.log.head) }),
+	stored("outlog_log_pruned_position",
+		"Events up to this position may have been deleted.",
+		func(s *snapshot) float64 { return float64(s.log.pruned) }),
 
-	observed("outlog_commit_seconds", "Duration of commits, including their fsync.", func(s *snapshot) observe.Snapshot { return s.writer.Commits }),
-	observed("outlog_commit_callers", "Number of Update callers that shared one commit.", func(s *snapshot) observe.Snapshot { return s.writer.Groups }),
-	counter("outlog_commit_failures_total", "Transactions that could not be started or committed.", func(s *snapshot) float64 { return float64(s.writer.Failed) }),
-	observed("outlog_update_seconds", "Duration of Update callbacks, during which all other writers wait.", func(s *snapshot) observe.Snapshot { return s.writer.Holds }),
-	gauge("outlog_update_waiting", "Update callers that are waiting for their turn.", func(s *snapshot) float64 { return float64(s.writer.Waiting) }),
-	gauge("outlog_update_holding_seconds", "How long the current Update callback has been running; 0 if none is.", func(s *snapshot) float64 { return s.holding.Seconds() }),
+	observed("outlog_commit_seconds",
+		"Duration of commits, including their fsync.",
+		func(s *snapshot) observe.Snapshot { return s.writer.Commits }),
+	observed("outlog_commit_callers",
+		"Number of Update callers that shared one commit.",
+		func(s *snapshot) observe.Snapshot { return s.writer.Groups }),
+	counter("outlog_commit_failures_total",
+		"Transactions that could not be started or committed.",
+		func(s *snapshot) float64 { return float64(s.writer.Failed) }),
+	observed("outlog_update_seconds",
+		"Duration of Update callbacks, during which all other writers wait.",
+		func(s *snapshot) observe.Snapshot { return s.writer.Holds }),
+	gauge("outlog_update_waiting",
+		"Update callers that are waiting for their turn.",
+		func(s *snapshot) float64 { return float64(s.writer.Waiting) }),
+	gauge("outlog_update_holding_seconds",
+		"How long the current Update callback has been running; 0 if none is.",
+		func(s *snapshot) float64 { return s.holding.Seconds() }),
 	{"outlog_update_slow_total", "counter", []string{"callback"}, "Update callbacks that took over 50 ms, by Go function.", func(s *snapshot, add adder) {
 		for _, name := range slices.Sorted(maps.Keys(s.writer.Slow)) {
 			add(float64(s.writer.Slow[name]), name)
 		}
 	}},
 
-	stored("outlog_relay_position", "Events up to this position are on the stream, parked or skipped.", func(s *snapshot) float64 { return float64(s.log.relay) }),
-	stored("outlog_relay_lag_events", "Positions between the relay and the newest event.", func(s *snapshot) float64 { return float64(s.log.relayLags) }),
-	stored("outlog_relay_lag_seconds", "Age of the oldest unpublished event; 0 if there is none.", func(s *snapshot) float64 { return s.log.relayLag }),
-	observed("outlog_relay_publish_seconds", "Time from append to the broker's acknowledgement.", func(s *snapshot) observe.Snapshot { return s.node.Relay.Latency }),
-	counter("outlog_relay_refused_total", "Attempts that the broker refused.", func(s *snapshot) float64 { return float64(s.node.Relay.Refused) }),
+	stored("outlog_relay_position",
+		"Events up to this position are on the stream, parked or skipped.",
+		func(s *snapshot) float64 { return float64(s.log.relay) }),
+	stored("outlog_relay_lag_events",
+		"Positions between the relay and the newest event.",
+		func(s *snapshot) float64 { return float64(s.log.relayLags) }),
+	stored("outlog_relay_lag_seconds",
+		"Age of the oldest unpublished event; 0 if there is none.",
+		func(s *snapshot) float64 { return s.log.relayLag }),
+	observed("outlog_relay_publish_seconds",
+		"Time from append to the broker's acknowledgement.",
+		func(s *snapshot) observe.Snapshot { return s.node.Relay.Latency }),
+	counter("outlog_relay_refused_total",
+		"Attempts that the broker refused.",
+		func(s *snapshot) float64 { return float64(s.node.Relay.Refused) }),
 	{"outlog_relay_reconciled_total", "counter", []string{"result"}, "Times that stream and log differed: the cursor was moved forward (advance) or back (rewind), or the stream was rebuilt (rebuild).", func(s *snapshot, add adder) {
 		r := s.node.Relay
 		add(float64(r.Advanced), "advance")
 		add(float64(r.Rewound), "rewind")
 		add(float64(r.Rebuilt), "rebuild")
 	}},
-	gauge("outlog_relay_outage", "1 while the relay or mirror cannot reach the broker or the database.", func(s *snapshot) float64 {
-		return flag(!s.node.Relay.OutageSince.IsZero() || !s.node.Mirror.OutageSince.IsZero())
-	}),
+	gauge("outlog_relay_outage",
+		"1 while the relay or mirror cannot reach the broker or the database.",
+		func(s *snapshot) float64 {
+			return flag(!s.node.Relay.OutageSince.IsZero() || !s.node.Mirror.OutageSince.IsZero())
+		}),
 
-	gauge("outlog_broker_up", "1 if the broker runs and its last health check passed; 0 also if there is no broker.", func(s *snapshot) float64 { return flag(s.node.BrokerUp) }),
-	counter("outlog_broker_restarts_total", "Restarts of the embedded server, or reconnections to an external one.", func(s *snapshot) float64 { return float64(s.node.BrokerRestarts) }),
-	counter("outlog_broker_quarantines_total", "Damaged broker stores that were moved aside.", func(s *snapshot) float64 { return float64(s.node.BrokerQuarantines) }),
+	gauge("outlog_broker_up",
+		"1 if the broker runs and its last health check passed; 0 also if there is no broker.",
+		func(s *snapshot) float64 { return flag(s.node.BrokerUp) }),
+	counter("outlog_broker_restarts_total",
+		"Restarts of the embedded server, or reconnections to an external one.",
+		func(s *snapshot) float64 { return float64(s.node.BrokerRestarts) }),
+	counter("outlog_broker_quarantines_total",
+		"Damaged broker stores that were moved aside.",
+		func(s *snapshot) float64 { return float64(s.node.BrokerQuarantines) }),
 
 	{"outlog_consumer_stalled", "gauge", []string{"consumer"}, "1 while the target or consumer is stalled: an event has waited for 30 s and none was delivered meanwhile.", func(s *snapshot, add adder) {
 		for _, c := range s.node.Consumers {
@@ -141,54 +182,114 @@ var table = []metric{
 		}
 	}},
 	ofCursor("outlog_consumer_waiting_events", "Events that are not delivered yet and have not failed, as WAITING in outlog status. Above 10,000 it is an estimate.", func(_ *snapshot, c cursor) float64 { return float64(c.Waiting) }),
-	ofCursor("outlog_consumer_failing_events", "Events that have failed and will be retried. The count stops at 10,001.", func(_ *snapshot, c cursor) float64 { return float64(c.Failing) }),
+	ofCursor("outlog_consumer_failing_events",
+		"Events that have failed and will be retried. The count stops at 10,001.",
+		func(_ *snapshot, c cursor) float64 { return float64(c.Failing) }),
 	ofCursor("outlog_consumer_delay_seconds", "Age of the oldest undelivered event, as DELAY in outlog status; 0 if there is none. Dead events and a wait for not_before do not count.", func(_ *snapshot, c cursor) float64 { return c.DelaySeconds }),
-	ofCursor("outlog_consumer_last_success_time_seconds", "When it last delivered or applied an event, as Unix time; 0 if that is not known.", func(_ *snapshot, c cursor) float64 {
-		if c.LastSuccess == nil {
-			return 0
-		}
-		return float64(c.LastSuccess.UnixMilli()) / 1000
-	}),
-	ofCursor("outlog_consumer_position", "Events up to this position are delivered, parked or skipped.", func(_ *snapshot, c cursor) float64 { return float64(c.Position) }),
+	ofCursor("outlog_consumer_last_success_time_seconds",
+		"When it last delivered or applied an event, as Unix time; 0 if that is not known.",
+		func(_ *snapshot, c cursor) float64 {
+			if c.LastSuccess == nil {
+				return 0
+			}
+			return float64(c.LastSuccess.UnixMilli()) / 1000
+		}),
+	ofCursor("outlog_consumer_position",
+		"Events up to this position are delivered, parked or skipped.",
+		func(_ *snapshot, c cursor) float64 { return float64(c.Position) }),
 	ofCursor("outlog_consumer_lag_events", "Positions between the cursor and the newest event, of any type. Finished and parked events are not included.", func(s *snapshot, c cursor) float64 { return float64(s.log.head - c.Position - c.Passed) }),
-	ofCursor("outlog_consumer_lag_seconds", "Age of the oldest event after the cursor; 0 if there is none. Parked events are not included.", func(_ *snapshot, c cursor) float64 { return c.lag }),
-	ofCursor("outlog_consumer_paused", "1 while it is paused, by a person or after a 410.", func(_ *snapshot, c cursor) float64 { return flag(c.Paused) }),
-	ofConsumer("gauge", "outlog_consumer_held", "1 while it backs off as a whole and only sends probes.", func(c consumer.Status) float64 { return flag(!c.PausedSince.IsZero()) }),
-	ofConsumer("gauge", "outlog_consumer_database_trouble", "1 while database errors block it.", func(c consumer.Status) float64 { return flag(!c.TroubleSince.IsZero()) }),
-	ofConsumer("gauge", "outlog_consumer_without_stream", "1 while it polls the log instead of following a stream.", func(c consumer.Status) float64 { return flag(c.SourceDown) }),
-	ofConsumer("counter", "outlog_consumer_applied_total", "Events delivered or applied.", func(c consumer.Status) float64 { return float64(c.Applied) }),
+	ofCursor("outlog_consumer_lag_seconds",
+		"Age of the oldest event after the cursor; 0 if there is none. Parked events are not included.",
+		func(_ *snapshot, c cursor) float64 { return c.lag }),
+	ofCursor("outlog_consumer_paused",
+		"1 while it is paused, by a person or after a 410.",
+		func(_ *snapshot, c cursor) float64 { return flag(c.Paused) }),
+	ofConsumer("gauge", "outlog_consumer_held",
+		"1 while it backs off as a whole and only sends probes.",
+		func(c consumer.Status) float64 { return flag(!c.PausedSince.IsZero()) }),
+	ofConsumer("gauge", "outlog_consumer_database_trouble",
+		"1 while database errors block it.",
+		func(c consumer.Status) float64 { return flag(!c.TroubleSince.IsZero()) }),
+	ofConsumer("gauge", "outlog_consumer_without_stream",
+		"1 while it polls the log instead of following a stream.",
+		func(c consumer.Status) float64 { return flag(c.SourceDown) }),
+	ofConsumer("counter", "outlog_consumer_applied_total",
+		"Events delivered or applied.",
+		func(c consumer.Status) float64 { return float64(c.Applied) }),
 	{"outlog_consumer_skipped_total", "counter", []string{"consumer"}, "Events that a target's when has skipped. They do not count as delivered.", func(s *snapshot, add adder) {
 		for _, c := range s.node.Consumers {
 			add(float64(s.skipped[c.Name]), c.Name)
 		}
 	}},
-	ofConsumer("counter", "outlog_consumer_parked_total", "Events parked, including blocked ones.", func(c consumer.Status) float64 { return float64(c.Parked) }),
-	ofConsumer("counter", "outlog_consumer_failed_total", "Failed attempts that counted towards the limit of attempts.", func(c consumer.Status) float64 { return float64(c.Failed) }),
-	ofConsumer("counter", "outlog_consumer_outages_total", "Attempts that met an outage, and so did not count.", func(c consumer.Status) float64 { return float64(c.Outages) }),
-	ofConsumer("counter", "outlog_consumer_strays_total", "Stream messages that were ignored because they are not in the log.", func(c consumer.Status) float64 { return float64(c.Strays) }),
-	ofConsumerObserved("outlog_consumer_apply_seconds", "Time from append until the success was stored.", func(c consumer.Status) observe.Snapshot { return c.Latency }),
-	ofConsumerObserved("outlog_consumer_handler_seconds", "Duration of attempts.", func(c consumer.Status) observe.Snapshot { return c.Handlers }),
-	ofConsumer("gauge", "outlog_consumer_handling_seconds", "How long the oldest running attempt has been running; 0 if none is.", func(c consumer.Status) float64 { return c.HandlingFor.Seconds() }),
+	ofConsumer("counter", "outlog_consumer_parked_total",
+		"Events parked, including blocked ones.",
+		func(c consumer.Status) float64 { return float64(c.Parked) }),
+	ofConsumer("counter", "outlog_consumer_failed_total",
+		"Failed attempts that counted towards the limit of attempts.",
+		func(c consumer.Status) float64 { return float64(c.Failed) }),
+	ofConsumer("counter", "outlog_consumer_outages_total",
+		"Attempts that met an outage, and so did not count.",
+		func(c consumer.Status) float64 { return float64(c.Outages) }),
+	ofConsumer("counter", "outlog_consumer_strays_total",
+		"Stream messages that were ignored because they are not in the log.",
+		func(c consumer.Status) float64 { return float64(c.Strays) }),
+	ofConsumerObserved("outlog_consumer_apply_seconds",
+		"Time from append until the success was stored.",
+		func(c consumer.Status) observe.Snapshot { return c.Latency }),
+	ofConsumerObserved("outlog_consumer_handler_seconds",
+		"Duration of attempts.",
+		func(c consumer.Status) observe.Snapshot { return c.Handlers }),
+	ofConsumer("gauge", "outlog_consumer_handling_seconds",
+		"How long the oldest running attempt has been running; 0 if none is.",
+		func(c consumer.Status) float64 { return c.HandlingFor.Seconds() }),
 
 	ofParked("outlog_parked_events", "Undelivered events that are set aside, by state: retrying, blocked, delayed, running or dead. Each count stops at 10,001.", func(p parked) float64 { return p.count }),
-	ofParked("outlog_parked_oldest_seconds", "How long the oldest of those events has been parked.", func(p parked) float64 { return p.oldest }),
+	ofParked("outlog_parked_oldest_seconds",
+		"How long the oldest of those events has been parked.",
+		func(p parked) float64 { return p.oldest }),
 
-	gauge("outlog_upstream_position", "Events up to this position are at headquarters, or parked; 0 if this node is not a site.", func(s *snapshot) float64 { return float64(s.node.Upstream.Position) }),
-	gauge("outlog_upstream_outage", "1 while headquarters does not respond.", func(s *snapshot) float64 { return flag(!s.node.Upstream.OutageSince.IsZero()) }),
-	ofSite("gauge", "outlog_site_unseen_seconds", "At headquarters: time since the last request of the site. An idle site sends one every minute.", func(s *snapshot, x *headquarters.Site) float64 { return max(0, s.now.Sub(x.LastSeen).Seconds()) }),
-	ofSite("counter", "outlog_site_events_total", "Events imported from the site.", func(_ *snapshot, x *headquarters.Site) float64 { return float64(x.Events) }),
-	ofSite("gauge", "outlog_site_lag_events", "Events of the site's log that were not at headquarters at its last request.", func(_ *snapshot, x *headquarters.Site) float64 { return float64(x.LagEvents) }),
-	ofSite("gauge", "outlog_site_lag_seconds", "Age of the oldest of those events at that time; 0 if there was none.", func(_ *snapshot, x *headquarters.Site) float64 { return x.LagSeconds }),
+	gauge("outlog_upstream_position",
+		"Events up to this position are at headquarters, or parked; 0 if this node is not a site.",
+		func(s *snapshot) float64 { return float64(s.node.Upstream.Position) }),
+	gauge("outlog_upstream_outage",
+		"1 while headquarters does not respond.",
+		func(s *snapshot) float64 { return flag(!s.node.Upstream.OutageSince.IsZero()) }),
+	ofSite("gauge", "outlog_site_unseen_seconds",
+		"At headquarters: time since the last request of the site. An idle site sends one every minute.",
+		func(s *snapshot, x *headquarters.Site) float64 { return max(0, s.now.Sub(x.LastSeen).Seconds()) }),
+	ofSite("counter", "outlog_site_events_total",
+		"Events imported from the site.",
+		func(_ *snapshot, x *headquarters.Site) float64 { return float64(x.Events) }),
+	ofSite("gauge", "outlog_site_lag_events",
+		"Events of the site's log that were not at headquarters at its last request.",
+		func(_ *snapshot, x *headquarters.Site) float64 { return float64(x.LagEvents) }),
+	ofSite("gauge", "outlog_site_lag_seconds",
+		"Age of the oldest of those events at that time; 0 if there was none.",
+		func(_ *snapshot, x *headquarters.Site) float64 { return x.LagSeconds }),
 
 	{"outlog_capture_state", "gauge", []string{"table", "state"}, "1 for the state of each captured table: starting, watching, waiting, held or failing. The other states are 0.", captureStates},
-	ofTable("outlog_capture_rows", "Rows in the copy of the table.", func(t capturestate.Table) float64 { return float64(t.Rows) }),
-	ofTable("outlog_capture_held_deletions", "Deletions that wait for an operator.", func(t capturestate.Table) float64 { return float64(t.Deletions) }),
-	ofTable("outlog_capture_scan_seconds", "Duration of the last complete scan.", func(t capturestate.Table) float64 { return t.ScanSeconds }),
-	ofTable("outlog_capture_last_scan_time_seconds", "When that scan ended, as Unix time; 0 if there was none. An idle file is not scanned.", lastScan),
+	ofTable("outlog_capture_rows",
+		"Rows in the copy of the table.",
+		func(t capturestate.Table) float64 { return float64(t.Rows) }),
+	ofTable("outlog_capture_held_deletions",
+		"Deletions that wait for an operator.",
+		func(t capturestate.Table) float64 { return float64(t.Deletions) }),
+	ofTable("outlog_capture_scan_seconds",
+		"Duration of the last complete scan.",
+		func(t capturestate.Table) float64 { return t.ScanSeconds }),
+	ofTable("outlog_capture_last_scan_time_seconds",
+		"When that scan ended, as Unix time; 0 if there was none. An idle file is not scanned.",
+		lastScan),
 
-	stored("outlog_database_bytes", "Size of the database pages that are in use.", func(s *snapshot) float64 { return float64(s.space.PageBytes * (s.space.Pages - s.space.Free)) }),
-	stored("outlog_wal_bytes", "Size of the write-ahead log.", func(s *snapshot) float64 { return float64(s.wal.Bytes) }),
-	stored("outlog_wal_pending_bytes", "Bytes of the write-ahead log that are not in the database file yet.", func(s *snapshot) float64 { return float64(max(0, s.wal.Pending)) }),
+	stored("outlog_database_bytes",
+		"Size of the database pages that are in use.",
+		func(s *snapshot) float64 { return float64(s.space.PageBytes * (s.space.Pages - s.space.Free)) }),
+	stored("outlog_wal_bytes",
+		"Size of the write-ahead log.",
+		func(s *snapshot) float64 { return float64(s.wal.Bytes) }),
+	stored("outlog_wal_pending_bytes",
+		"Bytes of the write-ahead log that are not in the database file yet.",
+		func(s *snapshot) float64 { return float64(max(0, s.wal.Pending)) }),
 	stored("outlog_wal_reading_seconds", "How long this process's oldest read has been running; 0 if none is. A read keeps the write-ahead log from being reset.", func(s *snapshot) float64 {
 		if s.wal.Oldest == nil {
 			return 0

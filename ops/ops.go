@@ -3,11 +3,11 @@
 // command.
 //
 //	GET /healthz       200, or 503 when the process no longer makes progress
-//	GET /readyz        200 while events move as they should, else 503 and the reasons
+//	GET /readyz        200 while events are being delivered, otherwise 503 and the reasons
 //	GET /metrics       for Prometheus
 //	GET /events        the log, as NDJSON or server-sent events
 //	GET /events/{id}   the history of one event
-//	GET /status        pages for people, to look and to act; Serve redirects / there
+//	GET /status        the web console; Serve redirects / to it
 //	/internal/...      for commands such as status, verify, reconcile and doctor
 //
 // Serve runs a server with these endpoints. Routes and Handler add them to the program's
@@ -47,7 +47,7 @@ type Options struct {
 	Logger *slog.Logger
 }
 
-// drain is how long requests may take once Serve was told to end.
+// drainTimeout is how long running requests may take after Serve's context has ended.
 const drain = time.Second
 
 // Serve runs an HTTP server with the endpoints of this package, and blocks until ctx ends.
@@ -61,7 +61,12 @@ const drain = time.Second
 // listen.
 func Serve(ctx context.Context, n *node.Node, o Options) error {
 	return service.HTTP{
-		Access: web.Access{Addr: cmp.Or(o.Listen, "127.0.0.1:0"), Token: o.Token, ReadToken: o.ReadToken, PublicHost: o.PublicHost},
+		Access: web.Access{
+			Addr:       cmp.Or(o.Listen, "127.0.0.1:0"),
+			Token:      o.Token,
+			ReadToken:  o.ReadToken,
+			PublicHost: o.PublicHost,
+		},
 		Routes: func(mux *http.ServeMux) { Routes(mux, n) },
 		Drain:  drain,
 		Logger: cmp.Or(o.Logger, n.Logger("http")),
@@ -98,9 +103,11 @@ func Routes(mux *http.ServeMux, n *node.Node) {
 		return reasons, warnings
 	})
 	mux.Handle("GET /metrics", metricsHandler(n))
+
 	pages := http.StripPrefix("/status", console.Handler(n, n.Logger("console")))
 	mux.Handle("GET /status", pages)
 	mux.Handle("/status/", pages)
+
 	newFeed(n.Store(), n.Log()).Routes(mux)
 	serviceclient.PeerRoutes(mux, n)
 }

@@ -3,8 +3,8 @@
 // the test ends.
 //
 //	n := outlogtest.New(t, outlogtest.Schema(tables), outlogtest.Handle(stock()))
-//	place(t.Context(), n, order)          // what is tested: it calls n.Update and n.Append
-//	n.Drain(t.Context())                  // nothing moves any more
+//	place(t.Context(), n, order)          // The code under test calls n.Update and n.Append.
+//	n.Drain(t.Context())                  // Wait until the node is idle.
 //	n.Appended(outbox.Event{Type: "OrderPlaced", Data: order})
 //	n.Applied("stock", outbox.Event{Type: "OrderPlaced"})
 //

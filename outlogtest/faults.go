@@ -47,14 +47,15 @@ const (
 	AfterEffect Point = failpoint.ConsumerAfterEffect
 )
 
-// countdown fails the n-th call of many.
+// countdown selects the nth call of an operation. Its zero value selects none.
 type countdown struct{ left atomic.Int64 }
 
+// tick counts one call, and reports whether it is the selected call.
 func (c *countdown) hit() bool { return c.left.Load() > 0 && c.left.Add(-1) == 0 }
 
-// faults holds the failures that are planned for a node.
+// faultInjector holds the failures that a test has planned for its node.
 type faults struct {
-	next      func(string) error // the test's own failpoints
+	next      func(string) error // It is the test's own Options.Failpoint, and may be nil.
 	appends   countdown
 	commits   countdown
 	lost      atomic.Int64
@@ -62,10 +63,10 @@ type faults struct {
 	crash     atomic.Pointer[crash]
 
 	mu     sync.Mutex
-	resume func() // of a broker that is lost
+	resume func() // LoseBroker sets it.
 }
 
-// crash is a crash that is planned or has happened.
+// plannedCrash is a crash that CrashAt has requested. It stays in effect until Reopen.
 type crash struct {
 	point    Point
 	hits     countdown
@@ -80,8 +81,8 @@ func injected(hit bool) error {
 	return nil
 }
 
-// reach is the node's failpoint hook. After a crash it fails everything: each
-// commit, each publish and each acknowledgement passes a point.
+// onFailpoint is the node's failpoint hook. After a simulated crash it fails every commit and every
+// publish, so that the node's files no longer change.
 func (f *faults) reach(point string) error {
 	switch point {
 	case failpoint.SourceDuplicate:
@@ -93,7 +94,9 @@ func (f *faults) reach(point string) error {
 	case failpoint.StoreCommit:
 		return injected(f.commits.hit())
 	}
-	if c := f.crash.Load(); c != nil && point != failpoint.StoreSync { // commits survive a crash
+
+	// A sync still succeeds after the crash, because a finished commit survives a killed process.
+	if c := f.crash.Load(); c != nil && point != failpoint.StoreSync {
 		if point == string(c.point) && c.hits.hit() {
 			c.once.Do(func() { close(c.happened) })
 		}
@@ -101,14 +104,15 @@ func (f *faults) reach(point string) error {
 			return &crashError{point}
 		}
 	}
+
 	if f.next == nil {
 		return nil
 	}
 	return f.next(point)
 }
 
-// crashError also looks as if another owner had taken the database over, at
-// which the relay stops at once.
+// crashError matches ErrCrashed. It also matches relay.ErrFenced, so that the relay stops at once
+// instead of retrying.
 type crashError struct{ point string }
 
 func (e *crashError) Error() string        { return ErrCrashed.Error() + " before " + e.point }
@@ -119,6 +123,7 @@ func (f *faults) crashed() bool {
 	if c == nil {
 		return false
 	}
+
 	select {
 	case <-c.happened:
 		return true
@@ -127,7 +132,7 @@ func (f *faults) crashed() bool {
 	}
 }
 
-// end restores a lost broker, so that the node can stop in order.
+// restoreBroker undoes LoseBroker, so that the node can stop cleanly.
 func (f *faults) end() {
 	f.mu.Lock()
 	defer f.mu.Unlock()
@@ -161,10 +166,12 @@ func (n *Node) LoseBroker(ctx context.Context) (restore func()) {
 	if b == nil {
 		n.t.Fatal("outlogtest: the node has no broker to lose: it was made with NoBroker")
 	}
+
 	resume, err := b.Interrupt(ctx)
 	if err != nil {
 		n.t.Fatalf("outlogtest: lose the broker: %v", err)
 	}
+
 	n.faults.mu.Lock()
 	defer n.faults.mu.Unlock()
 	n.faults.resume = resume
@@ -192,6 +199,7 @@ func (n *Node) Reopen(ctx context.Context) {
 			n.t.Fatalf("outlogtest: the node has not come to %s: %v", c.point, ctx.Err())
 		}
 	}
+
 	n.faults.end()
 	n.stop()
 	<-n.ended
@@ -201,6 +209,7 @@ func (n *Node) Reopen(ctx context.Context) {
 	if n.err != nil && !n.faults.crashed() {
 		n.t.Fatalf("outlogtest: the node ended with: %v", n.err)
 	}
+
 	n.faults.crash.Store(nil)
 	if err := n.open(context.Background()); err != nil {
 		n.t.Fatalf("outlogtest: reopen: %v", err)

@@ -6,8 +6,8 @@ import (
 	"testing"
 )
 
-// output is the log of a test's node. It drops what is written after its end, because a handler may
-// outlive its test, and package testing would then panic.
+// testLogWriter writes a node's log to the test's output. It discards writes after the test has
+// ended, because a handler may outlive its test, and package testing would then panic.
 type output struct {
 	t     testing.TB
 	mu    sync.Mutex

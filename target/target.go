@@ -61,7 +61,7 @@ type Options struct {
 
 // Destination is a Webhook, a Command or Pull.
 type Destination interface {
-	// target returns the implementation. dir is where it may keep files.
+	// newTarget returns the destination's implementation, which may keep files in dir.
 	target(dir string) (kind.Target, error)
 }
 
@@ -82,7 +82,12 @@ func (w Webhook) target(string) (kind.Target, error) {
 	if len(w.Secrets) == 0 {
 		return nil, errors.New("a Webhook needs a secret; " + webhook.SecretAdvice)
 	}
-	return &webhook.Webhook{URL: w.URL, Secrets: w.Secrets, Headers: w.Headers, Network: network.Network{Allow: w.Allow}}, nil
+	return &webhook.Webhook{
+		URL:     w.URL,
+		Secrets: w.Secrets,
+		Headers: w.Headers,
+		Network: network.Network{Allow: w.Allow},
+	}, nil
 }
 
 // Command is a program and its arguments. It runs once for each event, without a shell, and
@@ -107,7 +112,7 @@ func (Pull) target(dir string) (kind.Target, error) {
 type Set struct {
 	targets *deliver.Set
 	routes  *http.ServeMux
-	detach  func() bool
+	detach  func() bool // It stops watching the context that was passed to Add.
 }
 
 // Add adds targets to a node. They begin at once if the node runs, and otherwise with its Run.
@@ -125,6 +130,7 @@ func Add(ctx context.Context, n *node.Node, targets ...Options) (*Set, error) {
 			return nil, fmt.Errorf("target %q: %w", o.Name, err)
 		}
 	}
+
 	s := &Set{targets: deliver.NewSet(n, dir), routes: http.NewServeMux()}
 	if _, err := s.targets.Apply(ctx, specs); err != nil {
 		s.targets.Close()
@@ -135,6 +141,7 @@ func Add(ctx context.Context, n *node.Node, targets ...Options) (*Set, error) {
 	return s, nil
 }
 
+// toSpec validates the options, and converts them for package deliver.
 func (o Options) spec(dir string) (deliver.Spec, error) {
 	if o.To == nil || o.Start == (consumer.Start{}) || o.Timeout < 0 {
 		return deliver.Spec{}, fmt.Errorf("%w: To and Start are required, and Timeout must not be negative", consumer.ErrInvalidOption)
@@ -145,7 +152,7 @@ func (o Options) spec(dir string) (deliver.Spec, error) {
 			SkipDead: o.OnDead == consumer.Skip, Rate: dispatch.Rate{PerSecond: o.Rate}}}, err
 }
 
-// ServeHTTP answers the workers of Pull targets; mount it at "/pull/". It checks no
+// ServeHTTP serves the workers of Pull targets; mount it at "/pull/". It checks no
 // credentials, so put it behind your own authentication.
 func (s *Set) ServeHTTP(w http.ResponseWriter, r *http.Request) { s.routes.ServeHTTP(w, r) }
 

@@ -21,27 +21,29 @@ var (
 	errNotDone = errors.New("the subscriber was closed before it acknowledged the message")
 )
 
-// feeds are the consumers with subscriptions, by their names.
+// consumerRegistry holds the consumers that currently have subscriptions.
 type feeds struct {
 	mu     sync.Mutex
 	byName map[string]*feed
 }
 
-// feed hands the events of one topic to the subscriptions of one group.
+// groupConsumer is the outlog consumer for one group and topic. It passes each event to one of the
+// group's subscriptions.
 type feed struct {
 	name          string
 	events        chan delivery
 	subscriptions int
-	over          chan struct{} // closed with the last subscription
+	over          chan struct{} // It is closed when the last subscription ends.
 }
 
-// delivery is an event for one subscription, and where its outcome goes.
+// delivery is an event on its way to a subscription.
 type delivery struct {
 	event consumer.Event[[]byte]
-	done  chan error // has room for it
+	done  chan error // It is buffered, so sending the result never blocks.
 }
 
-// handle waits for a subscription that takes the event, and then for its outcome.
+// handle is the consumer's handler. It waits until a subscription takes the event, and returns that
+// subscription's result. If the consumer stops first, the event is delivered again later.
 func (f *feed) handle(ctx context.Context, e consumer.Event[[]byte]) error {
 	d := delivery{e, make(chan error, 1)}
 	select {
@@ -53,43 +55,56 @@ func (f *feed) handle(ctx context.Context, e consumer.Event[[]byte]) error {
 	return consumer.Later(errNotDone, 0)
 }
 
-// join returns the feed of a group and topic, whose consumer runs from now on.
+// acquireConsumer adds a subscription to the consumer for a group and topic. The first subscription
+// starts the consumer.
 func (b *Bus) join(group, topic string) (*feed, error) {
 	b.feeds.mu.Lock()
 	defer b.feeds.mu.Unlock()
+
 	name := consumerName(group, topic)
 	f := b.feeds.byName[name]
 	if f == nil {
-		f = &feed{name: name, events: make(chan delivery), over: make(chan struct{})}
+		f = &feed{
+			name:   name,
+			events: make(chan delivery),
+			over:   make(chan struct{}),
+		}
+
 		o := b.opts.Consumer
 		o.Name, o.Routes = name, []consumer.Route{consumer.Do(topic, f.handle)}
-		o.HandlerTimeout = 24 * time.Hour // Watermill has middleware for that
+		o.HandlerTimeout = 24 * time.Hour // Timeouts are left to Watermill's middleware.
 		if err := b.node.Handle(o); err != nil {
 			return nil, err
 		}
+
 		if b.feeds.byName == nil {
 			b.feeds.byName = map[string]*feed{}
 		}
 		b.feeds.byName[name] = f
 	}
+
 	f.subscriptions++
 	return f, nil
 }
 
-// leave ends the consumer with its last subscription. Its place in the log is kept.
+// releaseConsumer removes a subscription, and stops the consumer if that was the last one. The
+// consumer's cursor is kept.
 func (b *Bus) leave(f *feed) error {
 	b.feeds.mu.Lock()
 	defer b.feeds.mu.Unlock()
+
 	f.subscriptions--
 	if f.subscriptions > 0 {
 		return nil
 	}
+
 	close(f.over)
 	delete(b.feeds.byName, f.name)
 	return b.node.StopConsumer(context.Background(), f.name)
 }
 
-// consumerName is "group/topic", cut to what a name may have if it is longer.
+// consumerName returns "group/topic". If that is too long for a consumer's name, its end is replaced
+// with a checksum of the whole name.
 func consumerName(group, topic string) string {
 	name := []rune(group + "/" + topic)
 	if len(name) <= 64 {
@@ -110,25 +125,27 @@ func (b *Bus) Subscriber(group string) message.Subscriber {
 type subscriber struct {
 	bus    *Bus
 	group  string
-	closed context.Context
+	closed context.Context // Close cancels it.
 	close  context.CancelFunc
 
-	mu            sync.Mutex // orders Subscribe before or after Close
+	mu            sync.Mutex // It keeps Subscribe and Close from overlapping.
 	subscriptions sync.WaitGroup
 }
 
-// Subscribe returns the messages of a topic. The channel is closed when ctx ends or with
-// Close; messages without an ack by then come again.
+// Subscribe returns the messages of a topic. The channel is closed when ctx ends or Close is called.
+// Messages that are not acknowledged by then are delivered again.
 func (s *subscriber) Subscribe(ctx context.Context, topic string) (<-chan *message.Message, error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if s.closed.Err() != nil {
 		return nil, ErrClosed
 	}
+
 	f, err := s.bus.join(s.group, topic)
 	if err != nil {
 		return nil, err
 	}
+
 	ctx, cancel := context.WithCancel(ctx)
 	stop := context.AfterFunc(s.closed, cancel)
 	out := make(chan *message.Message)
@@ -137,7 +154,7 @@ func (s *subscriber) Subscribe(ctx context.Context, topic string) (<-chan *messa
 		defer cancel()
 		f.deliver(ctx, out)
 		close(out)
-		_ = s.bus.leave(f) // fails only if the node has ended the consumer before
+		_ = s.bus.leave(f) // This fails only if the node has already stopped the consumer.
 	})
 	return out, nil
 }
@@ -151,10 +168,12 @@ func (s *subscriber) Close() error {
 	return nil
 }
 
-// deliver passes events on as messages until ctx ends.
+// runSubscription sends the consumer's events to out as messages, until ctx ends. It does not wait
+// for a message's ack before it sends the next.
 func (f *feed) deliver(ctx context.Context, out chan<- *message.Message) {
 	var waiting sync.WaitGroup
 	defer waiting.Wait()
+
 	for {
 		select {
 		case <-ctx.Done():
@@ -176,7 +195,7 @@ func (f *feed) deliver(ctx context.Context, out chan<- *message.Message) {
 	}
 }
 
-// outcome waits for the ack or nack of a message.
+// waitForAck waits for the ack or nack of a message, and returns the result for the handler.
 func outcome(ctx context.Context, m *message.Message) error {
 	select {
 	case <-m.Acked():
@@ -185,8 +204,10 @@ func outcome(ctx context.Context, m *message.Message) error {
 		return errNacked
 	case <-ctx.Done():
 	}
+
+	// The ack may have arrived at the same time as the cancellation.
 	select {
-	case <-m.Acked(): // both at once
+	case <-m.Acked():
 		return nil
 	default:
 		return consumer.Later(errNotDone, 0)

@@ -40,7 +40,7 @@ type Options struct {
 	Consumer consumer.Options
 }
 
-// Bus makes the publishers and subscribers of a node. Make one for each node.
+// Bus creates the publishers and subscribers of a node. Use one Bus for each node.
 type Bus struct {
 	node  *node.Node
 	opts  Options
@@ -56,7 +56,8 @@ func New(n *node.Node, o Options) *Bus {
 	return &Bus{node: n, opts: o}
 }
 
-// anyOrder spreads messages over a few keys: the log remembers each key for ever.
+// defaultKey spreads messages over a fixed number of ordering keys. A key for each message would
+// waste space, because the log keeps a row for each key forever.
 func anyOrder(_ string, m *message.Message) string {
 	return fmt.Sprint(crc32.ChecksumIEEE([]byte(m.UUID)) % 256)
 }
@@ -75,10 +76,10 @@ func (b *Bus) PublisherIn(tx *store.Tx) message.Publisher { return publisher{b, 
 
 type publisher struct {
 	*Bus
-	tx *store.Tx // nil: one for each call
+	tx *store.Tx // If nil, each call of Publish uses its own transaction.
 }
 
-// Close does nothing: the node is the caller's.
+// Close does nothing, because the caller owns the node.
 func (publisher) Close() error { return nil }
 
 // Publish stores the messages. Once it returns, they are as durable as any other
@@ -87,6 +88,7 @@ func (p publisher) Publish(topic string, messages ...*message.Message) error {
 	if len(messages) == 0 {
 		return nil
 	}
+
 	events := make([]outbox.Event, len(messages))
 	for i, m := range messages {
 		var err error
@@ -94,6 +96,7 @@ func (p publisher) Publish(topic string, messages ...*message.Message) error {
 			return err
 		}
 	}
+
 	ctx := messages[0].Context()
 	add := func(tx *store.Tx) error {
 		_, err := p.node.Append(ctx, tx, events...)
@@ -105,17 +108,25 @@ func (p publisher) Publish(topic string, messages ...*message.Message) error {
 	return p.node.Update(ctx, add)
 }
 
-// event makes an event of a message. It honours a delay set with Watermill's package delay.
+// toEvent converts a message to an event. It honours a delay set with Watermill's package delay.
 func (p publisher) event(topic string, m *message.Message) (outbox.Event, error) {
-	e := outbox.Event{AggregateType: topic, AggregateID: p.opts.Key(topic, m), Type: topic, ContentType: "application/octet-stream",
-		Payload: append([]byte{}, m.Payload...), Headers: maps.Clone(m.Metadata)}
+	e := outbox.Event{
+		AggregateType: topic,
+		AggregateID:   p.opts.Key(topic, m),
+		Type:          topic,
+		ContentType:   "application/octet-stream",
+		Payload:       append([]byte{}, m.Payload...),
+		Headers:       maps.Clone(m.Metadata),
+	}
 	if json.Valid(m.Payload) {
 		e.ContentType = "application/json"
 	}
+
 	if e.Headers == nil {
 		e.Headers = map[string]string{}
 	}
 	e.Headers[uuidHeader] = m.UUID
+
 	if until := m.Metadata[delay.DelayedUntilKey]; until != "" {
 		var err error
 		if e.NotBefore, err = time.Parse(time.RFC3339, until); err != nil {
@@ -125,7 +136,8 @@ func (p publisher) event(topic string, m *message.Message) (outbox.Event, error)
 	return e, nil
 }
 
-// received makes a message of an event, also of one that another program appended.
+// toMessage converts an event to a message. If the event was not published through Watermill, its id
+// becomes the message's UUID.
 func received(ctx context.Context, e consumer.Event[[]byte]) *message.Message {
 	m := message.NewMessage(cmp.Or(e.Headers[uuidHeader], e.ID), e.Data)
 	for name, value := range e.Headers {
