@@ -38,8 +38,9 @@ type GapError struct {
 }
 
 func (e *GapError) Error() string {
-	return fmt.Sprintf("%v: all between sequences %d and %d; the mirror holds the log through position %d, and next is the event at position %d, which follows the one at %d; "+
-		"to go on without what is missing, set AcceptGap to %d", ErrGap, e.AfterSeq, e.Seq, e.After, e.Before, e.Prev, e.Before)
+	return fmt.Sprintf("%v: the messages between sequences %d and %d are gone; the mirror ends at position %d, "+
+		"but the next event, at position %d, follows position %d; to skip the missing events, set AcceptGap to %d",
+		ErrGap, e.AfterSeq, e.Seq, e.After, e.Before, e.Prev, e.Before)
 }
 
 func (e *GapError) Unwrap() error { return ErrGap }
@@ -53,7 +54,9 @@ type DivergedError struct {
 }
 
 func (e *DivergedError) Error() string {
-	return fmt.Sprintf("%v: sequence %d is event %s at position %d, but %s; begin a new mirror in an empty database, with the option Now if the stream still has messages from before a recovery or restore",
+	return fmt.Sprintf("%v: sequence %d is event %s at position %d, but %s; "+
+		"begin a new mirror in an empty database, "+
+		"with the option Now if the stream still has messages from before a recovery or restore",
 		ErrDiverged, e.Seq, e.EventID, e.Position, e.Reason)
 }
 

@@ -48,19 +48,30 @@ func New(db *store.DB, log *outbox.Log, source Source, o Options) (*Mirror, erro
 // maxBatchSize limits the messages that are imported in one transaction.
 const fetchMax = 512
 
+// During an outage, the delay between attempts grows from minRetryDelay to maxRetryDelay.
+const (
+	minRetryDelay = 10 * time.Millisecond
+	maxRetryDelay = time.Second
+)
+
 // Run imports the events of the stream until ctx ends, then returns nil. While the broker,
 // the stream or the database is unavailable, it backs off and tries again. It returns a
 // *GapError or a *DivergedError, which waiting cannot fix.
 func (m *Mirror) Run(ctx context.Context) error {
 	for ctx.Err() == nil {
 		err := m.step(ctx)
-		if ctx.Err() != nil || (err == nil && m.refused) {
-			continue
+		if ctx.Err() != nil {
+			break
 		}
+
 		switch {
 		case err == nil:
-			if after, was := m.outage.End(); was {
-				m.opts.Logger.Info("the mirror resumed", "seq", m.place.Seq, "held_up_for", after)
+			// After a failed batch, a successful reconnect alone does not end the outage.
+			if m.refused {
+				continue
+			}
+			if duration, wasInOutage := m.outage.End(); wasInOutage {
+				m.opts.Logger.Info("the mirror resumed", "seq", m.place.Seq, "held_up_for", duration)
 			}
 		case errors.Is(err, ErrGap) && !m.asked:
 			m.asked = true
@@ -72,7 +83,7 @@ func (m *Mirror) Run(ctx context.Context) error {
 			if m.outage.Fail(err) {
 				m.opts.Logger.Warn("the mirror is blocked", "seq", m.place.Seq, "error", err)
 			}
-			retry.Pause(ctx, m.outage.Delay(10*time.Millisecond, time.Second))
+			retry.Pause(ctx, m.outage.Delay(minRetryDelay, maxRetryDelay))
 		}
 	}
 	return nil
@@ -85,15 +96,23 @@ func (m *Mirror) step(ctx context.Context) error {
 			return err
 		}
 	}
+
 	msgs, err := m.source.Fetch(ctx, m.place, fetchMax)
-	if err == nil && len(msgs) > 0 {
-		err = m.batch(ctx, msgs)
-		m.refused = err != nil
-	}
-	if err != nil { // the rest of the fetched messages is not imported
+	if err != nil {
 		m.source.Restart()
+		return err
 	}
-	return err
+	if len(msgs) == 0 {
+		return nil
+	}
+
+	if err := m.batch(ctx, msgs); err != nil {
+		m.refused = true
+		m.source.Restart() // The messages that were not imported must be fetched again.
+		return err
+	}
+	m.refused = false
+	return nil
 }
 
 // loadCursor reads the stored cursor. For a new mirror with Options.Now, it sets the cursor to the
@@ -107,7 +126,7 @@ func (m *Mirror) begin(ctx context.Context) (err error) {
 	if m.opts.Now && !begun {
 		last, err := m.source.Last(ctx)
 		if err != nil {
-			return fmt.Errorf("look where the stream ends: %w", err)
+			return fmt.Errorf("read the stream's last message: %w", err)
 		}
 		if last.LogID != m.opts.Log {
 			last = Message{Seq: last.Seq} // It has no event of the mirrored log.
@@ -141,9 +160,12 @@ func (m *Mirror) batch(ctx context.Context, msgs []Message) error {
 	var d batchResult
 	err := m.db.UpdateLazy(ctx, func(tx *store.Tx) error {
 		d = batchResult{Status: *before, place: m.place}
-		for i := 0; i < len(msgs) && d.stop == nil; i++ {
+		for i := range msgs {
 			if err := m.handleMessage(ctx, tx, &msgs[i], &d); err != nil {
 				return err
+			}
+			if d.stop != nil {
+				break
 			}
 		}
 		return m.log.Pass(ctx, tx, d.place)
@@ -155,7 +177,8 @@ func (m *Mirror) batch(ctx context.Context, msgs []Message) error {
 	if d.Imported > before.Imported {
 		m.asked = false
 	}
-	m.place, d.Seq = d.place, d.place.Seq
+	m.place = d.place
+	d.Seq = d.place.Seq
 	m.status.Store(&d.Status)
 	return d.stop
 }
@@ -176,21 +199,34 @@ func (m *Mirror) handleMessage(ctx context.Context, tx *store.Tx, msg *Message, 
 			return err
 		}
 		if restored {
-			v, why = diverged, "it does not follow the message before it, so the mirrored log was restored from a backup"
+			v = diverged
+			why = "it does not follow the message before it, so the mirrored log was restored from a backup"
 		}
 	}
 
-	switch {
-	case v == foreign:
+	switch v {
+	case foreign:
 		d.Foreign++
 		return nil
-	case v == diverged:
-		d.stop = &DivergedError{Position: r.Position, EventID: r.EventID, Seq: msg.Seq, Reason: why}
+	case diverged:
+		d.stop = &DivergedError{
+			Position: r.Position,
+			EventID:  r.EventID,
+			Seq:      msg.Seq,
+			Reason:   why,
+		}
 		return nil
-	case v == missing && m.opts.AcceptGap != r.Position:
-		d.stop = &GapError{After: k.Head, Before: r.Position, Prev: msg.Prev, AfterSeq: d.place.Seq, Seq: msg.Seq}
-		return nil
-	case v == missing:
+	case missing:
+		if m.opts.AcceptGap != r.Position {
+			d.stop = &GapError{
+				After:    k.Head,
+				Before:   r.Position,
+				Prev:     msg.Prev,
+				AfterSeq: d.place.Seq,
+				Seq:      msg.Seq,
+			}
+			return nil
+		}
 		m.opts.Logger.Warn("a gap is accepted", "after_seq", d.place.Seq, "before_seq", msg.Seq)
 		if err := m.leaveOut(ctx, tx, k, msg); err != nil {
 			return err
@@ -209,11 +245,12 @@ func (m *Mirror) handleMessage(ctx context.Context, tx *store.Tx, msg *Message, 
 		return err
 	}
 
-	if r.Position > k.Head {
-		return nil
+	// Consumers may already have passed the position of a late event.
+	if isLate := r.Position <= k.Head; isLate {
+		d.Late++
+		return consumerstate.Late(ctx, tx, r)
 	}
-	d.Late++
-	return consumerstate.Late(ctx, tx, r)
+	return nil
 }
 
 // isFromRestoredLog reports whether msg directly follows the cursor on the stream, but names an

@@ -89,7 +89,7 @@ func (f *feed) serve(w http.ResponseWriter, r *http.Request) {
 	case f.seat <- struct{}{}:
 		defer func() { <-f.seat }()
 	default:
-		askToRetry(w, q, 5*time.Second, fmt.Sprintf("%d clients read events already", cap(f.seat)))
+		askToRetry(w, q, 5*time.Second, fmt.Sprintf("%d clients are already reading events", cap(f.seat)))
 		return
 	}
 
@@ -102,7 +102,8 @@ func (f *feed) serve(w http.ResponseWriter, r *http.Request) {
 		return
 	}
 	if replaced {
-		detail := fmt.Sprintf("the log was restored or recovered, and does not have this event at position %d; read it again from the beginning", q.lastRead.position)
+		detail := fmt.Sprintf("the log was restored or recovered, and does not have this event at position %d; "+
+			"read it again from the beginning", q.lastRead.position)
 		web.Problem(w, http.StatusGone, "", detail, "after_id")
 		return
 	}
@@ -158,13 +159,19 @@ func askToRetry(w http.ResponseWriter, q query, delay time.Duration, reason stri
 	}
 
 	q.header(w)
-	fmt.Fprintf(w, ": %s\nretry: %d\n\n", strings.Join(strings.Fields(reason), " "), delay.Milliseconds())
+	oneLineReason := strings.Join(strings.Fields(reason), " ")
+	fmt.Fprintf(w, ": %s\nretry: %d\n\n", oneLineReason, delay.Milliseconds())
 }
 
 // setResponseHeaders sets the headers of a response that contains events.
 func (q query) header(w http.ResponseWriter) {
+	contentType := "application/x-ndjson"
+	if q.sse {
+		contentType = "text/event-stream"
+	}
+
 	h := w.Header()
-	h.Set("Content-Type", map[bool]string{true: "text/event-stream", false: "application/x-ndjson"}[q.sse])
+	h.Set("Content-Type", contentType)
 	h.Set("Cache-Control", "no-store")
 	h.Set("X-Content-Type-Options", "nosniff")
 	h.Set("X-Accel-Buffering", "no") // nginx would otherwise delay events until its buffer is full.

@@ -70,7 +70,9 @@ func (c *client) next(ctx context.Context) error {
 	if limit := c.query.limit; limit > 0 {
 		found = found[:min(len(found), limit-c.sent)]
 	}
-	c.more, c.events = more, len(found)
+
+	c.more = more
+	c.events = len(found)
 	c.sent += c.events
 	return c.encode(found)
 }
@@ -114,7 +116,8 @@ func (c *client) stream(ctx context.Context, w http.ResponseWriter) error {
 		w:        w,
 		patience: c.feed.patience,
 	}
-	defer out.leave()()
+	clearDeadline := out.leave()
+	defer clearDeadline()
 
 	wake, unsubscribe := c.feed.db.Subscribe()
 	defer unsubscribe()
@@ -122,26 +125,34 @@ func (c *client) stream(ctx context.Context, w http.ResponseWriter) error {
 	if c.query.sse {
 		fmt.Fprint(w, "retry: 1000\n\n")
 	}
-	for flushed := (time.Time{}); ; {
-		if c.events > 0 || time.Since(flushed) >= c.feed.beat {
+
+	var flushedAt time.Time
+	for {
+		isKeepAliveDue := time.Since(flushedAt) >= c.feed.beat
+		if c.events > 0 || isKeepAliveDue {
 			if c.events == 0 && c.query.sse {
-				// How far the log was searched: a client that comes back need not
-				// begin at its last event.
+				// The keep-alive carries the reader's position. If the client reconnects, the events
+				// that its filter has skipped need not be scanned again.
 				fmt.Fprintf(&c.page, "id: %d\n\n", c.reader.Position())
 			}
 			if err := out.send(c.page.Bytes()); err != nil {
 				return err
 			}
-			flushed = time.Now()
+			flushedAt = time.Now()
 		}
-		if c.done() || (!c.more && !c.query.follow) {
+
+		if c.done() {
 			return nil
 		}
 		if !c.more {
-			c.page = bytes.Buffer{} // it may wait a long time
+			if !c.query.follow {
+				return nil
+			}
+			c.page = bytes.Buffer{} // Free the buffer, because the client may be idle for long.
 			wait(ctx, breath, nil)
 			wait(ctx, min(look, c.feed.beat), wake)
 		}
+
 		err := c.next(ctx)
 		if ctx.Err() != nil && c.query.follow {
 			return nil

@@ -44,7 +44,8 @@ func parse(r *http.Request, now time.Time) (q query, err error) {
 	for name, all := range values {
 		read, ok := q.parameters(now)[name]
 		if !ok {
-			return q, web.Refuse(name, "is no parameter; use after, after_id, since, type, aggregate, limit, follow or payload")
+			return q, web.Refuse(name,
+				"is not a known parameter; use after, after_id, since, type, aggregate, limit, follow or payload")
 		}
 		if err := read(all[len(all)-1]); err != nil {
 			return q, web.Refuse(name, err.Error())
@@ -90,10 +91,13 @@ func (q *query) parameters(now time.Time) map[string]func(string) error {
 func number[N int | int64](into *N) func(string) error {
 	return func(s string) error {
 		n, err := strconv.ParseInt(s, 10, 64)
-		*into = N(n)
-		if err != nil || n < 0 {
-			return fmt.Errorf("%q is not a number from 0", s)
+		if err != nil {
+			return fmt.Errorf("%q is not a valid integer", s)
 		}
+		if n < 0 {
+			return fmt.Errorf("%q must not be negative", s)
+		}
+		*into = N(n)
 		return nil
 	}
 }
@@ -101,9 +105,9 @@ func number[N int | int64](into *N) func(string) error {
 func boolean(into *bool) func(string) error {
 	return func(s string) (err error) {
 		if *into, err = strconv.ParseBool(s); err != nil {
-			err = fmt.Errorf("%q is neither true nor false", s)
+			return fmt.Errorf("%q is neither true nor false", s)
 		}
-		return err
+		return nil
 	}
 }
 
@@ -112,11 +116,18 @@ func accepts(r *http.Request, mediaType string) bool {
 	for _, list := range r.Header.Values("Accept") {
 		for part := range strings.SplitSeq(list, ",") {
 			t, params, err := mime.ParseMediaType(part)
-			if err != nil || t != mediaType {
+			if err != nil {
 				continue
 			}
+			if t != mediaType {
+				continue
+			}
+
 			weight, err := strconv.ParseFloat(params["q"], 64)
-			return err != nil || weight > 0
+			if err != nil {
+				return true // The default weight is 1.
+			}
+			return weight > 0
 		}
 	}
 	return false

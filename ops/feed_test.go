@@ -250,7 +250,7 @@ func TestNoSeatLeft(t *testing.T) {
 	require.Equal(t, http.StatusServiceUnavailable, r.get("").StatusCode)
 	resp := r.get("", sse)
 	require.Equal(t, http.StatusOK, resp.StatusCode)
-	require.Equal(t, []string{": 64 clients read events already", "retry: 5000", ""}, lines(t, bufio.NewReader(resp.Body), -1))
+	require.Equal(t, []string{": 64 clients are already reading events", "retry: 5000", ""}, lines(t, bufio.NewReader(resp.Body), -1))
 }
 
 // TestLateEventKeepsThePlace: a mirror returns events below those before them. Their ids

@@ -39,13 +39,17 @@ func metricsHandler(n *node.Node) http.Handler {
 	r := prometheus.NewRegistry()
 	c := newCollector(n)
 	r.MustRegister(c)
-	// TimeoutHandler sends the answer after the handler has returned.
-	scrape := http.TimeoutHandler(promhttp.HandlerFor(r, promhttp.HandlerOpts{MaxRequestsInFlight: 2}), 2*scrapeTime, "no metrics in time")
-	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		if service := console.ServiceOf(r.Context()); service != nil {
+
+	// TimeoutHandler buffers the response, and sends it after the inner handler has returned. So a
+	// client that reads slowly does not count towards MaxRequestsInFlight.
+	gather := promhttp.HandlerFor(r, promhttp.HandlerOpts{MaxRequestsInFlight: 2})
+	scrape := http.TimeoutHandler(gather, 2*scrapeTime, "collecting the metrics timed out")
+
+	return http.HandlerFunc(func(w http.ResponseWriter, req *http.Request) {
+		if service := console.ServiceOf(req.Context()); service != nil {
 			c.service.Store(&service)
 		}
-		scrape.ServeHTTP(w, r)
+		scrape.ServeHTTP(w, req)
 	})
 }
 

@@ -4,22 +4,37 @@ import "outlog/internal/source/capturestate"
 
 // perTableGauge returns a gauge with one sample for each table that is configured for capture.
 func ofTable(name, help string, read func(capturestate.Table) float64) metric {
-	return metric{name, "gauge", []string{"table"}, help, func(s *snapshot, add adder) {
-		for _, t := range s.tables {
-			if t.Listed {
-				add(read(t), t.Name)
+	return metric{
+		name:   name,
+		kind:   "gauge",
+		labels: []string{"table"},
+		help:   help,
+		read: func(s *snapshot, add adder) {
+			for _, t := range s.tables {
+				if t.Listed {
+					add(read(t), t.Name)
+				}
 			}
-		}
-	}}
+		},
+	}
 }
 
 // collectCaptureStates reports 1 for each captured table's current state, and 0 for the other states.
 func captureStates(s *snapshot, add adder) {
+	states := []capturestate.State{
+		capturestate.Starting,
+		capturestate.Watching,
+		capturestate.Waiting,
+		capturestate.NeedsAccept,
+		capturestate.Failing,
+	}
+
 	for _, t := range s.tables {
-		for _, state := range []capturestate.State{capturestate.Starting, capturestate.Watching, capturestate.Waiting, capturestate.NeedsAccept, capturestate.Failing} {
-			if t.Listed {
-				add(flag(t.State == state), t.Name, string(state))
-			}
+		if !t.Listed {
+			continue
+		}
+		for _, state := range states {
+			add(flag(t.State == state), t.Name, string(state))
 		}
 	}
 }

@@ -83,79 +83,129 @@ func read(ctx context.Context, n *node.Node) *snapshot {
 	if room, err := platform.SpaceOf(filepath.Dir(db.Path())); err == nil {
 		s.free = room.Free
 	}
-	var err error
-	if s.wal, err = db.WAL(ctx); err == nil {
-		s.space, err = db.Space(ctx)
-	}
-	if err == nil {
-		err = s.readRows(ctx, db)
-	}
-	s.now = db.Now()
-	if err == nil {
-		s.sites, err = headquarters.Sites(ctx, private.Reader(db), "", s.now)
-		s.sites = slices.DeleteFunc(s.sites, func(x headquarters.Site) bool { return !x.Expected() })
-	}
-	if err == nil {
-		s.tables, err = capturestate.List(ctx, private.Reader(db))
-		s.tables = admin.TablesWith(s.tables, s.health)
-	}
+
+	err := s.readDatabase(ctx, db)
 	s.readable = err == nil
 	return s
 }
 
-// readRows reads the stored state. Its cost does not grow with the number of waiting events.
+// readDatabase fills in the values that come from the database. It stops at the first error.
+func (s *snapshot) readDatabase(ctx context.Context, db *store.DB) (err error) {
+	if s.wal, err = db.WAL(ctx); err != nil {
+		return err
+	}
+	if s.space, err = db.Space(ctx); err != nil {
+		return err
+	}
+	if err := s.readRows(ctx, db); err != nil {
+		return err
+	}
+
+	s.now = db.Now()
+	sites, err := headquarters.Sites(ctx, private.Reader(db), "", s.now)
+	s.sites = slices.DeleteFunc(sites, func(site headquarters.Site) bool { return !site.Expected() })
+	if err != nil {
+		return err
+	}
+
+	tables, err := capturestate.List(ctx, private.Reader(db))
+	s.tables = admin.TablesWith(tables, s.health)
+	return err
+}
+
+// readProgress reads the cursors and parked events of the relays and consumers. Its cost does not
+// grow with the number of waiting events.
 func (s *snapshot) readRows(ctx context.Context, db *store.DB) error {
 	now := db.Now()
-	age := func(at sql.NullInt64) float64 {
-		if !at.Valid {
-			return 0
-		}
-		return max(0, now.Sub(time.UnixMicro(at.Int64)).Seconds())
-	}
-	q, err := private.Reader(db).BeginTx(ctx, nil) // one snapshot, so that no event counts in two states
+
+	// All queries share one transaction, so that no event is counted in two states.
+	tx, err := private.Reader(db).BeginTx(ctx, nil)
 	if err != nil {
 		return err
 	}
-	defer q.Rollback()
-	var at sql.NullInt64
-	var relays bool
-	err = q.QueryRowContext(ctx, `SELECT max(pruned_through, coalesce((SELECT max(position) FROM outbox), 0)), pruned_through, r.position, r.token >= 0 OR r.name = 'mirror',
-			(SELECT created_at FROM outbox WHERE position > r.position ORDER BY position LIMIT 1)
-		FROM outlog_meta, outlog_relay r WHERE r.name <> 'upstream' ORDER BY r.name = 'mirror' DESC LIMIT 1`).Scan(&s.log.head, &s.log.pruned, &s.log.relay, &relays, &at)
+	defer tx.Rollback()
+
+	if err := s.readLogState(ctx, tx, now); err != nil {
+		return err
+	}
+
+	cursors, err := health.ReadCursors(ctx, tx, true)
 	if err != nil {
 		return err
 	}
-	if relays {
-		s.log.relayLag, s.log.relayLags = age(at), s.log.head-s.log.relay
+
+	var namesWithParked []string
+	if cursors.Relay.Parked+cursors.Relay.Dead > 0 {
+		namesWithParked = append(namesWithParked, queue.Relay)
 	}
-	stored, err := health.ReadCursors(ctx, q, true)
-	if err != nil {
-		return err
+	if upstream := cursors.Upstream; upstream != nil && upstream.Parked+upstream.Dead > 0 {
+		namesWithParked = append(namesWithParked, queue.Upstream)
 	}
-	var queues []string
-	if stored.Relay.Parked+stored.Relay.Dead > 0 {
-		queues = append(queues, queue.Relay)
-	}
-	if u := stored.Upstream; u != nil && u.Parked+u.Dead > 0 {
-		queues = append(queues, queue.Upstream)
-	}
-	for _, c := range stored.Consumers {
-		if err := c.ReadLag(ctx, q, c.Name, c.Position, now, false); err != nil {
+
+	for _, consumer := range cursors.Consumers {
+		if err := consumer.ReadLag(ctx, tx, consumer.Name, consumer.Position, now, false); err != nil {
 			return err
 		}
-		s.cursors = append(s.cursors, cursor{c, health.OldestPending(ctx, q, c.Position, now).Seconds()})
-		if c.Parked+c.Dead > 0 {
-			queues = append(queues, c.Name)
+		lag := health.OldestPending(ctx, tx, consumer.Position, now)
+		s.cursors = append(s.cursors, cursor{Consumer: consumer, lag: lag.Seconds()})
+
+		if consumer.Parked+consumer.Dead > 0 {
+			namesWithParked = append(namesWithParked, consumer.Name)
 		}
 	}
-	for _, name := range queues {
+
+	return s.readParkedCounts(ctx, tx, namesWithParked, now)
+}
+
+// readLogState reads the log's head and horizon, and the position and lag of the relay. In a mirror,
+// the mirror's own cursor takes the place of the relay's.
+func (s *snapshot) readLogState(ctx context.Context, tx *sql.Tx, now time.Time) error {
+	// A negative token means that the log no longer has a relay.
+	const query = `
+		SELECT
+			max(pruned_through, coalesce((SELECT max(position) FROM outbox), 0)),
+			pruned_through,
+			r.position,
+			r.token >= 0 OR r.name = 'mirror',
+			(SELECT created_at FROM outbox WHERE position > r.position ORDER BY position LIMIT 1)
+		FROM outlog_meta, outlog_relay r
+		WHERE r.name <> 'upstream'
+		ORDER BY r.name = 'mirror' DESC
+		LIMIT 1`
+
+	var hasRelay bool
+	var oldestUnpublishedAt sql.NullInt64
+	row := tx.QueryRowContext(ctx, query)
+	err := row.Scan(&s.log.head, &s.log.pruned, &s.log.relay, &hasRelay, &oldestUnpublishedAt)
+	if err != nil {
+		return err
+	}
+	if !hasRelay {
+		return nil
+	}
+
+	s.log.relayLags = s.log.head - s.log.relay
+	if oldestUnpublishedAt.Valid {
+		s.log.relayLag = max(0, now.Sub(time.UnixMicro(oldestUnpublishedAt.Int64)).Seconds())
+	}
+	return nil
+}
+
+// readParkedCounts counts the parked events of the named consumers and relays, by state.
+func (s *snapshot) readParkedCounts(ctx context.Context, tx *sql.Tx, names []string, now time.Time) error {
+	for _, name := range names {
 		for _, state := range delivery.ParkedStates {
-			n, since, err := delivery.ParkedSince(ctx, q, name, state)
+			count, oldestAt, err := delivery.ParkedSince(ctx, tx, name, state)
 			if err != nil {
 				return err
 			}
-			if n > 0 {
-				s.parked = append(s.parked, parked{name, state, float64(n), max(0, now.Sub(since).Seconds())})
+			if count > 0 {
+				s.parked = append(s.parked, parked{
+					consumer: name,
+					state:    state,
+					count:    float64(count),
+					oldest:   max(0, now.Sub(oldestAt).Seconds()),
+				})
 			}
 		}
 	}

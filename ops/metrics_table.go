@@ -13,69 +13,119 @@ import (
 )
 
 func counter(name, help string, read func(*snapshot) float64) metric {
-	return metric{name, "counter", nil, help, func(s *snapshot, add adder) { add(read(s)) }}
+	return metric{
+		name: name,
+		kind: "counter",
+		help: help,
+		read: func(s *snapshot, add adder) { add(read(s)) },
+	}
 }
 
 func gauge(name, help string, read func(*snapshot) float64) metric {
-	return metric{name, "gauge", nil, help, func(s *snapshot, add adder) { add(read(s)) }}
+	return metric{
+		name: name,
+		kind: "gauge",
+		help: help,
+		read: func(s *snapshot, add adder) { add(read(s)) },
+	}
 }
 
 // databaseGauge returns a gauge that is left out if the database cannot be read.
 func stored(name, help string, read func(*snapshot) float64) metric {
-	return metric{name, "gauge", nil, help, func(s *snapshot, add adder) {
-		if s.readable {
-			add(read(s))
-		}
-	}}
+	return metric{
+		name: name,
+		kind: "gauge",
+		help: help,
+		read: func(s *snapshot, add adder) {
+			if s.readable {
+				add(read(s))
+			}
+		},
+	}
 }
 
 func observed(name, help string, read func(*snapshot) observe.Snapshot) metric {
-	return metric{name, "histogram", nil, help, func(s *snapshot, _ adder) { s.histogram(read(s)) }}
+	return metric{
+		name: name,
+		kind: "histogram",
+		help: help,
+		read: func(s *snapshot, _ adder) { s.histogram(read(s)) },
+	}
 }
 
 // perConsumer returns a metric with one sample for each consumer that the program runs.
 func ofConsumer(kind, name, help string, read func(consumer.Status) float64) metric {
-	return metric{name, kind, []string{"consumer"}, help, func(s *snapshot, add adder) {
-		for _, c := range s.node.Consumers {
-			add(read(c), c.Name)
-		}
-	}}
+	return metric{
+		name:   name,
+		kind:   kind,
+		labels: []string{"consumer"},
+		help:   help,
+		read: func(s *snapshot, add adder) {
+			for _, c := range s.node.Consumers {
+				add(read(c), c.Name)
+			}
+		},
+	}
 }
 
 func ofConsumerObserved(name, help string, read func(consumer.Status) observe.Snapshot) metric {
-	return metric{name, "histogram", []string{"consumer"}, help, func(s *snapshot, _ adder) {
-		for _, c := range s.node.Consumers {
-			s.histogram(read(c), c.Name)
-		}
-	}}
+	return metric{
+		name:   name,
+		kind:   "histogram",
+		labels: []string{"consumer"},
+		help:   help,
+		read: func(s *snapshot, _ adder) {
+			for _, c := range s.node.Consumers {
+				s.histogram(read(c), c.Name)
+			}
+		},
+	}
 }
 
 // perCursorGauge returns a gauge with one sample for each consumer in the database, including those
 // that the program no longer runs.
 func ofCursor(name, help string, read func(*snapshot, cursor) float64) metric {
-	return metric{name, "gauge", []string{"consumer"}, help, func(s *snapshot, add adder) {
-		for _, c := range s.cursors {
-			add(read(s, c), c.Name)
-		}
-	}}
+	return metric{
+		name:   name,
+		kind:   "gauge",
+		labels: []string{"consumer"},
+		help:   help,
+		read: func(s *snapshot, add adder) {
+			for _, c := range s.cursors {
+				add(read(s, c), c.Name)
+			}
+		},
+	}
 }
 
 // perParkedStateGauge returns a gauge with one sample for each consumer and state with parked events.
 func ofParked(name, help string, read func(parked) float64) metric {
-	return metric{name, "gauge", []string{"consumer", "state"}, help, func(s *snapshot, add adder) {
-		for _, p := range s.parked {
-			add(read(p), p.consumer, p.state)
-		}
-	}}
+	return metric{
+		name:   name,
+		kind:   "gauge",
+		labels: []string{"consumer", "state"},
+		help:   help,
+		read: func(s *snapshot, add adder) {
+			for _, p := range s.parked {
+				add(read(p), p.consumer, p.state)
+			}
+		},
+	}
 }
 
 // perSite returns a metric with one sample for each site. Only headquarters reports it.
 func ofSite(kind, name, help string, read func(*snapshot, *headquarters.Site) float64) metric {
-	return metric{name, kind, []string{"site"}, help, func(s *snapshot, add adder) {
-		for i := range s.sites {
-			add(read(s, &s.sites[i]), s.sites[i].Name)
-		}
-	}}
+	return metric{
+		name:   name,
+		kind:   kind,
+		labels: []string{"site"},
+		help:   help,
+		read: func(s *snapshot, add adder) {
+			for i := range s.sites {
+				add(read(s, &s.sites[i]), s.sites[i].Name)
+			}
+		},
+	}
 }
 
 func flag(b bool) float64 {
@@ -94,16 +144,30 @@ var table = []metric{
 	gauge("outlog_not_ready_reasons",
 		"Number of reasons for which GET /readyz answers 503; 0 when it answers 200.",
 		func(s *snapshot) float64 { return float64(len(health.Sentences(s.health))) }),
-	{"outlog_health", "gauge", []string{"component", "symptom", "severity"}, "1 for each note, warning or critical reason. The symptom is a heading of docs/reference/troubleshooting.md.", func(s *snapshot, add adder) {
-		for _, r := range s.health {
-			add(1, r.Component, r.Symptom, r.Severity)
-		}
-	}},
-	{"outlog_health_level", "gauge", []string{"component", "symptom"}, "How urgent each of them is, as the exit status of outlog status --check: 0 is a note, 1 a warning, and 2 critical.", func(s *snapshot, add adder) {
-		for _, r := range s.health {
-			add(float64(r.Level()), r.Component, r.Symptom)
-		}
-	}},
+	{
+		name:   "outlog_health",
+		kind:   "gauge",
+		labels: []string{"component", "symptom", "severity"},
+		help: "1 for each note, warning or critical reason. " +
+			"The symptom is a heading of docs/reference/troubleshooting.md.",
+		read: func(s *snapshot, add adder) {
+			for _, r := range s.health {
+				add(1, r.Component, r.Symptom, r.Severity)
+			}
+		},
+	},
+	{
+		name:   "outlog_health_level",
+		kind:   "gauge",
+		labels: []string{"component", "symptom"},
+		help: "How urgent each of them is, as the exit status of outlog status --check: " +
+			"0 is a note, 1 a warning, and 2 critical.",
+		read: func(s *snapshot, add adder) {
+			for _, r := range s.health {
+				add(float64(r.Level()), r.Component, r.Symptom)
+			}
+		},
+	},
 	gauge("outlog_database_readable",
 		"1 if this scrape could read the database. If not, the metrics that come from it are missing.",
 		func(s *snapshot) float64 { return flag(s.readable) }),
@@ -133,11 +197,17 @@ var table = []metric{
 	gauge("outlog_update_holding_seconds",
 		"How long the current Update callback has been running; 0 if none is.",
 		func(s *snapshot) float64 { return s.holding.Seconds() }),
-	{"outlog_update_slow_total", "counter", []string{"callback"}, "Update callbacks that took over 50 ms, by Go function.", func(s *snapshot, add adder) {
-		for _, name := range slices.Sorted(maps.Keys(s.writer.Slow)) {
-			add(float64(s.writer.Slow[name]), name)
-		}
-	}},
+	{
+		name:   "outlog_update_slow_total",
+		kind:   "counter",
+		labels: []string{"callback"},
+		help:   "Update callbacks that took over 50 ms, by Go function.",
+		read: func(s *snapshot, add adder) {
+			for _, name := range slices.Sorted(maps.Keys(s.writer.Slow)) {
+				add(float64(s.writer.Slow[name]), name)
+			}
+		},
+	},
 
 	stored("outlog_relay_position",
 		"Events up to this position are on the stream, parked or skipped.",
@@ -154,12 +224,19 @@ var table = []metric{
 	counter("outlog_relay_refused_total",
 		"Attempts that the broker refused.",
 		func(s *snapshot) float64 { return float64(s.node.Relay.Refused) }),
-	{"outlog_relay_reconciled_total", "counter", []string{"result"}, "Times that stream and log differed: the cursor was moved forward (advance) or back (rewind), or the stream was rebuilt (rebuild).", func(s *snapshot, add adder) {
-		r := s.node.Relay
-		add(float64(r.Advanced), "advance")
-		add(float64(r.Rewound), "rewind")
-		add(float64(r.Rebuilt), "rebuild")
-	}},
+	{
+		name:   "outlog_relay_reconciled_total",
+		kind:   "counter",
+		labels: []string{"result"},
+		help: "Times that stream and log differed: " +
+			"the cursor was moved forward (advance) or back (rewind), or the stream was rebuilt (rebuild).",
+		read: func(s *snapshot, add adder) {
+			r := s.node.Relay
+			add(float64(r.Advanced), "advance")
+			add(float64(r.Rewound), "rewind")
+			add(float64(r.Rebuilt), "rebuild")
+		},
+	},
 	gauge("outlog_relay_outage",
 		"1 while the relay or mirror cannot reach the broker or the database.",
 		func(s *snapshot) float64 {
@@ -176,16 +253,29 @@ var table = []metric{
 		"Damaged broker stores that were moved aside.",
 		func(s *snapshot) float64 { return float64(s.node.BrokerQuarantines) }),
 
-	{"outlog_consumer_stalled", "gauge", []string{"consumer"}, "1 while the target or consumer is stalled: an event has waited for 30 s and none was delivered meanwhile.", func(s *snapshot, add adder) {
-		for _, c := range s.node.Consumers {
-			add(flag(health.Of(s.health, c.Name).Level == health.Critical), c.Name)
-		}
-	}},
-	ofCursor("outlog_consumer_waiting_events", "Events that are not delivered yet and have not failed, as WAITING in outlog status. Above 10,000 it is an estimate.", func(_ *snapshot, c cursor) float64 { return float64(c.Waiting) }),
+	{
+		name:   "outlog_consumer_stalled",
+		kind:   "gauge",
+		labels: []string{"consumer"},
+		help: "1 while the target or consumer is stalled: " +
+			"an event has waited for 30 s and none was delivered meanwhile.",
+		read: func(s *snapshot, add adder) {
+			for _, c := range s.node.Consumers {
+				add(flag(health.Of(s.health, c.Name).Level == health.Critical), c.Name)
+			}
+		},
+	},
+	ofCursor("outlog_consumer_waiting_events",
+		"Events that are not delivered yet and have not failed, as WAITING in outlog status. "+
+			"Above 10,000 it is an estimate.",
+		func(_ *snapshot, c cursor) float64 { return float64(c.Waiting) }),
 	ofCursor("outlog_consumer_failing_events",
 		"Events that have failed and will be retried. The count stops at 10,001.",
 		func(_ *snapshot, c cursor) float64 { return float64(c.Failing) }),
-	ofCursor("outlog_consumer_delay_seconds", "Age of the oldest undelivered event, as DELAY in outlog status; 0 if there is none. Dead events and a wait for not_before do not count.", func(_ *snapshot, c cursor) float64 { return c.DelaySeconds }),
+	ofCursor("outlog_consumer_delay_seconds",
+		"Age of the oldest undelivered event, as DELAY in outlog status; 0 if there is none. "+
+			"Dead events and a wait for not_before do not count.",
+		func(_ *snapshot, c cursor) float64 { return c.DelaySeconds }),
 	ofCursor("outlog_consumer_last_success_time_seconds",
 		"When it last delivered or applied an event, as Unix time; 0 if that is not known.",
 		func(_ *snapshot, c cursor) float64 {
@@ -197,7 +287,10 @@ var table = []metric{
 	ofCursor("outlog_consumer_position",
 		"Events up to this position are delivered, parked or skipped.",
 		func(_ *snapshot, c cursor) float64 { return float64(c.Position) }),
-	ofCursor("outlog_consumer_lag_events", "Positions between the cursor and the newest event, of any type. Finished and parked events are not included.", func(s *snapshot, c cursor) float64 { return float64(s.log.head - c.Position - c.Passed) }),
+	ofCursor("outlog_consumer_lag_events",
+		"Positions between the cursor and the newest event, of any type. "+
+			"Finished and parked events are not included.",
+		func(s *snapshot, c cursor) float64 { return float64(s.log.head - c.Position - c.Passed) }),
 	ofCursor("outlog_consumer_lag_seconds",
 		"Age of the oldest event after the cursor; 0 if there is none. Parked events are not included.",
 		func(_ *snapshot, c cursor) float64 { return c.lag }),
@@ -216,11 +309,17 @@ var table = []metric{
 	ofConsumer("counter", "outlog_consumer_applied_total",
 		"Events delivered or applied.",
 		func(c consumer.Status) float64 { return float64(c.Applied) }),
-	{"outlog_consumer_skipped_total", "counter", []string{"consumer"}, "Events that a target's when has skipped. They do not count as delivered.", func(s *snapshot, add adder) {
-		for _, c := range s.node.Consumers {
-			add(float64(s.skipped[c.Name]), c.Name)
-		}
-	}},
+	{
+		name:   "outlog_consumer_skipped_total",
+		kind:   "counter",
+		labels: []string{"consumer"},
+		help:   "Events that a target's when has skipped. They do not count as delivered.",
+		read: func(s *snapshot, add adder) {
+			for _, c := range s.node.Consumers {
+				add(float64(s.skipped[c.Name]), c.Name)
+			}
+		},
+	},
 	ofConsumer("counter", "outlog_consumer_parked_total",
 		"Events parked, including blocked ones.",
 		func(c consumer.Status) float64 { return float64(c.Parked) }),
@@ -243,7 +342,10 @@ var table = []metric{
 		"How long the oldest running attempt has been running; 0 if none is.",
 		func(c consumer.Status) float64 { return c.HandlingFor.Seconds() }),
 
-	ofParked("outlog_parked_events", "Undelivered events that are set aside, by state: retrying, blocked, delayed, running or dead. Each count stops at 10,001.", func(p parked) float64 { return p.count }),
+	ofParked("outlog_parked_events",
+		"Undelivered events that are set aside, by state: retrying, blocked, delayed, running or dead. "+
+			"Each count stops at 10,001.",
+		func(p parked) float64 { return p.count }),
 	ofParked("outlog_parked_oldest_seconds",
 		"How long the oldest of those events has been parked.",
 		func(p parked) float64 { return p.oldest }),
@@ -267,7 +369,14 @@ var table = []metric{
 		"Age of the oldest of those events at that time; 0 if there was none.",
 		func(_ *snapshot, x *headquarters.Site) float64 { return x.LagSeconds }),
 
-	{"outlog_capture_state", "gauge", []string{"table", "state"}, "1 for the state of each captured table: starting, watching, waiting, held or failing. The other states are 0.", captureStates},
+	{
+		name:   "outlog_capture_state",
+		kind:   "gauge",
+		labels: []string{"table", "state"},
+		help: "1 for the state of each captured table: starting, watching, waiting, held or failing. " +
+			"The other states are 0.",
+		read: captureStates,
+	},
 	ofTable("outlog_capture_rows",
 		"Rows in the copy of the table.",
 		func(t capturestate.Table) float64 { return float64(t.Rows) }),
@@ -290,15 +399,23 @@ var table = []metric{
 	stored("outlog_wal_pending_bytes",
 		"Bytes of the write-ahead log that are not in the database file yet.",
 		func(s *snapshot) float64 { return float64(max(0, s.wal.Pending)) }),
-	stored("outlog_wal_reading_seconds", "How long this process's oldest read has been running; 0 if none is. A read keeps the write-ahead log from being reset.", func(s *snapshot) float64 {
-		if s.wal.Oldest == nil {
-			return 0
-		}
-		return time.Since(s.wal.Oldest.Since).Seconds()
-	}),
-	{"outlog_disk_free_bytes", "gauge", nil, "Free space on the disk of the database; missing if the system does not report it.", func(s *snapshot, add adder) {
-		if s.free >= 0 {
-			add(float64(s.free))
-		}
-	}},
+	stored("outlog_wal_reading_seconds",
+		"How long this process's oldest read has been running; 0 if none is. "+
+			"A read keeps the write-ahead log from being reset.",
+		func(s *snapshot) float64 {
+			if s.wal.Oldest == nil {
+				return 0
+			}
+			return time.Since(s.wal.Oldest.Since).Seconds()
+		}),
+	{
+		name: "outlog_disk_free_bytes",
+		kind: "gauge",
+		help: "Free space on the disk of the database; missing if the system does not report it.",
+		read: func(s *snapshot, add adder) {
+			if s.free >= 0 {
+				add(float64(s.free))
+			}
+		},
+	},
 }

@@ -92,16 +92,18 @@ func Handler(n *node.Node) http.Handler {
 // rebuilt. Pass the server's address to n.Announce, so that the outlog command can find
 // it.
 func Routes(mux *http.ServeMux, n *node.Node) {
-	web.Health(mux, func() bool { return n.Watch().Hung(time.Now()) != "" }, func(ctx context.Context) (reasons, warnings []string) {
-		for _, r := range n.Health(ctx) {
-			if r.NotReady {
-				reasons = append(reasons, r.String())
+	isHung := func() bool { return n.Watch().Hung(time.Now()) != "" }
+	checkReadiness := func(ctx context.Context) (reasons, warnings []string) {
+		for _, reason := range n.Health(ctx) {
+			if reason.NotReady {
+				reasons = append(reasons, reason.String())
 			} else {
-				warnings = append(warnings, r.String())
+				warnings = append(warnings, reason.String())
 			}
 		}
 		return reasons, warnings
-	})
+	}
+	web.Health(mux, isHung, checkReadiness)
 	mux.Handle("GET /metrics", metricsHandler(n))
 
 	pages := http.StripPrefix("/status", console.Handler(n, n.Logger("console")))

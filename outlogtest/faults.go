@@ -196,7 +196,7 @@ func (n *Node) Reopen(ctx context.Context) {
 		select {
 		case <-c.happened:
 		case <-ctx.Done():
-			n.t.Fatalf("outlogtest: the node has not come to %s: %v", c.point, ctx.Err())
+			n.t.Fatalf("outlogtest: the node has not reached %s: %v", c.point, ctx.Err())
 		}
 	}
 

@@ -92,8 +92,11 @@ func fingerprint(migrations []store.Migrations) (string, error) {
 				return nil
 			}
 			b, err := fs.ReadFile(m.FS, path)
+			if err != nil {
+				return err
+			}
 			fmt.Fprintf(h, "%q %q\n", path, b)
-			return err
+			return nil
 		})
 		if err != nil {
 			return "", fmt.Errorf("migrations of %s: %w", m.Table, err)
@@ -126,18 +129,21 @@ func makeTemplate(ctx context.Context, migrations []store.Migrations) (t templat
 
 	var id string
 	err = private.Reader(db).QueryRowContext(ctx, `SELECT log_id FROM outlog_meta`).Scan(&id)
-	if closeErr := db.Close(); err == nil { // which empties the write-ahead log
-		err = closeErr
-	}
 	if err != nil {
+		_ = db.Close()
 		return t, err
 	}
 	t.logID = []byte(id)
+
+	// Closing moves the write-ahead log into the database file.
+	if err := db.Close(); err != nil {
+		return t, err
+	}
 	if t.file, err = os.ReadFile(path); err != nil {
 		return t, err
 	}
 	if bytes.Count(t.file, t.logID) != 1 {
-		return t, fmt.Errorf("the log's id %s is not in the file once", id)
+		return t, fmt.Errorf("the log's id %s does not occur exactly once in the file", id)
 	}
 	return t, nil
 }

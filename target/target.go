@@ -143,13 +143,32 @@ func Add(ctx context.Context, n *node.Node, targets ...Options) (*Set, error) {
 
 // toSpec validates the options, and converts them for package deliver.
 func (o Options) spec(dir string) (deliver.Spec, error) {
-	if o.To == nil || o.Start == (consumer.Start{}) || o.Timeout < 0 {
-		return deliver.Spec{}, fmt.Errorf("%w: To and Start are required, and Timeout must not be negative", consumer.ErrInvalidOption)
+	hasRequiredFields := o.To != nil && o.Start != (consumer.Start{})
+	if !hasRequiredFields || o.Timeout < 0 {
+		return deliver.Spec{}, fmt.Errorf("%w: To and Start are required, and Timeout must not be negative",
+			consumer.ErrInvalidOption)
 	}
-	to, err := o.To.target(dir)
-	return deliver.Spec{Name: o.Name, To: to, Start: o.Start, Timeout: o.Timeout,
-		Schedule: dispatch.Schedule{Types: o.Types, Concurrency: o.Concurrency, MaxAttempts: o.MaxAttempts, BackoffMin: o.BackoffMin, BackoffMax: o.BackoffMax,
-			SkipDead: o.OnDead == consumer.Skip, Rate: dispatch.Rate{PerSecond: o.Rate}}}, err
+
+	target, err := o.To.target(dir)
+	if err != nil {
+		return deliver.Spec{}, err
+	}
+
+	return deliver.Spec{
+		Name:    o.Name,
+		To:      target,
+		Start:   o.Start,
+		Timeout: o.Timeout,
+		Schedule: dispatch.Schedule{
+			Types:       o.Types,
+			Concurrency: o.Concurrency,
+			MaxAttempts: o.MaxAttempts,
+			BackoffMin:  o.BackoffMin,
+			BackoffMax:  o.BackoffMax,
+			SkipDead:    o.OnDead == consumer.Skip,
+			Rate:        dispatch.Rate{PerSecond: o.Rate},
+		},
+	}, nil
 }
 
 // ServeHTTP serves the workers of Pull targets; mount it at "/pull/". It checks no

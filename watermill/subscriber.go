@@ -71,7 +71,8 @@ func (b *Bus) join(group, topic string) (*feed, error) {
 		}
 
 		o := b.opts.Consumer
-		o.Name, o.Routes = name, []consumer.Route{consumer.Do(topic, f.handle)}
+		o.Name = name
+		o.Routes = []consumer.Route{consumer.Do(topic, f.handle)}
 		o.HandlerTimeout = 24 * time.Hour // Timeouts are left to Watermill's middleware.
 		if err := b.node.Handle(o); err != nil {
 			return nil, err
@@ -106,11 +107,16 @@ func (b *Bus) leave(f *feed) error {
 // consumerName returns "group/topic". If that is too long for a consumer's name, its end is replaced
 // with a checksum of the whole name.
 func consumerName(group, topic string) string {
+	const (
+		maxLength    = 64
+		prefixLength = maxLength - len("~12345678")
+	)
+
 	name := []rune(group + "/" + topic)
-	if len(name) <= 64 {
+	if len(name) <= maxLength {
 		return string(name)
 	}
-	return fmt.Sprintf("%s~%08x", string(name[:55]), crc32.ChecksumIEEE([]byte(string(name))))
+	return fmt.Sprintf("%s~%08x", string(name[:prefixLength]), crc32.ChecksumIEEE([]byte(string(name))))
 }
 
 // Subscriber returns a subscriber that belongs to the given group. Each group gets all

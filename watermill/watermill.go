@@ -59,7 +59,8 @@ func New(n *node.Node, o Options) *Bus {
 // defaultKey spreads messages over a fixed number of ordering keys. A key for each message would
 // waste space, because the log keeps a row for each key forever.
 func anyOrder(_ string, m *message.Message) string {
-	return fmt.Sprint(crc32.ChecksumIEEE([]byte(m.UUID)) % 256)
+	const keyCount = 256
+	return fmt.Sprint(crc32.ChecksumIEEE([]byte(m.UUID)) % keyCount)
 }
 
 // uuidHeader carries the message's UUID. An event has an id of its own, because one
