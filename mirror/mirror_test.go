@@ -209,9 +209,9 @@ func TestDiverged(t *testing.T) {
 	}
 }
 
-// TestDivergedFromWhatIsPruned: nothing is there to compare with, but the stream's event is
+// TestDivergedBelowThePruneHorizon: nothing is there to compare with, but the stream's event is
 // newer than all pruned ones.
-func TestDivergedFromWhatIsPruned(t *testing.T) {
+func TestDivergedBelowThePruneHorizon(t *testing.T) {
 	bubble(t, store.Options{}, func(t *testing.T, r *rig) {
 		e := r.events(1, 5)
 		r.stream.publish(e...)

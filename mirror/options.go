@@ -23,12 +23,12 @@ type Options struct {
 	Logger *slog.Logger
 }
 
-var idForm = regexp.MustCompile(`^[0-9a-f]{16}$`)
+var logIDPattern = regexp.MustCompile(`^[0-9a-f]{16}$`)
 
 // Check returns the error with which New would refuse the options, or nil if they are
 // valid.
 func (o Options) Check() error {
-	if !idForm.MatchString(o.Log) {
+	if !logIDPattern.MatchString(o.Log) {
 		return fmt.Errorf("%w: Log = %q, must be the id of a log, 16 hexadecimal digits", ErrInvalidOption, o.Log)
 	}
 	if o.AcceptGap < 0 {

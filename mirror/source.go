@@ -21,7 +21,7 @@ type Message struct {
 }
 
 // cursor returns the mirror's cursor after it has read the message.
-func (m *Message) place() outbox.Place { return outbox.Place{EventID: m.Record.EventID, Seq: m.Seq} }
+func (m *Message) cursor() outbox.Place { return outbox.Place{EventID: m.Record.EventID, Seq: m.Seq} }
 
 // Source reads a stream. Its methods are called from one goroutine at a time.
 type Source interface {

@@ -29,29 +29,29 @@ import (
 //     connection and one core (TestClientsShareOneReader).
 //  4. A shutdown does not wait for clients (TestShutdownDoesNotWaitForClients).
 type feed struct {
-	db   *store.DB
-	log  *outbox.Log
-	seat chan struct{} // This semaphore limits the number of clients.
-	turn chan struct{} // This semaphore lets one client at a time read the log.
+	db          *store.DB
+	log         *outbox.Log
+	clientSlots chan struct{} // This semaphore limits the number of clients.
+	readSlot    chan struct{} // This semaphore lets one client at a time read the log.
 
-	patience time.Duration // A client must receive each chunk of its response within this time.
-	beat     time.Duration
+	writeTimeout      time.Duration // A client must receive each chunk of its response within this time.
+	keepAliveInterval time.Duration
 }
 
 const (
-	clients  = 64
-	patience = 10 * time.Second
-	beat     = 15 * time.Second
+	maxFeedClients           = 64
+	defaultWriteTimeout      = 10 * time.Second
+	defaultKeepAliveInterval = 15 * time.Second
 )
 
 func newFeed(db *store.DB, log *outbox.Log) *feed {
 	return &feed{
-		db:       db,
-		log:      log,
-		seat:     make(chan struct{}, clients),
-		turn:     make(chan struct{}, 1),
-		patience: patience,
-		beat:     beat,
+		db:                db,
+		log:               log,
+		clientSlots:       make(chan struct{}, maxFeedClients),
+		readSlot:          make(chan struct{}, 1),
+		writeTimeout:      defaultWriteTimeout,
+		keepAliveInterval: defaultKeepAliveInterval,
 	}
 }
 
@@ -59,13 +59,13 @@ func newFeed(db *store.DB, log *outbox.Log) *feed {
 // aggregate, limit, follow and payload, and GET /events/{id}, the history of one
 // event.
 func (f *feed) Routes(mux *http.ServeMux) {
-	mux.HandleFunc("GET /events", f.serve)
-	mux.HandleFunc("GET /events/{id}", f.explain)
+	mux.HandleFunc("GET /events", f.serveEvents)
+	mux.HandleFunc("GET /events/{id}", f.serveExplanation)
 }
 
 // serveExplanation handles GET /events/{id}.
-func (f *feed) explain(w http.ResponseWriter, r *http.Request) {
-	x, err := admin.ExplainEvent(r.Context(), f.db, r.PathValue("id"))
+func (f *feed) serveExplanation(w http.ResponseWriter, r *http.Request) {
+	explanation, err := admin.ExplainEvent(r.Context(), f.db, r.PathValue("id"))
 	switch {
 	case errors.Is(err, outbox.ErrNotFound):
 		web.Problem(w, http.StatusNotFound, "", err.Error(), "id")
@@ -73,63 +73,63 @@ func (f *feed) explain(w http.ResponseWriter, r *http.Request) {
 		w.Header().Set("Retry-After", "1")
 		web.Problem(w, http.StatusServiceUnavailable, "", err.Error(), "")
 	default:
-		web.JSON(w, http.StatusOK, x)
+		web.JSON(w, http.StatusOK, explanation)
 	}
 }
 
 // serveEvents handles GET /events.
-func (f *feed) serve(w http.ResponseWriter, r *http.Request) {
-	q, err := parse(r, f.db.Now())
-	if bad, ok := errors.AsType[*web.InputError](err); ok {
-		web.Problem(w, bad.Status, "", bad.Reason, bad.Field)
+func (f *feed) serveEvents(w http.ResponseWriter, r *http.Request) {
+	query, err := parseFeedQuery(r, f.db.Now())
+	if inputErr, ok := errors.AsType[*web.InputError](err); ok {
+		web.Problem(w, inputErr.Status, "", inputErr.Reason, inputErr.Field)
 		return
 	}
 
 	select {
-	case f.seat <- struct{}{}:
-		defer func() { <-f.seat }()
+	case f.clientSlots <- struct{}{}:
+		defer func() { <-f.clientSlots }()
 	default:
-		askToRetry(w, q, 5*time.Second, fmt.Sprintf("%d clients are already reading events", cap(f.seat)))
+		askToRetry(w, query, 5*time.Second, fmt.Sprintf("%d clients are already reading events", cap(f.clientSlots)))
 		return
 	}
 
 	ctx, release := web.UntilStop(r.Context())
 	defer release()
 
-	replaced, err := f.isReplaced(ctx, q.lastRead)
+	isReplaced, err := f.isLogReplaced(ctx, query.lastRead)
 	if err != nil {
-		askToRetry(w, q, time.Second, err.Error())
+		askToRetry(w, query, time.Second, err.Error())
 		return
 	}
-	if replaced {
+	if isReplaced {
 		detail := fmt.Sprintf("the log was restored or recovered, and does not have this event at position %d; "+
-			"read it again from the beginning", q.lastRead.position)
+			"read it again from the beginning", query.lastRead.position)
 		web.Problem(w, http.StatusGone, "", detail, "after_id")
 		return
 	}
 
-	read := f.log.NewReader
-	if q.follow {
-		read = f.log.Resume
+	newReader := f.log.NewReader
+	if query.follow {
+		newReader = f.log.Resume
 	}
-	c := &client{feed: f, query: q, reader: read(q.after, q.filter)}
+	client := &feedClient{feed: f, query: query, reader: newReader(query.after, query.filter)}
 
 	// The first page is read before the headers are sent, so that an error can set the status.
-	err = c.next(ctx)
+	err = client.readPage(ctx)
 	switch {
 	case errors.Is(err, outbox.ErrPruned):
 		web.Problem(w, http.StatusGone, "", err.Error(), "after")
 		return
 	case err != nil:
-		askToRetry(w, q, time.Second, err.Error())
+		askToRetry(w, query, time.Second, err.Error())
 		return
 	}
 
-	q.header(w)
+	query.setResponseHeaders(w)
 	if r.Method == http.MethodHead {
 		return
 	}
-	if err := c.stream(ctx, w); err != nil {
+	if err := client.stream(ctx, w); err != nil {
 		// Abort the connection, so that the client does not mistake the response for a complete one.
 		panic(http.ErrAbortHandler)
 	}
@@ -137,7 +137,7 @@ func (f *feed) serve(w http.ResponseWriter, r *http.Request) {
 
 // isLogReplaced reports whether the last event that a client has read is no longer at its position.
 // If that position was pruned, the log is assumed to be the same.
-func (f *feed) isReplaced(ctx context.Context, lastRead eventRef) (replaced bool, err error) {
+func (f *feed) isLogReplaced(ctx context.Context, lastRead eventRef) (isReplaced bool, err error) {
 	const query = `
 		SELECT coalesce((SELECT event_id <> ?2 FROM outbox WHERE position = ?1), ?1 > pruned_through)
 		FROM outlog_meta`
@@ -145,28 +145,28 @@ func (f *feed) isReplaced(ctx context.Context, lastRead eventRef) (replaced bool
 	if lastRead.id == "" {
 		return false, nil
 	}
-	err = private.Reader(f.db).QueryRowContext(ctx, query, lastRead.position, lastRead.id).Scan(&replaced)
-	return replaced, err
+	err = private.Reader(f.db).QueryRowContext(ctx, query, lastRead.position, lastRead.id).Scan(&isReplaced)
+	return isReplaced, err
 }
 
 // askToRetry responds with a request to try again after a delay. A client of server-sent events gets
 // status 200, because a browser's EventSource never reconnects after any other status.
-func askToRetry(w http.ResponseWriter, q query, delay time.Duration, reason string) {
-	if !q.sse {
+func askToRetry(w http.ResponseWriter, query feedQuery, delay time.Duration, reason string) {
+	if !query.isSSE {
 		w.Header().Set("Retry-After", fmt.Sprint(int(delay.Seconds())))
 		web.Problem(w, http.StatusServiceUnavailable, "", reason, "")
 		return
 	}
 
-	q.header(w)
+	query.setResponseHeaders(w)
 	oneLineReason := strings.Join(strings.Fields(reason), " ")
 	fmt.Fprintf(w, ": %s\nretry: %d\n\n", oneLineReason, delay.Milliseconds())
 }
 
 // setResponseHeaders sets the headers of a response that contains events.
-func (q query) header(w http.ResponseWriter) {
+func (q feedQuery) setResponseHeaders(w http.ResponseWriter) {
 	contentType := "application/x-ndjson"
-	if q.sse {
+	if q.isSSE {
 		contentType = "text/event-stream"
 	}
 

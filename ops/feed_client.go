@@ -15,47 +15,47 @@ import (
 )
 
 // feedClient is the state of one request for events.
-type client struct {
+type feedClient struct {
 	feed   *feed
-	query  query
+	query  feedQuery
 	reader *outbox.Reader
 
-	page   bytes.Buffer // It holds the encoded events that are sent next.
-	events int
-	sent   int   // It includes the current page.
-	more   bool  // The log may have more events after the current page.
-	lastID int64 // It is the highest position that was sent as an event's id.
+	page            bytes.Buffer // It holds the encoded events that are sent next.
+	pageEventCount  int
+	totalEventCount int   // It includes the current page.
+	hasMore         bool  // The log may have more events after the current page.
+	lastID          int64 // It is the highest position that was sent as an event's id.
 }
 
 const (
 	// minReadInterval is the shortest time between two reads for a client that has caught up.
 	// Under load, each read then finds many events.
-	breath = 10 * time.Millisecond
+	minReadInterval = 10 * time.Millisecond
 
 	// pollInterval is how often a client that has caught up reads the log without a wake-up.
-	look = time.Second
+	pollInterval = time.Second
 
 	// chunkBytes is how many bytes a client must receive within one write timeout.
-	piece = 32 << 10
+	chunkBytes = 32 << 10
 
 	// shutdownWriteTimeout is how long a client may take to receive the end of its response when
 	// the server stops.
-	parting = time.Second
+	shutdownWriteTimeout = time.Second
 )
 
 // readPage waits for the feed's read slot, and then reads and encodes the next page.
-func (c *client) next(ctx context.Context) error {
+func (c *feedClient) readPage(ctx context.Context) error {
 	select {
-	case c.feed.turn <- struct{}{}:
+	case c.feed.readSlot <- struct{}{}:
 		// The slot stays taken afterwards for as long as the read took. That leaves the CPU to other
 		// work, and lets SQLite reset the write-ahead log, which it cannot do during a read.
-		began := time.Now()
-		defer func() { time.AfterFunc(time.Since(began), func() { <-c.feed.turn }) }()
+		startedAt := time.Now()
+		defer func() { time.AfterFunc(time.Since(startedAt), func() { <-c.feed.readSlot }) }()
 	case <-ctx.Done():
 		return ctx.Err()
 	}
 
-	found, more, err := c.reader.Next(ctx)
+	events, hasMore, err := c.reader.Next(ctx)
 	if err != nil {
 		return err
 	}
@@ -66,25 +66,25 @@ func (c *client) next(ctx context.Context) error {
 		return err
 	}
 
-	found = slices.DeleteFunc(found, func(r outbox.Record) bool { return r.RawHeaders == damage.Changed })
+	events = slices.DeleteFunc(events, func(r outbox.Record) bool { return r.RawHeaders == damage.Changed })
 	if limit := c.query.limit; limit > 0 {
-		found = found[:min(len(found), limit-c.sent)]
+		events = events[:min(len(events), limit-c.totalEventCount)]
 	}
 
-	c.more = more
-	c.events = len(found)
-	c.sent += c.events
-	return c.encode(found)
+	c.hasMore = hasMore
+	c.pageEventCount = len(events)
+	c.totalEventCount += c.pageEventCount
+	return c.encodePage(events)
 }
 
 // encodePage replaces the content of c.page with events, as NDJSON or as server-sent events.
-func (c *client) encode(events []outbox.Record) error {
+func (c *feedClient) encodePage(events []outbox.Record) error {
 	c.page.Reset()
 	enc := json.NewEncoder(&c.page)
 	enc.SetEscapeHTML(false)
 
 	for i := range events {
-		if c.query.sse {
+		if c.query.isSSE {
 			// A mirror can return a late event with a lower position. That event gets no id, because
 			// the client resumes after the last id that it has received.
 			if events[i].Position > c.lastID {
@@ -93,10 +93,10 @@ func (c *client) encode(events []outbox.Record) error {
 			}
 			c.page.WriteString("data: ")
 		}
-		if err := enc.Encode(document.NewEvent(&events[i], c.query.payload)); err != nil {
+		if err := enc.Encode(document.NewEvent(&events[i], c.query.includePayload)); err != nil {
 			return err
 		}
-		if c.query.sse {
+		if c.query.isSSE {
 			c.page.WriteByte('\n')
 		}
 	}
@@ -104,33 +104,35 @@ func (c *client) encode(events []outbox.Record) error {
 }
 
 // hasReachedLimit reports whether as many events have been read as the client asked for.
-func (c *client) done() bool { return c.query.limit > 0 && c.sent == c.query.limit }
+func (c *feedClient) hasReachedLimit() bool {
+	return c.query.limit > 0 && c.totalEventCount == c.query.limit
+}
 
 // stream sends the page that was already read, and then further pages. It returns nil if the response
 // may end normally: either it is complete, or ctx has ended between two pages of a client that
 // follows the log.
-func (c *client) stream(ctx context.Context, w http.ResponseWriter) error {
+func (c *feedClient) stream(ctx context.Context, w http.ResponseWriter) error {
 	out := &deadlineWriter{
-		ctx:      ctx,
-		control:  http.NewResponseController(w),
-		w:        w,
-		patience: c.feed.patience,
+		ctx:        ctx,
+		controller: http.NewResponseController(w),
+		response:   w,
+		timeout:    c.feed.writeTimeout,
 	}
-	clearDeadline := out.leave()
+	clearDeadline := out.shortenDeadlineOnCancel()
 	defer clearDeadline()
 
-	wake, unsubscribe := c.feed.db.Subscribe()
+	commits, unsubscribe := c.feed.db.Subscribe()
 	defer unsubscribe()
 
-	if c.query.sse {
+	if c.query.isSSE {
 		fmt.Fprint(w, "retry: 1000\n\n")
 	}
 
 	var flushedAt time.Time
 	for {
-		isKeepAliveDue := time.Since(flushedAt) >= c.feed.beat
-		if c.events > 0 || isKeepAliveDue {
-			if c.events == 0 && c.query.sse {
+		isKeepAliveDue := time.Since(flushedAt) >= c.feed.keepAliveInterval
+		if c.pageEventCount > 0 || isKeepAliveDue {
+			if c.pageEventCount == 0 && c.query.isSSE {
 				// The keep-alive carries the reader's position. If the client reconnects, the events
 				// that its filter has skipped need not be scanned again.
 				fmt.Fprintf(&c.page, "id: %d\n\n", c.reader.Position())
@@ -141,19 +143,19 @@ func (c *client) stream(ctx context.Context, w http.ResponseWriter) error {
 			flushedAt = time.Now()
 		}
 
-		if c.done() {
+		if c.hasReachedLimit() {
 			return nil
 		}
-		if !c.more {
+		if !c.hasMore {
 			if !c.query.follow {
 				return nil
 			}
 			c.page = bytes.Buffer{} // Free the buffer, because the client may be idle for long.
-			wait(ctx, breath, nil)
-			wait(ctx, min(look, c.feed.beat), wake)
+			sleepOrWake(ctx, minReadInterval, nil)
+			sleepOrWake(ctx, min(pollInterval, c.feed.keepAliveInterval), commits)
 		}
 
-		err := c.next(ctx)
+		err := c.readPage(ctx)
 		if ctx.Err() != nil && c.query.follow {
 			return nil
 		}
@@ -165,46 +167,46 @@ func (c *client) stream(ctx context.Context, w http.ResponseWriter) error {
 
 // deadlineWriter writes a response in chunks, each with its own timeout.
 type deadlineWriter struct {
-	ctx      context.Context
-	control  *http.ResponseController
-	w        http.ResponseWriter
-	patience time.Duration
+	ctx        context.Context
+	controller *http.ResponseController
+	response   http.ResponseWriter
+	timeout    time.Duration
 }
 
-func (p *deadlineWriter) send(page []byte) error {
-	for b := range slices.Chunk(page, piece) {
-		if err := p.control.SetWriteDeadline(time.Now().Add(p.patience)); err != nil {
+func (w *deadlineWriter) send(page []byte) error {
+	for chunk := range slices.Chunk(page, chunkBytes) {
+		if err := w.controller.SetWriteDeadline(time.Now().Add(w.timeout)); err != nil {
 			return err
 		}
 		// This check must come second, because the call above may have replaced the short deadline
 		// of a shutdown.
-		if err := p.ctx.Err(); err != nil {
+		if err := w.ctx.Err(); err != nil {
 			return err
 		}
-		if _, err := p.w.Write(b); err != nil {
+		if _, err := w.response.Write(chunk); err != nil {
 			return err
 		}
 	}
-	return p.control.Flush()
+	return w.controller.Flush()
 }
 
 // shortenDeadlineOnCancel sets a short write deadline as soon as the context ends, so that a slow
 // client cannot delay a shutdown. Call the returned function at the end of the response.
-func (p *deadlineWriter) leave() func() {
-	attached := context.AfterFunc(p.ctx, func() {
-		_ = p.control.SetWriteDeadline(time.Now().Add(parting))
+func (w *deadlineWriter) shortenDeadlineOnCancel() func() {
+	stopWatching := context.AfterFunc(w.ctx, func() {
+		_ = w.controller.SetWriteDeadline(time.Now().Add(shutdownWriteTimeout))
 	})
 
 	return func() {
 		// Clear the deadline unless the context has ended, in which case the connection is closing.
-		if attached() {
-			_ = p.control.SetWriteDeadline(time.Time{})
+		if stopWatching() {
+			_ = w.controller.SetWriteDeadline(time.Time{})
 		}
 	}
 }
 
 // sleepOrWake returns after the duration d, or earlier if wake receives or ctx ends.
-func wait(ctx context.Context, d time.Duration, wake <-chan struct{}) {
+func sleepOrWake(ctx context.Context, d time.Duration, wake <-chan struct{}) {
 	timer := time.NewTimer(d)
 	defer timer.Stop()
 

@@ -16,14 +16,14 @@ import (
 )
 
 // feedQuery holds the parameters of GET /events.
-type query struct {
-	after    int64
-	lastRead eventRef // Its id is "" without after_id.
-	filter   outbox.Filter
-	limit    int // Zero means no limit.
-	follow   bool
-	payload  bool
-	sse      bool
+type feedQuery struct {
+	after          int64
+	lastRead       eventRef // Its id is "" without after_id.
+	filter         outbox.Filter
+	limit          int // Zero means no limit.
+	follow         bool
+	includePayload bool
+	isSSE          bool
 }
 
 type eventRef struct {
@@ -32,51 +32,51 @@ type eventRef struct {
 }
 
 // parseFeedQuery parses a request, or returns a *web.InputError.
-func parse(r *http.Request, now time.Time) (q query, err error) {
-	q.payload = true
-	values, err := url.ParseQuery(r.URL.RawQuery)
+func parseFeedQuery(r *http.Request, now time.Time) (query feedQuery, err error) {
+	query.includePayload = true
+	params, err := url.ParseQuery(r.URL.RawQuery)
 	if err != nil {
-		return q, web.Refuse("query", err.Error())
+		return query, web.Refuse("query", err.Error())
 	}
 
-	q.sse = accepts(r, "text/event-stream")
-	q.follow = q.sse
-	for name, all := range values {
-		read, ok := q.parameters(now)[name]
+	query.isSSE = accepts(r, "text/event-stream")
+	query.follow = query.isSSE
+	for name, values := range params {
+		parse, ok := query.parameterParsers(now)[name]
 		if !ok {
-			return q, web.Refuse(name,
+			return query, web.Refuse(name,
 				"is not a known parameter; use after, after_id, since, type, aggregate, limit, follow or payload")
 		}
-		if err := read(all[len(all)-1]); err != nil {
-			return q, web.Refuse(name, err.Error())
+		if err := parse(values[len(values)-1]); err != nil {
+			return query, web.Refuse(name, err.Error())
 		}
 	}
 
 	// Last-Event-ID overrides after, because a browser reconnects with its original URL.
-	afterInURL := q.after
+	afterInURL := query.after
 	if id := r.Header.Get("Last-Event-ID"); id != "" {
-		if err := number(&q.after)(id); err != nil {
-			return q, web.Refuse("Last-Event-ID", err.Error())
+		if err := numberParser(&query.after)(id); err != nil {
+			return query, web.Refuse("Last-Event-ID", err.Error())
 		}
 	}
 
 	// after_id is part of the URL, so it refers to the URL's position if there is one.
-	q.lastRead.position = cmp.Or(afterInURL, q.after)
-	if q.lastRead.id != "" && q.lastRead.position == 0 {
-		return q, web.Refuse("after_id", "requires after, the position of that event")
+	query.lastRead.position = cmp.Or(afterInURL, query.after)
+	if query.lastRead.id != "" && query.lastRead.position == 0 {
+		return query, web.Refuse("after_id", "requires after, the position of that event")
 	}
-	return q, nil
+	return query, nil
 }
 
 // parameterParsers returns, for each URL parameter, a function that parses its value into q.
-func (q *query) parameters(now time.Time) map[string]func(string) error {
+func (q *feedQuery) parameterParsers(now time.Time) map[string]func(string) error {
 	return map[string]func(string) error{
-		"after":    number(&q.after),
+		"after":    numberParser(&q.after),
 		"after_id": func(s string) error { q.lastRead.id = s; return nil },
-		"limit":    number(&q.limit),
+		"limit":    numberParser(&q.limit),
 		"type":     func(s string) error { q.filter.Type = s; return nil },
-		"follow":   boolean(&q.follow),
-		"payload":  boolean(&q.payload),
+		"follow":   boolParser(&q.follow),
+		"payload":  boolParser(&q.includePayload),
 		"aggregate": func(s string) (err error) {
 			q.filter.Aggregate, err = admin.ParseAggregate(s)
 			return err
@@ -88,7 +88,7 @@ func (q *query) parameters(now time.Time) map[string]func(string) error {
 	}
 }
 
-func number[N int | int64](into *N) func(string) error {
+func numberParser[N int | int64](into *N) func(string) error {
 	return func(s string) error {
 		n, err := strconv.ParseInt(s, 10, 64)
 		if err != nil {
@@ -102,7 +102,7 @@ func number[N int | int64](into *N) func(string) error {
 	}
 }
 
-func boolean(into *bool) func(string) error {
+func boolParser(into *bool) func(string) error {
 	return func(s string) (err error) {
 		if *into, err = strconv.ParseBool(s); err != nil {
 			return fmt.Errorf("%q is neither true nor false", s)
@@ -115,11 +115,11 @@ func boolean(into *bool) func(string) error {
 func accepts(r *http.Request, mediaType string) bool {
 	for _, list := range r.Header.Values("Accept") {
 		for part := range strings.SplitSeq(list, ",") {
-			t, params, err := mime.ParseMediaType(part)
+			acceptedType, params, err := mime.ParseMediaType(part)
 			if err != nil {
 				continue
 			}
-			if t != mediaType {
+			if acceptedType != mediaType {
 				continue
 			}
 

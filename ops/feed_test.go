@@ -52,11 +52,11 @@ func newRig(t *testing.T) *rig {
 func (r *rig) append(types ...string) {
 	r.t.Helper()
 	for _, typ := range types {
-		r.add(outbox.Event{AggregateType: "a", AggregateID: "1", Type: typ, Payload: []byte("{\n\"n\": \"<1>\"}")})
+		r.emit(outbox.Event{AggregateType: "a", AggregateID: "1", Type: typ, Payload: []byte("{\n\"n\": \"<1>\"}")})
 	}
 }
 
-func (r *rig) add(e outbox.Event) {
+func (r *rig) emit(e outbox.Event) {
 	r.t.Helper()
 	require.NoError(r.t, r.db.Update(context.Background(), func(tx *store.Tx) error {
 		_, err := r.log.Append(context.Background(), tx, e)
@@ -123,7 +123,7 @@ const sse = "Accept: text/html, text/event-stream;q=0.9"
 func TestFeed(t *testing.T) {
 	r := newRig(t)
 	r.append("Made", "Sold")
-	r.add(outbox.Event{AggregateType: "b", AggregateID: "x/y", Type: "Made", ContentType: "text/plain", Payload: []byte("no JSON")})
+	r.emit(outbox.Event{AggregateType: "b", AggregateID: "x/y", Type: "Made", ContentType: "text/plain", Payload: []byte("no JSON")})
 	r.append("Sold")
 
 	for query, want := range map[string][]int64{
@@ -177,7 +177,7 @@ func TestFeed(t *testing.T) {
 func TestResume(t *testing.T) {
 	t.Parallel()
 	r := newRig(t)
-	r.beat = 100 * time.Millisecond
+	r.keepAliveInterval = 100 * time.Millisecond
 	r.append("Made", "Sold", "Made")
 	resp := r.get("?type=Made", sse)
 	require.Equal(t, "text/event-stream", resp.Header.Get("Content-Type"))
@@ -222,18 +222,18 @@ func TestResume(t *testing.T) {
 	require.Equal(t, "5", event(), "a request for existing events is served")
 
 	// Pruning overtakes a client that is connected: the answer breaks off.
-	r.turn <- struct{}{}
+	r.readSlot <- struct{}{}
 	r.append("Made")
 	r.prune(6)
 	r.append("Made")
-	testkit.Receive(t, r.turn)
+	testkit.Receive(t, r.readSlot)
 	_, err = io.ReadAll(in)
 	require.ErrorIs(t, err, io.ErrUnexpectedEOF)
 }
 
-// TestPositionOfAnotherPast: the log was restored from a backup, and a client that had
+// TestCursorBeyondTheHeadIsRefused: the log was restored from a backup, and a client that had
 // read more than there is now learns that it must begin again.
-func TestPositionOfAnotherPast(t *testing.T) {
+func TestCursorBeyondTheHeadIsRefused(t *testing.T) {
 	r := newRig(t)
 	r.append("Made", "Made")
 	require.Equal(t, http.StatusOK, r.get("?limit=1", sse, "Last-Event-ID: 1").StatusCode)
@@ -241,11 +241,11 @@ func TestPositionOfAnotherPast(t *testing.T) {
 	require.Equal(t, http.StatusGone, r.get("?after=99999").StatusCode)
 }
 
-// TestNoSeatLeft: an EventSource comes back only after an answer with status 200.
-func TestNoSeatLeft(t *testing.T) {
+// TestEventSourceRetriesAtTheClientLimit: an EventSource comes back only after an answer with status 200.
+func TestEventSourceRetriesAtTheClientLimit(t *testing.T) {
 	r := newRig(t)
-	for range clients {
-		r.seat <- struct{}{}
+	for range maxFeedClients {
+		r.clientSlots <- struct{}{}
 	}
 	require.Equal(t, http.StatusServiceUnavailable, r.get("").StatusCode)
 	resp := r.get("", sse)
@@ -253,11 +253,11 @@ func TestNoSeatLeft(t *testing.T) {
 	require.Equal(t, []string{": 64 clients are already reading events", "retry: 5000", ""}, lines(t, bufio.NewReader(resp.Body), -1))
 }
 
-// TestLateEventKeepsThePlace: a mirror returns events below those before them. Their ids
+// TestLateEventDoesNotLowerTheLastEventID: a mirror returns events below those before them. Their ids
 // would take a client that comes back to a place that it has passed.
-func TestLateEventKeepsThePlace(t *testing.T) {
-	c := &client{query: query{sse: true}}
-	require.NoError(t, c.encode([]outbox.Record{{Position: 5}, {Position: 3}, {Position: 7}}))
+func TestLateEventDoesNotLowerTheLastEventID(t *testing.T) {
+	c := &feedClient{query: feedQuery{isSSE: true}}
+	require.NoError(t, c.encodePage([]outbox.Record{{Position: 5}, {Position: 3}, {Position: 7}}))
 	var ids []string
 	for _, line := range lines(t, bufio.NewReader(&c.page), -1) {
 		if id, ok := strings.CutPrefix(line, "id: "); ok {
@@ -271,46 +271,46 @@ func TestLateEventKeepsThePlace(t *testing.T) {
 // meanwhile, appending goes on, and the slow one is cut off.
 func TestSlowClient(t *testing.T) {
 	r := newRig(t)
-	r.patience = 100 * time.Millisecond
+	r.writeTimeout = 100 * time.Millisecond
 	const n = 100
 	for range n {
-		r.add(outbox.Event{AggregateType: "a", AggregateID: "1", Type: "Made", ContentType: "text/plain", Payload: make([]byte, 200<<10)})
+		r.emit(outbox.Event{AggregateType: "a", AggregateID: "1", Type: "Made", ContentType: "text/plain", Payload: make([]byte, 200<<10)})
 	}
-	slow := r.get("?follow=true") // only its header is read
-	r.patience = patience         // for the other client, which a busy machine can interrupt
+	slow := r.get("?follow=true")        // only its header is read
+	r.writeTimeout = defaultWriteTimeout // for the other client, which a busy machine can interrupt
 	r.append("Made")
 	require.Equal(t, http.StatusOK, slow.StatusCode)
 	require.Len(t, lines(t, bufio.NewReader(r.get("").Body), -1), n+1)
-	require.Eventually(t, func() bool { return len(r.seat) == 0 }, 20*time.Second, time.Millisecond, "it is still served")
+	require.Eventually(t, func() bool { return len(r.clientSlots) == 0 }, 20*time.Second, time.Millisecond, "it is still served")
 	_, err := io.ReadAll(slow.Body)
 	require.ErrorIs(t, err, io.ErrUnexpectedEOF, "it does not take this for the end")
 }
 
-// TestTurns: a client that reads the log keeps the others waiting, and there is room for a
+// TestClientsShareOneReader: a client that reads the log keeps the others waiting, and there is room for a
 // number of clients.
-func TestTurns(t *testing.T) {
+func TestClientsShareOneReader(t *testing.T) {
 	r := newRig(t)
 	r.append("Made")
-	r.turn <- struct{}{}
+	r.readSlot <- struct{}{}
 	ctx, cancel := context.WithTimeout(t.Context(), 50*time.Millisecond)
 	defer cancel()
-	c := client{feed: r.feed, reader: r.log.NewReader(0, outbox.Filter{})}
-	require.ErrorIs(t, c.next(ctx), context.DeadlineExceeded)
-	testkit.Receive(t, r.turn)
-	require.NoError(t, c.next(t.Context()))
-	require.Equal(t, 1, c.events)
+	c := feedClient{feed: r.feed, reader: r.log.NewReader(0, outbox.Filter{})}
+	require.ErrorIs(t, c.readPage(ctx), context.DeadlineExceeded)
+	testkit.Receive(t, r.readSlot)
+	require.NoError(t, c.readPage(t.Context()))
+	require.Equal(t, 1, c.pageEventCount)
 
-	for range clients {
-		r.seat <- struct{}{}
+	for range maxFeedClients {
+		r.clientSlots <- struct{}{}
 	}
 	resp := r.get("")
 	require.Equal(t, http.StatusServiceUnavailable, resp.StatusCode)
 	require.Equal(t, "5", resp.Header.Get("Retry-After"))
 }
 
-// TestStop: a server stops at once, although clients follow and one of them does not read; a
+// TestShutdownDoesNotWaitForClients: a server stops at once, although clients follow and one of them does not read; a
 // client that has all events sees a proper end.
-func TestStop(t *testing.T) {
+func TestShutdownDoesNotWaitForClients(t *testing.T) {
 	r := newRig(t)
 	mux := http.NewServeMux()
 	r.Routes(mux)
@@ -326,7 +326,7 @@ func TestStop(t *testing.T) {
 	in := bufio.NewReader(idle.Body)
 	lines(t, in, 1)
 	for range 100 {
-		r.add(outbox.Event{AggregateType: "b", AggregateID: "1", Type: "Made", ContentType: "text/plain", Payload: make([]byte, 200<<10)})
+		r.emit(outbox.Event{AggregateType: "b", AggregateID: "1", Type: "Made", ContentType: "text/plain", Payload: make([]byte, 200<<10)})
 	}
 	stuck := r.get("?follow=true")
 	require.Equal(t, http.StatusOK, stuck.StatusCode)
@@ -359,7 +359,7 @@ func TestUnsyncedEventsWait(t *testing.T) {
 			go r.append("Created")
 			synctest.Wait()
 			w := recorder{httptest.NewRecorder()}
-			go r.serve(w, httptest.NewRequest(http.MethodGet, "/events", nil))
+			go r.serveEvents(w, httptest.NewRequest(http.MethodGet, "/events", nil))
 			synctest.Wait()
 			require.Empty(t, w.Body.String(), mode)
 			close(synced)

@@ -15,19 +15,19 @@ import (
 )
 
 // scrapeTimeout limits the database reads of a scrape. Prometheus gives up after ten seconds.
-const scrapeTime = 5 * time.Second
+const scrapeTimeout = 5 * time.Second
 
 // metric describes one metric and the source of its values.
 type metric struct {
-	name   string
-	kind   string // It is "counter", "gauge" or "histogram".
-	labels []string
-	help   string
-	read   func(s *snapshot, add adder)
+	name    string
+	kind    string // It is "counter", "gauge" or "histogram".
+	labels  []string
+	help    string
+	collect func(s *snapshot, emit emitFunc)
 }
 
 // emitFunc reports one sample of a counter or gauge. Histograms use snapshot.emitHistogram.
-type adder func(value float64, labels ...string)
+type emitFunc func(value float64, labels ...string)
 
 // metricsHandler serves GET /metrics for n. It keeps no counters of its own. Each scrape reads the
 // database, and the Status and Stats of the node's parts. So metrics cost nothing between scrapes,
@@ -36,18 +36,18 @@ type adder func(value float64, labels ...string)
 // If the database cannot be read, the response has outlog_database_readable 0, and the metrics that
 // need no database.
 func metricsHandler(n *node.Node) http.Handler {
-	r := prometheus.NewRegistry()
-	c := newCollector(n)
-	r.MustRegister(c)
+	registry := prometheus.NewRegistry()
+	collector := newCollector(n)
+	registry.MustRegister(collector)
 
 	// TimeoutHandler buffers the response, and sends it after the inner handler has returned. So a
 	// client that reads slowly does not count towards MaxRequestsInFlight.
-	gather := promhttp.HandlerFor(r, promhttp.HandlerOpts{MaxRequestsInFlight: 2})
-	scrape := http.TimeoutHandler(gather, 2*scrapeTime, "collecting the metrics timed out")
+	gather := promhttp.HandlerFor(registry, promhttp.HandlerOpts{MaxRequestsInFlight: 2})
+	scrape := http.TimeoutHandler(gather, 2*scrapeTimeout, "collecting the metrics timed out")
 
 	return http.HandlerFunc(func(w http.ResponseWriter, req *http.Request) {
 		if service := console.ServiceOf(req.Context()); service != nil {
-			c.service.Store(&service)
+			collector.service.Store(&service)
 		}
 		scrape.ServeHTTP(w, req)
 	})
@@ -65,7 +65,7 @@ type collector struct {
 
 func newCollector(n *node.Node) *collector {
 	c := &collector{node: n}
-	for _, m := range table {
+	for _, m := range allMetrics {
 		c.descs = append(c.descs, prometheus.NewDesc(m.name, m.help, m.labels, nil))
 	}
 	return c
@@ -78,31 +78,31 @@ func (c *collector) Describe(ch chan<- *prometheus.Desc) {
 }
 
 func (c *collector) Collect(ch chan<- prometheus.Metric) {
-	ctx, cancel := context.WithTimeout(context.Background(), scrapeTime)
+	ctx, cancel := context.WithTimeout(context.Background(), scrapeTimeout)
 	defer cancel()
 
-	s := read(ctx, c.node)
+	snapshot := takeSnapshot(ctx, c.node)
 	if service := c.service.Load(); service != nil {
-		for _, t := range (*service).Targets() {
-			s.skipped[t.Name] = t.Skipped
+		for _, target := range (*service).Targets() {
+			snapshot.skippedByTarget[target.Name] = target.Skipped
 		}
 	}
 
-	kinds := map[string]prometheus.ValueType{
+	valueTypes := map[string]prometheus.ValueType{
 		"counter": prometheus.CounterValue,
 		"gauge":   prometheus.GaugeValue,
 	}
-	for i, m := range table {
+	for i, metric := range allMetrics {
 		desc := c.descs[i]
-		if m.kind == "histogram" {
-			s.histogram = func(h observe.Snapshot, labels ...string) {
+		if metric.kind == "histogram" {
+			snapshot.emitHistogram = func(h observe.Snapshot, labels ...string) {
 				ch <- prometheus.MustNewConstHistogram(desc, h.Count, h.Sum, h.Buckets, labels...)
 			}
-			m.read(s, nil)
+			metric.collect(snapshot, nil)
 			continue
 		}
-		m.read(s, func(value float64, labels ...string) {
-			ch <- prometheus.MustNewConstMetric(desc, kinds[m.kind], value, labels...)
+		metric.collect(snapshot, func(value float64, labels ...string) {
+			ch <- prometheus.MustNewConstMetric(desc, valueTypes[metric.kind], value, labels...)
 		})
 	}
 }

@@ -3,16 +3,16 @@ package ops
 import "outlog/internal/source/capturestate"
 
 // perTableGauge returns a gauge with one sample for each table that is configured for capture.
-func ofTable(name, help string, read func(capturestate.Table) float64) metric {
+func perTableGauge(name, help string, read func(capturestate.Table) float64) metric {
 	return metric{
 		name:   name,
 		kind:   "gauge",
 		labels: []string{"table"},
 		help:   help,
-		read: func(s *snapshot, add adder) {
-			for _, t := range s.tables {
+		collect: func(s *snapshot, emit emitFunc) {
+			for _, t := range s.capturedTables {
 				if t.Listed {
-					add(read(t), t.Name)
+					emit(read(t), t.Name)
 				}
 			}
 		},
@@ -20,7 +20,7 @@ func ofTable(name, help string, read func(capturestate.Table) float64) metric {
 }
 
 // collectCaptureStates reports 1 for each captured table's current state, and 0 for the other states.
-func captureStates(s *snapshot, add adder) {
+func collectCaptureStates(s *snapshot, emit emitFunc) {
 	states := []capturestate.State{
 		capturestate.Starting,
 		capturestate.Watching,
@@ -29,17 +29,17 @@ func captureStates(s *snapshot, add adder) {
 		capturestate.Failing,
 	}
 
-	for _, t := range s.tables {
-		if !t.Listed {
+	for _, table := range s.capturedTables {
+		if !table.Listed {
 			continue
 		}
 		for _, state := range states {
-			add(flag(t.State == state), t.Name, string(state))
+			emit(boolToFloat(table.State == state), table.Name, string(state))
 		}
 	}
 }
 
-func lastScan(t capturestate.Table) float64 {
+func lastScanUnixSeconds(t capturestate.Table) float64 {
 	if t.ScannedAt == nil {
 		return 0
 	}

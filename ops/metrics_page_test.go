@@ -1,7 +1,7 @@
 package ops
 
 import (
-	goflag "flag"
+	"flag"
 	"fmt"
 	"os"
 	"regexp"
@@ -11,7 +11,7 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-var update = goflag.Bool("update", false, "rewrite the tables of docs/reference/metrics.md")
+var update = flag.Bool("update", false, "rewrite the tables of docs/reference/metrics.md")
 
 // headings has the heading of each group of metrics, by the name of its first metric.
 var headings = map[string]string{
@@ -32,7 +32,7 @@ func TestMetricsPage(t *testing.T) {
 		command = "`go test -run TestMetricsPage ./ops -update`"
 	)
 	tables := "<!-- Generated from ops/metrics_table.go by " + command + ". Do not edit. -->\n"
-	for _, m := range table {
+	for _, m := range allMetrics {
 		require.Regexp(t, `^outlog_[a-z_]+$`, m.name)
 		require.Equal(t, m.kind == "counter", strings.HasSuffix(m.name, "_total"), m.name)
 		if heading, ok := headings[m.name]; ok {

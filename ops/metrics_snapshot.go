@@ -11,7 +11,7 @@ import (
 	"outlog/internal/base/observe"
 	"outlog/internal/base/platform"
 	"outlog/internal/base/private"
-	queue "outlog/internal/engine/parked"
+	"outlog/internal/engine/parked"
 	"outlog/internal/fleet/headquarters"
 	"outlog/internal/maintenance/delivery"
 	"outlog/internal/maintenance/health"
@@ -22,70 +22,70 @@ import (
 
 // snapshot holds the values that one scrape has read.
 type snapshot struct {
-	node    node.Status
-	writer  store.Stats
-	health  []node.Reason
-	holding time.Duration    // It is 0 unless an Update callback is running.
-	skipped map[string]int64 // It counts the events that each target's `when` has skipped.
+	node            node.Status
+	writer          store.Stats
+	health          []node.Reason
+	callbackAge     time.Duration    // It is 0 unless an Update callback is running.
+	skippedByTarget map[string]int64 // It counts the events that each target's `when` has skipped.
 
 	// If isDBReadable is false, the values from the database are incomplete.
-	readable bool
-	wal      store.WAL
-	space    store.Space
-	free     int64 // It is -1 if the system does not report it.
-	log      logRows
-	cursors  []cursor
-	parked   []parked
-	sites    []headquarters.Site // Only headquarters has sites.
-	tables   []capturestate.Table
-	now      time.Time
+	isDBReadable   bool
+	wal            store.WAL
+	space          store.Space
+	diskFreeBytes  int64 // It is -1 if the system does not report it.
+	log            logState
+	cursors        []consumerCursor
+	parkedCounts   []parkedCount
+	sites          []headquarters.Site // Only headquarters has sites.
+	capturedTables []capturestate.Table
+	now            time.Time
 
 	// emitHistogram reports a sample of the histogram that is being collected.
-	histogram func(h observe.Snapshot, labels ...string)
+	emitHistogram func(h observe.Snapshot, labels ...string)
 }
 
 // logState is the stored state of the log and its relay. Both lags are 0 without a relay.
-type logRows struct {
-	head, pruned, relay int64
-	relayLags           int64
-	relayLag            float64
+type logState struct {
+	head, prunedThrough, relayPosition int64
+	relayLagEvents                     int64
+	relayLagSeconds                    float64
 }
 
 // consumerCursor is the stored progress of a consumer.
-type cursor struct {
+type consumerCursor struct {
 	health.Consumer
-	lag float64
+	lagSeconds float64
 }
 
 // parkedCount describes the events that are parked in one state at one consumer or relay.
-type parked struct {
+type parkedCount struct {
 	consumer, state string
 	count           float64
-	oldest          float64
+	oldestSeconds   float64
 }
 
 // processStartedAt is approximate, because it is set when the package is initialised.
-var started = time.Now()
+var processStartedAt = time.Now()
 
-func read(ctx context.Context, n *node.Node) *snapshot {
+func takeSnapshot(ctx context.Context, n *node.Node) *snapshot {
 	db := n.Store()
 	s := &snapshot{
-		node:    n.Status(),
-		writer:  db.Stats(),
-		health:  n.Health(ctx),
-		skipped: map[string]int64{},
-		free:    -1,
+		node:            n.Status(),
+		writer:          db.Stats(),
+		health:          n.Health(ctx),
+		skippedByTarget: map[string]int64{},
+		diskFreeBytes:   -1,
 	}
 
-	if _, since, writing := db.Holder(); writing {
-		s.holding = time.Since(since)
+	if _, since, isWriting := db.Holder(); isWriting {
+		s.callbackAge = time.Since(since)
 	}
-	if room, err := platform.SpaceOf(filepath.Dir(db.Path())); err == nil {
-		s.free = room.Free
+	if disk, err := platform.SpaceOf(filepath.Dir(db.Path())); err == nil {
+		s.diskFreeBytes = disk.Free
 	}
 
 	err := s.readDatabase(ctx, db)
-	s.readable = err == nil
+	s.isDBReadable = err == nil
 	return s
 }
 
@@ -97,7 +97,7 @@ func (s *snapshot) readDatabase(ctx context.Context, db *store.DB) (err error) {
 	if s.space, err = db.Space(ctx); err != nil {
 		return err
 	}
-	if err := s.readRows(ctx, db); err != nil {
+	if err := s.readProgress(ctx, db); err != nil {
 		return err
 	}
 
@@ -109,13 +109,13 @@ func (s *snapshot) readDatabase(ctx context.Context, db *store.DB) (err error) {
 	}
 
 	tables, err := capturestate.List(ctx, private.Reader(db))
-	s.tables = admin.TablesWith(tables, s.health)
+	s.capturedTables = admin.TablesWith(tables, s.health)
 	return err
 }
 
 // readProgress reads the cursors and parked events of the relays and consumers. Its cost does not
 // grow with the number of waiting events.
-func (s *snapshot) readRows(ctx context.Context, db *store.DB) error {
+func (s *snapshot) readProgress(ctx context.Context, db *store.DB) error {
 	now := db.Now()
 
 	// All queries share one transaction, so that no event is counted in two states.
@@ -136,10 +136,10 @@ func (s *snapshot) readRows(ctx context.Context, db *store.DB) error {
 
 	var namesWithParked []string
 	if cursors.Relay.Parked+cursors.Relay.Dead > 0 {
-		namesWithParked = append(namesWithParked, queue.Relay)
+		namesWithParked = append(namesWithParked, parked.Relay)
 	}
 	if upstream := cursors.Upstream; upstream != nil && upstream.Parked+upstream.Dead > 0 {
-		namesWithParked = append(namesWithParked, queue.Upstream)
+		namesWithParked = append(namesWithParked, parked.Upstream)
 	}
 
 	for _, consumer := range cursors.Consumers {
@@ -147,7 +147,7 @@ func (s *snapshot) readRows(ctx context.Context, db *store.DB) error {
 			return err
 		}
 		lag := health.OldestPending(ctx, tx, consumer.Position, now)
-		s.cursors = append(s.cursors, cursor{Consumer: consumer, lag: lag.Seconds()})
+		s.cursors = append(s.cursors, consumerCursor{Consumer: consumer, lagSeconds: lag.Seconds()})
 
 		if consumer.Parked+consumer.Dead > 0 {
 			namesWithParked = append(namesWithParked, consumer.Name)
@@ -176,7 +176,7 @@ func (s *snapshot) readLogState(ctx context.Context, tx *sql.Tx, now time.Time) 
 	var hasRelay bool
 	var oldestUnpublishedAt sql.NullInt64
 	row := tx.QueryRowContext(ctx, query)
-	err := row.Scan(&s.log.head, &s.log.pruned, &s.log.relay, &hasRelay, &oldestUnpublishedAt)
+	err := row.Scan(&s.log.head, &s.log.prunedThrough, &s.log.relayPosition, &hasRelay, &oldestUnpublishedAt)
 	if err != nil {
 		return err
 	}
@@ -184,9 +184,9 @@ func (s *snapshot) readLogState(ctx context.Context, tx *sql.Tx, now time.Time) 
 		return nil
 	}
 
-	s.log.relayLags = s.log.head - s.log.relay
+	s.log.relayLagEvents = s.log.head - s.log.relayPosition
 	if oldestUnpublishedAt.Valid {
-		s.log.relayLag = max(0, now.Sub(time.UnixMicro(oldestUnpublishedAt.Int64)).Seconds())
+		s.log.relayLagSeconds = max(0, now.Sub(time.UnixMicro(oldestUnpublishedAt.Int64)).Seconds())
 	}
 	return nil
 }
@@ -200,11 +200,11 @@ func (s *snapshot) readParkedCounts(ctx context.Context, tx *sql.Tx, names []str
 				return err
 			}
 			if count > 0 {
-				s.parked = append(s.parked, parked{
-					consumer: name,
-					state:    state,
-					count:    float64(count),
-					oldest:   max(0, now.Sub(oldestAt).Seconds()),
+				s.parkedCounts = append(s.parkedCounts, parkedCount{
+					consumer:      name,
+					state:         state,
+					count:         float64(count),
+					oldestSeconds: max(0, now.Sub(oldestAt).Seconds()),
 				})
 			}
 		}

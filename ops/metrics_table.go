@@ -14,69 +14,69 @@ import (
 
 func counter(name, help string, read func(*snapshot) float64) metric {
 	return metric{
-		name: name,
-		kind: "counter",
-		help: help,
-		read: func(s *snapshot, add adder) { add(read(s)) },
+		name:    name,
+		kind:    "counter",
+		help:    help,
+		collect: func(s *snapshot, emit emitFunc) { emit(read(s)) },
 	}
 }
 
 func gauge(name, help string, read func(*snapshot) float64) metric {
 	return metric{
-		name: name,
-		kind: "gauge",
-		help: help,
-		read: func(s *snapshot, add adder) { add(read(s)) },
+		name:    name,
+		kind:    "gauge",
+		help:    help,
+		collect: func(s *snapshot, emit emitFunc) { emit(read(s)) },
 	}
 }
 
 // databaseGauge returns a gauge that is left out if the database cannot be read.
-func stored(name, help string, read func(*snapshot) float64) metric {
+func databaseGauge(name, help string, read func(*snapshot) float64) metric {
 	return metric{
 		name: name,
 		kind: "gauge",
 		help: help,
-		read: func(s *snapshot, add adder) {
-			if s.readable {
-				add(read(s))
+		collect: func(s *snapshot, emit emitFunc) {
+			if s.isDBReadable {
+				emit(read(s))
 			}
 		},
 	}
 }
 
-func observed(name, help string, read func(*snapshot) observe.Snapshot) metric {
+func histogram(name, help string, read func(*snapshot) observe.Snapshot) metric {
 	return metric{
-		name: name,
-		kind: "histogram",
-		help: help,
-		read: func(s *snapshot, _ adder) { s.histogram(read(s)) },
+		name:    name,
+		kind:    "histogram",
+		help:    help,
+		collect: func(s *snapshot, _ emitFunc) { s.emitHistogram(read(s)) },
 	}
 }
 
 // perConsumer returns a metric with one sample for each consumer that the program runs.
-func ofConsumer(kind, name, help string, read func(consumer.Status) float64) metric {
+func perConsumer(kind, name, help string, read func(consumer.Status) float64) metric {
 	return metric{
 		name:   name,
 		kind:   kind,
 		labels: []string{"consumer"},
 		help:   help,
-		read: func(s *snapshot, add adder) {
+		collect: func(s *snapshot, emit emitFunc) {
 			for _, c := range s.node.Consumers {
-				add(read(c), c.Name)
+				emit(read(c), c.Name)
 			}
 		},
 	}
 }
 
-func ofConsumerObserved(name, help string, read func(consumer.Status) observe.Snapshot) metric {
+func perConsumerHistogram(name, help string, read func(consumer.Status) observe.Snapshot) metric {
 	return metric{
 		name:   name,
 		kind:   "histogram",
 		labels: []string{"consumer"},
 		help:   help,
-		read: func(s *snapshot, _ adder) {
+		collect: func(s *snapshot, _ emitFunc) {
 			for _, c := range s.node.Consumers {
-				s.histogram(read(c), c.Name)
+				s.emitHistogram(read(c), c.Name)
 			}
 		},
 	}
@@ -84,51 +84,51 @@ func ofConsumerObserved(name, help string, read func(consumer.Status) observe.Sn
 
 // perCursorGauge returns a gauge with one sample for each consumer in the database, including those
 // that the program no longer runs.
-func ofCursor(name, help string, read func(*snapshot, cursor) float64) metric {
+func perCursorGauge(name, help string, read func(*snapshot, consumerCursor) float64) metric {
 	return metric{
 		name:   name,
 		kind:   "gauge",
 		labels: []string{"consumer"},
 		help:   help,
-		read: func(s *snapshot, add adder) {
+		collect: func(s *snapshot, emit emitFunc) {
 			for _, c := range s.cursors {
-				add(read(s, c), c.Name)
+				emit(read(s, c), c.Name)
 			}
 		},
 	}
 }
 
 // perParkedStateGauge returns a gauge with one sample for each consumer and state with parked events.
-func ofParked(name, help string, read func(parked) float64) metric {
+func perParkedStateGauge(name, help string, read func(parkedCount) float64) metric {
 	return metric{
 		name:   name,
 		kind:   "gauge",
 		labels: []string{"consumer", "state"},
 		help:   help,
-		read: func(s *snapshot, add adder) {
-			for _, p := range s.parked {
-				add(read(p), p.consumer, p.state)
+		collect: func(s *snapshot, emit emitFunc) {
+			for _, p := range s.parkedCounts {
+				emit(read(p), p.consumer, p.state)
 			}
 		},
 	}
 }
 
 // perSite returns a metric with one sample for each site. Only headquarters reports it.
-func ofSite(kind, name, help string, read func(*snapshot, *headquarters.Site) float64) metric {
+func perSite(kind, name, help string, read func(*snapshot, *headquarters.Site) float64) metric {
 	return metric{
 		name:   name,
 		kind:   kind,
 		labels: []string{"site"},
 		help:   help,
-		read: func(s *snapshot, add adder) {
+		collect: func(s *snapshot, emit emitFunc) {
 			for i := range s.sites {
-				add(read(s, &s.sites[i]), s.sites[i].Name)
+				emit(read(s, &s.sites[i]), s.sites[i].Name)
 			}
 		},
 	}
 }
 
-func flag(b bool) float64 {
+func boolToFloat(b bool) float64 {
 	if b {
 		return 1
 	}
@@ -137,10 +137,10 @@ func flag(b bool) float64 {
 
 // allMetrics defines every metric. A name ends in its unit or kind, such as _total, _seconds, _bytes,
 // _events or _position. docs/reference/metrics.md is generated from this list.
-var table = []metric{
+var allMetrics = []metric{
 	gauge("outlog_start_time_seconds",
 		"When the process started, as Unix time.",
-		func(*snapshot) float64 { return float64(started.UnixMilli()) / 1000 }),
+		func(*snapshot) float64 { return float64(processStartedAt.UnixMilli()) / 1000 }),
 	gauge("outlog_not_ready_reasons",
 		"Number of reasons for which GET /readyz answers 503; 0 when it answers 200.",
 		func(s *snapshot) float64 { return float64(len(health.Sentences(s.health))) }),
@@ -150,9 +150,9 @@ var table = []metric{
 		labels: []string{"component", "symptom", "severity"},
 		help: "1 for each note, warning or critical reason. " +
 			"The symptom is a heading of docs/reference/troubleshooting.md.",
-		read: func(s *snapshot, add adder) {
+		collect: func(s *snapshot, emit emitFunc) {
 			for _, r := range s.health {
-				add(1, r.Component, r.Symptom, r.Severity)
+				emit(1, r.Component, r.Symptom, r.Severity)
 			}
 		},
 	},
@@ -162,33 +162,33 @@ var table = []metric{
 		labels: []string{"component", "symptom"},
 		help: "How urgent each of them is, as the exit status of outlog status --check: " +
 			"0 is a note, 1 a warning, and 2 critical.",
-		read: func(s *snapshot, add adder) {
+		collect: func(s *snapshot, emit emitFunc) {
 			for _, r := range s.health {
-				add(float64(r.Level()), r.Component, r.Symptom)
+				emit(float64(r.Level()), r.Component, r.Symptom)
 			}
 		},
 	},
 	gauge("outlog_database_readable",
 		"1 if this scrape could read the database. If not, the metrics that come from it are missing.",
-		func(s *snapshot) float64 { return flag(s.readable) }),
+		func(s *snapshot) float64 { return boolToFloat(s.isDBReadable) }),
 
-	stored("outlog_log_head_position",
+	databaseGauge("outlog_log_head_position",
 		"Position of the newest event. Its rate is the number of new events per second.",
 		func(s *snapshot) float64 { return float64(s.log.head) }),
-	stored("outlog_log_pruned_position",
+	databaseGauge("outlog_log_pruned_position",
 		"Events up to this position may have been deleted.",
-		func(s *snapshot) float64 { return float64(s.log.pruned) }),
+		func(s *snapshot) float64 { return float64(s.log.prunedThrough) }),
 
-	observed("outlog_commit_seconds",
+	histogram("outlog_commit_seconds",
 		"Duration of commits, including their fsync.",
 		func(s *snapshot) observe.Snapshot { return s.writer.Commits }),
-	observed("outlog_commit_callers",
+	histogram("outlog_commit_callers",
 		"Number of Update callers that shared one commit.",
 		func(s *snapshot) observe.Snapshot { return s.writer.Groups }),
 	counter("outlog_commit_failures_total",
 		"Transactions that could not be started or committed.",
 		func(s *snapshot) float64 { return float64(s.writer.Failed) }),
-	observed("outlog_update_seconds",
+	histogram("outlog_update_seconds",
 		"Duration of Update callbacks, during which all other writers wait.",
 		func(s *snapshot) observe.Snapshot { return s.writer.Holds }),
 	gauge("outlog_update_waiting",
@@ -196,29 +196,29 @@ var table = []metric{
 		func(s *snapshot) float64 { return float64(s.writer.Waiting) }),
 	gauge("outlog_update_holding_seconds",
 		"How long the current Update callback has been running; 0 if none is.",
-		func(s *snapshot) float64 { return s.holding.Seconds() }),
+		func(s *snapshot) float64 { return s.callbackAge.Seconds() }),
 	{
 		name:   "outlog_update_slow_total",
 		kind:   "counter",
 		labels: []string{"callback"},
 		help:   "Update callbacks that took over 50 ms, by Go function.",
-		read: func(s *snapshot, add adder) {
+		collect: func(s *snapshot, emit emitFunc) {
 			for _, name := range slices.Sorted(maps.Keys(s.writer.Slow)) {
-				add(float64(s.writer.Slow[name]), name)
+				emit(float64(s.writer.Slow[name]), name)
 			}
 		},
 	},
 
-	stored("outlog_relay_position",
+	databaseGauge("outlog_relay_position",
 		"Events up to this position are on the stream, parked or skipped.",
-		func(s *snapshot) float64 { return float64(s.log.relay) }),
-	stored("outlog_relay_lag_events",
+		func(s *snapshot) float64 { return float64(s.log.relayPosition) }),
+	databaseGauge("outlog_relay_lag_events",
 		"Positions between the relay and the newest event.",
-		func(s *snapshot) float64 { return float64(s.log.relayLags) }),
-	stored("outlog_relay_lag_seconds",
+		func(s *snapshot) float64 { return float64(s.log.relayLagEvents) }),
+	databaseGauge("outlog_relay_lag_seconds",
 		"Age of the oldest unpublished event; 0 if there is none.",
-		func(s *snapshot) float64 { return s.log.relayLag }),
-	observed("outlog_relay_publish_seconds",
+		func(s *snapshot) float64 { return s.log.relayLagSeconds }),
+	histogram("outlog_relay_publish_seconds",
 		"Time from append to the broker's acknowledgement.",
 		func(s *snapshot) observe.Snapshot { return s.node.Relay.Latency }),
 	counter("outlog_relay_refused_total",
@@ -230,22 +230,22 @@ var table = []metric{
 		labels: []string{"result"},
 		help: "Times that stream and log differed: " +
 			"the cursor was moved forward (advance) or back (rewind), or the stream was rebuilt (rebuild).",
-		read: func(s *snapshot, add adder) {
+		collect: func(s *snapshot, emit emitFunc) {
 			r := s.node.Relay
-			add(float64(r.Advanced), "advance")
-			add(float64(r.Rewound), "rewind")
-			add(float64(r.Rebuilt), "rebuild")
+			emit(float64(r.Advanced), "advance")
+			emit(float64(r.Rewound), "rewind")
+			emit(float64(r.Rebuilt), "rebuild")
 		},
 	},
 	gauge("outlog_relay_outage",
 		"1 while the relay or mirror cannot reach the broker or the database.",
 		func(s *snapshot) float64 {
-			return flag(!s.node.Relay.OutageSince.IsZero() || !s.node.Mirror.OutageSince.IsZero())
+			return boolToFloat(!s.node.Relay.OutageSince.IsZero() || !s.node.Mirror.OutageSince.IsZero())
 		}),
 
 	gauge("outlog_broker_up",
 		"1 if the broker runs and its last health check passed; 0 also if there is no broker.",
-		func(s *snapshot) float64 { return flag(s.node.BrokerUp) }),
+		func(s *snapshot) float64 { return boolToFloat(s.node.BrokerUp) }),
 	counter("outlog_broker_restarts_total",
 		"Restarts of the embedded server, or reconnections to an external one.",
 		func(s *snapshot) float64 { return float64(s.node.BrokerRestarts) }),
@@ -259,54 +259,54 @@ var table = []metric{
 		labels: []string{"consumer"},
 		help: "1 while the target or consumer is stalled: " +
 			"an event has waited for 30 s and none was delivered meanwhile.",
-		read: func(s *snapshot, add adder) {
+		collect: func(s *snapshot, emit emitFunc) {
 			for _, c := range s.node.Consumers {
-				add(flag(health.Of(s.health, c.Name).Level == health.Critical), c.Name)
+				emit(boolToFloat(health.Of(s.health, c.Name).Level == health.Critical), c.Name)
 			}
 		},
 	},
-	ofCursor("outlog_consumer_waiting_events",
+	perCursorGauge("outlog_consumer_waiting_events",
 		"Events that are not delivered yet and have not failed, as WAITING in outlog status. "+
 			"Above 10,000 it is an estimate.",
-		func(_ *snapshot, c cursor) float64 { return float64(c.Waiting) }),
-	ofCursor("outlog_consumer_failing_events",
+		func(_ *snapshot, c consumerCursor) float64 { return float64(c.Waiting) }),
+	perCursorGauge("outlog_consumer_failing_events",
 		"Events that have failed and will be retried. The count stops at 10,001.",
-		func(_ *snapshot, c cursor) float64 { return float64(c.Failing) }),
-	ofCursor("outlog_consumer_delay_seconds",
+		func(_ *snapshot, c consumerCursor) float64 { return float64(c.Failing) }),
+	perCursorGauge("outlog_consumer_delay_seconds",
 		"Age of the oldest undelivered event, as DELAY in outlog status; 0 if there is none. "+
 			"Dead events and a wait for not_before do not count.",
-		func(_ *snapshot, c cursor) float64 { return c.DelaySeconds }),
-	ofCursor("outlog_consumer_last_success_time_seconds",
+		func(_ *snapshot, c consumerCursor) float64 { return c.DelaySeconds }),
+	perCursorGauge("outlog_consumer_last_success_time_seconds",
 		"When it last delivered or applied an event, as Unix time; 0 if that is not known.",
-		func(_ *snapshot, c cursor) float64 {
+		func(_ *snapshot, c consumerCursor) float64 {
 			if c.LastSuccess == nil {
 				return 0
 			}
 			return float64(c.LastSuccess.UnixMilli()) / 1000
 		}),
-	ofCursor("outlog_consumer_position",
+	perCursorGauge("outlog_consumer_position",
 		"Events up to this position are delivered, parked or skipped.",
-		func(_ *snapshot, c cursor) float64 { return float64(c.Position) }),
-	ofCursor("outlog_consumer_lag_events",
+		func(_ *snapshot, c consumerCursor) float64 { return float64(c.Position) }),
+	perCursorGauge("outlog_consumer_lag_events",
 		"Positions between the cursor and the newest event, of any type. "+
 			"Finished and parked events are not included.",
-		func(s *snapshot, c cursor) float64 { return float64(s.log.head - c.Position - c.Passed) }),
-	ofCursor("outlog_consumer_lag_seconds",
+		func(s *snapshot, c consumerCursor) float64 { return float64(s.log.head - c.Position - c.Passed) }),
+	perCursorGauge("outlog_consumer_lag_seconds",
 		"Age of the oldest event after the cursor; 0 if there is none. Parked events are not included.",
-		func(_ *snapshot, c cursor) float64 { return c.lag }),
-	ofCursor("outlog_consumer_paused",
+		func(_ *snapshot, c consumerCursor) float64 { return c.lagSeconds }),
+	perCursorGauge("outlog_consumer_paused",
 		"1 while it is paused, by a person or after a 410.",
-		func(_ *snapshot, c cursor) float64 { return flag(c.Paused) }),
-	ofConsumer("gauge", "outlog_consumer_held",
+		func(_ *snapshot, c consumerCursor) float64 { return boolToFloat(c.Paused) }),
+	perConsumer("gauge", "outlog_consumer_held",
 		"1 while it backs off as a whole and only sends probes.",
-		func(c consumer.Status) float64 { return flag(!c.PausedSince.IsZero()) }),
-	ofConsumer("gauge", "outlog_consumer_database_trouble",
+		func(c consumer.Status) float64 { return boolToFloat(!c.PausedSince.IsZero()) }),
+	perConsumer("gauge", "outlog_consumer_database_trouble",
 		"1 while database errors block it.",
-		func(c consumer.Status) float64 { return flag(!c.TroubleSince.IsZero()) }),
-	ofConsumer("gauge", "outlog_consumer_without_stream",
+		func(c consumer.Status) float64 { return boolToFloat(!c.TroubleSince.IsZero()) }),
+	perConsumer("gauge", "outlog_consumer_without_stream",
 		"1 while it polls the log instead of following a stream.",
-		func(c consumer.Status) float64 { return flag(c.SourceDown) }),
-	ofConsumer("counter", "outlog_consumer_applied_total",
+		func(c consumer.Status) float64 { return boolToFloat(c.SourceDown) }),
+	perConsumer("counter", "outlog_consumer_applied_total",
 		"Events delivered or applied.",
 		func(c consumer.Status) float64 { return float64(c.Applied) }),
 	{
@@ -314,60 +314,60 @@ var table = []metric{
 		kind:   "counter",
 		labels: []string{"consumer"},
 		help:   "Events that a target's when has skipped. They do not count as delivered.",
-		read: func(s *snapshot, add adder) {
+		collect: func(s *snapshot, emit emitFunc) {
 			for _, c := range s.node.Consumers {
-				add(float64(s.skipped[c.Name]), c.Name)
+				emit(float64(s.skippedByTarget[c.Name]), c.Name)
 			}
 		},
 	},
-	ofConsumer("counter", "outlog_consumer_parked_total",
+	perConsumer("counter", "outlog_consumer_parked_total",
 		"Events parked, including blocked ones.",
 		func(c consumer.Status) float64 { return float64(c.Parked) }),
-	ofConsumer("counter", "outlog_consumer_failed_total",
+	perConsumer("counter", "outlog_consumer_failed_total",
 		"Failed attempts that counted towards the limit of attempts.",
 		func(c consumer.Status) float64 { return float64(c.Failed) }),
-	ofConsumer("counter", "outlog_consumer_outages_total",
+	perConsumer("counter", "outlog_consumer_outages_total",
 		"Attempts that met an outage, and so did not count.",
 		func(c consumer.Status) float64 { return float64(c.Outages) }),
-	ofConsumer("counter", "outlog_consumer_strays_total",
+	perConsumer("counter", "outlog_consumer_strays_total",
 		"Stream messages that were ignored because they are not in the log.",
 		func(c consumer.Status) float64 { return float64(c.Strays) }),
-	ofConsumerObserved("outlog_consumer_apply_seconds",
+	perConsumerHistogram("outlog_consumer_apply_seconds",
 		"Time from append until the success was stored.",
 		func(c consumer.Status) observe.Snapshot { return c.Latency }),
-	ofConsumerObserved("outlog_consumer_handler_seconds",
+	perConsumerHistogram("outlog_consumer_handler_seconds",
 		"Duration of attempts.",
 		func(c consumer.Status) observe.Snapshot { return c.Handlers }),
-	ofConsumer("gauge", "outlog_consumer_handling_seconds",
+	perConsumer("gauge", "outlog_consumer_handling_seconds",
 		"How long the oldest running attempt has been running; 0 if none is.",
 		func(c consumer.Status) float64 { return c.HandlingFor.Seconds() }),
 
-	ofParked("outlog_parked_events",
+	perParkedStateGauge("outlog_parked_events",
 		"Undelivered events that are set aside, by state: retrying, blocked, delayed, running or dead. "+
 			"Each count stops at 10,001.",
-		func(p parked) float64 { return p.count }),
-	ofParked("outlog_parked_oldest_seconds",
+		func(p parkedCount) float64 { return p.count }),
+	perParkedStateGauge("outlog_parked_oldest_seconds",
 		"How long the oldest of those events has been parked.",
-		func(p parked) float64 { return p.oldest }),
+		func(p parkedCount) float64 { return p.oldestSeconds }),
 
 	gauge("outlog_upstream_position",
 		"Events up to this position are at headquarters, or parked; 0 if this node is not a site.",
 		func(s *snapshot) float64 { return float64(s.node.Upstream.Position) }),
 	gauge("outlog_upstream_outage",
 		"1 while headquarters does not respond.",
-		func(s *snapshot) float64 { return flag(!s.node.Upstream.OutageSince.IsZero()) }),
-	ofSite("gauge", "outlog_site_unseen_seconds",
+		func(s *snapshot) float64 { return boolToFloat(!s.node.Upstream.OutageSince.IsZero()) }),
+	perSite("gauge", "outlog_site_unseen_seconds",
 		"At headquarters: time since the last request of the site. An idle site sends one every minute.",
-		func(s *snapshot, x *headquarters.Site) float64 { return max(0, s.now.Sub(x.LastSeen).Seconds()) }),
-	ofSite("counter", "outlog_site_events_total",
+		func(s *snapshot, site *headquarters.Site) float64 { return max(0, s.now.Sub(site.LastSeen).Seconds()) }),
+	perSite("counter", "outlog_site_events_total",
 		"Events imported from the site.",
-		func(_ *snapshot, x *headquarters.Site) float64 { return float64(x.Events) }),
-	ofSite("gauge", "outlog_site_lag_events",
+		func(_ *snapshot, site *headquarters.Site) float64 { return float64(site.Events) }),
+	perSite("gauge", "outlog_site_lag_events",
 		"Events of the site's log that were not at headquarters at its last request.",
-		func(_ *snapshot, x *headquarters.Site) float64 { return float64(x.LagEvents) }),
-	ofSite("gauge", "outlog_site_lag_seconds",
+		func(_ *snapshot, site *headquarters.Site) float64 { return float64(site.LagEvents) }),
+	perSite("gauge", "outlog_site_lag_seconds",
 		"Age of the oldest of those events at that time; 0 if there was none.",
-		func(_ *snapshot, x *headquarters.Site) float64 { return x.LagSeconds }),
+		func(_ *snapshot, site *headquarters.Site) float64 { return site.LagSeconds }),
 
 	{
 		name:   "outlog_capture_state",
@@ -375,31 +375,31 @@ var table = []metric{
 		labels: []string{"table", "state"},
 		help: "1 for the state of each captured table: starting, watching, waiting, held or failing. " +
 			"The other states are 0.",
-		read: captureStates,
+		collect: collectCaptureStates,
 	},
-	ofTable("outlog_capture_rows",
+	perTableGauge("outlog_capture_rows",
 		"Rows in the copy of the table.",
 		func(t capturestate.Table) float64 { return float64(t.Rows) }),
-	ofTable("outlog_capture_held_deletions",
+	perTableGauge("outlog_capture_held_deletions",
 		"Deletions that wait for an operator.",
 		func(t capturestate.Table) float64 { return float64(t.Deletions) }),
-	ofTable("outlog_capture_scan_seconds",
+	perTableGauge("outlog_capture_scan_seconds",
 		"Duration of the last complete scan.",
 		func(t capturestate.Table) float64 { return t.ScanSeconds }),
-	ofTable("outlog_capture_last_scan_time_seconds",
+	perTableGauge("outlog_capture_last_scan_time_seconds",
 		"When that scan ended, as Unix time; 0 if there was none. An idle file is not scanned.",
-		lastScan),
+		lastScanUnixSeconds),
 
-	stored("outlog_database_bytes",
+	databaseGauge("outlog_database_bytes",
 		"Size of the database pages that are in use.",
 		func(s *snapshot) float64 { return float64(s.space.PageBytes * (s.space.Pages - s.space.Free)) }),
-	stored("outlog_wal_bytes",
+	databaseGauge("outlog_wal_bytes",
 		"Size of the write-ahead log.",
 		func(s *snapshot) float64 { return float64(s.wal.Bytes) }),
-	stored("outlog_wal_pending_bytes",
+	databaseGauge("outlog_wal_pending_bytes",
 		"Bytes of the write-ahead log that are not in the database file yet.",
 		func(s *snapshot) float64 { return float64(max(0, s.wal.Pending)) }),
-	stored("outlog_wal_reading_seconds",
+	databaseGauge("outlog_wal_reading_seconds",
 		"How long this process's oldest read has been running; 0 if none is. "+
 			"A read keeps the write-ahead log from being reset.",
 		func(s *snapshot) float64 {
@@ -412,9 +412,9 @@ var table = []metric{
 		name: "outlog_disk_free_bytes",
 		kind: "gauge",
 		help: "Free space on the disk of the database; missing if the system does not report it.",
-		read: func(s *snapshot, add adder) {
-			if s.free >= 0 {
-				add(float64(s.free))
+		collect: func(s *snapshot, emit emitFunc) {
+			if s.diskFreeBytes >= 0 {
+				emit(float64(s.diskFreeBytes))
 			}
 		},
 	},

@@ -85,15 +85,15 @@ func TestScrape(t *testing.T) {
 		require.Contains(t, got, "\n"+line+"\n")
 	}
 	require.Regexp(t, `\noutlog_update_holding_seconds [0-9.e-]*[1-9]`, got)
-	for _, m := range table {
+	for _, m := range allMetrics {
 		if m.name != "outlog_update_slow_total" && !strings.HasPrefix(m.name, "outlog_site_") && !strings.HasPrefix(m.name, "outlog_capture_") { // no callback was slow, this is no headquarters, and it captures nothing
 			require.Contains(t, got, "# TYPE "+m.name+" "+m.kind+"\n")
 		}
 	}
 }
 
-// TestScrapeBesideSlowClients: clients that do not read their answer block no other.
-func TestScrapeBesideSlowClients(t *testing.T) {
+// TestSlowClientsDoNotBlockAScrape: clients that do not read their answer block no other.
+func TestSlowClientsDoNotBlockAScrape(t *testing.T) {
 	n := newNode(t)
 	handler := metricsHandler(n.Node)
 	release := make(chan struct{})
@@ -151,7 +151,7 @@ var metricName = regexp.MustCompile(`\boutlog_[a-z_]+`)
 
 // known reports the metric that a name in a query is of.
 func known(name string) bool {
-	for _, m := range table {
+	for _, m := range allMetrics {
 		if name == m.name {
 			return m.kind != "histogram"
 		}

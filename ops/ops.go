@@ -48,7 +48,7 @@ type Options struct {
 }
 
 // drainTimeout is how long running requests may take after Serve's context has ended.
-const drain = time.Second
+const drainTimeout = time.Second
 
 // Serve runs an HTTP server with the endpoints of this package, and blocks until ctx ends.
 // Call it alongside the node's Run.
@@ -68,7 +68,7 @@ func Serve(ctx context.Context, n *node.Node, o Options) error {
 			PublicHost: o.PublicHost,
 		},
 		Routes: func(mux *http.ServeMux) { Routes(mux, n) },
-		Drain:  drain,
+		Drain:  drainTimeout,
 		Logger: cmp.Or(o.Logger, n.Logger("http")),
 	}.Serve(ctx, n)
 }

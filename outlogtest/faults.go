@@ -48,34 +48,34 @@ const (
 )
 
 // countdown selects the nth call of an operation. Its zero value selects none.
-type countdown struct{ left atomic.Int64 }
+type countdown struct{ remaining atomic.Int64 }
 
 // tick counts one call, and reports whether it is the selected call.
-func (c *countdown) hit() bool { return c.left.Load() > 0 && c.left.Add(-1) == 0 }
+func (c *countdown) tick() bool { return c.remaining.Load() > 0 && c.remaining.Add(-1) == 0 }
 
 // faultInjector holds the failures that a test has planned for its node.
-type faults struct {
-	next      func(string) error // It is the test's own Options.Failpoint, and may be nil.
-	appends   countdown
-	commits   countdown
-	lost      atomic.Int64
-	duplicate atomic.Bool
-	crash     atomic.Pointer[crash]
+type faultInjector struct {
+	userHook             func(string) error // It is the test's own Options.Failpoint, and may be nil.
+	failingAppend        countdown
+	failingCommit        countdown
+	acksToLose           atomic.Int64
+	duplicatesDeliveries atomic.Bool
+	crash                atomic.Pointer[plannedCrash]
 
-	mu     sync.Mutex
-	resume func() // LoseBroker sets it.
+	mu           sync.Mutex
+	resumeBroker func() // LoseBroker sets it.
 }
 
 // plannedCrash is a crash that CrashAt has requested. It stays in effect until Reopen.
-type crash struct {
-	point    Point
-	hits     countdown
-	once     sync.Once
-	happened chan struct{}
+type plannedCrash struct {
+	point     Point
+	countdown countdown
+	once      sync.Once
+	happened  chan struct{}
 }
 
-func injected(hit bool) error {
-	if hit {
+func failIf(shouldFail bool) error {
+	if shouldFail {
 		return ErrInjected
 	}
 	return nil
@@ -83,32 +83,32 @@ func injected(hit bool) error {
 
 // onFailpoint is the node's failpoint hook. After a simulated crash it fails every commit and every
 // publish, so that the node's files no longer change.
-func (f *faults) reach(point string) error {
+func (f *faultInjector) onFailpoint(point string) error {
 	switch point {
 	case failpoint.SourceDuplicate:
-		return injected(f.duplicate.Load())
+		return failIf(f.duplicatesDeliveries.Load())
 	case failpoint.SourceAck:
-		return injected(f.lost.Load() > 0 && f.lost.Add(-1) >= 0)
+		return failIf(f.acksToLose.Load() > 0 && f.acksToLose.Add(-1) >= 0)
 	case failpoint.NodeAppend:
-		return injected(f.appends.hit())
+		return failIf(f.failingAppend.tick())
 	case failpoint.StoreCommit:
-		return injected(f.commits.hit())
+		return failIf(f.failingCommit.tick())
 	}
 
 	// A sync still succeeds after the crash, because a finished commit survives a killed process.
-	if c := f.crash.Load(); c != nil && point != failpoint.StoreSync {
-		if point == string(c.point) && c.hits.hit() {
-			c.once.Do(func() { close(c.happened) })
+	if crash := f.crash.Load(); crash != nil && point != failpoint.StoreSync {
+		if point == string(crash.point) && crash.countdown.tick() {
+			crash.once.Do(func() { close(crash.happened) })
 		}
-		if f.crashed() {
+		if f.hasCrashed() {
 			return &crashError{point}
 		}
 	}
 
-	if f.next == nil {
+	if f.userHook == nil {
 		return nil
 	}
-	return f.next(point)
+	return f.userHook(point)
 }
 
 // crashError matches ErrCrashed. It also matches relay.ErrFenced, so that the relay stops at once
@@ -118,14 +118,14 @@ type crashError struct{ point string }
 func (e *crashError) Error() string        { return ErrCrashed.Error() + " before " + e.point }
 func (e *crashError) Is(target error) bool { return target == ErrCrashed || target == relay.ErrFenced }
 
-func (f *faults) crashed() bool {
-	c := f.crash.Load()
-	if c == nil {
+func (f *faultInjector) hasCrashed() bool {
+	crash := f.crash.Load()
+	if crash == nil {
 		return false
 	}
 
 	select {
-	case <-c.happened:
+	case <-crash.happened:
 		return true
 	default:
 		return false
@@ -133,48 +133,48 @@ func (f *faults) crashed() bool {
 }
 
 // restoreBroker undoes LoseBroker, so that the node can stop cleanly.
-func (f *faults) end() {
+func (f *faultInjector) restoreBroker() {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	if f.resume != nil {
-		f.resume()
-		f.resume = nil
+	if f.resumeBroker != nil {
+		f.resumeBroker()
+		f.resumeBroker = nil
 	}
 }
 
 // DuplicateDeliveries switches double delivery of each message on or off.
-func (n *Node) DuplicateDeliveries(on bool) { n.faults.duplicate.Store(on) }
+func (n *Node) DuplicateDeliveries(on bool) { n.faults.duplicatesDeliveries.Store(on) }
 
 // LoseAcks simulates lost acknowledgements: the next count batches of messages are each
 // delivered twice.
-func (n *Node) LoseAcks(count int) { n.faults.lost.Store(int64(count)) }
+func (n *Node) LoseAcks(count int) { n.faults.acksToLose.Store(int64(count)) }
 
 // FailAppend makes the nth call of Append from now return ErrInjected. The next call is
 // number 1, and 0 cancels a planned failure.
-func (n *Node) FailAppend(nth int) { n.faults.appends.left.Store(int64(nth)) }
+func (n *Node) FailAppend(nth int) { n.faults.failingAppend.remaining.Store(int64(nth)) }
 
 // FailCommit makes the nth commit from now fail with ErrInjected, so that nothing of it is
 // stored. Only commits that contain events count, and concurrent callers of Update share
 // one commit. The next commit is number 1, and 0 cancels a planned failure.
-func (n *Node) FailCommit(nth int) { n.faults.commits.left.Store(int64(nth)) }
+func (n *Node) FailCommit(nth int) { n.faults.failingCommit.remaining.Store(int64(nth)) }
 
 // LoseBroker stops the broker until restore is called or the test ends. Appends and
 // consumers keep working meanwhile, but Drain does not return.
 func (n *Node) LoseBroker(ctx context.Context) (restore func()) {
 	n.t.Helper()
-	b := n.Broker()
-	if b == nil {
+	broker := n.Broker()
+	if broker == nil {
 		n.t.Fatal("outlogtest: the node has no broker to lose: it was made with NoBroker")
 	}
 
-	resume, err := b.Interrupt(ctx)
+	resume, err := broker.Interrupt(ctx)
 	if err != nil {
 		n.t.Fatalf("outlogtest: lose the broker: %v", err)
 	}
 
 	n.faults.mu.Lock()
 	defer n.faults.mu.Unlock()
-	n.faults.resume = resume
+	n.faults.resumeBroker = resume
 	return resume
 }
 
@@ -182,9 +182,9 @@ func (n *Node) LoseBroker(ctx context.Context) (restore func()) {
 // time. From then until Reopen, nothing is stored or published, and writes return
 // ErrCrashed.
 func (n *Node) CrashAt(point Point, nth int) {
-	c := &crash{point: point, happened: make(chan struct{})}
-	c.hits.left.Store(int64(max(nth, 1)))
-	n.faults.crash.Store(c)
+	crash := &plannedCrash{point: point, happened: make(chan struct{})}
+	crash.countdown.remaining.Store(int64(max(nth, 1)))
+	n.faults.crash.Store(crash)
 }
 
 // Reopen restarts the node on the same files. If CrashAt was called, Reopen first waits
@@ -192,26 +192,26 @@ func (n *Node) CrashAt(point Point, nth int) {
 // the node cleanly. No other goroutine may use n meanwhile.
 func (n *Node) Reopen(ctx context.Context) {
 	n.t.Helper()
-	if c := n.faults.crash.Load(); c != nil {
+	if crash := n.faults.crash.Load(); crash != nil {
 		select {
-		case <-c.happened:
+		case <-crash.happened:
 		case <-ctx.Done():
-			n.t.Fatalf("outlogtest: the node has not reached %s: %v", c.point, ctx.Err())
+			n.t.Fatalf("outlogtest: the node has not reached %s: %v", crash.point, ctx.Err())
 		}
 	}
 
-	n.faults.end()
+	n.faults.restoreBroker()
 	n.stop()
-	<-n.ended
+	<-n.runDone
 	if err := n.Close(); err != nil {
 		n.t.Fatalf("outlogtest: close: %v", err)
 	}
-	if n.err != nil && !n.faults.crashed() {
-		n.t.Fatalf("outlogtest: the node ended with: %v", n.err)
+	if n.runErr != nil && !n.faults.hasCrashed() {
+		n.t.Fatalf("outlogtest: the node ended with: %v", n.runErr)
 	}
 
 	n.faults.crash.Store(nil)
-	if err := n.open(context.Background()); err != nil {
+	if err := n.start(context.Background()); err != nil {
 		n.t.Fatalf("outlogtest: reopen: %v", err)
 	}
 }

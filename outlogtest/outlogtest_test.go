@@ -93,8 +93,8 @@ func TestReminder(t *testing.T) {
 	})
 }
 
-// TestNextMonth: to wait for a month costs more than to set the node's clock.
-func TestNextMonth(t *testing.T) {
+// TestClockOptionSkipsALongDelay: to wait for a month costs more than to set the node's clock.
+func TestClockOptionSkipsALongDelay(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		const month = 30 * 24 * time.Hour
 		var ahead atomic.Int64
@@ -110,10 +110,10 @@ func TestNextMonth(t *testing.T) {
 	})
 }
 
-// TestTime: minutes of backoff are over at once in a bubble, the default
+// TestBackoffPassesAtOnceInVirtualTime: minutes of backoff are over at once in a bubble, the default
 // ones of a consumer that sets them, and several bubbles do not get in each
 // other's way.
-func TestTime(t *testing.T) {
+func TestBackoffPassesAtOnceInVirtualTime(t *testing.T) {
 	t.Parallel()
 	no := errors.New("no")
 	for range 3 {

@@ -22,94 +22,94 @@ import (
 // Migrating a database takes longer than all the rest of New. So each set of migrations runs only
 // once in a process, and each test gets a copy of the resulting file.
 
-var templates struct {
+var templateCache struct {
 	sync.Mutex
-	files map[string]template
+	byFingerprint map[string]dbTemplate
 }
 
 // dbTemplate is a freshly migrated database file.
-type template struct {
-	file   []byte
-	logID  []byte // It occurs exactly once in the file.
-	warned bool
+type dbTemplate struct {
+	content     []byte
+	logID       []byte // It occurs exactly once in the file.
+	hasWarnings bool
 }
 
 // createDatabase writes a migrated database with a new log id into dir. It returns the context with
 // which to open that database.
-func newDatabase(ctx context.Context, dir string, migrations []store.Migrations) (context.Context, error) {
-	t, err := templateOf(ctx, migrations)
+func createDatabase(ctx context.Context, dir string, migrations []store.Migrations) (context.Context, error) {
+	template, err := cachedTemplate(ctx, migrations)
 	if err != nil {
 		return nil, fmt.Errorf("template database: %w", err)
 	}
 
 	// Open may skip its checks of the copy, unless they log warnings that each test should show.
-	if !t.warned {
+	if !template.hasWarnings {
 		ctx = private.WithFreshCopy(ctx, len(migrations))
 	}
 
-	id := make([]byte, len(t.logID)/2)
-	_, _ = rand.Read(id) // It never fails.
-	file := bytes.Replace(t.file, t.logID, []byte(hex.EncodeToString(id)), 1)
+	newLogID := make([]byte, len(template.logID)/2)
+	_, _ = rand.Read(newLogID) // It never fails.
+	content := bytes.Replace(template.content, template.logID, []byte(hex.EncodeToString(newLogID)), 1)
 
 	path := node.DatabasePath(dir)
-	return ctx, errors.Join(os.WriteFile(path, file, 0o600), platform.ForgoReserve(path))
+	return ctx, errors.Join(os.WriteFile(path, content, 0o600), platform.ForgoReserve(path))
 }
 
 // cachedTemplate returns the template for migrations, and builds it on first use.
-func templateOf(ctx context.Context, migrations []store.Migrations) (template, error) {
+func cachedTemplate(ctx context.Context, migrations []store.Migrations) (dbTemplate, error) {
 	key, err := fingerprint(migrations)
 	if err != nil {
-		return template{}, err
+		return dbTemplate{}, err
 	}
 
-	templates.Lock()
-	defer templates.Unlock()
-	t, ok := templates.files[key]
+	templateCache.Lock()
+	defer templateCache.Unlock()
+	template, ok := templateCache.byFingerprint[key]
 	if ok {
-		return t, nil
+		return template, nil
 	}
 
-	if t, err = makeTemplate(ctx, migrations); err != nil {
-		return template{}, err
+	if template, err = buildTemplate(ctx, migrations); err != nil {
+		return dbTemplate{}, err
 	}
-	if templates.files == nil {
-		templates.files = map[string]template{}
+	if templateCache.byFingerprint == nil {
+		templateCache.byFingerprint = map[string]dbTemplate{}
 	}
-	templates.files[key] = t
-	return t, nil
+	templateCache.byFingerprint[key] = template
+	return template, nil
 }
 
 // fingerprint returns a hash of the names and contents of the migrations.
 func fingerprint(migrations []store.Migrations) (string, error) {
-	h := sha256.New()
-	for _, m := range migrations {
-		fmt.Fprintf(h, "%q %q\n", m.Table, m.Dir)
-		err := fs.WalkDir(m.FS, ".", func(path string, d fs.DirEntry, err error) error {
+	hash := sha256.New()
+	for _, set := range migrations {
+		fmt.Fprintf(hash, "%q %q\n", set.Table, set.Dir)
+		err := fs.WalkDir(set.FS, ".", func(path string, entry fs.DirEntry, err error) error {
 			if err != nil {
 				return err
 			}
-			if d.IsDir() {
+			if entry.IsDir() {
 				return nil
 			}
-			b, err := fs.ReadFile(m.FS, path)
+			content, err := fs.ReadFile(set.FS, path)
 			if err != nil {
 				return err
 			}
-			fmt.Fprintf(h, "%q %q\n", path, b)
+			fmt.Fprintf(hash, "%q %q\n", path, content)
 			return nil
 		})
 		if err != nil {
-			return "", fmt.Errorf("migrations of %s: %w", m.Table, err)
+			return "", fmt.Errorf("migrations of %s: %w", set.Table, err)
 		}
 	}
-	return string(h.Sum(nil)), nil
+	return string(hash.Sum(nil)), nil
 }
 
 // buildTemplate migrates a temporary database, and reads its file into memory.
-func makeTemplate(ctx context.Context, migrations []store.Migrations) (t template, err error) {
+func buildTemplate(ctx context.Context, migrations []store.Migrations) (template dbTemplate, err error) {
 	dir, err := os.MkdirTemp("", "outlogtest")
 	if err != nil {
-		return t, err
+		return template, err
 	}
 	defer os.RemoveAll(dir)
 
@@ -123,27 +123,27 @@ func makeTemplate(ctx context.Context, migrations []store.Migrations) (t templat
 		Logger:      logger,
 	})
 	if err != nil {
-		return t, err
+		return template, err
 	}
-	t.warned = warnings.Len() > 0
+	template.hasWarnings = warnings.Len() > 0
 
 	var id string
 	err = private.Reader(db).QueryRowContext(ctx, `SELECT log_id FROM outlog_meta`).Scan(&id)
 	if err != nil {
 		_ = db.Close()
-		return t, err
+		return template, err
 	}
-	t.logID = []byte(id)
+	template.logID = []byte(id)
 
 	// Closing moves the write-ahead log into the database file.
 	if err := db.Close(); err != nil {
-		return t, err
+		return template, err
 	}
-	if t.file, err = os.ReadFile(path); err != nil {
-		return t, err
+	if template.content, err = os.ReadFile(path); err != nil {
+		return template, err
 	}
-	if bytes.Count(t.file, t.logID) != 1 {
-		return t, fmt.Errorf("the log's id %s does not occur exactly once in the file", id)
+	if bytes.Count(template.content, template.logID) != 1 {
+		return template, fmt.Errorf("the log's id %s does not occur exactly once in the file", id)
 	}
-	return t, nil
+	return template, nil
 }

@@ -62,7 +62,7 @@ type Options struct {
 // Destination is a Webhook, a Command or Pull.
 type Destination interface {
 	// newTarget returns the destination's implementation, which may keep files in dir.
-	target(dir string) (kind.Target, error)
+	newTarget(dir string) (kind.Target, error)
 }
 
 // Webhook posts each event to a URL, signed as Standard Webhooks specifies.
@@ -78,7 +78,7 @@ type Webhook struct {
 	Allow []string
 }
 
-func (w Webhook) target(string) (kind.Target, error) {
+func (w Webhook) newTarget(string) (kind.Target, error) {
 	if len(w.Secrets) == 0 {
 		return nil, errors.New("a Webhook needs a secret; " + webhook.SecretAdvice)
 	}
@@ -94,14 +94,14 @@ func (w Webhook) target(string) (kind.Target, error) {
 // reads the event from its standard input.
 type Command []string
 
-func (c Command) target(string) (kind.Target, error) { return &command.Command{Args: c}, nil }
+func (c Command) newTarget(string) (kind.Target, error) { return &command.Command{Args: c}, nil }
 
 // Pull is a Destination whose workers fetch events over HTTP, from Set.ServeHTTP. A
 // worker holds a lease on each event that it has fetched. The leases are stored in a
 // directory next to the database, named like the database plus ".targets".
 type Pull struct{}
 
-func (Pull) target(dir string) (kind.Target, error) {
+func (Pull) newTarget(dir string) (kind.Target, error) {
 	if err := os.Mkdir(dir, 0o700); err != nil && !errors.Is(err, fs.ErrExist) {
 		return nil, err
 	}
@@ -110,9 +110,9 @@ func (Pull) target(dir string) (kind.Target, error) {
 
 // Set is a group of targets on a node. Add returns it.
 type Set struct {
-	targets *deliver.Set
-	routes  *http.ServeMux
-	detach  func() bool // It stops watching the context that was passed to Add.
+	targets      *deliver.Set
+	routes       *http.ServeMux
+	stopWatching func() bool // It stops watching the context that was passed to Add.
 }
 
 // Add adds targets to a node. They begin at once if the node runs, and otherwise with its Run.
@@ -123,33 +123,33 @@ type Set struct {
 func Add(ctx context.Context, n *node.Node, targets ...Options) (*Set, error) {
 	dir := n.Store().Path() + targetfile.DirSuffix
 	specs := make([]deliver.Spec, len(targets))
-	for i, o := range targets {
-		private.DefaultBackoff(n).ApplyTo(&o.BackoffMin, &o.BackoffMax)
+	for i, opts := range targets {
+		private.DefaultBackoff(n).ApplyTo(&opts.BackoffMin, &opts.BackoffMax)
 		var err error
-		if specs[i], err = o.spec(dir); err != nil {
-			return nil, fmt.Errorf("target %q: %w", o.Name, err)
+		if specs[i], err = opts.toSpec(dir); err != nil {
+			return nil, fmt.Errorf("target %q: %w", opts.Name, err)
 		}
 	}
 
-	s := &Set{targets: deliver.NewSet(n, dir), routes: http.NewServeMux()}
-	if _, err := s.targets.Apply(ctx, specs); err != nil {
-		s.targets.Close()
+	set := &Set{targets: deliver.NewSet(n, dir), routes: http.NewServeMux()}
+	if _, err := set.targets.Apply(ctx, specs); err != nil {
+		set.targets.Close()
 		return nil, err
 	}
-	s.targets.Routes(s.routes)
-	s.detach = context.AfterFunc(ctx, s.targets.Release)
-	return s, nil
+	set.targets.Routes(set.routes)
+	set.stopWatching = context.AfterFunc(ctx, set.targets.Release)
+	return set, nil
 }
 
 // toSpec validates the options, and converts them for package deliver.
-func (o Options) spec(dir string) (deliver.Spec, error) {
+func (o Options) toSpec(dir string) (deliver.Spec, error) {
 	hasRequiredFields := o.To != nil && o.Start != (consumer.Start{})
 	if !hasRequiredFields || o.Timeout < 0 {
 		return deliver.Spec{}, fmt.Errorf("%w: To and Start are required, and Timeout must not be negative",
 			consumer.ErrInvalidOption)
 	}
 
-	target, err := o.To.target(dir)
+	target, err := o.To.newTarget(dir)
 	if err != nil {
 		return deliver.Spec{}, err
 	}
@@ -177,6 +177,6 @@ func (s *Set) ServeHTTP(w http.ResponseWriter, r *http.Request) { s.routes.Serve
 
 // Close closes the targets' connections and files. Call it after the node's Run has returned.
 func (s *Set) Close() {
-	s.detach()
+	s.stopWatching()
 	s.targets.Close()
 }

@@ -17,91 +17,91 @@ var (
 	// ErrClosed is returned by Subscribe after Close.
 	ErrClosed = errors.New("subscriber is closed")
 
-	errNacked  = errors.New("the message was nacked")
-	errNotDone = errors.New("the subscriber was closed before it acknowledged the message")
+	errNacked          = errors.New("the message was nacked")
+	errClosedBeforeAck = errors.New("the subscriber was closed before it acknowledged the message")
 )
 
 // consumerRegistry holds the consumers that currently have subscriptions.
-type feeds struct {
+type consumerRegistry struct {
 	mu     sync.Mutex
-	byName map[string]*feed
+	byName map[string]*groupConsumer
 }
 
 // groupConsumer is the outlog consumer for one group and topic. It passes each event to one of the
 // group's subscriptions.
-type feed struct {
+type groupConsumer struct {
 	name          string
-	events        chan delivery
+	deliveries    chan delivery
 	subscriptions int
-	over          chan struct{} // It is closed when the last subscription ends.
+	stopped       chan struct{} // It is closed when the last subscription ends.
 }
 
 // delivery is an event on its way to a subscription.
 type delivery struct {
-	event consumer.Event[[]byte]
-	done  chan error // It is buffered, so sending the result never blocks.
+	event  consumer.Event[[]byte]
+	result chan error // It is buffered, so sending the result never blocks.
 }
 
 // handle is the consumer's handler. It waits until a subscription takes the event, and returns that
 // subscription's result. If the consumer stops first, the event is delivered again later.
-func (f *feed) handle(ctx context.Context, e consumer.Event[[]byte]) error {
-	d := delivery{e, make(chan error, 1)}
+func (c *groupConsumer) handle(ctx context.Context, e consumer.Event[[]byte]) error {
+	pending := delivery{e, make(chan error, 1)}
 	select {
-	case f.events <- d:
-		return <-d.done
-	case <-f.over:
+	case c.deliveries <- pending:
+		return <-pending.result
+	case <-c.stopped:
 	case <-ctx.Done():
 	}
-	return consumer.Later(errNotDone, 0)
+	return consumer.Later(errClosedBeforeAck, 0)
 }
 
 // acquireConsumer adds a subscription to the consumer for a group and topic. The first subscription
 // starts the consumer.
-func (b *Bus) join(group, topic string) (*feed, error) {
-	b.feeds.mu.Lock()
-	defer b.feeds.mu.Unlock()
+func (b *Bus) acquireConsumer(group, topic string) (*groupConsumer, error) {
+	b.consumers.mu.Lock()
+	defer b.consumers.mu.Unlock()
 
 	name := consumerName(group, topic)
-	f := b.feeds.byName[name]
-	if f == nil {
-		f = &feed{
-			name:   name,
-			events: make(chan delivery),
-			over:   make(chan struct{}),
+	shared := b.consumers.byName[name]
+	if shared == nil {
+		shared = &groupConsumer{
+			name:       name,
+			deliveries: make(chan delivery),
+			stopped:    make(chan struct{}),
 		}
 
-		o := b.opts.Consumer
-		o.Name = name
-		o.Routes = []consumer.Route{consumer.Do(topic, f.handle)}
-		o.HandlerTimeout = 24 * time.Hour // Timeouts are left to Watermill's middleware.
-		if err := b.node.Handle(o); err != nil {
+		opts := b.opts.Consumer
+		opts.Name = name
+		opts.Routes = []consumer.Route{consumer.Do(topic, shared.handle)}
+		opts.HandlerTimeout = 24 * time.Hour // Timeouts are left to Watermill's middleware.
+		if err := b.node.Handle(opts); err != nil {
 			return nil, err
 		}
 
-		if b.feeds.byName == nil {
-			b.feeds.byName = map[string]*feed{}
+		if b.consumers.byName == nil {
+			b.consumers.byName = map[string]*groupConsumer{}
 		}
-		b.feeds.byName[name] = f
+		b.consumers.byName[name] = shared
 	}
 
-	f.subscriptions++
-	return f, nil
+	shared.subscriptions++
+	return shared, nil
 }
 
 // releaseConsumer removes a subscription, and stops the consumer if that was the last one. The
 // consumer's cursor is kept.
-func (b *Bus) leave(f *feed) error {
-	b.feeds.mu.Lock()
-	defer b.feeds.mu.Unlock()
+func (b *Bus) releaseConsumer(shared *groupConsumer) error {
+	b.consumers.mu.Lock()
+	defer b.consumers.mu.Unlock()
 
-	f.subscriptions--
-	if f.subscriptions > 0 {
+	shared.subscriptions--
+	if shared.subscriptions > 0 {
 		return nil
 	}
 
-	close(f.over)
-	delete(b.feeds.byName, f.name)
-	return b.node.StopConsumer(context.Background(), f.name)
+	close(shared.stopped)
+	delete(b.consumers.byName, shared.name)
+	return b.node.StopConsumer(context.Background(), shared.name)
 }
 
 // consumerName returns "group/topic". If that is too long for a consumer's name, its end is replaced
@@ -125,14 +125,14 @@ func consumerName(group, topic string) string {
 // at once, but those with the same key are delivered in order.
 func (b *Bus) Subscriber(group string) message.Subscriber {
 	ctx, cancel := context.WithCancel(context.Background())
-	return &subscriber{bus: b, group: group, closed: ctx, close: cancel}
+	return &subscriber{bus: b, group: group, lifetime: ctx, cancel: cancel}
 }
 
 type subscriber struct {
-	bus    *Bus
-	group  string
-	closed context.Context // Close cancels it.
-	close  context.CancelFunc
+	bus      *Bus
+	group    string
+	lifetime context.Context // Close cancels it.
+	cancel   context.CancelFunc
 
 	mu            sync.Mutex // It keeps Subscribe and Close from overlapping.
 	subscriptions sync.WaitGroup
@@ -143,24 +143,24 @@ type subscriber struct {
 func (s *subscriber) Subscribe(ctx context.Context, topic string) (<-chan *message.Message, error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if s.closed.Err() != nil {
+	if s.lifetime.Err() != nil {
 		return nil, ErrClosed
 	}
 
-	f, err := s.bus.join(s.group, topic)
+	shared, err := s.bus.acquireConsumer(s.group, topic)
 	if err != nil {
 		return nil, err
 	}
 
 	ctx, cancel := context.WithCancel(ctx)
-	stop := context.AfterFunc(s.closed, cancel)
+	stop := context.AfterFunc(s.lifetime, cancel)
 	out := make(chan *message.Message)
 	s.subscriptions.Go(func() {
 		defer stop()
 		defer cancel()
-		f.deliver(ctx, out)
+		shared.runSubscription(ctx, out)
 		close(out)
-		_ = s.bus.leave(f) // This fails only if the node has already stopped the consumer.
+		_ = s.bus.releaseConsumer(shared) // This fails only if the node has already stopped the consumer.
 	})
 	return out, nil
 }
@@ -169,53 +169,53 @@ func (s *subscriber) Subscribe(ctx context.Context, topic string) (<-chan *messa
 func (s *subscriber) Close() error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	s.close()
+	s.cancel()
 	s.subscriptions.Wait()
 	return nil
 }
 
 // runSubscription sends the consumer's events to out as messages, until ctx ends. It does not wait
 // for a message's ack before it sends the next.
-func (f *feed) deliver(ctx context.Context, out chan<- *message.Message) {
-	var waiting sync.WaitGroup
-	defer waiting.Wait()
+func (c *groupConsumer) runSubscription(ctx context.Context, out chan<- *message.Message) {
+	var ackWaiters sync.WaitGroup
+	defer ackWaiters.Wait()
 
 	for {
 		select {
 		case <-ctx.Done():
 			return
-		case d := <-f.events:
+		case pending := <-c.deliveries:
 			ctx, cancel := context.WithCancel(ctx)
-			m := received(ctx, d.event)
+			msg := toMessage(ctx, pending.event)
 			select {
-			case out <- m:
-				waiting.Go(func() {
+			case out <- msg:
+				ackWaiters.Go(func() {
 					defer cancel()
-					d.done <- outcome(ctx, m)
+					pending.result <- waitForAck(ctx, msg)
 				})
 			case <-ctx.Done():
 				cancel()
-				d.done <- consumer.Later(errNotDone, 0)
+				pending.result <- consumer.Later(errClosedBeforeAck, 0)
 			}
 		}
 	}
 }
 
 // waitForAck waits for the ack or nack of a message, and returns the result for the handler.
-func outcome(ctx context.Context, m *message.Message) error {
+func waitForAck(ctx context.Context, msg *message.Message) error {
 	select {
-	case <-m.Acked():
+	case <-msg.Acked():
 		return nil
-	case <-m.Nacked():
+	case <-msg.Nacked():
 		return errNacked
 	case <-ctx.Done():
 	}
 
 	// The ack may have arrived at the same time as the cancellation.
 	select {
-	case <-m.Acked():
+	case <-msg.Acked():
 		return nil
 	default:
-		return consumer.Later(errNotDone, 0)
+		return consumer.Later(errClosedBeforeAck, 0)
 	}
 }

@@ -42,15 +42,15 @@ type Options struct {
 
 // Bus creates the publishers and subscribers of a node. Use one Bus for each node.
 type Bus struct {
-	node  *node.Node
-	opts  Options
-	feeds feeds
+	node      *node.Node
+	opts      Options
+	consumers consumerRegistry
 }
 
 // New returns a bus. The caller runs the node.
 func New(n *node.Node, o Options) *Bus {
 	if o.Key == nil {
-		o.Key = anyOrder
+		o.Key = defaultKey
 	}
 	o.Consumer.Start = cmp.Or(o.Consumer.Start, consumer.Beginning)
 	return &Bus{node: n, opts: o}
@@ -58,7 +58,7 @@ func New(n *node.Node, o Options) *Bus {
 
 // defaultKey spreads messages over a fixed number of ordering keys. A key for each message would
 // waste space, because the log keeps a row for each key forever.
-func anyOrder(_ string, m *message.Message) string {
+func defaultKey(_ string, m *message.Message) string {
 	const keyCount = 256
 	return fmt.Sprint(crc32.ChecksumIEEE([]byte(m.UUID)) % keyCount)
 }
@@ -91,61 +91,61 @@ func (p publisher) Publish(topic string, messages ...*message.Message) error {
 	}
 
 	events := make([]outbox.Event, len(messages))
-	for i, m := range messages {
+	for i, msg := range messages {
 		var err error
-		if events[i], err = p.event(topic, m); err != nil {
+		if events[i], err = p.toEvent(topic, msg); err != nil {
 			return err
 		}
 	}
 
 	ctx := messages[0].Context()
-	add := func(tx *store.Tx) error {
+	appendEvents := func(tx *store.Tx) error {
 		_, err := p.node.Append(ctx, tx, events...)
 		return err
 	}
 	if p.tx != nil {
-		return add(p.tx)
+		return appendEvents(p.tx)
 	}
-	return p.node.Update(ctx, add)
+	return p.node.Update(ctx, appendEvents)
 }
 
 // toEvent converts a message to an event. It honours a delay set with Watermill's package delay.
-func (p publisher) event(topic string, m *message.Message) (outbox.Event, error) {
-	e := outbox.Event{
+func (p publisher) toEvent(topic string, msg *message.Message) (outbox.Event, error) {
+	event := outbox.Event{
 		AggregateType: topic,
-		AggregateID:   p.opts.Key(topic, m),
+		AggregateID:   p.opts.Key(topic, msg),
 		Type:          topic,
 		ContentType:   "application/octet-stream",
-		Payload:       append([]byte{}, m.Payload...),
-		Headers:       maps.Clone(m.Metadata),
+		Payload:       append([]byte{}, msg.Payload...),
+		Headers:       maps.Clone(msg.Metadata),
 	}
-	if json.Valid(m.Payload) {
-		e.ContentType = "application/json"
+	if json.Valid(msg.Payload) {
+		event.ContentType = "application/json"
 	}
 
-	if e.Headers == nil {
-		e.Headers = map[string]string{}
+	if event.Headers == nil {
+		event.Headers = map[string]string{}
 	}
-	e.Headers[uuidHeader] = m.UUID
+	event.Headers[uuidHeader] = msg.UUID
 
-	if until := m.Metadata[delay.DelayedUntilKey]; until != "" {
+	if until := msg.Metadata[delay.DelayedUntilKey]; until != "" {
 		var err error
-		if e.NotBefore, err = time.Parse(time.RFC3339, until); err != nil {
-			return e, fmt.Errorf("metadata %s of message %s: %w", delay.DelayedUntilKey, m.UUID, err)
+		if event.NotBefore, err = time.Parse(time.RFC3339, until); err != nil {
+			return event, fmt.Errorf("metadata %s of message %s: %w", delay.DelayedUntilKey, msg.UUID, err)
 		}
 	}
-	return e, nil
+	return event, nil
 }
 
 // toMessage converts an event to a message. If the event was not published through Watermill, its id
 // becomes the message's UUID.
-func received(ctx context.Context, e consumer.Event[[]byte]) *message.Message {
-	m := message.NewMessage(cmp.Or(e.Headers[uuidHeader], e.ID), e.Data)
-	for name, value := range e.Headers {
+func toMessage(ctx context.Context, event consumer.Event[[]byte]) *message.Message {
+	msg := message.NewMessage(cmp.Or(event.Headers[uuidHeader], event.ID), event.Data)
+	for name, value := range event.Headers {
 		if name != uuidHeader {
-			m.Metadata.Set(name, value)
+			msg.Metadata.Set(name, value)
 		}
 	}
-	m.SetContext(ctx)
-	return m
+	msg.SetContext(ctx)
+	return msg
 }

@@ -79,9 +79,9 @@ func TestPublishInTransaction(t *testing.T) {
 	m.Ack()
 }
 
-// TestNackedMessageEnds: a message that is nacked again and again becomes a dead letter,
+// TestNackedMessageBecomesDead: a message that is nacked again and again becomes a dead letter,
 // and the topic goes on. One with a delay comes at its time.
-func TestNackedMessageEnds(t *testing.T) {
+func TestNackedMessageBecomesDead(t *testing.T) {
 	n := running(t)
 	bus := watermill.New(n, watermill.Options{Consumer: consumer.Options{MaxAttempts: 3, BackoffMin: time.Millisecond}})
 	sub := bus.Subscriber("group")

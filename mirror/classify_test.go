@@ -1,0 +1,55 @@
+package mirror
+
+import (
+	"testing"
+
+	"github.com/stretchr/testify/require"
+
+	"outlog/outbox"
+)
+
+// TestClassify has a row for each thing that a message can be.
+func TestClassify(t *testing.T) {
+	at := func(p, prev int64, seq uint64) *Message {
+		return &Message{LogID: "log", Seq: seq, Prev: prev, Record: outbox.Record{Position: p, EventID: "e"}}
+	}
+	stands := outbox.Known{Place: outbox.Place{EventID: "d", Seq: 70}, Head: 10, Pruned: 4}
+	know := func(change func(*outbox.Known)) outbox.Known {
+		k := stands
+		change(&k)
+		return k
+	}
+	follows := know(func(k *outbox.Known) { k.Before = true })
+	for name, c := range map[string]struct {
+		k    outbox.Known
+		m    *Message
+		want messageClass
+	}{
+		"the next":                              {follows, at(11, 10, 71), classNext},
+		"the next, positions have a gap":        {follows, at(15, 10, 71), classNext},
+		"the next, on a new stream":             {follows, at(11, 10, 20_000), classNext},
+		"the first of all":                      {outbox.Known{Before: true}, at(1, 0, 1), classNext},
+		"the first after a place without one":   {outbox.Known{Place: outbox.Place{Seq: 5}}, at(7, 6, 6), classNext},
+		"the first that a new mirror gets":      {outbox.Known{}, at(7, 6, 6), classAfterGap},
+		"the one before it is not here":         {stands, at(12, 11, 72), classAfterGap},
+		"a late one before it is not here":      {stands, at(11, 8, 72), classAfterGap},
+		"late":                                  {follows, at(8, 10, 71), classLate},
+		"late, on a new stream":                 {follows, at(8, 7, 20_000), classLate},
+		"late, the one before it is not here":   {stands, at(8, 7, 72), classAfterGap},
+		"late, below what is pruned":            {follows, at(3, 10, 71), classLate},
+		"again":                                 {know(func(k *outbox.Known) { k.Holds, k.HeldAt = "e", 9 }), at(9, 8, 69), classDuplicate},
+		"again, from below what is pruned":      {stands, at(3, 2, 20_000), classDuplicate},
+		"late, after a late one":                {know(func(k *outbox.Known) { k.Ahead, k.Before = true, true }), at(3, 2, 72), classLate},
+		"again, a late one from what is pruned": {stands, at(3, 10, 70), classDuplicate},
+		"another event at its position":         {know(func(k *outbox.Known) { k.Holds = "f" }), at(9, 8, 71), classDiverged},
+		"its event at another position":         {know(func(k *outbox.Known) { k.HeldAt = 7 }), at(11, 10, 71), classDiverged},
+		"newer than all that was pruned there":  {know(func(k *outbox.Known) { k.Newer = true }), at(3, 2, 71), classDiverged},
+		"newer than all that was pruned, above": {know(func(k *outbox.Known) { k.Newer, k.Before = true, true }), at(11, 10, 71), classNext},
+		"of another log":                        {follows, &Message{LogID: "other", Record: outbox.Record{Position: 11, EventID: "e"}}, classDiverged},
+		"of no log":                             {follows, &Message{Seq: 71}, classForeign},
+	} {
+		got, why := classify("log", c.k, c.m)
+		require.Equal(t, c.want, got, name)
+		require.Equal(t, got == classDiverged, why != "", name)
+	}
+}
