@@ -89,7 +89,7 @@ func (m *Mirror) Run(ctx context.Context) error {
 	return nil
 }
 
-// fetchAndImport fetches and imports the next messages.
+// fetchAndImport waits for the next batch of messages, and imports it.
 func (m *Mirror) fetchAndImport(ctx context.Context) error {
 	if !m.isCursorLoaded {
 		if err := m.loadCursor(ctx); err != nil {
@@ -264,8 +264,9 @@ func isFromRestoredLog(ctx context.Context, tx *store.Tx, cursor outbox.Place, m
 	return store.Found(tx.QueryRowContext(ctx, query, cursor.EventID, msg.Prev), new(int))
 }
 
-// recordAcceptedGap records the positions that are missing before msg, after an operator has accepted
-// their loss. The record can be incomplete, because a message reveals only its direct predecessor.
+// recordAcceptedGap records the positions that are missing before msg, after an operator has
+// accepted their loss. The record can be incomplete, because a message reveals only its direct
+// predecessor.
 func (m *Mirror) recordAcceptedGap(ctx context.Context, tx *store.Tx, known outbox.Known, msg *Message) error {
 	// A predecessor below the mirror's head is a late event that is missing.
 	if msg.Prev < known.Head {

@@ -130,7 +130,8 @@ func (f *feed) serveEvents(w http.ResponseWriter, r *http.Request) {
 		return
 	}
 	if err := client.stream(ctx, w); err != nil {
-		// Abort the connection, so that the client does not mistake the response for a complete one.
+		// Abort the connection, so that the client does not mistake the response for a complete
+		// one.
 		panic(http.ErrAbortHandler)
 	}
 }
@@ -149,8 +150,8 @@ func (f *feed) isLogReplaced(ctx context.Context, lastRead eventRef) (isReplaced
 	return isReplaced, err
 }
 
-// askToRetry responds with a request to try again after a delay. A client of server-sent events gets
-// status 200, because a browser's EventSource never reconnects after any other status.
+// askToRetry responds with a request to try again after a delay. A client of server-sent events
+// gets status 200, because a browser's EventSource never reconnects after any other status.
 func askToRetry(w http.ResponseWriter, query feedQuery, delay time.Duration, reason string) {
 	if !query.isSSE {
 		w.Header().Set("Retry-After", fmt.Sprint(int(delay.Seconds())))

@@ -47,8 +47,8 @@ const (
 func (c *feedClient) readPage(ctx context.Context) error {
 	select {
 	case c.feed.readSlot <- struct{}{}:
-		// The slot stays taken afterwards for as long as the read took. That leaves the CPU to other
-		// work, and lets SQLite reset the write-ahead log, which it cannot do during a read.
+		// The slot stays taken afterwards for as long as the read took. That leaves the CPU to
+		// other work, and lets SQLite reset the write-ahead log, which it cannot do during a read.
 		startedAt := time.Now()
 		defer func() { time.AfterFunc(time.Since(startedAt), func() { <-c.feed.readSlot }) }()
 	case <-ctx.Done():
@@ -85,8 +85,8 @@ func (c *feedClient) encodePage(events []outbox.Record) error {
 
 	for i := range events {
 		if c.query.isSSE {
-			// A mirror can return a late event with a lower position. That event gets no id, because
-			// the client resumes after the last id that it has received.
+			// A mirror can return a late event with a lower position. That event gets no id,
+			// because the client resumes after the last id that it has received.
 			if events[i].Position > c.lastID {
 				c.lastID = events[i].Position
 				fmt.Fprintf(&c.page, "id: %d\n", c.lastID)
@@ -108,9 +108,9 @@ func (c *feedClient) hasReachedLimit() bool {
 	return c.query.limit > 0 && c.totalEventCount == c.query.limit
 }
 
-// stream sends the page that was already read, and then further pages. It returns nil if the response
-// may end normally: either it is complete, or ctx has ended between two pages of a client that
-// follows the log.
+// stream sends the page that was already read, and then further pages. It returns nil if the
+// response may end normally: either it is complete, or ctx has ended between two pages of a client
+// that follows the log.
 func (c *feedClient) stream(ctx context.Context, w http.ResponseWriter) error {
 	out := &deadlineWriter{
 		ctx:        ctx,
@@ -133,8 +133,8 @@ func (c *feedClient) stream(ctx context.Context, w http.ResponseWriter) error {
 		isKeepAliveDue := time.Since(flushedAt) >= c.feed.keepAliveInterval
 		if c.pageEventCount > 0 || isKeepAliveDue {
 			if c.pageEventCount == 0 && c.query.isSSE {
-				// The keep-alive carries the reader's position. If the client reconnects, the events
-				// that its filter has skipped need not be scanned again.
+				// The keep-alive carries the reader's position. If the client reconnects, the
+				// events that its filter has skipped need not be scanned again.
 				fmt.Fprintf(&c.page, "id: %d\n\n", c.reader.Position())
 			}
 			if err := out.send(c.page.Bytes()); err != nil {

@@ -19,7 +19,8 @@ func perTableGauge(name, help string, read func(capturestate.Table) float64) met
 	}
 }
 
-// collectCaptureStates reports 1 for each captured table's current state, and 0 for the other states.
+// collectCaptureStates reports 1 for each captured table's current state, and 0 for the other
+// states.
 func collectCaptureStates(s *snapshot, emit emitFunc) {
 	states := []capturestate.State{
 		capturestate.Starting,

@@ -157,8 +157,8 @@ func (s *snapshot) readProgress(ctx context.Context, db *store.DB) error {
 	return s.readParkedCounts(ctx, tx, namesWithParked, now)
 }
 
-// readLogState reads the log's head and horizon, and the position and lag of the relay. In a mirror,
-// the mirror's own cursor takes the place of the relay's.
+// readLogState reads the log's head and horizon, and the position and lag of the relay. In a
+// mirror, the mirror's own cursor takes the place of the relay's.
 func (s *snapshot) readLogState(ctx context.Context, tx *sql.Tx, now time.Time) error {
 	// A negative token means that the log no longer has a relay.
 	const query = `

@@ -98,7 +98,8 @@ func perCursorGauge(name, help string, read func(*snapshot, consumerCursor) floa
 	}
 }
 
-// perParkedStateGauge returns a gauge with one sample for each consumer and state with parked events.
+// perParkedStateGauge returns a gauge with one sample for each consumer and state with parked
+// events.
 func perParkedStateGauge(name, help string, read func(parkedCount) float64) metric {
 	return metric{
 		name:   name,
@@ -135,8 +136,8 @@ func boolToFloat(b bool) float64 {
 	return 0
 }
 
-// allMetrics defines every metric. A name ends in its unit or kind, such as _total, _seconds, _bytes,
-// _events or _position. docs/reference/metrics.md is generated from this list.
+// allMetrics defines every metric. A name ends in its unit or kind, such as _total, _seconds,
+// _bytes, _events or _position. docs/reference/metrics.md is generated from this list.
 var allMetrics = []metric{
 	gauge("outlog_start_time_seconds",
 		"When the process started, as Unix time.",

@@ -64,7 +64,7 @@ func (l *Log) appendAll(ctx context.Context, tx Execer, events []Event) ([]Appen
 // beginAppend checks that events can be appended in tx, and returns the timestamp for them.
 func (l *Log) beginAppend(ctx context.Context, tx Execer) (now time.Time, err error) {
 	if l.isMirror {
-		return now, fmt.Errorf("%w: append to log %s itself", ErrMirror, l.id)
+		return now, fmt.Errorf("%w: append to log %s on its own node instead", ErrMirror, l.id)
 	}
 	if err := l.checkTx(ctx, tx); err != nil {
 		return now, err
@@ -110,7 +110,7 @@ func (l *Log) appendOne(ctx context.Context, tx Execer, event Event, now time.Ti
 		return result, nil
 	}
 
-	// Record that this consumer appends events, because resetting it must then be forced.
+	// Record that this consumer appends events, so that a reset is refused unless it is forced.
 	if call != nil {
 		const query = `UPDATE outlog_consumers SET appends = 1 WHERE name = ? AND appends = 0`
 		if _, err := tx.ExecContext(ctx, query, call.ids.Consumer); err != nil {
@@ -122,7 +122,8 @@ func (l *Log) appendOne(ctx context.Context, tx Execer, event Event, now time.Ti
 
 // insert stores a new event as its aggregate's next version.
 func (l *Log) insert(ctx context.Context, tx Execer, event preparedEvent, now time.Time) (Appended, error) {
-	// An event that claims version 1 needs no look-up. A trigger refuses it if the aggregate exists.
+	// An event that claims version 1 needs no look-up. A trigger refuses it if the aggregate
+	// exists.
 	claimsFirstVersion := event.Version == 1
 
 	var lastVersion, previousPosition int64

@@ -29,7 +29,8 @@ func headersWithNotBefore(event *Event, now time.Time) (map[string]string, error
 		return event.Headers, nil
 	}
 	if hasHeader && hasField {
-		return nil, invalidField("Headers", headerValue, "is given for %s, but NotBefore is set too; set only one", NotBefore)
+		return nil, invalidField("Headers", headerValue,
+			"is given for %s, but NotBefore is set too; set only one", NotBefore)
 	}
 
 	notBefore := event.NotBefore
@@ -87,7 +88,8 @@ func (r *Record) Wait(now time.Time) time.Duration {
 		return 0
 	}
 
-	// The database stores microseconds, and must agree with this result on whether the event is due.
+	// The database stores microseconds, and must agree with this result on whether the event is
+	// due.
 	return notBefore.Truncate(time.Microsecond).Sub(now)
 }
 

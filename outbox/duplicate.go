@@ -12,8 +12,8 @@ import (
 	"outlog/internal/base/observe"
 )
 
-// checkDuplicate handles an event whose id the caller has supplied. If the log already has the event,
-// the result describes it. The result is zero if the event is new, and may be stored.
+// checkDuplicate handles an event whose id the caller has supplied. If the log already has the
+// event, the result describes it. The result is zero if the event is new, and may be stored.
 func (l *Log) checkDuplicate(ctx context.Context, tx Execer, event preparedEvent, now time.Time) (Appended, error) {
 	existing, found, err := l.findByID(ctx, tx, event)
 	if err != nil {
@@ -23,15 +23,15 @@ func (l *Log) checkDuplicate(ctx context.Context, tx Execer, event preparedEvent
 		return existing, nil
 	}
 
-	// Only new ids are checked. A repeat must be recognised even if the clock was changed meanwhile.
+	// Only new ids are checked. A repeat must be recognised even if the clock was changed
+	// meanwhile.
 	return Appended{}, checkIDTime(ctx, tx, event.ID, now)
 }
 
 // checkIDTime returns an error if the timestamp in a new event id is too far in the future, or if
 // the id could belong to an event that has been pruned.
 func checkIDTime(ctx context.Context, tx Execer, id string, now time.Time) error {
-	const query = `
-		SELECT pruned_created_at, EXISTS (SELECT 1 FROM outlog_pruned_ids WHERE event_id = ?)
+	const query = `SELECT pruned_created_at, EXISTS (SELECT 1 FROM outlog_pruned_ids WHERE event_id = ?)
 		FROM outlog_meta`
 
 	var cutoffMicros int64
@@ -100,8 +100,8 @@ func differingField(stored *Record, incoming *preparedEvent) string {
 	return ""
 }
 
-// sameHeaders reports whether a stored event and a repeated append have the same headers. It ignores
-// the trace and the time of superseding, which differ from one attempt to the next.
+// sameHeaders reports whether a stored event and a repeated append have the same headers. It
+// ignores the trace and the time of superseding, which differ from one attempt to the next.
 func sameHeaders(storedJSON, incomingJSON string) bool {
 	if storedJSON == incomingJSON {
 		return true

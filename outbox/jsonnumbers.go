@@ -39,6 +39,7 @@ func numbersToFloats(v reflect.Value) {
 	switch v.Kind() {
 	case reflect.Pointer:
 		numbersToFloats(v.Elem())
+
 	case reflect.Interface:
 		number, isNumber := v.Interface().(json.Number)
 		if !isNumber {
@@ -52,12 +53,14 @@ func numbersToFloats(v reflect.Value) {
 		if isExact(number, float) {
 			v.Set(reflect.ValueOf(float))
 		}
+
 	case reflect.Struct:
 		for i := range v.NumField() {
 			if field := v.Type().Field(i); field.IsExported() || field.Anonymous {
 				numbersToFloats(v.Field(i))
 			}
 		}
+
 	case reflect.Map:
 		if isScalar(v.Type().Elem()) {
 			return
@@ -69,6 +72,7 @@ func numbersToFloats(v reflect.Value) {
 			numbersToFloats(value)
 			v.SetMapIndex(key, value)
 		}
+
 	case reflect.Slice, reflect.Array:
 		if isScalar(v.Type().Elem()) {
 			return

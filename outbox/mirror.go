@@ -12,8 +12,9 @@ import (
 )
 
 // A mirror is a copy of another log, which package mirror fills from that log's stream. It has the
-// original's id, positions, versions and times, so all code that reads a log works on it. A database
-// is a mirror if outlog_relay has a row named "mirror". That row is the mirror's stream cursor.
+// original's id, positions, versions and times, so all code that reads a log works on it. A
+// database is a mirror if outlog_relay has a row named "mirror". That row is the mirror's stream
+// cursor.
 //
 // A mirror must accept positions and versions as they arrive. It may begin in the middle of an
 // aggregate. And an event that the original's relay had parked arrives late, after events with
@@ -62,8 +63,7 @@ func OpenMirror(ctx context.Context, db *store.DB, logID string) (*Log, error) {
 // becomeMirror turns an unused database into a mirror of a log. It does nothing if the database
 // already mirrors that log, and returns ErrMirror in all other cases.
 func becomeMirror(ctx context.Context, tx *store.Tx, logID string) error {
-	const query = `
-		SELECT
+	const query = `SELECT
 			log_id,
 			` + sqlIsMirror + `,
 			pruned_through > 0
@@ -122,8 +122,8 @@ BEGIN
 END`,
 }
 
-// installMirrorTriggers creates those of the mirror's triggers that are missing or different. It runs
-// at every open, because a migration may have replaced them.
+// installMirrorTriggers creates those of the mirror's triggers that are missing or different. It
+// runs at every open, because a migration may have replaced them.
 func installMirrorTriggers(ctx context.Context, tx *store.Tx) error {
 	const query = `SELECT sql FROM sqlite_schema WHERE type = 'trigger' AND name = ?`
 
@@ -175,8 +175,7 @@ type Known struct {
 //
 // For package mirror of this module.
 func (l *Log) Known(ctx context.Context, tx *store.Tx, r *Record, prev int64) (known Known, err error) {
-	const query = `
-		SELECT
+	const query = `SELECT
 			r.event_id,
 			r.stream_seq,
 			max(r.position, m.pruned_through) AS head,
@@ -263,8 +262,8 @@ func (l *Log) Import(ctx context.Context, tx *store.Tx, r *Record, p Place) erro
 }
 
 // linkLateEvent inserts the event at position into its aggregate's history, which is a list linked
-// by previous_position. It walks back from laterPosition, which is any later event of the aggregate,
-// and reads one row for each event in between.
+// by previous_position. It walks back from laterPosition, which is any later event of the
+// aggregate, and reads one row for each event in between.
 func linkLateEvent(ctx context.Context, tx *store.Tx, position, laterPosition int64) error {
 	const findNeighbours = `
 		WITH RECURSIVE chain (at, previous) AS (

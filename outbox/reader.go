@@ -257,8 +257,8 @@ func (r *Reader) advance(position int64) (hasMoved bool) {
 	return hasMoved
 }
 
-// sqlLastLateID returns an SQL expression for the highest id in outlog_late, or 0. Only a mirror has
-// late events.
+// sqlLastLateID returns an SQL expression for the highest id in outlog_late, or 0. Only a mirror
+// has late events.
 func (r *Reader) sqlLastLateID() string {
 	if r.log.isMirror {
 		return `(SELECT coalesce(max(id), 0) FROM outlog_late)`

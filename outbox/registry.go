@@ -169,7 +169,8 @@ func (r *Registry) newestVersion(eventType string) int {
 	return versions[len(versions)-1].Version
 }
 
-// validate checks an event's payload against the JSON Schema of its type and version, if it has one.
+// validate checks an event's payload against the JSON Schema of its type and version, if it has
+// one.
 func (r *Registry) validate(event *Event) error {
 	if !r.Has(event.Type) {
 		return nil
@@ -207,8 +208,8 @@ func (r *Registry) validate(event *Event) error {
 }
 
 // findHugeNumber searches decoded JSON for a number that has more than maxNumberDigits when it is
-// written without an exponent, and returns its path. The validator uses exact arithmetic, so a number
-// such as 1e999999999 could block all writers, or crash the process.
+// written without an exponent, and returns its path. The validator uses exact arithmetic, so a
+// number such as 1e999999999 could block all writers, or crash the process.
 func findHugeNumber(value any) (path []string, found bool) {
 	switch value := value.(type) {
 	case json.Number:
@@ -229,7 +230,8 @@ func findHugeNumber(value any) (path []string, found bool) {
 	return nil, false
 }
 
-// estimateDigits returns roughly how many digits a number has when it is written without an exponent.
+// estimateDigits returns roughly how many digits a number has when it is written without an
+// exponent.
 func estimateDigits(number json.Number) int {
 	i := strings.IndexAny(string(number), "eE")
 	if i <= 0 {
@@ -241,7 +243,8 @@ func estimateDigits(number json.Number) int {
 	return max(len(number), exponent)
 }
 
-// newSchemaError converts the validator's error. It reports the innermost cause of the first problem.
+// newSchemaError converts the validator's error. It reports the innermost cause of the first
+// problem.
 func newSchemaError(event *Event, violation *jsonschema.ValidationError) error {
 	for len(violation.Causes) > 0 {
 		violation = violation.Causes[0]
@@ -249,11 +252,11 @@ func newSchemaError(event *Event, violation *jsonschema.ValidationError) error {
 
 	// For a missing or unexpected property, point to the property instead of its object.
 	path := slices.Clone(violation.InstanceLocation)
-	switch k := violation.ErrorKind.(type) {
+	switch problem := violation.ErrorKind.(type) {
 	case *kind.Required:
-		path = append(path, k.Missing[0])
+		path = append(path, problem.Missing[0])
 	case *kind.AdditionalProperties:
-		path = append(path, k.Properties[0])
+		path = append(path, problem.Properties[0])
 	}
 
 	return &SchemaError{

@@ -16,8 +16,8 @@ import (
 // sqlHasSuperseded is false if a command works on the log of a service older than 0.7.
 const sqlHasSuperseded = `EXISTS (SELECT 1 FROM main.sqlite_schema WHERE name = 'outlog_superseded')`
 
-// sqliteTimePattern excludes the forms that time.Parse accepts and the trigger cannot read, such as a
-// decimal comma.
+// sqliteTimePattern excludes the forms that time.Parse accepts and the trigger cannot read, such as
+// a decimal comma.
 var sqliteTimePattern = regexp.MustCompile(`T\d\d:[\d:.]+(Z|[+-](0\d|1[0-4]):[0-5]\d)$`)
 
 // headersWithSupersedes returns an event's headers, including outlog_supersedes if Event.Supersedes

@@ -60,7 +60,8 @@ func (l *Log) Follow(ctx context.Context, after int64, page Page) ([]Record, err
 //
 // For packages consumer and relay of this module.
 func (l *Log) ReadAhead(ctx context.Context, last int64, rows int) (wait func()) {
-	// Loading is useless if the cache already has the events, or does not reach the caller's position.
+	// Loading is useless if the cache already has the events, or does not reach the caller's
+	// position.
 	cacheEnd := l.tail.lastPosition()
 	isWorthLoading := cacheEnd >= last && cacheEnd < last+int64(rows)
 
@@ -129,7 +130,8 @@ func (t *tailCache) add(after int64, records []Record) {
 		end = after
 	}
 
-	// Double the capacity. append grows large slices by a quarter, and would copy four times as often.
+	// Double the capacity. append grows large slices by a quarter, and would copy four times as
+	// often.
 	if needed := len(t.records) + len(records); needed > cap(t.records) {
 		t.records = append(make([]Record, 0, needed+len(t.records)), t.records...)
 	}

@@ -12,11 +12,11 @@ import (
 
 // checkTx returns ErrTx unless tx is a transaction on the log's database.
 func (l *Log) checkTx(ctx context.Context, tx Execer) error {
-	switch t := tx.(type) {
+	switch tx := tx.(type) {
 	case nil:
 		return fmt.Errorf("%w: it is nil", ErrTx)
 	case *store.Tx:
-		if !t.Of(l.db) {
+		if !tx.Of(l.db) {
 			return fmt.Errorf("%w: it belongs to another store than %s", ErrTx, l.db.Path())
 		}
 		return nil

@@ -24,6 +24,7 @@ type statementTraits struct {
 	createsTempObject bool
 }
 
+// traitsOf treats a query as read-only only if it is a single statement that starts with SELECT.
 func traitsOf(query string) statementTraits {
 	const keyword = "SELECT"
 	isSelect := len(query) > len(keyword) && strings.EqualFold(query[:len(keyword)], keyword)
@@ -55,6 +56,7 @@ func (c *conn) beforeStatement(stmt *cachedStmt) error {
 	c.mayHaveRolledBack = c.mayHaveRolledBack || stmt.rollsBack
 	c.mayHaveTempObjects = c.mayHaveTempObjects || stmt.createsTempObject
 
+	// Open the guard before the callback's first savepoint.
 	if !stmt.usesSavepoint || c.hasGuardSavepoint {
 		return nil
 	}

@@ -20,7 +20,8 @@ import (
 // the current one. An empty temporary table replaces each missing table, and a temporary view adds
 // missing columns with their default values.
 //
-// Writers see the real schema. The table outbox is never emulated, because users' programs query it.
+// Writers see the real schema. The table outbox is never emulated, because users' programs query
+// it.
 
 // compatConnLifetime is how long a connection with an emulated schema is reused. It is short,
 // because the service may migrate the database at any time.
@@ -33,7 +34,8 @@ var createTablePattern = regexp.MustCompile(`(?ms)^CREATE TABLE (outlog_\w+) (\(
 // wasFailingSQL is the condition that migration 3 uses to fill two new columns of outlog_parked.
 const wasFailingSQL = `state <> 'dead' AND attempts > 0 OR state = 'delayed' AND next_attempt_at IS NULL`
 
-// derivedColumns replaces the defaults of those columns with the values that the migration computes.
+// derivedColumns replaces the defaults of those columns with the values that the migration
+// computes.
 var derivedColumns = strings.NewReplacer(
 	`0 AS failing_since`, `iif(`+wasFailingSQL+`, parked_at, 0) AS failing_since`,
 	`'' AS cause`, `iif(`+wasFailingSQL+`, 'failed', '') AS cause`)
@@ -144,7 +146,8 @@ func pendingMigrationSQL(version string) (string, error) {
 	return concatMigrations("migrations", func(v int64) bool { return dbVersion > 0 && v > dbVersion })
 }
 
-// concatMigrations returns the SQL of the embedded migrations in dir whose versions include accepts.
+// concatMigrations returns the SQL of the embedded migrations in dir whose versions include
+// accepts.
 func concatMigrations(dir string, include func(version int64) bool) (string, error) {
 	names, err := fs.Glob(coreFiles, dir+"/*.sql")
 	if err != nil {

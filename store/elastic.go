@@ -14,7 +14,8 @@ const (
 	// Opening one costs far more than a small query, because SQLite must parse the schema.
 	basePoolSize = 16
 
-	// maxRunningQueries is the number of running queries at which another connection would not help.
+	// maxRunningQueries is the number of running queries at which another connection would not
+	// help.
 	maxRunningQueries = 4
 
 	// growthInterval is how long a caller waits for a connection before the pool may grow.

@@ -26,11 +26,13 @@ var (
 	// ErrNested is returned when code inside an Update callback writes without the
 	// callback's Tx. Such a write would deadlock. Examples are a call of Update on any
 	// store, and a write through a connection from OpenSQL.
-	ErrNested = errors.New("a write inside an Update callback would wait for itself: use the Tx passed to the callback or handler")
+	ErrNested = errors.New("a write inside an Update callback would wait for itself: " +
+		"use the Tx passed to the callback or handler")
 	// ErrControl is returned when a callback begins or ends a transaction, attaches a
 	// database or changes a setting. To end its transaction, a callback returns nil to
 	// commit or an error to roll back.
-	ErrControl = errors.New("an Update callback must not control its transaction: return nil to commit, an error to roll back")
+	ErrControl = errors.New("an Update callback must not control its transaction: " +
+		"return nil to commit, an error to roll back")
 	// ErrForeignKey is returned when a callback leaves a deferred foreign key
 	// violated, or a migration that drops a table violates a foreign key.
 	ErrForeignKey = errors.New("deferred foreign key violated")
@@ -73,7 +75,8 @@ var (
 	// ErrSQLPanic is returned after a panic in an SQL function or collation that the program has
 	// registered. SQLite cannot finish that statement, so every further Update is refused;
 	// the caller must end the process. All commits are kept.
-	ErrSQLPanic error = unavailableError{errors.New("an SQL function of the program panicked inside SQLite: make it return an error, and restart")}
+	ErrSQLPanic error = unavailableError{errors.New("an SQL function of the program panicked inside SQLite: " +
+		"make it return an error, and restart")}
 	// ErrLocked is returned when another connection has held the database's write lock
 	// for longer than Options.BusyTimeout. That connection may belong to any program,
 	// including this one. Writes work again once it releases the lock.
@@ -154,7 +157,7 @@ func invalidOptionError(field string, value any, requirement string) error {
 }
 
 // errDiskFull marks a write that failed because the disk or a quota is full.
-var errDiskFull = errors.New("no room on the disk")
+var errDiskFull = errors.New("no space left on the disk")
 
 // detectFullDisk adds errDiskFull to the error of a failed write if the disk or a quota is full.
 // SQLite reports a full quota and a failing disk with the same code, so detectFullDisk makes a test

@@ -103,7 +103,8 @@ func migrate(ctx context.Context, opts Options, existed bool) (err error) {
 	// Large sorts write temporary files, and a service should need only its own directory.
 	dir := strings.ReplaceAll(filepath.Dir(opts.Path), "'", "''")
 	if _, err := db.ExecContext(ctx, "PRAGMA temp_store_directory = '"+dir+"'"); err != nil {
-		opts.Logger.Warn("large sorts will use the system's temporary directory, because the database's directory cannot be used",
+		opts.Logger.Warn("large sorts will use the system's temporary directory, "+
+			"because the database's directory cannot be used",
 			"error", err)
 	}
 

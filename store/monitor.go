@@ -184,7 +184,8 @@ func (m *monitor) pollForCommit(ctx context.Context) (sawCommit bool) {
 	return true
 }
 
-// truncateWALIfDue truncates the write-ahead log if the database is idle, or the deadline has passed.
+// truncateWALIfDue truncates the write-ahead log if the database is idle, or the deadline has
+// passed.
 func (m *monitor) truncateWALIfDue(ctx context.Context) {
 	if m.isWALTruncated || m.db.opts.ExternalCheckpoint {
 		return
@@ -219,7 +220,8 @@ func (m *monitor) nextPause(areWritesFailing bool) time.Duration {
 	idlePolling.onIdle()
 
 	if !m.isWatcherArmed {
-		// Poll once more at the usual interval, in case of a write just before the watcher is armed.
+		// Poll once more at the usual interval, in case of a write just before the watcher is
+		// armed.
 		m.isWatcherArmed = m.watcher.arm()
 		return m.pollInterval
 	}

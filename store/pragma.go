@@ -14,8 +14,9 @@ import (
 type pragma struct{ name, value string }
 
 const (
-	// cacheOverheadFactor is the memory that a cached page uses, relative to the page's size. SQLite
-	// adds 0.3 KiB to each page, and the driver's allocator rounds up to the next power of two.
+	// cacheOverheadFactor is the memory that a cached page uses, relative to the page's size.
+	// SQLite adds 0.3 KiB to each page, and the driver's allocator rounds up to the next power of
+	// two.
 	cacheOverheadFactor = 2
 
 	// readerCacheDivisor is how many times smaller a reader's page cache is than the writer's.
@@ -59,7 +60,8 @@ func (o Options) pragmas(role connRole) []pragma {
 		if !o.immutable {
 			settings = append(settings, pragma{"journal_mode", "wal"})
 		}
-		// secure_delete overwrites deleted rows, so that pruned payloads cannot be read from the file.
+		// secure_delete overwrites deleted rows, so that pruned payloads cannot be read from the
+		// file.
 		settings = append(settings, pragma{"wal_autocheckpoint", checkpointPages}, pragma{"secure_delete", "1"})
 	}
 
@@ -82,12 +84,14 @@ func (c *conn) configure(ctx context.Context, settings []pragma) error {
 	for _, setting := range settings {
 		if setting.value == defaultCheckpointPages {
 			var err error
-			if setting.value, err = c.queryText(ctx, "SELECT max(1000, 4096000 / page_size) FROM pragma_page_size"); err != nil {
+			setting.value, err = c.queryText(ctx, "SELECT max(1000, 4096000 / page_size) FROM pragma_page_size")
+			if err != nil {
 				return fmt.Errorf("read page_size: %w", err)
 			}
 		}
 
-		if _, err := c.sqliteConn.ExecContext(ctx, fmt.Sprintf("PRAGMA %s = %s", setting.name, setting.value), nil); err != nil {
+		statement := fmt.Sprintf("PRAGMA %s = %s", setting.name, setting.value)
+		if _, err := c.sqliteConn.ExecContext(ctx, statement, nil); err != nil {
 			return fmt.Errorf("set %s: %w", setting.name, err)
 		}
 

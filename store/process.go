@@ -27,7 +27,8 @@ func (o Options) warnOfFragileLocks() {
 // because the library may never open this file. For example, GORM's driver always links one.
 func (o Options) warnOfOtherSQLites(info *debug.BuildInfo) {
 	if others := platform.OtherSQLites(info); len(others) > 0 {
-		o.Logger.Warn("this program contains a second SQLite library; if it opens this file as well, the file will be damaged",
+		o.Logger.Warn("this program contains a second SQLite library; "+
+			"if it opens this file as well, the file will be damaged",
 			"library", strings.Join(others, ", "), "file", o.Path)
 	}
 }

@@ -136,8 +136,8 @@ func (db *DB) locateCanary() (hasMoved bool) {
 	return true
 }
 
-// The "write version" is a byte in SQLite's file header. It is 2 in WAL mode, and 1 in a backup that
-// has never been opened in WAL mode.
+// The "write version" is a byte in SQLite's file header. It is 2 in WAL mode, and 1 in a backup
+// that has never been opened in WAL mode.
 const (
 	writeVersionOffset = 18
 	backupWriteVersion = 1

@@ -61,8 +61,7 @@ func (tx *Tx) GiveBack(pages int64) (releasable int64, err error) {
 // releasablePages returns how many pages GiveBack could remove. That is 0 unless auto_vacuum is
 // INCREMENTAL (2).
 func (tx *Tx) releasablePages() (pages int64, err error) {
-	err = tx.QueryRowContext(context.Background(), `
-		SELECT iif(auto_vacuum = 2, max(0, freelist_count - ?), 0)
+	err = tx.QueryRowContext(context.Background(), `SELECT iif(auto_vacuum = 2, max(0, freelist_count - ?), 0)
 		FROM pragma_auto_vacuum, pragma_freelist_count`, reservedFreePages).Scan(&pages)
 	return pages, err
 }

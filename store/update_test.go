@@ -235,7 +235,7 @@ func TestFullDatabaseIsUnavailable(t *testing.T) {
 }
 
 // TestOtherProgramCanWriteUnderLoad saturates the writer and inserts through another
-// connection, as another program would, with a short patience.
+// connection, as another program would, with a short busy timeout.
 func TestOtherProgramCanWriteUnderLoad(t *testing.T) {
 	db := open(t, store.Options{Synchronous: "NORMAL"})
 	ctx, cancel := context.WithCancel(t.Context())

@@ -156,7 +156,8 @@ func probeWrite(tx *Tx) error {
 	return nil
 }
 
-// explainBusy turns an SQLITE_BUSY from BEGIN into ErrLocked or ErrNested. Other errors are unchanged.
+// explainBusy turns an SQLITE_BUSY from BEGIN into ErrLocked or ErrNested. Other errors are
+// unchanged.
 func explainBusy(err error) error {
 	if primaryCode(err) != sqlite3.SQLITE_BUSY {
 		return err

@@ -104,8 +104,8 @@ func (b *Bus) releaseConsumer(shared *groupConsumer) error {
 	return b.node.StopConsumer(context.Background(), shared.name)
 }
 
-// consumerName returns "group/topic". If that is too long for a consumer's name, its end is replaced
-// with a checksum of the whole name.
+// consumerName returns "group/topic". If that is too long for a consumer's name, its end is
+// replaced with a checksum of the whole name.
 func consumerName(group, topic string) string {
 	const (
 		maxLength    = 64
@@ -138,8 +138,8 @@ type subscriber struct {
 	subscriptions sync.WaitGroup
 }
 
-// Subscribe returns the messages of a topic. The channel is closed when ctx ends or Close is called.
-// Messages that are not acknowledged by then are delivered again.
+// Subscribe returns the messages of a topic. The channel is closed when ctx ends or Close is
+// called. Messages that are not acknowledged by then are delivered again.
 func (s *subscriber) Subscribe(ctx context.Context, topic string) (<-chan *message.Message, error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()

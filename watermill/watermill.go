@@ -137,8 +137,8 @@ func (p publisher) toEvent(topic string, msg *message.Message) (outbox.Event, er
 	return event, nil
 }
 
-// toMessage converts an event to a message. If the event was not published through Watermill, its id
-// becomes the message's UUID.
+// toMessage converts an event to a message. If the event was not published through Watermill, its
+// id becomes the message's UUID.
 func toMessage(ctx context.Context, event consumer.Event[[]byte]) *message.Message {
 	msg := message.NewMessage(cmp.Or(event.Headers[uuidHeader], event.ID), event.Data)
 	for name, value := range event.Headers {
