@@ -370,7 +370,7 @@ func TestUnsyncedEventsWait(t *testing.T) {
 	}
 }
 
-// recorder is one that a client with patience reads from.
+// recorder is a ResponseRecorder that accepts write deadlines.
 type recorder struct{ *httptest.ResponseRecorder }
 
 func (recorder) SetWriteDeadline(time.Time) error { return nil }

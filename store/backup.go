@@ -220,5 +220,5 @@ func copyDatabase(ctx context.Context, db *sql.DB, path string, opts Options) er
 	if err != nil {
 		return err
 	}
-	return opts.failpoint("store.after-copy")
+	return opts.hook("store.after-copy")
 }

@@ -113,7 +113,7 @@ func (db *DB) flushWAL() error {
 	if err := fdatasync(db.syncState.walFile); err != nil {
 		return err
 	}
-	return db.opts.failpoint("store.sync")
+	return db.opts.hook("store.sync")
 }
 
 // syncFile syncs a file that is not open.

@@ -139,7 +139,7 @@ func migrate(ctx context.Context, opts Options, existed bool) (err error) {
 	if err := warnOfMissingParentTables(ctx, db, opts); err != nil {
 		return err
 	}
-	return opts.failpoint("store.after-migration")
+	return opts.hook("store.after-migration")
 }
 
 // findPendingMigrations returns the files of all sets that have not run yet, in the order in which
