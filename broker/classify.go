@@ -13,7 +13,7 @@ import (
 // Error codes of the server, from its errors.json.
 const (
 	codeWrongLastSequence       jetstream.ErrorCode = 10071
-	codeWrongLastSequenceQuorum jetstream.ErrorCode = 10164 // the same, on a replicated stream
+	codeWrongLastSequenceQuorum jetstream.ErrorCode = 10164 // Replicated streams use this code.
 	codeMessageTooLarge         jetstream.ErrorCode = 10054
 	codeHeaderTooLarge          jetstream.ErrorCode = 10097
 	codeStoreFailed             jetstream.ErrorCode = 10077
@@ -25,19 +25,20 @@ const (
 	codeStreamTooLarge          jetstream.ErrorCode = 10122
 )
 
-// outage wraps err as relay.ErrOutage.
+// outageError wraps the error of an operation in relay.ErrOutage.
 func outage(what string, err error) error {
 	return fmt.Errorf("%s: %w: %w", what, relay.ErrOutage, err)
 }
 
-// classify turns the first failure of an append into the class that the relay acts on. Only a
-// failure known to be the message's own fault is a refusal; every other failure is an outage,
-// which counts no attempt.
+// classify turns the first failure of an append into a conflict, a refusal or an outage, which
+// the relay handles differently. A failure is a refusal only if the message itself is known to be
+// at fault. An unknown failure is an outage, which uses no attempt.
 func (p *publisher) classify(position int64, err error) error {
 	var api *jetstream.APIError
 	var whole unconfirmed
 	switch {
 	case errors.As(err, &whole):
+		// No single message can be blamed, so a refusal becomes a conflict. The relay then reconciles.
 		if err := p.classify(position, whole.error); errors.Is(err, relay.ErrOutage) {
 			return err
 		}
@@ -54,6 +55,7 @@ func (p *publisher) classify(position int64, err error) error {
 	return outage("append", err)
 }
 
+// classifyAPIError is classify for an error response of the server.
 func (p *publisher) classifyCode(position int64, api *jetstream.APIError) error {
 	// A stream that discards new messages reports its limit as a failure of its store.
 	if p.broker.external() && (isOutOfSpace(api) || api.ErrorCode == codeStoreFailed) {

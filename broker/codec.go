@@ -12,15 +12,14 @@ import (
 	"outlog/relay"
 )
 
-// The headers of a message: the CloudEvents NATS binding in binary mode, and outlog's own for
-// fields without a CloudEvents attribute. The body is the payload, byte for byte. Values are
-// percent-encoded as the binding says.
+// Messages follow the CloudEvents binding for NATS in binary mode: the body is the unchanged
+// payload, and header values are percent-encoded. Fields that CloudEvents has no attribute for
+// get a header with the prefix "outlog-".
 //
-// A usual message is delivered with at most 14 headers, the two of NATS included: a
-// fifteenth makes the client library's header map grow once more, and reading a header
-// then takes 1.7 times as long. So the aggregate type is in ce-source alone, usual
-// values are left out, and Record.Previous, which only the log can follow, is not
-// carried.
+// A typical message is delivered with at most 14 headers, including two that NATS adds. A
+// fifteenth would make the client library's header map grow, and reading would take 1.7 times as
+// long. So the aggregate type is only in ce-source, and default values are omitted.
+// Record.Previous is omitted too, because it is useless without the log.
 const (
 	hdrSpecVersion = "ce-specversion"     // always "1.0"
 	hdrID          = "ce-id"              // the event's ULID
@@ -28,33 +27,32 @@ const (
 	hdrType        = "ce-type"            // the event type
 	hdrSubject     = "ce-subject"         // the aggregate id; absent when empty
 	hdrTime        = "ce-time"            // created_at, RFC 3339 in UTC with microseconds
-	hdrContentType = "ce-datacontenttype" // a content-type header could be taken for structured mode
+	hdrContentType = "ce-datacontenttype" // not content-type, which could suggest structured mode
 
 	hdrLog       = "outlog-log"            // id of the log that the event belongs to
-	hdrPosition  = "outlog-position"       // place in the log
-	hdrPrev      = "outlog-prev"           // position of the outlog message before it on the stream; absent for the first
+	hdrPosition  = "outlog-position"       // position in the log
+	hdrPrev      = "outlog-prev"           // position of the stream's previous event; absent for the first
 	hdrVersion   = "outlog-version"        // aggregate version
 	hdrSchema    = "outlog-schema-version" // version of the payload's schema; absent when 1
 	hdrHeaders   = "outlog-headers"        // the event's own headers as the log holds them; absent when {}
 	hdrCreatedAt = "outlog-created-at"     // microseconds since 1970, only when RFC 3339 has no such year
 )
 
-// timeLayout is RFC 3339 with exactly six digits, so that equal times are equal
-// bytes.
+// timeLayout is RFC 3339 with exactly six fractional digits, so that a time has only one encoding.
 const timeLayout = "2006-01-02T15:04:05.000000Z07:00"
 
-// maxToken bounds a subject token. A name of 128 bytes, the longest the log
-// accepts, always fits: three bytes for each of its own.
+// maxSubjectTokenBytes is enough for the longest type name that the log accepts. That name has
+// 128 bytes, and escaping can triple its length.
 const maxToken = 400
 
-// subject is where a record is published: <prefix>.<aggregate type>.<event type>.
-// It never holds the aggregate id: the server keeps every subject in memory.
+// subjectFor returns a record's subject, which is <prefix>.<aggregate type>.<event type>. The
+// aggregate id is not part of it, because the server keeps every subject in memory.
 func subject(prefix string, r *outbox.Record) string {
 	return prefix + "." + token(r.AggregateType, maxToken) + "." + token(r.Type, maxToken)
 }
 
-// setHeader makes h the header of m. h may be that of another message, whose memory it reuses.
-// expect is the value of Nats-Expected-Last-Sequence.
+// encodeHeader fills header with the fields of msg. To save allocations, the caller may pass the
+// header of an earlier message.
 func setHeader(h nats.Header, m *relay.Message, expect string) {
 	r := &m.Record
 	set := func(name, value string) {
@@ -66,6 +64,7 @@ func setHeader(h nats.Header, m *relay.Message, expect string) {
 			h[name] = []string{value}
 		}
 	}
+
 	set(hdrSpecVersion, "1.0")
 	set(hdrID, escape(r.EventID, headerSafe))
 	set(hdrSource, escape("outlog/"+escape(m.LogID, tokenSafe)+"/"+escape(r.AggregateType, tokenSafe), headerSafe))
@@ -78,6 +77,7 @@ func setHeader(h nats.Header, m *relay.Message, expect string) {
 	set(hdrVersion, strconv.FormatInt(r.AggregateVersion, 10))
 	set(hdrSchema, omit(int64(r.SchemaVersion), 1))
 	set(hdrExpected, expect)
+
 	if at := r.CreatedAt.UTC(); at.Year() >= 0 && at.Year() <= 9999 {
 		set(hdrTime, at.Format(timeLayout))
 		set(hdrCreatedAt, "")
@@ -85,6 +85,7 @@ func setHeader(h nats.Header, m *relay.Message, expect string) {
 		set(hdrTime, "")
 		set(hdrCreatedAt, strconv.FormatInt(at.UnixMicro(), 10))
 	}
+
 	switch r.RawHeaders {
 	case "":
 		set(hdrHeaders, noHeaders)
@@ -95,12 +96,11 @@ func setHeader(h nats.Header, m *relay.Message, expect string) {
 	}
 }
 
-// noHeaders stands for RawHeaders that are empty, because an absent header stands
-// for the usual {}. No other text is written like it: the '%' of a text becomes
-// %25.
+// emptyRawHeaders encodes a Record.RawHeaders of "", because an absent header means "{}". No
+// other value has this encoding, since a literal '%' is escaped as %25.
 const noHeaders = "%"
 
-// omit formats n, or returns "" if n is the value that an absent header stands for.
+// formatUnlessDefault formats n. For the default value it returns "", which omits the header.
 func omit(n, absent int64) string {
 	if n == absent {
 		return ""
@@ -108,18 +108,30 @@ func omit(n, absent int64) string {
 	return strconv.FormatInt(n, 10)
 }
 
-// decode reads a message back. A message that no outlog relay wrote, or that is
-// damaged in a field the log needs, comes back empty: its LogID is "". data may be nil.
+// decodeMessage reverses encodeHeader. The payload may be nil. If no outlog relay wrote the
+// message, or a required header is damaged, the result is the zero Message, whose LogID is "".
 func decode(h nats.Header, data []byte) relay.Message {
 	r := headerReader{header: h}
 	source := r.text(hdrSource)
-	m := relay.Message{LogID: r.text(hdrLog), Prev: r.number(hdrPrev, 0), Record: outbox.Record{
-		Position: r.number(hdrPosition, 1), EventID: r.text(hdrID),
-		AggregateType: unescape(source[strings.LastIndexByte(source, '/')+1:]), AggregateID: r.text(hdrSubject),
-		AggregateVersion: r.number(hdrVersion, math.MinInt64),
-		Type:             r.text(hdrType), SchemaVersion: 1, ContentType: r.text(hdrContentType),
-		Payload: data, RawHeaders: "{}", CreatedAt: r.time(),
-	}}
+	m := relay.Message{
+		LogID: r.text(hdrLog),
+		Prev:  r.number(hdrPrev, 0),
+		Record: outbox.Record{
+			Position:         r.number(hdrPosition, 1),
+			EventID:          r.text(hdrID),
+			AggregateType:    unescape(source[strings.LastIndexByte(source, '/')+1:]),
+			AggregateID:      r.text(hdrSubject),
+			AggregateVersion: r.number(hdrVersion, math.MinInt64),
+			Type:             r.text(hdrType),
+			SchemaVersion:    1,
+			ContentType:      r.text(hdrContentType),
+			Payload:          data,
+			RawHeaders:       "{}",
+			CreatedAt:        r.time(),
+		},
+	}
+
+	// These two headers are present only if they differ from the defaults above.
 	if len(h[hdrSchema]) > 0 {
 		m.Record.SchemaVersion = int(r.number(hdrSchema, math.MinInt64))
 	}
@@ -128,13 +140,14 @@ func decode(h nats.Header, data []byte) relay.Message {
 	} else if len(v) > 0 {
 		m.Record.RawHeaders = unescape(v[0])
 	}
+
 	if r.damaged || m.LogID == "" || m.Record.EventID == "" {
 		return relay.Message{}
 	}
 	return m
 }
 
-// headerReader reads headers, and remembers whether one was damaged.
+// headerReader parses header values, and remembers whether any of them was damaged.
 type headerReader struct {
 	header  nats.Header
 	damaged bool
@@ -147,7 +160,8 @@ func (r *headerReader) text(name string) string {
 	return ""
 }
 
-// number reads a number that is at least least. An absent one is 0.
+// number parses an integer, and returns 0 if the header is absent. A result below minValue counts
+// as damaged.
 func (r *headerReader) number(name string, least int64) (n int64) {
 	if v := r.header[name]; len(v) > 0 {
 		var err error
@@ -158,6 +172,7 @@ func (r *headerReader) number(name string, least int64) (n int64) {
 	return n
 }
 
+// createdAt parses the event's time from whichever of the two time headers is present.
 func (r *headerReader) time() time.Time {
 	if v := r.header[hdrTime]; len(v) > 0 {
 		t, err := time.Parse(timeLayout, v[0])

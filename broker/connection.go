@@ -13,23 +13,25 @@ import (
 	"github.com/nats-io/nats.go/jetstream"
 )
 
-// link is one connection to the server. It ends with the embedded one, and comes
-// back by itself to an external one.
+// connection is one of the broker's two client connections. It is closed when the embedded server
+// stops, but reconnects to an external server automatically.
 type link struct {
 	conn   *nats.Conn
 	js     jetstream.JetStream
 	socket *socket
-	// refused ends when the server refuses something for lack of a permission; its
-	// cause says what. The client library only waits for an answer then.
+
+	// denied ends when the server reports a missing permission, which its cause names. The client
+	// library does not fail the request in that case, and would wait until it times out.
 	refused context.Context
 }
 
-// explainError returns the permission that was missing, or else err with its remedy.
+// explainError replaces err with the missing permission, if the server has reported one.
+// Otherwise it adds a hint to err.
 func (l *link) explainError(err error) error {
 	return cmp.Or(context.Cause(l.refused), withRemedy(err))
 }
 
-// withRemedy adds what to do to errors of the client library that a wrong setting causes.
+// withHint adds advice to those errors of the client library that a wrong setting can cause.
 func withRemedy(err error) error {
 	if _, ok := errors.AsType[x509.UnknownAuthorityError](err); ok {
 		return fmt.Errorf("%w; name the authority's certificate with --nats-ca, ca in outlog.yaml, or NATS.CA", err)
@@ -43,27 +45,29 @@ func withRemedy(err error) error {
 	return err
 }
 
-// dialer reaches the server for the client library.
+// dialFunc adapts a function to nats.CustomDialer.
 type dialer func(network, address string) (net.Conn, error)
 
 func (d dialer) Dial(network, address string) (net.Conn, error) { return d(network, address) }
 
-// dialEmbedded connects to the embedded server that runs now. The client library's own
-// in-process option pins one server for ever. It never waits: the client library
-// holds its lock meanwhile.
+// dialEmbedded connects to the current embedded server. The client library's own in-process
+// option would keep using the old server after a restart.
+//
+// It does not wait for a server that is down, because the client library holds its lock while
+// it dials.
 func (b *Broker) dialEmbedded(string, string) (net.Conn, error) {
 	b.mu.Lock()
 	s := b.current
 	b.mu.Unlock()
+
 	if s == nil {
 		return nil, ErrDown
 	}
 	return s.InProcessConn()
 }
 
-// externalDialer connects to an external server until ctx ends, and cuts the
-// connection then: the client library would wait for one that accepts and says
-// nothing.
+// externalDialer returns a dialer whose connections are closed when ctx ends. Otherwise a server
+// that accepts a connection and then stays silent would delay the shutdown.
 func externalDialer(ctx context.Context, limit time.Duration) dialer {
 	return func(network, address string) (net.Conn, error) {
 		conn, err := (&net.Dialer{Timeout: limit}).DialContext(ctx, network, address)
@@ -79,8 +83,8 @@ func closeWithContext(ctx context.Context, conn net.Conn) net.Conn {
 	return &contextConn{conn, context.AfterFunc(ctx, func() { _ = conn.Close() })}
 }
 
-// contextConn forgets with Close that it was to be cut. It is used by its address, because
-// the client library compares connections.
+// contextConn is the result of closeWithContext. Its Close also unregisters the context's
+// callback. Use it as a pointer, because the client library compares connections with ==.
 type contextConn struct {
 	net.Conn
 	forget func() bool
@@ -91,10 +95,11 @@ func (c *contextConn) Close() error {
 	return c.Conn.Close()
 }
 
-// inFlight is the most publishes that wait for their acknowledgement; an Append
-// of more messages waits for the first ones.
+// maxPendingAcks limits the publishes that await their acknowledgement. A larger Append pauses
+// until its first messages are acknowledged.
 const inFlight = 8192
 
+// openConnection connects to the server. The name is relayConnName or consumerConnName.
 func (b *Broker) newLink(name string) (*link, error) {
 	url, opts := "nats://outlog.invalid", b.inProcessOptions
 	// The broker wakes a connection as soon as the embedded server is back.
@@ -106,14 +111,15 @@ func (b *Broker) newLink(name string) (*link, error) {
 		url, opts = b.opts.NATS.URL, b.opts.NATS.connectOptions
 		ping, wait = nats.DefaultPingInterval, b.opts.BackoffMax
 	}
+
 	refused, refuse := context.WithCancelCause(context.Background())
 	conn, err := nats.Connect(url, append(opts(),
 		nats.Name(name),
 		nats.SetCustomDialer(dial),
 		nats.MaxReconnects(-1),
 		nats.PingInterval(ping),
-		// A publish while the server is down fails at once. Buffered, it would
-		// arrive after its time-out, when the relay thinks otherwise.
+		// A publish must fail at once while the server is down. A buffered message could arrive
+		// after its timeout, when the relay assumes that it was not stored.
 		nats.ReconnectBufSize(-1),
 		nats.ReconnectWait(wait),
 		nats.ReconnectJitter(10*time.Millisecond, 0),
@@ -133,6 +139,7 @@ func (b *Broker) newLink(name string) (*link, error) {
 		refuse(err)
 		return nil, withRemedy(err)
 	}
+
 	js, err := jetstream.New(conn,
 		jetstream.WithPublishAsyncTimeout(publishTimeout),
 		jetstream.WithPublishAsyncMaxPending(inFlight),
@@ -144,17 +151,18 @@ func (b *Broker) newLink(name string) (*link, error) {
 	return &link{conn, js, b.sockets[name], refused}, nil
 }
 
-// Names of the two connections, which the server shows. With one for both the relay and
-// the consumers, throughput would be a third lower.
+// The relay and the consumers each have a connection, because sharing one would lower throughput
+// by a third. The server shows these names in its monitoring.
 const relayName, consumerName = "outlog relay", "outlog consumers"
 
-// connect makes sure that both connections reach the server that runs now.
+// connect opens both connections if necessary, and waits until the server responds on each.
 func (b *Broker) connect(ctx context.Context) error {
 	b.linking.Lock()
 	defer b.linking.Unlock()
 	if b.links == nil {
 		b.links = map[string]*link{}
 	}
+
 	for _, name := range []string{relayName, consumerName} {
 		l, err := b.relink(name)
 		if err != nil {
@@ -182,11 +190,12 @@ func (b *Broker) limitRequest(ctx context.Context, l *link) (_ context.Context, 
 	return ctx, done
 }
 
-// link returns a connection, or ErrDown.
+// connection returns the connection with the given name, or ErrDown if the server is not up.
 func (b *Broker) link(name string) (*link, error) {
 	if _, err := b.up(); err != nil {
 		return nil, err
 	}
+
 	b.linking.Lock()
 	defer b.linking.Unlock()
 	if b.links == nil {
@@ -195,15 +204,18 @@ func (b *Broker) link(name string) (*link, error) {
 	return b.relink(name)
 }
 
-// relink returns a connection, a new one if there is none that can be used. The client
-// library closes one for good if the server refuses it twice. One that lacked a permission
-// is replaced because the server forgets a subscription that it refused, even if the
-// permission is given later. The caller holds b.linking.
+// ensureConnection returns the named connection, and opens it if it is missing or unusable. The
+// caller holds b.connMu.
+//
+// A connection becomes unusable in two ways. The client library closes it permanently if the
+// server rejects it twice. And the server drops a subscription that lacks a permission, and does
+// not restore it when the permission is granted later.
 func (b *Broker) relink(name string) (*link, error) {
 	old := b.links[name]
 	if old != nil && !old.conn.IsClosed() && old.refused.Err() == nil {
 		return old, nil
 	}
+
 	l, err := b.newLink(name)
 	if err != nil {
 		return nil, err
@@ -215,12 +227,13 @@ func (b *Broker) relink(name string) (*link, error) {
 	return l, nil
 }
 
-// awaitReconnect returns when the connection reaches the server that runs now, or when ctx
-// ends, which has a deadline. After a restart it may not have noticed yet that the
-// old one is gone.
+// awaitReconnect blocks until the server responds to a ping, or until ctx ends. The connection's
+// status is not enough, because it may not have noticed a restart of the server yet. The client
+// library requires ctx to have a deadline.
 func (l *link) awaitReconnect(ctx context.Context) error {
 	status := l.conn.StatusChanged()
 	defer l.conn.RemoveStatusListener(status)
+
 	for {
 		switch {
 		case l.conn.IsClosed():
@@ -234,6 +247,7 @@ func (l *link) awaitReconnect(ctx context.Context) error {
 		case l.conn.FlushWithContext(ctx) == nil:
 			return nil
 		}
+
 		select {
 		case <-status:
 		case <-ctx.Done():
@@ -251,10 +265,12 @@ func (b *Broker) closeLinks() {
 	b.links = nil
 }
 
-// request returns a connection, and a context for requests on it that ends with
-// ctx, with the server, or with a missing permission: the client library would
-// wait for its time-out. done releases the context.
-func (b *Broker) request(ctx context.Context, name string) (l *link, req context.Context, done func(), err error) {
+// beginRequest returns the named connection, and a context for requests on it. The context ends
+// early if the server goes down or denies a permission, so that the request need not wait for its
+// timeout. The caller must call done afterwards.
+func (b *Broker) request(
+	ctx context.Context, name string,
+) (l *link, req context.Context, done func(), err error) {
 	life, err := b.up()
 	if err != nil {
 		return nil, nil, nil, err
@@ -262,6 +278,7 @@ func (b *Broker) request(ctx context.Context, name string) (l *link, req context
 	if l, err = b.link(name); err != nil {
 		return nil, nil, nil, err
 	}
+
 	req, cancel := b.limitRequest(ctx, l)
 	down, refused := context.AfterFunc(life, cancel), context.AfterFunc(l.refused, cancel)
 	return l, req, func() { cancel(); down(); refused() }, nil

@@ -31,9 +31,9 @@
 //     TestSecondWriterIsNoticed.
 //  2. A failure counts as a refusal only if the message itself caused it. Any unknown
 //     failure counts as an outage: TestFailuresByClass.
-//  3. A new stream is empty and begins above every sequence used before, also
-//     after a restart, and also when the old one's description was damaged:
-//     TestRecreateGoesOnAboveFirstSeq, TestOldMessagesThatComeBackAreDeleted.
+//  3. A new stream is empty and begins above every sequence used before. That also holds
+//     after a restart, and if the old stream's metadata was damaged:
+//     TestRecreateContinuesAboveFirstSeq, TestOldMessagesThatComeBackAreDeleted.
 //  4. A start that hung or crashed is not repeated on the same store:
 //     TestMarkerSendsStoreIntoQuarantine. The store's index is removed at each start,
 //     because it may be wrong: TestIndexIsRemovedAtStart.
@@ -57,6 +57,7 @@
 // Two processes must never share a store directory. The server takes no lock on it, and
 // relies on the caller's lock on the database.
 //
-// Start reading in broker.go (Run), then server.go, watch.go, publisher.go
-// (Append) and reader.go. The wire format is in codec.go.
+// Start reading in broker.go (Run), then server.go, health.go, publisher.go, append.go and
+// reader.go. The wire format is in codec.go. The connection between a site and headquarters is
+// independent of the stream, and is in hub.go and conn*.go.
 package broker

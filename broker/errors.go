@@ -26,7 +26,7 @@ var (
 	// killed and may use unlimited memory. If a start hung, the next start moves the store
 	// directory aside.
 	ErrStuck = errors.New("the embedded server hangs")
-	// ErrRunning is returned by Run when the broker runs already.
+	// ErrRunning is returned by Run when the broker is already running.
 	ErrRunning = errors.New("the broker runs already")
 	// ErrClosed is returned by a Source after its Close.
 	ErrClosed = errors.New("the source is closed")

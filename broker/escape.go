@@ -9,8 +9,8 @@ import (
 
 const upperHex = "0123456789ABCDEF"
 
-// escape writes every byte that keep does not want as %XX. The result is printable ASCII
-// without space, so it can hold no CR, LF or NUL.
+// escape percent-encodes every byte that is not in safe. The result is printable ASCII without
+// spaces, so it cannot contain CR, LF or NUL.
 func escape(s string, keep *[256]bool) string {
 	n := 0
 	for i := 0; i < len(s); i++ {
@@ -21,6 +21,7 @@ func escape(s string, keep *[256]bool) string {
 	if n == 0 {
 		return s
 	}
+
 	var b strings.Builder
 	b.Grow(len(s) + 2*n)
 	for i := 0; i < len(s); i++ {
@@ -35,10 +36,10 @@ func escape(s string, keep *[256]bool) string {
 	return b.String()
 }
 
-// unescape turns %XX back into bytes. A text with a '%' that no two hex digits follow
-// stands for itself: outlog did not write it.
+// unescape reverses escape. A string with an invalid escape sequence was not written by outlog,
+// and is returned unchanged.
 func unescape(s string) string {
-	if strings.Contains(s, "%") { // much quicker than PathUnescape's own search
+	if strings.Contains(s, "%") { // This is much faster than PathUnescape's own search.
 		if plain, err := url.PathUnescape(s); err == nil {
 			return plain
 		}
@@ -46,15 +47,15 @@ func unescape(s string) string {
 	return s
 }
 
-// headerSafe are the bytes that stand for themselves in a CloudEvents header
-// value: printable ASCII without space, '"' and '%'.
+// headerSafe is the set of bytes that need no escaping in a CloudEvents header value: printable
+// ASCII except for space, '"' and '%'.
 var headerSafe = safeSet(func(c byte) bool { return c > ' ' && c < 0x7f && c != '"' && c != '%' })
 
 // jsonSafe is headerSafe with '"', for the one header that holds JSON.
 var jsonSafe = safeSet(func(c byte) bool { return c > ' ' && c < 0x7f && c != '%' })
 
-// tokenSafe are the bytes that stand for themselves in a subject token, a
-// consumer name or a segment of ce-source.
+// tokenSafe is the set of bytes that need no escaping in a subject token, a consumer name or a
+// segment of ce-source.
 var tokenSafe = safeSet(func(c byte) bool {
 	return ('a' <= c && c <= 'z') || ('A' <= c && c <= 'Z') || ('0' <= c && c <= '9') || c == '-' || c == '_'
 })
@@ -67,18 +68,19 @@ func safeSet(safe func(byte) bool) *[256]bool {
 	return &set
 }
 
-// token turns any string into a valid NATS token of at most limit bytes. Two strings never
-// share one: letters, digits, '-' and '_' stand for themselves, other bytes become %XX, the
-// empty string becomes a lone '%', and a token longer than limit is cut and ends in '~' and
-// 128 bits of its SHA-256.
+// escapeToken turns any string into a valid NATS token of at most maxBytes. Different strings
+// always get different tokens. The empty string becomes "%". A token that is too long is
+// truncated, and ends in '~' and 128 bits of the string's SHA-256.
 func token(s string, limit int) string {
 	if s == "" {
 		return "%"
 	}
+
 	t := escape(s, tokenSafe)
 	if len(t) <= limit {
 		return t
 	}
+
 	sum := sha256.Sum256([]byte(s))
 	return t[:limit-33] + "~" + hex.EncodeToString(sum[:16])
 }

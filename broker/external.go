@@ -5,9 +5,9 @@ import (
 	"fmt"
 )
 
-// useExternal uses the external server: it connects, and returns why that ended; nil
-// when ctx did. The client library reconnects by itself, to any server of the
-// cluster; follow is begun again to learn that it has.
+// runExternal connects to the external server, and blocks until a connection is lost. It returns
+// nil when ctx ends. The client library reconnects automatically to any server of the cluster,
+// and Run calls runExternal again to find out whether it has succeeded.
 func (b *Broker) useExternal(ctx context.Context) error {
 	err := b.connect(ctx)
 	if err == nil {
@@ -20,9 +20,10 @@ func (b *Broker) useExternal(ctx context.Context) error {
 	return nil
 }
 
-// connected returns an error when a connection is lost.
+// checkConnections is the health check for an external server. It fails if a connection is lost.
 func (b *Broker) connected(context.Context) error {
-	b.strikes.Store(0) // an external server cannot be restarted from here
+	b.strikes.Store(0) // Stalls lead to a restart, which is impossible for an external server.
+
 	b.linking.Lock()
 	defer b.linking.Unlock()
 	for _, l := range b.links {

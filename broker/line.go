@@ -30,49 +30,53 @@ type Line struct {
 	nats  NATS
 	name  string
 	log   *slog.Logger
-	login login    // zero unless the server is a Hub
-	hub   *Hub     // set if the server runs in this process
-	proxy *url.URL // if set, it is used instead of HTTPS_PROXY
+	login login    // It is zero unless the server is a Hub.
+	hub   *Hub     // It is set if the server runs in this process.
+	proxy *url.URL // If set, it overrides HTTPS_PROXY.
 
-	twice atomic.Pointer[func(first, second []byte)] // of OnSecondResponse
+	twice atomic.Pointer[func(first, second []byte)]
 
 	mu       sync.Mutex
 	contact  *lineConn
-	patience time.Duration
+	patience time.Duration // See adjustTimeout.
 
-	refusal atomic.Pointer[refusal] // nil: the last request got a response, or no server was there
+	// lastRejection is nil if no server has rejected the Line since the last response.
+	refusal atomic.Pointer[refusal]
 }
 
-// login is a user of a Hub. pin is the hash of the hub's key, "" if an authority vouches for it.
+// hubLogin holds the credentials for a Hub. pin is the fingerprint of the hub's key. If it is
+// empty, the hub's certificate is verified in the usual way.
 type login struct{ user, secret, pin string }
 
-// refusal is the end of a connection that a server accepted, for example because a
-// permission is missing. Each one costs some kilobytes for certificates and credentials.
+// rejection records that a reachable server has rejected the Line, for example because a
+// permission is missing. Ask then backs off, because each handshake costs some kilobytes.
 type refusal struct {
 	since, until time.Time // first refusal in a row; Ask connects again after until
 	err          error
 }
 
-// longestRefusal limits the pause after a refusal, which is a quarter of the time since the
-// first refusal in a row.
 const longestRefusal = 10 * time.Minute
 
+// recordRejection makes Ask back off for a quarter of the time since the first rejection in a row,
+// up to maxRejectionBackoff.
 func (l *Line) refuse(err error) {
 	now := time.Now()
 	r := &refusal{since: now, err: err}
 	if last := l.refusal.Load(); last != nil {
 		r.since = last.since
 	}
+
 	r.until = now.Add(min(now.Sub(r.since)/4, longestRefusal))
 	l.refusal.Store(r)
 }
 
-// lineConn is one connection of a Line.
+// session is a Line's connection to one server. The Line replaces it after a disconnect.
 type lineConn struct {
 	url  string
 	conn *nats.Conn
-	// over ends with the connection, or when the server refuses something for lack of a
-	// permission; its cause says why.
+
+	// ctx ends when the connection is lost or the server denies a permission, and its cause says
+	// why. Cancelling it closes the connection.
 	over context.Context
 	end  context.CancelCauseFunc
 
@@ -81,9 +85,11 @@ type lineConn struct {
 
 const (
 	dialTimeout = 10 * time.Second
-	// connectTimeout limits one try at one server. With TLS and a login, a link with a round
-	// trip of 1.5 s needs 7 s.
+
+	// connectTimeout limits an attempt to connect to one server. With TLS and a login, a link
+	// with a round trip of 1.5 s needs 7 s.
 	connectTimeout = 25 * time.Second
+
 	// pongTimeout is how long a server may take to respond to a ping before it counts as gone.
 	pongTimeout = 15 * time.Second
 )
@@ -120,7 +126,7 @@ func (l *Line) Close() {
 	}
 }
 
-// where names the servers without their secrets.
+// describeServers returns the servers' addresses for error messages, without any credentials.
 func (l *Line) where() string {
 	hosts, _ := l.nats.hosts()
 	switch {
@@ -132,19 +138,22 @@ func (l *Line) where() string {
 	return "NATS server " + strings.Join(hosts, ", ")
 }
 
-// connect returns the connection, a new one if the last has ended. It tries the servers in
-// random order, and the server of the ended connection last.
+// connect returns the current session, or opens a new one if that has ended. It tries the servers
+// in random order, except that the server of the previous session comes last.
 func (l *Line) connect(ctx context.Context) (*lineConn, error) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
+
 	if l.contact != nil && l.contact.over.Err() == nil {
 		return l.contact, nil
 	}
+
 	urls := strings.Split(l.nats.URL, ",")
 	rand.Shuffle(len(urls), func(i, j int) { urls[i], urls[j] = urls[j], urls[i] })
 	if l.contact != nil {
 		urls = append(slices.DeleteFunc(urls, func(u string) bool { return u == l.contact.url }), l.contact.url)
 	}
+
 	var refused, failed error
 	for _, u := range urls {
 		c, reached, err := l.open(ctx, u)
@@ -160,20 +169,25 @@ func (l *Line) connect(ctx context.Context) (*lineConn, error) {
 			failed = err
 		}
 	}
-	if failed == nil { // else a server that is down may be back at any moment
+
+	// Back off only if all servers rejected the Line. An unreachable one may be back at any moment.
+	if failed == nil {
 		l.refuse(refused)
 	}
 	return nil, cmp.Or(refused, failed)
 }
 
-// open connects to one server. reached reports that a failure was the server's decision.
+// openSession connects to one server. After a failure, rejected tells a server that turned the
+// connection down from one that could not be reached.
 func (l *Line) open(ctx context.Context, address string) (_ *lineConn, reached bool, err error) {
 	c := &lineConn{url: address} // not the named result: callbacks use it after a failure has returned nil
 	c.over, c.end = context.WithCancelCause(context.Background())
+
 	// The client library does not limit a TLS handshake, and knows no context.
 	limited, cancel := context.WithTimeoutCause(ctx, connectTimeout, fmt.Errorf("the server did not complete the connection within %v", connectTimeout))
 	defer cancel()
 	keep := context.AfterFunc(limited, func() { c.end(context.Cause(limited)) })
+
 	begun := time.Now()
 	var dialErr error
 	c.conn, err = nats.Connect(address, append(l.options(c),
@@ -189,6 +203,7 @@ func (l *Line) open(ctx context.Context, address string) (_ *lineConn, reached b
 	if !keep() {
 		err, reached = context.Cause(limited), false
 	}
+
 	if c.conn != nil {
 		context.AfterFunc(c.over, c.conn.Close)
 	}
@@ -199,28 +214,33 @@ func (l *Line) open(ctx context.Context, address string) (_ *lineConn, reached b
 	return c, false, nil
 }
 
+// connectOptions returns the client library's options for a new session.
 func (l *Line) options(c *lineConn) []nats.Option {
 	opts := append(l.nats.connectOptions(),
 		nats.Name(l.name),
 		nats.NoReconnect(),
 		nats.Timeout(connectTimeout),
-		// Ask and Answer find a dead connection themselves. The library's pings and write
-		// deadline would cut a slow upload short, and pings cost traffic.
+		// Ask and Answer detect a dead connection themselves. The library's pings and write
+		// deadline would abort a slow upload, and pings cost traffic.
 		nats.PingInterval(0),
 		nats.FlusherTimeout(0),
-		nats.ClosedHandler(func(conn *nats.Conn) { c.end(cmp.Or(conn.LastError(), nats.ErrConnectionClosed)) }),
+		nats.ClosedHandler(func(conn *nats.Conn) {
+			c.end(cmp.Or(conn.LastError(), nats.ErrConnectionClosed))
+		}),
 		nats.ErrorHandler(func(_ *nats.Conn, _ *nats.Subscription, err error) {
 			l.log.Debug("connection", "name", l.name, "error", err)
-			// The server forgets a subscription that it refused, and new credentials are
-			// read when a connection begins.
+
+			// Only a new connection can recover from a missing permission. The server has dropped
+			// the denied subscription, and the client reads its credentials only when it connects.
 			if errors.Is(err, nats.ErrPermissionViolation) {
 				err = fmt.Errorf("a permission is missing: %w", err)
 				l.refuse(err)
 				c.end(err)
 			}
 		}))
+
 	if isWebSocket(c.url) || l.hub != nil {
-		opts = append(opts, nats.SkipHostLookup()) // a proxy resolves the name
+		opts = append(opts, nats.SkipHostLookup()) // The dialer or a proxy resolves the name.
 	}
 	if l.login.user != "" {
 		opts = append(opts, nats.UserInfo(l.login.user, l.login.secret), nats.IgnoreDiscoveredServers())
@@ -237,12 +257,14 @@ func (l *Line) options(c *lineConn) []nats.Option {
 	return opts
 }
 
-// alive reports whether the server itself responds. A server that lost power, or a mobile
-// link that got another address, leaves a connection that is open and leads nowhere.
+// respondsToPing reports whether the server responds in time. A connection still looks open after
+// the server has lost power, or after a mobile link has changed its address.
 func (c *lineConn) alive(ctx context.Context, within time.Duration) bool {
 	ctx, cancel := context.WithTimeout(ctx, within)
 	defer cancel()
-	done := make(chan error, 1) // the ping waits for a blocked write, which ends with the connection
+
+	// The ping needs a goroutine, because it ignores ctx while another write is blocked.
+	done := make(chan error, 1)
 	go func() { done <- c.conn.FlushWithContext(ctx) }()
 	select {
 	case err := <-done:

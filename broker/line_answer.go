@@ -27,10 +27,11 @@ type Answers struct {
 }
 
 const (
-	// pingEvery is how often a listening line checks that its server is still there. With
-	// pongTimeout, it leaves a dead server within 20 s.
+	// responderPingInterval is how often Answer pings its server. Together with pongTimeout, it
+	// detects a dead server within 20 s.
 	pingEvery = 5 * time.Second
-	// perSender limits the requests in flight on one subject, so that a single site cannot
+
+	// maxRequestsPerSender limits a sender's requests in flight, so that a single site cannot
 	// use up Answers.Room.
 	perSender = 4
 )
@@ -43,6 +44,7 @@ func (l *Line) Answer(ctx context.Context, subjects []string, a Answers) error {
 	if err != nil {
 		return outage(l.where(), err)
 	}
+
 	r := &responder{Answers: a, line: l, senders: map[string]int{}}
 	defer r.stop()
 	for _, subject := range subjects {
@@ -52,6 +54,7 @@ func (l *Line) Answer(ctx context.Context, subjects []string, a Answers) error {
 			defer func() { _ = sub.Unsubscribe() }() // fails if the connection has ended
 		}
 	}
+
 	for ready := false; err == nil; ready = true {
 		if !c.alive(ctx, pongTimeout) {
 			err = fmt.Errorf("the server did not respond to a ping within %v", pongTimeout)
@@ -75,18 +78,20 @@ func (l *Line) Answer(ctx context.Context, subjects []string, a Answers) error {
 	return outage(l.where(), context.Cause(c.over))
 }
 
-// responder runs the requests of one call of Answer.
+// responder handles the requests of one call of Line.Answer, and limits how many are in flight.
 type responder struct {
 	Answers
 	line    *Line
 	running sync.WaitGroup
 
 	mu      sync.Mutex
-	bytes   int64          // of the requests in flight
-	senders map[string]int // their number, by sender
+	bytes   int64
+	senders map[string]int
 	stopped bool
 }
 
+// handleRequest runs the handler in a new goroutine, or responds with Busy if too many requests
+// are in flight. A site whose secret was revoked gets no response from the handler.
 func (r *responder) receive(ctx context.Context, m *nats.Msg) {
 	sender, size := m.Subject[strings.LastIndexByte(m.Subject, '.')+1:], int64(len(m.Data)+1)
 	if !r.line.mayReply(sender, m.Reply) {
@@ -96,12 +101,15 @@ func (r *responder) receive(ctx context.Context, m *nats.Msg) {
 		r.respond(m, r.Busy)
 		return
 	}
+
 	go func() {
 		defer r.running.Done()
+
 		var response []byte
 		if hub := r.line.hub; hub == nil || hub.admits(ctx, sender) {
 			response = r.Answer(ctx, m.Subject, m.Data)
 		}
+
 		r.leave(sender, size)
 		if response != nil {
 			r.respond(m, response)
@@ -109,19 +117,22 @@ func (r *responder) receive(ctx context.Context, m *nats.Msg) {
 	}()
 }
 
-// mayReply reports whether reply is an inbox of the sender. Permissions do not cover reply
-// subjects, so a sender could otherwise make this connection publish anywhere. An external
-// server replaces the inbox by "_R_.…" when a request crosses accounts.
+// mayReply reports whether the reply subject belongs to the sender. Permissions do not cover
+// reply subjects, so a sender could otherwise make this connection publish anywhere.
 func (l *Line) mayReply(sender, reply string) bool {
 	return strings.HasPrefix(reply, inboxPrefix(sender)+".") || (l.hub == nil && strings.HasPrefix(reply, "_R_."))
 }
 
+// tryAcquire counts a request as in flight, unless that would exceed a limit. After a success the
+// caller must call release and r.handlers.Done.
 func (r *responder) enter(sender string, size int64) bool {
 	r.mu.Lock()
 	defer r.mu.Unlock()
+
 	if r.stopped || r.senders[sender] >= perSender || r.bytes+size > max(r.Room, size) {
 		return false
 	}
+
 	r.senders[sender]++
 	r.bytes += size
 	r.running.Add(1)
@@ -131,6 +142,7 @@ func (r *responder) enter(sender string, size int64) bool {
 func (r *responder) leave(sender string, size int64) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
+
 	r.bytes -= size
 	r.senders[sender]--
 	if r.senders[sender] == 0 {

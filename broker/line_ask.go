@@ -13,10 +13,10 @@ import (
 )
 
 const (
-	// A request may take ten times as long as the last one took, and twice as long after each
-	// that got no response, within these bounds.
+	// The timeout of a request adapts to the link, within these bounds.
 	leastPatience, mostPatience = 3 * time.Second, 20 * time.Second
-	// slowestLink is the rate, in bytes a second, for which a request gets extra time.
+
+	// slowestLinkBytesPerSecond determines how much extra time a large upload gets.
 	slowestLink = 4 << 10
 )
 
@@ -40,6 +40,7 @@ func (l *Line) Ask(ctx context.Context, subject string, question []byte) ([]byte
 	if r := l.refusal.Load(); r != nil && time.Now().Before(r.until) {
 		return nil, outage(l.where(), r.err)
 	}
+
 	c, err := l.connect(ctx)
 	if err != nil {
 		return nil, outage(l.where(), err)
@@ -47,14 +48,17 @@ func (l *Line) Ask(ctx context.Context, subject string, question []byte) ([]byte
 	if limit := c.conn.MaxPayload(); int64(len(question)) > limit {
 		return nil, fmt.Errorf("%d bytes are %w, %d", len(question), ErrTooLarge, limit)
 	}
+
 	patience, begun := l.wait(0), time.Now()
 	within := patience + time.Duration(len(question))*time.Second/slowestLink
 	limited, cancel := context.WithTimeoutCause(ctx, within, fmt.Errorf("%w within %v", ErrNoResponse, within.Round(time.Second)))
 	defer cancel()
+
 	response, err := l.send(limited, c, subject, question)
 	if err != nil {
 		c.end(err)
 	}
+
 	select {
 	case m := <-response:
 		l.refusal.Store(nil)
@@ -82,8 +86,9 @@ func (l *Line) Ask(ctx context.Context, subject string, question []byte) ([]byte
 
 // send publishes a request, and returns the channel for its response.
 func (l *Line) send(ctx context.Context, c *lineConn, subject string, request []byte) (<-chan *nats.Msg, error) {
-	// A write to a dead connection blocks until the connection is closed.
+	// A write to a dead connection blocks, and only closing the connection interrupts it.
 	defer context.AfterFunc(ctx, func() { c.end(context.Cause(ctx)) })()
+
 	reply, response, err := c.inbox.expect(c.conn, l.reportSecondResponse)
 	if err != nil {
 		return nil, err
@@ -95,6 +100,7 @@ func (l *Line) send(ctx context.Context, c *lineConn, subject string, request []
 func (l *Line) wait(d time.Duration) time.Duration {
 	l.mu.Lock()
 	defer l.mu.Unlock()
+
 	if d > 0 {
 		l.patience = d
 	}
@@ -102,8 +108,8 @@ func (l *Line) wait(d time.Duration) time.Duration {
 	return l.patience
 }
 
-// OnSecondResponse makes the line call f when a request of Ask gets more than one response. f
-// must return at once.
+// OnSecondResponse makes the Line call f when a request of Ask gets more than one response. f
+// must not block.
 func (l *Line) OnSecondResponse(f func(first, second []byte)) { l.twice.Store(&f) }
 
 func (l *Line) reportSecondResponse(first, second []byte) {
@@ -112,27 +118,32 @@ func (l *Line) reportSecondResponse(first, second []byte) {
 	}
 }
 
+// isNoResponders reports whether m is the server's notice that a subject has no subscriber.
 func isNoResponders(m *nats.Msg) bool { return len(m.Data) == 0 && m.Header.Get("Status") == "503" }
 
-// inbox receives the responses on one connection. The client library's own inbox would drop
-// the second response to a request.
+// replyInbox matches a session's responses to its requests. The client library's own inbox would
+// drop the second response to a request, which OnSecondResponse must report.
 type inbox struct {
 	mu     sync.Mutex
-	prefix string // of the reply subjects, "" before the first request
+	prefix string // It is empty until the first request subscribes.
 	count  uint64
-	recent [32]exchange // by number, modulo the length
+	recent [32]exchange // This is a ring buffer, indexed by request id.
 }
 
 type exchange struct {
 	number   uint64
-	response chan *nats.Msg // capacity 1
+	response chan *nats.Msg // It has a buffer for the first response.
 	first    *nats.Msg
 }
 
-// expect returns the reply subject for a new request, and the channel for its response.
-func (in *inbox) expect(conn *nats.Conn, second func(first, second []byte)) (string, <-chan *nats.Msg, error) {
+// register returns the reply subject for a new request, and the channel for its response. The
+// first call subscribes to all reply subjects.
+func (in *inbox) expect(
+	conn *nats.Conn, second func(first, second []byte),
+) (string, <-chan *nats.Msg, error) {
 	in.mu.Lock()
 	defer in.mu.Unlock()
+
 	if in.prefix == "" {
 		prefix := conn.NewInbox() + "."
 		_, err := conn.Subscribe(prefix+"*", func(m *nats.Msg) {
@@ -145,21 +156,25 @@ func (in *inbox) expect(conn *nats.Conn, second func(first, second []byte)) (str
 		}
 		in.prefix = prefix
 	}
+
 	in.count++
 	e := exchange{number: in.count, response: make(chan *nats.Msg, 1)}
 	in.recent[e.number%uint64(len(in.recent))] = e
 	return in.prefix + strconv.FormatUint(e.number, 10), e.response, nil
 }
 
-// receive hands a response to its request. If the request already has one, it returns that.
+// deliver passes a response to the request whose id is token, and returns nil. If that request
+// already has a response, deliver returns the earlier response instead.
 func (in *inbox) receive(token string, m *nats.Msg) (first *nats.Msg) {
 	number, _ := strconv.ParseUint(token, 10, 64)
+
 	in.mu.Lock()
 	defer in.mu.Unlock()
 	e := &in.recent[number%uint64(len(in.recent))]
 	if number == 0 || e.number != number {
 		return nil
 	}
+
 	if first = e.first; first == nil {
 		e.first = m
 		e.response <- m

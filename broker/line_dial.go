@@ -28,12 +28,14 @@ func (l *Line) dial(ctx context.Context, host string, webSocket bool) (conn net.
 		}
 		return closeWithContext(ctx, conn), nil
 	}
+
 	proxy := l.proxy
 	if webSocket && proxy == nil {
 		if proxy, err = http.ProxyFromEnvironment(&http.Request{URL: &url.URL{Scheme: "https", Host: host}}); err != nil {
 			return nil, errors.New("HTTPS_PROXY is not a URL; write http://host:port") // err would show its password
 		}
 	}
+
 	if proxy == nil {
 		return dialQuietly(ctx, host)
 	}
@@ -61,9 +63,9 @@ func dialQuietly(ctx context.Context, host string) (net.Conn, error) {
 	return &readToEndConn{closeWithContext(ctx, conn)}, nil
 }
 
-// readToEndConn is a connection that leaves it to Read to report that the server has closed it. A
-// server closes it right after rejecting a login, while the client may still be writing. The
-// client would then report a broken pipe, and never read the reason.
+// readToEndConn ignores write errors after the server has closed the connection. A server does
+// that right after rejecting a login, while the client may still be writing. The client would
+// otherwise report a broken pipe, and never read the reason for the rejection.
 type readToEndConn struct{ net.Conn }
 
 func (c *readToEndConn) Write(p []byte) (int, error) {
@@ -76,7 +78,12 @@ func (c *readToEndConn) Write(p []byte) (int, error) {
 
 // tunnel asks the HTTP proxy on conn to connect it to host. user may be nil.
 func tunnel(conn net.Conn, host string, user *url.Userinfo) error {
-	request := &http.Request{Method: http.MethodConnect, URL: &url.URL{Opaque: host}, Host: host, Header: http.Header{}}
+	request := &http.Request{
+		Method: http.MethodConnect,
+		URL:    &url.URL{Opaque: host},
+		Host:   host,
+		Header: http.Header{},
+	}
 	if user != nil {
 		password, _ := user.Password()
 		request.Header.Set("Proxy-Authorization", "Basic "+base64.StdEncoding.EncodeToString([]byte(user.Username()+":"+password)))
@@ -84,7 +91,9 @@ func tunnel(conn net.Conn, host string, user *url.Userinfo) error {
 	if err := request.Write(conn); err != nil {
 		return err
 	}
-	// The buffer swallows nothing of the tunnel, because the client speaks first in it.
+
+	// The buffered reader cannot consume tunnelled data, because the server waits for the client
+	// to send first.
 	response, err := http.ReadResponse(bufio.NewReader(conn), request)
 	if err != nil {
 		return err

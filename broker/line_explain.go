@@ -16,17 +16,17 @@ import (
 var errOtherKey = errors.New("the server's key is not the one in the token: the token is from another headquarters, or this one has lost its database; " +
 	"make a new token at headquarters; if a proxy ends TLS in front of the hub, run `outlog sites add --no-pin` at headquarters")
 
-// serverTimeouts is what a NATS server allows by default for a TLS handshake, and for a login.
+// serverHandshakeTimeout is a NATS server's default timeout for a TLS handshake, and for a login.
 const serverTimeouts = 2 * time.Second
 
-// isNoWebSocket reports whether an HTTP server did not switch to WebSocket. The client library
-// has no value for this error.
+// isUpgradeFailure reports whether an HTTP server did not switch to WebSocket. It matches the
+// text, because the client library has no sentinel for this error.
 func isNoWebSocket(err error) bool {
 	return strings.Contains(err.Error(), "invalid websocket connection")
 }
 
-// explain adds the likely cause and the remedy to the error of a try to connect. reached says
-// that the server accepted the connection.
+// explainConnectError adds the likely cause and its fix to the error of a connection attempt.
+// reachedServer is true if the TCP connection was established.
 func (l *Line) explain(err error, reached bool, took time.Duration) error {
 	certificate, invalid := errors.AsType[x509.CertificateInvalidError](err)
 	_, unknown := errors.AsType[x509.UnknownAuthorityError](err)
@@ -58,8 +58,8 @@ func (l *Line) TokenRejected() bool {
 	return r != nil && l.login.user != "" && (errors.Is(r.err, nats.ErrAuthorization) || errors.Is(r.err, errOtherKey))
 }
 
-// Expires returns when the credentials of NATS.Creds expire. It returns the zero time if they do
-// not, or if the file cannot be read.
+// Expires returns when the credentials of NATS.Creds expire. It returns the zero time if they never
+// expire, or if the file cannot be read.
 func (l *Line) Expires() time.Time {
 	if l.nats.Creds == "" {
 		return time.Time{}
@@ -68,7 +68,8 @@ func (l *Line) Expires() time.Time {
 	if err != nil {
 		return time.Time{}
 	}
-	token, _ := jwt.ParseDecoratedJWT(text) // an empty token fails below
+
+	token, _ := jwt.ParseDecoratedJWT(text) // After an error, decoding the empty token fails.
 	claims, err := jwt.DecodeUserClaims(token)
 	if err != nil || claims.Expires == 0 {
 		return time.Time{}

@@ -6,15 +6,15 @@ import (
 	"sync/atomic"
 )
 
-// serverLogger writes the server's log to slog. It is also the only way to
-// learn why a start failed, because Start returns no error: the reason goes to
-// Fatalf alone.
+// serverLogger writes the server's log to slog. It also keeps the reason for a failed start,
+// because Server.Start returns no error, and only calls Fatalf.
 type serverLogger struct {
 	log *slog.Logger
+
 	// onError is called after each error the server logs, to request a health check.
 	onError func()
 
-	fatal atomic.Pointer[string] // the first fatal message
+	fatal atomic.Pointer[string]
 }
 
 func (l *serverLogger) Noticef(format string, v ...any) { l.log.Debug(fmt.Sprintf(format, v...)) }

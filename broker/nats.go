@@ -66,22 +66,25 @@ var (
 
 const urlForms = "nats://host:port, tls://host:port or wss://host:port"
 
-// inboxPrefix begins the subjects on which the client with this NATS.Name gets responses.
+// inboxPrefix returns the prefix of the reply subjects for the client with this NATS.Name.
 func inboxPrefix(name string) string { return "_INBOX_" + name }
 
 func (n NATS) validate() error {
 	bad := func(field, value, want string) error {
 		return fmt.Errorf("%w: NATS.%s is %s, want %s", ErrInvalidOption, field, value, want)
 	}
+
 	switch {
 	case n.URL != "" && n.Listen != "":
-		return bad("Listen", fmt.Sprintf("%q", n.Listen), "nothing, because with NATS.URL there is no embedded server")
+		return bad("Listen", fmt.Sprintf("%q", n.Listen),
+			"nothing, because with NATS.URL there is no embedded server")
 	case n.Replicas < 1 || n.Replicas > 5:
 		return bad("Replicas", fmt.Sprint(n.Replicas), "1 to 5")
 	case n.Replicas > 1 && n.URL == "":
 		return bad("Replicas", fmt.Sprint(n.Replicas), "1, because the embedded server is alone")
 	case len(n.Subject) > 64 || !subjectForm.MatchString(n.Subject):
-		return bad("Subject", fmt.Sprintf("%q", n.Subject), "1 to 64 letters, digits, '-' and '_', tokens separated by dots")
+		return bad("Subject", fmt.Sprintf("%q", n.Subject),
+			"1 to 64 letters, digits, '-' and '_', tokens separated by dots")
 	case !tokenForm.MatchString(n.Token):
 		return bad("Token", "a secret", "printable ASCII without spaces")
 	case (n.Cert == "") != (n.Key == ""):
@@ -91,6 +94,7 @@ func (n NATS) validate() error {
 	case n.Creds != "" && n.URL == "":
 		return bad("Creds", "given", "nothing without NATS.URL")
 	}
+
 	if n.URL != "" {
 		if _, err := n.hosts(); err != nil {
 			return bad("URL", "not one", urlForms+", several separated by commas")
@@ -99,11 +103,12 @@ func (n NATS) validate() error {
 	return n.checkListen()
 }
 
-// checkListen refuses a listener that would let strangers read the log.
+// validateListener rejects a listener that would let unauthorized clients read the log.
 func (n NATS) checkListen() error {
 	if n.Listen == "" {
 		return nil
 	}
+
 	host, _, err := net.SplitHostPort(n.Listen)
 	switch {
 	case err != nil:
@@ -118,7 +123,7 @@ func (n NATS) checkListen() error {
 	return nil
 }
 
-// hosts are the host:ports of URL, for messages.
+// hosts returns the host:port of each server in n.URL. The result is safe to show in messages.
 func (n NATS) hosts() (hosts []string, err error) {
 	for _, s := range strings.Split(n.URL, ",") {
 		u, err := url.Parse(strings.TrimSpace(s))
@@ -130,7 +135,8 @@ func (n NATS) hosts() (hosts []string, err error) {
 	return hosts, nil
 }
 
-// exposesSecret reports whether a secret could travel to a server of URL in the clear.
+// exposesSecret reports whether n.URL would send a token or password to another machine without
+// TLS.
 func (n NATS) exposesSecret() bool {
 	for _, s := range strings.Split(n.URL, ",") {
 		u, err := url.Parse(strings.TrimSpace(s))
@@ -141,8 +147,8 @@ func (n NATS) exposesSecret() bool {
 	return false
 }
 
-// loopback reports whether only this machine can reach host. Names other than
-// localhost count as off loopback; the empty host is every interface.
+// isLoopback reports whether host is "localhost" or a loopback address. It resolves no names. The
+// empty host means every interface, and is not loopback.
 func loopback(host string) bool {
 	ip, err := netip.ParseAddr(host)
 	return strings.EqualFold(host, "localhost") || (err == nil && ip.Unmap().IsLoopback())
@@ -165,15 +171,19 @@ func (n NATS) connectOptions() (opts []nats.Option) {
 	if n.Cert != "" {
 		opts = append(opts, nats.ClientCert(n.Cert, n.Key))
 	}
-	if isWebSocket(n.URL) { // the other servers' own addresses bypass a reverse proxy
+
+	// The addresses that a cluster announces would bypass a reverse proxy.
+	if isWebSocket(n.URL) {
 		opts = append(opts, nats.IgnoreDiscoveredServers())
 	}
+
 	switch secret := n.Token != "" || strings.Contains(n.URL, "@"); {
 	case n.exposesSecret():
-		opts = append(opts, nats.Secure()) // a server without TLS is refused before it learns the secret
+		// Require TLS, so that the client disconnects from a plain server before sending the secret.
+		opts = append(opts, nats.Secure())
 	case secret && !strings.Contains(n.URL, "tls://"):
-		// All are on loopback. The others of their cluster, whose addresses they tell,
-		// may not be, and would get the secret without TLS.
+		// The configured servers are on loopback. But their cluster may announce servers on other
+		// machines, which would get the secret without TLS.
 		opts = append(opts, nats.IgnoreDiscoveredServers())
 	}
 	return opts

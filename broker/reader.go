@@ -10,41 +10,53 @@ import (
 )
 
 const (
-	// prefetch is how many messages a reader asks for in advance. Without payload they
-	// still take 5 kB each in the client library.
+	// prefetchMessages is how many messages a reader requests in advance. Even without its payload,
+	// each message takes 5 kB in the client library.
 	prefetch = 1024
-	// beat is how often the server says that it has no message; a reader ends after two
-	// times without a sign of life.
+
+	// heartbeatInterval is how often the server signals an idle reader. The reader fails after two
+	// missed heartbeats.
 	beat = 2 * time.Second
-	// forgotten is after how long without a request the server forgets a reader.
+
+	// inactiveThreshold is how long the server keeps an ephemeral consumer that sends no requests.
 	forgotten = 30 * time.Second
 )
 
-// reader reads the stream in order, through one consumer on the server. It is never repaired:
-// after its end the caller opens another one.
+// streamReader reads the stream in order through one NATS consumer. It does not recover from an
+// error, so the caller must then open a new reader.
 type reader struct {
 	messages chan jetstream.Msg
-	life     context.Context // ends with the reader; its cause says why
+	life     context.Context // It ends when the reader stops, and its cause says why.
 	end      context.CancelCauseFunc
 }
 
-// binding returns the consumer on the server that a reader pulls from.
+// bindFunc creates or looks up the NATS consumer that a reader pulls from.
 type binding func(ctx context.Context, js jetstream.JetStream) (jetstream.Consumer, error)
 
-// temporary creates a consumer without acknowledgements, which the server forgets after its
-// reader has ended. It replaces a consumer of the same name; an empty name is a random one.
+// bindEphemeral returns a bindFunc that creates an ephemeral consumer without acknowledgements. It
+// replaces any consumer of the same name. If name is empty, the consumer gets a random one.
 func (b *Broker) temporary(name string, from uint64, headersOnly bool) binding {
 	return func(ctx context.Context, js jetstream.JetStream) (jetstream.Consumer, error) {
-		return b.replaceConsumer(ctx, js, from, jetstream.ConsumerConfig{Name: name, HeadersOnly: headersOnly,
-			AckPolicy: jetstream.AckNonePolicy, InactiveThreshold: forgotten, MemoryStorage: true, Replicas: 1})
+		return b.replaceConsumer(ctx, js, from, jetstream.ConsumerConfig{
+			Name:              name,
+			HeadersOnly:       headersOnly,
+			AckPolicy:         jetstream.AckNonePolicy,
+			InactiveThreshold: forgotten,
+			MemoryStorage:     true,
+			Replicas:          1,
+		})
 	}
 }
 
-// replaceConsumer creates a consumer that begins at sequence from, 0 for the oldest message.
-func (b *Broker) replaceConsumer(ctx context.Context, js jetstream.JetStream, from uint64, c jetstream.ConsumerConfig) (jetstream.Consumer, error) {
+// replaceConsumer deletes the consumer named in config, and creates it again at startSeq. A
+// startSeq of 0 means the oldest message.
+func (b *Broker) replaceConsumer(
+	ctx context.Context, js jetstream.JetStream, from uint64, c jetstream.ConsumerConfig,
+) (jetstream.Consumer, error) {
 	if from > 0 {
 		c.DeliverPolicy, c.OptStartSeq = jetstream.DeliverByStartSequencePolicy, from
 	}
+
 	if c.Name != "" {
 		if err := js.DeleteConsumer(ctx, b.stream, c.Name); err != nil && !errors.Is(err, jetstream.ErrConsumerNotFound) {
 			return nil, err
@@ -53,17 +65,20 @@ func (b *Broker) replaceConsumer(ctx context.Context, js jetstream.JetStream, fr
 	return js.CreateConsumer(ctx, b.stream, c)
 }
 
-// read opens a reader that holds up to buffer messages for next.
+// openReader starts a reader that buffers up to bufferSize messages. The reader outlives ctx, and
+// stops when the server goes down.
 func (b *Broker) read(ctx context.Context, bind binding, buffer int, pull puller) (*reader, error) {
 	l, ctx, done, err := b.request(ctx, consumerName)
 	if err != nil {
 		return nil, err
 	}
 	defer done()
+
 	consumer, err := bind(ctx, l.js)
 	if err != nil {
 		return nil, readError(l.explainError(err))
 	}
+
 	life, err := b.up()
 	if err != nil {
 		return nil, err
@@ -80,11 +95,11 @@ func (b *Broker) read(ctx context.Context, bind binding, buffer int, pull puller
 // puller starts passing a consumer's messages to a reader, until the reader ends.
 type puller func(*reader, jetstream.Consumer) error
 
-// pullAhead sends the next request while messages of the last one are still arriving.
+// pullAhead returns a pullFunc that requests the next batch while the previous one still arrives.
 //
-// It is for large requests only. If all requested messages arrive before the client library's
-// goroutine has returned from sending the request, the library sends no further one, and the
-// reader ends after two missed heartbeats.
+// Use it only for large batches, because the client library has a race. If a whole batch arrives
+// before the library has returned from sending the request, it never requests another. The reader
+// then fails after two missed heartbeats.
 func pullAhead(options ...jetstream.PullConsumeOpt) puller {
 	return func(r *reader, c jetstream.Consumer) error {
 		consume, err := c.Consume(r.deliver, append(options, jetstream.ConsumeErrHandler(func(_ jetstream.ConsumeContext, err error) {
@@ -99,7 +114,8 @@ func pullAhead(options ...jetstream.PullConsumeOpt) puller {
 	}
 }
 
-// pullInTurn requests one buffer of messages, and the next one when that request has ended.
+// pullSequentially is a pullFunc that requests the next batch only after the previous one has
+// ended. Unlike pullAhead, it is safe for small batches.
 func pullInTurn(r *reader, c jetstream.Consumer) error {
 	go func() {
 		for r.life.Err() == nil {
@@ -125,7 +141,8 @@ func readError(err error) error {
 	return fmt.Errorf("read the stream: %w", err)
 }
 
-// deliver blocks while the buffer is full; the client library asks for no more meanwhile.
+// deliver adds a message to the buffer. It blocks while the buffer is full, which keeps the client
+// library from requesting more.
 func (r *reader) deliver(m jetstream.Msg) {
 	select {
 	case r.messages <- m:
@@ -133,7 +150,8 @@ func (r *reader) deliver(m jetstream.Msg) {
 	}
 }
 
-// next blocks until there is a message, and returns up to max of those that are there.
+// next waits for a message, and returns up to limit buffered messages. A reader that has stopped
+// returns its remaining messages before it returns its error.
 func (r *reader) next(ctx context.Context, max int) ([]jetstream.Msg, error) {
 	var out []jetstream.Msg
 	select {
@@ -146,13 +164,15 @@ func (r *reader) next(ctx context.Context, max int) ([]jetstream.Msg, error) {
 			return nil, context.Cause(r.life)
 		}
 	}
-	for len(out) < max && len(r.messages) > 0 { // only next receives
+
+	// These receives cannot block, because no other goroutine reads the channel.
+	for len(out) < max && len(r.messages) > 0 {
 		out = append(out, <-r.messages)
 	}
 	return out, nil
 }
 
-// sequence returns a message's place on the stream, and how many come after it.
+// sequenceOf returns a message's stream sequence, and the number of messages that follow it.
 func sequence(m jetstream.Msg) (seq, pending uint64) {
 	if meta, err := m.Metadata(); err == nil {
 		return meta.Sequence.Stream, meta.NumPending

@@ -13,8 +13,8 @@ import (
 	"outlog/relay"
 )
 
-// scanIdle is how long a scan waits for a message before it looks whether one is left to
-// come: the rest may have expired.
+// scanIdleTimeout is how long a scan waits for a message before it checks whether the remaining
+// messages have expired.
 const scanIdle = 10 * time.Second
 
 // Scan calls fn for each message of the stream in order, without the payload. Messages
@@ -41,14 +41,18 @@ func (b *Broker) Scan(ctx context.Context, fn func(seq uint64, m relay.Message) 
 // cluster the first request can arrive before all servers know the consumer.
 const scanRetries = 5
 
-// scan calls fn for the messages after seq, up to last.
-func (b *Broker) scan(ctx context.Context, seq, last uint64, retries int, fn func(uint64, relay.Message) error) error {
-	r, err := b.read(ctx, b.temporary("", seq+1, true), prefetch, pullAhead(jetstream.PullMaxMessages(4*prefetch), jetstream.PullHeartbeat(beat)))
+// scanRange calls fn for the messages after seq, up to and including lastSeq.
+func (b *Broker) scan(
+	ctx context.Context, seq, last uint64, retries int, fn func(uint64, relay.Message) error,
+) error {
+	r, err := b.read(ctx, b.temporary("", seq+1, true), prefetch,
+		pullAhead(jetstream.PullMaxMessages(4*prefetch), jetstream.PullHeartbeat(beat)))
 	if err != nil {
 		return fmt.Errorf("scan: %w", err)
 	}
 	defer r.end(ErrClosed)
-	pending := uint64(1)
+
+	pending := uint64(1) // Each message reports how many follow. Until then, assume that some do.
 	for seq < last {
 		wait, cancel := context.WithTimeout(ctx, scanIdle)
 		msgs, err := r.next(wait, prefetch)
@@ -71,6 +75,7 @@ func (b *Broker) scan(ctx context.Context, seq, last uint64, retries int, fn fun
 				return fmt.Errorf("scan: %w", err)
 			}
 		}
+
 		for _, m := range msgs {
 			if seq, pending = sequence(m); seq > last {
 				return nil
@@ -93,6 +98,7 @@ func (b *Broker) PublishRaw(ctx context.Context, subject string, header map[stri
 	if err != nil {
 		return err
 	}
+
 	b.writers.Add(1)
 	_, err = l.js.PublishMsg(ctx, &nats.Msg{Subject: subject, Header: header, Data: data})
 	return err

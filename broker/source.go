@@ -14,22 +14,24 @@ import (
 	"outlog/outbox"
 )
 
-// maxLag is by how many messages a source may lag. Beyond that it skips to its start sequence:
-// each message would only repeat that the log has new events, and cost as much as applying one.
+// maxLag is the backlog, in messages, above which a source skips ahead to its start sequence. Each
+// message only signals that the log has new events, but costs as much as applying an event.
 const maxLag = 16 * prefetch
 
-// A skip on the embedded server costs as much as a few deliveries. So hints from it are
-// fetched a few at a time, and skip to the end of each burst.
+// On the embedded server, skipping ahead costs only as much as a few deliveries. So Hints fetches
+// small batches there, and skips to the end of each burst.
 const (
 	fewHints = 8
-	burst    = 3 * fewHints // more than can be on their way, so a skip never goes back
+
+	// burstThreshold exceeds the number of messages in flight, so a skip never moves backwards.
+	burst = 3 * fewHints
 )
 
 // Durable is the name of the durable NATS consumer that a node uses on its embedded
 // server. Other clients are not allowed to use this name.
 const Durable = "consumers"
 
-// maxName bounds the name; the server allows 255 bytes.
+// maxConsumerNameBytes stays below the server's limit of 255 bytes.
 const maxName = 200
 
 // Source notifies consumers of new events on the stream. It keeps a pull request open, so
@@ -37,17 +39,17 @@ const maxName = 200
 type Source struct {
 	broker  *Broker
 	name    string
-	durable bool // the server keeps its place and awaits acknowledgements
+	durable bool // The server stores the cursor, and expects acknowledgements.
 	start   func(ctx context.Context) (uint64, error)
-	at      atomic.Uint64          // sequence that Fetch has come to
-	reader  atomic.Pointer[reader] // nil before the first Fetch
+	at      atomic.Uint64          // Fetch has delivered or skipped all messages up to here.
+	reader  atomic.Pointer[reader] // It is nil before the first Fetch.
 	closed  atomic.Bool
 
-	// Used by Fetch only:
-	skips   bool         // the next reader begins at the start sequence
-	skipped uint64       // sequence that the last skip of a burst went to
-	refused retry.Outage // by an external server
-	again   time.Time    // when to ask that server again
+	// Only Fetch uses the remaining fields.
+	skips   bool         // The next reader must begin at the start sequence.
+	skipped uint64       // See skipBurst.
+	refused retry.Outage // See backOff.
+	again   time.Time
 }
 
 var _ consumer.Source = (*Source)(nil)
@@ -85,7 +87,8 @@ func (b *Broker) Hints(startSeq func(ctx context.Context) (uint64, error)) *Sour
 // except for redeliveries. A delivery has only the position and the id of its event.
 // Delivery.LogID is "" if the message was not published by an outlog relay.
 //
-// Errors: ctx's error, ErrDown, ErrNoStream, ErrClosed, startSeq's error, and the client library's error.
+// Errors: ctx's error, ErrDown, ErrNoStream, ErrClosed, startSeq's error, and the client library's
+// error.
 func (s *Source) Fetch(ctx context.Context, max int) ([]consumer.Delivery, error) {
 	if max < 1 {
 		return nil, fmt.Errorf("%w: max is %d, want at least 1", ErrInvalidOption, max)
@@ -93,30 +96,38 @@ func (s *Source) Fetch(ctx context.Context, max int) ([]consumer.Delivery, error
 	if s.closed.Load() {
 		return nil, ErrClosed
 	}
+
 	if !s.hasUsableReader() {
 		if err := s.open(ctx); err != nil {
 			return nil, err
 		}
 		if !s.durable {
-			return nil, nil
+			return nil, nil // The empty result shows that the stream is available; see Hints.
 		}
 	}
+
 	r := s.reader.Load()
 	msgs, err := r.next(ctx, max)
 	if err != nil {
 		return nil, fmt.Errorf("consumer %s: %w", s.name, err)
 	}
+
 	out := make([]consumer.Delivery, len(msgs))
 	var pending uint64
 	for i, m := range msgs {
 		e := decode(m.Headers(), nil)
-		out[i] = consumer.Delivery{LogID: e.LogID, Record: outbox.Record{Position: e.Record.Position, EventID: e.Record.EventID}, Ack: func() error { return nil }}
+		out[i] = consumer.Delivery{
+			LogID:  e.LogID,
+			Record: outbox.Record{Position: e.Record.Position, EventID: e.Record.EventID},
+			Ack:    func() error { return nil },
+		}
 		if s.durable {
 			out[i].Ack = m.Ack
 		}
 		out[i].Seq, pending = sequence(m)
 	}
 	s.at.Store(out[len(out)-1].Seq)
+
 	if s.skipsBursts() {
 		s.skipBurst(ctx, pending)
 	} else if pending > maxLag {
@@ -128,49 +139,55 @@ func (s *Source) Fetch(ctx context.Context, max int) ([]consumer.Delivery, error
 	return out, nil
 }
 
-// skipsBursts reports whether the source gives hints from the embedded server.
+// skipsBursts reports whether the source was made by Hints, and reads from the embedded server.
 func (s *Source) skipsBursts() bool { return !s.durable && !s.broker.external() }
 
-// skipBurst makes the server go on at the last of the pending messages, if they are many.
-// After an error it delivers them all.
+// skipBurst moves the NATS consumer to the stream's last message if many messages are pending. It
+// ignores errors, because the server then simply delivers all of them.
 func (s *Source) skipBurst(ctx context.Context, pending uint64) {
 	at := s.at.Load()
 	if pending <= burst || at < s.skipped { // it was sent before the last skip
 		return
 	}
+
 	l, ctx, done, err := s.broker.request(ctx, consumerName)
 	if err != nil {
 		return
 	}
 	defer done()
-	// pending is too high for a reader that began after the stream's end, as after a power cut.
+
+	// Ask where the stream really ends. The pending count is too high if the reader began beyond
+	// the end, as it does after a power cut.
 	if info, err := s.broker.info(ctx, l); err == nil && info.State.LastSeq > at+burst {
 		s.skipped = info.State.LastSeq
 		_, _ = l.js.ResetConsumerToSequence(ctx, s.broker.stream, s.name, s.skipped)
 	}
 }
 
-// hasUsableReader reports whether Fetch goes on with its reader. A durable takes the messages that an
-// ended reader still holds: the next acknowledgement would cover them.
+// hasUsableReader reports whether Fetch can continue with the current reader.
 func (s *Source) hasUsableReader() bool {
 	r := s.reader.Load()
 	return r != nil && !s.skips && (r.life.Err() == nil || (s.durable && len(r.messages) > 0))
 }
 
-// open opens the next reader.
+// reopen replaces the source's reader. During a backoff it returns the previous error instead.
 func (s *Source) open(ctx context.Context) error {
 	if _, err := s.refused.Last(); time.Now().Before(s.again) {
 		return err
 	}
+
 	r, err := s.newReader(ctx)
 	if err != nil {
 		s.backOff(err)
 		return err
 	}
+
 	s.refused.End()
 	s.skips, s.skipped = false, 0
 	s.reader.Store(r)
-	if s.closed.Load() { // Close may have seen the reader before this one
+
+	// A concurrent Close may have stopped only the previous reader.
+	if s.closed.Load() {
 		r.end(ErrClosed)
 		return ErrClosed
 	}
@@ -183,23 +200,30 @@ func (s *Source) newReader(ctx context.Context) (*reader, error) {
 	case s.skipsBursts():
 		return s.broker.read(ctx, s.bindHints, fewHints, pullInTurn)
 	case s.durable:
-		return s.broker.read(ctx, s.bindDurable, prefetch, pullAhead(jetstream.PullMaxMessages(prefetch), jetstream.PullHeartbeat(beat)))
-	default: // the connection to an external server may be metered
-		return s.broker.read(ctx, s.bindHints, prefetch,
-			pullAhead(jetstream.PullMaxMessages(prefetch), jetstream.PullExpiry(10*time.Minute), jetstream.PullHeartbeat(30*time.Second)))
+		return s.broker.read(ctx, s.bindDurable, prefetch, pullAhead(
+			jetstream.PullMaxMessages(prefetch),
+			jetstream.PullHeartbeat(beat)))
+	default:
+		// The connection to an external server may be metered, so an idle reader sends little.
+		return s.broker.read(ctx, s.bindHints, prefetch, pullAhead(
+			jetstream.PullMaxMessages(prefetch),
+			jetstream.PullExpiry(10*time.Minute),
+			jetstream.PullHeartbeat(30*time.Second)))
 	}
 }
 
-// bindHints creates a temporary consumer that begins after the last delivery or later.
+// bindHints creates an ephemeral consumer. It begins at the start sequence or after the last
+// delivery, whichever is later.
 func (s *Source) bindHints(ctx context.Context, js jetstream.JetStream) (jetstream.Consumer, error) {
 	from, err := s.start(ctx)
 	if err != nil {
 		return nil, fmt.Errorf("start sequence: %w", err)
 	}
 	from = max(from, s.at.Load()+1)
+
 	name := s.name
 	if s.broker.external() {
-		name = "" // A copy of the database would read under the same name.
+		name = "" // Use a random name, because a copy of the database may read the same stream.
 
 		// A stream that an administrator has created again starts at sequence 1.
 		stream, err := js.Stream(ctx, s.broker.stream)
@@ -208,14 +232,24 @@ func (s *Source) bindHints(ctx context.Context, js jetstream.JetStream) (jetstre
 		}
 		from = min(from, stream.CachedInfo().State.LastSeq+1)
 	}
+
 	s.at.Store(from - 1)
 	return s.broker.temporary(name, from, true)(ctx, js)
 }
 
-// bindDurable returns the durable, and creates it if it is missing or has other settings.
+// bindDurable returns the durable consumer. It recreates the consumer at the start sequence if the
+// consumer is missing, has other settings, or must skip a backlog.
 func (s *Source) bindDurable(ctx context.Context, js jetstream.JetStream) (jetstream.Consumer, error) {
-	want := jetstream.ConsumerConfig{Name: s.name, Durable: s.name, HeadersOnly: true, AckPolicy: jetstream.AckAllPolicy,
-		AckWait: s.broker.opts.AckWait, MaxDeliver: -1, MaxAckPending: maxLag}
+	want := jetstream.ConsumerConfig{
+		Name:          s.name,
+		Durable:       s.name,
+		HeadersOnly:   true,
+		AckPolicy:     jetstream.AckAllPolicy,
+		AckWait:       s.broker.opts.AckWait,
+		MaxDeliver:    -1,
+		MaxAckPending: maxLag,
+	}
+
 	c, err := js.Consumer(ctx, s.broker.stream, s.name)
 	if err != nil && !errors.Is(err, jetstream.ErrConsumerNotFound) {
 		return c, err
@@ -223,6 +257,7 @@ func (s *Source) bindDurable(ctx context.Context, js jetstream.JetStream) (jetst
 	if err == nil && !s.skips && deliversAlike(c.CachedInfo().Config, want) {
 		return c, nil
 	}
+
 	from, err := s.start(ctx)
 	if err != nil {
 		return nil, fmt.Errorf("start sequence: %w", err)
@@ -230,15 +265,16 @@ func (s *Source) bindDurable(ctx context.Context, js jetstream.JetStream) (jetst
 	return s.broker.replaceConsumer(ctx, js, from, want)
 }
 
-// deliversAlike reports whether an existing durable delivers every message as want would.
+// isCompatibleConsumer reports whether an existing consumer delivers every message, and does so
+// with the wanted settings.
 func deliversAlike(have, want jetstream.ConsumerConfig) bool {
 	return have.AckPolicy == want.AckPolicy && have.AckWait == want.AckWait && have.MaxDeliver == want.MaxDeliver &&
 		have.MaxAckPending == want.MaxAckPending && have.HeadersOnly && have.PauseUntil == nil &&
 		have.FilterSubject == "" && len(have.FilterSubjects) == 0
 }
 
-// backOff keeps a consumer that tries again each second from asking an external server as
-// often: the connection may be metered.
+// backOff delays the next attempt to open a reader for hints from an external server. The consumer
+// calls Fetch again every second, and the connection may be metered.
 func (s *Source) backOff(err error) {
 	if !s.durable && s.broker.external() && !errors.Is(err, ErrDown) {
 		s.refused.Fail(err)
@@ -261,16 +297,20 @@ func (s *Source) Drained(ctx context.Context) error {
 	}
 }
 
+// isDrained does one check for Drained. For a durable source whose stream is missing, it returns
+// true together with ErrNoStream.
 func (s *Source) drained(ctx context.Context) (bool, error) {
 	if !s.durable {
 		tail, err := s.broker.Tail(ctx)
 		return err == nil && (tail.Msgs == 0 || s.at.Load() >= tail.LastSeq), err
 	}
+
 	l, ctx, done, err := s.broker.request(ctx, consumerName)
 	if err != nil {
 		return false, err
 	}
 	defer done()
+
 	c, err := l.js.Consumer(ctx, s.broker.stream, s.name)
 	if err != nil {
 		return errors.Is(err, jetstream.ErrStreamNotFound), readError(err)

@@ -8,23 +8,24 @@ import (
 	"path/filepath"
 )
 
-// storeDir is the broker's store directory. Its content is a copy of the log, so it is thrown
-// away at the first doubt.
+// storeDir is the path of the embedded server's store. The store is only a copy of the log, so it
+// is discarded whenever it may be damaged.
 type storeDir string
 
-// marker is the file that says a start has begun and not succeeded. It lives in
-// the store directory, so that moving the directory away moves it too.
+// markerPath returns the path of the start marker, a file that exists from the beginning of a start
+// until it has succeeded. The marker is inside the store, so a quarantine moves it too.
 func (d storeDir) marker() string { return filepath.Join(string(d), "starting") }
 
-// quarantined is where a store goes that a start did not survive.
+// quarantinePath returns the path to which a suspect store is moved.
 func (d storeDir) quarantined() string { return filepath.Clean(string(d)) + ".bad" }
 
-// prepare makes the directory ready for a start of the server, and returns
-// whether the one that was there has been put into quarantine.
+// prepare makes the directory ready for a start of the server. If an earlier start has left its
+// marker, prepare quarantines the store first. wasQuarantined may be true even after an error.
 func (d storeDir) prepare() (moved bool, err error) {
 	if err := d.make(); err != nil {
 		return false, asStoreDirError(err)
 	}
+
 	if _, err = os.Stat(d.marker()); err == nil {
 		moved, err = d.quarantine()
 	} else if errors.Is(err, fs.ErrNotExist) {
@@ -54,8 +55,8 @@ func (d storeDir) make() error {
 	return os.Chmod(string(d), 0o700)
 }
 
-// mark writes the marker. It reaches the disk before the server reads a byte of
-// the store: a start that brings the machine down must be seen too.
+// writeMarker creates the start marker. It syncs the file, so that the marker survives even a
+// start that brings the whole machine down.
 func (d storeDir) mark() error {
 	f, err := os.OpenFile(d.marker(), os.O_CREATE|os.O_WRONLY, 0o600)
 	if err != nil {
@@ -66,13 +67,14 @@ func (d storeDir) mark() error {
 
 func (d storeDir) unmark() error { return asStoreDirError(os.RemoveAll(d.marker())) }
 
-// quarantine moves the store beside itself and makes an empty one. Only the latest quarantined
-// store is kept. A store that holds nothing is left where it is, or a second death during a
-// start would replace the evidence by an empty directory.
+// quarantine moves the store to quarantinePath, where it replaces any earlier one, and creates an
+// empty store. A store without streams is not moved. Otherwise a second crash during a start would
+// replace the evidence with an empty directory.
 func (d storeDir) quarantine() (moved bool, err error) {
 	if streams, _ := fs.Glob(os.DirFS(string(d)), "jetstream/*/streams/*"); len(streams) == 0 {
 		return false, nil
 	}
+
 	if err := os.RemoveAll(d.quarantined()); err != nil {
 		return false, fmt.Errorf("remove the older quarantine: %w", err)
 	}
@@ -82,11 +84,12 @@ func (d storeDir) quarantine() (moved bool, err error) {
 	return true, d.make()
 }
 
-// removeIndexes removes the server's summary of each stream. The server reads the messages
-// themselves then, which costs a moment and cannot hang: a damaged message with an intact
-// index can make it fill a hole of 2^60 sequences.
+// removeIndexes removes each stream's index, so that the server scans the messages instead. That
+// takes a moment, but cannot hang. With an intact index, a damaged message can make the server try
+// to fill a gap of 2^60 sequences.
 func (d storeDir) removeIndexes() error {
-	found, _ := fs.Glob(os.DirFS(string(d)), "jetstream/*/streams/*/msgs/index.db") // fails for a bad pattern only
+	// Glob fails only if the pattern is malformed.
+	found, _ := fs.Glob(os.DirFS(string(d)), "jetstream/*/streams/*/msgs/index.db")
 	for _, name := range found {
 		if err := os.RemoveAll(filepath.Join(string(d), name)); err != nil {
 			return err
@@ -95,12 +98,12 @@ func (d storeDir) removeIndexes() error {
 	return nil
 }
 
-// messages is the directory that holds a stream's messages.
+// messagesPath returns the directory that holds a stream's messages.
 func (d storeDir) messages(stream string) string {
 	return filepath.Join(string(d), "jetstream", "$G", "streams", stream, "msgs")
 }
 
-// hasStream reports whether a stream may have a directory.
+// hasStream reports whether a stream has a directory. If that cannot be checked, it returns true.
 func (d storeDir) hasStream(stream string) bool {
 	_, err := os.Stat(filepath.Dir(d.messages(stream)))
 	return !errors.Is(err, fs.ErrNotExist)

@@ -35,7 +35,9 @@ const (
 // ownsLimit reports whether outlog may change the stream's size limit.
 func (b *Broker) ownsLimit(config jetstream.StreamConfig) bool {
 	ownLimit, isRecorded := config.Metadata[ownLimitKey]
-	if last := b.lastOwnLimit.Load(); !isRecorded && last != 0 { // An administrator has replaced the metadata.
+
+	// If the broker has recorded a limit that is now gone, an administrator replaced the metadata.
+	if last := b.lastOwnLimit.Load(); !isRecorded && last != 0 {
 		return b.explicit.maxBytes || config.MaxBytes == last
 	}
 
@@ -52,6 +54,7 @@ func (b *Broker) rememberLimit(config jetstream.StreamConfig) {
 	b.lastOwnLimit.Store(ownLimit)
 }
 
+// recordLimit notes in config's metadata whether outlog has set the size limit, for ownsLimit.
 func recordLimit(config *jetstream.StreamConfig, isOwn bool) {
 	ownLimit := "none"
 	if isOwn {
@@ -87,8 +90,8 @@ func (b *Broker) createSmall(ctx context.Context, l *link, config jetstream.Stre
 	}
 }
 
-// reserve returns how many of the leading messages fit into the stream, which is at least one
-// unless it fails. It raises the stream's size limit if necessary.
+// reserve returns how many of the leading messages fit into the stream, and raises the stream's
+// size limit if necessary. It returns an error if not even the first message fits.
 func (p *publisher) reserve(ctx context.Context, msgs []relay.Message) (count int, err error) {
 	if !p.broker.external() {
 		return len(msgs), nil
@@ -126,6 +129,7 @@ func (b *Broker) grow(ctx context.Context, required, wanted int64) (free int64, 
 		return 0, l.explainError(err)
 	}
 
+	// Try to double the limit, and take smaller steps if the account lacks the space.
 	step := max(stream.Config.MaxBytes, wanted)
 	for b.freeBytes(stream) < wanted {
 		larger := stream.Config
@@ -190,5 +194,6 @@ func isOutOfSpace(err error) bool {
 
 func streamFullError(cause error) error {
 	return fmt.Errorf("%w: %w; events wait in the log until you give the NATS account more storage, "+
-		"or lower the stream's max_bytes by at least a tenth, so that it drops its oldest messages", private.ErrStreamFull, cause)
+		"or lower the stream's max_bytes by at least a tenth, so that it drops its oldest messages",
+		private.ErrStreamFull, cause)
 }

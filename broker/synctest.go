@@ -6,11 +6,11 @@ import (
 	"outlog/internal/base/platform"
 )
 
-// startServerClock starts the server library's clock, one goroutine per process that
-// ticks on a channel of its own, where a testing/synctest bubble needs it:
-// outside. Started inside by the first server, it would keep the bubble's time
-// from ever moving. Elsewhere it does nothing. The function it returns lets the
-// clock go.
+// startServerClock starts the NATS server's clock outside the current testing/synctest bubble, and
+// returns a function that releases the clock. Without a bubble it does nothing.
+//
+// The clock is one goroutine for the whole process. If the first server started it inside a bubble,
+// the bubble's time would never advance.
 func startServerClock() func() {
 	if !platform.InBubble() {
 		return func() {}

@@ -21,8 +21,8 @@ const tapMessages, tapBytes = 512, 8 << 20
 // log.
 type Tap struct {
 	broker *Broker
-	look   relay.Publisher // to look at the stream
-	reader *reader         // nil: the next Fetch opens one
+	look   relay.Publisher // The Tap calls only Tail and Get.
+	reader *reader         // If it is nil, the next Fetch opens a reader.
 }
 
 var _ mirror.Source = (*Tap)(nil)
@@ -42,8 +42,9 @@ func (t *Tap) Fetch(ctx context.Context, place outbox.Place, max int) ([]mirror.
 		if err := t.open(ctx, place); err != nil {
 			return nil, fmt.Errorf("open tap: %w", err)
 		}
-		return nil, nil // the stream answers, whether it has new messages or not
+		return nil, nil // The empty result shows that the stream is available.
 	}
+
 	msgs, err := t.reader.next(ctx, max)
 	if err != nil {
 		if ctx.Err() == nil {
@@ -51,6 +52,7 @@ func (t *Tap) Fetch(ctx context.Context, place outbox.Place, max int) ([]mirror.
 		}
 		return nil, fmt.Errorf("tap: %w", err)
 	}
+
 	out := make([]mirror.Message, len(msgs))
 	for i, m := range msgs {
 		e := decode(m.Headers(), m.Data())
@@ -83,20 +85,22 @@ func (t *Tap) Last(ctx context.Context) (mirror.Message, error) {
 	if !tail.Exists {
 		return mirror.Message{}, ErrNoStream
 	}
+
 	m, err := t.look.Get(ctx, tail.LastSeq)
-	if errors.Is(err, relay.ErrNoMessage) { // expired
+	if errors.Is(err, relay.ErrNoMessage) { // The message has expired.
 		err = nil
 	}
 	return mirror.Message{LogID: m.LogID, Seq: tail.LastSeq, Prev: m.Prev, Record: m.Record}, err
 }
 
-// open begins after place if the stream holds its message, or, for a place without an
-// event, has come as far; otherwise with the oldest message.
+// open starts a reader after the cursor. If the cursor does not match the stream, the reader starts
+// at the oldest message.
 func (t *Tap) open(ctx context.Context, place outbox.Place) error {
 	l, err := t.broker.link(consumerName)
 	if err != nil {
 		return err
 	}
+
 	var there bool
 	if place.EventID == "" {
 		tail, e := t.look.Tail(ctx)

@@ -12,31 +12,32 @@ import (
 	"outlog/internal/base/retry"
 )
 
-// suspicion is a reason for an immediate health check.
+// checkRequest asks for an immediate health check.
 type suspicion struct {
 	reason string
-	// strike says that the server left publishes unanswered. A healthy server that does it
-	// twice in a row is started again too: a damaged message can keep it busy for ever while
-	// it passes health checks.
+
+	// isStall is true if a publish timed out, or the stream could not be recreated. See maxStalls.
 	strike bool
 }
 
-// suspect asks for a health check. It never blocks; one request may stand for
-// several.
+// requestHealthCheck never blocks. If a request is already pending, one check serves both.
 func (b *Broker) suspect(s suspicion) {
 	if s.strike {
 		b.strikes.Add(1)
 	}
+
 	select {
 	case b.suspects <- s:
 	default:
 	}
 }
 
-// cleared says that the server acknowledged a publish.
+// recordPublishAck records that the server has acknowledged a publish. If the broker was idle,
+// health checks return to their normal interval.
 func (b *Broker) cleared() {
 	b.strikes.Store(0)
 	b.progressed.Store(true)
+
 	if b.idle.Swap(false) {
 		select {
 		case b.roused <- struct{}{}:
@@ -45,10 +46,12 @@ func (b *Broker) cleared() {
 	}
 }
 
-// watch returns why the server must be started again, or nil when ctx ends.
+// monitor calls check at regular intervals and on request. It returns an error when a check fails
+// or the server keeps stalling, and nil when ctx ends.
 func (b *Broker) watch(ctx context.Context, check func(context.Context) error) error {
 	tick := time.NewTimer(b.opts.HealthInterval)
 	defer tick.Stop()
+
 	for {
 		var why suspicion
 		select {
@@ -59,12 +62,13 @@ func (b *Broker) watch(ctx context.Context, check func(context.Context) error) e
 			continue
 		case <-tick.C:
 			pause := b.opts.HealthInterval
-			if b.idle.Swap(true) {
+			if b.idle.Swap(true) { // No publish has cleared the flag since the last tick.
 				pause *= idleIntervals
 			}
 			tick.Reset(pause)
 		case why = <-b.suspects:
 		}
+
 		if err := check(ctx); err != nil {
 			return err
 		}
@@ -74,27 +78,30 @@ func (b *Broker) watch(ctx context.Context, check func(context.Context) error) e
 	}
 }
 
+// maxStalls is the number of stalls in a row after which the server is restarted, even if it looks
+// healthy. A damaged message can keep the server busy forever while it passes its health checks.
 const maxStrikes = 2
 
-// idleIntervals is how many intervals pass between two health checks of a server to which no
-// relay publishes. After the next publish, a check follows within one interval.
+// idleSlowdown multiplies the time between health checks while nothing is published. After the
+// next publish, a check follows within one normal interval.
 const idleIntervals = 5
 
-// health checks a running server.
+// healthChecker checks one run of the embedded server.
 type health struct {
 	b      *Broker
 	server *server.Server
 	logger *serverLogger
 	dir    os.FileInfo
-	// known are complaints that were there right after the start, about streams
-	// that could not be recovered. A restart does not cure them, the relay's
-	// rebuild does.
+
+	// initialErrors are the errors that the server reported right after its start, for streams
+	// that it could not recover. They are ignored, because only the relay's rebuild fixes them.
 	known map[string]bool
 }
 
 func newHealth(b *Broker, s *server.Server, logger *serverLogger) *health {
 	h := &health{b: b, server: s, logger: logger, known: map[string]bool{}}
 	h.dir, _ = os.Stat(string(b.dir))
+
 	for _, c := range h.complaints() {
 		h.known[c] = true
 		b.log.Warn("the server cannot read a stream; it will be rebuilt from the log", "reason", c)
@@ -111,13 +118,15 @@ func (h *health) check(ctx context.Context) error {
 	return h.checkWithTimeout(ctx)
 }
 
-// checkWithTimeout runs one check, within StopTimeout.
+// checkWithTimeout runs one check while it holds rebuildLock. A check that takes longer than
+// StopTimeout fails.
 func (h *health) checkWithTimeout(ctx context.Context) error {
 	select {
 	case h.b.rebuild <- struct{}{}:
 	case <-ctx.Done():
 		return nil
 	}
+
 	var err error
 	if !within(h.b.opts.StopTimeout, func() { err = h.once(); <-h.b.rebuild }) {
 		return fmt.Errorf("the health check hangs")
@@ -132,6 +141,7 @@ func (h *health) once() error {
 	if !h.server.Running() {
 		return fmt.Errorf("the server has stopped")
 	}
+
 	for _, c := range h.complaints() {
 		if !h.known[c] {
 			return fmt.Errorf("unhealthy: %s", c)
@@ -140,19 +150,20 @@ func (h *health) once() error {
 	return h.files()
 }
 
+// serverErrors returns the errors that the server's own health endpoint reports.
 func (h *health) complaints() []string {
 	var found []string
 	for _, e := range h.server.Healthz(&server.HealthzOptions{Details: true}).Errors {
 		if strings.HasPrefix(e.Stream, ".") {
-			continue // a deleted stream whose files are still being removed
+			continue // The stream is deleted, and the server is still removing its files.
 		}
 		found = append(found, e.Error)
 	}
 	return found
 }
 
-// files notices a store that was deleted under the server. The server itself
-// does not: it goes on acknowledging into files without a name.
+// checkFiles detects a store that was deleted or replaced while the server runs. The server does
+// not notice that, and keeps acknowledging messages that it writes to unlinked files.
 func (h *health) files() error {
 	now, err := os.Stat(string(h.b.dir))
 	if err != nil {
@@ -161,6 +172,7 @@ func (h *health) files() error {
 	if !os.SameFile(h.dir, now) {
 		return fmt.Errorf("the store directory %s has been replaced", h.b.dir)
 	}
+
 	if !h.b.expected.Load() {
 		return nil
 	}

@@ -21,8 +21,8 @@ const (
 	maxExchangeTime = 3 * time.Hour
 )
 
-// socket is the current TCP connection of a link. The watchdog uses it directly, because the
-// client library holds its lock while a write is blocked.
+// socket is the current TCP connection below a NATS connection. The watchdog uses it directly,
+// because the client library holds its lock while a write is blocked.
 type socket struct {
 	conn  atomic.Pointer[countingConn]
 	reads atomic.Int64
@@ -44,7 +44,7 @@ func (c *countingConn) Read(p []byte) (int, error) {
 	return n, err
 }
 
-// track returns a dialer whose latest connection is the socket's.
+// track wraps dial, so that s always refers to the latest connection and counts its reads.
 func (s *socket) track(dial dialer) dialer {
 	return func(network, address string) (net.Conn, error) {
 		conn, err := dial(network, address)
