@@ -166,9 +166,14 @@ func (r *headerReader) number(name string, least int64) (n int64) {
 	if v := r.header[name]; len(v) > 0 {
 		var err error
 		n, err = strconv.ParseInt(v[0], 10, 64)
-		r.damaged = r.damaged || err != nil
+		if err != nil {
+			r.damaged = true
+		}
 	}
-	r.damaged = r.damaged || n < least
+
+	if n < least {
+		r.damaged = true
+	}
 	return n
 }
 
@@ -176,9 +181,14 @@ func (r *headerReader) number(name string, least int64) (n int64) {
 func (r *headerReader) time() time.Time {
 	if v := r.header[hdrTime]; len(v) > 0 {
 		t, err := time.Parse(timeLayout, v[0])
-		r.damaged = r.damaged || err != nil
+		if err != nil {
+			r.damaged = true
+		}
 		return t.UTC()
 	}
-	r.damaged = r.damaged || len(r.header[hdrCreatedAt]) == 0
+
+	if len(r.header[hdrCreatedAt]) == 0 {
+		r.damaged = true
+	}
 	return time.UnixMicro(r.number(hdrCreatedAt, math.MinInt64)).UTC()
 }

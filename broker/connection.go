@@ -34,7 +34,7 @@ func (l *link) explainError(err error) error {
 // withHint adds advice to those errors of the client library that a wrong setting can cause.
 func withRemedy(err error) error {
 	if _, ok := errors.AsType[x509.UnknownAuthorityError](err); ok {
-		return fmt.Errorf("%w; name the authority's certificate with --nats-ca, ca in outlog.yaml, or NATS.CA", err)
+		return fmt.Errorf("%w; set the CA certificate with --nats-ca, ca in outlog.yaml, or NATS.CA", err)
 	}
 	if errors.Is(err, context.Canceled) {
 		return fmt.Errorf("no response from the server: %w", err)
@@ -80,7 +80,8 @@ func externalDialer(ctx context.Context, limit time.Duration) dialer {
 
 // closeWithContext returns a connection that is closed when ctx ends.
 func closeWithContext(ctx context.Context, conn net.Conn) net.Conn {
-	return &contextConn{conn, context.AfterFunc(ctx, func() { _ = conn.Close() })}
+	stop := context.AfterFunc(ctx, func() { _ = conn.Close() })
+	return &contextConn{Conn: conn, forget: stop}
 }
 
 // contextConn is the result of closeWithContext. Its Close also unregisters the context's
@@ -101,15 +102,19 @@ const inFlight = 8192
 
 // openConnection connects to the server. The name is relayConnName or consumerConnName.
 func (b *Broker) newLink(name string) (*link, error) {
-	url, opts := "nats://outlog.invalid", b.inProcessOptions
-	// The broker wakes a connection as soon as the embedded server is back.
-	ping, wait := 10*time.Second, 100*time.Millisecond
-	dial, publishTimeout := b.dial, b.opts.PublishTimeout
+	url := "nats://outlog.invalid" // dialEmbedded ignores the address.
+	opts := b.inProcessOptions
+	dial := b.dial
+	publishTimeout := b.opts.PublishTimeout
+	ping := 10 * time.Second
+	wait := 100 * time.Millisecond // awaitReconnect cuts this wait short.
 	if b.external() {
+		url = b.opts.NATS.URL
+		opts = b.opts.NATS.connectOptions
 		dial = b.sockets[name].track(dial)
 		publishTimeout = 0 // See watchExchange.
-		url, opts = b.opts.NATS.URL, b.opts.NATS.connectOptions
-		ping, wait = nats.DefaultPingInterval, b.opts.BackoffMax
+		ping = nats.DefaultPingInterval
+		wait = b.opts.BackoffMax
 	}
 
 	refused, refuse := context.WithCancelCause(context.Background())
@@ -148,12 +153,15 @@ func (b *Broker) newLink(name string) (*link, error) {
 		conn.Close()
 		return nil, err
 	}
-	return &link{conn, js, b.sockets[name], refused}, nil
+	return &link{conn: conn, js: js, socket: b.sockets[name], refused: refused}, nil
 }
 
 // The relay and the consumers each have a connection, because sharing one would lower throughput
 // by a third. The server shows these names in its monitoring.
-const relayName, consumerName = "outlog relay", "outlog consumers"
+const (
+	relayName    = "outlog relay"
+	consumerName = "outlog consumers"
+)
 
 // connect opens both connections if necessary, and waits until the server responds on each.
 func (b *Broker) connect(ctx context.Context) error {
@@ -212,7 +220,8 @@ func (b *Broker) link(name string) (*link, error) {
 // not restore it when the permission is granted later.
 func (b *Broker) relink(name string) (*link, error) {
 	old := b.links[name]
-	if old != nil && !old.conn.IsClosed() && old.refused.Err() == nil {
+	isUsable := old != nil && !old.conn.IsClosed() && old.refused.Err() == nil
+	if isUsable {
 		return old, nil
 	}
 
@@ -242,10 +251,12 @@ func (l *link) awaitReconnect(ctx context.Context) error {
 			if err := l.conn.ForceReconnect(); err != nil {
 				return err
 			}
-		// Conn.FlushTimeout takes its timer from a pool of the process, which a
-		// testing/synctest bubble must not share.
-		case l.conn.FlushWithContext(ctx) == nil:
-			return nil
+		default:
+			// Conn.FlushTimeout would use a global timer pool, which a testing/synctest bubble must
+			// not share.
+			if err := l.conn.FlushWithContext(ctx); err == nil {
+				return nil
+			}
 		}
 
 		select {
@@ -280,6 +291,12 @@ func (b *Broker) request(
 	}
 
 	req, cancel := b.limitRequest(ctx, l)
-	down, refused := context.AfterFunc(life, cancel), context.AfterFunc(l.refused, cancel)
-	return l, req, func() { cancel(); down(); refused() }, nil
+	stopWatchingServer := context.AfterFunc(life, cancel)
+	stopWatchingDenial := context.AfterFunc(l.refused, cancel)
+	done = func() {
+		cancel()
+		stopWatchingServer()
+		stopWatchingDenial()
+	}
+	return l, req, done, nil
 }

@@ -27,7 +27,7 @@ var (
 	// directory aside.
 	ErrStuck = errors.New("the embedded server hangs")
 	// ErrRunning is returned by Run when the broker is already running.
-	ErrRunning = errors.New("the broker runs already")
+	ErrRunning = errors.New("the broker is already running")
 	// ErrClosed is returned by a Source after its Close.
 	ErrClosed = errors.New("the source is closed")
 )

@@ -82,5 +82,6 @@ func token(s string, limit int) string {
 	}
 
 	sum := sha256.Sum256([]byte(s))
-	return t[:limit-33] + "~" + hex.EncodeToString(sum[:16])
+	suffix := "~" + hex.EncodeToString(sum[:16])
+	return t[:limit-len(suffix)] + suffix
 }

@@ -9,12 +9,12 @@ import (
 // nil when ctx ends. The client library reconnects automatically to any server of the cluster,
 // and Run calls runExternal again to find out whether it has succeeded.
 func (b *Broker) useExternal(ctx context.Context) error {
-	err := b.connect(ctx)
-	if err == nil {
-		b.setUp()
-		err = b.watch(ctx, b.connected)
+	if err := b.connect(ctx); err != nil {
+		return fmt.Errorf("NATS server %s: %w", b.Server(), err)
 	}
-	if err != nil {
+
+	b.setUp()
+	if err := b.watch(ctx, b.connected); err != nil {
 		return fmt.Errorf("NATS server %s: %w", b.Server(), err)
 	}
 	return nil

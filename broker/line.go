@@ -51,8 +51,9 @@ type login struct{ user, secret, pin string }
 // rejection records that a reachable server has rejected the Line, for example because a
 // permission is missing. Ask then backs off, because each handshake costs some kilobytes.
 type refusal struct {
-	since, until time.Time // first refusal in a row; Ask connects again after until
-	err          error
+	since time.Time // It is the time of the first rejection in a row.
+	until time.Time
+	err   error
 }
 
 const longestRefusal = 10 * time.Minute
@@ -99,7 +100,9 @@ const (
 //
 // For packages internal/service/run and node of this module.
 func NewLine(n NATS, name string, logger *slog.Logger) (*Line, error) {
-	n.Replicas, n.Subject = cmp.Or(n.Replicas, 1), cmp.Or(n.Subject, "outlog")
+	n.Replicas = cmp.Or(n.Replicas, 1)
+	n.Subject = cmp.Or(n.Subject, "outlog")
+
 	if n.URL == "" {
 		return nil, fmt.Errorf("%w: NATS.URL is empty, want %s", ErrInvalidOption, urlForms)
 	}
@@ -114,7 +117,9 @@ func NewLine(n NATS, name string, logger *slog.Logger) (*Line, error) {
 //
 // pin is an optional fingerprint of the hub's key; see Pin. If pin is set, the Line
 // accepts only that key, and ignores the certificate's issuer, names and dates.
-func (l *Line) LogIn(secret, pin string) { l.login = login{l.nats.Name, secret, pin} }
+func (l *Line) LogIn(secret, pin string) {
+	l.login = login{user: l.nats.Name, secret: secret, pin: pin}
+}
 
 // Close closes the connection. The Line reconnects if it is used again.
 func (l *Line) Close() {
@@ -151,7 +156,8 @@ func (l *Line) connect(ctx context.Context) (*lineConn, error) {
 	urls := strings.Split(l.nats.URL, ",")
 	rand.Shuffle(len(urls), func(i, j int) { urls[i], urls[j] = urls[j], urls[i] })
 	if l.contact != nil {
-		urls = append(slices.DeleteFunc(urls, func(u string) bool { return u == l.contact.url }), l.contact.url)
+		urls = slices.DeleteFunc(urls, func(u string) bool { return u == l.contact.url })
+		urls = append(urls, l.contact.url)
 	}
 
 	var refused, failed error
@@ -179,29 +185,37 @@ func (l *Line) connect(ctx context.Context) (*lineConn, error) {
 
 // openSession connects to one server. After a failure, rejected tells a server that turned the
 // connection down from one that could not be reached.
-func (l *Line) open(ctx context.Context, address string) (_ *lineConn, reached bool, err error) {
-	c := &lineConn{url: address} // not the named result: callbacks use it after a failure has returned nil
+func (l *Line) open(ctx context.Context, address string) (_ *lineConn, rejected bool, err error) {
+	// This must not be the named result, because callbacks use it after a failure has returned nil.
+	c := &lineConn{url: address}
 	c.over, c.end = context.WithCancelCause(context.Background())
 
-	// The client library does not limit a TLS handshake, and knows no context.
-	limited, cancel := context.WithTimeoutCause(ctx, connectTimeout, fmt.Errorf("the server did not complete the connection within %v", connectTimeout))
+	// The client library accepts no context, and has no timeout for the TLS handshake. So the
+	// timeout cancels the session, which closes the socket.
+	timeoutErr := fmt.Errorf("the server did not complete the connection within %v", connectTimeout)
+	limited, cancel := context.WithTimeoutCause(ctx, connectTimeout, timeoutErr)
 	defer cancel()
 	keep := context.AfterFunc(limited, func() { c.end(context.Cause(limited)) })
 
-	begun := time.Now()
+	var reached bool
 	var dialErr error
-	c.conn, err = nats.Connect(address, append(l.options(c),
-		nats.SetCustomDialer(dialer(func(_, host string) (conn net.Conn, err error) {
-			conn, err = l.dial(c.over, host, isWebSocket(address))
-			reached = reached || err == nil
-			dialErr = err
-			return conn, err
-		})))...)
-	if errors.Is(err, nats.ErrNoServers) && dialErr != nil { // the client library hides a refused connection
-		err = fmt.Errorf("%w: %w", err, dialErr)
+	dial := func(_, host string) (net.Conn, error) {
+		conn, err := l.dial(c.over, host, isWebSocket(address))
+		dialErr = err
+		if err == nil {
+			reached = true
+		}
+		return conn, err
 	}
-	if !keep() {
-		err, reached = context.Cause(limited), false
+
+	begun := time.Now()
+	c.conn, err = nats.Connect(address, append(l.options(c), nats.SetCustomDialer(dialer(dial)))...)
+	if errors.Is(err, nats.ErrNoServers) && dialErr != nil {
+		err = fmt.Errorf("%w: %w", err, dialErr) // The client library hides "connection refused".
+	}
+	if timedOut := !keep(); timedOut {
+		err = context.Cause(limited)
+		reached = false
 	}
 
 	if c.conn != nil {
@@ -209,7 +223,9 @@ func (l *Line) open(ctx context.Context, address string) (_ *lineConn, reached b
 	}
 	if err != nil {
 		c.end(err)
-		return nil, reached && !isNoWebSocket(err), l.explain(err, reached, time.Since(begun))
+		// A failed WebSocket upgrade may come from a reverse proxy whose server is down.
+		rejected = reached && !isNoWebSocket(err)
+		return nil, rejected, l.explain(err, reached, time.Since(begun))
 	}
 	return c, false, nil
 }
@@ -246,15 +262,23 @@ func (l *Line) options(c *lineConn) []nats.Option {
 		opts = append(opts, nats.UserInfo(l.login.user, l.login.secret), nats.IgnoreDiscoveredServers())
 	}
 	if pin := l.login.pin; pin != "" {
-		opts = append(opts, nats.Secure(&tls.Config{MinVersion: tls.VersionTLS12, InsecureSkipVerify: true, // VerifyConnection does it
-			VerifyConnection: func(s tls.ConnectionState) error {
-				if pinOf(s.PeerCertificates[0].RawSubjectPublicKeyInfo) != pin {
-					return errOtherKey
-				}
-				return nil
-			}}))
+		opts = append(opts, nats.Secure(pinnedTLSConfig(pin)))
 	}
 	return opts
+}
+
+// pinnedTLSConfig returns a configuration that accepts only the server key with this fingerprint.
+func pinnedTLSConfig(pin string) *tls.Config {
+	return &tls.Config{
+		MinVersion:         tls.VersionTLS12,
+		InsecureSkipVerify: true, // VerifyConnection checks the key instead.
+		VerifyConnection: func(state tls.ConnectionState) error {
+			if pinOf(state.PeerCertificates[0].RawSubjectPublicKeyInfo) != pin {
+				return errOtherKey
+			}
+			return nil
+		},
+	}
 }
 
 // respondsToPing reports whether the server responds in time. A connection still looks open after

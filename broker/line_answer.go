@@ -47,35 +47,55 @@ func (l *Line) Answer(ctx context.Context, subjects []string, a Answers) error {
 
 	r := &responder{Answers: a, line: l, senders: map[string]int{}}
 	defer r.stop()
-	for _, subject := range subjects {
-		sub, failed := c.conn.Subscribe(subject, func(m *nats.Msg) { r.receive(ctx, m) })
-		err = cmp.Or(err, failed)
-		if failed == nil {
-			defer func() { _ = sub.Unsubscribe() }() // fails if the connection has ended
+
+	// fail ends the session. If the session has ended already, it reports that earlier cause.
+	fail := func(err error) error {
+		c.end(err)
+		if ctx.Err() != nil {
+			return nil
 		}
+		return outage(l.where(), context.Cause(c.over))
 	}
 
-	for ready := false; err == nil; ready = true {
+	var subscribeErr error
+	for _, subject := range subjects {
+		sub, err := c.conn.Subscribe(subject, func(m *nats.Msg) { r.receive(ctx, m) })
+		if err != nil {
+			subscribeErr = cmp.Or(subscribeErr, err)
+			continue
+		}
+		defer func() { _ = sub.Unsubscribe() }() // The connection may be closed by then.
+	}
+	if subscribeErr != nil {
+		return fail(subscribeErr)
+	}
+
+	// The first pong shows that the server has processed the subscriptions.
+	if err := c.keepPinging(ctx, a.Ready); err != nil {
+		return fail(err)
+	}
+	return nil
+}
+
+// keepPinging pings the server until a ping fails or the session ends, and returns the reason. It
+// returns nil if ctx ends between two pings.
+func (c *lineConn) keepPinging(ctx context.Context, onFirstPong func()) error {
+	for isFirst := true; ; isFirst = false {
 		if !c.alive(ctx, pongTimeout) {
-			err = fmt.Errorf("the server did not respond to a ping within %v", pongTimeout)
-			break
+			return fmt.Errorf("the server did not respond to a ping within %v", pongTimeout)
 		}
-		if !ready {
-			a.Ready()
+		if isFirst {
+			onFirstPong()
 		}
+
 		select {
 		case <-ctx.Done():
 			return nil
 		case <-c.over.Done():
-			err = context.Cause(c.over)
+			return context.Cause(c.over)
 		case <-time.After(pingEvery):
 		}
 	}
-	c.end(err)
-	if ctx.Err() != nil {
-		return nil
-	}
-	return outage(l.where(), context.Cause(c.over))
 }
 
 // responder handles the requests of one call of Line.Answer, and limits how many are in flight.
@@ -93,10 +113,12 @@ type responder struct {
 // handleRequest runs the handler in a new goroutine, or responds with Busy if too many requests
 // are in flight. A site whose secret was revoked gets no response from the handler.
 func (r *responder) receive(ctx context.Context, m *nats.Msg) {
-	sender, size := m.Subject[strings.LastIndexByte(m.Subject, '.')+1:], int64(len(m.Data)+1)
+	sender := m.Subject[strings.LastIndexByte(m.Subject, '.')+1:]
 	if !r.line.mayReply(sender, m.Reply) {
 		return
 	}
+
+	size := int64(len(m.Data) + 1)
 	if !r.enter(sender, size) {
 		r.respond(m, r.Busy)
 		return
@@ -120,7 +142,11 @@ func (r *responder) receive(ctx context.Context, m *nats.Msg) {
 // mayReply reports whether the reply subject belongs to the sender. Permissions do not cover
 // reply subjects, so a sender could otherwise make this connection publish anywhere.
 func (l *Line) mayReply(sender, reply string) bool {
-	return strings.HasPrefix(reply, inboxPrefix(sender)+".") || (l.hub == nil && strings.HasPrefix(reply, "_R_."))
+	isSendersInbox := strings.HasPrefix(reply, inboxPrefix(sender)+".")
+
+	// An external server replaces the inbox with "_R_.…" when a request crosses accounts.
+	isFromOtherAccount := l.hub == nil && strings.HasPrefix(reply, "_R_.")
+	return isSendersInbox || isFromOtherAccount
 }
 
 // tryAcquire counts a request as in flight, unless that would exceed a limit. After a success the
@@ -129,7 +155,10 @@ func (r *responder) enter(sender string, size int64) bool {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 
-	if r.stopped || r.senders[sender] >= perSender || r.bytes+size > max(r.Room, size) {
+	// A request that is larger than Room is accepted if it is the only one.
+	exceedsBytes := r.bytes+size > max(r.Room, size)
+	isSenderAtLimit := r.senders[sender] >= perSender
+	if r.stopped || isSenderAtLimit || exceedsBytes {
 		return false
 	}
 

@@ -14,7 +14,11 @@ import (
 
 const (
 	// The timeout of a request adapts to the link, within these bounds.
-	leastPatience, mostPatience = 3 * time.Second, 20 * time.Second
+	leastPatience = 3 * time.Second
+	mostPatience  = 20 * time.Second
+
+	// timeoutRoundTrips sets the next timeout as a multiple of the last response time.
+	timeoutRoundTrips = 10
 
 	// slowestLinkBytesPerSecond determines how much extra time a large upload gets.
 	slowestLink = 4 << 10
@@ -49,14 +53,17 @@ func (l *Line) Ask(ctx context.Context, subject string, question []byte) ([]byte
 		return nil, fmt.Errorf("%d bytes are %w, %d", len(question), ErrTooLarge, limit)
 	}
 
-	patience, begun := l.wait(0), time.Now()
-	within := patience + time.Duration(len(question))*time.Second/slowestLink
-	limited, cancel := context.WithTimeoutCause(ctx, within, fmt.Errorf("%w within %v", ErrNoResponse, within.Round(time.Second)))
+	patience := l.currentTimeout()
+	begun := time.Now()
+	uploadTime := time.Duration(len(question)) * time.Second / slowestLink
+	within := patience + uploadTime
+	timeoutErr := fmt.Errorf("%w within %v", ErrNoResponse, within.Round(time.Second))
+	limited, cancel := context.WithTimeoutCause(ctx, within, timeoutErr)
 	defer cancel()
 
 	response, err := l.send(limited, c, subject, question)
 	if err != nil {
-		c.end(err)
+		c.end(err) // The select below returns the error.
 	}
 
 	select {
@@ -65,29 +72,39 @@ func (l *Line) Ask(ctx context.Context, subject string, question []byte) ([]byte
 		if isNoResponders(m) {
 			return nil, outage(l.where(), errors.New("headquarters does not listen there"))
 		}
-		l.wait(10 * time.Since(begun))
+		l.wait(timeoutRoundTrips * time.Since(begun))
 		return m.Data, nil
+
 	case <-c.over.Done():
-		if err = context.Cause(c.over); !errors.Is(err, nats.ErrPermissionViolation) && !errors.Is(err, ErrNoResponse) {
-			err = fmt.Errorf("%w, because the connection ended: %w", ErrNoResponse, err)
-		}
+		return nil, outage(l.where(), c.disconnectError())
+
 	case <-limited.Done():
-		err = context.Cause(limited)
-		if ctx.Err() != nil {
-			break
+		cause := context.Cause(limited)
+		if timedOut := ctx.Err() == nil; timedOut {
+			// Give the next request more time, and a new connection if this one is dead.
+			l.wait(2 * patience)
+			if !c.alive(ctx, min(within, pongTimeout)) {
+				c.end(cause)
+			}
 		}
-		l.wait(2 * patience)
-		if !c.alive(ctx, min(within, pongTimeout)) {
-			c.end(err)
-		}
+		return nil, outage(l.where(), cause)
 	}
-	return nil, outage(l.where(), err)
+}
+
+// disconnectError returns the error for a request that was in flight when the session ended.
+func (c *lineConn) disconnectError() error {
+	cause := context.Cause(c.over)
+	if errors.Is(cause, nats.ErrPermissionViolation) || errors.Is(cause, ErrNoResponse) {
+		return cause
+	}
+	return fmt.Errorf("%w, because the connection ended: %w", ErrNoResponse, cause)
 }
 
 // send publishes a request, and returns the channel for its response.
 func (l *Line) send(ctx context.Context, c *lineConn, subject string, request []byte) (<-chan *nats.Msg, error) {
 	// A write to a dead connection blocks, and only closing the connection interrupts it.
-	defer context.AfterFunc(ctx, func() { c.end(context.Cause(ctx)) })()
+	stopWatching := context.AfterFunc(ctx, func() { c.end(context.Cause(ctx)) })
+	defer stopWatching()
 
 	reply, response, err := c.inbox.expect(c.conn, l.reportSecondResponse)
 	if err != nil {
@@ -96,16 +113,20 @@ func (l *Line) send(ctx context.Context, c *lineConn, subject string, request []
 	return response, c.conn.PublishRequest(subject, reply, request)
 }
 
-// wait sets how long the next request may take, unless d is 0, and returns it.
-func (l *Line) wait(d time.Duration) time.Duration {
+// currentTimeout returns how long the next request may take, not counting its upload.
+func (l *Line) currentTimeout() time.Duration {
 	l.mu.Lock()
 	defer l.mu.Unlock()
+	return min(max(l.patience, leastPatience), mostPatience)
+}
 
+// adjustTimeout sets the timeout of the next request. It ignores a timeout of zero.
+func (l *Line) wait(d time.Duration) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
 	if d > 0 {
 		l.patience = d
 	}
-	l.patience = min(max(l.patience, leastPatience), mostPatience)
-	return l.patience
 }
 
 // OnSecondResponse makes the Line call f when a request of Ask gets more than one response. f
@@ -172,12 +193,13 @@ func (in *inbox) receive(token string, m *nats.Msg) (first *nats.Msg) {
 	defer in.mu.Unlock()
 	e := &in.recent[number%uint64(len(in.recent))]
 	if number == 0 || e.number != number {
-		return nil
+		return nil // The request is unknown, or too old.
+	}
+	if e.first != nil {
+		return e.first
 	}
 
-	if first = e.first; first == nil {
-		e.first = m
-		e.response <- m
-	}
-	return first
+	e.first = m
+	e.response <- m
+	return nil
 }

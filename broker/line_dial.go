@@ -31,8 +31,10 @@ func (l *Line) dial(ctx context.Context, host string, webSocket bool) (conn net.
 
 	proxy := l.proxy
 	if webSocket && proxy == nil {
-		if proxy, err = http.ProxyFromEnvironment(&http.Request{URL: &url.URL{Scheme: "https", Host: host}}); err != nil {
-			return nil, errors.New("HTTPS_PROXY is not a URL; write http://host:port") // err would show its password
+		proxy, err = http.ProxyFromEnvironment(&http.Request{URL: &url.URL{Scheme: "https", Host: host}})
+		if err != nil {
+			// The original error would reveal the proxy's password.
+			return nil, errors.New("HTTPS_PROXY is not a URL; write http://host:port")
 		}
 	}
 
@@ -42,13 +44,23 @@ func (l *Line) dial(ctx context.Context, host string, webSocket bool) (conn net.
 	if proxy.Scheme != "http" {
 		return nil, fmt.Errorf("HTTPS_PROXY has the scheme %s, and only http:// is supported", proxy.Scheme)
 	}
-	if conn, err = dialQuietly(ctx, net.JoinHostPort(proxy.Hostname(), cmp.Or(proxy.Port(), "80"))); err == nil {
-		if err = tunnel(conn, host, proxy.User); err != nil {
-			_ = conn.Close()
-		}
-	}
+
+	conn, err = dialThroughProxy(ctx, proxy, host)
 	if err != nil {
 		return nil, fmt.Errorf("proxy %s: %w", proxy.Host, err)
+	}
+	return conn, nil
+}
+
+func dialThroughProxy(ctx context.Context, proxy *url.URL, host string) (net.Conn, error) {
+	conn, err := dialQuietly(ctx, net.JoinHostPort(proxy.Hostname(), cmp.Or(proxy.Port(), "80")))
+	if err != nil {
+		return nil, err
+	}
+
+	if err := tunnel(conn, host, proxy.User); err != nil {
+		_ = conn.Close()
+		return nil, err
 	}
 	return conn, nil
 }
@@ -86,7 +98,8 @@ func tunnel(conn net.Conn, host string, user *url.Userinfo) error {
 	}
 	if user != nil {
 		password, _ := user.Password()
-		request.Header.Set("Proxy-Authorization", "Basic "+base64.StdEncoding.EncodeToString([]byte(user.Username()+":"+password)))
+		credentials := base64.StdEncoding.EncodeToString([]byte(user.Username() + ":" + password))
+		request.Header.Set("Proxy-Authorization", "Basic "+credentials)
 	}
 	if err := request.Write(conn); err != nil {
 		return err

@@ -13,8 +13,10 @@ import (
 	"github.com/nats-io/nats.go"
 )
 
-var errOtherKey = errors.New("the server's key is not the one in the token: the token is from another headquarters, or this one has lost its database; " +
-	"make a new token at headquarters; if a proxy ends TLS in front of the hub, run `outlog sites add --no-pin` at headquarters")
+var errOtherKey = errors.New("the server's key is not the one in the token: " +
+	"the token is from another headquarters, or this one has lost its database; " +
+	"make a new token at headquarters; " +
+	"if a proxy ends TLS in front of the hub, run `outlog sites add --no-pin` at headquarters")
 
 // serverHandshakeTimeout is a NATS server's default timeout for a TLS handshake, and for a login.
 const serverTimeouts = 2 * time.Second
@@ -28,26 +30,52 @@ func isNoWebSocket(err error) bool {
 // explainConnectError adds the likely cause and its fix to the error of a connection attempt.
 // reachedServer is true if the TCP connection was established.
 func (l *Line) explain(err error, reached bool, took time.Duration) error {
-	certificate, invalid := errors.AsType[x509.CertificateInvalidError](err)
-	_, unknown := errors.AsType[x509.UnknownAuthorityError](err)
-	rejected, joined := errors.Is(err, nats.ErrAuthorization), l.login.user != ""
+	certErr, isInvalidCert := errors.AsType[x509.CertificateInvalidError](err)
+	isUnauthorized := errors.Is(err, nats.ErrAuthorization)
+	usesHub := l.login.user != ""
+
 	switch {
 	case isNoWebSocket(err):
-		return fmt.Errorf("%w; the server behind the reverse proxy is down, the URL has the wrong path, or the proxy does not pass on the headers Upgrade and Connection", err)
-	case invalid && certificate.Reason == x509.Expired:
+		return fmt.Errorf("%w; the server behind the reverse proxy is down, the URL has the wrong path, "+
+			"or the proxy does not pass on the headers Upgrade and Connection", err)
+	case isInvalidCert && certErr.Reason == x509.Expired:
 		return fmt.Errorf("%w; check this machine's clock, and the server's certificate", err)
-	case rejected && joined:
+	case isUnauthorized && usesHub:
 		return fmt.Errorf("%w: headquarters has revoked or replaced this token, or does not know it; "+
 			"get a new one with `outlog sites add %s --replace` at headquarters", err, l.login.user)
-	case rejected && l.nats.Creds != "":
-		if end := l.Expires(); !end.IsZero() && end.Before(time.Now()) {
-			return fmt.Errorf("%w: the credentials in %s expired at %s; replace the file", err, l.nats.Creds, end.Format(time.RFC3339))
-		}
-		return fmt.Errorf("%w: the credentials in %s have not expired, so they were revoked or the server does not know their account", err, l.nats.Creds)
-	case reached && !joined && !unknown && took > serverTimeouts && (errors.Is(err, io.EOF) || errors.Is(err, nats.ErrTLS) || strings.Contains(strings.ToLower(err.Error()), "authentication timeout")):
-		return fmt.Errorf("%w after %v; on a slow link, raise `timeout` in the server's `tls` and `authorization` blocks from 2 to 20", err, took.Round(100*time.Millisecond))
+	case isUnauthorized && l.nats.Creds != "":
+		return l.explainRejectedCredentials(err)
+	case reached && !usesHub && looksLikeHandshakeTimeout(err, took):
+		return fmt.Errorf("%w after %v; on a slow link, "+
+			"raise `timeout` in the server's `tls` and `authorization` blocks from 2 to 20",
+			err, took.Round(100*time.Millisecond))
 	}
 	return withRemedy(err)
+}
+
+// explainRejectedCredentials adds to err whether the credentials file has expired.
+func (l *Line) explainRejectedCredentials(err error) error {
+	expiresAt := l.Expires()
+	hasExpired := !expiresAt.IsZero() && expiresAt.Before(time.Now())
+	if hasExpired {
+		return fmt.Errorf("%w: the credentials in %s expired at %s; replace the file",
+			err, l.nats.Creds, expiresAt.Format(time.RFC3339))
+	}
+	return fmt.Errorf("%w: the credentials in %s have not expired, "+
+		"so they were revoked or the server does not know their account", err, l.nats.Creds)
+}
+
+// looksLikeHandshakeTimeout reports whether the server probably closed the connection because the
+// TLS handshake or the login took too long.
+func looksLikeHandshakeTimeout(err error, elapsed time.Duration) bool {
+	_, isUnknownAuthority := errors.AsType[x509.UnknownAuthorityError](err)
+	if isUnknownAuthority || elapsed <= serverTimeouts {
+		return false
+	}
+
+	return errors.Is(err, io.EOF) ||
+		errors.Is(err, nats.ErrTLS) ||
+		strings.Contains(strings.ToLower(err.Error()), "authentication timeout")
 }
 
 // TokenRejected reports whether the latest login failed because the Hub refused the
@@ -55,7 +83,10 @@ func (l *Line) explain(err error, reached bool, took time.Duration) error {
 // needs an operator.
 func (l *Line) TokenRejected() bool {
 	r := l.refusal.Load()
-	return r != nil && l.login.user != "" && (errors.Is(r.err, nats.ErrAuthorization) || errors.Is(r.err, errOtherKey))
+	if r == nil || l.login.user == "" {
+		return false
+	}
+	return errors.Is(r.err, nats.ErrAuthorization) || errors.Is(r.err, errOtherKey)
 }
 
 // Expires returns when the credentials of NATS.Creds expire. It returns the zero time if they never
@@ -71,7 +102,10 @@ func (l *Line) Expires() time.Time {
 
 	token, _ := jwt.ParseDecoratedJWT(text) // After an error, decoding the empty token fails.
 	claims, err := jwt.DecodeUserClaims(token)
-	if err != nil || claims.Expires == 0 {
+	if err != nil {
+		return time.Time{}
+	}
+	if claims.Expires == 0 {
 		return time.Time{}
 	}
 	return time.Unix(claims.Expires, 0).UTC()

@@ -55,9 +55,10 @@ type NATS struct {
 	Listen string
 }
 
-// minToken is the shortest token that is not refused as guessable, maxPassword the longest
-// that bcrypt hashes completely.
-const minToken, maxPassword = 16, 72
+const (
+	minToken    = 16 // A shorter token could be guessed.
+	maxPassword = 72 // bcrypt hashes no more bytes than this.
+)
 
 var (
 	subjectForm = regexp.MustCompile(`^[A-Za-z0-9_-]+(\.[A-Za-z0-9_-]+)*$`)
@@ -86,18 +87,18 @@ func (n NATS) validate() error {
 		return bad("Subject", fmt.Sprintf("%q", n.Subject),
 			"1 to 64 letters, digits, '-' and '_', tokens separated by dots")
 	case !tokenForm.MatchString(n.Token):
-		return bad("Token", "a secret", "printable ASCII without spaces")
+		return bad("Token", "invalid", "printable ASCII without spaces") // The value is a secret.
 	case (n.Cert == "") != (n.Key == ""):
-		return bad("Cert", "one of two", "both Cert and Key, or neither")
+		return bad("Cert", "incomplete", "both Cert and Key, or neither")
 	case n.Name != "" && !logIDForm.MatchString(n.Name):
 		return bad("Name", fmt.Sprintf("%q", n.Name), "1 to 64 letters, digits, '-' and '_'")
 	case n.Creds != "" && n.URL == "":
-		return bad("Creds", "given", "nothing without NATS.URL")
+		return bad("Creds", "set", "it empty unless NATS.URL is set")
 	}
 
 	if n.URL != "" {
 		if _, err := n.hosts(); err != nil {
-			return bad("URL", "not one", urlForms+", several separated by commas")
+			return bad("URL", "invalid", urlForms+", several separated by commas")
 		}
 	}
 	return n.checkListen()
@@ -114,11 +115,14 @@ func (n NATS) checkListen() error {
 	case err != nil:
 		return fmt.Errorf("%w: NATS.Listen is %q, want host:port", ErrInvalidOption, n.Listen)
 	case len(n.Token) < minToken:
-		return fmt.Errorf("%w: listening on %s needs a token of at least %d characters, which clients give as the password of user %s", ErrInsecure, n.Listen, minToken, clientUser)
+		return fmt.Errorf("%w: listening on %s needs a token of at least %d characters, "+
+			"which clients give as the password of user %s", ErrInsecure, n.Listen, minToken, clientUser)
 	case len(n.Token) > maxPassword:
-		return fmt.Errorf("%w: NATS.Token has %d characters, want at most %d to listen", ErrInvalidOption, len(n.Token), maxPassword)
+		return fmt.Errorf("%w: NATS.Token has %d characters, want at most %d to listen",
+			ErrInvalidOption, len(n.Token), maxPassword)
 	case n.Cert == "" && !loopback(host):
-		return fmt.Errorf("%w: listening on %s, off loopback, needs a certificate and its key: without TLS the network reads the token and the events", ErrInsecure, n.Listen)
+		return fmt.Errorf("%w: %s is not a loopback address, so it needs a certificate and its key; "+
+			"without TLS, others on the network could read the token and the events", ErrInsecure, n.Listen)
 	}
 	return nil
 }
@@ -127,8 +131,11 @@ func (n NATS) checkListen() error {
 func (n NATS) hosts() (hosts []string, err error) {
 	for _, s := range strings.Split(n.URL, ",") {
 		u, err := url.Parse(strings.TrimSpace(s))
-		if err != nil || u.Host == "" || !slices.Contains([]string{"nats", "tls", "ws", "wss"}, u.Scheme) {
-			return nil, ErrInvalidOption // url's error would show the password
+		if err != nil {
+			return nil, ErrInvalidOption // The original error would reveal the password.
+		}
+		if u.Host == "" || !slices.Contains([]string{"nats", "tls", "ws", "wss"}, u.Scheme) {
+			return nil, ErrInvalidOption
 		}
 		hosts = append(hosts, u.Host)
 	}
@@ -140,7 +147,13 @@ func (n NATS) hosts() (hosts []string, err error) {
 func (n NATS) exposesSecret() bool {
 	for _, s := range strings.Split(n.URL, ",") {
 		u, err := url.Parse(strings.TrimSpace(s))
-		if err == nil && u.Scheme != "tls" && u.Scheme != "wss" && !loopback(u.Hostname()) && (n.Token != "" || u.User != nil) {
+		if err != nil {
+			continue
+		}
+
+		usesTLS := u.Scheme == "tls" || u.Scheme == "wss"
+		hasSecret := n.Token != "" || u.User != nil
+		if hasSecret && !usesTLS && !loopback(u.Hostname()) {
 			return true
 		}
 	}
@@ -151,7 +164,10 @@ func (n NATS) exposesSecret() bool {
 // empty host means every interface, and is not loopback.
 func loopback(host string) bool {
 	ip, err := netip.ParseAddr(host)
-	return strings.EqualFold(host, "localhost") || (err == nil && ip.Unmap().IsLoopback())
+	if err != nil {
+		return strings.EqualFold(host, "localhost")
+	}
+	return ip.Unmap().IsLoopback()
 }
 
 // connectOptions returns the options of a connection to the server at URL.
@@ -177,7 +193,8 @@ func (n NATS) connectOptions() (opts []nats.Option) {
 		opts = append(opts, nats.IgnoreDiscoveredServers())
 	}
 
-	switch secret := n.Token != "" || strings.Contains(n.URL, "@"); {
+	secret := n.Token != "" || strings.Contains(n.URL, "@")
+	switch {
 	case n.exposesSecret():
 		// Require TLS, so that the client disconnects from a plain server before sending the secret.
 		opts = append(opts, nats.Secure())

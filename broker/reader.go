@@ -54,11 +54,13 @@ func (b *Broker) replaceConsumer(
 	ctx context.Context, js jetstream.JetStream, from uint64, c jetstream.ConsumerConfig,
 ) (jetstream.Consumer, error) {
 	if from > 0 {
-		c.DeliverPolicy, c.OptStartSeq = jetstream.DeliverByStartSequencePolicy, from
+		c.DeliverPolicy = jetstream.DeliverByStartSequencePolicy
+		c.OptStartSeq = from
 	}
 
 	if c.Name != "" {
-		if err := js.DeleteConsumer(ctx, b.stream, c.Name); err != nil && !errors.Is(err, jetstream.ErrConsumerNotFound) {
+		err := js.DeleteConsumer(ctx, b.stream, c.Name)
+		if err != nil && !errors.Is(err, jetstream.ErrConsumerNotFound) {
 			return nil, err
 		}
 	}
@@ -102,15 +104,19 @@ type puller func(*reader, jetstream.Consumer) error
 // then fails after two missed heartbeats.
 func pullAhead(options ...jetstream.PullConsumeOpt) puller {
 	return func(r *reader, c jetstream.Consumer) error {
-		consume, err := c.Consume(r.deliver, append(options, jetstream.ConsumeErrHandler(func(_ jetstream.ConsumeContext, err error) {
-			if !errors.Is(err, jetstream.ErrConsumerLeadershipChanged) { // the client library continues after that one only
+		onError := func(_ jetstream.ConsumeContext, err error) {
+			// A change of leader is the only error that the client library recovers from.
+			if !errors.Is(err, jetstream.ErrConsumerLeadershipChanged) {
 				r.end(err)
 			}
-		}))...)
-		if err == nil {
-			context.AfterFunc(r.life, consume.Stop)
 		}
-		return err
+
+		subscription, err := c.Consume(r.deliver, append(options, jetstream.ConsumeErrHandler(onError))...)
+		if err != nil {
+			return err
+		}
+		context.AfterFunc(r.life, subscription.Stop)
+		return nil
 	}
 }
 
@@ -119,19 +125,26 @@ func pullAhead(options ...jetstream.PullConsumeOpt) puller {
 func pullInTurn(r *reader, c jetstream.Consumer) error {
 	go func() {
 		for r.life.Err() == nil {
-			batch, err := c.Fetch(cap(r.messages), jetstream.FetchContext(r.life), jetstream.FetchHeartbeat(beat))
-			if err == nil {
-				for m := range batch.Messages() {
-					r.deliver(m)
-				}
-				err = batch.Error()
-			}
-			if err != nil {
+			if err := r.pullBatch(c); err != nil {
 				r.end(err)
 			}
 		}
 	}()
 	return nil
+}
+
+// pullBatch requests as many messages as the buffer holds, and delivers them as they arrive.
+func (r *reader) pullBatch(consumer jetstream.Consumer) error {
+	batch, err := consumer.Fetch(cap(r.messages),
+		jetstream.FetchContext(r.life), jetstream.FetchHeartbeat(beat))
+	if err != nil {
+		return err
+	}
+
+	for m := range batch.Messages() {
+		r.deliver(m)
+	}
+	return batch.Error()
 }
 
 func readError(err error) error {
@@ -174,8 +187,9 @@ func (r *reader) next(ctx context.Context, max int) ([]jetstream.Msg, error) {
 
 // sequenceOf returns a message's stream sequence, and the number of messages that follow it.
 func sequence(m jetstream.Msg) (seq, pending uint64) {
-	if meta, err := m.Metadata(); err == nil {
-		return meta.Sequence.Stream, meta.NumPending
+	meta, err := m.Metadata()
+	if err != nil {
+		return 0, 0
 	}
-	return 0, 0
+	return meta.Sequence.Stream, meta.NumPending
 }

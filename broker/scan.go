@@ -62,9 +62,8 @@ func (b *Broker) scan(
 			case ctx.Err() != nil:
 				return ctx.Err()
 			case errors.Is(err, context.DeadlineExceeded):
-				now, err := b.Tail(ctx)
-				expired := err == nil && now.FirstSeq > last
-				if pending == 0 || expired {
+				hasExpired := b.hasExpired(ctx, last)
+				if pending == 0 || hasExpired {
 					return nil
 				}
 				return fmt.Errorf("scan: the server sends nothing after sequence %d of %d", seq, last)
@@ -77,7 +76,8 @@ func (b *Broker) scan(
 		}
 
 		for _, m := range msgs {
-			if seq, pending = sequence(m); seq > last {
+			seq, pending = sequence(m)
+			if seq > last {
 				return nil
 			}
 			if err := fn(seq, decode(m.Headers(), nil)); err != nil {
@@ -89,6 +89,15 @@ func (b *Broker) scan(
 		}
 	}
 	return nil
+}
+
+// hasExpired reports whether the stream is known to have dropped all messages up to seq.
+func (b *Broker) hasExpired(ctx context.Context, seq uint64) bool {
+	tail, err := b.Tail(ctx)
+	if err != nil {
+		return false
+	}
+	return tail.FirstSeq > seq
 }
 
 // PublishRaw publishes an arbitrary message to any subject, and waits for its

@@ -131,12 +131,23 @@ func (s *Source) Fetch(ctx context.Context, max int) ([]consumer.Delivery, error
 	if s.skipsBursts() {
 		s.skipBurst(ctx, pending)
 	} else if pending > maxLag {
-		if from, err := s.start(ctx); err == nil && from > s.at.Load()+1 {
-			s.skips = true
-			r.end(ErrClosed)
-		}
+		s.skipBacklog(ctx, r)
 	}
 	return out, nil
+}
+
+// skipBacklog stops the reader if the start sequence is ahead of it. The next Fetch then opens a
+// new reader at that sequence.
+func (s *Source) skipBacklog(ctx context.Context, r *reader) {
+	from, err := s.start(ctx)
+	if err != nil {
+		return // Skipping only saves time.
+	}
+
+	if from > s.at.Load()+1 {
+		s.skips = true
+		r.end(ErrClosed)
+	}
 }
 
 // skipsBursts reports whether the source was made by Hints, and reads from the embedded server.
@@ -146,7 +157,8 @@ func (s *Source) skipsBursts() bool { return !s.durable && !s.broker.external() 
 // ignores errors, because the server then simply delivers all of them.
 func (s *Source) skipBurst(ctx context.Context, pending uint64) {
 	at := s.at.Load()
-	if pending <= burst || at < s.skipped { // it was sent before the last skip
+	predatesLastSkip := at < s.skipped
+	if pending <= burst || predatesLastSkip {
 		return
 	}
 
@@ -158,7 +170,11 @@ func (s *Source) skipBurst(ctx context.Context, pending uint64) {
 
 	// Ask where the stream really ends. The pending count is too high if the reader began beyond
 	// the end, as it does after a power cut.
-	if info, err := s.broker.info(ctx, l); err == nil && info.State.LastSeq > at+burst {
+	info, err := s.broker.info(ctx, l)
+	if err != nil {
+		return
+	}
+	if info.State.LastSeq > at+burst {
 		s.skipped = info.State.LastSeq
 		_, _ = l.js.ResetConsumerToSequence(ctx, s.broker.stream, s.name, s.skipped)
 	}
@@ -167,13 +183,23 @@ func (s *Source) skipBurst(ctx context.Context, pending uint64) {
 // hasUsableReader reports whether Fetch can continue with the current reader.
 func (s *Source) hasUsableReader() bool {
 	r := s.reader.Load()
-	return r != nil && !s.skips && (r.life.Err() == nil || (s.durable && len(r.messages) > 0))
+	if r == nil || s.skips {
+		return false
+	}
+	if r.life.Err() == nil {
+		return true
+	}
+
+	// A durable source must deliver the messages left in a stopped reader. Acknowledgements are
+	// cumulative, so the next one would otherwise cover messages that were never delivered.
+	return s.durable && len(r.messages) > 0
 }
 
 // reopen replaces the source's reader. During a backoff it returns the previous error instead.
 func (s *Source) open(ctx context.Context) error {
-	if _, err := s.refused.Last(); time.Now().Before(s.again) {
-		return err
+	if time.Now().Before(s.again) {
+		_, lastErr := s.refused.Last()
+		return lastErr
 	}
 
 	r, err := s.newReader(ctx)
@@ -183,7 +209,8 @@ func (s *Source) open(ctx context.Context) error {
 	}
 
 	s.refused.End()
-	s.skips, s.skipped = false, 0
+	s.skips = false
+	s.skipped = 0
 	s.reader.Store(r)
 
 	// A concurrent Close may have stopped only the previous reader.
@@ -254,7 +281,8 @@ func (s *Source) bindDurable(ctx context.Context, js jetstream.JetStream) (jetst
 	if err != nil && !errors.Is(err, jetstream.ErrConsumerNotFound) {
 		return c, err
 	}
-	if err == nil && !s.skips && deliversAlike(c.CachedInfo().Config, want) {
+	exists := err == nil
+	if exists && !s.skips && deliversAlike(c.CachedInfo().Config, want) {
 		return c, nil
 	}
 
@@ -268,15 +296,21 @@ func (s *Source) bindDurable(ctx context.Context, js jetstream.JetStream) (jetst
 // isCompatibleConsumer reports whether an existing consumer delivers every message, and does so
 // with the wanted settings.
 func deliversAlike(have, want jetstream.ConsumerConfig) bool {
-	return have.AckPolicy == want.AckPolicy && have.AckWait == want.AckWait && have.MaxDeliver == want.MaxDeliver &&
-		have.MaxAckPending == want.MaxAckPending && have.HeadersOnly && have.PauseUntil == nil &&
-		have.FilterSubject == "" && len(have.FilterSubjects) == 0
+	hasSameAcks := have.AckPolicy == want.AckPolicy &&
+		have.AckWait == want.AckWait &&
+		have.MaxDeliver == want.MaxDeliver &&
+		have.MaxAckPending == want.MaxAckPending
+	isPaused := have.PauseUntil != nil
+	isFiltered := have.FilterSubject != "" || len(have.FilterSubjects) > 0
+
+	return hasSameAcks && have.HeadersOnly && !isPaused && !isFiltered
 }
 
 // backOff delays the next attempt to open a reader for hints from an external server. The consumer
 // calls Fetch again every second, and the connection may be metered.
 func (s *Source) backOff(err error) {
-	if !s.durable && s.broker.external() && !errors.Is(err, ErrDown) {
+	usesExternalHints := !s.durable && s.broker.external()
+	if usesExternalHints && !errors.Is(err, ErrDown) {
 		s.refused.Fail(err)
 		s.again = time.Now().Add(s.refused.Delay(100*time.Millisecond, 5*time.Minute))
 	}
@@ -302,7 +336,10 @@ func (s *Source) Drained(ctx context.Context) error {
 func (s *Source) drained(ctx context.Context) (bool, error) {
 	if !s.durable {
 		tail, err := s.broker.Tail(ctx)
-		return err == nil && (tail.Msgs == 0 || s.at.Load() >= tail.LastSeq), err
+		if err != nil {
+			return false, err
+		}
+		return tail.Msgs == 0 || s.at.Load() >= tail.LastSeq, nil
 	}
 
 	l, ctx, done, err := s.broker.request(ctx, consumerName)

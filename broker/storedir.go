@@ -26,18 +26,21 @@ func (d storeDir) prepare() (moved bool, err error) {
 		return false, asStoreDirError(err)
 	}
 
-	if _, err = os.Stat(d.marker()); err == nil {
+	_, err = os.Stat(d.marker())
+	if err != nil && !errors.Is(err, fs.ErrNotExist) {
+		return false, asStoreDirError(err)
+	}
+	if hasMarker := err == nil; hasMarker {
 		moved, err = d.quarantine()
-	} else if errors.Is(err, fs.ErrNotExist) {
-		err = nil
+		if err != nil {
+			return moved, asStoreDirError(err)
+		}
 	}
-	if err == nil {
-		err = d.removeIndexes()
+
+	if err := d.removeIndexes(); err != nil {
+		return moved, asStoreDirError(err)
 	}
-	if err == nil {
-		err = d.mark()
-	}
-	return moved, asStoreDirError(err)
+	return moved, asStoreDirError(d.mark())
 }
 
 // asStoreDirError wraps an error as ErrStoreDir; nil stays nil.

@@ -12,10 +12,11 @@ import (
 	"outlog/relay"
 )
 
-// tapMessages and tapBytes are how much a tap asks for in advance, or one message if the
-// server takes larger ones: it never delivers a message above what it was asked for, and
-// the client library does not say so.
-const tapMessages, tapBytes = 512, 8 << 20
+// A Tap requests this much in advance.
+const (
+	tapMessages = 512
+	tapBytes    = 8 << 20
+)
 
 // Tap reads the stream's messages, including their payloads. A mirror uses it to copy a
 // log.
@@ -101,23 +102,44 @@ func (t *Tap) open(ctx context.Context, place outbox.Place) error {
 		return err
 	}
 
-	var there bool
-	if place.EventID == "" {
-		tail, e := t.look.Tail(ctx)
-		there, err = place.Seq > 0 && tail.LastSeq >= place.Seq, e
-	} else {
-		m, e := t.look.Get(ctx, place.Seq)
-		there, err = m.Record.EventID == place.EventID, e
-	}
-	if err != nil && !errors.Is(err, relay.ErrNoMessage) {
+	isOnStream, err := t.isOnStream(ctx, place)
+	if err != nil {
 		return err
 	}
 	from := uint64(0)
-	if there {
+	if isOnStream {
 		from = place.Seq + 1
 	}
-	size := max(tapBytes, int(min(l.conn.MaxPayload(), 32<<20))+64<<10)
-	t.reader, err = t.broker.read(ctx, t.broker.temporary("", from, false), prefetch,
-		pullAhead(jetstream.PullMaxMessagesWithBytesLimit(tapMessages, size), jetstream.PullHeartbeat(beat)))
+
+	// A request must be large enough for any message. The server never delivers a message that
+	// exceeds the request, and the client library reports no error.
+	const maxStoredPayload, maxHeaderBytes = 32 << 20, 64 << 10
+	maxMessageBytes := int(min(l.conn.MaxPayload(), maxStoredPayload)) + maxHeaderBytes
+	pull := pullAhead(
+		jetstream.PullMaxMessagesWithBytesLimit(tapMessages, max(tapBytes, maxMessageBytes)),
+		jetstream.PullHeartbeat(beat))
+
+	t.reader, err = t.broker.read(ctx, t.broker.temporary("", from, false), prefetch, pull)
 	return err
+}
+
+// isOnStream reports whether the stream has the cursor's event at the cursor's sequence. For a
+// cursor without an event id, it is enough that the stream has reached that sequence.
+func (t *Tap) isOnStream(ctx context.Context, cursor outbox.Place) (bool, error) {
+	if cursor.EventID == "" {
+		tail, err := t.look.Tail(ctx)
+		if err != nil {
+			return false, err
+		}
+		return cursor.Seq > 0 && tail.LastSeq >= cursor.Seq, nil
+	}
+
+	msg, err := t.look.Get(ctx, cursor.Seq)
+	if errors.Is(err, relay.ErrNoMessage) {
+		return false, nil
+	}
+	if err != nil {
+		return false, err
+	}
+	return msg.Record.EventID == cursor.EventID, nil
 }

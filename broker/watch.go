@@ -111,8 +111,11 @@ func newHealth(b *Broker, s *server.Server, logger *serverLogger) *health {
 
 // check returns an error if two consecutive checks of the server fail.
 func (h *health) check(ctx context.Context) error {
-	err := h.checkWithTimeout(ctx)
-	if err == nil || !retry.Pause(ctx, h.b.opts.HealthInterval/4) {
+	if err := h.checkWithTimeout(ctx); err == nil {
+		return nil
+	}
+
+	if !retry.Pause(ctx, h.b.opts.HealthInterval/4) {
 		return nil
 	}
 	return h.checkWithTimeout(ctx)
@@ -128,7 +131,11 @@ func (h *health) checkWithTimeout(ctx context.Context) error {
 	}
 
 	var err error
-	if !within(h.b.opts.StopTimeout, func() { err = h.once(); <-h.b.rebuild }) {
+	checkAndUnlock := func() {
+		err = h.once()
+		<-h.b.rebuild
+	}
+	if !within(h.b.opts.StopTimeout, checkAndUnlock) {
 		return fmt.Errorf("the health check hangs")
 	}
 	return err
@@ -176,8 +183,10 @@ func (h *health) files() error {
 	if !h.b.expected.Load() {
 		return nil
 	}
-	if _, err := os.Stat(h.b.dir.messages(h.b.stream)); err != nil && h.b.expected.Load() {
-		return fmt.Errorf("the stream's directory is gone: %w", err)
+	if _, err := os.Stat(h.b.dir.messages(h.b.stream)); err != nil {
+		if isStillExpected := h.b.expected.Load(); isStillExpected {
+			return fmt.Errorf("the stream's directory is gone: %w", err)
+		}
 	}
 	return nil
 }
