@@ -26,49 +26,49 @@ const (
 )
 
 // outageError wraps the error of an operation in relay.ErrOutage.
-func outage(what string, err error) error {
-	return fmt.Errorf("%s: %w: %w", what, relay.ErrOutage, err)
+func outageError(operation string, err error) error {
+	return fmt.Errorf("%s: %w: %w", operation, relay.ErrOutage, err)
 }
 
 // classify turns the first failure of an append into a conflict, a refusal or an outage, which
 // the relay handles differently. A failure is a refusal only if the message itself is known to be
 // at fault. An unknown failure is an outage, which uses no attempt.
 func (p *publisher) classify(position int64, err error) error {
-	var api *jetstream.APIError
-	var whole unconfirmed
+	var apiErr *jetstream.APIError
+	var unconfirmed unconfirmedError
 	switch {
-	case errors.As(err, &whole):
+	case errors.As(err, &unconfirmed):
 		// No single message can be blamed, so a refusal becomes a conflict. The relay then reconciles.
-		if err := p.classify(position, whole.error); errors.Is(err, relay.ErrOutage) {
+		if err := p.classify(position, unconfirmed.error); errors.Is(err, relay.ErrOutage) {
 			return err
 		}
-		return fmt.Errorf("append: %w: %v", relay.ErrConflict, whole.error)
-	case errors.As(err, &api):
-		return p.classifyCode(position, api)
-	case errors.Is(err, errMisplaced), errors.Is(err, errOtherWriter):
+		return fmt.Errorf("append: %w: %v", relay.ErrConflict, unconfirmed.error)
+	case errors.As(err, &apiErr):
+		return p.classifyAPIError(position, apiErr)
+	case errors.Is(err, errWrongSequence), errors.Is(err, errOtherWriter):
 		return fmt.Errorf("append: %w: %w", relay.ErrConflict, err)
 	case errors.Is(err, nats.ErrMaxPayload), errors.Is(err, nats.ErrBadSubject), errors.Is(err, nats.ErrBadHeaderMsg):
 		return &relay.RefusedError{Position: position, Reason: err.Error()}
 	case errors.Is(err, jetstream.ErrAsyncPublishTimeout), errors.Is(err, jetstream.ErrTooManyStalledMsgs):
-		p.broker.suspect(suspicion{reason: err.Error(), strike: true})
+		p.broker.requestHealthCheck(checkRequest{reason: err.Error(), isStall: true})
 	}
-	return outage("append", err)
+	return outageError("append", err)
 }
 
 // classifyAPIError is classify for an error response of the server.
-func (p *publisher) classifyCode(position int64, api *jetstream.APIError) error {
+func (p *publisher) classifyAPIError(position int64, apiErr *jetstream.APIError) error {
 	// A stream that discards new messages reports its limit as a failure of its store.
-	if p.broker.external() && (isOutOfSpace(api) || api.ErrorCode == codeStoreFailed) {
-		return outage("append", streamFullError(api))
+	if p.broker.isExternal() && (isOutOfSpace(apiErr) || apiErr.ErrorCode == codeStoreFailed) {
+		return outageError("append", streamFullError(apiErr))
 	}
 
-	switch api.ErrorCode {
+	switch apiErr.ErrorCode {
 	case codeWrongLastSequence, codeWrongLastSequenceQuorum:
-		return fmt.Errorf("append: %w: %w", relay.ErrConflict, api)
+		return fmt.Errorf("append: %w: %w", relay.ErrConflict, apiErr)
 	case codeMessageTooLarge, codeHeaderTooLarge:
-		return &relay.RefusedError{Position: position, Code: int(api.ErrorCode), Reason: api.Description}
+		return &relay.RefusedError{Position: position, Code: int(apiErr.ErrorCode), Reason: apiErr.Description}
 	case codeStoreFailed, codeNoResources, codeNoStorage:
-		p.broker.suspect(suspicion{reason: api.Description})
+		p.broker.requestHealthCheck(checkRequest{reason: apiErr.Description})
 	}
-	return outage("append", api)
+	return outageError("append", apiErr)
 }

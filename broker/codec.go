@@ -43,66 +43,66 @@ const timeLayout = "2006-01-02T15:04:05.000000Z07:00"
 
 // maxSubjectTokenBytes is enough for the longest type name that the log accepts. That name has
 // 128 bytes, and escaping can triple its length.
-const maxToken = 400
+const maxSubjectTokenBytes = 400
 
 // subjectFor returns a record's subject, which is <prefix>.<aggregate type>.<event type>. The
 // aggregate id is not part of it, because the server keeps every subject in memory.
-func subject(prefix string, r *outbox.Record) string {
-	return prefix + "." + token(r.AggregateType, maxToken) + "." + token(r.Type, maxToken)
+func subjectFor(prefix string, r *outbox.Record) string {
+	return prefix + "." + escapeToken(r.AggregateType, maxSubjectTokenBytes) + "." + escapeToken(r.Type, maxSubjectTokenBytes)
 }
 
 // encodeHeader fills header with the fields of msg. To save allocations, the caller may pass the
 // header of an earlier message.
-func setHeader(h nats.Header, m *relay.Message, expect string) {
-	r := &m.Record
+func encodeHeader(header nats.Header, msg *relay.Message, expectedLastSeq string) {
+	record := &msg.Record
 	set := func(name, value string) {
 		if value == "" {
-			delete(h, name)
-		} else if old := h[name]; len(old) == 1 {
+			delete(header, name)
+		} else if old := header[name]; len(old) == 1 {
 			old[0] = value
 		} else {
-			h[name] = []string{value}
+			header[name] = []string{value}
 		}
 	}
 
 	set(hdrSpecVersion, "1.0")
-	set(hdrID, escape(r.EventID, headerSafe))
-	set(hdrSource, escape("outlog/"+escape(m.LogID, tokenSafe)+"/"+escape(r.AggregateType, tokenSafe), headerSafe))
-	set(hdrType, escape(r.Type, headerSafe))
-	set(hdrSubject, escape(r.AggregateID, headerSafe))
-	set(hdrContentType, escape(r.ContentType, headerSafe))
-	set(hdrLog, escape(m.LogID, headerSafe))
-	set(hdrPosition, strconv.FormatInt(r.Position, 10))
-	set(hdrPrev, omit(m.Prev, 0))
-	set(hdrVersion, strconv.FormatInt(r.AggregateVersion, 10))
-	set(hdrSchema, omit(int64(r.SchemaVersion), 1))
-	set(hdrExpected, expect)
+	set(hdrID, escape(record.EventID, headerSafe))
+	set(hdrSource, escape("outlog/"+escape(msg.LogID, tokenSafe)+"/"+escape(record.AggregateType, tokenSafe), headerSafe))
+	set(hdrType, escape(record.Type, headerSafe))
+	set(hdrSubject, escape(record.AggregateID, headerSafe))
+	set(hdrContentType, escape(record.ContentType, headerSafe))
+	set(hdrLog, escape(msg.LogID, headerSafe))
+	set(hdrPosition, strconv.FormatInt(record.Position, 10))
+	set(hdrPrev, formatUnlessDefault(msg.Prev, 0))
+	set(hdrVersion, strconv.FormatInt(record.AggregateVersion, 10))
+	set(hdrSchema, formatUnlessDefault(int64(record.SchemaVersion), 1))
+	set(hdrExpectedLastSeq, expectedLastSeq)
 
-	if at := r.CreatedAt.UTC(); at.Year() >= 0 && at.Year() <= 9999 {
-		set(hdrTime, at.Format(timeLayout))
+	if createdAt := record.CreatedAt.UTC(); createdAt.Year() >= 0 && createdAt.Year() <= 9999 {
+		set(hdrTime, createdAt.Format(timeLayout))
 		set(hdrCreatedAt, "")
 	} else {
 		set(hdrTime, "")
-		set(hdrCreatedAt, strconv.FormatInt(at.UnixMicro(), 10))
+		set(hdrCreatedAt, strconv.FormatInt(createdAt.UnixMicro(), 10))
 	}
 
-	switch r.RawHeaders {
+	switch record.RawHeaders {
 	case "":
-		set(hdrHeaders, noHeaders)
+		set(hdrHeaders, emptyRawHeaders)
 	case "{}":
 		set(hdrHeaders, "")
 	default:
-		set(hdrHeaders, escape(r.RawHeaders, jsonSafe))
+		set(hdrHeaders, escape(record.RawHeaders, jsonSafe))
 	}
 }
 
 // emptyRawHeaders encodes a Record.RawHeaders of "", because an absent header means "{}". No
 // other value has this encoding, since a literal '%' is escaped as %25.
-const noHeaders = "%"
+const emptyRawHeaders = "%"
 
 // formatUnlessDefault formats n. For the default value it returns "", which omits the header.
-func omit(n, absent int64) string {
-	if n == absent {
+func formatUnlessDefault(n, defaultValue int64) string {
+	if n == defaultValue {
 		return ""
 	}
 	return strconv.FormatInt(n, 10)
@@ -110,10 +110,10 @@ func omit(n, absent int64) string {
 
 // decodeMessage reverses encodeHeader. The payload may be nil. If no outlog relay wrote the
 // message, or a required header is damaged, the result is the zero Message, whose LogID is "".
-func decode(h nats.Header, data []byte) relay.Message {
-	r := headerReader{header: h}
+func decodeMessage(header nats.Header, payload []byte) relay.Message {
+	r := headerReader{header: header}
 	source := r.text(hdrSource)
-	m := relay.Message{
+	msg := relay.Message{
 		LogID: r.text(hdrLog),
 		Prev:  r.number(hdrPrev, 0),
 		Record: outbox.Record{
@@ -125,32 +125,32 @@ func decode(h nats.Header, data []byte) relay.Message {
 			Type:             r.text(hdrType),
 			SchemaVersion:    1,
 			ContentType:      r.text(hdrContentType),
-			Payload:          data,
+			Payload:          payload,
 			RawHeaders:       "{}",
-			CreatedAt:        r.time(),
+			CreatedAt:        r.createdAt(),
 		},
 	}
 
 	// These two headers are present only if they differ from the defaults above.
-	if len(h[hdrSchema]) > 0 {
-		m.Record.SchemaVersion = int(r.number(hdrSchema, math.MinInt64))
+	if len(header[hdrSchema]) > 0 {
+		msg.Record.SchemaVersion = int(r.number(hdrSchema, math.MinInt64))
 	}
-	if v := h[hdrHeaders]; len(v) > 0 && v[0] == noHeaders {
-		m.Record.RawHeaders = ""
+	if v := header[hdrHeaders]; len(v) > 0 && v[0] == emptyRawHeaders {
+		msg.Record.RawHeaders = ""
 	} else if len(v) > 0 {
-		m.Record.RawHeaders = unescape(v[0])
+		msg.Record.RawHeaders = unescape(v[0])
 	}
 
-	if r.damaged || m.LogID == "" || m.Record.EventID == "" {
+	if r.isDamaged || msg.LogID == "" || msg.Record.EventID == "" {
 		return relay.Message{}
 	}
-	return m
+	return msg
 }
 
 // headerReader parses header values, and remembers whether any of them was damaged.
 type headerReader struct {
-	header  nats.Header
-	damaged bool
+	header    nats.Header
+	isDamaged bool
 }
 
 func (r *headerReader) text(name string) string {
@@ -162,33 +162,33 @@ func (r *headerReader) text(name string) string {
 
 // number parses an integer, and returns 0 if the header is absent. A result below minValue counts
 // as damaged.
-func (r *headerReader) number(name string, least int64) (n int64) {
+func (r *headerReader) number(name string, minValue int64) (n int64) {
 	if v := r.header[name]; len(v) > 0 {
 		var err error
 		n, err = strconv.ParseInt(v[0], 10, 64)
 		if err != nil {
-			r.damaged = true
+			r.isDamaged = true
 		}
 	}
 
-	if n < least {
-		r.damaged = true
+	if n < minValue {
+		r.isDamaged = true
 	}
 	return n
 }
 
 // createdAt parses the event's time from whichever of the two time headers is present.
-func (r *headerReader) time() time.Time {
+func (r *headerReader) createdAt() time.Time {
 	if v := r.header[hdrTime]; len(v) > 0 {
 		t, err := time.Parse(timeLayout, v[0])
 		if err != nil {
-			r.damaged = true
+			r.isDamaged = true
 		}
 		return t.UTC()
 	}
 
 	if len(r.header[hdrCreatedAt]) == 0 {
-		r.damaged = true
+		r.isDamaged = true
 	}
 	return time.UnixMicro(r.number(hdrCreatedAt, math.MinInt64)).UTC()
 }

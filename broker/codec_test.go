@@ -45,7 +45,7 @@ func TestHeadersCarryAnyString(t *testing.T) {
 		m.Record.ContentType, m.Record.RawHeaders = s, s
 		subject, h := encode("outlog", &m, "6")
 		requireSubject(t, subject)
-		require.Equal(t, m, decode(wire(t, h), m.Record.Payload), "%q", s)
+		require.Equal(t, m, decodeMessage(wire(t, h), m.Record.Payload), "%q", s)
 	}
 }
 
@@ -57,7 +57,7 @@ func TestReusedHeaderKeepsNothing(t *testing.T) {
 	odd.Record.CreatedAt = odd.Record.CreatedAt.AddDate(10_000, 0, 0)
 	reused := nats.Header{}
 	for _, m := range []relay.Message{odd, usual, odd} {
-		setHeader(reused, &m, "6")
+		encodeHeader(reused, &m, "6")
 		_, fresh := encode("outlog", &m, "6")
 		require.Equal(t, fresh, reused)
 	}
@@ -96,7 +96,7 @@ func TestTimesWithoutRFC3339SurviveTheWire(t *testing.T) {
 		m := message(1)
 		m.Record.CreatedAt = at.UTC()
 		_, h := encode("outlog", &m, "")
-		require.Equal(t, at.UTC(), decode(wire(t, h), nil).Record.CreatedAt)
+		require.Equal(t, at.UTC(), decodeMessage(wire(t, h), nil).Record.CreatedAt)
 	}
 }
 
@@ -123,7 +123,7 @@ func TestForeignMessagesHaveNoLog(t *testing.T) {
 		"no time":           full(func(h nats.Header) { delete(h, hdrTime) }),
 		"bad time":          full(func(h nats.Header) { h[hdrTime] = []string{"yesterday"} }),
 	} {
-		require.Equal(t, relay.Message{}, decode(h, []byte("x")), name)
+		require.Equal(t, relay.Message{}, decodeMessage(h, []byte("x")), name)
 	}
 }
 
@@ -143,14 +143,14 @@ func requireSubject(t testing.TB, subject string) {
 
 func TestTokensAreUnambiguous(t *testing.T) {
 	seen := map[string]string{}
-	for _, s := range append(nasty, "%25", "%2E", "A", "a", strings.Repeat("x", 5001), strings.Repeat("x", maxToken), strings.Repeat("x", maxToken+1)) {
-		tok := token(s, maxToken)
-		require.LessOrEqual(t, len(tok), maxToken)
+	for _, s := range append(nasty, "%25", "%2E", "A", "a", strings.Repeat("x", 5001), strings.Repeat("x", maxSubjectTokenBytes), strings.Repeat("x", maxSubjectTokenBytes+1)) {
+		tok := escapeToken(s, maxSubjectTokenBytes)
+		require.LessOrEqual(t, len(tok), maxSubjectTokenBytes)
 		other, taken := seen[tok]
 		require.False(t, taken, "%q and %q", s, other)
 		seen[tok] = s
 	}
-	require.Equal(t, strings.Repeat("%C3%BC", 64), token(strings.Repeat("ü", 64), maxToken), "128 bytes always fit")
+	require.Equal(t, strings.Repeat("%C3%BC", 64), escapeToken(strings.Repeat("ü", 64), maxSubjectTokenBytes), "128 bytes always fit")
 }
 
 func FuzzHeaders(f *testing.F) {
@@ -166,7 +166,7 @@ func FuzzHeaders(f *testing.F) {
 		}}
 		subject, h := encode("outlog", &m, "")
 		requireSubject(t, subject)
-		got := decode(wire(t, h), nil)
+		got := decodeMessage(wire(t, h), nil)
 		if logID == "" || id == "" || position < 1 || prev < 0 {
 			require.Equal(t, relay.Message{}, got)
 			return
@@ -189,7 +189,7 @@ func FuzzDecode(f *testing.F) {
 		m := message(7)
 		_, h := encode("outlog", &m, "6")
 		h[name] = []string{value, second}
-		got := decode(h, nil)
+		got := decodeMessage(h, nil)
 		require.True(t, got.LogID != "" || got.Record.Position == 0, "half a message")
 	})
 }
@@ -197,6 +197,6 @@ func FuzzDecode(f *testing.F) {
 // encode returns the subject and a new header of m.
 func encode(prefix string, m *relay.Message, expect string) (string, nats.Header) {
 	h := nats.Header{}
-	setHeader(h, m, expect)
-	return subject(prefix, &m.Record), h
+	encodeHeader(h, m, expect)
+	return subjectFor(prefix, &m.Record), h
 }

@@ -11,21 +11,21 @@ const upperHex = "0123456789ABCDEF"
 
 // escape percent-encodes every byte that is not in safe. The result is printable ASCII without
 // spaces, so it cannot contain CR, LF or NUL.
-func escape(s string, keep *[256]bool) string {
-	n := 0
+func escape(s string, safe *[256]bool) string {
+	unsafeCount := 0
 	for i := 0; i < len(s); i++ {
-		if !keep[s[i]] {
-			n++
+		if !safe[s[i]] {
+			unsafeCount++
 		}
 	}
-	if n == 0 {
+	if unsafeCount == 0 {
 		return s
 	}
 
 	var b strings.Builder
-	b.Grow(len(s) + 2*n)
+	b.Grow(len(s) + 2*unsafeCount)
 	for i := 0; i < len(s); i++ {
-		if c := s[i]; keep[c] {
+		if c := s[i]; safe[c] {
 			b.WriteByte(c)
 		} else {
 			b.WriteByte('%')
@@ -71,17 +71,17 @@ func safeSet(safe func(byte) bool) *[256]bool {
 // escapeToken turns any string into a valid NATS token of at most maxBytes. Different strings
 // always get different tokens. The empty string becomes "%". A token that is too long is
 // truncated, and ends in '~' and 128 bits of the string's SHA-256.
-func token(s string, limit int) string {
+func escapeToken(s string, maxBytes int) string {
 	if s == "" {
 		return "%"
 	}
 
-	t := escape(s, tokenSafe)
-	if len(t) <= limit {
-		return t
+	token := escape(s, tokenSafe)
+	if len(token) <= maxBytes {
+		return token
 	}
 
 	sum := sha256.Sum256([]byte(s))
 	suffix := "~" + hex.EncodeToString(sum[:16])
-	return t[:limit-len(suffix)] + suffix
+	return token[:maxBytes-len(suffix)] + suffix
 }

@@ -8,26 +8,26 @@ import (
 // runExternal connects to the external server, and blocks until a connection is lost. It returns
 // nil when ctx ends. The client library reconnects automatically to any server of the cluster,
 // and Run calls runExternal again to find out whether it has succeeded.
-func (b *Broker) useExternal(ctx context.Context) error {
+func (b *Broker) runExternal(ctx context.Context) error {
 	if err := b.connect(ctx); err != nil {
 		return fmt.Errorf("NATS server %s: %w", b.Server(), err)
 	}
 
-	b.setUp()
-	if err := b.watch(ctx, b.connected); err != nil {
+	b.markUp()
+	if err := b.monitor(ctx, b.checkConnections); err != nil {
 		return fmt.Errorf("NATS server %s: %w", b.Server(), err)
 	}
 	return nil
 }
 
 // checkConnections is the health check for an external server. It fails if a connection is lost.
-func (b *Broker) connected(context.Context) error {
-	b.strikes.Store(0) // Stalls lead to a restart, which is impossible for an external server.
+func (b *Broker) checkConnections(context.Context) error {
+	b.stalls.Store(0) // Stalls lead to a restart, which is impossible for an external server.
 
-	b.linking.Lock()
-	defer b.linking.Unlock()
-	for _, l := range b.links {
-		if !l.conn.IsConnected() {
+	b.connMu.Lock()
+	defer b.connMu.Unlock()
+	for _, conn := range b.connections {
+		if !conn.nc.IsConnected() {
 			return fmt.Errorf("a connection was lost: %w", ErrDown)
 		}
 	}

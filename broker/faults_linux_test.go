@@ -24,9 +24,9 @@ func TestStartThatHangsEndsTheProgramme(t *testing.T) {
 	require.NoError(t, err)
 	release := make(chan struct{})
 	defer close(release)
-	require.ErrorIs(t, b.startWithin(func() { <-release }), ErrStuck)
-	require.FileExists(t, b.dir.marker(), "the next start has to know")
-	require.NoError(t, b.startWithin(func() {}))
+	require.ErrorIs(t, b.startWithTimeout(func() { <-release }), ErrStuck)
+	require.FileExists(t, b.dir.markerPath(), "the next start has to know")
+	require.NoError(t, b.startWithTimeout(func() {}))
 }
 
 // TestFullDiskHeals fills a small file system until publishes fail, frees it,
@@ -76,7 +76,7 @@ func TestFullDiskHeals(t *testing.T) {
 		if end, err := p.Tail(t.Context()); err == nil && end.Exists {
 			_, _ = p.Append(t.Context(), end.LastSeq, messages(int64(end.LastSeq)+1, 1000))
 		}
-		return b.State().Restarts > maxRefused+1
+		return b.State().Restarts > maxFailedStarts+1
 	}, testkit.Limit, time.Millisecond)
 	require.NoError(t, os.Remove(filler))
 	require.Eventually(t, func() bool {

@@ -100,14 +100,14 @@ func TestHubChecksKeyAndSecret(t *testing.T) {
 	require.NoError(t, echo(t, h.line("a", "secret-a", h.pin)))
 
 	_, otherPin := newKey(t)
-	require.ErrorIs(t, echo(t, h.line("a", "secret-a", otherPin)), errOtherKey)
+	require.ErrorIs(t, echo(t, h.line("a", "secret-a", otherPin)), errPinMismatch)
 	require.ErrorContains(t, echo(t, h.line("a", "secret-a", "")), "certificate", "without a pin an authority must vouch for the server")
 	err := echo(t, h.line("a", "secret-b", h.pin))
 	require.Error(t, err)
 	require.NotContains(t, err.Error(), "secret-b")
 
 	h.secrets.Store("*", "any")
-	for _, login := range [][2]string{{"", ""}, {"a", ""}, {"c", ""}, {"*", "any"}, {hubOwner, ""}, {hubOwner, "secret-a"}} {
+	for _, login := range [][2]string{{"", ""}, {"a", ""}, {"c", ""}, {"*", "any"}, {headquartersUser, ""}, {headquartersUser, "secret-a"}} {
 		_, err := h.client(login[0], login[1])
 		require.Error(t, err, login)
 	}
@@ -177,7 +177,7 @@ func TestHubLimitsConnectionsOfASite(t *testing.T) {
 	t.Parallel()
 	h := startTestHub(t)
 	var conns []*nats.Conn
-	for range connectionsPerSite + 1 {
+	for range maxConnectionsPerSite + 1 {
 		conn, err := h.client("a", "secret-a")
 		require.NoError(t, err)
 		conns = append(conns, conn)
@@ -231,7 +231,7 @@ func TestRejectionIsReadAfterABrokenPipe(t *testing.T) {
 	server, err := net.Listen("tcp", "127.0.0.1:0")
 	require.NoError(t, err)
 	defer server.Close()
-	client, err := dialQuietly(t.Context(), server.Addr().String())
+	client, err := dialTCP(t.Context(), server.Addr().String())
 	require.NoError(t, err)
 	defer client.Close()
 	conn, err := server.Accept()

@@ -9,9 +9,9 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// TestIdleServerIsLookedAtLess: an idle server is checked less often, and again
+// TestIdleServerIsCheckedLessOften: an idle server is checked less often, and again
 // within a HealthInterval once something is published.
-func TestIdleServerIsLookedAtLess(t *testing.T) {
+func TestIdleServerIsCheckedLessOften(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		b, err := New(Options{Dir: t.TempDir(), LogID: "log", HealthInterval: time.Second})
 		require.NoError(t, err)
@@ -19,8 +19,8 @@ func TestIdleServerIsLookedAtLess(t *testing.T) {
 		began := time.Now()
 		ctx, cancel := context.WithTimeout(t.Context(), 16500*time.Millisecond)
 		defer cancel()
-		time.AfterFunc(13500*time.Millisecond, b.cleared)
-		require.NoError(t, b.watch(ctx, func(context.Context) error {
+		time.AfterFunc(13500*time.Millisecond, b.recordPublishAck)
+		require.NoError(t, b.monitor(ctx, func(context.Context) error {
 			looks = append(looks, time.Since(began).Round(time.Millisecond))
 			return nil
 		}))

@@ -106,7 +106,7 @@ func TestClientInAnotherProcess(t *testing.T) {
 // relay's next append are as before.
 func TestClientMayReadAndNothingElse(t *testing.T) {
 	b, p := listening(t, NATS{})
-	for _, opts := range [][]nats.Option{nil, {nats.UserInfo("outlog", "a wrong one")}, {nats.Token(testToken)}, {nats.UserInfo(ourUser, testToken)}} {
+	for _, opts := range [][]nats.Option{nil, {nats.UserInfo("outlog", "a wrong one")}, {nats.Token(testToken)}, {nats.UserInfo(nodeUser, testToken)}} {
 		_, err := nats.Connect("nats://"+b.Listening(), opts...)
 		require.ErrorIs(t, err, nats.ErrAuthorization)
 	}
@@ -299,7 +299,7 @@ func TestCertificatesOfBothSides(t *testing.T) {
 		client, err := New(Options{LogID: "l", NATS: n})
 		require.NoError(t, err)
 		client.dial = externalDialer(t.Context(), testkit.Limit)
-		defer client.closeLinks()
+		defer client.closeConnections()
 		return client.connect(t.Context())
 	}
 	require.NoError(t, connect(NATS{CA: cert, Cert: cert, Key: key}))
@@ -394,7 +394,7 @@ func TestPortInUseIsNoFaultOfTheStore(t *testing.T) {
 	o := quick(t)
 	o.NATS = NATS{Listen: ln.Addr().String(), Token: "long-enough-secret"}
 	b, _ := run(t, o)
-	require.Eventually(t, func() bool { return b.State().Restarts > maxRefused+2 }, testkit.Limit, time.Millisecond)
+	require.Eventually(t, func() bool { return b.State().Restarts > maxFailedStarts+2 }, testkit.Limit, time.Millisecond)
 	require.Contains(t, b.State().Reason, "address already in use")
 	require.Empty(t, b.Listening())
 	require.NoError(t, ln.Close())

@@ -14,7 +14,7 @@ type serverLogger struct {
 	// onError is called after each error the server logs, to request a health check.
 	onError func()
 
-	fatal atomic.Pointer[string]
+	firstFatal atomic.Pointer[string]
 }
 
 func (l *serverLogger) Noticef(format string, v ...any) { l.log.Debug(fmt.Sprintf(format, v...)) }
@@ -29,6 +29,6 @@ func (l *serverLogger) Errorf(format string, v ...any) {
 
 func (l *serverLogger) Fatalf(format string, v ...any) {
 	text := fmt.Sprintf(format, v...)
-	l.fatal.CompareAndSwap(nil, &text)
+	l.firstFatal.CompareAndSwap(nil, &text)
 	l.Errorf("%s", text)
 }

@@ -56,13 +56,13 @@ type NATS struct {
 }
 
 const (
-	minToken    = 16 // A shorter token could be guessed.
-	maxPassword = 72 // bcrypt hashes no more bytes than this.
+	minTokenLength = 16 // A shorter token could be guessed.
+	maxTokenLength = 72 // bcrypt hashes no more bytes than this.
 )
 
 var (
-	subjectForm = regexp.MustCompile(`^[A-Za-z0-9_-]+(\.[A-Za-z0-9_-]+)*$`)
-	tokenForm   = regexp.MustCompile(`^[!-~]*$`)
+	subjectPattern = regexp.MustCompile(`^[A-Za-z0-9_-]+(\.[A-Za-z0-9_-]+)*$`)
+	tokenPattern   = regexp.MustCompile(`^[!-~]*$`)
 )
 
 const urlForms = "nats://host:port, tls://host:port or wss://host:port"
@@ -71,41 +71,41 @@ const urlForms = "nats://host:port, tls://host:port or wss://host:port"
 func inboxPrefix(name string) string { return "_INBOX_" + name }
 
 func (n NATS) validate() error {
-	bad := func(field, value, want string) error {
+	invalidOption := func(field, value, want string) error {
 		return fmt.Errorf("%w: NATS.%s is %s, want %s", ErrInvalidOption, field, value, want)
 	}
 
 	switch {
 	case n.URL != "" && n.Listen != "":
-		return bad("Listen", fmt.Sprintf("%q", n.Listen),
+		return invalidOption("Listen", fmt.Sprintf("%q", n.Listen),
 			"nothing, because with NATS.URL there is no embedded server")
 	case n.Replicas < 1 || n.Replicas > 5:
-		return bad("Replicas", fmt.Sprint(n.Replicas), "1 to 5")
+		return invalidOption("Replicas", fmt.Sprint(n.Replicas), "1 to 5")
 	case n.Replicas > 1 && n.URL == "":
-		return bad("Replicas", fmt.Sprint(n.Replicas), "1, because the embedded server is alone")
-	case len(n.Subject) > 64 || !subjectForm.MatchString(n.Subject):
-		return bad("Subject", fmt.Sprintf("%q", n.Subject),
+		return invalidOption("Replicas", fmt.Sprint(n.Replicas), "1, because the embedded server is alone")
+	case len(n.Subject) > 64 || !subjectPattern.MatchString(n.Subject):
+		return invalidOption("Subject", fmt.Sprintf("%q", n.Subject),
 			"1 to 64 letters, digits, '-' and '_', tokens separated by dots")
-	case !tokenForm.MatchString(n.Token):
-		return bad("Token", "invalid", "printable ASCII without spaces") // The value is a secret.
+	case !tokenPattern.MatchString(n.Token):
+		return invalidOption("Token", "invalid", "printable ASCII without spaces") // The value is a secret.
 	case (n.Cert == "") != (n.Key == ""):
-		return bad("Cert", "incomplete", "both Cert and Key, or neither")
-	case n.Name != "" && !logIDForm.MatchString(n.Name):
-		return bad("Name", fmt.Sprintf("%q", n.Name), "1 to 64 letters, digits, '-' and '_'")
+		return invalidOption("Cert", "incomplete", "both Cert and Key, or neither")
+	case n.Name != "" && !namePattern.MatchString(n.Name):
+		return invalidOption("Name", fmt.Sprintf("%q", n.Name), "1 to 64 letters, digits, '-' and '_'")
 	case n.Creds != "" && n.URL == "":
-		return bad("Creds", "set", "it empty unless NATS.URL is set")
+		return invalidOption("Creds", "set", "it empty unless NATS.URL is set")
 	}
 
 	if n.URL != "" {
 		if _, err := n.hosts(); err != nil {
-			return bad("URL", "invalid", urlForms+", several separated by commas")
+			return invalidOption("URL", "invalid", urlForms+", several separated by commas")
 		}
 	}
-	return n.checkListen()
+	return n.validateListener()
 }
 
 // validateListener rejects a listener that would let unauthorized clients read the log.
-func (n NATS) checkListen() error {
+func (n NATS) validateListener() error {
 	if n.Listen == "" {
 		return nil
 	}
@@ -114,13 +114,13 @@ func (n NATS) checkListen() error {
 	switch {
 	case err != nil:
 		return fmt.Errorf("%w: NATS.Listen is %q, want host:port", ErrInvalidOption, n.Listen)
-	case len(n.Token) < minToken:
+	case len(n.Token) < minTokenLength:
 		return fmt.Errorf("%w: listening on %s needs a token of at least %d characters, "+
-			"which clients give as the password of user %s", ErrInsecure, n.Listen, minToken, clientUser)
-	case len(n.Token) > maxPassword:
+			"which clients give as the password of user %s", ErrInsecure, n.Listen, minTokenLength, clientUser)
+	case len(n.Token) > maxTokenLength:
 		return fmt.Errorf("%w: NATS.Token has %d characters, want at most %d to listen",
-			ErrInvalidOption, len(n.Token), maxPassword)
-	case n.Cert == "" && !loopback(host):
+			ErrInvalidOption, len(n.Token), maxTokenLength)
+	case n.Cert == "" && !isLoopback(host):
 		return fmt.Errorf("%w: %s is not a loopback address, so it needs a certificate and its key; "+
 			"without TLS, others on the network could read the token and the events", ErrInsecure, n.Listen)
 	}
@@ -153,7 +153,7 @@ func (n NATS) exposesSecret() bool {
 
 		usesTLS := u.Scheme == "tls" || u.Scheme == "wss"
 		hasSecret := n.Token != "" || u.User != nil
-		if hasSecret && !usesTLS && !loopback(u.Hostname()) {
+		if hasSecret && !usesTLS && !isLoopback(u.Hostname()) {
 			return true
 		}
 	}
@@ -162,7 +162,7 @@ func (n NATS) exposesSecret() bool {
 
 // isLoopback reports whether host is "localhost" or a loopback address. It resolves no names. The
 // empty host means every interface, and is not loopback.
-func loopback(host string) bool {
+func isLoopback(host string) bool {
 	ip, err := netip.ParseAddr(host)
 	if err != nil {
 		return strings.EqualFold(host, "localhost")
@@ -193,12 +193,12 @@ func (n NATS) connectOptions() (opts []nats.Option) {
 		opts = append(opts, nats.IgnoreDiscoveredServers())
 	}
 
-	secret := n.Token != "" || strings.Contains(n.URL, "@")
+	hasSecret := n.Token != "" || strings.Contains(n.URL, "@")
 	switch {
 	case n.exposesSecret():
 		// Require TLS, so that the client disconnects from a plain server before sending the secret.
 		opts = append(opts, nats.Secure())
-	case secret && !strings.Contains(n.URL, "tls://"):
+	case hasSecret && !strings.Contains(n.URL, "tls://"):
 		// The configured servers are on loopback. But their cluster may announce servers on other
 		// machines, which would get the secret without TLS.
 		opts = append(opts, nats.IgnoreDiscoveredServers())

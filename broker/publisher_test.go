@@ -74,15 +74,15 @@ func TestTooLargeMessageLeavesExactPrefix(t *testing.T) {
 	}
 }
 
-// TestOneAnswerForAWindow: a window that follows one acknowledged whole asks for one answer.
+// TestWindowWithOneAck: a window that follows one acknowledged whole asks for one answer.
 // When a message in it is not stored, no later one is, no message is blamed, and the next
 // window finds out which it was.
-func TestOneAnswerForAWindow(t *testing.T) {
+func TestWindowWithOneAck(t *testing.T) {
 	_, p, _ := up(t, quick(t))
 	answers := make(chan *nats.Msg, 1000)
-	l, err := p.(*publisher).broker.link(relayName)
+	l, err := p.(*publisher).broker.connection(relayConnName)
 	require.NoError(t, err)
-	_, err = l.conn.ChanSubscribe("_INBOX.>", answers)
+	_, err = l.nc.ChanSubscribe("_INBOX.>", answers)
 	require.NoError(t, err)
 	n, err := p.Append(t.Context(), 0, messages(1, 10))
 	require.NoError(t, err)
@@ -127,7 +127,7 @@ func TestSecondWriterIsNoticed(t *testing.T) {
 	require.Zero(t, n)
 	require.EqualValues(t, 11, tail(t, p).LastSeq)
 
-	l, err := b.link(relayName)
+	l, err := b.connection(relayConnName)
 	require.NoError(t, err)
 	n, err = p.(*publisher).sendWithOneAck(t.Context(), l, 11, messages(11, 10))
 	require.ErrorIs(t, p.(*publisher).classify(11, err), relay.ErrConflict)
@@ -162,10 +162,10 @@ func TestIntruderInsideWindowIsConflictWithPrefix(t *testing.T) {
 	b, p, _ := up(t, quick(t))
 	_, err := p.Append(t.Context(), 0, messages(1, 10))
 	require.NoError(t, err)
-	l, err := b.link(relayName)
+	l, err := b.connection(relayConnName)
 	require.NoError(t, err)
 	inner := p.(*publisher)
-	n, err := inner.window(t.Context(), l, 9, messages(10, 5)) // as if position 10's place had just been taken
+	n, err := inner.sendWindow(t.Context(), l, 9, messages(10, 5)) // as if position 10's place had just been taken
 	require.Zero(t, n)
 	require.ErrorContains(t, err, "4 later messages were stored")
 	require.ErrorIs(t, inner.classify(10, err), relay.ErrConflict)
@@ -193,7 +193,7 @@ func TestAppendAcrossRestartStoresPrefix(t *testing.T) {
 	t.Parallel()
 	b, p, _ := up(t, quick(t))
 	b.mu.Lock()
-	s := b.current
+	s := b.server
 	b.mu.Unlock()
 	base, failed := uint64(0), false
 	for i := 0; !failed; i++ {
@@ -246,7 +246,7 @@ func TestFailuresByClass(t *testing.T) {
 	require.NoError(t, err)
 	p := b.Publisher().(*publisher)
 	code := func(c jetstream.ErrorCode) error { return &jetstream.APIError{ErrorCode: c, Description: "words"} }
-	for _, err := range []error{code(10071), code(10164), errMisplaced} {
+	for _, err := range []error{code(10071), code(10164), errWrongSequence} {
 		require.ErrorIs(t, p.classify(7, err), relay.ErrConflict)
 	}
 	for _, err := range []error{code(10054), code(10097), nats.ErrMaxPayload, nats.ErrBadSubject} {
@@ -267,7 +267,7 @@ func TestFailuresByClass(t *testing.T) {
 	}
 }
 
-func TestRecreateGoesOnAboveFirstSeq(t *testing.T) {
+func TestRecreateContinuesAboveFirstSeq(t *testing.T) {
 	b, p, stop := up(t, quick(t))
 	_, err := p.Append(t.Context(), 0, messages(1, 10))
 	require.NoError(t, err)
@@ -291,7 +291,7 @@ func TestOldMessagesThatComeBackAreDeleted(t *testing.T) {
 	_, err := p.Append(t.Context(), 0, messages(1, 50))
 	require.NoError(t, err)
 	stop()
-	meta := filepath.Join(filepath.Dir(b.dir.messages(b.stream)), "meta.inf")
+	meta := filepath.Join(filepath.Dir(b.dir.messagesPath(b.streamName)), "meta.inf")
 	require.NoError(t, os.WriteFile(meta, []byte("damage"), 0o600))
 
 	b, _ = run(t, o)
@@ -311,9 +311,9 @@ func TestPurgedStreamKeepsItsEnd(t *testing.T) {
 	b, p, _ := up(t, quick(t))
 	_, err := p.Append(t.Context(), 0, messages(1, 20))
 	require.NoError(t, err)
-	l, err := b.link(relayName)
+	l, err := b.connection(relayConnName)
 	require.NoError(t, err)
-	s, err := l.js.Stream(t.Context(), b.stream)
+	s, err := l.js.Stream(t.Context(), b.streamName)
 	require.NoError(t, err)
 	require.NoError(t, s.Purge(t.Context()))
 	require.Equal(t, relay.Tail{Exists: true, FirstSeq: 21, LastSeq: 20}, tail(t, p))
@@ -330,13 +330,13 @@ func TestChangedLimitsReachTheStream(t *testing.T) {
 	o.MaxBytes = 5 << 20
 	b, p, _ := up(t, o)
 	require.NoError(t, p.(relay.Claimer).Claim(t.Context(), ""))
-	l, err := b.link(relayName)
+	l, err := b.connection(relayConnName)
 	require.NoError(t, err)
-	info, err := b.info(t.Context(), l)
+	info, err := b.streamInfo(t.Context(), l)
 	require.NoError(t, err)
 	require.EqualValues(t, 5<<20, info.Config.MaxBytes)
 	require.True(t, info.Config.DenyDelete)
-	require.Equal(t, minDuplicates, info.Config.Duplicates)
+	require.Equal(t, minDuplicateWindow, info.Config.Duplicates)
 }
 
 // TestStopWhileTheStreamIsMade: whether the caller or the broker stops first, nothing of the
@@ -385,9 +385,9 @@ func TestPayloadAboveTheFileStoresLimit(t *testing.T) {
 func TestFirstStreamIsCreatedOnce(t *testing.T) {
 	b, _ := run(t, quick(t))
 	require.NoError(t, b.WaitUp(deadline(t)))
-	l, err := b.link(relayName)
+	l, err := b.connection(relayConnName)
 	require.NoError(t, err)
-	requests, err := l.conn.SubscribeSync("$JS.API.STREAM.CREATE.>")
+	requests, err := l.nc.SubscribeSync("$JS.API.STREAM.CREATE.>")
 	require.NoError(t, err)
 
 	require.NoError(t, b.Publisher().Recreate(deadline(t), 1))

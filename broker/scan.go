@@ -15,7 +15,7 @@ import (
 
 // scanIdleTimeout is how long a scan waits for a message before it checks whether the remaining
 // messages have expired.
-const scanIdle = 10 * time.Second
+const scanIdleTimeout = 10 * time.Second
 
 // Scan calls fn for each message of the stream in order, without the payload. Messages
 // published after Scan began are not included, and messages that expire meanwhile may be
@@ -34,7 +34,7 @@ func (b *Broker) Scan(ctx context.Context, fn func(seq uint64, m relay.Message) 
 	case tail.Msgs == 0:
 		return nil
 	}
-	return b.scan(ctx, 0, tail.LastSeq, scanRetries, fn)
+	return b.scanRange(ctx, 0, tail.LastSeq, scanRetries, fn)
 }
 
 // scanRetries is how often a scan opens another reader after its reader has failed. In a
@@ -42,45 +42,45 @@ func (b *Broker) Scan(ctx context.Context, fn func(seq uint64, m relay.Message) 
 const scanRetries = 5
 
 // scanRange calls fn for the messages after seq, up to and including lastSeq.
-func (b *Broker) scan(
-	ctx context.Context, seq, last uint64, retries int, fn func(uint64, relay.Message) error,
+func (b *Broker) scanRange(
+	ctx context.Context, seq, lastSeq uint64, retries int, fn func(uint64, relay.Message) error,
 ) error {
-	r, err := b.read(ctx, b.temporary("", seq+1, true), prefetch,
-		pullAhead(jetstream.PullMaxMessages(4*prefetch), jetstream.PullHeartbeat(beat)))
+	reader, err := b.openReader(ctx, b.bindEphemeral("", seq+1, true), prefetchMessages,
+		pullAhead(jetstream.PullMaxMessages(4*prefetchMessages), jetstream.PullHeartbeat(heartbeatInterval)))
 	if err != nil {
 		return fmt.Errorf("scan: %w", err)
 	}
-	defer r.end(ErrClosed)
+	defer reader.stop(ErrClosed)
 
 	pending := uint64(1) // Each message reports how many follow. Until then, assume that some do.
-	for seq < last {
-		wait, cancel := context.WithTimeout(ctx, scanIdle)
-		msgs, err := r.next(wait, prefetch)
+	for seq < lastSeq {
+		idleCtx, cancel := context.WithTimeout(ctx, scanIdleTimeout)
+		msgs, err := reader.next(idleCtx, prefetchMessages)
 		cancel()
 		if err != nil {
 			switch {
 			case ctx.Err() != nil:
 				return ctx.Err()
 			case errors.Is(err, context.DeadlineExceeded):
-				hasExpired := b.hasExpired(ctx, last)
+				hasExpired := b.hasExpired(ctx, lastSeq)
 				if pending == 0 || hasExpired {
 					return nil
 				}
-				return fmt.Errorf("scan: the server sends nothing after sequence %d of %d", seq, last)
+				return fmt.Errorf("scan: the server sends nothing after sequence %d of %d", seq, lastSeq)
 			case retries > 0 && !errors.Is(err, ErrDown):
 				retry.Pause(ctx, 100*time.Millisecond)
-				return b.scan(ctx, seq, last, retries-1, fn)
+				return b.scanRange(ctx, seq, lastSeq, retries-1, fn)
 			default:
 				return fmt.Errorf("scan: %w", err)
 			}
 		}
 
 		for _, m := range msgs {
-			seq, pending = sequence(m)
-			if seq > last {
+			seq, pending = sequenceOf(m)
+			if seq > lastSeq {
 				return nil
 			}
-			if err := fn(seq, decode(m.Headers(), nil)); err != nil {
+			if err := fn(seq, decodeMessage(m.Headers(), nil)); err != nil {
 				return err
 			}
 			if ctx.Err() != nil {
@@ -103,12 +103,12 @@ func (b *Broker) hasExpired(ctx context.Context, seq uint64) bool {
 // PublishRaw publishes an arbitrary message to any subject, and waits for its
 // acknowledgement. It is for tests and tools that need to bypass the relay.
 func (b *Broker) PublishRaw(ctx context.Context, subject string, header map[string][]string, data []byte) error {
-	l, err := b.link(consumerName)
+	conn, err := b.connection(consumerConnName)
 	if err != nil {
 		return err
 	}
 
 	b.writers.Add(1)
-	_, err = l.js.PublishMsg(ctx, &nats.Msg{Subject: subject, Header: header, Data: data})
+	_, err = conn.js.PublishMsg(ctx, &nats.Msg{Subject: subject, Header: header, Data: data})
 	return err
 }

@@ -16,15 +16,15 @@ import (
 
 // maxLag is the backlog, in messages, above which a source skips ahead to its start sequence. Each
 // message only signals that the log has new events, but costs as much as applying an event.
-const maxLag = 16 * prefetch
+const maxLag = 16 * prefetchMessages
 
 // On the embedded server, skipping ahead costs only as much as a few deliveries. So Hints fetches
 // small batches there, and skips to the end of each burst.
 const (
-	fewHints = 8
+	hintBatchSize = 8
 
 	// burstThreshold exceeds the number of messages in flight, so a skip never moves backwards.
-	burst = 3 * fewHints
+	burstThreshold = 3 * hintBatchSize
 )
 
 // Durable is the name of the durable NATS consumer that a node uses on its embedded
@@ -32,24 +32,24 @@ const (
 const Durable = "consumers"
 
 // maxConsumerNameBytes stays below the server's limit of 255 bytes.
-const maxName = 200
+const maxConsumerNameBytes = 200
 
 // Source notifies consumers of new events on the stream. It keeps a pull request open, so
 // Fetch gets a message as soon as it is stored.
 type Source struct {
-	broker  *Broker
-	name    string
-	durable bool // The server stores the cursor, and expects acknowledgements.
-	start   func(ctx context.Context) (uint64, error)
-	at      atomic.Uint64          // Fetch has delivered or skipped all messages up to here.
-	reader  atomic.Pointer[reader] // It is nil before the first Fetch.
-	closed  atomic.Bool
+	broker       *Broker
+	name         string
+	isDurable    bool // The server stores the cursor, and expects acknowledgements.
+	startSeq     func(ctx context.Context) (uint64, error)
+	deliveredSeq atomic.Uint64                // Fetch has delivered or skipped all messages up to here.
+	reader       atomic.Pointer[streamReader] // It is nil before the first Fetch.
+	isClosed     atomic.Bool
 
 	// Only Fetch uses the remaining fields.
-	skips   bool         // The next reader must begin at the start sequence.
-	skipped uint64       // See skipBurst.
-	refused retry.Outage // See backOff.
-	again   time.Time
+	mustSkip     bool         // The next reader must begin at the start sequence.
+	skippedToSeq uint64       // See skipBurst.
+	outage       retry.Outage // See backOff.
+	retryAt      time.Time
 }
 
 var _ consumer.Source = (*Source)(nil)
@@ -65,7 +65,7 @@ var _ consumer.Source = (*Source)(nil)
 // Fetch must be called from one goroutine at a time. Close, or the end of Run, releases
 // the source, but the durable consumer stays on the server.
 func (b *Broker) Source(name string, startSeq func(ctx context.Context) (uint64, error)) *Source {
-	return &Source{broker: b, name: token(name, maxName), durable: true, start: startSeq}
+	return &Source{broker: b, name: escapeToken(name, maxConsumerNameBytes), isDurable: true, startSeq: startSeq}
 }
 
 // Hints returns a source that only signals that there are new events. It is for consumers
@@ -79,8 +79,8 @@ func (b *Broker) Source(name string, startSeq func(ctx context.Context) (uint64,
 //
 // For package node of this module.
 func (b *Broker) Hints(startSeq func(ctx context.Context) (uint64, error)) *Source {
-	b.hints.Store(true)
-	return &Source{broker: b, name: Durable, start: startSeq}
+	b.hasHintSource.Store(true)
+	return &Source{broker: b, name: Durable, startSeq: startSeq}
 }
 
 // Fetch waits for deliveries, and returns up to max of them. They are in stream order,
@@ -93,76 +93,76 @@ func (s *Source) Fetch(ctx context.Context, max int) ([]consumer.Delivery, error
 	if max < 1 {
 		return nil, fmt.Errorf("%w: max is %d, want at least 1", ErrInvalidOption, max)
 	}
-	if s.closed.Load() {
+	if s.isClosed.Load() {
 		return nil, ErrClosed
 	}
 
 	if !s.hasUsableReader() {
-		if err := s.open(ctx); err != nil {
+		if err := s.reopen(ctx); err != nil {
 			return nil, err
 		}
-		if !s.durable {
+		if !s.isDurable {
 			return nil, nil // The empty result shows that the stream is available; see Hints.
 		}
 	}
 
-	r := s.reader.Load()
-	msgs, err := r.next(ctx, max)
+	reader := s.reader.Load()
+	msgs, err := reader.next(ctx, max)
 	if err != nil {
 		return nil, fmt.Errorf("consumer %s: %w", s.name, err)
 	}
 
-	out := make([]consumer.Delivery, len(msgs))
+	deliveries := make([]consumer.Delivery, len(msgs))
 	var pending uint64
 	for i, m := range msgs {
-		e := decode(m.Headers(), nil)
-		out[i] = consumer.Delivery{
-			LogID:  e.LogID,
-			Record: outbox.Record{Position: e.Record.Position, EventID: e.Record.EventID},
+		event := decodeMessage(m.Headers(), nil)
+		deliveries[i] = consumer.Delivery{
+			LogID:  event.LogID,
+			Record: outbox.Record{Position: event.Record.Position, EventID: event.Record.EventID},
 			Ack:    func() error { return nil },
 		}
-		if s.durable {
-			out[i].Ack = m.Ack
+		if s.isDurable {
+			deliveries[i].Ack = m.Ack
 		}
-		out[i].Seq, pending = sequence(m)
+		deliveries[i].Seq, pending = sequenceOf(m)
 	}
-	s.at.Store(out[len(out)-1].Seq)
+	s.deliveredSeq.Store(deliveries[len(deliveries)-1].Seq)
 
 	if s.skipsBursts() {
 		s.skipBurst(ctx, pending)
 	} else if pending > maxLag {
-		s.skipBacklog(ctx, r)
+		s.skipBacklog(ctx, reader)
 	}
-	return out, nil
+	return deliveries, nil
 }
 
 // skipBacklog stops the reader if the start sequence is ahead of it. The next Fetch then opens a
 // new reader at that sequence.
-func (s *Source) skipBacklog(ctx context.Context, r *reader) {
-	from, err := s.start(ctx)
+func (s *Source) skipBacklog(ctx context.Context, reader *streamReader) {
+	startSeq, err := s.startSeq(ctx)
 	if err != nil {
 		return // Skipping only saves time.
 	}
 
-	if from > s.at.Load()+1 {
-		s.skips = true
-		r.end(ErrClosed)
+	if startSeq > s.deliveredSeq.Load()+1 {
+		s.mustSkip = true
+		reader.stop(ErrClosed)
 	}
 }
 
 // skipsBursts reports whether the source was made by Hints, and reads from the embedded server.
-func (s *Source) skipsBursts() bool { return !s.durable && !s.broker.external() }
+func (s *Source) skipsBursts() bool { return !s.isDurable && !s.broker.isExternal() }
 
 // skipBurst moves the NATS consumer to the stream's last message if many messages are pending. It
 // ignores errors, because the server then simply delivers all of them.
 func (s *Source) skipBurst(ctx context.Context, pending uint64) {
-	at := s.at.Load()
-	predatesLastSkip := at < s.skipped
-	if pending <= burst || predatesLastSkip {
+	deliveredSeq := s.deliveredSeq.Load()
+	predatesLastSkip := deliveredSeq < s.skippedToSeq
+	if pending <= burstThreshold || predatesLastSkip {
 		return
 	}
 
-	l, ctx, done, err := s.broker.request(ctx, consumerName)
+	conn, ctx, done, err := s.broker.beginRequest(ctx, consumerConnName)
 	if err != nil {
 		return
 	}
@@ -170,70 +170,70 @@ func (s *Source) skipBurst(ctx context.Context, pending uint64) {
 
 	// Ask where the stream really ends. The pending count is too high if the reader began beyond
 	// the end, as it does after a power cut.
-	info, err := s.broker.info(ctx, l)
+	info, err := s.broker.streamInfo(ctx, conn)
 	if err != nil {
 		return
 	}
-	if info.State.LastSeq > at+burst {
-		s.skipped = info.State.LastSeq
-		_, _ = l.js.ResetConsumerToSequence(ctx, s.broker.stream, s.name, s.skipped)
+	if info.State.LastSeq > deliveredSeq+burstThreshold {
+		s.skippedToSeq = info.State.LastSeq
+		_, _ = conn.js.ResetConsumerToSequence(ctx, s.broker.streamName, s.name, s.skippedToSeq)
 	}
 }
 
 // hasUsableReader reports whether Fetch can continue with the current reader.
 func (s *Source) hasUsableReader() bool {
-	r := s.reader.Load()
-	if r == nil || s.skips {
+	reader := s.reader.Load()
+	if reader == nil || s.mustSkip {
 		return false
 	}
-	if r.life.Err() == nil {
+	if reader.ctx.Err() == nil {
 		return true
 	}
 
 	// A durable source must deliver the messages left in a stopped reader. Acknowledgements are
 	// cumulative, so the next one would otherwise cover messages that were never delivered.
-	return s.durable && len(r.messages) > 0
+	return s.isDurable && len(reader.messages) > 0
 }
 
 // reopen replaces the source's reader. During a backoff it returns the previous error instead.
-func (s *Source) open(ctx context.Context) error {
-	if time.Now().Before(s.again) {
-		_, lastErr := s.refused.Last()
+func (s *Source) reopen(ctx context.Context) error {
+	if time.Now().Before(s.retryAt) {
+		_, lastErr := s.outage.Last()
 		return lastErr
 	}
 
-	r, err := s.newReader(ctx)
+	reader, err := s.newReader(ctx)
 	if err != nil {
 		s.backOff(err)
 		return err
 	}
 
-	s.refused.End()
-	s.skips = false
-	s.skipped = 0
-	s.reader.Store(r)
+	s.outage.End()
+	s.mustSkip = false
+	s.skippedToSeq = 0
+	s.reader.Store(reader)
 
 	// A concurrent Close may have stopped only the previous reader.
-	if s.closed.Load() {
-		r.end(ErrClosed)
+	if s.isClosed.Load() {
+		reader.stop(ErrClosed)
 		return ErrClosed
 	}
 	return nil
 }
 
 // newReader returns a reader for this kind of source.
-func (s *Source) newReader(ctx context.Context) (*reader, error) {
+func (s *Source) newReader(ctx context.Context) (*streamReader, error) {
 	switch {
 	case s.skipsBursts():
-		return s.broker.read(ctx, s.bindHints, fewHints, pullInTurn)
-	case s.durable:
-		return s.broker.read(ctx, s.bindDurable, prefetch, pullAhead(
-			jetstream.PullMaxMessages(prefetch),
-			jetstream.PullHeartbeat(beat)))
+		return s.broker.openReader(ctx, s.bindHints, hintBatchSize, pullSequentially)
+	case s.isDurable:
+		return s.broker.openReader(ctx, s.bindDurable, prefetchMessages, pullAhead(
+			jetstream.PullMaxMessages(prefetchMessages),
+			jetstream.PullHeartbeat(heartbeatInterval)))
 	default:
 		// The connection to an external server may be metered, so an idle reader sends little.
-		return s.broker.read(ctx, s.bindHints, prefetch, pullAhead(
-			jetstream.PullMaxMessages(prefetch),
+		return s.broker.openReader(ctx, s.bindHints, prefetchMessages, pullAhead(
+			jetstream.PullMaxMessages(prefetchMessages),
 			jetstream.PullExpiry(10*time.Minute),
 			jetstream.PullHeartbeat(30*time.Second)))
 	}
@@ -242,26 +242,26 @@ func (s *Source) newReader(ctx context.Context) (*reader, error) {
 // bindHints creates an ephemeral consumer. It begins at the start sequence or after the last
 // delivery, whichever is later.
 func (s *Source) bindHints(ctx context.Context, js jetstream.JetStream) (jetstream.Consumer, error) {
-	from, err := s.start(ctx)
+	startSeq, err := s.startSeq(ctx)
 	if err != nil {
 		return nil, fmt.Errorf("start sequence: %w", err)
 	}
-	from = max(from, s.at.Load()+1)
+	startSeq = max(startSeq, s.deliveredSeq.Load()+1)
 
 	name := s.name
-	if s.broker.external() {
+	if s.broker.isExternal() {
 		name = "" // Use a random name, because a copy of the database may read the same stream.
 
 		// A stream that an administrator has created again starts at sequence 1.
-		stream, err := js.Stream(ctx, s.broker.stream)
+		stream, err := js.Stream(ctx, s.broker.streamName)
 		if err != nil {
 			return nil, err
 		}
-		from = min(from, stream.CachedInfo().State.LastSeq+1)
+		startSeq = min(startSeq, stream.CachedInfo().State.LastSeq+1)
 	}
 
-	s.at.Store(from - 1)
-	return s.broker.temporary(name, from, true)(ctx, js)
+	s.deliveredSeq.Store(startSeq - 1)
+	return s.broker.bindEphemeral(name, startSeq, true)(ctx, js)
 }
 
 // bindDurable returns the durable consumer. It recreates the consumer at the start sequence if the
@@ -277,25 +277,25 @@ func (s *Source) bindDurable(ctx context.Context, js jetstream.JetStream) (jetst
 		MaxAckPending: maxLag,
 	}
 
-	c, err := js.Consumer(ctx, s.broker.stream, s.name)
+	c, err := js.Consumer(ctx, s.broker.streamName, s.name)
 	if err != nil && !errors.Is(err, jetstream.ErrConsumerNotFound) {
 		return c, err
 	}
 	exists := err == nil
-	if exists && !s.skips && deliversAlike(c.CachedInfo().Config, want) {
+	if exists && !s.mustSkip && isCompatibleConsumer(c.CachedInfo().Config, want) {
 		return c, nil
 	}
 
-	from, err := s.start(ctx)
+	startSeq, err := s.startSeq(ctx)
 	if err != nil {
 		return nil, fmt.Errorf("start sequence: %w", err)
 	}
-	return s.broker.replaceConsumer(ctx, js, from, want)
+	return s.broker.replaceConsumer(ctx, js, startSeq, want)
 }
 
 // isCompatibleConsumer reports whether an existing consumer delivers every message, and does so
 // with the wanted settings.
-func deliversAlike(have, want jetstream.ConsumerConfig) bool {
+func isCompatibleConsumer(have, want jetstream.ConsumerConfig) bool {
 	hasSameAcks := have.AckPolicy == want.AckPolicy &&
 		have.AckWait == want.AckWait &&
 		have.MaxDeliver == want.MaxDeliver &&
@@ -309,10 +309,10 @@ func deliversAlike(have, want jetstream.ConsumerConfig) bool {
 // backOff delays the next attempt to open a reader for hints from an external server. The consumer
 // calls Fetch again every second, and the connection may be metered.
 func (s *Source) backOff(err error) {
-	usesExternalHints := !s.durable && s.broker.external()
+	usesExternalHints := !s.isDurable && s.broker.isExternal()
 	if usesExternalHints && !errors.Is(err, ErrDown) {
-		s.refused.Fail(err)
-		s.again = time.Now().Add(s.refused.Delay(100*time.Millisecond, 5*time.Minute))
+		s.outage.Fail(err)
+		s.retryAt = time.Now().Add(s.outage.Delay(100*time.Millisecond, 5*time.Minute))
 	}
 }
 
@@ -321,7 +321,7 @@ func (s *Source) backOff(err error) {
 // ctx's error if ctx ends first.
 func (s *Source) Drained(ctx context.Context) error {
 	for {
-		done, err := s.drained(ctx)
+		done, err := s.isDrained(ctx)
 		if done {
 			return nil
 		}
@@ -333,22 +333,22 @@ func (s *Source) Drained(ctx context.Context) error {
 
 // isDrained does one check for Drained. For a durable source whose stream is missing, it returns
 // true together with ErrNoStream.
-func (s *Source) drained(ctx context.Context) (bool, error) {
-	if !s.durable {
+func (s *Source) isDrained(ctx context.Context) (bool, error) {
+	if !s.isDurable {
 		tail, err := s.broker.Tail(ctx)
 		if err != nil {
 			return false, err
 		}
-		return tail.Msgs == 0 || s.at.Load() >= tail.LastSeq, nil
+		return tail.Msgs == 0 || s.deliveredSeq.Load() >= tail.LastSeq, nil
 	}
 
-	l, ctx, done, err := s.broker.request(ctx, consumerName)
+	conn, ctx, done, err := s.broker.beginRequest(ctx, consumerConnName)
 	if err != nil {
 		return false, err
 	}
 	defer done()
 
-	c, err := l.js.Consumer(ctx, s.broker.stream, s.name)
+	c, err := conn.js.Consumer(ctx, s.broker.streamName, s.name)
 	if err != nil {
 		return errors.Is(err, jetstream.ErrStreamNotFound), readError(err)
 	}
@@ -357,8 +357,8 @@ func (s *Source) drained(ctx context.Context) (bool, error) {
 
 // Close ends the source.
 func (s *Source) Close() {
-	s.closed.Store(true)
-	if r := s.reader.Load(); r != nil {
-		r.end(ErrClosed)
+	s.isClosed.Store(true)
+	if reader := s.reader.Load(); reader != nil {
+		reader.stop(ErrClosed)
 	}
 }

@@ -81,7 +81,7 @@ func requireOrder(t testing.TB, got []consumer.Delivery, firstSeq uint64, firstP
 	}
 }
 
-func TestFetchSaysWhichEventsInOrder(t *testing.T) {
+func TestFetchIdentifiesEventsInOrder(t *testing.T) {
 	t.Parallel()
 	eachWholeSource(t, func(t *testing.T, o Options, source newSource) {
 		b, p, _ := up(t, o)
@@ -138,8 +138,8 @@ func TestSourceStartsWhereItIsTold(t *testing.T) {
 	require.ErrorIs(t, err, wrong)
 }
 
-// TestSourceGoesOn: after a restart of its server, a source resumes after its last delivery.
-func TestSourceGoesOn(t *testing.T) {
+// TestSourceResumes: after a restart of its server, a source resumes after its last delivery.
+func TestSourceResumes(t *testing.T) {
 	b, p, _ := up(t, quick(t))
 	_, err := p.Append(t.Context(), 0, messages(1, 20))
 	require.NoError(t, err)
@@ -247,12 +247,12 @@ func TestLaggingSourceSkips(t *testing.T) {
 		defer s.Close()
 		publish(1)
 		requireOrder(t, fetch(t, s, 1), 1, 1)
-		for last < maxLag+2*prefetch {
+		for last < maxLag+2*prefetchMessages {
 			publish(1000)
 		}
 		var got []consumer.Delivery
 		for len(got) == 0 || got[len(got)-1].Seq < last {
-			require.Less(t, len(got), 2*prefetch)
+			require.Less(t, len(got), 2*prefetchMessages)
 			got = append(got, fetchAgain(t, s, 1)...)
 		}
 		from := last + 1
@@ -270,12 +270,12 @@ func TestLaggingSourceWithNothingToSkip(t *testing.T) {
 		b, p, _ := up(t, o)
 		s := source(b, fromStart)
 		defer s.Close()
-		const n = maxLag + 2*prefetch
-		for last := 0; last < n; last += prefetch {
-			_, err := p.Append(t.Context(), uint64(last), messages(int64(last)+1, prefetch))
+		const n = maxLag + 2*prefetchMessages
+		for last := 0; last < n; last += prefetchMessages {
+			_, err := p.Append(t.Context(), uint64(last), messages(int64(last)+1, prefetchMessages))
 			require.NoError(t, err)
 		}
-		const step = prefetch / 2 // the server delivers 1000 ahead of an acknowledgement
+		const step = prefetchMessages / 2 // the server delivers 1000 ahead of an acknowledgement
 		for last := 0; last < n; last += step {
 			got := fetch(t, s, step)
 			requireOrder(t, got, uint64(last)+1, int64(last)+1)
@@ -435,14 +435,14 @@ func requireRedelivered(t *testing.T, s *Source, from, to uint64) consumer.Deliv
 func TestScanResumes(t *testing.T) {
 	t.Parallel()
 	b, p, _ := up(t, quick(t))
-	const n = 10 * prefetch
-	for base := 0; base < n; base += prefetch {
-		_, err := p.Append(t.Context(), uint64(base), messages(int64(base)+1, prefetch))
+	const n = 10 * prefetchMessages
+	for base := 0; base < n; base += prefetchMessages {
+		_, err := p.Append(t.Context(), uint64(base), messages(int64(base)+1, prefetchMessages))
 		require.NoError(t, err)
 	}
-	l, err := b.link(relayName)
+	l, err := b.connection(relayConnName)
 	require.NoError(t, err)
-	stream, err := l.js.Stream(t.Context(), b.stream)
+	stream, err := l.js.Stream(t.Context(), b.streamName)
 	require.NoError(t, err)
 	seen := uint64(0)
 	require.NoError(t, b.Scan(t.Context(), func(seq uint64, _ relay.Message) error {

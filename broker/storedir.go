@@ -14,33 +14,33 @@ type storeDir string
 
 // markerPath returns the path of the start marker, a file that exists from the beginning of a start
 // until it has succeeded. The marker is inside the store, so a quarantine moves it too.
-func (d storeDir) marker() string { return filepath.Join(string(d), "starting") }
+func (d storeDir) markerPath() string { return filepath.Join(string(d), "starting") }
 
 // quarantinePath returns the path to which a suspect store is moved.
-func (d storeDir) quarantined() string { return filepath.Clean(string(d)) + ".bad" }
+func (d storeDir) quarantinePath() string { return filepath.Clean(string(d)) + ".bad" }
 
 // prepare makes the directory ready for a start of the server. If an earlier start has left its
 // marker, prepare quarantines the store first. wasQuarantined may be true even after an error.
-func (d storeDir) prepare() (moved bool, err error) {
-	if err := d.make(); err != nil {
+func (d storeDir) prepare() (wasQuarantined bool, err error) {
+	if err := d.create(); err != nil {
 		return false, asStoreDirError(err)
 	}
 
-	_, err = os.Stat(d.marker())
+	_, err = os.Stat(d.markerPath())
 	if err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return false, asStoreDirError(err)
 	}
 	if hasMarker := err == nil; hasMarker {
-		moved, err = d.quarantine()
+		wasQuarantined, err = d.quarantine()
 		if err != nil {
-			return moved, asStoreDirError(err)
+			return wasQuarantined, asStoreDirError(err)
 		}
 	}
 
 	if err := d.removeIndexes(); err != nil {
-		return moved, asStoreDirError(err)
+		return wasQuarantined, asStoreDirError(err)
 	}
-	return moved, asStoreDirError(d.mark())
+	return wasQuarantined, asStoreDirError(d.writeMarker())
 }
 
 // asStoreDirError wraps an error as ErrStoreDir; nil stays nil.
@@ -51,7 +51,7 @@ func asStoreDirError(err error) error {
 	return fmt.Errorf("%w: %w", ErrStoreDir, err)
 }
 
-func (d storeDir) make() error {
+func (d storeDir) create() error {
 	if err := os.MkdirAll(string(d), 0o700); err != nil {
 		return err
 	}
@@ -60,15 +60,15 @@ func (d storeDir) make() error {
 
 // writeMarker creates the start marker. It syncs the file, so that the marker survives even a
 // start that brings the whole machine down.
-func (d storeDir) mark() error {
-	f, err := os.OpenFile(d.marker(), os.O_CREATE|os.O_WRONLY, 0o600)
+func (d storeDir) writeMarker() error {
+	f, err := os.OpenFile(d.markerPath(), os.O_CREATE|os.O_WRONLY, 0o600)
 	if err != nil {
 		return err
 	}
 	return errors.Join(f.Sync(), f.Close())
 }
 
-func (d storeDir) unmark() error { return asStoreDirError(os.RemoveAll(d.marker())) }
+func (d storeDir) removeMarker() error { return asStoreDirError(os.RemoveAll(d.markerPath())) }
 
 // quarantine moves the store to quarantinePath, where it replaces any earlier one, and creates an
 // empty store. A store without streams is not moved. Otherwise a second crash during a start would
@@ -78,13 +78,13 @@ func (d storeDir) quarantine() (moved bool, err error) {
 		return false, nil
 	}
 
-	if err := os.RemoveAll(d.quarantined()); err != nil {
+	if err := os.RemoveAll(d.quarantinePath()); err != nil {
 		return false, fmt.Errorf("remove the older quarantine: %w", err)
 	}
-	if err := os.Rename(string(d), d.quarantined()); err != nil {
+	if err := os.Rename(string(d), d.quarantinePath()); err != nil {
 		return false, fmt.Errorf("quarantine: %w", err)
 	}
-	return true, d.make()
+	return true, d.create()
 }
 
 // removeIndexes removes each stream's index, so that the server scans the messages instead. That
@@ -92,8 +92,8 @@ func (d storeDir) quarantine() (moved bool, err error) {
 // to fill a gap of 2^60 sequences.
 func (d storeDir) removeIndexes() error {
 	// Glob fails only if the pattern is malformed.
-	found, _ := fs.Glob(os.DirFS(string(d)), "jetstream/*/streams/*/msgs/index.db")
-	for _, name := range found {
+	indexes, _ := fs.Glob(os.DirFS(string(d)), "jetstream/*/streams/*/msgs/index.db")
+	for _, name := range indexes {
 		if err := os.RemoveAll(filepath.Join(string(d), name)); err != nil {
 			return err
 		}
@@ -102,12 +102,12 @@ func (d storeDir) removeIndexes() error {
 }
 
 // messagesPath returns the directory that holds a stream's messages.
-func (d storeDir) messages(stream string) string {
+func (d storeDir) messagesPath(stream string) string {
 	return filepath.Join(string(d), "jetstream", "$G", "streams", stream, "msgs")
 }
 
 // hasStream reports whether a stream has a directory. If that cannot be checked, it returns true.
 func (d storeDir) hasStream(stream string) bool {
-	_, err := os.Stat(filepath.Dir(d.messages(stream)))
+	_, err := os.Stat(filepath.Dir(d.messagesPath(stream)))
 	return !errors.Is(err, fs.ErrNotExist)
 }

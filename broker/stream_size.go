@@ -73,12 +73,12 @@ func (b *Broker) limitWithinCeiling(stream *jetstream.StreamInfo) int64 {
 	return min(limit, b.opts.MaxBytes)
 }
 
-// createSmall creates an external stream with initialLimit, or with as much as the account has.
-func (b *Broker) createSmall(ctx context.Context, l *link, config jetstream.StreamConfig) error {
+// createWithInitialLimit creates an external stream with initialLimit, or with as much as the account has.
+func (b *Broker) createWithInitialLimit(ctx context.Context, conn *connection, config jetstream.StreamConfig) error {
 	config.MaxBytes = min(config.MaxBytes, initialLimit)
 	for {
 		recordLimit(&config, true)
-		_, err := l.js.CreateStream(ctx, config)
+		_, err := conn.js.CreateStream(ctx, config)
 		if !isOutOfSpace(err) {
 			return err
 		}
@@ -93,7 +93,7 @@ func (b *Broker) createSmall(ctx context.Context, l *link, config jetstream.Stre
 // reserve returns how many of the leading messages fit into the stream, and raises the stream's
 // size limit if necessary. It returns an error if not even the first message fits.
 func (p *publisher) reserve(ctx context.Context, msgs []relay.Message) (count int, err error) {
-	if !p.broker.external() {
+	if !p.broker.isExternal() {
 		return len(msgs), nil
 	}
 
@@ -102,7 +102,7 @@ func (p *publisher) reserve(ctx context.Context, msgs []relay.Message) (count in
 		total += maxStoredSize(&msgs[i])
 	}
 	if total > p.freeBytes {
-		p.freeBytes, err = p.broker.grow(ctx, maxStoredSize(&msgs[0]), total)
+		p.freeBytes, err = p.broker.raiseSizeLimit(ctx, maxStoredSize(&msgs[0]), total)
 		if err != nil {
 			return 0, err
 		}
@@ -115,18 +115,18 @@ func (p *publisher) reserve(ctx context.Context, msgs []relay.Message) (count in
 	return count, nil
 }
 
-// grow raises the stream's size limit until wanted bytes are free, or as far as the account
+// raiseSizeLimit raises the stream's size limit until wanted bytes are free, or as far as the account
 // allows. It returns the free bytes, or an error if they are fewer than required.
-func (b *Broker) grow(ctx context.Context, required, wanted int64) (free int64, err error) {
-	l, ctx, done, err := b.request(ctx, relayName)
+func (b *Broker) raiseSizeLimit(ctx context.Context, required, wanted int64) (free int64, err error) {
+	conn, ctx, done, err := b.beginRequest(ctx, relayConnName)
 	if err != nil {
 		return 0, err
 	}
 	defer done()
 
-	stream, err := b.info(ctx, l)
+	stream, err := b.streamInfo(ctx, conn)
 	if err != nil {
-		return 0, l.explainError(err)
+		return 0, conn.explainError(err)
 	}
 
 	// Try to double the limit, and take smaller steps if the account lacks the space.
@@ -136,8 +136,8 @@ func (b *Broker) grow(ctx context.Context, required, wanted int64) (free int64, 
 		larger.MaxBytes = min(larger.MaxBytes+step, b.opts.MaxBytes)
 		recordLimit(&larger, true)
 
-		err := b.updateStream(ctx, l, stream.Config, larger)
-		isRefused := isOutOfSpace(err) || l.refused.Err() != nil
+		err := b.updateStream(ctx, conn, stream.Config, larger)
+		isRefused := isOutOfSpace(err) || conn.denied.Err() != nil
 		switch {
 		case err == nil:
 			stream.Config = larger

@@ -10,9 +10,9 @@ import (
 	"outlog/internal/base/platform"
 )
 
-// TestBubble: a broker lives in a testing/synctest bubble, where ten minutes are over at
+// TestBrokerRunsInSynctestBubble: a broker lives in a testing/synctest bubble, where ten minutes are over at
 // once. It also stops there without any wait, even while a source waits for messages.
-func TestBubble(t *testing.T) {
+func TestBrokerRunsInSynctestBubble(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		o := quick(t)
 		o.HealthInterval = time.Minute

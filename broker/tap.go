@@ -14,16 +14,16 @@ import (
 
 // A Tap requests this much in advance.
 const (
-	tapMessages = 512
-	tapBytes    = 8 << 20
+	tapPrefetchMessages = 512
+	tapPrefetchBytes    = 8 << 20
 )
 
 // Tap reads the stream's messages, including their payloads. A mirror uses it to copy a
 // log.
 type Tap struct {
 	broker *Broker
-	look   relay.Publisher // The Tap calls only Tail and Get.
-	reader *reader         // If it is nil, the next Fetch opens a reader.
+	stream relay.Publisher // The Tap calls only Tail and Get.
+	reader *streamReader   // If it is nil, the next Fetch opens a reader.
 }
 
 var _ mirror.Source = (*Tap)(nil)
@@ -32,7 +32,7 @@ var _ mirror.Source = (*Tap)(nil)
 //
 // For package node of this module.
 func (b *Broker) Tap() *Tap {
-	return &Tap{broker: b, look: &publisher{broker: b}}
+	return &Tap{broker: b, stream: &publisher{broker: b}}
 }
 
 // Fetch returns up to max messages that follow the cursor place; see mirror.Source.
@@ -56,9 +56,9 @@ func (t *Tap) Fetch(ctx context.Context, place outbox.Place, max int) ([]mirror.
 
 	out := make([]mirror.Message, len(msgs))
 	for i, m := range msgs {
-		e := decode(m.Headers(), m.Data())
-		out[i] = mirror.Message{LogID: e.LogID, Prev: e.Prev, Record: e.Record}
-		out[i].Seq, _ = sequence(m)
+		event := decodeMessage(m.Headers(), m.Data())
+		out[i] = mirror.Message{LogID: event.LogID, Prev: event.Prev, Record: event.Record}
+		out[i].Seq, _ = sequenceOf(m)
 	}
 	return out, nil
 }
@@ -67,7 +67,7 @@ func (t *Tap) Fetch(ctx context.Context, place outbox.Place, max int) ([]mirror.
 // mirror.Source.
 func (t *Tap) Restart() {
 	if t.reader != nil {
-		t.reader.end(ErrClosed)
+		t.reader.stop(ErrClosed)
 		t.reader = nil
 	}
 }
@@ -79,7 +79,7 @@ func (t *Tap) Close() { t.Restart() }
 //
 // Errors: relay.ErrOutage, ErrNoStream.
 func (t *Tap) Last(ctx context.Context) (mirror.Message, error) {
-	tail, err := t.look.Tail(ctx)
+	tail, err := t.stream.Tail(ctx)
 	if err != nil {
 		return mirror.Message{}, err
 	}
@@ -87,7 +87,7 @@ func (t *Tap) Last(ctx context.Context) (mirror.Message, error) {
 		return mirror.Message{}, ErrNoStream
 	}
 
-	m, err := t.look.Get(ctx, tail.LastSeq)
+	m, err := t.stream.Get(ctx, tail.LastSeq)
 	if errors.Is(err, relay.ErrNoMessage) { // The message has expired.
 		err = nil
 	}
@@ -96,30 +96,30 @@ func (t *Tap) Last(ctx context.Context) (mirror.Message, error) {
 
 // open starts a reader after the cursor. If the cursor does not match the stream, the reader starts
 // at the oldest message.
-func (t *Tap) open(ctx context.Context, place outbox.Place) error {
-	l, err := t.broker.link(consumerName)
+func (t *Tap) open(ctx context.Context, cursor outbox.Place) error {
+	conn, err := t.broker.connection(consumerConnName)
 	if err != nil {
 		return err
 	}
 
-	isOnStream, err := t.isOnStream(ctx, place)
+	isOnStream, err := t.isOnStream(ctx, cursor)
 	if err != nil {
 		return err
 	}
-	from := uint64(0)
+	startSeq := uint64(0)
 	if isOnStream {
-		from = place.Seq + 1
+		startSeq = cursor.Seq + 1
 	}
 
 	// A request must be large enough for any message. The server never delivers a message that
 	// exceeds the request, and the client library reports no error.
 	const maxStoredPayload, maxHeaderBytes = 32 << 20, 64 << 10
-	maxMessageBytes := int(min(l.conn.MaxPayload(), maxStoredPayload)) + maxHeaderBytes
+	maxMessageBytes := int(min(conn.nc.MaxPayload(), maxStoredPayload)) + maxHeaderBytes
 	pull := pullAhead(
-		jetstream.PullMaxMessagesWithBytesLimit(tapMessages, max(tapBytes, maxMessageBytes)),
-		jetstream.PullHeartbeat(beat))
+		jetstream.PullMaxMessagesWithBytesLimit(tapPrefetchMessages, max(tapPrefetchBytes, maxMessageBytes)),
+		jetstream.PullHeartbeat(heartbeatInterval))
 
-	t.reader, err = t.broker.read(ctx, t.broker.temporary("", from, false), prefetch, pull)
+	t.reader, err = t.broker.openReader(ctx, t.broker.bindEphemeral("", startSeq, false), prefetchMessages, pull)
 	return err
 }
 
@@ -127,14 +127,14 @@ func (t *Tap) open(ctx context.Context, place outbox.Place) error {
 // cursor without an event id, it is enough that the stream has reached that sequence.
 func (t *Tap) isOnStream(ctx context.Context, cursor outbox.Place) (bool, error) {
 	if cursor.EventID == "" {
-		tail, err := t.look.Tail(ctx)
+		tail, err := t.stream.Tail(ctx)
 		if err != nil {
 			return false, err
 		}
 		return cursor.Seq > 0 && tail.LastSeq >= cursor.Seq, nil
 	}
 
-	msg, err := t.look.Get(ctx, cursor.Seq)
+	msg, err := t.stream.Get(ctx, cursor.Seq)
 	if errors.Is(err, relay.ErrNoMessage) {
 		return false, nil
 	}

@@ -45,7 +45,7 @@ func (c *countingConn) Read(p []byte) (int, error) {
 }
 
 // track wraps dial, so that s always refers to the latest connection and counts its reads.
-func (s *socket) track(dial dialer) dialer {
+func (s *socket) track(dial dialFunc) dialFunc {
 	return func(network, address string) (net.Conn, error) {
 		conn, err := dial(network, address)
 		if err != nil {
@@ -63,22 +63,22 @@ func (s *socket) track(dial dialer) dialer {
 // server has had the request for PublishTimeout.
 //
 // The caller calls sent once the request is written or about to be, and done at the end.
-func (b *Broker) watchExchange(ctx context.Context, l *link) (_ context.Context, sent, done func()) {
+func (b *Broker) watchExchange(ctx context.Context, conn *connection) (_ context.Context, markSent, done func()) {
 	ctx, cancel := context.WithTimeout(ctx, maxExchangeTime)
 	go func() {
 		defer cancel()
-		if b.awaitSilence(ctx, l.socket) {
-			b.dropConnections(l.socket)
+		if b.awaitSilence(ctx, conn.socket) {
+			b.dropConnections(conn.socket)
 		}
 	}()
 
-	sent = func() {
+	markSent = func() {
 		go func() {
 			defer cancel()
-			b.awaitOverdue(ctx, l)
+			b.awaitOverdue(ctx, conn)
 		}()
 	}
-	return ctx, sent, cancel
+	return ctx, markSent, cancel
 }
 
 // awaitSilence returns true once the server has sent nothing for too long, and false when ctx
@@ -91,7 +91,7 @@ func (b *Broker) awaitSilence(ctx context.Context, s *socket) bool {
 			reads, silentSince = current, time.Now()
 		}
 
-		uploadTime := time.Duration(s.uploadBytes.Load()) * time.Second / slowestLink
+		uploadTime := time.Duration(s.uploadBytes.Load()) * time.Second / slowestLinkBytesPerSecond
 		if time.Since(silentSince) > deadAfterTimeouts*b.opts.PublishTimeout+uploadTime {
 			return true
 		}
@@ -102,12 +102,12 @@ func (b *Broker) awaitSilence(ctx context.Context, s *socket) bool {
 // awaitOverdue returns when a response is overdue, or when ctx or the connection ends. Pings
 // queue behind other data. So the first pong shows that the request has arrived, and the second
 // that no response is still on its way. A prompt response needs neither.
-func (b *Broker) awaitOverdue(ctx context.Context, l *link) {
+func (b *Broker) awaitOverdue(ctx context.Context, conn *connection) {
 	for _, delay := range []time.Duration{b.opts.PublishTimeout / checksPerTimeout, b.opts.PublishTimeout} {
 		if !retry.Pause(ctx, delay) {
 			return
 		}
-		if err := l.conn.FlushWithContext(ctx); err != nil {
+		if err := conn.nc.FlushWithContext(ctx); err != nil {
 			return
 		}
 	}

@@ -39,7 +39,7 @@ func (l *Line) dial(ctx context.Context, host string, webSocket bool) (conn net.
 	}
 
 	if proxy == nil {
-		return dialQuietly(ctx, host)
+		return dialTCP(ctx, host)
 	}
 	if proxy.Scheme != "http" {
 		return nil, fmt.Errorf("HTTPS_PROXY has the scheme %s, and only http:// is supported", proxy.Scheme)
@@ -53,21 +53,21 @@ func (l *Line) dial(ctx context.Context, host string, webSocket bool) (conn net.
 }
 
 func dialThroughProxy(ctx context.Context, proxy *url.URL, host string) (net.Conn, error) {
-	conn, err := dialQuietly(ctx, net.JoinHostPort(proxy.Hostname(), cmp.Or(proxy.Port(), "80")))
+	conn, err := dialTCP(ctx, net.JoinHostPort(proxy.Hostname(), cmp.Or(proxy.Port(), "80")))
 	if err != nil {
 		return nil, err
 	}
 
-	if err := tunnel(conn, host, proxy.User); err != nil {
+	if err := openTunnel(conn, host, proxy.User); err != nil {
 		_ = conn.Close()
 		return nil, err
 	}
 	return conn, nil
 }
 
-// dialQuietly opens a TCP connection without keep-alive probes, which would cost a site more
+// dialTCP opens a TCP connection without keep-alive probes, which would cost a site more
 // traffic than all its requests.
-func dialQuietly(ctx context.Context, host string) (net.Conn, error) {
+func dialTCP(ctx context.Context, host string) (net.Conn, error) {
 	conn, err := (&net.Dialer{Timeout: dialTimeout, KeepAlive: -1}).DialContext(ctx, "tcp", host)
 	if err != nil {
 		return nil, err
@@ -88,8 +88,8 @@ func (c *readToEndConn) Write(p []byte) (int, error) {
 	return n, err
 }
 
-// tunnel asks the HTTP proxy on conn to connect it to host. user may be nil.
-func tunnel(conn net.Conn, host string, user *url.Userinfo) error {
+// openTunnel asks the HTTP proxy on conn to connect it to host. user may be nil.
+func openTunnel(conn net.Conn, host string, user *url.Userinfo) error {
 	request := &http.Request{
 		Method: http.MethodConnect,
 		URL:    &url.URL{Opaque: host},

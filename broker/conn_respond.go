@@ -17,7 +17,7 @@ import (
 type Answers struct {
 	// Answer returns the response to a request, nil for none. It is called from many
 	// goroutines.
-	Answer func(ctx context.Context, subject string, question []byte) []byte
+	Answer func(ctx context.Context, subject string, request []byte) []byte
 	// Room limits the bytes of requests in flight. A request that exceeds the limit gets
 	// the response Busy at once, so that its sender does not wait for a time-out.
 	Room int64
@@ -29,37 +29,37 @@ type Answers struct {
 const (
 	// responderPingInterval is how often Answer pings its server. Together with pongTimeout, it
 	// detects a dead server within 20 s.
-	pingEvery = 5 * time.Second
+	responderPingInterval = 5 * time.Second
 
 	// maxRequestsPerSender limits a sender's requests in flight, so that a single site cannot
 	// use up Answers.Room.
-	perSender = 4
+	maxRequestsPerSender = 4
 )
 
 // Answer responds to requests on the given subjects, which may contain wildcards. It
 // returns nil when ctx ends, and an error when the connection ends. The last token of a
 // request's subject is the sender's name. Only that sender gets the response.
 func (l *Line) Answer(ctx context.Context, subjects []string, a Answers) error {
-	c, err := l.connect(ctx)
+	sess, err := l.connect(ctx)
 	if err != nil {
-		return outage(l.where(), err)
+		return outageError(l.describeServers(), err)
 	}
 
-	r := &responder{Answers: a, line: l, senders: map[string]int{}}
+	r := &responder{Answers: a, line: l, inFlightBySender: map[string]int{}}
 	defer r.stop()
 
 	// fail ends the session. If the session has ended already, it reports that earlier cause.
 	fail := func(err error) error {
-		c.end(err)
+		sess.cancel(err)
 		if ctx.Err() != nil {
 			return nil
 		}
-		return outage(l.where(), context.Cause(c.over))
+		return outageError(l.describeServers(), context.Cause(sess.ctx))
 	}
 
 	var subscribeErr error
 	for _, subject := range subjects {
-		sub, err := c.conn.Subscribe(subject, func(m *nats.Msg) { r.receive(ctx, m) })
+		sub, err := sess.conn.Subscribe(subject, func(m *nats.Msg) { r.handleRequest(ctx, m) })
 		if err != nil {
 			subscribeErr = cmp.Or(subscribeErr, err)
 			continue
@@ -71,7 +71,7 @@ func (l *Line) Answer(ctx context.Context, subjects []string, a Answers) error {
 	}
 
 	// The first pong shows that the server has processed the subscriptions.
-	if err := c.keepPinging(ctx, a.Ready); err != nil {
+	if err := sess.keepPinging(ctx, a.Ready); err != nil {
 		return fail(err)
 	}
 	return nil
@@ -79,9 +79,9 @@ func (l *Line) Answer(ctx context.Context, subjects []string, a Answers) error {
 
 // keepPinging pings the server until a ping fails or the session ends, and returns the reason. It
 // returns nil if ctx ends between two pings.
-func (c *lineConn) keepPinging(ctx context.Context, onFirstPong func()) error {
+func (s *session) keepPinging(ctx context.Context, onFirstPong func()) error {
 	for isFirst := true; ; isFirst = false {
-		if !c.alive(ctx, pongTimeout) {
+		if !s.respondsToPing(ctx, pongTimeout) {
 			return fmt.Errorf("the server did not respond to a ping within %v", pongTimeout)
 		}
 		if isFirst {
@@ -91,9 +91,9 @@ func (c *lineConn) keepPinging(ctx context.Context, onFirstPong func()) error {
 		select {
 		case <-ctx.Done():
 			return nil
-		case <-c.over.Done():
-			return context.Cause(c.over)
-		case <-time.After(pingEvery):
+		case <-s.ctx.Done():
+			return context.Cause(s.ctx)
+		case <-time.After(responderPingInterval):
 		}
 	}
 }
@@ -101,40 +101,40 @@ func (c *lineConn) keepPinging(ctx context.Context, onFirstPong func()) error {
 // responder handles the requests of one call of Line.Answer, and limits how many are in flight.
 type responder struct {
 	Answers
-	line    *Line
-	running sync.WaitGroup
+	line     *Line
+	handlers sync.WaitGroup
 
-	mu      sync.Mutex
-	bytes   int64
-	senders map[string]int
-	stopped bool
+	mu               sync.Mutex
+	inFlightBytes    int64
+	inFlightBySender map[string]int
+	isStopped        bool
 }
 
 // handleRequest runs the handler in a new goroutine, or responds with Busy if too many requests
 // are in flight. A site whose secret was revoked gets no response from the handler.
-func (r *responder) receive(ctx context.Context, m *nats.Msg) {
-	sender := m.Subject[strings.LastIndexByte(m.Subject, '.')+1:]
-	if !r.line.mayReply(sender, m.Reply) {
+func (r *responder) handleRequest(ctx context.Context, request *nats.Msg) {
+	sender := request.Subject[strings.LastIndexByte(request.Subject, '.')+1:]
+	if !r.line.mayReply(sender, request.Reply) {
 		return
 	}
 
-	size := int64(len(m.Data) + 1)
-	if !r.enter(sender, size) {
-		r.respond(m, r.Busy)
+	size := int64(len(request.Data) + 1)
+	if !r.tryAcquire(sender, size) {
+		r.respond(request, r.Busy)
 		return
 	}
 
 	go func() {
-		defer r.running.Done()
+		defer r.handlers.Done()
 
 		var response []byte
-		if hub := r.line.hub; hub == nil || hub.admits(ctx, sender) {
-			response = r.Answer(ctx, m.Subject, m.Data)
+		if hub := r.line.hub; hub == nil || hub.revalidate(ctx, sender) {
+			response = r.Answer(ctx, request.Subject, request.Data)
 		}
 
-		r.leave(sender, size)
+		r.release(sender, size)
 		if response != nil {
-			r.respond(m, response)
+			r.respond(request, response)
 		}
 	}()
 }
@@ -151,44 +151,44 @@ func (l *Line) mayReply(sender, reply string) bool {
 
 // tryAcquire counts a request as in flight, unless that would exceed a limit. After a success the
 // caller must call release and r.handlers.Done.
-func (r *responder) enter(sender string, size int64) bool {
+func (r *responder) tryAcquire(sender string, size int64) bool {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 
 	// A request that is larger than Room is accepted if it is the only one.
-	exceedsBytes := r.bytes+size > max(r.Room, size)
-	isSenderAtLimit := r.senders[sender] >= perSender
-	if r.stopped || isSenderAtLimit || exceedsBytes {
+	exceedsBytes := r.inFlightBytes+size > max(r.Room, size)
+	isSenderAtLimit := r.inFlightBySender[sender] >= maxRequestsPerSender
+	if r.isStopped || isSenderAtLimit || exceedsBytes {
 		return false
 	}
 
-	r.senders[sender]++
-	r.bytes += size
-	r.running.Add(1)
+	r.inFlightBySender[sender]++
+	r.inFlightBytes += size
+	r.handlers.Add(1)
 	return true
 }
 
-func (r *responder) leave(sender string, size int64) {
+func (r *responder) release(sender string, size int64) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 
-	r.bytes -= size
-	r.senders[sender]--
-	if r.senders[sender] == 0 {
-		delete(r.senders, sender)
+	r.inFlightBytes -= size
+	r.inFlightBySender[sender]--
+	if r.inFlightBySender[sender] == 0 {
+		delete(r.inFlightBySender, sender)
 	}
 }
 
-func (r *responder) respond(m *nats.Msg, response []byte) {
-	if err := m.Respond(response); err != nil {
-		r.line.log.Debug("could not send a response", "subject", m.Subject, "error", err)
+func (r *responder) respond(request *nats.Msg, response []byte) {
+	if err := request.Respond(response); err != nil {
+		r.line.log.Debug("could not send a response", "subject", request.Subject, "error", err)
 	}
 }
 
 // stop waits for the requests in flight, and accepts no more.
 func (r *responder) stop() {
 	r.mu.Lock()
-	r.stopped = true
+	r.isStopped = true
 	r.mu.Unlock()
-	r.running.Wait()
+	r.handlers.Wait()
 }

@@ -24,9 +24,9 @@ func plainServer(t *testing.T) *server.Server {
 	return s
 }
 
-// TestRefusedConnectionsAreRare: a site on a mobile line pays for each connection, also for
+// TestRejectedConnectionsBackOff: a site on a mobile line pays for each connection, also for
 // those that a server ends because a permission is missing.
-func TestRefusedConnectionsAreRare(t *testing.T) {
+func TestRejectedConnectionsBackOff(t *testing.T) {
 	ln, err := net.Listen("tcp", "127.0.0.1:0")
 	require.NoError(t, err)
 	defer ln.Close()
@@ -49,19 +49,19 @@ func TestRefusedConnectionsAreRare(t *testing.T) {
 	ask()
 	require.Len(t, connections, 2, "the first refusals are tried again at once")
 
-	l.refusal.Store(&refusal{since: time.Now().Add(-time.Hour), err: errors.New("refused")})
+	l.lastRejection.Store(&rejection{since: time.Now().Add(-time.Hour), err: errors.New("refused")})
 	ask()
 	require.Len(t, connections, 3)
 	for range 3 {
 		ask()
 	}
 	require.Len(t, connections, 3)
-	require.WithinDuration(t, time.Now().Add(longestRefusal), l.refusal.Load().until, time.Minute)
+	require.WithinDuration(t, time.Now().Add(maxRejectionBackoff), l.lastRejection.Load().retryAt, time.Minute)
 }
 
-// TestAnswersGoToInboxesOnly: a site must not make headquarters publish onto a stream, or into
+// TestResponsesGoToInboxesOnly: a site must not make headquarters publish onto a stream, or into
 // another site's inbox.
-func TestAnswersGoToInboxesOnly(t *testing.T) {
+func TestResponsesGoToInboxesOnly(t *testing.T) {
 	s := plainServer(t)
 	l, err := NewLine(NATS{URL: s.ClientURL()}, "test", nil)
 	require.NoError(t, err)
@@ -87,9 +87,9 @@ func TestAnswersGoToInboxesOnly(t *testing.T) {
 	require.Equal(t, "inbox", testkit.Receive(t, asked))
 }
 
-// TestQuestionWithoutRoom gets Busy at once, while an earlier one is being answered. A question
+// TestRequestOverCapacityGetsBusyResponse gets Busy at once, while an earlier one is being answered. A question
 // that is larger than the room is answered when it is alone.
-func TestQuestionWithoutRoom(t *testing.T) {
+func TestRequestOverCapacityGetsBusyResponse(t *testing.T) {
 	t.Parallel()
 	s := plainServer(t)
 	line := func() *Line {

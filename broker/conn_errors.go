@@ -13,29 +13,29 @@ import (
 	"github.com/nats-io/nats.go"
 )
 
-var errOtherKey = errors.New("the server's key is not the one in the token: " +
+var errPinMismatch = errors.New("the server's key is not the one in the token: " +
 	"the token is from another headquarters, or this one has lost its database; " +
 	"make a new token at headquarters; " +
 	"if a proxy ends TLS in front of the hub, run `outlog sites add --no-pin` at headquarters")
 
 // serverHandshakeTimeout is a NATS server's default timeout for a TLS handshake, and for a login.
-const serverTimeouts = 2 * time.Second
+const serverHandshakeTimeout = 2 * time.Second
 
 // isUpgradeFailure reports whether an HTTP server did not switch to WebSocket. It matches the
 // text, because the client library has no sentinel for this error.
-func isNoWebSocket(err error) bool {
+func isUpgradeFailure(err error) bool {
 	return strings.Contains(err.Error(), "invalid websocket connection")
 }
 
 // explainConnectError adds the likely cause and its fix to the error of a connection attempt.
 // reachedServer is true if the TCP connection was established.
-func (l *Line) explain(err error, reached bool, took time.Duration) error {
+func (l *Line) explainConnectError(err error, reachedServer bool, elapsed time.Duration) error {
 	certErr, isInvalidCert := errors.AsType[x509.CertificateInvalidError](err)
 	isUnauthorized := errors.Is(err, nats.ErrAuthorization)
 	usesHub := l.login.user != ""
 
 	switch {
-	case isNoWebSocket(err):
+	case isUpgradeFailure(err):
 		return fmt.Errorf("%w; the server behind the reverse proxy is down, the URL has the wrong path, "+
 			"or the proxy does not pass on the headers Upgrade and Connection", err)
 	case isInvalidCert && certErr.Reason == x509.Expired:
@@ -45,12 +45,12 @@ func (l *Line) explain(err error, reached bool, took time.Duration) error {
 			"get a new one with `outlog sites add %s --replace` at headquarters", err, l.login.user)
 	case isUnauthorized && l.nats.Creds != "":
 		return l.explainRejectedCredentials(err)
-	case reached && !usesHub && looksLikeHandshakeTimeout(err, took):
+	case reachedServer && !usesHub && looksLikeHandshakeTimeout(err, elapsed):
 		return fmt.Errorf("%w after %v; on a slow link, "+
 			"raise `timeout` in the server's `tls` and `authorization` blocks from 2 to 20",
-			err, took.Round(100*time.Millisecond))
+			err, elapsed.Round(100*time.Millisecond))
 	}
-	return withRemedy(err)
+	return withHint(err)
 }
 
 // explainRejectedCredentials adds to err whether the credentials file has expired.
@@ -69,7 +69,7 @@ func (l *Line) explainRejectedCredentials(err error) error {
 // TLS handshake or the login took too long.
 func looksLikeHandshakeTimeout(err error, elapsed time.Duration) bool {
 	_, isUnknownAuthority := errors.AsType[x509.UnknownAuthorityError](err)
-	if isUnknownAuthority || elapsed <= serverTimeouts {
+	if isUnknownAuthority || elapsed <= serverHandshakeTimeout {
 		return false
 	}
 
@@ -82,11 +82,11 @@ func looksLikeHandshakeTimeout(err error, elapsed time.Duration) bool {
 // secret, or because the Hub's key did not match the pin. Unlike an outage, this usually
 // needs an operator.
 func (l *Line) TokenRejected() bool {
-	r := l.refusal.Load()
+	r := l.lastRejection.Load()
 	if r == nil || l.login.user == "" {
 		return false
 	}
-	return errors.Is(r.err, nats.ErrAuthorization) || errors.Is(r.err, errOtherKey)
+	return errors.Is(r.err, nats.ErrAuthorization) || errors.Is(r.err, errPinMismatch)
 }
 
 // Expires returns when the credentials of NATS.Creds expire. It returns the zero time if they never

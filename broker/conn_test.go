@@ -15,8 +15,8 @@ import (
 	"outlog/internal/dev/testkit"
 )
 
-// TestOneSenderCannotTakeAllRoom keeps a site's requests from ending, and sends one more.
-func TestOneSenderCannotTakeAllRoom(t *testing.T) {
+// TestOneSenderCannotUseAllCapacity keeps a site's requests from ending, and sends one more.
+func TestOneSenderCannotUseAllCapacity(t *testing.T) {
 	t.Parallel()
 	s := plainServer(t)
 	line := func(name string) *Line {
@@ -25,7 +25,7 @@ func TestOneSenderCannotTakeAllRoom(t *testing.T) {
 		t.Cleanup(l.Close)
 		return l
 	}
-	ready, begun, ended := make(chan struct{}), make(chan struct{}, perSender+1), make(chan error, 1)
+	ready, begun, ended := make(chan struct{}), make(chan struct{}, maxRequestsPerSender+1), make(chan error, 1)
 	listener, flooding := line("hq"), line("a")
 	ctx, stop := context.WithCancel(t.Context())
 	defer stop()
@@ -40,7 +40,7 @@ func TestOneSenderCannotTakeAllRoom(t *testing.T) {
 			}})
 	}()
 	testkit.Receive(t, ready)
-	for range perSender {
+	for range maxRequestsPerSender {
 		go func() { _, _ = flooding.Ask(ctx, "up.a", nil) }()
 		testkit.Receive(t, begun)
 	}
@@ -73,7 +73,7 @@ func TestRejectedCredentialsAreExplained(t *testing.T) {
 		l, err := NewLine(NATS{URL: "tls://hub:4222", Creds: path}, "test", nil)
 		require.NoError(t, err)
 		require.Equal(t, end.Unix(), l.Expires().Unix())
-		require.ErrorContains(t, l.explain(nats.ErrAuthorization, true, 0), want)
+		require.ErrorContains(t, l.explainConnectError(nats.ErrAuthorization, true, 0), want)
 	}
 }
 
@@ -85,7 +85,7 @@ func TestConnectAfterItsContextHasEnded(t *testing.T) {
 	ctx, cancel := context.WithCancel(t.Context())
 	cancel()
 	for range 1000 {
-		_, _, err := l.open(ctx, "nats://[") // fails at once, without a connection
+		_, _, err := l.openSession(ctx, "nats://[") // fails at once, without a connection
 		require.ErrorIs(t, err, context.Canceled)
 	}
 }

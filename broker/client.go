@@ -15,24 +15,24 @@ import (
 
 // connection is one of the broker's two client connections. It is closed when the embedded server
 // stops, but reconnects to an external server automatically.
-type link struct {
-	conn   *nats.Conn
+type connection struct {
+	nc     *nats.Conn
 	js     jetstream.JetStream
 	socket *socket
 
 	// denied ends when the server reports a missing permission, which its cause names. The client
 	// library does not fail the request in that case, and would wait until it times out.
-	refused context.Context
+	denied context.Context
 }
 
 // explainError replaces err with the missing permission, if the server has reported one.
 // Otherwise it adds a hint to err.
-func (l *link) explainError(err error) error {
-	return cmp.Or(context.Cause(l.refused), withRemedy(err))
+func (c *connection) explainError(err error) error {
+	return cmp.Or(context.Cause(c.denied), withHint(err))
 }
 
 // withHint adds advice to those errors of the client library that a wrong setting can cause.
-func withRemedy(err error) error {
+func withHint(err error) error {
 	if _, ok := errors.AsType[x509.UnknownAuthorityError](err); ok {
 		return fmt.Errorf("%w; set the CA certificate with --nats-ca, ca in outlog.yaml, or NATS.CA", err)
 	}
@@ -46,9 +46,9 @@ func withRemedy(err error) error {
 }
 
 // dialFunc adapts a function to nats.CustomDialer.
-type dialer func(network, address string) (net.Conn, error)
+type dialFunc func(network, address string) (net.Conn, error)
 
-func (d dialer) Dial(network, address string) (net.Conn, error) { return d(network, address) }
+func (d dialFunc) Dial(network, address string) (net.Conn, error) { return d(network, address) }
 
 // dialEmbedded connects to the current embedded server. The client library's own in-process
 // option would keep using the old server after a restart.
@@ -57,7 +57,7 @@ func (d dialer) Dial(network, address string) (net.Conn, error) { return d(netwo
 // it dials.
 func (b *Broker) dialEmbedded(string, string) (net.Conn, error) {
 	b.mu.Lock()
-	s := b.current
+	s := b.server
 	b.mu.Unlock()
 
 	if s == nil {
@@ -68,9 +68,9 @@ func (b *Broker) dialEmbedded(string, string) (net.Conn, error) {
 
 // externalDialer returns a dialer whose connections are closed when ctx ends. Otherwise a server
 // that accepts a connection and then stays silent would delay the shutdown.
-func externalDialer(ctx context.Context, limit time.Duration) dialer {
+func externalDialer(ctx context.Context, timeout time.Duration) dialFunc {
 	return func(network, address string) (net.Conn, error) {
-		conn, err := (&net.Dialer{Timeout: limit}).DialContext(ctx, network, address)
+		conn, err := (&net.Dialer{Timeout: timeout}).DialContext(ctx, network, address)
 		if err != nil {
 			return nil, err
 		}
@@ -81,104 +81,104 @@ func externalDialer(ctx context.Context, limit time.Duration) dialer {
 // closeWithContext returns a connection that is closed when ctx ends.
 func closeWithContext(ctx context.Context, conn net.Conn) net.Conn {
 	stop := context.AfterFunc(ctx, func() { _ = conn.Close() })
-	return &contextConn{Conn: conn, forget: stop}
+	return &contextConn{Conn: conn, stopAfterFunc: stop}
 }
 
 // contextConn is the result of closeWithContext. Its Close also unregisters the context's
 // callback. Use it as a pointer, because the client library compares connections with ==.
 type contextConn struct {
 	net.Conn
-	forget func() bool
+	stopAfterFunc func() bool
 }
 
 func (c *contextConn) Close() error {
-	c.forget()
+	c.stopAfterFunc()
 	return c.Conn.Close()
 }
 
 // maxPendingAcks limits the publishes that await their acknowledgement. A larger Append pauses
 // until its first messages are acknowledged.
-const inFlight = 8192
+const maxPendingAcks = 8192
 
 // openConnection connects to the server. The name is relayConnName or consumerConnName.
-func (b *Broker) newLink(name string) (*link, error) {
+func (b *Broker) openConnection(name string) (*connection, error) {
 	url := "nats://outlog.invalid" // dialEmbedded ignores the address.
-	opts := b.inProcessOptions
+	baseOptions := b.inProcessOptions
 	dial := b.dial
 	publishTimeout := b.opts.PublishTimeout
-	ping := 10 * time.Second
-	wait := 100 * time.Millisecond // awaitReconnect cuts this wait short.
-	if b.external() {
+	pingInterval := 10 * time.Second
+	reconnectWait := 100 * time.Millisecond // awaitReconnect cuts this wait short.
+	if b.isExternal() {
 		url = b.opts.NATS.URL
-		opts = b.opts.NATS.connectOptions
+		baseOptions = b.opts.NATS.connectOptions
 		dial = b.sockets[name].track(dial)
 		publishTimeout = 0 // See watchExchange.
-		ping = nats.DefaultPingInterval
-		wait = b.opts.BackoffMax
+		pingInterval = nats.DefaultPingInterval
+		reconnectWait = b.opts.BackoffMax
 	}
 
-	refused, refuse := context.WithCancelCause(context.Background())
-	conn, err := nats.Connect(url, append(opts(),
+	denied, deny := context.WithCancelCause(context.Background())
+	nc, err := nats.Connect(url, append(baseOptions(),
 		nats.Name(name),
 		nats.SetCustomDialer(dial),
 		nats.MaxReconnects(-1),
-		nats.PingInterval(ping),
+		nats.PingInterval(pingInterval),
 		// A publish must fail at once while the server is down. A buffered message could arrive
 		// after its timeout, when the relay assumes that it was not stored.
 		nats.ReconnectBufSize(-1),
-		nats.ReconnectWait(wait),
+		nats.ReconnectWait(reconnectWait),
 		nats.ReconnectJitter(10*time.Millisecond, 0),
 		nats.Timeout(b.opts.PublishTimeout),
 		nats.FlusherTimeout(publishTimeout),
 		nats.DisconnectErrHandler(func(*nats.Conn, error) {
-			b.suspect(suspicion{reason: "a connection was lost"})
+			b.requestHealthCheck(checkRequest{reason: "a connection was lost"})
 		}),
 		nats.ErrorHandler(func(_ *nats.Conn, _ *nats.Subscription, err error) {
 			b.log.Debug("connection", "name", name, "error", err)
 			if errors.Is(err, nats.ErrPermissionViolation) {
-				refuse(fmt.Errorf("a permission is missing on the NATS server: %w", err))
+				deny(fmt.Errorf("a permission is missing on the NATS server: %w", err))
 			}
 		}),
 	)...)
 	if err != nil {
-		refuse(err)
-		return nil, withRemedy(err)
+		deny(err)
+		return nil, withHint(err)
 	}
 
-	js, err := jetstream.New(conn,
+	js, err := jetstream.New(nc,
 		jetstream.WithPublishAsyncTimeout(publishTimeout),
-		jetstream.WithPublishAsyncMaxPending(inFlight),
+		jetstream.WithPublishAsyncMaxPending(maxPendingAcks),
 		jetstream.WithDefaultTimeout(b.opts.PublishTimeout))
 	if err != nil {
-		conn.Close()
+		nc.Close()
 		return nil, err
 	}
-	return &link{conn: conn, js: js, socket: b.sockets[name], refused: refused}, nil
+	return &connection{nc: nc, js: js, socket: b.sockets[name], denied: denied}, nil
 }
 
 // The relay and the consumers each have a connection, because sharing one would lower throughput
 // by a third. The server shows these names in its monitoring.
 const (
-	relayName    = "outlog relay"
-	consumerName = "outlog consumers"
+	relayConnName    = "outlog relay"
+	consumerConnName = "outlog consumers"
 )
 
 // connect opens both connections if necessary, and waits until the server responds on each.
 func (b *Broker) connect(ctx context.Context) error {
-	b.linking.Lock()
-	defer b.linking.Unlock()
-	if b.links == nil {
-		b.links = map[string]*link{}
+	b.connMu.Lock()
+	defer b.connMu.Unlock()
+	if b.connections == nil {
+		b.connections = map[string]*connection{}
 	}
 
-	for _, name := range []string{relayName, consumerName} {
-		l, err := b.relink(name)
+	for _, name := range []string{relayConnName, consumerConnName} {
+		conn, err := b.ensureConnection(name)
 		if err != nil {
 			return err
 		}
 
-		limited, done := b.limitRequest(ctx, l)
-		err = l.awaitReconnect(limited)
+		requestCtx, done := b.withRequestTimeout(ctx, conn)
+		err = conn.awaitReconnect(requestCtx)
 		done()
 		if err != nil {
 			return err
@@ -187,29 +187,29 @@ func (b *Broker) connect(ctx context.Context) error {
 	return nil
 }
 
-// limitRequest returns a context that ends when the response to a small request is overdue.
-func (b *Broker) limitRequest(ctx context.Context, l *link) (_ context.Context, done func()) {
-	if !b.external() || !l.conn.IsConnected() {
+// withRequestTimeout returns a context that ends when the response to a small request is overdue.
+func (b *Broker) withRequestTimeout(ctx context.Context, conn *connection) (_ context.Context, done func()) {
+	if !b.isExternal() || !conn.nc.IsConnected() {
 		return context.WithTimeout(ctx, b.opts.PublishTimeout)
 	}
 
-	ctx, sent, done := b.watchExchange(ctx, l)
-	sent()
+	ctx, markSent, done := b.watchExchange(ctx, conn)
+	markSent()
 	return ctx, done
 }
 
 // connection returns the connection with the given name, or ErrDown if the server is not up.
-func (b *Broker) link(name string) (*link, error) {
-	if _, err := b.up(); err != nil {
+func (b *Broker) connection(name string) (*connection, error) {
+	if _, err := b.upContext(); err != nil {
 		return nil, err
 	}
 
-	b.linking.Lock()
-	defer b.linking.Unlock()
-	if b.links == nil {
+	b.connMu.Lock()
+	defer b.connMu.Unlock()
+	if b.connections == nil {
 		return nil, ErrDown
 	}
-	return b.relink(name)
+	return b.ensureConnection(name)
 }
 
 // ensureConnection returns the named connection, and opens it if it is missing or unusable. The
@@ -218,43 +218,43 @@ func (b *Broker) link(name string) (*link, error) {
 // A connection becomes unusable in two ways. The client library closes it permanently if the
 // server rejects it twice. And the server drops a subscription that lacks a permission, and does
 // not restore it when the permission is granted later.
-func (b *Broker) relink(name string) (*link, error) {
-	old := b.links[name]
-	isUsable := old != nil && !old.conn.IsClosed() && old.refused.Err() == nil
+func (b *Broker) ensureConnection(name string) (*connection, error) {
+	old := b.connections[name]
+	isUsable := old != nil && !old.nc.IsClosed() && old.denied.Err() == nil
 	if isUsable {
 		return old, nil
 	}
 
-	l, err := b.newLink(name)
+	conn, err := b.openConnection(name)
 	if err != nil {
 		return nil, err
 	}
 	if old != nil {
-		old.conn.Close()
+		old.nc.Close()
 	}
-	b.links[name] = l
-	return l, nil
+	b.connections[name] = conn
+	return conn, nil
 }
 
 // awaitReconnect blocks until the server responds to a ping, or until ctx ends. The connection's
 // status is not enough, because it may not have noticed a restart of the server yet. The client
 // library requires ctx to have a deadline.
-func (l *link) awaitReconnect(ctx context.Context) error {
-	status := l.conn.StatusChanged()
-	defer l.conn.RemoveStatusListener(status)
+func (c *connection) awaitReconnect(ctx context.Context) error {
+	status := c.nc.StatusChanged()
+	defer c.nc.RemoveStatusListener(status)
 
 	for {
 		switch {
-		case l.conn.IsClosed():
+		case c.nc.IsClosed():
 			return nats.ErrConnectionClosed
-		case l.conn.IsReconnecting():
-			if err := l.conn.ForceReconnect(); err != nil {
+		case c.nc.IsReconnecting():
+			if err := c.nc.ForceReconnect(); err != nil {
 				return err
 			}
 		default:
 			// Conn.FlushTimeout would use a global timer pool, which a testing/synctest bubble must
 			// not share.
-			if err := l.conn.FlushWithContext(ctx); err == nil {
+			if err := c.nc.FlushWithContext(ctx); err == nil {
 				return nil
 			}
 		}
@@ -267,36 +267,36 @@ func (l *link) awaitReconnect(ctx context.Context) error {
 	}
 }
 
-func (b *Broker) closeLinks() {
-	b.linking.Lock()
-	defer b.linking.Unlock()
-	for _, l := range b.links {
-		l.conn.Close()
+func (b *Broker) closeConnections() {
+	b.connMu.Lock()
+	defer b.connMu.Unlock()
+	for _, conn := range b.connections {
+		conn.nc.Close()
 	}
-	b.links = nil
+	b.connections = nil
 }
 
 // beginRequest returns the named connection, and a context for requests on it. The context ends
 // early if the server goes down or denies a permission, so that the request need not wait for its
 // timeout. The caller must call done afterwards.
-func (b *Broker) request(
+func (b *Broker) beginRequest(
 	ctx context.Context, name string,
-) (l *link, req context.Context, done func(), err error) {
-	life, err := b.up()
+) (conn *connection, requestCtx context.Context, done func(), err error) {
+	upCtx, err := b.upContext()
 	if err != nil {
 		return nil, nil, nil, err
 	}
-	if l, err = b.link(name); err != nil {
+	if conn, err = b.connection(name); err != nil {
 		return nil, nil, nil, err
 	}
 
-	req, cancel := b.limitRequest(ctx, l)
-	stopWatchingServer := context.AfterFunc(life, cancel)
-	stopWatchingDenial := context.AfterFunc(l.refused, cancel)
+	requestCtx, cancel := b.withRequestTimeout(ctx, conn)
+	stopWatchingServer := context.AfterFunc(upCtx, cancel)
+	stopWatchingDenial := context.AfterFunc(conn.denied, cancel)
 	done = func() {
 		cancel()
 		stopWatchingServer()
 		stopWatchingDenial()
 	}
-	return l, req, done, nil
+	return conn, requestCtx, done, nil
 }

@@ -30,58 +30,58 @@ type Line struct {
 	nats  NATS
 	name  string
 	log   *slog.Logger
-	login login    // It is zero unless the server is a Hub.
+	login hubLogin // It is zero unless the server is a Hub.
 	hub   *Hub     // It is set if the server runs in this process.
 	proxy *url.URL // If set, it overrides HTTPS_PROXY.
 
-	twice atomic.Pointer[func(first, second []byte)]
+	onSecondResponse atomic.Pointer[func(first, second []byte)]
 
-	mu       sync.Mutex
-	contact  *lineConn
-	patience time.Duration // See adjustTimeout.
+	mu             sync.Mutex
+	session        *session
+	requestTimeout time.Duration // See adjustTimeout.
 
 	// lastRejection is nil if no server has rejected the Line since the last response.
-	refusal atomic.Pointer[refusal]
+	lastRejection atomic.Pointer[rejection]
 }
 
 // hubLogin holds the credentials for a Hub. pin is the fingerprint of the hub's key. If it is
 // empty, the hub's certificate is verified in the usual way.
-type login struct{ user, secret, pin string }
+type hubLogin struct{ user, secret, pin string }
 
 // rejection records that a reachable server has rejected the Line, for example because a
 // permission is missing. Ask then backs off, because each handshake costs some kilobytes.
-type refusal struct {
-	since time.Time // It is the time of the first rejection in a row.
-	until time.Time
-	err   error
+type rejection struct {
+	since   time.Time // It is the time of the first rejection in a row.
+	retryAt time.Time
+	err     error
 }
 
-const longestRefusal = 10 * time.Minute
+const maxRejectionBackoff = 10 * time.Minute
 
 // recordRejection makes Ask back off for a quarter of the time since the first rejection in a row,
 // up to maxRejectionBackoff.
-func (l *Line) refuse(err error) {
+func (l *Line) recordRejection(err error) {
 	now := time.Now()
-	r := &refusal{since: now, err: err}
-	if last := l.refusal.Load(); last != nil {
+	r := &rejection{since: now, err: err}
+	if last := l.lastRejection.Load(); last != nil {
 		r.since = last.since
 	}
 
-	r.until = now.Add(min(now.Sub(r.since)/4, longestRefusal))
-	l.refusal.Store(r)
+	r.retryAt = now.Add(min(now.Sub(r.since)/4, maxRejectionBackoff))
+	l.lastRejection.Store(r)
 }
 
 // session is a Line's connection to one server. The Line replaces it after a disconnect.
-type lineConn struct {
+type session struct {
 	url  string
 	conn *nats.Conn
 
 	// ctx ends when the connection is lost or the server denies a permission, and its cause says
 	// why. Cancelling it closes the connection.
-	over context.Context
-	end  context.CancelCauseFunc
+	ctx    context.Context
+	cancel context.CancelCauseFunc
 
-	inbox inbox
+	inbox replyInbox
 }
 
 const (
@@ -118,21 +118,21 @@ func NewLine(n NATS, name string, logger *slog.Logger) (*Line, error) {
 // pin is an optional fingerprint of the hub's key; see Pin. If pin is set, the Line
 // accepts only that key, and ignores the certificate's issuer, names and dates.
 func (l *Line) LogIn(secret, pin string) {
-	l.login = login{user: l.nats.Name, secret: secret, pin: pin}
+	l.login = hubLogin{user: l.nats.Name, secret: secret, pin: pin}
 }
 
 // Close closes the connection. The Line reconnects if it is used again.
 func (l *Line) Close() {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	if l.contact != nil {
-		l.contact.end(nats.ErrConnectionClosed)
-		l.contact = nil
+	if l.session != nil {
+		l.session.cancel(nats.ErrConnectionClosed)
+		l.session = nil
 	}
 }
 
 // describeServers returns the servers' addresses for error messages, without any credentials.
-func (l *Line) where() string {
+func (l *Line) describeServers() string {
 	hosts, _ := l.nats.hosts()
 	switch {
 	case l.hub != nil:
@@ -145,93 +145,93 @@ func (l *Line) where() string {
 
 // connect returns the current session, or opens a new one if that has ended. It tries the servers
 // in random order, except that the server of the previous session comes last.
-func (l *Line) connect(ctx context.Context) (*lineConn, error) {
+func (l *Line) connect(ctx context.Context) (*session, error) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 
-	if l.contact != nil && l.contact.over.Err() == nil {
-		return l.contact, nil
+	if l.session != nil && l.session.ctx.Err() == nil {
+		return l.session, nil
 	}
 
 	urls := strings.Split(l.nats.URL, ",")
 	rand.Shuffle(len(urls), func(i, j int) { urls[i], urls[j] = urls[j], urls[i] })
-	if l.contact != nil {
-		urls = slices.DeleteFunc(urls, func(u string) bool { return u == l.contact.url })
-		urls = append(urls, l.contact.url)
+	if l.session != nil {
+		urls = slices.DeleteFunc(urls, func(u string) bool { return u == l.session.url })
+		urls = append(urls, l.session.url)
 	}
 
-	var refused, failed error
+	var rejectedErr, unreachableErr error
 	for _, u := range urls {
-		c, reached, err := l.open(ctx, u)
+		sess, rejected, err := l.openSession(ctx, u)
 		switch {
 		case err == nil:
-			l.contact = c
-			return c, nil
+			l.session = sess
+			return sess, nil
 		case ctx.Err() != nil:
 			return nil, ctx.Err()
-		case reached:
-			refused = err
+		case rejected:
+			rejectedErr = err
 		default:
-			failed = err
+			unreachableErr = err
 		}
 	}
 
 	// Back off only if all servers rejected the Line. An unreachable one may be back at any moment.
-	if failed == nil {
-		l.refuse(refused)
+	if unreachableErr == nil {
+		l.recordRejection(rejectedErr)
 	}
-	return nil, cmp.Or(refused, failed)
+	return nil, cmp.Or(rejectedErr, unreachableErr)
 }
 
 // openSession connects to one server. After a failure, rejected tells a server that turned the
 // connection down from one that could not be reached.
-func (l *Line) open(ctx context.Context, address string) (_ *lineConn, rejected bool, err error) {
+func (l *Line) openSession(ctx context.Context, address string) (_ *session, rejected bool, err error) {
 	// This must not be the named result, because callbacks use it after a failure has returned nil.
-	c := &lineConn{url: address}
-	c.over, c.end = context.WithCancelCause(context.Background())
+	sess := &session{url: address}
+	sess.ctx, sess.cancel = context.WithCancelCause(context.Background())
 
 	// The client library accepts no context, and has no timeout for the TLS handshake. So the
 	// timeout cancels the session, which closes the socket.
 	timeoutErr := fmt.Errorf("the server did not complete the connection within %v", connectTimeout)
-	limited, cancel := context.WithTimeoutCause(ctx, connectTimeout, timeoutErr)
+	connectCtx, cancel := context.WithTimeoutCause(ctx, connectTimeout, timeoutErr)
 	defer cancel()
-	keep := context.AfterFunc(limited, func() { c.end(context.Cause(limited)) })
+	stopTimeout := context.AfterFunc(connectCtx, func() { sess.cancel(context.Cause(connectCtx)) })
 
-	var reached bool
+	var reachedServer bool
 	var dialErr error
 	dial := func(_, host string) (net.Conn, error) {
-		conn, err := l.dial(c.over, host, isWebSocket(address))
+		conn, err := l.dial(sess.ctx, host, isWebSocket(address))
 		dialErr = err
 		if err == nil {
-			reached = true
+			reachedServer = true
 		}
 		return conn, err
 	}
 
-	begun := time.Now()
-	c.conn, err = nats.Connect(address, append(l.options(c), nats.SetCustomDialer(dialer(dial)))...)
+	startedAt := time.Now()
+	sess.conn, err = nats.Connect(address, append(l.connectOptions(sess), nats.SetCustomDialer(dialFunc(dial)))...)
 	if errors.Is(err, nats.ErrNoServers) && dialErr != nil {
 		err = fmt.Errorf("%w: %w", err, dialErr) // The client library hides "connection refused".
 	}
-	if timedOut := !keep(); timedOut {
-		err = context.Cause(limited)
-		reached = false
+	if timedOut := !stopTimeout(); timedOut {
+		err = context.Cause(connectCtx)
+		reachedServer = false
 	}
 
-	if c.conn != nil {
-		context.AfterFunc(c.over, c.conn.Close)
+	if sess.conn != nil {
+		context.AfterFunc(sess.ctx, sess.conn.Close)
 	}
 	if err != nil {
-		c.end(err)
+		sess.cancel(err)
 		// A failed WebSocket upgrade may come from a reverse proxy whose server is down.
-		rejected = reached && !isNoWebSocket(err)
-		return nil, rejected, l.explain(err, reached, time.Since(begun))
+		rejected = reachedServer && !isUpgradeFailure(err)
+		return nil, rejected, l.explainConnectError(err, reachedServer, time.Since(startedAt))
 	}
-	return c, false, nil
+	return sess, false, nil
 }
 
 // connectOptions returns the client library's options for a new session.
-func (l *Line) options(c *lineConn) []nats.Option {
+func (l *Line) connectOptions(sess *session) []nats.Option {
 	opts := append(l.nats.connectOptions(),
 		nats.Name(l.name),
 		nats.NoReconnect(),
@@ -241,7 +241,7 @@ func (l *Line) options(c *lineConn) []nats.Option {
 		nats.PingInterval(0),
 		nats.FlusherTimeout(0),
 		nats.ClosedHandler(func(conn *nats.Conn) {
-			c.end(cmp.Or(conn.LastError(), nats.ErrConnectionClosed))
+			sess.cancel(cmp.Or(conn.LastError(), nats.ErrConnectionClosed))
 		}),
 		nats.ErrorHandler(func(_ *nats.Conn, _ *nats.Subscription, err error) {
 			l.log.Debug("connection", "name", l.name, "error", err)
@@ -250,12 +250,12 @@ func (l *Line) options(c *lineConn) []nats.Option {
 			// the denied subscription, and the client reads its credentials only when it connects.
 			if errors.Is(err, nats.ErrPermissionViolation) {
 				err = fmt.Errorf("a permission is missing: %w", err)
-				l.refuse(err)
-				c.end(err)
+				l.recordRejection(err)
+				sess.cancel(err)
 			}
 		}))
 
-	if isWebSocket(c.url) || l.hub != nil {
+	if isWebSocket(sess.url) || l.hub != nil {
 		opts = append(opts, nats.SkipHostLookup()) // The dialer or a proxy resolves the name.
 	}
 	if l.login.user != "" {
@@ -273,8 +273,8 @@ func pinnedTLSConfig(pin string) *tls.Config {
 		MinVersion:         tls.VersionTLS12,
 		InsecureSkipVerify: true, // VerifyConnection checks the key instead.
 		VerifyConnection: func(state tls.ConnectionState) error {
-			if pinOf(state.PeerCertificates[0].RawSubjectPublicKeyInfo) != pin {
-				return errOtherKey
+			if keyFingerprint(state.PeerCertificates[0].RawSubjectPublicKeyInfo) != pin {
+				return errPinMismatch
 			}
 			return nil
 		},
@@ -283,13 +283,13 @@ func pinnedTLSConfig(pin string) *tls.Config {
 
 // respondsToPing reports whether the server responds in time. A connection still looks open after
 // the server has lost power, or after a mobile link has changed its address.
-func (c *lineConn) alive(ctx context.Context, within time.Duration) bool {
-	ctx, cancel := context.WithTimeout(ctx, within)
+func (s *session) respondsToPing(ctx context.Context, timeout time.Duration) bool {
+	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
 
 	// The ping needs a goroutine, because it ignores ctx while another write is blocked.
 	done := make(chan error, 1)
-	go func() { done <- c.conn.FlushWithContext(ctx) }()
+	go func() { done <- s.conn.FlushWithContext(ctx) }()
 	select {
 	case err := <-done:
 		return err == nil

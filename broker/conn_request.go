@@ -14,14 +14,14 @@ import (
 
 const (
 	// The timeout of a request adapts to the link, within these bounds.
-	leastPatience = 3 * time.Second
-	mostPatience  = 20 * time.Second
+	minRequestTimeout = 3 * time.Second
+	maxRequestTimeout = 20 * time.Second
 
 	// timeoutRoundTrips sets the next timeout as a multiple of the last response time.
 	timeoutRoundTrips = 10
 
 	// slowestLinkBytesPerSecond determines how much extra time a large upload gets.
-	slowestLink = 4 << 10
+	slowestLinkBytesPerSecond = 4 << 10
 )
 
 // ErrTooLarge is returned by Ask for a request that exceeds the server's maximum payload.
@@ -40,60 +40,60 @@ var ErrNoResponse = errors.New("no response")
 //
 // Errors: ErrTooLarge, or relay.ErrOutage with its cause, for example ErrNoResponse or the
 // permission that is missing.
-func (l *Line) Ask(ctx context.Context, subject string, question []byte) ([]byte, error) {
-	if r := l.refusal.Load(); r != nil && time.Now().Before(r.until) {
-		return nil, outage(l.where(), r.err)
+func (l *Line) Ask(ctx context.Context, subject string, request []byte) ([]byte, error) {
+	if r := l.lastRejection.Load(); r != nil && time.Now().Before(r.retryAt) {
+		return nil, outageError(l.describeServers(), r.err)
 	}
 
-	c, err := l.connect(ctx)
+	sess, err := l.connect(ctx)
 	if err != nil {
-		return nil, outage(l.where(), err)
+		return nil, outageError(l.describeServers(), err)
 	}
-	if limit := c.conn.MaxPayload(); int64(len(question)) > limit {
-		return nil, fmt.Errorf("%d bytes are %w, %d", len(question), ErrTooLarge, limit)
+	if limit := sess.conn.MaxPayload(); int64(len(request)) > limit {
+		return nil, fmt.Errorf("%d bytes are %w, %d", len(request), ErrTooLarge, limit)
 	}
 
-	patience := l.currentTimeout()
-	begun := time.Now()
-	uploadTime := time.Duration(len(question)) * time.Second / slowestLink
-	within := patience + uploadTime
-	timeoutErr := fmt.Errorf("%w within %v", ErrNoResponse, within.Round(time.Second))
-	limited, cancel := context.WithTimeoutCause(ctx, within, timeoutErr)
+	baseTimeout := l.currentTimeout()
+	startedAt := time.Now()
+	uploadTime := time.Duration(len(request)) * time.Second / slowestLinkBytesPerSecond
+	timeout := baseTimeout + uploadTime
+	timeoutErr := fmt.Errorf("%w within %v", ErrNoResponse, timeout.Round(time.Second))
+	requestCtx, cancel := context.WithTimeoutCause(ctx, timeout, timeoutErr)
 	defer cancel()
 
-	response, err := l.send(limited, c, subject, question)
+	response, err := l.send(requestCtx, sess, subject, request)
 	if err != nil {
-		c.end(err) // The select below returns the error.
+		sess.cancel(err) // The select below returns the error.
 	}
 
 	select {
 	case m := <-response:
-		l.refusal.Store(nil)
+		l.lastRejection.Store(nil)
 		if isNoResponders(m) {
-			return nil, outage(l.where(), errors.New("headquarters does not listen there"))
+			return nil, outageError(l.describeServers(), errors.New("headquarters does not listen there"))
 		}
-		l.wait(timeoutRoundTrips * time.Since(begun))
+		l.adjustTimeout(timeoutRoundTrips * time.Since(startedAt))
 		return m.Data, nil
 
-	case <-c.over.Done():
-		return nil, outage(l.where(), c.disconnectError())
+	case <-sess.ctx.Done():
+		return nil, outageError(l.describeServers(), sess.disconnectError())
 
-	case <-limited.Done():
-		cause := context.Cause(limited)
+	case <-requestCtx.Done():
+		cause := context.Cause(requestCtx)
 		if timedOut := ctx.Err() == nil; timedOut {
 			// Give the next request more time, and a new connection if this one is dead.
-			l.wait(2 * patience)
-			if !c.alive(ctx, min(within, pongTimeout)) {
-				c.end(cause)
+			l.adjustTimeout(2 * baseTimeout)
+			if !sess.respondsToPing(ctx, min(timeout, pongTimeout)) {
+				sess.cancel(cause)
 			}
 		}
-		return nil, outage(l.where(), cause)
+		return nil, outageError(l.describeServers(), cause)
 	}
 }
 
 // disconnectError returns the error for a request that was in flight when the session ended.
-func (c *lineConn) disconnectError() error {
-	cause := context.Cause(c.over)
+func (s *session) disconnectError() error {
+	cause := context.Cause(s.ctx)
 	if errors.Is(cause, nats.ErrPermissionViolation) || errors.Is(cause, ErrNoResponse) {
 		return cause
 	}
@@ -101,40 +101,40 @@ func (c *lineConn) disconnectError() error {
 }
 
 // send publishes a request, and returns the channel for its response.
-func (l *Line) send(ctx context.Context, c *lineConn, subject string, request []byte) (<-chan *nats.Msg, error) {
+func (l *Line) send(ctx context.Context, sess *session, subject string, request []byte) (<-chan *nats.Msg, error) {
 	// A write to a dead connection blocks, and only closing the connection interrupts it.
-	stopWatching := context.AfterFunc(ctx, func() { c.end(context.Cause(ctx)) })
+	stopWatching := context.AfterFunc(ctx, func() { sess.cancel(context.Cause(ctx)) })
 	defer stopWatching()
 
-	reply, response, err := c.inbox.expect(c.conn, l.reportSecondResponse)
+	reply, response, err := sess.inbox.register(sess.conn, l.reportSecondResponse)
 	if err != nil {
 		return nil, err
 	}
-	return response, c.conn.PublishRequest(subject, reply, request)
+	return response, sess.conn.PublishRequest(subject, reply, request)
 }
 
 // currentTimeout returns how long the next request may take, not counting its upload.
 func (l *Line) currentTimeout() time.Duration {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	return min(max(l.patience, leastPatience), mostPatience)
+	return min(max(l.requestTimeout, minRequestTimeout), maxRequestTimeout)
 }
 
 // adjustTimeout sets the timeout of the next request. It ignores a timeout of zero.
-func (l *Line) wait(d time.Duration) {
+func (l *Line) adjustTimeout(timeout time.Duration) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	if d > 0 {
-		l.patience = d
+	if timeout > 0 {
+		l.requestTimeout = timeout
 	}
 }
 
 // OnSecondResponse makes the Line call f when a request of Ask gets more than one response. f
 // must not block.
-func (l *Line) OnSecondResponse(f func(first, second []byte)) { l.twice.Store(&f) }
+func (l *Line) OnSecondResponse(f func(first, second []byte)) { l.onSecondResponse.Store(&f) }
 
 func (l *Line) reportSecondResponse(first, second []byte) {
-	if f := l.twice.Load(); f != nil {
+	if f := l.onSecondResponse.Load(); f != nil {
 		(*f)(first, second)
 	}
 }
@@ -144,62 +144,62 @@ func isNoResponders(m *nats.Msg) bool { return len(m.Data) == 0 && m.Header.Get(
 
 // replyInbox matches a session's responses to its requests. The client library's own inbox would
 // drop the second response to a request, which OnSecondResponse must report.
-type inbox struct {
-	mu     sync.Mutex
-	prefix string // It is empty until the first request subscribes.
-	count  uint64
-	recent [32]exchange // This is a ring buffer, indexed by request id.
+type replyInbox struct {
+	mu            sync.Mutex
+	subjectPrefix string // It is empty until the first request subscribes.
+	lastID        uint64
+	requests      [32]sentRequest // This is a ring buffer, indexed by request id.
 }
 
-type exchange struct {
-	number   uint64
-	response chan *nats.Msg // It has a buffer for the first response.
-	first    *nats.Msg
+type sentRequest struct {
+	id            uint64
+	response      chan *nats.Msg // It has a buffer for the first response.
+	firstResponse *nats.Msg
 }
 
 // register returns the reply subject for a new request, and the channel for its response. The
 // first call subscribes to all reply subjects.
-func (in *inbox) expect(
+func (in *replyInbox) register(
 	conn *nats.Conn, second func(first, second []byte),
 ) (string, <-chan *nats.Msg, error) {
 	in.mu.Lock()
 	defer in.mu.Unlock()
 
-	if in.prefix == "" {
+	if in.subjectPrefix == "" {
 		prefix := conn.NewInbox() + "."
 		_, err := conn.Subscribe(prefix+"*", func(m *nats.Msg) {
-			if first := in.receive(strings.TrimPrefix(m.Subject, prefix), m); first != nil {
+			if first := in.deliver(strings.TrimPrefix(m.Subject, prefix), m); first != nil {
 				second(first.Data, m.Data)
 			}
 		})
 		if err != nil {
 			return "", nil, err
 		}
-		in.prefix = prefix
+		in.subjectPrefix = prefix
 	}
 
-	in.count++
-	e := exchange{number: in.count, response: make(chan *nats.Msg, 1)}
-	in.recent[e.number%uint64(len(in.recent))] = e
-	return in.prefix + strconv.FormatUint(e.number, 10), e.response, nil
+	in.lastID++
+	request := sentRequest{id: in.lastID, response: make(chan *nats.Msg, 1)}
+	in.requests[request.id%uint64(len(in.requests))] = request
+	return in.subjectPrefix + strconv.FormatUint(request.id, 10), request.response, nil
 }
 
 // deliver passes a response to the request whose id is token, and returns nil. If that request
 // already has a response, deliver returns the earlier response instead.
-func (in *inbox) receive(token string, m *nats.Msg) (first *nats.Msg) {
-	number, _ := strconv.ParseUint(token, 10, 64)
+func (in *replyInbox) deliver(token string, response *nats.Msg) (first *nats.Msg) {
+	id, _ := strconv.ParseUint(token, 10, 64)
 
 	in.mu.Lock()
 	defer in.mu.Unlock()
-	e := &in.recent[number%uint64(len(in.recent))]
-	if number == 0 || e.number != number {
+	request := &in.requests[id%uint64(len(in.requests))]
+	if id == 0 || request.id != id {
 		return nil // The request is unknown, or too old.
 	}
-	if e.first != nil {
-		return e.first
+	if request.firstResponse != nil {
+		return request.firstResponse
 	}
 
-	e.first = m
-	e.response <- m
+	request.firstResponse = response
+	request.response <- response
 	return nil
 }
