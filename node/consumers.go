@@ -14,14 +14,14 @@ import (
 	"outlog/store"
 )
 
-// member is one of the node's consumers.
+// managedConsumer is a consumer, together with what the node needs to start and stop it.
 type member struct {
 	*consumer.Consumer
 	about  private.Consumer
-	rate   float64            // Options.Rate
-	source consumer.Source    // its branch of Node.shared, nil without a stream
-	cancel context.CancelFunc // ends the consumer; nil before it began
-	ended  chan struct{}      // closed when the consumer has ended
+	rate   float64            // It is a copy of consumer.Options.Rate.
+	source consumer.Source    // It is a branch of Node.sharedSource, or nil without a stream.
+	cancel context.CancelFunc // It is nil until the consumer has started.
+	ended  chan struct{}      // It is closed when the consumer has stopped.
 }
 
 // Handle adds a consumer. The consumer starts at once if the node is running, and
@@ -37,6 +37,7 @@ func (n *Node) Handle(o consumer.Options) error {
 	if err != nil {
 		return err
 	}
+
 	m.about, err = private.Prepare(context.Background(), m.Consumer, running) // it may read much of the log, so without n.mu
 	if err == nil || store.IsUnavailable(err) {                               // the consumer waits for the database, and then checks the same
 		err = n.add(m)
@@ -47,6 +48,7 @@ func (n *Node) Handle(o consumer.Options) error {
 		n.forget(m)
 		return err
 	}
+
 	n.warnOfStars(m)
 	if running {
 		n.warnOfRenames(m)
@@ -54,13 +56,15 @@ func (n *Node) Handle(o consumer.Options) error {
 	return nil
 }
 
-// add makes a consumer one of the node's, and starts it if the node runs.
+// addConsumer adds a consumer to the node, and starts it if the node is running.
 func (n *Node) add(m *member) error {
 	n.mu.Lock()
 	defer n.mu.Unlock()
+
 	if err := n.checkFree(m.about.Names...); err != nil {
 		return err
 	}
+
 	n.consumers = append(n.consumers, m)
 	for _, name := range m.about.Names {
 		n.handled[name] = true
@@ -71,11 +75,13 @@ func (n *Node) add(m *member) error {
 	return nil
 }
 
-// checkFree returns an error unless the node can take a consumer with these names. The caller holds n.mu.
+// checkCanAdd returns an error if the node is stopping, or if one of the consumer names is in use.
+// The caller holds n.mu.
 func (n *Node) checkFree(names ...string) error {
 	if n.isClosed || n.over {
 		return ErrClosed
 	}
+
 	for _, name := range names {
 		if n.member(name) != nil {
 			return fmt.Errorf("%w: two consumers are named %q, now or formerly: one Handle for each, with all its routes", ErrInvalidOption, name)
@@ -84,13 +90,16 @@ func (n *Node) checkFree(names ...string) error {
 	return nil
 }
 
-// newMember returns a consumer that is not added yet, and whether Run has been called.
+// newConsumer creates a consumer with the node's defaults, without adding it to the node. It also
+// reports whether Run has been called.
 func (n *Node) newMember(o consumer.Options) (m *member, running bool, err error) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
+
 	if err := n.checkFree(o.Name); err != nil {
 		return nil, false, err
 	}
+
 	o.Logger = cmp.Or(o.Logger, n.opts.logger("consumer"))
 	if o.TracerProvider == nil {
 		o.TracerProvider = n.opts.TracerProvider
@@ -100,6 +109,8 @@ func (n *Node) newMember(o consumer.Options) (m *member, running bool, err error
 	if o.Failpoint == nil {
 		o.Failpoint = n.opts.Failpoint
 	}
+
+	// Resolve "now" here, so that the consumer also gets the events appended before Run.
 	if o.Start == consumer.Now {
 		head, err := n.log.Head(context.Background())
 		if err != nil {
@@ -107,6 +118,7 @@ func (n *Node) newMember(o consumer.Options) (m *member, running bool, err error
 		}
 		o.Start = consumer.At(head)
 	}
+
 	m = &member{rate: o.Rate}
 	if n.relay != nil { // else it follows the log without a source
 		if n.source == nil {
@@ -118,6 +130,7 @@ func (n *Node) newMember(o consumer.Options) (m *member, running bool, err error
 		}
 		m.source = n.shared.Source()
 	}
+
 	if m.Consumer, err = consumer.New(n.db, n.log, m.source, o); err != nil {
 		n.forget(m)
 		return nil, false, err
@@ -138,12 +151,13 @@ func (n *Node) StopConsumer(ctx context.Context, name string) error {
 		n.mu.Unlock()
 		return fmt.Errorf("%w: %q", ErrNoConsumer, name)
 	}
-	if m.cancel == nil { // it has not begun
+	if m.cancel == nil { // The consumer has not started yet.
 		defer n.mu.Unlock()
 		n.forget(m)
 		return nil
 	}
 	n.mu.Unlock()
+
 	m.cancel()
 	gone := make(chan struct{})
 	go func() {
@@ -153,6 +167,7 @@ func (n *Node) StopConsumer(ctx context.Context, name string) error {
 		defer n.mu.Unlock()
 		n.forget(m)
 	}()
+
 	select {
 	case <-gone:
 		return nil
@@ -170,34 +185,40 @@ func (n *Node) RemoveConsumer(ctx context.Context, name string) error {
 	if err := n.StopConsumer(ctx, name); err != nil && !errors.Is(err, ErrNoConsumer) {
 		return err
 	}
+
 	found, err := consumerstate.Find(ctx, private.Reader(n.db), name, "")
 	if err != nil {
 		return err
 	}
-	if len(found) == 1 { // it may have been renamed
+	if len(found) == 1 { // A renamed consumer may be stored under another name.
 		name = found[0].Name
 	}
+
 	_, err = consumer.Remove(ctx, n.db, name)
 	return err
 }
 
-// member returns the consumer to which a name leads, nil if there is none. The caller holds n.mu.
+// findConsumer returns the consumer with this current or former name, or nil. The caller holds
+// n.mu.
 func (n *Node) member(name string) *member {
-	i := slices.IndexFunc(n.consumers, func(m *member) bool { return slices.Contains(m.about.Names, name) })
+	i := slices.IndexFunc(n.consumers, func(m *member) bool {
+		return slices.Contains(m.about.Names, name)
+	})
 	if i < 0 {
 		return nil
 	}
 	return n.consumers[i]
 }
 
-// members returns the node's consumers.
+// listConsumers returns a copy of n.consumers, which is safe to use without n.mu.
 func (n *Node) members() []*member {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	return slices.Clone(n.consumers)
 }
 
-// forget drops a consumer that does not run. The caller holds n.mu.
+// detachConsumer removes a consumer that is not running from the node. Its stored state stays. The
+// caller holds n.mu.
 func (n *Node) forget(m *member) {
 	n.consumers = slices.DeleteFunc(n.consumers, func(other *member) bool { return other == m })
 	if m.source != nil {
@@ -205,7 +226,7 @@ func (n *Node) forget(m *member) {
 	}
 }
 
-// beginConsumers starts all consumers by begin, and each that is added later.
+// startConsumers calls start for each consumer, including those that are added later.
 func (n *Node) beginConsumers(begin func(*member)) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
@@ -215,7 +236,7 @@ func (n *Node) beginConsumers(begin func(*member)) {
 	}
 }
 
-// consumersRun reports whether every consumer has stored its registration, and so runs.
+// areConsumersRunning reports whether every consumer has started, and registered in the database.
 func (n *Node) consumersRun() bool {
 	n.mu.Lock()
 	defer n.mu.Unlock()
@@ -223,7 +244,7 @@ func (n *Node) consumersRun() bool {
 	return n.begin != nil && !slices.ContainsFunc(n.consumers, starting)
 }
 
-// endConsumers lets no further consumer begin.
+// refuseNewConsumers makes further calls of Handle fail with ErrClosed.
 func (n *Node) endConsumers() {
 	n.mu.Lock()
 	defer n.mu.Unlock()
@@ -240,10 +261,11 @@ func (n *Node) streamSource() *broker.Source {
 	return n.source
 }
 
-// startSeq returns the sequence at which the consumers' source begins: that of the last
-// published message, which wakes them for all earlier events too.
+// lastPublishedSeq returns the relay's stored stream sequence. The consumers' source starts there,
+// because that one message wakes them for all earlier events too.
 func (n *Node) startSeq(ctx context.Context) (seq uint64, err error) {
-	err = private.Reader(n.db).QueryRowContext(ctx, `SELECT stream_seq FROM outlog_relay WHERE name = 'main'`).Scan(&seq)
+	err = private.Reader(n.db).QueryRowContext(ctx,
+		`SELECT stream_seq FROM outlog_relay WHERE name = 'main'`).Scan(&seq)
 	return seq, err
 }
 
@@ -254,6 +276,7 @@ func (n *Node) WaitApplied(ctx context.Context, name string, position int64) err
 	n.mu.Lock()
 	m := n.member(name)
 	n.mu.Unlock()
+
 	if m == nil {
 		return fmt.Errorf("%w: %q", ErrNoConsumer, name)
 	}

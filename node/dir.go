@@ -10,14 +10,15 @@ import (
 	"outlog/internal/base/platform"
 )
 
-// makeDir makes the data directory and its missing parents with mode 0700. Their names are
-// synced when it returns, or a power loss could take the directory with acknowledged
-// events in it.
+// createDataDir creates the data directory and its missing parents with mode 0700. It syncs the
+// parent of each new directory. Otherwise a power loss could remove the directory, together with
+// acknowledged events.
 func makeDir(dir string) error {
 	dir, err := filepath.Abs(dir)
 	if err != nil {
 		return err
 	}
+
 	var missing []string
 	for d := dir; ; d = filepath.Dir(d) {
 		if _, err := os.Stat(d); !errors.Is(err, fs.ErrNotExist) {
@@ -25,6 +26,7 @@ func makeDir(dir string) error {
 		}
 		missing = append(missing, d)
 	}
+
 	if err := os.MkdirAll(dir, 0o700); err != nil {
 		return err
 	}
@@ -33,8 +35,9 @@ func makeDir(dir string) error {
 			return fmt.Errorf("sync %s: %w", filepath.Dir(made), err)
 		}
 	}
-	// A process that died here may have made one that was there. Its parent may refuse to be
-	// opened.
+
+	// An earlier process may have created the directory, and crashed before the sync. The error is
+	// ignored, because this process may not be allowed to open the parent.
 	_ = platform.SyncDir(filepath.Dir(dir))
 	return nil
 }

@@ -6,8 +6,9 @@ import (
 	"outlog/consumer"
 )
 
-// repeatingSource is a source that repeats deliveries when the failpoint hook says so: at once, or with
-// the next Fetch, as a server would after a lost acknowledgement.
+// repeatingSource injects duplicate deliveries, for tests. The failpoint "source.duplicate" repeats
+// a delivery at once. "source.ack" repeats a whole batch at the next Fetch, as a server would after
+// a lost acknowledgement.
 type repeatingSource struct {
 	consumer.Source
 	hook    func(point string) error
@@ -19,10 +20,12 @@ func (f *repeatingSource) Fetch(ctx context.Context, max int) (out []consumer.De
 	if out != nil {
 		return out, nil
 	}
+
 	got, err := f.Source.Fetch(ctx, max)
 	if len(got) > 0 && f.hook("source.ack") != nil {
 		f.unacked = got
 	}
+
 	for _, d := range got {
 		out = append(out, d)
 		if f.hook("source.duplicate") != nil {

@@ -26,6 +26,7 @@ func (o Options) guaranteeOn(on platform.FileSystem) (text string, full bool) {
 	default:
 		text, full = "what was committed survives power loss (synchronous full)", true
 	}
+
 	if o.AllowNetworkFS {
 		return text + ", if the file system keeps its word: one on a network is allowed, and few of those do", false
 	}

@@ -14,14 +14,15 @@ import (
 )
 
 const (
-	// checkWithin bounds the reads of a regular check. Nobody waits for it, so it has longer than Health.
+	// regularCheckTimeout is longer than healthTimeout, because no caller waits for a regular check.
 	checkWithin = 2 * rules.Check
-	// happenings is how many entries of the history one check logs at most.
+
+	// maxActionsPerCheck limits the entries of the history that one check reads and logs.
 	happenings = 100
 )
 
-// watchHealth checks the node's health until ctx ends. It logs when a reason begins and when
-// it ends, and the changes that people made beside this process.
+// monitorHealth checks the node's health until ctx ends. It logs when a problem begins or ends, and
+// what operators have changed from other processes. It also runs the checks for damage.
 func (n *Node) watchHealth(ctx context.Context) {
 	log := n.opts.logger("health")
 	save := func() {
@@ -29,6 +30,7 @@ func (n *Node) watchHealth(ctx context.Context) {
 			log.Debug("the state of the health checks is not saved yet", "error", err)
 		}
 	}
+
 	seen := n.lastHistoryEntry(ctx)
 	open, err := health.Start(ctx, n.db, &n.watch)
 	if err != nil {
@@ -37,38 +39,46 @@ func (n *Node) watchHealth(ctx context.Context) {
 	save()
 	defer save()
 	defer health.Stop(n.db, &n.watch)
+
 	var integrity sync.WaitGroup
 	defer integrity.Wait()
 	suspected := n.suspectDamage(open)
 	integrity.Go(func() { n.checkIntegrity(ctx, suspected) })
+
 	var minute time.Time
 	for look := 0; retry.Pause(ctx, rules.Check); look++ {
 		if err := platform.KeepReserve(n.db.Path()); err != nil {
 			log.Debug("no reserve for a full disk", "error", err)
 		}
+
 		f, others := n.check(ctx, checkWithin)
 		if ctx.Err() != nil {
 			return
 		}
 		n.watch.Update(f, others)
 		save()
+
 		list := n.watch.DatedReasons(f, others)
 		if look%sampleEvery == 0 {
 			n.sample(ctx, health.LevelOf(list) == health.Critical)
 		}
 		n.watch.Log(log, f.Now, inDir(list, n.adviceDir()))
+
 		if now := f.Now.Truncate(time.Minute); !now.Equal(minute) && n.noteDelays(f.Consumers) {
 			minute = now
 		}
-		n.watch.Publish(time.Now(), inDir(list, platform.Absolute(n.adviceDir()))) // an alarm is read far from the working directory
+
+		// Notifications need an absolute path, because their readers are in another directory.
+		n.watch.Publish(time.Now(), inDir(list, platform.Absolute(n.adviceDir())))
 		seen = n.logOperatorActions(ctx, log, seen)
 	}
 }
 
-// shownDelay is the delay from which the charts show it. Storing less would write while all is well.
+// minChartedDelay is the smallest delay that is stored for the charts. With a lower threshold, even
+// a healthy node would keep writing to the disk.
 const shownDelay = 10 * time.Second
 
-// noteDelays notes the consumers' delays for their charts, and reports whether there were any.
+// recordDelays records the consumers' delays for their charts, and reports whether there were any.
 func (n *Node) noteDelays(all []health.ConsumerFacts) bool {
 	delays := map[string]time.Duration{}
 	for _, c := range all {
@@ -76,11 +86,12 @@ func (n *Node) noteDelays(all []health.ConsumerFacts) bool {
 			delays[c.Name] = c.Waits.Delay.Age
 		}
 	}
+
 	dispatch.NoteDelays(n.db, delays)
 	return len(delays) > 0
 }
 
-// lastHistoryEntry is the last entry of the history.
+// lastHistoryID returns the id of the history's newest entry, or 0 if no entry can be read.
 func (n *Node) lastHistoryEntry(ctx context.Context) int64 {
 	last, err := health.ReadHistory(ctx, n.db, 0, 1)
 	if err != nil || len(last) == 0 {
@@ -89,12 +100,14 @@ func (n *Node) lastHistoryEntry(ctx context.Context) int64 {
 	return last[0].ID
 }
 
-// logOperatorActions logs the changes that people made since an entry, and returns the last one.
+// logOperatorActions logs the operators' actions that the history has after the entry lastID. It
+// returns the lastID for the next call.
 func (n *Node) logOperatorActions(ctx context.Context, log *slog.Logger, seen int64) int64 {
 	list, err := health.ReadHistory(ctx, n.db, seen, happenings)
 	if err != nil {
-		return seen // the next check tries again
+		return seen // The next check tries again.
 	}
+
 	for _, h := range list {
 		seen = h.ID
 		switch h.What {

@@ -30,7 +30,7 @@ type PartSample struct {
 }
 
 const (
-	sampleEvery = 3 // health checks
+	sampleEvery = 3
 	samplesKept = int(time.Hour/(sampleEvery*rules.Check)) + 1
 )
 
@@ -50,12 +50,13 @@ func (n *Node) History() []Sample {
 	return append([]Sample(nil), n.history.samples...)
 }
 
-// sample adds to the history.
+// recordSample adds the current progress to the history, and drops samples older than an hour.
 func (n *Node) sample(ctx context.Context, stalled bool) {
 	s := Sample{At: time.Now().UTC(), HeldUp: stalled}
 	add := func(name string, position int64) {
 		s.Parts = append(s.Parts, PartSample{name, position, health.OldestPending(ctx, private.Reader(n.db), position, n.db.Now())})
 	}
+
 	status := n.Status()
 	switch {
 	case n.relay != nil:
@@ -66,6 +67,7 @@ func (n *Node) sample(ctx context.Context, stalled bool) {
 	for _, c := range status.Consumers {
 		add(c.Name, c.Position)
 	}
+
 	n.history.mu.Lock()
 	defer n.history.mu.Unlock()
 	n.history.samples = append(n.history.samples[max(0, len(n.history.samples)-samplesKept+1):], s)

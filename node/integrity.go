@@ -18,26 +18,32 @@ import (
 	"outlog/store"
 )
 
-// A statement, a pass that deletes rows or the daily check makes the log suspect. Only a check of the whole
-// file condemns it, because SQLite reports a read that fails for a moment as damage too. A file that passes is sound.
+// Damage is detected in two steps. A failed statement, a check before rows are deleted, or the
+// daily scan raises a suspicion. A check of the whole file then confirms or dismisses it. The
+// second step is needed because SQLite also reports a transient read error as corruption.
 
 const (
 	// The whole log is checked once a day. The first check comes sooner, so that a machine that is
 	// switched off each night gets one.
 	firstCheck = time.Hour
 	checkEvery = 24 * time.Hour
-	// A suspect log is examined after examineSoonest, and then after twice as long each time, up to examineLatest.
+
+	// The delay before a suspicion is checked doubles with each check, within these bounds.
 	examineSoonest = 5 * time.Second
 	examineLatest  = time.Hour
 )
 
-// integrity is what a node knows about damage. The note on the disk says the same to other processes, if it can be written.
+// integrityState is what the node knows about damage to the log.
 type integrity struct {
-	note    atomic.Pointer[damage.Note] // nil while the log is sound
-	excused atomic.Pointer[error]       // the error of a statement after which the file has passed
+	// marker is nil unless damage is suspected. It is also written to disk for other processes, but
+	// that write may fail.
+	note atomic.Pointer[damage.Note]
+
+	// dismissedErr is a corruption error that a check of the whole file has since disproved.
+	excused atomic.Pointer[error]
 }
 
-// damageNote returns why the log may be damaged, or nil.
+// suspectedDamage returns why the log may be damaged, or nil if there is no suspicion.
 func (n *Node) damageNote() *damage.Note {
 	if note := n.integrity.note.Load(); note != nil {
 		return note
@@ -45,6 +51,7 @@ func (n *Node) damageNote() *damage.Note {
 	if note := damage.ReadNote(n.db.Path()); note != nil {
 		return note
 	}
+
 	failed := n.failedStatement()
 	if excused := n.integrity.excused.Load(); failed == nil || (excused != nil && errors.Is(failed, *excused)) {
 		return nil
@@ -61,19 +68,22 @@ func (n *Node) failedStatement() error {
 	return nil
 }
 
-// suspectDamage reports whether the last process has found the log damaged. An earlier version wrote no note.
+// hasDamageIncident reports whether the previous process left an open incident about damage. That
+// is the only trace from earlier releases, which wrote no damage marker.
 func (n *Node) suspectDamage(open []health.Incident) bool {
 	return slices.ContainsFunc(open, func(i health.Incident) bool { return i.Kind == health.Damaged })
 }
 
-// checkIntegrity looks for damage, and examines each suspicion, until ctx ends.
+// monitorIntegrity scans the log for damage, and checks each suspicion, until ctx ends.
 func (n *Node) checkIntegrity(ctx context.Context, wasDamaged bool) {
 	if wasDamaged && n.damageNote() == nil {
 		n.setNote(&damage.Note{Reason: "it was damaged before this start"})
 	}
+
 	var searching sync.WaitGroup
 	defer searching.Wait()
 	searching.Go(func() { n.searchForDamage(ctx) })
+
 	wait, examined := examineSoonest, time.Now()
 	for ctx.Err() == nil {
 		note := n.damageNote()
@@ -82,6 +92,7 @@ func (n *Node) checkIntegrity(ctx context.Context, wasDamaged bool) {
 			continue
 		}
 		n.setNote(note)
+
 		if time.Since(examined) > examineLatest {
 			wait = examineSoonest
 		}
@@ -92,10 +103,11 @@ func (n *Node) checkIntegrity(ctx context.Context, wasDamaged bool) {
 	}
 }
 
-// examine settles a suspicion, unless the file cannot be read.
+// confirmOrDismissDamage checks the whole file. If the check cannot run, the suspicion remains.
 func (n *Node) examine(ctx context.Context) {
 	failed := n.failedStatement()
 	found, err := health.Examine(ctx, n.db.Path(), intake.Check)
+
 	log := n.opts.logger("health")
 	switch {
 	case ctx.Err() != nil:
@@ -111,7 +123,7 @@ func (n *Node) examine(ctx context.Context) {
 	}
 }
 
-// setNote stores a note, or removes it.
+// setDamageMarker stores the marker on disk and in memory. A nil marker removes the stored one.
 func (n *Node) setNote(note *damage.Note) {
 	var err error
 	if note == nil {
@@ -122,10 +134,11 @@ func (n *Node) setNote(note *damage.Note) {
 	if err != nil {
 		n.opts.logger("health").Warn("could not store whether the log is damaged", "error", err)
 	}
+
 	n.integrity.note.Store(note)
 }
 
-// searchForDamage looks at the unfinished events after the start, and reads the whole log every day.
+// scanForDamage checks the parked events once after the start, and then the whole log every day.
 func (n *Node) searchForDamage(ctx context.Context) {
 	n.suspect(ctx, checkUnfinished(ctx, n.db))
 	for wait := firstCheck; retry.Pause(ctx, wait); wait = checkEvery {
@@ -133,8 +146,8 @@ func (n *Node) searchForDamage(ctx context.Context) {
 	}
 }
 
-// checkUnfinished compares the parked rows with their tallies, and then with their indexes. An index that has
-// lost a write deletes no row, but hides events that are due. The pause spares a short run that cost.
+// checkParkedEvents compares the parked events with their control totals, and then with their
+// indexes. An index that has lost a write would hide events that are due.
 func checkUnfinished(ctx context.Context, db *store.DB) error {
 	tallied, err := delivery.HasTallies(ctx, private.Reader(db))
 	if err != nil {
@@ -143,16 +156,19 @@ func checkUnfinished(ctx context.Context, db *store.DB) error {
 	if !tallied {
 		return nil
 	}
+
 	if _, err := delivery.ProveNow(ctx, db); err != nil {
 		return err
 	}
+
+	// The index check is expensive, and the pause lets a short-lived process skip it.
 	if !retry.Pause(ctx, examineSoonest) {
 		return nil
 	}
 	return health.CheckPages(ctx, private.Reader(db), "outlog_parked")
 }
 
-// suspect takes the result of a search.
+// recordScanResult raises a suspicion if a scan has found damage, and logs any other error.
 func (n *Node) suspect(ctx context.Context, err error) {
 	if err == nil || ctx.Err() != nil {
 		return
@@ -161,6 +177,7 @@ func (n *Node) suspect(ctx context.Context, err error) {
 		n.opts.logger("health").Warn("could not check the log for damage", "error", err)
 		return
 	}
+
 	if n.damageNote() == nil {
 		n.setNote(&damage.Note{Reason: err.Error()})
 	}

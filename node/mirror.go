@@ -11,13 +11,15 @@ import (
 // mirrors reports whether the node is a mirror of another log.
 func (o Options) mirrors() bool { return o.Mirror.Log != "" }
 
-// checkMirror checks the options of a mirror, and refuses those that belong to the mirrored log.
+// checkMirror checks the options of a mirror. It refuses options that only the original node can
+// set, such as the limits of the stream.
 func (e *OptionsError) checkMirror(o Options) {
 	if !o.mirrors() {
 		e.refuse(o.Mirror.Now || o.Mirror.AcceptGap != 0, "Mirror.Log", "", "must be given with the other options of Mirror: the id of the log that is mirrored")
 		return
 	}
 	e.part("Mirror", o.Mirror.Check())
+
 	const theirs = "the stream is the mirrored log's"
 	e.refuse(o.NATS.URL == "" && !o.NoBroker, "NATS.URL", "", "must be given with Mirror.Log: where the stream of the mirrored log is")
 	e.refuse(o.NoBroker, "NoBroker", true, "must be off with Mirror.Log: a mirror reads the stream")
@@ -28,11 +30,12 @@ func (e *OptionsError) checkMirror(o Options) {
 	e.refuse(!reflect.ValueOf(o.Relay).IsZero(), "Relay", "", "must not be given with Mirror.Log: no relay runs in a mirror")
 }
 
-// newMirror makes the mirror, which fills the log.
+// openMirror creates the broker, and the mirror that copies the broker's stream into the log.
 func (n *Node) newMirror(b broker.Options) (err error) {
 	if n.broker, err = broker.New(b); err != nil {
 		return err
 	}
+
 	o := n.opts.Mirror
 	o.Logger = n.opts.logger("mirror")
 	n.tap = n.broker.Tap()
@@ -43,6 +46,6 @@ func (n *Node) newMirror(b broker.Options) (err error) {
 // runMirror copies the events of the stream into the log.
 func (n *Node) runMirror(ctx context.Context) error {
 	defer n.tap.Close()
-	_ = n.broker.WaitUp(ctx) // nothing to say about the stream before that
+	_ = n.broker.WaitUp(ctx) // Otherwise the mirror would begin by reporting an outage.
 	return n.mirror.Run(ctx)
 }

@@ -16,7 +16,9 @@ func (n *Node) Plan(ctx context.Context) (relay.Plan, error) {
 	if n.relay == nil {
 		return relay.Plan{}, errNoRelay
 	}
-	r, err := n.newRelay() // the node's own may run
+
+	// Use a separate relay, because the node's own may be running.
+	r, err := n.newRelay()
 	if err != nil {
 		return relay.Plan{}, err
 	}
@@ -34,12 +36,14 @@ func (n *Node) Reconcile(ctx context.Context) (relay.Plan, error) {
 	if n.relay == nil {
 		return relay.Plan{}, errNoRelay
 	}
+
 	n.mu.Lock()
 	running := n.cancel != nil
 	n.mu.Unlock()
 	if !running {
 		return n.relay.Settle(ctx)
 	}
+
 	p, err := n.Plan(ctx)
 	if err == nil && p.Refused {
 		return p, &relay.ForeignStreamError{Plan: p}

@@ -18,7 +18,8 @@ import (
 	"outlog/store"
 )
 
-// This file has the warnings about a program that does not fit its database.
+// This file warns about mismatches between the program and its database, such as a route or a
+// consumer that a new release of the program no longer has.
 
 // otherSQLites returns the SQLite libraries that the program contains besides outlog's.
 var otherSQLites = sync.OnceValue(func() []string {
@@ -26,19 +27,21 @@ var otherSQLites = sync.OnceValue(func() []string {
 	return platform.OtherSQLites(program)
 })
 
-// reportRelease is a health.Reporter.
+// reportMismatches is the health.Reporter for all warnings in this file.
 func (n *Node) reportRelease(ctx context.Context, r *health.Report) error {
 	if others := otherSQLites(); len(others) > 0 {
 		r.Add(health.SettingOdd.Of(health.DatabaseStage,
 			fmt.Sprintf("the program contains a second SQLite library, %s; if that opens this file as well, the file will be damaged", strings.Join(others, ", ")),
 			"open the file only through Store().OpenSQL() or the driver modernc.org/sqlite; see docs/go/appending.md"))
 	}
+
 	unrouted, err := consumerstate.CountUnrouted(ctx, private.Reader(n.db))
 	if err != nil {
 		return err
 	}
 	members := n.members()
 	r.Add(unroutedReasons(unrouted, members)...)
+
 	for _, m := range members {
 		stars, err := n.starReasons(ctx, m)
 		if err != nil {
@@ -46,6 +49,7 @@ func (n *Node) reportRelease(ctx context.Context, r *health.Report) error {
 		}
 		r.Add(stars...)
 	}
+
 	renames, err := n.renameReasons(ctx, members)
 	if err != nil {
 		return err
@@ -54,14 +58,18 @@ func (n *Node) reportRelease(ctx context.Context, r *health.Report) error {
 	return nil
 }
 
-// unroutedReasons returns a reason for each consumer that has set events aside, or has missed some.
+// unroutedReasons returns a warning for each consumer that has set aside or missed events because
+// it had no route for their type.
 func unroutedReasons(all []consumerstate.Unrouted, members []*member) (list []Reason) {
 	byConsumer := map[string][]consumerstate.Unrouted{}
 	for _, group := range all {
 		byConsumer[group.Consumer] = append(byConsumer[group.Consumer], group)
 	}
+
 	for _, name := range slices.Sorted(maps.Keys(byConsumer)) {
-		isTarget := slices.ContainsFunc(members, func(m *member) bool { return m.Name() == name && m.about.IsTarget })
+		isTarget := slices.ContainsFunc(members, func(m *member) bool {
+			return m.Name() == name && m.about.IsTarget
+		})
 		if isTarget {
 			list = append(list, keptDelayedReason(name, byConsumer[name]))
 		} else {
@@ -71,8 +79,8 @@ func unroutedReasons(all []consumerstate.Unrouted, members []*member) (list []Re
 	return list
 }
 
-// unroutedReason covers all of a consumer's types, because health keeps only one reason of each
-// kind for a component.
+// unroutedReason returns one warning for all of a consumer's unrouted event types. They must be
+// combined, because health keeps only one reason of each kind for a component.
 func unroutedReason(name string, groups []consumerstate.Unrouted) Reason {
 	var setAside, findings, advice []string
 	for _, group := range groups {
@@ -96,7 +104,7 @@ func unroutedReason(name string, groups []consumerstate.Unrouted) Reason {
 	return health.TypeUntaken.Of(health.Component(name), text, strings.Join(advice, "; "))
 }
 
-// keptDelayedReason is unroutedReason for a target.
+// unroutedTargetReason is unroutedReason for a target, which sets aside only delayed events.
 func keptDelayedReason(name string, groups []consumerstate.Unrouted) Reason {
 	var events, advice []string
 	for _, group := range groups {
@@ -108,7 +116,8 @@ func keptDelayedReason(name string, groups []consumerstate.Unrouted) Reason {
 	return health.TypeUntaken.Of(health.Component(name), text, strings.Join(advice, "; "))
 }
 
-// starReasons reports the routes of a consumer that take a * literally, unless a recent event has such a type.
+// wildcardReasons warns about Apply and Do routes whose event type contains a *, which is not a
+// wildcard there. It skips a route if a recent event has exactly that type.
 func (n *Node) starReasons(ctx context.Context, m *member) (list []Reason, err error) {
 	for _, eventType := range m.about.Starred {
 		occurs, err := store.Found(private.Reader(n.db).QueryRowContext(ctx,
@@ -116,6 +125,7 @@ func (n *Node) starReasons(ctx context.Context, m *member) (list []Reason, err e
 		if err != nil {
 			return nil, err
 		}
+
 		if !occurs {
 			list = append(list, health.SettingOdd.Of(health.Component(m.Name()),
 				fmt.Sprintf("the route for %q matches no event, because Apply and Do take a * literally", eventType),
@@ -125,8 +135,9 @@ func (n *Node) starReasons(ctx context.Context, m *member) (list []Reason, err e
 	return list, nil
 }
 
-// renameReasons reports the stored consumers that the program lacks, and that one of members may have
-// replaced, because it began after them.
+// renameReasons warns about consumers that seem to have been renamed without the option Formerly.
+// The sign is a stored consumer that the program no longer has, while one of the given consumers
+// first ran after it.
 func (n *Node) renameReasons(ctx context.Context, members []*member) (list []Reason, err error) {
 	lives, err := consumerstate.Lives(ctx, private.Reader(n.db))
 	if err != nil {
@@ -136,16 +147,19 @@ func (n *Node) renameReasons(ctx context.Context, members []*member) (list []Rea
 	for _, l := range lives {
 		began[l.Name] = l.First
 	}
+
 	n.mu.Lock()
 	defer n.mu.Unlock()
+
 	for _, old := range lives {
 		if n.handled[old.Name] {
 			continue
 		}
+
 		var successors []string
 		for _, m := range members {
 			later := m.about.IsNew || began[m.Name()] >= old.Last
-			if later && !m.about.IsTarget { // `outlog run` reports its removed targets itself
+			if later && !m.about.IsTarget { // `outlog run` reports its removed targets itself.
 				successors = append(successors, m.Name())
 			}
 		}
@@ -163,16 +177,19 @@ func renameReason(old string, successors []string) Reason {
 		fmt.Sprintf("if it was renamed, remove the new consumer, and set Formerly: %q, which repeats what the new one has handled; if it is retired, run `outlog targets remove %s`", old, human.Word(old)))
 }
 
-// warnOfStars logs starReasons at once, and not only at the next check of health.
+// logWildcardWarnings logs a consumer's wildcardReasons without waiting for the next health check.
 func (n *Node) warnOfStars(m *member) {
-	list, _ := n.starReasons(context.Background(), m) // health reports a database that cannot be read
+	// The health check reports a database that cannot be read.
+	list, _ := n.starReasons(context.Background(), m)
 	n.warnOf("a route matches no event", list)
 }
 
-// warnOfRenames logs renameReasons for those of members that start for the first time.
+// logRenameWarnings logs the renameReasons for those consumers that start for the first time.
 func (n *Node) warnOfRenames(members ...*member) {
 	members = slices.DeleteFunc(members, func(m *member) bool { return !m.about.IsNew })
-	list, _ := n.renameReasons(context.Background(), members) // health reports a database that cannot be read
+
+	// The health check reports a database that cannot be read.
+	list, _ := n.renameReasons(context.Background(), members)
 	n.warnOf("a new consumer starts while a stored one is missing", list)
 }
 

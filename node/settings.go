@@ -32,7 +32,7 @@ func (r Refusal) String() string {
 // ErrInvalidOption.
 type OptionsError struct {
 	Refused []Refusal
-	parts   []error // of broker and relay, about their options
+	parts   []error
 }
 
 func (e *OptionsError) Error() string {
@@ -54,13 +54,14 @@ func (o Options) Check() error {
 	return err
 }
 
-// check validates options that have their defaults, StreamMaxAge aside.
+// validate checks options whose defaults have been applied, except for that of StreamMaxAge.
 func (o Options) check() error {
 	e := &OptionsError{}
 	e.refuse((o.Dir == "") == (o.DB == ""), "Dir", "", "exactly one of Dir and DB must be given")
 	e.refuse(o.Synchronous != "FULL" && o.Synchronous != "NORMAL",
 		"Synchronous", o.Synchronous, "must be FULL or NORMAL: with less a crash may damage the database")
 	e.refuse(o.DrainTimeout < time.Millisecond || o.DrainTimeout > 10*time.Minute, "DrainTimeout", o.DrainTimeout, "must be 1ms to 10m")
+
 	e.checkRetention(o)
 	e.checkDisk(o)
 	e.refuse(o.NoBroker && (o.NATS.URL != "" || o.NATS.Listen != ""), "NoBroker", true, "must be off with NATS.URL or NATS.Listen: both need a broker")
@@ -68,12 +69,14 @@ func (o Options) check() error {
 	e.checkParts(o)
 	e.checkUpstream(o)
 	e.checkHeadquarters(o)
+
 	if len(e.Refused) == 0 {
 		return nil
 	}
 	return e
 }
 
+// refuseIf records an invalid option if isInvalid is true. Pass "" for a value that may be secret.
 func (e *OptionsError) refuse(wrong bool, field string, value any, reason string) {
 	if wrong {
 		e.Refused = append(e.Refused, Refusal{field, fmt.Sprint(value), reason})
@@ -99,24 +102,30 @@ func (e *OptionsError) checkDisk(o Options) {
 	}
 	e.refuse(o.MaxDisk < least, "MaxDisk", o.MaxDisk, "must be from 64 MiB, or 0 for no limit")
 	if o.MaxDisk < least {
-		return // the rest is measured by it
+		return // The remaining checks need a valid MaxDisk.
 	}
+
 	e.refuse(o.StreamMaxBytes > o.MaxDisk/2, "StreamMaxBytes", o.StreamMaxBytes,
 		fmt.Sprintf("must be at most half of MaxDisk, %d: the stream would leave no room for the log", o.MaxDisk))
 	e.refuse(o.RetentionBytes > o.MaxDisk, "RetentionBytes", o.RetentionBytes,
 		fmt.Sprintf("must be at most MaxDisk, %d: nothing would be pruned before appends are refused", o.MaxDisk))
 }
 
-// nodesOwn are the fields of Options.Relay that the node sets itself.
-var nodesOwn = []string{"Stream", "MaxAge", "External", "Upstream", "Private", "DrainTimeout", "TracerProvider", "Logger", "Failpoint"}
+// overriddenRelayFields are the fields of Options.Relay that the node sets itself.
+var nodesOwn = []string{
+	"Stream", "MaxAge", "External", "Upstream", "Private",
+	"DrainTimeout", "TracerProvider", "Logger", "Failpoint",
+}
 
-// relay returns the relay's options, and logs which of those given have no effect.
+// relayOptions returns the options of the stream's relay. It logs a warning for each field that the
+// caller has set and the node overrides.
 func (o Options) relay(stream string) relay.Options {
 	for _, field := range nodesOwn {
 		if !reflect.ValueOf(o.Relay).FieldByName(field).IsZero() {
 			o.logger("node").Warn("an option has no effect: the node sets it itself", "option", "Relay."+field)
 		}
 	}
+
 	r := o.Relay
 	r.Stream = stream
 	r.MaxAge = o.StreamMaxAge
@@ -130,17 +139,27 @@ func (o Options) relay(stream string) relay.Options {
 	return r
 }
 
-// checkParts asks the parts about their options: their constructors do nothing else.
+// checkBrokerAndRelay lets the broker and the relay validate their own options. Their constructors
+// do no I/O, so it can call them with placeholders.
 func (e *OptionsError) checkParts(o Options) {
 	if o.NoBroker {
 		return
 	}
-	_, err := broker.New(broker.Options{Dir: "jetstream", LogID: "log", NATS: o.NATS, MaxAge: o.StreamMaxAge, MaxBytes: o.StreamMaxBytes})
+
+	_, err := broker.New(broker.Options{
+		Dir:      "jetstream",
+		LogID:    "log",
+		NATS:     o.NATS,
+		MaxAge:   o.StreamMaxAge,
+		MaxBytes: o.StreamMaxBytes,
+	})
 	e.part("NATS or stream", err)
+
 	_, err = relay.New(nil, nil, nil, o.Relay)
 	e.part("Relay", err)
 }
 
+// addComponentError records the error, if any, with which a component has refused its options.
 func (e *OptionsError) part(field string, err error) {
 	if err != nil {
 		e.Refused = append(e.Refused, Refusal{Field: field, Reason: err.Error()})

@@ -36,6 +36,7 @@ func (n *Node) Status() Status {
 		s.BrokerRestarts = b.Restarts
 		s.BrokerQuarantines = b.Quarantines
 	}
+
 	if n.relay != nil {
 		s.Relay = n.relay.Status()
 	}
@@ -45,6 +46,7 @@ func (n *Node) Status() Status {
 	if n.mirror != nil {
 		s.Mirror = n.mirror.Status()
 	}
+
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	for _, c := range n.consumers {

@@ -37,6 +37,7 @@ func (n *Node) prepareStream(ctx context.Context) {
 	}
 }
 
+// awaitStream blocks until prepareStream has finished or ctx ends.
 func (n *Node) awaitStream(ctx context.Context) {
 	if n.relay == nil {
 		return

@@ -13,14 +13,16 @@ import (
 	"outlog/relay"
 )
 
-// upstreamBackoff limits the delay between tries while headquarters does not respond. A node on
-// a mobile link pays for each try, so it makes one a minute on average, as an idle node does.
+// maxUpstreamBackoff limits the delay between attempts while headquarters does not respond. Each
+// attempt costs traffic on a mobile link. With jitter, this limit gives one attempt a minute on
+// average, which is as many requests as an idle site sends.
 const upstreamBackoff = 2 * time.Minute
 
-// reportPolls is after how many of the relay's polls a site checks whether its health has changed.
+// healthReportPolls is the number of the relay's Poll intervals between two checks of whether a
+// site's health has changed.
 const reportPolls = 3
 
-// openUpstream makes the relay to headquarters, if the node is a site.
+// openUpstream creates the relay to headquarters, if the node is a site.
 func (n *Node) openUpstream(ctx context.Context) (err error) {
 	if n.opts.Site == "" {
 		return nil
@@ -28,16 +30,18 @@ func (n *Node) openUpstream(ctx context.Context) (err error) {
 	if err := relay.RegisterUpstream(ctx, n.db); err != nil {
 		return err
 	}
+
 	n.upstream = fleet.NewUpstream(n.db, n.log.ID(), n.opts.Site)
 	if err := n.connectUpstream(n.opts); err != nil {
 		return err
 	}
 	n.AddReasons(n.reportUpstream)
+
 	n.up, err = relay.New(n.db, n.log, n.upstream, n.opts.upstreamRelay())
 	return err
 }
 
-// connectUpstream makes the following requests use the address and the login of o.
+// connectUpstream makes all further requests to headquarters use the address and login in opts.
 func (n *Node) connectUpstream(o Options) error {
 	line, err := o.upstreamLine()
 	if err == nil {
@@ -46,7 +50,8 @@ func (n *Node) connectUpstream(o Options) error {
 	return err
 }
 
-// reportUpstream returns the trouble of the link that its relay does not know.
+// upstreamReasons reports the connection problems that the relay cannot see: credentials that
+// expire, two headquarters that both respond, and a site that has never connected.
 func (n *Node) reportUpstream(ctx context.Context) []Reason {
 	list := fleet.Expiry(n.upstream.Line(), time.Now())
 	if names := n.upstream.Rivals(); names != nil {
@@ -58,13 +63,13 @@ func (n *Node) reportUpstream(ctx context.Context) []Reason {
 	return list
 }
 
-// siteToken is the token of Options.Join, or a later one.
+// siteToken holds the token with which a site logs in. It starts as Options.Join.
 type siteToken struct {
-	url string // Options.Upstream.URL as it was given; it overrides that of each token
+	url string // It is the caller's Options.Upstream.URL. If set, it replaces the token's URL.
 
 	mu   sync.Mutex
 	text string
-	read func() (string, error) // of RenewToken
+	read func() (string, error) // RenewToken sets it.
 }
 
 // RenewToken replaces the token of Options.Join, with which this node logs in at
@@ -81,46 +86,50 @@ func (n *Node) RenewToken(token string, read func() (string, error)) error {
 	return n.useToken(token)
 }
 
-// readToken looks for a newer token. It reports no error, because the file may be half written
-// and the node's health already reports the rejection.
+// reloadToken reads the token again, and uses it if it has changed. It ignores errors, because the
+// token's file may be half written, and health already reports that the old token is rejected.
 func (n *Node) readToken() {
 	n.token.mu.Lock()
 	defer n.token.mu.Unlock()
 	if n.token.read == nil {
 		return
 	}
+
 	if token, err := n.token.read(); err == nil {
 		_ = n.useToken(token)
 	}
 }
 
-// useToken connects with a token at once, if it is a new one. The caller holds n.token.mu.
+// useToken reconnects with token, unless it is already in use. The caller holds n.token.mu.
 func (n *Node) useToken(token string) error {
 	o := n.opts
 	if o.Join == "" || token == n.token.text {
 		return nil
 	}
+
 	if t, err := fleet.ParseToken(token); err != nil || t.Site != o.Site {
 		return fmt.Errorf("%w: Join: not a complete token for %s", ErrInvalidOption, o.Site)
 	}
+
 	o.Join, o.Upstream.URL = token, n.token.url
 	if err := n.connectUpstream(o.withJoin()); err != nil {
 		return err
 	}
+
 	n.token.text = token
 	o.logger("upstream").Info("the site uses a new token")
 	n.up.Recheck()
 	return nil
 }
 
-// runUpstream sends the log to headquarters until ctx ends. It also makes the relay send a
-// request when the node's health changes, so that headquarters does not wait for the next one.
+// runUpstream sends the log and the node's health to headquarters until ctx ends.
 func (n *Node) runUpstream(ctx context.Context) error {
 	defer n.upstream.Close()
 	var reporting sync.WaitGroup
 	defer reporting.Wait()
 	running, stop := context.WithCancel(ctx)
 	defer stop()
+
 	n.upstream.Notice(ctx, n.Health(ctx))
 	reporting.Go(func() {
 		for retry.Pause(running, reportPolls*cmp.Or(n.opts.Relay.Poll, time.Second)) {
@@ -143,8 +152,8 @@ func (o Options) withJoin() Options {
 	return o
 }
 
-// upstreamLine returns a site's connection. Responses come to _INBOX_ and the site's name, so
-// that its credentials need to allow no more.
+// newUpstreamConn returns a site's connection to headquarters. Its reply subjects begin with
+// "_INBOX_" and the site's name, so the site's credentials need to allow only that prefix.
 func (o Options) upstreamLine() (*broker.Line, error) {
 	u := o.Upstream
 	u.Name = o.Site
@@ -182,13 +191,16 @@ func (e *OptionsError) checkUpstream(o Options) {
 		e.refuse(o.Upstream.Creds != "" || o.Upstream.Token != "", "Upstream", "", "must have neither Creds nor Token with Join, which is the login")
 		e.refuse(fleet.CheckURL(o.Upstream.URL) != nil, "Upstream.URL", "", "must be empty with Join, or the hub's new address, such as wss://hq.example:8443")
 	}
+
 	if o.Site == "" {
 		e.refuse(o.Upstream.URL != "", "Site", "", "must be given with Upstream.URL: headquarters identifies sites by name")
 		return
 	}
+
 	e.refuse(!fleet.SiteForm.MatchString(o.Site), "Site", o.Site, "must be 1 to 64 letters, digits, '-' and '_'")
 	e.refuse(o.mirrors(), "Site", o.Site, "must be empty in a mirror, which has no events of its own")
 	e.refuse(o.Upstream.URL == "", "Upstream.URL", "", "must be given with Site: it is where headquarters is reached")
+
 	if o.Upstream.URL != "" && fleet.SiteForm.MatchString(o.Site) {
 		_, err := o.upstreamLine()
 		e.part("Upstream", err)

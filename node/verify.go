@@ -59,15 +59,17 @@ type StreamResult struct {
 	Faults []StreamFault `json:"faults,omitempty"`
 }
 
-// maxFaults is how many faults of a kind are described.
+// maxFaultsPerKind limits the faults of one kind in StreamResult.Faults.
 const maxFaults = 5
 
+// addFault counts a fault, and lists it unless its kind has reached maxFaultsPerKind.
 func (r *StreamResult) add(f StreamFault, format string, args ...any) {
 	f.Detail = fmt.Sprintf(format, args...)
 	if r.Found == nil {
 		r.Found = map[FaultKind]uint64{}
 	}
 	r.Found[f.Kind] += f.LastSeq - f.FirstSeq + 1
+
 	described := 0
 	for _, o := range r.Faults {
 		if o.Kind == f.Kind {
@@ -79,7 +81,7 @@ func (r *StreamResult) add(f StreamFault, format string, args ...any) {
 	}
 }
 
-// conclude sets OK and Detail.
+// summarize sorts the faults, and sets OK and Detail. matched is the number of correct messages.
 func (r *StreamResult) conclude(agree uint64, tail relay.Tail) {
 	slices.SortStableFunc(r.Faults, func(a, b StreamFault) int { return cmp.Compare(a.FirstSeq, b.FirstSeq) })
 	if r.OK = len(r.Faults) == 0; r.OK && !tail.Exists {
@@ -90,6 +92,7 @@ func (r *StreamResult) conclude(agree uint64, tail relay.Tail) {
 		r.Detail = fmt.Sprintf("%d events at their sequences, from %d to %d", agree, tail.FirstSeq, tail.LastSeq)
 		return
 	}
+
 	var parts []string
 	for _, k := range []FaultKind{FaultTail, FaultHole, FaultGhost, FaultStray, FaultOrder} {
 		if n := r.Found[k]; n > 0 {
@@ -105,8 +108,11 @@ func (r *StreamResult) conclude(agree uint64, tail relay.Tail) {
 // It takes about 5 µs per event, and keeps no snapshot of the database open.
 func (n *Node) VerifyStream(ctx context.Context) (StreamResult, error) {
 	if n.relay == nil {
-		return StreamResult{Result: store.Result{Name: streamCheck, OK: true, Detail: "the node publishes nothing"}}, nil
+		return StreamResult{
+			Result: store.Result{Name: streamCheck, OK: true, Detail: "the node publishes nothing"},
+		}, nil
 	}
+
 	for try := 1; ; try++ {
 		before := n.relay.Status().Reconciled
 		r, err := n.verifyStream(ctx)
@@ -118,7 +124,9 @@ func (n *Node) VerifyStream(ctx context.Context) (StreamResult, error) {
 
 func (n *Node) verifyStream(ctx context.Context) (r StreamResult, err error) {
 	r.Name = streamCheck
-	// In this order: the stream holds at least the events at or below a cursor stored before.
+
+	// Read the relay's cursor before the stream's tail. The stream then must have every event up to
+	// that cursor, even while the relay keeps publishing.
 	expected, err := readPublished(ctx, private.Reader(n.db).DB)
 	if err != nil {
 		return r, err
@@ -127,13 +135,21 @@ func (n *Node) verifyStream(ctx context.Context) (r StreamResult, err error) {
 	if err != nil {
 		return r, err
 	}
+
 	takeover, err := consumerstate.ReadTakeover(ctx, n.db)
 	if err != nil {
 		return r, err
 	}
 	tail.FirstSeq = max(tail.FirstSeq, takeover.AfterSeq+1) // Earlier messages need not match the log.
 	expected.from(tail.FirstSeq)
-	a := &audit{node: n, result: &r, tail: tail, expected: expected, seq: max(tail.FirstSeq, 1) - 1}
+
+	a := &audit{
+		node:     n,
+		result:   &r,
+		tail:     tail,
+		expected: expected,
+		seq:      max(tail.FirstSeq, 1) - 1,
+	}
 	if tail.Exists {
 		err = a.run(ctx)
 	}
@@ -144,15 +160,15 @@ func (n *Node) verifyStream(ctx context.Context) (r StreamResult, err error) {
 	return r, err
 }
 
-// audit is one pass over the stream.
+// streamVerifier holds the state of one comparison of the stream with the log.
 type audit struct {
 	node     *Node
 	result   *StreamResult
-	tail     relay.Tail // when it began
+	tail     relay.Tail // It was read before the scan.
 	expected *published
-	seq      uint64 // of the last message seen, or passed over
-	highest  int64  // position seen
-	agree    uint64 // messages that are where they belong
+	seq      uint64 // All sequences up to this one are checked.
+	highest  int64  // It is the highest position among the matched messages.
+	agree    uint64 // It counts the messages that are at the right sequence.
 }
 
 func (a *audit) run(ctx context.Context) error {
@@ -172,15 +188,18 @@ func (a *audit) run(ctx context.Context) error {
 	return err
 }
 
-// passTo reports the hole before seq, if there is one and it has not just expired.
+// checkGapBefore reports a FaultHole if sequences are missing between the last message and seq.
 func (a *audit) passTo(ctx context.Context, seq uint64) error {
 	first, last, err := a.expected.skipTo(ctx, seq)
 	if err != nil {
 		return err
 	}
+
 	if a.seq+1 >= seq {
 		return nil
 	}
+
+	// The missing messages may have expired since the scan began.
 	now, err := a.node.broker.Tail(ctx)
 	if err != nil {
 		return err
@@ -188,27 +207,37 @@ func (a *audit) passTo(ctx context.Context, seq uint64) error {
 	if seq <= now.FirstSeq {
 		return nil
 	}
-	h := StreamFault{Kind: FaultHole, FirstSeq: a.seq + 1, LastSeq: seq - 1, FirstPosition: first, LastPosition: last}
-	a.result.add(h, "sequences %d to %d are missing on the stream%s", h.FirstSeq, h.LastSeq, h.events())
+
+	h := StreamFault{
+		Kind:          FaultHole,
+		FirstSeq:      a.seq + 1,
+		LastSeq:       seq - 1,
+		FirstPosition: first,
+		LastPosition:  last,
+	}
+	a.result.add(h, "sequences %d to %d are missing on the stream%s",
+		h.FirstSeq, h.LastSeq, h.events())
 	return nil
 }
 
-// end checks whether the stream ends too early.
+// checkTail reports a FaultTail if the stream ends before the relay's stored cursor.
 func (a *audit) end(ctx context.Context) error {
 	if a.tail.LastSeq >= a.expected.through {
 		return nil
 	}
+
 	f := StreamFault{Kind: FaultTail, FirstSeq: a.tail.LastSeq + 1, LastSeq: a.expected.through}
 	_, _, err := a.expected.skipTo(ctx, f.FirstSeq)
 	if err != nil {
 		return err
 	}
 	if next := a.expected.page; len(next) > 0 {
-		f.FirstSeq = next[0].seq // a recreated stream begins far above 1
+		f.FirstSeq = next[0].seq // The stream may have begun far above 1, if it was ever recreated.
 	}
 	if f.FirstPosition, f.LastPosition, err = a.expected.skipTo(ctx, a.expected.through+1); err != nil {
 		return err
 	}
+
 	what := "there is no stream"
 	if a.tail.Exists {
 		what = fmt.Sprintf("the stream ends at sequence %d", a.tail.LastSeq)
@@ -217,7 +246,8 @@ func (a *audit) end(ctx context.Context) error {
 	return nil
 }
 
-// events names those that a fault concerns, if they are known.
+// positionsSuffix describes the affected events for the end of Detail. It returns "" if they are
+// not known.
 func (f *StreamFault) events() string {
 	if f.FirstPosition == 0 {
 		return ""
@@ -231,8 +261,15 @@ func (a *audit) message(ctx context.Context, seq uint64, m *relay.Message) error
 	if err != nil {
 		return err
 	}
+
 	e := &m.Record
-	f := StreamFault{FirstSeq: seq, LastSeq: seq, FirstPosition: e.Position, LastPosition: e.Position, EventID: e.EventID}
+	f := StreamFault{
+		FirstSeq:      seq,
+		LastSeq:       seq,
+		FirstPosition: e.Position,
+		LastPosition:  e.Position,
+		EventID:       e.EventID,
+	}
 	switch {
 	case m.LogID != a.node.log.ID():
 		f = StreamFault{Kind: FaultStray, FirstSeq: seq, LastSeq: seq, EventID: e.EventID}
@@ -245,6 +282,7 @@ func (a *audit) message(ctx context.Context, seq uint64, m *relay.Message) error
 	case e.Position <= a.expected.pruned:
 		return nil // the sequence of a pruned event is not known
 	}
+
 	known, late, pruned, err := a.node.findInLog(ctx, seq, e.Position, e.EventID)
 	switch {
 	case err != nil:
@@ -271,10 +309,12 @@ func (a *audit) message(ctx context.Context, seq uint64, m *relay.Message) error
 	return nil
 }
 
-// findInLog reports whether the log has this event at this position, and whether it
-// may come late, at this sequence: it is, or was until now, parked at the relay. pruned is
-// the last position that was pruned.
-func (n *Node) findInLog(ctx context.Context, seq uint64, position int64, eventID string) (known, late bool, pruned int64, err error) {
+// findInLog reports whether the log has the event at this position. wasParked is true if the relay
+// has parked the event, or has just published it from there at seq. Such an event may follow later
+// ones on the stream. prunedThrough is the last position that was pruned.
+func (n *Node) findInLog(
+	ctx context.Context, seq uint64, position int64, eventID string,
+) (known, late bool, pruned int64, err error) {
 	err = private.Reader(n.db).QueryRowContext(ctx, `SELECT
 		EXISTS (SELECT 1 FROM outbox WHERE position = ?1 AND event_id = ?2),
 		EXISTS (SELECT 1 FROM `+parked.OfRelay+` WHERE event_id = ?2)

@@ -7,21 +7,20 @@ import (
 	"outlog/store"
 )
 
-// published iterates over the events that should be on the stream, by sequence: those in
-// publications. An event that was parked at the relay comes later than its position. It reads
-// the log publication by publication, so that it holds no snapshot.
+// expectedEvents iterates over the events that the relay has recorded as published, in the order
+// of their sequences. That differs from log order for events that the relay had parked. It loads
+// one publication at a time, so that it keeps no snapshot of the database open.
 type published struct {
 	db      *sql.DB
-	through uint64 // the relay's stored sequence
-	pruned  int64  // events up to this position are not among them
+	through uint64 // It is the sequence of the relay's stored cursor.
+	pruned  int64  // Events up to this position are skipped.
 	runs    []publishedRun
 	page    []publishedEvent
 }
 
-// publishedRun is a publication: its events, counted from the last, have
-// sequences without a gap.
+// publication is a range of positions that the relay has published at consecutive sequences.
 type publishedRun struct {
-	first, last int64 // positions
+	first, last int64
 	lastSeq     uint64
 }
 
@@ -31,14 +30,15 @@ type publishedEvent struct {
 	seq      uint64
 }
 
-// readPublished reads the publications, in one short transaction. It takes 24 bytes for each
-// publication, that is for each write of the relay's cursor.
+// readExpectedEvents reads the relay's cursor and all publications in one short transaction. There
+// is a publication for each save of the cursor, and each takes 24 bytes of memory.
 func readPublished(ctx context.Context, db *sql.DB) (*published, error) {
 	tx, err := db.BeginTx(ctx, nil)
 	if err != nil {
 		return nil, err
 	}
 	defer tx.Rollback()
+
 	p := &published{db: db}
 	if err := tx.QueryRowContext(ctx, `SELECT stream_seq, pruned_through FROM outlog_relay, outlog_meta WHERE name = 'main'`).
 		Scan(&p.through, &p.pruned); err != nil {
@@ -49,14 +49,14 @@ func readPublished(ctx context.Context, db *sql.DB) (*published, error) {
 	return p, err
 }
 
-// from drops the publications that end before a sequence.
+// dropBefore drops the publications that end before seq, without loading their events.
 func (p *published) from(seq uint64) {
 	for len(p.runs) > 0 && p.runs[0].lastSeq < seq {
 		p.runs = p.runs[1:]
 	}
 }
 
-// at returns the event that should be at a sequence, and goes on after it.
+// advanceTo returns the event that should be at seq, if there is one, and moves past it.
 func (p *published) at(ctx context.Context, seq uint64) (e publishedEvent, ok bool, err error) {
 	if _, _, err := p.skipTo(ctx, seq); err != nil {
 		return e, false, err
@@ -64,12 +64,13 @@ func (p *published) at(ctx context.Context, seq uint64) (e publishedEvent, ok bo
 	if len(p.page) == 0 || p.page[0].seq != seq {
 		return e, false, nil
 	}
+
 	e, p.page = p.page[0], p.page[1:]
 	return e, true, nil
 }
 
-// skipTo passes over the events before a sequence, and returns the lowest and
-// the highest position among them, 0 if there is none.
+// skipTo skips the events before seq. It returns the lowest and the highest of their positions, or
+// zeros if it skipped nothing.
 func (p *published) skipTo(ctx context.Context, seq uint64) (first, last int64, err error) {
 	for {
 		for len(p.page) > 0 && p.page[0].seq < seq {
@@ -79,6 +80,7 @@ func (p *published) skipTo(ctx context.Context, seq uint64) (first, last int64, 
 			last = max(last, p.page[0].position)
 			p.page = p.page[1:]
 		}
+
 		if len(p.page) > 0 || len(p.runs) == 0 {
 			return first, last, nil
 		}
@@ -88,12 +90,15 @@ func (p *published) skipTo(ctx context.Context, seq uint64) (first, last int64, 
 	}
 }
 
-// read reads the events of the next run.
+// loadNextPage loads the events of the next publication into the page.
 func (p *published) read(ctx context.Context) (err error) {
 	run := p.runs[0]
 	p.runs = p.runs[1:]
+
 	p.page, err = store.All(ctx, p.db, func(rows *sql.Rows, e *publishedEvent) error { return rows.Scan(&e.position, &e.eventID) },
 		`SELECT position, event_id FROM outbox WHERE position BETWEEN ? AND ? AND position > (SELECT pruned_through FROM outlog_meta) ORDER BY position`, run.first, run.last)
+
+	// Count back from the last event, because the first ones may have been pruned.
 	for i := range p.page {
 		p.page[i].seq = run.lastSeq - uint64(len(p.page)-1-i)
 	}
