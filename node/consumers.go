@@ -38,11 +38,7 @@ func (n *Node) Handle(o consumer.Options) error {
 		return err
 	}
 
-	m.about, err = private.Prepare(context.Background(), m.Consumer, running) // it may read much of the log, so without n.mu
-	if err == nil || store.IsUnavailable(err) {                               // the consumer waits for the database, and then checks the same
-		err = n.add(m)
-	}
-	if err != nil {
+	if err := n.prepareAndAdd(m, running); err != nil {
 		n.mu.Lock()
 		defer n.mu.Unlock()
 		n.forget(m)
@@ -54,6 +50,18 @@ func (n *Node) Handle(o consumer.Options) error {
 		n.warnOfRenames(m)
 	}
 	return nil
+}
+
+// prepareAndAdd reads a consumer's stored state, and then adds the consumer to the node. The caller
+// must not hold n.mu, because the first step may read much of the log.
+func (n *Node) prepareAndAdd(m *member, running bool) (err error) {
+	m.about, err = private.Prepare(context.Background(), m.Consumer, running)
+
+	// If the database is unavailable, the consumer waits for it and repeats the checks itself.
+	if err != nil && !store.IsUnavailable(err) {
+		return err
+	}
+	return n.add(m)
 }
 
 // addConsumer adds a consumer to the node, and starts it if the node is running.
@@ -84,7 +92,8 @@ func (n *Node) checkFree(names ...string) error {
 
 	for _, name := range names {
 		if n.member(name) != nil {
-			return fmt.Errorf("%w: two consumers are named %q, now or formerly: one Handle for each, with all its routes", ErrInvalidOption, name)
+			return fmt.Errorf("%w: two consumers are named %q, now or formerly; "+
+				"use one Handle for each consumer, with all its routes", ErrInvalidOption, name)
 		}
 	}
 	return nil
@@ -120,15 +129,8 @@ func (n *Node) newMember(o consumer.Options) (m *member, running bool, err error
 	}
 
 	m = &member{rate: o.Rate}
-	if n.relay != nil { // else it follows the log without a source
-		if n.source == nil {
-			n.source = n.broker.Hints(n.startSeq)
-			n.shared = consumer.Share(n.source)
-			if n.opts.Failpoint != nil {
-				n.shared = consumer.Share(&repeatingSource{Source: n.source, hook: n.opts.Failpoint})
-			}
-		}
-		m.source = n.shared.Source()
+	if n.relay != nil { // Without a stream, the consumer watches the log itself.
+		m.source = n.newSourceBranch()
 	}
 
 	if m.Consumer, err = consumer.New(n.db, n.log, m.source, o); err != nil {
@@ -136,6 +138,19 @@ func (n *Node) newMember(o consumer.Options) (m *member, running bool, err error
 		return nil, false, err
 	}
 	return m, n.cancel != nil, nil
+}
+
+// newSourceBranch returns a source that wakes one consumer. All consumers share a single reader of
+// the stream, which the first call creates. The caller holds n.mu.
+func (n *Node) newSourceBranch() consumer.Source {
+	if n.source == nil {
+		n.source = n.broker.Hints(n.startSeq)
+		n.shared = consumer.Share(n.source)
+		if n.opts.Failpoint != nil {
+			n.shared = consumer.Share(&repeatingSource{Source: n.source, hook: n.opts.Failpoint})
+		}
+	}
+	return n.shared.Source()
 }
 
 // StopConsumer stops one consumer cleanly, while the others keep running. Call Handle
@@ -248,7 +263,8 @@ func (n *Node) consumersRun() bool {
 func (n *Node) endConsumers() {
 	n.mu.Lock()
 	defer n.mu.Unlock()
-	n.begin, n.over = nil, true
+	n.begin = nil
+	n.over = true
 }
 
 // streamSource returns the source that wakes the consumers, nil without a stream or consumers.

@@ -16,8 +16,9 @@ type repeatingSource struct {
 }
 
 func (f *repeatingSource) Fetch(ctx context.Context, max int) (out []consumer.Delivery, err error) {
-	out, f.unacked = f.unacked, nil
-	if out != nil {
+	if f.unacked != nil {
+		out = f.unacked
+		f.unacked = nil
 		return out, nil
 	}
 

@@ -20,15 +20,18 @@ func (o Options) Guarantee() (text string, full bool) {
 func (o Options) guaranteeOn(on platform.FileSystem) (text string, full bool) {
 	switch {
 	case on.Memory:
-		return fmt.Sprintf("what was committed survives a killed process; the directory is in memory (%s), and power loss takes all of it", on.Name), false
+		return fmt.Sprintf("what was committed survives a killed process; "+
+			"the directory is in memory (%s), and power loss takes all of it", on.Name), false
 	case o.Synchronous == "NORMAL":
-		text = "what was committed survives a killed process; power loss may take the last of it (synchronous normal)"
+		text = "what was committed survives a killed process; " +
+			"power loss may take the last of it (synchronous normal)"
 	default:
-		text, full = "what was committed survives power loss (synchronous full)", true
+		text = "what was committed survives power loss (synchronous full)"
+		full = true
 	}
 
 	if o.AllowNetworkFS {
-		return text + ", if the file system keeps its word: one on a network is allowed, and few of those do", false
+		return text + ", if the file system is reliable; network file systems are allowed, and most are not reliable", false
 	}
 	return text, full
 }

@@ -19,7 +19,7 @@ func TestGuarantee(t *testing.T) {
 	}{
 		{Options{}, disks, "^what was committed survives power loss \\(synchronous full\\)$", true},
 		{Options{Synchronous: "NORMAL"}, disks, "power loss may take the last of it", false},
-		{Options{AllowNetworkFS: true}, disks, "survives power loss.*if the file system keeps its word", false},
+		{Options{AllowNetworkFS: true}, disks, "survives power loss.*if the file system is reliable", false},
 		{Options{}, memory, "survives a killed process; the directory is in memory \\(tmpfs\\), and power loss takes all of it", false},
 	} {
 		text, full := c.options.guaranteeOn(c.on)

@@ -64,8 +64,12 @@ func (n *Node) watchHealth(ctx context.Context) {
 		}
 		n.watch.Log(log, f.Now, inDir(list, n.adviceDir()))
 
-		if now := f.Now.Truncate(time.Minute); !now.Equal(minute) && n.noteDelays(f.Consumers) {
-			minute = now
+		// Delays are recorded at most once a minute.
+		thisMinute := f.Now.Truncate(time.Minute)
+		if !thisMinute.Equal(minute) {
+			if hadDelays := n.noteDelays(f.Consumers); hadDelays {
+				minute = thisMinute
+			}
 		}
 
 		// Notifications need an absolute path, because their readers are in another directory.
@@ -94,7 +98,10 @@ func (n *Node) noteDelays(all []health.ConsumerFacts) bool {
 // lastHistoryID returns the id of the history's newest entry, or 0 if no entry can be read.
 func (n *Node) lastHistoryEntry(ctx context.Context) int64 {
 	last, err := health.ReadHistory(ctx, n.db, 0, 1)
-	if err != nil || len(last) == 0 {
+	if err != nil {
+		return 0
+	}
+	if len(last) == 0 {
 		return 0
 	}
 	return last[0].ID
@@ -111,10 +118,11 @@ func (n *Node) logOperatorActions(ctx context.Context, log *slog.Logger, seen in
 	for _, h := range list {
 		seen = h.ID
 		switch h.What {
-		case "started", "stopped", "trouble", "recovered", "notified": // this process, which has logged it
-		default:
-			log.Info("operator action by command", "what", h.What, "consumer", h.Consumer, "event", h.EventID, "detail", h.Detail)
+		case "started", "stopped", "trouble", "recovered", "notified":
+			continue // This process wrote the entry, and has logged it already.
 		}
+		log.Info("operator action by command",
+			"what", h.What, "consumer", h.Consumer, "event", h.EventID, "detail", h.Detail)
 	}
 	return seen
 }

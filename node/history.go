@@ -54,7 +54,11 @@ func (n *Node) History() []Sample {
 func (n *Node) sample(ctx context.Context, stalled bool) {
 	s := Sample{At: time.Now().UTC(), HeldUp: stalled}
 	add := func(name string, position int64) {
-		s.Parts = append(s.Parts, PartSample{name, position, health.OldestPending(ctx, private.Reader(n.db), position, n.db.Now())})
+		s.Parts = append(s.Parts, PartSample{
+			Name:     name,
+			Position: position,
+			Waits:    health.OldestPending(ctx, private.Reader(n.db), position, n.db.Now()),
+		})
 	}
 
 	status := n.Status()
@@ -70,5 +74,6 @@ func (n *Node) sample(ctx context.Context, stalled bool) {
 
 	n.history.mu.Lock()
 	defer n.history.mu.Unlock()
-	n.history.samples = append(n.history.samples[max(0, len(n.history.samples)-samplesKept+1):], s)
+	excess := max(0, len(n.history.samples)+1-samplesKept)
+	n.history.samples = append(n.history.samples[excess:], s)
 }

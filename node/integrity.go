@@ -53,7 +53,10 @@ func (n *Node) damageNote() *damage.Note {
 	}
 
 	failed := n.failedStatement()
-	if excused := n.integrity.excused.Load(); failed == nil || (excused != nil && errors.Is(failed, *excused)) {
+	if failed == nil {
+		return nil
+	}
+	if excused := n.integrity.excused.Load(); excused != nil && errors.Is(failed, *excused) {
 		return nil
 	}
 	return &damage.Note{Reason: failed.Error()}
@@ -84,7 +87,8 @@ func (n *Node) checkIntegrity(ctx context.Context, wasDamaged bool) {
 	defer searching.Wait()
 	searching.Go(func() { n.searchForDamage(ctx) })
 
-	wait, examined := examineSoonest, time.Now()
+	wait := examineSoonest
+	examined := time.Now()
 	for ctx.Err() == nil {
 		note := n.damageNote()
 		if note == nil {
@@ -99,7 +103,8 @@ func (n *Node) checkIntegrity(ctx context.Context, wasDamaged bool) {
 		if retry.Pause(ctx, wait) {
 			n.examine(ctx)
 		}
-		wait, examined = min(2*wait, examineLatest), time.Now()
+		wait = min(2*wait, examineLatest)
+		examined = time.Now()
 	}
 }
 
@@ -170,7 +175,10 @@ func checkUnfinished(ctx context.Context, db *store.DB) error {
 
 // recordScanResult raises a suspicion if a scan has found damage, and logs any other error.
 func (n *Node) suspect(ctx context.Context, err error) {
-	if err == nil || ctx.Err() != nil {
+	if err == nil {
+		return
+	}
+	if ctx.Err() != nil {
 		return
 	}
 	if !sqlcode.IsDamaged(err) {

@@ -15,19 +15,27 @@ func (o Options) mirrors() bool { return o.Mirror.Log != "" }
 // set, such as the limits of the stream.
 func (e *OptionsError) checkMirror(o Options) {
 	if !o.mirrors() {
-		e.refuse(o.Mirror.Now || o.Mirror.AcceptGap != 0, "Mirror.Log", "", "must be given with the other options of Mirror: the id of the log that is mirrored")
+		e.refuse(o.Mirror.Now || o.Mirror.AcceptGap != 0,
+			"Mirror.Log", "", "is required with the other options of Mirror; set it to the id of the log to mirror")
 		return
 	}
 	e.part("Mirror", o.Mirror.Check())
 
-	const theirs = "the stream is the mirrored log's"
-	e.refuse(o.NATS.URL == "" && !o.NoBroker, "NATS.URL", "", "must be given with Mirror.Log: where the stream of the mirrored log is")
+	const originalOwnsStream = "must not be set with Mirror.Log, because the stream belongs to the mirrored log"
+	e.refuse(o.NATS.URL == "" && !o.NoBroker,
+		"NATS.URL", "", "is required with Mirror.Log; set it to the server that has the mirrored log's stream")
 	e.refuse(o.NoBroker, "NoBroker", true, "must be off with Mirror.Log: a mirror reads the stream")
-	e.refuse(o.NATS.Replicas != 0, "NATS.Replicas", o.NATS.Replicas, "must not be given with Mirror.Log: "+theirs)
-	e.refuse(o.StreamMaxAge != 0, "StreamMaxAge", o.StreamMaxAge, "must not be given with Mirror.Log: "+theirs)
-	e.refuse(o.MaxDisk != 0, "MaxDisk", o.MaxDisk, "must not be given with Mirror.Log: a mirror has no appends to refuse; RetentionBytes bounds a mirror")
-	e.refuse(o.StreamMaxBytes != defaultStreamMaxBytes && o.MaxDisk == 0, "StreamMaxBytes", o.StreamMaxBytes, "must not be given with Mirror.Log: "+theirs)
-	e.refuse(!reflect.ValueOf(o.Relay).IsZero(), "Relay", "", "must not be given with Mirror.Log: no relay runs in a mirror")
+	e.refuse(o.NATS.Replicas != 0, "NATS.Replicas", o.NATS.Replicas, originalOwnsStream)
+	e.refuse(o.StreamMaxAge != 0, "StreamMaxAge", o.StreamMaxAge, originalOwnsStream)
+	e.refuse(o.MaxDisk != 0,
+		"MaxDisk", o.MaxDisk,
+		"must not be set with Mirror.Log, because a mirror has no appends to refuse; use RetentionBytes")
+
+	// StreamMaxBytes already has its default, which MaxDisk may have lowered.
+	hasStreamMaxBytes := o.StreamMaxBytes != defaultStreamMaxBytes && o.MaxDisk == 0
+	e.refuse(hasStreamMaxBytes, "StreamMaxBytes", o.StreamMaxBytes, originalOwnsStream)
+	e.refuse(!reflect.ValueOf(o.Relay).IsZero(),
+		"Relay", "", "must not be set with Mirror.Log, because a mirror has no relay")
 }
 
 // openMirror creates the broker, and the mirror that copies the broker's stream into the log.

@@ -45,9 +45,14 @@ func (n *Node) Reconcile(ctx context.Context) (relay.Plan, error) {
 	}
 
 	p, err := n.Plan(ctx)
-	if err == nil && p.Refused {
+	if err != nil {
+		n.relay.Recheck() // The running relay tries the repair anyway.
+		return p, err
+	}
+	if p.Refused {
 		return p, &relay.ForeignStreamError{Plan: p}
 	}
+
 	n.relay.Recheck()
-	return p, err
+	return p, nil
 }

@@ -31,7 +31,8 @@ var otherSQLites = sync.OnceValue(func() []string {
 func (n *Node) reportRelease(ctx context.Context, r *health.Report) error {
 	if others := otherSQLites(); len(others) > 0 {
 		r.Add(health.SettingOdd.Of(health.DatabaseStage,
-			fmt.Sprintf("the program contains a second SQLite library, %s; if that opens this file as well, the file will be damaged", strings.Join(others, ", ")),
+			fmt.Sprintf("the program contains a second SQLite library, %s; "+
+				"if that opens this file as well, the file will be damaged", strings.Join(others, ", ")),
 			"open the file only through Store().OpenSQL() or the driver modernc.org/sqlite; see docs/go/appending.md"))
 	}
 
@@ -95,9 +96,12 @@ func unroutedReason(name string, groups []consumerstate.Unrouted) Reason {
 	}
 
 	if len(setAside) > 0 {
-		findings = append(findings, "has set aside "+strings.Join(setAside, " and ")+", whose route the program no longer has")
-		advice = append(advice, "events that were set aside run when a release has the route again, and a retry does not help; "+
-			"to give them up, find them with `outlog deliveries --target "+human.Word(name)+" --state dead`, and see `outlog discard --help`")
+		findings = append(findings,
+			"has set aside "+strings.Join(setAside, " and ")+", whose route the program no longer has")
+		advice = append(advice,
+			"events that were set aside run when a release has the route again, and a retry does not help; "+
+				"to give them up, find them with `outlog deliveries --target "+human.Word(name)+" --state dead`, "+
+				"and see `outlog discard --help`")
 	}
 
 	text := human.Printable(name) + " " + strings.Join(findings, ", and ")
@@ -108,7 +112,8 @@ func unroutedReason(name string, groups []consumerstate.Unrouted) Reason {
 func keptDelayedReason(name string, groups []consumerstate.Unrouted) Reason {
 	var events, advice []string
 	for _, group := range groups {
-		events = append(events, human.Count(group.Events, "delayed event", "delayed events")+" of type "+human.Printable(group.Type))
+		count := human.Count(group.Events, "delayed event", "delayed events")
+		events = append(events, count+" of type "+human.Printable(group.Type))
 		advice = append(advice, parked.DelayedAdvice(name, group.Type))
 	}
 
@@ -120,8 +125,11 @@ func keptDelayedReason(name string, groups []consumerstate.Unrouted) Reason {
 // wildcard there. It skips a route if a recent event has exactly that type.
 func (n *Node) starReasons(ctx context.Context, m *member) (list []Reason, err error) {
 	for _, eventType := range m.about.Starred {
-		occurs, err := store.Found(private.Reader(n.db).QueryRowContext(ctx,
-			`SELECT 1 FROM (SELECT type FROM outbox ORDER BY position DESC LIMIT 10000) WHERE type = ?`, eventType), new(int))
+		row := private.Reader(n.db).QueryRowContext(ctx, `
+			SELECT 1
+			FROM (SELECT type FROM outbox ORDER BY position DESC LIMIT 10000)
+			WHERE type = ?`, eventType)
+		occurs, err := store.Found(row, new(int))
 		if err != nil {
 			return nil, err
 		}
@@ -171,10 +179,13 @@ func (n *Node) renameReasons(ctx context.Context, members []*member) (list []Rea
 }
 
 func renameReason(old string, successors []string) Reason {
-	return health.SettingOdd.Of(health.Component(old),
-		fmt.Sprintf("%s is stored but not in this program, which has the new consumer %s; without the option Formerly, a renamed consumer repeats or misses events",
-			human.Printable(old), human.Printable(strings.Join(successors, " and "))),
-		fmt.Sprintf("if it was renamed, remove the new consumer, and set Formerly: %q, which repeats what the new one has handled; if it is retired, run `outlog targets remove %s`", old, human.Word(old)))
+	text := fmt.Sprintf("%s is stored but not in this program, which has the new consumer %s; "+
+		"without the option Formerly, a renamed consumer repeats or misses events",
+		human.Printable(old), human.Printable(strings.Join(successors, " and ")))
+	advice := fmt.Sprintf("if it was renamed, remove the new consumer, and set Formerly: %q, "+
+		"which repeats what the new one has handled; if it is retired, run `outlog targets remove %s`",
+		old, human.Word(old))
+	return health.SettingOdd.Of(health.Component(old), text, advice)
 }
 
 // logWildcardWarnings logs a consumer's wildcardReasons without waiting for the next health check.

@@ -59,12 +59,15 @@ func (o Options) check() error {
 	e := &OptionsError{}
 	e.refuse((o.Dir == "") == (o.DB == ""), "Dir", "", "exactly one of Dir and DB must be given")
 	e.refuse(o.Synchronous != "FULL" && o.Synchronous != "NORMAL",
-		"Synchronous", o.Synchronous, "must be FULL or NORMAL: with less a crash may damage the database")
-	e.refuse(o.DrainTimeout < time.Millisecond || o.DrainTimeout > 10*time.Minute, "DrainTimeout", o.DrainTimeout, "must be 1ms to 10m")
+		"Synchronous", o.Synchronous,
+		"must be FULL or NORMAL: with a lower setting, a crash may damage the database")
+	e.refuse(o.DrainTimeout < time.Millisecond || o.DrainTimeout > 10*time.Minute,
+		"DrainTimeout", o.DrainTimeout, "must be 1ms to 10m")
 
 	e.checkRetention(o)
 	e.checkDisk(o)
-	e.refuse(o.NoBroker && (o.NATS.URL != "" || o.NATS.Listen != ""), "NoBroker", true, "must be off with NATS.URL or NATS.Listen: both need a broker")
+	e.refuse(o.NoBroker && (o.NATS.URL != "" || o.NATS.Listen != ""),
+		"NoBroker", true, "must be off with NATS.URL or NATS.Listen: both need a broker")
 	e.checkMirror(o)
 	e.checkParts(o)
 	e.checkUpstream(o)
@@ -79,20 +82,33 @@ func (o Options) check() error {
 // refuseIf records an invalid option if isInvalid is true. Pass "" for a value that may be secret.
 func (e *OptionsError) refuse(wrong bool, field string, value any, reason string) {
 	if wrong {
-		e.Refused = append(e.Refused, Refusal{field, fmt.Sprint(value), reason})
+		e.Refused = append(e.Refused, Refusal{Field: field, Value: fmt.Sprint(value), Reason: reason})
 	}
 }
 
 func (e *OptionsError) checkRetention(o Options) {
-	e.refuse(o.Retention != 0 && o.Retention < time.Minute, "Retention", o.Retention, "must be from 1m, or 0 for ever")
-	e.refuse(o.Retention >= time.Minute && o.Retention < o.StreamMaxAge, "Retention", o.Retention,
-		fmt.Sprintf("must be at least StreamMaxAge, %v: a stream that is built again from the log would lack what it had", o.StreamMaxAge))
-	e.refuse(o.RetentionBytes != 0 && o.RetentionBytes < 1<<20, "RetentionBytes", o.RetentionBytes, "must be from 1 MiB, or 0 for no limit")
-	e.refuse(o.Forget != 0 && o.Forget < time.Minute, "Forget", o.Forget, "must be from 1m, or 0 for never")
-	e.refuse(o.Forget != 0 && o.mirrors(), "Forget", o.Forget, "must be 0 in a mirror, which needs the versions to recognise repeated events")
-	e.refuse(o.InboxWindow != -1 && o.InboxWindow < 1000, "InboxWindow", o.InboxWindow, "must be from 1000, or -1 for all")
-	e.refuse(o.HistoryAge != -1 && o.HistoryAge < time.Hour, "HistoryAge", o.HistoryAge, "must be from 1h, or -1 for ever")
-	e.refuse(o.ArchiveFormat != string(retention.NDJSON) && o.ArchiveFormat != string(retention.Parquet), "ArchiveFormat", o.ArchiveFormat, "must be ndjson or parquet")
+	e.refuse(o.Retention != 0 && o.Retention < time.Minute,
+		"Retention", o.Retention, "must be at least 1m, or 0 to keep events forever")
+	e.refuse(o.Retention >= time.Minute && o.Retention < o.StreamMaxAge,
+		"Retention", o.Retention, fmt.Sprintf(
+			"must be at least StreamMaxAge, %v: otherwise a stream that is rebuilt from the log loses events",
+			o.StreamMaxAge))
+	e.refuse(o.RetentionBytes != 0 && o.RetentionBytes < 1<<20,
+		"RetentionBytes", o.RetentionBytes, "must be at least 1 MiB, or 0 for no limit")
+
+	e.refuse(o.Forget != 0 && o.Forget < time.Minute,
+		"Forget", o.Forget, "must be at least 1m, or 0 for never")
+	e.refuse(o.Forget != 0 && o.mirrors(),
+		"Forget", o.Forget, "must be 0 in a mirror, which needs the versions to recognise repeated events")
+
+	e.refuse(o.InboxWindow != -1 && o.InboxWindow < 1000,
+		"InboxWindow", o.InboxWindow, "must be at least 1000, or -1 to keep all rows")
+	e.refuse(o.HistoryAge != -1 && o.HistoryAge < time.Hour,
+		"HistoryAge", o.HistoryAge, "must be at least 1h, or -1 to keep the history forever")
+
+	format := retention.Format(o.ArchiveFormat)
+	e.refuse(format != retention.NDJSON && format != retention.Parquet,
+		"ArchiveFormat", o.ArchiveFormat, "must be ndjson or parquet")
 }
 
 func (e *OptionsError) checkDisk(o Options) {
@@ -100,7 +116,8 @@ func (e *OptionsError) checkDisk(o Options) {
 	if o.MaxDisk == 0 {
 		return
 	}
-	e.refuse(o.MaxDisk < least, "MaxDisk", o.MaxDisk, "must be from 64 MiB, or 0 for no limit")
+
+	e.refuse(o.MaxDisk < least, "MaxDisk", o.MaxDisk, "must be at least 64 MiB, or 0 for no limit")
 	if o.MaxDisk < least {
 		return // The remaining checks need a valid MaxDisk.
 	}

@@ -44,10 +44,12 @@ func (n *Node) openUpstream(ctx context.Context) (err error) {
 // connectUpstream makes all further requests to headquarters use the address and login in opts.
 func (n *Node) connectUpstream(o Options) error {
 	line, err := o.upstreamLine()
-	if err == nil {
-		n.upstream.Use(line, fleet.PeerOf(o.Site, o.Upstream.URL))
+	if err != nil {
+		return err
 	}
-	return err
+
+	n.upstream.Use(line, fleet.PeerOf(o.Site, o.Upstream.URL))
+	return nil
 }
 
 // upstreamReasons reports the connection problems that the relay cannot see: credentials that
@@ -58,7 +60,8 @@ func (n *Node) reportUpstream(ctx context.Context) []Reason {
 		list = append(list, fleet.Rivalry(n.opts.Site, names))
 	}
 	if !n.upstream.Connected(ctx) {
-		list = append(list, fleet.NotConnected(cmp.Or(n.up.Status().LastError, "the first request has no response so far")))
+		cause := cmp.Or(n.up.Status().LastError, "the first request has no response so far")
+		list = append(list, fleet.NotConnected(cause))
 	}
 	return list
 }
@@ -107,11 +110,17 @@ func (n *Node) useToken(token string) error {
 		return nil
 	}
 
-	if t, err := fleet.ParseToken(token); err != nil || t.Site != o.Site {
-		return fmt.Errorf("%w: Join: not a complete token for %s", ErrInvalidOption, o.Site)
+	errInvalid := fmt.Errorf("%w: Join: not a complete token for %s", ErrInvalidOption, o.Site)
+	parsed, err := fleet.ParseToken(token)
+	if err != nil {
+		return errInvalid
+	}
+	if parsed.Site != o.Site {
+		return errInvalid
 	}
 
-	o.Join, o.Upstream.URL = token, n.token.url
+	o.Join = token
+	o.Upstream.URL = n.token.url
 	if err := n.connectUpstream(o.withJoin()); err != nil {
 		return err
 	}
@@ -131,23 +140,34 @@ func (n *Node) runUpstream(ctx context.Context) error {
 	defer stop()
 
 	n.upstream.Notice(ctx, n.Health(ctx))
-	reporting.Go(func() {
-		for retry.Pause(running, reportPolls*cmp.Or(n.opts.Relay.Poll, time.Second)) {
-			if n.upstream.Line().TokenRejected() {
-				n.readToken()
-			}
-			if list := n.Health(running); running.Err() == nil && n.upstream.Notice(running, list) {
-				n.up.Recheck()
-			}
-		}
-	})
+	reporting.Go(func() { n.reportHealthUpstream(running) })
 	return n.up.Run(ctx)
+}
+
+// reportHealthUpstream makes the relay send a request whenever the node's health changes, so that
+// headquarters learns of it promptly. It also reloads a token that headquarters has rejected.
+func (n *Node) reportHealthUpstream(ctx context.Context) {
+	interval := reportPolls * cmp.Or(n.opts.Relay.Poll, time.Second)
+	for retry.Pause(ctx, interval) {
+		if n.upstream.Line().TokenRejected() {
+			n.readToken()
+		}
+
+		reasons := n.Health(ctx)
+		if ctx.Err() != nil {
+			return
+		}
+		if hasChanged := n.upstream.Notice(ctx, reasons); hasChanged {
+			n.up.Recheck()
+		}
+	}
 }
 
 // withJoin fills in Site and Upstream.URL from the token in Join, where they are empty.
 func (o Options) withJoin() Options {
 	if t, err := fleet.ParseToken(o.Join); err == nil {
-		o.Site, o.Upstream.URL = cmp.Or(o.Site, t.Site), cmp.Or(o.Upstream.URL, t.URL)
+		o.Site = cmp.Or(o.Site, t.Site)
+		o.Upstream.URL = cmp.Or(o.Upstream.URL, t.URL)
 	}
 	return o
 }
@@ -158,10 +178,15 @@ func (o Options) upstreamLine() (*broker.Line, error) {
 	u := o.Upstream
 	u.Name = o.Site
 	line, err := broker.NewLine(u, "outlog site "+o.Site, o.logger("upstream"))
-	if t, invalid := fleet.ParseToken(o.Join); err == nil && invalid == nil {
+	if err != nil {
+		return nil, err
+	}
+
+	// Without a token, the site logs in with the credentials in Options.Upstream.
+	if t, err := fleet.ParseToken(o.Join); err == nil {
 		line.LogIn(t.Secret, t.Pin)
 	}
-	return line, err
+	return line, nil
 }
 
 func (o Options) upstreamRelay() relay.Options {
@@ -187,19 +212,26 @@ func (e *OptionsError) checkUpstream(o Options) {
 			e.refuse(true, "Join", "", err.Error())
 			return
 		}
-		e.refuse(o.Site != t.Site, "Site", o.Site, fmt.Sprintf("must be empty with Join, whose token is for %s", t.Site))
-		e.refuse(o.Upstream.Creds != "" || o.Upstream.Token != "", "Upstream", "", "must have neither Creds nor Token with Join, which is the login")
-		e.refuse(fleet.CheckURL(o.Upstream.URL) != nil, "Upstream.URL", "", "must be empty with Join, or the hub's new address, such as wss://hq.example:8443")
+		e.refuse(o.Site != t.Site,
+			"Site", o.Site, fmt.Sprintf("must be empty with Join, whose token is for %s", t.Site))
+		e.refuse(o.Upstream.Creds != "" || o.Upstream.Token != "",
+			"Upstream", "", "must have neither Creds nor Token with Join, which is the login")
+		e.refuse(fleet.CheckURL(o.Upstream.URL) != nil,
+			"Upstream.URL", "", "must be empty with Join, or the hub's new address, such as wss://hq.example:8443")
 	}
 
 	if o.Site == "" {
-		e.refuse(o.Upstream.URL != "", "Site", "", "must be given with Upstream.URL: headquarters identifies sites by name")
+		e.refuse(o.Upstream.URL != "",
+			"Site", "", "must be given with Upstream.URL: headquarters identifies sites by name")
 		return
 	}
 
-	e.refuse(!fleet.SiteForm.MatchString(o.Site), "Site", o.Site, "must be 1 to 64 letters, digits, '-' and '_'")
-	e.refuse(o.mirrors(), "Site", o.Site, "must be empty in a mirror, which has no events of its own")
-	e.refuse(o.Upstream.URL == "", "Upstream.URL", "", "must be given with Site: it is where headquarters is reached")
+	e.refuse(!fleet.SiteForm.MatchString(o.Site),
+		"Site", o.Site, "must be 1 to 64 letters, digits, '-' and '_'")
+	e.refuse(o.mirrors(),
+		"Site", o.Site, "must be empty in a mirror, which has no events of its own")
+	e.refuse(o.Upstream.URL == "",
+		"Upstream.URL", "", "must be given with Site: it is where headquarters is reached")
 
 	if o.Upstream.URL != "" && fleet.SiteForm.MatchString(o.Site) {
 		_, err := o.upstreamLine()

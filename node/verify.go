@@ -84,7 +84,9 @@ func (r *StreamResult) add(f StreamFault, format string, args ...any) {
 // summarize sorts the faults, and sets OK and Detail. matched is the number of correct messages.
 func (r *StreamResult) conclude(agree uint64, tail relay.Tail) {
 	slices.SortStableFunc(r.Faults, func(a, b StreamFault) int { return cmp.Compare(a.FirstSeq, b.FirstSeq) })
-	if r.OK = len(r.Faults) == 0; r.OK && !tail.Exists {
+	r.OK = len(r.Faults) == 0
+
+	if r.OK && !tail.Exists {
 		r.Detail = "nothing is published, and there is no stream"
 		return
 	}
@@ -113,12 +115,15 @@ func (n *Node) VerifyStream(ctx context.Context) (StreamResult, error) {
 		}, nil
 	}
 
-	for try := 1; ; try++ {
-		before := n.relay.Status().Reconciled
-		r, err := n.verifyStream(ctx)
-		if n.relay.Status().Reconciled == before || try == 3 {
-			return r, err
-		} // else the stream was another one at the end than at the beginning
+	// Start over if the relay has repaired the stream during the comparison.
+	const maxAttempts = 3
+	for attempt := 1; ; attempt++ {
+		repairsBefore := n.relay.Status().Reconciled
+		result, err := n.verifyStream(ctx)
+		wasRepaired := n.relay.Status().Reconciled != repairsBefore
+		if !wasRepaired || attempt == maxAttempts {
+			return result, err
+		}
 	}
 }
 
@@ -150,12 +155,7 @@ func (n *Node) verifyStream(ctx context.Context) (r StreamResult, err error) {
 		expected: expected,
 		seq:      max(tail.FirstSeq, 1) - 1,
 	}
-	if tail.Exists {
-		err = a.run(ctx)
-	}
-	if err == nil {
-		err = a.end(ctx)
-	}
+	err = a.run(ctx)
 	r.conclude(a.agree, tail)
 	return r, err
 }
@@ -172,6 +172,16 @@ type audit struct {
 }
 
 func (a *audit) run(ctx context.Context) error {
+	if a.tail.Exists {
+		if err := a.scanMessages(ctx); err != nil {
+			return err
+		}
+	}
+	return a.end(ctx)
+}
+
+// scanMessages checks each message up to the tail, and the gaps between them.
+func (a *audit) scanMessages(ctx context.Context) error {
 	err := a.node.broker.Scan(ctx, func(seq uint64, m relay.Message) error {
 		if seq < a.tail.FirstSeq || seq > a.tail.LastSeq {
 			return nil
@@ -182,10 +192,10 @@ func (a *audit) run(ctx context.Context) error {
 		a.seq = seq
 		return a.message(ctx, seq, &m)
 	})
-	if err == nil {
-		err = a.passTo(ctx, a.tail.LastSeq+1)
+	if err != nil {
+		return err
 	}
-	return err
+	return a.passTo(ctx, a.tail.LastSeq+1)
 }
 
 // checkGapBefore reports a FaultHole if sequences are missing between the last message and seq.
@@ -195,7 +205,7 @@ func (a *audit) passTo(ctx context.Context, seq uint64) error {
 		return err
 	}
 
-	if a.seq+1 >= seq {
+	if hasGap := seq > a.seq+1; !hasGap {
 		return nil
 	}
 
@@ -234,7 +244,8 @@ func (a *audit) end(ctx context.Context) error {
 	if next := a.expected.page; len(next) > 0 {
 		f.FirstSeq = next[0].seq // The stream may have begun far above 1, if it was ever recreated.
 	}
-	if f.FirstPosition, f.LastPosition, err = a.expected.skipTo(ctx, a.expected.through+1); err != nil {
+	f.FirstPosition, f.LastPosition, err = a.expected.skipTo(ctx, a.expected.through+1)
+	if err != nil {
 		return err
 	}
 
@@ -263,7 +274,30 @@ func (a *audit) message(ctx context.Context, seq uint64, m *relay.Message) error
 	}
 
 	e := &m.Record
+	isExpectedEvent := published && want.eventID == e.EventID && want.position == e.Position
+	switch {
+	case m.LogID != a.node.log.ID():
+		f := StreamFault{Kind: FaultStray, FirstSeq: seq, LastSeq: seq, EventID: e.EventID}
+		a.result.add(f, "sequence %d holds a message that no relay of this log wrote", seq)
+		return nil
+	case isExpectedEvent:
+		a.recordMatch(e.Position)
+		return nil
+	case e.Position <= a.expected.pruned:
+		return nil // The log no longer knows the sequence of a pruned event.
+	}
+
+	known, late, pruned, err := a.node.findInLog(ctx, seq, e.Position, e.EventID)
+	if err != nil {
+		return err
+	}
+	if e.Position <= pruned { // The event was pruned during the comparison.
+		a.expected.pruned = pruned
+		return nil
+	}
+
 	f := StreamFault{
+		Kind:          FaultOrder,
 		FirstSeq:      seq,
 		LastSeq:       seq,
 		FirstPosition: e.Position,
@@ -271,42 +305,29 @@ func (a *audit) message(ctx context.Context, seq uint64, m *relay.Message) error
 		EventID:       e.EventID,
 	}
 	switch {
-	case m.LogID != a.node.log.ID():
-		f = StreamFault{Kind: FaultStray, FirstSeq: seq, LastSeq: seq, EventID: e.EventID}
-		a.result.add(f, "sequence %d holds a message that no relay of this log wrote", seq)
-		return nil
-	case published && want.eventID == e.EventID && want.position == e.Position:
-		a.agree++
-		a.highest = max(a.highest, e.Position)
-		return nil
-	case e.Position <= a.expected.pruned:
-		return nil // the sequence of a pruned event is not known
-	}
-
-	known, late, pruned, err := a.node.findInLog(ctx, seq, e.Position, e.EventID)
-	switch {
-	case err != nil:
-		return err
-	case e.Position <= pruned: // since the comparison began
-		a.expected.pruned = pruned
-		return nil
 	case !known:
 		f.Kind = FaultGhost
-		a.result.add(f, "sequence %d holds event %q at position %d, which the log does not have: the log has lost it, or another writer was here", seq, e.EventID, e.Position)
+		a.result.add(f, "sequence %d holds event %q at position %d, which the log does not have: "+
+			"the log has lost it, or another writer published it", seq, e.EventID, e.Position)
 	case published:
-		f.Kind = FaultOrder
-		a.result.add(f, "sequence %d holds the event at position %d, the log published the one at position %d there", seq, e.Position, want.position)
+		a.result.add(f, "sequence %d holds the event at position %d, "+
+			"but the log published the one at position %d there", seq, e.Position, want.position)
 	case seq <= a.expected.through:
-		f.Kind = FaultOrder
-		a.result.add(f, "sequence %d holds the event at position %d, the log published nothing there", seq, e.Position)
-	case e.Position <= a.highest && !late: // published after the cursor was stored
-		f.Kind = FaultOrder
-		a.result.add(f, "sequence %d holds the event at position %d, after the one at position %d", seq, e.Position, a.highest)
+		a.result.add(f, "sequence %d holds the event at position %d, but the log published nothing there",
+			seq, e.Position)
+	case e.Position <= a.highest && !late:
+		// No sequences are recorded beyond the stored cursor, so only the order can be checked.
+		a.result.add(f, "sequence %d holds the event at position %d, after the one at position %d",
+			seq, e.Position, a.highest)
 	default:
-		a.agree++
-		a.highest = max(a.highest, e.Position)
+		a.recordMatch(e.Position)
 	}
 	return nil
+}
+
+func (a *audit) recordMatch(position int64) {
+	a.agree++
+	a.highest = max(a.highest, position)
 }
 
 // findInLog reports whether the log has the event at this position. wasParked is true if the relay
@@ -315,10 +336,12 @@ func (a *audit) message(ctx context.Context, seq uint64, m *relay.Message) error
 func (n *Node) findInLog(
 	ctx context.Context, seq uint64, position int64, eventID string,
 ) (known, late bool, pruned int64, err error) {
-	err = private.Reader(n.db).QueryRowContext(ctx, `SELECT
-		EXISTS (SELECT 1 FROM outbox WHERE position = ?1 AND event_id = ?2),
-		EXISTS (SELECT 1 FROM `+parked.OfRelay+` WHERE event_id = ?2)
-		OR EXISTS (SELECT 1 FROM outlog_publications WHERE first_position = ?1 AND first_stream_seq = ?3),
-		(SELECT pruned_through FROM outlog_meta)`, position, eventID, int64(seq)).Scan(&known, &late, &pruned)
+	err = private.Reader(n.db).QueryRowContext(ctx, `
+		SELECT
+			EXISTS (SELECT 1 FROM outbox WHERE position = ?1 AND event_id = ?2),
+			EXISTS (SELECT 1 FROM `+parked.OfRelay+` WHERE event_id = ?2)
+				OR EXISTS (SELECT 1 FROM outlog_publications WHERE first_position = ?1 AND first_stream_seq = ?3),
+			(SELECT pruned_through FROM outlog_meta)`,
+		position, eventID, int64(seq)).Scan(&known, &late, &pruned)
 	return known, late, pruned, err
 }

@@ -40,12 +40,21 @@ func readPublished(ctx context.Context, db *sql.DB) (*published, error) {
 	defer tx.Rollback()
 
 	p := &published{db: db}
-	if err := tx.QueryRowContext(ctx, `SELECT stream_seq, pruned_through FROM outlog_relay, outlog_meta WHERE name = 'main'`).
-		Scan(&p.through, &p.pruned); err != nil {
+	err = tx.QueryRowContext(ctx, `
+		SELECT stream_seq, pruned_through
+		FROM outlog_relay, outlog_meta
+		WHERE name = 'main'`).Scan(&p.through, &p.pruned)
+	if err != nil {
 		return nil, err
 	}
-	p.runs, err = store.All(ctx, tx, func(rows *sql.Rows, r *publishedRun) error { return rows.Scan(&r.first, &r.last, &r.lastSeq) },
-		`SELECT first_position, last_position, last_stream_seq FROM outlog_publications ORDER BY first_stream_seq`)
+
+	scan := func(rows *sql.Rows, r *publishedRun) error {
+		return rows.Scan(&r.first, &r.last, &r.lastSeq)
+	}
+	p.runs, err = store.All(ctx, tx, scan, `
+		SELECT first_position, last_position, last_stream_seq
+		FROM outlog_publications
+		ORDER BY first_stream_seq`)
 	return p, err
 }
 
@@ -74,10 +83,11 @@ func (p *published) at(ctx context.Context, seq uint64) (e publishedEvent, ok bo
 func (p *published) skipTo(ctx context.Context, seq uint64) (first, last int64, err error) {
 	for {
 		for len(p.page) > 0 && p.page[0].seq < seq {
-			if e := p.page[0]; first == 0 || e.position < first {
-				first = e.position
+			position := p.page[0].position
+			if first == 0 || position < first {
+				first = position
 			}
-			last = max(last, p.page[0].position)
+			last = max(last, position)
 			p.page = p.page[1:]
 		}
 
@@ -95,8 +105,13 @@ func (p *published) read(ctx context.Context) (err error) {
 	run := p.runs[0]
 	p.runs = p.runs[1:]
 
-	p.page, err = store.All(ctx, p.db, func(rows *sql.Rows, e *publishedEvent) error { return rows.Scan(&e.position, &e.eventID) },
-		`SELECT position, event_id FROM outbox WHERE position BETWEEN ? AND ? AND position > (SELECT pruned_through FROM outlog_meta) ORDER BY position`, run.first, run.last)
+	scan := func(rows *sql.Rows, e *publishedEvent) error { return rows.Scan(&e.position, &e.eventID) }
+	p.page, err = store.All(ctx, p.db, scan, `
+		SELECT position, event_id
+		FROM outbox
+		WHERE position BETWEEN ? AND ?
+			AND position > (SELECT pruned_through FROM outlog_meta)
+		ORDER BY position`, run.first, run.last)
 
 	// Count back from the last event, because the first ones may have been pruned.
 	for i := range p.page {

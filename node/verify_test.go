@@ -102,7 +102,7 @@ func TestVerifyStreamNamesFaults(t *testing.T) {
 			[]node.StreamFault{single(node.FaultGhost, 3, 3)}, "1 ghost: sequence 3", true},
 		{"two in the wrong order", republish(func(m []relay.Message) []relay.Message { m[1], m[2] = m[2], m[1]; return m }),
 			[]node.StreamFault{single(node.FaultOrder, 2, 3), single(node.FaultOrder, 3, 2)},
-			"2 order: sequence 2 holds the event at position 3, the log published the one at position 2 there", true},
+			"2 order: sequence 2 holds the event at position 3, but the log published the one at position 2 there", true},
 		{"one twice, at the end", republish(func(m []relay.Message) []relay.Message { return append(m, m[3]) }),
 			[]node.StreamFault{single(node.FaultOrder, 6, 4)}, "1 order: sequence 6 holds the event at position 4, after the one at position 5", false},
 		{"one missing in the middle", republish(func(m []relay.Message) []relay.Message { return append(m[:2], m[3:]...) }), []node.StreamFault{
