@@ -82,9 +82,9 @@ func TestMaxDisk(t *testing.T) {
 	})
 }
 
-// TestMaxDiskContradicts: settings under which appends would be refused for
+// TestOptionsThatConflictWithMaxDisk: settings under which appends would be refused for
 // ever.
-func TestMaxDiskContradicts(t *testing.T) {
+func TestOptionsThatConflictWithMaxDisk(t *testing.T) {
 	for _, o := range []node.Options{
 		{MaxDisk: 64<<20 - 1},
 		{MaxDisk: 1 << 30, StreamMaxBytes: 600 << 20},

@@ -15,13 +15,13 @@ import (
 )
 
 // managedConsumer is a consumer, together with what the node needs to start and stop it.
-type member struct {
+type managedConsumer struct {
 	*consumer.Consumer
-	about  private.Consumer
+	info   private.Consumer
 	rate   float64            // It is a copy of consumer.Options.Rate.
 	source consumer.Source    // It is a branch of Node.sharedSource, or nil without a stream.
 	cancel context.CancelFunc // It is nil until the consumer has started.
-	ended  chan struct{}      // It is closed when the consumer has stopped.
+	done   chan struct{}      // It is closed when the consumer has stopped.
 }
 
 // Handle adds a consumer. The consumer starts at once if the node is running, and
@@ -32,66 +32,66 @@ type member struct {
 // name that is already in use, and ErrClosed after Close or the end of Run. If the node is
 // running, Handle also returns the error with which the consumer would refuse to start, such
 // as consumer.ErrNewTypes, and the node keeps running. Otherwise Run returns that error.
-func (n *Node) Handle(o consumer.Options) error {
-	m, running, err := n.newMember(o)
+func (n *Node) Handle(opts consumer.Options) error {
+	c, isRunning, err := n.newConsumer(opts)
 	if err != nil {
 		return err
 	}
 
-	if err := n.prepareAndAdd(m, running); err != nil {
+	if err := n.prepareAndAdd(c, isRunning); err != nil {
 		n.mu.Lock()
 		defer n.mu.Unlock()
-		n.forget(m)
+		n.detachConsumer(c)
 		return err
 	}
 
-	n.warnOfStars(m)
-	if running {
-		n.warnOfRenames(m)
+	n.logWildcardWarnings(c)
+	if isRunning {
+		n.logRenameWarnings(c)
 	}
 	return nil
 }
 
 // prepareAndAdd reads a consumer's stored state, and then adds the consumer to the node. The caller
 // must not hold n.mu, because the first step may read much of the log.
-func (n *Node) prepareAndAdd(m *member, running bool) (err error) {
-	m.about, err = private.Prepare(context.Background(), m.Consumer, running)
+func (n *Node) prepareAndAdd(c *managedConsumer, isRunning bool) (err error) {
+	c.info, err = private.Prepare(context.Background(), c.Consumer, isRunning)
 
 	// If the database is unavailable, the consumer waits for it and repeats the checks itself.
 	if err != nil && !store.IsUnavailable(err) {
 		return err
 	}
-	return n.add(m)
+	return n.addConsumer(c)
 }
 
 // addConsumer adds a consumer to the node, and starts it if the node is running.
-func (n *Node) add(m *member) error {
+func (n *Node) addConsumer(c *managedConsumer) error {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 
-	if err := n.checkFree(m.about.Names...); err != nil {
+	if err := n.checkCanAdd(c.info.Names...); err != nil {
 		return err
 	}
 
-	n.consumers = append(n.consumers, m)
-	for _, name := range m.about.Names {
-		n.handled[name] = true
+	n.consumers = append(n.consumers, c)
+	for _, name := range c.info.Names {
+		n.usedNames[name] = true
 	}
-	if n.begin != nil {
-		n.begin(m)
+	if n.startConsumer != nil {
+		n.startConsumer(c)
 	}
 	return nil
 }
 
 // checkCanAdd returns an error if the node is stopping, or if one of the consumer names is in use.
 // The caller holds n.mu.
-func (n *Node) checkFree(names ...string) error {
-	if n.isClosed || n.over {
+func (n *Node) checkCanAdd(names ...string) error {
+	if n.isClosed || n.isStopping {
 		return ErrClosed
 	}
 
 	for _, name := range names {
-		if n.member(name) != nil {
+		if n.findConsumer(name) != nil {
 			return fmt.Errorf("%w: two consumers are named %q, now or formerly; "+
 				"use one Handle for each consumer, with all its routes", ErrInvalidOption, name)
 		}
@@ -101,56 +101,56 @@ func (n *Node) checkFree(names ...string) error {
 
 // newConsumer creates a consumer with the node's defaults, without adding it to the node. It also
 // reports whether Run has been called.
-func (n *Node) newMember(o consumer.Options) (m *member, running bool, err error) {
+func (n *Node) newConsumer(opts consumer.Options) (c *managedConsumer, isRunning bool, err error) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 
-	if err := n.checkFree(o.Name); err != nil {
+	if err := n.checkCanAdd(opts.Name); err != nil {
 		return nil, false, err
 	}
 
-	o.Logger = cmp.Or(o.Logger, n.opts.logger("consumer"))
-	if o.TracerProvider == nil {
-		o.TracerProvider = n.opts.TracerProvider
+	opts.Logger = cmp.Or(opts.Logger, n.opts.logger("consumer"))
+	if opts.TracerProvider == nil {
+		opts.TracerProvider = n.opts.TracerProvider
 	}
-	n.defaultBackoff.ApplyTo(&o.BackoffMin, &o.BackoffMax)
-	o.DrainTimeout = cmp.Or(o.DrainTimeout, n.opts.DrainTimeout)
-	if o.Failpoint == nil {
-		o.Failpoint = n.opts.Failpoint
+	n.defaultBackoff.ApplyTo(&opts.BackoffMin, &opts.BackoffMax)
+	opts.DrainTimeout = cmp.Or(opts.DrainTimeout, n.opts.DrainTimeout)
+	if opts.Failpoint == nil {
+		opts.Failpoint = n.opts.Failpoint
 	}
 
 	// Resolve "now" here, so that the consumer also gets the events appended before Run.
-	if o.Start == consumer.Now {
+	if opts.Start == consumer.Now {
 		head, err := n.log.Head(context.Background())
 		if err != nil {
-			return nil, false, fmt.Errorf("find where consumer %s starts: %w", o.Name, err)
+			return nil, false, fmt.Errorf("find where consumer %s starts: %w", opts.Name, err)
 		}
-		o.Start = consumer.At(head)
+		opts.Start = consumer.At(head)
 	}
 
-	m = &member{rate: o.Rate}
+	c = &managedConsumer{rate: opts.Rate}
 	if n.relay != nil { // Without a stream, the consumer watches the log itself.
-		m.source = n.newSourceBranch()
+		c.source = n.newSourceBranch()
 	}
 
-	if m.Consumer, err = consumer.New(n.db, n.log, m.source, o); err != nil {
-		n.forget(m)
+	if c.Consumer, err = consumer.New(n.db, n.log, c.source, opts); err != nil {
+		n.detachConsumer(c)
 		return nil, false, err
 	}
-	return m, n.cancel != nil, nil
+	return c, n.cancelRun != nil, nil
 }
 
 // newSourceBranch returns a source that wakes one consumer. All consumers share a single reader of
 // the stream, which the first call creates. The caller holds n.mu.
 func (n *Node) newSourceBranch() consumer.Source {
 	if n.source == nil {
-		n.source = n.broker.Hints(n.startSeq)
-		n.shared = consumer.Share(n.source)
+		n.source = n.broker.Hints(n.lastPublishedSeq)
+		n.sharedSource = consumer.Share(n.source)
 		if n.opts.Failpoint != nil {
-			n.shared = consumer.Share(&repeatingSource{Source: n.source, hook: n.opts.Failpoint})
+			n.sharedSource = consumer.Share(&repeatingSource{Source: n.source, hook: n.opts.Failpoint})
 		}
 	}
-	return n.shared.Source()
+	return n.sharedSource.Source()
 }
 
 // StopConsumer stops one consumer cleanly, while the others keep running. Call Handle
@@ -161,30 +161,30 @@ func (n *Node) newSourceBranch() consumer.Source {
 // Errors: ErrNoConsumer, ctx's error.
 func (n *Node) StopConsumer(ctx context.Context, name string) error {
 	n.mu.Lock()
-	m := n.member(name)
-	if m == nil {
+	c := n.findConsumer(name)
+	if c == nil {
 		n.mu.Unlock()
 		return fmt.Errorf("%w: %q", ErrNoConsumer, name)
 	}
-	if m.cancel == nil { // The consumer has not started yet.
+	if c.cancel == nil { // The consumer has not started yet.
 		defer n.mu.Unlock()
-		n.forget(m)
+		n.detachConsumer(c)
 		return nil
 	}
 	n.mu.Unlock()
 
-	m.cancel()
-	gone := make(chan struct{})
+	c.cancel()
+	detached := make(chan struct{})
 	go func() {
-		defer close(gone)
-		<-m.ended
+		defer close(detached)
+		<-c.done
 		n.mu.Lock()
 		defer n.mu.Unlock()
-		n.forget(m)
+		n.detachConsumer(c)
 	}()
 
 	select {
-	case <-gone:
+	case <-detached:
 		return nil
 	case <-ctx.Done():
 		return fmt.Errorf("stop consumer %s: %w", name, context.Cause(ctx))
@@ -201,12 +201,12 @@ func (n *Node) RemoveConsumer(ctx context.Context, name string) error {
 		return err
 	}
 
-	found, err := consumerstate.Find(ctx, private.Reader(n.db), name, "")
+	matches, err := consumerstate.Find(ctx, private.Reader(n.db), name, "")
 	if err != nil {
 		return err
 	}
-	if len(found) == 1 { // A renamed consumer may be stored under another name.
-		name = found[0].Name
+	if len(matches) == 1 { // A renamed consumer may be stored under another name.
+		name = matches[0].Name
 	}
 
 	_, err = consumer.Remove(ctx, n.db, name)
@@ -215,9 +215,9 @@ func (n *Node) RemoveConsumer(ctx context.Context, name string) error {
 
 // findConsumer returns the consumer with this current or former name, or nil. The caller holds
 // n.mu.
-func (n *Node) member(name string) *member {
-	i := slices.IndexFunc(n.consumers, func(m *member) bool {
-		return slices.Contains(m.about.Names, name)
+func (n *Node) findConsumer(name string) *managedConsumer {
+	i := slices.IndexFunc(n.consumers, func(c *managedConsumer) bool {
+		return slices.Contains(c.info.Names, name)
 	})
 	if i < 0 {
 		return nil
@@ -226,7 +226,7 @@ func (n *Node) member(name string) *member {
 }
 
 // listConsumers returns a copy of n.consumers, which is safe to use without n.mu.
-func (n *Node) members() []*member {
+func (n *Node) listConsumers() []*managedConsumer {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	return slices.Clone(n.consumers)
@@ -234,37 +234,37 @@ func (n *Node) members() []*member {
 
 // detachConsumer removes a consumer that is not running from the node. Its stored state stays. The
 // caller holds n.mu.
-func (n *Node) forget(m *member) {
-	n.consumers = slices.DeleteFunc(n.consumers, func(other *member) bool { return other == m })
-	if m.source != nil {
-		n.shared.Leave(m.source)
+func (n *Node) detachConsumer(c *managedConsumer) {
+	n.consumers = slices.DeleteFunc(n.consumers, func(other *managedConsumer) bool { return other == c })
+	if c.source != nil {
+		n.sharedSource.Leave(c.source)
 	}
 }
 
 // startConsumers calls start for each consumer, including those that are added later.
-func (n *Node) beginConsumers(begin func(*member)) {
+func (n *Node) startConsumers(start func(*managedConsumer)) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
-	n.begin = begin
-	for _, m := range n.consumers {
-		begin(m)
+	n.startConsumer = start
+	for _, c := range n.consumers {
+		start(c)
 	}
 }
 
 // areConsumersRunning reports whether every consumer has started, and registered in the database.
-func (n *Node) consumersRun() bool {
+func (n *Node) areConsumersRunning() bool {
 	n.mu.Lock()
 	defer n.mu.Unlock()
-	starting := func(m *member) bool { return m.Status().ActiveSince.IsZero() }
-	return n.begin != nil && !slices.ContainsFunc(n.consumers, starting)
+	isStarting := func(c *managedConsumer) bool { return c.Status().ActiveSince.IsZero() }
+	return n.startConsumer != nil && !slices.ContainsFunc(n.consumers, isStarting)
 }
 
 // refuseNewConsumers makes further calls of Handle fail with ErrClosed.
-func (n *Node) endConsumers() {
+func (n *Node) refuseNewConsumers() {
 	n.mu.Lock()
 	defer n.mu.Unlock()
-	n.begin = nil
-	n.over = true
+	n.startConsumer = nil
+	n.isStopping = true
 }
 
 // streamSource returns the source that wakes the consumers, nil without a stream or consumers.
@@ -279,7 +279,7 @@ func (n *Node) streamSource() *broker.Source {
 
 // lastPublishedSeq returns the relay's stored stream sequence. The consumers' source starts there,
 // because that one message wakes them for all earlier events too.
-func (n *Node) startSeq(ctx context.Context) (seq uint64, err error) {
+func (n *Node) lastPublishedSeq(ctx context.Context) (seq uint64, err error) {
 	err = private.Reader(n.db).QueryRowContext(ctx,
 		`SELECT stream_seq FROM outlog_relay WHERE name = 'main'`).Scan(&seq)
 	return seq, err
@@ -290,11 +290,11 @@ func (n *Node) startSeq(ctx context.Context) (seq uint64, err error) {
 // ErrNotRunning, ctx's error.
 func (n *Node) WaitApplied(ctx context.Context, name string, position int64) error {
 	n.mu.Lock()
-	m := n.member(name)
+	c := n.findConsumer(name)
 	n.mu.Unlock()
 
-	if m == nil {
+	if c == nil {
 		return fmt.Errorf("%w: %q", ErrNoConsumer, name)
 	}
-	return n.whileRunning(ctx, func(ctx context.Context) error { return m.WaitApplied(ctx, position) })
+	return n.whileRunning(ctx, func(ctx context.Context) error { return c.WaitApplied(ctx, position) })
 }

@@ -13,26 +13,26 @@ import (
 // createDataDir creates the data directory and its missing parents with mode 0700. It syncs the
 // parent of each new directory. Otherwise a power loss could remove the directory, together with
 // acknowledged events.
-func makeDir(dir string) error {
+func createDataDir(dir string) error {
 	dir, err := filepath.Abs(dir)
 	if err != nil {
 		return err
 	}
 
-	var missing []string
+	var newDirs []string
 	for d := dir; ; d = filepath.Dir(d) {
 		if _, err := os.Stat(d); !errors.Is(err, fs.ErrNotExist) {
 			break
 		}
-		missing = append(missing, d)
+		newDirs = append(newDirs, d)
 	}
 
 	if err := os.MkdirAll(dir, 0o700); err != nil {
 		return err
 	}
-	for _, made := range missing {
-		if err := platform.SyncDir(filepath.Dir(made)); err != nil {
-			return fmt.Errorf("sync %s: %w", filepath.Dir(made), err)
+	for _, newDir := range newDirs {
+		if err := platform.SyncDir(filepath.Dir(newDir)); err != nil {
+			return fmt.Errorf("sync %s: %w", filepath.Dir(newDir), err)
 		}
 	}
 

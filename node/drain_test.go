@@ -114,9 +114,9 @@ func TestDrainWaitsForResets(t *testing.T) {
 	})
 }
 
-// TestDrainSaysWhatMoves: an external effect that does not end, and a node that
+// TestDrainDescribesRemainingWork: an external effect that does not end, and a node that
 // does not run.
-func TestDrainSaysWhatMoves(t *testing.T) {
+func TestDrainDescribesRemainingWork(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		o := consumer.Options{Name: "mail", Start: consumer.Beginning}
 		ended := make(chan struct{})

@@ -15,21 +15,21 @@ type repeatingSource struct {
 	unacked []consumer.Delivery
 }
 
-func (f *repeatingSource) Fetch(ctx context.Context, max int) (out []consumer.Delivery, err error) {
-	if f.unacked != nil {
-		out = f.unacked
-		f.unacked = nil
+func (s *repeatingSource) Fetch(ctx context.Context, max int) (out []consumer.Delivery, err error) {
+	if s.unacked != nil {
+		out = s.unacked
+		s.unacked = nil
 		return out, nil
 	}
 
-	got, err := f.Source.Fetch(ctx, max)
-	if len(got) > 0 && f.hook("source.ack") != nil {
-		f.unacked = got
+	batch, err := s.Source.Fetch(ctx, max)
+	if len(batch) > 0 && s.hook("source.ack") != nil {
+		s.unacked = batch
 	}
 
-	for _, d := range got {
+	for _, d := range batch {
 		out = append(out, d)
-		if f.hook("source.duplicate") != nil {
+		if s.hook("source.duplicate") != nil {
 			out = append(out, d)
 		}
 	}

@@ -17,11 +17,11 @@ func (o Options) Guarantee() (text string, full bool) {
 	return o.guaranteeOn(platform.FileSystemOf(filepath.Dir(database)))
 }
 
-func (o Options) guaranteeOn(on platform.FileSystem) (text string, full bool) {
+func (o Options) guaranteeOn(fileSystem platform.FileSystem) (text string, full bool) {
 	switch {
-	case on.Memory:
+	case fileSystem.Memory:
 		return fmt.Sprintf("what was committed survives a killed process; "+
-			"the directory is in memory (%s), and power loss takes all of it", on.Name), false
+			"the directory is in memory (%s), and power loss takes all of it", fileSystem.Name), false
 	case o.Synchronous == "NORMAL":
 		text = "what was committed survives a killed process; " +
 			"power loss may take the last of it (synchronous normal)"

@@ -73,9 +73,9 @@ func TestReadinessNamesAnOutage(t *testing.T) {
 	})
 }
 
-// TestAllIsDead: when every event has died, none is waiting, so nothing is stalled. But if nothing gets
+// TestConsumerWithOnlyDeadEventsIsAllFailing: when every event has died, none is waiting, so nothing is stalled. But if nothing gets
 // through for five minutes, the consumer is shut out.
-func TestAllIsDead(t *testing.T) {
+func TestConsumerWithOnlyDeadEventsIsAllFailing(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		o := recorder("a", "Placed")
 		o.MaxAttempts = 1

@@ -30,12 +30,12 @@ type PartSample struct {
 }
 
 const (
-	sampleEvery = 3
-	samplesKept = int(time.Hour/(sampleEvery*rules.Check)) + 1
+	checksPerSample = 3
+	maxSamples      = int(time.Hour/(checksPerSample*rules.Check)) + 1
 )
 
-// history keeps the samples of the last hour in memory.
-type history struct {
+// sampleHistory keeps the samples of the last hour in memory.
+type sampleHistory struct {
 	mu      sync.Mutex
 	samples []Sample
 }
@@ -51,10 +51,10 @@ func (n *Node) History() []Sample {
 }
 
 // recordSample adds the current progress to the history, and drops samples older than an hour.
-func (n *Node) sample(ctx context.Context, stalled bool) {
-	s := Sample{At: time.Now().UTC(), HeldUp: stalled}
+func (n *Node) recordSample(ctx context.Context, isStalled bool) {
+	sample := Sample{At: time.Now().UTC(), HeldUp: isStalled}
 	add := func(name string, position int64) {
-		s.Parts = append(s.Parts, PartSample{
+		sample.Parts = append(sample.Parts, PartSample{
 			Name:     name,
 			Position: position,
 			Waits:    health.OldestPending(ctx, private.Reader(n.db), position, n.db.Now()),
@@ -74,6 +74,6 @@ func (n *Node) sample(ctx context.Context, stalled bool) {
 
 	n.history.mu.Lock()
 	defer n.history.mu.Unlock()
-	excess := max(0, len(n.history.samples)+1-samplesKept)
-	n.history.samples = append(n.history.samples[excess:], s)
+	excess := max(0, len(n.history.samples)+1-maxSamples)
+	n.history.samples = append(n.history.samples[excess:], sample)
 }

@@ -25,45 +25,45 @@ import (
 const (
 	// The whole log is checked once a day. The first check comes sooner, so that a machine that is
 	// switched off each night gets one.
-	firstCheck = time.Hour
-	checkEvery = 24 * time.Hour
+	firstScanDelay = time.Hour
+	scanInterval   = 24 * time.Hour
 
 	// The delay before a suspicion is checked doubles with each check, within these bounds.
-	examineSoonest = 5 * time.Second
-	examineLatest  = time.Hour
+	minDamageCheckDelay = 5 * time.Second
+	maxDamageCheckDelay = time.Hour
 )
 
 // integrityState is what the node knows about damage to the log.
-type integrity struct {
+type integrityState struct {
 	// marker is nil unless damage is suspected. It is also written to disk for other processes, but
 	// that write may fail.
-	note atomic.Pointer[damage.Note]
+	marker atomic.Pointer[damage.Note]
 
 	// dismissedErr is a corruption error that a check of the whole file has since disproved.
-	excused atomic.Pointer[error]
+	dismissedErr atomic.Pointer[error]
 }
 
 // suspectedDamage returns why the log may be damaged, or nil if there is no suspicion.
-func (n *Node) damageNote() *damage.Note {
-	if note := n.integrity.note.Load(); note != nil {
-		return note
+func (n *Node) suspectedDamage() *damage.Note {
+	if marker := n.integrity.marker.Load(); marker != nil {
+		return marker
 	}
-	if note := damage.ReadNote(n.db.Path()); note != nil {
-		return note
+	if marker := damage.ReadNote(n.db.Path()); marker != nil {
+		return marker
 	}
 
-	failed := n.failedStatement()
-	if failed == nil {
+	corruptionErr := n.lastCorruptionError()
+	if corruptionErr == nil {
 		return nil
 	}
-	if excused := n.integrity.excused.Load(); excused != nil && errors.Is(failed, *excused) {
+	if dismissed := n.integrity.dismissedErr.Load(); dismissed != nil && errors.Is(corruptionErr, *dismissed) {
 		return nil
 	}
-	return &damage.Note{Reason: failed.Error()}
+	return &damage.Note{Reason: corruptionErr.Error()}
 }
 
-// failedStatement returns the latest error with which SQLite has reported damage, or nil.
-func (n *Node) failedStatement() error {
+// lastCorruptionError returns the latest error with which SQLite has reported damage, or nil.
+func (n *Node) lastCorruptionError() error {
 	risks := n.db.Risks()
 	if i := slices.IndexFunc(risks, sqlcode.IsDamaged); i >= 0 {
 		return risks[i]
@@ -73,45 +73,45 @@ func (n *Node) failedStatement() error {
 
 // hasDamageIncident reports whether the previous process left an open incident about damage. That
 // is the only trace from earlier releases, which wrote no damage marker.
-func (n *Node) suspectDamage(open []health.Incident) bool {
-	return slices.ContainsFunc(open, func(i health.Incident) bool { return i.Kind == health.Damaged })
+func (n *Node) hasDamageIncident(openIncidents []health.Incident) bool {
+	return slices.ContainsFunc(openIncidents, func(i health.Incident) bool { return i.Kind == health.Damaged })
 }
 
 // monitorIntegrity scans the log for damage, and checks each suspicion, until ctx ends.
-func (n *Node) checkIntegrity(ctx context.Context, wasDamaged bool) {
-	if wasDamaged && n.damageNote() == nil {
-		n.setNote(&damage.Note{Reason: "it was damaged before this start"})
+func (n *Node) monitorIntegrity(ctx context.Context, wasDamaged bool) {
+	if wasDamaged && n.suspectedDamage() == nil {
+		n.setDamageMarker(&damage.Note{Reason: "it was damaged before this start"})
 	}
 
-	var searching sync.WaitGroup
-	defer searching.Wait()
-	searching.Go(func() { n.searchForDamage(ctx) })
+	var scanner sync.WaitGroup
+	defer scanner.Wait()
+	scanner.Go(func() { n.scanForDamage(ctx) })
 
-	wait := examineSoonest
-	examined := time.Now()
+	delay := minDamageCheckDelay
+	lastCheckAt := time.Now()
 	for ctx.Err() == nil {
-		note := n.damageNote()
-		if note == nil {
-			retry.Pause(ctx, examineSoonest)
+		marker := n.suspectedDamage()
+		if marker == nil {
+			retry.Pause(ctx, minDamageCheckDelay)
 			continue
 		}
-		n.setNote(note)
+		n.setDamageMarker(marker)
 
-		if time.Since(examined) > examineLatest {
-			wait = examineSoonest
+		if time.Since(lastCheckAt) > maxDamageCheckDelay {
+			delay = minDamageCheckDelay
 		}
-		if retry.Pause(ctx, wait) {
-			n.examine(ctx)
+		if retry.Pause(ctx, delay) {
+			n.confirmOrDismissDamage(ctx)
 		}
-		wait = min(2*wait, examineLatest)
-		examined = time.Now()
+		delay = min(2*delay, maxDamageCheckDelay)
+		lastCheckAt = time.Now()
 	}
 }
 
 // confirmOrDismissDamage checks the whole file. If the check cannot run, the suspicion remains.
-func (n *Node) examine(ctx context.Context) {
-	failed := n.failedStatement()
-	found, err := health.Examine(ctx, n.db.Path(), intake.Check)
+func (n *Node) confirmOrDismissDamage(ctx context.Context) {
+	corruptionErr := n.lastCorruptionError()
+	finding, err := health.Examine(ctx, n.db.Path(), intake.Check)
 
 	log := n.opts.logger("health")
 	switch {
@@ -119,46 +119,46 @@ func (n *Node) examine(ctx context.Context) {
 		return
 	case err != nil:
 		log.Warn("could not check the log for damage", "error", err)
-	case found != nil:
-		n.setNote(&damage.Note{Reason: found.Error(), Confirmed: true})
+	case finding != nil:
+		n.setDamageMarker(&damage.Note{Reason: finding.Error(), Confirmed: true})
 	default:
 		log.Info("the log has passed a check of the whole file")
-		n.integrity.excused.Store(&failed)
-		n.setNote(nil)
+		n.integrity.dismissedErr.Store(&corruptionErr)
+		n.setDamageMarker(nil)
 	}
 }
 
 // setDamageMarker stores the marker on disk and in memory. A nil marker removes the stored one.
-func (n *Node) setNote(note *damage.Note) {
+func (n *Node) setDamageMarker(marker *damage.Note) {
 	var err error
-	if note == nil {
+	if marker == nil {
 		err = damage.Dismiss(n.db.Path())
-	} else if stored := damage.ReadNote(n.db.Path()); stored == nil || *stored != *note {
-		err = note.Write(n.db.Path())
+	} else if stored := damage.ReadNote(n.db.Path()); stored == nil || *stored != *marker {
+		err = marker.Write(n.db.Path())
 	}
 	if err != nil {
 		n.opts.logger("health").Warn("could not store whether the log is damaged", "error", err)
 	}
 
-	n.integrity.note.Store(note)
+	n.integrity.marker.Store(marker)
 }
 
 // scanForDamage checks the parked events once after the start, and then the whole log every day.
-func (n *Node) searchForDamage(ctx context.Context) {
-	n.suspect(ctx, checkUnfinished(ctx, n.db))
-	for wait := firstCheck; retry.Pause(ctx, wait); wait = checkEvery {
-		n.suspect(ctx, health.FindDamage(ctx, private.Reader(n.db).DB, intake.Check))
+func (n *Node) scanForDamage(ctx context.Context) {
+	n.recordScanResult(ctx, checkParkedEvents(ctx, n.db))
+	for wait := firstScanDelay; retry.Pause(ctx, wait); wait = scanInterval {
+		n.recordScanResult(ctx, health.FindDamage(ctx, private.Reader(n.db).DB, intake.Check))
 	}
 }
 
 // checkParkedEvents compares the parked events with their control totals, and then with their
 // indexes. An index that has lost a write would hide events that are due.
-func checkUnfinished(ctx context.Context, db *store.DB) error {
-	tallied, err := delivery.HasTallies(ctx, private.Reader(db))
+func checkParkedEvents(ctx context.Context, db *store.DB) error {
+	hasControlTotals, err := delivery.HasTallies(ctx, private.Reader(db))
 	if err != nil {
 		return err
 	}
-	if !tallied {
+	if !hasControlTotals {
 		return nil
 	}
 
@@ -167,14 +167,14 @@ func checkUnfinished(ctx context.Context, db *store.DB) error {
 	}
 
 	// The index check is expensive, and the pause lets a short-lived process skip it.
-	if !retry.Pause(ctx, examineSoonest) {
+	if !retry.Pause(ctx, minDamageCheckDelay) {
 		return nil
 	}
 	return health.CheckPages(ctx, private.Reader(db), "outlog_parked")
 }
 
 // recordScanResult raises a suspicion if a scan has found damage, and logs any other error.
-func (n *Node) suspect(ctx context.Context, err error) {
+func (n *Node) recordScanResult(ctx context.Context, err error) {
 	if err == nil {
 		return
 	}
@@ -186,7 +186,7 @@ func (n *Node) suspect(ctx context.Context, err error) {
 		return
 	}
 
-	if n.damageNote() == nil {
-		n.setNote(&damage.Note{Reason: err.Error()})
+	if n.suspectedDamage() == nil {
+		n.setDamageMarker(&damage.Note{Reason: err.Error()})
 	}
 }

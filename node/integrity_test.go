@@ -62,8 +62,8 @@ func TestDamageIsCritical(t *testing.T) {
 	}
 }
 
-// TestSuspectLogThatPassesIsSound: it is never called damaged, and the note that stops deletions goes.
-func TestSuspectLogThatPassesIsSound(t *testing.T) {
+// TestPassedCheckDismissesSuspectedDamage: it is never called damaged, and the note that stops deletions goes.
+func TestPassedCheckDismissesSuspectedDamage(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		o := node.Options{Dir: t.TempDir(), NoBroker: true, Synchronous: "NORMAL"}
 		n, err := node.Open(t.Context(), o)

@@ -15,9 +15,9 @@ import (
 	"outlog/store"
 )
 
-// TestFailuresAreHeardOfWithoutALogger: a handler that fails is reported in the program's
+// TestFailuresGoToTheDefaultLogger: a handler that fails is reported in the program's
 // own log, and normal operation logs nothing.
-func TestFailuresAreHeardOfWithoutALogger(t *testing.T) {
+func TestFailuresGoToTheDefaultLogger(t *testing.T) {
 	var lines testkit.Lines
 	was := slog.Default()
 	slog.SetDefault(slog.New(slog.NewTextHandler(&lines, &slog.HandlerOptions{Level: slog.LevelDebug})))

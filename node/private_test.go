@@ -16,10 +16,10 @@ import (
 	"outlog/node"
 )
 
-// TestWhatLeavesWaitsForTheDisk holds the disk up at NORMAL, where Update does not wait for
+// TestEventsAreSyncedBeforeTheyLeave holds the disk up at NORMAL, where Update does not wait for
 // it: neither an external effect nor a stream with readers may reveal an event before it is
 // synced. Effects in the database may come earlier.
-func TestWhatLeavesWaitsForTheDisk(t *testing.T) {
+func TestEventsAreSyncedBeforeTheyLeave(t *testing.T) {
 	for name, nats := range map[string]broker.NATS{"private stream": {}, "stream with readers": {Listen: "127.0.0.1:0", Token: readerToken}} {
 		t.Run(name, func(t *testing.T) {
 			var held atomic.Bool

@@ -38,21 +38,21 @@ func (n *Node) Reconcile(ctx context.Context) (relay.Plan, error) {
 	}
 
 	n.mu.Lock()
-	running := n.cancel != nil
+	isRunning := n.cancelRun != nil
 	n.mu.Unlock()
-	if !running {
+	if !isRunning {
 		return n.relay.Settle(ctx)
 	}
 
-	p, err := n.Plan(ctx)
+	plan, err := n.Plan(ctx)
 	if err != nil {
 		n.relay.Recheck() // The running relay tries the repair anyway.
-		return p, err
+		return plan, err
 	}
-	if p.Refused {
-		return p, &relay.ForeignStreamError{Plan: p}
+	if plan.Refused {
+		return plan, &relay.ForeignStreamError{Plan: plan}
 	}
 
 	n.relay.Recheck()
-	return p, nil
+	return plan, nil
 }

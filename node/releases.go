@@ -28,11 +28,11 @@ var otherSQLites = sync.OnceValue(func() []string {
 })
 
 // reportMismatches is the health.Reporter for all warnings in this file.
-func (n *Node) reportRelease(ctx context.Context, r *health.Report) error {
-	if others := otherSQLites(); len(others) > 0 {
-		r.Add(health.SettingOdd.Of(health.DatabaseStage,
+func (n *Node) reportMismatches(ctx context.Context, report *health.Report) error {
+	if libraries := otherSQLites(); len(libraries) > 0 {
+		report.Add(health.SettingOdd.Of(health.DatabaseStage,
 			fmt.Sprintf("the program contains a second SQLite library, %s; "+
-				"if that opens this file as well, the file will be damaged", strings.Join(others, ", ")),
+				"if that opens this file as well, the file will be damaged", strings.Join(libraries, ", ")),
 			"open the file only through Store().OpenSQL() or the driver modernc.org/sqlite; see docs/go/appending.md"))
 	}
 
@@ -40,44 +40,44 @@ func (n *Node) reportRelease(ctx context.Context, r *health.Report) error {
 	if err != nil {
 		return err
 	}
-	members := n.members()
-	r.Add(unroutedReasons(unrouted, members)...)
+	consumers := n.listConsumers()
+	report.Add(unroutedReasons(unrouted, consumers)...)
 
-	for _, m := range members {
-		stars, err := n.starReasons(ctx, m)
+	for _, c := range consumers {
+		wildcards, err := n.wildcardReasons(ctx, c)
 		if err != nil {
 			return err
 		}
-		r.Add(stars...)
+		report.Add(wildcards...)
 	}
 
-	renames, err := n.renameReasons(ctx, members)
+	renames, err := n.renameReasons(ctx, consumers)
 	if err != nil {
 		return err
 	}
-	r.Add(renames...)
+	report.Add(renames...)
 	return nil
 }
 
 // unroutedReasons returns a warning for each consumer that has set aside or missed events because
 // it had no route for their type.
-func unroutedReasons(all []consumerstate.Unrouted, members []*member) (list []Reason) {
+func unroutedReasons(groups []consumerstate.Unrouted, consumers []*managedConsumer) (reasons []Reason) {
 	byConsumer := map[string][]consumerstate.Unrouted{}
-	for _, group := range all {
+	for _, group := range groups {
 		byConsumer[group.Consumer] = append(byConsumer[group.Consumer], group)
 	}
 
 	for _, name := range slices.Sorted(maps.Keys(byConsumer)) {
-		isTarget := slices.ContainsFunc(members, func(m *member) bool {
-			return m.Name() == name && m.about.IsTarget
+		isTarget := slices.ContainsFunc(consumers, func(c *managedConsumer) bool {
+			return c.Name() == name && c.info.IsTarget
 		})
 		if isTarget {
-			list = append(list, keptDelayedReason(name, byConsumer[name]))
+			reasons = append(reasons, unroutedTargetReason(name, byConsumer[name]))
 		} else {
-			list = append(list, unroutedReason(name, byConsumer[name]))
+			reasons = append(reasons, unroutedReason(name, byConsumer[name]))
 		}
 	}
-	return list
+	return reasons
 }
 
 // unroutedReason returns one warning for all of a consumer's unrouted event types. They must be
@@ -109,7 +109,7 @@ func unroutedReason(name string, groups []consumerstate.Unrouted) Reason {
 }
 
 // unroutedTargetReason is unroutedReason for a target, which sets aside only delayed events.
-func keptDelayedReason(name string, groups []consumerstate.Unrouted) Reason {
+func unroutedTargetReason(name string, groups []consumerstate.Unrouted) Reason {
 	var events, advice []string
 	for _, group := range groups {
 		count := human.Count(group.Events, "delayed event", "delayed events")
@@ -123,89 +123,89 @@ func keptDelayedReason(name string, groups []consumerstate.Unrouted) Reason {
 
 // wildcardReasons warns about Apply and Do routes whose event type contains a *, which is not a
 // wildcard there. It skips a route if a recent event has exactly that type.
-func (n *Node) starReasons(ctx context.Context, m *member) (list []Reason, err error) {
-	for _, eventType := range m.about.Starred {
+func (n *Node) wildcardReasons(ctx context.Context, c *managedConsumer) (reasons []Reason, err error) {
+	for _, eventType := range c.info.Starred {
 		row := private.Reader(n.db).QueryRowContext(ctx, `
 			SELECT 1
 			FROM (SELECT type FROM outbox ORDER BY position DESC LIMIT 10000)
 			WHERE type = ?`, eventType)
-		occurs, err := store.Found(row, new(int))
+		hasSuchEvent, err := store.Found(row, new(int))
 		if err != nil {
 			return nil, err
 		}
 
-		if !occurs {
-			list = append(list, health.SettingOdd.Of(health.Component(m.Name()),
+		if !hasSuchEvent {
+			reasons = append(reasons, health.SettingOdd.Of(health.Component(c.Name()),
 				fmt.Sprintf("the route for %q matches no event, because Apply and Do take a * literally", eventType),
 				"add a route for each type, or use consumer.DoAny, which has wildcards"))
 		}
 	}
-	return list, nil
+	return reasons, nil
 }
 
 // renameReasons warns about consumers that seem to have been renamed without the option Formerly.
 // The sign is a stored consumer that the program no longer has, while one of the given consumers
 // first ran after it.
-func (n *Node) renameReasons(ctx context.Context, members []*member) (list []Reason, err error) {
-	lives, err := consumerstate.Lives(ctx, private.Reader(n.db))
+func (n *Node) renameReasons(ctx context.Context, consumers []*managedConsumer) (reasons []Reason, err error) {
+	storedConsumers, err := consumerstate.Lives(ctx, private.Reader(n.db))
 	if err != nil {
 		return nil, err
 	}
-	began := map[string]int64{}
-	for _, l := range lives {
-		began[l.Name] = l.First
+	firstRun := map[string]int64{}
+	for _, stored := range storedConsumers {
+		firstRun[stored.Name] = stored.First
 	}
 
 	n.mu.Lock()
 	defer n.mu.Unlock()
 
-	for _, old := range lives {
-		if n.handled[old.Name] {
+	for _, stored := range storedConsumers {
+		if n.usedNames[stored.Name] {
 			continue
 		}
 
 		var successors []string
-		for _, m := range members {
-			later := m.about.IsNew || began[m.Name()] >= old.Last
-			if later && !m.about.IsTarget { // `outlog run` reports its removed targets itself.
-				successors = append(successors, m.Name())
+		for _, c := range consumers {
+			startedLater := c.info.IsNew || firstRun[c.Name()] >= stored.Last
+			if startedLater && !c.info.IsTarget { // `outlog run` reports its removed targets itself.
+				successors = append(successors, c.Name())
 			}
 		}
 		if len(successors) > 0 {
-			list = append(list, renameReason(old.Name, successors))
+			reasons = append(reasons, renameReason(stored.Name, successors))
 		}
 	}
-	return list, nil
+	return reasons, nil
 }
 
-func renameReason(old string, successors []string) Reason {
+func renameReason(oldName string, successors []string) Reason {
 	text := fmt.Sprintf("%s is stored but not in this program, which has the new consumer %s; "+
 		"without the option Formerly, a renamed consumer repeats or misses events",
-		human.Printable(old), human.Printable(strings.Join(successors, " and ")))
+		human.Printable(oldName), human.Printable(strings.Join(successors, " and ")))
 	advice := fmt.Sprintf("if it was renamed, remove the new consumer, and set Formerly: %q, "+
 		"which repeats what the new one has handled; if it is retired, run `outlog targets remove %s`",
-		old, human.Word(old))
-	return health.SettingOdd.Of(health.Component(old), text, advice)
+		oldName, human.Word(oldName))
+	return health.SettingOdd.Of(health.Component(oldName), text, advice)
 }
 
 // logWildcardWarnings logs a consumer's wildcardReasons without waiting for the next health check.
-func (n *Node) warnOfStars(m *member) {
+func (n *Node) logWildcardWarnings(c *managedConsumer) {
 	// The health check reports a database that cannot be read.
-	list, _ := n.starReasons(context.Background(), m)
-	n.warnOf("a route matches no event", list)
+	reasons, _ := n.wildcardReasons(context.Background(), c)
+	n.logWarnings("a route matches no event", reasons)
 }
 
 // logRenameWarnings logs the renameReasons for those consumers that start for the first time.
-func (n *Node) warnOfRenames(members ...*member) {
-	members = slices.DeleteFunc(members, func(m *member) bool { return !m.about.IsNew })
+func (n *Node) logRenameWarnings(consumers ...*managedConsumer) {
+	consumers = slices.DeleteFunc(consumers, func(c *managedConsumer) bool { return !c.info.IsNew })
 
 	// The health check reports a database that cannot be read.
-	list, _ := n.renameReasons(context.Background(), members)
-	n.warnOf("a new consumer starts while a stored one is missing", list)
+	reasons, _ := n.renameReasons(context.Background(), consumers)
+	n.logWarnings("a new consumer starts while a stored one is missing", reasons)
 }
 
-func (n *Node) warnOf(message string, list []Reason) {
-	for _, r := range inDir(list, n.adviceDir()) {
+func (n *Node) logWarnings(message string, reasons []Reason) {
+	for _, r := range withDirFlag(reasons, n.adviceDir()) {
 		n.opts.logger("node").Warn(message, "detail", r.String(), "advice", r.Advice)
 	}
 }

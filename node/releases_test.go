@@ -351,8 +351,8 @@ func TestProbeOfAnotherAggregateType(t *testing.T) {
 	})
 }
 
-// TestStarInARoute is reported, unless events have such a type.
-func TestStarInARoute(t *testing.T) {
+// TestLiteralWildcardInARouteIsReported is reported, unless events have such a type.
+func TestLiteralWildcardInARouteIsReported(t *testing.T) {
 	d := deploy(t, recorder("mail", "Order*"))
 	require.Equal(t, 1, d.log.With("DoAny"))
 	require.Contains(t, d.health(), `"Order*" matches no event`)

@@ -15,10 +15,10 @@ import (
 	"outlog/store"
 )
 
-// TestHaltWithStuckHandler: the relay has joined the transaction that a handler does not
+// TestStopStagesWithStuckHandler: the relay has joined the transaction that a handler does not
 // return from. It is abandoned after the drain time, and named; without such a handler each
 // part is waited for as long as it takes.
-func TestHaltWithStuckHandler(t *testing.T) {
+func TestStopStagesWithStuckHandler(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		n := &Node{opts: Options{DrainTimeout: time.Second, Logger: slog.New(slog.DiscardHandler)}}
 		stageOf := func(d time.Duration) *stage {
@@ -26,23 +26,23 @@ func TestHaltWithStuckHandler(t *testing.T) {
 			s.run(func(context.Context) { time.Sleep(d) })
 			return s
 		}
-		var failed failures
+		var failed stageErrors
 		began := time.Now()
-		n.halt(&failed, stageOf(time.Minute))
+		n.stopStages(&failed, stageOf(time.Minute))
 		require.NoError(t, failed.join())
 		require.Equal(t, time.Minute, time.Since(began))
 
 		failed.add(fmt.Errorf("consumer a: %w", consumer.ErrStuck))
 		began = time.Now()
-		n.halt(&failed, stageOf(time.Hour), stageOf(0))
+		n.stopStages(&failed, stageOf(time.Hour), stageOf(0))
 		require.Equal(t, time.Second, time.Since(began))
 		require.ErrorContains(t, failed.join(), "relay: "+consumer.ErrStuck.Error())
 		time.Sleep(time.Hour) // the one that was abandoned
 	})
 }
 
-// TestNoteDoesNotWaitForItsGroup: the health loop must go on to report the callback that hangs.
-func TestNoteDoesNotWaitForItsGroup(t *testing.T) {
+// TestSavingHealthDoesNotWaitForItsGroupCommit: the health loop must go on to report the callback that hangs.
+func TestSavingHealthDoesNotWaitForItsGroupCommit(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		n, err := Open(t.Context(), Options{Dir: t.TempDir(), Logger: slog.New(slog.DiscardHandler)})
 		require.NoError(t, err)

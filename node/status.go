@@ -40,8 +40,8 @@ func (n *Node) Status() Status {
 	if n.relay != nil {
 		s.Relay = n.relay.Status()
 	}
-	if n.up != nil {
-		s.Upstream = n.up.Status()
+	if n.upstreamRelay != nil {
+		s.Upstream = n.upstreamRelay.Status()
 	}
 	if n.mirror != nil {
 		s.Mirror = n.mirror.Status()

@@ -16,11 +16,11 @@ import (
 // maxUpstreamBackoff limits the delay between attempts while headquarters does not respond. Each
 // attempt costs traffic on a mobile link. With jitter, this limit gives one attempt a minute on
 // average, which is as many requests as an idle site sends.
-const upstreamBackoff = 2 * time.Minute
+const maxUpstreamBackoff = 2 * time.Minute
 
 // healthReportPolls is the number of the relay's Poll intervals between two checks of whether a
 // site's health has changed.
-const reportPolls = 3
+const healthReportPolls = 3
 
 // openUpstream creates the relay to headquarters, if the node is a site.
 func (n *Node) openUpstream(ctx context.Context) (err error) {
@@ -35,40 +35,40 @@ func (n *Node) openUpstream(ctx context.Context) (err error) {
 	if err := n.connectUpstream(n.opts); err != nil {
 		return err
 	}
-	n.AddReasons(n.reportUpstream)
+	n.AddReasons(n.upstreamReasons)
 
-	n.up, err = relay.New(n.db, n.log, n.upstream, n.opts.upstreamRelay())
+	n.upstreamRelay, err = relay.New(n.db, n.log, n.upstream, n.opts.upstreamRelayOptions())
 	return err
 }
 
 // connectUpstream makes all further requests to headquarters use the address and login in opts.
-func (n *Node) connectUpstream(o Options) error {
-	line, err := o.upstreamLine()
+func (n *Node) connectUpstream(opts Options) error {
+	conn, err := opts.newUpstreamConn()
 	if err != nil {
 		return err
 	}
 
-	n.upstream.Use(line, fleet.PeerOf(o.Site, o.Upstream.URL))
+	n.upstream.Use(conn, fleet.PeerOf(opts.Site, opts.Upstream.URL))
 	return nil
 }
 
 // upstreamReasons reports the connection problems that the relay cannot see: credentials that
 // expire, two headquarters that both respond, and a site that has never connected.
-func (n *Node) reportUpstream(ctx context.Context) []Reason {
-	list := fleet.Expiry(n.upstream.Line(), time.Now())
+func (n *Node) upstreamReasons(ctx context.Context) []Reason {
+	reasons := fleet.Expiry(n.upstream.Line(), time.Now())
 	if names := n.upstream.Rivals(); names != nil {
-		list = append(list, fleet.Rivalry(n.opts.Site, names))
+		reasons = append(reasons, fleet.Rivalry(n.opts.Site, names))
 	}
 	if !n.upstream.Connected(ctx) {
-		cause := cmp.Or(n.up.Status().LastError, "the first request has no response so far")
-		list = append(list, fleet.NotConnected(cause))
+		cause := cmp.Or(n.upstreamRelay.Status().LastError, "the first request has no response so far")
+		reasons = append(reasons, fleet.NotConnected(cause))
 	}
-	return list
+	return reasons
 }
 
 // siteToken holds the token with which a site logs in. It starts as Options.Join.
 type siteToken struct {
-	url string // It is the caller's Options.Upstream.URL. If set, it replaces the token's URL.
+	urlOverride string // It is the caller's Options.Upstream.URL. If set, it replaces the token's URL.
 
 	mu   sync.Mutex
 	text string
@@ -91,7 +91,7 @@ func (n *Node) RenewToken(token string, read func() (string, error)) error {
 
 // reloadToken reads the token again, and uses it if it has changed. It ignores errors, because the
 // token's file may be half written, and health already reports that the old token is rejected.
-func (n *Node) readToken() {
+func (n *Node) reloadToken() {
 	n.token.mu.Lock()
 	defer n.token.mu.Unlock()
 	if n.token.read == nil {
@@ -105,52 +105,52 @@ func (n *Node) readToken() {
 
 // useToken reconnects with token, unless it is already in use. The caller holds n.token.mu.
 func (n *Node) useToken(token string) error {
-	o := n.opts
-	if o.Join == "" || token == n.token.text {
+	opts := n.opts
+	if opts.Join == "" || token == n.token.text {
 		return nil
 	}
 
-	errInvalid := fmt.Errorf("%w: Join: not a complete token for %s", ErrInvalidOption, o.Site)
+	errInvalid := fmt.Errorf("%w: Join: not a complete token for %s", ErrInvalidOption, opts.Site)
 	parsed, err := fleet.ParseToken(token)
 	if err != nil {
 		return errInvalid
 	}
-	if parsed.Site != o.Site {
+	if parsed.Site != opts.Site {
 		return errInvalid
 	}
 
-	o.Join = token
-	o.Upstream.URL = n.token.url
-	if err := n.connectUpstream(o.withJoin()); err != nil {
+	opts.Join = token
+	opts.Upstream.URL = n.token.urlOverride
+	if err := n.connectUpstream(opts.withTokenDefaults()); err != nil {
 		return err
 	}
 
 	n.token.text = token
-	o.logger("upstream").Info("the site uses a new token")
-	n.up.Recheck()
+	opts.logger("upstream").Info("the site uses a new token")
+	n.upstreamRelay.Recheck()
 	return nil
 }
 
 // runUpstream sends the log and the node's health to headquarters until ctx ends.
 func (n *Node) runUpstream(ctx context.Context) error {
 	defer n.upstream.Close()
-	var reporting sync.WaitGroup
-	defer reporting.Wait()
-	running, stop := context.WithCancel(ctx)
+	var reporter sync.WaitGroup
+	defer reporter.Wait()
+	reporterCtx, stop := context.WithCancel(ctx)
 	defer stop()
 
 	n.upstream.Notice(ctx, n.Health(ctx))
-	reporting.Go(func() { n.reportHealthUpstream(running) })
-	return n.up.Run(ctx)
+	reporter.Go(func() { n.reportHealthUpstream(reporterCtx) })
+	return n.upstreamRelay.Run(ctx)
 }
 
 // reportHealthUpstream makes the relay send a request whenever the node's health changes, so that
 // headquarters learns of it promptly. It also reloads a token that headquarters has rejected.
 func (n *Node) reportHealthUpstream(ctx context.Context) {
-	interval := reportPolls * cmp.Or(n.opts.Relay.Poll, time.Second)
+	interval := healthReportPolls * cmp.Or(n.opts.Relay.Poll, time.Second)
 	for retry.Pause(ctx, interval) {
 		if n.upstream.Line().TokenRejected() {
-			n.readToken()
+			n.reloadToken()
 		}
 
 		reasons := n.Health(ctx)
@@ -158,83 +158,83 @@ func (n *Node) reportHealthUpstream(ctx context.Context) {
 			return
 		}
 		if hasChanged := n.upstream.Notice(ctx, reasons); hasChanged {
-			n.up.Recheck()
+			n.upstreamRelay.Recheck()
 		}
 	}
 }
 
-// withJoin fills in Site and Upstream.URL from the token in Join, where they are empty.
-func (o Options) withJoin() Options {
-	if t, err := fleet.ParseToken(o.Join); err == nil {
-		o.Site = cmp.Or(o.Site, t.Site)
-		o.Upstream.URL = cmp.Or(o.Upstream.URL, t.URL)
+// withTokenDefaults fills in Site and Upstream.URL from the token in Join, where they are empty.
+func (o Options) withTokenDefaults() Options {
+	if token, err := fleet.ParseToken(o.Join); err == nil {
+		o.Site = cmp.Or(o.Site, token.Site)
+		o.Upstream.URL = cmp.Or(o.Upstream.URL, token.URL)
 	}
 	return o
 }
 
 // newUpstreamConn returns a site's connection to headquarters. Its reply subjects begin with
 // "_INBOX_" and the site's name, so the site's credentials need to allow only that prefix.
-func (o Options) upstreamLine() (*broker.Line, error) {
-	u := o.Upstream
-	u.Name = o.Site
-	line, err := broker.NewLine(u, "outlog site "+o.Site, o.logger("upstream"))
+func (o Options) newUpstreamConn() (*broker.Line, error) {
+	settings := o.Upstream
+	settings.Name = o.Site
+	conn, err := broker.NewLine(settings, "outlog site "+o.Site, o.logger("upstream"))
 	if err != nil {
 		return nil, err
 	}
 
 	// Without a token, the site logs in with the credentials in Options.Upstream.
-	if t, err := fleet.ParseToken(o.Join); err == nil {
-		line.LogIn(t.Secret, t.Pin)
+	if token, err := fleet.ParseToken(o.Join); err == nil {
+		conn.LogIn(token.Secret, token.Pin)
 	}
-	return line, nil
+	return conn, nil
 }
 
-func (o Options) upstreamRelay() relay.Options {
-	r := o.Relay
-	r.Stream = "headquarters"
-	r.Upstream = true
-	r.BackoffMax = cmp.Or(r.BackoffMax, upstreamBackoff)
-	r.MaxAge = 0
-	r.External = false
-	r.Private = false
-	r.DrainTimeout = o.DrainTimeout
-	r.TracerProvider = o.TracerProvider
-	r.Logger = o.logger("upstream")
-	r.Failpoint = nil
-	return r
+func (o Options) upstreamRelayOptions() relay.Options {
+	opts := o.Relay
+	opts.Stream = "headquarters"
+	opts.Upstream = true
+	opts.BackoffMax = cmp.Or(opts.BackoffMax, maxUpstreamBackoff)
+	opts.MaxAge = 0
+	opts.External = false
+	opts.Private = false
+	opts.DrainTimeout = o.DrainTimeout
+	opts.TracerProvider = o.TracerProvider
+	opts.Logger = o.logger("upstream")
+	opts.Failpoint = nil
+	return opts
 }
 
 // checkUpstream checks the options that make the node a site.
 func (e *OptionsError) checkUpstream(o Options) {
 	if o.Join != "" {
-		t, err := fleet.ParseToken(o.Join)
+		token, err := fleet.ParseToken(o.Join)
 		if err != nil {
-			e.refuse(true, "Join", "", err.Error())
+			e.refuseIf(true, "Join", "", err.Error())
 			return
 		}
-		e.refuse(o.Site != t.Site,
-			"Site", o.Site, fmt.Sprintf("must be empty with Join, whose token is for %s", t.Site))
-		e.refuse(o.Upstream.Creds != "" || o.Upstream.Token != "",
+		e.refuseIf(o.Site != token.Site,
+			"Site", o.Site, fmt.Sprintf("must be empty with Join, whose token is for %s", token.Site))
+		e.refuseIf(o.Upstream.Creds != "" || o.Upstream.Token != "",
 			"Upstream", "", "must have neither Creds nor Token with Join, which is the login")
-		e.refuse(fleet.CheckURL(o.Upstream.URL) != nil,
+		e.refuseIf(fleet.CheckURL(o.Upstream.URL) != nil,
 			"Upstream.URL", "", "must be empty with Join, or the hub's new address, such as wss://hq.example:8443")
 	}
 
 	if o.Site == "" {
-		e.refuse(o.Upstream.URL != "",
+		e.refuseIf(o.Upstream.URL != "",
 			"Site", "", "must be given with Upstream.URL: headquarters identifies sites by name")
 		return
 	}
 
-	e.refuse(!fleet.SiteForm.MatchString(o.Site),
+	e.refuseIf(!fleet.SiteForm.MatchString(o.Site),
 		"Site", o.Site, "must be 1 to 64 letters, digits, '-' and '_'")
-	e.refuse(o.mirrors(),
+	e.refuseIf(o.isMirror(),
 		"Site", o.Site, "must be empty in a mirror, which has no events of its own")
-	e.refuse(o.Upstream.URL == "",
+	e.refuseIf(o.Upstream.URL == "",
 		"Upstream.URL", "", "must be given with Site: it is where headquarters is reached")
 
 	if o.Upstream.URL != "" && fleet.SiteForm.MatchString(o.Site) {
-		_, err := o.upstreamLine()
-		e.part("Upstream", err)
+		_, err := o.newUpstreamConn()
+		e.addComponentError("Upstream", err)
 	}
 }

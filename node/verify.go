@@ -60,29 +60,29 @@ type StreamResult struct {
 }
 
 // maxFaultsPerKind limits the faults of one kind in StreamResult.Faults.
-const maxFaults = 5
+const maxFaultsPerKind = 5
 
 // addFault counts a fault, and lists it unless its kind has reached maxFaultsPerKind.
-func (r *StreamResult) add(f StreamFault, format string, args ...any) {
-	f.Detail = fmt.Sprintf(format, args...)
+func (r *StreamResult) addFault(fault StreamFault, format string, args ...any) {
+	fault.Detail = fmt.Sprintf(format, args...)
 	if r.Found == nil {
 		r.Found = map[FaultKind]uint64{}
 	}
-	r.Found[f.Kind] += f.LastSeq - f.FirstSeq + 1
+	r.Found[fault.Kind] += fault.LastSeq - fault.FirstSeq + 1
 
-	described := 0
-	for _, o := range r.Faults {
-		if o.Kind == f.Kind {
-			described++
+	sameKindCount := 0
+	for _, other := range r.Faults {
+		if other.Kind == fault.Kind {
+			sameKindCount++
 		}
 	}
-	if described < maxFaults {
-		r.Faults = append(r.Faults, f)
+	if sameKindCount < maxFaultsPerKind {
+		r.Faults = append(r.Faults, fault)
 	}
 }
 
 // summarize sorts the faults, and sets OK and Detail. matched is the number of correct messages.
-func (r *StreamResult) conclude(agree uint64, tail relay.Tail) {
+func (r *StreamResult) summarize(matched uint64, tail relay.Tail) {
 	slices.SortStableFunc(r.Faults, func(a, b StreamFault) int { return cmp.Compare(a.FirstSeq, b.FirstSeq) })
 	r.OK = len(r.Faults) == 0
 
@@ -91,7 +91,7 @@ func (r *StreamResult) conclude(agree uint64, tail relay.Tail) {
 		return
 	}
 	if r.OK {
-		r.Detail = fmt.Sprintf("%d events at their sequences, from %d to %d", agree, tail.FirstSeq, tail.LastSeq)
+		r.Detail = fmt.Sprintf("%d events at their sequences, from %d to %d", matched, tail.FirstSeq, tail.LastSeq)
 		return
 	}
 
@@ -119,7 +119,7 @@ func (n *Node) VerifyStream(ctx context.Context) (StreamResult, error) {
 	const maxAttempts = 3
 	for attempt := 1; ; attempt++ {
 		repairsBefore := n.relay.Status().Reconciled
-		result, err := n.verifyStream(ctx)
+		result, err := n.verifyStreamOnce(ctx)
 		wasRepaired := n.relay.Status().Reconciled != repairsBefore
 		if !wasRepaired || attempt == maxAttempts {
 			return result, err
@@ -127,207 +127,207 @@ func (n *Node) VerifyStream(ctx context.Context) (StreamResult, error) {
 	}
 }
 
-func (n *Node) verifyStream(ctx context.Context) (r StreamResult, err error) {
-	r.Name = streamCheck
+func (n *Node) verifyStreamOnce(ctx context.Context) (result StreamResult, err error) {
+	result.Name = streamCheck
 
 	// Read the relay's cursor before the stream's tail. The stream then must have every event up to
 	// that cursor, even while the relay keeps publishing.
-	expected, err := readPublished(ctx, private.Reader(n.db).DB)
+	expected, err := readExpectedEvents(ctx, private.Reader(n.db).DB)
 	if err != nil {
-		return r, err
+		return result, err
 	}
 	tail, err := n.broker.Tail(ctx)
 	if err != nil {
-		return r, err
+		return result, err
 	}
 
 	takeover, err := consumerstate.ReadTakeover(ctx, n.db)
 	if err != nil {
-		return r, err
+		return result, err
 	}
 	tail.FirstSeq = max(tail.FirstSeq, takeover.AfterSeq+1) // Earlier messages need not match the log.
-	expected.from(tail.FirstSeq)
+	expected.dropBefore(tail.FirstSeq)
 
-	a := &audit{
-		node:     n,
-		result:   &r,
-		tail:     tail,
-		expected: expected,
-		seq:      max(tail.FirstSeq, 1) - 1,
+	verifier := &streamVerifier{
+		node:       n,
+		result:     &result,
+		tail:       tail,
+		expected:   expected,
+		checkedSeq: max(tail.FirstSeq, 1) - 1,
 	}
-	err = a.run(ctx)
-	r.conclude(a.agree, tail)
-	return r, err
+	err = verifier.run(ctx)
+	result.summarize(verifier.matched, tail)
+	return result, err
 }
 
 // streamVerifier holds the state of one comparison of the stream with the log.
-type audit struct {
-	node     *Node
-	result   *StreamResult
-	tail     relay.Tail // It was read before the scan.
-	expected *published
-	seq      uint64 // All sequences up to this one are checked.
-	highest  int64  // It is the highest position among the matched messages.
-	agree    uint64 // It counts the messages that are at the right sequence.
+type streamVerifier struct {
+	node        *Node
+	result      *StreamResult
+	tail        relay.Tail // It was read before the scan.
+	expected    *expectedEvents
+	checkedSeq  uint64 // All sequences up to this one are checked.
+	maxPosition int64  // It is the highest position among the matched messages.
+	matched     uint64 // It counts the messages that are at the right sequence.
 }
 
-func (a *audit) run(ctx context.Context) error {
-	if a.tail.Exists {
-		if err := a.scanMessages(ctx); err != nil {
+func (v *streamVerifier) run(ctx context.Context) error {
+	if v.tail.Exists {
+		if err := v.scanMessages(ctx); err != nil {
 			return err
 		}
 	}
-	return a.end(ctx)
+	return v.checkTail(ctx)
 }
 
 // scanMessages checks each message up to the tail, and the gaps between them.
-func (a *audit) scanMessages(ctx context.Context) error {
-	err := a.node.broker.Scan(ctx, func(seq uint64, m relay.Message) error {
-		if seq < a.tail.FirstSeq || seq > a.tail.LastSeq {
+func (v *streamVerifier) scanMessages(ctx context.Context) error {
+	err := v.node.broker.Scan(ctx, func(seq uint64, msg relay.Message) error {
+		if seq < v.tail.FirstSeq || seq > v.tail.LastSeq {
 			return nil
 		}
-		if err := a.passTo(ctx, seq); err != nil {
+		if err := v.checkGapBefore(ctx, seq); err != nil {
 			return err
 		}
-		a.seq = seq
-		return a.message(ctx, seq, &m)
+		v.checkedSeq = seq
+		return v.checkMessage(ctx, seq, &msg)
 	})
 	if err != nil {
 		return err
 	}
-	return a.passTo(ctx, a.tail.LastSeq+1)
+	return v.checkGapBefore(ctx, v.tail.LastSeq+1)
 }
 
 // checkGapBefore reports a FaultHole if sequences are missing between the last message and seq.
-func (a *audit) passTo(ctx context.Context, seq uint64) error {
-	first, last, err := a.expected.skipTo(ctx, seq)
+func (v *streamVerifier) checkGapBefore(ctx context.Context, seq uint64) error {
+	firstPosition, lastPosition, err := v.expected.skipTo(ctx, seq)
 	if err != nil {
 		return err
 	}
 
-	if hasGap := seq > a.seq+1; !hasGap {
+	if hasGap := seq > v.checkedSeq+1; !hasGap {
 		return nil
 	}
 
 	// The missing messages may have expired since the scan began.
-	now, err := a.node.broker.Tail(ctx)
+	currentTail, err := v.node.broker.Tail(ctx)
 	if err != nil {
 		return err
 	}
-	if seq <= now.FirstSeq {
+	if seq <= currentTail.FirstSeq {
 		return nil
 	}
 
-	h := StreamFault{
+	fault := StreamFault{
 		Kind:          FaultHole,
-		FirstSeq:      a.seq + 1,
+		FirstSeq:      v.checkedSeq + 1,
 		LastSeq:       seq - 1,
-		FirstPosition: first,
-		LastPosition:  last,
+		FirstPosition: firstPosition,
+		LastPosition:  lastPosition,
 	}
-	a.result.add(h, "sequences %d to %d are missing on the stream%s",
-		h.FirstSeq, h.LastSeq, h.events())
+	v.result.addFault(fault, "sequences %d to %d are missing on the stream%s",
+		fault.FirstSeq, fault.LastSeq, fault.positionsSuffix())
 	return nil
 }
 
 // checkTail reports a FaultTail if the stream ends before the relay's stored cursor.
-func (a *audit) end(ctx context.Context) error {
-	if a.tail.LastSeq >= a.expected.through {
+func (v *streamVerifier) checkTail(ctx context.Context) error {
+	if v.tail.LastSeq >= v.expected.cursorSeq {
 		return nil
 	}
 
-	f := StreamFault{Kind: FaultTail, FirstSeq: a.tail.LastSeq + 1, LastSeq: a.expected.through}
-	_, _, err := a.expected.skipTo(ctx, f.FirstSeq)
+	fault := StreamFault{Kind: FaultTail, FirstSeq: v.tail.LastSeq + 1, LastSeq: v.expected.cursorSeq}
+	_, _, err := v.expected.skipTo(ctx, fault.FirstSeq)
 	if err != nil {
 		return err
 	}
-	if next := a.expected.page; len(next) > 0 {
-		f.FirstSeq = next[0].seq // The stream may have begun far above 1, if it was ever recreated.
+	if next := v.expected.page; len(next) > 0 {
+		fault.FirstSeq = next[0].seq // The stream may have begun far above 1, if it was ever recreated.
 	}
-	f.FirstPosition, f.LastPosition, err = a.expected.skipTo(ctx, a.expected.through+1)
+	fault.FirstPosition, fault.LastPosition, err = v.expected.skipTo(ctx, v.expected.cursorSeq+1)
 	if err != nil {
 		return err
 	}
 
-	what := "there is no stream"
-	if a.tail.Exists {
-		what = fmt.Sprintf("the stream ends at sequence %d", a.tail.LastSeq)
+	problem := "there is no stream"
+	if v.tail.Exists {
+		problem = fmt.Sprintf("the stream ends at sequence %d", v.tail.LastSeq)
 	}
-	a.result.add(f, "%s, and the log has published more%s", what, f.events())
+	v.result.addFault(fault, "%s, and the log has published more%s", problem, fault.positionsSuffix())
 	return nil
 }
 
 // positionsSuffix describes the affected events for the end of Detail. It returns "" if they are
 // not known.
-func (f *StreamFault) events() string {
+func (f *StreamFault) positionsSuffix() string {
 	if f.FirstPosition == 0 {
 		return ""
 	}
 	return fmt.Sprintf(": the events at positions %d to %d", f.FirstPosition, f.LastPosition)
 }
 
-// message compares a message with the event that should be at its sequence.
-func (a *audit) message(ctx context.Context, seq uint64, m *relay.Message) error {
-	want, published, err := a.expected.at(ctx, seq)
+// checkMessage compares a message with the event that should be at its sequence.
+func (v *streamVerifier) checkMessage(ctx context.Context, seq uint64, msg *relay.Message) error {
+	want, isSeqRecorded, err := v.expected.advanceTo(ctx, seq)
 	if err != nil {
 		return err
 	}
 
-	e := &m.Record
-	isExpectedEvent := published && want.eventID == e.EventID && want.position == e.Position
+	event := &msg.Record
+	isExpectedEvent := isSeqRecorded && want.eventID == event.EventID && want.position == event.Position
 	switch {
-	case m.LogID != a.node.log.ID():
-		f := StreamFault{Kind: FaultStray, FirstSeq: seq, LastSeq: seq, EventID: e.EventID}
-		a.result.add(f, "sequence %d holds a message that no relay of this log wrote", seq)
+	case msg.LogID != v.node.log.ID():
+		fault := StreamFault{Kind: FaultStray, FirstSeq: seq, LastSeq: seq, EventID: event.EventID}
+		v.result.addFault(fault, "sequence %d holds a message that no relay of this log wrote", seq)
 		return nil
 	case isExpectedEvent:
-		a.recordMatch(e.Position)
+		v.recordMatch(event.Position)
 		return nil
-	case e.Position <= a.expected.pruned:
+	case event.Position <= v.expected.prunedThrough:
 		return nil // The log no longer knows the sequence of a pruned event.
 	}
 
-	known, late, pruned, err := a.node.findInLog(ctx, seq, e.Position, e.EventID)
+	isInLog, wasParked, prunedThrough, err := v.node.findInLog(ctx, seq, event.Position, event.EventID)
 	if err != nil {
 		return err
 	}
-	if e.Position <= pruned { // The event was pruned during the comparison.
-		a.expected.pruned = pruned
+	if event.Position <= prunedThrough { // The event was pruned during the comparison.
+		v.expected.prunedThrough = prunedThrough
 		return nil
 	}
 
-	f := StreamFault{
+	fault := StreamFault{
 		Kind:          FaultOrder,
 		FirstSeq:      seq,
 		LastSeq:       seq,
-		FirstPosition: e.Position,
-		LastPosition:  e.Position,
-		EventID:       e.EventID,
+		FirstPosition: event.Position,
+		LastPosition:  event.Position,
+		EventID:       event.EventID,
 	}
 	switch {
-	case !known:
-		f.Kind = FaultGhost
-		a.result.add(f, "sequence %d holds event %q at position %d, which the log does not have: "+
-			"the log has lost it, or another writer published it", seq, e.EventID, e.Position)
-	case published:
-		a.result.add(f, "sequence %d holds the event at position %d, "+
-			"but the log published the one at position %d there", seq, e.Position, want.position)
-	case seq <= a.expected.through:
-		a.result.add(f, "sequence %d holds the event at position %d, but the log published nothing there",
-			seq, e.Position)
-	case e.Position <= a.highest && !late:
+	case !isInLog:
+		fault.Kind = FaultGhost
+		v.result.addFault(fault, "sequence %d holds event %q at position %d, which the log does not have: "+
+			"the log has lost it, or another writer published it", seq, event.EventID, event.Position)
+	case isSeqRecorded:
+		v.result.addFault(fault, "sequence %d holds the event at position %d, "+
+			"but the log published the one at position %d there", seq, event.Position, want.position)
+	case seq <= v.expected.cursorSeq:
+		v.result.addFault(fault, "sequence %d holds the event at position %d, but the log published nothing there",
+			seq, event.Position)
+	case event.Position <= v.maxPosition && !wasParked:
 		// No sequences are recorded beyond the stored cursor, so only the order can be checked.
-		a.result.add(f, "sequence %d holds the event at position %d, after the one at position %d",
-			seq, e.Position, a.highest)
+		v.result.addFault(fault, "sequence %d holds the event at position %d, after the one at position %d",
+			seq, event.Position, v.maxPosition)
 	default:
-		a.recordMatch(e.Position)
+		v.recordMatch(event.Position)
 	}
 	return nil
 }
 
-func (a *audit) recordMatch(position int64) {
-	a.agree++
-	a.highest = max(a.highest, position)
+func (v *streamVerifier) recordMatch(position int64) {
+	v.matched++
+	v.maxPosition = max(v.maxPosition, position)
 }
 
 // findInLog reports whether the log has the event at this position. wasParked is true if the relay
@@ -335,13 +335,13 @@ func (a *audit) recordMatch(position int64) {
 // ones on the stream. prunedThrough is the last position that was pruned.
 func (n *Node) findInLog(
 	ctx context.Context, seq uint64, position int64, eventID string,
-) (known, late bool, pruned int64, err error) {
+) (isInLog, wasParked bool, prunedThrough int64, err error) {
 	err = private.Reader(n.db).QueryRowContext(ctx, `
 		SELECT
 			EXISTS (SELECT 1 FROM outbox WHERE position = ?1 AND event_id = ?2),
 			EXISTS (SELECT 1 FROM `+parked.OfRelay+` WHERE event_id = ?2)
 				OR EXISTS (SELECT 1 FROM outlog_publications WHERE first_position = ?1 AND first_stream_seq = ?3),
 			(SELECT pruned_through FROM outlog_meta)`,
-		position, eventID, int64(seq)).Scan(&known, &late, &pruned)
-	return known, late, pruned, err
+		position, eventID, int64(seq)).Scan(&isInLog, &wasParked, &prunedThrough)
+	return isInLog, wasParked, prunedThrough, err
 }

@@ -37,7 +37,7 @@ func TestVerifyStreamBesidePruning(t *testing.T) {
 	}))
 	require.NoError(t, n.Drain(testkit.Limited(t)))
 
-	expected, err := readPublished(ctx, n.db.Reader())
+	expected, err := readExpectedEvents(ctx, n.db.Reader())
 	require.NoError(t, err)
 	tail, err := n.broker.Tail(ctx)
 	require.NoError(t, err)
@@ -48,9 +48,9 @@ func TestVerifyStreamBesidePruning(t *testing.T) {
 	require.EqualValues(t, 3, pruned.Events, "%+v", pruned)
 
 	var r StreamResult
-	a := &audit{node: n, result: &r, tail: tail, expected: expected}
+	a := &streamVerifier{node: n, result: &r, tail: tail, expected: expected}
 	require.NoError(t, a.run(ctx))
-	require.NoError(t, a.end(ctx))
-	r.conclude(a.agree, tail)
+	require.NoError(t, a.checkTail(ctx))
+	r.summarize(a.matched, tail)
 	require.True(t, r.OK, r.Detail)
 }

@@ -148,10 +148,10 @@ func TestVerifyStreamBeforeTheFirstStart(t *testing.T) {
 	require.Equal(t, "nothing is published, and there is no stream", r.Detail)
 }
 
-// TestNewsAfterALongBacklog: a consumer that fetches nothing while 20,000 events are
+// TestNextEventArrivesPromptlyAfterALongBacklog: a consumer that fetches nothing while 20,000 events are
 // published does not get a delivery for each of them later, but gets the next event
 // at once.
-func TestNewsAfterALongBacklog(t *testing.T) {
+func TestNextEventArrivesPromptlyAfterALongBacklog(t *testing.T) {
 	testkit.OnlyWhole(t)
 	t.Parallel()
 	const backlog = 20_000

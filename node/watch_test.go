@@ -20,9 +20,9 @@ import (
 	"outlog/store"
 )
 
-// TestPeopleAndDeathsLeaveATrace: an operator's actions beside a running node are in its log
+// TestOperatorActionsAndCrashesAreRecorded: an operator's actions beside a running node are in its log
 // and in the history, and so are starts without a stop.
-func TestPeopleAndDeathsLeaveATrace(t *testing.T) {
+func TestOperatorActionsAndCrashesAreRecorded(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var lines testkit.Lines
 		n, stop := start(t, node.Options{NoBroker: true, Logger: slog.New(slog.NewTextHandler(&lines, nil))}, recorder("a", "Placed"))

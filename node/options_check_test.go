@@ -77,9 +77,9 @@ func TestOptionsWithoutEffectAreNamed(t *testing.T) {
 	require.Equal(t, 1, log.With("option=Relay.DrainTimeout"))
 }
 
-// TestOptionsErrorIsTheBrokers: errors.Is finds the error of the part that refused, and no
+// TestOptionsErrorWrapsTheBrokersError: errors.Is finds the error of the part that refused, and no
 // secret is in the text.
-func TestOptionsErrorIsTheBrokers(t *testing.T) {
+func TestOptionsErrorWrapsTheBrokersError(t *testing.T) {
 	err := node.Options{Dir: "d", NATS: broker.NATS{Listen: "0.0.0.0:4222", Token: "hush-hush-hush-hush"}}.Check()
 	require.ErrorIs(t, err, broker.ErrInsecure)
 	require.NotContains(t, err.Error(), "hush")

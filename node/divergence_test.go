@@ -81,9 +81,9 @@ func eventuallyEmpty(t *testing.T, n *node.Node) {
 	}, testkit.Limit, 10*time.Millisecond)
 }
 
-// TestStreamAndLogApart makes stream and log diverge in every way other than damage:
+// TestStreamAndLogDiverge makes stream and log diverge in every way other than damage:
 // crashes, restored copies, people.
-func TestStreamAndLogApart(t *testing.T) {
+func TestStreamAndLogDiverge(t *testing.T) {
 	for _, tc := range testkit.Sample([]struct {
 		name   string
 		repair bool

@@ -31,8 +31,8 @@ func (r Refusal) String() string {
 // lists all invalid options, so that one start shows every mistake. It matches
 // ErrInvalidOption.
 type OptionsError struct {
-	Refused []Refusal
-	parts   []error
+	Refused       []Refusal
+	componentErrs []error
 }
 
 func (e *OptionsError) Error() string {
@@ -45,7 +45,7 @@ func (e *OptionsError) Error() string {
 
 // Unwrap returns ErrInvalidOption, and the errors with which the broker or the relay
 // refused their options.
-func (e *OptionsError) Unwrap() []error { return append([]error{ErrInvalidOption}, e.parts...) }
+func (e *OptionsError) Unwrap() []error { return append([]error{ErrInvalidOption}, e.componentErrs...) }
 
 // Check validates the options without opening anything. It returns an *OptionsError that
 // lists all options that Open would refuse, or nil if all are valid.
@@ -55,21 +55,21 @@ func (o Options) Check() error {
 }
 
 // validate checks options whose defaults have been applied, except for that of StreamMaxAge.
-func (o Options) check() error {
+func (o Options) validate() error {
 	e := &OptionsError{}
-	e.refuse((o.Dir == "") == (o.DB == ""), "Dir", "", "exactly one of Dir and DB must be given")
-	e.refuse(o.Synchronous != "FULL" && o.Synchronous != "NORMAL",
+	e.refuseIf((o.Dir == "") == (o.DB == ""), "Dir", "", "exactly one of Dir and DB must be given")
+	e.refuseIf(o.Synchronous != "FULL" && o.Synchronous != "NORMAL",
 		"Synchronous", o.Synchronous,
 		"must be FULL or NORMAL: with a lower setting, a crash may damage the database")
-	e.refuse(o.DrainTimeout < time.Millisecond || o.DrainTimeout > 10*time.Minute,
+	e.refuseIf(o.DrainTimeout < time.Millisecond || o.DrainTimeout > 10*time.Minute,
 		"DrainTimeout", o.DrainTimeout, "must be 1ms to 10m")
 
 	e.checkRetention(o)
 	e.checkDisk(o)
-	e.refuse(o.NoBroker && (o.NATS.URL != "" || o.NATS.Listen != ""),
+	e.refuseIf(o.NoBroker && (o.NATS.URL != "" || o.NATS.Listen != ""),
 		"NoBroker", true, "must be off with NATS.URL or NATS.Listen: both need a broker")
 	e.checkMirror(o)
-	e.checkParts(o)
+	e.checkBrokerAndRelay(o)
 	e.checkUpstream(o)
 	e.checkHeadquarters(o)
 
@@ -80,85 +80,85 @@ func (o Options) check() error {
 }
 
 // refuseIf records an invalid option if isInvalid is true. Pass "" for a value that may be secret.
-func (e *OptionsError) refuse(wrong bool, field string, value any, reason string) {
-	if wrong {
+func (e *OptionsError) refuseIf(isInvalid bool, field string, value any, reason string) {
+	if isInvalid {
 		e.Refused = append(e.Refused, Refusal{Field: field, Value: fmt.Sprint(value), Reason: reason})
 	}
 }
 
 func (e *OptionsError) checkRetention(o Options) {
-	e.refuse(o.Retention != 0 && o.Retention < time.Minute,
+	e.refuseIf(o.Retention != 0 && o.Retention < time.Minute,
 		"Retention", o.Retention, "must be at least 1m, or 0 to keep events forever")
-	e.refuse(o.Retention >= time.Minute && o.Retention < o.StreamMaxAge,
+	e.refuseIf(o.Retention >= time.Minute && o.Retention < o.StreamMaxAge,
 		"Retention", o.Retention, fmt.Sprintf(
 			"must be at least StreamMaxAge, %v: otherwise a stream that is rebuilt from the log loses events",
 			o.StreamMaxAge))
-	e.refuse(o.RetentionBytes != 0 && o.RetentionBytes < 1<<20,
+	e.refuseIf(o.RetentionBytes != 0 && o.RetentionBytes < 1<<20,
 		"RetentionBytes", o.RetentionBytes, "must be at least 1 MiB, or 0 for no limit")
 
-	e.refuse(o.Forget != 0 && o.Forget < time.Minute,
+	e.refuseIf(o.Forget != 0 && o.Forget < time.Minute,
 		"Forget", o.Forget, "must be at least 1m, or 0 for never")
-	e.refuse(o.Forget != 0 && o.mirrors(),
+	e.refuseIf(o.Forget != 0 && o.isMirror(),
 		"Forget", o.Forget, "must be 0 in a mirror, which needs the versions to recognise repeated events")
 
-	e.refuse(o.InboxWindow != -1 && o.InboxWindow < 1000,
+	e.refuseIf(o.InboxWindow != -1 && o.InboxWindow < 1000,
 		"InboxWindow", o.InboxWindow, "must be at least 1000, or -1 to keep all rows")
-	e.refuse(o.HistoryAge != -1 && o.HistoryAge < time.Hour,
+	e.refuseIf(o.HistoryAge != -1 && o.HistoryAge < time.Hour,
 		"HistoryAge", o.HistoryAge, "must be at least 1h, or -1 to keep the history forever")
 
 	format := retention.Format(o.ArchiveFormat)
-	e.refuse(format != retention.NDJSON && format != retention.Parquet,
+	e.refuseIf(format != retention.NDJSON && format != retention.Parquet,
 		"ArchiveFormat", o.ArchiveFormat, "must be ndjson or parquet")
 }
 
 func (e *OptionsError) checkDisk(o Options) {
-	const least = 64 << 20
+	const minDiskBudget = 64 << 20
 	if o.MaxDisk == 0 {
 		return
 	}
 
-	e.refuse(o.MaxDisk < least, "MaxDisk", o.MaxDisk, "must be at least 64 MiB, or 0 for no limit")
-	if o.MaxDisk < least {
+	e.refuseIf(o.MaxDisk < minDiskBudget, "MaxDisk", o.MaxDisk, "must be at least 64 MiB, or 0 for no limit")
+	if o.MaxDisk < minDiskBudget {
 		return // The remaining checks need a valid MaxDisk.
 	}
 
-	e.refuse(o.StreamMaxBytes > o.MaxDisk/2, "StreamMaxBytes", o.StreamMaxBytes,
+	e.refuseIf(o.StreamMaxBytes > o.MaxDisk/2, "StreamMaxBytes", o.StreamMaxBytes,
 		fmt.Sprintf("must be at most half of MaxDisk, %d: the stream would leave no room for the log", o.MaxDisk))
-	e.refuse(o.RetentionBytes > o.MaxDisk, "RetentionBytes", o.RetentionBytes,
+	e.refuseIf(o.RetentionBytes > o.MaxDisk, "RetentionBytes", o.RetentionBytes,
 		fmt.Sprintf("must be at most MaxDisk, %d: nothing would be pruned before appends are refused", o.MaxDisk))
 }
 
 // overriddenRelayFields are the fields of Options.Relay that the node sets itself.
-var nodesOwn = []string{
+var overriddenRelayFields = []string{
 	"Stream", "MaxAge", "External", "Upstream", "Private",
 	"DrainTimeout", "TracerProvider", "Logger", "Failpoint",
 }
 
 // relayOptions returns the options of the stream's relay. It logs a warning for each field that the
 // caller has set and the node overrides.
-func (o Options) relay(stream string) relay.Options {
-	for _, field := range nodesOwn {
+func (o Options) relayOptions(stream string) relay.Options {
+	for _, field := range overriddenRelayFields {
 		if !reflect.ValueOf(o.Relay).FieldByName(field).IsZero() {
 			o.logger("node").Warn("an option has no effect: the node sets it itself", "option", "Relay."+field)
 		}
 	}
 
-	r := o.Relay
-	r.Stream = stream
-	r.MaxAge = o.StreamMaxAge
-	r.External = o.NATS.URL != ""
-	r.Upstream = false
-	r.Private = o.Synchronous == "NORMAL" && o.NATS.URL == "" && o.NATS.Listen == ""
-	r.DrainTimeout = o.DrainTimeout
-	r.TracerProvider = o.TracerProvider
-	r.Logger = o.logger("relay")
-	r.Failpoint = o.Failpoint
-	return r
+	opts := o.Relay
+	opts.Stream = stream
+	opts.MaxAge = o.StreamMaxAge
+	opts.External = o.NATS.URL != ""
+	opts.Upstream = false
+	opts.Private = o.Synchronous == "NORMAL" && o.NATS.URL == "" && o.NATS.Listen == ""
+	opts.DrainTimeout = o.DrainTimeout
+	opts.TracerProvider = o.TracerProvider
+	opts.Logger = o.logger("relay")
+	opts.Failpoint = o.Failpoint
+	return opts
 }
 
 // checkBrokerAndRelay lets the broker and the relay validate their own options. Their constructors
 // do no I/O, so it can call them with placeholders.
-func (e *OptionsError) checkParts(o Options) {
+func (e *OptionsError) checkBrokerAndRelay(o Options) {
 	if o.NoBroker {
 		return
 	}
@@ -170,16 +170,16 @@ func (e *OptionsError) checkParts(o Options) {
 		MaxAge:   o.StreamMaxAge,
 		MaxBytes: o.StreamMaxBytes,
 	})
-	e.part("NATS or stream", err)
+	e.addComponentError("NATS or stream", err)
 
 	_, err = relay.New(nil, nil, nil, o.Relay)
-	e.part("Relay", err)
+	e.addComponentError("Relay", err)
 }
 
 // addComponentError records the error, if any, with which a component has refused its options.
-func (e *OptionsError) part(field string, err error) {
+func (e *OptionsError) addComponentError(field string, err error) {
 	if err != nil {
 		e.Refused = append(e.Refused, Refusal{Field: field, Reason: err.Error()})
-		e.parts = append(e.parts, err)
+		e.componentErrs = append(e.componentErrs, err)
 	}
 }

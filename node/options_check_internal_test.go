@@ -15,7 +15,7 @@ import (
 func TestOverriddenRelayOptionsReachNoRelay(t *testing.T) {
 	o := Options{Logger: slog.New(slog.DiscardHandler),
 		Relay: relay.Options{WindowRows: 7, Upstream: true, Private: true, External: true, MaxAge: time.Hour}}
-	main, up := o.relay("stream"), o.upstreamRelay()
+	main, up := o.relayOptions("stream"), o.upstreamRelayOptions()
 	require.False(t, main.Upstream)
 	for _, r := range []relay.Options{main, up} {
 		require.Equal(t, 7, r.WindowRows)
