@@ -8,8 +8,8 @@ import (
 	"outlog/store"
 )
 
-// checks are invariants that hold between transactions, also in the middle of fan-outs;
-// `verify` and the tests run them.
+// checks are invariants that hold after every transaction, even during a fan-out. The demo and the
+// tests run them.
 var checks = []store.Check{
 	{Name: "who follows has every post delivered", Run: noRowsCheck(`
 		SELECT 'follower ' || w.follower_id || ' misses post ' || p.id
@@ -25,7 +25,7 @@ var checks = []store.Check{
 		        WHERE k.consumer = 'feeds' AND k.aggregate_type = 'post' AND k.aggregate_id = CAST(e.post_id AS TEXT)) LIMIT 1`)},
 }
 
-// noRowsCheck returns a check that fails if the query finds a fault.
+// noRowsCheck returns a check that fails if the query returns a row. The row's text is the error.
 func noRowsCheck(query string) func(context.Context, store.Querier) (string, error) {
 	return func(ctx context.Context, q store.Querier) (string, error) {
 		var fault string
@@ -36,8 +36,10 @@ func noRowsCheck(query string) func(context.Context, store.Querier) (string, err
 		if err != nil {
 			return "", err
 		}
+
 		var entries, posts int64
-		err = q.QueryRowContext(ctx, `SELECT (SELECT count(*) FROM feed_entries), (SELECT count(*) FROM posts)`).Scan(&entries, &posts)
+		err = q.QueryRowContext(ctx, `SELECT (SELECT count(*) FROM feed_entries), (SELECT count(*) FROM posts)`).
+			Scan(&entries, &posts)
 		return fmt.Sprintf("%d entries of %d posts", entries, posts), err
 	}
 }

@@ -12,7 +12,8 @@ import (
 	"outlog/store"
 )
 
-// demo is one run of the program.
+// demo holds the settings of the demonstration. It has two authors: "star" with many followers, and
+// "friend" with few.
 type demo struct {
 	followers, few, posts int
 	out                   io.Writer
@@ -28,6 +29,7 @@ func (d demo) run(ctx context.Context) (err error) {
 		return err
 	}
 	defer func() { err = errors.Join(err, os.RemoveAll(dir)) }()
+
 	var cut Entry
 	err = withService(ctx, dir, func(f *Feed) error {
 		if err := d.populate(ctx, f); err != nil {
@@ -39,6 +41,8 @@ func (d demo) run(ctx context.Context) (err error) {
 		if err := d.measure(ctx, f); err != nil {
 			return err
 		}
+
+		// Stop the service as soon as the fan-out of one more post has begun.
 		if cut, err = f.Post(ctx, "star", "This one is cut in the middle."); err != nil {
 			return err
 		}
@@ -47,6 +51,7 @@ func (d demo) run(ctx context.Context) (err error) {
 	if err != nil {
 		return err
 	}
+
 	return withService(ctx, dir, func(f *Feed) error {
 		if err := d.goesOn(ctx, f, cut.PostID); err != nil {
 			return err
@@ -55,8 +60,8 @@ func (d demo) run(ctx context.Context) (err error) {
 	})
 }
 
-// withService opens the service in dir, runs it while fn does, and closes it. Work that is still
-// under way is interrupted.
+// withService starts the service in dir, calls fn, and then stops the service. It does not wait for
+// unfinished fan-outs.
 func withService(ctx context.Context, dir string, fn func(f *Feed) error) error {
 	n, err := node.Open(ctx, node.Options{Dir: dir, Migrations: []store.Migrations{migrations()}})
 	if err != nil {
@@ -66,21 +71,24 @@ func withService(ctx context.Context, dir string, fn func(f *Feed) error) error 
 	if err != nil {
 		return errors.Join(err, n.Close())
 	}
+
 	running, stop := context.WithCancel(ctx)
 	defer stop()
 	ended := make(chan error, 1)
 	go func() { ended <- n.Run(running) }()
+
 	err = fn(f)
 	stop()
 	return errors.Join(err, <-ended, n.Close())
 }
 
-// until polls, because a notification would cost more than the polling does.
+// pollUntil calls isDone every millisecond, until it returns true or an error.
 func until(ctx context.Context, fn func() (bool, error)) error {
 	for {
 		if done, err := fn(); done || err != nil {
 			return err
 		}
+
 		select {
 		case <-ctx.Done():
 			return ctx.Err()
@@ -90,9 +98,13 @@ func until(ctx context.Context, fn func() (bool, error)) error {
 }
 
 func (f *Feed) untilDelivered(ctx context.Context, post int64) error {
-	return until(ctx, func() (bool, error) { at, err := f.deliveredAt(ctx, post); return !at.IsZero(), err })
+	return until(ctx, func() (bool, error) {
+		at, err := f.deliveredAt(ctx, post)
+		return !at.IsZero(), err
+	})
 }
 
+// addFollowers creates the followers of both authors.
 func (d demo) populate(ctx context.Context, f *Feed) error {
 	const perCommit = 1000
 	for from := 0; from < d.followers; from += perCommit {
@@ -114,10 +126,12 @@ func (d demo) populate(ctx context.Context, f *Feed) error {
 			return err
 		}
 	}
+
 	d.say("star has %d followers, friend has %d.", d.followers, d.few)
 	return nil
 }
 
+// showFairness shows that a small fan-out finishes while an earlier, large one is still running.
 func (d demo) smallBesideBig(ctx context.Context, f *Feed) error {
 	big, err := f.Post(ctx, "star", "To all of you.")
 	if err != nil {
@@ -127,6 +141,7 @@ func (d demo) smallBesideBig(ctx context.Context, f *Feed) error {
 	if err != nil {
 		return err
 	}
+
 	if err := f.untilDelivered(ctx, small.PostID); err != nil {
 		return err
 	}
@@ -138,7 +153,9 @@ func (d demo) smallBesideBig(ctx context.Context, f *Feed) error {
 	if err != nil {
 		return err
 	}
-	d.say("friend's post reached all %d after %v, when star's, posted before it, had reached %d.", d.few, at.Sub(small.CreatedAt).Round(time.Millisecond), reached)
+	d.say("friend's post reached all %d after %v, when star's, posted before it, had reached %d.",
+		d.few, at.Sub(small.CreatedAt).Round(time.Millisecond), reached)
+
 	if err := f.untilDelivered(ctx, big.PostID); err != nil {
 		return err
 	}
@@ -149,8 +166,8 @@ func (d demo) smallBesideBig(ctx context.Context, f *Feed) error {
 	return d.each(ctx, f, big.PostID, d.followers)
 }
 
-// each checks that a post is in the given number of feeds, once in each: the key allows no
-// second entry, and a check finds every feed that lacks it.
+// verifyFeeds runs all checks, and verifies that the post is in the expected number of feeds. The
+// primary key already rules out duplicates within a feed.
 func (d demo) each(ctx context.Context, f *Feed, post int64, followers int) error {
 	results, err := f.Store().Verify(ctx)
 	if err != nil {
@@ -161,6 +178,7 @@ func (d demo) each(ctx context.Context, f *Feed, post int64, followers int) erro
 			return fmt.Errorf("%s: %s", r.Name, r.Detail)
 		}
 	}
+
 	n, err := f.count(ctx, post)
 	if err == nil && n != followers {
 		err = fmt.Errorf("post %d is in %d feeds, want %d", post, n, followers)
@@ -168,6 +186,7 @@ func (d demo) each(ctx context.Context, f *Feed, post int64, followers int) erro
 	return err
 }
 
+// measureThroughput prints how fast feed entries are written, and how much space they take.
 func (d demo) measure(ctx context.Context, f *Feed) error {
 	if err := f.Drain(ctx); err != nil {
 		return err
@@ -176,6 +195,7 @@ func (d demo) measure(ctx context.Context, f *Feed) error {
 	if err != nil {
 		return err
 	}
+
 	begin := time.Now()
 	var last Entry
 	for range d.posts {
@@ -186,10 +206,11 @@ func (d demo) measure(ctx context.Context, f *Feed) error {
 	if err := f.untilDelivered(ctx, last.PostID); err != nil {
 		return err
 	}
-	if err := f.Drain(ctx); err != nil { // the pages of the others
+	if err := f.Drain(ctx); err != nil { // The earlier posts may have pages left.
 		return err
 	}
 	took, entries := time.Since(begin), float64(d.posts*d.followers)
+
 	after, err := size(ctx, f)
 	if err != nil {
 		return err
@@ -199,18 +220,20 @@ func (d demo) measure(ctx context.Context, f *Feed) error {
 	return nil
 }
 
-// size returns the size of the database.
+// databaseBytes returns the size of the database without its free pages.
 func size(ctx context.Context, f *Feed) (int64, error) {
 	s, err := f.Store().Space(ctx)
 	return s.PageBytes * (s.Pages - s.Free), err
 }
 
+// showResume shows that an interrupted fan-out finishes after a restart.
 func (d demo) goesOn(ctx context.Context, f *Feed, post int64) error {
 	n, err := f.count(ctx, post)
 	if err != nil {
 		return err
 	}
 	d.say("Stopped while a post of star was on its way, with %d feeds done.", n)
+
 	if err := f.untilDelivered(ctx, post); err != nil {
 		return err
 	}
@@ -221,6 +244,7 @@ func (d demo) goesOn(ctx context.Context, f *Feed, post int64) error {
 	return nil
 }
 
+// showDelete shows that a deleted post disappears from all feeds.
 func (d demo) goes(ctx context.Context, f *Feed, post int64) error {
 	if err := f.Delete(ctx, post); err != nil {
 		return err
@@ -231,10 +255,12 @@ func (d demo) goes(ctx context.Context, f *Feed, post int64) error {
 	if err := d.each(ctx, f, post, 0); err != nil {
 		return err
 	}
+
 	entries, _, err := f.Read(ctx, "user-000000", 0, maxLimit)
 	if err != nil {
 		return err
 	}
-	d.say("Deleted: it is in no feed. The feed of user-000000 has %d posts, the newest is post %d.", len(entries), entries[0].PostID)
+	d.say("Deleted: it is in no feed. The feed of user-000000 has %d posts, the newest is post %d.",
+		len(entries), entries[0].PostID)
 	return nil
 }

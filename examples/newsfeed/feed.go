@@ -16,7 +16,7 @@ import (
 //go:embed migrations/*.sql
 var files embed.FS
 
-// migrations returns the tables.
+// migrations returns the migrations that create the service's tables.
 func migrations() store.Migrations {
 	return store.Migrations{Table: "newsfeed_migrations", FS: files, Dir: "migrations"}
 }
@@ -24,16 +24,16 @@ func migrations() store.Migrations {
 // ErrNotFound is returned for a post that does not exist, or no longer exists.
 var ErrNotFound = errors.New("there is no such post")
 
-// Feed is the service on one node.
+// Feed is the news feed service.
 type Feed struct {
 	*node.Node
-	page int // followers, or entries, per transaction
-	// between is for tests: it runs in the transaction of a page, after it.
+	page int // It is the number of feeds that one transaction changes.
+
+	// afterPage is a hook for tests. It runs in a page's transaction, after the entries are written.
 	between func(ctx context.Context, tx *store.Tx, p page) error
 }
 
-// pageSize is chosen so that a page holds the database, and delays other writers, for about
-// five milliseconds at most.
+// defaultPageSize keeps a page's transaction, which delays other writers, to about 5 ms at most.
 const pageSize = 500
 
 // New returns the service, and adds its consumer to n.
@@ -57,6 +57,7 @@ func (f *Feed) Follow(ctx context.Context, follower, followee string) error {
 	return f.Update(ctx, func(tx *store.Tx) error { return follow(ctx, tx, follower, followee) })
 }
 
+// insertFollow records the newest post id in since_post, so that the follower gets only later posts.
 func follow(ctx context.Context, tx *store.Tx, follower, followee string) error {
 	_, err := tx.ExecContext(ctx, `INSERT INTO follows (followee_id, follower_id, since_post)
 		VALUES (?, ?, coalesce((SELECT seq FROM sqlite_sequence WHERE name = 'posts'), 0)) ON CONFLICT DO NOTHING`, followee, follower)
@@ -78,14 +79,16 @@ func unfollow(ctx context.Context, tx *store.Tx, follower, followee string) erro
 	return nil
 }
 
-// Read returns a page of up to limit entries of a feed, newest first. The page starts
-// below the post with the id before, or at the newest post if before is 0. Pass next as
-// before to get the following page; it is 0 after the last page. New posts never move an
-// entry to another page.
-func (f *Feed) Read(ctx context.Context, user string, before int64, limit int) (entries []Entry, next int64, err error) {
+// Read returns up to limit entries of a user's feed, newest first. It returns posts older than
+// beforeID, or the newest posts if beforeID is 0. next is the beforeID for the following page, or 0
+// after the last page. New posts never move an entry to another page.
+func (f *Feed) Read(
+	ctx context.Context, user string, before int64, limit int,
+) (entries []Entry, next int64, err error) {
 	if before == 0 {
 		before = 1<<63 - 1
 	}
+
 	entries, err = store.All(ctx, f.Store().Reader(), func(rows *sql.Rows, e *Entry) error {
 		var at int64
 		err := rows.Scan(&e.PostID, &e.AuthorID, &e.Body, &at)
@@ -97,6 +100,7 @@ func (f *Feed) Read(ctx context.Context, user string, before int64, limit int) (
 	if err != nil {
 		return nil, 0, fmt.Errorf("read the feed: %w", err)
 	}
+
 	if len(entries) > limit {
 		entries = entries[:limit]
 		next = entries[limit-1].PostID
@@ -114,7 +118,7 @@ func (f *Feed) deliveredAt(ctx context.Context, post int64) (t time.Time, err er
 	return t, err
 }
 
-// count is how many feeds a post is in.
+// countFeeds returns the number of feeds that contain a post.
 func (f *Feed) count(ctx context.Context, post int64) (n int, err error) {
 	err = f.Store().Reader().QueryRowContext(ctx, `SELECT count(*) FROM feed_entries WHERE post_id = ?`, post).Scan(&n)
 	return n, err
@@ -124,10 +128,14 @@ func (f *Feed) count(ctx context.Context, post int64) (n int, err error) {
 const consumerName = "feeds"
 
 func (f *Feed) handle() error {
-	return f.Handle(consumer.Options{Name: consumerName, Start: consumer.Beginning, Routes: []consumer.Route{
-		consumer.Apply(PostPublished, f.deliver),
-		consumer.Apply(FanOutContinued, f.deliver),
-		consumer.Apply(PostDeleted, f.withdraw),
-		consumer.Apply(RemovalContinued, f.withdraw),
-	}})
+	return f.Handle(consumer.Options{
+		Name:  consumerName,
+		Start: consumer.Beginning,
+		Routes: []consumer.Route{
+			consumer.Apply(PostPublished, f.deliver),
+			consumer.Apply(FanOutContinued, f.deliver),
+			consumer.Apply(PostDeleted, f.withdraw),
+			consumer.Apply(RemovalContinued, f.withdraw),
+		},
+	})
 }

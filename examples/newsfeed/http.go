@@ -20,10 +20,10 @@ import (
 
 // Limits of what clients may send.
 const (
-	maxBody    = 10_000   // bytes of a post
-	maxRequest = 64 << 10 // bytes of a request
-	maxName    = 64       // bytes of a user's id
-	maxLimit   = 100      // entries of a page
+	maxBody    = 10_000
+	maxRequest = 64 << 10
+	maxName    = 64
+	maxLimit   = 100
 )
 
 // Routes adds the service to mux:
@@ -56,11 +56,13 @@ func (f *Feed) servePost(w http.ResponseWriter, r *http.Request) {
 		fail(w, err)
 		return
 	}
+
 	e, err := f.Post(r.Context(), in.AuthorID, in.Body)
 	if err != nil {
 		fail(w, err)
 		return
 	}
+
 	w.Header().Set("Location", fmt.Sprintf("/posts/%d", e.PostID))
 	writeJSON(w, http.StatusCreated, e)
 }
@@ -73,6 +75,7 @@ func (f *Feed) serveDelete(w http.ResponseWriter, r *http.Request) {
 	done(w, err)
 }
 
+// followHandler returns the HTTP handler for action, which is Follow or Unfollow.
 func (f *Feed) serveFollow(do func(ctx context.Context, follower, followee string) error) http.HandlerFunc {
 	return func(w http.ResponseWriter, r *http.Request) {
 		follower, followee := r.PathValue("follower"), r.PathValue("followee")
@@ -94,18 +97,20 @@ func (f *Feed) serveFeed(w http.ResponseWriter, r *http.Request) {
 		fail(w, err)
 		return
 	}
+
 	entries, next, err := f.Read(r.Context(), user, before, limit)
 	if err != nil {
 		fail(w, err)
 		return
 	}
+
 	writeJSON(w, http.StatusOK, struct {
 		Entries []Entry `json:"entries"`
 		Next    int64   `json:"next"`
 	}{entries, next})
 }
 
-// pageOf reads the parameters of a feed's page.
+// parsePaging parses the query parameters "before" and "limit", and rejects all others.
 func pageOf(q url.Values) (before int64, limit int, err error) {
 	limit = 20
 	for name, values := range q {
@@ -114,7 +119,7 @@ func pageOf(q url.Values) (before int64, limit int, err error) {
 			return 0, 0, refuse(name, "is not known")
 		case len(values) > 1:
 			return 0, 0, refuse(name, "is there twice")
-		case values[0] == "": // before= is the first page
+		case values[0] == "": // An empty value means the default.
 			continue
 		case name == "before":
 			before, err = checkID(name, values[0])
@@ -138,7 +143,7 @@ func checkID(field, text string) (int64, error) {
 	return id, nil
 }
 
-// checkName accepts only names that never need quoting.
+// checkName accepts only user names that can be a segment of a URL path without escaping.
 func checkName(field, name string) error {
 	plain := strings.IndexFunc(name, func(r rune) bool {
 		allowed := unicode.IsLetter(r) || unicode.IsDigit(r) || strings.ContainsRune("-_.", r)
@@ -157,11 +162,12 @@ func checkText(body string) error {
 	return nil
 }
 
-// decode reads a JSON document and nothing else.
+// decodeJSON decodes the request's body into dest. It rejects unknown fields and trailing data.
 func decode(w http.ResponseWriter, r *http.Request, into any) error {
 	if media, _, err := mime.ParseMediaType(r.Header.Get("Content-Type")); err != nil || media != "application/json" {
 		return &InputError{Status: http.StatusUnsupportedMediaType, Field: "Content-Type", Reason: "must be application/json"}
 	}
+
 	body, err := readBody(w, r, maxRequest, "request")
 	if err != nil {
 		return err
@@ -169,6 +175,7 @@ func decode(w http.ResponseWriter, r *http.Request, into any) error {
 	if !utf8.Valid(body) {
 		return refuse("request", "is not UTF-8")
 	}
+
 	d := json.NewDecoder(strings.NewReader(string(body)))
 	d.DisallowUnknownFields()
 	if err := d.Decode(into); err != nil {
@@ -180,6 +187,7 @@ func decode(w http.ResponseWriter, r *http.Request, into any) error {
 	return nil
 }
 
+// writeResult responds with 204 No Content, or with the problem document for err.
 func done(w http.ResponseWriter, err error) {
 	if err != nil {
 		fail(w, err)

@@ -1,12 +1,11 @@
 // Newsfeed delivers posts to the feeds of their authors' followers.
 //
-//	go run ./examples/newsfeed          proves what it promises, and ends
-//	go run ./examples/newsfeed serve    serves it over HTTP
+//	go run ./examples/newsfeed          runs a demonstration, and exits
+//	go run ./examples/newsfeed serve    serves the feeds over HTTP
 //
-// A post and its event are one transaction. The consumer feeds takes the event and
-// walks through the author's followers, a page per transaction; each page appends
-// the event of the next one in its own transaction, so after a crash the fan-out
-// resumes at that page, and other posts get their turn between two pages.
+// A post and its event are stored in one transaction. The consumer "feeds" then delivers the post
+// to one page of followers per transaction. Each of those transactions also appends the event for
+// the next page. So a fan-out resumes after a crash, and other posts are handled between its pages.
 //
 // Start reading at post.go and fanout.go; README.md describes the path of a post,
 // and what happens when it is interrupted.
@@ -41,6 +40,7 @@ func run(ctx context.Context, args []string, out io.Writer) error {
 		}
 		return serve(ctx, *dir, *listen, out)
 	}
+
 	d := demo{out: out}
 	f := flag.NewFlagSet("newsfeed", flag.ContinueOnError)
 	f.IntVar(&d.followers, "followers", 100_000, "of the author whom many follow")
@@ -49,8 +49,10 @@ func run(ctx context.Context, args []string, out io.Writer) error {
 	if err := f.Parse(args); err != nil {
 		return err
 	}
+
 	if d.few < 1 || d.followers < d.few || d.posts < 1 {
-		return fmt.Errorf("-followers %d -few %d -posts %d: want followers >= few >= 1 and posts >= 1", d.followers, d.few, d.posts)
+		return fmt.Errorf("-followers %d -few %d -posts %d: want followers >= few >= 1 and posts >= 1",
+			d.followers, d.few, d.posts)
 	}
 	return d.run(ctx)
 }

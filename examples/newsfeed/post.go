@@ -21,15 +21,20 @@ const (
 	RemovalContinued = "RemovalContinued"
 )
 
-// page is the payload of all these events: where to resume in the list of followers.
+// pageCursor is the payload of all these events. It says where to resume in the list of followers.
 type page struct {
 	PostID   int64  `json:"post_id"`
 	AuthorID string `json:"author_id"`
-	After    string `json:"after,omitempty"` // the last follower who has it
+	After    string `json:"after,omitempty"` // It is the last follower of the previous page.
 }
 
 func (f *Feed) append(ctx context.Context, tx *store.Tx, eventType string, p page) error {
-	_, err := f.Append(ctx, tx, outbox.Event{AggregateType: "post", AggregateID: strconv.FormatInt(p.PostID, 10), Type: eventType, Data: p})
+	_, err := f.Append(ctx, tx, outbox.Event{
+		AggregateType: "post",
+		AggregateID:   strconv.FormatInt(p.PostID, 10),
+		Type:          eventType,
+		Data:          p,
+	})
 	return err
 }
 
@@ -43,7 +48,8 @@ func (f *Feed) Post(ctx context.Context, author, body string) (e Entry, err erro
 }
 
 func (f *Feed) post(ctx context.Context, tx *store.Tx, author, body string) (Entry, error) {
-	r, err := tx.ExecContext(ctx, `INSERT INTO posts (author_id, body, created_at) VALUES (?, ?, ?)`, author, body, tx.Now().UnixMicro())
+	r, err := tx.ExecContext(ctx, `INSERT INTO posts (author_id, body, created_at) VALUES (?, ?, ?)`,
+		author, body, tx.Now().UnixMicro())
 	if err != nil {
 		return Entry{}, fmt.Errorf("post: %w", err)
 	}
@@ -51,6 +57,7 @@ func (f *Feed) post(ctx context.Context, tx *store.Tx, author, body string) (Ent
 	if err != nil {
 		return Entry{}, err
 	}
+
 	return Entry{PostID: id, AuthorID: author, Body: body, CreatedAt: time.UnixMicro(tx.Now().UnixMicro()).UTC()}, f.append(ctx, tx, PostPublished, page{PostID: id, AuthorID: author})
 }
 

@@ -16,16 +16,23 @@ import (
 	"outlog/store"
 )
 
-// serve answers over HTTP until ctx ends.
+// serve runs the service and its HTTP server until ctx ends.
 func serve(ctx context.Context, dir, listen string, out io.Writer) (err error) {
 	if !isLoopback(listen) {
-		return fmt.Errorf("listen on %q: the example has no accounts or token; use an address such as 127.0.0.1:8081", listen)
+		return fmt.Errorf("listen on %q: the example has no accounts or token; use an address such as 127.0.0.1:8081",
+			listen)
 	}
-	n, err := node.Open(ctx, node.Options{Dir: dir, Migrations: []store.Migrations{migrations()}, Logger: slog.New(slog.NewTextHandler(os.Stderr, nil))})
+
+	n, err := node.Open(ctx, node.Options{
+		Dir:        dir,
+		Migrations: []store.Migrations{migrations()},
+		Logger:     slog.New(slog.NewTextHandler(os.Stderr, nil)),
+	})
 	if err != nil {
 		return err
 	}
 	defer func() { err = errors.Join(err, n.Close()) }()
+
 	f, err := New(n)
 	if err != nil {
 		return err
@@ -38,21 +45,26 @@ func serve(ctx context.Context, dir, listen string, out io.Writer) (err error) {
 
 	server := &http.Server{Handler: f.handler(), ReadTimeout: 30 * time.Second, WriteTimeout: time.Minute}
 	ended := make(chan error, 2)
-	go func() { ended <- n.Run(context.WithoutCancel(ctx)) }() // Close stops it, after the last request
+
+	// The node must outlive the last request, so the deferred Close stops it instead of ctx.
+	go func() { ended <- n.Run(context.WithoutCancel(ctx)) }()
 	go func() { ended <- server.Serve(ln) }()
 	select {
 	case err = <-ended:
 	case <-ctx.Done():
 	}
+
 	stopping, cancel := context.WithTimeout(context.WithoutCancel(ctx), 10*time.Second)
 	defer cancel()
 	return errors.Join(err, server.Shutdown(stopping))
 }
 
-// handler returns the routes, guarded against the pages of other sites that a browser on this machine shows.
+// handler returns the service's routes. It rejects cross-origin writes and unknown host names, so
+// that other websites cannot use the service through a browser on this machine.
 func (f *Feed) handler() http.Handler {
 	mux := http.NewServeMux()
 	f.Routes(mux)
+
 	return http.NewCrossOriginProtection().Handler(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		if !isLoopback(r.Host) {
 			writeProblem(w, http.StatusMisdirectedRequest, "this server does not answer for that host name", "Host")
@@ -65,7 +77,7 @@ func (f *Feed) handler() http.Handler {
 	}))
 }
 
-// unrouted turns a mux's own answers, such as 404 and 405, into problem documents.
+// problemWriter turns a ServeMux's own responses, such as 404 and 405, into problem documents.
 type unrouted struct{ http.ResponseWriter }
 
 func (u unrouted) WriteHeader(status int)    { writeProblem(u.ResponseWriter, status, "", "") }

@@ -20,7 +20,7 @@ type InputError struct {
 
 func (e *InputError) Error() string { return e.Field + " " + e.Reason }
 
-// refuse returns the *InputError that is answered with 400.
+// badRequest returns an *InputError with the status 400.
 func refuse(field, reason string) error {
 	return &InputError{Status: http.StatusBadRequest, Field: field, Reason: reason}
 }
@@ -29,7 +29,11 @@ func refuse(field, reason string) error {
 func readBody(w http.ResponseWriter, r *http.Request, limit int64, field string) ([]byte, error) {
 	body, err := io.ReadAll(http.MaxBytesReader(w, r.Body, limit))
 	if _, tooLarge := errors.AsType[*http.MaxBytesError](err); tooLarge {
-		return nil, &InputError{Status: http.StatusRequestEntityTooLarge, Field: field, Reason: fmt.Sprintf("is over %d bytes", limit)}
+		return nil, &InputError{
+			Status: http.StatusRequestEntityTooLarge,
+			Field:  field,
+			Reason: fmt.Sprintf("is over %d bytes", limit),
+		}
 	}
 	if err != nil {
 		return nil, refuse(field, "could not be read to its end")
@@ -37,7 +41,8 @@ func readBody(w http.ResponseWriter, r *http.Request, limit int64, field string)
 	return body, nil
 }
 
-// writeProblem answers with a problem document (RFC 9457). field is the refused part of the request, or "".
+// writeProblem responds with a problem document (RFC 9457). field names the invalid part of the
+// request, and may be empty.
 func writeProblem(w http.ResponseWriter, status int, detail, field string) {
 	writeDocument(w, status, "application/problem+json", struct {
 		Type   string `json:"type"`
@@ -57,5 +62,5 @@ func writeDocument(w http.ResponseWriter, status int, contentType string, v any)
 	w.Header().Set("X-Content-Type-Options", "nosniff")
 	w.Header().Set("Cache-Control", "no-store")
 	w.WriteHeader(status)
-	_ = json.NewEncoder(w).Encode(v) // it fails only if the client is gone
+	_ = json.NewEncoder(w).Encode(v) // This fails only if the client has disconnected.
 }

@@ -28,12 +28,18 @@ func (s *Service) Cancel(ctx context.Context, key, orderID string) (Receipt, err
 		if err != nil {
 			return Receipt{}, fmt.Errorf("cancel order: %w", err)
 		}
-		return s.append(ctx, tx, outbox.Event{AggregateType: AggregateType, AggregateID: orderID, Version: version,
-			Type: TypeOrderCancelled, Data: cancelled})
+
+		return s.append(ctx, tx, outbox.Event{
+			AggregateType: AggregateType,
+			AggregateID:   orderID,
+			Version:       version,
+			Type:          TypeOrderCancelled,
+			Data:          cancelled,
+		})
 	})
 }
 
-// whyNot says why an order could not be cancelled.
+// explainFailedCancel returns ErrNotFound or ErrCancelled for an order that Cancel did not update.
 func whyNot(ctx context.Context, tx *store.Tx, orderID string) error {
 	var exists bool
 	err := tx.QueryRowContext(ctx, `SELECT EXISTS (SELECT 1 FROM orders WHERE id = ?)`, orderID).Scan(&exists)

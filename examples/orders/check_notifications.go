@@ -7,11 +7,10 @@ import (
 	"outlog/store"
 )
 
-// notificationRules: the first two are exact for events that the log holds. Of
-// a pruned event the id is no longer known: the third rule finds out from the
-// order whether there was one; the fourth, and the total in checkNotifications,
-// leave exactly one notification for each.
+// notificationRules check that each applied event has exactly one notification. The ids of pruned
+// events are no longer known, so their notifications are compared with the orders instead.
 var notificationRules = []rule{
+	// Each applied event in the log has a matching notification.
 	{"event", `
 ` + unapplied(Notifications) + `
 SELECT e.event_id, CASE WHEN n.event_id IS NULL THEN 'is applied but has no notification' ELSE 'has a notification of another kind or order' END
@@ -19,9 +18,13 @@ SELECT e.event_id, CASE WHEN n.event_id IS NULL THEN 'is applied but has no noti
  WHERE c.name = 'notifications' AND e.aggregate_type = 'order' AND e.type IN ('OrderCreated', 'OrderCancelled')
    AND e.event_id NOT IN (SELECT event_id FROM unapplied)
    AND (n.order_id, n.kind) IS NOT (e.aggregate_id, CASE e.type WHEN 'OrderCreated' THEN 'order_created' ELSE 'order_cancelled' END)`},
+
+	// An event that is not applied has no notification.
 	{"event", `
 ` + unapplied(Notifications) + `
 SELECT u.event_id, 'is not applied but has a notification' FROM unapplied u JOIN notifications n ON n.event_id = u.event_id`},
+
+	// Each notification belongs to an order's event, which is in the log or has been pruned.
 	{"notification", `
 SELECT n.event_id, 'has no event' FROM outlog_meta m, notifications n
   LEFT JOIN outbox e ON e.event_id = n.event_id
@@ -31,6 +34,8 @@ SELECT n.event_id, 'has no event' FROM outlog_meta m, notifications n
        WHEN a.version IS NULL THEN 1
        WHEN n.kind = 'order_created' THEN ` + created + ` > m.pruned_through
        ELSE a.version < 2 OR a.last_position > m.pruned_through END`},
+
+	// No pruned event has two notifications. checkNotifications counts whether any is missing.
 	{"order", `
 SELECT n.order_id, 'has several notifications ' || n.kind FROM notifications n LEFT JOIN outbox e ON e.event_id = n.event_id
  WHERE e.event_id IS NULL GROUP BY n.order_id, n.kind HAVING count(*) > 1`},
@@ -44,15 +49,19 @@ func checkNotifications(ctx context.Context, q store.Querier) (string, error) {
 	if !p.ran {
 		return "the consumer has not run here", nil
 	}
+
 	if err := broken(ctx, q, notificationRules); err != nil {
 		return "", err
 	}
+
 	var notifications, events int64
-	err = q.QueryRowContext(ctx, `SELECT (SELECT count(*) FROM notifications), (SELECT coalesce(sum(version), 0) FROM orders)`).
+	err = q.QueryRowContext(ctx,
+		`SELECT (SELECT count(*) FROM notifications), (SELECT coalesce(sum(version), 0) FROM orders)`).
 		Scan(&notifications, &events)
 	if err != nil {
 		return "", err
 	}
+
 	if p.start == 0 && p.counts && notifications != events-p.waiting {
 		return "", fmt.Errorf("%d notifications for %d events, of which %d are not applied", notifications, events, p.waiting)
 	}

@@ -7,10 +7,13 @@ import (
 	"outlog/store"
 )
 
-// orderRules rely on the fact that an order has version 1 and OrderCreated, then
-// version 2 and OrderCancelled. Pruning hides nothing: outlog_aggregates keeps the
-// position of each order's last event, and each event that of its predecessor.
+// orderRules check that the orders match their events. Version 1 of an order is always
+// OrderCreated, and version 2 is OrderCancelled.
+//
+// The rules can tell a pruned event from a lost one. outlog_aggregates keeps the position of each
+// order's last event, and each event keeps the position of its predecessor.
 var orderRules = []rule{
+	// Each order's version and status match its last event, and its total matches its lines.
 	{"order", `
 SELECT * FROM (
 SELECT o.id, CASE
@@ -27,6 +30,8 @@ SELECT o.id, CASE
   FROM outlog_meta m, orders o
   LEFT JOIN outlog_aggregates a ON a.aggregate_type = 'order' AND a.aggregate_id = o.id
   LEFT JOIN outbox e ON e.position = a.last_position) WHERE fault IS NOT NULL`},
+
+	// Each event has an order, the right version, and its predecessor.
 	{"event", `
 SELECT * FROM (
 SELECT e.event_id, CASE
@@ -39,9 +44,13 @@ SELECT e.event_id, CASE
   LEFT JOIN orders o ON o.id = e.aggregate_id
   LEFT JOIN outbox p ON p.position = e.previous_position
  WHERE e.aggregate_type = 'order' AND e.type IN ('OrderCreated', 'OrderCancelled')) WHERE fault IS NOT NULL`},
+
+	// An order still exists after all of its events are pruned.
 	{"order", `
 SELECT a.aggregate_id, 'does not exist, but it had events' FROM outlog_meta m, outlog_aggregates a
  WHERE a.aggregate_type = 'order' AND a.last_position <= m.pruned_through AND NOT EXISTS (SELECT 1 FROM orders WHERE id = a.aggregate_id)`},
+
+	// Order lines have an order.
 	{"order", `
 SELECT l.order_id, 'does not exist, but it has lines' FROM order_lines l
  WHERE l.line_no = 1 AND NOT EXISTS (SELECT 1 FROM orders WHERE id = l.order_id)`},
@@ -51,6 +60,7 @@ func checkOrders(ctx context.Context, q store.Querier) (string, error) {
 	if err := broken(ctx, q, orderRules); err != nil {
 		return "", err
 	}
+
 	var orders, events int64
 	err := q.QueryRowContext(ctx, `SELECT count(*), coalesce(sum(version), 0) FROM orders`).Scan(&orders, &events)
 	return fmt.Sprintf("%d orders with %d events", orders, events), err

@@ -22,11 +22,11 @@ func Checks() []store.Check {
 	}
 }
 
-// rule is a query that returns the name and the fault of each item that violates
-// one invariant.
+// checkRule tests one invariant. For each violation, its query returns the item's id and a
+// description. subject says what kind of item that is.
 type rule struct{ subject, query string }
 
-// broken returns the first violation of the rules as an error.
+// firstViolation runs the rules, and returns the first violation as an error.
 func broken(ctx context.Context, q store.Querier, rules []rule) error {
 	for _, r := range rules {
 		var name, fault string
@@ -41,13 +41,14 @@ func broken(ctx context.Context, q store.Querier, rules []rule) error {
 	return nil
 }
 
-// unapplied is a common table of the order events that a consumer has not
-// applied: those it has parked, those after its cursor without an inbox row,
-// those that a person discarded, and those that it left out. Usually few.
+// withUnapplied returns a WITH clause that defines the table "unapplied". The table lists the order
+// events that the consumer has not applied, because they are unread, parked, discarded or skipped.
 func unapplied(consumer string) string {
 	return strings.ReplaceAll(unappliedSQL, "$consumer", consumer)
 }
 
+// In unappliedSQL, left_out has the ranges of positions that were discarded or skipped.
+// pruned_left_out has the parts of those ranges that are no longer in the log.
 const unappliedSQL = `
 WITH left_out (after_position, through_position, type) AS MATERIALIZED (
 SELECT position - 1, position, '' FROM outlog_attempts WHERE consumer = '$consumer' AND outcome = 'discarded'
@@ -74,17 +75,17 @@ SELECT e.aggregate_id || 1, e.aggregate_id, 'OrderCreated' FROM pruned_left_out 
  WHERE e.aggregate_type = 'order' AND e.type = 'OrderCancelled' AND e.previous_position > l.after_position AND e.previous_position <= l.through_position
    AND l.type IN ('', 'OrderCreated'))`
 
-// created gives, for aggregate a of an order, the position of its OrderCreated;
-// NULL if that is pruned for certain.
+// createdPositionSQL is the position of an order's OrderCreated event, where "a" is the order's row
+// of outlog_aggregates. It is NULL if even the later OrderCancelled has been pruned.
 const created = `CASE a.version WHEN 1 THEN a.last_position
                  ELSE (SELECT previous_position FROM outbox WHERE position = a.last_position) END`
 
-// progress is how far a consumer is.
+// consumerProgress says which of the orders' events a consumer has applied.
 type progress struct {
 	ran     bool
-	start   int64 // the consumer ignores events up to this position
-	waiting int64 // events that it has not applied
-	counts  bool  // waiting is complete: no event was left out and then pruned
+	start   int64 // The consumer ignores events up to this position.
+	waiting int64
+	counts  bool // It is false if an event was left out and then pruned.
 }
 
 func readProgress(ctx context.Context, q store.Querier, consumer string) (p progress, err error) {

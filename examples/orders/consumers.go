@@ -15,23 +15,34 @@ const (
 // Consumers returns the service's two consumers, inventory and notifications.
 func Consumers() []consumer.Options {
 	return []consumer.Options{
-		{Name: Inventory, Start: consumer.Beginning, Clear: clearInventory, Routes: []consumer.Route{
-			consumer.Apply(TypeOrderCreated, reserve),
-			consumer.Apply(TypeOrderCancelled, release),
-		}},
-		{Name: Notifications, Start: consumer.Beginning, Clear: clearNotifications, Routes: []consumer.Route{
-			consumer.Apply(TypeOrderCreated, notifyCreated),
-			consumer.Apply(TypeOrderCancelled, notifyCancelled),
-		}},
+		{
+			Name:  Inventory,
+			Start: consumer.Beginning,
+			Clear: clearInventory,
+			Routes: []consumer.Route{
+				consumer.Apply(TypeOrderCreated, reserve),
+				consumer.Apply(TypeOrderCancelled, release),
+			},
+		},
+		{
+			Name:  Notifications,
+			Start: consumer.Beginning,
+			Clear: clearNotifications,
+			Routes: []consumer.Route{
+				consumer.Apply(TypeOrderCreated, notifyCreated),
+				consumer.Apply(TypeOrderCancelled, notifyCancelled),
+			},
+		},
 	}
 }
 
-// checkOrder refuses an event whose payload is about another order than its
-// aggregate: order is kept per aggregate, so its effects could overtake others. No
-// further attempt can change that.
+// checkOrderID rejects an event whose payload names a different order than its aggregate id. Events
+// are sequenced per aggregate, so such an event could overtake the order's other events. The error
+// is permanent, because a retry cannot fix it.
 func checkOrder[T any](e consumer.Event[T], payloadID string) error {
 	if e.AggregateType != AggregateType || e.AggregateID != payloadID {
-		return consumer.Permanent(fmt.Errorf("event %s of %s %s has order_id %q in its payload", e.ID, e.AggregateType, e.AggregateID, payloadID))
+		return consumer.Permanent(fmt.Errorf("event %s of %s %s has order_id %q in its payload",
+			e.ID, e.AggregateType, e.AggregateID, payloadID))
 	}
 	return nil
 }

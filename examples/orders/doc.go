@@ -3,22 +3,24 @@
 //
 // # Model
 //
-// Placing an order writes it, its lines and the event OrderCreated in one
-// transaction; cancelling it changes the order and appends OrderCancelled, in
-// one transaction. Two consumers do the rest, each event once:
+// Placing an order writes the order, its lines and the event OrderCreated in one transaction.
+// Cancelling updates the order and appends OrderCancelled, also in one transaction. Two
+// consumers then apply each event exactly once:
 //
 //	POST /orders ─► orders, order_lines + OrderCreated ──┬─► inventory:     reservations, inventory.reserved
 //	POST …/cancel ─► orders.status      + OrderCancelled ┴─► notifications: notifications
 //
 //	created (version 1) ──cancel──► cancelled (version 2)
 //
-// # Invariants, each a check that verify runs (checks.go, TestTamper)
+// # Invariants
 //
-//  1. An order has exactly its events, in both directions, and its total is
-//     that of its lines.
-//  2. Each applied event has exactly one notification, and no other has one.
-//  3. Reservations are the lines of the orders whose OrderCreated is applied
-//     and whose OrderCancelled is not; inventory.reserved is their sum.
+// `outlog verify` checks each of these (checks.go, TestTamper).
+//
+//  1. Every order has its events, and every event has its order. An order's total is the sum of
+//     its lines.
+//  2. Each applied event has exactly one notification, and other events have none.
+//  3. An order's lines are reserved if its OrderCreated is applied and its OrderCancelled is not.
+//     inventory.reserved is the sum of the reservations.
 //
 // # Requests
 //

@@ -14,7 +14,7 @@ import (
 const (
 	maxBodyBytes = 1 << 20
 	keyHeader    = "Idempotency-Key"
-	retryAfter   = "1" // seconds
+	retryAfter   = "1"
 )
 
 // Routes adds the service to mux:
@@ -81,6 +81,7 @@ func (s *Service) serveShow(w http.ResponseWriter, r *http.Request) {
 		s.fail(w, r, err)
 		return
 	}
+
 	view, err := s.Show(r.Context(), id)
 	s.answer(w, r, http.StatusOK, view, err)
 }
@@ -93,7 +94,7 @@ func (s *Service) answer(w http.ResponseWriter, r *http.Request, status int, v a
 	writeJSON(w, status, v)
 }
 
-// fail answers with the problem document for err.
+// writeError responds with the status and the problem document for err.
 func (s *Service) fail(w http.ResponseWriter, r *http.Request, err error) {
 	input, isInput := errors.AsType[*InputError](err)
 	switch {
@@ -121,8 +122,8 @@ func (s *Service) fail(w http.ResponseWriter, r *http.Request, err error) {
 	}
 }
 
-// idempotencyKey returns the request's key, "" if it has none. The header is a string in
-// quotes; one without them is the same key.
+// idempotencyKey returns the request's key, or "" if it has none. The header's value may be a
+// quoted string, and the quotes are not part of the key.
 func idempotencyKey(r *http.Request) (string, error) {
 	keys := r.Header.Values(keyHeader)
 	switch {
@@ -131,6 +132,7 @@ func idempotencyKey(r *http.Request) (string, error) {
 	case len(keys) > 1:
 		return "", refuse(keyHeader, "is there twice")
 	}
+
 	key := keys[0]
 	if inner, ok := strings.CutPrefix(key, `"`); ok {
 		if inner, ok = strings.CutSuffix(inner, `"`); !ok {
@@ -138,6 +140,7 @@ func idempotencyKey(r *http.Request) (string, error) {
 		}
 		key = strings.NewReplacer(`\\`, `\`, `\"`, `"`).Replace(inner)
 	}
+
 	if key == "" {
 		return "", refuse(keyHeader, "must not be empty")
 	}

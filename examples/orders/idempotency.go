@@ -16,24 +16,30 @@ import (
 // MaxKeyBytes is how long an idempotency key may be.
 const MaxKeyBytes = 255
 
-// once runs do in a transaction, unless key has been used before: the same request
-// then gets the first receipt, and a different request gets ErrKeyReused. The key
-// is written in do's transaction, and callbacks run one after the other, so only
-// one of several concurrent requests does the work. A request that fails does not
-// use its key up.
-func (s *Service) once(ctx context.Context, key string, request []byte, do func(tx *store.Tx) (Receipt, error)) (r Receipt, err error) {
+// runIdempotent calls write in a transaction, unless key has been used before. A repeated request
+// then gets the first receipt, and a different request gets ErrKeyReused. With an empty key, write
+// always runs.
+//
+// The key is stored in the same transaction, so a failed request does not use it up. Transactions
+// run one at a time, so only one of several concurrent requests does the work.
+func (s *Service) once(
+	ctx context.Context, key string, request []byte, do func(tx *store.Tx) (Receipt, error),
+) (r Receipt, err error) {
 	if err := checkKey(key); err != nil {
 		return Receipt{}, err
 	}
+
 	err = s.n.Update(ctx, func(tx *store.Tx) (err error) {
 		if key == "" {
 			r, err = do(tx)
 			return err
 		}
+
 		var known bool
 		if r, known, err = answered(ctx, tx, key, request); err != nil || known {
 			return err
 		}
+
 		if r, err = do(tx); err != nil {
 			return err
 		}
@@ -47,13 +53,16 @@ func (s *Service) once(ctx context.Context, key string, request []byte, do func(
 	return r, nil
 }
 
-// answered looks up the receipt given for key. Early versions stored a key with the quotes
-// around it.
-func answered(ctx context.Context, tx *store.Tx, key string, request []byte) (r Receipt, known bool, err error) {
+// findReceipt returns the stored receipt for key, or ErrKeyReused if it is for a different request.
+func answered(
+	ctx context.Context, tx *store.Tx, key string, request []byte,
+) (r Receipt, known bool, err error) {
+	// Early releases stored keys with their quotes, so the query also tries the quoted form.
 	var first []byte
 	err = tx.QueryRowContext(ctx, `SELECT request, order_id, event_id, position FROM idempotency_keys
 		WHERE key IN (?1, '"' || replace(replace(?1, '\', '\\'), '"', '\"') || '"') ORDER BY key = ?1 DESC LIMIT 1`, key).
 		Scan(&first, &r.OrderID, &r.EventID, &r.Position)
+
 	switch {
 	case errors.Is(err, sql.ErrNoRows):
 		return Receipt{}, false, nil
@@ -65,14 +74,14 @@ func answered(ctx context.Context, tx *store.Tx, key string, request []byte) (r 
 	return r, true, nil
 }
 
-// request is a digest of what is asked for, not of how it is written: white
-// space and the order of members make no difference.
+// requestHash identifies the request to place this order. It hashes the parsed order, so the white
+// space and the key order of the client's JSON make no difference.
 func (o Order) request() []byte { return digest("place", o) }
 
 func digest(verb string, what any) []byte {
 	b, err := json.Marshal([]any{verb, what})
 	if err != nil {
-		panic(err) // strings and integers
+		panic(err) // The arguments contain only strings and integers, which always encode.
 	}
 	sum := sha256.Sum256(b)
 	return sum[:]

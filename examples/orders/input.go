@@ -9,24 +9,25 @@ import (
 	"unicode/utf8"
 )
 
-// A request's body is read token by token, because encoding/json cannot name
-// the line a wrong field is in, takes the last of two equal members, and takes
-// names in any case.
+// Request bodies are parsed token by token, because json.Unmarshal is too lenient. It accepts
+// duplicate keys, ignores their case, and cannot say which order line has an invalid field.
 
-// member is a member of a JSON object and what to do with its value. All
-// members are required.
+// jsonField is a required key of a JSON object, and the function that reads its value. path is the
+// value's location for error messages, such as "lines[2].qty".
 type member struct {
 	name string
 	read func(path string) error
 }
 
-// parseOrder reads {"customer_id": …, "lines": [{"sku": …, "qty": …, "unit_price_cents": …},
-// …]} and nothing else. Order.check validates the values.
+// parseOrder parses a body of exactly this form. Order.validate checks the values.
+//
+//	{"customer_id": …, "lines": [{"sku": …, "qty": …, "unit_price_cents": …}, …]}
 func parseOrder(body []byte) (o Order, err error) {
 	r, err := newReader(body)
 	if err != nil {
 		return o, err
 	}
+
 	var l Line
 	line := []member{{"sku", r.text(&l.SKU)}, {"qty", r.integer(&l.Qty)}, {"unit_price_cents", r.integer(&l.UnitPriceCents)}}
 	err = r.object("", []member{
@@ -42,11 +43,12 @@ func parseOrder(body []byte) (o Order, err error) {
 	return o, err
 }
 
-// parseEmpty takes no body, or {}.
+// checkEmptyBody returns an error unless body is blank or an empty JSON object.
 func parseEmpty(body []byte) error {
 	if len(bytes.TrimSpace(body)) == 0 {
 		return nil
 	}
+
 	r, err := newReader(body)
 	if err != nil {
 		return err
@@ -68,23 +70,26 @@ func newReader(body []byte) (*reader, error) {
 		}
 		return nil, refuse("body", reason)
 	}
+
 	r := &reader{json.NewDecoder(bytes.NewReader(body))}
 	r.dec.UseNumber()
 	return r, nil
 }
 
-// object reads an object that has exactly the members.
+// readObject reads an object that has each of the fields exactly once, and no others.
 func (r *reader) object(path string, members []member) error {
 	if err := r.delim(path, '{', "an object"); err != nil {
 		return err
 	}
+
 	seen := make([]bool, len(members))
 	for r.dec.More() {
 		t, err := r.dec.Token()
 		if err != nil {
 			return err
 		}
-		name := t.(string) // of a valid document
+
+		name := t.(string) // In valid JSON, a key is always a string.
 		i := indexOf(members, name)
 		switch {
 		case i < 0:
@@ -92,17 +97,20 @@ func (r *reader) object(path string, members []member) error {
 		case seen[i]:
 			return refuse(join(path, name), "is there twice")
 		}
+
 		seen[i] = true
 		if err := members[i].read(join(path, name)); err != nil {
 			return err
 		}
 	}
+
 	for i, m := range members {
 		if !seen[i] {
 			return refuse(join(path, m.name), "is required")
 		}
 	}
-	_, err := r.dec.Token()
+
+	_, err := r.dec.Token() // Skip the closing brace.
 	return err
 }
 
@@ -110,20 +118,24 @@ func (r *reader) array(path string, item func(path string) error) error {
 	if err := r.delim(path, '[', "an array"); err != nil {
 		return err
 	}
+
 	for i := 0; r.dec.More(); i++ {
 		if err := item(path + "[" + strconv.Itoa(i) + "]"); err != nil {
 			return err
 		}
 	}
-	_, err := r.dec.Token()
+
+	_, err := r.dec.Token() // Skip the closing bracket.
 	return err
 }
 
+// expectDelimiter reads the opening brace or bracket of the value at path.
 func (r *reader) delim(path string, want json.Delim, what string) error {
 	t, err := r.dec.Token()
 	if err != nil {
 		return err
 	}
+
 	if t != want {
 		if path == "" {
 			path = "body"
@@ -133,12 +145,14 @@ func (r *reader) delim(path string, want json.Delim, what string) error {
 	return nil
 }
 
+// stringReader returns a jsonField.read function that stores a string in dest.
 func (r *reader) text(into *string) func(path string) error {
 	return func(path string) error {
 		t, err := r.dec.Token()
 		if err != nil {
 			return err
 		}
+
 		s, ok := t.(string)
 		if !ok {
 			return refuse(path, "must be a string")
@@ -148,13 +162,15 @@ func (r *reader) text(into *string) func(path string) error {
 	}
 }
 
+// intReader returns a jsonField.read function that stores an integer in dest.
 func (r *reader) integer(into *int64) func(path string) error {
 	return func(path string) error {
 		t, err := r.dec.Token()
 		if err != nil {
 			return err
 		}
-		n, _ := t.(json.Number)
+
+		n, _ := t.(json.Number) // Any other token gives "", which ParseInt rejects.
 		if *into, err = strconv.ParseInt(string(n), 10, 64); err != nil {
 			return refuse(path, "must be an integer that fits into 64 bits")
 		}
@@ -178,8 +194,7 @@ func join(path, name string) string {
 	return path + "." + name
 }
 
-// shorten truncates a client-supplied name for use in an answer, and makes an empty
-// name visible.
+// displayName truncates a client's key for an error message, and makes an empty key visible.
 func shorten(name string) string {
 	const limit = 64
 	if name == "" {

@@ -9,18 +9,19 @@ import (
 	"outlog/store"
 )
 
-// The consumer inventory. Its statements insert without "OR IGNORE": if an
-// event were ever applied twice, the second time must fail and be seen.
+// This file has the handlers of the consumer "inventory". They avoid INSERT OR IGNORE on purpose,
+// so that an event that was applied twice would fail visibly.
 
-// reserve takes the order's stock, whether or not there is enough. Quantities
-// of one SKU are summed.
+// reserveStock reserves the order's items, even if there are not enough in stock.
 func reserve(ctx context.Context, tx *store.Tx, e consumer.Event[OrderCreated]) error {
 	if err := checkOrder(e, e.Data.OrderID); err != nil {
 		return err
 	}
+
 	if err := insertReservations(ctx, tx, e.AggregateID, e.ID, e.Data.Lines); err != nil {
 		return fmt.Errorf("reserve: %w", err)
 	}
+
 	_, err := tx.ExecContext(ctx, `INSERT INTO inventory (sku, on_hand, reserved)
 		SELECT sku, 0, qty FROM reservations WHERE order_id = ?
 		ON CONFLICT (sku) DO UPDATE SET reserved = reserved + excluded.reserved`, e.AggregateID)
@@ -30,13 +31,15 @@ func reserve(ctx context.Context, tx *store.Tx, e consumer.Event[OrderCreated]) 
 	return nil
 }
 
-// insertReservations writes them with one statement, like insertLines.
+// insertReservations inserts one reservation for each SKU, with the sum of its quantities. Like
+// insertLines, it uses a single statement, and has a fast path for one line.
 func insertReservations(ctx context.Context, tx *store.Tx, orderID, eventID string, lines []Line) error {
 	if len(lines) == 1 {
 		_, err := tx.ExecContext(ctx, `INSERT INTO reservations (order_id, sku, qty, event_id) VALUES (?, ?, ?, ?)`,
 			orderID, lines[0].SKU, lines[0].Qty, eventID)
 		return err
 	}
+
 	b, err := json.Marshal(lines)
 	if err != nil {
 		return err
@@ -46,25 +49,26 @@ func insertReservations(ctx context.Context, tx *store.Tx, orderID, eventID stri
 	return err
 }
 
-// release gives back what reserve took.
+// releaseStock removes the reservations of a cancelled order.
 func release(ctx context.Context, tx *store.Tx, e consumer.Event[OrderCancelled]) error {
 	if err := checkOrder(e, e.Data.OrderID); err != nil {
 		return err
 	}
+
 	_, err := tx.ExecContext(ctx, `UPDATE inventory SET reserved = reserved - r.qty
 		FROM reservations r WHERE r.order_id = ? AND r.sku = inventory.sku`, e.AggregateID)
 	if err != nil {
 		return fmt.Errorf("lower reserved stock: %w", err)
 	}
+
 	if _, err := tx.ExecContext(ctx, `DELETE FROM reservations WHERE order_id = ?`, e.AggregateID); err != nil {
 		return fmt.Errorf("release: %w", err)
 	}
 	return nil
 }
 
-// clearInventory undoes what reserve and release did for events after a position. Rows of
-// inventory stay, with nothing reserved if need be: the consumer does not own the stock on
-// hand.
+// clearInventory undoes the effects of all events after a position, for a reset of the consumer. It
+// deletes no rows of inventory, because they also hold the stock on hand, which no event restores.
 func clearInventory(ctx context.Context, tx *store.Tx, after int64) error {
 	for _, step := range []struct{ what, query string }{
 		{"lower reserved stock", `
@@ -86,14 +90,14 @@ SELECT l.order_id, l.sku, sum(l.qty), released.event_id FROM released JOIN order
 	return nil
 }
 
-// selectReserved adds up what orders created after position ?1 have reserved.
+// reservedSinceSQL sums up, for each SKU, the reservations of orders created after position ?1.
 const selectReserved = `
 SELECT r.sku, sum(r.qty) AS qty FROM outbox e JOIN reservations r ON r.order_id = e.aggregate_id
  WHERE e.position > ?1 AND e.aggregate_type = 'order' AND e.type = 'OrderCreated' GROUP BY r.sku`
 
-// selectReleased continues unapplied with the orders that were reserved up to
-// position ?1 and released after it. A reservation that is there was not released,
-// whatever the log says. The id of a pruned OrderCreated is not known any more.
+// releasedSinceSQL adds the table "released" to the clause of withUnapplied. It lists the orders
+// that were reserved up to position ?1 and released after it. An order that still has reservations
+// does not count. event_id is the id of the order's OrderCreated, or "" if that event is pruned.
 const selectReleased = `,
 released (id, event_id) AS MATERIALIZED (
 SELECT e.aggregate_id, coalesce(c.event_id, '') FROM outlog_consumers i

@@ -8,13 +8,14 @@ import (
 	"outlog/store"
 )
 
-// The consumer notifications. Writing the row is the whole effect; sending it
-// somewhere would be a consumer with an external effect.
+// This file has the handlers of the consumer "notifications". They only insert a row. Sending a
+// real message would require a consumer.Do handler.
 
 func notifyCreated(ctx context.Context, tx *store.Tx, e consumer.Event[OrderCreated]) error {
 	if err := checkOrder(e, e.Data.OrderID); err != nil {
 		return err
 	}
+
 	body := fmt.Sprintf("Dear %s, your order %s over %s was received: %d line(s).",
 		e.Data.CustomerID, e.AggregateID, money(e.Data.TotalCents), len(e.Data.Lines))
 	return notify(ctx, tx, e.ID, e.AggregateID, "order_created", e.Data.CustomerID, body)
@@ -24,12 +25,13 @@ func notifyCancelled(ctx context.Context, tx *store.Tx, e consumer.Event[OrderCa
 	if err := checkOrder(e, e.Data.OrderID); err != nil {
 		return err
 	}
+
 	body := fmt.Sprintf("Dear %s, your order %s was cancelled.", e.Data.CustomerID, e.AggregateID)
 	return notify(ctx, tx, e.ID, e.AggregateID, "order_cancelled", e.Data.CustomerID, body)
 }
 
-// notify writes one notification. A second one for the same event is an error
-// on purpose: it would mean that the event was applied twice.
+// insertNotification stores one notification. It fails on purpose if the event already has one,
+// because that would mean that the event was applied twice.
 func notify(ctx context.Context, tx *store.Tx, eventID, orderID, kind, recipient, body string) error {
 	_, err := tx.ExecContext(ctx, `INSERT INTO notifications (event_id, order_id, kind, recipient, body, sent_at)
 		VALUES (?, ?, ?, ?, ?, ?)`, eventID, orderID, kind, recipient, body, tx.Now().UnixMicro())
@@ -39,7 +41,8 @@ func notify(ctx context.Context, tx *store.Tx, eventID, orderID, kind, recipient
 	return nil
 }
 
-// clearNotifications undoes what was written for events after a position.
+// clearNotifications deletes the notifications of all events after a position, for a reset of the
+// consumer.
 func clearNotifications(ctx context.Context, tx *store.Tx, after int64) error {
 	_, err := tx.ExecContext(ctx, `DELETE FROM notifications WHERE event_id IN (SELECT event_id FROM outbox WHERE position > ?)`, after)
 	return err

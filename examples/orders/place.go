@@ -39,23 +39,30 @@ func (s *Service) Place(ctx context.Context, key string, o Order) (Receipt, erro
 	if err != nil {
 		return Receipt{}, err
 	}
+
 	id := s.n.Store().NewID()
 	created := OrderCreated{OrderID: id, CustomerID: o.CustomerID, Lines: o.Lines, TotalCents: total}
 	payload, err := json.Marshal(created)
 	if err != nil {
 		return Receipt{}, err
 	}
+
 	const headers = "{}"
 	if len(payload)+len(headers) > outbox.MaxEventBytes {
-		return Receipt{}, &InputError{Status: http.StatusRequestEntityTooLarge, Field: "lines",
-			Reason: fmt.Sprintf("make an event of %d bytes, the limit is %d: split the order", len(payload), outbox.MaxEventBytes)}
+		return Receipt{}, &InputError{
+			Status: http.StatusRequestEntityTooLarge,
+			Field:  "lines",
+			Reason: fmt.Sprintf("make an event of %d bytes, the limit is %d: split the order",
+				len(payload), outbox.MaxEventBytes),
+		}
 	}
+
 	return s.once(ctx, key, o.request(), func(tx *store.Tx) (Receipt, error) {
 		return s.insert(ctx, tx, created, payload)
 	})
 }
 
-// insert writes one order.
+// insertOrder writes the order, its lines and its event. payload is the order as JSON.
 func (s *Service) insert(ctx context.Context, tx *store.Tx, o OrderCreated, payload []byte) (Receipt, error) {
 	_, err := tx.ExecContext(ctx, `INSERT INTO orders (id, customer_id, status, version, total_cents, created_at)
 		VALUES (?, ?, 'created', 1, ?, ?)`, o.OrderID, o.CustomerID, o.TotalCents, tx.Now().UnixMicro())
@@ -65,13 +72,18 @@ func (s *Service) insert(ctx context.Context, tx *store.Tx, o OrderCreated, payl
 	if err := insertLines(ctx, tx, o, payload); err != nil {
 		return Receipt{}, fmt.Errorf("insert order lines: %w", err)
 	}
-	return s.append(ctx, tx, outbox.Event{AggregateType: AggregateType, AggregateID: o.OrderID, Version: 1,
-		Type: TypeOrderCreated, Payload: payload})
+
+	return s.append(ctx, tx, outbox.Event{
+		AggregateType: AggregateType,
+		AggregateID:   o.OrderID,
+		Version:       1,
+		Type:          TypeOrderCreated,
+		Payload:       payload,
+	})
 }
 
-// insertLines writes any number of lines with one statement: they come out of
-// the event's payload. A single line goes without the JSON, in a third of the
-// time.
+// insertLines inserts all of an order's lines with one statement, which reads them from the event's
+// JSON payload. A single line is inserted directly, which takes a third of the time.
 func insertLines(ctx context.Context, tx *store.Tx, o OrderCreated, payload []byte) (err error) {
 	if len(o.Lines) == 1 {
 		l := o.Lines[0]
@@ -79,13 +91,14 @@ func insertLines(ctx context.Context, tx *store.Tx, o OrderCreated, payload []by
 			o.OrderID, l.SKU, l.Qty, l.UnitPriceCents)
 		return err
 	}
+
 	_, err = tx.ExecContext(ctx, `INSERT INTO order_lines (order_id, line_no, sku, qty, unit_price_cents)
 		SELECT ?1, key + 1, value ->> 'sku', value ->> 'qty', value ->> 'unit_price_cents' FROM json_each(?2, '$.lines')`,
 		o.OrderID, string(payload))
 	return err
 }
 
-// append puts one event of an order into the log.
+// appendEvent appends an order's event to the log, and returns the receipt for it.
 func (s *Service) append(ctx context.Context, tx *store.Tx, e outbox.Event) (Receipt, error) {
 	a, err := s.n.Append(ctx, tx, e)
 	if err != nil {
@@ -94,7 +107,7 @@ func (s *Service) append(ctx context.Context, tx *store.Tx, e outbox.Event) (Rec
 	return Receipt{OrderID: e.AggregateID, EventID: a[0].ID, Position: a[0].Position}, nil
 }
 
-// check returns the order's total, or what is wrong with it.
+// validate returns the order's total, or an *InputError for its first invalid field.
 func (o Order) check() (total int64, err error) {
 	if err := checkName("customer_id", o.CustomerID); err != nil {
 		return 0, err
@@ -102,11 +115,13 @@ func (o Order) check() (total int64, err error) {
 	if len(o.Lines) == 0 {
 		return 0, refuse("lines", "must have at least one line")
 	}
+
 	for i, l := range o.Lines {
 		field := func(name string) string { return fmt.Sprintf("lines[%d].%s", i, name) }
 		if err := checkName(field("sku"), l.SKU); err != nil {
 			return 0, err
 		}
+
 		switch {
 		case l.Qty < 1:
 			return 0, refuse(field("qty"), "must be at least 1")
@@ -115,7 +130,8 @@ func (o Order) check() (total int64, err error) {
 		case l.UnitPriceCents < 0:
 			return 0, refuse(field("unit_price_cents"), "must not be negative")
 		case l.UnitPriceCents > (math.MaxInt64-total)/l.Qty:
-			return 0, refuse(field("unit_price_cents"), fmt.Sprintf("makes the total exceed %d cents", int64(math.MaxInt64)))
+			return 0, refuse(field("unit_price_cents"),
+				fmt.Sprintf("makes the total exceed %d cents", int64(math.MaxInt64)))
 		}
 		total += l.Qty * l.UnitPriceCents
 	}

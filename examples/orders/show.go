@@ -44,6 +44,7 @@ func (s *Service) Show(ctx context.Context, orderID string) (View, error) {
 		return View{}, fmt.Errorf("show order: %w", err)
 	}
 	defer tx.Rollback()
+
 	v, err := show(ctx, tx, orderID)
 	if err != nil && !errors.Is(err, ErrNotFound) {
 		err = fmt.Errorf("show order: %w", err)
@@ -63,11 +64,13 @@ func show(ctx context.Context, q store.Querier, orderID string) (View, error) {
 		return View{}, err
 	}
 	v.CreatedAt = instant(at)
+
 	v.Lines, err = store.All(ctx, q, func(rows *sql.Rows, l *Line) error { return rows.Scan(&l.SKU, &l.Qty, &l.UnitPriceCents) },
 		`SELECT sku, qty, unit_price_cents FROM order_lines WHERE order_id = ? ORDER BY line_no`, orderID)
 	if err != nil {
 		return View{}, err
 	}
+
 	events, err := outbox.AggregateFrom(ctx, q, aggregate(orderID))
 	if err != nil {
 		return View{}, err

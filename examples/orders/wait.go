@@ -18,7 +18,8 @@ const maxWait = 30 * time.Second
 // ctx ends. The client's next request then sees the effects.
 func (s *Service) Wait(ctx context.Context, orderID string) error {
 	var position int64
-	err := s.n.Store().Reader().QueryRowContext(ctx, `SELECT last_position FROM outlog_aggregates WHERE aggregate_type = ? AND aggregate_id = ?`,
+	err := s.n.Store().Reader().QueryRowContext(ctx,
+		`SELECT last_position FROM outlog_aggregates WHERE aggregate_type = ? AND aggregate_id = ?`,
 		AggregateType, orderID).Scan(&position)
 	if errors.Is(err, sql.ErrNoRows) {
 		return nil
@@ -26,6 +27,7 @@ func (s *Service) Wait(ctx context.Context, orderID string) error {
 	if err != nil {
 		return fmt.Errorf("wait for order: %w", err)
 	}
+
 	for _, name := range []string{Inventory, Notifications} {
 		if err := s.n.WaitApplied(ctx, name, position); err != nil && !errors.Is(err, consumer.ErrParked) {
 			return err
@@ -34,16 +36,18 @@ func (s *Service) Wait(ctx context.Context, orderID string) error {
 	return nil
 }
 
-// waitFor serves ?wait=2s. When the time is up the order is shown as it is.
+// waitIfRequested calls Wait if the request has a parameter such as ?wait=2s.
 func (s *Service) waitFor(r *http.Request, orderID string) error {
 	text := r.URL.Query().Get("wait")
 	if text == "" {
 		return nil
 	}
+
 	d, err := time.ParseDuration(text)
 	if err != nil || d <= 0 || d > maxWait {
 		return refuse("wait", fmt.Sprintf("must be a duration up to %v, such as 2s", maxWait))
 	}
+
 	ctx, cancel := context.WithTimeout(r.Context(), d)
 	defer cancel()
 	if err := s.Wait(ctx, orderID); err != nil && ctx.Err() == nil {

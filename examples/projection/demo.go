@@ -14,7 +14,7 @@ import (
 	"outlog/store"
 )
 
-// demo is one run of the program.
+// demo holds the settings of the demonstration.
 type demo struct {
 	sales int
 	out   io.Writer
@@ -24,11 +24,13 @@ type demo struct {
 func (d demo) run(ctx context.Context) (err error) {
 	ctx, cancel := context.WithTimeout(ctx, 5*time.Minute)
 	defer cancel()
+
 	dir, err := os.MkdirTemp("", "outlog-projection")
 	if err != nil {
 		return err
 	}
 	defer func() { err = errors.Join(err, os.RemoveAll(dir)) }()
+
 	err = withNode(ctx, dir, Versions[:1], func(p *Projection) error {
 		for sold := 0; sold < d.sales; sold += 100 {
 			if _, err := p.Sell(ctx, randomSales(min(100, d.sales-sold))...); err != nil {
@@ -38,6 +40,7 @@ func (d demo) run(ctx context.Context) (err error) {
 		if err := d.drainAndVerify(ctx, p, "First build"); err != nil {
 			return err
 		}
+
 		sold, err := selling(ctx, p, func() error { return p.reset(ctx, Versions[0]) })
 		if err != nil {
 			return err
@@ -47,7 +50,9 @@ func (d demo) run(ctx context.Context) (err error) {
 	if err != nil {
 		return err
 	}
-	return withNode(ctx, dir, Versions, func(p *Projection) error { // the deployment that knows the second version
+
+	// The next deployment adds the second version.
+	return withNode(ctx, dir, Versions, func(p *Projection) error {
 		var sold int
 		reads, err := reading(ctx, p, func() (err error) {
 			sold, err = selling(ctx, p, func() error { return p.Serve(ctx, Versions[0], Versions[1]) })
@@ -60,19 +65,22 @@ func (d demo) run(ctx context.Context) (err error) {
 	})
 }
 
-// withNode opens a node with these versions, runs it while fn does, and closes it.
+// withNode starts a node with these versions of the model, calls fn, and then stops the node.
 func withNode(ctx context.Context, dir string, versions []Version, fn func(p *Projection) error) error {
 	n, err := node.Open(ctx, node.Options{Dir: dir, Migrations: []store.Migrations{migrations()}})
 	if err != nil {
 		return err
 	}
+
 	p := &Projection{Node: n}
 	if err := p.Handle(versions...); err != nil {
 		return errors.Join(err, n.Close())
 	}
+
 	running, stop := context.WithCancel(ctx)
 	ended := make(chan error, 1)
 	go func() { ended <- n.Run(running) }()
+
 	err = fn(p)
 	stop()
 	return errors.Join(err, <-ended, n.Close())
@@ -83,6 +91,7 @@ func (d demo) drainAndVerify(ctx context.Context, p *Projection, what string) er
 	if err := p.Drain(ctx); err != nil {
 		return err
 	}
+
 	results, err := p.Store().Verify(ctx)
 	if err != nil {
 		return err
@@ -92,16 +101,18 @@ func (d demo) drainAndVerify(ctx context.Context, p *Projection, what string) er
 			return fmt.Errorf("%s: %s: %s", what, r.Name, r.Detail)
 		}
 	}
+
 	s, err := p.readModel(ctx)
 	if err != nil {
 		return err
 	}
-	_, err = fmt.Fprintf(d.out, "%s.\n  The model has %d sales over %d.%02d, which is what the sales give.\n", what, s.sales, s.cents/100, s.cents%100)
+	_, err = fmt.Fprintf(d.out, "%s.\n  The model has %d sales over %d.%02d, which is what the sales give.\n",
+		what, s.sales, s.cents/100, s.cents%100)
 	return err
 }
 
-// reset moves a version's consumer to the beginning, as the command does, and
-// returns when it has come back to where the log ended then.
+// resetAndReplay resets a version's consumer to the beginning of the log. It returns once the
+// consumer has replayed all events that existed at the time of the reset.
 func (p *Projection) reset(ctx context.Context, v Version) error {
 	var id, head int64
 	err := p.Update(ctx, func(tx *store.Tx) (err error) {
@@ -120,7 +131,8 @@ func (p *Projection) reset(ctx context.Context, v Version) error {
 	return err
 }
 
-// repeatDuring repeats an action until fn has returned, and counts the repetitions.
+// repeatDuring calls fn, and repeats action in the background until fn has returned. It returns how
+// often action succeeded.
 func repeatDuring(fn, again func() error) (times int, err error) {
 	stop, ended := make(chan struct{}), make(chan error, 1)
 	go func() {
@@ -130,6 +142,7 @@ func repeatDuring(fn, again func() error) (times int, err error) {
 				return
 			}
 			times++
+
 			select {
 			case <-stop:
 				ended <- nil
@@ -138,13 +151,14 @@ func repeatDuring(fn, again func() error) (times int, err error) {
 			}
 		}
 	}()
+
 	err = fn()
 	close(stop)
 	err = errors.Join(err, <-ended)
 	return times, err
 }
 
-// selling sells one by one while fn runs.
+// sellDuring keeps recording single sales while fn runs, and returns their number.
 func selling(ctx context.Context, p *Projection, fn func() error) (sales int, err error) {
 	return repeatDuring(fn, func() error {
 		_, err := p.Sell(ctx, randomSales(1)...)
@@ -152,13 +166,14 @@ func selling(ctx context.Context, p *Projection, fn func() error) (sales int, er
 	})
 }
 
-// reading reads the model again and again while fn runs. A sale that was in it
-// must not be missing later.
+// readDuring keeps reading the model while fn runs, and returns the number of reads. It fails if
+// the model's totals ever decrease.
 func reading(ctx context.Context, p *Projection, fn func() error) (reads int, err error) {
 	last, err := p.readModel(ctx)
 	if err != nil {
 		return 0, err
 	}
+
 	return repeatDuring(fn, func() error {
 		s, err := p.readModel(ctx)
 		if err == nil && (s.sales < last.sales || s.cents < last.cents) {
@@ -169,12 +184,16 @@ func reading(ctx context.Context, p *Projection, fn func() error) (reads int, er
 	})
 }
 
-// randomSales are in the last thirty days.
+// randomSales returns sales at random times in the last thirty days.
 func randomSales(count int) []Sold {
 	sales := make([]Sold, count)
 	for i := range sales {
 		at := time.Now().Add(-time.Duration(rand.Int64N(int64(30 * 24 * time.Hour))))
-		sales[i] = Sold{CustomerID: fmt.Sprintf("customer-%02d", rand.IntN(40)), Cents: 1 + rand.Int64N(10_000), At: at.Truncate(time.Microsecond)}
+		sales[i] = Sold{
+			CustomerID: fmt.Sprintf("customer-%02d", rand.IntN(40)),
+			Cents:      1 + rand.Int64N(10_000),
+			At:         at.Truncate(time.Microsecond),
+		}
 	}
 	return sales
 }

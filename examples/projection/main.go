@@ -37,6 +37,7 @@ func main() {
 	d := demo{out: os.Stdout}
 	flag.IntVar(&d.sales, "sales", 20_000, "how many before it begins")
 	flag.Parse()
+
 	if err := d.run(context.Background()); err != nil {
 		fmt.Fprintln(os.Stderr, "projection:", err)
 		os.Exit(1)

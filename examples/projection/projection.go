@@ -17,7 +17,7 @@ import (
 //go:embed migrations/*.sql
 var files embed.FS
 
-// migrations returns the tables.
+// migrations returns the migrations that create the example's tables.
 func migrations() store.Migrations {
 	return store.Migrations{Table: "projection_migrations", FS: files, Dir: "migrations"}
 }
@@ -29,10 +29,10 @@ type Sold struct {
 	At         time.Time `json:"at"`
 }
 
-// Projection is the model on one node.
+// Projection records sales, and maintains the read model.
 type Projection struct {
 	*node.Node
-	paused atomic.Pointer[string] // the name of the version that is paused, nil: none
+	paused atomic.Pointer[string] // It is nil unless SwitchWhenReady has paused a version.
 }
 
 // Handle adds versions of the model to the node.
@@ -55,6 +55,7 @@ func (p *Projection) Sell(ctx context.Context, sales ...Sold) (last int64, err e
 				id, s.CustomerID, s.Cents, s.At.UnixMicro()); err != nil {
 				return fmt.Errorf("sell: %w", err)
 			}
+
 			a, err := p.Append(ctx, tx, outbox.Event{AggregateType: "sale", AggregateID: id, Type: "Sold", Data: s})
 			if err != nil {
 				return err
@@ -66,37 +67,41 @@ func (p *Projection) Sell(ctx context.Context, sales ...Sold) (last int64, err e
 	return last, err
 }
 
-// Version is one way to build the model, with a table of its own: sales per day
-// and customer.
+// Version is one version of the read model, which sums up the sales per day and customer. Each
+// version has its own consumer and table.
 type Version struct {
 	// Name is the name of the version's consumer.
 	Name string
 	// Table is the table that the consumer fills.
 	Table string
-	add   string // adds a sale to it: day, customer, cents
-	query string // its expected content, computed from the sales in "applied"
+
+	// upsertSQL adds one sale to the table. Its parameters are the day, the customer and the cents.
+	add string
+	// expectedSQL computes the rows that the table should have from the sales in "applied".
+	query string
 }
 
-// Versions are the old one and the new one. Once the old one has no readers, the next
-// deployment leaves it out and drops its table, and `outlog targets remove` frees its
-// cursor.
+// Versions are the old and the new version of the model. Once the old version has no readers, the
+// next deployment can omit it and drop its table. `outlog targets remove` then deletes its cursor.
 var Versions = []Version{
 	{
-		Name: "sales-by-day-1", Table: "sales_by_day_1",
+		Name:  "sales-by-day-1",
+		Table: "sales_by_day_1",
 		add: `INSERT INTO sales_by_day_1 (day, customer_id, sales, cents) VALUES (?1, ?2, 1, ?3)
 			ON CONFLICT DO UPDATE SET sales = sales + 1, cents = cents + excluded.cents`,
 		query: `SELECT day, customer_id, count(*), sum(cents) FROM applied GROUP BY 1, 2`,
 	},
 	{
-		Name: "sales-by-day-2", Table: "sales_by_day_2",
+		Name:  "sales-by-day-2",
+		Table: "sales_by_day_2",
 		add: `INSERT INTO sales_by_day_2 (day, customer_id, sales, cents, largest_cents) VALUES (?1, ?2, 1, ?3, ?3)
 			ON CONFLICT DO UPDATE SET sales = sales + 1, cents = cents + excluded.cents, largest_cents = max(largest_cents, excluded.largest_cents)`,
 		query: `SELECT day, customer_id, count(*), sum(cents), max(cents) FROM applied GROUP BY 1, 2`,
 	},
 }
 
-// consumer returns the consumer that builds the version. It starts at the first
-// event, also after a reset.
+// consumerOptions configures the consumer that fills a version's table. The consumer starts at the
+// first event, and a reset empties the whole table.
 func (p *Projection) consumer(v Version) consumer.Options {
 	return consumer.Options{Name: v.Name, Start: consumer.Beginning, Poll: 100 * time.Millisecond, // a reset begins sooner
 		Routes: []consumer.Route{consumer.Apply("Sold", func(ctx context.Context, tx *store.Tx, e consumer.Event[Sold]) error {
@@ -116,8 +121,8 @@ func (p *Projection) consumer(v Version) consumer.Options {
 
 var errPaused = errors.New("the version stands still, so that the next one can pass it")
 
-// check compares the table with a query over the sales that the consumer has
-// applied. So it is exact at every moment, even while the model is being built.
+// check returns a check that compares the version's table with the sales. It counts only the sales
+// that the consumer has applied, so it is exact even while the model is being built.
 func (v Version) check() store.Check {
 	query := `WITH applied AS (SELECT date(s.sold_at / 1000000, 'unixepoch') AS day, s.customer_id, s.cents
 		  FROM sales s JOIN outlog_consumers c ON c.name = ?1
@@ -126,6 +131,7 @@ func (v Version) check() store.Check {
 		wanted AS (` + v.query + `)
 		SELECT 'has a wrong row of ' || customer_id || ' on ' || day FROM (SELECT * FROM ` + v.Table + ` EXCEPT SELECT * FROM wanted)
 		UNION ALL SELECT 'lacks a row of a customer on ' || day FROM (SELECT * FROM wanted EXCEPT SELECT * FROM ` + v.Table + `) LIMIT 1`
+
 	return store.Check{Name: v.Name + " is what the sales give", Run: func(ctx context.Context, q store.Querier) (string, error) {
 		var fault string
 		found, err := store.Found(q.QueryRowContext(ctx, query, v.Name), &fault)
@@ -135,6 +141,7 @@ func (v Version) check() store.Check {
 		if err != nil {
 			return "", err
 		}
+
 		var rows int64
 		err = q.QueryRowContext(ctx, `SELECT count(*) FROM `+v.Table).Scan(&rows)
 		return fmt.Sprintf("%d rows", rows), err

@@ -16,22 +16,28 @@ var ErrBehind = errors.New("the new version is behind the old one")
 // version meanwhile, because two consumers that both follow a growing log could overtake
 // each other forever.
 func (p *Projection) Serve(ctx context.Context, from, to Version) error {
-	if err := p.awaitCatchUp(ctx, from, to); err != nil { // this is the slow part
+	// Do most of the catching up before the pause, because it takes long.
+	if err := p.awaitCatchUp(ctx, from, to); err != nil {
 		return err
 	}
+
 	p.paused.Store(&from.Name)
 	defer p.paused.Store(nil)
-	err := p.Switch(ctx, from, to) // a write, so that any batch the old version began before it was held is committed
+
+	// Switch is a write, so it waits for any batch that the old version began before the pause.
+	// After that the old version's cursor is fixed, and one more wait is enough.
+	err := p.Switch(ctx, from, to)
 	if !errors.Is(err, ErrBehind) {
 		return err
 	}
+
 	if err := p.awaitCatchUp(ctx, from, to); err != nil {
 		return err
 	}
 	return p.Switch(ctx, from, to)
 }
 
-// awaitCatchUp waits until the new version is where the old one is now.
+// awaitCatchUp waits until the new version has reached the old version's current position.
 func (p *Projection) awaitCatchUp(ctx context.Context, from, to Version) error {
 	var position int64
 	err := p.Store().Reader().QueryRowContext(ctx, `SELECT position FROM outlog_consumers WHERE name = ?`, from.Name).Scan(&position)
@@ -56,13 +62,14 @@ func (p *Projection) Switch(ctx context.Context, from, to Version) error {
 		if behind {
 			return ErrBehind
 		}
+
 		_, err := tx.ExecContext(ctx, `DROP VIEW sales_by_day; CREATE VIEW sales_by_day AS SELECT * FROM `+to.Table)
 		return err
 	})
 }
 
-// isBehind looks for an event that consumer ?1 has applied and ?2 has not: it is
-// after the cursor of ?2 and at or below that of ?1, or is parked.
+// isBehindSQL tests whether consumer ?1 has applied an event that consumer ?2 has not. Such an event
+// is between the two cursors, or is parked only at ?2.
 const isBehind = `
 WITH missing AS (
   SELECT event_id FROM outbox WHERE type = 'Sold'
@@ -71,11 +78,12 @@ WITH missing AS (
   UNION ALL SELECT event_id FROM outlog_parked WHERE consumer = ?2)
 SELECT EXISTS (SELECT 1 FROM missing WHERE event_id NOT IN (SELECT event_id FROM outlog_parked WHERE consumer = ?1))`
 
-// modelContents is what a reader finds in the model.
+// modelTotals are the sums over all rows of the model.
 type modelContents struct{ sales, cents int64 }
 
 // readModel reads the whole model, like a reader that does not know about versions.
 func (p *Projection) readModel(ctx context.Context) (s modelContents, err error) {
-	err = p.Store().Reader().QueryRowContext(ctx, `SELECT coalesce(sum(sales), 0), coalesce(sum(cents), 0) FROM sales_by_day`).Scan(&s.sales, &s.cents)
+	err = p.Store().Reader().QueryRowContext(ctx,
+		`SELECT coalesce(sum(sales), 0), coalesce(sum(cents), 0) FROM sales_by_day`).Scan(&s.sales, &s.cents)
 	return s, err
 }

@@ -8,16 +8,16 @@ import (
 	"outlog/store"
 )
 
-// checks are invariants that hold at every moment, also in the middle of a saga: every step is
-// one transaction.
+// checks are invariants that hold even in the middle of a saga, because every step is one
+// transaction.
 var checks = []store.Check{
 	{Name: "each order has what its last event says", Run: func(ctx context.Context, q store.Querier) (string, error) { return violation(ctx, q, asItsEvent) }},
 	{Name: "stock and money are all there", Run: func(ctx context.Context, q store.Querier) (string, error) { return violation(ctx, q, conserved) }},
 	{Name: "each event was caused by the one before it", Run: func(ctx context.Context, q store.Querier) (string, error) { return violation(ctx, q, chained) }},
 }
 
-// asItsEvent finds orders whose rows are not those that their last event
-// stands for.
+// inconsistentOrdersSQL finds orders whose state, reservation, payment or shipment does not match
+// their last event.
 const asItsEvent = `
 WITH allowed (type, reserved, paid, shipped, states) AS (VALUES
   ('OrderPlaced',     0, 0, 0, 'open'),
@@ -50,8 +50,8 @@ UNION ALL
 SELECT 'account of ' || customer_id || ' is wrong' FROM accounts a
  WHERE opening_cents <> cents + (SELECT coalesce(sum(cents), 0) FROM payments WHERE customer_id = a.customer_id)`
 
-// chained finds events that do not name their predecessor as their cause, or their
-// saga's first event as their correlation.
+// brokenChainsSQL finds events whose causation_id is not their predecessor, or whose correlation_id
+// is not the first event of their saga.
 const chained = `
 SELECT e.type || ' of order ' || e.aggregate_id || ' is not part of the chain' FROM outbox e
   JOIN outbox p ON p.position = e.previous_position

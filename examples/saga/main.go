@@ -35,6 +35,7 @@ func main() {
 	flag.Uint64Var(&o.seed, "seed", 1, "of the orders and of what fails")
 	flag.IntVar(&o.orders, "orders", 200, "how many")
 	flag.Parse()
+
 	if err := o.run(context.Background(), os.Stdout); err != nil {
 		fmt.Fprintln(os.Stderr, "saga:", err)
 		os.Exit(1)

@@ -8,12 +8,13 @@ import (
 	"io"
 )
 
-// report says how the sagas ended, shows two of them, and returns an error unless
-// all of them have ended well.
+// report prints how the sagas ended, and the events of two of them. It returns an error if a check
+// fails or a saga is unfinished.
 func (s Saga) report(ctx context.Context, out io.Writer) error {
 	if err := s.ends(ctx, out); err != nil {
 		return err
 	}
+
 	for _, title := range []struct{ text, where, order string }{
 		{"One that went through", `state = 'shipped'`, `id`},
 		{"One that did not", `state = 'cancelled'`, `a.version DESC, id`},
@@ -27,6 +28,7 @@ func (s Saga) report(ctx context.Context, out io.Writer) error {
 		if err != nil {
 			return fmt.Errorf("%s: %w", title.text, err)
 		}
+
 		fmt.Fprintf(out, "\n%s:\n", title.text)
 		if err := s.chain(ctx, out, id); err != nil {
 			return err
@@ -42,6 +44,7 @@ func (s Saga) report(ctx context.Context, out io.Writer) error {
 			return fmt.Errorf("%s: %s", r.Name, r.Detail)
 		}
 	}
+
 	open, err := s.open(ctx)
 	if err != nil {
 		return err
@@ -49,6 +52,7 @@ func (s Saga) report(ctx context.Context, out io.Writer) error {
 	if open > 0 {
 		return fmt.Errorf("%d orders are neither shipped nor cancelled", open)
 	}
+
 	fmt.Fprintf(out, "Every saga has ended, and %d checks agree.\n", len(results))
 	return nil
 }
@@ -59,7 +63,7 @@ func (s Saga) open(ctx context.Context) (n int, err error) {
 	return n, err
 }
 
-// ends prints how many orders ended how, and why.
+// printOutcomes prints the number of orders for each final state and reason.
 func (s Saga) ends(ctx context.Context, out io.Writer) error {
 	rows, err := s.Store().Reader().QueryContext(ctx, `SELECT o.state, coalesce(e.payload ->> 'reason', ''), count(*) FROM orders o
 		JOIN outlog_aggregates a ON a.aggregate_type = 'order' AND a.aggregate_id = o.id
@@ -68,6 +72,7 @@ func (s Saga) ends(ctx context.Context, out io.Writer) error {
 		return err
 	}
 	defer rows.Close()
+
 	for rows.Next() {
 		var state, reason string
 		var n int
@@ -82,8 +87,8 @@ func (s Saga) ends(ctx context.Context, out io.Writer) error {
 	return rows.Err()
 }
 
-// chain prints the events of an order's saga. It finds them not by the order but by
-// the first event's id, which every resulting event carries.
+// printEventChain prints the events of an order's saga. It finds them by their correlation_id, which
+// is the id of the saga's first event.
 func (s Saga) chain(ctx context.Context, out io.Writer, id string) error {
 	rows, err := s.Store().Reader().QueryContext(ctx, `SELECT e.type, e.event_id, coalesce(e.headers ->> 'causation_id', ''), coalesce(e.payload ->> 'reason', '') FROM outbox e
 		JOIN outbox first ON first.aggregate_type = 'order' AND first.aggregate_id = ? AND first.aggregate_version = 1
@@ -92,11 +97,13 @@ func (s Saga) chain(ctx context.Context, out io.Writer, id string) error {
 		return err
 	}
 	defer rows.Close()
+
 	for rows.Next() {
 		var eventType, event, cause, reason string
 		if err := rows.Scan(&eventType, &event, &cause, &reason); err != nil {
 			return err
 		}
+
 		line := fmt.Sprintf("  %-15s  %s", eventType, event)
 		if cause != "" {
 			line += "  caused by " + cause

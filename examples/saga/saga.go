@@ -12,8 +12,7 @@ import (
 	"outlog/store"
 )
 
-// Event types. All events of a saga belong to its order, so each comes after the
-// one that led to it.
+// These are the event types. Their aggregate is the order, so a saga's events stay in sequence.
 const (
 	OrderPlaced     = "OrderPlaced"
 	StockReserved   = "StockReserved"
@@ -26,7 +25,7 @@ const (
 	ShipmentRefused = "ShipmentRefused"
 )
 
-// Order is the payload of every event: what the next step has to know.
+// Order is the payload of every event. It has everything that the next step needs.
 type Order struct {
 	CustomerID string `json:"customer_id"`
 	// Address is where to ship the order. If it is empty, shipping is refused.
@@ -34,14 +33,14 @@ type Order struct {
 	SKU     string `json:"sku"`
 	Qty     int64  `json:"qty"`
 	Cents   int64  `json:"cents"`
-	Reason  string `json:"reason,omitempty"` // why the order was refused; set from the refusal on
+	Reason  string `json:"reason,omitempty"` // A refusal sets it, and later events keep it.
 }
 
-// patience is how often a step is tried before it is refused instead. A step that
-// compensates has no such limit: it is tried until it succeeds.
+// maxAttempts is how often a step may fail before the order is refused. A compensation has no such
+// limit, and is retried until it succeeds.
 const patience = 3
 
-// Saga is the four services on one node.
+// Saga runs the four services on one node.
 type Saga struct {
 	*node.Node
 	// Trouble is called at the end of each step, and decides whether the step fails. If
@@ -52,7 +51,7 @@ type Saga struct {
 //go:embed migrations/*.sql
 var files embed.FS
 
-// migrations returns the services' tables.
+// migrations returns the migrations that create the services' tables.
 func migrations() store.Migrations {
 	return store.Migrations{Table: "saga_migrations", FS: files, Dir: "migrations"}
 }
@@ -67,8 +66,7 @@ func (s Saga) Place(ctx context.Context, id string, o Order) error {
 	})
 }
 
-// Handle adds the services to the node: each with its event, its work, and the event that
-// reports its failure.
+// Handle adds one consumer to the node for each service.
 func (s Saga) Handle() error {
 	for name, routes := range map[string][]consumer.Route{
 		"stock": {
@@ -98,13 +96,14 @@ func (s Saga) Handle() error {
 	return nil
 }
 
-// work handles an event for a service, in tx. It returns the type of the event that
-// reports the result, "" for none, and may set a reason in o.
+// stepFunc does one step of a saga in tx. It returns the type of the event to append next, or "" if
+// the saga has ended. A step that refuses the order also sets order.Reason.
 type work func(ctx context.Context, tx *store.Tx, id string, o *Order) (next string, err error)
 
-// step runs work for an event and appends the next event in the same transaction: both
-// commit or neither does. After patience failed attempts, refusal is appended instead, if
-// there is one.
+// step returns a route that calls runStep, and appends the next event in the same transaction.
+//
+// After maxAttempts failures, the route gives up and appends an event of refusalType instead. If
+// refusalType is "", the step must succeed, and is retried until it does.
 func (s Saga) step(eventType string, do work, refusal string) consumer.Route {
 	return consumer.Apply(eventType, func(ctx context.Context, tx *store.Tx, e consumer.Event[Order]) (err error) {
 		o, next := e.Data, refusal
@@ -113,11 +112,13 @@ func (s Saga) step(eventType string, do work, refusal string) consumer.Route {
 		} else if next, err = do(ctx, tx, e.AggregateID, &o); err != nil {
 			return retryPolicy(e.Attempt, refusal, err)
 		}
+
 		if next != "" {
 			if err := s.append(ctx, tx, e.AggregateID, next, o); err != nil {
 				return err
 			}
 		}
+
 		if s.Trouble == nil {
 			return nil
 		}
@@ -125,9 +126,8 @@ func (s Saga) step(eventType string, do work, refusal string) consumer.Route {
 	})
 }
 
-// retryPolicy decides how a failed step is retried. A compensating step cannot be refused, so
-// after a few attempts its failures no longer count: it is retried until it succeeds,
-// however long a service is down.
+// withRetryPolicy keeps a step that must succeed from becoming a dead letter. From the tenth attempt
+// on, it wraps the step's error in consumer.Later, which retries without using an attempt.
 func retryPolicy(attempt int, refusal string, err error) error {
 	if err == nil || refusal != "" || attempt < 10 {
 		return err
@@ -135,9 +135,14 @@ func retryPolicy(attempt int, refusal string, err error) error {
 	return consumer.Later(err, time.Second)
 }
 
-// append appends an event of an order. Within a step, outlog derives the event's id
-// from the event that led to it, and names that one as its cause.
+// appendEvent appends an event of an order. Inside a handler, outlog derives the new event's id from
+// the event being handled, and records that event as the cause.
 func (s Saga) append(ctx context.Context, tx *store.Tx, id, eventType string, o Order) error {
-	_, err := s.Append(ctx, tx, outbox.Event{AggregateType: "order", AggregateID: id, Type: eventType, Data: o})
+	_, err := s.Append(ctx, tx, outbox.Event{
+		AggregateType: "order",
+		AggregateID:   id,
+		Type:          eventType,
+		Data:          o,
+	})
 	return err
 }

@@ -7,8 +7,8 @@ import (
 	"outlog/store"
 )
 
-// The work of each service. Rows are inserted without "OR IGNORE", and a compensation must
-// find what it takes back: a step that ran twice, or never, would fail and be seen.
+// This file has the services' steps. They avoid INSERT OR IGNORE, and a compensation requires the
+// row that it deletes. So a step that ran twice, or was skipped, would fail visibly.
 
 func reserve(ctx context.Context, tx *store.Tx, id string, o *Order) (string, error) {
 	n, err := exec(ctx, tx, `UPDATE stock SET free = free - ?2 WHERE sku = ?1 AND free >= ?2`, o.SKU, o.Qty)
@@ -19,10 +19,12 @@ func reserve(ctx context.Context, tx *store.Tx, id string, o *Order) (string, er
 		o.Reason = "sold out"
 		return StockRefused, nil
 	}
-	return StockReserved, one(ctx, tx, `INSERT INTO reservations (order_id, sku, qty) VALUES (?, ?, ?)`, id, o.SKU, o.Qty)
+
+	return StockReserved, one(ctx, tx,
+		`INSERT INTO reservations (order_id, sku, qty) VALUES (?, ?, ?)`, id, o.SKU, o.Qty)
 }
 
-// release compensates reserve.
+// releaseStock compensates reserveStock.
 func release(ctx context.Context, tx *store.Tx, id string, o *Order) (string, error) {
 	if err := one(ctx, tx, `DELETE FROM reservations WHERE order_id = ?`, id); err != nil {
 		return "", err
@@ -31,7 +33,8 @@ func release(ctx context.Context, tx *store.Tx, id string, o *Order) (string, er
 }
 
 func pay(ctx context.Context, tx *store.Tx, id string, o *Order) (string, error) {
-	n, err := exec(ctx, tx, `UPDATE accounts SET cents = cents - ?2 WHERE customer_id = ?1 AND cents >= ?2`, o.CustomerID, o.Cents)
+	n, err := exec(ctx, tx, `UPDATE accounts SET cents = cents - ?2 WHERE customer_id = ?1 AND cents >= ?2`,
+		o.CustomerID, o.Cents)
 	if err != nil {
 		return "", err
 	}
@@ -39,7 +42,9 @@ func pay(ctx context.Context, tx *store.Tx, id string, o *Order) (string, error)
 		o.Reason = "not enough money"
 		return PaymentRefused, nil
 	}
-	return PaymentTaken, one(ctx, tx, `INSERT INTO payments (order_id, customer_id, cents) VALUES (?, ?, ?)`, id, o.CustomerID, o.Cents)
+
+	return PaymentTaken, one(ctx, tx,
+		`INSERT INTO payments (order_id, customer_id, cents) VALUES (?, ?, ?)`, id, o.CustomerID, o.Cents)
 }
 
 // refund compensates pay.
@@ -47,7 +52,8 @@ func refund(ctx context.Context, tx *store.Tx, id string, o *Order) (string, err
 	if err := one(ctx, tx, `DELETE FROM payments WHERE order_id = ?`, id); err != nil {
 		return "", err
 	}
-	return PaymentRefunded, one(ctx, tx, `UPDATE accounts SET cents = cents + ? WHERE customer_id = ?`, o.Cents, o.CustomerID)
+	return PaymentRefunded, one(ctx, tx,
+		`UPDATE accounts SET cents = cents + ? WHERE customer_id = ?`, o.Cents, o.CustomerID)
 }
 
 // ship is the last step that can be refused, so nothing ever compensates it.
@@ -59,13 +65,14 @@ func ship(ctx context.Context, tx *store.Tx, id string, o *Order) (string, error
 	return OrderShipped, one(ctx, tx, `INSERT INTO shipments (order_id, address) VALUES (?, ?)`, id, o.Address)
 }
 
-// end returns the work that ends an order's saga.
+// finishAs returns the last step of a saga, which gives the order its final state.
 func end(state string) work {
 	return func(ctx context.Context, tx *store.Tx, id string, _ *Order) (string, error) {
 		return "", one(ctx, tx, `UPDATE orders SET state = ? WHERE id = ? AND state = 'open'`, state, id)
 	}
 }
 
+// exec runs a statement, and returns the number of rows that it changed.
 func exec(ctx context.Context, tx *store.Tx, query string, args ...any) (int64, error) {
 	r, err := tx.ExecContext(ctx, query, args...)
 	if err != nil {
