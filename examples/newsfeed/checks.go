@@ -11,18 +11,26 @@ import (
 // checks are invariants that hold after every transaction, even during a fan-out. The demo and the
 // tests run them.
 var checks = []store.Check{
-	{Name: "who follows has every post delivered", Run: noRowsCheck(`
+	{Name: "followers have every delivered post", Run: noRowsCheck(`
 		SELECT 'follower ' || w.follower_id || ' misses post ' || p.id
 		  FROM posts p JOIN follows w ON w.followee_id = p.author_id AND w.since_post < p.id
 		 WHERE p.delivered_at IS NOT NULL
-		   AND NOT EXISTS (SELECT 1 FROM feed_entries e WHERE e.follower_id = w.follower_id AND e.post_id = p.id) LIMIT 1`)},
-	{Name: "a post that is gone leaves feeds", Run: noRowsCheck(`
+		   AND NOT EXISTS (SELECT 1 FROM feed_entries e WHERE e.follower_id = w.follower_id AND e.post_id = p.id)
+		 LIMIT 1`)},
+
+	// A deleted post may stay in feeds only while one of its events is unread or parked.
+	{Name: "deleted posts are removed from feeds", Run: noRowsCheck(`
 		SELECT 'post ' || e.post_id || ' is deleted and still with follower ' || e.follower_id
-		  FROM feed_entries e WHERE NOT EXISTS (SELECT 1 FROM posts p WHERE p.id = e.post_id)
-		   AND NOT EXISTS (SELECT 1 FROM outlog_aggregates a JOIN outlog_consumers c ON c.name = 'feeds' AND c.position < a.last_position
+		  FROM feed_entries e
+		 WHERE NOT EXISTS (SELECT 1 FROM posts p WHERE p.id = e.post_id)
+		   AND NOT EXISTS (
+		       SELECT 1 FROM outlog_aggregates a
+		         JOIN outlog_consumers c ON c.name = 'feeds' AND c.position < a.last_position
 		        WHERE a.aggregate_type = 'post' AND a.aggregate_id = CAST(e.post_id AS TEXT))
-		   AND NOT EXISTS (SELECT 1 FROM outlog_parked k
-		        WHERE k.consumer = 'feeds' AND k.aggregate_type = 'post' AND k.aggregate_id = CAST(e.post_id AS TEXT)) LIMIT 1`)},
+		   AND NOT EXISTS (
+		       SELECT 1 FROM outlog_parked k
+		        WHERE k.consumer = 'feeds' AND k.aggregate_type = 'post' AND k.aggregate_id = CAST(e.post_id AS TEXT))
+		 LIMIT 1`)},
 }
 
 // noRowsCheck returns a check that fails if the query returns a row. The row's text is the error.
@@ -30,11 +38,11 @@ func noRowsCheck(query string) func(context.Context, store.Querier) (string, err
 	return func(ctx context.Context, q store.Querier) (string, error) {
 		var fault string
 		found, err := store.Found(q.QueryRowContext(ctx, query), &fault)
-		if found {
-			err = errors.New(fault)
-		}
 		if err != nil {
 			return "", err
+		}
+		if found {
+			return "", errors.New(fault)
 		}
 
 		var entries, posts int64

@@ -46,7 +46,10 @@ func (d demo) run(ctx context.Context) (err error) {
 		if cut, err = f.Post(ctx, "star", "This one is cut in the middle."); err != nil {
 			return err
 		}
-		return until(ctx, func() (bool, error) { n, err := f.count(ctx, cut.PostID); return n > 0, err })
+		return until(ctx, func() (bool, error) {
+			feeds, err := f.count(ctx, cut.PostID)
+			return feeds > 0, err
+		})
 	})
 	if err != nil {
 		return err
@@ -85,8 +88,12 @@ func withService(ctx context.Context, dir string, fn func(f *Feed) error) error 
 // pollUntil calls isDone every millisecond, until it returns true or an error.
 func until(ctx context.Context, fn func() (bool, error)) error {
 	for {
-		if done, err := fn(); done || err != nil {
+		done, err := fn()
+		if err != nil {
 			return err
+		}
+		if done {
+			return nil
 		}
 
 		select {
@@ -180,10 +187,13 @@ func (d demo) each(ctx context.Context, f *Feed, post int64, followers int) erro
 	}
 
 	n, err := f.count(ctx, post)
-	if err == nil && n != followers {
-		err = fmt.Errorf("post %d is in %d feeds, want %d", post, n, followers)
+	if err != nil {
+		return err
 	}
-	return err
+	if n != followers {
+		return fmt.Errorf("post %d is in %d feeds, want %d", post, n, followers)
+	}
+	return nil
 }
 
 // measureThroughput prints how fast feed entries are written, and how much space they take.
@@ -209,14 +219,16 @@ func (d demo) measure(ctx context.Context, f *Feed) error {
 	if err := f.Drain(ctx); err != nil { // The earlier posts may have pages left.
 		return err
 	}
-	took, entries := time.Since(begin), float64(d.posts*d.followers)
+	took := time.Since(begin)
 
 	after, err := size(ctx, f)
 	if err != nil {
 		return err
 	}
-	d.say("%.0f more entries took %v: %.0f a second, and %.0f MB per million.", entries, took.Round(time.Millisecond),
-		entries/took.Seconds(), float64(after-before)/entries)
+	entries := float64(d.posts * d.followers)
+	bytesPerEntry := float64(after-before) / entries
+	d.say("%.0f more entries took %v: %.0f a second, and %.0f MB per million.",
+		entries, took.Round(time.Millisecond), entries/took.Seconds(), bytesPerEntry)
 	return nil
 }
 

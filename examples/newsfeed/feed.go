@@ -6,6 +6,7 @@ import (
 	"embed"
 	"errors"
 	"fmt"
+	"math"
 	"time"
 
 	"outlog/consumer"
@@ -59,8 +60,10 @@ func (f *Feed) Follow(ctx context.Context, follower, followee string) error {
 
 // insertFollow records the newest post id in since_post, so that the follower gets only later posts.
 func follow(ctx context.Context, tx *store.Tx, follower, followee string) error {
-	_, err := tx.ExecContext(ctx, `INSERT INTO follows (followee_id, follower_id, since_post)
-		VALUES (?, ?, coalesce((SELECT seq FROM sqlite_sequence WHERE name = 'posts'), 0)) ON CONFLICT DO NOTHING`, followee, follower)
+	_, err := tx.ExecContext(ctx, `
+		INSERT INTO follows (followee_id, follower_id, since_post)
+		VALUES (?, ?, coalesce((SELECT seq FROM sqlite_sequence WHERE name = 'posts'), 0))
+		ON CONFLICT DO NOTHING`, followee, follower)
 	if err != nil {
 		return fmt.Errorf("follow: %w", err)
 	}
@@ -73,7 +76,8 @@ func (f *Feed) Unfollow(ctx context.Context, follower, followee string) error {
 }
 
 func unfollow(ctx context.Context, tx *store.Tx, follower, followee string) error {
-	if _, err := tx.ExecContext(ctx, `DELETE FROM follows WHERE followee_id = ? AND follower_id = ?`, followee, follower); err != nil {
+	_, err := tx.ExecContext(ctx, `DELETE FROM follows WHERE followee_id = ? AND follower_id = ?`, followee, follower)
+	if err != nil {
 		return fmt.Errorf("unfollow: %w", err)
 	}
 	return nil
@@ -86,17 +90,23 @@ func (f *Feed) Read(
 	ctx context.Context, user string, before int64, limit int,
 ) (entries []Entry, next int64, err error) {
 	if before == 0 {
-		before = 1<<63 - 1
+		before = math.MaxInt64
 	}
 
-	entries, err = store.All(ctx, f.Store().Reader(), func(rows *sql.Rows, e *Entry) error {
+	scanEntry := func(rows *sql.Rows, e *Entry) error {
 		var at int64
 		err := rows.Scan(&e.PostID, &e.AuthorID, &e.Body, &at)
 		e.CreatedAt = time.UnixMicro(at).UTC()
 		return err
-	}, `SELECT p.id, p.author_id, p.body, p.created_at
+	}
+
+	// One extra row shows whether there is another page.
+	entries, err = store.All(ctx, f.Store().Reader(), scanEntry, `
+		SELECT p.id, p.author_id, p.body, p.created_at
 		FROM feed_entries e JOIN posts p ON p.id = e.post_id
-		WHERE e.follower_id = ? AND e.post_id < ? ORDER BY e.post_id DESC LIMIT ?`, user, before, limit+1)
+		WHERE e.follower_id = ? AND e.post_id < ?
+		ORDER BY e.post_id DESC
+		LIMIT ?`, user, before, limit+1)
 	if err != nil {
 		return nil, 0, fmt.Errorf("read the feed: %w", err)
 	}

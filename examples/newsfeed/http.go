@@ -26,6 +26,8 @@ const (
 	maxLimit   = 100
 )
 
+const defaultPageEntries = 20
+
 // Routes adds the service to mux:
 //
 //	POST   /posts                         201 Entry
@@ -48,11 +50,11 @@ func (f *Feed) servePost(w http.ResponseWriter, r *http.Request) {
 		AuthorID string `json:"author_id"`
 		Body     string `json:"body"`
 	}
-	err := decode(w, r, &in)
-	if err == nil {
-		err = errors.Join(checkName("author_id", in.AuthorID), checkText(in.Body))
+	if err := decode(w, r, &in); err != nil {
+		fail(w, err)
+		return
 	}
-	if err != nil {
+	if err := errors.Join(checkName("author_id", in.AuthorID), checkText(in.Body)); err != nil {
 		fail(w, err)
 		return
 	}
@@ -69,31 +71,38 @@ func (f *Feed) servePost(w http.ResponseWriter, r *http.Request) {
 
 func (f *Feed) serveDelete(w http.ResponseWriter, r *http.Request) {
 	id, err := checkID("id", r.PathValue("id"))
-	if err == nil {
-		err = f.Delete(r.Context(), id)
+	if err != nil {
+		fail(w, err)
+		return
 	}
-	done(w, err)
+	done(w, f.Delete(r.Context(), id))
 }
 
 // followHandler returns the HTTP handler for action, which is Follow or Unfollow.
 func (f *Feed) serveFollow(do func(ctx context.Context, follower, followee string) error) http.HandlerFunc {
 	return func(w http.ResponseWriter, r *http.Request) {
 		follower, followee := r.PathValue("follower"), r.PathValue("followee")
-		err := errors.Join(checkName("follower", follower), checkName("followee", followee))
-		if err == nil && follower == followee {
-			err = &InputError{Status: http.StatusUnprocessableEntity, Field: "followee", Reason: "must be another user"}
+		if err := errors.Join(checkName("follower", follower), checkName("followee", followee)); err != nil {
+			fail(w, err)
+			return
 		}
-		if err == nil {
-			err = do(r.Context(), follower, followee)
+		if follower == followee {
+			fail(w, &InputError{
+				Status: http.StatusUnprocessableEntity,
+				Field:  "followee",
+				Reason: "must be another user",
+			})
+			return
 		}
-		done(w, err)
+
+		done(w, do(r.Context(), follower, followee))
 	}
 }
 
 func (f *Feed) serveFeed(w http.ResponseWriter, r *http.Request) {
 	user := r.PathValue("user")
-	before, limit, err := pageOf(r.URL.Query())
-	if err = errors.Join(checkName("user", user), err); err != nil {
+	before, limit, pagingErr := pageOf(r.URL.Query())
+	if err := errors.Join(checkName("user", user), pagingErr); err != nil {
 		fail(w, err)
 		return
 	}
@@ -112,21 +121,19 @@ func (f *Feed) serveFeed(w http.ResponseWriter, r *http.Request) {
 
 // parsePaging parses the query parameters "before" and "limit", and rejects all others.
 func pageOf(q url.Values) (before int64, limit int, err error) {
-	limit = 20
+	limit = defaultPageEntries
 	for name, values := range q {
 		switch {
 		case name != "before" && name != "limit":
 			return 0, 0, refuse(name, "is not known")
 		case len(values) > 1:
-			return 0, 0, refuse(name, "is there twice")
+			return 0, 0, refuse(name, "must not be repeated")
 		case values[0] == "": // An empty value means the default.
 			continue
 		case name == "before":
 			before, err = checkID(name, values[0])
 		default:
-			if limit, err = strconv.Atoi(values[0]); err != nil || limit < 1 || limit > maxLimit {
-				err = refuse(name, fmt.Sprintf("must be 1 to %d", maxLimit))
-			}
+			limit, err = parseLimit(values[0])
 		}
 		if err != nil {
 			return 0, 0, err
@@ -135,21 +142,41 @@ func pageOf(q url.Values) (before int64, limit int, err error) {
 	return before, limit, nil
 }
 
+func parseLimit(text string) (int, error) {
+	errInvalid := refuse("limit", fmt.Sprintf("must be 1 to %d", maxLimit))
+	limit, err := strconv.Atoi(text)
+	if err != nil {
+		return 0, errInvalid
+	}
+	if limit < 1 || limit > maxLimit {
+		return 0, errInvalid
+	}
+	return limit, nil
+}
+
+// parsePostID accepts a positive integer without a sign or leading zeros.
 func checkID(field, text string) (int64, error) {
+	errInvalid := refuse(field, "must be the post_id of a post")
 	id, err := strconv.ParseInt(text, 10, 64)
-	if err != nil || id < 1 || strconv.FormatInt(id, 10) != text {
-		return 0, refuse(field, "must be the post_id of a post")
+	if err != nil {
+		return 0, errInvalid
+	}
+	if id < 1 || strconv.FormatInt(id, 10) != text {
+		return 0, errInvalid
 	}
 	return id, nil
 }
 
 // checkName accepts only user names that can be a segment of a URL path without escaping.
 func checkName(field, name string) error {
-	plain := strings.IndexFunc(name, func(r rune) bool {
-		allowed := unicode.IsLetter(r) || unicode.IsDigit(r) || strings.ContainsRune("-_.", r)
-		return r > unicode.MaxASCII || !allowed
-	}) < 0
-	if name == "" || len(name) > maxName || !plain || strings.Trim(name, ".") == "" {
+	hasValidLength := name != "" && len(name) <= maxName
+	hasForbiddenRune := strings.ContainsFunc(name, func(r rune) bool {
+		isAllowed := unicode.IsLetter(r) || unicode.IsDigit(r) || strings.ContainsRune("-_.", r)
+		return r > unicode.MaxASCII || !isAllowed
+	})
+	isOnlyDots := strings.Trim(name, ".") == ""
+
+	if !hasValidLength || hasForbiddenRune || isOnlyDots {
 		return refuse(field, fmt.Sprintf("must be 1 to %d of a-z, A-Z, 0-9, '-', '_' and '.'", maxName))
 	}
 	return nil
@@ -164,8 +191,12 @@ func checkText(body string) error {
 
 // decodeJSON decodes the request's body into dest. It rejects unknown fields and trailing data.
 func decode(w http.ResponseWriter, r *http.Request, into any) error {
-	if media, _, err := mime.ParseMediaType(r.Header.Get("Content-Type")); err != nil || media != "application/json" {
-		return &InputError{Status: http.StatusUnsupportedMediaType, Field: "Content-Type", Reason: "must be application/json"}
+	if !isJSON(r.Header.Get("Content-Type")) {
+		return &InputError{
+			Status: http.StatusUnsupportedMediaType,
+			Field:  "Content-Type",
+			Reason: "must be application/json",
+		}
 	}
 
 	body, err := readBody(w, r, maxRequest, "request")
@@ -179,12 +210,20 @@ func decode(w http.ResponseWriter, r *http.Request, into any) error {
 	d := json.NewDecoder(strings.NewReader(string(body)))
 	d.DisallowUnknownFields()
 	if err := d.Decode(into); err != nil {
-		return refuse("request", "is not the JSON document that is wanted: "+err.Error())
+		return refuse("request", "is not the expected JSON document: "+err.Error())
 	}
 	if _, err := d.Token(); err != io.EOF {
 		return refuse("request", "continues after its JSON document")
 	}
 	return nil
+}
+
+func isJSON(contentType string) bool {
+	mediaType, _, err := mime.ParseMediaType(contentType)
+	if err != nil {
+		return false
+	}
+	return mediaType == "application/json"
 }
 
 // writeResult responds with 204 No Content, or with the problem document for err.
@@ -205,9 +244,9 @@ func fail(w http.ResponseWriter, err error) {
 		writeProblem(w, http.StatusNotFound, ErrNotFound.Error(), "id")
 	case store.IsUnavailable(err), errors.Is(err, context.Canceled), errors.Is(err, context.DeadlineExceeded):
 		w.Header().Set("Retry-After", "1")
-		writeProblem(w, http.StatusServiceUnavailable, "the database does not answer now; nothing was stored", "")
+		writeProblem(w, http.StatusServiceUnavailable, "the database is unavailable; nothing was stored", "")
 	default:
 		slog.Error("request failed", "error", err)
-		writeProblem(w, http.StatusInternalServerError, "the log says more", "")
+		writeProblem(w, http.StatusInternalServerError, "see the server's log for details", "")
 	}
 }

@@ -34,7 +34,7 @@ func run(ctx context.Context, args []string, out io.Writer) error {
 	if len(args) > 0 && args[0] == "serve" {
 		f := flag.NewFlagSet("serve", flag.ContinueOnError)
 		dir := f.String("dir", "newsfeed-data", "data directory")
-		listen := f.String("http", "127.0.0.1:8081", "address, on this machine")
+		listen := f.String("http", "127.0.0.1:8081", "loopback address to listen on")
 		if err := f.Parse(args[1:]); err != nil {
 			return err
 		}
@@ -43,9 +43,9 @@ func run(ctx context.Context, args []string, out io.Writer) error {
 
 	d := demo{out: out}
 	f := flag.NewFlagSet("newsfeed", flag.ContinueOnError)
-	f.IntVar(&d.followers, "followers", 100_000, "of the author whom many follow")
-	f.IntVar(&d.few, "few", 800, "of the author whom few follow")
-	f.IntVar(&d.posts, "posts", 1, "of the author whom many follow, when the rate is measured")
+	f.IntVar(&d.followers, "followers", 100_000, "number of followers of the popular author")
+	f.IntVar(&d.few, "few", 800, "number of followers of the other author")
+	f.IntVar(&d.posts, "posts", 1, "number of posts with which throughput is measured")
 	if err := f.Parse(args); err != nil {
 		return err
 	}

@@ -58,7 +58,13 @@ func (f *Feed) post(ctx context.Context, tx *store.Tx, author, body string) (Ent
 		return Entry{}, err
 	}
 
-	return Entry{PostID: id, AuthorID: author, Body: body, CreatedAt: time.UnixMicro(tx.Now().UnixMicro()).UTC()}, f.append(ctx, tx, PostPublished, page{PostID: id, AuthorID: author})
+	entry := Entry{
+		PostID:    id,
+		AuthorID:  author,
+		Body:      body,
+		CreatedAt: time.UnixMicro(tx.Now().UnixMicro()).UTC(),
+	}
+	return entry, f.append(ctx, tx, PostPublished, page{PostID: id, AuthorID: author})
 }
 
 // Delete hides a post from every feed at once; its entries are removed later.

@@ -20,8 +20,10 @@ func (s *Service) Cancel(ctx context.Context, key, orderID string) (Receipt, err
 	return s.once(ctx, key, digest("cancel", orderID), func(tx *store.Tx) (Receipt, error) {
 		var version int64
 		cancelled := OrderCancelled{OrderID: orderID}
-		err := tx.QueryRowContext(ctx, `UPDATE orders SET status = 'cancelled', version = version + 1
-			WHERE id = ? AND status = 'created' RETURNING version, customer_id`, orderID).Scan(&version, &cancelled.CustomerID)
+		err := tx.QueryRowContext(ctx, `
+			UPDATE orders SET status = 'cancelled', version = version + 1
+			WHERE id = ? AND status = 'created'
+			RETURNING version, customer_id`, orderID).Scan(&version, &cancelled.CustomerID)
 		if errors.Is(err, sql.ErrNoRows) {
 			return Receipt{}, whyNot(ctx, tx, orderID)
 		}

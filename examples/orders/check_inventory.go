@@ -32,7 +32,8 @@ SELECT order_id, 'has ' || sum(reserved) || ' of ' || sku || ' reserved instead 
 SELECT r.order_id, 'was made by an event that is not its OrderCreated' FROM outlog_meta m, reservations r
   LEFT JOIN outbox e ON e.event_id = r.event_id
   LEFT JOIN outlog_aggregates a ON a.aggregate_type = 'order' AND a.aggregate_id = r.order_id
- WHERE CASE WHEN e.event_id IS NOT NULL THEN (e.aggregate_type, e.aggregate_id, e.type) IS NOT ('order', r.order_id, 'OrderCreated')
+ WHERE CASE WHEN e.event_id IS NOT NULL
+       THEN (e.aggregate_type, e.aggregate_id, e.type) IS NOT ('order', r.order_id, 'OrderCreated')
        ELSE a.version IS NULL OR ` + created + ` > m.pruned_through END`},
 
 	// The reserved stock of each SKU is the sum of its reservations.

@@ -13,16 +13,22 @@ var notificationRules = []rule{
 	// Each applied event in the log has a matching notification.
 	{"event", `
 ` + unapplied(Notifications) + `
-SELECT e.event_id, CASE WHEN n.event_id IS NULL THEN 'is applied but has no notification' ELSE 'has a notification of another kind or order' END
-  FROM outlog_consumers c JOIN outbox e ON e.position > c.start_position LEFT JOIN notifications n ON n.event_id = e.event_id
+SELECT e.event_id, CASE WHEN n.event_id IS NULL THEN 'is applied but has no notification'
+                        ELSE 'has a notification of another kind or order' END
+  FROM outlog_consumers c
+  JOIN outbox e ON e.position > c.start_position
+  LEFT JOIN notifications n ON n.event_id = e.event_id
  WHERE c.name = 'notifications' AND e.aggregate_type = 'order' AND e.type IN ('OrderCreated', 'OrderCancelled')
    AND e.event_id NOT IN (SELECT event_id FROM unapplied)
-   AND (n.order_id, n.kind) IS NOT (e.aggregate_id, CASE e.type WHEN 'OrderCreated' THEN 'order_created' ELSE 'order_cancelled' END)`},
+   AND (n.order_id, n.kind) IS NOT
+       (e.aggregate_id, CASE e.type WHEN 'OrderCreated' THEN 'order_created' ELSE 'order_cancelled' END)`},
 
 	// An event that is not applied has no notification.
 	{"event", `
 ` + unapplied(Notifications) + `
-SELECT u.event_id, 'is not applied but has a notification' FROM unapplied u JOIN notifications n ON n.event_id = u.event_id`},
+SELECT u.event_id, 'is not applied but has a notification'
+  FROM unapplied u
+  JOIN notifications n ON n.event_id = u.event_id`},
 
 	// Each notification belongs to an order's event, which is in the log or has been pruned.
 	{"notification", `
@@ -37,8 +43,11 @@ SELECT n.event_id, 'has no event' FROM outlog_meta m, notifications n
 
 	// No pruned event has two notifications. checkNotifications counts whether any is missing.
 	{"order", `
-SELECT n.order_id, 'has several notifications ' || n.kind FROM notifications n LEFT JOIN outbox e ON e.event_id = n.event_id
- WHERE e.event_id IS NULL GROUP BY n.order_id, n.kind HAVING count(*) > 1`},
+SELECT n.order_id, 'has several notifications ' || n.kind
+  FROM notifications n
+  LEFT JOIN outbox e ON e.event_id = n.event_id
+ WHERE e.event_id IS NULL
+ GROUP BY n.order_id, n.kind HAVING count(*) > 1`},
 }
 
 func checkNotifications(ctx context.Context, q store.Querier) (string, error) {
@@ -62,8 +71,10 @@ func checkNotifications(ctx context.Context, q store.Querier) (string, error) {
 		return "", err
 	}
 
-	if p.start == 0 && p.counts && notifications != events-p.waiting {
-		return "", fmt.Errorf("%d notifications for %d events, of which %d are not applied", notifications, events, p.waiting)
+	canCompareTotals := p.start == 0 && p.counts
+	if canCompareTotals && notifications != events-p.waiting {
+		return "", fmt.Errorf("%d notifications for %d events, of which %d are not applied",
+			notifications, events, p.waiting)
 	}
 	return fmt.Sprintf("%d notifications, %d events not applied", notifications, p.waiting), nil
 }

@@ -36,7 +36,8 @@ SELECT o.id, CASE
 SELECT * FROM (
 SELECT e.event_id, CASE
        WHEN o.id IS NULL THEN 'is of order ' || e.aggregate_id || ', which does not exist'
-       WHEN e.aggregate_version <> CASE e.type WHEN 'OrderCreated' THEN 1 ELSE 2 END THEN 'has version ' || e.aggregate_version
+       WHEN e.aggregate_version <> CASE e.type WHEN 'OrderCreated' THEN 1 ELSE 2 END
+            THEN 'has version ' || e.aggregate_version
        WHEN e.previous_position > m.pruned_through AND (p.aggregate_id, p.type) IS NOT (e.aggregate_id, 'OrderCreated')
             THEN 'follows an event that is missing, at position ' || e.previous_position
        END AS fault
@@ -48,7 +49,8 @@ SELECT e.event_id, CASE
 	// An order still exists after all of its events are pruned.
 	{"order", `
 SELECT a.aggregate_id, 'does not exist, but it had events' FROM outlog_meta m, outlog_aggregates a
- WHERE a.aggregate_type = 'order' AND a.last_position <= m.pruned_through AND NOT EXISTS (SELECT 1 FROM orders WHERE id = a.aggregate_id)`},
+ WHERE a.aggregate_type = 'order' AND a.last_position <= m.pruned_through
+   AND NOT EXISTS (SELECT 1 FROM orders WHERE id = a.aggregate_id)`},
 
 	// Order lines have an order.
 	{"order", `

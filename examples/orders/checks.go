@@ -31,11 +31,11 @@ func broken(ctx context.Context, q store.Querier, rules []rule) error {
 	for _, r := range rules {
 		var name, fault string
 		found, err := store.Found(q.QueryRowContext(ctx, r.query+" LIMIT 1"), &name, &fault)
-		if found {
-			err = fmt.Errorf("%s %s %s", r.subject, name, fault)
-		}
 		if err != nil {
 			return err
+		}
+		if found {
+			return fmt.Errorf("%s %s %s", r.subject, name, fault)
 		}
 	}
 	return nil
@@ -55,24 +55,42 @@ SELECT position - 1, position, '' FROM outlog_attempts WHERE consumer = '$consum
 UNION ALL
 SELECT after_position, through_position, type FROM outlog_skips WHERE consumer = '$consumer'),
 pruned_left_out (after_position, through_position, type) AS MATERIALIZED (
-SELECT after_position, min(through_position, pruned_through), type FROM left_out, outlog_meta WHERE after_position < pruned_through),
+SELECT after_position, min(through_position, pruned_through), type
+  FROM left_out, outlog_meta
+ WHERE after_position < pruned_through),
 unapplied (event_id, order_id, type) AS MATERIALIZED (
-SELECT e.event_id, e.aggregate_id, e.type FROM outlog_consumers c JOIN outbox e ON e.position > c.position
+-- Events after the cursor that have no inbox row.
+SELECT e.event_id, e.aggregate_id, e.type
+  FROM outlog_consumers c
+  JOIN outbox e ON e.position > c.position
  WHERE c.name = '$consumer' AND e.aggregate_type = 'order' AND e.type IN ('OrderCreated', 'OrderCancelled')
    AND NOT EXISTS (SELECT 1 FROM outlog_inbox i WHERE i.consumer = c.name AND i.event_id = e.event_id)
 UNION
-SELECT e.event_id, e.aggregate_id, e.type FROM outlog_parked k JOIN outbox e ON e.event_id = k.event_id
+-- Parked events.
+SELECT e.event_id, e.aggregate_id, e.type
+  FROM outlog_parked k
+  JOIN outbox e ON e.event_id = k.event_id
  WHERE k.consumer = '$consumer' AND e.aggregate_type = 'order' AND e.type IN ('OrderCreated', 'OrderCancelled')
 UNION
-SELECT e.event_id, e.aggregate_id, e.type FROM left_out l JOIN outbox e ON e.position > l.after_position AND e.position <= l.through_position AND l.type IN ('', e.type)
+-- Events that were left out, and are still in the log.
+SELECT e.event_id, e.aggregate_id, e.type
+  FROM left_out l
+  JOIN outbox e ON e.position > l.after_position AND e.position <= l.through_position AND l.type IN ('', e.type)
  WHERE e.aggregate_type = 'order' AND e.type IN ('OrderCreated', 'OrderCancelled')
-UNION -- pruned: an order remembers where its last event was, an event where the one before it was
-SELECT a.aggregate_id || a.version, a.aggregate_id, CASE a.version WHEN 1 THEN 'OrderCreated' ELSE 'OrderCancelled' END AS last_type
-  FROM pruned_left_out l CROSS JOIN outlog_aggregates a
- WHERE a.aggregate_type = 'order' AND a.last_position > l.after_position AND a.last_position <= l.through_position AND l.type IN ('', last_type)
 UNION
-SELECT e.aggregate_id || 1, e.aggregate_id, 'OrderCreated' FROM pruned_left_out l CROSS JOIN outbox e
- WHERE e.aggregate_type = 'order' AND e.type = 'OrderCancelled' AND e.previous_position > l.after_position AND e.previous_position <= l.through_position
+-- The last event of an order, if it was left out and then pruned. It gets a made-up id.
+SELECT a.aggregate_id || a.version, a.aggregate_id,
+       CASE a.version WHEN 1 THEN 'OrderCreated' ELSE 'OrderCancelled' END AS last_type
+  FROM pruned_left_out l CROSS JOIN outlog_aggregates a
+ WHERE a.aggregate_type = 'order'
+   AND a.last_position > l.after_position AND a.last_position <= l.through_position
+   AND l.type IN ('', last_type)
+UNION
+-- Likewise a pruned OrderCreated, found through the OrderCancelled that follows it.
+SELECT e.aggregate_id || 1, e.aggregate_id, 'OrderCreated'
+  FROM pruned_left_out l CROSS JOIN outbox e
+ WHERE e.aggregate_type = 'order' AND e.type = 'OrderCancelled'
+   AND e.previous_position > l.after_position AND e.previous_position <= l.through_position
    AND l.type IN ('', 'OrderCreated'))`
 
 // createdPositionSQL is the position of an order's OrderCreated event, where "a" is the order's row
@@ -95,6 +113,10 @@ func readProgress(ctx context.Context, q store.Querier, consumer string) (p prog
 	if errors.Is(err, sql.ErrNoRows) {
 		return progress{}, nil
 	}
-	p.ran = err == nil
-	return p, err
+	if err != nil {
+		return p, err
+	}
+
+	p.ran = true
+	return p, nil
 }

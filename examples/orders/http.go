@@ -31,48 +31,56 @@ func (s *Service) Routes(mux *http.ServeMux) {
 }
 
 func (s *Service) servePlace(w http.ResponseWriter, r *http.Request) {
-	receipt, err := func() (Receipt, error) {
-		key, err := idempotencyKey(r)
-		if err != nil {
-			return Receipt{}, err
-		}
-		if err := checkContentType(r); err != nil {
-			return Receipt{}, err
-		}
-		body, err := readBody(w, r, maxBodyBytes, "body")
-		if err != nil {
-			return Receipt{}, err
-		}
-		order, err := parseOrder(body)
-		if err != nil {
-			return Receipt{}, err
-		}
-		return s.Place(r.Context(), key, order)
-	}()
+	receipt, err := s.placeFromRequest(w, r)
 	s.answer(w, r, http.StatusCreated, receipt, err)
 }
 
+func (s *Service) placeFromRequest(w http.ResponseWriter, r *http.Request) (Receipt, error) {
+	key, err := idempotencyKey(r)
+	if err != nil {
+		return Receipt{}, err
+	}
+	if err := checkContentType(r); err != nil {
+		return Receipt{}, err
+	}
+
+	body, err := readBody(w, r, maxBodyBytes, "body")
+	if err != nil {
+		return Receipt{}, err
+	}
+	order, err := parseOrder(body)
+	if err != nil {
+		return Receipt{}, err
+	}
+
+	return s.Place(r.Context(), key, order)
+}
+
 func (s *Service) serveCancel(w http.ResponseWriter, r *http.Request) {
-	receipt, err := func() (Receipt, error) {
-		key, err := idempotencyKey(r)
-		if err != nil {
-			return Receipt{}, err
-		}
-		body, err := readBody(w, r, maxBodyBytes, "body")
-		if err != nil {
-			return Receipt{}, err
-		}
-		if len(body) > 0 {
-			if err := checkContentType(r); err != nil {
-				return Receipt{}, err
-			}
-		}
-		if err := parseEmpty(body); err != nil {
-			return Receipt{}, err
-		}
-		return s.Cancel(r.Context(), key, r.PathValue("id"))
-	}()
+	receipt, err := s.cancelFromRequest(w, r)
 	s.answer(w, r, http.StatusOK, receipt, err)
+}
+
+func (s *Service) cancelFromRequest(w http.ResponseWriter, r *http.Request) (Receipt, error) {
+	key, err := idempotencyKey(r)
+	if err != nil {
+		return Receipt{}, err
+	}
+
+	body, err := readBody(w, r, maxBodyBytes, "body")
+	if err != nil {
+		return Receipt{}, err
+	}
+	if len(body) > 0 {
+		if err := checkContentType(r); err != nil {
+			return Receipt{}, err
+		}
+	}
+	if err := parseEmpty(body); err != nil {
+		return Receipt{}, err
+	}
+
+	return s.Cancel(r.Context(), key, r.PathValue("id"))
 }
 
 func (s *Service) serveShow(w http.ResponseWriter, r *http.Request) {
@@ -107,7 +115,7 @@ func (s *Service) fail(w http.ResponseWriter, r *http.Request, err error) {
 	case errors.Is(err, ErrKeyReused):
 		writeProblem(w, http.StatusUnprocessableEntity, err.Error()+": use a new one", keyHeader)
 	case store.IsUnavailable(err), errors.Is(err, context.Canceled), errors.Is(err, context.DeadlineExceeded):
-		detail := "the database does not answer now; nothing was lost, send the request again with the same " + keyHeader
+		detail := "the database is unavailable; nothing was lost, send the request again with the same " + keyHeader
 		switch {
 		case errors.Is(err, node.ErrDiskBudget):
 			detail = "the disk budget is used up; nothing is accepted until there is room"
@@ -118,7 +126,7 @@ func (s *Service) fail(w http.ResponseWriter, r *http.Request, err error) {
 		writeProblem(w, http.StatusServiceUnavailable, detail, "")
 	default:
 		s.log.Error("request failed", "method", r.Method, "path", r.URL.Path, "error", err)
-		writeProblem(w, http.StatusInternalServerError, "the server's log says more", "")
+		writeProblem(w, http.StatusInternalServerError, "see the server's log for details", "")
 	}
 }
 
@@ -130,7 +138,7 @@ func idempotencyKey(r *http.Request) (string, error) {
 	case len(keys) == 0:
 		return "", nil
 	case len(keys) > 1:
-		return "", refuse(keyHeader, "is there twice")
+		return "", refuse(keyHeader, "must not be repeated")
 	}
 
 	key := keys[0]
@@ -150,11 +158,21 @@ func idempotencyKey(r *http.Request) (string, error) {
 // checkContentType accepts only JSON, because a page of another origin can send a form without
 // a preflight request.
 func checkContentType(r *http.Request) error {
-	media, params, err := mime.ParseMediaType(r.Header.Get("Content-Type"))
-	charset, given := params["charset"]
-	otherCharset := given && !strings.EqualFold(charset, "utf-8")
-	if err != nil || media != "application/json" || otherCharset {
-		return &InputError{Status: http.StatusUnsupportedMediaType, Field: "Content-Type", Reason: "must be application/json, in UTF-8"}
+	errUnsupported := &InputError{
+		Status: http.StatusUnsupportedMediaType,
+		Field:  "Content-Type",
+		Reason: "must be application/json, in UTF-8",
+	}
+
+	mediaType, params, err := mime.ParseMediaType(r.Header.Get("Content-Type"))
+	if err != nil {
+		return errUnsupported
+	}
+
+	charset, hasCharset := params["charset"]
+	isUTF8 := !hasCharset || strings.EqualFold(charset, "utf-8")
+	if mediaType != "application/json" || !isUTF8 {
+		return errUnsupported
 	}
 	return nil
 }

@@ -35,16 +35,22 @@ func (s *Service) once(
 			return err
 		}
 
-		var known bool
-		if r, known, err = answered(ctx, tx, key, request); err != nil || known {
+		firstReceipt, isRepeat, err := answered(ctx, tx, key, request)
+		if err != nil {
 			return err
+		}
+		if isRepeat {
+			r = firstReceipt
+			return nil
 		}
 
 		if r, err = do(tx); err != nil {
 			return err
 		}
-		_, err = tx.ExecContext(ctx, `INSERT INTO idempotency_keys (key, request, order_id, event_id, position, created_at)
-			VALUES (?, ?, ?, ?, ?, ?)`, key, request, r.OrderID, r.EventID, r.Position, tx.Now().UnixMicro())
+		_, err = tx.ExecContext(ctx, `
+			INSERT INTO idempotency_keys (key, request, order_id, event_id, position, created_at)
+			VALUES (?, ?, ?, ?, ?, ?)`,
+			key, request, r.OrderID, r.EventID, r.Position, tx.Now().UnixMicro())
 		return err
 	})
 	if err != nil {
@@ -59,8 +65,12 @@ func answered(
 ) (r Receipt, known bool, err error) {
 	// Early releases stored keys with their quotes, so the query also tries the quoted form.
 	var first []byte
-	err = tx.QueryRowContext(ctx, `SELECT request, order_id, event_id, position FROM idempotency_keys
-		WHERE key IN (?1, '"' || replace(replace(?1, '\', '\\'), '"', '\"') || '"') ORDER BY key = ?1 DESC LIMIT 1`, key).
+	err = tx.QueryRowContext(ctx, `
+		SELECT request, order_id, event_id, position
+		FROM idempotency_keys
+		WHERE key IN (?1, '"' || replace(replace(?1, '\', '\\'), '"', '\"') || '"')
+		ORDER BY key = ?1 DESC
+		LIMIT 1`, key).
 		Scan(&first, &r.OrderID, &r.EventID, &r.Position)
 
 	switch {

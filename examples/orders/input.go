@@ -29,16 +29,20 @@ func parseOrder(body []byte) (o Order, err error) {
 	}
 
 	var l Line
-	line := []member{{"sku", r.text(&l.SKU)}, {"qty", r.integer(&l.Qty)}, {"unit_price_cents", r.integer(&l.UnitPriceCents)}}
+	line := []member{
+		{"sku", r.text(&l.SKU)},
+		{"qty", r.integer(&l.Qty)},
+		{"unit_price_cents", r.integer(&l.UnitPriceCents)},
+	}
+	readLine := func(path string) error {
+		err := r.object(path, line)
+		o.Lines = append(o.Lines, l)
+		return err
+	}
+
 	err = r.object("", []member{
 		{"customer_id", r.text(&o.CustomerID)},
-		{"lines", func(path string) error {
-			return r.array(path, func(path string) error {
-				err := r.object(path, line)
-				o.Lines = append(o.Lines, l)
-				return err
-			})
-		}},
+		{"lines", func(path string) error { return r.array(path, readLine) }},
 	})
 	return o, err
 }
@@ -93,9 +97,9 @@ func (r *reader) object(path string, members []member) error {
 		i := indexOf(members, name)
 		switch {
 		case i < 0:
-			return refuse(join(path, shorten(name)), "is not known here")
+			return refuse(join(path, shorten(name)), "is not a known field")
 		case seen[i]:
-			return refuse(join(path, name), "is there twice")
+			return refuse(join(path, name), "must not be repeated")
 		}
 
 		seen[i] = true

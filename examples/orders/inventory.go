@@ -44,8 +44,11 @@ func insertReservations(ctx context.Context, tx *store.Tx, orderID, eventID stri
 	if err != nil {
 		return err
 	}
-	_, err = tx.ExecContext(ctx, `INSERT INTO reservations (order_id, sku, qty, event_id)
-		SELECT ?1, value ->> 'sku', sum(value ->> 'qty'), ?2 FROM json_each(?3) GROUP BY 2`, orderID, eventID, string(b))
+	_, err = tx.ExecContext(ctx, `
+		INSERT INTO reservations (order_id, sku, qty, event_id)
+		SELECT ?1, value ->> 'sku', sum(value ->> 'qty'), ?2
+		FROM json_each(?3)
+		GROUP BY 2`, orderID, eventID, string(b))
 	return err
 }
 
@@ -70,19 +73,34 @@ func release(ctx context.Context, tx *store.Tx, e consumer.Event[OrderCancelled]
 // clearInventory undoes the effects of all events after a position, for a reset of the consumer. It
 // deletes no rows of inventory, because they also hold the stock on hand, which no event restores.
 func clearInventory(ctx context.Context, tx *store.Tx, after int64) error {
-	for _, step := range []struct{ what, query string }{
+	steps := []struct{ what, query string }{
+		// Undo the OrderCreated events.
 		{"lower reserved stock", `
-UPDATE inventory SET reserved = reserved - r.qty FROM (` + selectReserved + `) r WHERE r.sku = inventory.sku`},
+			UPDATE inventory SET reserved = reserved - r.qty
+			FROM (` + selectReserved + `) r
+			WHERE r.sku = inventory.sku`},
 		{"undo reservations", `
-DELETE FROM reservations WHERE order_id IN (SELECT e.aggregate_id FROM outbox e
- WHERE e.position > ?1 AND e.aggregate_type = 'order' AND e.type = 'OrderCreated')`},
+			DELETE FROM reservations
+			WHERE order_id IN (
+				SELECT e.aggregate_id FROM outbox e
+				WHERE e.position > ?1 AND e.aggregate_type = 'order' AND e.type = 'OrderCreated')`},
+
+		// Undo the OrderCancelled events of older orders.
 		{"restore reserved stock", `
-UPDATE inventory SET reserved = reserved + r.qty FROM (` + unapplied(Inventory) + selectReleased + `
-SELECT l.sku, sum(l.qty) AS qty FROM released JOIN order_lines l ON l.order_id = released.id GROUP BY l.sku) r WHERE r.sku = inventory.sku`},
+			UPDATE inventory SET reserved = reserved + r.qty
+			FROM (` + unapplied(Inventory) + selectReleased + `
+				SELECT l.sku, sum(l.qty) AS qty
+				FROM released JOIN order_lines l ON l.order_id = released.id
+				GROUP BY l.sku) r
+			WHERE r.sku = inventory.sku`},
 		{"restore reservations", unapplied(Inventory) + selectReleased + `
-INSERT INTO reservations (order_id, sku, qty, event_id)
-SELECT l.order_id, l.sku, sum(l.qty), released.event_id FROM released JOIN order_lines l ON l.order_id = released.id GROUP BY l.order_id, l.sku`},
-	} {
+			INSERT INTO reservations (order_id, sku, qty, event_id)
+			SELECT l.order_id, l.sku, sum(l.qty), released.event_id
+			FROM released JOIN order_lines l ON l.order_id = released.id
+			GROUP BY l.order_id, l.sku`},
+	}
+
+	for _, step := range steps {
 		if _, err := tx.ExecContext(ctx, step.query, after); err != nil {
 			return fmt.Errorf("%s: %w", step.what, err)
 		}

@@ -44,7 +44,9 @@ func notify(ctx context.Context, tx *store.Tx, eventID, orderID, kind, recipient
 // clearNotifications deletes the notifications of all events after a position, for a reset of the
 // consumer.
 func clearNotifications(ctx context.Context, tx *store.Tx, after int64) error {
-	_, err := tx.ExecContext(ctx, `DELETE FROM notifications WHERE event_id IN (SELECT event_id FROM outbox WHERE position > ?)`, after)
+	_, err := tx.ExecContext(ctx, `
+		DELETE FROM notifications
+		WHERE event_id IN (SELECT event_id FROM outbox WHERE position > ?)`, after)
 	return err
 }
 

@@ -87,13 +87,17 @@ func (s *Service) insert(ctx context.Context, tx *store.Tx, o OrderCreated, payl
 func insertLines(ctx context.Context, tx *store.Tx, o OrderCreated, payload []byte) (err error) {
 	if len(o.Lines) == 1 {
 		l := o.Lines[0]
-		_, err = tx.ExecContext(ctx, `INSERT INTO order_lines (order_id, line_no, sku, qty, unit_price_cents) VALUES (?, 1, ?, ?, ?)`,
+		_, err = tx.ExecContext(ctx, `
+			INSERT INTO order_lines (order_id, line_no, sku, qty, unit_price_cents)
+			VALUES (?, 1, ?, ?, ?)`,
 			o.OrderID, l.SKU, l.Qty, l.UnitPriceCents)
 		return err
 	}
 
-	_, err = tx.ExecContext(ctx, `INSERT INTO order_lines (order_id, line_no, sku, qty, unit_price_cents)
-		SELECT ?1, key + 1, value ->> 'sku', value ->> 'qty', value ->> 'unit_price_cents' FROM json_each(?2, '$.lines')`,
+	_, err = tx.ExecContext(ctx, `
+		INSERT INTO order_lines (order_id, line_no, sku, qty, unit_price_cents)
+		SELECT ?1, key + 1, value ->> 'sku', value ->> 'qty', value ->> 'unit_price_cents'
+		FROM json_each(?2, '$.lines')`,
 		o.OrderID, string(payload))
 	return err
 }
@@ -139,12 +143,13 @@ func (o Order) check() (total int64, err error) {
 }
 
 func checkName(field, value string) error {
+	isForbidden := func(r rune) bool { return unicode.IsControl(r) || r == unicode.ReplacementChar }
 	switch {
 	case strings.TrimSpace(value) == "":
 		return refuse(field, "must not be empty")
 	case len(value) > MaxNameBytes:
 		return refuse(field, fmt.Sprintf("has %d bytes, the limit is %d", len(value), MaxNameBytes))
-	case strings.ContainsFunc(value, func(r rune) bool { return unicode.IsControl(r) || r == unicode.ReplacementChar }):
+	case strings.ContainsFunc(value, isForbidden):
 		return refuse(field, "has a control character, or one that is not valid UTF-8")
 	}
 	return nil

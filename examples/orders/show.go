@@ -55,7 +55,10 @@ func (s *Service) Show(ctx context.Context, orderID string) (View, error) {
 func show(ctx context.Context, q store.Querier, orderID string) (View, error) {
 	v := View{OrderID: orderID, Events: []EventView{}}
 	var at int64
-	err := q.QueryRowContext(ctx, `SELECT customer_id, status, version, total_cents, created_at FROM orders WHERE id = ?`, orderID).
+	err := q.QueryRowContext(ctx, `
+		SELECT customer_id, status, version, total_cents, created_at
+		FROM orders
+		WHERE id = ?`, orderID).
 		Scan(&v.CustomerID, &v.Status, &v.Version, &v.TotalCents, &at)
 	if errors.Is(err, sql.ErrNoRows) {
 		return View{}, ErrNotFound
@@ -65,7 +68,8 @@ func show(ctx context.Context, q store.Querier, orderID string) (View, error) {
 	}
 	v.CreatedAt = instant(at)
 
-	v.Lines, err = store.All(ctx, q, func(rows *sql.Rows, l *Line) error { return rows.Scan(&l.SKU, &l.Qty, &l.UnitPriceCents) },
+	scanLine := func(rows *sql.Rows, l *Line) error { return rows.Scan(&l.SKU, &l.Qty, &l.UnitPriceCents) }
+	v.Lines, err = store.All(ctx, q, scanLine,
 		`SELECT sku, qty, unit_price_cents FROM order_lines WHERE order_id = ? ORDER BY line_no`, orderID)
 	if err != nil {
 		return View{}, err
@@ -80,7 +84,14 @@ func show(ctx context.Context, q store.Querier, orderID string) (View, error) {
 		if err != nil {
 			return View{}, err
 		}
-		v.Events = append(v.Events, EventView{e.EventID, e.Type, e.AggregateVersion, e.Position, e.CreatedAt, consumers})
+		v.Events = append(v.Events, EventView{
+			ID:        e.EventID,
+			Type:      e.Type,
+			Version:   e.AggregateVersion,
+			Position:  e.Position,
+			CreatedAt: e.CreatedAt,
+			Consumers: consumers,
+		})
 	}
 	return v, nil
 }

@@ -43,15 +43,20 @@ func (s *Service) waitFor(r *http.Request, orderID string) error {
 		return nil
 	}
 
+	errInvalid := refuse("wait", fmt.Sprintf("must be a duration up to %v, such as 2s", maxWait))
 	d, err := time.ParseDuration(text)
-	if err != nil || d <= 0 || d > maxWait {
-		return refuse("wait", fmt.Sprintf("must be a duration up to %v, such as 2s", maxWait))
+	if err != nil {
+		return errInvalid
+	}
+	if d <= 0 || d > maxWait {
+		return errInvalid
 	}
 
 	ctx, cancel := context.WithTimeout(r.Context(), d)
 	defer cancel()
-	if err := s.Wait(ctx, orderID); err != nil && ctx.Err() == nil {
-		return err
+	err = s.Wait(ctx, orderID)
+	if ctx.Err() != nil {
+		return nil // After the timeout, the client gets the order's current state.
 	}
-	return nil
+	return err
 }

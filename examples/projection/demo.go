@@ -45,7 +45,7 @@ func (d demo) run(ctx context.Context) (err error) {
 		if err != nil {
 			return err
 		}
-		return d.drainAndVerify(ctx, p, fmt.Sprintf("Reset and replay, beside %d new sales", sold))
+		return d.drainAndVerify(ctx, p, fmt.Sprintf("Reset and replay, during %d new sales", sold))
 	})
 	if err != nil {
 		return err
@@ -61,7 +61,9 @@ func (d demo) run(ctx context.Context) (err error) {
 		if err != nil {
 			return err
 		}
-		return d.drainAndVerify(ctx, p, fmt.Sprintf("Shadow and switch, beside %d new sales, none of which vanished in %d reads", sold, reads))
+
+		title := fmt.Sprintf("Shadow and switch, during %d new sales, none of which vanished in %d reads", sold, reads)
+		return d.drainAndVerify(ctx, p, title)
 	})
 }
 
@@ -106,7 +108,7 @@ func (d demo) drainAndVerify(ctx context.Context, p *Projection, what string) er
 	if err != nil {
 		return err
 	}
-	_, err = fmt.Fprintf(d.out, "%s.\n  The model has %d sales over %d.%02d, which is what the sales give.\n",
+	_, err = fmt.Fprintf(d.out, "%s.\n  The model has %d sales over %d.%02d, which matches the sales.\n",
 		what, s.sales, s.cents/100, s.cents%100)
 	return err
 }
@@ -122,13 +124,14 @@ func (p *Projection) reset(ctx context.Context, v Version) error {
 		id, err = consumer.RequestReset(ctx, tx, v.Name, consumer.ResetRequest{To: "beginning"}, tx.Now())
 		return err
 	})
-	if err == nil {
-		err = consumer.AwaitReset(ctx, p.Store().Reader(), id)
+	if err != nil {
+		return err
 	}
-	if err == nil {
-		err = p.WaitApplied(ctx, v.Name, head)
+
+	if err := consumer.AwaitReset(ctx, p.Store().Reader(), id); err != nil {
+		return err
 	}
-	return err
+	return p.WaitApplied(ctx, v.Name, head)
 }
 
 // repeatDuring calls fn, and repeats action in the background until fn has returned. It returns how
@@ -176,11 +179,14 @@ func reading(ctx context.Context, p *Projection, fn func() error) (reads int, er
 
 	return repeatDuring(fn, func() error {
 		s, err := p.readModel(ctx)
-		if err == nil && (s.sales < last.sales || s.cents < last.cents) {
-			err = fmt.Errorf("a reader saw %d sales, and then %d", last.sales, s.sales)
+		if err != nil {
+			return err
+		}
+		if s.sales < last.sales || s.cents < last.cents {
+			return fmt.Errorf("a reader saw %d sales, and then %d", last.sales, s.sales)
 		}
 		last = s
-		return err
+		return nil
 	})
 }
 

@@ -35,7 +35,7 @@ import (
 
 func main() {
 	d := demo{out: os.Stdout}
-	flag.IntVar(&d.sales, "sales", 20_000, "how many before it begins")
+	flag.IntVar(&d.sales, "sales", 20_000, "number of sales before the first rebuild")
 	flag.Parse()
 
 	if err := d.run(context.Background()); err != nil {

@@ -95,7 +95,8 @@ var Versions = []Version{
 		Name:  "sales-by-day-2",
 		Table: "sales_by_day_2",
 		add: `INSERT INTO sales_by_day_2 (day, customer_id, sales, cents, largest_cents) VALUES (?1, ?2, 1, ?3, ?3)
-			ON CONFLICT DO UPDATE SET sales = sales + 1, cents = cents + excluded.cents, largest_cents = max(largest_cents, excluded.largest_cents)`,
+			ON CONFLICT DO UPDATE SET sales = sales + 1, cents = cents + excluded.cents,
+				largest_cents = max(largest_cents, excluded.largest_cents)`,
 		query: `SELECT day, customer_id, count(*), sum(cents), max(cents) FROM applied GROUP BY 1, 2`,
 	},
 }
@@ -103,14 +104,21 @@ var Versions = []Version{
 // consumerOptions configures the consumer that fills a version's table. The consumer starts at the
 // first event, and a reset empties the whole table.
 func (p *Projection) consumer(v Version) consumer.Options {
-	return consumer.Options{Name: v.Name, Start: consumer.Beginning, Poll: 100 * time.Millisecond, // a reset begins sooner
-		Routes: []consumer.Route{consumer.Apply("Sold", func(ctx context.Context, tx *store.Tx, e consumer.Event[Sold]) error {
-			if name := p.paused.Load(); name != nil && *name == v.Name {
-				return consumer.Outage(errPaused) // which counts no attempt, and tries again soon
-			}
-			_, err := tx.ExecContext(ctx, v.add, e.Data.At.UTC().Format(time.DateOnly), e.Data.CustomerID, e.Data.Cents)
-			return err
-		})},
+	addSale := func(ctx context.Context, tx *store.Tx, e consumer.Event[Sold]) error {
+		if name := p.paused.Load(); name != nil && *name == v.Name {
+			return consumer.Outage(errPaused) // An outage uses no attempt, and is retried soon.
+		}
+
+		day := e.Data.At.UTC().Format(time.DateOnly)
+		_, err := tx.ExecContext(ctx, v.add, day, e.Data.CustomerID, e.Data.Cents)
+		return err
+	}
+
+	return consumer.Options{
+		Name:     v.Name,
+		Start:    consumer.Beginning,
+		Poll:     100 * time.Millisecond, // The short interval makes a reset begin sooner.
+		Routes:   []consumer.Route{consumer.Apply("Sold", addSale)},
 		ClearAll: true,
 		Clear: func(ctx context.Context, tx *store.Tx, _ int64) error {
 			_, err := tx.ExecContext(ctx, `DELETE FROM `+v.Table)
@@ -119,31 +127,41 @@ func (p *Projection) consumer(v Version) consumer.Options {
 	}
 }
 
-var errPaused = errors.New("the version stands still, so that the next one can pass it")
+var errPaused = errors.New("the version is paused, so that the next one can catch up")
 
 // check returns a check that compares the version's table with the sales. It counts only the sales
 // that the consumer has applied, so it is exact even while the model is being built.
 func (v Version) check() store.Check {
-	query := `WITH applied AS (SELECT date(s.sold_at / 1000000, 'unixepoch') AS day, s.customer_id, s.cents
-		  FROM sales s JOIN outlog_consumers c ON c.name = ?1
-		  JOIN outlog_aggregates a ON a.aggregate_type = 'sale' AND a.aggregate_id = s.id AND a.last_position <= c.position
-		  LEFT JOIN outlog_parked k ON k.consumer = c.name AND k.position = a.last_position WHERE k.position IS NULL),
+	query := `
+		WITH applied AS (
+			SELECT date(s.sold_at / 1000000, 'unixepoch') AS day, s.customer_id, s.cents
+			FROM sales s
+			JOIN outlog_consumers c ON c.name = ?1
+			JOIN outlog_aggregates a
+				ON a.aggregate_type = 'sale' AND a.aggregate_id = s.id AND a.last_position <= c.position
+			LEFT JOIN outlog_parked k ON k.consumer = c.name AND k.position = a.last_position
+			WHERE k.position IS NULL),
 		wanted AS (` + v.query + `)
-		SELECT 'has a wrong row of ' || customer_id || ' on ' || day FROM (SELECT * FROM ` + v.Table + ` EXCEPT SELECT * FROM wanted)
-		UNION ALL SELECT 'lacks a row of a customer on ' || day FROM (SELECT * FROM wanted EXCEPT SELECT * FROM ` + v.Table + `) LIMIT 1`
+		SELECT 'has a wrong row of ' || customer_id || ' on ' || day
+		FROM (SELECT * FROM ` + v.Table + ` EXCEPT SELECT * FROM wanted)
+		UNION ALL
+		SELECT 'lacks a row of a customer on ' || day
+		FROM (SELECT * FROM wanted EXCEPT SELECT * FROM ` + v.Table + `)
+		LIMIT 1`
 
-	return store.Check{Name: v.Name + " is what the sales give", Run: func(ctx context.Context, q store.Querier) (string, error) {
+	run := func(ctx context.Context, q store.Querier) (string, error) {
 		var fault string
 		found, err := store.Found(q.QueryRowContext(ctx, query, v.Name), &fault)
-		if found {
-			err = errors.New(fault)
-		}
 		if err != nil {
 			return "", err
+		}
+		if found {
+			return "", errors.New(fault)
 		}
 
 		var rows int64
 		err = q.QueryRowContext(ctx, `SELECT count(*) FROM `+v.Table).Scan(&rows)
 		return fmt.Sprintf("%d rows", rows), err
-	}}
+	}
+	return store.Check{Name: v.Name + " matches the sales", Run: run}
 }

@@ -94,7 +94,7 @@ func TestResetWhileSalesGoOn(t *testing.T) {
 		`INSERT INTO sales_by_day_1 VALUES ('2000-01-01', 'nobody', 1, 1)`,
 	} {
 		r.exec(query)
-		require.Equal(t, []string{"sales-by-day-1 is what the sales give"}, r.faults(), query)
+		require.Equal(t, []string{"sales-by-day-1 matches the sales"}, r.faults(), query)
 		sold, err := selling(t.Context(), r.Projection, func() error { return r.reset(t.Context(), Versions[0]) })
 		require.NoError(t, err)
 		require.Positive(t, sold)
@@ -207,5 +207,5 @@ func TestProgram(t *testing.T) {
 	t.Parallel()
 	var out strings.Builder
 	require.NoError(t, demo{sales: 200, out: io.MultiWriter(&out, t.Output())}.run(t.Context()))
-	require.Equal(t, 3, strings.Count(out.String(), "which is what the sales give"))
+	require.Equal(t, 3, strings.Count(out.String(), "which matches the sales"))
 }

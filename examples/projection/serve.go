@@ -40,12 +40,14 @@ func (p *Projection) Serve(ctx context.Context, from, to Version) error {
 // awaitCatchUp waits until the new version has reached the old version's current position.
 func (p *Projection) awaitCatchUp(ctx context.Context, from, to Version) error {
 	var position int64
-	err := p.Store().Reader().QueryRowContext(ctx, `SELECT position FROM outlog_consumers WHERE name = ?`, from.Name).Scan(&position)
-	if err == nil {
-		err = p.WaitApplied(ctx, to.Name, position)
-	}
+	err := p.Store().Reader().QueryRowContext(ctx,
+		`SELECT position FROM outlog_consumers WHERE name = ?`, from.Name).Scan(&position)
 	if err != nil {
-		return fmt.Errorf("let %s pass %s: %w", to.Name, from.Name, err)
+		return fmt.Errorf("read the cursor of %s: %w", from.Name, err)
+	}
+
+	if err := p.WaitApplied(ctx, to.Name, position); err != nil {
+		return fmt.Errorf("wait for %s to catch up with %s: %w", to.Name, from.Name, err)
 	}
 	return nil
 }

@@ -11,9 +11,9 @@ import (
 // checks are invariants that hold even in the middle of a saga, because every step is one
 // transaction.
 var checks = []store.Check{
-	{Name: "each order has what its last event says", Run: func(ctx context.Context, q store.Querier) (string, error) { return violation(ctx, q, asItsEvent) }},
-	{Name: "stock and money are all there", Run: func(ctx context.Context, q store.Querier) (string, error) { return violation(ctx, q, conserved) }},
-	{Name: "each event was caused by the one before it", Run: func(ctx context.Context, q store.Querier) (string, error) { return violation(ctx, q, chained) }},
+	{Name: "each order has what its last event says", Run: violation(asItsEvent)},
+	{Name: "stock and money are all there", Run: violation(conserved)},
+	{Name: "each event was caused by the one before it", Run: violation(chained)},
 }
 
 // inconsistentOrdersSQL finds orders whose state, reservation, payment or shipment does not match
@@ -56,19 +56,23 @@ const chained = `
 SELECT e.type || ' of order ' || e.aggregate_id || ' is not part of the chain' FROM outbox e
   JOIN outbox p ON p.position = e.previous_position
  WHERE e.headers ->> 'causation_id' IS NOT p.event_id
-    OR e.headers ->> 'correlation_id' IS NOT CASE p.type WHEN 'OrderPlaced' THEN p.event_id ELSE p.headers ->> 'correlation_id' END`
+    OR e.headers ->> 'correlation_id' IS NOT
+       CASE p.type WHEN 'OrderPlaced' THEN p.event_id ELSE p.headers ->> 'correlation_id' END`
 
-// violation runs a query that finds what is wrong, and makes it an error.
-func violation(ctx context.Context, q store.Querier, query string) (string, error) {
-	var fault string
-	found, err := store.Found(q.QueryRowContext(ctx, query+` LIMIT 1`), &fault)
-	if found {
-		err = errors.New(fault)
+// noRowsCheck returns a check that fails if the query returns a row. The row's text is the error.
+func violation(query string) func(context.Context, store.Querier) (string, error) {
+	return func(ctx context.Context, q store.Querier) (string, error) {
+		var fault string
+		found, err := store.Found(q.QueryRowContext(ctx, query+` LIMIT 1`), &fault)
+		if err != nil {
+			return "", err
+		}
+		if found {
+			return "", errors.New(fault)
+		}
+
+		var orders int
+		err = q.QueryRowContext(ctx, `SELECT count(*) FROM orders`).Scan(&orders)
+		return fmt.Sprintf("%d orders", orders), err
 	}
-	if err != nil {
-		return "", err
-	}
-	var orders int
-	err = q.QueryRowContext(ctx, `SELECT count(*) FROM orders`).Scan(&orders)
-	return fmt.Sprintf("%d orders", orders), err
 }

@@ -40,16 +40,19 @@ func (d demo) run(ctx context.Context, out io.Writer) (err error) {
 
 	var failed atomic.Int64
 	trouble := randomTrouble(d.seed)
+	failAndCount := func(eventType, id string, attempt int) error {
+		err := trouble(eventType, id, attempt)
+		if err != nil {
+			failed.Add(1)
+		}
+		return err
+	}
+
 	rng := rand.New(rand.NewPCG(d.seed, 0))
 	for i := range runs {
-		s := Saga{Trouble: func(eventType, id string, attempt int) error {
-			err := trouble(eventType, id, attempt)
-			if err != nil {
-				failed.Add(1)
-			}
-			return err
-		}}
-		if err := d.withNode(ctx, dir, &s, func() error { return d.part(ctx, s, rng, i, out, &failed) }); err != nil {
+		s := Saga{Trouble: failAndCount}
+		err := d.withNode(ctx, dir, &s, func() error { return d.part(ctx, s, rng, i, out, &failed) })
+		if err != nil {
 			return err
 		}
 	}
@@ -94,7 +97,8 @@ func (d demo) part(
 		}
 	}
 
-	for k := d.orders * i / runs; k < d.orders*(i+1)/runs; k++ {
+	first, limit := d.orders*i/runs, d.orders*(i+1)/runs
+	for k := first; k < limit; k++ {
 		if err := s.Place(ctx, fmt.Sprintf("order-%03d", k), randomOrder(rng)); err != nil {
 			return err
 		}
@@ -149,7 +153,7 @@ func randomOrder(rng *rand.Rand) Order {
 	return o
 }
 
-var errTrouble = errors.New("the service is not well")
+var errTrouble = errors.New("injected failure")
 
 // randomFailures returns a Saga.InjectFailure that fails one attempt in four. It hashes its
 // arguments, so the same seed fails the same attempts, in whichever order they run.

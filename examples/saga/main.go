@@ -32,8 +32,8 @@ import (
 
 func main() {
 	o := demo{}
-	flag.Uint64Var(&o.seed, "seed", 1, "of the orders and of what fails")
-	flag.IntVar(&o.orders, "orders", 200, "how many")
+	flag.Uint64Var(&o.seed, "seed", 1, "random seed for the orders and the failures")
+	flag.IntVar(&o.orders, "orders", 200, "number of orders")
 	flag.Parse()
 
 	if err := o.run(context.Background(), os.Stdout); err != nil {

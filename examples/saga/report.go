@@ -15,13 +15,30 @@ func (s Saga) report(ctx context.Context, out io.Writer) error {
 		return err
 	}
 
-	for _, title := range []struct{ text, where, order string }{
+	if err := s.printExamples(ctx, out); err != nil {
+		return err
+	}
+
+	fmt.Fprintln(out)
+	return s.verifyAllEnded(ctx, out)
+}
+
+// printExamples prints the events of the first shipped order, and of the longest cancelled saga.
+func (s Saga) printExamples(ctx context.Context, out io.Writer) error {
+	examples := []struct{ text, where, order string }{
 		{"One that went through", `state = 'shipped'`, `id`},
 		{"One that did not", `state = 'cancelled'`, `a.version DESC, id`},
-	} {
+	}
+
+	for _, title := range examples {
 		var id string
-		err := s.Store().Reader().QueryRowContext(ctx, `SELECT id FROM orders JOIN outlog_aggregates a ON a.aggregate_type = 'order' AND a.aggregate_id = id
-			WHERE `+title.where+` ORDER BY `+title.order+` LIMIT 1`).Scan(&id)
+		err := s.Store().Reader().QueryRowContext(ctx, `
+			SELECT id
+			FROM orders
+			JOIN outlog_aggregates a ON a.aggregate_type = 'order' AND a.aggregate_id = id
+			WHERE `+title.where+`
+			ORDER BY `+title.order+`
+			LIMIT 1`).Scan(&id)
 		if errors.Is(err, sql.ErrNoRows) {
 			continue
 		}
@@ -34,7 +51,11 @@ func (s Saga) report(ctx context.Context, out io.Writer) error {
 			return err
 		}
 	}
-	fmt.Fprintln(out)
+	return nil
+}
+
+// verifyAllEnded runs all checks, and verifies that every order is shipped or cancelled.
+func (s Saga) verifyAllEnded(ctx context.Context, out io.Writer) error {
 	results, err := s.Store().Verify(ctx)
 	if err != nil {
 		return err
@@ -65,9 +86,13 @@ func (s Saga) open(ctx context.Context) (n int, err error) {
 
 // printOutcomes prints the number of orders for each final state and reason.
 func (s Saga) ends(ctx context.Context, out io.Writer) error {
-	rows, err := s.Store().Reader().QueryContext(ctx, `SELECT o.state, coalesce(e.payload ->> 'reason', ''), count(*) FROM orders o
+	rows, err := s.Store().Reader().QueryContext(ctx, `
+		SELECT o.state, coalesce(e.payload ->> 'reason', ''), count(*)
+		FROM orders o
 		JOIN outlog_aggregates a ON a.aggregate_type = 'order' AND a.aggregate_id = o.id
-		JOIN outbox e ON e.position = a.last_position GROUP BY 1, 2 ORDER BY 1 DESC, 3 DESC`)
+		JOIN outbox e ON e.position = a.last_position
+		GROUP BY 1, 2
+		ORDER BY 1 DESC, 3 DESC`)
 	if err != nil {
 		return err
 	}
@@ -90,9 +115,12 @@ func (s Saga) ends(ctx context.Context, out io.Writer) error {
 // printEventChain prints the events of an order's saga. It finds them by their correlation_id, which
 // is the id of the saga's first event.
 func (s Saga) chain(ctx context.Context, out io.Writer, id string) error {
-	rows, err := s.Store().Reader().QueryContext(ctx, `SELECT e.type, e.event_id, coalesce(e.headers ->> 'causation_id', ''), coalesce(e.payload ->> 'reason', '') FROM outbox e
+	rows, err := s.Store().Reader().QueryContext(ctx, `
+		SELECT e.type, e.event_id, coalesce(e.headers ->> 'causation_id', ''), coalesce(e.payload ->> 'reason', '')
+		FROM outbox e
 		JOIN outbox first ON first.aggregate_type = 'order' AND first.aggregate_id = ? AND first.aggregate_version = 1
-		WHERE e.event_id = first.event_id OR e.headers ->> 'correlation_id' = first.event_id ORDER BY e.position`, id)
+		WHERE e.event_id = first.event_id OR e.headers ->> 'correlation_id' = first.event_id
+		ORDER BY e.position`, id)
 	if err != nil {
 		return err
 	}

@@ -68,7 +68,7 @@ func (s Saga) Place(ctx context.Context, id string, o Order) error {
 
 // Handle adds one consumer to the node for each service.
 func (s Saga) Handle() error {
-	for name, routes := range map[string][]consumer.Route{
+	services := map[string][]consumer.Route{
 		"stock": {
 			s.step(OrderPlaced, reserve, StockRefused),
 			s.step(PaymentRefused, release, ""),
@@ -86,9 +86,17 @@ func (s Saga) Handle() error {
 			s.step(StockReleased, end("cancelled"), ""),
 			s.step(StockRefused, end("cancelled"), ""),
 		},
-	} {
-		err := s.Node.Handle(consumer.Options{Name: name, Start: consumer.Beginning, Routes: routes,
-			BackoffMin: time.Millisecond, BackoffMax: 20 * time.Millisecond}) // a service of its own would wait longer
+	}
+
+	for name, routes := range services {
+		err := s.Node.Handle(consumer.Options{
+			Name:   name,
+			Start:  consumer.Beginning,
+			Routes: routes,
+			// A real service would back off for longer.
+			BackoffMin: time.Millisecond,
+			BackoffMax: 20 * time.Millisecond,
+		})
 		if err != nil {
 			return err
 		}
@@ -106,11 +114,18 @@ type work func(ctx context.Context, tx *store.Tx, id string, o *Order) (next str
 // refusalType is "", the step must succeed, and is retried until it does.
 func (s Saga) step(eventType string, do work, refusal string) consumer.Route {
 	return consumer.Apply(eventType, func(ctx context.Context, tx *store.Tx, e consumer.Event[Order]) (err error) {
-		o, next := e.Data, refusal
-		if refusal != "" && e.Attempt > patience {
+		o := e.Data
+		var next string
+
+		shouldGiveUp := refusal != "" && e.Attempt > patience
+		if shouldGiveUp {
 			o.Reason = fmt.Sprintf("gave up after %d attempts", patience)
-		} else if next, err = do(ctx, tx, e.AggregateID, &o); err != nil {
-			return retryPolicy(e.Attempt, refusal, err)
+			next = refusal
+		} else {
+			next, err = do(ctx, tx, e.AggregateID, &o)
+			if err != nil {
+				return retryPolicy(e.Attempt, refusal, err)
+			}
 		}
 
 		if next != "" {
@@ -129,10 +144,15 @@ func (s Saga) step(eventType string, do work, refusal string) consumer.Route {
 // withRetryPolicy keeps a step that must succeed from becoming a dead letter. From the tenth attempt
 // on, it wraps the step's error in consumer.Later, which retries without using an attempt.
 func retryPolicy(attempt int, refusal string, err error) error {
-	if err == nil || refusal != "" || attempt < 10 {
-		return err
+	if err == nil {
+		return nil
 	}
-	return consumer.Later(err, time.Second)
+
+	mustSucceed := refusal == ""
+	if mustSucceed && attempt >= 10 {
+		return consumer.Later(err, time.Second)
+	}
+	return err
 }
 
 // appendEvent appends an event of an order. Inside a handler, outlog derives the new event's id from

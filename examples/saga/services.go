@@ -84,8 +84,11 @@ func exec(ctx context.Context, tx *store.Tx, query string, args ...any) (int64, 
 // one runs a statement that must change exactly one row.
 func one(ctx context.Context, tx *store.Tx, query string, args ...any) error {
 	n, err := exec(ctx, tx, query, args...)
-	if err == nil && n != 1 {
-		err = fmt.Errorf("%d rows instead of 1: %s", n, query)
+	if err != nil {
+		return err
 	}
-	return err
+	if n != 1 {
+		return fmt.Errorf("changed %d rows instead of 1: %s", n, query)
+	}
+	return nil
 }
