@@ -15,11 +15,11 @@ import (
 // demo holds the settings of the demonstration. It has two authors: "star" with many followers, and
 // "friend" with few.
 type demo struct {
-	followers, few, posts int
-	out                   io.Writer
+	starFollowers, friendFollowers, posts int
+	out                                   io.Writer
 }
 
-func (d demo) say(format string, args ...any) { fmt.Fprintf(d.out, format+"\n", args...) }
+func (d demo) printf(format string, args ...any) { fmt.Fprintf(d.out, format+"\n", args...) }
 
 // run shows that a small fan-out does not wait for a big one, that an interrupted
 // fan-out resumes and that a deleted post disappears. It also measures throughput.
@@ -30,24 +30,24 @@ func (d demo) run(ctx context.Context) (err error) {
 	}
 	defer func() { err = errors.Join(err, os.RemoveAll(dir)) }()
 
-	var cut Entry
-	err = withService(ctx, dir, func(f *Feed) error {
-		if err := d.populate(ctx, f); err != nil {
+	var interruptedPost Entry
+	err = withService(ctx, dir, func(feed *Feed) error {
+		if err := d.addFollowers(ctx, feed); err != nil {
 			return err
 		}
-		if err := d.smallBesideBig(ctx, f); err != nil {
+		if err := d.showFairness(ctx, feed); err != nil {
 			return err
 		}
-		if err := d.measure(ctx, f); err != nil {
+		if err := d.measureThroughput(ctx, feed); err != nil {
 			return err
 		}
 
 		// Stop the service as soon as the fan-out of one more post has begun.
-		if cut, err = f.Post(ctx, "star", "This one is cut in the middle."); err != nil {
+		if interruptedPost, err = feed.Post(ctx, "star", "This one is cut in the middle."); err != nil {
 			return err
 		}
-		return until(ctx, func() (bool, error) {
-			feeds, err := f.count(ctx, cut.PostID)
+		return pollUntil(ctx, func() (bool, error) {
+			feeds, err := feed.countFeeds(ctx, interruptedPost.PostID)
 			return feeds > 0, err
 		})
 	})
@@ -55,11 +55,11 @@ func (d demo) run(ctx context.Context) (err error) {
 		return err
 	}
 
-	return withService(ctx, dir, func(f *Feed) error {
-		if err := d.goesOn(ctx, f, cut.PostID); err != nil {
+	return withService(ctx, dir, func(feed *Feed) error {
+		if err := d.showResume(ctx, feed, interruptedPost.PostID); err != nil {
 			return err
 		}
-		return d.goes(ctx, f, cut.PostID)
+		return d.showDelete(ctx, feed, interruptedPost.PostID)
 	})
 }
 
@@ -75,20 +75,20 @@ func withService(ctx context.Context, dir string, fn func(f *Feed) error) error 
 		return errors.Join(err, n.Close())
 	}
 
-	running, stop := context.WithCancel(ctx)
+	runCtx, stop := context.WithCancel(ctx)
 	defer stop()
-	ended := make(chan error, 1)
-	go func() { ended <- n.Run(running) }()
+	runResult := make(chan error, 1)
+	go func() { runResult <- n.Run(runCtx) }()
 
 	err = fn(f)
 	stop()
-	return errors.Join(err, <-ended, n.Close())
+	return errors.Join(err, <-runResult, n.Close())
 }
 
 // pollUntil calls isDone every millisecond, until it returns true or an error.
-func until(ctx context.Context, fn func() (bool, error)) error {
+func pollUntil(ctx context.Context, isDone func() (bool, error)) error {
 	for {
-		done, err := fn()
+		done, err := isDone()
 		if err != nil {
 			return err
 		}
@@ -104,25 +104,25 @@ func until(ctx context.Context, fn func() (bool, error)) error {
 	}
 }
 
-func (f *Feed) untilDelivered(ctx context.Context, post int64) error {
-	return until(ctx, func() (bool, error) {
-		at, err := f.deliveredAt(ctx, post)
+func (f *Feed) awaitDelivery(ctx context.Context, postID int64) error {
+	return pollUntil(ctx, func() (bool, error) {
+		at, err := f.deliveredAt(ctx, postID)
 		return !at.IsZero(), err
 	})
 }
 
 // addFollowers creates the followers of both authors.
-func (d demo) populate(ctx context.Context, f *Feed) error {
+func (d demo) addFollowers(ctx context.Context, feed *Feed) error {
 	const perCommit = 1000
-	for from := 0; from < d.followers; from += perCommit {
-		err := f.Update(ctx, func(tx *store.Tx) error {
-			for i := from; i < min(from+perCommit, d.followers); i++ {
+	for from := 0; from < d.starFollowers; from += perCommit {
+		err := feed.Update(ctx, func(tx *store.Tx) error {
+			for i := from; i < min(from+perCommit, d.starFollowers); i++ {
 				user := fmt.Sprintf("user-%06d", i)
-				if err := follow(ctx, tx, user, "star"); err != nil {
+				if err := insertFollow(ctx, tx, user, "star"); err != nil {
 					return err
 				}
-				if i < d.few {
-					if err := follow(ctx, tx, user, "friend"); err != nil {
+				if i < d.friendFollowers {
+					if err := insertFollow(ctx, tx, user, "friend"); err != nil {
 						return err
 					}
 				}
@@ -134,49 +134,49 @@ func (d demo) populate(ctx context.Context, f *Feed) error {
 		}
 	}
 
-	d.say("star has %d followers, friend has %d.", d.followers, d.few)
+	d.printf("star has %d followers, friend has %d.", d.starFollowers, d.friendFollowers)
 	return nil
 }
 
 // showFairness shows that a small fan-out finishes while an earlier, large one is still running.
-func (d demo) smallBesideBig(ctx context.Context, f *Feed) error {
-	big, err := f.Post(ctx, "star", "To all of you.")
+func (d demo) showFairness(ctx context.Context, feed *Feed) error {
+	starPost, err := feed.Post(ctx, "star", "To all of you.")
 	if err != nil {
 		return err
 	}
-	small, err := f.Post(ctx, "friend", "To the few of you.")
+	friendPost, err := feed.Post(ctx, "friend", "To the few of you.")
 	if err != nil {
 		return err
 	}
 
-	if err := f.untilDelivered(ctx, small.PostID); err != nil {
+	if err := feed.awaitDelivery(ctx, friendPost.PostID); err != nil {
 		return err
 	}
-	reached, err := f.count(ctx, big.PostID)
+	starFeeds, err := feed.countFeeds(ctx, starPost.PostID)
 	if err != nil {
 		return err
 	}
-	at, err := f.deliveredAt(ctx, small.PostID)
+	deliveredAt, err := feed.deliveredAt(ctx, friendPost.PostID)
 	if err != nil {
 		return err
 	}
-	d.say("friend's post reached all %d after %v, when star's, posted before it, had reached %d.",
-		d.few, at.Sub(small.CreatedAt).Round(time.Millisecond), reached)
+	d.printf("friend's post reached all %d after %v, when star's, posted before it, had reached %d.",
+		d.friendFollowers, deliveredAt.Sub(friendPost.CreatedAt).Round(time.Millisecond), starFeeds)
 
-	if err := f.untilDelivered(ctx, big.PostID); err != nil {
+	if err := feed.awaitDelivery(ctx, starPost.PostID); err != nil {
 		return err
 	}
-	if at, err = f.deliveredAt(ctx, big.PostID); err != nil {
+	if deliveredAt, err = feed.deliveredAt(ctx, starPost.PostID); err != nil {
 		return err
 	}
-	d.say("star's post reached all %d after %v.", d.followers, at.Sub(big.CreatedAt).Round(time.Millisecond))
-	return d.each(ctx, f, big.PostID, d.followers)
+	d.printf("star's post reached all %d after %v.", d.starFollowers, deliveredAt.Sub(starPost.CreatedAt).Round(time.Millisecond))
+	return d.verifyFeeds(ctx, feed, starPost.PostID, d.starFollowers)
 }
 
 // verifyFeeds runs all checks, and verifies that the post is in the expected number of feeds. The
 // primary key already rules out duplicates within a feed.
-func (d demo) each(ctx context.Context, f *Feed, post int64, followers int) error {
-	results, err := f.Store().Verify(ctx)
+func (d demo) verifyFeeds(ctx context.Context, feed *Feed, postID int64, wantFeeds int) error {
+	results, err := feed.Store().Verify(ctx)
 	if err != nil {
 		return err
 	}
@@ -186,93 +186,93 @@ func (d demo) each(ctx context.Context, f *Feed, post int64, followers int) erro
 		}
 	}
 
-	n, err := f.count(ctx, post)
+	feeds, err := feed.countFeeds(ctx, postID)
 	if err != nil {
 		return err
 	}
-	if n != followers {
-		return fmt.Errorf("post %d is in %d feeds, want %d", post, n, followers)
+	if feeds != wantFeeds {
+		return fmt.Errorf("post %d is in %d feeds, want %d", postID, feeds, wantFeeds)
 	}
 	return nil
 }
 
 // measureThroughput prints how fast feed entries are written, and how much space they take.
-func (d demo) measure(ctx context.Context, f *Feed) error {
-	if err := f.Drain(ctx); err != nil {
+func (d demo) measureThroughput(ctx context.Context, feed *Feed) error {
+	if err := feed.Drain(ctx); err != nil {
 		return err
 	}
-	before, err := size(ctx, f)
+	bytesBefore, err := databaseBytes(ctx, feed)
 	if err != nil {
 		return err
 	}
 
-	begin := time.Now()
-	var last Entry
+	startedAt := time.Now()
+	var lastPost Entry
 	for range d.posts {
-		if last, err = f.Post(ctx, "star", "Once more to all of you."); err != nil {
+		if lastPost, err = feed.Post(ctx, "star", "Once more to all of you."); err != nil {
 			return err
 		}
 	}
-	if err := f.untilDelivered(ctx, last.PostID); err != nil {
+	if err := feed.awaitDelivery(ctx, lastPost.PostID); err != nil {
 		return err
 	}
-	if err := f.Drain(ctx); err != nil { // The earlier posts may have pages left.
+	if err := feed.Drain(ctx); err != nil { // The earlier posts may have pages left.
 		return err
 	}
-	took := time.Since(begin)
+	elapsed := time.Since(startedAt)
 
-	after, err := size(ctx, f)
+	bytesAfter, err := databaseBytes(ctx, feed)
 	if err != nil {
 		return err
 	}
-	entries := float64(d.posts * d.followers)
-	bytesPerEntry := float64(after-before) / entries
-	d.say("%.0f more entries took %v: %.0f a second, and %.0f MB per million.",
-		entries, took.Round(time.Millisecond), entries/took.Seconds(), bytesPerEntry)
+	entries := float64(d.posts * d.starFollowers)
+	bytesPerEntry := float64(bytesAfter-bytesBefore) / entries
+	d.printf("%.0f more entries took %v: %.0f a second, and %.0f MB per million.",
+		entries, elapsed.Round(time.Millisecond), entries/elapsed.Seconds(), bytesPerEntry)
 	return nil
 }
 
 // databaseBytes returns the size of the database without its free pages.
-func size(ctx context.Context, f *Feed) (int64, error) {
+func databaseBytes(ctx context.Context, f *Feed) (int64, error) {
 	s, err := f.Store().Space(ctx)
 	return s.PageBytes * (s.Pages - s.Free), err
 }
 
 // showResume shows that an interrupted fan-out finishes after a restart.
-func (d demo) goesOn(ctx context.Context, f *Feed, post int64) error {
-	n, err := f.count(ctx, post)
+func (d demo) showResume(ctx context.Context, feed *Feed, postID int64) error {
+	feeds, err := feed.countFeeds(ctx, postID)
 	if err != nil {
 		return err
 	}
-	d.say("Stopped while a post of star was on its way, with %d feeds done.", n)
+	d.printf("Stopped while a post of star was on its way, with %d feeds done.", feeds)
 
-	if err := f.untilDelivered(ctx, post); err != nil {
+	if err := feed.awaitDelivery(ctx, postID); err != nil {
 		return err
 	}
-	if err := d.each(ctx, f, post, d.followers); err != nil {
+	if err := d.verifyFeeds(ctx, feed, postID, d.starFollowers); err != nil {
 		return err
 	}
-	d.say("Started again: it is in all %d, once in each.", d.followers)
+	d.printf("Started again: it is in all %d, once in each.", d.starFollowers)
 	return nil
 }
 
 // showDelete shows that a deleted post disappears from all feeds.
-func (d demo) goes(ctx context.Context, f *Feed, post int64) error {
-	if err := f.Delete(ctx, post); err != nil {
+func (d demo) showDelete(ctx context.Context, feed *Feed, postID int64) error {
+	if err := feed.Delete(ctx, postID); err != nil {
 		return err
 	}
-	if err := f.Drain(ctx); err != nil {
+	if err := feed.Drain(ctx); err != nil {
 		return err
 	}
-	if err := d.each(ctx, f, post, 0); err != nil {
+	if err := d.verifyFeeds(ctx, feed, postID, 0); err != nil {
 		return err
 	}
 
-	entries, _, err := f.Read(ctx, "user-000000", 0, maxLimit)
+	entries, _, err := feed.Read(ctx, "user-000000", 0, maxPageEntries)
 	if err != nil {
 		return err
 	}
-	d.say("Deleted: it is in no feed. The feed of user-000000 has %d posts, the newest is post %d.",
+	d.printf("Deleted: it is in no feed. The feed of user-000000 has %d posts, the newest is post %d.",
 		len(entries), entries[0].PostID)
 	return nil
 }

@@ -10,7 +10,7 @@ import (
 
 // fromFollowersPage is a FROM clause for the next ?3 followers of author ?1, after follower ?2. It
 // includes those who followed after the post, so that the limit bounds the rows that are scanned.
-const followersPage = `
+const fromFollowersPage = `
 	FROM (
 		SELECT follower_id, since_post
 		FROM follows
@@ -20,10 +20,10 @@ const followersPage = `
 
 // deliverPage adds a post to the feeds of one page of followers, and appends the event for the next
 // page. Both commit together with the consumer's cursor, so a crash cannot skip or repeat a page.
-func (f *Feed) deliver(ctx context.Context, tx *store.Tx, e consumer.Event[page]) error {
-	p := e.Data
+func (f *Feed) deliverPage(ctx context.Context, tx *store.Tx, e consumer.Event[pageCursor]) error {
+	page := e.Data
 	var exists bool
-	err := tx.QueryRowContext(ctx, `SELECT EXISTS (SELECT 1 FROM posts WHERE id = ?)`, p.PostID).Scan(&exists)
+	err := tx.QueryRowContext(ctx, `SELECT EXISTS (SELECT 1 FROM posts WHERE id = ?)`, page.PostID).Scan(&exists)
 	if err != nil {
 		return err
 	}
@@ -32,9 +32,9 @@ func (f *Feed) deliver(ctx context.Context, tx *store.Tx, e consumer.Event[page]
 	}
 
 	var followers int
-	var last string
-	err = tx.QueryRowContext(ctx, `SELECT count(*), coalesce(max(follower_id), '')`+followersPage,
-		p.AuthorID, p.After, f.page).Scan(&followers, &last)
+	var lastFollower string
+	err = tx.QueryRowContext(ctx, `SELECT count(*), coalesce(max(follower_id), '')`+fromFollowersPage,
+		page.AuthorID, page.After, f.pageSize).Scan(&followers, &lastFollower)
 	if err != nil {
 		return fmt.Errorf("page of followers: %w", err)
 	}
@@ -42,24 +42,24 @@ func (f *Feed) deliver(ctx context.Context, tx *store.Tx, e consumer.Event[page]
 	// Each page normally runs once. ON CONFLICT covers an operator's forced reset of the consumer.
 	_, err = tx.ExecContext(ctx, `
 		INSERT INTO feed_entries (follower_id, post_id)
-		SELECT follower_id, ?4`+followersPage+`
+		SELECT follower_id, ?4`+fromFollowersPage+`
 		WHERE since_post < ?4
-		ON CONFLICT DO NOTHING`, p.AuthorID, p.After, f.page, p.PostID)
+		ON CONFLICT DO NOTHING`, page.AuthorID, page.After, f.pageSize, page.PostID)
 	if err != nil {
 		return fmt.Errorf("deliver: %w", err)
 	}
-	if f.between != nil {
-		if err := f.between(ctx, tx, p); err != nil {
+	if f.afterPage != nil {
+		if err := f.afterPage(ctx, tx, page); err != nil {
 			return err
 		}
 	}
 
-	if mayHaveMore := followers == f.page; mayHaveMore {
-		next := page{PostID: p.PostID, AuthorID: p.AuthorID, After: last}
-		return f.append(ctx, tx, FanOutContinued, next)
+	if mayHaveMore := followers == f.pageSize; mayHaveMore {
+		next := pageCursor{PostID: page.PostID, AuthorID: page.AuthorID, After: lastFollower}
+		return f.appendEvent(ctx, tx, FanOutContinued, next)
 	}
 
-	_, err = tx.ExecContext(ctx, `UPDATE posts SET delivered_at = ? WHERE id = ?`, tx.Now().UnixMicro(), p.PostID)
+	_, err = tx.ExecContext(ctx, `UPDATE posts SET delivered_at = ? WHERE id = ?`, tx.Now().UnixMicro(), page.PostID)
 	if err != nil {
 		return fmt.Errorf("mark the post as delivered: %w", err)
 	}
@@ -68,19 +68,19 @@ func (f *Feed) deliver(ctx context.Context, tx *store.Tx, e consumer.Event[page]
 
 // removePage removes a deleted post from one page of feeds, and appends the event for the next page.
 // No entry can be added behind its back, because deliverPage does nothing for a deleted post.
-func (f *Feed) withdraw(ctx context.Context, tx *store.Tx, e consumer.Event[page]) error {
-	r, err := tx.ExecContext(ctx, `DELETE FROM feed_entries WHERE post_id = ?1 AND follower_id IN
-		(SELECT follower_id FROM feed_entries WHERE post_id = ?1 LIMIT ?2)`, e.Data.PostID, f.page)
+func (f *Feed) removePage(ctx context.Context, tx *store.Tx, e consumer.Event[pageCursor]) error {
+	result, err := tx.ExecContext(ctx, `DELETE FROM feed_entries WHERE post_id = ?1 AND follower_id IN
+		(SELECT follower_id FROM feed_entries WHERE post_id = ?1 LIMIT ?2)`, e.Data.PostID, f.pageSize)
 	if err != nil {
 		return fmt.Errorf("withdraw: %w", err)
 	}
 
-	deleted, err := r.RowsAffected()
+	deleted, err := result.RowsAffected()
 	if err != nil {
 		return err
 	}
-	if isLastPage := deleted < int64(f.page); isLastPage {
+	if isLastPage := deleted < int64(f.pageSize); isLastPage {
 		return nil
 	}
-	return f.append(ctx, tx, RemovalContinued, page{PostID: e.Data.PostID})
+	return f.appendEvent(ctx, tx, RemovalContinued, pageCursor{PostID: e.Data.PostID})
 }

@@ -15,11 +15,11 @@ import (
 )
 
 //go:embed migrations/*.sql
-var files embed.FS
+var migrationFiles embed.FS
 
 // migrations returns the migrations that create the service's tables.
 func migrations() store.Migrations {
-	return store.Migrations{Table: "newsfeed_migrations", FS: files, Dir: "migrations"}
+	return store.Migrations{Table: "newsfeed_migrations", FS: migrationFiles, Dir: "migrations"}
 }
 
 // ErrNotFound is returned for a post that does not exist, or no longer exists.
@@ -28,20 +28,20 @@ var ErrNotFound = errors.New("there is no such post")
 // Feed is the news feed service.
 type Feed struct {
 	*node.Node
-	page int // It is the number of feeds that one transaction changes.
+	pageSize int // It is the number of feeds that one transaction changes.
 
 	// afterPage is a hook for tests. It runs in a page's transaction, after the entries are written.
-	between func(ctx context.Context, tx *store.Tx, p page) error
+	afterPage func(ctx context.Context, tx *store.Tx, p pageCursor) error
 }
 
 // defaultPageSize keeps a page's transaction, which delays other writers, to about 5 ms at most.
-const pageSize = 500
+const defaultPageSize = 500
 
 // New returns the service, and adds its consumer to n.
 func New(n *node.Node) (*Feed, error) {
-	f := &Feed{Node: n, page: pageSize}
+	f := &Feed{Node: n, pageSize: defaultPageSize}
 	n.Store().Register(checks...)
-	return f, f.handle()
+	return f, f.addConsumer()
 }
 
 // Entry is a post in a feed.
@@ -55,11 +55,11 @@ type Entry struct {
 // Follow subscribes follower to the future posts of followee. Following twice changes
 // nothing.
 func (f *Feed) Follow(ctx context.Context, follower, followee string) error {
-	return f.Update(ctx, func(tx *store.Tx) error { return follow(ctx, tx, follower, followee) })
+	return f.Update(ctx, func(tx *store.Tx) error { return insertFollow(ctx, tx, follower, followee) })
 }
 
 // insertFollow records the newest post id in since_post, so that the follower gets only later posts.
-func follow(ctx context.Context, tx *store.Tx, follower, followee string) error {
+func insertFollow(ctx context.Context, tx *store.Tx, follower, followee string) error {
 	_, err := tx.ExecContext(ctx, `
 		INSERT INTO follows (followee_id, follower_id, since_post)
 		VALUES (?, ?, coalesce((SELECT seq FROM sqlite_sequence WHERE name = 'posts'), 0))
@@ -72,10 +72,10 @@ func follow(ctx context.Context, tx *store.Tx, follower, followee string) error 
 
 // Unfollow reverses Follow. Posts that are in the feed stay there.
 func (f *Feed) Unfollow(ctx context.Context, follower, followee string) error {
-	return f.Update(ctx, func(tx *store.Tx) error { return unfollow(ctx, tx, follower, followee) })
+	return f.Update(ctx, func(tx *store.Tx) error { return deleteFollow(ctx, tx, follower, followee) })
 }
 
-func unfollow(ctx context.Context, tx *store.Tx, follower, followee string) error {
+func deleteFollow(ctx context.Context, tx *store.Tx, follower, followee string) error {
 	_, err := tx.ExecContext(ctx, `DELETE FROM follows WHERE followee_id = ? AND follower_id = ?`, followee, follower)
 	if err != nil {
 		return fmt.Errorf("unfollow: %w", err)
@@ -87,10 +87,10 @@ func unfollow(ctx context.Context, tx *store.Tx, follower, followee string) erro
 // beforeID, or the newest posts if beforeID is 0. next is the beforeID for the following page, or 0
 // after the last page. New posts never move an entry to another page.
 func (f *Feed) Read(
-	ctx context.Context, user string, before int64, limit int,
+	ctx context.Context, user string, beforeID int64, limit int,
 ) (entries []Entry, next int64, err error) {
-	if before == 0 {
-		before = math.MaxInt64
+	if beforeID == 0 {
+		beforeID = math.MaxInt64
 	}
 
 	scanEntry := func(rows *sql.Rows, e *Entry) error {
@@ -106,7 +106,7 @@ func (f *Feed) Read(
 		FROM feed_entries e JOIN posts p ON p.id = e.post_id
 		WHERE e.follower_id = ? AND e.post_id < ?
 		ORDER BY e.post_id DESC
-		LIMIT ?`, user, before, limit+1)
+		LIMIT ?`, user, beforeID, limit+1)
 	if err != nil {
 		return nil, 0, fmt.Errorf("read the feed: %w", err)
 	}
@@ -119,9 +119,9 @@ func (f *Feed) Read(
 }
 
 // deliveredAt returns when a post reached its last follower, or zero while the fan-out runs.
-func (f *Feed) deliveredAt(ctx context.Context, post int64) (t time.Time, err error) {
+func (f *Feed) deliveredAt(ctx context.Context, postID int64) (t time.Time, err error) {
 	var at sql.NullInt64
-	err = f.Store().Reader().QueryRowContext(ctx, `SELECT delivered_at FROM posts WHERE id = ?`, post).Scan(&at)
+	err = f.Store().Reader().QueryRowContext(ctx, `SELECT delivered_at FROM posts WHERE id = ?`, postID).Scan(&at)
 	if at.Valid {
 		t = time.UnixMicro(at.Int64)
 	}
@@ -129,23 +129,23 @@ func (f *Feed) deliveredAt(ctx context.Context, post int64) (t time.Time, err er
 }
 
 // countFeeds returns the number of feeds that contain a post.
-func (f *Feed) count(ctx context.Context, post int64) (n int, err error) {
-	err = f.Store().Reader().QueryRowContext(ctx, `SELECT count(*) FROM feed_entries WHERE post_id = ?`, post).Scan(&n)
+func (f *Feed) countFeeds(ctx context.Context, postID int64) (n int, err error) {
+	err = f.Store().Reader().QueryRowContext(ctx, `SELECT count(*) FROM feed_entries WHERE post_id = ?`, postID).Scan(&n)
 	return n, err
 }
 
 // consumerName is the consumer that fills and empties feeds.
 const consumerName = "feeds"
 
-func (f *Feed) handle() error {
+func (f *Feed) addConsumer() error {
 	return f.Handle(consumer.Options{
 		Name:  consumerName,
 		Start: consumer.Beginning,
 		Routes: []consumer.Route{
-			consumer.Apply(PostPublished, f.deliver),
-			consumer.Apply(FanOutContinued, f.deliver),
-			consumer.Apply(PostDeleted, f.withdraw),
-			consumer.Apply(RemovalContinued, f.withdraw),
+			consumer.Apply(PostPublished, f.deliverPage),
+			consumer.Apply(FanOutContinued, f.deliverPage),
+			consumer.Apply(PostDeleted, f.removePage),
+			consumer.Apply(RemovalContinued, f.removePage),
 		},
 	})
 }

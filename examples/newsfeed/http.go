@@ -20,10 +20,10 @@ import (
 
 // Limits of what clients may send.
 const (
-	maxBody    = 10_000
-	maxRequest = 64 << 10
-	maxName    = 64
-	maxLimit   = 100
+	maxPostBytes    = 10_000
+	maxRequestBytes = 64 << 10
+	maxNameBytes    = 64
+	maxPageEntries  = 100
 )
 
 const defaultPageEntries = 20
@@ -40,54 +40,54 @@ const defaultPageEntries = 20
 func (f *Feed) Routes(mux *http.ServeMux) {
 	mux.HandleFunc("POST /posts", f.servePost)
 	mux.HandleFunc("DELETE /posts/{id}", f.serveDelete)
-	mux.HandleFunc("PUT /follows/{follower}/{followee}", f.serveFollow(f.Follow))
-	mux.HandleFunc("DELETE /follows/{follower}/{followee}", f.serveFollow(f.Unfollow))
+	mux.HandleFunc("PUT /follows/{follower}/{followee}", f.followHandler(f.Follow))
+	mux.HandleFunc("DELETE /follows/{follower}/{followee}", f.followHandler(f.Unfollow))
 	mux.HandleFunc("GET /feed/{user}", f.serveFeed)
 }
 
 func (f *Feed) servePost(w http.ResponseWriter, r *http.Request) {
-	var in struct {
+	var input struct {
 		AuthorID string `json:"author_id"`
 		Body     string `json:"body"`
 	}
-	if err := decode(w, r, &in); err != nil {
-		fail(w, err)
+	if err := decodeJSON(w, r, &input); err != nil {
+		writeError(w, err)
 		return
 	}
-	if err := errors.Join(checkName("author_id", in.AuthorID), checkText(in.Body)); err != nil {
-		fail(w, err)
+	if err := errors.Join(checkName("author_id", input.AuthorID), checkText(input.Body)); err != nil {
+		writeError(w, err)
 		return
 	}
 
-	e, err := f.Post(r.Context(), in.AuthorID, in.Body)
+	entry, err := f.Post(r.Context(), input.AuthorID, input.Body)
 	if err != nil {
-		fail(w, err)
+		writeError(w, err)
 		return
 	}
 
-	w.Header().Set("Location", fmt.Sprintf("/posts/%d", e.PostID))
-	writeJSON(w, http.StatusCreated, e)
+	w.Header().Set("Location", fmt.Sprintf("/posts/%d", entry.PostID))
+	writeJSON(w, http.StatusCreated, entry)
 }
 
 func (f *Feed) serveDelete(w http.ResponseWriter, r *http.Request) {
-	id, err := checkID("id", r.PathValue("id"))
+	id, err := parsePostID("id", r.PathValue("id"))
 	if err != nil {
-		fail(w, err)
+		writeError(w, err)
 		return
 	}
-	done(w, f.Delete(r.Context(), id))
+	writeResult(w, f.Delete(r.Context(), id))
 }
 
 // followHandler returns the HTTP handler for action, which is Follow or Unfollow.
-func (f *Feed) serveFollow(do func(ctx context.Context, follower, followee string) error) http.HandlerFunc {
+func (f *Feed) followHandler(action func(ctx context.Context, follower, followee string) error) http.HandlerFunc {
 	return func(w http.ResponseWriter, r *http.Request) {
 		follower, followee := r.PathValue("follower"), r.PathValue("followee")
 		if err := errors.Join(checkName("follower", follower), checkName("followee", followee)); err != nil {
-			fail(w, err)
+			writeError(w, err)
 			return
 		}
 		if follower == followee {
-			fail(w, &InputError{
+			writeError(w, &InputError{
 				Status: http.StatusUnprocessableEntity,
 				Field:  "followee",
 				Reason: "must be another user",
@@ -95,21 +95,21 @@ func (f *Feed) serveFollow(do func(ctx context.Context, follower, followee strin
 			return
 		}
 
-		done(w, do(r.Context(), follower, followee))
+		writeResult(w, action(r.Context(), follower, followee))
 	}
 }
 
 func (f *Feed) serveFeed(w http.ResponseWriter, r *http.Request) {
 	user := r.PathValue("user")
-	before, limit, pagingErr := pageOf(r.URL.Query())
+	beforeID, limit, pagingErr := parsePaging(r.URL.Query())
 	if err := errors.Join(checkName("user", user), pagingErr); err != nil {
-		fail(w, err)
+		writeError(w, err)
 		return
 	}
 
-	entries, next, err := f.Read(r.Context(), user, before, limit)
+	entries, next, err := f.Read(r.Context(), user, beforeID, limit)
 	if err != nil {
-		fail(w, err)
+		writeError(w, err)
 		return
 	}
 
@@ -120,18 +120,18 @@ func (f *Feed) serveFeed(w http.ResponseWriter, r *http.Request) {
 }
 
 // parsePaging parses the query parameters "before" and "limit", and rejects all others.
-func pageOf(q url.Values) (before int64, limit int, err error) {
+func parsePaging(q url.Values) (beforeID int64, limit int, err error) {
 	limit = defaultPageEntries
 	for name, values := range q {
 		switch {
 		case name != "before" && name != "limit":
-			return 0, 0, refuse(name, "is not known")
+			return 0, 0, badRequest(name, "is not known")
 		case len(values) > 1:
-			return 0, 0, refuse(name, "must not be repeated")
+			return 0, 0, badRequest(name, "must not be repeated")
 		case values[0] == "": // An empty value means the default.
 			continue
 		case name == "before":
-			before, err = checkID(name, values[0])
+			beforeID, err = parsePostID(name, values[0])
 		default:
 			limit, err = parseLimit(values[0])
 		}
@@ -139,24 +139,24 @@ func pageOf(q url.Values) (before int64, limit int, err error) {
 			return 0, 0, err
 		}
 	}
-	return before, limit, nil
+	return beforeID, limit, nil
 }
 
 func parseLimit(text string) (int, error) {
-	errInvalid := refuse("limit", fmt.Sprintf("must be 1 to %d", maxLimit))
+	errInvalid := badRequest("limit", fmt.Sprintf("must be 1 to %d", maxPageEntries))
 	limit, err := strconv.Atoi(text)
 	if err != nil {
 		return 0, errInvalid
 	}
-	if limit < 1 || limit > maxLimit {
+	if limit < 1 || limit > maxPageEntries {
 		return 0, errInvalid
 	}
 	return limit, nil
 }
 
 // parsePostID accepts a positive integer without a sign or leading zeros.
-func checkID(field, text string) (int64, error) {
-	errInvalid := refuse(field, "must be the post_id of a post")
+func parsePostID(field, text string) (int64, error) {
+	errInvalid := badRequest(field, "must be the post_id of a post")
 	id, err := strconv.ParseInt(text, 10, 64)
 	if err != nil {
 		return 0, errInvalid
@@ -169,7 +169,7 @@ func checkID(field, text string) (int64, error) {
 
 // checkName accepts only user names that can be a segment of a URL path without escaping.
 func checkName(field, name string) error {
-	hasValidLength := name != "" && len(name) <= maxName
+	hasValidLength := name != "" && len(name) <= maxNameBytes
 	hasForbiddenRune := strings.ContainsFunc(name, func(r rune) bool {
 		isAllowed := unicode.IsLetter(r) || unicode.IsDigit(r) || strings.ContainsRune("-_.", r)
 		return r > unicode.MaxASCII || !isAllowed
@@ -177,20 +177,20 @@ func checkName(field, name string) error {
 	isOnlyDots := strings.Trim(name, ".") == ""
 
 	if !hasValidLength || hasForbiddenRune || isOnlyDots {
-		return refuse(field, fmt.Sprintf("must be 1 to %d of a-z, A-Z, 0-9, '-', '_' and '.'", maxName))
+		return badRequest(field, fmt.Sprintf("must be 1 to %d of a-z, A-Z, 0-9, '-', '_' and '.'", maxNameBytes))
 	}
 	return nil
 }
 
 func checkText(body string) error {
-	if strings.TrimSpace(body) == "" || len(body) > maxBody || strings.ContainsRune(body, 0) {
-		return refuse("body", fmt.Sprintf("must be text of 1 to %d bytes", maxBody))
+	if strings.TrimSpace(body) == "" || len(body) > maxPostBytes || strings.ContainsRune(body, 0) {
+		return badRequest("body", fmt.Sprintf("must be text of 1 to %d bytes", maxPostBytes))
 	}
 	return nil
 }
 
 // decodeJSON decodes the request's body into dest. It rejects unknown fields and trailing data.
-func decode(w http.ResponseWriter, r *http.Request, into any) error {
+func decodeJSON(w http.ResponseWriter, r *http.Request, dest any) error {
 	if !isJSON(r.Header.Get("Content-Type")) {
 		return &InputError{
 			Status: http.StatusUnsupportedMediaType,
@@ -199,21 +199,21 @@ func decode(w http.ResponseWriter, r *http.Request, into any) error {
 		}
 	}
 
-	body, err := readBody(w, r, maxRequest, "request")
+	body, err := readBody(w, r, maxRequestBytes, "request")
 	if err != nil {
 		return err
 	}
 	if !utf8.Valid(body) {
-		return refuse("request", "is not UTF-8")
+		return badRequest("request", "is not UTF-8")
 	}
 
-	d := json.NewDecoder(strings.NewReader(string(body)))
-	d.DisallowUnknownFields()
-	if err := d.Decode(into); err != nil {
-		return refuse("request", "is not the expected JSON document: "+err.Error())
+	decoder := json.NewDecoder(strings.NewReader(string(body)))
+	decoder.DisallowUnknownFields()
+	if err := decoder.Decode(dest); err != nil {
+		return badRequest("request", "is not the expected JSON document: "+err.Error())
 	}
-	if _, err := d.Token(); err != io.EOF {
-		return refuse("request", "continues after its JSON document")
+	if _, err := decoder.Token(); err != io.EOF {
+		return badRequest("request", "continues after its JSON document")
 	}
 	return nil
 }
@@ -227,19 +227,19 @@ func isJSON(contentType string) bool {
 }
 
 // writeResult responds with 204 No Content, or with the problem document for err.
-func done(w http.ResponseWriter, err error) {
+func writeResult(w http.ResponseWriter, err error) {
 	if err != nil {
-		fail(w, err)
+		writeError(w, err)
 		return
 	}
 	w.WriteHeader(http.StatusNoContent)
 }
 
-func fail(w http.ResponseWriter, err error) {
-	input, isInput := errors.AsType[*InputError](err)
+func writeError(w http.ResponseWriter, err error) {
+	inputErr, isInput := errors.AsType[*InputError](err)
 	switch {
 	case isInput:
-		writeProblem(w, input.Status, input.Error(), input.Field)
+		writeProblem(w, inputErr.Status, inputErr.Error(), inputErr.Field)
 	case errors.Is(err, ErrNotFound):
 		writeProblem(w, http.StatusNotFound, ErrNotFound.Error(), "id")
 	case store.IsUnavailable(err), errors.Is(err, context.Canceled), errors.Is(err, context.DeadlineExceeded):

@@ -72,7 +72,7 @@ func TestHTTP(t *testing.T) {
 func TestRefusals(t *testing.T) {
 	t.Parallel()
 	do, r := client(t)
-	long := strings.Repeat("x", maxBody)
+	long := strings.Repeat("x", maxPostBytes)
 	for _, c := range []struct {
 		method, path, contentType, body string
 		status                          int
@@ -84,13 +84,13 @@ func TestRefusals(t *testing.T) {
 		{"POST", "/posts", jsonType, `{"author_id":"a","body":"b","admin":true}`, 400, "request"},
 		{"POST", "/posts", jsonType, `{"author_id":"a","body":"b"}{}`, 400, "request"},
 		{"POST", "/posts", jsonType, "{\"author_id\":\"a\",\"body\":\"\xff\"}", 400, "request"},
-		{"POST", "/posts", jsonType, `{"author_id":"a","body":"` + strings.Repeat("x", maxRequest) + `"}`, 413, "request"},
+		{"POST", "/posts", jsonType, `{"author_id":"a","body":"` + strings.Repeat("x", maxRequestBytes) + `"}`, 413, "request"},
 		{"POST", "/posts", jsonType, `{"author_id":"a","body":"` + long + `x"}`, 400, "body"},
 		{"POST", "/posts", jsonType, `{"author_id":"a","body":" \n"}`, 400, "body"},
 		{"POST", "/posts", jsonType, `{"author_id":"a","body":"a\u0000b"}`, 400, "body"},
 		{"POST", "/posts", jsonType, `{"author_id":"","body":"b"}`, 400, "author_id"},
 		{"POST", "/posts", jsonType, `{"author_id":"a b","body":"b"}`, 400, "author_id"},
-		{"POST", "/posts", jsonType, `{"author_id":"` + strings.Repeat("x", maxName+1) + `","body":"b"}`, 400, "author_id"},
+		{"POST", "/posts", jsonType, `{"author_id":"` + strings.Repeat("x", maxNameBytes+1) + `","body":"b"}`, 400, "author_id"},
 		{"DELETE", "/posts/0", "", "", 400, "id"},
 		{"DELETE", "/posts/01", "", "", 400, "id"},
 		{"DELETE", "/posts/99999999999999999999", "", "", 400, "id"},
@@ -140,7 +140,7 @@ func TestServe(t *testing.T) {
 	require.Equal(t, http.StatusCreated, resp.StatusCode)
 	stop()
 	require.NoError(t, <-ended)
-	require.NoError(t, withService(t.Context(), dir, func(f *Feed) error { return f.untilDelivered(t.Context(), 1) }))
+	require.NoError(t, withService(t.Context(), dir, func(f *Feed) error { return f.awaitDelivery(t.Context(), 1) }))
 	require.ErrorContains(t, serve(t.Context(), dir, "0.0.0.0:0", io.Discard), "token")
 }
 

@@ -32,27 +32,27 @@ func main() {
 
 func run(ctx context.Context, args []string, out io.Writer) error {
 	if len(args) > 0 && args[0] == "serve" {
-		f := flag.NewFlagSet("serve", flag.ContinueOnError)
-		dir := f.String("dir", "newsfeed-data", "data directory")
-		listen := f.String("http", "127.0.0.1:8081", "loopback address to listen on")
-		if err := f.Parse(args[1:]); err != nil {
+		flags := flag.NewFlagSet("serve", flag.ContinueOnError)
+		dir := flags.String("dir", "newsfeed-data", "data directory")
+		listen := flags.String("http", "127.0.0.1:8081", "loopback address to listen on")
+		if err := flags.Parse(args[1:]); err != nil {
 			return err
 		}
 		return serve(ctx, *dir, *listen, out)
 	}
 
 	d := demo{out: out}
-	f := flag.NewFlagSet("newsfeed", flag.ContinueOnError)
-	f.IntVar(&d.followers, "followers", 100_000, "number of followers of the popular author")
-	f.IntVar(&d.few, "few", 800, "number of followers of the other author")
-	f.IntVar(&d.posts, "posts", 1, "number of posts with which throughput is measured")
-	if err := f.Parse(args); err != nil {
+	flags := flag.NewFlagSet("newsfeed", flag.ContinueOnError)
+	flags.IntVar(&d.starFollowers, "followers", 100_000, "number of followers of the popular author")
+	flags.IntVar(&d.friendFollowers, "few", 800, "number of followers of the other author")
+	flags.IntVar(&d.posts, "posts", 1, "number of posts with which throughput is measured")
+	if err := flags.Parse(args); err != nil {
 		return err
 	}
 
-	if d.few < 1 || d.followers < d.few || d.posts < 1 {
+	if d.friendFollowers < 1 || d.starFollowers < d.friendFollowers || d.posts < 1 {
 		return fmt.Errorf("-followers %d -few %d -posts %d: want followers >= few >= 1 and posts >= 1",
-			d.followers, d.few, d.posts)
+			d.starFollowers, d.friendFollowers, d.posts)
 	}
 	return d.run(ctx)
 }

@@ -25,15 +25,15 @@ import (
 type rig struct {
 	*outlogtest.Node
 	feed    *Feed // on the node that is open now
-	between func(ctx context.Context, tx *store.Tx, p page) error
+	between func(ctx context.Context, tx *store.Tx, p pageCursor) error
 }
 
 func newRig(t *testing.T, pageSize int) *rig {
 	r := &rig{}
 	r.Node = outlogtest.New(t, outlogtest.With(node.Options{Migrations: []store.Migrations{migrations()}}), outlogtest.Setup(func(n *node.Node) (err error) {
 		r.feed, err = New(n)
-		r.feed.page = pageSize
-		r.feed.between = func(ctx context.Context, tx *store.Tx, p page) error {
+		r.feed.pageSize = pageSize
+		r.feed.afterPage = func(ctx context.Context, tx *store.Tx, p pageCursor) error {
 			if r.between == nil {
 				return nil
 			}
@@ -67,7 +67,7 @@ func (r *rig) readers(t *testing.T, post int64) string {
 	return users
 }
 
-func TestFanOutIsForThoseWhoFollowed(t *testing.T) {
+func TestFanOutReachesOnlyEarlierFollowers(t *testing.T) {
 	t.Parallel()
 	r := newRig(t, 3)
 	users := r.followers(t, "star", 7)
@@ -102,12 +102,12 @@ func TestFollowWhileFanOutRuns(t *testing.T) {
 	t.Parallel()
 	r := newRig(t, 2)
 	r.followers(t, "star", 5)
-	r.between = func(ctx context.Context, tx *store.Tx, p page) error {
+	r.between = func(ctx context.Context, tx *store.Tx, p pageCursor) error {
 		if p.After != "" {
 			return nil
 		}
-		return errors.Join(follow(ctx, tx, "a", "star"), follow(ctx, tx, "z", "star"), // before this page, and after it
-			unfollow(ctx, tx, "u000", "star"), unfollow(ctx, tx, "u004", "star")) // with and without the post
+		return errors.Join(insertFollow(ctx, tx, "a", "star"), insertFollow(ctx, tx, "z", "star"), // before this page, and after it
+			deleteFollow(ctx, tx, "u000", "star"), deleteFollow(ctx, tx, "u004", "star")) // with and without the post
 	}
 	post := r.post(t, "star")
 	r.Drain(t.Context())
@@ -143,9 +143,9 @@ func TestDeleteWhileFanOutRuns(t *testing.T) {
 	r := newRig(t, 2)
 	r.followers(t, "star", 9)
 	var pages atomic.Int32
-	r.between = func(ctx context.Context, tx *store.Tx, p page) error {
+	r.between = func(ctx context.Context, tx *store.Tx, p pageCursor) error {
 		if pages.Add(1) == 2 {
-			return r.feed.remove(ctx, tx, p.PostID)
+			return r.feed.deletePost(ctx, tx, p.PostID)
 		}
 		return nil
 	}
@@ -163,14 +163,14 @@ func TestSmallFanOutDoesNotWait(t *testing.T) {
 	r.followers(t, "star", 40)
 	require.NoError(t, r.feed.Follow(t.Context(), "u000", "friend"))
 	var order []string
-	r.between = func(_ context.Context, _ *store.Tx, p page) error {
+	r.between = func(_ context.Context, _ *store.Tx, p pageCursor) error {
 		order = append(order, p.AuthorID)
 		return nil
 	}
 	require.NoError(t, r.Update(t.Context(), func(tx *store.Tx) error { // one right after the other
-		_, err := r.feed.post(t.Context(), tx, "star", "big")
+		_, err := r.feed.insertPost(t.Context(), tx, "star", "big")
 		if err == nil {
-			_, err = r.feed.post(t.Context(), tx, "friend", "small")
+			_, err = r.feed.insertPost(t.Context(), tx, "friend", "small")
 		}
 		return err
 	}))
@@ -226,7 +226,7 @@ func TestRedrivenPage(t *testing.T) {
 	users := r.followers(t, "star", 7)
 	var broken atomic.Bool
 	broken.Store(true)
-	r.between = func(_ context.Context, _ *store.Tx, p page) error {
+	r.between = func(_ context.Context, _ *store.Tx, p pageCursor) error {
 		if p.After == "u003" && broken.Load() {
 			return consumer.Permanent(errors.New("cannot deliver"))
 		}
@@ -241,7 +241,7 @@ func TestRedrivenPage(t *testing.T) {
 	console := httptest.NewRecorder()
 	ops.Handler(r.Node.Node).ServeHTTP(console, retry)
 	require.Equal(t, http.StatusSeeOther, console.Code, console.Body)
-	require.NoError(t, until(t.Context(), func() (bool, error) {
+	require.NoError(t, pollUntil(t.Context(), func() (bool, error) {
 		at, err := r.feed.deliveredAt(t.Context(), post)
 		return !at.IsZero(), err
 	}))

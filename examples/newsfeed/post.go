@@ -22,13 +22,13 @@ const (
 )
 
 // pageCursor is the payload of all these events. It says where to resume in the list of followers.
-type page struct {
+type pageCursor struct {
 	PostID   int64  `json:"post_id"`
 	AuthorID string `json:"author_id"`
 	After    string `json:"after,omitempty"` // It is the last follower of the previous page.
 }
 
-func (f *Feed) append(ctx context.Context, tx *store.Tx, eventType string, p page) error {
+func (f *Feed) appendEvent(ctx context.Context, tx *store.Tx, eventType string, p pageCursor) error {
 	_, err := f.Append(ctx, tx, outbox.Event{
 		AggregateType: "post",
 		AggregateID:   strconv.FormatInt(p.PostID, 10),
@@ -41,19 +41,19 @@ func (f *Feed) append(ctx context.Context, tx *store.Tx, eventType string, p pag
 // Post stores a post and its event in one transaction.
 func (f *Feed) Post(ctx context.Context, author, body string) (e Entry, err error) {
 	err = f.Update(ctx, func(tx *store.Tx) error {
-		e, err = f.post(ctx, tx, author, body)
+		e, err = f.insertPost(ctx, tx, author, body)
 		return err
 	})
 	return e, err
 }
 
-func (f *Feed) post(ctx context.Context, tx *store.Tx, author, body string) (Entry, error) {
-	r, err := tx.ExecContext(ctx, `INSERT INTO posts (author_id, body, created_at) VALUES (?, ?, ?)`,
+func (f *Feed) insertPost(ctx context.Context, tx *store.Tx, author, body string) (Entry, error) {
+	result, err := tx.ExecContext(ctx, `INSERT INTO posts (author_id, body, created_at) VALUES (?, ?, ?)`,
 		author, body, tx.Now().UnixMicro())
 	if err != nil {
 		return Entry{}, fmt.Errorf("post: %w", err)
 	}
-	id, err := r.LastInsertId()
+	id, err := result.LastInsertId()
 	if err != nil {
 		return Entry{}, err
 	}
@@ -64,21 +64,21 @@ func (f *Feed) post(ctx context.Context, tx *store.Tx, author, body string) (Ent
 		Body:      body,
 		CreatedAt: time.UnixMicro(tx.Now().UnixMicro()).UTC(),
 	}
-	return entry, f.append(ctx, tx, PostPublished, page{PostID: id, AuthorID: author})
+	return entry, f.appendEvent(ctx, tx, PostPublished, pageCursor{PostID: id, AuthorID: author})
 }
 
 // Delete hides a post from every feed at once; its entries are removed later.
-func (f *Feed) Delete(ctx context.Context, post int64) error {
-	return f.Update(ctx, func(tx *store.Tx) error { return f.remove(ctx, tx, post) })
+func (f *Feed) Delete(ctx context.Context, postID int64) error {
+	return f.Update(ctx, func(tx *store.Tx) error { return f.deletePost(ctx, tx, postID) })
 }
 
-func (f *Feed) remove(ctx context.Context, tx *store.Tx, post int64) error {
-	n, err := store.Affected(tx.ExecContext(ctx, `DELETE FROM posts WHERE id = ?`, post))
+func (f *Feed) deletePost(ctx context.Context, tx *store.Tx, postID int64) error {
+	n, err := store.Affected(tx.ExecContext(ctx, `DELETE FROM posts WHERE id = ?`, postID))
 	if err != nil {
 		return fmt.Errorf("delete: %w", err)
 	}
 	if n == 0 {
-		return fmt.Errorf("%w: %d", ErrNotFound, post)
+		return fmt.Errorf("%w: %d", ErrNotFound, postID)
 	}
-	return f.append(ctx, tx, PostDeleted, page{PostID: post})
+	return f.appendEvent(ctx, tx, PostDeleted, pageCursor{PostID: postID})
 }

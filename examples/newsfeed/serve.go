@@ -44,19 +44,19 @@ func serve(ctx context.Context, dir, listen string, out io.Writer) (err error) {
 	fmt.Fprintf(out, "http://%s\n", ln.Addr())
 
 	server := &http.Server{Handler: f.handler(), ReadTimeout: 30 * time.Second, WriteTimeout: time.Minute}
-	ended := make(chan error, 2)
+	results := make(chan error, 2)
 
 	// The node must outlive the last request, so the deferred Close stops it instead of ctx.
-	go func() { ended <- n.Run(context.WithoutCancel(ctx)) }()
-	go func() { ended <- server.Serve(ln) }()
+	go func() { results <- n.Run(context.WithoutCancel(ctx)) }()
+	go func() { results <- server.Serve(ln) }()
 	select {
-	case err = <-ended:
+	case err = <-results:
 	case <-ctx.Done():
 	}
 
-	stopping, cancel := context.WithTimeout(context.WithoutCancel(ctx), 10*time.Second)
+	shutdownCtx, cancel := context.WithTimeout(context.WithoutCancel(ctx), 10*time.Second)
 	defer cancel()
-	return errors.Join(err, server.Shutdown(stopping))
+	return errors.Join(err, server.Shutdown(shutdownCtx))
 }
 
 // handler returns the service's routes. It rejects cross-origin writes and unknown host names, so
@@ -71,17 +71,17 @@ func (f *Feed) handler() http.Handler {
 			return
 		}
 		if _, pattern := mux.Handler(r); pattern == "" {
-			w = unrouted{w}
+			w = problemWriter{w}
 		}
 		mux.ServeHTTP(w, r)
 	}))
 }
 
 // problemWriter turns a ServeMux's own responses, such as 404 and 405, into problem documents.
-type unrouted struct{ http.ResponseWriter }
+type problemWriter struct{ http.ResponseWriter }
 
-func (u unrouted) WriteHeader(status int)    { writeProblem(u.ResponseWriter, status, "", "") }
-func (unrouted) Write(p []byte) (int, error) { return len(p), nil }
+func (w problemWriter) WriteHeader(status int)    { writeProblem(w.ResponseWriter, status, "", "") }
+func (problemWriter) Write(p []byte) (int, error) { return len(p), nil }
 
 // isLoopback reports whether an address, with or without a port, is on this machine.
 func isLoopback(address string) bool {

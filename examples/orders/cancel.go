@@ -17,7 +17,7 @@ import (
 // Errors: *InputError (the key), ErrNotFound, ErrCancelled, ErrKeyReused, or
 // the store's.
 func (s *Service) Cancel(ctx context.Context, key, orderID string) (Receipt, error) {
-	return s.once(ctx, key, digest("cancel", orderID), func(tx *store.Tx) (Receipt, error) {
+	return s.runIdempotent(ctx, key, hashRequest("cancel", orderID), func(tx *store.Tx) (Receipt, error) {
 		var version int64
 		cancelled := OrderCancelled{OrderID: orderID}
 		err := tx.QueryRowContext(ctx, `
@@ -25,13 +25,13 @@ func (s *Service) Cancel(ctx context.Context, key, orderID string) (Receipt, err
 			WHERE id = ? AND status = 'created'
 			RETURNING version, customer_id`, orderID).Scan(&version, &cancelled.CustomerID)
 		if errors.Is(err, sql.ErrNoRows) {
-			return Receipt{}, whyNot(ctx, tx, orderID)
+			return Receipt{}, explainFailedCancel(ctx, tx, orderID)
 		}
 		if err != nil {
 			return Receipt{}, fmt.Errorf("cancel order: %w", err)
 		}
 
-		return s.append(ctx, tx, outbox.Event{
+		return s.appendEvent(ctx, tx, outbox.Event{
 			AggregateType: AggregateType,
 			AggregateID:   orderID,
 			Version:       version,
@@ -42,7 +42,7 @@ func (s *Service) Cancel(ctx context.Context, key, orderID string) (Receipt, err
 }
 
 // explainFailedCancel returns ErrNotFound or ErrCancelled for an order that Cancel did not update.
-func whyNot(ctx context.Context, tx *store.Tx, orderID string) error {
+func explainFailedCancel(ctx context.Context, tx *store.Tx, orderID string) error {
 	var exists bool
 	err := tx.QueryRowContext(ctx, `SELECT EXISTS (SELECT 1 FROM orders WHERE id = ?)`, orderID).Scan(&exists)
 	switch {

@@ -9,10 +9,10 @@ import (
 
 // notificationRules check that each applied event has exactly one notification. The ids of pruned
 // events are no longer known, so their notifications are compared with the orders instead.
-var notificationRules = []rule{
+var notificationRules = []checkRule{
 	// Each applied event in the log has a matching notification.
 	{"event", `
-` + unapplied(Notifications) + `
+` + withUnapplied(Notifications) + `
 SELECT e.event_id, CASE WHEN n.event_id IS NULL THEN 'is applied but has no notification'
                         ELSE 'has a notification of another kind or order' END
   FROM outlog_consumers c
@@ -25,7 +25,7 @@ SELECT e.event_id, CASE WHEN n.event_id IS NULL THEN 'is applied but has no noti
 
 	// An event that is not applied has no notification.
 	{"event", `
-` + unapplied(Notifications) + `
+` + withUnapplied(Notifications) + `
 SELECT u.event_id, 'is not applied but has a notification'
   FROM unapplied u
   JOIN notifications n ON n.event_id = u.event_id`},
@@ -38,7 +38,7 @@ SELECT n.event_id, 'has no event' FROM outlog_meta m, notifications n
  WHERE CASE
        WHEN e.event_id IS NOT NULL THEN e.aggregate_type <> 'order' OR e.type NOT IN ('OrderCreated', 'OrderCancelled')
        WHEN a.version IS NULL THEN 1
-       WHEN n.kind = 'order_created' THEN ` + created + ` > m.pruned_through
+       WHEN n.kind = 'order_created' THEN ` + createdPositionSQL + ` > m.pruned_through
        ELSE a.version < 2 OR a.last_position > m.pruned_through END`},
 
 	// No pruned event has two notifications. checkNotifications counts whether any is missing.
@@ -51,15 +51,15 @@ SELECT n.order_id, 'has several notifications ' || n.kind
 }
 
 func checkNotifications(ctx context.Context, q store.Querier) (string, error) {
-	p, err := readProgress(ctx, q, Notifications)
+	progress, err := readProgress(ctx, q, Notifications)
 	if err != nil {
 		return "", err
 	}
-	if !p.ran {
+	if !progress.hasRun {
 		return "the consumer has not run here", nil
 	}
 
-	if err := broken(ctx, q, notificationRules); err != nil {
+	if err := firstViolation(ctx, q, notificationRules); err != nil {
 		return "", err
 	}
 
@@ -71,10 +71,10 @@ func checkNotifications(ctx context.Context, q store.Querier) (string, error) {
 		return "", err
 	}
 
-	canCompareTotals := p.start == 0 && p.counts
-	if canCompareTotals && notifications != events-p.waiting {
+	canCompareTotals := progress.startPosition == 0 && progress.isCountExact
+	if canCompareTotals && notifications != events-progress.unappliedEvents {
 		return "", fmt.Errorf("%d notifications for %d events, of which %d are not applied",
-			notifications, events, p.waiting)
+			notifications, events, progress.unappliedEvents)
 	}
-	return fmt.Sprintf("%d notifications, %d events not applied", notifications, p.waiting), nil
+	return fmt.Sprintf("%d notifications, %d events not applied", notifications, progress.unappliedEvents), nil
 }

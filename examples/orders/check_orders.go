@@ -12,7 +12,7 @@ import (
 //
 // The rules can tell a pruned event from a lost one. outlog_aggregates keeps the position of each
 // order's last event, and each event keeps the position of its predecessor.
-var orderRules = []rule{
+var orderRules = []checkRule{
 	// Each order's version and status match its last event, and its total matches its lines.
 	{"order", `
 SELECT * FROM (
@@ -59,7 +59,7 @@ SELECT l.order_id, 'does not exist, but it has lines' FROM order_lines l
 }
 
 func checkOrders(ctx context.Context, q store.Querier) (string, error) {
-	if err := broken(ctx, q, orderRules); err != nil {
+	if err := firstViolation(ctx, q, orderRules); err != nil {
 		return "", err
 	}
 

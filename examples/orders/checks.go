@@ -24,10 +24,10 @@ func Checks() []store.Check {
 
 // checkRule tests one invariant. For each violation, its query returns the item's id and a
 // description. subject says what kind of item that is.
-type rule struct{ subject, query string }
+type checkRule struct{ subject, query string }
 
 // firstViolation runs the rules, and returns the first violation as an error.
-func broken(ctx context.Context, q store.Querier, rules []rule) error {
+func firstViolation(ctx context.Context, q store.Querier, rules []checkRule) error {
 	for _, r := range rules {
 		var name, fault string
 		found, err := store.Found(q.QueryRowContext(ctx, r.query+" LIMIT 1"), &name, &fault)
@@ -43,7 +43,7 @@ func broken(ctx context.Context, q store.Querier, rules []rule) error {
 
 // withUnapplied returns a WITH clause that defines the table "unapplied". The table lists the order
 // events that the consumer has not applied, because they are unread, parked, discarded or skipped.
-func unapplied(consumer string) string {
+func withUnapplied(consumer string) string {
 	return strings.ReplaceAll(unappliedSQL, "$consumer", consumer)
 }
 
@@ -95,28 +95,28 @@ SELECT e.aggregate_id || 1, e.aggregate_id, 'OrderCreated'
 
 // createdPositionSQL is the position of an order's OrderCreated event, where "a" is the order's row
 // of outlog_aggregates. It is NULL if even the later OrderCancelled has been pruned.
-const created = `CASE a.version WHEN 1 THEN a.last_position
+const createdPositionSQL = `CASE a.version WHEN 1 THEN a.last_position
                  ELSE (SELECT previous_position FROM outbox WHERE position = a.last_position) END`
 
 // consumerProgress says which of the orders' events a consumer has applied.
-type progress struct {
-	ran     bool
-	start   int64 // The consumer ignores events up to this position.
-	waiting int64
-	counts  bool // It is false if an event was left out and then pruned.
+type consumerProgress struct {
+	hasRun          bool
+	startPosition   int64 // The consumer ignores events up to this position.
+	unappliedEvents int64
+	isCountExact    bool // It is false if an event was left out and then pruned.
 }
 
-func readProgress(ctx context.Context, q store.Querier, consumer string) (p progress, err error) {
-	err = q.QueryRowContext(ctx, unapplied(consumer)+`
+func readProgress(ctx context.Context, q store.Querier, consumer string) (p consumerProgress, err error) {
+	err = q.QueryRowContext(ctx, withUnapplied(consumer)+`
 		SELECT start_position, (SELECT count(*) FROM unapplied), NOT EXISTS (SELECT 1 FROM pruned_left_out)
-		  FROM outlog_consumers WHERE name = ?`, consumer).Scan(&p.start, &p.waiting, &p.counts)
+		  FROM outlog_consumers WHERE name = ?`, consumer).Scan(&p.startPosition, &p.unappliedEvents, &p.isCountExact)
 	if errors.Is(err, sql.ErrNoRows) {
-		return progress{}, nil
+		return consumerProgress{}, nil
 	}
 	if err != nil {
 		return p, err
 	}
 
-	p.ran = true
+	p.hasRun = true
 	return p, nil
 }

@@ -20,8 +20,8 @@ func Consumers() []consumer.Options {
 			Start: consumer.Beginning,
 			Clear: clearInventory,
 			Routes: []consumer.Route{
-				consumer.Apply(TypeOrderCreated, reserve),
-				consumer.Apply(TypeOrderCancelled, release),
+				consumer.Apply(TypeOrderCreated, reserveStock),
+				consumer.Apply(TypeOrderCancelled, releaseStock),
 			},
 		},
 		{
@@ -39,7 +39,7 @@ func Consumers() []consumer.Options {
 // checkOrderID rejects an event whose payload names a different order than its aggregate id. Events
 // are sequenced per aggregate, so such an event could overtake the order's other events. The error
 // is permanent, because a retry cannot fix it.
-func checkOrder[T any](e consumer.Event[T], payloadID string) error {
+func checkOrderID[T any](e consumer.Event[T], payloadID string) error {
 	if e.AggregateType != AggregateType || e.AggregateID != payloadID {
 		return consumer.Permanent(fmt.Errorf("event %s of %s %s has order_id %q in its payload",
 			e.ID, e.AggregateType, e.AggregateID, payloadID))

@@ -35,6 +35,6 @@ type OrderCancelled struct {
 	CustomerID string `json:"customer_id"`
 }
 
-func aggregate(orderID string) outbox.Aggregate {
+func orderAggregate(orderID string) outbox.Aggregate {
 	return outbox.Aggregate{Type: AggregateType, ID: orderID}
 }

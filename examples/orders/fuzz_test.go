@@ -28,7 +28,7 @@ func FuzzOrder(f *testing.F) {
 	f.Fuzz(func(t *testing.T, body []byte) {
 		o, err := parseOrder(body)
 		if err == nil {
-			_, err = o.check()
+			_, err = o.validate()
 		}
 		if err != nil {
 			input, ok := errors.AsType[*InputError](err)

@@ -12,9 +12,9 @@ import (
 )
 
 const (
-	maxBodyBytes = 1 << 20
-	keyHeader    = "Idempotency-Key"
-	retryAfter   = "1"
+	maxBodyBytes      = 1 << 20
+	keyHeader         = "Idempotency-Key"
+	retryAfterSeconds = "1"
 )
 
 // Routes adds the service to mux:
@@ -32,7 +32,7 @@ func (s *Service) Routes(mux *http.ServeMux) {
 
 func (s *Service) servePlace(w http.ResponseWriter, r *http.Request) {
 	receipt, err := s.placeFromRequest(w, r)
-	s.answer(w, r, http.StatusCreated, receipt, err)
+	s.respond(w, r, http.StatusCreated, receipt, err)
 }
 
 func (s *Service) placeFromRequest(w http.ResponseWriter, r *http.Request) (Receipt, error) {
@@ -58,7 +58,7 @@ func (s *Service) placeFromRequest(w http.ResponseWriter, r *http.Request) (Rece
 
 func (s *Service) serveCancel(w http.ResponseWriter, r *http.Request) {
 	receipt, err := s.cancelFromRequest(w, r)
-	s.answer(w, r, http.StatusOK, receipt, err)
+	s.respond(w, r, http.StatusOK, receipt, err)
 }
 
 func (s *Service) cancelFromRequest(w http.ResponseWriter, r *http.Request) (Receipt, error) {
@@ -76,7 +76,7 @@ func (s *Service) cancelFromRequest(w http.ResponseWriter, r *http.Request) (Rec
 			return Receipt{}, err
 		}
 	}
-	if err := parseEmpty(body); err != nil {
+	if err := checkEmptyBody(body); err != nil {
 		return Receipt{}, err
 	}
 
@@ -85,29 +85,29 @@ func (s *Service) cancelFromRequest(w http.ResponseWriter, r *http.Request) (Rec
 
 func (s *Service) serveShow(w http.ResponseWriter, r *http.Request) {
 	id := r.PathValue("id")
-	if err := s.waitFor(r, id); err != nil {
-		s.fail(w, r, err)
+	if err := s.waitIfRequested(r, id); err != nil {
+		s.writeError(w, r, err)
 		return
 	}
 
 	view, err := s.Show(r.Context(), id)
-	s.answer(w, r, http.StatusOK, view, err)
+	s.respond(w, r, http.StatusOK, view, err)
 }
 
-func (s *Service) answer(w http.ResponseWriter, r *http.Request, status int, v any, err error) {
+func (s *Service) respond(w http.ResponseWriter, r *http.Request, status int, v any, err error) {
 	if err != nil {
-		s.fail(w, r, err)
+		s.writeError(w, r, err)
 		return
 	}
 	writeJSON(w, status, v)
 }
 
 // writeError responds with the status and the problem document for err.
-func (s *Service) fail(w http.ResponseWriter, r *http.Request, err error) {
-	input, isInput := errors.AsType[*InputError](err)
+func (s *Service) writeError(w http.ResponseWriter, r *http.Request, err error) {
+	inputErr, isInput := errors.AsType[*InputError](err)
 	switch {
 	case isInput:
-		writeProblem(w, input.Status, input.Error(), input.Field)
+		writeProblem(w, inputErr.Status, inputErr.Error(), inputErr.Field)
 	case errors.Is(err, ErrNotFound):
 		writeProblem(w, http.StatusNotFound, err.Error(), "id")
 	case errors.Is(err, ErrCancelled):
@@ -122,7 +122,7 @@ func (s *Service) fail(w http.ResponseWriter, r *http.Request, err error) {
 		case store.IsFull(err):
 			detail = "the disk is full; nothing can be written until there is space"
 		}
-		w.Header().Set("Retry-After", retryAfter)
+		w.Header().Set("Retry-After", retryAfterSeconds)
 		writeProblem(w, http.StatusServiceUnavailable, detail, "")
 	default:
 		s.log.Error("request failed", "method", r.Method, "path", r.URL.Path, "error", err)
@@ -138,19 +138,19 @@ func idempotencyKey(r *http.Request) (string, error) {
 	case len(keys) == 0:
 		return "", nil
 	case len(keys) > 1:
-		return "", refuse(keyHeader, "must not be repeated")
+		return "", badRequest(keyHeader, "must not be repeated")
 	}
 
 	key := keys[0]
 	if inner, ok := strings.CutPrefix(key, `"`); ok {
 		if inner, ok = strings.CutSuffix(inner, `"`); !ok {
-			return "", refuse(keyHeader, "begins with a quote and does not end with one")
+			return "", badRequest(keyHeader, "begins with a quote and does not end with one")
 		}
 		key = strings.NewReplacer(`\\`, `\`, `\"`, `"`).Replace(inner)
 	}
 
 	if key == "" {
-		return "", refuse(keyHeader, "must not be empty")
+		return "", badRequest(keyHeader, "must not be empty")
 	}
 	return key, nil
 }

@@ -83,8 +83,8 @@ func TestShowConsumers(t *testing.T) {
 
 	v, err := r.Show(t.Context(), placed.OrderID)
 	require.NoError(t, err)
-	at := func(us int64) *consumer.Outcome { s := instant(us); return &consumer.Outcome{AppliedAt: &s} }
-	next := instant(1000000)
+	at := func(us int64) *consumer.Outcome { s := timeFromMicros(us); return &consumer.Outcome{AppliedAt: &s} }
+	next := timeFromMicros(1000000)
 	require.Equal(t, []consumer.Outcome{
 		{Name: "early", State: "applied"}, // its inbox row is gone
 		{Name: Inventory, State: "parked", Parked: &consumer.Parked{State: "retrying", Attempts: 3, LastError: "shelf on fire", NextAttemptAt: &next}},

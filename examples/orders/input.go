@@ -14,7 +14,7 @@ import (
 
 // jsonField is a required key of a JSON object, and the function that reads its value. path is the
 // value's location for error messages, such as "lines[2].qty".
-type member struct {
+type jsonField struct {
 	name string
 	read func(path string) error
 }
@@ -22,95 +22,95 @@ type member struct {
 // parseOrder parses a body of exactly this form. Order.validate checks the values.
 //
 //	{"customer_id": …, "lines": [{"sku": …, "qty": …, "unit_price_cents": …}, …]}
-func parseOrder(body []byte) (o Order, err error) {
-	r, err := newReader(body)
+func parseOrder(body []byte) (order Order, err error) {
+	r, err := newJSONReader(body)
 	if err != nil {
-		return o, err
+		return order, err
 	}
 
-	var l Line
-	line := []member{
-		{"sku", r.text(&l.SKU)},
-		{"qty", r.integer(&l.Qty)},
-		{"unit_price_cents", r.integer(&l.UnitPriceCents)},
+	var line Line
+	lineFields := []jsonField{
+		{"sku", r.stringReader(&line.SKU)},
+		{"qty", r.intReader(&line.Qty)},
+		{"unit_price_cents", r.intReader(&line.UnitPriceCents)},
 	}
 	readLine := func(path string) error {
-		err := r.object(path, line)
-		o.Lines = append(o.Lines, l)
+		err := r.readObject(path, lineFields)
+		order.Lines = append(order.Lines, line)
 		return err
 	}
 
-	err = r.object("", []member{
-		{"customer_id", r.text(&o.CustomerID)},
-		{"lines", func(path string) error { return r.array(path, readLine) }},
+	err = r.readObject("", []jsonField{
+		{"customer_id", r.stringReader(&order.CustomerID)},
+		{"lines", func(path string) error { return r.readArray(path, readLine) }},
 	})
-	return o, err
+	return order, err
 }
 
 // checkEmptyBody returns an error unless body is blank or an empty JSON object.
-func parseEmpty(body []byte) error {
+func checkEmptyBody(body []byte) error {
 	if len(bytes.TrimSpace(body)) == 0 {
 		return nil
 	}
 
-	r, err := newReader(body)
+	r, err := newJSONReader(body)
 	if err != nil {
 		return err
 	}
-	return r.object("", nil)
+	return r.readObject("", nil)
 }
 
-// reader reads one JSON document that is known to be valid.
-type reader struct{ dec *json.Decoder }
+// jsonReader reads one JSON document that is known to be valid.
+type jsonReader struct{ dec *json.Decoder }
 
-func newReader(body []byte) (*reader, error) {
+func newJSONReader(body []byte) (*jsonReader, error) {
 	if !utf8.Valid(body) {
-		return nil, refuse("body", "is not valid UTF-8")
+		return nil, badRequest("body", "is not valid UTF-8")
 	}
 	if err := json.Unmarshal(body, new(json.RawMessage)); err != nil {
 		reason := "is not one JSON document: " + err.Error()
 		if syntax, ok := errors.AsType[*json.SyntaxError](err); ok {
 			reason += fmt.Sprintf(" (byte %d)", syntax.Offset)
 		}
-		return nil, refuse("body", reason)
+		return nil, badRequest("body", reason)
 	}
 
-	r := &reader{json.NewDecoder(bytes.NewReader(body))}
+	r := &jsonReader{json.NewDecoder(bytes.NewReader(body))}
 	r.dec.UseNumber()
 	return r, nil
 }
 
 // readObject reads an object that has each of the fields exactly once, and no others.
-func (r *reader) object(path string, members []member) error {
-	if err := r.delim(path, '{', "an object"); err != nil {
+func (r *jsonReader) readObject(path string, fields []jsonField) error {
+	if err := r.expectDelimiter(path, '{', "an object"); err != nil {
 		return err
 	}
 
-	seen := make([]bool, len(members))
+	seen := make([]bool, len(fields))
 	for r.dec.More() {
-		t, err := r.dec.Token()
+		token, err := r.dec.Token()
 		if err != nil {
 			return err
 		}
 
-		name := t.(string) // In valid JSON, a key is always a string.
-		i := indexOf(members, name)
+		name := token.(string) // In valid JSON, a key is always a string.
+		i := indexOf(fields, name)
 		switch {
 		case i < 0:
-			return refuse(join(path, shorten(name)), "is not a known field")
+			return badRequest(joinPath(path, displayName(name)), "is not a known field")
 		case seen[i]:
-			return refuse(join(path, name), "must not be repeated")
+			return badRequest(joinPath(path, name), "must not be repeated")
 		}
 
 		seen[i] = true
-		if err := members[i].read(join(path, name)); err != nil {
+		if err := fields[i].read(joinPath(path, name)); err != nil {
 			return err
 		}
 	}
 
-	for i, m := range members {
+	for i, field := range fields {
 		if !seen[i] {
-			return refuse(join(path, m.name), "is required")
+			return badRequest(joinPath(path, field.name), "is required")
 		}
 	}
 
@@ -118,13 +118,13 @@ func (r *reader) object(path string, members []member) error {
 	return err
 }
 
-func (r *reader) array(path string, item func(path string) error) error {
-	if err := r.delim(path, '[', "an array"); err != nil {
+func (r *jsonReader) readArray(path string, readItem func(path string) error) error {
+	if err := r.expectDelimiter(path, '[', "an array"); err != nil {
 		return err
 	}
 
 	for i := 0; r.dec.More(); i++ {
-		if err := item(path + "[" + strconv.Itoa(i) + "]"); err != nil {
+		if err := readItem(path + "[" + strconv.Itoa(i) + "]"); err != nil {
 			return err
 		}
 	}
@@ -134,64 +134,64 @@ func (r *reader) array(path string, item func(path string) error) error {
 }
 
 // expectDelimiter reads the opening brace or bracket of the value at path.
-func (r *reader) delim(path string, want json.Delim, what string) error {
-	t, err := r.dec.Token()
+func (r *jsonReader) expectDelimiter(path string, want json.Delim, description string) error {
+	token, err := r.dec.Token()
 	if err != nil {
 		return err
 	}
 
-	if t != want {
+	if token != want {
 		if path == "" {
 			path = "body"
 		}
-		return refuse(path, "must be "+what)
+		return badRequest(path, "must be "+description)
 	}
 	return nil
 }
 
 // stringReader returns a jsonField.read function that stores a string in dest.
-func (r *reader) text(into *string) func(path string) error {
+func (r *jsonReader) stringReader(dest *string) func(path string) error {
 	return func(path string) error {
-		t, err := r.dec.Token()
+		token, err := r.dec.Token()
 		if err != nil {
 			return err
 		}
 
-		s, ok := t.(string)
+		s, ok := token.(string)
 		if !ok {
-			return refuse(path, "must be a string")
+			return badRequest(path, "must be a string")
 		}
-		*into = s
+		*dest = s
 		return nil
 	}
 }
 
 // intReader returns a jsonField.read function that stores an integer in dest.
-func (r *reader) integer(into *int64) func(path string) error {
+func (r *jsonReader) intReader(dest *int64) func(path string) error {
 	return func(path string) error {
-		t, err := r.dec.Token()
+		token, err := r.dec.Token()
 		if err != nil {
 			return err
 		}
 
-		n, _ := t.(json.Number) // Any other token gives "", which ParseInt rejects.
-		if *into, err = strconv.ParseInt(string(n), 10, 64); err != nil {
-			return refuse(path, "must be an integer that fits into 64 bits")
+		n, _ := token.(json.Number) // Any other token gives "", which ParseInt rejects.
+		if *dest, err = strconv.ParseInt(string(n), 10, 64); err != nil {
+			return badRequest(path, "must be an integer that fits into 64 bits")
 		}
 		return nil
 	}
 }
 
-func indexOf(members []member, name string) int {
-	for i, m := range members {
-		if m.name == name {
+func indexOf(fields []jsonField, name string) int {
+	for i, field := range fields {
+		if field.name == name {
 			return i
 		}
 	}
 	return -1
 }
 
-func join(path, name string) string {
+func joinPath(path, name string) string {
 	if path == "" {
 		return name
 	}
@@ -199,7 +199,7 @@ func join(path, name string) string {
 }
 
 // displayName truncates a client's key for an error message, and makes an empty key visible.
-func shorten(name string) string {
+func displayName(name string) string {
 	const limit = 64
 	if name == "" {
 		return `""`

@@ -13,8 +13,8 @@ import (
 // so that an event that was applied twice would fail visibly.
 
 // reserveStock reserves the order's items, even if there are not enough in stock.
-func reserve(ctx context.Context, tx *store.Tx, e consumer.Event[OrderCreated]) error {
-	if err := checkOrder(e, e.Data.OrderID); err != nil {
+func reserveStock(ctx context.Context, tx *store.Tx, e consumer.Event[OrderCreated]) error {
+	if err := checkOrderID(e, e.Data.OrderID); err != nil {
 		return err
 	}
 
@@ -40,7 +40,7 @@ func insertReservations(ctx context.Context, tx *store.Tx, orderID, eventID stri
 		return err
 	}
 
-	b, err := json.Marshal(lines)
+	linesJSON, err := json.Marshal(lines)
 	if err != nil {
 		return err
 	}
@@ -48,13 +48,13 @@ func insertReservations(ctx context.Context, tx *store.Tx, orderID, eventID stri
 		INSERT INTO reservations (order_id, sku, qty, event_id)
 		SELECT ?1, value ->> 'sku', sum(value ->> 'qty'), ?2
 		FROM json_each(?3)
-		GROUP BY 2`, orderID, eventID, string(b))
+		GROUP BY 2`, orderID, eventID, string(linesJSON))
 	return err
 }
 
 // releaseStock removes the reservations of a cancelled order.
-func release(ctx context.Context, tx *store.Tx, e consumer.Event[OrderCancelled]) error {
-	if err := checkOrder(e, e.Data.OrderID); err != nil {
+func releaseStock(ctx context.Context, tx *store.Tx, e consumer.Event[OrderCancelled]) error {
+	if err := checkOrderID(e, e.Data.OrderID); err != nil {
 		return err
 	}
 
@@ -72,12 +72,12 @@ func release(ctx context.Context, tx *store.Tx, e consumer.Event[OrderCancelled]
 
 // clearInventory undoes the effects of all events after a position, for a reset of the consumer. It
 // deletes no rows of inventory, because they also hold the stock on hand, which no event restores.
-func clearInventory(ctx context.Context, tx *store.Tx, after int64) error {
-	steps := []struct{ what, query string }{
+func clearInventory(ctx context.Context, tx *store.Tx, afterPosition int64) error {
+	steps := []struct{ name, query string }{
 		// Undo the OrderCreated events.
 		{"lower reserved stock", `
 			UPDATE inventory SET reserved = reserved - r.qty
-			FROM (` + selectReserved + `) r
+			FROM (` + reservedSinceSQL + `) r
 			WHERE r.sku = inventory.sku`},
 		{"undo reservations", `
 			DELETE FROM reservations
@@ -88,12 +88,12 @@ func clearInventory(ctx context.Context, tx *store.Tx, after int64) error {
 		// Undo the OrderCancelled events of older orders.
 		{"restore reserved stock", `
 			UPDATE inventory SET reserved = reserved + r.qty
-			FROM (` + unapplied(Inventory) + selectReleased + `
+			FROM (` + withUnapplied(Inventory) + releasedSinceSQL + `
 				SELECT l.sku, sum(l.qty) AS qty
 				FROM released JOIN order_lines l ON l.order_id = released.id
 				GROUP BY l.sku) r
 			WHERE r.sku = inventory.sku`},
-		{"restore reservations", unapplied(Inventory) + selectReleased + `
+		{"restore reservations", withUnapplied(Inventory) + releasedSinceSQL + `
 			INSERT INTO reservations (order_id, sku, qty, event_id)
 			SELECT l.order_id, l.sku, sum(l.qty), released.event_id
 			FROM released JOIN order_lines l ON l.order_id = released.id
@@ -101,22 +101,22 @@ func clearInventory(ctx context.Context, tx *store.Tx, after int64) error {
 	}
 
 	for _, step := range steps {
-		if _, err := tx.ExecContext(ctx, step.query, after); err != nil {
-			return fmt.Errorf("%s: %w", step.what, err)
+		if _, err := tx.ExecContext(ctx, step.query, afterPosition); err != nil {
+			return fmt.Errorf("%s: %w", step.name, err)
 		}
 	}
 	return nil
 }
 
 // reservedSinceSQL sums up, for each SKU, the reservations of orders created after position ?1.
-const selectReserved = `
+const reservedSinceSQL = `
 SELECT r.sku, sum(r.qty) AS qty FROM outbox e JOIN reservations r ON r.order_id = e.aggregate_id
  WHERE e.position > ?1 AND e.aggregate_type = 'order' AND e.type = 'OrderCreated' GROUP BY r.sku`
 
 // releasedSinceSQL adds the table "released" to the clause of withUnapplied. It lists the orders
 // that were reserved up to position ?1 and released after it. An order that still has reservations
 // does not count. event_id is the id of the order's OrderCreated, or "" if that event is pruned.
-const selectReleased = `,
+const releasedSinceSQL = `,
 released (id, event_id) AS MATERIALIZED (
 SELECT e.aggregate_id, coalesce(c.event_id, '') FROM outlog_consumers i
   JOIN outbox e ON e.position > ?1 AND e.position <= i.position

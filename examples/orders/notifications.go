@@ -12,27 +12,27 @@ import (
 // real message would require a consumer.Do handler.
 
 func notifyCreated(ctx context.Context, tx *store.Tx, e consumer.Event[OrderCreated]) error {
-	if err := checkOrder(e, e.Data.OrderID); err != nil {
+	if err := checkOrderID(e, e.Data.OrderID); err != nil {
 		return err
 	}
 
 	body := fmt.Sprintf("Dear %s, your order %s over %s was received: %d line(s).",
-		e.Data.CustomerID, e.AggregateID, money(e.Data.TotalCents), len(e.Data.Lines))
-	return notify(ctx, tx, e.ID, e.AggregateID, "order_created", e.Data.CustomerID, body)
+		e.Data.CustomerID, e.AggregateID, formatCents(e.Data.TotalCents), len(e.Data.Lines))
+	return insertNotification(ctx, tx, e.ID, e.AggregateID, "order_created", e.Data.CustomerID, body)
 }
 
 func notifyCancelled(ctx context.Context, tx *store.Tx, e consumer.Event[OrderCancelled]) error {
-	if err := checkOrder(e, e.Data.OrderID); err != nil {
+	if err := checkOrderID(e, e.Data.OrderID); err != nil {
 		return err
 	}
 
 	body := fmt.Sprintf("Dear %s, your order %s was cancelled.", e.Data.CustomerID, e.AggregateID)
-	return notify(ctx, tx, e.ID, e.AggregateID, "order_cancelled", e.Data.CustomerID, body)
+	return insertNotification(ctx, tx, e.ID, e.AggregateID, "order_cancelled", e.Data.CustomerID, body)
 }
 
 // insertNotification stores one notification. It fails on purpose if the event already has one,
 // because that would mean that the event was applied twice.
-func notify(ctx context.Context, tx *store.Tx, eventID, orderID, kind, recipient, body string) error {
+func insertNotification(ctx context.Context, tx *store.Tx, eventID, orderID, kind, recipient, body string) error {
 	_, err := tx.ExecContext(ctx, `INSERT INTO notifications (event_id, order_id, kind, recipient, body, sent_at)
 		VALUES (?, ?, ?, ?, ?, ?)`, eventID, orderID, kind, recipient, body, tx.Now().UnixMicro())
 	if err != nil {
@@ -43,11 +43,11 @@ func notify(ctx context.Context, tx *store.Tx, eventID, orderID, kind, recipient
 
 // clearNotifications deletes the notifications of all events after a position, for a reset of the
 // consumer.
-func clearNotifications(ctx context.Context, tx *store.Tx, after int64) error {
+func clearNotifications(ctx context.Context, tx *store.Tx, afterPosition int64) error {
 	_, err := tx.ExecContext(ctx, `
 		DELETE FROM notifications
-		WHERE event_id IN (SELECT event_id FROM outbox WHERE position > ?)`, after)
+		WHERE event_id IN (SELECT event_id FROM outbox WHERE position > ?)`, afterPosition)
 	return err
 }
 
-func money(cents int64) string { return fmt.Sprintf("%d.%02d", cents/100, cents%100) }
+func formatCents(cents int64) string { return fmt.Sprintf("%d.%02d", cents/100, cents%100) }

@@ -106,7 +106,7 @@ func (r *rig) ask(query string, args ...any) (n int64) {
 
 // handlers are the consumers' effects, as their routes have them.
 var handlers = map[string]map[string]func(context.Context, *store.Tx, outbox.Record) error{
-	Inventory:     {TypeOrderCreated: decoded(reserve), TypeOrderCancelled: decoded(release)},
+	Inventory:     {TypeOrderCreated: decoded(reserveStock), TypeOrderCancelled: decoded(releaseStock)},
 	Notifications: {TypeOrderCreated: decoded(notifyCreated), TypeOrderCancelled: decoded(notifyCancelled)},
 }
 

@@ -35,20 +35,20 @@ type Order struct {
 // Errors: *InputError, ErrKeyReused, or the store's. Cost: four statements,
 // two more with a key.
 func (s *Service) Place(ctx context.Context, key string, o Order) (Receipt, error) {
-	total, err := o.check()
+	total, err := o.validate()
 	if err != nil {
 		return Receipt{}, err
 	}
 
-	id := s.n.Store().NewID()
+	id := s.node.Store().NewID()
 	created := OrderCreated{OrderID: id, CustomerID: o.CustomerID, Lines: o.Lines, TotalCents: total}
 	payload, err := json.Marshal(created)
 	if err != nil {
 		return Receipt{}, err
 	}
 
-	const headers = "{}"
-	if len(payload)+len(headers) > outbox.MaxEventBytes {
+	const emptyHeaders = "{}"
+	if len(payload)+len(emptyHeaders) > outbox.MaxEventBytes {
 		return Receipt{}, &InputError{
 			Status: http.StatusRequestEntityTooLarge,
 			Field:  "lines",
@@ -57,25 +57,25 @@ func (s *Service) Place(ctx context.Context, key string, o Order) (Receipt, erro
 		}
 	}
 
-	return s.once(ctx, key, o.request(), func(tx *store.Tx) (Receipt, error) {
-		return s.insert(ctx, tx, created, payload)
+	return s.runIdempotent(ctx, key, o.requestHash(), func(tx *store.Tx) (Receipt, error) {
+		return s.insertOrder(ctx, tx, created, payload)
 	})
 }
 
 // insertOrder writes the order, its lines and its event. payload is the order as JSON.
-func (s *Service) insert(ctx context.Context, tx *store.Tx, o OrderCreated, payload []byte) (Receipt, error) {
+func (s *Service) insertOrder(ctx context.Context, tx *store.Tx, order OrderCreated, payload []byte) (Receipt, error) {
 	_, err := tx.ExecContext(ctx, `INSERT INTO orders (id, customer_id, status, version, total_cents, created_at)
-		VALUES (?, ?, 'created', 1, ?, ?)`, o.OrderID, o.CustomerID, o.TotalCents, tx.Now().UnixMicro())
+		VALUES (?, ?, 'created', 1, ?, ?)`, order.OrderID, order.CustomerID, order.TotalCents, tx.Now().UnixMicro())
 	if err != nil {
 		return Receipt{}, fmt.Errorf("insert order: %w", err)
 	}
-	if err := insertLines(ctx, tx, o, payload); err != nil {
+	if err := insertLines(ctx, tx, order, payload); err != nil {
 		return Receipt{}, fmt.Errorf("insert order lines: %w", err)
 	}
 
-	return s.append(ctx, tx, outbox.Event{
+	return s.appendEvent(ctx, tx, outbox.Event{
 		AggregateType: AggregateType,
-		AggregateID:   o.OrderID,
+		AggregateID:   order.OrderID,
 		Version:       1,
 		Type:          TypeOrderCreated,
 		Payload:       payload,
@@ -103,54 +103,54 @@ func insertLines(ctx context.Context, tx *store.Tx, o OrderCreated, payload []by
 }
 
 // appendEvent appends an order's event to the log, and returns the receipt for it.
-func (s *Service) append(ctx context.Context, tx *store.Tx, e outbox.Event) (Receipt, error) {
-	a, err := s.n.Append(ctx, tx, e)
+func (s *Service) appendEvent(ctx context.Context, tx *store.Tx, e outbox.Event) (Receipt, error) {
+	appended, err := s.node.Append(ctx, tx, e)
 	if err != nil {
 		return Receipt{}, err
 	}
-	return Receipt{OrderID: e.AggregateID, EventID: a[0].ID, Position: a[0].Position}, nil
+	return Receipt{OrderID: e.AggregateID, EventID: appended[0].ID, Position: appended[0].Position}, nil
 }
 
 // validate returns the order's total, or an *InputError for its first invalid field.
-func (o Order) check() (total int64, err error) {
+func (o Order) validate() (totalCents int64, err error) {
 	if err := checkName("customer_id", o.CustomerID); err != nil {
 		return 0, err
 	}
 	if len(o.Lines) == 0 {
-		return 0, refuse("lines", "must have at least one line")
+		return 0, badRequest("lines", "must have at least one line")
 	}
 
-	for i, l := range o.Lines {
+	for i, line := range o.Lines {
 		field := func(name string) string { return fmt.Sprintf("lines[%d].%s", i, name) }
-		if err := checkName(field("sku"), l.SKU); err != nil {
+		if err := checkName(field("sku"), line.SKU); err != nil {
 			return 0, err
 		}
 
 		switch {
-		case l.Qty < 1:
-			return 0, refuse(field("qty"), "must be at least 1")
-		case l.Qty > MaxQty:
-			return 0, refuse(field("qty"), fmt.Sprintf("must be at most %d", MaxQty))
-		case l.UnitPriceCents < 0:
-			return 0, refuse(field("unit_price_cents"), "must not be negative")
-		case l.UnitPriceCents > (math.MaxInt64-total)/l.Qty:
-			return 0, refuse(field("unit_price_cents"),
+		case line.Qty < 1:
+			return 0, badRequest(field("qty"), "must be at least 1")
+		case line.Qty > MaxQty:
+			return 0, badRequest(field("qty"), fmt.Sprintf("must be at most %d", MaxQty))
+		case line.UnitPriceCents < 0:
+			return 0, badRequest(field("unit_price_cents"), "must not be negative")
+		case line.UnitPriceCents > (math.MaxInt64-totalCents)/line.Qty:
+			return 0, badRequest(field("unit_price_cents"),
 				fmt.Sprintf("makes the total exceed %d cents", int64(math.MaxInt64)))
 		}
-		total += l.Qty * l.UnitPriceCents
+		totalCents += line.Qty * line.UnitPriceCents
 	}
-	return total, nil
+	return totalCents, nil
 }
 
 func checkName(field, value string) error {
 	isForbidden := func(r rune) bool { return unicode.IsControl(r) || r == unicode.ReplacementChar }
 	switch {
 	case strings.TrimSpace(value) == "":
-		return refuse(field, "must not be empty")
+		return badRequest(field, "must not be empty")
 	case len(value) > MaxNameBytes:
-		return refuse(field, fmt.Sprintf("has %d bytes, the limit is %d", len(value), MaxNameBytes))
+		return badRequest(field, fmt.Sprintf("has %d bytes, the limit is %d", len(value), MaxNameBytes))
 	case strings.ContainsFunc(value, isForbidden):
-		return refuse(field, "has a control character, or one that is not valid UTF-8")
+		return badRequest(field, "has a control character, or one that is not valid UTF-8")
 	}
 	return nil
 }

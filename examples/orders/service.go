@@ -19,8 +19,8 @@ type Outlog interface {
 
 // Service places, cancels and shows orders.
 type Service struct {
-	n   Outlog
-	log *slog.Logger
+	node Outlog
+	log  *slog.Logger
 }
 
 // New returns a service that uses n, whose database must have the tables of Migrations.
@@ -29,15 +29,15 @@ func New(n Outlog, log *slog.Logger) *Service {
 	if log == nil {
 		log = slog.New(slog.DiscardHandler)
 	}
-	return &Service{n: n, log: log}
+	return &Service{node: n, log: log}
 }
 
 //go:embed migrations/*.sql
-var files embed.FS
+var migrationFiles embed.FS
 
 // Migrations returns the migrations that create the service's tables.
 func Migrations() store.Migrations {
-	return store.Migrations{Table: "orders_migrations", FS: files, Dir: "migrations"}
+	return store.Migrations{Table: "orders_migrations", FS: migrationFiles, Dir: "migrations"}
 }
 
 // Receipt identifies the order and the event that a request has written.

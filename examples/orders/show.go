@@ -39,43 +39,43 @@ type EventView struct {
 // Show returns the current state of the order, read from one snapshot. It returns
 // ErrNotFound if there is no such order.
 func (s *Service) Show(ctx context.Context, orderID string) (View, error) {
-	tx, err := s.n.Store().Reader().BeginTx(ctx, nil)
+	tx, err := s.node.Store().Reader().BeginTx(ctx, nil)
 	if err != nil {
 		return View{}, fmt.Errorf("show order: %w", err)
 	}
 	defer tx.Rollback()
 
-	v, err := show(ctx, tx, orderID)
+	v, err := readView(ctx, tx, orderID)
 	if err != nil && !errors.Is(err, ErrNotFound) {
 		err = fmt.Errorf("show order: %w", err)
 	}
 	return v, err
 }
 
-func show(ctx context.Context, q store.Querier, orderID string) (View, error) {
-	v := View{OrderID: orderID, Events: []EventView{}}
-	var at int64
+func readView(ctx context.Context, q store.Querier, orderID string) (View, error) {
+	view := View{OrderID: orderID, Events: []EventView{}}
+	var createdMicros int64
 	err := q.QueryRowContext(ctx, `
 		SELECT customer_id, status, version, total_cents, created_at
 		FROM orders
 		WHERE id = ?`, orderID).
-		Scan(&v.CustomerID, &v.Status, &v.Version, &v.TotalCents, &at)
+		Scan(&view.CustomerID, &view.Status, &view.Version, &view.TotalCents, &createdMicros)
 	if errors.Is(err, sql.ErrNoRows) {
 		return View{}, ErrNotFound
 	}
 	if err != nil {
 		return View{}, err
 	}
-	v.CreatedAt = instant(at)
+	view.CreatedAt = timeFromMicros(createdMicros)
 
 	scanLine := func(rows *sql.Rows, l *Line) error { return rows.Scan(&l.SKU, &l.Qty, &l.UnitPriceCents) }
-	v.Lines, err = store.All(ctx, q, scanLine,
+	view.Lines, err = store.All(ctx, q, scanLine,
 		`SELECT sku, qty, unit_price_cents FROM order_lines WHERE order_id = ? ORDER BY line_no`, orderID)
 	if err != nil {
 		return View{}, err
 	}
 
-	events, err := outbox.AggregateFrom(ctx, q, aggregate(orderID))
+	events, err := outbox.AggregateFrom(ctx, q, orderAggregate(orderID))
 	if err != nil {
 		return View{}, err
 	}
@@ -84,7 +84,7 @@ func show(ctx context.Context, q store.Querier, orderID string) (View, error) {
 		if err != nil {
 			return View{}, err
 		}
-		v.Events = append(v.Events, EventView{
+		view.Events = append(view.Events, EventView{
 			ID:        e.EventID,
 			Type:      e.Type,
 			Version:   e.AggregateVersion,
@@ -93,7 +93,7 @@ func show(ctx context.Context, q store.Querier, orderID string) (View, error) {
 			Consumers: consumers,
 		})
 	}
-	return v, nil
+	return view, nil
 }
 
-func instant(micros int64) time.Time { return time.UnixMicro(micros).UTC() }
+func timeFromMicros(micros int64) time.Time { return time.UnixMicro(micros).UTC() }

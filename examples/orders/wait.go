@@ -18,7 +18,7 @@ const maxWait = 30 * time.Second
 // ctx ends. The client's next request then sees the effects.
 func (s *Service) Wait(ctx context.Context, orderID string) error {
 	var position int64
-	err := s.n.Store().Reader().QueryRowContext(ctx,
+	err := s.node.Store().Reader().QueryRowContext(ctx,
 		`SELECT last_position FROM outlog_aggregates WHERE aggregate_type = ? AND aggregate_id = ?`,
 		AggregateType, orderID).Scan(&position)
 	if errors.Is(err, sql.ErrNoRows) {
@@ -29,7 +29,7 @@ func (s *Service) Wait(ctx context.Context, orderID string) error {
 	}
 
 	for _, name := range []string{Inventory, Notifications} {
-		if err := s.n.WaitApplied(ctx, name, position); err != nil && !errors.Is(err, consumer.ErrParked) {
+		if err := s.node.WaitApplied(ctx, name, position); err != nil && !errors.Is(err, consumer.ErrParked) {
 			return err
 		}
 	}
@@ -37,22 +37,22 @@ func (s *Service) Wait(ctx context.Context, orderID string) error {
 }
 
 // waitIfRequested calls Wait if the request has a parameter such as ?wait=2s.
-func (s *Service) waitFor(r *http.Request, orderID string) error {
+func (s *Service) waitIfRequested(r *http.Request, orderID string) error {
 	text := r.URL.Query().Get("wait")
 	if text == "" {
 		return nil
 	}
 
-	errInvalid := refuse("wait", fmt.Sprintf("must be a duration up to %v, such as 2s", maxWait))
-	d, err := time.ParseDuration(text)
+	errInvalid := badRequest("wait", fmt.Sprintf("must be a duration up to %v, such as 2s", maxWait))
+	timeout, err := time.ParseDuration(text)
 	if err != nil {
 		return errInvalid
 	}
-	if d <= 0 || d > maxWait {
+	if timeout <= 0 || timeout > maxWait {
 		return errInvalid
 	}
 
-	ctx, cancel := context.WithTimeout(r.Context(), d)
+	ctx, cancel := context.WithTimeout(r.Context(), timeout)
 	defer cancel()
 	err = s.Wait(ctx, orderID)
 	if ctx.Err() != nil {

@@ -41,7 +41,7 @@ func (d demo) run(ctx context.Context) (err error) {
 			return err
 		}
 
-		sold, err := selling(ctx, p, func() error { return p.reset(ctx, Versions[0]) })
+		sold, err := sellDuring(ctx, p, func() error { return p.resetAndReplay(ctx, Versions[0]) })
 		if err != nil {
 			return err
 		}
@@ -54,8 +54,8 @@ func (d demo) run(ctx context.Context) (err error) {
 	// The next deployment adds the second version.
 	return withNode(ctx, dir, Versions, func(p *Projection) error {
 		var sold int
-		reads, err := reading(ctx, p, func() (err error) {
-			sold, err = selling(ctx, p, func() error { return p.Serve(ctx, Versions[0], Versions[1]) })
+		reads, err := readDuring(ctx, p, func() (err error) {
+			sold, err = sellDuring(ctx, p, func() error { return p.SwitchWhenReady(ctx, Versions[0], Versions[1]) })
 			return err
 		})
 		if err != nil {
@@ -79,17 +79,17 @@ func withNode(ctx context.Context, dir string, versions []Version, fn func(p *Pr
 		return errors.Join(err, n.Close())
 	}
 
-	running, stop := context.WithCancel(ctx)
-	ended := make(chan error, 1)
-	go func() { ended <- n.Run(running) }()
+	runCtx, stop := context.WithCancel(ctx)
+	runResult := make(chan error, 1)
+	go func() { runResult <- n.Run(runCtx) }()
 
 	err = fn(p)
 	stop()
-	return errors.Join(err, <-ended, n.Close())
+	return errors.Join(err, <-runResult, n.Close())
 }
 
 // drainAndVerify waits until the node is idle, then runs all checks.
-func (d demo) drainAndVerify(ctx context.Context, p *Projection, what string) error {
+func (d demo) drainAndVerify(ctx context.Context, p *Projection, title string) error {
 	if err := p.Drain(ctx); err != nil {
 		return err
 	}
@@ -100,35 +100,35 @@ func (d demo) drainAndVerify(ctx context.Context, p *Projection, what string) er
 	}
 	for _, r := range results {
 		if !r.OK {
-			return fmt.Errorf("%s: %s: %s", what, r.Name, r.Detail)
+			return fmt.Errorf("%s: %s: %s", title, r.Name, r.Detail)
 		}
 	}
 
-	s, err := p.readModel(ctx)
+	totals, err := p.readModel(ctx)
 	if err != nil {
 		return err
 	}
 	_, err = fmt.Fprintf(d.out, "%s.\n  The model has %d sales over %d.%02d, which matches the sales.\n",
-		what, s.sales, s.cents/100, s.cents%100)
+		title, totals.sales, totals.cents/100, totals.cents%100)
 	return err
 }
 
 // resetAndReplay resets a version's consumer to the beginning of the log. It returns once the
 // consumer has replayed all events that existed at the time of the reset.
-func (p *Projection) reset(ctx context.Context, v Version) error {
-	var id, head int64
+func (p *Projection) resetAndReplay(ctx context.Context, v Version) error {
+	var resetID, head int64
 	err := p.Update(ctx, func(tx *store.Tx) (err error) {
 		if err := tx.QueryRowContext(ctx, `SELECT coalesce(max(position), 0) FROM outbox`).Scan(&head); err != nil {
 			return err
 		}
-		id, err = consumer.RequestReset(ctx, tx, v.Name, consumer.ResetRequest{To: "beginning"}, tx.Now())
+		resetID, err = consumer.RequestReset(ctx, tx, v.Name, consumer.ResetRequest{To: "beginning"}, tx.Now())
 		return err
 	})
 	if err != nil {
 		return err
 	}
 
-	if err := consumer.AwaitReset(ctx, p.Store().Reader(), id); err != nil {
+	if err := consumer.AwaitReset(ctx, p.Store().Reader(), resetID); err != nil {
 		return err
 	}
 	return p.WaitApplied(ctx, v.Name, head)
@@ -136,19 +136,19 @@ func (p *Projection) reset(ctx context.Context, v Version) error {
 
 // repeatDuring calls fn, and repeats action in the background until fn has returned. It returns how
 // often action succeeded.
-func repeatDuring(fn, again func() error) (times int, err error) {
-	stop, ended := make(chan struct{}), make(chan error, 1)
+func repeatDuring(fn, action func() error) (count int, err error) {
+	stop, result := make(chan struct{}), make(chan error, 1)
 	go func() {
 		for {
-			if err := again(); err != nil {
-				ended <- err
+			if err := action(); err != nil {
+				result <- err
 				return
 			}
-			times++
+			count++
 
 			select {
 			case <-stop:
-				ended <- nil
+				result <- nil
 				return
 			default:
 			}
@@ -157,12 +157,12 @@ func repeatDuring(fn, again func() error) (times int, err error) {
 
 	err = fn()
 	close(stop)
-	err = errors.Join(err, <-ended)
-	return times, err
+	err = errors.Join(err, <-result)
+	return count, err
 }
 
 // sellDuring keeps recording single sales while fn runs, and returns their number.
-func selling(ctx context.Context, p *Projection, fn func() error) (sales int, err error) {
+func sellDuring(ctx context.Context, p *Projection, fn func() error) (sales int, err error) {
 	return repeatDuring(fn, func() error {
 		_, err := p.Sell(ctx, randomSales(1)...)
 		return err
@@ -171,21 +171,21 @@ func selling(ctx context.Context, p *Projection, fn func() error) (sales int, er
 
 // readDuring keeps reading the model while fn runs, and returns the number of reads. It fails if
 // the model's totals ever decrease.
-func reading(ctx context.Context, p *Projection, fn func() error) (reads int, err error) {
-	last, err := p.readModel(ctx)
+func readDuring(ctx context.Context, p *Projection, fn func() error) (reads int, err error) {
+	previous, err := p.readModel(ctx)
 	if err != nil {
 		return 0, err
 	}
 
 	return repeatDuring(fn, func() error {
-		s, err := p.readModel(ctx)
+		totals, err := p.readModel(ctx)
 		if err != nil {
 			return err
 		}
-		if s.sales < last.sales || s.cents < last.cents {
-			return fmt.Errorf("a reader saw %d sales, and then %d", last.sales, s.sales)
+		if totals.sales < previous.sales || totals.cents < previous.cents {
+			return fmt.Errorf("a reader saw %d sales, and then %d", previous.sales, totals.sales)
 		}
-		last = s
+		previous = totals
 		return nil
 	})
 }

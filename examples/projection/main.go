@@ -23,7 +23,7 @@
 // first one on. If the log is pruned, a reset fails with consumer.ErrPruned, and a new
 // version starts at the oldest remaining event.
 //
-// Start reading at projection.go, then serve.go.
+// Start reading at projection.go, then switch.go.
 package main
 
 import (

@@ -15,11 +15,11 @@ import (
 )
 
 //go:embed migrations/*.sql
-var files embed.FS
+var migrationFiles embed.FS
 
 // migrations returns the migrations that create the example's tables.
 func migrations() store.Migrations {
-	return store.Migrations{Table: "projection_migrations", FS: files, Dir: "migrations"}
+	return store.Migrations{Table: "projection_migrations", FS: migrationFiles, Dir: "migrations"}
 }
 
 // Sold is the payload of the event of that name.
@@ -32,14 +32,14 @@ type Sold struct {
 // Projection records sales, and maintains the read model.
 type Projection struct {
 	*node.Node
-	paused atomic.Pointer[string] // It is nil unless SwitchWhenReady has paused a version.
+	pausedVersion atomic.Pointer[string] // It is nil unless SwitchWhenReady has paused a version.
 }
 
 // Handle adds versions of the model to the node.
 func (p *Projection) Handle(versions ...Version) error {
 	for _, v := range versions {
 		p.Store().Register(v.check())
-		if err := p.Node.Handle(p.consumer(v)); err != nil {
+		if err := p.Node.Handle(p.consumerOptions(v)); err != nil {
 			return err
 		}
 	}
@@ -47,7 +47,7 @@ func (p *Projection) Handle(versions ...Version) error {
 }
 
 // Sell stores sales and their events, and returns the last one's position.
-func (p *Projection) Sell(ctx context.Context, sales ...Sold) (last int64, err error) {
+func (p *Projection) Sell(ctx context.Context, sales ...Sold) (lastPosition int64, err error) {
 	err = p.Update(ctx, func(tx *store.Tx) error {
 		for _, s := range sales {
 			id := p.Store().NewID()
@@ -56,15 +56,15 @@ func (p *Projection) Sell(ctx context.Context, sales ...Sold) (last int64, err e
 				return fmt.Errorf("sell: %w", err)
 			}
 
-			a, err := p.Append(ctx, tx, outbox.Event{AggregateType: "sale", AggregateID: id, Type: "Sold", Data: s})
+			appended, err := p.Append(ctx, tx, outbox.Event{AggregateType: "sale", AggregateID: id, Type: "Sold", Data: s})
 			if err != nil {
 				return err
 			}
-			last = a[0].Position
+			lastPosition = appended[0].Position
 		}
 		return nil
 	})
-	return last, err
+	return lastPosition, err
 }
 
 // Version is one version of the read model, which sums up the sales per day and customer. Each
@@ -76,9 +76,9 @@ type Version struct {
 	Table string
 
 	// upsertSQL adds one sale to the table. Its parameters are the day, the customer and the cents.
-	add string
+	upsertSQL string
 	// expectedSQL computes the rows that the table should have from the sales in "applied".
-	query string
+	expectedSQL string
 }
 
 // Versions are the old and the new version of the model. Once the old version has no readers, the
@@ -87,30 +87,30 @@ var Versions = []Version{
 	{
 		Name:  "sales-by-day-1",
 		Table: "sales_by_day_1",
-		add: `INSERT INTO sales_by_day_1 (day, customer_id, sales, cents) VALUES (?1, ?2, 1, ?3)
+		upsertSQL: `INSERT INTO sales_by_day_1 (day, customer_id, sales, cents) VALUES (?1, ?2, 1, ?3)
 			ON CONFLICT DO UPDATE SET sales = sales + 1, cents = cents + excluded.cents`,
-		query: `SELECT day, customer_id, count(*), sum(cents) FROM applied GROUP BY 1, 2`,
+		expectedSQL: `SELECT day, customer_id, count(*), sum(cents) FROM applied GROUP BY 1, 2`,
 	},
 	{
 		Name:  "sales-by-day-2",
 		Table: "sales_by_day_2",
-		add: `INSERT INTO sales_by_day_2 (day, customer_id, sales, cents, largest_cents) VALUES (?1, ?2, 1, ?3, ?3)
+		upsertSQL: `INSERT INTO sales_by_day_2 (day, customer_id, sales, cents, largest_cents) VALUES (?1, ?2, 1, ?3, ?3)
 			ON CONFLICT DO UPDATE SET sales = sales + 1, cents = cents + excluded.cents,
 				largest_cents = max(largest_cents, excluded.largest_cents)`,
-		query: `SELECT day, customer_id, count(*), sum(cents), max(cents) FROM applied GROUP BY 1, 2`,
+		expectedSQL: `SELECT day, customer_id, count(*), sum(cents), max(cents) FROM applied GROUP BY 1, 2`,
 	},
 }
 
 // consumerOptions configures the consumer that fills a version's table. The consumer starts at the
 // first event, and a reset empties the whole table.
-func (p *Projection) consumer(v Version) consumer.Options {
+func (p *Projection) consumerOptions(v Version) consumer.Options {
 	addSale := func(ctx context.Context, tx *store.Tx, e consumer.Event[Sold]) error {
-		if name := p.paused.Load(); name != nil && *name == v.Name {
+		if name := p.pausedVersion.Load(); name != nil && *name == v.Name {
 			return consumer.Outage(errPaused) // An outage uses no attempt, and is retried soon.
 		}
 
 		day := e.Data.At.UTC().Format(time.DateOnly)
-		_, err := tx.ExecContext(ctx, v.add, day, e.Data.CustomerID, e.Data.Cents)
+		_, err := tx.ExecContext(ctx, v.upsertSQL, day, e.Data.CustomerID, e.Data.Cents)
 		return err
 	}
 
@@ -141,7 +141,7 @@ func (v Version) check() store.Check {
 				ON a.aggregate_type = 'sale' AND a.aggregate_id = s.id AND a.last_position <= c.position
 			LEFT JOIN outlog_parked k ON k.consumer = c.name AND k.position = a.last_position
 			WHERE k.position IS NULL),
-		wanted AS (` + v.query + `)
+		wanted AS (` + v.expectedSQL + `)
 		SELECT 'has a wrong row of ' || customer_id || ' on ' || day
 		FROM (SELECT * FROM ` + v.Table + ` EXCEPT SELECT * FROM wanted)
 		UNION ALL

@@ -52,12 +52,12 @@ func (r *rig) sell(count int) (last int64) {
 
 // settled waits until nothing moves and says what readers see, which must be
 // what the sales give.
-func (r *rig) settled() modelContents {
+func (r *rig) settled() modelTotals {
 	r.kit.Drain(r.t.Context())
 	require.Empty(r.t, r.faults())
 	s, err := r.readModel(r.t.Context())
 	require.NoError(r.t, err)
-	var want modelContents
+	var want modelTotals
 	require.NoError(r.t, r.Store().Reader().QueryRowContext(r.t.Context(), `SELECT count(*), sum(cents) FROM sales`).Scan(&want.sales, &want.cents))
 	require.Equal(r.t, want, s)
 	return s
@@ -95,7 +95,7 @@ func TestResetWhileSalesGoOn(t *testing.T) {
 	} {
 		r.exec(query)
 		require.Equal(t, []string{"sales-by-day-1 matches the sales"}, r.faults(), query)
-		sold, err := selling(t.Context(), r.Projection, func() error { return r.reset(t.Context(), Versions[0]) })
+		sold, err := sellDuring(t.Context(), r.Projection, func() error { return r.resetAndReplay(t.Context(), Versions[0]) })
 		require.NoError(t, err)
 		require.Positive(t, sold)
 		require.Empty(t, r.faults(), "in the middle of it")
@@ -113,8 +113,8 @@ func TestReadersNeverSeeHalfAModel(t *testing.T) {
 	}
 	r.settled()
 	r.reopen(Versions...)
-	reads, err := reading(t.Context(), r.Projection, func() error {
-		_, err := selling(t.Context(), r.Projection, func() error { return r.Serve(t.Context(), Versions[0], Versions[1]) })
+	reads, err := readDuring(t.Context(), r.Projection, func() error {
+		_, err := sellDuring(t.Context(), r.Projection, func() error { return r.SwitchWhenReady(t.Context(), Versions[0], Versions[1]) })
 		return err
 	})
 	require.NoError(t, err)
@@ -135,7 +135,7 @@ func TestReadersNeverSeeHalfAModel(t *testing.T) {
 func TestSwitchRefusesLaggingVersion(t *testing.T) {
 	t.Parallel()
 	broken := Versions[1]
-	broken.add = `INSERT INTO sales_by_day_3 VALUES (?1, ?2, ?3)`
+	broken.upsertSQL = `INSERT INTO sales_by_day_3 VALUES (?1, ?2, ?3)`
 	r, ctx := newRig(t, Versions[0]), t.Context()
 	last := r.sell(1)
 	r.settled()
@@ -144,7 +144,7 @@ func TestSwitchRefusesLaggingVersion(t *testing.T) {
 	r.reopen(Versions[0], broken)
 	require.ErrorIs(t, r.WaitApplied(ctx, broken.Name, last), consumer.ErrParked)
 	require.ErrorIs(t, r.Switch(ctx, Versions[0], broken), ErrBehind, "its cursor is there, and its sale is parked")
-	require.ErrorIs(t, r.Serve(ctx, Versions[0], broken), consumer.ErrParked)
+	require.ErrorIs(t, r.SwitchWhenReady(ctx, Versions[0], broken), consumer.ErrParked)
 	s, err := r.readModel(ctx)
 	require.NoError(t, err)
 	require.EqualValues(t, 1, s.sales)
@@ -155,14 +155,14 @@ func TestSwitchRefusesLaggingVersion(t *testing.T) {
 	r.settled()
 }
 
-// TestHeldVersionStandsStill: sales do not reach it, and none is lost by that.
-func TestHeldVersionStandsStill(t *testing.T) {
+// TestPausedVersionAppliesNothing: sales do not reach it, and none is lost by that.
+func TestPausedVersionAppliesNothing(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		r := newRig(t, Versions...)
 		r.sell(1)
 		r.settled()
-		r.paused.Store(&Versions[0].Name)
+		r.pausedVersion.Store(&Versions[0].Name)
 		require.NoError(t, r.WaitApplied(t.Context(), Versions[1].Name, r.sell(10)))
 		time.Sleep(5 * time.Second) // of the bubble
 		for table, want := range map[string]int64{"sales_by_day_1": 1, "sales_by_day_2": 11} {
@@ -170,7 +170,7 @@ func TestHeldVersionStandsStill(t *testing.T) {
 			require.NoError(t, r.Store().Reader().QueryRowContext(t.Context(), `SELECT sum(sales) FROM `+table).Scan(&sales))
 			require.Equal(t, want, sales, table)
 		}
-		r.paused.Store(nil)
+		r.pausedVersion.Store(nil)
 		require.NoError(t, r.WaitApplied(t.Context(), Versions[0].Name, r.sell(1)))
 		r.settled()
 	})

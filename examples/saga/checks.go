@@ -11,14 +11,14 @@ import (
 // checks are invariants that hold even in the middle of a saga, because every step is one
 // transaction.
 var checks = []store.Check{
-	{Name: "each order has what its last event says", Run: violation(asItsEvent)},
-	{Name: "stock and money are all there", Run: violation(conserved)},
-	{Name: "each event was caused by the one before it", Run: violation(chained)},
+	{Name: "each order has what its last event says", Run: noRowsCheck(inconsistentOrdersSQL)},
+	{Name: "stock and money are all there", Run: noRowsCheck(wrongBalancesSQL)},
+	{Name: "each event was caused by the one before it", Run: noRowsCheck(brokenChainsSQL)},
 }
 
 // inconsistentOrdersSQL finds orders whose state, reservation, payment or shipment does not match
 // their last event.
-const asItsEvent = `
+const inconsistentOrdersSQL = `
 WITH allowed (type, reserved, paid, shipped, states) AS (VALUES
   ('OrderPlaced',     0, 0, 0, 'open'),
   ('StockRefused',    0, 0, 0, 'open cancelled'),
@@ -42,8 +42,8 @@ UNION ALL
 SELECT 'there is an event of order ' || a.aggregate_id || ', and no order' FROM outlog_aggregates a
  WHERE a.aggregate_type = 'order' AND a.aggregate_id NOT IN (SELECT id FROM orders)`
 
-// conserved finds stock and money that appeared or vanished.
-const conserved = `
+// wrongBalancesSQL finds stock and money that appeared or vanished.
+const wrongBalancesSQL = `
 SELECT 'stock of ' || sku || ' is wrong' FROM stock s
  WHERE delivered <> free + (SELECT coalesce(sum(qty), 0) FROM reservations WHERE sku = s.sku)
 UNION ALL
@@ -52,7 +52,7 @@ SELECT 'account of ' || customer_id || ' is wrong' FROM accounts a
 
 // brokenChainsSQL finds events whose causation_id is not their predecessor, or whose correlation_id
 // is not the first event of their saga.
-const chained = `
+const brokenChainsSQL = `
 SELECT e.type || ' of order ' || e.aggregate_id || ' is not part of the chain' FROM outbox e
   JOIN outbox p ON p.position = e.previous_position
  WHERE e.headers ->> 'causation_id' IS NOT p.event_id
@@ -60,7 +60,7 @@ SELECT e.type || ' of order ' || e.aggregate_id || ' is not part of the chain' F
        CASE p.type WHEN 'OrderPlaced' THEN p.event_id ELSE p.headers ->> 'correlation_id' END`
 
 // noRowsCheck returns a check that fails if the query returns a row. The row's text is the error.
-func violation(query string) func(context.Context, store.Querier) (string, error) {
+func noRowsCheck(query string) func(context.Context, store.Querier) (string, error) {
 	return func(ctx context.Context, q store.Querier) (string, error) {
 		var fault string
 		found, err := store.Found(q.QueryRowContext(ctx, query+` LIMIT 1`), &fault)

@@ -24,7 +24,7 @@ type demo struct {
 
 // phases is how often the demo starts its node. Each phase except the last stops the node while
 // sagas are still in progress.
-const runs = 3
+const phases = 3
 
 // run places the orders, injects every possible failure, and checks the result.
 func (d demo) run(ctx context.Context, out io.Writer) (err error) {
@@ -38,20 +38,20 @@ func (d demo) run(ctx context.Context, out io.Writer) (err error) {
 	defer func() { err = errors.Join(err, os.RemoveAll(dir)) }()
 	fmt.Fprintf(out, "saga: %d orders, --seed %d\n\n", d.orders, d.seed)
 
-	var failed atomic.Int64
-	trouble := randomTrouble(d.seed)
+	var failures atomic.Int64
+	maybeFail := randomFailures(d.seed)
 	failAndCount := func(eventType, id string, attempt int) error {
-		err := trouble(eventType, id, attempt)
+		err := maybeFail(eventType, id, attempt)
 		if err != nil {
-			failed.Add(1)
+			failures.Add(1)
 		}
 		return err
 	}
 
 	rng := rand.New(rand.NewPCG(d.seed, 0))
-	for i := range runs {
-		s := Saga{Trouble: failAndCount}
-		err := d.withNode(ctx, dir, &s, func() error { return d.part(ctx, s, rng, i, out, &failed) })
+	for phase := range phases {
+		saga := Saga{InjectFailure: failAndCount}
+		err := d.withNode(ctx, dir, &saga, func() error { return d.runPhase(ctx, saga, rng, phase, out, &failures) })
 		if err != nil {
 			return err
 		}
@@ -60,10 +60,10 @@ func (d demo) run(ctx context.Context, out io.Writer) (err error) {
 }
 
 // withNode starts a node for the saga, calls fn, and then stops the node.
-func (d demo) withNode(ctx context.Context, dir string, s *Saga, fn func() error) (err error) {
+func (d demo) withNode(ctx context.Context, dir string, saga *Saga, fn func() error) (err error) {
 	// Handlers fail on purpose here, and each failed attempt would be a warning.
 	errorsOnly := slog.New(slog.NewTextHandler(os.Stderr, &slog.HandlerOptions{Level: slog.LevelError}))
-	s.Node, err = node.Open(ctx, node.Options{
+	saga.Node, err = node.Open(ctx, node.Options{
 		Dir:        dir,
 		Migrations: []store.Migrations{migrations()},
 		Logger:     errorsOnly,
@@ -72,47 +72,47 @@ func (d demo) withNode(ctx context.Context, dir string, s *Saga, fn func() error
 		return err
 	}
 
-	s.Store().Register(checks...)
-	if err := s.Handle(); err != nil {
-		return errors.Join(err, s.Close())
+	saga.Store().Register(checks...)
+	if err := saga.Handle(); err != nil {
+		return errors.Join(err, saga.Close())
 	}
 
-	running, stop := context.WithCancel(ctx)
-	ended := make(chan error, 1)
-	go func() { ended <- s.Run(running) }()
+	runCtx, stop := context.WithCancel(ctx)
+	runResult := make(chan error, 1)
+	go func() { runResult <- saga.Run(runCtx) }()
 
 	err = fn()
 	stop()
-	return errors.Join(err, <-ended, s.Close())
+	return errors.Join(err, <-runResult, saga.Close())
 }
 
 // runPhase places one phase's share of the orders. The first phase also seeds the database, and the
 // last one waits for all sagas and prints the report.
-func (d demo) part(
-	ctx context.Context, s Saga, rng *rand.Rand, i int, out io.Writer, failed *atomic.Int64,
+func (d demo) runPhase(
+	ctx context.Context, saga Saga, rng *rand.Rand, phase int, out io.Writer, failures *atomic.Int64,
 ) error {
-	if i == 0 {
-		if err := s.begin(ctx, int64(d.orders)); err != nil {
+	if phase == 0 {
+		if err := saga.seedDatabase(ctx, int64(d.orders)); err != nil {
 			return err
 		}
 	}
 
-	first, limit := d.orders*i/runs, d.orders*(i+1)/runs
-	for k := first; k < limit; k++ {
-		if err := s.Place(ctx, fmt.Sprintf("order-%03d", k), randomOrder(rng)); err != nil {
+	first, limit := d.orders*phase/phases, d.orders*(phase+1)/phases
+	for i := first; i < limit; i++ {
+		if err := saga.Place(ctx, fmt.Sprintf("order-%03d", i), randomOrder(rng)); err != nil {
 			return err
 		}
 	}
-	if i < runs-1 {
+	if phase < phases-1 {
 		return nil
 	}
 
-	if err := s.Drain(ctx); err != nil {
+	if err := saga.Drain(ctx); err != nil {
 		return err
 	}
 	fmt.Fprintf(out, "%4d attempts failed, each undone whole\n%4d restarts in the middle of it\n",
-		failed.Load(), runs-1)
-	return s.report(ctx, out)
+		failures.Load(), phases-1)
+	return saga.report(ctx, out)
 }
 
 var (
@@ -122,7 +122,7 @@ var (
 
 // seedDatabase creates the stock and the customers' accounts. The amounts are enough for most of the
 // given number of orders, so that some orders are refused.
-func (s Saga) begin(ctx context.Context, orders int64) error {
+func (s Saga) seedDatabase(ctx context.Context, orders int64) error {
 	return s.Update(ctx, func(tx *store.Tx) error {
 		for _, sku := range skus {
 			if _, err := tx.ExecContext(ctx, `INSERT INTO stock VALUES (?1, ?2, ?2)`, sku, orders*2/5); err != nil {
@@ -153,16 +153,16 @@ func randomOrder(rng *rand.Rand) Order {
 	return o
 }
 
-var errTrouble = errors.New("injected failure")
+var errInjected = errors.New("injected failure")
 
 // randomFailures returns a Saga.InjectFailure that fails one attempt in four. It hashes its
 // arguments, so the same seed fails the same attempts, in whichever order they run.
-func randomTrouble(seed uint64) func(eventType, orderID string, attempt int) error {
+func randomFailures(seed uint64) func(eventType, orderID string, attempt int) error {
 	return func(eventType, orderID string, attempt int) error {
 		h := fnv.New64a()
 		fmt.Fprint(h, eventType, " ", orderID, " ", attempt)
 		if rand.New(rand.NewPCG(seed, h.Sum64())).IntN(4) == 0 {
-			return errTrouble
+			return errInjected
 		}
 		return nil
 	}

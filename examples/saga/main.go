@@ -31,12 +31,12 @@ import (
 )
 
 func main() {
-	o := demo{}
-	flag.Uint64Var(&o.seed, "seed", 1, "random seed for the orders and the failures")
-	flag.IntVar(&o.orders, "orders", 200, "number of orders")
+	d := demo{}
+	flag.Uint64Var(&d.seed, "seed", 1, "random seed for the orders and the failures")
+	flag.IntVar(&d.orders, "orders", 200, "number of orders")
 	flag.Parse()
 
-	if err := o.run(context.Background(), os.Stdout); err != nil {
+	if err := d.run(context.Background(), os.Stdout); err != nil {
 		fmt.Fprintln(os.Stderr, "saga:", err)
 		os.Exit(1)
 	}

@@ -11,7 +11,7 @@ import (
 // report prints how the sagas ended, and the events of two of them. It returns an error if a check
 // fails or a saga is unfinished.
 func (s Saga) report(ctx context.Context, out io.Writer) error {
-	if err := s.ends(ctx, out); err != nil {
+	if err := s.printOutcomes(ctx, out); err != nil {
 		return err
 	}
 
@@ -25,29 +25,29 @@ func (s Saga) report(ctx context.Context, out io.Writer) error {
 
 // printExamples prints the events of the first shipped order, and of the longest cancelled saga.
 func (s Saga) printExamples(ctx context.Context, out io.Writer) error {
-	examples := []struct{ text, where, order string }{
+	examples := []struct{ title, where, orderBy string }{
 		{"One that went through", `state = 'shipped'`, `id`},
 		{"One that did not", `state = 'cancelled'`, `a.version DESC, id`},
 	}
 
-	for _, title := range examples {
-		var id string
+	for _, example := range examples {
+		var orderID string
 		err := s.Store().Reader().QueryRowContext(ctx, `
 			SELECT id
 			FROM orders
 			JOIN outlog_aggregates a ON a.aggregate_type = 'order' AND a.aggregate_id = id
-			WHERE `+title.where+`
-			ORDER BY `+title.order+`
-			LIMIT 1`).Scan(&id)
+			WHERE `+example.where+`
+			ORDER BY `+example.orderBy+`
+			LIMIT 1`).Scan(&orderID)
 		if errors.Is(err, sql.ErrNoRows) {
 			continue
 		}
 		if err != nil {
-			return fmt.Errorf("%s: %w", title.text, err)
+			return fmt.Errorf("%s: %w", example.title, err)
 		}
 
-		fmt.Fprintf(out, "\n%s:\n", title.text)
-		if err := s.chain(ctx, out, id); err != nil {
+		fmt.Fprintf(out, "\n%s:\n", example.title)
+		if err := s.printEventChain(ctx, out, orderID); err != nil {
 			return err
 		}
 	}
@@ -66,26 +66,26 @@ func (s Saga) verifyAllEnded(ctx context.Context, out io.Writer) error {
 		}
 	}
 
-	open, err := s.open(ctx)
+	openOrders, err := s.countOpenOrders(ctx)
 	if err != nil {
 		return err
 	}
-	if open > 0 {
-		return fmt.Errorf("%d orders are neither shipped nor cancelled", open)
+	if openOrders > 0 {
+		return fmt.Errorf("%d orders are neither shipped nor cancelled", openOrders)
 	}
 
 	fmt.Fprintf(out, "Every saga has ended, and %d checks agree.\n", len(results))
 	return nil
 }
 
-// open counts the orders whose saga has not ended.
-func (s Saga) open(ctx context.Context) (n int, err error) {
+// countOpenOrders counts the orders whose saga has not ended.
+func (s Saga) countOpenOrders(ctx context.Context) (n int, err error) {
 	err = s.Store().Reader().QueryRowContext(ctx, `SELECT count(*) FROM orders WHERE state = 'open'`).Scan(&n)
 	return n, err
 }
 
 // printOutcomes prints the number of orders for each final state and reason.
-func (s Saga) ends(ctx context.Context, out io.Writer) error {
+func (s Saga) printOutcomes(ctx context.Context, out io.Writer) error {
 	rows, err := s.Store().Reader().QueryContext(ctx, `
 		SELECT o.state, coalesce(e.payload ->> 'reason', ''), count(*)
 		FROM orders o
@@ -114,13 +114,13 @@ func (s Saga) ends(ctx context.Context, out io.Writer) error {
 
 // printEventChain prints the events of an order's saga. It finds them by their correlation_id, which
 // is the id of the saga's first event.
-func (s Saga) chain(ctx context.Context, out io.Writer, id string) error {
+func (s Saga) printEventChain(ctx context.Context, out io.Writer, orderID string) error {
 	rows, err := s.Store().Reader().QueryContext(ctx, `
 		SELECT e.type, e.event_id, coalesce(e.headers ->> 'causation_id', ''), coalesce(e.payload ->> 'reason', '')
 		FROM outbox e
 		JOIN outbox first ON first.aggregate_type = 'order' AND first.aggregate_id = ? AND first.aggregate_version = 1
 		WHERE e.event_id = first.event_id OR e.headers ->> 'correlation_id' = first.event_id
-		ORDER BY e.position`, id)
+		ORDER BY e.position`, orderID)
 	if err != nil {
 		return err
 	}

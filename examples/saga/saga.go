@@ -38,31 +38,31 @@ type Order struct {
 
 // maxAttempts is how often a step may fail before the order is refused. A compensation has no such
 // limit, and is retried until it succeeds.
-const patience = 3
+const maxAttempts = 3
 
 // Saga runs the four services on one node.
 type Saga struct {
 	*node.Node
-	// Trouble is called at the end of each step, and decides whether the step fails. If
+	// InjectFailure is called at the end of each step, and decides whether the step fails. If
 	// nil, no step fails.
-	Trouble func(eventType, orderID string, attempt int) error
+	InjectFailure func(eventType, orderID string, attempt int) error
 }
 
 //go:embed migrations/*.sql
-var files embed.FS
+var migrationFiles embed.FS
 
 // migrations returns the migrations that create the services' tables.
 func migrations() store.Migrations {
-	return store.Migrations{Table: "saga_migrations", FS: files, Dir: "migrations"}
+	return store.Migrations{Table: "saga_migrations", FS: migrationFiles, Dir: "migrations"}
 }
 
 // Place stores an order and the event that begins its saga.
-func (s Saga) Place(ctx context.Context, id string, o Order) error {
+func (s Saga) Place(ctx context.Context, orderID string, order Order) error {
 	return s.Update(ctx, func(tx *store.Tx) error {
-		if _, err := tx.ExecContext(ctx, `INSERT INTO orders (id, state) VALUES (?, 'open')`, id); err != nil {
+		if _, err := tx.ExecContext(ctx, `INSERT INTO orders (id, state) VALUES (?, 'open')`, orderID); err != nil {
 			return fmt.Errorf("place: %w", err)
 		}
-		return s.append(ctx, tx, id, OrderPlaced, o)
+		return s.appendEvent(ctx, tx, orderID, OrderPlaced, order)
 	})
 }
 
@@ -70,9 +70,9 @@ func (s Saga) Place(ctx context.Context, id string, o Order) error {
 func (s Saga) Handle() error {
 	services := map[string][]consumer.Route{
 		"stock": {
-			s.step(OrderPlaced, reserve, StockRefused),
-			s.step(PaymentRefused, release, ""),
-			s.step(PaymentRefunded, release, ""),
+			s.step(OrderPlaced, reserveStock, StockRefused),
+			s.step(PaymentRefused, releaseStock, ""),
+			s.step(PaymentRefunded, releaseStock, ""),
 		},
 		"payments": {
 			s.step(StockReserved, pay, PaymentRefused),
@@ -82,9 +82,9 @@ func (s Saga) Handle() error {
 			s.step(PaymentTaken, ship, ShipmentRefused),
 		},
 		"orders": {
-			s.step(OrderShipped, end("shipped"), ""),
-			s.step(StockReleased, end("cancelled"), ""),
-			s.step(StockRefused, end("cancelled"), ""),
+			s.step(OrderShipped, finishAs("shipped"), ""),
+			s.step(StockReleased, finishAs("cancelled"), ""),
+			s.step(StockRefused, finishAs("cancelled"), ""),
 		},
 	}
 
@@ -106,49 +106,49 @@ func (s Saga) Handle() error {
 
 // stepFunc does one step of a saga in tx. It returns the type of the event to append next, or "" if
 // the saga has ended. A step that refuses the order also sets order.Reason.
-type work func(ctx context.Context, tx *store.Tx, id string, o *Order) (next string, err error)
+type stepFunc func(ctx context.Context, tx *store.Tx, orderID string, order *Order) (nextType string, err error)
 
 // step returns a route that calls runStep, and appends the next event in the same transaction.
 //
 // After maxAttempts failures, the route gives up and appends an event of refusalType instead. If
 // refusalType is "", the step must succeed, and is retried until it does.
-func (s Saga) step(eventType string, do work, refusal string) consumer.Route {
+func (s Saga) step(eventType string, runStep stepFunc, refusalType string) consumer.Route {
 	return consumer.Apply(eventType, func(ctx context.Context, tx *store.Tx, e consumer.Event[Order]) (err error) {
-		o := e.Data
-		var next string
+		order := e.Data
+		var nextType string
 
-		shouldGiveUp := refusal != "" && e.Attempt > patience
+		shouldGiveUp := refusalType != "" && e.Attempt > maxAttempts
 		if shouldGiveUp {
-			o.Reason = fmt.Sprintf("gave up after %d attempts", patience)
-			next = refusal
+			order.Reason = fmt.Sprintf("gave up after %d attempts", maxAttempts)
+			nextType = refusalType
 		} else {
-			next, err = do(ctx, tx, e.AggregateID, &o)
+			nextType, err = runStep(ctx, tx, e.AggregateID, &order)
 			if err != nil {
-				return retryPolicy(e.Attempt, refusal, err)
+				return withRetryPolicy(e.Attempt, refusalType, err)
 			}
 		}
 
-		if next != "" {
-			if err := s.append(ctx, tx, e.AggregateID, next, o); err != nil {
+		if nextType != "" {
+			if err := s.appendEvent(ctx, tx, e.AggregateID, nextType, order); err != nil {
 				return err
 			}
 		}
 
-		if s.Trouble == nil {
+		if s.InjectFailure == nil {
 			return nil
 		}
-		return retryPolicy(e.Attempt, refusal, s.Trouble(eventType, e.AggregateID, e.Attempt))
+		return withRetryPolicy(e.Attempt, refusalType, s.InjectFailure(eventType, e.AggregateID, e.Attempt))
 	})
 }
 
 // withRetryPolicy keeps a step that must succeed from becoming a dead letter. From the tenth attempt
 // on, it wraps the step's error in consumer.Later, which retries without using an attempt.
-func retryPolicy(attempt int, refusal string, err error) error {
+func withRetryPolicy(attempt int, refusalType string, err error) error {
 	if err == nil {
 		return nil
 	}
 
-	mustSucceed := refusal == ""
+	mustSucceed := refusalType == ""
 	if mustSucceed && attempt >= 10 {
 		return consumer.Later(err, time.Second)
 	}
@@ -157,12 +157,12 @@ func retryPolicy(attempt int, refusal string, err error) error {
 
 // appendEvent appends an event of an order. Inside a handler, outlog derives the new event's id from
 // the event being handled, and records that event as the cause.
-func (s Saga) append(ctx context.Context, tx *store.Tx, id, eventType string, o Order) error {
+func (s Saga) appendEvent(ctx context.Context, tx *store.Tx, orderID, eventType string, order Order) error {
 	_, err := s.Append(ctx, tx, outbox.Event{
 		AggregateType: "order",
-		AggregateID:   id,
+		AggregateID:   orderID,
 		Type:          eventType,
-		Data:          o,
+		Data:          order,
 	})
 	return err
 }

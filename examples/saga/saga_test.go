@@ -24,7 +24,7 @@ import (
 func newSaga(t *testing.T, trouble func(eventType, orderID string, attempt int) error) (*outlogtest.Node, func() Saga) {
 	n := outlogtest.New(t, outlogtest.With(node.Options{Migrations: []store.Migrations{migrations()}}), outlogtest.Setup(func(n *node.Node) error {
 		n.Store().Register(checks...)
-		return Saga{Node: n, Trouble: trouble}.Handle()
+		return Saga{Node: n, InjectFailure: trouble}.Handle()
 	}))
 	return n, func() Saga { return Saga{Node: n.Node} } // of the node that is open now
 }
@@ -39,9 +39,9 @@ func TestEverySagaEnds(t *testing.T) {
 		synctest.Test(t, func(t *testing.T) {
 			ctx, cancel := context.WithTimeout(t.Context(), time.Hour)
 			defer cancel()
-			n, saga := newSaga(t, randomTrouble(seed))
+			n, saga := newSaga(t, randomFailures(seed))
 			rng := rand.New(rand.NewPCG(seed, 1))
-			require.NoError(t, saga().begin(ctx, 24))
+			require.NoError(t, saga().seedDatabase(ctx, 24))
 			placed := 0
 			for range 4 { // crashes
 				point, nth := points[rng.IntN(len(points))], 1+rng.IntN(12)
@@ -64,7 +64,7 @@ func TestEverySagaEnds(t *testing.T) {
 				verify(t, n)
 			}
 			n.Drain(ctx)
-			open, err := saga().open(ctx)
+			open, err := saga().countOpenOrders(ctx)
 			require.NoError(t, err)
 			require.Zero(t, open, "orders are neither shipped nor cancelled")
 			count(t, n, reasons)
@@ -87,7 +87,7 @@ func verify(t *testing.T, n *outlogtest.Node) {
 // count adds how the sagas ended.
 func count(t *testing.T, n *outlogtest.Node, reasons map[string]bool) {
 	var out strings.Builder
-	require.NoError(t, Saga{Node: n.Node}.ends(t.Context(), &out))
+	require.NoError(t, Saga{Node: n.Node}.printOutcomes(t.Context(), &out))
 	for line := range strings.Lines(out.String()) {
 		_, end, _ := strings.Cut(strings.TrimSpace(line), " ")
 		reasons[strings.TrimPrefix(end, "cancelled: ")] = true
@@ -108,7 +108,7 @@ func TestCompensation(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
 			n, saga := newSaga(t, nil)
-			require.NoError(t, saga().begin(t.Context(), 10)) // 4 of each article, 1500 cents for each customer
+			require.NoError(t, saga().seedDatabase(t.Context(), 10)) // 4 of each article, 1500 cents for each customer
 			require.NoError(t, saga().Place(t.Context(), "1", c.order))
 			n.Drain(t.Context())
 			var want []outbox.Event
@@ -117,7 +117,7 @@ func TestCompensation(t *testing.T) {
 			}
 			n.Appended(want...)
 			var out strings.Builder
-			require.NoError(t, saga().chain(t.Context(), &out, "1"))
+			require.NoError(t, saga().printEventChain(t.Context(), &out, "1"))
 			require.Len(t, strings.Split(strings.TrimSpace(out.String()), "\n"), len(c.want), out.String())
 		})
 	}
@@ -139,7 +139,7 @@ func TestChecksSeeHalfASaga(t *testing.T) {
 			ctx := t.Context()
 			s := Saga{}
 			require.NoError(t, demo{}.withNode(ctx, t.TempDir(), &s, func() error {
-				require.NoError(t, s.begin(ctx, 10))
+				require.NoError(t, s.seedDatabase(ctx, 10))
 				require.NoError(t, s.Place(ctx, "1", Order{CustomerID: "ada", Address: "home", SKU: "tea", Qty: 1, Cents: 1}))
 				require.NoError(t, s.Drain(ctx))
 				require.NoError(t, s.Update(ctx, func(tx *store.Tx) error {

@@ -10,7 +10,7 @@ import (
 // This file has the services' steps. They avoid INSERT OR IGNORE, and a compensation requires the
 // row that it deletes. So a step that ran twice, or was skipped, would fail visibly.
 
-func reserve(ctx context.Context, tx *store.Tx, id string, o *Order) (string, error) {
+func reserveStock(ctx context.Context, tx *store.Tx, id string, o *Order) (string, error) {
 	n, err := exec(ctx, tx, `UPDATE stock SET free = free - ?2 WHERE sku = ?1 AND free >= ?2`, o.SKU, o.Qty)
 	if err != nil {
 		return "", err
@@ -20,16 +20,16 @@ func reserve(ctx context.Context, tx *store.Tx, id string, o *Order) (string, er
 		return StockRefused, nil
 	}
 
-	return StockReserved, one(ctx, tx,
+	return StockReserved, execOne(ctx, tx,
 		`INSERT INTO reservations (order_id, sku, qty) VALUES (?, ?, ?)`, id, o.SKU, o.Qty)
 }
 
 // releaseStock compensates reserveStock.
-func release(ctx context.Context, tx *store.Tx, id string, o *Order) (string, error) {
-	if err := one(ctx, tx, `DELETE FROM reservations WHERE order_id = ?`, id); err != nil {
+func releaseStock(ctx context.Context, tx *store.Tx, id string, o *Order) (string, error) {
+	if err := execOne(ctx, tx, `DELETE FROM reservations WHERE order_id = ?`, id); err != nil {
 		return "", err
 	}
-	return StockReleased, one(ctx, tx, `UPDATE stock SET free = free + ? WHERE sku = ?`, o.Qty, o.SKU)
+	return StockReleased, execOne(ctx, tx, `UPDATE stock SET free = free + ? WHERE sku = ?`, o.Qty, o.SKU)
 }
 
 func pay(ctx context.Context, tx *store.Tx, id string, o *Order) (string, error) {
@@ -43,16 +43,16 @@ func pay(ctx context.Context, tx *store.Tx, id string, o *Order) (string, error)
 		return PaymentRefused, nil
 	}
 
-	return PaymentTaken, one(ctx, tx,
+	return PaymentTaken, execOne(ctx, tx,
 		`INSERT INTO payments (order_id, customer_id, cents) VALUES (?, ?, ?)`, id, o.CustomerID, o.Cents)
 }
 
 // refund compensates pay.
 func refund(ctx context.Context, tx *store.Tx, id string, o *Order) (string, error) {
-	if err := one(ctx, tx, `DELETE FROM payments WHERE order_id = ?`, id); err != nil {
+	if err := execOne(ctx, tx, `DELETE FROM payments WHERE order_id = ?`, id); err != nil {
 		return "", err
 	}
-	return PaymentRefunded, one(ctx, tx,
+	return PaymentRefunded, execOne(ctx, tx,
 		`UPDATE accounts SET cents = cents + ? WHERE customer_id = ?`, o.Cents, o.CustomerID)
 }
 
@@ -62,13 +62,13 @@ func ship(ctx context.Context, tx *store.Tx, id string, o *Order) (string, error
 		o.Reason = "no address"
 		return ShipmentRefused, nil
 	}
-	return OrderShipped, one(ctx, tx, `INSERT INTO shipments (order_id, address) VALUES (?, ?)`, id, o.Address)
+	return OrderShipped, execOne(ctx, tx, `INSERT INTO shipments (order_id, address) VALUES (?, ?)`, id, o.Address)
 }
 
 // finishAs returns the last step of a saga, which gives the order its final state.
-func end(state string) work {
+func finishAs(state string) stepFunc {
 	return func(ctx context.Context, tx *store.Tx, id string, _ *Order) (string, error) {
-		return "", one(ctx, tx, `UPDATE orders SET state = ? WHERE id = ? AND state = 'open'`, state, id)
+		return "", execOne(ctx, tx, `UPDATE orders SET state = ? WHERE id = ? AND state = 'open'`, state, id)
 	}
 }
 
@@ -81,8 +81,8 @@ func exec(ctx context.Context, tx *store.Tx, query string, args ...any) (int64, 
 	return r.RowsAffected()
 }
 
-// one runs a statement that must change exactly one row.
-func one(ctx context.Context, tx *store.Tx, query string, args ...any) error {
+// execOne runs a statement that must change exactly one row.
+func execOne(ctx context.Context, tx *store.Tx, query string, args ...any) error {
 	n, err := exec(ctx, tx, query, args...)
 	if err != nil {
 		return err

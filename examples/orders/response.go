@@ -21,7 +21,7 @@ type InputError struct {
 func (e *InputError) Error() string { return e.Field + " " + e.Reason }
 
 // badRequest returns an *InputError with the status 400.
-func refuse(field, reason string) error {
+func badRequest(field, reason string) error {
 	return &InputError{Status: http.StatusBadRequest, Field: field, Reason: reason}
 }
 
@@ -36,7 +36,7 @@ func readBody(w http.ResponseWriter, r *http.Request, limit int64, field string)
 		}
 	}
 	if err != nil {
-		return nil, refuse(field, "could not be read to its end")
+		return nil, badRequest(field, "could not be read to its end")
 	}
 	return body, nil
 }

@@ -12,17 +12,17 @@ import (
 // the old one; the caller should let it catch up and try again.
 var ErrBehind = errors.New("the new version is behind the old one")
 
-// Serve switches readers to the new version as soon as it has caught up. It pauses the old
+// SwitchWhenReady switches readers to the new version as soon as it has caught up. It pauses the old
 // version meanwhile, because two consumers that both follow a growing log could overtake
 // each other forever.
-func (p *Projection) Serve(ctx context.Context, from, to Version) error {
+func (p *Projection) SwitchWhenReady(ctx context.Context, from, to Version) error {
 	// Do most of the catching up before the pause, because it takes long.
 	if err := p.awaitCatchUp(ctx, from, to); err != nil {
 		return err
 	}
 
-	p.paused.Store(&from.Name)
-	defer p.paused.Store(nil)
+	p.pausedVersion.Store(&from.Name)
+	defer p.pausedVersion.Store(nil)
 
 	// Switch is a write, so it waits for any batch that the old version began before the pause.
 	// After that the old version's cursor is fixed, and one more wait is enough.
@@ -57,11 +57,11 @@ func (p *Projection) awaitCatchUp(ctx context.Context, from, to Version) error {
 // includes every sale of the old one.
 func (p *Projection) Switch(ctx context.Context, from, to Version) error {
 	return p.Update(ctx, func(tx *store.Tx) error {
-		var behind bool
-		if err := tx.QueryRowContext(ctx, isBehind, from.Name, to.Name).Scan(&behind); err != nil {
+		var isBehind bool
+		if err := tx.QueryRowContext(ctx, isBehindSQL, from.Name, to.Name).Scan(&isBehind); err != nil {
 			return fmt.Errorf("compare the versions: %w", err)
 		}
-		if behind {
+		if isBehind {
 			return ErrBehind
 		}
 
@@ -72,7 +72,7 @@ func (p *Projection) Switch(ctx context.Context, from, to Version) error {
 
 // isBehindSQL tests whether consumer ?1 has applied an event that consumer ?2 has not. Such an event
 // is between the two cursors, or is parked only at ?2.
-const isBehind = `
+const isBehindSQL = `
 WITH missing AS (
   SELECT event_id FROM outbox WHERE type = 'Sold'
      AND position > (SELECT coalesce(max(position), 0) FROM outlog_consumers WHERE name = ?2)
@@ -81,11 +81,11 @@ WITH missing AS (
 SELECT EXISTS (SELECT 1 FROM missing WHERE event_id NOT IN (SELECT event_id FROM outlog_parked WHERE consumer = ?1))`
 
 // modelTotals are the sums over all rows of the model.
-type modelContents struct{ sales, cents int64 }
+type modelTotals struct{ sales, cents int64 }
 
 // readModel reads the whole model, like a reader that does not know about versions.
-func (p *Projection) readModel(ctx context.Context) (s modelContents, err error) {
+func (p *Projection) readModel(ctx context.Context) (totals modelTotals, err error) {
 	err = p.Store().Reader().QueryRowContext(ctx,
-		`SELECT coalesce(sum(sales), 0), coalesce(sum(cents), 0) FROM sales_by_day`).Scan(&s.sales, &s.cents)
-	return s, err
+		`SELECT coalesce(sum(sales), 0), coalesce(sum(cents), 0) FROM sales_by_day`).Scan(&totals.sales, &totals.cents)
+	return totals, err
 }
