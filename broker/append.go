@@ -37,7 +37,8 @@ func (p *publisher) Append(ctx context.Context, base uint64, msgs []relay.Messag
 	return stored, oversizedErr
 }
 
-// appendReserved is Append for messages that fit into the stream.
+// appendReserved appends messages for which reserve has found space in the stream. It uses the
+// faster sendWithOneAck if the stream is known to end at base, and has no other writer.
 func (p *publisher) appendReserved(
 	ctx context.Context, base uint64, msgs []relay.Message,
 ) (stored int, err error) {
@@ -52,7 +53,7 @@ func (p *publisher) appendReserved(
 	}
 
 	continuesLastAppend := p.lastAppendConn == conn && p.lastAppendSeq == base
-	p.lastAppendConn = nil
+	p.lastAppendConn = nil // It is set again below if this append succeeds.
 
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()

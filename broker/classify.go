@@ -38,7 +38,8 @@ func (p *publisher) classify(position int64, err error) error {
 	var unconfirmed unconfirmedError
 	switch {
 	case errors.As(err, &unconfirmed):
-		// No single message can be blamed, so a refusal becomes a conflict. The relay then reconciles.
+		// No single message can be blamed, so a refusal becomes a conflict. The relay then
+		// reconciles.
 		if err := p.classify(position, unconfirmed.error); errors.Is(err, relay.ErrOutage) {
 			return err
 		}

@@ -48,7 +48,9 @@ const maxSubjectTokenBytes = 400
 // subjectFor returns a record's subject, which is <prefix>.<aggregate type>.<event type>. The
 // aggregate id is not part of it, because the server keeps every subject in memory.
 func subjectFor(prefix string, r *outbox.Record) string {
-	return prefix + "." + escapeToken(r.AggregateType, maxSubjectTokenBytes) + "." + escapeToken(r.Type, maxSubjectTokenBytes)
+	return prefix +
+		"." + escapeToken(r.AggregateType, maxSubjectTokenBytes) +
+		"." + escapeToken(r.Type, maxSubjectTokenBytes)
 }
 
 // encodeHeader fills header with the fields of msg. To save allocations, the caller may pass the

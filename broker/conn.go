@@ -183,10 +183,10 @@ func (l *Line) connect(ctx context.Context) (*session, error) {
 	return nil, cmp.Or(rejectedErr, unreachableErr)
 }
 
-// openSession connects to one server. After a failure, rejected tells a server that turned the
-// connection down from one that could not be reached.
+// openSession connects to one server. If it fails, rejected is true if the server was reachable and
+// refused the session.
 func (l *Line) openSession(ctx context.Context, address string) (_ *session, rejected bool, err error) {
-	// This must not be the named result, because callbacks use it after a failure has returned nil.
+	// sess is not a named result, because "return nil" would clear it while callbacks still use it.
 	sess := &session{url: address}
 	sess.ctx, sess.cancel = context.WithCancelCause(context.Background())
 

@@ -50,7 +50,7 @@ func (l *Line) Ask(ctx context.Context, subject string, request []byte) ([]byte,
 		return nil, outageError(l.describeServers(), err)
 	}
 	if limit := sess.conn.MaxPayload(); int64(len(request)) > limit {
-		return nil, fmt.Errorf("%d bytes are %w, %d", len(request), ErrTooLarge, limit)
+		return nil, fmt.Errorf("a request of %d bytes is %w; the limit is %d", len(request), ErrTooLarge, limit)
 	}
 
 	baseTimeout := l.currentTimeout()
@@ -160,7 +160,7 @@ type sentRequest struct {
 // register returns the reply subject for a new request, and the channel for its response. The
 // first call subscribes to all reply subjects.
 func (in *replyInbox) register(
-	conn *nats.Conn, second func(first, second []byte),
+	conn *nats.Conn, onSecondResponse func(first, second []byte),
 ) (string, <-chan *nats.Msg, error) {
 	in.mu.Lock()
 	defer in.mu.Unlock()
@@ -169,7 +169,7 @@ func (in *replyInbox) register(
 		prefix := conn.NewInbox() + "."
 		_, err := conn.Subscribe(prefix+"*", func(m *nats.Msg) {
 			if first := in.deliver(strings.TrimPrefix(m.Subject, prefix), m); first != nil {
-				second(first.Data, m.Data)
+				onSecondResponse(first.Data, m.Data)
 			}
 		})
 		if err != nil {

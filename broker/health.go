@@ -20,7 +20,8 @@ type checkRequest struct {
 	isStall bool
 }
 
-// requestHealthCheck never blocks. If a request is already pending, one check serves both.
+// requestHealthCheck makes monitor check the server now. It never blocks: if a request is already
+// pending, one check serves both.
 func (b *Broker) requestHealthCheck(request checkRequest) {
 	if request.isStall {
 		b.stalls.Add(1)

@@ -196,7 +196,8 @@ func (n NATS) connectOptions() (opts []nats.Option) {
 	hasSecret := n.Token != "" || strings.Contains(n.URL, "@")
 	switch {
 	case n.exposesSecret():
-		// Require TLS, so that the client disconnects from a plain server before sending the secret.
+		// Require TLS, so that the client disconnects from a plain server before sending the
+		// secret.
 		opts = append(opts, nats.Secure())
 	case hasSecret && !strings.Contains(n.URL, "tls://"):
 		// The configured servers are on loopback. But their cluster may announce servers on other

@@ -73,7 +73,8 @@ func (b *Broker) limitWithinCeiling(stream *jetstream.StreamInfo) int64 {
 	return min(limit, b.opts.MaxBytes)
 }
 
-// createWithInitialLimit creates an external stream with initialLimit, or with as much as the account has.
+// createWithInitialLimit creates an external stream with initialLimit, or with as much as the
+// account has.
 func (b *Broker) createWithInitialLimit(ctx context.Context, conn *connection, config jetstream.StreamConfig) error {
 	config.MaxBytes = min(config.MaxBytes, initialLimit)
 	for {
@@ -115,8 +116,8 @@ func (p *publisher) reserve(ctx context.Context, msgs []relay.Message) (count in
 	return count, nil
 }
 
-// raiseSizeLimit raises the stream's size limit until wanted bytes are free, or as far as the account
-// allows. It returns the free bytes, or an error if they are fewer than required.
+// raiseSizeLimit raises the stream's size limit until wanted bytes are free, or as far as the
+// account allows. It returns the free bytes, or an error if they are fewer than required.
 func (b *Broker) raiseSizeLimit(ctx context.Context, required, wanted int64) (free int64, err error) {
 	conn, ctx, done, err := b.beginRequest(ctx, relayConnName)
 	if err != nil {
