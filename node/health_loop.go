@@ -14,7 +14,8 @@ import (
 )
 
 const (
-	// regularCheckTimeout is longer than healthTimeout, because no caller waits for a regular check.
+	// regularCheckTimeout is longer than healthTimeout, because no caller waits for a regular
+	// check.
 	regularCheckTimeout = 2 * rules.Check
 
 	// maxActionsPerCheck limits the entries of the history that one check reads and logs.

@@ -97,6 +97,7 @@ func (n *Node) monitorIntegrity(ctx context.Context, wasDamaged bool) {
 		}
 		n.setDamageMarker(marker)
 
+		// The backoff starts over after a long time without a suspicion.
 		if time.Since(lastCheckAt) > maxDamageCheckDelay {
 			delay = minDamageCheckDelay
 		}

@@ -104,7 +104,7 @@ func TestMisuse(t *testing.T) {
 			cancel()
 			require.NoError(t, n.Run(ctx))
 			return n.Run(t.Context())
-		}, node.ErrRunning, "a node runs once"},
+		}, node.ErrRunning, "a node can run only once"},
 	} {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {

@@ -145,7 +145,8 @@ func (n *Node) verifyStreamOnce(ctx context.Context) (result StreamResult, err e
 	if err != nil {
 		return result, err
 	}
-	tail.FirstSeq = max(tail.FirstSeq, takeover.AfterSeq+1) // Earlier messages need not match the log.
+	// If this log has taken over an existing stream, the earlier messages need not match it.
+	tail.FirstSeq = max(tail.FirstSeq, takeover.AfterSeq+1)
 	expected.dropBefore(tail.FirstSeq)
 
 	verifier := &streamVerifier{
@@ -236,6 +237,7 @@ func (v *streamVerifier) checkTail(ctx context.Context) error {
 		return nil
 	}
 
+	// Find the events between the stream's end and the cursor.
 	fault := StreamFault{Kind: FaultTail, FirstSeq: v.tail.LastSeq + 1, LastSeq: v.expected.cursorSeq}
 	_, _, err := v.expected.skipTo(ctx, fault.FirstSeq)
 	if err != nil {
@@ -330,9 +332,10 @@ func (v *streamVerifier) recordMatch(position int64) {
 	v.maxPosition = max(v.maxPosition, position)
 }
 
-// findInLog reports whether the log has the event at this position. wasParked is true if the relay
-// has parked the event, or has just published it from there at seq. Such an event may follow later
-// ones on the stream. prunedThrough is the last position that was pruned.
+// findInLog reports whether the log has the event at this position, and how far the log is pruned.
+//
+// wasParked is true if the event is parked at the relay, or was until it was published at seq. Such
+// an event may appear on the stream after events with higher positions.
 func (n *Node) findInLog(
 	ctx context.Context, seq uint64, position int64, eventID string,
 ) (isInLog, wasParked bool, prunedThrough int64, err error) {
