@@ -169,7 +169,8 @@ func (d demo) showFairness(ctx context.Context, feed *Feed) error {
 	if deliveredAt, err = feed.deliveredAt(ctx, starPost.PostID); err != nil {
 		return err
 	}
-	d.printf("star's post reached all %d after %v.", d.starFollowers, deliveredAt.Sub(starPost.CreatedAt).Round(time.Millisecond))
+	d.printf("star's post reached all %d after %v.",
+		d.starFollowers, deliveredAt.Sub(starPost.CreatedAt).Round(time.Millisecond))
 	return d.verifyFeeds(ctx, feed, starPost.PostID, d.starFollowers)
 }
 

@@ -66,8 +66,8 @@ func (f *Feed) deliverPage(ctx context.Context, tx *store.Tx, e consumer.Event[p
 	return nil
 }
 
-// removePage removes a deleted post from one page of feeds, and appends the event for the next page.
-// No entry can be added behind its back, because deliverPage does nothing for a deleted post.
+// removePage removes a deleted post from one page of feeds, and appends the event for the next
+// page. No entries are added meanwhile, because deliverPage does nothing for a deleted post.
 func (f *Feed) removePage(ctx context.Context, tx *store.Tx, e consumer.Event[pageCursor]) error {
 	result, err := tx.ExecContext(ctx, `DELETE FROM feed_entries WHERE post_id = ?1 AND follower_id IN
 		(SELECT follower_id FROM feed_entries WHERE post_id = ?1 LIMIT ?2)`, e.Data.PostID, f.pageSize)

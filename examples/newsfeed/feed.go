@@ -30,7 +30,8 @@ type Feed struct {
 	*node.Node
 	pageSize int // It is the number of feeds that one transaction changes.
 
-	// afterPage is a hook for tests. It runs in a page's transaction, after the entries are written.
+	// afterPage is a hook for tests. It runs in a page's transaction, after the entries are
+	// written.
 	afterPage func(ctx context.Context, tx *store.Tx, p pageCursor) error
 }
 
@@ -58,7 +59,8 @@ func (f *Feed) Follow(ctx context.Context, follower, followee string) error {
 	return f.Update(ctx, func(tx *store.Tx) error { return insertFollow(ctx, tx, follower, followee) })
 }
 
-// insertFollow records the newest post id in since_post, so that the follower gets only later posts.
+// insertFollow records the newest post id in since_post, so that the follower gets only later
+// posts.
 func insertFollow(ctx context.Context, tx *store.Tx, follower, followee string) error {
 	_, err := tx.ExecContext(ctx, `
 		INSERT INTO follows (followee_id, follower_id, since_post)

@@ -12,9 +12,9 @@ import (
 // the old one; the caller should let it catch up and try again.
 var ErrBehind = errors.New("the new version is behind the old one")
 
-// SwitchWhenReady switches readers to the new version as soon as it has caught up. It pauses the old
-// version meanwhile, because two consumers that both follow a growing log could overtake
-// each other forever.
+// SwitchWhenReady switches readers to the new version as soon as it has caught up. It pauses the
+// old version meanwhile, because two consumers that both follow a growing log could overtake each
+// other forever.
 func (p *Projection) SwitchWhenReady(ctx context.Context, from, to Version) error {
 	// Do most of the catching up before the pause, because it takes long.
 	if err := p.awaitCatchUp(ctx, from, to); err != nil {
@@ -70,8 +70,8 @@ func (p *Projection) Switch(ctx context.Context, from, to Version) error {
 	})
 }
 
-// isBehindSQL tests whether consumer ?1 has applied an event that consumer ?2 has not. Such an event
-// is between the two cursors, or is parked only at ?2.
+// isBehindSQL tests whether consumer ?1 has applied an event that consumer ?2 has not. Such an
+// event is between the two cursors, or is parked only at ?2.
 const isBehindSQL = `
 WITH missing AS (
   SELECT event_id FROM outbox WHERE type = 'Sold'

@@ -120,8 +120,8 @@ var (
 	customers = []string{"ada", "bob", "cem", "dee", "eve"}
 )
 
-// seedDatabase creates the stock and the customers' accounts. The amounts are enough for most of the
-// given number of orders, so that some orders are refused.
+// seedDatabase creates the stock and the customers' accounts. The amounts are enough for most of
+// the given number of orders, so that some orders are refused.
 func (s Saga) seedDatabase(ctx context.Context, orders int64) error {
 	return s.Update(ctx, func(tx *store.Tx) error {
 		for _, sku := range skus {

@@ -112,8 +112,8 @@ func (s Saga) printOutcomes(ctx context.Context, out io.Writer) error {
 	return rows.Err()
 }
 
-// printEventChain prints the events of an order's saga. It finds them by their correlation_id, which
-// is the id of the saga's first event.
+// printEventChain prints the events of an order's saga. It finds them by their correlation_id,
+// which is the id of the saga's first event.
 func (s Saga) printEventChain(ctx context.Context, out io.Writer, orderID string) error {
 	rows, err := s.Store().Reader().QueryContext(ctx, `
 		SELECT e.type, e.event_id, coalesce(e.headers ->> 'causation_id', ''), coalesce(e.payload ->> 'reason', '')

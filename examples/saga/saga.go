@@ -141,8 +141,8 @@ func (s Saga) step(eventType string, runStep stepFunc, refusalType string) consu
 	})
 }
 
-// withRetryPolicy keeps a step that must succeed from becoming a dead letter. From the tenth attempt
-// on, it wraps the step's error in consumer.Later, which retries without using an attempt.
+// withRetryPolicy keeps a step that must succeed from becoming a dead letter. From the tenth
+// attempt on, it wraps the step's error in consumer.Later, which retries without using an attempt.
 func withRetryPolicy(attempt int, refusalType string, err error) error {
 	if err == nil {
 		return nil
@@ -155,8 +155,8 @@ func withRetryPolicy(attempt int, refusalType string, err error) error {
 	return err
 }
 
-// appendEvent appends an event of an order. Inside a handler, outlog derives the new event's id from
-// the event being handled, and records that event as the cause.
+// appendEvent appends an event of an order. Inside a handler, outlog derives the new event's id
+// from the event being handled, and records that event as the cause.
 func (s Saga) appendEvent(ctx context.Context, tx *store.Tx, orderID, eventType string, order Order) error {
 	_, err := s.Append(ctx, tx, outbox.Event{
 		AggregateType: "order",
