@@ -197,7 +197,7 @@ func TestTraffic(t *testing.T) {
 	for _, name := range names[:2] {
 		month(name, meters[name].total()-before[name], took)
 	}
-	// Refused connections become as rare as broker.TestRefusedConnectionsAreRare shows.
+	// Refused connections become as rare as broker.TestRejectedConnectionsBackOff shows.
 	m := meters["forbidden"]
 	require.Positive(t, m.total())
 	m.mu.Lock()
