@@ -7,8 +7,8 @@ type File struct {
 	Pages    uint32
 	PageSize uint32
 
-	usable      uint32 // bytes of a page, without the reserved ones
-	pointerMaps bool
+	usableSize     uint32 // bytes of a page, without the reserved ones
+	hasPointerMaps bool
 }
 
 // FileOf reads the first page of a database. It returns a File without pages if that is too short.
@@ -17,24 +17,24 @@ func FileOf(first []byte) File {
 		return File{}
 	}
 	size := uint32(len(first))
-	return File{Pages: be.Uint32(first[28:]), PageSize: size, usable: size - uint32(first[20]), pointerMaps: be.Uint32(first[52:]) != 0}
+	return File{Pages: bigEndian.Uint32(first[28:]), PageSize: size, usableSize: size - uint32(first[20]), hasPointerMaps: bigEndian.Uint32(first[52:]) != 0}
 }
 
 // Erase zeroes the unused space of a page of any table or index, and reports whether that has changed
 // it. It leaves every other page alone, and also one that it does not understand.
 func (f File) Erase(number uint32, data []byte) (changed bool) {
-	if len(data) != int(f.PageSize) || !f.isTree(number, data) {
+	if len(data) != int(f.PageSize) || !f.isBTreePage(number, data) {
 		return false
 	}
-	p, ok := parse(data[:f.usable])
+	p, ok := parsePage(data[:f.usableSize])
 	if !ok {
 		return false
 	}
 	header := 8
-	if p.last != 0 {
+	if p.rightChild != 0 {
 		header = 12
 	}
-	end := int(be.Uint16(data[5:]))
+	end := int(bigEndian.Uint16(data[5:]))
 	if end == 0 {
 		end = 1 << 16
 	}
@@ -44,17 +44,17 @@ func (f File) Erase(number uint32, data []byte) (changed bool) {
 	return changed
 }
 
-// isTree reports whether a page that is in use must belong to a b-tree. Overflow pages and the trunks
+// isBTreePage reports whether a page that is in use must belong to a b-tree. Overflow pages and the trunks
 // of the free list begin with a page number, and pointer maps have fixed places.
-func (f File) isTree(number uint32, data []byte) bool {
-	return number > 1 && be.Uint32(data) > f.Pages && !f.isPointerMap(number)
+func (f File) isBTreePage(number uint32, data []byte) bool {
+	return number > 1 && bigEndian.Uint32(data) > f.Pages && !f.isPointerMap(number)
 }
 
 func (f File) isPointerMap(number uint32) bool {
-	period := f.usable/5 + 1
+	period := f.usableSize/5 + 1
 	place := (number-2)/period*period + 2
 	if lockPage := 1<<30/f.PageSize + 1; place == lockPage {
 		place++
 	}
-	return f.pointerMaps && number == place
+	return f.hasPointerMaps && number == place
 }

@@ -38,10 +38,10 @@ func TestEraseSparesLookalikes(t *testing.T) {
 	erases := func(f File, number uint32) bool {
 		page := make([]byte, 1024)
 		copy(page, []byte{13, 0, 0, 0, 0, 4, 0, 0, 'x'})
-		f.PageSize, f.usable = 1024, 1024
+		f.PageSize, f.usableSize = 1024, 1024
 		return f.Erase(number, page)
 	}
-	mapped := File{Pages: 2_000_000, pointerMaps: true}
+	mapped := File{Pages: 2_000_000, hasPointerMaps: true}
 	for number, isTree := range map[uint32]bool{2: false, 3: true, 206: true, 207: false, 1<<20 + 2: false, 1<<20 + 3: true} {
 		require.Equal(t, isTree, erases(mapped, number), number)
 	}

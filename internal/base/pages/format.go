@@ -9,80 +9,80 @@ import (
 
 // This file knows enough of SQLite's file format to tell which rows a page has.
 
-var be = binary.BigEndian
+var bigEndian = binary.BigEndian
 
-// input is bytes that may be damaged. A read past their end gives zeros, and sets short.
-type input struct {
-	rest  []byte
-	short bool
+// decoder is bytes that may be damaged. A read past their end gives zeros, and sets short.
+type decoder struct {
+	rest      []byte
+	truncated bool
 }
 
-func inputAt(b []byte, offset int) input {
-	in := input{rest: b}
-	in.take(int64(offset))
-	return in
+func newDecoderAt(b []byte, offset int) decoder {
+	d := decoder{rest: b}
+	d.readBytes(int64(offset))
+	return d
 }
 
-func (in *input) take(n int64) (b []byte) {
-	if n < 0 || n > int64(len(in.rest)) {
-		in.rest, in.short = nil, true
+func (d *decoder) readBytes(n int64) (b []byte) {
+	if n < 0 || n > int64(len(d.rest)) {
+		d.rest, d.truncated = nil, true
 		return nil
 	}
-	b, in.rest = in.rest[:n:n], in.rest[n:]
+	b, d.rest = d.rest[:n:n], d.rest[n:]
 	return b
 }
 
-// number reads a big-endian number of n bytes.
-func (in *input) number(n int64) (v int64) {
-	for _, c := range in.take(n) {
+// readInt reads a big-endian number of n bytes.
+func (d *decoder) readInt(n int64) (v int64) {
+	for _, c := range d.readBytes(n) {
 		v = v<<8 | int64(c)
 	}
 	return v
 }
 
-func (in *input) varint() (v int64) {
+func (d *decoder) readVarint() (v int64) {
 	for range 8 {
-		c := in.number(1)
+		c := d.readInt(1)
 		v = v<<7 | c&127
 		if c < 128 {
 			return v
 		}
 	}
-	return v<<8 | in.number(1)
+	return v<<8 | d.readInt(1)
 }
 
 // page is a page of a b-tree.
 type page struct {
-	hasRowid bool
-	cells    []cell
-	last     uint32 // the child after the last cell; 0 in a leaf
+	hasRowid   bool
+	cells      []cell
+	rightChild uint32 // the child after the last cell; 0 in a leaf
 }
 
 // cell is a row, or in an interior page with rowids the highest rowid of a child.
 type cell struct {
-	child    uint32
-	rowid    int64
-	payload  []byte // the part that is on the page
-	overflow uint32 // the first page of the rest,
-	spilled  int64  // and the size of that
+	child         uint32
+	rowid         int64
+	payload       []byte // the part that is on the page
+	overflowPage  uint32 // the first page of the rest,
+	overflowBytes int64  // and the size of that
 }
 
-// parse reads a page without its reserved bytes. It reports false unless each byte of the content
+// parsePage reads a page without its reserved bytes. It reports false unless each byte of the content
 // area is accounted for, because SQLite itself reads a damaged page as one with fewer rows.
-func parse(data []byte) (p page, ok bool) {
-	head := input{rest: data}
-	kind := head.number(1)
-	free := head.number(2)
-	count := head.number(2)
-	content := head.number(2)
-	used := head.number(1)
+func parsePage(data []byte) (p page, ok bool) {
+	head := decoder{rest: data}
+	kind := head.readInt(1)
+	free := head.readInt(2)
+	count := head.readInt(2)
+	content := head.readInt(2)
+	used := head.readInt(1)
 	isTreePage := kind == 2 || kind == 5 || kind == 10 || kind == 13
 	if !isTreePage || 2*count > int64(len(data)) {
 		return p, false
 	}
 	p.hasRowid = kind&1 != 0
 	if kind&8 == 0 {
-		if p.last = uint32(head.number(4)); p.last == 0 {
+		if p.rightChild = uint32(head.readInt(4)); p.rightChild == 0 {
 			return p, false
 		}
 	}
@@ -91,40 +91,40 @@ func parse(data []byte) (p page, ok bool) {
 	}
 	p.cells = make([]cell, count)
 	for i := range p.cells {
-		at := head.number(2)
-		in := inputAt(data, int(at))
-		p.cells[i] = p.cell(&in, int64(len(data)))
-		if in.short || at < content {
+		at := head.readInt(2)
+		in := newDecoderAt(data, int(at))
+		p.cells[i] = p.parseCell(&in, int64(len(data)))
+		if in.truncated || at < content {
 			return p, false
 		}
 		used += max(4, int64(len(data)-len(in.rest))-at)
 	}
 	for free != 0 {
-		in := inputAt(data, int(free))
-		next, size := in.number(2), in.number(2)
+		in := newDecoderAt(data, int(free))
+		next, size := in.readInt(2), in.readInt(2)
 		leadsBack := next != 0 && next <= free
-		if in.short || leadsBack {
+		if in.truncated || leadsBack {
 			return p, false
 		}
 		free = next
 		used += size
 	}
-	return p, !head.short && content+used == int64(len(data))
+	return p, !head.truncated && content+used == int64(len(data))
 }
 
-func (p *page) cell(in *input, usable int64) (c cell) {
-	if p.last != 0 {
-		c.child = uint32(in.number(4))
+func (p *page) parseCell(in *decoder, usable int64) (c cell) {
+	if p.rightChild != 0 {
+		c.child = uint32(in.readInt(4))
 		if p.hasRowid {
-			c.rowid = in.varint()
+			c.rowid = in.readVarint()
 			return c
 		}
 	}
-	size := in.varint()
+	size := in.readVarint()
 	most := (usable-12)*64/255 - 23
 	least := (usable-12)*32/255 - 23
 	if p.hasRowid {
-		c.rowid, most = in.varint(), usable-35
+		c.rowid, most = in.readVarint(), usable-35
 	}
 	local := size
 	if size > most && size <= math.MaxInt32 {
@@ -132,45 +132,45 @@ func (p *page) cell(in *input, usable int64) (c cell) {
 			local = least
 		}
 	}
-	c.payload, c.spilled = in.take(local), size-local
-	if c.spilled > 0 {
-		c.overflow = uint32(in.number(4))
+	c.payload, c.overflowBytes = in.readBytes(local), size-local
+	if c.overflowBytes > 0 {
+		c.overflowPage = uint32(in.readInt(4))
 	}
 	return c
 }
 
-// keyOf returns the primary key in a record of a table without a rowid.
-func (o Order) keyOf(record []byte) (key []driver.Value, ok bool) {
-	head, body := input{rest: record}, input{rest: record}
-	body.take(head.varint())
+// decodeKey returns the primary key in a record of a table without a rowid.
+func (o Order) decodeKey(record []byte) (key []driver.Value, ok bool) {
+	head, body := decoder{rest: record}, decoder{rest: record}
+	body.readBytes(head.readVarint())
 	for range o.Collations {
-		switch kind := head.varint(); {
+		switch kind := head.readVarint(); {
 		case kind <= 0 || kind == 10 || kind == 11: // such a key is never NULL
 			return nil, false
 		case kind <= 6:
 			size := [...]int64{1, 2, 3, 4, 6, 8}[kind-1]
-			key = append(key, body.number(size)<<(64-8*size)>>(64-8*size))
+			key = append(key, body.readInt(size)<<(64-8*size)>>(64-8*size))
 		case kind == 7:
-			key = append(key, math.Float64frombits(uint64(body.number(8))))
+			key = append(key, math.Float64frombits(uint64(body.readInt(8))))
 		case kind <= 9:
 			key = append(key, kind-8)
 		case kind%2 == 0:
-			key = append(key, body.take((kind-12)/2))
+			key = append(key, body.readBytes((kind-12)/2))
 		default:
-			key = append(key, o.text(body.take((kind-13)/2)))
+			key = append(key, o.decodeText(body.readBytes((kind-13)/2)))
 		}
 	}
-	return key, !head.short && !body.short
+	return key, !head.truncated && !body.truncated
 }
 
-func (o Order) text(b []byte) string {
-	wide := o.utf16Order()
-	if wide == nil {
+func (o Order) decodeText(b []byte) string {
+	byteOrder := o.utf16Order()
+	if byteOrder == nil {
 		return string(b)
 	}
 	units := make([]uint16, len(b)/2)
 	for i := range units {
-		units[i] = wide.Uint16(b[2*i:])
+		units[i] = byteOrder.Uint16(b[2*i:])
 	}
 	return string(utf16.Decode(units))
 }

@@ -56,7 +56,7 @@ func TestPositionsSortLikeSQLite(t *testing.T) {
 			for last := Start; rows.Next(); {
 				var a, b any
 				require.NoError(t, rows.Scan(&a, &b))
-				at := order.Bound([]driver.Value{a, b}).At
+				at := order.BoundAt([]driver.Value{a, b}).Position
 				require.True(t, last < at && at < End, "%v: %#v, %#v", order, a, b)
 				last = at
 			}
@@ -65,7 +65,7 @@ func TestPositionsSortLikeSQLite(t *testing.T) {
 	}
 	last := Start
 	for _, rowid := range []int64{math.MinInt64, -256, -1, 0, 1, 255, 256, 1 << 40, math.MaxInt64} {
-		at := Order{}.Bound([]driver.Value{rowid}).At
+		at := Order{}.BoundAt([]driver.Value{rowid}).Position
 		require.True(t, last < at && at < End, rowid)
 		last = at
 	}
@@ -80,16 +80,16 @@ type image struct {
 	gapped bool // a span has not begun where the previous one ended
 }
 
-func (m *image) Page(number uint32) ([]byte, error) {
+func (m *image) ReadPage(number uint32) ([]byte, error) {
 	if m.last = nil; number > 0 && int64(number)*512 <= int64(len(m.data)) {
 		m.last = m.data[(number-1)*512:][:512]
 	}
 	return m.last, nil
 }
 
-func (m *image) Rows(s Span) (count, size int, err error) {
-	m.gapped, m.end, m.spans = m.gapped || s.After.At != m.end || s.Through.At <= m.end, s.Through.At, m.spans+1
-	if count = int(be.Uint16(m.last[3:])); m.last[0] == 10 && s.Through.At != End {
+func (m *image) ReadRows(s Span) (count, size int, err error) {
+	m.gapped, m.end, m.spans = m.gapped || s.After.Position != m.end || s.Through.Position <= m.end, s.Through.Position, m.spans+1
+	if count = int(bigEndian.Uint16(m.last[3:])); m.last[0] == 10 && s.Through.Position != End {
 		count++
 	}
 	return count, 0, nil
@@ -112,17 +112,17 @@ func FuzzTree(f *testing.F) {
 		if copy(m.data[int(offset)%len(m.data):], damage); withoutRowid {
 			order.Collations = []string{"BINARY", "BINARY"}
 		}
-		tree := New(2, order)
-		for err := error(nil); tree.Pending(); {
-			if tree, err = tree.Next(m, 30); err != nil {
+		tree := NewTree(2, order)
+		for err := error(nil); tree.HasWork(); {
+			if tree, err = tree.ReadDirty(m, 30); err != nil {
 				require.NotEmpty(t, damage, err)
 				return
 			}
 		}
 		require.True(t, !m.gapped && m.end == End)
-		tree.Suspect(Changes{Gap: true})
+		tree.MarkDirty(Changes{Incomplete: true})
 		tree.Sweep(bytes.NewReader(m.data))
-		require.False(t, tree.Pending(), "no page has changed")
+		require.False(t, tree.HasWork(), "no page has changed")
 	})
 }
 
@@ -132,7 +132,7 @@ func FuzzLog(f *testing.F) {
 	db, path := open(f, `PRAGMA journal_mode = wal; CREATE TABLE t (a); CREATE TABLE u (a); INSERT INTO u VALUES (1)`)
 	info, err := os.Stat(path)
 	require.NoError(f, err)
-	var before Log
+	var before WALReader
 	_, err = before.Read(path, info, readFile(f, path+"-shm")[:96])
 	require.NoError(f, err)
 	_, err = db.Exec(`INSERT INTO t VALUES (1)`)
@@ -148,9 +148,9 @@ func FuzzLog(f *testing.F) {
 		copy(damaged[int(offset)%len(wal):], damage)
 		c, err := l.read(bytes.NewReader(damaged[:min(int(size), len(wal))]), info, otherIndex)
 		require.NoError(t, err)
-		if number := damaged[len(wal)-536:][:4]; be.Uint32(number) == 2 && bytes.Equal(otherIndex, index) {
-			require.True(t, c.Gap || c.pages[2])
-			require.True(t, len(damage) > 0 || int(size) < len(wal) || !c.Gap && len(c.pages) == 1)
+		if number := damaged[len(wal)-536:][:4]; bigEndian.Uint32(number) == 2 && bytes.Equal(otherIndex, index) {
+			require.True(t, c.Incomplete || c.pages[2])
+			require.True(t, len(damage) > 0 || int(size) < len(wal) || !c.Incomplete && len(c.pages) == 1)
 		}
 	})
 }

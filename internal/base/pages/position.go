@@ -21,10 +21,10 @@ const (
 
 // Bound is one end of a Span.
 type Bound struct {
-	At  Position
-	Key []any // the rowid or primary key that has this position; nil for Start and End
+	Position Position
+	Key      []any // the rowid or primary key that has this position; nil for Start and End
 
-	sum uint64 // of the row with that key, if an interior page holds it
+	rowHash uint64 // of the row with that key, if an interior page holds it
 }
 
 // Span is the rows after one bound, up to and including another.
@@ -37,8 +37,8 @@ type Order struct {
 	Encoding   string   // the result of PRAGMA encoding
 }
 
-// Append appends the position of the row that has a key.
-func (o Order) Append(b []byte, key []driver.Value) []byte {
+// AppendPosition appends the position of the row that has a key.
+func (o Order) AppendPosition(b []byte, key []driver.Value) []byte {
 	if o.Collations == nil {
 		rowid, _ := key[0].(int64)
 		return appendRowid(b, rowid)
@@ -50,14 +50,14 @@ func (o Order) Append(b []byte, key []driver.Value) []byte {
 			rounded := float64(v)
 			b = appendNumber(b, rounded)
 			if math.Abs(rounded) < 1<<53 {
-				b = be.AppendUint16(b, 1<<15)
+				b = bigEndian.AppendUint16(b, 1<<15)
 			} else { // in halves, because the float may be 2^63
-				b = be.AppendUint16(b, uint16(1<<15+v-int64(rounded/2)-int64(rounded/2)))
+				b = bigEndian.AppendUint16(b, uint16(1<<15+v-int64(rounded/2)-int64(rounded/2)))
 			}
 		case float64:
-			b = be.AppendUint16(appendNumber(b, v), 1<<15)
+			b = bigEndian.AppendUint16(appendNumber(b, v), 1<<15)
 		case string:
-			b = appendEscaped(append(b, 2), o.collated(v, o.Collations[i]))
+			b = appendEscaped(append(b, 2), o.collationKey(v, o.Collations[i]))
 		case []byte:
 			b = appendEscaped(append(b, 3), v)
 		default:
@@ -94,9 +94,9 @@ func appendRowid(b []byte, rowid int64) []byte {
 
 func appendNumber(b []byte, v float64) []byte {
 	if v < 0 {
-		return be.AppendUint64(append(b, 1), ^math.Float64bits(v))
+		return bigEndian.AppendUint64(append(b, 1), ^math.Float64bits(v))
 	}
-	return be.AppendUint64(append(b, 1), math.Float64bits(v)|1<<63)
+	return bigEndian.AppendUint64(append(b, 1), math.Float64bits(v)|1<<63)
 }
 
 // appendEscaped appends bytes with an end mark that sorts before any further byte.
@@ -110,9 +110,9 @@ func appendEscaped(b, v []byte) []byte {
 	return append(b, 0, 0)
 }
 
-// collated returns the bytes that SQLite compares for a text.
-func (o Order) collated(text, collation string) (b []byte) {
-	switch wide := o.utf16Order(); {
+// collationKey returns the bytes that SQLite compares for a text.
+func (o Order) collationKey(text, collation string) (b []byte) {
+	switch byteOrder := o.utf16Order(); {
 	case strings.EqualFold(collation, "RTRIM"):
 		return []byte(strings.TrimRight(text, " "))
 	case strings.EqualFold(collation, "NOCASE"):
@@ -123,8 +123,8 @@ func (o Order) collated(text, collation string) (b []byte) {
 			}
 		}
 		return b
-	case wide != nil:
-		b, _ = binary.Append(nil, wide, utf16.Encode([]rune(text))) // numbers cannot fail
+	case byteOrder != nil:
+		b, _ = binary.Append(nil, byteOrder, utf16.Encode([]rune(text))) // numbers cannot fail
 		return b
 	}
 	return []byte(text)
@@ -136,19 +136,19 @@ func (o Order) utf16Order() binary.ByteOrder {
 	case "UTF-16le":
 		return binary.LittleEndian
 	case "UTF-16be":
-		return be
+		return bigEndian
 	}
 	return nil
 }
 
-// Bound returns the bound at the row that has a key.
-func (o Order) Bound(key []driver.Value) Bound {
-	b := Bound{At: Position(o.Append(make([]byte, 0, 16), key)), Key: make([]any, len(key))}
+// BoundAt returns the bound at the row that has a key.
+func (o Order) BoundAt(key []driver.Value) Bound {
+	bound := Bound{Position: Position(o.AppendPosition(make([]byte, 0, 16), key)), Key: make([]any, len(key))}
 	for i, v := range key {
 		if blob, ok := v.([]byte); ok {
 			v = append([]byte{}, blob...) // the driver would bind a nil slice as NULL
 		}
-		b.Key[i] = v
+		bound.Key[i] = v
 	}
-	return b
+	return bound
 }

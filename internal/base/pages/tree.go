@@ -10,77 +10,77 @@ import (
 // Tree is what is known of one table's pages. It serves one definition of the table, because a
 // migration can change the rows without changing a page.
 type Tree struct {
-	order    Order
-	root     *node
-	pageSize int
-	queue    []watched // pages that the sweep has yet to check, by number
+	order      Order
+	root       *node
+	pageSize   int
+	sweepQueue []pageHash // pages that the sweep has yet to check, by number
 }
 
-// watched is a page with the hash of its bytes.
-type watched struct {
+// pageHash is a page with the hash of its bytes.
+type pageHash struct {
 	page uint32
-	sum  uint64 // 0 if it is not known
+	hash uint64 // 0 if it is not known
 }
 
 // node is a page of the b-tree. The spans of its children make up its own span.
 type node struct {
-	watched
-	wanted    bool     // it must be read again, or a page below it must
-	unwatched bool     // its overflow pages were not hashed, so every change makes it a suspect
-	through   Position // the end of its span
-	bounds    uint64   // a hash of both ends
-	excess    int64    // see maxExcess; it includes the children
-	children  []*node
-	overflow  []watched
+	pageHash
+	dirty             bool     // it must be read again, or a page below it must
+	overflowNotHashed bool     // its overflow pages were not hashed, so every change makes it a suspect
+	through           Position // the end of its span
+	spanHash          uint64   // a hash of both ends
+	excessBytes       int64    // see maxExcess; it includes the children
+	children          []*node
+	overflow          []pageHash
 }
 
-var seed = maphash.MakeSeed()
+var hashSeed = maphash.MakeSeed()
 
-func sumOf(data []byte) uint64 { return maphash.Bytes(seed, data) | 1 }
+func hashOf(data []byte) uint64 { return maphash.Bytes(hashSeed, data) | 1 }
 
-// New returns a Tree that suspects the whole table.
-func New(root uint32, order Order) *Tree {
-	return &Tree{order: order, root: &node{watched: watched{page: root}, wanted: true, through: End}}
+// NewTree returns a Tree that suspects the whole table.
+func NewTree(root uint32, order Order) *Tree {
+	return &Tree{order: order, root: &node{pageHash: pageHash{page: root}, dirty: true, through: End}}
 }
 
-// Suspect marks the pages that the changes list. After a gap it also begins a sweep.
-func (t *Tree) Suspect(c Changes) {
-	if len(c.pages) > 0 || c.Gap {
-		t.root.suspect(c.pages)
+// MarkDirty marks the pages that the changes list. After a gap it also begins a sweep.
+func (t *Tree) MarkDirty(changes Changes) {
+	if len(changes.pages) > 0 || changes.Incomplete {
+		t.root.markDirty(changes.pages)
 	}
-	if c.Gap {
-		t.queue = t.root.appendPages(nil)
-		slices.SortFunc(t.queue, func(a, b watched) int { return cmp.Compare(a.page, b.page) })
+	if changes.Incomplete {
+		t.sweepQueue = t.root.appendHashes(nil)
+		slices.SortFunc(t.sweepQueue, func(a, b pageHash) int { return cmp.Compare(a.page, b.page) })
 	}
 }
 
-func (n *node) suspect(pages map[uint32]bool) bool {
-	n.wanted = n.wanted || n.unwatched || pages[n.page] || slices.ContainsFunc(n.overflow, func(w watched) bool { return pages[w.page] })
+func (n *node) markDirty(pages map[uint32]bool) bool {
+	n.dirty = n.dirty || n.overflowNotHashed || pages[n.page] || slices.ContainsFunc(n.overflow, func(w pageHash) bool { return pages[w.page] })
 	for _, child := range n.children {
-		n.wanted = child.suspect(pages) || n.wanted
+		n.dirty = child.markDirty(pages) || n.dirty
 	}
-	return n.wanted
+	return n.dirty
 }
 
-func (n *node) appendPages(list []watched) []watched {
-	if n.sum != 0 {
-		list = append(append(list, n.watched), n.overflow...)
+func (n *node) appendHashes(list []pageHash) []pageHash {
+	if n.hash != 0 {
+		list = append(append(list, n.pageHash), n.overflow...)
 	}
 	for _, child := range n.children {
-		list = child.appendPages(list)
+		list = child.appendHashes(list)
 	}
 	return list
 }
 
-// Forget makes Next report each span that has a position from first to last, even if its page is
+// Invalidate makes Next report each span that has a position from first to last, even if its page is
 // unchanged. The caller's copy of those rows is no longer what the page held.
-func (t *Tree) Forget(first, last Position) { t.root.forget(first, last) }
+func (t *Tree) Invalidate(first, last Position) { t.root.invalidate(first, last) }
 
-func (n *node) forget(first, last Position) {
-	n.wanted, n.sum = true, 0
+func (n *node) invalidate(first, last Position) {
+	n.dirty, n.hash = true, 0
 	for _, child := range n.children {
 		if child.through >= first {
-			child.forget(first, last)
+			child.invalidate(first, last)
 		}
 		if child.through >= last {
 			return
@@ -88,38 +88,38 @@ func (n *node) forget(first, last Position) {
 	}
 }
 
-// Sweeping reports whether Sweep has work left.
-func (t *Tree) Sweeping() bool { return len(t.queue) > 0 }
+// IsSweeping reports whether Sweep has work left.
+func (t *Tree) IsSweeping() bool { return len(t.sweepQueue) > 0 }
 
-// Pending reports whether Sweep or Next has work left.
-func (t *Tree) Pending() bool { return t.Sweeping() || t.root.wanted }
+// HasWork reports whether Sweep or Next has work left.
+func (t *Tree) HasWork() bool { return t.IsSweeping() || t.root.dirty }
 
 // A sweep reads neighbouring pages with one call, up to runBytes, and returns after sweepBytes.
 const (
-	runBytes   = 128 << 10
-	sweepBytes = 16 << 20
+	maxReadBytes  = 128 << 10
+	maxSweepBytes = 16 << 20
 )
 
 // Sweep compares the next known pages with the file itself. It takes no lock: a page that is torn,
 // uncommitted, unreadable or newer in the write-ahead log is merely suspected.
 func (t *Tree) Sweep(file io.ReaderAt) {
-	buffer, differing := make([]byte, min(runBytes, len(t.queue)*t.pageSize)), map[uint32]bool{}
-	for left := sweepBytes; left > 0 && t.Sweeping(); {
+	buffer, differing := make([]byte, min(maxReadBytes, len(t.sweepQueue)*t.pageSize)), map[uint32]bool{}
+	for left := maxSweepBytes; left > 0 && t.IsSweeping(); {
 		n := 1
-		for n < len(t.queue) && (n+1)*t.pageSize <= len(buffer) && t.queue[n].page == t.queue[n-1].page+1 {
+		for n < len(t.sweepQueue) && (n+1)*t.pageSize <= len(buffer) && t.sweepQueue[n].page == t.sweepQueue[n-1].page+1 {
 			n++
 		}
-		_, err := file.ReadAt(buffer[:n*t.pageSize], int64(t.queue[0].page-1)*int64(t.pageSize))
-		for i, w := range t.queue[:n] {
-			if err != nil || sumOf(buffer[i*t.pageSize:][:t.pageSize]) != w.sum {
+		_, err := file.ReadAt(buffer[:n*t.pageSize], int64(t.sweepQueue[0].page-1)*int64(t.pageSize))
+		for i, w := range t.sweepQueue[:n] {
+			if err != nil || hashOf(buffer[i*t.pageSize:][:t.pageSize]) != w.hash {
 				differing[w.page] = true
 			}
 		}
-		t.queue = t.queue[n:]
+		t.sweepQueue = t.sweepQueue[n:]
 		left -= n * t.pageSize
 	}
-	if !t.Sweeping() {
-		t.queue = nil // frees its array
+	if !t.IsSweeping() {
+		t.sweepQueue = nil // frees its array
 	}
-	t.Suspect(Changes{pages: differing})
+	t.MarkDirty(Changes{pages: differing})
 }

@@ -38,40 +38,40 @@ type Capture struct {
 	logger *slog.Logger
 	tables []*table
 
-	wal        pages.Log
-	index      []byte    // of -shm, when wal last read
-	followedAt time.Time // when the tables last learned of the file's changes; zero if that has failed
-	unreadable error     // why it has failed
-	earnedAt   time.Time
-	advised    bool // the warning about the journal was logged
+	wal         pages.WALReader
+	walIndex    []byte    // of -shm, when wal last read
+	polledAt    time.Time // when the tables last learned of the file's changes; zero if that has failed
+	pollErr     error     // why it has failed
+	refilledAt  time.Time
+	warnedNoWAL bool // the warning about the journal was logged
 }
 
 // New returns the capture of some tables of a file. Register must have been called with them.
-func New(ctx context.Context, log Log, file *appfile.Reader, specs []Spec, o Options) (*Capture, error) {
+func New(ctx context.Context, log Log, file *appfile.Reader, specs []Spec, opts Options) (*Capture, error) {
 	records, err := capturestate.ReadRecords(ctx, private.Reader(log.Store()))
 	if err != nil {
 		return nil, err
 	}
-	c := &Capture{log: log, file: file, logger: cmp.Or(o.Logger, slog.New(slog.DiscardHandler)), tables: make([]*table, len(specs)), earnedAt: time.Now()}
-	if o.Redact == nil {
-		o.Redact = func(text string) string { return text }
+	c := &Capture{log: log, file: file, logger: cmp.Or(opts.Logger, slog.New(slog.DiscardHandler)), tables: make([]*table, len(specs)), refilledAt: time.Now()}
+	if opts.Redact == nil {
+		opts.Redact = func(text string) string { return text }
 	}
 	for i, spec := range specs {
-		r := capturestate.RecordOf(records, spec.Table)
-		t := newTable(file, spec, log.Store(), r)
+		record := capturestate.RecordOf(records, spec.Table)
+		t := newTable(file, spec, log.Store(), record)
 		t.copy.log = log
 		t.peers = c.tables
 		t.logger = c.logger.With("table", spec.Table)
-		t.restored = o.Restored
-		t.expected = o.Expected && r.FirstScan != done
-		t.redact = o.Redact
-		if err := t.copy.count(ctx); err != nil {
+		t.logRestored = opts.Restored
+		t.isExpected = opts.Expected && record.FirstScan != firstScanDone
+		t.redact = opts.Redact
+		if err := t.copy.loadCounts(ctx); err != nil {
 			return nil, err
 		}
-		t.beforePages = c.keepUp
-		t.schema = schemaWatch{known: r.Schema.Valid, version: r.Schema.Int64}
-		t.saved = Status{Table: spec.Table, As: spec.Name(), State: capturestate.Starting, Since: time.Now()}
-		t.status.Store(new(t.saved))
+		t.beforePageRead = c.catchUpWAL
+		t.migration = migrationDetector{hasVersion: record.SchemaVersion.Valid, version: record.SchemaVersion.Int64}
+		t.savedStatus = Status{Table: spec.Table, As: spec.Name(), State: capturestate.Starting, Since: time.Now()}
+		t.status.Store(new(t.savedStatus))
 		c.tables[i] = t
 	}
 	return c, nil
@@ -88,21 +88,21 @@ func (c *Capture) Status() (list []Status) {
 // Close releases the file. Run does that itself when it ends.
 func (c *Capture) Close() error { return c.file.Close() }
 
-// beginLimit is how long Begin scans.
-const beginLimit = 30 * time.Second
+// scanWaitLimit is how long Begin scans.
+const scanWaitLimit = 30 * time.Second
 
 // Begin makes the first scan of each new table, so that every later change becomes an event. It
 // leaves a scan that takes too long to Run, and trouble to Status.
 func (c *Capture) Begin(ctx context.Context) {
-	end := time.Now().Add(beginLimit)
-	c.round(ctx, func(t *table) bool { return t.basis.record.FirstScan != done && time.Now().Before(end) })
-	c.save(ctx)
+	end := time.Now().Add(scanWaitLimit)
+	c.scanOnce(ctx, func(t *table) bool { return t.inputs.record.FirstScan != firstScanDone && time.Now().Before(end) })
+	c.saveAndSchedule(ctx)
 }
 
 const (
-	// gather is the time from a write to the scan, and the least time between two scans. A write is
+	// debounceDelay is the time from a write to the scan, and the least time between two scans. A write is
 	// reported before its commit is visible, and commits that are scanned together cost less.
-	gather = 20 * time.Millisecond
+	debounceDelay = 20 * time.Millisecond
 	// requestDelay limits how often commits to the log make Run check for an operator's request.
 	requestDelay = 250 * time.Millisecond
 )
@@ -114,24 +114,24 @@ func (c *Capture) Run(ctx context.Context) error {
 	affordable := func(t *table) bool { return t.scan != nil || t.credit >= 0 }
 	for ctx.Err() == nil {
 		now := time.Now()
-		shareTimeBudget(c.tables, now.Sub(c.earnedAt))
-		c.earnedAt = now
+		refillCredit(c.tables, now.Sub(c.refilledAt))
+		c.refilledAt = now
 		richest := slices.MaxFunc(c.tables, func(a, b *table) int { return cmp.Compare(a.credit, b.credit) })
-		if richest.credit >= 0 && (now.Sub(c.followedAt) >= gather || c.recounts()) {
-			c.follow(ctx)
+		if richest.credit >= 0 && (now.Sub(c.polledAt) >= debounceDelay || c.isRescanPending()) {
+			c.pollChanges(ctx)
 		}
-		if c.turn(ctx, affordable) {
+		if c.runRoundRobin(ctx, affordable) {
 			continue
 		}
-		next := c.save(ctx)
-		if rest := richest.debtTime(); rest > 0 {
-			retry.Pause(ctx, max(rest, gather))
-		} else if c.unreadable == nil && c.file.Changed() {
-			retry.Pause(ctx, gather-time.Since(c.followedAt))
+		next := c.saveAndSchedule(ctx)
+		if rest := richest.timeUntilCredit(); rest > 0 {
+			retry.Pause(ctx, max(rest, debounceDelay))
+		} else if c.pollErr == nil && c.file.Changed() {
+			retry.Pause(ctx, debounceDelay-time.Since(c.polledAt))
 		} else {
-			c.wait(ctx, commits, next)
-			if !errors.Is(c.unreadable, intake.ErrAbsent) { // a new file is read at once; see arrival
-				retry.Pause(ctx, gather)
+			c.waitForWork(ctx, commits, next)
+			if !errors.Is(c.pollErr, intake.ErrAbsent) { // a new file is read at once; see arrival
+				retry.Pause(ctx, debounceDelay)
 			}
 		}
 	}
@@ -147,180 +147,180 @@ func (c *Capture) Drain(ctx context.Context) (complete bool, err error) {
 		s := t.status.Load()
 		return s.State == capturestate.Starting || (s.State == capturestate.Waiting && !s.Absent)
 	}
-	c.followedAt = time.Time{}
-	c.round(ctx, func(t *table) bool { return t.scan != nil }) // Run has left these, and they may miss the last commits
-	c.round(ctx, everyTable)
-	for end := time.Now().Add(beginLimit); ctx.Err() == nil && time.Now().Before(end); retry.Pause(ctx, requestDelay) {
-		c.round(ctx, pending)
+	c.polledAt = time.Time{}
+	c.scanOnce(ctx, func(t *table) bool { return t.scan != nil }) // Run has left these, and they may miss the last commits
+	c.scanOnce(ctx, everyTable)
+	for end := time.Now().Add(scanWaitLimit); ctx.Err() == nil && time.Now().Before(end); retry.Pause(ctx, requestDelay) {
+		c.scanOnce(ctx, pending)
 		if !slices.ContainsFunc(c.tables, pending) {
 			break
 		}
 	}
-	c.save(ctx)
+	c.saveAndSchedule(ctx)
 	complete = !slices.ContainsFunc(c.Status(), func(s Status) bool { return s.State != capturestate.Watching })
 	return complete, c.Close()
 }
 
-// round scans each of the chosen tables once if it needs it, whatever that costs.
-func (c *Capture) round(ctx context.Context, chosen func(*table) bool) {
-	c.follow(ctx)
-	for more := c.turn(ctx, chosen); more && ctx.Err() == nil; {
-		if c.recounts() {
-			c.follow(ctx)
+// scanOnce scans each of the chosen tables once if it needs it, whatever that costs.
+func (c *Capture) scanOnce(ctx context.Context, include func(*table) bool) {
+	c.pollChanges(ctx)
+	for more := c.runRoundRobin(ctx, include); more && ctx.Err() == nil; {
+		if c.isRescanPending() {
+			c.pollChanges(ctx)
 		}
-		more = c.turn(ctx, func(t *table) bool { return (t.scan != nil || t.recounting) && chosen(t) })
+		more = c.runRoundRobin(ctx, func(t *table) bool { return (t.scan != nil || t.needsRescan) && include(t) })
 	}
 }
 
-// recounts reports whether a table is about to repeat a scan, which needs the latest changes.
-func (c *Capture) recounts() bool {
-	return slices.ContainsFunc(c.tables, func(t *table) bool { return t.recounting && t.scan == nil })
+// isRescanPending reports whether a table is about to repeat a scan, which needs the latest changes.
+func (c *Capture) isRescanPending() bool {
+	return slices.ContainsFunc(c.tables, func(t *table) bool { return t.needsRescan && t.scan == nil })
 }
 
-// follow tells the tables which pages have changed, if the file has.
-func (c *Capture) follow(ctx context.Context) {
-	m := startMeter()
-	if !c.followedAt.IsZero() && !c.file.Changed() {
+// pollChanges tells the tables which pages have changed, if the file has.
+func (c *Capture) pollChanges(ctx context.Context) {
+	meter := startCPUMeter()
+	if !c.polledAt.IsZero() && !c.file.Changed() {
 		return
 	}
-	var seen fileState
-	c.unreadable = intake.WhileBusy(ctx, func() error {
-		return c.file.Follow(ctx, func(ctx context.Context, at appfile.Snapshot) error {
-			c.adviseOnJournal(at)
-			files, err := at.Files()
+	var state fileState
+	c.pollErr = intake.WhileBusy(ctx, func() error {
+		return c.file.Follow(ctx, func(ctx context.Context, snap appfile.Snapshot) error {
+			c.warnIfNoWAL(snap)
+			files, err := snap.Files()
 			if err != nil {
 				return err
 			}
-			seen = fileState{at.Schema, files.Info, platform.FileID(c.file.Name())}
+			state = fileState{snap.Schema, files.Info, platform.FileID(c.file.Name())}
 			for _, t := range c.tables {
-				if t.known.Columns == nil {
-					t.arrival.watch(ctx, at, t.Table, seen, t.expected)
+				if t.copyLayout.Columns == nil {
+					t.creation.observe(ctx, snap, t.Table, state, t.isExpected)
 				}
 			}
-			return c.readLog(ctx, at, files)
+			return c.readWAL(ctx, snap, files)
 		})
 	})
-	c.followedAt = time.Time{}
-	if c.unreadable == nil {
-		c.followedAt = time.Now()
+	c.polledAt = time.Time{}
+	if c.pollErr == nil {
+		c.polledAt = time.Now()
 	}
-	cost := m.cost(0) / time.Duration(len(c.tables))
+	costPerTable := meter.cost(0) / time.Duration(len(c.tables))
 	for _, t := range c.tables {
-		t.due = true
-		t.seen = seen
-		t.credit -= cost
+		t.scanDue = true
+		t.fileState = state
+		t.credit -= costPerTable
 	}
 }
 
-// readLog passes the changes in the write-ahead log to the next scan of each table.
-func (c *Capture) readLog(ctx context.Context, at appfile.Snapshot, files appfile.Files) error {
+// readWAL passes the changes in the write-ahead log to the next scan of each table.
+func (c *Capture) readWAL(ctx context.Context, snap appfile.Snapshot, files appfile.Files) error {
 	changes, err := c.wal.Read(files.Path, files.Info, files.Index)
-	c.index = files.Index
+	c.walIndex = files.Index
 	if err != nil {
 		return err
 	}
 	for _, t := range c.tables {
-		t.due = true
+		t.scanDue = true
 		t.changes.Add(changes)
 	}
-	if !changes.Gap {
+	if !changes.Incomplete {
 		return nil
 	}
 	// This may be another file with the same schema version. One query serves all tables.
-	defined, unread := definitions(ctx, at, `true`)
+	defined, unread := readDefinitions(ctx, snap, `true`)
 	for _, t := range c.tables {
 		if unread != nil || defined[capturestate.FoldName(t.Table)] != t.definition { // its own read reports an error
-			t.redefined = true
+			t.mayBeRedefined = true
 		}
 	}
 	return nil
 }
 
-// keepUp reads the write-ahead log up to a transaction of a scan. If that transaction saw commits
+// catchUpWAL reads the write-ahead log up to a transaction of a scan. If that transaction saw commits
 // beyond the last known frame, a restore could undo them without a trace.
-func (c *Capture) keepUp(ctx context.Context, at appfile.Snapshot) error {
-	files, err := at.Files()
+func (c *Capture) catchUpWAL(ctx context.Context, snap appfile.Snapshot) error {
+	files, err := snap.Files()
 	if err != nil {
 		return err
 	}
-	if bytes.Equal(files.Index, c.index) {
+	if bytes.Equal(files.Index, c.walIndex) {
 		return nil
 	}
-	return c.readLog(ctx, at, files)
+	return c.readWAL(ctx, snap, files)
 }
 
-// turn gives a turn to each of the chosen tables that has work. It reports whether any has more.
-func (c *Capture) turn(ctx context.Context, chosen func(*table) bool) (more bool) {
-	m := startMeter()
+// runRoundRobin gives a turn to each of the chosen tables that has work. It reports whether any has more.
+func (c *Capture) runRoundRobin(ctx context.Context, include func(*table) bool) (more bool) {
+	m := startCPUMeter()
 	requests, unreadable := capturestate.ReadRequests(ctx, private.Reader(c.log.Store()))
 	for _, t := range c.tables {
-		r, requested := requests[t.copy.source]
+		r, requested := requests[t.copy.tableID]
 		state := t.status.Load().State
 		accepted := r.Accepted > 0 && state == capturestate.NeedsAccept
 		resending := r.Resending && state == capturestate.Watching
 		retrying := !t.retryAt.IsZero() && !time.Now().Before(t.retryAt)
-		hasWork := t.scan != nil || t.due || t.recounting || accepted || resending || retrying
-		if !chosen(t) || !hasWork {
+		hasWork := t.scan != nil || t.scanDue || t.needsRescan || accepted || resending || retrying
+		if !include(t) || !hasWork {
 			continue
 		}
 		var unfinished bool
 		var err error
-		t.importing = 0
+		t.storeTime = 0
 		if t.scan == nil {
-			err = cmp.Or(unreadable, c.unreadable)
+			err = cmp.Or(unreadable, c.pollErr)
 		}
-		learning := t.learning
+		learning := t.inFullScan
 		if err != nil {
-			t.due = false
+			t.scanDue = false
 		} else {
-			unfinished, err = t.work(ctx, requested)
+			unfinished, err = t.runTimeSlice(ctx, requested)
 		}
 		// Reading a whole table happens once for each start, definition and VACUUM, and must not delay its later changes.
 		_, needsAccept := errors.AsType[needsAcceptError](err)
 		failed := err != nil && !needsAccept
-		routine := !learning && !t.learning
+		routine := !learning && !t.inFullScan
 		if routine || failed {
-			t.credit -= m.cost(t.importing)
+			t.credit -= m.cost(t.storeTime)
 		}
-		if t.importing > 0 {
-			t.saving.pause = 0
+		if t.storeTime > 0 {
+			t.saveSchedule.interval = 0
 		}
 		if !unfinished {
-			t.recounting = errors.Is(err, errRecount)
+			t.needsRescan = errors.Is(err, errRescan)
 		}
 		switch {
 		case ctx.Err() != nil:
-			t.due, t.failed = true, true
+			t.scanDue, t.lastScanFailed = true, true
 			return false
-		case unfinished, t.recounting:
+		case unfinished, t.needsRescan:
 			more = true
 			t.reportScanning()
 		default:
-			t.retryAfter(err)
-			t.report(err)
+			t.scheduleRetry(err)
+			t.reportResult(err)
 		}
 		if t.hasNewState() {
-			c.saveStates(ctx)
+			c.saveStatusesIfDue(ctx)
 		}
-		m = startMeter()
+		m = startCPUMeter()
 	}
 	return more
 }
 
-// adviseOnJournal warns once of a file whose readers can block the application.
-func (c *Capture) adviseOnJournal(at appfile.Snapshot) {
-	if !at.WAL && !c.advised && at.Schema > 0 {
-		c.advised = true
+// warnIfNoWAL warns once of a file whose readers can block the application.
+func (c *Capture) warnIfNoWAL(snap appfile.Snapshot) {
+	if !snap.WAL && !c.warnedNoWAL && snap.Schema > 0 {
+		c.warnedNoWAL = true
 		c.logger.Warn("the application's file has no write-ahead log, so a write without a busy timeout can fail during a scan", "advice", "`outlog check` shows how to switch to WAL")
 	}
 }
 
-// save stores each table's status. It returns when work is next due without a commit, or zero.
-func (c *Capture) save(ctx context.Context) (next time.Time) {
-	next = c.saveStates(ctx)
+// saveAndSchedule stores each table's status. It returns when work is next due without a commit, or zero.
+func (c *Capture) saveAndSchedule(ctx context.Context) (next time.Time) {
+	next = c.saveStatusesIfDue(ctx)
 	for _, t := range c.tables {
 		scanAt := t.retryAt
-		if paid := time.Now().Add(t.debtTime()); t.due || (t.credit < 0 && scanAt.Before(paid)) {
+		if paid := time.Now().Add(t.timeUntilCredit()); t.scanDue || (t.credit < 0 && scanAt.Before(paid)) {
 			scanAt = paid
 		}
 		if !scanAt.IsZero() && (next.IsZero() || scanAt.Before(next)) {
@@ -330,17 +330,17 @@ func (c *Capture) save(ctx context.Context) (next time.Time) {
 	return next
 }
 
-// wait returns when the file has changed, when the log may have a request, or at a time unless
+// waitForWork returns when the file has changed, when the log may have a request, or at a time unless
 // that is zero.
-func (c *Capture) wait(ctx context.Context, commits <-chan struct{}, until time.Time) {
-	var listening sync.WaitGroup
-	defer listening.Wait() // or it could take a signal that is meant for the next call
+func (c *Capture) waitForWork(ctx context.Context, commits <-chan struct{}, deadline time.Time) {
+	var listener sync.WaitGroup
+	defer listener.Wait() // or it could take a signal that is meant for the next call
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
-	if !until.IsZero() {
-		defer time.AfterFunc(time.Until(until), cancel).Stop()
+	if !deadline.IsZero() {
+		defer time.AfterFunc(time.Until(deadline), cancel).Stop()
 	}
-	listening.Go(func() {
+	listener.Go(func() {
 		select {
 		case <-commits:
 			retry.Pause(ctx, requestDelay)

@@ -19,7 +19,7 @@ import (
 
 func TestRunFollowsCommitsAndRequests(t *testing.T) {
 	r := newRig(t, people(200))
-	r.limits.settle = 50 * time.Millisecond
+	r.limits.settleTime = 50 * time.Millisecond
 	r.start()
 	defer r.run()()
 	arrived := 0
@@ -65,14 +65,14 @@ func TestNoScanWithoutACommit(t *testing.T) {
 	require.Equal(t, before, after)
 }
 
-// TestRestAfterAScan makes the read of each scan expensive, on a file that is always busy.
-func TestRestAfterAScan(t *testing.T) {
+// TestCPUBudgetDelaysTheNextScan makes the read of each scan expensive, on a file that is always busy.
+func TestCPUBudgetDelaysTheNextScan(t *testing.T) {
 	const cost = 40 * time.Millisecond
 	r := newRig(t, people(1))
 	r.spec = Spec{Table: "t", Columns: []string{"id"}} // storing a change would not count
 	r.start()
 	began := time.Now()
-	r.table().credit, r.capture.earnedAt = 0, began
+	r.table().credit, r.capture.refilledAt = 0, began
 	reads := make(chan time.Time, 100)
 	r.afterRead = func() {
 		reads <- time.Now()
@@ -87,15 +87,15 @@ func TestRestAfterAScan(t *testing.T) {
 	for range 2 {
 		testkit.Receive(t, reads)
 	}
-	require.Greater(t, testkit.Receive(t, reads).Sub(began), share*2*cost)
+	require.Greater(t, testkit.Receive(t, reads).Sub(began), cpuShareDivisor*2*cost)
 }
 
 func TestTablesShareTheBudget(t *testing.T) {
 	large, larger, small := &table{credit: -time.Second}, &table{credit: -2 * time.Second}, &table{credit: maxCredit - 10*time.Millisecond}
-	shareTimeBudget([]*table{large, small, larger}, share*210*time.Millisecond)
+	refillCredit([]*table{large, small, larger}, cpuShareDivisor*210*time.Millisecond)
 	require.Equal(t, []time.Duration{maxCredit, -900 * time.Millisecond, -1900 * time.Millisecond}, []time.Duration{small.credit, large.credit, larger.credit})
-	require.Equal(t, 9*time.Second, large.debtTime())
-	require.Zero(t, small.debtTime())
+	require.Equal(t, 9*time.Second, large.timeUntilCredit())
+	require.Zero(t, small.timeUntilCredit())
 }
 
 // TestLargeTableDoesNotDelayASmallOne, neither during its scan nor with its debt.
@@ -134,7 +134,7 @@ func TestResendContinuesAfterAFailure(t *testing.T) {
 	r.open()
 	seen := map[string]bool{}
 	for _, e := range r.scan() {
-		require.True(t, e.kind == snapshot && e.Before == nil && !seen[e.id] && string(e.Key["id"]) == e.id, "%+v", e)
+		require.True(t, e.kind == kindSnapshot && e.Before == nil && !seen[e.id] && string(e.Key["id"]) == e.id, "%+v", e)
 		seen[e.id] = true
 	}
 	require.Len(t, seen, 600)
@@ -167,7 +167,7 @@ func TestFileIsSyncedBeforeItsEvents(t *testing.T) {
 	r.spec.Existing = Send
 	r.open()
 	r.refuse = func() error {
-		if table := r.table(); table.copy.synced != table.reads {
+		if table := r.table(); table.copy.syncedReadCount != table.readCount {
 			return errors.New("a read was not synced")
 		}
 		return nil

@@ -24,20 +24,20 @@ type Log interface {
 
 // tableCopy is the copy of one table in the log's database. Only the goroutine that scans writes it.
 type tableCopy struct {
-	log     Log
-	db      *store.DB
-	source  int64
-	layouts []capturestate.Layout
-	synced  int64 // the number of reads when the application's file was last synced
+	log             Log
+	db              *store.DB
+	tableID         int64
+	layouts         []capturestate.Layout
+	syncedReadCount int64 // the number of reads when the application's file was last synced
 
 	recordChanged bool // by set, since it was last read
 	index         indexState
 
-	rows, missing int64 // how many it has, and how many of those are nowhere
+	rowCount, missingCount int64 // how many it has, and how many of those are nowhere
 	// How many rows it had after the last scan that was not held, and the file that this scan read.
-	before int64
-	fileID string
-	size   int64 // of that file; 0 before the first such scan of this start
+	baselineRows     int64
+	baselineFileID   string
+	baselineFileSize int64 // of that file; 0 before the first such scan of this start
 }
 
 // copiedRow is a row of capture_rows.
@@ -48,33 +48,33 @@ type copiedRow struct {
 	data     []byte
 }
 
-// nowhere is the position of a missing row: one that has left its place, and is not yet deleted.
-const nowhere = pages.Start
+// missingPosition is the position of a missing row: one that has left its place, and is not yet deleted.
+const missingPosition = pages.Start
 
 func (r *copiedRow) equal(other *copiedRow) bool {
 	return r.position == other.position && r.layout == other.layout && bytes.Equal(r.data, other.data)
 }
 
-// count reads the numbers that the copy keeps in memory.
-func (c *tableCopy) count(ctx context.Context) error {
+// loadCounts reads the numbers that the copy keeps in memory.
+func (c *tableCopy) loadCounts(ctx context.Context) error {
 	return private.Reader(c.db).QueryRowContext(ctx, `SELECT row_count, missing, iif(missing, rows_before, row_count), app_file
-		FROM capture_tables, (SELECT count(*) AS missing FROM capture_rows WHERE source = ?1 AND position = x'') WHERE id = ?1`, c.source).Scan(&c.rows, &c.missing, &c.before, &c.fileID)
+		FROM capture_tables, (SELECT count(*) AS missing FROM capture_rows WHERE source = ?1 AND position = x'') WHERE id = ?1`, c.tableID).Scan(&c.rowCount, &c.missingCount, &c.baselineRows, &c.baselineFileID)
 }
 
-// stateOf unpacks a row of the copy.
-func (c *tableCopy) stateOf(r *copiedRow) (state, error) {
+// decodeRow unpacks a row of the copy.
+func (c *tableCopy) decodeRow(r *copiedRow) (rowImage, error) {
 	values := unpack(r.data)
 	if r.layout < 0 || r.layout >= int64(len(c.layouts)) || len(values) != len(c.layouts[r.layout].Columns) {
-		return state{}, errors.New("its copy is damaged; restore a backup, or take the table out of capture, delete its copy with `outlog capture remove TABLE`, and list it again")
+		return rowImage{}, errors.New("its copy is damaged; restore a backup, or take the table out of capture, delete its copy with `outlog capture remove TABLE`, and list it again")
 	}
-	return state{c.layouts[r.layout], values}, nil
+	return rowImage{c.layouts[r.layout], values}, nil
 }
 
-// set changes the table's record. The arguments begin at ?2.
-func (c *tableCopy) set(ctx context.Context, assignments string, args ...any) error {
+// updateRecord changes the table's record. The arguments begin at ?2.
+func (c *tableCopy) updateRecord(ctx context.Context, assignments string, args ...any) error {
 	c.recordChanged = true
 	return c.update(ctx, func(tx *store.Tx) error {
-		_, err := tx.ExecContext(ctx, `UPDATE capture_tables SET `+assignments+` WHERE id = ?1`, append([]any{c.source}, args...)...)
+		_, err := tx.ExecContext(ctx, `UPDATE capture_tables SET `+assignments+` WHERE id = ?1`, append([]any{c.tableID}, args...)...)
 		return err
 	})
 }
@@ -82,14 +82,14 @@ func (c *tableCopy) set(ctx context.Context, assignments string, args ...any) er
 const (
 	// selectSpan has the data only of rows with the layout ?4.
 	selectSpan = `SELECT id, position, iif(layout = ?4, data, NULL) FROM capture_rows WHERE source = ?1 AND position > ?2 AND position <= ?3 ORDER BY position`
-	// rowOfEntry says that r is the row of the entry i in capture_ids.
-	rowOfEntry = `r.source = i.source AND r.position = i.position AND r.id = i.id`
-	joinRows   = ` CROSS JOIN capture_rows r ON ` + rowOfEntry
-	// selectAfter has the rows after an id.
-	selectAfter = `SELECT i.id, i.position, layout, data FROM capture_ids i` + joinRows + ` WHERE i.source = ? AND i.id > ? ORDER BY i.id`
+	// rowMatchesEntry says that r is the row of the entry i in capture_ids.
+	rowMatchesEntry = `r.source = i.source AND r.position = i.position AND r.id = i.id`
+	joinRows        = ` CROSS JOIN capture_rows r ON ` + rowMatchesEntry
+	// selectAfterID has the rows after an id.
+	selectAfterID = `SELECT i.id, i.position, layout, data FROM capture_ids i` + joinRows + ` WHERE i.source = ? AND i.id > ? ORDER BY i.id`
 )
 
-func copiedRowOf(v []driver.Value) *copiedRow {
+func scanCopiedRow(v []driver.Value) *copiedRow {
 	position, _ := v[1].([]byte)
 	data, _ := v[3].([]byte)
 	return &copiedRow{v[0].(string), pages.Position(position), v[2].(int64), data}
@@ -97,35 +97,35 @@ func copiedRowOf(v []driver.Value) *copiedRow {
 
 // A list of copied rows has at most so many, and ends after so many bytes.
 const (
-	listRows  = 256
-	listBytes = 1 << 20
+	maxListRows  = 256
+	maxListBytes = 1 << 20
 )
 
-// list returns the first rows after an id that a query selects.
-func (c *tableCopy) list(ctx context.Context, query, after string) (found []*copiedRow, err error) {
+// listRows returns the first rows after an id that a query selects.
+func (c *tableCopy) listRows(ctx context.Context, query, after string) (found []*copiedRow, err error) {
 	size := 0
-	err = private.Reader(c.db).Scan(ctx, query, []any{c.source, after}, func(v []driver.Value) bool {
-		r := copiedRowOf(v)
+	err = private.Reader(c.db).Scan(ctx, query, []any{c.tableID, after}, func(v []driver.Value) bool {
+		r := scanCopiedRow(v)
 		found = append(found, r)
 		size += len(r.data)
-		return size < listBytes && len(found) < listRows
+		return size < maxListBytes && len(found) < maxListRows
 	})
 	return found, err
 }
 
 const selectMissing = `SELECT id, position, layout, data FROM capture_rows WHERE source = ? AND position = x'' AND id > ? ORDER BY id`
 
-// missingAfter returns the next missing rows.
-func (c *tableCopy) missingAfter(ctx context.Context, id string) ([]*copiedRow, error) {
-	return c.list(ctx, selectMissing, id)
+// listMissing returns the next missing rows.
+func (c *tableCopy) listMissing(ctx context.Context, id string) ([]*copiedRow, error) {
+	return c.listRows(ctx, selectMissing, id)
 }
 
-// someKeys returns the keys of the first rows that have the newest layout.
-func (c *tableCopy) someKeys(ctx context.Context) (keys [][]any, err error) {
+// sampleKeys returns the keys of the first rows that have the newest layout.
+func (c *tableCopy) sampleKeys(ctx context.Context) (keys [][]any, err error) {
 	newest := len(c.layouts) - 1
-	err = private.Reader(c.db).Scan(ctx, `SELECT data FROM capture_rows WHERE source = ? AND layout = ? LIMIT ?`, []any{c.source, int64(newest), int64(listRows)}, func(v []driver.Value) bool {
+	err = private.Reader(c.db).Scan(ctx, `SELECT data FROM capture_rows WHERE source = ? AND layout = ? LIMIT ?`, []any{c.tableID, int64(newest), int64(maxListRows)}, func(v []driver.Value) bool {
 		data, _ := v[0].([]byte)
-		if values, n := unpack(data), c.layouts[newest].Keys; len(values) >= n {
+		if values, n := unpack(data), c.layouts[newest].KeyCount; len(values) >= n {
 			keys = append(keys, unpack(packAll(values[:n]))) // the other values must not stay in memory
 		}
 		return true
@@ -133,13 +133,13 @@ func (c *tableCopy) someKeys(ctx context.Context) (keys [][]any, err error) {
 	return keys, err
 }
 
-// differences compares a part with the same spans of the copy. It returns the part's rows that the
+// diff compares a part with the same spans of the copy. It returns the part's rows that the
 // copy does not have as they are, and the ids and positions of the copy's other rows. It stops
 // early if those exceed the part's rows by more than spare, and then reports that it is not whole.
-func (c *tableCopy) differences(ctx context.Context, p *part, layout int64, spare int) (differing []row, left []*copiedRow, whole bool, err error) {
+func (c *tableCopy) diff(ctx context.Context, p *rowBatch, layout int64, spare int) (differing []packedRow, left []*copiedRow, whole bool, err error) {
 	next, most := 0, p.len()+spare
 	for i := 0; i < len(p.spans) && err == nil && len(left) <= most; i++ {
-		err = private.Reader(c.db).Scan(ctx, selectSpan, []any{c.source, []byte(p.spans[i].after), []byte(p.spans[i].through), layout}, func(v []driver.Value) bool {
+		err = private.Reader(c.db).Scan(ctx, selectSpan, []any{c.tableID, []byte(p.spans[i].after), []byte(p.spans[i].through), layout}, func(v []driver.Value) bool {
 			position, _ := v[1].([]byte)
 			data, _ := v[2].([]byte)
 			for ; next < p.len() && bytes.Compare(p.at(next).position, position) < 0; next++ {
@@ -162,18 +162,18 @@ func (c *tableCopy) differences(ctx context.Context, p *part, layout int64, spar
 // These queries select the rows of table ?1 whose ids are in the list ?2. The second is for a log that
 // an older version has left, which has an index instead of capture_ids, and may have no positions.
 const (
-	selectIDs      = `SELECT i.id, i.position, layout, data FROM json_each(?2) e CROSS JOIN capture_ids i ON i.source = ?1 AND i.id = e.value` + joinRows
-	selectOlderIDs = `SELECT r.id, NULL, layout, data FROM json_each(?2) e CROSS JOIN capture_rows r INDEXED BY capture_rows_id ON source = ?1 AND r.id = e.value`
+	selectByIDs       = `SELECT i.id, i.position, layout, data FROM json_each(?2) e CROSS JOIN capture_ids i ON i.source = ?1 AND i.id = e.value` + joinRows
+	selectByIDsLegacy = `SELECT r.id, NULL, layout, data FROM json_each(?2) e CROSS JOIN capture_rows r INDEXED BY capture_rows_id ON source = ?1 AND r.id = e.value`
 )
 
-// load returns the rows with the given ids.
-func (c *tableCopy) load(ctx context.Context, query string, ids []string) (map[string]*copiedRow, error) {
+// loadByID returns the rows with the given ids.
+func (c *tableCopy) loadByID(ctx context.Context, query string, ids []string) (map[string]*copiedRow, error) {
 	found := map[string]*copiedRow{}
 	if len(ids) == 0 {
 		return found, nil
 	}
-	return found, private.Reader(c.db).Scan(ctx, query, []any{c.source, jsonList(ids)}, func(v []driver.Value) bool {
-		r := copiedRowOf(v)
+	return found, private.Reader(c.db).Scan(ctx, query, []any{c.tableID, jsonList(ids)}, func(v []driver.Value) bool {
+		r := scanCopiedRow(v)
 		found[r.id] = r
 		return true
 	})
@@ -184,79 +184,81 @@ func jsonList[T string | capturestate.Layout](items []T) string {
 	return string(text)
 }
 
-// edit replaces a row of the copy. old is nil for a new row, and now for a deleted one. If now is
+// copyEdit replaces a row of the copy. old is nil for a new row, and now for a deleted one. If now is
 // nowhere, the row keeps its values.
-type edit struct {
-	old, now *copiedRow
-	change   *change // nil if the edit makes no event
+type copyEdit struct {
+	oldRow, newRow *copiedRow
+	change         *rowChange // nil if the edit makes no event
 }
 
-// moves reports whether the edit adds or deletes a row, or changes its position.
-func (e edit) moves() bool { return e.old == nil || e.now == nil || e.old.position != e.now.position }
+// changesPosition reports whether the edit adds or deletes a row, or changes its position.
+func (e copyEdit) changesPosition() bool {
+	return e.oldRow == nil || e.newRow == nil || e.oldRow.position != e.newRow.position
+}
 
-// store writes edits and their events in one transaction.
-func (c *tableCopy) store(ctx context.Context, edits []edit, events []outbox.Event) error {
-	rows, missing := c.rows, c.missing
+// applyEdits writes edits and their events in one transaction.
+func (c *tableCopy) applyEdits(ctx context.Context, edits []copyEdit, events []outbox.Event) error {
+	rows, missing := c.rowCount, c.missingCount
 	count := func(r *copiedRow, n int64) {
 		if r != nil {
 			rows += n
-			if r.position == nowhere {
+			if r.position == missingPosition {
 				missing += n
 			}
 		}
 	}
 	for _, e := range edits {
-		count(e.old, -1)
-		count(e.now, 1)
+		count(e.oldRow, -1)
+		count(e.newRow, 1)
 	}
 	err := c.update(ctx, func(tx *store.Tx) error {
 		_, err := c.log.Append(ctx, tx, events...)
 		exec := func(query string, args ...any) {
 			if err == nil {
-				_, err = tx.ExecContext(ctx, query, append([]any{c.source}, args...)...)
+				_, err = tx.ExecContext(ctx, query, append([]any{c.tableID}, args...)...)
 			}
 		}
 		const old = ` WHERE source = ?1 AND position = ?2 AND id = ?3`
 		for _, e := range edits {
-			if e.moves() && e.old != nil && c.index != indexAhead { // otherwise tidyIndex deletes these entries, in their own order
-				exec(`DELETE FROM capture_ids`+old, []byte(e.old.position), e.old.id)
+			if e.changesPosition() && e.oldRow != nil && c.index != indexPrefilled { // otherwise tidyIndex deletes these entries, in their own order
+				exec(`DELETE FROM capture_ids`+old, []byte(e.oldRow.position), e.oldRow.id)
 			}
-			if e.moves() && e.now != nil {
-				exec(insertEntry, e.now.id, []byte(e.now.position))
+			if e.changesPosition() && e.newRow != nil {
+				exec(insertEntry, e.newRow.id, []byte(e.newRow.position))
 			}
 			switch {
-			case e.old == nil:
-				exec(`INSERT INTO capture_rows (source, position, id, layout, data) VALUES (?, ?, ?, ?, ?)`, []byte(e.now.position), e.now.id, e.now.layout, e.now.data)
-			case e.now == nil:
-				exec(`DELETE FROM capture_rows`+old, []byte(e.old.position), e.old.id)
-			case e.now.position == nowhere:
-				exec(`UPDATE capture_rows SET position = x''`+old, []byte(e.old.position), e.old.id)
-			case !e.moves():
-				exec(`UPDATE capture_rows SET layout = ?4, data = ?5`+old, []byte(e.old.position), e.old.id, e.now.layout, e.now.data)
+			case e.oldRow == nil:
+				exec(`INSERT INTO capture_rows (source, position, id, layout, data) VALUES (?, ?, ?, ?, ?)`, []byte(e.newRow.position), e.newRow.id, e.newRow.layout, e.newRow.data)
+			case e.newRow == nil:
+				exec(`DELETE FROM capture_rows`+old, []byte(e.oldRow.position), e.oldRow.id)
+			case e.newRow.position == missingPosition:
+				exec(`UPDATE capture_rows SET position = x''`+old, []byte(e.oldRow.position), e.oldRow.id)
+			case !e.changesPosition():
+				exec(`UPDATE capture_rows SET layout = ?4, data = ?5`+old, []byte(e.oldRow.position), e.oldRow.id, e.newRow.layout, e.newRow.data)
 			default:
-				exec(`UPDATE capture_rows SET position = ?4, layout = ?5, data = ?6`+old, []byte(e.old.position), e.old.id, []byte(e.now.position), e.now.layout, e.now.data)
+				exec(`UPDATE capture_rows SET position = ?4, layout = ?5, data = ?6`+old, []byte(e.oldRow.position), e.oldRow.id, []byte(e.newRow.position), e.newRow.layout, e.newRow.data)
 			}
 		}
-		if rows != c.rows || missing != c.missing {
-			exec(`UPDATE capture_tables SET row_count = ?2, rows_before = ?3 WHERE id = ?1`, rows, c.before)
+		if rows != c.rowCount || missing != c.missingCount {
+			exec(`UPDATE capture_tables SET row_count = ?2, rows_before = ?3 WHERE id = ?1`, rows, c.baselineRows)
 		}
 		return err
 	})
 	if err == nil {
-		c.rows, c.missing = rows, missing
+		c.rowCount, c.missingCount = rows, missing
 	}
 	return err
 }
 
-// syncAfter calls sync, unless nothing was read since the last call.
-func (c *tableCopy) syncAfter(reads int64, sync func() error) error {
-	if reads == c.synced {
+// syncIfRead calls sync, unless nothing was read since the last call.
+func (c *tableCopy) syncIfRead(readCount int64, sync func() error) error {
+	if readCount == c.syncedReadCount {
 		return nil
 	}
 	if err := sync(); err != nil {
 		return err
 	}
-	c.synced = reads
+	c.syncedReadCount = readCount
 	return nil
 }
 

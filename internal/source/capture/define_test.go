@@ -30,7 +30,7 @@ func (r *rig) reconfigure() []string {
 	r.t.Helper()
 	m, got := r.measure(), r.start()
 	count := func(kind string) int64 { return int64(strings.Count(strings.Join(got, " "), kind)) }
-	require.Equal(r.t, []int64{m.Creations, m.Updates, m.Deletions}, []int64{count(created), count(updated), count(deleted)})
+	require.Equal(r.t, []int64{m.Creations, m.Updates, m.Deletions}, []int64{count(kindCreated), count(kindUpdated), count(kindDeleted)})
 	return got
 }
 
@@ -165,7 +165,7 @@ func TestSlowLookups(t *testing.T) {
 	require.Len(t, r.scan(), 40)
 	require.Len(t, r.scan(`DELETE FROM t WHERE id > 1`), 39)
 
-	r.table().limits.lookupTime = 50 * time.Millisecond
+	r.table().limits.lookupTimeout = 50 * time.Millisecond
 	r.exec(`UPDATE t SET name = 'endless'`)
 	require.Contains(t, r.round().Reason, "it takes more than 50ms")
 	require.Empty(t, r.events())

@@ -12,7 +12,7 @@ import (
 	"outlog/internal/source/capturestate"
 )
 
-func TestLimitsOfTheGuard(t *testing.T) {
+func TestMassDeletionThresholds(t *testing.T) {
 	for _, c := range []struct {
 		rows, gone int
 		held       bool
@@ -94,7 +94,7 @@ func TestTableEmptiedDuringAScan(t *testing.T) {
 	r.open()
 	r.atRead(50, `DELETE FROM t WHERE id % 20 < 11`) // too few to merge pages, which the scan would notice
 	require.Contains(t, r.round().Reason, "1,650 of its 3,000 rows are gone")
-	require.False(t, slices.ContainsFunc(r.events(), func(e event) bool { return e.kind == deleted }))
+	require.False(t, slices.ContainsFunc(r.events(), func(e event) bool { return e.kind == kindDeleted }))
 }
 
 func TestDeletionsSetting(t *testing.T) {
@@ -195,9 +195,9 @@ func TestTablesEmptiedThroughTheLogAreNotHeld(t *testing.T) {
 
 // TestLastRowsAreDeleted while outlog is stopped, which looks like an overwritten file.
 func TestLastRowsAreDeleted(t *testing.T) {
-	r := newRig(t, people(fewRows-1))
+	r := newRig(t, people(minRowsForOverwrite-1))
 	r.start()
 	r.stop()
 	r.exec(`DELETE FROM t`)
-	require.Len(t, r.start(), fewRows-1)
+	require.Len(t, r.start(), minRowsForOverwrite-1)
 }

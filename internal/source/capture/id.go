@@ -10,12 +10,12 @@ import (
 	"unicode/utf8"
 )
 
-// maxID leaves room in an aggregate id for the name of a site.
-const maxID = 400
+// maxIDBytes leaves room in an aggregate id for the name of a site.
+const maxIDBytes = 400
 
-// idOf returns the aggregate id of a packed key. It is text, so that a migration from INTEGER to
+// aggregateID returns the aggregate id of a packed key. It is text, so that a migration from INTEGER to
 // TEXT keys keeps the aggregates. The parts of a composite key are joined by slashes.
-func idOf(key []byte) string {
+func aggregateID(key []byte) string {
 	values := unpack(key)
 	parts := make([]string, len(values))
 	for i, v := range values {
@@ -31,7 +31,7 @@ func idOf(key []byte) string {
 		case string:
 			parts[i] = v
 			if len(values) > 1 || !isPrintable(v) {
-				parts[i] = escape(v)
+				parts[i] = percentEncode(v)
 			}
 		}
 	}
@@ -39,15 +39,15 @@ func idOf(key []byte) string {
 	switch {
 	case id == "":
 		return "%empty"
-	case len(id) > maxID:
+	case len(id) > maxIDBytes:
 		sum := sha256.Sum256([]byte(id))
-		return strings.ToValidUTF8(id[:maxID-33], "") + "~" + hex.EncodeToString(sum[:16])
+		return strings.ToValidUTF8(id[:maxIDBytes-33], "") + "~" + hex.EncodeToString(sum[:16])
 	}
 	return id
 }
 
-// escape writes slashes, percent signs and unprintable bytes as in a URL.
-func escape(s string) string {
+// percentEncode writes slashes, percent signs and unprintable bytes as in a URL.
+func percentEncode(s string) string {
 	var b strings.Builder
 	for len(s) > 0 {
 		r, n := utf8.DecodeRuneInString(s)

@@ -24,8 +24,8 @@ import (
 type indexState int
 
 const (
-	indexUnknown indexState = iota // after a start
-	indexAhead                     // it has, and a row that moves leaves its old entry too
+	indexUnknown   indexState = iota // after a start
+	indexPrefilled                   // it has, and a row that moves leaves its old entry too
 	indexExact
 )
 
@@ -34,70 +34,70 @@ const entriesPerPage = 64
 
 const insertEntry = `INSERT OR IGNORE INTO capture_ids (source, id, position) VALUES (?, ?, ?)`
 
-// indexing is the progress of one scan in the index.
-type indexing struct {
-	scattered int64       // entries that were added out of order
-	filled    pages.Bound // in the application's index
-	tidied    string      // the last id
+// indexProgress is the progress of one scan in the index.
+type indexProgress struct {
+	outOfOrder    int64       // entries that were added out of order
+	prefillCursor pages.Bound // in the application's index
+	pruneCursor   string      // the last id
 }
 
-// note counts the entries that some edits have added out of order.
-func (x *indexing) note(edits []edit) {
-	var last string
+// countOutOfOrder counts the entries that some edits have added out of order.
+func (p *indexProgress) countOutOfOrder(edits []copyEdit) {
+	var lastID string
 	for _, e := range edits {
-		if !e.moves() {
+		if !e.changesPosition() {
 			continue
 		}
-		if e.now.id < last {
-			x.scattered++
+		if e.newRow.id < lastID {
+			p.outOfOrder++
 		}
-		last = e.now.id
+		lastID = e.newRow.id
 	}
 }
 
-// keyShape returns a shape that reads each row's key, and then the columns of its position, in the
+// keyIndexSchema returns a shape that reads each row's key, and then the columns of its position, in the
 // order of an index on the key. It returns nil if the table has that order itself.
-func keyShape(table string, keys []uniqueKey, key, order uniqueKey, encoding, where string) *shape {
-	index := keys[slices.IndexFunc(keys, func(k uniqueKey) bool { return k.within(key.columns) })]
-	if index.is(order.columns) {
+func keyIndexSchema(table string, keys []uniqueKey, key, order uniqueKey, encoding, where string) *tableSchema {
+	index := keys[slices.IndexFunc(keys, func(k uniqueKey) bool { return k.isSubsetOf(key.columns) })]
+	if index.hasExactly(order.columns) {
 		return nil
 	}
 	var conditions []string
 	for _, name := range key.columns { // any number of rows can share an id with NULL
-		conditions = append(conditions, quote(name)+` IS NOT NULL`)
+		conditions = append(conditions, quoteName(name)+` IS NOT NULL`)
 	}
 	if where != "" {
 		conditions = append(conditions, where)
 	}
-	sh := &shape{Layout: capturestate.Layout{Columns: slices.Concat(key.columns, order.columns), Keys: len(key.columns)}, order: pages.Order{Encoding: encoding}}
-	sh.orderLike(index)
-	sh.writeQueries(table, key, index, `(`+strings.Join(conditions, " AND ")+`)`)
+	sh := &tableSchema{Layout: capturestate.Layout{Columns: slices.Concat(key.columns, order.columns), KeyCount: len(key.columns)}, order: pages.Order{Encoding: encoding}}
+	sh.useIndexOrder(index)
+	sh.buildQueries(table, key, index, `(`+strings.Join(conditions, " AND ")+`)`)
 	return sh
 }
 
-// fillsIndex reports whether fillIndex is the next step.
-func (s *scan) fillsIndex() bool {
-	possible := s.shape.byKey != nil && s.indexing.filled.At != pages.End
-	pays := s.learning && s.indexing.scattered > s.copy.rows/entriesPerPage
-	return possible && pays && s.walk.pending()
+// shouldPrefillIndex reports whether fillIndex is the next step.
+func (s *scan) shouldPrefillIndex() bool {
+	possible := s.schema.keyIndex != nil && s.indexProgress.prefillCursor.Position != pages.End
+	pays := s.inFullScan && s.indexProgress.outOfOrder > s.copy.rowCount/entriesPerPage
+	return possible && pays && s.walker.hasWork()
 }
 
-// fillIndex adds the entries of the next rows in the order of their keys.
-func (s *scan) fillIndex(ctx context.Context) error {
-	var keys part
+// prefillIndex adds the entries of the next rows in the order of their keys.
+func (s *scan) prefillIndex(ctx context.Context) error {
+	var keys rowBatch
 	var next pages.Bound
-	unread := s.read(ctx, s.shape, func(ctx context.Context, at appfile.Snapshot) (err error) {
-		keys = part{}
-		tx := transaction{ctx, at, &s.source, s.shape.byKey, &keys}
-		next, err = tx.following(s.indexing.filled, s.limits.partRows)
+	unread := s.read(ctx, s.schema, func(ctx context.Context, at appfile.Snapshot) (err error) {
+		keys = rowBatch{}
+		tx := batchTx{ctx, at, &s.tableReader, s.schema.keyIndex, &keys}
+		next, err = tx.readAfter(s.indexProgress.prefillCursor, s.limits.batchRows)
 		return err
 	})
-	if unread != nil || next.At <= s.indexing.filled.At {
-		s.indexing.scattered = 0 // the walk continues, and reports the trouble if it affects the rows too
+	if unread != nil || next.Position <= s.indexProgress.prefillCursor.Position {
+		s.indexProgress.outOfOrder = 0 // the walk continues, and reports the trouble if it affects the rows too
 		return ctx.Err()
 	}
-	s.indexing.filled = next
-	s.copy.index = indexAhead
+	s.indexProgress.prefillCursor = next
+	s.copy.index = indexPrefilled
 	return s.copy.update(ctx, func(tx *store.Tx) error {
 		if _, err := s.copy.log.Append(ctx, tx); err != nil { // applies the disk budget
 			return err
@@ -108,7 +108,7 @@ func (s *scan) fillIndex(ctx context.Context) error {
 			for _, v := range unpack(r.values[r.keyLen:]) {
 				order = append(order, v)
 			}
-			if _, err := tx.ExecContext(ctx, insertEntry, s.copy.source, idOf(r.key()), s.shape.order.Append(nil, order)); err != nil {
+			if _, err := tx.ExecContext(ctx, insertEntry, s.copy.tableID, aggregateID(r.key()), s.schema.order.AppendPosition(nil, order)); err != nil {
 				return err
 			}
 		}
@@ -116,31 +116,31 @@ func (s *scan) fillIndex(ctx context.Context) error {
 	})
 }
 
-// tidyIndex deletes the next entries that have no row.
-func (s *scan) tidyIndex(ctx context.Context) error {
-	c, after := &s.copy, s.indexing.tidied
+// pruneIndex deletes the next entries that have no row.
+func (s *scan) pruneIndex(ctx context.Context) error {
+	c, after := &s.copy, s.indexProgress.pruneCursor
 	if after == "" {
 		var entries int64
-		if err := private.Reader(c.db).QueryRowContext(ctx, `SELECT count(*) FROM capture_ids WHERE source = ?`, c.source).Scan(&entries); err != nil {
+		if err := private.Reader(c.db).QueryRowContext(ctx, `SELECT count(*) FROM capture_ids WHERE source = ?`, c.tableID).Scan(&entries); err != nil {
 			return err
 		}
-		if entries == c.rows {
+		if entries == c.rowCount {
 			c.index = indexExact
 			return nil
 		}
 	}
 	err := private.Reader(c.db).QueryRowContext(ctx, `SELECT coalesce(max(id), '') FROM (SELECT id FROM capture_ids WHERE source = ? AND id > ? ORDER BY id LIMIT ?)`,
-		c.source, after, 2*s.limits.partRows).Scan(&s.indexing.tidied)
+		c.tableID, after, 2*s.limits.batchRows).Scan(&s.indexProgress.pruneCursor)
 	if err != nil {
 		return err
 	}
-	if s.indexing.tidied == "" {
+	if s.indexProgress.pruneCursor == "" {
 		c.index = indexExact
 		return nil
 	}
 	return c.update(ctx, func(tx *store.Tx) error {
 		_, err := tx.ExecContext(ctx, `DELETE FROM capture_ids AS i WHERE source = ? AND id > ? AND id <= ?
-			AND NOT EXISTS (SELECT 1 FROM capture_rows r WHERE `+rowOfEntry+`)`, c.source, after, s.indexing.tidied)
+			AND NOT EXISTS (SELECT 1 FROM capture_rows r WHERE `+rowMatchesEntry+`)`, c.tableID, after, s.indexProgress.pruneCursor)
 		return err
 	})
 }

@@ -41,7 +41,7 @@ func TestRandomKeysAreWrittenInOrder(t *testing.T) {
 	r.exec(fillRandomKeys, 15000)
 	var size int64
 	require.NoError(t, r.app.QueryRow(`SELECT page_count * page_size FROM pragma_page_count, pragma_page_size`).Scan(&size))
-	r.limits.partRows = 300
+	r.limits.batchRows = 300
 	before := written()
 	require.Empty(t, r.start())
 	require.Less(t, written()-before, 5*size)

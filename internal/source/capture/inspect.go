@@ -26,8 +26,8 @@ import (
 // Usable returns an *appfile.TableError if a table cannot be captured as specified. A table that
 // is missing, or a file that cannot be read, is no such error.
 func Usable(ctx context.Context, file *appfile.Reader, spec Spec) error {
-	s := newSource(file, spec, capturestate.Record{})
-	if err := s.read(ctx, nil, nil); errors.Is(err, appfile.ErrTable) {
+	reader := newTableReader(file, spec, capturestate.Record{})
+	if err := reader.read(ctx, nil, nil); errors.Is(err, appfile.ErrTable) {
 		return err
 	}
 	return nil
@@ -91,19 +91,19 @@ func Measure(ctx context.Context, file *appfile.Reader, spec Spec, db *store.DB,
 	if err != nil {
 		return m, err
 	}
-	sh := s.shape
-	p, w := sh.plan(r.Layouts, spec.Renamed), newWalk(sh)
-	m = Measurement{Columns: sh.live, Key: sh.Columns[:sh.Keys], Dropped: sh.dropped, Others: sh.others, Secret: sh.secrets(spec.Table), Ignored: p.ignored}
+	sh := s.schema
+	p, w := sh.planLayouts(r.Layouts, spec.Renamed), newTableWalker(sh)
+	m = Measurement{Columns: sh.liveColumns, Key: sh.Columns[:sh.KeyCount], Dropped: sh.droppedColumns, Others: sh.uncapturedColumns, Secret: sh.secretColumns(spec.Table), Ignored: p.ignoredRenames}
 	m.Rowid = sh.storedRowid
 	m.UnstoredKey = sh.unstoredKey
-	var sample *change
-	meter := startMeter()
-	err = w.all(ctx, &s.source, func(p *part) error {
+	var sample *rowChange
+	meter := startCPUMeter()
+	err = w.forEachBatch(ctx, &s.tableReader, func(p *rowBatch) error {
 		m.Rows += int64(p.len())
 		if sample == nil && p.len() > 0 {
 			first := p.at(0)
 			first.values = slices.Clone(first.values)
-			sample = &change{id: idOf(first.key()), after: sh.stateOf(first, state{})}
+			sample = &rowChange{id: aggregateID(first.key()), after: sh.decodeRow(first, rowImage{})}
 		}
 		return nil
 	})
@@ -112,21 +112,21 @@ func Measure(ctx context.Context, file *appfile.Reader, spec Spec, db *store.DB,
 		return m, err
 	}
 	if sample != nil {
-		_, err = s.events(ctx, sh, []*change{sample}) // tries the lookups
+		_, err = s.buildEvents(ctx, sh, []*rowChange{sample}) // tries the lookups
 	}
 	if err != nil {
 		return m, err
 	}
-	m.rate(w, file, logged)
-	if len(p.layouts) == 1 && r.FirstScan != done {
+	m.estimateCost(w, file, logged)
+	if len(p.layouts) == 1 && r.FirstScan != firstScanDone {
 		return m, nil
 	}
 	if err := s.addPeer(ctx, s); err != nil {
 		return m, err
 	}
 	s.copy.layouts = p.layouts
-	err = m.countNextEvents(ctx, &scan{table: s, shape: sh, plan: p, record: r}, peers)
-	if kindOfNew(r) != created {
+	err = m.countNextEvents(ctx, &scan{table: s, schema: sh, plan: p, record: r}, peers)
+	if kindForNewRow(r) != kindCreated {
 		m.Creations = 0
 	}
 	return m, err
@@ -135,46 +135,46 @@ func Measure(ctx context.Context, file *appfile.Reader, spec Spec, db *store.DB,
 // addPeer counts the copy of one of the file's tables, and shows it to the guard.
 func (t *table) addPeer(ctx context.Context, peer *table) error {
 	t.peers = append(t.peers, peer)
-	r := peer.basis.record
-	peer.copy.rows, peer.copy.before = r.Rows, r.Rows // a log that an older version has left knows only this number
-	if r.FirstScan != done {
+	r := peer.inputs.record
+	peer.copy.rowCount, peer.copy.baselineRows = r.Rows, r.Rows // a log that an older version has left knows only this number
+	if r.FirstScan != firstScanDone {
 		return nil
 	}
-	if err := peer.copy.count(ctx); err != nil && sqlcode.Of(err)&0xff != sqlite3.SQLITE_ERROR {
+	if err := peer.copy.loadCounts(ctx); err != nil && sqlcode.Of(err)&0xff != sqlite3.SQLITE_ERROR {
 		return err
 	}
 	return nil
 }
 
-// leastCost is about what a scan of one page costs.
-const leastCost = time.Millisecond
+// minScanCost is about what a scan of one page costs.
+const minScanCost = time.Millisecond
 
-// rate sets the method and its cost, after a walk of the whole table.
-func (m *Measurement) rate(w *walk, file *appfile.Reader, logged bool) {
+// estimateCost sets the method and its cost, after a walk of the whole table.
+func (m *Measurement) estimateCost(w *tableWalker, file *appfile.Reader, logged bool) {
 	switch {
 	case w.tree == nil:
 		m.Method = ByRows
-		m.Why = w.why
+		m.Why = w.fallbackReason
 		m.Cost = 2 * m.Took // the copy is read too
 	case logged:
-		m.Method, m.Cost = ByLog, leastCost
+		m.Method, m.Cost = ByLog, minScanCost
 	default:
-		meter := startMeter()
-		for w.suspect(pages.Changes{Gap: true}); w.tree.Sweeping(); {
+		meter := startCPUMeter()
+		for w.startScan(pages.Changes{Incomplete: true}); w.tree.IsSweeping(); {
 			w.tree.Sweep(file)
 		}
-		m.Method, m.Cost = BySweep, leastCost+meter.cost(0)
+		m.Method, m.Cost = BySweep, minScanCost+meter.cost(0)
 	}
 }
 
 // countNextEvents counts the events of the next scan.
 func (m *Measurement) countNextEvents(ctx context.Context, s *scan, peers []Peer) error {
 	copy, p := &s.copy, s.plan
-	for i, pairing := range p.pairings {
-		if s.shape.is(p.layouts[i]) {
+	for i, pairing := range p.mappings {
+		if s.schema.matchesLayout(p.layouts[i]) {
 			continue
 		}
-		used, err := store.Found(private.Reader(copy.db).QueryRowContext(ctx, `SELECT 1 FROM capture_rows WHERE source = ? AND layout = ? LIMIT 1`, copy.source, i), new(int))
+		used, err := store.Found(private.Reader(copy.db).QueryRowContext(ctx, `SELECT 1 FROM capture_rows WHERE source = ? AND layout = ? LIMIT 1`, copy.tableID, i), new(int))
 		if err != nil {
 			return err
 		}
@@ -185,27 +185,27 @@ func (m *Measurement) countNextEvents(ctx context.Context, s *scan, peers []Peer
 		if pairing.lost != nil && pairing.gained != nil {
 			m.Lost, m.Gained = pairing.lost, pairing.gained
 		}
-		for _, name := range p.layouts[i].Present() {
-			if indexOf(s.shape.others, name) >= 0 && indexOf(m.Unlisted, name) < 0 {
+		for _, name := range p.layouts[i].CurrentNames() {
+			if columnIndex(s.schema.uncapturedColumns, name) >= 0 && columnIndex(m.Unlisted, name) < 0 {
 				m.Unlisted = append(m.Unlisted, name)
 			}
 		}
 	}
-	gone, sh := copy.rows, s.shape
-	hasIDs, err := capturestate.HasIDs(ctx, private.Reader(copy.db))
+	gone, sh := copy.rowCount, s.schema
+	hasIDs, err := capturestate.HasIDTable(ctx, private.Reader(copy.db))
 	if err != nil {
 		return err
 	}
-	query := selectIDs
+	query := selectByIDs
 	if !hasIDs {
-		query = selectOlderIDs
+		query = selectByIDsLegacy
 	}
-	err = newWalk(sh).all(ctx, &s.source, func(part *part) error {
-		list, ids := make([]row, part.len()), make([]string, part.len())
+	err = newTableWalker(sh).forEachBatch(ctx, &s.tableReader, func(part *rowBatch) error {
+		list, ids := make([]packedRow, part.len()), make([]string, part.len())
 		for i := range ids {
-			list[i], ids[i] = part.at(i), idOf(part.at(i).key())
+			list[i], ids[i] = part.at(i), aggregateID(part.at(i).key())
 		}
-		copied, err := copy.load(ctx, query, ids)
+		copied, err := copy.loadByID(ctx, query, ids)
 		if err != nil {
 			return err
 		}
@@ -214,7 +214,7 @@ func (m *Measurement) countNextEvents(ctx context.Context, s *scan, peers []Peer
 				old.layout, old.data = p.current, list[i].values
 			}
 		}
-		rivals, err := s.idCollisions(ctx, list, ids, copied)
+		rivals, err := s.findIDCollisions(ctx, list, ids, copied)
 		for i := 0; i < len(ids) && err == nil; i++ {
 			if rivals[i] {
 				continue
@@ -225,8 +225,8 @@ func (m *Measurement) countNextEvents(ctx context.Context, s *scan, peers []Peer
 			case old.layout == p.current && bytes.Equal(old.data, list[i].values):
 				gone--
 			default:
-				var e edit
-				if e, err = s.observe(ids[i], old, list[i]); e.change != nil {
+				var e copyEdit
+				if e, err = s.editForRow(ids[i], old, list[i]); e.change != nil {
 					m.Updates++
 				}
 				gone--
@@ -249,7 +249,7 @@ func (m *Measurement) countNextEvents(ctx context.Context, s *scan, peers []Peer
 			return err
 		}
 	}
-	err = s.guardDeletions(ctx, gone, platform.FileID(s.file.Name()))
+	err = s.checkMassDeletion(ctx, gone, platform.FileID(s.file.Name()))
 	if _, m.NeedsAccept = errors.AsType[needsAcceptError](err); m.NeedsAccept {
 		return nil
 	}
@@ -274,11 +274,11 @@ func Candidates(ctx context.Context, file *appfile.Reader) (list []Candidate, er
 		return list, err
 	}
 	for i := range names {
-		c, s := Candidate{Name: names[i]}, newSource(file, Spec{Table: names[i], All: true}, capturestate.Record{})
+		c, s := Candidate{Name: names[i]}, newTableReader(file, Spec{Table: names[i], All: true}, capturestate.Record{})
 		err = intake.WhileBusy(ctx, func() error {
 			return file.Read(ctx, func(ctx context.Context, at appfile.Snapshot) error {
 				keys, _ := uniqueKeys(ctx, at, c.Name) // the next read reports an error
-				if c.Chosen = len(keys) > 1 && !keys[0].primary; c.Chosen {
+				if c.Chosen = len(keys) > 1 && !keys[0].isPrimary; c.Chosen {
 					s.Key = keys[0].columns
 				}
 				return nil
@@ -287,14 +287,14 @@ func Candidates(ctx context.Context, file *appfile.Reader) (list []Candidate, er
 		if err == nil {
 			err = s.read(ctx, nil, func(ctx context.Context, at appfile.Snapshot) error {
 				// An index may need a collation that only the application has.
-				return at.QueryRowContext(ctx, `SELECT count(*) FROM `+quote(c.Name)+` NOT INDEXED`).Scan(&c.Rows)
+				return at.QueryRowContext(ctx, `SELECT count(*) FROM `+quoteName(c.Name)+` NOT INDEXED`).Scan(&c.Rows)
 			})
 		}
 		if unfit, ok := errors.AsType[*appfile.TableError](err); ok {
 			c.Problem, err = unfit.Problem, nil
 		} else if err == nil {
-			c.Key, c.Columns = s.shape.Columns[:s.shape.Keys], s.shape.Columns[s.shape.Keys:]
-			c.Secret = s.shape.secrets(c.Name)
+			c.Key, c.Columns = s.schema.Columns[:s.schema.KeyCount], s.schema.Columns[s.schema.KeyCount:]
+			c.Secret = s.schema.secretColumns(c.Name)
 		}
 		list = append(list, c)
 		if err != nil {
@@ -304,8 +304,8 @@ func Candidates(ctx context.Context, file *appfile.Reader) (list []Candidate, er
 	return list, nil
 }
 
-// storesVirtual matches the last part of the name of a table that holds the data of a virtual table.
-var storesVirtual = regexp.MustCompile(`_(config|content|data|docsize|idx|node|parent|rowid|segdir|segments|stat)$`)
+// shadowTableSuffix matches the last part of the name of a table that holds the data of a virtual table.
+var shadowTableSuffix = regexp.MustCompile(`_(config|content|data|docsize|idx|node|parent|rowid|segdir|segments|stat)$`)
 
 // TableNames returns the names of the application's tables.
 func TableNames(ctx context.Context, file *appfile.Reader) (names []string, err error) {
@@ -320,7 +320,7 @@ func TableNames(ctx context.Context, file *appfile.Reader) (names []string, err 
 		})
 	})
 	return slices.DeleteFunc(names, func(name string) bool {
-		suffix := storesVirtual.FindString(name)
+		suffix := shadowTableSuffix.FindString(name)
 		return suffix != "" && slices.Contains(virtual, strings.TrimSuffix(name, suffix))
 	}), err
 }

@@ -37,7 +37,7 @@ func TestCopyWithChunksIsMigrated(t *testing.T) {
 				VALUES (1, 't', 't', '[{"columns":["id","name"],"keys":1}]', 'done', 1, ?)`, len(ids))
 			for _, id := range ids {
 				r.exec(`INSERT INTO t VALUES (?, 'a')`, id)
-				_, failed := tx.ExecContext(t.Context(), `INSERT INTO capture_rows VALUES (1, ?, ?, 0, ?)`, id/64*2+1, idOf(packAll([]any{id})), packAll([]any{id, "a"}))
+				_, failed := tx.ExecContext(t.Context(), `INSERT INTO capture_rows VALUES (1, ?, ?, 0, ?)`, id/64*2+1, aggregateID(packAll([]any{id})), packAll([]any{id, "a"}))
 				err = errors.Join(err, failed)
 			}
 			return err

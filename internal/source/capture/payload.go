@@ -17,63 +17,63 @@ import (
 	"outlog/outbox"
 )
 
-// state is a row at one time. The zero value is a row that does not exist.
-type state struct {
+// rowImage is a row at one time. The zero value is a row that does not exist.
+type rowImage struct {
 	capturestate.Layout
 	values []any
 }
 
-// key returns the packed key.
-func (s state) key() []byte { return packAll(s.values[:s.Keys]) }
+// packedKey returns the packed key.
+func (r rowImage) packedKey() []byte { return packAll(r.values[:r.KeyCount]) }
 
-func (s state) packed() []byte { return packAll(s.values) }
+func (r rowImage) packedValues() []byte { return packAll(r.values) }
 
 // value returns the value of the column that has a name now.
-func (s state) value(name string) any {
-	if i := indexOf(s.Present(), name); i >= 0 {
-		return s.values[i]
+func (r rowImage) value(name string) any {
+	if i := columnIndex(r.CurrentNames(), name); i >= 0 {
+		return r.values[i]
 	}
-	return unknown{}
+	return unknownValue{}
 }
 
-// stateOf returns a row of the table. Each dropped column keeps its value from before.
-func (s *shape) stateOf(r row, before state) state {
-	now := state{s.Layout, unpack(r.values)}
-	for _, name := range s.dropped {
-		now.values[indexOf(s.Columns, name)] = before.value(name)
+// decodeRow returns a row of the table. Each dropped column keeps its value from before.
+func (s *tableSchema) decodeRow(r packedRow, before rowImage) rowImage {
+	image := rowImage{s.Layout, unpack(r.values)}
+	for _, name := range s.droppedColumns {
+		image.values[columnIndex(s.Columns, name)] = before.value(name)
 	}
-	return now
+	return image
 }
 
-// change is what an event says.
-type change struct {
-	kind, id      string
-	before, after state
-	changed       []string
+// rowChange is what an event says.
+type rowChange struct {
+	kind, id       string
+	before, after  rowImage
+	changedColumns []string
 }
 
-// row returns the state that the event is about.
-func (c *change) row() state {
-	if c.kind == deleted {
+// latestImage returns the state that the event is about.
+func (c *rowChange) latestImage() rowImage {
+	if c.kind == kindDeleted {
 		return c.before
 	}
 	return c.after
 }
 
-// event returns the event of a change. Besides the key, its rows have only the columns that are
+// buildEvent returns the event of a change. Besides the key, its rows have only the columns that are
 // captured now, because they may be from a time when others were. lookup is JSON, or nil.
-func (s Spec) event(c *change, columns []string, lookup []byte) outbox.Event {
-	key := c.row()
-	key.values, key.Columns = key.values[:key.Keys], slices.Clone(key.Columns[:key.Keys])
+func (s Spec) buildEvent(c *rowChange, columns []string, lookup []byte) outbox.Event {
+	key := c.latestImage()
+	key.values, key.Columns = key.values[:key.KeyCount], slices.Clone(key.Columns[:key.KeyCount])
 	for i, name := range key.Columns { // a deleted row may be from before a rename
-		key.Columns[i] = cmp.Or(c.row().Present()[i], name)
+		key.Columns[i] = cmp.Or(c.latestImage().CurrentNames()[i], name)
 	}
 	b := key.appendJSON([]byte(`{"key":`), nil)
 	b = c.before.appendJSON(append(b, `,"before":`...), columns)
 	b = c.after.appendJSON(append(b, `,"after":`...), columns)
 	b = append(b, `,"changed":[`...)
-	for _, name := range c.changed {
-		b = append(append(b, quoted(name)...), ',')
+	for _, name := range c.changedColumns {
+		b = append(append(b, quoteJSON(name)...), ',')
 	}
 	b = append(bytes.TrimSuffix(b, []byte(",")), ']')
 	if lookup != nil {
@@ -84,39 +84,39 @@ func (s Spec) event(c *change, columns []string, lookup []byte) outbox.Event {
 
 // appendJSON appends an object, or null for a row that does not exist. It has the key, and each
 // other column whose present name is among columns.
-func (s state) appendJSON(b []byte, columns []string) []byte {
-	if s.values == nil {
+func (r rowImage) appendJSON(b []byte, columns []string) []byte {
+	if r.values == nil {
 		return append(b, "null"...)
 	}
 	b = append(b, '{')
-	for i, value := range s.fitted() {
-		_, absent := s.values[i].(unknown)
-		isKey := i < s.Keys
-		if isKey || (!absent && indexOf(columns, s.Present()[i]) >= 0) {
-			b = append(append(append(append(b, quoted(s.Columns[i])...), ':'), value...), ',')
+	for i, value := range r.jsonValues() {
+		_, absent := r.values[i].(unknownValue)
+		isKey := i < r.KeyCount
+		if isKey || (!absent && columnIndex(columns, r.CurrentNames()[i]) >= 0) {
+			b = append(append(append(append(b, quoteJSON(r.Columns[i])...), ':'), value...), ',')
 		}
 	}
 	return append(bytes.TrimSuffix(b, []byte(",")), '}')
 }
 
-// maxRow limits a row's JSON, so that key, before and after fit into one event.
-const maxRow = outbox.MaxEventBytes/3 - 16<<10
+// maxRowBytes limits a row's JSON, so that key, before and after fit into one event.
+const maxRowBytes = outbox.MaxEventBytes/3 - 16<<10
 
-// fitted returns each value as JSON. If the row is too large, the largest values become digests.
-func (s state) fitted() [][]byte {
-	values := make([][]byte, len(s.values))
-	order := make([]int, len(s.values))
+// jsonValues returns each value as JSON. If the row is too large, the largest values become digests.
+func (r rowImage) jsonValues() [][]byte {
+	values := make([][]byte, len(r.values))
+	order := make([]int, len(r.values))
 	size := 0
-	for i, v := range s.values {
-		values[i], order[i] = jsonOf(v), i
-		size += len(s.Columns[i]) + len(values[i]) + len(`"":,`)
+	for i, v := range r.values {
+		values[i], order[i] = encodeJSON(v), i
+		size += len(r.Columns[i]) + len(values[i]) + len(`"":,`)
 	}
-	if size <= maxRow {
+	if size <= maxRowBytes {
 		return values
 	}
 	slices.SortStableFunc(order, func(a, b int) int { return cmp.Compare(len(values[b]), len(values[a])) })
 	for _, i := range order {
-		if short := jsonOf(omitted(s.values[i])); size > maxRow && len(short) < len(values[i]) {
+		if short := encodeJSON(replaceWithDigest(r.values[i])); size > maxRowBytes && len(short) < len(values[i]) {
 			size = size - len(values[i]) + len(short)
 			values[i] = short
 		}
@@ -124,8 +124,8 @@ func (s state) fitted() [][]byte {
 	return values
 }
 
-// omitted returns the digest of a text or a BLOB, and any other value as it is.
-func omitted(v any) any {
+// replaceWithDigest returns the digest of a text or a BLOB, and any other value as it is.
+func replaceWithDigest(v any) any {
 	switch v := v.(type) {
 	case string:
 		return digestOf([]byte(v))
@@ -135,31 +135,31 @@ func omitted(v any) any {
 	return v
 }
 
-// jsonOf returns a value in a form that every JSON parser reads alike.
-func jsonOf(v any) []byte {
+// encodeJSON returns a value in a form that every JSON parser reads alike.
+func encodeJSON(v any) []byte {
 	switch v := v.(type) {
 	case int64:
 		if v >= 1<<53 || v <= -1<<53 {
-			return quoted(strconv.FormatInt(v, 10))
+			return quoteJSON(strconv.FormatInt(v, 10))
 		}
 		return strconv.AppendInt(nil, v, 10)
 	case float64:
 		switch {
 		case math.IsInf(v, 1):
-			return quoted("Infinity")
+			return quoteJSON("Infinity")
 		case math.IsInf(v, -1):
-			return quoted("-Infinity")
+			return quoteJSON("-Infinity")
 		}
 		text, _ := json.Marshal(v) // SQLite has no NaN
 		return text
 	case string:
-		if len(v) > maxValue || !utf8.ValidString(v) {
-			return jsonOf([]byte(v))
+		if len(v) > maxValueBytes || !utf8.ValidString(v) {
+			return encodeJSON([]byte(v))
 		}
-		return quoted(v)
+		return quoteJSON(v)
 	case []byte:
-		if len(v) > maxValue {
-			return jsonOf(digestOf(v))
+		if len(v) > maxValueBytes {
+			return encodeJSON(digestOf(v))
 		}
 		return append(base64.StdEncoding.AppendEncode([]byte(`{"base64":"`), v), `"}`...)
 	case digest:
@@ -168,7 +168,7 @@ func jsonOf(v any) []byte {
 	return []byte("null")
 }
 
-func quoted(s string) []byte {
+func quoteJSON(s string) []byte {
 	text, _ := jsontext.AppendQuote(nil, s) // it fails only for invalid UTF-8
 	return text
 }

@@ -117,8 +117,8 @@ func (h *history) rest() {
 	require.NoError(h.t, h.db.Reader().QueryRow(`SELECT count(*) FROM capture_rows WHERE position = x''`).Scan(&missing))
 	require.Zero(h.t, missing, "the next scan would have work to do")
 	h.requireExactIndex()
-	w := h.table().walk
-	require.Equal(h.t, w.shape.unordered, w.why, "the pages were not understood")
+	w := h.table().walker
+	require.Equal(h.t, w.schema.fallbackReason, w.fallbackReason, "the pages were not understood")
 }
 
 func (h *history) insert(from, n int) string {
@@ -197,14 +197,14 @@ func stateOf(row map[string]json.RawMessage) string {
 func (h *history) checkEvents() {
 	for _, e := range h.events() {
 		before, after := stateOf(e.Before), stateOf(e.After)
-		if e.kind == snapshot && h.told[e.id] != "" {
+		if e.kind == kindSnapshot && h.told[e.id] != "" {
 			require.Equal(h.t, h.told[e.id], after, "a snapshot repeats the last event of row %s", e.id)
 			continue
 		}
 		require.Equal(h.t, h.told[e.id], before, "%s %s does not continue the previous event", e.kind, e.id)
 		require.NotEqual(h.t, before, after)
-		require.Equal(h.t, e.kind == updated, before != "" && after != "" && len(e.Changed) > 0)
-		require.Equal(h.t, e.kind == deleted, after == "")
+		require.Equal(h.t, e.kind == kindUpdated, before != "" && after != "" && len(e.Changed) > 0)
+		require.Equal(h.t, e.kind == kindDeleted, after == "")
 		later := slices.Index(h.ledger[e.id][h.at[e.id]:], after)
 		require.GreaterOrEqual(h.t, later, 0, "%s %s is no committed state after that of its previous event: %s", e.kind, e.id, e.payload)
 		if h.at[e.id], h.told[e.id] = h.at[e.id]+later, after; after == "" {

@@ -100,7 +100,7 @@ func (u *upgrades) migrate() (exact bool) {
 	if len(truth) == 0 || u.random.IntN(2) == 0 {
 		u.exec(alter("DROP " + old[order[3]]))
 		delete(u.names, order[3])
-		if u.add(); len(truth) == 0 && isEmpty(u.spec.Renamed) {
+		if u.add(); len(truth) == 0 && isExplicitlyEmpty(u.spec.Renamed) {
 			truth[old[order[3]]] = ""
 		}
 	}
@@ -139,7 +139,7 @@ func (u *upgrades) attempt() int {
 
 func (u *upgrades) receive(events []event) int {
 	for _, e := range events {
-		require.True(u.t, e.kind == updated && len(e.Changed) > 0, e.payload)
+		require.True(u.t, e.kind == kindUpdated && len(e.Changed) > 0, e.payload)
 		for column, name := range u.names {
 			require.Equal(u.t, u.table[e.id][column], string(e.After[name]), e.payload)
 			if told, ok := u.told[e.id][column]; ok && told != u.table[e.id][column] {

@@ -11,13 +11,13 @@ import (
 	"outlog/store"
 )
 
-// done is the value of Record.FirstScan after the first scan.
-const done = "done"
+// firstScanDone is the value of Record.FirstScan after the first scan.
+const firstScanDone = "done"
 
-// kindOfNew returns the event that a row without a copy makes, or Skip.
-func kindOfNew(r capturestate.Record) string {
-	if r.FirstScan == done {
-		return created
+// kindForNewRow returns the event that a row without a copy makes, or Skip.
+func kindForNewRow(r capturestate.Record) string {
+	if r.FirstScan == firstScanDone {
+		return kindCreated
 	}
 	return r.FirstScan
 }

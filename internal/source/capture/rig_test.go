@@ -77,7 +77,7 @@ func (r *rig) connect() {
 
 func newRigOf(t testing.TB, f format, statements ...string) *rig {
 	r := &rig{t: t, path: filepath.Join(t.TempDir(), "app.db"), journal: f.journal, spec: Spec{Table: "t", All: true, Existing: Skip}}
-	r.limits = limits{partRows: 20, lookupTime: testkit.Limit, afterRead: func() {
+	r.limits = limits{batchRows: 20, lookupTimeout: testkit.Limit, afterRead: func() {
 		if r.afterRead != nil {
 			r.afterRead()
 		}
@@ -165,7 +165,7 @@ func (r *rig) status() Status { return r.capture.Status()[0] }
 
 // round does what Run does after a wake-up.
 func (r *rig) round() Status {
-	r.capture.round(r.t.Context(), everyTable)
+	r.capture.scanOnce(r.t.Context(), everyTable)
 	return r.status()
 }
 

@@ -23,10 +23,10 @@ func TestScansWithoutChangesAreStoredRarely(t *testing.T) {
 		before := r.db.Stats().Commits.Count
 		for range seconds {
 			for _, table := range r.capture.tables {
-				table.saving.at = table.saving.at.Add(-time.Second)
+				table.saveSchedule.lastSavedAt = table.saveSchedule.lastSavedAt.Add(-time.Second)
 			}
 			r.scan(statement)
-			r.capture.save(t.Context())
+			r.capture.saveAndSchedule(t.Context())
 		}
 		return r.db.Stats().Commits.Count - before
 	}

@@ -40,10 +40,10 @@ func TestPayloads(t *testing.T) {
 	require.EqualValues(t, 1, r.stored().Rows)
 }
 
-func TestValues(t *testing.T) {
+func TestValuesAsJSON(t *testing.T) {
 	r := newRig(t, `CREATE TABLE t (id INTEGER PRIMARY KEY, v, day DATETIME)`)
 	r.start()
-	large := strings.Repeat("a", maxValue+1)
+	large := strings.Repeat("a", maxValueBytes+1)
 	for value, want := range map[string]string{
 		`9007199254740991`:                    `9007199254740991`,
 		`9007199254740992`:                    `"9007199254740992"`,
@@ -80,17 +80,17 @@ func TestLargeRowFitsIntoAnEvent(t *testing.T) {
 	require.Equal(t, []string{"a"}, r.scan(`UPDATE t SET a = randomblob(65000)`)[0].Changed)
 }
 
-func TestIDs(t *testing.T) {
+func TestAggregateIDs(t *testing.T) {
 	long := strings.Repeat("é", 300)
 	for want, key := range map[string][]any{
 		"7": {int64(7)}, "7.5": {7.5}, "a/b%": {"a/b%"}, "00ff": {[]byte{0, 255}}, "%null": {nil}, "%empty": {""}, "a%0A%FF": {"a\n\xff"},
 		"7/a%2Fb%25": {int64(7), "a/b%"}, "/%null": {"", nil},
 	} {
-		require.Equal(t, want, idOf(packAll(key)))
+		require.Equal(t, want, aggregateID(packAll(key)))
 	}
-	first, second := idOf(packAll([]any{long + "1"})), idOf(packAll([]any{long + "2"}))
+	first, second := aggregateID(packAll([]any{long + "1"})), aggregateID(packAll([]any{long + "2"}))
 	require.NotEqual(t, first, second)
-	require.True(t, len(first) <= maxID && isPrintable(first))
+	require.True(t, len(first) <= maxIDBytes && isPrintable(first))
 }
 
 // TestKeys reads tables of each layout over several pages, and finds rows in them by an index.
@@ -113,17 +113,17 @@ func TestKeys(t *testing.T) {
 	}) {
 		t.Run(name, func(t *testing.T) {
 			r := newRig(t, `CREATE TABLE t `+c.table, `WITH RECURSIVE n (i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n WHERE i < 90) INSERT INTO t (a, b, v) SELECT `+c.key+`, i FROM n`)
-			r.spec.Existing, r.limits.partRows = Send, 1
+			r.spec.Existing, r.limits.batchRows = Send, 1
 			require.Len(t, slices.Compact(slices.Sorted(slices.Values(r.start()))), 90)
 			events := r.scan(`UPDATE t SET v = 0 WHERE v = 50; DELETE FROM t WHERE v = 1`)
-			require.Equal(t, []string{updated, deleted}, []string{events[0].kind, events[1].kind})
+			require.Equal(t, []string{kindUpdated, kindDeleted}, []string{events[0].kind, events[1].kind})
 			require.Len(t, events, 2)
-			sh := r.table().shape
-			require.Equal(t, name == "hidden rowid", r.table().walk.tree == nil, r.table().walk.why)
-			bound := pages.Bound{Key: make([]any, len(sh.orderAt))}
-			queries := map[string]int{sh.find: sh.Keys}
+			sh := r.table().schema
+			require.Equal(t, name == "hidden rowid", r.table().walker.tree == nil, r.table().walker.fallbackReason)
+			bound := pages.Bound{Key: make([]any, len(sh.orderIndexes))}
+			queries := map[string]int{sh.selectByKey: sh.KeyCount}
 			for _, c := range sh.spanClauses(pages.Span{After: bound, Through: bound}) {
-				queries[sh.selectAll+c.text] = len(c.args)
+				queries[sh.selectAll+c.sql] = len(c.args)
 			}
 			for query, arguments := range queries {
 				plan := testkit.QueryPlan(t, r.app, query, make([]any, arguments)...)
@@ -140,7 +140,7 @@ func TestKeyThatChangesItsCase(t *testing.T) {
 }
 
 // TestRowsWithOneID: the first keeps the id, and the other gets it afterwards.
-func TestRowsWithOneID(t *testing.T) {
+func TestRowsWithCollidingIDs(t *testing.T) {
 	for _, keys := range [][2]string{{"NULL", "NULL"}, {"1000", "'1000'"}} {
 		r := newRig(t, `CREATE TABLE t (id PRIMARY KEY, name); INSERT INTO t VALUES (`+keys[0]+`, 'first');`+fill(1, 50))
 		r.start()
@@ -160,7 +160,7 @@ func TestRowThatMovesIsNotDeleted(t *testing.T) {
 	r.open()
 	r.atRead(2, `UPDATE t SET rowid = 1, name = 'moved' WHERE id = '90'`)
 	require.Empty(t, r.scan())
-	require.EqualValues(t, 1, r.table().copy.missing)
+	require.EqualValues(t, 1, r.table().copy.missingCount)
 	require.Equal(t, []string{"updated 90"}, r.changes())
 	require.Equal(t, []string{"deleted 90"}, r.changes(`DELETE FROM t WHERE id = '90'`))
 }
@@ -170,13 +170,13 @@ func TestRowThatMovesAndReturns(t *testing.T) {
 	r := newRig(t, `CREATE TABLE t (id TEXT PRIMARY KEY, name);`+fill(1, 90))
 	r.start()
 	r.exec(`UPDATE t SET rowid = 0 WHERE id = '80'`)
-	r.limits.settle = time.Hour
+	r.limits.settleTime = time.Hour
 	r.open()
 	r.atRead(3, `CREATE TABLE other (a)`)
 	require.Equal(t, capturestate.Waiting, r.round().State)
-	r.table().limits.settle = 0
+	r.table().limits.settleTime = 0
 	require.Empty(t, r.scan(`UPDATE t SET rowid = 80 WHERE id = '80'`))
-	require.Zero(t, r.table().copy.missing)
+	require.Zero(t, r.table().copy.missingCount)
 }
 
 func TestOnlyListedColumnsAreStored(t *testing.T) {
@@ -248,7 +248,7 @@ func TestRebuildToTextKeysKeepsTheAggregates(t *testing.T) {
 	events := r.scan(`BEGIN; CREATE TABLE new (id TEXT PRIMARY KEY, name); INSERT INTO new SELECT * FROM t; DROP TABLE t; ALTER TABLE new RENAME TO t; COMMIT`)
 	require.Len(t, events, 150)
 	for _, e := range events {
-		require.Equal(t, []string{updated, e.id, `"` + e.id + `"`}, []string{e.kind, string(e.Before["id"]), string(e.After["id"])})
+		require.Equal(t, []string{kindUpdated, e.id, `"` + e.id + `"`}, []string{e.kind, string(e.Before["id"]), string(e.After["id"])})
 	}
 	require.Empty(t, r.scan(`VACUUM`))
 }
@@ -257,7 +257,7 @@ func TestRebuildToTextKeysKeepsTheAggregates(t *testing.T) {
 // too small for the guard.
 func TestRebuildMakesNoEvents(t *testing.T) {
 	r := newRig(t, people(50))
-	r.limits.settle = time.Hour
+	r.limits.settleTime = time.Hour
 	r.start()
 	for _, step := range []string{`CREATE TABLE saved AS SELECT * FROM t`, `DROP TABLE t`, `CREATE TABLE t (id INTEGER PRIMARY KEY, name TEXT)`, `INSERT INTO t SELECT * FROM saved WHERE id < 20`} {
 		r.exec(step)
@@ -265,14 +265,14 @@ func TestRebuildMakesNoEvents(t *testing.T) {
 	}
 	r.open()
 	require.Equal(t, capturestate.Waiting, r.round().State, "also after a restart")
-	r.table().limits.settle = 0
+	r.table().limits.settleTime = 0
 	require.Empty(t, r.scan(`INSERT INTO t SELECT * FROM saved WHERE id >= 20`))
 
-	r.table().limits.settle = time.Hour
-	r.table().schema = schemaWatch{}
+	r.table().limits.settleTime = time.Hour
+	r.table().migration = migrationDetector{}
 	r.atRead(2, `DROP TABLE t; CREATE TABLE t (id INTEGER PRIMARY KEY, name TEXT)`)
 	r.exec(`DELETE FROM saved`)
-	r.table().walk = nil
+	r.table().walker = nil
 	require.Equal(t, capturestate.Waiting, r.round().State, "a change during a scan ends it")
 	require.Empty(t, r.events())
 }
@@ -280,14 +280,14 @@ func TestRebuildMakesNoEvents(t *testing.T) {
 // TestScanEndsAWait when it begins, because it may take long.
 func TestScanEndsAWait(t *testing.T) {
 	r := newRig(t, people(50))
-	r.limits.settle = time.Hour
+	r.limits.settleTime = time.Hour
 	r.start()
 	r.exec(`CREATE TABLE other (id)`)
 	require.Equal(t, capturestate.Waiting, r.round().State)
 	r.table().reportScanning()
-	r.capture.saveStates(t.Context())
+	r.capture.saveStatusesIfDue(t.Context())
 	require.Equal(t, []capturestate.State{capturestate.Starting, capturestate.Starting}, []capturestate.State{r.status().State, r.stored().State})
-	r.table().limits.settle = 0
+	r.table().limits.settleTime = 0
 	require.Len(t, r.scan(`UPDATE t SET name = 'new' WHERE id = 1`), 1)
 	require.Equal(t, capturestate.Watching, r.status().State)
 }
@@ -295,15 +295,15 @@ func TestScanEndsAWait(t *testing.T) {
 func TestScratchTablesDoNotStopScans(t *testing.T) {
 	const settle = time.Minute
 	now := time.Now()
-	w := schemaWatch{known: true}
+	w := migrationDetector{hasVersion: true}
 	require.Positive(t, w.observe(1, false, now, settle))
-	w.restless = now.Add(-restlessLimit * settle)
+	w.unstableSince = now.Add(-maxSettlePeriods * settle)
 	require.Negative(t, w.observe(2, false, now, settle))
-	w.scanned(settle)
+	w.recordScanEnd(settle)
 	require.Negative(t, w.observe(3, false, now, settle))
 	require.Positive(t, w.observe(4, true, now, settle), "a change of the table itself always waits")
 
-	w = schemaWatch{known: true}
+	w = migrationDetector{hasVersion: true}
 	require.LessOrEqual(t, w.observe(1, true, now.Add(-settle), settle), time.Duration(0), "the change is as old as the last write")
 }
 
@@ -365,7 +365,7 @@ func TestInterruptedFirstScan(t *testing.T) {
 		r.refuse = nil
 		got := r.start()
 		require.Len(t, got, want)
-		require.False(t, slices.ContainsFunc(got, func(e string) bool { return !strings.HasPrefix(e, snapshot) }))
+		require.False(t, slices.ContainsFunc(got, func(e string) bool { return !strings.HasPrefix(e, kindSnapshot) }))
 	}
 }
 
@@ -397,7 +397,7 @@ func TestCopyIsReadOnlyWhereItDiffers(t *testing.T) {
 	require.Equal(t, []string{"updated 250"}, r.changes(`UPDATE t SET name = '' WHERE id = 250`))
 	r.exec(`UPDATE t SET name = '' WHERE id = 1`)
 	require.Contains(t, r.round().Reason, "its copy is damaged")
-	for query, index := range map[string]string{selectIDs: " AND id", selectMissing: "position=? AND id", selectAfter: " AND id", selectSpan: " AND position"} {
+	for query, index := range map[string]string{selectByIDs: " AND id", selectMissing: "position=? AND id", selectAfterID: " AND id", selectSpan: " AND position"} {
 		plan := strings.Join(testkit.QueryPlan(t, r.db.Reader(), query, []any{1, "[]", 0, 0}[:2+2*strings.Count(query, "?4")]...), "\n")
 		require.Contains(t, plan, index, query)
 		require.NotContains(t, plan, "TEMP B-TREE", query)
@@ -411,7 +411,7 @@ func BenchmarkScan(b *testing.B) {
 	for _, suffix := range []string{"", " WITHOUT ROWID"} {
 		r := newRigOf(b, format{pageSize: 4096, encoding: "UTF-8", journal: "wal"}, `CREATE TABLE t (id INTEGER PRIMARY KEY, name, email, state, total, note)`+suffix)
 		r.exec(`WITH RECURSIVE n (i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n WHERE i < :n) INSERT INTO t SELECT i, 'name ' || i, i || '@example.com', 'new', i, hex(randomblob(25)) FROM n`, sql.Named("n", n))
-		r.limits = usualLimits
+		r.limits = defaultLimits
 		r.start()
 		b.Run("start"+suffix, func(b *testing.B) {
 			for b.Loop() {

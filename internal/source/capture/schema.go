@@ -2,45 +2,45 @@ package capture
 
 import "time"
 
-// schemaWatch decides whether a migration may be under way. A tool may rebuild a table in several
+// migrationDetector decides whether a migration may be under way. A tool may rebuild a table in several
 // transactions, and a scan between them would delete and create every row. So no read counts until
 // the file's schema has rested for a while.
-type schemaWatch struct {
-	known   bool
-	version int64
+type migrationDetector struct {
+	hasVersion bool
+	version    int64
 	// When the schema last changed, when the table's own definition did, and when the present
 	// series of changes began (zero if there is none).
-	changed, redefined, restless time.Time
+	changedAt, redefinedAt, unstableSince time.Time
 }
 
-// restlessLimit is how many settling times a series of changes to other tables may delay a scan.
+// maxSettlePeriods is how many settling times a series of changes to other tables may delay a scan.
 // Some applications create and drop scratch tables all the time.
-const restlessLimit = 4
+const maxSettlePeriods = 4
 
 // observe notes the schema that a read sees, and returns how long to wait. modified is when the
 // file was last written, so the change cannot be more recent.
-func (w *schemaWatch) observe(version int64, redefined bool, modified time.Time, settle time.Duration) time.Duration {
+func (d *migrationDetector) observe(version int64, redefined bool, modified time.Time, settleTime time.Duration) time.Duration {
 	now := time.Now()
-	if w.known && version != w.version {
-		if w.restless.IsZero() {
-			w.restless = now
+	if d.hasVersion && version != d.version {
+		if d.unstableSince.IsZero() {
+			d.unstableSince = now
 		}
-		w.changed = now.Add(-min(max(now.Sub(modified), 0), settle))
+		d.changedAt = now.Add(-min(max(now.Sub(modified), 0), settleTime))
 		if redefined {
-			w.redefined = w.changed
+			d.redefinedAt = d.changedAt
 		}
 	}
-	w.known, w.version = true, version
-	if now.Sub(w.restless) >= restlessLimit*settle {
-		return settle - now.Sub(w.redefined)
+	d.hasVersion, d.version = true, version
+	if now.Sub(d.unstableSince) >= maxSettlePeriods*settleTime {
+		return settleTime - now.Sub(d.redefinedAt)
 	}
-	return settle - now.Sub(w.changed)
+	return settleTime - now.Sub(d.changedAt)
 }
 
-// scanned ends a series of changes, if the schema has rested by the end of a scan.
-func (w *schemaWatch) scanned(settle time.Duration) {
-	if time.Since(w.changed) >= settle {
-		w.restless = time.Time{}
+// recordScanEnd ends a series of changes, if the schema has rested by the end of a scan.
+func (d *migrationDetector) recordScanEnd(settleTime time.Duration) {
+	if time.Since(d.changedAt) >= settleTime {
+		d.unstableSince = time.Time{}
 	}
 }
 

@@ -18,9 +18,9 @@ var (
 	// lower case, because words drops the letters outside ASCII.
 	foreignPassword = regexp.MustCompile(`kennwort|contrase|senha|mot.?de.?passe|wachtwoord|hasło|heslo|jelsz[oó]|l[oö]senord|passord|adgangskode|salasana|[sş]ifre|` +
 		`(^|[^a-z])(clave|haslo|mdp|parola?)([^a-z]|$)|пароль|密码|密碼|パスワード|비밀번호`)
-	// carrierName matches columns that often have a secret inside: configuration, connection
+	// containerName matches columns that often have a secret inside: configuration, connection
 	// strings, and documents without a fixed form.
-	carrierName = regexp.MustCompile(`config|setting|preference|header|webhook|connection|authori[sz]ation|authenticat|auth\b|\boauth|` +
+	containerName = regexp.MustCompile(`config|setting|preference|header|webhook|connection|authori[sz]ation|authenticat|auth\b|\boauth|` +
 		`\bconn(ect)? ?str|\b(db|database|jdbc|mongo|mongodb|postgres|mysql|redis|amqp|broker|smtp|ldap|proxy|hook|remote|clone) ?(url|uri|address)|` +
 		`\b(conf|cfg|options|opts|pref|param|parameter|properties|props|env|environment|vars|variables|dsn|conn|bearer|cert|certificate|pem|psk|hmac|` +
 		`signature|seed|attributes|attrs|meta|metadata|extra)s?\b|\bdata$`)
@@ -30,18 +30,18 @@ var (
 	// The columns of a table of names and values.
 	nameColumn  = regexp.MustCompile(`(key|name)s?$|\b(k|option|setting|param|parameter|property|variable|attribute|field|item|slug|code|label|type|path)$`)
 	valueColumn = regexp.MustCompile(`value|\b(v|val|vals)\b`)
-	// plainColumn matches columns that only say which row this is, and when it was written.
-	plainColumn = regexp.MustCompile(`\b(id|uuid|at)$|^(created|updated|modified)\b|^((option|setting|config|param) )?name$`)
+	// harmlessColumn matches columns that only say which row this is, and when it was written.
+	harmlessColumn = regexp.MustCompile(`\b(id|uuid|at)$|^(created|updated|modified)\b|^((option|setting|config|param) )?name$`)
 
-	word          = regexp.MustCompile(`[A-Z]?[a-z]+|[0-9]+`)
-	pluralAcronym = regexp.MustCompile(`([A-Z]{2})s([^a-z]|$)`)
-	separator     = regexp.MustCompile(`[^a-z0-9]+`)
+	wordPattern      = regexp.MustCompile(`[A-Z]?[a-z]+|[0-9]+`)
+	pluralAcronym    = regexp.MustCompile(`([A-Z]{2})s([^a-z]|$)`)
+	separatorPattern = regexp.MustCompile(`[^a-z0-9]+`)
 )
 
 // splitWords returns a name as lower-case words with spaces between them.
 func splitWords(name string) string {
-	name = word.ReplaceAllString(pluralAcronym.ReplaceAllString(name, "${1}S$2"), " $0 ")
-	return strings.TrimSpace(separator.ReplaceAllString(strings.ToLower(name), " "))
+	name = wordPattern.ReplaceAllString(pluralAcronym.ReplaceAllString(name, "${1}S$2"), " $0 ")
+	return strings.TrimSpace(separatorPattern.ReplaceAllString(strings.ToLower(name), " "))
 }
 
 // LooksSecret reports whether the name of a column or a table says that it is secret.
@@ -49,23 +49,23 @@ func LooksSecret(name string) bool {
 	return secretName.MatchString(splitWords(name)) || foreignPassword.MatchString(strings.ToLower(name))
 }
 
-// secrets returns the captured columns that may hold secrets.
-func (s *shape) secrets(table string) (names []string) {
+// secretColumns returns the captured columns that may hold secrets.
+func (s *tableSchema) secretColumns(table string) (names []string) {
 	rest, named := 0, false
 	settings := LooksSecret(table) || settingsTable.MatchString(splitWords(table))
-	for i, column := range slices.Concat(s.Columns, s.others) {
+	for i, column := range slices.Concat(s.Columns, s.uncapturedColumns) {
 		name := splitWords(column)
 		named = named || nameColumn.MatchString(name)
 		settings = settings || name == "key" || name == "k"
-		if i > 0 && !plainColumn.MatchString(name) {
+		if i > 0 && !harmlessColumn.MatchString(name) {
 			rest++
 		}
 	}
 	for i, column := range s.Columns {
 		name := splitWords(column)
 		namedValue := (named || rest == 1) && valueColumn.MatchString(name)
-		value := i >= s.Keys && (settings || namedValue)
-		mayCarrySecret := (value || carrierName.MatchString(name)) && !plainColumn.MatchString(name)
+		value := i >= s.KeyCount && (settings || namedValue)
+		mayCarrySecret := (value || containerName.MatchString(name)) && !harmlessColumn.MatchString(name)
 		if LooksSecret(column) || mayCarrySecret {
 			names = append(names, column)
 		}

@@ -55,13 +55,13 @@ func TestSecretColumns(t *testing.T) {
 		"orders id author total status description shipping_address",
 	} {
 		fields := strings.Fields(line)
-		s, want := shape{Layout: capturestate.Layout{Keys: 1}}, []string(nil)
+		s, want := tableSchema{Layout: capturestate.Layout{KeyCount: 1}}, []string(nil)
 		for _, field := range fields[1:] {
 			name, hidden := strings.CutPrefix(field, "-")
 			if s.Columns = append(s.Columns, name); hidden {
 				want = append(want, name)
 			}
 		}
-		require.Equal(t, want, s.secrets(fields[0]), line)
+		require.Equal(t, want, s.secretColumns(fields[0]), line)
 	}
 }

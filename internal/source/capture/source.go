@@ -11,58 +11,58 @@ import (
 	"outlog/internal/source/intake"
 )
 
-// source reads one table of the application's file, in short transactions.
-type source struct {
+// tableReader reads one table of the application's file, in short transactions.
+type tableReader struct {
 	Spec
-	file   *appfile.Reader
-	limits limits
-	wanted []string            // the columns; nil means all
-	known  capturestate.Layout // the newest layout of the copy; empty before the first scan
-	schema schemaWatch
-	// beforePages runs first in each transaction that reads pages.
-	beforePages func(context.Context, appfile.Snapshot) error
-	// copiedKeys returns some keys of the copy. It is called only if known is not empty.
-	copiedKeys func(context.Context) ([][]any, error)
+	file          *appfile.Reader
+	limits        limits
+	wantedColumns []string            // the columns; nil means all
+	copyLayout    capturestate.Layout // the newest layout of the copy; empty before the first scan
+	migration     migrationDetector
+	// beforePageRead runs first in each transaction that reads pages.
+	beforePageRead func(context.Context, appfile.Snapshot) error
+	// sampleCopyKeys returns some keys of the copy. It is called only if known is not empty.
+	sampleCopyKeys func(context.Context) ([][]any, error)
 
-	shape      *shape // nil until it is known for definition
-	definition definition
-	reads      int64
+	schema     *tableSchema // nil until it is known for definition
+	definition tableDefinition
+	readCount  int64
 }
 
 // limits are constants, except in tests.
 type limits struct {
-	partRows   int           // of one read
-	lookupTime time.Duration // of one lookup
-	settle     time.Duration // see schemaWatch
-	afterRead  func()
+	batchRows     int           // of one read
+	lookupTimeout time.Duration // of one lookup
+	settleTime    time.Duration // see schemaWatch
+	afterRead     func()
 }
 
-var usualLimits = limits{partRows: 1000, lookupTime: time.Second, settle: 5 * time.Second, afterRead: func() {}}
+var defaultLimits = limits{batchRows: 1000, lookupTimeout: time.Second, settleTime: 5 * time.Second, afterRead: func() {}}
 
-// newSource returns the reader of a table. r is its record, or an empty one.
-func newSource(file *appfile.Reader, spec Spec, r capturestate.Record) source {
-	s := source{Spec: spec, file: file, limits: usualLimits, wanted: spec.Columns, beforePages: func(context.Context, appfile.Snapshot) error { return nil }}
+// newTableReader returns the reader of a table. r is its record, or an empty one.
+func newTableReader(file *appfile.Reader, spec Spec, record capturestate.Record) tableReader {
+	reader := tableReader{Spec: spec, file: file, limits: defaultLimits, wantedColumns: spec.Columns, beforePageRead: func(context.Context, appfile.Snapshot) error { return nil }}
 	if spec.All {
-		s.wanted = r.AllColumns
+		reader.wantedColumns = record.AllColumns
 	}
-	if len(r.Layouts) > 0 {
-		s.known = r.Layouts[len(r.Layouts)-1]
+	if len(record.Layouts) > 0 {
+		reader.copyLayout = record.Layouts[len(record.Layouts)-1]
 	}
-	return s
+	return reader
 }
 
 // read runs do in one transaction, if the schema has settled and the table can be captured. began
 // is the shape with which a scan has begun, or nil. do must assign its results, because it may run again.
-func (s *source) read(ctx context.Context, began *shape, do func(context.Context, appfile.Snapshot) error) error {
+func (r *tableReader) read(ctx context.Context, began *tableSchema, do func(context.Context, appfile.Snapshot) error) error {
 	if err := ctx.Err(); err != nil {
 		return err
 	}
-	var next source // only a transaction that succeeds changes s
+	var next tableReader // only a transaction that succeeds changes s
 	var refused error
 	err := intake.WhileBusy(ctx, func() error {
-		return s.file.Read(ctx, func(ctx context.Context, at appfile.Snapshot) (err error) {
-			next = *s
-			if refused, err = next.inspect(ctx, at); refused == nil && began != nil && next.shape != began {
+		return r.file.Read(ctx, func(ctx context.Context, at appfile.Snapshot) (err error) {
+			next = *r
+			if refused, err = next.refreshSchema(ctx, at); refused == nil && began != nil && next.schema != began {
 				refused = settlingError{} // the file was replaced by an old one, which needed no time to settle
 			}
 			if err != nil {
@@ -77,52 +77,52 @@ func (s *source) read(ctx context.Context, began *shape, do func(context.Context
 	if err != nil {
 		return err
 	}
-	*s = next
-	s.reads++
-	s.limits.afterRead()
+	*r = next
+	r.readCount++
+	r.limits.afterRead()
 	return refused
 }
 
-// inspect brings the shape up to date. refused says why the table must not be read now.
-func (s *source) inspect(ctx context.Context, at appfile.Snapshot) (refused, err error) {
-	d, err := definitionOf(ctx, at, s.Table)
+// refreshSchema brings the shape up to date. refused says why the table must not be read now.
+func (r *tableReader) refreshSchema(ctx context.Context, snap appfile.Snapshot) (notReady, err error) {
+	def, err := readDefinition(ctx, snap, r.Table)
 	if err != nil {
 		return nil, err
 	}
-	redefined := d != s.definition
+	redefined := def != r.definition
 	if redefined {
-		s.shape, s.definition = nil, d
+		r.schema, r.definition = nil, def
 	}
-	if wait := s.schema.observe(at.Schema, redefined, at.Modified, s.limits.settle); wait > 0 {
+	if wait := r.migration.observe(snap.Schema, redefined, snap.Modified, r.limits.settleTime); wait > 0 {
 		return settlingError{wait}, nil
 	}
-	if s.shape != nil {
+	if r.schema != nil {
 		return nil, nil
 	}
-	s.shape, err = s.describe(ctx, at)
+	r.schema, err = r.loadSchema(ctx, snap)
 	if errors.Is(err, intake.ErrAbsent) || errors.Is(err, appfile.ErrTable) {
 		return err, nil
 	}
 	return nil, err
 }
 
-// find returns the captured row that the table has for each packed key, or one without values.
+// findByKeys returns the captured row that the table has for each packed key, or one without values.
 // SQLite compares with the key's affinity and collation, so the row may have a slightly different key.
-func (s *source) find(ctx context.Context, sh *shape, keys [][]byte) (found []row, err error) {
+func (r *tableReader) findByKeys(ctx context.Context, schema *tableSchema, keys [][]byte) (found []packedRow, err error) {
 	if len(keys) == 0 {
 		return nil, nil
 	}
-	err = s.read(ctx, sh, func(ctx context.Context, at appfile.Snapshot) error {
-		found = make([]row, len(keys))
+	err = r.read(ctx, schema, func(ctx context.Context, snap appfile.Snapshot) error {
+		found = make([]packedRow, len(keys))
 		for i, key := range keys {
 			arguments := unpack(key)
-			if len(arguments) != sh.Keys { // the key has other columns by now
+			if len(arguments) != schema.KeyCount { // the key has other columns by now
 				continue
 			}
-			err := at.Scan(ctx, sh.find, arguments, func(values []driver.Value) bool {
-				var one rows
-				one.pack(sh.order.Append(nil, sh.orderOf(nil, values)), values[:len(sh.Columns)], sh.Keys)
-				found[i] = one.at(0)
+			err := snap.Scan(ctx, schema.selectByKey, arguments, func(values []driver.Value) bool {
+				var buffer rowBuffer
+				buffer.add(schema.order.AppendPosition(nil, schema.appendOrderValues(nil, values)), values[:len(schema.Columns)], schema.KeyCount)
+				found[i] = buffer.at(0)
 				return false
 			})
 			if err != nil {

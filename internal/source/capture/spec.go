@@ -45,27 +45,27 @@ const (
 
 // The last parts of the event types.
 const (
-	created  = "created"
-	updated  = "updated"
-	deleted  = "deleted"
-	snapshot = "snapshot"
+	kindCreated  = "created"
+	kindUpdated  = "updated"
+	kindDeleted  = "deleted"
+	kindSnapshot = "snapshot"
 )
 
 // EventTypes returns the types that the table's events can have.
 func (s *Spec) EventTypes() []string {
 	prefix := s.Name() + "."
-	return []string{prefix + created, prefix + updated, prefix + deleted, prefix + snapshot}
+	return []string{prefix + kindCreated, prefix + kindUpdated, prefix + kindDeleted, prefix + kindSnapshot}
 }
 
-// maxName leaves room in an event type for its last part.
-const maxName = 100
+// maxNameBytes leaves room in an event type for its last part.
+const maxNameBytes = 100
 
 // Name returns the aggregate type of the table's events.
 func (s Spec) Name() string { return cmp.Or(s.As, s.Table) }
 
 // Types returns the types of the table's events.
 func (s Spec) Types() (types []string) {
-	for _, kind := range []string{created, updated, deleted, snapshot} {
+	for _, kind := range []string{kindCreated, kindUpdated, kindDeleted, kindSnapshot} {
 		types = append(types, s.Name()+"."+kind)
 	}
 	return types
@@ -73,8 +73,8 @@ func (s Spec) Types() (types []string) {
 
 // CheckName returns an error if Name cannot be part of an event type.
 func (s Spec) CheckName() error {
-	if name := s.Name(); name == "" || len(name) > maxName || !isPrintable(name) || strings.Contains(name, "*") {
-		return fmt.Errorf("%q cannot name events; with the key as, give a name of 1 to %d printable characters without *", name, maxName)
+	if name := s.Name(); name == "" || len(name) > maxNameBytes || !isPrintable(name) || strings.Contains(name, "*") {
+		return fmt.Errorf("%q cannot name events; with the key as, give a name of 1 to %d printable characters without *", name, maxNameBytes)
 	}
 	return nil
 }

@@ -49,15 +49,15 @@ const (
 	RestoredCopy Gap = "the data directory is a copy or was restored, so the changes since it was saved are unknown; rows that differ from it are sent under new event ids"
 )
 
-// update changes the status. Only the goroutine that scans calls it.
-func (t *table) update(change func(*Status)) {
+// updateStatus changes the status. Only the goroutine that scans calls it.
+func (t *table) updateStatus(change func(*Status)) {
 	s := *t.status.Load()
 	change(&s)
 	t.status.Store(&s)
 }
 
-func (t *table) noteGap(gap Gap) {
-	t.update(func(s *Status) { s.Gap, s.GapAt = gap, time.Now() })
+func (t *table) reportGap(gap Gap) {
+	t.updateStatus(func(s *Status) { s.Gap, s.GapAt = gap, time.Now() })
 	if gap == NewCopy { // nothing tells a first start from a lost data directory
 		t.logger.Info("capture begins, so earlier changes are unknown")
 		return
@@ -65,20 +65,20 @@ func (t *table) noteGap(gap Gap) {
 	t.logger.Warn("some changes of a captured table are unknown", "reason", gap, "advice", "`outlog capture resend "+human.Word(t.Table)+"` sends every row as it is now")
 }
 
-// noteScan records a complete scan.
-func (s *scan) noteScan() {
-	if dropped := s.shape.dropped; dropped != nil && !slices.Equal(dropped, s.status.Load().Dropped) {
+// reportScanComplete records a complete scan.
+func (s *scan) reportScanComplete() {
+	if dropped := s.schema.droppedColumns; dropped != nil && !slices.Equal(dropped, s.status.Load().Dropped) {
 		s.logger.Warn("listed columns have left a captured table; its other columns are still captured", "columns", dropped, "advice", s.DroppedAdvice())
 	}
-	s.update(func(status *Status) {
+	s.updateStatus(func(status *Status) {
 		status.ScannedAt = time.Now()
-		status.Took = s.took
+		status.Took = s.duration
 		status.Scans++
-		status.Skipped, status.SkippedID = s.skipped.rows, s.skipped.id
-		status.Dropped, status.DroppedAdvice = s.shape.dropped, s.DroppedAdvice()
+		status.Skipped, status.SkippedID = s.skipped.count, s.skipped.exampleID
+		status.Dropped, status.DroppedAdvice = s.schema.droppedColumns, s.DroppedAdvice()
 		status.NewColumns = nil
 		if s.All {
-			status.NewColumns = s.shape.others
+			status.NewColumns = s.schema.uncapturedColumns
 		}
 	})
 }
@@ -96,39 +96,39 @@ func (t *table) reportScanning() {
 	if t.status.Load().State != capturestate.Waiting {
 		return
 	}
-	t.update(func(s *Status) {
+	t.updateStatus(func(s *Status) {
 		s.State, s.Since = capturestate.Starting, time.Now()
 		s.Reason, s.Absent = "", false
 		s.Expected = false
 	})
 }
 
-// report records how a scan has ended.
-func (t *table) report(err error) {
+// reportResult records how a scan has ended.
+func (t *table) reportResult(err error) {
 	state, reason := capturestate.Watching, ""
-	_, settling := errors.AsType[settlingError](err)
-	unfit, isUnfit := errors.AsType[*appfile.TableError](err)
+	_, isSettling := errors.AsType[settlingError](err)
+	tableErr, isTableErr := errors.AsType[*appfile.TableError](err)
 	_, needsAccept := errors.AsType[needsAcceptError](err)
 	switch {
-	case settling, errors.Is(err, intake.ErrAbsent):
+	case isSettling, errors.Is(err, intake.ErrAbsent):
 		state, reason = capturestate.Waiting, err.Error()
 	case needsAccept:
 		state, reason = capturestate.NeedsAccept, err.Error()
-	case isUnfit: // the table's name is shown next to the reason
-		state, reason = capturestate.Failing, "it "+unfit.Problem+"; "+unfit.Fix
+	case isTableErr: // the table's name is shown next to the reason
+		state, reason = capturestate.Failing, "it "+tableErr.Problem+"; "+tableErr.Fix
 	case err != nil:
 		state, reason = capturestate.Failing, err.Error()
-	case t.shape.dropped != nil:
-		reason = "these listed columns have left the table: " + strings.Join(t.shape.dropped, ", ")
+	case t.schema.droppedColumns != nil:
+		reason = "these listed columns have left the table: " + strings.Join(t.schema.droppedColumns, ", ")
 	}
-	t.expected = t.expected && state == capturestate.Waiting
+	t.isExpected = t.isExpected && state == capturestate.Waiting
 	before, reason := *t.status.Load(), t.redact(reason)
-	t.update(func(s *Status) {
+	t.updateStatus(func(s *Status) {
 		if s.State != state {
 			s.State, s.Since = state, time.Now()
 		}
 		s.Reason = reason
-		s.Expected = t.expected
+		s.Expected = t.isExpected
 		s.Absent = errors.Is(err, intake.ErrAbsent)
 		s.Full = errors.Is(err, store.ErrUnavailable)
 	})
@@ -138,7 +138,7 @@ func (t *table) report(err error) {
 	switch {
 	case state == capturestate.Watching:
 		t.logger.Info("a table is captured")
-	case settling, t.expected:
+	case isSettling, t.isExpected:
 		t.logger.Info("a captured table waits", "reason", reason)
 	case needsAccept:
 		t.logger.Warn("the deletions of a captured table are held", "reason", reason)

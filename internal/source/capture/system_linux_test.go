@@ -33,8 +33,8 @@ func TestScanKeepsTheLocks(t *testing.T) {
 	require.NoError(t, unix.FcntlFlock(file.Fd(), unix.F_SETLK, &lock))
 	reads := 0
 	table := r.table()
-	readWAL := table.beforePages
-	table.beforePages = func(ctx context.Context, at appfile.Snapshot) error {
+	readWAL := table.beforePageRead
+	table.beforePageRead = func(ctx context.Context, at appfile.Snapshot) error {
 		reads++
 		require.NoError(t, unix.FcntlFlock(index.Fd(), unix.F_SETLK, &lock))
 		defer requireLocked(index)

@@ -10,8 +10,8 @@ import (
 // This file packs SQLite's values into bytes, which a scan compares without converting them.
 // The copy is stored in this form, so it must not change.
 
-// maxValue is the size above which a text or a BLOB is replaced by its digest.
-const maxValue = 64 << 10
+// maxValueBytes is the size above which a text or a BLOB is replaced by its digest.
+const maxValueBytes = 64 << 10
 
 // digest stands for a value that is too large for an event.
 type digest struct {
@@ -21,44 +21,44 @@ type digest struct {
 
 func digestOf(b []byte) digest { return digest{len(b), sha256.Sum256(b)} }
 
-// unknown is the value of a dropped column in a row that is newer than the migration.
-type unknown struct{}
+// unknownValue is the value of a dropped column in a row that is newer than the migration.
+type unknownValue struct{}
 
 // The first byte of a packed value.
 const (
-	isNull    = 'n'
-	isInteger = 'i' // a varint follows
-	isReal    = 'r' // eight bytes follow
-	isText    = 't' // a length and the bytes follow
-	isBlob    = 'b' // the same
-	isDigest  = 'd' // a length and a SHA-256 follow
-	isUnknown = 'u'
+	tagNull    = 'n'
+	tagInteger = 'i' // a varint follows
+	tagReal    = 'r' // eight bytes follow
+	tagText    = 't' // a length and the bytes follow
+	tagBlob    = 'b' // the same
+	tagDigest  = 'd' // a length and a SHA-256 follow
+	tagUnknown = 'u'
 )
 
 // pack appends a value. Unless whole is set, a large one becomes a digest.
-func pack(b []byte, v any, whole bool) []byte {
+func pack(b []byte, v any, keepLarge bool) []byte {
 	switch v := v.(type) {
 	case int64:
-		return binary.AppendVarint(append(b, isInteger), v)
+		return binary.AppendVarint(append(b, tagInteger), v)
 	case float64:
-		return binary.BigEndian.AppendUint64(append(b, isReal), math.Float64bits(v))
+		return binary.BigEndian.AppendUint64(append(b, tagReal), math.Float64bits(v))
 	case string:
-		return packBytes(b, isText, v, whole)
+		return packBytes(b, tagText, v, keepLarge)
 	case []byte:
-		return packBytes(b, isBlob, v, whole)
+		return packBytes(b, tagBlob, v, keepLarge)
 	case digest:
-		return append(binary.AppendUvarint(append(b, isDigest), uint64(v.size)), v.sum[:]...)
-	case unknown:
-		return append(b, isUnknown)
+		return append(binary.AppendUvarint(append(b, tagDigest), uint64(v.size)), v.sum[:]...)
+	case unknownValue:
+		return append(b, tagUnknown)
 	}
-	return append(b, isNull)
+	return append(b, tagNull)
 }
 
-func packBytes[T string | []byte](b []byte, kind byte, v T, whole bool) []byte {
-	if len(v) > maxValue && !whole {
-		return pack(b, digestOf([]byte(v)), whole)
+func packBytes[T string | []byte](b []byte, tag byte, v T, keepLarge bool) []byte {
+	if len(v) > maxValueBytes && !keepLarge {
+		return pack(b, digestOf([]byte(v)), keepLarge)
 	}
-	return append(binary.AppendUvarint(append(b, kind), uint64(len(v))), v...)
+	return append(binary.AppendUvarint(append(b, tag), uint64(len(v))), v...)
 }
 
 // unpack returns the values that pack has appended. It stops at bytes that pack cannot have made.
@@ -75,27 +75,27 @@ func unpack(b []byte) (values []any) {
 }
 
 // unpackOne returns a value and its length, which is negative if the value is damaged.
-func unpackOne(kind byte, b []byte) (v any, n int) {
-	size, head := binary.Uvarint(b)
+func unpackOne(tag byte, b []byte) (v any, n int) {
+	size, varintLen := binary.Uvarint(b)
 	switch {
-	case kind == isNull:
+	case tag == tagNull:
 		return nil, 0
-	case kind == isUnknown:
-		return unknown{}, 0
-	case kind == isReal && len(b) >= 8:
+	case tag == tagUnknown:
+		return unknownValue{}, 0
+	case tag == tagReal && len(b) >= 8:
 		return math.Float64frombits(binary.BigEndian.Uint64(b)), 8
-	case head <= 0:
+	case varintLen <= 0:
 		return nil, -1
-	case kind == isInteger:
+	case tag == tagInteger:
 		return binary.Varint(b)
-	case kind == isDigest && len(b) >= head+sha256.Size:
-		return digest{int(size), [sha256.Size]byte(b[head:])}, head + sha256.Size
-	case size > uint64(len(b)-head):
+	case tag == tagDigest && len(b) >= varintLen+sha256.Size:
+		return digest{int(size), [sha256.Size]byte(b[varintLen:])}, varintLen + sha256.Size
+	case size > uint64(len(b)-varintLen):
 		return nil, -1
-	case kind == isText:
-		return string(b[head:][:size]), head + int(size)
-	case kind == isBlob:
-		return b[head:][:size], head + int(size)
+	case tag == tagText:
+		return string(b[varintLen:][:size]), varintLen + int(size)
+	case tag == tagBlob:
+		return b[varintLen:][:size], varintLen + int(size)
 	}
 	return nil, -1
 }
@@ -108,45 +108,45 @@ func packAll[T any](values []T) (b []byte) {
 	return b
 }
 
-// row holds a position, and the packed values of the captured columns. Those of the key come first.
-type row struct {
+// packedRow holds a position, and the packed values of the captured columns. Those of the key come first.
+type packedRow struct {
 	position, values []byte
 	keyLen           int
 }
 
-func (r row) key() []byte { return r.values[:r.keyLen] }
+func (r packedRow) key() []byte { return r.values[:r.keyLen] }
 
-// rows is a list of rows in one buffer, so that a scan allocates little.
-type rows struct {
-	buffer []byte
-	ends   []rowEnd
+// rowBuffer is a list of rows in one buffer, so that a scan allocates little.
+type rowBuffer struct {
+	data []byte
+	ends []rowEnd
 }
 
 // rowEnd is where the parts of a row end in the buffer.
 type rowEnd struct{ position, key, values int }
 
-func (l *rows) len() int { return len(l.ends) }
+func (b *rowBuffer) len() int { return len(b.ends) }
 
-func (l *rows) at(i int) row {
-	start, end := 0, l.ends[i]
+func (b *rowBuffer) at(i int) packedRow {
+	start, end := 0, b.ends[i]
 	if i > 0 {
-		start = l.ends[i-1].values
+		start = b.ends[i-1].values
 	}
-	return row{l.buffer[start:end.position], l.buffer[end.position:end.values], end.key - end.position}
+	return packedRow{b.data[start:end.position], b.data[end.position:end.values], end.key - end.position}
 }
 
-// pack adds a row of the driver's values, of which the first keys are the key.
-func (l *rows) pack(position []byte, values []driver.Value, keys int) {
-	l.buffer = append(l.buffer, position...)
-	end := rowEnd{position: len(l.buffer)}
+// add adds a row of the driver's values, of which the first keys are the key.
+func (b *rowBuffer) add(position []byte, values []driver.Value, keyCount int) {
+	b.data = append(b.data, position...)
+	end := rowEnd{position: len(b.data)}
 	for i, v := range values {
-		l.buffer = pack(l.buffer, v, i < keys)
-		if i < keys {
-			end.key = len(l.buffer)
+		b.data = pack(b.data, v, i < keyCount)
+		if i < keyCount {
+			end.key = len(b.data)
 		}
 	}
-	end.values = len(l.buffer)
-	l.ends = append(l.ends, end)
+	end.values = len(b.data)
+	b.ends = append(b.ends, end)
 }
 
-func (l *rows) reset() { l.buffer, l.ends = l.buffer[:0], l.ends[:0] }
+func (b *rowBuffer) reset() { b.data, b.ends = b.data[:0], b.ends[:0] }

@@ -15,21 +15,21 @@ import (
 	"outlog/store"
 )
 
-// walk reads the parts of a table that may have changed, a short transaction at a time. It serves
+// tableWalker reads the parts of a table that may have changed, a short transaction at a time. It serves
 // one shape, and at first suspects the whole table.
-type walk struct {
-	shape  *shape
-	tree   *pages.Tree // nil if every page is a suspect,
-	why    string      // for this reason
-	schema int64       // the version of the file's schema at the last scan with a tree
+type tableWalker struct {
+	schema         *tableSchema
+	tree           *pages.Tree // nil if every page is a suspect,
+	fallbackReason string      // for this reason
+	schemaVersion  int64       // the version of the file's schema at the last scan with a tree
 
 	// Without a tree: the rows after cursor are still to be read, and the last part began at previous.
-	cursor, previous pages.Bound
+	cursor, batchStart pages.Bound
 }
 
-// part is what one transaction has read: some spans of the table, and all captured rows in them.
-type part struct {
-	rows
+// rowBatch is what one transaction has read: some spans of the table, and all captured rows in them.
+type rowBatch struct {
+	rowBuffer
 	spans []span
 }
 
@@ -39,87 +39,87 @@ type span struct{ after, through pages.Position }
 // first returns the lowest position in the span.
 func (s span) first() pages.Position { return s.after + "\x00" }
 
-func (p *part) has(at pages.Position) bool {
-	return slices.ContainsFunc(p.spans, func(s span) bool { return s.after < at && at <= s.through })
+func (b *rowBatch) covers(position pages.Position) bool {
+	return slices.ContainsFunc(b.spans, func(s span) bool { return s.after < position && position <= s.through })
 }
 
-func (p *part) addSpan(s pages.Span) {
-	if last := len(p.spans) - 1; last >= 0 && p.spans[last].through == s.After.At {
-		p.spans[last].through = s.Through.At
+func (b *rowBatch) addSpan(s pages.Span) {
+	if last := len(b.spans) - 1; last >= 0 && b.spans[last].through == s.After.Position {
+		b.spans[last].through = s.Through.Position
 	} else {
-		p.spans = append(p.spans, span{s.After.At, s.Through.At})
+		b.spans = append(b.spans, span{s.After.Position, s.Through.Position})
 	}
 }
 
-func newWalk(sh *shape) *walk {
-	w := &walk{shape: sh, why: sh.unordered}
-	if w.why == "" {
-		w.tree = pages.New(sh.root, sh.order)
+func newTableWalker(schema *tableSchema) *tableWalker {
+	w := &tableWalker{schema: schema, fallbackReason: schema.fallbackReason}
+	if w.fallbackReason == "" {
+		w.tree = pages.NewTree(schema.rootPage, schema.order)
 	}
 	return w
 }
 
-// suspect begins a scan.
-func (w *walk) suspect(c pages.Changes) {
+// startScan begins a scan.
+func (w *tableWalker) startScan(changes pages.Changes) {
 	w.cursor = pages.Bound{}
 	if w.tree != nil {
-		w.tree.Suspect(c)
+		w.tree.MarkDirty(changes)
 	}
 }
 
-// pending reports whether next has work left.
-func (w *walk) pending() bool {
+// hasWork reports whether next has work left.
+func (w *tableWalker) hasWork() bool {
 	if w.tree != nil {
-		return w.tree.Pending()
+		return w.tree.HasWork()
 	}
-	return w.cursor.At != pages.End
+	return w.cursor.Position != pages.End
 }
 
-// forget has some positions read again, even if their pages stay as they are. Without a tree, the
+// invalidate has some positions read again, even if their pages stay as they are. Without a tree, the
 // next scan reads them anyway.
-func (w *walk) forget(first, last pages.Position) {
+func (w *tableWalker) invalidate(first, last pages.Position) {
 	if w.tree != nil {
-		w.tree.Forget(first, last)
+		w.tree.Invalidate(first, last)
 	}
 }
 
-// repeat has the last part read again, because it was not stored in full.
-func (w *walk) repeat(p *part) {
-	w.cursor = w.previous
-	for _, s := range p.spans {
-		w.forget(s.first(), s.through)
+// rewind has the last part read again, because it was not stored in full.
+func (w *tableWalker) rewind(batch *rowBatch) {
+	w.cursor = w.batchStart
+	for _, s := range batch.spans {
+		w.invalidate(s.first(), s.through)
 	}
 }
 
-// next reads the next part, which may be empty. A row that moves during a scan may be in two parts,
+// readBatch reads the next part, which may be empty. A row that moves during a scan may be in two parts,
 // or in none.
-func (w *walk) next(ctx context.Context, s *source, into *part) error {
+func (w *tableWalker) readBatch(ctx context.Context, s *tableReader, into *rowBatch) error {
 	into.reset()
 	into.spans = into.spans[:0]
-	if w.tree != nil && w.tree.Sweeping() {
+	if w.tree != nil && w.tree.IsSweeping() {
 		w.tree.Sweep(s.file)
 		return ctx.Err()
 	}
-	var next walk // only a transaction that succeeds changes w
-	err := s.read(ctx, w.shape, func(ctx context.Context, at appfile.Snapshot) (err error) {
+	var next tableWalker // only a transaction that succeeds changes w
+	err := s.read(ctx, w.schema, func(ctx context.Context, at appfile.Snapshot) (err error) {
 		into.reset()
 		next, into.spans = *w, into.spans[:0]
-		tx := transaction{ctx, at, s, w.shape, into}
+		tx := batchTx{ctx, at, s, w.schema, into}
 		if w.tree == nil {
-			next.previous = w.cursor
-			next.cursor, err = tx.following(w.cursor, s.limits.partRows)
+			next.batchStart = w.cursor
+			next.cursor, err = tx.readAfter(w.cursor, s.limits.batchRows)
 			return err
 		}
-		if err := s.beforePages(ctx, at); err != nil {
+		if err := s.beforePageRead(ctx, at); err != nil {
 			return err
 		}
-		next.tree, err = w.tree.Next(tx, s.limits.partRows)
-		if err == nil && next.tree.Costly() { // this scan is complete, and the later ones do without pages
-			next = walk{shape: w.shape, why: pages.ErrCostly.Error(), cursor: pages.Bound{At: pages.End}}
+		next.tree, err = w.tree.ReadDirty(tx, s.limits.batchRows)
+		if err == nil && next.tree.IsTooCostly() { // this scan is complete, and the later ones do without pages
+			next = tableWalker{schema: w.schema, fallbackReason: pages.ErrTooCostly.Error(), cursor: pages.Bound{Position: pages.End}}
 		}
-		if unclear := errors.Is(err, pages.ErrUnclear); unclear || errors.Is(err, pages.ErrCostly) {
+		if unclear := errors.Is(err, pages.ErrInvalidPage); unclear || errors.Is(err, pages.ErrTooCostly) {
 			into.reset()
-			next = walk{shape: w.shape, why: err.Error()}
+			next = tableWalker{schema: w.schema, fallbackReason: err.Error()}
 			into.spans = nil
 			err = nil
 			if unclear {
@@ -134,10 +134,10 @@ func (w *walk) next(ctx context.Context, s *source, into *part) error {
 	return err
 }
 
-// all calls visit with each part of a whole table.
-func (w *walk) all(ctx context.Context, s *source, visit func(*part) error) (err error) {
-	for p := new(part); w.pending(); {
-		if err = w.next(ctx, s, p); err == nil {
+// forEachBatch calls visit with each part of a whole table.
+func (w *tableWalker) forEachBatch(ctx context.Context, s *tableReader, visit func(*rowBatch) error) (err error) {
+	for p := new(rowBatch); w.hasWork(); {
+		if err = w.readBatch(ctx, s, p); err == nil {
 			err = visit(p)
 		}
 		if err != nil {
@@ -160,104 +160,104 @@ func checkIntegrity(ctx context.Context, q store.Querier, table string) error {
 	return fmt.Errorf("table %s is damaged; run PRAGMA integrity_check on the file, and restore a backup of it", table)
 }
 
-// transaction reads pages and rows for one part.
-type transaction struct {
+// batchTx reads pages and rows for one part.
+type batchTx struct {
 	ctx    context.Context
-	at     appfile.Snapshot
-	source *source
-	shape  *shape
-	into   *part
+	snap   appfile.Snapshot
+	reader *tableReader
+	schema *tableSchema
+	batch  *rowBatch
 }
 
-// Page is part of pages.Transaction.
-func (tx transaction) Page(number uint32) (data []byte, err error) {
-	err = tx.at.Scan(tx.ctx, `SELECT data FROM sqlite_dbpage WHERE pgno = ?`, []any{int64(number)}, func(v []driver.Value) bool {
+// ReadPage is part of pages.Transaction.
+func (tx batchTx) ReadPage(number uint32) (data []byte, err error) {
+	err = tx.snap.Scan(tx.ctx, `SELECT data FROM sqlite_dbpage WHERE pgno = ?`, []any{int64(number)}, func(v []driver.Value) bool {
 		data, _ = v[0].([]byte)
 		return false
 	})
 	if sqlcode.Of(err)&0xff == sqlite3.SQLITE_ERROR {
-		err = fmt.Errorf("%w: %v", pages.ErrUnclear, err)
+		err = fmt.Errorf("%w: %v", pages.ErrInvalidPage, err)
 	}
 	return data, err
 }
 
-// Rows is part of pages.Transaction.
-func (tx transaction) Rows(s pages.Span) (count, size int, err error) {
-	last, inOrder := []byte(s.After.At), true
-	err = tx.scan(s, func(position []byte, _ []driver.Value, bytes int) bool {
-		inOrder = string(last) < string(position) && string(position) <= string(s.Through.At)
-		last = append(last[:0], position...)
+// ReadRows is part of pages.Transaction.
+func (tx batchTx) ReadRows(span pages.Span) (count, size int, err error) {
+	previous, inOrder := []byte(span.After.Position), true
+	err = tx.readSpan(span, func(position []byte, _ []driver.Value, bytes int) bool {
+		inOrder = string(previous) < string(position) && string(position) <= string(span.Through.Position)
+		previous = append(previous[:0], position...)
 		count++
 		size += bytes
 		return inOrder
 	})
-	tx.into.addSpan(s)
+	tx.batch.addSpan(span)
 	if err != nil {
 		return count, size, err
 	}
 	if !inOrder {
-		return count, size, fmt.Errorf("%w: its rows are not in the order of their keys", pages.ErrUnclear)
+		return count, size, fmt.Errorf("%w: its rows are not in the order of their keys", pages.ErrInvalidPage)
 	}
 	return count, size, nil
 }
 
-// partBytes limits a part of large rows.
-const partBytes = 2 << 20
+// maxBatchBytes limits a part of large rows.
+const maxBatchBytes = 2 << 20
 
-// following reads about limit rows after a bound, and returns where it has stopped. It never stops
+// readAfter reads about limit rows after a bound, and returns where it has stopped. It never stops
 // at a key with NULL, because SQL cannot select the rows after that.
-func (tx transaction) following(after pages.Bound, limit int) (pages.Bound, error) {
-	s, size := pages.Span{After: after, Through: pages.Bound{At: pages.End}}, 0
-	err := tx.scan(s, func(_ []byte, key []driver.Value, bytes int) bool {
+func (tx batchTx) readAfter(after pages.Bound, limit int) (pages.Bound, error) {
+	s, size := pages.Span{After: after, Through: pages.Bound{Position: pages.End}}, 0
+	err := tx.readSpan(s, func(_ []byte, key []driver.Value, bytes int) bool {
 		limit--
 		size += bytes
-		hasRoom := limit > 0 && size < partBytes
+		hasRoom := limit > 0 && size < maxBatchBytes
 		if hasRoom || slices.Contains(key, nil) {
 			return true
 		}
-		s.Through = tx.shape.order.Bound(key)
+		s.Through = tx.schema.order.BoundAt(key)
 		return false
 	})
-	tx.into.addSpan(s)
+	tx.batch.addSpan(s)
 	if err != nil {
 		return s.Through, err
 	}
-	if s.Through.At == after.At {
+	if s.Through.Position == after.Position {
 		return s.Through, errors.New("a table cannot be read in the order of its key; run PRAGMA integrity_check on the file")
 	}
 	return s.Through, nil
 }
 
-// scan adds the captured rows of a span to the part. It calls more with each row of the table, until
+// readSpan adds the captured rows of a span to the part. It calls more with each row of the table, until
 // that returns false.
-func (tx transaction) scan(s pages.Span, more func(position []byte, key []driver.Value, bytes int) bool) error {
-	sh := tx.shape
+func (tx batchTx) readSpan(span pages.Span, visit func(position []byte, key []driver.Value, bytes int) bool) error {
+	schema := tx.schema
 	var key []driver.Value
 	var position []byte
-	reading := true
-	for _, c := range sh.spanClauses(s) {
-		var passed int64
-		err := tx.at.Scan(tx.ctx, sh.selectAll+c.text, c.args, func(values []driver.Value) bool {
-			key = sh.orderOf(key[:0], values)
-			passed++
-			position = sh.order.Append(position[:0], key)
-			if c.openEnded && string(position) > string(s.Through.At) {
-				reading = false
+	keepReading := true
+	for _, clause := range schema.spanClauses(span) {
+		var rowsRead int64
+		err := tx.snap.Scan(tx.ctx, schema.selectAll+clause.sql, clause.args, func(values []driver.Value) bool {
+			key = schema.appendOrderValues(key[:0], values)
+			rowsRead++
+			position = schema.order.AppendPosition(position[:0], key)
+			if clause.openEnded && string(position) > string(span.Through.Position) {
+				keepReading = false
 				return false
 			}
-			if sh.unfiltered == "" || values[len(values)-1] != nil {
-				tx.into.pack(position, values[:len(sh.Columns)], sh.Keys)
+			if schema.selectUnfiltered == "" || values[len(values)-1] != nil {
+				tx.batch.add(position, values[:len(schema.Columns)], schema.KeyCount)
 			}
-			reading = more(position, key, sizeOf(values))
-			return reading
+			keepReading = visit(position, key, sizeOf(values))
+			return keepReading
 		})
-		if sh.unfiltered != "" && sqlcode.Of(err)&0xff == sqlite3.SQLITE_ERROR {
-			return tx.explainWhereFailure(c, passed, err)
+		if schema.selectUnfiltered != "" && sqlcode.Of(err)&0xff == sqlite3.SQLITE_ERROR {
+			return tx.explainWhereFailure(clause, rowsRead, err)
 		}
 		if err != nil {
 			return err
 		}
-		if !reading {
+		if !keepReading {
 			return nil
 		}
 	}
@@ -266,13 +266,13 @@ func (tx transaction) scan(s pages.Span, more func(position []byte, key []driver
 
 // explainWhereFailure explains why a query has failed after some number of rows, if the next row can
 // be read without Spec.Where.
-func (tx transaction) explainWhereFailure(c clause, passed int64, cause error) error {
-	sh, explained := tx.shape, cause
-	query := sh.unfiltered + c.text + ` LIMIT 1 OFFSET ?`
-	err := tx.at.Scan(tx.ctx, query, slices.Concat(c.args, []any{passed}), func(values []driver.Value) bool {
-		var one rows
-		one.pack(nil, values[:sh.Keys], sh.Keys)
-		explained = tx.source.unfit("cannot be filtered by where, which fails for row "+idOf(one.at(0).key())+": "+withoutValues(cause), "correct that row, or make where accept its values and restart")
+func (tx batchTx) explainWhereFailure(c rangeClause, passed int64, cause error) error {
+	sh, explained := tx.schema, cause
+	query := sh.selectUnfiltered + c.sql + ` LIMIT 1 OFFSET ?`
+	err := tx.snap.Scan(tx.ctx, query, slices.Concat(c.args, []any{passed}), func(values []driver.Value) bool {
+		var one rowBuffer
+		one.add(nil, values[:sh.KeyCount], sh.KeyCount)
+		explained = tx.reader.tableError("cannot be filtered by where, which fails for row "+aggregateID(one.at(0).key())+": "+redactedMessage(cause), "correct that row, or make where accept its values and restart")
 		return false
 	})
 	if err != nil {
@@ -281,10 +281,10 @@ func (tx transaction) explainWhereFailure(c clause, passed int64, cause error) e
 	return explained
 }
 
-// orderOf appends the values of a selected row that give it its position.
-func (s *shape) orderOf(key, values []driver.Value) []driver.Value {
-	for _, at := range s.orderAt {
-		key = append(key, values[at])
+// appendOrderValues appends the values of a selected row that give it its position.
+func (s *tableSchema) appendOrderValues(key, values []driver.Value) []driver.Value {
+	for _, index := range s.orderIndexes {
+		key = append(key, values[index])
 	}
 	return key
 }

@@ -20,14 +20,14 @@ func TestOnlyChangedPagesAreRead(t *testing.T) {
 			r := newRigOf(t, format{pageSize: 512, encoding: "UTF-16le", journal: journal}, `CREATE TABLE other (a); CREATE TABLE t (id INT PRIMARY KEY, name) `+suffix+`;`+fill(1, 3000))
 			r.start()
 			for statement, events := range map[string]int{`UPDATE t SET name = '' WHERE id = 1234`: 1, `DELETE FROM t WHERE id = 7`: 1, fill(5000, 5000): 1, `INSERT INTO other VALUES (1)`: 0} {
-				before := r.table().reads
+				before := r.table().readCount
 				require.Len(t, r.scan(statement), events)
-				require.LessOrEqual(t, r.table().reads-before, int64(1+7*events), statement)
+				require.LessOrEqual(t, r.table().readCount-before, int64(1+7*events), statement)
 			}
 			if journal == "wal" {
 				r.exec(`INSERT INTO other VALUES (1)`)
-				r.capture.follow(t.Context())
-				require.False(t, r.table().changes.Gap, "the write-ahead log suffices")
+				r.capture.pollChanges(t.Context())
+				require.False(t, r.table().changes.Incomplete, "the write-ahead log suffices")
 			}
 			require.Equal(t, method, r.measure().Method)
 		}
@@ -53,7 +53,7 @@ func TestLargeValuesThatAreNotCaptured(t *testing.T) {
 		require.Equal(t, []string{"updated 50", "deleted 3"}, r.changes(`UPDATE t SET name = '', photo = zeroblob(100001) WHERE id = 50; DELETE FROM t WHERE id = 3`))
 		m := r.measure()
 		require.Equal(t, method, m.Method)
-		require.Equal(t, method == ByRows, m.Why == pages.ErrCostly.Error())
+		require.Equal(t, method == ByRows, m.Why == pages.ErrTooCostly.Error())
 		require.EqualValues(t, 59, m.Rows)
 	}
 }
@@ -62,7 +62,7 @@ func TestLargeValuesThatAreNotCaptured(t *testing.T) {
 func TestPagesThatCannotBeRead(t *testing.T) {
 	r := newRig(t, people(100), `PRAGMA writable_schema = on; CREATE TABLE sqlite_dbpage (a); PRAGMA writable_schema = off`)
 	r.start()
-	require.Contains(t, r.table().walk.why, pages.ErrUnclear.Error())
+	require.Contains(t, r.table().walker.fallbackReason, pages.ErrInvalidPage.Error())
 	require.Equal(t, []string{"updated 50", "deleted 3"}, r.changes(`UPDATE t SET name = '' WHERE id = 50; DELETE FROM t WHERE id = 3`))
 }
 

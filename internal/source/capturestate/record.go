@@ -81,35 +81,35 @@ func Component(table string) string { return health.Stage(health.TableStage, tab
 // Record is a table's row in capture_tables; schema.sql explains each column.
 type Record struct {
 	Table
-	ID                 int64
-	LogFile, FirstScan string
-	Layouts            []Layout
-	Schema             sql.NullInt64
+	ID                   int64
+	LogFileID, FirstScan string
+	Layouts              []Layout
+	SchemaVersion        sql.NullInt64
 }
 
 // Layout names the values of a row in the copy.
 type Layout struct {
-	Columns []string `json:"columns"`
-	Keys    int      `json:"keys"` // how many of the first columns are the key
-	// Now has what each column is called after the renames that the operator has stated, and ""
+	Columns  []string `json:"columns"`
+	KeyCount int      `json:"keys"` // how many of the first columns are the key
+	// RenamedTo has what each column is called after the renames that the operator has stated, and ""
 	// for a dropped one. It is nil if the names are those of Columns.
-	Now []string `json:"now,omitempty"`
-	// Applied has the entries of the setting renamed that must not apply again. It is about all
+	RenamedTo []string `json:"now,omitempty"`
+	// AppliedRenames has the entries of the setting renamed that must not apply again. It is about all
 	// layouts of a table, and is kept in the first.
-	Applied map[string]string `json:"applied,omitzero"`
+	AppliedRenames map[string]string `json:"applied,omitzero"`
 }
 
-// Present returns what the columns are called now, as far as that is known.
-func (l Layout) Present() []string {
-	if l.Now != nil {
-		return l.Now
+// CurrentNames returns what the columns are called now, as far as that is known.
+func (l Layout) CurrentNames() []string {
+	if l.RenamedTo != nil {
+		return l.RenamedTo
 	}
 	return l.Columns
 }
 
 // Equal reports whether two layouts have the same columns and key.
 func (l Layout) Equal(other Layout) bool {
-	return l.Keys == other.Keys && slices.Equal(l.Columns, other.Columns)
+	return l.KeyCount == other.KeyCount && slices.Equal(l.Columns, other.Columns)
 }
 
 // ReadRecords returns the record of each table, by name.
@@ -129,20 +129,20 @@ func ReadRecord(ctx context.Context, q store.Querier, id int64) (Record, error) 
 // ReadRequests returns the records that have an operator's request, by their ids.
 func ReadRequests(ctx context.Context, q store.Querier) (map[int64]Record, error) {
 	list, err := readRecords(ctx, q, `WHERE accepted > 0 OR resend_after IS NOT NULL`)
-	found := map[int64]Record{}
+	byID := map[int64]Record{}
 	for _, r := range list {
-		found[r.ID] = r
+		byID[r.ID] = r
 	}
-	return found, err
+	return byID, err
 }
 
 func readRecords(ctx context.Context, q store.Querier, clause string, args ...any) ([]Record, error) {
 	list, err := store.All(ctx, q, func(rows *sql.Rows, r *Record) error {
 		var begun, scanned int64
 		var columns, layouts []byte
-		err := rows.Scan(&r.ID, &r.Name, &r.As, &r.Listed, &r.LogFile, &columns, &layouts, &r.FirstScan, &begun, &r.Rows, &r.Schema, &scanned, &r.ScanSeconds,
+		err := rows.Scan(&r.ID, &r.Name, &r.As, &r.Listed, &r.LogFileID, &columns, &layouts, &r.FirstScan, &begun, &r.Rows, &r.SchemaVersion, &scanned, &r.ScanSeconds,
 			&r.State, &r.Reason, &r.Deletions, &r.Accepted, &r.Resending)
-		r.Since, r.ScannedAt = instant(begun), instant(scanned)
+		r.Since, r.ScannedAt = timeFromMicros(begun), timeFromMicros(scanned)
 		return cmp.Or(err, json.Unmarshal(columns, &r.AllColumns), json.Unmarshal(layouts, &r.Layouts))
 	}, `SELECT id, name, event_name, listed, log_file, coalesce(all_columns, 'null'), layouts, coalesce(first_scan, ''), begun_at, row_count, schema_version, scanned_at, scan_micros / 1e6,
 		state, reason, held, accepted, resend_after IS NOT NULL FROM capture_tables `+clause, args...)
@@ -152,7 +152,7 @@ func readRecords(ctx context.Context, q store.Querier, clause string, args ...an
 	return list, nil
 }
 
-func instant(micros int64) *time.Time {
+func timeFromMicros(micros int64) *time.Time {
 	if micros == 0 {
 		return nil
 	}

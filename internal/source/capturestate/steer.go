@@ -43,37 +43,37 @@ func findRecord(ctx context.Context, q store.Querier, name string) (Record, erro
 	return Record{}, fmt.Errorf("%w: %s; `outlog capture list` shows them", ErrUnknown, name)
 }
 
-// ManyDeletions is the least number of deletions that can need an operator's consent.
-const ManyDeletions = 100
+// MassDeletionRows is the least number of deletions that can need an operator's consent.
+const MassDeletionRows = 100
 
 // All is the number to pass to Accept to allow every deletion that waits.
 const All = math.MaxInt64
 
 // Accept allows the deletions that a scan waits with, unless they are far more than the operator
 // was shown. It returns how many.
-func Accept(ctx context.Context, db *store.DB, table string, shown int64, reason string) (n int64, err error) {
-	err = act(ctx, db, table, func(tx *store.Tx, r Record) error {
-		n = min(r.Deletions, shown)
+func Accept(ctx context.Context, db *store.DB, table string, shown int64, reason string) (accepted int64, err error) {
+	err = withRecord(ctx, db, table, func(tx *store.Tx, r Record) error {
+		accepted = min(r.Deletions, shown)
 		switch {
-		case n <= 0:
+		case accepted <= 0:
 			return fmt.Errorf("%w in table %s", ErrNothingToAccept, r.Name)
-		case r.Deletions-n >= ManyDeletions:
+		case r.Deletions-accepted >= MassDeletionRows:
 			return ErrMore
 		}
-		_, err := tx.ExecContext(ctx, `UPDATE capture_tables SET accepted = ? WHERE id = ?`, n, r.ID)
-		return errors.Join(err, note(ctx, tx, r, "resumed", "accepted the deletion of "+human.Count(n, "row", "rows"), reason))
+		_, err := tx.ExecContext(ctx, `UPDATE capture_tables SET accepted = ? WHERE id = ?`, accepted, r.ID)
+		return errors.Join(err, recordAction(ctx, tx, r, "resumed", "accepted the deletion of "+human.Count(accepted, "row", "rows"), reason))
 	})
-	return n, err
+	return accepted, err
 }
 
 // Resend asks for a snapshot event for each row, after the table's next complete scan.
 func Resend(ctx context.Context, db *store.DB, table, reason string) error {
-	return act(ctx, db, table, func(tx *store.Tx, r Record) error {
+	return withRecord(ctx, db, table, func(tx *store.Tx, r Record) error {
 		if !r.Listed {
 			return fmt.Errorf("table %s is no longer listed under capture; list it again and restart first", r.Name)
 		}
 		_, err := tx.ExecContext(ctx, `UPDATE capture_tables SET resend_after = '' WHERE id = ?`, r.ID)
-		return errors.Join(err, note(ctx, tx, r, "resent", "asked for a snapshot", reason))
+		return errors.Join(err, recordAction(ctx, tx, r, "resent", "asked for a snapshot", reason))
 	})
 }
 
@@ -81,8 +81,8 @@ func Resend(ctx context.Context, db *store.DB, table, reason string) error {
 // scanning it. If Remove is interrupted, the rest of the copy counts as an unfinished first scan.
 func Remove(ctx context.Context, db *store.DB, table string) error {
 	for more := true; more; {
-		err := act(ctx, db, table, func(tx *store.Tx, r Record) error {
-			n, entries, err := deletePart(ctx, tx, r.ID)
+		err := withRecord(ctx, db, table, func(tx *store.Tx, r Record) error {
+			n, entries, err := deleteBatch(ctx, tx, r.ID)
 			if err != nil {
 				return err
 			}
@@ -91,7 +91,7 @@ func Remove(ctx context.Context, db *store.DB, table string) error {
 				_, err = tx.ExecContext(ctx, `UPDATE capture_tables SET row_count = row_count - ?2, first_scan = NULL WHERE id = ?1`, r.ID, n)
 			} else {
 				_, err = tx.ExecContext(ctx, `DELETE FROM capture_tables WHERE id = ?`, r.ID)
-				err = errors.Join(err, note(ctx, tx, r, "removed", "deleted the copy", ""))
+				err = errors.Join(err, recordAction(ctx, tx, r, "removed", "deleted the copy", ""))
 			}
 			return err
 		})
@@ -102,17 +102,17 @@ func Remove(ctx context.Context, db *store.DB, table string) error {
 	return retention.Erase(ctx, db)
 }
 
-// HasIDs reports whether the log has the table capture_ids. One that an older version has left has an index instead.
-func HasIDs(ctx context.Context, q store.Querier) (bool, error) {
+// HasIDTable reports whether the log has the table capture_ids. One that an older version has left has an index instead.
+func HasIDTable(ctx context.Context, q store.Querier) (bool, error) {
 	return parked.HasTable(ctx, q, "capture_ids")
 }
 
-// deletePart deletes some rows of a copy, or once they are gone, some of its entries in capture_ids.
-func deletePart(ctx context.Context, tx *store.Tx, source int64) (rows, entries int64, err error) {
+// deleteBatch deletes some rows of a copy, or once they are gone, some of its entries in capture_ids.
+func deleteBatch(ctx context.Context, tx *store.Tx, source int64) (rows, entries int64, err error) {
 	deleteFrom := func(table, key string) (int64, error) {
 		return store.Affected(tx.ExecContext(ctx, `DELETE FROM `+table+` WHERE source = ?1 AND (`+key+`) IN (SELECT `+key+` FROM `+table+` WHERE source = ?1 LIMIT 5000)`, source))
 	}
-	hasIDs, err := HasIDs(ctx, tx)
+	hasIDs, err := HasIDTable(ctx, tx)
 	if err != nil {
 		return 0, 0, err
 	}
@@ -130,8 +130,8 @@ func deletePart(ctx context.Context, tx *store.Tx, source int64) (rows, entries 
 	return rows, entries, err
 }
 
-// act runs an action on a table's record in one transaction.
-func act(ctx context.Context, db *store.DB, table string, do func(*store.Tx, Record) error) error {
+// withRecord runs an action on a table's record in one transaction.
+func withRecord(ctx context.Context, db *store.DB, table string, do func(*store.Tx, Record) error) error {
 	return db.Update(ctx, func(tx *store.Tx) error {
 		r, err := findRecord(ctx, tx, table)
 		if err != nil {
@@ -141,9 +141,9 @@ func act(ctx context.Context, db *store.DB, table string, do func(*store.Tx, Rec
 	})
 }
 
-// note adds an action to the history.
-func note(ctx context.Context, tx *store.Tx, r Record, outcome, what, reason string) error {
-	text := "captured table " + r.Name + ": " + what
+// recordAction adds an action to the history.
+func recordAction(ctx context.Context, tx *store.Tx, r Record, outcome, action, reason string) error {
+	text := "captured table " + r.Name + ": " + action
 	if reason != "" {
 		text += ": " + reason
 	}

@@ -22,45 +22,45 @@ import (
 // attributes are those of a CloudEvent as text, by name.
 type attributes map[string]string
 
-// read returns the events of a request in any of the three modes.
-func read(w http.ResponseWriter, r *http.Request) ([]event, error) {
-	body, err := web.ReadBody(w, r, maxBody, "body")
+// readEvents returns the events of a request in any of the three modes.
+func readEvents(w http.ResponseWriter, r *http.Request) ([]event, error) {
+	body, err := web.ReadBody(w, r, maxBodyBytes, "body")
 	if err != nil {
 		return nil, err
 	}
 	if encoding := r.Header.Get("Content-Encoding"); encoding != "" && !strings.EqualFold(encoding, "identity") {
 		return nil, &web.InputError{Status: http.StatusUnsupportedMediaType, Field: "Content-Encoding", Reason: "is not supported; send the body without compression"}
 	}
-	media, _, err := mime.ParseMediaType(r.Header.Get("Content-Type"))
+	mediaType, _, err := mime.ParseMediaType(r.Header.Get("Content-Type"))
 	if err != nil && r.Header.Get("Content-Type") != "" {
 		return nil, web.Refuse("Content-Type", "is not a media type")
 	}
-	switch media {
+	switch mediaType {
 	case "application/cloudevents+json":
-		e, err := structured(body)
+		e, err := parseStructured(body)
 		return []event{e}, err
 	case "application/cloudevents-batch+json":
-		return batch(body)
+		return parseBatch(body)
 	}
 	if r.Header.Get("ce-specversion") == "" {
 		return nil, &web.InputError{Status: http.StatusUnsupportedMediaType, Field: "Content-Type",
 			Reason: "must be application/cloudevents+json or application/cloudevents-batch+json, or the request must have the headers ce-specversion, ce-id, ce-source and ce-type"}
 	}
-	e, err := binary(r.Header, body)
+	e, err := parseBinary(r.Header, body)
 	return []event{e}, err
 }
 
-func batch(body []byte) ([]event, error) {
-	if n := countParts(body); n > maxEvents {
+func parseBatch(body []byte) ([]event, error) {
+	if n := countJSONItems(body); n > maxEvents {
 		return nil, web.Refuse("body", fmt.Sprintf("has %d events, the limit is %d", n, maxEvents))
 	}
 	var list []json.RawMessage
 	if err := json.Unmarshal(body, &list); err != nil {
-		return nil, notJSON(body, err, "array of events")
+		return nil, invalidJSONError(body, err, "array of events")
 	}
 	events, attributes := make([]event, 0, len(list)), 0
 	for i, one := range list {
-		e, err := structured(one)
+		e, err := parseStructured(one)
 		if err != nil {
 			return nil, fmt.Errorf("event %d of %d: %w", i+1, len(list), err)
 		}
@@ -73,9 +73,9 @@ func batch(body []byte) ([]event, error) {
 	return events, nil
 }
 
-// countParts returns the number of elements or members of a JSON array or object, without decoding
+// countJSONItems returns the number of elements or members of a JSON array or object, without decoding
 // them: each takes far more memory decoded than written.
-func countParts(text []byte) (n int) {
+func countJSONItems(text []byte) (n int) {
 	depth, inString := 0, false
 	for i := 0; i < len(text); i++ {
 		switch c := text[i]; {
@@ -96,37 +96,37 @@ func countParts(text []byte) (n int) {
 	return n + 1
 }
 
-// structured reads an event that is one JSON object.
-func structured(body []byte) (e event, err error) {
-	if n := countParts(body); n > maxAttributes && bytes.HasPrefix(bytes.TrimSpace(body), []byte("{")) {
+// parseStructured reads an event that is one JSON object.
+func parseStructured(body []byte) (e event, err error) {
+	if n := countJSONItems(body); n > maxAttributes && bytes.HasPrefix(bytes.TrimSpace(body), []byte("{")) {
 		return e, web.Refuse("body", fmt.Sprintf("has an event with %d attributes, the limit is %d", n, maxAttributes))
 	}
 	var members map[string]json.RawMessage
 	if err := json.Unmarshal(body, &members); err != nil || members == nil {
-		return e, notJSON(body, err, "object")
+		return e, invalidJSONError(body, err, "object")
 	}
-	a := attributes{}
+	attrs := attributes{}
 	for name, value := range members {
 		switch name {
 		case "data", "data_base64":
 			continue
 		}
-		if a[name], err = attribute(value); err != nil {
+		if attrs[name], err = attributeText(value); err != nil {
 			return e, web.Refuse(name, err.Error())
 		}
 	}
-	data, err := dataOf(members, a["datacontenttype"])
+	data, err := decodeData(members, attrs["datacontenttype"])
 	if err != nil {
 		return e, err
 	}
 	if _, isBytes := members["data_base64"]; isBytes {
-		a.typeBytes(data)
+		attrs.setDefaultContentType(data)
 	}
-	return a.event(data)
+	return attrs.toEvent(data)
 }
 
-// notJSON refuses a body that could not be decoded, with the place of a syntax error.
-func notJSON(body []byte, err error, want string) error {
+// invalidJSONError refuses a body that could not be decoded, with the place of a syntax error.
+func invalidJSONError(body []byte, err error, want string) error {
 	syntax, ok := errors.AsType[*json.SyntaxError](err)
 	if !ok {
 		return web.Refuse("body", "must be a JSON "+want)
@@ -136,17 +136,17 @@ func notJSON(body []byte, err error, want string) error {
 	return web.Refuse("body", fmt.Sprintf("is not valid JSON at line %d, column %d: %v", line, column, syntax))
 }
 
-// typeBytes gives bytes that came without a content type one, unless they are a JSON object or
+// setDefaultContentType gives bytes that came without a content type one, unless they are a JSON object or
 // array. They would otherwise count as JSON.
-func (a attributes) typeBytes(data []byte) {
+func (a attributes) setDefaultContentType(data []byte) {
 	text := bytes.TrimSpace(data)
 	if a["datacontenttype"] == "" && len(data) > 0 && !(json.Valid(text) && utf8.Valid(text) && (text[0] == '{' || text[0] == '[')) {
 		a["datacontenttype"] = "application/octet-stream"
 	}
 }
 
-// attribute returns the text of a string, a number or a boolean.
-func attribute(value json.RawMessage) (text string, err error) {
+// attributeText returns the text of a string, a number or a boolean.
+func attributeText(value json.RawMessage) (text string, err error) {
 	switch value[0] {
 	case '"', 'n': // null counts as missing
 		err = json.Unmarshal(value, &text)
@@ -157,16 +157,16 @@ func attribute(value json.RawMessage) (text string, err error) {
 	return string(value), nil
 }
 
-// dataOf returns the event's data: JSON as it was written, other text and bytes decoded.
-func dataOf(members map[string]json.RawMessage, contentType string) ([]byte, error) {
-	data, isData := members["data"]
-	encoded, isEncoded := members["data_base64"]
-	if isData && isEncoded {
+// decodeData returns the event's data: JSON as it was written, other text and bytes decoded.
+func decodeData(members map[string]json.RawMessage, contentType string) ([]byte, error) {
+	data, hasData := members["data"]
+	encoded, hasBase64 := members["data_base64"]
+	if hasData && hasBase64 {
 		return nil, web.Refuse("data_base64", "and data are both there; send one of them")
 	}
 	var text string
 	switch {
-	case isEncoded:
+	case hasBase64:
 		if err := json.Unmarshal(encoded, &text); err != nil {
 			return nil, web.Refuse("data_base64", "must be a string")
 		}
@@ -175,7 +175,7 @@ func dataOf(members map[string]json.RawMessage, contentType string) ([]byte, err
 			return nil, web.Refuse("data_base64", "is not base64")
 		}
 		return b, nil
-	case isData && !isJSON(contentType) && json.Unmarshal(data, &text) == nil:
+	case hasData && !isJSON(contentType) && json.Unmarshal(data, &text) == nil:
 		return []byte(text), nil
 	}
 	return data, nil
@@ -186,25 +186,25 @@ func isJSON(contentType string) bool {
 	return strings.HasSuffix(media, "/json") || strings.HasSuffix(media, "+json")
 }
 
-// binary reads an event whose attributes are headers and whose data is the body.
-func binary(h http.Header, body []byte) (e event, err error) {
-	a := attributes{"datacontenttype": h.Get("Content-Type")}
-	for header, values := range h {
-		name, is := strings.CutPrefix(strings.ToLower(header), "ce-")
-		if !is {
+// parseBinary reads an event whose attributes are headers and whose data is the body.
+func parseBinary(headers http.Header, body []byte) (e event, err error) {
+	attrs := attributes{"datacontenttype": headers.Get("Content-Type")}
+	for header, values := range headers {
+		name, isAttribute := strings.CutPrefix(strings.ToLower(header), "ce-")
+		if !isAttribute {
 			continue
 		}
 		if len(values) > 1 {
 			return e, web.Refuse(header, "is there twice")
 		}
 		// Several of the official SDKs do not percent-encode, so a value such as 100% stays as it is.
-		a[name] = unquote(values[0])
-		if decoded, err := url.PathUnescape(a[name]); err == nil {
-			a[name] = decoded
+		attrs[name] = unquote(values[0])
+		if decoded, err := url.PathUnescape(attrs[name]); err == nil {
+			attrs[name] = decoded
 		}
 	}
-	a.typeBytes(body)
-	return a.event(body)
+	attrs.setDefaultContentType(body)
+	return attrs.toEvent(body)
 }
 
 // quotedPair is a backslash and the character that it escapes.
@@ -218,8 +218,8 @@ func unquote(value string) string {
 	return quotedPair.ReplaceAllString(value[1:len(value)-1], "$1")
 }
 
-// event makes an event of a CloudEvent's attributes and data.
-func (a attributes) event(data []byte) (e event, err error) {
+// toEvent makes an event of a CloudEvent's attributes and data.
+func (a attributes) toEvent(data []byte) (e event, err error) {
 	if a["specversion"] != "1.0" {
 		return e, web.Refuse("specversion", "must be 1.0")
 	}
@@ -239,7 +239,7 @@ func (a attributes) event(data []byte) (e event, err error) {
 		data = []byte{}
 	}
 	e.Source, e.SourceID = a["source"], a["id"]
-	e.Event = outbox.Event{AggregateType: cmp.Or(a["aggregatetype"], lastPart(a["source"])), AggregateID: cmp.Or(a["subject"], a["partitionkey"], a["source"]),
+	e.Event = outbox.Event{AggregateType: cmp.Or(a["aggregatetype"], lastSegment(a["source"])), AggregateID: cmp.Or(a["subject"], a["partitionkey"], a["source"]),
 		Type: a["type"], ContentType: a["datacontenttype"], Payload: data, Headers: map[string]string{}}
 	for name, value := range a {
 		switch name {
@@ -257,15 +257,15 @@ func (a attributes) event(data []byte) (e event, err error) {
 
 // parseTime reads RFC 3339, which unlike Go allows lower case and leap seconds.
 func parseTime(text string) (time.Time, error) {
-	const seconds = len("2006-01-02T15:04:")
-	if len(text) > seconds && strings.HasPrefix(text[seconds:], "60") {
-		text = text[:seconds] + "59" + text[seconds+2:]
+	const secondsOffset = len("2006-01-02T15:04:")
+	if len(text) > secondsOffset && strings.HasPrefix(text[secondsOffset:], "60") {
+		text = text[:secondsOffset] + "59" + text[secondsOffset+2:]
 	}
 	return time.Parse(time.RFC3339, strings.ToUpper(text))
 }
 
-// lastPart returns the part of a URI after its last slash: "order" for /shop/order.
-func lastPart(uri string) string {
+// lastSegment returns the part of a URI after its last slash: "order" for /shop/order.
+func lastSegment(uri string) string {
 	path := uri
 	if u, err := url.Parse(uri); err == nil {
 		path = cmp.Or(u.Path, u.Opaque, u.Host)

@@ -17,14 +17,14 @@ import (
 
 // Bounds of a request.
 const (
-	maxBody   = 16 << 20
-	maxEvents = 1000
+	maxBodyBytes = 16 << 20
+	maxEvents    = 1000
 	// maxAttributes is more than fit into an event's headers.
 	maxAttributes, maxBatchAttributes = 4096, 200_000
-	// bodiesAtOnce bounds the bytes of the requests that are read and stored at the same time. Others wait.
-	bodiesAtOnce = maxBody + maxBody/2
-	// waitForRoom is how long they wait.
-	waitForRoom = 10 * time.Second
+	// maxBytesInFlight bounds the bytes of the requests that are read and stored at the same time. Others wait.
+	maxBytesInFlight = maxBodyBytes + maxBodyBytes/2
+	// capacityTimeout is how long they wait.
+	capacityTimeout = 10 * time.Second
 )
 
 // Answer is the body of an answer with status 200: one receipt for each event, in the
@@ -35,15 +35,15 @@ type Answer struct {
 
 // Handler answers POST /events on mux. db must have been opened with intake.Migrations.
 func Handler(mux *http.ServeMux, db *store.DB, log *outbox.Log, logger *slog.Logger) {
-	room := semaphore.NewWeighted(bodiesAtOnce)
+	capacity := semaphore.NewWeighted(maxBytesInFlight)
 	mux.HandleFunc("POST /events", func(w http.ResponseWriter, r *http.Request) {
-		body := &admitted{ReadCloser: r.Body, ctx: r.Context(), room: room, size: r.ContentLength}
+		body := &reservingBody{ReadCloser: r.Body, ctx: r.Context(), capacity: capacity, contentLength: r.ContentLength}
 		defer body.release()
 		r.Body = body
-		events, err := read(w, r)
-		if body.err != nil {
+		events, err := readEvents(w, r)
+		if body.reserveErr != nil {
 			// Many clients read no response until they have sent the whole request.
-			_, _ = io.CopyN(io.Discard, body.ReadCloser, maxBody)
+			_, _ = io.CopyN(io.Discard, body.ReadCloser, maxBodyBytes)
 			w.Header().Set("Retry-After", "1") // s
 			web.Problem(w, http.StatusServiceUnavailable, "", "too many large requests are in progress; send this one again", "")
 			return
@@ -55,45 +55,45 @@ func Handler(mux *http.ServeMux, db *store.DB, log *outbox.Log, logger *slog.Log
 				return
 			}
 		}
-		fail(w, r, logger, err)
+		writeError(w, r, logger, err)
 	})
 }
 
-// smallBody is how much of a request is read without room of its own.
-const smallBody = 64 << 10
+// unreservedBytes is how much of a request is read without room of its own.
+const unreservedBytes = 64 << 10
 
-// admitted is a request's body that takes room for all of it before more than smallBody is read.
-type admitted struct {
+// reservingBody is a request's body that takes room for all of it before more than smallBody is read.
+type reservingBody struct {
 	io.ReadCloser
-	ctx        context.Context
-	room       *semaphore.Weighted
-	size       int64 // -1 if it is not known
-	read, held int64
-	err        error // there was no room
+	ctx                      context.Context
+	capacity                 *semaphore.Weighted
+	contentLength            int64 // -1 if it is not known
+	bytesRead, bytesReserved int64
+	reserveErr               error // there was no room
 }
 
-func (b *admitted) Read(p []byte) (int, error) {
-	if b.read >= smallBody && b.held == 0 {
-		size := int64(maxBody)
-		if b.size > 0 {
-			size = min(b.size, size)
+func (b *reservingBody) Read(p []byte) (int, error) {
+	if b.bytesRead >= unreservedBytes && b.bytesReserved == 0 {
+		size := int64(maxBodyBytes)
+		if b.contentLength > 0 {
+			size = min(b.contentLength, size)
 		}
-		ctx, cancel := context.WithTimeout(b.ctx, waitForRoom)
+		ctx, cancel := context.WithTimeout(b.ctx, capacityTimeout)
 		defer cancel()
-		if b.err = b.room.Acquire(ctx, size); b.err != nil {
-			return 0, b.err
+		if b.reserveErr = b.capacity.Acquire(ctx, size); b.reserveErr != nil {
+			return 0, b.reserveErr
 		}
-		b.held = size
+		b.bytesReserved = size
 	}
 	n, err := b.ReadCloser.Read(p)
-	b.read += int64(n)
+	b.bytesRead += int64(n)
 	return n, err
 }
 
-func (b *admitted) release() { b.room.Release(b.held) }
+func (b *reservingBody) release() { b.capacity.Release(b.bytesReserved) }
 
-// fail answers with the problem document for err.
-func fail(w http.ResponseWriter, r *http.Request, logger *slog.Logger, err error) {
+// writeError answers with the problem document for err.
+func writeError(w http.ResponseWriter, r *http.Request, logger *slog.Logger, err error) {
 	input, isInput := errors.AsType[*web.InputError](err)
 	switch {
 	case isInput:

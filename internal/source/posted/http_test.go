@@ -63,8 +63,8 @@ const (
 	event = `{"specversion":"1.0","id":"%s","source":"/shop/order","type":"OrderPlaced","subject":"42","time":"2026-01-02T03:04:05Z","traceparent":"00-1","data":%s}`
 )
 
-// TestOncePerID: an event that is posted again, in any mode, is stored once.
-func TestOncePerID(t *testing.T) {
+// TestEventIsStoredOncePerID: an event that is posted again, in any mode, is stored once.
+func TestEventIsStoredOncePerID(t *testing.T) {
 	r := newPoster(t)
 	status, first, _ := r.post(fmt.Sprintf(event, "a", `{"sku": "tea"}`), one)
 	require.Equal(t, http.StatusOK, status)
@@ -122,7 +122,7 @@ func TestEveryValidForm(t *testing.T) {
 }
 
 // TestRefused: a request that is not right stores nothing, and is told why.
-func TestRefused(t *testing.T) {
+func TestInvalidRequestsAreRefused(t *testing.T) {
 	r := newPoster(t)
 	for name, c := range map[string]struct {
 		body, contentType, says string

@@ -40,24 +40,24 @@ func storeAll(ctx context.Context, db *store.DB, log *outbox.Log, events []event
 	return receipts, err
 }
 
-func storeOne(ctx context.Context, tx *store.Tx, log *outbox.Log, id string, e *event) (r Receipt, err error) {
+func storeOne(ctx context.Context, tx *store.Tx, log *outbox.Log, id string, e *event) (receipt Receipt, err error) {
 	sum := sha256.Sum256([]byte(e.Source + "\x00" + e.SourceID))
 	key := sum[:16]
-	r.Known, err = store.Found(tx.QueryRowContext(ctx, `SELECT p.event_id, coalesce(o.position, 0) FROM intake_posted p LEFT JOIN outbox o ON o.event_id = p.event_id WHERE key = ?`, key),
-		&r.EventID, &r.Position)
+	receipt.Known, err = store.Found(tx.QueryRowContext(ctx, `SELECT p.event_id, coalesce(o.position, 0) FROM intake_posted p LEFT JOIN outbox o ON o.event_id = p.event_id WHERE key = ?`, key),
+		&receipt.EventID, &receipt.Position)
 	if err != nil {
-		return r, err
+		return receipt, err
 	}
-	if r.Known {
-		return r, nil
+	if receipt.Known {
+		return receipt, nil
 	}
 	received := e.Received
 	received.ID = id
 	stored, err := log.Receive(ctx, tx, received)
 	if err != nil {
-		return r, err
+		return receipt, err
 	}
-	r.EventID, r.Position = stored.ID, stored.Position
-	_, err = tx.ExecContext(ctx, `INSERT INTO intake_posted (key, event_id, received_at) VALUES (?, ?, ?)`, key, r.EventID, tx.Now().UnixMicro())
-	return r, err
+	receipt.EventID, receipt.Position = stored.ID, stored.Position
+	_, err = tx.ExecContext(ctx, `INSERT INTO intake_posted (key, event_id, received_at) VALUES (?, ?, ?)`, key, receipt.EventID, tx.Now().UnixMicro())
+	return receipt, err
 }
