@@ -8,39 +8,43 @@ import (
 	"slices"
 )
 
-// Errors after which the caller should do without pages, and compare every row.
+// After these errors, the caller should stop using the Tree and compare every row.
 var (
 	// ErrInvalidPage is returned for pages that are damaged, or that disagree with what SQL reads.
 	ErrInvalidPage = errors.New("its pages cannot be understood")
+
 	// ErrTooCostly is returned when hashing the pages would cost more than reading the rows.
 	ErrTooCostly = errors.New("most of its pages hold large values that are not captured")
 )
 
-// Transaction reads one state of the file. A page and its rows must come from the same state: the
-// page could otherwise change and change back, and the rows in between would stay in the copy.
+// Transaction reads one snapshot of the file. A page and its rows must come from the same snapshot.
+// Otherwise the page could change and change back, and the caller would keep the interim rows.
 type Transaction interface {
-	// ReadPage returns the bytes of a page, or none if the file has no such page.
+	// ReadPage returns the bytes of a page, or nil if the file has no such page.
 	ReadPage(number uint32) ([]byte, error)
-	// ReadRows reads a span that may have changed. It returns how many rows that has, and how many
-	// bytes of them it has read.
+
+	// ReadRows reads the rows of a span that may have changed. It returns the number of rows, and
+	// the number of their bytes that it has read.
 	ReadRows(Span) (count, size int, err error)
 }
 
 const (
-	// maxExcessBytes limits the bytes of a table's overflow pages, beyond twice the bytes that Rows
-	// reads and rowBytes for each row.
+	// maxExcessBytes limits the excess of a table: how much more it costs to hash its overflow pages
+	// than to read its rows. Both costs are measured in bytes hashed; see visitLeaf.
 	maxExcessBytes = 4 << 20
-	// rowCostBytes is how many bytes can be hashed in the time that a row takes to read.
+
+	// rowCostBytes is how many bytes can be hashed in the time that it takes to read one row.
 	rowCostBytes = 1 << 10
-	// maxDepth is that of SQLite's own cursors.
+
+	// maxDepth is the deepest b-tree that SQLite's own cursors support.
 	maxDepth = 20
 )
 
-// ReadDirty reads suspected pages, and calls Rows for each leaf that differs, in the table's order. It
-// stops after about budget rows, where a page that it reads also counts as one or more. Each call
-// descends from the root, because a page may belong to another table by now.
+// ReadDirty reads the dirty pages in table order, and calls tx.ReadRows for each leaf that has
+// changed. It stops after about budget rows, and counts each leaf as at least one row. Each call
+// descends from the root, because a known page may belong to another table by now.
 //
-// The result replaces t once the transaction has proved valid. Next does not change t.
+// ReadDirty does not modify t. The caller replaces t with the result if the transaction succeeds.
 func (t *Tree) ReadDirty(tx Transaction, budget int) (*Tree, error) {
 	first, err := tx.ReadPage(1)
 	if err != nil {
@@ -53,18 +57,19 @@ func (t *Tree) ReadDirty(tx Transaction, budget int) (*Tree, error) {
 	return &Tree{order: t.order, root: root, pageSize: d.pageSize}, err
 }
 
-// IsTooCostly reports whether the table was read to its end, and ErrCostly applies to it as a whole.
+// IsTooCostly reports whether hashing the table's pages costs much more than reading its rows. It
+// is false until the whole table has been read.
 func (t *Tree) IsTooCostly() bool { return !t.HasWork() && t.root.excessBytes > maxExcessBytes }
 
 func invalidPageError(page uint32) error { return fmt.Errorf("%w (page %d)", ErrInvalidPage, page) }
 
-// descent is one call of Next.
+// descent is the state of one call of ReadDirty.
 type descent struct {
 	Transaction
 	order                Order
 	pageSize, usableSize int
-	budget               int
-	excessBytes          int64 // of the whole table
+	budget               int   // The number of rows that may still be read.
+	excessBytes          int64 // The running total for the whole table; see maxExcessBytes.
 }
 
 // visit returns the node for a page with a span. old is the page's earlier node, or nil.
@@ -116,22 +121,24 @@ func (d *descent) readFullPage(number uint32) ([]byte, error) {
 	return data, err
 }
 
-// visitLeaf has the rows of a span read, and watches their overflow pages. SQLite overwrites those in
-// place, without a change of the leaf.
+// visitLeaf reads the rows of a leaf's span, and hashes their overflow pages. Those hashes are
+// needed because SQLite can overwrite an overflow page without changing the leaf.
 func (d *descent) visitLeaf(n, old *node, p page, span Span) error {
 	count, size, err := d.ReadRows(span)
 	if err != nil {
 		return err
 	}
+
 	expectedCount := len(p.cells)
 	if !p.hasRowid && span.Through.Position != End {
-		expectedCount++ // the row in the interior page
+		expectedCount++ // The span's last row is stored in an interior page.
 	}
 	if count != expectedCount {
 		return invalidPageError(n.page)
 	}
+
 	loadedBytes := size
-	if !p.hasRowid { // SQLite loads whole rows to compare their keys
+	if !p.hasRowid { // SQLite loads whole rows to compare their keys.
 		loadedBytes = max(size, int(p.overflowBytes()))
 	}
 	d.budget -= max(count, loadedBytes/(2*rowCostBytes))
@@ -141,6 +148,7 @@ func (d *descent) visitLeaf(n, old *node, p page, span Span) error {
 		n.overflowNotHashed = true
 		return nil
 	}
+
 	for i := range p.cells {
 		if _, err = d.hashOverflowPages(n, p.cells[i], false); err != nil {
 			return err
@@ -156,7 +164,8 @@ func (p page) overflowBytes() (size int64) {
 	return size
 }
 
-// hashOverflowPages adds a cell's overflow pages to a node. With whole, it returns the cell's record.
+// hashOverflowPages follows a cell's chain of overflow pages, and adds their hashes to n. The
+// returned record is complete only if wantRecord is set.
 func (d *descent) hashOverflowPages(n *node, c cell, wantRecord bool) (record []byte, err error) {
 	record, next := c.payload, c.overflowPage
 	for remaining := c.overflowBytes; remaining > 0; remaining -= int64(d.usableSize - 4) {
@@ -164,13 +173,15 @@ func (d *descent) hashOverflowPages(n *node, c cell, wantRecord bool) (record []
 		if err != nil {
 			return nil, err
 		}
+
 		n.overflow = append(n.overflow, pageHash{next, hashOf(data)})
 		next = bigEndian.Uint32(data)
 		if wantRecord {
 			record = append(record, data[4:d.usableSize]...)
 		}
 	}
-	if next != 0 {
+
+	if next != 0 { // The chain is longer than the record.
 		return nil, invalidPageError(n.page)
 	}
 	return record, nil
@@ -178,13 +189,16 @@ func (d *descent) hashOverflowPages(n *node, c cell, wantRecord bool) (record []
 
 // visitInterior divides a span among a page's children, and visits them.
 func (d *descent) visitInterior(n, old *node, p page, span Span, depth int) error {
+	// Every descent reads an interior page's overflow pages, so give up at once if they are large.
 	n.excessBytes = p.overflowBytes()
-	if min(d.excessBytes, 0)+n.excessBytes > 4*maxExcessBytes { // every descent would read these values
+	if min(d.excessBytes, 0)+n.excessBytes > 4*maxExcessBytes {
 		return ErrTooCostly
 	}
+
 	n.children = make([]*node, len(p.cells)+1)
 	childSpan := Span{After: span.After}
 	for i := range n.children {
+		// Each cell ends the span of its child. The rightmost child gets the rest.
 		childPage := p.rightChild
 		childSpan.Through = span.Through
 		if i < len(p.cells) {
@@ -197,6 +211,7 @@ func (d *descent) visitInterior(n, old *node, p page, span Span, depth int) erro
 		if childSpan.Through.Position <= childSpan.After.Position {
 			return invalidPageError(n.page)
 		}
+
 		child, err := d.visit(old.findChild(childPage, i), childPage, childSpan, depth+1)
 		if err != nil {
 			return err
@@ -219,12 +234,14 @@ func (n *node) findChild(number uint32, index int) *node {
 	return n.children[index]
 }
 
-// boundOf returns the bound that a cell of an interior page sets. Without a rowid the cell is a
-// row, which belongs to the span that it ends, so the bound has its hash.
+// boundOf returns the upper bound of the child that an interior cell points to. In a WITHOUT ROWID
+// table, the cell is itself the last row of that child's span. The bound then includes the row's
+// hash, so that a change of the row causes the span to be read.
 func (d *descent) boundOf(n *node, c cell) (bound Bound, err error) {
 	if d.order.Collations == nil {
 		return d.order.BoundAt([]driver.Value{c.rowid}), nil
 	}
+
 	record, err := d.hashOverflowPages(n, c, true)
 	if err != nil {
 		return bound, err
@@ -233,6 +250,7 @@ func (d *descent) boundOf(n *node, c cell) (bound Bound, err error) {
 	if !ok {
 		return bound, invalidPageError(n.page)
 	}
+
 	bound = d.order.BoundAt(key)
 	bound.rowHash = hashOf(record)
 	return bound, nil

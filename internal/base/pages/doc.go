@@ -1,13 +1,16 @@
 // Package pages finds the parts of an SQLite table that may have changed, without reading its rows.
 //
-//	commit ─► Log.Read: pages in new frames ─┐
-//	          or a gap ─► Tree.Sweep ────────┴─► Tree.Next: a page differs ─► a Span to compare
+// A Tree keeps a hash of each page of the table's b-tree. After a commit:
 //
-// A Tree remembers a hash of each page of the table's b-tree. Its leaves divide the table's order
-// into spans without a gap, so a deleted row is always in the span of some leaf. The package only
-// raises suspicion: no value of an event comes from a page's bytes.
+//  1. WALReader.Read lists the pages in the new WAL frames, and Tree.MarkDirty marks them.
+//  2. If that list may be incomplete, Tree.Sweep hashes all known pages to find the others.
+//  3. Tree.ReadDirty reports the Span of each changed leaf, and the caller compares its rows.
 //
-// Retention uses File.Erase, on the log's own file.
+// The spans of the leaves cover all possible positions, so a deleted row is always in some leaf's
+// span. Pages only tell the caller where to look: the values in events are always read with SQL.
 //
-// The README of package capture lists the rules, each with the test that fails without it.
+// Retention also uses this package, to erase deleted data from the log's own file. See
+// Header.ZeroUnusedSpace.
+//
+// The README of package capture lists the rules that make this correct, and their tests.
 package pages

@@ -2,12 +2,12 @@ package pages
 
 import "bytes"
 
-// File is what the first page says about a database.
+// Header holds the fields of a database header that ZeroUnusedSpace needs.
 type File struct {
 	Pages    uint32
 	PageSize uint32
 
-	usableSize     uint32 // bytes of a page, without the reserved ones
+	usableSize     uint32 // The page size without the reserved bytes.
 	hasPointerMaps bool
 }
 
@@ -20,8 +20,9 @@ func FileOf(first []byte) File {
 	return File{Pages: bigEndian.Uint32(first[28:]), PageSize: size, usableSize: size - uint32(first[20]), hasPointerMaps: bigEndian.Uint32(first[52:]) != 0}
 }
 
-// Erase zeroes the unused space of a page of any table or index, and reports whether that has changed
-// it. It leaves every other page alone, and also one that it does not understand.
+// ZeroUnusedSpace zeroes the space between the cell pointers and the cells of a b-tree page, and
+// reports whether any byte has changed. It ignores other kinds of pages, and pages that it cannot
+// parse.
 func (f File) Erase(number uint32, data []byte) (changed bool) {
 	if len(data) != int(f.PageSize) || !f.isBTreePage(number, data) {
 		return false

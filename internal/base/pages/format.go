@@ -11,7 +11,7 @@ import (
 
 var bigEndian = binary.BigEndian
 
-// decoder is bytes that may be damaged. A read past their end gives zeros, and sets short.
+// decoder reads bytes that may be damaged. A read past the end returns zero, and sets truncated.
 type decoder struct {
 	rest      []byte
 	truncated bool
@@ -40,6 +40,8 @@ func (d *decoder) readInt(n int64) (v int64) {
 	return v
 }
 
+// readVarint reads an SQLite varint. Each of the first eight bytes has seven bits of the value and
+// a continuation bit. A ninth byte has eight bits of the value.
 func (d *decoder) readVarint() (v int64) {
 	for range 8 {
 		c := d.readInt(1)
@@ -55,16 +57,17 @@ func (d *decoder) readVarint() (v int64) {
 type page struct {
 	hasRowid   bool
 	cells      []cell
-	rightChild uint32 // the child after the last cell; 0 in a leaf
+	rightChild uint32 // It is 0 in a leaf.
 }
 
-// cell is a row, or in an interior page with rowids the highest rowid of a child.
+// cell is an entry of a b-tree page. It holds a row, except in the interior pages of a rowid table,
+// where it holds only the highest rowid of its child.
 type cell struct {
 	child         uint32
 	rowid         int64
-	payload       []byte // the part that is on the page
-	overflowPage  uint32 // the first page of the rest,
-	overflowBytes int64  // and the size of that
+	payload       []byte // The part of the record that is stored on this page.
+	overflowPage  uint32 // The first page of the rest of the record.
+	overflowBytes int64
 }
 
 // parsePage reads a page without its reserved bytes. It reports false unless each byte of the content
@@ -163,11 +166,13 @@ func (o Order) decodeKey(record []byte) (key []driver.Value, ok bool) {
 	return key, !head.truncated && !body.truncated
 }
 
+// decodeText converts a text from the database's encoding to UTF-8.
 func (o Order) decodeText(b []byte) string {
 	byteOrder := o.utf16Order()
 	if byteOrder == nil {
 		return string(b)
 	}
+
 	units := make([]uint16, len(b)/2)
 	for i := range units {
 		units[i] = byteOrder.Uint16(b[2*i:])

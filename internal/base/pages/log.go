@@ -11,16 +11,17 @@ import (
 	"os"
 )
 
-// Changes says which pages of a file may have changed. The zero value is none.
+// Changes lists the pages of a file that may have changed. The zero value means no changes.
 type Changes struct {
-	// Incomplete says that other pages may have changed too, which only a sweep can find.
+	// Incomplete is true if other pages may have changed too. Only a sweep can find them.
 	Incomplete bool
-	pages      map[uint32]bool
-	ownsPages  bool // no other Changes has that map
+
+	pages     map[uint32]bool
+	ownsPages bool // The map is not shared with another Changes.
 }
 
-// Add includes later changes that Log.Read has returned. The tables of a file share their list of
-// pages, until one of them has to add a second list.
+// Add merges a later result of WALReader.Read into c. The set of pages is copied on write, so that
+// the tables of a file can share it.
 func (c *Changes) Add(later Changes) {
 	c.Incomplete = c.Incomplete || later.Incomplete
 	if len(later.pages) == 0 {
@@ -30,6 +31,7 @@ func (c *Changes) Add(later Changes) {
 		c.pages = later.pages
 		return
 	}
+
 	if !c.ownsPages {
 		c.pages = maps.Clone(c.pages)
 		c.ownsPages = true
@@ -37,25 +39,27 @@ func (c *Changes) Add(later Changes) {
 	maps.Copy(c.pages, later.pages)
 }
 
-// WALReader follows the write-ahead log of a file. The zero value knows nothing, and reports a gap first.
+// WALReader follows the write-ahead log of a database. The zero value is ready to use, and its
+// first result is incomplete.
 type WALReader struct {
-	frameCount int64       // how many were read; 0 if the log cannot be followed
-	lastFrame  frameHeader // the last of those
-	dbInfo     fs.FileInfo // the database file at that time
+	frameCount int64 // The number of frames read so far, or 0 if the reader has lost track.
+	lastFrame  frameHeader
+	dbInfo     fs.FileInfo // The state of the database file at the last read.
 }
 
-// frameHeader is the header of a frame. Its checksum covers all frames before it.
+// frameHeader is the header of a WAL frame. Its checksum also covers all earlier frames.
 type frameHeader [24]byte
 
 func (h frameHeader) salt() []byte { return h[8:16] }
 
 // Read returns the changes since the last call. Call it after a commit, before the pages are read.
 //
-// path and file describe the database file. index is the first 96 bytes of its -shm, or nil if
-// readers do not use one. The index says how many frames count: a frame is written before its
-// commit, and until then a reader still gets the old page.
+// path and dbInfo describe the database file. walIndex is the first 96 bytes of its -shm file, or
+// nil if readers do not use that file. The WAL index says how many frames are committed. Later
+// frames must be left for the next call, because a reader would still get their old pages.
 func (r *WALReader) Read(path string, dbInfo fs.FileInfo, walIndex []byte) (Changes, error) {
-	wal, err := os.Open(path + "-wal") // SQLite has no locks on this file, so it may be closed
+	// SQLite holds no locks on this file, so closing it is safe.
+	wal, err := os.Open(path + "-wal")
 	if errors.Is(err, fs.ErrNotExist) {
 		*r = WALReader{}
 		return Changes{Incomplete: true}, nil
@@ -63,6 +67,7 @@ func (r *WALReader) Read(path string, dbInfo fs.FileInfo, walIndex []byte) (Chan
 		return Changes{}, err
 	}
 	defer wal.Close()
+
 	return r.read(wal, dbInfo, walIndex)
 }
 
@@ -96,12 +101,12 @@ func (r *WALReader) read(wal io.ReaderAt, dbInfo fs.FileInfo, walIndex []byte) (
 // frameReader reads the frames of a write-ahead log, which its writer may reset at any time.
 type frameReader struct {
 	wal       io.ReaderAt
-	frameSize int64 // of a frame
+	frameSize int64
 	changes   Changes
 	err       error
 }
 
-// readAt reports whether it has filled b.
+// readAt reads into b, and reports whether it has filled b. Errors other than EOF are kept in r.err.
 func (r *frameReader) readAt(b []byte, offset int64) bool {
 	_, err := r.wal.ReadAt(b, offset)
 	if err != nil && !errors.Is(err, io.EOF) {
@@ -110,7 +115,7 @@ func (r *frameReader) readAt(b []byte, offset int64) bool {
 	return err == nil
 }
 
-// headerAt returns a frame, counted from 1, or zeros if there is none.
+// headerAt returns the header of frame n, counted from 1, or zeros if there is no such frame.
 func (r *frameReader) headerAt(n int64) (header frameHeader) {
 	if n < 1 || r.frameSize > 1<<17 || !r.readAt(header[:], 32+(n-1)*r.frameSize) {
 		return frameHeader{}
@@ -118,8 +123,8 @@ func (r *frameReader) headerAt(n int64) (header frameHeader) {
 	return header
 }
 
-// collectPages adds the pages of the frames after one, up to another. It reports whether all of those
-// frames were there, with the salt.
+// collectPages adds the pages of the frames in the range (after, through] to r.changes. It stops
+// and returns false at a frame that is missing or has another salt.
 func (r *frameReader) collectPages(after, through int64, salt []byte) bool {
 	for n := after + 1; n <= through; n++ {
 		header := r.headerAt(n)

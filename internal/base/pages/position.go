@@ -9,8 +9,9 @@ import (
 	"unicode/utf16"
 )
 
-// Position is a row's place in the order of its table. Positions compare as bytes, so another
-// database can sort by them. They are stored, so a change of their form rewrites every copy.
+// Position is an order-preserving encoding of a row's rowid or primary key. Positions compare as
+// bytes, so another database can sort by them. They are stored, so changing the encoding would
+// rewrite the copy of every captured table.
 type Position string
 
 // Start is before every row, and End is after every row.
@@ -22,19 +23,19 @@ const (
 // Bound is one end of a Span.
 type Bound struct {
 	Position Position
-	Key      []any // the rowid or primary key that has this position; nil for Start and End
+	Key      []any // The rowid or primary key at this position. It is nil for Start and End.
 
-	rowHash uint64 // of the row with that key, if an interior page holds it
+	rowHash uint64 // The hash of the row with this key, if an interior page holds that row.
 }
 
-// Span is the rows after one bound, up to and including another.
+// Span is the range of rows (After, Through].
 type Span struct{ After, Through Bound }
 
-// Order is how a table is sorted. The zero value is by rowid.
+// Order describes how a table is sorted. The zero value sorts by rowid.
 type Order struct {
-	Collations []string // of each column of the primary key
-	Descending []bool   // of each column; nil if all ascend
-	Encoding   string   // the result of PRAGMA encoding
+	Collations []string // The collation of each column of the primary key.
+	Descending []bool   // The direction of each column, or nil if all are ascending.
+	Encoding   string   // The result of PRAGMA encoding.
 }
 
 // AppendPosition appends the position of the row that has a key.
@@ -70,15 +71,17 @@ func (o Order) AppendPosition(b []byte, key []driver.Value) []byte {
 	return b
 }
 
-// invert reverses the order of a column's bytes, which works because no value is a prefix of another.
+// invert flips the bits of an encoded column, so that it sorts in descending order. This works
+// because no encoded value is a prefix of another.
 func invert(column []byte) {
 	for i := range column {
 		column[i] = ^column[i]
 	}
-	column[0]-- // NULL must stay before End
+	column[0]-- // The inverted tag of NULL would be 0xff, and must sort before End.
 }
 
-// appendRowid appends a length and the significant bytes.
+// appendRowid appends a length prefix, followed by the rowid without its leading zero bytes. A
+// negative rowid always has eight bytes, and gets a prefix that sorts before all lengths.
 func appendRowid(b []byte, rowid int64) []byte {
 	n := max(1, (bits.Len64(uint64(rowid))+7)/8)
 	if rowid < 0 {
@@ -86,6 +89,7 @@ func appendRowid(b []byte, rowid int64) []byte {
 	} else {
 		b = append(b, 0x80+byte(n))
 	}
+
 	for n--; n >= 0; n-- {
 		b = append(b, byte(rowid>>(8*n)))
 	}
@@ -99,7 +103,8 @@ func appendNumber(b []byte, v float64) []byte {
 	return bigEndian.AppendUint64(append(b, 1), math.Float64bits(v)|1<<63)
 }
 
-// appendEscaped appends bytes with an end mark that sorts before any further byte.
+// appendEscaped appends v, followed by the terminator 00 00. A zero byte in v is escaped as 00 ff,
+// so that v sorts before any longer value that starts with v.
 func appendEscaped(b, v []byte) []byte {
 	for _, c := range v {
 		b = append(b, c)
@@ -124,7 +129,7 @@ func (o Order) collationKey(text, collation string) (b []byte) {
 		}
 		return b
 	case byteOrder != nil:
-		b, _ = binary.Append(nil, byteOrder, utf16.Encode([]rune(text))) // numbers cannot fail
+		b, _ = binary.Append(nil, byteOrder, utf16.Encode([]rune(text))) // This cannot fail for []uint16.
 		return b
 	}
 	return []byte(text)
@@ -141,12 +146,15 @@ func (o Order) utf16Order() binary.ByteOrder {
 	return nil
 }
 
-// BoundAt returns the bound at the row that has a key.
+// BoundAt returns the bound at the row with the given key. It copies the key.
 func (o Order) BoundAt(key []driver.Value) Bound {
-	bound := Bound{Position: Position(o.AppendPosition(make([]byte, 0, 16), key)), Key: make([]any, len(key))}
+	bound := Bound{
+		Position: Position(o.AppendPosition(make([]byte, 0, 16), key)),
+		Key:      make([]any, len(key)),
+	}
 	for i, v := range key {
 		if blob, ok := v.([]byte); ok {
-			v = append([]byte{}, blob...) // the driver would bind a nil slice as NULL
+			v = append([]byte{}, blob...) // The copy must not be nil, which the driver binds as NULL.
 		}
 		bound.Key[i] = v
 	}

@@ -7,43 +7,44 @@ import (
 	"slices"
 )
 
-// Tree is what is known of one table's pages. It serves one definition of the table, because a
-// migration can change the rows without changing a page.
+// Tree mirrors the b-tree of one table, with a hash of each page. It is valid for one definition of
+// the table, because a migration can change the rows without changing a page.
 type Tree struct {
 	order      Order
 	root       *node
 	pageSize   int
-	sweepQueue []pageHash // pages that the sweep has yet to check, by number
+	sweepQueue []pageHash // The pages that Sweep has yet to check, sorted by page number.
 }
 
 // pageHash is a page with the hash of its bytes.
 type pageHash struct {
 	page uint32
-	hash uint64 // 0 if it is not known
+	hash uint64 // It is 0 if the content is unknown.
 }
 
 // node is a page of the b-tree. The spans of its children make up its own span.
 type node struct {
 	pageHash
-	dirty             bool     // it must be read again, or a page below it must
-	overflowNotHashed bool     // its overflow pages were not hashed, so every change makes it a suspect
-	through           Position // the end of its span
-	spanHash          uint64   // a hash of both ends
-	excessBytes       int64    // see maxExcess; it includes the children
+	dirty             bool     // This page or a page below it must be read again.
+	overflowNotHashed bool     // If set, any change to the file makes the page dirty.
+	through           Position // The end of the page's span.
+	spanHash          uint64
+	excessBytes       int64 // The total for this subtree; see maxExcessBytes.
 	children          []*node
 	overflow          []pageHash
 }
 
 var hashSeed = maphash.MakeSeed()
 
+// hashOf never returns 0, because 0 stands for an unknown hash.
 func hashOf(data []byte) uint64 { return maphash.Bytes(hashSeed, data) | 1 }
 
-// NewTree returns a Tree that suspects the whole table.
+// NewTree returns a Tree for the table with the given root page. The whole table starts out dirty.
 func NewTree(root uint32, order Order) *Tree {
 	return &Tree{order: order, root: &node{pageHash: pageHash{page: root}, dirty: true, through: End}}
 }
 
-// MarkDirty marks the pages that the changes list. After a gap it also begins a sweep.
+// MarkDirty marks the changed pages as dirty. If the changes are incomplete, it also starts a sweep.
 func (t *Tree) MarkDirty(changes Changes) {
 	if len(changes.pages) > 0 || changes.Incomplete {
 		t.root.markDirty(changes.pages)
@@ -62,6 +63,7 @@ func (n *node) markDirty(pages map[uint32]bool) bool {
 	return n.dirty
 }
 
+// appendHashes appends all known page hashes of this subtree, including overflow pages.
 func (n *node) appendHashes(list []pageHash) []pageHash {
 	if n.hash != 0 {
 		list = append(append(list, n.pageHash), n.overflow...)
@@ -72,8 +74,8 @@ func (n *node) appendHashes(list []pageHash) []pageHash {
 	return list
 }
 
-// Invalidate makes Next report each span that has a position from first to last, even if its page is
-// unchanged. The caller's copy of those rows is no longer what the page held.
+// Invalidate makes ReadDirty report the spans that overlap the positions from first to last, even
+// if their pages are unchanged. Call it when the copy of those rows no longer matches the pages.
 func (t *Tree) Invalidate(first, last Position) { t.root.invalidate(first, last) }
 
 func (n *node) invalidate(first, last Position) {
@@ -91,10 +93,10 @@ func (n *node) invalidate(first, last Position) {
 // IsSweeping reports whether Sweep has work left.
 func (t *Tree) IsSweeping() bool { return len(t.sweepQueue) > 0 }
 
-// HasWork reports whether Sweep or Next has work left.
+// HasWork reports whether Sweep or ReadDirty has work left.
 func (t *Tree) HasWork() bool { return t.IsSweeping() || t.root.dirty }
 
-// A sweep reads neighbouring pages with one call, up to runBytes, and returns after sweepBytes.
+// Sweep reads adjacent pages in one call of up to maxReadBytes, and returns after maxSweepBytes.
 const (
 	maxReadBytes  = 128 << 10
 	maxSweepBytes = 16 << 20

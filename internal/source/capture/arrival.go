@@ -9,20 +9,25 @@ import (
 	"outlog/internal/source/appfile"
 )
 
-// fileState is the application's file as a read after a commit has found it.
+// fileState describes the application's file at the time of one poll.
 type fileState struct {
 	schemaVersion int64 // PRAGMA schema_version
 	info          fs.FileInfo
 	fileID        string // platform.FileID
 }
 
-// creationDetector decides whether the rows of a table that was missing at the start are new. They are if
-// the application has made the table meanwhile, and not if an old file was put into place. File
-// times cannot tell, because a copy is as recent as a new file.
+// creationDetector decides whether the rows of a table that was missing at startup are new. They
+// are new if the application has created the table since, but not if an old database file was
+// put in place. File times alone cannot tell the two apart, because a copied file is recent too.
 type creationDetector struct {
-	missingSince time.Time   // when this process first found the table missing
-	createdIn    fs.FileInfo // a file in which the table has no old rows, or nil
-	seenIn       fs.FileInfo // a file in which the table was seen, or nil
+	// missingSince is when this process first found the table missing.
+	missingSince time.Time
+
+	// createdIn is a file in which the table is known to have no old rows, or nil.
+	createdIn fs.FileInfo
+
+	// seenIn is a file in which the table was found, or nil. The decision for that file is final.
+	seenIn fs.FileInfo
 }
 
 func (d *creationDetector) recordMissing() {
@@ -36,14 +41,19 @@ func (d *creationDetector) isNew(file fileState) bool {
 	return !d.missingSince.IsZero() && os.SameFile(d.createdIn, file.info)
 }
 
-// newTableRowLimit is too many for a table that an application has made a moment ago. A restore through
-// SQLite takes locks too.
+// newTableRowLimit is the number of rows from which a table no longer counts as just created. A
+// lock on the file is not enough evidence, because a restore through SQLite takes locks too.
 const newTableRowLimit = 100
 
-// observe looks for proof that a table is new. A file that has other tables but not this one is
-// proof. So is a table that is empty at first sight, or has few rows in a file that a program has
-// just written and locked. A file without any table is none, because a copy begins like that.
-// An expected table needs no lock, because a short migration may have ended already.
+// observe checks a snapshot for evidence that the table is new. Any of these is enough:
+//
+//   - The file has other tables, but not this one. A file without any table proves nothing,
+//     because a file that is being copied starts out empty too.
+//   - The table is empty when it is first seen.
+//   - The table has few rows, and another program has just written and locked the file. If the
+//     table is expected, no lock is required, because a short migration may have ended already.
+//
+// Errors are ignored, so that the other tables continue. The table's own scan reports them.
 func (d *creationDetector) observe(ctx context.Context, snap appfile.Snapshot, table string, file fileState, expected bool) {
 	if os.SameFile(d.seenIn, file.info) {
 		return

@@ -6,12 +6,12 @@ import (
 	"time"
 )
 
-// Scans use at most a tenth of a processor over time. Each table has a credit of processor time,
-// and begins a scan only while that is not negative. A scan then runs to its end, and may leave a
-// debt. The tables share the income equally, and one whose credit is full leaves its share to the
-// others. So a small table never waits for a large one's debt.
+// Scans are limited to a tenth of a CPU, with one token bucket for each table. A table's credit
+// is CPU time, and the table may begin a scan only while its credit is not negative. The scan then
+// runs to its end, even if that makes the credit negative. Because the buckets are separate, a
+// small table never waits for a large table's credit to recover.
 const (
-	cpuShareDivisor = 10 // the time that passes, divided by the income
+	cpuShareDivisor = 10
 	maxCredit       = 200 * time.Millisecond
 )
 
@@ -25,11 +25,12 @@ func refillCredit(tables []*table, elapsed time.Duration) {
 	}
 }
 
-// timeUntilCredit returns the least time until a table may begin a scan.
+// timeUntilCredit returns the minimum time until the table has enough credit to begin a scan.
 func (t *table) timeUntilCredit() time.Duration { return max(0, -t.credit*cpuShareDivisor) }
 
-// Delays returns how long after a commit its event is in the log, given what a table's scan costs:
-// when the file was idle before, and at most when it is busy. all is the cost for all its tables.
+// EstimateDelays estimates the time from a commit until its event is in the log. idle applies if
+// the file was idle before the commit, and busy is the worst case under constant writes. scanCost
+// is the cost of scanning this table, and fileCost the cost of scanning all tables of its file.
 func Delays(scanCost, fileCost time.Duration, tables int) (idle, busy time.Duration) {
 	return debounceDelay + scanCost, max(debounceDelay, (cpuShareDivisor-1)*min(fileCost, scanCost*time.Duration(tables))) + 2*scanCost
 }

@@ -21,41 +21,56 @@ import (
 
 // Options configures a Capture.
 type Options struct {
-	// Restored says that the log's database is a backup that has not been used yet.
+	// Restored is true if the log's database is a backup that has not been used yet.
 	Restored bool
-	// Expected says that the application is about to create the tables that were never captured.
+
+	// Expected is true if the application is about to create the tables that were never captured.
 	Expected bool
-	// Redact removes secrets from the reason why a table waits or fails. nil: none.
+
+	// Redact removes secrets from Status.Reason. If nil, nothing is removed.
 	Redact func(string) string
-	// Logger receives the messages. nil: none.
+
+	// Logger receives the log messages. If nil, they are discarded.
 	Logger *slog.Logger
 }
 
-// Capture makes events from the tables of one file. One goroutine uses it, except for Status.
+// Capture turns changes to the tables of one file into events. Only Status is safe for concurrent
+// use.
 type Capture struct {
 	log    Log
 	file   *appfile.Reader
 	logger *slog.Logger
 	tables []*table
 
-	wal         pages.WALReader
-	walIndex    []byte    // of -shm, when wal last read
-	polledAt    time.Time // when the tables last learned of the file's changes; zero if that has failed
-	pollErr     error     // why it has failed
-	refilledAt  time.Time
-	warnedNoWAL bool // the warning about the journal was logged
+	wal      pages.WALReader
+	walIndex []byte // The header of the -shm file when the WAL was last read.
+
+	// polledAt is when pollChanges last read the file. It is zero if that read failed with pollErr.
+	polledAt time.Time
+	pollErr  error
+
+	refilledAt  time.Time // The time of the last refillCredit.
+	warnedNoWAL bool
 }
 
-// New returns the capture of some tables of a file. Register must have been called with them.
+// New returns a Capture for the given tables of a file. Pass the specs to Register first.
 func New(ctx context.Context, log Log, file *appfile.Reader, specs []Spec, opts Options) (*Capture, error) {
 	records, err := capturestate.ReadRecords(ctx, private.Reader(log.Store()))
 	if err != nil {
 		return nil, err
 	}
-	c := &Capture{log: log, file: file, logger: cmp.Or(opts.Logger, slog.New(slog.DiscardHandler)), tables: make([]*table, len(specs)), refilledAt: time.Now()}
+
+	c := &Capture{
+		log:        log,
+		file:       file,
+		logger:     cmp.Or(opts.Logger, slog.New(slog.DiscardHandler)),
+		tables:     make([]*table, len(specs)),
+		refilledAt: time.Now(),
+	}
 	if opts.Redact == nil {
 		opts.Redact = func(text string) string { return text }
 	}
+
 	for i, spec := range specs {
 		record := capturestate.RecordOf(records, spec.Table)
 		t := newTable(file, spec, log.Store(), record)
@@ -68,12 +83,19 @@ func New(ctx context.Context, log Log, file *appfile.Reader, specs []Spec, opts 
 		if err := t.copy.loadCounts(ctx); err != nil {
 			return nil, err
 		}
+
 		t.beforePageRead = c.catchUpWAL
 		t.migration = migrationDetector{hasVersion: record.SchemaVersion.Valid, version: record.SchemaVersion.Int64}
-		t.savedStatus = Status{Table: spec.Table, As: spec.Name(), State: capturestate.Starting, Since: time.Now()}
+		t.savedStatus = Status{
+			Table: spec.Table,
+			As:    spec.Name(),
+			State: capturestate.Starting,
+			Since: time.Now(),
+		}
 		t.status.Store(new(t.savedStatus))
 		c.tables[i] = t
 	}
+
 	return c, nil
 }
 
@@ -88,11 +110,11 @@ func (c *Capture) Status() (list []Status) {
 // Close releases the file. Run does that itself when it ends.
 func (c *Capture) Close() error { return c.file.Close() }
 
-// scanWaitLimit is how long Begin scans.
+// scanWaitLimit limits how long ScanNewTables scans, and how long Drain waits for a table.
 const scanWaitLimit = 30 * time.Second
 
-// Begin makes the first scan of each new table, so that every later change becomes an event. It
-// leaves a scan that takes too long to Run, and trouble to Status.
+// ScanNewTables runs the first scan of each new table, so that every later change becomes an
+// event. Run finishes any scan that exceeds scanWaitLimit. Errors are reported through Status.
 func (c *Capture) Begin(ctx context.Context) {
 	end := time.Now().Add(scanWaitLimit)
 	c.scanOnce(ctx, func(t *table) bool { return t.inputs.record.FirstScan != firstScanDone && time.Now().Before(end) })
@@ -100,18 +122,22 @@ func (c *Capture) Begin(ctx context.Context) {
 }
 
 const (
-	// debounceDelay is the time from a write to the scan, and the least time between two scans. A write is
-	// reported before its commit is visible, and commits that are scanned together cost less.
+	// debounceDelay is the time from a write to its scan, and the minimum time between two scans.
+	// The operating system reports a write before its commit is visible, and it is cheaper to
+	// scan several commits together.
 	debounceDelay = 20 * time.Millisecond
+
 	// requestDelay limits how often commits to the log make Run check for an operator's request.
 	requestDelay = 250 * time.Millisecond
 )
 
-// Run scans after each commit until ctx ends. Trouble does not end it: Status reports it.
+// Run scans the tables after each commit until ctx ends. A failed scan does not stop Run, and is
+// reported through Status.
 func (c *Capture) Run(ctx context.Context) error {
 	commits, stop := c.log.Store().SubscribeAll()
 	defer stop()
 	affordable := func(t *table) bool { return t.scan != nil || t.credit >= 0 }
+
 	for ctx.Err() == nil {
 		now := time.Now()
 		refillCredit(c.tables, now.Sub(c.refilledAt))
@@ -140,13 +166,14 @@ func (c *Capture) Run(ctx context.Context) error {
 
 func everyTable(*table) bool { return true }
 
-// Drain scans each table once, and releases the file. It waits for a schema that has just
-// changed, and reports whether every table was scanned.
+// Drain scans each table once, and releases the file. If the schema has just changed, Drain waits
+// for it to settle. It reports whether every table was scanned.
 func (c *Capture) Drain(ctx context.Context) (complete bool, err error) {
 	pending := func(t *table) bool {
 		s := t.status.Load()
 		return s.State == capturestate.Starting || (s.State == capturestate.Waiting && !s.Absent)
 	}
+
 	c.polledAt = time.Time{}
 	c.scanOnce(ctx, func(t *table) bool { return t.scan != nil }) // Run has left these, and they may miss the last commits
 	c.scanOnce(ctx, everyTable)
@@ -156,12 +183,13 @@ func (c *Capture) Drain(ctx context.Context) (complete bool, err error) {
 			break
 		}
 	}
+
 	c.saveAndSchedule(ctx)
 	complete = !slices.ContainsFunc(c.Status(), func(s Status) bool { return s.State != capturestate.Watching })
 	return complete, c.Close()
 }
 
-// scanOnce scans each of the chosen tables once if it needs it, whatever that costs.
+// scanOnce runs one complete scan of each included table that has work. It ignores the CPU budget.
 func (c *Capture) scanOnce(ctx context.Context, include func(*table) bool) {
 	c.pollChanges(ctx)
 	for more := c.runRoundRobin(ctx, include); more && ctx.Err() == nil; {
@@ -172,17 +200,20 @@ func (c *Capture) scanOnce(ctx context.Context, include func(*table) bool) {
 	}
 }
 
-// isRescanPending reports whether a table is about to repeat a scan, which needs the latest changes.
+// isRescanPending reports whether a table is about to repeat its scan. The caller must then poll
+// first, so that the new scan sees the latest changes.
 func (c *Capture) isRescanPending() bool {
 	return slices.ContainsFunc(c.tables, func(t *table) bool { return t.needsRescan && t.scan == nil })
 }
 
-// pollChanges tells the tables which pages have changed, if the file has.
+// pollChanges checks whether the file has changed. If so, it passes the changed pages to each
+// table, and marks the table as due for a scan. An error is left in pollErr.
 func (c *Capture) pollChanges(ctx context.Context) {
 	meter := startCPUMeter()
 	if !c.polledAt.IsZero() && !c.file.Changed() {
 		return
 	}
+
 	var state fileState
 	c.pollErr = intake.WhileBusy(ctx, func() error {
 		return c.file.Follow(ctx, func(ctx context.Context, snap appfile.Snapshot) error {
@@ -191,6 +222,7 @@ func (c *Capture) pollChanges(ctx context.Context) {
 			if err != nil {
 				return err
 			}
+
 			state = fileState{snap.Schema, files.Info, platform.FileID(c.file.Name())}
 			for _, t := range c.tables {
 				if t.copyLayout.Columns == nil {
@@ -200,10 +232,12 @@ func (c *Capture) pollChanges(ctx context.Context) {
 			return c.readWAL(ctx, snap, files)
 		})
 	})
+
 	c.polledAt = time.Time{}
 	if c.pollErr == nil {
 		c.polledAt = time.Now()
 	}
+
 	costPerTable := meter.cost(0) / time.Duration(len(c.tables))
 	for _, t := range c.tables {
 		t.scanDue = true
@@ -212,13 +246,15 @@ func (c *Capture) pollChanges(ctx context.Context) {
 	}
 }
 
-// readWAL passes the changes in the write-ahead log to the next scan of each table.
+// readWAL reads the new frames of the write-ahead log, and adds their pages to the next scan of
+// each table.
 func (c *Capture) readWAL(ctx context.Context, snap appfile.Snapshot, files appfile.Files) error {
 	changes, err := c.wal.Read(files.Path, files.Info, files.Index)
 	c.walIndex = files.Index
 	if err != nil {
 		return err
 	}
+
 	for _, t := range c.tables {
 		t.scanDue = true
 		t.changes.Add(changes)
@@ -226,6 +262,7 @@ func (c *Capture) readWAL(ctx context.Context, snap appfile.Snapshot, files appf
 	if !changes.Incomplete {
 		return nil
 	}
+
 	// This may be another file with the same schema version. One query serves all tables.
 	defined, unread := readDefinitions(ctx, snap, `true`)
 	for _, t := range c.tables {
@@ -236,8 +273,8 @@ func (c *Capture) readWAL(ctx context.Context, snap appfile.Snapshot, files appf
 	return nil
 }
 
-// catchUpWAL reads the write-ahead log up to a transaction of a scan. If that transaction saw commits
-// beyond the last known frame, a restore could undo them without a trace.
+// catchUpWAL reads the write-ahead log up to the commits that snap can see. Otherwise a scan could
+// read commits that the WAL reader has not seen, and a restore could undo them unnoticed.
 func (c *Capture) catchUpWAL(ctx context.Context, snap appfile.Snapshot) error {
 	files, err := snap.Files()
 	if err != nil {
@@ -307,17 +344,21 @@ func (c *Capture) runRoundRobin(ctx context.Context, include func(*table) bool) 
 	return more
 }
 
-// warnIfNoWAL warns once of a file whose readers can block the application.
+// warnIfNoWAL warns once if the file is not in WAL mode, because a scan then blocks its writers.
 func (c *Capture) warnIfNoWAL(snap appfile.Snapshot) {
 	if !snap.WAL && !c.warnedNoWAL && snap.Schema > 0 {
 		c.warnedNoWAL = true
-		c.logger.Warn("the application's file has no write-ahead log, so a write without a busy timeout can fail during a scan", "advice", "`outlog check` shows how to switch to WAL")
+		c.logger.Warn(
+			"the application's file has no write-ahead log, so a write without a busy timeout can fail during a scan",
+			"advice", "`outlog check` shows how to switch to WAL")
 	}
 }
 
-// saveAndSchedule stores each table's status. It returns when work is next due without a commit, or zero.
+// saveAndSchedule saves the statuses that are due. It returns when Run must wake up even if
+// nothing is committed, or zero if there is no such time.
 func (c *Capture) saveAndSchedule(ctx context.Context) (next time.Time) {
 	next = c.saveStatusesIfDue(ctx)
+
 	for _, t := range c.tables {
 		scanAt := t.retryAt
 		if paid := time.Now().Add(t.timeUntilCredit()); t.scanDue || (t.credit < 0 && scanAt.Before(paid)) {
@@ -327,19 +368,23 @@ func (c *Capture) saveAndSchedule(ctx context.Context) (next time.Time) {
 			next = scanAt
 		}
 	}
+
 	return next
 }
 
-// waitForWork returns when the file has changed, when the log may have a request, or at a time unless
-// that is zero.
+// waitForWork blocks until the application's file changes, the log has a commit (which may be an
+// operator's request), or the deadline passes. A zero deadline means none.
 func (c *Capture) waitForWork(ctx context.Context, commits <-chan struct{}, deadline time.Time) {
+	// If the goroutine outlived this call, it could consume a signal that is meant for the next.
 	var listener sync.WaitGroup
-	defer listener.Wait() // or it could take a signal that is meant for the next call
+	defer listener.Wait()
+
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	if !deadline.IsZero() {
 		defer time.AfterFunc(time.Until(deadline), cancel).Stop()
 	}
+
 	listener.Go(func() {
 		select {
 		case <-commits:

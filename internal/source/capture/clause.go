@@ -7,14 +7,15 @@ import (
 	"outlog/internal/base/pages"
 )
 
-// rangeClause is the end of a query that reads one range of the table's order, without sorting.
+// rangeClause is the WHERE and ORDER BY of a query that reads one range of rows. The range follows
+// the table's own order, so SQLite does not have to sort.
 type rangeClause struct {
 	sql       string
 	args      []any
-	openEnded bool // its rows may continue beyond the span
+	openEnded bool // There is no upper bound, so the caller must stop at the end of the span.
 }
 
-// spanClauses returns the clauses that select the rows of a span, one after the other.
+// spanClauses returns the clauses that select the rows of a span. The caller runs them in order.
 func (s *tableSchema) spanClauses(span pages.Span) []rangeClause {
 	if s.order.Descending != nil {
 		return s.clausesAfter(span.After.Key)
@@ -27,10 +28,14 @@ func (s *tableSchema) spanClauses(span pages.Span) []rangeClause {
 	if span.Through.Key != nil {
 		conditions = append(conditions, row+` <= `+bound)
 	}
+
 	if conditions == nil {
 		return []rangeClause{{sql: s.orderBy}}
 	}
-	return []rangeClause{{sql: ` WHERE ` + strings.Join(conditions, " AND ") + s.orderBy, args: slices.Concat(span.After.Key, span.Through.Key)}}
+	return []rangeClause{{
+		sql:  ` WHERE ` + strings.Join(conditions, " AND ") + s.orderBy,
+		args: slices.Concat(span.After.Key, span.Through.Key),
+	}}
 }
 
 // clausesAfter selects the rows after a key that has a descending column. A row value compares all

@@ -15,29 +15,33 @@ import (
 	"outlog/store"
 )
 
-// Log is where events go. A *node.Node is one.
+// Log is the event log that capture appends to. *node.Node implements it.
 type Log interface {
 	Store() *store.DB
 	// Append fails if the disk budget is used up, even without events.
 	Append(ctx context.Context, tx outbox.Execer, events ...outbox.Event) ([]outbox.Appended, error)
 }
 
-// tableCopy is the copy of one table in the log's database. Only the goroutine that scans writes it.
+// tableCopy is the copy of one table in the log's database. Only the scanning goroutine writes it.
 type tableCopy struct {
-	log             Log
-	db              *store.DB
-	tableID         int64
-	layouts         []capturestate.Layout
-	syncedReadCount int64 // the number of reads when the application's file was last synced
+	log     Log
+	db      *store.DB
+	tableID int64
+	layouts []capturestate.Layout
 
-	recordChanged bool // by set, since it was last read
+	// syncedReadCount is tableReader.readCount at the last sync of the application's file.
+	syncedReadCount int64
+
+	recordChanged bool // updateRecord was called since the record was last read.
 	index         indexState
 
-	rowCount, missingCount int64 // how many it has, and how many of those are nowhere
-	// How many rows it had after the last scan that was not held, and the file that this scan read.
+	rowCount, missingCount int64 // rowCount includes the missing rows.
+
+	// The baseline is the state after the last scan whose deletions were not held. The deletion
+	// guard measures losses against it.
 	baselineRows     int64
 	baselineFileID   string
-	baselineFileSize int64 // of that file; 0 before the first such scan of this start
+	baselineFileSize int64 // It is not stored, and so is 0 after a start.
 }
 
 // copiedRow is a row of capture_rows.
@@ -48,14 +52,15 @@ type copiedRow struct {
 	data     []byte
 }
 
-// missingPosition is the position of a missing row: one that has left its place, and is not yet deleted.
+// missingPosition marks a missing row: a row of the copy that the table no longer has at its old
+// position. It stays in the copy until a lookup by key shows whether it was deleted or has moved.
 const missingPosition = pages.Start
 
 func (r *copiedRow) equal(other *copiedRow) bool {
 	return r.position == other.position && r.layout == other.layout && bytes.Equal(r.data, other.data)
 }
 
-// loadCounts reads the numbers that the copy keeps in memory.
+// loadCounts reads the row counts and the baseline from the database.
 func (c *tableCopy) loadCounts(ctx context.Context) error {
 	return private.Reader(c.db).QueryRowContext(ctx, `SELECT row_count, missing, iif(missing, rows_before, row_count), app_file
 		FROM capture_tables, (SELECT count(*) AS missing FROM capture_rows WHERE source = ?1 AND position = x'') WHERE id = ?1`, c.tableID).Scan(&c.rowCount, &c.missingCount, &c.baselineRows, &c.baselineFileID)
@@ -70,11 +75,13 @@ func (c *tableCopy) decodeRow(r *copiedRow) (rowImage, error) {
 	return rowImage{c.layouts[r.layout], values}, nil
 }
 
-// updateRecord changes the table's record. The arguments begin at ?2.
+// updateRecord applies SQL assignments to the table's row in capture_tables. args are bound from
+// ?2 on.
 func (c *tableCopy) updateRecord(ctx context.Context, assignments string, args ...any) error {
 	c.recordChanged = true
 	return c.update(ctx, func(tx *store.Tx) error {
-		_, err := tx.ExecContext(ctx, `UPDATE capture_tables SET `+assignments+` WHERE id = ?1`, append([]any{c.tableID}, args...)...)
+		_, err := tx.ExecContext(ctx, `UPDATE capture_tables SET `+assignments+` WHERE id = ?1`,
+			append([]any{c.tableID}, args...)...)
 		return err
 	})
 }
@@ -89,19 +96,20 @@ const (
 	selectAfterID = `SELECT i.id, i.position, layout, data FROM capture_ids i` + joinRows + ` WHERE i.source = ? AND i.id > ? ORDER BY i.id`
 )
 
+// scanCopiedRow converts a result row with the columns id, position, layout and data.
 func scanCopiedRow(v []driver.Value) *copiedRow {
 	position, _ := v[1].([]byte)
 	data, _ := v[3].([]byte)
 	return &copiedRow{v[0].(string), pages.Position(position), v[2].(int64), data}
 }
 
-// A list of copied rows has at most so many, and ends after so many bytes.
+// listRows stops when it reaches either of these limits.
 const (
 	maxListRows  = 256
 	maxListBytes = 1 << 20
 )
 
-// listRows returns the first rows after an id that a query selects.
+// listRows returns one page of a query's rows, starting after the given id.
 func (c *tableCopy) listRows(ctx context.Context, query, after string) (found []*copiedRow, err error) {
 	size := 0
 	err = private.Reader(c.db).Scan(ctx, query, []any{c.tableID, after}, func(v []driver.Value) bool {
@@ -115,7 +123,7 @@ func (c *tableCopy) listRows(ctx context.Context, query, after string) (found []
 
 const selectMissing = `SELECT id, position, layout, data FROM capture_rows WHERE source = ? AND position = x'' AND id > ? ORDER BY id`
 
-// listMissing returns the next missing rows.
+// listMissing returns one page of missing rows, starting after the given id.
 func (c *tableCopy) listMissing(ctx context.Context, id string) ([]*copiedRow, error) {
 	return c.listRows(ctx, selectMissing, id)
 }
@@ -166,7 +174,7 @@ const (
 	selectByIDsLegacy = `SELECT r.id, NULL, layout, data FROM json_each(?2) e CROSS JOIN capture_rows r INDEXED BY capture_rows_id ON source = ?1 AND r.id = e.value`
 )
 
-// loadByID returns the rows with the given ids.
+// loadByID returns the rows with the given ids. query is selectByIDs or selectByIDsLegacy.
 func (c *tableCopy) loadByID(ctx context.Context, query string, ids []string) (map[string]*copiedRow, error) {
 	found := map[string]*copiedRow{}
 	if len(ids) == 0 {
@@ -180,12 +188,12 @@ func (c *tableCopy) loadByID(ctx context.Context, query string, ids []string) (m
 }
 
 func jsonList[T string | capturestate.Layout](items []T) string {
-	text, _ := json.Marshal(items) // these types cannot fail
+	text, _ := json.Marshal(items) // Encoding these types cannot fail.
 	return string(text)
 }
 
-// copyEdit replaces a row of the copy. old is nil for a new row, and now for a deleted one. If now is
-// nowhere, the row keeps its values.
+// copyEdit is a change to one row of the copy. oldRow is nil for an insert, and newRow is nil for
+// a delete. If newRow is at missingPosition, the row is marked as missing and keeps its values.
 type copyEdit struct {
 	oldRow, newRow *copiedRow
 	change         *rowChange // nil if the edit makes no event
@@ -250,7 +258,7 @@ func (c *tableCopy) applyEdits(ctx context.Context, edits []copyEdit, events []o
 	return err
 }
 
-// syncIfRead calls sync, unless nothing was read since the last call.
+// syncIfRead calls sync if the application's file has been read since the last sync.
 func (c *tableCopy) syncIfRead(readCount int64, sync func() error) error {
 	if readCount == c.syncedReadCount {
 		return nil
@@ -262,8 +270,8 @@ func (c *tableCopy) syncIfRead(readCount int64, sync func() error) error {
 	return nil
 }
 
-// update runs a transaction that does not wait for the disk. A power cut undoes events and copy
-// together, and the next scan finds the same differences.
+// update runs a transaction without an fsync. That is safe, because a power cut undoes the events
+// and the copy together, and the next scan finds the same differences again.
 func (c *tableCopy) update(ctx context.Context, do func(*store.Tx) error) error {
 	if err := c.db.UpdateLazy(ctx, do); err != nil {
 		return fmt.Errorf("its changes cannot be stored: %w", err)

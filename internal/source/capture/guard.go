@@ -11,16 +11,25 @@ import (
 	"outlog/internal/source/capturestate"
 )
 
-// needsAcceptError says that a table's deletions wait for an operator.
+// The deletion guard holds a mass deletion until an operator accepts it. The application may only
+// be refilling the table, or may have started on an empty file by mistake.
+
+// needsAcceptError reports that a table's deletions are held.
 type needsAcceptError struct {
 	missingRows, baselineRows int64
-	addedRows                 int64 // rows that the copy has gained meanwhile
-	fileEmptied               bool  // they wait only because the file as a whole has lost most rows
-	fileOverwritten           bool  // this scan has found that an empty file may have been copied over it
+	addedRows                 int64 // The rows that the copy has gained since the baseline.
+
+	// fileEmptied is true if the deletions are held only because the whole file has lost most rows.
+	fileEmptied bool
+
+	// fileOverwritten is true if this scan found that an empty file may have been copied over the
+	// application's file.
+	fileOverwritten bool
 }
 
 func (e needsAcceptError) Error() string {
-	text := fmt.Sprintf("%s of its %s rows are gone", human.Number(e.missingRows), human.Number(max(e.missingRows, e.baselineRows)))
+	text := fmt.Sprintf("%s of its %s rows are gone",
+		human.Number(e.missingRows), human.Number(max(e.missingRows, e.baselineRows)))
 	if e.fileEmptied {
 		text += " along with most rows of the file"
 	}
@@ -38,7 +47,8 @@ const overwrittenFileID = "overwritten"
 // errRescan ends a scan whose count of missing rows may be too low.
 var errRescan = errors.New("the table must be scanned again before its rows are deleted")
 
-// runDeletionGuard returns a needsAcceptError or errRecount if the missing rows must not be deleted yet.
+// runDeletionGuard returns a needsAcceptError or errRescan if the missing rows must not be deleted
+// yet.
 func (s *scan) runDeletionGuard(ctx context.Context) error {
 	if s.record.FirstScan != firstScanDone {
 		s.copy.baselineRows = s.copy.rowCount
@@ -129,7 +139,8 @@ func (s *scan) mayBeOverwritten(ctx context.Context) (may bool, err error) {
 	return may, err
 }
 
-// countRowsUpTo counts the rows in the file up to a limit. A missing table has none.
+// countRowsUpTo counts the table's rows in the application's file, up to a limit. It returns 0 if
+// the table is missing.
 func (t *table) countRowsUpTo(ctx context.Context, snap appfile.Snapshot, limit int64) (int64, error) {
 	def, err := readDefinition(ctx, snap, t.Table)
 	if err != nil {
@@ -141,7 +152,7 @@ func (t *table) countRowsUpTo(ctx context.Context, snap appfile.Snapshot, limit 
 	return countUpTo(ctx, snap, t.Table, limit)
 }
 
-// sampleRowsPerTable is how many rows of each table count when a file is judged as a whole.
+// sampleRowsPerTable limits how many rows of each table estimateFileLoss counts.
 const sampleRowsPerTable = 1000
 
 // estimateFileLoss estimates how many rows the file's guarded tables have lost, and how many they had. It

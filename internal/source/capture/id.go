@@ -10,11 +10,12 @@ import (
 	"unicode/utf8"
 )
 
-// maxIDBytes leaves room in an aggregate id for the name of a site.
+// maxIDBytes leaves enough space in an aggregate id to add the name of a site.
 const maxIDBytes = 400
 
-// aggregateID returns the aggregate id of a packed key. It is text, so that a migration from INTEGER to
-// TEXT keys keeps the aggregates. The parts of a composite key are joined by slashes.
+// aggregateID returns the aggregate id of a packed key. The id ignores the key's type, so that a
+// migration from INTEGER to TEXT keys keeps the aggregates. The parts of a composite key are joined
+// by slashes. An id that is too long is truncated, and ends in a hash.
 func aggregateID(key []byte) string {
 	values := unpack(key)
 	parts := make([]string, len(values))
@@ -35,6 +36,7 @@ func aggregateID(key []byte) string {
 			}
 		}
 	}
+
 	id := strings.Join(parts, "/")
 	switch {
 	case id == "":
@@ -46,7 +48,7 @@ func aggregateID(key []byte) string {
 	return id
 }
 
-// percentEncode writes slashes, percent signs and unprintable bytes as in a URL.
+// percentEncode escapes slashes, percent signs and unprintable bytes as in a URL.
 func percentEncode(s string) string {
 	var b strings.Builder
 	for len(s) > 0 {

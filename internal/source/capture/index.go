@@ -13,20 +13,23 @@ import (
 	"outlog/store"
 )
 
-// The copy is in the table's order, and its index capture_ids is in the order of the ids. With keys
-// such as UUIDs, each row that a scan adds or moves therefore rewrites another page of the index.
-// Once those pages add up to the whole index, a scan of the whole table fills it ahead of the rows,
-// from the application's own index on the key, and later deletes the entries that have no row.
+// This file reduces write amplification in capture_ids, the index that finds the copy's rows by id.
 //
-// This only saves writes. Each row still gets its entry in its own transaction, if that is missing.
+// A scan writes rows in the table's order. With random keys such as UUIDs, each added or moved row
+// therefore rewrites a different page of the index. Once a full scan has made more such writes than
+// the index has pages, it prefills the index: it inserts the entries of all rows in key order, read
+// from the application's own index. After the last batch it prunes the entries that have no row.
+//
+// Correctness does not depend on this. The transaction that stores a row also inserts the row's
+// entry, unless the entry exists.
 
 // indexState says whether capture_ids has entries without a row.
 type indexState int
 
 const (
-	indexUnknown   indexState = iota // after a start
-	indexPrefilled                   // it has, and a row that moves leaves its old entry too
-	indexExact
+	indexUnknown   indexState = iota // The index has not been checked since the start.
+	indexPrefilled                   // Some entries have no row, and moved rows leave their old entries.
+	indexExact                       // Every entry has a row.
 )
 
 // entriesPerPage is about how many entries with a UUID fit into a page.
@@ -34,14 +37,14 @@ const entriesPerPage = 64
 
 const insertEntry = `INSERT OR IGNORE INTO capture_ids (source, id, position) VALUES (?, ?, ?)`
 
-// indexProgress is the progress of one scan in the index.
+// indexProgress tracks one scan's work on capture_ids.
 type indexProgress struct {
-	outOfOrder    int64       // entries that were added out of order
-	prefillCursor pages.Bound // in the application's index
-	pruneCursor   string      // the last id
+	outOfOrder    int64       // The number of entries that were not added in id order.
+	prefillCursor pages.Bound // The last key that was read from the application's index.
+	pruneCursor   string      // The last id that pruneIndex has checked.
 }
 
-// countOutOfOrder counts the entries that some edits have added out of order.
+// countOutOfOrder counts the index entries that the edits have added out of id order.
 func (p *indexProgress) countOutOfOrder(edits []copyEdit) {
 	var lastID string
 	for _, e := range edits {
@@ -55,15 +58,18 @@ func (p *indexProgress) countOutOfOrder(edits []copyEdit) {
 	}
 }
 
-// keyIndexSchema returns a shape that reads each row's key, and then the columns of its position, in the
-// order of an index on the key. It returns nil if the table has that order itself.
+// keyIndexSchema returns the schema that prefillIndex reads with. It selects each row's key,
+// followed by the columns of the row's position, in the order of an index on the key. The result is
+// nil if the table is already in key order.
 func keyIndexSchema(table string, keys []uniqueKey, key, order uniqueKey, encoding, where string) *tableSchema {
 	index := keys[slices.IndexFunc(keys, func(k uniqueKey) bool { return k.isSubsetOf(key.columns) })]
 	if index.hasExactly(order.columns) {
 		return nil
 	}
+
+	// Keys with NULL are left out, because any number of rows can share such an id.
 	var conditions []string
-	for _, name := range key.columns { // any number of rows can share an id with NULL
+	for _, name := range key.columns {
 		conditions = append(conditions, quoteName(name)+` IS NOT NULL`)
 	}
 	if where != "" {

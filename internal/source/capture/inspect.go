@@ -23,8 +23,8 @@ import (
 
 // This file reads tables without storing anything, for `outlog init` and `outlog check`.
 
-// Usable returns an *appfile.TableError if a table cannot be captured as specified. A table that
-// is missing, or a file that cannot be read, is no such error.
+// Validate returns an *appfile.TableError if a table cannot be captured as specified. It returns
+// nil if the table is missing or the file cannot be read.
 func Usable(ctx context.Context, file *appfile.Reader, spec Spec) error {
 	reader := newTableReader(file, spec, capturestate.Record{})
 	if err := reader.read(ctx, nil, nil); errors.Is(err, appfile.ErrTable) {
@@ -33,48 +33,58 @@ func Usable(ctx context.Context, file *appfile.Reader, spec Spec) error {
 	return nil
 }
 
-// Measurement is the result of a scan that stores nothing.
+// Measurement is the result of a dry run of a scan.
 type Measurement struct {
 	Rows    int64
-	Took    time.Duration // to read the whole table
-	Columns []string      // that are captured,
-	Key     []string      // and those of them that identify a row
-	Dropped []string      // that are listed, but have left the table
-	Others  []string      // that are not captured
-	Secret  []string      // captured columns that may hold secrets
+	Took    time.Duration // The CPU time for reading the whole table.
+	Columns []string      // The captured columns.
+	Key     []string      // The captured columns that identify a row.
+	Dropped []string      // The listed columns that the table no longer has.
+	Others  []string      // The table's other columns.
+	Secret  []string      // The captured columns that may hold secrets.
 
-	// Rowid is a column that is not captured, but that the copy has as each row's position; or "".
+	// Rowid is the name of an uncaptured column that the copy stores anyway, because it is each
+	// row's position. It is empty if there is no such column.
 	Rowid string
-	// UnstoredKey has the columns of the table's order that are not captured. Older copies have them.
+
+	// UnstoredKey lists the uncaptured columns by which the table is ordered. Only copies from
+	// older versions store them.
 	UnstoredKey []string
+
 	// Unlisted columns are no longer captured, but some rows of the copy still have them.
 	Unlisted []string
 
 	Method Method
-	Why    string        // the method is ByRows
-	Cost   time.Duration // of the scan after a small commit
+	Why    string        // It explains why Method is ByRows.
+	Cost   time.Duration // The CPU time of the scan that follows a small commit.
 
-	// Migrated says that rows of the copy have other columns than the table. Only then are Lost and
-	// Gained set.
+	// Migrated is true if some rows of the copy have other columns than the table. Lost and Gained
+	// are set only in that case.
 	Migrated bool
-	// The events of the next scan, and the rows that leave the copy without any, because of Ignore.
+
+	// These fields count the events of the next scan, and the deletions that make no event because
+	// Spec.Deletions is Ignore.
 	Creations, Updates, Deletions, Forgotten int64
-	// NeedsAccept says that the deleted or forgotten rows wait for an operator.
+
+	// NeedsAccept is true if the deletions, ignored or not, will be held for an operator.
 	NeedsAccept bool
-	// Each of the Gained columns may be any of the Lost ones under another name.
+
+	// Lost and Gained list the columns that a migration has removed and added. Any gained column
+	// may be a lost column under a new name.
 	Lost, Gained []string
-	// Ignored lists the entries of Spec.Renamed that name an unknown column.
+
+	// IgnoredRenames lists the entries of Spec.Renamed that name an unknown column.
 	Ignored []string
 }
 
 // Method is how a scan finds the rows that have changed.
 type Method string
 
-// The methods.
+// The methods, from cheapest to most expensive.
 const (
-	ByLog   Method = "wal"   // it reads the pages that the write-ahead log has gained
-	BySweep Method = "sweep" // it hashes the table's pages, and reads those that differ
-	ByRows  Method = "rows"  // it reads every row
+	ByLog   Method = "wal"   // Read the pages that were added to the write-ahead log.
+	BySweep Method = "sweep" // Hash all pages of the table, and read the pages that differ.
+	ByRows  Method = "rows"  // Read every row.
 )
 
 // Peer is another captured table of the same file.
@@ -256,18 +266,18 @@ func (m *Measurement) countNextEvents(ctx context.Context, s *scan, peers []Peer
 	return err
 }
 
-// Candidate is a table of an application's file.
+// Candidate describes a table that `outlog init` can offer for capture.
 type Candidate struct {
 	Name    string
 	Rows    int64
 	Key     []string
-	Chosen  bool     // Key is one of several unique indexes, so the settings must name it
-	Columns []string // without those of the key
-	Secret  []string // the columns that may hold secrets, with those of the key
-	Problem string   // why it cannot be captured, "" if it can
+	Chosen  bool     // Key is one of several unique indexes, so the settings must name it.
+	Columns []string // The columns that are not in the key.
+	Secret  []string // The columns that may hold secrets, including key columns.
+	Problem string   // Why the table cannot be captured, or "" if it can.
 }
 
-// Candidates lists the tables of a file, without those that belong to SQLite.
+// Candidates describes each of the application's tables.
 func Candidates(ctx context.Context, file *appfile.Reader) (list []Candidate, err error) {
 	names, err := TableNames(ctx, file)
 	if err != nil {
@@ -304,7 +314,7 @@ func Candidates(ctx context.Context, file *appfile.Reader) (list []Candidate, er
 	return list, nil
 }
 
-// shadowTableSuffix matches the last part of the name of a table that holds the data of a virtual table.
+// shadowTableSuffix matches the suffix of a shadow table, in which a virtual table keeps its data.
 var shadowTableSuffix = regexp.MustCompile(`_(config|content|data|docsize|idx|node|parent|rowid|segdir|segments|stat)$`)
 
 // TableNames returns the names of the application's tables.

@@ -16,9 +16,9 @@ import (
 type uniqueKey struct {
 	columns, collations []string
 	isPrimary           bool
-	isRowid             bool   // it is an INTEGER PRIMARY KEY
-	isClustered         bool   // it is the primary key of a table without a rowid
-	descending          []bool // of each column of an index
+	isRowid             bool   // The key is an INTEGER PRIMARY KEY.
+	isClustered         bool   // The key is the primary key of a WITHOUT ROWID table.
+	descending          []bool // The direction of each column, if the key has an index.
 }
 
 // uniqueKeys returns a table's primary key, and its unique indexes that have only plain columns and
@@ -76,7 +76,7 @@ func (k uniqueKey) hasExactly(columns []string) bool {
 	return len(k.columns) == len(columns) && k.isSubsetOf(columns)
 }
 
-// matchSQL returns the condition that selects the row with a key, with an argument for each column.
+// matchSQL returns a condition that selects a row by this key. It has one parameter per column.
 func (k uniqueKey) matchSQL() string {
 	var terms []string
 	for i, name := range k.columns {

@@ -22,8 +22,8 @@ import (
 // lookup is an entry of Spec.Lookup, ready to run.
 type lookup struct {
 	name, query string
-	parameters  []string // the column for each argument
-	columns     []string // of its result
+	parameters  []string // The captured column that is bound to each parameter.
+	columns     []string // The columns of the result.
 }
 
 // prepareLookups checks each entry of Spec.Lookup. The statement becomes a subquery, so it can only
@@ -64,10 +64,11 @@ func (r *tableReader) prepareLookups(ctx context.Context, q store.Querier, schem
 }
 
 const (
-	// maxLookupTxTime is when a transaction begins no further event's lookups. Without WAL it blocks the
-	// application's writes.
+	// maxLookupTxTime is how long a read transaction keeps running lookups for further events.
+	// It is short, because without WAL the transaction blocks the application's writes.
 	maxLookupTxTime = 50 * time.Millisecond
-	// maxLookupBytes limits the values of one event's lookups. Those beyond it become digests.
+
+	// maxLookupBytes limits the size of one event's lookup results. Further values become digests.
 	maxLookupBytes = 32 << 10
 )
 
@@ -136,8 +137,11 @@ func appendValueOrDigest(b []byte, v any) []byte {
 	return append(b, encodeJSON(replaceWithDigest(v))...)
 }
 
-// run returns the first row of the result, or nil. A value that the event lacks is bound as NULL.
-func (l lookup) run(ctx context.Context, snap appfile.Snapshot, row rowImage, liveColumns []string, timeout time.Duration) (values []driver.Value, err error) {
+// run returns the first row of the lookup's result, or nil if there is none. A parameter is NULL
+// if its column was dropped, or if the row has only a digest of the value.
+func (l lookup) run(
+	ctx context.Context, snap appfile.Snapshot, row rowImage, liveColumns []string, timeout time.Duration,
+) (values []driver.Value, err error) {
 	arguments := make([]any, len(l.parameters))
 	for i, name := range l.parameters {
 		switch v := row.value(name).(type) {
@@ -147,6 +151,7 @@ func (l lookup) run(ctx context.Context, snap appfile.Snapshot, row rowImage, li
 			}
 		}
 	}
+
 	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
 	err = snap.Scan(ctx, l.query, arguments, func(v []driver.Value) bool {

@@ -2,7 +2,7 @@ package capture
 
 import "time"
 
-// cpuMeter measures what a scan costs.
+// cpuMeter measures the CPU time that a scan uses.
 type cpuMeter struct {
 	startedAt  time.Time
 	cpuAtStart time.Duration
@@ -10,11 +10,11 @@ type cpuMeter struct {
 
 func startCPUMeter() cpuMeter { return cpuMeter{time.Now(), processorTime()} }
 
-// cost returns the processor time since the start, without the share of a time that does not
-// count. Waiting for a lock, or in a suspended process, is therefore free.
+// cost returns the CPU time since the meter started, so waiting for a lock or being suspended costs
+// nothing. excluded is wall time that does not count, and reduces the result in proportion.
 //
-// The system measures only the whole process. That includes the garbage collection which a scan
-// causes, but also deliveries, so the result is at most one and a half times the elapsed time.
+// The operating system measures only the whole process. That includes the garbage collection that
+// a scan causes, but also deliveries, so the result is capped at 1.5 times the elapsed time.
 func (m cpuMeter) cost(excluded time.Duration) time.Duration {
 	elapsed := max(time.Since(m.startedAt), 1)
 	used := min(processorTime()-m.cpuAtStart, elapsed*3/2)

@@ -6,6 +6,6 @@ import "time"
 
 var processBegan = time.Now()
 
-// processorTime returns how long the process has run, because this system's processor times are
-// too coarse for a scan.
+// processorTime returns the wall time since the process started, because this system's CPU times
+// are too coarse to measure a scan.
 func processorTime() time.Duration { return time.Since(processBegan) }

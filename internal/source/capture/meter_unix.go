@@ -7,7 +7,7 @@ import (
 	"time"
 )
 
-// processorTime returns how long the process has computed.
+// processorTime returns the CPU time that the process has used.
 func processorTime() time.Duration {
 	var u syscall.Rusage
 	_ = syscall.Getrusage(syscall.RUSAGE_SELF, &u) // cannot fail with these arguments

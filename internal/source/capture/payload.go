@@ -17,18 +17,17 @@ import (
 	"outlog/outbox"
 )
 
-// rowImage is a row at one time. The zero value is a row that does not exist.
+// rowImage holds the values of a row at one time. The zero value is a row that does not exist.
 type rowImage struct {
 	capturestate.Layout
 	values []any
 }
 
-// packedKey returns the packed key.
 func (r rowImage) packedKey() []byte { return packAll(r.values[:r.KeyCount]) }
 
 func (r rowImage) packedValues() []byte { return packAll(r.values) }
 
-// value returns the value of the column that has a name now.
+// value returns the value of a column, given the column's current name.
 func (r rowImage) value(name string) any {
 	if i := columnIndex(r.CurrentNames(), name); i >= 0 {
 		return r.values[i]
@@ -36,7 +35,7 @@ func (r rowImage) value(name string) any {
 	return unknownValue{}
 }
 
-// decodeRow returns a row of the table. Each dropped column keeps its value from before.
+// decodeRow unpacks a row of the table. Each dropped column gets its value from the before image.
 func (s *tableSchema) decodeRow(r packedRow, before rowImage) rowImage {
 	image := rowImage{s.Layout, unpack(r.values)}
 	for _, name := range s.droppedColumns {
@@ -45,14 +44,14 @@ func (s *tableSchema) decodeRow(r packedRow, before rowImage) rowImage {
 	return image
 }
 
-// rowChange is what an event says.
+// rowChange is the content of one event.
 type rowChange struct {
 	kind, id       string
 	before, after  rowImage
 	changedColumns []string
 }
 
-// latestImage returns the state that the event is about.
+// latestImage returns the row after the change, or the row's last values if it was deleted.
 func (c *rowChange) latestImage() rowImage {
 	if c.kind == kindDeleted {
 		return c.before
@@ -102,7 +101,8 @@ func (r rowImage) appendJSON(b []byte, columns []string) []byte {
 // maxRowBytes limits a row's JSON, so that key, before and after fit into one event.
 const maxRowBytes = outbox.MaxEventBytes/3 - 16<<10
 
-// jsonValues returns each value as JSON. If the row is too large, the largest values become digests.
+// jsonValues returns each value as JSON. While the row exceeds maxRowBytes, its largest values are
+// replaced by digests.
 func (r rowImage) jsonValues() [][]byte {
 	values := make([][]byte, len(r.values))
 	order := make([]int, len(r.values))
@@ -114,6 +114,7 @@ func (r rowImage) jsonValues() [][]byte {
 	if size <= maxRowBytes {
 		return values
 	}
+
 	slices.SortStableFunc(order, func(a, b int) int { return cmp.Compare(len(values[b]), len(values[a])) })
 	for _, i := range order {
 		if short := encodeJSON(replaceWithDigest(r.values[i])); size > maxRowBytes && len(short) < len(values[i]) {
@@ -124,7 +125,7 @@ func (r rowImage) jsonValues() [][]byte {
 	return values
 }
 
-// replaceWithDigest returns the digest of a text or a BLOB, and any other value as it is.
+// replaceWithDigest returns the digest of a text or a BLOB. It returns other values unchanged.
 func replaceWithDigest(v any) any {
 	switch v := v.(type) {
 	case string:
@@ -150,7 +151,7 @@ func encodeJSON(v any) []byte {
 		case math.IsInf(v, -1):
 			return quoteJSON("-Infinity")
 		}
-		text, _ := json.Marshal(v) // SQLite has no NaN
+		text, _ := json.Marshal(v) // Only NaN could fail, and SQLite has no NaN.
 		return text
 	case string:
 		if len(v) > maxValueBytes || !utf8.ValidString(v) {

@@ -14,7 +14,7 @@ import (
 // firstScanDone is the value of Record.FirstScan after the first scan.
 const firstScanDone = "done"
 
-// kindForNewRow returns the event that a row without a copy makes, or Skip.
+// kindForNewRow returns the kind of event for a row that the copy lacks, or Skip for no event.
 func kindForNewRow(r capturestate.Record) string {
 	if r.FirstScan == firstScanDone {
 		return kindCreated
@@ -37,7 +37,7 @@ func RecordFor(known []capturestate.Record, specs []Spec, s Spec) (found capture
 	return found
 }
 
-// Register stores which tables the configuration of this start has. The copies of the others stay.
+// Register stores which tables are configured at this start. Other tables keep their copies.
 func Register(ctx context.Context, db *store.DB, specs []Spec) error {
 	known, err := capturestate.ReadRecords(ctx, private.Reader(db))
 	if err != nil {

@@ -8,20 +8,22 @@ import (
 	"outlog/store"
 )
 
-// Other processes read the tables' states from the log. A new state is stored at once. The time of a scan is
-// only a statistic, and every commit of the application causes a scan of every table. So those times share a
-// transaction, and a table's pause between two doubles while its scans find no change.
+// Each table's status is saved in the log's database, where other processes read it. A new state is
+// saved at once. The time of the last scan is only a statistic, and changes for every table with
+// every commit of the application. So the tables save it in a shared transaction, at an interval
+// that doubles while their scans find no change.
 const (
 	minSaveInterval = time.Second
 	maxSaveInterval = time.Minute
 )
 
-// saveSchedule says when a table's state was last stored.
+// saveSchedule decides when a table's scan statistics are saved next.
 type saveSchedule struct {
 	lastSavedAt time.Time
-	interval    time.Duration // until the next time
+	interval    time.Duration
 }
 
+// hasNewState reports whether the table's state or reason has changed since the last save.
 func (t *table) hasNewState() bool {
 	s := t.status.Load()
 	return s.State != t.savedStatus.State || s.Reason != t.savedStatus.Reason
@@ -31,7 +33,6 @@ func (t *table) isUnsaved() bool {
 	return t.hasNewState() || t.status.Load().Scans != t.savedStatus.Scans
 }
 
-// dueAt returns when the next state must be stored.
 func (s saveSchedule) dueAt() time.Time { return s.lastSavedAt.Add(max(s.interval, minSaveInterval)) }
 
 // saveStatusesIfDue stores the states if that is due. It returns when to call it again, or zero if all are stored.
@@ -60,7 +61,7 @@ func (c *Capture) saveStatusesIfDue(ctx context.Context) (again time.Time) {
 	return again
 }
 
-// saveStatuses stores the states of some tables in one transaction.
+// saveStatuses saves the tables' statuses in one transaction, and schedules their next save.
 func saveStatuses(ctx context.Context, tables []*table) error {
 	err := tables[0].copy.update(ctx, func(tx *store.Tx) error {
 		for _, t := range tables {
@@ -76,6 +77,7 @@ func saveStatuses(ctx context.Context, tables []*table) error {
 	if err != nil {
 		return err
 	}
+
 	now := time.Now()
 	for _, t := range tables {
 		pause := min(max(2*t.saveSchedule.interval, minSaveInterval), maxSaveInterval)

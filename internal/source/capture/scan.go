@@ -11,25 +11,32 @@ import (
 	"outlog/store"
 )
 
-// scan is one comparison of a table with its copy. It proceeds in short steps, so that the tables
-// of a file can take turns:
+// scan is one comparison of a table with its copy. It runs in short steps, so that the tables of a
+// file can be served round-robin. Its phases are:
 //
-//	compare the suspected parts ─► tidy the index ─► guard ─► delete the missing rows ─► send a requested snapshot
+//  1. Compare the rows that may have changed, one batch at a time.
+//  2. Prune the copy's index (see index.go).
+//  3. Run the deletion guard, which holds a mass deletion.
+//  4. Delete the missing rows.
+//  5. Send a snapshot, if an operator has requested one.
 type scan struct {
 	*table
-	schema         *tableSchema
-	plan           layoutPlan
-	record         capturestate.Record // as it was when the scan began
-	fileID         string              // of the application's file at that time
-	fileSize       int64               // of that file
-	sawEveryCommit bool                // the write-ahead log has shown every commit since the last scan
+	schema *tableSchema
+	plan   layoutPlan
+
+	// These fields describe the table's record and the application's file when the scan began.
+	record   capturestate.Record
+	fileID   string
+	fileSize int64
+
+	sawEveryCommit bool // The WAL had every commit since the previous scan.
 	duration       time.Duration
 
 	batch         rowBatch
 	indexProgress indexProgress
-	guardChecked  bool   // the deletions have passed the guard
-	deleteCursor  string // the id of the last missing row that was looked up
-	deletionsDone bool   // all of them were
+	guardChecked  bool
+	deleteCursor  string // The id of the last missing row that was looked up.
+	deletionsDone bool
 }
 
 // step does the next piece of work, and reports whether more follows.
@@ -181,8 +188,8 @@ func (s *scan) editForRow(id string, old *copiedRow, r packedRow) (e copyEdit, e
 	return e, nil
 }
 
-// deleteMissing looks up the next missing rows by their keys, and deletes those that are gone. A row
-// that is found has moved to a page that has changed since, so the next scan reads it.
+// deleteMissing looks up the next batch of missing rows by key, and deletes from the copy the rows
+// that the table no longer has.
 func (s *scan) deleteMissing(ctx context.Context) error {
 	if s.deletionsDone = s.copy.missingCount == 0; s.deletionsDone {
 		return nil
@@ -207,17 +214,20 @@ func (s *scan) deleteMissing(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
+
 	var edits []copyEdit
 	for i, old := range missing {
 		if found[i].values != nil && aggregateID(found[i].key()) == old.id {
 			continue
 		}
+
 		e := copyEdit{oldRow: old}
 		if s.Deletions != Ignore {
 			e.change = &rowChange{kind: kindDeleted, id: old.id, before: images[i]}
 		}
 		edits = append(edits, e)
 	}
+
 	stored, err := s.commitEdits(ctx, edits, startedAt)
 	s.deleteCursor = missing[len(missing)-1].id
 	if err != nil {
@@ -229,12 +239,13 @@ func (s *scan) deleteMissing(ctx context.Context) error {
 	return err
 }
 
-// commitEdits stores the first edits with their events, and returns how many: all, unless lookups take
-// long. It first syncs the application's file, because an event must not outlive the commit that made it.
+// commitEdits stores edits with their events, and returns how many it has stored. If the lookups
+// are slow, it stores only the first edits. It adds the time since startedAt to storeTime.
 func (s *scan) commitEdits(ctx context.Context, edits []copyEdit, startedAt time.Time) (stored int, err error) {
 	if len(edits) == 0 {
 		return 0, nil
 	}
+
 	var changes []*rowChange
 	for _, e := range edits {
 		if e.change != nil {
@@ -248,12 +259,15 @@ func (s *scan) commitEdits(ctx context.Context, edits []copyEdit, startedAt time
 	if len(events) < len(changes) {
 		edits = edits[:slices.IndexFunc(edits, func(e copyEdit) bool { return e.change == changes[len(events)] })]
 	}
+
+	// A power cut must not keep an event while it undoes the application's commit.
 	if err := s.copy.syncIfRead(s.readCount, s.file.Sync); err != nil {
 		return 0, err
 	}
 	if err := s.copy.applyEdits(ctx, edits, events); err != nil {
 		return 0, err
 	}
+
 	s.storeTime += time.Since(startedAt)
 	return len(edits), nil
 }

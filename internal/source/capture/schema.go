@@ -2,9 +2,9 @@ package capture
 
 import "time"
 
-// migrationDetector decides whether a migration may be under way. A tool may rebuild a table in several
-// transactions, and a scan between them would delete and create every row. So no read counts until
-// the file's schema has rested for a while.
+// migrationDetector delays scans until the file's schema has settled, that is, has not changed for
+// a while. A migration tool may rebuild a table in several transactions, and a scan between them
+// would report every row as deleted and then as created.
 type migrationDetector struct {
 	hasVersion bool
 	version    int64
@@ -13,13 +13,16 @@ type migrationDetector struct {
 	changedAt, redefinedAt, unstableSince time.Time
 }
 
-// maxSettlePeriods is how many settling times a series of changes to other tables may delay a scan.
-// Some applications create and drop scratch tables all the time.
+// maxSettlePeriods limits how long changes to other tables can delay a scan, as a multiple of the
+// settle time. Some applications create and drop scratch tables all the time.
 const maxSettlePeriods = 4
 
-// observe notes the schema that a read sees, and returns how long to wait. modified is when the
-// file was last written, so the change cannot be more recent.
-func (d *migrationDetector) observe(version int64, redefined bool, modified time.Time, settleTime time.Duration) time.Duration {
+// observe records the schema version that a read has seen. It returns the time until the schema
+// counts as settled, which is zero or negative if it already does. modified is the file's
+// modification time.
+func (d *migrationDetector) observe(
+	version int64, redefined bool, modified time.Time, settleTime time.Duration,
+) time.Duration {
 	now := time.Now()
 	if d.hasVersion && version != d.version {
 		if d.unstableSince.IsZero() {
@@ -37,14 +40,14 @@ func (d *migrationDetector) observe(version int64, redefined bool, modified time
 	return settleTime - now.Sub(d.changedAt)
 }
 
-// recordScanEnd ends a series of changes, if the schema has rested by the end of a scan.
+// recordScanEnd ends the current series of schema changes, if the schema has settled by now.
 func (d *migrationDetector) recordScanEnd(settleTime time.Duration) {
 	if time.Since(d.changedAt) >= settleTime {
 		d.unstableSince = time.Time{}
 	}
 }
 
-// settlingError says that the schema has just changed.
+// settlingError reports that the schema has just changed, and how long the scan must wait.
 type settlingError struct{ wait time.Duration }
 
 func (settlingError) Error() string {

@@ -19,11 +19,11 @@ import (
 	"outlog/store"
 )
 
-// tableDefinition is a table's entry in the schema. It differs after most changes of the table.
+// tableDefinition is a table's entry in sqlite_schema. Most migrations of the table change it.
 type tableDefinition struct {
-	kind, sql      string // both "" if there is no such table
-	rootPage       int64
-	uniqueIndexSQL string // the statements of its unique indexes
+	kind, sql      string // Both are empty if the table does not exist.
+	rootPage       int64  // It is 0 for a view or a virtual table.
+	uniqueIndexSQL string
 }
 
 func readDefinition(ctx context.Context, snap appfile.Snapshot, table string) (tableDefinition, error) {
@@ -79,18 +79,19 @@ type tableSchema struct {
 	selectByKey               string   // selects the captured row with a key
 }
 
-// missingTableError says that the table is missing.
+// missingTableError reports that the application's file lacks the table.
 type missingTableError struct{ path, table string }
 
 func (e missingTableError) Error() string { return fmt.Sprintf("%s has no table %s", e.path, e.table) }
 func (e missingTableError) Unwrap() error { return intake.ErrAbsent }
 
+// tableError returns the error for a table that cannot be captured as specified.
 func (r *tableReader) tableError(problem, fix string) error {
 	return &appfile.TableError{Path: r.file.Name(), Table: r.Table, Problem: problem, Fix: fix}
 }
 
-// loadSchema works out how to read the table. The error is an absentError or an *appfile.TableError
-// if the table is the cause.
+// loadSchema chooses the table's key, columns and order, and builds its queries. It returns a
+// missingTableError or an *appfile.TableError if the table cannot be captured.
 func (r *tableReader) loadSchema(ctx context.Context, q store.Querier) (*tableSchema, error) {
 	switch def := r.definition; {
 	case def.kind == "":
@@ -98,8 +99,10 @@ func (r *tableReader) loadSchema(ctx context.Context, q store.Querier) (*tableSc
 	case def.kind == "view":
 		return nil, r.tableError("is a view, which has no key", "capture the table that it selects from, with the keys where and lookup")
 	case def.rootPage == 0:
-		return nil, r.tableError("is a virtual table, which only the application can read", "capture the table that it is filled from")
+		return nil, r.tableError("is a virtual table, which only the application can read",
+			"capture the table that it is filled from")
 	}
+
 	tableColumns, err := store.All(ctx, q, scanText, `SELECT name FROM pragma_table_xinfo(?)`, r.Table)
 	if err != nil {
 		return nil, err
@@ -108,6 +111,7 @@ func (r *tableReader) loadSchema(ctx context.Context, q store.Querier) (*tableSc
 	if err != nil {
 		return nil, err
 	}
+
 	key, renames, err := r.chooseKey(ctx, q, keys, tableColumns)
 	if err != nil {
 		return nil, err
@@ -151,8 +155,8 @@ func resultColumns(ctx context.Context, q store.Querier, query string, arguments
 	return rows.Columns()
 }
 
-// countUpTo counts a table's rows up to a limit. It uses no index, because that may need a collation
-// that only the application has.
+// countUpTo counts a table's rows up to a limit. It avoids indexes, because an index may need a
+// collation that only the application has.
 func countUpTo(ctx context.Context, q store.Querier, table string, limit int64) (rows int64, err error) {
 	err = q.QueryRowContext(ctx, `SELECT count(*) FROM (SELECT 1 FROM `+quoteName(table)+` NOT INDEXED LIMIT ?)`, limit).Scan(&rows)
 	return rows, err

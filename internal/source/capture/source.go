@@ -14,34 +14,48 @@ import (
 // tableReader reads one table of the application's file, in short transactions.
 type tableReader struct {
 	Spec
-	file          *appfile.Reader
-	limits        limits
-	wantedColumns []string            // the columns; nil means all
-	copyLayout    capturestate.Layout // the newest layout of the copy; empty before the first scan
+	file   *appfile.Reader
+	limits limits
+
+	wantedColumns []string            // If nil, all columns are captured.
+	copyLayout    capturestate.Layout // The copy's newest layout. It is empty before the first scan.
 	migration     migrationDetector
-	// beforePageRead runs first in each transaction that reads pages.
+
+	// beforePageRead is called at the start of each transaction that reads pages.
 	beforePageRead func(context.Context, appfile.Snapshot) error
-	// sampleCopyKeys returns some keys of the copy. It is called only if known is not empty.
+
+	// sampleCopyKeys returns some keys of the copy. It is called only if copyLayout is not empty.
 	sampleCopyKeys func(context.Context) ([][]any, error)
 
-	schema     *tableSchema // nil until it is known for definition
+	schema     *tableSchema // It is reset to nil when definition changes.
 	definition tableDefinition
-	readCount  int64
+	readCount  int64 // The number of successful read transactions.
 }
 
 // limits are constants, except in tests.
 type limits struct {
-	batchRows     int           // of one read
-	lookupTimeout time.Duration // of one lookup
-	settleTime    time.Duration // see schemaWatch
+	batchRows     int
+	lookupTimeout time.Duration
+	settleTime    time.Duration // See migrationDetector.
 	afterRead     func()
 }
 
-var defaultLimits = limits{batchRows: 1000, lookupTimeout: time.Second, settleTime: 5 * time.Second, afterRead: func() {}}
+var defaultLimits = limits{
+	batchRows:     1000,
+	lookupTimeout: time.Second,
+	settleTime:    5 * time.Second,
+	afterRead:     func() {},
+}
 
-// newTableReader returns the reader of a table. r is its record, or an empty one.
+// newTableReader returns a reader for a table. record is empty if the table was never captured.
 func newTableReader(file *appfile.Reader, spec Spec, record capturestate.Record) tableReader {
-	reader := tableReader{Spec: spec, file: file, limits: defaultLimits, wantedColumns: spec.Columns, beforePageRead: func(context.Context, appfile.Snapshot) error { return nil }}
+	reader := tableReader{
+		Spec:           spec,
+		file:           file,
+		limits:         defaultLimits,
+		wantedColumns:  spec.Columns,
+		beforePageRead: func(context.Context, appfile.Snapshot) error { return nil },
+	}
 	if spec.All {
 		reader.wantedColumns = record.AllColumns
 	}
@@ -83,12 +97,14 @@ func (r *tableReader) read(ctx context.Context, began *tableSchema, do func(cont
 	return refused
 }
 
-// refreshSchema brings the shape up to date. refused says why the table must not be read now.
+// refreshSchema reloads the schema if the table's definition has changed. notReady is set if the
+// table is missing, unusable or possibly being migrated. err is set if a query has failed.
 func (r *tableReader) refreshSchema(ctx context.Context, snap appfile.Snapshot) (notReady, err error) {
 	def, err := readDefinition(ctx, snap, r.Table)
 	if err != nil {
 		return nil, err
 	}
+
 	redefined := def != r.definition
 	if redefined {
 		r.schema, r.definition = nil, def
@@ -96,6 +112,7 @@ func (r *tableReader) refreshSchema(ctx context.Context, snap appfile.Snapshot) 
 	if wait := r.migration.observe(snap.Schema, redefined, snap.Modified, r.limits.settleTime); wait > 0 {
 		return settlingError{wait}, nil
 	}
+
 	if r.schema != nil {
 		return nil, nil
 	}
@@ -106,19 +123,24 @@ func (r *tableReader) refreshSchema(ctx context.Context, snap appfile.Snapshot) 
 	return nil, err
 }
 
-// findByKeys returns the captured row that the table has for each packed key, or one without values.
-// SQLite compares with the key's affinity and collation, so the row may have a slightly different key.
-func (r *tableReader) findByKeys(ctx context.Context, schema *tableSchema, keys [][]byte) (found []packedRow, err error) {
+// findByKeys looks up each packed key in the table. The result has an empty row for a key that
+// matches no captured row. SQLite applies the key's affinity and collation, so a row that is found
+// may have a slightly different key.
+func (r *tableReader) findByKeys(
+	ctx context.Context, schema *tableSchema, keys [][]byte,
+) (found []packedRow, err error) {
 	if len(keys) == 0 {
 		return nil, nil
 	}
+
 	err = r.read(ctx, schema, func(ctx context.Context, snap appfile.Snapshot) error {
 		found = make([]packedRow, len(keys))
 		for i, key := range keys {
 			arguments := unpack(key)
-			if len(arguments) != schema.KeyCount { // the key has other columns by now
-				continue
+			if len(arguments) != schema.KeyCount {
+				continue // The key was stored before the key columns changed.
 			}
+
 			err := snap.Scan(ctx, schema.selectByKey, arguments, func(values []driver.Value) bool {
 				var buffer rowBuffer
 				buffer.add(schema.order.AppendPosition(nil, schema.appendOrderValues(nil, values)), values[:len(schema.Columns)], schema.KeyCount)

@@ -11,26 +11,35 @@ import (
 // Spec describes a captured table.
 type Spec struct {
 	Table string
-	// Columns are captured in addition to the key. With All, they are those that the
-	// table has at its first scan.
+
+	// Columns are captured in addition to the key. If All is set, the columns that the table has
+	// at its first scan are captured instead.
 	Columns []string
 	All     bool
-	// Key names the columns that identify a row. nil: the copy's key, or without a copy the primary
-	// key, or else the only unique index.
+
+	// Key lists the columns that identify a row. If nil, an existing copy keeps its key, and a new
+	// copy uses the primary key, or else the only unique index.
 	Key []string
-	// Where is an SQL condition on a row's own columns. Empty: every row is captured.
+
+	// Where is an SQL condition on a row's own columns. If empty, every row is captured.
 	Where string
-	// Lookup has a SELECT statement for each name in an event's lookup.
+
+	// Lookup maps names to SELECT statements whose results are added to each event.
 	Lookup map[string]string
-	// Deletions says what becomes of deleted rows: Hold, Send or Ignore. Empty: Hold.
+
+	// Deletions is the policy for deleted rows: Hold (the default), Send or Ignore.
 	Deletions string
-	// Renamed has the new name of each column that a migration has renamed, or "" for a dropped one.
-	// If it is nil, any lost column may have been renamed; if it is empty, none was.
+
+	// Renamed maps the old name of a column to its new name, or to "" if it was dropped. A nil map
+	// means that any lost column may have been renamed, and an empty map means that none was.
 	Renamed map[string]string
-	// As is the aggregate type, and the first part of each event type. Empty: Table.
+
+	// As is the aggregate type, and the prefix of each event type. The default is Table.
 	As string
-	// Existing says what becomes of the rows that the first scan finds: Skip or Send.
+
+	// Existing is the policy for the rows that the first scan finds: Skip or Send.
 	Existing string
+
 	// Database is the application's file that has the table.
 	Database string
 }
@@ -43,7 +52,7 @@ const (
 	Ignore = "ignore"
 )
 
-// The last parts of the event types.
+// An event's kind is the suffix of its type, as in "user.created".
 const (
 	kindCreated  = "created"
 	kindUpdated  = "updated"
@@ -57,7 +66,7 @@ func (s *Spec) EventTypes() []string {
 	return []string{prefix + kindCreated, prefix + kindUpdated, prefix + kindDeleted, prefix + kindSnapshot}
 }
 
-// maxNameBytes leaves room in an event type for its last part.
+// maxNameBytes leaves enough space in an event type for the kind.
 const maxNameBytes = 100
 
 // Name returns the aggregate type of the table's events.

@@ -16,27 +16,30 @@ import (
 // Status is the state of a captured table in the running service.
 type Status struct {
 	Table    string
-	As       string // the name of its events
+	As       string // The aggregate type of the table's events.
 	State    capturestate.State
-	Since    time.Time // of the state
-	Reason   string    // for Waiting, NeedsAccept and Failing, and for dropped columns
-	Absent   bool      // it waits because the file or the table is missing
-	Expected bool      // it waits, and Options.Expected applies
-	Full     bool      // it fails because the log has no room, or cannot be written for another reason
+	Since    time.Time // When the table entered State.
+	Reason   string    // It explains Waiting, NeedsAccept and Failing, or lists dropped columns.
+	Absent   bool      // The table is waiting because it or its file is missing.
+	Expected bool      // The table is waiting, and Options.Expected applies.
+	Full     bool      // The table is failing because the log cannot be written.
 
-	Scans     int64 // complete ones since the start
+	Scans     int64 // The number of complete scans since the start.
 	ScannedAt time.Time
 	Took      time.Duration
-	// NewColumns were added after `columns: all` was fixed, and are not captured.
+
+	// NewColumns were added after the first scan with `columns: all`, and are not captured.
 	NewColumns []string
-	// Dropped columns are listed, but have left the table.
+
+	// Dropped lists the configured columns that the table no longer has.
 	Dropped       []string
 	DroppedAdvice string
-	// Skipped rows have no id of their own, and make no events.
-	Skipped   int64
-	SkippedID string // one of the ids that they share
 
-	Gap   Gap // "" if there is none, or a snapshot has been sent since
+	// Skipped counts the rows that make no events because their id belongs to another row.
+	Skipped   int64
+	SkippedID string // An example of such an id.
+
+	Gap   Gap // It is cleared once a snapshot has been sent.
 	GapAt time.Time
 }
 
@@ -49,27 +52,34 @@ const (
 	RestoredCopy Gap = "the data directory is a copy or was restored, so the changes since it was saved are unknown; rows that differ from it are sent under new event ids"
 )
 
-// updateStatus changes the status. Only the goroutine that scans calls it.
+// updateStatus publishes a modified copy of the status. Only the scanning goroutine calls it.
 func (t *table) updateStatus(change func(*Status)) {
 	s := *t.status.Load()
 	change(&s)
 	t.status.Store(&s)
 }
 
+// reportGap records and logs that some of the table's changes are unknown.
 func (t *table) reportGap(gap Gap) {
 	t.updateStatus(func(s *Status) { s.Gap, s.GapAt = gap, time.Now() })
-	if gap == NewCopy { // nothing tells a first start from a lost data directory
+
+	// A new copy is not worth a warning, because a lost data directory looks like any first start.
+	if gap == NewCopy {
 		t.logger.Info("capture begins, so earlier changes are unknown")
 		return
 	}
-	t.logger.Warn("some changes of a captured table are unknown", "reason", gap, "advice", "`outlog capture resend "+human.Word(t.Table)+"` sends every row as it is now")
+	t.logger.Warn("some changes of a captured table are unknown",
+		"reason", gap,
+		"advice", "`outlog capture resend "+human.Word(t.Table)+"` sends every row as it is now")
 }
 
-// reportScanComplete records a complete scan.
+// reportScanComplete copies a scan's results to the status, and warns of newly dropped columns.
 func (s *scan) reportScanComplete() {
 	if dropped := s.schema.droppedColumns; dropped != nil && !slices.Equal(dropped, s.status.Load().Dropped) {
-		s.logger.Warn("listed columns have left a captured table; its other columns are still captured", "columns", dropped, "advice", s.DroppedAdvice())
+		s.logger.Warn("listed columns have left a captured table; its other columns are still captured",
+			"columns", dropped, "advice", s.DroppedAdvice())
 	}
+
 	s.updateStatus(func(status *Status) {
 		status.ScannedAt = time.Now()
 		status.Took = s.duration
@@ -91,11 +101,13 @@ func (s Spec) DroppedAdvice() string {
 	return "correct `columns`, add `renamed: { OLD: NEW }` for a renamed column, and restart"
 }
 
-// reportScanning ends a wait as soon as a scan is under way, because that scan may take long.
+// reportScanning moves a table from Waiting to Starting while its scan runs, because the scan may
+// take a long time.
 func (t *table) reportScanning() {
 	if t.status.Load().State != capturestate.Waiting {
 		return
 	}
+
 	t.updateStatus(func(s *Status) {
 		s.State, s.Since = capturestate.Starting, time.Now()
 		s.Reason, s.Absent = "", false
@@ -103,18 +115,19 @@ func (t *table) reportScanning() {
 	})
 }
 
-// reportResult records how a scan has ended.
+// reportResult sets the table's state after a scan that ended with err, and logs a change of state.
 func (t *table) reportResult(err error) {
 	state, reason := capturestate.Watching, ""
 	_, isSettling := errors.AsType[settlingError](err)
 	tableErr, isTableErr := errors.AsType[*appfile.TableError](err)
 	_, needsAccept := errors.AsType[needsAcceptError](err)
+
 	switch {
 	case isSettling, errors.Is(err, intake.ErrAbsent):
 		state, reason = capturestate.Waiting, err.Error()
 	case needsAccept:
 		state, reason = capturestate.NeedsAccept, err.Error()
-	case isTableErr: // the table's name is shown next to the reason
+	case isTableErr: // The reason omits the table's name, which is shown next to it.
 		state, reason = capturestate.Failing, "it "+tableErr.Problem+"; "+tableErr.Fix
 	case err != nil:
 		state, reason = capturestate.Failing, err.Error()

@@ -20,72 +20,80 @@ import (
 	"outlog/store"
 )
 
-// table is a captured table while the service runs.
+// table is the runtime state of one captured table.
 type table struct {
 	tableReader
 	copy   tableCopy
-	peers  []*table // all captured tables of its file
+	peers  []*table // All captured tables of the file, including this one.
 	logger *slog.Logger
 	redact func(string) string
 
-	// What is known of the file since the last scan began.
-	scanDue        bool // it has changed,
+	// Capture.pollChanges collects these fields for the next scan.
+	scanDue        bool
 	changes        pages.Changes
-	fileState      fileState // and was last like this
+	fileState      fileState
 	creation       creationDetector
-	mayBeRedefined bool // the table may have another definition under the same schema version
+	mayBeRedefined bool // The definition may have changed, even if the schema version has not.
 
 	inputs  scanInputs
 	walker  *tableWalker
-	scan    *scan // nil between scans
+	scan    *scan // It is nil between scans.
 	skipped skippedRows
 
-	credit          time.Duration // see budget.go
-	storeTime       time.Duration // of this turn, spent on rows that have changed
-	hasScanned      bool          // a scan of this start has been complete
-	inFullScan      bool          // no scan has read the whole table since its walk began or the schema changed
-	needsRescan     bool          // the last scan ended with errRecount
-	lastScanFailed  bool          // the last scan ended with another error than being held
-	retryAt         time.Time     // when to scan again without a change; zero: never
-	isExpected      bool          // see Options
-	logRestored     bool          // the log is a backup, and the first scan has not said so yet
-	warnedOfRenames bool          // of entries of Renamed that are ignored
+	credit    time.Duration // The CPU time that the table may use; see budget.go.
+	storeTime time.Duration // The part of this time slice that was spent on storing changes.
+
+	hasScanned bool // A scan has completed since the start.
+
+	// inFullScan is true after a start or a schema change, until the whole table has been read.
+	inFullScan bool
+
+	needsRescan     bool      // The last scan ended with errRescan.
+	lastScanFailed  bool      // See isScanFailure.
+	retryAt         time.Time // When to scan even if the file has not changed, or zero.
+	isExpected      bool      // See Options.Expected.
+	logRestored     bool      // The log is a backup, and that gap has not been reported yet.
+	warnedOfRenames bool
 
 	status       atomic.Pointer[Status]
-	savedStatus  Status // what capture_tables has of the status
+	savedStatus  Status // The status that was last saved in capture_tables.
 	saveSchedule saveSchedule
 }
 
-// newTable returns a table that can be read and compared with its copy. r is its record in db.
+// newTable returns a table that can be read and compared with its copy in db.
 func newTable(file *appfile.Reader, spec Spec, db *store.DB, r capturestate.Record) *table {
-	t := &table{tableReader: newTableReader(file, spec, r), copy: tableCopy{db: db, tableID: r.ID, layouts: r.Layouts}, credit: maxCredit}
+	t := &table{
+		tableReader: newTableReader(file, spec, r),
+		copy:        tableCopy{db: db, tableID: r.ID, layouts: r.Layouts},
+		credit:      maxCredit,
+	}
 	t.inputs.record = r
 	t.sampleCopyKeys = t.copy.sampleKeys
 	return t
 }
 
-// scanInputs is what a scan begins with. Every commit causes a scan of every table, so a scan reuses the
-// basis of the last one if it can, and an unchanged table costs no query.
+// scanInputs caches the data that a scan starts with. Every commit causes a scan of every table,
+// and the cache lets the scan of an unchanged table run without any query.
 type scanInputs struct {
 	schema *tableSchema
 	plan   layoutPlan
-	record capturestate.Record // its statistics and its number of rows may be out of date
+	record capturestate.Record // Its statistics and row count may be out of date.
 }
 
-// skippedRows is the rows that the last scan has left out, because other rows have their ids.
+// skippedRows describes the rows that the last scan skipped because their ids belong to other rows.
 type skippedRows struct {
 	count     int64
-	exampleID string // one of those
-	spans     []span // that have them
+	exampleID string
+	spans     []span // The spans that contain these rows.
 }
 
-// How long to wait after a failed scan, unless the file changes.
+// A failed scan is retried after one of these delays, or as soon as the file changes.
 const (
 	shortRetryDelay = time.Second
 	longRetryDelay  = 10 * time.Second
 )
 
-// timeSlice is when a table lets the others of its file continue.
+// timeSlice is how long a table may scan before the next table of its file is served.
 const timeSlice = 10 * time.Millisecond
 
 // runTimeSlice begins or continues a scan, for one turn. It reports whether the scan has more to do.
@@ -153,7 +161,7 @@ func (t *table) beginScan(ctx context.Context, requested bool) (s *scan, err err
 	return s, nil
 }
 
-// loadInputs reads the table's record, and stores the layouts that its shape needs.
+// loadInputs reads the table's record, and updates its stored layouts for the current schema.
 func (t *table) loadInputs(ctx context.Context) error {
 	record, err := capturestate.ReadRecord(ctx, private.Reader(t.copy.db), t.copy.tableID)
 	if err != nil {
@@ -163,13 +171,16 @@ func (t *table) loadInputs(ctx context.Context) error {
 	if record, err = t.initRecord(ctx, record); err != nil {
 		return err
 	}
+
 	plan := t.schema.planLayouts(record.Layouts, t.Renamed)
 	if !reflect.DeepEqual(record.Layouts, plan.layouts) {
-		t.walker = nil // after a rename, the same values under the same names may be a change
+		// A rename can change rows without changing any page, so the page hashes are discarded.
+		t.walker = nil
 		if err := t.copy.updateRecord(ctx, `layouts = ?2`, jsonList(plan.layouts)); err != nil {
 			return err
 		}
 	}
+
 	t.copy.layouts = plan.layouts
 	t.copyLayout = t.schema.Layout
 	t.inputs = scanInputs{schema: t.schema, plan: plan, record: record}
@@ -251,7 +262,7 @@ func (t *table) initRecord(ctx context.Context, r capturestate.Record) (captures
 	return r, nil
 }
 
-// firstScanKind decides what the rows of the first scan become.
+// firstScanKind returns the kind of event for the rows of the first scan, or Skip for no events.
 func (t *table) firstScanKind() string {
 	switch {
 	case t.Existing == Send:
@@ -262,7 +273,7 @@ func (t *table) firstScanKind() string {
 	return Skip
 }
 
-// scheduleRetry schedules the next scan after one has ended with err.
+// scheduleRetry records whether a scan has failed with err, and if so, when to retry it.
 func (t *table) scheduleRetry(err error) {
 	settling, isSettling := errors.AsType[settlingError](err)
 	_, needsAccept := errors.AsType[needsAcceptError](err)
@@ -270,16 +281,20 @@ func (t *table) scheduleRetry(err error) {
 	if !t.lastScanFailed {
 		return
 	}
+
 	switch {
 	case isSettling:
 		t.retryAt = time.Now().Add(settling.wait)
 	case errors.Is(err, intake.ErrAbsent):
 		t.creation.recordMissing()
-		if !t.migration.hasVersion { // there is no file; the application will begin with its migrations
+
+		// If there is no file yet, the application will start by running its migrations. The
+		// version -1 makes the first schema count as a change, so that the scan waits for them.
+		if !t.migration.hasVersion {
 			t.migration = migrationDetector{hasVersion: true, version: -1}
 		}
 	case errors.Is(err, appfile.ErrTable):
-		return // only a migration can fix the table
+		return // Only a migration can fix the table, and its commit triggers a scan.
 	case errors.Is(err, intake.ErrBusy), errors.Is(err, store.ErrUnavailable):
 		t.retryAt = time.Now().Add(shortRetryDelay)
 	default:

@@ -21,21 +21,21 @@ type digest struct {
 
 func digestOf(b []byte) digest { return digest{len(b), sha256.Sum256(b)} }
 
-// unknownValue is the value of a dropped column in a row that is newer than the migration.
+// unknownValue is the value of a dropped column in a row that was created after the drop.
 type unknownValue struct{}
 
-// The first byte of a packed value.
+// The first byte of a packed value is a tag for its type.
 const (
 	tagNull    = 'n'
-	tagInteger = 'i' // a varint follows
-	tagReal    = 'r' // eight bytes follow
-	tagText    = 't' // a length and the bytes follow
-	tagBlob    = 'b' // the same
-	tagDigest  = 'd' // a length and a SHA-256 follow
+	tagInteger = 'i' // A varint follows.
+	tagReal    = 'r' // Eight bytes follow.
+	tagText    = 't' // A length and the bytes follow.
+	tagBlob    = 'b' // A length and the bytes follow.
+	tagDigest  = 'd' // A length and a SHA-256 follow.
 	tagUnknown = 'u'
 )
 
-// pack appends a value. Unless whole is set, a large one becomes a digest.
+// pack appends a value to b. A large value is replaced by its digest, unless keepLarge is set.
 func pack(b []byte, v any, keepLarge bool) []byte {
 	switch v := v.(type) {
 	case int64:
@@ -61,7 +61,7 @@ func packBytes[T string | []byte](b []byte, tag byte, v T, keepLarge bool) []byt
 	return append(binary.AppendUvarint(append(b, tag), uint64(len(v))), v...)
 }
 
-// unpack returns the values that pack has appended. It stops at bytes that pack cannot have made.
+// unpack decodes a sequence of packed values. It stops at the first damaged value.
 func unpack(b []byte) (values []any) {
 	for len(b) > 0 {
 		v, n := unpackOne(b[0], b[1:])
@@ -74,7 +74,8 @@ func unpack(b []byte) (values []any) {
 	return values
 }
 
-// unpackOne returns a value and its length, which is negative if the value is damaged.
+// unpackOne decodes the value that follows a tag. n is the number of bytes that it has read, and is
+// negative if the value is damaged.
 func unpackOne(tag byte, b []byte) (v any, n int) {
 	size, varintLen := binary.Uvarint(b)
 	switch {
@@ -84,7 +85,7 @@ func unpackOne(tag byte, b []byte) (v any, n int) {
 		return unknownValue{}, 0
 	case tag == tagReal && len(b) >= 8:
 		return math.Float64frombits(binary.BigEndian.Uint64(b)), 8
-	case varintLen <= 0:
+	case varintLen <= 0: // All remaining types start with a varint.
 		return nil, -1
 	case tag == tagInteger:
 		return binary.Varint(b)
@@ -100,7 +101,7 @@ func unpackOne(tag byte, b []byte) (v any, n int) {
 	return nil, -1
 }
 
-// packAll packs values without replacing any by a digest, as a key needs.
+// packAll packs values without replacing any by a digest. Keys must be packed this way.
 func packAll[T any](values []T) (b []byte) {
 	for _, v := range values {
 		b = pack(b, v, true)
@@ -108,7 +109,7 @@ func packAll[T any](values []T) (b []byte) {
 	return b
 }
 
-// packedRow holds a position, and the packed values of the captured columns. Those of the key come first.
+// packedRow is a row's position and its packed values. The first keyLen bytes of values are the key.
 type packedRow struct {
 	position, values []byte
 	keyLen           int
@@ -122,7 +123,7 @@ type rowBuffer struct {
 	ends []rowEnd
 }
 
-// rowEnd is where the parts of a row end in the buffer.
+// rowEnd holds the offsets in the buffer at which a row's position, key and values end.
 type rowEnd struct{ position, key, values int }
 
 func (b *rowBuffer) len() int { return len(b.ends) }
@@ -135,16 +136,18 @@ func (b *rowBuffer) at(i int) packedRow {
 	return packedRow{b.data[start:end.position], b.data[end.position:end.values], end.key - end.position}
 }
 
-// add adds a row of the driver's values, of which the first keys are the key.
+// add packs and appends a row. Its first keyCount values are the key.
 func (b *rowBuffer) add(position []byte, values []driver.Value, keyCount int) {
 	b.data = append(b.data, position...)
 	end := rowEnd{position: len(b.data)}
+
 	for i, v := range values {
 		b.data = pack(b.data, v, i < keyCount)
 		if i < keyCount {
 			end.key = len(b.data)
 		}
 	}
+
 	end.values = len(b.data)
 	b.ends = append(b.ends, end)
 }

@@ -15,34 +15,39 @@ import (
 	"outlog/store"
 )
 
-// tableWalker reads the parts of a table that may have changed, a short transaction at a time. It serves
-// one shape, and at first suspects the whole table.
+// tableWalker reads the rows of a table that may have changed, one batch per transaction. It is
+// valid for one schema, and its first scan reads the whole table.
 type tableWalker struct {
-	schema         *tableSchema
-	tree           *pages.Tree // nil if every page is a suspect,
-	fallbackReason string      // for this reason
-	schemaVersion  int64       // the version of the file's schema at the last scan with a tree
+	schema *tableSchema
 
-	// Without a tree: the rows after cursor are still to be read, and the last part began at previous.
+	// tree finds the pages that have changed. If it is nil, each scan reads every row, and
+	// fallbackReason says why.
+	tree           *pages.Tree
+	fallbackReason string
+	schemaVersion  int64 // The file's schema version at the last scan that used the tree.
+
+	// Without a tree, the next batch starts after cursor, and the last one started after batchStart.
 	cursor, batchStart pages.Bound
 }
 
-// rowBatch is what one transaction has read: some spans of the table, and all captured rows in them.
+// rowBatch is the result of one read transaction: some spans, and all captured rows in them.
 type rowBatch struct {
 	rowBuffer
 	spans []span
 }
 
-// span is the positions after one, up to and including another.
+// span is the range of positions (after, through].
 type span struct{ after, through pages.Position }
 
 // first returns the lowest position in the span.
 func (s span) first() pages.Position { return s.after + "\x00" }
 
+// covers reports whether a position lies in one of the batch's spans.
 func (b *rowBatch) covers(position pages.Position) bool {
 	return slices.ContainsFunc(b.spans, func(s span) bool { return s.after < position && position <= s.through })
 }
 
+// addSpan adds a span, and merges it with the last span if the two are adjacent.
 func (b *rowBatch) addSpan(s pages.Span) {
 	if last := len(b.spans) - 1; last >= 0 && b.spans[last].through == s.After.Position {
 		b.spans[last].through = s.Through.Position
@@ -59,7 +64,7 @@ func newTableWalker(schema *tableSchema) *tableWalker {
 	return w
 }
 
-// startScan begins a scan.
+// startScan prepares the walker to read the rows that the changes may affect.
 func (w *tableWalker) startScan(changes pages.Changes) {
 	w.cursor = pages.Bound{}
 	if w.tree != nil {
@@ -67,7 +72,7 @@ func (w *tableWalker) startScan(changes pages.Changes) {
 	}
 }
 
-// hasWork reports whether next has work left.
+// hasWork reports whether readBatch has work left in this scan.
 func (w *tableWalker) hasWork() bool {
 	if w.tree != nil {
 		return w.tree.HasWork()
@@ -75,15 +80,15 @@ func (w *tableWalker) hasWork() bool {
 	return w.cursor.Position != pages.End
 }
 
-// invalidate has some positions read again, even if their pages stay as they are. Without a tree, the
-// next scan reads them anyway.
+// invalidate makes the walker read the positions from first to last again, even if their pages do
+// not change. Without a tree, the next scan reads them anyway.
 func (w *tableWalker) invalidate(first, last pages.Position) {
 	if w.tree != nil {
 		w.tree.Invalidate(first, last)
 	}
 }
 
-// rewind has the last part read again, because it was not stored in full.
+// rewind makes the walker read the last batch again. Call it if the batch was not stored in full.
 func (w *tableWalker) rewind(batch *rowBatch) {
 	w.cursor = w.batchStart
 	for _, s := range batch.spans {
@@ -147,8 +152,8 @@ func (w *tableWalker) forEachBatch(ctx context.Context, s *tableReader, visit fu
 	return nil
 }
 
-// checkIntegrity returns an error if SQLite finds a table damaged. Its rows must then not be
-// compared, because those that SQL cannot reach would count as deleted.
+// checkIntegrity returns an error if SQLite finds the table damaged. A damaged table must not be
+// compared, because its unreachable rows would count as deleted.
 func checkIntegrity(ctx context.Context, q store.Querier, table string) error {
 	var verdict string
 	err := q.QueryRowContext(ctx, `SELECT * FROM pragma_quick_check(?)`, table).Scan(&verdict)
@@ -160,7 +165,7 @@ func checkIntegrity(ctx context.Context, q store.Querier, table string) error {
 	return fmt.Errorf("table %s is damaged; run PRAGMA integrity_check on the file, and restore a backup of it", table)
 }
 
-// batchTx reads pages and rows for one part.
+// batchTx is the read transaction that fills one batch. It implements pages.Transaction.
 type batchTx struct {
 	ctx    context.Context
 	snap   appfile.Snapshot
@@ -181,7 +186,8 @@ func (tx batchTx) ReadPage(number uint32) (data []byte, err error) {
 	return data, err
 }
 
-// ReadRows is part of pages.Transaction.
+// ReadRows adds the captured rows of a span to the batch, and checks that their positions ascend.
+// count and size also include the rows that Spec.Where filters out.
 func (tx batchTx) ReadRows(span pages.Span) (count, size int, err error) {
 	previous, inOrder := []byte(span.After.Position), true
 	err = tx.readSpan(span, func(position []byte, _ []driver.Value, bytes int) bool {
@@ -192,6 +198,7 @@ func (tx batchTx) ReadRows(span pages.Span) (count, size int, err error) {
 		return inOrder
 	})
 	tx.batch.addSpan(span)
+
 	if err != nil {
 		return count, size, err
 	}
@@ -201,7 +208,7 @@ func (tx batchTx) ReadRows(span pages.Span) (count, size int, err error) {
 	return count, size, nil
 }
 
-// maxBatchBytes limits a part of large rows.
+// maxBatchBytes limits the size of a batch of large rows.
 const maxBatchBytes = 2 << 20
 
 // readAfter reads about limit rows after a bound, and returns where it has stopped. It never stops
@@ -228,13 +235,14 @@ func (tx batchTx) readAfter(after pages.Bound, limit int) (pages.Bound, error) {
 	return s.Through, nil
 }
 
-// readSpan adds the captured rows of a span to the part. It calls more with each row of the table, until
-// that returns false.
+// readSpan adds the captured rows of a span to the batch. It calls visit for every row, including
+// rows that Spec.Where filters out, and stops when visit returns false.
 func (tx batchTx) readSpan(span pages.Span, visit func(position []byte, key []driver.Value, bytes int) bool) error {
 	schema := tx.schema
 	var key []driver.Value
 	var position []byte
 	keepReading := true
+
 	for _, clause := range schema.spanClauses(span) {
 		var rowsRead int64
 		err := tx.snap.Scan(tx.ctx, schema.selectAll+clause.sql, clause.args, func(values []driver.Value) bool {
@@ -245,12 +253,14 @@ func (tx batchTx) readSpan(span pages.Span, visit func(position []byte, key []dr
 				keepReading = false
 				return false
 			}
+
 			if schema.selectUnfiltered == "" || values[len(values)-1] != nil {
 				tx.batch.add(position, values[:len(schema.Columns)], schema.KeyCount)
 			}
 			keepReading = visit(position, key, sizeOf(values))
 			return keepReading
 		})
+
 		if schema.selectUnfiltered != "" && sqlcode.Of(err)&0xff == sqlite3.SQLITE_ERROR {
 			return tx.explainWhereFailure(clause, rowsRead, err)
 		}
@@ -281,7 +291,7 @@ func (tx batchTx) explainWhereFailure(c rangeClause, passed int64, cause error) 
 	return explained
 }
 
-// appendOrderValues appends the values of a selected row that give it its position.
+// appendOrderValues appends to key the values of a result row that make up the row's position.
 func (s *tableSchema) appendOrderValues(key, values []driver.Value) []driver.Value {
 	for _, index := range s.orderIndexes {
 		key = append(key, values[index])
@@ -289,7 +299,7 @@ func (s *tableSchema) appendOrderValues(key, values []driver.Value) []driver.Val
 	return key
 }
 
-// sizeOf returns the bytes of the texts and BLOBs among some values.
+// sizeOf returns the total size of the texts and BLOBs in values.
 func sizeOf(values []driver.Value) (size int) {
 	for _, v := range values {
 		switch v := v.(type) {

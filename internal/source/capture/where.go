@@ -14,8 +14,9 @@ import (
 // tokenPattern matches a string, a quoted name, a comment, a word or parameter, or any other character.
 var tokenPattern = regexp.MustCompile(`(?s)(?:'[^']*')+|(?:"[^"]*")+|(?:` + "`[^`]*`" + `)+|\[[^\]]*\]|--[^\n]*|/\*.*?(?:\*/|$)|[:@$]?[\w\x{80}-\x{10ffff}][\w$\x{80}-\x{10ffff}]*|.`)
 
-// tokenize splits SQL that is to stand between parentheses. It leaves out comments and a final
-// semicolon, and makes each name in double quotes one that cannot be read as a string.
+// tokenize splits a user's SQL into tokens, and checks that it can be embedded in parentheses.
+// Comments and a final semicolon become spaces. Names in double quotes get backticks instead, so
+// that SQLite cannot read them as strings.
 func tokenize(text string) (tokens []string, err error) {
 	depth, sawSemicolon := 0, false
 	for _, token := range tokenPattern.FindAllString(text, -1) {
@@ -35,32 +36,45 @@ func tokenize(text string) (tokens []string, err error) {
 		case token == ")":
 			depth--
 		}
+
 		tokens = append(tokens, token)
 		if depth < 0 {
 			break
 		}
 	}
+
 	if depth != 0 {
 		return nil, errors.New("its parentheses do not match")
 	}
 	return tokens, nil
 }
 
-// timeArgumentIndex has the place of the time value among each date function's arguments.
-var timeArgumentIndex = map[string]int{"date": 0, "time": 0, "datetime": 0, "julianday": 0, "unixepoch": 0, "timediff": 0, "strftime": 1}
+// timeArgumentIndex maps each of SQLite's date functions to the index of its time argument.
+var timeArgumentIndex = map[string]int{
+	"date":      0,
+	"time":      0,
+	"datetime":  0,
+	"julianday": 0,
+	"unixepoch": 0,
+	"timediff":  0,
+	"strftime":  1,
+}
 
-// readsClock reports whether some tokens call a date function without a time value, or with the
-// present time or the time zone among its arguments.
+// readsClock reports whether the SQL depends on the current time or time zone. It does if it calls
+// a date function with 'now', 'localtime' or 'utc', or without a time value.
 func readsClock(tokens []string) bool {
 	tokens = slices.DeleteFunc(slices.Clone(tokens), func(token string) bool { return token == " " })
+
 	for i := 1; i < len(tokens); i++ {
 		timeArgument, isDateFunction := timeArgumentIndex[strings.ToLower(strings.Trim(tokens[i-1], "`[]"))]
 		if !isDateFunction || tokens[i] != "(" {
 			continue
 		}
+
+		// Scan the call's arguments. tokenize has checked that the parentheses match.
 		hasTimeValue := false
 		depth, argument := 1, 0
-		for j := i + 1; depth > 0; j++ { // the parentheses match
+		for j := i + 1; depth > 0; j++ {
 			switch token := strings.ToLower(tokens[j]); {
 			case token == "'now'", token == "'localtime'", token == "'utc'":
 				return true
@@ -70,7 +84,7 @@ func readsClock(tokens []string) bool {
 				depth--
 			case token == "," && depth == 1:
 				argument++
-			case argument == timeArgument && !strings.HasPrefix(token, "'subsec"):
+			case argument == timeArgument && !strings.HasPrefix(token, "'subsec"): // 'subsec' implies 'now'.
 				hasTimeValue = true
 			}
 		}
@@ -81,8 +95,8 @@ func readsClock(tokens []string) bool {
 	return false
 }
 
-// validateWhere returns Spec.Where in parentheses, or "". It refuses a condition whose result can
-// change while its row does not, because no scan would notice that.
+// validateWhere returns Spec.Where in parentheses, or "" if it is not set. It rejects a condition
+// whose result can change while the row stays the same, because no scan would notice the change.
 func (r *tableReader) validateWhere(ctx context.Context, columns []string) (string, error) {
 	if r.Where == "" {
 		return "", nil
@@ -100,14 +114,16 @@ func (r *tableReader) validateWhere(ctx context.Context, columns []string) (stri
 	return where, nil
 }
 
-// checkAsPartialIndex makes a partial index on an empty table in memory. SQLite asks the same of such an
-// index's condition as capture does, but finds a use of the time only when a row evaluates it.
+// checkAsPartialIndex lets SQLite validate a condition, by creating a partial index on an empty
+// in-memory table. Such an index has the same restrictions as capture. SQLite detects a use of the
+// current time only when it evaluates a row, so readsClock checks that separately.
 func checkAsPartialIndex(ctx context.Context, table string, columns []string, where string) error {
 	db, err := sql.Open("sqlite", ":memory:")
 	if err != nil {
 		return err
 	}
 	defer db.Close()
+
 	var quoted []string
 	for _, name := range columns {
 		quoted = append(quoted, quoteName(name))
@@ -119,11 +135,11 @@ func checkAsPartialIndex(ctx context.Context, table string, columns []string, wh
 
 var driverBoilerplate = regexp.MustCompile(`^SQL logic error: | in partial index WHERE clauses| \(1\)$`)
 
-// sqliteMessage returns SQLite's own words for a mistake in a statement.
+// sqliteMessage returns SQLite's error message, without the parts that mean nothing to the user.
 func sqliteMessage(err error) string { return driverBoilerplate.ReplaceAllString(err.Error(), "") }
 
-// redactedMessage returns SQLite's words for a statement that has failed for some row, up to where they
-// may quote a value. That could be from a column that is not captured, and the text is stored.
+// redactedMessage returns sqliteMessage, cut off before it may quote a value. The message is
+// stored, and the value could come from a column that is not captured.
 func redactedMessage(err error) string {
 	text := sqliteMessage(err)
 	if at := strings.IndexAny(text, `:'"`); at >= 0 {

@@ -1,6 +1,6 @@
-// Package capturestate holds what a log stores about its captured tables, and an operator's actions on
-// them. Package capture scans the tables. This part is separate, so that commands and pages do not
-// depend on reading an application's file.
+// Package capturestate reads the stored state of captured tables, and records an operator's actions
+// on them. It is separate from package capture, which scans the tables, so that commands and the
+// console do not depend on the code that reads an application's file.
 package capturestate
 
 import (
@@ -19,39 +19,43 @@ import (
 	"outlog/store"
 )
 
-// State says what capture does with a table.
+// State is the state of a captured table.
 type State string
 
 // The states of a table.
 const (
-	Starting    State = "starting" // the first scan after a start or a wait has not ended
-	Watching    State = "watching" // the last scan was complete
-	Waiting     State = "waiting"  // the table is missing, or may be in a migration
-	NeedsAccept State = "held"     // most rows are gone, and their deletions wait for an operator
-	Failing     State = "failing"  // the table cannot be read, or its changes cannot be stored
+	Starting    State = "starting" // The first scan after a start or a wait has not ended.
+	Watching    State = "watching" // The last scan was complete.
+	Waiting     State = "waiting"  // The table is missing, or a migration may be in progress.
+	NeedsAccept State = "held"     // Most rows are gone, and their deletions wait for an operator.
+	Failing     State = "failing"  // The table cannot be read, or its changes cannot be stored.
 )
 
-// Table is what a log knows about a captured table.
+// Table is the stored status of a captured table.
 type Table struct {
 	Name string `json:"table"`
 	As   string `json:"as"`
-	// Listed is false for a table that the configuration no longer had at the last start.
+
+	// Listed is false if the table was no longer configured at the last start.
 	Listed bool   `json:"listed"`
-	State  State  `json:"state"`            // as the service last reported it
-	Reason string `json:"reason,omitempty"` // for Waiting, NeedsAccept and Failing, and for dropped columns
-	Rows   int64  `json:"rows"`             // in the copy
+	State  State  `json:"state"`            // The state that the service last reported.
+	Reason string `json:"reason,omitempty"` // It explains the state, or lists dropped columns.
+	Rows   int64  `json:"rows"`             // The number of rows in the copy.
+
 	// Since is when the first scan began. Earlier changes are unknown.
 	Since       *time.Time `json:"since"`
-	ScannedAt   *time.Time `json:"scanned_at"` // when the last complete scan ended
+	ScannedAt   *time.Time `json:"scanned_at"` // When the last complete scan ended.
 	ScanSeconds float64    `json:"scan_seconds"`
-	Deletions   int64      `json:"held_deletions"`     // that wait for Accept
-	Accepted    int64      `json:"accepted_deletions"` // that the next scan may send
-	Resending   bool       `json:"resending"`
+
+	Deletions int64 `json:"held_deletions"`     // These deletions wait for Accept.
+	Accepted  int64 `json:"accepted_deletions"` // The next scan may send this many.
+	Resending bool  `json:"resending"`
+
 	// AllColumns are the columns that `columns: all` stands for.
 	AllColumns []string `json:"all_columns,omitempty"`
 }
 
-// Label returns the state for people. running says whether a service has the log.
+// Label returns the state as it is shown to users. running is true if the service is running.
 func (t Table) Label(running bool) string {
 	switch {
 	case !t.Listed:
@@ -64,7 +68,7 @@ func (t Table) Label(running bool) string {
 	return string(t.State)
 }
 
-// Note returns why the table waits, or what else it is doing, or "".
+// Note returns the text that is shown next to the state: a pending request, or else Reason.
 func (t Table) Note() string {
 	switch {
 	case t.Accepted > 0 && (t.State == NeedsAccept || t.Reason == ""):
@@ -75,7 +79,7 @@ func (t Table) Note() string {
 	return t.Reason
 }
 
-// Component returns what the reasons of health call a table.
+// Component returns the name of a table in health reports.
 func Component(table string) string { return health.Stage(health.TableStage, table) }
 
 // Record is a table's row in capture_tables; schema.sql explains each column.
@@ -90,16 +94,18 @@ type Record struct {
 // Layout names the values of a row in the copy.
 type Layout struct {
 	Columns  []string `json:"columns"`
-	KeyCount int      `json:"keys"` // how many of the first columns are the key
-	// RenamedTo has what each column is called after the renames that the operator has stated, and ""
-	// for a dropped one. It is nil if the names are those of Columns.
+	KeyCount int      `json:"keys"` // The key consists of the first KeyCount columns.
+
+	// RenamedTo has each column's name after later renames, or "" if the column was dropped. It is
+	// nil if the names in Columns are still current.
 	RenamedTo []string `json:"now,omitempty"`
-	// AppliedRenames has the entries of the setting renamed that must not apply again. It is about all
-	// layouts of a table, and is kept in the first.
+
+	// AppliedRenames has the entries of the `renamed` setting that must not be applied again. It
+	// covers all layouts of a table, and is stored only in the first.
 	AppliedRenames map[string]string `json:"applied,omitzero"`
 }
 
-// CurrentNames returns what the columns are called now, as far as that is known.
+// CurrentNames returns the names of the columns after all known renames.
 func (l Layout) CurrentNames() []string {
 	if l.RenamedTo != nil {
 		return l.RenamedTo
@@ -112,12 +118,12 @@ func (l Layout) Equal(other Layout) bool {
 	return l.KeyCount == other.KeyCount && slices.Equal(l.Columns, other.Columns)
 }
 
-// ReadRecords returns the record of each table, by name.
+// ReadRecords returns the records of all tables, sorted by name.
 func ReadRecords(ctx context.Context, q store.Querier) ([]Record, error) {
 	return readRecords(ctx, q, `ORDER BY name`)
 }
 
-// ReadRecord returns the record with an id, or ErrUnknown.
+// ReadRecord returns the record with the given id, or ErrUnknownTable.
 func ReadRecord(ctx context.Context, q store.Querier, id int64) (Record, error) {
 	list, err := readRecords(ctx, q, `WHERE id = ?`, id)
 	if len(list) == 0 {
@@ -126,7 +132,7 @@ func ReadRecord(ctx context.Context, q store.Querier, id int64) (Record, error) 
 	return list[0], nil
 }
 
-// ReadRequests returns the records that have an operator's request, by their ids.
+// ReadRequests returns the records with accepted deletions or a requested snapshot, keyed by id.
 func ReadRequests(ctx context.Context, q store.Querier) (map[int64]Record, error) {
 	list, err := readRecords(ctx, q, `WHERE accepted > 0 OR resend_after IS NOT NULL`)
 	byID := map[int64]Record{}
@@ -159,7 +165,7 @@ func timeFromMicros(micros int64) *time.Time {
 	return new(time.UnixMicro(micros).UTC())
 }
 
-// RecordOf returns the record of a table, or an empty one.
+// RecordOf returns the record of a table, or the zero value if there is none.
 func RecordOf(all []Record, table string) Record {
 	for _, r := range all {
 		if SameName(r.Name, table) {
@@ -169,7 +175,7 @@ func RecordOf(all []Record, table string) Record {
 	return Record{}
 }
 
-// List returns the captured tables of a log, by name. A log that cannot have any has none.
+// List returns the captured tables, sorted by name. It also accepts a log without capture_tables.
 func List(ctx context.Context, q store.Querier) ([]Table, error) {
 	records, err := RecordsIfAny(ctx, q)
 	var tables []Table
@@ -179,7 +185,7 @@ func List(ctx context.Context, q store.Querier) ([]Table, error) {
 	return tables, err
 }
 
-// RecordsIfAny is ReadRecords for a log that may be too old to have captured tables.
+// RecordsIfAny is like ReadRecords, but returns nil if the log is too old to have capture_tables.
 func RecordsIfAny(ctx context.Context, q store.Querier) ([]Record, error) {
 	if has, err := parked.HasTable(ctx, q, "capture_tables"); !has {
 		return nil, err
@@ -192,7 +198,7 @@ func SameName(a, b string) bool {
 	return len(a) == len(b) && strings.EqualFold(a, b) && FoldName(a) == FoldName(b)
 }
 
-// FoldName returns one spelling for all names that SameName takes for the same.
+// FoldName converts ASCII letters to lower case, so that a name can be used as a map key.
 func FoldName(name string) string {
 	return strings.Map(func(r rune) rune {
 		if 'A' <= r && r <= 'Z' {

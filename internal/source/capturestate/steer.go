@@ -12,7 +12,8 @@ import (
 	"outlog/store"
 )
 
-// This file has an operator's actions. Each is stored, and the service carries it out.
+// This file has an operator's actions. Accept and Resend only store a request, which the running
+// service carries out.
 
 // Errors of the actions.
 var (
@@ -32,6 +33,7 @@ func findRecord(ctx context.Context, q store.Querier, name string) (Record, erro
 	if err != nil {
 		return Record{}, err
 	}
+
 	if r := RecordOf(all, name); r.ID != 0 {
 		return r, nil
 	}
@@ -43,14 +45,16 @@ func findRecord(ctx context.Context, q store.Querier, name string) (Record, erro
 	return Record{}, fmt.Errorf("%w: %s; `outlog capture list` shows them", ErrUnknown, name)
 }
 
-// MassDeletionRows is the least number of deletions that can need an operator's consent.
+// MassDeletionRows is the number of deletions from which the loss of most of a table's rows is held
+// for an operator.
 const MassDeletionRows = 100
 
-// All is the number to pass to Accept to allow every deletion that waits.
+// AllDeletions can be passed to Accept to allow all held deletions.
 const All = math.MaxInt64
 
-// Accept allows the deletions that a scan waits with, unless they are far more than the operator
-// was shown. It returns how many.
+// Accept allows the next scan to send a table's held deletions, and returns how many it has
+// accepted. shown is the number that the operator has seen. If at least MassDeletionRows more are
+// held by now, Accept returns ErrMoreDeletions.
 func Accept(ctx context.Context, db *store.DB, table string, shown int64, reason string) (accepted int64, err error) {
 	err = withRecord(ctx, db, table, func(tx *store.Tx, r Record) error {
 		accepted = min(r.Deletions, shown)
@@ -60,25 +64,28 @@ func Accept(ctx context.Context, db *store.DB, table string, shown int64, reason
 		case r.Deletions-accepted >= MassDeletionRows:
 			return ErrMore
 		}
+
 		_, err := tx.ExecContext(ctx, `UPDATE capture_tables SET accepted = ? WHERE id = ?`, accepted, r.ID)
 		return errors.Join(err, recordAction(ctx, tx, r, "resumed", "accepted the deletion of "+human.Count(accepted, "row", "rows"), reason))
 	})
 	return accepted, err
 }
 
-// Resend asks for a snapshot event for each row, after the table's next complete scan.
+// Resend requests a snapshot event for each row, to be sent after the table's next complete scan.
 func Resend(ctx context.Context, db *store.DB, table, reason string) error {
 	return withRecord(ctx, db, table, func(tx *store.Tx, r Record) error {
 		if !r.Listed {
 			return fmt.Errorf("table %s is no longer listed under capture; list it again and restart first", r.Name)
 		}
+
 		_, err := tx.ExecContext(ctx, `UPDATE capture_tables SET resend_after = '' WHERE id = ?`, r.ID)
 		return errors.Join(err, recordAction(ctx, tx, r, "resent", "asked for a snapshot", reason))
 	})
 }
 
-// Remove deletes the copy of a table, in short transactions, and erases its remains. No service may be
-// scanning it. If Remove is interrupted, the rest of the copy counts as an unfinished first scan.
+// Remove deletes the copy of a table in short transactions, and then erases the deleted bytes from
+// the file. The table must not be in use by a service. If Remove is interrupted, the rest of the
+// copy counts as an unfinished first scan.
 func Remove(ctx context.Context, db *store.DB, table string) error {
 	for more := true; more; {
 		err := withRecord(ctx, db, table, func(tx *store.Tx, r Record) error {
@@ -102,16 +109,19 @@ func Remove(ctx context.Context, db *store.DB, table string) error {
 	return retention.Erase(ctx, db)
 }
 
-// HasIDTable reports whether the log has the table capture_ids. One that an older version has left has an index instead.
+// HasIDTable reports whether the log has the table capture_ids. A log from an older version has an
+// index instead.
 func HasIDTable(ctx context.Context, q store.Querier) (bool, error) {
 	return parked.HasTable(ctx, q, "capture_ids")
 }
 
-// deleteBatch deletes some rows of a copy, or once they are gone, some of its entries in capture_ids.
+// deleteBatch deletes a batch of a copy's rows. Once no rows are left, it deletes a batch of the
+// copy's entries in capture_ids instead.
 func deleteBatch(ctx context.Context, tx *store.Tx, source int64) (rows, entries int64, err error) {
 	deleteFrom := func(table, key string) (int64, error) {
 		return store.Affected(tx.ExecContext(ctx, `DELETE FROM `+table+` WHERE source = ?1 AND (`+key+`) IN (SELECT `+key+` FROM `+table+` WHERE source = ?1 LIMIT 5000)`, source))
 	}
+
 	hasIDs, err := HasIDTable(ctx, tx)
 	if err != nil {
 		return 0, 0, err
@@ -120,6 +130,7 @@ func deleteBatch(ctx context.Context, tx *store.Tx, source int64) (rows, entries
 		rows, err = deleteFrom("capture_rows", "id")
 		return rows, 0, err
 	}
+
 	rows, err = deleteFrom("capture_rows", "position, id")
 	if err != nil {
 		return rows, entries, err
@@ -130,7 +141,7 @@ func deleteBatch(ctx context.Context, tx *store.Tx, source int64) (rows, entries
 	return rows, entries, err
 }
 
-// withRecord runs an action on a table's record in one transaction.
+// withRecord reads a table's record and passes it to do, in one write transaction.
 func withRecord(ctx context.Context, db *store.DB, table string, do func(*store.Tx, Record) error) error {
 	return db.Update(ctx, func(tx *store.Tx) error {
 		r, err := findRecord(ctx, tx, table)
@@ -141,7 +152,7 @@ func withRecord(ctx context.Context, db *store.DB, table string, do func(*store.
 	})
 }
 
-// recordAction adds an action to the history.
+// recordAction adds an entry to the history of operator actions.
 func recordAction(ctx context.Context, tx *store.Tx, r Record, outcome, action, reason string) error {
 	text := "captured table " + r.Name + ": " + action
 	if reason != "" {

@@ -19,18 +19,23 @@ import (
 	"outlog/outbox"
 )
 
-// attributes are those of a CloudEvent as text, by name.
+// attributes maps the names of a CloudEvent's attributes to their values as text.
 type attributes map[string]string
 
-// readEvents returns the events of a request in any of the three modes.
+// readEvents parses a request in one of the CloudEvents content modes: structured, batch or binary.
 func readEvents(w http.ResponseWriter, r *http.Request) ([]event, error) {
 	body, err := web.ReadBody(w, r, maxBodyBytes, "body")
 	if err != nil {
 		return nil, err
 	}
 	if encoding := r.Header.Get("Content-Encoding"); encoding != "" && !strings.EqualFold(encoding, "identity") {
-		return nil, &web.InputError{Status: http.StatusUnsupportedMediaType, Field: "Content-Encoding", Reason: "is not supported; send the body without compression"}
+		return nil, &web.InputError{
+			Status: http.StatusUnsupportedMediaType,
+			Field:  "Content-Encoding",
+			Reason: "is not supported; send the body without compression",
+		}
 	}
+
 	mediaType, _, err := mime.ParseMediaType(r.Header.Get("Content-Type"))
 	if err != nil && r.Header.Get("Content-Type") != "" {
 		return nil, web.Refuse("Content-Type", "is not a media type")
@@ -42,14 +47,19 @@ func readEvents(w http.ResponseWriter, r *http.Request) ([]event, error) {
 	case "application/cloudevents-batch+json":
 		return parseBatch(body)
 	}
+
 	if r.Header.Get("ce-specversion") == "" {
-		return nil, &web.InputError{Status: http.StatusUnsupportedMediaType, Field: "Content-Type",
-			Reason: "must be application/cloudevents+json or application/cloudevents-batch+json, or the request must have the headers ce-specversion, ce-id, ce-source and ce-type"}
+		return nil, &web.InputError{
+			Status: http.StatusUnsupportedMediaType,
+			Field:  "Content-Type",
+			Reason: "must be application/cloudevents+json or application/cloudevents-batch+json, or the request must have the headers ce-specversion, ce-id, ce-source and ce-type",
+		}
 	}
 	e, err := parseBinary(r.Header, body)
 	return []event{e}, err
 }
 
+// parseBatch parses a JSON array of structured events.
 func parseBatch(body []byte) ([]event, error) {
 	if n := countJSONItems(body); n > maxEvents {
 		return nil, web.Refuse("body", fmt.Sprintf("has %d events, the limit is %d", n, maxEvents))
@@ -58,12 +68,14 @@ func parseBatch(body []byte) ([]event, error) {
 	if err := json.Unmarshal(body, &list); err != nil {
 		return nil, invalidJSONError(body, err, "array of events")
 	}
+
 	events, attributes := make([]event, 0, len(list)), 0
 	for i, one := range list {
 		e, err := parseStructured(one)
 		if err != nil {
 			return nil, fmt.Errorf("event %d of %d: %w", i+1, len(list), err)
 		}
+
 		events = append(events, e)
 		attributes += len(e.Headers)
 		if attributes > maxBatchAttributes {
@@ -73,8 +85,8 @@ func parseBatch(body []byte) ([]event, error) {
 	return events, nil
 }
 
-// countJSONItems returns the number of elements or members of a JSON array or object, without decoding
-// them: each takes far more memory decoded than written.
+// countJSONItems counts the items of a JSON array or object by its top-level commas. This lets the
+// caller check a limit before decoding, which takes far more memory than the text.
 func countJSONItems(text []byte) (n int) {
 	depth, inString := 0, false
 	for i := 0; i < len(text); i++ {
@@ -96,15 +108,17 @@ func countJSONItems(text []byte) (n int) {
 	return n + 1
 }
 
-// parseStructured reads an event that is one JSON object.
+// parseStructured parses an event that is one JSON object.
 func parseStructured(body []byte) (e event, err error) {
 	if n := countJSONItems(body); n > maxAttributes && bytes.HasPrefix(bytes.TrimSpace(body), []byte("{")) {
 		return e, web.Refuse("body", fmt.Sprintf("has an event with %d attributes, the limit is %d", n, maxAttributes))
 	}
+
 	var members map[string]json.RawMessage
 	if err := json.Unmarshal(body, &members); err != nil || members == nil {
 		return e, invalidJSONError(body, err, "object")
 	}
+
 	attrs := attributes{}
 	for name, value := range members {
 		switch name {
@@ -115,6 +129,7 @@ func parseStructured(body []byte) (e event, err error) {
 			return e, web.Refuse(name, err.Error())
 		}
 	}
+
 	data, err := decodeData(members, attrs["datacontenttype"])
 	if err != nil {
 		return e, err
@@ -125,7 +140,8 @@ func parseStructured(body []byte) (e event, err error) {
 	return attrs.toEvent(data)
 }
 
-// invalidJSONError refuses a body that could not be decoded, with the place of a syntax error.
+// invalidJSONError returns the error for a body that is not the wanted kind of JSON value. For a
+// syntax error, it gives the line and column.
 func invalidJSONError(body []byte, err error, want string) error {
 	syntax, ok := errors.AsType[*json.SyntaxError](err)
 	if !ok {
@@ -136,8 +152,8 @@ func invalidJSONError(body []byte, err error, want string) error {
 	return web.Refuse("body", fmt.Sprintf("is not valid JSON at line %d, column %d: %v", line, column, syntax))
 }
 
-// setDefaultContentType gives bytes that came without a content type one, unless they are a JSON object or
-// array. They would otherwise count as JSON.
+// setDefaultContentType marks raw data without a content type as binary, unless it is a JSON object
+// or array. Data without a content type would otherwise be treated as JSON.
 func (a attributes) setDefaultContentType(data []byte) {
 	text := bytes.TrimSpace(data)
 	if a["datacontenttype"] == "" && len(data) > 0 && !(json.Valid(text) && utf8.Valid(text) && (text[0] == '{' || text[0] == '[')) {
@@ -145,10 +161,10 @@ func (a attributes) setDefaultContentType(data []byte) {
 	}
 }
 
-// attributeText returns the text of a string, a number or a boolean.
+// attributeText returns a JSON string, number or boolean as text.
 func attributeText(value json.RawMessage) (text string, err error) {
 	switch value[0] {
-	case '"', 'n': // null counts as missing
+	case '"', 'n': // null yields "", and so counts as missing.
 		err = json.Unmarshal(value, &text)
 		return text, err
 	case '[', '{':
@@ -157,13 +173,15 @@ func attributeText(value json.RawMessage) (text string, err error) {
 	return string(value), nil
 }
 
-// decodeData returns the event's data: JSON as it was written, other text and bytes decoded.
+// decodeData returns the payload of a structured event. It decodes data_base64, and unquotes a
+// string whose content type is not JSON. Any other data is returned as it was written.
 func decodeData(members map[string]json.RawMessage, contentType string) ([]byte, error) {
 	data, hasData := members["data"]
 	encoded, hasBase64 := members["data_base64"]
 	if hasData && hasBase64 {
 		return nil, web.Refuse("data_base64", "and data are both there; send one of them")
 	}
+
 	var text string
 	switch {
 	case hasBase64:
@@ -186,7 +204,7 @@ func isJSON(contentType string) bool {
 	return strings.HasSuffix(media, "/json") || strings.HasSuffix(media, "+json")
 }
 
-// parseBinary reads an event whose attributes are headers and whose data is the body.
+// parseBinary parses an event whose attributes are HTTP headers, and whose data is the body.
 func parseBinary(headers http.Header, body []byte) (e event, err error) {
 	attrs := attributes{"datacontenttype": headers.Get("Content-Type")}
 	for header, values := range headers {
@@ -197,12 +215,14 @@ func parseBinary(headers http.Header, body []byte) (e event, err error) {
 		if len(values) > 1 {
 			return e, web.Refuse(header, "is there twice")
 		}
-		// Several of the official SDKs do not percent-encode, so a value such as 100% stays as it is.
+
+		// Several official SDKs do not percent-encode, so an undecodable value such as 100% is kept.
 		attrs[name] = unquote(values[0])
 		if decoded, err := url.PathUnescape(attrs[name]); err == nil {
 			attrs[name] = decoded
 		}
 	}
+
 	attrs.setDefaultContentType(body)
 	return attrs.toEvent(body)
 }
@@ -218,7 +238,7 @@ func unquote(value string) string {
 	return quotedPair.ReplaceAllString(value[1:len(value)-1], "$1")
 }
 
-// toEvent makes an event of a CloudEvent's attributes and data.
+// toEvent validates a CloudEvent's attributes, and converts them and the data to an event.
 func (a attributes) toEvent(data []byte) (e event, err error) {
 	if a["specversion"] != "1.0" {
 		return e, web.Refuse("specversion", "must be 1.0")
@@ -233,14 +253,23 @@ func (a attributes) toEvent(data []byte) (e event, err error) {
 			return e, web.Refuse("time", "is not an RFC 3339 time")
 		}
 	}
+
 	if len(bytes.TrimSpace(data)) == 0 && isJSON(a["datacontenttype"]) {
-		data = []byte("null") // there is none
+		data = []byte("null") // The event has no data.
 	} else if data == nil {
 		data = []byte{}
 	}
+
 	e.Source, e.SourceID = a["source"], a["id"]
-	e.Event = outbox.Event{AggregateType: cmp.Or(a["aggregatetype"], lastSegment(a["source"])), AggregateID: cmp.Or(a["subject"], a["partitionkey"], a["source"]),
-		Type: a["type"], ContentType: a["datacontenttype"], Payload: data, Headers: map[string]string{}}
+	e.Event = outbox.Event{
+		AggregateType: cmp.Or(a["aggregatetype"], lastSegment(a["source"])),
+		AggregateID:   cmp.Or(a["subject"], a["partitionkey"], a["source"]),
+		Type:          a["type"],
+		ContentType:   a["datacontenttype"],
+		Payload:       data,
+		Headers:       map[string]string{},
+	}
+
 	for name, value := range a {
 		switch name {
 		case "specversion", "type", "subject", "time", "datacontenttype", "aggregatetype":
@@ -255,7 +284,7 @@ func (a attributes) toEvent(data []byte) (e event, err error) {
 	return e, nil
 }
 
-// parseTime reads RFC 3339, which unlike Go allows lower case and leap seconds.
+// parseTime parses an RFC 3339 time. Unlike time.Parse, it accepts lower case and leap seconds.
 func parseTime(text string) (time.Time, error) {
 	const secondsOffset = len("2006-01-02T15:04:")
 	if len(text) > secondsOffset && strings.HasPrefix(text[secondsOffset:], "60") {
@@ -264,7 +293,7 @@ func parseTime(text string) (time.Time, error) {
 	return time.Parse(time.RFC3339, strings.ToUpper(text))
 }
 
-// lastSegment returns the part of a URI after its last slash: "order" for /shop/order.
+// lastSegment returns the part of a URI after its last slash or colon: "order" for /shop/order.
 func lastSegment(uri string) string {
 	path := uri
 	if u, err := url.Parse(uri); err == nil {

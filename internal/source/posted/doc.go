@@ -1,15 +1,16 @@
-// Package posted takes events as CloudEvents 1.0 from programs whose data is in no SQLite file.
+// Package posted accepts CloudEvents 1.0 over HTTP, from programs that do not use SQLite.
 //
-// Such a program loses the guarantee of an outbox: its own commit and the event are two
-// steps. Between them it may die, and then either the event is missing or it reports
-// something that never happened. It should post after its commit, repeat until it gets an
-// answer, and use the same id each time.
+// Such a program loses the guarantee of an outbox, because its own commit and the event are two
+// steps. If it crashes between them, the event is either missing or reports something that never
+// happened. The program should post after its commit, and retry with the same id until it gets a
+// response.
 //
 //	POST /events
 //	Content-Type: application/cloudevents+json         one event
 //	Content-Type: application/cloudevents-batch+json   several: all are stored, or none
 //	ce-id, ce-source, …                                one event whose data is the body
 //
-// An event's subject, or else its partitionkey or source, is the aggregate's id, and the last part of its source the aggregate's
-// type, unless the extension aggregatetype names another. Source and id identify the event.
+// The aggregate id is the event's subject, or else its partitionkey, or else its source. The
+// aggregate type is the extension aggregatetype, or else the last segment of the source. Events
+// are deduplicated by source and id.
 package posted

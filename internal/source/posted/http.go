@@ -15,7 +15,7 @@ import (
 	"outlog/store"
 )
 
-// Bounds of a request.
+// Limits on requests.
 const (
 	maxBodyBytes = 16 << 20
 	maxEvents    = 1000
@@ -27,19 +27,25 @@ const (
 	capacityTimeout = 10 * time.Second
 )
 
-// Answer is the body of an answer with status 200: one receipt for each event, in the
-// order of the request.
+// Response is the body of a successful response. It has one receipt for each event, in the order
+// of the request.
 type Answer struct {
 	Events []Receipt `json:"events"`
 }
 
-// Handler answers POST /events on mux. db must have been opened with intake.Migrations.
+// RegisterHandler serves POST /events on mux. db must have been opened with intake.Migrations.
 func Handler(mux *http.ServeMux, db *store.DB, log *outbox.Log, logger *slog.Logger) {
 	capacity := semaphore.NewWeighted(maxBytesInFlight)
 	mux.HandleFunc("POST /events", func(w http.ResponseWriter, r *http.Request) {
-		body := &reservingBody{ReadCloser: r.Body, ctx: r.Context(), capacity: capacity, contentLength: r.ContentLength}
+		body := &reservingBody{
+			ReadCloser:    r.Body,
+			ctx:           r.Context(),
+			capacity:      capacity,
+			contentLength: r.ContentLength,
+		}
 		defer body.release()
 		r.Body = body
+
 		events, err := readEvents(w, r)
 		if body.reserveErr != nil {
 			// Many clients read no response until they have sent the whole request.
@@ -59,17 +65,18 @@ func Handler(mux *http.ServeMux, db *store.DB, log *outbox.Log, logger *slog.Log
 	})
 }
 
-// unreservedBytes is how much of a request is read without room of its own.
+// unreservedBytes is how much of a request can be read without reserving capacity.
 const unreservedBytes = 64 << 10
 
-// reservingBody is a request's body that takes room for all of it before more than smallBody is read.
+// reservingBody wraps a request body to enforce maxBytesInFlight. Once unreservedBytes have been
+// read, it waits until it can reserve capacity for the whole body.
 type reservingBody struct {
 	io.ReadCloser
 	ctx                      context.Context
 	capacity                 *semaphore.Weighted
-	contentLength            int64 // -1 if it is not known
+	contentLength            int64 // It is -1 if the length is unknown.
 	bytesRead, bytesReserved int64
-	reserveErr               error // there was no room
+	reserveErr               error
 }
 
 func (b *reservingBody) Read(p []byte) (int, error) {
@@ -78,6 +85,7 @@ func (b *reservingBody) Read(p []byte) (int, error) {
 		if b.contentLength > 0 {
 			size = min(b.contentLength, size)
 		}
+
 		ctx, cancel := context.WithTimeout(b.ctx, capacityTimeout)
 		defer cancel()
 		if b.reserveErr = b.capacity.Acquire(ctx, size); b.reserveErr != nil {
@@ -85,6 +93,7 @@ func (b *reservingBody) Read(p []byte) (int, error) {
 		}
 		b.bytesReserved = size
 	}
+
 	n, err := b.ReadCloser.Read(p)
 	b.bytesRead += int64(n)
 	return n, err
@@ -92,7 +101,7 @@ func (b *reservingBody) Read(p []byte) (int, error) {
 
 func (b *reservingBody) release() { b.capacity.Release(b.bytesReserved) }
 
-// writeError answers with the problem document for err.
+// writeError responds with the problem document for err.
 func writeError(w http.ResponseWriter, r *http.Request, logger *slog.Logger, err error) {
 	input, isInput := errors.AsType[*web.InputError](err)
 	switch {

@@ -9,22 +9,21 @@ import (
 	"outlog/store"
 )
 
-// event is an event that a program hands over by itself. Source and SourceID identify it
-// together.
+// event is a posted event. Source and SourceID together are its deduplication key.
 type event struct {
 	Source, SourceID string
-	outbox.Received  // without an ID
+	outbox.Received  // Its ID is assigned when it is stored.
 }
 
-// Receipt says what became of a posted event.
+// Receipt is the result of posting one event.
 type Receipt struct {
-	EventID  string `json:"event_id"`           // the event's ULID in the log
-	Position int64  `json:"position,omitempty"` // its place in the log, 0 if it was pruned since
-	Known    bool   `json:"known"`              // it had been posted before, and nothing was stored now
+	EventID  string `json:"event_id"`           // The event's ULID in the log.
+	Position int64  `json:"position,omitempty"` // It is 0 if the event has been pruned.
+	Known    bool   `json:"known"`              // The event is a duplicate, and was not stored again.
 }
 
-// storeAll puts events into the log, all or none, each once however often it is posted. It
-// returns when they are on the disk. Errors: those of outbox.Log.Receive and store.Update.
+// storeAll appends the events to the log in one transaction, and skips duplicates. It returns once
+// they are on disk. Its errors are those of outbox.Log.Receive and store.DB.Update.
 func storeAll(ctx context.Context, db *store.DB, log *outbox.Log, events []event) (receipts []Receipt, err error) {
 	err = db.Update(ctx, func(tx *store.Tx) error {
 		receipts = make([]Receipt, 0, len(events))
@@ -40,6 +39,7 @@ func storeAll(ctx context.Context, db *store.DB, log *outbox.Log, events []event
 	return receipts, err
 }
 
+// storeOne appends an event under the given id. For a duplicate it returns the original's receipt.
 func storeOne(ctx context.Context, tx *store.Tx, log *outbox.Log, id string, e *event) (receipt Receipt, err error) {
 	sum := sha256.Sum256([]byte(e.Source + "\x00" + e.SourceID))
 	key := sum[:16]
@@ -51,13 +51,16 @@ func storeOne(ctx context.Context, tx *store.Tx, log *outbox.Log, id string, e *
 	if receipt.Known {
 		return receipt, nil
 	}
+
 	received := e.Received
 	received.ID = id
 	stored, err := log.Receive(ctx, tx, received)
 	if err != nil {
 		return receipt, err
 	}
+
 	receipt.EventID, receipt.Position = stored.ID, stored.Position
-	_, err = tx.ExecContext(ctx, `INSERT INTO intake_posted (key, event_id, received_at) VALUES (?, ?, ?)`, key, receipt.EventID, tx.Now().UnixMicro())
+	_, err = tx.ExecContext(ctx, `INSERT INTO intake_posted (key, event_id, received_at) VALUES (?, ?, ?)`,
+		key, receipt.EventID, tx.Now().UnixMicro())
 	return receipt, err
 }
