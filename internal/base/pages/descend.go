@@ -5,7 +5,6 @@ import (
 	"errors"
 	"fmt"
 	"hash/maphash"
-	"slices"
 )
 
 // After these errors, the caller should stop using the Tree and compare every row.
@@ -46,13 +45,22 @@ const (
 //
 // ReadDirty does not modify t. The caller replaces t with the result if the transaction succeeds.
 func (t *Tree) ReadDirty(tx Transaction, budget int) (*Tree, error) {
-	first, err := tx.ReadPage(1)
+	firstPage, err := tx.ReadPage(1)
 	if err != nil {
 		return nil, err
-	} else if len(first) < 512 {
+	}
+	if len(firstPage) < minPageSize {
 		return nil, invalidPageError(1)
 	}
-	d := descent{Transaction: tx, order: t.order, pageSize: len(first), usableSize: len(first) - int(first[20]), budget: budget, excessBytes: t.root.excessBytes}
+
+	d := descent{
+		Transaction: tx,
+		order:       t.order,
+		pageSize:    len(firstPage),
+		usableSize:  len(firstPage) - int(firstPage[reservedBytesOffset]),
+		budget:      budget,
+		excessBytes: t.root.excessBytes,
+	}
 	root, err := d.visit(t.root, t.root.page, Span{Through: Bound{Position: End}}, 0)
 	return &Tree{order: t.order, root: root, pageSize: d.pageSize}, err
 }
@@ -72,53 +80,69 @@ type descent struct {
 	excessBytes          int64 // The running total for the whole table; see maxExcessBytes.
 }
 
-// visit returns the node for a page with a span. old is the page's earlier node, or nil.
-func (d *descent) visit(old *node, number uint32, span Span, depth int) (*node, error) {
+// hashSpan returns a hash of a span's bounds.
+func hashSpan(span Span) uint64 {
 	type spanEnds struct {
 		after, through Position
 		rowHash        uint64
 	}
-	spanHash := maphash.Comparable(hashSeed, spanEnds{span.After.Position, span.Through.Position, span.Through.rowHash})
+	return maphash.Comparable(hashSeed, spanEnds{span.After.Position, span.Through.Position, span.Through.rowHash})
+}
+
+// visit returns the up-to-date node for a page that covers span. It reads the page if the page is
+// dirty or its span has changed. old is the page's previous node, or nil.
+func (d *descent) visit(old *node, number uint32, span Span, depth int) (*node, error) {
 	if old == nil {
 		old = &node{}
 	}
-	if old.spanHash == spanHash && (!old.dirty || d.budget <= 0) {
+	spanHash := hashSpan(span)
+	sameSpan := spanHash == old.spanHash
+	outOfBudget := d.budget <= 0
+	if sameSpan && (!old.dirty || outOfBudget) {
 		return old, nil
 	}
+
+	// Without budget the page is left for the next call, unless it has known children. They need
+	// their new spans now.
 	n := &node{pageHash: pageHash{page: number}, through: span.Through.Position, spanHash: spanHash}
-	if d.budget <= 0 && old.children == nil { // otherwise the children need their new spans now
+	if outOfBudget && old.children == nil {
 		n.dirty = true
 		return n, nil
 	}
+
 	data, err := d.readFullPage(number)
 	if err != nil {
 		return nil, err
 	}
 	p, ok := parsePage(data[:d.usableSize])
-	if !ok || depth > maxDepth || p.hasRowid != (d.order.Collations == nil) {
+	if !ok || depth > maxDepth || p.hasRowid != d.order.isByRowid() {
 		return nil, invalidPageError(number)
 	}
 	n.hash = hashOf(data)
-	if p.rightChild != 0 {
+	if p.isInterior() {
 		return n, d.visitInterior(n, old, p, span, depth)
 	}
+
+	// An unchanged leaf has unchanged rows, unless they continue on overflow pages.
 	d.budget--
-	if n.hash == old.hash && spanHash == old.spanHash && old.overflow == nil && !old.overflowNotHashed {
+	hasOverflow := old.overflow != nil || old.overflowNotHashed
+	if n.hash == old.hash && sameSpan && !hasOverflow {
 		n.excessBytes = old.excessBytes
 		return n, nil
 	}
 	return n, d.visitLeaf(n, old, p, span)
 }
 
+// readFullPage reads a page, and returns ErrInvalidPage if it is missing or has the wrong size.
 func (d *descent) readFullPage(number uint32) ([]byte, error) {
 	data, err := d.ReadPage(number)
 	if err != nil {
 		return data, err
 	}
 	if len(data) != d.pageSize {
-		err = invalidPageError(number)
+		return data, invalidPageError(number)
 	}
-	return data, err
+	return data, nil
 }
 
 // visitLeaf reads the rows of a leaf's span, and hashes their overflow pages. Those hashes are
@@ -142,9 +166,14 @@ func (d *descent) visitLeaf(n, old *node, p page, span Span) error {
 		loadedBytes = max(size, int(p.overflowBytes()))
 	}
 	d.budget -= max(count, loadedBytes/(2*rowCostBytes))
-	n.excessBytes = p.overflowBytes() - int64(2*size+count*rowCostBytes)
+
+	readCost := int64(2*size + count*rowCostBytes)
+	n.excessBytes = p.overflowBytes() - readCost
 	d.excessBytes += n.excessBytes - old.excessBytes
-	if d.excessBytes > maxExcessBytes && n.excessBytes > 0 { // only the table's end shows whether hashing these pages pays
+
+	// Skip the hashing while the table is over the limit. It is too early to give up, because the
+	// remaining leaves may bring the total down again.
+	if d.excessBytes > maxExcessBytes && n.excessBytes > 0 {
 		n.overflowNotHashed = true
 		return nil
 	}
@@ -168,7 +197,7 @@ func (p page) overflowBytes() (size int64) {
 // returned record is complete only if wantRecord is set.
 func (d *descent) hashOverflowPages(n *node, c cell, wantRecord bool) (record []byte, err error) {
 	record, next := c.payload, c.overflowPage
-	for remaining := c.overflowBytes; remaining > 0; remaining -= int64(d.usableSize - 4) {
+	for remaining := c.overflowBytes; remaining > 0; remaining -= int64(d.usableSize - pageNumberSize) {
 		data, err := d.readFullPage(next)
 		if err != nil {
 			return nil, err
@@ -177,7 +206,7 @@ func (d *descent) hashOverflowPages(n *node, c cell, wantRecord bool) (record []
 		n.overflow = append(n.overflow, pageHash{next, hashOf(data)})
 		next = bigEndian.Uint32(data)
 		if wantRecord {
-			record = append(record, data[4:d.usableSize]...)
+			record = append(record, data[pageNumberSize:d.usableSize]...)
 		}
 	}
 
@@ -224,21 +253,25 @@ func (d *descent) visitInterior(n, old *node, p page, span Span, depth int) erro
 	return nil
 }
 
-// findChild returns the child with a page number, or nil. It is probably at the index.
-func (n *node) findChild(number uint32, index int) *node {
-	if index >= len(n.children) || n.children[index].page != number {
-		if index = slices.IndexFunc(n.children, func(c *node) bool { return c.page == number }); index < 0 {
-			return nil
+// findChild returns the child with a page number, or nil. It tries likelyIndex first.
+func (n *node) findChild(number uint32, likelyIndex int) *node {
+	if likelyIndex < len(n.children) && n.children[likelyIndex].page == number {
+		return n.children[likelyIndex]
+	}
+
+	for _, child := range n.children {
+		if child.page == number {
+			return child
 		}
 	}
-	return n.children[index]
+	return nil
 }
 
 // boundOf returns the upper bound of the child that an interior cell points to. In a WITHOUT ROWID
 // table, the cell is itself the last row of that child's span. The bound then includes the row's
 // hash, so that a change of the row causes the span to be read.
 func (d *descent) boundOf(n *node, c cell) (bound Bound, err error) {
-	if d.order.Collations == nil {
+	if d.order.isByRowid() {
 		return d.order.BoundAt([]driver.Value{c.rowid}), nil
 	}
 

@@ -11,13 +11,20 @@ type File struct {
 	hasPointerMaps bool
 }
 
-// FileOf reads the first page of a database. It returns a File without pages if that is too short.
-func FileOf(first []byte) File {
-	if len(first) < 512 {
+// ParseHeader parses the first page of a database. It returns the zero value if the page is too
+// short.
+func FileOf(firstPage []byte) File {
+	if len(firstPage) < minPageSize {
 		return File{}
 	}
-	size := uint32(len(first))
-	return File{Pages: bigEndian.Uint32(first[28:]), PageSize: size, usableSize: size - uint32(first[20]), hasPointerMaps: bigEndian.Uint32(first[52:]) != 0}
+
+	pageSize := uint32(len(firstPage))
+	return File{
+		Pages:          bigEndian.Uint32(firstPage[pageCountOffset:]),
+		PageSize:       pageSize,
+		usableSize:     pageSize - uint32(firstPage[reservedBytesOffset]),
+		hasPointerMaps: bigEndian.Uint32(firstPage[autoVacuumOffset:]) != 0,
+	}
 }
 
 // ZeroUnusedSpace zeroes the space between the cell pointers and the cells of a b-tree page, and
@@ -31,31 +38,41 @@ func (f File) Erase(number uint32, data []byte) (changed bool) {
 	if !ok {
 		return false
 	}
-	header := 8
-	if p.rightChild != 0 {
-		header = 12
+
+	headerSize := leafHeaderSize
+	if p.isInterior() {
+		headerSize = interiorHeaderSize
 	}
-	end := int(bigEndian.Uint16(data[5:]))
-	if end == 0 {
-		end = 1 << 16
+	pointersEnd := headerSize + cellPointerSize*len(p.cells)
+	contentStart := int(bigEndian.Uint16(data[contentStartOffset:]))
+	if contentStart == 0 {
+		contentStart = maxPageSize
 	}
-	unused := data[min(header+2*len(p.cells), end):end]
+
+	unused := data[min(pointersEnd, contentStart):contentStart]
 	changed = len(bytes.TrimLeft(unused, "\x00")) > 0
 	clear(unused)
 	return changed
 }
 
-// isBTreePage reports whether a page that is in use must belong to a b-tree. Overflow pages and the trunks
-// of the free list begin with a page number, and pointer maps have fixed places.
+// isBTreePage reports whether a page that is in use must be a b-tree page, by ruling out the other
+// kinds. Overflow pages and freelist trunks start with a page number, and pointer maps are at fixed
+// positions. Page 1, which starts with the database header, is excluded.
 func (f File) isBTreePage(number uint32, data []byte) bool {
 	return number > 1 && bigEndian.Uint32(data) > f.Pages && !f.isPointerMap(number)
 }
 
+// isPointerMap reports whether a page is a pointer map of an auto-vacuum database. The first map
+// is page 2, and each map is followed by the pages for which it has entries.
 func (f File) isPointerMap(number uint32) bool {
-	period := f.usableSize/5 + 1
-	place := (number-2)/period*period + 2
-	if lockPage := 1<<30/f.PageSize + 1; place == lockPage {
-		place++
+	const firstMap = 2
+	const entrySize = 5
+	interval := f.usableSize/entrySize + 1
+	mapPage := (number-firstMap)/interval*interval + firstMap
+
+	// SQLite never uses the page that contains its lock bytes.
+	if lockPage := lockByteOffset/f.PageSize + 1; mapPage == lockPage {
+		mapPage++
 	}
-	return f.hasPointerMaps && number == place
+	return f.hasPointerMaps && number == mapPage
 }

@@ -7,7 +7,37 @@ import (
 	"unicode/utf16"
 )
 
-// This file knows enough of SQLite's file format to tell which rows a page has.
+// This file parses as much of SQLite's file format as is needed to tell which rows a page has.
+
+// Sizes in bytes.
+const (
+	minPageSize        = 512
+	maxPageSize        = 1 << 16
+	pageNumberSize     = 4
+	cellPointerSize    = 2
+	minCellSize        = 4
+	leafHeaderSize     = 8
+	interiorHeaderSize = 12
+)
+
+// Offsets in the database file.
+const (
+	reservedBytesOffset = 20
+	pageCountOffset     = 28
+	autoVacuumOffset    = 52
+	lockByteOffset      = 1 << 30
+)
+
+// contentStartOffset is where a b-tree page stores the start of its cell content area.
+const contentStartOffset = 5
+
+// The types of b-tree pages. A WITHOUT ROWID table is stored as an index.
+const (
+	interiorIndexPage = 2
+	interiorTablePage = 5
+	leafIndexPage     = 10
+	leafTablePage     = 13
+)
 
 var bigEndian = binary.BigEndian
 
@@ -60,6 +90,8 @@ type page struct {
 	rightChild uint32 // It is 0 in a leaf.
 }
 
+func (p page) isInterior() bool { return p.rightChild != 0 }
+
 // cell is an entry of a b-tree page. It holds a row, except in the interior pages of a rowid table,
 // where it holds only the highest rowid of its child.
 type cell struct {
@@ -70,100 +102,133 @@ type cell struct {
 	overflowBytes int64
 }
 
-// parsePage reads a page without its reserved bytes. It reports false unless each byte of the content
-// area is accounted for, because SQLite itself reads a damaged page as one with fewer rows.
+// parsePage parses a b-tree page. data must not include the reserved bytes. ok is false unless the
+// cells and the free space add up to the whole content area. The check is strict because SQLite
+// itself reads a damaged page as a page with fewer rows.
 func parsePage(data []byte) (p page, ok bool) {
-	head := decoder{rest: data}
-	kind := head.readInt(1)
-	free := head.readInt(2)
-	count := head.readInt(2)
-	content := head.readInt(2)
-	used := head.readInt(1)
-	isTreePage := kind == 2 || kind == 5 || kind == 10 || kind == 13
-	if !isTreePage || 2*count > int64(len(data)) {
+	usableSize := int64(len(data))
+	header := decoder{rest: data}
+	pageType := header.readInt(1)
+	freeblock := header.readInt(2)
+	cellCount := header.readInt(2)
+	contentStart := header.readInt(2)
+	fragmentedBytes := header.readInt(1)
+
+	isInterior := pageType == interiorIndexPage || pageType == interiorTablePage
+	isLeaf := pageType == leafIndexPage || pageType == leafTablePage
+	if (!isInterior && !isLeaf) || cellPointerSize*cellCount > usableSize {
 		return p, false
 	}
-	p.hasRowid = kind&1 != 0
-	if kind&8 == 0 {
-		if p.rightChild = uint32(head.readInt(4)); p.rightChild == 0 {
+	p.hasRowid = pageType == interiorTablePage || pageType == leafTablePage
+	if isInterior {
+		p.rightChild = uint32(header.readInt(pageNumberSize))
+		if p.rightChild == 0 {
 			return p, false
 		}
 	}
-	if content == 0 {
-		content = 1 << 16
+	if contentStart == 0 {
+		contentStart = maxPageSize
 	}
-	p.cells = make([]cell, count)
+
+	contentBytes := fragmentedBytes
+	p.cells = make([]cell, cellCount)
 	for i := range p.cells {
-		at := head.readInt(2)
-		in := newDecoderAt(data, int(at))
-		p.cells[i] = p.parseCell(&in, int64(len(data)))
-		if in.truncated || at < content {
+		cellStart := header.readInt(cellPointerSize)
+		d := newDecoderAt(data, int(cellStart))
+		p.cells[i] = p.parseCell(&d, usableSize)
+		if d.truncated || cellStart < contentStart {
 			return p, false
 		}
-		used += max(4, int64(len(data)-len(in.rest))-at)
+		cellEnd := usableSize - int64(len(d.rest))
+		contentBytes += max(minCellSize, cellEnd-cellStart)
 	}
-	for free != 0 {
-		in := newDecoderAt(data, int(free))
-		next, size := in.readInt(2), in.readInt(2)
-		leadsBack := next != 0 && next <= free
-		if in.truncated || leadsBack {
+
+	// The freeblocks form a linked list in ascending order.
+	for freeblock != 0 {
+		d := newDecoderAt(data, int(freeblock))
+		next, size := d.readInt(2), d.readInt(2)
+		pointsBackwards := next != 0 && next <= freeblock
+		if d.truncated || pointsBackwards {
 			return p, false
 		}
-		free = next
-		used += size
+		freeblock = next
+		contentBytes += size
 	}
-	return p, !head.truncated && content+used == int64(len(data))
+
+	return p, !header.truncated && contentStart+contentBytes == usableSize
 }
 
-func (p *page) parseCell(in *decoder, usable int64) (c cell) {
-	if p.rightChild != 0 {
-		c.child = uint32(in.readInt(4))
+// parseCell parses the cell at the decoder's position.
+func (p *page) parseCell(d *decoder, usableSize int64) (c cell) {
+	if p.isInterior() {
+		c.child = uint32(d.readInt(pageNumberSize))
 		if p.hasRowid {
-			c.rowid = in.readVarint()
+			c.rowid = d.readVarint()
 			return c
 		}
 	}
-	size := in.readVarint()
-	most := (usable-12)*64/255 - 23
-	least := (usable-12)*32/255 - 23
+
+	payloadSize := d.readVarint()
 	if p.hasRowid {
-		c.rowid, most = in.readVarint(), usable-35
+		c.rowid = d.readVarint()
 	}
-	local := size
-	if size > most && size <= math.MaxInt32 {
-		if local = least + (size-least)%(usable-4); local > most {
-			local = least
-		}
-	}
-	c.payload, c.overflowBytes = in.readBytes(local), size-local
+
+	localSize := p.localPayloadSize(payloadSize, usableSize)
+	c.payload = d.readBytes(localSize)
+	c.overflowBytes = payloadSize - localSize
 	if c.overflowBytes > 0 {
-		c.overflowPage = uint32(in.readInt(4))
+		c.overflowPage = uint32(d.readInt(pageNumberSize))
 	}
 	return c
 }
 
-// decodeKey returns the primary key in a record of a table without a rowid.
+// localPayloadSize returns how many bytes of a payload are stored on the page itself, and not on
+// overflow pages. The formulas are defined by SQLite's file format.
+func (p *page) localPayloadSize(payloadSize, usableSize int64) int64 {
+	minLocal := (usableSize-12)*32/255 - 23
+	maxLocal := (usableSize-12)*64/255 - 23
+	if p.hasRowid {
+		maxLocal = usableSize - 35
+	}
+
+	// An impossible size is returned unchanged, so that reading the payload fails.
+	if payloadSize <= maxLocal || payloadSize > math.MaxInt32 {
+		return payloadSize
+	}
+
+	localSize := minLocal + (payloadSize-minLocal)%(usableSize-pageNumberSize)
+	if localSize > maxLocal {
+		return minLocal
+	}
+	return localSize
+}
+
+// decodeKey returns the primary key in a record of a WITHOUT ROWID table. A record is a header with
+// a serial type for each column, followed by the values.
 func (o Order) decodeKey(record []byte) (key []driver.Value, ok bool) {
-	head, body := decoder{rest: record}, decoder{rest: record}
-	body.readBytes(head.readVarint())
+	header, body := decoder{rest: record}, decoder{rest: record}
+	headerSize := header.readVarint()
+	body.readBytes(headerSize)
+
 	for range o.Collations {
-		switch kind := head.readVarint(); {
-		case kind <= 0 || kind == 10 || kind == 11: // such a key is never NULL
+		switch serialType := header.readVarint(); {
+		case serialType <= 0 || serialType == 10 || serialType == 11: // NULL or reserved
 			return nil, false
-		case kind <= 6:
-			size := [...]int64{1, 2, 3, 4, 6, 8}[kind-1]
-			key = append(key, body.readInt(size)<<(64-8*size)>>(64-8*size))
-		case kind == 7:
+		case serialType <= 6: // a signed integer
+			size := [...]int64{1, 2, 3, 4, 6, 8}[serialType-1]
+			signShift := 64 - 8*size
+			key = append(key, body.readInt(size)<<signShift>>signShift)
+		case serialType == 7: // a float
 			key = append(key, math.Float64frombits(uint64(body.readInt(8))))
-		case kind <= 9:
-			key = append(key, kind-8)
-		case kind%2 == 0:
-			key = append(key, body.readBytes((kind-12)/2))
-		default:
-			key = append(key, o.decodeText(body.readBytes((kind-13)/2)))
+		case serialType <= 9: // the constant 0 or 1
+			key = append(key, serialType-8)
+		case serialType%2 == 0: // a BLOB
+			key = append(key, body.readBytes((serialType-12)/2))
+		default: // a text
+			key = append(key, o.decodeText(body.readBytes((serialType-13)/2)))
 		}
 	}
-	return key, !head.truncated && !body.truncated
+	return key, !header.truncated && !body.truncated
 }
 
 // decodeText converts a text from the database's encoding to UTF-8.

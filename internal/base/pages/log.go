@@ -47,6 +47,12 @@ type WALReader struct {
 	dbInfo     fs.FileInfo // The state of the database file at the last read.
 }
 
+const (
+	walHeaderSize      = 32
+	walIndexHeaderSize = 48 // The -shm file starts with two copies of this header.
+	maxFrameSize       = 2 * maxPageSize
+)
+
 // frameHeader is the header of a WAL frame. Its checksum also covers all earlier frames.
 type frameHeader [24]byte
 
@@ -63,7 +69,8 @@ func (r *WALReader) Read(path string, dbInfo fs.FileInfo, walIndex []byte) (Chan
 	if errors.Is(err, fs.ErrNotExist) {
 		*r = WALReader{}
 		return Changes{Incomplete: true}, nil
-	} else if err != nil {
+	}
+	if err != nil {
 		return Changes{}, err
 	}
 	defer wal.Close()
@@ -71,31 +78,65 @@ func (r *WALReader) Read(path string, dbInfo fs.FileInfo, walIndex []byte) (Chan
 	return r.read(wal, dbInfo, walIndex)
 }
 
+// read implements Read. If it cannot read all committed frames, it leaves r at its zero value, so
+// that the next result is incomplete too.
 func (r *WALReader) read(wal io.ReaderAt, dbInfo fs.FileInfo, walIndex []byte) (Changes, error) {
-	w := frameReader{wal: wal, changes: Changes{Incomplete: true, pages: map[uint32]bool{}}}
-	var header [32]byte
-	w.readAt(header[:], 0)
-	w.frameSize = int64(bigEndian.Uint32(header[8:])) + int64(len(frameHeader{}))
-	old, salt := *r, header[16:24]
+	previous := *r
 	*r = WALReader{}
-	if len(walIndex) < 96 || !bytes.Equal(walIndex[:48], walIndex[48:96]) || !bytes.Equal(walIndex[32:40], salt) {
-		w.collectPages(0, math.MaxUint32, salt)
-		return w.changes, w.err
+
+	frames := frameReader{wal: wal, changes: Changes{Incomplete: true, pages: map[uint32]bool{}}}
+	var header [walHeaderSize]byte
+	frames.readAt(header[:], 0)
+	pageSize := bigEndian.Uint32(header[8:])
+	salt := header[16:24]
+	frames.frameSize = int64(pageSize) + int64(len(frameHeader{}))
+
+	// Without a usable WAL index, any frame may be committed.
+	frameCount, ok := committedFrames(walIndex, salt)
+	if !ok {
+		frames.collectPages(0, math.MaxUint32, salt)
+		return frames.changes, frames.err
 	}
-	now := WALReader{frameCount: int64(binary.NativeEndian.Uint32(walIndex[16:])), dbInfo: dbInfo}
-	// A reset or a restore replaces frames, even under the same salt.
-	if old.frameCount > 0 && old.frameCount <= now.frameCount && bytes.Equal(old.lastFrame.salt(), salt) && w.headerAt(old.frameCount) == old.lastFrame {
-		w.changes.Incomplete = !os.SameFile(old.dbInfo, dbInfo) || !old.dbInfo.ModTime().Equal(dbInfo.ModTime())
-	} else {
-		old.frameCount = 0
+
+	// Resume after the last frame seen, but only if that frame is still there. A reset or a restore
+	// replaces frames, and a restore can even keep the salt.
+	canResume := previous.frameCount > 0 &&
+		previous.frameCount <= frameCount &&
+		bytes.Equal(previous.lastFrame.salt(), salt) &&
+		frames.headerAt(previous.frameCount) == previous.lastFrame
+	var resumeAfter int64
+	if canResume {
+		resumeAfter = previous.frameCount
+		dbUnchanged := os.SameFile(previous.dbInfo, dbInfo) && previous.dbInfo.ModTime().Equal(dbInfo.ModTime())
+		frames.changes.Incomplete = !dbUnchanged
 	}
-	now.lastFrame = w.headerAt(now.frameCount)
-	if w.collectPages(old.frameCount, now.frameCount, salt) && w.err == nil {
-		*r = now
-	} else {
-		w.changes.Incomplete = true
+
+	lastFrame := frames.headerAt(frameCount)
+	foundAll := frames.collectPages(resumeAfter, frameCount, salt)
+	readFailed := frames.err != nil
+	if !foundAll || readFailed {
+		frames.changes.Incomplete = true
+		return frames.changes, frames.err
 	}
-	return w.changes, w.err
+
+	*r = WALReader{frameCount: frameCount, lastFrame: lastFrame, dbInfo: dbInfo}
+	return frames.changes, nil
+}
+
+// committedFrames returns the number of committed frames according to the WAL index. ok is false if
+// the index is missing, is being written, or belongs to a WAL with another salt.
+func committedFrames(walIndex, salt []byte) (count int64, ok bool) {
+	if len(walIndex) < 2*walIndexHeaderSize {
+		return 0, false
+	}
+
+	header := walIndex[:walIndexHeaderSize]
+	secondCopy := walIndex[walIndexHeaderSize : 2*walIndexHeaderSize]
+	indexSalt := header[32:40]
+	if !bytes.Equal(header, secondCopy) || !bytes.Equal(indexSalt, salt) {
+		return 0, false
+	}
+	return int64(binary.NativeEndian.Uint32(header[16:])), true
 }
 
 // frameReader reads the frames of a write-ahead log, which its writer may reset at any time.
@@ -117,7 +158,10 @@ func (r *frameReader) readAt(b []byte, offset int64) bool {
 
 // headerAt returns the header of frame n, counted from 1, or zeros if there is no such frame.
 func (r *frameReader) headerAt(n int64) (header frameHeader) {
-	if n < 1 || r.frameSize > 1<<17 || !r.readAt(header[:], 32+(n-1)*r.frameSize) {
+	if n < 1 || r.frameSize > maxFrameSize {
+		return frameHeader{}
+	}
+	if !r.readAt(header[:], walHeaderSize+(n-1)*r.frameSize) {
 		return frameHeader{}
 	}
 	return header
@@ -131,7 +175,8 @@ func (r *frameReader) collectPages(after, through int64, salt []byte) bool {
 		if header == (frameHeader{}) || !bytes.Equal(header.salt(), salt) {
 			return false
 		}
-		r.changes.pages[bigEndian.Uint32(header[:])] = true
+		pageNumber := bigEndian.Uint32(header[:])
+		r.changes.pages[pageNumber] = true
 	}
 	return true
 }

@@ -38,32 +38,38 @@ type Order struct {
 	Encoding   string   // The result of PRAGMA encoding.
 }
 
-// AppendPosition appends the position of the row that has a key.
+func (o Order) isByRowid() bool { return o.Collations == nil }
+
+// Each column of a position starts with a tag. The tags sort like SQLite's storage classes.
+const (
+	tagNull   = 0
+	tagNumber = 1
+	tagText   = 2
+	tagBlob   = 3
+)
+
+// AppendPosition appends the position of the row with the given key to b.
 func (o Order) AppendPosition(b []byte, key []driver.Value) []byte {
-	if o.Collations == nil {
+	if o.isByRowid() {
 		rowid, _ := key[0].(int64)
 		return appendRowid(b, rowid)
 	}
+
 	for i, v := range key {
 		start := len(b)
 		switch v := v.(type) {
 		case int64:
-			rounded := float64(v)
-			b = appendNumber(b, rounded)
-			if math.Abs(rounded) < 1<<53 {
-				b = bigEndian.AppendUint16(b, 1<<15)
-			} else { // in halves, because the float may be 2^63
-				b = bigEndian.AppendUint16(b, uint16(1<<15+v-int64(rounded/2)-int64(rounded/2)))
-			}
+			b = appendNumber(b, float64(v), roundingError(v))
 		case float64:
-			b = bigEndian.AppendUint16(appendNumber(b, v), 1<<15)
+			b = appendNumber(b, v, 0)
 		case string:
-			b = appendEscaped(append(b, 2), o.collationKey(v, o.Collations[i]))
+			b = appendEscaped(append(b, tagText), o.collationKey(v, o.Collations[i]))
 		case []byte:
-			b = appendEscaped(append(b, 3), v)
+			b = appendEscaped(append(b, tagBlob), v)
 		default:
-			b = append(b, 0)
+			b = append(b, tagNull)
 		}
+
 		if o.Descending != nil && o.Descending[i] {
 			invert(b[start:])
 		}
@@ -96,11 +102,33 @@ func appendRowid(b []byte, rowid int64) []byte {
 	return b
 }
 
-func appendNumber(b []byte, v float64) []byte {
+// appendNumber appends a number so that integers and floats sort together. The number is v plus
+// correction, which distinguishes large integers that round to the same float.
+func appendNumber(b []byte, v float64, correction int64) []byte {
+	const signBit = 1 << 63
+	const correctionBias = 1 << 15
+
+	// Floats sort as bytes if negative ones are inverted, and the others get the sign bit.
+	sortable := math.Float64bits(v) | signBit
 	if v < 0 {
-		return bigEndian.AppendUint64(append(b, 1), ^math.Float64bits(v))
+		sortable = ^math.Float64bits(v)
 	}
-	return bigEndian.AppendUint64(append(b, 1), math.Float64bits(v)|1<<63)
+
+	b = append(b, tagNumber)
+	b = bigEndian.AppendUint64(b, sortable)
+	return bigEndian.AppendUint16(b, uint16(correctionBias+correction))
+}
+
+// roundingError returns the difference between an integer and the nearest float64.
+func roundingError(v int64) int64 {
+	rounded := float64(v)
+	if math.Abs(rounded) < 1<<53 {
+		return 0
+	}
+
+	// Subtract in two halves, because rounded may be 2^63, which overflows an int64.
+	half := int64(rounded / 2)
+	return v - half - half
 }
 
 // appendEscaped appends v, followed by the terminator 00 00. A zero byte in v is escaped as 00 ff,

@@ -55,10 +55,18 @@ func (t *Tree) MarkDirty(changes Changes) {
 	}
 }
 
-func (n *node) markDirty(pages map[uint32]bool) bool {
-	n.dirty = n.dirty || n.overflowNotHashed || pages[n.page] || slices.ContainsFunc(n.overflow, func(w pageHash) bool { return pages[w.page] })
+// markDirty marks the changed pages in this subtree, and their ancestors. It reports whether n is
+// dirty afterwards.
+func (n *node) markDirty(changed map[uint32]bool) bool {
+	isChanged := func(h pageHash) bool { return changed[h.page] }
+	if !n.dirty {
+		n.dirty = n.overflowNotHashed || changed[n.page] || slices.ContainsFunc(n.overflow, isChanged)
+	}
+
 	for _, child := range n.children {
-		n.dirty = child.markDirty(pages) || n.dirty
+		if child.markDirty(changed) {
+			n.dirty = true
+		}
 	}
 	return n.dirty
 }
@@ -66,7 +74,8 @@ func (n *node) markDirty(pages map[uint32]bool) bool {
 // appendHashes appends all known page hashes of this subtree, including overflow pages.
 func (n *node) appendHashes(list []pageHash) []pageHash {
 	if n.hash != 0 {
-		list = append(append(list, n.pageHash), n.overflow...)
+		list = append(list, n.pageHash)
+		list = append(list, n.overflow...)
 	}
 	for _, child := range n.children {
 		list = child.appendHashes(list)
@@ -102,26 +111,43 @@ const (
 	maxSweepBytes = 16 << 20
 )
 
-// Sweep compares the next known pages with the file itself. It takes no lock: a page that is torn,
-// uncommitted, unreadable or newer in the write-ahead log is merely suspected.
+// Sweep hashes the next pages of sweepQueue directly in the file, and marks the pages that differ
+// as dirty. It needs no lock. If a page is torn, uncommitted, unreadable or newer in the WAL, the
+// only consequence is that ReadDirty reads it again.
 func (t *Tree) Sweep(file io.ReaderAt) {
-	buffer, differing := make([]byte, min(maxReadBytes, len(t.sweepQueue)*t.pageSize)), map[uint32]bool{}
-	for left := maxSweepBytes; left > 0 && t.IsSweeping(); {
-		n := 1
-		for n < len(t.sweepQueue) && (n+1)*t.pageSize <= len(buffer) && t.sweepQueue[n].page == t.sweepQueue[n-1].page+1 {
-			n++
-		}
-		_, err := file.ReadAt(buffer[:n*t.pageSize], int64(t.sweepQueue[0].page-1)*int64(t.pageSize))
-		for i, w := range t.sweepQueue[:n] {
-			if err != nil || hashOf(buffer[i*t.pageSize:][:t.pageSize]) != w.hash {
-				differing[w.page] = true
+	buffer := make([]byte, min(maxReadBytes, len(t.sweepQueue)*t.pageSize))
+	changed := map[uint32]bool{}
+
+	for remaining := maxSweepBytes; remaining > 0 && t.IsSweeping(); {
+		run := t.popAdjacentPages(len(buffer))
+		runBytes := len(run) * t.pageSize
+		_, err := file.ReadAt(buffer[:runBytes], int64(run[0].page-1)*int64(t.pageSize))
+		isUnreadable := err != nil
+
+		for i, expected := range run {
+			data := buffer[i*t.pageSize:][:t.pageSize]
+			if isUnreadable || hashOf(data) != expected.hash {
+				changed[expected.page] = true
 			}
 		}
-		t.sweepQueue = t.sweepQueue[n:]
-		left -= n * t.pageSize
+		remaining -= runBytes
 	}
+
 	if !t.IsSweeping() {
-		t.sweepQueue = nil // frees its array
+		t.sweepQueue = nil // This frees the backing array.
 	}
-	t.MarkDirty(Changes{pages: differing})
+	t.MarkDirty(Changes{pages: changed})
+}
+
+// popAdjacentPages removes a run of consecutive pages from the front of sweepQueue. The run has at
+// least one page, and at most maxBytes.
+func (t *Tree) popAdjacentPages(maxBytes int) []pageHash {
+	queue := t.sweepQueue
+	n := 1
+	for n < len(queue) && (n+1)*t.pageSize <= maxBytes && queue[n].page == queue[n-1].page+1 {
+		n++
+	}
+
+	t.sweepQueue = queue[n:]
+	return queue[:n]
 }

@@ -58,17 +58,23 @@ func (d *creationDetector) observe(ctx context.Context, snap appfile.Snapshot, t
 	if os.SameFile(d.seenIn, file.info) {
 		return
 	}
+
 	def, err := readDefinition(ctx, snap, table)
-	isNew := snap.Schema > 0
-	if err == nil && def.rootPage != 0 {
-		var rows int64
-		rows, err = countUpTo(ctx, snap, table, newTableRowLimit)
-		justWritten := (snap.Locked || expected) && snap.Modified.After(d.missingSince.Add(-time.Second)) // file times are coarse
-		isNew = rows == 0 || (rows < newTableRowLimit && justWritten)
-	}
-	if err != nil { // the table's own scan reports it, and the other tables must continue
+	if err != nil {
 		return
 	}
+
+	isNew := snap.Schema > 0 // The schema version is 0 until the file gets its first table.
+	if def.rootPage != 0 {
+		rowCount, err := countUpTo(ctx, snap, table, newTableRowLimit)
+		if err != nil {
+			return
+		}
+		justWritten := snap.Modified.After(d.missingSince.Add(-time.Second)) // File times are coarse.
+		byApplication := snap.Locked || expected
+		isNew = rowCount == 0 || (rowCount < newTableRowLimit && justWritten && byApplication)
+	}
+
 	if isNew {
 		d.createdIn = file.info
 	}

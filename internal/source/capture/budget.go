@@ -15,13 +15,19 @@ const (
 	maxCredit       = 200 * time.Millisecond
 )
 
-// refillCredit divides the income of a time among the tables.
+// refillCredit divides the CPU time that was earned during elapsed equally among the tables. The
+// fullest buckets are refilled first, so that their overflow goes to the other tables.
 func refillCredit(tables []*table, elapsed time.Duration) {
-	income := elapsed / cpuShareDivisor
-	for i, t := range slices.SortedFunc(slices.Values(tables), func(a, b *table) int { return cmp.Compare(b.credit, a.credit) }) {
-		paid := min(maxCredit-t.credit, income/time.Duration(len(tables)-i))
-		t.credit += paid
-		income -= paid
+	fullestFirst := slices.SortedFunc(slices.Values(tables), func(a, b *table) int {
+		return cmp.Compare(b.credit, a.credit)
+	})
+
+	remaining := elapsed / cpuShareDivisor
+	for i, t := range fullestFirst {
+		fairShare := remaining / time.Duration(len(tables)-i)
+		refill := min(maxCredit-t.credit, fairShare)
+		t.credit += refill
+		remaining -= refill
 	}
 }
 
@@ -32,5 +38,10 @@ func (t *table) timeUntilCredit() time.Duration { return max(0, -t.credit*cpuSha
 // the file was idle before the commit, and busy is the worst case under constant writes. scanCost
 // is the cost of scanning this table, and fileCost the cost of scanning all tables of its file.
 func Delays(scanCost, fileCost time.Duration, tables int) (idle, busy time.Duration) {
-	return debounceDelay + scanCost, max(debounceDelay, (cpuShareDivisor-1)*min(fileCost, scanCost*time.Duration(tables))) + 2*scanCost
+	roundCost := min(fileCost, scanCost*time.Duration(tables))
+	waitForCredit := (cpuShareDivisor - 1) * roundCost
+
+	idle = debounceDelay + scanCost
+	busy = max(debounceDelay, waitForCredit) + 2*scanCost
+	return idle, busy
 }

@@ -116,8 +116,10 @@ const scanWaitLimit = 30 * time.Second
 // ScanNewTables runs the first scan of each new table, so that every later change becomes an
 // event. Run finishes any scan that exceeds scanWaitLimit. Errors are reported through Status.
 func (c *Capture) Begin(ctx context.Context) {
-	end := time.Now().Add(scanWaitLimit)
-	c.scanOnce(ctx, func(t *table) bool { return t.inputs.record.FirstScan != firstScanDone && time.Now().Before(end) })
+	deadline := time.Now().Add(scanWaitLimit)
+	c.scanOnce(ctx, func(t *table) bool {
+		return t.inputs.record.FirstScan != firstScanDone && time.Now().Before(deadline)
+	})
 	c.saveAndSchedule(ctx)
 }
 
@@ -136,27 +138,34 @@ const (
 func (c *Capture) Run(ctx context.Context) error {
 	commits, stop := c.log.Store().SubscribeAll()
 	defer stop()
-	affordable := func(t *table) bool { return t.scan != nil || t.credit >= 0 }
+	mayScan := func(t *table) bool { return t.scan != nil || t.credit >= 0 }
 
 	for ctx.Err() == nil {
 		now := time.Now()
 		refillCredit(c.tables, now.Sub(c.refilledAt))
 		c.refilledAt = now
-		richest := slices.MaxFunc(c.tables, func(a, b *table) int { return cmp.Compare(a.credit, b.credit) })
-		if richest.credit >= 0 && (now.Sub(c.polledAt) >= debounceDelay || c.isRescanPending()) {
+
+		// Polling uses credit too, so it is skipped while no table has any.
+		mostCredit := slices.MaxFunc(c.tables, func(a, b *table) int { return cmp.Compare(a.credit, b.credit) })
+		isPollDue := now.Sub(c.polledAt) >= debounceDelay || c.isRescanPending()
+		if mostCredit.credit >= 0 && isPollDue {
 			c.pollChanges(ctx)
 		}
-		if c.runRoundRobin(ctx, affordable) {
+		if more := c.runRoundRobin(ctx, mayScan); more {
 			continue
 		}
-		next := c.saveAndSchedule(ctx)
-		if rest := richest.timeUntilCredit(); rest > 0 {
-			retry.Pause(ctx, max(rest, debounceDelay))
-		} else if c.pollErr == nil && c.file.Changed() {
+
+		nextWorkAt := c.saveAndSchedule(ctx)
+		switch creditDelay := mostCredit.timeUntilCredit(); {
+		case creditDelay > 0:
+			retry.Pause(ctx, max(creditDelay, debounceDelay))
+		case c.pollErr == nil && c.file.Changed():
 			retry.Pause(ctx, debounceDelay-time.Since(c.polledAt))
-		} else {
-			c.waitForWork(ctx, commits, next)
-			if !errors.Is(c.pollErr, intake.ErrAbsent) { // a new file is read at once; see arrival
+		default:
+			c.waitForWork(ctx, commits, nextWorkAt)
+
+			// A new file is read at once, so that creationDetector sees it as early as possible.
+			if !errors.Is(c.pollErr, intake.ErrAbsent) {
 				retry.Pause(ctx, debounceDelay)
 			}
 		}
@@ -174,14 +183,19 @@ func (c *Capture) Drain(ctx context.Context) (complete bool, err error) {
 		return s.State == capturestate.Starting || (s.State == capturestate.Waiting && !s.Absent)
 	}
 
+	// The scans that Run left unfinished may miss the last commits. So finish them first, and then
+	// scan every table.
 	c.polledAt = time.Time{}
-	c.scanOnce(ctx, func(t *table) bool { return t.scan != nil }) // Run has left these, and they may miss the last commits
+	c.scanOnce(ctx, func(t *table) bool { return t.scan != nil })
 	c.scanOnce(ctx, everyTable)
-	for end := time.Now().Add(scanWaitLimit); ctx.Err() == nil && time.Now().Before(end); retry.Pause(ctx, requestDelay) {
+
+	deadline := time.Now().Add(scanWaitLimit)
+	for ctx.Err() == nil && time.Now().Before(deadline) {
 		c.scanOnce(ctx, pending)
 		if !slices.ContainsFunc(c.tables, pending) {
 			break
 		}
+		retry.Pause(ctx, requestDelay)
 	}
 
 	c.saveAndSchedule(ctx)
@@ -192,11 +206,14 @@ func (c *Capture) Drain(ctx context.Context) (complete bool, err error) {
 // scanOnce runs one complete scan of each included table that has work. It ignores the CPU budget.
 func (c *Capture) scanOnce(ctx context.Context, include func(*table) bool) {
 	c.pollChanges(ctx)
-	for more := c.runRoundRobin(ctx, include); more && ctx.Err() == nil; {
+	more := c.runRoundRobin(ctx, include)
+
+	isUnfinished := func(t *table) bool { return (t.scan != nil || t.needsRescan) && include(t) }
+	for more && ctx.Err() == nil {
 		if c.isRescanPending() {
 			c.pollChanges(ctx)
 		}
-		more = c.runRoundRobin(ctx, func(t *table) bool { return (t.scan != nil || t.needsRescan) && include(t) })
+		more = c.runRoundRobin(ctx, isUnfinished)
 	}
 }
 
@@ -225,7 +242,8 @@ func (c *Capture) pollChanges(ctx context.Context) {
 
 			state = fileState{snap.Schema, files.Info, platform.FileID(c.file.Name())}
 			for _, t := range c.tables {
-				if t.copyLayout.Columns == nil {
+				neverScanned := t.copyLayout.Columns == nil
+				if neverScanned {
 					t.creation.observe(ctx, snap, t.Table, state, t.isExpected)
 				}
 			}
@@ -263,10 +281,12 @@ func (c *Capture) readWAL(ctx context.Context, snap appfile.Snapshot, files appf
 		return nil
 	}
 
-	// This may be another file with the same schema version. One query serves all tables.
-	defined, unread := readDefinitions(ctx, snap, `true`)
+	// The file may have been replaced by another with the same schema version, so compare the
+	// definitions. If the query fails, each table repeats it and reports the error itself.
+	definitions, err := readDefinitions(ctx, snap, `true`)
+	isUnreadable := err != nil
 	for _, t := range c.tables {
-		if unread != nil || defined[capturestate.FoldName(t.Table)] != t.definition { // its own read reports an error
+		if isUnreadable || definitions[capturestate.FoldName(t.Table)] != t.definition {
 			t.mayBeRedefined = true
 		}
 	}
@@ -286,45 +306,48 @@ func (c *Capture) catchUpWAL(ctx context.Context, snap appfile.Snapshot) error {
 	return c.readWAL(ctx, snap, files)
 }
 
-// runRoundRobin gives a turn to each of the chosen tables that has work. It reports whether any has more.
+// runRoundRobin gives one time slice to each included table that has work. It reports whether any
+// of these tables has work left.
 func (c *Capture) runRoundRobin(ctx context.Context, include func(*table) bool) (more bool) {
-	m := startCPUMeter()
-	requests, unreadable := capturestate.ReadRequests(ctx, private.Reader(c.log.Store()))
+	meter := startCPUMeter()
+	requests, requestsErr := capturestate.ReadRequests(ctx, private.Reader(c.log.Store()))
+
 	for _, t := range c.tables {
-		r, requested := requests[t.copy.tableID]
-		state := t.status.Load().State
-		accepted := r.Accepted > 0 && state == capturestate.NeedsAccept
-		resending := r.Resending && state == capturestate.Watching
-		retrying := !t.retryAt.IsZero() && !time.Now().Before(t.retryAt)
-		hasWork := t.scan != nil || t.scanDue || t.needsRescan || accepted || resending || retrying
-		if !include(t) || !hasWork {
+		request, hasRequest := requests[t.copy.tableID]
+		if !include(t) || !t.hasWork(request) {
 			continue
 		}
-		var unfinished bool
-		var err error
+
 		t.storeTime = 0
+		wasFullScan := t.inFullScan
+
+		// These errors prevent a new scan, but do not stop a scan in progress.
+		var err error
 		if t.scan == nil {
-			err = cmp.Or(unreadable, c.pollErr)
+			err = cmp.Or(requestsErr, c.pollErr)
 		}
-		learning := t.inFullScan
+		var unfinished bool
 		if err != nil {
 			t.scanDue = false
 		} else {
-			unfinished, err = t.runTimeSlice(ctx, requested)
+			unfinished, err = t.runTimeSlice(ctx, hasRequest)
 		}
-		// Reading a whole table happens once for each start, definition and VACUUM, and must not delay its later changes.
-		_, needsAccept := errors.AsType[needsAcceptError](err)
-		failed := err != nil && !needsAccept
-		routine := !learning && !t.inFullScan
-		if routine || failed {
-			t.credit -= m.cost(t.storeTime)
+
+		// A successful full scan is free. It happens only once after a start, a migration or a
+		// VACUUM, and must not delay the table's later changes.
+		isIncremental := !wasFullScan && !t.inFullScan
+		if isIncremental || isScanFailure(err) {
+			t.credit -= meter.cost(t.storeTime)
 		}
-		if t.storeTime > 0 {
+
+		foundChanges := t.storeTime > 0
+		if foundChanges {
 			t.saveSchedule.interval = 0
 		}
 		if !unfinished {
 			t.needsRescan = errors.Is(err, errRescan)
 		}
+
 		switch {
 		case ctx.Err() != nil:
 			t.scanDue, t.lastScanFailed = true, true
@@ -336,10 +359,11 @@ func (c *Capture) runRoundRobin(ctx context.Context, include func(*table) bool) 
 			t.scheduleRetry(err)
 			t.reportResult(err)
 		}
+
 		if t.hasNewState() {
 			c.saveStatusesIfDue(ctx)
 		}
-		m = startCPUMeter()
+		meter = startCPUMeter()
 	}
 	return more
 }
@@ -361,9 +385,12 @@ func (c *Capture) saveAndSchedule(ctx context.Context) (next time.Time) {
 
 	for _, t := range c.tables {
 		scanAt := t.retryAt
-		if paid := time.Now().Add(t.timeUntilCredit()); t.scanDue || (t.credit < 0 && scanAt.Before(paid)) {
-			scanAt = paid
+		creditAt := time.Now().Add(t.timeUntilCredit())
+		waitsForCredit := t.credit < 0 && scanAt.Before(creditAt)
+		if t.scanDue || waitsForCredit {
+			scanAt = creditAt
 		}
+
 		if !scanAt.IsZero() && (next.IsZero() || scanAt.Before(next)) {
 			next = scanAt
 		}

@@ -20,7 +20,9 @@ func (s *tableSchema) spanClauses(span pages.Span) []rangeClause {
 	if s.order.Descending != nil {
 		return s.clausesAfter(span.After.Key)
 	}
-	row, bound := `(`+strings.Join(s.orderColumns, ", ")+`)`, `(`+strings.Join(s.orderParams, ", ")+`)`
+
+	row := `(` + strings.Join(s.orderColumns, ", ") + `)`
+	bound := `(` + strings.Join(s.orderParams, ", ") + `)`
 	var conditions []string
 	if span.After.Key != nil {
 		conditions = append(conditions, row+` > `+bound)
@@ -38,27 +40,32 @@ func (s *tableSchema) spanClauses(span pages.Span) []rangeClause {
 	}}
 }
 
-// clausesAfter selects the rows after a key that has a descending column. A row value compares all
-// columns in one direction, so each needs its own range: for (a, b DESC), first a = ? AND b < ?,
-// and then a > ?.
-func (s *tableSchema) clausesAfter(key []any) (list []rangeClause) {
+// clausesAfter selects the rows after a key, in an order that has a descending column. An SQL row
+// value compares all columns in one direction, so each column needs its own range. For the order
+// (a, b DESC), the result is "a = ? AND b < ?", followed by "a > ?".
+func (s *tableSchema) clausesAfter(key []any) (clauses []rangeClause) {
 	if key == nil {
 		return []rangeClause{{sql: s.orderBy, openEnded: true}}
 	}
-	equal := ` WHERE `
+
+	prefix := ` WHERE ` // It gains an equality for each column that the loop has passed.
 	prepend := func(condition string, args []any) {
-		list = slices.Insert(list, 0, rangeClause{sql: equal + condition + s.orderBy, args: args, openEnded: true})
+		clause := rangeClause{sql: prefix + condition + s.orderBy, args: args, openEnded: true}
+		clauses = slices.Insert(clauses, 0, clause)
 	}
+
 	for i, column := range s.orderColumns {
-		beyond := ` > `
+		operator := ` > `
 		if s.order.Descending[i] {
-			beyond = ` < `
-			if s.mayRepeatPositions { // NULL comes last, and no comparison finds it
+			operator = ` < `
+
+			// NULL sorts last in a descending column, but < does not match it.
+			if s.mayRepeatPositions {
 				prepend(column+` IS `+s.orderParams[i], append(slices.Clone(key[:i]), nil))
 			}
 		}
-		prepend(column+beyond+s.orderParams[i], key[:i+1])
-		equal += column + ` = ` + s.orderParams[i] + ` AND `
+		prepend(column+operator+s.orderParams[i], key[:i+1])
+		prefix += column + ` = ` + s.orderParams[i] + ` AND `
 	}
-	return list
+	return clauses
 }

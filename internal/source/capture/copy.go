@@ -62,15 +62,21 @@ func (r *copiedRow) equal(other *copiedRow) bool {
 
 // loadCounts reads the row counts and the baseline from the database.
 func (c *tableCopy) loadCounts(ctx context.Context) error {
-	return private.Reader(c.db).QueryRowContext(ctx, `SELECT row_count, missing, iif(missing, rows_before, row_count), app_file
-		FROM capture_tables, (SELECT count(*) AS missing FROM capture_rows WHERE source = ?1 AND position = x'') WHERE id = ?1`, c.tableID).Scan(&c.rowCount, &c.missingCount, &c.baselineRows, &c.baselineFileID)
+	return private.Reader(c.db).QueryRowContext(ctx, `
+		SELECT row_count, missing, iif(missing, rows_before, row_count), app_file
+		FROM capture_tables,
+			(SELECT count(*) AS missing FROM capture_rows WHERE source = ?1 AND position = x'')
+		WHERE id = ?1`,
+		c.tableID).Scan(&c.rowCount, &c.missingCount, &c.baselineRows, &c.baselineFileID)
 }
 
 // decodeRow unpacks a row of the copy.
 func (c *tableCopy) decodeRow(r *copiedRow) (rowImage, error) {
 	values := unpack(r.data)
-	if r.layout < 0 || r.layout >= int64(len(c.layouts)) || len(values) != len(c.layouts[r.layout].Columns) {
-		return rowImage{}, errors.New("its copy is damaged; restore a backup, or take the table out of capture, delete its copy with `outlog capture remove TABLE`, and list it again")
+	hasLayout := r.layout >= 0 && r.layout < int64(len(c.layouts))
+	if !hasLayout || len(values) != len(c.layouts[r.layout].Columns) {
+		return rowImage{}, errors.New("its copy is damaged; restore a backup, or take the table out of capture, " +
+			"delete its copy with `outlog capture remove TABLE`, and list it again")
 	}
 	return rowImage{c.layouts[r.layout], values}, nil
 }
@@ -87,20 +93,35 @@ func (c *tableCopy) updateRecord(ctx context.Context, assignments string, args .
 }
 
 const (
-	// selectSpan has the data only of rows with the layout ?4.
-	selectSpan = `SELECT id, position, iif(layout = ?4, data, NULL) FROM capture_rows WHERE source = ?1 AND position > ?2 AND position <= ?3 ORDER BY position`
-	// rowMatchesEntry says that r is the row of the entry i in capture_ids.
+	// selectSpan selects the copy's rows in a span. The data of a row with another layout than ?4
+	// is NULL, so that the row compares as changed.
+	selectSpan = `
+		SELECT id, position, iif(layout = ?4, data, NULL)
+		FROM capture_rows
+		WHERE source = ?1 AND position > ?2 AND position <= ?3
+		ORDER BY position`
+
+	// rowMatchesEntry is the join condition between capture_rows r and capture_ids i.
 	rowMatchesEntry = `r.source = i.source AND r.position = i.position AND r.id = i.id`
 	joinRows        = ` CROSS JOIN capture_rows r ON ` + rowMatchesEntry
-	// selectAfterID has the rows after an id.
-	selectAfterID = `SELECT i.id, i.position, layout, data FROM capture_ids i` + joinRows + ` WHERE i.source = ? AND i.id > ? ORDER BY i.id`
+
+	selectAfterID = `
+		SELECT i.id, i.position, layout, data
+		FROM capture_ids i` + joinRows + `
+		WHERE i.source = ? AND i.id > ?
+		ORDER BY i.id`
 )
 
 // scanCopiedRow converts a result row with the columns id, position, layout and data.
 func scanCopiedRow(v []driver.Value) *copiedRow {
 	position, _ := v[1].([]byte)
 	data, _ := v[3].([]byte)
-	return &copiedRow{v[0].(string), pages.Position(position), v[2].(int64), data}
+	return &copiedRow{
+		id:       v[0].(string),
+		position: pages.Position(position),
+		layout:   v[2].(int64),
+		data:     data,
+	}
 }
 
 // listRows stops when it reaches either of these limits.
@@ -121,7 +142,11 @@ func (c *tableCopy) listRows(ctx context.Context, query, after string) (found []
 	return found, err
 }
 
-const selectMissing = `SELECT id, position, layout, data FROM capture_rows WHERE source = ? AND position = x'' AND id > ? ORDER BY id`
+const selectMissing = `
+	SELECT id, position, layout, data
+	FROM capture_rows
+	WHERE source = ? AND position = x'' AND id > ?
+	ORDER BY id`
 
 // listMissing returns one page of missing rows, starting after the given id.
 func (c *tableCopy) listMissing(ctx context.Context, id string) ([]*copiedRow, error) {
@@ -130,48 +155,79 @@ func (c *tableCopy) listMissing(ctx context.Context, id string) ([]*copiedRow, e
 
 // sampleKeys returns the keys of the first rows that have the newest layout.
 func (c *tableCopy) sampleKeys(ctx context.Context) (keys [][]any, err error) {
-	newest := len(c.layouts) - 1
-	err = private.Reader(c.db).Scan(ctx, `SELECT data FROM capture_rows WHERE source = ? AND layout = ? LIMIT ?`, []any{c.tableID, int64(newest), int64(maxListRows)}, func(v []driver.Value) bool {
+	const query = `SELECT data FROM capture_rows WHERE source = ? AND layout = ? LIMIT ?`
+	newestLayout := len(c.layouts) - 1
+	args := []any{c.tableID, int64(newestLayout), int64(maxListRows)}
+
+	err = private.Reader(c.db).Scan(ctx, query, args, func(v []driver.Value) bool {
 		data, _ := v[0].([]byte)
-		if values, n := unpack(data), c.layouts[newest].KeyCount; len(values) >= n {
-			keys = append(keys, unpack(packAll(values[:n]))) // the other values must not stay in memory
+		values := unpack(data)
+		keyCount := c.layouts[newestLayout].KeyCount
+		if len(values) >= keyCount {
+			// Repacking copies the key, so that the rest of the row can be garbage collected.
+			keys = append(keys, unpack(packAll(values[:keyCount])))
 		}
 		return true
 	})
 	return keys, err
 }
 
-// diff compares a part with the same spans of the copy. It returns the part's rows that the
-// copy does not have as they are, and the ids and positions of the copy's other rows. It stops
-// early if those exceed the part's rows by more than spare, and then reports that it is not whole.
-func (c *tableCopy) diff(ctx context.Context, p *rowBatch, layout int64, spare int) (differing []packedRow, left []*copiedRow, whole bool, err error) {
-	next, most := 0, p.len()+spare
-	for i := 0; i < len(p.spans) && err == nil && len(left) <= most; i++ {
-		err = private.Reader(c.db).Scan(ctx, selectSpan, []any{c.tableID, []byte(p.spans[i].after), []byte(p.spans[i].through), layout}, func(v []driver.Value) bool {
-			position, _ := v[1].([]byte)
-			data, _ := v[2].([]byte)
-			for ; next < p.len() && bytes.Compare(p.at(next).position, position) < 0; next++ {
-				differing = append(differing, p.at(next))
-			}
-			if next < p.len() && bytes.Equal(p.at(next).position, position) && bytes.Equal(p.at(next).values, data) {
-				next++
-			} else {
-				left = append(left, &copiedRow{id: v[0].(string), position: pages.Position(position)})
-			}
-			return len(left) <= most
-		})
+// diff merge-joins a batch with the same spans of the copy. changed has the batch's rows that have
+// no identical row in the copy. stale has the ids and positions of the copy's rows that have no
+// identical row in the batch.
+//
+// If stale outgrows the batch by more than maxExtra rows, diff stops early, and complete is false.
+func (c *tableCopy) diff(
+	ctx context.Context, batch *rowBatch, layout int64, maxExtra int,
+) (changed []packedRow, stale []*copiedRow, complete bool, err error) {
+	maxStale := batch.len() + maxExtra
+	next := 0 // The first row of the batch that has not been handled.
+
+	visitCopiedRow := func(v []driver.Value) bool {
+		position, _ := v[1].([]byte)
+		data, _ := v[2].([]byte)
+		for ; next < batch.len() && bytes.Compare(batch.at(next).position, position) < 0; next++ {
+			changed = append(changed, batch.at(next))
+		}
+
+		samePosition := next < batch.len() && bytes.Equal(batch.at(next).position, position)
+		if samePosition && bytes.Equal(batch.at(next).values, data) {
+			next++
+		} else {
+			stale = append(stale, &copiedRow{id: v[0].(string), position: pages.Position(position)})
+		}
+		return len(stale) <= maxStale
 	}
-	for ; next < p.len(); next++ {
-		differing = append(differing, p.at(next))
+
+	for _, span := range batch.spans {
+		if len(stale) > maxStale {
+			break
+		}
+		args := []any{c.tableID, []byte(span.after), []byte(span.through), layout}
+		if err := private.Reader(c.db).Scan(ctx, selectSpan, args, visitCopiedRow); err != nil {
+			return nil, nil, false, err
+		}
 	}
-	return differing, left, len(left) <= most, err
+
+	for ; next < batch.len(); next++ {
+		changed = append(changed, batch.at(next))
+	}
+	return changed, stale, len(stale) <= maxStale, nil
 }
 
-// These queries select the rows of table ?1 whose ids are in the list ?2. The second is for a log that
-// an older version has left, which has an index instead of capture_ids, and may have no positions.
 const (
-	selectByIDs       = `SELECT i.id, i.position, layout, data FROM json_each(?2) e CROSS JOIN capture_ids i ON i.source = ?1 AND i.id = e.value` + joinRows
-	selectByIDsLegacy = `SELECT r.id, NULL, layout, data FROM json_each(?2) e CROSS JOIN capture_rows r INDEXED BY capture_rows_id ON source = ?1 AND r.id = e.value`
+	// selectByIDs selects the rows of table ?1 whose ids are in the JSON list ?2.
+	selectByIDs = `
+		SELECT i.id, i.position, layout, data
+		FROM json_each(?2) e
+		CROSS JOIN capture_ids i ON i.source = ?1 AND i.id = e.value` + joinRows
+
+	// selectByIDsLegacy does the same in a log from an older version, which has an index instead
+	// of capture_ids, and may have no positions.
+	selectByIDsLegacy = `
+		SELECT r.id, NULL, layout, data
+		FROM json_each(?2) e
+		CROSS JOIN capture_rows r INDEXED BY capture_rows_id ON source = ?1 AND r.id = e.value`
 )
 
 // loadByID returns the rows with the given ids. query is selectByIDs or selectByIDsLegacy.
@@ -180,11 +236,13 @@ func (c *tableCopy) loadByID(ctx context.Context, query string, ids []string) (m
 	if len(ids) == 0 {
 		return found, nil
 	}
-	return found, private.Reader(c.db).Scan(ctx, query, []any{c.tableID, jsonList(ids)}, func(v []driver.Value) bool {
+
+	err := private.Reader(c.db).Scan(ctx, query, []any{c.tableID, jsonList(ids)}, func(v []driver.Value) bool {
 		r := scanCopiedRow(v)
 		found[r.id] = r
 		return true
 	})
+	return found, err
 }
 
 func jsonList[T string | capturestate.Layout](items []T) string {
@@ -206,55 +264,102 @@ func (e copyEdit) changesPosition() bool {
 
 // applyEdits writes edits and their events in one transaction.
 func (c *tableCopy) applyEdits(ctx context.Context, edits []copyEdit, events []outbox.Event) error {
-	rows, missing := c.rowCount, c.missingCount
-	count := func(r *copiedRow, n int64) {
-		if r != nil {
-			rows += n
-			if r.position == missingPosition {
-				missing += n
-			}
-		}
-	}
-	for _, e := range edits {
-		count(e.oldRow, -1)
-		count(e.newRow, 1)
-	}
+	rowCount, missingCount := c.countsAfter(edits)
+
 	err := c.update(ctx, func(tx *store.Tx) error {
-		_, err := c.log.Append(ctx, tx, events...)
-		exec := func(query string, args ...any) {
-			if err == nil {
-				_, err = tx.ExecContext(ctx, query, append([]any{c.tableID}, args...)...)
+		if _, err := c.log.Append(ctx, tx, events...); err != nil {
+			return err
+		}
+		for _, edit := range edits {
+			if err := c.writeIndexEntry(ctx, tx, edit); err != nil {
+				return err
+			}
+			if err := c.writeRow(ctx, tx, edit); err != nil {
+				return err
 			}
 		}
-		const old = ` WHERE source = ?1 AND position = ?2 AND id = ?3`
-		for _, e := range edits {
-			if e.changesPosition() && e.oldRow != nil && c.index != indexPrefilled { // otherwise tidyIndex deletes these entries, in their own order
-				exec(`DELETE FROM capture_ids`+old, []byte(e.oldRow.position), e.oldRow.id)
-			}
-			if e.changesPosition() && e.newRow != nil {
-				exec(insertEntry, e.newRow.id, []byte(e.newRow.position))
-			}
-			switch {
-			case e.oldRow == nil:
-				exec(`INSERT INTO capture_rows (source, position, id, layout, data) VALUES (?, ?, ?, ?, ?)`, []byte(e.newRow.position), e.newRow.id, e.newRow.layout, e.newRow.data)
-			case e.newRow == nil:
-				exec(`DELETE FROM capture_rows`+old, []byte(e.oldRow.position), e.oldRow.id)
-			case e.newRow.position == missingPosition:
-				exec(`UPDATE capture_rows SET position = x''`+old, []byte(e.oldRow.position), e.oldRow.id)
-			case !e.changesPosition():
-				exec(`UPDATE capture_rows SET layout = ?4, data = ?5`+old, []byte(e.oldRow.position), e.oldRow.id, e.newRow.layout, e.newRow.data)
-			default:
-				exec(`UPDATE capture_rows SET position = ?4, layout = ?5, data = ?6`+old, []byte(e.oldRow.position), e.oldRow.id, []byte(e.newRow.position), e.newRow.layout, e.newRow.data)
-			}
+
+		if rowCount == c.rowCount && missingCount == c.missingCount {
+			return nil
 		}
-		if rows != c.rowCount || missing != c.missingCount {
-			exec(`UPDATE capture_tables SET row_count = ?2, rows_before = ?3 WHERE id = ?1`, rows, c.baselineRows)
-		}
-		return err
+		return c.exec(ctx, tx, `UPDATE capture_tables SET row_count = ?2, rows_before = ?3 WHERE id = ?1`,
+			rowCount, c.baselineRows)
 	})
-	if err == nil {
-		c.rowCount, c.missingCount = rows, missing
+	if err != nil {
+		return err
 	}
+
+	c.rowCount, c.missingCount = rowCount, missingCount
+	return nil
+}
+
+// countsAfter returns the counts that the copy will have once the edits are applied.
+func (c *tableCopy) countsAfter(edits []copyEdit) (rowCount, missingCount int64) {
+	rowCount, missingCount = c.rowCount, c.missingCount
+	adjust := func(row *copiedRow, delta int64) {
+		if row == nil {
+			return
+		}
+		rowCount += delta
+		if row.position == missingPosition {
+			missingCount += delta
+		}
+	}
+
+	for _, edit := range edits {
+		adjust(edit.oldRow, -1)
+		adjust(edit.newRow, 1)
+	}
+	return rowCount, missingCount
+}
+
+const whereOldRow = ` WHERE source = ?1 AND position = ?2 AND id = ?3`
+
+// writeIndexEntry applies an edit to capture_ids.
+func (c *tableCopy) writeIndexEntry(ctx context.Context, tx *store.Tx, edit copyEdit) error {
+	if !edit.changesPosition() {
+		return nil
+	}
+
+	// A prefilled index keeps its old entries, because pruneIndex deletes them later in id order.
+	if edit.oldRow != nil && c.index != indexPrefilled {
+		err := c.exec(ctx, tx, `DELETE FROM capture_ids`+whereOldRow, []byte(edit.oldRow.position), edit.oldRow.id)
+		if err != nil {
+			return err
+		}
+	}
+
+	if edit.newRow == nil {
+		return nil
+	}
+	return c.exec(ctx, tx, insertEntry, edit.newRow.id, []byte(edit.newRow.position))
+}
+
+// writeRow applies an edit to capture_rows.
+func (c *tableCopy) writeRow(ctx context.Context, tx *store.Tx, edit copyEdit) error {
+	oldRow, newRow := edit.oldRow, edit.newRow
+	switch {
+	case oldRow == nil:
+		return c.exec(ctx, tx, `INSERT INTO capture_rows (source, position, id, layout, data) VALUES (?, ?, ?, ?, ?)`,
+			[]byte(newRow.position), newRow.id, newRow.layout, newRow.data)
+	case newRow == nil:
+		return c.exec(ctx, tx, `DELETE FROM capture_rows`+whereOldRow,
+			[]byte(oldRow.position), oldRow.id)
+	case newRow.position == missingPosition:
+		return c.exec(ctx, tx, `UPDATE capture_rows SET position = x''`+whereOldRow,
+			[]byte(oldRow.position), oldRow.id)
+	case !edit.changesPosition():
+		return c.exec(ctx, tx, `UPDATE capture_rows SET layout = ?4, data = ?5`+whereOldRow,
+			[]byte(oldRow.position), oldRow.id, newRow.layout, newRow.data)
+	default:
+		return c.exec(ctx, tx, `UPDATE capture_rows SET position = ?4, layout = ?5, data = ?6`+whereOldRow,
+			[]byte(oldRow.position), oldRow.id, []byte(newRow.position), newRow.layout, newRow.data)
+	}
+}
+
+// exec runs a statement with the table's id as its first argument, followed by args.
+func (c *tableCopy) exec(ctx context.Context, tx *store.Tx, query string, args ...any) error {
+	_, err := tx.ExecContext(ctx, query, append([]any{c.tableID}, args...)...)
 	return err
 }
 

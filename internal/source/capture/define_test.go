@@ -107,7 +107,7 @@ func TestRefusedConditions(t *testing.T) {
 	} {
 		err := r.usable(Spec{Where: where})
 		require.ErrorIs(t, err, appfile.ErrTable, where)
-		require.ErrorContains(t, err, "cannot be filtered by where", where)
+		require.ErrorContains(t, err, "has an invalid `where` expression", where)
 	}
 	for _, where := range []string{
 		`title = 'now'`, `date(title) > '2026-01-01' AND t.private`, `strftime('%Y', title) = '2026';`, `title LIKE '%;)"--%'`, `title ->> 'a' IN (1, 2)`, "[title] <> `url`",
@@ -296,6 +296,6 @@ func TestValuesThatBreakAStatement(t *testing.T) {
 
 	r.spec.Lookup, r.spec.Where = nil, `name ->> 'a' IS NULL`
 	r.open()
-	require.Contains(t, r.round().Reason, "where, which fails for row 47: malformed JSON")
+	require.Contains(t, r.round().Reason, "`where` expression that fails for row 47: malformed JSON")
 	require.Empty(t, r.scan(`UPDATE t SET name = '{}'`))
 }

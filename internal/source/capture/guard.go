@@ -40,8 +40,17 @@ func (e needsAcceptError) Error() string {
 	return text
 }
 
-// overwrittenFileID is stored instead of the id of an overwritten file, which then counts as replaced
-// until a scan is not held.
+// isScanFailure reports whether a scan that ended with err has failed. Held deletions are not a
+// failure.
+func isScanFailure(err error) bool {
+	if _, isHeld := errors.AsType[needsAcceptError](err); isHeld {
+		return false
+	}
+	return err != nil
+}
+
+// overwrittenFileID replaces the baseline's file id when the file was overwritten. It matches no
+// real id, so the file counts as replaced until a scan ends without held deletions.
 const overwrittenFileID = "overwritten"
 
 // errRescan ends a scan whose count of missing rows may be too low.
@@ -53,90 +62,148 @@ func (s *scan) runDeletionGuard(ctx context.Context) error {
 	if s.record.FirstScan != firstScanDone {
 		s.copy.baselineRows = s.copy.rowCount
 	}
-	gone := s.copy.missingCount
-	if gone == 0 || s.Deletions == Send {
+	missing := s.copy.missingCount
+	if missing == 0 || s.Deletions == Send {
 		return nil
 	}
+
 	fileID := platform.FileID(s.file.Name())
-	if err := s.checkMassDeletion(ctx, gone, fileID); err != nil {
+	if err := s.checkMassDeletion(ctx, missing, fileID); err != nil {
 		return err
 	}
-	// A table that was emptied during the scan has lost further rows in the parts that were read first.
-	if !s.needsRescan && (gone >= capturestate.MassDeletionRows || fileID != s.fileID) && (s.scanDue || s.file.Changed()) {
+
+	// If the table was emptied during this scan, the count lacks the rows that were read before
+	// that happened. So repeat the scan once if the file has changed since it began.
+	isSuspicious := missing >= capturestate.MassDeletionRows || fileID != s.fileID
+	if s.needsRescan || !isSuspicious {
+		return nil
+	}
+	if s.scanDue || s.file.Changed() {
 		return errRescan
 	}
 	return nil
 }
 
-// checkMassDeletion returns a needsAcceptError if some deletions need an operator's consent. The application may be
-// refilling the table, or may have started on an empty file by mistake. Measure uses this rule too.
-func (s *scan) checkMassDeletion(ctx context.Context, gone int64, fileID string) (err error) {
-	rows, holds := s.copy.baselineRows, s.Deletions != Ignore
-	refusal := needsAcceptError{missingRows: gone, baselineRows: rows, addedRows: s.copy.rowCount - rows}
-	switch {
-	case 2*gone <= rows || s.Deletions == Send:
+// checkMassDeletion returns a needsAcceptError if an operator must accept the deletion of the
+// missing rows. Measure uses the same rule to predict the next scan.
+func (s *scan) checkMassDeletion(ctx context.Context, missing int64, fileID string) error {
+	baseline := s.copy.baselineRows
+	lostMostRows := 2*missing > baseline
+	if !lostMostRows || s.Deletions == Send {
 		return nil
-	case s.record.Accepted > 0: // a consent also covers a few more rows, or it would always be out of date on a busy table
-		if gone-s.record.Accepted >= capturestate.MassDeletionRows {
-			return refusal
+	}
+	held := needsAcceptError{
+		missingRows:  missing,
+		baselineRows: baseline,
+		addedRows:    s.copy.rowCount - baseline,
+	}
+
+	// An acceptance covers a few more rows than the operator saw. On a busy table it would
+	// otherwise always be out of date.
+	if s.record.Accepted > 0 {
+		if missing-s.record.Accepted >= capturestate.MassDeletionRows {
+			return held
 		}
 		return nil
-	case holds && gone >= capturestate.MassDeletionRows:
-		return refusal
 	}
-	otherFile := s.copy.baselineFileID != "" && fileID != s.copy.baselineFileID
-	olderSchema := s.migration.version < s.record.SchemaVersion.Int64
-	replaced := s.record.FirstScan == firstScanDone && (otherFile || olderSchema)
-	if !replaced && s.record.FirstScan == firstScanDone && s.record.Deletions == 0 && gone >= rows {
-		if refusal.fileOverwritten, err = s.mayBeOverwritten(ctx); err != nil {
-			return err
-		}
+
+	holdsDeletions := s.Deletions != Ignore
+	if holdsDeletions && missing >= capturestate.MassDeletionRows {
+		return held
 	}
-	if replaced = replaced || refusal.fileOverwritten; !holds && !replaced {
-		return nil
-	}
-	lost, all, err := s.estimateFileLoss(ctx, gone, rows)
+
+	// The table is small, or its deletions are ignored. The file as a whole now decides.
+	replaced, overwritten, err := s.detectReplacedFile(ctx, missing, fileID)
 	if err != nil {
 		return err
 	}
-	refusal.fileEmptied = 2*lost > all && (replaced || lost >= capturestate.MassDeletionRows)
-	stillHeld := holds && s.record.Deletions > 0
-	if refusal.fileEmptied || stillHeld {
-		return refusal
+	if !holdsDeletions && !replaced {
+		return nil
+	}
+	lost, total, err := s.estimateFileLoss(ctx, missing, baseline)
+	if err != nil {
+		return err
+	}
+
+	held.fileOverwritten = overwritten
+	held.fileEmptied = 2*lost > total && (replaced || lost >= capturestate.MassDeletionRows)
+	alreadyHeld := holdsDeletions && s.record.Deletions > 0
+	if held.fileEmptied || alreadyHeld {
+		return held
 	}
 	return nil
 }
 
-// minRowsForOverwrite is the number below which an application often deletes all its rows.
+// detectReplacedFile reports whether the application's file was replaced since the baseline.
+// overwritten is also true if the file seems to have been replaced in place, under the same id.
+func (s *scan) detectReplacedFile(
+	ctx context.Context, missing int64, fileID string,
+) (replaced, overwritten bool, err error) {
+	if s.record.FirstScan != firstScanDone {
+		return false, false, nil
+	}
+
+	isOtherFile := s.copy.baselineFileID != "" && fileID != s.copy.baselineFileID
+	hasOlderSchema := s.migration.version < s.record.SchemaVersion.Int64
+	if isOtherFile || hasOlderSchema {
+		return true, false, nil
+	}
+
+	justLostAllRows := s.record.Deletions == 0 && missing >= s.copy.baselineRows
+	if !justLostAllRows {
+		return false, false, nil
+	}
+	overwritten, err = s.mayBeOverwritten(ctx)
+	return overwritten, overwritten, err
+}
+
+// minRowsForOverwrite is how many rows a file must lose to count as overwritten. An application
+// with fewer rows often deletes them all.
 const minRowsForOverwrite = 10
 
-// mayBeOverwritten reports whether an empty file may have been copied over the application's, which
-// keeps its id. Every captured table that had rows must be empty. That is common for one table while
-// outlog runs, so it then takes several tables, or a file that has shrunk without any vacuum.
-func (s *scan) mayBeOverwritten(ctx context.Context) (may bool, err error) {
+// mayBeOverwritten reports whether an empty file may have been copied over the application's file.
+// Such a copy keeps the file's id, so the sign is that every captured table is now empty.
+func (s *scan) mayBeOverwritten(ctx context.Context) (overwritten bool, err error) {
+	// Deletions that were seen in the WAL came through SQLite, and not from a copy.
 	sameSchema := s.migration.version == s.record.SchemaVersion.Int64
-	if s.hasScanned && s.sawEveryCommit && !s.changes.Incomplete && sameSchema {
+	seenInWAL := s.hasScanned && s.sawEveryCommit && !s.changes.Incomplete
+	if seenInWAL && sameSchema {
 		return false, nil
 	}
-	err = s.read(ctx, s.schema, func(ctx context.Context, at appfile.Snapshot) error {
-		may = false
-		var emptied, autoVacuum int
-		var had int64
-		for _, t := range s.peers {
-			if t != s.table && t.copy.baselineRows == 0 {
+
+	err = s.read(ctx, s.schema, func(ctx context.Context, snap appfile.Snapshot) error {
+		overwritten = false
+
+		var emptiedTables int
+		var lostRows int64
+		for _, peer := range s.peers {
+			if peer != s.table && peer.copy.baselineRows == 0 {
 				continue
-			} else if has, err := t.countRowsUpTo(ctx, at, 1); has > 0 || err != nil {
+			}
+			rowCount, err := peer.countRowsUpTo(ctx, snap, 1)
+			if err != nil {
 				return err
 			}
-			emptied++
-			had += t.copy.baselineRows
+			if rowCount > 0 {
+				return nil
+			}
+			emptiedTables++
+			lostRows += peer.copy.baselineRows
 		}
-		err := at.QueryRowContext(ctx, `PRAGMA auto_vacuum`).Scan(&autoVacuum)
-		shrunk := s.fileSize < s.copy.baselineFileSize && sameSchema && autoVacuum == 0
-		may = had >= minRowsForOverwrite && (!s.hasScanned || emptied > 1 || shrunk)
-		return err
+
+		var autoVacuum int
+		if err := snap.QueryRowContext(ctx, `PRAGMA auto_vacuum`).Scan(&autoVacuum); err != nil {
+			return err
+		}
+
+		// Applications often empty a single table while outlog runs, so that is not enough.
+		happenedWhileStopped := !s.hasScanned
+		shrankWithoutVacuum := s.fileSize < s.copy.baselineFileSize && sameSchema && autoVacuum == 0
+		isUnusual := happenedWhileStopped || emptiedTables > 1 || shrankWithoutVacuum
+		overwritten = lostRows >= minRowsForOverwrite && isUnusual
+		return nil
 	})
-	return may, err
+	return overwritten, err
 }
 
 // countRowsUpTo counts the table's rows in the application's file, up to a limit. It returns 0 if
@@ -155,25 +222,31 @@ func (t *table) countRowsUpTo(ctx context.Context, snap appfile.Snapshot, limit 
 // sampleRowsPerTable limits how many rows of each table estimateFileLoss counts.
 const sampleRowsPerTable = 1000
 
-// estimateFileLoss estimates how many rows the file's guarded tables have lost, and how many they had. It
-// counts in the file, because waiting for the scan of a large table would delay a small one.
-func (s *scan) estimateFileLoss(ctx context.Context, gone, rows int64) (lost, all int64, err error) {
-	err = s.read(ctx, s.schema, func(ctx context.Context, at appfile.Snapshot) error {
-		all = min(max(rows, gone), sampleRowsPerTable)
-		lost = all * gone / max(rows, gone)
-		for _, other := range s.peers {
-			had := min(other.copy.baselineRows, sampleRowsPerTable)
-			if other == s.table || had == 0 || other.Deletions == Send || other.Deletions == Ignore {
+// estimateFileLoss estimates how many rows the file's guarded tables have lost, and how many they
+// had in total. It counts the other tables' rows directly in the file, because waiting for their
+// scans would let a large table delay a small one.
+func (s *scan) estimateFileLoss(ctx context.Context, missing, baseline int64) (lost, total int64, err error) {
+	err = s.read(ctx, s.schema, func(ctx context.Context, snap appfile.Snapshot) error {
+		// This table's loss is known, and is scaled down to the sample size.
+		ownRows := max(baseline, missing)
+		total = min(ownRows, sampleRowsPerTable)
+		lost = total * missing / ownRows
+
+		for _, peer := range s.peers {
+			rowsBefore := min(peer.copy.baselineRows, sampleRowsPerTable)
+			isGuarded := peer.Deletions != Send && peer.Deletions != Ignore
+			if peer == s.table || rowsBefore == 0 || !isGuarded {
 				continue
 			}
-			has, err := other.countRowsUpTo(ctx, at, had)
+
+			rowsNow, err := peer.countRowsUpTo(ctx, snap, rowsBefore)
 			if err != nil {
 				return err
 			}
-			lost = lost + had - has
-			all += had
+			lost += rowsBefore - rowsNow
+			total += rowsBefore
 		}
 		return nil
 	})
-	return lost, all, err
+	return lost, total, err
 }

@@ -43,7 +43,8 @@ func aggregateID(key []byte) string {
 		return "%empty"
 	case len(id) > maxIDBytes:
 		sum := sha256.Sum256([]byte(id))
-		return strings.ToValidUTF8(id[:maxIDBytes-33], "") + "~" + hex.EncodeToString(sum[:16])
+		suffix := "~" + hex.EncodeToString(sum[:16])
+		return strings.ToValidUTF8(id[:maxIDBytes-len(suffix)], "") + suffix
 	}
 	return id
 }

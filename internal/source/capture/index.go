@@ -75,46 +75,63 @@ func keyIndexSchema(table string, keys []uniqueKey, key, order uniqueKey, encodi
 	if where != "" {
 		conditions = append(conditions, where)
 	}
-	sh := &tableSchema{Layout: capturestate.Layout{Columns: slices.Concat(key.columns, order.columns), KeyCount: len(key.columns)}, order: pages.Order{Encoding: encoding}}
-	sh.useIndexOrder(index)
-	sh.buildQueries(table, key, index, `(`+strings.Join(conditions, " AND ")+`)`)
-	return sh
+
+	schema := &tableSchema{
+		Layout: capturestate.Layout{
+			Columns:  slices.Concat(key.columns, order.columns),
+			KeyCount: len(key.columns),
+		},
+		order: pages.Order{Encoding: encoding},
+	}
+	schema.useIndexOrder(index)
+	schema.buildQueries(table, key, index, `(`+strings.Join(conditions, " AND ")+`)`)
+	return schema
 }
 
-// shouldPrefillIndex reports whether fillIndex is the next step.
+// shouldPrefillIndex reports whether the scan's next step is prefillIndex.
 func (s *scan) shouldPrefillIndex() bool {
-	possible := s.schema.keyIndex != nil && s.indexProgress.prefillCursor.Position != pages.End
-	pays := s.inFullScan && s.indexProgress.outOfOrder > s.copy.rowCount/entriesPerPage
-	return possible && pays && s.walker.hasWork()
+	hasKeysLeft := s.schema.keyIndex != nil && s.indexProgress.prefillCursor.Position != pages.End
+	indexPages := s.copy.rowCount / entriesPerPage
+	savesWrites := s.inFullScan && s.indexProgress.outOfOrder > indexPages
+	return hasKeysLeft && savesWrites && s.walker.hasWork()
 }
 
-// prefillIndex adds the entries of the next rows in the order of their keys.
+// prefillIndex inserts the index entries for the next batch of rows in key order.
 func (s *scan) prefillIndex(ctx context.Context) error {
-	var keys rowBatch
+	var batch rowBatch
 	var next pages.Bound
-	unread := s.read(ctx, s.schema, func(ctx context.Context, at appfile.Snapshot) (err error) {
-		keys = rowBatch{}
-		tx := batchTx{ctx, at, &s.tableReader, s.schema.keyIndex, &keys}
+	err := s.read(ctx, s.schema, func(ctx context.Context, snap appfile.Snapshot) (err error) {
+		batch = rowBatch{}
+		tx := batchTx{ctx, snap, &s.tableReader, s.schema.keyIndex, &batch}
 		next, err = tx.readAfter(s.indexProgress.prefillCursor, s.limits.batchRows)
 		return err
 	})
-	if unread != nil || next.Position <= s.indexProgress.prefillCursor.Position {
-		s.indexProgress.outOfOrder = 0 // the walk continues, and reports the trouble if it affects the rows too
+
+	// Prefilling is optional, so a failure only suspends it. The scan continues with the rows, and
+	// reports the error if it affects them too.
+	readFailed := err != nil
+	if readFailed || next.Position <= s.indexProgress.prefillCursor.Position {
+		s.indexProgress.outOfOrder = 0
 		return ctx.Err()
 	}
+
 	s.indexProgress.prefillCursor = next
 	s.copy.index = indexPrefilled
 	return s.copy.update(ctx, func(tx *store.Tx) error {
-		if _, err := s.copy.log.Append(ctx, tx); err != nil { // applies the disk budget
+		// An append without events checks the disk budget.
+		if _, err := s.copy.log.Append(ctx, tx); err != nil {
 			return err
 		}
-		for i := range keys.len() {
-			r := keys.at(i)
-			var order []driver.Value
-			for _, v := range unpack(r.values[r.keyLen:]) {
-				order = append(order, v)
+
+		for i := range batch.len() {
+			row := batch.at(i)
+			var orderValues []driver.Value
+			for _, v := range unpack(row.values[row.keyLen:]) {
+				orderValues = append(orderValues, v)
 			}
-			if _, err := tx.ExecContext(ctx, insertEntry, s.copy.tableID, aggregateID(r.key()), s.schema.order.AppendPosition(nil, order)); err != nil {
+
+			position := s.schema.order.AppendPosition(nil, orderValues)
+			if err := s.copy.exec(ctx, tx, insertEntry, aggregateID(row.key()), position); err != nil {
 				return err
 			}
 		}
@@ -122,31 +139,43 @@ func (s *scan) prefillIndex(ctx context.Context) error {
 	})
 }
 
-// pruneIndex deletes the next entries that have no row.
+// pruneIndex checks the next range of index entries, and deletes the entries that have no row.
 func (s *scan) pruneIndex(ctx context.Context) error {
-	c, after := &s.copy, s.indexProgress.pruneCursor
-	if after == "" {
-		var entries int64
-		if err := private.Reader(c.db).QueryRowContext(ctx, `SELECT count(*) FROM capture_ids WHERE source = ?`, c.tableID).Scan(&entries); err != nil {
+	reader := private.Reader(s.copy.db)
+	afterID := s.indexProgress.pruneCursor
+
+	// Every row has an entry, so equal counts mean that there is nothing to prune.
+	if afterID == "" {
+		var entryCount int64
+		err := reader.QueryRowContext(ctx, `SELECT count(*) FROM capture_ids WHERE source = ?`,
+			s.copy.tableID).Scan(&entryCount)
+		if err != nil {
 			return err
 		}
-		if entries == c.rowCount {
-			c.index = indexExact
+		if entryCount == s.copy.rowCount {
+			s.copy.index = indexExact
 			return nil
 		}
 	}
-	err := private.Reader(c.db).QueryRowContext(ctx, `SELECT coalesce(max(id), '') FROM (SELECT id FROM capture_ids WHERE source = ? AND id > ? ORDER BY id LIMIT ?)`,
-		c.tableID, after, 2*s.limits.batchRows).Scan(&s.indexProgress.pruneCursor)
+
+	// Move the cursor to the end of the next range.
+	err := reader.QueryRowContext(ctx, `
+		SELECT coalesce(max(id), '')
+		FROM (SELECT id FROM capture_ids WHERE source = ? AND id > ? ORDER BY id LIMIT ?)`,
+		s.copy.tableID, afterID, 2*s.limits.batchRows).Scan(&s.indexProgress.pruneCursor)
 	if err != nil {
 		return err
 	}
 	if s.indexProgress.pruneCursor == "" {
-		c.index = indexExact
+		s.copy.index = indexExact
 		return nil
 	}
-	return c.update(ctx, func(tx *store.Tx) error {
-		_, err := tx.ExecContext(ctx, `DELETE FROM capture_ids AS i WHERE source = ? AND id > ? AND id <= ?
-			AND NOT EXISTS (SELECT 1 FROM capture_rows r WHERE `+rowMatchesEntry+`)`, c.tableID, after, s.indexProgress.pruneCursor)
-		return err
+
+	return s.copy.update(ctx, func(tx *store.Tx) error {
+		return s.copy.exec(ctx, tx, `
+			DELETE FROM capture_ids AS i
+			WHERE source = ? AND id > ? AND id <= ?
+				AND NOT EXISTS (SELECT 1 FROM capture_rows r WHERE `+rowMatchesEntry+`)`,
+			afterID, s.indexProgress.pruneCursor)
 	})
 }

@@ -9,12 +9,9 @@ import (
 	"strings"
 	"time"
 
-	sqlite3 "modernc.org/sqlite/lib"
-
 	"outlog/internal/base/pages"
 	"outlog/internal/base/platform"
 	"outlog/internal/base/private"
-	"outlog/internal/base/sqlcode"
 	"outlog/internal/source/appfile"
 	"outlog/internal/source/capturestate"
 	"outlog/internal/source/intake"
@@ -93,64 +90,95 @@ type Peer struct {
 	Record capturestate.Record
 }
 
-// Measure reads a table as the first scan of a start does. r is its record in db, or an empty one.
-func Measure(ctx context.Context, file *appfile.Reader, spec Spec, db *store.DB, r capturestate.Record, peers ...Peer) (m Measurement, err error) {
-	s := newTable(file, spec, db, r)
-	var logged bool
-	err = s.read(ctx, nil, func(_ context.Context, at appfile.Snapshot) error { logged = at.WAL; return nil })
-	if err != nil {
-		return m, err
-	}
-	sh := s.schema
-	p, w := sh.planLayouts(r.Layouts, spec.Renamed), newTableWalker(sh)
-	m = Measurement{Columns: sh.liveColumns, Key: sh.Columns[:sh.KeyCount], Dropped: sh.droppedColumns, Others: sh.uncapturedColumns, Secret: sh.secretColumns(spec.Table), Ignored: p.ignoredRenames}
-	m.Rowid = sh.storedRowid
-	m.UnstoredKey = sh.unstoredKey
-	var sample *rowChange
-	meter := startCPUMeter()
-	err = w.forEachBatch(ctx, &s.tableReader, func(p *rowBatch) error {
-		m.Rows += int64(p.len())
-		if sample == nil && p.len() > 0 {
-			first := p.at(0)
-			first.values = slices.Clone(first.values)
-			sample = &rowChange{id: aggregateID(first.key()), after: sh.decodeRow(first, rowImage{})}
-		}
+// Measure reads a whole table, and predicts the cost and the events of its next scan. It stores
+// nothing. record is the table's record in db, or the zero value if the table was never captured.
+func Measure(
+	ctx context.Context, file *appfile.Reader, spec Spec, db *store.DB, record capturestate.Record, peers ...Peer,
+) (m Measurement, err error) {
+	t := newTable(file, spec, db, record)
+	var hasWAL bool
+	err = t.read(ctx, nil, func(_ context.Context, snap appfile.Snapshot) error {
+		hasWAL = snap.WAL
 		return nil
 	})
-	m.Took = meter.cost(0)
 	if err != nil {
 		return m, err
 	}
-	if sample != nil {
-		_, err = s.buildEvents(ctx, sh, []*rowChange{sample}) // tries the lookups
+
+	schema := t.schema
+	plan := schema.planLayouts(record.Layouts, spec.Renamed)
+	m = Measurement{
+		Columns:     schema.liveColumns,
+		Key:         schema.Columns[:schema.KeyCount],
+		Dropped:     schema.droppedColumns,
+		Others:      schema.uncapturedColumns,
+		Secret:      schema.secretColumns(spec.Table),
+		Rowid:       schema.storedRowid,
+		UnstoredKey: schema.unstoredKey,
+		Ignored:     plan.ignoredRenames,
 	}
-	if err != nil {
+
+	walker := newTableWalker(schema)
+	if err := m.readTable(ctx, &t.tableReader, walker); err != nil {
 		return m, err
 	}
-	m.estimateCost(w, file, logged)
-	if len(p.layouts) == 1 && r.FirstScan != firstScanDone {
+	m.estimateCost(walker, file, hasWAL)
+
+	isFirstScan := len(plan.layouts) == 1 && record.FirstScan != firstScanDone
+	if isFirstScan {
 		return m, nil
 	}
-	if err := s.addPeer(ctx, s); err != nil {
+
+	if err := t.addPeer(ctx, t); err != nil { // The list of peers includes the table itself.
 		return m, err
 	}
-	s.copy.layouts = p.layouts
-	err = m.countNextEvents(ctx, &scan{table: s, schema: sh, plan: p, record: r}, peers)
-	if kindForNewRow(r) != kindCreated {
+	t.copy.layouts = plan.layouts
+	err = m.predictNextScan(ctx, &scan{table: t, schema: schema, plan: plan, record: record}, peers)
+	if kindForNewRow(record) != kindCreated {
 		m.Creations = 0
 	}
 	return m, err
 }
 
-// addPeer counts the copy of one of the file's tables, and shows it to the guard.
-func (t *table) addPeer(ctx context.Context, peer *table) error {
-	t.peers = append(t.peers, peer)
-	r := peer.inputs.record
-	peer.copy.rowCount, peer.copy.baselineRows = r.Rows, r.Rows // a log that an older version has left knows only this number
-	if r.FirstScan != firstScanDone {
+// readTable counts the table's rows, and measures the time to read them. It also builds an event
+// from the first row, to check that the lookups work.
+func (m *Measurement) readTable(ctx context.Context, reader *tableReader, walker *tableWalker) error {
+	var sample *rowChange
+	meter := startCPUMeter()
+	err := walker.forEachBatch(ctx, reader, func(batch *rowBatch) error {
+		m.Rows += int64(batch.len())
+		if sample == nil && batch.len() > 0 {
+			first := batch.at(0)
+			first.values = slices.Clone(first.values) // The next batch reuses the buffer.
+			sample = &rowChange{id: aggregateID(first.key()), after: walker.schema.decodeRow(first, rowImage{})}
+		}
+		return nil
+	})
+	m.Took = meter.cost(0)
+	if err != nil {
+		return err
+	}
+
+	if sample == nil {
 		return nil
 	}
-	if err := peer.copy.loadCounts(ctx); err != nil && sqlcode.Of(err)&0xff != sqlite3.SQLITE_ERROR {
+	_, err = reader.buildEvents(ctx, walker.schema, []*rowChange{sample})
+	return err
+}
+
+// addPeer adds a table of the same file to t.peers, and loads the row counts that the deletion
+// guard needs.
+func (t *table) addPeer(ctx context.Context, peer *table) error {
+	t.peers = append(t.peers, peer)
+
+	record := peer.inputs.record
+	peer.copy.rowCount, peer.copy.baselineRows = record.Rows, record.Rows
+	if record.FirstScan != firstScanDone {
+		return nil
+	}
+
+	// The query is invalid in a log from an older version, which has only the count above.
+	if err := peer.copy.loadCounts(ctx); err != nil && !isSQLError(err) {
 		return err
 	}
 	return nil
@@ -159,111 +187,163 @@ func (t *table) addPeer(ctx context.Context, peer *table) error {
 // minScanCost is about what a scan of one page costs.
 const minScanCost = time.Millisecond
 
-// estimateCost sets the method and its cost, after a walk of the whole table.
-func (m *Measurement) estimateCost(w *tableWalker, file *appfile.Reader, logged bool) {
+// estimateCost sets Method and ScanCost. The walker must have read the whole table.
+func (m *Measurement) estimateCost(walker *tableWalker, file *appfile.Reader, hasWAL bool) {
 	switch {
-	case w.tree == nil:
+	case walker.tree == nil:
 		m.Method = ByRows
-		m.Why = w.fallbackReason
-		m.Cost = 2 * m.Took // the copy is read too
-	case logged:
+		m.Why = walker.fallbackReason
+		m.Cost = 2 * m.Took // A scan reads the copy too.
+	case hasWAL:
 		m.Method, m.Cost = ByLog, minScanCost
 	default:
 		meter := startCPUMeter()
-		for w.startScan(pages.Changes{Incomplete: true}); w.tree.IsSweeping(); {
-			w.tree.Sweep(file)
+		walker.startScan(pages.Changes{Incomplete: true})
+		for walker.tree.IsSweeping() {
+			walker.tree.Sweep(file)
 		}
 		m.Method, m.Cost = BySweep, minScanCost+meter.cost(0)
 	}
 }
 
-// countNextEvents counts the events of the next scan.
-func (m *Measurement) countNextEvents(ctx context.Context, s *scan, peers []Peer) error {
-	copy, p := &s.copy, s.plan
-	for i, pairing := range p.mappings {
-		if s.schema.matchesLayout(p.layouts[i]) {
+// predictNextScan counts the events that the next scan will make, and checks whether its deletions
+// will be held.
+func (m *Measurement) predictNextScan(ctx context.Context, s *scan, peers []Peer) error {
+	if err := m.compareLayouts(ctx, s); err != nil {
+		return err
+	}
+	missing, err := m.compareRows(ctx, s)
+	if err != nil {
+		return err
+	}
+	if missing <= 0 {
+		return nil
+	}
+
+	if s.Deletions == Ignore {
+		m.Forgotten = missing
+	} else {
+		m.Deletions = missing
+	}
+
+	for _, peer := range peers {
+		if err := s.addPeer(ctx, newTable(s.file, peer.Spec, s.copy.db, peer.Record)); err != nil {
+			return err
+		}
+	}
+	err = s.checkMassDeletion(ctx, missing, platform.FileID(s.file.Name()))
+	if _, isHeld := errors.AsType[needsAcceptError](err); isHeld {
+		m.NeedsAccept = true
+		return nil
+	}
+	return err
+}
+
+// compareLayouts records how the table's columns differ from the older layouts that rows of the
+// copy still use.
+func (m *Measurement) compareLayouts(ctx context.Context, s *scan) error {
+	for i, mapping := range s.plan.mappings {
+		layout := s.plan.layouts[i]
+		if s.schema.matchesLayout(layout) {
 			continue
 		}
-		used, err := store.Found(private.Reader(copy.db).QueryRowContext(ctx, `SELECT 1 FROM capture_rows WHERE source = ? AND layout = ? LIMIT 1`, copy.tableID, i), new(int))
+
+		row := private.Reader(s.copy.db).QueryRowContext(ctx,
+			`SELECT 1 FROM capture_rows WHERE source = ? AND layout = ? LIMIT 1`, s.copy.tableID, i)
+		isUsed, err := store.Found(row, new(int))
 		if err != nil {
 			return err
 		}
-		if !used {
+		if !isUsed {
 			continue
 		}
+
 		m.Migrated = true
-		if pairing.lost != nil && pairing.gained != nil {
-			m.Lost, m.Gained = pairing.lost, pairing.gained
+		if mapping.lost != nil && mapping.gained != nil {
+			m.Lost, m.Gained = mapping.lost, mapping.gained
 		}
-		for _, name := range p.layouts[i].CurrentNames() {
-			if columnIndex(s.schema.uncapturedColumns, name) >= 0 && columnIndex(m.Unlisted, name) < 0 {
+		for _, name := range layout.CurrentNames() {
+			if containsColumn(s.schema.uncapturedColumns, name) && !containsColumn(m.Unlisted, name) {
 				m.Unlisted = append(m.Unlisted, name)
 			}
 		}
 	}
-	gone, sh := copy.rowCount, s.schema
-	hasIDs, err := capturestate.HasIDTable(ctx, private.Reader(copy.db))
+	return nil
+}
+
+// compareRows counts the created and updated rows of the whole table. It returns the number of the
+// copy's rows that the table no longer has.
+func (m *Measurement) compareRows(ctx context.Context, s *scan) (missing int64, err error) {
+	hasIDTable, err := capturestate.HasIDTable(ctx, private.Reader(s.copy.db))
 	if err != nil {
-		return err
+		return 0, err
 	}
 	query := selectByIDs
-	if !hasIDs {
+	if !hasIDTable {
 		query = selectByIDsLegacy
 	}
-	err = newTableWalker(sh).forEachBatch(ctx, &s.tableReader, func(part *rowBatch) error {
-		list, ids := make([]packedRow, part.len()), make([]string, part.len())
-		for i := range ids {
-			list[i], ids[i] = part.at(i), aggregateID(part.at(i).key())
-		}
-		copied, err := copy.loadByID(ctx, query, ids)
-		if err != nil {
-			return err
-		}
-		for i, id := range ids {
-			if old := copied[id]; old != nil && old.layout >= int64(len(p.layouts)) { // a running service has just stored it
-				old.layout, old.data = p.current, list[i].values
-			}
-		}
-		rivals, err := s.findIDCollisions(ctx, list, ids, copied)
-		for i := 0; i < len(ids) && err == nil; i++ {
-			if rivals[i] {
-				continue
-			}
-			switch old := copied[ids[i]]; {
-			case old == nil:
-				m.Creations++
-			case old.layout == p.current && bytes.Equal(old.data, list[i].values):
-				gone--
-			default:
-				var e copyEdit
-				if e, err = s.editForRow(ids[i], old, list[i]); e.change != nil {
-					m.Updates++
-				}
-				gone--
-			}
-		}
+
+	missing = s.copy.rowCount
+	err = newTableWalker(s.schema).forEachBatch(ctx, &s.tableReader, func(batch *rowBatch) error {
+		matched, err := m.compareBatch(ctx, s, batch, query)
+		missing -= matched
 		return err
 	})
+	return missing, err
+}
+
+// compareBatch counts the created and updated rows of one batch. It returns how many of the batch's
+// rows the copy has.
+func (m *Measurement) compareBatch(
+	ctx context.Context, s *scan, batch *rowBatch, query string,
+) (matched int64, err error) {
+	rows := make([]packedRow, batch.len())
+	ids := make([]string, batch.len())
+	for i := range rows {
+		rows[i] = batch.at(i)
+		ids[i] = aggregateID(rows[i].key())
+	}
+	copied, err := s.copy.loadByID(ctx, query, ids)
 	if err != nil {
-		return err
+		return 0, err
 	}
-	if gone <= 0 {
-		return nil
-	}
-	m.Deletions = gone
-	if s.Deletions == Ignore {
-		m.Deletions, m.Forgotten = 0, gone
-	}
-	for _, peer := range peers {
-		if err := s.addPeer(ctx, newTable(s.file, peer.Spec, copy.db, peer.Record)); err != nil {
-			return err
+
+	// A row with an unknown layout was just stored by a running service, so treat it as unchanged.
+	for i, id := range ids {
+		if oldRow := copied[id]; oldRow != nil && oldRow.layout >= int64(len(s.plan.layouts)) {
+			oldRow.layout, oldRow.data = s.plan.current, rows[i].values
 		}
 	}
-	err = s.checkMassDeletion(ctx, gone, platform.FileID(s.file.Name()))
-	if _, m.NeedsAccept = errors.AsType[needsAcceptError](err); m.NeedsAccept {
-		return nil
+
+	collides, err := s.findIDCollisions(ctx, rows, ids, copied)
+	if err != nil {
+		return 0, err
 	}
-	return err
+
+	for i, id := range ids {
+		if collides[i] {
+			continue
+		}
+		oldRow := copied[id]
+		if oldRow == nil {
+			m.Creations++
+			continue
+		}
+
+		matched++
+		isIdentical := oldRow.layout == s.plan.current && bytes.Equal(oldRow.data, rows[i].values)
+		if isIdentical {
+			continue
+		}
+		edit, err := s.editForRow(id, oldRow, rows[i])
+		if err != nil {
+			return 0, err
+		}
+		if edit.change != nil {
+			m.Updates++
+		}
+	}
+	return matched, nil
 }
 
 // Candidate describes a table that `outlog init` can offer for capture.
@@ -283,30 +363,16 @@ func Candidates(ctx context.Context, file *appfile.Reader) (list []Candidate, er
 	if err != nil {
 		return list, err
 	}
-	for i := range names {
-		c, s := Candidate{Name: names[i]}, newTableReader(file, Spec{Table: names[i], All: true}, capturestate.Record{})
-		err = intake.WhileBusy(ctx, func() error {
-			return file.Read(ctx, func(ctx context.Context, at appfile.Snapshot) error {
-				keys, _ := uniqueKeys(ctx, at, c.Name) // the next read reports an error
-				if c.Chosen = len(keys) > 1 && !keys[0].isPrimary; c.Chosen {
-					s.Key = keys[0].columns
-				}
-				return nil
-			})
-		})
-		if err == nil {
-			err = s.read(ctx, nil, func(ctx context.Context, at appfile.Snapshot) error {
-				// An index may need a collation that only the application has.
-				return at.QueryRowContext(ctx, `SELECT count(*) FROM `+quoteName(c.Name)+` NOT INDEXED`).Scan(&c.Rows)
-			})
+
+	for _, name := range names {
+		candidate := Candidate{Name: name}
+		err := candidate.inspect(ctx, file)
+		if tableErr, ok := errors.AsType[*appfile.TableError](err); ok {
+			candidate.Problem = tableErr.Problem
+			err = nil
 		}
-		if unfit, ok := errors.AsType[*appfile.TableError](err); ok {
-			c.Problem, err = unfit.Problem, nil
-		} else if err == nil {
-			c.Key, c.Columns = s.schema.Columns[:s.schema.KeyCount], s.schema.Columns[s.schema.KeyCount:]
-			c.Secret = s.schema.secretColumns(c.Name)
-		}
-		list = append(list, c)
+
+		list = append(list, candidate)
 		if err != nil {
 			return list, err
 		}
@@ -314,23 +380,63 @@ func Candidates(ctx context.Context, file *appfile.Reader) (list []Candidate, er
 	return list, nil
 }
 
+// inspect fills in the candidate's key, columns and row count.
+func (c *Candidate) inspect(ctx context.Context, file *appfile.Reader) error {
+	reader := newTableReader(file, Spec{Table: c.Name, All: true}, capturestate.Record{})
+
+	// If there are several unique indexes and no primary key, suggest the first index.
+	err := intake.WhileBusy(ctx, func() error {
+		return file.Read(ctx, func(ctx context.Context, snap appfile.Snapshot) error {
+			keys, _ := uniqueKeys(ctx, snap, c.Name) // The next read reports any error.
+			c.Chosen = len(keys) > 1 && !keys[0].isPrimary
+			if c.Chosen {
+				reader.Key = keys[0].columns
+			}
+			return nil
+		})
+	})
+	if err != nil {
+		return err
+	}
+
+	err = reader.read(ctx, nil, func(ctx context.Context, snap appfile.Snapshot) error {
+		// An index may need a collation that only the application has.
+		return snap.QueryRowContext(ctx, `SELECT count(*) FROM `+quoteName(c.Name)+` NOT INDEXED`).Scan(&c.Rows)
+	})
+	if err != nil {
+		return err
+	}
+
+	schema := reader.schema
+	c.Key = schema.Columns[:schema.KeyCount]
+	c.Columns = schema.Columns[schema.KeyCount:]
+	c.Secret = schema.secretColumns(c.Name)
+	return nil
+}
+
 // shadowTableSuffix matches the suffix of a shadow table, in which a virtual table keeps its data.
 var shadowTableSuffix = regexp.MustCompile(`_(config|content|data|docsize|idx|node|parent|rowid|segdir|segments|stat)$`)
 
-// TableNames returns the names of the application's tables.
+// TableNames returns the names of the application's tables, without SQLite's internal tables and
+// shadow tables.
 func TableNames(ctx context.Context, file *appfile.Reader) (names []string, err error) {
-	const tables = `SELECT name FROM sqlite_schema WHERE type = 'table' AND name NOT LIKE 'sqlite\_%' ESCAPE '\'`
-	var virtual []string
+	const selectTables = `SELECT name FROM sqlite_schema WHERE type = 'table' AND name NOT LIKE 'sqlite\_%' ESCAPE '\'`
+
+	var virtualTables []string
 	err = intake.WhileBusy(ctx, func() error {
-		return file.Read(ctx, func(ctx context.Context, at appfile.Snapshot) (err error) {
-			if names, err = store.All(ctx, at, scanText, tables+` ORDER BY name`); err == nil {
-				virtual, err = store.All(ctx, at, scanText, tables+` AND rootpage = 0`)
+		return file.Read(ctx, func(ctx context.Context, snap appfile.Snapshot) (err error) {
+			names, err = store.All(ctx, snap, scanText, selectTables+` ORDER BY name`)
+			if err != nil {
+				return err
 			}
+			virtualTables, err = store.All(ctx, snap, scanText, selectTables+` AND rootpage = 0`)
 			return err
 		})
 	})
-	return slices.DeleteFunc(names, func(name string) bool {
+
+	isShadowTable := func(name string) bool {
 		suffix := shadowTableSuffix.FindString(name)
-		return suffix != "" && slices.Contains(virtual, strings.TrimSuffix(name, suffix))
-	}), err
+		return suffix != "" && slices.Contains(virtualTables, strings.TrimSuffix(name, suffix))
+	}
+	return slices.DeleteFunc(names, isShadowTable), err
 }

@@ -21,57 +21,95 @@ type uniqueKey struct {
 	descending          []bool // The direction of each column, if the key has an index.
 }
 
-// uniqueKeys returns a table's primary key, and its unique indexes that have only plain columns and
-// cover all rows. The primary key comes first, and each set of columns appears once.
-func uniqueKeys(ctx context.Context, q store.Querier, table string) (keys []uniqueKey, err error) {
-	type part struct {
-		index, name, collation       string
-		column                       int
-		primary, isKey, isDescending bool
+// indexColumn is one column of a unique index, as PRAGMA index_xinfo describes it.
+type indexColumn struct {
+	index        string
+	name         string
+	collation    string
+	columnID     int // The column's number in the table, or one of the constants below.
+	isPrimary    bool
+	isKey        bool // It is false for the auxiliary columns that follow the key.
+	isDescending bool
+}
+
+const (
+	rowidColumnID      = -1
+	expressionColumnID = -2
+)
+
+// readIndexColumns returns the columns of a table's unique indexes, grouped by index. The primary
+// key comes first, and partial indexes are left out.
+func readIndexColumns(ctx context.Context, q store.Querier, table string) ([]indexColumn, error) {
+	scanColumn := func(rows *sql.Rows, c *indexColumn) error {
+		return rows.Scan(&c.index, &c.name, &c.collation, &c.columnID, &c.isPrimary, &c.isKey, &c.isDescending)
 	}
-	parts, err := store.All(ctx, q, func(r *sql.Rows, p *part) error {
-		return r.Scan(&p.index, &p.name, &p.collation, &p.column, &p.primary, &p.isKey, &p.isDescending)
-	}, `SELECT l.name, coalesce(x.name, ''), x.coll, x.cid, l.origin = 'pk', x.key, x.desc FROM pragma_index_list(?) l, pragma_index_xinfo(l.name) x
-		WHERE l."unique" AND NOT l.partial ORDER BY l.origin <> 'pk', l.name, x.seqno`, table)
+	return store.All(ctx, q, scanColumn, `
+		SELECT l.name, coalesce(x.name, ''), x.coll, x.cid, l.origin = 'pk', x.key, x.desc
+		FROM pragma_index_list(?) l, pragma_index_xinfo(l.name) x
+		WHERE l."unique" AND NOT l.partial
+		ORDER BY l.origin <> 'pk', l.name, x.seqno`,
+		table)
+}
+
+// uniqueKeys returns a table's primary key, followed by its unique indexes. It leaves out partial
+// indexes and indexes on expressions, and returns each set of columns only once.
+func uniqueKeys(ctx context.Context, q store.Querier, table string) (keys []uniqueKey, err error) {
+	columns, err := readIndexColumns(ctx, q, table)
 	if err != nil {
 		return nil, err
 	}
-	if len(parts) == 0 || !parts[0].primary { // an INTEGER PRIMARY KEY has no index
+
+	// An INTEGER PRIMARY KEY has no index, so it needs a query of its own.
+	hasPrimaryIndex := len(columns) > 0 && columns[0].isPrimary
+	if !hasPrimaryIndex {
 		names, err := store.All(ctx, q, scanText, `SELECT name FROM pragma_table_xinfo(?) WHERE pk > 0`, table)
 		if err != nil {
 			return nil, err
-		} else if len(names) > 0 {
-			keys = append(keys, uniqueKey{columns: names, collations: []string{"BINARY"}, isPrimary: true, isRowid: true})
+		}
+		if len(names) > 0 {
+			keys = append(keys, uniqueKey{
+				columns:    names,
+				collations: []string{"BINARY"},
+				isPrimary:  true,
+				isRowid:    true,
+			})
 		}
 	}
-	const rowid, expression = -1, -2
-	for len(parts) > 0 {
-		k := uniqueKey{isPrimary: parts[0].primary, isClustered: parts[0].primary}
-		index := parts[0].index
-		plain := true
-		for ; len(parts) > 0 && parts[0].index == index; parts = parts[1:] {
-			p := parts[0]
-			plain = plain && p.column != expression
-			k.isClustered = k.isClustered && p.column != rowid
-			if p.isKey {
-				k.columns = append(k.columns, p.name)
-				k.collations = append(k.collations, p.collation)
-				k.descending = append(k.descending, p.isDescending)
+
+	// Each iteration consumes the columns of one index.
+	for len(columns) > 0 {
+		first := columns[0]
+		key := uniqueKey{isPrimary: first.isPrimary, isClustered: first.isPrimary}
+		hasExpression := false
+		for ; len(columns) > 0 && columns[0].index == first.index; columns = columns[1:] {
+			column := columns[0]
+			switch column.columnID {
+			case expressionColumnID:
+				hasExpression = true
+			case rowidColumnID:
+				key.isClustered = false
+			}
+			if column.isKey {
+				key.columns = append(key.columns, column.name)
+				key.collations = append(key.collations, column.collation)
+				key.descending = append(key.descending, column.isDescending)
 			}
 		}
-		if plain && !slices.ContainsFunc(keys, func(other uniqueKey) bool { return other.hasExactly(k.columns) }) {
-			keys = append(keys, k)
+
+		isDuplicate := slices.ContainsFunc(keys, func(other uniqueKey) bool { return other.hasExactly(key.columns) })
+		if !hasExpression && !isDuplicate {
+			keys = append(keys, key)
 		}
 	}
 	return keys, nil
 }
 
-// isSubsetOf reports whether all columns of the key are among some.
+// isSubsetOf reports whether columns contains every column of the key.
 func (k uniqueKey) isSubsetOf(columns []string) bool {
-	return !slices.ContainsFunc(k.columns, func(name string) bool { return columnIndex(columns, name) < 0 })
+	return containsAllColumns(columns, k.columns)
 }
 
-// hasExactly reports whether the key has exactly some columns, in any order.
+// hasExactly reports whether the key consists of the given columns, in any order.
 func (k uniqueKey) hasExactly(columns []string) bool {
 	return len(k.columns) == len(columns) && k.isSubsetOf(columns)
 }
@@ -85,113 +123,164 @@ func (k uniqueKey) matchSQL() string {
 	return strings.Join(terms, " AND ")
 }
 
-// chooseKey returns the key that identifies a row, and the new names of the copy's key columns if
-// a migration has only renamed those. all are the table's columns. Without Spec.Key, a copy keeps
-// its key, because another one could be a secret column that the settings do not list.
-func (r *tableReader) chooseKey(ctx context.Context, q store.Querier, keys []uniqueKey, tableColumns []string) (k uniqueKey, renames map[string]string, err error) {
-	var choices []string
-	for _, k := range keys {
-		choices = append(choices, "["+strings.Join(k.columns, ", ")+"]")
-	}
-	fix := "set key to " + strings.Join(choices, " or ") + ", and restart"
-	if len(keys) == 0 {
-		fix = "add a unique index, or remove it from capture"
-	}
-	old := r.copyLayout.CurrentNames()[:r.copyLayout.KeyCount]
-	switch {
-	case r.Key != nil:
-		var problem string
-		if k, problem = keyForColumns(r.Key, keys, tableColumns); problem != "" {
-			return k, nil, r.tableError(problem, fix)
+// chooseKey returns the key that identifies a row. If a migration has only renamed the copy's key
+// columns, it also returns their new names.
+//
+// Unless Spec.Key is set, an existing copy keeps its key. Another key could contain a secret column
+// that the settings do not list.
+func (r *tableReader) chooseKey(
+	ctx context.Context, q store.Querier, keys []uniqueKey, tableColumns []string,
+) (key uniqueKey, renames map[string]string, err error) {
+	keyError := func(problem string) error { return r.tableError(problem, keyAdvice(keys)) }
+
+	if r.Key != nil {
+		key, problem := keyForColumns(r.Key, keys, tableColumns)
+		if problem != "" {
+			return key, nil, keyError(problem)
 		}
-		renames, err = r.detectKeyRenames(ctx, q, k, tableColumns)
-		return k, renames, err
-	case len(keys) == 0:
-		return k, nil, r.tableError("has no primary key and no unique index, so its rows cannot be told apart", fix)
-	case slices.Equal(keys[0].columns, old), len(old) == 0 && (keys[0].isPrimary || len(keys) == 1):
+		renames, err = r.detectKeyRenames(ctx, q, key, tableColumns)
+		return key, renames, err
+	}
+	if len(keys) == 0 {
+		return key, nil, keyError("has no primary key and no unique index, so its rows cannot be told apart")
+	}
+
+	// Without a copy, use the primary key or the only unique index.
+	copyKey := r.copyLayout.CurrentNames()[:r.copyLayout.KeyCount]
+	if len(copyKey) == 0 {
+		if keys[0].isPrimary || len(keys) == 1 {
+			return keys[0], nil, nil
+		}
+		return key, nil, keyError("has no primary key, and several unique indexes")
+	}
+
+	// Keep the copy's key if its columns are still unique.
+	if slices.Equal(keys[0].columns, copyKey) {
 		return keys[0], nil, nil
-	case len(old) == 0:
-		return k, nil, r.tableError("has no primary key, and several unique indexes", fix)
 	}
-	if k, problem := keyForColumns(old, keys, tableColumns); problem == "" {
-		return k, nil, nil
+	if key, problem := keyForColumns(copyKey, keys, tableColumns); problem == "" {
+		return key, nil, nil
 	}
-	for _, k := range keys {
-		if renames, err = r.detectKeyRenames(ctx, q, k, tableColumns); err != nil {
-			return k, renames, err
+
+	// Otherwise the key's columns may have been renamed.
+	for _, candidate := range keys {
+		renames, err = r.detectKeyRenames(ctx, q, candidate, tableColumns)
+		if err != nil {
+			return candidate, nil, err
 		}
 		if renames != nil {
-			return k, renames, nil
+			return candidate, renames, nil
 		}
 	}
-	return k, nil, r.tableError("no longer has a unique index on its key "+strings.Join(r.copyLayout.Columns[:r.copyLayout.KeyCount], ", "), fix)
+
+	storedKey := r.copyLayout.Columns[:r.copyLayout.KeyCount]
+	return key, nil, keyError("no longer has a unique index on its key " + strings.Join(storedKey, ", "))
 }
 
-// keyForColumns returns the key with some columns, or why they cannot be one.
-func keyForColumns(wanted []string, keys []uniqueKey, all []string) (k uniqueKey, problem string) {
-	at := slices.IndexFunc(keys, func(k uniqueKey) bool { return k.isSubsetOf(wanted) })
-	for _, name := range wanted {
-		i, collation := columnIndex(all, name), "BINARY"
-		if i < 0 {
-			return k, "has no column " + name + ", which key needs"
-		} else if at < 0 {
-			return k, "has no unique index on " + strings.Join(wanted, ", ")
-		} else if own := columnIndex(keys[at].columns, name); own >= 0 {
-			collation = keys[at].collations[own]
+// keyAdvice tells the operator how to give a table a usable key.
+func keyAdvice(keys []uniqueKey) string {
+	if len(keys) == 0 {
+		return "add a unique index, or remove it from capture"
+	}
+
+	var choices []string
+	for _, key := range keys {
+		choices = append(choices, "["+strings.Join(key.columns, ", ")+"]")
+	}
+	return "set key to " + strings.Join(choices, " or ") + ", and restart"
+}
+
+// keyForColumns builds a key from the named columns. They must exist, and must include all columns
+// of one of the table's unique keys. Otherwise problem says what is wrong.
+func keyForColumns(names []string, keys []uniqueKey, tableColumns []string) (key uniqueKey, problem string) {
+	uniqueIndex := slices.IndexFunc(keys, func(k uniqueKey) bool { return k.isSubsetOf(names) })
+
+	for _, name := range names {
+		column := columnIndex(tableColumns, name)
+		if column < 0 {
+			return key, "has no column " + name + ", which is listed in `key`"
 		}
-		if columnIndex(k.columns, name) < 0 {
-			k.columns = append(k.columns, all[i])
-			k.collations = append(k.collations, collation)
+		if uniqueIndex < 0 {
+			return key, "has no unique index on " + strings.Join(names, ", ")
+		}
+
+		collation := "BINARY"
+		if i := columnIndex(keys[uniqueIndex].columns, name); i >= 0 {
+			collation = keys[uniqueIndex].collations[i]
+		}
+		if !containsColumn(key.columns, name) {
+			key.columns = append(key.columns, tableColumns[column])
+			key.collations = append(key.collations, collation)
 		}
 	}
-	return k, ""
+	return key, ""
 }
 
-// detectKeyRenames returns nil unless k is the copy's key under other names. Its result has the renames
-// that Spec.Renamed does not state.
-func (r *tableReader) detectKeyRenames(ctx context.Context, q store.Querier, key uniqueKey, tableColumns []string) (map[string]string, error) {
+// detectKeyRenames checks whether key is the copy's key, possibly with renamed columns. It returns
+// nil if not. Otherwise it returns the renames that Spec.Renamed lacks, which may be an empty map.
+func (r *tableReader) detectKeyRenames(
+	ctx context.Context, q store.Querier, key uniqueKey, tableColumns []string,
+) (map[string]string, error) {
 	if len(key.columns) != r.copyLayout.KeyCount {
 		return nil, nil
 	}
+
 	renames := map[string]string{}
 	for i, oldName := range r.copyLayout.CurrentNames()[:r.copyLayout.KeyCount] {
+		newName := key.columns[i]
 		configuredName, _ := findRename(r.Renamed, oldName)
-		if capturestate.SameName(oldName, key.columns[i]) || capturestate.SameName(configuredName, key.columns[i]) {
+		if capturestate.SameName(oldName, newName) || capturestate.SameName(configuredName, newName) {
 			continue
 		}
-		if oldName == "" || columnIndex(tableColumns, oldName) >= 0 {
+
+		// A column that was declared as dropped, or that still exists, was not renamed.
+		if oldName == "" || containsColumn(tableColumns, oldName) {
 			return nil, nil
 		}
-		renames[oldName] = key.columns[i]
+		renames[oldName] = newName
 	}
-	if len(renames) > 0 {
-		if same, err := r.findsCopiedRows(ctx, q, key); !same {
-			return nil, err
-		}
+	if len(renames) == 0 {
+		return renames, nil
+	}
+
+	isSameKey, err := r.findsCopiedRows(ctx, q, key)
+	if err != nil {
+		return nil, err
+	}
+	if !isSameKey {
+		return nil, nil
 	}
 	return renames, nil
 }
 
-// findsCopiedRows reports whether k finds most of a sample of the copy's rows, as far as the table has
-// that many. If there is nothing to compare, only a rowid passes, which SQLite assigns itself.
+// findsCopiedRows looks up a sample of the copy's key values in the columns of key, and reports
+// whether it finds most of them. If the table is smaller than the sample, finding most of the
+// table's rows is enough.
 func (r *tableReader) findsCopiedRows(ctx context.Context, q store.Querier, key uniqueKey) (bool, error) {
 	sample, err := r.sampleCopyKeys(ctx)
 	if err != nil {
 		return false, err
 	}
-	rows, err := countUpTo(ctx, q, r.Table, int64(len(sample)))
+	maxMatches, err := countUpTo(ctx, q, r.Table, int64(len(sample)))
 	if err != nil {
 		return false, err
 	}
-	var found int64
-	for i := range sample {
-		has, err := store.Found(q.QueryRowContext(ctx, `SELECT 1 FROM `+quoteName(r.Table)+` WHERE `+key.matchSQL(), sample[i]...), new(int))
+
+	query := `SELECT 1 FROM ` + quoteName(r.Table) + ` WHERE ` + key.matchSQL()
+	var matches int64
+	for _, values := range sample {
+		found, err := store.Found(q.QueryRowContext(ctx, query, values...), new(int))
 		if err != nil {
 			return false, err
 		}
-		if has {
-			found++
+		if found {
+			matches++
 		}
 	}
-	return 2*found > rows || (rows == 0 && key.isRowid), nil
+
+	// With nothing to compare, only a rowid is accepted, because SQLite assigns its values.
+	if maxMatches == 0 && key.isRowid {
+		return true, nil
+	}
+	return 2*matches > maxMatches, nil
 }

@@ -1,7 +1,6 @@
 package capture
 
 import (
-	"bytes"
 	"context"
 	"database/sql/driver"
 	"errors"
@@ -26,41 +25,68 @@ type lookup struct {
 	columns     []string // The columns of the result.
 }
 
-// prepareLookups checks each entry of Spec.Lookup. The statement becomes a subquery, so it can only
-// be a single SELECT.
-func (r *tableReader) prepareLookups(ctx context.Context, q store.Querier, schema *tableSchema) (list []lookup, err error) {
+// prepareLookups prepares the entries of Spec.Lookup, sorted by name.
+func (r *tableReader) prepareLookups(ctx context.Context, q store.Querier, schema *tableSchema) ([]lookup, error) {
+	var lookups []lookup
 	for _, name := range slices.Sorted(maps.Keys(r.Lookup)) {
-		l := lookup{name: name}
-		refuse := func(problem string) error {
-			return r.tableError("cannot use the lookup "+name+": "+problem, "write one SELECT, with :NAME for a captured column, and restart")
-		}
-		tokens, err := tokenize(r.Lookup[name])
+		l, err := r.prepareLookup(ctx, q, schema, name)
 		if err != nil {
-			return nil, refuse(err.Error())
-		}
-		for i, t := range tokens {
-			if !strings.ContainsAny(t[:1], ":@$?") {
-				continue
-			} else if columnIndex(schema.Columns, t[1:]) < 0 {
-				return nil, refuse(t + " is not a captured column")
-			}
-			tokens[i] = "?"
-			l.parameters = append(l.parameters, t[1:])
-		}
-		from := ` FROM (` + strings.Join(tokens, "") + `)`
-		if l.columns, err = resultColumns(ctx, q, `SELECT *`+from+` LIMIT 0`, len(l.parameters)); sqlcode.Of(err)&0xff == sqlite3.SQLITE_ERROR {
-			return nil, refuse(sqliteMessage(err))
-		} else if err != nil {
 			return nil, err
 		}
-		var selected []string
-		for _, column := range l.columns {
-			selected = append(selected, "+"+quoteName(column))
-		}
-		l.query = `SELECT ` + strings.Join(selected, ", ") + from + ` LIMIT 1`
-		list = append(list, l)
+		lookups = append(lookups, l)
 	}
-	return list, nil
+	return lookups, nil
+}
+
+// prepareLookup validates one entry of Spec.Lookup, and builds its query. The user's statement
+// becomes a subquery, so it can only be a single SELECT.
+func (r *tableReader) prepareLookup(
+	ctx context.Context, q store.Querier, schema *tableSchema, name string,
+) (lookup, error) {
+	lookupError := func(problem string) error {
+		return r.tableError("cannot use the lookup "+name+": "+problem,
+			"write one SELECT, with :NAME for a captured column, and restart")
+	}
+
+	tokens, err := tokenize(r.Lookup[name])
+	if err != nil {
+		return lookup{}, lookupError(err.Error())
+	}
+
+	// Replace the named parameters by positional ones.
+	var parameters []string
+	for i, token := range tokens {
+		isParameter := strings.ContainsAny(token[:1], ":@$?")
+		if !isParameter {
+			continue
+		}
+		column := token[1:]
+		if !containsColumn(schema.Columns, column) {
+			return lookup{}, lookupError(token + " is not a captured column")
+		}
+		tokens[i] = "?"
+		parameters = append(parameters, column)
+	}
+
+	from := ` FROM (` + strings.Join(tokens, "") + `)`
+	columns, err := resultColumns(ctx, q, `SELECT *`+from+` LIMIT 0`, len(parameters))
+	if isSQLError(err) {
+		return lookup{}, lookupError(sqliteMessage(err))
+	}
+	if err != nil {
+		return lookup{}, err
+	}
+
+	var selected []string
+	for _, column := range columns {
+		selected = append(selected, rawColumn(column))
+	}
+	return lookup{
+		name:       name,
+		query:      `SELECT ` + strings.Join(selected, ", ") + from + ` LIMIT 1`,
+		parameters: parameters,
+		columns:    columns,
+	}, nil
 }
 
 const (
@@ -72,64 +98,91 @@ const (
 	maxLookupBytes = 32 << 10
 )
 
-// buildEvents makes the event of each change. If lookups take long, it makes only the first ones, but at
-// least one.
-func (r *tableReader) buildEvents(ctx context.Context, schema *tableSchema, changes []*rowChange) (events []outbox.Event, err error) {
+// buildEvents returns an event for each change. If the lookups exceed maxLookupTxTime, it returns
+// only the events of the first changes, but always at least one.
+func (r *tableReader) buildEvents(
+	ctx context.Context, schema *tableSchema, changes []*rowChange,
+) (events []outbox.Event, err error) {
 	if schema.lookups == nil || len(changes) == 0 {
-		for _, c := range changes {
-			events = append(events, r.buildEvent(c, schema.liveColumns, nil))
+		for _, change := range changes {
+			events = append(events, r.buildEvent(change, schema.liveColumns, nil))
 		}
 		return events, nil
 	}
-	err = r.read(ctx, schema, func(ctx context.Context, at appfile.Snapshot) error {
+
+	err = r.read(ctx, schema, func(ctx context.Context, snap appfile.Snapshot) error {
 		events = nil
-		for began := time.Now(); len(events) < len(changes) && (events == nil || time.Since(began) < maxLookupTxTime); {
-			c := changes[len(events)]
-			results, err := r.runLookups(ctx, at, schema, c)
+		startedAt := time.Now()
+		for _, change := range changes {
+			results, err := r.runLookups(ctx, snap, schema, change)
 			if err != nil {
 				return err
 			}
-			events = append(events, r.buildEvent(c, schema.liveColumns, results))
+			events = append(events, r.buildEvent(change, schema.liveColumns, results))
+
+			if time.Since(startedAt) >= maxLookupTxTime {
+				break
+			}
 		}
 		return nil
 	})
 	return events, err
 }
 
-// runLookups returns the JSON object with the results for a change. A result is a value, an object if
-// it has several columns, or null if it has no row.
-func (r *tableReader) runLookups(ctx context.Context, at appfile.Snapshot, schema *tableSchema, c *rowChange) ([]byte, error) {
-	b, row := []byte{'{'}, c.latestImage()
+// runLookups runs all lookups for a change, and returns their results as a JSON object.
+func (r *tableReader) runLookups(
+	ctx context.Context, snap appfile.Snapshot, schema *tableSchema, change *rowChange,
+) ([]byte, error) {
+	object := []byte{'{'}
 	for _, l := range schema.lookups {
-		values, err := l.run(ctx, at, row, schema.liveColumns, r.limits.lookupTimeout)
-		// A deleted row cannot be corrected, so its result is null if the statement works without its values.
-		if code := sqlcode.Of(err) & 0xff; c.kind == kindDeleted && (code == sqlite3.SQLITE_ERROR || code == sqlite3.SQLITE_TOOBIG || code == sqlite3.SQLITE_MISMATCH) {
+		values, err := l.run(ctx, snap, change.latestImage(), schema.liveColumns, r.limits.lookupTimeout)
+
+		// The user can no longer correct a deleted row whose values break the statement. So the
+		// result is null, provided that the statement works with NULL parameters.
+		if change.kind == kindDeleted && mayBeValueError(err) {
 			values = nil
-			_, err = l.run(ctx, at, rowImage{}, nil, r.limits.lookupTimeout)
+			_, err = l.run(ctx, snap, rowImage{}, nil, r.limits.lookupTimeout)
 		}
-		if sqlcode.Of(err)&0xff == sqlite3.SQLITE_ERROR {
+		if isSQLError(err) {
 			err = errors.New(redactedMessage(err))
 		}
 		if err != nil {
-			return nil, fmt.Errorf("the lookup %s fails for row %s: %w", l.name, c.id, err)
+			return nil, fmt.Errorf("the lookup %s fails for row %s: %w", l.name, change.id, err)
 		}
-		b = append(append(b, quoteJSON(l.name)...), ':')
-		if values == nil {
-			b = append(b, "null"...)
-		} else if len(values) == 1 {
-			b = appendValueOrDigest(b, values[0])
-		} else {
-			for i, v := range values {
-				b = append(b, "{,"[min(i, 1)])
-				b = appendValueOrDigest(append(append(b, quoteJSON(l.columns[i])...), ':'), v)
-			}
-			b = append(b, '}')
-		}
-		b = append(b, ',')
+
+		object = appendMemberName(object, l.name)
+		object = l.appendResult(object, values)
+		object = append(object, ',')
 	}
-	return append(bytes.TrimSuffix(b, []byte(",")), '}'), nil
+	return closeJSON(object, '}'), nil
 }
 
+// mayBeValueError reports whether the values of a statement's parameters can have caused err.
+func mayBeValueError(err error) bool {
+	code := sqlcode.Of(err) & 0xff
+	return code == sqlite3.SQLITE_ERROR || code == sqlite3.SQLITE_TOOBIG || code == sqlite3.SQLITE_MISMATCH
+}
+
+// appendResult appends the lookup's result as JSON: null for no row, the value of a single column,
+// or an object for several columns.
+func (l lookup) appendResult(b []byte, values []driver.Value) []byte {
+	if values == nil {
+		return append(b, "null"...)
+	}
+	if len(values) == 1 {
+		return appendValueOrDigest(b, values[0])
+	}
+
+	b = append(b, '{')
+	for i, value := range values {
+		b = appendMemberName(b, l.columns[i])
+		b = appendValueOrDigest(b, value)
+		b = append(b, ',')
+	}
+	return closeJSON(b, '}')
+}
+
+// appendValueOrDigest appends v as JSON, or the digest of v if b would exceed maxLookupBytes.
 func appendValueOrDigest(b []byte, v any) []byte {
 	if text := encodeJSON(v); len(b)+len(text) <= maxLookupBytes {
 		return append(b, text...)
@@ -146,7 +199,7 @@ func (l lookup) run(
 	for i, name := range l.parameters {
 		switch v := row.value(name).(type) {
 		case int64, float64, string, []byte:
-			if columnIndex(liveColumns, name) >= 0 {
+			if containsColumn(liveColumns, name) {
 				arguments[i] = v
 			}
 		}
@@ -158,8 +211,12 @@ func (l lookup) run(
 		values = slices.Clone(v)
 		return false
 	})
-	interrupted := err != nil && ctx.Err() != nil
-	if interrupted || errors.Is(err, context.DeadlineExceeded) {
+	if err == nil {
+		return values, nil
+	}
+
+	timedOut := ctx.Err() != nil || errors.Is(err, context.DeadlineExceeded)
+	if timedOut {
 		return nil, fmt.Errorf("it takes more than %v; make it use an index, or remove it", timeout)
 	}
 	return values, err

@@ -59,43 +59,77 @@ func (c *rowChange) latestImage() rowImage {
 	return c.after
 }
 
-// buildEvent returns the event of a change. Besides the key, its rows have only the columns that are
-// captured now, because they may be from a time when others were. lookup is JSON, or nil.
-func (s Spec) buildEvent(c *rowChange, columns []string, lookup []byte) outbox.Event {
-	key := c.latestImage()
-	key.values, key.Columns = key.values[:key.KeyCount], slices.Clone(key.Columns[:key.KeyCount])
-	for i, name := range key.Columns { // a deleted row may be from before a rename
-		key.Columns[i] = cmp.Or(c.latestImage().CurrentNames()[i], name)
+// keyImage returns only the key columns, under their current names. The stored names can differ,
+// because a deleted row may be from before a rename.
+func (r rowImage) keyImage() rowImage {
+	key := r
+	key.values = r.values[:r.KeyCount]
+	key.Columns = slices.Clone(r.Columns[:r.KeyCount])
+	for i, storedName := range key.Columns {
+		key.Columns[i] = cmp.Or(r.CurrentNames()[i], storedName)
 	}
-	b := key.appendJSON([]byte(`{"key":`), nil)
-	b = c.before.appendJSON(append(b, `,"before":`...), columns)
-	b = c.after.appendJSON(append(b, `,"after":`...), columns)
-	b = append(b, `,"changed":[`...)
-	for _, name := range c.changedColumns {
-		b = append(append(b, quoteJSON(name)...), ',')
-	}
-	b = append(bytes.TrimSuffix(b, []byte(",")), ']')
-	if lookup != nil {
-		b = append(append(b, `,"lookup":`...), lookup...)
-	}
-	return outbox.Event{AggregateType: s.Name(), AggregateID: c.id, Type: s.Name() + "." + c.kind, Payload: append(b, '}')}
+	return key
 }
 
-// appendJSON appends an object, or null for a row that does not exist. It has the key, and each
-// other column whose present name is among columns.
+// buildEvent returns the event for a change. The payload has only the key and liveColumns, because
+// an old image may contain columns that are no longer captured. lookupJSON may be nil.
+func (s Spec) buildEvent(change *rowChange, liveColumns []string, lookupJSON []byte) outbox.Event {
+	payload := []byte(`{"key":`)
+	payload = change.latestImage().keyImage().appendJSON(payload, nil)
+	payload = append(payload, `,"before":`...)
+	payload = change.before.appendJSON(payload, liveColumns)
+	payload = append(payload, `,"after":`...)
+	payload = change.after.appendJSON(payload, liveColumns)
+
+	payload = append(payload, `,"changed":[`...)
+	for _, name := range change.changedColumns {
+		payload = append(payload, quoteJSON(name)...)
+		payload = append(payload, ',')
+	}
+	payload = closeJSON(payload, ']')
+
+	if lookupJSON != nil {
+		payload = append(payload, `,"lookup":`...)
+		payload = append(payload, lookupJSON...)
+	}
+
+	return outbox.Event{
+		AggregateType: s.Name(),
+		AggregateID:   change.id,
+		Type:          s.Name() + "." + change.kind,
+		Payload:       append(payload, '}'),
+	}
+}
+
+// appendJSON appends the row as a JSON object, or null if the row does not exist. The object has
+// the key, and each column whose current name is in columns.
 func (r rowImage) appendJSON(b []byte, columns []string) []byte {
 	if r.values == nil {
 		return append(b, "null"...)
 	}
+
 	b = append(b, '{')
 	for i, value := range r.jsonValues() {
-		_, absent := r.values[i].(unknownValue)
+		_, isUnknown := r.values[i].(unknownValue)
 		isKey := i < r.KeyCount
-		if isKey || (!absent && columnIndex(columns, r.CurrentNames()[i]) >= 0) {
-			b = append(append(append(append(b, quoteJSON(r.Columns[i])...), ':'), value...), ',')
+		if isKey || (!isUnknown && containsColumn(columns, r.CurrentNames()[i])) {
+			b = appendMemberName(b, r.Columns[i])
+			b = append(b, value...)
+			b = append(b, ',')
 		}
 	}
-	return append(bytes.TrimSuffix(b, []byte(",")), '}')
+	return closeJSON(b, '}')
+}
+
+// appendMemberName appends the name of a JSON object's member, and the colon after it.
+func appendMemberName(b []byte, name string) []byte {
+	b = append(b, quoteJSON(name)...)
+	return append(b, ':')
+}
+
+// closeJSON ends a JSON object or array, and removes the comma after its last item.
+func closeJSON(b []byte, bracket byte) []byte {
+	return append(bytes.TrimSuffix(b, []byte(",")), bracket)
 }
 
 // maxRowBytes limits a row's JSON, so that key, before and after fit into one event.
@@ -117,9 +151,11 @@ func (r rowImage) jsonValues() [][]byte {
 
 	slices.SortStableFunc(order, func(a, b int) int { return cmp.Compare(len(values[b]), len(values[a])) })
 	for _, i := range order {
-		if short := encodeJSON(replaceWithDigest(r.values[i])); size > maxRowBytes && len(short) < len(values[i]) {
-			size = size - len(values[i]) + len(short)
-			values[i] = short
+		replacement := encodeJSON(replaceWithDigest(r.values[i]))
+		savedBytes := len(values[i]) - len(replacement)
+		if size > maxRowBytes && savedBytes > 0 {
+			size -= savedBytes
+			values[i] = replacement
 		}
 	}
 	return values
@@ -136,11 +172,14 @@ func replaceWithDigest(v any) any {
 	return v
 }
 
-// encodeJSON returns a value in a form that every JSON parser reads alike.
+// maxSafeInteger is the largest integer that is safe in parsers that read all numbers as float64.
+const maxSafeInteger = 1<<53 - 1
+
+// encodeJSON encodes an SQLite value so that every JSON parser reads it the same way.
 func encodeJSON(v any) []byte {
 	switch v := v.(type) {
 	case int64:
-		if v >= 1<<53 || v <= -1<<53 {
+		if v > maxSafeInteger || v < -maxSafeInteger {
 			return quoteJSON(strconv.FormatInt(v, 10))
 		}
 		return strconv.AppendInt(nil, v, 10)

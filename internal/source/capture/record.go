@@ -22,39 +22,56 @@ func kindForNewRow(r capturestate.Record) string {
 	return r.FirstScan
 }
 
-// RecordFor returns the record with which one of the specs continues, or an empty one. A new table
-// replaces one that is no longer listed and whose events had the same name, because receivers have
-// the rows of that copy.
-func RecordFor(known []capturestate.Record, specs []Spec, s Spec) (found capturestate.Record) {
-	if own := capturestate.RecordOf(known, s.Table); own.ID != 0 {
-		return own
+// RecordFor returns the stored record for spec, or the zero value if there is none. allSpecs is the
+// whole configuration.
+//
+// A table without a record takes over the record of a table that is no longer configured, if their
+// events have the same name. Receivers already have the rows of that table's copy.
+func RecordFor(records []capturestate.Record, allSpecs []Spec, spec Spec) capturestate.Record {
+	if record := capturestate.RecordOf(records, spec.Table); record.ID != 0 {
+		return record
 	}
-	for _, r := range known {
-		if r.As == s.Name() && r.Since != nil && !slices.ContainsFunc(specs, func(other Spec) bool { return capturestate.SameName(other.Table, r.Name) }) {
-			found = r
+
+	var predecessor capturestate.Record
+	for _, record := range records {
+		wasScanned := record.Since != nil
+		if record.As != spec.Name() || !wasScanned {
+			continue
+		}
+		isConfigured := slices.ContainsFunc(allSpecs, func(other Spec) bool {
+			return capturestate.SameName(other.Table, record.Name)
+		})
+		if !isConfigured {
+			predecessor = record
 		}
 	}
-	return found
+	return predecessor
 }
 
 // Register stores which tables are configured at this start. Other tables keep their copies.
 func Register(ctx context.Context, db *store.DB, specs []Spec) error {
-	known, err := capturestate.ReadRecords(ctx, private.Reader(db))
+	records, err := capturestate.ReadRecords(ctx, private.Reader(db))
 	if err != nil {
 		return err
 	}
-	if len(known)+len(specs) == 0 {
+	if len(records) == 0 && len(specs) == 0 {
 		return nil
 	}
+
 	err = db.Update(ctx, func(tx *store.Tx) error {
 		_, err := tx.ExecContext(ctx, `UPDATE capture_tables SET listed = 0, state = 'starting', reason = ''`)
 		if err != nil {
 			return err
 		}
-		for i := range specs {
-			name := cmp.Or(RecordFor(known, specs, specs[i]).Name, specs[i].Table)
-			if _, err = tx.ExecContext(ctx, `INSERT INTO capture_tables (name, event_name) VALUES (?3, ?2)
-				ON CONFLICT DO UPDATE SET name = ?1, event_name = ?2, listed = 1`, specs[i].Table, specs[i].Name(), name); err != nil {
+
+		for _, spec := range specs {
+			// If the table takes over another table's record, the upsert renames that record.
+			storedName := cmp.Or(RecordFor(records, specs, spec).Name, spec.Table)
+			_, err = tx.ExecContext(ctx, `
+				INSERT INTO capture_tables (name, event_name) VALUES (?3, ?2)
+				ON CONFLICT DO UPDATE SET name = ?1, event_name = ?2, listed = 1`,
+				spec.Table, spec.Name(), storedName)
+			if err != nil {
 				return err
 			}
 		}

@@ -9,205 +9,272 @@ import (
 	"outlog/internal/source/capturestate"
 )
 
-// This file decides which columns of a row's copy each column of the table is compared with.
+// This file handles added, dropped and renamed columns. Each row of the copy refers to the layout
+// (the list of columns) with which it was stored. The code here maps older layouts to the table's
+// current columns, so that a scan compares the right values.
 
-// columnIndex returns the position of a column, or -1.
+// columnIndex returns the index of name in columns, or -1. It ignores case as SQLite does.
 func columnIndex(columns []string, name string) int {
-	return slices.IndexFunc(columns, func(own string) bool { return capturestate.SameName(own, name) })
+	return slices.IndexFunc(columns, func(column string) bool { return capturestate.SameName(column, name) })
+}
+
+func containsColumn(columns []string, name string) bool { return columnIndex(columns, name) >= 0 }
+
+func containsAllColumns(columns, names []string) bool {
+	for _, name := range names {
+		if !containsColumn(columns, name) {
+			return false
+		}
+	}
+	return true
 }
 
 // hasColumn reports whether the table has a column, captured or not.
 func (s *tableSchema) hasColumn(name string) bool {
-	return columnIndex(s.liveColumns, name) >= 0 || columnIndex(s.uncapturedColumns, name) >= 0
+	return containsColumn(s.liveColumns, name) || containsColumn(s.uncapturedColumns, name)
 }
 
-// matchesLayout reports whether rows with a layout have the table's present columns.
-func (s *tableSchema) matchesLayout(l capturestate.Layout) bool {
-	return l.RenamedTo == nil && l.Equal(s.Layout)
+// matchesLayout reports whether a layout has the table's current columns, and no recorded renames.
+func (s *tableSchema) matchesLayout(layout capturestate.Layout) bool {
+	return layout.RenamedTo == nil && layout.Equal(s.Layout)
 }
 
-// columnMapping relates a layout of the copy to the table.
+// columnMapping maps the table's current columns to the columns of one stored layout.
 type columnMapping struct {
-	candidates [][]int // for each captured column, the columns of the layout that it may continue
-	// The columns that have left the table, and the new ones that may be those under other names.
+	// candidates[i] lists the columns of the layout that may hold the old value of column i.
+	candidates [][]int
+
+	// lost lists the layout's columns that the table no longer has, and gained the table's new
+	// columns. Any gained column may be a lost column under a new name.
 	lost, gained []string
 }
 
-// addedToKey stands in pairing.earlier for a column that has joined the key. It counts as changed,
-// because a row whose id stays the same would otherwise never show its new key.
+// addedToKey is the candidate of a column that has become part of the key. Such a column always
+// counts as changed. Otherwise a row whose id stays the same would never report its new key.
 const addedToKey = -1
 
-// mapColumns relates a layout to the table. A column that only one side has is paired with none, so that
-// adding or removing a column makes no events. But if columns were lost and others gained, each
-// gained column is paired with each lost one, because values cannot prove a rename.
-func (s *tableSchema) mapColumns(l capturestate.Layout) columnMapping {
-	p, names := columnMapping{candidates: make([][]int, len(s.Columns))}, l.CurrentNames()
-	var lost []int
-	for i, name := range names {
-		switch at := columnIndex(s.Columns, name); {
-		case at >= 0 && s.hasColumn(name):
-			p.candidates[at] = append(p.candidates[at], i)
-		case name != "" && !s.hasColumn(name) && i >= l.KeyCount:
-			lost, p.lost = append(lost, i), append(p.lost, name)
+// mapColumns maps the table's columns to a stored layout. A column that was only added or only
+// removed is compared with nothing, and so causes no events. If columns were both lost and gained,
+// each gained column is compared with every lost column, because values cannot prove a rename.
+func (s *tableSchema) mapColumns(layout capturestate.Layout) columnMapping {
+	mapping := columnMapping{candidates: make([][]int, len(s.Columns))}
+	layoutNames := layout.CurrentNames()
+
+	// Match the layout's columns by name.
+	var lostIndexes []int
+	for oldIndex, name := range layoutNames {
+		newIndex := columnIndex(s.Columns, name)
+		isKey := oldIndex < layout.KeyCount
+		isDeclaredDropped := name == ""
+		switch {
+		case newIndex >= 0 && s.hasColumn(name):
+			mapping.candidates[newIndex] = append(mapping.candidates[newIndex], oldIndex)
+		case !s.hasColumn(name) && !isDeclaredDropped && !isKey:
+			lostIndexes = append(lostIndexes, oldIndex)
+			mapping.lost = append(mapping.lost, name)
 		}
 	}
-	for at, name := range s.Columns {
-		if !s.hasColumn(name) { // it was dropped, and keeps its values
-			continue
+
+	for newIndex, name := range s.Columns {
+		if !s.hasColumn(name) {
+			continue // A dropped column keeps its values, so it never changes.
 		}
-		if at < s.KeyCount && columnIndex(names[:l.KeyCount], name) < 0 {
-			p.candidates[at] = []int{addedToKey}
-		} else if p.candidates[at] == nil {
-			p.candidates[at] = slices.Clone(lost)
-			p.gained = append(p.gained, name)
+
+		candidates := mapping.candidates[newIndex]
+		isNewInKey := newIndex < s.KeyCount && !containsColumn(layoutNames[:layout.KeyCount], name)
+		if isNewInKey {
+			candidates = []int{addedToKey}
+		} else if candidates == nil {
+			candidates = slices.Clone(lostIndexes)
+			mapping.gained = append(mapping.gained, name)
 		}
-		// After a swap, the row's last event has another column's value under this name.
-		if i := columnIndex(l.Columns, name); i >= 0 && !slices.Contains(p.candidates[at], i) {
-			p.candidates[at] = append(p.candidates[at], i)
+
+		// If columns have swapped names, the row's last event had another column's value under
+		// this name. Compare with that value too, so that the last event matches the table.
+		if oldIndex := columnIndex(layout.Columns, name); oldIndex >= 0 && !slices.Contains(candidates, oldIndex) {
+			candidates = append(candidates, oldIndex)
 		}
+		mapping.candidates[newIndex] = candidates
 	}
-	return p
+	return mapping
 }
 
-// changedColumns returns the columns that differ, as JSON, from any column that they are paired with.
-// An unknown value differs from every other.
-func (p columnMapping) changedColumns(before, after rowImage) (names []string) {
-	for at, name := range after.Columns {
-		value := encodeJSON(after.values[at])
-		if slices.ContainsFunc(p.candidates[at], func(i int) bool {
-			if i == addedToKey {
+// changedColumns returns the columns of after whose JSON differs from any of their candidates in
+// before. An unknown value differs from every value.
+func (m columnMapping) changedColumns(before, after rowImage) (names []string) {
+	for newIndex, name := range after.Columns {
+		newValue := encodeJSON(after.values[newIndex])
+		differs := func(oldIndex int) bool {
+			if oldIndex == addedToKey {
 				return true
 			}
-			_, absent := before.values[i].(unknownValue)
-			return absent || !bytes.Equal(encodeJSON(before.values[i]), value)
-		}) {
+			_, isUnknown := before.values[oldIndex].(unknownValue)
+			return isUnknown || !bytes.Equal(encodeJSON(before.values[oldIndex]), newValue)
+		}
+
+		if slices.ContainsFunc(m.candidates[newIndex], differs) {
 			names = append(names, name)
 		}
 	}
 	return names
 }
 
-// layoutPlan is the layouts of a copy, made ready for a scan.
+// layoutPlan holds all layouts of a copy, prepared for a scan.
 type layoutPlan struct {
-	layouts        []capturestate.Layout // oldest first
-	current        int64                 // the number of the table's own layout
-	mappings       []columnMapping       // of each layout
-	ignoredRenames []string              // entries of Spec.Renamed that name an unknown column
+	layouts        []capturestate.Layout // The oldest comes first.
+	current        int64                 // The index of the table's current layout.
+	mappings       []columnMapping       // There is one for each layout.
+	ignoredRenames []string              // The entries of Spec.Renamed that name an unknown column.
 }
 
-// planLayouts adds the table's layout to the stored ones, and notes in these what Spec.Renamed says. Each
-// entry applies once, so that it says nothing about a later migration.
+// planLayouts records the renames in the stored layouts, appends the table's current layout if it
+// is new, and maps the table's columns to each layout. Each entry of renamed is applied only once,
+// so that an entry that stays in the settings does not affect a later migration.
 func (s *tableSchema) planLayouts(stored []capturestate.Layout, renamed map[string]string) layoutPlan {
-	p, applied := layoutPlan{layouts: slices.Clone(stored)}, renamed // a first scan has nothing to rename
+	plan := layoutPlan{layouts: slices.Clone(stored)}
+
+	applied := renamed // A first scan has nothing to rename, so all entries count as applied.
 	if len(stored) > 0 {
-		applied = p.applyRenames(s, renamed, stored[0].AppliedRenames)
+		applied = plan.applyRenames(s, renamed, stored[0].AppliedRenames)
 	}
-	for i := range p.layouts {
-		s.renameColumns(&p.layouts[i], s.keyRenames, nil)
+	for i := range plan.layouts {
+		s.renameColumns(&plan.layouts[i], s.keyRenames, nil)
 	}
-	if len(stored) == 0 || !s.matchesLayout(p.layouts[len(stored)-1]) {
-		p.layouts = append(p.layouts, s.Layout)
+
+	if len(stored) == 0 || !s.matchesLayout(plan.layouts[len(stored)-1]) {
+		plan.layouts = append(plan.layouts, s.Layout)
 	}
-	p.current = int64(len(p.layouts) - 1)
-	p.layouts[0].AppliedRenames = applied
-	for _, l := range p.layouts {
-		p.mappings = append(p.mappings, s.mapColumns(l))
+	plan.current = int64(len(plan.layouts) - 1)
+	plan.layouts[0].AppliedRenames = applied
+
+	for _, layout := range plan.layouts {
+		plan.mappings = append(plan.mappings, s.mapColumns(layout))
 	}
-	return p
+	return plan
 }
 
-// applyRenames applies the entries of renamed that are not in spent. It returns those that are spent now.
-func (p *layoutPlan) applyRenames(s *tableSchema, renamed, spent map[string]string) map[string]string {
-	fresh, applied := map[string]string{}, maps.Clone(renamed)
-	for _, old := range slices.Sorted(maps.Keys(renamed)) {
-		name := renamed[old]
-		known := slices.ContainsFunc(p.layouts, func(l capturestate.Layout) bool {
-			return columnIndex(l.CurrentNames(), old) >= 0 || columnIndex(l.Columns[:l.KeyCount], old) >= 0 // a key's rename may be noted already
-		})
-		if earlier, ok := findRename(spent, old); ok && capturestate.SameName(earlier, name) {
+// applyRenames records the entries of renamed in the layouts, unless they are in alreadyApplied or
+// name an unknown column. It returns the new value for Layout.AppliedRenames.
+func (p *layoutPlan) applyRenames(schema *tableSchema, renamed, alreadyApplied map[string]string) map[string]string {
+	newRenames := map[string]string{}
+	applied := maps.Clone(renamed)
+	for _, oldName := range slices.Sorted(maps.Keys(renamed)) {
+		newName := renamed[oldName]
+		if appliedName, ok := findRename(alreadyApplied, oldName); ok && capturestate.SameName(appliedName, newName) {
 			continue
 		}
-		if known && (name == "" || s.hasColumn(name)) {
-			fresh[old] = name
+
+		isNewNameValid := newName == "" || schema.hasColumn(newName)
+		if p.hasStoredColumn(oldName) && isNewNameValid {
+			newRenames[oldName] = newName
 		} else {
-			p.ignoredRenames = append(p.ignoredRenames, old+": "+cmp.Or(name, "null"))
-			delete(applied, old)
+			p.ignoredRenames = append(p.ignoredRenames, oldName+": "+cmp.Or(newName, "null"))
+			delete(applied, oldName)
 		}
 	}
-	withdrawn := isExplicitlyEmpty(renamed) && !isExplicitlyEmpty(spent)
-	if withdrawn || len(fresh) > 0 {
-		dropped := p.implicitlyDropped(s, renamed, fresh)
+
+	// `renamed: {}` declares that all lost columns were dropped. It also applies only once.
+	isNewlyEmpty := isExplicitlyEmpty(renamed) && !isExplicitlyEmpty(alreadyApplied)
+	if isNewlyEmpty || len(newRenames) > 0 {
+		dropped := p.implicitlyDropped(schema, renamed, newRenames)
 		for i := range p.layouts {
-			s.renameColumns(&p.layouts[i], fresh, dropped)
+			schema.renameColumns(&p.layouts[i], newRenames, dropped)
 		}
 	}
-	if len(applied) == 0 && len(renamed) > 0 {
-		return nil
+
+	allIgnored := len(applied) == 0 && len(renamed) > 0
+	if allIgnored {
+		return nil // An empty map would mean that `renamed: {}` was applied.
 	}
 	return applied
 }
 
-// implicitlyDropped returns the columns that the latest migration has lost and renamed does not mention, if
-// all entries were understood. An unfinished scan may have left rows from before an earlier
-// migration, about which renamed says nothing.
-func (p *layoutPlan) implicitlyDropped(s *tableSchema, renamed, fresh map[string]string) []string {
-	for _, l := range slices.Backward(p.layouts) {
-		if !s.isAfterRenames(l, fresh) && p.ignoredRenames == nil {
-			return slices.DeleteFunc(slices.Clone(l.CurrentNames()), func(name string) bool {
-				_, mentioned := findRename(renamed, name)
-				return mentioned || s.hasColumn(name)
-			})
+// hasStoredColumn reports whether any layout has a column. A key column also matches by its
+// original name, because its rename may have been detected and recorded already.
+func (p *layoutPlan) hasStoredColumn(name string) bool {
+	return slices.ContainsFunc(p.layouts, func(layout capturestate.Layout) bool {
+		return containsColumn(layout.CurrentNames(), name) || containsColumn(layout.Columns[:layout.KeyCount], name)
+	})
+}
+
+// implicitlyDropped returns the columns that were lost in the latest migration, and that renamed
+// does not mention. It returns nil if any entry of renamed was ignored.
+func (p *layoutPlan) implicitlyDropped(schema *tableSchema, renamed, newRenames map[string]string) []string {
+	if p.ignoredRenames != nil {
+		return nil
+	}
+
+	// Only the newest layout from before the migration counts. An unfinished scan may have left
+	// rows from before an earlier migration, which renamed does not describe.
+	for _, layout := range slices.Backward(p.layouts) {
+		if schema.isAfterRenames(layout, newRenames) {
+			continue
 		}
+		return slices.DeleteFunc(slices.Clone(layout.CurrentNames()), func(name string) bool {
+			_, isMentioned := findRename(renamed, name)
+			return isMentioned || schema.hasColumn(name)
+		})
 	}
 	return nil
 }
 
-// isAfterRenames reports whether a layout is from after the migration that the entries describe.
-func (s *tableSchema) isAfterRenames(l capturestate.Layout, entries map[string]string) bool {
-	for old := range entries {
-		if columnIndex(l.Columns, old) < 0 {
-			return s.matchesLayout(l)
-		}
+// isAfterRenames reports whether a layout was stored after the migration that renames describes.
+func (s *tableSchema) isAfterRenames(layout capturestate.Layout, renames map[string]string) bool {
+	if !s.matchesLayout(layout) {
+		return false
 	}
-	return s.matchesLayout(l) && len(entries) == 0
+	if len(renames) == 0 {
+		return true
+	}
+
+	// If columns have only swapped names, the layout from before the migration matches too.
+	oldNames := slices.Collect(maps.Keys(renames))
+	return !containsAllColumns(layout.Columns, oldNames)
 }
 
-// renameColumns gives a layout's columns their present names.
-func (s *tableSchema) renameColumns(l *capturestate.Layout, entries map[string]string, dropped []string) {
-	names := slices.Clone(l.CurrentNames())
-	for i, old := range names {
-		if name, ok := findRename(entries, old); ok {
-			names[i] = name
-		} else if i >= l.KeyCount && columnIndex(dropped, old) >= 0 {
+// renameColumns records renamed and dropped columns in layout.RenamedTo, unless the layout was
+// stored after that migration.
+func (s *tableSchema) renameColumns(layout *capturestate.Layout, renames map[string]string, dropped []string) {
+	names := slices.Clone(layout.CurrentNames())
+	for i, oldName := range names {
+		isKey := i < layout.KeyCount
+		if newName, ok := findRename(renames, oldName); ok {
+			names[i] = newName
+		} else if !isKey && containsColumn(dropped, oldName) {
 			names[i] = ""
 		}
 	}
-	if !s.isAfterRenames(*l, entries) && !slices.Equal(names, l.CurrentNames()) {
-		l.RenamedTo = names
+
+	if !s.isAfterRenames(*layout, renames) && !slices.Equal(names, layout.CurrentNames()) {
+		layout.RenamedTo = names
 	}
 }
 
-// followRenames returns the columns that `columns: all` stands for, once one of them has been renamed.
-func followRenames(wanted, all []string, renamed map[string]string) (names []string) {
-	if !slices.ContainsFunc(wanted, func(name string) bool { return columnIndex(all, name) < 0 }) {
-		return wanted
+// followRenames applies renamed to the columns that `columns: all` was pinned to at the first scan.
+// It changes nothing while the table still has all of these columns.
+func followRenames(pinned, tableColumns []string, renamed map[string]string) (names []string) {
+	if containsAllColumns(tableColumns, pinned) {
+		return pinned
 	}
-	for _, old := range wanted {
-		name, ok := findRename(renamed, old)
-		if ok = ok && (name == "" || columnIndex(all, name) >= 0); !ok || columnIndex(all, old) >= 0 {
-			names = append(names, old)
+
+	for _, oldName := range pinned {
+		newName, hasEntry := findRename(renamed, oldName)
+		hasValidEntry := hasEntry && (newName == "" || containsColumn(tableColumns, newName))
+		if !hasValidEntry || containsColumn(tableColumns, oldName) {
+			names = append(names, oldName)
 		}
-		if ok && name != "" {
-			names = append(names, name)
+		if hasValidEntry && newName != "" {
+			names = append(names, newName)
 		}
 	}
 	return names
 }
 
+// findRename returns renamed[column], but ignores case as SQLite does.
 func findRename(renamed map[string]string, column string) (string, bool) {
-	for old, name := range renamed {
-		if capturestate.SameName(old, column) {
-			return name, true
+	for oldName, newName := range renamed {
+		if capturestate.SameName(oldName, column) {
+			return newName, true
 		}
 	}
 	return "", false

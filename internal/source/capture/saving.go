@@ -35,30 +35,38 @@ func (t *table) isUnsaved() bool {
 
 func (s saveSchedule) dueAt() time.Time { return s.lastSavedAt.Add(max(s.interval, minSaveInterval)) }
 
-// saveStatusesIfDue stores the states if that is due. It returns when to call it again, or zero if all are stored.
-func (c *Capture) saveStatusesIfDue(ctx context.Context) (again time.Time) {
+// saveStatusesIfDue saves the statuses that are due. It returns when to call it again, or zero if
+// everything is saved.
+func (c *Capture) saveStatusesIfDue(ctx context.Context) (next time.Time) {
 	now := time.Now()
-	isDue := func(t *table) bool { return t.hasNewState() || (t.isUnsaved() && !now.Before(t.saveSchedule.dueAt())) }
+	isDue := func(t *table) bool {
+		return t.hasNewState() || (t.isUnsaved() && !now.Before(t.saveSchedule.dueAt()))
+	}
+
 	if slices.ContainsFunc(c.tables, isDue) {
+		// Tables that are due soon are included, which saves them a transaction of their own.
 		var tables []*table
 		for _, t := range c.tables {
-			dueSoon := t.isUnsaved() && now.Sub(t.saveSchedule.lastSavedAt) >= t.saveSchedule.interval/2 // it would need a transaction of its own
-			if isDue(t) || dueSoon {
+			isDueSoon := t.isUnsaved() && now.Sub(t.saveSchedule.lastSavedAt) >= t.saveSchedule.interval/2
+			if isDue(t) || isDueSoon {
 				tables = append(tables, t)
 			}
 		}
-		if saveStatuses(ctx, tables) != nil { // the node reports a log that cannot be written
+
+		// The node reports a log that cannot be written, so an error only schedules a retry.
+		if err := saveStatuses(ctx, tables); err != nil {
 			for _, t := range tables {
 				t.saveSchedule = saveSchedule{lastSavedAt: now}
 			}
 		}
 	}
+
 	for _, t := range c.tables {
-		if t.isUnsaved() && (again.IsZero() || t.saveSchedule.dueAt().Before(again)) {
-			again = t.saveSchedule.dueAt()
+		if t.isUnsaved() && (next.IsZero() || t.saveSchedule.dueAt().Before(next)) {
+			next = t.saveSchedule.dueAt()
 		}
 	}
-	return again
+	return next
 }
 
 // saveStatuses saves the tables' statuses in one transaction, and schedules their next save.
@@ -66,9 +74,15 @@ func saveStatuses(ctx context.Context, tables []*table) error {
 	err := tables[0].copy.update(ctx, func(tx *store.Tx) error {
 		for _, t := range tables {
 			s := t.status.Load()
-			if _, err := tx.ExecContext(ctx, `UPDATE capture_tables SET state = ?2, reason = ?3,
-				scanned_at = iif(?4, ?5, scanned_at), scan_micros = iif(?4, ?6, scan_micros) WHERE id = ?1`,
-				t.copy.tableID, string(s.State), s.Reason, s.Scans > 0, s.ScannedAt.UnixMicro(), s.Took.Microseconds()); err != nil {
+			_, err := tx.ExecContext(ctx, `
+				UPDATE capture_tables
+				SET state = ?2,
+					reason = ?3,
+					scanned_at = iif(?4, ?5, scanned_at),
+					scan_micros = iif(?4, ?6, scan_micros)
+				WHERE id = ?1`,
+				t.copy.tableID, string(s.State), s.Reason, s.Scans > 0, s.ScannedAt.UnixMicro(), s.Took.Microseconds())
+			if err != nil {
 				return err
 			}
 		}

@@ -45,13 +45,12 @@ func (s *scan) step(ctx context.Context) (more bool, err error) {
 	case s.shouldPrefillIndex():
 		err = s.prefillIndex(ctx)
 	case s.walker.hasWork():
-		if err = s.walker.readBatch(ctx, &s.tableReader, &s.batch); err == nil && len(s.batch.spans) > 0 {
-			err = s.compareBatch(ctx, &s.batch)
-		}
+		err = s.compareNextBatch(ctx)
 	case s.copy.index != indexExact:
 		err = s.pruneIndex(ctx)
 	case !s.guardChecked:
-		s.guardChecked, err = true, s.runDeletionGuard(ctx)
+		s.guardChecked = true
+		err = s.runDeletionGuard(ctx)
 	case !s.deletionsDone:
 		err = s.deleteMissing(ctx)
 	case s.record.Resending:
@@ -62,148 +61,219 @@ func (s *scan) step(ctx context.Context) (more bool, err error) {
 	return true, err
 }
 
-// compareBatch stores the differences between a part and the copy in one transaction. Rows of the copy
-// that have left the part are only marked as missing, because they may have moved.
-func (s *scan) compareBatch(ctx context.Context, p *rowBatch) (err error) {
-	differing, left, whole, err := s.copy.diff(ctx, p, s.plan.current, s.limits.batchRows)
-	defer func() {
-		if err != nil || !whole {
-			s.walker.rewind(p)
-		}
-	}()
-	if err != nil {
+// compareNextBatch reads the next batch of rows, and stores its differences from the copy. If they
+// are not all stored, the batch will be read again.
+func (s *scan) compareNextBatch(ctx context.Context) error {
+	if err := s.walker.readBatch(ctx, &s.tableReader, &s.batch); err != nil {
 		return err
 	}
-	if len(differing)+len(left) == 0 {
+	if len(s.batch.spans) == 0 {
 		return nil
 	}
-	began, ids := time.Now(), make([]string, len(differing))
-	for i, r := range differing {
-		ids[i] = aggregateID(r.key())
-	}
-	copied, err := s.copy.loadByID(ctx, selectByIDs, ids)
-	if err != nil {
-		return err
-	}
-	rivals, err := s.findIDCollisions(ctx, differing, ids, copied)
-	if err != nil {
-		return err
-	}
-	var edits []copyEdit
-	var skips int64
-	seen := map[string]bool{}
-	for i, id := range ids {
-		if rivals[i] {
-			skips++
-			s.skipped.exampleID = id
-			continue
-		}
-		e, err := s.editForRow(id, copied[id], differing[i])
-		if err != nil {
-			return err
-		}
-		seen[id], copied[id] = true, e.newRow
-		if e.oldRow == nil || !e.oldRow.equal(e.newRow) {
-			edits = append(edits, e)
-		}
-	}
-	for _, old := range left {
-		if !seen[old.id] {
-			edits = append(edits, copyEdit{oldRow: old, newRow: &copiedRow{id: old.id}})
-		}
-	}
-	stored, err := s.commitEdits(ctx, edits, began)
-	s.indexProgress.countOutOfOrder(edits[:stored])
-	for _, e := range edits[:stored] {
-		// The page that this row has left could get its old bytes back before it is read again.
-		if e.oldRow != nil && e.oldRow.position != missingPosition && !p.covers(e.oldRow.position) {
-			s.walker.invalidate(e.oldRow.position, e.oldRow.position)
-		}
-	}
-	if whole = whole && stored == len(edits); whole && skips > 0 {
-		s.skipped.count += skips
-		s.skipped.spans = append(s.skipped.spans, p.spans...)
+
+	complete, err := s.compareBatch(ctx, &s.batch)
+	if !complete {
+		s.walker.rewind(&s.batch)
 	}
 	return err
 }
 
-// findIDCollisions returns the rows whose id belongs to another row of the table. Keys such as 1 and '1'
-// have the same id, and so have several NULLs. The id stays with the key that had it first, and
-// among equal keys with the row that a look-up finds.
-func (s *scan) findIDCollisions(ctx context.Context, list []packedRow, ids []string, copied map[string]*copiedRow) (map[int]bool, error) {
-	var doubtful []int
-	var keys [][]byte
-	first := map[string][]byte{}
+// compareBatch stores the differences between a batch and the copy in one transaction. It reports
+// whether it has stored all of them.
+func (s *scan) compareBatch(ctx context.Context, batch *rowBatch) (complete bool, err error) {
+	changed, stale, complete, err := s.copy.diff(ctx, batch, s.plan.current, s.limits.batchRows)
+	if err != nil {
+		return false, err
+	}
+	if len(changed) == 0 && len(stale) == 0 {
+		return complete, nil
+	}
+
+	startedAt := time.Now()
+	edits, skipped, err := s.buildEdits(ctx, changed, stale)
+	if err != nil {
+		return false, err
+	}
+	stored, err := s.commitEdits(ctx, edits, startedAt)
+	if err != nil {
+		return false, err
+	}
+	s.indexProgress.countOutOfOrder(edits[:stored])
+
+	// If a row has moved into this batch, the copy no longer matches the row's old page. Discard
+	// that page's hash, because the page could get its old bytes back before it is read again.
+	for _, edit := range edits[:stored] {
+		old := edit.oldRow
+		movedIn := old != nil && old.position != missingPosition && !batch.covers(old.position)
+		if movedIn {
+			s.walker.invalidate(old.position, old.position)
+		}
+	}
+
+	complete = complete && stored == len(edits)
+	if complete && skipped > 0 {
+		s.skipped.count += skipped
+		s.skipped.spans = append(s.skipped.spans, batch.spans...)
+	}
+	return complete, nil
+}
+
+// buildEdits turns the result of tableCopy.diff into edits. It also returns the number of rows that
+// it has skipped because their id belongs to another row.
+func (s *scan) buildEdits(
+	ctx context.Context, changed []packedRow, stale []*copiedRow,
+) (edits []copyEdit, skipped int64, err error) {
+	ids := make([]string, len(changed))
+	for i, row := range changed {
+		ids[i] = aggregateID(row.key())
+	}
+	copied, err := s.copy.loadByID(ctx, selectByIDs, ids)
+	if err != nil {
+		return nil, 0, err
+	}
+	collides, err := s.findIDCollisions(ctx, changed, ids, copied)
+	if err != nil {
+		return nil, 0, err
+	}
+
+	seen := map[string]bool{}
 	for i, id := range ids {
-		key := list[i].key()
+		if collides[i] {
+			skipped++
+			s.skipped.exampleID = id
+			continue
+		}
+
+		edit, err := s.editForRow(id, copied[id], changed[i])
+		if err != nil {
+			return nil, 0, err
+		}
+		seen[id] = true
+		copied[id] = edit.newRow
+		if edit.oldRow == nil || !edit.oldRow.equal(edit.newRow) {
+			edits = append(edits, edit)
+		}
+	}
+
+	// The other stale rows are only marked as missing, because they may have moved.
+	for _, oldRow := range stale {
+		if !seen[oldRow.id] {
+			missingRow := &copiedRow{id: oldRow.id, position: missingPosition}
+			edits = append(edits, copyEdit{oldRow: oldRow, newRow: missingRow})
+		}
+	}
+	return edits, skipped, nil
+}
+
+// findIDCollisions reports, by index, the rows whose aggregate id belongs to another row of the
+// table. That happens with keys such as 1 and '1', and with several keys that are NULL.
+//
+// The owner of an id is the row with the key that had the id first. If several rows have that key,
+// the owner is the row that a lookup by key returns.
+func (s *scan) findIDCollisions(
+	ctx context.Context, rows []packedRow, ids []string, copied map[string]*copiedRow,
+) (map[int]bool, error) {
+	// Collect the rows that may not own their id, each with the key of the presumed owner.
+	var suspects []int
+	var ownerKeys [][]byte
+	firstKeyByID := map[string][]byte{}
+	for i, id := range ids {
+		key := rows[i].key()
 		if copied[id] != nil {
-			old, err := s.copy.decodeRow(copied[id])
+			image, err := s.copy.decodeRow(copied[id])
 			if err != nil {
 				return nil, err
 			}
-			first[id] = old.packedKey()
-		} else if first[id] == nil {
-			first[id] = key
+			firstKeyByID[id] = image.packedKey()
+		} else if firstKeyByID[id] == nil {
+			firstKeyByID[id] = key
 		}
-		if !slices.Equal(first[id], key) || slices.Contains(unpack(key), nil) {
-			doubtful = append(doubtful, i)
-			keys = append(keys, first[id])
+
+		hasOtherKey := !slices.Equal(firstKeyByID[id], key)
+		hasNullKey := slices.Contains(unpack(key), nil)
+		if hasOtherKey || hasNullKey {
+			suspects = append(suspects, i)
+			ownerKeys = append(ownerKeys, firstKeyByID[id])
 		}
 	}
-	owners, err := s.findByKeys(ctx, s.schema, keys)
+
+	owners, err := s.findByKeys(ctx, s.schema, ownerKeys)
 	if err != nil {
 		return nil, err
 	}
-	rivals := map[int]bool{}
-	for n, i := range doubtful {
-		isOwner := slices.Equal(owners[n].position, list[i].position)
+
+	collides := map[int]bool{}
+	for i, rowIndex := range suspects {
+		row, owner := rows[rowIndex], owners[i]
+		ownerExists := slices.Equal(owner.key(), ownerKeys[i])
+		isOwner := slices.Equal(owner.position, row.position)
 		if s.schema.mayRepeatPositions {
-			isOwner = isOwner && slices.Equal(owners[n].values, list[i].values)
+			isOwner = isOwner && slices.Equal(owner.values, row.values)
 		}
-		rivals[i] = slices.Equal(owners[n].key(), keys[n]) && !isOwner
+		collides[rowIndex] = ownerExists && !isOwner
 	}
-	return rivals, nil
+	return collides, nil
 }
 
-// editForRow returns what follows from a row's present state. old is nil for a row that the copy does
-// not have.
-func (s *scan) editForRow(id string, old *copiedRow, r packedRow) (e copyEdit, err error) {
-	e = copyEdit{oldRow: old, newRow: &copiedRow{id, pages.Position(r.position), s.plan.current, r.values}}
-	c := &rowChange{kind: kindForNewRow(s.record), id: id}
-	if old != nil {
-		if c.before, err = s.copy.decodeRow(old); err != nil {
-			return e, err
+// editForRow returns the edit that brings the copy up to date with a row of the table, including
+// the content of its event, if any. oldRow is nil if the copy does not have the row.
+func (s *scan) editForRow(id string, oldRow *copiedRow, row packedRow) (edit copyEdit, err error) {
+	edit = copyEdit{
+		oldRow: oldRow,
+		newRow: &copiedRow{
+			id:       id,
+			position: pages.Position(row.position),
+			layout:   s.plan.current,
+			data:     row.values,
+		},
+	}
+
+	change := &rowChange{id: id}
+	if oldRow != nil {
+		if change.before, err = s.copy.decodeRow(oldRow); err != nil {
+			return edit, err
 		}
 	}
-	c.after = s.schema.decodeRow(r, c.before)
+	change.after = s.schema.decodeRow(row, change.before)
 	if s.schema.droppedColumns != nil {
-		e.newRow.data = c.after.packedValues()
+		edit.newRow.data = change.after.packedValues() // This keeps the values of dropped columns.
 	}
-	if old != nil {
-		c.kind, c.changedColumns = kindUpdated, s.plan.mappings[old.layout].changedColumns(c.before, c.after)
+
+	var makesEvent bool
+	if oldRow == nil {
+		change.kind = kindForNewRow(s.record)
+		makesEvent = change.kind != Skip
+	} else {
+		change.kind = kindUpdated
+		change.changedColumns = s.plan.mappings[oldRow.layout].changedColumns(change.before, change.after)
+		makesEvent = change.changedColumns != nil
 	}
-	if c.kind != Skip && (old == nil || c.changedColumns != nil) {
-		e.change = c
+	if makesEvent {
+		edit.change = change
 	}
-	return e, nil
+	return edit, nil
 }
 
 // deleteMissing looks up the next batch of missing rows by key, and deletes from the copy the rows
 // that the table no longer has.
 func (s *scan) deleteMissing(ctx context.Context) error {
-	if s.deletionsDone = s.copy.missingCount == 0; s.deletionsDone {
+	if s.copy.missingCount == 0 {
+		s.deletionsDone = true
 		return nil
 	}
+
 	startedAt := time.Now()
 	missing, err := s.copy.listMissing(ctx, s.deleteCursor)
 	if err != nil {
 		return err
 	}
-	s.deletionsDone = len(missing) == 0
-	if s.deletionsDone {
+	if len(missing) == 0 {
+		s.deletionsDone = true
 		return nil
 	}
-	images, keys := make([]rowImage, len(missing)), make([][]byte, len(missing))
+
+	images := make([]rowImage, len(missing))
+	keys := make([][]byte, len(missing))
 	for i, old := range missing {
 		if images[i], err = s.copy.decodeRow(old); err != nil {
 			return err
@@ -217,7 +287,10 @@ func (s *scan) deleteMissing(ctx context.Context) error {
 
 	var edits []copyEdit
 	for i, old := range missing {
-		if found[i].values != nil && aggregateID(found[i].key()) == old.id {
+		// A row that still exists has moved to a page that changed during this scan, so the next
+		// scan will read it.
+		stillExists := found[i].values != nil && aggregateID(found[i].key()) == old.id
+		if stillExists {
 			continue
 		}
 
@@ -236,7 +309,7 @@ func (s *scan) deleteMissing(ctx context.Context) error {
 	if stored < len(edits) {
 		s.deleteCursor = edits[stored-1].oldRow.id
 	}
-	return err
+	return nil
 }
 
 // commitEdits stores edits with their events, and returns how many it has stored. If the lookups
@@ -257,7 +330,8 @@ func (s *scan) commitEdits(ctx context.Context, edits []copyEdit, startedAt time
 		return 0, err
 	}
 	if len(events) < len(changes) {
-		edits = edits[:slices.IndexFunc(edits, func(e copyEdit) bool { return e.change == changes[len(events)] })]
+		firstWithoutEvent := changes[len(events)]
+		edits = edits[:slices.IndexFunc(edits, func(e copyEdit) bool { return e.change == firstWithoutEvent })]
 	}
 
 	// A power cut must not keep an event while it undoes the application's commit.
@@ -272,22 +346,26 @@ func (s *scan) commitEdits(ctx context.Context, edits []copyEdit, startedAt time
 	return len(edits), nil
 }
 
-// sendSnapshotBatch sends the next part of a snapshot from the copy, and reports whether more follows. Its
-// cursor commits with its events, so it continues after a crash.
+// sendSnapshotBatch appends snapshot events for the copy's next rows, and reports whether more may
+// follow. The cursor commits together with the events, so a snapshot resumes after a crash.
 func (s *scan) sendSnapshotBatch(ctx context.Context) (more bool, err error) {
-	began := time.Now()
-	var after string
-	if err := private.Reader(s.copy.db).QueryRowContext(ctx, `SELECT resend_after FROM capture_tables WHERE id = ?`, s.copy.tableID).Scan(&after); err != nil {
-		return false, err
-	}
-	rows, err := s.copy.listRows(ctx, selectAfterID, after)
-	changes := make([]*rowChange, len(rows))
+	startedAt := time.Now()
+
+	var cursor string
+	err = private.Reader(s.copy.db).QueryRowContext(ctx,
+		`SELECT resend_after FROM capture_tables WHERE id = ?`, s.copy.tableID).Scan(&cursor)
 	if err != nil {
 		return false, err
 	}
-	for i := range rows {
-		changes[i] = &rowChange{kind: kindSnapshot, id: rows[i].id}
-		if changes[i].after, err = s.copy.decodeRow(rows[i]); err != nil {
+	rows, err := s.copy.listRows(ctx, selectAfterID, cursor)
+	if err != nil {
+		return false, err
+	}
+
+	changes := make([]*rowChange, len(rows))
+	for i, row := range rows {
+		changes[i] = &rowChange{kind: kindSnapshot, id: row.id}
+		if changes[i].after, err = s.copy.decodeRow(row); err != nil {
 			return false, err
 		}
 	}
@@ -295,20 +373,29 @@ func (s *scan) sendSnapshotBatch(ctx context.Context) (more bool, err error) {
 	if err != nil {
 		return false, err
 	}
-	var cursor any
-	if more = len(events) > 0; more {
-		cursor = rows[len(events)-1].id
+
+	more = len(events) > 0
+	var nextCursor any // NULL ends the snapshot.
+	if more {
+		nextCursor = rows[len(events)-1].id
 	}
 	err = s.copy.update(ctx, func(tx *store.Tx) error {
-		_, err := s.copy.log.Append(ctx, tx, events...)
-		if err == nil { // an operator may have asked for another snapshot meanwhile
-			_, err = tx.ExecContext(ctx, `UPDATE capture_tables SET resend_after = ? WHERE id = ? AND resend_after = ?`, cursor, s.copy.tableID, after)
+		if _, err := s.copy.log.Append(ctx, tx, events...); err != nil {
+			return err
 		}
+
+		// This is a compare-and-set, because an operator may have restarted the snapshot.
+		_, err := tx.ExecContext(ctx, `UPDATE capture_tables SET resend_after = ? WHERE id = ? AND resend_after = ?`,
+			nextCursor, s.copy.tableID, cursor)
 		return err
 	})
-	if err == nil && !more {
+	s.storeTime += time.Since(startedAt)
+	if err != nil {
+		return more, err
+	}
+
+	if !more {
 		s.updateStatus(func(status *Status) { status.Gap = "" })
 	}
-	s.storeTime += time.Since(began)
-	return more, err
+	return more, nil
 }

@@ -8,9 +8,10 @@ import "time"
 type migrationDetector struct {
 	hasVersion bool
 	version    int64
-	// When the schema last changed, when the table's own definition did, and when the present
-	// series of changes began (zero if there is none).
-	changedAt, redefinedAt, unstableSince time.Time
+
+	changedAt     time.Time // The last change to any part of the schema.
+	redefinedAt   time.Time // The last change to this table's definition.
+	unstableSince time.Time // The first change in the current series of changes, or zero.
 }
 
 // maxSettlePeriods limits how long changes to other tables can delay a scan, as a multiple of the
@@ -28,13 +29,18 @@ func (d *migrationDetector) observe(
 		if d.unstableSince.IsZero() {
 			d.unstableSince = now
 		}
-		d.changedAt = now.Add(-min(max(now.Sub(modified), 0), settleTime))
+
+		// The change is at least as old as the last write to the file.
+		age := min(max(now.Sub(modified), 0), settleTime)
+		d.changedAt = now.Add(-age)
 		if redefined {
 			d.redefinedAt = d.changedAt
 		}
 	}
 	d.hasVersion, d.version = true, version
-	if now.Sub(d.unstableSince) >= maxSettlePeriods*settleTime {
+
+	ignoreOtherTables := now.Sub(d.unstableSince) >= maxSettlePeriods*settleTime
+	if ignoreOtherTables {
 		return settleTime - now.Sub(d.redefinedAt)
 	}
 	return settleTime - now.Sub(d.changedAt)

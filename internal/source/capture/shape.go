@@ -9,10 +9,7 @@ import (
 	"strings"
 	"unicode/utf8"
 
-	sqlite3 "modernc.org/sqlite/lib"
-
 	"outlog/internal/base/pages"
-	"outlog/internal/base/sqlcode"
 	"outlog/internal/source/appfile"
 	"outlog/internal/source/capturestate"
 	"outlog/internal/source/intake"
@@ -31,52 +28,77 @@ func readDefinition(ctx context.Context, snap appfile.Snapshot, table string) (t
 	return found[capturestate.FoldName(table)], err
 }
 
-// readDefinitions returns those of the tables that meet a condition, by their folded names.
-func readDefinitions(ctx context.Context, at appfile.Snapshot, condition string, args ...any) (map[string]tableDefinition, error) {
-	found := map[string]tableDefinition{}
-	err := at.Scan(ctx, `SELECT type || '', coalesce(sql, '') || '', CAST(coalesce(rootpage, 0) AS INTEGER), coalesce(tbl_name, '') || '' FROM sqlite_schema
-		WHERE `+condition+` AND (type IN ('table', 'view') OR sql LIKE 'CREATE UNIQUE INDEX%') ORDER BY name`, args, func(v []driver.Value) bool {
+// readDefinitions returns the definitions of the tables that match an SQL condition. The map's keys
+// are folded with capturestate.FoldName.
+func readDefinitions(
+	ctx context.Context, snap appfile.Snapshot, condition string, args ...any,
+) (map[string]tableDefinition, error) {
+	// The casts and concatenations guarantee the types that the callback asserts.
+	query := `
+		SELECT type || '', coalesce(sql, '') || '', CAST(coalesce(rootpage, 0) AS INTEGER), coalesce(tbl_name, '') || ''
+		FROM sqlite_schema
+		WHERE ` + condition + ` AND (type IN ('table', 'view') OR sql LIKE 'CREATE UNIQUE INDEX%')
+		ORDER BY name`
+
+	definitions := map[string]tableDefinition{}
+	err := snap.Scan(ctx, query, args, func(v []driver.Value) bool {
+		kind, _ := v[0].(string)
+		statement := v[1].(string)
 		table := capturestate.FoldName(v[3].(string))
-		d := found[table]
-		if kind, _ := v[0].(string); kind == "index" {
-			d.uniqueIndexSQL += v[1].(string)
+
+		def := definitions[table]
+		if kind == "index" {
+			def.uniqueIndexSQL += statement
 		} else {
-			d.kind = kind
-			d.sql = v[1].(string)
-			d.rootPage = v[2].(int64)
+			def.kind = kind
+			def.sql = statement
+			def.rootPage = v[2].(int64)
 		}
-		found[table] = d
+		definitions[table] = def
 		return true
 	})
-	return found, err
+	return definitions, err
 }
 
-// tableSchema is how a table is read.
+// tableSchema holds what is needed to read a table: its columns, its order and its queries.
 type tableSchema struct {
-	capturestate.Layout
-	droppedColumns    []string // listed columns that have left the table; the copy keeps their values
-	liveColumns       []string // the other captured columns
-	uncapturedColumns []string // the columns that are not captured
+	capturestate.Layout // The captured columns, both live and dropped.
+
+	droppedColumns    []string // The table no longer has them, but the copy keeps their values.
+	liveColumns       []string // The captured columns that the table has.
+	uncapturedColumns []string
 	lookups           []lookup
-	// keyRenames has the new name of each column of the copy's key that a migration has renamed.
+
+	// keyRenames maps the old name of each renamed key column to its new name.
 	keyRenames map[string]string
 
-	rootPage       uint32
-	order          pages.Order
-	fallbackReason string       // why the pages are not in that order, or ""
-	keyIndex       *tableSchema // see keyShape
-	// mayRepeatPositions says that rows can have the same position, because it may contain NULL.
-	mayRepeatPositions bool
-	storedRowid        string   // a column that is not captured, but is the rowid and so the position; or ""
-	unstoredKey        []string // the columns that order the table, but not the copy, because they are not captured
+	rootPage uint32
+	order    pages.Order
 
-	// The parts of spanClauses. A result has the Columns, then any other values of its position, and
-	// if filtered, a last one that is NULL unless the row is captured.
-	selectAll, orderBy        string
-	orderColumns, orderParams []string // each column of the position, and a parameter with its collation
-	orderIndexes              []int    // where the values of the position are
-	selectUnfiltered          string   // selectAll without that last value; "" if there is none
-	selectByKey               string   // selects the captured row with a key
+	// fallbackReason is set if the table's pages are not sorted by order, and says why. Each scan
+	// must then read every row.
+	fallbackReason string
+
+	// keyIndex is the result of keyIndexSchema, and may be nil.
+	keyIndex *tableSchema
+
+	// mayRepeatPositions is true if the order's columns may be NULL, so that several rows can have
+	// the same position.
+	mayRepeatPositions bool
+
+	storedRowid string   // See Measurement.Rowid.
+	unstoredKey []string // See Measurement.UnstoredKey.
+
+	// selectAll selects Columns, followed by any other columns of the row's position. With
+	// Spec.Where it adds a filter column, which is NULL for rows that are not captured.
+	selectAll        string
+	selectUnfiltered string // selectAll without the filter column, or "" without Spec.Where.
+	selectByKey      string
+
+	orderBy      string
+	orderColumns []string // The quoted columns of a row's position.
+	orderParams  []string // A parameter with a collation for each of these columns.
+	orderIndexes []int    // The index of each of these columns in the result of selectAll.
 }
 
 // missingTableError reports that the application's file lacks the table.
@@ -97,7 +119,8 @@ func (r *tableReader) loadSchema(ctx context.Context, q store.Querier) (*tableSc
 	case def.kind == "":
 		return nil, missingTableError{r.file.Name(), r.Table}
 	case def.kind == "view":
-		return nil, r.tableError("is a view, which has no key", "capture the table that it selects from, with the keys where and lookup")
+		return nil, r.tableError("is a view, which has no key",
+			"capture the table that it selects from, and use `where` and `lookup`")
 	case def.rootPage == 0:
 		return nil, r.tableError("is a virtual table, which only the application can read",
 			"capture the table that it is filled from")
@@ -124,25 +147,44 @@ func (r *tableReader) loadSchema(ctx context.Context, q store.Querier) (*tableSc
 	if err != nil {
 		return nil, err
 	}
-	schema.rootPage, schema.keyRenames = uint32(r.definition.rootPage), renames
+
+	schema.rootPage = uint32(r.definition.rootPage)
+	schema.keyRenames = renames
 	if err := q.QueryRowContext(ctx, `PRAGMA encoding`).Scan(&schema.order.Encoding); err != nil {
 		return nil, err
 	}
 	order := schema.chooseOrder(keys, tableColumns)
 	schema.buildQueries(r.Table, key, order, where)
 	schema.keyIndex = keyIndexSchema(r.Table, keys, key, order, schema.order.Encoding, where)
-	// A generated column or a key may need a function or a collation that only the application has.
-	for query, arguments := range map[string]int{schema.selectAll + schema.orderBy: 0, schema.selectByKey: schema.KeyCount} {
-		if _, err := resultColumns(ctx, q, `EXPLAIN `+query, arguments); sqlcode.Of(err)&0xff == sqlite3.SQLITE_ERROR {
-			return nil, r.tableError("needs a function or a collation that only the application has", "remove the generated column from the list, or else the table from capture")
-		} else if err != nil {
-			return nil, err
-		}
+
+	if err := r.checkQueries(ctx, q, schema); err != nil {
+		return nil, err
 	}
 	if schema.lookups, err = r.prepareLookups(ctx, q, schema); err != nil {
 		return nil, err
 	}
 	return schema, nil
+}
+
+// checkQueries checks that SQLite can compile the schema's queries. A generated column or a key may
+// need a function or a collation that only the application has.
+func (r *tableReader) checkQueries(ctx context.Context, q store.Querier, schema *tableSchema) error {
+	parameterCounts := map[string]int{
+		schema.selectAll + schema.orderBy: 0,
+		schema.selectByKey:                schema.KeyCount,
+	}
+
+	for query, parameterCount := range parameterCounts {
+		_, err := resultColumns(ctx, q, `EXPLAIN `+query, parameterCount)
+		if isSQLError(err) {
+			return r.tableError("needs a function or a collation that only the application has",
+				"remove the generated column from the list, or else the table from capture")
+		}
+		if err != nil {
+			return err
+		}
+	}
+	return nil
 }
 
 // resultColumns runs a query with NULL for each argument, and returns the names of its columns.
@@ -158,47 +200,70 @@ func resultColumns(ctx context.Context, q store.Querier, query string, arguments
 // countUpTo counts a table's rows up to a limit. It avoids indexes, because an index may need a
 // collation that only the application has.
 func countUpTo(ctx context.Context, q store.Querier, table string, limit int64) (rows int64, err error) {
-	err = q.QueryRowContext(ctx, `SELECT count(*) FROM (SELECT 1 FROM `+quoteName(table)+` NOT INDEXED LIMIT ?)`, limit).Scan(&rows)
+	query := `SELECT count(*) FROM (SELECT 1 FROM ` + quoteName(table) + ` NOT INDEXED LIMIT ?)`
+	err = q.QueryRowContext(ctx, query, limit).Scan(&rows)
 	return rows, err
 }
 
 func scanText(r *sql.Rows, s *string) error { return r.Scan(s) }
 
-// chooseColumns returns a shape with the captured columns. A listed column that the table lacks is
-// a mistake, unless the copy has it.
-func (r *tableReader) chooseColumns(key, all []string) (*tableSchema, error) {
-	schema, wanted := &tableSchema{Layout: capturestate.Layout{Columns: slices.Clone(key), KeyCount: len(key)}, liveColumns: slices.Clone(key)}, r.wantedColumns
-	if wanted == nil {
-		wanted = all
-	} else if r.All {
-		wanted = followRenames(wanted, all, r.Renamed)
+// chooseColumns returns a new schema with the captured columns, starting with the key. If the table
+// lacks a listed column, the column counts as dropped if the copy has it, and is an error if not.
+func (r *tableReader) chooseColumns(key, tableColumns []string) (*tableSchema, error) {
+	schema := &tableSchema{
+		Layout:      capturestate.Layout{Columns: slices.Clone(key), KeyCount: len(key)},
+		liveColumns: slices.Clone(key),
 	}
+
+	wanted := r.wantedColumns
+	if wanted == nil {
+		wanted = tableColumns
+	} else if r.All {
+		wanted = followRenames(wanted, tableColumns, r.Renamed)
+	}
+
 	for _, name := range wanted {
-		if columnIndex(schema.Columns, name) >= 0 {
+		if containsColumn(schema.Columns, name) {
 			continue
 		}
-		switch i, copied := columnIndex(all, name), columnIndex(r.copyLayout.Columns, name); {
-		case i >= 0:
-			schema.Columns = append(schema.Columns, all[i])
-			schema.liveColumns = append(schema.liveColumns, all[i])
-		case copied >= 0:
-			schema.Columns = append(schema.Columns, r.copyLayout.Columns[copied])
-			schema.droppedColumns = append(schema.droppedColumns, r.copyLayout.Columns[copied])
+
+		tableIndex := columnIndex(tableColumns, name)
+		copyIndex := columnIndex(r.copyLayout.Columns, name)
+		switch {
+		case tableIndex >= 0:
+			schema.Columns = append(schema.Columns, tableColumns[tableIndex])
+			schema.liveColumns = append(schema.liveColumns, tableColumns[tableIndex])
+		case copyIndex >= 0:
+			schema.Columns = append(schema.Columns, r.copyLayout.Columns[copyIndex])
+			schema.droppedColumns = append(schema.droppedColumns, r.copyLayout.Columns[copyIndex])
 		default:
-			hidden := map[bool]string{true: ", and some that look secret"}[slices.ContainsFunc(all, LooksSecret)]
-			return nil, r.tableError("has no column "+name, "its columns are "+strings.Join(slices.DeleteFunc(all, LooksSecret), ", ")+hidden+"; correct its list under capture, state any rename with the key renamed, and restart")
+			return nil, r.unknownColumnError(name, tableColumns)
 		}
 	}
 	if !utf8.ValidString(strings.Join(schema.Columns, ",")) {
 		return nil, r.tableError("has a column whose name is not UTF-8", "leave that column out")
 	}
-	schema.uncapturedColumns = slices.DeleteFunc(slices.Clone(all), func(name string) bool { return slices.Contains(schema.Columns, name) })
+
+	schema.uncapturedColumns = slices.DeleteFunc(slices.Clone(tableColumns), func(name string) bool {
+		return slices.Contains(schema.Columns, name)
+	})
 	return schema, nil
 }
 
-// chooseOrder returns the columns that give a row its position: the rowid, or else the table's
-// first key. Positions are stored, so if that key has columns that are not captured, it returns a
-// unique index on the captured key instead. It notes if the pages have another order.
+// unknownColumnError reports a listed column that does not exist. The message suggests the table's
+// columns, except for columns that look secret.
+func (r *tableReader) unknownColumnError(name string, tableColumns []string) error {
+	suggestions := strings.Join(slices.DeleteFunc(slices.Clone(tableColumns), LooksSecret), ", ")
+	if slices.ContainsFunc(tableColumns, LooksSecret) {
+		suggestions += ", and some that look secret"
+	}
+	return r.tableError("has no column "+name,
+		"its columns are "+suggestions+"; correct its list under capture, add any rename to `renamed`, and restart")
+}
+
+// chooseOrder returns the columns that make up a row's position. It prefers the order of the
+// table's b-tree, which is the rowid or the primary key of a WITHOUT ROWID table. If it has to
+// choose another order, it sets fallbackReason.
 func (s *tableSchema) chooseOrder(keys []uniqueKey, tableColumns []string) uniqueKey {
 	order := keys[0]
 	if order.isRowid {
@@ -207,15 +272,25 @@ func (s *tableSchema) chooseOrder(keys []uniqueKey, tableColumns []string) uniqu
 		}
 		return order
 	}
-	for _, name := range []string{"_rowid_", "rowid", "oid"} {
-		if !order.isClustered && columnIndex(tableColumns, name) < 0 {
-			return uniqueKey{columns: []string{name}, collations: []string{"BINARY"}}
+
+	// Select the implicit rowid by one of its names that no column shadows.
+	if !order.isClustered {
+		for _, name := range []string{"_rowid_", "rowid", "oid"} {
+			if !containsColumn(tableColumns, name) {
+				return uniqueKey{columns: []string{name}, collations: []string{"BINARY"}}
+			}
 		}
 	}
+
 	switch {
 	case !order.isSubsetOf(s.liveColumns):
-		s.unstoredKey = slices.DeleteFunc(slices.Clone(order.columns), func(name string) bool { return columnIndex(s.liveColumns, name) >= 0 })
-		s.fallbackReason = "it is ordered by columns that are not captured, and outlog does not store those: " + strings.Join(s.unstoredKey, ", ")
+		// Positions are stored, so they must not contain uncaptured columns. Use a unique index on
+		// the captured key instead.
+		s.unstoredKey = slices.DeleteFunc(slices.Clone(order.columns), func(name string) bool {
+			return containsColumn(s.liveColumns, name)
+		})
+		s.fallbackReason = "it is ordered by columns that are not captured, and outlog does not store those: " +
+			strings.Join(s.unstoredKey, ", ")
 		order = keys[slices.IndexFunc(keys, func(k uniqueKey) bool { return k.isSubsetOf(s.Columns[:s.KeyCount]) })]
 	case !order.isClustered:
 		s.fallbackReason = "its columns hide every name of the rowid"
@@ -233,38 +308,50 @@ func (s *tableSchema) useIndexOrder(index uniqueKey) {
 	s.mayRepeatPositions = !index.isClustered
 }
 
-// buildQueries builds the statements. where is a condition in parentheses, or "".
+// buildQueries sets the schema's queries. where is a condition in parentheses, or "".
 func (s *tableSchema) buildQueries(table string, key, order uniqueKey, where string) {
-	var selected, sorted []string
+	var selected []string
 	for _, name := range s.Columns {
 		if slices.Contains(s.droppedColumns, name) {
 			selected = append(selected, "NULL")
 		} else {
-			selected = append(selected, "+"+quoteName(name)) // without a declared type, the driver converts no dates
+			selected = append(selected, rawColumn(name))
 		}
 	}
+
+	var sortTerms []string
 	for i, name := range order.columns {
-		if !slices.Contains(selected, "+"+quoteName(name)) {
-			selected = append(selected, "+"+quoteName(name))
+		if !slices.Contains(selected, rawColumn(name)) {
+			selected = append(selected, rawColumn(name))
 		}
 		collate := " COLLATE " + quoteName(order.collations[i])
-		s.orderIndexes = append(s.orderIndexes, slices.Index(selected, "+"+quoteName(name)))
-		sorted = append(sorted, quoteName(name)+collate)
-		if s.order.Descending != nil && s.order.Descending[i] {
-			sorted[i] += " DESC"
-		}
+		s.orderIndexes = append(s.orderIndexes, slices.Index(selected, rawColumn(name)))
 		s.orderColumns = append(s.orderColumns, quoteName(name))
 		s.orderParams = append(s.orderParams, "?"+collate)
+
+		term := quoteName(name) + collate
+		if s.order.Descending != nil && s.order.Descending[i] {
+			term += " DESC"
+		}
+		sortTerms = append(sortTerms, term)
 	}
-	match := key.matchSQL()
+	s.orderBy = ` ORDER BY ` + strings.Join(sortTerms, ", ")
+
+	// The filter is a result column, because package pages needs to count all rows of a page.
+	keyCondition := key.matchSQL()
 	if where != "" {
 		s.selectUnfiltered = `SELECT ` + strings.Join(selected, ", ") + ` FROM ` + quoteName(table)
 		selected = append(selected, `CASE WHEN `+where+` THEN 1 END`)
-		match = match + ` AND ` + where
+		keyCondition += ` AND ` + where
 	}
-	s.selectAll, s.orderBy = `SELECT `+strings.Join(selected, ", ")+` FROM `+quoteName(table), ` ORDER BY `+strings.Join(sorted, ", ")
-	s.selectByKey = s.selectAll + ` WHERE ` + match + ` LIMIT 1`
+	s.selectAll = `SELECT ` + strings.Join(selected, ", ") + ` FROM ` + quoteName(table)
+	s.selectByKey = s.selectAll + ` WHERE ` + keyCondition + ` LIMIT 1`
 }
 
-// quoteName uses backticks: between double quotes, a column that is gone would be read as a string.
+// rawColumn returns an expression that selects a column's value as it is stored. The unary plus
+// hides the declared type, so that the driver does not convert dates.
+func rawColumn(name string) string { return "+" + quoteName(name) }
+
+// quoteName quotes an identifier with backticks. In double quotes, SQLite would read the name of a
+// missing column as a string.
 func quoteName(name string) string { return "`" + strings.ReplaceAll(name, "`", "``") + "`" }

@@ -65,36 +65,48 @@ func newTableReader(file *appfile.Reader, spec Spec, record capturestate.Record)
 	return reader
 }
 
-// read runs do in one transaction, if the schema has settled and the table can be captured. began
-// is the shape with which a scan has begun, or nil. do must assign its results, because it may run again.
-func (r *tableReader) read(ctx context.Context, began *tableSchema, do func(context.Context, appfile.Snapshot) error) error {
+// read refreshes the table's schema, and then calls fn in the same read transaction. It fails if a
+// migration may be in progress, or if the table cannot be captured. A scan passes the schema with
+// which it began as scanSchema, so that read also fails if the schema has changed since.
+//
+// scanSchema and fn may be nil. The transaction may be retried, so fn must overwrite its results.
+func (r *tableReader) read(
+	ctx context.Context, scanSchema *tableSchema, fn func(context.Context, appfile.Snapshot) error,
+) error {
 	if err := ctx.Err(); err != nil {
 		return err
 	}
-	var next tableReader // only a transaction that succeeds changes s
-	var refused error
+
+	var updated tableReader // This working copy replaces r only if the transaction succeeds.
+	var notReady error
 	err := intake.WhileBusy(ctx, func() error {
-		return r.file.Read(ctx, func(ctx context.Context, at appfile.Snapshot) (err error) {
-			next = *r
-			if refused, err = next.refreshSchema(ctx, at); refused == nil && began != nil && next.schema != began {
-				refused = settlingError{} // the file was replaced by an old one, which needed no time to settle
-			}
+		return r.file.Read(ctx, func(ctx context.Context, snap appfile.Snapshot) (err error) {
+			updated = *r
+			notReady, err = updated.refreshSchema(ctx, snap)
 			if err != nil {
 				return err
 			}
-			if refused != nil || do == nil {
+
+			// The schema can change without a wait if the file is replaced by an old one.
+			changedDuringScan := scanSchema != nil && updated.schema != scanSchema
+			if notReady == nil && changedDuringScan {
+				notReady = settlingError{}
+			}
+
+			if notReady != nil || fn == nil {
 				return nil
 			}
-			return do(ctx, at)
+			return fn(ctx, snap)
 		})
 	})
 	if err != nil {
 		return err
 	}
-	*r = next
+
+	*r = updated
 	r.readCount++
 	r.limits.afterRead()
-	return refused
+	return notReady
 }
 
 // refreshSchema reloads the schema if the table's definition has changed. notReady is set if the
@@ -142,8 +154,9 @@ func (r *tableReader) findByKeys(
 			}
 
 			err := snap.Scan(ctx, schema.selectByKey, arguments, func(values []driver.Value) bool {
+				position := schema.order.AppendPosition(nil, schema.appendOrderValues(nil, values))
 				var buffer rowBuffer
-				buffer.add(schema.order.AppendPosition(nil, schema.appendOrderValues(nil, values)), values[:len(schema.Columns)], schema.KeyCount)
+				buffer.add(position, values[:len(schema.Columns)], schema.KeyCount)
 				found[i] = buffer.at(0)
 				return false
 			})

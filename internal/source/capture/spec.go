@@ -82,8 +82,11 @@ func (s Spec) Types() (types []string) {
 
 // CheckName returns an error if Name cannot be part of an event type.
 func (s Spec) CheckName() error {
-	if name := s.Name(); name == "" || len(name) > maxNameBytes || !isPrintable(name) || strings.Contains(name, "*") {
-		return fmt.Errorf("%q cannot name events; with the key as, give a name of 1 to %d printable characters without *", name, maxNameBytes)
+	name := s.Name()
+	isValid := name != "" && len(name) <= maxNameBytes && isPrintable(name) && !strings.Contains(name, "*")
+	if !isValid {
+		return fmt.Errorf("%q cannot name events; set `as` to a name of 1 to %d printable characters without *",
+			name, maxNameBytes)
 	}
 	return nil
 }

@@ -134,8 +134,10 @@ func (t *table) reportResult(err error) {
 	case t.schema.droppedColumns != nil:
 		reason = "these listed columns have left the table: " + strings.Join(t.schema.droppedColumns, ", ")
 	}
+	reason = t.redact(reason)
+
+	previous := *t.status.Load()
 	t.isExpected = t.isExpected && state == capturestate.Waiting
-	before, reason := *t.status.Load(), t.redact(reason)
 	t.updateStatus(func(s *Status) {
 		if s.State != state {
 			s.State, s.Since = state, time.Now()
@@ -145,7 +147,9 @@ func (t *table) reportResult(err error) {
 		s.Absent = errors.Is(err, intake.ErrAbsent)
 		s.Full = errors.Is(err, store.ErrUnavailable)
 	})
-	if state == before.State && (state != capturestate.Waiting || reason == before.Reason) {
+
+	waitsForNewReason := state == capturestate.Waiting && reason != previous.Reason
+	if state == previous.State && !waitsForNewReason {
 		return
 	}
 	switch {

@@ -96,69 +96,122 @@ const (
 // timeSlice is how long a table may scan before the next table of its file is served.
 const timeSlice = 10 * time.Millisecond
 
-// runTimeSlice begins or continues a scan, for one turn. It reports whether the scan has more to do.
-// requested says that the table's record has an operator's request.
-func (t *table) runTimeSlice(ctx context.Context, requested bool) (more bool, err error) {
-	began := time.Now()
+// hasWork reports whether the table needs a time slice. request is the table's record if an
+// operator's request is pending, and the zero value otherwise.
+func (t *table) hasWork(request capturestate.Record) bool {
+	state := t.status.Load().State
+	hasAcceptedDeletions := request.Accepted > 0 && state == capturestate.NeedsAccept
+	isSnapshotDue := request.Resending && state == capturestate.Watching
+	isRetryDue := !t.retryAt.IsZero() && !time.Now().Before(t.retryAt)
+	return t.scan != nil || t.scanDue || t.needsRescan || hasAcceptedDeletions || isSnapshotDue || isRetryDue
+}
+
+// runTimeSlice begins or continues a scan for one time slice, and reports whether the scan has work
+// left. hasRequest is true if an operator's request for this table is pending.
+func (t *table) runTimeSlice(ctx context.Context, hasRequest bool) (more bool, err error) {
+	startedAt := time.Now()
 	if t.scan == nil {
-		if t.scan, err = t.beginScan(ctx, requested); err != nil {
+		if t.scan, err = t.beginScan(ctx, hasRequest); err != nil {
 			return false, err
 		}
 	}
+
 	s := t.scan
-	for more = true; more && err == nil; {
-		more, err = s.step(ctx)
-		if time.Since(began) >= timeSlice {
-			break
-		}
-	}
-	s.duration += time.Since(began)
-	if more && err == nil {
+	more, err = s.runUntil(ctx, startedAt.Add(timeSlice))
+	s.duration += time.Since(startedAt)
+	if more {
 		return true, nil
 	}
+
 	t.scan = nil
 	return false, s.finish(ctx, err)
 }
 
-// beginScan returns a new scan of the pages that have changed since the last one began.
-func (t *table) beginScan(ctx context.Context, requested bool) (s *scan, err error) {
+// runUntil runs at least one step, and continues until the scan ends or the deadline passes. It
+// reports whether the scan has work left. An error ends the scan.
+func (s *scan) runUntil(ctx context.Context, deadline time.Time) (more bool, err error) {
+	for {
+		more, err = s.step(ctx)
+		if err != nil {
+			return false, err
+		}
+		if !more || !time.Now().Before(deadline) {
+			return more, nil
+		}
+	}
+}
+
+// beginScan returns a new scan of the pages that have changed since the last scan began.
+func (t *table) beginScan(ctx context.Context, hasRequest bool) (*scan, error) {
 	t.scanDue = false
-	// A commit that leaves the schema alone needs no read here.
-	if t.walker == nil || t.lastScanFailed || t.mayBeRedefined || t.fileState.schemaVersion != t.migration.version {
-		t.mayBeRedefined = false
-		if err := t.read(ctx, nil, nil); err != nil {
-			return nil, err
-		}
+	if err := t.refreshInputs(ctx, hasRequest); err != nil {
+		return nil, err
 	}
-	if t.lastScanFailed { // a write may have failed after its commit
-		if err := t.copy.loadCounts(ctx); err != nil {
-			return nil, err
-		}
+
+	s := &scan{
+		table:          t,
+		schema:         t.schema,
+		plan:           t.inputs.plan,
+		record:         t.inputs.record,
+		fileID:         t.fileState.fileID,
+		fileSize:       t.fileState.info.Size(),
+		sawEveryCommit: !t.changes.Incomplete && !t.lastScanFailed,
 	}
-	hadRequest := t.inputs.record.Accepted > 0 || t.inputs.record.Resending
-	if requested || hadRequest || t.lastScanFailed || t.copy.recordChanged || t.inputs.schema != t.schema {
-		if err := t.loadInputs(ctx); err != nil {
-			return nil, err
-		}
-	}
-	s = &scan{table: t, schema: t.schema, plan: t.inputs.plan, record: t.inputs.record, fileID: t.fileState.fileID, fileSize: t.fileState.info.Size(), sawEveryCommit: !t.changes.Incomplete && !t.lastScanFailed}
+
 	if t.walker == nil || t.walker.schema != t.schema {
-		t.walker, t.inFullScan = newTableWalker(t.schema), true
+		t.walker = newTableWalker(t.schema)
+		t.inFullScan = true
 	}
-	// A VACUUM shows only as a new schema version. Without a tree, every scan costs as much as the one after it.
+
+	// A new schema version is the only sign of a VACUUM, after which all pages must be read again.
+	// That makes no difference to a walker without a page tree, which always reads every row.
 	if t.walker.tree != nil && t.walker.schemaVersion != t.migration.version {
-		t.walker.schemaVersion, t.inFullScan = t.migration.version, true
+		t.walker.schemaVersion = t.migration.version
+		t.inFullScan = true
 	}
+
 	if s.plan.ignoredRenames != nil && !t.warnedOfRenames {
 		t.warnedOfRenames = true
-		t.logger.Warn("entries of renamed are ignored, because the old column was not captured or the table lacks the new one", "entries", s.plan.ignoredRenames)
+		t.logger.Warn(
+			"entries of renamed are ignored, because the old column was not captured or the table lacks the new one",
+			"entries", s.plan.ignoredRenames)
 	}
+
 	t.walker.startScan(t.changes)
-	for _, s := range t.skipped.spans { // such a row gets its id once the other row is gone
-		t.walker.invalidate(s.first(), s.through)
+	t.changes = pages.Changes{}
+
+	// Skipped rows are read again, because the rows that owned their ids may be gone by now.
+	for _, span := range t.skipped.spans {
+		t.walker.invalidate(span.first(), span.through)
 	}
-	t.changes, t.skipped = pages.Changes{}, skippedRows{}
+	t.skipped = skippedRows{}
 	return s, nil
+}
+
+// refreshInputs reloads the schema, the row counts and the record, if they may be out of date.
+// After an ordinary commit it runs no query.
+func (t *table) refreshInputs(ctx context.Context, hasRequest bool) error {
+	schemaMayDiffer := t.mayBeRedefined || t.fileState.schemaVersion != t.migration.version
+	if t.walker == nil || t.lastScanFailed || schemaMayDiffer {
+		t.mayBeRedefined = false
+		if err := t.read(ctx, nil, nil); err != nil { // This only refreshes the schema.
+			return err
+		}
+	}
+
+	// A transaction that returned an error may have committed anyway.
+	if t.lastScanFailed {
+		if err := t.copy.loadCounts(ctx); err != nil {
+			return err
+		}
+	}
+
+	hadRequest := t.inputs.record.Accepted > 0 || t.inputs.record.Resending
+	recordMayDiffer := hasRequest || hadRequest || t.lastScanFailed || t.copy.recordChanged
+	if recordMayDiffer || t.inputs.schema != t.schema {
+		return t.loadInputs(ctx)
+	}
+	return nil
 }
 
 // loadInputs reads the table's record, and updates its stored layouts for the current schema.
@@ -187,79 +240,122 @@ func (t *table) loadInputs(ctx context.Context) error {
 	return nil
 }
 
-// finish stores the result of a scan that has ended with err, and returns the error that remains.
-func (s *scan) finish(ctx context.Context, err error) error {
-	r := s.record
-	if _, settling := errors.AsType[settlingError](err); !settling {
+// finish stores the result of a scan that ended with scanErr. It returns scanErr, unless storing
+// the result fails.
+func (s *scan) finish(ctx context.Context, scanErr error) error {
+	if _, isSettling := errors.AsType[settlingError](scanErr); !isSettling {
 		s.migration.recordScanEnd(s.limits.settleTime)
 	}
-	refusal, needsAccept := errors.AsType[needsAcceptError](err)
-	s.inFullScan = s.inFullScan && (s.walker.hasWork() || s.copy.index != indexExact)
-	if err != nil && !needsAccept {
+	if !s.walker.hasWork() && s.copy.index == indexExact {
+		s.inFullScan = false
+	}
+	if isScanFailure(scanErr) {
+		return scanErr
+	}
+
+	var err error
+	held, isHeld := errors.AsType[needsAcceptError](scanErr)
+	if isHeld {
+		err = s.saveHeldResult(ctx, held)
+	} else {
+		err = s.saveCompleteResult(ctx)
+	}
+	if err != nil {
 		return err
 	}
-	var unstored error
-	switch {
-	case needsAccept && (refusal.missingRows != r.Deletions || r.Accepted > 0 || refusal.fileOverwritten):
-		if refusal.fileOverwritten {
-			s.copy.baselineFileID = overwrittenFileID
-		}
-		// An operator may have accepted during the scan.
-		unstored = s.copy.updateRecord(ctx, `first_scan = 'done', held = ?2, accepted = iif(accepted = ?3, 0, accepted), app_file = ?4`, refusal.missingRows, r.Accepted, s.copy.baselineFileID)
-	case !needsAccept && (r.FirstScan != firstScanDone || r.Accepted+r.Deletions > 0 || r.SchemaVersion.Int64 != s.migration.version || s.copy.baselineFileID != s.fileID):
-		unstored = s.copy.updateRecord(ctx, `first_scan = 'done', held = 0, accepted = 0, schema_version = ?2, app_file = ?3`, s.migration.version, s.fileID)
-	}
-	if unstored != nil {
-		return unstored
-	}
-	if r.FirstScan != firstScanDone { // a first scan that a power cut undoes is made again, and skips the changes in between
+
+	// If a power cut undid the first scan, it would run again and skip the changes in between.
+	if s.record.FirstScan != firstScanDone {
 		if err := s.copy.db.Sync(); err != nil {
 			return fmt.Errorf("its first scan cannot be stored: %w", err)
 		}
 	}
+
 	s.hasScanned = true
-	if !needsAccept {
+	if !isHeld {
 		s.copy.baselineRows = s.copy.rowCount
 		s.copy.baselineFileID = s.fileID
 		s.copy.baselineFileSize = s.fileSize
 	}
 	s.reportScanComplete()
-	return err
+	return scanErr
 }
 
-// initRecord stores what only the first scan decides, and says which changes are unknown.
-func (t *table) initRecord(ctx context.Context, r capturestate.Record) (capturestate.Record, error) {
-	logFile := platform.FileID(t.copy.db.Path())
-	renamed := len(t.Renamed) > 0 && !slices.Equal(r.AllColumns, t.schema.Columns)
-	pins, first := t.All && (r.AllColumns == nil || renamed), r.FirstScan == ""
-	if !pins && !first && !t.logRestored && r.LogFileID == logFile {
-		return r, nil
+// saveHeldResult updates the table's record after a scan whose deletions are held.
+func (s *scan) saveHeldResult(ctx context.Context, held needsAcceptError) error {
+	needsUpdate := held.missingRows != s.record.Deletions || s.record.Accepted > 0 || held.fileOverwritten
+	if !needsUpdate {
+		return nil
 	}
-	if pins {
-		r.AllColumns = t.schema.Columns
+	if held.fileOverwritten {
+		s.copy.baselineFileID = overwrittenFileID
 	}
-	if first {
-		r.FirstScan, r.Since = t.firstScanKind(), new(t.copy.db.Now())
+
+	// Clear only the acceptance that the scan began with. An operator may have accepted since.
+	return s.copy.updateRecord(ctx,
+		`first_scan = 'done', held = ?2, accepted = iif(accepted = ?3, 0, accepted), app_file = ?4`,
+		held.missingRows, s.record.Accepted, s.copy.baselineFileID)
+}
+
+// saveCompleteResult updates the table's record after a scan that has run all its phases. Most
+// scans change nothing in the record, and write nothing.
+func (s *scan) saveCompleteResult(ctx context.Context) error {
+	wasFirstScan := s.record.FirstScan != firstScanDone
+	wasHeld := s.record.Accepted+s.record.Deletions > 0
+	hasNewSchema := s.record.SchemaVersion.Int64 != s.migration.version
+	hasNewFile := s.copy.baselineFileID != s.fileID
+	needsUpdate := wasFirstScan || wasHeld || hasNewSchema || hasNewFile
+	if !needsUpdate {
+		return nil
 	}
+
+	return s.copy.updateRecord(ctx,
+		`first_scan = 'done', held = 0, accepted = 0, schema_version = ?2, app_file = ?3`,
+		s.migration.version, s.fileID)
+}
+
+// initRecord stores the decisions that later scans must keep: how the first scan treats existing
+// rows, and which columns `columns: all` stands for. It also reports a gap if the copy is new or
+// was restored from a backup. It returns the updated record.
+func (t *table) initRecord(ctx context.Context, record capturestate.Record) (capturestate.Record, error) {
+	logFileID := platform.FileID(t.copy.db.Path())
+	isFirstScan := record.FirstScan == ""
+	isRestored := t.logRestored || record.LogFileID != logFileID
+	hasRenames := len(t.Renamed) > 0 && !slices.Equal(record.AllColumns, t.schema.Columns)
+	shouldPinColumns := t.All && (record.AllColumns == nil || hasRenames)
+	if !shouldPinColumns && !isFirstScan && !isRestored {
+		return record, nil
+	}
+
+	if shouldPinColumns {
+		record.AllColumns = t.schema.Columns
+	}
+	if isFirstScan {
+		record.FirstScan = t.firstScanKind()
+		record.Since = new(t.copy.db.Now())
+	}
+	allColumns := sql.NullString{String: jsonList(record.AllColumns), Valid: record.AllColumns != nil}
 	err := t.copy.updateRecord(ctx, `log_file = ?2, all_columns = ?3, first_scan = ?4, begun_at = ?5`,
-		logFile, sql.NullString{String: jsonList(r.AllColumns), Valid: r.AllColumns != nil}, r.FirstScan, r.Since.UnixMicro())
+		logFileID, allColumns, record.FirstScan, record.Since.UnixMicro())
 	if err != nil {
-		return r, err
+		return record, err
 	}
-	if pins {
-		t.wantedColumns = r.AllColumns
-		if secret := t.schema.secretColumns(t.Table); len(secret) > 0 {
-			t.logger.Warn("captured columns may hold secrets", "columns", secret)
+
+	if shouldPinColumns {
+		t.wantedColumns = record.AllColumns
+		if columns := t.schema.secretColumns(t.Table); len(columns) > 0 {
+			t.logger.Warn("captured columns may hold secrets", "columns", columns)
 		}
 	}
+
 	switch {
-	case first && r.FirstScan != kindCreated:
+	case isFirstScan && record.FirstScan != kindCreated:
 		t.reportGap(NewCopy)
-	case !first && (t.logRestored || r.LogFileID != logFile):
+	case !isFirstScan && isRestored:
 		t.reportGap(RestoredCopy)
 	}
 	t.logRestored = false
-	return r, nil
+	return record, nil
 }
 
 // firstScanKind returns the kind of event for the rows of the first scan, or Skip for no events.
@@ -275,13 +371,13 @@ func (t *table) firstScanKind() string {
 
 // scheduleRetry records whether a scan has failed with err, and if so, when to retry it.
 func (t *table) scheduleRetry(err error) {
-	settling, isSettling := errors.AsType[settlingError](err)
-	_, needsAccept := errors.AsType[needsAcceptError](err)
-	t.lastScanFailed, t.retryAt = err != nil && !needsAccept, time.Time{}
+	t.lastScanFailed = isScanFailure(err)
+	t.retryAt = time.Time{}
 	if !t.lastScanFailed {
 		return
 	}
 
+	settling, isSettling := errors.AsType[settlingError](err)
 	switch {
 	case isSettling:
 		t.retryAt = time.Now().Add(settling.wait)

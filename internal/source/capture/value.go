@@ -133,7 +133,11 @@ func (b *rowBuffer) at(i int) packedRow {
 	if i > 0 {
 		start = b.ends[i-1].values
 	}
-	return packedRow{b.data[start:end.position], b.data[end.position:end.values], end.key - end.position}
+	return packedRow{
+		position: b.data[start:end.position],
+		values:   b.data[end.position:end.values],
+		keyLen:   end.key - end.position,
+	}
 }
 
 // add packs and appends a row. Its first keyCount values are the key.
@@ -142,8 +146,9 @@ func (b *rowBuffer) add(position []byte, values []driver.Value, keyCount int) {
 	end := rowEnd{position: len(b.data)}
 
 	for i, v := range values {
-		b.data = pack(b.data, v, i < keyCount)
-		if i < keyCount {
+		isKey := i < keyCount
+		b.data = pack(b.data, v, isKey)
+		if isKey {
 			end.key = len(b.data)
 		}
 	}

@@ -7,10 +7,7 @@ import (
 	"fmt"
 	"slices"
 
-	sqlite3 "modernc.org/sqlite/lib"
-
 	"outlog/internal/base/pages"
-	"outlog/internal/base/sqlcode"
 	"outlog/internal/source/appfile"
 	"outlog/store"
 )
@@ -56,6 +53,12 @@ func (b *rowBatch) addSpan(s pages.Span) {
 	}
 }
 
+// clear empties the batch, and keeps its memory.
+func (b *rowBatch) clear() {
+	b.reset()
+	b.spans = b.spans[:0]
+}
+
 func newTableWalker(schema *tableSchema) *tableWalker {
 	w := &tableWalker{schema: schema, fallbackReason: schema.fallbackReason}
 	if w.fallbackReason == "" {
@@ -96,56 +99,78 @@ func (w *tableWalker) rewind(batch *rowBatch) {
 	}
 }
 
-// readBatch reads the next part, which may be empty. A row that moves during a scan may be in two parts,
-// or in none.
-func (w *tableWalker) readBatch(ctx context.Context, s *tableReader, into *rowBatch) error {
-	into.reset()
-	into.spans = into.spans[:0]
+// readBatch reads the next rows into batch, which may end up empty. A row that moves during a scan
+// may appear in two batches, or in none.
+func (w *tableWalker) readBatch(ctx context.Context, reader *tableReader, batch *rowBatch) error {
+	batch.clear()
 	if w.tree != nil && w.tree.IsSweeping() {
-		w.tree.Sweep(s.file)
+		w.tree.Sweep(reader.file)
 		return ctx.Err()
 	}
-	var next tableWalker // only a transaction that succeeds changes w
-	err := s.read(ctx, w.schema, func(ctx context.Context, at appfile.Snapshot) (err error) {
-		into.reset()
-		next, into.spans = *w, into.spans[:0]
-		tx := batchTx{ctx, at, s, w.schema, into}
-		if w.tree == nil {
-			next.batchStart = w.cursor
-			next.cursor, err = tx.readAfter(w.cursor, s.limits.batchRows)
-			return err
+
+	var updated tableWalker // This working copy replaces w only if the transaction succeeds.
+	err := reader.read(ctx, w.schema, func(ctx context.Context, snap appfile.Snapshot) (err error) {
+		batch.clear()
+		updated = *w
+		tx := batchTx{ctx, snap, reader, w.schema, batch}
+		if w.tree != nil {
+			return updated.readDirtyPages(tx)
 		}
-		if err := s.beforePageRead(ctx, at); err != nil {
-			return err
-		}
-		next.tree, err = w.tree.ReadDirty(tx, s.limits.batchRows)
-		if err == nil && next.tree.IsTooCostly() { // this scan is complete, and the later ones do without pages
-			next = tableWalker{schema: w.schema, fallbackReason: pages.ErrTooCostly.Error(), cursor: pages.Bound{Position: pages.End}}
-		}
-		if unclear := errors.Is(err, pages.ErrInvalidPage); unclear || errors.Is(err, pages.ErrTooCostly) {
-			into.reset()
-			next = tableWalker{schema: w.schema, fallbackReason: err.Error()}
-			into.spans = nil
-			err = nil
-			if unclear {
-				err = checkIntegrity(ctx, at, s.Table)
-			}
-		}
+
+		updated.batchStart = w.cursor
+		updated.cursor, err = tx.readAfter(w.cursor, reader.limits.batchRows)
 		return err
 	})
-	if err == nil {
-		*w = next
+	if err != nil {
+		return err
 	}
-	return err
+
+	*w = updated
+	return nil
 }
 
-// forEachBatch calls visit with each part of a whole table.
-func (w *tableWalker) forEachBatch(ctx context.Context, s *tableReader, visit func(*rowBatch) error) (err error) {
-	for p := new(rowBatch); w.hasWork(); {
-		if err = w.readBatch(ctx, s, p); err == nil {
-			err = visit(p)
+// readDirtyPages reads the rows of the next changed pages. If the pages are invalid or too costly
+// to hash, the walker drops its tree and falls back to reading every row.
+func (w *tableWalker) readDirtyPages(tx batchTx) error {
+	if err := tx.reader.beforePageRead(tx.ctx, tx.snap); err != nil {
+		return err
+	}
+
+	tree, err := w.tree.ReadDirty(tx, tx.reader.limits.batchRows)
+	isInvalid := errors.Is(err, pages.ErrInvalidPage)
+	if isInvalid || errors.Is(err, pages.ErrTooCostly) {
+		// Start this scan again from the first row.
+		tx.batch.clear()
+		*w = tableWalker{schema: w.schema, fallbackReason: err.Error()}
+		if isInvalid {
+			return checkIntegrity(tx.ctx, tx.snap, tx.reader.Table)
 		}
-		if err != nil {
+		return nil
+	}
+	if err != nil {
+		return err
+	}
+
+	w.tree = tree
+	if tree.IsTooCostly() {
+		// This scan is already complete, so only later scans fall back.
+		*w = tableWalker{
+			schema:         w.schema,
+			fallbackReason: pages.ErrTooCostly.Error(),
+			cursor:         pages.Bound{Position: pages.End},
+		}
+	}
+	return nil
+}
+
+// forEachBatch calls visit with each remaining batch. The batches share one buffer.
+func (w *tableWalker) forEachBatch(ctx context.Context, reader *tableReader, visit func(*rowBatch) error) error {
+	batch := new(rowBatch)
+	for w.hasWork() {
+		if err := w.readBatch(ctx, reader, batch); err != nil {
+			return err
+		}
+		if err := visit(batch); err != nil {
 			return err
 		}
 	}
@@ -157,9 +182,13 @@ func (w *tableWalker) forEachBatch(ctx context.Context, s *tableReader, visit fu
 func checkIntegrity(ctx context.Context, q store.Querier, table string) error {
 	var verdict string
 	err := q.QueryRowContext(ctx, `SELECT * FROM pragma_quick_check(?)`, table).Scan(&verdict)
-	if verdict == "ok" || sqlcode.Of(err)&0xff == sqlite3.SQLITE_ERROR { // the check needs the application's own collation
+	if verdict == "ok" {
 		return nil
-	} else if err != nil {
+	}
+	if isSQLError(err) {
+		return nil // The check cannot run if it needs a collation that only the application has.
+	}
+	if err != nil {
 		return err
 	}
 	return fmt.Errorf("table %s is damaged; run PRAGMA integrity_check on the file, and restore a backup of it", table)
@@ -174,13 +203,14 @@ type batchTx struct {
 	batch  *rowBatch
 }
 
-// ReadPage is part of pages.Transaction.
+// ReadPage returns the bytes of a page, or nil if the file has no such page.
 func (tx batchTx) ReadPage(number uint32) (data []byte, err error) {
-	err = tx.snap.Scan(tx.ctx, `SELECT data FROM sqlite_dbpage WHERE pgno = ?`, []any{int64(number)}, func(v []driver.Value) bool {
+	const query = `SELECT data FROM sqlite_dbpage WHERE pgno = ?`
+	err = tx.snap.Scan(tx.ctx, query, []any{int64(number)}, func(v []driver.Value) bool {
 		data, _ = v[0].([]byte)
 		return false
 	})
-	if sqlcode.Of(err)&0xff == sqlite3.SQLITE_ERROR {
+	if isSQLError(err) {
 		err = fmt.Errorf("%w: %v", pages.ErrInvalidPage, err)
 	}
 	return data, err
@@ -211,34 +241,38 @@ func (tx batchTx) ReadRows(span pages.Span) (count, size int, err error) {
 // maxBatchBytes limits the size of a batch of large rows.
 const maxBatchBytes = 2 << 20
 
-// readAfter reads about limit rows after a bound, and returns where it has stopped. It never stops
-// at a key with NULL, because SQL cannot select the rows after that.
+// readAfter adds about limit rows after a bound to the batch, and returns where it has stopped. It
+// never stops at a key that contains NULL, because SQL cannot select the rows after such a key.
 func (tx batchTx) readAfter(after pages.Bound, limit int) (pages.Bound, error) {
-	s, size := pages.Span{After: after, Through: pages.Bound{Position: pages.End}}, 0
-	err := tx.readSpan(s, func(_ []byte, key []driver.Value, bytes int) bool {
-		limit--
+	span := pages.Span{After: after, Through: pages.Bound{Position: pages.End}}
+	count, size := 0, 0
+	err := tx.readSpan(span, func(_ []byte, key []driver.Value, bytes int) bool {
+		count++
 		size += bytes
-		hasRoom := limit > 0 && size < maxBatchBytes
-		if hasRoom || slices.Contains(key, nil) {
+		isFull := count >= limit || size >= maxBatchBytes
+		if !isFull || slices.Contains(key, nil) {
 			return true
 		}
-		s.Through = tx.schema.order.BoundAt(key)
+		span.Through = tx.schema.order.BoundAt(key)
 		return false
 	})
-	tx.batch.addSpan(s)
+	tx.batch.addSpan(span)
+
 	if err != nil {
-		return s.Through, err
+		return span.Through, err
 	}
-	if s.Through.Position == after.Position {
-		return s.Through, errors.New("a table cannot be read in the order of its key; run PRAGMA integrity_check on the file")
+	if span.Through.Position == after.Position {
+		return span.Through, errors.New(
+			"a table cannot be read in the order of its key; run PRAGMA integrity_check on the file")
 	}
-	return s.Through, nil
+	return span.Through, nil
 }
 
 // readSpan adds the captured rows of a span to the batch. It calls visit for every row, including
 // rows that Spec.Where filters out, and stops when visit returns false.
 func (tx batchTx) readSpan(span pages.Span, visit func(position []byte, key []driver.Value, bytes int) bool) error {
 	schema := tx.schema
+	hasFilter := schema.selectUnfiltered != ""
 	var key []driver.Value
 	var position []byte
 	keepReading := true
@@ -254,14 +288,15 @@ func (tx batchTx) readSpan(span pages.Span, visit func(position []byte, key []dr
 				return false
 			}
 
-			if schema.selectUnfiltered == "" || values[len(values)-1] != nil {
+			isCaptured := !hasFilter || values[len(values)-1] != nil
+			if isCaptured {
 				tx.batch.add(position, values[:len(schema.Columns)], schema.KeyCount)
 			}
 			keepReading = visit(position, key, sizeOf(values))
 			return keepReading
 		})
 
-		if schema.selectUnfiltered != "" && sqlcode.Of(err)&0xff == sqlite3.SQLITE_ERROR {
+		if hasFilter && isSQLError(err) {
 			return tx.explainWhereFailure(clause, rowsRead, err)
 		}
 		if err != nil {
@@ -274,21 +309,25 @@ func (tx batchTx) readSpan(span pages.Span, visit func(position []byte, key []dr
 	return nil
 }
 
-// explainWhereFailure explains why a query has failed after some number of rows, if the next row can
-// be read without Spec.Where.
-func (tx batchTx) explainWhereFailure(c rangeClause, passed int64, cause error) error {
-	sh, explained := tx.schema, cause
-	query := sh.selectUnfiltered + c.sql + ` LIMIT 1 OFFSET ?`
-	err := tx.snap.Scan(tx.ctx, query, slices.Concat(c.args, []any{passed}), func(values []driver.Value) bool {
-		var one rowBuffer
-		one.add(nil, values[:sh.KeyCount], sh.KeyCount)
-		explained = tx.reader.tableError("cannot be filtered by where, which fails for row "+aggregateID(one.at(0).key())+": "+redactedMessage(cause), "correct that row, or make where accept its values and restart")
+// explainWhereFailure checks whether Spec.Where made a query fail after rowsRead rows. It reads the
+// next row without the filter, and if that works, returns an error that names the row. Otherwise it
+// returns cause.
+func (tx batchTx) explainWhereFailure(clause rangeClause, rowsRead int64, cause error) error {
+	query := tx.schema.selectUnfiltered + clause.sql + ` LIMIT 1 OFFSET ?`
+	args := slices.Concat(clause.args, []any{rowsRead})
+
+	result := cause
+	err := tx.snap.Scan(tx.ctx, query, args, func(values []driver.Value) bool {
+		id := aggregateID(packAll(values[:tx.schema.KeyCount]))
+		result = tx.reader.tableError(
+			"has a `where` expression that fails for row "+id+": "+redactedMessage(cause),
+			"correct that row, or change `where` and restart")
 		return false
 	})
 	if err != nil {
 		return cause
 	}
-	return explained
+	return result
 }
 
 // appendOrderValues appends to key the values of a result row that make up the row's position.

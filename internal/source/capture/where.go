@@ -7,12 +7,21 @@ import (
 	"regexp"
 	"slices"
 	"strings"
+
+	sqlite3 "modernc.org/sqlite/lib"
+
+	"outlog/internal/base/sqlcode"
 )
 
 // This file checks the SQL that a user writes.
 
-// tokenPattern matches a string, a quoted name, a comment, a word or parameter, or any other character.
-var tokenPattern = regexp.MustCompile(`(?s)(?:'[^']*')+|(?:"[^"]*")+|(?:` + "`[^`]*`" + `)+|\[[^\]]*\]|--[^\n]*|/\*.*?(?:\*/|$)|[:@$]?[\w\x{80}-\x{10ffff}][\w$\x{80}-\x{10ffff}]*|.`)
+// tokenPattern matches one SQL token.
+var tokenPattern = regexp.MustCompile(`(?s)` +
+	`(?:'[^']*')+|` + // a string
+	`(?:"[^"]*")+|` + "(?:`[^`]*`)+|" + `\[[^\]]*\]|` + // a quoted name
+	`--[^\n]*|/\*.*?(?:\*/|$)|` + // a comment
+	`[:@$]?[\w\x{80}-\x{10ffff}][\w$\x{80}-\x{10ffff}]*|` + // a word or a parameter
+	`.`)
 
 // tokenize splits a user's SQL into tokens, and checks that it can be embedded in parentheses.
 // Comments and a final semicolon become spaces. Names in double quotes get backticks instead, so
@@ -101,15 +110,22 @@ func (r *tableReader) validateWhere(ctx context.Context, columns []string) (stri
 	if r.Where == "" {
 		return "", nil
 	}
-	tokens, err := tokenize(r.Where)
-	where := "(" + strings.Join(tokens, "") + ")"
-	if err == nil && readsClock(tokens) {
-		err = errors.New("it depends on the time")
-	} else if err == nil {
-		err = checkAsPartialIndex(ctx, r.Table, columns, where)
+	whereError := func(problem string) error {
+		return r.tableError("has an invalid `where` expression: "+problem,
+			"use only the row's own columns, without subqueries, the present time or random values, and restart")
 	}
+
+	tokens, err := tokenize(r.Where)
 	if err != nil {
-		return "", r.tableError("cannot be filtered by where: "+sqliteMessage(err), "use only the row's own columns, without subqueries, the present time or random values, and restart")
+		return "", whereError(err.Error())
+	}
+	if readsClock(tokens) {
+		return "", whereError("it depends on the time")
+	}
+
+	where := "(" + strings.Join(tokens, "") + ")"
+	if err := checkAsPartialIndex(ctx, r.Table, columns, where); err != nil {
+		return "", whereError(sqliteMessage(err))
 	}
 	return where, nil
 }
@@ -132,6 +148,10 @@ func checkAsPartialIndex(ctx context.Context, table string, columns []string, wh
 		CREATE INDEX `+quoteName(table+" where")+` ON `+quoteName(table)+` (`+quoted[0]+`) WHERE `+where)
 	return err
 }
+
+// isSQLError reports whether err is SQLITE_ERROR, which SQLite returns for an invalid statement or
+// a failed SQL function.
+func isSQLError(err error) bool { return sqlcode.Of(err)&0xff == sqlite3.SQLITE_ERROR }
 
 var driverBoilerplate = regexp.MustCompile(`^SQL logic error: | in partial index WHERE clauses| \(1\)$`)
 

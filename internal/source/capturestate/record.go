@@ -4,7 +4,6 @@
 package capturestate
 
 import (
-	"cmp"
 	"context"
 	"database/sql"
 	"encoding/json"
@@ -126,8 +125,11 @@ func ReadRecords(ctx context.Context, q store.Querier) ([]Record, error) {
 // ReadRecord returns the record with the given id, or ErrUnknownTable.
 func ReadRecord(ctx context.Context, q store.Querier, id int64) (Record, error) {
 	list, err := readRecords(ctx, q, `WHERE id = ?`, id)
+	if err != nil {
+		return Record{}, err
+	}
 	if len(list) == 0 {
-		return Record{}, cmp.Or(err, ErrUnknown)
+		return Record{}, ErrUnknown
 	}
 	return list[0], nil
 }
@@ -143,19 +145,34 @@ func ReadRequests(ctx context.Context, q store.Querier) (map[int64]Record, error
 }
 
 func readRecords(ctx context.Context, q store.Querier, clause string, args ...any) ([]Record, error) {
-	list, err := store.All(ctx, q, func(rows *sql.Rows, r *Record) error {
-		var begun, scanned int64
-		var columns, layouts []byte
-		err := rows.Scan(&r.ID, &r.Name, &r.As, &r.Listed, &r.LogFileID, &columns, &layouts, &r.FirstScan, &begun, &r.Rows, &r.SchemaVersion, &scanned, &r.ScanSeconds,
-			&r.State, &r.Reason, &r.Deletions, &r.Accepted, &r.Resending)
-		r.Since, r.ScannedAt = timeFromMicros(begun), timeFromMicros(scanned)
-		return cmp.Or(err, json.Unmarshal(columns, &r.AllColumns), json.Unmarshal(layouts, &r.Layouts))
-	}, `SELECT id, name, event_name, listed, log_file, coalesce(all_columns, 'null'), layouts, coalesce(first_scan, ''), begun_at, row_count, schema_version, scanned_at, scan_micros / 1e6,
-		state, reason, held, accepted, resend_after IS NOT NULL FROM capture_tables `+clause, args...)
+	list, err := store.All(ctx, q, scanRecord, `
+		SELECT id, name, event_name, listed, log_file, coalesce(all_columns, 'null'), layouts,
+			coalesce(first_scan, ''), begun_at, row_count, schema_version, scanned_at, scan_micros / 1e6,
+			state, reason, held, accepted, resend_after IS NOT NULL
+		FROM capture_tables `+clause,
+		args...)
 	if err != nil {
 		return nil, fmt.Errorf("read the list of captured tables: %w", err)
 	}
 	return list, nil
+}
+
+func scanRecord(rows *sql.Rows, r *Record) error {
+	var begunAt, scannedAt int64
+	var columnsJSON, layoutsJSON []byte
+	err := rows.Scan(&r.ID, &r.Name, &r.As, &r.Listed, &r.LogFileID, &columnsJSON, &layoutsJSON,
+		&r.FirstScan, &begunAt, &r.Rows, &r.SchemaVersion, &scannedAt, &r.ScanSeconds,
+		&r.State, &r.Reason, &r.Deletions, &r.Accepted, &r.Resending)
+	if err != nil {
+		return err
+	}
+
+	r.Since = timeFromMicros(begunAt)
+	r.ScannedAt = timeFromMicros(scannedAt)
+	if err := json.Unmarshal(columnsJSON, &r.AllColumns); err != nil {
+		return err
+	}
+	return json.Unmarshal(layoutsJSON, &r.Layouts)
 }
 
 func timeFromMicros(micros int64) *time.Time {
@@ -187,8 +204,12 @@ func List(ctx context.Context, q store.Querier) ([]Table, error) {
 
 // RecordsIfAny is like ReadRecords, but returns nil if the log is too old to have capture_tables.
 func RecordsIfAny(ctx context.Context, q store.Querier) ([]Record, error) {
-	if has, err := parked.HasTable(ctx, q, "capture_tables"); !has {
+	exists, err := parked.HasTable(ctx, q, "capture_tables")
+	if err != nil {
 		return nil, err
+	}
+	if !exists {
+		return nil, nil
 	}
 	return ReadRecords(ctx, q)
 }

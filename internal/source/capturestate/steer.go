@@ -66,7 +66,11 @@ func Accept(ctx context.Context, db *store.DB, table string, shown int64, reason
 		}
 
 		_, err := tx.ExecContext(ctx, `UPDATE capture_tables SET accepted = ? WHERE id = ?`, accepted, r.ID)
-		return errors.Join(err, recordAction(ctx, tx, r, "resumed", "accepted the deletion of "+human.Count(accepted, "row", "rows"), reason))
+		if err != nil {
+			return err
+		}
+		action := "accepted the deletion of " + human.Count(accepted, "row", "rows")
+		return recordAction(ctx, tx, r, "resumed", action, reason)
 	})
 	return accepted, err
 }
@@ -79,7 +83,10 @@ func Resend(ctx context.Context, db *store.DB, table, reason string) error {
 		}
 
 		_, err := tx.ExecContext(ctx, `UPDATE capture_tables SET resend_after = '' WHERE id = ?`, r.ID)
-		return errors.Join(err, recordAction(ctx, tx, r, "resent", "asked for a snapshot", reason))
+		if err != nil {
+			return err
+		}
+		return recordAction(ctx, tx, r, "resent", "asked for a snapshot", reason)
 	})
 }
 
@@ -89,18 +96,22 @@ func Resend(ctx context.Context, db *store.DB, table, reason string) error {
 func Remove(ctx context.Context, db *store.DB, table string) error {
 	for more := true; more; {
 		err := withRecord(ctx, db, table, func(tx *store.Tx, r Record) error {
-			n, entries, err := deleteBatch(ctx, tx, r.ID)
+			rows, entries, err := deleteBatch(ctx, tx, r.ID)
 			if err != nil {
 				return err
 			}
-			more = n+entries > 0
+
+			more = rows+entries > 0
 			if more {
-				_, err = tx.ExecContext(ctx, `UPDATE capture_tables SET row_count = row_count - ?2, first_scan = NULL WHERE id = ?1`, r.ID, n)
-			} else {
-				_, err = tx.ExecContext(ctx, `DELETE FROM capture_tables WHERE id = ?`, r.ID)
-				err = errors.Join(err, recordAction(ctx, tx, r, "removed", "deleted the copy", ""))
+				_, err = tx.ExecContext(ctx,
+					`UPDATE capture_tables SET row_count = row_count - ?2, first_scan = NULL WHERE id = ?1`, r.ID, rows)
+				return err
 			}
-			return err
+
+			if _, err := tx.ExecContext(ctx, `DELETE FROM capture_tables WHERE id = ?`, r.ID); err != nil {
+				return err
+			}
+			return recordAction(ctx, tx, r, "removed", "deleted the copy", "")
 		})
 		if err != nil {
 			return err
@@ -119,7 +130,10 @@ func HasIDTable(ctx context.Context, q store.Querier) (bool, error) {
 // copy's entries in capture_ids instead.
 func deleteBatch(ctx context.Context, tx *store.Tx, source int64) (rows, entries int64, err error) {
 	deleteFrom := func(table, key string) (int64, error) {
-		return store.Affected(tx.ExecContext(ctx, `DELETE FROM `+table+` WHERE source = ?1 AND (`+key+`) IN (SELECT `+key+` FROM `+table+` WHERE source = ?1 LIMIT 5000)`, source))
+		return store.Affected(tx.ExecContext(ctx, `
+			DELETE FROM `+table+`
+			WHERE source = ?1 AND (`+key+`) IN (SELECT `+key+` FROM `+table+` WHERE source = ?1 LIMIT 5000)`,
+			source))
 	}
 
 	hasIDs, err := HasIDTable(ctx, tx)

@@ -36,9 +36,12 @@ func readEvents(w http.ResponseWriter, r *http.Request) ([]event, error) {
 		}
 	}
 
-	mediaType, _, err := mime.ParseMediaType(r.Header.Get("Content-Type"))
-	if err != nil && r.Header.Get("Content-Type") != "" {
-		return nil, web.Refuse("Content-Type", "is not a media type")
+	contentType := r.Header.Get("Content-Type")
+	var mediaType string
+	if contentType != "" {
+		if mediaType, _, err = mime.ParseMediaType(contentType); err != nil {
+			return nil, web.Refuse("Content-Type", "is not a media type")
+		}
 	}
 	switch mediaType {
 	case "application/cloudevents+json":
@@ -52,7 +55,8 @@ func readEvents(w http.ResponseWriter, r *http.Request) ([]event, error) {
 		return nil, &web.InputError{
 			Status: http.StatusUnsupportedMediaType,
 			Field:  "Content-Type",
-			Reason: "must be application/cloudevents+json or application/cloudevents-batch+json, or the request must have the headers ce-specversion, ce-id, ce-source and ce-type",
+			Reason: "must be application/cloudevents+json or application/cloudevents-batch+json, " +
+				"or the request must have the headers ce-specversion, ce-id, ce-source and ce-type",
 		}
 	}
 	e, err := parseBinary(r.Header, body)
@@ -69,17 +73,19 @@ func parseBatch(body []byte) ([]event, error) {
 		return nil, invalidJSONError(body, err, "array of events")
 	}
 
-	events, attributes := make([]event, 0, len(list)), 0
-	for i, one := range list {
-		e, err := parseStructured(one)
+	events := make([]event, 0, len(list))
+	attributeCount := 0
+	for i, item := range list {
+		e, err := parseStructured(item)
 		if err != nil {
 			return nil, fmt.Errorf("event %d of %d: %w", i+1, len(list), err)
 		}
 
 		events = append(events, e)
-		attributes += len(e.Headers)
-		if attributes > maxBatchAttributes {
-			return nil, web.Refuse("body", fmt.Sprintf("has more than %d attributes in all; send fewer events at a time", maxBatchAttributes))
+		attributeCount += len(e.Headers)
+		if attributeCount > maxBatchAttributes {
+			return nil, web.Refuse("body",
+				fmt.Sprintf("has more than %d attributes in all; send fewer events at a time", maxBatchAttributes))
 		}
 	}
 	return events, nil
@@ -110,19 +116,22 @@ func countJSONItems(text []byte) (n int) {
 
 // parseStructured parses an event that is one JSON object.
 func parseStructured(body []byte) (e event, err error) {
-	if n := countJSONItems(body); n > maxAttributes && bytes.HasPrefix(bytes.TrimSpace(body), []byte("{")) {
+	isObject := bytes.HasPrefix(bytes.TrimSpace(body), []byte("{"))
+	if n := countJSONItems(body); isObject && n > maxAttributes {
 		return e, web.Refuse("body", fmt.Sprintf("has an event with %d attributes, the limit is %d", n, maxAttributes))
 	}
 
 	var members map[string]json.RawMessage
-	if err := json.Unmarshal(body, &members); err != nil || members == nil {
+	if err := json.Unmarshal(body, &members); err != nil {
 		return e, invalidJSONError(body, err, "object")
+	}
+	if members == nil { // The body is JSON null.
+		return e, invalidJSONError(body, nil, "object")
 	}
 
 	attrs := attributes{}
 	for name, value := range members {
-		switch name {
-		case "data", "data_base64":
+		if name == "data" || name == "data_base64" {
 			continue
 		}
 		if attrs[name], err = attributeText(value); err != nil {
@@ -147,16 +156,25 @@ func invalidJSONError(body []byte, err error, want string) error {
 	if !ok {
 		return web.Refuse("body", "must be a JSON "+want)
 	}
-	before := body[:max(min(int(syntax.Offset), len(body))-1, 0)]
-	line, column := bytes.Count(before, []byte("\n"))+1, utf8.RuneCount(before[bytes.LastIndexByte(before, '\n')+1:])+1
+
+	offset := max(min(int(syntax.Offset), len(body))-1, 0)
+	before := body[:offset]
+	lineStart := bytes.LastIndexByte(before, '\n') + 1
+	line := bytes.Count(before, []byte("\n")) + 1
+	column := utf8.RuneCount(before[lineStart:]) + 1
 	return web.Refuse("body", fmt.Sprintf("is not valid JSON at line %d, column %d: %v", line, column, syntax))
 }
 
 // setDefaultContentType marks raw data without a content type as binary, unless it is a JSON object
 // or array. Data without a content type would otherwise be treated as JSON.
 func (a attributes) setDefaultContentType(data []byte) {
+	if a["datacontenttype"] != "" || len(data) == 0 {
+		return
+	}
+
 	text := bytes.TrimSpace(data)
-	if a["datacontenttype"] == "" && len(data) > 0 && !(json.Valid(text) && utf8.Valid(text) && (text[0] == '{' || text[0] == '[')) {
+	isJSONDocument := json.Valid(text) && utf8.Valid(text) && (text[0] == '{' || text[0] == '[')
+	if !isJSONDocument {
 		a["datacontenttype"] = "application/octet-stream"
 	}
 }
@@ -179,7 +197,7 @@ func decodeData(members map[string]json.RawMessage, contentType string) ([]byte,
 	data, hasData := members["data"]
 	encoded, hasBase64 := members["data_base64"]
 	if hasData && hasBase64 {
-		return nil, web.Refuse("data_base64", "and data are both there; send one of them")
+		return nil, web.Refuse("data_base64", "cannot be combined with data; send one of them")
 	}
 
 	var text string
@@ -213,7 +231,7 @@ func parseBinary(headers http.Header, body []byte) (e event, err error) {
 			continue
 		}
 		if len(values) > 1 {
-			return e, web.Refuse(header, "is there twice")
+			return e, web.Refuse(header, "is given more than once")
 		}
 
 		// Several official SDKs do not percent-encode, so an undecodable value such as 100% is kept.
@@ -273,6 +291,7 @@ func (a attributes) toEvent(data []byte) (e event, err error) {
 	for name, value := range a {
 		switch name {
 		case "specversion", "type", "subject", "time", "datacontenttype", "aggregatetype":
+			continue // These attributes were handled above.
 		case "id", "source":
 			e.Headers["ce-"+name] = value
 		default:

@@ -19,12 +19,17 @@ import (
 const (
 	maxBodyBytes = 16 << 20
 	maxEvents    = 1000
-	// maxAttributes is more than fit into an event's headers.
-	maxAttributes, maxBatchAttributes = 4096, 200_000
-	// maxBytesInFlight bounds the bytes of the requests that are read and stored at the same time. Others wait.
+
+	// maxAttributes applies to one event, and is more than would fit into an event's headers.
+	maxAttributes      = 4096
+	maxBatchAttributes = 200_000
+
+	// maxBytesInFlight limits the total size of the requests that are processed at the same time.
+	// Further requests wait for up to capacityTimeout.
 	maxBytesInFlight = maxBodyBytes + maxBodyBytes/2
-	// capacityTimeout is how long they wait.
-	capacityTimeout = 10 * time.Second
+	capacityTimeout  = 10 * time.Second
+
+	retryAfterSeconds = "1"
 )
 
 // Response is the body of a successful response. It has one receipt for each event, in the order
@@ -50,18 +55,22 @@ func Handler(mux *http.ServeMux, db *store.DB, log *outbox.Log, logger *slog.Log
 		if body.reserveErr != nil {
 			// Many clients read no response until they have sent the whole request.
 			_, _ = io.CopyN(io.Discard, body.ReadCloser, maxBodyBytes)
-			w.Header().Set("Retry-After", "1") // s
-			web.Problem(w, http.StatusServiceUnavailable, "", "too many large requests are in progress; send this one again", "")
+			w.Header().Set("Retry-After", retryAfterSeconds)
+			web.Problem(w, http.StatusServiceUnavailable, "",
+				"too many large requests are in progress; send this one again", "")
 			return
 		}
-		if err == nil {
-			var receipts []Receipt
-			if receipts, err = storeAll(r.Context(), db, log, events); err == nil {
-				web.JSON(w, http.StatusOK, Answer{receipts})
-				return
-			}
+		if err != nil {
+			writeError(w, r, logger, err)
+			return
 		}
-		writeError(w, r, logger, err)
+
+		receipts, err := storeAll(r.Context(), db, log, events)
+		if err != nil {
+			writeError(w, r, logger, err)
+			return
+		}
+		web.JSON(w, http.StatusOK, Answer{receipts})
 	})
 }
 
@@ -114,7 +123,7 @@ func writeError(w http.ResponseWriter, r *http.Request, logger *slog.Logger, err
 		if store.IsFull(err) {
 			detail = "the disk is full; nothing can be written until there is space"
 		}
-		w.Header().Set("Retry-After", "1") // s
+		w.Header().Set("Retry-After", retryAfterSeconds)
 		web.Problem(w, http.StatusServiceUnavailable, "", detail, "")
 	default:
 		logger.Error("request failed", "method", r.Method, "path", r.URL.Path, "error", err)

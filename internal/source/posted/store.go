@@ -43,8 +43,14 @@ func storeAll(ctx context.Context, db *store.DB, log *outbox.Log, events []event
 func storeOne(ctx context.Context, tx *store.Tx, log *outbox.Log, id string, e *event) (receipt Receipt, err error) {
 	sum := sha256.Sum256([]byte(e.Source + "\x00" + e.SourceID))
 	key := sum[:16]
-	receipt.Known, err = store.Found(tx.QueryRowContext(ctx, `SELECT p.event_id, coalesce(o.position, 0) FROM intake_posted p LEFT JOIN outbox o ON o.event_id = p.event_id WHERE key = ?`, key),
-		&receipt.EventID, &receipt.Position)
+
+	row := tx.QueryRowContext(ctx, `
+		SELECT p.event_id, coalesce(o.position, 0)
+		FROM intake_posted p
+		LEFT JOIN outbox o ON o.event_id = p.event_id
+		WHERE key = ?`,
+		key)
+	receipt.Known, err = store.Found(row, &receipt.EventID, &receipt.Position)
 	if err != nil {
 		return receipt, err
 	}
