@@ -18,31 +18,31 @@ const EventColumns = `position, event_id, aggregate_type, aggregate_id, aggregat
 
 // Indexes of those values.
 const (
-	position = 0
-	previous = 5
-	payload  = 9
-	headers  = 10
-	checksum = 12
+	positionIndex         = 0
+	previousPositionIndex = 5
+	payloadIndex          = 9
+	headersIndex          = 10
+	checksumIndex         = 12
 )
 
 // ScanEvent scans those values from a row, and its further columns into more.
-func ScanEvent(row interface{ Scan(...any) error }, more ...any) ([]driver.Value, error) {
-	v := make([]driver.Value, checksum+1)
-	dest := make([]any, len(v), len(v)+len(more))
-	for i := range v {
-		dest[i] = (*any)(&v[i])
+func ScanEvent(row interface{ Scan(...any) error }, extra ...any) ([]driver.Value, error) {
+	values := make([]driver.Value, checksumIndex+1)
+	dest := make([]any, len(values), len(values)+len(extra))
+	for i := range values {
+		dest[i] = (*any)(&values[i])
 	}
-	return v, row.Scan(append(dest, more...)...)
+	return values, row.Scan(append(dest, extra...)...)
 }
 
 // Checksum returns the CRC-32C of an event's values. It leaves out the two positions, because the first is
 // unknown before the insert, and a mirror changes the other. The result is stored, so it must never change.
-func Checksum(v []driver.Value) int64 {
+func Checksum(values []driver.Value) int64 {
 	table := crc32.MakeTable(crc32.Castagnoli) // the library makes it once
-	numbers := make([]byte, 0, 8*checksum)
+	numbers := make([]byte, 0, 8*checksumIndex)
 	var sum uint32
-	for i, value := range v[:checksum] {
-		if i == position || i == previous {
+	for i, value := range values[:checksumIndex] {
+		if i == positionIndex || i == previousPositionIndex {
 			continue
 		}
 		var text []byte
@@ -62,17 +62,17 @@ func Checksum(v []driver.Value) int64 {
 }
 
 // IsIntact reports whether an event matches its checksum, or has none.
-func IsIntact(v []driver.Value) bool {
-	return v[checksum] == nil || (v[checksum] == Checksum(v) && hasItsTypes(v))
+func IsIntact(values []driver.Value) bool {
+	return values[checksumIndex] == nil || (values[checksumIndex] == Checksum(values) && hasExpectedTypes(values))
 }
 
-// hasItsTypes reports whether only the payload is a BLOB. One bit of a record tells that from TEXT, and the
+// hasExpectedTypes reports whether only the payload is a BLOB. One bit of a record tells that from TEXT, and the
 // checksum does not cover it.
-func hasItsTypes(v []driver.Value) bool {
-	for i, value := range v[:checksum] {
+func hasExpectedTypes(values []driver.Value) bool {
+	for i, value := range values[:checksumIndex] {
 		_, isText := value.(string)
 		_, isBlob := value.([]byte)
-		if (isText && i == payload) || (isBlob && i != payload) {
+		if (isText && i == payloadIndex) || (isBlob && i != payloadIndex) {
 			return false
 		}
 	}
@@ -84,10 +84,10 @@ func hasItsTypes(v []driver.Value) bool {
 const Changed = "changed on the disk"
 
 // Withhold removes the payload of an event that is not intact, and sets its headers to Changed.
-func Withhold(v []driver.Value) {
-	if !IsIntact(v) {
-		v[payload] = nil
-		v[headers] = Changed
+func Withhold(values []driver.Value) {
+	if !IsIntact(values) {
+		values[payloadIndex] = nil
+		values[headersIndex] = Changed
 	}
 }
 

@@ -9,12 +9,12 @@ import (
 )
 
 func TestChangedTypeIsAChange(t *testing.T) {
-	v := []driver.Value{int64(1), "id", "order", "7", int64(1), int64(0), "Placed", int64(1), "application/json", []byte("{}"), "{}", int64(5), nil}
-	v[checksum] = Checksum(v)
-	require.True(t, IsIntact(v))
-	for i := range v {
-		changed := slices.Clone(v)
-		switch value := v[i].(type) {
+	values := []driver.Value{int64(1), "id", "order", "7", int64(1), int64(0), "Placed", int64(1), "application/json", []byte("{}"), "{}", int64(5), nil}
+	values[checksumIndex] = Checksum(values)
+	require.True(t, IsIntact(values))
+	for i := range values {
+		changed := slices.Clone(values)
+		switch value := values[i].(type) {
 		case string:
 			changed[i] = []byte(value)
 		case []byte:

@@ -13,12 +13,14 @@ import (
 )
 
 // Errorf returns an error that says how a log contradicts itself. sqlcode.IsDamaged accepts it.
-func Errorf(format string, args ...any) error { return finding{fmt.Sprintf(format, args...)} }
+func Errorf(format string, args ...any) error {
+	return inconsistencyError{fmt.Sprintf(format, args...)}
+}
 
-type finding struct{ text string }
+type inconsistencyError struct{ text string }
 
-func (f finding) Error() string      { return f.text }
-func (finding) Is(target error) bool { return target == sqlcode.ErrDamaged }
+func (e inconsistencyError) Error() string      { return e.text }
+func (inconsistencyError) Is(target error) bool { return target == sqlcode.ErrDamaged }
 
 // Note says that a log may be damaged. It is a file next to the log, because that cannot be trusted to
 // store it, and other processes must see it. While it exists, no row and no event is deleted.
@@ -28,14 +30,14 @@ type Note struct {
 	Confirmed bool `json:"confirmed"`
 }
 
-func (n *Note) Error() string { return n.Reason }
+func (m *Note) Error() string { return m.Reason }
 
 // Err returns a note as an error, or nil for a nil note.
-func (n *Note) Err() error {
-	if n == nil {
+func (m *Note) Err() error {
+	if m == nil {
 		return nil
 	}
-	return n
+	return m
 }
 
 // NotePath returns the path of the note about a database.
@@ -50,15 +52,15 @@ func ReadNote(database string) *Note {
 	if err != nil && !platform.Exists(NotePath(database)) { // the process may be out of descriptors
 		return nil
 	}
-	var n Note
-	_ = json.Unmarshal(text, &n) // a note that cannot be read still counts
-	n.Reason = cmp.Or(n.Reason, "an earlier read has failed")
-	return &n
+	var marker Note
+	_ = json.Unmarshal(text, &marker) // a note that cannot be read still counts
+	marker.Reason = cmp.Or(marker.Reason, "an earlier read has failed")
+	return &marker
 }
 
 // Write stores the note about a database.
-func (n Note) Write(database string) error {
-	text, err := json.Marshal(n)
+func (m Note) Write(database string) error {
+	text, err := json.Marshal(m)
 	if err != nil {
 		return err
 	}
@@ -84,8 +86,8 @@ func Dismiss(database string) error {
 
 // MayDelete returns an error if there is a note about a database.
 func MayDelete(database string) error {
-	if n := ReadNote(database); n != nil {
-		return Errorf("nothing is deleted while the log may be damaged: %s", n.Reason)
+	if marker := ReadNote(database); marker != nil {
+		return Errorf("nothing is deleted while the log may be damaged: %s", marker.Reason)
 	}
 	return nil
 }

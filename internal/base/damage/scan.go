@@ -17,7 +17,7 @@ type querier interface {
 }
 
 // CheckEvents returns how many events of a log have a checksum, and the positions of those that do not match it.
-func CheckEvents(ctx context.Context, q querier) (checked int64, changed []int64, err error) {
+func CheckEvents(ctx context.Context, q querier) (checked int64, corrupt []int64, err error) {
 	var hasChecksums bool
 	if err := q.QueryRowContext(ctx, `SELECT `+HasChecksums).Scan(&hasChecksums); err != nil {
 		return 0, nil, err
@@ -33,15 +33,15 @@ func CheckEvents(ctx context.Context, q querier) (checked int64, changed []int64
 	defer rows.Close()
 
 	for rows.Next() {
-		var at int64
-		values, err := ScanEvent(rows, &at)
+		var position int64
+		values, err := ScanEvent(rows, &position)
 		if err != nil {
 			return 0, nil, err
 		}
 		checked++
 		if !IsIntact(values) {
-			changed = append(changed, at)
+			corrupt = append(corrupt, position)
 		}
 	}
-	return checked, changed, rows.Err()
+	return checked, corrupt, rows.Err()
 }

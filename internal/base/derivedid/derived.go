@@ -31,27 +31,29 @@ type Input struct {
 type Content [sha256.Size]byte
 
 // ID returns the id of an event that follows n equal ones.
-func (in Input) ID(c Content, n uint64) string {
-	sum := sha256.Sum256(binary.BigEndian.AppendUint64(c[:], n))
-	return in.endingIn(binary.BigEndian.Uint32(sum[:]))
+func (in Input) ID(content Content, occurrence uint64) string {
+	sum := sha256.Sum256(binary.BigEndian.AppendUint64(content[:], occurrence))
+	return in.idWithSuffix(binary.BigEndian.Uint32(sum[:]))
 }
 
 // Range returns the lowest and the highest result of ID.
-func (in Input) Range() (first, last string) { return in.endingIn(0), in.endingIn(math.MaxUint32) }
+func (in Input) Range() (first, last string) {
+	return in.idWithSuffix(0), in.idWithSuffix(math.MaxUint32)
+}
 
-func (in Input) endingIn(end uint32) string {
-	sum := sha256.Sum256(in.name())
-	return in.ulid(binary.BigEndian.AppendUint32(sum[:6], end))
+func (in Input) idWithSuffix(suffix uint32) string {
+	sum := sha256.Sum256(in.hashInput())
+	return in.ulid(binary.BigEndian.AppendUint32(sum[:6], suffix))
 }
 
 // Numbered returns the id that earlier versions gave to the event with this ordinal, counted from 0.
 // An event that was rolled back left its ordinal unused.
 func (in Input) Numbered(ordinal uint64) string {
-	sum := sha256.Sum256(binary.BigEndian.AppendUint64(in.name(), ordinal))
+	sum := sha256.Sum256(binary.BigEndian.AppendUint64(in.hashInput(), ordinal))
 	return in.ulid(sum[:10])
 }
 
-func (in Input) name() []byte { return []byte(in.Consumer + "\x00" + in.EventID + "\x00") }
+func (in Input) hashInput() []byte { return []byte(in.Consumer + "\x00" + in.EventID + "\x00") }
 
 func (in Input) ulid(entropy []byte) string {
 	var u ulid.ULID

@@ -61,7 +61,7 @@ var Points = []string{
 
 // At runs an action only the n-th time that point is reached, counted from 1. n =
 // 0: every time.
-func At(point string, n int, do func() error) Hook {
+func At(point string, n int, action func() error) Hook {
 	var hits atomic.Int64
 	return func(reached string) error {
 		if reached != point {
@@ -70,7 +70,7 @@ func At(point string, n int, do func() error) Hook {
 		if hit := hits.Add(1); n != 0 && hit != int64(n) {
 			return nil
 		}
-		return do()
+		return action()
 	}
 }
 

@@ -64,7 +64,7 @@ func TestActionsInChild(t *testing.T) {
 	}
 }
 
-func TestEveryTime(t *testing.T) {
+func TestHitZeroFailsEveryTime(t *testing.T) {
 	boom := errors.New("boom")
 	hook := failpoint.At(failpoint.RelayAfterPublish, 0, failpoint.Fail(boom))
 	require.Equal(t, boom, hook(failpoint.RelayAfterPublish))

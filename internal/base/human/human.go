@@ -19,11 +19,11 @@ func Number(n int64) string {
 }
 
 // Count writes a number with the singular or the plural: "1 row", "1,200 rows".
-func Count(n int64, one, many string) string {
+func Count(n int64, singular, plural string) string {
 	if n == 1 {
-		return "1 " + one
+		return "1 " + singular
 	}
-	return Number(n) + " " + many
+	return Number(n) + " " + plural
 }
 
 // Duration writes d with at most two units, rounded down: "12ms", "1.5s", "45s", "3h 5m".

@@ -22,21 +22,21 @@ func Printable(s string) string {
 // Word writes text as one word for this system's shells.
 func Word(text string) string {
 	if runtime.GOOS == "windows" {
-		return windowsWord(text)
+		return windowsShellQuote(text)
 	}
 	return UnixWord(text)
 }
 
 // isPlain reports whether text is a word of letters, digits and the given signs.
-func isPlain(text, signs string) bool {
+func isPlain(text, symbols string) bool {
 	return text != "" && !strings.ContainsFunc(text, func(r rune) bool {
-		return !unicode.IsLetter(r) && !unicode.IsDigit(r) && !strings.ContainsRune(signs, r)
+		return !unicode.IsLetter(r) && !unicode.IsDigit(r) && !strings.ContainsRune(symbols, r)
 	})
 }
 
-// windowsWord writes text as one word for both cmd and PowerShell. A character that either of them
+// windowsShellQuote writes text as one word for both cmd and PowerShell. A character that either of them
 // acts on between double quotes becomes an expression, which PowerShell reads and cmd leaves alone.
-func windowsWord(text string) string {
+func windowsShellQuote(text string) string {
 	if isPlain(text, `\/._-+:`) {
 		return text
 	}
@@ -50,8 +50,8 @@ func windowsWord(text string) string {
 			fmt.Fprintf(&b, "$([char]%d)", unit)
 		}
 	}
-	last := text[len(strings.TrimRight(text, `\`)):] // backslashes before the closing quote count half
-	return `"` + b.String() + last + `"`
+	trailingBackslashes := text[len(strings.TrimRight(text, `\`)):] // backslashes before the closing quote count half
+	return `"` + b.String() + trailingBackslashes + `"`
 }
 
 // UnixWord writes text as one word for a Unix shell. Characters that a terminal may act
@@ -71,18 +71,18 @@ func UnixWord(text string) string {
 	return "$'" + b.String() + "'"
 }
 
-// suggested is a command line of outlog in a text for people, with the words that place it on
+// suggestedCommand is a command line of outlog in a text for people, with the words that place it on
 // another machine if they follow.
-var suggested = regexp.MustCompile("`outlog [a-z][^`]*`( at the site| at headquarters)?")
+var suggestedCommand = regexp.MustCompile("`outlog [a-z][^`]*`( at the site| at headquarters)?")
 
 // InDir adds --dir to each command line of outlog in a text, so that it can be pasted wherever the
 // reader is. It skips a line that has one, or is followed by "at the site" or "at headquarters", and the
 // command init, which has no such flag.
 func InDir(text, dir string) string {
-	return suggested.ReplaceAllStringFunc(text, func(line string) string {
-		isElsewhere := !strings.HasSuffix(line, "`")
-		takesNone := strings.Contains(line, " --help") || strings.HasPrefix(line, "`outlog init")
-		if isElsewhere || takesNone || strings.Contains(line, " --dir ") {
+	return suggestedCommand.ReplaceAllStringFunc(text, func(line string) string {
+		isForOtherMachine := !strings.HasSuffix(line, "`")
+		takesNoDirFlag := strings.Contains(line, " --help") || strings.HasPrefix(line, "`outlog init")
+		if isForOtherMachine || takesNoDirFlag || strings.Contains(line, " --dir ") {
 			return line
 		}
 		return strings.TrimSuffix(line, "`") + " --dir " + Word(dir) + "`"
@@ -91,7 +91,7 @@ func InDir(text, dir string) string {
 
 // WithoutDir undoes InDir, for a text from a process with another working directory.
 func WithoutDir(text string) string {
-	return suggested.ReplaceAllStringFunc(text, func(line string) string {
+	return suggestedCommand.ReplaceAllStringFunc(text, func(line string) string {
 		if command, _, has := strings.Cut(line, " --dir "); has && strings.HasSuffix(line, "`") {
 			return command + "`"
 		}

@@ -6,8 +6,8 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// TestWord: a shell reads back what was meant.
-func TestWord(t *testing.T) {
+// TestShellQuote: a shell reads back what was meant.
+func TestShellQuote(t *testing.T) {
 	for text, want := range map[string]string{
 		"./outlog-data": "./outlog-data",
 		"":              "''",
@@ -20,8 +20,8 @@ func TestWord(t *testing.T) {
 	}
 }
 
-// TestInDir: a suggested command names the directory.
-func TestInDir(t *testing.T) {
+// TestAddDirFlag: a suggested command names the directory.
+func TestAddDirFlag(t *testing.T) {
 	require.Equal(t, "`outlog dead list --dir 'my data'` shows them, `outlog prune --help` how; look at `fuser x`",
 		InDir("`outlog dead list` shows them, `outlog prune --help` how; look at `fuser x`", "my data"))
 	require.Equal(t, "`outlog init` prints it", InDir("`outlog init` prints it", "old"))
@@ -30,8 +30,8 @@ func TestInDir(t *testing.T) {
 	require.Equal(t, elsewhere, InDir(elsewhere, "here"))
 }
 
-// TestWindowsWord: neither cmd nor PowerShell acts on any part of the word.
-func TestWindowsWord(t *testing.T) {
+// TestWindowsShellQuote: neither cmd nor PowerShell acts on any part of the word.
+func TestWindowsShellQuote(t *testing.T) {
 	for text, want := range map[string]string{
 		`C:\shop\app.db`: `C:\shop\app.db`,
 		`C:\My Shop\`:    `"C:\My Shop\\"`,
@@ -40,6 +40,6 @@ func TestWindowsWord(t *testing.T) {
 		`"&%PATH%$(x)`:   `"$([char]34)&$([char]37)PATH$([char]37)$([char]36)(x)"`,
 		"\x1b`”":         `"$([char]27)$([char]96)$([char]8221)"`,
 	} {
-		require.Equal(t, want, windowsWord(text))
+		require.Equal(t, want, windowsShellQuote(text))
 	}
 }

@@ -14,7 +14,7 @@
 //     neither a span nor an allocation, and nothing does without a provider
 //     (TestOffAllocatesNothing).
 //  2. What an event brings as traceparent is the sender's word: it is parsed or
-//     ignored, and never an error (TestRemote).
+//     ignored, and never an error (TestRemoteSpan).
 //  3. Only the API of OpenTelemetry is imported; the SDK is the program's
 //     (TestImports of the module).
 package observe

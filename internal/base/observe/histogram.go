@@ -7,7 +7,7 @@ import (
 
 // Histogram counts whole numbers. Its methods are safe for concurrent use.
 type Histogram struct {
-	unit   float64 // what an observation of 1 is worth in a Snapshot
+	scale  float64 // what an observation of 1 is worth in a Snapshot
 	bounds []int64 // upper bounds, inclusive, rising
 	counts []atomic.Int64
 	sum    atomic.Int64
@@ -32,29 +32,29 @@ func Durations() *Histogram {
 // Sizes counts the members of groups, from 1 to 1024.
 func Sizes() *Histogram { return newHistogram(1, 1, 2, 4, 8, 16, 32, 64, 128, 256, 512, 1024) }
 
-func newHistogram(unit float64, bounds ...int64) *Histogram {
-	return &Histogram{unit: unit, bounds: bounds, counts: make([]atomic.Int64, len(bounds)+1)}
+func newHistogram(scale float64, bounds ...int64) *Histogram {
+	return &Histogram{scale: scale, bounds: bounds, counts: make([]atomic.Int64, len(bounds)+1)}
 }
 
 // Observe counts v; a negative one, which a clock that was set makes of a
 // duration, as 0.
 func (h *Histogram) Observe(v int64) {
 	v = max(v, 0)
-	i := 0
-	for i < len(h.bounds) && v > h.bounds[i] {
-		i++
+	bucket := 0
+	for bucket < len(h.bounds) && v > h.bounds[bucket] {
+		bucket++
 	}
-	h.counts[i].Add(1)
+	h.counts[bucket].Add(1)
 	h.sum.Add(v)
 }
 
 // Snapshot returns what was counted so far.
 func (h *Histogram) Snapshot() Snapshot {
-	s := Snapshot{Buckets: make(map[float64]uint64, len(h.bounds)), Sum: float64(h.sum.Load()) * h.unit}
+	s := Snapshot{Buckets: make(map[float64]uint64, len(h.bounds)), Sum: float64(h.sum.Load()) * h.scale}
 	for i := range h.counts {
 		s.Count += uint64(h.counts[i].Load())
 		if i < len(h.bounds) {
-			s.Buckets[float64(h.bounds[i])*h.unit] = s.Count
+			s.Buckets[float64(h.bounds[i])*h.scale] = s.Count
 		}
 	}
 	return s

@@ -24,9 +24,9 @@ func FormatTraceparent(sc trace.SpanContext) string {
 	if !sc.IsValid() {
 		return ""
 	}
-	c := propagation.MapCarrier{}
-	propagation.TraceContext{}.Inject(trace.ContextWithSpanContext(context.Background(), sc), c)
-	return c[TraceHeader]
+	carrier := propagation.MapCarrier{}
+	propagation.TraceContext{}.Inject(trace.ContextWithSpanContext(context.Background(), sc), carrier)
+	return carrier[TraceHeader]
 }
 
 // RemoteSpan is the span in an event's stored headers. It is not valid if they have none that
@@ -35,11 +35,11 @@ func RemoteSpan(rawHeaders string) trace.SpanContext {
 	if !strings.Contains(rawHeaders, `"`+TraceHeader+`"`) {
 		return trace.SpanContext{}
 	}
-	var h map[string]string
-	if json.Unmarshal([]byte(rawHeaders), &h) != nil {
+	var headers map[string]string
+	if json.Unmarshal([]byte(rawHeaders), &headers) != nil {
 		return trace.SpanContext{}
 	}
-	return ParseTraceparent(h[TraceHeader])
+	return ParseTraceparent(headers[TraceHeader])
 }
 
 // ParseTraceparent reads a traceparent. An invalid one gives a span context that is not valid.
@@ -47,6 +47,6 @@ func ParseTraceparent(traceparent string) trace.SpanContext {
 	if traceparent == "" {
 		return trace.SpanContext{}
 	}
-	c := propagation.MapCarrier{TraceHeader: traceparent}
-	return trace.SpanContextFromContext(propagation.TraceContext{}.Extract(context.Background(), c))
+	carrier := propagation.MapCarrier{TraceHeader: traceparent}
+	return trace.SpanContextFromContext(propagation.TraceContext{}.Extract(context.Background(), carrier))
 }

@@ -63,31 +63,31 @@ func NewTracer(p trace.TracerProvider, pkg string) *Tracer {
 }
 
 // Start begins a span under the one in ctx, which must be there: ask first.
-func (t *Tracer) Start(ctx context.Context, op Operation, e SpanEvent, at time.Time) (context.Context, trace.Span) {
+func (t *Tracer) Start(ctx context.Context, op Operation, event SpanEvent, startTime time.Time) (context.Context, trace.Span) {
 	attrs := append(make([]attribute.KeyValue, 0, 16), semconv.MessagingSystemNameKey.String("outlog"),
 		semconv.MessagingOperationName(op.name), op.typ)
-	text := func(key attribute.Key, value string) {
+	addIfSet := func(key attribute.Key, value string) {
 		if value != "" {
 			attrs = append(attrs, key.String(value))
 		}
 	}
-	text(semconv.MessagingDestinationNameKey, e.Type)
-	text(semconv.MessagingMessageIDKey, e.ID)
-	text(AggregateType, e.AggregateType)
-	text(AggregateID, e.AggregateID)
-	if e.Position > 0 {
-		attrs = append(attrs, Position.Int64(e.Position), semconv.MessagingMessageBodySize(e.Bytes))
+	addIfSet(semconv.MessagingDestinationNameKey, event.Type)
+	addIfSet(semconv.MessagingMessageIDKey, event.ID)
+	addIfSet(AggregateType, event.AggregateType)
+	addIfSet(AggregateID, event.AggregateID)
+	if event.Position > 0 {
+		attrs = append(attrs, Position.Int64(event.Position), semconv.MessagingMessageBodySize(event.Bytes))
 	}
 	name := op.name
-	if e.Type != "" {
-		name += " " + e.Type
+	if event.Type != "" {
+		name += " " + event.Type
 	}
-	return t.tracer.Start(ctx, name, trace.WithSpanKind(op.kind), trace.WithTimestamp(at), trace.WithAttributes(attrs...))
+	return t.tracer.Start(ctx, name, trace.WithSpanKind(op.kind), trace.WithTimestamp(startTime), trace.WithAttributes(attrs...))
 }
 
 // Continue begins a span under the one that an event's headers, as the log
 // holds them, name. If they name none, there is no span, and ctx is returned.
-func (t *Tracer) Continue(ctx context.Context, rawHeaders string, op Operation, e SpanEvent, at time.Time) (context.Context, trace.Span) {
+func (t *Tracer) Continue(ctx context.Context, rawHeaders string, op Operation, event SpanEvent, startTime time.Time) (context.Context, trace.Span) {
 	if t == nil {
 		return ctx, nil
 	}
@@ -95,7 +95,7 @@ func (t *Tracer) Continue(ctx context.Context, rawHeaders string, op Operation, 
 	if !parent.IsValid() {
 		return ctx, nil
 	}
-	return t.Start(trace.ContextWithRemoteSpanContext(ctx, parent), op, e, at)
+	return t.Start(trace.ContextWithRemoteSpanContext(ctx, parent), op, event, startTime)
 }
 
 // FailSpan says on a span that what it stands for failed, and why.

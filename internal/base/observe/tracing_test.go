@@ -19,8 +19,8 @@ const (
 	sampled = "00-" + traceID + "-b7ad6b7169203331-01"
 )
 
-// TestRemote: what headers name as their span, and that nothing else is one.
-func TestRemote(t *testing.T) {
+// TestRemoteSpan: what headers name as their span, and that nothing else is one.
+func TestRemoteSpan(t *testing.T) {
 	sc := observe.RemoteSpan(`{"a":"b","traceparent":"` + sampled + `"}`)
 	require.Equal(t, traceID, sc.TraceID().String())
 	require.Equal(t, "b7ad6b7169203331", sc.SpanID().String())

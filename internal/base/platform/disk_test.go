@@ -10,8 +10,8 @@ import (
 	"outlog/internal/base/platform"
 )
 
-// TestOf: there is room where the tests run, no more than there is at all.
-func TestOf(t *testing.T) {
+// TestSpaceOf: there is room where the tests run, no more than there is at all.
+func TestSpaceOf(t *testing.T) {
 	dir := t.TempDir()
 	before, err := platform.SpaceOf(dir)
 	require.NoError(t, err)
@@ -33,9 +33,9 @@ func TestResolve(t *testing.T) {
 	}
 }
 
-// TestOn: the file system of the tests has a name and can be written, and memory
+// TestFileSystemOf: the file system of the tests has a name and can be written, and memory
 // is known as such.
-func TestOn(t *testing.T) {
+func TestFileSystemOf(t *testing.T) {
 	require.Zero(t, platform.FileSystemOf(filepath.Join(t.TempDir(), "no such file")))
 	if !platform.Linux {
 		return

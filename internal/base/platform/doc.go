@@ -28,7 +28,7 @@
 //     symbolic or hard link (TestSecondOwner, TestSymlink, TestHardLink).
 //  2. A killed owner is succeeded at once (TestSuccessorOfKilled).
 //  3. Looking whether there is an owner never keeps one from starting
-//     (TestHolderDoesNotDisturb).
+//     (TestOwnerOfDoesNotBlockOwn).
 //
 // The lock file is never removed: two processes would lock two files of the
 // same name.

@@ -28,13 +28,13 @@ func FileSystemOf(path string) FileSystem {
 	if unix.Statfs(path, &st) != nil {
 		return FileSystem{}
 	}
-	_, kind := mountOf(Absolute(Resolve(path)))
-	unsure := kind == "fuse" || (strings.HasPrefix(kind, "fuse.") && !localFUSE[kind])
+	_, fsType := mountOf(Absolute(Resolve(path)))
+	isUnknownFUSE := fsType == "fuse" || (strings.HasPrefix(fsType, "fuse.") && !localFUSE[fsType])
 	return FileSystem{
-		Name:     kind,
-		Network:  unsure || networkTypes[kind],
-		Unsure:   unsure,
-		Memory:   kind == "tmpfs" || kind == "ramfs",
+		Name:     fsType,
+		Network:  isUnknownFUSE || networkTypes[fsType],
+		Unsure:   isUnknownFUSE,
+		Memory:   fsType == "tmpfs" || fsType == "ramfs",
 		ReadOnly: st.Flags&unix.ST_RDONLY != 0,
 	}
 }
@@ -48,24 +48,24 @@ func IsMount(path string) bool {
 	return err == nil && !info.IsDir() && point == path
 }
 
-// unescape undoes the escapes of /proc/self/mountinfo.
-var unescape = strings.NewReplacer(`\040`, " ", `\011`, "\t", `\012`, "\n", `\134`, `\`)
+// mountPathUnescaper undoes the escapes of /proc/self/mountinfo.
+var mountPathUnescaper = strings.NewReplacer(`\040`, " ", `\011`, "\t", `\012`, "\n", `\134`, `\`)
 
 // mountOf returns the mount that an absolute path without links is on, and the
 // type of its file system, as /proc/self/mountinfo has them; see proc(5).
-func mountOf(path string) (point, kind string) {
+func mountOf(path string) (mountPoint, fsType string) {
 	mounts, _ := os.ReadFile("/proc/self/mountinfo") // without /proc nothing is known
 	for line := range strings.Lines(string(mounts)) {
 		mount, source, _ := strings.Cut(line, " - ")
-		fields, system := strings.Fields(mount), strings.Fields(source)
-		if len(fields) < 5 || len(system) == 0 {
+		mountFields, sourceFields := strings.Fields(mount), strings.Fields(source)
+		if len(mountFields) < 5 || len(sourceFields) == 0 {
 			continue
 		}
-		at := unescape.Replace(fields[4])
-		inside := at == path || strings.HasPrefix(path, strings.TrimSuffix(at, "/")+"/")
-		if inside && len(at) >= len(point) { // a later mount hides an earlier one
-			point, kind = at, system[0]
+		candidate := mountPathUnescaper.Replace(mountFields[4])
+		containsPath := candidate == path || strings.HasPrefix(path, strings.TrimSuffix(candidate, "/")+"/")
+		if containsPath && len(candidate) >= len(mountPoint) { // a later mount hides an earlier one
+			mountPoint, fsType = candidate, sourceFields[0]
 		}
 	}
-	return point, kind
+	return mountPoint, fsType
 }

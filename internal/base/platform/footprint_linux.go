@@ -9,9 +9,9 @@ import (
 	"time"
 )
 
-// tick is the unit of times in /proc: 100 a second on every architecture that
+// clockTick is the unit of times in /proc: 100 a second on every architecture that
 // Go runs on.
-const tick = 10 * time.Millisecond
+const clockTick = 10 * time.Millisecond
 
 // FootprintOf returns the footprint of a process; ok is false if there is none.
 func FootprintOf(pid int) (f Footprint, ok bool) {
@@ -23,15 +23,15 @@ func FootprintOf(pid int) (f Footprint, ok bool) {
 	if err != nil {
 		return f, false
 	}
-	f = memory(status)
-	f.CPU = processorTime(stat)
+	f = parseMemoryUsage(status)
+	f.CPU = parseCPUTime(stat)
 	io, _ := os.ReadFile(fmt.Sprintf("/proc/%d/io", pid)) // not every kernel counts
 	_, _ = fmt.Sscanf(string(io), "rchar: %d\nwchar: %d", new(int64), &f.Written)
 	return f, true
 }
 
-// memory reads the sizes out of the status file.
-func memory(status []byte) (f Footprint) {
+// parseMemoryUsage reads the sizes out of the status file.
+func parseMemoryUsage(status []byte) (f Footprint) {
 	for line := range bytes.Lines(status) {
 		var kib int64
 		if _, err := fmt.Sscanf(string(line), "VmRSS: %d kB", &kib); err == nil {
@@ -47,14 +47,14 @@ func memory(status []byte) (f Footprint) {
 	return f
 }
 
-// processorTime reads fields 14 and 15 of the stat file. The second field is the
+// parseCPUTime reads fields 14 and 15 of the stat file. The second field is the
 // program's name in parentheses, which may have anything in it.
-func processorTime(stat []byte) time.Duration {
+func parseCPUTime(stat []byte) time.Duration {
 	fields := bytes.Fields(stat[bytes.LastIndexByte(stat, ')')+1:])
 	var user, system int64
 	if len(fields) > 12 {
 		_, _ = fmt.Sscan(string(fields[11]), &user)
 		_, _ = fmt.Sscan(string(fields[12]), &system)
 	}
-	return time.Duration(user+system) * tick
+	return time.Duration(user+system) * clockTick
 }

@@ -30,14 +30,14 @@ func TestOwnFootprint(t *testing.T) {
 	require.False(t, ok)
 }
 
-func TestProcessorTime(t *testing.T) {
+func TestParseCPUTime(t *testing.T) {
 	// A program may call itself anything.
 	stat := "17 (a) b (c) S 1 17 17 0 -1 4194304 99 0 0 0 250 150 3 4 20 0 9 0 8845 1 2 3"
-	require.Equal(t, 4*time.Second, processorTime([]byte(stat)))
-	require.Zero(t, processorTime([]byte("17 (a) S 1")))
+	require.Equal(t, 4*time.Second, parseCPUTime([]byte(stat)))
+	require.Zero(t, parseCPUTime([]byte("17 (a) S 1")))
 }
 
-func TestMemory(t *testing.T) {
-	f := memory([]byte("Name:\tx\nVmHWM:\t    2048 kB\nVmRSS:\t    1024 kB\n"))
+func TestParseMemoryUsage(t *testing.T) {
+	f := parseMemoryUsage([]byte("Name:\tx\nVmHWM:\t    2048 kB\nVmRSS:\t    1024 kB\n"))
 	require.Equal(t, Footprint{RSS: 1 << 20, Peak: 2 << 20}, f)
 }

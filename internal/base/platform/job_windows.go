@@ -28,13 +28,13 @@ func StartJob(cmd *exec.Cmd, flags uint32) (Job, error) {
 }
 
 func (j Job) start(cmd *exec.Cmd, flags uint32) error {
-	if err := limit(j.handle, windows.JOB_OBJECT_LIMIT_KILL_ON_JOB_CLOSE); err != nil {
+	if err := setLimitFlags(j.handle, windows.JOB_OBJECT_LIMIT_KILL_ON_JOB_CLOSE); err != nil {
 		return err
 	}
 	// The program starts suspended, so that it has no child before it is in the job.
 	cmd.SysProcAttr = &syscall.SysProcAttr{CreationFlags: windows.CREATE_SUSPENDED | flags}
 	if ext := strings.ToLower(filepath.Ext(cmd.Path)); ext == ".cmd" || ext == ".bat" {
-		if err := throughInterpreter(cmd); err != nil {
+		if err := wrapBatchFile(cmd); err != nil {
 			return err
 		}
 	}
@@ -42,7 +42,7 @@ func (j Job) start(cmd *exec.Cmd, flags uint32) error {
 	if err := cmd.Start(); err != nil {
 		return err
 	}
-	if err := resumeIn(j.handle, cmd.Process.Pid); err != nil {
+	if err := resumeInJob(j.handle, cmd.Process.Pid); err != nil {
 		_, _ = cmd.Process.Kill(), cmd.Wait()
 		cmd.ProcessState = nil // it has not run
 		return err
@@ -54,14 +54,14 @@ func (j Job) start(cmd *exec.Cmd, flags uint32) error {
 func (j Job) Kill() { _ = windows.TerminateJobObject(j.handle, 1) }
 
 // Detach lets the job's processes outlive Close.
-func (j Job) Detach() { _ = limit(j.handle, 0) }
+func (j Job) Detach() { _ = setLimitFlags(j.handle, 0) }
 
 // Close ends the processes that remain.
 func (j Job) Close() { _ = windows.CloseHandle(j.handle) }
 
-// throughInterpreter makes cmd.exe run a batch file. Windows would do that by itself, but without
+// wrapBatchFile makes cmd.exe run a batch file. Windows would do that by itself, but without
 // the quotes that keep cmd.exe from acting on a character such as & in an argument.
-func throughInterpreter(cmd *exec.Cmd) error {
+func wrapBatchFile(cmd *exec.Cmd) error {
 	system, err := windows.GetSystemDirectory()
 	words := append([]string{cmd.Path}, cmd.Args[1:]...)
 	for i, word := range words {
@@ -82,11 +82,11 @@ func keepQuotes(cmd *exec.Cmd) {
 	}
 }
 
-// limit sets a job's flags.
-func limit(job windows.Handle, flags uint32) error {
+// setLimitFlags sets a job's flags.
+func setLimitFlags(job windows.Handle, flags uint32) error {
 	var info windows.JOBOBJECT_EXTENDED_LIMIT_INFORMATION
 	info.BasicLimitInformation.LimitFlags = flags
-	ok, _, err := setJob.Call(uintptr(job), windows.JobObjectExtendedLimitInformation, uintptr(unsafe.Pointer(&info)), unsafe.Sizeof(info))
+	ok, _, err := setInformationJobObject.Call(uintptr(job), windows.JobObjectExtendedLimitInformation, uintptr(unsafe.Pointer(&info)), unsafe.Sizeof(info))
 	if ok != 0 {
 		return nil
 	}
@@ -94,15 +94,15 @@ func limit(job windows.Handle, flags uint32) error {
 }
 
 var (
-	// setJob is called directly, because package windows takes its pointer as a number, which a
+	// setInformationJobObject is called directly, because package windows takes its pointer as a number, which a
 	// growing stack would invalidate.
-	setJob = windows.NewLazySystemDLL("kernel32.dll").NewProc("SetInformationJobObject")
+	setInformationJobObject = windows.NewLazySystemDLL("kernel32.dll").NewProc("SetInformationJobObject")
 	// resumeProcess needs no handle of the main thread, which package os has closed.
 	resumeProcess = windows.NewLazySystemDLL("ntdll.dll").NewProc("NtResumeProcess")
 )
 
-// resumeIn puts a suspended process into a job, and lets it run.
-func resumeIn(job windows.Handle, pid int) error {
+// resumeInJob puts a suspended process into a job, and lets it run.
+func resumeInJob(job windows.Handle, pid int) error {
 	process, err := windows.OpenProcess(windows.PROCESS_SET_QUOTA|windows.PROCESS_TERMINATE|windows.PROCESS_SUSPEND_RESUME, false, uint32(pid))
 	if err != nil {
 		return err

@@ -4,8 +4,8 @@ import "os"
 
 // Values of the file format's version in the header of an SQLite file.
 const (
-	RollbackJournal = 1
-	versions        = 18 // offset of the writer's
+	RollbackJournal    = 1
+	writeVersionOffset = 18 // offset of the writer's
 )
 
 // Journal returns the file format's version in the header of an SQLite file, which tells a
@@ -18,7 +18,7 @@ func Journal(path string) byte {
 	}
 	defer f.Close()
 	var version [1]byte
-	_, _ = f.ReadAt(version[:], versions)
+	_, _ = f.ReadAt(version[:], writeVersionOffset)
 	return version[0]
 }
 

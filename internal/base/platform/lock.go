@@ -16,20 +16,20 @@ import (
 const (
 	// ownerGrace is how long Own waits for an owner that is just ending.
 	ownerGrace = 50 * time.Millisecond
-	// probeLimit is how long Own waits for OwnerOf in another process. A probe holds the lock for
+	// probeTimeout is how long Own waits for OwnerOf in another process. A probe holds the lock for
 	// some microseconds, but a busy machine can interrupt it for much longer.
-	probeLimit = 5 * time.Second
-	retryEvery = 2 * time.Millisecond
-	// standbyPoll is how soon a standby notices that the owner is gone.
-	standbyPoll = 50 * time.Millisecond
+	probeTimeout      = 5 * time.Second
+	lockRetryInterval = 2 * time.Millisecond
+	// standbyPollInterval is how soon a standby notices that the owner is gone.
+	standbyPollInterval = 50 * time.Millisecond
 )
 
 // Lock is the ownership of one database. It is held until Release or the end
 // of the process.
 type Lock struct {
-	path string // of the database, links resolved: one database, one lock
-	file *flock.Flock
-	self *lockFile // the database file, locked against owners that have it under another name
+	path     string // of the database, links resolved: one database, one lock
+	nameLock *flock.Flock
+	fileLock *databaseFile // the database file, locked against owners that have it under another name
 
 	mu       sync.Mutex
 	owner    Owner
@@ -40,10 +40,10 @@ type Lock struct {
 // exist; a database that does not is made, as an empty file. It returns an *OwnedError
 // when another process, or another Lock of this one, has it.
 func Own(dbPath string) (*Lock, error) {
-	deadline := time.Now().Add(probeLimit)
+	deadline := time.Now().Add(probeTimeout)
 	for {
 		ctx, cancel := context.WithTimeout(context.Background(), ownerGrace)
-		l, err := acquire(ctx, dbPath, retryEvery)
+		l, err := acquire(ctx, dbPath, lockRetryInterval)
 		cancel()
 		if errors.Is(err, errOtherName) {
 			return nil, &OwnedError{Path: dbPath, OtherName: true}
@@ -61,21 +61,21 @@ func Own(dbPath string) (*Lock, error) {
 // WaitToOwn is Own for a standby: it blocks until the owner is gone, which it
 // notices within 100 ms, or until ctx ends.
 func WaitToOwn(ctx context.Context, dbPath string) (*Lock, error) {
-	return acquire(ctx, dbPath, standbyPoll)
+	return acquire(ctx, dbPath, standbyPollInterval)
 }
 
-func acquire(ctx context.Context, dbPath string, every time.Duration) (*Lock, error) {
+func acquire(ctx context.Context, dbPath string, interval time.Duration) (*Lock, error) {
 	l := &Lock{path: Absolute(Resolve(dbPath)), owner: Owner{PID: os.Getpid(), StartedAt: time.Now().UTC().Truncate(time.Microsecond)}}
-	l.file = flock.New(l.path+".lock", flock.SetPermissions(0o600))
-	locked, err := l.file.TryLock() // at least once, however little time ctx leaves on a busy machine
+	l.nameLock = flock.New(l.path+".lock", flock.SetPermissions(0o600))
+	locked, err := l.nameLock.TryLock() // at least once, however little time ctx leaves on a busy machine
 	if err == nil && !locked {
-		_, err = l.file.TryLockContext(ctx, every)
+		_, err = l.nameLock.TryLockContext(ctx, interval)
 	}
 	if err == nil {
-		l.self, err = lockSelf(ctx, l.path, every)
+		l.fileLock, err = lockDatabaseFile(ctx, l.path, interval)
 	}
 	if err != nil {
-		return nil, fmt.Errorf("lock %s: %w", dbPath, errors.Join(err, l.file.Close()))
+		return nil, fmt.Errorf("lock %s: %w", dbPath, errors.Join(err, l.nameLock.Close()))
 	}
 	l.publishOwner()
 	return l, nil
@@ -100,8 +100,8 @@ func (l *Lock) SetExternalCheckpoint() {
 // errOtherName is why ctx ended in lockSelf.
 var errOtherName = errors.New("the file has an owner under another name")
 
-// lockSelf locks the database file, for the caller that has the lock of its name.
-func lockSelf(ctx context.Context, path string, every time.Duration) (*lockFile, error) {
+// lockDatabaseFile locks the database file, for the caller that has the lock of its name.
+func lockDatabaseFile(ctx context.Context, path string, interval time.Duration) (*databaseFile, error) {
 	if err := CreateFile(path); err != nil && !errors.Is(err, fs.ErrExist) {
 		return nil, err
 	}
@@ -122,7 +122,7 @@ func lockSelf(ctx context.Context, path string, every time.Duration) (*lockFile,
 		case <-ctx.Done():
 			f.release()
 			return nil, fmt.Errorf("%w: %w", errOtherName, ctx.Err())
-		case <-time.After(every):
+		case <-time.After(interval):
 		}
 	}
 }
@@ -131,7 +131,7 @@ func lockSelf(ctx context.Context, path string, every time.Duration) (*lockFile,
 // of its file: a hard link, or a mount of the file alone. SQLite finds the write-ahead
 // log by name, so a program that opens the file by this one damages it.
 func OwnedElsewhere(dbPath string) error {
-	if !usedElsewhere(Resolve(dbPath)) {
+	if !isOwnedUnderOtherName(Resolve(dbPath)) {
 		return nil
 	}
 	return &OwnedError{Path: dbPath, OtherName: true}
@@ -161,12 +161,12 @@ func (l *Lock) Release() error {
 		return nil
 	}
 	l.released = true
-	l.self.release()
-	err := whenClosed(func() error { return os.Remove(ownerFile(l.path)) }) // before the unlock: after it, the file may be the successor's
+	l.fileLock.release()
+	err := retryWhileInUse(func() error { return os.Remove(ownerFile(l.path)) }) // before the unlock: after it, the file may be the successor's
 	if errors.Is(err, fs.ErrNotExist) {
 		err = nil
 	}
-	return errors.Join(err, l.file.Close())
+	return errors.Join(err, l.nameLock.Close())
 }
 
 // OwnerOf returns the owner of the database at dbPath; owned is false if it has none. For an
@@ -180,11 +180,11 @@ func OwnerOf(dbPath string) (owner Owner, owned bool, err error) {
 	// A shared lock is refused while an owner has the exclusive one, and does
 	// not keep other processes from looking at the same time.
 	probe := flock.New(path+".lock", flock.SetFlag(os.O_RDONLY))
-	free, err := probe.TryRLock()
+	isFree, err := probe.TryRLock()
 	if err := errors.Join(err, probe.Close()); err != nil {
 		return Owner{}, false, fmt.Errorf("look for the owner of %s: %w", dbPath, err)
 	}
-	if free {
+	if isFree {
 		return Owner{}, false, nil
 	}
 	owner, err = readOwner(path)

@@ -8,27 +8,27 @@ import (
 )
 
 const (
-	askEvery = time.Second
-	// askAge is the age at which the file counts as left by a command that was killed.
-	askAge = 10 * time.Second
+	requestInterval = time.Second
+	// maxRequestAge is the age at which the file counts as left by a command that was killed.
+	maxRequestAge = 10 * time.Second
 )
 
-func askFile(dbPath string) string     { return Resolve(dbPath) + ".waiting" }
-func releaseFile(dbPath string) string { return Resolve(dbPath) + ".release" }
+func interruptFile(dbPath string) string { return Resolve(dbPath) + ".waiting" }
+func releaseFile(dbPath string) string   { return Resolve(dbPath) + ".release" }
 
 // AskOwner asks the owner to interrupt a handler that does not return, for a person's change
 // that waits for the database. It asks only if the change takes longer than a second,
 // by a file beside the database. The caller must call done after the change.
-func AskOwner(dbPath string) (done func()) { return ask(askFile(dbPath)) }
+func AskOwner(dbPath string) (done func()) { return startRequest(interruptFile(dbPath)) }
 
 // AskToRelease asks the owner in the same way to give the database up until done is called.
-func AskToRelease(dbPath string) (done func()) { return ask(releaseFile(dbPath)) }
+func AskToRelease(dbPath string) (done func()) { return startRequest(releaseFile(dbPath)) }
 
-func ask(name string) (done func()) {
+func startRequest(name string) (done func()) {
 	stop := make(chan struct{})
 	var wg sync.WaitGroup
 	wg.Go(func() {
-		tick := time.NewTicker(askEvery)
+		tick := time.NewTicker(requestInterval)
 		defer tick.Stop()
 		for asked := false; ; {
 			select {
@@ -46,12 +46,12 @@ func ask(name string) (done func()) {
 }
 
 // OwnerAsked reports whether a person's change waits for the database.
-func OwnerAsked(dbPath string) bool { return isAsked(askFile(dbPath)) }
+func OwnerAsked(dbPath string) bool { return isRequested(interruptFile(dbPath)) }
 
 // ReleaseAsked reports whether a command needs the ownership of the database.
-func ReleaseAsked(dbPath string) bool { return isAsked(releaseFile(dbPath)) }
+func ReleaseAsked(dbPath string) bool { return isRequested(releaseFile(dbPath)) }
 
-func isAsked(name string) bool {
+func isRequested(name string) bool {
 	info, err := os.Stat(name)
-	return err == nil && time.Since(info.ModTime()).Abs() < askAge
+	return err == nil && time.Since(info.ModTime()).Abs() < maxRequestAge
 }

@@ -2,13 +2,13 @@
 
 package platform
 
-// lockFile would be a database file that can be locked; here there is none.
-type lockFile struct{}
+// databaseFile would be a database file that can be locked; here there is none.
+type databaseFile struct{}
 
-func openToLock(string) (*lockFile, error) { return &lockFile{}, nil }
+func openToLock(string) (*databaseFile, error) { return &databaseFile{}, nil }
 
-func (*lockFile) lock() (bool, error) { return true, nil }
+func (*databaseFile) lock() (bool, error) { return true, nil }
 
-func (*lockFile) release() {}
+func (*databaseFile) release() {}
 
-func usedElsewhere(string) bool { return false }
+func isOwnedUnderOtherName(string) bool { return false }

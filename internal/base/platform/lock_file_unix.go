@@ -14,21 +14,21 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// lockFile is an open database file. For each name that a file can have there is a byte, far from
+// databaseFile is an open database file. For each name that a file can have there is a byte, far from
 // those that SQLite locks: an owner has a shared lock on the byte of its name, and there must
 // be none on all others. So an owner whose .lock was removed by force can be replaced, and one
 // under another name cannot.
-type lockFile struct {
-	fd   int // no os.File: its finalizer would close it
-	name int64
+type databaseFile struct {
+	fd         int // no os.File: its finalizer would close it
+	nameOffset int64
 }
 
 const (
-	firstName = 1 << 62
-	names     = 1 << 61
+	nameRangeStart = 1 << 62
+	nameRangeSize  = 1 << 61
 )
 
-func openFile(path string, flags int) (*lockFile, error) {
+func openFile(path string, flags int) (*databaseFile, error) {
 	dir, err := os.Stat(filepath.Dir(path))
 	if err != nil {
 		return nil, err
@@ -38,54 +38,54 @@ func openFile(path string, flags int) (*lockFile, error) {
 		return nil, fmt.Errorf("open %s: %w", path, err)
 	}
 	// By its inode a directory is the same in each container that mounts it.
-	name := fnv.New64a()
+	nameHash := fnv.New64a()
 	st := dir.Sys().(*syscall.Stat_t)
-	fmt.Fprintf(name, "%d %d %s", st.Dev, st.Ino, filepath.Base(path))
-	return &lockFile{fd, firstName + 1 + int64(name.Sum64()%(names-2))}, nil
+	fmt.Fprintf(nameHash, "%d %d %s", st.Dev, st.Ino, filepath.Base(path))
+	return &databaseFile{fd, nameRangeStart + 1 + int64(nameHash.Sum64()%(nameRangeSize-2))}, nil
 }
 
-func openToLock(path string) (*lockFile, error) { return openFile(path, unix.O_RDWR) }
+func openToLock(path string) (*databaseFile, error) { return openFile(path, unix.O_RDWR) }
 
 // lock returns false if the file has an owner under another name.
-func (f *lockFile) lock() (bool, error) {
-	err := f.call(setLock, unix.F_RDLCK)
+func (f *databaseFile) lock() (bool, error) {
+	err := f.fcntl(setLock, unix.F_RDLCK)
 	if errors.Is(err, unix.EINVAL) || errors.Is(err, unix.ENOLCK) || errors.Is(err, unix.EOPNOTSUPP) { // of file systems without such locks
 		return true, nil
 	}
 	if err != nil {
 		return false, err
 	}
-	if f.elsewhere() {
-		return false, f.call(setLock, unix.F_UNLCK)
+	if f.isLockedByOtherName() {
+		return false, f.fcntl(setLock, unix.F_UNLCK)
 	}
 	return err == nil, err
 }
 
-// elsewhere reports whether an owner has the file under another name.
-func (f *lockFile) elsewhere() bool {
-	return f.locked(firstName, f.name-firstName) || f.locked(f.name+1, firstName+names-f.name-1)
+// isLockedByOtherName reports whether an owner has the file under another name.
+func (f *databaseFile) isLockedByOtherName() bool {
+	return f.isRangeLocked(nameRangeStart, f.nameOffset-nameRangeStart) || f.isRangeLocked(f.nameOffset+1, nameRangeStart+nameRangeSize-f.nameOffset-1)
 }
 
-func (f *lockFile) locked(start, length int64) bool {
+func (f *databaseFile) isRangeLocked(start, length int64) bool {
 	l := unix.Flock_t{Type: unix.F_WRLCK, Whence: io.SeekStart, Start: start, Len: length}
 	return unix.FcntlFlock(uintptr(f.fd), getLock, &l) == nil && l.Type != unix.F_UNLCK
 }
 
-func (f *lockFile) call(command int, kind int16) error {
-	return unix.FcntlFlock(uintptr(f.fd), command, &unix.Flock_t{Type: kind, Whence: io.SeekStart, Start: f.name, Len: 1})
+func (f *databaseFile) fcntl(command int, lockType int16) error {
+	return unix.FcntlFlock(uintptr(f.fd), command, &unix.Flock_t{Type: lockType, Whence: io.SeekStart, Start: f.nameOffset, Len: 1})
 }
 
 // release unlocks the file. It stays open where closing it would end the locks of all
 // SQLite connections that this process has to it.
-func (f *lockFile) release() {
-	_ = f.call(setLock, unix.F_UNLCK)
+func (f *databaseFile) release() {
+	_ = f.fcntl(setLock, unix.F_UNLCK)
 	if MayLook() {
 		_ = unix.Close(f.fd)
 	}
 }
 
-// usedElsewhere reports whether a database file has an owner under another name.
-func usedElsewhere(path string) bool {
+// isOwnedUnderOtherName reports whether a database file has an owner under another name.
+func isOwnedUnderOtherName(path string) bool {
 	if !MayLook() {
 		return false
 	}
@@ -94,5 +94,5 @@ func usedElsewhere(path string) bool {
 		return false
 	}
 	defer unix.Close(f.fd)
-	return f.elsewhere()
+	return f.isLockedByOtherName()
 }

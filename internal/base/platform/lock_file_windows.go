@@ -7,10 +7,10 @@ import (
 	"golang.org/x/sys/windows"
 )
 
-// lockFile is an open database file.
-type lockFile struct{ handle windows.Handle }
+// databaseFile is an open database file.
+type databaseFile struct{ handle windows.Handle }
 
-func openToLock(path string) (*lockFile, error) {
+func openToLock(path string) (*databaseFile, error) {
 	name, err := windows.UTF16PtrFromString(path)
 	if err != nil {
 		return nil, err
@@ -20,12 +20,12 @@ func openToLock(path string) (*lockFile, error) {
 	if err != nil {
 		return nil, fmt.Errorf("open %s: %w", path, err)
 	}
-	return &lockFile{h}, nil
+	return &databaseFile{h}, nil
 }
 
 // lock locks a byte far from those that SQLite locks. It returns false if another owner
 // has locked it.
-func (f *lockFile) lock() (bool, error) {
+func (f *databaseFile) lock() (bool, error) {
 	at := &windows.Overlapped{OffsetHigh: 1 << 30}
 	err := windows.LockFileEx(f.handle, windows.LOCKFILE_EXCLUSIVE_LOCK|windows.LOCKFILE_FAIL_IMMEDIATELY, 0, 1, 0, at)
 	if errors.Is(err, windows.ERROR_LOCK_VIOLATION) {
@@ -35,7 +35,7 @@ func (f *lockFile) lock() (bool, error) {
 }
 
 // release closes the file, which unlocks it.
-func (f *lockFile) release() { _ = windows.CloseHandle(f.handle) }
+func (f *databaseFile) release() { _ = windows.CloseHandle(f.handle) }
 
-// usedElsewhere is not known here.
-func usedElsewhere(string) bool { return false }
+// isOwnedUnderOtherName is not known here.
+func isOwnedUnderOtherName(string) bool { return false }

@@ -37,16 +37,16 @@ func (e *OwnedError) Error() string {
 	if e.OtherName {
 		return fmt.Sprintf("%s is in use by another process under another name of the file (a hard link, or a mount of the file alone); stop it, or use the name that it uses: link with `%s`, and mount the directory instead of the file", e.Path, ByShell("ln -s", "mklink"))
 	}
-	var by strings.Builder
-	by.WriteString("another process")
+	var owner strings.Builder
+	owner.WriteString("another process")
 	if e.Owner.PID != 0 {
-		fmt.Fprintf(&by, " (pid %d", e.Owner.PID)
+		fmt.Fprintf(&owner, " (pid %d", e.Owner.PID)
 		if e.Owner.Address != "" {
-			fmt.Fprintf(&by, ", http://%s", e.Owner.Address)
+			fmt.Fprintf(&owner, ", http://%s", e.Owner.Address)
 		}
-		fmt.Fprintf(&by, ", since %s)", e.Owner.StartedAt.Format(time.RFC3339))
+		fmt.Fprintf(&owner, ", since %s)", e.Owner.StartedAt.Format(time.RFC3339))
 	}
-	return fmt.Sprintf("%s is in use by %s; stop it, or use another directory", e.Path, by.String())
+	return fmt.Sprintf("%s is in use by %s; stop it, or use another directory", e.Path, owner.String())
 }
 
 func ownerFile(path string) string { return path + ".owner" }
@@ -67,7 +67,7 @@ func writeOwner(path string, o Owner) error {
 // readOwner returns the zero Owner when there is no owner file.
 func readOwner(path string) (Owner, error) {
 	var b []byte
-	err := whenClosed(func() (err error) {
+	err := retryWhileInUse(func() (err error) {
 		b, err = os.ReadFile(ownerFile(path))
 		return err
 	})

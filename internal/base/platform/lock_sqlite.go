@@ -8,12 +8,12 @@ import (
 	"modernc.org/sqlite"
 )
 
-// errSwitch is the result of switching SQLite to open-file-description locks, which only Linux
+// errEnableOFD is the result of switching SQLite to open-file-description locks, which only Linux
 // has. With POSIX locks, any close of a database file elsewhere in the process drops SQLite's,
 // and another program may then delete the write-ahead log under this one. The kind is fixed by
 // the first file that any part of the program opens with the library, so it is chosen when the
 // package is initialised.
-var _, errSwitch = sqlite.OFDLocking(Linux)
+var _, errEnableOFD = sqlite.OFDLocking(Linux)
 
 // FragileLocks returns why SQLite's locks in this process end when any part of it closes
 // the database file, nil if they do not or no others exist. Ask when a file is open:
@@ -22,7 +22,7 @@ func FragileLocks() error {
 	if !Linux || sqlite.OFDLockingEnabled() {
 		return nil
 	}
-	return cmp.Or(errSwitch, sqlite.ErrOFDLockingUnavailable)
+	return cmp.Or(errEnableOFD, sqlite.ErrOFDLockingUnavailable)
 }
 
 // MayLook reports whether this process may open a database file beside SQLite and close it

@@ -172,7 +172,7 @@ func TestStandby(t *testing.T) {
 	require.NoError(t, testkit.Receive(t, got))
 }
 
-func TestHolderDoesNotDisturb(t *testing.T) {
+func TestOwnerOfDoesNotBlockOwn(t *testing.T) {
 	db := filepath.Join(t.TempDir(), "outlog.db")
 	_, held, err := platform.OwnerOf(db)
 	require.NoError(t, err)

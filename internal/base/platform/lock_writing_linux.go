@@ -9,8 +9,8 @@ import (
 	"syscall"
 )
 
-// writeLock is the byte of -shm that SQLite locks to write.
-const writeLock = "120"
+// writeLockOffset is the byte of -shm that SQLite locks to write.
+const writeLockOffset = "120"
 
 // WritingProcess returns the process that holds the write lock of a database with a write-ahead log,
 // 0 if none does or the kernel does not tell. It opens none of the database's files.
@@ -24,7 +24,7 @@ func WritingProcess(path string) (pid int) {
 	for line := range strings.Lines(string(locks)) {
 		// 1: POSIX ADVISORY WRITE 4711 fe:00:9978183 120 120
 		f := strings.Fields(line)
-		if len(f) == 8 && f[3] == "WRITE" && f[6] == writeLock && f[7] == writeLock && strings.HasSuffix(f[5], inode) {
+		if len(f) == 8 && f[3] == "WRITE" && f[6] == writeLockOffset && f[7] == writeLockOffset && strings.HasSuffix(f[5], inode) {
 			pid, _ = strconv.Atoi(f[4]) // the kernel wrote it
 			return pid
 		}

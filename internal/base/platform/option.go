@@ -10,33 +10,35 @@ import (
 
 // Option gives an option that is 0 its default. It returns an error, which names the
 // field, unless the option is from low to top.
-func Option[T int | time.Duration](field string, value *T, usual, low, top T) error {
+func Option[T int | time.Duration](field string, value *T, defaultValue, minValue, maxValue T) error {
 	if *value == 0 {
-		*value = usual
+		*value = defaultValue
 	}
-	if *value < low || *value > top {
-		return fmt.Errorf("%s = %v, must be %v to %v", field, *value, low, top)
+	if *value < minValue || *value > maxValue {
+		return fmt.Errorf("%s = %v, must be %v to %v", field, *value, minValue, maxValue)
 	}
 	return nil
 }
 
 // LoggerOption gives an option that is nil its default: warnings and errors go to slog.Default().
 func LoggerOption(l *slog.Logger) *slog.Logger {
-	return cmp.Or(l, slog.New(warnings{slog.Default().Handler()}))
+	return cmp.Or(l, slog.New(warningFilter{slog.Default().Handler()}))
 }
 
-// warnings drops what is less than a warning.
-type warnings struct{ slog.Handler }
+// warningFilter drops what is less than a warning.
+type warningFilter struct{ slog.Handler }
 
-func (w warnings) Enabled(ctx context.Context, level slog.Level) bool {
+func (w warningFilter) Enabled(ctx context.Context, level slog.Level) bool {
 	return level >= slog.LevelWarn && w.Handler.Enabled(ctx, level)
 }
 
-func (w warnings) WithAttrs(attrs []slog.Attr) slog.Handler {
-	return warnings{w.Handler.WithAttrs(attrs)}
+func (w warningFilter) WithAttrs(attrs []slog.Attr) slog.Handler {
+	return warningFilter{w.Handler.WithAttrs(attrs)}
 }
 
-func (w warnings) WithGroup(name string) slog.Handler { return warnings{w.Handler.WithGroup(name)} }
+func (w warningFilter) WithGroup(name string) slog.Handler {
+	return warningFilter{w.Handler.WithGroup(name)}
+}
 
 // Failpoint calls the option of that name at a point, if it is set.
 func Failpoint(hook func(point string) error, point string) error {

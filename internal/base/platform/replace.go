@@ -23,33 +23,35 @@ func ReplaceFileDurably(path string, content []byte) error {
 	return SyncDir(filepath.Dir(path))
 }
 
-func replaceFile(path string, content []byte, sync bool) error {
-	next := path + ".new"
-	_ = os.Remove(next) // of a killed process; opening it could follow another user's link
-	f, err := os.OpenFile(next, os.O_CREATE|os.O_EXCL|os.O_WRONLY, 0o600)
+func replaceFile(path string, content []byte, durable bool) error {
+	tempPath := path + ".new"
+	_ = os.Remove(tempPath) // of a killed process; opening it could follow another user's link
+	f, err := os.OpenFile(tempPath, os.O_CREATE|os.O_EXCL|os.O_WRONLY, 0o600)
 	if err != nil {
 		return err
 	}
 	_, err = f.Write(content)
-	if sync {
+	if durable {
 		giveToFolderOwner(f)
 		err = errors.Join(err, f.Sync())
 	}
 	if err = errors.Join(err, f.Close()); err == nil {
-		err = Rename(next, path)
+		err = Rename(tempPath, path)
 	}
 	if err != nil {
-		_ = os.Remove(next)
+		_ = os.Remove(tempPath)
 	}
 	return err
 }
 
 // Rename is os.Rename, but waits up to a second on Windows while either file is open.
-func Rename(from, to string) error { return whenClosed(func() error { return os.Rename(from, to) }) }
+func Rename(from, to string) error {
+	return retryWhileInUse(func() error { return os.Rename(from, to) })
+}
 
-// whenClosed repeats a call that Windows refuses while another program has the file open, such as
+// retryWhileInUse repeats a call that Windows refuses while another program has the file open, such as
 // a command or a virus scanner.
-func whenClosed(call func() error) error {
+func retryWhileInUse(call func() error) error {
 	const sharingViolation = syscall.Errno(32)
 	for deadline := time.Now().Add(time.Second); ; time.Sleep(10 * time.Millisecond) {
 		err := call()

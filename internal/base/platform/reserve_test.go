@@ -12,7 +12,7 @@ import (
 func TestReserve(t *testing.T) {
 	database := filepath.Join(t.TempDir(), "outlog.db")
 	require.NoError(t, KeepReserve(database))
-	before, err := os.Stat(path(database))
+	before, err := os.Stat(reservePath(database))
 	require.NoError(t, err)
 	require.Positive(t, before.Size())
 	require.NoError(t, KeepReserve(database))

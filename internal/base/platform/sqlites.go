@@ -10,9 +10,9 @@ import (
 // systems, closing any handle of a file drops all locks of the process on it. What
 // is built on modernc.org/sqlite/lib is the same library as ours.
 
-// secondSQLites are modules with a SQLite of their own; needsCgo says that
+// otherSQLiteModules are modules with a SQLite of their own; needsCgo says that
 // without cgo nothing of it is there.
-var secondSQLites = []struct {
+var otherSQLiteModules = []struct {
 	module   string
 	needsCgo bool
 }{
@@ -29,12 +29,12 @@ func OtherSQLites(info *debug.BuildInfo) (modules []string) {
 	if info == nil {
 		return nil
 	}
-	cgo := !slices.Contains(info.Settings, debug.BuildSetting{Key: "CGO_ENABLED", Value: "0"})
-	for _, d := range info.Deps {
-		for _, s := range secondSQLites {
-			it := d.Path == s.module || strings.HasPrefix(d.Path, s.module+"/")
-			if it && (cgo || !s.needsCgo) {
-				modules = append(modules, d.Path)
+	hasCgo := !slices.Contains(info.Settings, debug.BuildSetting{Key: "CGO_ENABLED", Value: "0"})
+	for _, dep := range info.Deps {
+		for _, other := range otherSQLiteModules {
+			matches := dep.Path == other.module || strings.HasPrefix(dep.Path, other.module+"/")
+			if matches && (hasCgo || !other.needsCgo) {
+				modules = append(modules, dep.Path)
 			}
 		}
 	}

@@ -22,13 +22,13 @@ func FirstLine(s string) string {
 	return line
 }
 
-var variable = regexp.MustCompile(`"[^"]*"|'[^']*'|0x[0-9a-fA-F]+|[0-9A-Za-z-]*[0-9][0-9A-Za-z-]*`)
+var variablePart = regexp.MustCompile(`"[^"]*"|'[^']*'|0x[0-9a-fA-F]+|[0-9A-Za-z-]*[0-9][0-9A-Za-z-]*`)
 
 // Fingerprint returns 12 hexadecimal digits that are equal for errors with the same HTTP or
 // exit status whose first lines differ only in numbers, ids and quoted text. The status is 0
 // if there is none.
 func Fingerprint(status int, err string) string {
-	key := variable.ReplaceAllString(FirstLine(err), "*")
+	key := variablePart.ReplaceAllString(FirstLine(err), "*")
 	if status != 0 {
 		key += "\n" + strconv.Itoa(status)
 	}
@@ -38,12 +38,12 @@ func Fingerprint(status int, err string) string {
 
 // Pattern returns a line with * for all that Fingerprint ignores. The first mention of the status stays.
 func Pattern(status int, line string) string {
-	kept := status == 0
-	return variable.ReplaceAllStringFunc(line, func(found string) string {
-		if kept || found != strconv.Itoa(status) {
+	statusKept := status == 0
+	return variablePart.ReplaceAllStringFunc(line, func(match string) string {
+		if statusKept || match != strconv.Itoa(status) {
 			return "*"
 		}
-		kept = true
-		return found
+		statusKept = true
+		return match
 	})
 }

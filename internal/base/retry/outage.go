@@ -12,40 +12,40 @@ import (
 type Outage struct {
 	mu       sync.Mutex
 	since    time.Time
-	err      error // of the last failure
+	lastErr  error // of the last failure
 	failures int
 }
 
 // Fail notes a failure, and reports whether it begins the outage.
-func (o *Outage) Fail(err error) (begins bool) {
+func (o *Outage) Fail(err error) (isFirst bool) {
 	o.mu.Lock()
 	defer o.mu.Unlock()
 	o.failures++
 	if o.failures == 1 {
 		o.since = time.Now()
 	}
-	o.err = err
+	o.lastErr = err
 	return o.failures == 1
 }
 
 // End notes a success. It reports whether there was an outage, and how long it lasted.
-func (o *Outage) End() (after time.Duration, was bool) {
+func (o *Outage) End() (duration time.Duration, wasActive bool) {
 	o.mu.Lock()
 	defer o.mu.Unlock()
-	if was = o.failures > 0; was {
-		after = time.Since(o.since).Round(time.Millisecond)
+	if wasActive = o.failures > 0; wasActive {
+		duration = time.Since(o.since).Round(time.Millisecond)
 	}
 	o.since = time.Time{}
-	o.err = nil
+	o.lastErr = nil
 	o.failures = 0
-	return after, was
+	return duration, wasActive
 }
 
 // Last returns when the outage began, and its last error; nil if there is no outage.
 func (o *Outage) Last() (since time.Time, err error) {
 	o.mu.Lock()
 	defer o.mu.Unlock()
-	return o.since, o.err
+	return o.since, o.lastErr
 }
 
 // Status is Last for a status: the reason is "" if there is no outage.
@@ -64,20 +64,20 @@ func (o *Outage) Lasts() bool {
 }
 
 // Delay returns the Jitter for the failures so far.
-func (o *Outage) Delay(low, top time.Duration) time.Duration {
+func (o *Outage) Delay(minDelay, maxDelay time.Duration) time.Duration {
 	o.mu.Lock()
 	defer o.mu.Unlock()
-	return Jitter(low, top, max(o.failures, 1))
+	return Jitter(minDelay, maxDelay, max(o.failures, 1))
 }
 
 // Report notes how a try ended, and logs the beginning and the end of an outage. It ignores a
 // failure after ctx has ended, because that is the cause.
-func (o *Outage) Report(ctx context.Context, log *slog.Logger, err error, fails, works string, attrs ...any) {
+func (o *Outage) Report(ctx context.Context, log *slog.Logger, err error, failureMessage, recoveryMessage string, attrs ...any) {
 	if err != nil {
 		if ctx.Err() == nil && o.Fail(err) {
-			log.Warn(fails, append(attrs, "error", err)...)
+			log.Warn(failureMessage, append(attrs, "error", err)...)
 		}
 	} else if after, was := o.End(); was {
-		log.Info(works, append(attrs, "after", after)...)
+		log.Info(recoveryMessage, append(attrs, "after", after)...)
 	}
 }

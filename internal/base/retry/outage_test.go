@@ -11,8 +11,8 @@ import (
 	"outlog/internal/dev/testkit"
 )
 
-// TestOutageIsTwoLines: a repeated failure is logged twice: when it starts and when it ends.
-func TestOutageIsTwoLines(t *testing.T) {
+// TestOutageLogsOnlyItsStartAndEnd: a repeated failure is logged twice: when it starts and when it ends.
+func TestOutageLogsOnlyItsStartAndEnd(t *testing.T) {
 	var log testkit.Lines
 	var o Outage
 	for range 2 {

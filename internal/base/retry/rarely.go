@@ -5,24 +5,24 @@ import (
 	"time"
 )
 
-// Quiet is how long a warning that Rarely limits is not repeated.
-const Quiet = 10 * time.Minute
+// LogInterval is how long a warning that Rarely limits is not repeated.
+const LogInterval = 10 * time.Minute
 
 // Rarely limits a warning to one in each Quiet. The zero value is ready, and safe for concurrent
 // use.
 type Rarely struct {
-	mu   sync.Mutex
-	next time.Time
+	mu            sync.Mutex
+	nextAllowedAt time.Time
 }
 
 // Allow reports whether the warning may be logged now.
-func (r *Rarely) Allow() bool {
-	r.mu.Lock()
-	defer r.mu.Unlock()
+func (l *Rarely) Allow() bool {
+	l.mu.Lock()
+	defer l.mu.Unlock()
 	now := time.Now()
-	if now.Before(r.next) {
+	if now.Before(l.nextAllowedAt) {
 		return false
 	}
-	r.next = now.Add(Quiet)
+	l.nextAllowedAt = now.Add(LogInterval)
 	return true
 }

@@ -16,10 +16,10 @@ type Table[T any] struct {
 // NewTable returns the table of some values by pattern. A pattern without * is the most specific, and
 // then the one with the most other characters. Among equals, the first in the alphabet wins.
 func NewTable[T any](values map[string]T) Table[T] {
-	fixed := func(pattern string) int { return len(pattern) - strings.Count(pattern, "*") }
-	stars := func(pattern string) int { return min(1, strings.Count(pattern, "*")) }
+	literalLength := func(pattern string) int { return len(pattern) - strings.Count(pattern, "*") }
+	wildcardRank := func(pattern string) int { return min(1, strings.Count(pattern, "*")) }
 	patterns := slices.SortedFunc(maps.Keys(values), func(a, b string) int {
-		return cmp.Or(stars(a)-stars(b), fixed(b)-fixed(a), strings.Compare(a, b))
+		return cmp.Or(wildcardRank(a)-wildcardRank(b), literalLength(b)-literalLength(a), strings.Compare(a, b))
 	})
 	return Table[T]{patterns, values}
 }

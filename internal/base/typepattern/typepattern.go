@@ -12,15 +12,15 @@ import (
 
 // Match reports whether a pattern matches an event type.
 func Match(pattern, eventType string) bool {
-	prefix, pattern, wild := strings.Cut(pattern, "*")
-	if !wild {
+	prefix, pattern, hasWildcard := strings.Cut(pattern, "*")
+	if !hasWildcard {
 		return prefix == eventType
 	}
 	rest, ok := strings.CutPrefix(eventType, prefix)
 	for ok {
 		var part string
-		part, pattern, wild = strings.Cut(pattern, "*")
-		if !wild {
+		part, pattern, hasWildcard = strings.Cut(pattern, "*")
+		if !hasWildcard {
 			return strings.HasSuffix(rest, part)
 		}
 		_, rest, ok = strings.Cut(rest, part)

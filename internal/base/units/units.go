@@ -13,15 +13,15 @@ import (
 )
 
 const (
-	day     = 24 * time.Hour
-	longest = 65535 * day // about 179 years
+	day         = 24 * time.Hour
+	maxDuration = 65535 * day // about 179 years
 )
 
 var (
 	durationPart = regexp.MustCompile(`^\s*(\d+\.?\d*|\.\d+)\s*([\pL]+)\s*`)
 	monthOrYear  = regexp.MustCompile(`^(M|(?i:mo|mon|months?|y|yrs?|years?))$`)
-	// thousands matches numbers whose commas can only separate thousands.
-	thousands = regexp.MustCompile(`^\d{1,3}((,\d{3}){2,}\s*[A-Za-z]*|,\d{3}\s*[Bb]?)$`)
+	// thousandsSeparated matches numbers whose commas can only separate thousands.
+	thousandsSeparated = regexp.MustCompile(`^\d{1,3}((,\d{3}){2,}\s*[A-Za-z]*|,\d{3}\s*[Bb]?)$`)
 )
 
 var durationUnits = []struct {
@@ -56,8 +56,8 @@ func ParseDuration(text string) (time.Duration, error) {
 		case monthOrYear.MatchString(part[2]):
 			return 0, fmt.Errorf("invalid duration %q: months and years vary in length; write days, such as 30d or 365d", text)
 		}
-		d, ok := duration(part[1], part[2])
-		if !ok || d > longest-sum {
+		d, ok := parseDurationPart(part[1], part[2])
+		if !ok || d > maxDuration-sum {
 			return 0, invalid
 		}
 		sum += d
@@ -67,8 +67,8 @@ func ParseDuration(text string) (time.Duration, error) {
 	}
 }
 
-// duration multiplies a decimal number by a unit, without rounding errors.
-func duration(number, unit string) (time.Duration, bool) {
+// parseDurationPart multiplies a decimal number by a unit, without rounding errors.
+func parseDurationPart(number, unit string) (time.Duration, bool) {
 	for _, u := range durationUnits {
 		if !strings.Contains(u.names, " "+strings.ToLower(unit)+" ") {
 			continue
@@ -78,7 +78,7 @@ func duration(number, unit string) (time.Duration, bool) {
 			name, factor = "h", u.length/time.Hour
 		}
 		d, err := time.ParseDuration(number + name)
-		return d * factor, err == nil && d <= longest/factor
+		return d * factor, err == nil && d <= maxDuration/factor
 	}
 	return 0, false
 }
@@ -86,7 +86,7 @@ func duration(number, unit string) (time.Duration, bool) {
 // ParseSize parses a number of bytes, with or without a unit (20GiB, 500 MB). It refuses a
 // comma that could be a decimal comma.
 func ParseSize(text string) (int64, error) {
-	if strings.Contains(text, ",") && !thousands.MatchString(text) {
+	if strings.Contains(text, ",") && !thousandsSeparated.MatchString(text) {
 		return 0, fmt.Errorf("invalid size %q: the comma is ambiguous; use a decimal point (1.5GB) or no separator (1500MB)", text)
 	}
 	n, err := humanize.ParseBytes(text)

@@ -30,14 +30,14 @@ type Access struct {
 	Log *slog.Logger
 }
 
-// sentToken returns the name and token in a request's Authorization header.
-func sentToken(r *http.Request) (name, token string, sent bool) {
-	if name, token, sent = r.BasicAuth(); !sent {
+// credentialsOf returns the name and token in a request's Authorization header.
+func credentialsOf(r *http.Request) (name, token string, ok bool) {
+	if name, token, ok = r.BasicAuth(); !ok {
 		var scheme string
 		scheme, token, _ = strings.Cut(r.Header.Get("Authorization"), " ")
-		sent = strings.EqualFold(scheme, "Bearer")
+		ok = strings.EqualFold(scheme, "Bearer")
 	}
-	return name, strings.TrimSpace(token), sent
+	return name, strings.TrimSpace(token), ok
 }
 
 // authenticate compares a token with the full and the read-only token.
@@ -53,9 +53,9 @@ func (a Access) authenticate(name, token string) (caller, bool) {
 
 // sameToken reports whether a token is set and was sent. It compares digests, because
 // comparing the strings would take a time that depends on the token's length.
-func sameToken(sent, set string) bool {
-	x, y := sha256.Sum256([]byte(sent)), sha256.Sum256([]byte(set))
-	return subtle.ConstantTimeCompare(x[:], y[:]) == 1 && set != ""
+func sameToken(sent, configured string) bool {
+	sentHash, configuredHash := sha256.Sum256([]byte(sent)), sha256.Sum256([]byte(configured))
+	return subtle.ConstantTimeCompare(sentHash[:], configuredHash[:]) == 1 && configured != ""
 }
 
 // minTokenLength is the length below which a token gets a warning.

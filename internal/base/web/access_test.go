@@ -72,7 +72,7 @@ func TestLogin(t *testing.T) {
 			require.Equal(t, 401, ask(h, "GET", "/status", kept, "").Code)
 			require.Equal(t, 401, ask(Guard(whoami, access), "GET", "/status", kept, "").Code, "after a restart")
 			require.Equal(t, 200, ask(h, "GET", "/status", other, "").Code, "another browser stays logged in")
-			time.Sleep(sessionAge + time.Second)
+			time.Sleep(sessionLifetime + time.Second)
 			require.Equal(t, 401, ask(h, "GET", "/status", other, "").Code)
 		}
 		require.Equal(t, "/status", logIn(h, "/status?login", actToken, "").Result().Cookies()[0].Path)
@@ -145,7 +145,7 @@ func TestWrongTokensAreSlowedAndLogged(t *testing.T) {
 		require.Zero(t, took(func() { require.Equal(t, 303, logIn(h, "/status/?login", "s3cret", "").Code) }))
 		require.Equal(t, 3, strings.Count(logged.String(), "login failed"))
 		require.NotRegexp(t, "s3cret|gue55", logged.String())
-		time.Sleep(failuresForget)
+		time.Sleep(failureResetAfter)
 		require.Equal(t, failureDelayMin, took(header))
 	})
 }

@@ -11,37 +11,37 @@ import (
 // token is never delayed: behind a proxy all clients share an address, so one worker with an
 // outdated token would slow down the others.
 const (
-	failureDelayMin = 50 * time.Millisecond
-	failureDelayMax = time.Second
-	failuresForget  = time.Minute      // without a failure, the delay starts over
-	failuresLogged  = 10 * time.Second // between two log lines
+	failureDelayMin    = 50 * time.Millisecond
+	failureDelayMax    = time.Second
+	failureResetAfter  = time.Minute      // without a failure, the delay starts over
+	failureLogInterval = 10 * time.Second // between two log lines
 )
 
-// failures slows down and logs requests with a wrong token. It is safe for concurrent use.
-type failures struct {
+// loginThrottle slows down and logs requests with a wrong token. It is safe for concurrent use.
+type loginThrottle struct {
 	log *slog.Logger
 
-	mu           sync.Mutex
-	delay        time.Duration
-	last, logged time.Time
-	unlogged     int
+	mu                          sync.Mutex
+	delay                       time.Duration
+	lastFailureAt, lastLoggedAt time.Time
+	unloggedFailures            int
 }
 
-// slow counts a failed login, and blocks for its delay or until the request ends.
-func (f *failures) slow(r *http.Request) {
-	f.mu.Lock()
+// delayFailure counts a failed login, and blocks for its delay or until the request ends.
+func (t *loginThrottle) delayFailure(r *http.Request) {
+	t.mu.Lock()
 	now := time.Now()
-	if now.Sub(f.last) > failuresForget {
-		f.delay = 0
+	if now.Sub(t.lastFailureAt) > failureResetAfter {
+		t.delay = 0
 	}
-	f.last, f.delay = now, min(max(2*f.delay, failureDelayMin), failureDelayMax)
-	delay := f.delay
-	f.unlogged++
-	if now.Sub(f.logged) >= failuresLogged {
-		f.log.Warn("login failed: wrong token", "from", r.RemoteAddr, "failures", f.unlogged)
-		f.logged, f.unlogged = now, 0
+	t.lastFailureAt, t.delay = now, min(max(2*t.delay, failureDelayMin), failureDelayMax)
+	delay := t.delay
+	t.unloggedFailures++
+	if now.Sub(t.lastLoggedAt) >= failureLogInterval {
+		t.log.Warn("login failed: wrong token", "from", r.RemoteAddr, "failures", t.unloggedFailures)
+		t.lastLoggedAt, t.unloggedFailures = now, 0
 	}
-	f.mu.Unlock()
+	t.mu.Unlock()
 	select {
 	case <-time.After(delay):
 	case <-r.Context().Done():

@@ -19,32 +19,32 @@ import (
 //     password of Basic authentication, or it is for the console and has the cookie that
 //     the login form sets (else 401); GET /healthz needs none;
 //   - it changes nothing, if the token is ReadToken (else 403).
-func Guard(next http.Handler, a Access) http.Handler {
-	a.Log = cmp.Or(a.Log, slog.New(slog.DiscardHandler))
-	WarnIfShort(a.Log, "token", a.Token)
-	WarnIfShort(a.Log, "read_token", a.ReadToken)
-	g := &guard{Access: a, next: next, sessions: loadSessions(a), failures: failures{log: a.Log}}
-	cross := http.NewCrossOriginProtection()
-	listens := cmp.Or(hostName(a.Addr), "0.0.0.0")
-	hosts := map[string]bool{"localhost": true, "127.0.0.1": true, "::1": true, listens: true}
-	if a.PublicHost != "" {
-		hosts[hostName(a.PublicHost)] = true
+func Guard(next http.Handler, access Access) http.Handler {
+	access.Log = cmp.Or(access.Log, slog.New(slog.DiscardHandler))
+	WarnIfShort(access.Log, "token", access.Token)
+	WarnIfShort(access.Log, "read_token", access.ReadToken)
+	g := &guard{Access: access, next: next, sessions: loadSessions(access), throttle: loginThrottle{log: access.Log}}
+	crossOrigin := http.NewCrossOriginProtection()
+	listenHost := cmp.Or(hostName(access.Addr), "0.0.0.0")
+	allowedHosts := map[string]bool{"localhost": true, "127.0.0.1": true, "::1": true, listenHost: true}
+	if access.PublicHost != "" {
+		allowedHosts[hostName(access.PublicHost)] = true
 	}
-	anyHost := a.Token != "" && (listens == "0.0.0.0" || listens == "::")
+	allowsAnyHost := access.Token != "" && (listenHost == "0.0.0.0" || listenHost == "::")
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		_, console := inConsole(r)
-		form := console && r.Method == http.MethodPost && a.Token != ""
+		_, inConsole := consoleSubpath(r)
+		isConsoleForm := inConsole && r.Method == http.MethodPost && access.Token != ""
 		switch {
-		case !anyHost && !hosts[hostName(r.Host)]:
+		case !allowsAnyHost && !allowedHosts[hostName(r.Host)]:
 			Problem(w, http.StatusMisdirectedRequest, "", "this server does not answer for that host name; a proxy's own name must be set as the public host", "Host")
-		case cross.Check(r) != nil:
+		case crossOrigin.Check(r) != nil:
 			Problem(w, http.StatusForbidden, "", "a page of another origin may not do this", "Origin")
-		case form && r.URL.RawQuery == loginQuery:
+		case isConsoleForm && r.URL.RawQuery == loginQuery:
 			g.login(w, r)
-		case form && r.URL.RawQuery == logoutQuery:
+		case isConsoleForm && r.URL.RawQuery == logoutQuery:
 			g.logout(w, r)
 		default:
-			g.admit(w, r)
+			g.serveIfAuthorized(w, r)
 		}
 	})
 }
@@ -53,15 +53,15 @@ func Guard(next http.Handler, a Access) http.Handler {
 type guard struct {
 	Access
 	next     http.Handler
-	sessions *sessions
-	failures failures
+	sessions *sessionStore
+	throttle loginThrottle
 }
 
-// admit passes a request on if its credentials allow it.
-func (g *guard) admit(w http.ResponseWriter, r *http.Request) {
-	from, known := g.identify(r)
+// serveIfAuthorized passes a request on if its credentials allow it.
+func (g *guard) serveIfAuthorized(w http.ResponseWriter, r *http.Request) {
+	sender, isAuthenticated := g.identify(r)
 	switch {
-	case !known:
+	case !isAuthenticated:
 		if askToLogIn(w, r) {
 			return
 		}
@@ -69,35 +69,35 @@ func (g *guard) admit(w http.ResponseWriter, r *http.Request) {
 		w.Header().Add("WWW-Authenticate", `Basic realm="outlog: any name, and the token as password"`)
 		w.Header().Add("WWW-Authenticate", `Bearer realm="outlog"`)
 		Problem(w, http.StatusUnauthorized, "", "the token is missing, wrong or not valid for this path; send it as Authorization: Bearer <token>", "Authorization")
-	case from.readOnly && r.Method != http.MethodGet && r.Method != http.MethodHead:
+	case sender.readOnly && r.Method != http.MethodGet && r.Method != http.MethodHead:
 		Problem(w, http.StatusForbidden, "", "this token is read-only", "Authorization")
 	default:
-		g.next.ServeHTTP(w, withCaller(r, from))
+		g.next.ServeHTTP(w, withCaller(r, sender))
 	}
 }
 
 // identify authenticates a request. ok is false when its credentials are missing or wrong.
 func (g *guard) identify(r *http.Request) (c caller, ok bool) {
-	scoped := ""
+	routeToken := ""
 	if g.Scoped != nil {
-		scoped = g.Scoped(r)
+		routeToken = g.Scoped(r)
 	}
-	unguarded := g.Token == "" && scoped == ""
-	if unguarded || isLiveness(r) {
+	needsNoToken := g.Token == "" && routeToken == ""
+	if needsNoToken || isLiveness(r) {
 		return caller{}, true
 	}
-	if name, token, sent := sentToken(r); sent {
-		if sameToken(token, scoped) {
+	if name, token, sent := credentialsOf(r); sent {
+		if sameToken(token, routeToken) {
 			return caller{name: name}, true
 		}
 		if c, ok = g.authenticate(name, token); !ok {
-			g.failures.slow(r)
+			g.throttle.delayFailure(r)
 		}
 		return c, ok
 	}
-	if _, console := inConsole(r); console {
+	if _, inConsole := consoleSubpath(r); inConsole {
 		for _, cookie := range r.CookiesNamed(sessionCookie) {
-			if c, ok = g.sessions.resume(cookie.Value); ok {
+			if c, ok = g.sessions.lookup(cookie.Value); ok {
 				break
 			}
 		}

@@ -38,15 +38,15 @@ func isLoopback(host string) bool {
 // Announced calls announce with the local address of ln, and with "" before ln is
 // closed. Otherwise a program that took the port then would be sent the token.
 func Announced(ln net.Listener, announce func(addr string) error) (net.Listener, error) {
-	return announced{ln, announce}, announce(Reachable(ln.Addr()))
+	return announcedListener{ln, announce}, announce(Reachable(ln.Addr()))
 }
 
-type announced struct {
+type announcedListener struct {
 	net.Listener
 	announce func(addr string) error
 }
 
-func (a announced) Close() error {
+func (a announcedListener) Close() error {
 	_ = a.announce("") // fails if no command can find it any more
 	return a.Listener.Close()
 }

@@ -17,13 +17,13 @@ const (
 	logoutQuery = "logout"
 )
 
-// inConsole returns a request's path below the console's folder, and whether it is there.
-func inConsole(r *http.Request) (below string, ok bool) {
-	return strings.CutPrefix(r.URL.EscapedPath()+folderSlash(r), ConsolePath+"/")
+// consoleSubpath returns a request's path below the console's folder, and whether it is there.
+func consoleSubpath(r *http.Request) (subpath string, ok bool) {
+	return strings.CutPrefix(r.URL.EscapedPath()+missingSlash(r), ConsolePath+"/")
 }
 
-// folderSlash returns the slash that the console's first page may be requested without.
-func folderSlash(r *http.Request) string {
+// missingSlash returns the slash that the console's first page may be requested without.
+func missingSlash(r *http.Request) string {
 	if r.URL.EscapedPath() == ConsolePath {
 		return "/"
 	}
@@ -32,11 +32,11 @@ func folderSlash(r *http.Request) string {
 
 // consoleFolder returns the relative address of the console's folder, for a request in it.
 func consoleFolder(r *http.Request) string {
-	if folderSlash(r) != "" {
+	if missingSlash(r) != "" {
 		return "." + ConsolePath + "/"
 	}
-	below, _ := inConsole(r)
-	return "./" + strings.Repeat("../", strings.Count(below, "/"))
+	subpath, _ := consoleSubpath(r)
+	return "./" + strings.Repeat("../", strings.Count(subpath, "/"))
 }
 
 // setCookie sets the login cookie, or removes it if value is "".
@@ -44,26 +44,26 @@ func consoleFolder(r *http.Request) string {
 // The forms post to the console's folder, and the cookie then has no Path: the browser limits
 // it to that folder, including any prefix that a proxy has removed and the server cannot know.
 func setCookie(w http.ResponseWriter, r *http.Request, value string) {
-	c := &http.Cookie{Name: sessionCookie, Value: value, MaxAge: int(sessionAge.Seconds()), HttpOnly: true, SameSite: http.SameSiteLaxMode, Secure: overTLS(r)}
+	cookie := &http.Cookie{Name: sessionCookie, Value: value, MaxAge: int(sessionLifetime.Seconds()), HttpOnly: true, SameSite: http.SameSiteLaxMode, Secure: usesHTTPS(r)}
 	if r.URL.Path != ConsolePath+"/" {
-		c.Path = ConsolePath
+		cookie.Path = ConsolePath
 	}
 	if value == "" {
-		c.MaxAge = -1
+		cookie.MaxAge = -1
 	}
-	http.SetCookie(w, c)
+	http.SetCookie(w, cookie)
 }
 
-// overTLS reports whether the browser uses HTTPS. Its Origin header shows that even behind a
+// usesHTTPS reports whether the browser uses HTTPS. Its Origin header shows that even behind a
 // proxy that adds no header.
-func overTLS(r *http.Request) bool {
+func usesHTTPS(r *http.Request) bool {
 	return r.TLS != nil || strings.EqualFold(r.Header.Get("X-Forwarded-Proto"), "https") || strings.HasPrefix(r.Header.Get("Origin"), "https://")
 }
 
 // logout ends a browser's session.
 func (g *guard) logout(w http.ResponseWriter, r *http.Request) {
 	for _, c := range r.CookiesNamed(sessionCookie) {
-		g.sessions.end(c.Value)
+		g.sessions.remove(c.Value)
 	}
 	setCookie(w, r, "")
 	SeeOther(w, consoleFolder(r))
@@ -76,15 +76,15 @@ func (g *guard) login(w http.ResponseWriter, r *http.Request) {
 	token := strings.TrimSpace(r.PostFormValue("token"))
 	next := r.PostFormValue("next")
 	if len(name) > 240 { // the form allows 60 characters
-		loginForm(w, r, next, "That name is too long.")
+		writeLoginForm(w, r, next, "That name is too long.")
 		return
 	}
 	if _, ok := g.authenticate(name, token); !ok {
-		g.failures.slow(r)
-		loginForm(w, r, next, "That token is wrong.")
+		g.throttle.delayFailure(r)
+		writeLoginForm(w, r, next, "That token is wrong.")
 		return
 	}
-	setCookie(w, r, g.sessions.begin(token, name))
+	setCookie(w, r, g.sessions.create(token, name))
 	if u, err := url.Parse("./" + next); err != nil || strings.Contains(u.Path, "..") || strings.Contains(u.Path, `\`) {
 		next = ""
 	}
@@ -94,18 +94,18 @@ func (g *guard) login(w http.ResponseWriter, r *http.Request) {
 // askToLogIn leads a browser to the login form. It reports false for other clients, and
 // outside the console, where the cookie would not help.
 func askToLogIn(w http.ResponseWriter, r *http.Request) bool {
-	below, ok := inConsole(r)
+	subpath, inConsole := consoleSubpath(r)
 	switch {
 	case r.Header.Get("Authorization") != "" || !strings.Contains(r.Header.Get("Accept"), "text/html"):
 		return false
 	case r.URL.Path == "/":
 		SeeOther(w, "."+ConsolePath)
-	case !ok:
+	case !inConsole:
 		return false
 	case r.URL.RawQuery != "":
-		loginForm(w, r, below+"?"+r.URL.RawQuery, "")
+		writeLoginForm(w, r, subpath+"?"+r.URL.RawQuery, "")
 	default:
-		loginForm(w, r, below, "")
+		writeLoginForm(w, r, subpath, "")
 	}
 	return true
 }
@@ -133,13 +133,13 @@ var loginPage = template.Must(template.New("login").Parse(`<!doctype html>
 <button>Log in</button></form></main>
 `))
 
-// loginForm shows the form. next is the page to return to, relative to the console's folder.
-func loginForm(w http.ResponseWriter, r *http.Request, next, wrong string) {
+// writeLoginForm shows the form. next is the page to return to, relative to the console's folder.
+func writeLoginForm(w http.ResponseWriter, r *http.Request, next, errorText string) {
 	h := w.Header()
 	h.Set("Content-Type", "text/html; charset=utf-8")
 	h.Set("Content-Security-Policy", "default-src 'none'; style-src 'unsafe-inline'; base-uri 'none'; form-action 'self'; frame-ancestors 'none'")
 	h.Set("Cache-Control", "no-store")
 	h.Set("WWW-Authenticate", `Bearer realm="outlog"`) // not Basic, for which the browser would show a window of its own
 	w.WriteHeader(http.StatusUnauthorized)
-	_ = loginPage.Execute(w, struct{ Folder, Next, Wrong string }{consoleFolder(r), next, wrong}) // a client that has disconnected needs no response
+	_ = loginPage.Execute(w, struct{ Folder, Next, Wrong string }{consoleFolder(r), next, errorText}) // a client that has disconnected needs no response
 }

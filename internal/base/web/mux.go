@@ -14,13 +14,13 @@ func Mux(mux *http.ServeMux) http.Handler {
 			mux.ServeHTTP(w, r)
 			return
 		}
-		answer := &verdict{header: http.Header{}}
-		h.ServeHTTP(answer, r)
-		switch answer.status {
+		recorder := &headerRecorder{header: http.Header{}}
+		h.ServeHTTP(recorder, r)
+		switch recorder.status {
 		case http.StatusNotFound:
 			Problem(w, http.StatusNotFound, "", "there is nothing at this path", "")
 		case http.StatusMethodNotAllowed:
-			allow := answer.header.Values("Allow")
+			allow := recorder.header.Values("Allow")
 			w.Header()["Allow"] = allow
 			Problem(w, http.StatusMethodNotAllowed, "", "this path allows "+strings.Join(allow, ", "), "")
 		default: // a redirect to the clean path
@@ -29,12 +29,12 @@ func Mux(mux *http.ServeMux) http.Handler {
 	})
 }
 
-// verdict records a handler's status and headers, and drops its body.
-type verdict struct {
+// headerRecorder records a handler's status and headers, and drops its body.
+type headerRecorder struct {
 	header http.Header
 	status int
 }
 
-func (v *verdict) Header() http.Header         { return v.header }
-func (v *verdict) WriteHeader(status int)      { v.status = status }
-func (v *verdict) Write(p []byte) (int, error) { return len(p), nil }
+func (r *headerRecorder) Header() http.Header         { return r.header }
+func (r *headerRecorder) WriteHeader(status int)      { r.status = status }
+func (r *headerRecorder) Write(p []byte) (int, error) { return len(p), nil }

@@ -13,56 +13,56 @@ import (
 // http.ErrAbortHandler passes.
 func Recover(log *slog.Logger, next http.Handler) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		a := &answer{ResponseWriter: w}
+		writer := &statusWriter{ResponseWriter: w}
 		defer func() {
-			v := recover()
-			if v == nil {
+			panicValue := recover()
+			if panicValue == nil {
 				return
 			}
-			if v == http.ErrAbortHandler {
-				panic(v)
+			if panicValue == http.ErrAbortHandler {
+				panic(panicValue)
 			}
-			log.Error("handler panicked", "method", r.Method, "path", r.URL.Path, "panic", fmt.Sprint(v), "stack", string(debug.Stack()))
-			if a.status != 0 {
+			log.Error("handler panicked", "method", r.Method, "path", r.URL.Path, "panic", fmt.Sprint(panicValue), "stack", string(debug.Stack()))
+			if writer.status != 0 {
 				panic(http.ErrAbortHandler)
 			}
 			clear(w.Header())
 			Problem(w, http.StatusInternalServerError, "", "the server's log says more", "")
 		}()
-		next.ServeHTTP(a, r)
+		next.ServeHTTP(writer, r)
 	})
 }
 
-// answer notes the status of an answer, 0 until it has begun.
-type answer struct {
+// statusWriter notes the status of an answer, 0 until it has begun.
+type statusWriter struct {
 	http.ResponseWriter
 	status int
 }
 
-// begin notes that the answer has begun, if it has not before.
-func (a *answer) begin(status int) {
-	if a.status == 0 {
-		a.status = status
+// recordStatus notes that the answer has begun, if it has not before.
+func (w *statusWriter) recordStatus(status int) {
+	if w.status == 0 {
+		w.status = status
 	}
 }
 
-func (a *answer) WriteHeader(status int) {
+func (w *statusWriter) WriteHeader(status int) {
 	if status >= 200 { // 1xx are not the answer yet
-		a.begin(status)
+		w.recordStatus(status)
 	}
-	a.ResponseWriter.WriteHeader(status)
+	w.ResponseWriter.WriteHeader(status)
 }
 
-func (a *answer) Write(p []byte) (int, error) {
-	a.begin(http.StatusOK)
-	return a.ResponseWriter.Write(p)
+func (w *statusWriter) Write(p []byte) (int, error) {
+	w.recordStatus(http.StatusOK)
+	return w.ResponseWriter.Write(p)
 }
 
 // Flush makes plain type assertions for http.Flusher succeed.
-func (a *answer) Flush() {
-	a.begin(http.StatusOK)
-	_ = http.NewResponseController(a.ResponseWriter).Flush()
+func (w *statusWriter) Flush() {
+	w.recordStatus(http.StatusOK)
+	_ = http.NewResponseController(w.ResponseWriter).Flush()
 }
 
 // Unwrap is for http.ResponseController.
-func (a *answer) Unwrap() http.ResponseWriter { return a.ResponseWriter }
+func (w *statusWriter) Unwrap() http.ResponseWriter { return w.ResponseWriter }

@@ -7,9 +7,9 @@ import (
 
 // caller is the sender of a request, as identified by the guard.
 type caller struct {
-	name     string
-	readOnly bool
-	session  bool // identified by the login cookie
+	name       string
+	readOnly   bool
+	hasSession bool // identified by the login cookie
 }
 
 type callerKey struct{}
@@ -39,5 +39,5 @@ func Caller(r *http.Request) string {
 // LoggedIn reports whether a request comes from a browser with a session.
 func LoggedIn(r *http.Request) bool {
 	c, _ := r.Context().Value(callerKey{}).(caller)
-	return c.session
+	return c.hasSession
 }

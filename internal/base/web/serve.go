@@ -30,11 +30,11 @@ const (
 // closes ln. At the connection limit, an idle connection is closed to admit the next; if none
 // is idle, the new one waits.
 func Serve(ctx context.Context, ln net.Listener, handler http.Handler, drain time.Duration, log *slog.Logger) error {
-	requests, cancelRequests := context.WithCancel(context.WithValue(context.WithoutCancel(ctx), stopKey{}, ctx))
+	requestCtx, cancelRequests := context.WithCancel(context.WithValue(context.WithoutCancel(ctx), stopKey{}, ctx))
 	defer cancelRequests()
-	c := &clients{Listener: ln, taken: make(chan struct{}, maxClients), closed: make(chan struct{}), unused: map[net.Conn]struct{}{}}
+	listener := &limitListener{Listener: ln, slots: make(chan struct{}, maxClients), closed: make(chan struct{}), idle: map[net.Conn]struct{}{}}
 	srv := &http.Server{
-		ConnState:         c.note,
+		ConnState:         listener.trackConnState,
 		ErrorLog:          slog.NewLogLogger(log.Handler(), slog.LevelWarn),
 		Handler:           handler,
 		ReadHeaderTimeout: readHeaderTimeout,
@@ -42,19 +42,19 @@ func Serve(ctx context.Context, ln net.Listener, handler http.Handler, drain tim
 		WriteTimeout:      writeTimeout,
 		IdleTimeout:       idleTimeout,
 		MaxHeaderBytes:    maxHeaderBytes,
-		BaseContext:       func(net.Listener) context.Context { return requests },
+		BaseContext:       func(net.Listener) context.Context { return requestCtx },
 	}
-	served := make(chan error, 1)
-	go func() { served <- srv.Serve(c) }()
+	serveErr := make(chan error, 1)
+	go func() { serveErr <- srv.Serve(listener) }()
 	select {
-	case err := <-served:
+	case err := <-serveErr:
 		return fmt.Errorf("serve HTTP on %s: %w", ln.Addr(), errors.Join(err, srv.Close()))
 	case <-ctx.Done():
 	}
-	bounded, cancel := context.WithTimeout(context.WithoutCancel(ctx), drain)
+	drainCtx, cancel := context.WithTimeout(context.WithoutCancel(ctx), drain)
 	defer cancel()
-	err := srv.Shutdown(bounded)
-	<-served
+	err := srv.Shutdown(drainCtx)
+	<-serveErr
 	if errors.Is(err, context.DeadlineExceeded) {
 		log.Warn("requests that did not end in time were cut off", "after", drain)
 		err = srv.Close()
@@ -62,88 +62,88 @@ func Serve(ctx context.Context, ln net.Listener, handler http.Handler, drain tim
 	return err
 }
 
-// clients accepts as many connections as there are places in taken.
-type clients struct {
+// limitListener accepts as many connections as there are places in taken.
+type limitListener struct {
 	net.Listener
-	taken  chan struct{}
+	slots  chan struct{}
 	closed chan struct{}
 
 	mu sync.Mutex
-	// unused are those without a request: a browser opens them in advance and keeps
+	// idle are those without a request: a browser opens them in advance and keeps
 	// them, a probe never uses them.
-	unused  map[net.Conn]struct{}
-	waiting bool // for the place of an unused one
+	idle      map[net.Conn]struct{}
+	needsSlot bool // for the place of an unused one
 }
 
-func (c *clients) Accept() (net.Conn, error) {
-	conn, err := c.Listener.Accept()
+func (l *limitListener) Accept() (net.Conn, error) {
+	conn, err := l.Listener.Accept()
 	if err != nil {
 		return nil, err
 	}
 	select {
-	case c.taken <- struct{}{}:
+	case l.slots <- struct{}{}:
 		return conn, nil
 	default:
 	}
-	c.wait(true)
-	defer c.wait(false)
+	l.setNeedsSlot(true)
+	defer l.setNeedsSlot(false)
 	select {
-	case c.taken <- struct{}{}:
+	case l.slots <- struct{}{}:
 		return conn, nil
-	case <-c.closed:
+	case <-l.closed:
 		return nil, errors.Join(net.ErrClosed, conn.Close())
 	}
 }
 
-func (c *clients) wait(is bool) {
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	c.waiting = is
-	for conn := range c.unused {
-		if !c.waiting {
+func (l *limitListener) setNeedsSlot(needsSlot bool) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	l.needsSlot = needsSlot
+	for conn := range l.idle {
+		if !l.needsSlot {
 			return
 		}
-		c.drop(conn)
+		l.closeIdle(conn)
 	}
 }
 
-// drop ends an unused connection. The caller must hold mu.
-func (c *clients) drop(conn net.Conn) {
-	c.waiting = false
-	delete(c.unused, conn)
+// closeIdle ends an unused connection. The caller must hold mu.
+func (l *limitListener) closeIdle(conn net.Conn) {
+	l.needsSlot = false
+	delete(l.idle, conn)
 	_ = conn.Close()
 }
 
 // Close is called once, by the server. The server would wait for unused connections as
 // for requests.
-func (c *clients) Close() error {
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	close(c.closed)
-	for conn := range c.unused {
-		c.drop(conn)
+func (l *limitListener) Close() error {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	close(l.closed)
+	for conn := range l.idle {
+		l.closeIdle(conn)
 	}
-	return c.Listener.Close()
+	return l.Listener.Close()
 }
 
-// note tracks the state of a connection.
-func (c *clients) note(conn net.Conn, state http.ConnState) {
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	delete(c.unused, conn)
+// trackConnState tracks the state of a connection.
+func (l *limitListener) trackConnState(conn net.Conn, state http.ConnState) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	delete(l.idle, conn)
 	switch state {
 	case http.StateNew, http.StateIdle:
-		c.unused[conn] = struct{}{}
+		l.idle[conn] = struct{}{}
 		select {
-		case <-c.closed:
-			c.drop(conn)
+		case <-l.closed:
+			l.closeIdle(conn)
 		default:
-			if c.waiting {
-				c.drop(conn)
+			if l.needsSlot {
+				l.closeIdle(conn)
 			}
 		}
 	case http.StateClosed, http.StateHijacked:
-		<-c.taken
+		<-l.slots
 	}
 }
 

@@ -27,24 +27,24 @@ func Trace(p trace.TracerProvider, next http.Handler) http.Handler {
 	tracer := p.Tracer("outlog/web", trace.WithSchemaURL(semconv.SchemaURL))
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		ctx := propagation.TraceContext{}.Extract(r.Context(), propagation.HeaderCarrier(r.Header))
-		reads := r.Method == http.MethodGet || r.Method == http.MethodHead
-		if reads && !trace.SpanContextFromContext(ctx).IsValid() {
+		isRead := r.Method == http.MethodGet || r.Method == http.MethodHead
+		if isRead && !trace.SpanContextFromContext(ctx).IsValid() {
 			next.ServeHTTP(w, r)
 			return
 		}
-		name, method := method(r)
+		name, method := spanMethod(r)
 		ctx, span := tracer.Start(ctx, name, trace.WithSpanKind(trace.SpanKindServer),
 			trace.WithAttributes(method, semconv.URLScheme("http"), semconv.URLPath(r.URL.Path)))
 		r = r.WithContext(ctx)
-		a := &answer{ResponseWriter: w}
-		defer func() { describe(span, r, a.status) }()
-		next.ServeHTTP(a, r)
-		a.begin(http.StatusOK) // the default of net/http
+		writer := &statusWriter{ResponseWriter: w}
+		defer func() { endSpan(span, r, writer.status) }()
+		next.ServeHTTP(writer, r)
+		writer.recordStatus(http.StatusOK) // the default of net/http
 	})
 }
 
-// method returns a request's method, or a placeholder for an unknown one.
-func method(r *http.Request) (name string, attr attribute.KeyValue) {
+// spanMethod returns a request's method, or a placeholder for an unknown one.
+func spanMethod(r *http.Request) (name string, attr attribute.KeyValue) {
 	known := []string{http.MethodGet, http.MethodHead, http.MethodPost, http.MethodPut, http.MethodPatch, http.MethodDelete, http.MethodOptions}
 	if !slices.Contains(known, r.Method) {
 		return "HTTP", semconv.HTTPRequestMethodOther
@@ -52,9 +52,9 @@ func method(r *http.Request) (name string, attr attribute.KeyValue) {
 	return r.Method, semconv.HTTPRequestMethodKey.String(r.Method)
 }
 
-// describe ends the span of a request that has been answered. Status 0 means that
+// endSpan ends the span of a request that has been answered. Status 0 means that
 // the handler panicked before it began to answer.
-func describe(span trace.Span, r *http.Request, status int) {
+func endSpan(span trace.Span, r *http.Request, status int) {
 	status = cmp.Or(status, http.StatusInternalServerError)
 	if _, route, ok := strings.Cut(r.Pattern, " "); ok { // the mux has found one
 		span.SetName(r.Pattern)
