@@ -1,5 +1,5 @@
-// Package damage has what all layers share about a damaged log: the checksum of an event, and the
-// note that a log may be damaged.
+// Package damage has what all layers share about a damaged (corrupt) log: the checksum of an event,
+// and the marker file that records suspected damage.
 package damage
 
 import (
@@ -11,12 +11,12 @@ import (
 	"unsafe"
 )
 
-// EventColumns are the columns of an event in the table outbox. The functions of this file take
-// their values in this order, followed by the column checksum.
+// EventColumns lists the columns of an event in the outbox table. The functions in this file take
+// an event's values in this order, followed by the value of the checksum column.
 const EventColumns = `position, event_id, aggregate_type, aggregate_id, aggregate_version, previous_position,
 	type, schema_version, content_type, payload, headers, created_at`
 
-// Indexes of those values.
+// Indexes into an event's values.
 const (
 	positionIndex         = 0
 	previousPositionIndex = 5
@@ -25,7 +25,7 @@ const (
 	checksumIndex         = 12
 )
 
-// ScanEvent scans those values from a row, and its further columns into more.
+// ScanEvent scans EventColumns and the checksum from a row. Further columns are scanned into extra.
 func ScanEvent(row interface{ Scan(...any) error }, extra ...any) ([]driver.Value, error) {
 	values := make([]driver.Value, checksumIndex+1)
 	dest := make([]any, len(values), len(values)+len(extra))
@@ -35,30 +35,38 @@ func ScanEvent(row interface{ Scan(...any) error }, extra ...any) ([]driver.Valu
 	return values, row.Scan(append(dest, extra...)...)
 }
 
-// Checksum returns the CRC-32C of an event's values. It leaves out the two positions, because the first is
-// unknown before the insert, and a mirror changes the other. The result is stored, so it must never change.
+// Checksum returns the CRC-32C of an event. It covers the bytes of all texts and BLOBs, followed by
+// one number for each column: the value of an integer, or the length of a text or BLOB.
+//
+// It leaves out position, which is unknown before the insert, and previous_position, which a mirror
+// changes. Checksums are stored, so the algorithm must never change.
 func Checksum(values []driver.Value) int64 {
-	table := crc32.MakeTable(crc32.Castagnoli) // the library makes it once
+	table := crc32.MakeTable(crc32.Castagnoli) // Package crc32 caches this table.
 	numbers := make([]byte, 0, 8*checksumIndex)
 	var sum uint32
+
 	for i, value := range values[:checksumIndex] {
 		if i == positionIndex || i == previousPositionIndex {
 			continue
 		}
+
 		var text []byte
-		var number int64 // of a text, its length
+		var number int64
 		switch value := value.(type) {
 		case int64:
 			number = value
 		case string:
-			text = unsafe.Slice(unsafe.StringData(value), len(value)) // it is only read
+			text = unsafe.Slice(unsafe.StringData(value), len(value)) // The bytes are only read.
 		case []byte:
 			text = value
 		}
+
 		sum = crc32.Update(sum, table, text)
 		numbers = binary.BigEndian.AppendUint64(numbers, uint64(number+int64(len(text))))
 	}
-	return int64(int32(crc32.Update(sum, table, numbers))) // SQLite stores that in four bytes
+
+	// A signed 32-bit value takes only four bytes in SQLite.
+	return int64(int32(crc32.Update(sum, table, numbers)))
 }
 
 // IsIntact reports whether an event matches its checksum, or has none.
@@ -66,8 +74,8 @@ func IsIntact(values []driver.Value) bool {
 	return values[checksumIndex] == nil || (values[checksumIndex] == Checksum(values) && hasExpectedTypes(values))
 }
 
-// hasExpectedTypes reports whether only the payload is a BLOB. One bit of a record tells that from TEXT, and the
-// checksum does not cover it.
+// hasExpectedTypes reports whether the payload is not TEXT, and no other column is a BLOB. A single
+// flipped bit turns one type into the other, and the checksum does not cover types.
 func hasExpectedTypes(values []driver.Value) bool {
 	for i, value := range values[:checksumIndex] {
 		_, isText := value.(string)
@@ -79,11 +87,11 @@ func hasExpectedTypes(values []driver.Value) bool {
 	return true
 }
 
-// Changed replaces the headers of an event that does not match its checksum. It is not JSON, so code that
-// does not look for it refuses the event too.
+// CorruptHeaders replaces the headers of an event that does not match its checksum. It is invalid
+// JSON, so even code that does not check for it rejects the event.
 const Changed = "changed on the disk"
 
-// Withhold removes the payload of an event that is not intact, and sets its headers to Changed.
+// StripIfCorrupt removes the payload of a corrupt event, and sets its headers to CorruptHeaders.
 func Withhold(values []driver.Value) {
 	if !IsIntact(values) {
 		values[payloadIndex] = nil
@@ -96,14 +104,15 @@ var ErrChanged = errors.New("the event has changed on the disk, and cannot be re
 
 type repairKey struct{}
 
-// WithRepair returns a context in which readers of the log call repair for a changed event. repair
-// restores the event in the log. It returns ErrChanged if that is impossible, and another error if
-// the reader should try again later.
+// WithRepair returns a context in which readers of the log call repair to restore a corrupt event.
+// repair returns ErrCorruptEvent if the event cannot be restored, and any other error if the reader
+// should try again later.
 func WithRepair(ctx context.Context, repair func(ctx context.Context, position int64) error) context.Context {
 	return context.WithValue(ctx, repairKey{}, repair)
 }
 
-// Repair calls the function of WithRepair, or returns ErrChanged. The caller must not be in a write transaction.
+// Repair calls the function that was passed to WithRepair, or returns ErrCorruptEvent if ctx has
+// none. The caller must not be in a write transaction.
 func Repair(ctx context.Context, position int64) error {
 	repair, ok := ctx.Value(repairKey{}).(func(context.Context, int64) error)
 	if !ok {

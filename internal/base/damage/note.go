@@ -12,7 +12,7 @@ import (
 	"outlog/internal/base/sqlcode"
 )
 
-// Errorf returns an error that says how a log contradicts itself. sqlcode.IsDamaged accepts it.
+// Errorf returns an error for an inconsistency in a log. sqlcode.IsDamaged reports true for it.
 func Errorf(format string, args ...any) error {
 	return inconsistencyError{fmt.Sprintf(format, args...)}
 }
@@ -22,17 +22,19 @@ type inconsistencyError struct{ text string }
 func (e inconsistencyError) Error() string      { return e.text }
 func (inconsistencyError) Is(target error) bool { return target == sqlcode.ErrDamaged }
 
-// Note says that a log may be damaged. It is a file next to the log, because that cannot be trusted to
-// store it, and other processes must see it. While it exists, no row and no event is deleted.
+// Marker records that a log may be damaged. While it exists, outlog deletes no rows and no events.
+// It is a separate file next to the log, because a damaged log cannot be trusted to store it, and
+// because other processes must see it.
 type Note struct {
 	Reason string `json:"reason"`
-	// Confirmed says that a check of the whole file has failed too.
+
+	// Confirmed is true if a check of the whole file has failed too.
 	Confirmed bool `json:"confirmed"`
 }
 
 func (m *Note) Error() string { return m.Reason }
 
-// Err returns a note as an error, or nil for a nil note.
+// Err returns the marker as an error, or nil if the marker is nil.
 func (m *Note) Err() error {
 	if m == nil {
 		return nil
@@ -40,10 +42,10 @@ func (m *Note) Err() error {
 	return m
 }
 
-// NotePath returns the path of the note about a database.
+// MarkerPath returns the path of a database's damage marker.
 func NotePath(database string) string { return database + ".suspect" }
 
-// ReadNote returns the note about a database, or nil if there is none.
+// ReadMarker returns a database's damage marker, or nil if there is none.
 func ReadNote(database string) *Note {
 	text, err := os.ReadFile(NotePath(database))
 	if errors.Is(err, fs.ErrNotExist) {
@@ -58,7 +60,7 @@ func ReadNote(database string) *Note {
 	return &marker
 }
 
-// Write stores the note about a database.
+// Write durably stores m as a database's damage marker.
 func (m Note) Write(database string) error {
 	text, err := json.Marshal(m)
 	if err != nil {
@@ -67,15 +69,15 @@ func (m Note) Write(database string) error {
 	return platform.ReplaceFileDurably(NotePath(database), text)
 }
 
-// Suspect writes a note if err shows damage, and there is none yet. A note that cannot be written
-// costs no row, because each pass that deletes makes its own comparison.
+// MarkIfDamaged writes a marker if err indicates damage, unless a marker exists. A failed write is
+// ignored. No row is lost by that, because each deletion pass also checks the log itself.
 func Suspect(database string, err error) {
 	if sqlcode.IsDamaged(err) && ReadNote(database) == nil {
 		_ = Note{Reason: err.Error()}.Write(database)
 	}
 }
 
-// Dismiss removes the note about a database, if there is one.
+// RemoveMarker removes a database's damage marker, if there is one.
 func Dismiss(database string) error {
 	err := os.Remove(NotePath(database))
 	if errors.Is(err, fs.ErrNotExist) {
@@ -84,7 +86,7 @@ func Dismiss(database string) error {
 	return err
 }
 
-// MayDelete returns an error if there is a note about a database.
+// CheckMayDelete returns an error if the database has a damage marker.
 func MayDelete(database string) error {
 	if marker := ReadNote(database); marker != nil {
 		return Errorf("nothing is deleted while the log may be damaged: %s", marker.Reason)

@@ -8,7 +8,7 @@ import (
 // ChecksumCheck is the name under which `outlog verify` reports the result of CheckEvents.
 const ChecksumCheck = "unchanged events"
 
-// HasChecksums is the condition that a log has the column checksum.
+// HasChecksumsSQL is an SQL expression that is true if the log has the checksum column.
 const HasChecksums = `EXISTS (SELECT 1 FROM pragma_table_info('outbox') WHERE name = 'checksum')`
 
 type querier interface {
@@ -16,7 +16,8 @@ type querier interface {
 	QueryRowContext(ctx context.Context, query string, args ...any) *sql.Row
 }
 
-// CheckEvents returns how many events of a log have a checksum, and the positions of those that do not match it.
+// CheckEvents verifies every event that has a checksum. It returns the number of these events, and
+// the positions of the corrupt ones.
 func CheckEvents(ctx context.Context, q querier) (checked int64, corrupt []int64, err error) {
 	var hasChecksums bool
 	if err := q.QueryRowContext(ctx, `SELECT `+HasChecksums).Scan(&hasChecksums); err != nil {

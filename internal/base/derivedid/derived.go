@@ -1,14 +1,14 @@
-// Package derivedid computes the ids of the events that a handler appends without an id. Such an id is a
-// ULID of three parts:
+// Package derivedid computes deterministic ids for the events that a handler appends without an id.
+// Such an id is a ULID of three parts:
 //
 //	48 bits   the time of the event being handled, called the input
 //	48 bits   a hash of the consumer's name and the input's id
 //	32 bits   a hash of the event's content, and of how many equal events came before it
 //
-// So the same event gets the same id again, and all events of one consumer and input are one range of
-// the log's index of ids.
+// A handler that runs again therefore produces the same ids. All events of one consumer and input
+// share a prefix, so one range scan of the log's id index finds them.
 //
-// Earlier versions numbered the events of a call instead. Logs keep those ids: see Input.Numbered.
+// Earlier versions numbered the events of a call instead. Logs keep those ids; see Input.LegacyID.
 package derivedid
 
 import (
@@ -27,10 +27,11 @@ type Input struct {
 	CreatedAt time.Time
 }
 
-// Content is the hash of all that makes two events equal.
+// ContentHash is a hash of the fields that decide whether two events are equal.
 type Content [sha256.Size]byte
 
-// ID returns the id of an event that follows n equal ones.
+// ID returns the id of an appended event. occurrence is the number of events with the same content
+// that were appended before it for this input.
 func (in Input) ID(content Content, occurrence uint64) string {
 	sum := sha256.Sum256(binary.BigEndian.AppendUint64(content[:], occurrence))
 	return in.idWithSuffix(binary.BigEndian.Uint32(sum[:]))
@@ -46,8 +47,8 @@ func (in Input) idWithSuffix(suffix uint32) string {
 	return in.ulid(binary.BigEndian.AppendUint32(sum[:6], suffix))
 }
 
-// Numbered returns the id that earlier versions gave to the event with this ordinal, counted from 0.
-// An event that was rolled back left its ordinal unused.
+// LegacyID returns the id that earlier versions gave to the event with this ordinal, counted from 0.
+// Ordinals can have gaps, because an event that was rolled back used one too.
 func (in Input) Numbered(ordinal uint64) string {
 	sum := sha256.Sum256(binary.BigEndian.AppendUint64(in.hashInput(), ordinal))
 	return in.ulid(sum[:10])
@@ -57,7 +58,7 @@ func (in Input) hashInput() []byte { return []byte(in.Consumer + "\x00" + in.Eve
 
 func (in Input) ulid(entropy []byte) string {
 	var u ulid.ULID
-	_ = u.SetTime(ulid.Timestamp(in.CreatedAt)) // fails after the year 10889
+	_ = u.SetTime(ulid.Timestamp(in.CreatedAt)) // This fails only after the year 10889.
 	_ = u.SetEntropy(entropy)
 	return u.String()
 }

@@ -1,11 +1,10 @@
-// Package failpoint builds hooks that make a process fail at a named point. Tests use them to
-// die, or to stop, exactly where a crash would hurt most, and to make the surroundings of a
-// node fail.
+// Package failpoint injects faults at named points in the code. Tests use it to crash or pause a
+// process at the worst moment, and to simulate failures of the disk or the broker.
 //
-// A [Hook] is passed in through an option named Failpoint. There is no other way in: nothing
-// here reads the environment or a flag, so no point can be reached in a released binary. A
-// crash test runs its own test binary again as a child, hands it a [Spec] as an argument,
-// and checks the files that the child left.
+// The only way to install a [Hook] is through an option named Failpoint. This package reads no
+// environment variable and no flag, so a released binary cannot trigger a failpoint. A crash test
+// starts its own test binary as a child, passes it a [Spec] as an argument, and checks the files
+// that the child leaves behind.
 package failpoint
 
 import (
@@ -13,54 +12,57 @@ import (
 	"sync/atomic"
 )
 
-// Hook is called with the name of the point that was reached. The error it
-// returns fails the step that follows the point.
+// Hook is called with the name of each point that is reached. If it returns an error, the step
+// after that point fails.
 type Hook = func(point string) error
 
-// The points, each with the state when it is reached:
+// Crash points. Each comment describes the state at that point.
 const (
-	NodeAfterLock         = "node.after-lock"         // the database is owned, and not opened
-	StoreAfterCopy        = "store.after-copy"        // a copy of the database is written, and not synced
-	StoreAfterMigration   = "store.after-migration"   // the schema is new, and not used yet
-	BrokerAfterQuarantine = "broker.after-quarantine" // the stream's store was moved away
-	BrokerAfterMark       = "broker.after-mark"       // the marker of a start is on the disk, the server is not started
-	BrokerAfterStart      = "broker.after-start"      // the server has started, the marker is still there
-	RelayAfterRecreate    = "relay.after-recreate"    // the stream was recreated, the cursor is the old one
-	StoreBeforeCommit     = "store.before-commit"     // all callbacks of a group ran, nothing is committed
-	StoreAfterCommit      = "store.after-commit"      // committed, no caller has been told
-	RelayBeforePublish    = "relay.before-publish"    // a window is on the disk, and none of it on the stream
-	RelayAfterPublish     = "relay.after-publish"     // the broker has acknowledged, the cursor has not moved
-	RelayBeforeCursor     = "relay.before-cursor"     // the cursor has moved in memory, and is not stored
-	RelayBeforePark       = "relay.before-park"       // the broker refuses an event, which is not parked yet
-	ConsumerAfterHandler  = "consumer.after-handler"  // a batch's handlers ran, nothing is committed
-	ConsumerAfterPark     = "consumer.after-park"     // a failed event's row is written, and not committed
-	ConsumerAfterCommit   = "consumer.after-commit"   // committed, nothing is acknowledged to the stream
-	ConsumerAfterEffect   = "consumer.after-effect"   // an external effect has happened, its result is not stored
-	ConsumerAfterMark     = "consumer.after-mark"     // a suspect's marker is committed, its handler has not run
-	ConsumerAfterClear    = "consumer.after-clear"    // a reset has undone its effects, nothing is committed
+	NodeAfterLock         = "node.after-lock"         // The database is locked, but not opened.
+	StoreAfterCopy        = "store.after-copy"        // A copy of the database is written, but not synced.
+	StoreAfterMigration   = "store.after-migration"   // The schema is migrated, but not used yet.
+	BrokerAfterQuarantine = "broker.after-quarantine" // The stream's store was moved away.
+	BrokerAfterMark       = "broker.after-mark"       // The start marker is on disk; the server has not started.
+	BrokerAfterStart      = "broker.after-start"      // The server has started; the marker still exists.
+	RelayAfterRecreate    = "relay.after-recreate"    // The stream was recreated; the cursor is unchanged.
+	StoreBeforeCommit     = "store.before-commit"     // A group's callbacks have run; nothing is committed.
+	StoreAfterCommit      = "store.after-commit"      // The group is committed; no caller has been notified.
+	RelayBeforePublish    = "relay.before-publish"    // A window of events is on disk, but not on the stream.
+	RelayAfterPublish     = "relay.after-publish"     // The broker has acknowledged; the cursor has not moved.
+	RelayBeforeCursor     = "relay.before-cursor"     // The cursor has moved in memory, but is not stored.
+	RelayBeforePark       = "relay.before-park"       // The broker has refused an event, which is not parked yet.
+	ConsumerAfterHandler  = "consumer.after-handler"  // A batch's handlers have run; nothing is committed.
+	ConsumerAfterPark     = "consumer.after-park"     // A failed event is parked; nothing is committed.
+	ConsumerAfterCommit   = "consumer.after-commit"   // A batch is committed, but not acknowledged to the stream.
+	ConsumerAfterEffect   = "consumer.after-effect"   // An external effect has happened; its result is not stored.
+	ConsumerAfterMark     = "consumer.after-mark"     // A suspect's marker is committed; its handler has not run.
+	ConsumerAfterClear    = "consumer.after-clear"    // A reset has undone the effects; nothing is committed.
 )
 
-// Points at which a node's surroundings fail. An error from the hook is the failure itself:
+// Fault points. Each comment describes the fault that an error from the hook simulates.
 const (
-	NodeAppend      = "node.append"      // a call of node.Append fails
-	StoreCommit     = "store.commit"     // the commit of a group that appended events fails
-	StoreSync       = "store.sync"       // a sync of the write-ahead log, which the disk has made, fails
-	SourceDuplicate = "source.duplicate" // a delivery comes twice
-	SourceAck       = "source.ack"       // a consumer's acknowledgement gets lost, and all that it covers comes again
+	NodeAppend      = "node.append"      // A call of node.Append fails.
+	StoreCommit     = "store.commit"     // The commit of a group that appended events fails.
+	StoreSync       = "store.sync"       // A sync of the WAL reports an error, although it has succeeded.
+	SourceDuplicate = "source.duplicate" // A message is delivered twice.
+	SourceAck       = "source.ack"       // An acknowledgement is lost, so its messages are redelivered.
 )
 
-// Surroundings lists the points of the surroundings.
+// FaultPoints lists all fault points.
 var Surroundings = []string{NodeAppend, StoreCommit, StoreSync, SourceDuplicate, SourceAck}
 
-// Points lists the points of a crash: of a start, then as an event passes them.
+// CrashPoints lists all crash points: first those of startup, then those along an event's path.
 var Points = []string{
-	NodeAfterLock, StoreAfterCopy, StoreAfterMigration, BrokerAfterQuarantine, BrokerAfterMark, BrokerAfterStart, RelayAfterRecreate,
-	StoreBeforeCommit, StoreAfterCommit, RelayBeforePublish, RelayAfterPublish, RelayBeforeCursor, RelayBeforePark,
-	ConsumerAfterHandler, ConsumerAfterPark, ConsumerAfterCommit, ConsumerAfterEffect, ConsumerAfterMark, ConsumerAfterClear,
+	NodeAfterLock, StoreAfterCopy, StoreAfterMigration,
+	BrokerAfterQuarantine, BrokerAfterMark, BrokerAfterStart, RelayAfterRecreate,
+	StoreBeforeCommit, StoreAfterCommit,
+	RelayBeforePublish, RelayAfterPublish, RelayBeforeCursor, RelayBeforePark,
+	ConsumerAfterHandler, ConsumerAfterPark, ConsumerAfterCommit,
+	ConsumerAfterEffect, ConsumerAfterMark, ConsumerAfterClear,
 }
 
-// At runs an action only the n-th time that point is reached, counted from 1. n =
-// 0: every time.
+// At returns a hook that runs action the nth time that point is reached, counted from 1. If n is 0,
+// the action runs every time.
 func At(point string, n int, action func() error) Hook {
 	var hits atomic.Int64
 	return func(reached string) error {
@@ -74,7 +76,7 @@ func At(point string, n int, action func() error) Hook {
 	}
 }
 
-// All calls hooks in turn, up to the first that returns an error.
+// All returns a hook that calls the given hooks in order, and stops at the first error.
 func All(hooks ...Hook) Hook {
 	return func(point string) error {
 		for _, h := range hooks {
@@ -86,15 +88,19 @@ func All(hooks ...Hook) Hook {
 	}
 }
 
-// Fail returns err.
+// Fail returns an action that fails with err.
 func Fail(err error) func() error { return func() error { return err } }
 
-// Exit ends the process with this status, running no deferred function.
+// Exit returns an action that exits the process without running deferred functions.
 func Exit(status int) func() error {
-	return func() error { os.Exit(status); return nil }
+	return func() error {
+		os.Exit(status)
+		return nil
+	}
 }
 
-// Kill ends the process as SIGKILL does. It never returns.
+// Kill returns an action that kills the process as SIGKILL does. If that fails, the action panics,
+// so that a crash test cannot continue without its crash.
 func Kill() func() error {
 	return func() error {
 		p, err := os.FindProcess(os.Getpid())

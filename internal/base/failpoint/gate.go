@@ -2,7 +2,7 @@ package failpoint
 
 import "sync"
 
-// Gate stops each goroutine that reaches it until it is opened.
+// Gate blocks goroutines at a failpoint until a test calls Open.
 type Gate struct {
 	reached, opened     chan struct{}
 	reachOnce, openOnce sync.Once
@@ -13,14 +13,14 @@ func NewGate() *Gate {
 	return &Gate{reached: make(chan struct{}), opened: make(chan struct{})}
 }
 
-// Wait blocks until the gate is open; for At.
+// Wait blocks until the gate is open. Pass it to At as the action.
 func (g *Gate) Wait() error {
 	g.reachOnce.Do(func() { close(g.reached) })
 	<-g.opened
 	return nil
 }
 
-// Reached is closed when a goroutine has come to the gate.
+// Reached returns a channel that is closed at the first call of Wait.
 func (g *Gate) Reached() <-chan struct{} { return g.reached }
 
 // Open lets all goroutines through, now and later.

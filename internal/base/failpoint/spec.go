@@ -12,7 +12,7 @@ import (
 // Action is the failure that a Spec causes at its point.
 type Action string
 
-// The actions. ExitStatus is the status of an exit, chosen to differ from other statuses.
+// The actions. ExitStatus is chosen to differ from the program's own exit statuses.
 const (
 	ActionError Action = "error" // return ErrInjected
 	ActionExit  Action = "exit"  // os.Exit(ExitStatus)
@@ -28,32 +28,34 @@ var Actions = []Action{ActionError, ActionExit, ActionKill, ActionFull}
 // ErrInjected is returned by ActionError.
 var ErrInjected = errors.New("injected failure")
 
-// ErrFull is returned by ActionFull: the disk has no space, for a while.
+// ErrFull is returned by ActionFull, which simulates a disk that is full for a while.
 var ErrFull = fmt.Errorf("injected: %w", syscall.ENOSPC)
 
 const fullHits = 3
 
-// Spec is a hook as text, for the argument list of a child process.
+// Spec describes a hook, so that it can be passed to a child process as an argument.
 type Spec struct {
 	Point  string
-	Hit    int // from 1; 0: every time
+	Hit    int // The argument n of At.
 	Action Action
 }
 
 // String returns point:hit:action, which Parse reads.
 func (s Spec) String() string { return fmt.Sprintf("%s:%d:%s", s.Point, s.Hit, s.Action) }
 
-// Parse reads what String returns. It refuses points and actions it does not
-// know, so that a crash test cannot pass because of a typing error.
+// Parse parses the result of Spec.String. It rejects unknown points and actions, so that a typo
+// cannot make a crash test pass.
 func Parse(text string) (Spec, error) {
 	parts := strings.Split(text, ":")
 	if len(parts) != 3 {
 		return Spec{}, fmt.Errorf("failpoint %q: want point:hit:action", text)
 	}
+
 	hit, err := strconv.Atoi(parts[1])
 	if err != nil || hit < 0 {
 		return Spec{}, fmt.Errorf("failpoint %q: %q is not a count of hits", text, parts[1])
 	}
+
 	s := Spec{Point: parts[0], Hit: hit, Action: Action(parts[2])}
 	if !slices.Contains(Points, s.Point) {
 		return Spec{}, fmt.Errorf("failpoint %q: no such point, there are %s", text, strings.Join(Points, ", "))
@@ -64,7 +66,7 @@ func Parse(text string) (Spec, error) {
 	return s, nil
 }
 
-// Hook returns the hook.
+// Hook returns the hook that s describes.
 func (s Spec) Hook() Hook {
 	switch s.Action {
 	case ActionExit:

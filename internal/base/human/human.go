@@ -1,5 +1,5 @@
-// Package human writes numbers, durations, sizes and users' text for people. Commands, pages and
-// messages all use it, so that a value reads the same everywhere.
+// Package human formats numbers, durations, sizes and user-supplied text for display. Commands,
+// pages and messages all use it, so that a value reads the same everywhere.
 package human
 
 import (
@@ -9,7 +9,7 @@ import (
 	"time"
 )
 
-// Number writes n with commas between thousands.
+// Number formats n with commas between thousands.
 func Number(n int64) string {
 	s := strconv.FormatInt(n, 10)
 	for i := len(s) - 3; i > 0 && s[i-1] != '-'; i -= 3 {
@@ -18,7 +18,7 @@ func Number(n int64) string {
 	return s
 }
 
-// Count writes a number with the singular or the plural: "1 row", "1,200 rows".
+// Count formats a number with a noun: "1 row", "1,200 rows".
 func Count(n int64, singular, plural string) string {
 	if n == 1 {
 		return "1 " + singular
@@ -26,8 +26,8 @@ func Count(n int64, singular, plural string) string {
 	return Number(n) + " " + plural
 }
 
-// Duration writes d with at most two units, rounded down: "12ms", "1.5s", "45s", "3h 5m".
-// A positive duration is at least "1ms", and any other is "0s".
+// Duration formats d with at most two units, rounded down: "12ms", "1.5s", "45s", "3h 5m".
+// A positive duration is at least "1ms", and a negative duration is "0s".
 func Duration(d time.Duration) string {
 	const day = 24 * time.Hour
 	switch {
@@ -47,17 +47,19 @@ func Duration(d time.Duration) string {
 	return "0s"
 }
 
-// Size writes a number of bytes: "512 B", "80.5 KiB", "232 MiB". A negative size is "unknown".
+// Size formats a number of bytes: "512 B", "80.5 KiB", "232 MiB". A negative size is "unknown".
 func Size(n int64) string {
 	if n < 0 {
 		return "unknown"
 	}
+
 	units := []string{"B", "KiB", "MiB", "GiB", "TiB"}
 	value := float64(n)
 	for value >= 1024 && len(units) > 1 {
 		value /= 1024
 		units = units[1:]
 	}
+
 	if n < 1024 || value >= 100 {
 		return fmt.Sprintf("%.0f %s", value, units[0])
 	}

@@ -11,7 +11,7 @@ import (
 	"unicode/utf8"
 )
 
-// Printable returns s, quoted if a terminal could act on it.
+// Printable makes s safe to show in a terminal. It quotes s if it has unprintable characters.
 func Printable(s string) string {
 	if !utf8.ValidString(s) || strings.ContainsFunc(s, func(r rune) bool { return !unicode.IsPrint(r) }) {
 		return strconv.QuoteToGraphic(s)
@@ -19,7 +19,7 @@ func Printable(s string) string {
 	return s
 }
 
-// Word writes text as one word for this system's shells.
+// ShellQuote quotes text as a single argument for this operating system's shells.
 func Word(text string) string {
 	if runtime.GOOS == "windows" {
 		return windowsShellQuote(text)
@@ -27,19 +27,21 @@ func Word(text string) string {
 	return UnixWord(text)
 }
 
-// isPlain reports whether text is a word of letters, digits and the given signs.
+// isPlain reports whether text is not empty, and has only letters, digits and the given symbols.
 func isPlain(text, symbols string) bool {
 	return text != "" && !strings.ContainsFunc(text, func(r rune) bool {
 		return !unicode.IsLetter(r) && !unicode.IsDigit(r) && !strings.ContainsRune(symbols, r)
 	})
 }
 
-// windowsShellQuote writes text as one word for both cmd and PowerShell. A character that either of them
-// acts on between double quotes becomes an expression, which PowerShell reads and cmd leaves alone.
+// windowsShellQuote quotes text as a single argument for both cmd and PowerShell. If either shell
+// would interpret a character inside double quotes, the character becomes $([char]N). PowerShell
+// expands that, and in cmd it is harmless.
 func windowsShellQuote(text string) string {
 	if isPlain(text, `\/._-+:`) {
 		return text
 	}
+
 	var b strings.Builder
 	for _, r := range text {
 		if unicode.IsPrint(r) && !strings.ContainsRune("\"“”„$%!`", r) {
@@ -50,13 +52,13 @@ func windowsShellQuote(text string) string {
 			fmt.Fprintf(&b, "$([char]%d)", unit)
 		}
 	}
-	trailingBackslashes := text[len(strings.TrimRight(text, `\`)):] // backslashes before the closing quote count half
+
+	// Backslashes before the closing quote must be doubled.
+	trailingBackslashes := text[len(strings.TrimRight(text, `\`)):]
 	return `"` + b.String() + trailingBackslashes + `"`
 }
 
-// UnixWord writes text as one word for a Unix shell. Characters that a terminal may act
-// on, or that would end a command in a text for people, become octal escapes,
-// which bash, zsh and ksh read.
+// UnixShellQuote quotes text as a single argument for a Unix shell.
 func UnixWord(text string) string {
 	if isPlain(text, "/._-+,:@%") {
 		return text
@@ -64,6 +66,9 @@ func UnixWord(text string) string {
 	if Printable(text) == text && !strings.Contains(text, "`") {
 		return "'" + strings.ReplaceAll(text, "'", `'\''`) + "'"
 	}
+
+	// Unprintable characters are unsafe in a terminal, and a backtick would seem to end a command
+	// that a message suggests. Use octal escapes, which bash, zsh and ksh understand.
 	var b strings.Builder
 	for _, c := range []byte(text) {
 		fmt.Fprintf(&b, `\%03o`, c)
@@ -71,13 +76,13 @@ func UnixWord(text string) string {
 	return "$'" + b.String() + "'"
 }
 
-// suggestedCommand is a command line of outlog in a text for people, with the words that place it on
-// another machine if they follow.
+// suggestedCommand matches an outlog command in backticks. The match includes a following phrase
+// that says to run the command on another machine.
 var suggestedCommand = regexp.MustCompile("`outlog [a-z][^`]*`( at the site| at headquarters)?")
 
-// InDir adds --dir to each command line of outlog in a text, so that it can be pasted wherever the
-// reader is. It skips a line that has one, or is followed by "at the site" or "at headquarters", and the
-// command init, which has no such flag.
+// AddDirFlag adds --dir to each outlog command that a message suggests, so that the command works
+// from any directory. It skips commands that have the flag, do not accept it, or are meant for
+// another machine.
 func InDir(text, dir string) string {
 	return suggestedCommand.ReplaceAllStringFunc(text, func(line string) string {
 		isForOtherMachine := !strings.HasSuffix(line, "`")
@@ -89,7 +94,8 @@ func InDir(text, dir string) string {
 	})
 }
 
-// WithoutDir undoes InDir, for a text from a process with another working directory.
+// RemoveDirFlag undoes AddDirFlag. Use it on a message from a process that may have another working
+// directory.
 func WithoutDir(text string) string {
 	return suggestedCommand.ReplaceAllStringFunc(text, func(line string) string {
 		if command, _, has := strings.Cut(line, " --dir "); has && strings.HasSuffix(line, "`") {

@@ -1,20 +1,17 @@
-// Package observe holds what the core counts and traces without knowing a metrics
-// library or the SDK of OpenTelemetry.
+// Package observe provides metrics and tracing for the core packages, without depending on a
+// metrics library or on the OpenTelemetry SDK.
 //
-// A Histogram counts observations by size, cheaply enough for every commit and every
-// event: two atomic additions. The program that publishes metrics reads a Snapshot.
+// A Histogram costs two atomic additions per observation, which is cheap enough for every commit
+// and every event. The program that exports metrics reads a Snapshot.
 //
-// A Tracer continues traces through the log: the header traceparent of
-// an event says which span it was appended in (traceparent.go), and the spans of
-// the relay and the consumers are children of that one.
+// A Tracer continues traces through the log. An event's traceparent header identifies the span in
+// which the event was appended, and the spans of the relay and the consumers are its children.
 //
-// # Invariants, each with its guard
+// # Invariants and their tests
 //
-//  1. A trace is continued and never begun: what is not part of one costs
-//     neither a span nor an allocation, and nothing does without a provider
-//     (TestOffAllocatesNothing).
-//  2. What an event brings as traceparent is the sender's word: it is parsed or
-//     ignored, and never an error (TestRemoteSpan).
-//  3. Only the API of OpenTelemetry is imported; the SDK is the program's
-//     (TestImports of the module).
+//  1. This package continues traces, and never starts one. Without a provider or outside a trace,
+//     it creates no span and allocates nothing (TestOffAllocatesNothing).
+//  2. A traceparent header is untrusted input. An invalid one is ignored, and never causes an
+//     error (TestRemoteSpan).
+//  3. Only the OpenTelemetry API is imported. The program chooses the SDK (repo.TestImports).
 package observe

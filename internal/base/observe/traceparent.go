@@ -9,17 +9,17 @@ import (
 	"go.opentelemetry.io/otel/trace"
 )
 
-// TraceHeader is the name of an event's header that carries its trace, in the form
-// of the W3C: 00-<trace id>-<span id>-<flags>. There is no tracestate beside it:
-// up to 16 KiB of other people's text would travel with every event.
+// TraceHeader is the event header that carries the W3C trace context, in the form
+// 00-<trace id>-<span id>-<flags>. tracestate is not propagated, because it could add up to 16 KiB
+// of third-party text to every event.
 const TraceHeader = "traceparent"
 
-// Traceparent is the header's value for the span in ctx, "" if there is none.
+// Traceparent returns the header's value for the span in ctx, or "" if there is none.
 func Traceparent(ctx context.Context) string {
 	return FormatTraceparent(trace.SpanContextFromContext(ctx))
 }
 
-// FormatTraceparent is the header's value for a span, "" if sc is not valid.
+// FormatTraceparent returns the header's value for a span, or "" if sc is invalid.
 func FormatTraceparent(sc trace.SpanContext) string {
 	if !sc.IsValid() {
 		return ""
@@ -29,12 +29,13 @@ func FormatTraceparent(sc trace.SpanContext) string {
 	return carrier[TraceHeader]
 }
 
-// RemoteSpan is the span in an event's stored headers. It is not valid if they have none that
-// can be read.
+// RemoteSpan returns the span context in an event's stored JSON headers. The result is invalid if
+// the traceparent header is missing or malformed.
 func RemoteSpan(rawHeaders string) trace.SpanContext {
 	if !strings.Contains(rawHeaders, `"`+TraceHeader+`"`) {
 		return trace.SpanContext{}
 	}
+
 	var headers map[string]string
 	if json.Unmarshal([]byte(rawHeaders), &headers) != nil {
 		return trace.SpanContext{}
@@ -42,7 +43,7 @@ func RemoteSpan(rawHeaders string) trace.SpanContext {
 	return ParseTraceparent(headers[TraceHeader])
 }
 
-// ParseTraceparent reads a traceparent. An invalid one gives a span context that is not valid.
+// ParseTraceparent parses the header's value. The result is invalid if the value is malformed.
 func ParseTraceparent(traceparent string) trace.SpanContext {
 	if traceparent == "" {
 		return trace.SpanContext{}

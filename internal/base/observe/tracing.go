@@ -15,14 +15,14 @@ import (
 const (
 	AggregateType = attribute.Key("outlog.aggregate.type")
 	AggregateID   = attribute.Key("outlog.aggregate.id")
-	Position      = attribute.Key("outlog.position")        // in the log
-	StreamSeq     = attribute.Key("outlog.stream.sequence") // of the message
-	Attempt       = attribute.Key("outlog.attempt")         // from 1
-	Outcome       = attribute.Key("outlog.outcome")         // of what failed: retrying, dead, …
-	RolledBack    = attribute.Key("outlog.rolled_back")     // true: nothing of it is stored
+	Position      = attribute.Key("outlog.position")
+	StreamSeq     = attribute.Key("outlog.stream.sequence")
+	Attempt       = attribute.Key("outlog.attempt")     // The first attempt is 1.
+	Outcome       = attribute.Key("outlog.outcome")     // The state after a failure, such as dead.
+	RolledBack    = attribute.Key("outlog.rolled_back") // The span's work was not committed.
 )
 
-// Operation is what is done with an event.
+// Operation is a step in an event's life that gets a span.
 type Operation struct {
 	name string
 	kind trace.SpanKind
@@ -37,12 +37,12 @@ var (
 	Do      = Operation{"do", trace.SpanKindConsumer, semconv.MessagingOperationTypeProcess}
 )
 
-// SpanEvent is what a span says about its event. Zero fields are not known.
+// SpanEvent describes the event that a span is about. A zero field means that the value is unknown.
 type SpanEvent struct {
 	Type, ID                   string
 	AggregateType, AggregateID string
 	Position                   int64
-	Bytes                      int // of the payload
+	Bytes                      int // The size of the payload.
 }
 
 // Tracer starts the spans of one package. A nil Tracer starts none.
@@ -54,7 +54,7 @@ func TracingOff(p trace.TracerProvider) bool {
 	return off || p == nil
 }
 
-// NewTracer returns the tracer of a package, nil if p is off.
+// NewTracer returns the tracer for a package, or nil if tracing is off.
 func NewTracer(p trace.TracerProvider, pkg string) *Tracer {
 	if TracingOff(p) {
 		return nil
@@ -62,10 +62,16 @@ func NewTracer(p trace.TracerProvider, pkg string) *Tracer {
 	return &Tracer{p.Tracer(pkg, trace.WithSchemaURL(semconv.SchemaURL))}
 }
 
-// Start begins a span under the one in ctx, which must be there: ask first.
-func (t *Tracer) Start(ctx context.Context, op Operation, event SpanEvent, startTime time.Time) (context.Context, trace.Span) {
-	attrs := append(make([]attribute.KeyValue, 0, 16), semconv.MessagingSystemNameKey.String("outlog"),
-		semconv.MessagingOperationName(op.name), op.typ)
+// Start starts a child of the span in ctx. The caller must check that t is not nil, and that ctx
+// has a span.
+func (t *Tracer) Start(
+	ctx context.Context, op Operation, event SpanEvent, startTime time.Time,
+) (context.Context, trace.Span) {
+	attrs := append(make([]attribute.KeyValue, 0, 16),
+		semconv.MessagingSystemNameKey.String("outlog"),
+		semconv.MessagingOperationName(op.name),
+		op.typ)
+
 	addIfSet := func(key attribute.Key, value string) {
 		if value != "" {
 			attrs = append(attrs, key.String(value))
@@ -78,16 +84,20 @@ func (t *Tracer) Start(ctx context.Context, op Operation, event SpanEvent, start
 	if event.Position > 0 {
 		attrs = append(attrs, Position.Int64(event.Position), semconv.MessagingMessageBodySize(event.Bytes))
 	}
+
 	name := op.name
 	if event.Type != "" {
 		name += " " + event.Type
 	}
-	return t.tracer.Start(ctx, name, trace.WithSpanKind(op.kind), trace.WithTimestamp(startTime), trace.WithAttributes(attrs...))
+	return t.tracer.Start(ctx, name,
+		trace.WithSpanKind(op.kind), trace.WithTimestamp(startTime), trace.WithAttributes(attrs...))
 }
 
-// Continue begins a span under the one that an event's headers, as the log
-// holds them, name. If they name none, there is no span, and ctx is returned.
-func (t *Tracer) Continue(ctx context.Context, rawHeaders string, op Operation, event SpanEvent, startTime time.Time) (context.Context, trace.Span) {
+// Continue starts a child of the span in an event's stored headers. It returns ctx and a nil span
+// if tracing is off or the headers have no valid traceparent.
+func (t *Tracer) Continue(
+	ctx context.Context, rawHeaders string, op Operation, event SpanEvent, startTime time.Time,
+) (context.Context, trace.Span) {
 	if t == nil {
 		return ctx, nil
 	}
@@ -98,14 +108,14 @@ func (t *Tracer) Continue(ctx context.Context, rawHeaders string, op Operation, 
 	return t.Start(trace.ContextWithRemoteSpanContext(ctx, parent), op, event, startTime)
 }
 
-// FailSpan says on a span that what it stands for failed, and why.
+// FailSpan marks a span as failed.
 func FailSpan(span trace.Span, reason string) {
 	span.SetStatus(codes.Error, reason)
 	span.SetAttributes(semconv.ErrorTypeOther)
 }
 
-// Detach returns ctx without its span: what goes on for the life of a program
-// is not part of the trace in which it was started.
+// Detach returns ctx without its span, so that long-running work does not become part of the trace
+// that happened to start it.
 func Detach(ctx context.Context) context.Context {
 	if !trace.SpanContextFromContext(ctx).IsValid() {
 		return ctx

@@ -2,7 +2,8 @@ package platform
 
 import "runtime"
 
-// BySystem returns the text for this operating system. Advice uses it to name commands that exist here.
+// BySystem returns the argument for the current operating system. Messages use it to suggest
+// commands that exist on the user's machine.
 func BySystem(linux, macOS, windows string) string {
 	switch {
 	case Linux:

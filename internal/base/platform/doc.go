@@ -1,35 +1,34 @@
-// Package platform is what the other packages need from the operating system and Go's runtime.
+// Package platform wraps what the other packages need from the operating system and the Go runtime.
 //
 //   - lock.go makes one process the owner of a database.
-//   - filesystem.go, resolve.go and space.go say what a file is on, where it is, and how much
-//     room is left; reserve.go keeps room for a full disk.
-//   - replace.go replaces small files, also where an open file cannot be renamed.
-//   - advice.go chooses the text that names this system's commands.
-//   - footprint.go measures a process.
-//   - option.go gives options their defaults.
-//   - synctest.go says whether a test's time is virtual.
+//   - filesystem.go, resolve.go and space.go find a file's file system, real path and free space.
+//   - reserve.go sets space aside for recovering from a full disk.
+//   - replace.go replaces small files atomically, also on Windows.
+//   - advice.go selects the text of a message by operating system.
+//   - footprint.go measures the resource usage of a process.
+//   - option.go applies defaults to options.
+//   - synctest.go detects and leaves a testing/synctest bubble.
 //
 // # Ownership
 //
-// Ownership of app.db is an OS lock on app.db.lock, held for life. The kernel
-// releases it when the process ends, however it ends, so a successor starts at
-// once. A lease is not needed, because a SQLite file has one machine. app.db.owner
-// names the owner. That file outlives a killed owner, so it is believed only while the
-// lock is held.
+// The owner of app.db is the process that holds an OS lock on app.db.lock. The kernel releases the
+// lock however the process ends, so a successor can start at once. No lease is needed, because an
+// SQLite file is used on only one machine. app.db.owner describes the owner. A killed owner leaves
+// that file behind, so it is trusted only while the lock is held.
 //
-// SQLite keeps the write-ahead log beside the name that it was given: two names of one
-// file (a hard link, a container that mounts the file alone) are two logs, and a
-// damaged database. So an owner also locks a byte of app.db itself that stands for
-// the name, and refuses a file that is locked for another one.
+// SQLite derives the name of the write-ahead log from the database's name. If a file is opened
+// under two names (through a hard link, or a container that mounts only the file), it gets two
+// write-ahead logs and is damaged. So the owner also locks one byte of app.db itself, chosen by the
+// name, and refuses a file on which another name's byte is locked.
 //
-// # Invariants, each with its guard
+// # Invariants and their tests
 //
-//  1. At most one Lock per database exists, also when it is reached through a
-//     symbolic or hard link (TestSecondOwner, TestSymlink, TestHardLink).
-//  2. A killed owner is succeeded at once (TestSuccessorOfKilled).
-//  3. Looking whether there is an owner never keeps one from starting
+//  1. A database has at most one Lock, even if it is reached through a symbolic or hard link
+//     (TestSecondOwner, TestSymlink, TestHardLink).
+//  2. A new owner can start as soon as the old one is killed (TestSuccessorOfKilled).
+//  3. Checking for an owner never prevents a process from becoming the owner
 //     (TestOwnerOfDoesNotBlockOwn).
 //
-// The lock file is never removed: two processes would lock two files of the
-// same name.
+// The lock file is never removed. Otherwise two processes could each lock a different file with
+// the same name.
 package platform

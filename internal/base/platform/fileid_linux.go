@@ -7,8 +7,9 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// FileID distinguishes a file from its copies by inode number and birth time. It is "" where
-// the file system does not know that time, because its numbers may not last either.
+// FileID returns an id that distinguishes a file from its copies: the inode number and birth time.
+// It returns "" if the file system has no birth times, because its inode numbers may then not be
+// stable either.
 func FileID(path string) string {
 	var st unix.Statx_t
 	if err := unix.Statx(unix.AT_FDCWD, path, 0, unix.STATX_INO|unix.STATX_BTIME, &st); err != nil || st.Mask&unix.STATX_BTIME == 0 {

@@ -4,8 +4,8 @@ package platform
 
 import "time"
 
-// FileID cannot tell a file from its copies on this system.
+// FileID returns "", because file ids are not supported on this system.
 func FileID(string) string { return "" }
 
-// Born does not know when a file was created on this system.
+// BirthTime returns the zero time, because creation times are not supported on this system.
 func Born(string) time.Time { return time.Time{} }

@@ -1,10 +1,10 @@
 package platform
 
-// FileSystem is what a directory is on.
+// FileSystem describes the file system that holds a file or directory.
 type FileSystem struct {
-	Name     string `json:"name"`      // "ext4", "NFS", …; "" where the operating system is not asked
-	Network  bool   `json:"network"`   // its files are another machine's
-	Unsure   bool   `json:"-"`         // Network is a guess: it is served by a program that is not known
-	Memory   bool   `json:"memory"`    // nothing of it is left when the machine has been off
-	ReadOnly bool   `json:"read_only"` // nothing can be written
+	Name     string `json:"name"`    // The type, such as "ext4", or "" if it is unknown.
+	Network  bool   `json:"network"` // The files are stored on another machine.
+	Unsure   bool   `json:"-"`       // Network is only assumed, for an unknown FUSE file system.
+	Memory   bool   `json:"memory"`  // The files are lost when the machine is switched off.
+	ReadOnly bool   `json:"read_only"`
 }

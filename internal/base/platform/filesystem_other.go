@@ -7,7 +7,8 @@ import (
 	"strings"
 )
 
-// FileSystemOf knows shares by their names, as Windows writes them, and nothing else.
+// FileSystemOf recognizes Windows network shares by their UNC paths. For any other path it returns
+// the zero value.
 func FileSystemOf(path string) FileSystem {
 	if v := filepath.VolumeName(path); strings.HasPrefix(v, `\\`) && !strings.HasPrefix(v, `\\?\`) && !strings.HasPrefix(v, `\\.\`) {
 		return FileSystem{Name: "the share " + v, Network: true}

@@ -2,11 +2,11 @@ package platform
 
 import "time"
 
-// Footprint is what a process has taken so far.
+// Footprint is the resource usage of a process. Sizes are in bytes.
 type Footprint struct {
-	CPU     time.Duration // user and system time, in steps of 10 ms
-	RSS     int64         // resident now, in bytes
-	Own     int64         // of RSS, what is not a file's: heap, stacks and SQLite's caches
-	Peak    int64         // the most that was ever resident
-	Written int64         // bytes passed to write calls, for files and sockets
+	CPU     time.Duration // User and system time, in steps of 10 ms.
+	RSS     int64         // The current resident set size.
+	Own     int64         // The anonymous part of RSS: heap, stacks and SQLite's caches.
+	Peak    int64         // The highest RSS so far.
+	Written int64         // The bytes passed to write calls, for files and sockets.
 }

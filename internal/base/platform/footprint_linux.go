@@ -9,11 +9,10 @@ import (
 	"time"
 )
 
-// clockTick is the unit of times in /proc: 100 a second on every architecture that
-// Go runs on.
+// clockTick is the unit of times in /proc, on every architecture that Go supports.
 const clockTick = 10 * time.Millisecond
 
-// FootprintOf returns the footprint of a process; ok is false if there is none.
+// FootprintOf returns the footprint of a process. ok is false if the process does not exist.
 func FootprintOf(pid int) (f Footprint, ok bool) {
 	status, err := os.ReadFile(fmt.Sprintf("/proc/%d/status", pid))
 	if err != nil {
@@ -23,14 +22,16 @@ func FootprintOf(pid int) (f Footprint, ok bool) {
 	if err != nil {
 		return f, false
 	}
+
 	f = parseMemoryUsage(status)
 	f.CPU = parseCPUTime(stat)
-	io, _ := os.ReadFile(fmt.Sprintf("/proc/%d/io", pid)) // not every kernel counts
+
+	io, _ := os.ReadFile(fmt.Sprintf("/proc/%d/io", pid)) // Not every kernel has I/O accounting.
 	_, _ = fmt.Sscanf(string(io), "rchar: %d\nwchar: %d", new(int64), &f.Written)
 	return f, true
 }
 
-// parseMemoryUsage reads the sizes out of the status file.
+// parseMemoryUsage returns the memory sizes in /proc/PID/status.
 func parseMemoryUsage(status []byte) (f Footprint) {
 	for line := range bytes.Lines(status) {
 		var kib int64

@@ -10,15 +10,18 @@ import (
 	"golang.org/x/sys/windows"
 )
 
-// Job is a program with all processes that it starts. They end if this process is killed.
+// Job is a Windows job object that holds a program and all its descendants. Windows ends them if
+// this process is killed.
 type Job struct{ handle windows.Handle }
 
-// StartJob starts a command in a job of its own, with more creation flags. The caller must close the job.
+// StartJob starts a command in a new job. flags are added to the process creation flags. The caller
+// must close the job.
 func StartJob(cmd *exec.Cmd, flags uint32) (Job, error) {
 	handle, err := windows.CreateJobObject(nil, nil)
 	if err != nil {
 		return Job{}, err
 	}
+
 	j := Job{handle}
 	if err := j.start(cmd, flags); err != nil {
 		j.Close()
@@ -31,7 +34,8 @@ func (j Job) start(cmd *exec.Cmd, flags uint32) error {
 	if err := setLimitFlags(j.handle, windows.JOB_OBJECT_LIMIT_KILL_ON_JOB_CLOSE); err != nil {
 		return err
 	}
-	// The program starts suspended, so that it has no child before it is in the job.
+
+	// The program starts suspended, so that it cannot start a child before it is in the job.
 	cmd.SysProcAttr = &syscall.SysProcAttr{CreationFlags: windows.CREATE_SUSPENDED | flags}
 	if ext := strings.ToLower(filepath.Ext(cmd.Path)); ext == ".cmd" || ext == ".bat" {
 		if err := wrapBatchFile(cmd); err != nil {
@@ -39,6 +43,7 @@ func (j Job) start(cmd *exec.Cmd, flags uint32) error {
 		}
 	}
 	keepQuotes(cmd)
+
 	if err := cmd.Start(); err != nil {
 		return err
 	}
@@ -59,10 +64,11 @@ func (j Job) Detach() { _ = setLimitFlags(j.handle, 0) }
 // Close ends the processes that remain.
 func (j Job) Close() { _ = windows.CloseHandle(j.handle) }
 
-// wrapBatchFile makes cmd.exe run a batch file. Windows would do that by itself, but without
-// the quotes that keep cmd.exe from acting on a character such as & in an argument.
+// wrapBatchFile changes cmd to run its batch file through cmd.exe. Windows would do that by itself,
+// but without quoting, so cmd.exe would interpret characters such as & in the arguments.
 func wrapBatchFile(cmd *exec.Cmd) error {
 	system, err := windows.GetSystemDirectory()
+
 	words := append([]string{cmd.Path}, cmd.Args[1:]...)
 	for i, word := range words {
 		if word == "" || strings.ContainsAny(word, " \t&|<>^()\",;=") {
@@ -82,11 +88,13 @@ func keepQuotes(cmd *exec.Cmd) {
 	}
 }
 
-// setLimitFlags sets a job's flags.
+// setLimitFlags replaces a job's limit flags.
 func setLimitFlags(job windows.Handle, flags uint32) error {
 	var info windows.JOBOBJECT_EXTENDED_LIMIT_INFORMATION
 	info.BasicLimitInformation.LimitFlags = flags
-	ok, _, err := setInformationJobObject.Call(uintptr(job), windows.JobObjectExtendedLimitInformation, uintptr(unsafe.Pointer(&info)), unsafe.Sizeof(info))
+
+	ok, _, err := setInformationJobObject.Call(uintptr(job), windows.JobObjectExtendedLimitInformation,
+		uintptr(unsafe.Pointer(&info)), unsafe.Sizeof(info))
 	if ok != 0 {
 		return nil
 	}
@@ -94,10 +102,11 @@ func setLimitFlags(job windows.Handle, flags uint32) error {
 }
 
 var (
-	// setInformationJobObject is called directly, because package windows takes its pointer as a number, which a
-	// growing stack would invalidate.
+	// setInformationJobObject is called directly. The wrapper in package windows takes the pointer
+	// as a uintptr, which would become invalid if the stack moved.
 	setInformationJobObject = windows.NewLazySystemDLL("kernel32.dll").NewProc("SetInformationJobObject")
-	// resumeProcess needs no handle of the main thread, which package os has closed.
+
+	// resumeProcess works without the main thread's handle, which package os has closed.
 	resumeProcess = windows.NewLazySystemDLL("ntdll.dll").NewProc("NtResumeProcess")
 )
 
@@ -108,6 +117,7 @@ func resumeInJob(job windows.Handle, pid int) error {
 		return err
 	}
 	defer windows.CloseHandle(process)
+
 	if err := windows.AssignProcessToJobObject(job, process); err != nil {
 		return err
 	}

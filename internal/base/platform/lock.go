@@ -14,31 +14,33 @@ import (
 )
 
 const (
-	// ownerGrace is how long Own waits for an owner that is just ending.
+	// ownerGrace is how long Own waits for a previous owner that is about to exit.
 	ownerGrace = 50 * time.Millisecond
-	// probeTimeout is how long Own waits for OwnerOf in another process. A probe holds the lock for
-	// some microseconds, but a busy machine can interrupt it for much longer.
-	probeTimeout      = 5 * time.Second
+
+	// probeTimeout is how long Own waits for a call of OwnerOf in another process. That call holds
+	// the lock for microseconds, but may be descheduled for much longer on a busy machine.
+	probeTimeout = 5 * time.Second
+
 	lockRetryInterval = 2 * time.Millisecond
+
 	// standbyPollInterval is how soon a standby notices that the owner is gone.
 	standbyPollInterval = 50 * time.Millisecond
 )
 
-// Lock is the ownership of one database. It is held until Release or the end
-// of the process.
+// Lock is the ownership of one database. It is held until Release is called or the process ends.
 type Lock struct {
-	path     string // of the database, links resolved: one database, one lock
-	nameLock *flock.Flock
-	fileLock *databaseFile // the database file, locked against owners that have it under another name
+	path     string        // The database's path. Symbolic links are resolved, so they share one lock.
+	nameLock *flock.Flock  // The lock on the .lock file.
+	fileLock *databaseFile // It excludes owners that use another name for the same file.
 
 	mu       sync.Mutex
 	owner    Owner
 	released bool
 }
 
-// Own takes the ownership of the database at dbPath, whose directory must
-// exist; a database that does not is made, as an empty file. It returns an *OwnedError
-// when another process, or another Lock of this one, has it.
+// Own makes this process the owner of the database at dbPath. The directory must exist, and a
+// missing database is created as an empty file. Own returns an *OwnedError if the database has an
+// owner, even if that owner is in this process.
 func Own(dbPath string) (*Lock, error) {
 	deadline := time.Now().Add(probeTimeout)
 	for {
@@ -51,15 +53,18 @@ func Own(dbPath string) (*Lock, error) {
 		if !errors.Is(err, context.DeadlineExceeded) {
 			return l, err
 		}
-		owner, owned, _ := OwnerOf(dbPath) // the owner may not have written its file yet
+
+		// The lock is held by an owner, or briefly by OwnerOf in another process. Only the latter
+		// is worth waiting for. The error is ignored, because the owner's details are optional.
+		owner, owned, _ := OwnerOf(dbPath)
 		if owned || time.Now().After(deadline) {
 			return nil, &OwnedError{Path: dbPath, Owner: owner}
 		}
 	}
 }
 
-// WaitToOwn is Own for a standby: it blocks until the owner is gone, which it
-// notices within 100 ms, or until ctx ends.
+// WaitToOwn is like Own, but blocks until the current owner is gone or ctx ends. A standby uses it
+// to take over within 100 ms.
 func WaitToOwn(ctx context.Context, dbPath string) (*Lock, error) {
 	return acquire(ctx, dbPath, standbyPollInterval)
 }
@@ -81,15 +86,15 @@ func acquire(ctx context.Context, dbPath string, interval time.Duration) (*Lock,
 	return l, nil
 }
 
-// publishOwner writes the owner file if it can. The lock is the ownership, so an owner must
-// be able to start without that file, as on a full disk.
+// publishOwner tries to write the owner file. Ownership depends only on the lock, so a failure,
+// for example on a full disk, does not prevent the start.
 func (l *Lock) publishOwner() {
 	if writeOwner(l.path, l.owner) != nil {
-		_ = os.Remove(ownerFile(l.path)) // It is outdated, and may have the pid of a killed predecessor.
+		_ = os.Remove(ownerFile(l.path)) // The old file may have the pid of a killed predecessor.
 	}
 }
 
-// SetExternalCheckpoint makes Owner.ExternalCheckpoint known to OwnerOf.
+// SetExternalCheckpoint sets Owner.ExternalCheckpoint in the owner file.
 func (l *Lock) SetExternalCheckpoint() {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -97,18 +102,21 @@ func (l *Lock) SetExternalCheckpoint() {
 	l.publishOwner()
 }
 
-// errOtherName is why ctx ended in lockSelf.
+// errOtherName is returned by lockDatabaseFile if ctx ends before the file is free.
 var errOtherName = errors.New("the file has an owner under another name")
 
-// lockDatabaseFile locks the database file, for the caller that has the lock of its name.
+// lockDatabaseFile creates the database file if necessary, and locks it against owners that use
+// another name for it. It retries until ctx ends. The caller must hold the lock on the .lock file.
 func lockDatabaseFile(ctx context.Context, path string, interval time.Duration) (*databaseFile, error) {
 	if err := CreateFile(path); err != nil && !errors.Is(err, fs.ErrExist) {
 		return nil, err
 	}
+
 	f, err := openToLock(path)
 	if err != nil {
 		return nil, err
 	}
+
 	for {
 		ok, err := f.lock()
 		if ok {
@@ -118,6 +126,7 @@ func lockDatabaseFile(ctx context.Context, path string, interval time.Duration) 
 			f.release()
 			return nil, fmt.Errorf("lock %s: %w", path, err)
 		}
+
 		select {
 		case <-ctx.Done():
 			f.release()
@@ -127,9 +136,9 @@ func lockDatabaseFile(ctx context.Context, path string, interval time.Duration) 
 	}
 }
 
-// OwnedElsewhere returns an *OwnedError when the database has an owner under another name
-// of its file: a hard link, or a mount of the file alone. SQLite finds the write-ahead
-// log by name, so a program that opens the file by this one damages it.
+// CheckOtherNames returns an *OwnedError if the database's owner uses another name for the file,
+// through a hard link or a single-file mount. SQLite finds the write-ahead log by name, so opening
+// the file as dbPath would damage it.
 func OwnedElsewhere(dbPath string) error {
 	if !isOwnedUnderOtherName(Resolve(dbPath)) {
 		return nil
@@ -137,13 +146,14 @@ func OwnedElsewhere(dbPath string) error {
 	return &OwnedError{Path: dbPath, OtherName: true}
 }
 
-// SetAddress makes the owner's HTTP address, host:port, known to OwnerOf. It takes
-// http://host:port too, and refuses other URLs: commands ask over HTTP.
+// SetAddress stores the owner's HTTP address in the owner file. It accepts host:port and
+// http://host:port. It rejects other schemes, because commands connect with plain HTTP.
 func (l *Lock) SetAddress(address string) error {
 	address = strings.TrimSuffix(strings.TrimPrefix(address, "http://"), "/")
 	if strings.Contains(address, "://") {
 		return fmt.Errorf("invalid address %q: use host:port of an HTTP server", address)
 	}
+
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	if l.released {
@@ -153,32 +163,35 @@ func (l *Lock) SetAddress(address string) error {
 	return writeOwner(l.path, l.owner)
 }
 
-// Release gives the ownership up. Further calls do nothing.
+// Release gives up the ownership. Further calls do nothing.
 func (l *Lock) Release() error {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	if l.released {
 		return nil
 	}
+
 	l.released = true
 	l.fileLock.release()
-	err := retryWhileInUse(func() error { return os.Remove(ownerFile(l.path)) }) // before the unlock: after it, the file may be the successor's
+
+	// Remove the owner file before unlocking. Afterwards it may belong to the next owner.
+	err := retryWhileInUse(func() error { return os.Remove(ownerFile(l.path)) })
 	if errors.Is(err, fs.ErrNotExist) {
 		err = nil
 	}
 	return errors.Join(err, l.nameLock.Close())
 }
 
-// OwnerOf returns the owner of the database at dbPath; owned is false if it has none. For an
-// instant after an owner has started, Owner is zero, or its killed predecessor. OwnerOf
-// creates no file.
+// OwnerOf returns the owner of the database at dbPath, if it has one. Until a new owner has written
+// its owner file, the result is the zero Owner or a killed predecessor. OwnerOf creates no file.
 func OwnerOf(dbPath string) (owner Owner, owned bool, err error) {
 	path := Resolve(dbPath)
 	if _, err := os.Stat(path + ".lock"); errors.Is(err, fs.ErrNotExist) {
 		return Owner{}, false, nil
 	}
-	// A shared lock is refused while an owner has the exclusive one, and does
-	// not keep other processes from looking at the same time.
+
+	// A shared lock fails while an owner holds the exclusive lock, but does not conflict with other
+	// calls of OwnerOf.
 	probe := flock.New(path+".lock", flock.SetFlag(os.O_RDONLY))
 	isFree, err := probe.TryRLock()
 	if err := errors.Join(err, probe.Close()); err != nil {
@@ -187,6 +200,7 @@ func OwnerOf(dbPath string) (owner Owner, owned bool, err error) {
 	if isFree {
 		return Owner{}, false, nil
 	}
+
 	owner, err = readOwner(path)
 	return owner, true, err
 }

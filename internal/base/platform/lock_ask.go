@@ -7,21 +7,23 @@ import (
 	"time"
 )
 
+// A command signals the database's owner through a request file next to the database.
 const (
 	requestInterval = time.Second
-	// maxRequestAge is the age at which the file counts as left by a command that was killed.
+
+	// A request file older than maxRequestAge is ignored, because its command was probably killed.
 	maxRequestAge = 10 * time.Second
 )
 
 func interruptFile(dbPath string) string { return Resolve(dbPath) + ".waiting" }
 func releaseFile(dbPath string) string   { return Resolve(dbPath) + ".release" }
 
-// AskOwner asks the owner to interrupt a handler that does not return, for a person's change
-// that waits for the database. It asks only if the change takes longer than a second,
-// by a file beside the database. The caller must call done after the change.
+// RequestInterrupt asks the owner to interrupt a stuck handler that blocks an operator's write. The
+// request is made only if the write takes more than a second. Call done after the write.
 func AskOwner(dbPath string) (done func()) { return startRequest(interruptFile(dbPath)) }
 
-// AskToRelease asks the owner in the same way to give the database up until done is called.
+// RequestRelease asks the owner to give up the database until done is called. Like
+// RequestInterrupt, it makes the request after a second.
 func AskToRelease(dbPath string) (done func()) { return startRequest(releaseFile(dbPath)) }
 
 func startRequest(name string) (done func()) {
@@ -45,10 +47,10 @@ func startRequest(name string) (done func()) {
 	return func() { close(stop); wg.Wait() }
 }
 
-// OwnerAsked reports whether a person's change waits for the database.
+// IsInterruptRequested reports whether an operator's write is waiting for the database.
 func OwnerAsked(dbPath string) bool { return isRequested(interruptFile(dbPath)) }
 
-// ReleaseAsked reports whether a command needs the ownership of the database.
+// IsReleaseRequested reports whether a command needs to own the database.
 func ReleaseAsked(dbPath string) bool { return isRequested(releaseFile(dbPath)) }
 
 func isRequested(name string) bool {

@@ -4,5 +4,5 @@ package platform
 
 import "golang.org/x/sys/unix"
 
-// Locks of the process, which any close of the file ends.
+// These are POSIX locks, which the process loses when it closes any descriptor of the file.
 const setLock, getLock = unix.F_SETLK, unix.F_GETLK

@@ -4,9 +4,9 @@ package platform
 
 import "golang.org/x/sys/unix"
 
-// Linux says that the code for Linux is in use. The build tag asmacos selects that for macOS
-// instead, so that tests can run it on Linux.
+// Linux is true if the Linux implementation is in use. The build tag asmacos selects the macOS
+// implementation instead, so that it can be tested on Linux.
 const Linux = true
 
-// Locks of the open file, which no other close of it ends.
+// These are open file description (OFD) locks, which survive the close of other descriptors.
 const setLock, getLock = unix.F_OFD_SETLK, unix.F_OFD_GETLK

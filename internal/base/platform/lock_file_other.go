@@ -2,7 +2,7 @@
 
 package platform
 
-// databaseFile would be a database file that can be locked; here there is none.
+// databaseFile is a stub. On this system, owners under another name are not detected.
 type databaseFile struct{}
 
 func openToLock(string) (*databaseFile, error) { return &databaseFile{}, nil }

@@ -14,12 +14,13 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// databaseFile is an open database file. For each name that a file can have there is a byte, far from
-// those that SQLite locks: an owner has a shared lock on the byte of its name, and there must
-// be none on all others. So an owner whose .lock was removed by force can be replaced, and one
-// under another name cannot.
+// databaseFile detects owners that have opened the same file under another name.
+//
+// Each name is hashed to one byte offset, far beyond the bytes that SQLite locks. An owner holds a
+// shared lock on the byte of its name, and checks that no other byte in the range is locked. Because
+// the lock is shared, an owner whose .lock file was deleted can be replaced under the same name.
 type databaseFile struct {
-	fd         int // no os.File: its finalizer would close it
+	fd         int // This is not an os.File, whose finalizer would close the descriptor.
 	nameOffset int64
 }
 
@@ -28,6 +29,7 @@ const (
 	nameRangeSize  = 1 << 61
 )
 
+// openFile opens a database file, and computes the lock offset for its name.
 func openFile(path string, flags int) (*databaseFile, error) {
 	dir, err := os.Stat(filepath.Dir(path))
 	if err != nil {
@@ -46,7 +48,8 @@ func openFile(path string, flags int) (*databaseFile, error) {
 
 func openToLock(path string) (*databaseFile, error) { return openFile(path, unix.O_RDWR) }
 
-// lock returns false if the file has an owner under another name.
+// lock locks the byte of this name. It returns false if the file has an owner under another name.
+// It succeeds on a file system that does not support these locks.
 func (f *databaseFile) lock() (bool, error) {
 	err := f.fcntl(setLock, unix.F_RDLCK)
 	if errors.Is(err, unix.EINVAL) || errors.Is(err, unix.ENOLCK) || errors.Is(err, unix.EOPNOTSUPP) { // of file systems without such locks
@@ -55,6 +58,7 @@ func (f *databaseFile) lock() (bool, error) {
 	if err != nil {
 		return false, err
 	}
+
 	if f.isLockedByOtherName() {
 		return false, f.fcntl(setLock, unix.F_UNLCK)
 	}
@@ -75,8 +79,8 @@ func (f *databaseFile) fcntl(command int, lockType int16) error {
 	return unix.FcntlFlock(uintptr(f.fd), command, &unix.Flock_t{Type: lockType, Whence: io.SeekStart, Start: f.nameOffset, Len: 1})
 }
 
-// release unlocks the file. It stays open where closing it would end the locks of all
-// SQLite connections that this process has to it.
+// release unlocks the file. If SQLite uses POSIX locks, the descriptor stays open, because closing
+// it would release the locks of all this process's connections to the database.
 func (f *databaseFile) release() {
 	_ = f.fcntl(setLock, unix.F_UNLCK)
 	if MayLook() {
@@ -89,6 +93,7 @@ func isOwnedUnderOtherName(path string) bool {
 	if !MayLook() {
 		return false
 	}
+
 	f, err := openFile(path, unix.O_RDONLY)
 	if err != nil {
 		return false

@@ -15,6 +15,7 @@ func openToLock(path string) (*databaseFile, error) {
 	if err != nil {
 		return nil, err
 	}
+
 	const share = windows.FILE_SHARE_READ | windows.FILE_SHARE_WRITE | windows.FILE_SHARE_DELETE
 	h, err := windows.CreateFile(name, windows.GENERIC_READ|windows.GENERIC_WRITE, share, nil, windows.OPEN_EXISTING, 0, 0)
 	if err != nil {
@@ -37,5 +38,5 @@ func (f *databaseFile) lock() (bool, error) {
 // release closes the file, which unlocks it.
 func (f *databaseFile) release() { _ = windows.CloseHandle(f.handle) }
 
-// isOwnedUnderOtherName is not known here.
+// isOwnedUnderOtherName is not implemented on Windows, and returns false.
 func isOwnedUnderOtherName(string) bool { return false }

@@ -13,9 +13,11 @@ import (
 // Owner is the process that owns a database.
 type Owner struct {
 	PID       int       `json:"pid"`
-	Address   string    `json:"http,omitempty"` // host:port of its HTTP server, if it has one
-	StartedAt time.Time `json:"started_at"`     // UTC
-	// ExternalCheckpoint says that the owner leaves checkpoints to another program, so commands must too.
+	Address   string    `json:"http,omitempty"` // The host:port of its HTTP server, if it has one.
+	StartedAt time.Time `json:"started_at"`     // The time is in UTC.
+
+	// ExternalCheckpoint is true if the owner leaves WAL checkpoints to another program. Commands
+	// must then do the same.
 	ExternalCheckpoint bool `json:"external_checkpoint,omitempty"`
 }
 
@@ -24,19 +26,21 @@ var ErrOwned = errors.New("the database has an owner")
 
 // OwnedError is returned when the database has an owner already.
 type OwnedError struct {
-	Path  string // the database
-	Owner Owner  // zero if it has not written its file
-	// OtherName says that the owner has the file under another name.
+	Path  string
+	Owner Owner // It is the zero value if the owner file is missing.
+
+	// OtherName is true if the owner has opened the file under another name.
 	OtherName bool
 }
 
-// Is makes it an ErrOwned.
+// Is makes errors.Is match ErrOwned.
 func (e *OwnedError) Is(target error) bool { return target == ErrOwned }
 
 func (e *OwnedError) Error() string {
 	if e.OtherName {
 		return fmt.Sprintf("%s is in use by another process under another name of the file (a hard link, or a mount of the file alone); stop it, or use the name that it uses: link with `%s`, and mount the directory instead of the file", e.Path, ByShell("ln -s", "mklink"))
 	}
+
 	var owner strings.Builder
 	owner.WriteString("another process")
 	if e.Owner.PID != 0 {
@@ -51,8 +55,7 @@ func (e *OwnedError) Error() string {
 
 func ownerFile(path string) string { return path + ".owner" }
 
-// writeOwner replaces the owner file in one step: readers see the old one or
-// the new one.
+// writeOwner replaces the owner file atomically.
 func writeOwner(path string, o Owner) error {
 	b, err := json.Marshal(o)
 	if err != nil {
@@ -64,7 +67,7 @@ func writeOwner(path string, o Owner) error {
 	return nil
 }
 
-// readOwner returns the zero Owner when there is no owner file.
+// readOwner reads the owner file. It returns the zero Owner if the file does not exist.
 func readOwner(path string) (Owner, error) {
 	var b []byte
 	err := retryWhileInUse(func() (err error) {

@@ -8,16 +8,17 @@ import (
 	"modernc.org/sqlite"
 )
 
-// errEnableOFD is the result of switching SQLite to open-file-description locks, which only Linux
-// has. With POSIX locks, any close of a database file elsewhere in the process drops SQLite's,
-// and another program may then delete the write-ahead log under this one. The kind is fixed by
-// the first file that any part of the program opens with the library, so it is chosen when the
-// package is initialised.
+// errEnableOFD is the result of switching SQLite to open file description (OFD) locks, which only
+// Linux has. With POSIX locks, closing any descriptor of a database releases SQLite's locks too.
+// Another program may then delete the write-ahead log while this process still uses it.
+//
+// The switch is made during package initialization, because the kind of lock cannot change once
+// any part of the program has opened a database.
 var _, errEnableOFD = sqlite.OFDLocking(Linux)
 
-// FragileLocks returns why SQLite's locks in this process end when any part of it closes
-// the database file, nil if they do not or no others exist. Ask when a file is open:
-// only then does the library know whether the kernel and the file system have them.
+// CheckOFDLocks returns an error if SQLite has to use POSIX locks on Linux. It returns nil on other
+// systems, which have no alternative. Call it after opening a database, because only then does the
+// driver know whether the kernel and the file system support OFD locks.
 func FragileLocks() error {
 	if !Linux || sqlite.OFDLockingEnabled() {
 		return nil
@@ -25,14 +26,14 @@ func FragileLocks() error {
 	return cmp.Or(errEnableOFD, sqlite.ErrOFDLockingUnavailable)
 }
 
-// MayLook reports whether this process may open a database file beside SQLite and close it
-// again. Elsewhere that would end SQLite's locks.
+// CanReopenDatabase reports whether this process can open and close a database file directly,
+// without releasing the locks that SQLite holds on it.
 func MayLook() bool {
 	return runtime.GOOS == "windows" || (Linux && sqlite.OFDLockingEnabled())
 }
 
-// CreateFile makes an empty file that only its owner may read. It never opens one
-// that is there: closing that again would drop SQLite's locks where it has POSIX ones.
+// CreateFile creates an empty file that only its owner may read. It fails without opening the file
+// if it exists, because closing it again would release SQLite's POSIX locks.
 func CreateFile(path string) error {
 	f, err := os.OpenFile(path, os.O_CREATE|os.O_EXCL|os.O_RDWR, 0o600)
 	if err != nil {

@@ -12,14 +12,16 @@ import (
 // writeLockOffset is the byte of -shm that SQLite locks to write.
 const writeLockOffset = "120"
 
-// WritingProcess returns the process that holds the write lock of a database with a write-ahead log,
-// 0 if none does or the kernel does not tell. It opens none of the database's files.
+// WritingProcess returns the pid of the process that holds the write lock of a database in WAL
+// mode. It returns 0 if there is none, or if /proc does not show it. It opens none of the
+// database's files.
 func WritingProcess(path string) (pid int) {
 	info, err := os.Stat(path + "-shm")
 	if err != nil {
 		return 0
 	}
-	locks, _ := os.ReadFile("/proc/locks") // without /proc nothing is known
+
+	locks, _ := os.ReadFile("/proc/locks")
 	inode := ":" + strconv.FormatUint(info.Sys().(*syscall.Stat_t).Ino, 10)
 	for line := range strings.Lines(string(locks)) {
 		// 1: POSIX ADVISORY WRITE 4711 fe:00:9978183 120 120

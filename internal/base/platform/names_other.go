@@ -2,8 +2,8 @@
 
 package platform
 
-// Links returns 1: the operating system is not asked.
+// LinkCount is not implemented on this system, and returns 1.
 func Links(string) int { return 1 }
 
-// Writable returns true: the operating system is not asked.
+// Writable is not implemented on this system, and returns true.
 func Writable(string) bool { return true }

@@ -9,7 +9,7 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// Links returns how many names a file has on its file system, 0 if it is not there.
+// LinkCount returns the number of hard links to a file, or 0 if the file does not exist.
 func Links(path string) int {
 	info, err := os.Stat(path)
 	if err != nil {

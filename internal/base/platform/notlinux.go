@@ -2,14 +2,14 @@
 
 package platform
 
-// Linux says that the code for Linux is in use.
+// Linux is true if the Linux implementation is in use.
 const Linux = false
 
-// FootprintOf knows nothing on this system.
+// FootprintOf is implemented only on Linux.
 func FootprintOf(int) (f Footprint, ok bool) { return f, false }
 
-// IsMount reports whether a file is mounted by itself; only Linux does that.
+// IsMount returns false, because only Linux can mount a single file.
 func IsMount(string) bool { return false }
 
-// WritingProcess is known on Linux only.
+// WritingProcess is implemented only on Linux.
 func WritingProcess(string) (pid int) { return 0 }

@@ -8,8 +8,8 @@ import (
 	"time"
 )
 
-// Option gives an option that is 0 its default. It returns an error, which names the
-// field, unless the option is from low to top.
+// ResolveOption sets *value to defaultValue if it is zero, and then checks that it lies in the
+// inclusive range. field is the option's name for the error message.
 func Option[T int | time.Duration](field string, value *T, defaultValue, minValue, maxValue T) error {
 	if *value == 0 {
 		*value = defaultValue
@@ -20,12 +20,13 @@ func Option[T int | time.Duration](field string, value *T, defaultValue, minValu
 	return nil
 }
 
-// LoggerOption gives an option that is nil its default: warnings and errors go to slog.Default().
+// LoggerOrDefault returns l. If l is nil, it returns a logger that passes only warnings and errors
+// to slog.Default().
 func LoggerOption(l *slog.Logger) *slog.Logger {
 	return cmp.Or(l, slog.New(warningFilter{slog.Default().Handler()}))
 }
 
-// warningFilter drops what is less than a warning.
+// warningFilter drops log records below the warning level.
 type warningFilter struct{ slog.Handler }
 
 func (w warningFilter) Enabled(ctx context.Context, level slog.Level) bool {
@@ -40,7 +41,7 @@ func (w warningFilter) WithGroup(name string) slog.Handler {
 	return warningFilter{w.Handler.WithGroup(name)}
 }
 
-// Failpoint calls the option of that name at a point, if it is set.
+// Failpoint calls a test's failpoint hook, unless the hook is nil.
 func Failpoint(hook func(point string) error, point string) error {
 	if hook == nil {
 		return nil

@@ -10,12 +10,12 @@ import (
 	"time"
 )
 
-// ReplaceFile gives a small file new content in one step, so that readers see either the old or
-// the new content. Only its owner may read it, and it is not synced.
+// ReplaceFile replaces a small file atomically, so that readers see either the old or the new
+// content. Only the file's owner may read it, and it is not synced.
 func ReplaceFile(path string, content []byte) error { return replaceFile(path, content, false) }
 
-// ReplaceFileDurably is ReplaceFile for a file that must be whole after a power cut. If root writes
-// it, it belongs to the folder's owner, whose service has to read it.
+// ReplaceFileDurably is like ReplaceFile, but the file survives a power cut. If root calls it, the
+// file is given to the directory's owner, because the service that runs as that user must read it.
 func ReplaceFileDurably(path string, content []byte) error {
 	if err := replaceFile(path, content, true); err != nil {
 		return err
@@ -49,8 +49,8 @@ func Rename(from, to string) error {
 	return retryWhileInUse(func() error { return os.Rename(from, to) })
 }
 
-// retryWhileInUse repeats a call that Windows refuses while another program has the file open, such as
-// a command or a virus scanner.
+// retryWhileInUse retries a file operation for up to a second on Windows, where it fails while
+// another program, such as a command or a virus scanner, has the file open.
 func retryWhileInUse(call func() error) error {
 	const sharingViolation = syscall.Errno(32)
 	for deadline := time.Now().Add(time.Second); ; time.Sleep(10 * time.Millisecond) {

@@ -10,23 +10,29 @@ import (
 	"path/filepath"
 )
 
+// The reserve is a ballast file next to a database. SQLite needs free space even to delete rows. So
+// when the disk is full, outlog removes the reserve, and can then prune events to free more space.
 const (
-	maxReserveBytes     = 16 << 20 // bytes of the file: enough for the write-ahead log of pruning
-	reserveDivisor      = 16       // of a small disk it takes one part in so many
-	reserveSafetyFactor = 3        // it is made where so many of it are free beyond the headroom
+	// maxReserveBytes is enough for the WAL frames that pruning writes.
+	maxReserveBytes = 16 << 20
+
+	// reserveDivisor limits the reserve to a sixteenth of a small disk.
+	reserveDivisor = 16
+
+	// The reserve is created only if reserveSafetyFactor times its size is free beyond the headroom.
+	reserveSafetyFactor = 3
 )
 
 func reservePath(database string) string { return database + ".reserve" }
 
-// KeepReserve makes a file beside a database that only takes up room, unless it is there.
-// SQLite needs room even to delete: on a full disk the file is given up, so that events
-// can be pruned to make more. On a disk with little room, or one whose
-// room is not known, it does nothing.
+// EnsureReserve creates a database's reserve file, unless it exists. It does nothing if the disk's
+// free space is low or unknown.
 func KeepReserve(database string) error {
 	name := reservePath(database)
 	if _, err := os.Stat(name); !errors.Is(err, fs.ErrNotExist) {
 		return err
 	}
+
 	space, _ := SpaceOf(filepath.Dir(database)) // It is zero if the system does not report it.
 	size := reserveSize(space)
 	if size == 0 {
@@ -37,7 +43,8 @@ func KeepReserve(database string) error {
 	if err != nil {
 		return fmt.Errorf("keep a reserve: %w", err)
 	}
-	// Random bytes take their room on file systems that compress, too.
+
+	// Random bytes take up space even on a file system that compresses.
 	_, err = io.CopyN(f, rand.NewChaCha8([32]byte{}), size)
 	if err = errors.Join(err, f.Sync(), f.Close()); err != nil {
 		return errors.Join(fmt.Errorf("keep a reserve: %w", err), os.Remove(name))
@@ -45,7 +52,8 @@ func KeepReserve(database string) error {
 	return nil
 }
 
-// reserveSize returns 0 if the disk has so little space that the file could stop the import.
+// reserveSize returns the size of the reserve for a disk. It returns 0 if the disk is so full that
+// the reserve itself could stop imports.
 func reserveSize(disk Space) int64 {
 	size := min(maxReserveBytes, disk.Total/reserveDivisor)
 	if disk.Free < disk.Headroom()+reserveSafetyFactor*size {
@@ -54,10 +62,10 @@ func reserveSize(disk Space) int64 {
 	return size
 }
 
-// ForgoReserve makes an empty reserve, so that KeepReserve writes none.
+// DisableReserve creates an empty reserve file, so that EnsureReserve writes nothing. Tests use it.
 func ForgoReserve(database string) error { return os.WriteFile(reservePath(database), nil, 0o600) }
 
-// GiveUpReserve removes the file, and reports whether there was one.
+// ReleaseReserve removes the reserve file, and reports whether it existed.
 func GiveUpReserve(database string) (bool, error) {
 	err := os.Remove(reservePath(database))
 	if errors.Is(err, fs.ErrNotExist) {

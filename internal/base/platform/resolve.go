@@ -30,32 +30,34 @@ func Resolve(path string) string {
 	return filepath.Clean(path)
 }
 
-// Absolute returns the absolute name of a file, which a change of the working
-// directory does not change, and no name for none.
+// Absolute is like filepath.Abs, but returns path unchanged if it is empty or if the working
+// directory no longer exists.
 func Absolute(path string) string {
 	if path == "" {
 		return ""
 	}
-	if abs, err := filepath.Abs(path); err == nil { // else the working directory is gone
+	if abs, err := filepath.Abs(path); err == nil {
 		return abs
 	}
 	return path
 }
 
-// FromDir returns what a path means for a program whose working directory is dir.
+// FromDir interprets path as a program would whose working directory is dir.
 func FromDir(dir, path string) string {
 	switch {
 	case filepath.IsAbs(path):
 		return path
-	case filepath.VolumeName(path) != "": // on Windows, C:app.db is in the working directory of that drive
+	case filepath.VolumeName(path) != "":
+		// On Windows, C:app.db is relative to the working directory of that drive.
 		return Absolute(path)
-	case path != "" && os.IsPathSeparator(path[0]): // on Windows, \dir\app.db lacks only the drive
+	case path != "" && os.IsPathSeparator(path[0]):
+		// On Windows, \dir\app.db takes only its drive from dir.
 		return filepath.Clean(filepath.VolumeName(Absolute(filepath.Clean(dir))) + path)
 	}
 	return filepath.Join(dir, path)
 }
 
-// Exists reports whether there may be a file at a path: it is false only if the system says that there is none.
+// Exists reports whether a file exists. It also returns true if an error makes that unknown.
 func Exists(path string) bool {
 	_, err := os.Stat(path)
 	return !errors.Is(err, fs.ErrNotExist)

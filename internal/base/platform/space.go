@@ -7,12 +7,12 @@ import (
 	"path/filepath"
 )
 
-// ErrSpaceUnknown is returned where the operating system is not asked.
+// ErrSpaceUnknown is returned by SpaceOf on systems that it does not support.
 var ErrSpaceUnknown = errors.New("free space is not known on this system")
 
-// Space is the room of a file system, in bytes.
+// Space is the capacity of a file system, in bytes.
 type Space struct {
-	Free  int64 // for this user
+	Free  int64 // The space that is available to this user.
 	Total int64
 }
 
@@ -39,7 +39,7 @@ func Used(path string) (bytes int64, err error) {
 	return bytes, err
 }
 
-// TryWrite writes a file of 64 KiB into a directory and removes it.
+// TryWrite checks that a directory is writable, by writing and removing a file of 64 KiB.
 func TryWrite(dir string) error {
 	f, err := os.CreateTemp(dir, ".outlog-try-*")
 	if err != nil {

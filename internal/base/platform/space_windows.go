@@ -6,12 +6,13 @@ import (
 	"golang.org/x/sys/windows"
 )
 
-// SpaceOf returns the room of the file system that path is on.
+// SpaceOf returns the free and total space of the file system that path is on.
 func SpaceOf(path string) (Space, error) {
 	name, err := windows.UTF16PtrFromString(path)
 	if err != nil {
 		return Space{}, err
 	}
+
 	var free, total uint64
 	if err := windows.GetDiskFreeSpaceEx(name, &free, &total, nil); err != nil {
 		return Space{}, fmt.Errorf("free space of %s: %w", path, err)

@@ -6,12 +6,12 @@ import (
 	"strings"
 )
 
-// Two SQLite libraries in one process know nothing of each other's locks: on POSIX
-// systems, closing any handle of a file drops all locks of the process on it. What
-// is built on modernc.org/sqlite/lib is the same library as ours.
+// Two SQLite libraries in one process can release each other's locks, because closing any
+// descriptor of a file releases all of the process's POSIX locks on it. Drivers that are built on
+// modernc.org/sqlite/lib share outlog's library, and are safe.
 
-// otherSQLiteModules are modules with a SQLite of their own; needsCgo says that
-// without cgo nothing of it is there.
+// otherSQLiteModules lists the modules that contain their own SQLite. If needsCgo is set, a build
+// without cgo does not include that library.
 var otherSQLiteModules = []struct {
 	module   string
 	needsCgo bool
@@ -23,12 +23,13 @@ var otherSQLiteModules = []struct {
 	{"github.com/ncruces/go-sqlite3", false},
 }
 
-// OtherSQLites names the SQLite libraries that a program contains beside ours.
-// nil: nothing is known of it.
+// OtherSQLites returns the modules that link a second SQLite library into a program. info may be
+// nil.
 func OtherSQLites(info *debug.BuildInfo) (modules []string) {
 	if info == nil {
 		return nil
 	}
+
 	hasCgo := !slices.Contains(info.Settings, debug.BuildSetting{Key: "CGO_ENABLED", Value: "0"})
 	for _, dep := range info.Deps {
 		for _, other := range otherSQLiteModules {

@@ -14,16 +14,19 @@ func IsTrusted(path string) bool {
 	if err != nil || !info.Mode().IsRegular() {
 		return false
 	}
+
 	uid := int(info.Sys().(*syscall.Stat_t).Uid)
 	return uid == 0 || uid == os.Geteuid()
 }
 
-// giveToFolderOwner changes the owner of a file that root has just created.
+// giveToFolderOwner makes the owner of a new file's directory the owner of the file. It does
+// nothing unless this process runs as root.
 func giveToFolderOwner(f *os.File) {
 	folder, err := os.Stat(filepath.Dir(f.Name()))
 	if err != nil || os.Geteuid() != 0 {
 		return
 	}
+
 	owner := folder.Sys().(*syscall.Stat_t)
 	_ = f.Chown(int(owner.Uid), int(owner.Gid)) // some file systems have no owners
 }

@@ -1,4 +1,4 @@
-// Package retry holds what the relay, the consumers and others share after a failed
-// attempt: how long to wait (backoff.go), how to keep and group the error (errors.go), and
-// since when a failure repeats (outage.go).
+// Package retry has helpers for handling repeated failures: delays with backoff (backoff.go),
+// truncating and grouping error texts (errors.go), tracking an outage (outage.go), and limiting how
+// often a warning is logged (log_limiter.go).
 package retry

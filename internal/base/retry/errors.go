@@ -8,7 +8,7 @@ import (
 	"strings"
 )
 
-// MaxErrorBytes bounds the error text that is kept.
+// MaxErrorBytes limits the length of a stored error text.
 const MaxErrorBytes = 8 << 10
 
 // Shorten cuts an error text to MaxErrorBytes and makes it valid UTF-8.
@@ -16,17 +16,18 @@ func Shorten(s string) string {
 	return strings.ToValidUTF8(s[:min(len(s), MaxErrorBytes)], "\uFFFD")
 }
 
-// FirstLine is what of an error fits into a line.
+// FirstLine returns s up to its first newline.
 func FirstLine(s string) string {
 	line, _, _ := strings.Cut(s, "\n")
 	return line
 }
 
+// variablePart matches the parts of an error text that vary: quoted text, numbers and ids.
 var variablePart = regexp.MustCompile(`"[^"]*"|'[^']*'|0x[0-9a-fA-F]+|[0-9A-Za-z-]*[0-9][0-9A-Za-z-]*`)
 
-// Fingerprint returns 12 hexadecimal digits that are equal for errors with the same HTTP or
-// exit status whose first lines differ only in numbers, ids and quoted text. The status is 0
-// if there is none.
+// Fingerprint returns 12 hexadecimal digits for grouping similar errors. Two errors have the same
+// fingerprint if their status is equal, and their first lines differ only in numbers, ids and quoted
+// text. status is an HTTP or exit status, or 0 if there is none.
 func Fingerprint(status int, err string) string {
 	key := variablePart.ReplaceAllString(FirstLine(err), "*")
 	if status != 0 {
@@ -36,7 +37,8 @@ func Fingerprint(status int, err string) string {
 	return hex.EncodeToString(sum[:6])
 }
 
-// Pattern returns a line with * for all that Fingerprint ignores. The first mention of the status stays.
+// Pattern replaces each part of line that Fingerprint ignores with *. It keeps the first occurrence
+// of the status.
 func Pattern(status int, line string) string {
 	statusKept := status == 0
 	return variablePart.ReplaceAllStringFunc(line, func(match string) string {

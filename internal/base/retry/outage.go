@@ -7,19 +7,20 @@ import (
 	"time"
 )
 
-// Outage is a series of failures that no success has ended. The zero value is none. It is safe
-// for concurrent use, so a status can be read from it beside the loop that tries again.
+// Outage tracks consecutive failures. The zero value means that there is no outage. It is safe for
+// concurrent use, so that status requests can read it while the retry loop updates it.
 type Outage struct {
 	mu       sync.Mutex
 	since    time.Time
-	lastErr  error // of the last failure
+	lastErr  error
 	failures int
 }
 
-// Fail notes a failure, and reports whether it begins the outage.
+// Fail records a failure, and reports whether it is the first of an outage.
 func (o *Outage) Fail(err error) (isFirst bool) {
 	o.mu.Lock()
 	defer o.mu.Unlock()
+
 	o.failures++
 	if o.failures == 1 {
 		o.since = time.Now()
@@ -28,27 +29,29 @@ func (o *Outage) Fail(err error) (isFirst bool) {
 	return o.failures == 1
 }
 
-// End notes a success. It reports whether there was an outage, and how long it lasted.
+// End records a success. It reports whether there was an outage, and how long it lasted.
 func (o *Outage) End() (duration time.Duration, wasActive bool) {
 	o.mu.Lock()
 	defer o.mu.Unlock()
+
 	if wasActive = o.failures > 0; wasActive {
 		duration = time.Since(o.since).Round(time.Millisecond)
 	}
+
 	o.since = time.Time{}
 	o.lastErr = nil
 	o.failures = 0
 	return duration, wasActive
 }
 
-// Last returns when the outage began, and its last error; nil if there is no outage.
+// Last returns when the outage began, and its latest error. The error is nil without an outage.
 func (o *Outage) Last() (since time.Time, err error) {
 	o.mu.Lock()
 	defer o.mu.Unlock()
 	return o.since, o.lastErr
 }
 
-// Status is Last for a status: the reason is "" if there is no outage.
+// Status is like Last, but returns the error as text, or "" if there is no outage.
 func (o *Outage) Status() (since time.Time, reason string) {
 	since, err := o.Last()
 	if err != nil {
@@ -63,7 +66,7 @@ func (o *Outage) Lasts() bool {
 	return err != nil
 }
 
-// Delay returns the Jitter for the failures so far.
+// Delay returns the time to wait before the next attempt; see FullJitter.
 func (o *Outage) Delay(minDelay, maxDelay time.Duration) time.Duration {
 	o.mu.Lock()
 	defer o.mu.Unlock()

@@ -5,11 +5,11 @@ import (
 	"time"
 )
 
-// LogInterval is how long a warning that Rarely limits is not repeated.
+// LogInterval is the minimum time between two warnings of one LogLimiter.
 const LogInterval = 10 * time.Minute
 
-// Rarely limits a warning to one in each Quiet. The zero value is ready, and safe for concurrent
-// use.
+// LogLimiter allows a warning at most once per LogInterval. The zero value is ready to use, and is
+// safe for concurrent use.
 type Rarely struct {
 	mu            sync.Mutex
 	nextAllowedAt time.Time
@@ -19,6 +19,7 @@ type Rarely struct {
 func (l *Rarely) Allow() bool {
 	l.mu.Lock()
 	defer l.mu.Unlock()
+
 	now := time.Now()
 	if now.Before(l.nextAllowedAt) {
 		return false

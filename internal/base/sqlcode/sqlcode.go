@@ -8,7 +8,8 @@ import (
 	sqlite3 "modernc.org/sqlite/lib"
 )
 
-// Of returns the extended SQLite result code of err, 0 if it has none.
+// Of returns the extended SQLite result code of err, or 0 if it has none. The lowest byte is the
+// primary result code.
 func Of(err error) int {
 	if e, ok := errors.AsType[*sqlite.Error](err); ok {
 		return e.Code()
@@ -24,6 +25,5 @@ func IsDamaged(err error) bool {
 	return Of(err)&0xff == sqlite3.SQLITE_CORRUPT || errors.Is(err, ErrDamaged)
 }
 
-// IsRefused reports whether err says that the operating system did not let SQLite
-// open one of its files.
+// IsCantOpen reports whether err says that SQLite could not open one of its files.
 func IsRefused(err error) bool { return Of(err)&0xff == sqlite3.SQLITE_CANTOPEN }

@@ -9,17 +9,22 @@ import (
 
 // Table maps patterns to values. The zero Table is empty.
 type Table[T any] struct {
-	patterns []string // the most specific first
+	patterns []string // The most specific pattern comes first.
 	values   map[string]T
 }
 
-// NewTable returns the table of some values by pattern. A pattern without * is the most specific, and
-// then the one with the most other characters. Among equals, the first in the alphabet wins.
+// NewTable returns a Table for a map from patterns to values. Patterns without * are the most
+// specific, followed by those with the most literal characters. Ties are broken alphabetically.
 func NewTable[T any](values map[string]T) Table[T] {
 	literalLength := func(pattern string) int { return len(pattern) - strings.Count(pattern, "*") }
 	wildcardRank := func(pattern string) int { return min(1, strings.Count(pattern, "*")) }
+
 	patterns := slices.SortedFunc(maps.Keys(values), func(a, b string) int {
-		return cmp.Or(wildcardRank(a)-wildcardRank(b), literalLength(b)-literalLength(a), strings.Compare(a, b))
+		return cmp.Or(
+			wildcardRank(a)-wildcardRank(b),
+			literalLength(b)-literalLength(a),
+			strings.Compare(a, b),
+		)
 	})
 	return Table[T]{patterns, values}
 }

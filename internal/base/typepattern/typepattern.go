@@ -2,7 +2,7 @@
 // and SQL alike.
 //
 // In a pattern, * stands for any text, including none. Every other character stands for itself, and
-// case matters. So each event type, also one that contains *, is a pattern that matches it.
+// case matters. So every event type matches itself as a pattern, even if it contains *.
 package typepattern
 
 import (
@@ -16,6 +16,9 @@ func Match(pattern, eventType string) bool {
 	if !hasWildcard {
 		return prefix == eventType
 	}
+
+	// The text before the first * must be a prefix, and the text after the last * a suffix. Each
+	// part in between is matched at its first occurrence.
 	rest, ok := strings.CutPrefix(eventType, prefix)
 	for ok {
 		var part string
@@ -36,7 +39,7 @@ func Matcher(patterns ...string) func(eventType string) bool {
 	}
 }
 
-// SQLite's GLOB has three special characters, and brackets make each of them ordinary.
+// SQLite's GLOB has three special characters, which are escaped by putting them in brackets.
 var (
 	toGlob    = strings.NewReplacer("?", "[?]", "[", "[[]")
 	exactGlob = strings.NewReplacer("*", "[*]", "?", "[?]", "[", "[[]")

@@ -20,12 +20,13 @@ const (
 var (
 	durationPart = regexp.MustCompile(`^\s*(\d+\.?\d*|\.\d+)\s*([\pL]+)\s*`)
 	monthOrYear  = regexp.MustCompile(`^(M|(?i:mo|mon|months?|y|yrs?|years?))$`)
+
 	// thousandsSeparated matches numbers whose commas can only separate thousands.
 	thousandsSeparated = regexp.MustCompile(`^\d{1,3}((,\d{3}){2,}\s*[A-Za-z]*|,\d{3}\s*[Bb]?)$`)
 )
 
 var durationUnits = []struct {
-	names  string
+	names  string // Each name has a space on both sides.
 	length time.Duration
 }{
 	{" ns ", time.Nanosecond},
@@ -44,6 +45,7 @@ func ParseDuration(text string) (time.Duration, error) {
 	if d, err := time.ParseDuration(text); err == nil {
 		return d, nil
 	}
+
 	invalid := fmt.Errorf("invalid duration %q; write one such as 90s, 12h or 30d", text)
 	var sum time.Duration
 	for rest := text; ; {
@@ -67,7 +69,8 @@ func ParseDuration(text string) (time.Duration, error) {
 	}
 }
 
-// parseDurationPart multiplies a decimal number by a unit, without rounding errors.
+// parseDurationPart multiplies a decimal number by a unit, without rounding errors. It returns
+// false if the unit is unknown or the result is too large.
 func parseDurationPart(number, unit string) (time.Duration, bool) {
 	for _, u := range durationUnits {
 		if !strings.Contains(u.names, " "+strings.ToLower(unit)+" ") {
@@ -87,8 +90,10 @@ func parseDurationPart(number, unit string) (time.Duration, bool) {
 // comma that could be a decimal comma.
 func ParseSize(text string) (int64, error) {
 	if strings.Contains(text, ",") && !thousandsSeparated.MatchString(text) {
-		return 0, fmt.Errorf("invalid size %q: the comma is ambiguous; use a decimal point (1.5GB) or no separator (1500MB)", text)
+		return 0, fmt.Errorf(
+			"invalid size %q: the comma is ambiguous; use a decimal point (1.5GB) or no separator (1500MB)", text)
 	}
+
 	n, err := humanize.ParseBytes(text)
 	if err != nil || n > math.MaxInt64/2 {
 		return 0, fmt.Errorf("invalid size %q; write one such as 20GiB, 500MB or 1048576", text)

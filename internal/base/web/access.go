@@ -14,23 +14,29 @@ import (
 type Access struct {
 	// Addr is the address that the server listens on, which CheckListen has checked.
 	Addr string
-	// Token is required for every request except GET /healthz. Empty: none is needed.
+
+	// Token is required for every request except GET /healthz. If empty, no token is required.
 	Token string
-	// ReadToken is accepted instead, for requests that change nothing. Empty: none.
+
+	// ReadToken is an optional second token that allows only GET and HEAD requests.
 	ReadToken string
-	// PublicHost is the name by which a proxy on this machine is reached. Empty: none.
+
+	// PublicHost is the host name of a reverse proxy on this machine, if there is one.
 	PublicHost string
-	// Scoped returns the token of the route that a request is for, or "" if the route has
-	// none. That token allows nothing else. The route then requires it or Token, even if
-	// Token is empty. nil: no route has a token.
+
+	// RouteToken returns the token that is valid only for a request's route, or "" if the route has
+	// none. A route with such a token requires either it or Token, and is protected even if Token
+	// is empty. RouteToken may be nil.
 	Scoped func(*http.Request) string
-	// Dir is the directory in which logins are kept. Empty: a restart ends all logins.
+
+	// Dir is the directory in which sessions are stored. If empty, a restart ends all sessions.
 	Dir string
-	// Log receives failed logins and warnings about short tokens. nil: they are not logged.
+
+	// Log receives failed logins and warnings about short tokens. It may be nil.
 	Log *slog.Logger
 }
 
-// credentialsOf returns the name and token in a request's Authorization header.
+// credentialsOf returns the name and token of a request's Basic or Bearer authorization.
 func credentialsOf(r *http.Request) (name, token string, ok bool) {
 	if name, token, ok = r.BasicAuth(); !ok {
 		var scheme string
@@ -51,8 +57,8 @@ func (a Access) authenticate(name, token string) (caller, bool) {
 	return caller{}, false
 }
 
-// sameToken reports whether a token is set and was sent. It compares digests, because
-// comparing the strings would take a time that depends on the token's length.
+// sameToken compares two tokens in constant time. An empty configured token matches nothing. The
+// tokens are hashed first, because the time would otherwise reveal the token's length.
 func sameToken(sent, configured string) bool {
 	sentHash, configuredHash := sha256.Sum256([]byte(sent)), sha256.Sum256([]byte(configured))
 	return subtle.ConstantTimeCompare(sentHash[:], configuredHash[:]) == 1 && configured != ""

@@ -7,14 +7,14 @@ import (
 	"time"
 )
 
-// A wrong token is answered after 50 ms, doubling with each further one up to 1 s. The right
-// token is never delayed: behind a proxy all clients share an address, so one worker with an
-// outdated token would slow down the others.
+// The response to a wrong token is delayed by 50 ms, doubling with each failure up to 1 s. A correct
+// token is never delayed. Behind a proxy all clients share an address, so one worker with an
+// outdated token would otherwise slow down the others.
 const (
 	failureDelayMin    = 50 * time.Millisecond
 	failureDelayMax    = time.Second
-	failureResetAfter  = time.Minute      // without a failure, the delay starts over
-	failureLogInterval = 10 * time.Second // between two log lines
+	failureResetAfter  = time.Minute // The delay starts over after this time without a failure.
+	failureLogInterval = 10 * time.Second
 )
 
 // loginThrottle slows down and logs requests with a wrong token. It is safe for concurrent use.

@@ -8,35 +8,47 @@ import (
 	"strings"
 )
 
-// Guard protects a server. It lets a request through to next when
+// Guard is the access control middleware. It rejects a request with
 //
-//   - its Host header names loopback, the host of Addr or PublicHost (else 421): a page whose own domain points at
-//     127.0.0.1 sends its own name. A server that listens on every interface answers
-//     for any name if there is a token: no page of another origin has that;
-//   - it is not a request of a page of another origin that could change
-//     something (else 403);
-//   - it carries a token, if one is required, as "Authorization: Bearer <token>" or as the
-//     password of Basic authentication, or it is for the console and has the cookie that
-//     the login form sets (else 401); GET /healthz needs none;
-//   - it changes nothing, if the token is ReadToken (else 403).
+//   - 421 if its Host is not loopback, the host of Addr, or PublicHost. This prevents DNS rebinding.
+//   - 403 if it is a cross-origin request that could change something.
+//   - 401 if a token is required, and the request has no valid one. The token is sent as a Bearer
+//     token or as the Basic password. The console also accepts a session cookie, and GET /healthz
+//     needs no token.
+//   - 403 if it has ReadToken, and is not a GET or HEAD request.
+//
+// Guard also handles the console's login and logout.
 func Guard(next http.Handler, access Access) http.Handler {
 	access.Log = cmp.Or(access.Log, slog.New(slog.DiscardHandler))
 	WarnIfShort(access.Log, "token", access.Token)
 	WarnIfShort(access.Log, "read_token", access.ReadToken)
-	g := &guard{Access: access, next: next, sessions: loadSessions(access), throttle: loginThrottle{log: access.Log}}
+
+	g := &guard{
+		Access:   access,
+		next:     next,
+		sessions: loadSessions(access),
+		throttle: loginThrottle{log: access.Log},
+	}
 	crossOrigin := http.NewCrossOriginProtection()
+
 	listenHost := cmp.Or(hostName(access.Addr), "0.0.0.0")
 	allowedHosts := map[string]bool{"localhost": true, "127.0.0.1": true, "::1": true, listenHost: true}
 	if access.PublicHost != "" {
 		allowedHosts[hostName(access.PublicHost)] = true
 	}
+
+	// A server on all interfaces accepts any host name, because a foreign page lacks the token.
 	allowsAnyHost := access.Token != "" && (listenHost == "0.0.0.0" || listenHost == "::")
+
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		_, inConsole := consoleSubpath(r)
 		isConsoleForm := inConsole && r.Method == http.MethodPost && access.Token != ""
+
 		switch {
 		case !allowsAnyHost && !allowedHosts[hostName(r.Host)]:
-			Problem(w, http.StatusMisdirectedRequest, "", "this server does not answer for that host name; a proxy's own name must be set as the public host", "Host")
+			Problem(w, http.StatusMisdirectedRequest, "",
+				"this server does not answer for that host name; a proxy's own name must be set as the public host",
+				"Host")
 		case crossOrigin.Check(r) != nil:
 			Problem(w, http.StatusForbidden, "", "a page of another origin may not do this", "Origin")
 		case isConsoleForm && r.URL.RawQuery == loginQuery:
@@ -57,7 +69,7 @@ type guard struct {
 	throttle loginThrottle
 }
 
-// serveIfAuthorized passes a request on if its credentials allow it.
+// serveIfAuthorized passes a request to the next handler if its credentials allow it.
 func (g *guard) serveIfAuthorized(w http.ResponseWriter, r *http.Request) {
 	sender, isAuthenticated := g.identify(r)
 	switch {
@@ -65,10 +77,13 @@ func (g *guard) serveIfAuthorized(w http.ResponseWriter, r *http.Request) {
 		if askToLogIn(w, r) {
 			return
 		}
-		// Two headers: some browsers look at the first challenge of each.
+
+		// Each challenge has its own header, because some browsers read only the first in a header.
 		w.Header().Add("WWW-Authenticate", `Basic realm="outlog: any name, and the token as password"`)
 		w.Header().Add("WWW-Authenticate", `Bearer realm="outlog"`)
-		Problem(w, http.StatusUnauthorized, "", "the token is missing, wrong or not valid for this path; send it as Authorization: Bearer <token>", "Authorization")
+		Problem(w, http.StatusUnauthorized, "",
+			"the token is missing, wrong or not valid for this path; send it as Authorization: Bearer <token>",
+			"Authorization")
 	case sender.readOnly && r.Method != http.MethodGet && r.Method != http.MethodHead:
 		Problem(w, http.StatusForbidden, "", "this token is read-only", "Authorization")
 	default:
@@ -86,6 +101,7 @@ func (g *guard) identify(r *http.Request) (c caller, ok bool) {
 	if needsNoToken || isLiveness(r) {
 		return caller{}, true
 	}
+
 	if name, token, sent := credentialsOf(r); sent {
 		if sameToken(token, routeToken) {
 			return caller{name: name}, true
@@ -95,6 +111,7 @@ func (g *guard) identify(r *http.Request) (c caller, ok bool) {
 		}
 		return c, ok
 	}
+
 	if _, inConsole := consoleSubpath(r); inConsole {
 		for _, cookie := range r.CookiesNamed(sessionCookie) {
 			if c, ok = g.sessions.lookup(cookie.Value); ok {
@@ -105,7 +122,7 @@ func (g *guard) identify(r *http.Request) (c caller, ok bool) {
 	return c, ok
 }
 
-// hostName is a Host header without port and brackets, in lower case.
+// hostName returns a Host header in lower case, without its port and IPv6 brackets.
 func hostName(host string) string {
 	if name, _, err := net.SplitHostPort(host); err == nil {
 		host = name
@@ -115,8 +132,8 @@ func hostName(host string) string {
 	return strings.ToLower(host)
 }
 
-// isLiveness reports whether a request is the liveness probe. It needs no token:
-// supervisors send it, and the answer only shows that the process is serving.
+// isLiveness reports whether a request is the liveness probe. Supervisors send it without a token,
+// which is safe because the response shows only that the process is serving.
 func isLiveness(r *http.Request) bool {
 	return r.URL.Path == livenessPath && (r.Method == http.MethodGet || r.Method == http.MethodHead)
 }

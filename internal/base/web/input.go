@@ -11,21 +11,23 @@ import (
 type InputError struct {
 	// Status is the HTTP status of the response: 400, 413, 415 or 422.
 	Status int
+
 	// Field is the invalid part, such as "lines[0].qty", a header's name, or "body".
 	Field string
+
 	// Reason completes a sentence that begins with Field, such as "must not be empty".
 	Reason string
 }
 
 func (e *InputError) Error() string { return e.Field + " " + e.Reason }
 
-// Refuse returns the *InputError that is answered with 400.
+// BadRequest returns an *InputError with status 400.
 func Refuse(field, reason string) error {
 	return &InputError{Status: http.StatusBadRequest, Field: field, Reason: reason}
 }
 
-// ReadBody reads a request's body of up to limit bytes. field names the body in an
-// *InputError.
+// ReadBody reads a request body of up to limit bytes. Errors are of type *InputError, with field as
+// the name of the body.
 func ReadBody(w http.ResponseWriter, r *http.Request, limit int64, field string) ([]byte, error) {
 	body, err := io.ReadAll(http.MaxBytesReader(w, r.Body, limit))
 	if _, tooLarge := errors.AsType[*http.MaxBytesError](err); tooLarge {

@@ -7,22 +7,24 @@ import (
 	"strings"
 )
 
-// ConsolePath is where a server has its console. The login cookie is valid there only.
+// ConsolePath is the URL path of the console. The session cookie is valid only below it.
 const ConsolePath = "/status"
 
 const (
 	sessionCookie = "outlog_session"
+
 	// These queries mark the requests of the login form and of the logout button.
 	loginQuery  = "login"
 	logoutQuery = "logout"
 )
 
-// consoleSubpath returns a request's path below the console's folder, and whether it is there.
+// consoleSubpath returns a request's path relative to the console's folder. ok is false if the
+// request is not for the console.
 func consoleSubpath(r *http.Request) (subpath string, ok bool) {
 	return strings.CutPrefix(r.URL.EscapedPath()+missingSlash(r), ConsolePath+"/")
 }
 
-// missingSlash returns the slash that the console's first page may be requested without.
+// missingSlash returns "/" if the request is for ConsolePath without a trailing slash, or else "".
 func missingSlash(r *http.Request) string {
 	if r.URL.EscapedPath() == ConsolePath {
 		return "/"
@@ -30,7 +32,7 @@ func missingSlash(r *http.Request) string {
 	return ""
 }
 
-// consoleFolder returns the relative address of the console's folder, for a request in it.
+// consoleFolder returns the relative URL from a page of the console to the console's folder.
 func consoleFolder(r *http.Request) string {
 	if missingSlash(r) != "" {
 		return "." + ConsolePath + "/"
@@ -39,12 +41,19 @@ func consoleFolder(r *http.Request) string {
 	return "./" + strings.Repeat("../", strings.Count(subpath, "/"))
 }
 
-// setCookie sets the login cookie, or removes it if value is "".
-//
-// The forms post to the console's folder, and the cookie then has no Path: the browser limits
-// it to that folder, including any prefix that a proxy has removed and the server cannot know.
+// setCookie sets the session cookie, or removes it if value is "".
 func setCookie(w http.ResponseWriter, r *http.Request, value string) {
-	cookie := &http.Cookie{Name: sessionCookie, Value: value, MaxAge: int(sessionLifetime.Seconds()), HttpOnly: true, SameSite: http.SameSiteLaxMode, Secure: usesHTTPS(r)}
+	cookie := &http.Cookie{
+		Name:     sessionCookie,
+		Value:    value,
+		MaxAge:   int(sessionLifetime.Seconds()),
+		HttpOnly: true,
+		SameSite: http.SameSiteLaxMode,
+		Secure:   usesHTTPS(r),
+	}
+
+	// The forms post to the console's folder, and the cookie then needs no Path. The browser limits
+	// it to that folder, including any prefix that a proxy strips and the server cannot know.
 	if r.URL.Path != ConsolePath+"/" {
 		cookie.Path = ConsolePath
 	}
@@ -54,10 +63,12 @@ func setCookie(w http.ResponseWriter, r *http.Request, value string) {
 	http.SetCookie(w, cookie)
 }
 
-// usesHTTPS reports whether the browser uses HTTPS. Its Origin header shows that even behind a
-// proxy that adds no header.
+// usesHTTPS reports whether the browser connects with HTTPS. The Origin header shows this even
+// behind a proxy that does not set X-Forwarded-Proto.
 func usesHTTPS(r *http.Request) bool {
-	return r.TLS != nil || strings.EqualFold(r.Header.Get("X-Forwarded-Proto"), "https") || strings.HasPrefix(r.Header.Get("Origin"), "https://")
+	return r.TLS != nil ||
+		strings.EqualFold(r.Header.Get("X-Forwarded-Proto"), "https") ||
+		strings.HasPrefix(r.Header.Get("Origin"), "https://")
 }
 
 // logout ends a browser's session.
@@ -75,6 +86,7 @@ func (g *guard) login(w http.ResponseWriter, r *http.Request) {
 	name := strings.TrimSpace(r.PostFormValue("name"))
 	token := strings.TrimSpace(r.PostFormValue("token"))
 	next := r.PostFormValue("next")
+
 	if len(name) > 240 { // the form allows 60 characters
 		writeLoginForm(w, r, next, "That name is too long.")
 		return
@@ -84,6 +96,7 @@ func (g *guard) login(w http.ResponseWriter, r *http.Request) {
 		writeLoginForm(w, r, next, "That token is wrong.")
 		return
 	}
+
 	setCookie(w, r, g.sessions.create(token, name))
 	if u, err := url.Parse("./" + next); err != nil || strings.Contains(u.Path, "..") || strings.Contains(u.Path, `\`) {
 		next = ""
@@ -91,10 +104,11 @@ func (g *guard) login(w http.ResponseWriter, r *http.Request) {
 	SeeOther(w, consoleFolder(r)+next)
 }
 
-// askToLogIn leads a browser to the login form. It reports false for other clients, and
-// outside the console, where the cookie would not help.
+// askToLogIn shows the login form to a browser, and reports whether it has written a response. It
+// ignores other clients, and paths outside the console, where the session cookie is not valid.
 func askToLogIn(w http.ResponseWriter, r *http.Request) bool {
 	subpath, inConsole := consoleSubpath(r)
+
 	switch {
 	case r.Header.Get("Authorization") != "" || !strings.Contains(r.Header.Get("Accept"), "text/html"):
 		return false
@@ -110,14 +124,14 @@ func askToLogIn(w http.ResponseWriter, r *http.Request) bool {
 	return true
 }
 
-// SeeOther redirects to a relative address. http.Redirect would make it absolute, without
-// the path that a proxy has removed.
+// SeeOther redirects to a relative URL. http.Redirect would make the URL absolute, which breaks
+// behind a proxy that strips a path prefix.
 func SeeOther(w http.ResponseWriter, relative string) {
 	w.Header().Set("Location", relative)
 	w.WriteHeader(http.StatusSeeOther)
 }
 
-// Home redirects from the path that it is mounted at to another one below the same folder.
+// RedirectHandler returns a handler that redirects every request to a relative URL.
 func Home(relative string) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) { SeeOther(w, relative) })
 }
@@ -133,7 +147,8 @@ var loginPage = template.Must(template.New("login").Parse(`<!doctype html>
 <button>Log in</button></form></main>
 `))
 
-// writeLoginForm shows the form. next is the page to return to, relative to the console's folder.
+// writeLoginForm responds with the login form. next is the page to show after the login, relative
+// to the console's folder.
 func writeLoginForm(w http.ResponseWriter, r *http.Request, next, errorText string) {
 	h := w.Header()
 	h.Set("Content-Type", "text/html; charset=utf-8")

@@ -5,8 +5,7 @@ import (
 	"strings"
 )
 
-// Mux turns the 404 and 405 answers of mux itself (the latter with Allow) into
-// problem documents.
+// Mux wraps a ServeMux, and replaces its built-in 404 and 405 responses with problem documents.
 func Mux(mux *http.ServeMux) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		h, pattern := mux.Handler(r)
@@ -14,6 +13,8 @@ func Mux(mux *http.ServeMux) http.Handler {
 			mux.ServeHTTP(w, r)
 			return
 		}
+
+		// No route matches. Run the built-in handler to find out how it would respond.
 		recorder := &headerRecorder{header: http.Header{}}
 		h.ServeHTTP(recorder, r)
 		switch recorder.status {
@@ -23,7 +24,7 @@ func Mux(mux *http.ServeMux) http.Handler {
 			allow := recorder.header.Values("Allow")
 			w.Header()["Allow"] = allow
 			Problem(w, http.StatusMethodNotAllowed, "", "this path allows "+strings.Join(allow, ", "), "")
-		default: // a redirect to the clean path
+		default: // The mux redirects to the cleaned path.
 			mux.ServeHTTP(w, r)
 		}
 	})

@@ -7,10 +7,8 @@ import (
 	"runtime/debug"
 )
 
-// Recover turns a panic of next into a log entry with the stack and a 500
-// problem that does not repeat it. When the answer has begun already, it can
-// only be cut off, so that the client does not take it for whole.
-// http.ErrAbortHandler passes.
+// Recover logs a panic in next with its stack, and responds with a 500 that reveals no details.
+// It does not recover from http.ErrAbortHandler.
 func Recover(log *slog.Logger, next http.Handler) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		writer := &statusWriter{ResponseWriter: w}
@@ -22,24 +20,32 @@ func Recover(log *slog.Logger, next http.Handler) http.Handler {
 			if panicValue == http.ErrAbortHandler {
 				panic(panicValue)
 			}
-			log.Error("handler panicked", "method", r.Method, "path", r.URL.Path, "panic", fmt.Sprint(panicValue), "stack", string(debug.Stack()))
+
+			log.Error("handler panicked",
+				"method", r.Method,
+				"path", r.URL.Path,
+				"panic", fmt.Sprint(panicValue),
+				"stack", string(debug.Stack()))
+
+			// If the response has begun, abort it, so that the client sees that it is incomplete.
 			if writer.status != 0 {
 				panic(http.ErrAbortHandler)
 			}
 			clear(w.Header())
 			Problem(w, http.StatusInternalServerError, "", "the server's log says more", "")
 		}()
+
 		next.ServeHTTP(writer, r)
 	})
 }
 
-// statusWriter notes the status of an answer, 0 until it has begun.
+// statusWriter records the status of a response. The status is 0 until the response begins.
 type statusWriter struct {
 	http.ResponseWriter
 	status int
 }
 
-// recordStatus notes that the answer has begun, if it has not before.
+// recordStatus records the status, unless the response has already begun.
 func (w *statusWriter) recordStatus(status int) {
 	if w.status == 0 {
 		w.status = status
@@ -47,7 +53,7 @@ func (w *statusWriter) recordStatus(status int) {
 }
 
 func (w *statusWriter) WriteHeader(status int) {
-	if status >= 200 { // 1xx are not the answer yet
+	if status >= 200 { // A 1xx status is not the final response.
 		w.recordStatus(status)
 	}
 	w.ResponseWriter.WriteHeader(status)

@@ -9,7 +9,7 @@ import (
 type caller struct {
 	name       string
 	readOnly   bool
-	hasSession bool // identified by the login cookie
+	hasSession bool // The caller was identified by the session cookie.
 }
 
 type callerKey struct{}
@@ -19,15 +19,15 @@ func withCaller(r *http.Request, c caller) *http.Request {
 	return r.WithContext(context.WithValue(r.Context(), callerKey{}, c))
 }
 
-// MayAct reports whether a request may change something. A request that passed no guard has
-// all rights: the surrounding program has admitted it.
+// MayAct reports whether a request may change something. A request that did not pass through Guard
+// may, because the program that mounts the handler then controls access itself.
 func MayAct(r *http.Request) bool {
 	c, _ := r.Context().Value(callerKey{}).(caller)
 	return !c.readOnly
 }
 
-// Caller is the name that came with the token, "" if none did. The name is not verified; it
-// only labels entries of the history.
+// CallerName returns the user name that was sent with the token, or "". The name is not verified,
+// and only labels entries in the history.
 func Caller(r *http.Request) string {
 	if c, ok := r.Context().Value(callerKey{}).(caller); ok && c.name != "" {
 		return c.name

@@ -11,28 +11,33 @@ import (
 	"time"
 )
 
-// Limits of a server. A handler whose answer takes longer to make or to send sets a
-// write deadline of its own.
+// Limits of a server. A handler that needs more than writeTimeout sets its own write deadline.
 const (
 	readHeaderTimeout = 5 * time.Second
-	readTimeout       = 30 * time.Second // headers and body
-	writeTimeout      = time.Minute      // from the end of the headers to that of the answer
+	readTimeout       = 30 * time.Second // It covers the headers and the body.
+	writeTimeout      = time.Minute      // It starts when the request's headers have been read.
 	idleTimeout       = 2 * time.Minute
 	maxHeaderBytes    = 32 << 10
-	// Each client takes a file descriptor and memory, token or not; database and broker
-	// need some, too.
+
+	// maxClients limits the open connections. Even an unauthenticated connection uses memory and a
+	// file descriptor, which the database and the broker need too.
 	maxClients = 512
 )
 
-// Serve answers requests on ln with handler until ctx ends, then takes no new ones and lets
-// those in flight finish for up to drain; the rest are cut off, their contexts cancelled, and
-// the log says so. That is not an error: any client can cause it by not reading its answer. It
-// closes ln. At the connection limit, an idle connection is closed to admit the next; if none
-// is idle, the new one waits.
+// Serve serves HTTP on ln until ctx ends. It then closes ln, and waits up to drain for requests in
+// flight. Requests that take longer are cancelled and logged. Serve returns no error for them,
+// because any client can cause that by not reading its response.
 func Serve(ctx context.Context, ln net.Listener, handler http.Handler, drain time.Duration, log *slog.Logger) error {
+	// Requests outlive ctx while the server drains. UntilStop finds ctx under stopKey.
 	requestCtx, cancelRequests := context.WithCancel(context.WithValue(context.WithoutCancel(ctx), stopKey{}, ctx))
 	defer cancelRequests()
-	listener := &limitListener{Listener: ln, slots: make(chan struct{}, maxClients), closed: make(chan struct{}), idle: map[net.Conn]struct{}{}}
+
+	listener := &limitListener{
+		Listener: ln,
+		slots:    make(chan struct{}, maxClients),
+		closed:   make(chan struct{}),
+		idle:     map[net.Conn]struct{}{},
+	}
 	srv := &http.Server{
 		ConnState:         listener.trackConnState,
 		ErrorLog:          slog.NewLogLogger(log.Handler(), slog.LevelWarn),
@@ -44,6 +49,7 @@ func Serve(ctx context.Context, ln net.Listener, handler http.Handler, drain tim
 		MaxHeaderBytes:    maxHeaderBytes,
 		BaseContext:       func(net.Listener) context.Context { return requestCtx },
 	}
+
 	serveErr := make(chan error, 1)
 	go func() { serveErr <- srv.Serve(listener) }()
 	select {
@@ -51,6 +57,7 @@ func Serve(ctx context.Context, ln net.Listener, handler http.Handler, drain tim
 		return fmt.Errorf("serve HTTP on %s: %w", ln.Addr(), errors.Join(err, srv.Close()))
 	case <-ctx.Done():
 	}
+
 	drainCtx, cancel := context.WithTimeout(context.WithoutCancel(ctx), drain)
 	defer cancel()
 	err := srv.Shutdown(drainCtx)
@@ -62,17 +69,21 @@ func Serve(ctx context.Context, ln net.Listener, handler http.Handler, drain tim
 	return err
 }
 
-// limitListener accepts as many connections as there are places in taken.
+// limitListener limits the number of open connections. At the limit, it closes an idle connection
+// to admit a new one. If no connection is idle, the new one waits.
 type limitListener struct {
 	net.Listener
-	slots  chan struct{}
+	slots  chan struct{} // This semaphore has one element for each open connection.
 	closed chan struct{}
 
 	mu sync.Mutex
-	// idle are those without a request: a browser opens them in advance and keeps
-	// them, a probe never uses them.
-	idle      map[net.Conn]struct{}
-	needsSlot bool // for the place of an unused one
+
+	// idle holds the connections that have no request in progress. Browsers open such connections
+	// in advance and keep them, and TCP probes never send a request.
+	idle map[net.Conn]struct{}
+
+	// needsSlot is true while Accept waits, until an idle connection has been closed for it.
+	needsSlot bool
 }
 
 func (l *limitListener) Accept() (net.Conn, error) {
@@ -80,11 +91,14 @@ func (l *limitListener) Accept() (net.Conn, error) {
 	if err != nil {
 		return nil, err
 	}
+
 	select {
 	case l.slots <- struct{}{}:
 		return conn, nil
 	default:
 	}
+
+	// All slots are in use, so an idle connection must be closed.
 	l.setNeedsSlot(true)
 	defer l.setNeedsSlot(false)
 	select {
@@ -95,9 +109,12 @@ func (l *limitListener) Accept() (net.Conn, error) {
 	}
 }
 
+// setNeedsSlot records whether Accept is waiting for a slot. If it is, one idle connection is
+// closed: now if there is one, and otherwise by trackConnState.
 func (l *limitListener) setNeedsSlot(needsSlot bool) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
+
 	l.needsSlot = needsSlot
 	for conn := range l.idle {
 		if !l.needsSlot {
@@ -107,18 +124,19 @@ func (l *limitListener) setNeedsSlot(needsSlot bool) {
 	}
 }
 
-// closeIdle ends an unused connection. The caller must hold mu.
+// closeIdle closes an idle connection, which will free its slot. The caller must hold mu.
 func (l *limitListener) closeIdle(conn net.Conn) {
 	l.needsSlot = false
 	delete(l.idle, conn)
 	_ = conn.Close()
 }
 
-// Close is called once, by the server. The server would wait for unused connections as
-// for requests.
+// Close closes the listener and all idle connections, because Shutdown would wait for a connection
+// that has not sent a request yet. The server calls Close only once.
 func (l *limitListener) Close() error {
 	l.mu.Lock()
 	defer l.mu.Unlock()
+
 	close(l.closed)
 	for conn := range l.idle {
 		l.closeIdle(conn)
@@ -126,10 +144,12 @@ func (l *limitListener) Close() error {
 	return l.Listener.Close()
 }
 
-// trackConnState tracks the state of a connection.
+// trackConnState is the server's ConnState hook. It frees the slot of a closed connection. It closes
+// a connection that becomes idle during shutdown, or while Accept needs a slot.
 func (l *limitListener) trackConnState(conn net.Conn, state http.ConnState) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
+
 	delete(l.idle, conn)
 	switch state {
 	case http.StateNew, http.StateIdle:
@@ -149,20 +169,23 @@ func (l *limitListener) trackConnState(conn net.Conn, state http.ConnState) {
 
 type stopKey struct{}
 
-// UntilStop returns a context that ends with the request, or as soon as the server
-// begins to stop: for answers that would never end by themselves. The returned
-// function releases it.
+// UntilStop returns a context that ends with the request, or as soon as the server begins to shut
+// down. Use it for responses that never end by themselves. Call the returned function to release it.
 func UntilStop(request context.Context) (context.Context, func()) {
 	ctx, cancel := context.WithCancel(request)
 	server, ok := request.Value(stopKey{}).(context.Context)
 	if !ok {
 		return ctx, cancel
 	}
+
 	detach := context.AfterFunc(server, cancel)
-	return ctx, func() { detach(); cancel() }
+	return ctx, func() {
+		detach()
+		cancel()
+	}
 }
 
-// TakesLong extends the server's deadline for a slow response, such as one that reads the whole stream.
+// ExtendWriteDeadline allows an hour for a slow response, such as one that reads the whole stream.
 func TakesLong(w http.ResponseWriter) {
 	_ = http.NewResponseController(w).SetWriteDeadline(time.Now().Add(time.Hour))
 }

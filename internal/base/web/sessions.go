@@ -17,28 +17,28 @@ import (
 
 const (
 	sessionLifetime = 30 * 24 * time.Hour
-	maxSessions     = 1000 // a further login ends the oldest
+	maxSessions     = 1000 // Beyond this limit, a login ends the oldest session.
 	sessionsFile    = "logins.json"
 )
 
 // session is the login of one browser.
 type session struct {
-	// MAC is an HMAC of the cookie under the token that was typed. So the file holds
-	// nothing that logs in, and changing a token ends its sessions.
+	// MAC is an HMAC of the cookie, keyed with the token that the user logged in with. So the file
+	// holds no usable credentials, and changing a token ends its sessions.
 	MAC       string    `json:"seal"`
 	Name      string    `json:"name"`
 	ExpiresAt time.Time `json:"ends"`
 }
 
-// sessionStore holds the logins that are valid. It is safe for concurrent use.
+// sessionStore holds the console's sessions. It is safe for concurrent use.
 type sessionStore struct {
 	access Access
 
 	mu   sync.Mutex
-	list []session // the oldest first
+	list []session // The oldest comes first.
 }
 
-// loadSessions reads the logins of earlier runs. If the file is unreadable, people log in again.
+// loadSessions reads the sessions of earlier runs. If the file is unreadable, users log in again.
 func loadSessions(access Access) *sessionStore {
 	s := &sessionStore{access: access}
 	if access.Dir == "" || access.Token == "" {
@@ -60,6 +60,7 @@ func cookieMAC(token, cookie string) string {
 func (s *sessionStore) create(token, name string) (cookie string) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
+
 	cookie = rand.Text()
 	s.list = append(s.list[max(0, len(s.list)+1-maxSessions):], session{cookieMAC(token, cookie), name, time.Now().Add(sessionLifetime)})
 	s.save()
@@ -70,6 +71,7 @@ func (s *sessionStore) create(token, name string) (cookie string) {
 func (s *sessionStore) lookup(cookie string) (caller, bool) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
+
 	i, readOnly := s.find(cookie)
 	if i < 0 || time.Now().After(s.list[i].ExpiresAt) {
 		return caller{}, false
@@ -81,31 +83,35 @@ func (s *sessionStore) lookup(cookie string) (caller, bool) {
 func (s *sessionStore) remove(cookie string) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
+
 	if i, _ := s.find(cookie); i >= 0 {
 		s.list = slices.Delete(s.list, i, i+1)
 		s.save()
 	}
 }
 
-// find returns the index of a cookie's session, or -1.
+// find returns the index of a cookie's session, or -1. readOnly is true if the user logged in with
+// ReadToken. The caller must hold mu.
 func (s *sessionStore) find(cookie string) (i int, readOnly bool) {
 	indexForToken := func(token string) int {
 		want := cookieMAC(token, cookie)
 		return slices.IndexFunc(s.list, func(x session) bool { return token != "" && x.MAC == want })
 	}
+
 	if i = indexForToken(s.access.Token); i >= 0 {
 		return i, false
 	}
 	return indexForToken(s.access.ReadToken), true
 }
 
-// save replaces the file. If that fails, it removes the file: logins keep working on a full
-// disk, and a restart cannot bring back one that has ended.
+// save drops the expired sessions, and writes the others to the file. A failure is only logged, so
+// that logins keep working on a full disk. The caller must hold mu.
 func (s *sessionStore) save() {
 	s.list = slices.DeleteFunc(s.list, func(x session) bool { return time.Now().After(x.ExpiresAt) })
 	if s.access.Dir == "" {
 		return
 	}
+
 	path := filepath.Join(s.access.Dir, sessionsFile)
 	text, err := json.Marshal(s.list)
 	if err == nil {
@@ -114,6 +120,8 @@ func (s *sessionStore) save() {
 	if err == nil {
 		return
 	}
+
+	// Remove the outdated file, so that a restart cannot revive a session that has ended.
 	if removeErr := os.Remove(path); !errors.Is(removeErr, fs.ErrNotExist) {
 		err = errors.Join(err, removeErr)
 	}
