@@ -71,7 +71,10 @@ func Checksum(values []driver.Value) int64 {
 
 // IsIntact reports whether an event matches its checksum, or has none.
 func IsIntact(values []driver.Value) bool {
-	return values[checksumIndex] == nil || (values[checksumIndex] == Checksum(values) && hasExpectedTypes(values))
+	if values[checksumIndex] == nil {
+		return true
+	}
+	return values[checksumIndex] == Checksum(values) && hasExpectedTypes(values)
 }
 
 // hasExpectedTypes reports whether the payload is not TEXT, and no other column is a BLOB. A single
@@ -99,8 +102,9 @@ func Withhold(values []driver.Value) {
 	}
 }
 
-// ErrChanged is why such an event is not sent.
-var ErrChanged = errors.New("the event has changed on the disk, and cannot be restored; if it has an intact row, `outlog recover` sends that, and a discard deletes it")
+// ErrCorruptEvent reports that an event does not match its checksum, and so cannot be sent.
+var ErrChanged = errors.New("the event has changed on the disk, and cannot be restored; " +
+	"if it has an intact row, `outlog recover` sends that, and a discard deletes it")
 
 type repairKey struct{}
 

@@ -51,11 +51,15 @@ func ReadNote(database string) *Note {
 	if errors.Is(err, fs.ErrNotExist) {
 		return nil
 	}
-	if err != nil && !platform.Exists(NotePath(database)) { // the process may be out of descriptors
-		return nil
+	if err != nil {
+		// The read also fails if the process is out of file descriptors, even without a marker.
+		if !platform.Exists(NotePath(database)) {
+			return nil
+		}
 	}
+
 	var marker Note
-	_ = json.Unmarshal(text, &marker) // a note that cannot be read still counts
+	_ = json.Unmarshal(text, &marker) // An unreadable marker still counts.
 	marker.Reason = cmp.Or(marker.Reason, "an earlier read has failed")
 	return &marker
 }

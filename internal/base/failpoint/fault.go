@@ -104,12 +104,12 @@ func Exit(status int) func() error {
 func Kill() func() error {
 	return func() error {
 		p, err := os.FindProcess(os.Getpid())
-		if err == nil {
-			err = p.Kill()
-		}
 		if err != nil {
-			panic(err) // a crash test must not go on as if it had crashed
+			panic(err)
 		}
-		select {} // the signal is on its way
+		if err := p.Kill(); err != nil {
+			panic(err)
+		}
+		select {} // Wait for the signal to arrive.
 	}
 }

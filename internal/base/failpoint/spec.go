@@ -52,16 +52,17 @@ func Parse(text string) (Spec, error) {
 	}
 
 	hit, err := strconv.Atoi(parts[1])
-	if err != nil || hit < 0 {
+	isValidHit := err == nil && hit >= 0
+	if !isValidHit {
 		return Spec{}, fmt.Errorf("failpoint %q: %q is not a count of hits", text, parts[1])
 	}
 
 	s := Spec{Point: parts[0], Hit: hit, Action: Action(parts[2])}
 	if !slices.Contains(Points, s.Point) {
-		return Spec{}, fmt.Errorf("failpoint %q: no such point, there are %s", text, strings.Join(Points, ", "))
+		return Spec{}, fmt.Errorf("failpoint %q: no such point; valid points: %s", text, strings.Join(Points, ", "))
 	}
 	if !slices.Contains(Actions, s.Action) {
-		return Spec{}, fmt.Errorf("failpoint %q: no such action, there are %v", text, Actions)
+		return Spec{}, fmt.Errorf("failpoint %q: no such action; valid actions: %v", text, Actions)
 	}
 	return s, nil
 }

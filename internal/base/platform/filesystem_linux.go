@@ -48,9 +48,13 @@ func FileSystemOf(path string) FileSystem {
 // file of the host. Neighbouring files, such as the WAL, are then not shared with the host.
 func IsMount(path string) bool {
 	path = Absolute(Resolve(path))
-	point, _ := mountOf(path)
 	info, err := os.Stat(path)
-	return err == nil && !info.IsDir() && point == path
+	if err != nil {
+		return false
+	}
+
+	mountPoint, _ := mountOf(path)
+	return !info.IsDir() && mountPoint == path
 }
 
 // mountPathUnescaper undoes the escapes of /proc/self/mountinfo.

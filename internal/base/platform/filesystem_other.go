@@ -10,8 +10,10 @@ import (
 // FileSystemOf recognizes Windows network shares by their UNC paths. For any other path it returns
 // the zero value.
 func FileSystemOf(path string) FileSystem {
-	if v := filepath.VolumeName(path); strings.HasPrefix(v, `\\`) && !strings.HasPrefix(v, `\\?\`) && !strings.HasPrefix(v, `\\.\`) {
-		return FileSystem{Name: "the share " + v, Network: true}
+	volume := filepath.VolumeName(path)
+	isDevicePath := strings.HasPrefix(volume, `\\?\`) || strings.HasPrefix(volume, `\\.\`)
+	if strings.HasPrefix(volume, `\\`) && !isDevicePath {
+		return FileSystem{Name: "the share " + volume, Network: true}
 	}
 	return FileSystem{}
 }

@@ -48,14 +48,16 @@ func parseMemoryUsage(status []byte) (f Footprint) {
 	return f
 }
 
-// parseCPUTime reads fields 14 and 15 of the stat file. The second field is the
-// program's name in parentheses, which may have anything in it.
+// parseCPUTime returns the sum of the user and system time in /proc/PID/stat.
 func parseCPUTime(stat []byte) time.Duration {
+	// The program's name, in parentheses, may contain any character. So count fields from its end.
+	const userField, systemField = 11, 12
 	fields := bytes.Fields(stat[bytes.LastIndexByte(stat, ')')+1:])
+
 	var user, system int64
-	if len(fields) > 12 {
-		_, _ = fmt.Sscan(string(fields[11]), &user)
-		_, _ = fmt.Sscan(string(fields[12]), &system)
+	if len(fields) > systemField {
+		_, _ = fmt.Sscan(string(fields[userField]), &user)
+		_, _ = fmt.Sscan(string(fields[systemField]), &system)
 	}
 	return time.Duration(user+system) * clockTick
 }

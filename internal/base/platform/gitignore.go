@@ -1,6 +1,7 @@
 package platform
 
 import (
+	"errors"
 	"os"
 	"path/filepath"
 )
@@ -9,10 +10,13 @@ import (
 // signing secrets. It keeps an existing .gitignore. A failure is ignored: outlog works without
 // the file.
 func IgnoreInGit(dir string) {
-	if f, err := os.OpenFile(filepath.Join(dir, ".gitignore"), os.O_WRONLY|os.O_CREATE|os.O_EXCL, 0o644); err == nil {
-		_, err = f.WriteString("# Created by outlog. This directory holds the event log and signing secrets.\n*\n")
-		if f.Close() != nil || err != nil {
-			_ = os.Remove(f.Name()) // the next start tries again
-		}
+	f, err := os.OpenFile(filepath.Join(dir, ".gitignore"), os.O_WRONLY|os.O_CREATE|os.O_EXCL, 0o644)
+	if err != nil {
+		return
+	}
+
+	_, err = f.WriteString("# Created by outlog. This directory holds the event log and signing secrets.\n*\n")
+	if err := errors.Join(err, f.Close()); err != nil {
+		_ = os.Remove(f.Name()) // The next start tries again.
 	}
 }

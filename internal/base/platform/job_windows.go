@@ -48,8 +48,9 @@ func (j Job) start(cmd *exec.Cmd, flags uint32) error {
 		return err
 	}
 	if err := resumeInJob(j.handle, cmd.Process.Pid); err != nil {
-		_, _ = cmd.Process.Kill(), cmd.Wait()
-		cmd.ProcessState = nil // it has not run
+		_ = cmd.Process.Kill()
+		_ = cmd.Wait()
+		cmd.ProcessState = nil // The program never ran, so it has no exit status.
 		return err
 	}
 	return nil
@@ -67,7 +68,10 @@ func (j Job) Close() { _ = windows.CloseHandle(j.handle) }
 // wrapBatchFile changes cmd to run its batch file through cmd.exe. Windows would do that by itself,
 // but without quoting, so cmd.exe would interpret characters such as & in the arguments.
 func wrapBatchFile(cmd *exec.Cmd) error {
-	system, err := windows.GetSystemDirectory()
+	systemDir, err := windows.GetSystemDirectory()
+	if err != nil {
+		return err
+	}
 
 	words := append([]string{cmd.Path}, cmd.Args[1:]...)
 	for i, word := range words {
@@ -75,16 +79,24 @@ func wrapBatchFile(cmd *exec.Cmd) error {
 			words[i] = `"` + strings.ReplaceAll(word, `"`, `""`) + `"`
 		}
 	}
-	cmd.Path, cmd.SysProcAttr.CmdLine = filepath.Join(system, "cmd.exe"), `cmd.exe /d /s /c "`+strings.Join(words, " ")+`"`
-	return err
+
+	cmd.Path = filepath.Join(systemDir, "cmd.exe")
+	cmd.SysProcAttr.CmdLine = `cmd.exe /d /s /c "` + strings.Join(words, " ") + `"`
+	return nil
 }
 
 // keepQuotes passes the script of `cmd /c SCRIPT` unchanged if it has quotes. Package exec would
 // write them as \", which cmd.exe does not understand.
 func keepQuotes(cmd *exec.Cmd) {
 	args, n := cmd.Args, len(cmd.Args)
-	if n >= 3 && strings.EqualFold(filepath.Base(args[0]), "cmd.exe") && strings.EqualFold(args[n-2], "/c") && strings.Contains(args[n-1], `"`) {
-		cmd.SysProcAttr.CmdLine = windows.ComposeCommandLine(args[:n-2]) + ` /s /c "` + args[n-1] + `"`
+	if n < 3 {
+		return
+	}
+
+	script := args[n-1]
+	runsScript := strings.EqualFold(filepath.Base(args[0]), "cmd.exe") && strings.EqualFold(args[n-2], "/c")
+	if runsScript && strings.Contains(script, `"`) {
+		cmd.SysProcAttr.CmdLine = windows.ComposeCommandLine(args[:n-2]) + ` /s /c "` + script + `"`
 	}
 }
 
@@ -112,7 +124,8 @@ var (
 
 // resumeInJob puts a suspended process into a job, and lets it run.
 func resumeInJob(job windows.Handle, pid int) error {
-	process, err := windows.OpenProcess(windows.PROCESS_SET_QUOTA|windows.PROCESS_TERMINATE|windows.PROCESS_SUSPEND_RESUME, false, uint32(pid))
+	const access = windows.PROCESS_SET_QUOTA | windows.PROCESS_TERMINATE | windows.PROCESS_SUSPEND_RESUME
+	process, err := windows.OpenProcess(access, false, uint32(pid))
 	if err != nil {
 		return err
 	}

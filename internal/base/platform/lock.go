@@ -69,21 +69,38 @@ func WaitToOwn(ctx context.Context, dbPath string) (*Lock, error) {
 	return acquire(ctx, dbPath, standbyPollInterval)
 }
 
+// acquire takes the locks on a database, and writes the owner file. It retries at the given
+// interval until ctx ends.
 func acquire(ctx context.Context, dbPath string, interval time.Duration) (*Lock, error) {
-	l := &Lock{path: Absolute(Resolve(dbPath)), owner: Owner{PID: os.Getpid(), StartedAt: time.Now().UTC().Truncate(time.Microsecond)}}
-	l.nameLock = flock.New(l.path+".lock", flock.SetPermissions(0o600))
-	locked, err := l.nameLock.TryLock() // at least once, however little time ctx leaves on a busy machine
-	if err == nil && !locked {
-		_, err = l.nameLock.TryLockContext(ctx, interval)
+	path := Absolute(Resolve(dbPath))
+	l := &Lock{
+		path:     path,
+		nameLock: flock.New(path+".lock", flock.SetPermissions(0o600)),
+		owner:    Owner{PID: os.Getpid(), StartedAt: time.Now().UTC().Truncate(time.Microsecond)},
 	}
-	if err == nil {
-		l.fileLock, err = lockDatabaseFile(ctx, l.path, interval)
-	}
-	if err != nil {
+
+	if err := l.lockFiles(ctx, interval); err != nil {
 		return nil, fmt.Errorf("lock %s: %w", dbPath, errors.Join(err, l.nameLock.Close()))
 	}
 	l.publishOwner()
 	return l, nil
+}
+
+// lockFiles locks the .lock file, and then the database file.
+func (l *Lock) lockFiles(ctx context.Context, interval time.Duration) error {
+	// Try once regardless of ctx, which may have expired already on a busy machine.
+	locked, err := l.nameLock.TryLock()
+	if err != nil {
+		return err
+	}
+	if !locked {
+		if _, err := l.nameLock.TryLockContext(ctx, interval); err != nil {
+			return err
+		}
+	}
+
+	l.fileLock, err = lockDatabaseFile(ctx, l.path, interval)
+	return err
 }
 
 // publishOwner tries to write the owner file. Ownership depends only on the lock, so a failure,

@@ -26,25 +26,35 @@ func AskOwner(dbPath string) (done func()) { return startRequest(interruptFile(d
 // RequestInterrupt, it makes the request after a second.
 func AskToRelease(dbPath string) (done func()) { return startRequest(releaseFile(dbPath)) }
 
-func startRequest(name string) (done func()) {
+// startRequest writes a request file after each requestInterval. done stops that, and removes the
+// file.
+func startRequest(path string) (done func()) {
 	stop := make(chan struct{})
 	var wg sync.WaitGroup
 	wg.Go(func() {
-		tick := time.NewTicker(requestInterval)
-		defer tick.Stop()
-		for asked := false; ; {
+		ticker := time.NewTicker(requestInterval)
+		defer ticker.Stop()
+
+		hasWritten := false
+		for {
 			select {
-			case <-tick.C:
-				asked = os.WriteFile(name, []byte(strconv.Itoa(os.Getpid())+"\n"), 0o600) == nil || asked
+			case <-ticker.C:
+				if err := os.WriteFile(path, []byte(strconv.Itoa(os.Getpid())+"\n"), 0o600); err == nil {
+					hasWritten = true
+				}
 			case <-stop:
-				if asked {
-					_ = os.Remove(name) // or it is ignored after askAge
+				if hasWritten {
+					_ = os.Remove(path) // If this fails, the request expires after maxRequestAge.
 				}
 				return
 			}
 		}
 	})
-	return func() { close(stop); wg.Wait() }
+
+	return func() {
+		close(stop)
+		wg.Wait()
+	}
 }
 
 // IsInterruptRequested reports whether an operator's write is waiting for the database.
@@ -55,5 +65,8 @@ func ReleaseAsked(dbPath string) bool { return isRequested(releaseFile(dbPath)) 
 
 func isRequested(name string) bool {
 	info, err := os.Stat(name)
-	return err == nil && time.Since(info.ModTime()).Abs() < maxRequestAge
+	if err != nil {
+		return false
+	}
+	return time.Since(info.ModTime()).Abs() < maxRequestAge
 }

@@ -39,11 +39,15 @@ func openFile(path string, flags int) (*databaseFile, error) {
 	if err != nil {
 		return nil, fmt.Errorf("open %s: %w", path, err)
 	}
-	// By its inode a directory is the same in each container that mounts it.
+
+	// The directory is identified by its inode, which is the same in every container that mounts it.
 	nameHash := fnv.New64a()
 	st := dir.Sys().(*syscall.Stat_t)
 	fmt.Fprintf(nameHash, "%d %d %s", st.Dev, st.Ino, filepath.Base(path))
-	return &databaseFile{fd, nameRangeStart + 1 + int64(nameHash.Sum64()%(nameRangeSize-2))}, nil
+
+	// Avoid both ends of the range, so that the ranges before and after the offset are not empty.
+	offset := nameRangeStart + 1 + int64(nameHash.Sum64()%(nameRangeSize-2))
+	return &databaseFile{fd: fd, nameOffset: offset}, nil
 }
 
 func openToLock(path string) (*databaseFile, error) { return openFile(path, unix.O_RDWR) }
@@ -52,7 +56,8 @@ func openToLock(path string) (*databaseFile, error) { return openFile(path, unix
 // It succeeds on a file system that does not support these locks.
 func (f *databaseFile) lock() (bool, error) {
 	err := f.fcntl(setLock, unix.F_RDLCK)
-	if errors.Is(err, unix.EINVAL) || errors.Is(err, unix.ENOLCK) || errors.Is(err, unix.EOPNOTSUPP) { // of file systems without such locks
+	isUnsupported := errors.Is(err, unix.EINVAL) || errors.Is(err, unix.ENOLCK) || errors.Is(err, unix.EOPNOTSUPP)
+	if isUnsupported {
 		return true, nil
 	}
 	if err != nil {
@@ -62,21 +67,28 @@ func (f *databaseFile) lock() (bool, error) {
 	if f.isLockedByOtherName() {
 		return false, f.fcntl(setLock, unix.F_UNLCK)
 	}
-	return err == nil, err
+	return true, nil
 }
 
-// isLockedByOtherName reports whether an owner has the file under another name.
+// isLockedByOtherName reports whether any byte before or after this name's byte is locked.
 func (f *databaseFile) isLockedByOtherName() bool {
-	return f.isRangeLocked(nameRangeStart, f.nameOffset-nameRangeStart) || f.isRangeLocked(f.nameOffset+1, nameRangeStart+nameRangeSize-f.nameOffset-1)
+	return f.isRangeLocked(nameRangeStart, f.nameOffset) ||
+		f.isRangeLocked(f.nameOffset+1, nameRangeStart+nameRangeSize)
 }
 
-func (f *databaseFile) isRangeLocked(start, length int64) bool {
-	l := unix.Flock_t{Type: unix.F_WRLCK, Whence: io.SeekStart, Start: start, Len: length}
-	return unix.FcntlFlock(uintptr(f.fd), getLock, &l) == nil && l.Type != unix.F_UNLCK
+// isRangeLocked reports whether another owner has locked a byte in [start, end).
+func (f *databaseFile) isRangeLocked(start, end int64) bool {
+	lock := unix.Flock_t{Type: unix.F_WRLCK, Whence: io.SeekStart, Start: start, Len: end - start}
+	if err := unix.FcntlFlock(uintptr(f.fd), getLock, &lock); err != nil {
+		return false
+	}
+	return lock.Type != unix.F_UNLCK
 }
 
+// fcntl applies a lock command to the byte of this name.
 func (f *databaseFile) fcntl(command int, lockType int16) error {
-	return unix.FcntlFlock(uintptr(f.fd), command, &unix.Flock_t{Type: lockType, Whence: io.SeekStart, Start: f.nameOffset, Len: 1})
+	lock := unix.Flock_t{Type: lockType, Whence: io.SeekStart, Start: f.nameOffset, Len: 1}
+	return unix.FcntlFlock(uintptr(f.fd), command, &lock)
 }
 
 // release unlocks the file. If SQLite uses POSIX locks, the descriptor stays open, because closing

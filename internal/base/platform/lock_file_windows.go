@@ -27,8 +27,9 @@ func openToLock(path string) (*databaseFile, error) {
 // lock locks a byte far from those that SQLite locks. It returns false if another owner
 // has locked it.
 func (f *databaseFile) lock() (bool, error) {
-	at := &windows.Overlapped{OffsetHigh: 1 << 30}
-	err := windows.LockFileEx(f.handle, windows.LOCKFILE_EXCLUSIVE_LOCK|windows.LOCKFILE_FAIL_IMMEDIATELY, 0, 1, 0, at)
+	const flags = windows.LOCKFILE_EXCLUSIVE_LOCK | windows.LOCKFILE_FAIL_IMMEDIATELY
+	offset := &windows.Overlapped{OffsetHigh: 1 << 30}
+	err := windows.LockFileEx(f.handle, flags, 0, 1, 0, offset)
 	if errors.Is(err, windows.ERROR_LOCK_VIOLATION) {
 		return false, nil
 	}

@@ -38,7 +38,10 @@ func (e *OwnedError) Is(target error) bool { return target == ErrOwned }
 
 func (e *OwnedError) Error() string {
 	if e.OtherName {
-		return fmt.Sprintf("%s is in use by another process under another name of the file (a hard link, or a mount of the file alone); stop it, or use the name that it uses: link with `%s`, and mount the directory instead of the file", e.Path, ByShell("ln -s", "mklink"))
+		return fmt.Sprintf("%s is in use by another process under another name of the file "+
+			"(a hard link, or a mount of the file alone); stop it, or use the name that it uses: "+
+			"link with `%s`, and mount the directory instead of the file",
+			e.Path, ByShell("ln -s", "mklink"))
 	}
 
 	var owner strings.Builder
@@ -77,11 +80,12 @@ func readOwner(path string) (Owner, error) {
 	if errors.Is(err, fs.ErrNotExist) {
 		return Owner{}, nil
 	}
-	var o Owner
-	if err == nil {
-		err = json.Unmarshal(b, &o)
-	}
 	if err != nil {
+		return Owner{}, fmt.Errorf("read %s: %w", ownerFile(path), err)
+	}
+
+	var o Owner
+	if err := json.Unmarshal(b, &o); err != nil {
 		return Owner{}, fmt.Errorf("read %s: %w", ownerFile(path), err)
 	}
 	return o, nil

@@ -24,10 +24,16 @@ func WritingProcess(path string) (pid int) {
 	locks, _ := os.ReadFile("/proc/locks")
 	inode := ":" + strconv.FormatUint(info.Sys().(*syscall.Stat_t).Ino, 10)
 	for line := range strings.Lines(string(locks)) {
-		// 1: POSIX ADVISORY WRITE 4711 fe:00:9978183 120 120
-		f := strings.Fields(line)
-		if len(f) == 8 && f[3] == "WRITE" && f[6] == writeLockOffset && f[7] == writeLockOffset && strings.HasSuffix(f[5], inode) {
-			pid, _ = strconv.Atoi(f[4]) // the kernel wrote it
+		// An example: 1: POSIX ADVISORY WRITE 4711 fe:00:9978183 120 120
+		fields := strings.Fields(line)
+		if len(fields) != 8 {
+			continue
+		}
+
+		isWriteLock := fields[3] == "WRITE" && fields[6] == writeLockOffset && fields[7] == writeLockOffset
+		isOnThisFile := strings.HasSuffix(fields[5], inode)
+		if isWriteLock && isOnThisFile {
+			pid, _ = strconv.Atoi(fields[4])
 			return pid
 		}
 	}

@@ -24,24 +24,30 @@ func ReplaceFileDurably(path string, content []byte) error {
 }
 
 func replaceFile(path string, content []byte, durable bool) error {
+	// A killed process may have left the temporary file. It is removed instead of truncated,
+	// because it could also be another user's symbolic link.
 	tempPath := path + ".new"
-	_ = os.Remove(tempPath) // of a killed process; opening it could follow another user's link
+	_ = os.Remove(tempPath)
 	f, err := os.OpenFile(tempPath, os.O_CREATE|os.O_EXCL|os.O_WRONLY, 0o600)
 	if err != nil {
 		return err
 	}
+
 	_, err = f.Write(content)
 	if durable {
 		giveToFolderOwner(f)
 		err = errors.Join(err, f.Sync())
 	}
-	if err = errors.Join(err, f.Close()); err == nil {
-		err = Rename(tempPath, path)
-	}
-	if err != nil {
+	if err := errors.Join(err, f.Close()); err != nil {
 		_ = os.Remove(tempPath)
+		return err
 	}
-	return err
+
+	if err := Rename(tempPath, path); err != nil {
+		_ = os.Remove(tempPath)
+		return err
+	}
+	return nil
 }
 
 // Rename is os.Rename, but waits up to a second on Windows while either file is open.
@@ -53,11 +59,14 @@ func Rename(from, to string) error {
 // another program, such as a command or a virus scanner, has the file open.
 func retryWhileInUse(call func() error) error {
 	const sharingViolation = syscall.Errno(32)
-	for deadline := time.Now().Add(time.Second); ; time.Sleep(10 * time.Millisecond) {
+
+	deadline := time.Now().Add(time.Second)
+	for {
 		err := call()
 		inUse := runtime.GOOS == "windows" && (errors.Is(err, fs.ErrPermission) || errors.Is(err, sharingViolation))
 		if !inUse || time.Now().After(deadline) {
 			return err
 		}
+		time.Sleep(10 * time.Millisecond)
 	}
 }

@@ -7,25 +7,34 @@ import (
 	"path/filepath"
 )
 
-// Resolve follows symbolic links as SQLite does, whose other files are beside the
-// real one. The file need not exist yet.
+// maxSymlinks is the number of symbolic links that Linux follows.
+const maxSymlinks = 40
+
+// Resolve follows the symbolic links in a path. SQLite does the same, and keeps the WAL next to the
+// real file. Unlike filepath.EvalSymlinks, Resolve also works if the file does not exist yet.
 func Resolve(path string) string {
-	for range 40 { // links, as many as Linux follows
-		real, err := filepath.EvalSymlinks(path)
+	for range maxSymlinks {
+		resolved, err := filepath.EvalSymlinks(path)
 		if err == nil {
-			return real
+			return resolved
 		}
+
 		if dir, err := filepath.EvalSymlinks(filepath.Dir(path)); err == nil {
 			path = filepath.Join(dir, filepath.Base(path))
 		}
-		to, isNone := os.Readlink(path)
-		if isNone != nil || !errors.Is(err, fs.ErrNotExist) { // else a circle of links
+		if !errors.Is(err, fs.ErrNotExist) {
+			break // The links may form a cycle, which opening the file will report.
+		}
+
+		// The file is missing. If path is a dangling link, continue with its target.
+		target, err := os.Readlink(path)
+		if err != nil {
 			break
 		}
-		if !filepath.IsAbs(to) {
-			to = filepath.Join(filepath.Dir(path), to)
+		if !filepath.IsAbs(target) {
+			target = filepath.Join(filepath.Dir(path), target)
 		}
-		path = to
+		path = target
 	}
 	return filepath.Clean(path)
 }

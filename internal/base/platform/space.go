@@ -20,23 +20,32 @@ type Space struct {
 // sixteenth of a file system below 1 GiB.
 func (s Space) Headroom() int64 { return min(64<<20, s.Total/16) }
 
-// Used adds up the files below path. It opens none of them; one that vanishes
-// meanwhile counts nothing, and so does a path that is not there.
+// DiskUsage returns the total size of the files below path, without opening them. A missing path,
+// or a file that is deleted during the walk, counts as zero.
 func Used(path string) (bytes int64, err error) {
-	err = filepath.WalkDir(path, func(_ string, d fs.DirEntry, err error) error {
-		var info fs.FileInfo
-		if err == nil && !d.IsDir() {
-			info, err = d.Info()
+	err = filepath.WalkDir(path, func(_ string, entry fs.DirEntry, err error) error {
+		if err != nil {
+			return ignoreNotExist(err)
 		}
-		if info != nil && err == nil {
-			bytes += info.Size()
-		}
-		if errors.Is(err, fs.ErrNotExist) {
+		if entry.IsDir() {
 			return nil
 		}
-		return err
+
+		info, err := entry.Info()
+		if err != nil {
+			return ignoreNotExist(err)
+		}
+		bytes += info.Size()
+		return nil
 	})
 	return bytes, err
+}
+
+func ignoreNotExist(err error) error {
+	if errors.Is(err, fs.ErrNotExist) {
+		return nil
+	}
+	return err
 }
 
 // TryWrite checks that a directory is writable, by writing and removing a file of 64 KiB.

@@ -10,7 +10,8 @@ import (
 // that is in the first line of the goroutine's stack trace.
 func InBubble() bool {
 	var header [128]byte
-	line, _, _ := bytes.Cut(header[:runtime.Stack(header[:], false)], []byte("\n"))
+	n := runtime.Stack(header[:], false)
+	line, _, _ := bytes.Cut(header[:n], []byte("\n"))
 	return bytes.Contains(line, []byte("synctest bubble"))
 }
 

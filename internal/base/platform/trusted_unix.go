@@ -11,7 +11,10 @@ import (
 // IsTrusted reports whether a regular file belongs to this user or to root.
 func IsTrusted(path string) bool {
 	info, err := os.Lstat(path)
-	if err != nil || !info.Mode().IsRegular() {
+	if err != nil {
+		return false
+	}
+	if !info.Mode().IsRegular() {
 		return false
 	}
 
@@ -22,8 +25,11 @@ func IsTrusted(path string) bool {
 // giveToFolderOwner makes the owner of a new file's directory the owner of the file. It does
 // nothing unless this process runs as root.
 func giveToFolderOwner(f *os.File) {
+	if os.Geteuid() != 0 {
+		return
+	}
 	folder, err := os.Stat(filepath.Dir(f.Name()))
-	if err != nil || os.Geteuid() != 0 {
+	if err != nil {
 		return
 	}
 

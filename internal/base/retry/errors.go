@@ -40,12 +40,12 @@ func Fingerprint(status int, err string) string {
 // Pattern replaces each part of line that Fingerprint ignores with *. It keeps the first occurrence
 // of the status.
 func Pattern(status int, line string) string {
-	statusKept := status == 0
+	keepStatus := status != 0
 	return variablePart.ReplaceAllStringFunc(line, func(match string) string {
-		if statusKept || match != strconv.Itoa(status) {
-			return "*"
+		if keepStatus && match == strconv.Itoa(status) {
+			keepStatus = false
+			return match
 		}
-		statusKept = true
-		return match
+		return "*"
 	})
 }

@@ -34,7 +34,8 @@ func (o *Outage) End() (duration time.Duration, wasActive bool) {
 	o.mu.Lock()
 	defer o.mu.Unlock()
 
-	if wasActive = o.failures > 0; wasActive {
+	wasActive = o.failures > 0
+	if wasActive {
 		duration = time.Since(o.since).Round(time.Millisecond)
 	}
 
@@ -73,14 +74,22 @@ func (o *Outage) Delay(minDelay, maxDelay time.Duration) time.Duration {
 	return Jitter(minDelay, maxDelay, max(o.failures, 1))
 }
 
-// Report notes how a try ended, and logs the beginning and the end of an outage. It ignores a
-// failure after ctx has ended, because that is the cause.
-func (o *Outage) Report(ctx context.Context, log *slog.Logger, err error, failureMessage, recoveryMessage string, attrs ...any) {
-	if err != nil {
-		if ctx.Err() == nil && o.Fail(err) {
-			log.Warn(failureMessage, append(attrs, "error", err)...)
+// Report records the result of an attempt, and logs only the start and the end of an outage. It
+// ignores a failure after ctx has ended, because a shutdown is not an outage.
+func (o *Outage) Report(
+	ctx context.Context, log *slog.Logger, err error, failureMessage, recoveryMessage string, attrs ...any,
+) {
+	if err == nil {
+		if duration, wasActive := o.End(); wasActive {
+			log.Info(recoveryMessage, append(attrs, "after", duration)...)
 		}
-	} else if after, was := o.End(); was {
-		log.Info(recoveryMessage, append(attrs, "after", after)...)
+		return
+	}
+
+	if ctx.Err() != nil {
+		return
+	}
+	if isFirst := o.Fail(err); isFirst {
+		log.Warn(failureMessage, append(attrs, "error", err)...)
 	}
 }

@@ -48,22 +48,29 @@ func ParseDuration(text string) (time.Duration, error) {
 
 	invalid := fmt.Errorf("invalid duration %q; write one such as 90s, 12h or 30d", text)
 	var sum time.Duration
-	for rest := text; ; {
-		part := durationPart.FindStringSubmatch(rest)
-		switch {
-		case part == nil && strings.Contains(text, ","):
-			return 0, fmt.Errorf("invalid duration %q; use a decimal point instead of the comma, as in 1.5h", text)
-		case part == nil:
+	rest := text
+	for {
+		match := durationPart.FindStringSubmatch(rest)
+		if match == nil {
+			if strings.Contains(text, ",") {
+				return 0, fmt.Errorf("invalid duration %q; use a decimal point instead of the comma, as in 1.5h", text)
+			}
 			return 0, invalid
-		case monthOrYear.MatchString(part[2]):
-			return 0, fmt.Errorf("invalid duration %q: months and years vary in length; write days, such as 30d or 365d", text)
 		}
-		d, ok := parseDurationPart(part[1], part[2])
+
+		number, unit := match[1], match[2]
+		if monthOrYear.MatchString(unit) {
+			return 0, fmt.Errorf(
+				"invalid duration %q: months and years vary in length; write days, such as 30d or 365d", text)
+		}
+		d, ok := parseDurationPart(number, unit)
 		if !ok || d > maxDuration-sum {
 			return 0, invalid
 		}
+
 		sum += d
-		if rest = rest[len(part[0]):]; rest == "" {
+		rest = rest[len(match[0]):]
+		if rest == "" {
 			return sum, nil
 		}
 	}
@@ -76,12 +83,17 @@ func parseDurationPart(number, unit string) (time.Duration, bool) {
 		if !strings.Contains(u.names, " "+strings.ToLower(unit)+" ") {
 			continue
 		}
-		name, factor := strings.Fields(u.names)[0], time.Duration(1)
+
+		// time.ParseDuration has no days or weeks, so they are parsed as hours and then multiplied.
+		goUnit, factor := strings.Fields(u.names)[0], time.Duration(1)
 		if u.length > time.Hour {
-			name, factor = "h", u.length/time.Hour
+			goUnit, factor = "h", u.length/time.Hour
 		}
-		d, err := time.ParseDuration(number + name)
-		return d * factor, err == nil && d <= maxDuration/factor
+		d, err := time.ParseDuration(number + goUnit)
+		if err != nil {
+			return 0, false
+		}
+		return d * factor, d <= maxDuration/factor
 	}
 	return 0, false
 }
@@ -95,7 +107,8 @@ func ParseSize(text string) (int64, error) {
 	}
 
 	n, err := humanize.ParseBytes(text)
-	if err != nil || n > math.MaxInt64/2 {
+	isValid := err == nil && n <= math.MaxInt64/2
+	if !isValid {
 		return 0, fmt.Errorf("invalid size %q; write one such as 20GiB, 500MB or 1048576", text)
 	}
 	return int64(n), nil

@@ -38,12 +38,12 @@ type Access struct {
 
 // credentialsOf returns the name and token of a request's Basic or Bearer authorization.
 func credentialsOf(r *http.Request) (name, token string, ok bool) {
-	if name, token, ok = r.BasicAuth(); !ok {
-		var scheme string
-		scheme, token, _ = strings.Cut(r.Header.Get("Authorization"), " ")
-		ok = strings.EqualFold(scheme, "Bearer")
+	if name, password, ok := r.BasicAuth(); ok {
+		return name, strings.TrimSpace(password), true
 	}
-	return name, strings.TrimSpace(token), ok
+
+	scheme, token, _ := strings.Cut(r.Header.Get("Authorization"), " ")
+	return "", strings.TrimSpace(token), strings.EqualFold(scheme, "Bearer")
 }
 
 // authenticate compares a token with the full and the read-only token.
@@ -70,6 +70,9 @@ const minTokenLength = 16
 // WarnIfShort logs a warning if a token is set and could be guessed. setting names the token.
 func WarnIfShort(log *slog.Logger, setting, token string) {
 	if token != "" && len(token) < minTokenLength {
-		log.Warn("token is short and could be guessed", "setting", setting, "advice", "use at least 16 characters; "+platform.ByShell("`openssl rand -hex 24`", "`New-Guid` in PowerShell")+" makes a good token")
+		generator := platform.ByShell("`openssl rand -hex 24`", "`New-Guid` in PowerShell")
+		log.Warn("token is short and could be guessed",
+			"setting", setting,
+			"advice", "use at least 16 characters; "+generator+" makes a good token")
 	}
 }

@@ -27,21 +27,30 @@ type loginThrottle struct {
 	unloggedFailures            int
 }
 
-// delayFailure counts a failed login, and blocks for its delay or until the request ends.
-func (t *loginThrottle) delayFailure(r *http.Request) {
+// recordFailure counts a failed login, and returns how long to delay its response.
+func (t *loginThrottle) recordFailure(remoteAddr string) time.Duration {
 	t.mu.Lock()
+	defer t.mu.Unlock()
+
 	now := time.Now()
 	if now.Sub(t.lastFailureAt) > failureResetAfter {
 		t.delay = 0
 	}
-	t.lastFailureAt, t.delay = now, min(max(2*t.delay, failureDelayMin), failureDelayMax)
-	delay := t.delay
+	t.lastFailureAt = now
+	t.delay = min(max(2*t.delay, failureDelayMin), failureDelayMax)
+
 	t.unloggedFailures++
 	if now.Sub(t.lastLoggedAt) >= failureLogInterval {
-		t.log.Warn("login failed: wrong token", "from", r.RemoteAddr, "failures", t.unloggedFailures)
-		t.lastLoggedAt, t.unloggedFailures = now, 0
+		t.log.Warn("login failed: wrong token", "from", remoteAddr, "failures", t.unloggedFailures)
+		t.lastLoggedAt = now
+		t.unloggedFailures = 0
 	}
-	t.mu.Unlock()
+	return t.delay
+}
+
+// delayFailure records a failed login, and blocks for its delay or until the request ends.
+func (t *loginThrottle) delayFailure(r *http.Request) {
+	delay := t.recordFailure(r.RemoteAddr)
 	select {
 	case <-time.After(delay):
 	case <-r.Context().Done():

@@ -50,7 +50,7 @@ func Guard(next http.Handler, access Access) http.Handler {
 				"this server does not answer for that host name; a proxy's own name must be set as the public host",
 				"Host")
 		case crossOrigin.Check(r) != nil:
-			Problem(w, http.StatusForbidden, "", "a page of another origin may not do this", "Origin")
+			Problem(w, http.StatusForbidden, "", "cross-origin requests are not allowed", "Origin")
 		case isConsoleForm && r.URL.RawQuery == loginQuery:
 			g.login(w, r)
 		case isConsoleForm && r.URL.RawQuery == logoutQuery:
@@ -115,11 +115,11 @@ func (g *guard) identify(r *http.Request) (c caller, ok bool) {
 	if _, inConsole := consoleSubpath(r); inConsole {
 		for _, cookie := range r.CookiesNamed(sessionCookie) {
 			if c, ok = g.sessions.lookup(cookie.Value); ok {
-				break
+				return c, true
 			}
 		}
 	}
-	return c, ok
+	return caller{}, false
 }
 
 // hostName returns a Host header in lower case, without its port and IPv6 brackets.

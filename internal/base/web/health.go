@@ -7,6 +7,13 @@ import (
 
 const livenessPath = "/healthz"
 
+// readiness is the response body of GET /readyz.
+type readiness struct {
+	Ready    bool     `json:"ready"`
+	Reasons  []string `json:"reasons"`
+	Warnings []string `json:"warnings,omitempty"`
+}
+
 // RegisterHealth adds the liveness and readiness probes to mux:
 //
 //   - GET /healthz returns 200, or 503 if isHung reports that the process makes no progress.
@@ -29,11 +36,11 @@ func Health(mux *http.ServeMux, isHung func() bool, check func(ctx context.Conte
 			status = http.StatusServiceUnavailable
 		}
 
-		JSON(w, status, struct {
-			Ready    bool     `json:"ready"`
-			Reasons  []string `json:"reasons"`
-			Warnings []string `json:"warnings,omitempty"`
-		}{len(reasons) == 0, append([]string{}, reasons...), warnings})
+		JSON(w, status, readiness{
+			Ready:    len(reasons) == 0,
+			Reasons:  append([]string{}, reasons...), // An empty list is encoded as [], not null.
+			Warnings: warnings,
+		})
 	})
 }
 

@@ -22,7 +22,8 @@ func CheckListen(addr, token string) error {
 		return refuse("the token has characters that do not fit into a header; use printable ASCII without spaces")
 	}
 	if token == "" && !isLoopback(host) {
-		return refuse("off loopback a token is required, and none is set; set a token (OUTLOG_TOKEN) or listen on 127.0.0.1")
+		return refuse("off loopback a token is required, and none is set; " +
+			"set a token (OUTLOG_TOKEN) or listen on 127.0.0.1")
 	}
 	return nil
 }
@@ -33,7 +34,10 @@ func isLoopback(host string) bool {
 		return true
 	}
 	ip, err := netip.ParseAddr(host)
-	return err == nil && ip.Unmap().IsLoopback()
+	if err != nil {
+		return false
+	}
+	return ip.Unmap().IsLoopback()
 }
 
 // Announce calls announce with the local address of ln. The returned listener calls announce("")

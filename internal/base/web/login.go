@@ -16,6 +16,9 @@ const (
 	// These queries mark the requests of the login form and of the logout button.
 	loginQuery  = "login"
 	logoutQuery = "logout"
+
+	maxLoginFormBytes = 16 << 10
+	maxNameBytes      = 240 // The form allows 60 characters.
 )
 
 // consoleSubpath returns a request's path relative to the console's folder. ok is false if the
@@ -82,12 +85,12 @@ func (g *guard) logout(w http.ResponseWriter, r *http.Request) {
 
 // login handles the submitted form, and redirects to the page that was first requested.
 func (g *guard) login(w http.ResponseWriter, r *http.Request) {
-	r.Body = http.MaxBytesReader(w, r.Body, 16<<10)
+	r.Body = http.MaxBytesReader(w, r.Body, maxLoginFormBytes)
 	name := strings.TrimSpace(r.PostFormValue("name"))
 	token := strings.TrimSpace(r.PostFormValue("token"))
 	next := r.PostFormValue("next")
 
-	if len(name) > 240 { // the form allows 60 characters
+	if len(name) > maxNameBytes {
 		writeLoginForm(w, r, next, "That name is too long.")
 		return
 	}
@@ -98,20 +101,31 @@ func (g *guard) login(w http.ResponseWriter, r *http.Request) {
 	}
 
 	setCookie(w, r, g.sessions.create(token, name))
-	if u, err := url.Parse("./" + next); err != nil || strings.Contains(u.Path, "..") || strings.Contains(u.Path, `\`) {
+	if !staysInFolder(next) {
 		next = ""
 	}
 	SeeOther(w, consoleFolder(r)+next)
 }
 
+// staysInFolder reports whether a relative URL is valid, and cannot lead out of its base folder.
+func staysInFolder(relative string) bool {
+	u, err := url.Parse("./" + relative)
+	if err != nil {
+		return false
+	}
+	return !strings.Contains(u.Path, "..") && !strings.Contains(u.Path, `\`)
+}
+
 // askToLogIn shows the login form to a browser, and reports whether it has written a response. It
 // ignores other clients, and paths outside the console, where the session cookie is not valid.
 func askToLogIn(w http.ResponseWriter, r *http.Request) bool {
-	subpath, inConsole := consoleSubpath(r)
-
-	switch {
-	case r.Header.Get("Authorization") != "" || !strings.Contains(r.Header.Get("Accept"), "text/html"):
+	isBrowser := r.Header.Get("Authorization") == "" && strings.Contains(r.Header.Get("Accept"), "text/html")
+	if !isBrowser {
 		return false
+	}
+
+	subpath, inConsole := consoleSubpath(r)
+	switch {
 	case r.URL.Path == "/":
 		SeeOther(w, "."+ConsolePath)
 	case !inConsole:
@@ -140,7 +154,7 @@ var loginPage = template.Must(template.New("login").Parse(`<!doctype html>
 <html lang="en"><meta charset="utf-8"><meta name="viewport" content="width=device-width, initial-scale=1"><title>Log in – outlog</title>
 <style>:root{color-scheme:light dark}body{font:16px/1.5 system-ui,sans-serif;max-width:22rem;margin:15vh auto;padding:0 1rem}label,input,button{display:block;width:100%;font:inherit}input,button{padding:.6rem .7rem;margin:.25rem 0 1rem;box-sizing:border-box;border:1px solid #8b95a1;border-radius:.45rem}button{background:#1857c4;border-color:#1857c4;color:#fff;font-weight:600}p{color:light-dark(#b3261e,#ff9f97)}</style>
 <main><h1>Log in to outlog</h1>
-{{with .Wrong}}<p role="alert">{{.}}</p>{{end}}
+{{with .Error}}<p role="alert">{{.}}</p>{{end}}
 <form method="post" action="{{.Folder}}?login"><input type="hidden" name="next" value="{{.Next}}">
 <label>Your name, for the history<input name="name" autocomplete="username" maxlength="60"></label>
 <label>Token<input name="token" type="password" autocomplete="current-password" required autofocus></label>
@@ -152,9 +166,12 @@ var loginPage = template.Must(template.New("login").Parse(`<!doctype html>
 func writeLoginForm(w http.ResponseWriter, r *http.Request, next, errorText string) {
 	h := w.Header()
 	h.Set("Content-Type", "text/html; charset=utf-8")
-	h.Set("Content-Security-Policy", "default-src 'none'; style-src 'unsafe-inline'; base-uri 'none'; form-action 'self'; frame-ancestors 'none'")
+	h.Set("Content-Security-Policy",
+		"default-src 'none'; style-src 'unsafe-inline'; base-uri 'none'; form-action 'self'; frame-ancestors 'none'")
 	h.Set("Cache-Control", "no-store")
-	h.Set("WWW-Authenticate", `Bearer realm="outlog"`) // not Basic, for which the browser would show a window of its own
+	h.Set("WWW-Authenticate", `Bearer realm="outlog"`) // Basic would open the browser's own dialog.
 	w.WriteHeader(http.StatusUnauthorized)
-	_ = loginPage.Execute(w, struct{ Folder, Next, Wrong string }{consoleFolder(r), next, errorText}) // a client that has disconnected needs no response
+
+	data := struct{ Folder, Next, Error string }{consoleFolder(r), next, errorText}
+	_ = loginPage.Execute(w, data) // An error means that the client has disconnected.
 }

@@ -116,11 +116,12 @@ func (l *limitListener) setNeedsSlot(needsSlot bool) {
 	defer l.mu.Unlock()
 
 	l.needsSlot = needsSlot
+	if !needsSlot {
+		return
+	}
 	for conn := range l.idle {
-		if !l.needsSlot {
-			return
-		}
 		l.closeIdle(conn)
+		break // One slot is enough.
 	}
 }
 

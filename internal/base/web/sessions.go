@@ -44,7 +44,12 @@ func loadSessions(access Access) *sessionStore {
 	if access.Dir == "" || access.Token == "" {
 		return s
 	}
-	if text, err := os.ReadFile(filepath.Join(access.Dir, sessionsFile)); err == nil && json.Unmarshal(text, &s.list) != nil {
+
+	text, err := os.ReadFile(filepath.Join(access.Dir, sessionsFile))
+	if err != nil {
+		return s
+	}
+	if err := json.Unmarshal(text, &s.list); err != nil {
 		s.list = nil
 	}
 	return s
@@ -62,7 +67,12 @@ func (s *sessionStore) create(token, name string) (cookie string) {
 	defer s.mu.Unlock()
 
 	cookie = rand.Text()
-	s.list = append(s.list[max(0, len(s.list)+1-maxSessions):], session{cookieMAC(token, cookie), name, time.Now().Add(sessionLifetime)})
+	evicted := max(0, len(s.list)+1-maxSessions)
+	s.list = append(s.list[evicted:], session{
+		MAC:       cookieMAC(token, cookie),
+		Name:      name,
+		ExpiresAt: time.Now().Add(sessionLifetime),
+	})
 	s.save()
 	return cookie
 }
@@ -113,10 +123,7 @@ func (s *sessionStore) save() {
 	}
 
 	path := filepath.Join(s.access.Dir, sessionsFile)
-	text, err := json.Marshal(s.list)
-	if err == nil {
-		err = os.WriteFile(path, text, 0o600) // a file that a crash cuts short holds no login
-	}
+	err := writeSessions(path, s.list)
 	if err == nil {
 		return
 	}
@@ -126,4 +133,14 @@ func (s *sessionStore) save() {
 		err = errors.Join(err, removeErr)
 	}
 	s.access.Log.Warn("logins could not be saved; a restart will end them", "error", err)
+}
+
+// writeSessions writes the sessions file. The write need not be atomic, because loadSessions
+// ignores a truncated file.
+func writeSessions(path string, sessions []session) error {
+	text, err := json.Marshal(sessions)
+	if err != nil {
+		return err
+	}
+	return os.WriteFile(path, text, 0o600)
 }
