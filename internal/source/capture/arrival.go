@@ -54,7 +54,9 @@ const newTableRowLimit = 100
 //     table is expected, no lock is required, because a short migration may have ended already.
 //
 // Errors are ignored, so that the other tables continue. The table's own scan reports them.
-func (d *creationDetector) observe(ctx context.Context, snap appfile.Snapshot, table string, file fileState, expected bool) {
+func (d *creationDetector) observe(
+	ctx context.Context, snap appfile.Snapshot, table string, file fileState, expected bool,
+) {
 	if os.SameFile(d.seenIn, file.info) {
 		return
 	}

@@ -155,6 +155,7 @@ func (c *Capture) Run(ctx context.Context) error {
 			continue
 		}
 
+		// No table can continue now. Wait for credit, for the debounce delay, or for new work.
 		nextWorkAt := c.saveAndSchedule(ctx)
 		switch creditDelay := mostCredit.timeUntilCredit(); {
 		case creditDelay > 0:
@@ -178,6 +179,7 @@ func everyTable(*table) bool { return true }
 // Drain scans each table once, and releases the file. If the schema has just changed, Drain waits
 // for it to settle. It reports whether every table was scanned.
 func (c *Capture) Drain(ctx context.Context) (complete bool, err error) {
+	// A table that waits although it exists is waiting for the schema to settle.
 	pending := func(t *table) bool {
 		s := t.status.Load()
 		return s.State == capturestate.Starting || (s.State == capturestate.Waiting && !s.Absent)
@@ -185,7 +187,7 @@ func (c *Capture) Drain(ctx context.Context) (complete bool, err error) {
 
 	// The scans that Run left unfinished may miss the last commits. So finish them first, and then
 	// scan every table.
-	c.polledAt = time.Time{}
+	c.polledAt = time.Time{} // This forces a poll.
 	c.scanOnce(ctx, func(t *table) bool { return t.scan != nil })
 	c.scanOnce(ctx, everyTable)
 
@@ -340,6 +342,7 @@ func (c *Capture) runRoundRobin(ctx context.Context, include func(*table) bool) 
 			t.credit -= meter.cost(t.storeTime)
 		}
 
+		// After a change, the status is saved at the shortest interval again.
 		foundChanges := t.storeTime > 0
 		if foundChanges {
 			t.saveSchedule.interval = 0
@@ -350,6 +353,7 @@ func (c *Capture) runRoundRobin(ctx context.Context, include func(*table) bool) 
 
 		switch {
 		case ctx.Err() != nil:
+			// The scan was interrupted, so Drain must repeat it.
 			t.scanDue, t.lastScanFailed = true, true
 			return false
 		case unfinished, t.needsRescan:
@@ -370,7 +374,8 @@ func (c *Capture) runRoundRobin(ctx context.Context, include func(*table) bool) 
 
 // warnIfNoWAL warns once if the file is not in WAL mode, because a scan then blocks its writers.
 func (c *Capture) warnIfNoWAL(snap appfile.Snapshot) {
-	if !snap.WAL && !c.warnedNoWAL && snap.Schema > 0 {
+	hasTables := snap.Schema > 0
+	if hasTables && !snap.WAL && !c.warnedNoWAL {
 		c.warnedNoWAL = true
 		c.logger.Warn(
 			"the application's file has no write-ahead log, so a write without a busy timeout can fail during a scan",
@@ -384,6 +389,7 @@ func (c *Capture) saveAndSchedule(ctx context.Context) (next time.Time) {
 	next = c.saveStatusesIfDue(ctx)
 
 	for _, t := range c.tables {
+		// A table scans at its retry time, or at once if a scan is due, but only with credit.
 		scanAt := t.retryAt
 		creditAt := time.Now().Add(t.timeUntilCredit())
 		waitsForCredit := t.credit < 0 && scanAt.Before(creditAt)
@@ -409,7 +415,8 @@ func (c *Capture) waitForWork(ctx context.Context, commits <-chan struct{}, dead
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	if !deadline.IsZero() {
-		defer time.AfterFunc(time.Until(deadline), cancel).Stop()
+		timer := time.AfterFunc(time.Until(deadline), cancel)
+		defer timer.Stop()
 	}
 
 	listener.Go(func() {

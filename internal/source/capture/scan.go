@@ -302,10 +302,12 @@ func (s *scan) deleteMissing(ctx context.Context) error {
 	}
 
 	stored, err := s.commitEdits(ctx, edits, startedAt)
-	s.deleteCursor = missing[len(missing)-1].id
 	if err != nil {
 		return err
 	}
+
+	// The next step continues after this batch, or after the last edit that was stored.
+	s.deleteCursor = missing[len(missing)-1].id
 	if stored < len(edits) {
 		s.deleteCursor = edits[stored-1].oldRow.id
 	}

@@ -46,7 +46,8 @@ var (
 	valueColumn = regexp.MustCompile(`value|\b(v|val|vals)\b`)
 
 	// harmlessColumn matches ids, names of settings, and timestamps.
-	harmlessColumn = regexp.MustCompile(`\b(id|uuid|at)$|^(created|updated|modified)\b|^((option|setting|config|param) )?name$`)
+	harmlessColumn = regexp.MustCompile(`\b(id|uuid|at)$|^(created|updated|modified)\b|` +
+		`^((option|setting|config|param) )?name$`)
 
 	wordPattern      = regexp.MustCompile(`[A-Z]?[a-z]+|[0-9]+`)
 	pluralAcronym    = regexp.MustCompile(`([A-Z]{2})s([^a-z]|$)`)

@@ -48,8 +48,10 @@ type Gap string
 
 // The kinds of gaps.
 const (
-	NewCopy      Gap = "capture has only just begun, so earlier changes are unknown, and so are the changes in between if an earlier data directory was lost"
-	RestoredCopy Gap = "the data directory is a copy or was restored, so the changes since it was saved are unknown; rows that differ from it are sent under new event ids"
+	NewCopy Gap = "capture has only just begun, so earlier changes are unknown, " +
+		"and so are the changes in between if an earlier data directory was lost"
+	RestoredCopy Gap = "the data directory is a copy or was restored, so the changes since it was saved are unknown; " +
+		"rows that differ from it are sent under new event ids"
 )
 
 // updateStatus publishes a modified copy of the status. Only the scanning goroutine calls it.
@@ -63,7 +65,8 @@ func (t *table) updateStatus(change func(*Status)) {
 func (t *table) reportGap(gap Gap) {
 	t.updateStatus(func(s *Status) { s.Gap, s.GapAt = gap, time.Now() })
 
-	// A new copy is not worth a warning, because a lost data directory looks like any first start.
+	// A new copy is normal at a first start. It could also mean a lost data directory, but outlog
+	// cannot tell, so it does not warn.
 	if gap == NewCopy {
 		t.logger.Info("capture begins, so earlier changes are unknown")
 		return
@@ -96,7 +99,8 @@ func (s *scan) reportScanComplete() {
 // DroppedAdvice says how to correct the settings after listed columns have left a table.
 func (s Spec) DroppedAdvice() string {
 	if s.All {
-		return "add `renamed: { OLD: NEW }` for a renamed column, or `renamed: { OLD: null }` for a dropped one, and restart"
+		return "add `renamed: { OLD: NEW }` for a renamed column, " +
+			"or `renamed: { OLD: null }` for a dropped one, and restart"
 	}
 	return "correct `columns`, add `renamed: { OLD: NEW }` for a renamed column, and restart"
 }
