@@ -139,7 +139,7 @@ func TestKeyThatChangesItsCase(t *testing.T) {
 	require.Equal(t, []string{"created Ada", "deleted ada"}, r.changes(`UPDATE t SET id = 'Ada'`))
 }
 
-// TestRowsWithOneID: the first keeps the id, and the other gets it afterwards.
+// TestRowsWithCollidingIDs: the first keeps the id, and the other gets it afterwards.
 func TestRowsWithCollidingIDs(t *testing.T) {
 	for _, keys := range [][2]string{{"NULL", "NULL"}, {"1000", "'1000'"}} {
 		r := newRig(t, `CREATE TABLE t (id PRIMARY KEY, name); INSERT INTO t VALUES (`+keys[0]+`, 'first');`+fill(1, 50))
