@@ -18,7 +18,7 @@ var Checks = []store.Check{{Name: "consumers agree", Run: checkConsumers}}
 var contradictions = []struct{ what, query string }{
 	{"is neither applied nor parked although the consumer is past it", `
 SELECT c.name, o.position FROM outlog_consumers c JOIN outbox o ON o.position > max(c.start_position, c.inbox_through) AND o.position <= c.position
- WHERE ` + consumerstate.Gets("o", "c.types") + `
+ WHERE ` + consumerstate.RoutesEvent("o", "c.types") + `
    AND NOT EXISTS (SELECT 1 FROM outlog_inbox i WHERE i.consumer = c.name AND i.event_id = o.event_id)
    AND NOT EXISTS (SELECT 1 FROM outlog_parked k WHERE k.consumer = c.name AND k.event_id = o.event_id)
    AND NOT EXISTS (SELECT 1 FROM outlog_attempts d WHERE d.consumer = c.name AND d.event_id = o.event_id AND d.outcome = 'discarded')
@@ -43,14 +43,14 @@ SELECT k.consumer, k.position FROM outlog_parked k JOIN outlog_consumers c ON c.
    AND NOT ` + resent + ` AND NOT EXISTS (SELECT 1 FROM outlog_relay WHERE name = 'mirror')`}, // where events come late
 	{"is blocked by no event", `
 SELECT k.consumer, k.position FROM outlog_parked k LEFT JOIN outlog_consumers c ON c.name = k.consumer WHERE k.state = 'blocked' AND NOT EXISTS (SELECT 1 FROM outlog_parked e INDEXED BY outlog_parked_aggregate
- WHERE e.consumer = k.consumer AND NOT (e.state = 'dead' AND c.on_dead IS 'skip') AND NOT ` + parked.IsAside + ` AND e.aggregate_type = k.aggregate_type AND e.aggregate_id = k.aggregate_id
+ WHERE e.consumer = k.consumer AND NOT (e.state = 'dead' AND c.on_dead IS 'skip') AND NOT ` + parked.IsSetAside + ` AND e.aggregate_type = k.aggregate_type AND e.aggregate_id = k.aggregate_id
    AND (e.position < k.position OR e.state = 'running'))`},
 	{"was applied although an earlier event of its aggregate is parked", `
 SELECT k.consumer, o.position FROM outlog_parked k JOIN outlog_aggregates a ON a.aggregate_type = k.aggregate_type AND a.aggregate_id = k.aggregate_id
   JOIN outbox o ON o.position = a.last_position AND o.position > k.position
   JOIN outlog_inbox i ON i.consumer = k.consumer AND i.event_id = o.event_id
   JOIN outlog_consumers c ON c.name = k.consumer AND c.on_dead = 'block' AND o.position > c.unordered_through
- WHERE NOT ` + parked.IsAside + ` AND NOT ` + resent + ` AND NOT EXISTS (SELECT 1 FROM outlog_attempts d WHERE d.consumer = i.consumer AND d.event_id = i.event_id AND d.outcome = 'discarded')`}, // and stays so over a reset
+ WHERE NOT ` + parked.IsSetAside + ` AND NOT ` + resent + ` AND NOT EXISTS (SELECT 1 FROM outlog_attempts d WHERE d.consumer = i.consumer AND d.event_id = i.event_id AND d.outcome = 'discarded')`}, // and stays so over a reset
 }
 
 // resent is the condition that an operator has had the parked event k sent again.

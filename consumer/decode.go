@@ -69,7 +69,7 @@ func (r Route) withUpcasters(reg *outbox.Registry) Route {
 		up, err := reg.Upcast(e)
 		switch {
 		case errors.Is(err, outbox.ErrUnknownVersion):
-			return &verdict{err, dispatch.Unknown, 0}
+			return &verdict{err, dispatch.UnknownSchemaVersion, 0}
 		case err != nil:
 			return Permanent(err)
 		}

@@ -21,7 +21,7 @@ func ReleaseNext(ctx context.Context, tx outbox.Execer, consumer string, a outbo
 	if _, err := store.Found(tx.QueryRowContext(ctx, `SELECT on_dead = 'skip' FROM outlog_consumers WHERE name = ?`, consumer), &q.SkipDead); err != nil {
 		return "", err
 	}
-	return q.NextIn(ctx, tx, a, now)
+	return q.UnblockNextIn(ctx, tx, a, now)
 }
 
 // Follower identifies an extra event that a Do handler processed along with the event
@@ -87,7 +87,7 @@ func TrimAttempts(ctx context.Context, db *store.DB, age time.Duration, limit in
 //
 // Deprecated: it is meant for outlog itself.
 func Recover(ctx context.Context, db *store.DB) error {
-	return consumerstate.Recover(ctx, db)
+	return consumerstate.MarkAllStopped(ctx, db)
 }
 
 // Late notifies all consumers that a mirror has received the event r out of order, after events
@@ -95,7 +95,7 @@ func Recover(ctx context.Context, db *store.DB) error {
 //
 // Deprecated: it is meant for outlog itself.
 func Late(ctx context.Context, tx *store.Tx, r *outbox.Record) error {
-	return consumerstate.Late(ctx, tx, r)
+	return consumerstate.RecordLateEvent(ctx, tx, r)
 }
 
 // Names returns the sorted names of the consumers that have run on this database.
@@ -109,7 +109,7 @@ func Names(ctx context.Context, db *sql.DB) (names []string, err error) {
 //
 // Deprecated: it is meant for outlog itself.
 func Takes(eventType, types string) string {
-	return consumerstate.Takes(eventType, types)
+	return consumerstate.RoutesType(eventType, types)
 }
 
 // WithdrawReset cancels a reset request that has not been executed yet.

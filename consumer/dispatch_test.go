@@ -102,7 +102,7 @@ func TestClosedConnectionIsBlamedOnOneEvent(t *testing.T) {
 				closedAt = time.Now()
 			}
 			if time.Since(closedAt) < time.Millisecond {
-				return time.Millisecond, dispatch.Result{Verdict: dispatch.Outage, Shared: true}
+				return time.Millisecond, dispatch.Result{Verdict: dispatch.Outage, ConnectionLost: true}
 			}
 			return time.Millisecond, delivered
 		}}

@@ -40,7 +40,7 @@ func (h handlers) Send(ctx context.Context, events []dispatch.Event) dispatch.Re
 	ended := make(chan *failure, 1)
 	go c.invoke(ctx, nil, it, whole, func(f *failure) { ended <- f })
 	r := resultOf(<-ended, call.response.Load())
-	r.Took = time.Since(began)
+	r.Duration = time.Since(began)
 	return r
 }
 
@@ -53,12 +53,12 @@ func resultOf(f *failure, reported *Response) dispatch.Result {
 		r := f.Result
 		r.Code = reported.Status
 		r.Group = strings.Clone(reported.Group)
-		r.Taken = 1
+		r.EventCount = 1
 		return r
 	}
-	r := dispatch.Result{Verdict: dispatch.Delivered, Code: reported.Status, Answer: reported.Text, Taken: 1 + len(reported.Followers), Left: map[int]bool{0: reported.Skipped}}
+	r := dispatch.Result{Verdict: dispatch.Delivered, Code: reported.Status, Response: reported.Text, EventCount: 1 + len(reported.Followers), SkippedAt: map[int]bool{0: reported.Skipped}}
 	for i, follower := range reported.Followers {
-		r.Left[i+1] = follower.Skipped
+		r.SkippedAt[i+1] = follower.Skipped
 	}
 	return r
 }

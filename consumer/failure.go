@@ -41,7 +41,7 @@ func Permanent(err error) error { return classify(err, dispatch.Dead) }
 
 // RetryAfter wraps a handler's error to schedule the next attempt after d, instead of the
 // usual backoff. The failure counts as an attempt. It does so even if err is nil.
-func RetryAfter(d time.Duration, err error) error { return postpone(err, dispatch.Abandoned, d) }
+func RetryAfter(d time.Duration, err error) error { return postpone(err, dispatch.RetryAfter, d) }
 
 // Outage wraps a handler's error to say that a service it needs is down, and that the
 // event is not at fault. The failure does not count as an attempt. The consumer then tries
@@ -105,9 +105,9 @@ func newFailure(event *outbox.Record, err error, stack string) (f *failure) {
 	}()
 	switch {
 	case errors.Is(err, store.ErrUnavailable):
-		f.Verdict = dispatch.Trouble
+		f.Verdict = dispatch.DatabaseError
 	case isTransient(err):
-		f.Verdict, f.locked = dispatch.Trouble, sqlcode.Of(err)&0xff == sqlite3.SQLITE_BUSY
+		f.Verdict, f.locked = dispatch.DatabaseError, sqlcode.Of(err)&0xff == sqlite3.SQLITE_BUSY
 	default:
 		var g worstVerdict
 		errors.As(err, &g)
@@ -145,7 +145,7 @@ const maxDelay = 30 * 24 * time.Hour
 // nothing about its events.
 func handlerFailure(err error) *failure {
 	f, ok := errors.AsType[*failure](err)
-	if !ok || f.Verdict == dispatch.Trouble || store.IsUnavailable(err) {
+	if !ok || f.Verdict == dispatch.DatabaseError || store.IsUnavailable(err) {
 		return nil
 	}
 	return f

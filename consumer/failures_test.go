@@ -35,20 +35,20 @@ func TestVerdicts(t *testing.T) {
 		"second":               {plain, 2, dispatch.Failed, "retrying", 0, 2 * time.Second},
 		"last":                 {plain, 3, dispatch.Failed, "dead", 0, 0},
 		"permanent":            {fmt.Errorf("a: %w", Permanent(plain)), 1, dispatch.Dead, "dead", 0, 0},
-		"retry after":          {fmt.Errorf("a: %w", RetryAfter(time.Hour, plain)), 1, dispatch.Abandoned, "retrying", time.Hour, time.Hour},
-		"retry after, last":    {RetryAfter(time.Hour, plain), 3, dispatch.Abandoned, "dead", 0, 0},
-		"retry after, never":   {RetryAfter(1<<62, plain), 1, dispatch.Abandoned, "retrying", maxDelay, maxDelay},
-		"retry after, past":    {RetryAfter(-time.Hour, plain), 1, dispatch.Abandoned, "retrying", 0, 0},
+		"retry after":          {fmt.Errorf("a: %w", RetryAfter(time.Hour, plain)), 1, dispatch.RetryAfter, "retrying", time.Hour, time.Hour},
+		"retry after, last":    {RetryAfter(time.Hour, plain), 3, dispatch.RetryAfter, "dead", 0, 0},
+		"retry after, never":   {RetryAfter(1<<62, plain), 1, dispatch.RetryAfter, "retrying", maxDelay, maxDelay},
+		"retry after, past":    {RetryAfter(-time.Hour, plain), 1, dispatch.RetryAfter, "retrying", 0, 0},
 		"permanent and after":  {Permanent(RetryAfter(time.Hour, plain)), 1, dispatch.Dead, "dead", 0, 0},
 		"after and permanent":  {RetryAfter(time.Hour, Permanent(plain)), 1, dispatch.Dead, "dead", 0, 0},
-		"after, twice":         {RetryAfter(time.Hour, RetryAfter(time.Minute, plain)), 1, dispatch.Abandoned, "retrying", time.Hour, time.Hour},
+		"after, twice":         {RetryAfter(time.Hour, RetryAfter(time.Minute, plain)), 1, dispatch.RetryAfter, "retrying", time.Hour, time.Hour},
 		"joined":               {errors.Join(Later(plain, time.Hour), Permanent(plain)), 1, dispatch.Dead, "dead", 0, 0},
 		"an error that panics": {(*evil)(nil), 1, dispatch.Failed, "retrying", 0, time.Second},
 	} {
 		t.Run(name, func(t *testing.T) {
 			f := newFailure(nil, tc.err, "")
 			require.Equal(t, tc.kind, f.Verdict)
-			require.True(t, f.Counts())
+			require.True(t, f.CountsAsAttempt())
 			require.NotEmpty(t, f.Status)
 			for range 50 {
 				f.Attempt = tc.n
@@ -60,7 +60,7 @@ func TestVerdicts(t *testing.T) {
 		})
 	}
 	for name, err := range map[string]error{"outage": Outage(plain), "of the database": fmt.Errorf("x: %w", Permanent(store.ErrUnavailable))} {
-		require.False(t, newFailure(nil, err, "").Counts(), name)
+		require.False(t, newFailure(nil, err, "").CountsAsAttempt(), name)
 	}
 }
 

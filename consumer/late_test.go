@@ -39,7 +39,7 @@ func (r *rig) imports(position, version int64) {
 		if err := r.log.Import(context.Background(), tx, &e, outbox.Place{EventID: e.EventID, Seq: uint64(position)}); err != nil {
 			return err
 		}
-		return consumerstate.Late(context.Background(), tx, &e)
+		return consumerstate.RecordLateEvent(context.Background(), tx, &e)
 	}))
 }
 

@@ -211,10 +211,10 @@ func invalid(field string, value any, rng string) error {
 const maxConcurrency = 1024
 
 func (o Options) withDefaults() (Options, error) {
-	if !parked.IsConsumer(o.Name) {
+	if !parked.IsConsumerName(o.Name) {
 		return o, invalid("Name", fmt.Sprintf("%q", o.Name), `1 to 64 printable characters, not "relay" nor "relay:upstream"`)
 	}
-	if o.Formerly != "" && (!parked.IsConsumer(o.Formerly) || o.Formerly == o.Name) {
+	if o.Formerly != "" && (!parked.IsConsumerName(o.Formerly) || o.Formerly == o.Name) {
 		return o, invalid("Formerly", fmt.Sprintf("%q", o.Formerly), "empty, or the consumer's previous name")
 	}
 	if o.Start.kind == startUnset || o.Start.position < 0 {

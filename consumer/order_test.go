@@ -406,7 +406,7 @@ func TestRetryKeepsThePace(t *testing.T) {
 			if call[0].Position == 1 {
 				return 0, delivered
 			}
-			return 0, dispatch.Result{Verdict: dispatch.Limit, Code: 429, Status: "answered 429"}
+			return 0, dispatch.Result{Verdict: dispatch.RateLimited, Code: 429, Status: "answered 429"}
 		}}
 		first := r.add(orderEvent("first", "Placed"))[0]
 		r.append(named("a", 100)...)
@@ -415,7 +415,7 @@ func TestRetryKeepsThePace(t *testing.T) {
 			time.Sleep(time.Minute)
 			p, err := parked.ReadProgress(t.Context(), r.db.Reader(), "c")
 			require.NoError(t, err)
-			require.Positive(t, p.Gap)
+			require.Positive(t, p.SendInterval)
 			_, before := s.counts()
 			require.NoError(t, act())
 			time.Sleep(500 * time.Millisecond)

@@ -58,7 +58,7 @@ func (c *Consumer) adopt(ctx context.Context) error {
 	if from == "" || from == to.Name {
 		return nil
 	}
-	q, err := parked.Of(ctx, private.Reader(c.db), from)
+	q, err := parked.LoadQueue(ctx, private.Reader(c.db), from)
 	if err != nil {
 		return err
 	}

@@ -64,8 +64,8 @@ func (routes returnedRoutes) patterns() string {
 var fromMissedEvents = `
 	FROM outlog_consumers c CROSS JOIN outbox o
 	WHERE c.name = ?1 AND o.position > max(?3, c.start_position) AND o.position <= ?4
-		AND ` + consumerstate.Gets("o", "?2") + ` AND NOT ` + consumerstate.Gets("o", "c.types") + `
-		AND NOT ` + parked.IsPassed + ` AND NOT ` + precedesRemoval
+		AND ` + consumerstate.RoutesEvent("o", "?2") + ` AND NOT ` + consumerstate.RoutesEvent("o", "c.types") + `
+		AND NOT ` + parked.IsFinishedOrParked + ` AND NOT ` + precedesRemoval
 
 // findMissedEvents returns the events that were appended while the routes were absent, whether
 // or not the cursor has passed them. It may read a week of the log, so call it outside of a

@@ -296,7 +296,7 @@ func TestThrottledBacklogSlowsDown(t *testing.T) {
 
 		time.Sleep(time.Until(progress.NextProbeAt) + time.Second)
 		p.set("", time.Millisecond, nil)
-		require.NoError(t, r.db.Update(t.Context(), func(tx *store.Tx) error { return parked.Queue{Consumer: "c"}.Nudge(t.Context(), tx) }))
+		require.NoError(t, r.db.Update(t.Context(), func(tx *store.Tx) error { return parked.Queue{Consumer: "c"}.ResetBackoff(t.Context(), tx) }))
 		time.Sleep(2 * time.Second)
 		require.Equal(t, 100, r.count(`outlog_inbox`)+r.count(`outlog_parked WHERE cause = 'throttled'`))
 	})

@@ -34,7 +34,7 @@ func (c *Consumer) takeKept(ctx context.Context, tx *store.Tx, keepDiscarded boo
 		return nil
 	}
 	positions, err := store.All(ctx, tx, func(rows *sql.Rows, p *int64) error { return rows.Scan(p) },
-		`SELECT o.position FROM outlog_consumers c CROSS JOIN outbox o ON o.position <= (SELECT pruned_through FROM outlog_meta) WHERE c.name = ?1 AND `+consumerstate.Gets("o", "c.types")+`
+		`SELECT o.position FROM outlog_consumers c CROSS JOIN outbox o ON o.position <= (SELECT pruned_through FROM outlog_meta) WHERE c.name = ?1 AND `+consumerstate.RoutesEvent("o", "c.types")+`
 		AND NOT (?2 AND EXISTS (SELECT 1 FROM outlog_attempts WHERE consumer = ?1 AND event_id = o.event_id AND outcome = 'discarded'))`, c.opts.Name, keepDiscarded)
 	if err != nil {
 		return err
@@ -43,15 +43,15 @@ func (c *Consumer) takeKept(ctx context.Context, tx *store.Tx, keepDiscarded boo
 		return nil
 	}
 
-	queue, err := parked.Of(ctx, tx, c.opts.Name) // A reload may have changed on_dead since c.queue was made.
+	queue, err := parked.LoadQueue(ctx, tx, c.opts.Name) // A reload may have changed on_dead since c.queue was made.
 	if err != nil {
 		return err
 	}
 	const reason = "retention had kept it, and the consumer began with the oldest event"
-	action, err := queue.NoteAction(ctx, tx, "resent", reason, int64(len(positions)))
+	action, err := queue.RecordBulkAction(ctx, tx, "resent", reason, int64(len(positions)))
 	if err != nil {
 		return err
 	}
-	_, err = queue.Resend(ctx, tx, parked.Note{Reason: reason, PartOf: action}, positions...)
+	_, err = queue.Resend(ctx, tx, parked.HistoryEntry{Reason: reason, PartOf: action}, positions...)
 	return err
 }

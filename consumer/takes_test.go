@@ -19,7 +19,7 @@ func TestTakesReadsTheCallersColumn(t *testing.T) {
 		for types, want := range map[string]string{`["OrderPlaced"]`: "OrderPlaced", `["Order*"]`: "OrderPaid OrderPlaced", `["*Paid","Invoice"]`: "Invoice OrderPaid", `["t*"]`: ""} {
 			var got string
 			require.NoError(t, db.QueryRowContext(t.Context(), `WITH e (`+name+`) AS (VALUES ('Invoice'), ('OrderPaid'), ('OrderPlaced'))
-				SELECT coalesce(group_concat(`+column+`, ' '), '') FROM e WHERE `+consumerstate.Takes(column, "?1"), types).Scan(&got))
+				SELECT coalesce(group_concat(`+column+`, ' '), '') FROM e WHERE `+consumerstate.RoutesType(column, "?1"), types).Scan(&got))
 			require.Equal(t, want, got, "%s in %s", column, types)
 		}
 	}

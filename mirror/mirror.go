@@ -248,7 +248,7 @@ func (m *Mirror) handleMessage(ctx context.Context, tx *store.Tx, msg *Message, 
 	// Consumers may already have passed the position of a late event.
 	if isLate := record.Position <= known.Head; isLate {
 		result.Late++
-		return consumerstate.Late(ctx, tx, record)
+		return consumerstate.RecordLateEvent(ctx, tx, record)
 	}
 	return nil
 }

@@ -92,7 +92,7 @@ func (n *Node) recordDelays(consumers []health.ConsumerFacts) bool {
 		}
 	}
 
-	dispatch.NoteDelays(n.db, delays)
+	dispatch.RecordDelays(n.db, delays)
 	return len(delays) > 0
 }
 

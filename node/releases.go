@@ -147,13 +147,13 @@ func (n *Node) wildcardReasons(ctx context.Context, c *managedConsumer) (reasons
 // The sign is a stored consumer that the program no longer has, while one of the given consumers
 // first ran after it.
 func (n *Node) renameReasons(ctx context.Context, consumers []*managedConsumer) (reasons []Reason, err error) {
-	storedConsumers, err := consumerstate.Lives(ctx, private.Reader(n.db))
+	storedConsumers, err := consumerstate.Lifetimes(ctx, private.Reader(n.db))
 	if err != nil {
 		return nil, err
 	}
 	firstRun := map[string]int64{}
 	for _, stored := range storedConsumers {
-		firstRun[stored.Name] = stored.First
+		firstRun[stored.Name] = stored.CreatedAt
 	}
 
 	n.mu.Lock()
@@ -166,7 +166,7 @@ func (n *Node) renameReasons(ctx context.Context, consumers []*managedConsumer) 
 
 		var successors []string
 		for _, c := range consumers {
-			startedLater := c.info.IsNew || firstRun[c.Name()] >= stored.Last
+			startedLater := c.info.IsNew || firstRun[c.Name()] >= stored.UpdatedAt
 			if startedLater && !c.info.IsTarget { // `outlog run` reports its removed targets itself.
 				successors = append(successors, c.Name())
 			}

@@ -19,9 +19,9 @@ const chunk = 500
 // bulk is an action on events, with one entry in the history.
 type bulk struct {
 	outcome string
-	note    parked.Note
+	note    parked.HistoryEntry
 	// change acts on events of one consumer, and returns how many it changed.
-	change func(*store.Tx, parked.Queue, parked.Note, []selected) (int, error)
+	change func(*store.Tx, parked.Queue, parked.HistoryEntry, []selected) (int, error)
 
 	whole   parked.Queue // of the history entry: it names the consumer if there is only one
 	several bool         // the action is about more than one event
@@ -64,15 +64,15 @@ func (b *bulk) run(ctx context.Context, db *store.DB, events []selected) (int, e
 // commit changes events of one consumer in one transaction.
 func (b *bulk) commit(ctx context.Context, db *store.DB, part []selected) error {
 	var n int
-	var note parked.Note
+	var note parked.HistoryEntry
 	err := db.Update(ctx, func(tx *store.Tx) error {
 		note = b.note
-		q, err := parked.Of(ctx, tx, part[0].consumer)
+		q, err := parked.LoadQueue(ctx, tx, part[0].consumer)
 		if err != nil {
 			return fmt.Errorf("at %s: %w", q.Consumer, err)
 		}
 		if b.several && b.done == 0 {
-			note.PartOf, err = b.whole.NoteAction(ctx, tx, b.outcome, note.Reason, 0)
+			note.PartOf, err = b.whole.RecordBulkAction(ctx, tx, b.outcome, note.Reason, 0)
 		}
 		if err == nil {
 			n, err = b.change(tx, q, note, part)
@@ -80,7 +80,7 @@ func (b *bulk) commit(ctx context.Context, db *store.DB, part []selected) error 
 		if err != nil {
 			return fmt.Errorf("at %s: %w", q.Consumer, err)
 		}
-		return parked.CountAction(ctx, tx, note.PartOf, int64(b.done+n))
+		return parked.SetBulkActionCount(ctx, tx, note.PartOf, int64(b.done+n))
 	})
 	if err != nil {
 		return err

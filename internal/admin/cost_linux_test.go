@@ -68,7 +68,7 @@ func (r *rig) lookUpCosts() map[string]int {
 		return err
 	})
 	measure("start", func(db *store.DB) error {
-		return db.Update(ctx, func(tx *store.Tx) error { return parked.Queue{Consumer: "mail"}.ReleaseAll(ctx, tx) })
+		return db.Update(ctx, func(tx *store.Tx) error { return parked.Queue{Consumer: "mail"}.UnblockAll(ctx, tx) })
 	})
 	measure("retry", func(db *store.DB) error {
 		aggregate, err := admin.FindAggregate(ctx, db, "order/7")

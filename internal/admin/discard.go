@@ -122,8 +122,8 @@ func selectForDiscard(ctx context.Context, db *store.DB, s Selector) (Selector, 
 // to the dispatcher, which releases it on request unless its call is in flight.
 func discardEvents(ctx context.Context, db *store.DB, s Selector, events []selected, reason string) (d Discarded, err error) {
 	var claimed []selected
-	b := bulk{outcome: "discarded", note: parked.Note{Reason: reason}}
-	b.change = func(tx *store.Tx, q parked.Queue, note parked.Note, part []selected) (int, error) {
+	b := bulk{outcome: "discarded", note: parked.HistoryEntry{Reason: reason}}
+	b.change = func(tx *store.Tx, q parked.Queue, note parked.HistoryEntry, part []selected) (int, error) {
 		runs, err := isRunning(ctx, db, tx, q.Consumer)
 		if err != nil {
 			return 0, err
@@ -171,5 +171,5 @@ func askBack(ctx context.Context, tx *store.Tx, q parked.Queue, events []selecte
 	claimed := slices.DeleteFunc(slices.Clone(events), func(e selected) bool {
 		return !slices.ContainsFunc(running, func(k delivery.Key) bool { return k.EventID == e.eventID })
 	})
-	return claimed, q.AskBack(ctx, tx, awaitAttempt, idsOf(claimed, hasFailed)...)
+	return claimed, q.RequestRelease(ctx, tx, awaitAttempt, idsOf(claimed, hasFailed)...)
 }

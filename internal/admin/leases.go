@@ -35,9 +35,9 @@ func endLease(ctx context.Context, db *store.DB, s Selector, reason string) (n i
 	if s.EventID == "" || s.Consumer == "" || s.States&Retrying == 0 || leaseEnds(db, s.Consumer)[s.EventID].IsZero() {
 		return 0, nil
 	}
-	note := parked.Note{Reason: strings.TrimSuffix(delivery.EndsLease+": "+reason, ": ")}
-	b := bulk{change: func(tx *store.Tx, q parked.Queue, _ parked.Note, _ []selected) (int, error) {
-		return q.Recall(ctx, tx, note, s.EventID)
+	note := parked.HistoryEntry{Reason: strings.TrimSuffix(delivery.EndsLease+": "+reason, ": ")}
+	b := bulk{change: func(tx *store.Tx, q parked.Queue, _ parked.HistoryEntry, _ []selected) (int, error) {
+		return q.RecordRetryRequest(ctx, tx, note, s.EventID)
 	}}
 	return b.run(ctx, db, []selected{{consumer: s.Consumer, eventID: s.EventID}})
 }

@@ -24,7 +24,7 @@ func Pause(ctx context.Context, db *store.DB, name, reason string) (changed bool
 	}
 	changed, err = setPaused(ctx, db, name, true, reason)
 	if changed {
-		retry.Pause(ctx, parked.PauseTakes)
+		retry.Pause(ctx, parked.PauseLatency)
 	}
 	return changed, err
 }
@@ -60,7 +60,7 @@ func setPaused(ctx context.Context, db *store.DB, name string, paused bool, reas
 			return err
 		}
 		if paused && !changed {
-			changed, err = q.TakeOverPause(ctx, tx, health.GoneReason, reason)
+			changed, err = q.ChangePauseReason(ctx, tx, health.GoneReason, reason)
 		}
 		if err != nil {
 			return err

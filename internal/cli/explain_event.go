@@ -45,7 +45,7 @@ func printDetails(t io.Writer, a *admin.Attempt) {
 // attemptText describes an entry of an event's history on one line, with the whole response.
 func attemptText(a *admin.Attempt) string {
 	text, said := fmt.Sprintf("%s %d", a.Outcome, a.Attempt), strings.Join(strings.Fields(a.Error), " ")
-	switch reason, undone := strings.CutPrefix(said, parked.WasDiscarded); {
+	switch reason, undone := strings.CutPrefix(said, parked.UndoneDiscardPrefix); {
 	case a.Outcome == "reset" && undone:
 		text, said = "discarded", reason+" (undone later)"
 	case a.Outcome == "postponed":

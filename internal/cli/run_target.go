@@ -137,7 +137,7 @@ func (c *sendTestCmd) Run(ctx context.Context, out output) error {
 	if err != nil {
 		return err
 	}
-	d := sendTestDocument{Target: c.Target, OK: true, Took: r.Took.Round(time.Millisecond).String(), Request: r.Request, Sent: string(r.Sent), Status: r.Status, Answer: r.Answer}
+	d := sendTestDocument{Target: c.Target, OK: true, Took: r.Duration.Round(time.Millisecond).String(), Request: r.Request, Sent: string(r.Sent), Status: r.Status, Answer: r.Response}
 	if err := r.Err(); err != nil {
 		d.OK, d.Error = false, err.Error()
 	}
@@ -260,11 +260,11 @@ func sendTestHeartbeat(ctx context.Context, config *runner.Config) (r deliver.Se
 
 // sendingOf describes a notification or a heartbeat. It leaves out the request, whose URL is a secret.
 func sendingOf(err error, took time.Duration) (r deliver.Sending) {
-	r.Took = took
+	r.Duration = took
 	if err == nil {
 		r.Verdict = dispatch.Delivered
 		return r
 	}
-	r.Status, r.Answer, _ = strings.Cut(err.Error(), "\n")
+	r.Status, r.Response, _ = strings.Cut(err.Error(), "\n")
 	return r
 }

@@ -88,7 +88,7 @@ func (c *client) sendAll(ctx context.Context, events []dispatch.Event) dispatch.
 			continue
 		}
 		if instead != nil && taken == 0 {
-			instead.Taken = 1
+			instead.EventCount = 1
 			return c.clean(*instead)
 		}
 		// A failure is blamed on the call's first event, so that one must be in the request.
@@ -104,7 +104,7 @@ func (c *client) sendAll(ctx context.Context, events []dispatch.Event) dispatch.
 	if len(list) > 0 {
 		r = c.attempt(ctx, list).Result
 	}
-	r.Taken, r.Left = taken, left
+	r.EventCount, r.SkippedAt = taken, left
 	return r
 }
 
@@ -112,7 +112,7 @@ func (c *client) sendAll(ctx context.Context, events []dispatch.Event) dispatch.
 func (c *client) prepare(r outbox.Record) (kind.Event, *dispatch.Result) {
 	e, err := NewEvent(r)
 	if err != nil {
-		return e, &dispatch.Result{Verdict: dispatch.Dead, Status: "the event cannot be encoded", Answer: err.Error()}
+		return e, &dispatch.Result{Verdict: dispatch.Dead, Status: "the event cannot be encoded", Response: err.Error()}
 	}
 	return c.shape.apply(e)
 }
@@ -154,7 +154,7 @@ func (c *client) attempt(ctx context.Context, events []kind.Event) Sending {
 	}
 	began := time.Now()
 	r := c.link.Send(ctx, e)
-	r.Took = time.Since(began)
+	r.Duration = time.Since(began)
 	unanswered := r.Verdict == dispatch.Failed && r.Code == 0
 	if unanswered && errors.Is(context.Cause(ctx), kind.ErrTimeout) {
 		r.TooLarge = true
@@ -167,7 +167,7 @@ func (c *client) attempt(ctx context.Context, events []kind.Event) Sending {
 
 // clean masks a result and then cuts it. In the other order, the cut could split a secret.
 func (c *client) clean(r dispatch.Result) dispatch.Result {
-	r.Status, r.Answer = c.mask.Apply(r.Status), excerpt(c.mask.Apply(r.Answer))
+	r.Status, r.Response = c.mask.Apply(r.Status), excerpt(c.mask.Apply(r.Response))
 	r.Group, r.Request = excerpt(c.mask.Apply(r.Group)), strings.Replace(excerpt(c.mask.Apply(r.Request)), "\n[…]\n", "[…]", 1)
 	return r
 }

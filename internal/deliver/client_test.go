@@ -57,12 +57,12 @@ func TestURLsByType(t *testing.T) {
 		require.NoError(t, err)
 		return r
 	}
-	require.Equal(t, "/teams/red", send("user.created", `{"team":"red"}`).Answer)
-	require.Equal(t, "/users/test", send("user.deleted", `{}`).Answer, "it needs no field of another URL")
+	require.Equal(t, "/teams/red", send("user.created", `{"team":"red"}`).Response)
+	require.Equal(t, "/users/test", send("user.deleted", `{}`).Response, "it needs no field of another URL")
 
 	locked := send("user.locked", `{}`)
 	require.NoError(t, locked.Err())
-	require.NotContains(t, locked.Request+locked.Answer, "k3y")
+	require.NotContains(t, locked.Request+locked.Response, "k3y")
 
 	other := send("order.placed", `{}`)
 	require.Equal(t, dispatch.Dead, other.Verdict)

@@ -35,7 +35,7 @@ func TestNoPartOfASecretIsKept(t *testing.T) {
 		}
 		answers <- answer.String()
 		r := c.send(t.Context(), event)
-		require.Contains(t, r.Answer, "[secret]")
-		require.NotRegexp(t, "[A-Z]", r.Answer)
+		require.Contains(t, r.Response, "[secret]")
+		require.NotRegexp(t, "[A-Z]", r.Response)
 	}
 }

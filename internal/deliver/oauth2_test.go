@@ -55,9 +55,9 @@ func TestOAuth2(t *testing.T) {
 	require.Equal(t, []int32{8, 1}, []int32{delivered.Load(), issued.Load()})
 
 	valid.Store(3)
-	require.Equal(t, dispatch.Returned, c.send(t.Context(), event).Verdict, "a revoked token costs no attempt")
+	require.Equal(t, dispatch.Requeued, c.send(t.Context(), event).Verdict, "a revoked token costs no attempt")
 	r := c.send(t.Context(), event)
-	require.Equal(t, []any{dispatch.Failed, "refused Bearer [secret]\n"}, []any{r.Verdict, r.Answer}, "a token that never worked does")
+	require.Equal(t, []any{dispatch.Failed, "refused Bearer [secret]\n"}, []any{r.Verdict, r.Response}, "a token that never worked does")
 	require.Equal(t, dispatch.Delivered, c.send(t.Context(), event).Verdict)
 
 	r = with("/token", "battery-staple").send(t.Context(), event)

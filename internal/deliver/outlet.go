@@ -94,25 +94,25 @@ func (o *outlet) Send(ctx context.Context, events []dispatch.Event) (r dispatch.
 	defer o.leave(c)
 	defer func() {
 		if p := recover(); p != nil {
-			r = c.clean(dispatch.Result{Status: "the sender panicked", Answer: fmt.Sprint(p), Stack: string(debug.Stack())})
+			r = c.clean(dispatch.Result{Status: "the sender panicked", Response: fmt.Sprint(p), Stack: string(debug.Stack())})
 		}
 	}()
 	r = c.sendAll(ctx, events)
 	if r.Unauthorized && o.reread(c) {
-		r.Verdict = dispatch.Returned // the new credentials get their own attempt
+		r.Verdict = dispatch.Requeued // the new credentials get their own attempt
 	}
-	if r.Expression == "batch_body" && r.Taken > 1 && !c.batchBodyFailed.Swap(true) {
-		o.log.Warn("batch_body failed for a batch, whose events are sent in smaller ones; it must yield one value for any number of events, and `outlog check` tries that", "events", r.Taken)
+	if r.Expression == "batch_body" && r.EventCount > 1 && !c.batchBodyFailed.Swap(true) {
+		o.log.Warn("batch_body failed for a batch, whose events are sent in smaller ones; it must yield one value for any number of events, and `outlog check` tries that", "events", r.EventCount)
 	}
 	if r.OK() {
-		o.skipped.Add(int64(len(r.Left)))
+		o.skipped.Add(int64(len(r.SkippedAt)))
 	}
-	for i := 0; i < r.Taken && r.Status != pull.NoWorker.Status && o.log.Enabled(ctx, slog.LevelDebug); i++ {
+	for i := 0; i < r.EventCount && r.Status != pull.NoWorker.Status && o.log.Enabled(ctx, slog.LevelDebug); i++ {
 		e, verdict := &events[i], r.Verdict
-		if r.Left[i] {
+		if r.SkippedAt[i] {
 			verdict = dispatch.Skipped
 		}
-		o.log.Debug("delivery", "event", e.EventID, "type", e.Type, "attempt", e.Attempts+1, "result", verdict.String(), "status", r.Status, "took", r.Took.Round(time.Microsecond))
+		o.log.Debug("delivery", "event", e.EventID, "type", e.Type, "attempt", e.Attempts+1, "result", verdict.String(), "status", r.Status, "took", r.Duration.Round(time.Microsecond))
 	}
 	if r.Verdict == dispatch.Gone {
 		if err := o.pause(ctx, health.GoneReason); err != nil {
@@ -232,10 +232,10 @@ func (o *outlet) apply(c *client) error {
 		}
 		if c.link.puller() != nil {
 			p := c.link.puller()
-			s.Room = p.Room
-			s.RoomMade = p.RoomMade()
+			s.Capacity = p.Room
+			s.CapacityFreed = p.RoomMade()
 			s.Leased = p.Leased
-			s.Bytes = 0 // a leased event costs no memory
+			s.MaxBytes = 0 // a leased event costs no memory
 		}
 		o.setSettings(s)
 	}
@@ -285,7 +285,7 @@ func (o *outlet) pause(ctx context.Context, reason string) error {
 		return err
 	}
 	if changed {
-		retry.Pause(ctx, parked.PauseTakes)
+		retry.Pause(ctx, parked.PauseLatency)
 	}
 	return err
 }

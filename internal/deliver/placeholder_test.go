@@ -146,7 +146,7 @@ func TestHiddenPartsOfAURL(t *testing.T) {
 		for _, letter := range []string{"Q", "R", "S", "T", "U"} {
 			if strings.Contains(hidden, letter) {
 				require.NotContains(t, shown, letter, "%s in %s", hidden, hook.URL)
-				require.NotContains(t, strings.TrimPrefix(r.Answer, "Cannot POST"), letter, "%s in %s", hidden, hook.URL)
+				require.NotContains(t, strings.TrimPrefix(r.Response, "Cannot POST"), letter, "%s in %s", hidden, hook.URL)
 			}
 		}
 		require.True(t, strings.HasSuffix(shown, "user.updated"), "the values of placeholders stay: %s", shown)

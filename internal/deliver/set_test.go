@@ -360,7 +360,7 @@ func TestFailuresAreGroupedByAnswer(t *testing.T) {
 	for i, why := range []string{"card 17 expired", "card 18 expired", "database is down"} {
 		r.emit(strconv.Itoa(i), 123456789)
 		code := 1 + i/2
-		testkit.Receive(t, s.Attempts).result <- dispatch.Result{Code: code, Status: fmt.Sprint("exit status ", code), Answer: why}
+		testkit.Receive(t, s.Attempts).result <- dispatch.Result{Code: code, Status: fmt.Sprint("exit status ", code), Response: why}
 		got, _ := r.pull(t, "")
 		r.post(t, "/pull/reports/nack", `{"receipts":["`+got[0]+`"],"error":"`+why+`"}`)
 	}
@@ -399,7 +399,7 @@ func TestSecretIsReadAgainAfter401(t *testing.T) {
 	r.await("answered 401 Unauthorized\nunknown [secret]\n", `SELECT last_error FROM outlog_parked WHERE state = 'dead'`)
 	test, err := r.SendTest(t.Context(), "crm")
 	require.NoError(t, err)
-	require.Equal(t, []any{401, "unknown [secret]\n"}, []any{test.Code, test.Answer})
+	require.Equal(t, []any{401, "unknown [secret]\n"}, []any{test.Code, test.Response})
 }
 
 // TestWorkerSeesItsAttemptAndGivesUp: a postponed event keeps its number, and dead ends the retries.

@@ -63,7 +63,7 @@ var skipped = dispatch.Result{Verdict: dispatch.Skipped, Status: "skipped, becau
 // failed returns the result for an expression that has failed. Its error may quote the payload, so it goes
 // into Answer, which is never logged.
 func failed(key string, err error) *dispatch.Result {
-	return &dispatch.Result{Verdict: dispatch.Dead, Status: "the " + key + " expression failed", Answer: err.Error(), Expression: key}
+	return &dispatch.Result{Verdict: dispatch.Dead, Status: "the " + key + " expression failed", Response: err.Error(), Expression: key}
 }
 
 // apply returns the event to send, or else the result of a delivery that sends nothing.
@@ -73,7 +73,7 @@ func (s shape) apply(e kind.Event) (_ kind.Event, instead *dispatch.Result) {
 		return e, nil
 	}
 	if err := jq.Decoded(e.Body, func(document any) { instead = s.evaluate(&e, document, fields) }); err != nil {
-		instead = &dispatch.Result{Verdict: dispatch.Dead, Status: "the event cannot be decoded", Answer: err.Error()}
+		instead = &dispatch.Result{Verdict: dispatch.Dead, Status: "the event cannot be decoded", Response: err.Error()}
 	}
 	if instead != nil {
 		return kind.Event{}, instead

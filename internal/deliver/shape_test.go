@@ -69,7 +69,7 @@ func TestFailingExpressionMakesTheDeliveryDead(t *testing.T) {
 	} {
 		_, r := shaped(t, s)
 		require.Equal(t, dispatch.Dead, r.Verdict, want)
-		require.Contains(t, r.Answer, want)
+		require.Contains(t, r.Response, want)
 		require.Regexp(t, "^the (when|body) expression failed$", r.Status)
 	}
 }

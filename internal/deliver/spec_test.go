@@ -43,8 +43,8 @@ func TestRateOfRequestsReachesTheDispatcher(t *testing.T) {
 	}
 	to := script()
 	r := start(t, Spec{Name: "crm", To: to, Schedule: dispatch.Schedule{Rate: dispatch.Rate{PerSecond: 2}}})
-	r.apply(Spec{Name: "crm", To: to, Schedule: dispatch.Schedule{Rate: dispatch.Rate{PerSecond: 2, OfCalls: true, Burst: 20}}})
+	r.apply(Spec{Name: "crm", To: to, Schedule: dispatch.Schedule{Rate: dispatch.Rate{PerSecond: 2, CountsRequests: true, Burst: 20}}})
 	reloaded := r.outlet("crm").Settings()
-	require.True(t, reloaded.Rate.OfCalls)
+	require.True(t, reloaded.Rate.CountsRequests)
 	require.Equal(t, 20, reloaded.Rate.Burst)
 }

@@ -125,7 +125,7 @@ func (p *program) Send(ctx context.Context, e kind.Event) dispatch.Result {
 	cmd.Stderr = &output
 	cmd.WaitDelay = outputTime
 	stopped, err := runProcess(ctx, cmd)
-	r := dispatch.Result{Answer: output.String()}
+	r := dispatch.Result{Response: output.String()}
 	switch state := cmd.ProcessState; {
 	case state == nil:
 		r.Verdict, r.Status = dispatch.Outage, fmt.Sprint("cannot start: ", err)

@@ -123,5 +123,5 @@ func TestCommandGetsSIGTERMFirst(t *testing.T) {
 	cancel()
 	r := testkit.Receive(t, sent)
 	require.Equal(t, dispatch.Failed, r.Verdict)
-	require.Contains(t, r.Answer, "cleaned up")
+	require.Contains(t, r.Response, "cleaned up")
 }

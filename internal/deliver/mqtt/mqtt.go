@@ -220,7 +220,7 @@ func (s *session) publish(ctx context.Context, topic string, retain bool, e kind
 func resultOf(ack *paho.PublishResponse) dispatch.Result {
 	r := dispatch.Result{Code: int(ack.ReasonCode), Status: "answered " + reasonText(ack.ReasonCode), Unauthorized: ack.ReasonCode == packets.PubackNotAuthorized}
 	if ack.Properties != nil {
-		r.Answer = ack.Properties.ReasonString
+		r.Response = ack.Properties.ReasonString
 	}
 	switch {
 	case ack.ReasonCode < 0x80:
@@ -237,22 +237,22 @@ func (s *session) lost() dispatch.Result {
 	select {
 	case d := <-s.goodbye:
 		s.goodbye <- d // for the other publishes
-		r := dispatch.Result{Verdict: dispatch.Outage, Shared: true, Code: int(d.ReasonCode), Status: "the broker disconnected with " + reasonText(d.ReasonCode)}
+		r := dispatch.Result{Verdict: dispatch.Outage, ConnectionLost: true, Code: int(d.ReasonCode), Status: "the broker disconnected with " + reasonText(d.ReasonCode)}
 		if d.Properties != nil {
-			r.Answer = d.Properties.ReasonString
+			r.Response = d.Properties.ReasonString
 		}
 		if slices.Contains([]byte{0x81, 0x82, 0x87, 0x90, 0x95, 0x99}, d.ReasonCode) {
 			r.Verdict = dispatch.Failed
 		} else if d.ReasonCode == packets.DisconnectQuotaExceeded || d.ReasonCode == packets.DisconnectMessageRateTooHigh {
 			r.Verdict = dispatch.Throttled
-			r.Shared = false
+			r.ConnectionLost = false
 			r.After = kind.MinRetryAfter
 		} else if d.ReasonCode == packets.DisconnectServerShuttingDown || d.ReasonCode == packets.DisconnectSessionTakenOver {
-			r.Shared = false // no message has caused it
+			r.ConnectionLost = false // no message has caused it
 		}
 		return r
 	case <-time.After(100 * time.Millisecond): // the library reports the reason after it has ended the publishes
-		return dispatch.Result{Verdict: dispatch.Outage, Shared: true, Status: "no connection: the connection to the broker was lost"}
+		return dispatch.Result{Verdict: dispatch.Outage, ConnectionLost: true, Status: "no connection: the connection to the broker was lost"}
 	}
 }
 
@@ -302,7 +302,7 @@ func (p *publisher) session(ctx context.Context) (*session, dispatch.Result) {
 		err = context.Cause(ctx)
 	}
 	if refusal, ok := errors.AsType[connectRefusal](err); ok {
-		return nil, dispatch.Result{Verdict: dispatch.Outage, Code: int(refusal.code), Status: refusal.Error(), Answer: refusal.reason,
+		return nil, dispatch.Result{Verdict: dispatch.Outage, Code: int(refusal.code), Status: refusal.Error(), Response: refusal.reason,
 			Unauthorized: refusal.code == packets.ConnackBadUsernameOrPassword || refusal.code == packets.ConnackNotAuthorized}
 	}
 	return nil, dispatch.Result{Verdict: dispatch.Outage, Status: "no connection: " + err.Error()}

@@ -122,13 +122,13 @@ const (
 )
 
 // NoWorker is the result of a Send for which no worker is waiting.
-var NoWorker = dispatch.Result{Verdict: dispatch.Returned, Status: "no worker has asked for it"}
+var NoWorker = dispatch.Result{Verdict: dispatch.Requeued, Status: "no worker has asked for it"}
 
 var (
-	stopping    = dispatch.Result{Verdict: dispatch.Returned, Status: "outlog is stopping"}
-	leaseOver   = dispatch.Result{Verdict: dispatch.Abandoned, Status: "the lease ended before the worker answered", TooLarge: true}
-	leaseEnded  = dispatch.Result{Verdict: dispatch.Returned, Status: "an operator ended the lease"}
-	leaseLapsed = dispatch.Result{Verdict: dispatch.Returned, Status: "the lease ended while outlog was not running"}
+	stopping    = dispatch.Result{Verdict: dispatch.Requeued, Status: "outlog is stopping"}
+	leaseOver   = dispatch.Result{Verdict: dispatch.RetryAfter, Status: "the lease ended before the worker answered", TooLarge: true}
+	leaseEnded  = dispatch.Result{Verdict: dispatch.Requeued, Status: "an operator ended the lease"}
+	leaseLapsed = dispatch.Result{Verdict: dispatch.Requeued, Status: "the lease ended while outlog was not running"}
 )
 
 // Room implements kind.Puller.

@@ -143,10 +143,10 @@ type workerAnswer struct {
 // refusal returns the result that a nack stands for.
 func (a *workerAnswer) refusal() dispatch.Result {
 	if a.After != "" {
-		return dispatch.Result{Verdict: dispatch.Later, After: a.after, Status: "the worker postponed it", Answer: a.Error}
+		return dispatch.Result{Verdict: dispatch.Later, After: a.after, Status: "the worker postponed it", Response: a.Error}
 	}
 	// Stored fingerprints depend on the text of Group.
-	r := dispatch.Result{Status: "the worker failed", Answer: a.Error, Stack: a.Stack, Group: "the worker refused it: " + strings.TrimSpace(a.Error)}
+	r := dispatch.Result{Status: "the worker failed", Response: a.Error, Stack: a.Stack, Group: "the worker refused it: " + strings.TrimSpace(a.Error)}
 	if a.Dead {
 		r.Verdict = dispatch.Dead
 	}

@@ -377,7 +377,7 @@ func TestLeaseOutlastsALongDowntime(t *testing.T) {
 		status, text := d.post(t, "/pull/reports/extend?lease=1m", receipts(receipt["busy"]))
 		require.Equal(t, 200, status, text)
 		began := time.Now()
-		require.Equal(t, dispatch.Returned, (<-gone.result).Verdict)
+		require.Equal(t, dispatch.Requeued, (<-gone.result).Verdict)
 		require.Equal(t, time.Second, time.Since(began))
 		require.Equal(t, leaseOver, <-busy.result)
 		require.Equal(t, time.Minute, time.Since(began))

@@ -138,10 +138,10 @@ func TestUnprocessedRequestIsNoAttempt(t *testing.T) {
 
 func TestBusyConnectionIsReplaced(t *testing.T) {
 	c := serving(t, func(w http.ResponseWriter, r *http.Request) { _, _ = io.WriteString(w, r.RemoteAddr) })
-	first := c.Send(t.Context(), event).Answer
-	require.Equal(t, first, c.Send(t.Context(), event).Answer)
+	first := c.Send(t.Context(), event).Response
+	require.Equal(t, first, c.Send(t.Context(), event).Response)
 	c.client.pool.created = time.Now().Add(-longestPool)
-	require.NotEqual(t, first, c.Send(t.Context(), event).Answer)
+	require.NotEqual(t, first, c.Send(t.Context(), event).Response)
 }
 
 func TestClosedConnectionSuggestsTheSize(t *testing.T) {

@@ -40,7 +40,7 @@ func TestClientCertificate(t *testing.T) {
 	require.Equal(t, dispatch.Outage, r.Verdict, "the key does not fit yet")
 	require.NoError(t, os.Rename(renewedKey, key))
 	r = c.Send(t.Context(), event)
-	require.Equal(t, []any{dispatch.Delivered, "renewed"}, []any{r.Verdict, r.Answer}, r.Status)
+	require.Equal(t, []any{dispatch.Delivered, "renewed"}, []any{r.Verdict, r.Response}, r.Status)
 }
 
 func TestConnectionSettingsAreChecked(t *testing.T) {
@@ -131,7 +131,7 @@ func TestProxyWithTLS(t *testing.T) {
 
 	ca := testkit.PEMFile(t, "CERTIFICATE", proxy.Certificate().Raw) // all test servers have this certificate
 	r := through(receiver.URL+"/hook", ca)
-	require.Equal(t, []any{dispatch.Delivered, "received /hook"}, []any{r.Verdict, r.Answer}, r.Status)
+	require.Equal(t, []any{dispatch.Delivered, "received /hook"}, []any{r.Verdict, r.Response}, r.Status)
 	require.Equal(t, "CONNECT "+receiver.Listener.Addr().String()+" Basic bWU6cHc=", testkit.Receive(t, seen))
 	r = through("http://localhost:1/hook", ca)
 	require.Equal(t, dispatch.Delivered, r.Verdict, r.Status)
@@ -185,7 +185,7 @@ func TestSOCKSProxy(t *testing.T) {
 		return open(t, &Webhook{URL: "http://localhost:1/hook", Proxy: "socks5://me:" + password + "@" + proxy.Addr().String()}).Send(t.Context(), event)
 	}
 	r := through("pw")
-	require.Equal(t, []any{dispatch.Delivered, "localhost:1/hook"}, []any{r.Verdict, r.Answer}, r.Status)
+	require.Equal(t, []any{dispatch.Delivered, "localhost:1/hook"}, []any{r.Verdict, r.Response}, r.Status)
 	require.Equal(t, "localhost", testkit.Receive(t, names))
 	r = through("hunter2")
 	require.Equal(t, dispatch.Outage, r.Verdict, r.Status)
@@ -206,12 +206,12 @@ func TestRenewedCertificateIsUsedAtOnce(t *testing.T) {
 	srv.StartTLS()
 	defer srv.Close()
 	c := open(t, &Webhook{URL: srv.URL, Network: network.Network{CA: testkit.PEMFile(t, "CERTIFICATE", srv.Certificate().Raw), Cert: cert, Key: key}})
-	require.Equal(t, "old", c.Send(t.Context(), event).Answer)
+	require.Equal(t, "old", c.Send(t.Context(), event).Response)
 	require.NoError(t, os.Rename(renewed, cert))
-	require.Equal(t, "old", c.Send(t.Context(), event).Answer, "the key does not fit yet")
+	require.Equal(t, "old", c.Send(t.Context(), event).Response, "the key does not fit yet")
 	require.NoError(t, os.Rename(renewedKey, key))
 	require.NoError(t, os.Chtimes(key, time.Time{}, time.Unix(1, 0))) // file times are coarse
-	require.Equal(t, "renewed", c.Send(t.Context(), event).Answer)
+	require.Equal(t, "renewed", c.Send(t.Context(), event).Response)
 }
 
 func TestExpiringCertificates(t *testing.T) {

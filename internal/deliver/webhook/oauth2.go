@@ -151,8 +151,8 @@ func (t *tokens) authorized(ctx context.Context, untried bool, send func(authori
 			t.ownType.Store(own != r.OK())
 		}
 	}
-	if r.Answer != "" {
-		r.Answer = current.mask.Apply(r.Answer)
+	if r.Response != "" {
+		r.Response = current.mask.Apply(r.Response)
 	}
 	if r.Verdict == dispatch.Delivered {
 		current.worked.Store(true)
@@ -162,7 +162,7 @@ func (t *tokens) authorized(ctx context.Context, untried bool, send func(authori
 	case !rationedUntil.IsZero():
 		r.Status += noTokenUntil(rationedUntil, "many OAuth2 tokens were refused") + "; a reload gets a new one, and if that is refused too, check audience and scopes"
 	case replaced && current.worked.Load(): // it was revoked or has expired early, which is not the event's fault
-		r.Verdict, r.Unauthorized = dispatch.Returned, false
+		r.Verdict, r.Unauthorized = dispatch.Requeued, false
 	}
 	return r
 }
@@ -385,7 +385,7 @@ func withWholeLifetime(body []byte) []byte {
 func tokenFailure(err error) dispatch.Result {
 	r := dispatch.Result{Verdict: dispatch.Outage, Status: "no OAuth2 token: "}
 	if refusal, ok := errors.AsType[*oauth2.RetrieveError](err); ok {
-		r.Code, r.Answer = refusal.Response.StatusCode, string(refusal.Body)
+		r.Code, r.Response = refusal.Response.StatusCode, string(refusal.Body)
 		r.Status += "token_url " + statusText(r.Code)
 		r.Unauthorized = refusesClient(r.Code)
 	} else if errors.Is(err, kind.ErrTimeout) {
@@ -396,7 +396,7 @@ func tokenFailure(err error) dispatch.Result {
 		r.Status += err.Error()
 	} else {
 		r.Status += "token_url gave no usable response"
-		r.Answer = err.Error()
+		r.Response = err.Error()
 	}
 	return r
 }

@@ -84,7 +84,7 @@ func TestTokensHaveABudget(t *testing.T) {
 		returned := 0
 		for range 200 {
 			status.Store(int32(statuses[random.IntN(len(statuses))]))
-			if h.Send(t.Context(), event).Verdict == dispatch.Returned {
+			if h.Send(t.Context(), event).Verdict == dispatch.Requeued {
 				returned++
 			}
 		}
@@ -167,7 +167,7 @@ func TestRunOf403ReplacesTheToken(t *testing.T) {
 	h, _ := provider(t, "", func(got string) int { return map[bool]int{true: 200, false: 403}[got == valid.Load()] })
 	require.NoError(t, h.Send(t.Context(), event).Err())
 	valid.Store("Bearer token-2")
-	for _, want := range []dispatch.Verdict{dispatch.Failed, dispatch.Failed, dispatch.Returned, dispatch.Delivered} {
+	for _, want := range []dispatch.Verdict{dispatch.Failed, dispatch.Failed, dispatch.Requeued, dispatch.Delivered} {
 		require.Equal(t, want, h.Send(t.Context(), event).Verdict)
 	}
 }
@@ -270,7 +270,7 @@ func TestTokenMustFitIntoAHeader(t *testing.T) {
 			r := h.Send(t.Context(), event)
 			require.Equal(t, dispatch.Outage, r.Verdict)
 			require.Contains(t, r.Status, "no OAuth2 token: token_url gave a token that cannot be sent in a header")
-			require.NotContains(t, r.Status+r.Answer, "private")
+			require.NotContains(t, r.Status+r.Response, "private")
 		}
 		require.Greater(t, issued.Load(), int32(1), "the token is not kept")
 		require.LessOrEqual(t, issued.Load(), int32(1+budgetBurst))

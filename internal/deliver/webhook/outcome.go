@@ -11,7 +11,7 @@ import (
 )
 
 // outcomes are the verdicts that the setting outcome may give.
-var outcomes = []dispatch.Verdict{dispatch.Delivered, dispatch.Failed, dispatch.Dead, dispatch.Later, dispatch.Limit, dispatch.Outage}
+var outcomes = []dispatch.Verdict{dispatch.Delivered, dispatch.Failed, dispatch.Dead, dispatch.Later, dispatch.RateLimited, dispatch.Outage}
 
 // outcomeOf returns the verdict for a word of that setting.
 func outcomeOf(word string) (v dispatch.Verdict, known bool) {
@@ -41,8 +41,8 @@ var defaults = []defaultRule{
 	{statuses: []string{"3xx"}, outcome: dispatch.Failed, advice: "redirects are not followed, so the target needs the new URL"},
 	{statuses: []string{"410"}, withPlaceholder: true, outcome: dispatch.Failed},
 	{statuses: []string{"410"}, outcome: dispatch.Gone},
-	{statuses: []string{"429", "502", "503", "504"}, outcome: dispatch.Refused},
-	{statuses: []string{"403"}, withRetryAfter: true, outcome: dispatch.Refused},
+	{statuses: []string{"429", "502", "503", "504"}, outcome: dispatch.Overloaded},
+	{statuses: []string{"403"}, withRetryAfter: true, outcome: dispatch.Overloaded},
 	{outcome: dispatch.Failed},
 }
 
@@ -115,13 +115,13 @@ func byDefault(x exchange) meaning {
 
 // result converts a response with this meaning for the dispatcher.
 func (m meaning) result(x exchange) dispatch.Result {
-	r := dispatch.Result{Verdict: m.outcome, Code: x.StatusCode, Status: statusText(x.StatusCode) + m.remark, Answer: string(x.body)}
+	r := dispatch.Result{Verdict: m.outcome, Code: x.StatusCode, Status: statusText(x.StatusCode) + m.remark, Response: string(x.body)}
 	switch r.Verdict {
 	case dispatch.Delivered:
 		return r
-	case dispatch.Later, dispatch.Limit:
+	case dispatch.Later, dispatch.RateLimited:
 		r.After = x.askedWait()
-	case dispatch.Refused:
+	case dispatch.Overloaded:
 		r.After = x.wait()
 		if r.After > 0 {
 			r.Verdict = dispatch.Throttled
@@ -130,7 +130,7 @@ func (m meaning) result(x exchange) dispatch.Result {
 	r.TooLarge = x.StatusCode == http.StatusRequestEntityTooLarge
 
 	// A 403 that asks outlog to wait is about a quota, for which new credentials do nothing.
-	asksToWait := r.Verdict == dispatch.Throttled || r.Verdict == dispatch.Limit || r.Verdict == dispatch.Later
+	asksToWait := r.Verdict == dispatch.Throttled || r.Verdict == dispatch.RateLimited || r.Verdict == dispatch.Later
 	forbidden := x.StatusCode == http.StatusForbidden && !asksToWait
 	r.Unauthorized = forbidden || x.StatusCode == http.StatusUnauthorized
 	if forbidden && x.unasked {
@@ -138,10 +138,10 @@ func (m meaning) result(x exchange) dispatch.Result {
 			"have the server ask on all paths or use TLS 1.2, or use a command target with curl"
 	}
 	if to := x.Header.Get("Location"); to != "" && x.class() == "3xx" {
-		r.Answer = strings.TrimSpace("Location: " + to + "\n" + r.Answer)
+		r.Response = strings.TrimSpace("Location: " + to + "\n" + r.Response)
 	}
 	if m.err != nil {
-		r.Answer = m.err.Error() + "\n" + r.Answer
+		r.Response = m.err.Error() + "\n" + r.Response
 	}
 	return r
 }

@@ -176,6 +176,6 @@ func TestURLIsSentValidly(t *testing.T) {
 		"/a%2Fb/c d/{type}":              "/a%2Fb/c%20d/OrderPlaced",
 		`/?q={"ü":100%}&ids[]=1`:         "/?q=%7B%22%C3%BC%22:100%25%7D&ids[]=1",
 	} {
-		require.Equal(t, want, hookTo(t, srv.URL+typed).Send(t.Context(), event).Answer)
+		require.Equal(t, want, hookTo(t, srv.URL+typed).Send(t.Context(), event).Response)
 	}
 }

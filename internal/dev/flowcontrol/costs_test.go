@@ -53,7 +53,7 @@ func (l *ledger) set(answer func(dispatch.Event) dispatch.Result) {
 }
 
 func (l *ledger) settings() dispatch.Settings {
-	return dispatch.Settings{Sender: l, Receiver: l, MaxLag: time.Minute, Bytes: dispatch.CallBytes, Schedule: dispatch.Schedule{Batch: 1}}
+	return dispatch.Settings{Sender: l, Receiver: l, MaxLag: time.Minute, MaxBytes: dispatch.MaxBytesInFlight, Schedule: dispatch.Schedule{Batch: 1}}
 }
 
 func always(r dispatch.Result) func(dispatch.Event) dispatch.Result {
@@ -154,7 +154,7 @@ func TestDiscardDuringARepeat(t *testing.T) {
 			calls := to.calls
 			var discarded int
 			require.NoError(t, r.db.Update(t.Context(), func(tx *store.Tx) (err error) {
-				discarded, err = parked.Queue{Consumer: "c"}.Discard(t.Context(), tx, parked.AwaitsRetry, parked.Note{}, id)
+				discarded, err = parked.Queue{Consumer: "c"}.Discard(t.Context(), tx, parked.AwaitsRetry, parked.HistoryEntry{}, id)
 				return err
 			}))
 			require.Equal(t, 1, discarded)

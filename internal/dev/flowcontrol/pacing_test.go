@@ -176,7 +176,7 @@ func (sc scenario) play(t *testing.T, seed uint64, batch int, most bounds) {
 	r, to := newRig(t), newReceiver(seed, good, sc.receiver)
 	r.add(first)
 	stop := r.run(dispatch.Settings{Sender: to,
-		Schedule: dispatch.Schedule{Batch: batch, MaxAttempts: sc.attempts, Rate: dispatch.Rate{PerSecond: sc.rate, OfCalls: true}}})
+		Schedule: dispatch.Schedule{Batch: batch, MaxAttempts: sc.attempts, Rate: dispatch.Rate{PerSecond: sc.rate, CountsRequests: true}}})
 	time.Sleep(sc.quiet)
 	r.add(second)
 	select {

@@ -32,7 +32,7 @@ func TestRandomRatesAreKeptAndUsed(t *testing.T) {
 	random := rand.New(rand.NewPCG(seed, 4))
 	for range testkit.Sized(6, 24) {
 		s := dispatch.Settings{Schedule: dispatch.Schedule{Batch: []int{1, 10}[random.IntN(2)],
-			Rate: dispatch.Rate{PerSecond: []float64{0.1, 2, 20}[random.IntN(3)], OfCalls: random.IntN(2) == 0, Burst: []int{0, 1, 5, 20}[random.IntN(4)]}}}
+			Rate: dispatch.Rate{PerSecond: []float64{0.1, 2, 20}[random.IntN(3)], CountsRequests: random.IntN(2) == 0, Burst: []int{0, 1, 5, 20}[random.IntN(4)]}}}
 		synctest.Test(t, func(t *testing.T) {
 			const calls = 40
 			r, to := newRig(t), newReceiver(seed, calls*s.Batch, accepts)
@@ -43,7 +43,7 @@ func TestRandomRatesAreKeptAndUsed(t *testing.T) {
 			stop()
 			require.Equal(t, calls, to.passed, "%+v", s)
 			cost := float64(s.Batch)
-			if s.Rate.OfCalls {
+			if s.Rate.CountsRequests {
 				cost = 1
 			}
 			burst := float64(max(s.Rate.Burst, 1))
@@ -108,7 +108,7 @@ func TestRandomRestartsKeepTheBurst(t *testing.T) {
 // TestEventsThatACallLeavesAreFree: a rate of events pays only for those that the sender has taken.
 func TestEventsThatACallLeavesAreFree(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		r, to := newRig(t), &ledger{answer: always(dispatch.Result{Verdict: dispatch.Delivered, Taken: 1})}
+		r, to := newRig(t), &ledger{answer: always(dispatch.Result{Verdict: dispatch.Delivered, EventCount: 1})}
 		r.add(distinct(40))
 		s := to.settings()
 		s.Batch, s.Rate = 20, dispatch.Rate{PerSecond: 2}

@@ -18,7 +18,7 @@ var ok = dispatch.Result{Verdict: dispatch.Delivered}
 func status(code int, after float64) dispatch.Result {
 	r := dispatch.Result{Code: code, Status: fmt.Sprint("answered ", code)}
 	if code == 429 || (code >= 502 && code <= 504) {
-		r.Verdict = dispatch.Refused
+		r.Verdict = dispatch.Overloaded
 	}
 	if after > 0 {
 		r.Verdict, r.After = dispatch.Throttled, time.Duration(math.Ceil(after))*time.Second
@@ -146,7 +146,7 @@ func hangsUp() answer {
 			closed = t
 		}
 		if t-closed < 0.9*rtt.Seconds() {
-			return rtt, dispatch.Result{Verdict: dispatch.Outage, Shared: true}
+			return rtt, dispatch.Result{Verdict: dispatch.Outage, ConnectionLost: true}
 		}
 		return rtt, ok
 	}
@@ -177,7 +177,7 @@ func saysLimit(a answer) answer {
 	return func(t float64, flying int, events []dispatch.Event) (time.Duration, dispatch.Result) {
 		took, r := a(t, flying, events)
 		if !r.OK() {
-			r.Verdict = dispatch.Limit
+			r.Verdict = dispatch.RateLimited
 		}
 		return took, r
 	}

@@ -74,7 +74,7 @@ func (l *landlord) heal() {
 }
 
 func (l *landlord) settings(batch int) dispatch.Settings {
-	return dispatch.Settings{Sender: l, Tenants: true, Schedule: dispatch.Schedule{Batch: batch, MaxAttempts: 3}}
+	return dispatch.Settings{Sender: l, MultiTenant: true, Schedule: dispatch.Schedule{Batch: batch, MaxAttempts: 3}}
 }
 
 func ofTenant(random *rand.Rand, tenant string, events, aggregates int) (ids []string) {
@@ -117,10 +117,10 @@ func TestRandomTenantsTakeTurns(t *testing.T) {
 						s.Batch = 20
 					}
 					if strings.Contains(mode, "rate") {
-						s.Rate = dispatch.Rate{PerSecond: 10, OfCalls: true}
+						s.Rate = dispatch.Rate{PerSecond: 10, CountsRequests: true}
 					}
 					if mode == "workers" {
-						s.Room = func() int { return 8 }
+						s.Capacity = func() int { return 8 }
 					}
 					backlog := ofTenant(random, "bad", 1100+random.IntN(200), []int{40, 5000}[random.IntN(2)])
 					r.add(backlog)
@@ -202,7 +202,7 @@ func TestTroubleOfAllTenantsConcernsTheTarget(t *testing.T) {
 						ids = append(ids, fmt.Sprint("t", i%tenants, ":", i))
 					}
 					r.add(ids)
-					stop := r.run(dispatch.Settings{Sender: to, Tenants: true, Schedule: dispatch.Schedule{Batch: 1, MaxAttempts: 3}})
+					stop := r.run(dispatch.Settings{Sender: to, MultiTenant: true, Schedule: dispatch.Schedule{Batch: 1, MaxAttempts: 3}})
 					pass(time.Duration(c.seconds) * time.Second)
 					stop()
 					require.Len(t, to.times, events)
@@ -222,7 +222,7 @@ func TestSmallTenantsShareBatches(t *testing.T) {
 			ids = append(ids, fmt.Sprint("t", i%300, ":", i))
 		}
 		r.add(ids)
-		stop := r.run(dispatch.Settings{Sender: to, Tenants: true, Schedule: dispatch.Schedule{Batch: 50, Rate: dispatch.Rate{PerSecond: 1, OfCalls: true}}})
+		stop := r.run(dispatch.Settings{Sender: to, MultiTenant: true, Schedule: dispatch.Schedule{Batch: 50, Rate: dispatch.Rate{PerSecond: 1, CountsRequests: true}}})
 		<-to.done
 		stop()
 		require.LessOrEqual(t, to.passed, 13)
@@ -247,7 +247,7 @@ func TestRandomSuccessorsGetNoOldEvents(t *testing.T) {
 			if stopped {
 				stop()
 			}
-			require.NoError(t, r.db.Update(t.Context(), func(tx *store.Tx) error { return parked.Succeed(t.Context(), tx, "bad") }))
+			require.NoError(t, r.db.Update(t.Context(), func(tx *store.Tx) error { return parked.RecordSuccession(t.Context(), tx, "bad") }))
 			if stopped {
 				stop = r.run(s)
 			}
@@ -266,7 +266,7 @@ func TestRandomSuccessorsGetNoOldEvents(t *testing.T) {
 			clear(to.versions)
 			to.mu.Unlock()
 			require.NoError(t, r.db.Update(t.Context(), func(tx *store.Tx) error {
-				_, err := parked.Queue{Consumer: "c"}.Redrive(t.Context(), tx, parked.Note{}, id)
+				_, err := parked.Queue{Consumer: "c"}.Redrive(t.Context(), tx, parked.HistoryEntry{}, id)
 				if err != nil {
 					return err
 				}
@@ -286,7 +286,7 @@ func TestFewHeldTenantsHoldNoOther(t *testing.T) {
 		random := rand.New(rand.NewPCG(testkit.Seed(t), 0))
 		r, to := newRig(t), newReceiver(1, 5, when(hasBad, status(429, 600)))
 		r.add(slices.Concat(ofTenant(random, "bad1", 20, 5000), ofTenant(random, "bad2", 20, 5000), ofTenant(random, "bad3", 20, 5000)))
-		stop := r.run(dispatch.Settings{Sender: to, Tenants: true, Schedule: dispatch.Schedule{Batch: 1}})
+		stop := r.run(dispatch.Settings{Sender: to, MultiTenant: true, Schedule: dispatch.Schedule{Batch: 1}})
 		pass(10 * time.Second)
 		r.add(slices.Concat(ofTenant(random, "good", 5, 5000), ofTenant(random, "bad1", 20, 5000)))
 		pass(time.Second)
@@ -310,10 +310,10 @@ func TestValidEventsPassRejectedOnesOfTheirTenant(t *testing.T) {
 					contacts := func(n int) []string { return ofTenant(random, "acme:contact", n, 1<<30) }
 
 					r, to := newRig(t), newReceiver(seed, 1, when(hasContact, status(code, 0)))
-					s := dispatch.Settings{Sender: to, Tenants: true, Schedule: dispatch.Schedule{Batch: 1}}
+					s := dispatch.Settings{Sender: to, MultiTenant: true, Schedule: dispatch.Schedule{Batch: 1}}
 					switch mode {
 					case "workers":
-						s.Room = func() int { return 8 }
+						s.Capacity = func() int { return 8 }
 					case "batch":
 						s.Batch = 4
 					}
@@ -350,7 +350,7 @@ func TestRejectedTenantLeavesTheRateToTheOthers(t *testing.T) {
 		isBad := func(_ float64, events []dispatch.Event) bool { return strings.HasPrefix(events[0].AggregateID, "bad:") }
 		r, to := newRig(t), newReceiver(seed, 1, when(isBad, status(422, 0)))
 		r.add(ofTenant(random, "bad", 400, 1<<30))
-		defer r.run(dispatch.Settings{Sender: to, Tenants: true, Schedule: dispatch.Schedule{Batch: 1, Rate: dispatch.Rate{PerSecond: 5}}})()
+		defer r.run(dispatch.Settings{Sender: to, MultiTenant: true, Schedule: dispatch.Schedule{Batch: 1, Rate: dispatch.Rate{PerSecond: 5}}})()
 		pass(20 * time.Second)
 
 		r.add(ofTenant(random, "good", 50, 1<<30))
@@ -367,7 +367,7 @@ func TestRejectedImportSparesTheReceiversQuota(t *testing.T) {
 		always := func(float64, []dispatch.Event) bool { return true }
 		r, to := newRig(t), newReceiver(seed, 1, when(always, status(422, 0)))
 		r.add(ofTenant(rand.New(rand.NewPCG(seed, 0)), "bad", 500, 1<<30))
-		defer r.run(dispatch.Settings{Sender: to, Tenants: true, Schedule: dispatch.Schedule{Batch: 1}})()
+		defer r.run(dispatch.Settings{Sender: to, MultiTenant: true, Schedule: dispatch.Schedule{Batch: 1}})()
 		pass(time.Minute)
 
 		to.mu.Lock()

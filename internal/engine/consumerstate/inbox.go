@@ -30,10 +30,10 @@ func Forget(ctx context.Context, tx *store.Tx, after, through int64) error {
 	return nil
 }
 
-// inboxSpan reads what a consumer's inbox may lose: the rows of the events
+// selectTrimmableRange reads what a consumer's inbox may lose: the rows of the events
 // after from, up to through, which is window positions below what it needs.
 // It searches the parked events by state, because no index has all of them in log order.
-const inboxSpan = `SELECT max(c.inbox_through, c.start_position, m.pruned_through),
+const selectTrimmableRange = `SELECT max(c.inbox_through, c.start_position, m.pruned_through),
 	min(c.position, coalesce((SELECT min(position) - 1 FROM (
 		SELECT min(position) AS position FROM outlog_parked INDEXED BY outlog_parked_dead WHERE consumer = ?1 AND state = 'dead'
 		UNION ALL SELECT min(position) FROM outlog_parked INDEXED BY outlog_parked_due WHERE consumer = ?1 AND state = 'running'
@@ -51,7 +51,7 @@ const inboxSpan = `SELECT max(c.inbox_through, c.start_position, m.pruned_throug
 // does nothing until at least limit positions can be trimmed.
 func TrimInbox(ctx context.Context, db *store.DB, name string, window int64, limit int) (more bool, err error) {
 	var from, through int64
-	found, err := store.Found(private.Reader(db).QueryRowContext(ctx, inboxSpan, name, window), &from, &through)
+	found, err := store.Found(private.Reader(db).QueryRowContext(ctx, selectTrimmableRange, name, window), &from, &through)
 	if err != nil {
 		return false, err
 	}
@@ -60,7 +60,7 @@ func TrimInbox(ctx context.Context, db *store.DB, name string, window int64, lim
 	}
 	err = db.UpdateLazy(ctx, func(tx *store.Tx) error {
 		more = false
-		if found, err = store.Found(tx.QueryRowContext(ctx, inboxSpan, name, window), &from, &through); err != nil {
+		if found, err = store.Found(tx.QueryRowContext(ctx, selectTrimmableRange, name, window), &from, &through); err != nil {
 			return err
 		}
 		if !found || through <= from {

@@ -54,14 +54,14 @@ func Rename(ctx context.Context, tx *store.Tx, from string, to Identity) error {
 	return nil
 }
 
-// Life says when a stored consumer first ran, and when its row last changed, in microseconds.
-type Life struct {
-	Name        string
-	First, Last int64
+// Lifetime says when a stored consumer first ran, and when its row last changed, in microseconds.
+type Lifetime struct {
+	Name                 string
+	CreatedAt, UpdatedAt int64
 }
 
-// Lives returns the life of each stored consumer, by name.
-func Lives(ctx context.Context, q store.Querier) ([]Life, error) {
-	return store.All(ctx, q, func(rows *sql.Rows, l *Life) error { return rows.Scan(&l.Name, &l.First, &l.Last) },
+// Lifetimes returns the life of each stored consumer, by name.
+func Lifetimes(ctx context.Context, q store.Querier) ([]Lifetime, error) {
+	return store.All(ctx, q, func(rows *sql.Rows, l *Lifetime) error { return rows.Scan(&l.Name, &l.CreatedAt, &l.UpdatedAt) },
 		`SELECT name, created_at, updated_at FROM outlog_consumers ORDER BY name`)
 }

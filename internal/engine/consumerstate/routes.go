@@ -12,27 +12,27 @@ import (
 // The column outlog_consumers.types is a JSON array with an entry for each route: a GLOB pattern of event
 // types, or a parked.Pair for a route that takes one aggregate type only.
 
-// Takes returns an SQL condition that is true if a consumer has a route for an event's type, for any
+// RoutesType returns an SQL condition that is true if a consumer has a route for an event's type, for any
 // aggregate type. Both arguments are SQL expressions. eventType yields the event's type, and types
 // yields the column outlog_consumers.types.
 //
 // eventType may safely refer to a column named type, id or value, although json_each has
 // columns with these names.
-func Takes(eventType, types string) string {
+func RoutesType(eventType, types string) string {
 	return fmt.Sprintf(`(%[3]s OR instr(%[2]s, '\u001f') > 0
 		AND EXISTS (SELECT 1 FROM (SELECT value AS taken_pair FROM json_each(%[2]s)) WHERE instr(taken_pair, %[4]s) = 1))`,
-		eventType, types, matches(eventType, types), parked.PairOf(eventType, "''"))
+		eventType, types, matches(eventType, types), parked.TypePairSQL(eventType, "''"))
 }
 
-// Gets is like Takes, but also compares the aggregate type. event is the alias of a row of the log.
-func Gets(event, types string) string {
-	return fmt.Sprintf(`(%s OR %s)`, matches(event+".type", types), HasPair(event, types))
+// RoutesEvent is like Takes, but also compares the aggregate type. event is the alias of a row of the log.
+func RoutesEvent(event, types string) string {
+	return fmt.Sprintf(`(%s OR %s)`, matches(event+".type", types), RoutesTypePair(event, types))
 }
 
-// HasPair returns an SQL condition that is true if a consumer has a route for exactly the type and
+// RoutesTypePair returns an SQL condition that is true if a consumer has a route for exactly the type and
 // the aggregate type of an event.
-func HasPair(event, types string) string {
-	return fmt.Sprintf(`(instr(%[2]s, '\u001f') > 0 AND %[1]s IN (SELECT value FROM json_each(%[2]s)))`, parked.PairOf(event+".type", event+".aggregate_type"), types)
+func RoutesTypePair(event, types string) string {
+	return fmt.Sprintf(`(instr(%[2]s, '\u001f') > 0 AND %[1]s IN (SELECT value FROM json_each(%[2]s)))`, parked.TypePairSQL(event+".type", event+".aggregate_type"), types)
 }
 
 // matches is the condition that one of the patterns among types matches an event type.
@@ -55,6 +55,6 @@ func CountUnrouted(ctx context.Context, q store.Querier) ([]Unrouted, error) {
 		return rows.Scan(&u.Consumer, &u.Type, &u.Missed, &u.Events)
 	},
 		`SELECT k.consumer, o.type, `+parked.IsMissed+`, count(*) FROM outlog_consumers c
-		CROSS JOIN outlog_parked k INDEXED BY outlog_parked_due ON k.consumer = c.name AND `+parked.IsAside+` AND NOT `+parked.IsOfPredecessor+`
+		CROSS JOIN outlog_parked k INDEXED BY outlog_parked_due ON k.consumer = c.name AND `+parked.IsSetAside+` AND NOT `+parked.IsOfPredecessor+`
 		CROSS JOIN outbox o ON o.event_id = k.event_id GROUP BY 1, 2, 3 ORDER BY 1, 2, 3`)
 }

@@ -22,10 +22,10 @@ func Names(ctx context.Context, db store.Querier) (names []string, err error) {
 	return names, nil
 }
 
-// Recover marks all consumers of db as stopped, because a crash may have left them marked
+// MarkAllStopped marks all consumers of db as stopped, because a crash may have left them marked
 // as running. Call it after this process has become the owner of db, and before any
 // consumer runs.
-func Recover(ctx context.Context, db *store.DB) error {
+func MarkAllStopped(ctx context.Context, db *store.DB) error {
 	err := db.Update(ctx, func(tx *store.Tx) error {
 		_, err := tx.ExecContext(ctx, `UPDATE outlog_consumers SET running = 0, died = 1 WHERE running = 1`)
 		return err
@@ -36,15 +36,15 @@ func Recover(ctx context.Context, db *store.DB) error {
 	return nil
 }
 
-// Late notifies all consumers that a mirror has received the event r out of order, after
+// RecordLateEvent notifies all consumers that a mirror has received the event r out of order, after
 // events with higher positions. Call it in the transaction that inserts r.
 //
 // A consumer that is already past the position of r gets r next. It may have handled
 // later events of the same aggregate by then. Any other consumer reads its current batch
 // again.
-func Late(ctx context.Context, tx *store.Tx, r *outbox.Record) error {
+func RecordLateEvent(ctx context.Context, tx *store.Tx, r *outbox.Record) error {
 	names, err := store.All(ctx, tx, func(rows *sql.Rows, name *string) error { return rows.Scan(name) }, `SELECT name
-		FROM outlog_consumers, (SELECT ?2 AS type, ?4 AS aggregate_type) o WHERE start_position < ?1 AND position >= ?1 AND `+Gets("o", "types")+`
+		FROM outlog_consumers, (SELECT ?2 AS type, ?4 AS aggregate_type) o WHERE start_position < ?1 AND position >= ?1 AND `+RoutesEvent("o", "types")+`
 		  AND NOT EXISTS (SELECT 1 FROM outlog_inbox WHERE consumer = name AND event_id = ?3)`, r.Position, r.Type, r.EventID, r.AggregateType)
 	for _, name := range names {
 		if err == nil {

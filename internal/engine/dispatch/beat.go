@@ -21,14 +21,14 @@ const (
 	gathering = 5 * time.Millisecond
 )
 
-// beat is a series of moments. With a period of 0, every moment belongs to it.
-type beat struct {
+// flushSchedule is a series of moments. With a period of 0, every moment belongs to it.
+type flushSchedule struct {
 	start  time.Time
 	period time.Duration
 }
 
 // next returns the first moment of the beat that is not before t.
-func (b beat) next(t time.Time) time.Time {
+func (b flushSchedule) next(t time.Time) time.Time {
 	if b.period == 0 {
 		return t
 	}
@@ -36,7 +36,7 @@ func (b beat) next(t time.Time) time.Time {
 }
 
 // every returns a beat that all members of the group have in common.
-func (g *Group) every(period time.Duration) beat { return beat{g.began, period} }
+func (g *Group) every(period time.Duration) flushSchedule { return flushSchedule{g.began, period} }
 
 // period returns the time between the checkpoints that store only successes, or 0 with few targets.
 func (g *Group) period() time.Duration {

@@ -15,7 +15,7 @@ func (d *Dispatcher) mayWant(r *outbox.Record) bool {
 	if r.RawHeaders == damage.Changed {
 		return true
 	}
-	return d.takes(r.Type) && (d.o.Routed == nil || d.o.Routed(r))
+	return d.takes(r.Type) && (d.o.HasRoute == nil || d.o.HasRoute(r))
 }
 
 // restore replaces the changed events of a call. If the call must not be made, it returns its result.
@@ -27,17 +27,17 @@ func (d *Dispatcher) restore(ctx context.Context, events []Event) *Result {
 		}
 		read, err := d.o.Log.Read(ctx, e.Position-1, outbox.Page{Through: e.Position})
 		if err != nil {
-			return &Result{Verdict: Trouble, Status: err.Error()}
+			return &Result{Verdict: DatabaseError, Status: err.Error()}
 		}
 		if len(read) == 0 || read[0].RawHeaders == damage.Changed {
 			return &Result{Verdict: Dead, Status: damage.ErrChanged.Error()}
 		}
 		delayed, err := d.isDelayed(ctx, &read[0])
 		if err != nil {
-			return &Result{Verdict: Trouble, Status: err.Error()}
+			return &Result{Verdict: DatabaseError, Status: err.Error()}
 		}
 		if delayed { // the next claim sees its time
-			return &Result{Verdict: Returned, Status: outbox.WaitsForTime}
+			return &Result{Verdict: Requeued, Status: outbox.WaitsForTime}
 		}
 		corrected := e.Payload
 		e.Record = read[0]

@@ -15,8 +15,8 @@ func WithoutJitter(t *testing.T) {
 	t.Cleanup(func() { backoff = retry.Backoff })
 }
 
-// PaceOf describes the pace of the only dispatcher of a database. Call it in Settings.Observe, or while all goroutines wait.
-func PaceOf(db *store.DB) (text string) {
+// FlowStateOf describes the pace of the only dispatcher of a database. Call it in Settings.Observe, or while all goroutines wait.
+func FlowStateOf(db *store.DB) (text string) {
 	for _, d := range membersOf(db) {
 		p := &d.w.pace
 		text = "flowing"

@@ -14,10 +14,10 @@ import (
 // Failure is an event's part in a call that did not succeed.
 type Failure struct {
 	Result
-	Event    *outbox.Record // without its payload
-	Attempt  int            // which it was or would have been, from 1
-	FailedAt time.Time      // when the event failed before, or zero
-	Began    time.Time      // zero if no call was made
+	Event     *outbox.Record // without its payload
+	Attempt   int            // which it was or would have been, from 1
+	FailedAt  time.Time      // when the event failed before, or zero
+	StartedAt time.Time      // zero if no call was made
 
 	announced *announcement // nil without an observer
 
@@ -31,17 +31,17 @@ type Failure struct {
 	judgement
 }
 
-// Counts reports whether the failure uses up one of the event's attempts.
-func (f *Failure) Counts() bool { return f.mayBeEventsFault() && !f.excused }
+// CountsAsAttempt reports whether the failure uses up one of the event's attempts.
+func (f *Failure) CountsAsAttempt() bool { return f.mayBeEventsFault() && !f.excused }
 
 // cause returns why an event waits after a failure.
 func (f *Failure) cause() parked.Cause {
 	switch {
-	case f.throttled() || (f.excused && f.refused()):
+	case f.isExplicitOverload() || (f.excused && f.isOverload()):
 		return parked.Throttled
 	case f.excused || f.IsOutage():
 		return parked.Outage
-	case f.Verdict == Abandoned:
+	case f.Verdict == RetryAfter:
 		return parked.Throttled
 	}
 	return parked.Failed
@@ -58,23 +58,23 @@ func (s *Schedule) AfterFailure(f *Failure) (outcome string, delay time.Duration
 		delay = backoff(s.BackoffMin, s.BackoffMax, 1)
 	}
 	switch {
-	case f.Verdict == Trouble:
+	case f.Verdict == DatabaseError:
 		return "database trouble", 0
 	case f.IsOutage():
 		return "outage", delay
-	case f.Verdict == Unknown:
-		return parked.Delayed, parked.Forever
-	case f.waitsAlone() && f.After == 0:
+	case f.Verdict == UnknownSchemaVersion:
+		return parked.Delayed, parked.UntilRestart
+	case f.postponesUnknownEvent() && f.After == 0:
 		return parked.Retrying, min(max(2*f.waited, s.BackoffMin), s.BackoffMax)
 	case f.postpones():
 		return parked.Retrying, f.After
-	case f.refused() && !f.Counts():
+	case f.isOverload() && !f.CountsAsAttempt():
 		return parked.Retrying, f.waitAfterRefusal()
 	case f.excused:
 		return parked.Retrying, delay
 	case f.Verdict == Dead || f.Attempt >= s.MaxAttempts:
 		return parked.Dead, 0
-	case f.Verdict == Abandoned:
+	case f.Verdict == RetryAfter:
 		return parked.Retrying, f.After
 	}
 	return parked.Retrying, backoff(s.BackoffMin, s.BackoffMax, f.Attempt)
@@ -111,16 +111,16 @@ func (s *Schedule) Record(ctx context.Context, tx *store.Tx, q parked.Queue, log
 	}
 	log = log.With("event", e.EventID, "type", e.Type, "position", e.Position)
 	switch {
-	case f.Verdict == Unknown:
+	case f.Verdict == UnknownSchemaVersion:
 		log.Warn("event waits for a program that knows its schema version", "version", e.SchemaVersion)
 	case state == parked.Dead:
 		log.Error("event is dead", "attempt", f.Attempt, "error", retry.FirstLine(text))
-	case f.Counts():
+	case f.CountsAsAttempt():
 		log.Warn("event failed and will be retried", "attempt", f.Attempt, "error", retry.FirstLine(text), "next_in", delay.Round(time.Millisecond))
 	}
-	return q.Fail(ctx, tx, e, parked.Failure{Attempt: f.Attempt, Excused: !f.Counts(), Dead: state == parked.Dead, Retry: delay, Cause: f.cause(),
-		Error: text, Stack: f.Stack, Status: f.Code, Group: f.Group, Answered: f.Answer != "", Request: f.Request, Duration: f.Took})
+	return q.Fail(ctx, tx, e, parked.Failure{Attempt: f.Attempt, Uncounted: !f.CountsAsAttempt(), Dead: state == parked.Dead, RetryDelay: delay, Cause: f.cause(),
+		Error: text, Stack: f.Stack, Status: f.Code, Group: f.Group, HasResponse: f.Response != "", Request: f.Request, Duration: f.Duration})
 }
 
-// Missing is the result for a parked event that the log does not hold.
-var Missing = Result{Verdict: Dead, Status: "the event is not in the log any more"}
+// MissingEvent is the result for a parked event that the log does not hold.
+var MissingEvent = Result{Verdict: Dead, Status: "the event is not in the log any more"}

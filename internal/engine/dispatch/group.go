@@ -17,21 +17,21 @@ import (
 // Group is what the running consumers of one database share: memory (memory.go), and the times and
 // transactions in which they store what is not urgent (beat.go).
 type Group struct {
-	// Trial keeps a suspect event apart from other calls. Its size is WholeTrial.
-	Trial *semaphore.Weighted
+	// Isolation keeps a suspect event apart from other calls. Its size is WholeTrial.
+	Isolation *semaphore.Weighted
 
 	db      *store.DB
 	began   time.Time
-	memory  budget
+	memory  memoryBudget
 	targets atomic.Int64 // dispatchers that follow the beat
 
 	mu      sync.Mutex
-	members map[*Journal]*Dispatcher // nil for a consumer without a dispatcher
-	round   *round                   // the one that still takes work, or nil
+	members map[*Stats]*Dispatcher // nil for a consumer without a dispatcher
+	round   *round                 // the one that still takes work, or nil
 }
 
-// WholeTrial is the size of Group.Trial.
-const WholeTrial = math.MaxInt64
+// FullIsolation is the size of Group.Trial.
+const FullIsolation = math.MaxInt64
 
 // groups lets the consumers of a database find their group. They have only the store.DB in common.
 var groups = struct {
@@ -41,12 +41,12 @@ var groups = struct {
 
 // Join adds the journal's consumer to the group of its database, until it calls leave. A run of the
 // consumer must begin with Join.
-func (j *Journal) Join() (g *Group, leave func()) {
+func (j *Stats) Join() (g *Group, leave func()) {
 	groups.Lock()
 	defer groups.Unlock()
 	g = groups.of[j.db]
 	if g == nil {
-		g = &Group{Trial: semaphore.NewWeighted(WholeTrial), db: j.db, began: time.Now(), members: map[*Journal]*Dispatcher{}}
+		g = &Group{Isolation: semaphore.NewWeighted(FullIsolation), db: j.db, began: time.Now(), members: map[*Stats]*Dispatcher{}}
 		groups.of[j.db] = g
 	}
 	j.group.Store(g)
@@ -54,13 +54,13 @@ func (j *Journal) Join() (g *Group, leave func()) {
 	return g, func() { g.remove(j) }
 }
 
-func (g *Group) setMember(j *Journal, d *Dispatcher) {
+func (g *Group) setMember(j *Stats, d *Dispatcher) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	g.members[j] = d
 }
 
-func (g *Group) remove(j *Journal) {
+func (g *Group) remove(j *Stats) {
 	groups.Lock()
 	defer groups.Unlock()
 	g.mu.Lock()
@@ -77,18 +77,18 @@ func (g *Group) enter(d *Dispatcher) (leave func()) {
 	if d.o.IsTarget {
 		target = 1
 	}
-	g.setMember(d.o.Journal, d)
+	g.setMember(d.o.Stats, d)
 	g.targets.Add(target)
 	g.memory.users.Add(1)
 	return func() {
-		g.setMember(d.o.Journal, nil)
+		g.setMember(d.o.Stats, nil)
 		g.targets.Add(-target)
 		g.memory.users.Add(-1)
 	}
 }
 
 // membersOf returns the consumers that run on a database in this process.
-func membersOf(db *store.DB) map[*Journal]*Dispatcher {
+func membersOf(db *store.DB) map[*Stats]*Dispatcher {
 	groups.Lock()
 	g := groups.of[db]
 	groups.Unlock()
@@ -123,8 +123,8 @@ func Flush(ctx context.Context, db *store.DB) {
 	}
 }
 
-// NoteDelays adds the age of each consumer's oldest undelivered event to its statistics.
-func NoteDelays(db *store.DB, byName map[string]time.Duration) {
+// RecordDelays adds the age of each consumer's oldest undelivered event to its statistics.
+func RecordDelays(db *store.DB, byName map[string]time.Duration) {
 	for j := range membersOf(db) {
 		if delay, late := byName[j.queue.Consumer]; late {
 			j.noteDelay(delay, db.Now())

@@ -17,28 +17,28 @@ import (
 // TestRandomBudgets: users that take all they may hold at most twice the budget, and each gets its share.
 func TestRandomBudgets(t *testing.T) {
 	random := rand.New(rand.NewPCG(testkit.Seed(t), 6))
-	whole := wholeBudget[inCalls]
+	whole := groupBudget[bytesInFlight]
 	for range 50 {
-		var b budget
-		held := make([]amounts, 1+random.IntN(100))
+		var b memoryBudget
+		held := make([]byteCounts, 1+random.IntN(100))
 		b.users.Store(int64(len(held)))
 		hold := func(user, bytes int) (allowed int) {
 			before := held[user]
-			held[user][inCalls] = bytes
-			return b.account(before, held[user])[inCalls]
+			held[user][bytesInFlight] = bytes
+			return b.account(before, held[user])[bytesInFlight]
 		}
-		allowed := func(user int) int { return hold(user, held[user][inCalls]) }
+		allowed := func(user int) int { return hold(user, held[user][bytesInFlight]) }
 		for range len(held) + 1 {
 			hold(0, allowed(0))
 		}
-		require.Equal(t, whole, held[0][inCalls], "a user that is alone gets the whole budget")
+		require.Equal(t, whole, held[0][bytesInFlight], "a user that is alone gets the whole budget")
 		for range 500 {
 			user := random.IntN(len(held))
 			require.GreaterOrEqual(t, allowed(user), whole/len(held))
 			hold(user, allowed(user)*min(random.IntN(8), 1))
 			sum := 0
 			for _, h := range held {
-				sum += h[inCalls]
+				sum += h[bytesInFlight]
 			}
 			require.LessOrEqual(t, sum, 2*whole)
 		}

@@ -35,7 +35,7 @@ func sooner(a, b time.Time) time.Time {
 }
 
 // storeBy has the journal stored by these times at the latest. The caller holds j.mu, as for the functions below.
-func (j *Journal) storeBy(progress, details time.Time) {
+func (j *Stats) storeBy(progress, details time.Time) {
 	j.detailsBy = sooner(j.detailsBy, details)
 	if by := sooner(j.progressBy, progress); !by.Equal(j.progressBy) {
 		j.progressBy = by
@@ -43,25 +43,25 @@ func (j *Journal) storeBy(progress, details time.Time) {
 	}
 }
 
-func (j *Journal) storeNews() {
+func (j *Stats) storeNews() {
 	by := time.Now().Add(journalSoon)
 	j.storeBy(by, by)
 }
 
-func (j *Journal) storeSuccess() {
+func (j *Stats) storeSuccess() {
 	g := j.group.Load()
 	period := g.period()
 	by := g.every(period).next(later(time.Now().Add(journalSoon), j.storedAt.Add(j.gap-period/2)))
 	j.storeBy(by, g.every(detailBeats*period).next(by))
 }
 
-func (j *Journal) storeRarely() {
+func (j *Stats) storeRarely() {
 	by := j.group.Load().every(journalRarely).next(time.Now())
 	j.storeBy(by, by)
 }
 
 // storePace has a change of the pace stored.
-func (j *Journal) storePace(before, now PaceState) {
+func (j *Stats) storePace(before, now FlowState) {
 	switch {
 	case j.repeating && now.Since.Equal(before.Since):
 		j.storeRarely()
@@ -74,7 +74,7 @@ func (j *Journal) storePace(before, now PaceState) {
 
 // hurry has everything stored now. It returns a channel that is closed when that was tried, or nil if
 // there is nothing to store.
-func (j *Journal) hurry() <-chan struct{} {
+func (j *Stats) hurry() <-chan struct{} {
 	j.mu.Lock()
 	defer j.mu.Unlock()
 	if j.progressBy.IsZero() {
@@ -85,9 +85,9 @@ func (j *Journal) hurry() <-chan struct{} {
 	return j.flushed.next()
 }
 
-// Keep stores the journal until ctx ends. If that fails it tries again each second; the consumer
+// Run stores the journal until ctx ends. If that fails it tries again each second; the consumer
 // reports trouble of the database.
-func (j *Journal) Keep(ctx context.Context) {
+func (j *Stats) Run(ctx context.Context) {
 	for {
 		var due <-chan time.Time
 		j.mu.Lock()
@@ -105,11 +105,11 @@ func (j *Journal) Keep(ctx context.Context) {
 	}
 }
 
-// End stores the last records of a run, whose back-off ends with it.
-func (j *Journal) End(ctx context.Context) error {
+// Close stores the last records of a run, whose back-off ends with it.
+func (j *Stats) Close(ctx context.Context) error {
 	j.mu.Lock()
-	dirty := !j.progressBy.IsZero() || j.paces != [2]PaceState{}
-	j.paces = [2]PaceState{}
+	dirty := !j.progressBy.IsZero() || j.paces != [2]FlowState{}
+	j.paces = [2]FlowState{}
 	j.detailsBy = time.Time{}
 	j.mu.Unlock()
 	if !dirty {
@@ -119,10 +119,10 @@ func (j *Journal) End(ctx context.Context) error {
 }
 
 // flush stores what is due. After an error it keeps that for the next call.
-func (j *Journal) flush(ctx context.Context, commit func(context.Context, func(*store.Tx) error) error) error {
+func (j *Stats) flush(ctx context.Context, commit func(context.Context, func(*store.Tx) error) error) error {
 	r, flushed := j.takeDue()
 	defer flushed.fire()
-	err := commit(ctx, func(tx *store.Tx) error { return j.queue.Store(ctx, tx, r) })
+	err := commit(ctx, func(tx *store.Tx) error { return j.queue.SaveStats(ctx, tx, r) })
 	if err == nil {
 		return nil
 	}
@@ -130,7 +130,7 @@ func (j *Journal) flush(ctx context.Context, commit func(context.Context, func(*
 	defer j.mu.Unlock()
 	u := &j.unstored
 	u.Successes = keep(r.Successes, u.Successes...)
-	u.Excused = keep(r.Excused, u.Excused...)
+	u.UncountedFailures = keep(r.UncountedFailures, u.UncountedFailures...)
 	u.Minutes = append(r.Minutes, u.Minutes...)
 	again := time.Now().Add(time.Second)
 	j.storeBy(again, again)
@@ -138,11 +138,11 @@ func (j *Journal) flush(ctx context.Context, commit func(context.Context, func(*
 }
 
 // takeDue returns the progress, with the details if they are due, and the callers that wait for them.
-func (j *Journal) takeDue() (parked.Records, awaited) {
+func (j *Stats) takeDue() (parked.Stats, awaited) {
 	j.mu.Lock()
 	defer j.mu.Unlock()
 	now := time.Now()
-	r := parked.Records{Progress: j.unstored.Progress}
+	r := parked.Stats{Progress: j.unstored.Progress}
 	if !j.detailsBy.After(now) {
 		r, j.unstored = j.unstored, r
 		j.detailsBy = time.Time{}
@@ -155,7 +155,7 @@ func (j *Journal) takeDue() (parked.Records, awaited) {
 	j.storedAt = now
 
 	pace := j.pace()
-	r.Progress.NextProbeAt, r.Progress.Gap = time.Time{}, pace.Gap
+	r.Progress.NextProbeAt, r.Progress.SendInterval = time.Time{}, pace.Gap
 	if !pace.NextProbe.IsZero() {
 		r.Progress.NextProbeAt = j.db.Now().Add(pace.NextProbe.Sub(now))
 	}

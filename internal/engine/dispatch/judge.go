@@ -33,47 +33,47 @@ type judgement struct {
 }
 
 // Weigh judges a failure. Fail then acts on it.
-func (p *Pace) Weigh(f *Failure) {
-	f.own = f.Verdict != Limit && !f.FailedAt.IsZero() && p.ProvenAt.After(f.FailedAt)
-	if f.Shared && f.own && f.Verdict == Outage { // the connection works for other events
+func (p *FlowControl) Weigh(f *Failure) {
+	f.own = f.Verdict != RateLimited && !f.FailedAt.IsZero() && p.ProvenAt.After(f.FailedAt)
+	if f.ConnectionLost && f.own && f.Verdict == Outage { // the connection works for other events
 		f.Verdict = Failed
 	}
-	f.explained = f.Verdict == Limit || p.limit.explains(f)
+	f.explained = f.Verdict == RateLimited || p.limit.explains(f)
 	f.against, f.witness = p.suspectOf(f), f.Event.Aggregate()
 	f.excused = p.excuses(f)
 
 	// An event that others have overtaken slows the pace at most once between two successes. Otherwise a
 	// hopeless one would slow an idle consumer more and more.
-	if f.Verdict == Refused && p.overtaken(f) && !f.own {
+	if f.Verdict == Overloaded && p.overtaken(f) && !f.own {
 		f.slows, f.inRow = false, false
 		return
 	}
-	doubtful := f.Verdict == Refused && (f.own || f.Code >= http.StatusInternalServerError)
-	f.slows = f.explained && (p.refused || !doubtful) && !p.isProbe(f.Began)
+	doubtful := f.Verdict == Overloaded && (f.own || f.Code >= http.StatusInternalServerError)
+	f.slows = f.explained && (p.refused || !doubtful) && !p.isProbe(f.StartedAt)
 	f.inRow = p.refused && p.limit.spaces()
 }
 
 // suspectOf returns whom a failure is evidence against. The refusal of an event that others have ever overtaken
 // is about the receiver only at a known limit. Otherwise hopeless events would start probes whenever nothing else
 // is left to send.
-func (p *Pace) suspectOf(f *Failure) suspect {
+func (p *FlowControl) suspectOf(f *Failure) suspect {
 	switch {
-	case f.Verdict == Trouble:
+	case f.Verdict == DatabaseError:
 		return theConnection
 	case f.own:
 		return theEvent
 	case f.IsOutage():
 		return theConnection
-	case f.refused() && (f.explained || !p.overtaken(f)), f.Verdict == Failed, f.Verdict == Abandoned:
+	case f.isOverload() && (f.explained || !p.overtaken(f)), f.Verdict == Failed, f.Verdict == RetryAfter:
 		return theReceiver
 	}
 	return theEvent
 }
 
 // excuses reports whether a failure that could be the event's fault uses no attempt.
-func (p *Pace) excuses(f *Failure) bool {
+func (p *FlowControl) excuses(f *Failure) bool {
 	switch f.Verdict {
-	case Refused:
+	case Overloaded:
 		return f.patient || (p.limit.spaces() && f.Code == p.limit.code) || p.Probing()
 	case Failed:
 		return !f.own && len(p.failed) >= probeAfterFailures
@@ -82,17 +82,21 @@ func (p *Pace) excuses(f *Failure) bool {
 }
 
 // overtaken reports whether a call has succeeded since the event first failed.
-func (p *Pace) overtaken(f *Failure) bool { return !f.since.IsZero() && p.ProvenAt.After(f.since) }
+func (p *FlowControl) overtaken(f *Failure) bool {
+	return !f.since.IsZero() && p.ProvenAt.After(f.since)
+}
 
 // isRefusal reports whether an event's last failure was a refusal, whether or not that used an attempt.
-func (p *Pace) isRefusal(e *Event) bool { return e.Refused || (e.Code != 0 && e.Code == p.refusal) }
+func (p *FlowControl) isRefusal(e *Event) bool {
+	return e.WasThrottled || (e.Code != 0 && e.Code == p.refusal)
+}
 
 // reasonToProbe says to people why a failure leads to probes.
 func (f *Failure) reasonToProbe() string {
 	switch {
 	case f.IsOutage():
 		return "outage: " + retry.FirstLine(f.Status)
-	case f.refused():
+	case f.isOverload():
 		return "the receiver is overloaded: " + retry.FirstLine(f.Status)
 	}
 	return "events of many aggregates fail in a row"

@@ -33,7 +33,7 @@ func (l *limit) spaces() bool { return l.gap > 0 }
 
 // explains reports whether the limit accounts for a failure.
 func (l *limit) explains(f *Failure) bool {
-	return f.refused() && l.isProven() && f.Code == l.code && !l.isHopeless(f)
+	return f.isOverload() && l.isProven() && f.Code == l.code && !l.isHopeless(f)
 }
 
 // isHopeless reports whether an event has been refused for too long to blame the limit: its waits have stopped

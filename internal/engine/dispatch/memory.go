@@ -11,30 +11,30 @@ import "sync/atomic"
 const (
 	inFreshLines = iota
 	inStoredLines
-	inCalls
+	bytesInFlight
 	uses
 )
 
-// amounts has a number of bytes for each use.
-type amounts [uses]int
+// byteCounts has a number of bytes for each use.
+type byteCounts [uses]int
 
-// CallBytes is the budget for the payloads in flight.
-const CallBytes = 16 << 20
+// MaxBytesInFlight is the budget for the payloads in flight.
+const MaxBytesInFlight = 16 << 20
 
-// wholeBudget is what a group may hold.
-var wholeBudget = amounts{inFreshLines: 8 << 20, inStoredLines: 8 << 20, inCalls: CallBytes}
+// groupBudget is what a group may hold.
+var groupBudget = byteCounts{inFreshLines: 8 << 20, inStoredLines: 8 << 20, bytesInFlight: MaxBytesInFlight}
 
-// budget counts what the dispatchers of a group hold.
-type budget struct {
+// memoryBudget counts what the dispatchers of a group hold.
+type memoryBudget struct {
 	users atomic.Int64
 	held  [uses]atomic.Int64
 }
 
 // account notes that a dispatcher holds now instead of before, and returns up to how much it may hold.
 // That is at most one share more, because all dispatchers may be offered the same free bytes at once.
-func (b *budget) account(before, now amounts) (allowed amounts) {
+func (b *memoryBudget) account(before, now byteCounts) (allowed byteCounts) {
 	users := int(max(b.users.Load(), 1))
-	for use, whole := range wholeBudget {
+	for use, whole := range groupBudget {
 		free := whole - int(b.held[use].Add(int64(now[use]-before[use])))
 		share := max(whole/users, 1)
 		allowed[use] = max(share, now[use]+min(free, share))
@@ -43,13 +43,13 @@ func (b *budget) account(before, now amounts) (allowed amounts) {
 }
 
 // spare returns how many more bytes the window may take for a use. It may be negative.
-func (w *window) spare(use int) int { return w.allowed[use] - w.held()[use] }
+func (w *scheduler) spare(use int) int { return w.allowed[use] - w.held()[use] }
 
 // held returns the bytes that count towards the budget.
-func (w *window) held() amounts {
+func (w *scheduler) held() byteCounts {
 	held := w.bytes
-	if w.Bytes == 0 {
-		held[inCalls] = 0
+	if w.MaxBytes == 0 {
+		held[bytesInFlight] = 0
 	}
 	return held
 }

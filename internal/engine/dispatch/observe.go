@@ -18,8 +18,8 @@ type Attempt struct {
 }
 
 // observe passes the outcome of a call to Settings.Observe.
-func (w *window) observe(now Now, r Result, o outcome) {
-	if w.Observe == nil || r.Verdict == Returned {
+func (w *scheduler) observe(now Now, r Result, o outcome) {
+	if w.Observe == nil || r.Verdict == Requeued {
 		return
 	}
 	for _, e := range o.sent {
@@ -29,7 +29,7 @@ func (w *window) observe(now Now, r Result, o outcome) {
 		state, delay := w.AfterFailure(f)
 		f.announced = &announcement{state, delay}
 		w.Observe(Attempt{Result: r, Type: f.Event.Type, Aggregate: f.Event.Aggregate(),
-			Dead: state == parked.Dead, Next: max(delay, w.pace.wait(now.At, false)), Probing: f.held})
+			Dead: state == parked.Dead, Next: max(delay, w.pace.wait(now.Monotonic, false)), Probing: f.held})
 	}
 }
 

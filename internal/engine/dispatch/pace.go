@@ -24,7 +24,7 @@ const (
 // How many aggregates in a row end the flowing.
 const (
 	probeAfterFailures = 20
-	probeAfterRefusals = 8
+	tripAfterOverloads = 8
 	holdAfter          = 2
 )
 
@@ -39,8 +39,8 @@ const (
 	earlyProbes = 3 // untried events that need not wait for a hold
 )
 
-// Pace decides when a consumer backs off or slows down. It reads no clock, and serves one goroutine.
-type Pace struct {
+// FlowControl decides when a consumer backs off or slows down. It reads no clock, and serves one goroutine.
+type FlowControl struct {
 	Once     bool      // each event gets one call, so only refusals lead to probes
 	ProvenAt time.Time // when the last successful call began, by the store's clock
 
@@ -73,19 +73,19 @@ type probes struct {
 }
 
 // Fail acts on a failure that was weighed.
-func (p *Pace) Fail(now time.Time, f *Failure) {
+func (p *FlowControl) Fail(now time.Time, f *Failure) {
 	p.adjustLimit(now, f)
 	p.backOff(now, f)
 }
 
 // adjustLimit is the part of Fail that also applies to a batch which is halved.
-func (p *Pace) adjustLimit(now time.Time, f *Failure) {
+func (p *FlowControl) adjustLimit(now time.Time, f *Failure) {
 	first := !p.refused
-	p.refused = f.refused()
+	p.refused = f.isOverload()
 	if p.refused {
 		p.refusal = f.Code
 	}
-	if f.Verdict == Limit {
+	if f.Verdict == RateLimited {
 		p.limit.prove(now, f.Code)
 	}
 	if f.slows {
@@ -99,14 +99,14 @@ func (p *Pace) adjustLimit(now time.Time, f *Failure) {
 }
 
 // backOff is the part of Fail that changes the state.
-func (p *Pace) backOff(now time.Time, f *Failure) {
+func (p *FlowControl) backOff(now time.Time, f *Failure) {
 	if f.against == theEvent {
-		if !f.refused() {
-			p.ProbeAgain(now, f.Began)
+		if !f.isOverload() {
+			p.ProbeAgain(now, f.StartedAt)
 		}
 		return
 	}
-	wasProbe := p.isProbe(f.Began)
+	wasProbe := p.isProbe(f.StartedAt)
 	if wasProbe && f.FailedAt.IsZero() {
 		p.probes.untried++
 	}
@@ -116,23 +116,23 @@ func (p *Pace) backOff(now time.Time, f *Failure) {
 		}
 		p.failed[f.witness] = struct{}{}
 	}
-	many := len(p.failed) >= probeAfterFailures || (f.refused() && len(p.failed) >= probeAfterRefusals)
+	many := len(p.failed) >= probeAfterFailures || (f.isOverload() && len(p.failed) >= tripAfterOverloads)
 	several := many || (len(p.failed) >= holdAfter && !f.oneOfMany)
 	switch {
-	case f.throttled() && f.After > 0 && (f.Verdict == Limit || several):
+	case f.isExplicitOverload() && f.After > 0 && (f.Verdict == RateLimited || several):
 		p.becomeHeld(now, f, wasProbe)
-	case (f.against == theConnection || many) && (f.refused() || !p.Once):
+	case (f.against == theConnection || many) && (f.isOverload() || !p.Once):
 		p.becomeProbing(now, f)
-	case wasProbe && !f.refused(): // the receiver is back, and has judged this event
+	case wasProbe && !f.isOverload(): // the receiver is back, and has judged this event
 		p.becomeFlowing()
 	}
 	f.held = f.held || p.Probing()
 }
 
 // Succeed notes a call that began at the given time and succeeded, and reports whether that ends a back-off.
-func (p *Pace) Succeed(now Now, began time.Time) (recovered bool) {
+func (p *FlowControl) Succeed(now Now, began time.Time) (recovered bool) {
 	recovered = p.Probing() || len(p.failed) >= probeAfterFailures
-	p.ProvenAt = later(p.ProvenAt, now.Stored.Add(began.Sub(now.At)))
+	p.ProvenAt = later(p.ProvenAt, now.Wall.Add(began.Sub(now.Monotonic)))
 	clear(p.failed)
 	p.refused = false
 	p.apart /= 2
@@ -143,7 +143,7 @@ func (p *Pace) Succeed(now Now, began time.Time) (recovered bool) {
 }
 
 // Idle notes that nothing is left to send. That ends the probing, because the events that failed are dead.
-func (p *Pace) Idle(now time.Time) {
+func (p *FlowControl) Idle(now time.Time) {
 	p.meter.interrupt()
 	if p.Probing() && p.wait(now, false) <= 0 {
 		clear(p.failed)
@@ -153,21 +153,21 @@ func (p *Pace) Idle(now time.Time) {
 
 // Release ends the back-off and the limit at an operator's request. The failures in a row still count,
 // so asking too early costs no attempts.
-func (p *Pace) Release() {
+func (p *FlowControl) Release() {
 	p.limit, p.apart = limit{}, 0
 	p.meter.interrupt()
 	p.becomeFlowing()
 }
 
-func (p *Pace) becomeFlowing() { p.state, p.probes = flowing, probes{} }
+func (p *FlowControl) becomeFlowing() { p.state, p.probes = flowing, probes{} }
 
 // becomeProbing also adapts the probes to the latest failure. It does not end a hold.
-func (p *Pace) becomeProbing(now time.Time, f *Failure) {
+func (p *FlowControl) becomeProbing(now time.Time, f *Failure) {
 	if p.state == flowing {
 		// Only an old event can prove a limit. The kinds take turns to go first, or a limit with a steady
 		// beat could accept only new ones. The first probe after a limit's named delay usually succeeds.
 		renews := p.limit.isProven() && f.After > 0
-		p.oldFirst = f.refused() && (renews || !p.oldFirst)
+		p.oldFirst = f.isOverload() && (renews || !p.oldFirst)
 		p.state = probing
 		p.probes = probes{began: now, next: now.Add(max(soonest, p.limit.gap)), newest: !p.oldFirst}
 	}
@@ -175,14 +175,14 @@ func (p *Pace) becomeProbing(now time.Time, f *Failure) {
 	switch {
 	case p.ofTenant:
 		p.probes.most = longestOfTenant
-	case f.IsOutage() || f.refused():
+	case f.IsOutage() || f.isOverload():
 		p.probes.most = longest
 	default:
 		p.probes.most = longestPlain
 	}
 }
 
-func (p *Pace) becomeHeld(now time.Time, f *Failure, wasProbe bool) {
+func (p *FlowControl) becomeHeld(now time.Time, f *Failure, wasProbe bool) {
 	p.becomeProbing(now, f)
 	p.state = held
 	p.probes.hold = later(p.probes.hold, now.Add(min(f.After, longestHold)))
@@ -190,13 +190,13 @@ func (p *Pace) becomeHeld(now time.Time, f *Failure, wasProbe bool) {
 }
 
 // Probing reports whether the consumer makes one call at a time.
-func (p *Pace) Probing() bool { return p.state != flowing }
+func (p *FlowControl) Probing() bool { return p.state != flowing }
 
 // Newest reports whether the next probe should take an untried event.
-func (p *Pace) Newest() bool { return p.probes.newest }
+func (p *FlowControl) Newest() bool { return p.probes.newest }
 
 // Left returns how long the next probe has to wait, apart from a hold.
-func (p *Pace) Left(now time.Time) time.Duration {
+func (p *FlowControl) Left(now time.Time) time.Duration {
 	if p.state == flowing {
 		return 0
 	}
@@ -204,7 +204,7 @@ func (p *Pace) Left(now time.Time) time.Duration {
 }
 
 // wait returns how long the next probe has to wait. untried says that it can take an untried event.
-func (p *Pace) wait(now time.Time, untried bool) time.Duration {
+func (p *FlowControl) wait(now time.Time, untried bool) time.Duration {
 	if p.state != held || (untried && p.probesEarly()) {
 		return p.Left(now)
 	}
@@ -212,11 +212,13 @@ func (p *Pace) wait(now time.Time, untried bool) time.Duration {
 }
 
 // probesEarly reports whether an untried event need not wait for a hold.
-func (p *Pace) probesEarly() bool { return p.probes.untried < earlyProbes && !p.limit.isProven() }
+func (p *FlowControl) probesEarly() bool {
+	return p.probes.untried < earlyProbes && !p.limit.isProven()
+}
 
 // Probed schedules the probe after the one that has just begun. oldest says that this one took the
 // event that had been due the longest.
-func (p *Pace) Probed(now time.Time, oldest bool) {
+func (p *FlowControl) Probed(now time.Time, oldest bool) {
 	if p.state == flowing {
 		return
 	}
@@ -230,17 +232,19 @@ func (p *Pace) Probed(now time.Time, oldest bool) {
 }
 
 // ProbeAgain allows the next probe at once, if a call that proved nothing was a probe.
-func (p *Pace) ProbeAgain(now, began time.Time) {
+func (p *FlowControl) ProbeAgain(now, began time.Time) {
 	if p.isProbe(began) {
 		p.probes.next = now
 	}
 }
 
 // isProbe reports whether the call that began at a time was a probe.
-func (p *Pace) isProbe(began time.Time) bool { return p.Probing() && !began.Before(p.probes.began) }
+func (p *FlowControl) isProbe(began time.Time) bool {
+	return p.Probing() && !began.Before(p.probes.began)
+}
 
-// PaceState is what people are told about a Pace.
-type PaceState struct {
+// FlowState is what people are told about a Pace.
+type FlowState struct {
 	Since, NextProbe time.Time // zero unless the consumer probes
 	Reason           string
 	Gap              time.Duration // between calls, at a limit
@@ -248,11 +252,11 @@ type PaceState struct {
 }
 
 // State returns the pace's state.
-func (p *Pace) State() PaceState {
+func (p *FlowControl) State() FlowState {
 	gap := p.limit.gap
 	if p.limit.spaces() && p.Probing() {
 		gap = max(gap, p.apart)
 	}
-	return PaceState{Since: p.probes.began, NextProbe: later(p.probes.next, p.probes.hold), Reason: p.probes.reason,
+	return FlowState{Since: p.probes.began, NextProbe: later(p.probes.next, p.probes.hold), Reason: p.probes.reason,
 		Gap: gap, Refused: p.Probing() && p.refused}
 }

@@ -46,7 +46,7 @@ func (s *spacer) convert(now time.Time, from, to bucket) {
 }
 
 // rateBucket returns the bucket of Settings.Rate.
-func (w *window) rateBucket() bucket {
+func (w *scheduler) rateBucket() bucket {
 	if w.Rate.PerSecond == 0 {
 		return bucket{}
 	}
@@ -54,7 +54,7 @@ func (w *window) rateBucket() bucket {
 }
 
 // gapBucket returns the bucket of the pace. Probes have their own times.
-func (w *window) gapBucket() bucket {
+func (w *scheduler) gapBucket() bucket {
 	if w.pace.Probing() {
 		return bucket{}
 	}
@@ -62,12 +62,12 @@ func (w *window) gapBucket() bucket {
 }
 
 // allowedCalls returns how many calls the rate and the pace allow to begin now, at most most.
-func (w *window) allowedCalls(now time.Time, most int) int {
+func (w *scheduler) allowedCalls(now time.Time, most int) int {
 	return w.gap.tokens(now, w.gapBucket(), w.rate.tokens(now, w.rateBucket(), most))
 }
 
 // untilAllowed returns how long the rate and the pace hold the next call back. It is negative if they do not.
-func (w *window) untilAllowed(now time.Time) time.Duration {
+func (w *scheduler) untilAllowed(now time.Time) time.Duration {
 	wait := -rateSlack
 	if b := w.rateBucket(); b.interval > 0 {
 		wait = max(wait, w.rate.due(now, b).Sub(now))
@@ -79,9 +79,9 @@ func (w *window) untilAllowed(now time.Time) time.Duration {
 }
 
 // charge takes the tokens of a call that begins.
-func (w *window) charge(now time.Time, c *call) {
+func (w *scheduler) charge(now time.Time, c *request) {
 	c.cost = len(c.entries)
-	if w.Rate.OfCalls {
+	if w.Rate.CountsRequests {
 		c.cost = 1
 	}
 	w.rate.take(now, w.rateBucket(), c.cost)
@@ -89,7 +89,7 @@ func (w *window) charge(now time.Time, c *call) {
 }
 
 // refund returns the tokens of a call that has reached no receiver.
-func (w *window) refund(now time.Time, c *call) {
+func (w *scheduler) refund(now time.Time, c *request) {
 	if c.cost > 0 {
 		w.rate.take(now, w.rateBucket(), -c.cost)
 		w.gap.take(now, w.gapBucket(), -1)
@@ -97,7 +97,7 @@ func (w *window) refund(now time.Time, c *call) {
 }
 
 // refundUnsent returns the tokens of the events that a call has left for a later one.
-func (w *window) refundUnsent(now time.Time, c *call, sent int) {
+func (w *scheduler) refundUnsent(now time.Time, c *request, sent int) {
 	if c.cost > sent {
 		w.rate.take(now, w.rateBucket(), sent-c.cost)
 		c.cost = sent
@@ -106,22 +106,22 @@ func (w *window) refundUnsent(now time.Time, c *call, sent int) {
 
 // resumeRate continues the rate of an earlier run, whose last call reached the receiver at reached. next is what
 // nextToken has said then. The rate may have changed, so at worst that call was full, and emptied the bucket.
-func (w *window) resumeRate(now Now, reached, next time.Time) {
-	interval, ago := w.rateBucket().interval, max(now.Stored.Sub(reached), 0)
+func (w *scheduler) resumeRate(now Now, reached, next time.Time) {
+	interval, ago := w.rateBucket().interval, max(now.Wall.Sub(reached), 0)
 	wait := interval - ago
 	if !next.IsZero() {
-		if !w.Rate.OfCalls {
+		if !w.Rate.CountsRequests {
 			wait = time.Duration(max(w.Batch, 1))*interval - ago
 		}
-		wait = min(wait, next.Sub(now.Stored))
+		wait = min(wait, next.Sub(now.Wall))
 	}
-	w.rate.next = now.At.Add(wait)
+	w.rate.next = now.Monotonic.Add(wait)
 }
 
 // nextToken returns the state of the rate's bucket by the store's clock, or the zero time if there is none.
-func (w *window) nextToken(now Now) time.Time {
+func (w *scheduler) nextToken(now Now) time.Time {
 	if w.Rate.PerSecond == 0 || w.rate.next.IsZero() {
 		return time.Time{}
 	}
-	return now.Stored.Add(w.rate.next.Sub(now.At))
+	return now.Wall.Add(w.rate.next.Sub(now.Monotonic))
 }

@@ -21,9 +21,9 @@ type streak struct {
 }
 
 // noteStreak continues or ends the streak with a failure that the pace has judged, and reports whether it continues.
-func (p *Pace) noteStreak(now time.Time, f *Failure) bool {
+func (p *FlowControl) noteStreak(now time.Time, f *Failure) bool {
 	s := &p.probes.streak
-	aboutReceiver := f.held && !f.own && !f.Counts() && !f.Shared
+	aboutReceiver := f.held && !f.own && !f.CountsAsAttempt() && !f.ConnectionLost
 	if !aboutReceiver || f.After > 0 || p.limit.isProven() {
 		*s = streak{}
 		return false
@@ -38,37 +38,37 @@ func (p *Pace) noteStreak(now time.Time, f *Failure) bool {
 
 // wantsRepeats reports whether the next probe should be a repeat. Untried events go first, in case only the
 // others are at fault, unless no call gets through to the one receiver.
-func (w *window) wantsRepeats(now Now) bool {
+func (w *scheduler) wantsRepeats(now Now) bool {
 	s := w.pace.probes.streak
-	lasts := !s.since.IsZero() && now.At.Sub(s.since) >= longOutage
-	needsRows := w.rowFirst || w.Room != nil
+	lasts := !s.since.IsZero() && now.Monotonic.Sub(s.since) >= longOutage
+	needsRows := w.rowFirst || w.Capacity != nil
 	untried := w.ready[freshLines].Len() > 0
 	return lasts && !needsRows && w.rowsDue(now) && (!untried || w.isUnreachable())
 }
 
 // isUnreachable reports whether the failures of the streak cannot depend on the event.
-func (w *window) isUnreachable() bool {
-	return w.Receiver != nil && w.pace.probes.streak.way.reachedNobody()
+func (w *scheduler) isUnreachable() bool {
+	return w.Receiver != nil && w.pace.probes.streak.way.reachedNoReceiver()
 }
 
-// mayRepeat reports whether a repeat is due. It reads the rows, so they must be current.
-func (w *window) mayRepeat(now Now) bool {
-	return w.wantsRepeats(now) && !w.dirty() && w.linesToClaim(now, 1) > 0
+// isReadOnlyProbeDue reports whether a repeat is due. It reads the rows, so they must be current.
+func (w *scheduler) isReadOnlyProbeDue(now Now) bool {
+	return w.wantsRepeats(now) && !w.isDirty() && w.linesToClaim(now, 1) > 0
 }
 
-// repeat returns the call for a due event that was not claimed. It returns nil if the window has its
+// startReadOnlyProbe returns the call for a due event that was not claimed. It returns nil if the window has its
 // aggregate, or if the event must be sent alone and cannot be yet.
-func (w *window) repeat(now Now, e Event) *call {
+func (w *scheduler) startReadOnlyProbe(now Now, e Event) *request {
 	alone := w.alone[e.EventID]
 	if w.lines[e.Aggregate()] != nil || (alone && w.flying.Len() > 0) {
 		return nil
 	}
 	w.exclusive = alone
-	c := &call{slow: true, repeat: true}
-	w.unclaimed = w.claim([]Event{e})
+	c := &request{slow: true, repeat: true}
+	w.unclaimed = w.addClaimed([]Event{e})
 	w.join(c, w.unclaimed)
-	w.charge(now.At, c)
-	w.pace.Probed(now.At, true)
+	w.charge(now.Monotonic, c)
+	w.pace.Probed(now.Monotonic, true)
 	return w.start(now, c)
 }
 
@@ -77,14 +77,14 @@ func (d *Dispatcher) repeat(ctx context.Context, now Now) error {
 	var due, unreachable bool
 	var epoch int
 	d.locked(func() {
-		due = d.w.mayRepeat(now)
+		due = d.w.isReadOnlyProbeDue(now)
 		unreachable = d.w.isUnreachable()
 		epoch = d.w.epoch
 	})
 	if !due {
 		return nil
 	}
-	it, err := d.nextToRepeat(ctx, now.Stored, unreachable)
+	it, err := d.nextToRepeat(ctx, now.Wall, unreachable)
 	if err != nil {
 		return err
 	}
@@ -92,10 +92,10 @@ func (d *Dispatcher) repeat(ctx context.Context, now Now) error {
 		return nil
 	}
 	d.locked(func() {
-		if d.w.epoch != epoch || !d.w.mayRepeat(now) {
+		if d.w.epoch != epoch || !d.w.isReadOnlyProbeDue(now) {
 			return
 		}
-		if c := d.w.repeat(d.now(), eventOf(it)); c != nil {
+		if c := d.w.startReadOnlyProbe(d.now(), eventOf(it)); c != nil {
 			d.uncalled.Add(1)
 			go d.run(c)
 		}

@@ -13,9 +13,9 @@ type Result struct {
 	Status string
 	// Code is the HTTP status or exit status, or 0 if there is none.
 	Code int
-	// Answer is the receiver's own text: a response body, a command's output or a worker's
+	// Response is the receiver's own text: a response body, a command's output or a worker's
 	// error. It is stored with the attempt, and never logged.
-	Answer string
+	Response string
 	// Request says where the call went, such as a method and a URL. It is stored with the attempt, and
 	// never logged.
 	Request string
@@ -29,16 +29,16 @@ type Result struct {
 	After time.Duration
 	// TooLarge says that the call may have failed because of its size: it got 413, or no answer in time.
 	TooLarge bool
-	// Shared says that something failed which all calls in flight use, such as a connection.
-	Shared bool
+	// ConnectionLost says that something failed which all calls in flight use, such as a connection.
+	ConnectionLost bool
 	// Unauthorized says that the receiver refused the credentials.
 	Unauthorized bool
-	// Taken is how many of the call's events, from the first, the result is about. 0 means all.
-	Taken int
-	// Left says, by index, which events of a Delivered call were skipped instead of sent.
-	Left map[int]bool
-	// Took is the duration of the call. A Sender may leave it zero.
-	Took time.Duration
+	// EventCount is how many of the call's events, from the first, the result is about. 0 means all.
+	EventCount int
+	// SkippedAt says, by index, which events of a Delivered call were skipped instead of sent.
+	SkippedAt map[int]bool
+	// Duration is the duration of the call. A Sender may leave it zero.
+	Duration time.Duration
 }
 
 // Verdict says what follows a call. Those that the setting outcome can give have its words.
@@ -47,21 +47,21 @@ type Verdict int
 // Only Failed, Refused, Abandoned and Dead can count as attempts. If a handler's error has several of the
 // verdicts up to Trouble, the highest counts.
 const (
-	Failed    Verdict = iota // the event is retried after its back-off
-	Refused                  // the same, unless the receiver turns out to have a limit
-	Abandoned                // the event is retried after Result.After, whatever its back-off
-	Throttled                // the receiver is overloaded, and asks for a delay
-	Limit                    // the same, and the user has said that this means a limit
-	Later                    // the receiver wants this event again after a delay
-	Dead                     // no retry can help
-	Unknown                  // the event waits for a program that knows its schema version
-	Outage                   // the receiver is unreachable; the whole consumer backs off
-	Trouble                  // the database has failed under a handler
-	Gone                     // the receiver wants no more events; like Outage
-	Returned                 // no receiver has worked on the event; it is due at once
-	Unsent                   // the call was not made, or a stop cut it off; nothing is recorded
-	Delivered                // the receiver has accepted the event
-	Skipped                  // the event is not meant for the receiver; it is finished
+	Failed               Verdict = iota // the event is retried after its back-off
+	Overloaded                          // the same, unless the receiver turns out to have a limit
+	RetryAfter                          // the event is retried after Result.After, whatever its back-off
+	Throttled                           // the receiver is overloaded, and asks for a delay
+	RateLimited                         // the same, and the user has said that this means a limit
+	Later                               // the receiver wants this event again after a delay
+	Dead                                // no retry can help
+	UnknownSchemaVersion                // the event waits for a program that knows its schema version
+	Outage                              // the receiver is unreachable; the whole consumer backs off
+	DatabaseError                       // the database has failed under a handler
+	Gone                                // the receiver wants no more events; like Outage
+	Requeued                            // no receiver has worked on the event; it is due at once
+	Unsent                              // the call was not made, or a stop cut it off; nothing is recorded
+	Delivered                           // the receiver has accepted the event
+	Skipped                             // the event is not meant for the receiver; it is finished
 )
 
 var verdictNames = [...]string{"failed", "refused", "abandoned", "throttled", "limit", "later", "dead", "unknown", "outage", "trouble", "gone", "returned", "unsent", "delivered", "skipped"}
@@ -73,10 +73,10 @@ func (r Result) OK() bool { return r.Verdict == Delivered || r.Verdict == Skippe
 
 // Text returns Status, with Answer below it.
 func (r Result) Text() string {
-	if r.Answer == "" {
+	if r.Response == "" {
 		return r.Status
 	}
-	return r.Status + "\n" + r.Answer
+	return r.Status + "\n" + r.Response
 }
 
 // Err returns nil if the events are finished, and otherwise Text as an error.
@@ -89,28 +89,28 @@ func (r Result) Err() error {
 
 // IsOutage reports whether the call says nothing about its events, because something was down.
 func (r Result) IsOutage() bool {
-	return r.Verdict == Outage || r.Verdict == Trouble || r.Verdict == Gone
+	return r.Verdict == Outage || r.Verdict == DatabaseError || r.Verdict == Gone
 }
 
 // postpones reports whether the events are to come again without having failed.
-func (r Result) postpones() bool { return r.Verdict == Later || r.Verdict == Returned }
+func (r Result) postpones() bool { return r.Verdict == Later || r.Verdict == Requeued }
 
-// waitsAlone reports whether a response has postponed an event, without saying which of its batch. A worker
+// postponesUnknownEvent reports whether a response has postponed an event, without saying which of its batch. A worker
 // postpones what it means to.
-func (r Result) waitsAlone() bool { return r.Verdict == Later && r.Code != 0 }
+func (r Result) postponesUnknownEvent() bool { return r.Verdict == Later && r.Code != 0 }
 
-// refused reports whether the call may have met a limit of the receiver.
-func (r Result) refused() bool { return r.Verdict == Refused || r.throttled() }
+// isOverload reports whether the call may have met a limit of the receiver.
+func (r Result) isOverload() bool { return r.Verdict == Overloaded || r.isExplicitOverload() }
 
-// throttled reports whether the receiver or the user has said that a refusal is about the load.
-func (r Result) throttled() bool { return r.Verdict == Throttled || r.Verdict == Limit }
+// isExplicitOverload reports whether the receiver or the user has said that a refusal is about the load.
+func (r Result) isExplicitOverload() bool { return r.Verdict == Throttled || r.Verdict == RateLimited }
 
-// reachedNobody reports whether no receiver has seen the call.
-func (r Result) reachedNobody() bool {
-	return r.Verdict == Unsent || (r.Verdict == Outage && r.Code == 0 && !r.Shared)
+// reachedNoReceiver reports whether no receiver has seen the call.
+func (r Result) reachedNoReceiver() bool {
+	return r.Verdict == Unsent || (r.Verdict == Outage && r.Code == 0 && !r.ConnectionLost)
 }
 
 // mayBeEventsFault reports whether an event of the call may be the cause of its failure.
 func (r Result) mayBeEventsFault() bool {
-	return r.Verdict == Failed || r.Verdict == Refused || r.Verdict == Abandoned || r.Verdict == Dead
+	return r.Verdict == Failed || r.Verdict == Overloaded || r.Verdict == RetryAfter || r.Verdict == Dead
 }

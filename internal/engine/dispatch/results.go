@@ -10,35 +10,35 @@ import (
 
 // outcome is what a call has led to.
 type outcome struct {
-	done             []done
-	sent             []*entry // those of done that were not skipped
+	completed        []completion
+	sent             []*queuedEvent // those of done that were not skipped
 	failed           []*Failure
 	recovered        bool    // the call has ended a back-off
 	troubled, healed *tenant // whose probes begin or end with it
 }
 
-// finish takes the result of a call.
-func (w *window) finish(now Now, c *call, r Result) (o outcome) {
+// complete takes the result of a call.
+func (w *scheduler) complete(now Now, c *request, r Result) (o outcome) {
 	if c.void {
 		w.voided--
 		return o
 	}
 	w.returnToLines(c)
 	n := len(c.entries)
-	if r.Taken > 0 {
-		n = min(n, r.Taken)
+	if r.EventCount > 0 {
+		n = min(n, r.EventCount)
 	}
 	probed := w.pace.Probing()
-	w.refundUnsent(now.At, c, n)
-	if r.reachedNobody() {
-		w.refund(now.At, c)
+	w.refundUnsent(now.Monotonic, c, n)
+	if r.reachedNoReceiver() {
+		w.refund(now.Monotonic, c)
 	}
 	switch {
-	case r.Verdict == Unsent, r.Shared && c.number != w.started:
-		if r.Shared {
+	case r.Verdict == Unsent, r.ConnectionLost && c.number != w.started:
+		if r.ConnectionLost {
 			w.isolate(c)
 		}
-		for _, l := range c.lines {
+		for _, l := range c.queues {
 			w.release(l)
 		}
 	case r.OK():
@@ -46,7 +46,7 @@ func (w *window) finish(now Now, c *call, r Result) (o outcome) {
 	default:
 		o = w.fail(now, c, r, n)
 	}
-	for _, l := range slices.Compact(c.lines) {
+	for _, l := range slices.Compact(c.queues) {
 		if l.stored && len(l.entries) > 0 && (w.halted || !w.sendsWithoutRows() || c.epoch != w.epoch) {
 			w.release(l)
 		}
@@ -63,8 +63,8 @@ func (w *window) finish(now Now, c *call, r Result) (o outcome) {
 
 // isolate has each event of a call sent alone from now on. A full set starts over, because it cannot
 // know which of its events have died or were discarded. The others return with their next failure.
-func (w *window) isolate(c *call) {
-	if len(w.alone) >= maxAlone {
+func (w *scheduler) isolate(c *request) {
+	if len(w.alone) >= maxIsolated {
 		clear(w.alone)
 	}
 	for _, e := range c.entries {
@@ -73,16 +73,16 @@ func (w *window) isolate(c *call) {
 }
 
 // releaseClaimed leaves the stored lines that are ready to their rows.
-func (w *window) releaseClaimed() {
+func (w *scheduler) releaseClaimed() {
 	for queue := storedLines; queue < queues; queue++ {
 		for w.ready[queue].Len() > 0 {
-			w.release(w.ready[queue].Front().Value.(*line))
+			w.release(w.ready[queue].Front().Value.(*aggregateQueue))
 		}
 	}
 }
 
 // returnToLines puts the events of a call back at the front of their lines.
-func (w *window) returnToLines(c *call) {
+func (w *scheduler) returnToLines(c *request) {
 	w.flying.Remove(c.place)
 	w.exclusive = false
 	if c.repeat {
@@ -95,18 +95,18 @@ func (w *window) returnToLines(c *call) {
 		t.flying--
 	}
 	for i, e := range c.entries {
-		c.lines[i].flying--
-		w.bytes[inCalls] -= e.size
-		*w.waitingBytes(c.lines[i]) += e.size
+		c.queues[i].flying--
+		w.bytes[bytesInFlight] -= e.size
+		*w.waitingBytes(c.queues[i]) += e.size
 	}
 }
 
 // succeed finishes the first n events of a call.
-func (w *window) succeed(now Now, c *call, r Result, n int) (o outcome) {
+func (w *scheduler) succeed(now Now, c *request, r Result, n int) (o outcome) {
 	for i, e := range c.entries[:n] {
-		l := c.lines[i]
-		d := done{e.Position, e.EventID, e.DueAt(), r.Verdict == Skipped || r.Left[i], l.stored}
-		o.done = append(o.done, d)
+		l := c.queues[i]
+		d := completion{e.Position, e.EventID, e.DueAt(), r.Verdict == Skipped || r.SkippedAt[i], l.stored}
+		o.completed = append(o.completed, d)
 		if !d.skipped {
 			o.sent = append(o.sent, e)
 		}
@@ -122,18 +122,18 @@ func (w *window) succeed(now Now, c *call, r Result, n int) (o outcome) {
 		}
 		w.changes.ahead = max(w.changes.ahead, e.Position)
 	}
-	w.changes.done = append(w.changes.done, o.done...)
+	w.changes.completed = append(w.changes.completed, o.completed...)
 	w.unstored += n
 	if len(o.sent) == 0 { // no call was made, so this proves nothing
-		w.refund(now.At, c)
-		w.pace.ProbeAgain(now.At, c.began)
+		w.refund(now.Monotonic, c)
+		w.pace.ProbeAgain(now.Monotonic, c.began)
 		for _, t := range c.tenants {
-			t.pace.ProbeAgain(now.At, c.began)
+			t.pace.ProbeAgain(now.Monotonic, c.began)
 		}
 		return o
 	}
 	o.recovered = w.pace.Succeed(now, c.began)
-	for _, l := range c.lines[:n] {
+	for _, l := range c.queues[:n] {
 		if t := l.tenant; t != nil {
 			t.failed = false
 			if t.pace.Probing() {
@@ -144,17 +144,17 @@ func (w *window) succeed(now Now, c *call, r Result, n int) (o outcome) {
 	}
 	// The success of a halved batch is no first proof: the refusal may have been about its other half.
 	if first := o.sent[0]; w.pace.isRefusal(&first.Event) && (first.batch == 0 || w.pace.limit.spaces()) {
-		w.proveLimit(now.At, first.Code)
+		w.proveLimit(now.Monotonic, first.Code)
 	}
 	w.anySize = false
 	if !w.pace.limit.isProven() { // a batch above a limit on events would starve again
-		w.grow(now.At, w.Batch)
+		w.grow(now.Monotonic, w.Batch)
 	}
 	return o
 }
 
 // proveLimit notes a limit. The batches that were halved before it was known are whole again.
-func (w *window) proveLimit(now time.Time, code int) {
+func (w *scheduler) proveLimit(now time.Time, code int) {
 	if !w.pace.limit.isProven() {
 		for _, t := range w.tenants {
 			t.failed = false
@@ -178,8 +178,8 @@ func later(a, b time.Time) time.Time {
 }
 
 // fail takes a call with n events that has not succeeded. For the pace, it is one failure.
-func (w *window) fail(now Now, c *call, r Result, n int) (o outcome) {
-	worst := slices.MaxFunc(c.entries[:n], func(a, b *entry) int { return cmp.Compare(a.Waited, b.Waited) })
+func (w *scheduler) fail(now Now, c *request, r Result, n int) (o outcome) {
+	worst := slices.MaxFunc(c.entries[:n], func(a, b *queuedEvent) int { return cmp.Compare(a.LastDelay, b.LastDelay) })
 	whole := w.failureOf(c, worst, r)
 	w.pace.Weigh(whole)
 	blamed := w.blamed(c, whole)
@@ -189,13 +189,13 @@ func (w *window) fail(now Now, c *call, r Result, n int) (o outcome) {
 	for _, t := range c.tenants {
 		t.failed = t.failed || !(whole.explained || whole.IsOutage())
 	}
-	w.pace.adjustLimit(now.At, whole)
+	w.pace.adjustLimit(now.Monotonic, whole)
 	if n > 1 && w.splits(whole) {
 		w.halve(now, c, r, n)
 		whole.excused = true // it is for the journal, and counts for no event
 		return outcome{failed: []*Failure{whole}}
 	}
-	if blamed != nil && w.backOffTenant(now.At, blamed, whole) {
+	if blamed != nil && w.backOffTenant(now.Monotonic, blamed, whole) {
 		o.troubled = blamed
 	}
 	if n > 1 { // no single event is to blame
@@ -203,15 +203,15 @@ func (w *window) fail(now Now, c *call, r Result, n int) (o outcome) {
 	} else if whole.mayBeEventsFault() { // the size of the event's batches was not the trouble
 		w.batch = min(max(w.batch, worst.batch), w.Batch)
 	}
-	if whole.refused() && now.Stored.Sub(w.starvingSince(c.entries[:n], now)) >= starvesAfter {
-		w.starve(now.At, n, w.Batch)
+	if whole.isOverload() && now.Wall.Sub(w.starvingSince(c.entries[:n], now)) >= starvesAfter {
+		w.starve(now.Monotonic, n, w.Batch)
 	}
-	w.pace.backOff(now.At, whole)
-	likeTheLast := w.pace.noteStreak(now.At, whole)
+	w.pace.backOff(now.Monotonic, whole)
+	likeTheLast := w.pace.noteStreak(now.Monotonic, whole)
 	wasFailing := !whole.since.IsZero() // and not dead or postponed
 	if c.repeat && likeTheLast && wasFailing {
 		whole.repeated = true
-		w.cut(c.lines[0])
+		w.cut(c.queues[0])
 		return outcome{failed: []*Failure{whole}}
 	}
 	o.failed = w.parkFailed(c, whole, n)
@@ -219,8 +219,8 @@ func (w *window) fail(now Now, c *call, r Result, n int) (o outcome) {
 }
 
 // starvingSince returns since when one of some events has failed, and no call has succeeded.
-func (w *window) starvingSince(entries []*entry, now Now) time.Time {
-	since := now.Stored
+func (w *scheduler) starvingSince(entries []*queuedEvent, now Now) time.Time {
+	since := now.Wall
 	for _, e := range entries {
 		if !e.FailingSince.IsZero() && e.FailingSince.Before(since) {
 			since = e.FailingSince
@@ -231,35 +231,35 @@ func (w *window) starvingSince(entries []*entry, now Now) time.Time {
 
 // splits reports whether a batch that did not succeed is halved. A limit usually counts calls, so while one
 // slows the target, a refused batch stays whole until it looks hopeless.
-func (w *window) splits(f *Failure) bool {
-	if f.refused() {
+func (w *scheduler) splits(f *Failure) bool {
+	if f.isOverload() {
 		return !w.pace.limit.spaces() || !f.explained
 	}
-	return f.mayBeEventsFault() || f.waitsAlone()
+	return f.mayBeEventsFault() || f.postponesUnknownEvent()
 }
 
 // halve has the first n events of a failed batch sent again in smaller ones.
-func (w *window) halve(now Now, c *call, r Result, n int) {
+func (w *scheduler) halve(now Now, c *request, r Result, n int) {
 	for _, e := range c.entries[:n] {
 		e.most, e.batch = (n+1)/2, max(e.batch, w.batch)
 	}
-	forgets := w.rowFirst || w.Room != nil // the events return to their rows, which keep no size
+	forgets := w.rowFirst || w.Capacity != nil // the events return to their rows, which keep no size
 	if r.TooLarge || forgets {
-		w.shrink(now.At, n)
+		w.shrink(now.Monotonic, n)
 	}
 }
 
-func (w *window) failureOf(c *call, e *entry, r Result) *Failure {
-	return &Failure{Result: r, Event: &e.Record, Attempt: e.Attempts + 1, FailedAt: e.FailedAt, Began: c.began,
-		first: !e.claimed, unclaimed: c.repeat, since: e.FailingSince, waited: e.Waited, patient: e.Attempts == 0 && e.Waited < min(w.BackoffMin, longest)}
+func (w *scheduler) failureOf(c *request, e *queuedEvent, r Result) *Failure {
+	return &Failure{Result: r, Event: &e.Record, Attempt: e.Attempts + 1, FailedAt: e.FailedAt, StartedAt: c.began,
+		first: !e.claimed, unclaimed: c.repeat, since: e.FailingSince, waited: e.LastDelay, patient: e.Attempts == 0 && e.LastDelay < min(w.BackoffMin, longest)}
 }
 
 // parkFailed parks the first event of each line among the first n events of a call, with the judgement on
 // the whole call. They then wait equally long, so that they are one batch again.
-func (w *window) parkFailed(c *call, whole *Failure, n int) (failed []*Failure) {
+func (w *scheduler) parkFailed(c *request, whole *Failure, n int) (failed []*Failure) {
 	for i, e := range c.entries[:n] {
-		l := c.lines[i]
-		if i > 0 && l == c.lines[i-1] {
+		l := c.queues[i]
+		if i > 0 && l == c.queues[i-1] {
 			continue
 		}
 		f := w.failureOf(c, e, whole.Result)

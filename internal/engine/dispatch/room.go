@@ -41,7 +41,7 @@ func (d *Dispatcher) makeRoom(ctx context.Context, read int64) error {
 
 // makeRoomForTenant is makeRoom for tenants.
 func (d *Dispatcher) makeRoomForTenant(ctx context.Context, read int64) error {
-	tenant := func(a outbox.Aggregate) outbox.Aggregate { return outbox.Aggregate{ID: parked.PrefixOf(a)} }
+	tenant := func(a outbox.Aggregate) outbox.Aggregate { return outbox.Aggregate{ID: parked.TenantPrefix(a)} }
 	lacks := func(a outbox.Aggregate) bool { return d.w.lacksTenant(d.now(), a) }
 	return d.search(ctx, &d.beyond.tenants, read, tenant, lacks, d.w.evictCrowd, &d.w.everyoneIn)
 }

@@ -24,8 +24,8 @@ type Schedule struct {
 // Rate limits how fast calls begin. The zero value sets no limit.
 type Rate struct {
 	// PerSecond counts events, or with OfCalls the calls, however many events they have.
-	PerSecond float64
-	OfCalls   bool
+	PerSecond      float64
+	CountsRequests bool
 	// Burst is how much of the rate may be used at once after a quiet time. 0 means 1.
 	Burst int
 }
@@ -40,7 +40,7 @@ func (r Rate) String() string {
 		}
 	}
 	counted := "attempt"
-	if r.OfCalls {
+	if r.CountsRequests {
 		counted = "request"
 	}
 	number := fmt.Sprintf("%.7g", n)

@@ -14,11 +14,11 @@ type Event struct {
 	FailedAt time.Time // when it last failed, by the store's clock; zero if it has not
 	// FailingSince is when it first failed, and Waited the delay after its last failure.
 	FailingSince time.Time
-	Waited       time.Duration
-	// Refused says that the failure was a refusal which used no attempt, and Code is its status.
-	Refused bool
-	Code    int
-	Suspect bool // it was in flight at several deaths of the process
+	LastDelay    time.Duration
+	// WasThrottled says that the failure was a refusal which used no attempt, and Code is its status.
+	WasThrottled bool
+	Code         int
+	Suspect      bool // it was in flight at several deaths of the process
 }
 
 // Sender makes the calls of a consumer.
@@ -42,17 +42,17 @@ type Settings struct {
 	// Receiver is a comparable value that changes when the calls go to another place. It may be nil.
 	Receiver any
 	Schedule
-	// Tenants says that aggregates belong to tenants, which take turns; see tenants.go. Only its first value counts.
-	Tenants bool
-	// Bytes limits the payloads in flight: no call starts while they have so many, or have used up their
+	// MultiTenant says that aggregates belong to tenants, which take turns; see tenants.go. Only its first value counts.
+	MultiTenant bool
+	// MaxBytes limits the payloads in flight: no call starts while they have so many, or have used up their
 	// part of the budget (memory.go). With 0, neither applies.
-	Bytes int
+	MaxBytes int
 	// MaxLag is how long a success may wait for the checkpoints of other targets; see beat.go.
 	MaxLag time.Duration
-	// Room returns how many more calls the receiver can take now, and RoomMade signals that this has
+	// Capacity returns how many more calls the receiver can take now, and RoomMade signals that this has
 	// grown. Both may be nil. With Room, each event has a row while it is in flight.
-	Room     func() int
-	RoomMade <-chan struct{}
+	Capacity      func() int
+	CapacityFreed <-chan struct{}
 	// Leased returns the ids of events that the receiver has had since an earlier run. Send only waits
 	// for their results, so they are passed to it whatever the limits are. It may be nil.
 	Leased func() []string
@@ -73,13 +73,13 @@ func (s *Settings) Settings() *Settings { return s }
 func (*Settings) Changed() <-chan struct{} { return nil }
 
 // Now is a moment by both clocks. The store's clock may jump, so only stored times use it.
-type Now struct{ At, Stored time.Time }
+type Now struct{ Monotonic, Wall time.Time }
 
-// mayJoin reports whether the lines that begin with two events may share a call. Retries are never mixed with
+// mayShareBatch reports whether the lines that begin with two events may share a call. Retries are never mixed with
 // untried events, because one of them may be why its batch was refused. Once refusals have made one wait
 // long, it stays with those that it was last refused with, so that halving isolates it for good.
-func (e *Event) mayJoin(other *Event) bool {
-	if max(e.Waited, other.Waited) >= longest && (e.Refused || other.Refused) {
+func (e *Event) mayShareBatch(other *Event) bool {
+	if max(e.LastDelay, other.LastDelay) >= longest && (e.WasThrottled || other.WasThrottled) {
 		return e.FailedAt.Equal(other.FailedAt)
 	}
 	return e.FailedAt.IsZero() == other.FailedAt.IsZero()

@@ -146,7 +146,7 @@ func newAnswer(t *testing.T, status string, o options) *answer {
 	case r.After > 0:
 		r.Verdict = dispatch.Throttled
 	case code == 429 || code == 503:
-		r.Verdict = dispatch.Refused
+		r.Verdict = dispatch.Overloaded
 	}
 	for v := range dispatch.Skipped {
 		if v.String() == o["as"] {
@@ -197,7 +197,7 @@ func (s *stage) pass(text string, prints bool) {
 	time.Sleep(d + time.Microsecond/2)
 	synctest.Wait()
 	if !prints {
-		s.pace = dispatch.PaceOf(s.db)
+		s.pace = dispatch.FlowStateOf(s.db)
 		s.print(fmt.Sprintf("… %d accepted, %d not; %s", s.accepted, s.refused, s.pace))
 	}
 	s.prints = false
@@ -256,7 +256,7 @@ func (s *stage) observe(a dispatch.Attempt) {
 	if a.Dead {
 		*last += ", dead"
 	}
-	if pace := dispatch.PaceOf(s.db); pace != s.pace {
+	if pace := dispatch.FlowStateOf(s.db); pace != s.pace {
 		s.pace = pace
 		*last += " → " + pace
 	}

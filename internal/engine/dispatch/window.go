@@ -30,24 +30,24 @@ const (
 	enoughLines = 512  // fresh ones that are ready; more are read only to fill calls
 )
 
-// entry is an event in a window.
-type entry struct {
+// queuedEvent is an event in a window.
+type queuedEvent struct {
 	Event
-	line    *line // nil once the event has left the window or has a row
-	size    int   // see sizeOf
-	most    int   // events in a call with it; 0 means any number
-	batch   int   // the window's batch size before a call with it failed
-	claimed bool  // it came from a row
+	line    *aggregateQueue // nil once the event has left the window or has a row
+	size    int             // see sizeOf
+	most    int             // events in a call with it; 0 means any number
+	batch   int             // the window's batch size before a call with it failed
+	claimed bool            // it came from a row
 }
 
 // sizeOf is about how many bytes an event takes, in memory or as a document.
 func sizeOf(r *outbox.Record) int { return len(r.Payload) + len(r.RawHeaders) + 400 }
 
-// line is the events of one aggregate that are in a window.
-type line struct {
+// aggregateQueue is the events of one aggregate that are in a window.
+type aggregateQueue struct {
 	aggregate outbox.Aggregate
 	tenant    *tenant // nil without Settings.Tenants
-	entries   []*entry
+	entries   []*queuedEvent
 	flying    int // how many of the first entries are in a call
 	stored    bool
 	changed   bool          // changes.lines has it
@@ -64,45 +64,45 @@ const (
 	queues
 )
 
-// changes is what a checkpoint stores.
-type changes struct {
-	blocked  []int64  // positions of events that get rows
-	delayed  []*Event // events that wait for their time; blocked has those too that are behind another
-	done     []done   // in the order of their results
-	failed   []*Failure
-	released []string           // ids of running events that the window has let go
-	reserved []string           // ids of the first events of stored lines
-	lines    []outbox.Aggregate // whose rows have changed
-	waiting  int                // how many events begin to wait without having been tried
-	cursor   int64
-	ahead    int64 // the highest position that has a result or a row
+// changeSet is what a checkpoint stores.
+type changeSet struct {
+	blocked    []int64      // positions of events that get rows
+	delayed    []*Event     // events that wait for their time; blocked has those too that are behind another
+	completed  []completion // in the order of their results
+	failed     []*Failure
+	released   []string           // ids of running events that the window has let go
+	reserved   []string           // ids of the first events of stored lines
+	aggregates []outbox.Aggregate // whose rows have changed
+	waiting    int                // how many events begin to wait without having been tried
+	cursor     int64
+	ahead      int64 // the highest position that has a result or a row
 }
 
-// done is a finished event.
-type done struct {
+// completion is a finished event.
+type completion struct {
 	position int64
 	eventID  string
 	dueAt    time.Time
 	skipped  bool
-	stored   bool // it has a row
+	isParked bool // it has a row
 }
 
-type window struct {
+type scheduler struct {
 	*Settings
-	pace       Pace
+	pace       FlowControl
 	hasTenants bool // Settings.Tenants, as it was at first
 	rowFirst   bool // an event gets its row before each call
 	halted     bool // no call starts, and nothing is read
 
 	declined int64 // the position of the last event that a probe took by its type, and that is not routed
 
-	lines map[outbox.Aggregate]*line
+	lines map[outbox.Aggregate]*aggregateQueue
 	ready [queues]list.List
-	turn  int      // the queue from which the last call came
-	fresh []*entry // in log order; those at the front may have left
+	turn  int            // the queue from which the last call came
+	fresh []*queuedEvent // in log order; those at the front may have left
 
-	bytes   amounts // of its events
-	allowed amounts // by the budget of its group
+	bytes   byteCounts // of its events
+	allowed byteCounts // by the budget of its group
 
 	cursor   int64     // as last stored
 	read     int64     // events up to here have been added
@@ -114,32 +114,32 @@ type window struct {
 
 	calls
 	tenancy
-	changes  changes
-	touched  []*line   // those of changes.lines
-	urgent   bool      // the changes should be stored at once
-	unstored int       // successes, also those of a checkpoint that is under way
-	storedAt time.Time // when the last checkpoint was taken
-	beat     beat      // of the checkpoints that are not urgent
-	dirtyAt  time.Time // since when there has been something to store; zero until that is noticed
+	changes  changeSet
+	touched  []*aggregateQueue // those of changes.lines
+	urgent   bool              // the changes should be stored at once
+	unstored int               // successes, also those of a checkpoint that is under way
+	storedAt time.Time         // when the last checkpoint was taken
+	beat     flushSchedule     // of the checkpoints that are not urgent
+	dirtyAt  time.Time         // since when there has been something to store; zero until that is noticed
 }
 
-func newWindow(s *Settings) *window {
-	return &window{Settings: s, hasTenants: s.Tenants, allowed: wholeBudget, lines: map[outbox.Aggregate]*line{}, calls: calls{sizing: sizing{batch: s.Batch}, alone: map[string]bool{}},
+func newScheduler(s *Settings) *scheduler {
+	return &scheduler{Settings: s, hasTenants: s.MultiTenant, allowed: groupBudget, lines: map[outbox.Aggregate]*aggregateQueue{}, calls: calls{sizing: sizing{batch: s.Batch}, alone: map[string]bool{}},
 		tenancy: tenancy{tenants: map[string]*tenant{}}}
 }
 
-// arrival is an event of the log that the consumer has to send.
-type arrival struct {
+// logEvent is an event of the log that the consumer has to send.
+type logEvent struct {
 	*outbox.Record
 	behind  bool // its aggregate has rows that go first
 	delayed bool // see Dispatcher.isDelayed
 }
 
 // add takes the unfinished events of the log up to position through.
-func (w *window) add(events []arrival, through int64) {
+func (w *scheduler) add(events []logEvent, through int64) {
 	for _, a := range events {
 		l := w.lineOf(a.Aggregate())
-		e := &entry{Event: Event{Record: *a.Record}, line: l, size: sizeOf(a.Record)}
+		e := &queuedEvent{Event: Event{Record: *a.Record}, line: l, size: sizeOf(a.Record)}
 		behindRows := a.behind || l.stored
 		if !a.delayed && !behindRows {
 			l.entries = append(l.entries, e)
@@ -166,16 +166,16 @@ func (w *window) add(events []arrival, through int64) {
 	w.searched, w.everyoneIn = false, false
 }
 
-// claim takes the first rows of an aggregate, of which a checkpoint has marked the first as running.
-func (w *window) claim(events []Event) *line {
+// addClaimed takes the first rows of an aggregate, of which a checkpoint has marked the first as running.
+func (w *scheduler) addClaimed(events []Event) *aggregateQueue {
 	l := w.lineOf(events[0].Aggregate())
 	l.stored = true
 	for _, e := range events {
-		l.entries = append(l.entries, &entry{Event: e, size: sizeOf(&e.Record), claimed: true})
+		l.entries = append(l.entries, &queuedEvent{Event: e, size: sizeOf(&e.Record), claimed: true})
 		w.bytes[inStoredLines] += sizeOf(&e.Record)
 	}
 	// An event that may be to blame goes alone, so that it holds up no other. A limit blames none.
-	if first := events[0]; first.Attempts > 0 || (first.Waited > 0 && !first.FailedAt.IsZero() && !w.pace.limit.isProven()) {
+	if first := events[0]; first.Attempts > 0 || (first.LastDelay > 0 && !first.FailedAt.IsZero() && !w.pace.limit.isProven()) {
 		l.entries[0].most = 1
 	}
 	w.settle(l)
@@ -185,13 +185,13 @@ func (w *window) claim(events []Event) *line {
 	return l
 }
 
-func (w *window) lineOf(a outbox.Aggregate) *line {
+func (w *scheduler) lineOf(a outbox.Aggregate) *aggregateQueue {
 	l := w.lines[a]
 	if l == nil {
-		l = &line{aggregate: a}
+		l = &aggregateQueue{aggregate: a}
 		w.lines[a] = l
 		if w.hasTenants {
-			l.tenant = w.tenantOf(parked.PrefixOf(a))
+			l.tenant = w.tenantOf(parked.TenantPrefix(a))
 			l.tenant.lines++
 		}
 	}
@@ -199,7 +199,7 @@ func (w *window) lineOf(a outbox.Aggregate) *line {
 }
 
 // settle puts a line into its queue if it is ready, and forgets it if nothing is left of it.
-func (w *window) settle(l *line) {
+func (w *scheduler) settle(l *aggregateQueue) {
 	switch {
 	case len(l.entries) == 0 || l.flying > 0:
 		w.dequeue(l) // it has nothing to send now
@@ -221,7 +221,7 @@ func (w *window) settle(l *line) {
 	}
 }
 
-func (w *window) enqueue(l *line, kind int) {
+func (w *scheduler) enqueue(l *aggregateQueue, kind int) {
 	if l.queue == &w.ready[kind] {
 		return
 	}
@@ -233,7 +233,7 @@ func (w *window) enqueue(l *line, kind int) {
 	}
 }
 
-func (w *window) dequeue(l *line) {
+func (w *scheduler) dequeue(l *aggregateQueue) {
 	if l.queue == nil {
 		return
 	}
@@ -245,14 +245,14 @@ func (w *window) dequeue(l *line) {
 }
 
 // touch notes that the rows of a line change.
-func (w *window) touch(l *line) {
+func (w *scheduler) touch(l *aggregateQueue) {
 	if !l.changed {
 		l.changed, w.touched = true, append(w.touched, l)
 	}
 }
 
 // park gives the events of a fresh line rows, and keeps only those that are in flight.
-func (w *window) park(l *line) {
+func (w *scheduler) park(l *aggregateQueue) {
 	w.touch(l)
 	if l.stored {
 		return
@@ -268,7 +268,7 @@ func (w *window) park(l *line) {
 }
 
 // cut forgets the events of a line that are not in flight.
-func (w *window) cut(l *line) {
+func (w *scheduler) cut(l *aggregateQueue) {
 	for _, e := range l.entries[l.flying:] {
 		*w.waitingBytes(l) -= e.size
 		e.line, e.Payload = nil, nil
@@ -277,7 +277,7 @@ func (w *window) cut(l *line) {
 	w.settle(l)
 }
 
-func (w *window) waitingBytes(l *line) *int {
+func (w *scheduler) waitingBytes(l *aggregateQueue) *int {
 	if l.stored {
 		return &w.bytes[inStoredLines]
 	}
@@ -285,7 +285,7 @@ func (w *window) waitingBytes(l *line) *int {
 }
 
 // release leaves a line to its rows, apart from the events that are in flight.
-func (w *window) release(l *line) {
+func (w *scheduler) release(l *aggregateQueue) {
 	if l.stored && l.flying == 0 && len(l.entries) > 0 {
 		w.changes.released = append(w.changes.released, l.entries[0].EventID)
 	}
@@ -294,9 +294,9 @@ func (w *window) release(l *line) {
 	w.urgent = true
 }
 
-// yield reports whether an aggregate's rows may be claimed. If the window has events of it, as after
+// prepareClaim reports whether an aggregate's rows may be claimed. If the window has events of it, as after
 // an operator has resent an earlier one, they get rows first.
-func (w *window) yield(a outbox.Aggregate) bool {
+func (w *scheduler) prepareClaim(a outbox.Aggregate) bool {
 	l := w.lines[a]
 	if l == nil || (len(l.entries) == 0 && !l.changed) {
 		return true
@@ -306,7 +306,7 @@ func (w *window) yield(a outbox.Aggregate) bool {
 }
 
 // safeCursor returns the position up to which every event is finished or has a row.
-func (w *window) safeCursor() int64 {
+func (w *scheduler) safeCursor() int64 {
 	for len(w.fresh) > 0 && w.fresh[0].line == nil {
 		w.fresh[0], w.fresh = nil, w.fresh[1:]
 	}
@@ -318,7 +318,7 @@ func (w *window) safeCursor() int64 {
 
 // rewind forgets all events that are not in flight, so that the log is read again after position
 // from, or after the last finished one if that is lower.
-func (w *window) rewind(from int64) {
+func (w *scheduler) rewind(from int64) {
 	w.read, w.more = min(from, w.safeCursor()), true
 	w.epoch++
 	for _, l := range w.lines {
@@ -329,12 +329,12 @@ func (w *window) rewind(from int64) {
 			w.release(l)
 		}
 	}
-	w.rewound = w.dirty()
+	w.rewound = w.isDirty()
 	w.urgent = w.urgent || w.rewound
 }
 
-// halt stops or resumes sending. A halted window holds only the events in flight.
-func (w *window) halt(halted bool) {
+// setHalted stops or resumes sending. A halted window holds only the events in flight.
+func (w *scheduler) setHalted(halted bool) {
 	if w.halted != halted {
 		w.halted = halted
 		w.rewind(w.read)
@@ -342,7 +342,7 @@ func (w *window) halt(halted bool) {
 }
 
 // configure switches to other settings.
-func (w *window) configure(now time.Time, s *Settings) {
+func (w *scheduler) configure(now time.Time, s *Settings) {
 	if s.Batch != w.Batch {
 		w.sizing = sizing{batch: s.Batch}
 	}
@@ -362,7 +362,7 @@ func (w *window) configure(now time.Time, s *Settings) {
 
 // reset forgets everything, because the consumer was reset. The results of the calls in flight are
 // ignored, and no call starts until they have ended.
-func (w *window) reset(cursor int64) {
+func (w *scheduler) reset(cursor int64) {
 	w.voided += w.flying.Len()
 	for c := range w.eachCall {
 		c.void = true
@@ -376,8 +376,8 @@ func (w *window) reset(cursor int64) {
 	w.tenancy = tenancy{tenants: map[string]*tenant{}}
 	w.fresh = nil
 	w.touched = nil
-	w.changes = changes{}
-	w.bytes = amounts{}
+	w.changes = changeSet{}
+	w.bytes = byteCounts{}
 	w.unstored = 0
 	w.urgent = false
 	w.rewound = false
@@ -390,23 +390,23 @@ func (w *window) reset(cursor int64) {
 	w.epoch++
 }
 
-// dirty reports whether there is something to store.
-func (w *window) dirty() bool {
-	return len(w.touched)+len(w.changes.done) > 0 || w.safeCursor() > w.cursor
+// isDirty reports whether there is something to store.
+func (w *scheduler) isDirty() bool {
+	return len(w.touched)+len(w.changes.completed) > 0 || w.safeCursor() > w.cursor
 }
 
-// take returns what has to be stored. The driver calls committed once it is.
-func (w *window) take(now time.Time) changes {
+// takeChanges returns what has to be stored. The driver calls committed once it is.
+func (w *scheduler) takeChanges(now time.Time) changeSet {
 	c := w.changes
 	c.cursor = w.safeCursor()
 	for _, l := range w.touched {
-		c.lines = append(c.lines, l.aggregate)
+		c.aggregates = append(c.aggregates, l.aggregate)
 		l.changed = false
 		if len(l.entries) > 0 && l != w.unclaimed {
 			c.reserved = append(c.reserved, l.entries[0].EventID)
 		}
 	}
-	w.changes = changes{}
+	w.changes = changeSet{}
 	w.touched = nil
 	w.urgent = false
 	w.rewound = false
@@ -415,11 +415,11 @@ func (w *window) take(now time.Time) changes {
 	return c
 }
 
-// committed notes that changes are stored.
-func (w *window) committed(c changes) {
+// changesCommitted notes that changes are stored.
+func (w *scheduler) changesCommitted(c changeSet) {
 	w.cursor = c.cursor
-	w.unstored -= len(c.done)
-	for _, a := range c.lines {
+	w.unstored -= len(c.completed)
+	for _, a := range c.aggregates {
 		if l := w.lines[a]; l != nil {
 			w.settle(l)
 		}

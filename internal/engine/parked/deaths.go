@@ -14,32 +14,32 @@ import (
 // beside it. From then on only a death within that time counts against it, and
 // as many again make it dead.
 const (
-	suspectAfter = 3
-	deadAfter    = 6
-	// TrialTime is how long a suspect runs alone.
-	TrialTime = 10 * time.Second
+	crashesUntilSuspect = 3
+	crashesUntilDead    = 6
+	// IsolationTime is how long a suspect runs alone.
+	IsolationTime = 10 * time.Second
 )
 
-// killed is why such an event is dead.
-const killed = "the process ended three times while this event alone was being handled"
+// poisonReason is why such an event is dead.
+const poisonReason = "the process ended three times while this event alone was being handled"
 
-// Restart makes events due again that were running when the last run of the consumer
+// RequeueAfterRestart makes events due again that were running when the last run of the consumer
 // ended, and those that wait for a start. died says that the process ended without
 // stopping the consumer, and that its handlers may be the reason. It reads all running
 // and blocked events.
-func (q Queue) Restart(ctx context.Context, tx *store.Tx, died bool) error {
-	now := q.clock(tx.Now()).UnixMicro()
-	if died {
+func (q Queue) RequeueAfterRestart(ctx context.Context, tx *store.Tx, crashed bool) error {
+	now := q.dueCutoff(tx.Now()).UnixMicro()
+	if crashed {
 		if _, err := tx.ExecContext(ctx, `UPDATE outlog_parked SET deaths = deaths + 1
-			WHERE consumer = ? AND state = 'running' AND (deaths < ? OR alone = 1)`, q.Consumer, suspectAfter); err != nil {
+			WHERE consumer = ? AND state = 'running' AND (deaths < ? OR alone = 1)`, q.Consumer, crashesUntilSuspect); err != nil {
 			return err
 		}
-		guilty, err := items(ctx, tx, `k.consumer = ? AND k.state = 'running' AND k.deaths >= ?`, q.Consumer, deadAfter)
+		guilty, err := queryItems(ctx, tx, `k.consumer = ? AND k.state = 'running' AND k.deaths >= ?`, q.Consumer, crashesUntilDead)
 		if err != nil {
 			return err
 		}
 		for i := range guilty {
-			if err := q.Fail(ctx, tx, &guilty[i].Record, Failure{Attempt: guilty[i].Attempts + 1, Dead: true, Error: killed}); err != nil {
+			if err := q.Fail(ctx, tx, &guilty[i].Record, Failure{Attempt: guilty[i].Attempts + 1, Dead: true, Error: poisonReason}); err != nil {
 				return err
 			}
 		}
@@ -48,20 +48,20 @@ func (q Queue) Restart(ctx context.Context, tx *store.Tx, died bool) error {
 		WHERE consumer = ? AND (state = 'running' OR state = 'delayed' AND next_attempt_at IS NULL)`, now, q.Consumer); err != nil {
 		return err
 	}
-	return q.ReleaseAll(ctx, tx)
+	return q.UnblockAll(ctx, tx)
 }
 
-// Suspect returns the first suspect that is due, none if there is none.
-func (q Queue) Suspect(ctx context.Context, rd store.Querier, now time.Time) ([]Item, error) {
-	return items(ctx, rd, `k.consumer = ?1 AND k.event_id = (SELECT event_id FROM outlog_parked d
-		WHERE consumer = ?1 AND state = 'retrying' AND next_attempt_at <= ?2 AND deaths >= ?3 AND `+ofTypes("d", "?4", "?5")+` ORDER BY next_attempt_at LIMIT 1)`,
-		q.Consumer, now.UnixMicro(), suspectAfter, q.Types, q.Except)
+// NextSuspect returns the first suspect that is due, none if there is none.
+func (q Queue) NextSuspect(ctx context.Context, reader store.Querier, now time.Time) ([]Item, error) {
+	return queryItems(ctx, reader, `k.consumer = ?1 AND k.event_id = (SELECT event_id FROM outlog_parked d
+		WHERE consumer = ?1 AND state = 'retrying' AND next_attempt_at <= ?2 AND deaths >= ?3 AND `+matchesTypes("d", "?4", "?5")+` ORDER BY next_attempt_at LIMIT 1)`,
+		q.Consumer, now.UnixMicro(), crashesUntilSuspect, q.Types, q.ExcludeTypes)
 }
 
-// SetAlone notes whether a running suspect is alone in the process.
-func (q Queue) SetAlone(ctx context.Context, db *store.DB, eventID string, alone bool) error {
+// SetIsolated notes whether a running suspect is alone in the process.
+func (q Queue) SetIsolated(ctx context.Context, db *store.DB, eventID string, isolated bool) error {
 	return db.UpdateLazy(ctx, func(tx *store.Tx) error {
-		_, err := tx.ExecContext(ctx, `UPDATE outlog_parked SET alone = ? WHERE consumer = ? AND event_id = ? AND state = 'running'`, alone, q.Consumer, eventID)
+		_, err := tx.ExecContext(ctx, `UPDATE outlog_parked SET alone = ? WHERE consumer = ? AND event_id = ? AND state = 'running'`, isolated, q.Consumer, eventID)
 		return err
 	})
 }

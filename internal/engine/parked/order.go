@@ -10,10 +10,10 @@ import (
 	"outlog/store"
 )
 
-// Done removes an event that needs no more attempts, and makes the next one of its
+// Complete removes an event that needs no more attempts, and makes the next one of its
 // aggregate due now. It returns that one's id, "" if there is none. An event that is
 // not parked is no error.
-func (q Queue) Done(ctx context.Context, tx *store.Tx, eventID string) (next string, err error) {
+func (q Queue) Complete(ctx context.Context, tx *store.Tx, eventID string) (next string, err error) {
 	var a outbox.Aggregate
 	found, err := store.Found(tx.QueryRowContext(ctx, `DELETE FROM outlog_parked WHERE consumer = ? AND event_id = ?
 		RETURNING aggregate_type, aggregate_id`, q.Consumer, eventID), &a.Type, &a.ID)
@@ -23,34 +23,34 @@ func (q Queue) Done(ctx context.Context, tx *store.Tx, eventID string) (next str
 	if !found {
 		return "", nil
 	}
-	return q.Next(ctx, tx, a)
+	return q.UnblockNext(ctx, tx, a)
 }
 
-// ReleaseAll makes every blocked event due that no other one blocks. It reads all blocked events.
-func (q Queue) ReleaseAll(ctx context.Context, tx *store.Tx) error {
-	_, err := tx.ExecContext(ctx, q.form(releaseAll), q.Consumer, q.clock(tx.Now()).UnixMicro())
+// UnblockAll makes every blocked event due that no other one blocks. It reads all blocked events.
+func (q Queue) UnblockAll(ctx context.Context, tx *store.Tx) error {
+	_, err := tx.ExecContext(ctx, q.queryText(unblockAll), q.Consumer, q.dueCutoff(tx.Now()).UnixMicro())
 	return err
 }
 
-// Next makes the first blocked event of an aggregate due now, unless another one
+// UnblockNext makes the first blocked event of an aggregate due now, unless another one
 // blocks it still, and returns its id, "" if there is none.
-func (q Queue) Next(ctx context.Context, tx *store.Tx, a outbox.Aggregate) (eventID string, err error) {
-	return q.NextIn(ctx, tx, a, tx.Now())
+func (q Queue) UnblockNext(ctx context.Context, tx *store.Tx, a outbox.Aggregate) (eventID string, err error) {
+	return q.UnblockNextIn(ctx, tx, a, tx.Now())
 }
 
-// NextIn is Next in a transaction that is not the store's.
-func (q Queue) NextIn(ctx context.Context, tx outbox.Execer, a outbox.Aggregate, now time.Time) (eventID string, err error) {
-	_, err = store.Found(tx.QueryRowContext(ctx, q.form(releaseNext), q.Consumer, q.clock(now).UnixMicro(), a.Type, a.ID), &eventID)
+// UnblockNextIn is Next in a transaction that is not the store's.
+func (q Queue) UnblockNextIn(ctx context.Context, tx outbox.Execer, a outbox.Aggregate, now time.Time) (eventID string, err error) {
+	_, err = store.Found(tx.QueryRowContext(ctx, q.queryText(unblockNext), q.Consumer, q.dueCutoff(now).UnixMicro(), a.Type, a.ID), &eventID)
 	return eventID, err
 }
 
-// Block makes a due event wait again if another one of its aggregate goes first, and
+// BlockIfOutOfOrder makes a due event wait again if another one of its aggregate goes first, and
 // reports whether that is so: an earlier one, because a person has redriven both, or a
 // later one that is running, which only SkipDead allows.
-func (q Queue) Block(ctx context.Context, tx *store.Tx, r *outbox.Record) (bool, error) {
-	n, err := store.Affected(tx.ExecContext(ctx, q.form(blockAgain), q.Consumer, r.EventID))
+func (q Queue) BlockIfOutOfOrder(ctx context.Context, tx *store.Tx, event *outbox.Record) (bool, error) {
+	n, err := store.Affected(tx.ExecContext(ctx, q.queryText(blockAgain), q.Consumer, event.EventID))
 	if n > 0 { // if it was running, an earlier one may have waited for that
-		_, err = q.Next(ctx, tx, r.Aggregate())
+		_, err = q.UnblockNext(ctx, tx, event.Aggregate())
 	}
 	return n > 0, err
 }
@@ -58,8 +58,8 @@ func (q Queue) Block(ctx context.Context, tx *store.Tx, r *outbox.Record) (bool,
 // Who blocks whom is defined twice here, and nowhere else: for a queue, which knows its SkipDead and runs
 // statements for each event, and for readers of any queue.
 
-// inLineOf begins a query for the rows e of consumer ?1 that have the aggregate of the row or event k.
-func inLineOf(k string) string {
+// selectSameAggregate begins a query for the rows e of consumer ?1 that have the aggregate of the row or event k.
+func selectSameAggregate(k string) string {
 	return fmt.Sprintf(`SELECT 1 FROM outlog_parked e INDEXED BY outlog_parked_aggregate
 		WHERE e.aggregate_id = %[1]s.aggregate_id AND e.aggregate_type = %[1]s.aggregate_type AND e.consumer = ?1`, k)
 }
@@ -67,43 +67,43 @@ func inLineOf(k string) string {
 // hasEarlier returns the condition that an earlier event holds up k. It costs one search for each state
 // that blocks, and must pass through forms.
 func hasEarlier(k string) string {
-	return `EXISTS (` + inLineOf(k) + ` AND e.state IN ('blocked', BLOCKING) AND e.position < ` + k + `.position)`
+	return `EXISTS (` + selectSameAggregate(k) + ` AND e.state IN ('blocked', BLOCKING) AND e.position < ` + k + `.position)`
 }
 
-// isOutOfTurn is hasEarlier, or that a later event is running.
-func isOutOfTurn(k string) string {
-	return `(` + hasEarlier(k) + ` OR EXISTS (` + inLineOf(k) + ` AND e.state = 'running' AND e.position > ` + k + `.position))`
+// isOutOfOrder is hasEarlier, or that a later event is running.
+func isOutOfOrder(k string) string {
+	return `(` + hasEarlier(k) + ` OR EXISTS (` + selectSameAggregate(k) + ` AND e.state = 'running' AND e.position > ` + k + `.position))`
 }
 
 // Blocks returns the condition that the row e holds up the row b, for readers.
 func Blocks(e, b string) string {
 	return fmt.Sprintf(`%[2]s.state = 'blocked' AND %[1]s.position < %[2]s.position
-		AND %[1]s.aggregate_id = %[2]s.aggregate_id AND %[1]s.aggregate_type = %[2]s.aggregate_type AND %[1]s.consumer = %[2]s.consumer AND `, e, b) + KeepsPlace(e)
+		AND %[1]s.aggregate_id = %[2]s.aggregate_id AND %[1]s.aggregate_type = %[2]s.aggregate_type AND %[1]s.consumer = %[2]s.consumer AND `, e, b) + CanBlock(e)
 }
 
-// KeepsPlace returns the condition that the row e has a place in its line. A dead event has none if it is
+// CanBlock returns the condition that the row e has a place in its line. A dead event has none if it is
 // set aside, or if its consumer skips dead events.
-func KeepsPlace(e string) string {
+func CanBlock(e string) string {
 	return fmt.Sprintf(`NOT (%[1]s.state = 'dead' AND (%[1]s.delay_us < 0 OR %[1]s.consumer IN (SELECT name FROM outlog_consumers WHERE on_dead = 'skip')))`, e)
 }
 
-// FirstAhead returns an expression for the id of the first event that holds up the row b. It is NULL if none does.
+// FirstBlocker returns an expression for the id of the first event that holds up the row b. It is NULL if none does.
 // The list of all states lets SQLite search the index once for each, instead of sorting the aggregate's rows.
-func FirstAhead(b string) string {
+func FirstBlocker(b string) string {
 	return `(SELECT e.event_id FROM outlog_parked e INDEXED BY outlog_parked_aggregate WHERE ` + Blocks("e", b) + `
 		AND e.state IN ('blocked', 'dead', 'delayed', 'retrying', 'running') ORDER BY e.position LIMIT 1)`
 }
 
 // The statements for each event, for both values of SkipDead.
 var (
-	releaseNext = forms(`UPDATE outlog_parked AS k SET state = 'retrying', next_attempt_at = ?2, delay_us = 0
+	unblockNext = orderedQueryOf(`UPDATE outlog_parked AS k SET state = 'retrying', next_attempt_at = ?2, delay_us = 0
 		WHERE consumer = ?1 AND event_id = (SELECT event_id FROM outlog_parked WHERE consumer = ?1 AND aggregate_type = ?3 AND aggregate_id = ?4
-			AND state = 'blocked' ORDER BY position LIMIT 1) AND NOT ` + isOutOfTurn("k") + ` RETURNING event_id`)
-	blockAgain = forms(`UPDATE outlog_parked AS k SET state = 'blocked' WHERE consumer = ?1 AND event_id = ?2 AND ` + isOutOfTurn("k"))
+			AND state = 'blocked' ORDER BY position LIMIT 1) AND NOT ` + isOutOfOrder("k") + ` RETURNING event_id`)
+	blockAgain = orderedQueryOf(`UPDATE outlog_parked AS k SET state = 'blocked' WHERE consumer = ?1 AND event_id = ?2 AND ` + isOutOfOrder("k"))
 
 	// Only the first blocked event of an aggregate can be free. Each + makes SQLite read the consumer's
 	// rows in the table's order, instead of looking them up at random from an index.
-	releaseAll = forms(`
+	unblockAll = orderedQueryOf(`
 		UPDATE outlog_parked AS k SET state = 'retrying', next_attempt_at = ?2, delay_us = 0
 		WHERE consumer = ?1 AND event_id IN (
 			SELECT event_id FROM (
@@ -111,22 +111,22 @@ var (
 				WHERE consumer = (SELECT consumer FROM outlog_parked WHERE consumer = ?1 AND state = 'blocked')
 					AND +state = 'blocked'
 				GROUP BY +aggregate_id, +aggregate_type))
-			AND NOT ` + isOutOfTurn("k"))
+			AND NOT ` + isOutOfOrder("k"))
 )
 
-// forms returns a statement without and with SkipDead. BLOCKING must end a list of states of the
+// orderedQueryOf returns a statement without and with SkipDead. BLOCKING must end a list of states of the
 // innermost table, which needs INDEXED BY: only its row tells that a dead event is set aside, and blocks nothing.
-func forms(s string) [2]string {
-	return relayForms(strings.ReplaceAll(s, "BLOCKING)", "BLOCKING) AND NOT "+IsAside))
+func orderedQueryOf(s string) [2]string {
+	return orderedRelayQueryOf(strings.ReplaceAll(s, "BLOCKING)", "BLOCKING) AND NOT "+IsSetAside))
 }
 
-// relayForms is forms for a relay, which has no routes.
-func relayForms(s string) [2]string {
+// orderedRelayQueryOf is forms for a relay, which has no routes.
+func orderedRelayQueryOf(s string) [2]string {
 	return [2]string{strings.ReplaceAll(s, "BLOCKING", "'retrying', 'delayed', 'running', 'dead'"),
 		strings.ReplaceAll(s, "BLOCKING", "'retrying', 'delayed', 'running'")}
 }
 
-func (q Queue) form(s [2]string) string {
+func (q Queue) queryText(s [2]string) string {
 	if q.SkipDead {
 		return s[1]
 	}

@@ -10,22 +10,22 @@ import (
 // What the relay has set aside, and what a person has discarded there, as tables for
 // checks in SQL.
 const (
-	OfRelay          = `(SELECT position, event_id FROM outlog_parked WHERE consumer = 'relay')`
+	ParkedAtRelay    = `(SELECT position, event_id FROM outlog_parked WHERE consumer = 'relay')`
 	DiscardedAtRelay = `(SELECT position, event_id FROM outlog_attempts WHERE consumer = 'relay' AND outcome = 'discarded')`
 )
 
 // Count returns how many events are parked.
-func (q Queue) Count(ctx context.Context, rd store.Querier) (n int, err error) {
-	err = rd.QueryRowContext(ctx, `SELECT count(*) FROM outlog_parked WHERE consumer = ?`, q.Consumer).Scan(&n)
+func (q Queue) Count(ctx context.Context, reader store.Querier) (n int, err error) {
+	err = reader.QueryRowContext(ctx, `SELECT count(*) FROM outlog_parked WHERE consumer = ?`, q.Consumer).Scan(&n)
 	return n, err
 }
 
-// Passed returns the events at positions first to last that are not to be handled as
+// SkippedOrBlocked returns the events at positions first to last that are not to be handled as
 // the log is read: true for one that is parked or was discarded, false for one that an
 // earlier parked one of its aggregate blocks. While nothing is parked it costs two look-ups.
-func (q Queue) Passed(ctx context.Context, rd store.Querier, first, last int64) (map[int64]bool, error) {
+func (q Queue) SkippedOrBlocked(ctx context.Context, reader store.Querier, first, last int64) (map[int64]bool, error) {
 	var any bool
-	err := rd.QueryRowContext(ctx, `SELECT EXISTS (SELECT 1 FROM outlog_parked WHERE consumer = ?1)
+	err := reader.QueryRowContext(ctx, `SELECT EXISTS (SELECT 1 FROM outlog_parked WHERE consumer = ?1)
 		OR EXISTS (SELECT 1 FROM outlog_attempts WHERE consumer = ?1 AND event_id > '')`, q.Consumer).Scan(&any)
 	if err != nil {
 		return nil, err
@@ -34,17 +34,17 @@ func (q Queue) Passed(ctx context.Context, rd store.Querier, first, last int64) 
 		return nil, nil
 	}
 	out := map[int64]bool{}
-	_, err = store.All(ctx, rd, func(rows *sql.Rows, _ *struct{}) error {
+	_, err = store.All(ctx, reader, func(rows *sql.Rows, _ *struct{}) error {
 		var position int64
 		var finished bool
 		err := rows.Scan(&position, &finished)
 		out[position] = finished
 		return err
-	}, q.form(wherePassed), q.Consumer, first, last)
+	}, q.queryText(selectSkippedOrBlocked), q.Consumer, first, last)
 	return out, err
 }
 
-var wherePassed = relayForms(`
+var selectSkippedOrBlocked = orderedRelayQueryOf(`
 WITH page AS (
 	SELECT o.position,
 	       EXISTS (SELECT 1 FROM outlog_parked k WHERE k.consumer = ?1 AND k.event_id = o.event_id) OR

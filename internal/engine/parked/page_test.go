@@ -16,7 +16,7 @@ func TestPassed(t *testing.T) {
 	for _, skipDead := range []bool{false, true} {
 		r := newRig(t, skipDead)
 		a, b := r.append("a", 3), r.append("b", 3)
-		none, err := r.queue.Passed(t.Context(), r.db.Reader(), 1, 6)
+		none, err := r.queue.SkippedOrBlocked(t.Context(), r.db.Reader(), 1, 6)
 		require.NoError(t, err)
 		require.Empty(t, none)
 		r.do(func(ctx context.Context, tx *store.Tx) error {
@@ -25,18 +25,18 @@ func TestPassed(t *testing.T) {
 				err = r.queue.Fail(ctx, tx, &b[0], Failure{Attempt: 1, Dead: true, Error: "no"})
 			}
 			if err == nil {
-				_, err = r.queue.Discard(ctx, tx, IsDead, Note{Reason: "enough"}, b[0].EventID)
+				_, err = r.queue.Discard(ctx, tx, IsDead, HistoryEntry{Reason: "enough"}, b[0].EventID)
 			}
 			return err
 		})
-		got, err := r.queue.Passed(t.Context(), r.db.Reader(), 1, 6)
+		got, err := r.queue.SkippedOrBlocked(t.Context(), r.db.Reader(), 1, 6)
 		require.NoError(t, err)
 		want := map[int64]bool{a[0].Position: true, b[0].Position: true}
 		if !skipDead {
 			want[a[1].Position], want[a[2].Position] = false, false
 		}
 		require.Equal(t, want, got)
-		require.Contains(t, testkit.QueryPlan(t, r.db.Reader(), r.queue.form(wherePassed), "c", 1, 6),
+		require.Contains(t, testkit.QueryPlan(t, r.db.Reader(), r.queue.queryText(selectSkippedOrBlocked), "c", 1, 6),
 			"SEARCH e USING COVERING INDEX outlog_parked_aggregate (aggregate_id=? AND aggregate_type=? AND consumer=? AND state=? AND position<?)")
 	}
 }

@@ -47,30 +47,30 @@ const (
 // headquarters, and not a consumer's events.
 func IsRelay(name string) bool { return name == Relay || name == Upstream }
 
-// IsConsumer reports whether a consumer may have this name: people can read it, and tell it
+// IsConsumerName reports whether a consumer may have this name: people can read it, and tell it
 // from the relay.
-func IsConsumer(name string) bool {
+func IsConsumerName(name string) bool {
 	n := utf8.RuneCountInString(name)
 	return n >= 1 && n <= 64 && !IsRelay(name) && utf8.ValidString(name) && !strings.ContainsFunc(name, func(r rune) bool { return !unicode.IsPrint(r) })
 }
 
 // Queue is the parked events of one consumer, or of the relay.
 type Queue struct {
-	Consumer string
-	SkipDead bool // a dead event does not block the later ones of its aggregate
-	Trusted  bool // its handlers cannot end the process: there are no suspects
+	Consumer     string
+	SkipDead     bool // a dead event does not block the later ones of its aggregate
+	OutOfProcess bool // its handlers cannot end the process: there are no suspects
 	// DueBy, unless it is zero, stops the clock for due events: those that are released or put
 	// back are due by then, and those that fail later are not.
 	DueBy time.Time
 	// Types, unless it is empty, is a JSON array: only events of these types count as due, or with
 	// Except only the others. A Pair in it reverses that for its events. A consumer with both kinds of
 	// routes has a queue for each.
-	Types  string
-	Except bool
+	Types        string
+	ExcludeTypes bool
 }
 
-// clock returns the time by which events count as due.
-func (q Queue) clock(now time.Time) time.Time {
+// dueCutoff returns the time by which events count as due.
+func (q Queue) dueCutoff(now time.Time) time.Time {
 	if !q.DueBy.IsZero() && now.After(q.DueBy) {
 		return q.DueBy
 	}
@@ -86,11 +86,11 @@ const (
 	Dead     = "dead"     // waits for a person
 )
 
-// Forever is the delay of an event that is due at the next start only.
-const Forever time.Duration = -1
+// UntilRestart is the delay of an event that is due at the next start only.
+const UntilRestart time.Duration = -1
 
-// Of returns a consumer's queue as it is stored, for callers that do not run it.
-func Of(ctx context.Context, q store.Querier, consumer string) (Queue, error) {
+// LoadQueue returns a consumer's queue as it is stored, for callers that do not run it.
+func LoadQueue(ctx context.Context, q store.Querier, consumer string) (Queue, error) {
 	var skip bool
 	_, err := store.Found(q.QueryRowContext(ctx, `SELECT on_dead = 'skip' FROM outlog_consumers WHERE name = ?`, consumer), &skip)
 	return Queue{Consumer: consumer, SkipDead: skip}, err
@@ -116,42 +116,42 @@ const (
 )
 
 // Park sets an event aside. One that is parked already stays as it is.
-func (q Queue) Park(ctx context.Context, tx *store.Tx, r *outbox.Record, w Wait) error {
-	return q.insert(ctx, tx, r, w, `DO NOTHING`)
+func (q Queue) Park(ctx context.Context, tx *store.Tx, event *outbox.Record, wait Wait) error {
+	return q.insert(ctx, tx, event, wait, `DO NOTHING`)
 }
 
 // ParkRange is Park for all events of the log at positions first to last, in one statement.
 //
 // OR FAIL spares SQLite a copy of each page that a statement for many rows changes. The store
 // undoes a failed callback anyway.
-func (q Queue) ParkRange(ctx context.Context, tx *store.Tx, first, last int64, w Wait) error {
+func (q Queue) ParkRange(ctx context.Context, tx *store.Tx, first, last int64, wait Wait) error {
 	_, err := tx.ExecContext(ctx, `INSERT OR FAIL INTO outlog_parked (consumer, event_id, position, aggregate_type, aggregate_id, state,
 			next_attempt_at, delay_us, last_error, parked_at)
 		SELECT ?, event_id, position, aggregate_type, aggregate_id, ?, ?, ?, ?, ? FROM outbox WHERE position BETWEEN ? AND ? ON CONFLICT DO NOTHING`,
-		q.Consumer, w.State, dueAt(tx.Now(), w.For), max(w.For, 0).Microseconds(), retry.Shorten(w.Reason), tx.Now().UnixMicro(), first, last)
+		q.Consumer, wait.State, dueAt(tx.Now(), wait.For), max(wait.For, 0).Microseconds(), retry.Shorten(wait.Reason), tx.Now().UnixMicro(), first, last)
 	return err
 }
 
 // Postpone is Park, and gives an event that is parked already its new state, time and
 // reason. Its attempts stay. With the cause Later it no longer counts as failing.
-func (q Queue) Postpone(ctx context.Context, tx *store.Tx, r *outbox.Record, w Wait) error {
-	return q.insert(ctx, tx, r, w, `(consumer, event_id) DO UPDATE SET state = excluded.state, next_attempt_at = excluded.next_attempt_at,
+func (q Queue) Postpone(ctx context.Context, tx *store.Tx, event *outbox.Record, wait Wait) error {
+	return q.insert(ctx, tx, event, wait, `(consumer, event_id) DO UPDATE SET state = excluded.state, next_attempt_at = excluded.next_attempt_at,
 			delay_us = excluded.delay_us, last_error = excluded.last_error, alone = 0,
 			cause = iif(excluded.cause = '', cause, excluded.cause), failing_since = iif(excluded.cause = 'later', 0, failing_since)`)
 }
 
-func (q Queue) insert(ctx context.Context, tx *store.Tx, r *outbox.Record, w Wait, conflict string) error {
+func (q Queue) insert(ctx context.Context, tx *store.Tx, event *outbox.Record, wait Wait, conflict string) error {
 	now := tx.Now()
 	_, err := tx.ExecContext(ctx, `INSERT INTO outlog_parked (consumer, event_id, position, aggregate_type, aggregate_id, state,
 			next_attempt_at, delay_us, last_error, parked_at, cause) VALUES (?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?) ON CONFLICT `+conflict,
-		q.Consumer, r.EventID, r.Position, r.AggregateType, r.AggregateID, w.State,
-		dueAt(now, w.For), max(w.For, 0).Microseconds(), retry.Shorten(w.Reason), now.UnixMicro(), string(w.Cause))
+		q.Consumer, event.EventID, event.Position, event.AggregateType, event.AggregateID, wait.State,
+		dueAt(now, wait.For), max(wait.For, 0).Microseconds(), retry.Shorten(wait.Reason), now.UnixMicro(), string(wait.Cause))
 	return err
 }
 
 // dueAt returns the value of next_attempt_at for a delay.
 func dueAt(now time.Time, delay time.Duration) any {
-	if delay == Forever {
+	if delay == UntilRestart {
 		return nil
 	}
 	return now.Add(delay).UnixMicro()
@@ -159,32 +159,32 @@ func dueAt(now time.Time, delay time.Duration) any {
 
 // Failure is a call of a handler that failed.
 type Failure struct {
-	Attempt  int           // which, from 1
-	Excused  bool          // it does not count as an attempt, and the history does not keep it
-	Dead     bool          // there is no further attempt
-	Retry    time.Duration // until the next attempt, or Forever
-	Cause    Cause         // Failed if empty
-	Error    string
-	Stack    string // of a panic
-	Status   int    // HTTP or exit status, 0 if there is none
-	Request  string // where the call went
-	Group    string // replaces Error in the fingerprint, if it is not empty
-	Answered bool   // the lines of Error after the first are a receiver's response
-	Duration time.Duration
+	Attempt     int           // which, from 1
+	Uncounted   bool          // it does not count as an attempt, and the history does not keep it
+	Dead        bool          // there is no further attempt
+	RetryDelay  time.Duration // until the next attempt, or Forever
+	Cause       Cause         // Failed if empty
+	Error       string
+	Stack       string // of a panic
+	Status      int    // HTTP or exit status, 0 if there is none
+	Request     string // where the call went
+	Group       string // replaces Error in the fingerprint, if it is not empty
+	HasResponse bool   // the lines of Error after the first are a receiver's response
+	Duration    time.Duration
 }
 
 // fingerprints returns the fingerprint of a failure whose stored error is text, and the one that earlier
 // versions gave it, which ignores the response.
 func (f Failure) fingerprints(text string) (current, former string) {
 	former = retry.Fingerprint(f.Status, cmp.Or(f.Group, text))
-	if f.Group != "" || !f.Answered {
+	if f.Group != "" || !f.HasResponse {
 		return former, former
 	}
 	return responseFingerprint(f.Status, text), former
 }
 
 // Fail parks an event after a failure, and adds a failure that counts to its history.
-func (q Queue) Fail(ctx context.Context, tx *store.Tx, r *outbox.Record, f Failure) error {
+func (q Queue) Fail(ctx context.Context, tx *store.Tx, event *outbox.Record, f Failure) error {
 	now, text := tx.Now(), retry.Shorten(f.Error)
 	state := Retrying
 	cause := cmp.Or(f.Cause, Failed)
@@ -194,21 +194,21 @@ func (q Queue) Fail(ctx context.Context, tx *store.Tx, r *outbox.Record, f Failu
 		state = Dead
 		cause = ""
 		since = 0
-	} else if f.Retry == Forever {
+	} else if f.RetryDelay == UntilRestart {
 		state = Delayed
 	}
-	if f.Excused {
+	if f.Uncounted {
 		attempts--
 	}
 	fingerprint, former := f.fingerprints(text)
-	if _, err := tx.ExecContext(ctx, upsertFailed, q.Consumer, r.EventID, r.Position, r.AggregateType, r.AggregateID, state, attempts,
-		dueAt(now, f.Retry), max(f.Retry, 0).Microseconds(), text, fingerprint, now.UnixMicro(),
+	if _, err := tx.ExecContext(ctx, upsertFailed, q.Consumer, event.EventID, event.Position, event.AggregateType, event.AggregateID, state, attempts,
+		dueAt(now, f.RetryDelay), max(f.RetryDelay, 0).Microseconds(), text, fingerprint, now.UnixMicro(),
 		since, string(cause), f.Status, f.Duration.Microseconds(), former); err != nil {
 		return err
 	}
-	if !f.Excused {
+	if !f.Uncounted {
 		if _, err := tx.ExecContext(ctx, `INSERT INTO outlog_attempts (consumer, event_id, position, attempt, outcome, error, stack, at, status, duration_us, request)
-			VALUES (?, ?, ?, ?, 'failed', ?, ?, ?, ?, ?, ?)`, q.Consumer, r.EventID, r.Position, f.Attempt, text, retry.Shorten(f.Stack),
+			VALUES (?, ?, ?, ?, 'failed', ?, ?, ?, ?, ?, ?)`, q.Consumer, event.EventID, event.Position, f.Attempt, text, retry.Shorten(f.Stack),
 			now.UnixMicro(), f.Status, f.Duration.Microseconds(), f.Request); err != nil {
 			return err
 		}
@@ -216,7 +216,7 @@ func (q Queue) Fail(ctx context.Context, tx *store.Tx, r *outbox.Record, f Failu
 	if !q.SkipDead {
 		return nil
 	}
-	_, err := q.Next(ctx, tx, r.Aggregate()) // a dead event blocks no others, and an event redriven meanwhile waited for this one
+	_, err := q.UnblockNext(ctx, tx, event.Aggregate()) // a dead event blocks no others, and an event redriven meanwhile waited for this one
 	return err
 }
 
@@ -232,10 +232,10 @@ const upsertFailed = `INSERT INTO outlog_parked (consumer, event_id, position, a
 		failed_at = ?12, cause = ?14, status = ?15, duration_us = ?16, deaths = 0, alone = 0,
 		parked_at = iif(attempts = 0 AND failing_since = 0, ?12, parked_at), failing_since = iif(failing_since = 0 OR ?13 = 0, ?13, failing_since)`
 
-// Start marks a parked event as running, a suspect as running alone.
-func (q Queue) Start(ctx context.Context, tx *store.Tx, eventID string, alone bool) error {
+// MarkRunning marks a parked event as running, a suspect as running alone.
+func (q Queue) MarkRunning(ctx context.Context, tx *store.Tx, eventID string, isolated bool) error {
 	_, err := tx.ExecContext(ctx, `UPDATE outlog_parked SET state = 'running', alone = ?, started_at = ? WHERE consumer = ? AND event_id = ?`,
-		alone, tx.Now().UnixMicro(), q.Consumer, eventID)
+		isolated, tx.Now().UnixMicro(), q.Consumer, eventID)
 	return err
 }
 
@@ -243,16 +243,16 @@ func (q Queue) Start(ctx context.Context, tx *store.Tx, eventID string, alone bo
 // removed or taken over.
 var ErrNotRunning = errors.New("event is not running")
 
-// PutBack makes a running event due now, and keeps its attempts and its last error. An earlier
+// Requeue makes a running event due now, and keeps its attempts and its last error. An earlier
 // event of its aggregate, redriven meanwhile, may have waited for it. Errors: ErrNotRunning.
-func (q Queue) PutBack(ctx context.Context, tx *store.Tx, eventID string) error {
+func (q Queue) Requeue(ctx context.Context, tx *store.Tx, eventID string) error {
 	var a outbox.Aggregate
 	found, err := store.Found(tx.QueryRowContext(ctx, `UPDATE outlog_parked SET state = 'retrying', next_attempt_at = ?, delay_us = 0, alone = 0
 		WHERE consumer = ? AND event_id = ? AND state = 'running' RETURNING aggregate_type, aggregate_id`,
-		q.clock(tx.Now()).UnixMicro(), q.Consumer, eventID), &a.Type, &a.ID)
+		q.dueCutoff(tx.Now()).UnixMicro(), q.Consumer, eventID), &a.Type, &a.ID)
 	if !found {
 		return cmp.Or(err, ErrNotRunning)
 	}
-	_, err = q.Next(ctx, tx, a)
+	_, err = q.UnblockNext(ctx, tx, a)
 	return err
 }

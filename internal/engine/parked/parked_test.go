@@ -88,7 +88,7 @@ func TestLineMovesUp(t *testing.T) {
 	r.line(e, 0)
 	require.Equal(t, "retrying blocked blocked blocked", r.states("a"))
 	r.do(func(ctx context.Context, tx *store.Tx) error {
-		next, err := r.queue.Done(ctx, tx, e[0].EventID)
+		next, err := r.queue.Complete(ctx, tx, e[0].EventID)
 		require.Equal(t, e[1].EventID, next)
 		return err
 	})
@@ -98,13 +98,13 @@ func TestLineMovesUp(t *testing.T) {
 	})
 	require.Equal(t, "dead blocked blocked", r.states("a"))
 	r.do(func(ctx context.Context, tx *store.Tx) error {
-		done, err := r.queue.Discard(ctx, tx, IsDead, Note{Reason: "enough"}, e[1].EventID)
+		done, err := r.queue.Discard(ctx, tx, IsDead, HistoryEntry{Reason: "enough"}, e[1].EventID)
 		require.Equal(t, 1, done)
 		return err
 	})
 	require.Equal(t, "retrying blocked", r.states("a"))
 	r.do(func(ctx context.Context, tx *store.Tx) error {
-		done, err := r.queue.Redrive(ctx, tx, Note{}, e[2].EventID)
+		done, err := r.queue.Redrive(ctx, tx, HistoryEntry{}, e[2].EventID)
 		require.Zero(t, done, "it is not dead")
 		return err
 	})
@@ -118,12 +118,12 @@ func TestRedrivenWaitsForEarlier(t *testing.T) {
 	require.Equal(t, "dead dead retrying", r.states("a"))
 	r.do(func(ctx context.Context, tx *store.Tx) error {
 		for _, i := range []int{1, 0} {
-			if _, err := r.queue.Redrive(ctx, tx, Note{}, e[i].EventID); err != nil {
+			if _, err := r.queue.Redrive(ctx, tx, HistoryEntry{}, e[i].EventID); err != nil {
 				return err
 			}
 		}
 		for _, i := range []int{2, 1, 0} {
-			blocked, err := r.queue.Block(ctx, tx, &e[i])
+			blocked, err := r.queue.BlockIfOutOfOrder(ctx, tx, &e[i])
 			require.Equal(t, i > 0, blocked)
 			if err != nil {
 				return err
@@ -142,15 +142,15 @@ func TestRunningEventMakesWay(t *testing.T) {
 	e := r.append("a", 2)
 	r.line(e, 1)
 	r.do(func(ctx context.Context, tx *store.Tx) error {
-		if err := r.queue.Start(ctx, tx, e[1].EventID, false); err != nil {
+		if err := r.queue.MarkRunning(ctx, tx, e[1].EventID, false); err != nil {
 			return err
 		}
-		_, err := r.queue.Redrive(ctx, tx, Note{}, e[0].EventID)
+		_, err := r.queue.Redrive(ctx, tx, HistoryEntry{}, e[0].EventID)
 		return err
 	})
 	require.Equal(t, "blocked running", r.states("a"))
 	r.do(func(ctx context.Context, tx *store.Tx) error {
-		_, err := r.queue.Block(ctx, tx, &e[1])
+		_, err := r.queue.BlockIfOutOfOrder(ctx, tx, &e[1])
 		return err
 	})
 	require.Equal(t, "retrying blocked", r.states("a"))
@@ -167,13 +167,13 @@ func TestDeathsOfAnEvent(t *testing.T) {
 	due := func() (plain, suspects int) {
 		p, err := r.queue.Due(t.Context(), r.db.Reader(), r.db.Now(), 10)
 		require.NoError(t, err)
-		s, err := r.queue.Suspect(t.Context(), r.db.Reader(), r.db.Now())
+		s, err := r.queue.NextSuspect(t.Context(), r.db.Reader(), r.db.Now())
 		require.NoError(t, err)
 		return len(p), len(s)
 	}
-	die := func(alone, outlives bool) {
+	die := func(isolated, outlives bool) {
 		r.do(func(ctx context.Context, tx *store.Tx) error {
-			if err := r.queue.Start(ctx, tx, e[0].EventID, alone); err != nil {
+			if err := r.queue.MarkRunning(ctx, tx, e[0].EventID, isolated); err != nil {
 				return err
 			}
 			if outlives {
@@ -181,7 +181,7 @@ func TestDeathsOfAnEvent(t *testing.T) {
 					return err
 				}
 			}
-			return r.queue.Restart(ctx, tx, true)
+			return r.queue.RequeueAfterRestart(ctx, tx, true)
 		})
 	}
 	for range 2 {
@@ -199,10 +199,10 @@ func TestDeathsOfAnEvent(t *testing.T) {
 		require.Equal(t, []int{0, 1}, []int{plain, suspects})
 	}
 	r.do(func(ctx context.Context, tx *store.Tx) error { // a graceful stop does not count
-		if err := r.queue.Start(ctx, tx, e[0].EventID, true); err != nil {
+		if err := r.queue.MarkRunning(ctx, tx, e[0].EventID, true); err != nil {
 			return err
 		}
-		return r.queue.Restart(ctx, tx, false)
+		return r.queue.RequeueAfterRestart(ctx, tx, false)
 	})
 	require.Equal(t, "retrying", r.states("a"))
 	die(true, false)
@@ -214,15 +214,15 @@ func TestPlans(t *testing.T) {
 	r := newRig(t, false)
 	const due, line = "outlog_parked_due (consumer=? AND state=?", "outlog_parked_aggregate (aggregate_id=? AND aggregate_type=? AND consumer=? AND state=?"
 	for query, args := range map[string][]any{
-		selectItems + whereDue:          {"c", 1, 1, 3, "", false},
-		selectNextDue:                   {"c", "", false},
-		"SELECT 1" + fromTooFar:         {"c", 1},
-		releaseNext[0]:                  {1, "c", "order", "1"},
-		releaseNext[1]:                  {1, "c", "order", "1"},
-		blockAgain[0]:                   {"c", "id", "order", "1", 1},
-		blockAgain[1]:                   {"c", "id", "order", "1", 1},
-		selectItems + whereFollowing[0]: {"c", "order", "1", 1, 1},
-		selectLine[0]:                   {"c", "order", "1", 1, 1},
+		selectItems + whereDue:             {"c", 1, 1, 3, "", false},
+		selectNextDue:                      {"c", "", false},
+		"SELECT 1" + fromScheduledTooLate:  {"c", 1},
+		unblockNext[0]:                     {1, "c", "order", "1"},
+		unblockNext[1]:                     {1, "c", "order", "1"},
+		blockAgain[0]:                      {"c", "id", "order", "1", 1},
+		blockAgain[1]:                      {"c", "id", "order", "1", 1},
+		selectItems + whereBlockedAfter[0]: {"c", "order", "1", 1, 1},
+		selectBlockedEvents[0]:             {"c", "order", "1", 1, 1},
 	} {
 		steps := testkit.QueryPlan(t, r.db.Reader(), query, args...)
 		require.True(t, slices.ContainsFunc(steps, func(s string) bool { return strings.Contains(s, due) || strings.Contains(s, line) }), "%s\n%s", query, strings.Join(steps, "\n"))
@@ -254,13 +254,13 @@ func TestDeepLine(t *testing.T) {
 						due, err := r.queue.Due(ctx, tx, tx.Now().Add(time.Hour), 100)
 						require.Len(t, due, 1)
 						if err == nil {
-							_, err = r.queue.Block(ctx, tx, &e[i])
+							_, err = r.queue.BlockIfOutOfOrder(ctx, tx, &e[i])
 						}
 						if err == nil {
-							err = r.queue.Start(ctx, tx, e[i].EventID, false)
+							err = r.queue.MarkRunning(ctx, tx, e[i].EventID, false)
 						}
 						if err == nil {
-							_, err = r.queue.Done(ctx, tx, e[i].EventID)
+							_, err = r.queue.Complete(ctx, tx, e[i].EventID)
 						}
 						least = min(least, time.Since(began))
 						return err

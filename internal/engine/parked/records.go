@@ -43,7 +43,7 @@ type Progress struct {
 	FailingSince time.Time     // the first failure since the last success
 	Last         Response      // without its event and attempt
 	NextProbeAt  time.Time     // while the consumer backs off as a whole
-	Gap          time.Duration // between its calls, while a limit of the receiver slows it down
+	SendInterval time.Duration // between its calls, while a limit of the receiver slows it down
 	Rates
 }
 
@@ -61,43 +61,43 @@ type Minute struct {
 	Delay             time.Duration // of the oldest undelivered event
 }
 
-// Records is what a consumer has collected since it last stored its records.
-type Records struct {
-	Progress  Progress
-	Successes []Response // oldest first
-	Excused   []Response // failures that did not count as attempts, oldest first
-	Minutes   []Minute   // added to the stored counts
+// Stats is what a consumer has collected since it last stored its records.
+type Stats struct {
+	Progress          Progress
+	Successes         []Response // oldest first
+	UncountedFailures []Response // failures that did not count as attempts, oldest first
+	Minutes           []Minute   // added to the stored counts
 	// FailedAgain says, by event id, when a parked event has last failed without any other change of its row.
 	FailedAgain map[string]time.Time
 }
 
-// Store writes records, and deletes those that are no longer kept. It does nothing for a
+// SaveStats writes records, and deletes those that are no longer kept. It does nothing for a
 // consumer that was removed.
-func (q Queue) Store(ctx context.Context, tx *store.Tx, r Records) error {
-	p, last := r.Progress, r.Progress.Last
+func (q Queue) SaveStats(ctx context.Context, tx *store.Tx, stats Stats) error {
+	p, last := stats.Progress, stats.Progress.Last
 	n, err := store.Affected(tx.ExecContext(ctx, `INSERT OR REPLACE INTO outlog_progress (consumer, succeeded_at, failing_since, last_at, last_failed,
 			last_status, last_duration_us, last_answer, next_probe_at, gap_us, done, next_token_at, limit_met_at, limit_per_second)
 		SELECT name, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ? FROM outlog_consumers WHERE name = ?`,
 		micros(p.SucceededAt), micros(p.FailingSince), micros(last.At), last.Failed, last.Status, last.Duration.Microseconds(), last.Answer,
-		micros(p.NextProbeAt), p.Gap.Microseconds(), p.Done, micros(p.NextTokenAt), micros(p.LimitMetAt), p.LimitPerSecond, q.Consumer))
+		micros(p.NextProbeAt), p.SendInterval.Microseconds(), p.Done, micros(p.NextTokenAt), micros(p.LimitMetAt), p.LimitPerSecond, q.Consumer))
 	if err != nil {
 		return err
 	}
 	if n == 0 {
 		return nil
 	}
-	for _, responses := range [][]Response{r.Successes, r.Excused} {
+	for _, responses := range [][]Response{stats.Successes, stats.UncountedFailures} {
 		if err := q.storeResponses(ctx, tx, responses); err != nil {
 			return err
 		}
 	}
-	for id, at := range r.FailedAgain {
+	for id, at := range stats.FailedAgain {
 		if _, err := tx.ExecContext(ctx, `UPDATE outlog_parked SET failed_at = ?3 WHERE consumer = ?1 AND event_id = ?2 AND failed_at BETWEEN 1 AND ?3`,
 			q.Consumer, id, at.UnixMicro()); err != nil {
 			return err
 		}
 	}
-	return q.storeMinutes(ctx, tx, r.Minutes)
+	return q.storeMinutes(ctx, tx, stats.Minutes)
 }
 
 // storeMinutes adds to the counts per minute, and deletes the old ones.
@@ -126,10 +126,10 @@ func (q Queue) storeResponses(ctx context.Context, tx *store.Tx, all []Response)
 	if err := tx.QueryRowContext(ctx, `SELECT coalesce(max(seq), 0) FROM outlog_responses WHERE consumer = ? AND failed = ?`, q.Consumer, failed).Scan(&seq); err != nil {
 		return err
 	}
-	for _, r := range all {
+	for _, response := range all {
 		seq++
 		if _, err := tx.ExecContext(ctx, `INSERT INTO outlog_responses (consumer, failed, seq, event_id, position, attempt, status, duration_us, answer, at, request)
-			VALUES (?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?)`, q.Consumer, failed, seq, r.EventID, r.Position, r.Attempt, r.Status, r.Duration.Microseconds(), r.Answer, micros(r.At), r.Request); err != nil {
+			VALUES (?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?)`, q.Consumer, failed, seq, response.EventID, response.Position, response.Attempt, response.Status, response.Duration.Microseconds(), response.Answer, micros(response.At), response.Request); err != nil {
 			return err
 		}
 	}
@@ -137,9 +137,9 @@ func (q Queue) storeResponses(ctx context.Context, tx *store.Tx, all []Response)
 	return err
 }
 
-// removeRecords deletes all records of the consumer.
-func (q Queue) removeRecords(ctx context.Context, tx *store.Tx) error {
-	_, err := execUnlessBasic(ctx, tx, `DELETE FROM outlog_progress WHERE consumer = ?1; DELETE FROM outlog_responses WHERE consumer = ?1;
+// removeStats deletes all records of the consumer.
+func (q Queue) removeStats(ctx context.Context, tx *store.Tx) error {
+	_, err := execUnlessLegacy(ctx, tx, `DELETE FROM outlog_progress WHERE consumer = ?1; DELETE FROM outlog_responses WHERE consumer = ?1;
 		DELETE FROM outlog_minutes WHERE consumer = ?1`, q.Consumer)
 	return err
 }
@@ -148,8 +148,8 @@ func (q Queue) removeRecords(ctx context.Context, tx *store.Tx) error {
 func ReadProgress(ctx context.Context, q store.Querier, consumer string) (p Progress, err error) {
 	_, err = store.Found(q.QueryRowContext(ctx, `SELECT succeeded_at, failing_since, last_at, last_failed, last_status, last_duration_us * 1000, last_answer,
 			next_probe_at, gap_us * 1000, done, next_token_at, limit_met_at, limit_per_second FROM outlog_progress WHERE consumer = ?`, consumer),
-		instant{&p.SucceededAt}, instant{&p.FailingSince}, instant{&p.Last.At}, &p.Last.Failed, &p.Last.Status, &p.Last.Duration, &p.Last.Answer,
-		instant{&p.NextProbeAt}, &p.Gap, &p.Done, instant{&p.NextTokenAt}, instant{&p.LimitMetAt}, &p.LimitPerSecond)
+		microsScanner{&p.SucceededAt}, microsScanner{&p.FailingSince}, microsScanner{&p.Last.At}, &p.Last.Failed, &p.Last.Status, &p.Last.Duration, &p.Last.Answer,
+		microsScanner{&p.NextProbeAt}, &p.SendInterval, &p.Done, microsScanner{&p.NextTokenAt}, microsScanner{&p.LimitMetAt}, &p.LimitPerSecond)
 	return p, err
 }
 
@@ -157,7 +157,7 @@ func ReadProgress(ctx context.Context, q store.Querier, consumer string) (p Prog
 // failed, it returns the failures that did not count as attempts instead.
 func ReadResponses(ctx context.Context, q store.Querier, consumer string, failed bool, limit int) ([]Response, error) {
 	return store.All(ctx, q, func(rows *sql.Rows, r *Response) error {
-		return rows.Scan(&r.EventID, &r.Position, &r.Attempt, &r.Failed, &r.Status, &r.Duration, &r.Answer, instant{&r.At})
+		return rows.Scan(&r.EventID, &r.Position, &r.Attempt, &r.Failed, &r.Status, &r.Duration, &r.Answer, microsScanner{&r.At})
 	}, `SELECT event_id, position, attempt, failed, status, duration_us * 1000, answer, at FROM outlog_responses
 		WHERE consumer = ? AND failed = ? ORDER BY seq DESC LIMIT ?`, consumer, failed, limit)
 }
@@ -166,7 +166,7 @@ func ReadResponses(ctx context.Context, q store.Querier, consumer string, failed
 // oldest first. Minutes without a call or a delay are left out.
 func ReadMinutes(ctx context.Context, q store.Querier, consumer string, from, to time.Time) ([]Minute, error) {
 	return store.All(ctx, q, func(rows *sql.Rows, m *Minute) error {
-		return rows.Scan(instant{&m.Start}, &m.Delivered, &m.Failed, &m.Delay)
+		return rows.Scan(microsScanner{&m.Start}, &m.Delivered, &m.Failed, &m.Delay)
 	},
 		`SELECT minute * 60000000, delivered, failed, delay_s * 1000000000 FROM outlog_minutes WHERE consumer = ? AND minute BETWEEN ? AND ? ORDER BY minute`,
 		consumer, from.Unix()/60, to.Unix()/60)
@@ -180,10 +180,10 @@ func micros(t time.Time) int64 {
 	return t.UnixMicro()
 }
 
-// instant scans a column that micros has written.
-type instant struct{ t *time.Time }
+// microsScanner scans a column that micros has written.
+type microsScanner struct{ t *time.Time }
 
-func (i instant) Scan(value any) error {
+func (i microsScanner) Scan(value any) error {
 	if n, _ := value.(int64); n != 0 {
 		*i.t = time.UnixMicro(n).UTC()
 	}

@@ -28,12 +28,14 @@ func TestTrustedQueueHasNoSuspects(t *testing.T) {
 	r.do(func(ctx context.Context, tx *store.Tx) error {
 		return r.queue.Park(ctx, tx, &e[0], Wait{State: Retrying})
 	})
-	for range suspectAfter {
-		r.do(func(ctx context.Context, tx *store.Tx) error { return r.queue.Start(ctx, tx, e[0].EventID, false) })
-		r.do(func(ctx context.Context, tx *store.Tx) error { return r.queue.Restart(ctx, tx, true) })
+	for range crashesUntilSuspect {
+		r.do(func(ctx context.Context, tx *store.Tx) error {
+			return r.queue.MarkRunning(ctx, tx, e[0].EventID, false)
+		})
+		r.do(func(ctx context.Context, tx *store.Tx) error { return r.queue.RequeueAfterRestart(ctx, tx, true) })
 	}
 	for trusted, want := range map[bool]int{false: 0, true: 1} {
-		due, err := Queue{Consumer: "c", Trusted: trusted}.Due(t.Context(), r.db.Reader(), r.db.Now().Add(time.Hour), 10)
+		due, err := Queue{Consumer: "c", OutOfProcess: trusted}.Due(t.Context(), r.db.Reader(), r.db.Now().Add(time.Hour), 10)
 		require.NoError(t, err)
 		require.Len(t, due, want)
 	}
@@ -71,12 +73,12 @@ func TestFailingSince(t *testing.T) {
 			(SELECT count(*) FROM outlog_attempts)) FROM outlog_parked`).Scan(&text))
 		return strings.Join(strings.Fields(text), " ")
 	}
-	fail(Failure{Attempt: 1, Excused: true, Cause: Outage, Status: 503, Error: "down"})
+	fail(Failure{Attempt: 1, Uncounted: true, Cause: Outage, Status: 503, Error: "down"})
 	require.Equal(t, "0 outage 503 down now 0", row())
 	r.exec(`UPDATE outlog_parked SET failing_since = 1`)
 	fail(Failure{Attempt: 1, Status: 422, Error: "refused"})
 	r.exec(`UPDATE outlog_parked SET state = 'running'`)
-	r.do(func(ctx context.Context, tx *store.Tx) error { return r.queue.PutBack(ctx, tx, e.EventID) })
+	r.do(func(ctx context.Context, tx *store.Tx) error { return r.queue.Requeue(ctx, tx, e.EventID) })
 	require.Equal(t, "1 failed 422 refused 1 1", row())
 	r.do(func(ctx context.Context, tx *store.Tx) error {
 		return r.queue.Postpone(ctx, tx, e, Wait{State: Retrying, Reason: "busy", Cause: Later})
@@ -107,11 +109,11 @@ func TestRecordsAreBounded(t *testing.T) {
 	r.exec(`INSERT INTO outlog_consumers (name, position, start_position, types, created_at, updated_at) VALUES ('c', 0, 0, '[]', 0, 0)`)
 	now := r.db.Now().Truncate(time.Minute)
 	for round := range int64(3) {
-		records := Records{Excused: []Response{{Failed: true}}, Minutes: []Minute{{now.Add(-KeptMinutes - time.Hour), 1, 1, 0}, {now, 400, 1, 0}}}
+		records := Stats{UncountedFailures: []Response{{Failed: true}}, Minutes: []Minute{{now.Add(-KeptMinutes - time.Hour), 1, 1, 0}, {now, 400, 1, 0}}}
 		for i := range int64(400) {
 			records.Successes = append(records.Successes, Response{Position: 400*round + i + 1})
 		}
-		r.do(func(ctx context.Context, tx *store.Tx) error { return r.queue.Store(ctx, tx, records) })
+		r.do(func(ctx context.Context, tx *store.Tx) error { return r.queue.SaveStats(ctx, tx, records) })
 	}
 	kept, err := ReadResponses(t.Context(), r.db.Reader(), "c", false, 2000)
 	require.NoError(t, err)

@@ -31,17 +31,17 @@ func Actor(ctx context.Context) string {
 	return user
 }
 
-// Note is what an action adds to the history of each event.
-type Note struct {
+// HistoryEntry is what an action adds to the history of each event.
+type HistoryEntry struct {
 	Reason  string
 	PartOf  int64  // the entry of NoteAction that stands for all events, or 0
 	Payload []byte // for Redrive: the consumer gets it from now on, see Corrected
 }
 
-// NoteAction adds one history entry for an action on several events, and returns its id. On a
+// RecordBulkAction adds one history entry for an action on several events, and returns its id. On a
 // basic log it does nothing and returns 0.
-func (q Queue) NoteAction(ctx context.Context, tx *store.Tx, outcome, reason string, events int64) (id int64, err error) {
-	inserted, err := execUnlessBasic(ctx, tx, `INSERT INTO outlog_attempts (consumer, outcome, error, at, actor, events) VALUES (?, ?, ?, ?, ?, ?)`,
+func (q Queue) RecordBulkAction(ctx context.Context, tx *store.Tx, outcome, reason string, events int64) (id int64, err error) {
+	inserted, err := execUnlessLegacy(ctx, tx, `INSERT INTO outlog_attempts (consumer, outcome, error, at, actor, events) VALUES (?, ?, ?, ?, ?, ?)`,
 		q.Consumer, outcome, reason, tx.Now().UnixMicro(), Actor(ctx), events)
 	if inserted == nil {
 		return 0, err
@@ -49,8 +49,8 @@ func (q Queue) NoteAction(ctx context.Context, tx *store.Tx, outcome, reason str
 	return inserted.LastInsertId()
 }
 
-// CountAction sets the number of events in an entry of NoteAction, and deletes an entry without any.
-func CountAction(ctx context.Context, tx *store.Tx, id, events int64) error {
+// SetBulkActionCount sets the number of events in an entry of NoteAction, and deletes an entry without any.
+func SetBulkActionCount(ctx context.Context, tx *store.Tx, id, events int64) error {
 	if id == 0 {
 		return nil
 	}
@@ -58,10 +58,10 @@ func CountAction(ctx context.Context, tx *store.Tx, id, events int64) error {
 	return err
 }
 
-// Sign attributes the consumer's newest history entry with one of some outcomes to the actor.
+// RecordActor attributes the consumer's newest history entry with one of some outcomes to the actor.
 // It is for entries that a trigger has written.
-func (q Queue) Sign(ctx context.Context, tx *store.Tx, outcomes ...string) error {
-	_, err := execUnlessBasic(ctx, tx, `UPDATE outlog_attempts SET actor = ? WHERE id = (SELECT max(id) FROM outlog_attempts
+func (q Queue) RecordActor(ctx context.Context, tx *store.Tx, outcomes ...string) error {
+	_, err := execUnlessLegacy(ctx, tx, `UPDATE outlog_attempts SET actor = ? WHERE id = (SELECT max(id) FROM outlog_attempts
 		WHERE consumer = ? AND event_id = '' AND outcome IN (SELECT value FROM json_each(?)))`, Actor(ctx), q.Consumer, jsonOf(outcomes))
 	return err
 }
@@ -78,28 +78,28 @@ const (
 	IsPostponed = `state IN ('retrying', 'delayed') AND cause = 'later'`
 )
 
-// listed selects the rows of consumer ?1 for the event ids in the JSON array ?2.
-const listed = `consumer = ?1 AND event_id IN (SELECT value FROM json_each(?2))`
+// isListed selects the rows of consumer ?1 for the event ids in the JSON array ?2.
+const isListed = `consumer = ?1 AND event_id IN (SELECT value FROM json_each(?2))`
 
-// note adds an outcome to the history of those events that meet a condition, and returns
+// recordOutcomes adds an outcome to the history of those events that meet a condition, and returns
 // their ids as a JSON array, and their number.
-func (q Queue) note(ctx context.Context, tx *store.Tx, eventIDs []string, condition, outcome string, n Note) (noted string, count int, err error) {
-	basic, err := IsBasic(ctx, tx)
+func (q Queue) recordOutcomes(ctx context.Context, tx *store.Tx, eventIDs []string, condition, outcome string, entry HistoryEntry) (noted string, count int, err error) {
+	isLegacy, err := IsLegacyFormat(ctx, tx)
 	if err != nil {
 		return "", 0, err
 	}
 	columns := ""
 	values := ""
-	args := []any{q.Consumer, jsonOf(eventIDs), outcome, n.Reason, tx.Now().UnixMicro(), n.Payload}
-	if !basic {
+	args := []any{q.Consumer, jsonOf(eventIDs), outcome, entry.Reason, tx.Now().UnixMicro(), entry.Payload}
+	if !isLegacy {
 		columns = ", actor, part_of"
 		values = ", ?7, ?8"
-		args = append(args, Actor(ctx), n.PartOf)
+		args = append(args, Actor(ctx), entry.PartOf)
 	}
 	ids, err := store.All(ctx, tx, func(rows *sql.Rows, id *string) error { return rows.Scan(id) },
 		`INSERT INTO outlog_attempts (consumer, event_id, position, attempt, outcome, error, at, payload`+columns+`)
 		SELECT consumer, event_id, position, attempts, ?3, ?4, ?5, ?6`+values+` FROM outlog_parked
-		WHERE `+listed+` AND (`+condition+`) IS TRUE RETURNING event_id`, args...) // IS TRUE keeps SQLite from reading all events of that state
+		WHERE `+isListed+` AND (`+condition+`) IS TRUE RETURNING event_id`, args...) // IS TRUE keeps SQLite from reading all events of that state
 	return jsonOf(ids), len(ids), err
 }
 
@@ -110,77 +110,77 @@ func jsonOf[T string | int64](list []T) string {
 
 // Redrive gives dead events another chance: each is due now, with no attempt counted, or
 // blocked if an earlier one of its aggregate is parked.
-func (q Queue) Redrive(ctx context.Context, tx *store.Tx, n Note, eventIDs ...string) (int, error) {
-	ids, count, err := q.note(ctx, tx, eventIDs, IsDead, "redriven", n)
+func (q Queue) Redrive(ctx context.Context, tx *store.Tx, entry HistoryEntry, eventIDs ...string) (int, error) {
+	ids, count, err := q.recordOutcomes(ctx, tx, eventIDs, IsDead, "redriven", entry)
 	if err != nil {
 		return 0, err
 	}
 	if count == 0 {
 		return 0, nil
 	}
-	if err := q.noteOvertaken(ctx, tx, ids); err != nil {
+	if err := q.exemptFromOrderCheck(ctx, tx, ids); err != nil {
 		return 0, err
 	}
 
 	// A missed event has never failed, so it can be claimed together with the others of its aggregate.
-	const markUntried = `UPDATE outlog_parked SET failed_at = 0 WHERE ` + listed + ` AND ` + IsMissed + ` IS TRUE`
-	if _, err := execUnlessBasic(ctx, tx, markUntried, q.Consumer, ids); err != nil {
+	const markUntried = `UPDATE outlog_parked SET failed_at = 0 WHERE ` + isListed + ` AND ` + IsMissed + ` IS TRUE`
+	if _, err := execUnlessLegacy(ctx, tx, markUntried, q.Consumer, ids); err != nil {
 		return 0, err
 	}
 
 	if _, err := tx.ExecContext(ctx, `UPDATE outlog_parked SET state = 'retrying', attempts = 0, next_attempt_at = ?3, delay_us = 0, deaths = 0, alone = 0
-		WHERE `+listed, q.Consumer, ids, tx.Now().UnixMicro()); err != nil {
+		WHERE `+isListed, q.Consumer, ids, tx.Now().UnixMicro()); err != nil {
 		return 0, err
 	}
-	return count, q.blockOutOfTurn(ctx, tx, ids)
+	return count, q.blockOutOfOrder(ctx, tx, ids)
 }
 
-// noteOvertaken exempts the events so far from verify's check of the order, if one of some dead events was
+// exemptFromOrderCheck exempts the events so far from verify's check of the order, if one of some dead events was
 // set aside. Later events of its aggregate did not wait for it.
-func (q Queue) noteOvertaken(ctx context.Context, tx *store.Tx, ids string) error {
-	_, err := execUnlessBasic(ctx, tx, `
+func (q Queue) exemptFromOrderCheck(ctx context.Context, tx *store.Tx, ids string) error {
+	_, err := execUnlessLegacy(ctx, tx, `
 		UPDATE outlog_consumers
 		SET unordered_through = max(unordered_through, (SELECT coalesce(max(position), 0) FROM outbox))
 		WHERE name = ?1
-		  AND EXISTS (SELECT 1 FROM outlog_parked WHERE `+listed+` AND `+IsAside+` IS TRUE)`, q.Consumer, ids)
+		  AND EXISTS (SELECT 1 FROM outlog_parked WHERE `+isListed+` AND `+IsSetAside+` IS TRUE)`, q.Consumer, ids)
 	return err
 }
 
-// blockOutOfTurn blocks those of some due events that another event of their aggregate precedes.
-func (q Queue) blockOutOfTurn(ctx context.Context, tx *store.Tx, ids string) error {
-	_, err := tx.ExecContext(ctx, q.form(blockListed), q.Consumer, ids)
+// blockOutOfOrder blocks those of some due events that another event of their aggregate precedes.
+func (q Queue) blockOutOfOrder(ctx context.Context, tx *store.Tx, ids string) error {
+	_, err := tx.ExecContext(ctx, q.queryText(blockListed), q.Consumer, ids)
 	return err
 }
 
-var blockListed = forms(`UPDATE outlog_parked AS k SET state = 'blocked' WHERE ` + listed + ` AND ` + isOutOfTurn("k"))
+var blockListed = orderedQueryOf(`UPDATE outlog_parked AS k SET state = 'blocked' WHERE ` + isListed + ` AND ` + isOutOfOrder("k"))
 
 // Retry makes events due now that wait for another attempt or were postponed. Their attempts still count.
-func (q Queue) Retry(ctx context.Context, tx *store.Tx, n Note, eventIDs ...string) (int, error) {
-	ids, count, err := q.note(ctx, tx, eventIDs, AwaitsRetry+" OR "+IsPostponed, "retried", n)
+func (q Queue) Retry(ctx context.Context, tx *store.Tx, entry HistoryEntry, eventIDs ...string) (int, error) {
+	ids, count, err := q.recordOutcomes(ctx, tx, eventIDs, AwaitsRetry+" OR "+IsPostponed, "retried", entry)
 	if err == nil {
-		_, err = tx.ExecContext(ctx, `UPDATE outlog_parked SET state = 'retrying', next_attempt_at = ?3, delay_us = 0 WHERE `+listed, q.Consumer, ids, tx.Now().UnixMicro())
+		_, err = tx.ExecContext(ctx, `UPDATE outlog_parked SET state = 'retrying', next_attempt_at = ?3, delay_us = 0 WHERE `+isListed, q.Consumer, ids, tx.Now().UnixMicro())
 	}
 	return count, err
 }
 
-// Recall notes that an operator wants an unfinished event sent again although an attempt is
+// RecordRetryRequest notes that an operator wants an unfinished event sent again although an attempt is
 // running. It leaves the row alone: the owner of that attempt must end it.
-func (q Queue) Recall(ctx context.Context, tx *store.Tx, n Note, eventID string) (int, error) {
-	_, count, err := q.note(ctx, tx, []string{eventID}, `state IN ('running', 'retrying', 'delayed')`, "retried", n)
+func (q Queue) RecordRetryRequest(ctx context.Context, tx *store.Tx, entry HistoryEntry, eventID string) (int, error) {
+	_, count, err := q.recordOutcomes(ctx, tx, []string{eventID}, `state IN ('running', 'retrying', 'delayed')`, "retried", entry)
 	return count, err
 }
 
-// AskBack asks the dispatcher to release those of some running events that are only queued. They are
+// RequestRelease asks the dispatcher to release those of some running events that are only queued. They are
 // then not due for a time, in which a command can change them.
-func (q Queue) AskBack(ctx context.Context, tx *store.Tx, hold time.Duration, eventIDs ...string) error {
-	return forList(ctx, tx, eventIDs, `UPDATE outlog_parked SET next_attempt_at = ?3 + ?4, delay_us = ?4
-		WHERE `+listed+` AND +state = 'running' AND coalesce(next_attempt_at, 0) <= ?3`, q.Consumer, tx.Now().UnixMicro(), hold.Microseconds())
+func (q Queue) RequestRelease(ctx context.Context, tx *store.Tx, hold time.Duration, eventIDs ...string) error {
+	return execForList(ctx, tx, eventIDs, `UPDATE outlog_parked SET next_attempt_at = ?3 + ?4, delay_us = ?4
+		WHERE `+isListed+` AND +state = 'running' AND coalesce(next_attempt_at, 0) <= ?3`, q.Consumer, tx.Now().UnixMicro(), hold.Microseconds())
 }
 
 // Discard gives up events that meet a condition (such as IsDead or AwaitsRetry) for good, and
 // makes the next event of each aggregate due.
-func (q Queue) Discard(ctx context.Context, tx *store.Tx, condition string, n Note, eventIDs ...string) (int, error) {
-	ids, count, err := q.note(ctx, tx, eventIDs, condition, "discarded", n)
+func (q Queue) Discard(ctx context.Context, tx *store.Tx, condition string, entry HistoryEntry, eventIDs ...string) (int, error) {
+	ids, count, err := q.recordOutcomes(ctx, tx, eventIDs, condition, "discarded", entry)
 	if err != nil {
 		return 0, err
 	}
@@ -188,17 +188,17 @@ func (q Queue) Discard(ctx context.Context, tx *store.Tx, condition string, n No
 		return 0, nil
 	}
 	lines, err := store.All(ctx, tx, func(rows *sql.Rows, a *outbox.Aggregate) error { return rows.Scan(&a.Type, &a.ID) },
-		`SELECT DISTINCT aggregate_type, aggregate_id FROM outlog_parked k WHERE `+listed+` AND EXISTS (SELECT 1 FROM outlog_parked
+		`SELECT DISTINCT aggregate_type, aggregate_id FROM outlog_parked k WHERE `+isListed+` AND EXISTS (SELECT 1 FROM outlog_parked
 			WHERE consumer = ?1 AND aggregate_type = k.aggregate_type AND aggregate_id = k.aggregate_id AND state = 'blocked')`, q.Consumer, ids)
 	if err != nil {
 		return 0, err
 	}
-	_, err = tx.ExecContext(ctx, `DELETE FROM outlog_parked WHERE `+listed, q.Consumer, ids)
+	_, err = tx.ExecContext(ctx, `DELETE FROM outlog_parked WHERE `+isListed, q.Consumer, ids)
 	if err != nil {
 		return count, err
 	}
 	for i := range lines {
-		if _, err = q.Next(ctx, tx, lines[i]); err != nil {
+		if _, err = q.UnblockNext(ctx, tx, lines[i]); err != nil {
 			return count, err
 		}
 	}
@@ -208,7 +208,7 @@ func (q Queue) Discard(ctx context.Context, tx *store.Tx, condition string, n No
 // Resend parks events of the log again that the consumer has finished, so that it sends them
 // once more, in order. It skips those that are parked. The caller must check that the consumer
 // is resendable, and that each event was delivered or discarded.
-func (q Queue) Resend(ctx context.Context, tx *store.Tx, n Note, positions ...int64) (int, error) {
+func (q Queue) Resend(ctx context.Context, tx *store.Tx, entry HistoryEntry, positions ...int64) (int, error) {
 	eventIDs, err := store.All(ctx, tx, func(rows *sql.Rows, id *string) error { return rows.Scan(id) },
 		`INSERT OR IGNORE INTO outlog_parked (consumer, event_id, position, aggregate_type, aggregate_id, state, next_attempt_at, parked_at)
 		SELECT ?1, event_id, position, aggregate_type, aggregate_id, 'retrying', ?3, ?3 FROM outbox
@@ -216,34 +216,34 @@ func (q Queue) Resend(ctx context.Context, tx *store.Tx, n Note, positions ...in
 	if err != nil {
 		return 0, err
 	}
-	if err := q.undiscard(ctx, tx, listed, jsonOf(eventIDs), ""); err != nil {
+	if err := q.undiscard(ctx, tx, isListed, jsonOf(eventIDs), ""); err != nil {
 		return 0, err
 	}
-	ids, count, err := q.note(ctx, tx, eventIDs, "1", "resent", n)
+	ids, count, err := q.recordOutcomes(ctx, tx, eventIDs, "1", "resent", entry)
 	if err != nil {
 		return 0, err
 	}
-	if _, err := tx.ExecContext(ctx, `DELETE FROM outlog_inbox WHERE `+listed, q.Consumer, ids); err != nil {
+	if _, err := tx.ExecContext(ctx, `DELETE FROM outlog_inbox WHERE `+isListed, q.Consumer, ids); err != nil {
 		return 0, err
 	}
-	return count, q.blockOutOfTurn(ctx, tx, ids)
+	return count, q.blockOutOfOrder(ctx, tx, ids)
 }
 
-// NudgeUnlessSlowed is Nudge for an action on events. It leaves a consumer alone that has slowed down
+// ResetBackoffUnlessThrottled is Nudge for an action on events. It leaves a consumer alone that has slowed down
 // for a limit of its receiver, because that pace was learned from refusals. rd is a reading connection.
-func (q Queue) NudgeUnlessSlowed(ctx context.Context, tx *store.Tx, rd store.Querier) error {
-	p, err := ReadProgress(ctx, rd, q.Consumer)
+func (q Queue) ResetBackoffUnlessThrottled(ctx context.Context, tx *store.Tx, reader store.Querier) error {
+	p, err := ReadProgress(ctx, reader, q.Consumer)
 	if err != nil {
 		return err
 	}
-	if p.Gap > 0 {
+	if p.SendInterval > 0 {
 		return nil
 	}
-	return q.Nudge(ctx, tx)
+	return q.ResetBackoff(ctx, tx)
 }
 
-// Nudge ends the back-off of the whole consumer, also if another process runs it.
-func (q Queue) Nudge(ctx context.Context, tx *store.Tx) error {
-	_, err := execUnlessBasic(ctx, tx, `UPDATE outlog_consumers SET nudged_at = max(nudged_at + 1, ?) WHERE name = ?`, tx.Now().UnixMicro(), q.Consumer)
+// ResetBackoff ends the back-off of the whole consumer, also if another process runs it.
+func (q Queue) ResetBackoff(ctx context.Context, tx *store.Tx) error {
+	_, err := execUnlessLegacy(ctx, tx, `UPDATE outlog_consumers SET nudged_at = max(nudged_at + 1, ?) WHERE name = ?`, tx.Now().UnixMicro(), q.Consumer)
 	return err
 }

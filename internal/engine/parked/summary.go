@@ -53,13 +53,13 @@ func messageOf(response string) string {
 }
 
 var (
-	titles   = []*regexp.Regexp{regexp.MustCompile(`(?i)<title[^>]*>([^<]*)</title`), regexp.MustCompile(`(?i)<h1[^>]*>([^<]*)</h1`)}
-	htmlPage = regexp.MustCompile(`(?i)^<(!doctype html|html)`)
+	titlePatterns = []*regexp.Regexp{regexp.MustCompile(`(?i)<title[^>]*>([^<]*)</title`), regexp.MustCompile(`(?i)<h1[^>]*>([^<]*)</h1`)}
+	htmlPage      = regexp.MustCompile(`(?i)^<(!doctype html|html)`)
 )
 
 // titleOf returns the title of an HTML page, or else its heading.
 func titleOf(markup string) string {
-	for _, title := range titles {
+	for _, title := range titlePatterns {
 		found := title.FindStringSubmatch(markup)
 		if found != nil && strings.TrimSpace(found[1]) != "" {
 			return html.UnescapeString(found[1])
@@ -72,10 +72,10 @@ func titleOf(markup string) string {
 }
 
 // jsonMessages match the members in which APIs describe an error, the most specific first.
-var jsonMessages = []*regexp.Regexp{member("msg"), member("message"), member("detail"), member("error_description"), member("error"), member("title")}
+var jsonMessages = []*regexp.Regexp{jsonMemberPattern("msg"), jsonMemberPattern("message"), jsonMemberPattern("detail"), jsonMemberPattern("error_description"), jsonMemberPattern("error"), jsonMemberPattern("title")}
 
-// member matches a JSON member whose value is a string that is not empty.
-func member(key string) *regexp.Regexp {
+// jsonMemberPattern matches a JSON member whose value is a string that is not empty.
+func jsonMemberPattern(key string) *regexp.Regexp {
 	return regexp.MustCompile(`"` + key + `"\s*:\s*("(?:[^"\\]|\\.)+")`)
 }
 
@@ -99,8 +99,8 @@ func responseFingerprint(status int, text string) string {
 	return retry.Fingerprint(status, mailAddress.ReplaceAllString(Summary(text), "0"))
 }
 
-// differs stands for the text in which the members of a group differ.
-const differs = "*"
+// wildcard stands for the text in which the members of a group differ.
+const wildcard = "*"
 
 // Label describes a group of errors. The zero value has no members.
 type Label struct {
@@ -110,33 +110,33 @@ type Label struct {
 // Add adds a stored error to the group.
 func (l *Label) Add(text string) { l.addLine(Summary(text)) }
 
-// AddAlike adds all errors that may have the same fingerprint as a stored one, for members that were not read.
-func (l *Label) AddAlike(text string, status int, fingerprint string) {
+// AddSimilar adds all errors that may have the same fingerprint as a stored one, for members that were not read.
+func (l *Label) AddSimilar(text string, status int, fingerprint string) {
 	line := Summary(text)
 	if fingerprint != responseFingerprint(status, text) { // the fingerprint ignores the response
-		line = Summary(retry.FirstLine(text) + "\n" + differs)
+		line = Summary(retry.FirstLine(text) + "\n" + wildcard)
 	}
-	l.addLine(retry.Pattern(status, mailAddress.ReplaceAllString(line, differs)))
+	l.addLine(retry.Pattern(status, mailAddress.ReplaceAllString(line, wildcard)))
 }
 
 func (l *Label) addLine(line string) {
 	if l.parts == nil {
-		l.parts = split(line)
+		l.parts = splitWords(line)
 		return
 	}
-	l.parts = common(l.parts, split(line))
+	l.parts = commonParts(l.parts, splitWords(line))
 }
 
 // String returns the members' summary, with * wherever they differ.
 func (l *Label) String() string { return strings.Join(l.parts, "") }
 
-// common returns the parts that two lines share. It compares them one by one if the lines have equally many, and
+// commonParts returns the parts that two lines share. It compares them one by one if the lines have equally many, and
 // otherwise keeps their common beginning and end.
-func common(a, b []string) []string {
+func commonParts(a, b []string) []string {
 	if len(a) == len(b) {
 		for i := range a {
 			if a[i] != b[i] {
-				a[i] = differs
+				a[i] = wildcard
 			}
 		}
 		return a
@@ -150,11 +150,11 @@ func common(a, b []string) []string {
 	for head+tail < shorter && a[len(a)-1-tail] == b[len(b)-1-tail] {
 		tail++
 	}
-	return slices.Concat(a[:head], []string{differs}, a[len(a)-tail:])
+	return slices.Concat(a[:head], []string{wildcard}, a[len(a)-tail:])
 }
 
-// split returns the words of a line, and each character between them.
-func split(line string) []string {
+// splitWords returns the words of a line, and each character between them.
+func splitWords(line string) []string {
 	parts := []string{}
 	for line != "" {
 		end := strings.IndexFunc(line, separatesWords)

@@ -59,7 +59,7 @@ func TestLabelOfMembersThatWereNotRead(t *testing.T) {
 	} {
 		var label Label
 		label.Add(text)
-		label.AddAlike(text, 422, fingerprint)
+		label.AddSimilar(text, 422, fingerprint)
 		require.Equal(t, want, label.String())
 	}
 }
@@ -72,7 +72,7 @@ func (r *rig) failWith(e outbox.Record, f Failure) (fingerprint string) {
 }
 
 func answered(response string) Failure {
-	return Failure{Status: 500, Error: "answered 500\n" + response, Answered: true}
+	return Failure{Status: 500, Error: "answered 500\n" + response, HasResponse: true}
 }
 
 func TestResponsesTellFailuresApart(t *testing.T) {
@@ -94,9 +94,9 @@ func TestFormerFingerprintSurvivesTheNextFailure(t *testing.T) {
 	r := newRig(t, false)
 	e := r.append("a", 1)[0]
 	former := answered(page("KeyError"))
-	former.Answered = false
+	former.HasResponse = false
 	noted := r.failWith(e, former)
 	require.Equal(t, retry.Fingerprint(500, "answered 500"), noted)
 	require.Equal(t, noted, r.failWith(e, answered(page("KeyError"))))
-	require.NotEqual(t, noted, r.failWith(e, Failure{Status: 404, Error: "answered 404\ngone", Answered: true}))
+	require.NotEqual(t, noted, r.failWith(e, Failure{Status: 404, Error: "answered 404\ngone", HasResponse: true}))
 }

@@ -13,13 +13,13 @@ import (
 
 // The id of a tenant's aggregate begins with the tenant's name and a colon. This file lets tenants take turns.
 
-// PrefixOf returns the part of an aggregate's id that names its tenant, with the colon. It is "" if there is none.
-func PrefixOf(a outbox.Aggregate) string { return a.ID[:strings.IndexByte(a.ID, ':')+1] }
+// TenantPrefix returns the part of an aggregate's id that names its tenant, with the colon. It is "" if there is none.
+func TenantPrefix(a outbox.Aggregate) string { return a.ID[:strings.IndexByte(a.ID, ':')+1] }
 
 const (
-	prefix  = `substr(aggregate_id, 1, instr(aggregate_id, ':'))`
-	hasTime = `(state = 'retrying' OR state = 'delayed') AND next_attempt_at IS NOT NULL`
-	byTurn  = ` FROM outlog_parked INDEXED BY outlog_parked_turns WHERE consumer = ?1 AND ` + hasTime
+	tenantPrefixSQL       = `substr(aggregate_id, 1, instr(aggregate_id, ':'))`
+	isScheduled           = `(state = 'retrying' OR state = 'delayed') AND next_attempt_at IS NOT NULL`
+	fromScheduledByTenant = ` FROM outlog_parked INDEXED BY outlog_parked_turns WHERE consumer = ?1 AND ` + isScheduled
 )
 
 // IndexTenants makes the index that the functions below need. A log without tenants does not pay for it.
@@ -33,7 +33,7 @@ func IndexTenants(ctx context.Context, db *store.DB) error {
 		return nil
 	}
 	return db.Update(ctx, func(tx *store.Tx) error {
-		_, err := tx.ExecContext(ctx, `CREATE INDEX IF NOT EXISTS `+name+` ON outlog_parked (consumer, `+prefix+`, next_attempt_at) WHERE `+hasTime)
+		_, err := tx.ExecContext(ctx, `CREATE INDEX IF NOT EXISTS `+name+` ON outlog_parked (consumer, `+tenantPrefixSQL+`, next_attempt_at) WHERE `+isScheduled)
 		return err
 	})
 }
@@ -46,32 +46,32 @@ type TenantDue struct {
 
 // NextDueByTenant returns when the earliest event of each tenant is due. It costs two searches for each tenant
 // that has one.
-func (q Queue) NextDueByTenant(ctx context.Context, rd store.Querier) ([]TenantDue, error) {
-	return store.All(ctx, rd, func(rows *sql.Rows, t *TenantDue) error {
+func (q Queue) NextDueByTenant(ctx context.Context, reader store.Querier) ([]TenantDue, error) {
+	return store.All(ctx, reader, func(rows *sql.Rows, t *TenantDue) error {
 		var at any
 		err := rows.Scan(&t.Prefix, &at)
 		t.At = q.dueTime(at)
 		return err
-	}, `WITH RECURSIVE t(name) AS (SELECT (SELECT `+prefix+byTurn+` ORDER BY 1 LIMIT 1)
-			UNION ALL SELECT (SELECT `+prefix+byTurn+` AND `+prefix+` > name ORDER BY 1 LIMIT 1) FROM t WHERE name IS NOT NULL)
-		SELECT name, (SELECT next_attempt_at`+byTurn+` AND `+prefix+` = name ORDER BY 1 LIMIT 1) FROM t WHERE name IS NOT NULL`, q.Consumer)
+	}, `WITH RECURSIVE t(name) AS (SELECT (SELECT `+tenantPrefixSQL+fromScheduledByTenant+` ORDER BY 1 LIMIT 1)
+			UNION ALL SELECT (SELECT `+tenantPrefixSQL+fromScheduledByTenant+` AND `+tenantPrefixSQL+` > name ORDER BY 1 LIMIT 1) FROM t WHERE name IS NOT NULL)
+		SELECT name, (SELECT next_attempt_at`+fromScheduledByTenant+` AND `+tenantPrefixSQL+` = name ORDER BY 1 LIMIT 1) FROM t WHERE name IS NOT NULL`, q.Consumer)
 }
 
 // DueOfTenant is Due for the aggregates with one prefix.
-func (q Queue) DueOfTenant(ctx context.Context, rd store.Querier, tenant string, now time.Time, limit int) ([]Item, error) {
-	return items(ctx, rd, `k.consumer = ?1 AND k.event_id IN (SELECT event_id`+byTurn+` AND `+prefix+` = ?2 AND next_attempt_at <= ?3
-		ORDER BY next_attempt_at LIMIT +?4) ORDER BY k.position`, q.Consumer, tenant, q.clock(now).UnixMicro(), limit)
+func (q Queue) DueOfTenant(ctx context.Context, reader store.Querier, tenant string, now time.Time, limit int) ([]Item, error) {
+	return queryItems(ctx, reader, `k.consumer = ?1 AND k.event_id IN (SELECT event_id`+fromScheduledByTenant+` AND `+tenantPrefixSQL+` = ?2 AND next_attempt_at <= ?3
+		ORDER BY next_attempt_at LIMIT +?4) ORDER BY k.position`, q.Consumer, tenant, q.dueCutoff(now).UnixMicro(), limit)
 }
 
 // NewestUntriedOfTenant is NewestUntried for the aggregates with one prefix.
-func (q Queue) NewestUntriedOfTenant(ctx context.Context, rd store.Querier, tenant string, now time.Time) ([]Item, error) {
-	return items(ctx, rd, `k.consumer = ?1 AND k.event_id = (SELECT event_id FROM (SELECT event_id, failed_at`+byTurn+` AND `+prefix+` = ?2
-		AND next_attempt_at <= ?3 ORDER BY next_attempt_at DESC LIMIT +?4) WHERE failed_at = 0 LIMIT 1)`, q.Consumer, tenant, now.UnixMicro(), probeWindow)
+func (q Queue) NewestUntriedOfTenant(ctx context.Context, reader store.Querier, tenant string, now time.Time) ([]Item, error) {
+	return queryItems(ctx, reader, `k.consumer = ?1 AND k.event_id = (SELECT event_id FROM (SELECT event_id, failed_at`+fromScheduledByTenant+` AND `+tenantPrefixSQL+` = ?2
+		AND next_attempt_at <= ?3 ORDER BY next_attempt_at DESC LIMIT +?4) WHERE failed_at = 0 LIMIT 1)`, q.Consumer, tenant, now.UnixMicro(), untriedSearchLimit)
 }
 
 // NextFailedOfTenant returns the event with one prefix that has been due the longest after a failure, or none. It
 // reads all failing events.
-func (q Queue) NextFailedOfTenant(ctx context.Context, rd store.Querier, tenant string, now time.Time) ([]Item, error) {
-	return items(ctx, rd, `k.consumer = ?1 AND k.event_id = (SELECT event_id FROM outlog_parked INDEXED BY outlog_parked_failing WHERE consumer = ?1
-		AND failing_since > 0 AND state = 'retrying' AND `+prefix+` = ?2 AND next_attempt_at <= ?3 ORDER BY next_attempt_at LIMIT 1)`, q.Consumer, tenant, now.UnixMicro())
+func (q Queue) NextFailedOfTenant(ctx context.Context, reader store.Querier, tenant string, now time.Time) ([]Item, error) {
+	return queryItems(ctx, reader, `k.consumer = ?1 AND k.event_id = (SELECT event_id FROM outlog_parked INDEXED BY outlog_parked_failing WHERE consumer = ?1
+		AND failing_since > 0 AND state = 'retrying' AND `+tenantPrefixSQL+` = ?2 AND next_attempt_at <= ?3 ORDER BY next_attempt_at LIMIT 1)`, q.Consumer, tenant, now.UnixMicro())
 }

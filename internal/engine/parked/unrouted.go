@@ -23,8 +23,8 @@ const IsUnrouted = `(state = 'dead' AND delay_us = -1)`
 // either, but run only if an operator retries them.
 const IsMissed = `(state = 'dead' AND delay_us = -3)`
 
-// IsAside selects the dead events that block nothing: IsUnrouted, IsMissed and IsOfPredecessor.
-const IsAside = `(state = 'dead' AND delay_us < 0)`
+// IsSetAside selects the dead events that block nothing: IsUnrouted, IsMissed and IsOfPredecessor.
+const IsSetAside = `(state = 'dead' AND delay_us < 0)`
 
 // SetAside makes the events of one type at some positions unrouted, whether or not they are parked.
 // The caller must call Next or ReleaseAll for their aggregates.
@@ -46,7 +46,7 @@ func DelayedAdvice(target, eventType string) string {
 }
 
 func (q Queue) setAside(ctx context.Context, tx *store.Tx, positions []int64, reason, fingerprint string) error {
-	return forList(ctx, tx, positions, `INSERT INTO outlog_parked (consumer, event_id, position, aggregate_type, aggregate_id, state, delay_us,
+	return execForList(ctx, tx, positions, `INSERT INTO outlog_parked (consumer, event_id, position, aggregate_type, aggregate_id, state, delay_us,
 			last_error, fingerprint, failed_at, parked_at)
 		SELECT ?1, event_id, position, aggregate_type, aggregate_id, 'dead', -1, ?3, ?4, ?5, ?5 FROM json_each(?2) j CROSS JOIN outbox ON position = j.value WHERE true
 		ON CONFLICT (consumer, event_id) DO UPDATE SET state = 'dead', delay_us = -1, last_error = ?3, fingerprint = ?4, failed_at = ?5,
@@ -55,18 +55,18 @@ func (q Queue) setAside(ctx context.Context, tx *store.Tx, positions []int64, re
 }
 
 // SetAsideOne is SetAside for one event, and makes the next one of its aggregate due.
-func (q Queue) SetAsideOne(ctx context.Context, tx *store.Tx, r *outbox.Record) error {
-	if err := q.SetAside(ctx, tx, r.Type, []int64{r.Position}); err != nil {
+func (q Queue) SetAsideOne(ctx context.Context, tx *store.Tx, event *outbox.Record) error {
+	if err := q.SetAside(ctx, tx, event.Type, []int64{event.Position}); err != nil {
 		return err
 	}
-	_, err := q.Next(ctx, tx, r.Aggregate())
+	_, err := q.UnblockNext(ctx, tx, event.Aggregate())
 	return err
 }
 
 // Restore puts the unrouted events at some positions back into their lines. The caller must call ReleaseAll.
 func (q Queue) Restore(ctx context.Context, tx *store.Tx, positions []int64) error {
-	return forList(ctx, tx, positions, `UPDATE outlog_parked SET state = 'blocked', delay_us = 0, last_error = ?3, fingerprint = '', failed_at = iif(attempts = 0, 0, failed_at)
-		WHERE consumer = ?1 AND event_id IN (SELECT event_id FROM json_each(?2) j CROSS JOIN outbox ON position = j.value)`, q.Consumer, WaitsInLine)
+	return execForList(ctx, tx, positions, `UPDATE outlog_parked SET state = 'blocked', delay_us = 0, last_error = ?3, fingerprint = '', failed_at = iif(attempts = 0, 0, failed_at)
+		WHERE consumer = ?1 AND event_id IN (SELECT event_id FROM json_each(?2) j CROSS JOIN outbox ON position = j.value)`, q.Consumer, BlockedReason)
 }
 
 // ParkMissed parks the events of one type at some positions as dead letters; see IsMissed.
@@ -78,7 +78,7 @@ func (q Queue) ParkMissed(ctx context.Context, tx *store.Tx, eventType string, p
 		FROM json_each(?2) j CROSS JOIN outbox ON position = j.value`
 
 	reason := fmt.Sprintf("the program had no route for %s when the event was appended", eventType)
-	return forList(ctx, tx, positions, query, q.Consumer, reason, typeFingerprint("missed", eventType), tx.Now().UnixMicro())
+	return execForList(ctx, tx, positions, query, q.Consumer, reason, typeFingerprint("missed", eventType), tx.Now().UnixMicro())
 }
 
 // typeFingerprint lets an operator decide on each type separately. The usual fingerprint

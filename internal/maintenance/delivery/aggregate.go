@@ -30,7 +30,7 @@ func Blockers(ctx context.Context, q store.Querier, a outbox.Aggregate, below in
 	return store.All(ctx, q, scanOne[string], withFirstParked+`
 		SELECT o.event_id
 		FROM first_parked f
-		CROSS JOIN outbox o ON o.event_id = iif(f.state = 'blocked', `+parked.FirstAhead("f")+`, f.event_id)
+		CROSS JOIN outbox o ON o.event_id = iif(f.state = 'blocked', `+parked.FirstBlocker("f")+`, f.event_id)
 		WHERE o.position < ?3
 		GROUP BY o.position
 		ORDER BY o.position`, a.Type, a.ID, below)

@@ -55,7 +55,7 @@ func (b *Backlog) countScheduled(ctx context.Context, q store.Querier, consumer 
 	const query = `
 		SELECT count(*)
 		FROM (SELECT next_attempt_at, state, cause ` + inState + `)
-		WHERE ` + parked.IsForTime + ` AND next_attempt_at > ?4`
+		WHERE ` + parked.AwaitsNotBefore + ` AND next_attempt_at > ?4`
 
 	if b.Later == 0 {
 		return nil
@@ -78,7 +78,7 @@ func (b *Backlog) ReadBehindLater(ctx context.Context, q store.Querier, consumer
 	var behind BehindLater
 	var until int64
 	found, err := store.Found(q.QueryRowContext(ctx, `SELECT count(*), max(next_attempt_at), event_id FROM (SELECT d.next_attempt_at, d.event_id
-			FROM (SELECT * FROM (SELECT * `+inState+`) WHERE `+parked.IsForTime+`) d
+			FROM (SELECT * FROM (SELECT * `+inState+`) WHERE `+parked.AwaitsNotBefore+`) d
 			CROSS JOIN outlog_parked k INDEXED BY outlog_parked_aggregate ON `+parked.Blocks("d", "k")+` LIMIT ?3) HAVING count(*) > 0`,
 		consumer, parked.Delayed, CountLimit+1), &behind.Events, &until, &behind.EventID)
 	if found {
@@ -120,7 +120,7 @@ func (b *Backlog) ReadParked(ctx context.Context, q store.Querier, consumer stri
 	}
 	if counts[parked.Delayed] > 0 {
 		var later sql.Null[int64]
-		if err := q.QueryRowContext(ctx, `SELECT count(*), min(next_attempt_at) FROM (SELECT next_attempt_at, state, cause `+inState+`) WHERE `+parked.IsForTime,
+		if err := q.QueryRowContext(ctx, `SELECT count(*), min(next_attempt_at) FROM (SELECT next_attempt_at, state, cause `+inState+`) WHERE `+parked.AwaitsNotBefore,
 			consumer, parked.Delayed, CountLimit+1).Scan(&b.Later, &later); err != nil {
 			return nil, err
 		}

@@ -76,7 +76,7 @@ func BlockedBy(ctx context.Context, q store.Querier, consumer string, r *outbox.
 func WaitsFor(ctx context.Context, q store.Querier, consumer string, r *outbox.Record) (_ *Link, why string, err error) {
 	var first Link
 	waits, err := store.Found(q.QueryRowContext(ctx, `SELECT h.event_id, h.position, h.last_error FROM outlog_parked b
-		CROSS JOIN outlog_parked h ON h.consumer = ?1 AND h.event_id = `+parked.FirstAhead("b")+` WHERE b.consumer = ?1 AND b.event_id = ?2`,
+		CROSS JOIN outlog_parked h ON h.consumer = ?1 AND h.event_id = `+parked.FirstBlocker("b")+` WHERE b.consumer = ?1 AND b.event_id = ?2`,
 		consumer, r.EventID), &first.EventID, &first.Position, &why)
 	if !waits {
 		return nil, "", err

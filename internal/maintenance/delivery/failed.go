@@ -168,7 +168,7 @@ func (s Failures) labelGroups(ctx context.Context, q store.Querier, groups []Dea
 			label.Add(text)
 		}
 		if g.Count > max(int64(len(read)), 1) {
-			label.AddAlike(g.Answer, g.Status, g.Fingerprint)
+			label.AddSimilar(g.Answer, g.Status, g.Fingerprint)
 		}
 		groups[i].Label = label.String()
 	}
@@ -195,6 +195,6 @@ func (s Failures) countGroups(ctx context.Context, q store.Querier) ([]DeadGroup
 func (s Failures) CountBlocked(ctx context.Context, q store.Querier) (n int64, err error) {
 	err = q.QueryRowContext(ctx, `SELECT coalesce(sum(`+selectWaiting+`), 0)
 		FROM (SELECT consumer, aggregate_type, aggregate_id, state, delay_us, min(position) AS position
-			`+s.from()+` AND `+parked.KeepsPlace("outlog_parked")+` GROUP BY +aggregate_id, aggregate_type, consumer) k`, s.args()...).Scan(&n)
+			`+s.from()+` AND `+parked.CanBlock("outlog_parked")+` GROUP BY +aggregate_id, aggregate_type, consumer) k`, s.args()...).Scan(&n)
 	return n, err
 }

@@ -125,7 +125,9 @@ func (h *history) step() {
 	for h.cursor < int64(len(h.ledger)) && (h.ledger[h.cursor].read || h.ledger[h.cursor].state == "") {
 		h.cursor++
 	}
-	h.do(func(ctx context.Context, tx *store.Tx) error { return h.queue.Advance(ctx, tx, h.cursor, h.ahead, 0) })
+	h.do(func(ctx context.Context, tx *store.Tx) error {
+		return h.queue.SaveCursor(ctx, tx, h.cursor, h.ahead, 0)
+	})
 }
 
 // attempt stores a random result for a waiting or failing event.
@@ -148,7 +150,7 @@ func (h *history) attempt(e *entry) {
 			return h.queue.Postpone(ctx, tx, &e.Record, parked.Wait{State: parked.Delayed, For: time.Hour, Cause: parked.Later})
 		}
 		e.state = delivery.Failing
-		return h.queue.Fail(ctx, tx, &e.Record, parked.Failure{Attempt: 1, Excused: n == 5, Retry: time.Hour, Error: "no"})
+		return h.queue.Fail(ctx, tx, &e.Record, parked.Failure{Attempt: 1, Uncounted: n == 5, RetryDelay: time.Hour, Error: "no"})
 	})
 }
 

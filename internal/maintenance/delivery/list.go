@@ -116,7 +116,7 @@ func (s Page) List(ctx context.Context, db *store.DB) ([]Delivery, error) {
 		d.Consumer = s.Consumer
 		d.Facts = facts
 		d.Standing = facts.At(db.Now())
-		if d.Answer == parked.WaitsInLine && d.Why != EarlierEvent { // its row keeps that text when its turn comes
+		if d.Answer == parked.BlockedReason && d.Why != EarlierEvent { // its row keeps that text when its turn comes
 			d.Answer = ""
 		}
 		d.CreatedAt = instant(created)
@@ -196,7 +196,7 @@ func CountUndelivered(ctx context.Context, q store.Querier, name string) ([]Unde
 // reads all events of the skipped ranges.
 func CountLeftOut(ctx context.Context, q store.Querier, name string) (n int64, err error) {
 	err = q.QueryRowContext(ctx, `SELECT count(DISTINCT o.position) FROM outlog_consumers c CROSS JOIN outlog_skips s CROSS JOIN outbox o
-		WHERE c.name = ?1 AND s.consumer = ?1 AND `+inSkip+` AND `+takes+` AND NOT `+parked.IsPassed, name).Scan(&n)
+		WHERE c.name = ?1 AND s.consumer = ?1 AND `+inSkip+` AND `+takes+` AND NOT `+parked.IsFinishedOrParked, name).Scan(&n)
 	return n, err
 }
 
@@ -204,7 +204,7 @@ func CountLeftOut(ctx context.Context, q store.Querier, name string) (n int64, e
 // skipped because its earlier patterns (a JSON array) lacked their type. It also returns the first position.
 func CountPassedOver(ctx context.Context, q store.Querier, name, earlier string) (n, first int64, err error) {
 	err = q.QueryRowContext(ctx, `SELECT count(DISTINCT o.position), coalesce(min(o.position), 0) FROM outlog_consumers c CROSS JOIN outlog_skips s CROSS JOIN outbox o
-		WHERE c.name = ?1 AND s.consumer = ?1 AND s.type <> '' AND `+inSkip+` AND `+takes+` AND NOT `+consumerstate.Takes("o.type", "?2")+` AND NOT `+parked.IsPassed,
+		WHERE c.name = ?1 AND s.consumer = ?1 AND s.type <> '' AND `+inSkip+` AND `+takes+` AND NOT `+consumerstate.RoutesType("o.type", "?2")+` AND NOT `+parked.IsFinishedOrParked,
 		name, earlier).Scan(&n, &first)
 	return n, first, err
 }
@@ -226,6 +226,6 @@ func CountReset(ctx context.Context, q store.Querier, name string, to int64) (sk
 				AND (c.position < ?2 OR ?2 >= (SELECT max(position) FROM outbox))
 				AND k.consumer = ?1 AND k.position <= ?2 AND k.state <> 'dead'),
 		(SELECT count(*)`+fromLog+`o.position > ?2 AND o.position <= max(c.position, c.ahead_through) AND `+takes+`
-			AND (o.position <= c.position OR `+parked.IsPassed+`))`, name, to).Scan(&skipped, &repeated)
+			AND (o.position <= c.position OR `+parked.IsFinishedOrParked+`))`, name, to).Scan(&skipped, &repeated)
 	return skipped, repeated, err
 }

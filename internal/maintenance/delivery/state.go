@@ -87,13 +87,13 @@ const (
 
 // Conditions that also need the consumer's row c, which fromLog provides.
 var (
-	takes = consumerstate.Gets("o", "c.types")
+	takes = consumerstate.RoutesEvent("o", "c.types")
 	// isUnread holds for a waiting event that has no parked row.
-	isUnread = `o.position > c.position AND ` + takes + ` AND NOT ` + parked.IsPassed
+	isUnread = `o.position > c.position AND ` + takes + ` AND NOT ` + parked.IsFinishedOrParked
 	// wasOffered holds for an event that was delivered, skipped by when, or overtaken. An inbox row proves
 	// that, also after the cursor and inside a skipped range.
 	wasOffered = `o.position > c.start_position AND o.position <= max(c.position, c.ahead_through) AND ` + takes + `
-		AND (` + WasHandled + ` OR o.position <= c.position AND NOT ` + parked.IsPassed + `
+		AND (` + WasHandled + ` OR o.position <= c.position AND NOT ` + parked.IsFinishedOrParked + `
 			AND NOT EXISTS (SELECT 1 FROM outlog_skips s WHERE s.consumer = ?1 AND ` + inSkip + `))`
 )
 

@@ -27,8 +27,8 @@ func readerAt(ctx context.Context, q store.Querier, name string, cursor int64) (
 
 // afterCursor selects the events after a cursor, for the arguments of reader.first. Beyond
 // ahead_through, only a reset that keeps discards leaves rows, and those are in the inbox.
-var afterCursor = `(SELECT position, ?4 = '' OR ` + consumerstate.Gets("o", "?4") + ` AS taken,
-		CASE WHEN position <= ?3 THEN ` + parked.IsPassed + ` ELSE ?4 <> '' AND ` + parked.InInbox + ` END AS passed
+var afterCursor = `(SELECT position, ?4 = '' OR ` + consumerstate.RoutesEvent("o", "?4") + ` AS taken,
+		CASE WHEN position <= ?3 THEN ` + parked.IsFinishedOrParked + ` ELSE ?4 <> '' AND ` + parked.InInbox + ` END AS passed
 	FROM outbox o WHERE position > ?2 ORDER BY position LIMIT ?5)`
 
 // first returns the arguments with which afterCursor selects n events, or all if n is -1.

@@ -14,7 +14,7 @@ import (
 const sqlFollowsParkedDelay = `EXISTS (
 		SELECT 1 FROM outlog_parked INDEXED BY outlog_parked_aggregate
 		WHERE aggregate_id = o.aggregate_id AND aggregate_type = o.aggregate_type
-			AND consumer = '` + parked.Upstream + `' AND position < o.position AND ` + parked.IsForTime + `)`
+			AND consumer = '` + parked.Upstream + `' AND position < o.position AND ` + parked.AwaitsNotBefore + `)`
 
 // SiteBacklog counts the events that headquarters can expect from a site. It leaves out delayed
 // events, which may be cancelled or not be due for months, and the events that wait behind them.
@@ -40,7 +40,7 @@ func (b *SiteBacklog) Read(
 			SELECT o.position
 			FROM (
 				SELECT position FROM outlog_parked
-				WHERE consumer = '` + parked.Upstream + `' AND position <= ?1 AND NOT ` + parked.IsForTime + `
+				WHERE consumer = '` + parked.Upstream + `' AND position <= ?1 AND NOT ` + parked.AwaitsNotBefore + `
 			) CROSS JOIN outbox o USING (position)
 			WHERE NOT ` + sqlFollowsParkedDelay + ` AND NOT ` + parked.HasNotBefore + `
 		)

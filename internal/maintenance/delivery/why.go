@@ -97,7 +97,7 @@ type row struct {
 }
 
 // rowColumns are the fields of a row, from outlog_parked.
-const rowColumns = `state, failing_since > 0, ` + parked.IsForTime + `, ` + parked.IsUnrouted + `, ` + parked.IsMissed + `, ` + parked.IsOfPredecessor + `, iif(state IN ('retrying', 'delayed'), next_attempt_at, NULL), started_at`
+const rowColumns = `state, failing_since > 0, ` + parked.AwaitsNotBefore + `, ` + parked.IsUnrouted + `, ` + parked.IsMissed + `, ` + parked.IsOfPredecessor + `, iif(state IN ('retrying', 'delayed'), next_attempt_at, NULL), started_at`
 
 func (r *row) fields() []any {
 	return []any{&r.state, &r.failing, &r.forTime, &r.unrouted, &r.missed, &r.ofPredecessor, &r.next, &r.startedAt}

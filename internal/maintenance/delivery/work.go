@@ -89,7 +89,7 @@ type Unsent struct {
 // count, nor those behind them unless another event has failed.
 func ReadUnsent(ctx context.Context, q store.Querier, cursor int64) (b Unsent, err error) {
 	err = q.QueryRowContext(ctx, `WITH
-		waiting AS (SELECT * FROM outlog_parked WHERE consumer = ?2 AND NOT `+parked.IsForTime+`),
+		waiting AS (SELECT * FROM outlog_parked WHERE consumer = ?2 AND NOT `+parked.AwaitsNotBefore+`),
 		failed AS (
 			SELECT event_id, position, last_error FROM waiting
 			WHERE attempts > 0 OR state <> 'blocked' AND NOT (`+parked.IsUntried+`)

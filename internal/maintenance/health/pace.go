@@ -23,12 +23,12 @@ func isHeld(p parked.Progress, now time.Time) bool { return p.NextProbeAt.Sub(no
 // requests also counts those that are refused, so a measurement is better.
 func paceOf(p parked.Progress, now time.Time) float64 {
 	switch {
-	case p.Gap <= 0 || isHeld(p, now):
+	case p.SendInterval <= 0 || isHeld(p, now):
 		return 0
 	case now.Sub(p.LimitMetAt) < limitIsCurrent:
 		return p.LimitPerSecond
 	}
-	return 1 / p.Gap.Seconds()
+	return 1 / p.SendInterval.Seconds()
 }
 
 // PaceText returns the pace in words, or "" if the consumer is not slowed.

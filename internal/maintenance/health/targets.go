@@ -40,7 +40,7 @@ func (c *ConsumerFacts) flow(head int64, now time.Time) rules.Facts {
 	f.Refused = (live.Down || w.WasDown) && c.Failing > 0
 	f.Failed = c.lastFailure() != "" || live.Overdue
 	if !f.Failed {
-		f.Grace = max(f.Grace, c.Interval*time.Duration(c.Batch), w.Progress.Gap, live.HandlingFor)
+		f.Grace = max(f.Grace, c.Interval*time.Duration(c.Batch), w.Progress.SendInterval, live.HandlingFor)
 	}
 	return f
 }

@@ -38,7 +38,7 @@ func TestFactsOfATarget(t *testing.T) {
 		"an event waits":         {untried, Critical, silent},
 		"the clock was set back": {func(c *ConsumerFacts) { untried(c); c.LastSuccess = new(now.Add(time.Hour)) }, Critical, silent},
 		"waiting for the rate":   {func(c *ConsumerFacts) { untried(c); c.Interval = time.Minute }, OK, ""},
-		"waiting for the pace":   {func(c *ConsumerFacts) { untried(c); c.Waits.Progress.Gap = time.Minute }, OK, ""},
+		"waiting for the pace":   {func(c *ConsumerFacts) { untried(c); c.Waits.Progress.SendInterval = time.Minute }, OK, ""},
 		"workers come rarely":    {func(c *ConsumerFacts) { untried(c); c.Patient = true }, OK, ""},
 		"not started yet":        {func(c *ConsumerFacts) { untried(c); c.Live.ActiveSince = time.Time{} }, OK, ""},
 		"an attempt is running":  {func(c *ConsumerFacts) { untried(c); c.Live.Running, c.Live.HandlingFor = 1, time.Minute }, OK, ""},

@@ -98,7 +98,7 @@ func (l log) types(ctx context.Context) ([]health.Reason, error) {
 	err := private.Reader(l.db).QueryRowContext(ctx, `SELECT coalesce(group_concat(e.type, ', '), '') FROM (
 			SELECT DISTINCT type FROM (SELECT type FROM outbox ORDER BY position DESC LIMIT 10000) ORDER BY type) e
 		WHERE EXISTS (SELECT 1 FROM outlog_consumers)
-			AND NOT EXISTS (SELECT 1 FROM outlog_consumers c WHERE `+consumerstate.Takes("e.type", "c.types")+`)`).Scan(&types)
+			AND NOT EXISTS (SELECT 1 FROM outlog_consumers c WHERE `+consumerstate.RoutesType("e.type", "c.types")+`)`).Scan(&types)
 	if err != nil {
 		return nil, err
 	}

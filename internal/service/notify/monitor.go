@@ -60,7 +60,7 @@ func (m *Monitor) Ping(ctx context.Context) error {
 		return err
 	}
 	if r.Code == http.StatusOK {
-		return refusals[strings.TrimSpace(r.Answer)]
+		return refusals[strings.TrimSpace(r.Response)]
 	}
 	return r.Err()
 }

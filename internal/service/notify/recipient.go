@@ -93,9 +93,9 @@ func sendOnce(ctx context.Context, spec deliver.Spec, to kind.Target, d Document
 	case r.Verdict == dispatch.Skipped:
 		return ErrSkipped
 	case r.Expression == "when":
-		return fmt.Errorf("%w\n%s", ErrWhen, r.Answer)
+		return fmt.Errorf("%w\n%s", ErrWhen, r.Response)
 	case r.Expression == "body":
-		return fmt.Errorf("%w\n%s", ErrBody, r.Answer)
+		return fmt.Errorf("%w\n%s", ErrBody, r.Response)
 	case mayConcernSize(r.Result):
 		return sizeRefusal{r.Err()}
 	}

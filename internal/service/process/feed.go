@@ -151,7 +151,7 @@ func describe(target string, a dispatch.Attempt) string {
 		if a.Code != 0 {
 			status = strconv.Itoa(a.Code)
 		}
-		return fmt.Sprintf("%s %s %d ms", route, status, a.Took.Milliseconds())
+		return fmt.Sprintf("%s %s %d ms", route, status, a.Duration.Milliseconds())
 	}
 	next := "next attempt in " + human.Duration(a.Next)
 	switch {

@@ -63,7 +63,7 @@ func TestFeedShowsNoControlsAndNoResponse(t *testing.T) {
 	feed, out := newTestFeed()
 	const text = "a\x1b[2J\r\u009b\u202e"
 	probe := dispatch.Attempt{Type: text, Aggregate: outbox.Aggregate{Type: text, ID: "\n"}, Probing: true,
-		Result: dispatch.Result{Status: text, Answer: "private", Request: "private"}}
+		Result: dispatch.Result{Status: text, Response: "private", Request: "private"}}
 	feed.Add(text, probe)
 	feed.Add(text, probe)
 	feed.log.Warn(text, "error", text)

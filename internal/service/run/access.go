@@ -66,9 +66,9 @@ func (c consoleTargets) SendTest(ctx context.Context, name string) (string, erro
 	if err != nil {
 		return "", err
 	}
-	text := fmt.Sprintf("%s after %s", r.Status, human.Duration(r.Took))
-	if r.Answer != "" {
-		text += ": " + r.Answer
+	text := fmt.Sprintf("%s after %s", r.Status, human.Duration(r.Duration))
+	if r.Response != "" {
+		text += ": " + r.Response
 	}
 	if r.Verdict != dispatch.Delivered {
 		return "", errors.New(text)

@@ -35,7 +35,7 @@ func (r *Runner) HurryDelayed(ctx context.Context, within time.Duration) error {
 		err = r.node.Store().UpdateLazy(ctx, func(tx *store.Tx) (err error) {
 			for i := range page {
 				if page[i].Wait(tx.Now()) <= within {
-					_, err = q.Hurry(ctx, tx, parked.Note{}, &page[i])
+					_, err = q.SendNow(ctx, tx, parked.HistoryEntry{}, &page[i])
 				}
 				if err != nil {
 					return err

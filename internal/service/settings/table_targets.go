@@ -115,7 +115,7 @@ var targetTable = []Row{
 		Help: "Number of events that workers may hold at the same time."},
 	{Key: "rate", Otherwise: "no limit", Target: func(t *deliver.Spec) any {
 		return func(text string) (err error) {
-			t.Rate.PerSecond, t.Rate.OfCalls, err = deliver.ParseRate(text)
+			t.Rate.PerSecond, t.Rate.CountsRequests, err = deliver.ParseRate(text)
 			return err
 		}
 	}, Help: "Highest rate of attempts, such as 10/s or 100/m. A rate such as 5 requests/s counts requests instead, however many events they have."},

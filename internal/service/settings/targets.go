@@ -140,7 +140,7 @@ func (c *Config) readTarget(name string) (deliver.Spec, error) {
 	if t.To == nil {
 		return t, err
 	}
-	if !parked.IsConsumer(name) {
+	if !parked.IsConsumerName(name) {
 		err = errors.Join(c.errorf(section, "a target's name has 1 to 64 printable characters, and is not relay"), err)
 	}
 	t.Known = slices.Clone(c.secrets)

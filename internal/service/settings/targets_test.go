@@ -35,7 +35,7 @@ func TestOutcomeAndRate(t *testing.T) {
 	const hook = "deliver: { a: { webhook: 'https://a.example', "
 	target := mustLoad(t, hook+"outcome: { 409: delivered, 4xx: dead }, rate: 5 requests/s, burst: 20 } }").Targets[0]
 	require.Equal(t, map[string]string{"409": "delivered", "4xx": "dead"}, webhookOf(&target).Outcomes)
-	require.Equal(t, []any{5.0, true, 20}, []any{target.Rate.PerSecond, target.Rate.OfCalls, target.Rate.Burst})
+	require.Equal(t, []any{5.0, true, 20}, []any{target.Rate.PerSecond, target.Rate.CountsRequests, target.Rate.Burst})
 	target = mustLoad(t, hook+"outcome: .body.next } }").Targets[0]
 	require.Equal(t, ".body.next", webhookOf(&target).Outcome)
 

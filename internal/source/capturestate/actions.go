@@ -172,6 +172,6 @@ func recordAction(ctx context.Context, tx *store.Tx, r Record, outcome, action, 
 	if reason != "" {
 		text += ": " + reason
 	}
-	_, err := parked.Queue{}.NoteAction(ctx, tx, outcome, text, 0)
+	_, err := parked.Queue{}.RecordBulkAction(ctx, tx, outcome, text, 0)
 	return err
 }

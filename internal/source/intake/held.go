@@ -174,7 +174,7 @@ func decide(ctx context.Context, db *store.DB, ids []string, outcome, reason, up
 			return err
 		}
 		if n > 0 {
-			_, err = parked.Queue{Consumer: parked.InvalidRows}.NoteAction(ctx, tx, outcome, reason, n)
+			_, err = parked.Queue{Consumer: parked.InvalidRows}.RecordBulkAction(ctx, tx, outcome, reason, n)
 		}
 		return err
 	})

@@ -125,5 +125,5 @@ func (o *origin) noteSuccession(ctx context.Context, tx *store.Tx, found record)
 	if last == 0 || last == found.id {
 		return nil
 	}
-	return parked.Succeed(ctx, tx, o.opts.tenant)
+	return parked.RecordSuccession(ctx, tx, o.opts.tenant)
 }

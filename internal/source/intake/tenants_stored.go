@@ -191,7 +191,7 @@ func noteTenantAction(ctx context.Context, tx *store.Tx, name, outcome, what, re
 	if reason != "" {
 		what += ": " + reason
 	}
-	_, err := (parked.Queue{}).NoteAction(ctx, tx, outcome, "tenant "+name+": "+what, 0)
+	_, err := (parked.Queue{}).RecordBulkAction(ctx, tx, outcome, "tenant "+name+": "+what, 0)
 	return err
 }
 
