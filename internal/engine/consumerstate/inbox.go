@@ -8,14 +8,14 @@ import (
 	"outlog/store"
 )
 
-// An event is applied if no parked row says otherwise and its inbox row is
-// there, or the cursor is past it. So inbox rows below the cursor are only a
-// second proof, and old ones can go. What keeps that true:
+// An event counts as applied if it is not parked, and it either has an inbox row or the cursor has
+// passed it. Inbox rows below the cursor are therefore redundant, and old ones can be deleted. Two
+// rules keep that safe:
 //
-//   - rows go in log order, up to outlog_consumers.inbox_through, which stays
-//     below the cursor and below every parked event of the consumer;
-//   - a reset, the only thing that moves a cursor back, undoes the effects of
-//     the events it will handle again, and lowers inbox_through to its target.
+//   - Rows are deleted in log order, up to outlog_consumers.inbox_through. That position stays below
+//     the cursor, and below every parked event of the consumer.
+//   - Only a reset moves a cursor back. It undoes the effects of the events that will be handled
+//     again, and lowers inbox_through to the new cursor.
 
 // Forget deletes the consumers' records of having applied a range of events. The range is
 // after < position <= through. Call Forget before outbox.Log.Prune deletes these events,
@@ -30,9 +30,9 @@ func Forget(ctx context.Context, tx *store.Tx, after, through int64) error {
 	return nil
 }
 
-// selectTrimmableRange reads what a consumer's inbox may lose: the rows of the events
-// after from, up to through, which is window positions below what it needs.
-// It searches the parked events by state, because no index has all of them in log order.
+// selectTrimmableRange returns the range of positions whose inbox rows consumer ?1 no longer needs.
+// The range ends ?2 positions below the cursor or the first parked event. The query searches the
+// parked events by state, because no index has all of them in log order.
 const selectTrimmableRange = `SELECT max(c.inbox_through, c.start_position, m.pruned_through),
 	min(c.position, coalesce((SELECT min(position) - 1 FROM (
 		SELECT min(position) AS position FROM outlog_parked INDEXED BY outlog_parked_dead WHERE consumer = ?1 AND state = 'dead'

@@ -9,15 +9,17 @@ import (
 	"outlog/store"
 )
 
-// Identity is the names of a stored consumer.
+// Identity holds the current and former names of a stored consumer.
 type Identity struct {
-	// Name is the one under which it ran last, and under which its rows are stored.
+	// Name is the name under which the consumer last ran, and under which its rows are stored.
 	Name string
-	// All has every name that leads to it. The ids of the events that it appends derive from the first.
+
+	// All lists every name that the consumer has had. The ids of the events that its handlers append
+	// are derived from the first.
 	All []string
 }
 
-// Find returns the stored consumers to which one of two names leads.
+// Find returns the stored consumers that have, or have had, either name.
 func Find(ctx context.Context, q store.Querier, name, formerly string) ([]Identity, error) {
 	found, err := store.All(ctx, q, func(rows *sql.Rows, i *Identity) error {
 		var all []byte
@@ -34,18 +36,29 @@ func Find(ctx context.Context, q store.Querier, name, formerly string) ([]Identi
 }
 
 // consumerTables are the tables that have a consumer's name in the column consumer.
-var consumerTables = []string{"outlog_attempts", "outlog_inbox", "outlog_minutes", "outlog_parked", "outlog_progress", "outlog_requests", "outlog_responses", "outlog_skips"}
+var consumerTables = []string{
+	"outlog_attempts",
+	"outlog_inbox",
+	"outlog_minutes",
+	"outlog_parked",
+	"outlog_progress",
+	"outlog_requests",
+	"outlog_responses",
+	"outlog_skips",
+}
 
-// Rename moves all rows of a consumer to another name, and stores the names that lead to it. The
-// consumer must not be running, and its tail must be stored. It rewrites the consumer's whole inbox.
+// Rename moves all rows of a consumer to another name, and stores its former names. The consumer must
+// not be running, and its ack log must have been recovered. Rename rewrites the whole inbox.
 func Rename(ctx context.Context, tx *store.Tx, from string, to Identity) error {
 	all, err := json.Marshal(to.All)
 	if err != nil {
 		return err
 	}
+
 	if _, err := tx.ExecContext(ctx, `UPDATE outlog_consumers SET name = ?2, names = ?3 WHERE name = ?1`, from, to.Name, string(all)); err != nil {
 		return err
 	}
+
 	for _, table := range consumerTables {
 		if _, err := tx.ExecContext(ctx, `UPDATE `+table+` SET consumer = ?2 WHERE consumer = ?1`, from, to.Name); err != nil {
 			return err
@@ -60,7 +73,7 @@ type Lifetime struct {
 	CreatedAt, UpdatedAt int64
 }
 
-// Lifetimes returns the life of each stored consumer, by name.
+// Lifetimes returns the lifetime of each stored consumer, sorted by name.
 func Lifetimes(ctx context.Context, q store.Querier) ([]Lifetime, error) {
 	return store.All(ctx, q, func(rows *sql.Rows, l *Lifetime) error { return rows.Scan(&l.Name, &l.CreatedAt, &l.UpdatedAt) },
 		`SELECT name, created_at, updated_at FROM outlog_consumers ORDER BY name`)

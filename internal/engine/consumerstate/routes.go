@@ -10,7 +10,7 @@ import (
 )
 
 // The column outlog_consumers.types is a JSON array with an entry for each route: a GLOB pattern of event
-// types, or a parked.Pair for a route that takes one aggregate type only.
+// types, or a parked.TypePair for a route that is limited to one aggregate type.
 
 // RoutesType returns an SQL condition that is true if a consumer has a route for an event's type, for any
 // aggregate type. Both arguments are SQL expressions. eventType yields the event's type, and types
@@ -24,7 +24,8 @@ func RoutesType(eventType, types string) string {
 		eventType, types, matches(eventType, types), parked.TypePairSQL(eventType, "''"))
 }
 
-// RoutesEvent is like Takes, but also compares the aggregate type. event is the alias of a row of the log.
+// RoutesEvent is like RoutesType, but also compares the aggregate type. event is the alias of a row of
+// the log.
 func RoutesEvent(event, types string) string {
 	return fmt.Sprintf(`(%s OR %s)`, matches(event+".type", types), RoutesTypePair(event, types))
 }
@@ -32,10 +33,12 @@ func RoutesEvent(event, types string) string {
 // RoutesTypePair returns an SQL condition that is true if a consumer has a route for exactly the type and
 // the aggregate type of an event.
 func RoutesTypePair(event, types string) string {
-	return fmt.Sprintf(`(instr(%[2]s, '\u001f') > 0 AND %[1]s IN (SELECT value FROM json_each(%[2]s)))`, parked.TypePairSQL(event+".type", event+".aggregate_type"), types)
+	return fmt.Sprintf(`(instr(%[2]s, '\u001f') > 0 AND %[1]s IN (SELECT value FROM json_each(%[2]s)))`,
+		parked.TypePairSQL(event+".type", event+".aggregate_type"), types)
 }
 
-// matches is the condition that one of the patterns among types matches an event type.
+// matches returns the SQL condition that a pattern in types matches an event type. It tries an exact
+// match first, and uses GLOB only if the array contains a wildcard.
 func matches(eventType, types string) string {
 	return fmt.Sprintf(`(%[1]s IN (SELECT value FROM json_each(%[2]s)) OR substr(%[2]s, 2) GLOB '*[*?[]*'
 		AND EXISTS (SELECT 1 FROM (SELECT value AS taken_pattern FROM json_each(%[2]s)) WHERE %[1]s GLOB taken_pattern))`, eventType, types)

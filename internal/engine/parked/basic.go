@@ -7,11 +7,12 @@ import (
 	"outlog/store"
 )
 
-// Commands also act on a log that an older service owns. Reading connections see it in today's format
-// (store/older.go), but a transaction does not. That matters for formats 1 and 2, which are called basic here.
+// Commands also act on a log that an older service owns, and that is not migrated yet. The store
+// shows such a log in today's format to reading connections, but not to a write transaction. That
+// matters only for formats 1 and 2.
 
-// IsLegacyFormat reports whether a log is of format 1 or 2. Its history has no users and no actions on several
-// events, and its service lets an operator change only dead events.
+// IsLegacyFormat reports whether a log has format 1 or 2. The history of such a log records neither
+// users nor bulk actions, and its service lets an operator change only dead events.
 func IsLegacyFormat(ctx context.Context, q store.Querier) (bool, error) {
 	hasProgressTable, err := HasTable(ctx, q, "outlog_progress")
 	return !hasProgressTable, err
@@ -22,7 +23,8 @@ func HasTable(ctx context.Context, q store.Querier, name string) (bool, error) {
 	return store.Found(q.QueryRowContext(ctx, `SELECT 1 FROM main.sqlite_schema WHERE name = ?`, name), new(int))
 }
 
-// execUnlessLegacy runs statements for which a basic log has no place. It returns nil for such a log.
+// execUnlessLegacy runs statements that need the tables or columns of format 3. On an older log it
+// does nothing, and returns a nil result.
 func execUnlessLegacy(ctx context.Context, tx *store.Tx, statements string, args ...any) (sql.Result, error) {
 	isLegacy, err := IsLegacyFormat(ctx, tx)
 	if err != nil {

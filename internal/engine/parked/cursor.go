@@ -14,9 +14,7 @@ import (
 	"outlog/store"
 )
 
-// This file has what a dispatcher reads and writes for many events at once. Its cursor stops before
-// the first event that is neither finished nor parked, so events after the cursor, up to
-// outlog_consumers.ahead_through, may have rows in the inbox or here.
+// This file reads and writes a consumer's row in outlog_consumers: its cursor and its pause.
 
 // Scanner is a private.ReadPool or a *store.Tx.
 type Scanner interface {
@@ -29,27 +27,47 @@ func valueAs[T any](v driver.Value) T {
 	return t
 }
 
-// ConsumerRow is a consumer's row, with what follows from its parked events.
+// ConsumerRow is a consumer's row in outlog_consumers, with a summary of its parked events.
 type ConsumerRow struct {
+	// Position is the cursor. A dispatcher finishes events out of log order, so events after the
+	// cursor, up to AheadThrough, may be finished or parked already.
 	Position, AheadThrough int64
-	Generation             int64 // from 1, raised by every reset; 0 if there is no row
-	CreatedAt              int64
-	Checkpoint             int64
-	BackoffResetAt         int64 // a change ends a back-off
-	LastLateID             int64 // changes when a mirror receives an event below others
-	LastSuccessionID       int64 // changes when a new tenant takes the name of a removed one
-	Paused                 bool  // see Queue.Paused
-	AnyParked              bool
-	DueAt                  time.Time // as of NextDue
-	ReleaseRequestedUntil  int64     // if it is in the future, a command waits for a running row; see AskBack
+
+	Generation int64 // It starts at 1 and rises with each reset. It is 0 if there is no row.
+	CreatedAt  int64
+	Checkpoint int64 // It is the number of the last checkpoint's record in the ack log.
+
+	// Readers compare these three with their earlier values.
+	BackoffResetAt   int64 // It changes with each call of ResetBackoff.
+	LastLateID       int64 // It changes when a mirror receives an event out of order.
+	LastSuccessionID int64 // It changes when a new tenant takes the name of a removed one.
+
+	Paused    bool // See Queue.IsPaused.
+	AnyParked bool
+	DueAt     time.Time // See Queue.NextDue.
+
+	// ReleaseRequestedUntil is in the future while a command waits for a running event. See
+	// Queue.RequestRelease.
+	ReleaseRequestedUntil int64
 }
 
 // ReadConsumerRow reads the consumer's row.
 func (q Queue) ReadConsumerRow(ctx context.Context, from Scanner) (row ConsumerRow, err error) {
 	err = from.Scan(ctx, selectConsumerRow, []any{q.Consumer, q.Types, q.ExcludeTypes}, func(v []driver.Value) bool {
-		row = ConsumerRow{Position: valueAs[int64](v[0]), AheadThrough: valueAs[int64](v[1]), Generation: valueAs[int64](v[2]), CreatedAt: valueAs[int64](v[3]),
-			Checkpoint: valueAs[int64](v[4]), BackoffResetAt: valueAs[int64](v[5]), LastLateID: valueAs[int64](v[6]), Paused: v[7] != int64(0),
-			AnyParked: v[8] != int64(0), DueAt: q.dueTime(v[9]), ReleaseRequestedUntil: valueAs[int64](v[10]), LastSuccessionID: valueAs[int64](v[11])}
+		row = ConsumerRow{
+			Position:              valueAs[int64](v[0]),
+			AheadThrough:          valueAs[int64](v[1]),
+			Generation:            valueAs[int64](v[2]),
+			CreatedAt:             valueAs[int64](v[3]),
+			Checkpoint:            valueAs[int64](v[4]),
+			BackoffResetAt:        valueAs[int64](v[5]),
+			LastLateID:            valueAs[int64](v[6]),
+			Paused:                v[7] != int64(0),
+			AnyParked:             v[8] != int64(0),
+			DueAt:                 q.dueTime(v[9]),
+			ReleaseRequestedUntil: valueAs[int64](v[10]),
+			LastSuccessionID:      valueAs[int64](v[11]),
+		}
 		return true
 	})
 	return row, err
@@ -62,7 +80,7 @@ var selectConsumerRow = `SELECT position, ahead_through, generation, created_at,
 
 const isPaused = `(paused OR EXISTS (SELECT 1 FROM outlog_requests WHERE consumer = ?1 AND done_at = 0))`
 
-// PauseLatency is the time after a pause has committed within which a call may still begin.
+// PauseLatency is how long after the commit of a pause a request may still begin.
 const PauseLatency = 50 * time.Millisecond
 
 // SetPaused pauses or resumes the consumer, and reports whether that is a change. A resume also ends
@@ -87,7 +105,7 @@ func (q Queue) SetPaused(ctx context.Context, tx *store.Tx, paused bool, reason 
 	return changed, err
 }
 
-// ChangePauseReason gives a pause that has one reason another, and reports whether there was such a pause.
+// ChangePauseReason replaces the reason of a pause if that reason is from, and reports whether it did.
 func (q Queue) ChangePauseReason(ctx context.Context, tx *store.Tx, from, to string) (changed bool, err error) {
 	n, err := store.Affected(tx.ExecContext(ctx, `UPDATE outlog_consumers SET paused_reason = ?3, updated_at = ?4
 		WHERE name = ?1 AND paused = 1 AND paused_reason = ?2 AND ?2 <> ?3`, q.Consumer, from, to, tx.Now().UnixMicro()))
@@ -101,8 +119,8 @@ func (q Queue) ChangePauseReason(ctx context.Context, tx *store.Tx, from, to str
 	return true, errors.Join(err, q.RecordActor(ctx, tx, "paused"))
 }
 
-// IsPaused reports whether no call may begin. An operator pauses a consumer, and so does a reset
-// until it is carried out.
+// IsPaused reports whether an operator has paused the consumer, or a reset is pending. No request
+// may begin in either case.
 func (q Queue) IsPaused(ctx context.Context, from Scanner) (paused bool, err error) {
 	err = from.Scan(ctx, `SELECT `+isPaused+` FROM outlog_consumers WHERE name = ?1`, []any{q.Consumer}, func(v []driver.Value) bool {
 		paused = v[0] != int64(0)
@@ -118,7 +136,8 @@ func (q Queue) SaveCursor(ctx context.Context, tx *store.Tx, position, ahead, ch
 	return err
 }
 
-// Conditions on the event o of the log, for consumer ?1. "> 0" keeps SQLite from making a join of an EXISTS.
+// These are SQL conditions on the event o of the log, for consumer ?1. The "> 0" keeps SQLite from
+// turning an EXISTS into a join.
 const (
 	InInbox  = `EXISTS (SELECT 1 FROM outlog_inbox WHERE consumer = ?1 AND event_id = o.event_id) > 0`
 	IsParked = `EXISTS (SELECT 1 FROM outlog_parked WHERE consumer = ?1 AND event_id = o.event_id) > 0`
@@ -161,18 +180,19 @@ var selectEventFlags = orderedQueryOf(`SELECT * FROM (SELECT position, CASE
 		WHEN ?5 AND aggregate_version > 1 AND EXISTS (` + selectSameAggregate("o") + ` AND e.state IN ('blocked', BLOCKING)) > 0 THEN 2 END AS note
 	FROM outbox o WHERE position BETWEEN ?2 AND ?3 LIMIT -1) WHERE note`)
 
-// BlockedReason is why a blocked event waits.
+// BlockedReason is stored as the last error of a blocked event.
 const BlockedReason = "waits for an earlier event of its aggregate"
 
-// ParkBlocked parks the events at some positions as blocked. The caller must call Next or Reserve for
-// each of their aggregates.
+// ParkBlocked parks the events at the given positions as blocked. The caller must then call
+// UnblockNext or Reserve for each of their aggregates.
 func (q Queue) ParkBlocked(ctx context.Context, tx *store.Tx, positions []int64) error {
 	return execForList(ctx, tx, positions, `INSERT OR FAIL INTO outlog_parked (consumer, event_id, position, aggregate_type, aggregate_id, state, last_error, parked_at)
 		SELECT ?1, event_id, position, aggregate_type, aggregate_id, 'blocked', '`+BlockedReason+`', ?3 FROM json_each(?2) j CROSS JOIN outbox ON position = j.value
 		WHERE true ON CONFLICT DO NOTHING`, q.Consumer, tx.Now().UnixMicro())
 }
 
-// execForList runs a statement for consumer ?1 with a list as the JSON array ?2, unless the list is empty.
+// execForList runs a statement with the consumer as ?1, the list as the JSON array ?2, and more as
+// the further arguments. It does nothing if the list is empty.
 func execForList[T string | int64](ctx context.Context, tx *store.Tx, list []T, statement, consumer string, more ...any) error {
 	if len(list) == 0 {
 		return nil
@@ -181,8 +201,8 @@ func execForList[T string | int64](ctx context.Context, tx *store.Tx, list []T, 
 	return err
 }
 
-// Finish writes the inbox rows of the events at some positions, and deletes the parked rows of those
-// that had one. The caller must call Next or Reserve for the aggregates of these.
+// Finish writes inbox rows for the positions in sent and skipped, and deletes the parked rows in
+// parkedIDs. The caller must then call UnblockNext or Reserve for the aggregates of those rows.
 func (q Queue) Finish(ctx context.Context, tx *store.Tx, sent, skipped []int64, parkedIDs []string) error {
 	if err := execForList(ctx, tx, sent, insertInbox, q.Consumer, tx.Now().UnixMicro()); err != nil {
 		return err
@@ -200,14 +220,18 @@ const insertInbox = `INSERT OR FAIL INTO outlog_inbox (consumer, event_id, posit
 // after a newer event of its aggregate had been sent.
 const Overtaken = "-1"
 
-// ResendAdvice says how to send the overtaken events of a consumer, of which the earliest was appended at since.
+// ResendAdvice tells an operator how to send a consumer's overtaken events. since is when the
+// earliest of them was appended.
 func ResendAdvice(consumer string, since time.Time) string {
-	return fmt.Sprintf("`outlog resend --target %s --since %s --yes` sends them, and the newer events again, in order", human.Word(consumer), since.UTC().Format(time.RFC3339))
+	return fmt.Sprintf("`outlog resend --target %s --since %s --yes` sends them, and the newer events again, in order",
+		human.Word(consumer), since.UTC().Format(time.RFC3339))
 }
 
-// ResetAdvice says how to send a target the events that it has passed over, of which the first has this position.
+// ResetAdvice tells an operator how to send the events that a target has skipped, from position
+// first on.
 func ResetAdvice(target string, first int64) string {
-	return fmt.Sprintf("`outlog targets reset %s --to %d` sends them, and all later events again, in order", human.Word(target), first-1)
+	return fmt.Sprintf("`outlog targets reset %s --to %d` sends them, and all later events again, in order",
+		human.Word(target), first-1)
 }
 
 // SkipOvertaken finishes the events at some positions as Overtaken.
@@ -215,14 +239,15 @@ func (q Queue) SkipOvertaken(ctx context.Context, tx *store.Tx, positions []int6
 	return execForList(ctx, tx, positions, insertInbox, q.Consumer, Overtaken)
 }
 
-// Reserve marks blocked events as running, so that they and the events behind them stay as they are.
+// Reserve marks blocked events as running, because the dispatcher has them in memory. An operator
+// then cannot change them or the events behind them.
 func (q Queue) Reserve(ctx context.Context, tx *store.Tx, eventIDs []string) error {
 	return execForList(ctx, tx, eventIDs, `UPDATE outlog_parked SET state = 'running', started_at = ?3, last_error = iif(failed_at = 0, '', last_error)
 		WHERE `+isListed+` AND +state = 'blocked'`, q.Consumer, tx.Now().UnixMicro())
 }
 
-// Release makes running events due, or keeps the time that AskBack has set. The caller must call Next
-// for their aggregates.
+// Release gives up the claim on running events. They are due now, or at the time that
+// RequestRelease has set. The caller must then call UnblockNext for their aggregates.
 func (q Queue) Release(ctx context.Context, tx *store.Tx, eventIDs []string) error {
 	return execForList(ctx, tx, eventIDs, `UPDATE outlog_parked SET state = 'retrying', alone = 0,
 		next_attempt_at = iif(next_attempt_at > ?4, next_attempt_at, ?3), delay_us = iif(next_attempt_at > ?4, delay_us, 0)
@@ -234,21 +259,24 @@ func (q Queue) Running(ctx context.Context, reader store.Querier) ([]Item, error
 	return queryItems(ctx, reader, `k.consumer = ?1 AND k.state = 'running' AND `+matchesTypes("k", "?2", "?3"), q.Consumer, q.Types, q.ExcludeTypes)
 }
 
-// Load reads a parked event's row of the log, with its corrected payload if it has one. The headers of a
-// changed event are damage.Changed.
+// Load fills in a parked event from the log, with its corrected payload if it has one. If the event
+// fails its checksum, its headers are set to damage.Changed.
 func (q Queue) Load(ctx context.Context, reader store.Querier, event *outbox.Record) error {
 	var corrected any
 	v, err := damage.ScanEvent(reader.QueryRowContext(ctx, `SELECT `+eventColumns+` FROM outbox o WHERE position = ?2`, q.Consumer, event.Position), &corrected)
 	if err != nil {
 		return err
 	}
+
 	stored := recordOf(v, corrected)
-	if stored.RawHeaders == damage.Changed { // its aggregate may be what has changed
+	if stored.RawHeaders == damage.Changed {
+		// The aggregate may be the damaged part, so the event keeps the one from its parked row.
 		event.Payload = stored.Payload
 		event.RawHeaders = stored.RawHeaders
 		event.CreatedAt = stored.CreatedAt
 		return nil
 	}
+
 	*event = stored
 	return nil
 }
@@ -260,9 +288,20 @@ const eventColumns = `o.position, o.event_id, o.aggregate_type, o.aggregate_id, 
 
 func recordOf(v []driver.Value, corrected any) outbox.Record {
 	damage.Withhold(v)
-	r := outbox.Record{Position: valueAs[int64](v[0]), EventID: valueAs[string](v[1]), AggregateType: valueAs[string](v[2]), AggregateID: valueAs[string](v[3]),
-		AggregateVersion: valueAs[int64](v[4]), Previous: valueAs[int64](v[5]), Type: valueAs[string](v[6]), SchemaVersion: int(valueAs[int64](v[7])),
-		ContentType: valueAs[string](v[8]), Payload: valueAs[[]byte](v[9]), RawHeaders: valueAs[string](v[10]), CreatedAt: time.UnixMicro(valueAs[int64](v[11])).UTC()}
+	r := outbox.Record{
+		Position:         valueAs[int64](v[0]),
+		EventID:          valueAs[string](v[1]),
+		AggregateType:    valueAs[string](v[2]),
+		AggregateID:      valueAs[string](v[3]),
+		AggregateVersion: valueAs[int64](v[4]),
+		Previous:         valueAs[int64](v[5]),
+		Type:             valueAs[string](v[6]),
+		SchemaVersion:    int(valueAs[int64](v[7])),
+		ContentType:      valueAs[string](v[8]),
+		Payload:          valueAs[[]byte](v[9]),
+		RawHeaders:       valueAs[string](v[10]),
+		CreatedAt:        time.UnixMicro(valueAs[int64](v[11])).UTC(),
+	}
 	if corrected != nil {
 		r.Payload = valueAs[[]byte](corrected)
 	}
@@ -294,7 +333,11 @@ func (q Queue) NewestUnread(ctx context.Context, from Scanner, cursor int64, wan
 		AND NOT EXISTS (`+selectSameAggregate("o")+`)
 		AND NOT `+finished+` ORDER BY position DESC`, []any{q.Consumer, cursor, untriedSearchLimit}, func(v []driver.Value) bool {
 		if wantsType(valueAs[string](v[1])) {
-			event = &outbox.Record{Position: valueAs[int64](v[0]), AggregateType: valueAs[string](v[2]), AggregateID: valueAs[string](v[3])}
+			event = &outbox.Record{
+				Position:      valueAs[int64](v[0]),
+				AggregateType: valueAs[string](v[2]),
+				AggregateID:   valueAs[string](v[3]),
+			}
 		}
 		return event == nil
 	})

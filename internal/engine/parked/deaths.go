@@ -7,12 +7,13 @@ import (
 	"outlog/store"
 )
 
-// An event whose handler ends the process would end it again at every start. But being
-// at work when the process dies is no proof: a deploy script or the kernel may have
-// killed it. So an event that was running at suspectAfter deaths is a suspect. It runs
-// after all else that is due, and alone for its first TrialTime; then others start
-// beside it. From then on only a death within that time counts against it, and
-// as many again make it dead.
+// A poison event is one whose handler crashes the process, and would do so at every start. That an
+// event was running during a crash proves little, because a deployment or the kernel may have killed
+// the process. So detection has two stages, and outlog_parked.deaths counts the crashes of both:
+//
+//  1. An event that was running during three crashes becomes a suspect.
+//  2. A suspect runs after all other due events, and in isolation for its first IsolationTime. Only
+//     crashes during that time count. After three of them, the event is dead.
 const (
 	crashesUntilSuspect = 3
 	crashesUntilDead    = 6
@@ -20,7 +21,7 @@ const (
 	IsolationTime = 10 * time.Second
 )
 
-// poisonReason is why such an event is dead.
+// poisonReason is stored as the last error of a poison event.
 const poisonReason = "the process ended three times while this event alone was being handled"
 
 // RequeueAfterRestart makes events due again that were running when the last run of the consumer

@@ -39,16 +39,16 @@ func queryItems(ctx context.Context, reader store.Querier, where string, args ..
 	}, selectItems+where, args...)
 }
 
-// TypePair returns the text that stands for the events of one type and one aggregate type. Neither name
-// may contain the control character between them.
+// TypePair joins an event type and an aggregate type into one string. The separator is a control
+// character, which neither name may contain.
 func TypePair(eventType, aggregateType string) string { return eventType + "\x1f" + aggregateType }
 
-// CutTypePair undoes Pair.
+// CutTypePair splits the result of TypePair.
 func CutTypePair(text string) (eventType, aggregateType string, isPair bool) {
 	return strings.Cut(text, "\x1f")
 }
 
-// TypePairSQL is Pair for SQL expressions.
+// TypePairSQL is TypePair for SQL expressions.
 func TypePairSQL(eventType, aggregateType string) string {
 	return fmt.Sprintf(`(%s || char(31) || %s)`, eventType, aggregateType)
 }
@@ -75,13 +75,13 @@ func selectFirstDue(state string) string {
 const fromScheduledTooLate = ` FROM outlog_parked INDEXED BY outlog_parked_due
 	WHERE consumer = ?1 AND state IN ('retrying', 'delayed') AND next_attempt_at > ?2 AND next_attempt_at > ?2 + delay_us`
 
-// Due returns up to limit events that are due, those that have been due the longest,
-// in log order. Suspects are not among them.
+// Due returns up to limit events that have been due the longest, sorted by position. It omits
+// suspected poison events; see NextSuspect.
 func (q Queue) Due(ctx context.Context, reader store.Querier, now time.Time, limit int) ([]Item, error) {
 	return queryItems(ctx, reader, whereDue, q.Consumer, q.dueCutoff(now).UnixMicro(), limit, q.crashLimit(), q.Types, q.ExcludeTypes)
 }
 
-// crashLimit returns the number of deaths from which an event is not due like any other.
+// crashLimit returns the number of crashes at which Due stops returning an event.
 func (q Queue) crashLimit() int {
 	if q.OutOfProcess {
 		return crashesUntilDead
@@ -116,8 +116,8 @@ func (q Queue) HasUntried(ctx context.Context, reader store.Querier, now time.Ti
 		q.Consumer, now.UnixMicro()), new(int))
 }
 
-// NextFailed returns the first due event after a position that has failed, and whose turn it is. After
-// the last one it returns the first again, and nil if there is none. Suspects are not among them.
+// NextFailed returns the next event after a position that has failed and may be retried now. It
+// wraps around at the end, and returns nil if there is no such event. It omits suspects.
 func (q Queue) NextFailed(ctx context.Context, reader store.Querier, now time.Time, after int64) (*Item, error) {
 	found, err := queryItems(ctx, reader, q.queryText(whereNextFailed), q.Consumer, q.dueCutoff(now).UnixMicro(), after, q.crashLimit())
 	switch {
@@ -135,8 +135,8 @@ var whereNextFailed = orderedQueryOf(`k.consumer = ?1 AND k.event_id = (SELECT e
 	WHERE consumer = ?1 AND state = 'retrying' AND position > ?3 AND next_attempt_at <= ?2 AND failed_at > 0 AND deaths < ?4
 	  AND NOT ` + isOutOfOrder("d") + ` ORDER BY position LIMIT 1)`)
 
-// RetryFailedSince makes the events due now that first failed at or after since and wait out their own
-// back-off. Events whose delay a receiver or handler has named keep it.
+// RetryFailedSince ends the backoff of the events that began to fail at or after since. An event
+// keeps a delay that its receiver or handler has asked for.
 func (q Queue) RetryFailedSince(ctx context.Context, db *store.DB, since time.Time) error {
 	return db.UpdateLazy(ctx, func(tx *store.Tx) error {
 		_, err := tx.ExecContext(ctx, `UPDATE outlog_parked INDEXED BY outlog_parked_failing SET next_attempt_at = ?3, delay_us = 0
@@ -146,12 +146,13 @@ func (q Queue) RetryFailedSince(ctx context.Context, db *store.DB, since time.Ti
 	})
 }
 
-// Get returns a parked event, none if it is not parked.
+// Get returns a list with the event, or an empty list if the event is not parked.
 func (q Queue) Get(ctx context.Context, reader store.Querier, eventID string) ([]Item, error) {
 	return queryItems(ctx, reader, `k.consumer = ? AND k.event_id = ?`, q.Consumer, eventID)
 }
 
-// NextDue returns when the earliest event is due, the zero time if none is, or none by DueBy.
+// NextDue returns when the earliest event is due. It returns the zero time if no event is
+// scheduled, or none before DueBy.
 func (q Queue) NextDue(ctx context.Context, reader store.Querier) (time.Time, error) {
 	var at any
 	err := reader.QueryRowContext(ctx, selectNextDue, q.Consumer, q.Types, q.ExcludeTypes).Scan(&at)
@@ -166,8 +167,8 @@ func (q Queue) dueTime(micros any) time.Time {
 	return time.Time{}
 }
 
-// BlockedAfter returns up to limit events of an aggregate that are blocked after position
-// after, in log order, up to the first that waits for something else too.
+// BlockedAfter returns up to limit blocked events of an aggregate after a position, in log order. It
+// stops before an event in any other state that blocks them.
 func (q Queue) BlockedAfter(ctx context.Context, reader store.Querier, a outbox.Aggregate, after int64, limit int) ([]Item, error) {
 	return queryItems(ctx, reader, q.queryText(whereBlockedAfter), q.Consumer, a.Type, a.ID, after, limit)
 }
@@ -179,9 +180,9 @@ const isBlockedAfter = `k.consumer = ?1 AND k.aggregate_type = ?2 AND k.aggregat
 
 var whereBlockedAfter = orderedQueryOf(isBlockedAfter)
 
-// RescheduleAfterClockJump makes those due now that a clock scheduled which has since stepped back:
-// they are further away than their own delay. It reads the times of all events that
-// are due later.
+// RescheduleAfterClockJump makes events due that were scheduled before the clock was set back. It
+// recognises them by a due time that is further away than their whole delay. It reads the due time
+// of every scheduled event.
 func (q Queue) RescheduleAfterClockJump(ctx context.Context, db *store.DB) error {
 	now := db.Now().UnixMicro()
 	var found bool
@@ -192,6 +193,7 @@ func (q Queue) RescheduleAfterClockJump(ctx context.Context, db *store.DB) error
 	if !found {
 		return nil
 	}
+
 	return db.Update(ctx, func(tx *store.Tx) error {
 		_, err := tx.ExecContext(ctx, `UPDATE outlog_parked SET next_attempt_at = ?2, delay_us = 0
 			WHERE consumer = ?1 AND state IN ('retrying', 'delayed') AND next_attempt_at > ?2 + delay_us`, q.Consumer, now)

@@ -10,9 +10,8 @@ import (
 	"outlog/store"
 )
 
-// Complete removes an event that needs no more attempts, and makes the next one of its
-// aggregate due now. It returns that one's id, "" if there is none. An event that is
-// not parked is no error.
+// Complete deletes the parked row of a finished event, and unblocks the next event of its aggregate.
+// It returns the id of that next event, or "". It does nothing if the event is not parked.
 func (q Queue) Complete(ctx context.Context, tx *store.Tx, eventID string) (next string, err error) {
 	var a outbox.Aggregate
 	found, err := store.Found(tx.QueryRowContext(ctx, `DELETE FROM outlog_parked WHERE consumer = ? AND event_id = ?
@@ -26,27 +25,27 @@ func (q Queue) Complete(ctx context.Context, tx *store.Tx, eventID string) (next
 	return q.UnblockNext(ctx, tx, a)
 }
 
-// UnblockAll makes every blocked event due that no other one blocks. It reads all blocked events.
+// UnblockAll does what UnblockNext does, for every aggregate. It reads all blocked events.
 func (q Queue) UnblockAll(ctx context.Context, tx *store.Tx) error {
 	_, err := tx.ExecContext(ctx, q.queryText(unblockAll), q.Consumer, q.dueCutoff(tx.Now()).UnixMicro())
 	return err
 }
 
-// UnblockNext makes the first blocked event of an aggregate due now, unless another one
-// blocks it still, and returns its id, "" if there is none.
+// UnblockNext makes the first blocked event of an aggregate due, unless another event still blocks
+// it. It returns the id of the unblocked event, or "".
 func (q Queue) UnblockNext(ctx context.Context, tx *store.Tx, a outbox.Aggregate) (eventID string, err error) {
 	return q.UnblockNextIn(ctx, tx, a, tx.Now())
 }
 
-// UnblockNextIn is Next in a transaction that is not the store's.
+// UnblockNextIn is UnblockNext for a transaction that is not a store.Tx.
 func (q Queue) UnblockNextIn(ctx context.Context, tx outbox.Execer, a outbox.Aggregate, now time.Time) (eventID string, err error) {
 	_, err = store.Found(tx.QueryRowContext(ctx, q.queryText(unblockNext), q.Consumer, q.dueCutoff(now).UnixMicro(), a.Type, a.ID), &eventID)
 	return eventID, err
 }
 
-// BlockIfOutOfOrder makes a due event wait again if another one of its aggregate goes first, and
-// reports whether that is so: an earlier one, because a person has redriven both, or a
-// later one that is running, which only SkipDead allows.
+// BlockIfOutOfOrder blocks a due event if another event of its aggregate must go first, and reports
+// whether it did. That other event is either an earlier one that an operator has redriven too, or a
+// later one that is already running, which only SkipDead allows.
 func (q Queue) BlockIfOutOfOrder(ctx context.Context, tx *store.Tx, event *outbox.Record) (bool, error) {
 	n, err := store.Affected(tx.ExecContext(ctx, q.queryText(blockAgain), q.Consumer, event.EventID))
 	if n > 0 { // if it was running, an earlier one may have waited for that
@@ -55,24 +54,26 @@ func (q Queue) BlockIfOutOfOrder(ctx context.Context, tx *store.Tx, event *outbo
 	return n > 0, err
 }
 
-// Who blocks whom is defined twice here, and nowhere else: for a queue, which knows its SkipDead and runs
-// statements for each event, and for readers of any queue.
+// The rest of this file defines which events block which, in two forms. A Queue knows its SkipDead,
+// and uses hasEarlier and isOutOfOrder. Code that reads the events of any consumer uses Blocks.
 
-// selectSameAggregate begins a query for the rows e of consumer ?1 that have the aggregate of the row or event k.
+// selectSameAggregate returns a query for the parked rows e of consumer ?1 that have the same
+// aggregate as the row with the alias k. The caller may append conditions.
 func selectSameAggregate(k string) string {
 	return fmt.Sprintf(`SELECT 1 FROM outlog_parked e INDEXED BY outlog_parked_aggregate
 		WHERE e.aggregate_id = %[1]s.aggregate_id AND e.aggregate_type = %[1]s.aggregate_type AND e.consumer = ?1`, k)
 }
 
-// hasEarlier returns the condition that an earlier event holds up k. It costs one search for each state
-// that blocks, and must pass through forms.
+// hasEarlier returns the SQL condition that an earlier event blocks the row k. It costs one index
+// search for each blocking state. The whole statement must pass through orderedQueryOf.
 func hasEarlier(k string) string {
 	return `EXISTS (` + selectSameAggregate(k) + ` AND e.state IN ('blocked', BLOCKING) AND e.position < ` + k + `.position)`
 }
 
-// isOutOfOrder is hasEarlier, or that a later event is running.
+// isOutOfOrder is like hasEarlier, but is also true while a later event of the aggregate is running.
 func isOutOfOrder(k string) string {
-	return `(` + hasEarlier(k) + ` OR EXISTS (` + selectSameAggregate(k) + ` AND e.state = 'running' AND e.position > ` + k + `.position))`
+	return `(` + hasEarlier(k) + ` OR EXISTS (` +
+		selectSameAggregate(k) + ` AND e.state = 'running' AND e.position > ` + k + `.position))`
 }
 
 // Blocks returns the condition that the row e holds up the row b, for readers.

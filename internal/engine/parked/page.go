@@ -7,8 +7,8 @@ import (
 	"outlog/store"
 )
 
-// What the relay has set aside, and what a person has discarded there, as tables for
-// checks in SQL.
+// These subqueries list the events that the relay has parked, and those that an operator has
+// discarded there. Consistency checks use them.
 const (
 	ParkedAtRelay    = `(SELECT position, event_id FROM outlog_parked WHERE consumer = 'relay')`
 	DiscardedAtRelay = `(SELECT position, event_id FROM outlog_attempts WHERE consumer = 'relay' AND outcome = 'discarded')`
@@ -20,9 +20,9 @@ func (q Queue) Count(ctx context.Context, reader store.Querier) (n int, err erro
 	return n, err
 }
 
-// SkippedOrBlocked returns the events at positions first to last that are not to be handled as
-// the log is read: true for one that is parked or was discarded, false for one that an
-// earlier parked one of its aggregate blocks. While nothing is parked it costs two look-ups.
+// SkippedOrBlocked returns the positions from first to last that a relay must not publish when it
+// reads the log. The value is true for an event that is parked or discarded already, and false for
+// one that an earlier parked event blocks. While nothing is parked, it costs two index searches.
 func (q Queue) SkippedOrBlocked(ctx context.Context, reader store.Querier, first, last int64) (map[int64]bool, error) {
 	var any bool
 	err := reader.QueryRowContext(ctx, `SELECT EXISTS (SELECT 1 FROM outlog_parked WHERE consumer = ?1)

@@ -1,25 +1,24 @@
-// Package parked owns the events that were set aside (outlog_parked) and their history
-// (outlog_attempts). Consumers, the relay and the operator's commands change both tables
-// through it only.
+// Package parked owns the table of parked events (outlog_parked) and their history
+// (outlog_attempts). Consumers, the relay and operators' commands change both only through it.
 //
 // # Model
 //
-// A Queue is the parked events of one consumer, or of the relay. Per aggregate they
-// form a line, in log order: the first is due at some time, is under way, or is dead;
-// those after it are blocked until it leaves.
+// A Queue holds the parked events of one consumer, or of a relay. The events of an aggregate stay in
+// log order: the first one is scheduled, running or dead, and the others are blocked behind it.
 //
-//	Park ──► retrying ──Due, Start──► running ──Done──► gone, the next one is due
-//	            ▲  ▲                     │  └──Fail──► retrying, or dead
-//	            │  └─────PutBack─────────┘
-//	            └── Redrive ── dead ── Discard ──► gone, the next one is due
+//	Park ──► retrying ──MarkRunning──► running ──Complete──► deleted; the next event is due
+//	            ▲  ▲                      │  └──Fail──► retrying, or dead
+//	            │  └──────Requeue─────────┘
+//	            └── Redrive ── dead ── Discard ──► deleted; the next event is due
 //
-// With SkipDead a dead event leaves its place in the line, and the next one is due. So does an
-// event whose route was removed; see unrouted.go.
+// With SkipDead, a dead event blocks nothing. Neither does an event that is set aside; see
+// set_aside.go.
 //
 // # Cost
 //
-// A line may hold thousands of events. No statement that runs once per event reads
-// more than a few rows of it (TestDeepLine); what reads more says so.
+// An aggregate may have thousands of parked events. A statement that runs once per event reads only
+// a few of them (TestDeepLine). A function that reads more says so. In the SQL, a + before a column
+// keeps SQLite from choosing an index on that column.
 package parked
 
 import (
@@ -43,8 +42,7 @@ const (
 	Upstream = "relay:upstream"
 )
 
-// IsRelay reports whether a queue holds what the relay could not send, to the stream or to
-// headquarters, and not a consumer's events.
+// IsRelay reports whether a name belongs to a relay, and not to a consumer.
 func IsRelay(name string) bool { return name == Relay || name == Upstream }
 
 // IsConsumerName reports whether a consumer may have this name: people can read it, and tell it
@@ -132,8 +130,8 @@ func (q Queue) ParkRange(ctx context.Context, tx *store.Tx, first, last int64, w
 	return err
 }
 
-// Postpone is Park, and gives an event that is parked already its new state, time and
-// reason. Its attempts stay. With the cause Later it no longer counts as failing.
+// Postpone is like Park, but also updates the state, due time and reason of an event that is parked
+// already. The event keeps its attempts. With the cause Later, it no longer counts as failing.
 func (q Queue) Postpone(ctx context.Context, tx *store.Tx, event *outbox.Record, wait Wait) error {
 	return q.insert(ctx, tx, event, wait, `(consumer, event_id) DO UPDATE SET state = excluded.state, next_attempt_at = excluded.next_attempt_at,
 			delay_us = excluded.delay_us, last_error = excluded.last_error, alone = 0,
@@ -157,24 +155,25 @@ func dueAt(now time.Time, delay time.Duration) any {
 	return now.Add(delay).UnixMicro()
 }
 
-// Failure is a call of a handler that failed.
+// Failure describes a failed call of a handler or a failed request.
 type Failure struct {
-	Attempt     int           // which, from 1
-	Uncounted   bool          // it does not count as an attempt, and the history does not keep it
-	Dead        bool          // there is no further attempt
-	RetryDelay  time.Duration // until the next attempt, or Forever
-	Cause       Cause         // Failed if empty
+	Attempt    int           // It starts at 1.
+	Uncounted  bool          // The failure uses no attempt, and is not added to the history.
+	Dead       bool          // No further attempt follows.
+	RetryDelay time.Duration // It may be UntilRestart.
+	Cause      Cause         // It defaults to Failed.
+
 	Error       string
-	Stack       string // of a panic
-	Status      int    // HTTP or exit status, 0 if there is none
-	Request     string // where the call went
-	Group       string // replaces Error in the fingerprint, if it is not empty
-	HasResponse bool   // the lines of Error after the first are a receiver's response
+	Stack       string // It is set after a panic.
+	Status      int    // It is the HTTP or exit status, or 0.
+	Request     string // It says where the request went.
+	Group       string // If set, it replaces Error in the fingerprint.
+	HasResponse bool   // The lines of Error after the first are the receiver's response.
 	Duration    time.Duration
 }
 
-// fingerprints returns the fingerprint of a failure whose stored error is text, and the one that earlier
-// versions gave it, which ignores the response.
+// fingerprints returns the fingerprint of a failure whose stored error is text. It also returns the
+// fingerprint that earlier versions computed, which ignores the response.
 func (f Failure) fingerprints(text string) (current, former string) {
 	former = retry.Fingerprint(f.Status, cmp.Or(f.Group, text))
 	if f.Group != "" || !f.HasResponse {
@@ -183,7 +182,7 @@ func (f Failure) fingerprints(text string) (current, former string) {
 	return responseFingerprint(f.Status, text), former
 }
 
-// Fail parks an event after a failure, and adds a failure that counts to its history.
+// Fail parks an event after a failure. If the failure uses an attempt, Fail adds it to the history.
 func (q Queue) Fail(ctx context.Context, tx *store.Tx, event *outbox.Record, f Failure) error {
 	now, text := tx.Now(), retry.Shorten(f.Error)
 	state := Retrying
@@ -243,8 +242,8 @@ func (q Queue) MarkRunning(ctx context.Context, tx *store.Tx, eventID string, is
 // removed or taken over.
 var ErrNotRunning = errors.New("event is not running")
 
-// Requeue makes a running event due now, and keeps its attempts and its last error. An earlier
-// event of its aggregate, redriven meanwhile, may have waited for it. Errors: ErrNotRunning.
+// Requeue makes a running event due now. The event keeps its attempts and its last error. Requeue
+// returns ErrNotRunning for any other event.
 func (q Queue) Requeue(ctx context.Context, tx *store.Tx, eventID string) error {
 	var a outbox.Aggregate
 	found, err := store.Found(tx.QueryRowContext(ctx, `UPDATE outlog_parked SET state = 'retrying', next_attempt_at = ?, delay_us = 0, alone = 0

@@ -8,17 +8,18 @@ import (
 	"outlog/store"
 )
 
-// Records are the statistics of a consumer's calls: its progress, its latest responses, and
-// its counts per minute. No guarantee depends on them, so a consumer collects them in memory
-// and stores many at once.
+// This file stores a consumer's statistics: its progress, its latest responses, and its counts per
+// minute. No guarantee depends on them, so a consumer collects them in memory and stores many at once.
 
 const (
 	// KeptResponses is how many successes are kept per consumer, and how many failures
 	// that did not count as attempts.
 	KeptResponses = 1000
-	// FewTargets is how many targets have each success among their responses. With more, each write keeps only
-	// the last of equal ones in a row, because every target fills pages of its own.
+
+	// FewTargets is the number of targets up to which every successful response is stored. With more
+	// targets, a series of equal responses is stored as one, because each target writes its own pages.
 	FewTargets = 4
+
 	// KeptMinutes is how long the counts per minute are kept.
 	KeptMinutes = 7 * 24 * time.Hour
 )
@@ -27,52 +28,54 @@ const (
 type Response struct {
 	EventID  string
 	Position int64
-	Attempt  int // from 1
+	Attempt  int // It starts at 1.
 	Failed   bool
-	Status   int // HTTP or exit status, 0 if there is none
+	Status   int // It is the HTTP or exit status, or 0.
 	Duration time.Duration
-	Request  string // where the call went; it is stored, but only package admin reads it
-	Answer   string // the receiver's response, or the error
+	Request  string // It says where the request went. ReadResponses leaves it empty.
+	Answer   string // It is the receiver's response, or the error.
 	At       time.Time
 }
 
 // Progress is a consumer's last success and last result. A time is zero if there is none.
 type Progress struct {
-	Done         int64 // successes, ever
+	Done         int64 // It counts all successes since the consumer's first run.
 	SucceededAt  time.Time
-	FailingSince time.Time     // the first failure since the last success
-	Last         Response      // without its event and attempt
-	NextProbeAt  time.Time     // while the consumer backs off as a whole
-	SendInterval time.Duration // between its calls, while a limit of the receiver slows it down
+	FailingSince time.Time     // It is the time of the first failure after the last success.
+	Last         Response      // Its event and attempt are not stored.
+	NextProbeAt  time.Time     // It is set while the circuit breaker is tripped.
+	SendInterval time.Duration // It is set while the adaptive throttle slows the consumer down.
 	Rates
 }
 
-// Rates is what a consumer keeps of its own rate and of its receiver's.
+// Rates holds the state of a consumer's rate limiter, and the measured rate limit of its receiver.
 type Rates struct {
-	NextTokenAt    time.Time // when its rate allows the next call; what is left of the burst makes that earlier
-	LimitMetAt     time.Time // when a limit of the receiver was last measured
-	LimitPerSecond float64   // the calls that it accepted then
+	NextTokenAt    time.Time // The further it is in the past, the more of the burst is left.
+	LimitMetAt     time.Time // It is when LimitPerSecond was measured.
+	LimitPerSecond float64   // It is how many requests the receiver accepted.
 }
 
 // Minute counts the calls that ended within one minute.
 type Minute struct {
 	Start             time.Time
 	Delivered, Failed int64
-	Delay             time.Duration // of the oldest undelivered event
+	Delay             time.Duration // It is the age of the oldest undelivered event.
 }
 
-// Stats is what a consumer has collected since it last stored its records.
+// Stats holds the statistics that a consumer has collected since it last stored them. Each list is
+// sorted oldest first.
 type Stats struct {
 	Progress          Progress
-	Successes         []Response // oldest first
-	UncountedFailures []Response // failures that did not count as attempts, oldest first
-	Minutes           []Minute   // added to the stored counts
-	// FailedAgain says, by event id, when a parked event has last failed without any other change of its row.
+	Successes         []Response
+	UncountedFailures []Response // They used no attempt, so the history does not have them.
+	Minutes           []Minute   // They are added to the stored counts.
+
+	// FailedAgain has the time of each event's last read-only probe, by event id.
 	FailedAgain map[string]time.Time
 }
 
-// SaveStats writes records, and deletes those that are no longer kept. It does nothing for a
-// consumer that was removed.
+// SaveStats stores statistics, and deletes expired ones. It does nothing for a consumer that was
+// removed.
 func (q Queue) SaveStats(ctx context.Context, tx *store.Tx, stats Stats) error {
 	p, last := stats.Progress, stats.Progress.Last
 	n, err := store.Affected(tx.ExecContext(ctx, `INSERT OR REPLACE INTO outlog_progress (consumer, succeeded_at, failing_since, last_at, last_failed,
@@ -86,6 +89,7 @@ func (q Queue) SaveStats(ctx context.Context, tx *store.Tx, stats Stats) error {
 	if n == 0 {
 		return nil
 	}
+
 	for _, responses := range [][]Response{stats.Successes, stats.UncountedFailures} {
 		if err := q.storeResponses(ctx, tx, responses); err != nil {
 			return err
@@ -97,6 +101,7 @@ func (q Queue) SaveStats(ctx context.Context, tx *store.Tx, stats Stats) error {
 			return err
 		}
 	}
+
 	return q.storeMinutes(ctx, tx, stats.Minutes)
 }
 
@@ -126,6 +131,7 @@ func (q Queue) storeResponses(ctx context.Context, tx *store.Tx, all []Response)
 	if err := tx.QueryRowContext(ctx, `SELECT coalesce(max(seq), 0) FROM outlog_responses WHERE consumer = ? AND failed = ?`, q.Consumer, failed).Scan(&seq); err != nil {
 		return err
 	}
+
 	for _, response := range all {
 		seq++
 		if _, err := tx.ExecContext(ctx, `INSERT INTO outlog_responses (consumer, failed, seq, event_id, position, attempt, status, duration_us, answer, at, request)
@@ -133,11 +139,11 @@ func (q Queue) storeResponses(ctx context.Context, tx *store.Tx, all []Response)
 			return err
 		}
 	}
+
 	_, err := tx.ExecContext(ctx, `DELETE FROM outlog_responses WHERE consumer = ? AND failed = ? AND seq <= ?`, q.Consumer, failed, seq-KeptResponses)
 	return err
 }
 
-// removeStats deletes all records of the consumer.
 func (q Queue) removeStats(ctx context.Context, tx *store.Tx) error {
 	_, err := execUnlessLegacy(ctx, tx, `DELETE FROM outlog_progress WHERE consumer = ?1; DELETE FROM outlog_responses WHERE consumer = ?1;
 		DELETE FROM outlog_minutes WHERE consumer = ?1`, q.Consumer)

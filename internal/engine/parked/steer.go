@@ -12,10 +12,10 @@ import (
 
 // This file has the operator's actions. Each takes up to a few thousand
 // events, changes those that are in the expected state, and returns how many it changed. They
-// also work on a basic log (see IsBasic), except for Retry and Resend.
+// also work on a log of a legacy format (see IsLegacyFormat), except for Retry and Resend.
 
-// InvalidRows stands in the place of a consumer's name for rows of an application that cannot
-// become events.
+// InvalidRows is used instead of a consumer's name for the application's rows that cannot be
+// imported.
 const InvalidRows = "intake:invalid"
 
 type actorKey struct{}
@@ -34,12 +34,12 @@ func Actor(ctx context.Context) string {
 // HistoryEntry is what an action adds to the history of each event.
 type HistoryEntry struct {
 	Reason  string
-	PartOf  int64  // the entry of NoteAction that stands for all events, or 0
-	Payload []byte // for Redrive: the consumer gets it from now on, see Corrected
+	PartOf  int64  // It is the id that RecordBulkAction has returned, or 0.
+	Payload []byte // With Redrive, it is a corrected payload; see CorrectedPayloads.
 }
 
 // RecordBulkAction adds one history entry for an action on several events, and returns its id. On a
-// basic log it does nothing and returns 0.
+// log of a legacy format it does nothing and returns 0.
 func (q Queue) RecordBulkAction(ctx context.Context, tx *store.Tx, outcome, reason string, events int64) (id int64, err error) {
 	inserted, err := execUnlessLegacy(ctx, tx, `INSERT INTO outlog_attempts (consumer, outcome, error, at, actor, events) VALUES (?, ?, ?, ?, ?, ?)`,
 		q.Consumer, outcome, reason, tx.Now().UnixMicro(), Actor(ctx), events)
@@ -49,7 +49,8 @@ func (q Queue) RecordBulkAction(ctx context.Context, tx *store.Tx, outcome, reas
 	return inserted.LastInsertId()
 }
 
-// SetBulkActionCount sets the number of events in an entry of NoteAction, and deletes an entry without any.
+// SetBulkActionCount updates the number of events in an entry of RecordBulkAction. It deletes the
+// entry if that number is 0.
 func SetBulkActionCount(ctx context.Context, tx *store.Tx, id, events int64) error {
 	if id == 0 {
 		return nil
@@ -58,8 +59,8 @@ func SetBulkActionCount(ctx context.Context, tx *store.Tx, id, events int64) err
 	return err
 }
 
-// RecordActor attributes the consumer's newest history entry with one of some outcomes to the actor.
-// It is for entries that a trigger has written.
+// RecordActor adds the context's user to a history entry that a trigger has just written. It picks
+// the consumer's newest entry with one of the given outcomes.
 func (q Queue) RecordActor(ctx context.Context, tx *store.Tx, outcomes ...string) error {
 	_, err := execUnlessLegacy(ctx, tx, `UPDATE outlog_attempts SET actor = ? WHERE id = (SELECT max(id) FROM outlog_attempts
 		WHERE consumer = ? AND event_id = '' AND outcome IN (SELECT value FROM json_each(?)))`, Actor(ctx), q.Consumer, jsonOf(outcomes))
@@ -81,13 +82,16 @@ const (
 // isListed selects the rows of consumer ?1 for the event ids in the JSON array ?2.
 const isListed = `consumer = ?1 AND event_id IN (SELECT value FROM json_each(?2))`
 
-// recordOutcomes adds an outcome to the history of those events that meet a condition, and returns
-// their ids as a JSON array, and their number.
-func (q Queue) recordOutcomes(ctx context.Context, tx *store.Tx, eventIDs []string, condition, outcome string, entry HistoryEntry) (noted string, count int, err error) {
+// recordOutcomes adds an outcome to the history of each listed event that is parked and meets an SQL
+// condition. It returns the ids of those events as a JSON array, and their number.
+func (q Queue) recordOutcomes(
+	ctx context.Context, tx *store.Tx, eventIDs []string, condition, outcome string, entry HistoryEntry,
+) (idsJSON string, count int, err error) {
 	isLegacy, err := IsLegacyFormat(ctx, tx)
 	if err != nil {
 		return "", 0, err
 	}
+
 	columns := ""
 	values := ""
 	args := []any{q.Consumer, jsonOf(eventIDs), outcome, entry.Reason, tx.Now().UnixMicro(), entry.Payload}
@@ -118,6 +122,7 @@ func (q Queue) Redrive(ctx context.Context, tx *store.Tx, entry HistoryEntry, ev
 	if count == 0 {
 		return 0, nil
 	}
+
 	if err := q.exemptFromOrderCheck(ctx, tx, ids); err != nil {
 		return 0, err
 	}
@@ -135,8 +140,8 @@ func (q Queue) Redrive(ctx context.Context, tx *store.Tx, entry HistoryEntry, ev
 	return count, q.blockOutOfOrder(ctx, tx, ids)
 }
 
-// exemptFromOrderCheck exempts the events so far from verify's check of the order, if one of some dead events was
-// set aside. Later events of its aggregate did not wait for it.
+// exemptFromOrderCheck tells `outlog verify` not to check the order of the events so far, if one of
+// the listed events was set aside. Later events of its aggregate did not wait for it.
 func (q Queue) exemptFromOrderCheck(ctx context.Context, tx *store.Tx, ids string) error {
 	_, err := execUnlessLegacy(ctx, tx, `
 		UPDATE outlog_consumers
@@ -146,7 +151,7 @@ func (q Queue) exemptFromOrderCheck(ctx context.Context, tx *store.Tx, ids strin
 	return err
 }
 
-// blockOutOfOrder blocks those of some due events that another event of their aggregate precedes.
+// blockOutOfOrder blocks each listed event that must wait for another event of its aggregate.
 func (q Queue) blockOutOfOrder(ctx context.Context, tx *store.Tx, ids string) error {
 	_, err := tx.ExecContext(ctx, q.queryText(blockListed), q.Consumer, ids)
 	return err
@@ -163,15 +168,15 @@ func (q Queue) Retry(ctx context.Context, tx *store.Tx, entry HistoryEntry, even
 	return count, err
 }
 
-// RecordRetryRequest notes that an operator wants an unfinished event sent again although an attempt is
-// running. It leaves the row alone: the owner of that attempt must end it.
+// RecordRetryRequest adds to the history that an operator wants an event sent again although an
+// attempt is running. It does not change the parked row, because only the target can end the attempt.
 func (q Queue) RecordRetryRequest(ctx context.Context, tx *store.Tx, entry HistoryEntry, eventID string) (int, error) {
 	_, count, err := q.recordOutcomes(ctx, tx, []string{eventID}, `state IN ('running', 'retrying', 'delayed')`, "retried", entry)
 	return count, err
 }
 
-// RequestRelease asks the dispatcher to release those of some running events that are only queued. They are
-// then not due for a time, in which a command can change them.
+// RequestRelease asks the dispatcher to release the listed running events, unless they are in flight.
+// They are then not due for the duration hold, so that a command can change them.
 func (q Queue) RequestRelease(ctx context.Context, tx *store.Tx, hold time.Duration, eventIDs ...string) error {
 	return execForList(ctx, tx, eventIDs, `UPDATE outlog_parked SET next_attempt_at = ?3 + ?4, delay_us = ?4
 		WHERE `+isListed+` AND +state = 'running' AND coalesce(next_attempt_at, 0) <= ?3`, q.Consumer, tx.Now().UnixMicro(), hold.Microseconds())
@@ -193,6 +198,7 @@ func (q Queue) Discard(ctx context.Context, tx *store.Tx, condition string, entr
 	if err != nil {
 		return 0, err
 	}
+
 	_, err = tx.ExecContext(ctx, `DELETE FROM outlog_parked WHERE `+isListed, q.Consumer, ids)
 	if err != nil {
 		return count, err
@@ -205,9 +211,9 @@ func (q Queue) Discard(ctx context.Context, tx *store.Tx, condition string, entr
 	return count, nil
 }
 
-// Resend parks events of the log again that the consumer has finished, so that it sends them
-// once more, in order. It skips those that are parked. The caller must check that the consumer
-// is resendable, and that each event was delivered or discarded.
+// Resend parks finished events as due, so that the consumer sends them once more, in order. It skips
+// events that are parked already. The caller must check that the consumer is resendable, and that
+// each event was delivered or discarded.
 func (q Queue) Resend(ctx context.Context, tx *store.Tx, entry HistoryEntry, positions ...int64) (int, error) {
 	eventIDs, err := store.All(ctx, tx, func(rows *sql.Rows, id *string) error { return rows.Scan(id) },
 		`INSERT OR IGNORE INTO outlog_parked (consumer, event_id, position, aggregate_type, aggregate_id, state, next_attempt_at, parked_at)
@@ -216,6 +222,7 @@ func (q Queue) Resend(ctx context.Context, tx *store.Tx, entry HistoryEntry, pos
 	if err != nil {
 		return 0, err
 	}
+
 	if err := q.undiscard(ctx, tx, isListed, jsonOf(eventIDs), ""); err != nil {
 		return 0, err
 	}
@@ -223,14 +230,16 @@ func (q Queue) Resend(ctx context.Context, tx *store.Tx, entry HistoryEntry, pos
 	if err != nil {
 		return 0, err
 	}
+
 	if _, err := tx.ExecContext(ctx, `DELETE FROM outlog_inbox WHERE `+isListed, q.Consumer, ids); err != nil {
 		return 0, err
 	}
 	return count, q.blockOutOfOrder(ctx, tx, ids)
 }
 
-// ResetBackoffUnlessThrottled is Nudge for an action on events. It leaves a consumer alone that has slowed down
-// for a limit of its receiver, because that pace was learned from refusals. rd is a reading connection.
+// ResetBackoffUnlessThrottled is ResetBackoff for an action on single events. It does nothing while
+// the adaptive throttle is active, which would otherwise have to learn the rate limit again. reader
+// must be a reading connection, so that it also works on a log of a legacy format.
 func (q Queue) ResetBackoffUnlessThrottled(ctx context.Context, tx *store.Tx, reader store.Querier) error {
 	p, err := ReadProgress(ctx, reader, q.Consumer)
 	if err != nil {
@@ -242,7 +251,8 @@ func (q Queue) ResetBackoffUnlessThrottled(ctx context.Context, tx *store.Tx, re
 	return q.ResetBackoff(ctx, tx)
 }
 
-// ResetBackoff ends the back-off of the whole consumer, also if another process runs it.
+// ResetBackoff closes the consumer's circuit breaker and resets its throttle, even if another process
+// runs the consumer.
 func (q Queue) ResetBackoff(ctx context.Context, tx *store.Tx) error {
 	_, err := execUnlessLegacy(ctx, tx, `UPDATE outlog_consumers SET nudged_at = max(nudged_at + 1, ?) WHERE name = ?`, tx.Now().UnixMicro(), q.Consumer)
 	return err

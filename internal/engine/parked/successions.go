@@ -56,8 +56,8 @@ func (all Successions) BelongsToPredecessor(r *outbox.Record) bool {
 	return precedes
 }
 
-// RecordSuccession notes that a new tenant has taken a name, and sets aside its predecessor's rows. The dispatchers do that
-// for the events that they hold or have not read.
+// RecordSuccession records that a new tenant has taken a name, and sets the predecessor's parked
+// events aside. Each dispatcher does the same for the events that it has claimed or not yet read.
 func RecordSuccession(ctx context.Context, tx *store.Tx, tenant string) error {
 	if _, err := tx.ExecContext(ctx, `INSERT INTO outlog_successions (tenant, through_position, through_history)
 		VALUES (?, coalesce((SELECT max(position) FROM outbox), 0), coalesce((SELECT max(id) FROM outlog_attempts), 0))`, tenant); err != nil {
@@ -87,6 +87,7 @@ func (q Queue) SetAsideIfPredecessors(ctx context.Context, tx *store.Tx, all Suc
 	if n == 0 {
 		return false, nil
 	}
+
 	_, err = q.UnblockNext(ctx, tx, event.Aggregate())
 	return true, err
 }

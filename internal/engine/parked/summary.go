@@ -15,24 +15,27 @@ import (
 // Lists show an error by its Summary. Failures with a response are grouped by that same line, apart from
 // the ids in it, and a group's Label is what the summaries of its members have in common.
 
-// Limits of what a summary has of a response. The limit in words usually applies first, so the length of an
-// id does not move the end.
+// These limit how much of a response a summary shows. The limit in words usually applies first, so
+// responses that differ only in the length of an id are cut at the same word.
 const (
 	summaryWords = 20
 	summaryRunes = 200
 )
 
-// Summary returns a stored error as one line: its first line, and then what the response below that says.
+// Summary shortens a stored error to one line: its first line, followed by the main message of the
+// receiver's response.
 func Summary(text string) string {
 	outcome, response, _ := strings.Cut(text, "\n")
 	words := strings.Fields(messageOf(strings.TrimSpace(response)))
 	if len(words) == 0 {
 		return outcome
 	}
+
 	message := []rune(strings.Join(words[:min(len(words), summaryWords)], " "))
 	if len(words) > summaryWords || len(message) > summaryRunes {
 		message = append(message[:min(len(message), summaryRunes)], '…')
 	}
+
 	if outcome == "" {
 		return string(message)
 	}
@@ -53,8 +56,11 @@ func messageOf(response string) string {
 }
 
 var (
-	titlePatterns = []*regexp.Regexp{regexp.MustCompile(`(?i)<title[^>]*>([^<]*)</title`), regexp.MustCompile(`(?i)<h1[^>]*>([^<]*)</h1`)}
-	htmlPage      = regexp.MustCompile(`(?i)^<(!doctype html|html)`)
+	titlePatterns = []*regexp.Regexp{
+		regexp.MustCompile(`(?i)<title[^>]*>([^<]*)</title`),
+		regexp.MustCompile(`(?i)<h1[^>]*>([^<]*)</h1`),
+	}
+	htmlPage = regexp.MustCompile(`(?i)^<(!doctype html|html)`)
 )
 
 // titleOf returns the title of an HTML page, or else its heading.
@@ -65,6 +71,7 @@ func titleOf(markup string) string {
 			return html.UnescapeString(found[1])
 		}
 	}
+
 	if htmlPage.MatchString(markup) {
 		return "an HTML page"
 	}
@@ -72,7 +79,14 @@ func titleOf(markup string) string {
 }
 
 // jsonMessages match the members in which APIs describe an error, the most specific first.
-var jsonMessages = []*regexp.Regexp{jsonMemberPattern("msg"), jsonMemberPattern("message"), jsonMemberPattern("detail"), jsonMemberPattern("error_description"), jsonMemberPattern("error"), jsonMemberPattern("title")}
+var jsonMessages = []*regexp.Regexp{
+	jsonMemberPattern("msg"),
+	jsonMemberPattern("message"),
+	jsonMemberPattern("detail"),
+	jsonMemberPattern("error_description"),
+	jsonMemberPattern("error"),
+	jsonMemberPattern("title"),
+}
 
 // jsonMemberPattern matches a JSON member whose value is a string that is not empty.
 func jsonMemberPattern(key string) *regexp.Regexp {
@@ -110,7 +124,8 @@ type Label struct {
 // Add adds a stored error to the group.
 func (l *Label) Add(text string) { l.addLine(Summary(text)) }
 
-// AddSimilar adds all errors that may have the same fingerprint as a stored one, for members that were not read.
+// AddSimilar widens the label to all errors that could have the same fingerprint as the given one.
+// Use it if not all members of the group were read.
 func (l *Label) AddSimilar(text string, status int, fingerprint string) {
 	line := Summary(text)
 	if fingerprint != responseFingerprint(status, text) { // the fingerprint ignores the response
@@ -141,6 +156,7 @@ func commonParts(a, b []string) []string {
 		}
 		return a
 	}
+
 	shorter := min(len(a), len(b))
 	head := 0
 	for head < shorter && a[head] == b[head] {
@@ -150,6 +166,7 @@ func commonParts(a, b []string) []string {
 	for head+tail < shorter && a[len(a)-1-tail] == b[len(b)-1-tail] {
 		tail++
 	}
+
 	return slices.Concat(a[:head], []string{wildcard}, a[len(a)-tail:])
 }
 

@@ -11,7 +11,8 @@ import (
 	"outlog/store"
 )
 
-// The id of a tenant's aggregate begins with the tenant's name and a colon. This file lets tenants take turns.
+// The id of a tenant's aggregate begins with the tenant's name and a colon. This file finds due events
+// by tenant, so that the dispatcher can serve tenants round-robin.
 
 // TenantPrefix returns the part of an aggregate's id that names its tenant, with the colon. It is "" if there is none.
 func TenantPrefix(a outbox.Aggregate) string { return a.ID[:strings.IndexByte(a.ID, ':')+1] }
@@ -32,6 +33,7 @@ func IndexTenants(ctx context.Context, db *store.DB) error {
 	if exists {
 		return nil
 	}
+
 	return db.Update(ctx, func(tx *store.Tx) error {
 		_, err := tx.ExecContext(ctx, `CREATE INDEX IF NOT EXISTS `+name+` ON outlog_parked (consumer, `+tenantPrefixSQL+`, next_attempt_at) WHERE `+isScheduled)
 		return err
@@ -69,8 +71,8 @@ func (q Queue) NewestUntriedOfTenant(ctx context.Context, reader store.Querier, 
 		AND next_attempt_at <= ?3 ORDER BY next_attempt_at DESC LIMIT +?4) WHERE failed_at = 0 LIMIT 1)`, q.Consumer, tenant, now.UnixMicro(), untriedSearchLimit)
 }
 
-// NextFailedOfTenant returns the event with one prefix that has been due the longest after a failure, or none. It
-// reads all failing events.
+// NextFailedOfTenant returns the tenant's failing event that has been due the longest, as a list of at
+// most one item. It reads all failing events.
 func (q Queue) NextFailedOfTenant(ctx context.Context, reader store.Querier, tenant string, now time.Time) ([]Item, error) {
 	return queryItems(ctx, reader, `k.consumer = ?1 AND k.event_id = (SELECT event_id FROM outlog_parked INDEXED BY outlog_parked_failing WHERE consumer = ?1
 		AND failing_since > 0 AND state = 'retrying' AND `+tenantPrefixSQL+` = ?2 AND next_attempt_at <= ?3 ORDER BY next_attempt_at LIMIT 1)`, q.Consumer, tenant, now.UnixMicro())

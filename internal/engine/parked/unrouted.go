@@ -63,13 +63,13 @@ func (q Queue) SetAsideOne(ctx context.Context, tx *store.Tx, event *outbox.Reco
 	return err
 }
 
-// Restore puts the unrouted events at some positions back into their lines. The caller must call ReleaseAll.
+// Restore undoes SetAside for the events at the given positions. The caller must then call UnblockAll.
 func (q Queue) Restore(ctx context.Context, tx *store.Tx, positions []int64) error {
 	return execForList(ctx, tx, positions, `UPDATE outlog_parked SET state = 'blocked', delay_us = 0, last_error = ?3, fingerprint = '', failed_at = iif(attempts = 0, 0, failed_at)
 		WHERE consumer = ?1 AND event_id IN (SELECT event_id FROM json_each(?2) j CROSS JOIN outbox ON position = j.value)`, q.Consumer, BlockedReason)
 }
 
-// ParkMissed parks the events of one type at some positions as dead letters; see IsMissed.
+// ParkMissed sets events of one type aside because they were appended while their route was absent.
 func (q Queue) ParkMissed(ctx context.Context, tx *store.Tx, eventType string, positions []int64) error {
 	const query = `
 		INSERT OR IGNORE INTO outlog_parked (consumer, event_id, position, aggregate_type, aggregate_id,
