@@ -11,6 +11,7 @@ import (
 
 	"outlog/internal/base/retry"
 	"outlog/internal/engine/dispatch"
+	"outlog/internal/engine/parked"
 	"outlog/store"
 )
 
@@ -27,7 +28,7 @@ func TestVerdicts(t *testing.T) {
 		err   error
 		n     int
 		kind  dispatch.Verdict
-		state string
+		state parked.State
 		least time.Duration
 		most  time.Duration
 	}{
@@ -52,10 +53,10 @@ func TestVerdicts(t *testing.T) {
 			require.NotEmpty(t, f.Status)
 			for range 50 {
 				f.Attempt = tc.n
-				state, delay := o.schedule().AfterFailure(&f.Failure)
-				require.Equal(t, tc.state, state)
-				require.GreaterOrEqual(t, delay, tc.least)
-				require.LessOrEqual(t, delay, tc.most)
+				decision := o.schedule().Decide(&f.Failure)
+				require.Equal(t, tc.state, decision.State)
+				require.GreaterOrEqual(t, decision.Delay, tc.least)
+				require.LessOrEqual(t, decision.Delay, tc.most)
 			}
 		})
 	}

@@ -202,7 +202,7 @@ func (s *snapshot) readParkedCounts(ctx context.Context, tx *sql.Tx, names []str
 			if count > 0 {
 				s.parkedCounts = append(s.parkedCounts, parkedCount{
 					consumer:      name,
-					state:         state,
+					state:         string(state),
 					count:         float64(count),
 					oldestSeconds: max(0, now.Sub(oldestAt).Seconds()),
 				})

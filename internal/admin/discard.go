@@ -130,7 +130,7 @@ func discardEvents(ctx context.Context, db *store.DB, s Selector, events []selec
 		}
 		condition := s.condition()
 		if runs {
-			condition += ` AND state <> '` + parked.Running + `'`
+			condition += ` AND state <> '` + string(parked.Running) + `'`
 		}
 		failed, err := q.Discard(ctx, tx, condition, note, idsOf(part, hasFailed)...)
 		if err != nil {

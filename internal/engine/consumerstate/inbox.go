@@ -21,10 +21,13 @@ import (
 // after < position <= through. Call Forget before outbox.Log.Prune deletes these events,
 // in the same transaction.
 func Forget(ctx context.Context, tx *store.Tx, after, through int64) error {
-	_, err := tx.ExecContext(ctx, `DELETE FROM outlog_inbox WHERE (consumer, event_id) IN (
-		SELECT c.name, o.event_id FROM outlog_consumers c CROSS JOIN outbox o
-		 WHERE o.position > ?1 AND o.position <= ?2)`, after, through)
-	if err != nil {
+	const query = `
+		DELETE FROM outlog_inbox
+		WHERE (consumer, event_id) IN (
+			SELECT c.name, o.event_id FROM outlog_consumers c CROSS JOIN outbox o
+			WHERE o.position > ?1 AND o.position <= ?2)`
+
+	if _, err := tx.ExecContext(ctx, query, after, through); err != nil {
 		return fmt.Errorf("forget inbox rows: %w", err)
 	}
 	return nil
@@ -58,39 +61,56 @@ func TrimInbox(ctx context.Context, db *store.DB, name string, window int64, lim
 	if !found || through-from < int64(limit) {
 		return false, nil
 	}
-	err = db.UpdateLazy(ctx, func(tx *store.Tx) error {
-		more = false
-		if found, err = store.Found(tx.QueryRowContext(ctx, selectTrimmableRange, name, window), &from, &through); err != nil {
-			return err
-		}
-		if !found || through <= from {
-			return nil
-		}
-		var last int64 // of limit events; positions may have gaps
-		full, err := store.Found(tx.QueryRowContext(ctx, `SELECT position FROM outbox WHERE position > ? AND position <= ? ORDER BY position LIMIT 1 OFFSET ?`,
-			from, through, limit-1), &last)
-		if err != nil {
-			return err
-		}
-		more = full
-		if full {
-			through = last
-		}
-		if _, err := tx.ExecContext(ctx, `DELETE FROM outlog_inbox WHERE consumer = ?1 AND event_id IN (
-			SELECT event_id FROM outbox WHERE position > ?2 AND position <= ?3)`, name, from, through); err != nil {
-			return err
-		}
-		n, err := store.Affected(tx.ExecContext(ctx, `UPDATE outlog_consumers SET inbox_through = ?1 WHERE name = ?2 AND position >= ?1`, through, name))
-		if err != nil {
-			return err
-		}
-		if n != 1 {
-			return fmt.Errorf("the cursor is below %d", through)
-		}
+
+	err = db.UpdateLazy(ctx, func(tx *store.Tx) (err error) {
+		more, err = trimInboxChunk(ctx, tx, name, window, limit)
 		return err
 	})
 	if err != nil {
 		return false, fmt.Errorf("trim the inbox of %s: %w", name, err)
 	}
 	return more, nil
+}
+
+// trimInboxChunk is the transaction of TrimInbox.
+func trimInboxChunk(ctx context.Context, tx *store.Tx, name string, window int64, limit int) (more bool, err error) {
+	const selectChunkEnd = `
+		SELECT position FROM outbox
+		WHERE position > ? AND position <= ?
+		ORDER BY position LIMIT 1 OFFSET ?`
+	const deleteRows = `
+		DELETE FROM outlog_inbox
+		WHERE consumer = ?1 AND event_id IN (SELECT event_id FROM outbox WHERE position > ?2 AND position <= ?3)`
+	const saveProgress = `UPDATE outlog_consumers SET inbox_through = ?1 WHERE name = ?2 AND position >= ?1`
+
+	var from, through int64
+	found, err := store.Found(tx.QueryRowContext(ctx, selectTrimmableRange, name, window), &from, &through)
+	if err != nil {
+		return false, err
+	}
+	if !found || through <= from {
+		return false, nil
+	}
+
+	// Positions may have gaps, so the end of the chunk cannot be computed.
+	var chunkEnd int64
+	isFullChunk, err := store.Found(tx.QueryRowContext(ctx, selectChunkEnd, from, through, limit-1), &chunkEnd)
+	if err != nil {
+		return false, err
+	}
+	if isFullChunk {
+		through = chunkEnd
+	}
+
+	if _, err := tx.ExecContext(ctx, deleteRows, name, from, through); err != nil {
+		return false, err
+	}
+	n, err := store.Affected(tx.ExecContext(ctx, saveProgress, through, name))
+	if err != nil {
+		return false, err
+	}
+	if n != 1 {
+		return false, fmt.Errorf("the cursor is below %d", through)
+	}
+	return isFullChunk, nil
 }

@@ -21,14 +21,19 @@ type Identity struct {
 
 // Find returns the stored consumers that have, or have had, either name.
 func Find(ctx context.Context, q store.Querier, name, formerly string) ([]Identity, error) {
+	const query = `
+		SELECT name, iif(names = '[]', json_array(name), names)
+		FROM outlog_consumers
+		WHERE name IN (?1, ?2) OR EXISTS (SELECT 1 FROM json_each(names) WHERE value IN (?1, ?2))
+		ORDER BY name`
+
 	found, err := store.All(ctx, q, func(rows *sql.Rows, i *Identity) error {
 		var all []byte
 		if err := rows.Scan(&i.Name, &all); err != nil {
 			return err
 		}
 		return json.Unmarshal(all, &i.All)
-	}, `SELECT name, iif(names = '[]', json_array(name), names) FROM outlog_consumers
-		WHERE name IN (?1, ?2) OR EXISTS (SELECT 1 FROM json_each(names) WHERE value IN (?1, ?2)) ORDER BY name`, name, formerly)
+	}, query, name, formerly)
 	if err != nil {
 		return nil, fmt.Errorf("look up consumer %s: %w", name, err)
 	}

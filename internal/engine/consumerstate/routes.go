@@ -54,10 +54,16 @@ type Unrouted struct {
 // CountUnrouted counts the unrouted events of all consumers. It uses only the columns of the index, so
 // that it does not look up each dead event.
 func CountUnrouted(ctx context.Context, q store.Querier) ([]Unrouted, error) {
+	const query = `
+		SELECT k.consumer, o.type, ` + parked.IsMissed + `, count(*)
+		FROM outlog_consumers c
+		CROSS JOIN outlog_parked k INDEXED BY outlog_parked_due
+			ON k.consumer = c.name AND ` + parked.IsSetAside + ` AND NOT ` + parked.IsOfPredecessor + `
+		CROSS JOIN outbox o ON o.event_id = k.event_id
+		GROUP BY 1, 2, 3
+		ORDER BY 1, 2, 3`
+
 	return store.All(ctx, q, func(rows *sql.Rows, u *Unrouted) error {
 		return rows.Scan(&u.Consumer, &u.Type, &u.Missed, &u.Events)
-	},
-		`SELECT k.consumer, o.type, `+parked.IsMissed+`, count(*) FROM outlog_consumers c
-		CROSS JOIN outlog_parked k INDEXED BY outlog_parked_due ON k.consumer = c.name AND `+parked.IsSetAside+` AND NOT `+parked.IsOfPredecessor+`
-		CROSS JOIN outbox o ON o.event_id = k.event_id GROUP BY 1, 2, 3 ORDER BY 1, 2, 3`)
+	}, query)
 }

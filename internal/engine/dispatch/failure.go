@@ -19,7 +19,7 @@ type Failure struct {
 	FailedAt  time.Time      // when the event failed before, or zero
 	StartedAt time.Time      // zero if no call was made
 
-	announced *announcement // nil without an observer
+	announced *RetryDecision // nil without an observer
 
 	first   bool          // the event had no row until this call
 	since   time.Time     // when it first failed, or zero
@@ -34,12 +34,14 @@ type Failure struct {
 // CountsAsAttempt reports whether the failure uses up one of the event's attempts.
 func (f *Failure) CountsAsAttempt() bool { return f.mayBeEventsFault() && !f.excused }
 
-// cause returns why an event waits after a failure.
+// cause returns why the event waits after the failure.
 func (f *Failure) cause() parked.Cause {
 	switch {
-	case f.isExplicitOverload() || (f.excused && f.isOverload()):
+	case f.postpones():
+		return parked.Later
+	case f.isExplicitOverload(), f.excused && f.isOverload():
 		return parked.Throttled
-	case f.excused || f.IsOutage():
+	case f.excused, f.IsOutage():
 		return parked.Outage
 	case f.Verdict == RetryAfter:
 		return parked.Throttled
@@ -47,80 +49,123 @@ func (f *Failure) cause() parked.Cause {
 	return parked.Failed
 }
 
-// backoff is random, so transcripts replace it.
+// backoff has jitter, so the transcript tests replace it.
 var backoff = retry.Backoff
 
-// AfterFailure returns the state in which a failed event is parked and the delay until it is due, or what
-// is at fault instead of it. After an excused failure or an outage the event is due at once, because
-// the consumer's pace holds it back.
-func (s *Schedule) AfterFailure(f *Failure) (outcome string, delay time.Duration) {
-	if f.own {
-		delay = backoff(s.BackoffMin, s.BackoffMax, 1)
+// RetryDecision says how a failed event is parked.
+type RetryDecision struct {
+	State parked.State
+	Cause parked.Cause
+	Delay time.Duration
+}
+
+// Decide returns whether and when a failed event is retried.
+func (s *Schedule) Decide(f *Failure) RetryDecision {
+	retryIn := func(delay time.Duration) RetryDecision {
+		return RetryDecision{State: parked.Retrying, Cause: f.cause(), Delay: delay}
 	}
+
 	switch {
 	case f.Verdict == DatabaseError:
-		return "database trouble", 0
+		return retryIn(0)
 	case f.IsOutage():
-		return "outage", delay
+		return retryIn(s.delayDuringOutage(f))
 	case f.Verdict == UnknownSchemaVersion:
-		return parked.Delayed, parked.UntilRestart
+		return RetryDecision{State: parked.Delayed, Cause: f.cause(), Delay: parked.UntilRestart}
 	case f.postponesUnknownEvent() && f.After == 0:
-		return parked.Retrying, min(max(2*f.waited, s.BackoffMin), s.BackoffMax)
+		return retryIn(min(max(2*f.waited, s.BackoffMin), s.BackoffMax))
 	case f.postpones():
-		return parked.Retrying, f.After
+		return retryIn(f.After)
 	case f.isOverload() && !f.CountsAsAttempt():
-		return parked.Retrying, f.waitAfterRefusal()
+		return retryIn(f.delayAfterOverload())
 	case f.excused:
-		return parked.Retrying, delay
-	case f.Verdict == Dead || f.Attempt >= s.MaxAttempts:
-		return parked.Dead, 0
+		return retryIn(s.delayDuringOutage(f))
+	case f.Verdict == Dead, f.Attempt >= s.MaxAttempts:
+		return RetryDecision{State: parked.Dead, Cause: f.cause()}
 	case f.Verdict == RetryAfter:
-		return parked.Retrying, f.After
+		return retryIn(f.After)
 	}
-	return parked.Retrying, backoff(s.BackoffMin, s.BackoffMax, f.Attempt)
+	return retryIn(backoff(s.BackoffMin, s.BackoffMax, f.Attempt))
 }
 
-// waitAfterRefusal returns the delay that the receiver has named, or one that doubles with each refusal if
-// that is longer. It does not double while the pace holds the event back, and has no jitter.
-func (f *Failure) waitAfterRefusal() time.Duration {
-	wait := 2 * f.waited
-	switch {
-	case f.held:
-		return f.After
-	case f.inRow:
-		wait = f.waited
+// delayDuringOutage normally returns 0, because the circuit breaker holds the event back. The breaker
+// ignores an event that fails while others succeed, so such an event needs a delay of its own.
+func (s *Schedule) delayDuringOutage(f *Failure) time.Duration {
+	if f.own {
+		return backoff(s.BackoffMin, s.BackoffMax, 1)
 	}
-	return max(f.After, min(max(wait, soonest), longest))
+	return 0
 }
 
-// Record parks an event after a failure that a Pace has weighed.
+// delayAfterOverload returns a delay that doubles with each overload response, without jitter. It is
+// at least the delay that the receiver has asked for.
+func (f *Failure) delayAfterOverload() time.Duration {
+	if f.held {
+		return f.After // The breaker holds the event back.
+	}
+
+	delay := 2 * f.waited
+	if f.inRow {
+		delay = f.waited
+	}
+	return max(f.After, min(max(delay, soonest), longest))
+}
+
+// Record parks a failed event, and logs the failure. FlowControl.Classify must have seen f.
 func (s *Schedule) Record(ctx context.Context, tx *store.Tx, q parked.Queue, log *slog.Logger, f *Failure) error {
+	// An operator may have discarded the event of a read-only probe, and it must not come back.
 	if f.unclaimed {
-		if rows, err := q.Get(ctx, tx, f.Event.EventID); len(rows) == 0 {
+		rows, err := q.Get(ctx, tx, f.Event.EventID)
+		if err != nil {
 			return err
 		}
+		if len(rows) == 0 {
+			return nil
+		}
 	}
-	state, delay := s.AfterFailure(f)
-	if f.announced != nil {
-		state, delay = f.announced.state, f.announced.delay
-		log = slog.New(slog.DiscardHandler)
+
+	decision := f.announced
+	if decision == nil {
+		decision = new(s.Decide(f))
+		logFailure(log, f, decision)
 	}
-	e, text := f.Event, f.Text()
+
 	if f.postpones() {
-		return q.Postpone(ctx, tx, e, parked.Wait{State: state, For: delay, Reason: text, Cause: parked.Later})
+		wait := parked.Wait{State: decision.State, For: decision.Delay, Reason: f.Text(), Cause: decision.Cause}
+		return q.Postpone(ctx, tx, f.Event, wait)
 	}
-	log = log.With("event", e.EventID, "type", e.Type, "position", e.Position)
-	switch {
-	case f.Verdict == UnknownSchemaVersion:
-		log.Warn("event waits for a program that knows its schema version", "version", e.SchemaVersion)
-	case state == parked.Dead:
-		log.Error("event is dead", "attempt", f.Attempt, "error", retry.FirstLine(text))
-	case f.CountsAsAttempt():
-		log.Warn("event failed and will be retried", "attempt", f.Attempt, "error", retry.FirstLine(text), "next_in", delay.Round(time.Millisecond))
-	}
-	return q.Fail(ctx, tx, e, parked.Failure{Attempt: f.Attempt, Uncounted: !f.CountsAsAttempt(), Dead: state == parked.Dead, RetryDelay: delay, Cause: f.cause(),
-		Error: text, Stack: f.Stack, Status: f.Code, Group: f.Group, HasResponse: f.Response != "", Request: f.Request, Duration: f.Duration})
+	return q.Fail(ctx, tx, f.Event, parked.Failure{
+		Attempt:     f.Attempt,
+		Uncounted:   !f.CountsAsAttempt(),
+		Dead:        decision.State == parked.Dead,
+		RetryDelay:  decision.Delay,
+		Cause:       decision.Cause,
+		Error:       f.Text(),
+		Stack:       f.Stack,
+		Status:      f.Code,
+		Group:       f.Group,
+		HasResponse: f.Response != "",
+		Request:     f.Request,
+		Duration:    f.Duration,
+	})
 }
 
-// MissingEvent is the result for a parked event that the log does not hold.
+func logFailure(log *slog.Logger, f *Failure, decision *RetryDecision) {
+	if f.postpones() {
+		return
+	}
+
+	log = log.With("event", f.Event.EventID, "type", f.Event.Type, "position", f.Event.Position)
+	switch {
+	case f.Verdict == UnknownSchemaVersion:
+		log.Warn("event waits for a program that knows its schema version", "version", f.Event.SchemaVersion)
+	case decision.State == parked.Dead:
+		log.Error("event is dead", "attempt", f.Attempt, "error", retry.FirstLine(f.Text()))
+	case f.CountsAsAttempt():
+		log.Warn("event failed and will be retried", "attempt", f.Attempt, "error", retry.FirstLine(f.Text()),
+			"next_in", decision.Delay.Round(time.Millisecond))
+	}
+}
+
+// MissingEvent is the result for a parked event that is no longer in the log.
 var MissingEvent = Result{Verdict: Dead, Status: "the event is not in the log any more"}

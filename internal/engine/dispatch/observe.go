@@ -26,16 +26,8 @@ func (w *scheduler) observe(now Now, r Result, o outcome) {
 		w.Observe(Attempt{Result: r, Type: e.Type, Aggregate: e.Aggregate()})
 	}
 	for _, f := range o.failed {
-		state, delay := w.AfterFailure(f)
-		f.announced = &announcement{state, delay}
+		f.announced = new(w.Decide(f))
 		w.Observe(Attempt{Result: r, Type: f.Event.Type, Aggregate: f.Event.Aggregate(),
-			Dead: state == parked.Dead, Next: max(delay, w.pace.wait(now.Monotonic, false)), Probing: f.held})
+			Dead: f.announced.State == parked.Dead, Next: max(f.announced.Delay, w.pace.wait(now.Monotonic, false)), Probing: f.held})
 	}
-}
-
-// announcement is what an observer was told about a failure. It must be stored as it is, although
-// a back-off is random.
-type announcement struct {
-	state string
-	delay time.Duration
 }

@@ -41,7 +41,7 @@ type world struct {
 }
 
 type row struct {
-	state string
+	state parked.State
 	Event
 	due time.Time
 }
@@ -334,10 +334,11 @@ func (m *world) store(c changeSet) {
 	}
 	for _, f := range c.failed {
 		r := m.rowOf(f.Event.EventID)
-		state, delay := m.s.AfterFailure(f)
+		decision := m.s.Decide(f)
+		state, delay := decision.State, decision.Delay
 		r.state, r.due = parked.Retrying, m.now.Wall.Add(delay)
 		r.FailedAt, r.FailingSince = m.now.Wall, cmp.Or(r.FailingSince, m.now.Wall)
-		r.LastDelay, r.WasThrottled, r.Code = delay, f.cause() == parked.Throttled, f.Code
+		r.LastDelay, r.WasThrottled, r.Code = delay, decision.Cause == parked.Throttled, f.Code
 		if state == parked.Dead {
 			r.state = state
 		}

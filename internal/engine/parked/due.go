@@ -12,31 +12,41 @@ import (
 	"outlog/store"
 )
 
-// Item is a parked event with the small columns of its row of the log. Read its payload
-// when its turn comes: there may be more than there is time for.
+// Item is a parked event without its payload and headers. A query may return more items than the
+// caller has time for, so the caller uses Load just before it handles an item.
 type Item struct {
 	outbox.Record
-	State        string
-	Attempts     int           // failed ones so far
-	FailedAt     time.Time     // when it last failed, zero if it has not
-	FailingSince time.Time     // when it first failed, zero if it is not failing
-	LastDelay    time.Duration // its last delay
+	State        State
+	Attempts     int       // It counts the failed attempts.
+	FailedAt     time.Time // It is the time of the last failure, or zero.
+	FailingSince time.Time // It is the time of the first failure, or zero if the event is not failing.
+	LastDelay    time.Duration
 	Cause        Cause
-	Status       int // of its last failure
+	Status       int // It is the HTTP or exit status of the last failure.
 	Reason       string
-	Missing      bool // the log does not hold it any more
+	Missing      bool // The event is no longer in the log.
 }
 
-const selectItems = `SELECT k.position, k.event_id, k.aggregate_type, k.aggregate_id, coalesce(o.aggregate_version, 0),
-		coalesce(o.previous_position, 0), coalesce(o.type, ''), coalesce(o.schema_version, 0), coalesce(o.content_type, ''),
-		k.state, k.attempts, k.failed_at, k.failing_since, 1000 * k.delay_us, k.cause, k.status, k.last_error, o.position IS NULL
-	FROM outlog_parked k LEFT JOIN outbox o ON o.position = k.position AND o.event_id = k.event_id WHERE `
+const selectItems = `
+	SELECT k.position, k.event_id, k.aggregate_type, k.aggregate_id,
+		coalesce(o.aggregate_version, 0), coalesce(o.previous_position, 0),
+		coalesce(o.type, ''), coalesce(o.schema_version, 0), coalesce(o.content_type, ''),
+		k.state, k.attempts, k.failed_at, k.failing_since,
+		1000 * k.delay_us, k.cause, k.status, k.last_error, o.position IS NULL
+	FROM outlog_parked k
+	LEFT JOIN outbox o ON o.position = k.position AND o.event_id = k.event_id
+	WHERE `
 
+// queryItems returns the parked events k that a WHERE clause selects.
 func queryItems(ctx context.Context, reader store.Querier, where string, args ...any) ([]Item, error) {
-	return store.All(ctx, reader, func(rows *sql.Rows, i *Item) error {
-		return rows.Scan(&i.Position, &i.EventID, &i.AggregateType, &i.AggregateID, &i.AggregateVersion, &i.Previous,
-			&i.Type, &i.SchemaVersion, &i.ContentType, &i.State, &i.Attempts, microsScanner{&i.FailedAt}, microsScanner{&i.FailingSince}, &i.LastDelay, &i.Cause, &i.Status, &i.Reason, &i.Missing)
-	}, selectItems+where, args...)
+	scan := func(rows *sql.Rows, i *Item) error {
+		return rows.Scan(&i.Position, &i.EventID, &i.AggregateType, &i.AggregateID,
+			&i.AggregateVersion, &i.Previous,
+			&i.Type, &i.SchemaVersion, &i.ContentType,
+			&i.State, &i.Attempts, microsScanner{&i.FailedAt}, microsScanner{&i.FailingSince},
+			&i.LastDelay, &i.Cause, &i.Status, &i.Reason, &i.Missing)
+	}
+	return store.All(ctx, reader, scan, selectItems+where, args...)
 }
 
 // TypePair joins an event type and an aggregate type into one string. The separator is a control
@@ -53,27 +63,45 @@ func TypePairSQL(eventType, aggregateType string) string {
 	return fmt.Sprintf(`(%s || char(31) || %s)`, eventType, aggregateType)
 }
 
-// matchesTypes returns the condition that the parked event k is one of the queue's; see Queue.Types.
-func matchesTypes(k, types, except string) string {
-	return fmt.Sprintf(`(%[2]s = '' OR coalesce((SELECT (e.type IN (SELECT value FROM json_each(%[2]s))) <> (%[4]s IN (SELECT value FROM json_each(%[2]s)))
-		FROM outbox e WHERE e.position = %[1]s.position), 0) <> %[3]s)`, k, types, except, TypePairSQL("e.type", "e.aggregate_type"))
+// matchesTypes returns the SQL condition that a parked row passes the filter of Queue.Types and
+// Queue.ExcludeTypes. The arguments are the row's alias, and the parameters that hold those fields.
+func matchesTypes(row, types, exclude string) string {
+	// Between two conditions, <> is an exclusive or.
+	const condition = `(%[2]s = '' OR coalesce((
+		SELECT (e.type IN (SELECT value FROM json_each(%[2]s))) <> (%[4]s IN (SELECT value FROM json_each(%[2]s)))
+		FROM outbox e
+		WHERE e.position = %[1]s.position), 0) <> %[3]s)`
+
+	return fmt.Sprintf(condition, row, types, exclude, TypePairSQL("e.type", "e.aggregate_type"))
 }
 
-var (
-	// Without the +, SQLite would compile the statement again for each run, to use the limit's value.
-	whereDue = `k.consumer = ?1 AND k.event_id IN (
-		SELECT * FROM (SELECT event_id FROM outlog_parked d WHERE consumer = ?1 AND state = 'retrying' AND next_attempt_at <= ?2 AND deaths < ?4 AND ` + matchesTypes("d", "?5", "?6") + ` ORDER BY next_attempt_at LIMIT +?3) UNION ALL
-		SELECT * FROM (SELECT event_id FROM outlog_parked d WHERE consumer = ?1 AND state = 'delayed' AND next_attempt_at <= ?2 AND ` + matchesTypes("d", "?5", "?6") + ` ORDER BY next_attempt_at LIMIT +?3))
-		ORDER BY k.position LIMIT +?3`
-	selectNextDue = `SELECT min(at) FROM (SELECT (` + selectFirstDue(Retrying) + `) AS at UNION ALL SELECT (` + selectFirstDue(Delayed) + `))`
-)
+// Without the + in each LIMIT, SQLite would recompile the statement for each run, to use the value.
+var whereDue = `
+	k.consumer = ?1 AND k.event_id IN (
+		SELECT * FROM (
+			SELECT event_id FROM outlog_parked d
+			WHERE consumer = ?1 AND state = 'retrying' AND next_attempt_at <= ?2 AND deaths < ?4
+				AND ` + matchesTypes("d", "?5", "?6") + `
+			ORDER BY next_attempt_at LIMIT +?3)
+		UNION ALL
+		SELECT * FROM (
+			SELECT event_id FROM outlog_parked d
+			WHERE consumer = ?1 AND state = 'delayed' AND next_attempt_at <= ?2
+				AND ` + matchesTypes("d", "?5", "?6") + `
+			ORDER BY next_attempt_at LIMIT +?3))
+	ORDER BY k.position LIMIT +?3`
 
-func selectFirstDue(state string) string {
-	return `SELECT next_attempt_at FROM outlog_parked d WHERE consumer = ?1 AND state = '` + state + `' AND next_attempt_at IS NOT NULL AND ` + matchesTypes("d", "?2", "?3") + ` ORDER BY next_attempt_at LIMIT 1`
+var selectNextDue = `
+	SELECT min(at)
+	FROM (SELECT (` + selectFirstDue(Retrying) + `) AS at UNION ALL SELECT (` + selectFirstDue(Delayed) + `))`
+
+func selectFirstDue(state State) string {
+	return `
+		SELECT next_attempt_at FROM outlog_parked d
+		WHERE consumer = ?1 AND state = '` + string(state) + `' AND next_attempt_at IS NOT NULL
+			AND ` + matchesTypes("d", "?2", "?3") + `
+		ORDER BY next_attempt_at LIMIT 1`
 }
-
-const fromScheduledTooLate = ` FROM outlog_parked INDEXED BY outlog_parked_due
-	WHERE consumer = ?1 AND state IN ('retrying', 'delayed') AND next_attempt_at > ?2 AND next_attempt_at > ?2 + delay_us`
 
 // Due returns up to limit events that have been due the longest, sorted by position. It omits
 // suspected poison events; see NextSuspect.
@@ -89,59 +117,16 @@ func (q Queue) crashLimit() int {
 	return crashesUntilSuspect
 }
 
-// NewestUntried returns the newest due event that has never failed, or nil. It searches only the
-// newest 4,096 events that are retrying. Only its position and id are set.
-func (q Queue) NewestUntried(ctx context.Context, reader store.Querier, now time.Time) (*outbox.Record, error) {
-	var event outbox.Record
-	found, err := store.Found(reader.QueryRowContext(ctx, selectUntried, q.Consumer, now.UnixMicro(), untriedSearchLimit, crashesUntilSuspect, q.Types, q.ExcludeTypes), &event.EventID, &event.Position)
-	if !found {
-		return nil, err
-	}
-	return &event, nil
-}
-
-var selectUntried = `SELECT event_id, position FROM (SELECT event_id, position, failed_at, next_attempt_at, deaths FROM outlog_parked INDEXED BY outlog_parked_waiting
-	WHERE consumer = ?1 AND state = 'retrying' ORDER BY position DESC LIMIT ?3) d WHERE failed_at = 0 AND next_attempt_at <= ?2 AND deaths < ?4 AND ` + matchesTypes("d", "?5", "?6") + ` LIMIT 1`
-
-// HasUntried reports whether NewestUntried finds an event, or a delayed event is due.
-func (q Queue) HasUntried(ctx context.Context, reader store.Querier, now time.Time) (bool, error) {
-	event, err := q.NewestUntried(ctx, reader, now)
-	if err != nil {
-		return event != nil, err
-	}
-	if event != nil {
-		return event != nil, nil
-	}
-	return store.Found(reader.QueryRowContext(ctx, `SELECT 1 FROM outlog_parked WHERE consumer = ? AND state = 'delayed' AND next_attempt_at <= ? LIMIT 1`,
-		q.Consumer, now.UnixMicro()), new(int))
-}
-
-// NextFailed returns the next event after a position that has failed and may be retried now. It
-// wraps around at the end, and returns nil if there is no such event. It omits suspects.
-func (q Queue) NextFailed(ctx context.Context, reader store.Querier, now time.Time, after int64) (*Item, error) {
-	found, err := queryItems(ctx, reader, q.queryText(whereNextFailed), q.Consumer, q.dueCutoff(now).UnixMicro(), after, q.crashLimit())
-	switch {
-	case err != nil:
-		return nil, err
-	case len(found) > 0:
-		return &found[0], nil
-	case after > 0:
-		return q.NextFailed(ctx, reader, now, 0)
-	}
-	return nil, nil
-}
-
-var whereNextFailed = orderedQueryOf(`k.consumer = ?1 AND k.event_id = (SELECT event_id FROM outlog_parked d INDEXED BY outlog_parked_waiting
-	WHERE consumer = ?1 AND state = 'retrying' AND position > ?3 AND next_attempt_at <= ?2 AND failed_at > 0 AND deaths < ?4
-	  AND NOT ` + isOutOfOrder("d") + ` ORDER BY position LIMIT 1)`)
-
 // RetryFailedSince ends the backoff of the events that began to fail at or after since. An event
 // keeps a delay that its receiver or handler has asked for.
 func (q Queue) RetryFailedSince(ctx context.Context, db *store.DB, since time.Time) error {
+	const query = `
+		UPDATE outlog_parked INDEXED BY outlog_parked_failing SET next_attempt_at = ?3, delay_us = 0
+		WHERE consumer = ?1 AND failing_since > 0 AND failing_since >= ?2
+			AND state = 'retrying' AND cause = 'failed' AND next_attempt_at > ?3`
+
 	return db.UpdateLazy(ctx, func(tx *store.Tx) error {
-		_, err := tx.ExecContext(ctx, `UPDATE outlog_parked INDEXED BY outlog_parked_failing SET next_attempt_at = ?3, delay_us = 0
-			WHERE consumer = ?1 AND failing_since > 0 AND failing_since >= ?2 AND state = 'retrying' AND cause = 'failed' AND next_attempt_at > ?3`,
-			q.Consumer, since.UnixMicro(), tx.Now().UnixMicro())
+		_, err := tx.ExecContext(ctx, query, q.Consumer, since.UnixMicro(), tx.Now().UnixMicro())
 		return err
 	})
 }
@@ -161,10 +146,12 @@ func (q Queue) NextDue(ctx context.Context, reader store.Querier) (time.Time, er
 
 // dueTime converts the result of selectNextDue.
 func (q Queue) dueTime(micros any) time.Time {
-	if at, ok := micros.(int64); ok && q.dueCutoff(time.UnixMicro(at)).Equal(time.UnixMicro(at)) {
-		return time.UnixMicro(at)
+	value, isScheduled := micros.(int64)
+	at := time.UnixMicro(value)
+	if !isScheduled || at.After(q.dueCutoff(at)) {
+		return time.Time{}
 	}
-	return time.Time{}
+	return at
 }
 
 // BlockedAfter returns up to limit blocked events of an aggregate after a position, in log order. It
@@ -173,20 +160,33 @@ func (q Queue) BlockedAfter(ctx context.Context, reader store.Querier, a outbox.
 	return queryItems(ctx, reader, q.queryText(whereBlockedAfter), q.Consumer, a.Type, a.ID, after, limit)
 }
 
-const isBlockedAfter = `k.consumer = ?1 AND k.aggregate_type = ?2 AND k.aggregate_id = ?3 AND k.state = 'blocked' AND k.position > ?4
-	AND k.position < coalesce((SELECT min(position) FROM outlog_parked INDEXED BY outlog_parked_aggregate
-		WHERE consumer = ?1 AND aggregate_type = ?2 AND aggregate_id = ?3 AND state IN (BLOCKING) AND position > ?4), 9223372036854775807)
+const isBlockedAfter = `
+	k.consumer = ?1 AND k.aggregate_type = ?2 AND k.aggregate_id = ?3 AND k.state = 'blocked' AND k.position > ?4
+	AND k.position < coalesce((
+		SELECT min(position) FROM outlog_parked INDEXED BY outlog_parked_aggregate
+		WHERE consumer = ?1 AND aggregate_type = ?2 AND aggregate_id = ?3 AND state IN (BLOCKING) AND position > ?4
+	), 9223372036854775807)
 	ORDER BY k.position LIMIT +?5`
 
 var whereBlockedAfter = orderedQueryOf(isBlockedAfter)
+
+const fromScheduledTooLate = `
+	FROM outlog_parked INDEXED BY outlog_parked_due
+	WHERE consumer = ?1 AND state IN ('retrying', 'delayed')
+		AND next_attempt_at > ?2 AND next_attempt_at > ?2 + delay_us`
 
 // RescheduleAfterClockJump makes events due that were scheduled before the clock was set back. It
 // recognises them by a due time that is further away than their whole delay. It reads the due time
 // of every scheduled event.
 func (q Queue) RescheduleAfterClockJump(ctx context.Context, db *store.DB) error {
+	const anyTooLate = `SELECT EXISTS (SELECT 1` + fromScheduledTooLate + `)`
+	const makeDue = `
+		UPDATE outlog_parked SET next_attempt_at = ?2, delay_us = 0
+		WHERE consumer = ?1 AND state IN ('retrying', 'delayed') AND next_attempt_at > ?2 + delay_us`
+
 	now := db.Now().UnixMicro()
 	var found bool
-	err := private.Reader(db).QueryRowContext(ctx, `SELECT EXISTS (SELECT 1`+fromScheduledTooLate+`)`, q.Consumer, now).Scan(&found)
+	err := private.Reader(db).QueryRowContext(ctx, anyTooLate, q.Consumer, now).Scan(&found)
 	if err != nil {
 		return err
 	}
@@ -195,8 +195,7 @@ func (q Queue) RescheduleAfterClockJump(ctx context.Context, db *store.DB) error
 	}
 
 	return db.Update(ctx, func(tx *store.Tx) error {
-		_, err := tx.ExecContext(ctx, `UPDATE outlog_parked SET next_attempt_at = ?2, delay_us = 0
-			WHERE consumer = ?1 AND state IN ('retrying', 'delayed') AND next_attempt_at > ?2 + delay_us`, q.Consumer, now)
+		_, err := tx.ExecContext(ctx, makeDue, q.Consumer, now)
 		return err
 	})
 }

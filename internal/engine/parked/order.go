@@ -13,9 +13,10 @@ import (
 // Complete deletes the parked row of a finished event, and unblocks the next event of its aggregate.
 // It returns the id of that next event, or "". It does nothing if the event is not parked.
 func (q Queue) Complete(ctx context.Context, tx *store.Tx, eventID string) (next string, err error) {
+	const query = `DELETE FROM outlog_parked WHERE consumer = ? AND event_id = ? RETURNING aggregate_type, aggregate_id`
+
 	var a outbox.Aggregate
-	found, err := store.Found(tx.QueryRowContext(ctx, `DELETE FROM outlog_parked WHERE consumer = ? AND event_id = ?
-		RETURNING aggregate_type, aggregate_id`, q.Consumer, eventID), &a.Type, &a.ID)
+	found, err := store.Found(tx.QueryRowContext(ctx, query, q.Consumer, eventID), &a.Type, &a.ID)
 	if err != nil {
 		return "", err
 	}
@@ -39,7 +40,8 @@ func (q Queue) UnblockNext(ctx context.Context, tx *store.Tx, a outbox.Aggregate
 
 // UnblockNextIn is UnblockNext for a transaction that is not a store.Tx.
 func (q Queue) UnblockNextIn(ctx context.Context, tx outbox.Execer, a outbox.Aggregate, now time.Time) (eventID string, err error) {
-	_, err = store.Found(tx.QueryRowContext(ctx, q.queryText(unblockNext), q.Consumer, q.dueCutoff(now).UnixMicro(), a.Type, a.ID), &eventID)
+	row := tx.QueryRowContext(ctx, q.queryText(unblockNext), q.Consumer, q.dueCutoff(now).UnixMicro(), a.Type, a.ID)
+	_, err = store.Found(row, &eventID)
 	return eventID, err
 }
 
@@ -48,10 +50,16 @@ func (q Queue) UnblockNextIn(ctx context.Context, tx outbox.Execer, a outbox.Agg
 // later one that is already running, which only SkipDead allows.
 func (q Queue) BlockIfOutOfOrder(ctx context.Context, tx *store.Tx, event *outbox.Record) (bool, error) {
 	n, err := store.Affected(tx.ExecContext(ctx, q.queryText(blockAgain), q.Consumer, event.EventID))
-	if n > 0 { // if it was running, an earlier one may have waited for that
-		_, err = q.UnblockNext(ctx, tx, event.Aggregate())
+	if err != nil {
+		return false, err
 	}
-	return n > 0, err
+	if n == 0 {
+		return false, nil
+	}
+
+	// If the event was running, it may have blocked an earlier event until now.
+	_, err = q.UnblockNext(ctx, tx, event.Aggregate())
+	return true, err
 }
 
 // The rest of this file defines which events block which, in two forms. A Queue knows its SkipDead,
@@ -76,31 +84,46 @@ func isOutOfOrder(k string) string {
 		selectSameAggregate(k) + ` AND e.state = 'running' AND e.position > ` + k + `.position))`
 }
 
-// Blocks returns the condition that the row e holds up the row b, for readers.
-func Blocks(e, b string) string {
-	return fmt.Sprintf(`%[2]s.state = 'blocked' AND %[1]s.position < %[2]s.position
-		AND %[1]s.aggregate_id = %[2]s.aggregate_id AND %[1]s.aggregate_type = %[2]s.aggregate_type AND %[1]s.consumer = %[2]s.consumer AND `, e, b) + CanBlock(e)
+// Blocks returns the SQL condition that one parked row blocks another. The arguments are aliases.
+func Blocks(blocker, blocked string) string {
+	const isEarlierInAggregate = `%[2]s.state = 'blocked' AND %[1]s.position < %[2]s.position
+		AND %[1]s.aggregate_id = %[2]s.aggregate_id AND %[1]s.aggregate_type = %[2]s.aggregate_type
+		AND %[1]s.consumer = %[2]s.consumer`
+
+	return fmt.Sprintf(isEarlierInAggregate, blocker, blocked) + ` AND ` + CanBlock(blocker)
 }
 
-// CanBlock returns the condition that the row e has a place in its line. A dead event has none if it is
-// set aside, or if its consumer skips dead events.
-func CanBlock(e string) string {
-	return fmt.Sprintf(`NOT (%[1]s.state = 'dead' AND (%[1]s.delay_us < 0 OR %[1]s.consumer IN (SELECT name FROM outlog_consumers WHERE on_dead = 'skip')))`, e)
+// CanBlock returns the SQL condition that later events must wait for a parked row. They do not wait
+// for a dead event if it is set aside, or if the consumer skips dead events.
+func CanBlock(row string) string {
+	const condition = `NOT (%[1]s.state = 'dead' AND (%[1]s.` + hasSetAsideReason + `
+		OR %[1]s.consumer IN (SELECT name FROM outlog_consumers WHERE on_dead = 'skip')))`
+
+	return fmt.Sprintf(condition, row)
 }
 
-// FirstBlocker returns an expression for the id of the first event that holds up the row b. It is NULL if none does.
-// The list of all states lets SQLite search the index once for each, instead of sorting the aggregate's rows.
-func FirstBlocker(b string) string {
-	return `(SELECT e.event_id FROM outlog_parked e INDEXED BY outlog_parked_aggregate WHERE ` + Blocks("e", b) + `
-		AND e.state IN ('blocked', 'dead', 'delayed', 'retrying', 'running') ORDER BY e.position LIMIT 1)`
+// FirstBlocker returns an SQL expression for the id of the first event that blocks a row, or NULL.
+func FirstBlocker(row string) string {
+	// Listing all states lets SQLite search the index once for each, instead of sorting the rows.
+	return `(
+		SELECT e.event_id FROM outlog_parked e INDEXED BY outlog_parked_aggregate
+		WHERE ` + Blocks("e", row) + ` AND e.state IN ('blocked', 'dead', 'delayed', 'retrying', 'running')
+		ORDER BY e.position LIMIT 1)`
 }
 
-// The statements for each event, for both values of SkipDead.
 var (
-	unblockNext = orderedQueryOf(`UPDATE outlog_parked AS k SET state = 'retrying', next_attempt_at = ?2, delay_us = 0
-		WHERE consumer = ?1 AND event_id = (SELECT event_id FROM outlog_parked WHERE consumer = ?1 AND aggregate_type = ?3 AND aggregate_id = ?4
-			AND state = 'blocked' ORDER BY position LIMIT 1) AND NOT ` + isOutOfOrder("k") + ` RETURNING event_id`)
-	blockAgain = orderedQueryOf(`UPDATE outlog_parked AS k SET state = 'blocked' WHERE consumer = ?1 AND event_id = ?2 AND ` + isOutOfOrder("k"))
+	unblockNext = orderedQueryOf(`
+		UPDATE outlog_parked AS k SET state = 'retrying', next_attempt_at = ?2, delay_us = 0
+		WHERE consumer = ?1 AND event_id = (
+				SELECT event_id FROM outlog_parked
+				WHERE consumer = ?1 AND aggregate_type = ?3 AND aggregate_id = ?4 AND state = 'blocked'
+				ORDER BY position LIMIT 1)
+			AND NOT ` + isOutOfOrder("k") + `
+		RETURNING event_id`)
+
+	blockAgain = orderedQueryOf(`
+		UPDATE outlog_parked AS k SET state = 'blocked'
+		WHERE consumer = ?1 AND event_id = ?2 AND ` + isOutOfOrder("k"))
 
 	// Only the first blocked event of an aggregate can be free. Each + makes SQLite read the consumer's
 	// rows in the table's order, instead of looking them up at random from an index.
@@ -115,21 +138,32 @@ var (
 			AND NOT ` + isOutOfOrder("k"))
 )
 
-// orderedQueryOf returns a statement without and with SkipDead. BLOCKING must end a list of states of the
-// innermost table, which needs INDEXED BY: only its row tells that a dead event is set aside, and blocks nothing.
-func orderedQueryOf(s string) [2]string {
-	return orderedRelayQueryOf(strings.ReplaceAll(s, "BLOCKING)", "BLOCKING) AND NOT "+IsSetAside))
+// orderedQuery is a statement that depends on whether dead events block their aggregates.
+type orderedQuery struct {
+	blockOnDead string
+	skipDead    string
 }
 
-// orderedRelayQueryOf is forms for a relay, which has no routes.
-func orderedRelayQueryOf(s string) [2]string {
-	return [2]string{strings.ReplaceAll(s, "BLOCKING", "'retrying', 'delayed', 'running', 'dead'"),
-		strings.ReplaceAll(s, "BLOCKING", "'retrying', 'delayed', 'running'")}
+// orderedQueryOf replaces the placeholder BLOCKING in a statement with the states that block later
+// events, and excludes the events that are set aside.
+//
+// BLOCKING must end a list of states of the innermost table. That table needs INDEXED BY, because the
+// index alone does not show whether an event is set aside.
+func orderedQueryOf(statement string) orderedQuery {
+	return orderedRelayQueryOf(strings.ReplaceAll(statement, "BLOCKING)", "BLOCKING) AND NOT "+IsSetAside))
 }
 
-func (q Queue) queryText(s [2]string) string {
-	if q.SkipDead {
-		return s[1]
+// orderedRelayQueryOf is orderedQueryOf for a relay, which has no routes and so sets nothing aside.
+func orderedRelayQueryOf(statement string) orderedQuery {
+	return orderedQuery{
+		blockOnDead: strings.ReplaceAll(statement, "BLOCKING", "'retrying', 'delayed', 'running', 'dead'"),
+		skipDead:    strings.ReplaceAll(statement, "BLOCKING", "'retrying', 'delayed', 'running'"),
 	}
-	return s[0]
+}
+
+func (q Queue) queryText(query orderedQuery) string {
+	if q.SkipDead {
+		return query.skipDead
+	}
+	return query.blockOnDead
 }

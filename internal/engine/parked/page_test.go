@@ -10,9 +10,9 @@ import (
 	"outlog/store"
 )
 
-// TestPassed: a page of the log without what is parked, was discarded, or is blocked, for
+// TestSkippedOrBlocked: a page of the log without what is parked, was discarded, or is blocked, for
 // both values of SkipDead.
-func TestPassed(t *testing.T) {
+func TestSkippedOrBlocked(t *testing.T) {
 	for _, skipDead := range []bool{false, true} {
 		r := newRig(t, skipDead)
 		a, b := r.append("a", 3), r.append("b", 3)

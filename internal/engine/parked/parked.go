@@ -17,7 +17,7 @@
 // # Cost
 //
 // An aggregate may have thousands of parked events. A statement that runs once per event reads only
-// a few of them (TestDeepLine). A function that reads more says so. In the SQL, a + before a column
+// a few of them (TestLongQueueCostsFewRows). A function that reads more says so. In the SQL, a + before a column
 // keeps SQLite from choosing an index on that column.
 package parked
 
@@ -45,29 +45,31 @@ const (
 // IsRelay reports whether a name belongs to a relay, and not to a consumer.
 func IsRelay(name string) bool { return name == Relay || name == Upstream }
 
-// IsConsumerName reports whether a consumer may have this name: people can read it, and tell it
-// from the relay.
+// IsConsumerName reports whether a name has 1 to 64 printable characters and is not reserved.
 func IsConsumerName(name string) bool {
-	n := utf8.RuneCountInString(name)
-	return n >= 1 && n <= 64 && !IsRelay(name) && utf8.ValidString(name) && !strings.ContainsFunc(name, func(r rune) bool { return !unicode.IsPrint(r) })
+	length := utf8.RuneCountInString(name)
+	hasUnprintable := strings.ContainsFunc(name, func(r rune) bool { return !unicode.IsPrint(r) })
+	return length >= 1 && length <= 64 && utf8.ValidString(name) && !hasUnprintable && !IsRelay(name)
 }
 
-// Queue is the parked events of one consumer, or of the relay.
+// Queue gives access to the parked events of one consumer, or of a relay.
 type Queue struct {
 	Consumer     string
-	SkipDead     bool // a dead event does not block the later ones of its aggregate
-	OutOfProcess bool // its handlers cannot end the process: there are no suspects
-	// DueBy, unless it is zero, stops the clock for due events: those that are released or put
-	// back are due by then, and those that fail later are not.
+	SkipDead     bool // A dead event does not block the later events of its aggregate.
+	OutOfProcess bool // The handlers cannot crash the process, so no event becomes a suspect.
+
+	// DueBy is set for a single run over the backlog. Only events that were due by this time count as
+	// due. That includes events that are unblocked or requeued later, but not those that fail later.
 	DueBy time.Time
-	// Types, unless it is empty, is a JSON array: only events of these types count as due, or with
-	// Except only the others. A Pair in it reverses that for its events. A consumer with both kinds of
-	// routes has a queue for each.
+
+	// Types splits the due events of a consumer that has both Apply and Do routes. It is a JSON array
+	// of event types, or empty for no filter. The queue sees only those types, or with ExcludeTypes
+	// only the others. A TypePair in the array inverts the result for its aggregate type.
 	Types        string
 	ExcludeTypes bool
 }
 
-// dueCutoff returns the time by which events count as due.
+// dueCutoff returns the time by which an event must be due: now, or DueBy if that is earlier.
 func (q Queue) dueCutoff(now time.Time) time.Time {
 	if !q.DueBy.IsZero() && now.After(q.DueBy) {
 		return q.DueBy
@@ -75,45 +77,51 @@ func (q Queue) dueCutoff(now time.Time) time.Time {
 	return now
 }
 
+// State is the state of a parked event, as outlog_parked.state stores it.
+type State string
+
 // The states of a parked event.
 const (
-	Retrying = "retrying" // due at a time: it failed, or was blocked before
-	Delayed  = "delayed"  // due at a time for another reason, or at the next start (Forever)
-	Running  = "running"  // it is claimed: its call is in flight or queued, or was when the process died
-	Blocked  = "blocked"  // an earlier event of its aggregate is parked
-	Dead     = "dead"     // waits for a person
+	Retrying State = "retrying" // It is scheduled, after a failure or after it was unblocked.
+	Delayed  State = "delayed"  // It is scheduled for another reason, or waits UntilRestart.
+	Running  State = "running"  // It is claimed: in flight or queued in memory, now or at a crash.
+	Blocked  State = "blocked"  // An earlier event of its aggregate is parked.
+	Dead     State = "dead"     // It waits for an operator.
 )
 
-// UntilRestart is the delay of an event that is due at the next start only.
+// UntilRestart is the delay of an event that becomes due only at the consumer's next start.
 const UntilRestart time.Duration = -1
 
 // LoadQueue returns a consumer's queue as it is stored, for callers that do not run it.
 func LoadQueue(ctx context.Context, q store.Querier, consumer string) (Queue, error) {
+	const query = `SELECT on_dead = 'skip' FROM outlog_consumers WHERE name = ?`
+
 	var skip bool
-	_, err := store.Found(q.QueryRowContext(ctx, `SELECT on_dead = 'skip' FROM outlog_consumers WHERE name = ?`, consumer), &skip)
+	_, err := store.Found(q.QueryRowContext(ctx, query, consumer), &skip)
 	return Queue{Consumer: consumer, SkipDead: skip}, err
 }
 
-// Wait is why and for how long an event is set aside without a failed attempt.
+// Wait says why and for how long an event is parked without a failed attempt.
 type Wait struct {
-	State  string
-	For    time.Duration // 0: due now; Forever
+	State  State
+	For    time.Duration // It may be 0 or UntilRestart.
 	Reason string
-	Cause  Cause // Later, Outage, or none
+	Cause  Cause // It is Later, Outage or empty.
 }
 
-// Cause says what has set the time of a parked event. One that waits only for its turn or its not_before has none.
+// Cause says why a parked event has its due time. It is empty if the event waits only for an earlier
+// event or for its not_before.
 type Cause string
 
-// The causes.
+// The causes, as outlog_parked.cause stores them.
 const (
-	Failed    Cause = "failed"    // it failed, and waits out its own back-off
-	Outage    Cause = "outage"    // it failed while the whole consumer did, and waits only for that to end
-	Throttled Cause = "throttled" // it failed, and the receiver or handler named the time of the retry
-	Later     Cause = "later"     // its handler postponed it, which is no failure
+	Failed    Cause = "failed"    // The event failed, and waits for its own backoff.
+	Outage    Cause = "outage"    // It failed during an outage, and waits only for the circuit breaker.
+	Throttled Cause = "throttled" // The receiver was overloaded, or asked for a delay.
+	Later     Cause = "later"     // Its handler postponed it, which is not a failure.
 )
 
-// Park sets an event aside. One that is parked already stays as it is.
+// Park parks an event. It does nothing if the event is parked already.
 func (q Queue) Park(ctx context.Context, tx *store.Tx, event *outbox.Record, wait Wait) error {
 	return q.insert(ctx, tx, event, wait, `DO NOTHING`)
 }
@@ -123,27 +131,44 @@ func (q Queue) Park(ctx context.Context, tx *store.Tx, event *outbox.Record, wai
 // OR FAIL spares SQLite a copy of each page that a statement for many rows changes. The store
 // undoes a failed callback anyway.
 func (q Queue) ParkRange(ctx context.Context, tx *store.Tx, first, last int64, wait Wait) error {
-	_, err := tx.ExecContext(ctx, `INSERT OR FAIL INTO outlog_parked (consumer, event_id, position, aggregate_type, aggregate_id, state,
-			next_attempt_at, delay_us, last_error, parked_at)
-		SELECT ?, event_id, position, aggregate_type, aggregate_id, ?, ?, ?, ?, ? FROM outbox WHERE position BETWEEN ? AND ? ON CONFLICT DO NOTHING`,
-		q.Consumer, wait.State, dueAt(tx.Now(), wait.For), max(wait.For, 0).Microseconds(), retry.Shorten(wait.Reason), tx.Now().UnixMicro(), first, last)
+	const query = `
+		INSERT OR FAIL INTO outlog_parked (consumer, event_id, position, aggregate_type, aggregate_id,
+			state, next_attempt_at, delay_us, last_error, parked_at)
+		SELECT ?, event_id, position, aggregate_type, aggregate_id, ?, ?, ?, ?, ?
+		FROM outbox
+		WHERE position BETWEEN ? AND ?
+		ON CONFLICT DO NOTHING`
+
+	_, err := tx.ExecContext(ctx, query, q.Consumer,
+		string(wait.State), dueAt(tx.Now(), wait.For), max(wait.For, 0).Microseconds(),
+		retry.Shorten(wait.Reason), tx.Now().UnixMicro(), first, last)
 	return err
 }
 
 // Postpone is like Park, but also updates the state, due time and reason of an event that is parked
 // already. The event keeps its attempts. With the cause Later, it no longer counts as failing.
 func (q Queue) Postpone(ctx context.Context, tx *store.Tx, event *outbox.Record, wait Wait) error {
-	return q.insert(ctx, tx, event, wait, `(consumer, event_id) DO UPDATE SET state = excluded.state, next_attempt_at = excluded.next_attempt_at,
-			delay_us = excluded.delay_us, last_error = excluded.last_error, alone = 0,
-			cause = iif(excluded.cause = '', cause, excluded.cause), failing_since = iif(excluded.cause = 'later', 0, failing_since)`)
+	const update = `(consumer, event_id) DO UPDATE
+		SET state = excluded.state, next_attempt_at = excluded.next_attempt_at, delay_us = excluded.delay_us,
+			last_error = excluded.last_error, alone = 0,
+			cause = iif(excluded.cause = '', cause, excluded.cause),
+			failing_since = iif(excluded.cause = 'later', 0, failing_since)`
+
+	return q.insert(ctx, tx, event, wait, update)
 }
 
 func (q Queue) insert(ctx context.Context, tx *store.Tx, event *outbox.Record, wait Wait, conflict string) error {
+	query := `
+		INSERT INTO outlog_parked (consumer, event_id, position, aggregate_type, aggregate_id,
+			state, next_attempt_at, delay_us, last_error, parked_at, cause)
+		VALUES (?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?)
+		ON CONFLICT ` + conflict
+
 	now := tx.Now()
-	_, err := tx.ExecContext(ctx, `INSERT INTO outlog_parked (consumer, event_id, position, aggregate_type, aggregate_id, state,
-			next_attempt_at, delay_us, last_error, parked_at, cause) VALUES (?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?) ON CONFLICT `+conflict,
-		q.Consumer, event.EventID, event.Position, event.AggregateType, event.AggregateID, wait.State,
-		dueAt(now, wait.For), max(wait.For, 0).Microseconds(), retry.Shorten(wait.Reason), now.UnixMicro(), string(wait.Cause))
+	_, err := tx.ExecContext(ctx, query,
+		q.Consumer, event.EventID, event.Position, event.AggregateType, event.AggregateID,
+		string(wait.State), dueAt(now, wait.For), max(wait.For, 0).Microseconds(),
+		retry.Shorten(wait.Reason), now.UnixMicro(), string(wait.Cause))
 	return err
 }
 
@@ -184,57 +209,77 @@ func (f Failure) fingerprints(text string) (current, former string) {
 
 // Fail parks an event after a failure. If the failure uses an attempt, Fail adds it to the history.
 func (q Queue) Fail(ctx context.Context, tx *store.Tx, event *outbox.Record, f Failure) error {
-	now, text := tx.Now(), retry.Shorten(f.Error)
+	now := tx.Now()
 	state := Retrying
 	cause := cmp.Or(f.Cause, Failed)
-	since := now.UnixMicro()
-	attempts := f.Attempt
+	failingSince := now.UnixMicro()
 	if f.Dead {
 		state = Dead
 		cause = ""
-		since = 0
+		failingSince = 0
 	} else if f.RetryDelay == UntilRestart {
 		state = Delayed
 	}
+
+	attempts := f.Attempt
 	if f.Uncounted {
 		attempts--
 	}
-	fingerprint, former := f.fingerprints(text)
-	if _, err := tx.ExecContext(ctx, upsertFailed, q.Consumer, event.EventID, event.Position, event.AggregateType, event.AggregateID, state, attempts,
-		dueAt(now, f.RetryDelay), max(f.RetryDelay, 0).Microseconds(), text, fingerprint, now.UnixMicro(),
-		since, string(cause), f.Status, f.Duration.Microseconds(), former); err != nil {
+
+	text := retry.Shorten(f.Error)
+	fingerprint, formerFingerprint := f.fingerprints(text)
+	_, err := tx.ExecContext(ctx, upsertFailed,
+		q.Consumer, event.EventID, event.Position, event.AggregateType, event.AggregateID,
+		string(state), attempts, dueAt(now, f.RetryDelay), max(f.RetryDelay, 0).Microseconds(), text, fingerprint,
+		now.UnixMicro(), failingSince, string(cause), f.Status, f.Duration.Microseconds(), formerFingerprint)
+	if err != nil {
 		return err
 	}
+
 	if !f.Uncounted {
-		if _, err := tx.ExecContext(ctx, `INSERT INTO outlog_attempts (consumer, event_id, position, attempt, outcome, error, stack, at, status, duration_us, request)
-			VALUES (?, ?, ?, ?, 'failed', ?, ?, ?, ?, ?, ?)`, q.Consumer, event.EventID, event.Position, f.Attempt, text, retry.Shorten(f.Stack),
-			now.UnixMicro(), f.Status, f.Duration.Microseconds(), f.Request); err != nil {
+		_, err := tx.ExecContext(ctx, insertFailedAttempt, q.Consumer, event.EventID, event.Position, f.Attempt,
+			text, retry.Shorten(f.Stack), now.UnixMicro(), f.Status, f.Duration.Microseconds(), f.Request)
+		if err != nil {
 			return err
 		}
 	}
-	if !q.SkipDead {
-		return nil
+
+	// With SkipDead, another event may be free now: a later one if this event is dead, or an earlier
+	// one that was redriven while this event was running.
+	if q.SkipDead {
+		_, err = q.UnblockNext(ctx, tx, event.Aggregate())
 	}
-	_, err := q.UnblockNext(ctx, tx, event.Aggregate()) // a dead event blocks no others, and an event redriven meanwhile waited for this one
 	return err
 }
 
 // upsertFailed moves parked_at to the first failure, because until then the event only waited.
 //
-// An event with a response and the former fingerprint (?17) was parked by an earlier version. It keeps that
-// fingerprint as long as that version would have, because an operator may have noted it.
-const upsertFailed = `INSERT INTO outlog_parked (consumer, event_id, position, aggregate_type, aggregate_id, state, attempts, next_attempt_at, delay_us,
-		last_error, fingerprint, failed_at, parked_at, failing_since, cause, status, duration_us)
+// An event that has a response and the former fingerprint (?17) was parked by an earlier version. It
+// keeps that fingerprint while it fails in the same way, because an operator may have noted it.
+const upsertFailed = `
+	INSERT INTO outlog_parked (consumer, event_id, position, aggregate_type, aggregate_id,
+		state, attempts, next_attempt_at, delay_us, last_error, fingerprint,
+		failed_at, parked_at, failing_since, cause, status, duration_us)
 	VALUES (?1, ?2, ?3, ?4, ?5, ?6, ?7, ?8, ?9, ?10, ?11, ?12, ?12, ?13, ?14, ?15, ?16)
-	ON CONFLICT (consumer, event_id) DO UPDATE SET state = ?6, attempts = ?7, next_attempt_at = ?8, delay_us = ?9, last_error = ?10,
+	ON CONFLICT (consumer, event_id) DO UPDATE
+	SET state = ?6, attempts = ?7, next_attempt_at = ?8, delay_us = ?9, last_error = ?10,
 		fingerprint = iif(fingerprint = ?17 AND instr(last_error, char(10)) > 0, ?17, ?11),
 		failed_at = ?12, cause = ?14, status = ?15, duration_us = ?16, deaths = 0, alone = 0,
-		parked_at = iif(attempts = 0 AND failing_since = 0, ?12, parked_at), failing_since = iif(failing_since = 0 OR ?13 = 0, ?13, failing_since)`
+		parked_at = iif(attempts = 0 AND failing_since = 0, ?12, parked_at),
+		failing_since = iif(failing_since = 0 OR ?13 = 0, ?13, failing_since)`
 
-// MarkRunning marks a parked event as running, a suspect as running alone.
+const insertFailedAttempt = `
+	INSERT INTO outlog_attempts (consumer, event_id, position, attempt,
+		outcome, error, stack, at, status, duration_us, request)
+	VALUES (?, ?, ?, ?, 'failed', ?, ?, ?, ?, ?, ?)`
+
+// MarkRunning claims a parked event. isolated is true for a suspect that runs in isolation.
 func (q Queue) MarkRunning(ctx context.Context, tx *store.Tx, eventID string, isolated bool) error {
-	_, err := tx.ExecContext(ctx, `UPDATE outlog_parked SET state = 'running', alone = ?, started_at = ? WHERE consumer = ? AND event_id = ?`,
-		isolated, tx.Now().UnixMicro(), q.Consumer, eventID)
+	const query = `
+		UPDATE outlog_parked SET state = 'running', alone = ?, started_at = ?
+		WHERE consumer = ? AND event_id = ?`
+
+	_, err := tx.ExecContext(ctx, query, isolated, tx.Now().UnixMicro(), q.Consumer, eventID)
 	return err
 }
 
@@ -245,13 +290,22 @@ var ErrNotRunning = errors.New("event is not running")
 // Requeue makes a running event due now. The event keeps its attempts and its last error. Requeue
 // returns ErrNotRunning for any other event.
 func (q Queue) Requeue(ctx context.Context, tx *store.Tx, eventID string) error {
+	const query = `
+		UPDATE outlog_parked SET state = 'retrying', next_attempt_at = ?, delay_us = 0, alone = 0
+		WHERE consumer = ? AND event_id = ? AND state = 'running'
+		RETURNING aggregate_type, aggregate_id`
+
 	var a outbox.Aggregate
-	found, err := store.Found(tx.QueryRowContext(ctx, `UPDATE outlog_parked SET state = 'retrying', next_attempt_at = ?, delay_us = 0, alone = 0
-		WHERE consumer = ? AND event_id = ? AND state = 'running' RETURNING aggregate_type, aggregate_id`,
-		q.dueCutoff(tx.Now()).UnixMicro(), q.Consumer, eventID), &a.Type, &a.ID)
-	if !found {
-		return cmp.Or(err, ErrNotRunning)
+	row := tx.QueryRowContext(ctx, query, q.dueCutoff(tx.Now()).UnixMicro(), q.Consumer, eventID)
+	found, err := store.Found(row, &a.Type, &a.ID)
+	if err != nil {
+		return err
 	}
+	if !found {
+		return ErrNotRunning
+	}
+
+	// An earlier event may have been redriven while this one was running.
 	_, err = q.UnblockNext(ctx, tx, a)
 	return err
 }

@@ -81,8 +81,8 @@ func (r *rig) line(events []outbox.Record, dead int) {
 	})
 }
 
-// TestLineMovesUp: what leaves makes the next one due, and only that.
-func TestLineMovesUp(t *testing.T) {
+// TestCompleteUnblocksTheNextEvent: what leaves makes the next one due, and only that.
+func TestCompleteUnblocksTheNextEvent(t *testing.T) {
 	r := newRig(t, false)
 	e := r.append("a", 4)
 	r.line(e, 0)
@@ -156,9 +156,9 @@ func TestRunningEventMakesWay(t *testing.T) {
 	require.Equal(t, "retrying blocked", r.states("a"))
 }
 
-// TestDeathsOfAnEvent: three deaths make it a suspect, which is due last; then only those
+// TestCrashesMakeAPoisonEvent: three deaths make it a suspect, which is due last; then only those
 // while it is alone count, and three of them make it dead.
-func TestDeathsOfAnEvent(t *testing.T) {
+func TestCrashesMakeAPoisonEvent(t *testing.T) {
 	r := newRig(t, false)
 	e := r.append("a", 1)
 	r.do(func(ctx context.Context, tx *store.Tx) error {
@@ -214,15 +214,15 @@ func TestPlans(t *testing.T) {
 	r := newRig(t, false)
 	const due, line = "outlog_parked_due (consumer=? AND state=?", "outlog_parked_aggregate (aggregate_id=? AND aggregate_type=? AND consumer=? AND state=?"
 	for query, args := range map[string][]any{
-		selectItems + whereDue:             {"c", 1, 1, 3, "", false},
-		selectNextDue:                      {"c", "", false},
-		"SELECT 1" + fromScheduledTooLate:  {"c", 1},
-		unblockNext[0]:                     {1, "c", "order", "1"},
-		unblockNext[1]:                     {1, "c", "order", "1"},
-		blockAgain[0]:                      {"c", "id", "order", "1", 1},
-		blockAgain[1]:                      {"c", "id", "order", "1", 1},
-		selectItems + whereBlockedAfter[0]: {"c", "order", "1", 1, 1},
-		selectBlockedEvents[0]:             {"c", "order", "1", 1, 1},
+		selectItems + whereDue:                      {"c", 1, 1, 3, "", false},
+		selectNextDue:                               {"c", "", false},
+		"SELECT 1" + fromScheduledTooLate:           {"c", 1},
+		unblockNext.blockOnDead:                     {1, "c", "order", "1"},
+		unblockNext.skipDead:                        {1, "c", "order", "1"},
+		blockAgain.blockOnDead:                      {"c", "id", "order", "1", 1},
+		blockAgain.skipDead:                         {"c", "id", "order", "1", 1},
+		selectItems + whereBlockedAfter.blockOnDead: {"c", "order", "1", 1, 1},
+		selectBlockedEvents.blockOnDead:             {"c", "order", "1", 1, 1},
 	} {
 		steps := testkit.QueryPlan(t, r.db.Reader(), query, args...)
 		require.True(t, slices.ContainsFunc(steps, func(s string) bool { return strings.Contains(s, due) || strings.Contains(s, line) }), "%s\n%s", query, strings.Join(steps, "\n"))
@@ -233,9 +233,9 @@ func TestPlans(t *testing.T) {
 	}
 }
 
-// TestDeepLine: what an event costs does not grow with the number of events of its
+// TestLongQueueCostsFewRows: what an event costs does not grow with the number of events of its
 // aggregate that are parked, whatever their states.
-func TestDeepLine(t *testing.T) {
+func TestLongQueueCostsFewRows(t *testing.T) {
 	testkit.OnlyWhole(t)
 	for name, tc := range map[string]struct {
 		skipDead bool

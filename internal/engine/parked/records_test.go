@@ -20,9 +20,9 @@ func (r *rig) exec(query string) {
 	})
 }
 
-// TestTrustedQueueHasNoSuspects: an event that was running at three deaths of the process is due
+// TestOutOfProcessQueueHasNoSuspects: an event that was running at three deaths of the process is due
 // like any other if its handler cannot have caused them.
-func TestTrustedQueueHasNoSuspects(t *testing.T) {
+func TestOutOfProcessQueueHasNoSuspects(t *testing.T) {
 	r := newRig(t, false)
 	e := r.append("a", 1)
 	r.do(func(ctx context.Context, tx *store.Tx) error {
@@ -102,9 +102,9 @@ func TestFailuresAreGroupedByAnswer(t *testing.T) {
 	require.Equal(t, 4, groups)
 }
 
-// TestRecordsAreBounded: only the latest responses and minutes are kept, and none after the
+// TestStatsAreBounded: only the latest responses and minutes are kept, and none after the
 // consumer's removal.
-func TestRecordsAreBounded(t *testing.T) {
+func TestStatsAreBounded(t *testing.T) {
 	r := newRig(t, false)
 	r.exec(`INSERT INTO outlog_consumers (name, position, start_position, types, created_at, updated_at) VALUES ('c', 0, 0, '[]', 0, 0)`)
 	now := r.db.Now().Truncate(time.Minute)

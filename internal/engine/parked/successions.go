@@ -10,25 +10,27 @@ import (
 	"outlog/store"
 )
 
-// When a new tenant takes the name of a removed one, the events so far are its predecessor's. A receiver cannot
-// tell the two apart, so such an event is set aside instead of sent, unless an operator has retried it by its id.
+// In a succession, a new tenant takes the name of a removed one, its predecessor. A receiver cannot
+// tell the two apart. So the predecessor's unfinished events are set aside instead of sent, unless an
+// operator retries one by its id.
 
-// PredecessorReason is why such an event is dead.
-const PredecessorReason = "it belongs to a removed tenant whose name a new one has taken; it blocks no other event, and only a retry by its id sends it"
+// PredecessorReason is stored as the last error of a predecessor's event.
+const PredecessorReason = "it belongs to a removed tenant whose name a new one has taken; " +
+	"it blocks no other event, and only a retry by its id sends it"
 
-// IsOfPredecessor selects the rows of such events.
-const IsOfPredecessor = `(state = 'dead' AND delay_us = -2)`
+// IsOfPredecessor selects the events that were set aside after a succession.
+const IsOfPredecessor = `(state = 'dead' AND delay_us = ` + string(tenantReplaced) + `)`
 
-// succession is the latest change of a name's owner.
+// succession says where the log and the history ended when a name last changed its owner.
 type succession struct {
-	lastPosition  int64 // the last position of the log before it
-	lastHistoryID int64 // the last entry of the history before it
+	lastPosition  int64
+	lastHistoryID int64
 }
 
 // Successions has the successions of a log, by the tenant's name.
 type Successions map[string]succession
 
-// ReadSuccessions returns all of them.
+// ReadSuccessions returns the latest succession of each name.
 func ReadSuccessions(ctx context.Context, reader store.Querier) (Successions, error) {
 	all := Successions{}
 	_, err := store.All(ctx, reader, func(rows *sql.Rows, s *succession) error {
@@ -40,14 +42,21 @@ func ReadSuccessions(ctx context.Context, reader store.Querier) (Successions, er
 	return all, err
 }
 
-// after returns the succession that an event precedes. A name may have colons too.
-func (all Successions) after(r *outbox.Record) (s succession, precedes bool) {
-	for id := r.AggregateID; len(all) > 0 && !precedes && strings.Contains(id, ":"); {
-		id = id[:strings.LastIndexByte(id, ':')]
-		s = all[id]
-		precedes = r.Position <= s.lastPosition
+// after returns the succession that has replaced an event's tenant, if there is one.
+func (all Successions) after(event *outbox.Record) (s succession, found bool) {
+	if len(all) == 0 {
+		return succession{}, false
 	}
-	return s, precedes
+
+	// A tenant's name may contain colons, so each prefix of the aggregate's id could be the name.
+	name := event.AggregateID
+	for strings.Contains(name, ":") {
+		name = name[:strings.LastIndexByte(name, ':')]
+		if s := all[name]; event.Position <= s.lastPosition {
+			return s, true
+		}
+	}
+	return succession{}, false
 }
 
 // BelongsToPredecessor reports whether an event is a predecessor's.
@@ -59,27 +68,41 @@ func (all Successions) BelongsToPredecessor(r *outbox.Record) bool {
 // RecordSuccession records that a new tenant has taken a name, and sets the predecessor's parked
 // events aside. Each dispatcher does the same for the events that it has claimed or not yet read.
 func RecordSuccession(ctx context.Context, tx *store.Tx, tenant string) error {
-	if _, err := tx.ExecContext(ctx, `INSERT INTO outlog_successions (tenant, through_position, through_history)
-		VALUES (?, coalesce((SELECT max(position) FROM outbox), 0), coalesce((SELECT max(id) FROM outlog_attempts), 0))`, tenant); err != nil {
+	const insert = `
+		INSERT INTO outlog_successions (tenant, through_position, through_history)
+		VALUES (?, coalesce((SELECT max(position) FROM outbox), 0), coalesce((SELECT max(id) FROM outlog_attempts), 0))`
+
+	// The semicolon follows the colon in ASCII, so the range has all ids that begin with "NAME:".
+	const setAside = setAsidePredecessorsWhere + `
+		aggregate_id >= ?4 || ':' AND aggregate_id < ?4 || ';' AND state <> 'running' AND consumer NOT IN (?5, ?6)`
+
+	if _, err := tx.ExecContext(ctx, insert, tenant); err != nil {
 		return err
 	}
-	_, err := tx.ExecContext(ctx, setAsidePredecessorsWhere+`aggregate_id >= ?4 || ':' AND aggregate_id < ?4 || ';' AND state <> 'running' AND consumer NOT IN (?5, ?6)`,
+	_, err := tx.ExecContext(ctx, setAside,
 		PredecessorReason, retry.Fingerprint(0, PredecessorReason), tx.Now().UnixMicro(), tenant, Relay, Upstream)
 	return err
 }
 
-const setAsidePredecessorsWhere = `UPDATE outlog_parked SET state = 'dead', delay_us = -2, last_error = ?1, fingerprint = ?2, failed_at = ?3,
-	failing_since = 0, cause = '', status = 0, alone = 0 WHERE `
+const setAsidePredecessorsWhere = `
+	UPDATE outlog_parked
+	SET state = 'dead', delay_us = ` + string(tenantReplaced) + `, last_error = ?1, fingerprint = ?2, failed_at = ?3,
+		failing_since = 0, cause = '', status = 0, alone = 0
+	WHERE `
 
-// SetAsideIfPredecessors sets a parked event aside if it is a predecessor's, and reports whether it did. It leaves one that an
-// operator has redriven since, until that is dead again.
+// SetAsideIfPredecessors sets a parked event aside if it belongs to a predecessor, and reports whether
+// it did. It spares an event that an operator has redriven since the succession, until it dies again.
 func (q Queue) SetAsideIfPredecessors(ctx context.Context, tx *store.Tx, all Successions, event *outbox.Record) (bool, error) {
 	s, precedes := all.after(event)
 	if !precedes {
 		return false, nil
 	}
-	n, err := store.Affected(tx.ExecContext(ctx, setAsidePredecessorsWhere+`consumer = ?4 AND event_id = ?5 AND (state = 'dead' OR NOT EXISTS (
-			SELECT 1 FROM outlog_attempts WHERE consumer = ?4 AND event_id = ?5 AND outcome = 'redriven' AND id > ?6))`,
+
+	const query = setAsidePredecessorsWhere + `
+		consumer = ?4 AND event_id = ?5 AND (state = 'dead' OR NOT EXISTS (
+			SELECT 1 FROM outlog_attempts
+			WHERE consumer = ?4 AND event_id = ?5 AND outcome = 'redriven' AND id > ?6))`
+	n, err := store.Affected(tx.ExecContext(ctx, query,
 		PredecessorReason, retry.Fingerprint(0, PredecessorReason), tx.Now().UnixMicro(), q.Consumer, event.EventID, s.lastHistoryID))
 	if err != nil {
 		return false, err

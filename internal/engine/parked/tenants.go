@@ -49,31 +49,56 @@ type TenantDue struct {
 // NextDueByTenant returns when the earliest event of each tenant is due. It costs two searches for each tenant
 // that has one.
 func (q Queue) NextDueByTenant(ctx context.Context, reader store.Querier) ([]TenantDue, error) {
+	// The recursion jumps from each prefix to the next in the index, instead of reading all rows.
+	const query = `
+		WITH RECURSIVE t(name) AS (
+			SELECT (SELECT ` + tenantPrefixSQL + fromScheduledByTenant + ` ORDER BY 1 LIMIT 1)
+			UNION ALL
+			SELECT (SELECT ` + tenantPrefixSQL + fromScheduledByTenant + ` AND ` + tenantPrefixSQL + ` > name ORDER BY 1 LIMIT 1)
+			FROM t WHERE name IS NOT NULL)
+		SELECT name, (SELECT next_attempt_at` + fromScheduledByTenant + ` AND ` + tenantPrefixSQL + ` = name ORDER BY 1 LIMIT 1)
+		FROM t WHERE name IS NOT NULL`
+
 	return store.All(ctx, reader, func(rows *sql.Rows, t *TenantDue) error {
 		var at any
 		err := rows.Scan(&t.Prefix, &at)
 		t.At = q.dueTime(at)
 		return err
-	}, `WITH RECURSIVE t(name) AS (SELECT (SELECT `+tenantPrefixSQL+fromScheduledByTenant+` ORDER BY 1 LIMIT 1)
-			UNION ALL SELECT (SELECT `+tenantPrefixSQL+fromScheduledByTenant+` AND `+tenantPrefixSQL+` > name ORDER BY 1 LIMIT 1) FROM t WHERE name IS NOT NULL)
-		SELECT name, (SELECT next_attempt_at`+fromScheduledByTenant+` AND `+tenantPrefixSQL+` = name ORDER BY 1 LIMIT 1) FROM t WHERE name IS NOT NULL`, q.Consumer)
+	}, query, q.Consumer)
 }
 
 // DueOfTenant is Due for the aggregates with one prefix.
 func (q Queue) DueOfTenant(ctx context.Context, reader store.Querier, tenant string, now time.Time, limit int) ([]Item, error) {
-	return queryItems(ctx, reader, `k.consumer = ?1 AND k.event_id IN (SELECT event_id`+fromScheduledByTenant+` AND `+tenantPrefixSQL+` = ?2 AND next_attempt_at <= ?3
-		ORDER BY next_attempt_at LIMIT +?4) ORDER BY k.position`, q.Consumer, tenant, q.dueCutoff(now).UnixMicro(), limit)
+	const where = `
+		k.consumer = ?1 AND k.event_id IN (
+			SELECT event_id` + fromScheduledByTenant + ` AND ` + tenantPrefixSQL + ` = ?2 AND next_attempt_at <= ?3
+			ORDER BY next_attempt_at LIMIT +?4)
+		ORDER BY k.position`
+
+	return queryItems(ctx, reader, where, q.Consumer, tenant, q.dueCutoff(now).UnixMicro(), limit)
 }
 
 // NewestUntriedOfTenant is NewestUntried for the aggregates with one prefix.
 func (q Queue) NewestUntriedOfTenant(ctx context.Context, reader store.Querier, tenant string, now time.Time) ([]Item, error) {
-	return queryItems(ctx, reader, `k.consumer = ?1 AND k.event_id = (SELECT event_id FROM (SELECT event_id, failed_at`+fromScheduledByTenant+` AND `+tenantPrefixSQL+` = ?2
-		AND next_attempt_at <= ?3 ORDER BY next_attempt_at DESC LIMIT +?4) WHERE failed_at = 0 LIMIT 1)`, q.Consumer, tenant, now.UnixMicro(), untriedSearchLimit)
+	const where = `
+		k.consumer = ?1 AND k.event_id = (
+			SELECT event_id FROM (
+				SELECT event_id, failed_at` + fromScheduledByTenant + ` AND ` + tenantPrefixSQL + ` = ?2 AND next_attempt_at <= ?3
+				ORDER BY next_attempt_at DESC LIMIT +?4)
+			WHERE failed_at = 0 LIMIT 1)`
+
+	return queryItems(ctx, reader, where, q.Consumer, tenant, now.UnixMicro(), untriedSearchLimit)
 }
 
 // NextFailedOfTenant returns the tenant's failing event that has been due the longest, as a list of at
 // most one item. It reads all failing events.
 func (q Queue) NextFailedOfTenant(ctx context.Context, reader store.Querier, tenant string, now time.Time) ([]Item, error) {
-	return queryItems(ctx, reader, `k.consumer = ?1 AND k.event_id = (SELECT event_id FROM outlog_parked INDEXED BY outlog_parked_failing WHERE consumer = ?1
-		AND failing_since > 0 AND state = 'retrying' AND `+tenantPrefixSQL+` = ?2 AND next_attempt_at <= ?3 ORDER BY next_attempt_at LIMIT 1)`, q.Consumer, tenant, now.UnixMicro())
+	const where = `
+		k.consumer = ?1 AND k.event_id = (
+			SELECT event_id FROM outlog_parked INDEXED BY outlog_parked_failing
+			WHERE consumer = ?1 AND failing_since > 0 AND state = 'retrying'
+				AND ` + tenantPrefixSQL + ` = ?2 AND next_attempt_at <= ?3
+			ORDER BY next_attempt_at LIMIT 1)`
+
+	return queryItems(ctx, reader, where, q.Consumer, tenant, now.UnixMicro())
 }

@@ -106,8 +106,8 @@ type Failed struct {
 
 // ReadParked reads the parked events of a consumer or relay, and returns how many are in each
 // state. Every query has a limit, so the cost does not grow with the number of events.
-func (b *Backlog) ReadParked(ctx context.Context, q store.Querier, consumer string) (counts map[string]int64, err error) {
-	counts = map[string]int64{}
+func (b *Backlog) ReadParked(ctx context.Context, q store.Querier, consumer string) (counts map[parked.State]int64, err error) {
+	counts = map[parked.State]int64{}
 	for _, state := range ParkedStates {
 		var n int64
 		if err := q.QueryRowContext(ctx, `SELECT count(*) FROM (SELECT 1 `+inState+`)`, consumer, state, CountLimit+1).Scan(&n); err != nil {
@@ -151,7 +151,7 @@ func (b *Backlog) ReadParked(ctx context.Context, q store.Querier, consumer stri
 }
 
 // ParkedStates lists the states of parked events.
-var ParkedStates = []string{parked.Blocked, parked.Dead, parked.Delayed, parked.Retrying, parked.Running}
+var ParkedStates = []parked.State{parked.Blocked, parked.Dead, parked.Delayed, parked.Retrying, parked.Running}
 
 // inState selects up to ?3 parked events of consumer ?1 in state ?2, those due first.
 const inState = `FROM outlog_parked INDEXED BY outlog_parked_due WHERE consumer = ?1 AND state = ?2 ORDER BY next_attempt_at LIMIT ?3`
@@ -225,7 +225,7 @@ func firstFailed(ctx context.Context, q store.Querier, rest string, args ...any)
 
 // ParkedSince counts a consumer's parked events in one of ParkedStates, up to CountLimit+1, and
 // returns when the oldest of those was parked.
-func ParkedSince(ctx context.Context, q store.Querier, consumer, state string) (n int64, since time.Time, err error) {
+func ParkedSince(ctx context.Context, q store.Querier, consumer string, state parked.State) (n int64, since time.Time, err error) {
 	var at int64
 	err = q.QueryRowContext(ctx, `SELECT count(*), coalesce(min(parked_at), 0) FROM (SELECT parked_at `+inState+`)`, consumer, state, CountLimit+1).Scan(&n, &at)
 	return n, instant(at), err
@@ -248,7 +248,7 @@ func NextAttempt(ctx context.Context, q store.Querier, name string) (time.Time, 
 
 // DueSince returns since when a waiting and a failing event in one of ParkedStates have been due,
 // of those that were due by a time. A result is zero if there is no such event.
-func DueSince(ctx context.Context, q store.Querier, name, state string, by time.Time) (waiting, failing time.Time, err error) {
+func DueSince(ctx context.Context, q store.Querier, name string, state parked.State, by time.Time) (waiting, failing time.Time, err error) {
 	due := "next_attempt_at"
 	if state == parked.Running { // an event that was parked during its call has no such time
 		due = "coalesce(next_attempt_at, parked_at)"

@@ -63,8 +63,8 @@ const (
 var fromParked = ` FROM outlog_parked k CROSS JOIN outbox o ON o.position = k.position WHERE k.consumer = ?1 AND (?2 = '' OR k.fingerprint = ?2) AND ` + matches("k.status") + ` AND `
 
 // waitingIn selects enough parked events of a state that have not failed to fill a page.
-func waitingIn(state string) string {
-	return `SELECT * FROM (SELECT ` + parkedColumns + fromParked + `k.state = '` + state + `' AND k.failing_since = 0 ORDER BY k.position LIMIT ?3 + ?4) UNION ALL `
+func waitingIn(state parked.State) string {
+	return `SELECT * FROM (SELECT ` + parkedColumns + fromParked + `k.state = '` + string(state) + `' AND k.failing_since = 0 ORDER BY k.position LIMIT ?3 + ?4) UNION ALL `
 }
 
 // deliveryQueries has the query of each state. None reads more than its page needs, apart from

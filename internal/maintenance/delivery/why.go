@@ -90,7 +90,7 @@ type Facts struct {
 
 // row is what the parked row of a delivery says. Its state is "" if there is none.
 type row struct {
-	state                                             string
+	state                                             parked.State
 	failing, forTime, unrouted, missed, ofPredecessor bool
 	startedAt                                         int64
 	next                                              sql.Null[int64]

@@ -82,7 +82,7 @@ func (c *ConsumerFacts) ReadWaits(ctx context.Context, q store.Querier, now time
 // readParked looks at the parked events that are due, and at those that have had trouble since a success.
 func (c *ConsumerFacts) readParked(ctx context.Context, q store.Querier, success, now time.Time) (err error) {
 	w := &c.Waits
-	for state, n := range map[string]int64{parked.Retrying: c.Retrying, parked.Delayed: c.Delayed, parked.Running: c.Executing} {
+	for state, n := range map[parked.State]int64{parked.Retrying: c.Retrying, parked.Delayed: c.Delayed, parked.Running: c.Executing} {
 		if n == 0 {
 			continue
 		}

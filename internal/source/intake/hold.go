@@ -51,7 +51,7 @@ func (t *importing) copyOf(r *Row, state string) ([]byte, error) {
 		}
 	}
 	c := rowCopy{Row: Row{Number: r.Number}, Partial: true}
-	if state != parked.Blocked {
+	if state != string(parked.Blocked) {
 		c.Event.Payload = r.Event.Payload[:min(len(r.Event.Payload), previewBytes)]
 	}
 	return json.Marshal(c)

@@ -24,24 +24,27 @@ func (q Queue) Count(ctx context.Context, reader store.Querier) (n int, err erro
 // reads the log. The value is true for an event that is parked or discarded already, and false for
 // one that an earlier parked event blocks. While nothing is parked, it costs two index searches.
 func (q Queue) SkippedOrBlocked(ctx context.Context, reader store.Querier, first, last int64) (map[int64]bool, error) {
-	var any bool
-	err := reader.QueryRowContext(ctx, `SELECT EXISTS (SELECT 1 FROM outlog_parked WHERE consumer = ?1)
-		OR EXISTS (SELECT 1 FROM outlog_attempts WHERE consumer = ?1 AND event_id > '')`, q.Consumer).Scan(&any)
-	if err != nil {
+	const selectAnyRows = `
+		SELECT EXISTS (SELECT 1 FROM outlog_parked WHERE consumer = ?1)
+			OR EXISTS (SELECT 1 FROM outlog_attempts WHERE consumer = ?1 AND event_id > '')`
+
+	var hasRows bool
+	if err := reader.QueryRowContext(ctx, selectAnyRows, q.Consumer).Scan(&hasRows); err != nil {
 		return nil, err
 	}
-	if !any {
+	if !hasRows {
 		return nil, nil
 	}
-	out := map[int64]bool{}
-	_, err = store.All(ctx, reader, func(rows *sql.Rows, _ *struct{}) error {
+
+	byPosition := map[int64]bool{}
+	_, err := store.All(ctx, reader, func(rows *sql.Rows, _ *struct{}) error {
 		var position int64
-		var finished bool
-		err := rows.Scan(&position, &finished)
-		out[position] = finished
+		var isSkipped bool
+		err := rows.Scan(&position, &isSkipped)
+		byPosition[position] = isSkipped
 		return err
 	}, q.queryText(selectSkippedOrBlocked), q.Consumer, first, last)
-	return out, err
+	return byPosition, err
 }
 
 var selectSkippedOrBlocked = orderedRelayQueryOf(`

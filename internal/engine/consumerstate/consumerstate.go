@@ -15,12 +15,14 @@ import (
 
 // Names returns the sorted names of the consumers that have run on this database.
 func Names(ctx context.Context, db store.Querier) (names []string, err error) {
-	names, err = store.All(ctx, db, func(rows *sql.Rows, name *string) error { return rows.Scan(name) }, `SELECT name FROM outlog_consumers ORDER BY name`)
+	names, err = store.All(ctx, db, scanName, `SELECT name FROM outlog_consumers ORDER BY name`)
 	if err != nil {
 		return nil, fmt.Errorf("list consumers: %w", err)
 	}
 	return names, nil
 }
+
+func scanName(rows *sql.Rows, name *string) error { return rows.Scan(name) }
 
 // MarkAllStopped marks all consumers of db as stopped, because a crash may have left them marked
 // as running. Call it after this process has become the owner of db, and before any
@@ -43,27 +45,44 @@ func MarkAllStopped(ctx context.Context, db *store.DB) error {
 // later events of the same aggregate by then. Any other consumer reads its current batch
 // again.
 func RecordLateEvent(ctx context.Context, tx *store.Tx, r *outbox.Record) error {
-	names, err := store.All(ctx, tx, func(rows *sql.Rows, name *string) error { return rows.Scan(name) }, `SELECT name
-		FROM outlog_consumers, (SELECT ?2 AS type, ?4 AS aggregate_type) o WHERE start_position < ?1 AND position >= ?1 AND `+RoutesEvent("o", "types")+`
-		  AND NOT EXISTS (SELECT 1 FROM outlog_inbox WHERE consumer = name AND event_id = ?3)`, r.Position, r.Type, r.EventID, r.AggregateType)
-	for _, name := range names {
-		if err == nil {
-			err = parked.Queue{Consumer: name}.Park(ctx, tx, r, parked.Wait{State: parked.Retrying, Reason: "it came late on the stream"})
-		}
-	}
-	if err == nil {
-		_, err = tx.ExecContext(ctx, `UPDATE outlog_consumers SET unordered_through = max(unordered_through, position, ahead_through)
-			WHERE start_position < ?1 AND max(position, ahead_through) >= ?1`, r.Position)
-	}
-	if err != nil {
-		return fmt.Errorf("tell consumers of a late event: %w", err)
+	if err := parkLateEvent(ctx, tx, r); err != nil {
+		return fmt.Errorf("notify consumers of a late event: %w", err)
 	}
 	return nil
+}
+
+func parkLateEvent(ctx context.Context, tx *store.Tx, r *outbox.Record) error {
+	selectConsumersPastIt := `
+		SELECT name
+		FROM outlog_consumers, (SELECT ?2 AS type, ?4 AS aggregate_type) o
+		WHERE start_position < ?1 AND position >= ?1 AND ` + RoutesEvent("o", "types") + `
+			AND NOT EXISTS (SELECT 1 FROM outlog_inbox WHERE consumer = name AND event_id = ?3)`
+	const exemptFromOrderCheck = `
+		UPDATE outlog_consumers SET unordered_through = max(unordered_through, position, ahead_through)
+		WHERE start_position < ?1 AND max(position, ahead_through) >= ?1`
+
+	names, err := store.All(ctx, tx, scanName, selectConsumersPastIt, r.Position, r.Type, r.EventID, r.AggregateType)
+	if err != nil {
+		return err
+	}
+
+	dueNow := parked.Wait{State: parked.Retrying, Reason: "it came late on the stream"}
+	for _, name := range names {
+		queue := parked.Queue{Consumer: name}
+		if err := queue.Park(ctx, tx, r, dueNow); err != nil {
+			return err
+		}
+	}
+
+	_, err = tx.ExecContext(ctx, exemptFromOrderCheck, r.Position)
+	return err
 }
 
 // WithdrawReset cancels a reset request that has not been executed yet. It returns false
 // if it is too late; AwaitReset then returns the result.
 func WithdrawReset(ctx context.Context, tx outbox.Execer, id int64, now time.Time) (bool, error) {
-	n, err := store.Affected(tx.ExecContext(ctx, `UPDATE outlog_requests SET done_at = ?, error = 'withdrawn' WHERE id = ? AND done_at = 0`, now.UnixMicro(), id))
+	const query = `UPDATE outlog_requests SET done_at = ?, error = 'withdrawn' WHERE id = ? AND done_at = 0`
+
+	n, err := store.Affected(tx.ExecContext(ctx, query, now.UnixMicro(), id))
 	return n == 1, err
 }

@@ -12,24 +12,39 @@ import (
 	"outlog/store"
 )
 
-// An unfinished event whose route a release has removed is unrouted. It is a dead letter, so retention
-// keeps it and an operator can discard it. But it has no place in its aggregate's line, and it returns
-// to that line when a later release has the route again.
+// setAsideReason says why an event is set aside. Such an event is stored as a dead letter, so
+// retention keeps it and an operator can discard it. But it never blocks its aggregate.
+//
+// A dead event needs no delay, so the reason is stored as a negative number in delay_us.
+type setAsideReason string
 
-// IsUnrouted selects the rows of unrouted events.
-const IsUnrouted = `(state = 'dead' AND delay_us = -1)`
+const (
+	// routeRemoved marks an event that was unfinished when a release removed its route. The event
+	// runs when a later release has the route again.
+	routeRemoved setAsideReason = "-1"
 
-// IsMissed selects the events that were appended while their route was absent. They block nothing
-// either, but run only if an operator retries them.
-const IsMissed = `(state = 'dead' AND delay_us = -3)`
+	// tenantReplaced marks the event of a removed tenant; see successions.go.
+	tenantReplaced setAsideReason = "-2"
 
-// IsSetAside selects the dead events that block nothing: IsUnrouted, IsMissed and IsOfPredecessor.
-const IsSetAside = `(state = 'dead' AND delay_us < 0)`
+	// routeWasAbsent marks an event that was appended while its route was absent. The event runs only
+	// if an operator retries it.
+	routeWasAbsent setAsideReason = "-3"
+)
 
-// SetAside makes the events of one type at some positions unrouted, whether or not they are parked.
-// The caller must call Next or ReleaseAll for their aggregates.
+const hasSetAsideReason = `delay_us < 0`
+
+// These SQL conditions select the events that are set aside, for any reason or for a certain one.
+const (
+	IsSetAside = `(state = 'dead' AND ` + hasSetAsideReason + `)`
+	IsUnrouted = `(state = 'dead' AND delay_us = ` + string(routeRemoved) + `)`
+	IsMissed   = `(state = 'dead' AND delay_us = ` + string(routeWasAbsent) + `)`
+)
+
+// SetAside sets events of one type aside because their route was removed. They need not be parked yet.
+// The caller must then call UnblockNext or UnblockAll for their aggregates.
 func (q Queue) SetAside(ctx context.Context, tx *store.Tx, eventType string, positions []int64) error {
-	reason := retry.Shorten(fmt.Sprintf("the program has no route for %s any more; the event blocks no other, and runs when the route returns", eventType))
+	reason := retry.Shorten(fmt.Sprintf(
+		"the program has no route for %s any more; the event blocks no other, and runs when the route returns", eventType))
 	return q.setAside(ctx, tx, positions, reason, retry.Fingerprint(0, reason))
 }
 
@@ -41,17 +56,23 @@ func (q Queue) SetAsideDelayed(ctx context.Context, tx *store.Tx, eventType stri
 
 // DelayedAdvice says what becomes of the events of SetAsideDelayed, and how to discard them.
 func DelayedAdvice(target, eventType string) string {
-	return fmt.Sprintf("they are sent when %s returns to the target's types; if you removed it on purpose, run `outlog discard --target %s --fingerprint %s --reason TEXT`",
+	return fmt.Sprintf("they are sent when %s returns to the target's types; "+
+		"if you removed it on purpose, run `outlog discard --target %s --fingerprint %s --reason TEXT`",
 		human.Printable(eventType), human.Word(target), typeFingerprint("delayed", eventType))
 }
 
 func (q Queue) setAside(ctx context.Context, tx *store.Tx, positions []int64, reason, fingerprint string) error {
-	return execForList(ctx, tx, positions, `INSERT INTO outlog_parked (consumer, event_id, position, aggregate_type, aggregate_id, state, delay_us,
-			last_error, fingerprint, failed_at, parked_at)
-		SELECT ?1, event_id, position, aggregate_type, aggregate_id, 'dead', -1, ?3, ?4, ?5, ?5 FROM json_each(?2) j CROSS JOIN outbox ON position = j.value WHERE true
-		ON CONFLICT (consumer, event_id) DO UPDATE SET state = 'dead', delay_us = -1, last_error = ?3, fingerprint = ?4, failed_at = ?5,
-			failing_since = 0, cause = '', status = 0, alone = 0`,
-		q.Consumer, reason, fingerprint, tx.Now().UnixMicro())
+	const query = `
+		INSERT INTO outlog_parked (consumer, event_id, position, aggregate_type, aggregate_id,
+			state, delay_us, last_error, fingerprint, failed_at, parked_at)
+		SELECT ?1, event_id, position, aggregate_type, aggregate_id, 'dead', ` + string(routeRemoved) + `, ?3, ?4, ?5, ?5
+		FROM json_each(?2) j CROSS JOIN outbox ON position = j.value
+		WHERE true
+		ON CONFLICT (consumer, event_id) DO UPDATE
+		SET state = 'dead', delay_us = ` + string(routeRemoved) + `, last_error = ?3, fingerprint = ?4, failed_at = ?5,
+			failing_since = 0, cause = '', status = 0, alone = 0`
+
+	return execForList(ctx, tx, positions, query, q.Consumer, reason, fingerprint, tx.Now().UnixMicro())
 }
 
 // SetAsideOne is SetAside for one event, and makes the next one of its aggregate due.
@@ -65,8 +86,14 @@ func (q Queue) SetAsideOne(ctx context.Context, tx *store.Tx, event *outbox.Reco
 
 // Restore undoes SetAside for the events at the given positions. The caller must then call UnblockAll.
 func (q Queue) Restore(ctx context.Context, tx *store.Tx, positions []int64) error {
-	return execForList(ctx, tx, positions, `UPDATE outlog_parked SET state = 'blocked', delay_us = 0, last_error = ?3, fingerprint = '', failed_at = iif(attempts = 0, 0, failed_at)
-		WHERE consumer = ?1 AND event_id IN (SELECT event_id FROM json_each(?2) j CROSS JOIN outbox ON position = j.value)`, q.Consumer, BlockedReason)
+	const query = `
+		UPDATE outlog_parked
+		SET state = 'blocked', delay_us = 0, last_error = ?3, fingerprint = '',
+			failed_at = iif(attempts = 0, 0, failed_at)
+		WHERE consumer = ?1
+			AND event_id IN (SELECT event_id FROM json_each(?2) j CROSS JOIN outbox ON position = j.value)`
+
+	return execForList(ctx, tx, positions, query, q.Consumer, BlockedReason)
 }
 
 // ParkMissed sets events of one type aside because they were appended while their route was absent.
@@ -74,7 +101,7 @@ func (q Queue) ParkMissed(ctx context.Context, tx *store.Tx, eventType string, p
 	const query = `
 		INSERT OR IGNORE INTO outlog_parked (consumer, event_id, position, aggregate_type, aggregate_id,
 			state, delay_us, last_error, fingerprint, failed_at, parked_at)
-		SELECT ?1, event_id, position, aggregate_type, aggregate_id, 'dead', -3, ?3, ?4, ?5, ?5
+		SELECT ?1, event_id, position, aggregate_type, aggregate_id, 'dead', ` + string(routeWasAbsent) + `, ?3, ?4, ?5, ?5
 		FROM json_each(?2) j CROSS JOIN outbox ON position = j.value`
 
 	reason := fmt.Sprintf("the program had no route for %s when the event was appended", eventType)

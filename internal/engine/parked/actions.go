@@ -41,8 +41,9 @@ type HistoryEntry struct {
 // RecordBulkAction adds one history entry for an action on several events, and returns its id. On a
 // log of a legacy format it does nothing and returns 0.
 func (q Queue) RecordBulkAction(ctx context.Context, tx *store.Tx, outcome, reason string, events int64) (id int64, err error) {
-	inserted, err := execUnlessLegacy(ctx, tx, `INSERT INTO outlog_attempts (consumer, outcome, error, at, actor, events) VALUES (?, ?, ?, ?, ?, ?)`,
-		q.Consumer, outcome, reason, tx.Now().UnixMicro(), Actor(ctx), events)
+	const query = `INSERT INTO outlog_attempts (consumer, outcome, error, at, actor, events) VALUES (?, ?, ?, ?, ?, ?)`
+
+	inserted, err := execUnlessLegacy(ctx, tx, query, q.Consumer, outcome, reason, tx.Now().UnixMicro(), Actor(ctx), events)
 	if inserted == nil {
 		return 0, err
 	}
@@ -55,15 +56,23 @@ func SetBulkActionCount(ctx context.Context, tx *store.Tx, id, events int64) err
 	if id == 0 {
 		return nil
 	}
-	_, err := tx.ExecContext(ctx, `UPDATE outlog_attempts SET events = ?2 WHERE id = ?1; DELETE FROM outlog_attempts WHERE id = ?1 AND events = 0`, id, events)
+
+	_, err := tx.ExecContext(ctx, `
+		UPDATE outlog_attempts SET events = ?2 WHERE id = ?1;
+		DELETE FROM outlog_attempts WHERE id = ?1 AND events = 0`, id, events)
 	return err
 }
 
 // RecordActor adds the context's user to a history entry that a trigger has just written. It picks
 // the consumer's newest entry with one of the given outcomes.
 func (q Queue) RecordActor(ctx context.Context, tx *store.Tx, outcomes ...string) error {
-	_, err := execUnlessLegacy(ctx, tx, `UPDATE outlog_attempts SET actor = ? WHERE id = (SELECT max(id) FROM outlog_attempts
-		WHERE consumer = ? AND event_id = '' AND outcome IN (SELECT value FROM json_each(?)))`, Actor(ctx), q.Consumer, jsonOf(outcomes))
+	const query = `
+		UPDATE outlog_attempts SET actor = ?
+		WHERE id = (
+			SELECT max(id) FROM outlog_attempts
+			WHERE consumer = ? AND event_id = '' AND outcome IN (SELECT value FROM json_each(?)))`
+
+	_, err := execUnlessLegacy(ctx, tx, query, Actor(ctx), q.Consumer, jsonOf(outcomes))
 	return err
 }
 
@@ -100,12 +109,19 @@ func (q Queue) recordOutcomes(
 		values = ", ?7, ?8"
 		args = append(args, Actor(ctx), entry.PartOf)
 	}
-	ids, err := store.All(ctx, tx, func(rows *sql.Rows, id *string) error { return rows.Scan(id) },
-		`INSERT INTO outlog_attempts (consumer, event_id, position, attempt, outcome, error, at, payload`+columns+`)
-		SELECT consumer, event_id, position, attempts, ?3, ?4, ?5, ?6`+values+` FROM outlog_parked
-		WHERE `+isListed+` AND (`+condition+`) IS TRUE RETURNING event_id`, args...) // IS TRUE keeps SQLite from reading all events of that state
+
+	// IS TRUE keeps SQLite from using the index on the state, and reading all events in that state.
+	query := `
+		INSERT INTO outlog_attempts (consumer, event_id, position, attempt, outcome, error, at, payload` + columns + `)
+		SELECT consumer, event_id, position, attempts, ?3, ?4, ?5, ?6` + values + `
+		FROM outlog_parked
+		WHERE ` + isListed + ` AND (` + condition + `) IS TRUE
+		RETURNING event_id`
+	ids, err := store.All(ctx, tx, scanEventID, query, args...)
 	return jsonOf(ids), len(ids), err
 }
+
+func scanEventID(rows *sql.Rows, id *string) error { return rows.Scan(id) }
 
 func jsonOf[T string | int64](list []T) string {
 	text, _ := json.Marshal(append([]T{}, list...)) // strings and numbers always encode
@@ -133,8 +149,11 @@ func (q Queue) Redrive(ctx context.Context, tx *store.Tx, entry HistoryEntry, ev
 		return 0, err
 	}
 
-	if _, err := tx.ExecContext(ctx, `UPDATE outlog_parked SET state = 'retrying', attempts = 0, next_attempt_at = ?3, delay_us = 0, deaths = 0, alone = 0
-		WHERE `+isListed, q.Consumer, ids, tx.Now().UnixMicro()); err != nil {
+	const makeDue = `
+		UPDATE outlog_parked
+		SET state = 'retrying', attempts = 0, next_attempt_at = ?3, delay_us = 0, deaths = 0, alone = 0
+		WHERE ` + isListed
+	if _, err := tx.ExecContext(ctx, makeDue, q.Consumer, ids, tx.Now().UnixMicro()); err != nil {
 		return 0, err
 	}
 	return count, q.blockOutOfOrder(ctx, tx, ids)
@@ -162,9 +181,12 @@ var blockListed = orderedQueryOf(`UPDATE outlog_parked AS k SET state = 'blocked
 // Retry makes events due now that wait for another attempt or were postponed. Their attempts still count.
 func (q Queue) Retry(ctx context.Context, tx *store.Tx, entry HistoryEntry, eventIDs ...string) (int, error) {
 	ids, count, err := q.recordOutcomes(ctx, tx, eventIDs, AwaitsRetry+" OR "+IsPostponed, "retried", entry)
-	if err == nil {
-		_, err = tx.ExecContext(ctx, `UPDATE outlog_parked SET state = 'retrying', next_attempt_at = ?3, delay_us = 0 WHERE `+isListed, q.Consumer, ids, tx.Now().UnixMicro())
+	if err != nil {
+		return count, err
 	}
+
+	const makeDue = `UPDATE outlog_parked SET state = 'retrying', next_attempt_at = ?3, delay_us = 0 WHERE ` + isListed
+	_, err = tx.ExecContext(ctx, makeDue, q.Consumer, ids, tx.Now().UnixMicro())
 	return count, err
 }
 
@@ -178,8 +200,11 @@ func (q Queue) RecordRetryRequest(ctx context.Context, tx *store.Tx, entry Histo
 // RequestRelease asks the dispatcher to release the listed running events, unless they are in flight.
 // They are then not due for the duration hold, so that a command can change them.
 func (q Queue) RequestRelease(ctx context.Context, tx *store.Tx, hold time.Duration, eventIDs ...string) error {
-	return execForList(ctx, tx, eventIDs, `UPDATE outlog_parked SET next_attempt_at = ?3 + ?4, delay_us = ?4
-		WHERE `+isListed+` AND +state = 'running' AND coalesce(next_attempt_at, 0) <= ?3`, q.Consumer, tx.Now().UnixMicro(), hold.Microseconds())
+	const query = `
+		UPDATE outlog_parked SET next_attempt_at = ?3 + ?4, delay_us = ?4
+		WHERE ` + isListed + ` AND +state = 'running' AND coalesce(next_attempt_at, 0) <= ?3`
+
+	return execForList(ctx, tx, eventIDs, query, q.Consumer, tx.Now().UnixMicro(), hold.Microseconds())
 }
 
 // Discard gives up events that meet a condition (such as IsDead or AwaitsRetry) for good, and
@@ -192,9 +217,16 @@ func (q Queue) Discard(ctx context.Context, tx *store.Tx, condition string, entr
 	if count == 0 {
 		return 0, nil
 	}
-	lines, err := store.All(ctx, tx, func(rows *sql.Rows, a *outbox.Aggregate) error { return rows.Scan(&a.Type, &a.ID) },
-		`SELECT DISTINCT aggregate_type, aggregate_id FROM outlog_parked k WHERE `+isListed+` AND EXISTS (SELECT 1 FROM outlog_parked
-			WHERE consumer = ?1 AND aggregate_type = k.aggregate_type AND aggregate_id = k.aggregate_id AND state = 'blocked')`, q.Consumer, ids)
+
+	const selectBlockedAggregates = `
+		SELECT DISTINCT aggregate_type, aggregate_id
+		FROM outlog_parked k
+		WHERE ` + isListed + ` AND EXISTS (
+			SELECT 1 FROM outlog_parked
+			WHERE consumer = ?1 AND aggregate_type = k.aggregate_type AND aggregate_id = k.aggregate_id
+				AND state = 'blocked')`
+	scan := func(rows *sql.Rows, a *outbox.Aggregate) error { return rows.Scan(&a.Type, &a.ID) }
+	aggregates, err := store.All(ctx, tx, scan, selectBlockedAggregates, q.Consumer, ids)
 	if err != nil {
 		return 0, err
 	}
@@ -203,8 +235,8 @@ func (q Queue) Discard(ctx context.Context, tx *store.Tx, condition string, entr
 	if err != nil {
 		return count, err
 	}
-	for i := range lines {
-		if _, err = q.UnblockNext(ctx, tx, lines[i]); err != nil {
+	for _, aggregate := range aggregates {
+		if _, err = q.UnblockNext(ctx, tx, aggregate); err != nil {
 			return count, err
 		}
 	}
@@ -215,10 +247,15 @@ func (q Queue) Discard(ctx context.Context, tx *store.Tx, condition string, entr
 // events that are parked already. The caller must check that the consumer is resendable, and that
 // each event was delivered or discarded.
 func (q Queue) Resend(ctx context.Context, tx *store.Tx, entry HistoryEntry, positions ...int64) (int, error) {
-	eventIDs, err := store.All(ctx, tx, func(rows *sql.Rows, id *string) error { return rows.Scan(id) },
-		`INSERT OR IGNORE INTO outlog_parked (consumer, event_id, position, aggregate_type, aggregate_id, state, next_attempt_at, parked_at)
-		SELECT ?1, event_id, position, aggregate_type, aggregate_id, 'retrying', ?3, ?3 FROM outbox
-		WHERE position IN (SELECT value FROM json_each(?2)) RETURNING event_id`, q.Consumer, jsonOf(positions), tx.Now().UnixMicro())
+	const park = `
+		INSERT OR IGNORE INTO outlog_parked (consumer, event_id, position, aggregate_type, aggregate_id,
+			state, next_attempt_at, parked_at)
+		SELECT ?1, event_id, position, aggregate_type, aggregate_id, 'retrying', ?3, ?3
+		FROM outbox
+		WHERE position IN (SELECT value FROM json_each(?2))
+		RETURNING event_id`
+
+	eventIDs, err := store.All(ctx, tx, scanEventID, park, q.Consumer, jsonOf(positions), tx.Now().UnixMicro())
 	if err != nil {
 		return 0, err
 	}
@@ -254,6 +291,8 @@ func (q Queue) ResetBackoffUnlessThrottled(ctx context.Context, tx *store.Tx, re
 // ResetBackoff closes the consumer's circuit breaker and resets its throttle, even if another process
 // runs the consumer.
 func (q Queue) ResetBackoff(ctx context.Context, tx *store.Tx) error {
-	_, err := execUnlessLegacy(ctx, tx, `UPDATE outlog_consumers SET nudged_at = max(nudged_at + 1, ?) WHERE name = ?`, tx.Now().UnixMicro(), q.Consumer)
+	const query = `UPDATE outlog_consumers SET nudged_at = max(nudged_at + 1, ?) WHERE name = ?`
+
+	_, err := execUnlessLegacy(ctx, tx, query, tx.Now().UnixMicro(), q.Consumer)
 	return err
 }

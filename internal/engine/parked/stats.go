@@ -77,12 +77,22 @@ type Stats struct {
 // SaveStats stores statistics, and deletes expired ones. It does nothing for a consumer that was
 // removed.
 func (q Queue) SaveStats(ctx context.Context, tx *store.Tx, stats Stats) error {
+	const saveProgress = `
+		INSERT OR REPLACE INTO outlog_progress (consumer, succeeded_at, failing_since,
+			last_at, last_failed, last_status, last_duration_us, last_answer,
+			next_probe_at, gap_us, done, next_token_at, limit_met_at, limit_per_second)
+		SELECT name, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?
+		FROM outlog_consumers
+		WHERE name = ?`
+	const saveFailedAt = `
+		UPDATE outlog_parked SET failed_at = ?3
+		WHERE consumer = ?1 AND event_id = ?2 AND failed_at BETWEEN 1 AND ?3`
+
 	p, last := stats.Progress, stats.Progress.Last
-	n, err := store.Affected(tx.ExecContext(ctx, `INSERT OR REPLACE INTO outlog_progress (consumer, succeeded_at, failing_since, last_at, last_failed,
-			last_status, last_duration_us, last_answer, next_probe_at, gap_us, done, next_token_at, limit_met_at, limit_per_second)
-		SELECT name, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ? FROM outlog_consumers WHERE name = ?`,
-		micros(p.SucceededAt), micros(p.FailingSince), micros(last.At), last.Failed, last.Status, last.Duration.Microseconds(), last.Answer,
-		micros(p.NextProbeAt), p.SendInterval.Microseconds(), p.Done, micros(p.NextTokenAt), micros(p.LimitMetAt), p.LimitPerSecond, q.Consumer))
+	n, err := store.Affected(tx.ExecContext(ctx, saveProgress, micros(p.SucceededAt), micros(p.FailingSince),
+		micros(last.At), last.Failed, last.Status, last.Duration.Microseconds(), last.Answer,
+		micros(p.NextProbeAt), p.SendInterval.Microseconds(), p.Done,
+		micros(p.NextTokenAt), micros(p.LimitMetAt), p.LimitPerSecond, q.Consumer))
 	if err != nil {
 		return err
 	}
@@ -96,8 +106,7 @@ func (q Queue) SaveStats(ctx context.Context, tx *store.Tx, stats Stats) error {
 		}
 	}
 	for id, at := range stats.FailedAgain {
-		if _, err := tx.ExecContext(ctx, `UPDATE outlog_parked SET failed_at = ?3 WHERE consumer = ?1 AND event_id = ?2 AND failed_at BETWEEN 1 AND ?3`,
-			q.Consumer, id, at.UnixMicro()); err != nil {
+		if _, err := tx.ExecContext(ctx, saveFailedAt, q.Consumer, id, at.UnixMicro()); err != nil {
 			return err
 		}
 	}
@@ -107,75 +116,109 @@ func (q Queue) SaveStats(ctx context.Context, tx *store.Tx, stats Stats) error {
 
 // storeMinutes adds to the counts per minute, and deletes the old ones.
 func (q Queue) storeMinutes(ctx context.Context, tx *store.Tx, minutes []Minute) error {
+	const add = `
+		INSERT INTO outlog_minutes (consumer, minute, delivered, failed, delay_s) VALUES (?1, ?2, ?3, ?4, ?5)
+		ON CONFLICT DO UPDATE SET delivered = delivered + ?3, failed = failed + ?4, delay_s = max(delay_s, ?5)`
+	const deleteExpired = `DELETE FROM outlog_minutes WHERE consumer = ? AND minute < ?`
+
 	if len(minutes) == 0 {
 		return nil
 	}
+
 	for _, m := range minutes {
-		if _, err := tx.ExecContext(ctx, `INSERT INTO outlog_minutes (consumer, minute, delivered, failed, delay_s) VALUES (?1, ?2, ?3, ?4, ?5)
-			ON CONFLICT DO UPDATE SET delivered = delivered + ?3, failed = failed + ?4, delay_s = max(delay_s, ?5)`,
-			q.Consumer, m.Start.Unix()/60, m.Delivered, m.Failed, int64(m.Delay.Seconds())); err != nil {
+		_, err := tx.ExecContext(ctx, add, q.Consumer, m.Start.Unix()/60, m.Delivered, m.Failed, int64(m.Delay.Seconds()))
+		if err != nil {
 			return err
 		}
 	}
-	_, err := tx.ExecContext(ctx, `DELETE FROM outlog_minutes WHERE consumer = ? AND minute < ?`, q.Consumer, tx.Now().Add(-KeptMinutes).Unix()/60)
+
+	_, err := tx.ExecContext(ctx, deleteExpired, q.Consumer, tx.Now().Add(-KeptMinutes).Unix()/60)
 	return err
 }
 
 // storeResponses appends responses that are all successes or all failures.
 func (q Queue) storeResponses(ctx context.Context, tx *store.Tx, all []Response) error {
+	const selectLastSeq = `SELECT coalesce(max(seq), 0) FROM outlog_responses WHERE consumer = ? AND failed = ?`
+	const insert = `
+		INSERT INTO outlog_responses (consumer, failed, seq, event_id, position, attempt,
+			status, duration_us, answer, at, request)
+		VALUES (?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?)`
+	const deleteExpired = `DELETE FROM outlog_responses WHERE consumer = ? AND failed = ? AND seq <= ?`
+
 	if len(all) == 0 {
 		return nil
 	}
+
 	failed := all[0].Failed
 	var seq int64
-	if err := tx.QueryRowContext(ctx, `SELECT coalesce(max(seq), 0) FROM outlog_responses WHERE consumer = ? AND failed = ?`, q.Consumer, failed).Scan(&seq); err != nil {
+	if err := tx.QueryRowContext(ctx, selectLastSeq, q.Consumer, failed).Scan(&seq); err != nil {
 		return err
 	}
 
 	for _, response := range all {
 		seq++
-		if _, err := tx.ExecContext(ctx, `INSERT INTO outlog_responses (consumer, failed, seq, event_id, position, attempt, status, duration_us, answer, at, request)
-			VALUES (?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?)`, q.Consumer, failed, seq, response.EventID, response.Position, response.Attempt, response.Status, response.Duration.Microseconds(), response.Answer, micros(response.At), response.Request); err != nil {
+		_, err := tx.ExecContext(ctx, insert, q.Consumer, failed, seq, response.EventID, response.Position, response.Attempt,
+			response.Status, response.Duration.Microseconds(), response.Answer, micros(response.At), response.Request)
+		if err != nil {
 			return err
 		}
 	}
 
-	_, err := tx.ExecContext(ctx, `DELETE FROM outlog_responses WHERE consumer = ? AND failed = ? AND seq <= ?`, q.Consumer, failed, seq-KeptResponses)
+	_, err := tx.ExecContext(ctx, deleteExpired, q.Consumer, failed, seq-KeptResponses)
 	return err
 }
 
 func (q Queue) removeStats(ctx context.Context, tx *store.Tx) error {
-	_, err := execUnlessLegacy(ctx, tx, `DELETE FROM outlog_progress WHERE consumer = ?1; DELETE FROM outlog_responses WHERE consumer = ?1;
+	_, err := execUnlessLegacy(ctx, tx, `
+		DELETE FROM outlog_progress WHERE consumer = ?1;
+		DELETE FROM outlog_responses WHERE consumer = ?1;
 		DELETE FROM outlog_minutes WHERE consumer = ?1`, q.Consumer)
 	return err
 }
 
 // ReadProgress returns a consumer's progress, or the zero value if no call has ended yet.
 func ReadProgress(ctx context.Context, q store.Querier, consumer string) (p Progress, err error) {
-	_, err = store.Found(q.QueryRowContext(ctx, `SELECT succeeded_at, failing_since, last_at, last_failed, last_status, last_duration_us * 1000, last_answer,
-			next_probe_at, gap_us * 1000, done, next_token_at, limit_met_at, limit_per_second FROM outlog_progress WHERE consumer = ?`, consumer),
-		microsScanner{&p.SucceededAt}, microsScanner{&p.FailingSince}, microsScanner{&p.Last.At}, &p.Last.Failed, &p.Last.Status, &p.Last.Duration, &p.Last.Answer,
-		microsScanner{&p.NextProbeAt}, &p.SendInterval, &p.Done, microsScanner{&p.NextTokenAt}, microsScanner{&p.LimitMetAt}, &p.LimitPerSecond)
+	const query = `
+		SELECT succeeded_at, failing_since,
+			last_at, last_failed, last_status, last_duration_us * 1000, last_answer,
+			next_probe_at, gap_us * 1000, done, next_token_at, limit_met_at, limit_per_second
+		FROM outlog_progress
+		WHERE consumer = ?`
+
+	_, err = store.Found(q.QueryRowContext(ctx, query, consumer),
+		microsScanner{&p.SucceededAt}, microsScanner{&p.FailingSince},
+		microsScanner{&p.Last.At}, &p.Last.Failed, &p.Last.Status, &p.Last.Duration, &p.Last.Answer,
+		microsScanner{&p.NextProbeAt}, &p.SendInterval, &p.Done,
+		microsScanner{&p.NextTokenAt}, microsScanner{&p.LimitMetAt}, &p.LimitPerSecond)
 	return p, err
 }
 
 // ReadResponses returns up to limit of a consumer's latest successes, newest first. With
 // failed, it returns the failures that did not count as attempts instead.
 func ReadResponses(ctx context.Context, q store.Querier, consumer string, failed bool, limit int) ([]Response, error) {
+	const query = `
+		SELECT event_id, position, attempt, failed, status, duration_us * 1000, answer, at
+		FROM outlog_responses
+		WHERE consumer = ? AND failed = ?
+		ORDER BY seq DESC LIMIT ?`
+
 	return store.All(ctx, q, func(rows *sql.Rows, r *Response) error {
 		return rows.Scan(&r.EventID, &r.Position, &r.Attempt, &r.Failed, &r.Status, &r.Duration, &r.Answer, microsScanner{&r.At})
-	}, `SELECT event_id, position, attempt, failed, status, duration_us * 1000, answer, at FROM outlog_responses
-		WHERE consumer = ? AND failed = ? ORDER BY seq DESC LIMIT ?`, consumer, failed, limit)
+	}, query, consumer, failed, limit)
 }
 
 // ReadMinutes returns a consumer's counts from the minute of from to the minute of to,
 // oldest first. Minutes without a call or a delay are left out.
 func ReadMinutes(ctx context.Context, q store.Querier, consumer string, from, to time.Time) ([]Minute, error) {
+	const query = `
+		SELECT minute * 60000000, delivered, failed, delay_s * 1000000000
+		FROM outlog_minutes
+		WHERE consumer = ? AND minute BETWEEN ? AND ?
+		ORDER BY minute`
+
 	return store.All(ctx, q, func(rows *sql.Rows, m *Minute) error {
 		return rows.Scan(microsScanner{&m.Start}, &m.Delivered, &m.Failed, &m.Delay)
-	},
-		`SELECT minute * 60000000, delivered, failed, delay_s * 1000000000 FROM outlog_minutes WHERE consumer = ? AND minute BETWEEN ? AND ? ORDER BY minute`,
-		consumer, from.Unix()/60, to.Unix()/60)
+	}, query, consumer, from.Unix()/60, to.Unix()/60)
 }
 
 // micros converts a time to a column in which 0 stands for none.

@@ -1,0 +1,177 @@
+package parked
+
+import (
+	"context"
+	"database/sql/driver"
+	"fmt"
+	"time"
+
+	"outlog/internal/base/human"
+	"outlog/internal/base/private"
+	"outlog/store"
+)
+
+// This file has the statements with which a dispatcher reads and changes many events at once.
+
+// These are SQL conditions on the event o of the log, for consumer ?1. The "> 0" keeps SQLite from
+// turning an EXISTS into a join.
+const (
+	InInbox  = `EXISTS (SELECT 1 FROM outlog_inbox WHERE consumer = ?1 AND event_id = o.event_id) > 0`
+	IsParked = `EXISTS (SELECT 1 FROM outlog_parked WHERE consumer = ?1 AND event_id = o.event_id) > 0`
+
+	// WasAccepted is true if the event has an inbox row and was not skipped. A reset that keeps
+	// discards writes such rows too.
+	WasAccepted = `EXISTS (SELECT 1 FROM outlog_inbox
+		WHERE consumer = ?1 AND event_id = o.event_id AND applied_at NOT IN (0, ` + Overtaken + `)) > 0`
+
+	IsDiscarded = `EXISTS (SELECT 1 FROM outlog_attempts
+		WHERE consumer = ?1 AND event_id = o.event_id AND outcome = 'discarded') > 0`
+)
+
+// IsFinishedOrParked is the condition that consumer ?1 has finished or parked the event o of the log.
+const IsFinishedOrParked = `(` + InInbox + ` OR ` + IsParked + ` OR ` + IsDiscarded + `)`
+
+// EventFlags says why an event after the cursor cannot be sent just as the log has it.
+type EventFlags struct {
+	FinishedOrParked bool
+	Blocked          bool   // Its aggregate has parked events that go first.
+	CorrectedPayload []byte // It is nil unless an operator has corrected the event.
+}
+
+// ReadEventFlags returns the flags of the events at positions first to last, by position. Most
+// events have none, and are not in the map.
+func (q Queue) ReadEventFlags(ctx context.Context, db *store.DB, row ConsumerRow, first, last int64) (map[int64]EventFlags, error) {
+	byPosition := map[int64]EventFlags{}
+	args := []any{q.Consumer, first, last, row.AheadThrough, row.AnyParked}
+	err := private.Reader(db).Scan(ctx, q.queryText(selectEventFlags), args, func(v []driver.Value) bool {
+		byPosition[valueAs[int64](v[0])] = EventFlags{FinishedOrParked: v[1] == int64(1), Blocked: v[1] == int64(2)}
+		return true
+	})
+	if err != nil {
+		return nil, err
+	}
+
+	// The cursor meets corrected events only after a reset.
+	corrected, err := q.CorrectedPayloads(ctx, private.Reader(db), first, last)
+	if err != nil {
+		return nil, err
+	}
+	for position, payload := range corrected {
+		flags := byPosition[position]
+		flags.CorrectedPayload = append([]byte{}, payload...)
+		byPosition[position] = flags
+	}
+	return byPosition, nil
+}
+
+// selectEventFlags yields 1 for a finished or parked event, and 2 for a blocked one.
+var selectEventFlags = orderedQueryOf(`
+	SELECT * FROM (
+		SELECT position, CASE
+			WHEN ` + InInbox + ` OR position <= ?4 AND (` + IsParked + ` OR ` + IsDiscarded + `) THEN 1
+			WHEN ?5 AND aggregate_version > 1
+				AND EXISTS (` + selectSameAggregate("o") + ` AND e.state IN ('blocked', BLOCKING)) > 0 THEN 2
+			END AS flag
+		FROM outbox o
+		WHERE position BETWEEN ?2 AND ?3
+		LIMIT -1)
+	WHERE flag`)
+
+// BlockedReason is stored as the last error of a blocked event.
+const BlockedReason = "waits for an earlier event of its aggregate"
+
+// ParkBlocked parks the events at the given positions as blocked. The caller must then call
+// UnblockNext or Reserve for each of their aggregates.
+func (q Queue) ParkBlocked(ctx context.Context, tx *store.Tx, positions []int64) error {
+	const query = `
+		INSERT OR FAIL INTO outlog_parked (consumer, event_id, position, aggregate_type, aggregate_id,
+			state, last_error, parked_at)
+		SELECT ?1, event_id, position, aggregate_type, aggregate_id, 'blocked', '` + BlockedReason + `', ?3
+		FROM json_each(?2) j CROSS JOIN outbox ON position = j.value
+		WHERE true
+		ON CONFLICT DO NOTHING`
+
+	return execForList(ctx, tx, positions, query, q.Consumer, tx.Now().UnixMicro())
+}
+
+// execForList runs a statement with the consumer as ?1, the list as the JSON array ?2, and more as
+// the further arguments. It does nothing if the list is empty.
+func execForList[T string | int64](ctx context.Context, tx *store.Tx, list []T, statement, consumer string, more ...any) error {
+	if len(list) == 0 {
+		return nil
+	}
+	_, err := tx.ExecContext(ctx, statement, append([]any{consumer, jsonOf(list)}, more...)...)
+	return err
+}
+
+// Finish writes inbox rows for the positions in sent and skipped, and deletes the parked rows in
+// parkedIDs. The caller must then call UnblockNext or Reserve for the aggregates of those rows.
+func (q Queue) Finish(ctx context.Context, tx *store.Tx, sent, skipped []int64, parkedIDs []string) error {
+	if err := execForList(ctx, tx, sent, insertInbox, q.Consumer, tx.Now().UnixMicro()); err != nil {
+		return err
+	}
+	if err := execForList(ctx, tx, skipped, insertInbox, q.Consumer, 0); err != nil {
+		return err
+	}
+	return execForList(ctx, tx, parkedIDs, `DELETE FROM outlog_parked WHERE `+isListed, q.Consumer)
+}
+
+const insertInbox = `
+	INSERT OR FAIL INTO outlog_inbox (consumer, event_id, position, applied_at)
+	SELECT ?1, event_id, position, ?3
+	FROM json_each(?2) j CROSS JOIN outbox ON position = j.value
+	WHERE true
+	ON CONFLICT DO NOTHING`
+
+// Overtaken is outlog_inbox.applied_at of an event that was left out, because its type was added
+// after a newer event of its aggregate had been sent.
+const Overtaken = "-1"
+
+// ResendAdvice tells an operator how to send a consumer's overtaken events. since is when the
+// earliest of them was appended.
+func ResendAdvice(consumer string, since time.Time) string {
+	return fmt.Sprintf("`outlog resend --target %s --since %s --yes` sends them, and the newer events again, in order",
+		human.Word(consumer), since.UTC().Format(time.RFC3339))
+}
+
+// ResetAdvice tells an operator how to send the events that a target has skipped, from position
+// first on.
+func ResetAdvice(target string, first int64) string {
+	return fmt.Sprintf("`outlog targets reset %s --to %d` sends them, and all later events again, in order",
+		human.Word(target), first-1)
+}
+
+// SkipOvertaken finishes the events at some positions as Overtaken.
+func (q Queue) SkipOvertaken(ctx context.Context, tx *store.Tx, positions []int64) error {
+	return execForList(ctx, tx, positions, insertInbox, q.Consumer, Overtaken)
+}
+
+// Reserve marks blocked events as running, because the dispatcher has them in memory. An operator
+// then cannot change them or the events behind them.
+func (q Queue) Reserve(ctx context.Context, tx *store.Tx, eventIDs []string) error {
+	const query = `
+		UPDATE outlog_parked
+		SET state = 'running', started_at = ?3, last_error = iif(failed_at = 0, '', last_error)
+		WHERE ` + isListed + ` AND +state = 'blocked'`
+
+	return execForList(ctx, tx, eventIDs, query, q.Consumer, tx.Now().UnixMicro())
+}
+
+// Release gives up the claim on running events. They are due now, or at the time that
+// RequestRelease has set. The caller must then call UnblockNext for their aggregates.
+func (q Queue) Release(ctx context.Context, tx *store.Tx, eventIDs []string) error {
+	const query = `
+		UPDATE outlog_parked
+		SET state = 'retrying', alone = 0,
+			next_attempt_at = iif(next_attempt_at > ?4, next_attempt_at, ?3),
+			delay_us = iif(next_attempt_at > ?4, delay_us, 0)
+		WHERE ` + isListed + ` AND +state = 'running'`
+
+	return execForList(ctx, tx, eventIDs, query, q.Consumer, q.dueCutoff(tx.Now()).UnixMicro(), tx.Now().UnixMicro())
+}
+
+// Running returns the events that are marked as running.
+func (q Queue) Running(ctx context.Context, reader store.Querier) ([]Item, error) {
+	where := `k.consumer = ?1 AND k.state = 'running' AND ` + matchesTypes("k", "?2", "?3")
+	return queryItems(ctx, reader, where, q.Consumer, q.Types, q.ExcludeTypes)
+}

@@ -1,0 +1,91 @@
+package parked
+
+import (
+	"context"
+	"time"
+
+	"outlog/store"
+)
+
+// A poison event is one whose handler crashes the process, and would do so at every start. That an
+// event was running during a crash proves little, because a deployment or the kernel may have killed
+// the process. So detection has two stages, and outlog_parked.deaths counts the crashes of both:
+//
+//  1. An event that was running during three crashes becomes a suspect.
+//  2. A suspect runs after all other due events, and in isolation for its first IsolationTime. Only
+//     crashes during that time count. After three of them, the event is dead.
+const (
+	crashesUntilSuspect = 3
+	crashesUntilDead    = 6
+	// IsolationTime is how long a suspect runs alone.
+	IsolationTime = 10 * time.Second
+)
+
+// poisonReason is stored as the last error of a poison event.
+const poisonReason = "the process ended three times while this event alone was being handled"
+
+// RequeueAfterRestart makes the events due that were running when the consumer's last run ended,
+// and those that wait UntilRestart. If that run crashed, it first counts the crash against the
+// running events. It reads all running and blocked events.
+func (q Queue) RequeueAfterRestart(ctx context.Context, tx *store.Tx, crashed bool) error {
+	const query = `
+		UPDATE outlog_parked SET state = 'retrying', next_attempt_at = ?, delay_us = 0, alone = 0
+		WHERE consumer = ? AND (state = 'running' OR state = 'delayed' AND next_attempt_at IS NULL)`
+
+	now := q.dueCutoff(tx.Now()).UnixMicro()
+	if crashed {
+		if err := q.countCrash(ctx, tx); err != nil {
+			return err
+		}
+	}
+
+	if _, err := tx.ExecContext(ctx, query, now, q.Consumer); err != nil {
+		return err
+	}
+	return q.UnblockAll(ctx, tx)
+}
+
+// countCrash counts a crash against the running events, and turns poison events into dead letters.
+func (q Queue) countCrash(ctx context.Context, tx *store.Tx) error {
+	const count = `
+		UPDATE outlog_parked SET deaths = deaths + 1
+		WHERE consumer = ? AND state = 'running' AND (deaths < ? OR alone = 1)`
+	const wherePoison = `k.consumer = ? AND k.state = 'running' AND k.deaths >= ?`
+
+	if _, err := tx.ExecContext(ctx, count, q.Consumer, crashesUntilSuspect); err != nil {
+		return err
+	}
+
+	poisonEvents, err := queryItems(ctx, tx, wherePoison, q.Consumer, crashesUntilDead)
+	if err != nil {
+		return err
+	}
+	for _, item := range poisonEvents {
+		failure := Failure{Attempt: item.Attempts + 1, Dead: true, Error: poisonReason}
+		if err := q.Fail(ctx, tx, &item.Record, failure); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// NextSuspect returns the suspect that has been due the longest, as a list of at most one item.
+func (q Queue) NextSuspect(ctx context.Context, reader store.Querier, now time.Time) ([]Item, error) {
+	where := `k.consumer = ?1 AND k.event_id = (
+		SELECT event_id FROM outlog_parked d
+		WHERE consumer = ?1 AND state = 'retrying' AND next_attempt_at <= ?2 AND deaths >= ?3
+			AND ` + matchesTypes("d", "?4", "?5") + `
+		ORDER BY next_attempt_at LIMIT 1)`
+
+	return queryItems(ctx, reader, where, q.Consumer, now.UnixMicro(), crashesUntilSuspect, q.Types, q.ExcludeTypes)
+}
+
+// SetIsolated records whether a suspect is running in isolation, so that a crash counts against it.
+func (q Queue) SetIsolated(ctx context.Context, db *store.DB, eventID string, isolated bool) error {
+	const query = `UPDATE outlog_parked SET alone = ? WHERE consumer = ? AND event_id = ? AND state = 'running'`
+
+	return db.UpdateLazy(ctx, func(tx *store.Tx) error {
+		_, err := tx.ExecContext(ctx, query, isolated, q.Consumer, eventID)
+		return err
+	})
+}
