@@ -13,43 +13,45 @@ import (
 // the pages written per second stay about the same. The tail has each success meanwhile.
 
 const (
-	fewTargets    = parked.FewTargets // have no beat
-	beatPerTarget = 200 * time.Millisecond
-	slowestBeat   = 5 * time.Second
+	fewTargets             = parked.FewTargets // have no beat
+	flushIntervalPerTarget = 200 * time.Millisecond
+	maxFlushInterval       = 5 * time.Second
 
-	// gathering is how long a shared transaction waits for the others whose timers have ended with its own.
-	gathering = 5 * time.Millisecond
+	// joinTime is how long a shared transaction waits for the others whose timers have ended with its own.
+	joinTime = 5 * time.Millisecond
 )
 
 // flushSchedule is a series of moments. With a period of 0, every moment belongs to it.
 type flushSchedule struct {
-	start  time.Time
-	period time.Duration
+	start    time.Time
+	interval time.Duration
 }
 
 // next returns the first moment of the beat that is not before t.
-func (b flushSchedule) next(t time.Time) time.Time {
-	if b.period == 0 {
+func (s flushSchedule) next(t time.Time) time.Time {
+	if s.interval == 0 {
 		return t
 	}
-	return b.start.Add((t.Sub(b.start) + b.period - 1).Truncate(b.period))
+	return s.start.Add((t.Sub(s.start) + s.interval - 1).Truncate(s.interval))
 }
 
 // every returns a beat that all members of the group have in common.
-func (g *Group) every(period time.Duration) flushSchedule { return flushSchedule{g.began, period} }
-
-// period returns the time between the checkpoints that store only successes, or 0 with few targets.
-func (g *Group) period() time.Duration {
-	beyondFew := max(g.targets.Load()-fewTargets, 0)
-	return min(time.Duration(beyondFew)*beatPerTarget, slowestBeat)
+func (g *Group) every(interval time.Duration) flushSchedule {
+	return flushSchedule{g.createdAt, interval}
 }
 
-// round is one shared transaction.
-type round struct {
-	work    []func(*store.Tx) error
-	done    chan struct{} // closed when the fields below are set
-	err     error
-	spoiled bool // err came from one of work, so nothing was committed
+// flushInterval returns the time between the checkpoints that store only successes, or 0 with few targets.
+func (g *Group) flushInterval() time.Duration {
+	beyondFew := max(g.targets.Load()-fewTargets, 0)
+	return min(time.Duration(beyondFew)*flushIntervalPerTarget, maxFlushInterval)
+}
+
+// sharedTx is one shared transaction.
+type sharedTx struct {
+	work       []func(*store.Tx) error
+	done       chan struct{} // closed when the fields below are set
+	err        error
+	workFailed bool // err came from one of work, so nothing was committed
 }
 
 // commit is store.DB.UpdateLazy for work that is not urgent. It shares its transaction with the work
@@ -59,35 +61,35 @@ func (g *Group) commit(ctx context.Context, work func(*store.Tx) error) error {
 		return g.db.UpdateLazy(ctx, work)
 	}
 	g.mu.Lock()
-	r := g.round
-	first := r == nil
-	if first {
-		r = &round{done: make(chan struct{})}
-		g.round = r
+	shared := g.openTx
+	isLeader := shared == nil
+	if isLeader {
+		shared = &sharedTx{done: make(chan struct{})}
+		g.openTx = shared
 	}
-	r.work = append(r.work, work)
+	shared.work = append(shared.work, work)
 	g.mu.Unlock()
-	if first {
-		g.lead(context.WithoutCancel(ctx), r)
+	if isLeader {
+		g.runSharedTx(context.WithoutCancel(ctx), shared)
 	}
-	<-r.done
-	if r.spoiled {
+	<-shared.done
+	if shared.workFailed {
 		return g.db.UpdateLazy(ctx, work)
 	}
-	return r.err
+	return shared.err
 }
 
-// lead waits for the other members of a round, and runs it.
-func (g *Group) lead(ctx context.Context, r *round) {
-	defer close(r.done)
-	time.Sleep(gathering)
+// runSharedTx waits for the other members of a round, and runs it.
+func (g *Group) runSharedTx(ctx context.Context, shared *sharedTx) {
+	defer close(shared.done)
+	time.Sleep(joinTime)
 	g.mu.Lock()
-	g.round = nil
+	g.openTx = nil
 	g.mu.Unlock()
-	r.err = g.db.UpdateLazy(ctx, func(tx *store.Tx) error {
-		for _, work := range r.work {
+	shared.err = g.db.UpdateLazy(ctx, func(tx *store.Tx) error {
+		for _, work := range shared.work {
 			if err := work(tx); err != nil {
-				r.spoiled = true
+				shared.workFailed = true
 				return err
 			}
 		}

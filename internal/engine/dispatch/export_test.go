@@ -20,7 +20,7 @@ func FlowStateOf(db *store.DB) (text string) {
 	for _, d := range membersOf(db) {
 		p := &d.w.pace
 		text = "flowing"
-		if p.Probing() {
+		if p.IsTripped() {
 			text = "probing"
 		}
 		if !p.probes.hold.IsZero() {

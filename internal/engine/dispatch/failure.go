@@ -21,27 +21,27 @@ type Failure struct {
 
 	announced *RetryDecision // nil without an observer
 
-	first   bool          // the event had no row until this call
-	since   time.Time     // when it first failed, or zero
-	waited  time.Duration // before this call
-	patient bool          // its waits after refusals are still shorter than its back-off
+	wasFresh      bool          // the event had no row until this call
+	failingSince  time.Time     // when it first failed, or zero
+	lastDelay     time.Duration // before this call
+	inGracePeriod bool          // its waits after refusals are still shorter than its back-off
 
-	unclaimed bool // its row was not claimed, so an operator may have removed it
-	repeated  bool // it is like the last one, and only a statistic
-	judgement
+	isReadOnlyProbe bool // its row was not claimed, so an operator may have removed it
+	isRepeat        bool // it is like the last one, and only a statistic
+	failureClass
 }
 
 // CountsAsAttempt reports whether the failure uses up one of the event's attempts.
-func (f *Failure) CountsAsAttempt() bool { return f.mayBeEventsFault() && !f.excused }
+func (f *Failure) CountsAsAttempt() bool { return f.mayBeEventsFault() && !f.attemptWaived }
 
 // cause returns why the event waits after the failure.
 func (f *Failure) cause() parked.Cause {
 	switch {
 	case f.postpones():
 		return parked.Later
-	case f.isExplicitOverload(), f.excused && f.isOverload():
+	case f.isExplicitOverload(), f.attemptWaived && f.isOverload():
 		return parked.Throttled
-	case f.excused, f.IsOutage():
+	case f.attemptWaived, f.IsOutage():
 		return parked.Outage
 	case f.Verdict == RetryAfter:
 		return parked.Throttled
@@ -73,12 +73,12 @@ func (s *Schedule) Decide(f *Failure) RetryDecision {
 	case f.Verdict == UnknownSchemaVersion:
 		return RetryDecision{State: parked.Delayed, Cause: f.cause(), Delay: parked.UntilRestart}
 	case f.postponesUnknownEvent() && f.After == 0:
-		return retryIn(min(max(2*f.waited, s.BackoffMin), s.BackoffMax))
+		return retryIn(min(max(2*f.lastDelay, s.BackoffMin), s.BackoffMax))
 	case f.postpones():
 		return retryIn(f.After)
 	case f.isOverload() && !f.CountsAsAttempt():
 		return retryIn(f.delayAfterOverload())
-	case f.excused:
+	case f.attemptWaived:
 		return retryIn(s.delayDuringOutage(f))
 	case f.Verdict == Dead, f.Attempt >= s.MaxAttempts:
 		return RetryDecision{State: parked.Dead, Cause: f.cause()}
@@ -91,7 +91,7 @@ func (s *Schedule) Decide(f *Failure) RetryDecision {
 // delayDuringOutage normally returns 0, because the circuit breaker holds the event back. The breaker
 // ignores an event that fails while others succeed, so such an event needs a delay of its own.
 func (s *Schedule) delayDuringOutage(f *Failure) time.Duration {
-	if f.own {
+	if f.eventAtFault {
 		return backoff(s.BackoffMin, s.BackoffMax, 1)
 	}
 	return 0
@@ -100,13 +100,13 @@ func (s *Schedule) delayDuringOutage(f *Failure) time.Duration {
 // delayAfterOverload returns a delay that doubles with each overload response, without jitter. It is
 // at least the delay that the receiver has asked for.
 func (f *Failure) delayAfterOverload() time.Duration {
-	if f.held {
+	if f.breakerTripped {
 		return f.After // The breaker holds the event back.
 	}
 
-	delay := 2 * f.waited
-	if f.inRow {
-		delay = f.waited
+	delay := 2 * f.lastDelay
+	if f.followsOverload {
+		delay = f.lastDelay
 	}
 	return max(f.After, min(max(delay, soonest), longest))
 }
@@ -114,7 +114,7 @@ func (f *Failure) delayAfterOverload() time.Duration {
 // Record parks a failed event, and logs the failure. FlowControl.Classify must have seen f.
 func (s *Schedule) Record(ctx context.Context, tx *store.Tx, q parked.Queue, log *slog.Logger, f *Failure) error {
 	// An operator may have discarded the event of a read-only probe, and it must not come back.
-	if f.unclaimed {
+	if f.isReadOnlyProbe {
 		rows, err := q.Get(ctx, tx, f.Event.EventID)
 		if err != nil {
 			return err

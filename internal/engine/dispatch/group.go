@@ -20,59 +20,59 @@ type Group struct {
 	// Isolation keeps a suspect event apart from other calls. Its size is WholeTrial.
 	Isolation *semaphore.Weighted
 
-	db      *store.DB
-	began   time.Time
-	memory  memoryBudget
-	targets atomic.Int64 // dispatchers that follow the beat
+	db        *store.DB
+	createdAt time.Time
+	memory    memoryBudget
+	targets   atomic.Int64 // dispatchers that follow the beat
 
 	mu      sync.Mutex
 	members map[*Stats]*Dispatcher // nil for a consumer without a dispatcher
-	round   *round                 // the one that still takes work, or nil
+	openTx  *sharedTx              // the one that still takes work, or nil
 }
 
 // FullIsolation is the size of Group.Trial.
 const FullIsolation = math.MaxInt64
 
-// groups lets the consumers of a database find their group. They have only the store.DB in common.
-var groups = struct {
+// groupRegistry lets the consumers of a database find their group. They have only the store.DB in common.
+var groupRegistry = struct {
 	sync.Mutex
-	of map[*store.DB]*Group
-}{of: map[*store.DB]*Group{}}
+	byDB map[*store.DB]*Group
+}{byDB: map[*store.DB]*Group{}}
 
 // Join adds the journal's consumer to the group of its database, until it calls leave. A run of the
 // consumer must begin with Join.
-func (j *Stats) Join() (g *Group, leave func()) {
-	groups.Lock()
-	defer groups.Unlock()
-	g = groups.of[j.db]
+func (s *Stats) Join() (g *Group, leave func()) {
+	groupRegistry.Lock()
+	defer groupRegistry.Unlock()
+	g = groupRegistry.byDB[s.db]
 	if g == nil {
-		g = &Group{Isolation: semaphore.NewWeighted(FullIsolation), db: j.db, began: time.Now(), members: map[*Stats]*Dispatcher{}}
-		groups.of[j.db] = g
+		g = &Group{Isolation: semaphore.NewWeighted(FullIsolation), db: s.db, createdAt: time.Now(), members: map[*Stats]*Dispatcher{}}
+		groupRegistry.byDB[s.db] = g
 	}
-	j.group.Store(g)
-	g.setMember(j, nil)
-	return g, func() { g.remove(j) }
+	s.group.Store(g)
+	g.setMember(s, nil)
+	return g, func() { g.remove(s) }
 }
 
-func (g *Group) setMember(j *Stats, d *Dispatcher) {
+func (g *Group) setMember(stats *Stats, d *Dispatcher) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
-	g.members[j] = d
+	g.members[stats] = d
 }
 
-func (g *Group) remove(j *Stats) {
-	groups.Lock()
-	defer groups.Unlock()
+func (g *Group) remove(stats *Stats) {
+	groupRegistry.Lock()
+	defer groupRegistry.Unlock()
 	g.mu.Lock()
 	defer g.mu.Unlock()
-	delete(g.members, j)
+	delete(g.members, stats)
 	if len(g.members) == 0 {
-		delete(groups.of, g.db)
+		delete(groupRegistry.byDB, g.db)
 	}
 }
 
-// enter counts a running dispatcher, until it calls leave.
-func (g *Group) enter(d *Dispatcher) (leave func()) {
+// addDispatcher counts a running dispatcher, until it calls leave.
+func (g *Group) addDispatcher(d *Dispatcher) (leave func()) {
 	var target int64
 	if d.o.IsTarget {
 		target = 1
@@ -89,9 +89,9 @@ func (g *Group) enter(d *Dispatcher) (leave func()) {
 
 // membersOf returns the consumers that run on a database in this process.
 func membersOf(db *store.DB) map[*Stats]*Dispatcher {
-	groups.Lock()
-	g := groups.of[db]
-	groups.Unlock()
+	groupRegistry.Lock()
+	g := groupRegistry.byDB[db]
+	groupRegistry.Unlock()
 	if g == nil {
 		return nil
 	}
@@ -100,20 +100,20 @@ func membersOf(db *store.DB) map[*Stats]*Dispatcher {
 	return maps.Clone(g.members)
 }
 
-// flushWithin bounds the wait of Flush, so that a database that cannot be written can still be read.
-const flushWithin = 500 * time.Millisecond
+// flushTimeout bounds the wait of Flush, so that a database that cannot be written can still be read.
+const flushTimeout = 500 * time.Millisecond
 
 // Flush has the consumers of a database store the results and statistics that they have only in memory,
 // because a person is about to read the tables. It waits for that, but at most for half a second.
 func Flush(ctx context.Context, db *store.DB) {
 	var stored []<-chan struct{}
-	for j, d := range membersOf(db) {
-		stored = append(stored, j.hurry())
+	for stats, d := range membersOf(db) {
+		stored = append(stored, stats.requestFlush())
 		if d != nil {
-			stored = append(stored, d.hurry())
+			stored = append(stored, d.requestFlush())
 		}
 	}
-	ctx, cancel := context.WithTimeout(ctx, flushWithin)
+	ctx, cancel := context.WithTimeout(ctx, flushTimeout)
 	defer cancel()
 	for _, done := range slices.DeleteFunc(stored, func(c <-chan struct{}) bool { return c == nil }) {
 		select {
@@ -125,33 +125,33 @@ func Flush(ctx context.Context, db *store.DB) {
 
 // RecordDelays adds the age of each consumer's oldest undelivered event to its statistics.
 func RecordDelays(db *store.DB, byName map[string]time.Duration) {
-	for j := range membersOf(db) {
-		if delay, late := byName[j.queue.Consumer]; late {
-			j.noteDelay(delay, db.Now())
+	for stats := range membersOf(db) {
+		if delay, late := byName[stats.queue.Consumer]; late {
+			stats.recordDelay(delay, db.Now())
 		}
 	}
 }
 
-// awaited lets goroutines wait for the next time that something happens. Its owner's lock guards it.
-type awaited struct{ happened chan struct{} }
+// broadcast lets goroutines wait for the next time that something happens. Its owner's lock guards it.
+type broadcast struct{ fired chan struct{} }
 
-func (a *awaited) next() <-chan struct{} {
-	if a.happened == nil {
-		a.happened = make(chan struct{})
+func (b *broadcast) next() <-chan struct{} {
+	if b.fired == nil {
+		b.fired = make(chan struct{})
 	}
-	return a.happened
+	return b.fired
 }
 
 // take hands the waiting goroutines over to the work that begins now.
-func (a *awaited) take() awaited {
-	taken := *a
-	a.happened = nil
+func (b *broadcast) take() broadcast {
+	taken := *b
+	b.fired = nil
 	return taken
 }
 
-func (a *awaited) fire() {
-	if a.happened != nil {
-		close(a.happened)
-		a.happened = nil
+func (b *broadcast) fire() {
+	if b.fired != nil {
+		close(b.fired)
+		b.fired = nil
 	}
 }

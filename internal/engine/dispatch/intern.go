@@ -12,8 +12,8 @@ import (
 // This file keeps one copy of large byte slices that are equal, such as an event that many targets send
 // at the same time. Package unique does that only for strings.
 
-// worthSharing is the size from which a copy costs more than looking for one.
-const worthSharing = 32 << 10
+// minInternSize is the size from which a copy costs more than looking for one.
+const minInternSize = 32 << 10
 
 type internKey struct {
 	hash uint64
@@ -28,12 +28,12 @@ var (
 // Intern returns a slice that equals b. That is an earlier argument if one is still in use, so neither b nor
 // the result may be changed afterwards. It keeps no slice alive.
 func Intern(b []byte) []byte {
-	if len(b) < worthSharing {
+	if len(b) < minInternSize {
 		return b
 	}
 	k := internKey{maphash.Bytes(internSeed, b), len(b)}
-	if earlier, found := interned.Load(k); found {
-		first := earlier.(weak.Pointer[byte]).Value()
+	if existing, found := interned.Load(k); found {
+		first := existing.(weak.Pointer[byte]).Value()
 		if first != nil && bytes.Equal(unsafe.Slice(first, k.size), b) {
 			return unsafe.Slice(first, k.size)
 		}

@@ -10,7 +10,7 @@ import (
 )
 
 func TestEqualSlicesAreHeldOnce(t *testing.T) {
-	large := func(letter string) []byte { return bytes.Repeat([]byte(letter), worthSharing) }
+	large := func(letter string) []byte { return bytes.Repeat([]byte(letter), minInternSize) }
 	first := Intern(large("a"))
 	require.Same(t, &first[0], &Intern(large("a"))[0])
 	require.Equal(t, large("b"), Intern(large("b")))

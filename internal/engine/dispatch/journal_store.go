@@ -23,7 +23,7 @@ type schedule struct {
 
 	storedAt time.Time
 	gap      time.Duration // between storedAt and the next write of a success
-	flushed  awaited
+	flushed  broadcast
 }
 
 // sooner returns the earlier of two times, of which a may be unset.
@@ -35,129 +35,129 @@ func sooner(a, b time.Time) time.Time {
 }
 
 // storeBy has the journal stored by these times at the latest. The caller holds j.mu, as for the functions below.
-func (j *Stats) storeBy(progress, details time.Time) {
-	j.detailsBy = sooner(j.detailsBy, details)
-	if by := sooner(j.progressBy, progress); !by.Equal(j.progressBy) {
-		j.progressBy = by
-		signal(j.changed)
+func (s *Stats) storeBy(progress, details time.Time) {
+	s.detailsBy = sooner(s.detailsBy, details)
+	if by := sooner(s.progressBy, progress); !by.Equal(s.progressBy) {
+		s.progressBy = by
+		signal(s.rescheduled)
 	}
 }
 
-func (j *Stats) storeNews() {
+func (s *Stats) storeNews() {
 	by := time.Now().Add(journalSoon)
-	j.storeBy(by, by)
+	s.storeBy(by, by)
 }
 
-func (j *Stats) storeSuccess() {
-	g := j.group.Load()
-	period := g.period()
-	by := g.every(period).next(later(time.Now().Add(journalSoon), j.storedAt.Add(j.gap-period/2)))
-	j.storeBy(by, g.every(detailBeats*period).next(by))
+func (s *Stats) storeSuccess() {
+	g := s.group.Load()
+	period := g.flushInterval()
+	by := g.every(period).next(later(time.Now().Add(journalSoon), s.storedAt.Add(s.gap-period/2)))
+	s.storeBy(by, g.every(detailBeats*period).next(by))
 }
 
-func (j *Stats) storeRarely() {
-	by := j.group.Load().every(journalRarely).next(time.Now())
-	j.storeBy(by, by)
+func (s *Stats) storeRarely() {
+	by := s.group.Load().every(journalRarely).next(time.Now())
+	s.storeBy(by, by)
 }
 
 // storePace has a change of the pace stored.
-func (j *Stats) storePace(before, now FlowState) {
+func (s *Stats) storePace(before, now FlowState) {
 	switch {
-	case j.repeating && now.Since.Equal(before.Since):
-		j.storeRarely()
-	case now.NextProbe != before.NextProbe || (now.Gap == 0) != (before.Gap == 0):
-		j.storeNews()
+	case s.lastWasRepeat && now.TrippedAt.Equal(before.TrippedAt):
+		s.storeRarely()
+	case now.NextProbeAt != before.NextProbeAt || (now.SendInterval == 0) != (before.SendInterval == 0):
+		s.storeNews()
 	default:
-		j.storeSuccess()
+		s.storeSuccess()
 	}
 }
 
-// hurry has everything stored now. It returns a channel that is closed when that was tried, or nil if
+// requestFlush has everything stored now. It returns a channel that is closed when that was tried, or nil if
 // there is nothing to store.
-func (j *Stats) hurry() <-chan struct{} {
-	j.mu.Lock()
-	defer j.mu.Unlock()
-	if j.progressBy.IsZero() {
+func (s *Stats) requestFlush() <-chan struct{} {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if s.progressBy.IsZero() {
 		return nil
 	}
 	now := time.Now()
-	j.storeBy(now, now)
-	return j.flushed.next()
+	s.storeBy(now, now)
+	return s.flushed.next()
 }
 
 // Run stores the journal until ctx ends. If that fails it tries again each second; the consumer
 // reports trouble of the database.
-func (j *Stats) Run(ctx context.Context) {
+func (s *Stats) Run(ctx context.Context) {
 	for {
 		var due <-chan time.Time
-		j.mu.Lock()
-		if !j.progressBy.IsZero() {
-			due = time.After(time.Until(j.progressBy))
+		s.mu.Lock()
+		if !s.progressBy.IsZero() {
+			due = time.After(time.Until(s.progressBy))
 		}
-		j.mu.Unlock()
+		s.mu.Unlock()
 		select {
 		case <-ctx.Done():
 			return
-		case <-j.changed:
+		case <-s.rescheduled:
 		case <-due:
-			_ = j.flush(ctx, j.group.Load().commit)
+			_ = s.flush(ctx, s.group.Load().commit)
 		}
 	}
 }
 
 // Close stores the last records of a run, whose back-off ends with it.
-func (j *Stats) Close(ctx context.Context) error {
-	j.mu.Lock()
-	dirty := !j.progressBy.IsZero() || j.paces != [2]FlowState{}
-	j.paces = [2]FlowState{}
-	j.detailsBy = time.Time{}
-	j.mu.Unlock()
+func (s *Stats) Close(ctx context.Context) error {
+	s.mu.Lock()
+	dirty := !s.progressBy.IsZero() || s.flowStates != [2]FlowState{}
+	s.flowStates = [2]FlowState{}
+	s.detailsBy = time.Time{}
+	s.mu.Unlock()
 	if !dirty {
 		return nil
 	}
-	return j.flush(ctx, j.db.UpdateLazy)
+	return s.flush(ctx, s.db.UpdateLazy)
 }
 
 // flush stores what is due. After an error it keeps that for the next call.
-func (j *Stats) flush(ctx context.Context, commit func(context.Context, func(*store.Tx) error) error) error {
-	r, flushed := j.takeDue()
+func (s *Stats) flush(ctx context.Context, commit func(context.Context, func(*store.Tx) error) error) error {
+	r, flushed := s.takeDue()
 	defer flushed.fire()
-	err := commit(ctx, func(tx *store.Tx) error { return j.queue.SaveStats(ctx, tx, r) })
+	err := commit(ctx, func(tx *store.Tx) error { return s.queue.SaveStats(ctx, tx, r) })
 	if err == nil {
 		return nil
 	}
-	j.mu.Lock()
-	defer j.mu.Unlock()
-	u := &j.unstored
-	u.Successes = keep(r.Successes, u.Successes...)
-	u.UncountedFailures = keep(r.UncountedFailures, u.UncountedFailures...)
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	u := &s.unstored
+	u.Successes = appendBounded(r.Successes, u.Successes...)
+	u.UncountedFailures = appendBounded(r.UncountedFailures, u.UncountedFailures...)
 	u.Minutes = append(r.Minutes, u.Minutes...)
 	again := time.Now().Add(time.Second)
-	j.storeBy(again, again)
+	s.storeBy(again, again)
 	return err
 }
 
 // takeDue returns the progress, with the details if they are due, and the callers that wait for them.
-func (j *Stats) takeDue() (parked.Stats, awaited) {
-	j.mu.Lock()
-	defer j.mu.Unlock()
+func (s *Stats) takeDue() (parked.Stats, broadcast) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
 	now := time.Now()
-	r := parked.Stats{Progress: j.unstored.Progress}
-	if !j.detailsBy.After(now) {
-		r, j.unstored = j.unstored, r
-		j.detailsBy = time.Time{}
+	r := parked.Stats{Progress: s.unstored.Progress}
+	if !s.detailsBy.After(now) {
+		r, s.unstored = s.unstored, r
+		s.detailsBy = time.Time{}
 	}
-	j.progressBy = j.detailsBy
-	if now.Sub(j.storedAt) > 2*journalSteady {
-		j.gap = journalSoon
+	s.progressBy = s.detailsBy
+	if now.Sub(s.storedAt) > 2*journalSteady {
+		s.gap = journalSoon
 	}
-	j.gap = min(2*j.gap, journalSteady)
-	j.storedAt = now
+	s.gap = min(2*s.gap, journalSteady)
+	s.storedAt = now
 
-	pace := j.pace()
-	r.Progress.NextProbeAt, r.Progress.SendInterval = time.Time{}, pace.Gap
-	if !pace.NextProbe.IsZero() {
-		r.Progress.NextProbeAt = j.db.Now().Add(pace.NextProbe.Sub(now))
+	pace := s.flowState()
+	r.Progress.NextProbeAt, r.Progress.SendInterval = time.Time{}, pace.SendInterval
+	if !pace.NextProbeAt.IsZero() {
+		r.Progress.NextProbeAt = s.db.Now().Add(pace.NextProbeAt.Sub(now))
 	}
-	return r, j.flushed.take()
+	return r, s.flushed.take()
 }

@@ -18,39 +18,39 @@ const (
 	theConnection                // or the database; one is enough
 )
 
-// judgement is what a Pace makes of a failure.
-type judgement struct {
-	against   suspect
-	witness   outbox.Aggregate // failures with the same one count once as evidence
-	oneOfMany bool             // its witness is a tenant, whose own pace holds it
-	own       bool             // the event failed before, and another call has succeeded since
-	excused   bool             // it counts no attempt
-	explained bool             // a limit of the receiver accounts for it
-	slows     bool             // it lengthens the gap of that limit
-	inRow     bool             // it follows another refusal while a limit slows the consumer, so it says little about the event
+// failureClass is what a Pace makes of a failure.
+type failureClass struct {
+	against         suspect
+	witness         outbox.Aggregate // failures with the same one count once as evidence
+	oneOfMany       bool             // its witness is a tenant, whose own pace holds it
+	eventAtFault    bool             // the event failed before, and another call has succeeded since
+	attemptWaived   bool             // it counts no attempt
+	explained       bool             // a limit of the receiver accounts for it
+	slows           bool             // it lengthens the gap of that limit
+	followsOverload bool             // it follows another refusal while a limit slows the consumer, so it says little about the event
 
-	held bool // the consumer probes after it; Pace.Fail sets this
+	breakerTripped bool // the consumer probes after it; Pace.Fail sets this
 }
 
-// Weigh judges a failure. Fail then acts on it.
-func (p *FlowControl) Weigh(f *Failure) {
-	f.own = f.Verdict != RateLimited && !f.FailedAt.IsZero() && p.ProvenAt.After(f.FailedAt)
-	if f.ConnectionLost && f.own && f.Verdict == Outage { // the connection works for other events
+// Classify judges a failure. Fail then acts on it.
+func (p *FlowControl) Classify(f *Failure) {
+	f.eventAtFault = f.Verdict != RateLimited && !f.FailedAt.IsZero() && p.ProvenAt.After(f.FailedAt)
+	if f.ConnectionLost && f.eventAtFault && f.Verdict == Outage { // the connection works for other events
 		f.Verdict = Failed
 	}
 	f.explained = f.Verdict == RateLimited || p.limit.explains(f)
 	f.against, f.witness = p.suspectOf(f), f.Event.Aggregate()
-	f.excused = p.excuses(f)
+	f.attemptWaived = p.excuses(f)
 
 	// An event that others have overtaken slows the pace at most once between two successes. Otherwise a
 	// hopeless one would slow an idle consumer more and more.
-	if f.Verdict == Overloaded && p.overtaken(f) && !f.own {
-		f.slows, f.inRow = false, false
+	if f.Verdict == Overloaded && p.overtaken(f) && !f.eventAtFault {
+		f.slows, f.followsOverload = false, false
 		return
 	}
-	doubtful := f.Verdict == Overloaded && (f.own || f.Code >= http.StatusInternalServerError)
+	doubtful := f.Verdict == Overloaded && (f.eventAtFault || f.Code >= http.StatusInternalServerError)
 	f.slows = f.explained && (p.refused || !doubtful) && !p.isProbe(f.StartedAt)
-	f.inRow = p.refused && p.limit.spaces()
+	f.followsOverload = p.refused && p.limit.spaces()
 }
 
 // suspectOf returns whom a failure is evidence against. The refusal of an event that others have ever overtaken
@@ -60,7 +60,7 @@ func (p *FlowControl) suspectOf(f *Failure) suspect {
 	switch {
 	case f.Verdict == DatabaseError:
 		return theConnection
-	case f.own:
+	case f.eventAtFault:
 		return theEvent
 	case f.IsOutage():
 		return theConnection
@@ -74,16 +74,16 @@ func (p *FlowControl) suspectOf(f *Failure) suspect {
 func (p *FlowControl) excuses(f *Failure) bool {
 	switch f.Verdict {
 	case Overloaded:
-		return f.patient || (p.limit.spaces() && f.Code == p.limit.code) || p.Probing()
+		return f.inGracePeriod || (p.limit.spaces() && f.Code == p.limit.code) || p.IsTripped()
 	case Failed:
-		return !f.own && len(p.failed) >= probeAfterFailures
+		return !f.eventAtFault && len(p.failed) >= probeAfterFailures
 	}
 	return false
 }
 
 // overtaken reports whether a call has succeeded since the event first failed.
 func (p *FlowControl) overtaken(f *Failure) bool {
-	return !f.since.IsZero() && p.ProvenAt.After(f.since)
+	return !f.failingSince.IsZero() && p.ProvenAt.After(f.failingSince)
 }
 
 // isRefusal reports whether an event's last failure was a refusal, whether or not that used an attempt.

@@ -40,8 +40,8 @@ func (l *limit) explains(f *Failure) bool {
 // growing, and several of those that the receiver names have passed. At a slow pace that is true of any event.
 func (l *limit) isHopeless(f *Failure) bool {
 	const several = 3
-	named := f.After == 0 || (f.own && f.FailedAt.Sub(f.since) >= several*f.After)
-	return f.waited >= longest && named && l.gap < slowGap
+	named := f.After == 0 || (f.eventAtFault && f.FailedAt.Sub(f.failingSince) >= several*f.After)
+	return f.lastDelay >= longest && named && l.gap < slowGap
 }
 
 // prove notes that a status means a limit: the user has said so, or an event that got it was later accepted.

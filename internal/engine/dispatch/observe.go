@@ -28,6 +28,6 @@ func (w *scheduler) observe(now Now, r Result, o outcome) {
 	for _, f := range o.failed {
 		f.announced = new(w.Decide(f))
 		w.Observe(Attempt{Result: r, Type: f.Event.Type, Aggregate: f.Event.Aggregate(),
-			Dead: f.announced.State == parked.Dead, Next: max(f.announced.Delay, w.pace.wait(now.Monotonic, false)), Probing: f.held})
+			Dead: f.announced.State == parked.Dead, Next: max(f.announced.Delay, w.pace.wait(now.Monotonic, false)), Probing: f.breakerTripped})
 	}
 }

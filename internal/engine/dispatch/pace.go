@@ -49,7 +49,7 @@ type FlowControl struct {
 	state  state
 	probes probes // zero while flowing
 	limit  limit
-	meter  meter
+	meter  rateMeter
 
 	failed  map[outbox.Aggregate]struct{} // whose failures were evidence against the receiver, since the last success
 	refused bool                          // the last call was refused
@@ -72,8 +72,8 @@ type probes struct {
 	streak  streak
 }
 
-// Fail acts on a failure that was weighed.
-func (p *FlowControl) Fail(now time.Time, f *Failure) {
+// RecordFailure acts on a failure that was weighed.
+func (p *FlowControl) RecordFailure(now time.Time, f *Failure) {
 	p.adjustLimit(now, f)
 	p.backOff(now, f)
 }
@@ -126,12 +126,12 @@ func (p *FlowControl) backOff(now time.Time, f *Failure) {
 	case wasProbe && !f.isOverload(): // the receiver is back, and has judged this event
 		p.becomeFlowing()
 	}
-	f.held = f.held || p.Probing()
+	f.breakerTripped = f.breakerTripped || p.IsTripped()
 }
 
-// Succeed notes a call that began at the given time and succeeded, and reports whether that ends a back-off.
-func (p *FlowControl) Succeed(now Now, began time.Time) (recovered bool) {
-	recovered = p.Probing() || len(p.failed) >= probeAfterFailures
+// RecordSuccess notes a call that began at the given time and succeeded, and reports whether that ends a back-off.
+func (p *FlowControl) RecordSuccess(now Now, began time.Time) (recovered bool) {
+	recovered = p.IsTripped() || len(p.failed) >= probeAfterFailures
 	p.ProvenAt = later(p.ProvenAt, now.Wall.Add(began.Sub(now.Monotonic)))
 	clear(p.failed)
 	p.refused = false
@@ -142,18 +142,18 @@ func (p *FlowControl) Succeed(now Now, began time.Time) (recovered bool) {
 	return recovered
 }
 
-// Idle notes that nothing is left to send. That ends the probing, because the events that failed are dead.
-func (p *FlowControl) Idle(now time.Time) {
+// RecordIdle notes that nothing is left to send. That ends the probing, because the events that failed are dead.
+func (p *FlowControl) RecordIdle(now time.Time) {
 	p.meter.interrupt()
-	if p.Probing() && p.wait(now, false) <= 0 {
+	if p.IsTripped() && p.wait(now, false) <= 0 {
 		clear(p.failed)
 		p.becomeFlowing()
 	}
 }
 
-// Release ends the back-off and the limit at an operator's request. The failures in a row still count,
+// Reset ends the back-off and the limit at an operator's request. The failures in a row still count,
 // so asking too early costs no attempts.
-func (p *FlowControl) Release() {
+func (p *FlowControl) Reset() {
 	p.limit, p.apart = limit{}, 0
 	p.meter.interrupt()
 	p.becomeFlowing()
@@ -189,14 +189,14 @@ func (p *FlowControl) becomeHeld(now time.Time, f *Failure, wasProbe bool) {
 	p.probes.newest = p.probes.newest || (wasProbe && p.probesEarly())
 }
 
-// Probing reports whether the consumer makes one call at a time.
-func (p *FlowControl) Probing() bool { return p.state != flowing }
+// IsTripped reports whether the consumer makes one call at a time.
+func (p *FlowControl) IsTripped() bool { return p.state != flowing }
 
-// Newest reports whether the next probe should take an untried event.
-func (p *FlowControl) Newest() bool { return p.probes.newest }
+// NextProbeIsUntried reports whether the next probe should take an untried event.
+func (p *FlowControl) NextProbeIsUntried() bool { return p.probes.newest }
 
-// Left returns how long the next probe has to wait, apart from a hold.
-func (p *FlowControl) Left(now time.Time) time.Duration {
+// UntilScheduledProbe returns how long the next probe has to wait, apart from a hold.
+func (p *FlowControl) UntilScheduledProbe(now time.Time) time.Duration {
 	if p.state == flowing {
 		return 0
 	}
@@ -206,9 +206,9 @@ func (p *FlowControl) Left(now time.Time) time.Duration {
 // wait returns how long the next probe has to wait. untried says that it can take an untried event.
 func (p *FlowControl) wait(now time.Time, untried bool) time.Duration {
 	if p.state != held || (untried && p.probesEarly()) {
-		return p.Left(now)
+		return p.UntilScheduledProbe(now)
 	}
-	return max(p.Left(now), p.probes.hold.Sub(now))
+	return max(p.UntilScheduledProbe(now), p.probes.hold.Sub(now))
 }
 
 // probesEarly reports whether an untried event need not wait for a hold.
@@ -216,9 +216,9 @@ func (p *FlowControl) probesEarly() bool {
 	return p.probes.untried < earlyProbes && !p.limit.isProven()
 }
 
-// Probed schedules the probe after the one that has just begun. oldest says that this one took the
+// RecordProbe schedules the probe after the one that has just begun. oldest says that this one took the
 // event that had been due the longest.
-func (p *FlowControl) Probed(now time.Time, oldest bool) {
+func (p *FlowControl) RecordProbe(now time.Time, oldest bool) {
 	if p.state == flowing {
 		return
 	}
@@ -240,23 +240,23 @@ func (p *FlowControl) ProbeAgain(now, began time.Time) {
 
 // isProbe reports whether the call that began at a time was a probe.
 func (p *FlowControl) isProbe(began time.Time) bool {
-	return p.Probing() && !began.Before(p.probes.began)
+	return p.IsTripped() && !began.Before(p.probes.began)
 }
 
 // FlowState is what people are told about a Pace.
 type FlowState struct {
-	Since, NextProbe time.Time // zero unless the consumer probes
-	Reason           string
-	Gap              time.Duration // between calls, at a limit
-	Refused          bool          // it probes, and the last call was refused
+	TrippedAt, NextProbeAt time.Time // zero unless the consumer probes
+	Reason                 string
+	SendInterval           time.Duration // between calls, at a limit
+	Overloaded             bool          // it probes, and the last call was refused
 }
 
 // State returns the pace's state.
 func (p *FlowControl) State() FlowState {
 	gap := p.limit.gap
-	if p.limit.spaces() && p.Probing() {
+	if p.limit.spaces() && p.IsTripped() {
 		gap = max(gap, p.apart)
 	}
-	return FlowState{Since: p.probes.began, NextProbe: later(p.probes.next, p.probes.hold), Reason: p.probes.reason,
-		Gap: gap, Refused: p.Probing() && p.refused}
+	return FlowState{TrippedAt: p.probes.began, NextProbeAt: later(p.probes.next, p.probes.hold), Reason: p.probes.reason,
+		SendInterval: gap, Overloaded: p.IsTripped() && p.refused}
 }

@@ -56,7 +56,7 @@ func (c *claimPlan) eventLimit(lines [][]Event, e *Event) int {
 
 // pacesBatches reports whether the rate or the pace spaces the calls, and each can have many lines.
 func (w *scheduler) pacesBatches() bool {
-	spaced := w.Rate.PerSecond > 0 || w.pace.limit.spaces() || w.pace.Probing()
+	spaced := w.Rate.PerSecond > 0 || w.pace.limit.spaces() || w.pace.IsTripped()
 	return spaced && w.callSize() > 1 && w.Capacity == nil
 }
 
@@ -93,7 +93,7 @@ func (w *scheduler) linesToClaim(now Now, room int) int {
 	switch n := min(w.freeSlots(now.Monotonic), room) - w.claimed(); {
 	case w.halted || w.voided > 0 || w.unclaimed != nil || w.untilProbe(now.Monotonic) > 0 || w.spare(inStoredLines) <= 0:
 		return 0
-	case w.pace.Probing():
+	case w.pace.IsTripped():
 		return max(min(n, 1-w.claimed()), 0)
 	case w.claimsExactly():
 		return max(n, 0)
@@ -141,7 +141,7 @@ func (w *scheduler) untilCheckpoint(now Now, room int) (time.Duration, bool) {
 // before their calls get them now. They share the turns with the rows that are due. inLog and inRows are
 // the newest untried events without and with a row, for a probe that takes a new one. Both may be nil.
 func (w *scheduler) planClaim(now Now, room int, inLog, inRows *outbox.Record) claimPlan {
-	c := claimPlan{maxAggregates: w.linesToClaim(now, room), isProbe: w.pace.Probing(), events: 1, bytes: w.spare(inStoredLines)}
+	c := claimPlan{maxAggregates: w.linesToClaim(now, room), isProbe: w.pace.IsTripped(), events: 1, bytes: w.spare(inStoredLines)}
 	if c.byTenant = w.takesTurns(); c.byTenant && c.maxAggregates > 0 {
 		c.turns = w.turnsToClaim(now)
 	}
@@ -161,7 +161,7 @@ func (w *scheduler) planClaim(now Now, room int, inLog, inRows *outbox.Record) c
 	if w.sendsWithoutRows() {
 		return c
 	}
-	if c.isProbe && c.maxAggregates > 0 && w.pace.Newest() {
+	if c.isProbe && c.maxAggregates > 0 && w.pace.NextProbeIsUntried() {
 		var id string
 		if inLog != nil && (inRows == nil || inLog.Position > inRows.Position || len(w.troubled) > 0) {
 			id = w.parkNewest(inLog)
@@ -267,7 +267,7 @@ func (w *scheduler) tick(now Now, room int) time.Duration {
 	}
 	w.restTroubled(now.Monotonic)
 	if w.dueAt.IsZero() && len(w.lines) == 0 && !w.more && !w.isDirty() {
-		w.pace.Idle(now.Monotonic)
+		w.pace.RecordIdle(now.Monotonic)
 	}
 	soon(w.pace.limit.expire(now.Monotonic))
 	if w.halted || !w.pace.limit.isProven() {

@@ -55,7 +55,7 @@ func (w *scheduler) rateBucket() bucket {
 
 // gapBucket returns the bucket of the pace. Probes have their own times.
 func (w *scheduler) gapBucket() bucket {
-	if w.pace.Probing() {
+	if w.pace.IsTripped() {
 		return bucket{}
 	}
 	return bucket{interval: w.pace.limit.gap}

@@ -23,7 +23,7 @@ type streak struct {
 // noteStreak continues or ends the streak with a failure that the pace has judged, and reports whether it continues.
 func (p *FlowControl) noteStreak(now time.Time, f *Failure) bool {
 	s := &p.probes.streak
-	aboutReceiver := f.held && !f.own && !f.CountsAsAttempt() && !f.ConnectionLost
+	aboutReceiver := f.breakerTripped && !f.eventAtFault && !f.CountsAsAttempt() && !f.ConnectionLost
 	if !aboutReceiver || f.After > 0 || p.limit.isProven() {
 		*s = streak{}
 		return false
@@ -68,7 +68,7 @@ func (w *scheduler) startReadOnlyProbe(now Now, e Event) *request {
 	w.unclaimed = w.addClaimed([]Event{e})
 	w.join(c, w.unclaimed)
 	w.charge(now.Monotonic, c)
-	w.pace.Probed(now.Monotonic, true)
+	w.pace.RecordProbe(now.Monotonic, true)
 	return w.start(now, c)
 }
 

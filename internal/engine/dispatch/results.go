@@ -28,7 +28,7 @@ func (w *scheduler) complete(now Now, c *request, r Result) (o outcome) {
 	if r.EventCount > 0 {
 		n = min(n, r.EventCount)
 	}
-	probed := w.pace.Probing()
+	probed := w.pace.IsTripped()
 	w.refundUnsent(now.Monotonic, c, n)
 	if r.reachedNoReceiver() {
 		w.refund(now.Monotonic, c)
@@ -55,7 +55,7 @@ func (w *scheduler) complete(now Now, c *request, r Result) (o outcome) {
 			l.queue.MoveToFront(l.place)
 		}
 	}
-	if !probed && w.pace.Probing() {
+	if !probed && w.pace.IsTripped() {
 		w.releaseClaimed()
 	}
 	return o
@@ -132,14 +132,14 @@ func (w *scheduler) succeed(now Now, c *request, r Result, n int) (o outcome) {
 		}
 		return o
 	}
-	o.recovered = w.pace.Succeed(now, c.began)
+	o.recovered = w.pace.RecordSuccess(now, c.began)
 	for _, l := range c.queues[:n] {
 		if t := l.tenant; t != nil {
 			t.failed = false
-			if t.pace.Probing() {
+			if t.pace.IsTripped() {
 				o.healed = t
 			}
-			t.pace.Succeed(now, c.began)
+			t.pace.RecordSuccess(now, c.began)
 		}
 	}
 	// The success of a halved batch is no first proof: the refusal may have been about its other half.
@@ -181,9 +181,9 @@ func later(a, b time.Time) time.Time {
 func (w *scheduler) fail(now Now, c *request, r Result, n int) (o outcome) {
 	worst := slices.MaxFunc(c.entries[:n], func(a, b *queuedEvent) int { return cmp.Compare(a.LastDelay, b.LastDelay) })
 	whole := w.failureOf(c, worst, r)
-	w.pace.Weigh(whole)
+	w.pace.Classify(whole)
 	blamed := w.blamed(c, whole)
-	if blamed != nil && blamed.pace.Probing() {
+	if blamed != nil && blamed.pace.IsTripped() {
 		whole.explained, whole.slows = false, false
 	}
 	for _, t := range c.tenants {
@@ -192,14 +192,14 @@ func (w *scheduler) fail(now Now, c *request, r Result, n int) (o outcome) {
 	w.pace.adjustLimit(now.Monotonic, whole)
 	if n > 1 && w.splits(whole) {
 		w.halve(now, c, r, n)
-		whole.excused = true // it is for the journal, and counts for no event
+		whole.attemptWaived = true // it is for the journal, and counts for no event
 		return outcome{failed: []*Failure{whole}}
 	}
 	if blamed != nil && w.backOffTenant(now.Monotonic, blamed, whole) {
 		o.troubled = blamed
 	}
 	if n > 1 { // no single event is to blame
-		whole.excused = whole.mayBeEventsFault()
+		whole.attemptWaived = whole.mayBeEventsFault()
 	} else if whole.mayBeEventsFault() { // the size of the event's batches was not the trouble
 		w.batch = min(max(w.batch, worst.batch), w.Batch)
 	}
@@ -208,9 +208,9 @@ func (w *scheduler) fail(now Now, c *request, r Result, n int) (o outcome) {
 	}
 	w.pace.backOff(now.Monotonic, whole)
 	likeTheLast := w.pace.noteStreak(now.Monotonic, whole)
-	wasFailing := !whole.since.IsZero() // and not dead or postponed
+	wasFailing := !whole.failingSince.IsZero() // and not dead or postponed
 	if c.repeat && likeTheLast && wasFailing {
-		whole.repeated = true
+		whole.isRepeat = true
 		w.cut(c.queues[0])
 		return outcome{failed: []*Failure{whole}}
 	}
@@ -251,7 +251,7 @@ func (w *scheduler) halve(now Now, c *request, r Result, n int) {
 
 func (w *scheduler) failureOf(c *request, e *queuedEvent, r Result) *Failure {
 	return &Failure{Result: r, Event: &e.Record, Attempt: e.Attempts + 1, FailedAt: e.FailedAt, StartedAt: c.began,
-		first: !e.claimed, unclaimed: c.repeat, since: e.FailingSince, waited: e.LastDelay, patient: e.Attempts == 0 && e.LastDelay < min(w.BackoffMin, longest)}
+		wasFresh: !e.claimed, isReadOnlyProbe: c.repeat, failingSince: e.FailingSince, lastDelay: e.LastDelay, inGracePeriod: e.Attempts == 0 && e.LastDelay < min(w.BackoffMin, longest)}
 }
 
 // parkFailed parks the first event of each line among the first n events of a call, with the judgement on
@@ -263,8 +263,8 @@ func (w *scheduler) parkFailed(c *request, whole *Failure, n int) (failed []*Fai
 			continue
 		}
 		f := w.failureOf(c, e, whole.Result)
-		f.judgement = whole.judgement
-		f.waited = whole.waited
+		f.failureClass = whole.failureClass
+		f.lastDelay = whole.lastDelay
 		w.park(l)
 		w.cut(l)
 		failed = append(failed, f)

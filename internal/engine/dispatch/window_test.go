@@ -249,10 +249,10 @@ func (m *world) drive() {
 		m.store(p.changeSet)
 		claimed := m.claim(p)
 		if w.changesCommitted(p.changeSet); p.isProbe && len(claimed) > 0 {
-			w.pace.Probed(m.now.Monotonic, len(p.preferredIDs) == 0)
+			w.pace.RecordProbe(m.now.Monotonic, len(p.preferredIDs) == 0)
 		}
 		for _, events := range claimed {
-			if l := w.addClaimed(events); w.epoch != p.epoch || w.pace.Probing() && !p.isProbe {
+			if l := w.addClaimed(events); w.epoch != p.epoch || w.pace.IsTripped() && !p.isProbe {
 				w.release(l)
 			}
 		}
