@@ -15,25 +15,27 @@ func WithoutJitter(t *testing.T) {
 	t.Cleanup(func() { backoff = retry.Backoff })
 }
 
-// FlowStateOf describes the pace of the only dispatcher of a database. Call it in Settings.Observe, or while all goroutines wait.
+// FlowStateOf describes the flow control of the only dispatcher of a database. Call it in Settings.Observe, or while all goroutines wait.
 func FlowStateOf(db *store.DB) (text string) {
 	for _, d := range membersOf(db) {
-		p := &d.w.pace
+		s := d.shared.scheduler
 		text = "flowing"
-		if p.IsTripped() {
+		if s.flow.IsTripped() {
 			text = "probing"
 		}
-		if !p.probes.hold.IsZero() {
-			text = fmt.Sprintf("held until %.2fs", p.probes.hold.Sub(d.began).Seconds())
+		if until := s.flow.breaker.probes.openUntil; !until.IsZero() {
+			text = fmt.Sprintf("held until %.2fs", until.Sub(d.pauseCheck.origin).Seconds())
 		}
-		if p.limit.isProven() {
-			text += fmt.Sprintf(", limit %d", p.limit.code)
+
+		limit := s.flow.limit()
+		if limit.isDetected() {
+			text += fmt.Sprintf(", limit %d", limit.code)
 		}
-		if p.limit.spaces() {
-			text += fmt.Sprintf(", gap %.3fs", p.limit.gap.Seconds())
+		if limit.isThrottling() {
+			text += fmt.Sprintf(", gap %.3fs", limit.sendInterval.Seconds())
 		}
-		if d.w.batch != d.w.Batch {
-			text += fmt.Sprint(", batch ", d.w.batch)
+		if s.sizer.size != s.settings.Batch {
+			text += fmt.Sprint(", batch ", s.sizer.size)
 		}
 	}
 	return text

@@ -11,24 +11,37 @@ import (
 	"outlog/store"
 )
 
-// Failure is an event's part in a call that did not succeed.
+// These bound the delay after an overload response that has used no attempt.
+const (
+	minOverloadRetryDelay = 100 * time.Millisecond
+	maxOverloadRetryDelay = 10 * time.Second
+)
+
+// Failure is a failed request, as it concerns one event.
 type Failure struct {
 	Result
-	Event     *outbox.Record // without its payload
-	Attempt   int            // which it was or would have been, from 1
-	FailedAt  time.Time      // when the event failed before, or zero
-	StartedAt time.Time      // zero if no call was made
-
-	announced *RetryDecision // nil without an observer
-
-	wasFresh      bool          // the event had no row until this call
-	failingSince  time.Time     // when it first failed, or zero
-	lastDelay     time.Duration // before this call
-	inGracePeriod bool          // its waits after refusals are still shorter than its back-off
-
-	isReadOnlyProbe bool // its row was not claimed, so an operator may have removed it
-	isRepeat        bool // it is like the last one, and only a statistic
 	failureClass
+
+	Event     *outbox.Record // Its payload may be missing.
+	Attempt   int            // It starts at 1, and is set even if the failure uses no attempt.
+	StartedAt time.Time      // It is zero if no request was made.
+
+	// These describe the event's earlier failures, and are zero if it had none.
+	FailedAt     time.Time
+	failingSince time.Time
+	lastDelay    time.Duration
+
+	// inGracePeriod is true while overload responses cost the event no attempt, because the short delays
+	// after them have not yet grown to its ordinary backoff.
+	inGracePeriod bool
+
+	wasFresh        bool // The event was sent straight from the log.
+	isReadOnlyProbe bool
+	isRepeat        bool // A read-only probe has failed like the one before, so the parked row stays as it is.
+
+	// announced is the decision that Settings.Observe was told, or nil. A backoff has jitter, so deciding
+	// again would store another delay.
+	announced *RetryDecision
 }
 
 // CountsAsAttempt reports whether the failure uses up one of the event's attempts.
@@ -108,7 +121,7 @@ func (f *Failure) delayAfterOverload() time.Duration {
 	if f.followsOverload {
 		delay = f.lastDelay
 	}
-	return max(f.After, min(max(delay, soonest), longest))
+	return max(f.After, min(max(delay, minOverloadRetryDelay), maxOverloadRetryDelay))
 }
 
 // Record parks a failed event, and logs the failure. FlowControl.Classify must have seen f.

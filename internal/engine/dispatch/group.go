@@ -14,41 +14,49 @@ import (
 	"outlog/store"
 )
 
-// Group is what the running consumers of one database share: memory (memory.go), and the times and
-// transactions in which they store what is not urgent (beat.go).
+// Group holds what the running consumers of one database share: a memory budget (memory.go), and a
+// schedule and transactions for writes that are not urgent (group_flush.go).
 type Group struct {
-	// Isolation keeps a suspect event apart from other calls. Its size is WholeTrial.
+	// Isolation lets a suspected poison event run alone. A call of a Do handler acquires 1, and a suspect
+	// acquires FullIsolation.
 	Isolation *semaphore.Weighted
 
 	db        *store.DB
 	createdAt time.Time
 	memory    memoryBudget
-	targets   atomic.Int64 // dispatchers that follow the beat
+	targets   atomic.Int64 // It counts the running dispatchers with Options.IsTarget.
 
 	mu      sync.Mutex
-	members map[*Stats]*Dispatcher // nil for a consumer without a dispatcher
-	openTx  *sharedTx              // the one that still takes work, or nil
+	members map[*Stats]*Dispatcher // The value is nil for a consumer without a dispatcher.
+	openTx  *sharedTx              // It is the transaction that members can still join, or nil.
 }
 
-// FullIsolation is the size of Group.Trial.
+// FullIsolation is the size of Group.Isolation.
 const FullIsolation = math.MaxInt64
 
-// groupRegistry lets the consumers of a database find their group. They have only the store.DB in common.
+// groupRegistry lets consumers find their group. It is global, because they share only the store.DB.
 var groupRegistry = struct {
 	sync.Mutex
 	byDB map[*store.DB]*Group
 }{byDB: map[*store.DB]*Group{}}
 
-// Join adds the journal's consumer to the group of its database, until it calls leave. A run of the
-// consumer must begin with Join.
+// Join adds the consumer to the group of its database, until it calls leave. Each run of a consumer must
+// begin with Join.
 func (s *Stats) Join() (g *Group, leave func()) {
 	groupRegistry.Lock()
 	defer groupRegistry.Unlock()
+
 	g = groupRegistry.byDB[s.db]
 	if g == nil {
-		g = &Group{Isolation: semaphore.NewWeighted(FullIsolation), db: s.db, createdAt: time.Now(), members: map[*Stats]*Dispatcher{}}
+		g = &Group{
+			Isolation: semaphore.NewWeighted(FullIsolation),
+			db:        s.db,
+			createdAt: time.Now(),
+			members:   map[*Stats]*Dispatcher{},
+		}
 		groupRegistry.byDB[s.db] = g
 	}
+
 	s.group.Store(g)
 	g.setMember(s, nil)
 	return g, func() { g.remove(s) }
@@ -65,6 +73,7 @@ func (g *Group) remove(stats *Stats) {
 	defer groupRegistry.Unlock()
 	g.mu.Lock()
 	defer g.mu.Unlock()
+
 	delete(g.members, stats)
 	if len(g.members) == 0 {
 		delete(groupRegistry.byDB, g.db)
@@ -74,14 +83,15 @@ func (g *Group) remove(stats *Stats) {
 // addDispatcher counts a running dispatcher, until it calls leave.
 func (g *Group) addDispatcher(d *Dispatcher) (leave func()) {
 	var target int64
-	if d.o.IsTarget {
+	if d.opts.IsTarget {
 		target = 1
 	}
-	g.setMember(d.o.Stats, d)
+
+	g.setMember(d.opts.Stats, d)
 	g.targets.Add(target)
 	g.memory.users.Add(1)
 	return func() {
-		g.setMember(d.o.Stats, nil)
+		g.setMember(d.opts.Stats, nil)
 		g.targets.Add(-target)
 		g.memory.users.Add(-1)
 	}
@@ -95,6 +105,7 @@ func membersOf(db *store.DB) map[*Stats]*Dispatcher {
 	if g == nil {
 		return nil
 	}
+
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	return maps.Clone(g.members)
@@ -103,8 +114,8 @@ func membersOf(db *store.DB) map[*Stats]*Dispatcher {
 // flushTimeout bounds the wait of Flush, so that a database that cannot be written can still be read.
 const flushTimeout = 500 * time.Millisecond
 
-// Flush has the consumers of a database store the results and statistics that they have only in memory,
-// because a person is about to read the tables. It waits for that, but at most for half a second.
+// Flush makes the consumers of a database store the results and statistics that they have only in memory.
+// Call it before showing the tables to an operator. It waits for at most half a second.
 func Flush(ctx context.Context, db *store.DB) {
 	var stored []<-chan struct{}
 	for stats, d := range membersOf(db) {
@@ -113,6 +124,7 @@ func Flush(ctx context.Context, db *store.DB) {
 			stored = append(stored, d.requestFlush())
 		}
 	}
+
 	ctx, cancel := context.WithTimeout(ctx, flushTimeout)
 	defer cancel()
 	for _, done := range slices.DeleteFunc(stored, func(c <-chan struct{}) bool { return c == nil }) {
@@ -129,29 +141,5 @@ func RecordDelays(db *store.DB, byName map[string]time.Duration) {
 		if delay, late := byName[stats.queue.Consumer]; late {
 			stats.recordDelay(delay, db.Now())
 		}
-	}
-}
-
-// broadcast lets goroutines wait for the next time that something happens. Its owner's lock guards it.
-type broadcast struct{ fired chan struct{} }
-
-func (b *broadcast) next() <-chan struct{} {
-	if b.fired == nil {
-		b.fired = make(chan struct{})
-	}
-	return b.fired
-}
-
-// take hands the waiting goroutines over to the work that begins now.
-func (b *broadcast) take() broadcast {
-	taken := *b
-	b.fired = nil
-	return taken
-}
-
-func (b *broadcast) fire() {
-	if b.fired != nil {
-		close(b.fired)
-		b.fired = nil
 	}
 }

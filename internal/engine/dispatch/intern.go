@@ -12,7 +12,7 @@ import (
 // This file keeps one copy of large byte slices that are equal, such as an event that many targets send
 // at the same time. Package unique does that only for strings.
 
-// minInternSize is the size from which a copy costs more than looking for one.
+// minInternSize is the size from which a second copy costs more than the search for the first.
 const minInternSize = 32 << 10
 
 type internKey struct {
@@ -22,15 +22,16 @@ type internKey struct {
 
 var (
 	internSeed = maphash.MakeSeed()
-	interned   sync.Map // from internKey to a weak.Pointer to the slice's first byte
+	interned   sync.Map // It maps an internKey to a weak.Pointer to the slice's first byte.
 )
 
-// Intern returns a slice that equals b. That is an earlier argument if one is still in use, so neither b nor
-// the result may be changed afterwards. It keeps no slice alive.
+// Intern returns a slice that equals b. If an equal slice was interned before and is still in use, Intern
+// returns that one. So the caller must change neither b nor the result. Intern keeps no slice alive.
 func Intern(b []byte) []byte {
 	if len(b) < minInternSize {
 		return b
 	}
+
 	k := internKey{maphash.Bytes(internSeed, b), len(b)}
 	if existing, found := interned.Load(k); found {
 		first := existing.(weak.Pointer[byte]).Value()
@@ -38,6 +39,7 @@ func Intern(b []byte) []byte {
 			return unsafe.Slice(first, k.size)
 		}
 	}
+
 	pointer := weak.Make(&b[0])
 	interned.Store(k, pointer)
 	runtime.AddCleanup(&b[0], func(k internKey) { interned.CompareAndDelete(k, pointer) }, k)

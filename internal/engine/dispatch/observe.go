@@ -7,27 +7,35 @@ import (
 	"outlog/outbox"
 )
 
-// Attempt is how a call has ended for one event.
+// Attempt tells Settings.Observe how a request has ended for one event.
 type Attempt struct {
 	Result
 	Type      string
 	Aggregate outbox.Aggregate
-	Dead      bool          // no attempt follows
-	Next      time.Duration // until the next attempt after a failure, at least
-	Probing   bool          // the whole consumer backs off
+	Dead      bool          // No further attempt follows.
+	Next      time.Duration // After a failure, it is the minimum time until the next attempt.
+	Probing   bool          // A circuit breaker is tripped.
 }
 
-// observe passes the outcome of a call to Settings.Observe.
-func (w *scheduler) observe(now Now, r Result, o outcome) {
-	if w.Observe == nil || r.Verdict == Requeued {
+// notifyObserver passes the outcome of a request to Settings.Observe.
+func (s *scheduler) notifyObserver(now Now, result Result, out outcome) {
+	if s.settings.Observe == nil || result.Verdict == Requeued {
 		return
 	}
-	for _, e := range o.sent {
-		w.Observe(Attempt{Result: r, Type: e.Type, Aggregate: e.Aggregate()})
+
+	for _, event := range out.delivered {
+		s.settings.Observe(Attempt{Result: result, Type: event.Type, Aggregate: event.Aggregate()})
 	}
-	for _, f := range o.failed {
-		f.announced = new(w.Decide(f))
-		w.Observe(Attempt{Result: r, Type: f.Event.Type, Aggregate: f.Event.Aggregate(),
-			Dead: f.announced.State == parked.Dead, Next: max(f.announced.Delay, w.pace.wait(now.Monotonic, false)), Probing: f.breakerTripped})
+
+	for _, f := range out.failed {
+		f.announced = new(s.settings.Decide(f))
+		s.settings.Observe(Attempt{
+			Result:    result,
+			Type:      f.Event.Type,
+			Aggregate: f.Event.Aggregate(),
+			Dead:      f.announced.State == parked.Dead,
+			Next:      max(f.announced.Delay, s.flow.untilProbe(now.Monotonic)),
+			Probing:   f.breakerTripped,
+		})
 	}
 }

@@ -1,127 +1,158 @@
 package dispatch
 
-import "time"
+import (
+	"time"
+)
 
-// rateSlack is how much lost time a spacer makes up for, because timers fire late.
-const rateSlack = 20 * time.Millisecond
+// timerSlack is how much lost time a token bucket makes up for, because timers fire late.
+const timerSlack = 20 * time.Millisecond
 
-// spacer is a bucket of tokens, kept as the time at which its next token is there. A call needs one
-// token to begin, and then pays for all its events, so a batch never waits to be filled or emptied.
-// A window has one for its rate, and one for the gap of its pace.
-type spacer struct{ next time.Time }
-
-// bucket says how fast a spacer fills, and how many tokens it holds. The zero value sets no limit.
-type bucket struct {
-	interval time.Duration
-	size     int
+// rateLimiter enforces both Settings.Rate and the interval of the adaptive throttle, with a token bucket
+// for each. A request needs one token from each bucket to start. It then pays for all its events, even if
+// that overdraws the bucket, so a batch never waits until enough tokens have collected.
+//
+// The throttle's interval changes with each result, so the caller passes it in.
+type rateLimiter struct {
+	rate       Rate
+	configured tokenBucket
+	throttled  tokenBucket
 }
 
-// due returns when the next token is there. Tokens beyond the bucket's size are lost.
-func (s spacer) due(now time.Time, b bucket) time.Time {
-	saved := time.Duration(min(float64(max(b.size, 1)-1)*float64(b.interval), 1<<60))
-	return later(s.next, now.Add(-rateSlack-saved))
-}
-
-// tokens returns how many tokens are there, at most most.
-func (s spacer) tokens(now time.Time, b bucket, most int) int {
-	late := now.Sub(s.due(now, b))
-	switch {
-	case b.interval == 0:
-		return most
-	case late < 0:
-		return 0
+func (l *rateLimiter) refill() refillRate {
+	if l.rate.PerSecond == 0 {
+		return refillRate{}
 	}
-	return min(most, 1+int(late/b.interval))
+	return refillRate{interval: time.Duration(float64(time.Second) / l.rate.PerSecond), burst: l.rate.Burst}
 }
 
-// take uses up n tokens. A negative n gives them back.
-func (s *spacer) take(now time.Time, b bucket, n int) {
-	s.next = s.due(now, b).Add(time.Duration(n) * b.interval)
+// allowed returns how many of the wanted requests may start now.
+func (l *rateLimiter) allowed(now time.Time, sendInterval time.Duration, wanted int) int {
+	byRate := l.configured.available(now, l.refill(), wanted)
+	return l.throttled.available(now, refillRate{interval: sendInterval}, byRate)
 }
 
-// convert keeps the tokens for another rate, and at least one, so that a higher rate applies at once.
-func (s *spacer) convert(now time.Time, from, to bucket) {
-	left := max(s.tokens(now, from, max(from.size, 1)), 1)
-	s.next = now.Add(-time.Duration(min(float64(left-1)*float64(to.interval), 1<<60)))
-}
-
-// rateBucket returns the bucket of Settings.Rate.
-func (w *scheduler) rateBucket() bucket {
-	if w.Rate.PerSecond == 0 {
-		return bucket{}
+// untilAllowed returns the time until the next request may start. It returns -timerSlack if neither
+// bucket has held a request back lately.
+func (l *rateLimiter) untilAllowed(now time.Time, sendInterval time.Duration) time.Duration {
+	wait := -timerSlack
+	if refill := l.refill(); refill.interval > 0 {
+		wait = max(wait, l.configured.nextTokenAt(now, refill).Sub(now))
 	}
-	return bucket{time.Duration(float64(time.Second) / w.Rate.PerSecond), w.Rate.Burst}
-}
-
-// gapBucket returns the bucket of the pace. Probes have their own times.
-func (w *scheduler) gapBucket() bucket {
-	if w.pace.IsTripped() {
-		return bucket{}
-	}
-	return bucket{interval: w.pace.limit.gap}
-}
-
-// allowedCalls returns how many calls the rate and the pace allow to begin now, at most most.
-func (w *scheduler) allowedCalls(now time.Time, most int) int {
-	return w.gap.tokens(now, w.gapBucket(), w.rate.tokens(now, w.rateBucket(), most))
-}
-
-// untilAllowed returns how long the rate and the pace hold the next call back. It is negative if they do not.
-func (w *scheduler) untilAllowed(now time.Time) time.Duration {
-	wait := -rateSlack
-	if b := w.rateBucket(); b.interval > 0 {
-		wait = max(wait, w.rate.due(now, b).Sub(now))
-	}
-	if b := w.gapBucket(); b.interval > 0 {
-		wait = max(wait, w.gap.due(now, b).Sub(now))
+	if sendInterval > 0 {
+		wait = max(wait, l.throttled.nextTokenAt(now, refillRate{interval: sendInterval}).Sub(now))
 	}
 	return wait
 }
 
-// charge takes the tokens of a call that begins.
-func (w *scheduler) charge(now time.Time, c *request) {
-	c.cost = len(c.entries)
-	if w.Rate.CountsRequests {
-		c.cost = 1
+// charge takes the tokens for a request, and returns its cost in tokens of the configured rate.
+func (l *rateLimiter) charge(now time.Time, sendInterval time.Duration, events int) (cost int) {
+	cost = events
+	if l.rate.CountsRequests {
+		cost = 1
 	}
-	w.rate.take(now, w.rateBucket(), c.cost)
-	w.gap.take(now, bucket{interval: w.pace.limit.gap}, 1)
+
+	l.configured.take(now, l.refill(), cost)
+	l.throttled.take(now, refillRate{interval: sendInterval}, 1)
+	return cost
 }
 
-// refund returns the tokens of a call that has reached no receiver.
-func (w *scheduler) refund(now time.Time, c *request) {
-	if c.cost > 0 {
-		w.rate.take(now, w.rateBucket(), -c.cost)
-		w.gap.take(now, w.gapBucket(), -1)
-	}
-}
-
-// refundUnsent returns the tokens of the events that a call has left for a later one.
-func (w *scheduler) refundUnsent(now time.Time, c *request, sent int) {
-	if c.cost > sent {
-		w.rate.take(now, w.rateBucket(), sent-c.cost)
-		c.cost = sent
+// refund undoes charge for a request that has not reached the receiver.
+func (l *rateLimiter) refund(now time.Time, sendInterval time.Duration, cost int) {
+	if cost > 0 {
+		l.configured.take(now, l.refill(), -cost)
+		l.throttled.take(now, refillRate{interval: sendInterval}, -1)
 	}
 }
 
-// resumeRate continues the rate of an earlier run, whose last call reached the receiver at reached. next is what
-// nextToken has said then. The rate may have changed, so at worst that call was full, and emptied the bucket.
-func (w *scheduler) resumeRate(now Now, reached, next time.Time) {
-	interval, ago := w.rateBucket().interval, max(now.Wall.Sub(reached), 0)
-	wait := interval - ago
-	if !next.IsZero() {
-		if !w.Rate.CountsRequests {
-			wait = time.Duration(max(w.Batch, 1))*interval - ago
-		}
-		wait = min(wait, next.Sub(now.Wall))
+// refundUnsent gives back the tokens for events that a request did not send. It returns the new cost.
+func (l *rateLimiter) refundUnsent(now time.Time, cost, sent int) int {
+	if cost <= sent {
+		return cost
 	}
-	w.rate.next = now.Monotonic.Add(wait)
+	l.configured.take(now, l.refill(), sent-cost)
+	return sent
 }
 
-// nextToken returns the state of the rate's bucket by the store's clock, or the zero time if there is none.
-func (w *scheduler) nextToken(now Now) time.Time {
-	if w.Rate.PerSecond == 0 || w.rate.next.IsZero() {
+// setRate switches to another rate. The remaining burst carries over, unless the receiver has changed.
+func (l *rateLimiter) setRate(now time.Time, rate Rate, isNewReceiver bool) {
+	before := l.refill()
+	l.rate = rate
+	after := l.refill()
+
+	if isNewReceiver || before.interval == 0 {
+		l.configured = tokenBucket{}
+	} else if after.interval != before.interval {
+		l.configured.convert(now, before, after)
+	}
+}
+
+// savedState returns the wall-clock time of the next token, for restore. It is zero without a rate.
+func (l *rateLimiter) savedState(now Now) time.Time {
+	if l.rate.PerSecond == 0 || l.configured.next.IsZero() {
 		return time.Time{}
 	}
-	return now.Wall.Add(w.rate.next.Sub(now.Monotonic))
+	return now.toWall(l.configured.next)
+}
+
+// restore continues the rate of an earlier run, so that restarts do not exceed it. lastRequestAt is when
+// that run last reached the receiver, and savedState may be zero.
+func (l *rateLimiter) restore(now Now, lastRequestAt, savedState time.Time, batchSize int) {
+	interval := l.refill().interval
+	elapsed := max(now.Wall.Sub(lastRequestAt), 0)
+	wait := interval - elapsed
+
+	// The saved state may stem from a lower rate. So the wait is at most what one full request costs
+	// at the current rate.
+	if !savedState.IsZero() {
+		if !l.rate.CountsRequests {
+			wait = time.Duration(max(batchSize, 1))*interval - elapsed
+		}
+		wait = min(wait, savedState.Sub(now.Wall))
+	}
+	l.configured = tokenBucket{next: now.Monotonic.Add(wait)}
+}
+
+// refillRate says how often a bucket gains a token, and how many it holds. The zero value is unlimited.
+type refillRate struct {
+	interval time.Duration
+	burst    int
+}
+
+// timeFor returns how long a number of tokens takes to collect. The cap prevents an overflow.
+func (r refillRate) timeFor(tokens int) time.Duration {
+	return time.Duration(min(float64(tokens)*float64(r.interval), 1<<60))
+}
+
+// tokenBucket stores its level as the time at which the next token is available. The further that time
+// is in the past, the more tokens the bucket has.
+type tokenBucket struct{ next time.Time }
+
+func (b *tokenBucket) nextTokenAt(now time.Time, refill refillRate) time.Time {
+	ifFull := now.Add(-timerSlack - refill.timeFor(max(refill.burst, 1)-1))
+	return later(b.next, ifFull)
+}
+
+// available returns how many of the wanted tokens the bucket has.
+func (b *tokenBucket) available(now time.Time, refill refillRate, wanted int) int {
+	if refill.interval == 0 {
+		return wanted
+	}
+
+	sinceFirstToken := now.Sub(b.nextTokenAt(now, refill))
+	if sinceFirstToken < 0 {
+		return 0
+	}
+	return min(wanted, 1+int(sinceFirstToken/refill.interval))
+}
+
+// take uses up n tokens. A negative n gives them back.
+func (b *tokenBucket) take(now time.Time, refill refillRate, n int) {
+	b.next = b.nextTokenAt(now, refill).Add(time.Duration(n) * refill.interval)
+}
+
+// convert keeps the number of tokens across a change of rate. It leaves at least one token, so that a
+// higher rate applies at once.
+func (b *tokenBucket) convert(now time.Time, from, to refillRate) {
+	tokens := max(b.available(now, from, max(from.burst, 1)), 1)
+	b.next = now.Add(-to.timeFor(tokens - 1))
 }

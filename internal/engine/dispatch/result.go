@@ -23,55 +23,59 @@ type Result struct {
 	Group string
 	// Expression is the key of the target's expression that has failed, such as "when", or "".
 	Expression string
-	// Stack is that of a handler's panic.
+	// Stack is the stack trace of a handler's panic.
 	Stack string
-	// After is the delay that was asked for, with Abandoned, Throttled, Limit and Later.
+	// After is the delay that the receiver asked for, with RetryAfter, Throttled, RateLimited and Later.
 	After time.Duration
-	// TooLarge says that the call may have failed because of its size: it got 413, or no answer in time.
+	// TooLarge says that the request may have failed because of its size: it got 413, or timed out.
 	TooLarge bool
-	// ConnectionLost says that something failed which all calls in flight use, such as a connection.
+	// ConnectionLost says that a connection has failed that all requests in flight share.
 	ConnectionLost bool
 	// Unauthorized says that the receiver refused the credentials.
 	Unauthorized bool
-	// EventCount is how many of the call's events, from the first, the result is about. 0 means all.
+	// EventCount is how many of the request's events, from the first, the result is about. 0 means all.
 	EventCount int
-	// SkippedAt says, by index, which events of a Delivered call were skipped instead of sent.
+	// SkippedAt has the indexes of the events that a Delivered request has skipped instead of sent.
 	SkippedAt map[int]bool
-	// Duration is the duration of the call. A Sender may leave it zero.
+	// Duration is how long the request took. A Sender may leave it zero.
 	Duration time.Duration
 }
 
-// Verdict says what follows a call. Those that the setting outcome can give have its words.
+// Verdict is the kind of a Result.
 type Verdict int
 
-// Only Failed, Refused, Abandoned and Dead can count as attempts. If a handler's error has several of the
-// verdicts up to Trouble, the highest counts.
+// Only Failed, Overloaded, RetryAfter and Dead can use an attempt. The order matters up to DatabaseError:
+// if a handler's error wraps several verdicts, the last one in this list wins.
 const (
-	Failed               Verdict = iota // the event is retried after its back-off
-	Overloaded                          // the same, unless the receiver turns out to have a limit
-	RetryAfter                          // the event is retried after Result.After, whatever its back-off
-	Throttled                           // the receiver is overloaded, and asks for a delay
-	RateLimited                         // the same, and the user has said that this means a limit
-	Later                               // the receiver wants this event again after a delay
-	Dead                                // no retry can help
-	UnknownSchemaVersion                // the event waits for a program that knows its schema version
-	Outage                              // the receiver is unreachable; the whole consumer backs off
-	DatabaseError                       // the database has failed under a handler
-	Gone                                // the receiver wants no more events; like Outage
-	Requeued                            // no receiver has worked on the event; it is due at once
-	Unsent                              // the call was not made, or a stop cut it off; nothing is recorded
-	Delivered                           // the receiver has accepted the event
-	Skipped                             // the event is not meant for the receiver; it is finished
+	Failed               Verdict = iota // The event is retried after its backoff.
+	Overloaded                          // Like Failed, but the status may mean a rate limit, as 429 does.
+	RetryAfter                          // The event is retried after Result.After instead of its backoff.
+	Throttled                           // The receiver is overloaded, and asks for a delay.
+	RateLimited                         // The setting outcome says that this response means a rate limit.
+	Later                               // The receiver wants the event again after a delay.
+	Dead                                // No retry can help.
+	UnknownSchemaVersion                // The event waits for a newer program.
+	Outage                              // The receiver is unreachable, so the circuit breaker trips.
+	DatabaseError                       // The database has failed during the call.
+	Gone                                // The receiver wants no more events. It is treated like Outage.
+	Requeued                            // No receiver has worked on the event, and it is due again at once.
+	Unsent                              // The request was not made, or was cancelled. Nothing is recorded.
+	Delivered                           // The receiver has accepted the event.
+	Skipped                             // The event is finished without being sent.
 )
 
-var verdictNames = [...]string{"failed", "refused", "abandoned", "throttled", "limit", "later", "dead", "unknown", "outage", "trouble", "gone", "returned", "unsent", "delivered", "skipped"}
+// verdictNames includes the released words of the setting outcome.
+var verdictNames = [...]string{
+	"failed", "refused", "abandoned", "throttled", "limit", "later", "dead", "unknown",
+	"outage", "trouble", "gone", "returned", "unsent", "delivered", "skipped",
+}
 
 func (v Verdict) String() string { return verdictNames[v] }
 
 // OK reports whether the events are finished.
 func (r Result) OK() bool { return r.Verdict == Delivered || r.Verdict == Skipped }
 
-// Text returns Status, with Answer below it.
+// Text returns Status, with Response below it.
 func (r Result) Text() string {
 	if r.Response == "" {
 		return r.Status
@@ -92,17 +96,17 @@ func (r Result) IsOutage() bool {
 	return r.Verdict == Outage || r.Verdict == DatabaseError || r.Verdict == Gone
 }
 
-// postpones reports whether the events are to come again without having failed.
+// postpones reports whether the events are sent again later without having failed.
 func (r Result) postpones() bool { return r.Verdict == Later || r.Verdict == Requeued }
 
-// postponesUnknownEvent reports whether a response has postponed an event, without saying which of its batch. A worker
-// postpones what it means to.
+// postponesUnknownEvent reports whether an HTTP response has asked to postpone. Unlike a worker, it cannot
+// say which event of a batch it means.
 func (r Result) postponesUnknownEvent() bool { return r.Verdict == Later && r.Code != 0 }
 
-// isOverload reports whether the call may have met a limit of the receiver.
+// isOverload reports whether the request may have hit a rate limit of the receiver.
 func (r Result) isOverload() bool { return r.Verdict == Overloaded || r.isExplicitOverload() }
 
-// isExplicitOverload reports whether the receiver or the user has said that a refusal is about the load.
+// isExplicitOverload reports whether the receiver or the user has said that the failure is about load.
 func (r Result) isExplicitOverload() bool { return r.Verdict == Throttled || r.Verdict == RateLimited }
 
 // reachedNoReceiver reports whether no receiver has seen the call.

@@ -5,8 +5,8 @@ import (
 	"time"
 )
 
-// Schedule has the settings of a target that decide when its events are sent. The specification of a target and
-// the settings of its dispatcher both embed it, so a new one needs only a field here and a row in the table of settings.
+// Schedule has the settings that decide when events are sent. Both a target's specification and Settings
+// embed it. So a new setting needs only a field here, and a row in the table of package settings.
 type Schedule struct {
 	// Types lists the event types, in which * stands for any text. None means all.
 	Types []string
@@ -23,7 +23,7 @@ type Schedule struct {
 
 // Rate limits how fast calls begin. The zero value sets no limit.
 type Rate struct {
-	// PerSecond counts events, or with OfCalls the calls, however many events they have.
+	// PerSecond counts events. With CountsRequests it counts requests, however many events they have.
 	PerSecond      float64
 	CountsRequests bool
 	// Burst is how much of the rate may be used at once after a quiet time. 0 means 1.
@@ -39,6 +39,7 @@ func (r Rate) String() string {
 			unit = longer
 		}
 	}
+
 	counted := "attempt"
 	if r.CountsRequests {
 		counted = "request"
@@ -47,6 +48,7 @@ func (r Rate) String() string {
 	if number != "1" {
 		counted += "s"
 	}
+
 	text := number + " " + counted + " per " + unit
 	if r.Burst > 1 {
 		text += fmt.Sprintf(", after a burst of %d", r.Burst)

@@ -10,18 +10,32 @@ import (
 // Event is one event on its way to a Sender.
 type Event struct {
 	outbox.Record
-	Attempts int       // failed ones so far
-	FailedAt time.Time // when it last failed, by the store's clock; zero if it has not
-	// FailingSince is when it first failed, and Waited the delay after its last failure.
+
+	// These describe the event's failures so far. The times are wall-clock times, and zero without a failure.
+	Attempts     int
 	FailingSince time.Time
+	FailedAt     time.Time
 	LastDelay    time.Duration
-	// WasThrottled says that the failure was a refusal which used no attempt, and Code is its status.
-	WasThrottled bool
-	Code         int
-	Suspect      bool // it was in flight at several deaths of the process
+	Code         int  // It is the status of the last failure.
+	WasThrottled bool // The last failure had the cause parked.Throttled.
+
+	Suspect bool // It may be a poison event, because it was in flight during several crashes.
 }
 
-// Sender makes the calls of a consumer.
+// mayShareBatch reports whether the queues that begin with two events may be in one request.
+func (e *Event) mayShareBatch(other *Event) bool {
+	// An event that has been rejected for long stays with the events that it last failed with. Otherwise
+	// new batch mates would undo each split, and the invalid event would never be singled out.
+	isRejectedForLong := max(e.LastDelay, other.LastDelay) >= maxOverloadRetryDelay && (e.WasThrottled || other.WasThrottled)
+	if isRejectedForLong {
+		return e.FailedAt.Equal(other.FailedAt)
+	}
+
+	// A retry may fail again, and must not take untried events with it.
+	return e.FailedAt.IsZero() == other.FailedAt.IsZero()
+}
+
+// Sender makes the requests of a consumer.
 type Sender interface {
 	// Send delivers events, those of each aggregate in order, and gives up when ctx ends. Calls run
 	// concurrently. Send may clear the payloads once it no longer needs them.
@@ -39,30 +53,39 @@ type Target interface {
 // Settings say how a consumer's events are sent. They never change once a Target has returned them.
 type Settings struct {
 	Sender Sender
-	// Receiver is a comparable value that changes when the calls go to another place. It may be nil.
+	// Receiver identifies where the requests go. When it changes, the dispatcher forgets what it has learned
+	// about the old receiver. It must be comparable, and may be nil.
 	Receiver any
 	Schedule
-	// MultiTenant says that aggregates belong to tenants, which take turns; see tenants.go. Only its first value counts.
+
+	// MultiTenant enables round-robin delivery between tenants; see tenants.go. Later changes are ignored.
 	MultiTenant bool
-	// MaxBytes limits the payloads in flight: no call starts while they have so many, or have used up their
-	// part of the budget (memory.go). With 0, neither applies.
+
+	// MaxBytes limits the size of the events in flight. The group's budget may lower it; see memory.go. With
+	// 0, neither limit applies.
 	MaxBytes int
-	// MaxLag is how long a success may wait for the checkpoints of other targets; see beat.go.
+
+	// MaxLag limits how long a success waits to be stored together with those of other targets.
 	MaxLag time.Duration
-	// Capacity returns how many more calls the receiver can take now, and RoomMade signals that this has
-	// grown. Both may be nil. With Room, each event has a row while it is in flight.
+
+	// Capacity returns how many more requests the receiver can take now, and CapacityFreed signals that this
+	// number has grown. Both may be nil. With Capacity, each event is parked before it is sent.
 	Capacity      func() int
 	CapacityFreed <-chan struct{}
-	// Leased returns the ids of events that the receiver has had since an earlier run. Send only waits
-	// for their results, so they are passed to it whatever the limits are. It may be nil.
+
+	// Leased returns the ids of the events that workers have held since an earlier run. Send only waits for
+	// their results, so they are passed to it regardless of all limits. It may be nil.
 	Leased func() []string
-	// Resumed is called when an operator has resumed the consumer, before its next call. It must not
+
+	// Resumed is called when an operator has resumed the consumer, before the next request. It must not
 	// block, and may be nil.
 	Resumed func()
-	// Observe is called for each event of a call that has ended, and replaces the log lines about failed
+
+	// Observe is called for each event of a request that has ended, and replaces the log lines about failed
 	// events. It must not block, and may be nil.
 	Observe func(Attempt)
-	// Stopped says that no call may start.
+
+	// Stopped says that no request may start.
 	Stopped bool
 }
 
@@ -71,16 +94,3 @@ func (s *Settings) Settings() *Settings { return s }
 
 // Changed implements Target.
 func (*Settings) Changed() <-chan struct{} { return nil }
-
-// Now is a moment by both clocks. The store's clock may jump, so only stored times use it.
-type Now struct{ Monotonic, Wall time.Time }
-
-// mayShareBatch reports whether the lines that begin with two events may share a call. Retries are never mixed with
-// untried events, because one of them may be why its batch was refused. Once refusals have made one wait
-// long, it stays with those that it was last refused with, so that halving isolates it for good.
-func (e *Event) mayShareBatch(other *Event) bool {
-	if max(e.LastDelay, other.LastDelay) >= longest && (e.WasThrottled || other.WasThrottled) {
-		return e.FailedAt.Equal(other.FailedAt)
-	}
-	return e.FailedAt.IsZero() == other.FailedAt.IsZero()
-}

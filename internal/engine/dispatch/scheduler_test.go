@@ -17,7 +17,7 @@ import (
 	"outlog/outbox"
 )
 
-// world is a window with a model of everything around it: the log, the tables, the tail and a receiver.
+// world is a scheduler with a model of everything around it: the log, the tables, the ack log and a receiver.
 type world struct {
 	t      *testing.T
 	random *rand.Rand
@@ -73,16 +73,16 @@ func TestSchedulerModel(t *testing.T) {
 			require.True(t, m.inbox[r.Position] || m.poison[m.first(r.AggregateID)], "history %d: event %d was not delivered", history, r.Position)
 			require.Equal(t, m.delivered[r.Position], m.inbox[r.Position])
 		}
-		require.Empty(t, m.s.lines)
-		require.Zero(t, m.s.bytes)
-		require.Zero(t, m.s.retries+m.s.unstored)
+		require.Empty(t, m.s.queues.byAggregate)
+		require.Zero(t, m.s.queues.bytes)
+		require.Zero(t, m.s.inFlight.retries+m.s.pending.unstored)
 		repeats += m.repeats
 	}
 	require.Positive(t, repeats)
 }
 
 // TestRandomRefusalsAreNotRepeatedAtOnce: a receiver fails every call in the same way. Whatever the
-// batches and aggregates are, either an event's back-off or the target's pace spaces the calls.
+// batches and aggregates are, either an event's back-off or the target's flow control spaces the calls.
 func TestRandomRefusalsAreNotRepeatedAtOnce(t *testing.T) {
 	seed := testkit.Seed(t)
 	refusals := slices.DeleteFunc(slices.Clone(failures), func(r Result) bool { return r.postpones() || r.Verdict == Unsent })
@@ -95,7 +95,7 @@ func TestRandomRefusalsAreNotRepeatedAtOnce(t *testing.T) {
 			m.log = append(m.log, outbox.Record{Position: i + 1, EventID: fmt.Sprint(i + 1), AggregateID: fmt.Sprint(m.random.IntN(aggregates)), Payload: []byte("{}")})
 		}
 		m.s.configure(m.now.Monotonic, s)
-		m.s.more = true
+		m.s.window.mayHaveMore = true
 		calls := 0
 		for range 1000 {
 			m.now = Now{m.now.Monotonic.Add(4 * time.Millisecond), m.now.Wall.Add(4 * time.Millisecond)}
@@ -124,8 +124,8 @@ func (m *world) settings() *Settings {
 }
 
 func (m *world) capacity() int {
-	if m.s.Capacity != nil {
-		return m.s.Capacity()
+	if m.s.settings.Capacity != nil {
+		return m.s.settings.Capacity()
 	}
 	return math.MaxInt
 }
@@ -154,7 +154,7 @@ func (m *world) step(withFaults bool) {
 			m.log = append(m.log, outbox.Record{Position: position, EventID: fmt.Sprint(position), AggregateID: fmt.Sprint(m.random.IntN(25)), Payload: []byte("{}"), CreatedAt: m.now.Wall})
 			m.poison[position] = m.random.IntN(60) == 0
 		}
-		m.s.more = true
+		m.s.window.mayHaveMore = true
 	case n < 11 && withFaults:
 		m.restart()
 	case n < 13 && withFaults:
@@ -164,8 +164,8 @@ func (m *world) step(withFaults bool) {
 	case n < 15 && withFaults:
 		m.down = !m.down
 	case n < 16 && withFaults:
-		m.s.allowed = byteCounts{1 + m.random.IntN(9000), 1 + m.random.IntN(9000), 1 + m.random.IntN(9000)}
-		m.s.beat = flushSchedule{m.now.Monotonic, time.Duration(m.random.IntN(3)) * time.Second}
+		m.s.memoryLimits = byteCounts{1 + m.random.IntN(9000), 1 + m.random.IntN(9000), 1 + m.random.IntN(9000)}
+		m.s.pending.schedule = flushSchedule{m.now.Monotonic, time.Duration(m.random.IntN(3)) * time.Second}
 	case n < 20 && withFaults && m.down:
 		m.now = Now{m.now.Monotonic.Add(longOutage), m.now.Wall.Add(longOutage)}
 	case n < 55 && len(m.calls) > 0:
@@ -189,23 +189,23 @@ func (m *world) first(aggregate string) int64 {
 // begin checks a call against the receiver's ledger.
 func (m *world) begin(c *request) {
 	require.False(m.t, m.s.halted)
-	require.Less(m.t, len(m.calls), m.s.Concurrency)
-	require.LessOrEqual(m.t, len(c.events), m.s.Batch)
+	require.Less(m.t, len(m.calls), m.s.settings.Concurrency)
+	require.LessOrEqual(m.t, len(c.events), m.s.settings.Batch)
 	for _, e := range c.events {
 		require.Equal(m.t, m.first(e.AggregateID), e.Position, "it is not the first unfinished event of its aggregate")
 		require.NotEmpty(m.t, e.Payload)
-		require.True(m.t, !m.s.alone[e.EventID] || len(m.calls) == 0 && len(c.events) == 1, "a suspect of a shared failure has company")
+		require.True(m.t, !m.s.inFlight.isolated[e.EventID] || len(m.calls) == 0 && len(c.events) == 1, "a suspect of a shared failure has company")
 		require.False(m.t, slices.ContainsFunc(m.calls, func(other *request) bool {
 			return slices.ContainsFunc(other.events, func(o Event) bool { return o.AggregateID == e.AggregateID })
 		}), "two calls of one aggregate")
-		require.True(m.t, m.s.Capacity == nil || m.rows[e.Position].state == parked.Running, "a leased event has no row")
+		require.True(m.t, m.s.settings.Capacity == nil || m.rows[e.Position].state == parked.Running, "a leased event has no row")
 		m.delivered[e.Position] = true // for the next event of this call
 	}
 	for _, e := range c.events {
 		delete(m.delivered, e.Position)
 	}
 	for _, l := range c.queues {
-		require.Equal(m.t, c.events[0].FailedAt.IsZero(), l.entries[0].FailedAt.IsZero(), "a retry shares its call with an untried aggregate")
+		require.Equal(m.t, c.events[0].FailedAt.IsZero(), l.first().FailedAt.IsZero(), "a retry shares its call with an untried aggregate")
 	}
 	for _, other := range m.calls {
 		m.crowded[c], m.crowded[other] = true, true
@@ -243,37 +243,37 @@ func (m *world) answer(withFaults bool) {
 
 // drive does the next half of a checkpoint, or reads a page.
 func (m *world) drive() {
-	w := m.s
+	s := m.s
 	if p := m.open; p != nil {
-		m.open, m.ackLog = nil, m.ackLog[len(p.completed):]
-		m.store(p.changeSet)
+		m.open, m.ackLog = nil, m.ackLog[len(p.changes.completed):]
+		m.store(p.changes)
 		claimed := m.claim(p)
-		if w.changesCommitted(p.changeSet); p.isProbe && len(claimed) > 0 {
-			w.pace.RecordProbe(m.now.Monotonic, len(p.preferredIDs) == 0)
+		if s.changesCommitted(p.changes); p.plan.isProbe && len(claimed) > 0 {
+			s.flow.RecordProbe(m.now.Monotonic, len(p.plan.preferredIDs) == 0)
 		}
 		for _, events := range claimed {
-			if l := w.addClaimed(events); w.epoch != p.epoch || w.pace.IsTripped() && !p.isProbe {
-				w.release(l)
+			if l := s.addClaimed(events); s.window.epoch != p.epoch || s.flow.IsTripped() && !p.plan.isProbe {
+				s.release(l)
 			}
 		}
 		m.setDue()
-	} else if w.isReadOnlyProbeDue(m.now) && m.repeat() {
+	} else if s.isReadOnlyProbeDue(m.now) && m.repeat() {
 		return
-	} else if wait, needed := w.untilCheckpoint(m.now, m.capacity()); needed && wait <= 0 {
-		m.open = &checkpoint{claimPlan: w.planClaim(m.now, m.capacity(), nil, nil), epoch: w.epoch}
-		m.open.changeSet = w.takeChanges(m.now.Monotonic)
+	} else if wait, needed := s.untilCheckpoint(m.now, m.capacity()); needed && wait <= 0 {
+		m.open = &checkpoint{plan: s.planClaim(m.now, m.capacity(), untriedCandidates{}), epoch: s.window.epoch}
+		m.open.changes = s.takeChanges(m.now.Monotonic)
 		return
 	}
-	if positions, _ := w.readLimits(); positions > 0 {
-		page := m.log[w.read:min(int(w.read)+1+m.random.IntN(20), len(m.log))]
+	if positions, _ := s.readLimits(); positions > 0 {
+		page := m.log[s.window.readThrough:min(int(s.window.readThrough)+1+m.random.IntN(20), len(m.log))]
 		var events []logEvent
 		for i, r := range page {
 			if !m.inbox[r.Position] && m.rows[r.Position] == nil {
 				events = append(events, logEvent{&page[i], len(m.rowsOf(r.AggregateID)) > 0, r.Wait(m.now.Wall) > 0})
 			}
 		}
-		w.more = len(page) > 0
-		w.add(events, w.read+int64(len(page)))
+		s.window.mayHaveMore = len(page) > 0
+		s.add(events, s.window.readThrough+int64(len(page)))
 	}
 }
 
@@ -334,7 +334,7 @@ func (m *world) store(c changeSet) {
 	}
 	for _, f := range c.failed {
 		r := m.rowOf(f.Event.EventID)
-		decision := m.s.Decide(f)
+		decision := m.s.settings.Decide(f)
 		state, delay := decision.State, decision.Delay
 		r.state, r.due = parked.Retrying, m.now.Wall.Add(delay)
 		r.FailedAt, r.FailingSince = m.now.Wall, cmp.Or(r.FailingSince, m.now.Wall)
@@ -358,15 +358,15 @@ func (m *world) store(c changeSet) {
 
 func (m *world) claim(p *checkpoint) (claimed [][]Event) {
 	var due []*row
-	for _, id := range p.preferredIDs {
+	for _, id := range p.plan.preferredIDs {
 		due = append(due, m.rowOf(id))
 	}
 	for _, position := range slices.Sorted(maps.Keys(m.rows)) {
 		due = append(due, m.rows[position])
 	}
 	for _, r := range due {
-		most := p.eventLimit(claimed, &r.Event)
-		if most == 0 || len(claimed) >= p.claimPlan.maxAggregates || r.state != parked.Retrying || r.due.After(m.now.Wall) || !m.s.prepareClaim(r.Aggregate()) {
+		most := p.plan.eventLimit(claimed, &r.Event)
+		if most == 0 || len(claimed) >= p.plan.maxAggregates || r.state != parked.Retrying || r.due.After(m.now.Wall) || !m.s.prepareClaim(r.Aggregate()) {
 			continue
 		}
 		var events []Event
@@ -379,10 +379,10 @@ func (m *world) claim(p *checkpoint) (claimed [][]Event) {
 }
 
 func (m *world) setDue() {
-	m.s.dueAt = time.Time{}
+	m.s.nextParkedDue = time.Time{}
 	for _, r := range m.rows {
-		if r.state == parked.Retrying && (m.s.dueAt.IsZero() || r.due.Before(m.s.dueAt)) {
-			m.s.dueAt = r.due
+		if r.state == parked.Retrying && (m.s.nextParkedDue.IsZero() || r.due.Before(m.s.nextParkedDue)) {
+			m.s.nextParkedDue = r.due
 		}
 	}
 }
@@ -400,29 +400,29 @@ func (m *world) unfinished() bool {
 // TestNewSettingsEndOldWaits: a higher rate and another receiver apply at once.
 func TestNewSettingsEndOldWaits(t *testing.T) {
 	now := Now{time.Unix(1000, 0), time.Unix(1000, 0)}
-	w := newScheduler(&Settings{Schedule: Schedule{Concurrency: 8, Batch: 1, Rate: Rate{PerSecond: 1.0 / 3600}}})
-	w.add([]logEvent{{Record: &outbox.Record{Position: 1, AggregateID: "a"}}}, 1)
-	require.NotNil(t, w.nextRequest(now))
-	require.Zero(t, w.freeSlots(now.Monotonic))
-	w.configure(now.Monotonic, &Settings{Schedule: Schedule{Concurrency: 8, Batch: 1, Rate: Rate{PerSecond: 100}}})
-	require.NotZero(t, w.freeSlots(now.Monotonic))
+	s := newScheduler(&Settings{Schedule: Schedule{Concurrency: 8, Batch: 1, Rate: Rate{PerSecond: 1.0 / 3600}}})
+	s.add([]logEvent{{Record: &outbox.Record{Position: 1, AggregateID: "a"}}}, 1)
+	require.NotNil(t, s.nextRequest(now))
+	require.Zero(t, s.freeSlots(now.Monotonic))
+	s.configure(now.Monotonic, &Settings{Schedule: Schedule{Concurrency: 8, Batch: 1, Rate: Rate{PerSecond: 100}}})
+	require.NotZero(t, s.freeSlots(now.Monotonic))
 
-	w.pace.limit.gap = longest
-	w.configure(now.Monotonic, &Settings{Schedule: Schedule{Concurrency: 4, Batch: 1}})
-	require.Equal(t, longest, w.gapBucket().interval)
-	w.configure(now.Monotonic, &Settings{Receiver: "another", Schedule: Schedule{Concurrency: 4, Batch: 1}})
-	require.Zero(t, w.gapBucket().interval)
+	s.flow.throttle.limit.sendInterval = maxSendInterval
+	s.configure(now.Monotonic, &Settings{Schedule: Schedule{Concurrency: 4, Batch: 1}})
+	require.Equal(t, maxSendInterval, s.flow.sendInterval())
+	s.configure(now.Monotonic, &Settings{Receiver: "another", Schedule: Schedule{Concurrency: 4, Batch: 1}})
+	require.Zero(t, s.flow.sendInterval())
 }
 
 // TestIsolationOutlastsDeadEvents: events are still sent alone after many others have left the window for good.
 func TestIsolationOutlastsDeadEvents(t *testing.T) {
-	w := newScheduler(&Settings{Schedule: Schedule{Batch: 1}})
+	s := newScheduler(&Settings{Schedule: Schedule{Batch: 1}})
 	for i := range 2*maxIsolated + 1 {
 		e := &queuedEvent{}
 		e.EventID = fmt.Sprint(i)
-		w.isolate(&request{entries: []*queuedEvent{e}})
-		require.True(t, w.alone[e.EventID])
-		require.LessOrEqual(t, len(w.alone), maxIsolated)
+		s.inFlight.isolate(&request{entries: []*queuedEvent{e}})
+		require.True(t, s.inFlight.isolated[e.EventID])
+		require.LessOrEqual(t, len(s.inFlight.isolated), maxIsolated)
 	}
 }
 
@@ -430,16 +430,16 @@ func TestIsolationOutlastsDeadEvents(t *testing.T) {
 func TestReadOnlyProbeOfIsolatedEventIsAlone(t *testing.T) {
 	now := Now{time.Unix(1000, 0), time.Unix(1000, 0)}
 	suspect := Event{Record: outbox.Record{Position: 1, EventID: "1", AggregateID: "a"}}
-	w := newScheduler(&Settings{Schedule: Schedule{Concurrency: 8, Batch: 1}})
-	w.alone[suspect.EventID] = true
-	w.add([]logEvent{{Record: &outbox.Record{Position: 2, EventID: "2", AggregateID: "b"}}}, 2)
-	other := w.nextRequest(now)
+	s := newScheduler(&Settings{Schedule: Schedule{Concurrency: 8, Batch: 1}})
+	s.inFlight.isolated[suspect.EventID] = true
+	s.add([]logEvent{{Record: &outbox.Record{Position: 2, EventID: "2", AggregateID: "b"}}}, 2)
+	other := s.nextRequest(now)
 	require.NotNil(t, other)
-	require.Nil(t, w.startReadOnlyProbe(now, suspect))
+	require.Nil(t, s.startReadOnlyProbe(now, suspect))
 
-	w.complete(now, other, Result{Verdict: Delivered})
-	require.NotNil(t, w.startReadOnlyProbe(now, suspect))
-	require.Zero(t, w.freeSlots(now.Monotonic))
+	s.complete(now, other, Result{Verdict: Delivered})
+	require.NotNil(t, s.startReadOnlyProbe(now, suspect))
+	require.Zero(t, s.freeSlots(now.Monotonic))
 }
 
 // TestNewRateKeepsTheBurst: a reload neither refills it nor takes it away.
@@ -448,10 +448,10 @@ func TestNewRateKeepsTheBurst(t *testing.T) {
 	with := func(perHour float64) *Settings {
 		return &Settings{Schedule: Schedule{Batch: 1, Rate: Rate{PerSecond: perHour / 3600, Burst: 30}}}
 	}
-	w := newScheduler(with(10))
-	w.charge(now, &request{entries: make([]*queuedEvent, 18)})
+	s := newScheduler(with(10))
+	s.limiter.charge(now, 0, 18)
 	for _, perHour := range []float64{20, 5} {
-		w.configure(now, with(perHour))
-		require.Equal(t, 12, w.allowedCalls(now, 100))
+		s.configure(now, with(perHour))
+		require.Equal(t, 12, s.limiter.allowed(now, 0, 100))
 	}
 }

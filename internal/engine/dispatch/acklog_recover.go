@@ -1,0 +1,112 @@
+package dispatch
+
+import (
+	"context"
+	"errors"
+	"io/fs"
+	"log/slog"
+	"os"
+
+	"outlog/internal/base/private"
+	"outlog/internal/engine/parked"
+	"outlog/store"
+)
+
+// Recover stores the successes that the consumer's last run has left in its ack log, and deletes the file.
+// Call it before anything else relies on what the consumer has sent.
+func Recover(ctx context.Context, db *store.DB, queue parked.Queue, logger *slog.Logger) error {
+	acks := ackLog{path: ackLogPath(db, queue.Consumer)}
+	content, err := os.ReadFile(acks.path)
+	if err != nil && !errors.Is(err, fs.ErrNotExist) {
+		logger.Warn("the file with the last results of the previous run cannot be read, so some events may be sent again",
+			"error", err)
+	}
+
+	neverRunning := func(store.Querier) (bool, error) { return false, nil }
+	if err := storeAckLog(ctx, db, queue, content, neverRunning); err != nil {
+		return err
+	}
+
+	_ = acks.remove() // If the file cannot be written either, the dispatcher reports that.
+	return nil
+}
+
+// RecoverStopped is Recover for a command that is about to act on the deliveries of the named consumers. It
+// skips those that are running, and keeps the files, because a consumer may start at any time. isOwned
+// reports whether a process owns the log.
+func RecoverStopped(ctx context.Context, db *store.DB, names []string, isOwned func() bool) error {
+	for _, name := range names {
+		// A crash leaves the column set, so it counts only while the log has an owner.
+		isRunning := func(q store.Querier) (isMarked bool, err error) {
+			_, err = store.Found(q.QueryRowContext(ctx, `SELECT running FROM outlog_consumers WHERE name = ?`, name), &isMarked)
+			return isMarked && isOwned(), err
+		}
+
+		running, err := isRunning(private.Reader(db))
+		if err != nil {
+			return err
+		}
+		if running {
+			continue
+		}
+
+		queue, err := parked.LoadQueue(ctx, private.Reader(db), name)
+		if err != nil {
+			return err
+		}
+		content, _ := os.ReadFile(ackLogPath(db, name)) // The next start reports an unreadable file.
+		if err := storeAckLog(ctx, db, queue, content, isRunning); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// storeAckLog stores the successes in the content of an ack log, unless the consumer has started meanwhile.
+func storeAckLog(
+	ctx context.Context, db *store.DB, queue parked.Queue, content []byte, isRunning func(store.Querier) (bool, error),
+) error {
+	if len(content) == 0 {
+		return nil
+	}
+
+	rowBefore, err := queue.ReadConsumerRow(ctx, private.Reader(db))
+	if err != nil {
+		return err
+	}
+	var acks ackLog
+	acks.begin(rowBefore)
+	changes, err := acks.replay(ctx, db, content)
+	if err != nil {
+		return err
+	}
+	if len(changes.completed) == 0 {
+		return nil
+	}
+
+	return db.UpdateLazy(ctx, func(tx *store.Tx) error {
+		running, err := isRunning(tx)
+		if err != nil {
+			return err
+		}
+		if running {
+			return nil
+		}
+
+		row, err := queue.ReadConsumerRow(ctx, tx)
+		if err != nil {
+			return err
+		}
+		if row.Checkpoint != rowBefore.Checkpoint || row.Generation != rowBefore.Generation {
+			return nil // Another process has stored the successes, or reset the consumer.
+		}
+
+		if err := writeCompleted(ctx, tx, queue, changes.completed); err != nil {
+			return err
+		}
+		if err := unblockAggregates(ctx, tx, queue, &changes); err != nil {
+			return err
+		}
+		return queue.SaveCursor(ctx, tx, row.Position, max(row.AheadThrough, changes.aheadThrough), acks.lastNumber)
+	})
+}

@@ -1,0 +1,57 @@
+package dispatch
+
+import (
+	"time"
+)
+
+const (
+	// batchGrowthInterval is how often a reduced batch size grows by a quarter.
+	batchGrowthInterval = 30 * time.Second
+
+	// starvationTime outlasts a quota per minute. If a batch is rejected for this long and nothing
+	// succeeds, the receiver's limit may count events, and allow fewer than the batch has.
+	starvationTime = 70 * time.Second
+)
+
+// batchSizer finds a batch size that the receiver accepts. Only a request that may have been too large
+// lowers the size. After any other failure, the scheduler splits just the batch that failed.
+type batchSizer struct {
+	maxSize   int
+	size      int
+	resizedAt time.Time
+
+	// sizeIsIrrelevant is true if even single events have starved since the last success.
+	sizeIsIrrelevant bool
+}
+
+func newBatchSizer(maxSize int) batchSizer { return batchSizer{maxSize: maxSize, size: maxSize} }
+
+// shrink sets the size to half of a request that was too large.
+func (s *batchSizer) shrink(now time.Time, events int) {
+	s.size = min(s.size, (events+1)/2)
+	s.resizedAt = now
+}
+
+// restore returns to an earlier size, when a single event turns out to have caused the failures.
+func (s *batchSizer) restore(earlierSize int) { s.size = min(max(s.size, earlierSize), s.maxSize) }
+
+// recordStarvation is called for a request that is still rejected after starvationTime.
+func (s *batchSizer) recordStarvation(now time.Time, events int) {
+	if events == 1 && s.size == 1 {
+		s.size = s.maxSize
+		s.sizeIsIrrelevant = true
+	} else if events > 1 && !s.sizeIsIrrelevant {
+		s.shrink(now, events)
+	}
+}
+
+// recordSuccess lets the size grow. It does not under a rate limit, where a larger batch might starve again.
+func (s *batchSizer) recordSuccess(now time.Time, limit rateLimit) {
+	s.sizeIsIrrelevant = false
+
+	mayGrow := !limit.isDetected() && s.size < s.maxSize && now.Sub(s.resizedAt) >= batchGrowthInterval
+	if mayGrow {
+		s.size = min(s.size+max(s.size/4, 1), s.maxSize)
+		s.resizedAt = now
+	}
+}

@@ -1,0 +1,251 @@
+package dispatch
+
+import (
+	"time"
+
+	"outlog/internal/base/retry"
+	"outlog/outbox"
+)
+
+// breakerState is the state of a circuitBreaker.
+type breakerState int
+
+const (
+	// breakerClosed allows as many requests as the settings do.
+	breakerClosed breakerState = iota
+
+	// breakerHalfOpen allows only probes, which begin one at a time and use no attempts.
+	breakerHalfOpen
+
+	// breakerOpen delays the probes too, because the receiver has sent Retry-After. A few untried
+	// events may go early, in case the receiver rejects only certain events.
+	breakerOpen
+)
+
+// The breaker trips when this many aggregates have failed since the last success.
+const (
+	tripAfterFailures   = 20
+	tripAfterOverloads  = 8
+	openAfterRetryAfter = 2
+)
+
+const (
+	// The interval between probes is the time since the breaker tripped, divided by this.
+	probeIntervalDivisor = 4
+
+	minProbeInterval           = 100 * time.Millisecond
+	maxProbeInterval           = 10 * time.Second
+	maxProbeIntervalOnFailures = time.Second      // It is short, because the events may be at fault.
+	maxTenantProbeInterval     = 30 * time.Second // It is long, because each probe costs checkpoints.
+
+	maxOpenTime    = 15 * time.Minute
+	maxEarlyProbes = 3
+)
+
+// circuitBreaker stops a consumer from sending its backlog to a receiver that is down. It trips after
+// a connection error, or after many aggregates in a row have failed. It then allows only probes, and
+// closes at the first success.
+//
+// Probes alternate between an event that has failed and an untried one, so that a few invalid events
+// cannot keep the breaker tripped.
+type circuitBreaker struct {
+	singleRun   bool // Each event is sent only once, so only overload responses trip the breaker.
+	isForTenant bool
+
+	state            breakerState
+	probes           probeSchedule                 // It is zero while the breaker is closed.
+	failedAggregates map[outbox.Aggregate]struct{} // A success clears it.
+
+	// These two outlast a closing, because a rate-limited receiver accepts one probe and then trips the
+	// breaker again.
+	beganWithFailedEvent  bool
+	overloadProbeInterval time.Duration // Each success halves it.
+}
+
+// probeSchedule is the state of a tripped breaker.
+type probeSchedule struct {
+	reason    string
+	trippedAt time.Time
+	openUntil time.Time // It is the end of the receiver's Retry-After, or zero.
+
+	nextAt          time.Time
+	nextIsUntried   bool
+	maxInterval     time.Duration
+	untriedFailures int
+	streak          failureStreak
+}
+
+func (b *circuitBreaker) isTripped() bool { return b.state != breakerClosed }
+
+// isProbe reports whether a request was a probe, judging by when it started.
+func (b *circuitBreaker) isProbe(startedAt time.Time) bool {
+	return b.isTripped() && !startedAt.Before(b.probes.trippedAt)
+}
+
+func (b *circuitBreaker) hasManyFailures() bool { return len(b.failedAggregates) >= tripAfterFailures }
+
+// recordFailure counts a failure of the receiver or the connection, and changes the state if needed.
+func (b *circuitBreaker) recordFailure(now time.Time, f *Failure, limit rateLimit) {
+	wasProbe := b.isProbe(f.StartedAt)
+	if wasProbe && f.FailedAt.IsZero() {
+		b.probes.untriedFailures++
+	}
+	if f.blame == blameReceiver && !b.hasManyFailures() {
+		if b.failedAggregates == nil {
+			b.failedAggregates = map[outbox.Aggregate]struct{}{}
+		}
+		b.failedAggregates[f.dedupKey] = struct{}{}
+	}
+
+	failures := len(b.failedAggregates)
+	reachedThreshold := b.hasManyFailures() || (f.isOverload() && failures >= tripAfterOverloads)
+	seemsDown := reachedThreshold || f.blame == blameConnection
+	mayTrip := f.isOverload() || !b.singleRun
+
+	// One Retry-After may concern only its event or its tenant.
+	asksToWait := f.isExplicitOverload() && f.After > 0
+	concernsAllEvents := f.Verdict == RateLimited || reachedThreshold ||
+		(failures >= openAfterRetryAfter && !f.handledByTenant)
+
+	switch {
+	case asksToWait && concernsAllEvents:
+		b.trip(now, f, limit)
+		b.open(now, f.After, wasProbe && b.allowsEarlyProbe(limit))
+	case seemsDown && mayTrip:
+		b.trip(now, f, limit)
+	case wasProbe && !f.isOverload():
+		b.close() // The receiver is back, and has rejected this event.
+	}
+}
+
+// trip makes a closed breaker half-open, and adapts the probes to the latest failure.
+func (b *circuitBreaker) trip(now time.Time, f *Failure, limit rateLimit) {
+	if b.state == breakerClosed {
+		// The throttle detects a rate limit only when a rejected event is later accepted. If the first
+		// probe were always untried, a receiver that accepts one request per period would never show that.
+		// So the first probe alternates too, except after a known limit's Retry-After, when it will
+		// probably succeed and confirm the limit.
+		confirmsLimit := limit.isDetected() && f.After > 0
+		b.beganWithFailedEvent = f.isOverload() && (confirmsLimit || !b.beganWithFailedEvent)
+
+		b.state = breakerHalfOpen
+		b.probes = probeSchedule{
+			trippedAt:     now,
+			nextAt:        now.Add(max(minProbeInterval, limit.sendInterval)),
+			nextIsUntried: !b.beganWithFailedEvent,
+		}
+	}
+
+	b.probes.reason = tripReason(f)
+	switch {
+	case b.isForTenant:
+		b.probes.maxInterval = maxTenantProbeInterval
+	case f.IsOutage(), f.isOverload():
+		b.probes.maxInterval = maxProbeInterval
+	default:
+		b.probes.maxInterval = maxProbeIntervalOnFailures
+	}
+}
+
+// tripReason tells an operator why a failure has tripped the breaker.
+func tripReason(f *Failure) string {
+	switch {
+	case f.IsOutage():
+		return "outage: " + retry.FirstLine(f.Status)
+	case f.isOverload():
+		return "the receiver is overloaded: " + retry.FirstLine(f.Status)
+	}
+	return "events of many aggregates fail in a row"
+}
+
+// open delays the probes of a tripped breaker for the receiver's Retry-After.
+func (b *circuitBreaker) open(now time.Time, retryAfter time.Duration, probeEarly bool) {
+	b.state = breakerOpen
+	b.probes.openUntil = later(b.probes.openUntil, now.Add(min(retryAfter, maxOpenTime)))
+	if probeEarly {
+		b.probes.nextIsUntried = true
+	}
+}
+
+// close ends the probing. It keeps the count of failed aggregates, so the next failure can trip the
+// breaker again at once.
+func (b *circuitBreaker) close() {
+	b.state = breakerClosed
+	b.probes = probeSchedule{}
+}
+
+func (b *circuitBreaker) closeAndForgetFailures() {
+	clear(b.failedAggregates)
+	b.close()
+}
+
+func (b *circuitBreaker) closeOnRequest() {
+	b.overloadProbeInterval = 0
+	b.close()
+}
+
+func (b *circuitBreaker) recordSuccess() {
+	b.overloadProbeInterval /= 2
+	b.closeAndForgetFailures()
+}
+
+// allowsEarlyProbe reports whether an untried event may be sent although the breaker is open.
+func (b *circuitBreaker) allowsEarlyProbe(limit rateLimit) bool {
+	return b.probes.untriedFailures < maxEarlyProbes && !limit.isDetected()
+}
+
+// scheduleNextProbe sets the time of the next probe, when one has just begun.
+func (b *circuitBreaker) scheduleNextProbe(now time.Time, overloaded bool, limit rateLimit) {
+	interval := min(now.Sub(b.probes.trippedAt)/probeIntervalDivisor, b.probes.maxInterval)
+	if overloaded {
+		b.overloadProbeInterval = max(b.overloadProbeInterval, interval)
+		interval = b.overloadProbeInterval
+	}
+	b.probes.nextAt = now.Add(max(interval, minProbeInterval, limit.sendInterval))
+}
+
+// alternateProbe chooses the kind of the next probe. sentOldest says that the current probe has the
+// event that was due the longest, which it also does if it found no untried event.
+func (b *circuitBreaker) alternateProbe(sentOldest bool) {
+	b.probes.nextIsUntried = sentOldest || !b.probes.nextIsUntried
+}
+
+// recordInconclusive allows the next probe at once, if a request that told nothing about the receiver
+// was a probe.
+func (b *circuitBreaker) recordInconclusive(now, startedAt time.Time) {
+	if b.isProbe(startedAt) {
+		b.probes.nextAt = now
+	}
+}
+
+// failureStreak is a series of requests that have all failed in the same way while the breaker was
+// tripped. A long streak leads to read-only probes.
+type failureStreak struct {
+	since         time.Time // It is zero if there is no streak.
+	verdict       Verdict
+	fingerprint   string
+	isUnreachable bool // No connection could be made.
+}
+
+// extendStreak reports whether a failure is the same as the one before. If not, it ends the streak, or
+// begins a new one.
+func (b *circuitBreaker) extendStreak(now time.Time, f *Failure, limit rateLimit) bool {
+	streak := &b.probes.streak
+	isReceiversFault := f.breakerTripped && !f.eventAtFault && !f.CountsAsAttempt() && !f.ConnectionLost
+	if !isReceiversFault || f.After > 0 || limit.isDetected() {
+		*streak = failureStreak{}
+		return false
+	}
+
+	fingerprint := retry.Fingerprint(f.Code, retry.FirstLine(f.Status))
+	isSame := !streak.since.IsZero() && f.Verdict == streak.verdict && fingerprint == streak.fingerprint
+	if !isSame {
+		*streak = failureStreak{
+			since:         now,
+			verdict:       f.Verdict,
+			fingerprint:   fingerprint,
+			isUnreachable: f.reachedNoReceiver(),
+		}
+	}
+	return isSame
+}

@@ -1,0 +1,194 @@
+package dispatch
+
+import (
+	"context"
+	"slices"
+
+	"outlog/internal/engine/parked"
+	"outlog/store"
+)
+
+// runTransaction writes a checkpoint, and waits until the events that it has claimed are on disk.
+func (c *checkpointer) runTransaction(ctx context.Context, cp *checkpoint) error {
+	update := c.shared.group.commit
+	if cp.isUrgent {
+		update = c.opts.DB.UpdateLazy
+	}
+	if err := update(ctx, func(tx *store.Tx) error { return c.write(ctx, tx, cp) }); err != nil {
+		return err
+	}
+
+	// No receiver may get an event that a power cut could still undo.
+	return c.opts.DB.Durable(cp.claimed.lastPosition())
+}
+
+// write is the body of a checkpoint's transaction. It may run several times.
+func (c *checkpointer) write(ctx context.Context, tx *store.Tx, cp *checkpoint) error {
+	row, err := c.subscription.queue.ReadConsumerRow(ctx, tx)
+	if err != nil {
+		return err
+	}
+	if row.Generation != cp.rowBefore.Generation || row.CreatedAt != cp.rowBefore.CreatedAt {
+		return errConsumerChanged
+	}
+
+	// An earlier try may have committed, and still have returned an error.
+	if row.Checkpoint != cp.number {
+		if err := c.writeChanges(ctx, tx, cp); err != nil {
+			return err
+		}
+	}
+	if c.mayHaveOrphans {
+		if err := c.requeueOrphans(ctx, tx); err != nil {
+			return err
+		}
+	}
+
+	claim := claimTx{
+		tx:           tx,
+		plan:         &cp.plan,
+		schedule:     cp.schedule,
+		shared:       c.shared,
+		subscription: c.subscription,
+		logger:       c.opts.Logger,
+	}
+	if err := claim.run(ctx, cp.leasedIDs, row.Paused); err != nil {
+		return err
+	}
+	cp.claimed = claim.result
+
+	if err := c.saveCursor(ctx, tx, cp, row); err != nil {
+		return err
+	}
+	if cp.stateAfter, err = c.subscription.readState(ctx, tx); err != nil {
+		return err
+	}
+	return c.opts.Hook("consumer.after-handler")
+}
+
+func (c *checkpointer) saveCursor(ctx context.Context, tx *store.Tx, cp *checkpoint, row parked.ConsumerRow) error {
+	position, aheadThrough := row.Position, row.AheadThrough
+	if c.opts.ReadsLog {
+		aheadThrough = max(aheadThrough, cp.changes.aheadThrough)
+
+		// A mirror may have received a late event in the range that the scheduler has read.
+		isAsExpected := row.LastLateID == cp.rowBefore.LastLateID && row.Position == cp.rowBefore.Position
+		if isAsExpected {
+			position = max(position, cp.changes.cursor)
+		}
+	}
+	return c.subscription.queue.SaveCursor(ctx, tx, position, aheadThrough, cp.number)
+}
+
+// writeChanges stores the scheduler's decisions. It parks first, because an event may have been parked and
+// then finished since the last checkpoint.
+func (c *checkpointer) writeChanges(ctx context.Context, tx *store.Tx, cp *checkpoint) error {
+	queue := c.subscription.queue
+	changes := &cp.changes
+
+	if err := queue.ParkBlocked(ctx, tx, changes.blocked); err != nil {
+		return err
+	}
+	for _, event := range changes.delayed {
+		if err := queue.ParkDelayed(ctx, tx, &event.Record); err != nil {
+			return err
+		}
+	}
+
+	if err := writeCompleted(ctx, tx, queue, changes.completed); err != nil {
+		return err
+	}
+	if err := queue.Release(ctx, tx, changes.released); err != nil {
+		return err
+	}
+	if err := queue.Reserve(ctx, tx, changes.reserved); err != nil {
+		return err
+	}
+
+	for _, failure := range changes.failed {
+		if err := c.writeFailure(ctx, tx, cp.schedule, failure); err != nil {
+			return err
+		}
+	}
+	return unblockAggregates(ctx, tx, queue, changes)
+}
+
+func writeCompleted(ctx context.Context, tx *store.Tx, queue parked.Queue, events []completion) error {
+	var sent, skipped []int64
+	var parkedIDs []string
+	for _, event := range events {
+		if event.skipped {
+			skipped = append(skipped, event.position)
+		} else {
+			sent = append(sent, event.position)
+		}
+		if event.isParked {
+			parkedIDs = append(parkedIDs, event.eventID)
+		}
+	}
+	return queue.Finish(ctx, tx, sent, skipped, parkedIDs)
+}
+
+func (c *checkpointer) writeFailure(ctx context.Context, tx *store.Tx, schedule *Schedule, failure *Failure) error {
+	queue := c.subscription.queue
+	if err := schedule.Record(ctx, tx, queue, c.opts.Logger, failure); err != nil {
+		return err
+	}
+	if _, err := queue.SetAsideIfPredecessors(ctx, tx, c.subscription.successions, failure.Event); err != nil {
+		return err
+	}
+
+	if !failure.CountsAsAttempt() {
+		return nil
+	}
+	return c.opts.Hook("consumer.after-park")
+}
+
+// unblockAggregates makes the next event of each changed aggregate due.
+func unblockAggregates(ctx context.Context, tx *store.Tx, queue parked.Queue, changes *changeSet) error {
+	unblocked := map[string]bool{}
+	for _, aggregate := range changes.aggregates {
+		eventID, err := queue.UnblockNext(ctx, tx, aggregate)
+		if err != nil {
+			return err
+		}
+		unblocked[eventID] = true
+	}
+
+	// A delayed event is unblocked at once if it has superseded its predecessor. It gets its real due time
+	// now, because it would count as a backlog until a worker asks for it.
+	for _, event := range changes.delayed {
+		if !unblocked[event.EventID] {
+			continue
+		}
+		if _, err := queue.Defer(ctx, tx, &event.Record); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// requeueOrphans makes events due that are stored as running, but that the scheduler does not have.
+func (c *checkpointer) requeueOrphans(ctx context.Context, tx *store.Tx) error {
+	running, err := c.subscription.queue.Running(ctx, tx)
+	if err != nil {
+		return err
+	}
+
+	var orphans []parked.Item
+	c.shared.with(func(s *scheduler) {
+		if s.inFlight.voided > 0 {
+			return // A request from before a reset may have any of them.
+		}
+		orphans = slices.DeleteFunc(running, func(item parked.Item) bool {
+			return s.isInUse(s.queues.byAggregate[item.Aggregate()])
+		})
+	})
+
+	for _, orphan := range orphans {
+		if err := c.subscription.queue.Requeue(ctx, tx, orphan.EventID); err != nil {
+			return err
+		}
+	}
+	return nil
+}

@@ -1,0 +1,105 @@
+package dispatch
+
+import (
+	"net/http"
+	"time"
+
+	"outlog/outbox"
+)
+
+// blame says what has probably caused a failure.
+type blame int
+
+const (
+	blameEvent      blame = iota // The breaker ignores the failure. This includes postponed events.
+	blameReceiver                // Several such failures in a row trip the breaker.
+	blameConnection              // One such failure trips it. This includes errors of the database.
+)
+
+// failureClass is what flow control has concluded about a failure.
+type failureClass struct {
+	blame    blame
+	dedupKey outbox.Aggregate // The breaker counts failures with the same key only once.
+
+	eventAtFault  bool // The event failed before, and another request has succeeded since.
+	attemptWaived bool // The failure uses no attempt, although its verdict normally does.
+
+	rateLimited       bool // The receiver's rate limit explains the failure.
+	increasesInterval bool // The throttle slows down.
+	followsOverload   bool // The throttled request before it was rejected too.
+
+	// These two are set after Classify, when the failure is recorded.
+	handledByTenant bool // A tenant's own breaker has reacted, and dedupKey stands for that tenant.
+	breakerTripped  bool // A tripped breaker now holds the event back.
+}
+
+// Classify fills in the class of a failure. It does not change c, so a transaction that may be repeated
+// can call it. RecordFailure then acts on the result.
+func (c *FlowControl) Classify(f *Failure) {
+	f.eventAtFault = f.Verdict != RateLimited && c.hasSucceededSince(f.FailedAt)
+	if f.Verdict == Outage && f.ConnectionLost && f.eventAtFault {
+		f.Verdict = Failed // The connection works for other events, so this one breaks it.
+	}
+
+	f.rateLimited = f.Verdict == RateLimited || c.limit().explains(f)
+	f.blame = c.blameFor(f)
+	f.dedupKey = f.Event.Aggregate()
+	f.attemptWaived = c.waivesAttempt(f)
+
+	// An event that other events have overtaken may be invalid. It affects the throttle at most once
+	// between two successes, or it would slow an otherwise idle consumer more and more.
+	hasAffectedThrottle := f.Verdict == Overloaded && c.isOvertaken(f) && !f.eventAtFault
+	f.increasesInterval = !hasAffectedThrottle && c.shouldSlowDown(f)
+	f.followsOverload = !hasAffectedThrottle && c.lastWasOverload && c.limit().isThrottling()
+}
+
+func (c *FlowControl) blameFor(f *Failure) blame {
+	switch {
+	case f.Verdict == DatabaseError:
+		return blameConnection
+	case f.eventAtFault:
+		return blameEvent
+	case f.IsOutage():
+		return blameConnection
+	case f.isOverload() && c.isOvertaken(f) && !f.rateLimited:
+		return blameEvent // Invalid events would otherwise trip the breaker whenever no others are left.
+	case f.isOverload(), f.Verdict == Failed, f.Verdict == RetryAfter:
+		return blameReceiver
+	}
+	return blameEvent
+}
+
+// waivesAttempt reports whether the receiver is so likely at fault that the event keeps its attempt.
+func (c *FlowControl) waivesAttempt(f *Failure) bool {
+	switch f.Verdict {
+	case Overloaded:
+		matchesActiveLimit := c.limit().isThrottling() && f.Code == c.limit().code
+		return f.inGracePeriod || matchesActiveLimit || c.IsTripped()
+	case Failed:
+		return !f.eventAtFault && c.breaker.hasManyFailures()
+	}
+	return false
+}
+
+func (c *FlowControl) shouldSlowDown(f *Failure) bool {
+	if !f.rateLimited || c.breaker.isProbe(f.StartedAt) {
+		return false
+	}
+
+	// A single 5xx, or the rejection of a suspicious event, may have another cause.
+	isWeakEvidence := f.Verdict == Overloaded && (f.eventAtFault || f.Code >= http.StatusInternalServerError)
+	return !isWeakEvidence || c.lastWasOverload
+}
+
+// isOvertaken reports whether another request has succeeded since the event's first failure.
+func (c *FlowControl) isOvertaken(f *Failure) bool { return c.hasSucceededSince(f.failingSince) }
+
+func (c *FlowControl) hasSucceededSince(failedAt time.Time) bool {
+	return !failedAt.IsZero() && c.lastSuccessStart.After(failedAt)
+}
+
+// wasRejectedAsOverload reports whether an event's last failure was an overload response, whether or not
+// that used an attempt.
+func (c *FlowControl) wasRejectedAsOverload(event *Event) bool {
+	return event.WasThrottled || (event.Code != 0 && event.Code == c.lastOverloadCode)
+}

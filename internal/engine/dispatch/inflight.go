@@ -1,0 +1,176 @@
+package dispatch
+
+import (
+	"container/list"
+	"slices"
+	"time"
+)
+
+const (
+	// slowRequestTime is the time after which a request's events are parked, so that the cursor can move.
+	slowRequestTime = time.Second
+
+	// maxIsolated limits the size of inFlightSet.isolated.
+	maxIsolated = 4096
+)
+
+// request is one call of a Sender.
+type request struct {
+	sender    Sender
+	startedAt time.Time
+	epoch     int // It is logWindow.epoch at the start.
+	cost      int // It is what the rate limiter has charged.
+
+	// These three slices are parallel. The sender gets events, which are copies of entries.
+	events  []Event
+	entries []*queuedEvent
+	queues  []*aggregateQueue
+	tenants []*tenant // It has each tenant of the queues once.
+
+	isRetry         bool
+	isLeased        bool // It only waits for a worker's result; see Settings.Leased.
+	isReadOnlyProbe bool
+
+	// inFlightSet sets the remaining fields.
+	element      *list.Element
+	sequence     int
+	startedAlone bool
+	isSlow       bool
+	isVoid       bool // The consumer was reset, so the result is ignored.
+}
+
+func (r *request) add(queue *aggregateQueue, event *queuedEvent) {
+	r.events = append(r.events, event.Event)
+	r.entries = append(r.entries, event)
+	r.queues = append(r.queues, queue)
+	if queue.tenant != nil && !slices.Contains(r.tenants, queue.tenant) {
+		r.tenants = append(r.tenants, queue.tenant)
+	}
+}
+
+// inFlightSet tracks the requests that have no result yet.
+type inFlightSet struct {
+	requests     list.List // It holds *request, oldest first.
+	lastSequence int
+	retries      int
+	voided       int // These requests began before a reset, and are not in the list.
+
+	// readOnlyProbe is the queue of the read-only probe in flight, or nil.
+	readOnlyProbe *aggregateQueue
+
+	// isolated has the ids of the events that were in flight together when a connection was lost. Any of
+	// them may be the cause, so each is sent again with no other request in flight.
+	isolated    map[string]bool
+	isExclusive bool // Such an event is in flight.
+}
+
+func (s *inFlightSet) count() int { return s.requests.Len() }
+
+// all iterates over the requests, oldest first.
+func (s *inFlightSet) all(yield func(*request) bool) {
+	for element := s.requests.Front(); element != nil; element = element.Next() {
+		if !yield(element.Value.(*request)) {
+			return
+		}
+	}
+}
+
+func (s *inFlightSet) eventIDs() (ids []string) {
+	for req := range s.all {
+		for _, event := range req.entries {
+			ids = append(ids, event.EventID)
+		}
+	}
+	return ids
+}
+
+// admit reports whether a request may begin with this event now. If so, the caller must add one.
+func (s *inFlightSet) admit(eventID string) bool {
+	isIsolated := s.isolated[eventID]
+	if isIsolated && s.count() > 0 {
+		return false
+	}
+	s.isExclusive = isIsolated
+	return true
+}
+
+func (s *inFlightSet) add(req *request) {
+	s.lastSequence++
+	req.sequence = s.lastSequence
+	req.startedAlone = s.count() == 0
+	req.element = s.requests.PushBack(req)
+
+	if req.isRetry {
+		s.retries++
+	}
+	if req.isReadOnlyProbe {
+		s.readOnlyProbe = req.queues[0]
+	}
+}
+
+func (s *inFlightSet) remove(req *request) {
+	if req.isVoid {
+		s.voided--
+		return
+	}
+
+	s.requests.Remove(req.element)
+	s.isExclusive = false
+	if req.isRetry {
+		s.retries--
+	}
+	if req.isReadOnlyProbe {
+		s.readOnlyProbe = nil
+	}
+}
+
+// wasAlone reports whether no other request has overlapped with req.
+func (s *inFlightSet) wasAlone(req *request) bool {
+	return req.startedAlone && req.sequence == s.lastSequence
+}
+
+// takeSlow returns the requests that have become slow since the last call. It also returns the time until
+// the next one does, or 0.
+func (s *inFlightSet) takeSlow(now time.Time) (slow []*request, untilNext time.Duration) {
+	for req := range s.all {
+		if req.isSlow || req.isReadOnlyProbe {
+			continue
+		}
+		if remaining := req.startedAt.Add(slowRequestTime).Sub(now); remaining > 0 {
+			return slow, remaining
+		}
+
+		req.isSlow = true
+		slow = append(slow, req)
+	}
+	return slow, 0
+}
+
+// isolate has each event of a request sent alone from now on.
+func (s *inFlightSet) isolate(req *request) {
+	// The set never learns of events that die or are discarded, so it starts over when it is full. An
+	// event that still breaks the connection is added again at its next failure.
+	if len(s.isolated) >= maxIsolated {
+		clear(s.isolated)
+	}
+
+	for _, event := range req.entries {
+		s.isolated[event.EventID] = true
+	}
+}
+
+func (s *inFlightSet) endIsolation(eventID string) { delete(s.isolated, eventID) }
+
+// reset voids all requests in flight.
+func (s *inFlightSet) reset() {
+	s.voided += s.count()
+	for req := range s.all {
+		req.isVoid = true
+	}
+
+	s.requests.Init()
+	s.retries = 0
+	s.readOnlyProbe = nil
+	clear(s.isolated)
+	s.isExclusive = false
+}

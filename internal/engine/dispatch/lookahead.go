@@ -1,0 +1,162 @@
+package dispatch
+
+import (
+	"context"
+	"database/sql/driver"
+
+	"outlog/internal/base/private"
+	"outlog/internal/engine/parked"
+	"outlog/outbox"
+)
+
+// A few aggregates or tenants with a long backlog can fill the window, and keep out events that could be
+// sent at once. To prevent this head-of-line blocking, the dispatcher searches the unread log for such an
+// event. If there is one, it parks the events that fill the window.
+
+// lookaheadScope says whether a search is for another aggregate, or for another tenant.
+type lookaheadScope int
+
+const (
+	perAggregate lookaheadScope = iota
+	perTenant
+	lookaheadScopes
+)
+
+// keyOf returns the aggregate itself, or a pseudo-aggregate that stands for its tenant.
+func (scope lookaheadScope) keyOf(aggregate outbox.Aggregate) outbox.Aggregate {
+	if scope == perTenant {
+		return outbox.Aggregate{ID: parked.TenantPrefix(aggregate)}
+	}
+	return aggregate
+}
+
+// lookahead remembers which keys occur in the unread log, so that each event is searched only once.
+type lookahead struct {
+	scope           lookaheadScope
+	searchedThrough int64
+	lastPosition    map[outbox.Aggregate]int64
+}
+
+// evictIfBlocking makes space in the window if it keeps out an event after position readThrough.
+func (l *lookahead) evictIfBlocking(ctx context.Context, shared *sharedScheduler, sub *subscription, readThrough int64) error {
+	if l.searchedThrough <= readThrough {
+		l.searchedThrough = readThrough
+		l.lastPosition = map[outbox.Aggregate]int64{}
+	}
+
+	isBlocking := func() (blocking bool) {
+		shared.with(func(s *scheduler) { blocking = l.hasExcludedKey(s, nowOf(sub.db), readThrough) })
+		return blocking
+	}
+	found, err := l.searchUntil(ctx, sub, isBlocking)
+	reachedEnd := !found
+	if err != nil {
+		reachedEnd = false
+	}
+
+	// Requests have continued during the search, so the decision is made again under the lock.
+	shared.with(func(s *scheduler) {
+		if l.hasExcludedKey(s, nowOf(sub.db), readThrough) {
+			s.evict(l.scope)
+		} else {
+			s.window.setUnreadIsKnown(l.scope, reachedEnd)
+		}
+	})
+	return err
+}
+
+// searchUntil records the keys of unread events until isDone returns true, and reports whether it did.
+func (l *lookahead) searchUntil(ctx context.Context, sub *subscription, isDone func() bool) (done bool, err error) {
+	const query = `SELECT position, aggregate_type, aggregate_id, type FROM outbox WHERE position > ? ORDER BY position`
+
+	if isDone() {
+		return true, nil
+	}
+
+	err = private.Reader(sub.db).Scan(ctx, query, []any{l.searchedThrough}, func(columns []driver.Value) bool {
+		l.searchedThrough, _ = columns[0].(int64)
+		aggregateType, _ := columns[1].(string)
+		aggregateID, _ := columns[2].(string)
+		eventType, _ := columns[3].(string)
+		if !sub.wantsType(eventType) {
+			return true
+		}
+
+		key := l.scope.keyOf(outbox.Aggregate{Type: aggregateType, ID: aggregateID})
+		_, wasSeen := l.lastPosition[key]
+		l.lastPosition[key] = l.searchedThrough
+		done = !wasSeen && isDone()
+		return !done
+	})
+	return done, err
+}
+
+// hasExcludedKey reports whether an unread event belongs to an aggregate or tenant for which the scheduler
+// has no work. It also forgets the keys whose events have all been read.
+func (l *lookahead) hasExcludedKey(s *scheduler, now Now, readThrough int64) bool {
+	for key, position := range l.lastPosition {
+		switch {
+		case position <= readThrough:
+			delete(l.lastPosition, key)
+		case l.scope == perAggregate && s.queues.byAggregate[key] == nil:
+			return true
+		case l.scope == perTenant && !s.tenants.hasWork(now, key.ID):
+			return true
+		}
+	}
+	return false
+}
+
+// isWindowFull reports whether fresh events keep the scheduler from reading more of the log.
+func (s *scheduler) isWindowFull() bool {
+	return s.window.mayHaveMore && !s.window.awaitsCheckpoint && s.window.span() > 0 && !s.wantsPage()
+}
+
+// isFilledByFewAggregates reports whether a search for another aggregate is due: the window is full, and
+// still has no event for a free slot.
+func (s *scheduler) isFilledByFewAggregates(now Now) bool {
+	if s.window.unreadIsKnown[perAggregate] || s.queues.readyCount(readyFresh) > 0 {
+		return false
+	}
+	return s.isWindowFull() && s.freeSlots(now.Monotonic) > 0
+}
+
+// isFilledByFewTenants reports whether a search for another tenant is due: the window is full, and either
+// a tenant exceeds its share, or a few old or large events take up the space.
+func (s *scheduler) isFilledByFewTenants() bool {
+	isSending := !s.halted && s.inFlight.voided == 0
+	if !s.isRoundRobin() || !isSending || s.window.unreadIsKnown[perTenant] || !s.isWindowFull() {
+		return false
+	}
+
+	exceedsShare := s.tenants.countFresh(&s.window) > tenantWindowShare
+	return exceedsShare || s.window.span() > maxWindowSpan/2 || s.spareBytes(bytesFresh) <= 0
+}
+
+// evict makes space in the window. It parks the tenants that exceed their share, or else the queue that
+// holds the cursor back.
+func (s *scheduler) evict(scope lookaheadScope) {
+	if scope == perTenant {
+		if !s.isFilledByFewTenants() {
+			return
+		}
+		if parkedAny := s.parkTenantsAboveShare(); parkedAny {
+			return
+		}
+	}
+
+	if oldest := s.window.oldestFresh(); oldest != nil {
+		s.park(oldest.freshQueue)
+	}
+}
+
+// parkTenantsAboveShare relies on the counts that isFilledByFewTenants has just made.
+func (s *scheduler) parkTenantsAboveShare() (parkedAny bool) {
+	for _, event := range s.window.fresh {
+		if event.freshQueue != nil && event.freshQueue.tenant.freshEvents > tenantWindowShare {
+			s.park(event.freshQueue)
+			parkedAny = true
+		}
+	}
+	return parkedAny
+}

@@ -1,0 +1,152 @@
+package dispatch
+
+import (
+	"time"
+
+	"outlog/outbox"
+)
+
+const (
+	// These are the times between checkpoints that are not urgent.
+	checkpointInterval     = 100 * time.Millisecond
+	idleCheckpointInterval = 20 * time.Millisecond // It applies when no event is left to send.
+
+	// maxUnstored is the number of unstored successes at which no further request starts.
+	maxUnstored = 4096
+)
+
+// changeSet is what one checkpoint writes.
+type changeSet struct {
+	completed []completion // They are in the order of their results.
+	failed    []*Failure
+
+	blocked  []int64  // The events at these positions are parked.
+	delayed  []*Event // These wait for their not_before. They are in blocked too if others precede them.
+	released []string // These claimed events have left the memory, and are due again.
+	reserved []string // These parked events are first in their queues, and are marked as running.
+
+	// aggregates lists those whose parked rows change, so that their next events can be unblocked.
+	aggregates []outbox.Aggregate
+
+	cursor        int64
+	aheadThrough  int64 // It is the highest position that is finished or parked.
+	parkedUntried int   // It counts the events that are parked only to wait, for Progress.Parked.
+}
+
+// completion is an event that was delivered or skipped.
+type completion struct {
+	position int64
+	eventID  string
+	dueAt    time.Time
+	skipped  bool
+	isParked bool // Its parked row must be deleted.
+}
+
+// pendingWrites collects the scheduler's decisions until a checkpoint stores them, and says when that
+// checkpoint is due.
+type pendingWrites struct {
+	changes changeSet
+
+	// touched has the queues whose parked rows will change, in order. isTouched has the same queues.
+	touched   []*aggregateQueue
+	isTouched map[*aggregateQueue]bool
+
+	unstored int  // It counts the successes in changes, and those of a checkpoint under way.
+	isUrgent bool // The checkpoint is due at once.
+
+	schedule    flushSchedule
+	lastTakenAt time.Time
+	dirtySince  time.Time // It is zero until untilDue is first called for the current changes.
+}
+
+func (p *pendingWrites) isEmpty() bool { return len(p.touched) == 0 && len(p.changes.completed) == 0 }
+
+func (p *pendingWrites) markUrgent() { p.isUrgent = true }
+
+func (p *pendingWrites) touch(queue *aggregateQueue) {
+	if !p.isTouched[queue] {
+		p.isTouched[queue] = true
+		p.touched = append(p.touched, queue)
+	}
+}
+
+func (p *pendingWrites) addCompleted(c completion) {
+	p.changes.completed = append(p.changes.completed, c)
+	p.changes.aheadThrough = max(p.changes.aheadThrough, c.position)
+	p.unstored++
+}
+
+func (p *pendingWrites) addFailed(f *Failure) {
+	p.changes.failed = append(p.changes.failed, f)
+	p.markUrgent()
+}
+
+func (p *pendingWrites) addBlocked(position int64) {
+	p.changes.blocked = append(p.changes.blocked, position)
+	p.changes.aheadThrough = max(p.changes.aheadThrough, position)
+}
+
+func (p *pendingWrites) addDelayed(record *outbox.Record) {
+	p.changes.delayed = append(p.changes.delayed, &Event{Record: *record})
+	p.changes.aheadThrough = max(p.changes.aheadThrough, record.Position)
+}
+
+func (p *pendingWrites) addReleased(eventID string) {
+	p.changes.released = append(p.changes.released, eventID)
+}
+
+func (p *pendingWrites) countParkedUntried(events int) { p.changes.parkedUntried += events }
+
+func (p *pendingWrites) setSchedule(schedule flushSchedule) { p.schedule = schedule }
+
+// skipSchedule lets the current changes be stored without waiting for the other targets.
+func (p *pendingWrites) skipSchedule() { p.dirtySince = p.schedule.start }
+
+// untilDue returns the time until changes that are not urgent should be stored.
+func (p *pendingWrites) untilDue(now time.Time, isIdle bool) time.Duration {
+	if p.dirtySince.IsZero() {
+		p.dirtySince = now
+	}
+
+	dueAt := p.lastTakenAt.Add(checkpointInterval)
+	if isIdle {
+		dueAt = p.lastTakenAt.Add(idleCheckpointInterval)
+	}
+
+	// Only plain successes wait for the other targets. A change of parked rows may unblock events.
+	if len(p.touched) == 0 {
+		dueAt = later(dueAt, p.schedule.next(p.dirtySince))
+	}
+	return dueAt.Sub(now)
+}
+
+// take returns the changes so far, and begins a new set. The event of readOnlyProbe stays unclaimed.
+func (p *pendingWrites) take(now time.Time, cursor int64, readOnlyProbe *aggregateQueue) changeSet {
+	changes := p.changes
+	changes.cursor = cursor
+	for _, queue := range p.touched {
+		changes.aggregates = append(changes.aggregates, queue.aggregate)
+		if !queue.isEmpty() && queue != readOnlyProbe {
+			changes.reserved = append(changes.reserved, queue.first().EventID)
+		}
+	}
+
+	p.clearChanges()
+	p.lastTakenAt = now
+	p.dirtySince = time.Time{}
+	return changes
+}
+
+func (p *pendingWrites) recordCommit(changes changeSet) { p.unstored -= len(changes.completed) }
+
+func (p *pendingWrites) clearChanges() {
+	p.changes = changeSet{}
+	p.touched = nil
+	clear(p.isTouched)
+	p.isUrgent = false
+}
+
+func (p *pendingWrites) reset() {
+	p.clearChanges()
+	p.unstored = 0
+}

@@ -1,0 +1,122 @@
+package dispatch
+
+import (
+	"context"
+	"time"
+
+	"outlog/internal/base/private"
+	"outlog/internal/engine/parked"
+)
+
+// readOnlyProber spares the disk during a long outage. An ordinary probe costs two checkpoints: one claims
+// its event, and one stores its failure. Once all requests have failed in the same way for longOutage, the
+// prober reads a due event without claiming it. If that event fails in the same way again, only the
+// statistics record it. Any other result is stored as usual.
+//
+// No checkpoint claims anything during such a probe, because its event is still due in the table.
+type readOnlyProber struct {
+	shared       *sharedScheduler
+	subscription *subscription
+	lastPosition int64 // The probes cycle through the failing events.
+}
+
+// startIfDue returns a request that the caller must run, or nil. If the next event needs more than a
+// request, it leaves the probe to a checkpoint.
+func (p *readOnlyProber) startIfDue(ctx context.Context, now Now) (req *request, err error) {
+	var isDue, isUnreachable bool
+	var epoch int
+	p.shared.with(func(s *scheduler) {
+		isDue = s.isReadOnlyProbeDue(now)
+		isUnreachable = s.isReceiverUnreachable()
+		epoch = s.window.epoch
+	})
+	if !isDue {
+		return nil, nil
+	}
+
+	item, err := p.loadNext(ctx, now.Wall, isUnreachable)
+	if err != nil {
+		return nil, err
+	}
+	if item == nil {
+		return nil, nil
+	}
+
+	p.shared.with(func(s *scheduler) {
+		if s.window.epoch == epoch && s.isReadOnlyProbeDue(now) {
+			req = s.startReadOnlyProbe(nowOf(p.subscription.db), eventOf(item))
+		}
+		if req != nil {
+			p.shared.countStarting(1)
+		}
+	})
+	return req, nil
+}
+
+// loadNext returns the next failing event with its payload, or nil if an ordinary probe should go instead.
+func (p *readOnlyProber) loadNext(ctx context.Context, now time.Time, isUnreachable bool) (*parked.Item, error) {
+	queue := p.subscription.queue
+	reader := private.Reader(p.subscription.db)
+
+	if !isUnreachable {
+		hasUntried, err := queue.HasUntried(ctx, reader, now)
+		if err != nil {
+			return nil, err
+		}
+		if hasUntried {
+			return nil, nil
+		}
+	}
+
+	item, err := queue.NextFailed(ctx, reader, now, p.lastPosition)
+	if err != nil {
+		return nil, err
+	}
+	if item == nil {
+		return nil, nil
+	}
+
+	p.lastPosition = item.Position
+	if item.Missing || !p.subscription.maySend(&item.Record) {
+		return nil, nil
+	}
+	return item, queue.Load(ctx, reader, &item.Record)
+}
+
+// isReadOnlyProbeDue reports whether a probe is due, and need not claim its event.
+func (s *scheduler) isReadOnlyProbeDue(now Now) bool {
+	streak := s.flow.breaker.probes.streak
+	isLongOutage := !streak.since.IsZero() && now.Monotonic.Sub(streak.since) >= longOutage
+	if !isLongOutage || s.alwaysParksFirst() || !s.isParkedDue(now) {
+		return false
+	}
+
+	// Untried events get an ordinary probe first, in case the receiver rejects only the others.
+	if s.queues.readyCount(readyFresh) > 0 && !s.isReceiverUnreachable() {
+		return false
+	}
+
+	// The prober reads the parked rows, so they must be up to date.
+	return !s.isDirty() && s.claimableAggregates(now, 1) > 0
+}
+
+// isReceiverUnreachable reports whether the failures cannot depend on the event: all requests go to one
+// receiver, and no connection to it can be made.
+func (s *scheduler) isReceiverUnreachable() bool {
+	return s.settings.Receiver != nil && s.flow.breaker.probes.streak.isUnreachable
+}
+
+// startReadOnlyProbe starts a request for a due event that was not claimed. It returns nil if the event's
+// aggregate is in memory, or if the event is isolated and another request is in flight.
+func (s *scheduler) startReadOnlyProbe(now Now, event Event) *request {
+	if s.queues.byAggregate[event.Aggregate()] != nil || !s.inFlight.admit(event.EventID) {
+		return nil
+	}
+
+	req := s.newRequest(now)
+	req.isReadOnlyProbe = true
+	s.addToRequest(req, s.addClaimed([]Event{event}))
+	s.flow.RecordProbe(now.Monotonic, true)
+	s.start(req)
+	return req
+}

@@ -1,0 +1,145 @@
+package dispatch
+
+import (
+	"context"
+
+	"outlog/internal/base/private"
+	"outlog/internal/engine/parked"
+)
+
+// This file brings outside changes into a running dispatcher: operators' commands, and new settings.
+
+// refresh reads the consumer's row, and reacts to whatever has changed in it.
+func (d *Dispatcher) refresh(ctx context.Context) error {
+	before := d.row
+	after, err := d.subscription.readState(ctx, private.Reader(d.opts.DB))
+	if err != nil {
+		return err
+	}
+	if after.LastSuccessionID != before.LastSuccessionID {
+		if err := d.subscription.reloadSuccessions(ctx); err != nil {
+			return err
+		}
+	}
+	d.row = after.ConsumerRow
+
+	d.shared.with(func(s *scheduler) {
+		d.followCursor(s, before, d.row)
+		d.followCommands(s, before, d.row)
+		d.checkpointer.reportParkedDue(s, after)
+	})
+
+	if after.Position != before.Position || after.Generation != before.Generation {
+		d.opts.OnProgress(Progress{Cursor: after.Position})
+	}
+	return nil
+}
+
+// followCursor drops the scheduler's events if they no longer match the consumer's row.
+func (d *Dispatcher) followCursor(s *scheduler, before, after parked.ConsumerRow) {
+	hasLateEvent := after.LastLateID != before.LastLateID // A mirror's log also grows below its end.
+
+	switch {
+	case after.Generation != before.Generation: // This is the first read, a reset or a removal.
+		s.reset(after.Position)
+		d.shared.ackLog.begin(after)
+		d.checkpointer.setMayHaveOrphans(before.Exists())
+		d.reader.resetLookaheads()
+	case d.opts.ReadsLog && (after.Position != s.window.cursor || hasLateEvent):
+		s.window.setCursor(after.Position)
+		s.rewind(after.Position)
+		d.reader.resetLookaheads()
+	case after.LastSuccessionID != before.LastSuccessionID:
+		s.reread()
+	}
+}
+
+// followCommands carries out an operator's pause, resume or retry, or request for a claimed event.
+func (d *Dispatcher) followCommands(s *scheduler, before, after parked.ConsumerRow) {
+	wasResumed := before.Paused && !after.Paused
+	if wasResumed || after.Generation != before.Generation || after.BackoffResetAt != before.BackoffResetAt {
+		s.resetFlowControl()
+		if onResumed := d.opts.Target.Settings().Resumed; onResumed != nil && before.Exists() {
+			onResumed()
+		}
+	}
+
+	isNewRequest := after.ReleaseRequestedUntil != before.ReleaseRequestedUntil
+	if isNewRequest && after.ReleaseRequestedUntil > d.opts.DB.Now().UnixMicro() {
+		s.releaseAllClaims()
+	}
+
+	d.shared.setPaused(after.Paused || !after.Exists())
+}
+
+// updateRowAfter copies what a checkpoint has written into d.row. It leaves the other fields, so that
+// refresh still sees their changes.
+func (d *Dispatcher) updateRowAfter(cp *checkpoint) {
+	after := cp.stateAfter
+	d.row.Position = after.Position
+	d.row.AheadThrough = after.AheadThrough
+	d.row.AnyParked = after.AnyParked
+	d.row.Checkpoint = cp.number
+
+	cursorDiffers := d.opts.ReadsLog && after.Position != cp.changes.cursor
+	hasOutsideChange := after.Paused != d.row.Paused ||
+		after.LastLateID != d.row.LastLateID ||
+		after.LastSuccessionID != d.row.LastSuccessionID
+	if cursorDiffers || hasOutsideChange {
+		d.rowIsStale.Store(true)
+		d.shared.wakeLoop()
+	}
+}
+
+// retryAfterOutage ends the backoff of the events that failed during an outage, once that has ended.
+func (d *Dispatcher) retryAfterOutage(ctx context.Context) error {
+	hasEnded, err := d.opts.Stats.RetryAfterOutage(ctx)
+	if err != nil {
+		return err
+	}
+	if !hasEnded {
+		return nil
+	}
+	return d.refresh(ctx)
+}
+
+// storeNewSettings stores changed settings, which lets the halted scheduler continue. It waits until a
+// checkpoint has parked the events that are in flight under the old settings.
+func (d *Dispatcher) storeNewSettings(ctx context.Context) error {
+	var settings *Settings
+	var inFlight []string
+	var hasTenants bool
+	d.shared.with(func(s *scheduler) {
+		if s.settings != d.shared.storedSettings && !s.isDirty() && !d.shared.isStopping {
+			settings = s.settings
+			inFlight = s.inFlight.eventIDs()
+			hasTenants = s.tenants.enabled
+		}
+	})
+	if settings == nil {
+		return nil
+	}
+
+	if hasTenants {
+		if err := parked.IndexTenants(ctx, d.opts.DB); err != nil {
+			return err
+		}
+	}
+	wantsType, err := d.opts.Configure(ctx, settings, inFlight)
+	if err != nil {
+		return err
+	}
+
+	d.subscription.configure(settings, wantsType, hasTenants)
+	d.reader.resetLookaheads()
+	d.capacityFreed = settings.CapacityFreed
+	hasLeases := d.checkpointer.loadLeases(settings)
+
+	d.shared.with(func(s *scheduler) {
+		d.shared.setStoredSettings(settings)
+		if hasLeases {
+			s.pending.markUrgent()
+		}
+	})
+	return d.refresh(ctx)
+}

@@ -1,0 +1,210 @@
+package dispatch
+
+import (
+	"slices"
+	"time"
+
+	"outlog/outbox"
+)
+
+// scheduler decides which events are sent when. It is a state machine without database, clock or
+// goroutines, and the Dispatcher drives it. This file has the ordinary path:
+//
+//	log ──add──► fresh queue ──nextRequest──► request ──complete──► pending writes ──takeChanges──► tables
+//	                 │ park                      │ failure
+//	                 ▼                           ▼
+//	                parked rows, in the database ──addClaimed──► parked queue ──nextRequest──► …
+//
+// A fresh event exists only in the log and in memory, so the cursor must stay before it. A parked event
+// has a row in outlog_parked, so the cursor may pass it. To send parked events, a checkpoint claims them:
+// it marks the first one of the aggregate as running, so that no operator changes them, and loads them.
+//
+// The scheduler acts as if its pending writes were stored already.
+type scheduler struct {
+	settings *Settings
+
+	window   logWindow
+	queues   queueSet
+	inFlight inFlightSet
+	pending  pendingWrites
+	tenants  tenantScheduler
+
+	flow    FlowControl
+	limiter rateLimiter
+	sizer   batchSizer
+
+	memoryLimits   byteCounts
+	nextParkedDue  time.Time // It is a wall-clock time, and zero if no parked event is scheduled.
+	parkBeforeSend bool      // Every event is parked and claimed before it is sent.
+	halted         bool      // No request starts, and nothing is read.
+}
+
+func newScheduler(settings *Settings) *scheduler {
+	return &scheduler{
+		settings:     settings,
+		queues:       queueSet{byAggregate: map[outbox.Aggregate]*aggregateQueue{}},
+		inFlight:     inFlightSet{isolated: map[string]bool{}},
+		pending:      pendingWrites{isTouched: map[*aggregateQueue]bool{}},
+		tenants:      newTenantScheduler(settings.MultiTenant),
+		limiter:      rateLimiter{rate: settings.Rate},
+		sizer:        newBatchSizer(settings.Batch),
+		memoryLimits: groupBudget,
+	}
+}
+
+// logEvent is an event from the log that the consumer has to send.
+type logEvent struct {
+	*outbox.Record
+	isBlocked bool // Its aggregate has parked events that go first.
+	isDelayed bool // Its not_before may hold it back.
+}
+
+// add takes the unfinished events of a page of the log, which ends at position through.
+func (s *scheduler) add(events []logEvent, through int64) {
+	for _, event := range events {
+		queue := s.queueOf(event.Aggregate())
+		if event.isDelayed || event.isBlocked || queue.isParked {
+			s.parkOnArrival(queue, event)
+			continue
+		}
+
+		s.window.addFresh(s.queues.pushFresh(queue, event.Record))
+		queue.tenant.recordUntriedEvent()
+	}
+	s.window.advance(through)
+}
+
+// nextRequest starts a request and returns it, or returns nil if none may start now.
+func (s *scheduler) nextRequest(now Now) *request {
+	freeSlots := s.freeSlots(now.Monotonic)
+	if freeSlots == 0 {
+		return nil
+	}
+	queue := s.pickQueue(now, freeSlots)
+	if queue == nil || !s.inFlight.admit(queue.first().EventID) {
+		return nil
+	}
+
+	s.queues.markServed(queue.readyKind)
+	req := s.newRequest(now)
+	req.isRetry = queue.readyKind == readyRetry
+	s.fillBatch(req, queue)
+
+	// The claimed events that did not fit into a probe wait for the next one.
+	if s.flow.IsTripped() {
+		s.releaseAllClaims()
+	}
+
+	s.start(req)
+	return req
+}
+
+// outcome is what the result of a request has led to.
+type outcome struct {
+	completed []completion
+	delivered []*queuedEvent // These are the completed events that were not skipped.
+	failed    []*Failure
+
+	recovered       bool // The request has ended an outage.
+	trippedTenant   *tenant
+	recoveredTenant *tenant
+}
+
+// complete takes the result of a request.
+func (s *scheduler) complete(now Now, req *request, result Result) (out outcome) {
+	s.inFlight.remove(req)
+	if req.isVoid {
+		return outcome{}
+	}
+
+	wasTripped := s.flow.IsTripped()
+	eventCount := s.checkIn(now, req, result)
+
+	switch {
+	case result.ConnectionLost && !s.inFlight.wasAlone(req):
+		s.inFlight.isolate(req) // Any request in flight may have caused it.
+		s.releaseQueuesOf(req)
+	case result.Verdict == Unsent:
+		s.releaseQueuesOf(req)
+	case result.OK():
+		out = s.recordSuccess(now, req, result, eventCount)
+	default:
+		out = s.recordFailure(now, req, result, eventCount)
+	}
+
+	canKeepSending := !s.halted && s.sendsFromMemory() && req.epoch == s.window.epoch
+	for _, queue := range slices.Compact(req.queues) {
+		if queue.isParked && !queue.isEmpty() && !canKeepSending {
+			s.release(queue)
+		}
+		s.updateQueue(queue)
+		if !result.OK() {
+			s.queues.moveToFront(queue) // The halves of a split batch go next.
+		}
+	}
+
+	justTripped := !wasTripped && s.flow.IsTripped()
+	if justTripped {
+		s.releaseAllClaims()
+	}
+	return out
+}
+
+// isDirty reports whether a checkpoint would store anything.
+func (s *scheduler) isDirty() bool {
+	return !s.pending.isEmpty() || s.window.safeCursor() > s.window.cursor
+}
+
+// takeChanges returns what a checkpoint has to store. The caller then calls changesCommitted.
+func (s *scheduler) takeChanges(now time.Time) changeSet {
+	s.window.setAwaitsCheckpoint(false)
+	return s.pending.take(now, s.window.safeCursor(), s.inFlight.readOnlyProbe)
+}
+
+// changesCommitted records that the result of takeChanges is stored.
+func (s *scheduler) changesCommitted(changes changeSet) {
+	s.window.setCursor(changes.cursor)
+	s.pending.recordCommit(changes)
+
+	for _, aggregate := range changes.aggregates {
+		if queue := s.queues.byAggregate[aggregate]; queue != nil {
+			s.updateQueue(queue)
+		}
+	}
+}
+
+// queueOf returns the queue of an aggregate, and creates it if needed.
+func (s *scheduler) queueOf(aggregate outbox.Aggregate) *aggregateQueue {
+	if queue := s.queues.byAggregate[aggregate]; queue != nil {
+		return queue
+	}
+	return s.queues.create(aggregate, s.tenants.ownerOf(aggregate))
+}
+
+// isInUse reports whether a queue has events, or parked rows whose changes are pending. In the second
+// case, only the queue shows that later events of the aggregate must be parked too. queue may be nil.
+func (s *scheduler) isInUse(queue *aggregateQueue) bool {
+	return queue != nil && (!queue.isEmpty() || s.pending.isTouched[queue])
+}
+
+// updateQueue puts a queue into the right ready list, or removes it if it is no longer in use.
+func (s *scheduler) updateQueue(queue *aggregateQueue) {
+	s.queues.updateReadyList(queue)
+	if s.isInUse(queue) || !s.queues.remove(queue) {
+		return
+	}
+
+	s.window.setUnreadIsKnown(perAggregate, false)
+	if queue.tenant != nil && queue.tenant.queues == 0 {
+		s.window.setUnreadIsKnown(perTenant, false)
+	}
+}
+
+// alwaysParksFirst reports whether each event in flight needs a parked row, whatever the breaker's state.
+func (s *scheduler) alwaysParksFirst() bool { return s.parkBeforeSend || s.settings.Capacity != nil }
+
+// sendsFromMemory reports whether fresh events are sent without being parked first.
+func (s *scheduler) sendsFromMemory() bool { return !s.alwaysParksFirst() && !s.flow.IsTripped() }
+
+// isRoundRobin reports whether the rules for tenants apply. They do not while the whole target is down.
+func (s *scheduler) isRoundRobin() bool { return s.tenants.enabled && !s.flow.IsTripped() }

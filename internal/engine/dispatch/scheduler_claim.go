@@ -1,0 +1,259 @@
+package dispatch
+
+import (
+	"time"
+
+	"outlog/outbox"
+)
+
+// This file decides which parked events the next checkpoint claims. claim.go carries that out.
+
+const (
+	// claimAheadRounds is how many rounds of requests may be claimed at once, to keep all slots busy
+	// between two checkpoints.
+	claimAheadRounds = 4
+
+	// These limit the events that are loaded for one aggregate.
+	eventsPerClaim = 256
+	eventsPerProbe = 16
+)
+
+// claimPlan says which parked events a checkpoint claims.
+type claimPlan struct {
+	maxAggregates int
+	maxEvents     int // It applies to each aggregate, or with isOneBatch to all together.
+	maxBytes      int
+
+	preferredIDs       []string // These events are claimed before any other due ones.
+	prefersOldestFresh bool     // preferredIDs begins with the fresh event that has waited longest.
+
+	isProbe       bool
+	isOneBatch    bool
+	allowsSuspect bool // A suspected poison event may be claimed if nothing else is due.
+
+	isByTenant bool
+	tenants    []tenantClaim // They are in round-robin order.
+}
+
+// eventLimit returns how many events may be claimed from the aggregate that begins with next. claimed has
+// the events of each aggregate so far.
+func (p *claimPlan) eventLimit(claimed [][]Event, next *Event) int {
+	limit := p.maxEvents
+	if next.Attempts > 0 {
+		limit = 1 // It will probably fail again.
+	}
+	if !p.isOneBatch || len(claimed) == 0 {
+		return limit
+	}
+
+	first := &claimed[0][0]
+	if first.Attempts > 0 || next.Attempts > 0 || !first.mayShareBatch(next) {
+		return 0
+	}
+	for _, events := range claimed {
+		limit -= len(events)
+	}
+	return limit
+}
+
+// untriedCandidates are the newest events that have never failed, for a probe. Either may be nil.
+type untriedCandidates struct {
+	inLog  *outbox.Record
+	parked *outbox.Record
+}
+
+// planClaim decides what the next checkpoint claims. capacity is what Settings.Capacity leaves. Call it
+// before takeChanges, because it parks the fresh events that need a row before they are sent.
+func (s *scheduler) planClaim(now Now, capacity int, untried untriedCandidates) claimPlan {
+	plan := s.claimLimits(now, capacity)
+	if s.sendsFromMemory() {
+		return plan
+	}
+
+	if s.flow.NextProbeIsUntried() && plan.maxAggregates > 0 {
+		if eventID := s.chooseUntried(untried); eventID != "" {
+			plan.preferredIDs = append([]string{eventID}, s.parkFreshQueues(now, plan.maxAggregates-1)...)
+			return plan
+		}
+	}
+
+	plan.preferredIDs = s.parkFreshQueues(now, s.takeFreshShare(now, plan.maxAggregates))
+	plan.prefersOldestFresh = len(plan.preferredIDs) > 0
+	return plan
+}
+
+// claimLimits returns a plan without preferred events.
+func (s *scheduler) claimLimits(now Now, capacity int) claimPlan {
+	nothingIsReady := s.queues.readyCount(readyFresh) == 0 && s.claimedCount() == 0
+	isMidBacklog := s.window.mayHaveMore && s.window.span() > 0
+	plan := claimPlan{
+		maxAggregates: s.claimableAggregates(now, capacity),
+		maxEvents:     1,
+		maxBytes:      s.spareBytes(bytesClaimed),
+		isProbe:       s.flow.IsTripped(),
+		allowsSuspect: nothingIsReady && !isMidBacklog,
+		isByTenant:    s.isRoundRobin(),
+	}
+	if plan.isByTenant && plan.maxAggregates > 0 {
+		plan.tenants = s.tenants.planClaims(now, s.slotState())
+	}
+
+	requestsAreScarce := s.isRateLimited() || s.flow.IsTripped()
+	sendsBatches := s.maxRequestSize() > 1 && s.settings.Capacity == nil
+	switch {
+	case plan.maxAggregates > 0 && requestsAreScarce && sendsBatches:
+		plan.isOneBatch = true
+		plan.maxAggregates = s.sizer.size
+		plan.maxEvents = s.sizer.size
+		plan.maxBytes = min(plan.maxBytes, maxBatchBytes)
+	case s.sendsFromMemory():
+		plan.maxEvents = max(eventsPerClaim, s.sizer.size)
+	case !s.alwaysParksFirst():
+		plan.maxEvents = max(eventsPerProbe, s.sizer.size) // The aggregate continues if its probe succeeds.
+	}
+	return plan
+}
+
+// claimableAggregates returns how many aggregates a checkpoint may claim now.
+func (s *scheduler) claimableAggregates(now Now, capacity int) int {
+	awaitsRequests := s.inFlight.voided > 0 || s.inFlight.readOnlyProbe != nil
+	if s.halted || awaitsRequests || s.untilProbe(now.Monotonic) > 0 || s.spareBytes(bytesClaimed) <= 0 {
+		return 0
+	}
+
+	slots := s.slotState()
+	claimed := s.claimedCount()
+	startable := min(s.freeSlots(now.Monotonic), capacity)
+	switch {
+	case s.flow.IsTripped():
+		return max(min(startable, 1)-claimed, 0)
+	case !slots.mayClaimAhead:
+		return max(startable-claimed, 0)
+	case claimed < slots.queuesPerRound:
+		return min(claimAheadRounds*slots.queuesPerRound, enoughReadyQueues+slots.queuesPerRound) - claimed
+	}
+	return 0
+}
+
+// takeFreshShare returns how many of the aggregates in a claim may be fresh ones. If parked events are due
+// too, each kind gets half, and the two alternate in getting the odd one.
+func (s *scheduler) takeFreshShare(now Now, maxAggregates int) int {
+	available := min(maxAggregates, s.queues.readyCount(readyFresh))
+	if available == 0 || !s.isParkedDue(now) {
+		return available
+	}
+
+	// A probe takes whichever has waited longer. After an overload it takes a parked event, whose success
+	// would reveal a rate limit.
+	if s.flow.IsTripped() {
+		parkedIsOlder := s.nextParkedDue.Before(s.queues.firstReady(readyFresh).first().CreatedAt)
+		if parkedIsOlder || s.flow.lastWasOverload {
+			return 0
+		}
+		return available
+	}
+
+	if s.queues.lastServed == readyFresh {
+		s.queues.markServed(readyClaimed)
+		return min(available, maxAggregates/2)
+	}
+	s.queues.markServed(readyFresh)
+	return min(available, (maxAggregates+1)/2)
+}
+
+// parkFreshQueues parks up to limit fresh queues, and returns the ids of their first events.
+func (s *scheduler) parkFreshQueues(now Now, limit int) (eventIDs []string) {
+	for len(eventIDs) < limit {
+		queue := s.nextReady(now, readyFresh)
+		if queue == nil {
+			break
+		}
+		eventIDs = append(eventIDs, s.parkForClaim(queue))
+	}
+	return eventIDs
+}
+
+// parkForClaim parks a fresh queue, and returns the id of its first event.
+func (s *scheduler) parkForClaim(queue *aggregateQueue) string {
+	eventID := queue.first().EventID
+	s.tenants.markServed(queue.tenant)
+	s.park(queue)
+	return eventID
+}
+
+// chooseUntried returns the id of the candidate that a probe should send, or "". It prefers the newer one.
+// While a tenant's breaker is tripped it prefers the log, because that tenant's untried events are parked.
+func (s *scheduler) chooseUntried(untried untriedCandidates) string {
+	if untried.inLog != nil {
+		isNewer := untried.parked == nil || untried.inLog.Position > untried.parked.Position
+		if isNewer || len(s.tenants.tripped) > 0 {
+			if eventID := s.parkForProbe(untried.inLog); eventID != "" {
+				return eventID
+			}
+		}
+	}
+
+	if untried.parked != nil {
+		return untried.parked.EventID
+	}
+	return ""
+}
+
+// parkForProbe parks the aggregate of an untried event from the log, and returns the id of the event to
+// claim. It returns "" if the scheduler knows better than the tables that the event cannot be sent.
+func (s *scheduler) parkForProbe(event *outbox.Record) string {
+	queue := s.queues.byAggregate[event.Aggregate()]
+	if queue != nil && queue.isReadyAs(readyFresh) {
+		return s.parkForClaim(queue)
+	}
+
+	isUnread := event.Position > s.window.readThrough
+	if queue != nil || !isUnread || event.Position == s.window.unroutedPosition {
+		return ""
+	}
+
+	s.park(s.queueOf(event.Aggregate()))
+	s.pending.addBlocked(event.Position)
+	return event.EventID
+}
+
+// claimedCount returns how many parked queues are ready, and could take a free slot.
+func (s *scheduler) claimedCount() int {
+	count := s.queues.readyCount(readyClaimed) + s.queues.readyCount(readyRetry)
+	if s.isRoundRobin() {
+		count -= claimedWithoutSlot(&s.inFlight, s.slotState())
+	}
+	return count
+}
+
+// nextClaimAt returns the wall-clock time at which a parked event can be claimed, or zero.
+func (s *scheduler) nextClaimAt(now Now) time.Time {
+	if s.isRoundRobin() {
+		return s.tenants.nextClaimAt(now, s.slotState())
+	}
+	return s.nextParkedDue
+}
+
+func (s *scheduler) isParkedDue(now Now) bool { return now.hasReached(s.nextClaimAt(now)) }
+
+func (s *scheduler) isRateLimited() bool {
+	return s.settings.Rate.PerSecond > 0 || s.flow.limit().isThrottling()
+}
+
+// slotState says how busy the target is. A slot is one of the Settings.Concurrency places for a request.
+type slotState struct {
+	hasSpare       bool // At least two slots are unused.
+	queuesPerRound int  // So many queues can fill each slot with a whole batch.
+
+	// mayClaimAhead is false if claimed events might wait long for a slot. An operator could not discard
+	// them meanwhile.
+	mayClaimAhead bool
+}
+
+func (s *scheduler) slotState() slotState {
+	return slotState{
+		hasSpare:       s.inFlight.count() < s.settings.Concurrency-1,
+		queuesPerRound: min(s.settings.Concurrency*s.sizer.size, enoughReadyQueues),
+		mayClaimAhead:  s.settings.Capacity == nil && !s.isRateLimited(),
+	}
+}

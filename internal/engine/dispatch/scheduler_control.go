@@ -1,0 +1,103 @@
+package dispatch
+
+import (
+	"time"
+
+	"outlog/internal/engine/parked"
+)
+
+// This file has the changes that reach the scheduler from outside: a start, a pause, a reload or a reset.
+
+// prepareRun applies the dispatcher's options, and continues the rate and the flow control of the
+// consumer's previous run. The scheduler stays halted until the settings are stored.
+func (s *scheduler) prepareRun(now Now, opts Options) {
+	s.halted = true
+	s.parkBeforeSend = opts.ParkBeforeSend || !opts.ReadsLog
+	s.flow = FlowControl{
+		breaker:          circuitBreaker{singleRun: !opts.Queue.DueBy.IsZero()},
+		lastSuccessStart: opts.Stats.LastSuccessStart(),
+	}
+
+	if lastRequestAt, savedState := opts.Stats.savedRate(); !lastRequestAt.IsZero() {
+		s.limiter.restore(now, lastRequestAt, savedState, s.settings.Batch)
+	}
+}
+
+// setHalted stops or resumes sending. A halted scheduler holds only the events in flight.
+func (s *scheduler) setHalted(halted bool) {
+	if s.halted != halted {
+		s.halted = halted
+		s.reread()
+	}
+}
+
+// enableParkBeforeSend has every further event parked before it is sent.
+func (s *scheduler) enableParkBeforeSend() {
+	s.parkBeforeSend = true
+	s.reread()
+}
+
+// configure switches to other settings.
+func (s *scheduler) configure(now time.Time, settings *Settings) {
+	isNewReceiver := settings.Receiver != s.settings.Receiver
+	if isNewReceiver || settings.Batch != s.settings.Batch {
+		s.sizer = newBatchSizer(settings.Batch)
+	}
+	if isNewReceiver {
+		s.resetFlowControl()
+	}
+
+	s.limiter.setRate(now, settings.Rate, isNewReceiver)
+	s.settings = settings
+	s.reread()
+}
+
+// resetFlowControl closes the breakers of the target and its tenants, and forgets the rate limit.
+func (s *scheduler) resetFlowControl() {
+	s.flow.Reset()
+	s.tenants.resetBreakers()
+}
+
+// setParkedDue tells the scheduler when parked events become due, overall and for each tenant. No claim
+// is attempted before notBefore.
+func (s *scheduler) setParkedDue(dueAt time.Time, byTenant []parked.TenantDue, notBefore time.Time) {
+	s.nextParkedDue = dueAt
+	if !dueAt.IsZero() {
+		s.nextParkedDue = later(dueAt, notBefore)
+	}
+	s.tenants.setParkedDue(byTenant, notBefore)
+}
+
+// reread drops all waiting events, so that they are read or claimed again under the current rules.
+func (s *scheduler) reread() { s.rewind(s.window.readThrough) }
+
+// rewind is like reread, but reads the log again from the given position if that is earlier.
+func (s *scheduler) rewind(after int64) {
+	s.window.rewind(after)
+
+	// Fresh events in flight are parked, so that the next read does not add them a second time.
+	for _, queue := range s.queues.byAggregate {
+		if !queue.isParked {
+			s.queues.dropWaiting(queue)
+			s.updateQueue(queue)
+		}
+		if !queue.isEmpty() {
+			s.release(queue)
+		}
+	}
+
+	s.window.setAwaitsCheckpoint(s.isDirty())
+	if s.isDirty() {
+		s.pending.markUrgent()
+	}
+}
+
+// reset forgets all events and pending writes, because an operator has moved the cursor. The results of
+// the requests in flight will be ignored, and no request starts until those have ended.
+func (s *scheduler) reset(cursor int64) {
+	s.inFlight.reset()
+	s.queues.reset()
+	s.pending.reset()
+	s.window.reset(cursor)
+	s.tenants = newTenantScheduler(s.tenants.enabled)
+}

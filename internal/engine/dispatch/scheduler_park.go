@@ -1,0 +1,123 @@
+package dispatch
+
+import (
+	"slices"
+	"time"
+
+	"outlog/outbox"
+)
+
+// This file moves events between the scheduler's memory and their parked rows.
+
+// park has the next checkpoint write a row for each event of a fresh queue. Only the events in flight stay
+// in memory. For a queue that is parked already, it only records that the rows change.
+func (s *scheduler) park(queue *aggregateQueue) {
+	s.pending.touch(queue)
+	if queue.isParked {
+		return
+	}
+
+	for _, event := range queue.events {
+		s.pending.addBlocked(event.Position)
+	}
+
+	// The first event waits for no other, and neither do those in flight.
+	notWaiting := max(queue.inFlight, 1)
+	s.pending.countParkedUntried(max(len(queue.events)-notWaiting, 0))
+
+	s.queues.markParked(queue)
+	s.pending.markUrgent()
+}
+
+// parkOnArrival parks an event from the log that cannot be sent yet, and the events before it in its queue.
+func (s *scheduler) parkOnArrival(queue *aggregateQueue, event logEvent) {
+	hasPredecessor := event.isBlocked || queue.isParked || !queue.isEmpty()
+	s.park(queue)
+
+	if hasPredecessor {
+		s.pending.addBlocked(event.Position)
+	}
+	if event.isDelayed {
+		s.pending.addDelayed(event.Record)
+	}
+	s.pending.countParkedUntried(1)
+}
+
+// release removes a queue's waiting events from memory, so that a later checkpoint can claim them again.
+// It parks fresh events, and gives up the claim on parked ones.
+func (s *scheduler) release(queue *aggregateQueue) {
+	holdsIdleClaim := queue.isParked && queue.inFlight == 0 && !queue.isEmpty()
+	if holdsIdleClaim {
+		s.pending.addReleased(queue.first().EventID)
+	}
+
+	s.park(queue)
+	s.queues.dropWaiting(queue)
+	s.pending.markUrgent()
+}
+
+func (s *scheduler) releaseQueuesOf(req *request) {
+	for _, queue := range req.queues {
+		s.release(queue)
+	}
+}
+
+// releaseAllClaims releases each parked queue that has no event in flight.
+func (s *scheduler) releaseAllClaims() {
+	for _, kind := range []readyKind{readyClaimed, readyRetry} {
+		for s.queues.readyCount(kind) > 0 {
+			s.release(s.queues.firstReady(kind))
+		}
+	}
+}
+
+// releaseTrippedTenants releases the queues of tenants that wait for a probe, so that the cursor can move.
+func (s *scheduler) releaseTrippedTenants(now time.Time) {
+	s.tenants.forgetRecovered()
+	if !s.isRoundRobin() {
+		return
+	}
+
+	slots := s.slotState()
+	awaitsProbe := func(t *tenant) bool { return t.flow.IsTripped() && t.hasReadyQueues() && !t.maySend(now, slots) }
+	if !slices.ContainsFunc(s.tenants.tripped, awaitsProbe) {
+		return
+	}
+
+	for kind := range readyKinds {
+		for element := s.queues.ready[kind].Front(); element != nil; {
+			queue := element.Value.(*aggregateQueue)
+			element = element.Next() // release unlinks the current element.
+			if awaitsProbe(queue.tenant) {
+				s.release(queue)
+			}
+		}
+	}
+}
+
+// prepareClaim reports whether a checkpoint may claim an aggregate's parked events. It may not while other
+// events of the aggregate are in memory, as after an operator has resent an earlier one. prepareClaim then
+// releases those, so that the next checkpoint sees all events in order.
+func (s *scheduler) prepareClaim(aggregate outbox.Aggregate) bool {
+	queue := s.queues.byAggregate[aggregate]
+	if !s.isInUse(queue) {
+		return true
+	}
+
+	s.release(queue)
+	return false
+}
+
+// addClaimed takes the first parked events of one aggregate, and returns their queue.
+func (s *scheduler) addClaimed(events []Event) *aggregateQueue {
+	// An event that may be at fault is sent alone, so that it does not make others fail. Under a rate
+	// limit, a backoff without a used attempt is no sign of that.
+	first := &events[0]
+	hasBackedOff := first.LastDelay > 0 && !first.FailedAt.IsZero()
+	mayBeAtFault := first.Attempts > 0 || (hasBackedOff && !s.flow.limit().isDetected())
+
+	queue := s.queueOf(first.Aggregate())
+	s.queues.pushClaimed(queue, events, mayBeAtFault)
+	queue.tenant.recordClaim()
+	return queue
+}

@@ -1,0 +1,182 @@
+package dispatch
+
+import (
+	"time"
+)
+
+// This file chooses the events of the next request.
+
+// maxBatchBytes limits the size of a request, unless it has only one event.
+const maxBatchBytes = 1 << 20
+
+// freeSlots returns how many requests may start now.
+func (s *scheduler) freeSlots(now time.Time) int {
+	maxBytes := min(s.settings.MaxBytes, s.memoryLimits[bytesInFlight])
+	isOutOfMemory := s.settings.MaxBytes > 0 && s.queues.bytes[bytesInFlight] >= maxBytes
+	awaitsRequests := s.inFlight.isExclusive || s.inFlight.voided > 0
+	awaitsCheckpoint := s.pending.unstored >= maxUnstored
+	if s.halted || isOutOfMemory || awaitsRequests || awaitsCheckpoint {
+		return 0
+	}
+
+	unused := max(s.settings.Concurrency-s.inFlight.count(), 0)
+	return s.limiter.allowed(now, s.flow.sendInterval(), unused)
+}
+
+// pickQueue returns the queue with which the next request begins, or nil. It serves the ready lists
+// round-robin.
+func (s *scheduler) pickQueue(now Now, freeSlots int) *aggregateQueue {
+	for i := range readyKinds {
+		kind := (s.queues.lastServed + 1 + i) % readyKinds
+		if s.queues.readyCount(kind) == 0 || !s.mayServe(now, kind, freeSlots) {
+			continue
+		}
+		if queue := s.nextReady(now, kind); queue != nil {
+			return queue
+		}
+	}
+	return nil
+}
+
+// mayServe reports whether a ready list may take one of the free slots.
+func (s *scheduler) mayServe(now Now, kind readyKind, freeSlots int) bool {
+	switch kind {
+	case readyRetry:
+		// Each retry may run into its timeout again, so retries leave one slot to other events.
+		return s.inFlight.retries < max(1, s.settings.Concurrency-1) || s.flow.IsTripped()
+	case readyFresh:
+		// Due parked events are in no ready list before they are claimed, but still get their turn.
+		wouldTakeTheirSlot := freeSlots == 1 && s.queues.lastServed == readyFresh && s.awaitsClaim(now)
+		return s.sendsFromMemory() && !wouldTakeTheirSlot
+	}
+	return true
+}
+
+// awaitsClaim reports whether parked events are due, and none of them is ready or being probed.
+func (s *scheduler) awaitsClaim(now Now) bool {
+	return s.claimedCount() == 0 && s.inFlight.readOnlyProbe == nil && s.isParkedDue(now)
+}
+
+// nextReady returns the queue of a ready list that may begin a request next, or nil.
+func (s *scheduler) nextReady(now Now, kind readyKind) *aggregateQueue {
+	if !s.isRoundRobin() {
+		return s.queues.firstReady(kind)
+	}
+
+	slots := s.slotState()
+	return s.tenants.pick(&s.queues.ready[kind], func(t *tenant) bool { return t.maySend(now.Monotonic, slots) })
+}
+
+// nextToJoin returns the queue of a ready list that may join a request next, or nil.
+func (s *scheduler) nextToJoin(req *request, kind readyKind) *aggregateQueue {
+	if !s.isRoundRobin() {
+		return s.queues.firstReady(kind)
+	}
+	return s.tenants.pick(&s.queues.ready[kind], req.tenants[0].mayShareBatch)
+}
+
+// maxRequestSize returns how many events a request may have. A probe has only one, except under a rate
+// limit, where requests are too scarce for that.
+func (s *scheduler) maxRequestSize() int {
+	if s.flow.IsTripped() && !s.flow.limit().isDetected() {
+		return 1
+	}
+	return s.sizer.size
+}
+
+// fillBatch adds the events of the first queue to a request, and then those of other queues, until an
+// event does not fit.
+func (s *scheduler) fillBatch(req *request, first *aggregateQueue) {
+	maxEvents := s.maxRequestSize()
+	isTenantProbe := s.isRoundRobin() && first.tenant.flow.IsTripped()
+	if s.inFlight.isExclusive || isTenantProbe {
+		maxEvents = 1
+	}
+
+	bytes := 0
+	for queue := first; queue != nil; queue = s.nextBatchMate(req) {
+		for _, event := range queue.events {
+			if event.maxBatchSize > 0 {
+				maxEvents = min(maxEvents, event.maxBatchSize)
+			}
+			bytes += event.size
+
+			fits := len(req.events) < maxEvents && bytes <= maxBatchBytes && !s.inFlight.isolated[event.EventID]
+			if len(req.events) > 0 && !fits {
+				return
+			}
+			s.addToRequest(req, queue)
+		}
+
+		if len(req.events) >= maxEvents {
+			return
+		}
+	}
+}
+
+// nextBatchMate returns another queue that may join a request, or nil. Retries and untried events never
+// share a request.
+func (s *scheduler) nextBatchMate(req *request) *aggregateQueue {
+	if req.isRetry {
+		queue := s.nextToJoin(req, readyRetry)
+		if queue == nil || !req.entries[0].mayShareBatch(&queue.first().Event) {
+			return nil
+		}
+		return queue
+	}
+
+	queue := s.nextToJoin(req, readyClaimed)
+	if queue == nil && s.sendsFromMemory() {
+		return s.nextToJoin(req, readyFresh)
+	}
+	return queue
+}
+
+func (s *scheduler) newRequest(now Now) *request {
+	return &request{sender: s.settings.Sender, startedAt: now.Monotonic, epoch: s.window.epoch}
+}
+
+// addToRequest adds the next waiting event of a queue to a request.
+func (s *scheduler) addToRequest(req *request, queue *aggregateQueue) {
+	if queue.inFlight == 0 {
+		s.tenants.markServed(queue.tenant)
+	}
+	req.add(queue, s.queues.checkOut(queue))
+}
+
+// start records that a request is in flight.
+func (s *scheduler) start(req *request) {
+	if !req.isLeased {
+		req.cost = s.limiter.charge(req.startedAt, s.flow.limit().sendInterval, len(req.events))
+	}
+
+	// Only a batch is ever sent again from memory. Of a single event, the sender's copy is enough.
+	if len(req.entries) == 1 {
+		req.entries[0].Payload = nil
+	}
+
+	for _, t := range req.tenants {
+		t.recordRequestStart(req.startedAt)
+	}
+	s.inFlight.add(req)
+}
+
+// startLeased starts the request for a claimed event that a worker has held since an earlier run.
+func (s *scheduler) startLeased(now Now, queue *aggregateQueue) *request {
+	req := s.newRequest(now)
+	req.isLeased = true
+	s.addToRequest(req, queue)
+	s.start(req)
+	return req
+}
+
+// extend adds the next event of the same aggregate to a request in flight, and returns that event.
+func (s *scheduler) extend(req *request) (Event, bool) {
+	queue := req.queues[0]
+	if req.isVoid || queue.inFlight == len(queue.events) {
+		return Event{}, false
+	}
+
+	s.addToRequest(req, queue)
+	return req.events[len(req.events)-1], true
+}

@@ -1,0 +1,254 @@
+package dispatch
+
+import (
+	"cmp"
+	"slices"
+	"time"
+)
+
+// This file has the steps of scheduler.complete.
+
+// checkIn returns a request's events to their queues, and refunds the tokens that it did not use. It
+// returns the number of events, from the first, that the result is about.
+func (s *scheduler) checkIn(now Now, req *request, result Result) (eventCount int) {
+	for _, t := range req.tenants {
+		t.recordRequestEnd()
+	}
+	for i, event := range req.entries {
+		s.queues.checkIn(req.queues[i], event)
+	}
+
+	eventCount = len(req.entries)
+	if result.EventCount > 0 {
+		eventCount = min(eventCount, result.EventCount)
+	}
+
+	req.cost = s.limiter.refundUnsent(now.Monotonic, req.cost, eventCount)
+	if result.reachedNoReceiver() {
+		s.limiter.refund(now.Monotonic, s.flow.sendInterval(), req.cost)
+	}
+	return eventCount
+}
+
+// recordSuccess finishes the first eventCount events of a request.
+func (s *scheduler) recordSuccess(now Now, req *request, result Result, eventCount int) (out outcome) {
+	for i, event := range req.entries[:eventCount] {
+		skipped := result.Verdict == Skipped || result.SkippedAt[i]
+		out.completed = append(out.completed, s.finishFirst(req.queues[i], skipped))
+		if !skipped {
+			out.delivered = append(out.delivered, event)
+		}
+	}
+
+	// If all events were skipped, nothing has reached the receiver.
+	if len(out.delivered) == 0 {
+		s.limiter.refund(now.Monotonic, s.flow.sendInterval(), req.cost)
+		s.flow.breaker.recordInconclusive(now.Monotonic, req.startedAt)
+		for _, t := range req.tenants {
+			t.flow.breaker.recordInconclusive(now.Monotonic, req.startedAt)
+		}
+		return out
+	}
+
+	out.recovered = s.flow.RecordSuccess(now, req.startedAt)
+	for _, queue := range req.queues[:eventCount] {
+		if wasTripped := queue.tenant.recordSuccess(now, req.startedAt); wasTripped {
+			out.recoveredTenant = queue.tenant
+		}
+	}
+
+	s.detectRateLimit(now.Monotonic, out.delivered[0])
+	s.sizer.recordSuccess(now.Monotonic, s.flow.limit())
+	return out
+}
+
+// finishFirst removes the first event of a queue, and adds it to the next checkpoint.
+func (s *scheduler) finishFirst(queue *aggregateQueue, skipped bool) completion {
+	event := queue.first()
+	completed := completion{
+		position: event.Position,
+		eventID:  event.EventID,
+		dueAt:    event.DueAt(),
+		skipped:  skipped,
+		isParked: queue.isParked,
+	}
+
+	s.queues.popFinished(queue)
+	s.inFlight.endIsolation(event.EventID)
+	s.pending.addCompleted(completed)
+
+	if queue.isParked {
+		s.pending.touch(queue)
+		if queue.isEmpty() {
+			s.pending.markUrgent() // Only a checkpoint can unblock the aggregate's next parked event.
+		}
+	}
+	return completed
+}
+
+// detectRateLimit tells the throttle if the receiver has accepted an event that it rejected before.
+func (s *scheduler) detectRateLimit(now time.Time, accepted *queuedEvent) {
+	if !s.flow.wasRejectedAsOverload(&accepted.Event) {
+		return
+	}
+
+	// The receiver may have rejected the other half of a split batch, so that is too weak as a first sign.
+	wasSplit := accepted.sizeBeforeSplit > 0
+	if wasSplit && !s.flow.limit().isThrottling() {
+		return
+	}
+
+	// The limit explains the failures so far, so neither tenants nor events were at fault.
+	if !s.flow.limit().isDetected() {
+		s.tenants.forgetLastFailures()
+		s.queues.undoSplits()
+	}
+	s.flow.throttle.confirmLimit(now, accepted.Code)
+}
+
+// recordFailure handles a request whose first eventCount events have failed. A batch is usually split and
+// sent again. Otherwise the events are parked. Flow control counts the request as one failure.
+func (s *scheduler) recordFailure(now Now, req *request, result Result, eventCount int) (out outcome) {
+	events := req.entries[:eventCount]
+	isBatch := eventCount > 1
+
+	// The event with the longest backoff stands for the whole request.
+	representative := slices.MaxFunc(events, func(a, b *queuedEvent) int { return cmp.Compare(a.LastDelay, b.LastDelay) })
+	failure := s.newFailure(req, representative, result)
+	blamedTenant := s.classify(req, failure)
+	s.flow.updateThrottle(now.Monotonic, failure)
+
+	// A split does not count towards the breaker, or a few invalid events could trip it.
+	if isBatch && s.shouldSplit(failure) {
+		s.split(now, events, result)
+		failure.attemptWaived = true
+		return outcome{failed: []*Failure{failure}}
+	}
+
+	if blamedTenant != nil {
+		if justTripped := s.tenants.recordFailure(now.Monotonic, blamedTenant, failure); justTripped {
+			out.trippedTenant = blamedTenant
+		}
+	}
+	if isBatch {
+		failure.attemptWaived = failure.mayBeEventsFault() // Only an event that fails alone uses an attempt.
+	}
+	s.adjustBatchSize(now, events, failure)
+	s.flow.updateBreaker(now.Monotonic, failure)
+
+	// If a read-only probe fails like the one before, its parked row is still accurate.
+	isSameFailure := s.flow.breaker.extendStreak(now.Monotonic, failure, s.flow.limit())
+	wasFailing := !failure.failingSince.IsZero()
+	if req.isReadOnlyProbe && isSameFailure && wasFailing {
+		failure.isRepeat = true
+		s.queues.dropWaiting(req.queues[0])
+		return outcome{failed: []*Failure{failure}}
+	}
+
+	out.failed = s.parkFailed(req, failure, eventCount)
+	return out
+}
+
+func (s *scheduler) newFailure(req *request, event *queuedEvent, result Result) *Failure {
+	return &Failure{
+		Result:          result,
+		Event:           &event.Record,
+		Attempt:         event.Attempts + 1,
+		FailedAt:        event.FailedAt,
+		StartedAt:       req.startedAt,
+		failingSince:    event.FailingSince,
+		lastDelay:       event.LastDelay,
+		inGracePeriod:   event.Attempts == 0 && event.LastDelay < min(s.settings.BackoffMin, maxOverloadRetryDelay),
+		wasFresh:        !event.wasClaimed,
+		isReadOnlyProbe: req.isReadOnlyProbe,
+	}
+}
+
+// classify fills in the class of a failure. It returns the tenant whose own breaker should react, or nil
+// if the failure concerns the whole target.
+func (s *scheduler) classify(req *request, f *Failure) (blamed *tenant) {
+	s.flow.Classify(f)
+
+	hasTenantBreakers := s.isRoundRobin() && !s.flow.breaker.singleRun
+	concernsTarget := f.IsOutage() || f.Verdict == RateLimited
+	if hasTenantBreakers && len(req.tenants) == 1 && !concernsTarget {
+		// A tenant that was failing already says nothing about the receiver's rate limit.
+		if req.tenants[0].flow.IsTripped() {
+			f.rateLimited = false
+			f.increasesInterval = false
+		}
+		if !f.rateLimited {
+			blamed = req.tenants[0]
+		}
+	}
+
+	if !f.rateLimited && !f.IsOutage() {
+		for _, t := range req.tenants {
+			t.markLastRequestFailed()
+		}
+	}
+	return blamed
+}
+
+// shouldSplit reports whether a failed batch is sent again in halves, to find the event at fault.
+func (s *scheduler) shouldSplit(f *Failure) bool {
+	// A rate limit usually counts requests, so splitting would only make it worse.
+	if f.isOverload() {
+		return !f.rateLimited || !s.flow.limit().isThrottling()
+	}
+	return f.mayBeEventsFault() || f.postponesUnknownEvent()
+}
+
+// split has the events of a failed batch sent again in batches of half the size.
+func (s *scheduler) split(now Now, events []*queuedEvent, result Result) {
+	for _, event := range events {
+		event.limitBatch((len(events)+1)/2, s.sizer.size)
+	}
+
+	// Events that leave the memory between requests lose their own limit, so all batches must shrink.
+	if result.TooLarge || s.alwaysParksFirst() {
+		s.sizer.shrink(now.Monotonic, len(events))
+	}
+}
+
+// adjustBatchSize passes a failure that did not lead to a split to the batchSizer.
+func (s *scheduler) adjustBatchSize(now Now, events []*queuedEvent, f *Failure) {
+	if len(events) == 1 && f.mayBeEventsFault() {
+		s.sizer.restore(events[0].sizeBeforeSplit)
+	}
+	if !f.isOverload() {
+		return
+	}
+
+	failingSince := now.Wall
+	for _, event := range events {
+		failingSince = earlier(event.FailingSince, failingSince)
+	}
+	starvingSince := later(failingSince, s.flow.lastSuccessStart)
+	if now.Wall.Sub(starvingSince) >= starvationTime {
+		s.sizer.recordStarvation(now.Monotonic, len(events))
+	}
+}
+
+// parkFailed records a failure for each aggregate's first event in a request, and parks the events behind
+// it. All failures get the class and the backoff of the whole request, so that they become due together
+// and form one batch again.
+func (s *scheduler) parkFailed(req *request, ofRequest *Failure, eventCount int) (failures []*Failure) {
+	for i, event := range req.entries[:eventCount] {
+		queue := req.queues[i]
+		isFirstOfQueue := i == 0 || queue != req.queues[i-1]
+		if !isFirstOfQueue {
+			continue
+		}
+
+		failure := s.newFailure(req, event, ofRequest.Result)
+		failure.failureClass = ofRequest.failureClass
+		failure.lastDelay = ofRequest.lastDelay
+		failures = append(failures, failure)
+
+		s.park(queue)
+		s.queues.dropWaiting(queue)
+		s.pending.addFailed(failure)
+	}
+	return failures
+}

@@ -1,0 +1,142 @@
+package dispatch
+
+import (
+	"time"
+)
+
+// This file tells the Dispatcher when to read, when to store, and how long to sleep.
+
+const (
+	// enoughReadyQueues is the number of ready fresh queues at which reading stops, unless more are needed
+	// to fill the batches.
+	enoughReadyQueues = 512
+
+	// minReadPositions keeps a nearly full window from being topped up in tiny pages.
+	minReadPositions = maxWindowSpan / 16
+
+	// never is the result of tick if no timer is running.
+	never time.Duration = 1 << 62
+)
+
+// tick does the work that the passing of time has made due. It returns how long the Dispatcher may sleep.
+func (s *scheduler) tick(now Now, capacity int) time.Duration {
+	sleep := never
+	wakeIn := func(d time.Duration) {
+		if d > 0 {
+			sleep = min(sleep, d)
+		}
+	}
+
+	wakeIn(s.parkSlowRequests(now.Monotonic))
+	s.releaseTrippedTenants(now.Monotonic)
+
+	hasNothingToSend := s.nextParkedDue.IsZero() && s.queues.isEmpty() && !s.window.mayHaveMore && !s.isDirty()
+	if hasNothingToSend {
+		s.flow.RecordIdle(now.Monotonic)
+	}
+	if s.halted {
+		s.flow.throttle.meter.interrupt()
+	}
+	wakeIn(s.flow.throttle.expire(now.Monotonic))
+
+	wakeIn(s.untilProbe(now.Monotonic))
+	if claimAt := s.nextClaimAt(now); !claimAt.IsZero() {
+		wakeIn(claimAt.Sub(now.Wall))
+	}
+	if s.hasBacklog(now) {
+		wakeIn(s.limiter.untilAllowed(now.Monotonic, s.flow.sendInterval()))
+	}
+
+	if s.wantsPage() || s.isFilledByFewAggregates(now) || s.isFilledByFewTenants() {
+		return 0
+	}
+	if wait, isNeeded := s.untilCheckpoint(now, capacity); isNeeded {
+		sleep = min(sleep, max(wait, 0))
+	}
+	return sleep
+}
+
+// parkSlowRequests parks the events of slow requests, so that they do not hold the cursor back. It returns
+// the time until the next request becomes slow, or 0.
+func (s *scheduler) parkSlowRequests(now time.Time) time.Duration {
+	slow, untilNext := s.inFlight.takeSlow(now)
+	for _, req := range slow {
+		for _, queue := range req.queues {
+			s.park(queue)
+		}
+	}
+	return untilNext
+}
+
+// untilProbe returns how long the circuit breaker holds the next request back.
+func (s *scheduler) untilProbe(now time.Time) time.Duration {
+	if s.queues.readyCount(readyFresh) > 0 {
+		return s.flow.untilUntriedProbe(now)
+	}
+	return s.flow.untilProbe(now)
+}
+
+// hasBacklog reports whether an event could be sent now if the limits allowed it.
+func (s *scheduler) hasBacklog(now Now) bool {
+	if s.halted {
+		return false
+	}
+	return s.queues.readyCount(readyFresh) > 0 || s.claimedCount() > 0 || s.isParkedDue(now)
+}
+
+// hasUnfinishedEvents reports whether an event is in memory, or a parked one will become due.
+func (s *scheduler) hasUnfinishedEvents() bool {
+	return !s.queues.isEmpty() || (!s.nextParkedDue.IsZero() && !s.halted)
+}
+
+// limits reports what holds events back now.
+func (s *scheduler) limits(now Now, capacity int) Limits {
+	return Limits{
+		Rate:     s.limiter.untilAllowed(now.Monotonic, s.flow.sendInterval()) > -timerSlack,
+		Capacity: s.settings.Capacity != nil && s.hasBacklog(now) && s.claimableAggregates(now, capacity) == 0,
+	}
+}
+
+// untilCheckpoint returns the time until a checkpoint is due, and false if none is needed.
+func (s *scheduler) untilCheckpoint(now Now, capacity int) (wait time.Duration, isNeeded bool) {
+	if s.isCheckpointUrgent(now, capacity) {
+		return 0, true
+	}
+	if !s.isDirty() {
+		return 0, false
+	}
+	return s.pending.untilDue(now.Monotonic, s.queues.isEmpty()), true
+}
+
+// isCheckpointUrgent reports whether sending, a shutdown or an operator is waiting for a checkpoint.
+func (s *scheduler) isCheckpointUrgent(now Now, capacity int) bool {
+	isNearLimit := s.pending.unstored >= maxUnstored/2
+	if s.pending.isUrgent || isNearLimit || (s.halted && s.isDirty()) {
+		return true
+	}
+
+	freshNeedsClaim := !s.sendsFromMemory() && s.nextReady(now, readyFresh) != nil
+	needsClaim := freshNeedsClaim || s.isParkedDue(now)
+	return needsClaim && s.claimableAggregates(now, capacity) > 0
+}
+
+// readLimits returns how many positions and bytes of the log the scheduler accepts now.
+func (s *scheduler) readLimits() (positions, bytes int) {
+	mayRead := s.window.mayHaveMore && !s.window.awaitsCheckpoint && !s.halted && s.inFlight.voided == 0
+	if !mayRead {
+		return 0, 0
+	}
+
+	positions = maxWindowSpan - int(s.window.span())
+	bytes = s.spareBytes(bytesFresh)
+	wantedQueues := max(enoughReadyQueues, 2*s.settings.Concurrency*s.sizer.size)
+	if positions < minReadPositions || bytes <= 0 || s.queues.readyCount(readyFresh) >= wantedQueues {
+		return 0, 0
+	}
+	return positions, bytes
+}
+
+func (s *scheduler) wantsPage() bool {
+	positions, _ := s.readLimits()
+	return positions > 0
+}

@@ -1,0 +1,132 @@
+package dispatch
+
+import (
+	"log/slog"
+	"math"
+	"sync"
+	"sync/atomic"
+	"time"
+)
+
+// sharedScheduler lets the dispatcher's loop and the goroutines of its requests share the scheduler. Its
+// mutex is the dispatcher's only one. Whenever it is taken, the scheduler is brought up to date with the
+// target's settings, a pause and a shutdown, so that no request starts under outdated rules.
+//
+// The fields after mu, and the methods that use them, may be used only inside with.
+type sharedScheduler struct {
+	target   Target
+	group    *Group
+	logger   *slog.Logger
+	readsLog bool
+	wakeups  chan struct{} // It holds at most one pending call of wakeLoop.
+
+	// starting counts the requests that the scheduler has started, but that have not reached the Sender.
+	starting atomic.Int64
+
+	mu             sync.Mutex
+	scheduler      *scheduler
+	ackLog         ackLog
+	storedSettings *Settings // The scheduler is halted while the target has other settings.
+	isPaused       bool
+	stop           <-chan struct{}
+	isStopping     bool
+	accountedBytes byteCounts
+}
+
+// with calls use while it holds the mutex.
+func (s *sharedScheduler) with(use func(*scheduler)) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+
+	s.synchronize()
+	use(s.scheduler)
+	s.synchronize()
+}
+
+func (s *sharedScheduler) synchronize() {
+	select {
+	case <-s.stop:
+		s.isStopping = true
+	default:
+	}
+
+	settings := s.target.Settings()
+	if settings != s.scheduler.settings {
+		s.scheduler.configure(time.Now(), settings)
+		s.wakeLoop()
+	}
+
+	s.scheduler.setHalted(s.isPaused || s.isStopping || settings.Stopped || settings != s.storedSettings)
+	if !s.readsLog {
+		s.scheduler.window.setMayHaveMore(false)
+	}
+
+	// A single run ends when its results are stored, so it does not wait for other targets.
+	if !s.scheduler.flow.breaker.singleRun {
+		s.scheduler.pending.setSchedule(s.group.every(min(s.group.flushInterval(), settings.MaxLag)))
+	}
+	s.accountMemory()
+}
+
+// wakeLoop makes Dispatcher.Run take another step.
+func (s *sharedScheduler) wakeLoop() { signal(s.wakeups) }
+
+func (s *sharedScheduler) setStop(stop <-chan struct{}) { s.stop = stop }
+
+func (s *sharedScheduler) setPaused(paused bool) { s.isPaused = paused }
+
+func (s *sharedScheduler) setStoredSettings(settings *Settings) { s.storedSettings = settings }
+
+func (s *sharedScheduler) countStarting(delta int) { s.starting.Add(int64(delta)) }
+
+func (s *sharedScheduler) accountMemory() {
+	s.accountedBytes = s.scheduler.accountMemory(&s.group.memory, s.accountedBytes)
+}
+
+// capacity returns how many more requests Settings.Capacity allows.
+func (s *sharedScheduler) capacity() int {
+	if s.scheduler.settings.Capacity == nil {
+		return math.MaxInt
+	}
+
+	// In this order, a request that reaches the Sender between the two reads is counted twice. In the
+	// other order, it would not be counted at all.
+	starting := int(s.starting.Load())
+	return s.scheduler.settings.Capacity() - starting
+}
+
+// startRequests returns all requests that may start now. The caller must run them.
+func (s *sharedScheduler) startRequests(now Now) (requests []*request) {
+	for req := s.scheduler.nextRequest(now); req != nil; req = s.scheduler.nextRequest(now) {
+		requests = append(requests, req)
+		s.accountMemory()
+	}
+	s.countStarting(len(requests))
+	return requests
+}
+
+// logCompleted writes successes to the ack log.
+func (s *sharedScheduler) logCompleted(completed []completion) {
+	if err := s.ackLog.write(completed); err != nil {
+		s.continueWithoutAckLog(err)
+	}
+}
+
+// logCheckpoint marks a checkpoint in the ack log, and returns the number of that record.
+func (s *sharedScheduler) logCheckpoint() int64 {
+	number, err := s.ackLog.writeCheckpoint()
+	if err != nil {
+		s.continueWithoutAckLog(err)
+	}
+	return number
+}
+
+// continueWithoutAckLog keeps the order safe by a slower method: an aggregate's next event is sent only
+// after a checkpoint has stored the result of the previous one.
+func (s *sharedScheduler) continueWithoutAckLog(err error) {
+	if !s.scheduler.parkBeforeSend {
+		s.logger.Warn("recent results cannot be written to their file, so deliveries are slower until the next start",
+			"error", err)
+		s.scheduler.enableParkBeforeSend()
+	}
+}

@@ -1,0 +1,178 @@
+package dispatch
+
+import (
+	"context"
+	"time"
+
+	"outlog/internal/engine/parked"
+	"outlog/store"
+)
+
+const (
+	// minStatsDelay applies after a failure, a recovery or a quiet time.
+	minStatsDelay = 250 * time.Millisecond
+
+	// While successes keep coming, the time between two flushes doubles up to maxRoutineStatsInterval.
+	maxRoutineStatsInterval = 10 * time.Second
+
+	// rareStatsInterval applies to changes that tell an operator nothing new.
+	rareStatsInterval = 10 * time.Minute
+
+	// With many targets, the details of successes are stored once in this many flushes of the group.
+	flushesPerDetails = 12
+)
+
+// statsTimer decides when Stats are stored. They have two parts. The progress shares a page with that of
+// other consumers, and health checks rely on it. The details, which are the responses and the counts per
+// minute, fill pages of their own, and so may wait longer. Stats.mu guards the timer.
+type statsTimer struct {
+	// A time is zero if that part has not changed.
+	progressDueAt time.Time
+	detailsDueAt  time.Time
+	rescheduled   chan struct{} // It signals that progressDueAt has become earlier.
+
+	flushedAt       time.Time
+	routineInterval time.Duration
+}
+
+func (t *statsTimer) hasChanges() bool { return !t.progressDueAt.IsZero() }
+
+// flushBy makes each part due no later than the given time.
+func (t *statsTimer) flushBy(progress, details time.Time) {
+	t.detailsDueAt = earlier(t.detailsDueAt, details)
+	if dueAt := earlier(t.progressDueAt, progress); !dueAt.Equal(t.progressDueAt) {
+		t.progressDueAt = dueAt
+		signal(t.rescheduled)
+	}
+}
+
+func (t *statsTimer) flushWithin(delay time.Duration) {
+	dueAt := time.Now().Add(delay)
+	t.flushBy(dueAt, dueAt)
+}
+
+func (t *statsTimer) flushSoon() { t.flushWithin(minStatsDelay) }
+
+// flushRoutinely schedules the flush of an ordinary success, at a time when the group flushes anyway.
+func (t *statsTimer) flushRoutinely(group *Group) {
+	groupInterval := group.flushInterval()
+
+	// Subtracting half an interval before rounding up gives the group's nearest flush.
+	earliest := later(time.Now().Add(minStatsDelay), t.flushedAt.Add(t.routineInterval-groupInterval/2))
+	dueAt := group.every(groupInterval).next(earliest)
+	t.flushBy(dueAt, group.every(flushesPerDetails*groupInterval).next(dueAt))
+}
+
+func (t *statsTimer) flushEventually(group *Group) {
+	dueAt := group.every(rareStatsInterval).next(time.Now())
+	t.flushBy(dueAt, dueAt)
+}
+
+// beginFlush records that the progress is being stored, and reports whether the details are due too.
+func (t *statsTimer) beginFlush(now time.Time) (includesDetails bool) {
+	includesDetails = !t.detailsDueAt.After(now)
+	if includesDetails {
+		t.detailsDueAt = time.Time{}
+	}
+	t.progressDueAt = t.detailsDueAt
+
+	wasQuiet := now.Sub(t.flushedAt) > 2*maxRoutineStatsInterval
+	if wasQuiet {
+		t.routineInterval = minStatsDelay
+	}
+	t.routineInterval = min(2*t.routineInterval, maxRoutineStatsInterval)
+	t.flushedAt = now
+	return includesDetails
+}
+
+// Run stores the statistics whenever they are due, until ctx ends.
+func (s *Stats) Run(ctx context.Context) {
+	for {
+		var due <-chan time.Time
+		s.mu.Lock()
+		if s.timer.hasChanges() {
+			due = time.After(time.Until(s.timer.progressDueAt))
+		}
+		s.mu.Unlock()
+
+		select {
+		case <-ctx.Done():
+			return
+		case <-s.timer.rescheduled:
+		case <-due:
+			_ = s.flush(ctx, s.group.Load().commit) // The consumer reports a failing database.
+		}
+	}
+}
+
+// Close stores the remaining statistics at the end of a run. Any backoff ends with the run.
+func (s *Stats) Close(ctx context.Context) error {
+	s.mu.Lock()
+	needsFlush := s.timer.hasChanges() || s.flowStates != [handlerKinds]FlowState{}
+	clear(s.flowStates[:])
+	if needsFlush {
+		s.timer.flushWithin(0)
+	}
+	s.mu.Unlock()
+
+	if !needsFlush {
+		return nil
+	}
+	return s.flush(ctx, s.db.UpdateLazy)
+}
+
+// requestFlush has everything stored now. It returns a channel that is closed when that was tried, or nil
+// if there is nothing to store.
+func (s *Stats) requestFlush() <-chan struct{} {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+
+	if !s.timer.hasChanges() {
+		return nil
+	}
+	s.timer.flushWithin(0)
+	return s.flushed.next()
+}
+
+// flush stores the statistics that are due. After an error, they are due again in a second.
+func (s *Stats) flush(ctx context.Context, update func(context.Context, func(*store.Tx) error) error) error {
+	due, waiters := s.takeDue()
+	defer waiters.fire()
+
+	err := update(ctx, func(tx *store.Tx) error { return s.queue.SaveStats(ctx, tx, due) })
+	if err != nil {
+		s.putBack(due)
+	}
+	return err
+}
+
+// takeDue returns the statistics to store, and the goroutines that wait for them.
+func (s *Stats) takeDue() (due parked.Stats, waiters broadcast) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+
+	now := time.Now()
+	due = parked.Stats{Progress: s.unstored.Progress}
+	if includesDetails := s.timer.beginFlush(now); includesDetails {
+		due = s.unstored
+		s.unstored = parked.Stats{Progress: due.Progress}
+	}
+
+	flow := s.flowState()
+	due.Progress.SendInterval = flow.SendInterval
+	due.Progress.NextProbeAt = time.Time{}
+	if !flow.NextProbeAt.IsZero() {
+		due.Progress.NextProbeAt = s.db.Now().Add(flow.NextProbeAt.Sub(now))
+	}
+	return due, s.flushed.take()
+}
+
+func (s *Stats) putBack(taken parked.Stats) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+
+	s.unstored.Successes = appendBounded(taken.Successes, s.unstored.Successes...)
+	s.unstored.UncountedFailures = appendBounded(taken.UncountedFailures, s.unstored.UncountedFailures...)
+	s.unstored.Minutes = append(taken.Minutes, s.unstored.Minutes...)
+	s.timer.flushWithin(time.Second)
+}
