@@ -27,6 +27,7 @@ type statementTraits struct {
 // traitsOf treats a query as read-only only if it is a single statement that starts with SELECT.
 func traitsOf(query string) statementTraits {
 	const keyword = "SELECT"
+	query = strings.TrimSpace(query)
 	isSelect := len(query) > len(keyword) && strings.EqualFold(query[:len(keyword)], keyword)
 	if isSelect && !strings.Contains(query, ";") {
 		return statementTraits{}
