@@ -109,7 +109,7 @@ func NewLine(n NATS, name string, logger *slog.Logger) (*Line, error) {
 	if err := n.validate(); err != nil {
 		return nil, err
 	}
-	return &Line{nats: n, name: name, log: platform.LoggerOption(logger)}, nil
+	return &Line{nats: n, name: name, log: platform.LoggerOrDefault(logger)}, nil
 }
 
 // LogIn sets the secret for logging in at a Hub. The user name is NATS.Name. Call LogIn

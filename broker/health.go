@@ -116,7 +116,7 @@ func (h *healthChecker) check(ctx context.Context) error {
 		return nil
 	}
 
-	if !retry.Pause(ctx, h.broker.opts.HealthInterval/4) {
+	if !retry.Sleep(ctx, h.broker.opts.HealthInterval/4) {
 		return nil
 	}
 	return h.checkWithTimeout(ctx)

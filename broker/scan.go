@@ -68,7 +68,7 @@ func (b *Broker) scanRange(
 				}
 				return fmt.Errorf("scan: the server sends nothing after sequence %d of %d", seq, lastSeq)
 			case retries > 0 && !errors.Is(err, ErrDown):
-				retry.Pause(ctx, 100*time.Millisecond)
+				retry.Sleep(ctx, 100*time.Millisecond)
 				return b.scanRange(ctx, seq, lastSeq, retries-1, fn)
 			default:
 				return fmt.Errorf("scan: %w", err)

@@ -325,7 +325,7 @@ func (s *Source) Drained(ctx context.Context) error {
 		if done {
 			return nil
 		}
-		if !retry.Pause(ctx, 20*time.Millisecond) {
+		if !retry.Sleep(ctx, 20*time.Millisecond) {
 			return errors.Join(ctx.Err(), err)
 		}
 	}

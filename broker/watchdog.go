@@ -86,7 +86,7 @@ func (b *Broker) watchExchange(ctx context.Context, conn *connection) (_ context
 // that has got. So a large message gets the time that it needs on the slowest link.
 func (b *Broker) awaitSilence(ctx context.Context, s *socket) bool {
 	reads, silentSince := s.reads.Load(), time.Now()
-	for retry.Pause(ctx, b.opts.PublishTimeout/checksPerTimeout) {
+	for retry.Sleep(ctx, b.opts.PublishTimeout/checksPerTimeout) {
 		if current := s.reads.Load(); current != reads {
 			reads, silentSince = current, time.Now()
 		}
@@ -104,7 +104,7 @@ func (b *Broker) awaitSilence(ctx context.Context, s *socket) bool {
 // that no response is still on its way. A prompt response needs neither.
 func (b *Broker) awaitOverdue(ctx context.Context, conn *connection) {
 	for _, delay := range []time.Duration{b.opts.PublishTimeout / checksPerTimeout, b.opts.PublishTimeout} {
-		if !retry.Pause(ctx, delay) {
+		if !retry.Sleep(ctx, delay) {
 			return
 		}
 		if err := conn.nc.FlushWithContext(ctx); err != nil {

@@ -82,7 +82,7 @@ func TestJitterIsFull(t *testing.T) {
 	} {
 		var least, most time.Duration = tc.bound, 0
 		for range 2000 {
-			d := retry.Jitter(tc.low, tc.top, tc.n)
+			d := retry.FullJitter(tc.low, tc.top, tc.n)
 			require.GreaterOrEqual(t, d, time.Duration(0))
 			require.LessOrEqual(t, d, tc.bound)
 			least, most = min(least, d), max(most, d)
@@ -100,7 +100,7 @@ func TestFingerprintGroupsErrors(t *testing.T) {
 }
 
 func TestShortenKeepsValidText(t *testing.T) {
-	s := retry.Shorten(strings.Repeat("é", retry.MaxErrorBytes))
+	s := retry.TruncateError(strings.Repeat("é", retry.MaxErrorBytes))
 	require.LessOrEqual(t, len(s), retry.MaxErrorBytes+3)
-	require.Equal(t, "a\uFFFDb", retry.Shorten("a\xffb"))
+	require.Equal(t, "a\uFFFDb", retry.TruncateError("a\xffb"))
 }

@@ -229,15 +229,15 @@ func (o Options) withDefaults() (Options, error) {
 		attempts, longest = 25, 12*time.Hour
 	}
 	err := cmp.Or(
-		platform.Option("BatchRows", &o.BatchRows, 512, 1, 4096),
-		platform.Option("MaxAttempts", &o.MaxAttempts, attempts, 1, 1000),
-		platform.Option("Concurrency", &o.Concurrency, 8, 1, maxConcurrency),
-		platform.Option("BatchTime", &o.BatchTime, 10*time.Millisecond, time.Millisecond, time.Second),
-		platform.Option("BackoffMin", &o.BackoffMin, 100*time.Millisecond, time.Millisecond, time.Hour),
-		platform.Option("BackoffMax", &o.BackoffMax, max(longest, least), least, 24*time.Hour),
-		platform.Option("HandlerTimeout", &o.HandlerTimeout, 30*time.Second, time.Millisecond, 24*time.Hour),
-		platform.Option("DrainTimeout", &o.DrainTimeout, 5*time.Second, time.Millisecond, 10*time.Minute),
-		platform.Option("Poll", &o.Poll, time.Second, 10*time.Millisecond, time.Minute),
+		platform.ResolveOption("BatchRows", &o.BatchRows, 512, 1, 4096),
+		platform.ResolveOption("MaxAttempts", &o.MaxAttempts, attempts, 1, 1000),
+		platform.ResolveOption("Concurrency", &o.Concurrency, 8, 1, maxConcurrency),
+		platform.ResolveOption("BatchTime", &o.BatchTime, 10*time.Millisecond, time.Millisecond, time.Second),
+		platform.ResolveOption("BackoffMin", &o.BackoffMin, 100*time.Millisecond, time.Millisecond, time.Hour),
+		platform.ResolveOption("BackoffMax", &o.BackoffMax, max(longest, least), least, 24*time.Hour),
+		platform.ResolveOption("HandlerTimeout", &o.HandlerTimeout, 30*time.Second, time.Millisecond, 24*time.Hour),
+		platform.ResolveOption("DrainTimeout", &o.DrainTimeout, 5*time.Second, time.Millisecond, 10*time.Minute),
+		platform.ResolveOption("Poll", &o.Poll, time.Second, 10*time.Millisecond, time.Minute),
 	)
 	if err != nil {
 		return o, fmt.Errorf("%w: %w", ErrInvalidOption, err)
@@ -251,7 +251,7 @@ func (o Options) withDefaults() (Options, error) {
 	if o.NewTypes != Refuse && o.NewTypes != FromNow {
 		return o, invalid("NewTypes", int(o.NewTypes), "Refuse or FromNow")
 	}
-	o.Logger = platform.LoggerOption(o.Logger)
+	o.Logger = platform.LoggerOrDefault(o.Logger)
 	return o, nil
 }
 

@@ -64,6 +64,6 @@ func (t Type[T]) Do(handler func(ctx context.Context, e consumer.Event[T]) error
 
 // narrow limits a route to the definition's aggregate type.
 func (t Type[T]) narrow(r consumer.Route) consumer.Route {
-	private.Narrow(&r, t.aggregateType)
+	private.RestrictRoute(&r, t.aggregateType)
 	return r
 }

@@ -83,7 +83,7 @@ func (m *Mirror) Run(ctx context.Context) error {
 			if m.outage.Fail(err) {
 				m.opts.Logger.Warn("the mirror is blocked", "seq", m.cursor.Seq, "error", err)
 			}
-			retry.Pause(ctx, m.outage.Delay(minRetryDelay, maxRetryDelay))
+			retry.Sleep(ctx, m.outage.Delay(minRetryDelay, maxRetryDelay))
 		}
 	}
 	return nil

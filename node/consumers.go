@@ -17,7 +17,7 @@ import (
 // managedConsumer is a consumer, together with what the node needs to start and stop it.
 type managedConsumer struct {
 	*consumer.Consumer
-	info   private.Consumer
+	info   private.ConsumerInfo
 	rate   float64            // It is a copy of consumer.Options.Rate.
 	source consumer.Source    // It is a branch of Node.sharedSource, or nil without a stream.
 	cancel context.CancelFunc // It is nil until the consumer has started.
@@ -55,7 +55,7 @@ func (n *Node) Handle(opts consumer.Options) error {
 // prepareAndAdd reads a consumer's stored state, and then adds the consumer to the node. The caller
 // must not hold n.mu, because the first step may read much of the log.
 func (n *Node) prepareAndAdd(c *managedConsumer, isRunning bool) (err error) {
-	c.info, err = private.Prepare(context.Background(), c.Consumer, isRunning)
+	c.info, err = private.PrepareConsumer(context.Background(), c.Consumer, isRunning)
 
 	// If the database is unavailable, the consumer waits for it and repeats the checks itself.
 	if err != nil && !store.IsUnavailable(err) {

@@ -284,8 +284,8 @@ func failpointTable(t *testing.T) (points []string, cells []cell) {
 // point that is not listed.
 func TestFailpointTableIsComplete(t *testing.T) {
 	points, cells := failpointTable(t)
-	require.ElementsMatch(t, failpoint.Points, points)
-	require.Len(t, cells, len(failpoint.Points)*len(failpoint.Actions))
+	require.ElementsMatch(t, failpoint.CrashPoints, points)
+	require.Len(t, cells, len(failpoint.CrashPoints)*len(failpoint.Actions))
 	for _, c := range cells {
 		require.Contains(t, []string{"recovers", "start fails", "dies", "—"}, c.want, "%s × %s", c.point, c.action)
 		if c.want == "—" {
@@ -308,7 +308,7 @@ func TestFailpointTableIsComplete(t *testing.T) {
 			}
 		}
 	}
-	for _, p := range slices.Concat(failpoint.Points, failpoint.Surroundings) {
+	for _, p := range slices.Concat(failpoint.CrashPoints, failpoint.FaultPoints) {
 		require.True(t, used[p], "no code reaches %s", p)
 		delete(used, p)
 	}

@@ -77,7 +77,7 @@ func (n *Node) addDiskFacts(ctx context.Context, facts *health.Facts) {
 		facts.Disk.Narrow = state.description
 	}
 	if state.level != budgetOK && n.budget.streamDir != "" {
-		facts.Disk.Stream, _ = platform.Used(n.budget.streamDir) // It only improves the advice.
+		facts.Disk.Stream, _ = platform.DiskUsage(n.budget.streamDir) // It only improves the advice.
 	}
 
 	if space, err := platform.SpaceOf(filepath.Dir(n.db.Path())); err == nil {

@@ -47,8 +47,8 @@ func (n *Node) monitorHealth(ctx context.Context) {
 	integrityMonitor.Go(func() { n.monitorIntegrity(ctx, wasDamaged) })
 
 	var lastDelayMinute time.Time
-	for checkCount := 0; retry.Pause(ctx, rules.Check); checkCount++ {
-		if err := platform.KeepReserve(n.db.Path()); err != nil {
+	for checkCount := 0; retry.Sleep(ctx, rules.Check); checkCount++ {
+		if err := platform.EnsureReserve(n.db.Path()); err != nil {
 			log.Debug("no reserve for a full disk", "error", err)
 		}
 

@@ -37,18 +37,18 @@ const (
 type integrityState struct {
 	// marker is nil unless damage is suspected. It is also written to disk for other processes, but
 	// that write may fail.
-	marker atomic.Pointer[damage.Note]
+	marker atomic.Pointer[damage.Marker]
 
 	// dismissedErr is a corruption error that a check of the whole file has since disproved.
 	dismissedErr atomic.Pointer[error]
 }
 
 // suspectedDamage returns why the log may be damaged, or nil if there is no suspicion.
-func (n *Node) suspectedDamage() *damage.Note {
+func (n *Node) suspectedDamage() *damage.Marker {
 	if marker := n.integrity.marker.Load(); marker != nil {
 		return marker
 	}
-	if marker := damage.ReadNote(n.db.Path()); marker != nil {
+	if marker := damage.ReadMarker(n.db.Path()); marker != nil {
 		return marker
 	}
 
@@ -59,7 +59,7 @@ func (n *Node) suspectedDamage() *damage.Note {
 	if dismissed := n.integrity.dismissedErr.Load(); dismissed != nil && errors.Is(corruptionErr, *dismissed) {
 		return nil
 	}
-	return &damage.Note{Reason: corruptionErr.Error()}
+	return &damage.Marker{Reason: corruptionErr.Error()}
 }
 
 // lastCorruptionError returns the latest error with which SQLite has reported damage, or nil.
@@ -80,7 +80,7 @@ func (n *Node) hasDamageIncident(openIncidents []health.Incident) bool {
 // monitorIntegrity scans the log for damage, and checks each suspicion, until ctx ends.
 func (n *Node) monitorIntegrity(ctx context.Context, wasDamaged bool) {
 	if wasDamaged && n.suspectedDamage() == nil {
-		n.setDamageMarker(&damage.Note{Reason: "it was damaged before this start"})
+		n.setDamageMarker(&damage.Marker{Reason: "it was damaged before this start"})
 	}
 
 	var scanner sync.WaitGroup
@@ -92,7 +92,7 @@ func (n *Node) monitorIntegrity(ctx context.Context, wasDamaged bool) {
 	for ctx.Err() == nil {
 		marker := n.suspectedDamage()
 		if marker == nil {
-			retry.Pause(ctx, minDamageCheckDelay)
+			retry.Sleep(ctx, minDamageCheckDelay)
 			continue
 		}
 		n.setDamageMarker(marker)
@@ -101,7 +101,7 @@ func (n *Node) monitorIntegrity(ctx context.Context, wasDamaged bool) {
 		if time.Since(lastCheckAt) > maxDamageCheckDelay {
 			delay = minDamageCheckDelay
 		}
-		if retry.Pause(ctx, delay) {
+		if retry.Sleep(ctx, delay) {
 			n.confirmOrDismissDamage(ctx)
 		}
 		delay = min(2*delay, maxDamageCheckDelay)
@@ -121,7 +121,7 @@ func (n *Node) confirmOrDismissDamage(ctx context.Context) {
 	case err != nil:
 		log.Warn("could not check the log for damage", "error", err)
 	case finding != nil:
-		n.setDamageMarker(&damage.Note{Reason: finding.Error(), Confirmed: true})
+		n.setDamageMarker(&damage.Marker{Reason: finding.Error(), Confirmed: true})
 	default:
 		log.Info("the log has passed a check of the whole file")
 		n.integrity.dismissedErr.Store(&corruptionErr)
@@ -130,11 +130,11 @@ func (n *Node) confirmOrDismissDamage(ctx context.Context) {
 }
 
 // setDamageMarker stores the marker on disk and in memory. A nil marker removes the stored one.
-func (n *Node) setDamageMarker(marker *damage.Note) {
+func (n *Node) setDamageMarker(marker *damage.Marker) {
 	var err error
 	if marker == nil {
-		err = damage.Dismiss(n.db.Path())
-	} else if stored := damage.ReadNote(n.db.Path()); stored == nil || *stored != *marker {
+		err = damage.RemoveMarker(n.db.Path())
+	} else if stored := damage.ReadMarker(n.db.Path()); stored == nil || *stored != *marker {
 		err = marker.Write(n.db.Path())
 	}
 	if err != nil {
@@ -147,7 +147,7 @@ func (n *Node) setDamageMarker(marker *damage.Note) {
 // scanForDamage checks the parked events once after the start, and then the whole log every day.
 func (n *Node) scanForDamage(ctx context.Context) {
 	n.recordScanResult(ctx, checkParkedEvents(ctx, n.db))
-	for wait := firstScanDelay; retry.Pause(ctx, wait); wait = scanInterval {
+	for wait := firstScanDelay; retry.Sleep(ctx, wait); wait = scanInterval {
 		n.recordScanResult(ctx, health.FindDamage(ctx, private.Reader(n.db).DB, intake.Check))
 	}
 }
@@ -168,7 +168,7 @@ func checkParkedEvents(ctx context.Context, db *store.DB) error {
 	}
 
 	// The index check is expensive, and the pause lets a short-lived process skip it.
-	if !retry.Pause(ctx, minDamageCheckDelay) {
+	if !retry.Sleep(ctx, minDamageCheckDelay) {
 		return nil
 	}
 	return health.CheckPages(ctx, private.Reader(db), "outlog_parked")
@@ -188,6 +188,6 @@ func (n *Node) recordScanResult(ctx context.Context, err error) {
 	}
 
 	if n.suspectedDamage() == nil {
-		n.setDamageMarker(&damage.Note{Reason: err.Error()})
+		n.setDamageMarker(&damage.Marker{Reason: err.Error()})
 	}
 }

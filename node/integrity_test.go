@@ -71,14 +71,14 @@ func TestPassedCheckDismissesSuspectedDamage(t *testing.T) {
 		defer n.Close()
 		require.NoError(t, n.Start(t.Context()))
 		for range 3 {
-			damage.Suspect(n.Store().Path(), damage.Errorf("a read has failed"))
+			damage.MarkIfDamaged(n.Store().Path(), damage.Errorf("a read has failed"))
 			require.Contains(t, fmt.Sprint(n.NotReady(t.Context())), "database: it may be damaged")
 			for range 30 {
 				time.Sleep(time.Second)
 				require.NotContains(t, fmt.Sprint(n.NotReady(t.Context())), "it is damaged")
 			}
 			require.Empty(t, n.NotReady(t.Context()))
-			require.NoError(t, damage.MayDelete(n.Store().Path()))
+			require.NoError(t, damage.CheckMayDelete(n.Store().Path()))
 		}
 	})
 }

@@ -100,7 +100,7 @@ func unroutedReason(name string, groups []consumerstate.Unrouted) Reason {
 			"has set aside "+strings.Join(setAside, " and ")+", whose route the program no longer has")
 		advice = append(advice,
 			"events that were set aside run when a release has the route again, and a retry does not help; "+
-				"to give them up, find them with `outlog deliveries --target "+human.Word(name)+" --state dead`, "+
+				"to give them up, find them with `outlog deliveries --target "+human.ShellQuote(name)+" --state dead`, "+
 				"and see `outlog discard --help`")
 	}
 
@@ -124,7 +124,7 @@ func unroutedTargetReason(name string, groups []consumerstate.Unrouted) Reason {
 // wildcardReasons warns about Apply and Do routes whose event type contains a *, which is not a
 // wildcard there. It skips a route if a recent event has exactly that type.
 func (n *Node) wildcardReasons(ctx context.Context, c *managedConsumer) (reasons []Reason, err error) {
-	for _, eventType := range c.info.Starred {
+	for _, eventType := range c.info.TypesWithAsterisk {
 		row := private.Reader(n.db).QueryRowContext(ctx, `
 			SELECT 1
 			FROM (SELECT type FROM outbox ORDER BY position DESC LIMIT 10000)
@@ -184,7 +184,7 @@ func renameReason(oldName string, successors []string) Reason {
 		human.Printable(oldName), human.Printable(strings.Join(successors, " and ")))
 	advice := fmt.Sprintf("if it was renamed, remove the new consumer, and set Formerly: %q, "+
 		"which repeats what the new one has handled; if it is retired, run `outlog targets remove %s`",
-		oldName, human.Word(oldName))
+		oldName, human.ShellQuote(oldName))
 	return health.SettingOdd.Of(health.Component(oldName), text, advice)
 }
 

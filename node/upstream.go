@@ -148,7 +148,7 @@ func (n *Node) runUpstream(ctx context.Context) error {
 // headquarters learns of it promptly. It also reloads a token that headquarters has rejected.
 func (n *Node) reportHealthUpstream(ctx context.Context) {
 	interval := healthReportPolls * cmp.Or(n.opts.Relay.Poll, time.Second)
-	for retry.Pause(ctx, interval) {
+	for retry.Sleep(ctx, interval) {
 		if n.upstream.Line().TokenRejected() {
 			n.reloadToken()
 		}

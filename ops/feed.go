@@ -68,12 +68,12 @@ func (f *feed) serveExplanation(w http.ResponseWriter, r *http.Request) {
 	explanation, err := admin.ExplainEvent(r.Context(), f.db, r.PathValue("id"))
 	switch {
 	case errors.Is(err, outbox.ErrNotFound):
-		web.Problem(w, http.StatusNotFound, "", err.Error(), "id")
+		web.WriteProblem(w, http.StatusNotFound, "", err.Error(), "id")
 	case err != nil:
 		w.Header().Set("Retry-After", "1")
-		web.Problem(w, http.StatusServiceUnavailable, "", err.Error(), "")
+		web.WriteProblem(w, http.StatusServiceUnavailable, "", err.Error(), "")
 	default:
-		web.JSON(w, http.StatusOK, explanation)
+		web.WriteJSON(w, http.StatusOK, explanation)
 	}
 }
 
@@ -81,7 +81,7 @@ func (f *feed) serveExplanation(w http.ResponseWriter, r *http.Request) {
 func (f *feed) serveEvents(w http.ResponseWriter, r *http.Request) {
 	query, err := parseFeedQuery(r, f.db.Now())
 	if inputErr, ok := errors.AsType[*web.InputError](err); ok {
-		web.Problem(w, inputErr.Status, "", inputErr.Reason, inputErr.Field)
+		web.WriteProblem(w, inputErr.Status, "", inputErr.Reason, inputErr.Field)
 		return
 	}
 
@@ -104,7 +104,7 @@ func (f *feed) serveEvents(w http.ResponseWriter, r *http.Request) {
 	if isReplaced {
 		detail := fmt.Sprintf("the log was restored or recovered, and does not have this event at position %d; "+
 			"read it again from the beginning", query.lastRead.position)
-		web.Problem(w, http.StatusGone, "", detail, "after_id")
+		web.WriteProblem(w, http.StatusGone, "", detail, "after_id")
 		return
 	}
 
@@ -118,7 +118,7 @@ func (f *feed) serveEvents(w http.ResponseWriter, r *http.Request) {
 	err = client.readPage(ctx)
 	switch {
 	case errors.Is(err, outbox.ErrPruned):
-		web.Problem(w, http.StatusGone, "", err.Error(), "after")
+		web.WriteProblem(w, http.StatusGone, "", err.Error(), "after")
 		return
 	case err != nil:
 		askToRetry(w, query, time.Second, err.Error())
@@ -155,7 +155,7 @@ func (f *feed) isLogReplaced(ctx context.Context, lastRead eventRef) (isReplaced
 func askToRetry(w http.ResponseWriter, query feedQuery, delay time.Duration, reason string) {
 	if !query.isSSE {
 		w.Header().Set("Retry-After", fmt.Sprint(int(delay.Seconds())))
-		web.Problem(w, http.StatusServiceUnavailable, "", reason, "")
+		web.WriteProblem(w, http.StatusServiceUnavailable, "", reason, "")
 		return
 	}
 

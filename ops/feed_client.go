@@ -66,7 +66,7 @@ func (c *feedClient) readPage(ctx context.Context) error {
 		return err
 	}
 
-	events = slices.DeleteFunc(events, func(r outbox.Record) bool { return r.RawHeaders == damage.Changed })
+	events = slices.DeleteFunc(events, func(r outbox.Record) bool { return r.RawHeaders == damage.CorruptHeaders })
 	if limit := c.query.limit; limit > 0 {
 		events = events[:min(len(events), limit-c.totalEventCount)]
 	}

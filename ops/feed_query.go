@@ -36,7 +36,7 @@ func parseFeedQuery(r *http.Request, now time.Time) (query feedQuery, err error)
 	query.includePayload = true
 	params, err := url.ParseQuery(r.URL.RawQuery)
 	if err != nil {
-		return query, web.Refuse("query", err.Error())
+		return query, web.BadRequest("query", err.Error())
 	}
 
 	query.isSSE = accepts(r, "text/event-stream")
@@ -44,11 +44,11 @@ func parseFeedQuery(r *http.Request, now time.Time) (query feedQuery, err error)
 	for name, values := range params {
 		parse, ok := query.parameterParsers(now)[name]
 		if !ok {
-			return query, web.Refuse(name,
+			return query, web.BadRequest(name,
 				"is not a known parameter; use after, after_id, since, type, aggregate, limit, follow or payload")
 		}
 		if err := parse(values[len(values)-1]); err != nil {
-			return query, web.Refuse(name, err.Error())
+			return query, web.BadRequest(name, err.Error())
 		}
 	}
 
@@ -56,14 +56,14 @@ func parseFeedQuery(r *http.Request, now time.Time) (query feedQuery, err error)
 	afterInURL := query.after
 	if id := r.Header.Get("Last-Event-ID"); id != "" {
 		if err := numberParser(&query.after)(id); err != nil {
-			return query, web.Refuse("Last-Event-ID", err.Error())
+			return query, web.BadRequest("Last-Event-ID", err.Error())
 		}
 	}
 
 	// after_id is part of the URL, so it refers to the URL's position if there is one.
 	query.lastRead.position = cmp.Or(afterInURL, query.after)
 	if query.lastRead.id != "" && query.lastRead.position == 0 {
-		return query, web.Refuse("after_id", "requires after, the position of that event")
+		return query, web.BadRequest("after_id", "requires after, the position of that event")
 	}
 	return query, nil
 }

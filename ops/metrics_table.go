@@ -383,7 +383,7 @@ var allMetrics = []metric{
 		func(t capturestate.Table) float64 { return float64(t.Rows) }),
 	perTableGauge("outlog_capture_held_deletions",
 		"Deletions that wait for an operator.",
-		func(t capturestate.Table) float64 { return float64(t.Deletions) }),
+		func(t capturestate.Table) float64 { return float64(t.HeldDeletions) }),
 	perTableGauge("outlog_capture_scan_seconds",
 		"Duration of the last complete scan.",
 		func(t capturestate.Table) float64 { return t.ScanSeconds }),

@@ -82,7 +82,7 @@ func Serve(ctx context.Context, n *node.Node, o Options) error {
 // Like Routes, it checks no credentials.
 func Handler(n *node.Node) http.Handler {
 	mux := http.NewServeMux()
-	mux.Handle("GET /{$}", web.Home("status"))
+	mux.Handle("GET /{$}", web.RedirectHandler("status"))
 	Routes(mux, n)
 	return mux
 }
@@ -103,7 +103,7 @@ func Routes(mux *http.ServeMux, n *node.Node) {
 		}
 		return reasons, warnings
 	}
-	web.Health(mux, isHung, checkReadiness)
+	web.RegisterHealth(mux, isHung, checkReadiness)
 	mux.Handle("GET /metrics", metricsHandler(n))
 
 	pages := http.StripPrefix("/status", console.Handler(n, n.Logger("console")))

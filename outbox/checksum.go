@@ -15,7 +15,7 @@ import (
 // column was added by migration 8. Commands must also work on a log that is not migrated yet.
 
 // sqlHasChecksums is true if the table outbox has the column checksum.
-const sqlHasChecksums = damage.HasChecksums
+const sqlHasChecksums = damage.HasChecksumsSQL
 
 // columnsWithChecksum returns the select list that recordFromValues expects.
 func (l *Log) columnsWithChecksum() string {
@@ -48,13 +48,13 @@ func checksumOf(event *preparedEvent, version, createdAt int64) int64 {
 // the slice. A record that cannot be restored stays marked as damaged.
 func (l *Log) repairDamaged(ctx context.Context, records []Record) error {
 	for i := range records {
-		if records[i].RawHeaders != damage.Changed {
+		if records[i].RawHeaders != damage.CorruptHeaders {
 			continue
 		}
 
 		position := records[i].Position
 		err := damage.Repair(ctx, position)
-		if errors.Is(err, damage.ErrChanged) {
+		if errors.Is(err, damage.ErrCorruptEvent) {
 			continue
 		}
 		if err != nil {
@@ -76,7 +76,7 @@ func (l *Log) checkOrder(after int64, records []Record) error {
 	for i := range records {
 		if records[i].Position <= after {
 			err := damage.Errorf("the log has position %d after position %d", records[i].Position, after)
-			damage.Suspect(l.db.Path(), err)
+			damage.MarkIfDamaged(l.db.Path(), err)
 			return err
 		}
 		after = records[i].Position

@@ -15,5 +15,5 @@ func (l *Log) Late() (done func()) { return func() {} }
 //
 // Deprecated: ids now depend on the event's content. Take the id from the result of Append.
 func DerivedID(consumer string, r *Record, ordinal uint64) string {
-	return derivedid.Input{Consumer: consumer, EventID: r.EventID, CreatedAt: r.CreatedAt}.Numbered(ordinal)
+	return derivedid.Input{Consumer: consumer, EventID: r.EventID, CreatedAt: r.CreatedAt}.LegacyID(ordinal)
 }

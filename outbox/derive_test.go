@@ -212,7 +212,7 @@ func TestRandomCallsOfAHandler(t *testing.T) {
 		for ordinal := random.IntN(3); ordinal < 20 && random.IntN(8) > 0; ordinal += 1 + random.IntN(3) {
 			n := random.IntN(6)
 			e := item(n)
-			e.ID = ids.Numbered(uint64(ordinal))
+			e.ID = ids.LegacyID(uint64(ordinal))
 			_, err := appendFrom(t, db, log, "c", input, e)
 			require.NoError(t, err)
 			ledger[n] = append(ledger[n], e.ID)
@@ -254,5 +254,5 @@ func TestRandomCallsOfAHandler(t *testing.T) {
 // TestLegacyDerivedIDsAreStable pins an id that released versions have stored.
 func TestLegacyDerivedIDsAreStable(t *testing.T) {
 	in := derivedid.Input{Consumer: "billing", EventID: "01ARZ3NDEKTSV4RRFFQ69G5FAV", CreatedAt: time.UnixMilli(1700000000000)}
-	require.Equal(t, "01HF7YAT00Z5SGT53726BWR12K", in.Numbered(1))
+	require.Equal(t, "01HF7YAT00Z5SGT53726BWR12K", in.LegacyID(1))
 }

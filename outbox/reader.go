@@ -195,7 +195,7 @@ func (r *Reader) scan(
 		record := recordFromValues(values)
 
 		// A damaged event's fields may be wrong, so it is filtered only after its repair.
-		isDamaged := record.RawHeaders == damage.Changed
+		isDamaged := record.RawHeaders == damage.CorruptHeaders
 		if isDamaged || r.filter.matches(&record) {
 			matches = append(matches, record)
 		}

@@ -52,7 +52,7 @@ func createDatabase(ctx context.Context, dir string, migrations []store.Migratio
 	content := bytes.Replace(template.content, template.logID, []byte(hex.EncodeToString(newLogID)), 1)
 
 	path := node.DatabasePath(dir)
-	return ctx, errors.Join(os.WriteFile(path, content, 0o600), platform.ForgoReserve(path))
+	return ctx, errors.Join(os.WriteFile(path, content, 0o600), platform.DisableReserve(path))
 }
 
 // cachedTemplate returns the template for migrations, and builds it on first use.

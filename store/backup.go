@@ -48,12 +48,12 @@ func checkSpaceForUpgrade(ctx context.Context, db *sql.DB, opts Options) error {
 	}
 
 	neededBytes, headroomText := copyBytes, ""
-	if private.OwnLog(ctx) > 0 {
+	if private.OwnLogPageSize(ctx) > 0 {
 		neededBytes += disk.Headroom()
 		headroomText = " and leaves " + human.Size(disk.Headroom()) + " to the application"
 	}
 
-	leftoverBytes, err := platform.Used(opts.Path + unfinishedSuffix) // backUpBeforeMigration deletes it first.
+	leftoverBytes, err := platform.DiskUsage(opts.Path + unfinishedSuffix) // backUpBeforeMigration deletes it first.
 	if err != nil {
 		return err
 	}

@@ -35,7 +35,7 @@ func IsDamaged(err error) bool {
 //
 // Deprecated: it is meant for outlog itself.
 func IsRefused(err error) bool {
-	return sqlcode.IsRefused(err)
+	return sqlcode.IsCantOpen(err)
 }
 
 // IsReadOnly reports whether err says that the file, or its file system, cannot

@@ -22,7 +22,7 @@ var fileSystemOf = platform.FileSystemOf
 // DB.Risks reports its other problems.
 func (o Options) checkLocation(hasLog bool) error {
 	fileSystem := fileSystemOf(filepath.Dir(o.Path))
-	isTolerated := o.AllowNetworkFS || (hasLog && fileSystem.Unsure)
+	isTolerated := o.AllowNetworkFS || (hasLog && fileSystem.NetworkIsAssumed)
 	if fileSystem.Network && !isTolerated {
 		return fmt.Errorf("%w: %s is on %s; put it on a disk of this machine", ErrNetworkFS, o.Path, fileSystem.Name)
 	}
@@ -40,7 +40,7 @@ func checkSingleName(path string) error {
 		return fmt.Errorf("%w: %s is mounted as a single file, so its -wal would be lost; "+
 			"mount its directory instead", ErrSeveralNames, path)
 	}
-	if n := platform.Links(path); n > 1 {
+	if n := platform.LinkCount(path); n > 1 {
 		return fmt.Errorf("%w: %s has %d names on its file system (hard links), each with a -wal of its own; "+
 			"keep one, and make the others with `ln -s`", ErrSeveralNames, path, n)
 	}
@@ -73,7 +73,7 @@ func checkNotDSN(path string) error {
 	if !looksLikeDSN {
 		return nil
 	}
-	if exists := platform.Links(path) > 0; exists {
+	if exists := platform.LinkCount(path) > 0; exists {
 		return nil
 	}
 

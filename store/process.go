@@ -16,7 +16,7 @@ var _, _ = sqlite.Fdatasync(true)
 // warnOfFragileLocks warns if SQLite would lose its file locks as soon as any other code in this
 // process closes the database file.
 func (o Options) warnOfFragileLocks() {
-	if err := platform.FragileLocks(); err != nil {
+	if err := platform.CheckOFDLocks(); err != nil {
 		o.Logger.Warn("SQLite loses its locks when any part of this program closes the database file; "+
 			"open the file only through SQLite, and do not use SQLite before package store is initialised",
 			"file", o.Path, "error", err)

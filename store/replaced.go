@@ -153,7 +153,7 @@ func isBackupFile(path string) bool {
 // readBytesAt reads one byte at each offset of a database file. A byte beyond the end reads as 0.
 // The result is nil after an error, or if closing the file would release SQLite's locks.
 func readBytesAt(path string, offsets ...int64) []byte {
-	if !platform.MayLook() {
+	if !platform.CanReopenDatabase() {
 		return nil
 	}
 

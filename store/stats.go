@@ -34,17 +34,17 @@ type writerMetrics struct {
 	commitDurations, groupSizes, callbackDurations *observe.Histogram
 
 	// The keys of both maps are the names of callback functions, so the maps stay small.
-	slowCallbacks   map[string]int64         // writer.mu guards it.
-	warningLimiters map[string]*retry.Rarely // Only the leader uses it.
+	slowCallbacks   map[string]int64             // writer.mu guards it.
+	warningLimiters map[string]*retry.LogLimiter // Only the leader uses it.
 }
 
 func newWriterMetrics() writerMetrics {
 	return writerMetrics{
-		commitDurations:   observe.Durations(),
-		groupSizes:        observe.Sizes(),
-		callbackDurations: observe.Durations(),
+		commitDurations:   observe.NewDurationHistogram(),
+		groupSizes:        observe.NewSizeHistogram(),
+		callbackDurations: observe.NewDurationHistogram(),
 		slowCallbacks:     map[string]int64{},
-		warningLimiters:   map[string]*retry.Rarely{},
+		warningLimiters:   map[string]*retry.LogLimiter{},
 	}
 }
 
@@ -82,7 +82,7 @@ func (w *writer) recordCallbackDuration(tx *Tx) {
 // leader may call it.
 func (m *writerMetrics) allowWarning(name string) bool {
 	if m.warningLimiters[name] == nil {
-		m.warningLimiters[name] = new(retry.Rarely)
+		m.warningLimiters[name] = new(retry.LogLimiter)
 	}
 	return m.warningLimiters[name].Allow()
 }

@@ -26,7 +26,7 @@ const ownLogIdleDelay = 10 * time.Minute
 // largeWALBytes is twice the size at which SQLite runs a WAL checkpoint.
 const largeWALBytes = 8 << 20
 
-func init() { private.Erased = func(db any) { db.(*DB).walMayHoldErasedData.Store(true) } }
+func init() { private.NotifyErased = func(db any) { db.(*DB).walMayHoldErasedData.Store(true) } }
 
 // truncateDelay returns how long the database must be idle before Run truncates the write-ahead
 // log. The longer delay applies only while that file is small, and holds no erased data.

@@ -103,7 +103,7 @@ func TestOwnLogTruncatesItsWALRarely(t *testing.T) {
 		require.Zero(t, walBytes(t, db))
 
 		write(t, db)
-		private.Erased(db)
+		private.NotifyErased(db)
 		time.Sleep(11 * time.Second)
 		require.Zero(t, walBytes(t, db))
 

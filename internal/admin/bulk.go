@@ -34,7 +34,7 @@ func (b *bulk) run(ctx context.Context, db *store.DB, events []selected) (int, e
 	if len(events) == 0 {
 		return b.done, nil
 	}
-	defer platform.AskOwner(db.Path())()
+	defer platform.RequestInterrupt(db.Path())()
 	if b.done == 0 {
 		first := events[0]
 		if first.consumer == events[len(events)-1].consumer {
@@ -55,7 +55,7 @@ func (b *bulk) run(ctx context.Context, db *store.DB, events []selected) (int, e
 
 		// SQLite's write lock has no queue, so the service gets it only during a pause.
 		if len(events) > 0 && platform.MayBeOwned(db.Path()) {
-			retry.Pause(ctx, min(time.Since(began), time.Second))
+			retry.Sleep(ctx, min(time.Since(began), time.Second))
 		}
 	}
 	return b.done, nil

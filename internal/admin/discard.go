@@ -152,7 +152,7 @@ func discardEvents(ctx context.Context, db *store.DB, s Selector, events []selec
 			return d, err
 		}
 		events, claimed = slices.Compact(claimed), nil // a transaction may have run twice
-		if len(events) == 0 || time.Now().After(end) || !retry.Pause(ctx, awaitStep) {
+		if len(events) == 0 || time.Now().After(end) || !retry.Sleep(ctx, awaitStep) {
 			break
 		}
 	}

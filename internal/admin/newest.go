@@ -93,5 +93,5 @@ func listAggregate(ctx context.Context, q store.Querier, a outbox.Aggregate) (ev
 
 // ListCommand returns the command that lists all events of an aggregate.
 func ListCommand(a outbox.Aggregate) string {
-	return "outlog events --aggregate " + human.Word(a.Type+"/"+a.ID) + " --limit 0"
+	return "outlog events --aggregate " + human.ShellQuote(a.Type+"/"+a.ID) + " --limit 0"
 }

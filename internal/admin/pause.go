@@ -24,7 +24,7 @@ func Pause(ctx context.Context, db *store.DB, name, reason string) (changed bool
 	}
 	changed, err = setPaused(ctx, db, name, true, reason)
 	if changed {
-		retry.Pause(ctx, parked.PauseLatency)
+		retry.Sleep(ctx, parked.PauseLatency)
 	}
 	return changed, err
 }
@@ -52,7 +52,7 @@ func Wake(ctx context.Context, db *store.DB, name, reason string) (resumed bool,
 }
 
 func setPaused(ctx context.Context, db *store.DB, name string, paused bool, reason string) (changed bool, err error) {
-	defer platform.AskOwner(db.Path())()
+	defer platform.RequestInterrupt(db.Path())()
 	err = db.Update(ctx, func(tx *store.Tx) (err error) {
 		q := parked.Queue{Consumer: name}
 		changed, err = q.SetPaused(ctx, tx, paused, reason)

@@ -47,7 +47,7 @@ func RequestReset(ctx context.Context, db *store.DB, name string, q consumer.Res
 // RequestResetAsOf is RequestReset for a request that was made when the log ended at head, such as
 // one whose effect was previewed.
 func RequestResetAsOf(ctx context.Context, db *store.DB, name string, q consumer.ResetRequest, head int64) (*PendingReset, error) {
-	defer platform.AskOwner(db.Path())()
+	defer platform.RequestInterrupt(db.Path())()
 	leftOut, err := delivery.CountLeftOut(ctx, private.Reader(db), name)
 	if err != nil {
 		return nil, fmt.Errorf("request reset: %w", err)

@@ -119,7 +119,7 @@ type captureAcceptCmd struct {
 
 func (c *captureAcceptCmd) Run(ctx context.Context, out output) error {
 	return c.act(ctx, out, func(ctx context.Context, db *store.DB, t capturestate.Table, running bool) (string, int64, error) {
-		n, err := capturestate.Accept(ctx, db, t.Name, capturestate.All, c.Reason)
+		n, err := capturestate.Accept(ctx, db, t.Name, capturestate.AllDeletions, c.Reason)
 		return fmt.Sprintf("accepted the deletion of %s rows of %s; the events are sent %s", human.Number(n), t.Name, whenSent(running)), n, err
 	})
 }

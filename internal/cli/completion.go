@@ -46,10 +46,10 @@ func (c *completionCmd) Run(out output) error {
 	if err != nil {
 		return err
 	}
-	once := human.UnixWord(program)
+	once := human.UnixShellQuote(program)
 	script := map[string]string{
-		"bash": fmt.Sprintf(bashCompletion, human.UnixWord(once)),
-		"zsh":  fmt.Sprintf(zshCompletion, human.UnixWord(once)),
+		"bash": fmt.Sprintf(bashCompletion, human.UnixShellQuote(once)),
+		"zsh":  fmt.Sprintf(zshCompletion, human.UnixShellQuote(once)),
 		"fish": fmt.Sprintf(fishCompletion, once),
 	}[c.Shell]
 	_, err = io.WriteString(out.Out, script)

@@ -240,7 +240,7 @@ func (c *eventsCmd) printFromStart(ctx context.Context, db *store.DB, log *outbo
 		if err := db.Replaced(); err != nil {
 			return err
 		}
-		retry.Pause(ctx, followPoll)
+		retry.Sleep(ctx, followPoll)
 	}
 	if c.Follow {
 		return nil

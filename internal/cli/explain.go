@@ -43,7 +43,7 @@ func (c *explainCmd) Run(ctx context.Context, out output, service *runner.Config
 		return errors.New(held)
 	}
 	if errors.Is(err, outbox.ErrNotFound) && admin.CheckKnown(ctx, private.Reader(db), c.What) == nil {
-		return fmt.Errorf("%s is a target, not an event; `outlog deliveries --target %s` lists its failed events", human.Printable(c.What), human.Word(c.What))
+		return fmt.Errorf("%s is a target, not an event; `outlog deliveries --target %s` lists its failed events", human.Printable(c.What), human.ShellQuote(c.What))
 	}
 	if held != "" {
 		fmt.Fprintln(out.Err, "outlog:", inDir(held, c.Dir))
@@ -97,7 +97,7 @@ func (c *explainCmd) noteOtherPosition(ctx context.Context, db *store.DB, list [
 		return nil
 	}
 	if err == nil {
-		_, err = fmt.Fprintln(w, inDir(fmt.Sprintf("outlog: the event at position %d is another one; `outlog explain %s` shows it", position, human.Word(r.EventID)), c.Dir))
+		_, err = fmt.Fprintln(w, inDir(fmt.Sprintf("outlog: the event at position %d is another one; `outlog explain %s` shows it", position, human.ShellQuote(r.EventID)), c.Dir))
 	}
 	return err
 }

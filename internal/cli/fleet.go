@@ -187,7 +187,7 @@ func (c *sitesSplitCmd) Run(ctx context.Context, out output) error {
 	defer db.Close()
 	err = headquarters.Split(ctx, db, c.Name, c.Log, c.As)
 	if errors.Is(err, headquarters.ErrUnknown) {
-		err = fmt.Errorf("%w; `outlog sites show %s` lists the logs", err, human.Word(c.Name))
+		err = fmt.Errorf("%w; `outlog sites show %s` lists the logs", err, human.ShellQuote(c.Name))
 	}
 	if err != nil {
 		return err

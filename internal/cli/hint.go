@@ -61,13 +61,13 @@ func errorLine(ctx context.Context, err error) string {
 	return line
 }
 
-// inDir is human.InDir for a directory that has to be named on the command line. For
+// inDir is human.AddDirFlag for a directory that has to be named on the command line. For
 // `outlog run`, dir is "" when it follows from the application's file.
 func inDir(text, dir string) string {
 	if dir == "" || dir == locate.DefaultDir() {
 		return text
 	}
-	return human.InDir(text, dir)
+	return human.AddDirFlag(text, dir)
 }
 
 // rewordedError changes the text of an error, and keeps its type for errors.As.

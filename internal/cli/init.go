@@ -48,7 +48,7 @@ func (c *initCmd) Run(ctx context.Context, out output) error {
 		case err != nil:
 			return err
 		case ready:
-			fmt.Fprintf(out.Err, "%s has an outbox table already; `outlog run --db %s` reads it\n", c.DB, human.Word(c.DB))
+			fmt.Fprintf(out.Err, "%s has an outbox table already; `outlog run --db %s` reads it\n", c.DB, human.ShellQuote(c.DB))
 			return nil
 		}
 	}

@@ -51,7 +51,7 @@ func writeCandidate(b *strings.Builder, t capture.Candidate) {
 		return
 	}
 	off, note := "# ", human.Number(t.Rows)+map[bool]string{true: " row", false: " rows"}[t.Rows == 1]
-	secret := func(column string) bool { return slices.Contains(t.Secret, column) }
+	secret := func(column string) bool { return slices.Contains(t.SecretColumns, column) }
 	switch {
 	case slices.ContainsFunc(t.Key, secret):
 		note += "; its key looks secret, and is part of every event"
@@ -65,7 +65,7 @@ func writeCandidate(b *strings.Builder, t capture.Candidate) {
 		off = ""
 	}
 	fmt.Fprintf(b, "  %s%s: # %s\n", off, name, note)
-	if t.Chosen {
+	if t.NeedsKeySetting {
 		var key []string
 		for _, column := range t.Key {
 			key = append(key, yamlText(column))

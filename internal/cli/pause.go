@@ -57,7 +57,7 @@ func (c *resumeCmd) Run(ctx context.Context, out output) error {
 	}
 	storeStakes(ctx, db, out)
 	if dead, err := admin.ListDead(ctx, db, c.Name, 1); err == nil && len(dead) > 0 {
-		defer out.note(c.Dir, fmt.Sprintf("%s has dead events, which a resume does not send; `outlog retry --target %s` does", human.Printable(c.Name), human.Word(c.Name)))
+		defer out.note(c.Dir, fmt.Sprintf("%s has dead events, which a resume does not send; `outlog retry --target %s` does", human.Printable(c.Name), human.ShellQuote(c.Name)))
 	}
 	what := map[bool]string{true: "resumed", false: "was not paused"}[changed]
 	if retried > 0 {

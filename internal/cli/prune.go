@@ -70,7 +70,7 @@ func (c *pruneCmd) Run(ctx context.Context, out output, config *runner.Config) e
 	if !store.IsFull(err) {
 		return err
 	}
-	given, failed := platform.GiveUpReserve(c.log().Database())
+	given, failed := platform.ReleaseReserve(c.log().Database())
 	if !given {
 		return errors.Join(err, failed)
 	}
@@ -159,7 +159,7 @@ func heldText(h outbox.Holder, s admin.Status, dir string, prog program.Program)
 	text := prog.Words.Behind(h)
 	switch c := s.Consumers[i]; {
 	case c.Paused:
-		text += "; it is paused until `outlog resume " + human.Word(h.Name) + "`"
+		text += "; it is paused until `outlog resume " + human.ShellQuote(h.Name) + "`"
 	case !c.Running:
 		text += "; " + prog.IdleAdvice(h.Name)
 	}
@@ -168,7 +168,7 @@ func heldText(h outbox.Holder, s admin.Status, dir string, prog program.Program)
 
 // pruneBlockerText says why events cannot be pruned, and what to do about it.
 func pruneBlockerText(h outbox.Holder, dir string, prog program.Program) string {
-	text, name := human.Printable(h.String()), human.Word(h.Name)
+	text, name := human.Printable(h.String()), human.ShellQuote(h.Name)
 	switch h.Kind {
 	case "consumer":
 		text += "; " + prog.IdleAdvice(h.Name)

@@ -125,7 +125,7 @@ func (c *recoverCmd) keepSetAside(ctx context.Context, out output, service *runn
 // keepSound ends the suspicion of a log that has passed the checks, and stores the choice of --from.
 func (c *recoverCmd) keepSound(ctx context.Context, out output, service *runner.Config) error {
 	const sound = "The log is sound, so it stays as it is.\n"
-	if err := damage.Dismiss(c.log().Database()); err != nil {
+	if err := damage.RemoveMarker(c.log().Database()); err != nil {
 		return err
 	}
 	if c.From == "" {
@@ -164,7 +164,7 @@ func (c *recoverCmd) mayOwn() error {
 // owning calls f with the log's lock. A service with an application makes way for that.
 func (c *recoverCmd) owning(ctx context.Context, out output, f func(*platform.Lock) error) error {
 	database := c.log().Database()
-	defer platform.AskToRelease(database)()
+	defer platform.RequestRelease(database)()
 	waiting, cancel := context.WithTimeout(ctx, releaseTime)
 	defer cancel()
 	bar := newSpinner(out.Err, "waiting for the service")

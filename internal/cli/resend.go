@@ -102,7 +102,7 @@ func (c *resendCmd) aggregate(ctx context.Context, db *store.DB, out output, a *
 		out.note(c.Dir, "a newer event is not delivered yet, and arrives before these if its request is in flight; to end with the newest, resend again once it is delivered")
 	}
 	if n == 0 {
-		out.note(c.Dir, "nothing changed: none of its events is delivered there; `outlog explain "+human.Word(c.EventID)+"` shows their states")
+		out.note(c.Dir, "nothing changed: none of its events is delivered there; `outlog explain "+human.ShellQuote(c.EventID)+"` shows their states")
 	} else if err := noteIdleTargets(ctx, db, out, c.Dir, c.Target); err != nil {
 		return err
 	}

@@ -17,7 +17,7 @@ func TestPruneOnAFullDisk(t *testing.T) {
 	atWork(t, nil)
 	mountSmall(t, "data", "size=32m")
 	settle(t, "data")
-	require.NoError(t, platform.KeepReserve("data/outlog.db"))
+	require.NoError(t, platform.EnsureReserve("data/outlog.db"))
 	fill(t, "data/filler")
 	c := call(t, t.Context(), "prune --through 1 --dir data")
 	require.Zero(t, c.status, c.errs)

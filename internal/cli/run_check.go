@@ -122,7 +122,7 @@ func printReport(w io.Writer, r check.Report) error {
 			fmt.Fprintf(t, "\t%s\tis a target of an earlier start, but not of these settings; if it is in a configuration file, add --file\n", human.Printable(name))
 			continue
 		}
-		fmt.Fprintf(t, "\t%s\tis no longer in the file, but events are still kept for it; `outlog targets remove %s` releases them\n", human.Printable(name), human.Word(name))
+		fmt.Fprintf(t, "\t%s\tis no longer in the file, but events are still kept for it; `outlog targets remove %s` releases them\n", human.Printable(name), human.ShellQuote(name))
 	}
 	if err := t.Flush(); err != nil {
 		return err

@@ -116,7 +116,7 @@ func stopWithWrapper(ctx context.Context, stop func()) {
 	go func() {
 		defer stop()
 		if runtime.GOOS != "windows" {
-			for os.Getppid() == wrapper && retry.Pause(ctx, 250*time.Millisecond) {
+			for os.Getppid() == wrapper && retry.Sleep(ctx, 250*time.Millisecond) {
 			}
 		} else if p, err := os.FindProcess(wrapper); err == nil { // there the parent's id never changes, but any process can be awaited
 			_, _ = p.Wait()

@@ -63,7 +63,7 @@ func writeLargeLog(t *testing.T) {
 	random := rand.New(rand.NewPCG(testkit.Seed(t), 0))
 	n, err := openAsRun(t, node.Options{})
 	require.NoError(t, err)
-	require.NoError(t, platform.KeepReserve("data/outlog.db"))
+	require.NoError(t, platform.EnsureReserve("data/outlog.db"))
 	for freeInData(t) > 16<<20 {
 		require.NoError(t, appendRandomSize(t, n, random))
 	}

@@ -73,7 +73,7 @@ func (c *statusCmd) Run(ctx context.Context, out output, config *runner.Config) 
 		if !c.Watch || (err != nil && ctx.Err() == nil) {
 			return err
 		}
-		if !retry.Pause(ctx, c.Interval) {
+		if !retry.Sleep(ctx, c.Interval) {
 			return nil
 		}
 		if err := db.Replaced(); err != nil {

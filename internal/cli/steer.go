@@ -62,7 +62,7 @@ func noteIdleTargets(ctx context.Context, db *store.DB, out output, dir, name st
 		}
 		switch {
 		case c.Paused:
-			fmt.Fprintln(out.Err, inDir(fmt.Sprintf("outlog: %s is paused, so nothing is sent before `outlog resume %s`", human.Printable(c.Name), human.Word(c.Name)), dir))
+			fmt.Fprintln(out.Err, inDir(fmt.Sprintf("outlog: %s is paused, so nothing is sent before `outlog resume %s`", human.Printable(c.Name), human.ShellQuote(c.Name)), dir))
 		case !c.Running:
 			fmt.Fprintf(out.Err, "outlog: no running service has %s, so nothing is sent before one starts with it\n", human.Printable(c.Name))
 		}
@@ -132,7 +132,7 @@ func (s *selection) act(ctx context.Context, db *store.DB, out output, dir strin
 	n, err = do(asUser(ctx), chosen)
 	switch missing := errors.Is(err, admin.ErrNotFound); {
 	case missing && admin.CheckKnown(ctx, private.Reader(db), typed) == nil:
-		return 0, fmt.Errorf("%s is a target, not an event; write --target %s", human.Printable(typed), human.Word(typed))
+		return 0, fmt.Errorf("%s is a target, not an event; write --target %s", human.Printable(typed), human.ShellQuote(typed))
 	case missing && strings.Contains(typed, "/"):
 		return 0, errNoAggregate(typed)
 	case err != nil:

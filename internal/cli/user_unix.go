@@ -29,5 +29,5 @@ func refuseRoot(database string) error {
 	if u, err := user.LookupId(name[1:]); err == nil {
 		name = u.Username
 	}
-	return fmt.Errorf("%s belongs to another user, who could not open stream files that root creates; use `sudo -u %s outlog …`", database, human.Word(name))
+	return fmt.Errorf("%s belongs to another user, who could not open stream files that root creates; use `sudo -u %s outlog …`", database, human.ShellQuote(name))
 }

@@ -285,7 +285,7 @@ func (o *outlet) pause(ctx context.Context, reason string) error {
 		return err
 	}
 	if changed {
-		retry.Pause(ctx, parked.PauseLatency)
+		retry.Sleep(ctx, parked.PauseLatency)
 	}
 	return err
 }

@@ -43,7 +43,7 @@ func (h HTTP) Serve(ctx context.Context, n *node.Node) error {
 // Handler returns the routes behind the checks of token, host and origin.
 func (h HTTP) Handler() http.Handler {
 	mux := http.NewServeMux()
-	mux.Handle("GET /{$}", web.Home("status"))
+	mux.Handle("GET /{$}", web.RedirectHandler("status"))
 	h.Routes(mux)
 	routes := web.Trace(h.Traces, web.Mux(mux))
 	if h.Wrap != nil {
@@ -70,7 +70,7 @@ func (h HTTP) listen(n *node.Node) (net.Listener, error) {
 	if err != nil {
 		return nil, &ListenError{err}
 	}
-	if ln, err = web.Announced(ln, n.Announce); err != nil {
+	if ln, err = web.Announce(ln, n.Announce); err != nil {
 		h.Logger.Warn("other commands cannot find this server", "error", err)
 	}
 	return ln, nil

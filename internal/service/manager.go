@@ -44,7 +44,7 @@ func feedWatchdog(ctx context.Context, log *slog.Logger, hung func(time.Time) st
 	if micros <= 0 || forOtherProcess {
 		return
 	}
-	for retry.Pause(ctx, time.Duration(micros)*time.Microsecond/4) {
+	for retry.Sleep(ctx, time.Duration(micros)*time.Microsecond/4) {
 		if why := hung(time.Now()); why != "" {
 			log.Error("outlog makes no progress, so the service manager will restart it", "reason", why)
 		} else {

@@ -114,7 +114,7 @@ func Run(ctx context.Context, n *node.Node, o Options) error {
 	nodeDone.Go(func() {
 		nodeErr = n.Run(running) // it ends early only with an error
 		if LogIsLost(nodeErr) {
-			retry.Pause(serving, lastAnswers)
+			retry.Sleep(serving, lastAnswers)
 		}
 		stopServing(nodeErr)
 	})
@@ -135,7 +135,7 @@ func Run(ctx context.Context, n *node.Node, o Options) error {
 			tasks.Go(func() { task(serving) })
 		}
 		private.AwaitStream(serving, n)
-		err = o.work(serving, web.Reachable(ln.Addr()))
+		err = o.work(serving, web.LocalAddress(ln.Addr()))
 	}
 	if serving.Err() != nil && errors.Is(err, context.Canceled) {
 		err = nil // it was stopped before it was ready

@@ -99,7 +99,7 @@ func (c *console) act(w http.ResponseWriter, r *http.Request) {
 	field := func(name string) string { return strings.ReplaceAll(r.PostFormValue(name), "\r\n", "\n") } // browsers send these
 	a := action{Do: field("do"), Consumer: field("consumer"), Event: field("event"), Group: field("group"), State: delivery.State(field("state")), To: field("to"), Head: field("head"), Since: field("since"), Until: field("until"), Filters: field("filters"),
 		Payload: field("payload"), Reason: strings.TrimSpace(field("reason")), Back: field("back"), Ticket: field("shown"), kind: kindOf(r.Context())}
-	user := cmp.Or(web.Caller(r), "console")
+	user := cmp.Or(web.CallerName(r), "console")
 	ctx, db := parked.WithActor(r.Context(), user), c.node.Store()
 	if err := a.check(ctx, db); err != nil {
 		c.fail(w, r, err)
@@ -113,7 +113,7 @@ func (c *console) act(w http.ResponseWriter, r *http.Request) {
 		c.confirm(w, r, a)
 		return
 	}
-	web.TakesLong(w)
+	web.ExtendWriteDeadline(w)
 	res, err := a.run(context.WithoutCancel(ctx), db) // a phone that loses its connection must not leave half of it undone
 	c.log.Info("operator action", "action", a.Do, "consumer", a.Consumer, "event", a.Event, "group", a.Group, "to", a.To, "since", a.Since, "reason", a.Reason,
 		"user", user, "from", r.RemoteAddr, "result", res.Text, "error", err)
@@ -133,7 +133,7 @@ func (a *action) check(ctx context.Context, db *store.DB) error {
 	if a.Filters != "" && a.Event == "" {
 		fields, err := url.ParseQuery(a.Filters)
 		if err != nil {
-			return web.Refuse("filters", "is not a query")
+			return web.BadRequest("filters", "is not a query")
 		}
 		filter, err := filterIn(fields, db.Now())
 		a.filter = &filter
@@ -143,7 +143,7 @@ func (a *action) check(ctx context.Context, db *store.DB) error {
 	}
 	switch {
 	case a.Button() == "":
-		return web.Refuse("do", "is not a known action")
+		return web.BadRequest("do", "is not a known action")
 	case a.isAboutTable():
 		_, err := capturestate.Find(ctx, private.Reader(db), a.Consumer)
 		return err
@@ -177,7 +177,7 @@ func (a action) replay(now time.Time) (admin.Replay, error) {
 		return admin.Replay{Consumer: a.Consumer, Since: since, Until: until, Shown: a.shown}, err
 	}
 	if since.IsZero() {
-		err = web.Refuse("since:", "is missing")
+		err = web.BadRequest("since:", "is missing")
 	}
 	return admin.Replay{Consumer: a.Consumer, Since: since, Until: until, Shown: a.shown}, err
 }
@@ -270,7 +270,7 @@ func (a action) things(n int64) string {
 func (a action) sendTest(ctx context.Context) (result, error) {
 	s := ServiceOf(ctx)
 	if s == nil {
-		return result{}, web.Refuse("do", "is only for a target")
+		return result{}, web.BadRequest("do", "is only for a target")
 	}
 	answer, err := s.SendTest(ctx, a.Consumer)
 	if err != nil {

@@ -34,12 +34,12 @@ func (a *action) askAboutTable(ctx context.Context, db *store.DB) error {
 	case a.Do == "snapshot":
 		a.Question = fmt.Sprintf("Send %s of %s?", human.Count(t.Rows, "row", "rows"), t.Name)
 		a.Means = "Each row becomes a new event " + t.As + ".snapshot, for every target that takes this type."
-	case t.Deletions == 0:
+	case t.HeldDeletions == 0:
 		a.Question = "Nothing to do"
 		a.Means = "No deletions are waiting in " + t.Name + "."
 		a.Nothing = true
 	default:
-		a.Question, a.To = fmt.Sprintf("Accept the deletion of %s of %s?", human.Count(t.Deletions, "row", "rows"), t.Name), strconv.FormatInt(t.Deletions, 10)
+		a.Question, a.To = fmt.Sprintf("Accept the deletion of %s of %s?", human.Count(t.HeldDeletions, "row", "rows"), t.Name), strconv.FormatInt(t.HeldDeletions, 10)
 		a.Means = "Each row becomes an event " + t.As + ".deleted. This cannot be undone. If the rows should still be there, cancel, and put them or the file back."
 	}
 	return err
@@ -51,12 +51,12 @@ func (a action) runOnTable(ctx context.Context, db *store.DB) (result, error) {
 	}
 	shown, err := strconv.ParseInt(a.To, 10, 64)
 	if err != nil {
-		return result{}, web.Refuse("to", "must be the number of deletions")
+		return result{}, web.BadRequest("to", "must be the number of deletions")
 	}
 	n, err := capturestate.Accept(ctx, db, a.Consumer, shown, a.Reason)
 	if errors.Is(err, capturestate.ErrNothingToAccept) {
 		return result{"Nothing changed: no deletions are waiting in " + a.Consumer + ".", "warn"}, nil
-	} else if errors.Is(err, capturestate.ErrMore) {
+	} else if errors.Is(err, capturestate.ErrMoreDeletions) {
 		return result{"Nothing changed: more rows of " + a.Consumer + " are gone by now. Check the number and accept again.", "warn"}, nil
 	}
 	return done("Accepted the deletion of %s.", human.Count(n, "row", "rows")), err

@@ -84,7 +84,7 @@ func filterIn(fields url.Values, now time.Time) (f delivery.Filter, err error) {
 	f.Type = strings.TrimSpace(fields.Get("type"))
 	if status := strings.TrimSpace(fields.Get("status")); status != "" {
 		if f.LowestStatus, f.HighestStatus, err = admin.ParseStatus(status); err != nil {
-			return f, web.Refuse("status:", err.Error())
+			return f, web.BadRequest("status:", err.Error())
 		}
 	}
 	f.Since, f.Until, err = periodIn(fields, now)

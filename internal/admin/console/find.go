@@ -129,7 +129,7 @@ func periodIn(fields url.Values, now time.Time) (since, until time.Time, err err
 	for field, at := range map[string]*time.Time{"since": &since, "until": &until} {
 		if text := strings.TrimSpace(fields.Get(field)); text != "" {
 			if *at, err = admin.ParseSince(text, now); err != nil {
-				return since, until, web.Refuse(field+":", err.Error())
+				return since, until, web.BadRequest(field+":", err.Error())
 			}
 		}
 	}

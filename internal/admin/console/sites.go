@@ -107,10 +107,10 @@ func (c *console) actOnSite(w http.ResponseWriter, r *http.Request) {
 	case "confirm":
 		p.Done, err = "The tokens are confirmed.", headquarters.Confirm(ctx, db)
 	default:
-		c.fail(w, r, web.Refuse("do", "is none of add, replace, revoke, dismiss and confirm"))
+		c.fail(w, r, web.BadRequest("do", "is none of add, replace, revoke, dismiss and confirm"))
 		return
 	}
-	c.log.Info("an operator changed a site", "action", do, "site", p.Site, "who", web.Caller(r), "from", r.RemoteAddr, "error", err)
+	c.log.Info("an operator changed a site", "action", do, "site", p.Site, "who", web.CallerName(r), "from", r.RemoteAddr, "error", err)
 	for _, input := range []error{fleet.ErrSite, fleet.ErrURL, headquarters.ErrNoURL, headquarters.ErrHasToken, headquarters.ErrNoToken, headquarters.ErrUnknown, headquarters.ErrOld} {
 		if errors.Is(err, input) {
 			p.Done, p.Wrong = "", err.Error()

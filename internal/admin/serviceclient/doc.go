@@ -7,7 +7,7 @@
 //     next start. Package admin has the statements.
 //  3. The waiting file asks the service to interrupt a handler, when such a change has waited a
 //     second for the database. The engine reads this file, so its code lies below the engine: see
-//     platform.AskOwner, which the actions of package admin call.
+//     platform.RequestInterrupt, which the actions of package admin call.
 //  4. HTTP (http.go, status.go) is for what only the process has: its health, its stream and
 //     its latest statistics. It needs the service's token, if there is one.
 //  5. The reload files (reload.go) make `outlog run` read its configuration again, and bring back

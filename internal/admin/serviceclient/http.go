@@ -28,21 +28,21 @@ const (
 // PeerRoutes adds the answers of n to mux. They are for clients that may change its data.
 func PeerRoutes(mux *http.ServeMux, n *node.Node) {
 	mux.HandleFunc("GET "+statusPath, func(w http.ResponseWriter, r *http.Request) {
-		web.JSON(w, http.StatusOK, StatusOf(r.Context(), n))
+		web.WriteJSON(w, http.StatusOK, StatusOf(r.Context(), n))
 	})
 	mux.HandleFunc("GET "+flushPath, func(w http.ResponseWriter, r *http.Request) {
 		dispatch.Flush(r.Context(), n.Store())
-		web.JSON(w, http.StatusOK, struct{}{})
+		web.WriteJSON(w, http.StatusOK, struct{}{})
 	})
 	mux.HandleFunc("GET "+verifyPath, verify(func(ctx context.Context) (node.StreamResult, error) { return VerifyStream(ctx, n) }))
 	reconcile := func(w http.ResponseWriter, r *http.Request) {
-		web.TakesLong(w)
+		web.ExtendWriteDeadline(w)
 		p, err := Reconcile(r.Context(), n, r.Method == http.MethodGet)
 		if err != nil {
-			web.Problem(w, http.StatusServiceUnavailable, "The stream cannot be read", err.Error(), "")
+			web.WriteProblem(w, http.StatusServiceUnavailable, "The stream cannot be read", err.Error(), "")
 			return
 		}
-		web.JSON(w, http.StatusOK, p)
+		web.WriteJSON(w, http.StatusOK, p)
 	}
 	mux.HandleFunc("GET "+reconcilePath, reconcile)
 	mux.HandleFunc("POST "+reconcilePath, reconcile)
@@ -56,16 +56,16 @@ func verify(look func(context.Context) (node.StreamResult, error)) http.HandlerF
 		select {
 		case looking <- struct{}{}:
 		default:
-			web.Problem(w, http.StatusServiceUnavailable, "", "the stream is being verified for another client; try again later", "")
+			web.WriteProblem(w, http.StatusServiceUnavailable, "", "the stream is being verified for another client; try again later", "")
 			return
 		}
-		web.TakesLong(w)
+		web.ExtendWriteDeadline(w)
 		result, err := func() (node.StreamResult, error) {
 			defer func() { <-looking }()
 			return look(r.Context())
 		}()
 		if err == nil { // else the client is gone
-			web.JSON(w, http.StatusOK, result)
+			web.WriteJSON(w, http.StatusOK, result)
 		}
 	}
 }

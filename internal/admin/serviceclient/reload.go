@@ -50,7 +50,7 @@ func requested(dir string) bool {
 
 // WatchReloads treats each request like a SIGHUP, until ctx ends.
 func WatchReloads(ctx context.Context, dir string, reloads chan<- os.Signal) {
-	for retry.Pause(ctx, requestPoll) {
+	for retry.Sleep(ctx, requestPoll) {
 		if requested(dir) {
 			select {
 			case reloads <- syscall.SIGHUP:
@@ -108,7 +108,7 @@ func RequestReload(ctx context.Context, dir string) (result Reloaded, err error)
 			err = fmt.Errorf("process %d did not begin a reload within %s; if it is still starting, try again; if it is an older version of outlog, restart it", owner.PID, human.Duration(acceptTime))
 		case waited > resultTime:
 			err = fmt.Errorf("the reload has begun, but there is no result after %s; check the service's log", human.Duration(resultTime))
-		case !retry.Pause(ctx, resultPoll):
+		case !retry.Sleep(ctx, resultPoll):
 			err = ctx.Err()
 		}
 		if err != nil {

@@ -13,7 +13,7 @@ import (
 )
 
 // databaseWait is how long a command waits for the database: longer than the service takes to
-// interrupt a handler that hangs (platform.AskOwner).
+// interrupt a handler that hangs (platform.RequestInterrupt).
 const databaseWait = 15 * time.Second
 
 // OpenTables opens a log's database for a command's changes, whether or not a service is running. It first

@@ -92,18 +92,18 @@ func hasExpectedTypes(values []driver.Value) bool {
 
 // CorruptHeaders replaces the headers of an event that does not match its checksum. It is invalid
 // JSON, so even code that does not check for it rejects the event.
-const Changed = "changed on the disk"
+const CorruptHeaders = "changed on the disk"
 
 // StripIfCorrupt removes the payload of a corrupt event, and sets its headers to CorruptHeaders.
-func Withhold(values []driver.Value) {
+func StripIfCorrupt(values []driver.Value) {
 	if !IsIntact(values) {
 		values[payloadIndex] = nil
-		values[headersIndex] = Changed
+		values[headersIndex] = CorruptHeaders
 	}
 }
 
 // ErrCorruptEvent reports that an event does not match its checksum, and so cannot be sent.
-var ErrChanged = errors.New("the event has changed on the disk, and cannot be restored; " +
+var ErrCorruptEvent = errors.New("the event has changed on the disk, and cannot be restored; " +
 	"if it has an intact row, `outlog recover` sends that, and a discard deletes it")
 
 type repairKey struct{}
@@ -120,7 +120,7 @@ func WithRepair(ctx context.Context, repair func(ctx context.Context, position i
 func Repair(ctx context.Context, position int64) error {
 	repair, ok := ctx.Value(repairKey{}).(func(context.Context, int64) error)
 	if !ok {
-		return ErrChanged
+		return ErrCorruptEvent
 	}
 	return repair(ctx, position)
 }

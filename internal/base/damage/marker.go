@@ -25,17 +25,17 @@ func (inconsistencyError) Is(target error) bool { return target == sqlcode.ErrDa
 // Marker records that a log may be damaged. While it exists, outlog deletes no rows and no events.
 // It is a separate file next to the log, because a damaged log cannot be trusted to store it, and
 // because other processes must see it.
-type Note struct {
+type Marker struct {
 	Reason string `json:"reason"`
 
 	// Confirmed is true if a check of the whole file has failed too.
 	Confirmed bool `json:"confirmed"`
 }
 
-func (m *Note) Error() string { return m.Reason }
+func (m *Marker) Error() string { return m.Reason }
 
 // Err returns the marker as an error, or nil if the marker is nil.
-func (m *Note) Err() error {
+func (m *Marker) Err() error {
 	if m == nil {
 		return nil
 	}
@@ -43,47 +43,47 @@ func (m *Note) Err() error {
 }
 
 // MarkerPath returns the path of a database's damage marker.
-func NotePath(database string) string { return database + ".suspect" }
+func MarkerPath(database string) string { return database + ".suspect" }
 
 // ReadMarker returns a database's damage marker, or nil if there is none.
-func ReadNote(database string) *Note {
-	text, err := os.ReadFile(NotePath(database))
+func ReadMarker(database string) *Marker {
+	text, err := os.ReadFile(MarkerPath(database))
 	if errors.Is(err, fs.ErrNotExist) {
 		return nil
 	}
 	if err != nil {
 		// The read also fails if the process is out of file descriptors, even without a marker.
-		if !platform.Exists(NotePath(database)) {
+		if !platform.Exists(MarkerPath(database)) {
 			return nil
 		}
 	}
 
-	var marker Note
+	var marker Marker
 	_ = json.Unmarshal(text, &marker) // An unreadable marker still counts.
 	marker.Reason = cmp.Or(marker.Reason, "an earlier read has failed")
 	return &marker
 }
 
 // Write durably stores m as a database's damage marker.
-func (m Note) Write(database string) error {
+func (m Marker) Write(database string) error {
 	text, err := json.Marshal(m)
 	if err != nil {
 		return err
 	}
-	return platform.ReplaceFileDurably(NotePath(database), text)
+	return platform.ReplaceFileDurably(MarkerPath(database), text)
 }
 
 // MarkIfDamaged writes a marker if err indicates damage, unless a marker exists. A failed write is
 // ignored. No row is lost by that, because each deletion pass also checks the log itself.
-func Suspect(database string, err error) {
-	if sqlcode.IsDamaged(err) && ReadNote(database) == nil {
-		_ = Note{Reason: err.Error()}.Write(database)
+func MarkIfDamaged(database string, err error) {
+	if sqlcode.IsDamaged(err) && ReadMarker(database) == nil {
+		_ = Marker{Reason: err.Error()}.Write(database)
 	}
 }
 
 // RemoveMarker removes a database's damage marker, if there is one.
-func Dismiss(database string) error {
-	err := os.Remove(NotePath(database))
+func RemoveMarker(database string) error {
+	err := os.Remove(MarkerPath(database))
 	if errors.Is(err, fs.ErrNotExist) {
 		return nil
 	}
@@ -91,8 +91,8 @@ func Dismiss(database string) error {
 }
 
 // CheckMayDelete returns an error if the database has a damage marker.
-func MayDelete(database string) error {
-	if marker := ReadNote(database); marker != nil {
+func CheckMayDelete(database string) error {
+	if marker := ReadMarker(database); marker != nil {
 		return Errorf("nothing is deleted while the log may be damaged: %s", marker.Reason)
 	}
 	return nil

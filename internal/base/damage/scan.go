@@ -9,7 +9,7 @@ import (
 const ChecksumCheck = "unchanged events"
 
 // HasChecksumsSQL is an SQL expression that is true if the log has the checksum column.
-const HasChecksums = `EXISTS (SELECT 1 FROM pragma_table_info('outbox') WHERE name = 'checksum')`
+const HasChecksumsSQL = `EXISTS (SELECT 1 FROM pragma_table_info('outbox') WHERE name = 'checksum')`
 
 type querier interface {
 	QueryContext(ctx context.Context, query string, args ...any) (*sql.Rows, error)
@@ -20,7 +20,7 @@ type querier interface {
 // the positions of the corrupt ones.
 func CheckEvents(ctx context.Context, q querier) (checked int64, corrupt []int64, err error) {
 	var hasChecksums bool
-	if err := q.QueryRowContext(ctx, `SELECT `+HasChecksums).Scan(&hasChecksums); err != nil {
+	if err := q.QueryRowContext(ctx, `SELECT `+HasChecksumsSQL).Scan(&hasChecksums); err != nil {
 		return 0, nil, err
 	}
 	if !hasChecksums {

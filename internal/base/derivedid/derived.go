@@ -28,11 +28,11 @@ type Input struct {
 }
 
 // ContentHash is a hash of the fields that decide whether two events are equal.
-type Content [sha256.Size]byte
+type ContentHash [sha256.Size]byte
 
 // ID returns the id of an appended event. occurrence is the number of events with the same content
 // that were appended before it for this input.
-func (in Input) ID(content Content, occurrence uint64) string {
+func (in Input) ID(content ContentHash, occurrence uint64) string {
 	sum := sha256.Sum256(binary.BigEndian.AppendUint64(content[:], occurrence))
 	return in.idWithSuffix(binary.BigEndian.Uint32(sum[:]))
 }
@@ -49,7 +49,7 @@ func (in Input) idWithSuffix(suffix uint32) string {
 
 // LegacyID returns the id that earlier versions gave to the event with this ordinal, counted from 0.
 // Ordinals can have gaps, because an event that was rolled back used one too.
-func (in Input) Numbered(ordinal uint64) string {
+func (in Input) LegacyID(ordinal uint64) string {
 	sum := sha256.Sum256(binary.BigEndian.AppendUint64(in.hashInput(), ordinal))
 	return in.ulid(sum[:10])
 }

@@ -49,10 +49,10 @@ const (
 )
 
 // FaultPoints lists all fault points.
-var Surroundings = []string{NodeAppend, StoreCommit, StoreSync, SourceDuplicate, SourceAck}
+var FaultPoints = []string{NodeAppend, StoreCommit, StoreSync, SourceDuplicate, SourceAck}
 
 // CrashPoints lists all crash points: first those of startup, then those along an event's path.
-var Points = []string{
+var CrashPoints = []string{
 	NodeAfterLock, StoreAfterCopy, StoreAfterMigration,
 	BrokerAfterQuarantine, BrokerAfterMark, BrokerAfterStart, RelayAfterRecreate,
 	StoreBeforeCommit, StoreAfterCommit,

@@ -106,7 +106,7 @@ func TestParseRefuses(t *testing.T) {
 		_, err := failpoint.Parse(text)
 		require.Error(t, err, text)
 	}
-	for _, point := range failpoint.Points {
+	for _, point := range failpoint.CrashPoints {
 		for _, action := range failpoint.Actions {
 			want := failpoint.Spec{Point: point, Hit: 3, Action: action}
 			got, err := failpoint.Parse(want.String())

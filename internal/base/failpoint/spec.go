@@ -58,8 +58,8 @@ func Parse(text string) (Spec, error) {
 	}
 
 	s := Spec{Point: parts[0], Hit: hit, Action: Action(parts[2])}
-	if !slices.Contains(Points, s.Point) {
-		return Spec{}, fmt.Errorf("failpoint %q: no such point; valid points: %s", text, strings.Join(Points, ", "))
+	if !slices.Contains(CrashPoints, s.Point) {
+		return Spec{}, fmt.Errorf("failpoint %q: no such point; valid points: %s", text, strings.Join(CrashPoints, ", "))
 	}
 	if !slices.Contains(Actions, s.Action) {
 		return Spec{}, fmt.Errorf("failpoint %q: no such action; valid actions: %v", text, Actions)

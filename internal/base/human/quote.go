@@ -20,11 +20,11 @@ func Printable(s string) string {
 }
 
 // ShellQuote quotes text as a single argument for this operating system's shells.
-func Word(text string) string {
+func ShellQuote(text string) string {
 	if runtime.GOOS == "windows" {
 		return windowsShellQuote(text)
 	}
-	return UnixWord(text)
+	return UnixShellQuote(text)
 }
 
 // isPlain reports whether text is not empty, and has only letters, digits and the given symbols.
@@ -59,7 +59,7 @@ func windowsShellQuote(text string) string {
 }
 
 // UnixShellQuote quotes text as a single argument for a Unix shell.
-func UnixWord(text string) string {
+func UnixShellQuote(text string) string {
 	if isPlain(text, "/._-+,:@%") {
 		return text
 	}
@@ -83,20 +83,20 @@ var suggestedCommand = regexp.MustCompile("`outlog [a-z][^`]*`( at the site| at 
 // AddDirFlag adds --dir to each outlog command that a message suggests, so that the command works
 // from any directory. It skips commands that have the flag, do not accept it, or are meant for
 // another machine.
-func InDir(text, dir string) string {
+func AddDirFlag(text, dir string) string {
 	return suggestedCommand.ReplaceAllStringFunc(text, func(line string) string {
 		isForOtherMachine := !strings.HasSuffix(line, "`")
 		takesNoDirFlag := strings.Contains(line, " --help") || strings.HasPrefix(line, "`outlog init")
 		if isForOtherMachine || takesNoDirFlag || strings.Contains(line, " --dir ") {
 			return line
 		}
-		return strings.TrimSuffix(line, "`") + " --dir " + Word(dir) + "`"
+		return strings.TrimSuffix(line, "`") + " --dir " + ShellQuote(dir) + "`"
 	})
 }
 
 // RemoveDirFlag undoes AddDirFlag. Use it on a message from a process that may have another working
 // directory.
-func WithoutDir(text string) string {
+func RemoveDirFlag(text string) string {
 	return suggestedCommand.ReplaceAllStringFunc(text, func(line string) string {
 		if command, _, has := strings.Cut(line, " --dir "); has && strings.HasSuffix(line, "`") {
 			return command + "`"

@@ -16,18 +16,18 @@ func TestShellQuote(t *testing.T) {
 		"größer":        "größer",
 		"\x1b`":         `$'\033\140'`,
 	} {
-		require.Equal(t, want, UnixWord(text))
+		require.Equal(t, want, UnixShellQuote(text))
 	}
 }
 
 // TestAddDirFlag: a suggested command names the directory.
 func TestAddDirFlag(t *testing.T) {
 	require.Equal(t, "`outlog dead list --dir 'my data'` shows them, `outlog prune --help` how; look at `fuser x`",
-		InDir("`outlog dead list` shows them, `outlog prune --help` how; look at `fuser x`", "my data"))
-	require.Equal(t, "`outlog init` prints it", InDir("`outlog init` prints it", "old"))
-	require.Equal(t, "`outlog serve --dir new`", InDir("`outlog serve --dir new`", "old"))
+		AddDirFlag("`outlog dead list` shows them, `outlog prune --help` how; look at `fuser x`", "my data"))
+	require.Equal(t, "`outlog init` prints it", AddDirFlag("`outlog init` prints it", "old"))
+	require.Equal(t, "`outlog serve --dir new`", AddDirFlag("`outlog serve --dir new`", "old"))
 	const elsewhere = "`outlog status` at the site, `outlog sites add a` at headquarters"
-	require.Equal(t, elsewhere, InDir(elsewhere, "here"))
+	require.Equal(t, elsewhere, AddDirFlag(elsewhere, "here"))
 }
 
 // TestWindowsShellQuote: neither cmd nor PowerShell acts on any part of the word.

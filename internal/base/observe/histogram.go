@@ -23,7 +23,7 @@ type Snapshot struct {
 
 // NewDurationHistogram returns a histogram with buckets from 100 µs to an hour. It observes
 // nanoseconds, and its Snapshot is in seconds.
-func Durations() *Histogram {
+func NewDurationHistogram() *Histogram {
 	const ms = int64(time.Millisecond)
 	return newHistogram(1/float64(time.Second),
 		ms/10, ms/4, ms/2, ms, 5*ms/2, 5*ms, 10*ms, 25*ms, 50*ms, 100*ms, 250*ms, 500*ms,
@@ -31,7 +31,9 @@ func Durations() *Histogram {
 }
 
 // NewSizeHistogram returns a histogram for batch sizes, with buckets from 1 to 1024.
-func Sizes() *Histogram { return newHistogram(1, 1, 2, 4, 8, 16, 32, 64, 128, 256, 512, 1024) }
+func NewSizeHistogram() *Histogram {
+	return newHistogram(1, 1, 2, 4, 8, 16, 32, 64, 128, 256, 512, 1024)
+}
 
 func newHistogram(scale float64, bounds ...int64) *Histogram {
 	return &Histogram{scale: scale, bounds: bounds, counts: make([]atomic.Int64, len(bounds)+1)}

@@ -8,7 +8,7 @@ import (
 )
 
 func TestHistogram(t *testing.T) {
-	h := Durations()
+	h := NewDurationHistogram()
 	for _, d := range []time.Duration{-time.Second, 0, time.Millisecond, time.Millisecond + 1, 2 * time.Hour} {
 		h.Observe(int64(d))
 	}

@@ -3,9 +3,9 @@ package pages
 import "bytes"
 
 // Header holds the fields of a database header that ZeroUnusedSpace needs.
-type File struct {
-	Pages    uint32
-	PageSize uint32
+type Header struct {
+	PageCount uint32
+	PageSize  uint32
 
 	usableSize     uint32 // The page size without the reserved bytes.
 	hasPointerMaps bool
@@ -13,14 +13,14 @@ type File struct {
 
 // ParseHeader parses the first page of a database. It returns the zero value if the page is too
 // short.
-func FileOf(firstPage []byte) File {
+func ParseHeader(firstPage []byte) Header {
 	if len(firstPage) < minPageSize {
-		return File{}
+		return Header{}
 	}
 
 	pageSize := uint32(len(firstPage))
-	return File{
-		Pages:          bigEndian.Uint32(firstPage[pageCountOffset:]),
+	return Header{
+		PageCount:      bigEndian.Uint32(firstPage[pageCountOffset:]),
 		PageSize:       pageSize,
 		usableSize:     pageSize - uint32(firstPage[reservedBytesOffset]),
 		hasPointerMaps: bigEndian.Uint32(firstPage[autoVacuumOffset:]) != 0,
@@ -30,11 +30,11 @@ func FileOf(firstPage []byte) File {
 // ZeroUnusedSpace zeroes the space between the cell pointers and the cells of a b-tree page, and
 // reports whether any byte has changed. It ignores other kinds of pages, and pages that it cannot
 // parse.
-func (f File) Erase(number uint32, data []byte) (changed bool) {
-	if len(data) != int(f.PageSize) || !f.isBTreePage(number, data) {
+func (h Header) ZeroUnusedSpace(number uint32, data []byte) (changed bool) {
+	if len(data) != int(h.PageSize) || !h.isBTreePage(number, data) {
 		return false
 	}
-	p, ok := parsePage(data[:f.usableSize])
+	p, ok := parsePage(data[:h.usableSize])
 	if !ok {
 		return false
 	}
@@ -58,21 +58,21 @@ func (f File) Erase(number uint32, data []byte) (changed bool) {
 // isBTreePage reports whether a page that is in use must be a b-tree page, by ruling out the other
 // kinds. Overflow pages and freelist trunks start with a page number, and pointer maps are at fixed
 // positions. Page 1, which starts with the database header, is excluded.
-func (f File) isBTreePage(number uint32, data []byte) bool {
-	return number > 1 && bigEndian.Uint32(data) > f.Pages && !f.isPointerMap(number)
+func (h Header) isBTreePage(number uint32, data []byte) bool {
+	return number > 1 && bigEndian.Uint32(data) > h.PageCount && !h.isPointerMap(number)
 }
 
 // isPointerMap reports whether a page is a pointer map of an auto-vacuum database. The first map
 // is page 2, and each map is followed by the pages for which it has entries.
-func (f File) isPointerMap(number uint32) bool {
+func (h Header) isPointerMap(number uint32) bool {
 	const firstMap = 2
 	const entrySize = 5
-	interval := f.usableSize/entrySize + 1
+	interval := h.usableSize/entrySize + 1
 	mapPage := (number-firstMap)/interval*interval + firstMap
 
 	// SQLite never uses the page that contains its lock bytes.
-	if lockPage := lockByteOffset/f.PageSize + 1; mapPage == lockPage {
+	if lockPage := lockByteOffset/h.PageSize + 1; mapPage == lockPage {
 		mapPage++
 	}
-	return f.hasPointerMaps && number == mapPage
+	return h.hasPointerMaps && number == mapPage
 }

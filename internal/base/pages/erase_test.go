@@ -20,11 +20,11 @@ func TestErase(t *testing.T) {
 	require.NoError(t, db.QueryRow(summary).Scan(&before))
 	data := readFile(t, path)
 	require.True(t, bytes.Contains(data, []byte("gone")), "SQLite has left nothing to erase")
-	file := FileOf(data[:512])
-	for i := range file.Pages {
+	file := ParseHeader(data[:512])
+	for i := range file.PageCount {
 		page := data[i*512:][:512]
-		file.Erase(i+1, page)
-		require.False(t, file.Erase(i+1, page), "page %d would be written again and again", i+1)
+		file.ZeroUnusedSpace(i+1, page)
+		require.False(t, file.ZeroUnusedSpace(i+1, page), "page %d would be written again and again", i+1)
 	}
 	require.False(t, bytes.Contains(data, []byte("gone")))
 	require.NoError(t, os.WriteFile(path, data, 0o600))
@@ -35,16 +35,16 @@ func TestErase(t *testing.T) {
 
 // TestEraseSparesLookalikes: pointer maps and overflow pages may have the bytes of an empty leaf.
 func TestEraseSparesLookalikes(t *testing.T) {
-	erases := func(f File, number uint32) bool {
+	erases := func(f Header, number uint32) bool {
 		page := make([]byte, 1024)
 		copy(page, []byte{13, 0, 0, 0, 0, 4, 0, 0, 'x'})
 		f.PageSize, f.usableSize = 1024, 1024
-		return f.Erase(number, page)
+		return f.ZeroUnusedSpace(number, page)
 	}
-	mapped := File{Pages: 2_000_000, hasPointerMaps: true}
+	mapped := Header{PageCount: 2_000_000, hasPointerMaps: true}
 	for number, isTree := range map[uint32]bool{2: false, 3: true, 206: true, 207: false, 1<<20 + 2: false, 1<<20 + 3: true} {
 		require.Equal(t, isTree, erases(mapped, number), number)
 	}
-	require.True(t, erases(File{Pages: 1000}, 2))
-	require.False(t, erases(File{Pages: 13 << 24}, 3), "it may begin with the number of the next page")
+	require.True(t, erases(Header{PageCount: 1000}, 2))
+	require.False(t, erases(Header{PageCount: 13 << 24}, 3), "it may begin with the number of the next page")
 }

@@ -21,8 +21,8 @@ func FileID(path string) string {
 	return fmt.Sprintf("%d %d.%09d", st.Ino, st.Btime.Sec, st.Btime.Nsec)
 }
 
-// Born returns when a file was created, or the zero time if that is not known.
-func Born(path string) time.Time {
+// BirthTime returns when a file was created, or the zero time if that is not known.
+func BirthTime(path string) time.Time {
 	var st unix.Statx_t
 	if err := unix.Statx(unix.AT_FDCWD, path, 0, unix.STATX_BTIME, &st); err != nil {
 		return time.Time{}

@@ -8,4 +8,4 @@ import "time"
 func FileID(string) string { return "" }
 
 // BirthTime returns the zero time, because creation times are not supported on this system.
-func Born(string) time.Time { return time.Time{} }
+func BirthTime(string) time.Time { return time.Time{} }

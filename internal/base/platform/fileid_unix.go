@@ -18,8 +18,8 @@ func FileID(path string) string {
 	return fmt.Sprintf("%d %d.%09d", st.Ino, st.Btim.Sec, st.Btim.Nsec)
 }
 
-// Born returns when a file was created, or the zero time if that is not known.
-func Born(path string) time.Time {
+// BirthTime returns when a file was created, or the zero time if that is not known.
+func BirthTime(path string) time.Time {
 	var st unix.Stat_t
 	if unix.Stat(path, &st) != nil {
 		return time.Time{}

@@ -36,11 +36,11 @@ func FileSystemOf(path string) FileSystem {
 	_, fsType := mountOf(Absolute(Resolve(path)))
 	isUnknownFUSE := fsType == "fuse" || (strings.HasPrefix(fsType, "fuse.") && !localFUSE[fsType])
 	return FileSystem{
-		Name:     fsType,
-		Network:  isUnknownFUSE || networkTypes[fsType],
-		Unsure:   isUnknownFUSE,
-		Memory:   fsType == "tmpfs" || fsType == "ramfs",
-		ReadOnly: st.Flags&unix.ST_RDONLY != 0,
+		Name:             fsType,
+		Network:          isUnknownFUSE || networkTypes[fsType],
+		NetworkIsAssumed: isUnknownFUSE,
+		Memory:           fsType == "tmpfs" || fsType == "ramfs",
+		ReadOnly:         st.Flags&unix.ST_RDONLY != 0,
 	}
 }
 

@@ -12,7 +12,7 @@ const (
 // JournalFormat returns the write version in an SQLite file's header: 1 for a rollback journal, 2
 // for WAL, or 0 if the file cannot be read. This process must not have the database open, because
 // closing the file here would release SQLite's locks.
-func Journal(path string) byte {
+func JournalFormat(path string) byte {
 	f, err := os.Open(path)
 	if err != nil {
 		return 0
@@ -26,4 +26,4 @@ func Journal(path string) byte {
 
 // IsBackup reports whether a log was made by `outlog backup` and has not been opened since. Every
 // other log is in WAL mode.
-func IsBackup(path string) bool { return Journal(path) == RollbackJournal }
+func IsBackup(path string) bool { return JournalFormat(path) == RollbackJournal }

@@ -10,7 +10,7 @@ import (
 )
 
 // LinkCount returns the number of hard links to a file, or 0 if the file does not exist.
-func Links(path string) int {
+func LinkCount(path string) int {
 	info, err := os.Stat(path)
 	if err != nil {
 		return 0

@@ -156,7 +156,7 @@ func lockDatabaseFile(ctx context.Context, path string, interval time.Duration) 
 // CheckOtherNames returns an *OwnedError if the database's owner uses another name for the file,
 // through a hard link or a single-file mount. SQLite finds the write-ahead log by name, so opening
 // the file as dbPath would damage it.
-func OwnedElsewhere(dbPath string) error {
+func CheckOtherNames(dbPath string) error {
 	if !isOwnedUnderOtherName(Resolve(dbPath)) {
 		return nil
 	}

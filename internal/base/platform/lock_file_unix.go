@@ -95,14 +95,14 @@ func (f *databaseFile) fcntl(command int, lockType int16) error {
 // it would release the locks of all this process's connections to the database.
 func (f *databaseFile) release() {
 	_ = f.fcntl(setLock, unix.F_UNLCK)
-	if MayLook() {
+	if CanReopenDatabase() {
 		_ = unix.Close(f.fd)
 	}
 }
 
 // isOwnedUnderOtherName reports whether a database file has an owner under another name.
 func isOwnedUnderOtherName(path string) bool {
-	if !MayLook() {
+	if !CanReopenDatabase() {
 		return false
 	}
 

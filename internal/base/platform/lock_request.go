@@ -20,11 +20,11 @@ func releaseFile(dbPath string) string   { return Resolve(dbPath) + ".release" }
 
 // RequestInterrupt asks the owner to interrupt a stuck handler that blocks an operator's write. The
 // request is made only if the write takes more than a second. Call done after the write.
-func AskOwner(dbPath string) (done func()) { return startRequest(interruptFile(dbPath)) }
+func RequestInterrupt(dbPath string) (done func()) { return startRequest(interruptFile(dbPath)) }
 
 // RequestRelease asks the owner to give up the database until done is called. Like
 // RequestInterrupt, it makes the request after a second.
-func AskToRelease(dbPath string) (done func()) { return startRequest(releaseFile(dbPath)) }
+func RequestRelease(dbPath string) (done func()) { return startRequest(releaseFile(dbPath)) }
 
 // startRequest writes a request file after each requestInterval. done stops that, and removes the
 // file.
@@ -58,10 +58,10 @@ func startRequest(path string) (done func()) {
 }
 
 // IsInterruptRequested reports whether an operator's write is waiting for the database.
-func OwnerAsked(dbPath string) bool { return isRequested(interruptFile(dbPath)) }
+func IsInterruptRequested(dbPath string) bool { return isRequested(interruptFile(dbPath)) }
 
 // IsReleaseRequested reports whether a command needs to own the database.
-func ReleaseAsked(dbPath string) bool { return isRequested(releaseFile(dbPath)) }
+func IsReleaseRequested(dbPath string) bool { return isRequested(releaseFile(dbPath)) }
 
 func isRequested(name string) bool {
 	info, err := os.Stat(name)

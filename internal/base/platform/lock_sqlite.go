@@ -19,7 +19,7 @@ var _, errEnableOFD = sqlite.OFDLocking(Linux)
 // CheckOFDLocks returns an error if SQLite has to use POSIX locks on Linux. It returns nil on other
 // systems, which have no alternative. Call it after opening a database, because only then does the
 // driver know whether the kernel and the file system support OFD locks.
-func FragileLocks() error {
+func CheckOFDLocks() error {
 	if !Linux || sqlite.OFDLockingEnabled() {
 		return nil
 	}
@@ -28,7 +28,7 @@ func FragileLocks() error {
 
 // CanReopenDatabase reports whether this process can open and close a database file directly,
 // without releasing the locks that SQLite holds on it.
-func MayLook() bool {
+func CanReopenDatabase() bool {
 	return runtime.GOOS == "windows" || (Linux && sqlite.OFDLockingEnabled())
 }
 

@@ -255,13 +255,13 @@ func TestHardLink(t *testing.T) {
 	require.ErrorIs(t, err, platform.ErrOwned)
 	require.ErrorContains(t, err, "under another name")
 	if platform.Linux {
-		require.NoError(t, platform.OwnedElsewhere(db))
-		require.ErrorIs(t, platform.OwnedElsewhere(other), platform.ErrOwned)
+		require.NoError(t, platform.CheckOtherNames(db))
+		require.ErrorIs(t, platform.CheckOtherNames(other), platform.ErrOwned)
 	}
 	kill(t, child)
 	l, err := platform.Own(other)
 	require.NoError(t, err)
-	require.NoError(t, platform.OwnedElsewhere(other))
+	require.NoError(t, platform.CheckOtherNames(other))
 	require.NoError(t, l.Release())
 	l, err = platform.Own(db)
 	require.NoError(t, err)

@@ -10,7 +10,7 @@ import (
 
 // ResolveOption sets *value to defaultValue if it is zero, and then checks that it lies in the
 // inclusive range. field is the option's name for the error message.
-func Option[T int | time.Duration](field string, value *T, defaultValue, minValue, maxValue T) error {
+func ResolveOption[T int | time.Duration](field string, value *T, defaultValue, minValue, maxValue T) error {
 	if *value == 0 {
 		*value = defaultValue
 	}
@@ -22,7 +22,7 @@ func Option[T int | time.Duration](field string, value *T, defaultValue, minValu
 
 // LoggerOrDefault returns l. If l is nil, it returns a logger that passes only warnings and errors
 // to slog.Default().
-func LoggerOption(l *slog.Logger) *slog.Logger {
+func LoggerOrDefault(l *slog.Logger) *slog.Logger {
 	return cmp.Or(l, slog.New(warningFilter{slog.Default().Handler()}))
 }
 

@@ -27,7 +27,7 @@ func reservePath(database string) string { return database + ".reserve" }
 
 // EnsureReserve creates a database's reserve file, unless it exists. It does nothing if the disk's
 // free space is low or unknown.
-func KeepReserve(database string) error {
+func EnsureReserve(database string) error {
 	name := reservePath(database)
 	if _, err := os.Stat(name); !errors.Is(err, fs.ErrNotExist) {
 		return err
@@ -63,10 +63,10 @@ func reserveSize(disk Space) int64 {
 }
 
 // DisableReserve creates an empty reserve file, so that EnsureReserve writes nothing. Tests use it.
-func ForgoReserve(database string) error { return os.WriteFile(reservePath(database), nil, 0o600) }
+func DisableReserve(database string) error { return os.WriteFile(reservePath(database), nil, 0o600) }
 
 // ReleaseReserve removes the reserve file, and reports whether it existed.
-func GiveUpReserve(database string) (bool, error) {
+func ReleaseReserve(database string) (bool, error) {
 	err := os.Remove(reservePath(database))
 	if errors.Is(err, fs.ErrNotExist) {
 		return false, nil

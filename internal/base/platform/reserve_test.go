@@ -11,15 +11,15 @@ import (
 // TestReserve takes room once, and can be given up once.
 func TestReserve(t *testing.T) {
 	database := filepath.Join(t.TempDir(), "outlog.db")
-	require.NoError(t, KeepReserve(database))
+	require.NoError(t, EnsureReserve(database))
 	before, err := os.Stat(reservePath(database))
 	require.NoError(t, err)
 	require.Positive(t, before.Size())
-	require.NoError(t, KeepReserve(database))
-	given, err := GiveUpReserve(database)
+	require.NoError(t, EnsureReserve(database))
+	given, err := ReleaseReserve(database)
 	require.NoError(t, err)
 	require.True(t, given)
-	given, err = GiveUpReserve(database)
+	given, err = ReleaseReserve(database)
 	require.NoError(t, err)
 	require.False(t, given)
 }

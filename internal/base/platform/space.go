@@ -22,7 +22,7 @@ func (s Space) Headroom() int64 { return min(64<<20, s.Total/16) }
 
 // DiskUsage returns the total size of the files below path, without opening them. A missing path,
 // or a file that is deleted during the walk, counts as zero.
-func Used(path string) (bytes int64, err error) {
+func DiskUsage(path string) (bytes int64, err error) {
 	err = filepath.WalkDir(path, func(_ string, entry fs.DirEntry, err error) error {
 		if err != nil {
 			return ignoreNotExist(err)

@@ -8,7 +8,7 @@ import (
 
 // FullJitter returns the delay after the nth failure of a shared resource, counted from 1. The
 // delay is random, between zero and a bound that doubles from minDelay up to maxDelay.
-func Jitter(minDelay, maxDelay time.Duration, n int) time.Duration {
+func FullJitter(minDelay, maxDelay time.Duration, n int) time.Duration {
 	return time.Duration(rand.Int64N(int64(exponentialDelay(minDelay, maxDelay, n)) + 1))
 }
 
@@ -29,7 +29,7 @@ func exponentialDelay(minDelay, maxDelay time.Duration, n int) time.Duration {
 }
 
 // Sleep waits for d or until ctx ends. It returns false if ctx has ended.
-func Pause(ctx context.Context, d time.Duration) bool {
+func Sleep(ctx context.Context, d time.Duration) bool {
 	select {
 	case <-ctx.Done():
 	case <-time.After(d):

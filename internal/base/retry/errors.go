@@ -11,8 +11,8 @@ import (
 // MaxErrorBytes limits the length of a stored error text.
 const MaxErrorBytes = 8 << 10
 
-// Shorten cuts an error text to MaxErrorBytes and makes it valid UTF-8.
-func Shorten(s string) string {
+// TruncateError cuts an error text to MaxErrorBytes and makes it valid UTF-8.
+func TruncateError(s string) string {
 	return strings.ToValidUTF8(s[:min(len(s), MaxErrorBytes)], "\uFFFD")
 }
 

@@ -10,13 +10,13 @@ const LogInterval = 10 * time.Minute
 
 // LogLimiter allows a warning at most once per LogInterval. The zero value is ready to use, and is
 // safe for concurrent use.
-type Rarely struct {
+type LogLimiter struct {
 	mu            sync.Mutex
 	nextAllowedAt time.Time
 }
 
 // Allow reports whether the warning may be logged now.
-func (l *Rarely) Allow() bool {
+func (l *LogLimiter) Allow() bool {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 

@@ -61,8 +61,8 @@ func (o *Outage) Status() (since time.Time, reason string) {
 	return since, reason
 }
 
-// Lasts reports whether there is an outage.
-func (o *Outage) Lasts() bool {
+// IsActive reports whether there is an outage.
+func (o *Outage) IsActive() bool {
 	_, err := o.Last()
 	return err != nil
 }
@@ -71,7 +71,7 @@ func (o *Outage) Lasts() bool {
 func (o *Outage) Delay(minDelay, maxDelay time.Duration) time.Duration {
 	o.mu.Lock()
 	defer o.mu.Unlock()
-	return Jitter(minDelay, maxDelay, max(o.failures, 1))
+	return FullJitter(minDelay, maxDelay, max(o.failures, 1))
 }
 
 // Report records the result of an attempt, and logs only the start and the end of an outage. It

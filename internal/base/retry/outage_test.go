@@ -54,7 +54,7 @@ func TestOutageKeepsItsBeginning(t *testing.T) {
 			since, reason = o.Status()
 			require.Zero(t, since)
 			require.Empty(t, reason)
-			require.False(t, o.Lasts())
+			require.False(t, o.IsActive())
 		}
 	})
 }

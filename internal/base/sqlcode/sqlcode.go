@@ -26,4 +26,4 @@ func IsDamaged(err error) bool {
 }
 
 // IsCantOpen reports whether err says that SQLite could not open one of its files.
-func IsRefused(err error) bool { return Of(err)&0xff == sqlite3.SQLITE_CANTOPEN }
+func IsCantOpen(err error) bool { return Of(err)&0xff == sqlite3.SQLITE_CANTOPEN }

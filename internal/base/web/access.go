@@ -27,7 +27,7 @@ type Access struct {
 	// RouteToken returns the token that is valid only for a request's route, or "" if the route has
 	// none. A route with such a token requires either it or Token, and is protected even if Token
 	// is empty. RouteToken may be nil.
-	Scoped func(*http.Request) string
+	RouteToken func(*http.Request) string
 
 	// Dir is the directory in which sessions are stored. If empty, a restart ends all sessions.
 	Dir string

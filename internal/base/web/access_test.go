@@ -29,7 +29,7 @@ const actToken, readToken = "act-act-act-act-act", "read-read-read-read"
 
 // whoami answers with the caller's name and rights.
 var whoami = http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-	_, _ = w.Write([]byte(Caller(r) + map[bool]string{true: " acts", false: " reads"}[MayAct(r)]))
+	_, _ = w.Write([]byte(CallerName(r) + map[bool]string{true: " acts", false: " reads"}[MayAct(r)]))
 })
 
 func logIn(h http.Handler, target, token, next string) *httptest.ResponseRecorder {
@@ -108,7 +108,7 @@ func TestScopedToken(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		scoped := func(r *http.Request) string { return map[string]string{"/a": "token-a", "/b": "token-b"}[r.URL.Path] }
 		for _, main := range []string{"", actToken} {
-			h := Guard(whoami, Access{Addr: "127.0.0.1:80", Token: main, Scoped: scoped})
+			h := Guard(whoami, Access{Addr: "127.0.0.1:80", Token: main, RouteToken: scoped})
 			allowed := func(path, token string) bool {
 				return ask(h, "POST", path, http.Header{"Authorization": {"Bearer " + token}}, "").Code == 200
 			}

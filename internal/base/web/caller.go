@@ -28,7 +28,7 @@ func MayAct(r *http.Request) bool {
 
 // CallerName returns the user name that was sent with the token, or "". The name is not verified,
 // and only labels entries in the history.
-func Caller(r *http.Request) string {
+func CallerName(r *http.Request) string {
 	if c, ok := r.Context().Value(callerKey{}).(caller); ok && c.name != "" {
 		return c.name
 	}

@@ -46,11 +46,11 @@ func Guard(next http.Handler, access Access) http.Handler {
 
 		switch {
 		case !allowsAnyHost && !allowedHosts[hostName(r.Host)]:
-			Problem(w, http.StatusMisdirectedRequest, "",
+			WriteProblem(w, http.StatusMisdirectedRequest, "",
 				"this server does not answer for that host name; a proxy's own name must be set as the public host",
 				"Host")
 		case crossOrigin.Check(r) != nil:
-			Problem(w, http.StatusForbidden, "", "cross-origin requests are not allowed", "Origin")
+			WriteProblem(w, http.StatusForbidden, "", "cross-origin requests are not allowed", "Origin")
 		case isConsoleForm && r.URL.RawQuery == loginQuery:
 			g.login(w, r)
 		case isConsoleForm && r.URL.RawQuery == logoutQuery:
@@ -81,11 +81,11 @@ func (g *guard) serveIfAuthorized(w http.ResponseWriter, r *http.Request) {
 		// Each challenge has its own header, because some browsers read only the first in a header.
 		w.Header().Add("WWW-Authenticate", `Basic realm="outlog: any name, and the token as password"`)
 		w.Header().Add("WWW-Authenticate", `Bearer realm="outlog"`)
-		Problem(w, http.StatusUnauthorized, "",
+		WriteProblem(w, http.StatusUnauthorized, "",
 			"the token is missing, wrong or not valid for this path; send it as Authorization: Bearer <token>",
 			"Authorization")
 	case sender.readOnly && r.Method != http.MethodGet && r.Method != http.MethodHead:
-		Problem(w, http.StatusForbidden, "", "this token is read-only", "Authorization")
+		WriteProblem(w, http.StatusForbidden, "", "this token is read-only", "Authorization")
 	default:
 		g.next.ServeHTTP(w, withCaller(r, sender))
 	}
@@ -94,8 +94,8 @@ func (g *guard) serveIfAuthorized(w http.ResponseWriter, r *http.Request) {
 // identify authenticates a request. ok is false when its credentials are missing or wrong.
 func (g *guard) identify(r *http.Request) (c caller, ok bool) {
 	routeToken := ""
-	if g.Scoped != nil {
-		routeToken = g.Scoped(r)
+	if g.RouteToken != nil {
+		routeToken = g.RouteToken(r)
 	}
 	needsNoToken := g.Token == "" && routeToken == ""
 	if needsNoToken || isLiveness(r) {

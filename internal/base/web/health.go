@@ -19,14 +19,14 @@ type readiness struct {
 //   - GET /healthz returns 200, or 503 if isHung reports that the process makes no progress.
 //   - GET /readyz returns 200, or 503 if check returns any reasons. The body lists the reasons and
 //     the warnings.
-func Health(mux *http.ServeMux, isHung func() bool, check func(ctx context.Context) (reasons, warnings []string)) {
+func RegisterHealth(mux *http.ServeMux, isHung func() bool, check func(ctx context.Context) (reasons, warnings []string)) {
 	mux.HandleFunc("GET "+livenessPath, func(w http.ResponseWriter, _ *http.Request) {
 		if isHung() {
 			// The response omits the cause, because this route needs no token.
-			JSON(w, http.StatusServiceUnavailable, map[string]string{"status": "hung"})
+			WriteJSON(w, http.StatusServiceUnavailable, map[string]string{"status": "hung"})
 			return
 		}
-		JSON(w, http.StatusOK, map[string]string{"status": "ok"})
+		WriteJSON(w, http.StatusOK, map[string]string{"status": "ok"})
 	})
 
 	mux.HandleFunc("GET /readyz", func(w http.ResponseWriter, r *http.Request) {
@@ -36,7 +36,7 @@ func Health(mux *http.ServeMux, isHung func() bool, check func(ctx context.Conte
 			status = http.StatusServiceUnavailable
 		}
 
-		JSON(w, status, readiness{
+		WriteJSON(w, status, readiness{
 			Ready:    len(reasons) == 0,
 			Reasons:  append([]string{}, reasons...), // An empty list is encoded as [], not null.
 			Warnings: warnings,
@@ -52,7 +52,7 @@ func Unavailable(access Access, reason string) http.Handler {
 		// The next request needs a new connection, because the real service may be running by then.
 		w.Header().Set("Connection", "close")
 		if isLiveness(r) {
-			JSON(w, http.StatusOK, map[string]string{"status": "ok"})
+			WriteJSON(w, http.StatusOK, map[string]string{"status": "ok"})
 			return
 		}
 
@@ -62,7 +62,7 @@ func Unavailable(access Access, reason string) http.Handler {
 			detail = "outlog is waiting: " + reason
 		}
 		w.Header().Set("Retry-After", "5")
-		Problem(w, http.StatusServiceUnavailable, "", detail, "")
+		WriteProblem(w, http.StatusServiceUnavailable, "", detail, "")
 	})
 
 	// Route tokens are not known here, so Guard would send 401 to workers and posting programs.

@@ -22,7 +22,7 @@ type InputError struct {
 func (e *InputError) Error() string { return e.Field + " " + e.Reason }
 
 // BadRequest returns an *InputError with status 400.
-func Refuse(field, reason string) error {
+func BadRequest(field, reason string) error {
 	return &InputError{Status: http.StatusBadRequest, Field: field, Reason: reason}
 }
 
@@ -34,7 +34,7 @@ func ReadBody(w http.ResponseWriter, r *http.Request, limit int64, field string)
 		return nil, &InputError{http.StatusRequestEntityTooLarge, field, fmt.Sprintf("is over %d bytes", limit)}
 	}
 	if err != nil {
-		return nil, Refuse(field, "could not be read to its end")
+		return nil, BadRequest(field, "could not be read to its end")
 	}
 	return body, nil
 }

@@ -42,8 +42,8 @@ func isLoopback(host string) bool {
 
 // Announce calls announce with the local address of ln. The returned listener calls announce("")
 // before it closes. Otherwise commands could send the token to the next program on that port.
-func Announced(ln net.Listener, announce func(addr string) error) (net.Listener, error) {
-	return announcedListener{ln, announce}, announce(Reachable(ln.Addr()))
+func Announce(ln net.Listener, announce func(addr string) error) (net.Listener, error) {
+	return announcedListener{ln, announce}, announce(LocalAddress(ln.Addr()))
 }
 
 type announcedListener struct {
@@ -58,7 +58,7 @@ func (a announcedListener) Close() error {
 
 // LocalAddress returns the address at which programs on this machine can reach a listener. For a
 // listener on all interfaces, the host is 127.0.0.1.
-func Reachable(a net.Addr) string {
+func LocalAddress(a net.Addr) string {
 	if t, ok := a.(*net.TCPAddr); ok && (t.IP == nil || t.IP.IsUnspecified()) {
 		return (&net.TCPAddr{IP: net.IPv4(127, 0, 0, 1), Port: t.Port}).String()
 	}

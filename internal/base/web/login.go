@@ -146,7 +146,7 @@ func SeeOther(w http.ResponseWriter, relative string) {
 }
 
 // RedirectHandler returns a handler that redirects every request to a relative URL.
-func Home(relative string) http.Handler {
+func RedirectHandler(relative string) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) { SeeOther(w, relative) })
 }
 

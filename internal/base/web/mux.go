@@ -19,11 +19,11 @@ func Mux(mux *http.ServeMux) http.Handler {
 		h.ServeHTTP(recorder, r)
 		switch recorder.status {
 		case http.StatusNotFound:
-			Problem(w, http.StatusNotFound, "", "there is nothing at this path", "")
+			WriteProblem(w, http.StatusNotFound, "", "there is nothing at this path", "")
 		case http.StatusMethodNotAllowed:
 			allow := recorder.header.Values("Allow")
 			w.Header()["Allow"] = allow
-			Problem(w, http.StatusMethodNotAllowed, "", "this path allows "+strings.Join(allow, ", "), "")
+			WriteProblem(w, http.StatusMethodNotAllowed, "", "this path allows "+strings.Join(allow, ", "), "")
 		default: // The mux redirects to the cleaned path.
 			mux.ServeHTTP(w, r)
 		}

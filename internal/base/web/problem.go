@@ -22,17 +22,19 @@ type problem struct {
 // title names the kind of problem, and defaults to the status text. detail describes this
 // occurrence, and should say what to do. field is the invalid part of the request, such as
 // "lines[0].qty", and may be empty.
-func Problem(w http.ResponseWriter, status int, title, detail, field string) {
+func WriteProblem(w http.ResponseWriter, status int, title, detail, field string) {
 	title = cmp.Or(title, http.StatusText(status))
-	writeJSON(w, status, "application/problem+json", problem{"about:blank", title, status, detail, field})
+	writeJSONAs(w, status, "application/problem+json", problem{"about:blank", title, status, detail, field})
 }
 
 // WriteJSON responds with v as an application/json document.
-func JSON(w http.ResponseWriter, status int, v any) { writeJSON(w, status, "application/json", v) }
+func WriteJSON(w http.ResponseWriter, status int, v any) {
+	writeJSONAs(w, status, "application/json", v)
+}
 
-// writeJSON responds with v as JSON. It encodes v before it writes anything, so that an encoding
+// writeJSONAs responds with v as JSON. It encodes v before it writes anything, so that an encoding
 // error causes a panic and a 500 response instead of half a document.
-func writeJSON(w http.ResponseWriter, status int, contentType string, v any) {
+func writeJSONAs(w http.ResponseWriter, status int, contentType string, v any) {
 	body, err := json.Marshal(v)
 	if err != nil {
 		panic(err)

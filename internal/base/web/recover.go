@@ -32,7 +32,7 @@ func Recover(log *slog.Logger, next http.Handler) http.Handler {
 				panic(http.ErrAbortHandler)
 			}
 			clear(w.Header())
-			Problem(w, http.StatusInternalServerError, "", "the server's log says more", "")
+			WriteProblem(w, http.StatusInternalServerError, "", "the server's log says more", "")
 		}()
 
 		next.ServeHTTP(writer, r)

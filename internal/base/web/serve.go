@@ -187,6 +187,6 @@ func UntilStop(request context.Context) (context.Context, func()) {
 }
 
 // ExtendWriteDeadline allows an hour for a slow response, such as one that reads the whole stream.
-func TakesLong(w http.ResponseWriter) {
+func ExtendWriteDeadline(w http.ResponseWriter) {
 	_ = http.NewResponseController(w).SetWriteDeadline(time.Now().Add(time.Hour))
 }

@@ -23,7 +23,7 @@ import (
 
 var quiet = slog.New(slog.DiscardHandler)
 
-func ok(w http.ResponseWriter, _ *http.Request) { JSON(w, http.StatusOK, "ok") }
+func ok(w http.ResponseWriter, _ *http.Request) { WriteJSON(w, http.StatusOK, "ok") }
 
 // do sends a real request to a server with handler.
 func do(t *testing.T, handler http.Handler, method, path, host string, header http.Header) (*http.Response, string) {
@@ -182,10 +182,10 @@ func TestMux(t *testing.T) {
 	mux := http.NewServeMux()
 	mux.HandleFunc("GET /things/{id}", func(w http.ResponseWriter, r *http.Request) {
 		if r.PathValue("id") == "0" {
-			Problem(w, http.StatusNotFound, "No such thing", "it never was", "id")
+			WriteProblem(w, http.StatusNotFound, "No such thing", "it never was", "id")
 			return
 		}
-		JSON(w, http.StatusOK, r.PathValue("id"))
+		WriteJSON(w, http.StatusOK, r.PathValue("id"))
 	})
 	h := Mux(mux)
 
@@ -233,7 +233,7 @@ func TestRecover(t *testing.T) {
 func TestHealth(t *testing.T) {
 	var reasons []string
 	mux := http.NewServeMux()
-	Health(mux, func() bool { return false }, func(context.Context) (_, _ []string) { return reasons, nil })
+	RegisterHealth(mux, func() bool { return false }, func(context.Context) (_, _ []string) { return reasons, nil })
 
 	res, body := do(t, mux, "GET", "/readyz", "", nil)
 	require.Equal(t, 200, res.StatusCode)

@@ -27,7 +27,7 @@ func ReapOrphans(ctx context.Context) {
 	ended := make(chan os.Signal, 1)
 	signal.Notify(ended, syscall.SIGCHLD)
 	defer signal.Stop(ended)
-	for retry.Pause(ctx, 100*time.Millisecond) {
+	for retry.Sleep(ctx, 100*time.Millisecond) {
 		select {
 		case <-ended:
 			reap()

@@ -48,7 +48,7 @@ func (q *queue) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 		err = q.serveEvents(w, r)
 	}
 	if refused, ok := errors.AsType[*web.InputError](err); ok {
-		web.Problem(w, refused.Status, "", refused.Error(), refused.Field)
+		web.WriteProblem(w, refused.Status, "", refused.Error(), refused.Field)
 	}
 }
 
@@ -61,7 +61,7 @@ func (q *queue) serveEvents(w http.ResponseWriter, r *http.Request) error {
 	if text := query.Get("max"); text != "" {
 		var err error
 		if most, err = strconv.Atoi(text); err != nil || most < 1 || most > maxEvents {
-			return web.Refuse("max", fmt.Sprintf("must be a number from 1 to %d", maxEvents))
+			return web.BadRequest("max", fmt.Sprintf("must be a number from 1 to %d", maxEvents))
 		}
 	}
 	wait, err := duration(query, "wait", defaultWait, 0, maxWait)
@@ -93,9 +93,9 @@ func (q *queue) serveEvents(w http.ResponseWriter, r *http.Request) error {
 func (q *queue) serveCancel(w http.ResponseWriter, r *http.Request) error {
 	id := r.URL.Query().Get("request")
 	if id == "" {
-		return web.Refuse("request", "must be the value that the request for events has")
+		return web.BadRequest("request", "must be the value that the request for events has")
 	}
-	web.JSON(w, http.StatusOK, map[string]int{"requests": q.cancel(id)})
+	web.WriteJSON(w, http.StatusOK, map[string]int{"requests": q.cancel(id)})
 	return nil
 }
 
@@ -124,7 +124,7 @@ func duration(q url.Values, name string, usual, low, high time.Duration) (time.D
 	}
 	d, err := time.ParseDuration(text)
 	if err != nil || d < low || d > high {
-		return 0, web.Refuse(name, fmt.Sprintf("must be a duration from %s to %s, such as 30s", low, high))
+		return 0, web.BadRequest(name, fmt.Sprintf("must be a duration from %s to %s, such as 30s", low, high))
 	}
 	return d, nil
 }
@@ -169,11 +169,11 @@ func (q *queue) serveAnswer(w http.ResponseWriter, r *http.Request, apply func(r
 	switch {
 	case over > 0 && kind.IsClosed(q.released): // the leases are still valid for the next process
 		w.Header().Set("Retry-After", "1")
-		web.Problem(w, http.StatusServiceUnavailable, "", "outlog is stopping; repeat the request", "")
+		web.WriteProblem(w, http.StatusServiceUnavailable, "", "outlog is stopping; repeat the request", "")
 	case over > 0:
-		web.Problem(w, http.StatusConflict, "Lease over", fmt.Sprintf("the lease of %d of %d receipts is over, and events that were not acknowledged go to the next worker; the other receipts were accepted", over, len(a.Receipts)), "receipts")
+		web.WriteProblem(w, http.StatusConflict, "Lease over", fmt.Sprintf("the lease of %d of %d receipts is over, and events that were not acknowledged go to the next worker; the other receipts were accepted", over, len(a.Receipts)), "receipts")
 	default:
-		web.JSON(w, http.StatusOK, map[string]int{"receipts": len(a.Receipts)})
+		web.WriteJSON(w, http.StatusOK, map[string]int{"receipts": len(a.Receipts)})
 	}
 	return nil
 }
@@ -184,13 +184,13 @@ func readAnswer(w http.ResponseWriter, r *http.Request) (a workerAnswer, err err
 		return a, err
 	}
 	if json.Unmarshal(body, &a) != nil || len(a.Receipts) == 0 {
-		return a, web.Refuse("body", `must be {"receipts":["…"]}, with the receipts of the events`)
+		return a, web.BadRequest("body", `must be {"receipts":["…"]}, with the receipts of the events`)
 	}
 	if a.lease, err = duration(r.URL.Query(), "lease", defaultLease, time.Second, maxLease); err != nil {
 		return a, err
 	}
 	if a.After != "" && a.Dead {
-		return a, web.Refuse("dead", "a dead event is not retried; remove either dead or after")
+		return a, web.BadRequest("dead", "a dead event is not retried; remove either dead or after")
 	}
 	if a.After != "" {
 		a.after, err = duration(url.Values{"after": {a.After}}, "after", 0, 0, maxLease)
@@ -204,7 +204,7 @@ func Routes(mux *http.ServeMux, find func(name string) kind.Puller) {
 		mux.HandleFunc("POST /pull/{name}"+action, func(w http.ResponseWriter, r *http.Request) {
 			p := find(r.PathValue("name"))
 			if p == nil {
-				web.Problem(w, http.StatusNotFound, "", "there is no pull target with this name", "name")
+				web.WriteProblem(w, http.StatusNotFound, "", "there is no pull target with this name", "name")
 				return
 			}
 			r.SetPathValue("action", action)

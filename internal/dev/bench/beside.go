@@ -106,7 +106,7 @@ func reaches(ctx context.Context, log *sql.DB, query string) error {
 		if done.Bool {
 			return nil
 		}
-		retry.Pause(ctx, 20*time.Millisecond)
+		retry.Sleep(ctx, 20*time.Millisecond)
 	}
 }
 

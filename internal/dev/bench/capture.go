@@ -142,7 +142,7 @@ func (b *Bench) captureCommits(ctx context.Context, c *captured, aim float64) ([
 			return nil, err
 		}
 		idle = append(idle, delay...)
-		retry.Pause(ctx, time.Duration(10*delay[0])*time.Millisecond) // outlog earns back what the scan has cost
+		retry.Sleep(ctx, time.Duration(10*delay[0])*time.Millisecond) // outlog earns back what the scan has cost
 	}
 	busy, err := c.delays(ctx, int(b.size.latency/commitEvery))
 	if err != nil {
@@ -201,7 +201,7 @@ func (c *captured) delays(ctx context.Context, n int) (delays []float64, err err
 // the end of a scan to the end of a later scan, so that each scan is counted with its rest.
 func (c *captured) share(ctx context.Context, d time.Duration) (float64, error) {
 	var first mark
-	for last := time.Now().UnixMicro(); retry.Pause(ctx, commitEvery); {
+	for last := time.Now().UnixMicro(); retry.Sleep(ctx, commitEvery); {
 		var scanned int64
 		_, err := c.commit(ctx, `INSERT INTO visits VALUES (?)`, last)
 		if err == nil {
@@ -240,7 +240,7 @@ func watchMemory(pid int) (stop func() (own, peak int64)) {
 	var wg sync.WaitGroup
 	var own, peak int64
 	wg.Go(func() {
-		for more := true; more; more = retry.Pause(ctx, 20*time.Millisecond) {
+		for more := true; more; more = retry.Sleep(ctx, 20*time.Millisecond) {
 			f, _ := platform.FootprintOf(pid)
 			own, peak = max(own, f.Own), max(peak, f.Peak)
 		}

@@ -147,7 +147,7 @@ func (in *installation) stop(ctx context.Context) error {
 // await returns once the receiver has accepted n requests in all.
 func (in *installation) await(ctx context.Context, n int) error {
 	for in.delivered.Load() < int64(n) {
-		if !retry.Pause(ctx, 5*time.Millisecond) {
+		if !retry.Sleep(ctx, 5*time.Millisecond) {
 			return fmt.Errorf("only %d of %d webhooks arrived: %w", in.delivered.Load(), n, ctx.Err())
 		}
 	}
@@ -178,7 +178,7 @@ func (in *installation) eachSecond(ctx context.Context, warmUp, n int, do func(i
 		if err := do(i); err != nil {
 			return cost, err
 		}
-		retry.Pause(ctx, time.Until(begin.Add(time.Duration(i+1)*time.Second)))
+		retry.Sleep(ctx, time.Until(begin.Add(time.Duration(i+1)*time.Second)))
 		if ctx.Err() != nil {
 			return cost, ctx.Err()
 		}

@@ -53,7 +53,7 @@ func (b *Bench) trickle(ctx context.Context, dir string, warmUp, n int) (before,
 		if err := app.commit(ctx, i, i+1); err != nil {
 			return before, after, err
 		}
-		retry.Pause(ctx, time.Second)
+		retry.Sleep(ctx, time.Second)
 	}
 	err = got.wait(ctx)
 	after, _ = platform.FootprintOf(p.PID())

@@ -80,13 +80,13 @@ func (c idleCost) figures(prefix string, mostProcessor float64) []Figure {
 }
 
 func watchIdle(ctx context.Context, pid int, database string, d time.Duration) (c idleCost, err error) {
-	if !retry.Pause(ctx, idleAfter) {
+	if !retry.Sleep(ctx, idleAfter) {
 		return c, ctx.Err()
 	}
 	before, _ := platform.FootprintOf(pid)
 	files := fileTimes(database)
 	begin := time.Now()
-	if !retry.Pause(ctx, d) {
+	if !retry.Sleep(ctx, d) {
 		return c, ctx.Err()
 	}
 	c.Footprint, _ = platform.FootprintOf(pid)
@@ -236,7 +236,7 @@ func watchDrain(ctx context.Context, dir string, n int, begin time.Time) (first,
 		if relay > 0 && first == 0 {
 			first = time.Since(begin)
 		}
-		if !retry.Pause(ctx, time.Millisecond) {
+		if !retry.Sleep(ctx, time.Millisecond) {
 			return 0, 0, ctx.Err()
 		}
 	}

@@ -195,7 +195,7 @@ func running(ctx context.Context, n *node.Node, fn func(ctx context.Context) err
 // until polls: a wake-up would be part of what is measured.
 func until(ctx context.Context, done func() bool) error {
 	for !done() {
-		if !retry.Pause(ctx, 200*time.Microsecond) {
+		if !retry.Sleep(ctx, 200*time.Microsecond) {
 			return ctx.Err()
 		}
 	}

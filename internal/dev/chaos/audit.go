@@ -53,7 +53,7 @@ func AwaitQuiet(ctx context.Context, dir string, limit time.Duration) error {
 // awaitNone waits until the work that is left is 0, or has not reached a new low for as long as the limit.
 func awaitNone(ctx context.Context, limit time.Duration, left func() (int64, error)) error {
 	lowest, since := int64(math.MaxInt64), time.Now()
-	for lowest > 0 && time.Since(since) < limit && retry.Pause(ctx, 20*time.Millisecond) {
+	for lowest > 0 && time.Since(since) < limit && retry.Sleep(ctx, 20*time.Millisecond) {
 		n, err := left()
 		if err != nil {
 			return err

@@ -128,7 +128,7 @@ func (c *client) send(ctx context.Context, path, key string, document any, want 
 		case err == nil && status < http.StatusInternalServerError:
 			return answer{}, &refusal{status, web.ProblemDetail(text)}
 		}
-		if !retry.Pause(ctx, sendAgain) {
+		if !retry.Sleep(ctx, sendAgain) {
 			return answer{}, ctx.Err()
 		}
 	}

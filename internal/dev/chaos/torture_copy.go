@@ -131,7 +131,7 @@ func (s *service) awaitRefusal(ctx context.Context) error {
 	defer cancel()
 	peer := serviceclient.Peer{Address: strings.TrimPrefix(s.Address(), "http://")}
 	said := ""
-	for retry.Pause(limited, 20*time.Millisecond) {
+	for retry.Sleep(limited, 20*time.Millisecond) {
 		status, err := peer.Status(limited)
 		if said = strings.Join(status.HeldUp, "; "); err == nil && strings.Contains(said, "outlog identity new") {
 			return nil

@@ -107,7 +107,7 @@ func (t *faultInjector) copyAndGoOn(ctx context.Context, random *rand.Rand) erro
 	if err := t.copyDatabase(ctx, t.older()); err != nil {
 		return fmt.Errorf("copy the database: %w", err)
 	}
-	retry.Pause(ctx, between(random, 100*time.Millisecond, time.Second))
+	retry.Sleep(ctx, between(random, 100*time.Millisecond, time.Second))
 	return nil
 }
 

@@ -60,7 +60,7 @@ func (t *faultInjector) freeze(ctx context.Context, random *rand.Rand) error {
 	if err := p.freeze(); err != nil {
 		return err
 	}
-	retry.Pause(ctx, between(random, 50*time.Millisecond, 2*time.Second))
+	retry.Sleep(ctx, between(random, 50*time.Millisecond, 2*time.Second))
 	return p.thaw()
 }
 
@@ -186,7 +186,7 @@ func (t *faultInjector) restoreStream(ctx context.Context, random *rand.Rand) er
 	if _, err := t.awaitOrder(ctx); err != nil {
 		return err
 	}
-	retry.Pause(ctx, between(random, 100*time.Millisecond, time.Second))
+	retry.Sleep(ctx, between(random, 100*time.Millisecond, time.Second))
 	if err := t.down(ctx, random); err != nil {
 		return err
 	}

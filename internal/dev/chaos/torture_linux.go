@@ -55,7 +55,7 @@ func (t *faultInjector) fillDisk(ctx context.Context, random *rand.Rand) error {
 		return err
 	}
 	before := t.load.accepted.Load()
-	retry.Pause(ctx, between(random, 300*time.Millisecond, 3*time.Second))
+	retry.Sleep(ctx, between(random, 300*time.Millisecond, 3*time.Second))
 	t.log.Info("disk was full", "accepted meanwhile", t.load.accepted.Load()-before)
 	if err := t.disk.resize(roomy); err != nil {
 		return err
@@ -65,7 +65,7 @@ func (t *faultInjector) fillDisk(ctx context.Context, random *rand.Rand) error {
 		return fmt.Errorf("with space again: %w", err)
 	}
 	t.recoveries = append(t.recoveries, took)
-	retry.Pause(ctx, between(random, 0, time.Second))
+	retry.Sleep(ctx, between(random, 0, time.Second))
 	t.server.Kill()
 	if err := t.disk.unmount(t); err != nil {
 		return err
@@ -176,7 +176,7 @@ func (t *faultInjector) takeDescriptors(ctx context.Context, random *rand.Rand) 
 	}
 	t.load.http.CloseIdleConnections() // new ones need descriptors
 	before := t.load.accepted.Load()
-	retry.Pause(ctx, between(random, 300*time.Millisecond, 3*time.Second))
+	retry.Sleep(ctx, between(random, 300*time.Millisecond, 3*time.Second))
 	t.log.Info("no file could be opened", "accepted meanwhile", t.load.accepted.Load()-before)
 	if err := unix.Prlimit(p.cmd.Process.Pid, unix.RLIMIT_NOFILE, &limit, nil); err != nil {
 		return fmt.Errorf("allow open files again: %w", err)

@@ -88,7 +88,7 @@ func (t *faultInjector) run(ctx context.Context, long time.Duration, bar termina
 // watchMemory polls until ctx ends, and gives up on a service that takes too much:
 // one wrong bit in a file must not cost the machine its memory.
 func (t *faultInjector) watchMemory(ctx context.Context, giveUp func(error)) {
-	for retry.Pause(ctx, 50*time.Millisecond) {
+	for retry.Sleep(ctx, 50*time.Millisecond) {
 		p, _ := t.server.current()
 		if p == nil {
 			continue
@@ -122,7 +122,7 @@ func (t *faultInjector) injectFaults(ctx context.Context, long time.Duration, ba
 		if time.Since(began)+step.pause > long {
 			return t.inject(ctx, step.last())
 		}
-		if !retry.Pause(ctx, step.pause) {
+		if !retry.Sleep(ctx, step.pause) {
 			return context.Cause(ctx)
 		}
 		if err := t.inject(ctx, step); err != nil {
@@ -162,7 +162,7 @@ func (t *faultInjector) awaitOrder(ctx context.Context) (time.Duration, error) {
 		if time.Since(began) > backWithin {
 			return 0, errors.Join(fmt.Errorf("no order was accepted for %v", backWithin), t.server.trouble())
 		}
-		if !retry.Pause(ctx, time.Millisecond) {
+		if !retry.Sleep(ctx, time.Millisecond) {
 			return 0, context.Cause(ctx)
 		}
 	}

@@ -60,7 +60,7 @@ func startWithFault(fault string) func(*faultInjector, context.Context, *rand.Ra
 		err := t.server.Start(ctx)
 		t.server.extra = nil
 		if err == nil {
-			retry.Pause(ctx, between(random, time.Second, 5*time.Second))
+			retry.Sleep(ctx, between(random, time.Second, 5*time.Second))
 		}
 		return err
 	}

@@ -24,7 +24,7 @@ import (
 func TestPost(t *testing.T) {
 	n := outlogtest.New(t, outlogtest.With(node.Options{Migrations: []store.Migrations{intake.Migrations}}))
 	mux := http.NewServeMux()
-	posted.Handler(mux, n.Store(), n.Log(), slog.New(slog.DiscardHandler))
+	posted.RegisterHandler(mux, n.Store(), n.Log(), slog.New(slog.DiscardHandler))
 	server := httptest.NewServer(mux)
 	defer server.Close()
 
@@ -37,13 +37,13 @@ func TestPost(t *testing.T) {
 		require.NoError(t, e.SetData("application/json", map[string]string{"sku": "tea"}))
 		return e
 	}
-	send := func(request *http.Request, err error) posted.Answer {
+	send := func(request *http.Request, err error) posted.Response {
 		require.NoError(t, err)
 		response, err := server.Client().Do(request)
 		require.NoError(t, err)
 		defer response.Body.Close()
 		require.Equal(t, http.StatusOK, response.StatusCode)
-		var a posted.Answer
+		var a posted.Response
 		require.NoError(t, json.NewDecoder(response.Body).Decode(&a))
 		return a
 	}

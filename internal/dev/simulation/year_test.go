@@ -262,7 +262,7 @@ type use struct{ Events, Records, DiskKiB, MemoryKiB, Descriptors int64 }
 
 func (y *aYear) measure() (u use) {
 	y.read(`SELECT (SELECT count(*) FROM outbox), (SELECT count(*) FROM outlog_aggregates) + (SELECT count(*) FROM intake_imported)`, &u.Events, &u.Records)
-	disk, err := platform.Used(filepath.Join(y.folder, "app.db.outlog"))
+	disk, err := platform.DiskUsage(filepath.Join(y.folder, "app.db.outlog"))
 	require.NoError(y.t, err)
 	process := fmt.Sprint("/proc/", y.service.cmd.Process.Pid)
 	status, _ := os.ReadFile(process + "/status")

@@ -206,7 +206,7 @@ func (s *Stats) recordPostponed(f *Failure, at time.Time) {
 }
 
 func (s *Stats) setLastFailure(f *Failure, at time.Time) {
-	text := retry.Shorten(f.Text())
+	text := retry.TruncateError(f.Text())
 	if s.lastFailure == nil || retry.FirstLine(s.lastFailure.Status) != retry.FirstLine(text) {
 		s.sameFailureSince = at
 	}

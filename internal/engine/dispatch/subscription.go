@@ -41,7 +41,7 @@ func (s *subscription) reloadSuccessions(ctx context.Context) (err error) {
 // mayWant reports whether the settings include an event. It is true for a damaged event, whose type cannot
 // be trusted.
 func (s *subscription) mayWant(event *outbox.Record) bool {
-	if event.RawHeaders == damage.Changed {
+	if event.RawHeaders == damage.CorruptHeaders {
 		return true
 	}
 	return s.wantsType(event.Type) && (s.hasRoute == nil || s.hasRoute(event))

@@ -131,14 +131,14 @@ const Overtaken = "-1"
 // earliest of them was appended.
 func ResendAdvice(consumer string, since time.Time) string {
 	return fmt.Sprintf("`outlog resend --target %s --since %s --yes` sends them, and the newer events again, in order",
-		human.Word(consumer), since.UTC().Format(time.RFC3339))
+		human.ShellQuote(consumer), since.UTC().Format(time.RFC3339))
 }
 
 // ResetAdvice tells an operator how to send the events that a target has skipped, from position
 // first on.
 func ResetAdvice(target string, first int64) string {
 	return fmt.Sprintf("`outlog targets reset %s --to %d` sends them, and all later events again, in order",
-		human.Word(target), first-1)
+		human.ShellQuote(target), first-1)
 }
 
 // SkipOvertaken finishes the events at some positions as Overtaken.

@@ -11,7 +11,7 @@ import (
 )
 
 // Load fills in a parked event from the log, with its corrected payload if it has one. If the event
-// fails its checksum, its headers are set to damage.Changed.
+// fails its checksum, its headers are set to damage.CorruptHeaders.
 func (q Queue) Load(ctx context.Context, reader store.Querier, event *outbox.Record) error {
 	const query = `SELECT ` + eventColumns + ` FROM outbox o WHERE position = ?2`
 
@@ -22,7 +22,7 @@ func (q Queue) Load(ctx context.Context, reader store.Querier, event *outbox.Rec
 	}
 
 	stored := recordOf(v, corrected)
-	if stored.RawHeaders == damage.Changed {
+	if stored.RawHeaders == damage.CorruptHeaders {
 		// The aggregate may be the damaged part, so the event keeps the one from its parked row.
 		event.Payload = stored.Payload
 		event.RawHeaders = stored.RawHeaders
@@ -42,7 +42,7 @@ const eventColumns = `
 	(` + selectCorrectedPayload + `)`
 
 func recordOf(v []driver.Value, corrected any) outbox.Record {
-	damage.Withhold(v)
+	damage.StripIfCorrupt(v)
 	r := outbox.Record{
 		Position:         valueAs[int64](v[0]),
 		EventID:          valueAs[string](v[1]),
@@ -70,7 +70,7 @@ func (q Queue) ScanBlockedAfter(ctx context.Context, from Scanner, first *outbox
 	return from.Scan(ctx, q.queryText(selectBlockedEvents), args, func(v []driver.Value) bool {
 		corrected, isUntried := v[13], v[14] == int64(1)
 		event := recordOf(v, corrected)
-		return isUntried && event.RawHeaders != damage.Changed && yield(&event)
+		return isUntried && event.RawHeaders != damage.CorruptHeaders && yield(&event)
 	})
 }
 

@@ -141,7 +141,7 @@ func (q Queue) ParkRange(ctx context.Context, tx *store.Tx, first, last int64, w
 
 	_, err := tx.ExecContext(ctx, query, q.Consumer,
 		string(wait.State), dueAt(tx.Now(), wait.For), max(wait.For, 0).Microseconds(),
-		retry.Shorten(wait.Reason), tx.Now().UnixMicro(), first, last)
+		retry.TruncateError(wait.Reason), tx.Now().UnixMicro(), first, last)
 	return err
 }
 
@@ -168,7 +168,7 @@ func (q Queue) insert(ctx context.Context, tx *store.Tx, event *outbox.Record, w
 	_, err := tx.ExecContext(ctx, query,
 		q.Consumer, event.EventID, event.Position, event.AggregateType, event.AggregateID,
 		string(wait.State), dueAt(now, wait.For), max(wait.For, 0).Microseconds(),
-		retry.Shorten(wait.Reason), now.UnixMicro(), string(wait.Cause))
+		retry.TruncateError(wait.Reason), now.UnixMicro(), string(wait.Cause))
 	return err
 }
 
@@ -226,7 +226,7 @@ func (q Queue) Fail(ctx context.Context, tx *store.Tx, event *outbox.Record, f F
 		attempts--
 	}
 
-	text := retry.Shorten(f.Error)
+	text := retry.TruncateError(f.Error)
 	fingerprint, formerFingerprint := f.fingerprints(text)
 	_, err := tx.ExecContext(ctx, upsertFailed,
 		q.Consumer, event.EventID, event.Position, event.AggregateType, event.AggregateID,
@@ -238,7 +238,7 @@ func (q Queue) Fail(ctx context.Context, tx *store.Tx, event *outbox.Record, f F
 
 	if !f.Uncounted {
 		_, err := tx.ExecContext(ctx, insertFailedAttempt, q.Consumer, event.EventID, event.Position, f.Attempt,
-			text, retry.Shorten(f.Stack), now.UnixMicro(), f.Status, f.Duration.Microseconds(), f.Request)
+			text, retry.TruncateError(f.Stack), now.UnixMicro(), f.Status, f.Duration.Microseconds(), f.Request)
 		if err != nil {
 			return err
 		}

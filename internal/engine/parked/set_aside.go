@@ -43,7 +43,7 @@ const (
 // SetAside sets events of one type aside because their route was removed. They need not be parked yet.
 // The caller must then call UnblockNext or UnblockAll for their aggregates.
 func (q Queue) SetAside(ctx context.Context, tx *store.Tx, eventType string, positions []int64) error {
-	reason := retry.Shorten(fmt.Sprintf(
+	reason := retry.TruncateError(fmt.Sprintf(
 		"the program has no route for %s any more; the event blocks no other, and runs when the route returns", eventType))
 	return q.setAside(ctx, tx, positions, reason, retry.Fingerprint(0, reason))
 }
@@ -58,7 +58,7 @@ func (q Queue) SetAsideDelayed(ctx context.Context, tx *store.Tx, eventType stri
 func DelayedAdvice(target, eventType string) string {
 	return fmt.Sprintf("they are sent when %s returns to the target's types; "+
 		"if you removed it on purpose, run `outlog discard --target %s --fingerprint %s --reason TEXT`",
-		human.Printable(eventType), human.Word(target), typeFingerprint("delayed", eventType))
+		human.Printable(eventType), human.ShellQuote(target), typeFingerprint("delayed", eventType))
 }
 
 func (q Queue) setAside(ctx context.Context, tx *store.Tx, positions []int64, reason, fingerprint string) error {
@@ -117,6 +117,6 @@ func typeFingerprint(cause, eventType string) string {
 
 // MissedAdvice names the commands that act on a consumer's missed events of one type.
 func MissedAdvice(consumer, eventType string) string {
-	selection := fmt.Sprintf("--target %s --fingerprint %s", human.Word(consumer), typeFingerprint("missed", eventType))
+	selection := fmt.Sprintf("--target %s --fingerprint %s", human.ShellQuote(consumer), typeFingerprint("missed", eventType))
 	return fmt.Sprintf("`outlog retry %s` runs them, and `outlog discard %[1]s --reason TEXT` gives them up", selection)
 }

@@ -42,7 +42,7 @@ func Simulate(ctx context.Context, line *broker.Line, site string, batches, size
 	// until asks as the relay does: after a failure it waits, and looks before it sends again.
 	until := func(q fleet.Question) error {
 		_, err := ask(q)
-		for failed := 1; err != nil && retry.Pause(ctx, retry.Jitter(20*time.Millisecond, 30*time.Second, failed)); failed++ {
+		for failed := 1; err != nil && retry.Sleep(ctx, retry.FullJitter(20*time.Millisecond, 30*time.Second, failed)); failed++ {
 			var a fleet.Answer
 			if a, err = ask(fleet.Question{Do: "look"}); err != nil || a.Exists && a.LastSeq >= q.Seq+uint64(len(q.Items)) {
 				continue

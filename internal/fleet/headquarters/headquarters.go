@@ -87,7 +87,7 @@ func New(db *store.DB, log *outbox.Log, line *broker.Line, o Options) *Headquart
 	}
 	host, _ := os.Hostname()
 	o.Name = cmp.Or(o.Name, fmt.Sprintf("%s (pid %d)", cmp.Or(host, "?"), os.Getpid()))
-	o.Logger = platform.LoggerOption(o.Logger)
+	o.Logger = platform.LoggerOrDefault(o.Logger)
 	h := &Headquarters{db: db, log: log, opts: o, turns: newTurns(db), tendEvery: tendEvery, seen: map[int64]sighting{}}
 	if line != nil {
 		h.links = []*link{{name: "the external NATS servers", line: line, subjects: o.Subjects}}
@@ -116,7 +116,7 @@ func (h *Headquarters) Run(ctx context.Context) {
 	for _, l := range h.links {
 		parts.Go(func() { h.serve(ctx, l) })
 	}
-	for round, revision := 0, int64(0); retry.Pause(ctx, h.tendEvery); round++ {
+	for round, revision := 0, int64(0); retry.Sleep(ctx, h.tendEvery); round++ {
 		h.storeSightings(ctx)
 		err := h.storeRejections(ctx)
 		if round%clockRounds == 0 {
@@ -148,7 +148,7 @@ func (h *Headquarters) serve(ctx context.Context, l *link) {
 			return
 		}
 		tell(err)
-		retry.Pause(ctx, l.down.Delay(50*time.Millisecond, 10*time.Second))
+		retry.Sleep(ctx, l.down.Delay(50*time.Millisecond, 10*time.Second))
 	}
 }
 
@@ -166,7 +166,7 @@ func (h *Headquarters) listen(ctx context.Context, l *link, steady func()) error
 	busy, _ := json.Marshal(fleet.Answer{Error: fleet.Unavailable, Reason: errBusy.Error(), By: h.opts.Name})
 	return l.line.Answer(ctx, l.subjects, broker.Answers{Answer: h.answer, Room: room, Busy: busy, Ready: func() {
 		waiting.Go(func() {
-			if retry.Pause(connected, steadyAfter) {
+			if retry.Sleep(connected, steadyAfter) {
 				steady()
 			}
 		})
@@ -177,7 +177,7 @@ func (h *Headquarters) listen(ctx context.Context, l *link, steady func()) error
 // and its connections if all of them are down: nothing that a site sends is an outage. Safe from
 // any goroutine.
 func (h *Headquarters) Outage() *Outage {
-	if len(h.links) > 0 && !slices.ContainsFunc(h.links, func(l *link) bool { return !l.down.Lasts() }) {
+	if len(h.links) > 0 && !slices.ContainsFunc(h.links, func(l *link) bool { return !l.down.IsActive() }) {
 		if since, err := h.links[0].down.Last(); err != nil {
 			return &Outage{since, fmt.Errorf("no site can reach it: %w", err)}
 		}

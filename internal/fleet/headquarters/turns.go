@@ -105,7 +105,7 @@ func fill(round []turn, queue <-chan turn) []turn {
 func (t *turns) yield(ctx context.Context, limit time.Duration) {
 	end := time.Now().Add(limit)
 	before := t.db.Stats()
-	for time.Now().Before(end) && retry.Pause(ctx, othersIdle) {
+	for time.Now().Before(end) && retry.Sleep(ctx, othersIdle) {
 		_, _, writing := t.db.Holder()
 		now := t.db.Stats()
 		waited := before.Waiting > 0 || now.Waiting > 0

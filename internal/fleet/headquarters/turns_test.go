@@ -112,7 +112,7 @@ func (c contest) shareOfSites(t *testing.T) (share float64) {
 		synctest.Wait() // the first round is full too
 		callers.Go(func() { turns.run(ctx) })
 		callers.Go(func() {
-			for retry.Pause(ctx, c.pause) {
+			for retry.Sleep(ctx, c.pause) {
 				assert.NoError(t, h.db.UpdateLazy(t.Context(), func(*store.Tx) error { time.Sleep(c.write); return nil }))
 			}
 		})

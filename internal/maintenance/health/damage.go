@@ -25,7 +25,7 @@ func ofDamage(found error) []Reason {
 		return nil
 	}
 	why := human.Printable(found.Error())
-	if note, isNote := errors.AsType[*damage.Note](found); !isNote || note.Confirmed {
+	if note, isNote := errors.AsType[*damage.Marker](found); !isNote || note.Confirmed {
 		return []Reason{LogDamaged.Of(DatabaseStage, "it is damaged, so nothing is deleted: "+why, AdviceDamaged)}
 	}
 	return []Reason{LogSuspect.Of(DatabaseStage, "it may be damaged, so nothing is deleted until the whole file has passed a check: "+why,
@@ -142,6 +142,6 @@ func runThrottled(ctx context.Context, step func() error) error {
 	if err := step(); err != nil {
 		return err
 	}
-	retry.Pause(ctx, 19*time.Since(began))
+	retry.Sleep(ctx, 19*time.Since(began))
 	return ctx.Err()
 }

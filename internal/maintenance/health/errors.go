@@ -58,5 +58,5 @@ func OfError(err error) (kind *Kind, advice string) {
 // write beside a database even to read it.
 func NotAllowed(err error) bool {
 	readOnly := sqlcode.Of(err)&0xff == sqlite3.SQLITE_READONLY || errors.Is(err, store.ErrReadOnlyFS)
-	return errors.Is(err, fs.ErrPermission) || sqlcode.IsRefused(err) || readOnly
+	return errors.Is(err, fs.ErrPermission) || sqlcode.IsCantOpen(err) || readOnly
 }

@@ -50,7 +50,7 @@ type Database struct {
 	HolderSince time.Time
 	WAL         store.WAL
 	Risks       []error // dangers of its location
-	Damaged     error   // what a query or a check has found; a *damage.Note may be only a suspicion
+	Damaged     error   // what a query or a check has found; a *damage.Marker may be only a suspicion
 }
 
 // Disk is the room on the disk of the database.

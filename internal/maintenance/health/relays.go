@@ -75,7 +75,7 @@ func (f *Facts) reportLink(r *Report) {
 	switch since := u.Outage.Since; {
 	case u.Gone:
 		r.Add(SiteDisowned.Of(LinkStage, "this node is no longer a site, and events stay in the log for headquarters",
-			"start it with its join or upstream settings again; or stop it, and `outlog targets remove "+human.Word(parked.Upstream)+"` forgets headquarters"))
+			"start it with its join or upstream settings again; or stop it, and `outlog targets remove "+human.ShellQuote(parked.Upstream)+"` forgets headquarters"))
 	case !since.IsZero() && u.NeedsPerson:
 		r.Add(SiteLockedOut.OfSince(LinkStage, since, u.Outage.Why, "events wait in the log; put the new token into the site's token file, or restart the site with it"))
 	case !since.IsZero():

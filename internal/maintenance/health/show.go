@@ -72,7 +72,7 @@ func (seen sighting) notRecovered(k rules.Key, i rules.Incident, f *Facts) Reaso
 		detail, advice = subject+" has not been seen to recover from "+trouble, "the incident ends when a check finds it working"
 	case facts.Removed && isConsumer:
 		detail = subject + " is not running, and has not recovered from " + trouble
-		advice = "configure it again, or give up its events with `outlog targets remove " + human.Word(subject) + "`"
+		advice = "configure it again, or give up its events with `outlog targets remove " + human.ShellQuote(subject) + "`"
 	case facts.Paused:
 		detail += "; the incident is acknowledged"
 		advice = "the incident ends when it is resumed and has caught up"

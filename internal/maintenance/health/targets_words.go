@@ -71,7 +71,7 @@ func (c *ConsumerFacts) shutOut() Reason {
 	if last := c.Waits.Progress.Last; last.Failed {
 		detail += " (the last attempt: " + human.Printable(retry.FirstLine(last.Answer)) + ")"
 	}
-	word := human.Word(c.Name)
+	word := human.ShellQuote(c.Name)
 	return TargetShutOut.Of(Component(c.Name), detail+c.waiting(),
 		"`outlog deliveries --target "+word+" --group` shows the errors; fix the cause, then use `outlog retry --target "+word+"`")
 }
@@ -79,15 +79,15 @@ func (c *ConsumerFacts) shutOut() Reason {
 // adviceStalled says what to do about a receiver that accepts nothing.
 func (c *ConsumerFacts) adviceStalled(now time.Time) string {
 	if p := c.Waits.Progress; isHeld(p, now) {
-		return fmt.Sprintf("the receiver has asked outlog to wait until %s; `outlog resume %s` ends that; %s", clock(p.NextProbeAt, now), human.Word(c.Name), adviceOutcome)
+		return fmt.Sprintf("the receiver has asked outlog to wait until %s; `outlog resume %s` ends that; %s", clock(p.NextProbeAt, now), human.ShellQuote(c.Name), adviceOutcome)
 	}
 	return c.adviceFailing()
 }
 
 func (c *ConsumerFacts) adviceFailing() string {
-	advice := "fix the cause, then `outlog retry --target " + human.Word(c.Name) + "` sends the failing events at once"
+	advice := "fix the cause, then `outlog retry --target " + human.ShellQuote(c.Name) + "` sends the failing events at once"
 	if f := cmp.Or(c.Typical, c.Retried); f != nil {
-		advice += "; `outlog explain " + human.Word(f.EventID) + "` shows a whole response"
+		advice += "; `outlog explain " + human.ShellQuote(f.EventID) + "` shows a whole response"
 	}
 	if c.Live.NoRoom && c.Live.Running == 0 {
 		advice = "if no worker is running, start one; " + advice
@@ -148,7 +148,7 @@ func (c *ConsumerFacts) whyLate(now time.Time) (cause, advice string) {
 // paused describes a pause by a person, or one that the receiver has caused.
 func (c *ConsumerFacts) paused(now time.Time) Reason {
 	stage, name := Component(c.Name), human.Printable(c.Name)
-	resume := "`outlog resume " + human.Word(c.Name) + "`"
+	resume := "`outlog resume " + human.ShellQuote(c.Name) + "`"
 	since := *cmp.Or(c.PausedSince, &time.Time{})
 	if c.PausedReason != GoneReason {
 		detail := name + " was paused by a person"
@@ -163,7 +163,7 @@ func (c *ConsumerFacts) paused(now time.Time) Reason {
 	advice := "correct the URL or the receiver, then " + resume
 	if f := c.Retried; f != nil && f.Error == GoneReason {
 		advice += fmt.Sprintf("; if the receiver refuses only that one event, first give it up with `outlog discard %s --target %s --reason TEXT`",
-			human.Word(f.EventID), human.Word(c.Name))
+			human.ShellQuote(f.EventID), human.ShellQuote(c.Name))
 	}
 	detail := fmt.Sprintf("%s %s at %s, so outlog has stopped sending to it%s", name, GoneReason, clock(cmp.Or(since, now), now), c.waiting())
 	return ReceiverGone.OfSince(stage, since, detail, advice)
@@ -186,7 +186,7 @@ func setAside(stage, queue string, b delivery.Backlog, runs bool, now time.Time)
 		} else if b.Failing <= 1 {
 			events = "1 failing event,"
 		}
-		advice := "`outlog explain " + human.Word(f.EventID) + "` shows the error"
+		advice := "`outlog explain " + human.ShellQuote(f.EventID) + "` shows the error"
 		r := failed(EventsFail, stage, subject+events, oldest.Since, f, advice+" and the next attempt")
 		if !runs { // so it has no timer
 			r = failed(FailedUnwatched, stage, subject+events, oldest.Since, f, advice+"; no attempt is made while it is not running")
@@ -204,9 +204,9 @@ func setAside(stage, queue string, b delivery.Backlog, runs bool, now time.Time)
 		} else if b.Dead == 1 {
 			events = "1 dead event,"
 		}
-		advice := fmt.Sprintf("`outlog explain %s` shows why, and whether a retry helps; then use `outlog retry --target %s`, or see `outlog discard --help`", human.Word(f.EventID), human.Word(queue))
+		advice := fmt.Sprintf("`outlog explain %s` shows why, and whether a retry helps; then use `outlog retry --target %s`, or see `outlog discard --help`", human.ShellQuote(f.EventID), human.ShellQuote(queue))
 		if f.IsUnrouted {
-			advice = fmt.Sprintf("bring the type back, or give its events up with `outlog discard --target %s --fingerprint %s --reason TEXT`", human.Word(queue), f.Fingerprint)
+			advice = fmt.Sprintf("bring the type back, or give its events up with `outlog discard --target %s --fingerprint %s --reason TEXT`", human.ShellQuote(queue), f.Fingerprint)
 		}
 		list = append(list, failed(EventsDead, stage, subject+events, first.Since, f, advice))
 	}

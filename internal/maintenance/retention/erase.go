@@ -49,10 +49,10 @@ func (e *eraser) advance(ctx context.Context, bytes int64) error {
 		}
 		if e.dirty {
 			e.dirty = false
-			e.left = int64(file.Pages)
+			e.left = int64(file.PageCount)
 		}
-		if e.next == 0 || e.next > file.Pages {
-			e.next = file.Pages
+		if e.next == 0 || e.next > file.PageCount {
+			e.next = file.PageCount
 		}
 		count := min(e.next, blockBytes/file.PageSize)
 		if err := e.eraseBlock(ctx, file, e.next-count+1, e.next); err != nil {
@@ -66,14 +66,14 @@ func (e *eraser) advance(ctx context.Context, bytes int64) error {
 }
 
 // eraseBlock erases the pages from first to last. It blocks other writers only for those that need it.
-func (e *eraser) eraseBlock(ctx context.Context, file pages.File, first, last uint32) error {
+func (e *eraser) eraseBlock(ctx context.Context, file pages.Header, first, last uint32) error {
 	var found []uint32
 	for number := first; number <= last; number++ {
 		data, err := readPage(ctx, private.Reader(e.db), number)
 		if err != nil {
 			return err
 		}
-		if file.Erase(number, data) {
+		if file.ZeroUnusedSpace(number, data) {
 			found = append(found, number)
 		}
 	}
@@ -98,7 +98,7 @@ func erasePages(ctx context.Context, tx *store.Tx, numbers []uint32) error {
 		if err != nil {
 			return err
 		}
-		if !file.Erase(number, data) {
+		if !file.ZeroUnusedSpace(number, data) {
 			continue
 		}
 		if _, err := tx.ExecContext(ctx, `UPDATE sqlite_dbpage SET data = ? WHERE pgno = ?`, data, number); err != nil {
@@ -113,13 +113,13 @@ type scanner interface {
 	Scan(ctx context.Context, query string, args []any, row func([]driver.Value) bool) error
 }
 
-func readFile(ctx context.Context, from scanner) (pages.File, error) {
+func readFile(ctx context.Context, from scanner) (pages.Header, error) {
 	first, err := readPage(ctx, from, 1)
-	file := pages.FileOf(first)
+	file := pages.ParseHeader(first)
 	if err != nil {
 		return file, err
 	}
-	if file.Pages == 0 {
+	if file.PageCount == 0 {
 		return file, errors.New("the first page of the database does not give its size")
 	}
 	return file, nil
@@ -139,6 +139,6 @@ func readPage(ctx context.Context, from scanner, number uint32) (data []byte, er
 
 // erasing is update for a transaction that removes data for good.
 func erasing(ctx context.Context, db *store.DB, do func(*store.Tx) error) error {
-	defer private.Erased(db)
+	defer private.NotifyErased(db)
 	return update(ctx, db, do)
 }

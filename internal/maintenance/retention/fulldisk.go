@@ -17,7 +17,7 @@ import (
 
 // UseReserve deletes the reserve file of a database, and reports whether that freed it.
 func UseReserve(database string, logger *slog.Logger) bool {
-	deleted, err := platform.GiveUpReserve(database)
+	deleted, err := platform.ReleaseReserve(database)
 	if err != nil {
 		logger.Warn("could not delete the reserve file", "error", err)
 	}

@@ -191,7 +191,7 @@ type Blocker struct {
 func (h *Blocker) Explain() (why, advice string) {
 	switch h.Kind {
 	case "consumer":
-		return h.Name + " has not received them", fmt.Sprintf("`outlog resume %[1]s` if it is paused, or start its worker; if it is gone for good, `outlog targets remove %[1]s` forgets it", human.Word(h.Name))
+		return h.Name + " has not received them", fmt.Sprintf("`outlog resume %[1]s` if it is paused, or start its worker; if it is gone for good, `outlog targets remove %[1]s` forgets it", human.ShellQuote(h.Name))
 	case "parked":
 		return h.String(), "`outlog deliveries` shows why it has failed"
 	case KindUnoffered:

@@ -44,7 +44,7 @@ func (p *pace) pause(ctx context.Context, took time.Duration) error {
 	if p.long >= 2 {
 		rest = hurriedRest * took
 	}
-	retry.Pause(ctx, min(rest, time.Second))
+	retry.Sleep(ctx, min(rest, time.Second))
 	return ctx.Err()
 }
 

@@ -119,7 +119,7 @@ func (r *run) all(ctx context.Context) error {
 	if err := r.check(); err != nil {
 		return err
 	}
-	if err := damage.MayDelete(r.db.Path()); err != nil {
+	if err := damage.CheckMayDelete(r.db.Path()); err != nil {
 		return err
 	}
 	var err error

@@ -78,7 +78,7 @@ func Take(ctx context.Context, db *store.DB, dir string, o Options) (Result, err
 		return Result{}, fmt.Errorf("the copy does not pass %q: %s; it is kept as %s; `outlog verify` shows whether the database passes", failed.Name, failed.Detail, final)
 	}
 	r.Seconds = time.Since(began).Seconds()
-	r.Bytes, err = platform.Used(final)
+	r.Bytes, err = platform.DiskUsage(final)
 	return r, err
 }
 
@@ -100,7 +100,7 @@ func copyDatabase(ctx context.Context, db *store.DB, to string, progress func(by
 		case err := <-done:
 			return err
 		case <-look.C:
-			if now, err := platform.Used(to); err == nil {
+			if now, err := platform.DiskUsage(to); err == nil {
 				progress(now)
 			}
 		}

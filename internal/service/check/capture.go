@@ -73,7 +73,7 @@ func checkCaptured(ctx context.Context, c *settings.Config, path string, db *sto
 	}
 	for i := range list {
 		if r := &list[i]; r.Columns != nil {
-			idle, busy := capture.Delays(r.cost, total, len(list))
+			idle, busy := capture.EstimateDelays(r.cost, total, len(list))
 			r.IdleDelaySeconds, r.BusyDelaySeconds = idle.Seconds(), busy.Seconds()
 			r.State += fmt.Sprintf("; expect an event %s after its commit, or up to %s while the file is busy", human.Duration(idle), human.Duration(busy))
 		}
@@ -113,10 +113,10 @@ func checkTable(ctx context.Context, reader *appfile.Reader, spec capture.Spec, 
 	r.Rows = m.Rows
 	r.Columns = m.Columns
 	r.Key = m.Key
-	r.ScanSeconds = m.Took.Seconds()
+	r.ScanSeconds = m.ReadTime.Seconds()
 	r.Method = m.Method
-	r.cost = m.Cost
-	r.State = fmt.Sprintf("%s scanned in %s", human.Count(m.Rows, "row", "rows"), human.Duration(m.Took))
+	r.cost = m.ScanCost
+	r.State = fmt.Sprintf("%s scanned in %s", human.Count(m.Rows, "row", "rows"), human.Duration(m.ReadTime))
 	first := map[bool]string{true: "; the first scan sends each row as a snapshot", false: "; the rows of the first scan make no events"}[spec.Existing == capture.Send]
 	if known.Since != nil {
 		first = ""
@@ -125,13 +125,13 @@ func checkTable(ctx context.Context, reader *appfile.Reader, spec capture.Spec, 
 	if m.Dropped != nil {
 		r.Advice = append(r.Advice, "these listed columns have left the table, and the others are still captured: "+strings.Join(m.Dropped, ", ")+"; "+spec.DroppedAdvice())
 	}
-	if len(m.Secret) > 0 {
-		r.Advice = append(r.Advice, "these columns may hold secrets, which every target would get: "+strings.Join(m.Secret, ", "))
+	if len(m.SecretColumns) > 0 {
+		r.Advice = append(r.Advice, "these columns may hold secrets, which every target would get: "+strings.Join(m.SecretColumns, ", "))
 	}
-	if spec.All && len(m.Others) > 0 {
-		r.Advice = append(r.Advice, "these columns were added after the first scan, and are not captured until you list them: "+strings.Join(m.Others, ", "))
+	if spec.All && len(m.Uncaptured) > 0 {
+		r.Advice = append(r.Advice, "these columns were added after the first scan, and are not captured until you list them: "+strings.Join(m.Uncaptured, ", "))
 	}
-	if m.Migrated || m.Creations+m.Updates+m.Deletions+m.Forgotten > 0 {
+	if m.Migrated || m.Creations+m.Updates+m.Deletions+m.IgnoredDeletions > 0 {
 		r.Creations = &m.Creations
 		r.Updates = &m.Updates
 		r.Deletions = &m.Deletions
@@ -161,12 +161,12 @@ func storedAdvice(m capture.Measurement, known capturestate.Record) (advice []st
 // methodAdvice says how the changes of a table are found.
 func methodAdvice(m capture.Measurement) string {
 	switch m.Method {
-	case capture.ByLog:
+	case capture.ByWAL:
 		return "after a commit, outlog reads only the pages that the write-ahead log has gained; if the application closes the file after each request, it hashes all pages of the table instead"
 	case capture.BySweep:
 		return "the file has no write-ahead log, so after a commit outlog hashes all pages of the table, and reads only those that differ"
 	}
-	return "after a commit, outlog reads every row of the table, because " + m.Why
+	return "after a commit, outlog reads every row of the table, because " + m.FallbackReason
 }
 
 // eventsAdvice says how many events the next scan makes.
@@ -177,18 +177,18 @@ func eventsAdvice(spec capture.Spec, m capture.Measurement) string {
 	if m.Migrated {
 		text = "the captured columns or the key have changed, and " + text
 	}
-	if m.Forgotten > 0 {
-		text += "; " + human.Count(m.Forgotten, "row leaves", "rows leave") + " the copy without a deletion, because of `deletions: ignore`"
+	if m.IgnoredDeletions > 0 {
+		text += "; " + human.Count(m.IgnoredDeletions, "row leaves", "rows leave") + " the copy without a deletion, because of `deletions: ignore`"
 	}
 	if m.NeedsAccept {
-		text += "; the deletions wait for `outlog capture accept " + human.Word(spec.Table) + "`"
+		text += "; the deletions wait for `outlog capture accept " + human.ShellQuote(spec.Table) + "`"
 	}
 	return text
 }
 
 // renameAdvice says what follows from a change of the captured columns.
 func renameAdvice(spec capture.Spec, m capture.Measurement) (advice []string) {
-	for _, entry := range m.Ignored {
+	for _, entry := range m.IgnoredRenames {
 		advice = append(advice, "renamed: { "+entry+" } is ignored, because the old column was not captured or the table lacks the new one; correct or remove it")
 	}
 	if m.Lost != nil {

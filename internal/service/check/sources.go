@@ -77,8 +77,8 @@ func checkSource(ctx context.Context, c *settings.Config, path string) (SourceRe
 	case !mayBeUnused && c.RemoveRows == nil && batch.Shared != "":
 		s.Advice = append(s.Advice, "delivered rows stay in the table, because "+batch.Shared+"; `remove_rows: true` lets outlog delete them")
 	}
-	if platform.Journal(path) == platform.RollbackJournal {
-		s.Advice = append(s.Advice, "it has a rollback journal: `sqlite3 -cmd "+human.Word(".timeout 5000")+" "+human.Word(path)+" "+human.Word("PRAGMA journal_mode=wal")+"` lets the application write while others read, and a busy timeout of 5 s in the application makes it wait instead of fail")
+	if platform.JournalFormat(path) == platform.RollbackJournal {
+		s.Advice = append(s.Advice, "it has a rollback journal: `sqlite3 -cmd "+human.ShellQuote(".timeout 5000")+" "+human.ShellQuote(path)+" "+human.ShellQuote("PRAGMA journal_mode=wal")+"` lets the application write while others read, and a busy timeout of 5 s in the application makes it wait instead of fail")
 	}
 	return s, true
 }

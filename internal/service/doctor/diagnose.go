@@ -54,7 +54,7 @@ func abandoned(consumers []health.Consumer) (list []health.Reason) {
 		if !c.Running && c.LagEvents > 0 {
 			list = append(list, health.TargetLeftOver.Of(health.Component(c.Name),
 				fmt.Sprintf("the running program does not have it, and events after position %d are kept for it", c.Position),
-				"`outlog targets remove "+human.Word(c.Name)+"`, unless a program will have it again"))
+				"`outlog targets remove "+human.ShellQuote(c.Name)+"`, unless a program will have it again"))
 		}
 	}
 	return list
@@ -71,7 +71,7 @@ func diagnoseDisk(s *status.Document, f admin.Forecast) (list []health.Reason) {
 		if r := s.WAL.Oldest; r != nil {
 			detail += ", kept for a read since " + r.Since.UTC().Format(time.RFC3339) + ": " + r.Query
 		}
-		add(health.WALLarge, detail, health.OpenedBy+" shows the programs that have "+human.Word(log.Database())+" open")
+		add(health.WALLarge, detail, health.OpenedBy+" shows the programs that have "+human.ShellQuote(log.Database())+" open")
 	}
 	room := fmt.Sprintf("%s free; %s", human.Size(s.Bytes.Free), ForecastText(f))
 	switch {
@@ -82,7 +82,7 @@ func diagnoseDisk(s *status.Document, f admin.Forecast) (list []health.Reason) {
 	}
 	if bad := log.Stream() + ".bad"; s.Bytes.Quarantine > 0 {
 		add(health.StoreSetAside, human.Size(s.Bytes.Quarantine)+" in "+filepath.Base(bad),
-			"`"+platform.ByShell("rm -r ", "cmd /c rmdir /s ")+human.Word(bad)+"` after you have examined it")
+			"`"+platform.ByShell("rm -r ", "cmd /c rmdir /s ")+human.ShellQuote(bad)+"` after you have examined it")
 	}
 	return list
 }

@@ -133,7 +133,7 @@ func (l log) modes(context.Context) ([]health.Reason, error) {
 		return nil, nil
 	}
 	detail := fmt.Sprintf("%s has mode %#o", l.folder, info.Mode().Perm())
-	return []health.Reason{health.DirectoryOpen.Of(directory, detail, "`chmod 700 "+human.Word(l.folder)+"`")}, nil
+	return []health.Reason{health.DirectoryOpen.Of(directory, detail, "`chmod 700 "+human.ShellQuote(l.folder)+"`")}, nil
 }
 
 // upgradeCopies lists the copies of the log that upgrades have left, with their sizes.
@@ -147,12 +147,12 @@ func (l log) upgradeCopies(context.Context) (list []health.Reason, err error) {
 			continue
 		}
 		path := filepath.Join(l.folder, entry.Name())
-		size, err := platform.Used(path)
+		size, err := platform.DiskUsage(path)
 		if err != nil {
 			return nil, err
 		}
 		list = append(list, health.UpgradeCopyKept.Of(health.DiskStage, human.Size(size)+" in "+entry.Name(),
-			"`"+platform.ByShell("rm ", "cmd /c del ")+human.Word(path)+"` once you trust the new version"))
+			"`"+platform.ByShell("rm ", "cmd /c del ")+human.ShellQuote(path)+"` once you trust the new version"))
 	}
 	return list, nil
 }

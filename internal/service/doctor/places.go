@@ -59,7 +59,7 @@ func diagnosePlaces(list []Place) (found []health.Reason) {
 		} else if p.Refused != "" {
 			advice := platform.BySystem("`ls -ld %s` shows whose it is, `findmnt -T %[1]s` how it is mounted",
 				"`ls -ld %s` shows whose it is, `mount` how it is mounted", "`icacls %s` shows who may use it")
-			found = append(found, health.NotWritable.Of(directory, p.Refused, fmt.Sprintf(advice, human.Word(p.Dir))))
+			found = append(found, health.NotWritable.Of(directory, p.Refused, fmt.Sprintf(advice, human.ShellQuote(p.Dir))))
 		}
 		if p.Memory {
 			found = append(found, health.DirectoryInRAM.Of(directory, p.Dir+" is on "+p.Name, "move the data directory to a disk"))

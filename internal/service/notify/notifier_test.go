@@ -153,7 +153,7 @@ func TestAlarmHasAnAbsoluteDirectory(t *testing.T) {
 		b.place(1, nil)
 		_, messages := b.after(time.Minute)
 		require.Equal(t, 1, messages)
-		require.Contains(t, b.sent[0], "--dir "+human.Word(platform.Absolute("data"))+"`")
+		require.Contains(t, b.sent[0], "--dir "+human.ShellQuote(platform.Absolute("data"))+"`")
 	})
 }
 

@@ -66,20 +66,20 @@ func (p Program) RestoreAdvice(ctx context.Context, db *store.DB, dir, backup st
 	case err != nil:
 		return "", err
 	case p.HasTargets:
-		return "to restore it, stop outlog, rename the directory " + human.Word(dir) + ", and put a copy of the backup in its place", nil
+		return "to restore it, stop outlog, rename the directory " + human.ShellQuote(dir) + ", and put a copy of the backup in its place", nil
 	case other != "":
 		return fmt.Sprintf("%s is the copy, for %s", node.DatabasePath(backup), other), nil
 	}
-	return "`outlog serve --dir " + human.Word(backup) + "` starts from it", nil
+	return "`outlog serve --dir " + human.ShellQuote(backup) + "` starts from it", nil
 }
 
 // IdleAdvice says what to do about a consumer that does not run, and keeps events from being pruned.
 func (p Program) IdleAdvice(name string) string {
 	if p.HasTargets {
-		return "start `outlog run`, or use `outlog targets remove " + human.Word(name) + "` if it is no longer in the configuration"
+		return "start `outlog run`, or use `outlog targets remove " + human.ShellQuote(name) + "` if it is no longer in the configuration"
 	}
 	if _, builtIn := p.Consumer(name); builtIn {
 		return "it belongs to " + p.Title + ", and continues when that runs"
 	}
-	return "`outlog targets remove " + human.Word(name) + "` if no program has it any more"
+	return "`outlog targets remove " + human.ShellQuote(name) + "` if no program has it any more"
 }

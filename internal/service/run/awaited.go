@@ -58,7 +58,7 @@ func (r *Runner) recordAwaited(ctx context.Context) {
 	began := time.Now()
 	stored := r.awaited
 	for running := true; running; {
-		running = retry.Pause(ctx, 15*time.Second)
+		running = retry.Sleep(ctx, 15*time.Second)
 		if !r.awaitsMigrations() {
 			_ = os.Remove(path) // usually there is none
 			return

@@ -70,7 +70,7 @@ func mayCapture(ctx context.Context, file *appfile.File, specs []capture.Spec, k
 	reader := file.Reader()
 	for _, s := range specs {
 		if knownAs(known, s).Since == nil {
-			err = errors.Join(err, capture.Usable(ctx, reader, s))
+			err = errors.Join(err, capture.Validate(ctx, reader, s))
 		}
 	}
 	return errors.Join(err, reader.Close())

@@ -34,7 +34,7 @@ func (r *Runner) reportTables(ctx context.Context, report *health.Report) error 
 		if !t.Listed && t.Rows > 0 {
 			report.Add(health.CopyKept.Of(capturestate.Component(t.Name),
 				"it is no longer listed under capture, but the copy of its "+human.Count(t.Rows, "row", "rows")+" is kept",
-				"`outlog capture remove "+human.Word(t.Name)+"` deletes the copy; if you list the table again instead, the changes in between become events"))
+				"`outlog capture remove "+human.ShellQuote(t.Name)+"` deletes the copy; if you list the table again instead, the changes in between become events"))
 		}
 	}
 	return err
@@ -47,7 +47,7 @@ func uncaptured(s capture.Status) []node.Reason {
 	switch {
 	case s.State == capturestate.NeedsAccept:
 		kind = health.TableEmptied
-		advice = "if that was intended, `outlog capture accept " + human.Word(s.Table) + "` sends the deletions; if not, put the rows or the file back. For a table that is purged regularly, set `deletions: send` or `deletions: ignore`"
+		advice = "if that was intended, `outlog capture accept " + human.ShellQuote(s.Table) + "` sends the deletions; if not, put the rows or the file back. For a table that is purged regularly, set `deletions: send` or `deletions: ignore`"
 	case s.Expected && time.Since(s.Since) < migrationTime:
 		kind, advice = health.TableExpected, expectedAdvice
 	case s.State == capturestate.Waiting && s.Absent:
@@ -56,7 +56,7 @@ func uncaptured(s capture.Status) []node.Reason {
 	case s.State == capturestate.Waiting:
 		kind = health.TableUnsettled
 		advice = "outlog continues 5 s after the last change of the schema"
-	case s.Full:
+	case s.LogUnavailable:
 		kind = health.ChangesUnstored
 		advice = "make room: the copy of the table counts towards max_disk, and pruning does not shrink it, so raise max_disk or capture fewer columns if it does not fit"
 	case s.State == capturestate.Failing:
@@ -97,7 +97,7 @@ func gaps(all []capture.Status, gap capture.Gap) []node.Reason {
 	if len(all) == 0 {
 		return nil
 	}
-	component, table := capturestate.Component(all[0].Table), human.Word(all[0].Table)
+	component, table := capturestate.Component(all[0].Table), human.ShellQuote(all[0].Table)
 	if len(all) > 1 {
 		component, table = fmt.Sprint(len(all), " captured tables"), "TABLE"
 	}

@@ -58,7 +58,7 @@ func (r *Runner) noteFailure(ctx context.Context) {
 	ctx, cancel := context.WithTimeout(ctx, crashAlarmTime)
 	defer cancel()
 	defer context.AfterFunc(a.unasked, cancel)()
-	for r.currentConfig().Notify != nil && health.OwesCrashAlarm(r.node.Watch()) && retry.Pause(ctx, 100*time.Millisecond) {
+	for r.currentConfig().Notify != nil && health.OwesCrashAlarm(r.node.Watch()) && retry.Sleep(ctx, 100*time.Millisecond) {
 	}
 }
 
@@ -72,7 +72,7 @@ func (r *Runner) deliverLast(ctx context.Context) {
 	for _, t := range c.Targets {
 		for !t.Describe().Pulled && r.isDelivering(ctx, t.Name) {
 			dispatch.Flush(ctx, r.node.Store()) // many targets would store their results only after seconds
-			retry.Pause(ctx, 20*time.Millisecond)
+			retry.Sleep(ctx, 20*time.Millisecond)
 		}
 	}
 	if errors.Is(ctx.Err(), context.DeadlineExceeded) {

@@ -20,7 +20,7 @@ func DeleteLog(lock *platform.Lock, database, stream string) error {
 		return err
 	}
 	dir := filepath.Dir(stream)
-	return deleteAll(database, database+"-wal", database+"-shm", damage.NotePath(database), stakesPath(database), consumerstate.StreamClaimPath(database),
+	return deleteAll(database, database+"-wal", database+"-shm", damage.MarkerPath(database), stakesPath(database), consumerstate.StreamClaimPath(database),
 		recoveryPath(dir), marksPath(dir), awaitedPath(dir), overlapPath(dir))
 }
 

@@ -133,9 +133,9 @@ func (s *shop) pass() error {
 	}
 	var watching sync.WaitGroup
 	watching.Go(func() {
-		for retry.Pause(ctx, 20*time.Millisecond) {
-			if damage.ReadNote(s.database()) != nil || len(r.node.Store().Risks()) > 0 {
-				retry.Pause(ctx, 300*time.Millisecond)
+		for retry.Sleep(ctx, 20*time.Millisecond) {
+			if damage.ReadMarker(s.database()) != nil || len(r.node.Store().Risks()) > 0 {
+				retry.Sleep(ctx, 300*time.Millisecond)
 				cancel()
 			}
 		}
@@ -347,7 +347,7 @@ func TestRandomDamage(t *testing.T) {
 	t.Run("sound", func(t *testing.T) {
 		s := original.copyWith(t, now)
 		require.NoError(t, s.live())
-		require.Nil(t, damage.ReadNote(s.database()))
+		require.Nil(t, damage.ReadMarker(s.database()))
 		require.NoError(t, s.operate(func(ctx context.Context, db *store.DB) error {
 			blocks, err := store.All(ctx, db.Reader(), scanText, `SELECT DISTINCT (rootpage - 1) * page_size / 4096 FROM sqlite_schema, pragma_page_size
 				WHERE page_size = 1024 AND name IN ('outlog_meta', 'outlog_consumers', 'outlog_parked', 'intake_rows')`)
@@ -407,7 +407,7 @@ func (s *shop) live() error {
 		func() error { return s.operate(pruneAll) },
 		func() error { return s.operate(trim) },
 	} {
-		require.NoError(s.t, damage.Dismiss(s.database()))
+		require.NoError(s.t, damage.RemoveMarker(s.database()))
 		errs = append(errs, step())
 	}
 	return errors.Join(errs...)
@@ -477,7 +477,7 @@ func TestChangedEvent(t *testing.T) {
 					require.EqualValues(t, 1, summary.Targets[0].Dead)
 					require.NoError(t, s.operate(func(ctx context.Context, db *store.DB) error {
 						reasons, err := store.All(ctx, db.Reader(), scanText, `SELECT last_error FROM outlog_parked WHERE state = 'dead'`)
-						require.Equal(t, []string{damage.ErrChanged.Error()}, reasons)
+						require.Equal(t, []string{damage.ErrCorruptEvent.Error()}, reasons)
 						return err
 					}))
 				})
@@ -496,10 +496,10 @@ func TestPruningKeepsTheEvidence(t *testing.T) {
 	}
 	once(t, c)
 	s := &shop{t: t, dir: a.dir}
-	damage.Suspect(s.database(), damage.Errorf("a read has failed"))
+	damage.MarkIfDamaged(s.database(), damage.Errorf("a read has failed"))
 	require.ErrorContains(t, s.operate(pruneAll), "may be damaged")
 
-	require.NoError(t, damage.Dismiss(s.database()))
+	require.NoError(t, damage.RemoveMarker(s.database()))
 	require.NoError(t, s.operate(func(ctx context.Context, db *store.DB) error {
 		return db.Update(ctx, func(tx *store.Tx) error {
 			_, err := tx.ExecContext(ctx, `DROP TRIGGER outbox_no_delete; DELETE FROM outbox WHERE position = 2`)

@@ -26,7 +26,7 @@ func (r *Runner) watchFilters(ctx context.Context) {
 	var scanned *Config
 	var scannedHead int64
 	var rested time.Time
-	for more := true; more; more = retry.Pause(ctx, filtersInterval) {
+	for more := true; more; more = retry.Sleep(ctx, filtersInterval) {
 		r.mu.Lock()
 		c := r.config
 		r.mu.Unlock()

@@ -116,7 +116,7 @@ func (g *Guard) After(ctx context.Context, c *Config, log *slog.Logger, err erro
 	if g.wants(c) && g.try(ctx, c, log) {
 		return ErrStartAgain
 	}
-	damage.Suspect(logIn(c.Dir), found)
+	damage.MarkIfDamaged(logIn(c.Dir), found)
 	if why := c.needsPerson(); c.recovers() && why != "" {
 		return fmt.Errorf("%w; %s%s", damaged(c.Dir, found), notByItself, why)
 	}
@@ -160,13 +160,13 @@ func recoverIfDamaged(ctx context.Context, dir string, log *slog.Logger) error {
 	if err := readThrough(database, database+"-wal"); err != nil {
 		return err
 	}
-	retry.Pause(ctx, secondLook)
+	retry.Sleep(ctx, secondLook)
 	found, err := examine(ctx, dir)
 	if err != nil {
 		return err
 	}
 	if found == nil {
-		return damage.Dismiss(database)
+		return damage.RemoveMarker(database)
 	}
 	if err := readThrough(database, database+"-wal"); err != nil {
 		return err
@@ -208,7 +208,7 @@ func isForRecovery(err error) bool { return errors.Is(err, errRecover) || errors
 
 // confirmedDamage returns why the node has found its log damaged, or nil.
 func (r *Runner) confirmedDamage() error {
-	note := damage.ReadNote(r.node.Store().Path())
+	note := damage.ReadMarker(r.node.Store().Path())
 	if note == nil || !note.Confirmed {
 		return nil
 	}
@@ -226,8 +226,8 @@ func (r *Runner) untilRecovery(ctx context.Context) (_ context.Context, stop fun
 	ended := make(chan struct{})
 	go func() {
 		defer close(ended)
-		for retry.Pause(ctx, 2*time.Second) {
-			if releases && platform.ReleaseAsked(r.node.Store().Path()) {
+		for retry.Sleep(ctx, 2*time.Second) {
+			if releases && platform.IsReleaseRequested(r.node.Store().Path()) {
 				cancel(errRelease)
 			} else if r.confirmedDamage() != nil && r.o.Guard.wants(r.currentConfig()) {
 				cancel(errRecover)

@@ -129,7 +129,7 @@ func TestRecoversByItself(t *testing.T) {
 	old, err := filepath.Glob(node.DatabasePath(c.Dir) + ".damaged-*")
 	require.NoError(t, err)
 	require.Len(t, old, 1)
-	require.Nil(t, damage.ReadNote(node.DatabasePath(c.Dir)))
+	require.Nil(t, damage.ReadMarker(node.DatabasePath(c.Dir)))
 
 	crm.answer(nil)
 	c = a.config(text)

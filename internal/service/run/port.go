@@ -36,7 +36,7 @@ func (a *Application) address() string {
 	if a.port.Addr() == nil {
 		return anyFreePort // No server can have port 0.
 	}
-	return web.Reachable(a.port.Addr())
+	return web.LocalAddress(a.port.Addr())
 }
 
 // listener is service.HTTP.Listen. It fails if an explicit address is taken, but not if another

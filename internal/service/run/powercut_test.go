@@ -70,7 +70,7 @@ func powerService(dir string) error {
 	}
 	err = r.Run(ctx, func(address string) error {
 		_, err := fmt.Println("ready", address)
-		return errors.Join(err, platform.ForgoReserve(node.DatabasePath(c.Dir)))
+		return errors.Join(err, platform.DisableReserve(node.DatabasePath(c.Dir)))
 	})
 	return errors.Join(err, r.Close())
 }

@@ -93,7 +93,7 @@ func (r *Runner) reportLeftovers(ctx context.Context, report *health.Report) err
 		if !r.targets.Has(name) {
 			report.Add(health.TargetLeftOver.Of(health.Component(name),
 				human.Printable(name)+" is no longer a configured target, but events are still kept for it, and so are their rows in the application's table",
-				"`outlog targets remove "+human.Word(name)+"` forgets it; if you configure it again instead, it resumes where it stopped"))
+				"`outlog targets remove "+human.ShellQuote(name)+"` forgets it; if you configure it again instead, it resumes where it stopped"))
 		}
 	}
 	return err

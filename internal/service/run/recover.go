@@ -78,7 +78,7 @@ func setLogAside(lock *platform.Lock, dir string, byItself bool) (string, error)
 			return "", err
 		}
 	}
-	if err := deleteAll(database+"-shm", damage.NotePath(database), stakesPath(database)); err != nil {
+	if err := deleteAll(database+"-shm", damage.MarkerPath(database), stakesPath(database)); err != nil {
 		return "", err
 	}
 	return aside, platform.SyncDir(filepath.Dir(database))

@@ -121,7 +121,7 @@ func (r *Runner) watchStakes(ctx context.Context) {
 	defer stop()
 	defer r.noteStakes(context.WithoutCancel(ctx))
 	hasReadLog := false // since its last commit
-	for rest := time.Second; retry.Pause(ctx, rest); {
+	for rest := time.Second; retry.Sleep(ctx, rest); {
 		began := time.Now()
 		stakes := ReadStakes(r.node.Store().Path())
 		isCurrent := hasReadLog && stakes != nil && stakes.Kept == r.anyKeepsRows(stakes.Kept)

@@ -123,7 +123,7 @@ func (r *Runner) tenantReasons(ctx context.Context) (list []node.Reason, err err
 	}
 	troubled, err := intake.TroubledTenants(ctx, r.node.Store())
 	for _, t := range troubled {
-		stage, name := c.sourceStage(t.File), human.Word(t.Name)
+		stage, name := c.sourceStage(t.File), human.ShellQuote(t.Name)
 		if strings.HasPrefix(t.Name, "-") {
 			name = "-- " + name
 		}

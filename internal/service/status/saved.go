@@ -24,7 +24,7 @@ func savedReasons(ctx context.Context, db *store.DB, s admin.Status, owner *plat
 		return nil, err
 	}
 	f := health.Facts{Now: db.Now(), Head: s.Head, Stopped: owner == nil, Relay: health.RelayFacts{Relay: s.Relay}}
-	f.Database.Damaged = damage.ReadNote(db.Path()).Err()
+	f.Database.Damaged = damage.ReadMarker(db.Path()).Err()
 	if f.Deaths, err = health.Deaths(ctx, db, f.Now.Add(-time.Hour), owner != nil); err != nil {
 		return nil, err
 	}

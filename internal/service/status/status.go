@@ -87,7 +87,7 @@ func Read(ctx context.Context, db *store.DB, r Request) (Document, error) {
 	if d.Running != nil {
 		reasons = slices.Clone(d.Running.Health)
 		for i := range reasons { // the caller names the directory, as seen from its own folder
-			reasons[i].Advice = human.WithoutDir(reasons[i].Advice)
+			reasons[i].Advice = human.RemoveDirFlag(reasons[i].Advice)
 		}
 	} else if reasons, err = savedReasons(ctx, db, stored, d.Owner, r.Config); err != nil {
 		return d, err
@@ -175,7 +175,7 @@ func SizesOf(log locate.Log) (s Sizes, err error) {
 		{log.Stream(), &s.Stream},
 		{log.Stream() + ".bad", &s.Quarantine},
 	} {
-		if *f.size, err = platform.Used(f.path); errors.Is(err, fs.ErrPermission) {
+		if *f.size, err = platform.DiskUsage(f.path); errors.Is(err, fs.ErrPermission) {
 			*f.size = -1
 		} else if err != nil {
 			return s, err

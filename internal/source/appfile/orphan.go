@@ -62,7 +62,7 @@ func (o orphan) moveAside() {
 		return
 	}
 	if !isGone(o.path) {
-		if now.ModTime().Equal(o.wal.ModTime()) && platform.Born(o.path).After(now.ModTime()) && platform.FileID(o.path) != o.id {
+		if now.ModTime().Equal(o.wal.ModTime()) && platform.BirthTime(o.path).After(now.ModTime()) && platform.FileID(o.path) != o.id {
 			o.log.Warn("a new file has the -wal of an earlier one, so it may show that file's data", "file", o.path,
 				"advice", "close and delete the file with its -wal and -shm, and create it again")
 		}

@@ -37,7 +37,7 @@ func (t *table) timeUntilCredit() time.Duration { return max(0, -t.credit*cpuSha
 // EstimateDelays estimates the time from a commit until its event is in the log. idle applies if
 // the file was idle before the commit, and busy is the worst case under constant writes. scanCost
 // is the cost of scanning this table, and fileCost the cost of scanning all tables of its file.
-func Delays(scanCost, fileCost time.Duration, tables int) (idle, busy time.Duration) {
+func EstimateDelays(scanCost, fileCost time.Duration, tables int) (idle, busy time.Duration) {
 	roundCost := min(fileCost, scanCost*time.Duration(tables))
 	waitForCredit := (cpuShareDivisor - 1) * roundCost
 

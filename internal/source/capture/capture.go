@@ -115,7 +115,7 @@ const scanWaitLimit = 30 * time.Second
 
 // ScanNewTables runs the first scan of each new table, so that every later change becomes an
 // event. Run finishes any scan that exceeds scanWaitLimit. Errors are reported through Status.
-func (c *Capture) Begin(ctx context.Context) {
+func (c *Capture) ScanNewTables(ctx context.Context) {
 	deadline := time.Now().Add(scanWaitLimit)
 	c.scanOnce(ctx, func(t *table) bool {
 		return t.inputs.record.FirstScan != firstScanDone && time.Now().Before(deadline)
@@ -159,15 +159,15 @@ func (c *Capture) Run(ctx context.Context) error {
 		nextWorkAt := c.saveAndSchedule(ctx)
 		switch creditDelay := mostCredit.timeUntilCredit(); {
 		case creditDelay > 0:
-			retry.Pause(ctx, max(creditDelay, debounceDelay))
+			retry.Sleep(ctx, max(creditDelay, debounceDelay))
 		case c.pollErr == nil && c.file.Changed():
-			retry.Pause(ctx, debounceDelay-time.Since(c.polledAt))
+			retry.Sleep(ctx, debounceDelay-time.Since(c.polledAt))
 		default:
 			c.waitForWork(ctx, commits, nextWorkAt)
 
 			// A new file is read at once, so that creationDetector sees it as early as possible.
 			if !errors.Is(c.pollErr, intake.ErrAbsent) {
-				retry.Pause(ctx, debounceDelay)
+				retry.Sleep(ctx, debounceDelay)
 			}
 		}
 	}
@@ -197,7 +197,7 @@ func (c *Capture) Drain(ctx context.Context) (complete bool, err error) {
 		if !slices.ContainsFunc(c.tables, pending) {
 			break
 		}
-		retry.Pause(ctx, requestDelay)
+		retry.Sleep(ctx, requestDelay)
 	}
 
 	c.saveAndSchedule(ctx)
@@ -422,7 +422,7 @@ func (c *Capture) waitForWork(ctx context.Context, commits <-chan struct{}, dead
 	listener.Go(func() {
 		select {
 		case <-commits:
-			retry.Pause(ctx, requestDelay)
+			retry.Sleep(ctx, requestDelay)
 			cancel()
 		case <-ctx.Done():
 		}

@@ -35,8 +35,8 @@ func TestRunFollowsCommitsAndRequests(t *testing.T) {
 	require.NoError(t, capturestate.Resend(t.Context(), r.db, "t", ""))
 	arrive(202)
 	r.exec(`DELETE FROM t`)
-	r.eventually(func() bool { return r.stored().Deletions == 200 && r.stored().State == capturestate.NeedsAccept })
-	_, err := capturestate.Accept(t.Context(), r.db, "t", capturestate.All, "")
+	r.eventually(func() bool { return r.stored().HeldDeletions == 200 && r.stored().State == capturestate.NeedsAccept })
+	_, err := capturestate.Accept(t.Context(), r.db, "t", capturestate.AllDeletions, "")
 	require.NoError(t, err)
 	arrive(402)
 	r.exec(fill(1, 1))
@@ -156,7 +156,7 @@ func TestRemovedTable(t *testing.T) {
 	var left int
 	require.NoError(t, r.db.Reader().QueryRow(`SELECT (SELECT count(*) FROM capture_rows) + (SELECT count(*) FROM capture_ids) + (SELECT count(*) FROM capture_tables)`).Scan(&left))
 	require.Zero(t, left)
-	require.ErrorIs(t, capturestate.Remove(t.Context(), r.db, "t"), capturestate.ErrUnknown)
+	require.ErrorIs(t, capturestate.Remove(t.Context(), r.db, "t"), capturestate.ErrUnknownTable)
 	r.exec(`DELETE FROM t WHERE id = 2`)
 	require.Empty(t, r.start())
 }

@@ -22,7 +22,7 @@ func (r *rig) usable(spec Spec) error {
 	file := r.reader()
 	defer file.Close()
 	spec.Table, spec.All = "t", spec.Columns == nil
-	return Usable(r.t.Context(), file, spec)
+	return Validate(r.t.Context(), file, spec)
 }
 
 // reconfigure restarts with the rig's spec. The events must be as many as `outlog check` announces.
@@ -65,7 +65,7 @@ func TestKeyNeedsAUniqueIndex(t *testing.T) {
 	list, err := Candidates(t.Context(), file)
 	require.NoError(t, file.Close())
 	require.NoError(t, err)
-	require.True(t, list[0].Chosen && list[0].Key[0] == "c", "%+v", list)
+	require.True(t, list[0].NeedsKeySetting && list[0].Key[0] == "c", "%+v", list)
 
 	r.spec.Key = []string{"c"}
 	r.start()
@@ -272,7 +272,7 @@ func TestDeletionAfterARenamedKey(t *testing.T) {
 	require.Len(t, events, 1)
 	require.Equal(t, `{"key":{"slug":"b"},"before":{"url":"b","title":"B"},"after":null,"changed":[],"lookup":{"x":"b"}}`, events[0].payload)
 	r.spec.Renamed = renames{"url": "slug"}
-	require.Empty(t, r.measure().Ignored)
+	require.Empty(t, r.measure().IgnoredRenames)
 }
 
 func TestNewKeyWithTheSameIDs(t *testing.T) {

@@ -100,8 +100,8 @@ func (s *scan) checkMassDeletion(ctx context.Context, missing int64, fileID stri
 
 	// An acceptance covers a few more rows than the operator saw. On a busy table it would
 	// otherwise always be out of date.
-	if s.record.Accepted > 0 {
-		if missing-s.record.Accepted >= capturestate.MassDeletionRows {
+	if s.record.AcceptedDeletions > 0 {
+		if missing-s.record.AcceptedDeletions >= capturestate.MassDeletionRows {
 			return held
 		}
 		return nil
@@ -127,7 +127,7 @@ func (s *scan) checkMassDeletion(ctx context.Context, missing int64, fileID stri
 
 	held.fileOverwritten = overwritten
 	held.fileEmptied = 2*lost > total && (replaced || lost >= capturestate.MassDeletionRows)
-	alreadyHeld := holdsDeletions && s.record.Deletions > 0
+	alreadyHeld := holdsDeletions && s.record.HeldDeletions > 0
 	if held.fileEmptied || alreadyHeld {
 		return held
 	}
@@ -149,7 +149,7 @@ func (s *scan) detectReplacedFile(
 		return true, false, nil
 	}
 
-	justLostAllRows := s.record.Deletions == 0 && missing >= s.copy.baselineRows
+	justLostAllRows := s.record.HeldDeletions == 0 && missing >= s.copy.baselineRows
 	if !justLostAllRows {
 		return false, false, nil
 	}

@@ -22,7 +22,7 @@ import (
 
 // Validate returns an *appfile.TableError if a table cannot be captured as specified. It returns
 // nil if the table is missing or the file cannot be read.
-func Usable(ctx context.Context, file *appfile.Reader, spec Spec) error {
+func Validate(ctx context.Context, file *appfile.Reader, spec Spec) error {
 	reader := newTableReader(file, spec, capturestate.Record{})
 	if err := reader.read(ctx, nil, nil); errors.Is(err, appfile.ErrTable) {
 		return err
@@ -32,13 +32,13 @@ func Usable(ctx context.Context, file *appfile.Reader, spec Spec) error {
 
 // Measurement is the result of a dry run of a scan.
 type Measurement struct {
-	Rows    int64
-	Took    time.Duration // The CPU time for reading the whole table.
-	Columns []string      // The captured columns.
-	Key     []string      // The captured columns that identify a row.
-	Dropped []string      // The listed columns that the table no longer has.
-	Others  []string      // The table's other columns.
-	Secret  []string      // The captured columns that may hold secrets.
+	Rows          int64
+	ReadTime      time.Duration // The CPU time for reading the whole table.
+	Columns       []string      // The captured columns.
+	Key           []string      // The captured columns that identify a row.
+	Dropped       []string      // The listed columns that the table no longer has.
+	Uncaptured    []string      // The table's other columns.
+	SecretColumns []string      // The captured columns that may hold secrets.
 
 	// Rowid is the name of an uncaptured column that the copy stores anyway, because it is each
 	// row's position. It is empty if there is no such column.
@@ -51,9 +51,9 @@ type Measurement struct {
 	// Unlisted columns are no longer captured, but some rows of the copy still have them.
 	Unlisted []string
 
-	Method Method
-	Why    string        // It explains why Method is ByRows.
-	Cost   time.Duration // The CPU time of the scan that follows a small commit.
+	Method         Method
+	FallbackReason string        // It explains why Method is ByRows.
+	ScanCost       time.Duration // The CPU time of the scan that follows a small commit.
 
 	// Migrated is true if some rows of the copy have other columns than the table. Lost and Gained
 	// are set only in that case.
@@ -61,7 +61,7 @@ type Measurement struct {
 
 	// These fields count the events of the next scan, and the deletions that make no event because
 	// Spec.Deletions is Ignore.
-	Creations, Updates, Deletions, Forgotten int64
+	Creations, Updates, Deletions, IgnoredDeletions int64
 
 	// NeedsAccept is true if the deletions, ignored or not, will be held for an operator.
 	NeedsAccept bool
@@ -71,7 +71,7 @@ type Measurement struct {
 	Lost, Gained []string
 
 	// IgnoredRenames lists the entries of Spec.Renamed that name an unknown column.
-	Ignored []string
+	IgnoredRenames []string
 }
 
 // Method is how a scan finds the rows that have changed.
@@ -79,7 +79,7 @@ type Method string
 
 // The methods, from cheapest to most expensive.
 const (
-	ByLog   Method = "wal"   // Read the pages that were added to the write-ahead log.
+	ByWAL   Method = "wal"   // Read the pages that were added to the write-ahead log.
 	BySweep Method = "sweep" // Hash all pages of the table, and read the pages that differ.
 	ByRows  Method = "rows"  // Read every row.
 )
@@ -108,14 +108,14 @@ func Measure(
 	schema := t.schema
 	plan := schema.planLayouts(record.Layouts, spec.Renamed)
 	m = Measurement{
-		Columns:     schema.liveColumns,
-		Key:         schema.Columns[:schema.KeyCount],
-		Dropped:     schema.droppedColumns,
-		Others:      schema.uncapturedColumns,
-		Secret:      schema.secretColumns(spec.Table),
-		Rowid:       schema.storedRowid,
-		UnstoredKey: schema.unstoredKey,
-		Ignored:     plan.ignoredRenames,
+		Columns:        schema.liveColumns,
+		Key:            schema.Columns[:schema.KeyCount],
+		Dropped:        schema.droppedColumns,
+		Uncaptured:     schema.uncapturedColumns,
+		SecretColumns:  schema.secretColumns(spec.Table),
+		Rowid:          schema.storedRowid,
+		UnstoredKey:    schema.unstoredKey,
+		IgnoredRenames: plan.ignoredRenames,
 	}
 
 	walker := newTableWalker(schema)
@@ -154,7 +154,7 @@ func (m *Measurement) readTable(ctx context.Context, reader *tableReader, walker
 		}
 		return nil
 	})
-	m.Took = meter.cost(0)
+	m.ReadTime = meter.cost(0)
 	if err != nil {
 		return err
 	}
@@ -192,17 +192,17 @@ func (m *Measurement) estimateCost(walker *tableWalker, file *appfile.Reader, ha
 	switch {
 	case walker.tree == nil:
 		m.Method = ByRows
-		m.Why = walker.fallbackReason
-		m.Cost = 2 * m.Took // A scan reads the copy too.
+		m.FallbackReason = walker.fallbackReason
+		m.ScanCost = 2 * m.ReadTime // A scan reads the copy too.
 	case hasWAL:
-		m.Method, m.Cost = ByLog, minScanCost
+		m.Method, m.ScanCost = ByWAL, minScanCost
 	default:
 		meter := startCPUMeter()
 		walker.startScan(pages.Changes{Incomplete: true})
 		for walker.tree.IsSweeping() {
 			walker.tree.Sweep(file)
 		}
-		m.Method, m.Cost = BySweep, minScanCost+meter.cost(0)
+		m.Method, m.ScanCost = BySweep, minScanCost+meter.cost(0)
 	}
 }
 
@@ -221,7 +221,7 @@ func (m *Measurement) predictNextScan(ctx context.Context, s *scan, peers []Peer
 	}
 
 	if s.Deletions == Ignore {
-		m.Forgotten = missing
+		m.IgnoredDeletions = missing
 	} else {
 		m.Deletions = missing
 	}
@@ -348,13 +348,13 @@ func (m *Measurement) compareBatch(
 
 // Candidate describes a table that `outlog init` can offer for capture.
 type Candidate struct {
-	Name    string
-	Rows    int64
-	Key     []string
-	Chosen  bool     // Key is one of several unique indexes, so the settings must name it.
-	Columns []string // The columns that are not in the key.
-	Secret  []string // The columns that may hold secrets, including key columns.
-	Problem string   // Why the table cannot be captured, or "" if it can.
+	Name            string
+	Rows            int64
+	Key             []string
+	NeedsKeySetting bool     // Key is one of several unique indexes, so the settings must name it.
+	Columns         []string // The columns that are not in the key.
+	SecretColumns   []string // The columns that may hold secrets, including key columns.
+	Problem         string   // Why the table cannot be captured, or "" if it can.
 }
 
 // Candidates describes each of the application's tables.
@@ -388,8 +388,8 @@ func (c *Candidate) inspect(ctx context.Context, file *appfile.Reader) error {
 	err := intake.WhileBusy(ctx, func() error {
 		return file.Read(ctx, func(ctx context.Context, snap appfile.Snapshot) error {
 			keys, _ := uniqueKeys(ctx, snap, c.Name) // The next read reports any error.
-			c.Chosen = len(keys) > 1 && !keys[0].isPrimary
-			if c.Chosen {
+			c.NeedsKeySetting = len(keys) > 1 && !keys[0].isPrimary
+			if c.NeedsKeySetting {
 				reader.Key = keys[0].columns
 			}
 			return nil
@@ -410,7 +410,7 @@ func (c *Candidate) inspect(ctx context.Context, file *appfile.Reader) error {
 	schema := reader.schema
 	c.Key = schema.Columns[:schema.KeyCount]
 	c.Columns = schema.Columns[schema.KeyCount:]
-	c.Secret = schema.secretColumns(c.Name)
+	c.SecretColumns = schema.secretColumns(c.Name)
 	return nil
 }
 

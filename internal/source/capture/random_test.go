@@ -102,7 +102,7 @@ func (h *history) rest() {
 	h.afterRead, h.refuse = nil, nil
 	h.table().retryAt = h.db.Now()
 	if h.round().State == capturestate.NeedsAccept {
-		_, err := capturestate.Accept(h.t.Context(), h.db, "t", capturestate.All, "")
+		_, err := capturestate.Accept(h.t.Context(), h.db, "t", capturestate.AllDeletions, "")
 		require.NoError(h.t, err)
 	}
 	s := h.round()

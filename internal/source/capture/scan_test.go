@@ -314,12 +314,12 @@ func TestRefusedTables(t *testing.T) {
 	file := r.reader()
 	defer file.Close()
 	for table, want := range map[string]string{"plain": "no primary key", "v": "is a view", "search": "is a virtual table", "computed": "only the application has", "sorted": "only the application has"} {
-		err := Usable(t.Context(), file, Spec{Table: table, All: true})
+		err := Validate(t.Context(), file, Spec{Table: table, All: true})
 		require.ErrorIs(t, err, appfile.ErrTable, table)
 		require.ErrorContains(t, err, want)
 	}
-	require.NoError(t, Usable(t.Context(), file, Spec{Table: "computed", Columns: []string{"a"}}))
-	require.NoError(t, Usable(t.Context(), file, Spec{Table: "missing", All: true}))
+	require.NoError(t, Validate(t.Context(), file, Spec{Table: "computed", Columns: []string{"a"}}))
+	require.NoError(t, Validate(t.Context(), file, Spec{Table: "missing", All: true}))
 	names, err := TableNames(t.Context(), file)
 	require.NoError(t, err)
 	require.Equal(t, []string{"computed", "plain", "search", "sorted"}, names)

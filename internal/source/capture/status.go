@@ -15,18 +15,18 @@ import (
 
 // Status is the state of a captured table in the running service.
 type Status struct {
-	Table    string
-	As       string // The aggregate type of the table's events.
-	State    capturestate.State
-	Since    time.Time // When the table entered State.
-	Reason   string    // It explains Waiting, NeedsAccept and Failing, or lists dropped columns.
-	Absent   bool      // The table is waiting because it or its file is missing.
-	Expected bool      // The table is waiting, and Options.Expected applies.
-	Full     bool      // The table is failing because the log cannot be written.
+	Table          string
+	As             string // The aggregate type of the table's events.
+	State          capturestate.State
+	Since          time.Time // When the table entered State.
+	Reason         string    // It explains Waiting, NeedsAccept and Failing, or lists dropped columns.
+	Absent         bool      // The table is waiting because it or its file is missing.
+	Expected       bool      // The table is waiting, and Options.Expected applies.
+	LogUnavailable bool      // The table is failing because the log cannot be written.
 
-	Scans     int64 // The number of complete scans since the start.
-	ScannedAt time.Time
-	Took      time.Duration
+	Scans        int64 // The number of complete scans since the start.
+	ScannedAt    time.Time
+	ScanDuration time.Duration
 
 	// NewColumns were added after the first scan with `columns: all`, and are not captured.
 	NewColumns []string
@@ -73,7 +73,7 @@ func (t *table) reportGap(gap Gap) {
 	}
 	t.logger.Warn("some changes of a captured table are unknown",
 		"reason", gap,
-		"advice", "`outlog capture resend "+human.Word(t.Table)+"` sends every row as it is now")
+		"advice", "`outlog capture resend "+human.ShellQuote(t.Table)+"` sends every row as it is now")
 }
 
 // reportScanComplete copies a scan's results to the status, and warns of newly dropped columns.
@@ -85,7 +85,7 @@ func (s *scan) reportScanComplete() {
 
 	s.updateStatus(func(status *Status) {
 		status.ScannedAt = time.Now()
-		status.Took = s.duration
+		status.ScanDuration = s.duration
 		status.Scans++
 		status.Skipped, status.SkippedID = s.skipped.count, s.skipped.exampleID
 		status.Dropped, status.DroppedAdvice = s.schema.droppedColumns, s.DroppedAdvice()
@@ -149,7 +149,7 @@ func (t *table) reportResult(err error) {
 		s.Reason = reason
 		s.Expected = t.isExpected
 		s.Absent = errors.Is(err, intake.ErrAbsent)
-		s.Full = errors.Is(err, store.ErrUnavailable)
+		s.LogUnavailable = errors.Is(err, store.ErrUnavailable)
 	})
 
 	waitsForNewReason := state == capturestate.Waiting && reason != previous.Reason

@@ -81,7 +81,7 @@ func saveStatuses(ctx context.Context, tables []*table) error {
 					scanned_at = iif(?4, ?5, scanned_at),
 					scan_micros = iif(?4, ?6, scan_micros)
 				WHERE id = ?1`,
-				t.copy.tableID, string(s.State), s.Reason, s.Scans > 0, s.ScannedAt.UnixMicro(), s.Took.Microseconds())
+				t.copy.tableID, string(s.State), s.Reason, s.Scans > 0, s.ScannedAt.UnixMicro(), s.ScanDuration.Microseconds())
 			if err != nil {
 				return err
 			}

@@ -83,5 +83,5 @@ func TestScanAfterAVacuumIsFree(t *testing.T) {
 	r.exec(`VACUUM`)
 	began := time.Now()
 	r.eventually(func() bool { return r.round().Scans > 1 })
-	require.Less(t, before-r.table().credit, min(r.status().Took, time.Since(began))/2)
+	require.Less(t, before-r.table().credit, min(r.status().ScanDuration, time.Since(began))/2)
 }

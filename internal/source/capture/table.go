@@ -100,7 +100,7 @@ const timeSlice = 10 * time.Millisecond
 // operator's request is pending, and the zero value otherwise.
 func (t *table) hasWork(request capturestate.Record) bool {
 	state := t.status.Load().State
-	hasAcceptedDeletions := request.Accepted > 0 && state == capturestate.NeedsAccept
+	hasAcceptedDeletions := request.AcceptedDeletions > 0 && state == capturestate.NeedsAccept
 	isSnapshotDue := request.Resending && state == capturestate.Watching
 	isRetryDue := !t.retryAt.IsZero() && !time.Now().Before(t.retryAt)
 	return t.scan != nil || t.scanDue || t.needsRescan || hasAcceptedDeletions || isSnapshotDue || isRetryDue
@@ -206,7 +206,7 @@ func (t *table) refreshInputs(ctx context.Context, hasRequest bool) error {
 		}
 	}
 
-	hadRequest := t.inputs.record.Accepted > 0 || t.inputs.record.Resending
+	hadRequest := t.inputs.record.AcceptedDeletions > 0 || t.inputs.record.Resending
 	recordMayDiffer := hasRequest || hadRequest || t.lastScanFailed || t.copy.recordChanged
 	if recordMayDiffer || t.inputs.schema != t.schema {
 		return t.loadInputs(ctx)
@@ -283,7 +283,7 @@ func (s *scan) finish(ctx context.Context, scanErr error) error {
 
 // saveHeldResult updates the table's record after a scan whose deletions are held.
 func (s *scan) saveHeldResult(ctx context.Context, held needsAcceptError) error {
-	needsUpdate := held.missingRows != s.record.Deletions || s.record.Accepted > 0 || held.fileOverwritten
+	needsUpdate := held.missingRows != s.record.HeldDeletions || s.record.AcceptedDeletions > 0 || held.fileOverwritten
 	if !needsUpdate {
 		return nil
 	}
@@ -294,14 +294,14 @@ func (s *scan) saveHeldResult(ctx context.Context, held needsAcceptError) error 
 	// Clear only the acceptance that the scan began with. An operator may have accepted since.
 	return s.copy.updateRecord(ctx,
 		`first_scan = 'done', held = ?2, accepted = iif(accepted = ?3, 0, accepted), app_file = ?4`,
-		held.missingRows, s.record.Accepted, s.copy.baselineFileID)
+		held.missingRows, s.record.AcceptedDeletions, s.copy.baselineFileID)
 }
 
 // saveCompleteResult updates the table's record after a scan that has run all its phases. Most
 // scans change nothing in the record, and write nothing.
 func (s *scan) saveCompleteResult(ctx context.Context) error {
 	wasFirstScan := s.record.FirstScan != firstScanDone
-	wasHeld := s.record.Accepted+s.record.Deletions > 0
+	wasHeld := s.record.AcceptedDeletions+s.record.HeldDeletions > 0
 	hasNewSchema := s.record.SchemaVersion.Int64 != s.migration.version
 	hasNewFile := s.copy.baselineFileID != s.fileID
 	needsUpdate := wasFirstScan || wasHeld || hasNewSchema || hasNewFile

@@ -15,7 +15,7 @@ import (
 
 // TestOnlyChangedPagesAreRead counts the transactions of a scan, of which a whole table needs 100.
 func TestOnlyChangedPagesAreRead(t *testing.T) {
-	for journal, method := range testkit.SampleOf(map[string]Method{"wal": ByLog, "delete": BySweep}) {
+	for journal, method := range testkit.SampleOf(map[string]Method{"wal": ByWAL, "delete": BySweep}) {
 		for _, suffix := range []string{"", "WITHOUT ROWID"} {
 			r := newRigOf(t, format{pageSize: 512, encoding: "UTF-16le", journal: journal}, `CREATE TABLE other (a); CREATE TABLE t (id INT PRIMARY KEY, name) `+suffix+`;`+fill(1, 3000))
 			r.start()
@@ -46,14 +46,14 @@ func TestVacuumLeavesTheCopyAlone(t *testing.T) {
 
 // TestLargeValuesThatAreNotCaptured make every page a suspect, unless they are captured.
 func TestLargeValuesThatAreNotCaptured(t *testing.T) {
-	for column, method := range map[string]Method{"name": ByRows, "photo": ByLog} {
+	for column, method := range map[string]Method{"name": ByRows, "photo": ByWAL} {
 		r := newRigOf(t, format{pageSize: 4096, encoding: "UTF-8", journal: "wal"}, people(60), alter("ADD photo"), `UPDATE t SET photo = zeroblob(100000)`)
 		r.spec = Spec{Table: "t", Columns: []string{column}, Existing: Send}
 		require.Len(t, r.start(), 60)
 		require.Equal(t, []string{"updated 50", "deleted 3"}, r.changes(`UPDATE t SET name = '', photo = zeroblob(100001) WHERE id = 50; DELETE FROM t WHERE id = 3`))
 		m := r.measure()
 		require.Equal(t, method, m.Method)
-		require.Equal(t, method == ByRows, m.Why == pages.ErrTooCostly.Error())
+		require.Equal(t, method == ByRows, m.FallbackReason == pages.ErrTooCostly.Error())
 		require.EqualValues(t, 59, m.Rows)
 	}
 }
@@ -104,7 +104,7 @@ func TestLargeValuesAreJudgedByTheWholeTable(t *testing.T) {
 		from, to int
 		journal  string
 		method   Method
-	}{{1, 60, "wal", ByLog}, {1, 60, "delete", BySweep}, {2941, 3000, "wal", ByLog}, {1, 90, "wal", ByRows}, {2911, 3000, "wal", ByRows}} {
+	}{{1, 60, "wal", ByWAL}, {1, 60, "delete", BySweep}, {2941, 3000, "wal", ByWAL}, {1, 90, "wal", ByRows}, {2911, 3000, "wal", ByRows}} {
 		r := newRigOf(t, format{pageSize: 4096, encoding: "UTF-8", journal: c.journal}, people(3000), alter("ADD photo", "ADD note"))
 		r.exec(`UPDATE t SET photo = zeroblob(100000), note = 'a' WHERE id BETWEEN ? AND ?`, c.from, c.to)
 		r.spec = Spec{Table: "t", Columns: []string{"note"}, Existing: Skip}

@@ -17,9 +17,9 @@ import (
 
 // Errors of the actions.
 var (
-	ErrUnknown         = errors.New("no such captured table")
+	ErrUnknownTable    = errors.New("no such captured table")
 	ErrNothingToAccept = errors.New("no deletions are waiting")
-	ErrMore            = errors.New("more rows are gone than were shown")
+	ErrMoreDeletions   = errors.New("more rows are gone than were shown")
 )
 
 // Find returns a captured table by its name, or else by the name of its events.
@@ -42,7 +42,7 @@ func findRecord(ctx context.Context, q store.Querier, name string) (Record, erro
 			return r, nil
 		}
 	}
-	return Record{}, fmt.Errorf("%w: %s; `outlog capture list` shows them", ErrUnknown, name)
+	return Record{}, fmt.Errorf("%w: %s; `outlog capture list` shows them", ErrUnknownTable, name)
 }
 
 // MassDeletionRows is the number of deletions from which the loss of most of a table's rows is held
@@ -50,19 +50,19 @@ func findRecord(ctx context.Context, q store.Querier, name string) (Record, erro
 const MassDeletionRows = 100
 
 // AllDeletions can be passed to Accept to allow all held deletions.
-const All = math.MaxInt64
+const AllDeletions = math.MaxInt64
 
 // Accept allows the next scan to send a table's held deletions, and returns how many it has
 // accepted. shown is the number that the operator has seen. If at least MassDeletionRows more are
 // held by now, Accept returns ErrMoreDeletions.
 func Accept(ctx context.Context, db *store.DB, table string, shown int64, reason string) (accepted int64, err error) {
 	err = withRecord(ctx, db, table, func(tx *store.Tx, r Record) error {
-		accepted = min(r.Deletions, shown)
+		accepted = min(r.HeldDeletions, shown)
 		switch {
 		case accepted <= 0:
 			return fmt.Errorf("%w in table %s", ErrNothingToAccept, r.Name)
-		case r.Deletions-accepted >= MassDeletionRows:
-			return ErrMore
+		case r.HeldDeletions-accepted >= MassDeletionRows:
+			return ErrMoreDeletions
 		}
 
 		_, err := tx.ExecContext(ctx, `UPDATE capture_tables SET accepted = ? WHERE id = ?`, accepted, r.ID)

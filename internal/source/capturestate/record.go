@@ -46,9 +46,9 @@ type Table struct {
 	ScannedAt   *time.Time `json:"scanned_at"` // When the last complete scan ended.
 	ScanSeconds float64    `json:"scan_seconds"`
 
-	Deletions int64 `json:"held_deletions"`     // These deletions wait for Accept.
-	Accepted  int64 `json:"accepted_deletions"` // The next scan may send this many.
-	Resending bool  `json:"resending"`
+	HeldDeletions     int64 `json:"held_deletions"`     // These deletions wait for Accept.
+	AcceptedDeletions int64 `json:"accepted_deletions"` // The next scan may send this many.
+	Resending         bool  `json:"resending"`
 
 	// AllColumns are the columns that `columns: all` stands for.
 	AllColumns []string `json:"all_columns,omitempty"`
@@ -70,8 +70,8 @@ func (t Table) Label(running bool) string {
 // Note returns the text that is shown next to the state: a pending request, or else Reason.
 func (t Table) Note() string {
 	switch {
-	case t.Accepted > 0 && (t.State == NeedsAccept || t.Reason == ""):
-		return "the deletion of " + human.Count(t.Accepted, "row", "rows") + " is accepted, and not yet sent in full"
+	case t.AcceptedDeletions > 0 && (t.State == NeedsAccept || t.Reason == ""):
+		return "the deletion of " + human.Count(t.AcceptedDeletions, "row", "rows") + " is accepted, and not yet sent in full"
 	case t.Resending && t.Reason == "":
 		return "a snapshot is requested, and not yet sent in full"
 	}
@@ -129,7 +129,7 @@ func ReadRecord(ctx context.Context, q store.Querier, id int64) (Record, error) 
 		return Record{}, err
 	}
 	if len(list) == 0 {
-		return Record{}, ErrUnknown
+		return Record{}, ErrUnknownTable
 	}
 	return list[0], nil
 }
@@ -162,7 +162,7 @@ func scanRecord(rows *sql.Rows, r *Record) error {
 	var columnsJSON, layoutsJSON []byte
 	err := rows.Scan(&r.ID, &r.Name, &r.As, &r.Listed, &r.LogFileID, &columnsJSON, &layoutsJSON,
 		&r.FirstScan, &begunAt, &r.Rows, &r.SchemaVersion, &scannedAt, &r.ScanSeconds,
-		&r.State, &r.Reason, &r.Deletions, &r.Accepted, &r.Resending)
+		&r.State, &r.Reason, &r.HeldDeletions, &r.AcceptedDeletions, &r.Resending)
 	if err != nil {
 		return err
 	}

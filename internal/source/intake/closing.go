@@ -187,7 +187,7 @@ func CloseTenants(ctx context.Context, db *store.DB, names []string, reason stri
 }
 
 func awaitClosing(ctx context.Context, db *store.DB, name string) error {
-	for end := time.Now().Add(closeWithin); time.Now().Before(end) && retry.Pause(ctx, busyEvery); {
+	for end := time.Now().Add(closeWithin); time.Now().Before(end) && retry.Sleep(ctx, busyEvery); {
 		found, err := readClosings(ctx, private.Reader(db), `tenant = ?`, name)
 		switch {
 		case err != nil:

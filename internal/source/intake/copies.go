@@ -181,7 +181,7 @@ func (t *Tenants) sortOriginalsFirst(ctx context.Context, names []string, files 
 	ranks := make(map[string][]int64, len(names))
 	for _, name := range names {
 		path := files[name]
-		ranks[name] = []int64{int64(t.standingOf(ctx, name, path)), namesWithin(name, files), platform.Born(path).UnixMicro(), int64(len(name))}
+		ranks[name] = []int64{int64(t.standingOf(ctx, name, path)), namesWithin(name, files), platform.BirthTime(path).UnixMicro(), int64(len(name))}
 	}
 	slices.SortFunc(names, func(a, b string) int { return cmp.Or(slices.Compare(ranks[a], ranks[b]), cmp.Compare(a, b)) })
 	return len(names) > 0 && standing(ranks[names[len(names)-1]][0]) > hasLaterRows

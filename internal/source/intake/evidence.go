@@ -39,11 +39,11 @@ func (t *trace) lost() error { return damage.Errorf("the log has lost the event 
 // Prove returns the proof for a pass that deletes rows. If the log may be damaged, the error matches
 // sqlcode.ErrDamaged, and no later pass deletes either.
 func Prove(ctx context.Context, db *store.DB) (*delivery.Proof, error) {
-	if err := damage.MayDelete(db.Path()); err != nil {
+	if err := damage.CheckMayDelete(db.Path()); err != nil {
 		return nil, err
 	}
 	proof, err := delivery.ProveNow(ctx, db)
-	damage.Suspect(db.Path(), err)
+	damage.MarkIfDamaged(db.Path(), err)
 	return proof, err
 }
 

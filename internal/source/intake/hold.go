@@ -72,7 +72,7 @@ func (t *importing) hold(ctx context.Context, r *Row, id, state, reason string) 
 	for _, id := range []string{id, t.record.idOfContent(r).String()} { // format 1 may hold another row under the first
 		n, err := store.Affected(t.tx.ExecContext(ctx, `INSERT INTO intake_held (event_id, source, number, key, aggregate_type, aggregate_id, type, row, state, reason, held_at)
 			VALUES (?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?) ON CONFLICT (event_id) DO NOTHING`, id, t.record.path, r.Number, short(r.KeyText),
-			short(e.AggregateType), short(e.AggregateID), short(e.Type), stored, state, retry.Shorten(reason), t.tx.Now().UnixMicro()))
+			short(e.AggregateType), short(e.AggregateID), short(e.Type), stored, state, retry.TruncateError(reason), t.tx.Now().UnixMicro()))
 		if err != nil {
 			return "", err
 		}

@@ -214,7 +214,7 @@ func (t *importing) releaseRow(ctx context.Context, h heldRow, r *Row) (released
 		return false, err
 	}
 	if reason != "" {
-		_, err = t.tx.ExecContext(ctx, `UPDATE intake_held SET state = 'dead', reason = ? WHERE id = ?`, retry.Shorten(reason), h.id)
+		_, err = t.tx.ExecContext(ctx, `UPDATE intake_held SET state = 'dead', reason = ? WHERE id = ?`, retry.TruncateError(reason), h.id)
 		id = h.eventID
 	} else {
 		_, err = t.tx.ExecContext(ctx, `DELETE FROM intake_held WHERE id = ?`, h.id)

@@ -22,7 +22,7 @@ import (
 func Repair(ctx context.Context, db *store.DB, intakes []*Intake, position int64) error {
 	stored, err := damage.ScanEvent(private.Reader(db).QueryRowContext(ctx, `SELECT `+damage.EventColumns+`, checksum FROM outbox WHERE position = ?`, position))
 	if errors.Is(err, sql.ErrNoRows) {
-		return damage.ErrChanged
+		return damage.ErrCorruptEvent
 	}
 	if err != nil {
 		return err
@@ -41,7 +41,7 @@ func Repair(ctx context.Context, db *store.DB, intakes []*Intake, position int64
 			return in.repair(ctx, stored, number)
 		}
 	}
-	return damage.ErrChanged
+	return damage.ErrCorruptEvent
 }
 
 // repair may run alongside Run.
@@ -55,15 +55,15 @@ func (j *subject) repair(ctx context.Context, stored []driver.Value, number int6
 		return cmp.Or(err, ctx.Err())
 	}
 	if err != nil {
-		return damage.ErrChanged
+		return damage.ErrCorruptEvent
 	}
 	if found[0] == nil {
-		return damage.ErrChanged
+		return damage.ErrCorruptEvent
 	}
 	e := found[0].received(j.opts.tenant)
 	restored := withEvent(stored, e)
 	if !damage.IsIntact(restored) {
-		return damage.ErrChanged
+		return damage.ErrCorruptEvent
 	}
 	if err := j.db.Update(ctx, func(tx *store.Tx) error { return overwrite(ctx, tx, restored) }); err != nil {
 		return err

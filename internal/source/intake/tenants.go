@@ -197,7 +197,7 @@ func (t *Tenants) Run(ctx context.Context) {
 // awaitScan returns when the next scan is due or a command waits for it, and false if ctx ends first.
 func (t *Tenants) awaitScan(ctx context.Context) bool {
 	due := time.Now().Add(time.Duration(len(t.members)) * scanPerFile)
-	for retry.Pause(ctx, scanEvery) {
+	for retry.Sleep(ctx, scanEvery) {
 		if time.Now().After(due) || t.isAskedToClose(ctx) {
 			return true
 		}
@@ -341,7 +341,7 @@ func (p *patience) whileBusy(ctx context.Context, read func(context.Context) err
 	for {
 		began := time.Now()
 		err := read(impatient(ctx))
-		if !errors.Is(err, ErrBusy) || *p <= 0 || !retry.Pause(ctx, busyEvery) {
+		if !errors.Is(err, ErrBusy) || *p <= 0 || !retry.Sleep(ctx, busyEvery) {
 			return err
 		}
 		*p -= patience(time.Since(began))

@@ -40,7 +40,7 @@ func readEvents(w http.ResponseWriter, r *http.Request) ([]event, error) {
 	var mediaType string
 	if contentType != "" {
 		if mediaType, _, err = mime.ParseMediaType(contentType); err != nil {
-			return nil, web.Refuse("Content-Type", "is not a media type")
+			return nil, web.BadRequest("Content-Type", "is not a media type")
 		}
 	}
 	switch mediaType {
@@ -66,7 +66,7 @@ func readEvents(w http.ResponseWriter, r *http.Request) ([]event, error) {
 // parseBatch parses a JSON array of structured events.
 func parseBatch(body []byte) ([]event, error) {
 	if n := countJSONItems(body); n > maxEvents {
-		return nil, web.Refuse("body", fmt.Sprintf("has %d events, the limit is %d", n, maxEvents))
+		return nil, web.BadRequest("body", fmt.Sprintf("has %d events, the limit is %d", n, maxEvents))
 	}
 	var list []json.RawMessage
 	if err := json.Unmarshal(body, &list); err != nil {
@@ -84,7 +84,7 @@ func parseBatch(body []byte) ([]event, error) {
 		events = append(events, e)
 		attributeCount += len(e.Headers)
 		if attributeCount > maxBatchAttributes {
-			return nil, web.Refuse("body",
+			return nil, web.BadRequest("body",
 				fmt.Sprintf("has more than %d attributes in all; send fewer events at a time", maxBatchAttributes))
 		}
 	}
@@ -118,7 +118,7 @@ func countJSONItems(text []byte) (n int) {
 func parseStructured(body []byte) (e event, err error) {
 	isObject := bytes.HasPrefix(bytes.TrimSpace(body), []byte("{"))
 	if n := countJSONItems(body); isObject && n > maxAttributes {
-		return e, web.Refuse("body", fmt.Sprintf("has an event with %d attributes, the limit is %d", n, maxAttributes))
+		return e, web.BadRequest("body", fmt.Sprintf("has an event with %d attributes, the limit is %d", n, maxAttributes))
 	}
 
 	var members map[string]json.RawMessage
@@ -135,7 +135,7 @@ func parseStructured(body []byte) (e event, err error) {
 			continue
 		}
 		if attrs[name], err = attributeText(value); err != nil {
-			return e, web.Refuse(name, err.Error())
+			return e, web.BadRequest(name, err.Error())
 		}
 	}
 
@@ -154,7 +154,7 @@ func parseStructured(body []byte) (e event, err error) {
 func invalidJSONError(body []byte, err error, want string) error {
 	syntax, ok := errors.AsType[*json.SyntaxError](err)
 	if !ok {
-		return web.Refuse("body", "must be a JSON "+want)
+		return web.BadRequest("body", "must be a JSON "+want)
 	}
 
 	offset := max(min(int(syntax.Offset), len(body))-1, 0)
@@ -162,7 +162,7 @@ func invalidJSONError(body []byte, err error, want string) error {
 	lineStart := bytes.LastIndexByte(before, '\n') + 1
 	line := bytes.Count(before, []byte("\n")) + 1
 	column := utf8.RuneCount(before[lineStart:]) + 1
-	return web.Refuse("body", fmt.Sprintf("is not valid JSON at line %d, column %d: %v", line, column, syntax))
+	return web.BadRequest("body", fmt.Sprintf("is not valid JSON at line %d, column %d: %v", line, column, syntax))
 }
 
 // setDefaultContentType marks raw data without a content type as binary, unless it is a JSON object
@@ -197,18 +197,18 @@ func decodeData(members map[string]json.RawMessage, contentType string) ([]byte,
 	data, hasData := members["data"]
 	encoded, hasBase64 := members["data_base64"]
 	if hasData && hasBase64 {
-		return nil, web.Refuse("data_base64", "cannot be combined with data; send one of them")
+		return nil, web.BadRequest("data_base64", "cannot be combined with data; send one of them")
 	}
 
 	var text string
 	switch {
 	case hasBase64:
 		if err := json.Unmarshal(encoded, &text); err != nil {
-			return nil, web.Refuse("data_base64", "must be a string")
+			return nil, web.BadRequest("data_base64", "must be a string")
 		}
 		b, err := base64.StdEncoding.DecodeString(text)
 		if err != nil {
-			return nil, web.Refuse("data_base64", "is not base64")
+			return nil, web.BadRequest("data_base64", "is not base64")
 		}
 		return b, nil
 	case hasData && !isJSON(contentType) && json.Unmarshal(data, &text) == nil:
@@ -231,7 +231,7 @@ func parseBinary(headers http.Header, body []byte) (e event, err error) {
 			continue
 		}
 		if len(values) > 1 {
-			return e, web.Refuse(header, "is given more than once")
+			return e, web.BadRequest(header, "is given more than once")
 		}
 
 		// Several official SDKs do not percent-encode, so an undecodable value such as 100% is kept.
@@ -259,16 +259,16 @@ func unquote(value string) string {
 // toEvent validates a CloudEvent's attributes, and converts them and the data to an event.
 func (a attributes) toEvent(data []byte) (e event, err error) {
 	if a["specversion"] != "1.0" {
-		return e, web.Refuse("specversion", "must be 1.0")
+		return e, web.BadRequest("specversion", "must be 1.0")
 	}
 	for _, name := range []string{"id", "source", "type"} {
 		if a[name] == "" {
-			return e, web.Refuse(name, "is missing")
+			return e, web.BadRequest(name, "is missing")
 		}
 	}
 	if a["time"] != "" {
 		if e.CreatedAt, err = parseTime(a["time"]); err != nil {
-			return e, web.Refuse("time", "is not an RFC 3339 time")
+			return e, web.BadRequest("time", "is not an RFC 3339 time")
 		}
 	}
 

@@ -34,12 +34,12 @@ const (
 
 // Response is the body of a successful response. It has one receipt for each event, in the order
 // of the request.
-type Answer struct {
+type Response struct {
 	Events []Receipt `json:"events"`
 }
 
 // RegisterHandler serves POST /events on mux. db must have been opened with intake.Migrations.
-func Handler(mux *http.ServeMux, db *store.DB, log *outbox.Log, logger *slog.Logger) {
+func RegisterHandler(mux *http.ServeMux, db *store.DB, log *outbox.Log, logger *slog.Logger) {
 	capacity := semaphore.NewWeighted(maxBytesInFlight)
 	mux.HandleFunc("POST /events", func(w http.ResponseWriter, r *http.Request) {
 		body := &reservingBody{
@@ -56,7 +56,7 @@ func Handler(mux *http.ServeMux, db *store.DB, log *outbox.Log, logger *slog.Log
 			// Many clients read no response until they have sent the whole request.
 			_, _ = io.CopyN(io.Discard, body.ReadCloser, maxBodyBytes)
 			w.Header().Set("Retry-After", retryAfterSeconds)
-			web.Problem(w, http.StatusServiceUnavailable, "",
+			web.WriteProblem(w, http.StatusServiceUnavailable, "",
 				"too many large requests are in progress; send this one again", "")
 			return
 		}
@@ -70,7 +70,7 @@ func Handler(mux *http.ServeMux, db *store.DB, log *outbox.Log, logger *slog.Log
 			writeError(w, r, logger, err)
 			return
 		}
-		web.JSON(w, http.StatusOK, Answer{receipts})
+		web.WriteJSON(w, http.StatusOK, Response{receipts})
 	})
 }
 
@@ -115,18 +115,18 @@ func writeError(w http.ResponseWriter, r *http.Request, logger *slog.Logger, err
 	input, isInput := errors.AsType[*web.InputError](err)
 	switch {
 	case isInput:
-		web.Problem(w, input.Status, "", err.Error(), input.Field)
+		web.WriteProblem(w, input.Status, "", err.Error(), input.Field)
 	case errors.Is(err, outbox.ErrInvalidEvent), errors.Is(err, outbox.ErrUnknownVersion):
-		web.Problem(w, http.StatusBadRequest, "", err.Error(), "")
+		web.WriteProblem(w, http.StatusBadRequest, "", err.Error(), "")
 	case store.IsUnavailable(err), errors.Is(err, context.Canceled), errors.Is(err, context.DeadlineExceeded):
 		detail := "outlog cannot store events now, and `outlog status` shows why; send the request again with the same ids"
 		if store.IsFull(err) {
 			detail = "the disk is full; nothing can be written until there is space"
 		}
 		w.Header().Set("Retry-After", retryAfterSeconds)
-		web.Problem(w, http.StatusServiceUnavailable, "", detail, "")
+		web.WriteProblem(w, http.StatusServiceUnavailable, "", detail, "")
 	default:
 		logger.Error("request failed", "method", r.Method, "path", r.URL.Path, "error", err)
-		web.Problem(w, http.StatusInternalServerError, "", "the server's log says more", "")
+		web.WriteProblem(w, http.StatusInternalServerError, "", "the server's log says more", "")
 	}
 }

@@ -32,12 +32,12 @@ func newPoster(t *testing.T) *poster {
 	log, err := outbox.Open(t.Context(), db)
 	require.NoError(t, err)
 	r := &poster{t: t, mux: http.NewServeMux(), log: log}
-	posted.Handler(r.mux, db, log, slog.New(slog.DiscardHandler))
+	posted.RegisterHandler(r.mux, db, log, slog.New(slog.DiscardHandler))
 	return r
 }
 
 // post sends a body with headers, written "Name: value", and returns the answer.
-func (r *poster) post(body string, headers ...string) (status int, answer posted.Answer, text string) {
+func (r *poster) post(body string, headers ...string) (status int, answer posted.Response, text string) {
 	request := httptest.NewRequest("POST", "/events", strings.NewReader(body))
 	for _, h := range headers {
 		name, value, _ := strings.Cut(h, ": ")
@@ -71,11 +71,11 @@ func TestEventIsStoredOncePerID(t *testing.T) {
 	require.Equal(t, []posted.Receipt{{EventID: first.Events[0].EventID, Position: 1}}, first.Events)
 
 	_, again, _ := r.post("["+fmt.Sprintf(event, "b", `1`)+","+fmt.Sprintf(event, "a", `{"sku": "tea"}`)+","+fmt.Sprintf(event, "b", `1`)+"]", many)
-	require.Equal(t, []bool{false, true, true}, []bool{again.Events[0].Known, again.Events[1].Known, again.Events[2].Known})
+	require.Equal(t, []bool{false, true, true}, []bool{again.Events[0].IsDuplicate, again.Events[1].IsDuplicate, again.Events[2].IsDuplicate})
 	require.Equal(t, first.Events[0].EventID, again.Events[1].EventID)
 
 	_, last, _ := r.post(`{}`, "ce-specversion: 1.0", "ce-id: a", "ce-source: /shop/order", "ce-type: OrderPlaced", "ce-subject: 42")
-	require.True(t, last.Events[0].Known)
+	require.True(t, last.Events[0].IsDuplicate)
 	require.Len(t, r.events(), 2)
 }
 

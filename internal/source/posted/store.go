@@ -17,9 +17,9 @@ type event struct {
 
 // Receipt is the result of posting one event.
 type Receipt struct {
-	EventID  string `json:"event_id"`           // The event's ULID in the log.
-	Position int64  `json:"position,omitempty"` // It is 0 if the event has been pruned.
-	Known    bool   `json:"known"`              // The event is a duplicate, and was not stored again.
+	EventID     string `json:"event_id"`           // The event's ULID in the log.
+	Position    int64  `json:"position,omitempty"` // It is 0 if the event has been pruned.
+	IsDuplicate bool   `json:"known"`              // The event is a duplicate, and was not stored again.
 }
 
 // storeAll appends the events to the log in one transaction, and skips duplicates. It returns once
@@ -50,11 +50,11 @@ func storeOne(ctx context.Context, tx *store.Tx, log *outbox.Log, id string, e *
 		LEFT JOIN outbox o ON o.event_id = p.event_id
 		WHERE key = ?`,
 		key)
-	receipt.Known, err = store.Found(row, &receipt.EventID, &receipt.Position)
+	receipt.IsDuplicate, err = store.Found(row, &receipt.EventID, &receipt.Position)
 	if err != nil {
 		return receipt, err
 	}
-	if receipt.Known {
+	if receipt.IsDuplicate {
 		return receipt, nil
 	}
 
