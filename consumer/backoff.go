@@ -13,8 +13,8 @@ import (
 // back all of the consumer's due events. Apply and Do handlers have separate breakers, so one
 // kind may still be working. It is safe for concurrent use.
 func (c *Consumer) waitsOnlyForProbe(ctx context.Context, trippedSince time.Time) (bool, error) {
-	applyTripped := !c.journal.TrippedAt(dispatch.ApplyHandlers).Before(trippedSince)
-	doTripped := !c.journal.TrippedAt(dispatch.DoHandlers).Before(trippedSince)
+	applyTripped := !c.stats.TrippedAt(dispatch.ApplyHandlers).Before(trippedSince)
+	doTripped := !c.stats.TrippedAt(dispatch.DoHandlers).Before(trippedSince)
 	if !applyTripped && !doTripped {
 		return false, nil
 	}

@@ -13,9 +13,9 @@ import (
 // Checks are the consistency checks of the consumers' tables, which `outlog verify` runs.
 var Checks = []store.Check{{Name: "consumers agree", Run: checkConsumers}}
 
-// contradictions are the ways in which cursor, inbox and parked rows of a
+// inconsistencies are the ways in which cursor, inbox and parked rows of a
 // consumer can disagree. Each query returns consumer and position.
-var contradictions = []struct{ what, query string }{
+var inconsistencies = []struct{ what, query string }{
 	{"is neither applied nor parked although the consumer is past it", `
 SELECT c.name, o.position FROM outlog_consumers c JOIN outbox o ON o.position > max(c.start_position, c.inbox_through) AND o.position <= c.position
  WHERE ` + consumerstate.RoutesEvent("o", "c.types") + `
@@ -40,7 +40,7 @@ SELECT name, inbox_through FROM outlog_consumers WHERE inbox_through > position`
 	{"is parked although the inbox is pruned there", `
 SELECT k.consumer, k.position FROM outlog_parked k JOIN outlog_consumers c ON c.name = k.consumer WHERE k.position <= c.inbox_through
    AND k.position > c.unordered_through -- a returned route parks the events that it has missed
-   AND NOT ` + resent + ` AND NOT EXISTS (SELECT 1 FROM outlog_relay WHERE name = 'mirror')`}, // where events come late
+   AND NOT ` + wasResent + ` AND NOT EXISTS (SELECT 1 FROM outlog_relay WHERE name = 'mirror')`}, // where events come late
 	{"is blocked by no event", `
 SELECT k.consumer, k.position FROM outlog_parked k LEFT JOIN outlog_consumers c ON c.name = k.consumer WHERE k.state = 'blocked' AND NOT EXISTS (SELECT 1 FROM outlog_parked e INDEXED BY outlog_parked_aggregate
  WHERE e.consumer = k.consumer AND NOT (e.state = 'dead' AND c.on_dead IS 'skip') AND NOT ` + parked.IsSetAside + ` AND e.aggregate_type = k.aggregate_type AND e.aggregate_id = k.aggregate_id
@@ -50,14 +50,14 @@ SELECT k.consumer, o.position FROM outlog_parked k JOIN outlog_aggregates a ON a
   JOIN outbox o ON o.position = a.last_position AND o.position > k.position
   JOIN outlog_inbox i ON i.consumer = k.consumer AND i.event_id = o.event_id
   JOIN outlog_consumers c ON c.name = k.consumer AND c.on_dead = 'block' AND o.position > c.unordered_through
- WHERE NOT ` + parked.IsSetAside + ` AND NOT ` + resent + ` AND NOT EXISTS (SELECT 1 FROM outlog_attempts d WHERE d.consumer = i.consumer AND d.event_id = i.event_id AND d.outcome = 'discarded')`}, // and stays so over a reset
+ WHERE NOT ` + parked.IsSetAside + ` AND NOT ` + wasResent + ` AND NOT EXISTS (SELECT 1 FROM outlog_attempts d WHERE d.consumer = i.consumer AND d.event_id = i.event_id AND d.outcome = 'discarded')`}, // and stays so over a reset
 }
 
-// resent is the condition that an operator has had the parked event k sent again.
-const resent = `EXISTS (SELECT 1 FROM outlog_attempts r WHERE r.consumer = k.consumer AND r.event_id = k.event_id AND r.outcome = 'resent')`
+// wasResent is the condition that an operator has had the parked event k sent again.
+const wasResent = `EXISTS (SELECT 1 FROM outlog_attempts r WHERE r.consumer = k.consumer AND r.event_id = k.event_id AND r.outcome = 'resent')`
 
 func checkConsumers(ctx context.Context, q store.Querier) (string, error) {
-	for _, c := range contradictions {
+	for _, c := range inconsistencies {
 		var name string
 		var position int64
 		found, err := store.Found(q.QueryRowContext(ctx, c.query+" LIMIT 1"), &name, &position)

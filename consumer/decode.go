@@ -17,36 +17,36 @@ import (
 )
 
 // decode returns a record as a handler takes it.
-func decode[T any](r *outbox.Record, attempt int) (*Event[T], error) {
-	headers, err := r.Headers()
+func decode[T any](record *outbox.Record, attempt int) (*Event[T], error) {
+	headers, err := record.Headers()
 	if err == nil {
-		_, err = r.NotBefore()
+		_, err = record.NotBefore()
 	}
 	if err != nil {
 		return nil, err
 	}
-	e := &Event[T]{ID: r.EventID, Position: r.Position, AggregateType: r.AggregateType, AggregateID: r.AggregateID, AggregateVersion: r.AggregateVersion,
-		Type: r.Type, SchemaVersion: r.SchemaVersion, ContentType: r.ContentType, Headers: headers, CreatedAt: r.CreatedAt, Attempt: attempt}
-	if raw, ok := any(&e.Data).(*[]byte); ok { // bytes are taken as they are
-		*raw = bytes.Clone(r.Payload) // others read the record too
-	} else if err := unmarshal(r.Payload, &e.Data); err != nil {
-		return nil, fmt.Errorf("decode payload of %s %s: %w", r.Type, r.EventID, err)
+	event := &Event[T]{ID: record.EventID, Position: record.Position, AggregateType: record.AggregateType, AggregateID: record.AggregateID, AggregateVersion: record.AggregateVersion,
+		Type: record.Type, SchemaVersion: record.SchemaVersion, ContentType: record.ContentType, Headers: headers, CreatedAt: record.CreatedAt, Attempt: attempt}
+	if raw, ok := any(&event.Data).(*[]byte); ok { // bytes are taken as they are
+		*raw = bytes.Clone(record.Payload) // others read the record too
+	} else if err := unmarshal(record.Payload, &event.Data); err != nil {
+		return nil, fmt.Errorf("decode payload of %s %s: %w", record.Type, record.EventID, err)
 	}
-	return e, nil
+	return event, nil
 }
 
 // unmarshal is json.Unmarshal into a zero value, in less than half the time. It tries the Go project's
 // newer decoder with the rules of encoding/json, and leaves all that it refuses to encoding/json.
 // FuzzUnmarshal compares the two.
 func unmarshal[T any](payload []byte, data *T) error {
-	if jsonv2.Unmarshal(payload, data, oldRules) == nil {
+	if jsonv2.Unmarshal(payload, data, encodingJSONRules) == nil {
 		return nil
 	}
 	*data = *new(T)
 	return json.Unmarshal(payload, data)
 }
 
-var oldRules = jsonv2.JoinOptions(
+var encodingJSONRules = jsonv2.JoinOptions(
 	jsonv1.DefaultOptionsV1(),
 	jsonv1.ReportErrorsWithLegacySemantics(false), // it would read each payload twice
 	jsonv1.StringifyWithLegacySemantics(false),    // it would take "NaN" for a number
@@ -60,20 +60,20 @@ var errNumber = errors.New("only encoding/json knows its type Number")
 
 // withUpcasters leads the events of a registered type through its upcasters before they are
 // decoded. An event of an unknown version waits; any other that cannot be upcast is dead.
-func (r Route) withUpcasters(reg *outbox.Registry) Route {
-	if !reg.Has(r.eventType) {
+func (r Route) withUpcasters(registry *outbox.Registry) Route {
+	if !registry.Has(r.eventType) {
 		return r
 	}
 	handle := r.handle
-	r.handle = func(ctx context.Context, tx *store.Tx, e *outbox.Record, attempt int) error {
-		up, err := reg.Upcast(e)
+	r.handle = func(ctx context.Context, tx *store.Tx, record *outbox.Record, attempt int) error {
+		upcast, err := registry.Upcast(record)
 		switch {
 		case errors.Is(err, outbox.ErrUnknownVersion):
-			return &verdict{err, dispatch.UnknownSchemaVersion, 0}
+			return &verdictError{err, dispatch.UnknownSchemaVersion, 0}
 		case err != nil:
 			return Permanent(err)
 		}
-		return handle(ctx, tx, &up, attempt)
+		return handle(ctx, tx, &upcast, attempt)
 	}
 	return r
 }

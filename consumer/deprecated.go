@@ -50,7 +50,7 @@ func Following(ctx context.Context, limit int) iter.Seq[Event[[]byte]] {
 		for i := 0; ok && i < limit; i++ {
 			if i == len(call.followers) {
 				var e Event[[]byte]
-				if e, ok = call.follower(); !ok {
+				if e, ok = call.nextFollower(); !ok {
 					return
 				}
 				call.followers = append(call.followers, e)

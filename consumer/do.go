@@ -16,8 +16,8 @@ type handlers struct{ *effects }
 type doCall struct {
 	response atomic.Pointer[Response] // what the handler has reported
 	// For Following:
-	follower  func() (Event[[]byte], bool)
-	followers []Event[[]byte]
+	nextFollower func() (Event[[]byte], bool)
+	followers    []Event[[]byte]
 }
 
 // callKey is the key of the doCall in the context of its handler.
@@ -33,7 +33,7 @@ func (h handlers) Send(ctx context.Context, events []dispatch.Event) dispatch.Re
 		return dispatch.Result{Verdict: dispatch.Unsent}
 	}
 	defer leave()
-	call, began := &doCall{follower: h.follower(ctx, it.route)}, time.Now()
+	call, began := &doCall{nextFollower: h.follower(ctx, it.route)}, time.Now()
 	ctx, cancel := context.WithTimeout(context.WithValue(ctx, callKey{}, call), c.opts.HandlerTimeout)
 	defer cancel()
 	defer time.AfterFunc(c.opts.HandlerTimeout, func() { c.warnLate(&busy{it.Record, began}) }).Stop()

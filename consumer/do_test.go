@@ -171,8 +171,8 @@ func TestEffectBehindAnOutage(t *testing.T) {
 	})
 }
 
-// TestOutageIsOneSpell: an effect that still waits for the disk ends no outage.
-func TestOutageIsOneSpell(t *testing.T) {
+// TestOutageIsOneBackoff: an effect that still waits for the disk ends no outage.
+func TestOutageIsOneBackoff(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		slow := failpoint.At(failpoint.StoreSync, 0, func() error { time.Sleep(20 * time.Millisecond); return nil })
 		db, err := store.Open(t.Context(), store.Options{Failpoint: slow, Path: emptyDB(t), Synchronous: "NORMAL"})

@@ -14,45 +14,45 @@ import (
 	"outlog/store"
 )
 
-// verdict wraps a handler's error with what the handler says beside "it failed".
-type verdict struct {
+// verdictError wraps a handler's error with what the handler says beside "it failed".
+type verdictError struct {
 	error
-	kind  dispatch.Verdict
-	delay time.Duration
+	verdict dispatch.Verdict
+	delay   time.Duration
 }
 
-func (v *verdict) Unwrap() error { return v.error }
+func (v *verdictError) Unwrap() error { return v.error }
 
 // worstVerdict is a target for errors.As. It collects the verdict of the highest kind among all
 // that an error wraps.
-type worstVerdict verdict
+type worstVerdict verdictError
 
 // As reports no match, so that errors.As visits the other verdicts too.
-func (v *verdict) As(target any) bool {
-	if g, ok := target.(*worstVerdict); ok && v.kind > g.kind {
-		*g = worstVerdict(*v)
+func (v *verdictError) As(target any) bool {
+	if worst, ok := target.(*worstVerdict); ok && v.verdict > worst.verdict {
+		*worst = worstVerdict(*v)
 	}
 	return false
 }
 
 // Permanent wraps a handler's error to say that no retry can succeed. The event becomes a
 // dead letter at once. Permanent(nil) is nil.
-func Permanent(err error) error { return classify(err, dispatch.Dead) }
+func Permanent(err error) error { return withVerdict(err, dispatch.Dead) }
 
 // RetryAfter wraps a handler's error to schedule the next attempt after d, instead of the
 // usual backoff. The failure counts as an attempt. It does so even if err is nil.
-func RetryAfter(d time.Duration, err error) error { return postpone(err, dispatch.RetryAfter, d) }
+func RetryAfter(d time.Duration, err error) error { return withDelay(err, dispatch.RetryAfter, d) }
 
 // Outage wraps a handler's error to say that a service it needs is down, and that the
 // event is not at fault. The failure does not count as an attempt. The consumer then tries
 // one event at a time, 100 ms to 10 seconds apart, until the handler succeeds again.
 // Outage(nil) is nil.
-func Outage(err error) error { return classify(err, dispatch.Outage) }
+func Outage(err error) error { return withVerdict(err, dispatch.Outage) }
 
 // Later wraps a handler's error to postpone the event by delay. This does not count as an
 // attempt. Later events of the same aggregate wait for it, and all other events continue.
 // The event is postponed even if err is nil.
-func Later(err error, delay time.Duration) error { return postpone(err, dispatch.Later, delay) }
+func Later(err error, delay time.Duration) error { return withDelay(err, dispatch.Later, delay) }
 
 // Throttled wraps a handler's error to say that the receiver is overloaded, for example
 // because it sent Retry-After. The failure does not count as an attempt. The event is
@@ -62,23 +62,23 @@ func Later(err error, delay time.Duration) error { return postpone(err, dispatch
 // event has succeeded, Do calls are spaced, and speed up gradually as they succeed. The event is
 // postponed even if err is nil.
 func Throttled(err error, delay time.Duration) error {
-	return postpone(err, dispatch.Throttled, max(delay, time.Second))
+	return withDelay(err, dispatch.Throttled, max(delay, time.Second))
 }
 
-// classify says what kind of failure err is, if it is one.
-func classify(err error, kind dispatch.Verdict) error {
+// withVerdict says what kind of failure err is, if it is one.
+func withVerdict(err error, kind dispatch.Verdict) error {
 	if err == nil {
 		return nil
 	}
-	return &verdict{err, kind, 0}
+	return &verdictError{err, kind, 0}
 }
 
-// postpone asks for another call after a delay, which needs no error as its reason.
-func postpone(err error, kind dispatch.Verdict, delay time.Duration) error {
+// withDelay asks for another call after a delay, which needs no error as its reason.
+func withDelay(err error, kind dispatch.Verdict, delay time.Duration) error {
 	if err == nil {
 		err = fmt.Errorf("the handler asked for a delay of %v", delay)
 	}
-	return &verdict{err, kind, delay}
+	return &verdictError{err, kind, delay}
 }
 
 // failure is a handler that did not succeed with an event. It keeps what the
@@ -86,8 +86,8 @@ func postpone(err error, kind dispatch.Verdict, delay time.Duration) error {
 // asked once, where its panic is caught.
 type failure struct {
 	dispatch.Failure
-	left   bool // the handler never returned and is left behind
-	locked bool // a database of the handler's own was locked
+	abandoned bool // the handler never returned and is left behind
+	isBusy    bool // a database of the handler's own was locked
 }
 
 func (f *failure) Error() string { return f.Status }
@@ -107,11 +107,11 @@ func newFailure(event *outbox.Record, err error, stack string) (f *failure) {
 	case errors.Is(err, store.ErrUnavailable):
 		f.Verdict = dispatch.DatabaseError
 	case isTransient(err):
-		f.Verdict, f.locked = dispatch.DatabaseError, sqlcode.Of(err)&0xff == sqlite3.SQLITE_BUSY
+		f.Verdict, f.isBusy = dispatch.DatabaseError, sqlcode.Of(err)&0xff == sqlite3.SQLITE_BUSY
 	default:
-		var g worstVerdict
-		errors.As(err, &g)
-		f.Verdict, f.After = g.kind, min(max(g.delay, 0), maxDelay)
+		var worst worstVerdict
+		errors.As(err, &worst)
+		f.Verdict, f.After = worst.verdict, min(max(worst.delay, 0), maxDelay)
 	}
 	return f
 }
@@ -130,8 +130,8 @@ func isTransient(err error) bool {
 // errGoexit is the failure of a handler that ended its goroutine.
 var errGoexit = errors.New("handler ended its goroutine (runtime.Goexit)")
 
-// panicked is the failure of a handler that panicked.
-func panicked(p any) error {
+// panicError is the failure of a handler that panicked.
+func panicError(p any) error {
 	if err, ok := p.(error); ok {
 		return fmt.Errorf("handler panicked: %w", err)
 	}
@@ -141,9 +141,9 @@ func panicked(p any) error {
 // maxDelay bounds what a handler can ask for.
 const maxDelay = 30 * 24 * time.Hour
 
-// handlerFailure returns the failure that ended a batch, nil when the batch says
+// asEventFailure returns the failure that ended a batch, nil when the batch says
 // nothing about its events.
-func handlerFailure(err error) *failure {
+func asEventFailure(err error) *failure {
 	f, ok := errors.AsType[*failure](err)
 	if !ok || f.Verdict == dispatch.DatabaseError || store.IsUnavailable(err) {
 		return nil

@@ -31,7 +31,7 @@ const (
 	startBeginning
 	startNow
 	startAt
-	startKept // at the cursor of a consumer that has run before
+	startStored // at the cursor of a consumer that has run before
 )
 
 var (
@@ -204,37 +204,37 @@ var (
 	ErrPruned = outbox.ErrPruned
 )
 
-func invalid(field string, value any, rng string) error {
-	return fmt.Errorf("%w: %s = %v, must be %s", ErrInvalidOption, field, value, rng)
+func invalidOption(field string, value any, allowed string) error {
+	return fmt.Errorf("%w: %s = %v, must be %s", ErrInvalidOption, field, value, allowed)
 }
 
 const maxConcurrency = 1024
 
 func (o Options) withDefaults() (Options, error) {
 	if !parked.IsConsumerName(o.Name) {
-		return o, invalid("Name", fmt.Sprintf("%q", o.Name), `1 to 64 printable characters, not "relay" nor "relay:upstream"`)
+		return o, invalidOption("Name", fmt.Sprintf("%q", o.Name), `1 to 64 printable characters, not "relay" nor "relay:upstream"`)
 	}
 	if o.Formerly != "" && (!parked.IsConsumerName(o.Formerly) || o.Formerly == o.Name) {
-		return o, invalid("Formerly", fmt.Sprintf("%q", o.Formerly), "empty, or the consumer's previous name")
+		return o, invalidOption("Formerly", fmt.Sprintf("%q", o.Formerly), "empty, or the consumer's previous name")
 	}
 	if o.Start.kind == startUnset || o.Start.position < 0 {
-		return o, invalid("Start", "none", "consumer.Beginning, consumer.Now or consumer.At(position), from 0: where a consumer begins when it runs for the first time")
+		return o, invalidOption("Start", "none", "consumer.Beginning, consumer.Now or consumer.At(position), from 0: where a consumer begins when it runs for the first time")
 	}
 	if len(o.Routes) == 0 {
-		return o, invalid("Routes", "none", "at least one")
+		return o, invalidOption("Routes", "none", "at least one")
 	}
-	least := o.BackoffMin // as it was given
-	attempts, longest := 20, 5*time.Minute
-	if slices.ContainsFunc(o.Routes, func(r Route) bool { return r.external }) { // its service may be down for a weekend
-		attempts, longest = 25, 12*time.Hour
+	givenBackoffMin := o.BackoffMin // as it was given
+	defaultAttempts, defaultBackoffMax := 20, 5*time.Minute
+	if slices.ContainsFunc(o.Routes, func(r Route) bool { return r.isExternal }) { // its service may be down for a weekend
+		defaultAttempts, defaultBackoffMax = 25, 12*time.Hour
 	}
 	err := cmp.Or(
 		platform.ResolveOption("BatchRows", &o.BatchRows, 512, 1, 4096),
-		platform.ResolveOption("MaxAttempts", &o.MaxAttempts, attempts, 1, 1000),
+		platform.ResolveOption("MaxAttempts", &o.MaxAttempts, defaultAttempts, 1, 1000),
 		platform.ResolveOption("Concurrency", &o.Concurrency, 8, 1, maxConcurrency),
 		platform.ResolveOption("BatchTime", &o.BatchTime, 10*time.Millisecond, time.Millisecond, time.Second),
 		platform.ResolveOption("BackoffMin", &o.BackoffMin, 100*time.Millisecond, time.Millisecond, time.Hour),
-		platform.ResolveOption("BackoffMax", &o.BackoffMax, max(longest, least), least, 24*time.Hour),
+		platform.ResolveOption("BackoffMax", &o.BackoffMax, max(defaultBackoffMax, givenBackoffMin), givenBackoffMin, 24*time.Hour),
 		platform.ResolveOption("HandlerTimeout", &o.HandlerTimeout, 30*time.Second, time.Millisecond, 24*time.Hour),
 		platform.ResolveOption("DrainTimeout", &o.DrainTimeout, 5*time.Second, time.Millisecond, 10*time.Minute),
 		platform.ResolveOption("Poll", &o.Poll, time.Second, 10*time.Millisecond, time.Minute),
@@ -243,13 +243,13 @@ func (o Options) withDefaults() (Options, error) {
 		return o, fmt.Errorf("%w: %w", ErrInvalidOption, err)
 	}
 	if o.Rate != 0 && !(o.Rate >= 1e-5 && o.Rate <= 1e6) {
-		return o, invalid("Rate", o.Rate, "0, or from 0.00001 to 1000000 calls per second")
+		return o, invalidOption("Rate", o.Rate, "0, or from 0.00001 to 1000000 calls per second")
 	}
 	if o.OnDead != Block && o.OnDead != Skip {
-		return o, invalid("OnDead", int(o.OnDead), "Block or Skip")
+		return o, invalidOption("OnDead", int(o.OnDead), "Block or Skip")
 	}
 	if o.NewTypes != Refuse && o.NewTypes != FromNow {
-		return o, invalid("NewTypes", int(o.NewTypes), "Refuse or FromNow")
+		return o, invalidOption("NewTypes", int(o.NewTypes), "Refuse or FromNow")
 	}
 	o.Logger = platform.LoggerOrDefault(o.Logger)
 	return o, nil

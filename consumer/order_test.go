@@ -208,8 +208,8 @@ func TestNewRouteAfterAKill(t *testing.T) {
 	})
 }
 
-// TestUnreadableTail: a tail that cannot be read stops nothing.
-func TestUnreadableTail(t *testing.T) {
+// TestUnreadableAckLog: a tail that cannot be read stops nothing.
+func TestUnreadableAckLog(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		r := newRig(t, store.Options{})
 		s := &sender{answer: func([]dispatch.Event) (time.Duration, dispatch.Result) { return 0, delivered }}
@@ -398,8 +398,8 @@ func TestFastAggregateOvertakesASlowOne(t *testing.T) {
 	})
 }
 
-// TestRetryKeepsThePace: an action on events leaves the pace that a limit has taught, and a resume ends it.
-func TestRetryKeepsThePace(t *testing.T) {
+// TestRetryKeepsTheThrottle: an action on events leaves the pace that a limit has taught, and a resume ends it.
+func TestRetryKeepsTheThrottle(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		r := newRig(t, store.Options{})
 		s := &sender{answer: func(call []dispatch.Event) (time.Duration, dispatch.Result) {

@@ -31,25 +31,25 @@ type Removed struct {
 //
 // For packages internal/admin and node of this module.
 func Remove(ctx context.Context, db *store.DB, name string) (Removed, error) {
-	r := Removed{Consumer: name}
-	var rest bool
+	removed := Removed{Consumer: name}
+	var isHalfRemoved bool
 	err := db.Update(ctx, func(tx *store.Tx) (err error) {
-		if err := tx.QueryRowContext(ctx, halfRemoved, name).Scan(&rest); err != nil {
+		if err := tx.QueryRowContext(ctx, selectHalfRemoved, name).Scan(&isHalfRemoved); err != nil {
 			return err
 		}
-		if rest {
+		if isHalfRemoved {
 			return nil
 		}
-		r.Parked, err = removeConsumer(ctx, tx, name)
+		removed.Parked, err = removeConsumer(ctx, tx, name)
 		return err
 	})
 	if err == nil {
-		r.Inbox, err = removeInbox(ctx, db, name)
+		removed.Inbox, err = removeInbox(ctx, db, name)
 	}
 	if err != nil {
-		return r, fmt.Errorf("remove: %w", err)
+		return removed, fmt.Errorf("remove: %w", err)
 	}
-	return r, nil
+	return removed, nil
 }
 
 // removeConsumer deletes all but the inbox rows, and returns how many events were parked.
@@ -68,8 +68,8 @@ func removeConsumer(ctx context.Context, tx *store.Tx, name string) (events int6
 	return parked.Queue{Consumer: name}.Remove(ctx, tx)
 }
 
-// halfRemoved asks whether a removal was cut short.
-const halfRemoved = `SELECT NOT EXISTS (SELECT 1 FROM outlog_consumers WHERE name = ?1) AND EXISTS (SELECT 1 FROM outlog_inbox WHERE consumer = ?1)`
+// selectHalfRemoved asks whether a removal was cut short.
+const selectHalfRemoved = `SELECT NOT EXISTS (SELECT 1 FROM outlog_consumers WHERE name = ?1) AND EXISTS (SELECT 1 FROM outlog_inbox WHERE consumer = ?1)`
 
 // removeChunk is how many inbox rows one transaction deletes.
 const removeChunk = 5000
@@ -77,14 +77,14 @@ const removeChunk = 5000
 // removeInbox deletes the inbox rows of a consumer that is removed, none of one that is there.
 func removeInbox(ctx context.Context, db *store.DB, name string) (total int64, err error) {
 	for {
-		var rest bool
-		if err := private.Reader(db).QueryRowContext(ctx, halfRemoved, name).Scan(&rest); err != nil {
+		var isHalfRemoved bool
+		if err := private.Reader(db).QueryRowContext(ctx, selectHalfRemoved, name).Scan(&isHalfRemoved); err != nil {
 			return total, err
 		}
-		if !rest {
+		if !isHalfRemoved {
 			return total, nil
 		}
-		n, err := change(ctx, db, `DELETE FROM outlog_inbox WHERE consumer = ?1
+		n, err := execInTx(ctx, db, `DELETE FROM outlog_inbox WHERE consumer = ?1
 			AND event_id IN (SELECT event_id FROM outlog_inbox WHERE consumer = ?1 LIMIT ?2)`, name, removeChunk)
 		if err != nil {
 			return total, err

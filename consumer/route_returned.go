@@ -49,7 +49,7 @@ func (c *Consumer) findReturnedRoutes(ctx context.Context, name string) (returne
 		return rows.Scan(&route.pattern, &route.cursorAtRemoval, &route.prunedThrough)
 	}
 	removedSince := c.db.Now().Add(-rollbackWindow)
-	return store.All(ctx, private.Reader(c.db), scan, query, name, c.routes.stored(), removedSince.UnixMicro())
+	return store.All(ctx, private.Reader(c.db), scan, query, name, c.routes.patternsJSON(), removedSince.UnixMicro())
 }
 
 // patterns returns the routes as a JSON array, in the form of outlog_consumers.types.
@@ -70,7 +70,7 @@ var fromMissedEvents = `
 // findMissedEvents returns the events that were appended while the routes were absent, whether
 // or not the cursor has passed them. It may read a week of the log, so call it outside of a
 // write transaction.
-func (c *Consumer) findMissedEvents(ctx context.Context, routes returnedRoutes) (byType, error) {
+func (c *Consumer) findMissedEvents(ctx context.Context, routes returnedRoutes) (positionsByType, error) {
 	if len(routes) == 0 {
 		return nil, nil
 	}
@@ -88,7 +88,7 @@ func (c *Consumer) findMissedEvents(ctx context.Context, routes returnedRoutes) 
 }
 
 // parkMissedEvents turns the result of findMissedEvents into dead letters; see setAside.
-func (c *Consumer) parkMissedEvents(ctx context.Context, tx *store.Tx, missed byType) error {
+func (c *Consumer) parkMissedEvents(ctx context.Context, tx *store.Tx, missed positionsByType) error {
 	const query = `UPDATE outlog_consumers SET unordered_through = max(unordered_through, position) WHERE name = ?`
 
 	if len(missed) == 0 {
@@ -101,7 +101,7 @@ func (c *Consumer) parkMissedEvents(ctx context.Context, tx *store.Tx, missed by
 	return c.setAside(ctx, tx, missed, c.queue.ParkMissed)
 }
 
-func (c *Consumer) warnOfMissedEvents(routes returnedRoutes, missed byType) {
+func (c *Consumer) warnOfMissedEvents(routes returnedRoutes, missed positionsByType) {
 	for _, eventType := range slices.Sorted(maps.Keys(missed)) {
 		c.opts.Logger.Warn("events that were appended while their route was absent are now dead letters",
 			"type", eventType, "events", len(missed[eventType]), "advice", parked.MissedAdvice(c.opts.Name, eventType))

@@ -485,8 +485,8 @@ func TestBusyAggregatesStarveNoOther(t *testing.T) {
 	})
 }
 
-// TestRecords checks what is kept of successes, failed attempts and failures that do not count.
-func TestRecords(t *testing.T) {
+// TestStatsAreStored checks what is kept of successes, failed attempts and failures that do not count.
+func TestStatsAreStored(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		r, p := newRig(t, store.Options{}), &receiver{}
 		ctx, db := t.Context(), r.db.Reader()

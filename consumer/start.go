@@ -21,9 +21,9 @@ func (s Start) Check(ctx context.Context, q store.Querier, name string) error {
 		return err
 	}
 	if known {
-		s = Start{kind: startKept, position: position}
+		s = Start{kind: startStored, position: position}
 	}
-	_, err = s.cursor(ctx, q)
+	_, err = s.resolve(ctx, q)
 	return err
 }
 

@@ -276,9 +276,9 @@ func TestSuspectRunsAlone(t *testing.T) {
 	})
 }
 
-// TestTroubleIsNoDeath: after a death, events are marked before they are handled. Trouble of
+// TestDatabaseErrorIsNoCrash: after a death, events are marked before they are handled. Trouble of
 // the database meanwhile counts as no other death.
-func TestTroubleIsNoDeath(t *testing.T) {
+func TestDatabaseErrorIsNoCrash(t *testing.T) {
 	r := newRig(t, store.Options{})
 	o := options("c", failing("c", fine))
 	c, stop := r.run(down{}, o)
