@@ -17,8 +17,10 @@ import (
 //
 // Deprecated: outlog does it when a person redrives or discards a dead letter.
 func ReleaseNext(ctx context.Context, tx outbox.Execer, consumer string, a outbox.Aggregate, now time.Time) (eventID string, err error) {
+	const query = `SELECT on_dead = 'skip' FROM outlog_consumers WHERE name = ?`
+
 	q := parked.Queue{Consumer: consumer}
-	if _, err := store.Found(tx.QueryRowContext(ctx, `SELECT on_dead = 'skip' FROM outlog_consumers WHERE name = ?`, consumer), &q.SkipDead); err != nil {
+	if _, err := store.Found(tx.QueryRowContext(ctx, query, consumer), &q.SkipDead); err != nil {
 		return "", err
 	}
 	return q.UnblockNextIn(ctx, tx, a, now)
@@ -46,16 +48,23 @@ type Follower struct {
 // Deprecated: it was meant for outlog's own targets, whose batches no longer need it.
 func Following(ctx context.Context, limit int) iter.Seq[Event[[]byte]] {
 	return func(yield func(Event[[]byte]) bool) {
-		call, ok := ctx.Value(callKey{}).(*doCall)
-		for i := 0; ok && i < limit; i++ {
+		call, isHandler := ctx.Value(callKey{}).(*doCall)
+		if !isHandler {
+			return
+		}
+
+		// A second iteration yields the same events again.
+		for i := range limit {
 			if i == len(call.followers) {
-				var e Event[[]byte]
-				if e, ok = call.nextFollower(); !ok {
+				event, found := call.nextFollower()
+				if !found {
 					return
 				}
-				call.followers = append(call.followers, e)
+				call.followers = append(call.followers, event)
 			}
-			ok = yield(call.followers[i])
+			if !yield(call.followers[i]) {
+				return
+			}
 		}
 	}
 }

@@ -9,70 +9,95 @@ import (
 	"outlog/internal/engine/dispatch"
 )
 
-// handlers is the sender that calls a consumer's Do handlers.
-type handlers struct{ *effects }
+// doSender is the dispatch.Sender that calls a consumer's Do handlers.
+type doSender struct {
+	routes   *routeTable
+	handlers *handlerRunner
+	poison   *poisonDetector
+}
 
-// doCall is one call of a Do handler.
+// callKey is the context key of a handler's *doCall.
+type callKey struct{}
+
+// doCall lets Report and Following reach the call that a context belongs to.
 type doCall struct {
-	response atomic.Pointer[Response] // what the handler has reported
-	// For Following:
+	response     atomic.Pointer[Response]
 	nextFollower func() (Event[[]byte], bool)
 	followers    []Event[[]byte]
 }
 
-// callKey is the key of the doCall in the context of its handler.
-type callKey struct{}
+// Send implements dispatch.Sender. It always gets a single event.
+func (s *doSender) Send(ctx context.Context, events []dispatch.Event) dispatch.Result {
+	// Only the handler's copy keeps the payload, so that it can be freed as soon as it is decoded.
+	event := &events[0]
+	withPayload := new(event.Record)
+	event.Payload = nil
+	route := s.routes.routeOf(&event.Record)
 
-// Send implements dispatch.Sender. The handler gets a goroutine of its own, which it may end.
-func (h handlers) Send(ctx context.Context, events []dispatch.Event) dispatch.Result {
-	c, whole := h.c, new(events[0].Record)
-	events[0].Payload = nil // so that only the handler holds it
-	it := &item{Record: &events[0].Record, route: c.routeOf(whole), attempts: events[0].Attempts}
-	leave, ok := c.enterTrial(h.stop, it.EventID, events[0].Suspect)
+	release, ok := s.poison.admitDoCall(event.EventID, event.Suspect)
 	if !ok {
 		return dispatch.Result{Verdict: dispatch.Unsent}
 	}
-	defer leave()
-	call, began := &doCall{nextFollower: h.follower(ctx, it.route)}, time.Now()
-	ctx, cancel := context.WithTimeout(context.WithValue(ctx, callKey{}, call), c.opts.HandlerTimeout)
+	defer release()
+
+	startedAt := time.Now()
+	timeout := s.handlers.opts.HandlerTimeout
+	call := &doCall{nextFollower: s.followerSource(ctx, route)}
+	ctx, cancel := context.WithTimeout(context.WithValue(ctx, callKey{}, call), timeout)
 	defer cancel()
-	defer time.AfterFunc(c.opts.HandlerTimeout, func() { c.warnLate(&busy{it.Record, began}) }).Stop()
+	warning := time.AfterFunc(timeout, func() { s.handlers.warnPastDeadline(&event.Record) })
+	defer warning.Stop()
+
+	// The handler gets a goroutine of its own, because it may end that with runtime.Goexit.
 	ended := make(chan *failure, 1)
-	go c.invoke(ctx, nil, it, whole, func(f *failure) { ended <- f })
-	r := resultOf(<-ended, call.response.Load())
-	r.Duration = time.Since(began)
-	return r
+	arguments := invocation{route: route, attempt: event.Attempts + 1, event: &event.Record}
+	go s.handlers.invoke(ctx, arguments, withPayload, func(f *failure) { ended <- f })
+
+	result := resultOf(<-ended, call.response.Load())
+	result.Duration = time.Since(startedAt)
+	return result
 }
 
-// resultOf returns the result of a call from its failure and what it has reported. Both may be nil.
+// resultOf combines a handler's failure with what it has passed to Report. Both may be nil.
 func resultOf(f *failure, reported *Response) dispatch.Result {
 	if reported == nil {
 		reported = &Response{}
 	}
+
 	if f != nil {
-		r := f.Result
-		r.Code = reported.Status
-		r.Group = strings.Clone(reported.Group)
-		r.EventCount = 1
-		return r
+		result := f.Result
+		result.Code = reported.Status
+		result.Group = strings.Clone(reported.Group)
+		result.EventCount = 1
+		return result
 	}
-	r := dispatch.Result{Verdict: dispatch.Delivered, Code: reported.Status, Response: reported.Text, EventCount: 1 + len(reported.Followers), SkippedAt: map[int]bool{0: reported.Skipped}}
+
+	skippedAt := map[int]bool{0: reported.Skipped}
 	for i, follower := range reported.Followers {
-		r.SkippedAt[i+1] = follower.Skipped
+		skippedAt[i+1] = follower.Skipped
 	}
-	return r
+	return dispatch.Result{
+		Verdict:    dispatch.Delivered,
+		Code:       reported.Status,
+		Response:   reported.Text,
+		EventCount: 1 + len(reported.Followers),
+		SkippedAt:  skippedAt,
+	}
 }
 
-// follower returns a function that adds the next event of its aggregate to the call of ctx.
-func (h handlers) follower(ctx context.Context, route *Route) func() (Event[[]byte], bool) {
-	var over bool
+// followerSource returns a function that adds the aggregate's next event to the request of ctx. It stops for
+// good at an event that has another route or cannot be decoded, because no later event may pass that one.
+func (s *doSender) followerSource(ctx context.Context, route *Route) func() (Event[[]byte], bool) {
+	var exhausted bool
 	return func() (Event[[]byte], bool) {
-		if next, ok := dispatch.Extend(ctx); ok && !over && h.c.routeOf(&next.Record) == route {
-			if e, err := decode[[]byte](&next.Record, 1); err == nil {
-				return *e, true
+		next, found := dispatch.Extend(ctx)
+		if found && !exhausted && s.routes.routeOf(&next.Record) == route {
+			if event, err := decode[[]byte](&next.Record, 1); err == nil {
+				return *event, true
 			}
 		}
-		over = true
+
+		exhausted = true
 		return Event[[]byte]{}, false
 	}
 }

@@ -36,7 +36,9 @@
 // TestModel checks all of these invariants with random histories, and TestScheduleModel
 // checks the rules of scheduling.
 //
-// Start reading at batch.go. loop.go decides when a batch runs, turn.go which events it
-// handles, and failure.go what happens to an event that fails. Package parked stores such
-// events. effects.go passes the events of Do routes to package dispatch.
+// # Where to start
+//
+// The ordinary path is loop.go, which waits, plans a batch, commits it and acknowledges, and then
+// batch.go, which has the transaction. dispatch.go passes the events of Do routes to package
+// dispatch. README.md lists the other parts.
 package consumer

@@ -14,7 +14,7 @@ import (
 	"outlog/store"
 )
 
-// verdictError wraps a handler's error with what the handler says beside "it failed".
+// verdictError is a handler's error that was wrapped with Permanent, Outage or a similar function.
 type verdictError struct {
 	error
 	verdict dispatch.Verdict
@@ -23,8 +23,7 @@ type verdictError struct {
 
 func (v *verdictError) Unwrap() error { return v.error }
 
-// worstVerdict is a target for errors.As. It collects the verdict of the highest kind among all
-// that an error wraps.
+// worstVerdict is a target for errors.As. It ends up with the highest verdict in an error's tree.
 type worstVerdict verdictError
 
 // As reports no match, so that errors.As visits the other verdicts too.
@@ -65,7 +64,6 @@ func Throttled(err error, delay time.Duration) error {
 	return withDelay(err, dispatch.Throttled, max(delay, time.Second))
 }
 
-// withVerdict says what kind of failure err is, if it is one.
 func withVerdict(err error, kind dispatch.Verdict) error {
 	if err == nil {
 		return nil
@@ -73,7 +71,7 @@ func withVerdict(err error, kind dispatch.Verdict) error {
 	return &verdictError{err, kind, 0}
 }
 
-// withDelay asks for another call after a delay, which needs no error as its reason.
+// withDelay is like withVerdict, but returns an error even if err is nil.
 func withDelay(err error, kind dispatch.Verdict, delay time.Duration) error {
 	if err == nil {
 		err = fmt.Errorf("the handler asked for a delay of %v", delay)
@@ -81,13 +79,12 @@ func withDelay(err error, kind dispatch.Verdict, delay time.Duration) error {
 	return &verdictError{err, kind, delay}
 }
 
-// failure is a handler that did not succeed with an event. It keeps what the
-// handler's error says and not the error: an error is foreign code, which is
-// asked once, where its panic is caught.
+// failure is a failed call of a handler. It holds the text and the verdict of the handler's error, and
+// not the error itself, whose methods are the program's code and may panic.
 type failure struct {
 	dispatch.Failure
-	abandoned bool // the handler never returned and is left behind
-	isBusy    bool // a database of the handler's own was locked
+	abandoned bool // The handler has not returned.
+	isBusy    bool // The error was SQLITE_BUSY, from a connection that the handler has opened.
 }
 
 func (f *failure) Error() string { return f.Status }
@@ -96,29 +93,34 @@ func failureOf(event *outbox.Record, r dispatch.Result) *failure {
 	return &failure{Failure: dispatch.Failure{Result: r, Event: event}}
 }
 
+// newFailure classifies a handler's error. It is the only place that calls the error's methods.
 func newFailure(event *outbox.Record, err error, stack string) (f *failure) {
-	f = failureOf(event, dispatch.Result{Status: fmt.Sprint(err), Stack: stack}) // Sprint survives an Error that panics
+	// fmt.Sprint recovers if the method Error panics.
+	f = failureOf(event, dispatch.Result{Status: fmt.Sprint(err), Stack: stack})
 	defer func() {
 		if p := recover(); p != nil {
 			f.Verdict, f.Stack = dispatch.Failed, string(debug.Stack())
 		}
 	}()
+
 	switch {
 	case errors.Is(err, store.ErrUnavailable):
 		f.Verdict = dispatch.DatabaseError
 	case isTransient(err):
-		f.Verdict, f.isBusy = dispatch.DatabaseError, sqlcode.Of(err)&0xff == sqlite3.SQLITE_BUSY
+		f.Verdict = dispatch.DatabaseError
+		f.isBusy = sqlcode.Of(err)&0xff == sqlite3.SQLITE_BUSY
 	default:
 		var worst worstVerdict
 		errors.As(err, &worst)
-		f.Verdict, f.After = worst.verdict, min(max(worst.delay, 0), maxDelay)
+		f.Verdict = worst.verdict
+		f.After = min(max(worst.delay, 0), maxDelay)
 	}
 	return f
 }
 
-// isTransient reports whether err is trouble of any SQLite file that ends by itself. The
-// file may be the log's, through a pool of the handler's own. Other codes, such as of
-// a file that is missing, may stay for ever, and say something about the event.
+// isTransient reports whether err is an SQLite error that passes by itself. It may come from any file
+// that the handler has opened, including the log's. Other errors, such as a missing file, may be
+// permanent, and so count against the event.
 func isTransient(err error) bool {
 	switch sqlcode.Of(err) & 0xff {
 	case sqlite3.SQLITE_BUSY, sqlite3.SQLITE_FULL, sqlite3.SQLITE_NOMEM:
@@ -141,8 +143,8 @@ func panicError(p any) error {
 // maxDelay bounds what a handler can ask for.
 const maxDelay = 30 * 24 * time.Hour
 
-// asEventFailure returns the failure that ended a batch, nil when the batch says
-// nothing about its events.
+// asEventFailure returns the handler's failure that has ended a batch. It returns nil if the database
+// has failed instead, which is no event's fault.
 func asEventFailure(err error) *failure {
 	f, ok := errors.AsType[*failure](err)
 	if !ok || f.Verdict == dispatch.DatabaseError || store.IsUnavailable(err) {

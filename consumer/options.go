@@ -31,7 +31,7 @@ const (
 	startBeginning
 	startNow
 	startAt
-	startStored // at the cursor of a consumer that has run before
+	startStored // The consumer has run before, and resumes at its cursor.
 )
 
 var (
@@ -218,16 +218,20 @@ func (o Options) withDefaults() (Options, error) {
 		return o, invalidOption("Formerly", fmt.Sprintf("%q", o.Formerly), "empty, or the consumer's previous name")
 	}
 	if o.Start.kind == startUnset || o.Start.position < 0 {
-		return o, invalidOption("Start", "none", "consumer.Beginning, consumer.Now or consumer.At(position), from 0: where a consumer begins when it runs for the first time")
+		return o, invalidOption("Start", "none", "consumer.Beginning, consumer.Now or consumer.At(position), from 0: "+
+			"where a consumer begins when it runs for the first time")
 	}
 	if len(o.Routes) == 0 {
 		return o, invalidOption("Routes", "none", "at least one")
 	}
-	givenBackoffMin := o.BackoffMin // as it was given
+
+	// The service that a Do handler calls may be down for a weekend.
+	givenBackoffMin := o.BackoffMin
 	defaultAttempts, defaultBackoffMax := 20, 5*time.Minute
-	if slices.ContainsFunc(o.Routes, func(r Route) bool { return r.isExternal }) { // its service may be down for a weekend
+	if slices.ContainsFunc(o.Routes, func(r Route) bool { return r.isExternal }) {
 		defaultAttempts, defaultBackoffMax = 25, 12*time.Hour
 	}
+
 	err := cmp.Or(
 		platform.ResolveOption("BatchRows", &o.BatchRows, 512, 1, 4096),
 		platform.ResolveOption("MaxAttempts", &o.MaxAttempts, defaultAttempts, 1, 1000),
@@ -242,6 +246,7 @@ func (o Options) withDefaults() (Options, error) {
 	if err != nil {
 		return o, fmt.Errorf("%w: %w", ErrInvalidOption, err)
 	}
+
 	if o.Rate != 0 && !(o.Rate >= 1e-5 && o.Rate <= 1e6) {
 		return o, invalidOption("Rate", o.Rate, "0, or from 0.00001 to 1000000 calls per second")
 	}
@@ -251,12 +256,31 @@ func (o Options) withDefaults() (Options, error) {
 	if o.NewTypes != Refuse && o.NewTypes != FromNow {
 		return o, invalidOption("NewTypes", int(o.NewTypes), "Refuse or FromNow")
 	}
+
 	o.Logger = platform.LoggerOrDefault(o.Logger)
 	return o, nil
 }
 
+// hook calls Options.Failpoint.
+func (o *Options) hook(point string) error { return platform.Failpoint(o.Failpoint, point) }
+
+// names returns the names that the program gives the consumer, the older one first.
+func (o *Options) names() []string {
+	if o.Formerly == "" {
+		return []string{o.Name}
+	}
+	return []string{o.Formerly, o.Name}
+}
+
 // schedule returns the options that say when Do handlers are called, and what follows a failure.
 func (o *Options) schedule() *dispatch.Schedule {
-	return &dispatch.Schedule{Concurrency: o.Concurrency, Batch: 1, MaxAttempts: o.MaxAttempts, BackoffMin: o.BackoffMin, BackoffMax: o.BackoffMax,
-		SkipDead: o.OnDead == Skip, Rate: dispatch.Rate{PerSecond: o.Rate}}
+	return &dispatch.Schedule{
+		Concurrency: o.Concurrency,
+		Batch:       1,
+		MaxAttempts: o.MaxAttempts,
+		BackoffMin:  o.BackoffMin,
+		BackoffMax:  o.BackoffMax,
+		SkipDead:    o.OnDead == Skip,
+		Rate:        dispatch.Rate{PerSecond: o.Rate},
+	}
 }

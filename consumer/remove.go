@@ -43,9 +43,11 @@ func Remove(ctx context.Context, db *store.DB, name string) (Removed, error) {
 		removed.Parked, err = removeConsumer(ctx, tx, name)
 		return err
 	})
-	if err == nil {
-		removed.Inbox, err = removeInbox(ctx, db, name)
+	if err != nil {
+		return removed, fmt.Errorf("remove: %w", err)
 	}
+
+	removed.Inbox, err = removeInbox(ctx, db, name)
 	if err != nil {
 		return removed, fmt.Errorf("remove: %w", err)
 	}
@@ -61,20 +63,25 @@ func removeConsumer(ctx context.Context, tx *store.Tx, name string) (events int6
 	if n != 1 {
 		return 0, fmt.Errorf("%w: %s", ErrUnknown, name)
 	}
-	if _, err := tx.ExecContext(ctx, `DELETE FROM outlog_skips WHERE consumer = ?1;
-		UPDATE outlog_requests SET done_at = ?2, error = 'the consumer was removed' WHERE consumer = ?1 AND done_at = 0`, name, tx.Now().UnixMicro()); err != nil {
+
+	const cleanUp = `
+		DELETE FROM outlog_skips WHERE consumer = ?1;
+		UPDATE outlog_requests SET done_at = ?2, error = 'the consumer was removed' WHERE consumer = ?1 AND done_at = 0`
+	if _, err := tx.ExecContext(ctx, cleanUp, name, tx.Now().UnixMicro()); err != nil {
 		return 0, err
 	}
 	return parked.Queue{Consumer: name}.Remove(ctx, tx)
 }
 
-// selectHalfRemoved asks whether a removal was cut short.
-const selectHalfRemoved = `SELECT NOT EXISTS (SELECT 1 FROM outlog_consumers WHERE name = ?1) AND EXISTS (SELECT 1 FROM outlog_inbox WHERE consumer = ?1)`
+// selectHalfRemoved reports whether a removed consumer still has inbox rows.
+const selectHalfRemoved = `
+	SELECT NOT EXISTS (SELECT 1 FROM outlog_consumers WHERE name = ?1)
+		AND EXISTS (SELECT 1 FROM outlog_inbox WHERE consumer = ?1)`
 
 // removeChunk is how many inbox rows one transaction deletes.
 const removeChunk = 5000
 
-// removeInbox deletes the inbox rows of a consumer that is removed, none of one that is there.
+// removeInbox deletes the inbox rows of a removed consumer. It does nothing if the consumer exists.
 func removeInbox(ctx context.Context, db *store.DB, name string) (total int64, err error) {
 	for {
 		var isHalfRemoved bool
@@ -84,6 +91,7 @@ func removeInbox(ctx context.Context, db *store.DB, name string) (total int64, e
 		if !isHalfRemoved {
 			return total, nil
 		}
+
 		n, err := execInTx(ctx, db, `DELETE FROM outlog_inbox WHERE consumer = ?1
 			AND event_id IN (SELECT event_id FROM outlog_inbox WHERE consumer = ?1 LIMIT ?2)`, name, removeChunk)
 		if err != nil {

@@ -33,7 +33,7 @@ type returnedRoute struct {
 }
 
 // findReturnedRoutes compares the program's routes with those that are stored under name.
-func (c *Consumer) findReturnedRoutes(ctx context.Context, name string) (returnedRoutes, error) {
+func (u *routeUpdater) findReturnedRoutes(ctx context.Context, name string) (returnedRoutes, error) {
 	const query = `
 		SELECT route.key, route.value, m.pruned_through
 		FROM outlog_meta m, outlog_consumers c, json_each(c.retired) route
@@ -41,15 +41,15 @@ func (c *Consumer) findReturnedRoutes(ctx context.Context, name string) (returne
 		WHERE c.name = ?1 AND removal.value >= ?3
 			AND route.key IN (SELECT value FROM json_each(?2) EXCEPT SELECT value FROM json_each(c.types))`
 
-	if c.isTarget() {
+	if u.routes.isTarget() {
 		return nil, nil
 	}
 
 	scan := func(rows *sql.Rows, route *returnedRoute) error {
 		return rows.Scan(&route.pattern, &route.cursorAtRemoval, &route.prunedThrough)
 	}
-	removedSince := c.db.Now().Add(-rollbackWindow)
-	return store.All(ctx, private.Reader(c.db), scan, query, name, c.routes.patternsJSON(), removedSince.UnixMicro())
+	removedSince := u.db.Now().Add(-rollbackWindow)
+	return store.All(ctx, private.Reader(u.db), scan, query, name, u.routes.patternsJSON(), removedSince.UnixMicro())
 }
 
 // patterns returns the routes as a JSON array, in the form of outlog_consumers.types.
@@ -64,13 +64,13 @@ func (routes returnedRoutes) patterns() string {
 var fromMissedEvents = `
 	FROM outlog_consumers c CROSS JOIN outbox o
 	WHERE c.name = ?1 AND o.position > max(?3, c.start_position) AND o.position <= ?4
-		AND ` + consumerstate.RoutesEvent("o", "?2") + ` AND NOT ` + consumerstate.RoutesEvent("o", "c.types") + `
+		AND ` + consumerstate.RoutesEvent("o", "?2") + ` AND NOT ` + wasRouted + `
 		AND NOT ` + parked.IsFinishedOrParked + ` AND NOT ` + precedesRemoval
 
 // findMissedEvents returns the events that were appended while the routes were absent, whether
 // or not the cursor has passed them. It may read a week of the log, so call it outside of a
 // write transaction.
-func (c *Consumer) findMissedEvents(ctx context.Context, routes returnedRoutes) (positionsByType, error) {
+func (u *routeUpdater) findMissedEvents(ctx context.Context, routes returnedRoutes) (positionsByType, error) {
 	if len(routes) == 0 {
 		return nil, nil
 	}
@@ -80,36 +80,36 @@ func (c *Consumer) findMissedEvents(ctx context.Context, routes returnedRoutes) 
 		after = min(after, route.cursorAtRemoval)
 	}
 
-	missed, err := selectByType(ctx, private.Reader(c.db), fromMissedEvents, c.opts.Name, routes.patterns(), after, c.headWhenAdded)
+	missed, err := selectByType(ctx, private.Reader(u.db), fromMissedEvents, u.opts.Name, routes.patterns(), after, u.headWhenAdded)
 	if err != nil {
-		return nil, fmt.Errorf("find the events that consumer %s has missed: %w", c.opts.Name, err)
+		return nil, fmt.Errorf("find the events that consumer %s has missed: %w", u.opts.Name, err)
 	}
 	return missed, nil
 }
 
 // parkMissedEvents turns the result of findMissedEvents into dead letters; see setAside.
-func (c *Consumer) parkMissedEvents(ctx context.Context, tx *store.Tx, missed positionsByType) error {
+func (u *routeUpdater) parkMissedEvents(ctx context.Context, tx *store.Tx, missed positionsByType) error {
 	const query = `UPDATE outlog_consumers SET unordered_through = max(unordered_through, position) WHERE name = ?`
 
 	if len(missed) == 0 {
 		return nil
 	}
 
-	if _, err := tx.ExecContext(ctx, query, c.opts.Name); err != nil {
+	if _, err := tx.ExecContext(ctx, query, u.opts.Name); err != nil {
 		return err
 	}
-	return c.setAside(ctx, tx, missed, c.queue.ParkMissed)
+	return u.setAside(ctx, tx, missed, u.queue.ParkMissed)
 }
 
-func (c *Consumer) warnOfMissedEvents(routes returnedRoutes, missed positionsByType) {
+func (u *routeUpdater) warnOfMissedEvents(routes returnedRoutes, missed positionsByType) {
 	for _, eventType := range slices.Sorted(maps.Keys(missed)) {
-		c.opts.Logger.Warn("events that were appended while their route was absent are now dead letters",
-			"type", eventType, "events", len(missed[eventType]), "advice", parked.MissedAdvice(c.opts.Name, eventType))
+		u.opts.Logger.Warn("events that were appended while their route was absent are now dead letters",
+			"type", eventType, "events", len(missed[eventType]), "advice", parked.MissedAdvice(u.opts.Name, eventType))
 	}
 
 	for _, route := range routes {
 		if route.cursorAtRemoval < route.prunedThrough {
-			c.opts.Logger.Warn("the log was pruned while a route was absent, so its events in this range cannot be handled",
+			u.opts.Logger.Warn("the log was pruned while a route was absent, so its events in this range cannot be handled",
 				"type", typeOf(route.pattern), "from", route.cursorAtRemoval+1, "through", route.prunedThrough)
 		}
 	}

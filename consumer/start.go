@@ -3,6 +3,8 @@ package consumer
 import (
 	"context"
 	"database/sql"
+	"fmt"
+	"log/slog"
 
 	"outlog/internal/engine/consumerstate"
 	"outlog/internal/engine/parked"
@@ -15,27 +17,72 @@ import (
 //
 // Errors: ErrPruned, ErrInvalidOption for a position beyond the newest event, or the store's error.
 func (s Start) Check(ctx context.Context, q store.Querier, name string) error {
+	const query = `SELECT position FROM outlog_consumers WHERE name = ?`
+
 	var position int64
-	known, err := store.Found(q.QueryRowContext(ctx, `SELECT position FROM outlog_consumers WHERE name = ?`, name), &position)
+	hasRun, err := store.Found(q.QueryRowContext(ctx, query, name), &position)
 	if err != nil {
 		return err
 	}
-	if known {
+	if hasRun {
 		s = Start{kind: startStored, position: position}
 	}
+
 	_, err = s.resolve(ctx, q)
 	return err
 }
 
-// takeKept parks the events that pruning has kept below the log's horizon, for a consumer without Apply
-// routes that goes to the beginning. No cursor can be there, and they may never have been delivered anywhere.
-func (c *Consumer) takeKept(ctx context.Context, tx *store.Tx, keepDiscarded bool) error {
-	if c.routes.hasApply { // its state would lack the pruned events before them
-		return nil
+// resolve returns the cursor of a consumer that begins at s. It returns ErrPruned if the events after that
+// cursor may have been pruned.
+func (s Start) resolve(ctx context.Context, q store.Querier) (int64, error) {
+	const query = `
+		SELECT pruned_through, max(pruned_through, coalesce((SELECT max(position) FROM outbox), 0))
+		FROM outlog_meta`
+
+	var prunedThrough, head int64
+	if err := q.QueryRowContext(ctx, query).Scan(&prunedThrough, &head); err != nil {
+		return 0, err
 	}
-	positions, err := store.All(ctx, tx, func(rows *sql.Rows, p *int64) error { return rows.Scan(p) },
-		`SELECT o.position FROM outlog_consumers c CROSS JOIN outbox o ON o.position <= (SELECT pruned_through FROM outlog_meta) WHERE c.name = ?1 AND `+consumerstate.RoutesEvent("o", "c.types")+`
-		AND NOT (?2 AND EXISTS (SELECT 1 FROM outlog_attempts WHERE consumer = ?1 AND event_id = o.event_id AND outcome = 'discarded'))`, c.opts.Name, keepDiscarded)
+
+	switch {
+	case s.kind == startBeginning:
+		return prunedThrough, nil
+	case s.kind == startNow:
+		return head, nil
+	case s.position < prunedThrough:
+		return 0, fmt.Errorf("%w: %d; the first position still held is %d, so %d is the lowest to start after",
+			ErrPruned, s.position, prunedThrough+1, prunedThrough)
+	case s.position > head && s.kind == startAt:
+		return 0, invalidOption("position", s.position, fmt.Sprintf("at most the log's head, %d", head))
+	}
+	return s.position, nil
+}
+
+// warnOfPrunedHistory warns a consumer that has asked for the whole log if part of it was pruned.
+func warnOfPrunedHistory(logger *slog.Logger, prunedThrough int64) {
+	if prunedThrough == 0 {
+		return
+	}
+	logger.Warn("the consumer starts at the beginning of the log, but misses the earlier events that were pruned",
+		"pruned_through", prunedThrough,
+		"advice", "if it needs the whole history, fill in the earlier state from your tables or from an archive")
+}
+
+// parkRetainedEvents gives a consumer that starts at the beginning the single events that pruning has
+// kept, such as another consumer's dead letters. No cursor can reach them, and they may never have been
+// delivered anywhere.
+//
+// It is not for a consumer with Apply routes, whose state would lack the pruned events before them.
+func parkRetainedEvents(ctx context.Context, tx *store.Tx, name string, keepDiscarded bool) error {
+	query := `
+		SELECT o.position
+		FROM outlog_consumers c
+		CROSS JOIN outbox o ON o.position <= (SELECT pruned_through FROM outlog_meta)
+		WHERE c.name = ?1 AND ` + consumerstate.RoutesEvent("o", "c.types") + `
+			AND NOT (?2 AND ` + parked.IsDiscarded + `)`
+
+	scan := func(rows *sql.Rows, position *int64) error { return rows.Scan(position) }
+	positions, err := store.All(ctx, tx, scan, query, name, keepDiscarded)
 	if err != nil {
 		return err
 	}
@@ -43,7 +90,7 @@ func (c *Consumer) takeKept(ctx context.Context, tx *store.Tx, keepDiscarded boo
 		return nil
 	}
 
-	queue, err := parked.LoadQueue(ctx, tx, c.opts.Name) // A reload may have changed on_dead since c.queue was made.
+	queue, err := parked.LoadQueue(ctx, tx, name) // A reload may have changed on_dead since the start.
 	if err != nil {
 		return err
 	}

@@ -30,18 +30,14 @@ func (c *Consumer) waitsOnlyForProbe(ctx context.Context, trippedSince time.Time
 	}
 
 	if doTripped {
-		c.mu.Lock()
-		dispatcher := c.dispatcher
-		c.mu.Unlock()
+		dispatcher := c.dispatcher.Load()
 		return dispatcher != nil && dispatcher.IsBetweenProbes(ctx), nil
 	}
 	if !c.routes.hasDo {
 		return true, nil
 	}
 
-	doQueue := c.queue
-	doQueue.ExcludeTypes = true
-	busy, err := c.hasDueOrRunning(ctx, doQueue)
+	busy, err := c.hasDueOrRunning(ctx, c.doQueue())
 	return !busy, err
 }
 

@@ -1,0 +1,129 @@
+package consumer
+
+import (
+	"time"
+
+	"outlog/internal/engine/dispatch"
+	"outlog/internal/engine/parked"
+	"outlog/store"
+)
+
+// handleParked handles the parked events that are due. After each success, it continues with the event
+// that the success has unblocked.
+func (b *batchTx) handleParked() error {
+	if b.plan.onlyEventID != "" {
+		return b.handleOnly(b.plan.onlyEventID)
+	}
+	if !b.anyParked || b.plan.skipParked {
+		return nil
+	}
+
+	searchStart := time.Now()
+	due, err := b.queue.Due(b.ctx, b.tx, b.now, b.opts.BatchRows)
+	if err != nil {
+		return err
+	}
+	b.extendDeadline(searchStart)
+
+	for len(due) > 0 && !b.mustEnd() {
+		unblockedID, err := b.handleDue(&due[0])
+		if err != nil {
+			return err
+		}
+		due = due[1:]
+
+		if unblockedID != "" {
+			unblocked, err := b.queue.Get(b.ctx, b.tx, unblockedID)
+			if err != nil {
+				return err
+			}
+			due = append(unblocked, due...)
+		}
+	}
+
+	b.result.triedParked = b.result.hasTriedAny()
+	return nil
+}
+
+// handleOnly handles one event, if it is still parked.
+func (b *batchTx) handleOnly(eventID string) error {
+	items, err := b.queue.Get(b.ctx, b.tx, eventID)
+	if err != nil {
+		return err
+	}
+	if len(items) == 0 {
+		return nil
+	}
+
+	_, err = b.handleDue(&items[0])
+	return err
+}
+
+// handleDue applies a parked event, and returns the id of the event that this has unblocked, or "".
+func (b *batchTx) handleDue(item *parked.Item) (unblockedID string, err error) {
+	const insertInbox = `
+		INSERT INTO outlog_inbox (consumer, event_id, position, applied_at) VALUES (?, ?, ?, ?)
+		ON CONFLICT DO NOTHING`
+
+	event := &batchEvent{
+		Record:   &item.Record,
+		route:    b.routes.routeOf(&item.Record),
+		isParked: true,
+		attempts: item.Attempts,
+		failedAt: item.FailedAt,
+	}
+	isReady, err := b.loadIfReady(event, item.Missing)
+	if err != nil {
+		return "", err
+	}
+
+	switch {
+	case !isReady:
+		return "", nil
+	case b.plan.markOnly:
+		b.recordMarked(event)
+		return "", b.queue.MarkRunning(b.ctx, b.tx, event.EventID, b.plan.isolated)
+	case b.isKnownToFail(event):
+		return "", b.endWithFailure(event, b.knownFailure)
+	}
+
+	// If the inbox row exists, the event was applied before, and only its parked row has to go.
+	inserted, err := store.Affected(b.tx.ExecContext(b.ctx, insertInbox,
+		b.opts.Name, event.EventID, event.Position, b.now.UnixMicro()))
+	if err != nil {
+		return "", err
+	}
+	if inserted > 0 {
+		if err := b.apply(event); err != nil {
+			return "", err
+		}
+	}
+	return b.queue.Complete(b.ctx, b.tx, event.EventID)
+}
+
+// loadIfReady loads the payload of a due event, and reports whether its Apply handler may run now. If not,
+// it gives the parked row the state that says why.
+func (b *batchTx) loadIfReady(event *batchEvent, isMissingFromLog bool) (isReady bool, err error) {
+	if event.route.isExternal {
+		return false, nil // It stays due, for the dispatcher.
+	}
+
+	blocked, err := b.queue.BlockIfOutOfOrder(b.ctx, b.tx, event.Record)
+	if err != nil {
+		return false, err
+	}
+	switch {
+	case blocked:
+		return false, nil
+	case isMissingFromLog:
+		return false, b.endWithFailure(event, failureOf(event.Record, dispatch.MissingEvent))
+	case !event.route.exists(): // An operator has retried an event whose route was removed.
+		return false, b.queue.SetAsideOne(b.ctx, b.tx, event.Record)
+	}
+
+	if err := b.queue.Load(b.ctx, b.tx, event.Record); err != nil {
+		return false, err
+	}
+	deferred, err := b.queue.Defer(b.ctx, b.tx, event.Record)
+	return !deferred, err
+}

@@ -1,0 +1,84 @@
+package consumer
+
+import (
+	"time"
+
+	"outlog/internal/engine/dispatch"
+	"outlog/internal/engine/parked"
+)
+
+// applyBreaker is the circuit breaker of a consumer's Apply handlers. The dispatcher has its own, for Do
+// handlers. While it is tripped, each batch is a probe with a single event.
+type applyBreaker struct {
+	flow  dispatch.FlowControl
+	stats *dispatch.Stats
+
+	// deferredUntil is set when admitBatch has turned a batch away. The loop must then try again, even if
+	// no parked event is due, because the failed event may still be in the log only.
+	deferredUntil time.Time
+}
+
+// restore continues from the statistics of the consumer's previous run.
+func (b *applyBreaker) restore() { b.flow.SetLastSuccessStart(b.stats.LastSuccessStart()) }
+
+func (b *applyBreaker) isBetweenProbes() bool { return b.flow.UntilScheduledProbe(time.Now()) > 0 }
+
+// admitBatch reports whether a batch may run now.
+func (b *applyBreaker) admitBatch() bool {
+	now := time.Now()
+	if wait := b.flow.UntilScheduledProbe(now); wait > 0 {
+		b.deferredUntil = now.Add(wait)
+		return false
+	}
+
+	b.deferredUntil = time.Time{}
+	return true
+}
+
+// untilProbe returns when the loop must wake up for the next probe, and false if it need not.
+func (b *applyBreaker) untilProbe() (wait time.Duration, isWaiting bool) {
+	if wait := b.flow.UntilScheduledProbe(time.Now()); wait > 0 {
+		return wait, true
+	}
+	if b.deferredUntil.IsZero() {
+		return 0, false
+	}
+	return time.Until(b.deferredUntil), true
+}
+
+// recordBatch passes the successes and the failure of a committed batch to the breaker and the statistics.
+func (b *applyBreaker) recordBatch(plan batchPlan, result batchResult, wallTime time.Time) {
+	now := time.Now()
+	if plan.probe && result.hasTriedAny() {
+		b.flow.RecordProbe(now, result.triedParked)
+	}
+
+	if applied := len(result.appliedDueAt); applied > 0 {
+		recovered := b.flow.RecordSuccess(dispatch.Now{Monotonic: now, Wall: wallTime}, result.startedAt)
+		b.stats.RecordSuccess(applied, parked.Response{At: wallTime, Duration: now.Sub(result.startedAt)}, recovered)
+	}
+	if result.failure != nil {
+		b.flow.RecordFailure(now, &result.failure.Failure)
+		b.stats.RecordFailure(&result.failure.Failure, wallTime)
+	}
+	b.publishState()
+}
+
+func (b *applyBreaker) recordIdle() {
+	b.flow.RecordIdle(time.Now())
+	b.publishState()
+}
+
+func (b *applyBreaker) reset() {
+	b.flow.Reset()
+	b.publishState()
+}
+
+// publishState reports a state only while the breaker is tripped, because batches are never throttled.
+func (b *applyBreaker) publishState() {
+	var state dispatch.FlowState
+	if b.flow.IsTripped() {
+		state = b.flow.State()
+	}
+	b.stats.RecordFlowState(dispatch.ApplyHandlers, state)
+}

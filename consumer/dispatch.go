@@ -1,0 +1,193 @@
+package consumer
+
+import (
+	"context"
+	"sync"
+	"time"
+
+	"outlog/internal/base/observe"
+	"outlog/internal/engine/dispatch"
+	"outlog/internal/engine/parked"
+	"outlog/outbox"
+)
+
+// newDispatcher returns the dispatcher for one Run. It calls the Do handlers, or the target's sender,
+// outside of any transaction, and stores their results.
+//
+// Without Apply routes, the dispatcher also reads the log and moves the cursor. Otherwise the batches do
+// that, and park the events of Do routes for it.
+func (c *Consumer) newDispatcher(crashed bool) *dispatch.Dispatcher {
+	opts := dispatch.Options{
+		DB:             c.db,
+		Log:            c.log,
+		Queue:          c.doQueue(),
+		Target:         c.adapter,
+		Stats:          c.stats,
+		Logger:         c.opts.Logger,
+		ReadsLog:       !c.routes.hasApply,
+		ParkBeforeSend: crashed && !c.opts.OutOfProcess,
+		IsTarget:       c.routes.isTarget(),
+		Configure:      c.storeSettings,
+		OnProgress:     c.recordDispatched,
+		Hook:           c.opts.hook,
+		Poll:           c.opts.Poll,
+		DrainTimeout:   c.opts.DrainTimeout,
+	}
+	if !opts.IsTarget {
+		opts.HasRoute = func(event *outbox.Record) bool { return c.routes.routeOf(event).isExternal }
+	}
+	return dispatch.New(opts)
+}
+
+// doQueue returns the parked events of Do routes. c.queue has those of Apply routes.
+func (c *Consumer) doQueue() parked.Queue {
+	queue := c.queue
+	queue.ExcludeTypes = true
+	return queue
+}
+
+// storeSettings implements dispatch.Options.Configure. Only a target's types can change during a run.
+func (c *Consumer) storeSettings(ctx context.Context, settings *dispatch.Settings, inFlight []string) (func(string) bool, error) {
+	if !c.routes.isTarget() {
+		return c.routes.mayHaveDoRoute, nil
+	}
+
+	routes, err := newRouteTable([]Route{filterRoute(settings.Types)}, c.log.Registry(), c.opts.Logger)
+	if err != nil {
+		return nil, err
+	}
+	change := routeChange{patterns: routes.patternsJSON(), inFlight: append(inFlight, c.routes.leasedIDs()...)}
+	if settings.SkipDead {
+		change.onDead = Skip
+	}
+	return routes.mayHaveDoRoute, c.registrar.updater.reconfigureTarget(ctx, change)
+}
+
+// recordDispatched implements dispatch.Options.OnProgress. It runs on the dispatcher's goroutine.
+func (c *Consumer) recordDispatched(progress dispatch.Progress) {
+	if c.routes.hasApply {
+		c.wake() // A finished event may have unblocked one with an Apply route.
+	} else {
+		c.status.recordCursor(progress.Cursor)
+	}
+	c.status.recordResults(progress, c.db.Now())
+}
+
+// dispatchAdapter is the dispatch.Target of a consumer. It passes on the settings of the real target, with
+// an observedSender around its sender.
+type dispatchAdapter struct {
+	target   dispatch.Target
+	handlers *handlerRunner
+	calls    callSet
+
+	mu       sync.Mutex
+	original *dispatch.Settings
+	wrapped  *dispatch.Settings
+}
+
+// newDispatchAdapter wraps the target of a Dispatched route, or else the sender for Do handlers.
+func newDispatchAdapter(opts *Options, sender *doSender) *dispatchAdapter {
+	target := sender.routes.target
+	if target == nil {
+		target = &dispatch.Settings{
+			Sender:        sender,
+			Schedule:      *opts.schedule(),
+			Capacity:      opts.Room,
+			CapacityFreed: opts.RoomMade,
+		}
+	}
+	return &dispatchAdapter{target: target, handlers: sender.handlers, calls: callSet{calls: map[*runningCall]struct{}{}}}
+}
+
+// Settings implements dispatch.Target.
+func (a *dispatchAdapter) Settings() *dispatch.Settings {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+
+	if current := a.target.Settings(); current != a.original {
+		a.original = current
+		a.wrapped = new(*current)
+		a.wrapped.Sender = &observedSender{settings: current, handlers: a.handlers, calls: &a.calls}
+	}
+	return a.wrapped
+}
+
+// Changed implements dispatch.Target.
+func (a *dispatchAdapter) Changed() <-chan struct{} { return a.target.Changed() }
+
+// observedSender adds spans and timing to a sender, and lists its running calls for Status.
+type observedSender struct {
+	settings *dispatch.Settings
+	handlers *handlerRunner
+	calls    *callSet
+}
+
+// Send implements dispatch.Sender.
+func (s *observedSender) Send(ctx context.Context, events []dispatch.Event) dispatch.Result {
+	first := events[0].Record
+	first.Payload = nil
+	call := &runningCall{event: &first, startedAt: time.Now()}
+
+	// Each event gets a span, and that of the first is the parent of whatever the sender does.
+	sendCtx := ctx
+	var spans []*callSpan
+	for i := range events {
+		spanCtx, span := s.handlers.tracer.start(ctx, observe.Do, &events[i].Record, events[i].Attempts+1, call.startedAt)
+		if span == nil {
+			continue
+		}
+		spans = append(spans, span)
+		if i == 0 {
+			sendCtx = spanCtx
+		}
+	}
+
+	s.calls.add(call)
+	result := s.settings.Sender.Send(sendCtx, events)
+	s.calls.remove(call)
+	s.handlers.durations.Observe(int64(time.Since(call.startedAt)))
+
+	for _, span := range spans {
+		span.recordReturn()
+		if !result.OK() {
+			outcome := spanOutcome(&s.settings.Schedule, result, span.attempt)
+			if ctx.Err() != nil || len(events) > 1 {
+				outcome = string(parked.Retrying) // Neither a shutdown nor a batch uses an attempt.
+			}
+			span.recordFailure(result.Text(), outcome)
+		}
+		span.end(false)
+	}
+	return result
+}
+
+// callSet holds the calls that a sender is making. It is safe for concurrent use.
+type callSet struct {
+	mu    sync.Mutex
+	calls map[*runningCall]struct{}
+}
+
+func (s *callSet) add(call *runningCall) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.calls[call] = struct{}{}
+}
+
+func (s *callSet) remove(call *runningCall) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	delete(s.calls, call)
+}
+
+// oldest returns the call that has been running the longest, or nil, and the number of calls.
+func (s *callSet) oldest() (oldest *runningCall, count int) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+
+	for call := range s.calls {
+		if oldest == nil || call.startedAt.Before(oldest.startedAt) {
+			oldest = call
+		}
+	}
+	return oldest, len(s.calls)
+}

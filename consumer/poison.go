@@ -1,0 +1,157 @@
+package consumer
+
+import (
+	"context"
+	"sync"
+	"time"
+
+	"golang.org/x/sync/semaphore"
+
+	"outlog/internal/base/private"
+	"outlog/internal/engine/dispatch"
+	"outlog/internal/engine/parked"
+	"outlog/store"
+)
+
+// poisonDetector helps to find an event whose handler crashes the process. Package parked counts a crash
+// against each event that is stored as running, and makes it a suspect after three crashes. The detector
+// has two jobs:
+//
+//   - Normally nothing is stored before a handler runs. So after a crash, the first batch only marks its
+//     events as running, and the next batches apply them one by one. For Do handlers, the dispatcher does
+//     the marking.
+//   - It isolates a suspect for parked.IsolationTime, so that a crash in that time has only one possible
+//     cause. Meanwhile no Do handler and no other suspect of the same database starts. The Apply handlers
+//     of other consumers continue. If one of them crashes, its event becomes a suspect too.
+type poisonDetector struct {
+	db    *store.DB
+	opts  *Options
+	queue parked.Queue
+
+	// beginRun sets these before any handler runs.
+	runCtx    context.Context
+	isolation *semaphore.Weighted // See dispatch.Group.Isolation.
+
+	// Only the goroutine in Run uses these.
+	markNextBatch bool
+	markedIDs     []string // These events are marked, and not applied yet.
+}
+
+func (d *poisonDetector) beginRun(ctx context.Context, isolation *semaphore.Weighted, crashed bool) {
+	d.runCtx = ctx
+	d.isolation = isolation
+	d.markNextBatch = crashed
+}
+
+// endMarking is called when no event is left that can have caused the last crash.
+func (d *poisonDetector) endMarking() { d.markNextBatch = false }
+
+// recordBatch removes the marked event that a batch has handled, or adds those that it has marked.
+func (d *poisonDetector) recordBatch(plan batchPlan, result batchResult) {
+	if len(d.markedIDs) > 0 {
+		d.markedIDs = d.markedIDs[1:]
+	}
+	if plan.markOnly {
+		d.endMarking()
+		d.markedIDs = result.markedIDs
+	}
+}
+
+// isolate waits until a suspect may run alone. It returns false if the consumer stops first. Otherwise the
+// caller must call endIsolation.
+func (d *poisonDetector) isolate(eventID string) bool {
+	d.opts.Logger.Warn("an event was running at three crashes, so Do handlers wait while it is tried alone",
+		"event", eventID, "at_most", parked.IsolationTime)
+	return d.isolation.Acquire(d.runCtx, dispatch.FullIsolation) == nil
+}
+
+func (d *poisonDetector) endIsolation() { d.isolation.Release(dispatch.FullIsolation) }
+
+// admitDoCall waits until a Do handler may be called, and returns false if it must not be. The caller calls
+// release afterwards. After parked.IsolationTime that happens by itself, so a long call blocks no other.
+func (d *poisonDetector) admitDoCall(eventID string, isSuspect bool) (release func(), ok bool) {
+	switch {
+	case d.opts.OutOfProcess:
+		return func() {}, true
+	case isSuspect:
+		release, ok = d.admitSuspect(eventID)
+	default:
+		isolation := d.isolation
+		ok = isolation.Acquire(d.runCtx, 1) == nil
+		release = func() { isolation.Release(1) }
+	}
+	if !ok {
+		return nil, false
+	}
+
+	releaseOnce := sync.OnceFunc(release)
+	timer := time.AfterFunc(parked.IsolationTime, releaseOnce)
+	return func() {
+		timer.Stop()
+		releaseOnce()
+	}, true
+}
+
+// admitSuspect isolates the call of a Do handler, and stores that a crash now counts against its event.
+func (d *poisonDetector) admitSuspect(eventID string) (release func(), ok bool) {
+	// The call may outlive this run, so it must not read d's fields later.
+	ctx := context.WithoutCancel(d.runCtx)
+	isolation := d.isolation
+	if !d.isolate(eventID) {
+		return nil, false
+	}
+
+	release = func() {
+		defer isolation.Release(dispatch.FullIsolation)
+		if err := d.queue.SetIsolated(ctx, d.db, eventID, false); err != nil {
+			d.opts.Logger.Warn("could not record that the event ran without a crash", "event", eventID, "error", err)
+		}
+	}
+
+	if err := d.markIsolated(ctx, eventID); err != nil {
+		release()
+		return nil, false
+	}
+	return release, true
+}
+
+func (d *poisonDetector) markIsolated(ctx context.Context, eventID string) error {
+	if err := d.queue.SetIsolated(ctx, d.db, eventID, true); err != nil {
+		return err
+	}
+	return d.opts.hook("consumer.after-mark")
+}
+
+// runSuspect applies a suspect in isolation, if one is due. It takes two batches, because the mark must be
+// committed before the handler can crash.
+func (c *Consumer) runSuspect(ctx context.Context) (ran bool, err error) {
+	if c.opts.OutOfProcess || !c.retries.isDue() || c.breaker.isBetweenProbes() {
+		return false, nil
+	}
+	suspects, err := c.queue.NextSuspect(ctx, private.Reader(c.db), c.db.Now())
+	if err != nil {
+		return false, err
+	}
+	if len(suspects) == 0 || !c.poison.isolate(suspects[0].EventID) {
+		return false, nil
+	}
+	defer c.poison.endIsolation()
+
+	plan := batchPlan{onlyEventID: suspects[0].EventID, markOnly: true, isolated: true, probe: true}
+	result, err := c.batches.commit(ctx, c.row, plan)
+	if err != nil {
+		return false, err
+	}
+	if err := c.opts.hook("consumer.after-mark"); err != nil {
+		return false, err
+	}
+
+	if len(result.markedIDs) > 0 {
+		plan = batchPlan{onlyEventID: result.markedIDs[0]}
+		if result, err = c.batches.commit(ctx, c.row, plan); err != nil {
+			return false, err
+		}
+	}
+	c.recordBatch(plan, result)
+	return true, nil
+}

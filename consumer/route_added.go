@@ -1,0 +1,282 @@
+package consumer
+
+import (
+	"context"
+	"database/sql"
+	"database/sql/driver"
+	"fmt"
+	"slices"
+	"strconv"
+	"time"
+
+	"outlog/internal/base/human"
+	"outlog/internal/base/private"
+	"outlog/internal/base/typepattern"
+	"outlog/internal/engine/consumerstate"
+	"outlog/internal/engine/parked"
+	"outlog/outbox"
+	"outlog/store"
+)
+
+// A consumer that gains a route may have passed over two kinds of its events: those up to the cursor, and
+// those after the cursor that a newer event of their aggregate has overtaken. Depending on
+// Options.NewTypes, it either skips both kinds or refuses to start.
+
+// addedRoute is a new route, with the events of it that the consumer has passed over.
+type addedRoute struct {
+	pattern       string
+	firstPosition int64
+	lastPosition  int64
+	events        int64
+	hasSetAside   bool // Earlier events of the type wait for this route to return.
+}
+
+func (r addedRoute) eventType() string { return typeOf(r.pattern) }
+
+// matchesPattern returns the SQL condition that an entry of outlog_consumers.types matches the event o.
+func matchesPattern(pattern string) string {
+	return fmt.Sprintf(`(o.type GLOB %[1]s OR %[2]s = %[1]s)`, pattern, parked.TypePairSQL("o.type", "o.aggregate_type"))
+}
+
+// precedesRemoval is the SQL condition that consumer c passed the event o while it still had a route for it.
+// The event's inbox row may have been deleted since.
+var precedesRemoval = `EXISTS (
+	SELECT 1 FROM json_each(c.retired) r WHERE o.position <= r.value AND ` + matchesPattern("r.key") + `)`
+
+// findAddedRoutes returns the new routes that have events at or below the cursor, except for returned
+// routes. It may read the log up to the cursor, so call it outside of a transaction.
+func (u *routeUpdater) findAddedRoutes(ctx context.Context, name string, change routeChange) ([]addedRoute, error) {
+	query := `
+		SELECT p.value, min(o.position), max(o.position), count(*),
+			EXISTS (SELECT 1` + fromParkedWhere + parked.IsUnrouted + ` AND ` + matchesPattern("p.value") + `)
+		FROM outlog_consumers c CROSS JOIN json_each(?2) p CROSS JOIN outbox o
+		WHERE c.name = ?1
+			AND p.value NOT IN (SELECT value FROM json_each(c.types) UNION ALL SELECT value FROM json_each(?3))
+			AND o.position > c.start_position AND o.position <= c.position
+			AND ` + matchesPattern("p.value") + `
+			AND NOT ` + wasRouted + `
+			AND NOT ` + parked.IsFinishedOrParked + `
+			AND NOT ` + precedesRemoval + `
+			AND NOT ` + consumerstate.RoutesEvent("o", "?3") + `
+		GROUP BY p.key
+		ORDER BY p.key`
+
+	scan := func(rows *sql.Rows, route *addedRoute) error {
+		return rows.Scan(&route.pattern, &route.firstPosition, &route.lastPosition, &route.events, &route.hasSetAside)
+	}
+	added, err := store.All(ctx, private.Reader(u.db), scan, query, name, change.patterns, change.returned.patterns())
+	if err != nil {
+		return nil, fmt.Errorf("events of new types of consumer %s: %w", u.opts.Name, err)
+	}
+	return added, nil
+}
+
+// checkAddedRoutes returns the error that acceptAddedRoutes would return, and changes nothing.
+func (u *routeUpdater) checkAddedRoutes(ctx context.Context, storedName string) (err error) {
+	if u.opts.NewTypes == FromNow {
+		return nil
+	}
+
+	change := routeChange{patterns: u.routes.patternsJSON()}
+	if change.returned, err = u.findReturnedRoutes(ctx, storedName); err != nil {
+		return err
+	}
+	added, err := u.findAddedRoutes(ctx, storedName, change)
+	if err != nil {
+		return err
+	}
+
+	if err := u.checkMaySkip(added); err != nil {
+		return err
+	}
+	_, _, err = u.findOutOfOrder(ctx, private.Reader(u.db), storedName, change)
+	return err
+}
+
+// acceptAddedRoutes records that the passed-over events are skipped, or returns ErrNewTypes.
+func (u *routeUpdater) acceptAddedRoutes(ctx context.Context, tx *store.Tx, change routeChange) (overtakenEvents, error) {
+	if err := u.checkMaySkip(change.added); err != nil {
+		return overtakenEvents{}, err
+	}
+
+	row, _, err := readConsumerRow(ctx, tx, u.opts.Name)
+	if err != nil {
+		return overtakenEvents{}, err
+	}
+	for _, route := range change.added {
+		glob := route.pattern
+		if eventType, _, isPair := parked.CutTypePair(glob); isPair {
+			glob = typepattern.ExactGlob(eventType)
+		}
+		if err := recordSkip(ctx, tx, u.opts.Name, glob, route.firstPosition-1, row.position); err != nil {
+			return overtakenEvents{}, err
+		}
+	}
+
+	overtaken, toPark, err := u.findOutOfOrder(ctx, tx, u.opts.Name, change)
+	if err != nil {
+		return overtakenEvents{}, err
+	}
+	if err := u.queue.SkipOvertaken(ctx, tx, overtaken.positions); err != nil {
+		return overtakenEvents{}, err
+	}
+	return overtaken, u.queue.ParkBlocked(ctx, tx, toPark)
+}
+
+// overtakenEvents are events of added routes that would be sent after a newer event of their aggregate.
+type overtakenEvents struct {
+	positions  []int64
+	earliestAt time.Time
+}
+
+func (o *overtakenEvents) add(position int64, createdAt time.Time) {
+	o.positions = append(o.positions, position)
+	if o.earliestAt.IsZero() || createdAt.Before(o.earliestAt) {
+		o.earliestAt = createdAt
+	}
+}
+
+// selectAheadOfCursor reads the events from ahead_through down to the cursor, if the routes have changed. ?3
+// has the ids of the events in flight, and ?4 the returned routes.
+var selectAheadOfCursor = `
+	SELECT o.position, o.type, o.aggregate_type, o.aggregate_id, o.created_at,
+		o.event_id IN (SELECT value FROM json_each(?3)) OR ` + parked.WasAccepted + ` AS was_sent,
+		` + parked.IsParked + ` AS is_parked,
+		` + isRouted + ` AND NOT ` + consumerstate.RoutesEvent("o", "?4") + ` AND NOT ` + wasRouted + `
+			AND NOT ` + parked.IsFinishedOrParked + ` AS is_added
+	FROM outlog_consumers c CROSS JOIN outbox o
+	WHERE c.name = ?1 AND c.types <> ?2 AND o.position > c.position AND o.position <= c.ahead_through
+	ORDER BY o.position DESC`
+
+// findOutOfOrder finds the events of added routes after the cursor that reading the log would send out of
+// order. An event is overtaken if a newer one of its aggregate was sent. It is in toPark if a newer one is
+// parked, because that one might become due first.
+func (u *routeUpdater) findOutOfOrder(
+	ctx context.Context, from parked.Scanner, name string, change routeChange,
+) (overtaken overtakenEvents, toPark []int64, err error) {
+	hasNewerSent := map[outbox.Aggregate]bool{}
+	hasNewerParked := map[outbox.Aggregate]bool{}
+	refused := map[string]addedRoute{}
+	var earliestRefused string
+
+	args := []any{name, change.patterns, jsonList(append([]string{}, change.inFlight...)), change.returned.patterns()}
+	err = from.Scan(ctx, selectAheadOfCursor, args, func(columns []driver.Value) bool {
+		var aggregate outbox.Aggregate
+		position, _ := columns[0].(int64)
+		eventType, _ := columns[1].(string)
+		aggregate.Type, _ = columns[2].(string)
+		aggregate.ID, _ = columns[3].(string)
+		createdAt, _ := columns[4].(int64)
+		wasSent := columns[5] == int64(1)
+		isParked := columns[6] == int64(1)
+		isAdded := columns[7] == int64(1)
+
+		switch {
+		case wasSent:
+			hasNewerSent[aggregate] = true
+		case isParked:
+			hasNewerParked[aggregate] = true
+		case isAdded && hasNewerSent[aggregate] && u.maySkip(eventType, aggregate.Type):
+			overtaken.add(position, time.UnixMicro(createdAt))
+		case isAdded && hasNewerSent[aggregate]:
+			earliestRefused = parked.TypePair(eventType, aggregate.Type)
+			refused[earliestRefused] = refused[earliestRefused].withEarlierEvent(earliestRefused, position)
+		case isAdded && hasNewerParked[aggregate]:
+			toPark = append(toPark, position)
+		}
+		return true
+	})
+	if err != nil {
+		return overtakenEvents{}, nil, err
+	}
+
+	if len(refused) > 0 {
+		return overtakenEvents{}, nil, u.newTypesError(refused[earliestRefused])
+	}
+	return overtaken, toPark, nil
+}
+
+func (r addedRoute) withEarlierEvent(pattern string, position int64) addedRoute {
+	return addedRoute{
+		pattern:       pattern,
+		firstPosition: position,
+		lastPosition:  max(r.lastPosition, position),
+		events:        r.events + 1,
+	}
+}
+
+// maySkip reports whether the consumer may skip passed-over events of a type. DoAny routes and targets
+// always may.
+func (u *routeUpdater) maySkip(eventType, aggregateType string) bool {
+	route := u.routes.lookup(eventType, aggregateType)
+	isExactRoute := route.exists() && route.matches == nil
+	return !isExactRoute || u.opts.NewTypes == FromNow
+}
+
+// checkMaySkip returns ErrNewTypes for the first route whose passed-over events must not be skipped.
+func (u *routeUpdater) checkMaySkip(added []addedRoute) error {
+	for _, route := range added {
+		_, aggregateType, _ := parked.CutTypePair(route.pattern)
+		if !u.maySkip(route.eventType(), aggregateType) {
+			return u.newTypesError(route)
+		}
+	}
+	return nil
+}
+
+func (u *routeUpdater) newTypesError(route addedRoute) error {
+	return fmt.Errorf("%w: consumer %s has passed over %s of type %s; "+
+		"to lose none, %s; to leave them out, set only NewTypes: FromNow",
+		ErrNewTypes, u.opts.Name, human.Count(route.events, "event", "events"), route.eventType(), u.catchUpAdvice(route))
+}
+
+// catchUpAdvice tells the programmer how to handle a route's passed-over events. It offers a reset only if
+// the consumer supports one.
+func (u *routeUpdater) catchUpAdvice(route addedRoute) string {
+	cursor := route.firstPosition - 1
+	advice := fmt.Sprintf("handle the type in a consumer of another name with Start: consumer.At(%d)", cursor)
+
+	mustKeepRoute := route.hasSetAside || u.opts.NewTypes == FromNow
+	if mustKeepRoute {
+		advice = fmt.Sprintf("keep the route here with NewTypes: FromNow, and add a consumer of another name "+
+			"with Start: consumer.At(%d) whose handler ignores positions after %d", cursor, route.lastPosition)
+	}
+	if u.opts.Clear == nil {
+		return advice
+	}
+
+	resetTo := strconv.FormatInt(cursor, 10)
+	if u.opts.ClearAll {
+		resetTo = resetToBeginning
+	}
+	return fmt.Sprintf("%s, or reset it with `outlog targets reset %s --to %s --no-wait`",
+		advice, human.ShellQuote(u.opts.Name), resetTo)
+}
+
+func (u *routeUpdater) warnOfSkipped(added []addedRoute) {
+	for _, route := range added {
+		if u.routes.isTarget() {
+			u.opts.Logger.Warn("earlier events of a new type are left out, because the target had already passed them",
+				"type", route.eventType(), "events", route.events,
+				"advice", parked.ResetAdvice(u.opts.Name, route.firstPosition))
+		} else {
+			u.opts.Logger.Warn("earlier events of a new type are skipped",
+				"type", route.eventType(), "events", route.events, "through", route.lastPosition,
+				"advice", "to handle them, "+u.catchUpAdvice(route))
+		}
+	}
+}
+
+func (u *routeUpdater) warnOfOvertaken(overtaken overtakenEvents) {
+	if len(overtaken.positions) == 0 {
+		return
+	}
+
+	advice := parked.ResendAdvice(u.opts.Name, overtaken.earliestAt)
+	if u.routes.hasApply {
+		cursor := slices.Min(overtaken.positions) - 1
+		advice = fmt.Sprintf("a reset to position %d handles them, and all later events again", cursor)
+	}
+	u.opts.Logger.Warn("events of a new type are left out, because a newer event of their aggregate was sent",
+		"events", len(overtaken.positions), "advice", advice)
+}

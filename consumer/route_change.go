@@ -1,0 +1,169 @@
+package consumer
+
+import (
+	"context"
+	"database/sql"
+	"fmt"
+	"maps"
+	"slices"
+
+	"outlog/internal/engine/consumerstate"
+	"outlog/internal/engine/parked"
+	"outlog/store"
+)
+
+// routeUpdater compares a consumer's routes with the stored ones, and decides about the events that the
+// consumer gains or loses. It runs at each start, and when a target's settings are reloaded. The rules are in
+// route_added.go, route_removed.go and route_returned.go.
+type routeUpdater struct {
+	db     *store.DB
+	opts   *Options
+	routes *routeTable
+	queue  parked.Queue
+
+	// headWhenAdded is the log's head when the program added the consumer. Later events were appended under
+	// the new routes, so the change does not concern them.
+	headWhenAdded int64
+}
+
+func (u *routeUpdater) setHeadWhenAdded(head int64) { u.headWhenAdded = head }
+
+// routeChange is a consumer's new routes, and what is known about them before the transaction.
+type routeChange struct {
+	patterns string // It is the new value of outlog_consumers.types.
+	onDead   OnDead
+	inFlight []string // The requests of these events may still succeed.
+
+	added    []addedRoute
+	returned returnedRoutes
+	missed   positionsByType // They were appended while a returned route was absent.
+}
+
+// routeEffects says what a routeChange has done to events, for the log.
+type routeEffects struct {
+	overtaken overtakenEvents
+	setAside  positionsByType
+	restored  positionsByType
+	missed    positionsByType
+	dropped   int64 // Only a target drops events.
+}
+
+// plan prepares the change for a start. It may read much of the log, so call it outside of a transaction.
+func (u *routeUpdater) plan(ctx context.Context, inFlight []string) (change routeChange, err error) {
+	change = routeChange{patterns: u.routes.patternsJSON(), onDead: u.opts.OnDead, inFlight: inFlight}
+
+	if change.returned, err = u.findReturnedRoutes(ctx, u.opts.Name); err != nil {
+		return change, err
+	}
+	if change.missed, err = u.findMissedEvents(ctx, change.returned); err != nil {
+		return change, err
+	}
+	change.added, err = u.findAddedRoutes(ctx, u.opts.Name, change)
+	return change, err
+}
+
+// apply carries out a change, and stores the new routes last. The caller must then call UnblockAll.
+func (u *routeUpdater) apply(ctx context.Context, tx *store.Tx, change routeChange) (effects routeEffects, err error) {
+	// Events may have passed a dead one under Skip, so `outlog verify` must not check their order.
+	const storeRoutes = `
+		UPDATE outlog_consumers
+		SET types = ?2, on_dead = ?3,
+			unordered_through = iif(on_dead = 'skip' AND ?3 = 'block', max(position, ahead_through), unordered_through)
+		WHERE name = ?1 AND (types <> ?2 OR on_dead <> ?3)`
+
+	effects.missed = maps.Clone(change.missed) // The store may run the transaction again.
+	if err := u.parkMissedEvents(ctx, tx, effects.missed); err != nil {
+		return effects, err
+	}
+	if effects.overtaken, err = u.acceptAddedRoutes(ctx, tx, change); err != nil {
+		return effects, err
+	}
+
+	if u.routes.isTarget() {
+		if effects.setAside, err = u.setAsideDelayed(ctx, tx, change.patterns); err != nil {
+			return effects, err
+		}
+		effects.dropped, err = u.dropUnwanted(ctx, tx, change.patterns)
+	} else {
+		effects.setAside, err = u.retireRoutes(ctx, tx, change.patterns)
+	}
+	if err != nil {
+		return effects, err
+	}
+
+	if effects.restored, err = u.restoreSetAside(ctx, tx, change.patterns); err != nil {
+		return effects, err
+	}
+	_, err = tx.ExecContext(ctx, storeRoutes, u.opts.Name, change.patterns, change.onDead.String())
+	return effects, err
+}
+
+// reconfigureTarget plans, applies and logs the change of a running target.
+func (u *routeUpdater) reconfigureTarget(ctx context.Context, change routeChange) (err error) {
+	if change.added, err = u.findAddedRoutes(ctx, u.opts.Name, change); err != nil {
+		return err
+	}
+
+	queue := u.queue
+	queue.SkipDead = change.onDead == Skip
+	var effects routeEffects
+	err = u.db.UpdateLazy(ctx, func(tx *store.Tx) (err error) {
+		if effects, err = u.apply(ctx, tx, change); err != nil {
+			return err
+		}
+		return queue.UnblockAll(ctx, tx)
+	})
+	if err != nil {
+		return fmt.Errorf("store the settings of %s: %w", u.opts.Name, err)
+	}
+
+	u.logEffects(change, effects)
+	return nil
+}
+
+// logEffects tells the operator what a committed change has done.
+func (u *routeUpdater) logEffects(change routeChange, effects routeEffects) {
+	u.warnOfSkipped(change.added)
+	u.warnOfOvertaken(effects.overtaken)
+	u.warnOfMissedEvents(change.returned, effects.missed)
+	u.warnOfSetAside(effects.setAside)
+
+	for _, eventType := range slices.Sorted(maps.Keys(effects.restored)) {
+		u.opts.Logger.Info("events that were set aside continue, because their type is taken again",
+			"type", eventType, "events", len(effects.restored[eventType]))
+	}
+	if effects.dropped > 0 {
+		u.opts.Logger.Warn("events that were waiting are left out, because the target no longer takes their types",
+			"events", effects.dropped)
+	}
+}
+
+// These are SQL conditions on the event o, for the consumer's row c and the new routes ?2.
+var (
+	wasRouted = consumerstate.RoutesEvent("o", "c.types")
+	isRouted  = consumerstate.RoutesEvent("o", "?2")
+)
+
+// fromParkedWhere joins the parked events k of consumer ?1 with the log. A condition must follow.
+const fromParkedWhere = `
+	FROM outlog_parked k CROSS JOIN outbox o ON o.position = k.position
+	WHERE k.consumer = ?1 AND `
+
+// positionsByType lists events by their type.
+type positionsByType map[string][]int64
+
+func (p positionsByType) all() []int64 { return slices.Concat(slices.Collect(maps.Values(p))...) }
+
+// selectByType returns the events o of a query, which is given from its FROM on.
+func selectByType(ctx context.Context, q store.Querier, from string, args ...any) (positionsByType, error) {
+	events := positionsByType{}
+	_, err := store.All(ctx, q, func(rows *sql.Rows, position *int64) error {
+		var eventType string
+		if err := rows.Scan(&eventType, position); err != nil {
+			return err
+		}
+		events[eventType] = append(events[eventType], *position)
+		return nil
+	}, `SELECT o.type, o.position`+from, args...)
+	return events, err
+}

@@ -1,0 +1,170 @@
+package consumer
+
+import (
+	"context"
+	"maps"
+	"math"
+	"slices"
+
+	"outlog/internal/engine/consumerstate"
+	"outlog/internal/engine/parked"
+	"outlog/store"
+)
+
+// A consumer that loses a route sets the route's unfinished events aside, and runs them when the route
+// returns. A target's types are a filter that an operator has chosen, so a target sets aside only its delayed
+// events, and drops the others.
+//
+// The functions in this file get the new routes as patterns, and must run before those are stored.
+
+// fromUnreadOfRemoved selects the unfinished events after the cursor, up to position ?3, whose route is
+// removed. A route that is only restricted to an aggregate type does not count as removed.
+var fromUnreadOfRemoved = `
+	FROM outlog_consumers c CROSS JOIN outbox o
+	WHERE c.name = ?1 AND c.types <> ?2 AND o.position > c.position AND o.position <= ?3
+		AND ` + wasRouted + ` AND NOT ` + isRouted + `
+		AND (` + consumerstate.RoutesTypePair("o", "c.types") + ` OR NOT ` + consumerstate.RoutesType("o.type", "?2") + `)
+		AND NOT ` + parked.IsFinishedOrParked
+
+// retireRoutes sets aside the unfinished events of removed routes, except dead ones, and returns them. It
+// records the cursor and the time of each removal, in case the route returns.
+func (u *routeUpdater) retireRoutes(ctx context.Context, tx *store.Tx, patterns string) (positionsByType, error) {
+	fromUnfinished := fromUnreadOfRemoved + `
+		UNION ALL
+		SELECT o.type, o.position` + fromParkedWhere + `k.state <> 'dead' AND NOT ` + isRouted
+	const fromRemoved = ` FROM json_each(types) WHERE value NOT IN (SELECT value FROM json_each(?2))`
+	const recordRemovals = `
+		UPDATE outlog_consumers
+		SET retired = json_patch(retired, (SELECT json_group_object(value, position)` + fromRemoved + `)),
+			retired_at = json_patch(retired_at, (SELECT json_group_object(value, ?3)` + fromRemoved + `))
+		WHERE name = ?1`
+
+	events, err := selectByType(ctx, tx, fromUnfinished, u.opts.Name, patterns, u.headWhenAdded)
+	if err != nil {
+		return nil, err
+	}
+	if err := u.setAside(ctx, tx, events, u.queue.SetAside); err != nil {
+		return nil, err
+	}
+
+	_, err = tx.ExecContext(ctx, recordRemovals, u.opts.Name, patterns, tx.Now().UnixMicro())
+	return events, err
+}
+
+// setAsideDelayed sets aside a target's delayed events of removed types, so that they outlast a rollback.
+func (u *routeUpdater) setAsideDelayed(ctx context.Context, tx *store.Tx, patterns string) (positionsByType, error) {
+	from := fromUnreadOfRemoved + ` AND ` + parked.HasNotBefore + `
+		UNION ALL
+		SELECT o.type, o.position
+		FROM outlog_consumers c
+		CROSS JOIN outlog_parked k ON k.consumer = c.name
+		CROSS JOIN outbox o ON o.position = k.position
+		WHERE c.name = ?1 AND c.types <> ?2 AND k.state NOT IN ('dead', 'running')
+			AND ` + wasRouted + ` AND NOT ` + isRouted + ` AND ` + parked.HasNotBefore
+
+	events, err := selectByType(ctx, tx, from, u.opts.Name, patterns, int64(math.MaxInt64))
+	if err != nil {
+		return nil, err
+	}
+	return events, u.setAside(ctx, tx, events, u.queue.SetAsideDelayed)
+}
+
+// dropUnwanted deletes a target's waiting events of removed types. It returns their number, plus that of the
+// unread events that the target will now pass over.
+func (u *routeUpdater) dropUnwanted(ctx context.Context, tx *store.Tx, patterns string) (int64, error) {
+	var unread int64
+	row := tx.QueryRowContext(ctx, `SELECT count(*)`+fromUnreadOfRemoved, u.opts.Name, patterns, int64(math.MaxInt64))
+	if err := row.Scan(&unread); err != nil {
+		return 0, err
+	}
+
+	queue, err := parked.LoadQueue(ctx, tx, u.opts.Name)
+	if err != nil {
+		return 0, err
+	}
+
+	// A parked event that matches neither the old nor the new types stays, because its type may be damaged.
+	matchesOldTypes := consumerstate.RoutesEvent("o", `(SELECT types FROM outlog_consumers WHERE name = ?1)`)
+	waiting, err := queue.DropUnwanted(ctx, tx, matchesOldTypes+` AND NOT `+isRouted, patterns)
+	return unread + waiting, err
+}
+
+// parkFunc parks the events of one type.
+type parkFunc func(ctx context.Context, tx *store.Tx, eventType string, positions []int64) error
+
+// setAside calls park for the events of each type, which may lie after the cursor. It skips superseded
+// events instead, and removes those from events.
+func (u *routeUpdater) setAside(ctx context.Context, tx *store.Tx, events positionsByType, park parkFunc) error {
+	const extendAhead = `UPDATE outlog_consumers SET ahead_through = max(ahead_through, ?) WHERE name = ?`
+
+	for eventType, positions := range events {
+		if _, err := tx.ExecContext(ctx, extendAhead, slices.Max(positions), u.opts.Name); err != nil {
+			return err
+		}
+
+		remaining, err := u.queue.WithoutSuperseded(ctx, tx, positions)
+		if err != nil {
+			return err
+		}
+		if err := park(ctx, tx, eventType, remaining); err != nil {
+			return err
+		}
+
+		events[eventType] = remaining
+		if len(remaining) == 0 {
+			delete(events, eventType)
+		}
+	}
+	return nil
+}
+
+// restoreSetAside lets the events run that were set aside and have a route again, and returns them.
+func (u *routeUpdater) restoreSetAside(ctx context.Context, tx *store.Tx, patterns string) (positionsByType, error) {
+	fromUnreadPredecessors := `
+		FROM outlog_consumers c CROSS JOIN outbox o
+		WHERE c.name = ?1 AND o.position > c.position AND o.position <= c.ahead_through
+			AND ` + isRouted + ` AND NOT ` + parked.IsFinishedOrParked + `
+			AND EXISTS (
+				SELECT 1 FROM outlog_parked
+				WHERE aggregate_id = o.aggregate_id AND aggregate_type = o.aggregate_type AND consumer = ?1
+					AND state = 'blocked' AND position > o.position)`
+	const exemptFromOrderCheck = `
+		UPDATE outlog_consumers SET unordered_through = max(unordered_through, position, ahead_through)
+		WHERE name = ?`
+
+	events, err := selectByType(ctx, tx, fromParkedWhere+parked.IsUnrouted+` AND `+isRouted, u.opts.Name, patterns)
+	if err != nil {
+		return nil, err
+	}
+	if len(events) == 0 {
+		return nil, nil
+	}
+	if err := u.queue.Restore(ctx, tx, events.all()); err != nil {
+		return nil, err
+	}
+
+	// A restored event may become due before the log is read, so the unread events before it are parked too.
+	predecessors, err := selectByType(ctx, tx, fromUnreadPredecessors, u.opts.Name, patterns)
+	if err != nil {
+		return nil, err
+	}
+	if err := u.queue.ParkBlocked(ctx, tx, predecessors.all()); err != nil {
+		return nil, err
+	}
+
+	_, err = tx.ExecContext(ctx, exemptFromOrderCheck, u.opts.Name)
+	return events, err
+}
+
+func (u *routeUpdater) warnOfSetAside(events positionsByType) {
+	for _, eventType := range slices.Sorted(maps.Keys(events)) {
+		count := len(events[eventType])
+		if u.routes.isTarget() {
+			u.opts.Logger.Warn("delayed events are set aside, because the target no longer takes their type",
+				"type", eventType, "events", count, "advice", parked.DelayedAdvice(u.opts.Name, eventType))
+		} else {
+			u.opts.Logger.Warn("events are set aside, because the program has no route for them any more",
+				"type", eventType, "events", count, "advice", "bring the route back until they have run, or discard them")
+		}
+	}
+}
