@@ -12,8 +12,8 @@ var definitions embed.FS
 // Tools lists the formats that Definition supports: plain SQL and several migration tools.
 var Tools = []string{"sql", "django", "rails", "alembic", "drizzle", "prisma", "laravel", "ef"}
 
-// Definition returns the outbox table as a tool needs it, with a comment that says what to
-// do with it.
+// Definition returns the definition of the outbox table in a tool's format. A comment in the text
+// tells the user how to apply it.
 func Definition(tool string) (string, error) {
 	b, err := definitions.ReadFile("outbox/" + tool + ".txt")
 	if err != nil {

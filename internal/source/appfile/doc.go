@@ -1,28 +1,37 @@
 // Package appfile reads an application's SQLite file: its outbox table as the source of an
 // intake, and other tables for a capture. The file belongs to the application, which may be
-// written in any language and knows nothing of its reader.
+// written in any language and knows nothing about outlog.
+//
+// # Terms
+//
+// SQLite keeps companion files next to the database file. In WAL mode, the -wal file has the latest
+// commits, and the -shm file is the index of the -wal that all connections share. In the other
+// modes, the -journal file is the rollback journal. "The files" are all of these together.
 //
 // # Sharing a file with another program
 //
-//  1. Reads use a read-only connection, and are dropped if a program with other locks was
-//     writing meanwhile. Writes need proof of shared locks (proof.go; TestOtherLocks,
+//  1. Reads use a read-only connection. A read is discarded if a program that does not use SQLite's
+//     default locks was writing meanwhile. Before outlog writes, it needs proof that the
+//     application uses the same locks (lock_proof.go; TestOtherLocks,
 //     TestApplicationInAVirtualMachine).
-//  2. Each read or removal has a connection of its own. While one is open, the application's last
-//     close leaves its -wal behind, and SQLite applies that to whichever file has the name next. If a
-//     close falls into a read, outlog tidies in its place, unless the file has been replaced
+//  2. Each read or removal opens its own connection. If the application closes the file while
+//     outlog is connected, the -wal stays behind, and SQLite would apply it to the next file of
+//     that name. So outlog then checkpoints and removes the -wal, unless the file has been replaced
 //     (TestCloseAfterAUse, TestCloseDuringARead, TestReplacedDuringARead).
-//  3. Only the file's owner reads it: the first reader of a file in WAL mode creates
-//     -shm and -wal, and the application could not write those of another user
+//  3. outlog must run as the file's owner. The first reader of a file in WAL mode creates the -shm
+//     and the -wal, and the application could not write them if they belonged to another user
 //     (TestFileOfAnotherUser).
 //  4. Checking for a commit takes no lock. The files are checked after each notification from the
-//     operating system, and polled while a writer holds its lock, because the notification comes
-//     before the commit is visible (pace.go; TestEveryCommitIsRead, TestPollsOnlyForAWriter).
-//  5. A read is short: at most 500 rows and 8 MiB, and its transaction ends before anything
-//     else is done (TestReadIsBounded).
+//     operating system. They are also polled while a writer holds its lock, because the
+//     notification comes before the commit is visible (poll_schedule.go; TestEveryCommitIsRead,
+//     TestPollsOnlyForAWriter).
+//  5. A read is short. It stops after 500 rows or 2 MiB, and its transaction ends before the rows
+//     are imported (TestReadIsBounded).
 //  6. Rows are deleted only while no other process reads the file
 //     (TestApplicationIsNotDisturbed). Windows cannot keep new readers out meanwhile, so
 //     there the application must also be idle (TestRemovalWaitsForAPauseOnWindows).
-//  7. One process reads a file, whatever path leads to it (TestOneReaderPerFile).
+//  7. Only one outlog process reads a file, whatever path leads to it. That process holds a lock
+//     called the claim (TestOneReaderPerFile).
 //
 // Start reading at read.go for the outbox table, and at reader.go for other tables.
 package appfile

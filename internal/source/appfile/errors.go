@@ -8,22 +8,21 @@ import (
 )
 
 var (
-	// ErrHoldsLog is returned for a file that has an outlog log in it: it needs no
-	// intake.
+	// ErrContainsLog is returned for a file that contains an outlog log, and so needs no intake.
 	ErrHoldsLog = errors.New("the file holds an outlog log already")
 	// ErrTable is wrapped by every *TableError.
 	ErrTable = errors.New("the outbox table cannot be read")
 	// ErrUser is returned when this process does not run as the file's owner.
 	ErrUser = errors.New("the file belongs to another user")
-	// ErrOwned is returned while another process reads the file.
+	// ErrOwned is returned while another outlog process has claimed the file.
 	ErrOwned = errors.New("another outlog process reads the file")
 	// ErrNoDatabase is returned for a file that is not an SQLite database.
 	ErrNoDatabase = errors.New("the file is not an SQLite database")
 	// ErrNetworkFS is returned for a file on a network file system, where SQLite's
 	// locks do not hold between machines.
 	ErrNetworkFS = errors.New("the file is on a network file system")
-	// ErrMounted is returned for a file that is mounted without the files beside it, as a
-	// container engine can: commits in its -wal would not be seen.
+	// ErrMountedAlone is returned for a file that is mounted into a container without its
+	// directory. outlog would not see the commits in its -wal.
 	ErrMounted = errors.New("the file is mounted alone, without its -wal")
 	// ErrInvalidOption is returned by New for an option out of its range.
 	ErrInvalidOption = errors.New("invalid option")
@@ -35,7 +34,7 @@ type TableError struct {
 	Problem     string
 	Fix         string
 
-	resembles bool // it has most of the columns that an outbox table requires
+	resembles bool // The table has most of the columns that an outbox table requires.
 }
 
 func (e *TableError) Error() string {

@@ -17,24 +17,30 @@ import (
 	"outlog/internal/source/intake"
 )
 
-// File is an application's SQLite file. Its methods read the outbox table, and serve one
+// File is an application's SQLite file. Its methods read the outbox table, and are meant for one
 // goroutine. Another goroutine may read other tables through a Reader.
 type File struct {
 	opts Options
 	follower
 
-	mu       sync.Mutex // guards the rest, which a Reader shares
-	handles  handles
-	db       *sql.DB // nil except during a read or a write
-	conn     *sql.Conn
-	mode     string
-	table    *table // as it was last checked, with
-	defined  string // the definitions of the whole schema, and
-	schema   int64  // PRAGMA schema_version
-	checked  bool   // by the open connection
+	// mu guards the remaining fields, which Readers use too.
+	mu      sync.Mutex
+	handles handles
+
+	// The connection is open only during a read or a write. Otherwise db and conn are nil.
+	db   *sql.DB
+	conn *sql.Conn
+	mode string
+
+	// table caches the last inspection of the outbox table. It is valid while the schema is unchanged.
+	table   *table
+	defined string // The definitions of all objects in the file.
+	schema  int64  // PRAGMA schema_version
+	checked bool   // The open connection has compared schemaSQL with the file.
+
 	isWAL    bool
-	appWrote time.Time // when the files were last changed by another program
-	ownWrite stamp     // what the last removal left behind
+	appWrote time.Time // When another program last changed the files.
+	ownWrite stamp     // It tells outlog's own last write from a write of the application.
 }
 
 // New returns the source for a file. It does no I/O.
@@ -43,6 +49,7 @@ func New(o Options) (*File, error) {
 	if err != nil {
 		return nil, err
 	}
+
 	f := &File{opts: o, handles: handles{name: o.Path, path: o.Path, unclaimed: o.Trim}}
 	f.follower.file = f
 	return f, nil
@@ -52,11 +59,12 @@ func New(o Options) (*File, error) {
 func (f *File) Name() string { return f.opts.Path }
 
 // Sync makes the rows that were read durable. The application may not have synced its commit,
-// and an event must not be delivered if a power cut can still undo its order.
+// and an event must not be delivered while a power cut can still undo that commit.
 func (f *File) Sync() error {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	if f.handles.file == nil { // the file's other reader has released it
+
+	if f.handles.file == nil { // A Reader has closed the file.
 		if err := f.locate(); err != nil {
 			return err
 		}
@@ -64,7 +72,8 @@ func (f *File) Sync() error {
 	return f.handles.sync()
 }
 
-// locate opens the handles of the file that the path now leads to, unless they are open.
+// ensureOpen checks that outlog may read the file at the configured path, and opens its handles.
+// If the path leads to another file than before, it releases the old file first.
 func (f *File) locate() error {
 	info, err := identify(f.opts.Path)
 	switch {
@@ -78,6 +87,7 @@ func (f *File) locate() error {
 	case !info.Mode().IsRegular():
 		return fmt.Errorf("%w: %s", ErrNoDatabase, f.opts.Path)
 	}
+
 	path := platform.Resolve(f.opts.Path)
 	if !f.handles.same(info) { // an open file stays on its file system
 		if on := platform.FileSystemOf(filepath.Dir(path)); on.Network && !f.opts.AllowNetworkFS {
@@ -87,13 +97,16 @@ func (f *File) locate() error {
 			return fmt.Errorf("%w: %s; mount its directory instead, in the application's container, too", ErrMounted, f.opts.Path)
 		}
 	}
+
 	if err := mayRead(path, info); err != nil {
 		return err
 	}
+
 	if f.handles.same(info) {
 		f.handles.path = path
 		return nil
 	}
+
 	f.release()
 	if err := f.handles.open(path); err != nil {
 		return err
@@ -102,30 +115,34 @@ func (f *File) locate() error {
 	return nil
 }
 
-// Modes of a connection.
+// The modes of a connection, as they are written in its URI.
 const (
-	// readOnly cannot damage the file, whatever locks the application uses: it neither plays
-	// back a journal nor moves the -wal into the file.
+	// modeReadOnly cannot damage the file, whatever locks the application uses: it neither rolls
+	// back a journal nor checkpoints the -wal.
 	readOnly = "ro"
-	// atRest is readOnly for a file in WAL mode that no program has open. It creates no -wal and
-	// no -shm, which only a writing connection could remove again. It takes no locks.
+
+	// modeImmutable reads a file in WAL mode that no program has open. It takes no locks, and
+	// creates no -wal and no -shm, which only a writing connection could remove again.
 	atRest = "ro&immutable=1"
-	// apart is readOnly for a -wal whose writer may not see outlog's locks. It builds its index in
-	// memory, because rebuilding -shm under that writer would make it overwrite its own commits.
-	apart     = "ro&readonly_shm=1"
+
+	// modePrivateIndex reads a -wal whose writer may not see outlog's locks. It builds the WAL
+	// index in memory, because rebuilding the -shm would make that writer overwrite its own commits.
+	apart = "ro&readonly_shm=1"
+
 	readWrite = "rw"
 )
 
-// sharesIndex reports whether the open connection learns of commits through -shm. A read on any
-// other connection to a file in WAL mode counts only if the files do not change meanwhile.
+// usesSharedIndex reports whether the open connection learns of commits through the -shm. In WAL
+// mode, a read on any other connection is valid only if the files do not change meanwhile.
 func (f *File) sharesIndex() bool { return f.isWAL && f.mode == readOnly }
 
-// restTime is how old the file's last change must be for a read that no lock protects. It exceeds
-// the resolution of file times, so that a further change gives another time.
+// quietPeriod is how long the files must be unchanged before a read that no lock protects. It
+// exceeds the resolution of modification times, so any further write changes that time.
 const restTime = 20 * time.Millisecond
 
-// readMode chooses the mode of a connection for reading the located file. It also returns the state
-// of the files on which it has based that choice.
+// chooseReadMode returns the connection mode in which the file can be read safely, and the state
+// of the files on which that choice is based. It waits at most once for the files to become quiet,
+// and returns errChanged if there is still no safe mode.
 func (f *File) readMode() (string, look, error) {
 	h := &f.handles
 	for waited := false; h.isWAL(); waited = true {
@@ -136,12 +153,15 @@ func (f *File) readMode() (string, look, error) {
 		justClosed := h.othersClose() || (!joinable && !rests && l.walSize == 0)
 		switch {
 		case justClosed && !waited:
+			// The application may be about to reopen or replace the file. An immutable read
+			// disturbs neither, so it is worth waiting for.
 			h.awaitRest()
 		case joinable:
 			return readOnly, l, nil
 		case rests && l.walSize == 0:
 			return atRest, l, nil
 		case !h.readOnly && h.lockedWithin(sameBurst) && h.whyNotWritable() == nil:
+			// The application is proven to use the same locks, so the -shm can be shared.
 			return readOnly, l, nil
 		case h.index != nil && l.walSize > 0:
 			return apart, l, nil
@@ -156,8 +176,8 @@ func (f *File) readMode() (string, look, error) {
 	return readOnly, h.look(), nil
 }
 
-// awaitRest returns when the files have not changed for restTime, or after twice that time. It
-// collects proof of shared locks meanwhile.
+// waitForQuiet returns when the files have been unchanged for quietPeriod, or after twice that
+// time. Its polls also update the lock proof.
 func (h *handles) awaitRest() {
 	for end := time.Now().Add(2 * restTime); time.Now().Before(end); {
 		time.Sleep(lookSoon)
@@ -170,8 +190,8 @@ func (h *handles) awaitRest() {
 // readTimeout is how long a read waits for a lock.
 const readTimeout = time.Second
 
-// connect opens a connection to the located file. SQLite opens the -wal and takes its locks only
-// with the first read. The caller must call shut, also after an error.
+// connect opens a connection to the file that ensureOpen has found. SQLite opens the -wal and takes
+// its locks only at the first read. The caller must call disconnect, even after an error.
 func (f *File) connect(ctx context.Context, mode string) (err error) {
 	f.mode = mode
 	dsn := fmt.Sprintf("file:%s?mode=%s&_pragma=wal_autocheckpoint(0)&_pragma=busy_timeout(%d)",
@@ -179,17 +199,18 @@ func (f *File) connect(ctx context.Context, mode string) (err error) {
 	if f.db, err = sql.Open("sqlite", dsn); err != nil {
 		return err
 	}
+
 	f.db.SetMaxOpenConns(1)
 	f.handles.connected = mode != atRest
 	f.conn, err = f.db.Conn(ctx)
 	return err
 }
 
-// uriPath returns an absolute path as it stands in a file: URI.
+// uriPath converts an absolute path to the path of a file: URI.
 func uriPath(path string) string {
 	path = filepath.ToSlash(strings.TrimPrefix(path, `\\?\`))
 	switch {
-	case strings.HasPrefix(path, "//"): // a share, whose server must not be taken for the URI's host
+	case strings.HasPrefix(path, "//"): // The server of a network share must not become the URI's host.
 		return "//" + path
 	case !strings.HasPrefix(path, "/"): // C:/…
 		return "/" + path
@@ -205,16 +226,19 @@ func (f *File) shut() (err error) {
 	if f.db != nil {
 		err = errors.Join(err, f.db.Close())
 	}
+
 	f.conn = nil
 	f.db = nil
 	f.checked = false
 	f.handles.connected = false
-	f.handles.closeIndex() // not before: the system would drop the connection's locks
+
+	// Closing the -shm any earlier would make the system drop the connection's locks.
+	f.handles.closeIndex()
 	return err
 }
 
-// write runs do on a connection that may write. The caller has proof of shared locks, which holds
-// only for the located file.
+// withWriteConnection calls do while f.conn is a connection that may write. The caller must have
+// checked the lock proof. That proof holds only for the open file, so a replaced file is an error.
 func (f *File) write(ctx context.Context, do func() error) error {
 	h := &f.handles
 	if err := h.checkForeignWriter(); err != nil {
@@ -227,14 +251,15 @@ func (f *File) write(ctx context.Context, do func() error) error {
 	if err == nil {
 		err = do()
 	}
+
 	err = errors.Join(err, f.shut())
 	h.proof.stamp = h.stamp()
 	return err
 }
 
-// tidy moves the commits of the -wal into the file and removes it, as the application's last close
-// would have done if it had not fallen into a read. It waits for a later call while another program
-// is connected, and does nothing without proof of shared locks.
+// cleanUpWAL checkpoints and removes a -wal that the application left behind because it closed the
+// file while outlog was reading. While another program is connected, the work is left for a later
+// call. Without the lock proof it is not done at all.
 func (f *File) tidy() {
 	h := &f.handles
 	if !h.mayOweTidy || h.othersConnected() {
@@ -244,6 +269,7 @@ func (f *File) tidy() {
 	if _, err := os.Stat(h.path + "-wal"); err != nil || h.whyNotWritable() != nil {
 		return
 	}
+
 	ctx := context.Background()
 	err := f.write(ctx, func() error {
 		if _, err := f.lock(ctx, f.conn); err != nil {
@@ -255,7 +281,9 @@ func (f *File) tidy() {
 		if err := h.checkInPlace(); err != nil {
 			return err
 		}
-		// The close would do this too, but would lock the application out until the disk has answered.
+
+		// Closing the connection would checkpoint too, but would lock the application out until
+		// the disk has finished.
 		_, err := f.conn.ExecContext(ctx, `PRAGMA wal_checkpoint(PASSIVE)`)
 		return err
 	})

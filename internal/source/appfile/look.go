@@ -9,8 +9,8 @@ import (
 	"outlog/internal/base/platform"
 )
 
-// stamp changes with each write to the file or its -wal. An empty -wal counts as none, because
-// every reader creates one.
+// fileStamp has the sizes and modification times of the file and its -wal, so it changes with each
+// write. An empty -wal counts as missing, because every reader creates one.
 type stamp struct{ size, modified, walSize, walModified int64 }
 
 func stampOf(path string) (s stamp) {
@@ -26,27 +26,28 @@ func stampOf(path string) (s stamp) {
 // latest returns the time of the last write.
 func (s stamp) latest() time.Time { return time.Unix(0, max(s.modified, s.walModified)) }
 
-// unchangedFor reports whether the last write is older than d. A time without a fraction is from a
-// file system that counts in steps of up to two seconds.
+// isUnchangedFor reports whether the last write is more than d ago.
 func (s stamp) unchangedFor(d time.Duration) bool {
+	// A time in whole seconds comes from a file system whose resolution may be two seconds.
 	if s.latest().Nanosecond() == 0 {
 		d += 2 * time.Second
 	}
 	return time.Since(s.latest()).Abs() > d
 }
 
-// look holds the values that reveal, without a lock, a commit by another connection.
+// fileState holds the values that reveal another connection's commit, and can be read without a lock.
 type look struct {
 	stamp
-	counter   [4]byte  // of the database's header: changes with each commit to a rollback journal
-	index     [48]byte // the head of -shm: changes with each commit to a write-ahead log
-	elsewhere bool     // the name leads to another file than the open one
+	counter   [4]byte  // From the database header. It changes with each commit in rollback mode.
+	index     [48]byte // It changes with each commit in WAL mode.
+	elsewhere bool     // The configured path no longer leads to the open file.
 }
 
-// commits is the offset in -shm of the number of commits since it was built.
+// commitCountOffset is where the -shm stores the number of commits since it was built.
 const commits = 8
 
-// commits returns the look without what a connection changes by merely opening the file.
+// normalized returns the state without the header of a -shm that has no commits. A connection
+// creates such a -shm by merely opening the file, which must not look like a commit.
 func (l look) commits() look {
 	if l.walSize == 0 && binary.NativeEndian.Uint32(l.index[commits:]) == 0 {
 		clear(l.index[:])
@@ -54,33 +55,39 @@ func (l look) commits() look {
 	return l
 }
 
-// handles are descriptors of the file and its -shm. SQLite has locks on both, which the
-// system may drop when any descriptor of them is closed: so none is closed while a
-// connection is open.
+// fileHandles holds descriptors of the file and its -shm, through which outlog observes commits and
+// locks. The system may drop SQLite's locks on a file when any descriptor of that file is closed,
+// so neither descriptor is closed while a connection is open.
 type handles struct {
-	name      string // as configured
-	path      string // after symbolic links; SQLite's other files are next to this one
-	unclaimed bool   // another process may have the claim
-	connected bool   // a connection that takes locks is open
-	readOnly  bool   // the file is on a read-only mount
+	name      string
+	path      string // With symbolic links resolved. SQLite's companion files are next to it.
+	unclaimed bool   // Set for `outlog trim`, which runs while another process has the claim.
+	connected bool   // outlog has a connection open that takes locks.
+	readOnly  bool
 
-	// mayOweTidy says that a read may have kept the application's last close from removing the -wal.
+	// mayNeedCleanup is true if a read may have kept the application from removing the -wal when
+	// it closed the file.
 	mayOweTidy bool
 
-	file      *handle // claimed for this process, unless unclaimed
+	file      *handle
 	fileInfo  fs.FileInfo
 	fileID    string
 	index     *handle
 	indexInfo fs.FileInfo
 	proof     proof
-	synced    struct{ file, folder fs.FileInfo } // as they were before their last sync
-	appending bool                               // at the last look, another connection held the lock for writing to the -wal
+
+	// lastSync describes the file and its folder as they were just before their last sync.
+	synced struct{ file, folder fs.FileInfo }
+
+	// hasWALWriter is true if another connection held the WAL write lock at the last readState.
+	appending bool
 }
 
-// open opens a file, and claims it for this process. The handles must be released.
+// open opens a file, and claims it for this process. Any previous file must have been released.
 func (h *handles) open(path string) error {
 	h.path, h.fileID = path, platform.FileID(path)
 	h.readOnly = onReadOnlyMount(path)
+
 	open := func(path string) (*handle, error) { return openClaimed(path, h.access()) }
 	if h.unclaimed {
 		open = openMarked
@@ -89,6 +96,7 @@ func (h *handles) open(path string) error {
 	if err != nil {
 		return err
 	}
+
 	if h.fileInfo, err = file.Stat(); err != nil {
 		closeClaimed(file)
 		return err
@@ -108,8 +116,8 @@ func (h *handles) access() int {
 // same reports whether info describes the open file.
 func (h *handles) same(info fs.FileInfo) bool { return h.file != nil && os.SameFile(h.fileInfo, info) }
 
-// checkInPlace returns errReplaced unless the open file and its -shm still have their names. SQLite
-// finds the -wal by name, so a connection to a replaced file could use the -wal of its successor.
+// checkNotReplaced returns errReplaced unless the open file and its -shm are still at their paths.
+// SQLite finds the -wal by name, so a connection to a replaced file could use the new file's -wal.
 // Call it while the connection is open.
 func (h *handles) checkInPlace() error {
 	indexReplaced := h.connected && h.index != nil && !leadsTo(h.path+"-shm", h.indexInfo)
@@ -134,8 +142,8 @@ func (h *handles) isWAL() bool {
 	return version[0] == 2
 }
 
-// look reads the current state of the files, and collects proof of shared locks. An
-// unreadable file gives empty values.
+// readState returns the current state of the files, and updates the lock proof. Values that cannot
+// be read are zero.
 func (h *handles) look() (l look) {
 	if info, err := identify(h.name); err == nil {
 		l.elsewhere = !h.same(info)
@@ -143,16 +151,20 @@ func (h *handles) look() (l look) {
 	if h.file != nil {
 		_, _ = h.file.ReadAt(l.counter[:], 24)
 	}
+
+	// The lock is checked before the header is read, so that a commit shows in at least one of them.
 	indexed := h.openIndex()
-	h.appending = h.walLocked() // before the index, so that a commit shows in at least one of them
+	h.appending = h.walLocked()
 	if indexed {
 		_, _ = h.index.ReadAt(l.index[:], 0)
 	}
+
 	l.stamp = h.noteOtherLocks()
 	return l
 }
 
-// openIndex opens the current -shm, and reports whether there is one.
+// openSHM opens the current -shm, and reports whether it is open. The handle of a deleted or
+// replaced -shm is closed first, unless a connection would lose its locks that way.
 func (h *handles) openIndex() bool {
 	info, err := identify(h.path + "-shm")
 	if h.index != nil && !h.connected && (err != nil || !os.SameFile(h.indexInfo, info)) {
@@ -161,6 +173,7 @@ func (h *handles) openIndex() bool {
 	if err != nil {
 		return false
 	}
+
 	if h.index == nil {
 		if index, err := openHandle(h.path+"-shm", h.access()); err == nil {
 			h.index, h.indexInfo = index, info
@@ -176,12 +189,13 @@ func (h *handles) closeIndex() {
 	h.index, h.indexInfo = nil, nil
 }
 
-// release closes all, gives the claim up, and forgets the proof.
+// release closes both descriptors, gives up the claim, and forgets the lock proof.
 func (h *handles) release() {
 	h.closeIndex()
 	if h.file != nil {
 		closeClaimed(h.file)
 	}
+
 	h.file = nil
 	h.fileInfo = nil
 	h.proof = proof{}

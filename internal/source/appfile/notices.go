@@ -11,28 +11,29 @@ import (
 	"github.com/fsnotify/fsnotify"
 )
 
-// watcher receives the operating system's notifications for all files of the process. There is
-// one, because a user may have only 128 on Linux.
+// sharedWatcher receives the operating system's notifications for all files of the process. It is
+// shared because Linux allows a user only 128 watchers.
 var watcher struct {
 	sync.Mutex
-	*fsnotify.Watcher // nil while there is no subscriber
+	*fsnotify.Watcher // It is nil while there is no subscription.
 	ended             chan struct{}
-	listeners         map[string]int // by folder: its subscribers that are not muted
+	listeners         map[string]int // The number of unmuted subscriptions for each folder.
 }
 
-// subscribers has a lock of its own, because fsnotify's Add and Remove can wait until a notification
-// has been taken. Taking one must therefore never wait for the watcher's lock.
+// subscriptions has its own lock. fsnotify's Add and Remove, which run under sharedWatcher's lock,
+// can block until a notification has been received. So receiving must never need that lock.
 var subscribers = registry{of: map[string]map[*notices]bool{}}
 
-// registry finds the subscribers that a notification may concern.
+// subscriptionRegistry finds the subscriptions that a notification may concern.
 type registry struct {
 	mu sync.Mutex
-	of map[string]map[*notices]bool // by each of their keys
+	of map[string]map[*notices]bool // A subscription is listed under each of its keys.
 }
 
 func (r *registry) add(n *notices) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
+
 	for _, key := range n.keys() {
 		if r.of[key] == nil {
 			r.of[key] = map[*notices]bool{}
@@ -41,10 +42,11 @@ func (r *registry) add(n *notices) {
 	}
 }
 
-// remove reports whether n was the last subscriber.
+// remove unregisters sub, and reports whether it was the last subscription.
 func (r *registry) remove(n *notices) (last bool) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
+
 	for _, key := range n.keys() {
 		delete(r.of[key], n)
 		if len(r.of[key]) == 0 {
@@ -54,9 +56,11 @@ func (r *registry) remove(n *notices) (last bool) {
 	return len(r.of) == 0
 }
 
+// notify passes a notification to the subscriptions that it may concern.
 func (r *registry) pass(e fsnotify.Event) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
+
 	for n := range r.of[keyOf(e.Name)] {
 		n.receive(e)
 	}
@@ -65,9 +69,9 @@ func (r *registry) pass(e fsnotify.Event) {
 // notices delivers the notifications of writes to a file, its -wal or its -journal.
 type notices struct {
 	path    string
-	folder  fs.FileInfo   // that is watched
-	written chan struct{} // capacity 1
-	muted   bool          // written under the watcher's lock
+	folder  fs.FileInfo   // The watched folder.
+	written chan struct{} // It holds at most one pending notification.
+	muted   bool          // It changes only under sharedWatcher's lock.
 }
 
 // watch subscribes to the notifications for a file.
@@ -77,6 +81,7 @@ func watch(path string) (*notices, error) {
 		return nil, err
 	}
 	n := &notices{path: path, folder: folder, written: make(chan struct{}, 1)}
+
 	watcher.Lock()
 	if watcher.Watcher == nil {
 		if watcher.Watcher, err = fsnotify.NewWatcher(); err != nil {
@@ -90,6 +95,7 @@ func watch(path string) (*notices, error) {
 	subscribers.add(n)
 	err = listen(filepath.Dir(path))
 	watcher.Unlock()
+
 	if err != nil {
 		n.close()
 		return nil, err
@@ -97,7 +103,7 @@ func watch(path string) (*notices, error) {
 	return n, nil
 }
 
-// dispatch passes each notification to the subscribers that it concerns.
+// dispatchNotifications passes on the watcher's notifications until the watcher is closed.
 func dispatch(w *fsnotify.Watcher, ended chan<- struct{}) {
 	defer close(ended)
 	for {
@@ -114,13 +120,16 @@ func dispatch(w *fsnotify.Watcher, ended chan<- struct{}) {
 	}
 }
 
-// keys returns those of the notifications about n's file, about its folder, and about lost notifications.
-func (n *notices) keys() []string { return []string{keyOf(n.path), keyOf(filepath.Dir(n.path)), ""} }
+// keys returns the subscription's keys in the registry: one for its file, one for its folder, and
+// "" for lost notifications.
+func (n *notices) keys() []string {
+	return []string{keyOf(n.path), keyOf(filepath.Dir(n.path)), ""}
+}
 
-// keyOf returns the same text for all files of a database, in any case.
+// registryKey returns a key that a database shares with its companion files. It ignores case.
 func keyOf(path string) string { return databaseOf(strings.ToLower(path)) }
 
-// databaseOf returns a name without the suffixes of a database's other files.
+// trimCompanionSuffix returns the name of the database to which a file such as app.db-wal belongs.
 func databaseOf(name string) string {
 	for _, suffix := range suffixes[1:] {
 		if rest, ok := strings.CutSuffix(name, suffix); ok {
@@ -130,22 +139,24 @@ func databaseOf(name string) string {
 	return name
 }
 
-// suffixes end the names of a database's files.
+// fileSuffixes are the suffixes of the database file itself, and then of its companion files.
 var suffixes = []string{"", "-wal", "-shm", "-journal", ".lock"}
 
+// receive wakes the subscriber if the event concerns its files or its folder, or has no name.
 func (n *notices) receive(e fsnotify.Event) {
 	// Case is ignored, because on macOS a notification may spell the name differently than the settings.
 	names := func(suffix string) bool { return strings.EqualFold(e.Name, n.path+suffix) }
 	if e.Name != "" && !slices.ContainsFunc(suffixes, names) && e.Name != filepath.Dir(n.path) {
 		return
 	}
+
 	select {
 	case n.written <- struct{}{}:
 	default:
 	}
 }
 
-// channel receives after a write. n may be nil.
+// channel returns the channel that signals a write. It returns nil if s is nil or muted.
 func (n *notices) channel() <-chan struct{} {
 	if n == nil || n.muted {
 		return nil
@@ -153,10 +164,12 @@ func (n *notices) channel() <-chan struct{} {
 	return n.written
 }
 
-// mute stops or resumes the notifications. They continue while another subscriber needs the folder's.
+// setMuted stops or resumes the notifications. The folder stays watched while another subscription
+// needs it.
 func (n *notices) mute(on bool) error {
 	watcher.Lock()
 	defer watcher.Unlock()
+
 	n.muted = on
 	if on {
 		unwatch(filepath.Dir(n.path))
@@ -165,32 +178,35 @@ func (n *notices) mute(on bool) error {
 	return listen(filepath.Dir(n.path))
 }
 
-// listen watches a folder for one more subscriber, which counts even after an error. The caller holds the lock.
+// watchFolder watches a folder for one more subscription, which is counted even after an error.
+// The caller holds sharedWatcher's lock.
 func listen(folder string) error {
 	watcher.listeners[folder]++
 	return watcher.Add(folder)
 }
 
-// unwatch undoes listen, and stops watching a folder with its last subscriber. The caller holds the lock.
+// unwatchFolder undoes watchFolder, and stops watching the folder when no subscription needs it.
+// The caller holds sharedWatcher's lock.
 func unwatch(folder string) {
 	watcher.listeners[folder]--
 	if watcher.listeners[folder] == 0 {
 		delete(watcher.listeners, folder)
-		_ = watcher.Remove(folder) // fails if the folder is gone
+		_ = watcher.Remove(folder) // This fails if the folder is gone.
 	}
 }
 
-// current reports whether the watched folder is still the one that holds path.
+// isWatching reports whether s watches path, and its folder has not been replaced. s may be nil.
 func (n *notices) current(path string) bool {
 	folder, err := identify(filepath.Dir(path))
 	return n != nil && n.path == path && err == nil && os.SameFile(folder, n.folder)
 }
 
-// close ends the subscription, and the watcher with its last one. n may be nil.
+// close ends the subscription. The last subscription also closes the watcher. s may be nil.
 func (n *notices) close() {
 	if n == nil {
 		return
 	}
+
 	watcher.Lock()
 	w, ended := watcher.Watcher, watcher.ended
 	last := subscribers.remove(n)
@@ -200,6 +216,7 @@ func (n *notices) close() {
 		unwatch(filepath.Dir(n.path))
 	}
 	watcher.Unlock()
+
 	if last {
 		_ = w.Close()
 		<-ended

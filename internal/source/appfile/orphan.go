@@ -12,55 +12,73 @@ import (
 	"outlog/internal/base/platform"
 )
 
-// The last connection to close removes the -wal. If that falls into a read by outlog, and the file is deleted before
-// tidy, the -wal stays, and SQLite would apply it to the next file of that name. So outlog moves it aside. It may hold
-// the only copy of a commit, so it is never deleted, and returns with its file.
+// The last connection to close removes the -wal. If the application closes the file while outlog is
+// reading, and deletes it before cleanUpWAL has run, the -wal stays behind. SQLite would apply it to
+// the next file of that name, so outlog quarantines it under a hidden name. The -wal may hold the
+// only copy of a commit, so it is never deleted, and is restored if its file returns.
 
 // orphanAfter is how long a file must be gone before its -wal is moved.
 const orphanAfter = 2 * time.Second
 
-// orphan is a -wal whose file has lost its name.
+// orphanedWAL is a -wal whose database file was deleted, moved or replaced.
 type orphan struct {
-	path, id string // of the file
-	aside    string // where the -wal goes
+	path, id string
+	aside    string
 	wal      fs.FileInfo
-	proven   bool // the application shares this system's locks, so the system also knows whether it has the -wal open
-	log      *slog.Logger
+
+	// appSharesLocks is true if the application's locks were visible. Only then can this system
+	// also tell whether the application has the -wal open.
+	proven bool
+
+	log *slog.Logger
 }
 
-// asideName returns the place of a -wal that belongs to a file in exactly this state, or "" if the file has no identity.
+// quarantinePathFor returns the hidden name for a file's -wal. The name depends on the file's id,
+// size and time, so only the unchanged file gets the -wal back. It is "" if the file has no id.
 func asideName(path, id string, info fs.FileInfo) string {
 	if id == "" {
 		return ""
 	}
+
 	sum := fnv.New64a()
 	fmt.Fprint(sum, id, " ", info.Size(), " ", info.ModTime().UnixNano())
 	return filepath.Join(filepath.Dir(path), fmt.Sprintf(".%s-wal.%016x", filepath.Base(path), sum.Sum64()))
 }
 
-// release closes the handles, and sees to the -wal if the file has lost its name.
+// release closes the handles. If the file is no longer at its path, but has left a -wal with
+// commits there, release schedules the quarantine of that -wal.
 func (f *File) release() {
 	h := &f.handles
 	defer h.release()
 	if h.file == nil || h.unclaimed || leadsTo(h.path, h.fileInfo) {
 		return
 	}
+
 	wal, errWAL := os.Stat(h.path + "-wal")
 	file, errFile := h.file.Stat()
 	if errWAL != nil || errFile != nil || wal.Size() == 0 || !h.isWAL() {
 		return
 	}
-	o := orphan{path: h.path, id: h.fileID, aside: asideName(h.path, h.fileID, file), wal: wal, proven: !h.proof.lockAt.IsZero(), log: f.opts.Logger}
+
+	o := orphan{
+		path:   h.path,
+		id:     h.fileID,
+		aside:  asideName(h.path, h.fileID, file),
+		wal:    wal,
+		proven: !h.proof.lockAt.IsZero(),
+		log:    f.opts.Logger,
+	}
 	time.AfterFunc(orphanAfter, o.moveAside)
 }
 
-// moveAside moves the -wal if that is certain to harm no program, and otherwise warns of it.
+// quarantine moves the -wal aside if that cannot harm any program. Otherwise it logs a warning.
 func (o orphan) moveAside() {
 	wal := o.path + "-wal"
 	now, err := os.Stat(wal)
 	if err != nil {
 		return
 	}
+
 	if !isGone(o.path) {
 		if now.ModTime().Equal(o.wal.ModTime()) && platform.BirthTime(o.path).After(now.ModTime()) && platform.FileID(o.path) != o.id {
 			o.log.Warn("a new file has the -wal of an earlier one, so it may show that file's data", "file", o.path,
@@ -82,19 +100,23 @@ func isGone(path string) bool {
 	return os.IsNotExist(err)
 }
 
-// putBack returns the -wal that was moved aside to a file which is back unchanged. It never replaces another one.
+// restoreQuarantinedWAL moves a quarantined -wal back if its file has returned unchanged.
 func (f *File) putBack() {
 	h := &f.handles
 	aside := asideName(h.path, h.fileID, h.fileInfo)
 	if aside == "" || h.unclaimed || isGone(aside) {
 		return
 	}
+
+	// Unlike a rename, a link never replaces an existing -wal.
 	if err := os.Link(aside, h.path+"-wal"); err != nil {
-		f.opts.Logger.Warn("a file is back, but its -wal cannot be put back, so it lacks its last commits", "file", h.path, "wal", aside, "error", err)
+		f.opts.Logger.Warn("a file is back, but its -wal cannot be put back, so it lacks its last commits",
+			"file", h.path, "wal", aside, "error", err)
 		return
 	}
+
 	if platform.SyncDir(filepath.Dir(aside)) == nil {
-		_ = os.Remove(aside) // it has its old name again
+		_ = os.Remove(aside) // The original name is durable now.
 	}
 	f.opts.Logger.Info("a file is back, and so is its -wal", "file", h.path)
 }

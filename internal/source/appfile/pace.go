@@ -14,60 +14,64 @@ import (
 // polls only while a writer holds the lock. Where locks or notifications cannot be relied on, it
 // polls for two seconds after each write.
 
-// Polling intervals, and for how long after a write they apply.
 const (
-	lookSoon      = time.Millisecond
-	soon          = 100 * time.Millisecond
-	lookLater     = 10 * time.Millisecond
-	later         = 2 * time.Second
-	lookIdle      = 5 * time.Second
-	lookBlind     = 20 * time.Millisecond // where the system gives no notifications
-	lookBlindEach = 4 * time.Millisecond  // for each such file, if that is longer
+	// Polls are fast for fastPollWindow after a write, and then slow until slowPollWindow has passed.
+	lookSoon  = time.Millisecond
+	soon      = 100 * time.Millisecond
+	lookLater = 10 * time.Millisecond
+	later     = 2 * time.Second
+	lookIdle  = 5 * time.Second
 
-	// Where notifications come late: while a -wal is in use, and with a rollback journal, whose commits
-	// most applications sync. A new -wal is reported at once. Each poll opens the file for a moment.
+	// These replace idlePollInterval where the system sends no notifications. The interval grows
+	// with the number of such files.
+	lookBlind     = 20 * time.Millisecond
+	lookBlindEach = 4 * time.Millisecond
+
+	// These replace idlePollInterval where notifications may be delayed. Each poll there opens the
+	// file for a moment. A rollback journal needs fewer polls, because most applications sync its
+	// commits. A file without a -wal in use needs none, because a new -wal is reported at once.
 	lookLateWAL = 50 * time.Millisecond
 	lookLate    = 500 * time.Millisecond
 )
 
-// pollDivisor is the time since the last write, divided by the pause until the next poll. So polling
-// adds at most a tenth to the time that a slow commit has taken.
+// pollDivisor sets the poll interval during a slow commit to a tenth of the time since the last
+// write. So polling adds at most 10 % to the commit's latency.
 const pollDivisor = 10
 
-// pauseFactor is the pause after a read, divided by the time for which its connection was open. Each
-// connection parses the whole schema, so without the pause a busy file with many tables would be
-// open nearly always. The pause is never longer than soon.
+// cooldownFactor sets the cooldown after a read to four times as long as the connection was open,
+// up to fastPollWindow. Each connection parses the whole schema, so without a cooldown a busy file
+// with many tables would be open nearly always.
 const pauseFactor = 4
 
-// reportsEveryWrite says that a watched folder also reports the first writes to a new file.
+// notifiesEveryWrite is true if a watched folder also reports the first writes to a new file.
 const reportsEveryWrite = platform.Linux
 
-// reportsLate says that a write to an open file may cause no notification, and leave the file's
-// time unchanged, until the writer syncs or closes it.
+// delaysNotifications is true if a write to an open file may cause no notification, and leave the
+// modification time unchanged, until the writer syncs or closes the file.
 const reportsLate = runtime.GOOS == "windows"
 
 // writer is what a poll has found out about the program that writes.
 type writer struct {
 	stamp     stamp
-	locked    bool // it holds a write lock,
-	appending bool // which is that of the -wal
-	visible   bool // its lock was seen with the latest change
-	indexed   bool // there is a -shm
-	rollback  bool // the file has a rollback journal
+	locked    bool
+	appending bool
+	visible   bool // The writer's lock was seen together with its latest change.
+	indexed   bool
+	rollback  bool
 }
 
 // pace decides when a follower polls next.
 type pace struct {
-	blind  bool // the system gives no notifications
-	late   bool // it may give them late
-	missed bool // a change came without one, and none has come since
-	early  bool // the last read came after a write, but before any new commit in -shm
+	blind  bool // The system sends no notifications.
+	late   bool
+	missed bool // A change came without a notification, and none has arrived since.
+	early  bool // The last read followed a write, but the -shm showed no new commit yet.
 
-	stamp stamp     // the files at the last poll
-	wrote time.Time // the last write or read
-	began time.Time // the first of the writes that have followed each other closely since the last read
+	stamp stamp     // The files at the last poll.
+	wrote time.Time // The time of the last write or read.
+	began time.Time // When the current burst of writes began. A read starts a new burst.
 
-	resume time.Time // the end of the pause after the last read
+	resume time.Time
 }
 
 // blindFollowers counts the followers of the process that get no notifications.
@@ -82,14 +86,14 @@ func (p *pace) setBlind(blind bool) {
 	p.blind = blind
 }
 
-// followed notes a read of the file, whose connection was open from opened until now.
+// recordRead records a read whose connection was open from openedAt until now, and starts the cooldown.
 func (p *pace) followed(opened, now time.Time, early bool) {
 	p.wrote, p.began = now, now
 	p.early = early
 	p.resume = now.Add(min(pauseFactor*now.Sub(opened), soon))
 }
 
-// written notes a write to the files.
+// recordWrite records a write to the files. A write after a pause starts a new burst.
 func (p *pace) written(now time.Time) {
 	if now.Sub(p.wrote) >= soon {
 		p.began = now
@@ -97,8 +101,8 @@ func (p *pace) written(now time.Time) {
 	p.wrote = now
 }
 
-// next returns the time until the next poll. spilling reports a transaction that keeps writing
-// without a commit: a notification for each of its pages would cost more than the polls.
+// nextPoll returns the time until the next poll. isSpilling reports a large transaction that keeps
+// writing pages without a commit. A notification for each page would cost more than the polls.
 func (p *pace) next(now time.Time, w writer) (pause time.Duration, spilling bool) {
 	if w.appending && w.stamp != p.stamp {
 		p.written(now)

@@ -17,14 +17,14 @@ import (
 
 // Pattern is a path in which each * stands for one or more characters of a name. No other character is special.
 type Pattern struct {
-	text           string   // as it was given
-	root           string   // the folder before the first *
-	names          []string // the rest
-	prefix, suffix int      // how many bytes of a matching path precede and follow the tenant's name
+	text           string
+	root           string   // The folder before the first *.
+	names          []string // The path's segments below root.
+	prefix, suffix int      // How many bytes of a matching path precede and follow the tenant's name.
 }
 
-// ParsePattern returns the pattern that a path is, or nil if it names one file. A * in the name of a file
-// or folder that exists is an ordinary character.
+// ParsePattern parses a path with wildcards. It returns nil if the path names a single file. A * in
+// the name of an existing file or folder is an ordinary character.
 func ParsePattern(text string) *Pattern {
 	path := platform.Absolute(text)
 	p := &Pattern{text: text, root: path}
@@ -35,6 +35,7 @@ func ParsePattern(text string) *Pattern {
 		p.names = slices.Insert(p.names, 0, filepath.Base(p.root))
 		p.root = filepath.Dir(p.root)
 	}
+
 	first := strings.Index(path[len(p.root):], "*")
 	if first < 0 {
 		return nil
@@ -47,11 +48,18 @@ func ParsePattern(text string) *Pattern {
 // String returns the pattern as it was given.
 func (p *Pattern) String() string { return p.text }
 
-// Files returns the absolute path of each matching file, by the part of it from the first * to the last.
-// It leaves out SQLite's companion files, outlog's directories, links to other matches, and the files and folders
-// of except. If a folder cannot be listed, it returns the other files and an error.
+// Files returns the absolute path of each matching file. The key is the tenant's name, which is the
+// part of the path from the first * to the last.
+//
+// Files leaves out SQLite's companion files, outlog's directories, links to other matches, and the
+// files and folders in excluded. If a folder cannot be listed, it returns the other files and an
+// error.
 func (p *Pattern) Files(except []string) (map[string]string, error) {
-	s := search{except: map[string]bool{}, found: map[string]string{}, links: map[string]string{}}
+	s := search{
+		except: map[string]bool{},
+		found:  map[string]string{},
+		links:  map[string]string{},
+	}
 	for _, path := range except {
 		s.except[platform.Resolve(platform.Absolute(path))] = true
 	}
@@ -64,7 +72,7 @@ func (p *Pattern) Files(except []string) (map[string]string, error) {
 	return files, s.err
 }
 
-// CheckFolder returns an error if the folder before the first * does not exist. Files reports other trouble with it.
+// CheckFolder returns an error if the folder before the first * does not exist.
 func (p *Pattern) CheckFolder() error {
 	info, err := os.Stat(p.root)
 	if isAbsent(err) || (err == nil && !info.IsDir()) {
@@ -83,14 +91,16 @@ func (p *Pattern) Within(folder string) bool {
 	return err == nil && filepath.IsLocal(below)
 }
 
-// search is one walk through the folders of a pattern. Its maps are by paths without symbolic links.
+// patternSearch is one walk through the folders of a pattern. The keys of its maps are paths with
+// symbolic links resolved, and a match's value is the path through which it was reached.
 type search struct {
 	except       map[string]bool
-	found, links map[string]string // the matches that were reached directly, and through a link
-	err          error             // the first
+	found, links map[string]string
+	err          error
 }
 
-// walk adds the matches of names in a folder to into. resolved is the folder without symbolic links.
+// walk adds the files below folder that match segments to results. Files that it reaches through a
+// symbolic link go to s.linkedMatches instead. resolvedFolder is folder with its links resolved.
 func (s *search) walk(folder, resolved string, names []string, into map[string]string) {
 	for _, e := range s.entries(folder, names[0]) {
 		path, target := filepath.Join(folder, e.Name()), filepath.Join(resolved, e.Name())
@@ -104,6 +114,7 @@ func (s *search) walk(folder, resolved string, names []string, into map[string]s
 			target = platform.Resolve(path)
 			into = s.links
 		}
+
 		if s.except[target] {
 			continue
 		}
@@ -115,7 +126,8 @@ func (s *search) walk(folder, resolved string, names []string, into map[string]s
 	}
 }
 
-// entries returns what matches one name of a pattern in a folder.
+// matchingEntries returns the entries of a folder that match one segment of the pattern. As in a
+// shell, a leading * does not match hidden files.
 func (s *search) entries(folder, name string) (list []fs.DirEntry) {
 	var err error
 	if parts := strings.Split(name, "*"); len(parts) > 1 {
@@ -130,13 +142,15 @@ func (s *search) entries(folder, name string) (list []fs.DirEntry) {
 			list = append(list, fs.FileInfoToDirEntry(info))
 		}
 	}
+
 	if !isAbsent(err) {
 		s.err = cmp.Or(s.err, err)
 	}
 	return slices.DeleteFunc(list, neverMatches)
 }
 
-// matches reports whether a name consists of the parts, with at least one character between each two.
+// matchesSegment reports whether a name matches a segment, which the caller has split into parts at
+// each *. Each * must match at least one character.
 func matches(parts []string, name string) bool {
 	rest, begins := strings.CutPrefix(name, parts[0])
 	rest, ends := strings.CutSuffix(rest, parts[len(parts)-1])

@@ -8,18 +8,18 @@ import (
 // Not every program shares SQLite's locks with outlog: some builds make a directory app.db.lock,
 // some take no locks, and the locks of a program in a virtual machine stay inside it. Two writers
 // that do not see each other's locks destroy the file, and nothing in the file says which kind of
-// program uses it. So outlog writes only if it has seen another process's lock together with the
-// latest change. Which lock counts depends on the journal:
+// program uses it. So outlog writes only with a lock proof: it has seen another process's lock
+// together with the latest change. Which lock counts depends on the journal mode:
 //
 //   - with a rollback journal, the write lock;
 //   - with a write-ahead log, also the lock that a connection holds for as long as it is open.
 //
 // An application that opens the file for each request holds that lock for about a millisecond, so
-// outlog misses some of its changes. Such a change counts if a lock was seen shortly before, and no
-// program has the -wal open without a lock.
+// outlog misses the lock for some of its changes. The proof survives such a change if a lock was
+// seen shortly before, and no program has the -wal open without a lock.
 //
-// A change of the file itself that leaves a -wal behind, and no connection, ends the proof: a backup
-// may have been copied over the file, and that -wal must not be moved into it.
+// The proof ends if the database file itself changes while it has a -wal and no connection. A backup
+// may have been copied over the file, and the old -wal must not be checkpointed into it.
 //
 // outlog's own commands do not count. The proof is never stored, because the application may
 // have changed by the next start.
@@ -32,57 +32,66 @@ const lockBytes, lockByteCount, shared, sharedCount = 0x40000000, 512, lockBytes
 // one for as long as a connection is open.
 const writing, writingCount, readMarks, readMarkCount, connected = 120, 2, 123, 5, 128
 
-// How long before a change a lock may have been seen. The longer time applies only where the system
-// shows that no program has the -wal open without a lock.
+// A lock proves something about a change only if it was seen at most this long before the change.
+// burstWindow applies only where the system shows that no program has the -wal open without a lock.
 const (
 	sameRequest = 20 * time.Millisecond
 	sameBurst   = 2 * time.Second
 )
 
-// proof is what a File has witnessed.
+// lockProof is the evidence that the application uses the same locks as outlog.
 type proof struct {
-	stamp   stamp         // the files at the last look
-	known   bool          // a lock was seen before they got into that state,
-	gap     time.Duration // so long before
-	lockAt  time.Time     // when another process last held a lock
-	writing bool          // the write lock was held at the last look
+	stamp   stamp         // The files at the last check.
+	known   bool          // A lock was seen before the latest change.
+	gap     time.Duration // How long before that change the lock was seen.
+	lockAt  time.Time     // When another process last held a lock.
+	writing bool          // Another process held the write lock at the last check.
 }
 
-// within reports whether a lock was seen at most d before the latest change that a look has found.
+// holdsWithin reports whether a lock was seen at most d before the latest known change.
 func (p *proof) within(d time.Duration) bool { return p.known && p.gap <= d }
 
-// noteOtherLocks notes the locks of other processes, and returns the state of the files.
+// updateProof checks the locks of other processes, and records whether they account for any change
+// since the last check. It returns the current stamp of the files.
 func (h *handles) noteOtherLocks() stamp {
-	if !h.seesLocks() { // the first look after the connection has closed judges the changes until then
+	if !h.seesLocks() { // The first check after the connection has closed will cover these changes.
 		return h.stamp()
 	}
+
 	p, now := &h.proof, time.Now()
 	writing := h.writeLocked()
 	locked := writing || h.othersConnected()
-	if locked && h.marked() {
+	if locked && h.marked() { // The locks may be those of `outlog trim`.
 		writing, locked = false, false
 		p.writing = false
 	}
 	if locked {
 		p.lockAt = now
 	}
-	s := h.stamp() // after the locks, so that it includes the change that was made under them
+
+	// The stamp is read after the locks, so that it includes a change that was made under them.
+	s := h.stamp()
 	fileChanged := s.size != p.stamp.size || s.modified != p.stamp.modified
 	switch {
 	case fileChanged && s.walSize > 0 && !locked:
+		// A backup may have been copied over the file.
 		p.known = false
-	case writing || p.writing: // what that writer did after the last look is its change too
+	case writing || p.writing:
+		// A writer that held the lock at the last check also accounts for the changes since.
 		p.known, p.gap = true, 0
 	case s != p.stamp:
 		p.known, p.gap = !p.lockAt.IsZero() && h.isWAL(), now.Sub(p.lockAt)
 	}
+
 	p.stamp, p.writing = s, writing
 	return s
 }
 
-// lockedWithin reports whether a lock was seen at most d before the latest change.
+// sawLockWithin updates the proof, and reports whether a lock was seen at most d before the latest
+// change.
 func (h *handles) lockedWithin(d time.Duration) bool {
-	for range 2 { // a commit may fall between the two halves of a look
+	// It tries twice, because a commit may fall between checking the locks and reading the stamp.
+	for range 2 {
 		h.look()
 		if h.file != nil && h.proof.within(d) {
 			return true
@@ -91,7 +100,8 @@ func (h *handles) lockedWithin(d time.Duration) bool {
 	return false
 }
 
-// whyNotWritable returns why outlog may not write, or nil if it may. The connection must be closed.
+// checkMayWrite returns an error unless the lock proof allows outlog to write. outlog's own
+// connection must be closed.
 func (h *handles) whyNotWritable() error {
 	unlocked, sure := h.openWithoutLock()
 	switch {
@@ -103,8 +113,8 @@ func (h *handles) whyNotWritable() error {
 	return errUnproven
 }
 
-// openWithoutLock reports whether a program has the -wal open although no process holds a lock.
-// sure is false if the system does not say.
+// isWALOpenWithoutLock reports whether a program has the -wal open although no process holds a lock.
+// isCertain is false if the system cannot tell.
 func (h *handles) openWithoutLock() (is, sure bool) {
 	for range 5 { // a connection may open or close between the two checks
 		if h.othersConnected() {
@@ -146,12 +156,12 @@ func (h *handles) checkForeignWriter() error {
 	return nil
 }
 
-// hasJournal reports whether the rollback journal holds a transaction. A finished one is
-// missing or empty, or begins with zeros.
+// hasJournal reports whether the rollback journal holds a transaction. After a transaction, the
+// journal is missing or empty, or begins with zeros.
 func (h *handles) hasJournal() bool { return h.journalHeader()[0] != 0 }
 
-// journalHeader returns the header of the rollback journal, or zeros. SQLite writes its first bytes
-// before it changes the file, and the others at a transaction's first write.
+// journalHeader returns the header of the rollback journal, or zeros. SQLite writes most of the
+// header at a transaction's first write, but its first bytes only before it changes the database.
 func (h *handles) journalHeader() (header [28]byte) {
 	if journal, err := os.Open(h.path + "-journal"); err == nil {
 		_, _ = journal.Read(header[:])

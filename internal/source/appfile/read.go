@@ -21,7 +21,7 @@ const (
 	maxBytes = 2 << 20 // An import needs twice this on the disk, within platform.Space.Headroom.
 )
 
-// Read returns the rows with a number from the given one on.
+// Read returns a batch of the rows whose number is at least from.
 func (f *File) Read(ctx context.Context, from int64) (b intake.Batch, err error) {
 	err = f.inOutbox(ctx, func(ctx context.Context, tx *sql.Tx) (err error) {
 		b, err = f.read(ctx, tx, from)
@@ -30,7 +30,7 @@ func (f *File) Read(ctx context.Context, from int64) (b intake.Batch, err error)
 	return b, err
 }
 
-// Follow is Read, and notes the state of the files for Changed and Wait.
+// Follow is like Read, and also records the state of the files for Changed and Wait.
 func (f *File) Follow(ctx context.Context, from int64) (b intake.Batch, err error) {
 	err = f.follow(ctx, f.withTableCheck(func(ctx context.Context, tx *sql.Tx) (err error) {
 		b, err = f.read(ctx, tx, from)
@@ -39,7 +39,8 @@ func (f *File) Follow(ctx context.Context, from int64) (b intake.Batch, err erro
 	return b, err
 }
 
-// Find returns the row with each number, nil where there is none.
+// Find returns the row with each number, or nil where there is none. It stops after maxReadBytes,
+// so the result may be shorter than numbers.
 func (f *File) Find(ctx context.Context, numbers []int64) (found []*intake.Row, err error) {
 	err = f.inOutbox(ctx, func(ctx context.Context, tx *sql.Tx) (err error) {
 		found, err = f.find(ctx, tx, numbers)
@@ -74,16 +75,19 @@ func (f *File) recheckTable(ctx context.Context, q store.Querier) error {
 	return f.recheckTableAt(ctx, q, version)
 }
 
-// recheckTableAt is recheckTable at a known version of the schema. A new connection compares the definitions
-// instead, because another file with the same version may have been copied over this one.
+// recheckTableAt inspects the outbox table again if the schema has changed. version is the current
+// PRAGMA schema_version. A new connection compares the schema's SQL instead of the version, because
+// another file with the same version may have been copied over this one.
 func (f *File) recheckTableAt(ctx context.Context, q store.Querier, version int64) error {
 	if f.checked && version == f.schema {
 		return nil
 	}
+
 	var defined string // as a blob, it also differs with the file's encoding
 	if err := q.QueryRowContext(ctx, `SELECT CAST(coalesce(group_concat(sql, ';'), '') AS BLOB) FROM sqlite_schema`).Scan(&defined); err != nil {
 		return fmt.Errorf("read the schema: %w", err)
 	}
+
 	if f.table == nil || defined != f.defined {
 		t, err := inspectTable(ctx, q, f.opts)
 		if unfit, ok := errors.AsType[*TableError](err); ok && f.opts.Optional && !unfit.resembles {
@@ -93,13 +97,20 @@ func (f *File) recheckTableAt(ctx context.Context, q store.Querier, version int6
 		}
 		f.table, f.defined = t, defined
 	}
+
 	f.schema, f.checked = version, true
 	return nil
 }
 
 func (f *File) read(ctx context.Context, q store.Querier, from int64) (intake.Batch, error) {
 	t := f.table
-	b := intake.Batch{File: f.handles.path, Layout: intake.Layout{Table: t.layout.Table, Columns: maps.Clone(t.layout.Columns)}, Shared: t.shared, Modified: f.handles.stamp().latest()}
+	b := intake.Batch{
+		File:     f.handles.path,
+		Layout:   intake.Layout{Table: t.layout.Table, Columns: maps.Clone(t.layout.Columns)},
+		Shared:   t.shared,
+		Modified: f.handles.stamp().latest(),
+	}
+
 	err := q.QueryRowContext(ctx, `SELECT coalesce(max(`+t.id+`), 0) FROM `+t.name).Scan(&b.Last)
 	if err != nil {
 		return b, err
@@ -116,6 +127,7 @@ func (f *File) find(ctx context.Context, q store.Querier, numbers []int64) (foun
 		if err != nil {
 			return nil, err
 		}
+
 		var r *intake.Row
 		if len(rows) > 0 {
 			r = &rows[0]
@@ -126,17 +138,20 @@ func (f *File) find(ctx context.Context, q store.Querier, numbers []int64) (foun
 	return found, nil
 }
 
-// rows returns the first rows with numbers in a closed range. A row whose values SQLite cannot
-// compute is returned as an invalid one, so that it does not hide the rows after it.
+// readRows returns the rows with numbers in a closed range, up to the bounds of a read. A row whose
+// values SQLite cannot compute is returned as invalid, so that it does not hide the rows after it.
 func (t *table) rows(ctx context.Context, q store.Querier, from, through int64) (list []intake.Row, err error) {
 	where := ` FROM ` + t.name + ` WHERE ` + t.id + ` BETWEEN ? AND ? ORDER BY ` + t.id
 	size := 0
+
+	// readUntilError appends rows to result, and advances from past each of them.
 	scan := func() error {
 		rows, err := q.QueryContext(ctx, `SELECT `+t.columns+where, from, through)
 		if err != nil {
 			return err
 		}
 		defer rows.Close()
+
 		for size < maxBytes && len(list) < maxRows && rows.Next() {
 			r, err := scanRow(rows.Scan)
 			if err != nil {
@@ -148,11 +163,14 @@ func (t *table) rows(ctx context.Context, q store.Querier, from, through int64) 
 		}
 		return rows.Err()
 	}
+
 	for {
 		cause := scan()
 		if code := sqlcode.Of(cause) & 0xff; code != sqlite3.SQLITE_ERROR && code != sqlite3.SQLITE_TOOBIG && code != sqlite3.SQLITE_NOMEM {
 			return list, cause
 		}
+
+		// The next row has caused the error, so read only its number.
 		r := intake.Row{Invalid: "its values cannot be read: " + cause.Error()}
 		if err := q.QueryRowContext(ctx, `SELECT `+t.id+where+` LIMIT 1`, from, through).Scan(&r.Number); err != nil {
 			return nil, errors.Join(cause, err)
@@ -165,7 +183,7 @@ func (t *table) rows(ctx context.Context, q store.Querier, from, through int64) 
 	}
 }
 
-// sizeOf is about how much memory a row takes.
+// rowSize estimates how many bytes of memory a row takes.
 func sizeOf(r *intake.Row) int {
 	e := &r.Event
 	size := len(r.Key) + len(e.AggregateType) + len(e.AggregateID) + len(e.Type) + len(e.ContentType) + len(e.Payload)

@@ -12,11 +12,11 @@ import (
 	"outlog/store"
 )
 
-// Reader reads any table of a File, under the same rules as the outbox table, and in turn with
-// its reads. It serves one goroutine.
+// Reader reads any table of a File, under the same rules as the outbox table. Its reads never
+// overlap with the File's own. It is meant for one goroutine.
 type Reader struct{ follower }
 
-// Reader returns a further reader of the file.
+// Reader returns a new reader of the file.
 func (f *File) Reader() *Reader { return &Reader{follower{file: f}} }
 
 // Name returns the file's path.
@@ -29,45 +29,50 @@ func (r *Reader) Sync() error { return r.file.Sync() }
 type Snapshot struct {
 	store.Querier
 	Schema   int64     // PRAGMA schema_version
-	Modified time.Time // when the file was last written
-	WAL      bool      // the file has a write-ahead log
-	Locked   bool      // another program has been seen with one of SQLite's locks on this file
+	Modified time.Time // When the file was last written.
+	WAL      bool      // The file is in WAL mode.
+	Locked   bool      // Another program has been seen holding one of SQLite's locks on this file.
 
 	file       *File
-	statements map[string]driver.Stmt // that Scan has prepared
+	statements map[string]driver.Stmt // Scan's prepared statements, by query.
 }
 
 // Files describes the file for a reader of its write-ahead log.
 type Files struct {
-	Path  string // after symbolic links
-	Info  fs.FileInfo
-	Index []byte // the first 96 bytes of -shm; nil unless they decide which commits a read sees
+	Path string // With symbolic links resolved.
+	Info fs.FileInfo
+
+	// Index is the start of the -shm. It is nil unless the -shm decides which commits a read sees.
+	Index []byte
 }
 
-// Files returns the present state, which may be later than that of the transaction.
+// Files returns the current state of the files, which may be newer than the snapshot.
 func (s Snapshot) Files() (f Files, err error) {
 	h := &s.file.handles
+
 	// On a read-only mount, SQLite ignores a -shm that no other program has open.
 	if s.file.sharesIndex() && h.openIndex() && (!h.readOnly || h.othersConnected()) {
 		f.Index = make([]byte, 96)
 		n, _ := h.index.ReadAt(f.Index, 0)
 		f.Index = f.Index[:n]
 	}
+
 	f.Path = h.path
 	f.Info, err = h.file.Stat()
 	return f, err
 }
 
-// ReadAt reads the file's bytes without a lock. It uses the descriptor that outlives connections,
-// because closing another one would drop their locks.
+// ReadAt reads the file's bytes without taking one of SQLite's locks. It fails if the file is not
+// open. It uses the long-lived descriptor, because closing a temporary descriptor would drop the
+// locks of an open connection.
 func (r *Reader) ReadAt(b []byte, offset int64) (int, error) {
 	r.file.mu.Lock()
 	defer r.file.mu.Unlock()
-	return r.file.handles.file.ReadAt(b, offset) // an error if the file is not open
+	return r.file.handles.file.ReadAt(b, offset)
 }
 
 // Read runs do in one read transaction, which must be short. do may run several times, and its
-// results count only if Read returns nil. The error wraps intake.ErrAbsent if there is no file,
+// results are valid only if Read returns nil. The error wraps intake.ErrAbsent if there is no file,
 // and intake.ErrBusy if the file cannot be read safely right now.
 func (r *Reader) Read(ctx context.Context, do func(context.Context, Snapshot) error) error {
 	r.file.mu.Lock()
@@ -75,16 +80,25 @@ func (r *Reader) Read(ctx context.Context, do func(context.Context, Snapshot) er
 	return r.file.snapshot(ctx, r.reading(do))
 }
 
-// Follow is Read, and notes the state of the files for Changed and Wait.
+// Follow is like Read, and also records the state of the files for Changed and Wait.
 func (r *Reader) Follow(ctx context.Context, do func(context.Context, Snapshot) error) error {
 	return r.follow(ctx, r.reading(do))
 }
 
+// withSnapshot returns a readFunc that passes its transaction to do as a Snapshot.
 func (r *Reader) reading(do func(context.Context, Snapshot) error) reading {
 	return func(ctx context.Context, tx *sql.Tx, at moment) error {
 		f := r.file
-		s := Snapshot{Querier: tx, Schema: at.schema, Modified: f.handles.stamp().latest(), WAL: f.isWAL, Locked: !f.handles.proof.lockAt.IsZero(),
-			file: f, statements: map[string]driver.Stmt{}}
+		s := Snapshot{
+			Querier:    tx,
+			Schema:     at.schema,
+			Modified:   f.handles.stamp().latest(),
+			WAL:        f.isWAL,
+			Locked:     !f.handles.proof.lockAt.IsZero(),
+			file:       f,
+			statements: map[string]driver.Stmt{},
+		}
+
 		err := do(ctx, s)
 		return errors.Join(err, f.conn.Raw(func(any) (err error) {
 			for _, statement := range s.statements {
@@ -95,13 +109,14 @@ func (r *Reader) reading(do func(context.Context, Snapshot) error) reading {
 	}
 }
 
-// Scan runs a query, and calls row with the driver's values of each row until row returns false.
-// It avoids the cost of database/sql, which converts each value, and prepares a query only once.
+// Scan runs a query, and calls visit with the driver's values of each row until visit returns false.
+// It is faster than database/sql, because it converts no values and prepares each query only once.
 func (s Snapshot) Scan(ctx context.Context, query string, args []any, row func([]driver.Value) bool) error {
 	named := make([]driver.NamedValue, len(args))
 	for i, arg := range args {
 		named[i] = driver.NamedValue{Ordinal: i + 1, Value: arg}
 	}
+
 	return s.file.conn.Raw(func(conn any) error {
 		if s.statements[query] == nil {
 			statement, err := conn.(driver.Conn).Prepare(query)
@@ -110,6 +125,7 @@ func (s Snapshot) Scan(ctx context.Context, query string, args []any, row func([
 			}
 			s.statements[query] = statement
 		}
+
 		rows, err := s.statements[query].(driver.StmtQueryContext).QueryContext(ctx, named)
 		if err != nil {
 			return err

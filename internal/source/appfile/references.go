@@ -8,18 +8,18 @@ import (
 	"outlog/store"
 )
 
-// A row that a foreign key refers to is never deleted. Without enforcement the deletion would
-// leave a broken reference, and with it ON DELETE CASCADE would delete the application's own data.
+// A row that a foreign key refers to is never deleted. If foreign keys are not enforced, that would
+// leave a broken reference. If they are, ON DELETE CASCADE would delete the application's own data.
 
 // reference is a foreign key that refers to the outbox table.
 type reference struct {
-	table string // that has the foreign key
-	join  string // condition on its rows, child, and those of the outbox table, parent
+	table string
+	join  string // It calls the referring table "child", and the outbox table "parent".
 }
 
-// selectReferences lists the foreign keys to the table ?1, whose key is the quoted name ?2. It
-// searches the definitions first, because a schema may have hundreds of tables. That search
-// cannot find a name whose quotes are escaped.
+// selectForeignKeys lists the foreign keys to the table ?1, whose primary key has the quoted name ?2.
+// A schema may have hundreds of tables, so the query inspects only those whose SQL mentions ?1. It
+// inspects all tables if the name has special characters, which may be escaped in the SQL.
 const selectReferences = `SELECT s.name, group_concat(format('parent.%s = child."%w"', iif(k."to" IS NULL, ?2, format('"%w"', k."to")), k."from"), ' AND ')
 	FROM sqlite_schema s, pragma_foreign_key_list(s.name) k
 	WHERE s.type = 'table' AND (instr(lower(s.sql), lower(?1)) OR ?1 GLOB '*[^A-Za-z0-9_]*') AND k."table" = ?1 COLLATE NOCASE
@@ -31,6 +31,7 @@ func (t *table) findReferences(ctx context.Context, q store.Querier) (err error)
 	if err != nil {
 		return fmt.Errorf("read the foreign keys to %s: %w", t.layout.Table, err)
 	}
+
 	if t.shared == "" && len(t.references) > 0 {
 		t.shared = "the table " + t.references[0].table + " has a foreign key to it"
 	}

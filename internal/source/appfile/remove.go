@@ -16,12 +16,12 @@ import (
 	"outlog/store"
 )
 
-// removeRows is how many rows a transaction deletes: programs that want to read wait
-// for its end.
+// removeBatchSize limits the rows that one transaction deletes, because other programs cannot read
+// until the transaction ends.
 const removeRows = 100
 
-// How often a call of Remove finds that a program is reading before it gives up, and its pause
-// each time.
+// While another program is reading, Remove pauses and tries again. It gives up after
+// maxRemoveFailures failures in one call.
 const (
 	removeTries = 25
 	removePause = time.Millisecond
@@ -33,7 +33,7 @@ var appIdle = 2 * time.Second
 // trimTimeout is how long a trim waits for other programs.
 const trimTimeout = 10 * time.Second
 
-// Why Remove leaves rows in the table.
+// These errors say why Remove has left rows in the table.
 var (
 	errUnproven = errors.New("outlog has not seen the application hold SQLite's default locks during its latest change, and a write could damage a file with other locks or in a virtual machine")
 	errUnlocked = fmt.Errorf("%w; it may run in a virtual machine such as Docker Desktop's, or not use SQLite's default locks, and a write could damage the file", intake.ErrUnshared)
@@ -44,10 +44,14 @@ var (
 // Remove deletes rows from the table, in short transactions, as long as no other process
 // reads the file. Otherwise SQLite would refuse the write of a program whose transaction
 // began with a read before the deletion committed.
+//
+// It returns how many rows it has deleted, and how many from the start of the list it has examined.
 func (f *File) Remove(ctx context.Context, rows []intake.Place) (deleted, done int, err error) {
-	if _, err := f.Find(ctx, nil); err != nil { // the file and its table are still there
+	// An empty read checks that the file and its table are still there.
+	if _, err := f.Find(ctx, nil); err != nil {
 		return 0, 0, err
 	}
+
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	f.changed() // collects proof
@@ -91,6 +95,7 @@ func (f *File) Remove(ctx context.Context, rows []intake.Place) (deleted, done i
 		return nil
 	})
 	f.ownWrite = f.handles.proof.stamp
+
 	switch {
 	case isBusy(err):
 		err = errReaders
@@ -100,21 +105,24 @@ func (f *File) Remove(ctx context.Context, rows []intake.Place) (deleted, done i
 	return deleted, done, err
 }
 
-// remover deletes rows in one transaction. It returns how many, and how many of the list it
-// has examined.
+// removeFunc deletes rows in one transaction. It returns how many rows it has deleted, and how many
+// from the start of the list it has examined.
 type remover func(ctx context.Context, rows []intake.Place) (deleted, examined int, err error)
 
-// prepareRemoval sets the connection up for deleting, and chooses how.
+// prepareRemoval configures the connection for deleting, and returns the removeFunc that suits the
+// journal mode and the options.
 func (f *File) prepareRemoval(ctx context.Context) (remover, error) {
 	if err := f.recheckTable(ctx, f.conn); err != nil {
 		return nil, err
 	}
 	f.handles.openIndex()
+
 	remove := remover(f.removeAlone)
 	timeout := time.Duration(0)
 	synchronous := "FULL"
 	checkpoint := 0
-	if f.isWAL { // the deletion need not be synced: rows that come back are recognised
+	if f.isWAL {
+		// The deletion need not be synced, because the intake recognises rows that come back.
 		remove, synchronous = f.removeFromWAL, "NORMAL"
 	}
 	if f.opts.Trim {
@@ -123,6 +131,7 @@ func (f *File) prepareRemoval(ctx context.Context) (remover, error) {
 	if f.opts.Trim || f.appIsIdle() { // otherwise the application's own commits keep the -wal short
 		checkpoint = 1000 // pages, as SQLite's default
 	}
+
 	_, err := f.conn.ExecContext(ctx, fmt.Sprintf(`PRAGMA busy_timeout = %d; PRAGMA synchronous = %s; PRAGMA wal_autocheckpoint = %d`, timeout.Milliseconds(), synchronous, checkpoint))
 	return remove, err
 }
@@ -137,12 +146,15 @@ func (f *File) removeAlone(ctx context.Context, rows []intake.Place) (deleted, e
 	return f.removeAfter(ctx, `BEGIN EXCLUSIVE`, rows)
 }
 
-// removeInTurn deletes rows as any other program would.
+// removeAsOrdinaryWriter deletes rows as any other program would, without checking for readers.
 func (f *File) removeInTurn(ctx context.Context, rows []intake.Place) (deleted, examined int, err error) {
 	return f.removeAfter(ctx, `BEGIN IMMEDIATE`, rows)
 }
 
-func (f *File) removeAfter(ctx context.Context, begin string, rows []intake.Place) (deleted, examined int, err error) {
+// removeInTransaction deletes rows in a transaction that it starts with the statement beginSQL.
+func (f *File) removeAfter(
+	ctx context.Context, begin string, rows []intake.Place,
+) (deleted, examined int, err error) {
 	if _, err := f.conn.ExecContext(ctx, begin); err != nil {
 		return 0, 0, err
 	}
@@ -164,9 +176,9 @@ func (f *File) removeAfter(ctx context.Context, begin string, rows []intake.Plac
 	return int(n), examined, nil
 }
 
-// keepJournal makes the open transaction empty the rollback journal instead of deleting it, if
-// the application keeps one between its transactions. On Windows the application also keeps it
-// open, so the commit could not delete it, and would leave the file with an unfinished transaction.
+// keepJournal makes the commit truncate the rollback journal instead of deleting it, if the
+// application keeps its journal between transactions. On Windows such an application also keeps the
+// journal open, so deleting it would fail, and leave the file with an unfinished transaction.
 func (f *File) keepJournal(ctx context.Context) error {
 	if _, err := os.Stat(f.handles.path + "-journal"); err != nil || f.isWAL {
 		return nil
@@ -175,18 +187,22 @@ func (f *File) keepJournal(ctx context.Context) error {
 	return err
 }
 
-// removal returns the statement that deletes the first rows of a list, "" if none is left. It
-// compares each row in the caller's transaction, because its number may by now belong to
-// another one.
-func (f *File) removal(ctx context.Context, q store.Querier, rows []intake.Place) (query string, examined int, err error) {
+// buildDelete returns the DELETE statement for rows[:examined], which is as many rows as one read
+// covers. It reads them again in the caller's transaction, and leaves out those that are gone or
+// have changed, because a number may belong to another row by now. If no row is left, query is "".
+func (f *File) removal(
+	ctx context.Context, q store.Querier, rows []intake.Place,
+) (query string, examined int, err error) {
 	if err := f.recheckTable(ctx, q); err != nil {
 		return "", 0, err
 	}
+
 	last := rows[len(rows)-1].Number
 	found, err := f.table.rows(ctx, q, rows[0].Number, last)
 	if err != nil {
 		return "", 0, err
 	}
+
 	now, size := make(map[intake.Place]bool, len(found)), 0
 	for i := range found {
 		now[found[i].Place()] = true
@@ -195,6 +211,7 @@ func (f *File) removal(ctx context.Context, q store.Querier, rows []intake.Place
 	if len(found) >= maxRows || size >= maxBytes {
 		last = found[len(found)-1].Number
 	}
+
 	var numbers []string
 	for ; examined < len(rows) && rows[examined].Number <= last; examined++ {
 		if now[rows[examined]] {
@@ -204,6 +221,7 @@ func (f *File) removal(ctx context.Context, q store.Querier, rows []intake.Place
 	if len(numbers) == 0 {
 		return "", examined, nil
 	}
+
 	list := strings.Join(numbers, ",")
 	if err := f.table.unreferenced(ctx, q, list); err != nil {
 		return "", 0, err

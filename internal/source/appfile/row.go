@@ -17,22 +17,34 @@ import (
 	"outlog/outbox"
 )
 
-// scanRow makes a row of what a table's columns select.
+// scanRow converts one result of outboxTable.selectList to a Row. A value that cannot be part of an
+// event is not an error, but sets Row.Invalid.
 func scanRow(scan func(...any) error) (r intake.Row, err error) {
 	var eventID, aggregateType, aggregateID, kind, payload, createdAt, headers, contentType, version, tooLarge any
-	err = scan(&r.Number, &eventID, &aggregateType, &aggregateID, &kind, &payload, &createdAt, &headers, &contentType, &version, &tooLarge)
+	err = scan(&r.Number, &eventID, &aggregateType, &aggregateID, &kind, &payload,
+		&createdAt, &headers, &contentType, &version, &tooLarge)
 	if err != nil {
 		return r, err
 	}
-	if key := text(eventID); !strings.Contains(key, "randomblob(") { // an ORM may write the text of the default
+
+	// An ORM may insert the SQL of the column's default as text. Such a row has no key.
+	if key := text(eventID); !strings.Contains(key, "randomblob(") {
 		r.Key, r.KeyText = key, idText(eventID)
 	}
+
 	r.IDTime, r.CreatedAt = idTime(createdAt), instant(createdAt)
 	if r.CreatedAt.IsZero() && text(createdAt) != "" {
 		r.Remark = "its created_at is in no known format, so the event has no occurred_at; write it like 2026-03-04T05:06:07Z"
 	}
-	r.Event = outbox.Event{AggregateType: text(aggregateType), AggregateID: wholeNumber(idText(aggregateID)), Type: text(kind),
-		ContentType: text(contentType), Payload: []byte(text(payload))}
+
+	r.Event = outbox.Event{
+		AggregateType: text(aggregateType),
+		AggregateID:   wholeNumber(idText(aggregateID)),
+		Type:          text(kind),
+		ContentType:   text(contentType),
+		Payload:       []byte(text(payload)),
+	}
+
 	switch {
 	case tooLarge != nil:
 		r.Invalid = fmt.Sprintf("%s bytes, the limit is %d", text(tooLarge), outbox.MaxEventBytes)
@@ -49,8 +61,8 @@ func scanRow(scan func(...any) error) (r intake.Row, err error) {
 	return r, nil
 }
 
-// idText is text for an id. Bytes that are no printable text, such as a UUID in a BLOB, are
-// written in hexadecimal.
+// idText returns an id as text. Bytes that are not printable, such as a UUID in a BLOB, are written
+// in hexadecimal.
 func idText(v any) string {
 	if b, ok := v.([]byte); ok && (!utf8.Valid(b) || bytes.ContainsFunc(b, unicode.IsControl)) {
 		return hex.EncodeToString(b)
@@ -58,8 +70,8 @@ func idText(v any) string {
 	return text(v)
 }
 
-// text returns a value of SQLite as text, "" for NULL. Some drivers bind every number
-// as REAL, so 5 may arrive as 5.0.
+// asText returns an SQLite value as text, and NULL as "". It formats 5.0 as "5", because some
+// drivers bind every number as REAL.
 func text(v any) string {
 	switch v := v.(type) {
 	case nil:
@@ -76,8 +88,8 @@ func text(v any) string {
 
 var realNumber = regexp.MustCompile(`^-?[0-9]+\.0$`)
 
-// wholeNumber takes the .0 from a number that a driver bound as REAL and a TEXT column
-// turned into text.
+// trimZeroFraction turns "5.0" into "5". A TEXT column stores an integer that way if the driver has
+// bound it as REAL.
 func wholeNumber(s string) string {
 	if realNumber.MatchString(s) {
 		return s[:len(s)-2]
@@ -91,10 +103,12 @@ func parseHeaders(s string) (map[string]string, error) {
 	if s = strings.TrimSpace(s); s == "" || s == "[]" { // PHP writes an empty map as a list
 		return nil, nil
 	}
+
 	var values map[string]json.RawMessage
 	if err := json.Unmarshal([]byte(s), &values); err != nil {
 		return nil, errors.New("headers are not a JSON object")
 	}
+
 	headers := make(map[string]string, len(values))
 	for name, v := range values {
 		var value string

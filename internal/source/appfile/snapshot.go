@@ -15,33 +15,37 @@ import (
 	"outlog/store"
 )
 
-// reading is the work of one read transaction. It may run again, and its results count only if
-// the transaction as a whole succeeds.
+// readFunc is the body of a read transaction. It may run several times, and its results are valid
+// only if the transaction as a whole succeeds.
 type reading func(context.Context, *sql.Tx, moment) error
 
 // moment describes the file at the beginning of a read transaction.
 type moment struct {
-	look             // the state of the files before it
+	look             // The files just before the transaction.
 	schema int64     // PRAGMA schema_version
-	opened time.Time // when its connection was opened
+	opened time.Time // When the connection was opened.
 }
 
-// readTries is how often a read is tried at once when the file changes during it.
+// maxReadAttempts is how often a read is attempted if the file keeps changing during it.
 const readTries = 3
 
-// snapshot runs do in one read transaction on committed data, on a connection of its own. The
-// caller holds f.mu.
+// readSnapshot opens a connection, and runs do in one read transaction on committed data. It tries
+// again if the file was replaced or the read may be torn. The caller holds f.mu.
 func (f *File) snapshot(ctx context.Context, do reading) (err error) {
-	ctx = context.WithoutCancel(ctx) // the read is short, and each statement that can be cancelled costs goroutines
+	// The read is short, and each statement that can be cancelled costs goroutines.
+	ctx = context.WithoutCancel(ctx)
+
 	for range readTries {
 		if err = f.locate(); err != nil {
 			return err
 		}
+
 		err = f.trySnapshot(ctx, do)
 		if err != nil {
 			err = f.explain(err)
 		}
 		f.tidy()
+
 		if !errors.Is(err, errChanged) && !errors.Is(err, errReplaced) {
 			break
 		}
@@ -49,30 +53,33 @@ func (f *File) snapshot(ctx context.Context, do reading) (err error) {
 	return err
 }
 
-// trySnapshot is one try of snapshot. SQLite's locks keep out only programs that use the same
-// locks, so it checks before and after the read that no other kind of program was writing.
+// tryReadSnapshot is one attempt of readSnapshot. SQLite's locks keep out only programs that use the
+// same locks, so it checks before and after the read that no other kind of program was writing.
 func (f *File) trySnapshot(ctx context.Context, do reading) (err error) {
 	h := &f.handles
 	if err := h.checkForeignWriter(); err != nil {
 		return err
 	}
-	mode, began, err := f.readMode() // a change from here on is seen after the read
+	mode, began, err := f.readMode()
 	if err != nil {
 		return err
 	}
+
 	defer func() {
 		replaced := h.checkInPlace()
 		err = errors.Join(err, f.shut())
 		if mode != atRest && !h.readOnly && h.isWAL() {
 			h.mayOweTidy = true
 		}
-		// A torn read may fail in any way, or not at all.
+
+		// A torn read may fail in any way, or not at all. So these errors replace the read's result.
 		if unsafe := cmp.Or(replaced, h.checkForeignWriter()); unsafe != nil {
 			err = unsafe
 		} else if !isBusy(err) && f.mayBeTorn(began) {
 			err = errChanged
 		}
 	}()
+
 	opened := time.Now()
 	if err := f.connect(ctx, mode); err != nil {
 		return err
@@ -82,11 +89,15 @@ func (f *File) trySnapshot(ctx context.Context, do reading) (err error) {
 		return err
 	}
 	defer func() { err = errors.Join(err, tx.Rollback()) }()
+
 	version, err := f.lock(ctx, tx)
 	if err != nil {
 		return err
 	}
-	h.look() // or the checkpoint of a close that the lock has waited for could be taken for a copied backup
+
+	// The lock may have waited for the application to checkpoint and close. Record that change now,
+	// or the lock proof could later mistake it for a backup that was copied over the file.
+	h.look()
 	return do(ctx, tx, moment{began, version, opened})
 }
 
@@ -104,7 +115,8 @@ func (f *File) mayBeTorn(began look) bool {
 	return (now.stamp != began.stamp || now.counter != began.counter) && !h.lockedWithin(sameRequest)
 }
 
-// lock takes the read lock, and returns the version of the schema.
+// takeReadLock makes SQLite take its read lock by reading the schema version, which it returns. It
+// also updates f.isWAL.
 func (f *File) lock(ctx context.Context, q store.Querier) (version int64, err error) {
 	if err := q.QueryRowContext(ctx, `PRAGMA schema_version`).Scan(&version); err != nil {
 		return 0, err
@@ -113,7 +125,8 @@ func (f *File) lock(ctx context.Context, q store.Querier) (version int64, err er
 	return version, nil
 }
 
-// explain says in the operator's terms why a read has failed.
+// explainReadError translates the error of a read for the operator. The result wraps intake.ErrBusy
+// if a later read may succeed.
 func (f *File) explain(err error) error {
 	var unsafe unsafeError
 	if errors.As(err, &unsafe) {

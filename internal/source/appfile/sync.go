@@ -8,12 +8,13 @@ import (
 	"outlog/internal/base/platform"
 )
 
-// sync puts the file, its -wal or -journal, and their names on the disk. A commit in WAL mode
-// mostly changes only the -wal, so there the file and the folder are synced only after a change.
+// sync flushes the file, its -wal or -journal, and their folder to the disk. A commit in WAL mode
+// usually changes only the -wal, so in that mode an unchanged file or folder is skipped.
 func (h *handles) sync() error {
 	if !h.isWAL() || reportsLate {
 		h.synced.file, h.synced.folder = nil, nil
 	}
+
 	if err := syncChanged(&h.synced.file, h.file.Stat, func() error { return syncHandle(h.file) }); err != nil {
 		return err
 	}
@@ -22,13 +23,14 @@ func (h *handles) sync() error {
 			return err
 		}
 	}
-	// A new -wal could lose its name, and a deleted journal that came back would undo its commit.
+
+	// Unless the folder is synced, a power cut could lose a new -wal, or bring back a deleted
+	// journal, which would undo its commit.
 	folder := filepath.Dir(h.path)
 	return syncChanged(&h.synced.folder, func() (fs.FileInfo, error) { return os.Stat(folder) }, func() error { return syncs.dir(folder) })
 }
 
-// syncChanged syncs a file or folder, unless it is still as synced describes it, and updates
-// synced. A very recent state is not remembered, because a further change might get the same time.
+// syncIfChanged syncs a file or folder unless it still matches *lastSync, and updates *lastSync.
 func syncChanged(synced *fs.FileInfo, stat func() (fs.FileInfo, error), sync func() error) error {
 	before := *synced
 	now, err := stat()
@@ -61,6 +63,7 @@ func syncPath(name string) error {
 	if err != nil {
 		return err
 	}
+
 	err = syncs.data(f)
 	_ = f.Close()
 	return err

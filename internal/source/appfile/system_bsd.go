@@ -8,10 +8,11 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// isOpen cannot tell here whether another process has a file open.
+// isOpenAnywhere always reports an uncertain result, because these systems cannot tell whether
+// another process has a file open.
 func isOpen(string) (is, sure bool) { return false, false }
 
-// getLock asks for a lock of another process.
+// getLock is the fcntl command that finds a conflicting lock of another process.
 const getLock = unix.F_GETLK
 
 func syncData(f *os.File) error { return f.Sync() }

@@ -9,14 +9,15 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// isOpen reports whether any process has a file open. The kernel grants a lease only if none has,
-// and closing the descriptor ends the lease. sure is false on a file system without leases.
+// isOpenAnywhere reports whether any process has a file open. It asks for a write lease, which the
+// kernel grants only if no process has. isCertain is false on a file system without leases.
 func isOpen(path string) (is, sure bool) {
 	f, err := os.Open(path)
 	if err != nil {
 		return false, os.IsNotExist(err)
 	}
 	defer f.Close()
+
 	_, err = unix.FcntlInt(f.Fd(), unix.F_SETLEASE, unix.F_WRLCK)
 	if err == nil { // a child process that is being started may still share the descriptor
 		_, _ = unix.FcntlInt(f.Fd(), unix.F_SETLEASE, unix.F_UNLCK)
@@ -25,7 +26,8 @@ func isOpen(path string) (is, sure bool) {
 	return is, is || err == nil
 }
 
-// getLock asks for a lock of any other open file, also in this process.
+// getLock is the fcntl command that finds a conflicting lock of any other open file, even in this
+// process.
 const getLock = unix.F_OFD_GETLK
 
 func syncData(f *os.File) error { return unix.Fdatasync(int(f.Fd())) }

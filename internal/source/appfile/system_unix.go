@@ -17,29 +17,29 @@ import (
 	"outlog/store"
 )
 
-// syncAccess is the access that a file needs to be synced.
+// syncAccess is the flag with which a file must be opened to sync it.
 const syncAccess = os.O_RDONLY
 
-// removesInPauses says that rows are deleted only while the application is idle.
+// removalNeedsIdleApp is false, because a removal can keep new readers out on these systems.
 const removesInPauses = false
 
-// handle is one of the application's files, which stays open.
+// handle is a descriptor of one of the application's files. It stays open between reads.
 type handle = os.File
 
-// identify is os.Stat for os.SameFile.
+// statIdentity returns file information that os.SameFile can compare.
 func identify(path string) (os.FileInfo, error) { return os.Stat(path) }
 
 func openHandle(path string, access int) (*handle, error) { return os.OpenFile(path, access, 0) }
 
 func syncHandle(h *handle) error { return syncs.data(h) }
 
-// setOwn and getOwn are F_OFD_SETLK and F_OFD_GETLK. Their locks belong to one open file, so SQLite
-// does not release them with its own. Package unix defines them for Linux only.
+// setOFDLock and getOFDLock are F_OFD_SETLK and F_OFD_GETLK, which package unix defines only for
+// Linux. Such a lock belongs to one open file, so it survives when SQLite releases its own locks.
 var setOwn, getOwn = func() (int, int) {
 	if runtime.GOOS == "linux" {
 		return 37, 36
 	}
-	return 90, 92 // of macOS; other systems refuse them
+	return 90, 92 // These are the values of macOS. Other systems refuse them.
 }()
 
 // claimedByte is the byte that an outlog process locks to claim the file, far above the
@@ -62,14 +62,14 @@ func openClaimed(path string, access int) (*os.File, error) {
 		closeClaimed(f)
 		return nil, ownedError(path)
 	}
-	return f, nil // without such locks, every process may read
+	return f, nil // On a system without OFD locks, every process may read.
 }
 
-// markedByte is the byte that `outlog trim` locks, so that its writes prove nothing about the
-// application.
+// trimMarkerByte is the byte that `outlog trim` locks, so that the service does not mistake the
+// command's SQLite locks for those of the application.
 const markedByte = claimedByte + 1
 
-// openMarked opens the file for a command that writes alongside the process with the claim.
+// openForTrim opens the file without claiming it, and sets the trim marker.
 func openMarked(path string) (*os.File, error) {
 	f, err := os.Open(path)
 	if err == nil { // without such locks, nothing is marked
@@ -78,17 +78,18 @@ func openMarked(path string) (*os.File, error) {
 	return f, err
 }
 
-// closeClaimed ends the claim or the mark, and closes the file. Closing alone would leave both with a
-// child process that is being started, which shares the descriptor until it runs its program.
+// unlockAndClose releases the claim or the trim marker, and closes the file. Closing alone is not
+// enough, because a child process shares the descriptor and its locks between fork and exec.
 func closeClaimed(f *os.File) {
 	_ = unix.FcntlFlock(f.Fd(), setOwn, &unix.Flock_t{Type: unix.F_UNLCK, Whence: io.SeekStart, Start: claimedByte, Len: markedByte - claimedByte + 1})
 	_ = f.Close()
 }
 
-// marked reports whether such a command has the file open.
+// isTrimRunning reports whether `outlog trim` has the file open.
 func (h *handles) marked() bool { return isLocked(h.file, getOwn, unix.F_WRLCK, markedByte, 1) }
 
-// isLocked reports whether another owner has a lock on a range that excludes one of this kind.
+// hasConflictingLock reports whether another owner's lock would prevent a lock of lockType on a
+// range of bytes. It takes no lock itself. command is getLock or a similar fcntl command.
 func isLocked(f *os.File, command int, kind int16, start, count int64) bool {
 	l := unix.Flock_t{Type: kind, Whence: io.SeekStart, Start: start, Len: count}
 	return f != nil && unix.FcntlFlock(f.Fd(), command, &l) == nil && l.Type != unix.F_UNLCK
@@ -96,19 +97,20 @@ func isLocked(f *os.File, command int, kind int16, start, count int64) bool {
 
 // writeLocked reports whether another connection is writing with SQLite's default locks.
 func (h *handles) writeLocked() bool {
-	return isLocked(h.file, getLock, unix.F_RDLCK, lockBytes, lockByteCount) || isLocked(h.index, getLock, unix.F_RDLCK, writing, writingCount)
+	return isLocked(h.file, getLock, unix.F_RDLCK, lockBytes, lockByteCount) ||
+		isLocked(h.index, getLock, unix.F_RDLCK, writing, writingCount)
 }
 
 // walLocked reports whether another connection has a write transaction open in WAL mode.
 func (h *handles) walLocked() bool { return isLocked(h.index, getLock, unix.F_RDLCK, writing, 1) }
 
-// seesLocks reports whether the locks of other programs can be told from those of outlog's connection.
+// canObserveLocks reports whether other programs' locks can be distinguished from outlog's own.
 func (h *handles) seesLocks() bool { return true }
 
-// othersConnected reports whether another connection holds a lock that it keeps for as long as it
-// has a file in WAL mode open. It uses the -shm of the last openIndex.
+// hasOtherConnection reports whether another program has the file open in WAL mode, where every
+// connection holds a lock until it closes. It uses the -shm that openSHM has opened last.
 func (h *handles) othersConnected() bool {
-	if h.connected { // F_GETLK ignores this process, whose connection holds the same lock
+	if h.connected { // F_GETLK ignores this process, whose connection holds the same lock.
 		return isLocked(h.index, unix.F_GETLK, unix.F_WRLCK, connected, 1)
 	}
 	return isLocked(h.file, getLock, unix.F_WRLCK, lockBytes, lockByteCount)
@@ -120,37 +122,42 @@ func (h *handles) othersClose() bool {
 	return isLocked(h.file, getLock, unix.F_RDLCK, shared, sharedCount)
 }
 
-// othersRead reports whether another program reads a file with a rollback journal. Our own
+// hasOtherReader reports whether another program reads a file in rollback mode. outlog's own
 // connection must not be reading.
 func (h *handles) othersRead() bool {
 	return isLocked(h.file, getLock, unix.F_WRLCK, shared, sharedCount)
 }
 
-// removeFromWAL deletes rows from a file with a write-ahead log. It takes the
-// locks of all readers: it gets them only if no other process reads, and until it gives
-// them back SQLite makes new readers wait, whatever their busy timeout is.
+// removeInWALMode deletes rows from a file in WAL mode while it locks all read marks. It gets those
+// locks only if no other process is reading. Until it releases them, SQLite makes new readers wait,
+// whatever their busy timeout is.
 func (f *File) removeFromWAL(ctx context.Context, rows []intake.Place) (deleted, examined int, err error) {
 	tx, err := f.conn.BeginTx(ctx, nil)
 	if err != nil {
 		return 0, 0, err
 	}
-	defer tx.Rollback()                              // does nothing after Commit
-	query, examined, err := f.removal(ctx, tx, rows) // this reads, so our own connection takes its lock
+	defer tx.Rollback()
+
+	// buildDelete reads, so outlog's own connection gets its read mark before the others are locked.
+	query, examined, err := f.removal(ctx, tx, rows)
 	if err != nil {
 		return 0, examined, err
 	}
 	if query == "" {
 		return 0, examined, nil
 	}
+
 	if !f.handles.holdReaders() {
 		return 0, 0, errReaders
 	}
 	defer f.handles.admitReaders()
-	// An idle application is very unlikely to begin in the moment without the locks, and
-	// would otherwise keep its rows until its next commit.
+
+	// If the commit may let readers in for a moment, continue only if the application is idle. It
+	// is then very unlikely to begin a read, and would otherwise keep its rows until its next commit.
 	if f.handles.losesReaders() && !f.appIsIdle() {
 		return 0, 0, errReaders
 	}
+
 	n, err := store.Affected(tx.ExecContext(ctx, query))
 	if err != nil {
 		return 0, 0, errors.Join(err, tx.Rollback())
@@ -162,14 +169,13 @@ func (f *File) removeFromWAL(ctx context.Context, rows []intake.Place) (deleted,
 // file.
 const frames, framesInFile = 16, 96
 
-// holdReaders takes the read marks unless another process has one. Locks on -shm belong
-// to the process, so that of its own connection is no obstacle.
+// blockReaders locks all read marks, and reports false if another process holds one. These locks
+// belong to the process, so the read mark of outlog's own connection does not conflict.
 func (h *handles) holdReaders() bool { return h.index != nil && h.lockReadMarks(unix.F_WRLCK) }
 
-// losesReaders reports whether the next commit would release the read marks for a moment,
-// while another process has a connection: SQLite does that when it resets the write-ahead
-// log, once all of it is in the database file. The next commit of the other program ends
-// this state.
+// commitMayUnblockReaders reports whether the next commit would release the read marks for a moment
+// while another process is connected. SQLite does that when it resets a -wal whose frames are all
+// checkpointed. The other program's next commit ends this state.
 func (h *handles) losesReaders() bool {
 	var b [framesInFile + 4]byte
 	if _, err := h.index.ReadAt(b[:], 0); err != nil {
@@ -185,8 +191,8 @@ func (h *handles) lockReadMarks(kind int16) bool {
 	return unix.FcntlFlock(h.index.Fd(), unix.F_SETLK, &l) == nil
 }
 
-// Capacity returns how many Files the process can follow, and still have descriptors for its log, its
-// listener, and so many connections of its targets. Those are rarely all open, so the Files get at least a quarter.
+// Capacity returns how many Files the process can follow within its limit of descriptors.
+// connections is the number of connections that its targets may open.
 func Capacity(connections int) int {
 	const own = 64
 	var limit unix.Rlimit

@@ -17,22 +17,22 @@ import (
 // An open file cannot be replaced, and SQLite waits for more than a second if it cannot delete
 // its -shm. So outlog opens the application's files only for single calls.
 //
-// A lock can only be detected by trying to take it, and a try that succeeds may make the
-// application's own try fail. So outlog tries only locks for which SQLite waits, or which
-// every reader tries too. It never tries the write lock of a -wal.
+// A lock can only be detected by trying to take it, and a successful probe may make the
+// application's own attempt fail. So outlog probes only locks for which SQLite waits, or which
+// every reader probes too. It never probes the write lock of a -wal.
 
-// syncAccess is the access that a file needs to be synced.
+// syncAccess is the flag with which a file must be opened to sync it.
 const syncAccess = os.O_RDWR
 
-// removesInPauses says that rows are deleted only while the application is idle. New readers cannot
-// be kept out of a removal, because the locks for that would also keep out outlog's own connection.
+// removalNeedsIdleApp is true, because a removal cannot keep new readers out: the locks for that
+// would also keep out outlog's own connection.
 const removesInPauses = true
 
 // handle stands for one of the application's files. It is open only during each call.
 type handle struct {
 	path     string
-	identity string         // of the file on this machine, whatever path leads to it
-	object   windows.Handle // the claim or the mark; 0 if it has neither
+	identity string         // It identifies the file on this machine, whatever path leads to it.
+	object   windows.Handle // The claim or the trim marker, or 0 for neither.
 }
 
 // use opens the file for one call, in a way that lets other programs delete it meanwhile.
@@ -44,11 +44,14 @@ func (h *handle) use(access uint32, do func(*os.File) error) error {
 	if err != nil {
 		return err
 	}
+
+	// FILE_FLAG_BACKUP_SEMANTICS allows opening folders too.
 	const share = windows.FILE_SHARE_READ | windows.FILE_SHARE_WRITE | windows.FILE_SHARE_DELETE
-	fd, err := windows.CreateFile(name, access, share, nil, windows.OPEN_EXISTING, windows.FILE_FLAG_BACKUP_SEMANTICS, 0) // the flag opens folders too
+	fd, err := windows.CreateFile(name, access, share, nil, windows.OPEN_EXISTING, windows.FILE_FLAG_BACKUP_SEMANTICS, 0)
 	if err != nil {
 		return &fs.PathError{Op: "open", Path: h.path, Err: err}
 	}
+
 	f := os.NewFile(uintptr(fd), h.path)
 	defer f.Close()
 	return do(f)
@@ -70,8 +73,9 @@ func (h *handle) Stat() (info fs.FileInfo, err error) {
 	return info, err
 }
 
-// identify is os.Stat for os.SameFile. After os.Stat, that would look the file up later, by its
-// name and without sharing: it could find a successor, or fail on a mapped file such as -shm.
+// statIdentity returns file information that os.SameFile can compare. With the result of os.Stat,
+// os.SameFile would open the file later, by name and without sharing. It could then find a
+// replacement, or fail on a memory-mapped file such as the -shm.
 func identify(path string) (fs.FileInfo, error) { return (&handle{path: path}).Stat() }
 
 func (h *handle) Close() error {
@@ -87,11 +91,12 @@ func syncData(f *os.File) error { return f.Sync() }
 
 func openHandle(path string, _ int) (*handle, error) { return &handle{path: path}, nil }
 
-// The claim and the mark are named objects of the kernel, which exist for as long as a process
-// has them open. Their names end with the file's identity.
+// The claim and the trim marker are named kernel objects, which exist for as long as a process has
+// them open. Their names end with the file's identity.
 const claimPrefix, markPrefix = `Global\outlog-claim-`, `Global\outlog-trim-`
 
-// openNamed returns a handle that has such an object open. existed says that another one has too.
+// openWithKernelObject returns a handle that holds the file's claim or trim marker, depending on
+// prefix. existed reports whether another handle holds that object too.
 func openNamed(path, prefix string) (h *handle, existed bool, err error) {
 	h = &handle{path: path}
 	var id windows.ByHandleFileInformation
@@ -114,16 +119,16 @@ func openClaimed(path string, _ int) (*handle, error) {
 	return h, err
 }
 
-// openMarked returns the file's handle for a command that writes alongside the process with the claim.
+// openForTrim returns the file's handle without claiming the file, and sets the trim marker.
 func openMarked(path string) (*handle, error) {
 	h, _, err := openNamed(path, markPrefix)
 	return h, err
 }
 
-// closeClaimed ends the claim or the mark.
+// unlockAndClose releases the claim or the trim marker.
 func closeClaimed(h *handle) { _ = h.Close() }
 
-// marked reports whether such a command has the file open.
+// isTrimRunning reports whether `outlog trim` has the file open.
 func (h *handles) marked() bool {
 	mark, err := windows.OpenEvent(windows.SYNCHRONIZE, false, windows.StringToUTF16Ptr(markPrefix+h.file.identity))
 	if err == nil {
@@ -139,6 +144,7 @@ func isOpen(path string) (is, sure bool) {
 	if err != nil {
 		return false, false
 	}
+
 	fd, err := windows.CreateFile(name, windows.GENERIC_READ, 0, nil, windows.OPEN_EXISTING, 0, 0)
 	if err == nil {
 		_ = windows.CloseHandle(fd)
@@ -150,8 +156,9 @@ func isOpen(path string) (is, sure bool) {
 // Kinds of lock.
 const sharedLock, exclusiveLock = 0, windows.LOCKFILE_EXCLUSIVE_LOCK
 
-// refuses reports whether a lock on a range is refused because of another one, which may be that
-// of outlog's own connection. If it is granted, meanwhile runs under it, unless that is nil.
+// isLockRefused tries to lock a range of bytes, and reports whether another lock prevents that, even
+// a lock of outlog's own connection. If it gets the lock, it calls whileLocked, unless that is nil,
+// and unlocks again.
 func (h *handle) refuses(kind, start, count uint32, meanwhile func()) bool {
 	return errors.Is(h.use(windows.GENERIC_READ, func(f *os.File) error {
 		fd, at := windows.Handle(f.Fd()), &windows.Overlapped{Offset: start}
@@ -176,22 +183,23 @@ func (h *handles) writeLocked() bool {
 	return commits || reserves
 }
 
-// walLocked reports false, because the write lock of a -wal must not be tried.
+// isWALWriteLocked always reports false, because the write lock of a -wal must not be probed.
 func (h *handles) walLocked() bool { return false }
 
-// seesLocks reports whether the locks of other programs can be told from those of outlog's connection.
+// canObserveLocks reports whether other programs' locks can be distinguished from outlog's own.
 func (h *handles) seesLocks() bool { return !h.connected || !h.isWAL() }
 
-// othersConnected reports whether another connection holds the lock that it keeps for as long as it
-// has a file in WAL mode open. Without a -shm there is none, so the lock is not tried.
+// hasOtherConnection reports whether another program has the file open in WAL mode, where every
+// connection holds a read lock until it closes. Without a -shm there is no such connection, so the
+// lock is not probed.
 func (h *handles) othersConnected() bool { return !h.connected && h.openIndex() && h.othersRead() }
 
 // othersClose reports whether another connection has the whole file locked. In WAL mode, the last
 // connection does that while it closes.
 func (h *handles) othersClose() bool { return h.file.refuses(sharedLock, shared, sharedCount, nil) }
 
-// othersRead reports whether another program has a read lock on the file. Our own connection must
-// not have one.
+// hasOtherReader reports whether another program has a read lock on the file. outlog's own
+// connection must not hold that lock.
 func (h *handles) othersRead() bool { return h.file.refuses(exclusiveLock, shared, sharedCount, nil) }
 
 // removeFromWAL deletes rows from a file with a write-ahead log, if no program reads it.

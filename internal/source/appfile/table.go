@@ -20,10 +20,10 @@ import (
 // DefaultTable is the default name of the outbox table.
 const DefaultTable = "outbox"
 
-// SharedBySettings is intake.Batch.Shared if the cause is in the options, and not in the file.
+// SharedBySettings is the value of intake.Batch.Shared if Options.Table or Options.Columns is set.
 const SharedBySettings = "table or columns is set"
 
-// Columns that an outbox table may have. The first five are required.
+// columnNames lists the columns that an outbox table may have. The first five are required.
 var columnNames = []string{"event_id", "aggregate_type", "aggregate_id", "type", "payload",
 	"created_at", "headers", "content_type", "schema_version"}
 
@@ -35,18 +35,18 @@ func Columns() []string { return slices.Clone(columnNames) }
 // bridge is the fix for a table that cannot be read as it is.
 const bridge = "leave it as it is, add the table that `outlog init` prints under another name, and fill that with a trigger (docs/reference/table.md, \"An existing table\")"
 
-// table is how an outbox table is read.
+// outboxTable describes how to read an outbox table.
 type table struct {
-	name    string // quoted
-	id      string // quoted name of the key
-	columns string // what to select, in the order of scanRow
+	name    string
+	id      string // The primary key, whose values are the rows' numbers.
+	columns string // The expressions to select, in the order that scanRow expects.
 	layout  intake.Layout
-	shared  string // see intake.Batch
+	shared  string // See intake.Batch.Shared.
 
 	references []reference
 }
 
-// column is one of a table, as SQLite describes it.
+// columnInfo is a row of PRAGMA table_xinfo.
 type column struct {
 	name, kind string
 	def        sql.NullString
@@ -59,20 +59,31 @@ func inspectTable(ctx context.Context, q store.Querier, o Options) (*table, erro
 	if err != nil {
 		return nil, err
 	}
+
 	t, err := layOut(ctx, q, o, columns, ddl)
 	if unfit, ok := errors.AsType[*TableError](err); ok {
-		missing := slices.DeleteFunc(Columns()[:requiredColumns], func(name string) bool { _, ok := find(columns, name); return ok })
+		missing := slices.DeleteFunc(Columns()[:requiredColumns], func(name string) bool {
+			_, ok := find(columns, name)
+			return ok
+		})
 		unfit.resembles = len(missing) <= requiredColumns/2
 	}
 	return t, err
 }
 
-// layOut works out how to read a table with these columns.
-func layOut(ctx context.Context, q store.Querier, o Options, columns []column, ddl string) (*table, error) {
-	t := &table{name: quote(o.table()), layout: intake.Layout{Table: o.table(), Columns: map[string]string{}}}
+// newOutboxTable works out how to read a table with these columns. It returns a *TableError if
+// outlog cannot use the table.
+func layOut(
+	ctx context.Context, q store.Querier, o Options, columns []column, ddl string,
+) (*table, error) {
+	t := &table{
+		name:   quote(o.table()),
+		layout: intake.Layout{Table: o.table(), Columns: map[string]string{}},
+	}
 	if o.Table != "" || len(o.Columns) > 0 {
 		t.shared = SharedBySettings
 	}
+
 	const needsKey = "outlog needs an INTEGER PRIMARY KEY AUTOINCREMENT: if a migration has removed that, put it back; with another table, " + bridge
 	for _, c := range columns {
 		switch {
@@ -87,13 +98,15 @@ func layOut(ctx context.Context, q store.Querier, o Options, columns []column, d
 	if t.id == "" || !hasAutoincrement(ddl) {
 		return nil, o.unfit("has a key without AUTOINCREMENT, so a number may be given out twice", needsKey)
 	}
+
 	if err := t.findReferences(ctx, q); err != nil {
 		return nil, err
 	}
 	if err := t.selectColumns(ctx, q, o, columns); err != nil {
 		return nil, err
 	}
-	// A generated column may call a function that only the application has.
+
+	// Try the query, because a generated column may call a function that only the application has.
 	rows, err := q.QueryContext(ctx, `SELECT `+t.columns+` FROM `+t.name+` LIMIT 0`)
 	if sqlcode.Of(err)&0xff == sqlite3.SQLITE_ERROR {
 		return nil, o.unfit("has a column that outlog cannot compute ("+err.Error()+")", "make it a STORED column, or "+bridge)
@@ -118,16 +131,19 @@ func describe(ctx context.Context, q store.Querier, o Options) (columns []column
 	if holdsLog {
 		return nil, "", fmt.Errorf("%w: %s; use `outlog serve --dir` and the other commands on it as it is, without `outlog run --db`", ErrHoldsLog, o.Path)
 	}
+
 	var kind string
 	found, err := store.Found(q.QueryRowContext(ctx, `SELECT type, coalesce(sql, '') FROM sqlite_schema WHERE type IN ('table', 'view') AND name = ? COLLATE NOCASE`, o.table()), &kind, &ddl)
 	switch {
 	case err != nil:
 		return nil, "", fmt.Errorf("read the schema: %w", err)
 	case !found:
-		return nil, "", absent("%s has no table %s; create it with the migration that `outlog init` prints", o.Path, o.table())
+		return nil, "", absent("%s has no table %s; create it with the migration that `outlog init` prints",
+			o.Path, o.table())
 	case kind == "view":
 		return nil, "", o.unfit("is a view", "name the table that it selects from")
 	}
+
 	columns, err = store.All(ctx, q, func(rows *sql.Rows, c *column) error {
 		return rows.Scan(&c.name, &c.kind, &c.def, &c.pk)
 	}, `SELECT name, type, dflt_value, pk FROM pragma_table_xinfo(?)`, o.table())
@@ -137,8 +153,10 @@ func describe(ctx context.Context, q store.Querier, o Options) (columns []column
 	return columns, ddl, nil
 }
 
-// selectColumns builds the list to select. A value that is too large for an event is not
-// loaded: octet_length reads only its size, and the last expression names the column.
+// buildSelectList sets t.selectList and the columns of t.layout.
+//
+// A value that is too large for an event is selected as NULL. It is never loaded, because
+// octet_length reads only its size. The list's last expression then has its column and its size.
 func (t *table) selectColumns(ctx context.Context, q store.Querier, o Options, columns []column) error {
 	var encoding string
 	if err := q.QueryRowContext(ctx, `PRAGMA encoding`).Scan(&encoding); err != nil {
@@ -146,7 +164,7 @@ func (t *table) selectColumns(ctx context.Context, q store.Querier, o Options, c
 	}
 	limit := outbox.MaxEventBytes
 	if encoding != "UTF-8" {
-		limit *= 2
+		limit *= 2 // UTF-16 takes up to twice as many bytes.
 	}
 	selected, tooLarge := []string{t.id}, "CASE"
 	for i, name := range columnNames {
@@ -174,6 +192,7 @@ func (t *table) selectColumns(ctx context.Context, q store.Querier, o Options, c
 			selected = append(selected, "NULL")
 		}
 	}
+
 	t.columns = strings.Join(append(selected, tooLarge+" END"), ", ")
 	return nil
 }
@@ -187,7 +206,7 @@ func find(columns []column, name string) (column, bool) {
 	return column{}, false
 }
 
-// quoted text and comments may contain the word AUTOINCREMENT.
+// quotesAndComments matches the parts of SQL in which a word such as AUTOINCREMENT is no keyword.
 var noise = regexp.MustCompile(`(?s)'[^']*'|"[^"]*"|\x60[^\x60]*\x60|\[[^\]]*\]|--[^\n]*|/\*.*?\*/`)
 
 func hasAutoincrement(ddl string) bool {

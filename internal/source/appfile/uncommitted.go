@@ -17,6 +17,7 @@ func HasOpenWrite(ctx context.Context, path string) (bool, error) {
 		return false, err
 	}
 	defer db.Close()
+
 	if _, err = db.ExecContext(ctx, `BEGIN IMMEDIATE; ROLLBACK`); isBusy(err) {
 		return true, nil
 	}

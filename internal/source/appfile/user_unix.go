@@ -15,9 +15,9 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// mayRead returns ErrUser unless the -shm and -wal files that a reader may create will
-// belong to the file's owner: under root, SQLite hands them to that owner. On a read-only
-// mount it cannot create any.
+// checkUser returns ErrWrongUser if a read could create a -shm or -wal that the file's owner cannot
+// write. Root may read, because SQLite then gives those files to the owner. On a read-only mount
+// any user may read, because SQLite cannot create files there.
 func mayRead(path string, info fs.FileInfo) error {
 	st, ok := info.Sys().(*syscall.Stat_t)
 	if !ok || int(st.Uid) == os.Geteuid() {
@@ -27,12 +27,13 @@ func mayRead(path string, info fs.FileInfo) error {
 	if actsAsOwner || onReadOnlyMount(path) {
 		return nil
 	}
+
 	owner := strconv.Itoa(int(st.Uid))
 	if u, err := user.LookupId(owner); err == nil {
 		owner = u.Username
 	}
 	advice := "run outlog as " + owner
-	if st.Uid == 0 { // a deployment has probably left it so
+	if st.Uid == 0 { // A deployment has probably left the file to root.
 		advice = "give the file back to the application's user with `chown`, and run outlog as that user"
 	}
 	return fmt.Errorf("%w: %s belongs to %s, and that user could not write the files that outlog would leave beside it; %s", ErrUser, path, owner, advice)
@@ -41,21 +42,24 @@ func mayRead(path string, info fs.FileInfo) error {
 // onReadOnlyMount reports whether no user can write a file through this path.
 func onReadOnlyMount(path string) bool { return errors.Is(unix.Access(path, unix.W_OK), unix.EROFS) }
 
-// chownable has the users and groups to which mayChown has given a file.
+// chownSuccesses caches the owners for which mayChown has succeeded, because every read calls it.
 var chownable sync.Map
 
-// mayChown reports whether root has its usual right, which a container may lack.
+// mayChown reports whether the process can give a file to a user and a group. In a container, even
+// root may lack that right.
 func mayChown(uid, gid int) bool {
 	owner := [2]int{uid, gid}
-	if _, known := chownable.Load(owner); known { // each read asks
+	if _, known := chownable.Load(owner); known {
 		return true
 	}
+
 	f, err := os.CreateTemp("", "outlog-owner-")
 	if err != nil {
 		return false
 	}
 	defer os.Remove(f.Name())
 	defer f.Close()
+
 	if f.Chown(uid, gid) != nil {
 		return false
 	}

@@ -2,7 +2,7 @@ package appfile
 
 import "io/fs"
 
-// mayRead has nothing to refuse: files inherit their rights from the folder.
+// checkUser accepts every user, because new files inherit their permissions from the folder.
 func mayRead(string, fs.FileInfo) error { return nil }
 
 func onReadOnlyMount(string) bool { return false }

@@ -8,25 +8,26 @@ import (
 	"outlog/internal/base/platform"
 )
 
-// started is when the process began.
+// processStart aligns the polls of idle files.
 var started = time.Now()
 
-// follower tells one reader of a file whether there was a commit since it last followed.
+// follower detects commits since a reader's last Follow. The File and each Reader have their own.
 type follower struct {
 	file    *File
-	notices *notices // nil before the first follow, and while the system gives none
+	notices *notices // It is nil before the first Follow, and while notifications are unavailable.
 	pace    pace
-	seen    look // the state of the files before the last follow
+	seen    look // The files just before the last Follow.
 }
 
-// follow runs a read, and notes the state of the files for Changed and Wait.
+// follow runs a read, and records the state of the files for Changed and Wait.
 func (w *follower) follow(ctx context.Context, do reading) error {
 	f := w.file
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	w.subscribe()
+
 	last := w.seen
-	w.seen = f.handles.look() // for a read that fails early
+	w.seen = f.handles.look() // This value stays if the read fails before its transaction begins.
 	opened, sharedIndex := time.Now(), false
 	err := f.snapshot(ctx, func(ctx context.Context, tx *sql.Tx, at moment) error {
 		w.seen = at.look
@@ -43,8 +44,8 @@ func (w *follower) follow(ctx context.Context, do reading) error {
 	return err
 }
 
-// subscribe renews the notifications if the path leads to another folder than before. Without
-// them the file is polled more often.
+// subscribe subscribes to the file's notifications, unless the current subscription still watches
+// the right folder. If that fails, the follower falls back to polling. The caller holds File.mu.
 func (w *follower) subscribe() {
 	f := w.file
 	if w.notices.current(f.handles.path) && f.handles.file != nil {
@@ -54,6 +55,7 @@ func (w *follower) subscribe() {
 	if w.notices.current(path) {
 		return
 	}
+
 	w.notices.close()
 	var err error
 	if w.notices, err = watch(path); err != nil && !w.pace.blind {
@@ -70,16 +72,18 @@ func (w *follower) Changed() bool {
 	return w.changed()
 }
 
+// hasChanged implements Changed for a caller that holds File.mu.
 func (w *follower) changed() bool {
 	h := &w.file.handles
 	now, known := h.look().commits(), w.seen.commits()
-	if h.appending { // what an open transaction writes to the -wal is no commit until -shm says so
+	if h.appending {
+		// An open transaction grows the -wal too, so ignore the stamp. The -shm shows the commit.
 		known.stamp = now.stamp
 	}
 	return now != known
 }
 
-// Wait returns when the file has changed since the last Follow and the pause after that is over, or
+// Wait returns when the file has changed since the last Follow and that read's cooldown is over, or
 // when ctx ends.
 func (w *follower) Wait(ctx context.Context) {
 	timer := time.NewTimer(lookIdle)
@@ -94,19 +98,24 @@ func (w *follower) Wait(ctx context.Context) {
 				return
 			}
 		}
+
 		pause, spilling := w.pace.next(now, state)
-		if changed { // the polls continue, because they collect proof of shared locks
+		if changed { // Polling continues during the cooldown, because it updates the lock proof.
 			pause = min(pause, w.pace.resume.Sub(now))
 		}
-		// On macOS, muting would close descriptors of the files, and so drop the locks of another reader's connection.
+
+		// Only Linux mutes. On macOS that would close descriptors of the files, and so drop the
+		// locks of another reader's connection.
 		if w.mute(spilling && platform.Linux) || w.resubscribe() {
 			continue // a write may have come before the notifications resumed
 		}
-		if pause == lookIdle { // all idle files share one wake-up of the process
+
+		if pause == lookIdle { // All idle files share one wake-up of the process.
 			timer.Reset(lookIdle - time.Since(started)%lookIdle)
 		} else {
 			timer.Reset(pause)
 		}
+
 		select {
 		case <-ctx.Done():
 		case <-w.notices.channel():
@@ -123,10 +132,19 @@ func (w *follower) poll() (changed bool, state writer) {
 	h := &w.file.handles
 	w.file.mu.Lock()
 	defer w.file.mu.Unlock()
-	w.file.tidy() // an application that closed during the last read may still have held its lock right after it
+
+	// The cleanup after the last read was postponed if a closing application still held its lock.
+	w.file.tidy()
+
 	changed = w.changed()
-	return changed, writer{stamp: h.proof.stamp, appending: h.appending, locked: h.appending || h.proof.writing,
-		visible: reportsEveryWrite && h.proof.within(sameRequest), indexed: h.index != nil, rollback: !w.file.isWAL}
+	return changed, writer{
+		stamp:     h.proof.stamp,
+		appending: h.appending,
+		locked:    h.appending || h.proof.writing,
+		visible:   reportsEveryWrite && h.proof.within(sameRequest),
+		indexed:   h.index != nil,
+		rollback:  !w.file.isWAL,
+	}
 }
 
 // mute stops or resumes the notifications, and reports whether that changed anything.
@@ -134,14 +152,15 @@ func (w *follower) mute(on bool) bool {
 	if w.notices == nil || w.notices.muted == on {
 		return false
 	}
-	if err := w.notices.mute(on); err != nil { // subscribe tries again, and reports it
+
+	if err := w.notices.mute(on); err != nil { // The next subscribe tries again, and logs a failure.
 		w.notices.close()
 		w.notices, w.pace.missed = nil, true
 	}
 	return true
 }
 
-// resubscribe is subscribe for a caller without the lock. It reports whether the subscription is a new one.
+// resubscribe locks the File and calls subscribe. It reports whether the subscription has changed.
 func (w *follower) resubscribe() bool {
 	w.file.mu.Lock()
 	defer w.file.mu.Unlock()
@@ -155,6 +174,7 @@ func (w *follower) Close() error {
 	f := w.file
 	f.mu.Lock()
 	defer f.mu.Unlock()
+
 	f.tidy()
 	f.release()
 	w.notices.close()
