@@ -17,7 +17,7 @@ var Tools = []string{"sql", "django", "rails", "alembic", "drizzle", "prisma", "
 func Definition(tool string) (string, error) {
 	b, err := definitions.ReadFile("outbox/" + tool + ".txt")
 	if err != nil {
-		return "", fmt.Errorf("%w: no tool %q, there are %s", ErrInvalidOption, tool, strings.Join(Tools, ", "))
+		return "", fmt.Errorf("%w: unknown tool %q; valid tools: %s", ErrInvalidOption, tool, strings.Join(Tools, ", "))
 	}
 	return string(b), nil
 }

@@ -83,18 +83,16 @@ func (f *File) locate() error {
 	case err != nil:
 		return err
 	case info.IsDir():
-		return fmt.Errorf("%w: %s is a directory; a container engine makes one when the file to mount is missing: remove it, and mount the directory of the database", ErrNoDatabase, f.opts.Path)
+		return fmt.Errorf("%w: %s is a directory, which a container engine creates if the file to mount is missing; "+
+			"remove it, and mount the directory of the database", ErrNoDatabase, f.opts.Path)
 	case !info.Mode().IsRegular():
 		return fmt.Errorf("%w: %s", ErrNoDatabase, f.opts.Path)
 	}
 
 	path := platform.Resolve(f.opts.Path)
-	if !f.handles.same(info) { // an open file stays on its file system
-		if on := platform.FileSystemOf(filepath.Dir(path)); on.Network && !f.opts.AllowNetworkFS {
-			return fmt.Errorf("%w (%s): %s; put it on a disk of this machine, or set allow_network_fs if no other machine opens it", ErrNetworkFS, on.Name, f.opts.Path)
-		}
-		if platform.IsMount(path) {
-			return fmt.Errorf("%w: %s; mount its directory instead, in the application's container, too", ErrMounted, f.opts.Path)
+	if !f.handles.same(info) { // An open file cannot move to another file system.
+		if err := f.checkFileSystem(path); err != nil {
+			return err
 		}
 	}
 
@@ -112,6 +110,21 @@ func (f *File) locate() error {
 		return err
 	}
 	f.putBack()
+	return nil
+}
+
+// checkFileSystem refuses a file on a network file system, and a file that is mounted alone.
+func (f *File) checkFileSystem(path string) error {
+	fileSystem := platform.FileSystemOf(filepath.Dir(path))
+	if fileSystem.Network && !f.opts.AllowNetworkFS {
+		return fmt.Errorf("%w (%s): %s; put it on a disk of this machine, "+
+			"or set allow_network_fs if no other machine opens it", ErrNetworkFS, fileSystem.Name, f.opts.Path)
+	}
+
+	if platform.IsMount(path) {
+		return fmt.Errorf("%w: %s; mount its directory instead, in the application's container, too",
+			ErrMounted, f.opts.Path)
+	}
 	return nil
 }
 
@@ -147,25 +160,26 @@ func (f *File) readMode() (string, look, error) {
 	h := &f.handles
 	for waited := false; h.isWAL(); waited = true {
 		l := h.look()
-		rests, joinable := l.unchangedFor(restTime), h.othersConnected()
-		// An application that has just closed the file may be about to open or replace it. A read
-		// at rest disturbs neither, so it is worth a wait.
-		justClosed := h.othersClose() || (!joinable && !rests && l.walSize == 0)
+		isQuiet := l.unchangedFor(restTime)
+		appIsConnected := h.othersConnected()
+		justClosed := h.othersClose() || (!appIsConnected && !isQuiet && l.walSize == 0)
+
 		switch {
 		case justClosed && !waited:
 			// The application may be about to reopen or replace the file. An immutable read
 			// disturbs neither, so it is worth waiting for.
 			h.awaitRest()
-		case joinable:
+		case appIsConnected:
 			return readOnly, l, nil
-		case rests && l.walSize == 0:
+		case isQuiet && l.walSize == 0:
 			return atRest, l, nil
 		case !h.readOnly && h.lockedWithin(sameBurst) && h.whyNotWritable() == nil:
 			// The application is proven to use the same locks, so the -shm can be shared.
 			return readOnly, l, nil
 		case h.index != nil && l.walSize > 0:
 			return apart, l, nil
-		case rests: // there is no -shm to damage, and SQLite cannot read the -wal without creating one
+		case isQuiet:
+			// There is no -shm to damage, and SQLite cannot read the -wal without creating one.
 			return readOnly, l, nil
 		case waited:
 			return "", l, errChanged
@@ -194,8 +208,10 @@ const readTimeout = time.Second
 // its locks only at the first read. The caller must call disconnect, even after an error.
 func (f *File) connect(ctx context.Context, mode string) (err error) {
 	f.mode = mode
+	escapedPath := (&url.URL{Path: uriPath(f.handles.path)}).EscapedPath()
+	busyTimeout := intake.LockWait(ctx, readTimeout)
 	dsn := fmt.Sprintf("file:%s?mode=%s&_pragma=wal_autocheckpoint(0)&_pragma=busy_timeout(%d)",
-		(&url.URL{Path: uriPath(f.handles.path)}).EscapedPath(), mode, intake.LockWait(ctx, readTimeout).Milliseconds())
+		escapedPath, mode, busyTimeout.Milliseconds())
 	if f.db, err = sql.Open("sqlite", dsn); err != nil {
 		return err
 	}
@@ -244,16 +260,20 @@ func (f *File) write(ctx context.Context, do func() error) error {
 	if err := h.checkForeignWriter(); err != nil {
 		return err
 	}
-	err := f.connect(ctx, readWrite)
-	if err == nil {
-		err = h.checkInPlace()
-	}
-	if err == nil {
-		err = do()
-	}
 
+	connectAndRun := func() error {
+		if err := f.connect(ctx, readWrite); err != nil {
+			return err
+		}
+		if err := h.checkInPlace(); err != nil {
+			return err
+		}
+		return do()
+	}
+	err := connectAndRun()
 	err = errors.Join(err, f.shut())
-	h.proof.stamp = h.stamp()
+
+	h.proof.stamp = h.stamp() // outlog's own write must not count as a change by the application.
 	return err
 }
 
@@ -266,7 +286,11 @@ func (f *File) tidy() {
 		return
 	}
 	h.mayOweTidy = false
-	if _, err := os.Stat(h.path + "-wal"); err != nil || h.whyNotWritable() != nil {
+
+	if _, err := os.Stat(h.path + "-wal"); err != nil {
+		return
+	}
+	if err := h.whyNotWritable(); err != nil {
 		return
 	}
 

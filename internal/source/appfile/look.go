@@ -46,6 +46,13 @@ type look struct {
 // commitCountOffset is where the -shm stores the number of commits since it was built.
 const commits = 8
 
+// Offsets and values in SQLite's database header.
+const (
+	writeVersionOffset  = 18
+	writeVersionWAL     = 2
+	changeCounterOffset = 24
+)
+
 // normalized returns the state without the header of a -shm that has no commits. A connection
 // creates such a -shm by merely opening the file, which must not look like a commit.
 func (l look) commits() look {
@@ -130,16 +137,19 @@ func (h *handles) checkInPlace() error {
 // leadsTo reports whether a path leads to the file that info describes.
 func leadsTo(path string, info fs.FileInfo) bool {
 	now, err := identify(path)
-	return err == nil && os.SameFile(now, info)
+	if err != nil {
+		return false
+	}
+	return os.SameFile(now, info)
 }
 
 func (h *handles) stamp() stamp { return stampOf(h.path) }
 
 // isWAL reports whether the file's header says that it has a write-ahead log.
 func (h *handles) isWAL() bool {
-	var version [1]byte // stays 0 without a file
-	_, _ = h.file.ReadAt(version[:], 18)
-	return version[0] == 2
+	var version [1]byte // It stays 0 if the file cannot be read.
+	_, _ = h.file.ReadAt(version[:], writeVersionOffset)
+	return version[0] == writeVersionWAL
 }
 
 // readState returns the current state of the files, and updates the lock proof. Values that cannot
@@ -149,7 +159,7 @@ func (h *handles) look() (l look) {
 		l.elsewhere = !h.same(info)
 	}
 	if h.file != nil {
-		_, _ = h.file.ReadAt(l.counter[:], 24)
+		_, _ = h.file.ReadAt(l.counter[:], changeCounterOffset)
 	}
 
 	// The lock is checked before the header is read, so that a commit shows in at least one of them.
@@ -166,12 +176,16 @@ func (h *handles) look() (l look) {
 // openSHM opens the current -shm, and reports whether it is open. The handle of a deleted or
 // replaced -shm is closed first, unless a connection would lose its locks that way.
 func (h *handles) openIndex() bool {
+	mayClose := h.index != nil && !h.connected
 	info, err := identify(h.path + "-shm")
-	if h.index != nil && !h.connected && (err != nil || !os.SameFile(h.indexInfo, info)) {
-		h.closeIndex()
-	}
 	if err != nil {
+		if mayClose {
+			h.closeIndex()
+		}
 		return false
+	}
+	if mayClose && !os.SameFile(h.indexInfo, info) {
+		h.closeIndex()
 	}
 
 	if h.index == nil {
@@ -179,7 +193,7 @@ func (h *handles) openIndex() bool {
 			h.index, h.indexInfo = index, info
 		}
 	}
-	return err == nil && h.index != nil
+	return h.index != nil
 }
 
 func (h *handles) closeIndex() {

@@ -107,16 +107,19 @@ func watch(path string) (*notices, error) {
 func dispatch(w *fsnotify.Watcher, ended chan<- struct{}) {
 	defer close(ended)
 	for {
-		var e fsnotify.Event
-		var ok bool
 		select {
-		case e, ok = <-w.Events:
-		case _, ok = <-w.Errors: // notifications were lost, so all subscribers check their files
+		case event, ok := <-w.Events:
+			if !ok {
+				return
+			}
+			subscribers.pass(event)
+		case _, ok := <-w.Errors:
+			if !ok {
+				return
+			}
+			// Notifications were lost. An event without a name wakes all subscriptions.
+			subscribers.pass(fsnotify.Event{})
 		}
-		if !ok {
-			return
-		}
-		subscribers.pass(e)
 	}
 }
 
@@ -144,9 +147,12 @@ var suffixes = []string{"", "-wal", "-shm", "-journal", ".lock"}
 
 // receive wakes the subscriber if the event concerns its files or its folder, or has no name.
 func (n *notices) receive(e fsnotify.Event) {
-	// Case is ignored, because on macOS a notification may spell the name differently than the settings.
-	names := func(suffix string) bool { return strings.EqualFold(e.Name, n.path+suffix) }
-	if e.Name != "" && !slices.ContainsFunc(suffixes, names) && e.Name != filepath.Dir(n.path) {
+	// On macOS, a notification may spell the name in another case than the settings do.
+	isOwnFile := slices.ContainsFunc(suffixes, func(suffix string) bool {
+		return strings.EqualFold(e.Name, n.path+suffix)
+	})
+	isRelevant := isOwnFile || e.Name == "" || e.Name == filepath.Dir(n.path)
+	if !isRelevant {
 		return
 	}
 
@@ -198,7 +204,10 @@ func unwatch(folder string) {
 // isWatching reports whether s watches path, and its folder has not been replaced. s may be nil.
 func (n *notices) current(path string) bool {
 	folder, err := identify(filepath.Dir(path))
-	return n != nil && n.path == path && err == nil && os.SameFile(folder, n.folder)
+	if err != nil {
+		return false
+	}
+	return n != nil && n.path == path && os.SameFile(folder, n.folder)
 }
 
 // close ends the subscription. The last subscription also closes the watcher. s may be nil.

@@ -51,7 +51,7 @@ func (o Options) withDefaults() (Options, error) {
 
 	for _, name := range slices.Sorted(maps.Keys(o.Columns)) {
 		if !slices.Contains(columnNames, name) {
-			return o, fmt.Errorf("%w: Columns has %q, must be of %v", ErrInvalidOption, name, columnNames)
+			return o, fmt.Errorf("%w: Columns has the unknown key %q; valid keys: %v", ErrInvalidOption, name, columnNames)
 		}
 	}
 
@@ -78,14 +78,21 @@ func constant(value string) (text string, ok bool) {
 // an existing directory next to the link. A new directory is named after the link only if link and
 // target are in the same folder, because a deployment may replace the link's folder.
 func Dir(path string) string {
-	target, link := platform.Resolve(path), filepath.Join(platform.Resolve(filepath.Dir(path)), filepath.Base(path))
-	folder := func(file string) string { return platform.Resolve(platform.Absolute(filepath.Dir(file))) }
+	target := platform.Resolve(path)
 	if _, err := os.Readlink(path); err != nil {
 		return target + DirSuffix
 	}
-	_, atTarget := os.Lstat(target + DirSuffix)
-	_, atLink := os.Lstat(link + DirSuffix)
-	if errors.Is(atTarget, fs.ErrNotExist) && (atLink == nil || folder(link) == folder(target)) {
+	if _, err := os.Lstat(target + DirSuffix); !errors.Is(err, fs.ErrNotExist) {
+		return target + DirSuffix
+	}
+
+	link := filepath.Join(platform.Resolve(filepath.Dir(path)), filepath.Base(path))
+	if _, err := os.Lstat(link + DirSuffix); err == nil {
+		return link + DirSuffix
+	}
+
+	folderOf := func(file string) string { return platform.Resolve(platform.Absolute(filepath.Dir(file))) }
+	if folderOf(link) == folderOf(target) {
 		return link + DirSuffix
 	}
 	return target + DirSuffix

@@ -54,9 +54,15 @@ func (f *File) release() {
 		return
 	}
 
-	wal, errWAL := os.Stat(h.path + "-wal")
-	file, errFile := h.file.Stat()
-	if errWAL != nil || errFile != nil || wal.Size() == 0 || !h.isWAL() {
+	wal, err := os.Stat(h.path + "-wal")
+	if err != nil {
+		return
+	}
+	file, err := h.file.Stat()
+	if err != nil {
+		return
+	}
+	if wal.Size() == 0 || !h.isWAL() {
 		return
 	}
 
@@ -80,19 +86,32 @@ func (o orphan) moveAside() {
 	}
 
 	if !isGone(o.path) {
-		if now.ModTime().Equal(o.wal.ModTime()) && platform.BirthTime(o.path).After(now.ModTime()) && platform.FileID(o.path) != o.id {
+		newFileHasOldWAL := now.ModTime().Equal(o.wal.ModTime()) &&
+			platform.BirthTime(o.path).After(now.ModTime()) &&
+			platform.FileID(o.path) != o.id
+		if newFileHasOldWAL {
 			o.log.Warn("a new file has the -wal of an earlier one, so it may show that file's data", "file", o.path,
 				"advice", "close and delete the file with its -wal and -shm, and create it again")
 		}
 		return
 	}
-	if open, sure := isOpen(wal); o.proven && o.aside != "" && sure && !open && isGone(o.path) && isGone(o.aside) && os.Rename(wal, o.aside) == nil {
+
+	if o.isSafeToMove() && os.Rename(wal, o.aside) == nil {
 		o.log.Warn("a file is gone, so its -wal was moved aside", "file", o.path, "moved_to", o.aside,
-			"advice", "it has the last commits of that file, and is put back if the file returns unchanged; delete it if the file is gone for good")
+			"advice", "it has the last commits of that file, and is put back if the file returns unchanged; "+
+				"delete it if the file is gone for good")
 		return
 	}
 	o.log.Warn("a file is gone, but its -wal is still there", "file", o.path,
 		"advice", "move or delete the -wal as you did the file; SQLite would apply it to the next file of that name")
+}
+
+// isSafeToMove reports whether the -wal is certainly unused, its file is still gone, and the
+// quarantine path is free.
+func (o orphan) isSafeToMove() bool {
+	inUse, isCertain := isOpen(o.path + "-wal")
+	isUnused := o.proven && isCertain && !inUse
+	return isUnused && o.aside != "" && isGone(o.path) && isGone(o.aside)
 }
 
 func isGone(path string) bool {

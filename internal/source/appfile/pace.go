@@ -108,26 +108,35 @@ func (p *pace) next(now time.Time, w writer) (pause time.Duration, spilling bool
 		p.written(now)
 	}
 	p.stamp = w.stamp
+
 	since := now.Sub(p.wrote)
-	deaf := p.blind || p.missed
-	unsure := !w.visible || p.early
-	longest := lookIdle
-	if p.late && w.indexed {
-		longest = lookLateWAL
-	} else if p.late && w.rollback {
-		longest = lookLate
-	}
-	switch {
-	case w.appending && since < soon && p.wrote.Sub(p.began) >= soon:
+	isLongBurst := since < soon && p.wrote.Sub(p.began) >= soon
+	if w.appending && isLongBurst {
 		return lookLater, true
-	case since < soon && (deaf || !w.visible): // these polls also catch the lock of a short request
+	}
+
+	deaf := p.blind || p.missed
+	mayCommitUnnoticed := since < later && (!w.visible || p.early)
+	switch {
+	case since < soon && (deaf || !w.visible): // These polls also catch the lock of a short request.
 		return lookSoon, false
 	case since < later && deaf:
 		return lookLater, false
 	case p.blind:
 		return max(lookBlind, time.Duration(blindFollowers.Load())*lookBlindEach), false
-	case w.locked || (since < later && unsure):
-		return min(max(since/pollDivisor, lookSoon), longest), false
+	case w.locked || mayCommitUnnoticed:
+		return min(max(since/pollDivisor, lookSoon), p.maxInterval(w)), false
 	}
-	return longest, false
+	return p.maxInterval(w), false
+}
+
+// maxInterval returns the poll interval for a file in which no commit is expected.
+func (p *pace) maxInterval(w writer) time.Duration {
+	switch {
+	case p.late && w.indexed:
+		return lookLateWAL
+	case p.late && w.rollback:
+		return lookLate
+	}
+	return lookIdle
 }

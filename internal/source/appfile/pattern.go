@@ -64,10 +64,15 @@ func (p *Pattern) Files(except []string) (map[string]string, error) {
 		s.except[platform.Resolve(platform.Absolute(path))] = true
 	}
 	s.walk(p.root, platform.Resolve(p.root), p.names, s.found)
-	maps.Copy(s.links, s.found)
-	files := make(map[string]string, len(s.links))
-	for _, path := range s.links {
-		files[filepath.ToSlash(path[p.prefix:len(path)-p.suffix])] = path
+
+	// If a file matches both directly and through a link, the direct path wins.
+	allMatches := s.links
+	maps.Copy(allMatches, s.found)
+
+	files := make(map[string]string, len(allMatches))
+	for _, path := range allMatches {
+		tenant := filepath.ToSlash(path[p.prefix : len(path)-p.suffix])
+		files[tenant] = path
 	}
 	return files, s.err
 }
@@ -75,7 +80,10 @@ func (p *Pattern) Files(except []string) (map[string]string, error) {
 // CheckFolder returns an error if the folder before the first * does not exist.
 func (p *Pattern) CheckFolder() error {
 	info, err := os.Stat(p.root)
-	if isAbsent(err) || (err == nil && !info.IsDir()) {
+	if err != nil && !isAbsent(err) {
+		return nil // Files reports this error.
+	}
+	if isAbsent(err) || !info.IsDir() {
 		return errors.New("there is no folder " + p.root)
 	}
 	return nil
@@ -88,7 +96,10 @@ func isAbsent(err error) bool {
 // Within reports whether all matches would be in a folder.
 func (p *Pattern) Within(folder string) bool {
 	below, err := filepath.Rel(platform.Resolve(platform.Absolute(folder)), platform.Resolve(p.root))
-	return err == nil && filepath.IsLocal(below)
+	if err != nil {
+		return false
+	}
+	return filepath.IsLocal(below)
 }
 
 // patternSearch is one walk through the folders of a pattern. The keys of its maps are paths with
@@ -103,8 +114,10 @@ type search struct {
 // symbolic link go to s.linkedMatches instead. resolvedFolder is folder with its links resolved.
 func (s *search) walk(folder, resolved string, names []string, into map[string]string) {
 	for _, e := range s.entries(folder, names[0]) {
-		path, target := filepath.Join(folder, e.Name()), filepath.Join(resolved, e.Name())
-		kind, into := e.Type(), into
+		path := filepath.Join(folder, e.Name())
+		target := filepath.Join(resolved, e.Name())
+		kind := e.Type()
+		entryResults := into
 		if kind&fs.ModeSymlink != 0 {
 			info, err := os.Stat(path)
 			if err != nil {
@@ -112,16 +125,16 @@ func (s *search) walk(folder, resolved string, names []string, into map[string]s
 			}
 			kind = info.Mode()
 			target = platform.Resolve(path)
-			into = s.links
+			entryResults = s.links
 		}
 
 		if s.except[target] {
 			continue
 		}
 		if len(names) > 1 && kind.IsDir() {
-			s.walk(path, target, names[1:], into)
-		} else if len(names) == 1 && kind.IsRegular() && into[target] == "" {
-			into[target] = path
+			s.walk(path, target, names[1:], entryResults)
+		} else if len(names) == 1 && kind.IsRegular() && entryResults[target] == "" {
+			entryResults[target] = path
 		}
 	}
 }
@@ -154,14 +167,21 @@ func (s *search) entries(folder, name string) (list []fs.DirEntry) {
 func matches(parts []string, name string) bool {
 	rest, begins := strings.CutPrefix(name, parts[0])
 	rest, ends := strings.CutSuffix(rest, parts[len(parts)-1])
-	ok := begins && ends
+	if !begins || !ends {
+		return false
+	}
+
 	for _, part := range parts[1 : len(parts)-1] {
-		if !ok || rest == "" {
+		if rest == "" {
 			return false
 		}
-		_, rest, ok = strings.Cut(rest[1:], part)
+		_, after, found := strings.Cut(rest[1:], part)
+		if !found {
+			return false
+		}
+		rest = after
 	}
-	return ok && rest != ""
+	return rest != ""
 }
 
 // superJournal matches the journal of a transaction over several files.

@@ -24,13 +24,24 @@ import (
 // outlog's own commands do not count. The proof is never stored, because the application may
 // have changed by the next start.
 
-// Bytes of the database file that SQLite locks. A writer with a rollback journal locks the second,
-// reserved byte when it begins, and all of them to commit. Readers share the lock on the last 510.
-const lockBytes, lockByteCount, shared, sharedCount = 0x40000000, 512, lockBytes + 2, 510
+// The bytes of the database file that SQLite locks. In rollback mode, a writer locks the reserved
+// byte when it begins, and the whole range to commit. Readers share a lock on the last 510 bytes.
+const (
+	lockBytes     = 0x40000000
+	lockByteCount = 512
+	reservedByte  = lockBytes + 1
+	shared        = reservedByte + 1
+	sharedCount   = 510
+)
 
-// Bytes of -shm that SQLite locks: two to write and to checkpoint, five read marks to read, and
-// one for as long as a connection is open.
-const writing, writingCount, readMarks, readMarkCount, connected = 120, 2, 123, 5, 128
+// The bytes of the -shm that SQLite locks.
+const (
+	writing       = 120
+	writingCount  = 2 // One byte is for writing, and one for checkpointing.
+	readMarks     = 123
+	readMarkCount = 5   // Each read transaction locks one of the read marks.
+	connected     = 128 // Each connection locks this byte for as long as it is open.
+)
 
 // A lock proves something about a change only if it was seen at most this long before the change.
 // burstWindow applies only where the system shows that no program has the -wal open without a lock.
@@ -80,7 +91,8 @@ func (h *handles) noteOtherLocks() stamp {
 		// A writer that held the lock at the last check also accounts for the changes since.
 		p.known, p.gap = true, 0
 	case s != p.stamp:
-		p.known, p.gap = !p.lockAt.IsZero() && h.isWAL(), now.Sub(p.lockAt)
+		p.known = !p.lockAt.IsZero() && h.isWAL()
+		p.gap = now.Sub(p.lockAt)
 	}
 
 	p.stamp, p.writing = s, writing
@@ -116,7 +128,8 @@ func (h *handles) whyNotWritable() error {
 // isWALOpenWithoutLock reports whether a program has the -wal open although no process holds a lock.
 // isCertain is false if the system cannot tell.
 func (h *handles) openWithoutLock() (is, sure bool) {
-	for range 5 { // a connection may open or close between the two checks
+	const attempts = 5 // A connection may open or close between the two checks.
+	for range attempts {
 		if h.othersConnected() {
 			return false, true
 		}
@@ -134,35 +147,54 @@ type unsafeError string
 func (e unsafeError) Error() string { return string(e) }
 
 const (
-	errDotLock unsafeError = "a program has locked it with a .lock directory instead of SQLite's default locks; outlog reads while that directory is gone. " +
+	errDotLock unsafeError = "a program has locked it with a .lock directory instead of SQLite's default locks; " +
+		"outlog reads while that directory is gone. " +
 		"If the application has crashed, remove the directory and start it again"
-	errJournal unsafeError = "it has an unfinished transaction that no process has locked. Either the application has crashed and must open the file first, " +
+	errJournal unsafeError = "it has an unfinished transaction that no process has locked. " +
+		"Either the application has crashed and must open the file first, " +
 		"or it is writing without SQLite's default locks"
-	errChanged  unsafeError = "it changes during each read, and not under SQLite's default locks; outlog reads when the application pauses"
+	errChanged unsafeError = "it changes during each read, and not under SQLite's default locks; " +
+		"outlog reads when the application pauses"
 	errReplaced unsafeError = "it or its -shm was replaced while outlog had it open"
-	errNoIndex  unsafeError = "it is on a read-only mount, where SQLite cannot create the -shm that its -wal needs; start the application, or mount the folder writable"
-	errLocked   unsafeError = "another program keeps it locked, in a long transaction or with PRAGMA locking_mode = exclusive; end the transaction, or remove that pragma"
+	errNoIndex  unsafeError = "it is on a read-only mount, where SQLite cannot create the -shm that its -wal needs; " +
+		"start the application, or mount the folder writable"
+	errLocked unsafeError = "another program keeps it locked, " +
+		"in a long transaction or with PRAGMA locking_mode = exclusive; end the transaction, or remove that pragma"
 )
 
 // checkForeignWriter returns an error if a program may be writing without the default locks, or has
 // crashed while writing.
 func (h *handles) checkForeignWriter() error {
-	if info, err := os.Stat(h.path + ".lock"); err == nil && info.IsDir() {
+	if isDirectory(h.path + ".lock") {
 		return errDotLock
 	}
-	if h.hasJournal() && !h.writeLocked() && h.hasJournal() && !h.writeLocked() {
-		return errJournal
+
+	// It checks twice, because a transaction may end between reading the journal and the lock.
+	for range 2 {
+		if !h.hasJournal() || h.writeLocked() {
+			return nil
+		}
 	}
-	return nil
+	return errJournal
+}
+
+func isDirectory(path string) bool {
+	info, err := os.Stat(path)
+	if err != nil {
+		return false
+	}
+	return info.IsDir()
 }
 
 // hasJournal reports whether the rollback journal holds a transaction. After a transaction, the
 // journal is missing or empty, or begins with zeros.
 func (h *handles) hasJournal() bool { return h.journalHeader()[0] != 0 }
 
+const journalHeaderSize = 28
+
 // journalHeader returns the header of the rollback journal, or zeros. SQLite writes most of the
 // header at a transaction's first write, but its first bytes only before it changes the database.
-func (h *handles) journalHeader() (header [28]byte) {
+func (h *handles) journalHeader() (header [journalHeaderSize]byte) {
 	if journal, err := os.Open(h.path + "-journal"); err == nil {
 		_, _ = journal.Read(header[:])
 		_ = journal.Close()

@@ -9,7 +9,6 @@ import (
 
 	sqlite3 "modernc.org/sqlite/lib"
 
-	"outlog/internal/base/sqlcode"
 	"outlog/internal/source/intake"
 	"outlog/store"
 )
@@ -83,16 +82,21 @@ func (f *File) recheckTableAt(ctx context.Context, q store.Querier, version int6
 		return nil
 	}
 
-	var defined string // as a blob, it also differs with the file's encoding
-	if err := q.QueryRowContext(ctx, `SELECT CAST(coalesce(group_concat(sql, ';'), '') AS BLOB) FROM sqlite_schema`).Scan(&defined); err != nil {
+	// As a blob, the text also differs if the file's encoding has changed.
+	const query = `SELECT CAST(coalesce(group_concat(sql, ';'), '') AS BLOB) FROM sqlite_schema`
+	var defined string
+	if err := q.QueryRowContext(ctx, query).Scan(&defined); err != nil {
 		return fmt.Errorf("read the schema: %w", err)
 	}
 
 	if f.table == nil || defined != f.defined {
 		t, err := inspectTable(ctx, q, f.opts)
-		if unfit, ok := errors.AsType[*TableError](err); ok && f.opts.Optional && !unfit.resembles {
+		unfit, isUnusable := errors.AsType[*TableError](err)
+		isUnrelatedTable := isUnusable && f.opts.Optional && !unfit.resembles
+		if isUnrelatedTable {
 			return absent("%s has no usable outbox table: table %s %s", unfit.Path, unfit.Table, unfit.Problem)
-		} else if err != nil {
+		}
+		if err != nil {
 			return err
 		}
 		f.table, f.defined = t, defined
@@ -122,8 +126,12 @@ func (f *File) read(ctx context.Context, q store.Querier, from int64) (intake.Ba
 }
 
 func (f *File) find(ctx context.Context, q store.Querier, numbers []int64) (found []*intake.Row, err error) {
-	for size := 0; len(found) < len(numbers) && size < maxBytes; {
-		rows, err := f.table.rows(ctx, q, numbers[len(found)], numbers[len(found)])
+	size := 0
+	for _, number := range numbers {
+		if size >= maxBytes {
+			break
+		}
+		rows, err := f.table.rows(ctx, q, number, number)
 		if err != nil {
 			return nil, err
 		}
@@ -166,7 +174,7 @@ func (t *table) rows(ctx context.Context, q store.Querier, from, through int64) 
 
 	for {
 		cause := scan()
-		if code := sqlcode.Of(cause) & 0xff; code != sqlite3.SQLITE_ERROR && code != sqlite3.SQLITE_TOOBIG && code != sqlite3.SQLITE_NOMEM {
+		if !isValueError(cause) {
 			return list, cause
 		}
 
@@ -181,6 +189,12 @@ func (t *table) rows(ctx context.Context, q store.Querier, from, through int64) 
 			return list, nil
 		}
 	}
+}
+
+// isValueError reports whether a query may have failed because of the values of one row.
+func isValueError(err error) bool {
+	code := primaryCode(err)
+	return code == sqlite3.SQLITE_ERROR || code == sqlite3.SQLITE_TOOBIG || code == sqlite3.SQLITE_NOMEM
 }
 
 // rowSize estimates how many bytes of memory a row takes.

@@ -46,13 +46,17 @@ type Files struct {
 	Index []byte
 }
 
+// shmHeadersSize covers both copies of the header at the start of the -shm.
+const shmHeadersSize = 96
+
 // Files returns the current state of the files, which may be newer than the snapshot.
 func (s Snapshot) Files() (f Files, err error) {
 	h := &s.file.handles
 
 	// On a read-only mount, SQLite ignores a -shm that no other program has open.
-	if s.file.sharesIndex() && h.openIndex() && (!h.readOnly || h.othersConnected()) {
-		f.Index = make([]byte, 96)
+	readsThroughSHM := s.file.sharesIndex() && h.openIndex() && (!h.readOnly || h.othersConnected())
+	if readsThroughSHM {
+		f.Index = make([]byte, shmHeadersSize)
 		n, _ := h.index.ReadAt(f.Index, 0)
 		f.Index = f.Index[:n]
 	}
@@ -100,13 +104,18 @@ func (r *Reader) reading(do func(context.Context, Snapshot) error) reading {
 		}
 
 		err := do(ctx, s)
-		return errors.Join(err, f.conn.Raw(func(any) (err error) {
-			for _, statement := range s.statements {
-				err = errors.Join(err, statement.Close())
-			}
-			return err
-		}))
+		return errors.Join(err, s.closeStatements())
 	}
+}
+
+// closeStatements closes the statements that Scan has prepared.
+func (s Snapshot) closeStatements() error {
+	return s.file.conn.Raw(func(any) (err error) {
+		for _, statement := range s.statements {
+			err = errors.Join(err, statement.Close())
+		}
+		return err
+	})
 }
 
 // Scan runs a query, and calls visit with the driver's values of each row until visit returns false.
@@ -130,13 +139,24 @@ func (s Snapshot) Scan(ctx context.Context, query string, args []any, row func([
 		if err != nil {
 			return err
 		}
-		values := make([]driver.Value, len(rows.Columns()))
-		for err = rows.Next(values); err == nil && row(values); {
-			err = rows.Next(values)
-		}
-		if errors.Is(err, io.EOF) {
-			err = nil
-		}
+		err = visitRows(rows, row)
 		return errors.Join(err, rows.Close())
 	})
+}
+
+// visitRows calls visit for each row until visit returns false. It reuses the slice of values.
+func visitRows(rows driver.Rows, visit func([]driver.Value) bool) error {
+	values := make([]driver.Value, len(rows.Columns()))
+	for {
+		err := rows.Next(values)
+		if errors.Is(err, io.EOF) {
+			return nil
+		}
+		if err != nil {
+			return err
+		}
+		if !visit(values) {
+			return nil
+		}
+	}
 }

@@ -20,14 +20,20 @@ type reference struct {
 // selectForeignKeys lists the foreign keys to the table ?1, whose primary key has the quoted name ?2.
 // A schema may have hundreds of tables, so the query inspects only those whose SQL mentions ?1. It
 // inspects all tables if the name has special characters, which may be escaped in the SQL.
-const selectReferences = `SELECT s.name, group_concat(format('parent.%s = child."%w"', iif(k."to" IS NULL, ?2, format('"%w"', k."to")), k."from"), ' AND ')
+const selectReferences = `
+	SELECT s.name, group_concat(
+		format('parent.%s = child."%w"', iif(k."to" IS NULL, ?2, format('"%w"', k."to")), k."from"), ' AND ')
 	FROM sqlite_schema s, pragma_foreign_key_list(s.name) k
-	WHERE s.type = 'table' AND (instr(lower(s.sql), lower(?1)) OR ?1 GLOB '*[^A-Za-z0-9_]*') AND k."table" = ?1 COLLATE NOCASE
-	GROUP BY s.name, k.id ORDER BY s.name`
+	WHERE s.type = 'table'
+		AND (instr(lower(s.sql), lower(?1)) OR ?1 GLOB '*[^A-Za-z0-9_]*')
+		AND k."table" = ?1 COLLATE NOCASE
+	GROUP BY s.name, k.id
+	ORDER BY s.name`
 
 // findReferences reads the foreign keys that refer to the table.
 func (t *table) findReferences(ctx context.Context, q store.Querier) (err error) {
-	t.references, err = store.All(ctx, q, func(rows *sql.Rows, r *reference) error { return rows.Scan(&r.table, &r.join) }, selectReferences, t.layout.Table, t.id)
+	scan := func(rows *sql.Rows, r *reference) error { return rows.Scan(&r.table, &r.join) }
+	t.references, err = store.All(ctx, q, scan, selectReferences, t.layout.Table, t.id)
 	if err != nil {
 		return fmt.Errorf("read the foreign keys to %s: %w", t.layout.Table, err)
 	}
@@ -42,14 +48,20 @@ func (t *table) findReferences(ctx context.Context, q store.Querier) (err error)
 // numbers, which are separated by commas.
 func (t *table) unreferenced(ctx context.Context, q store.Querier, numbers string) error {
 	for _, r := range t.references {
+		query := fmt.Sprintf(`
+			SELECT parent.%[1]s
+			FROM %[2]s parent JOIN %[3]s child ON %[4]s
+			WHERE parent.%[1]s IN (%[5]s)
+			LIMIT 1`, t.id, t.name, quote(r.table), r.join, numbers)
+
 		var number int64
-		found, err := store.Found(q.QueryRowContext(ctx, fmt.Sprintf(`SELECT parent.%[1]s FROM %[2]s parent JOIN %[3]s child ON %[4]s WHERE parent.%[1]s IN (%[5]s) LIMIT 1`,
-			t.id, t.name, quote(r.table), r.join, numbers)), &number)
+		found, err := store.Found(q.QueryRowContext(ctx, query), &number)
 		if err != nil {
 			return fmt.Errorf("check the foreign key of the table %s: %w", r.table, err)
 		}
 		if found {
-			return fmt.Errorf("the table %s refers to row %d with a foreign key; delete the referring rows first, or set remove_rows: false", r.table, number)
+			return fmt.Errorf("the table %s refers to row %d with a foreign key; "+
+				"delete the referring rows first, or set remove_rows: false", r.table, number)
 		}
 	}
 	return nil

@@ -33,11 +33,17 @@ var appIdle = 2 * time.Second
 // trimTimeout is how long a trim waits for other programs.
 const trimTimeout = 10 * time.Second
 
+// defaultAutoCheckpointPages is SQLite's default for PRAGMA wal_autocheckpoint.
+const defaultAutoCheckpointPages = 1000
+
 // These errors say why Remove has left rows in the table.
 var (
-	errUnproven = errors.New("outlog has not seen the application hold SQLite's default locks during its latest change, and a write could damage a file with other locks or in a virtual machine")
-	errUnlocked = fmt.Errorf("%w; it may run in a virtual machine such as Docker Desktop's, or not use SQLite's default locks, and a write could damage the file", intake.ErrUnshared)
-	errReaders  = errors.New("another program is always reading or writing the file, as Litestream or a transaction that stays open does")
+	errUnproven = errors.New("outlog has not seen the application hold SQLite's default locks during its latest change, " +
+		"and a write could damage a file with other locks or in a virtual machine")
+	errUnlocked = fmt.Errorf("%w; it may run in a virtual machine such as Docker Desktop's, "+
+		"or not use SQLite's default locks, and a write could damage the file", intake.ErrUnshared)
+	errReaders = errors.New("another program is always reading or writing the file, " +
+		"as Litestream or a transaction that stays open does")
 	errReadOnly = errors.New("the file is on a read-only mount; mount its folder writable, or set remove_rows: false")
 )
 
@@ -54,45 +60,13 @@ func (f *File) Remove(ctx context.Context, rows []intake.Place) (deleted, done i
 
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	f.changed() // collects proof
-	switch {
-	case f.handles.readOnly:
-		return 0, 0, errReadOnly
-	case !f.opts.Trim:
-		if err := f.handles.whyNotWritable(); err != nil {
-			return 0, 0, err
-		}
+	if err := f.checkMayRemove(); err != nil {
+		return 0, 0, err
 	}
-	if s := f.handles.stamp(); s != f.ownWrite && (!reportsLate || s.latest().After(f.appWrote)) {
-		f.appWrote = s.latest()
-	}
-	if removesInPauses && !f.opts.Trim && !f.appIsIdle() {
-		return 0, 0, errReaders
-	}
-	err = f.write(context.WithoutCancel(ctx), func() error {
-		remove, err := f.prepareRemoval(ctx)
-		if err != nil {
-			return err
-		}
-		for tries := removeTries; done < len(rows); {
-			if err := f.handles.checkInPlace(); err != nil {
-				return err
-			}
-			var n, examined int
-			n, examined, err = remove(context.WithoutCancel(ctx), rows[done:min(done+removeRows, len(rows))])
-			if err == nil {
-				deleted += n
-				done += examined
-				err = ctx.Err()
-			} else if tries--; (isBusy(err) || errors.Is(err, errReaders)) && tries > 0 && !f.opts.Trim {
-				err = nil
-				time.Sleep(removePause) // most reads are short
-			}
-			if err != nil {
-				return err
-			}
-		}
-		return nil
+
+	err = f.write(context.WithoutCancel(ctx), func() (err error) {
+		deleted, done, err = f.removeInBatches(ctx, rows)
+		return err
 	})
 	f.ownWrite = f.handles.proof.stamp
 
@@ -100,9 +74,71 @@ func (f *File) Remove(ctx context.Context, rows []intake.Place) (deleted, done i
 	case isBusy(err):
 		err = errReaders
 	case sqlcode.Of(err) == sqlite3.SQLITE_CONSTRAINT_TRIGGER:
-		err = fmt.Errorf("a trigger of the table refuses to delete rows (%w); drop the trigger, or set remove_rows: false", err)
+		err = fmt.Errorf("a trigger of the table refuses to delete rows (%w); "+
+			"drop the trigger, or set remove_rows: false", err)
 	}
 	return deleted, done, err
+}
+
+// checkMayRemove returns an error if deleting rows is not safe now. It also updates f.appWroteAt.
+func (f *File) checkMayRemove() error {
+	f.handles.look() // This updates the lock proof.
+	if f.handles.readOnly {
+		return errReadOnly
+	}
+	if !f.opts.Trim {
+		if err := f.handles.whyNotWritable(); err != nil {
+			return err
+		}
+	}
+
+	// Where modification times lag, follow may already have recorded a later write.
+	current := f.handles.stamp()
+	isStampOutdated := reportsLate && !current.latest().After(f.appWrote)
+	if current != f.ownWrite && !isStampOutdated {
+		f.appWrote = current.latest()
+	}
+
+	if removesInPauses && !f.opts.Trim && !f.appIsIdle() {
+		return errReaders
+	}
+	return nil
+}
+
+// removeInBatches deletes rows on the open write connection, with one transaction for each batch.
+// If ctx ends, it stops after the current batch.
+func (f *File) removeInBatches(ctx context.Context, rows []intake.Place) (deleted, examined int, err error) {
+	remove, err := f.prepareRemoval(ctx)
+	if err != nil {
+		return 0, 0, err
+	}
+
+	failures := 0
+	for examined < len(rows) {
+		if err := f.handles.checkInPlace(); err != nil {
+			return deleted, examined, err
+		}
+
+		batch := rows[examined:min(examined+removeRows, len(rows))]
+		batchDeleted, batchExamined, err := remove(context.WithoutCancel(ctx), batch)
+		if err != nil {
+			failures++
+			isInUse := isBusy(err) || errors.Is(err, errReaders)
+			shouldRetry := isInUse && failures < removeTries && !f.opts.Trim
+			if !shouldRetry {
+				return deleted, examined, err
+			}
+			time.Sleep(removePause) // Most reads are short.
+			continue
+		}
+
+		deleted += batchDeleted
+		examined += batchExamined
+		if err := ctx.Err(); err != nil {
+			return deleted, examined, err
+		}
+	}
+	return deleted, examined, nil
 }
 
 // removeFunc deletes rows in one transaction. It returns how many rows it has deleted, and how many
@@ -128,11 +164,13 @@ func (f *File) prepareRemoval(ctx context.Context) (remover, error) {
 	if f.opts.Trim {
 		remove, timeout = f.removeInTurn, trimTimeout
 	}
-	if f.opts.Trim || f.appIsIdle() { // otherwise the application's own commits keep the -wal short
-		checkpoint = 1000 // pages, as SQLite's default
+	if f.opts.Trim || f.appIsIdle() { // Otherwise the application's own commits keep the -wal short.
+		checkpoint = defaultAutoCheckpointPages
 	}
 
-	_, err := f.conn.ExecContext(ctx, fmt.Sprintf(`PRAGMA busy_timeout = %d; PRAGMA synchronous = %s; PRAGMA wal_autocheckpoint = %d`, timeout.Milliseconds(), synchronous, checkpoint))
+	pragmas := fmt.Sprintf(`PRAGMA busy_timeout = %d; PRAGMA synchronous = %s; PRAGMA wal_autocheckpoint = %d`,
+		timeout.Milliseconds(), synchronous, checkpoint)
+	_, err := f.conn.ExecContext(ctx, pragmas)
 	return remove, err
 }
 
@@ -158,19 +196,29 @@ func (f *File) removeAfter(
 	if _, err := f.conn.ExecContext(ctx, begin); err != nil {
 		return 0, 0, err
 	}
-	var n int64
+	defer func() {
+		if err != nil {
+			_, _ = f.conn.ExecContext(ctx, `ROLLBACK`) // This fails if SQLite has rolled back already.
+		}
+	}()
+
 	query, examined, err := f.removal(ctx, f.conn, rows)
-	if err == nil {
-		err = f.keepJournal(ctx)
-	}
-	if err == nil && query != "" {
-		n, err = store.Affected(f.conn.ExecContext(ctx, query))
-	}
-	if err == nil {
-		_, err = f.conn.ExecContext(ctx, `COMMIT`)
-	}
 	if err != nil {
-		_, _ = f.conn.ExecContext(ctx, `ROLLBACK`) // fails if SQLite has rolled back already
+		return 0, 0, err
+	}
+	if err := f.keepJournal(ctx); err != nil {
+		return 0, 0, err
+	}
+
+	var n int64
+	if query != "" {
+		n, err = store.Affected(f.conn.ExecContext(ctx, query))
+		if err != nil {
+			return 0, 0, err
+		}
+	}
+
+	if _, err := f.conn.ExecContext(ctx, `COMMIT`); err != nil {
 		return 0, 0, err
 	}
 	return int(n), examined, nil
@@ -180,9 +228,13 @@ func (f *File) removeAfter(
 // application keeps its journal between transactions. On Windows such an application also keeps the
 // journal open, so deleting it would fail, and leave the file with an unfinished transaction.
 func (f *File) keepJournal(ctx context.Context) error {
-	if _, err := os.Stat(f.handles.path + "-journal"); err != nil || f.isWAL {
+	if f.isWAL {
 		return nil
 	}
+	if _, err := os.Stat(f.handles.path + "-journal"); err != nil {
+		return nil // The application keeps no journal.
+	}
+
 	_, err := f.conn.ExecContext(ctx, `PRAGMA journal_mode = truncate`)
 	return err
 }
@@ -203,19 +255,25 @@ func (f *File) removal(
 		return "", 0, err
 	}
 
-	now, size := make(map[intake.Place]bool, len(found)), 0
+	now := make(map[intake.Place]bool, len(found))
+	size := 0
 	for i := range found {
 		now[found[i].Place()] = true
 		size += sizeOf(&found[i])
 	}
-	if len(found) >= maxRows || size >= maxBytes {
+	isPartialRead := len(found) >= maxRows || size >= maxBytes
+	if isPartialRead {
 		last = found[len(found)-1].Number
 	}
 
 	var numbers []string
-	for ; examined < len(rows) && rows[examined].Number <= last; examined++ {
-		if now[rows[examined]] {
-			numbers = append(numbers, strconv.FormatInt(rows[examined].Number, 10))
+	for _, row := range rows {
+		if row.Number > last {
+			break
+		}
+		examined++
+		if now[row] {
+			numbers = append(numbers, strconv.FormatInt(row.Number, 10))
 		}
 	}
 	if len(numbers) == 0 {

@@ -34,7 +34,8 @@ func scanRow(scan func(...any) error) (r intake.Row, err error) {
 
 	r.IDTime, r.CreatedAt = idTime(createdAt), instant(createdAt)
 	if r.CreatedAt.IsZero() && text(createdAt) != "" {
-		r.Remark = "its created_at is in no known format, so the event has no occurred_at; write it like 2026-03-04T05:06:07Z"
+		r.Remark = "its created_at is in no known format, so the event has no occurred_at; " +
+			"write it like 2026-03-04T05:06:07Z"
 	}
 
 	r.Event = outbox.Event{
@@ -100,7 +101,8 @@ func wholeNumber(s string) string {
 // parseHeaders reads a JSON object. A value that is not a string is kept as its JSON
 // text, with all digits of its numbers.
 func parseHeaders(s string) (map[string]string, error) {
-	if s = strings.TrimSpace(s); s == "" || s == "[]" { // PHP writes an empty map as a list
+	s = strings.TrimSpace(s)
+	if s == "" || s == "[]" { // PHP writes an empty map as a list.
 		return nil, nil
 	}
 
@@ -112,7 +114,8 @@ func parseHeaders(s string) (map[string]string, error) {
 	headers := make(map[string]string, len(values))
 	for name, v := range values {
 		var value string
-		if v[0] != '"' || json.Unmarshal(v, &value) != nil {
+		isString := v[0] == '"' && json.Unmarshal(v, &value) == nil
+		if !isString {
 			value = string(v)
 		}
 		headers[name] = value

@@ -98,7 +98,7 @@ func (f *File) trySnapshot(ctx context.Context, do reading) (err error) {
 	// The lock may have waited for the application to checkpoint and close. Record that change now,
 	// or the lock proof could later mistake it for a backup that was copied over the file.
 	h.look()
-	return do(ctx, tx, moment{began, version, opened})
+	return do(ctx, tx, moment{look: began, schema: version, opened: opened})
 }
 
 // mayBeTorn reports whether the files have changed during a read in a way that the connection's
@@ -106,13 +106,19 @@ func (f *File) trySnapshot(ctx context.Context, do reading) (err error) {
 func (f *File) mayBeTorn(began look) bool {
 	h := &f.handles
 	now := h.look()
-	switch {
-	case f.mode != readOnly:
+	if f.mode != readOnly {
+		// No lock has protected the read, and an immutable connection also ignores the -wal.
 		return now.stamp != began.stamp || (f.mode == atRest && now.walSize > 0)
-	case f.isWAL && now.index != began.index && h.lockedWithin(sameBurst): // the connection learns of commits through -shm only
+	}
+
+	// In WAL mode, the connection learns of commits only through the -shm.
+	committedThroughSHM := f.isWAL && now.index != began.index
+	if committedThroughSHM && h.lockedWithin(sameBurst) {
 		return false
 	}
-	return (now.stamp != began.stamp || now.counter != began.counter) && !h.lockedWithin(sameRequest)
+
+	hasChanged := now.stamp != began.stamp || now.counter != began.counter
+	return hasChanged && !h.lockedWithin(sameRequest)
 }
 
 // takeReadLock makes SQLite take its read lock by reading the schema version, which it returns. It
@@ -128,30 +134,39 @@ func (f *File) lock(ctx context.Context, q store.Querier) (version int64, err er
 // explainReadError translates the error of a read for the operator. The result wraps intake.ErrBusy
 // if a later read may succeed.
 func (f *File) explain(err error) error {
-	var unsafe unsafeError
-	if errors.As(err, &unsafe) {
-		return fmt.Errorf("%s %w: %w", f.opts.Path, intake.ErrBusy, unsafe)
+	if reason, ok := errors.AsType[unsafeError](err); ok {
+		return f.busyError(reason)
 	}
-	switch code := sqlcode.Of(err); {
-	case code == sqlite3.SQLITE_READONLY_ROLLBACK:
-		unsafe = errJournal
+
+	code := primaryCode(err)
+	switch {
+	case sqlcode.Of(err) == sqlite3.SQLITE_READONLY_ROLLBACK:
+		return f.busyError(errJournal)
 	case isBusy(err):
-		unsafe = errLocked
-	case f.handles.readOnly && (code&0xff == sqlite3.SQLITE_CANTOPEN || code&0xff == sqlite3.SQLITE_READONLY):
-		unsafe = errNoIndex
-	case code&0xff == sqlite3.SQLITE_NOTADB:
+		return f.busyError(errLocked)
+	case f.handles.readOnly && (code == sqlite3.SQLITE_CANTOPEN || code == sqlite3.SQLITE_READONLY):
+		return f.busyError(errNoIndex)
+	case code == sqlite3.SQLITE_NOTADB:
 		return fmt.Errorf("%w, or an encrypted one: %s", ErrNoDatabase, f.opts.Path)
-	case code&0xff == sqlite3.SQLITE_CORRUPT: // not wrapped, or it would get the advice for a damaged log
-		return fmt.Errorf("read %s: %v; run PRAGMA integrity_check on your application's file, and restore its backup if that fails", f.opts.Path, err)
+	case code == sqlite3.SQLITE_CORRUPT:
+		// The error is not wrapped, or the operator would get the advice for a damaged log.
+		return fmt.Errorf("read %s: %v; run PRAGMA integrity_check on your application's file, "+
+			"and restore its backup if that fails", f.opts.Path, err)
 	case errors.Is(err, intake.ErrAbsent), errors.Is(err, ErrTable), errors.Is(err, ErrHoldsLog):
 		return err
 	default:
 		return fmt.Errorf("read %s: %w", f.opts.Path, err)
 	}
-	return fmt.Errorf("%s %w: %w", f.opts.Path, intake.ErrBusy, unsafe)
 }
 
+func (f *File) busyError(reason unsafeError) error {
+	return fmt.Errorf("%s %w: %w", f.opts.Path, intake.ErrBusy, reason)
+}
+
+// primaryCode returns SQLite's result code for err, without the bits of an extended code.
+func primaryCode(err error) int { return sqlcode.Of(err) & 0xff }
+
 func isBusy(err error) bool {
-	code := sqlcode.Of(err) & 0xff
+	code := primaryCode(err)
 	return code == sqlite3.SQLITE_BUSY || code == sqlite3.SQLITE_PROTOCOL
 }

@@ -15,7 +15,8 @@ func (h *handles) sync() error {
 		h.synced.file, h.synced.folder = nil, nil
 	}
 
-	if err := syncChanged(&h.synced.file, h.file.Stat, func() error { return syncHandle(h.file) }); err != nil {
+	syncFile := func() error { return syncHandle(h.file) }
+	if err := syncChanged(&h.synced.file, h.file.Stat, syncFile); err != nil {
 		return err
 	}
 	for _, name := range []string{h.path + "-wal", h.path + "-journal"} {
@@ -27,25 +28,38 @@ func (h *handles) sync() error {
 	// Unless the folder is synced, a power cut could lose a new -wal, or bring back a deleted
 	// journal, which would undo its commit.
 	folder := filepath.Dir(h.path)
-	return syncChanged(&h.synced.folder, func() (fs.FileInfo, error) { return os.Stat(folder) }, func() error { return syncs.dir(folder) })
+	statFolder := func() (fs.FileInfo, error) { return os.Stat(folder) }
+	syncFolder := func() error { return syncs.dir(folder) }
+	return syncChanged(&h.synced.folder, statFolder, syncFolder)
 }
 
 // syncIfChanged syncs a file or folder unless it still matches *lastSync, and updates *lastSync.
 func syncChanged(synced *fs.FileInfo, stat func() (fs.FileInfo, error), sync func() error) error {
-	before := *synced
 	now, err := stat()
-	if err == nil && before != nil && os.SameFile(before, now) && before.Size() == now.Size() && before.ModTime().Equal(now.ModTime()) {
+	if err != nil {
+		*synced = nil
+		return sync()
+	}
+	if *synced != nil && isUnchanged(*synced, now) {
 		return nil
 	}
-	rests := err == nil && stamp{modified: now.ModTime().UnixNano()}.unchangedFor(restTime) // before the sync, which takes time
+
+	// A very recent state is not remembered, because a further change might get the same
+	// modification time. The age is measured before the sync, which takes time.
+	isQuiet := stamp{modified: now.ModTime().UnixNano()}.unchangedFor(restTime)
+
 	*synced = nil
-	if err = sync(); err != nil {
+	if err := sync(); err != nil {
 		return err
 	}
-	if rests {
+	if isQuiet {
 		*synced = now
 	}
-	return err
+	return nil
+}
+
+func isUnchanged(before, after fs.FileInfo) bool {
+	return os.SameFile(before, after) && before.Size() == after.Size() && before.ModTime().Equal(after.ModTime())
 }
 
 // syncs are the system calls, in a variable so that tests can replace them.

@@ -19,11 +19,16 @@ func isOpen(path string) (is, sure bool) {
 	defer f.Close()
 
 	_, err = unix.FcntlInt(f.Fd(), unix.F_SETLEASE, unix.F_WRLCK)
-	if err == nil { // a child process that is being started may still share the descriptor
-		_, _ = unix.FcntlInt(f.Fd(), unix.F_SETLEASE, unix.F_UNLCK)
+	if errors.Is(err, unix.EAGAIN) {
+		return true, true
 	}
-	is = errors.Is(err, unix.EAGAIN)
-	return is, is || err == nil
+	if err != nil {
+		return false, false
+	}
+
+	// Closing f may not end the lease: a child process that is being started shares the descriptor.
+	_, _ = unix.FcntlInt(f.Fd(), unix.F_SETLEASE, unix.F_UNLCK)
+	return false, true
 }
 
 // getLock is the fcntl command that finds a conflicting lock of any other open file, even in this

@@ -53,12 +53,16 @@ func openClaimed(path string, access int) (*os.File, error) {
 	if err != nil {
 		return nil, err
 	}
-	l := unix.Flock_t{Type: unix.F_WRLCK, Whence: io.SeekStart, Start: claimedByte, Len: 1}
-	if access == os.O_RDONLY { // such a descriptor can only share the lock, so it must look for others
-		l.Type = unix.F_RDLCK
+
+	lock := byteRangeLock(unix.F_WRLCK, claimedByte, 1)
+	if access == os.O_RDONLY {
+		lock.Type = unix.F_RDLCK // A read-only descriptor cannot take an exclusive lock.
 	}
-	err = unix.FcntlFlock(f.Fd(), setOwn, &l)
-	if errors.Is(err, unix.EAGAIN) || errors.Is(err, unix.EACCES) || isLocked(f, getOwn, unix.F_WRLCK, claimedByte, 1) {
+	err = unix.FcntlFlock(f.Fd(), setOwn, lock)
+
+	// Two shared locks do not conflict, so check for another holder even after a success.
+	isRefused := errors.Is(err, unix.EAGAIN) || errors.Is(err, unix.EACCES)
+	if isRefused || isLocked(f, getOwn, unix.F_WRLCK, claimedByte, 1) {
 		closeClaimed(f)
 		return nil, ownedError(path)
 	}
@@ -72,16 +76,19 @@ const markedByte = claimedByte + 1
 // openForTrim opens the file without claiming it, and sets the trim marker.
 func openMarked(path string) (*os.File, error) {
 	f, err := os.Open(path)
-	if err == nil { // without such locks, nothing is marked
-		_ = unix.FcntlFlock(f.Fd(), setOwn, &unix.Flock_t{Type: unix.F_RDLCK, Whence: io.SeekStart, Start: markedByte, Len: 1})
+	if err != nil {
+		return nil, err
 	}
-	return f, err
+
+	// On a system without OFD locks, the command runs without a marker.
+	_ = unix.FcntlFlock(f.Fd(), setOwn, byteRangeLock(unix.F_RDLCK, markedByte, 1))
+	return f, nil
 }
 
 // unlockAndClose releases the claim or the trim marker, and closes the file. Closing alone is not
 // enough, because a child process shares the descriptor and its locks between fork and exec.
 func closeClaimed(f *os.File) {
-	_ = unix.FcntlFlock(f.Fd(), setOwn, &unix.Flock_t{Type: unix.F_UNLCK, Whence: io.SeekStart, Start: claimedByte, Len: markedByte - claimedByte + 1})
+	_ = unix.FcntlFlock(f.Fd(), setOwn, byteRangeLock(unix.F_UNLCK, claimedByte, markedByte-claimedByte+1))
 	_ = f.Close()
 }
 
@@ -91,8 +98,19 @@ func (h *handles) marked() bool { return isLocked(h.file, getOwn, unix.F_WRLCK, 
 // hasConflictingLock reports whether another owner's lock would prevent a lock of lockType on a
 // range of bytes. It takes no lock itself. command is getLock or a similar fcntl command.
 func isLocked(f *os.File, command int, kind int16, start, count int64) bool {
-	l := unix.Flock_t{Type: kind, Whence: io.SeekStart, Start: start, Len: count}
-	return f != nil && unix.FcntlFlock(f.Fd(), command, &l) == nil && l.Type != unix.F_UNLCK
+	if f == nil {
+		return false
+	}
+
+	lock := byteRangeLock(kind, start, count)
+	if err := unix.FcntlFlock(f.Fd(), command, lock); err != nil {
+		return false
+	}
+	return lock.Type != unix.F_UNLCK
+}
+
+func byteRangeLock(lockType int16, start, count int64) *unix.Flock_t {
+	return &unix.Flock_t{Type: lockType, Whence: io.SeekStart, Start: start, Len: count}
 }
 
 // writeLocked reports whether another connection is writing with SQLite's default locks.
@@ -165,9 +183,11 @@ func (f *File) removeFromWAL(ctx context.Context, rows []intake.Place) (deleted,
 	return int(n), examined, tx.Commit()
 }
 
-// Numbers in -shm: frames of the write-ahead log, and how many of them are in the database
-// file.
-const frames, framesInFile = 16, 96
+// The offsets of two 32-bit counters in the -shm.
+const (
+	frames       = 16
+	framesInFile = 96
+)
 
 // blockReaders locks all read marks, and reports false if another process holds one. These locks
 // belong to the process, so the read mark of outlog's own connection does not conflict.
@@ -181,28 +201,35 @@ func (h *handles) losesReaders() bool {
 	if _, err := h.index.ReadAt(b[:], 0); err != nil {
 		return true
 	}
-	return binary.NativeEndian.Uint32(b[frames:]) == binary.NativeEndian.Uint32(b[framesInFile:]) && h.othersConnected()
+
+	frameCount := binary.NativeEndian.Uint32(b[frames:])
+	checkpointedCount := binary.NativeEndian.Uint32(b[framesInFile:])
+	return frameCount == checkpointedCount && h.othersConnected()
 }
 
 func (h *handles) admitReaders() { h.lockReadMarks(unix.F_UNLCK) }
 
 func (h *handles) lockReadMarks(kind int16) bool {
-	l := unix.Flock_t{Type: kind, Whence: io.SeekStart, Start: readMarks, Len: readMarkCount}
-	return unix.FcntlFlock(h.index.Fd(), unix.F_SETLK, &l) == nil
+	return unix.FcntlFlock(h.index.Fd(), unix.F_SETLK, byteRangeLock(kind, readMarks, readMarkCount)) == nil
 }
 
 // Capacity returns how many Files the process can follow within its limit of descriptors.
 // connections is the number of connections that its targets may open.
 func Capacity(connections int) int {
-	const own = 64
 	var limit unix.Rlimit
 	if unix.Getrlimit(unix.RLIMIT_NOFILE, &limit) != nil {
 		return math.MaxInt
 	}
-	each := 2 // the file and its -shm
+	total := int(min(limit.Cur, math.MaxInt32))
+
+	perFile := 2 // The file and its -shm.
 	if runtime.GOOS != "linux" {
-		each += 4 // kqueue opens those too, and the -wal and the folder
+		perFile += 4 // kqueue opens both again, and also the -wal and the folder.
 	}
-	all := int(min(limit.Cur, math.MaxInt32))
-	return max(all-max(all/4, own+connections), all/4) / each
+
+	// The targets' connections are rarely all open, so the Files get at least a quarter.
+	const forLogAndListener = 64
+	reserved := max(total/4, forLogAndListener+connections)
+	available := max(total-reserved, total/4)
+	return available / perFile
 }

@@ -100,13 +100,19 @@ const claimPrefix, markPrefix = `Global\outlog-claim-`, `Global\outlog-trim-`
 func openNamed(path, prefix string) (h *handle, existed bool, err error) {
 	h = &handle{path: path}
 	var id windows.ByHandleFileInformation
-	if err := h.use(0, func(f *os.File) error { return windows.GetFileInformationByHandle(windows.Handle(f.Fd()), &id) }); err != nil {
+	err = h.use(0, func(f *os.File) error {
+		return windows.GetFileInformationByHandle(windows.Handle(f.Fd()), &id)
+	})
+	if err != nil {
 		return nil, false, err
 	}
 	h.identity = fmt.Sprintf("%08x-%08x%08x", id.VolumeSerialNumber, id.FileIndexHigh, id.FileIndexLow)
+
+	// Access is denied if another user has created the object. Other errors are ignored, so where
+	// such objects are unavailable, every process may read.
 	h.object, err = windows.CreateEvent(nil, 0, 0, windows.StringToUTF16Ptr(prefix+h.identity))
-	// Access is denied to the object of another user. Without such objects, every process may read.
-	return h, errors.Is(err, windows.ERROR_ALREADY_EXISTS) || errors.Is(err, windows.ERROR_ACCESS_DENIED), nil
+	existed = errors.Is(err, windows.ERROR_ALREADY_EXISTS) || errors.Is(err, windows.ERROR_ACCESS_DENIED)
+	return h, existed, nil
 }
 
 // openClaimed returns the file's handle, and locks out other outlog processes.
@@ -131,10 +137,11 @@ func closeClaimed(h *handle) { _ = h.Close() }
 // isTrimRunning reports whether `outlog trim` has the file open.
 func (h *handles) marked() bool {
 	mark, err := windows.OpenEvent(windows.SYNCHRONIZE, false, windows.StringToUTF16Ptr(markPrefix+h.file.identity))
-	if err == nil {
-		_ = windows.CloseHandle(mark)
+	if err != nil {
+		return errors.Is(err, windows.ERROR_ACCESS_DENIED) // Another user holds the marker.
 	}
-	return err == nil || errors.Is(err, windows.ERROR_ACCESS_DENIED)
+	_ = windows.CloseHandle(mark)
+	return true
 }
 
 // isOpen reports whether any process has a file open. Only then does Windows refuse to open it
@@ -146,11 +153,14 @@ func isOpen(path string) (is, sure bool) {
 	}
 
 	fd, err := windows.CreateFile(name, windows.GENERIC_READ, 0, nil, windows.OPEN_EXISTING, 0, 0)
-	if err == nil {
-		_ = windows.CloseHandle(fd)
+	if errors.Is(err, windows.ERROR_SHARING_VIOLATION) {
+		return true, true
 	}
-	is = errors.Is(err, windows.ERROR_SHARING_VIOLATION)
-	return is, is || err == nil || errors.Is(err, fs.ErrNotExist)
+	if err != nil {
+		return false, errors.Is(err, fs.ErrNotExist)
+	}
+	_ = windows.CloseHandle(fd)
+	return false, true
 }
 
 // Kinds of lock.
@@ -160,27 +170,36 @@ const sharedLock, exclusiveLock = 0, windows.LOCKFILE_EXCLUSIVE_LOCK
 // a lock of outlog's own connection. If it gets the lock, it calls whileLocked, unless that is nil,
 // and unlocks again.
 func (h *handle) refuses(kind, start, count uint32, meanwhile func()) bool {
-	return errors.Is(h.use(windows.GENERIC_READ, func(f *os.File) error {
-		fd, at := windows.Handle(f.Fd()), &windows.Overlapped{Offset: start}
-		if err := windows.LockFileEx(fd, kind|windows.LOCKFILE_FAIL_IMMEDIATELY, 0, count, 0, at); err != nil {
+	err := h.use(windows.GENERIC_READ, func(f *os.File) error {
+		fd := windows.Handle(f.Fd())
+		offset := &windows.Overlapped{Offset: start}
+		if err := windows.LockFileEx(fd, kind|windows.LOCKFILE_FAIL_IMMEDIATELY, 0, count, 0, offset); err != nil {
 			return err
 		}
 		if meanwhile != nil {
 			meanwhile()
 		}
-		return windows.UnlockFileEx(fd, 0, count, 0, at) // a close would release it too, but possibly later
-	}), windows.ERROR_LOCK_VIOLATION)
+
+		// Closing the file would release the lock too, but possibly later.
+		return windows.UnlockFileEx(fd, 0, count, 0, offset)
+	})
+	return errors.Is(err, windows.ERROR_LOCK_VIOLATION)
 }
 
 // writeLocked reports whether another connection is writing to a file with a rollback journal,
 // with SQLite's default locks. Like SQLite at the start of a read, it takes the read lock, and tries
 // the reserved byte only if there is a journal.
 func (h *handles) writeLocked() bool {
-	reserves := false
-	commits := !h.isWAL() && h.file.refuses(sharedLock, shared, sharedCount, func() {
-		reserves = h.journalHeader() != [28]byte{} && h.file.refuses(sharedLock, lockBytes+1, 1, nil)
+	if h.isWAL() {
+		return false
+	}
+
+	isReserved := false
+	isCommitting := h.file.refuses(sharedLock, shared, sharedCount, func() {
+		journalExists := h.journalHeader() != [journalHeaderSize]byte{}
+		isReserved = journalExists && h.file.refuses(sharedLock, reservedByte, 1, nil)
 	})
-	return commits || reserves
+	return isCommitting || isReserved
 }
 
 // isWALWriteLocked always reports false, because the write lock of a -wal must not be probed.

@@ -11,7 +11,6 @@ import (
 
 	sqlite3 "modernc.org/sqlite/lib"
 
-	"outlog/internal/base/sqlcode"
 	"outlog/internal/source/intake"
 	"outlog/outbox"
 	"outlog/store"
@@ -33,7 +32,8 @@ const requiredColumns = 5
 func Columns() []string { return slices.Clone(columnNames) }
 
 // bridge is the fix for a table that cannot be read as it is.
-const bridge = "leave it as it is, add the table that `outlog init` prints under another name, and fill that with a trigger (docs/reference/table.md, \"An existing table\")"
+const bridge = "leave it as it is, add the table that `outlog init` prints under another name, " +
+	"and fill that with a trigger (docs/reference/table.md, \"An existing table\")"
 
 // outboxTable describes how to read an outbox table.
 type table struct {
@@ -84,11 +84,14 @@ func layOut(
 		t.shared = SharedBySettings
 	}
 
-	const needsKey = "outlog needs an INTEGER PRIMARY KEY AUTOINCREMENT: if a migration has removed that, put it back; with another table, " + bridge
+	const needsKey = "outlog needs an INTEGER PRIMARY KEY AUTOINCREMENT: " +
+		"if a migration has removed that, put it back; if the table never had one, " + bridge
 	for _, c := range columns {
 		switch {
 		case c.pk > 0 && !strings.EqualFold(c.kind, "integer"):
-			return nil, o.unfit(fmt.Sprintf("has the key %s of type %s, which does not say in what order rows were written", c.name, c.kind), needsKey)
+			problem := fmt.Sprintf("has the key %s of type %s, which does not say in what order rows were written",
+				c.name, c.kind)
+			return nil, o.unfit(problem, needsKey)
 		case c.pk > 0:
 			t.id = quote(c.name)
 		case t.shared == "" && !slices.Contains(columnNames, strings.ToLower(c.name)):
@@ -108,8 +111,9 @@ func layOut(
 
 	// Try the query, because a generated column may call a function that only the application has.
 	rows, err := q.QueryContext(ctx, `SELECT `+t.columns+` FROM `+t.name+` LIMIT 0`)
-	if sqlcode.Of(err)&0xff == sqlite3.SQLITE_ERROR {
-		return nil, o.unfit("has a column that outlog cannot compute ("+err.Error()+")", "make it a STORED column, or "+bridge)
+	if primaryCode(err) == sqlite3.SQLITE_ERROR {
+		return nil, o.unfit("has a column that outlog cannot compute ("+err.Error()+")",
+			"make it a STORED column, or "+bridge)
 	}
 	if err != nil {
 		return nil, err
@@ -123,17 +127,23 @@ func (o Options) unfit(problem, fix string) error {
 
 // describe returns the table's columns, generated ones included, and its definition.
 func describe(ctx context.Context, q store.Querier, o Options) (columns []column, ddl string, err error) {
+	const logQuery = `SELECT EXISTS (SELECT 1 FROM sqlite_schema WHERE type = 'table' AND name = 'outlog_meta')`
 	var holdsLog bool
-	err = q.QueryRowContext(ctx, `SELECT EXISTS (SELECT 1 FROM sqlite_schema WHERE type = 'table' AND name = 'outlog_meta')`).Scan(&holdsLog)
+	err = q.QueryRowContext(ctx, logQuery).Scan(&holdsLog)
 	if err != nil {
 		return nil, "", fmt.Errorf("read the schema: %w", err)
 	}
 	if holdsLog {
-		return nil, "", fmt.Errorf("%w: %s; use `outlog serve --dir` and the other commands on it as it is, without `outlog run --db`", ErrHoldsLog, o.Path)
+		return nil, "", fmt.Errorf("%w: %s; use `outlog serve --dir` and the other commands on it as it is, "+
+			"without `outlog run --db`", ErrHoldsLog, o.Path)
 	}
 
+	const tableQuery = `
+		SELECT type, coalesce(sql, '')
+		FROM sqlite_schema
+		WHERE type IN ('table', 'view') AND name = ? COLLATE NOCASE`
 	var kind string
-	found, err := store.Found(q.QueryRowContext(ctx, `SELECT type, coalesce(sql, '') FROM sqlite_schema WHERE type IN ('table', 'view') AND name = ? COLLATE NOCASE`, o.table()), &kind, &ddl)
+	found, err := store.Found(q.QueryRowContext(ctx, tableQuery, o.table()), &kind, &ddl)
 	switch {
 	case err != nil:
 		return nil, "", fmt.Errorf("read the schema: %w", err)
@@ -166,34 +176,61 @@ func (t *table) selectColumns(ctx context.Context, q store.Querier, o Options, c
 	if encoding != "UTF-8" {
 		limit *= 2 // UTF-16 takes up to twice as many bytes.
 	}
-	selected, tooLarge := []string{t.id}, "CASE"
+
+	selected := []string{t.id}
+	tooLarge := "CASE"
 	for i, name := range columnNames {
 		own := o.column(name)
+		if name == "event_id" {
+			if err := t.checkEventIDColumn(o, columns, own); err != nil {
+				return err
+			}
+		}
+
 		c, found := find(columns, own)
 		text, isConstant := constant(own)
+		isRequired := o.Columns[name] != "" || i < requiredColumns
 		switch {
-		case isConstant && name == "event_id":
-			return o.unfit("cannot have a constant as its event_id", "name a column under columns:, if need be the table's key")
 		case isConstant:
 			selected = append(selected, "'"+strings.ReplaceAll(text, "'", "''")+"'")
 			t.layout.Columns[name] = own
-		case found && name == "event_id" && isFixed(c.def):
-			return o.unfit(fmt.Sprintf("gives all rows the same identity: the default of column %s is a constant", own),
-				"if a schema dump has made the table, drop it and use the migration that `outlog init` prints")
-		case found: // CASE also drops the declared type, which would make the driver convert the value
-			selected = append(selected, fmt.Sprintf("CASE WHEN octet_length(%[1]s) <= %[2]d THEN %[1]s END", quote(c.name), limit))
+		case found:
+			// CASE also drops the declared type, which would make the driver convert the value.
+			quoted := quote(c.name)
+			selected = append(selected, fmt.Sprintf("CASE WHEN octet_length(%[1]s) <= %[2]d THEN %[1]s END", quoted, limit))
+			tooLarge += fmt.Sprintf(" WHEN octet_length(%[1]s) > %[2]d THEN '%[3]s has ' || octet_length(%[1]s)",
+				quoted, limit, name)
 			t.layout.Columns[name] = c.name
-			tooLarge += fmt.Sprintf(" WHEN octet_length(%[1]s) > %[2]d THEN '%[3]s has ' || octet_length(%[1]s)", quote(c.name), limit, name)
-		case name == "event_id":
-			return o.unfit("has no column "+own, "name a column that differs from row to row under columns:, if need be the table's key: event_id: "+strings.Trim(t.id, `"`))
-		case o.Columns[name] != "" || i < requiredColumns:
-			return o.unfit("has no column "+own, fmt.Sprintf("under columns:, write %[1]s: COLUMN, or %[1]s: { value: TEXT } for a constant", name))
+		case isRequired:
+			return o.unfit("has no column "+own,
+				fmt.Sprintf("under columns:, write %[1]s: COLUMN, or %[1]s: { value: TEXT } for a constant", name))
 		default:
 			selected = append(selected, "NULL")
 		}
 	}
 
 	t.columns = strings.Join(append(selected, tooLarge+" END"), ", ")
+	return nil
+}
+
+// checkEventIDColumn returns a *TableError unless the named column exists, and can give each row
+// its own event_id.
+func (t *table) checkEventIDColumn(o Options, columns []column, name string) error {
+	if _, isConstant := constant(name); isConstant {
+		return o.unfit("cannot have a constant as its event_id",
+			"under columns:, name a column, such as the table's key")
+	}
+
+	c, found := find(columns, name)
+	if !found {
+		return o.unfit("has no column "+name,
+			"under columns:, name a column that differs from row to row, such as the table's key: event_id: "+
+				strings.Trim(t.id, `"`))
+	}
+	if isFixed(c.def) {
+		return o.unfit(fmt.Sprintf("gives all rows the same identity: the default of column %s is a constant", name),
+			"if a schema dump has made the table, drop it and use the migration that `outlog init` prints")
+	}
 	return nil
 }
 
@@ -216,7 +253,8 @@ func hasAutoincrement(ddl string) bool {
 // isFixed reports whether a default gives every row the same id. Some tools dump the text of
 // a function as a constant.
 func isFixed(def sql.NullString) bool {
-	return def.Valid && def.String != "''" && !strings.EqualFold(def.String, "NULL") && !call.MatchString(noise.ReplaceAllString(def.String, " "))
+	hasDefault := def.Valid && def.String != "''" && !strings.EqualFold(def.String, "NULL")
+	return hasDefault && !call.MatchString(noise.ReplaceAllString(def.String, " "))
 }
 
 var call = regexp.MustCompile(`\w\s*\(`)

@@ -105,15 +105,20 @@ func epoch(n float64) time.Time {
 	return time.Time{}
 }
 
-// julianEpoch is what julianday returns for the start of 1970.
-const julianEpoch = 2440587.5
+const (
+	// The results of SQLite's julianday for the start of 1970 and of 2500.
+	julianEpoch   = 2440587.5
+	julianDay2500 = 2634167
+
+	millisPerDay = 86400e3
+)
 
 // fromJulianDayOrNanos converts a Julian day up to the year 2500, or nanoseconds since 1970. It
 // returns the zero time for other numbers.
 func otherNumber(n float64) time.Time {
 	switch {
-	case n >= julianEpoch && n < 2634167:
-		return time.UnixMilli(int64(math.Round((n - julianEpoch) * 86400e3))).UTC()
+	case n >= julianEpoch && n < julianDay2500:
+		return time.UnixMilli(int64(math.Round((n - julianEpoch) * millisPerDay))).UTC()
 	case n >= 1e17 && n < math.MaxInt64:
 		return time.UnixMicro(int64(math.Round(n / 1e3))).UTC()
 	}

@@ -36,7 +36,8 @@ func mayRead(path string, info fs.FileInfo) error {
 	if st.Uid == 0 { // A deployment has probably left the file to root.
 		advice = "give the file back to the application's user with `chown`, and run outlog as that user"
 	}
-	return fmt.Errorf("%w: %s belongs to %s, and that user could not write the files that outlog would leave beside it; %s", ErrUser, path, owner, advice)
+	return fmt.Errorf("%w: %s belongs to %s, and that user could not write the files "+
+		"that outlog would create next to it; %s", ErrUser, path, owner, advice)
 }
 
 // onReadOnlyMount reports whether no user can write a file through this path.

@@ -34,11 +34,19 @@ func (w *follower) follow(ctx context.Context, do reading) error {
 		opened, sharedIndex = at.opened, f.sharesIndex()
 		return do(ctx, tx, at)
 	})
-	if now, was := w.seen.commits(), last.commits(); reportsLate && now != was && now.latest().Equal(was.latest()) {
-		f.appWrote = time.Now() // the files' times do not show this commit
+
+	// On Windows, the modification times may not show a commit.
+	after, before := w.seen.commits(), last.commits()
+	hasUndatedCommit := reportsLate && after != before && after.latest().Equal(before.latest())
+	if hasUndatedCommit {
+		f.appWrote = time.Now()
 	}
-	w.pace.followed(opened, time.Now(), sharedIndex && w.seen.stamp != last.stamp && w.seen.index == last.index)
-	if !reportsLate && w.seen.unchangedFor(later) { // no commit is under way, as with most files at a start
+
+	wasTooEarly := sharedIndex && w.seen.stamp != last.stamp && w.seen.index == last.index
+	w.pace.followed(opened, time.Now(), wasTooEarly)
+
+	// No commit is under way in a quiet file, so it needs no fast polls. That is common at a start.
+	if !reportsLate && w.seen.unchangedFor(later) {
 		w.pace.wrote = time.Time{}
 	}
 	return err
@@ -58,10 +66,13 @@ func (w *follower) subscribe() {
 
 	w.notices.close()
 	var err error
-	if w.notices, err = watch(path); err != nil && !w.pace.blind {
-		f.opts.Logger.Info("the system does not report changes to the application's file; it is polled instead", "error", err)
+	w.notices, err = watch(path)
+	mustPoll := err != nil
+	if mustPoll && !w.pace.blind {
+		f.opts.Logger.Info("the system does not report changes to the application's file; it is polled instead",
+			"error", err)
 	}
-	w.pace.setBlind(err != nil)
+	w.pace.setBlind(mustPoll)
 	w.pace.late = reportsLate
 }
 
@@ -89,11 +100,13 @@ func (w *follower) Wait(ctx context.Context) {
 	timer := time.NewTimer(lookIdle)
 	defer timer.Stop()
 	defer w.mute(false)
-	for unannounced := false; ctx.Err() == nil; {
+
+	isIdlePoll := false // A change that only the idle poll finds has come without a notification.
+	for ctx.Err() == nil {
 		changed, state := w.poll()
 		now := time.Now()
 		if changed {
-			w.pace.missed = w.pace.missed || unannounced
+			w.pace.missed = w.pace.missed || isIdlePoll
 			if !now.Before(w.pace.resume) {
 				return
 			}
@@ -106,8 +119,9 @@ func (w *follower) Wait(ctx context.Context) {
 
 		// Only Linux mutes. On macOS that would close descriptors of the files, and so drop the
 		// locks of another reader's connection.
-		if w.mute(spilling && platform.Linux) || w.resubscribe() {
-			continue // a write may have come before the notifications resumed
+		subscriptionChanged := w.mute(spilling && platform.Linux) || w.resubscribe()
+		if subscriptionChanged {
+			continue // A write may have come before the notifications resumed.
 		}
 
 		if pause == lookIdle { // All idle files share one wake-up of the process.
@@ -120,9 +134,10 @@ func (w *follower) Wait(ctx context.Context) {
 		case <-ctx.Done():
 		case <-w.notices.channel():
 			w.pace.written(time.Now())
-			w.pace.missed, unannounced = false, false
+			w.pace.missed = false
+			isIdlePoll = false
 		case <-timer.C:
-			unannounced = pause == lookIdle
+			isIdlePoll = pause == lookIdle
 		}
 	}
 }
