@@ -9,11 +9,11 @@ import (
 
 var (
 	// ErrContainsLog is returned for a file that contains an outlog log, and so needs no intake.
-	ErrHoldsLog = errors.New("the file holds an outlog log already")
+	ErrContainsLog = errors.New("the file holds an outlog log already")
 	// ErrTable is wrapped by every *TableError.
 	ErrTable = errors.New("the outbox table cannot be read")
-	// ErrUser is returned when this process does not run as the file's owner.
-	ErrUser = errors.New("the file belongs to another user")
+	// ErrWrongUser is returned when this process does not run as the file's owner.
+	ErrWrongUser = errors.New("the file belongs to another user")
 	// ErrOwned is returned while another outlog process has claimed the file.
 	ErrOwned = errors.New("another outlog process reads the file")
 	// ErrNoDatabase is returned for a file that is not an SQLite database.
@@ -23,7 +23,7 @@ var (
 	ErrNetworkFS = errors.New("the file is on a network file system")
 	// ErrMountedAlone is returned for a file that is mounted into a container without its
 	// directory. outlog would not see the commits in its -wal.
-	ErrMounted = errors.New("the file is mounted alone, without its -wal")
+	ErrMountedAlone = errors.New("the file is mounted alone, without its -wal")
 	// ErrInvalidOption is returned by New for an option out of its range.
 	ErrInvalidOption = errors.New("invalid option")
 )
@@ -34,7 +34,7 @@ type TableError struct {
 	Problem     string
 	Fix         string
 
-	resembles bool // The table has most of the columns that an outbox table requires.
+	resemblesOutbox bool // The table has most of the columns that an outbox table requires.
 }
 
 func (e *TableError) Error() string {
@@ -49,6 +49,6 @@ type absentError string
 func (e absentError) Error() string { return string(e) }
 func (e absentError) Unwrap() error { return intake.ErrAbsent }
 
-func absent(format string, args ...any) error { return absentError(fmt.Sprintf(format, args...)) }
+func absentErrorf(format string, args ...any) error { return absentError(fmt.Sprintf(format, args...)) }
 
 func ownedError(path string) error { return fmt.Errorf("%w: %s; stop the other one", ErrOwned, path) }

@@ -18,32 +18,32 @@ import (
 // RecordSyncs makes the returned function name the files that were synced, in order.
 func RecordSyncs(t *testing.T) func() []string {
 	var names []string
-	before := syncs
-	t.Cleanup(func() { syncs = before })
-	syncs.data = func(f *os.File) error { names = append(names, f.Name()); return before.data(f) }
-	syncs.dir = func(dir string) error { names = append(names, dir); return before.dir(dir) }
+	before := syncCalls
+	t.Cleanup(func() { syncCalls = before })
+	syncCalls.data = func(f *os.File) error { names = append(names, f.Name()); return before.data(f) }
+	syncCalls.dir = func(dir string) error { names = append(names, dir); return before.dir(dir) }
 	return func() []string { return names }
 }
 
 // NeverIdle makes every application count as active, however slowly the test runs.
 func NeverIdle(t *testing.T) {
-	before := appIdle
-	t.Cleanup(func() { appIdle = before })
-	appIdle = time.Hour
+	before := appIdleAfter
+	t.Cleanup(func() { appIdleAfter = before })
+	appIdleAfter = time.Hour
 }
 
 // SkipPause lets a removal follow a write at once on Windows too.
 func SkipPause(t *testing.T) {
-	if before := appIdle; removesInPauses {
-		t.Cleanup(func() { appIdle = before })
-		appIdle = -1
+	if before := appIdleAfter; removalNeedsIdleApp {
+		t.Cleanup(func() { appIdleAfter = before })
+		appIdleAfter = -1
 	}
 }
 
 // RemovalPlan says how SQLite finds the rows that a removal deletes.
 func (f *File) RemovalPlan(ctx context.Context, rows []intake.Place) (plan []string, err error) {
-	err = f.inOutbox(ctx, func(ctx context.Context, tx *sql.Tx) error {
-		query, _, err := f.removal(ctx, tx, rows)
+	err = f.withOutboxTx(ctx, func(ctx context.Context, tx *sql.Tx) error {
+		query, _, err := f.buildDelete(ctx, tx, rows)
 		if err == nil {
 			plan, err = store.All(ctx, tx, func(rows *sql.Rows, detail *string) error { return rows.Scan(new(any), new(any), new(any), detail) }, `EXPLAIN QUERY PLAN `+query)
 		}
@@ -52,12 +52,12 @@ func (f *File) RemovalPlan(ctx context.Context, rows []intake.Place) (plan []str
 	return plan, err
 }
 
-// ErrReaders is the reason for a removal that did not try to lock the file.
-var ErrReaders = errReaders
+// ErrFileInUse is the reason for a removal that did not try to lock the file.
+var ErrFileInUse = errFileInUse
 
-// RemoveAlone is one try to delete rows from a file with a rollback journal.
-func (f *File) RemoveAlone(ctx context.Context, rows []intake.Place) error {
-	return f.write(ctx, func() error {
+// RemoveInRollbackMode is one try to delete rows from a file with a rollback journal.
+func (f *File) RemoveInRollbackMode(ctx context.Context, rows []intake.Place) error {
+	return f.withWriteConnection(ctx, func() error {
 		remove, err := f.prepareRemoval(ctx)
 		if err == nil {
 			_, _, err = remove(ctx, rows)
@@ -68,9 +68,9 @@ func (f *File) RemoveAlone(ctx context.Context, rows []intake.Place) error {
 
 // Watches reports whether the process's watcher has a subscriber for the folder that is now at a path.
 func Watches(folder string) bool {
-	watcher.Lock()
-	defer watcher.Unlock()
+	sharedWatcher.Lock()
+	defer sharedWatcher.Unlock()
 	path := platform.Resolve(filepath.Join(folder, "app.db"))
-	ofFile := slices.Collect(maps.Keys(subscribers.of[keyOf(path)])) // they change only under the watcher's lock too
-	return slices.ContainsFunc(ofFile, func(n *notices) bool { return n.current(path) }) && slices.Contains(watcher.WatchList(), filepath.Dir(path))
+	ofFile := slices.Collect(maps.Keys(subscriptions.byKey[registryKey(path)])) // they change only under the watcher's lock too
+	return slices.ContainsFunc(ofFile, func(n *subscription) bool { return n.isWatching(path) }) && slices.Contains(sharedWatcher.WatchList(), filepath.Dir(path))
 }

@@ -25,7 +25,7 @@ type File struct {
 
 	// mu guards the remaining fields, which Readers use too.
 	mu      sync.Mutex
-	handles handles
+	handles fileHandles
 
 	// The connection is open only during a read or a write. Otherwise db and conn are nil.
 	db   *sql.DB
@@ -33,24 +33,24 @@ type File struct {
 	mode string
 
 	// table caches the last inspection of the outbox table. It is valid while the schema is unchanged.
-	table   *table
-	defined string // The definitions of all objects in the file.
-	schema  int64  // PRAGMA schema_version
-	checked bool   // The open connection has compared schemaSQL with the file.
+	table           *outboxTable
+	schemaSQL       string // The definitions of all objects in the file.
+	schemaVersion   int64  // PRAGMA schema_version
+	isSchemaChecked bool   // The open connection has compared schemaSQL with the file.
 
-	isWAL    bool
-	appWrote time.Time // When another program last changed the files.
-	ownWrite stamp     // It tells outlog's own last write from a write of the application.
+	isWAL             bool
+	appWroteAt        time.Time // When another program last changed the files.
+	stampAfterRemoval fileStamp // It tells outlog's own last write from a write of the application.
 }
 
 // New returns the source for a file. It does no I/O.
-func New(o Options) (*File, error) {
-	o, err := o.withDefaults()
+func New(opts Options) (*File, error) {
+	opts, err := opts.withDefaults()
 	if err != nil {
 		return nil, err
 	}
 
-	f := &File{opts: o, handles: handles{name: o.Path, path: o.Path, unclaimed: o.Trim}}
+	f := &File{opts: opts, handles: fileHandles{configuredPath: opts.Path, path: opts.Path, skipsClaim: opts.Trim}}
 	f.follower.file = f
 	return f, nil
 }
@@ -65,7 +65,7 @@ func (f *File) Sync() error {
 	defer f.mu.Unlock()
 
 	if f.handles.file == nil { // A Reader has closed the file.
-		if err := f.locate(); err != nil {
+		if err := f.ensureOpen(); err != nil {
 			return err
 		}
 	}
@@ -74,12 +74,12 @@ func (f *File) Sync() error {
 
 // ensureOpen checks that outlog may read the file at the configured path, and opens its handles.
 // If the path leads to another file than before, it releases the old file first.
-func (f *File) locate() error {
-	info, err := identify(f.opts.Path)
+func (f *File) ensureOpen() error {
+	info, err := statIdentity(f.opts.Path)
 	switch {
 	case errors.Is(err, fs.ErrNotExist):
 		f.release()
-		return absent("there is no file %s", f.opts.Path)
+		return absentErrorf("there is no file %s", f.opts.Path)
 	case err != nil:
 		return err
 	case info.IsDir():
@@ -90,17 +90,17 @@ func (f *File) locate() error {
 	}
 
 	path := platform.Resolve(f.opts.Path)
-	if !f.handles.same(info) { // An open file cannot move to another file system.
+	if !f.handles.isSameFile(info) { // An open file cannot move to another file system.
 		if err := f.checkFileSystem(path); err != nil {
 			return err
 		}
 	}
 
-	if err := mayRead(path, info); err != nil {
+	if err := checkUser(path, info); err != nil {
 		return err
 	}
 
-	if f.handles.same(info) {
+	if f.handles.isSameFile(info) {
 		f.handles.path = path
 		return nil
 	}
@@ -109,7 +109,7 @@ func (f *File) locate() error {
 	if err := f.handles.open(path); err != nil {
 		return err
 	}
-	f.putBack()
+	f.restoreQuarantinedWAL()
 	return nil
 }
 
@@ -123,7 +123,7 @@ func (f *File) checkFileSystem(path string) error {
 
 	if platform.IsMount(path) {
 		return fmt.Errorf("%w: %s; mount its directory instead, in the application's container, too",
-			ErrMounted, f.opts.Path)
+			ErrMountedAlone, f.opts.Path)
 	}
 	return nil
 }
@@ -132,70 +132,70 @@ func (f *File) checkFileSystem(path string) error {
 const (
 	// modeReadOnly cannot damage the file, whatever locks the application uses: it neither rolls
 	// back a journal nor checkpoints the -wal.
-	readOnly = "ro"
+	modeReadOnly = "ro"
 
 	// modeImmutable reads a file in WAL mode that no program has open. It takes no locks, and
 	// creates no -wal and no -shm, which only a writing connection could remove again.
-	atRest = "ro&immutable=1"
+	modeImmutable = "ro&immutable=1"
 
 	// modePrivateIndex reads a -wal whose writer may not see outlog's locks. It builds the WAL
 	// index in memory, because rebuilding the -shm would make that writer overwrite its own commits.
-	apart = "ro&readonly_shm=1"
+	modePrivateIndex = "ro&readonly_shm=1"
 
-	readWrite = "rw"
+	modeReadWrite = "rw"
 )
 
 // usesSharedIndex reports whether the open connection learns of commits through the -shm. In WAL
 // mode, a read on any other connection is valid only if the files do not change meanwhile.
-func (f *File) sharesIndex() bool { return f.isWAL && f.mode == readOnly }
+func (f *File) usesSharedIndex() bool { return f.isWAL && f.mode == modeReadOnly }
 
 // quietPeriod is how long the files must be unchanged before a read that no lock protects. It
 // exceeds the resolution of modification times, so any further write changes that time.
-const restTime = 20 * time.Millisecond
+const quietPeriod = 20 * time.Millisecond
 
 // chooseReadMode returns the connection mode in which the file can be read safely, and the state
 // of the files on which that choice is based. It waits at most once for the files to become quiet,
 // and returns errChanged if there is still no safe mode.
-func (f *File) readMode() (string, look, error) {
+func (f *File) chooseReadMode() (string, fileState, error) {
 	h := &f.handles
-	for waited := false; h.isWAL(); waited = true {
-		l := h.look()
-		isQuiet := l.unchangedFor(restTime)
-		appIsConnected := h.othersConnected()
-		justClosed := h.othersClose() || (!appIsConnected && !isQuiet && l.walSize == 0)
+	for hasWaited := false; h.isWAL(); hasWaited = true {
+		state := h.readState()
+		isQuiet := state.isUnchangedFor(quietPeriod)
+		appIsConnected := h.hasOtherConnection()
+		justClosed := h.hasClosingConnection() || (!appIsConnected && !isQuiet && state.walSize == 0)
 
 		switch {
-		case justClosed && !waited:
+		case justClosed && !hasWaited:
 			// The application may be about to reopen or replace the file. An immutable read
 			// disturbs neither, so it is worth waiting for.
-			h.awaitRest()
+			h.waitForQuiet()
 		case appIsConnected:
-			return readOnly, l, nil
-		case isQuiet && l.walSize == 0:
-			return atRest, l, nil
-		case !h.readOnly && h.lockedWithin(sameBurst) && h.whyNotWritable() == nil:
+			return modeReadOnly, state, nil
+		case isQuiet && state.walSize == 0:
+			return modeImmutable, state, nil
+		case !h.isReadOnlyMount && h.sawLockWithin(burstWindow) && h.checkMayWrite() == nil:
 			// The application is proven to use the same locks, so the -shm can be shared.
-			return readOnly, l, nil
-		case h.index != nil && l.walSize > 0:
-			return apart, l, nil
+			return modeReadOnly, state, nil
+		case h.shm != nil && state.walSize > 0:
+			return modePrivateIndex, state, nil
 		case isQuiet:
 			// There is no -shm to damage, and SQLite cannot read the -wal without creating one.
-			return readOnly, l, nil
-		case waited:
-			return "", l, errChanged
+			return modeReadOnly, state, nil
+		case hasWaited:
+			return "", state, errChanged
 		default:
-			h.awaitRest()
+			h.waitForQuiet()
 		}
 	}
-	return readOnly, h.look(), nil
+	return modeReadOnly, h.readState(), nil
 }
 
 // waitForQuiet returns when the files have been unchanged for quietPeriod, or after twice that
 // time. Its polls also update the lock proof.
-func (h *handles) awaitRest() {
-	for end := time.Now().Add(2 * restTime); time.Now().Before(end); {
-		time.Sleep(lookSoon)
-		if h.look().unchangedFor(restTime) {
+func (h *fileHandles) waitForQuiet() {
+	for deadline := time.Now().Add(2 * quietPeriod); time.Now().Before(deadline); {
+		time.Sleep(fastPollInterval)
+		if h.readState().isUnchangedFor(quietPeriod) {
 			return
 		}
 	}
@@ -217,7 +217,7 @@ func (f *File) connect(ctx context.Context, mode string) (err error) {
 	}
 
 	f.db.SetMaxOpenConns(1)
-	f.handles.connected = mode != atRest
+	f.handles.isConnected = mode != modeImmutable
 	f.conn, err = f.db.Conn(ctx)
 	return err
 }
@@ -234,8 +234,8 @@ func uriPath(path string) string {
 	return path
 }
 
-// shut closes the connection.
-func (f *File) shut() (err error) {
+// disconnect closes the connection.
+func (f *File) disconnect() (err error) {
 	if f.conn != nil {
 		err = f.conn.Close()
 	}
@@ -245,33 +245,33 @@ func (f *File) shut() (err error) {
 
 	f.conn = nil
 	f.db = nil
-	f.checked = false
-	f.handles.connected = false
+	f.isSchemaChecked = false
+	f.handles.isConnected = false
 
 	// Closing the -shm any earlier would make the system drop the connection's locks.
-	f.handles.closeIndex()
+	f.handles.closeSHM()
 	return err
 }
 
 // withWriteConnection calls do while f.conn is a connection that may write. The caller must have
 // checked the lock proof. That proof holds only for the open file, so a replaced file is an error.
-func (f *File) write(ctx context.Context, do func() error) error {
+func (f *File) withWriteConnection(ctx context.Context, do func() error) error {
 	h := &f.handles
 	if err := h.checkForeignWriter(); err != nil {
 		return err
 	}
 
 	connectAndRun := func() error {
-		if err := f.connect(ctx, readWrite); err != nil {
+		if err := f.connect(ctx, modeReadWrite); err != nil {
 			return err
 		}
-		if err := h.checkInPlace(); err != nil {
+		if err := h.checkNotReplaced(); err != nil {
 			return err
 		}
 		return do()
 	}
 	err := connectAndRun()
-	err = errors.Join(err, f.shut())
+	err = errors.Join(err, f.disconnect())
 
 	h.proof.stamp = h.stamp() // outlog's own write must not count as a change by the application.
 	return err
@@ -280,29 +280,29 @@ func (f *File) write(ctx context.Context, do func() error) error {
 // cleanUpWAL checkpoints and removes a -wal that the application left behind because it closed the
 // file while outlog was reading. While another program is connected, the work is left for a later
 // call. Without the lock proof it is not done at all.
-func (f *File) tidy() {
+func (f *File) cleanUpWAL() {
 	h := &f.handles
-	if !h.mayOweTidy || h.othersConnected() {
+	if !h.mayNeedCleanup || h.hasOtherConnection() {
 		return
 	}
-	h.mayOweTidy = false
+	h.mayNeedCleanup = false
 
 	if _, err := os.Stat(h.path + "-wal"); err != nil {
 		return
 	}
-	if err := h.whyNotWritable(); err != nil {
+	if err := h.checkMayWrite(); err != nil {
 		return
 	}
 
 	ctx := context.Background()
-	err := f.write(ctx, func() error {
-		if _, err := f.lock(ctx, f.conn); err != nil {
+	err := f.withWriteConnection(ctx, func() error {
+		if _, err := f.takeReadLock(ctx, f.conn); err != nil {
 			return err
 		}
 		if h.stamp().walSize == 0 {
 			return nil
 		}
-		if err := h.checkInPlace(); err != nil {
+		if err := h.checkNotReplaced(); err != nil {
 			return err
 		}
 

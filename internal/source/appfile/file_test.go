@@ -37,8 +37,8 @@ func TestRowsWithoutIdentity(t *testing.T) {
 	r.eventually(func() bool { return in.Status().Removed == 3 }, "and removed but for the newest")
 }
 
-// TestRemovesOnlyWhatWasTaken: another row may have a number by the time of its removal.
-func TestRemovesOnlyWhatWasTaken(t *testing.T) {
+// TestRemovesOnlyImportedRows: another row may have a number by the time of its removal.
+func TestRemovesOnlyImportedRows(t *testing.T) {
 	appfile.SkipPause(t)
 	r := newRig(t)
 	f := r.file(appfile.Options{})

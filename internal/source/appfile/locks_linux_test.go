@@ -184,7 +184,7 @@ func TestRemovalLeavesReadersAlone(t *testing.T) {
 		_, _, err = f.Remove(t.Context(), rows)
 		require.ErrorContains(t, err, "always reading", mode)
 		if mode == "delete" { // even a refused BEGIN EXCLUSIVE would lock writers out for a moment
-			require.ErrorIs(t, f.RemoveAlone(t.Context(), rows), appfile.ErrReaders)
+			require.ErrorIs(t, f.RemoveInRollbackMode(t.Context(), rows), appfile.ErrFileInUse)
 		}
 		app.exec(`COMMIT`)
 		n, _, err := f.Remove(t.Context(), rows)

@@ -120,8 +120,8 @@ func TestRequestsOnThisMachine(t *testing.T) {
 	require.Nil(t, in.Status().Stuck)
 }
 
-// TestMissedRequest: a change whose lock outlog has missed counts only shortly after one that it saw.
-func TestMissedRequest(t *testing.T) {
+// TestLockProofSurvivesAMissedLockBriefly: a change whose lock outlog has missed counts only shortly after one that it saw.
+func TestLockProofSurvivesAMissedLockBriefly(t *testing.T) {
 	t.Parallel()
 	r := newRig(t, ddl, insertOf("1"), insertOf("2"))
 	f := r.file(appfile.Options{})

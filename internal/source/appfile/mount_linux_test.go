@@ -41,7 +41,7 @@ func TestMountOfTheFileAlone(t *testing.T) {
 		t.Cleanup(func() { require.NoError(t, unix.Unmount(to, unix.MNT_DETACH)) })
 	}
 	err := read(alone)
-	require.ErrorIs(t, err, appfile.ErrMounted)
+	require.ErrorIs(t, err, appfile.ErrMountedAlone)
 	require.ErrorContains(t, err, "mount its directory instead")
 	require.NoError(t, read(filepath.Join(whole, "app.db")))
 }

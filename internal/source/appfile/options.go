@@ -59,13 +59,13 @@ func (o Options) withDefaults() (Options, error) {
 	return o, nil
 }
 
-func (o Options) table() string { return cmp.Or(o.Table, DefaultTable) }
+func (o Options) tableName() string { return cmp.Or(o.Table, DefaultTable) }
 
 // columnName returns the table's own name for one of outlog's columns, or a constant in quotes.
-func (o Options) column(name string) string { return cmp.Or(o.Columns[name], name) }
+func (o Options) columnName(name string) string { return cmp.Or(o.Columns[name], name) }
 
-// constant returns the text of a value of Options.Columns that is in single quotes.
-func constant(value string) (text string, ok bool) {
+// parseConstant returns the text of a value of Options.Columns that is in single quotes.
+func parseConstant(value string) (text string, ok bool) {
 	if len(value) < 2 || !strings.HasPrefix(value, "'") || !strings.HasSuffix(value, "'") {
 		return "", false
 	}

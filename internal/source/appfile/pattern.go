@@ -17,10 +17,10 @@ import (
 
 // Pattern is a path in which each * stands for one or more characters of a name. No other character is special.
 type Pattern struct {
-	text           string
-	root           string   // The folder before the first *.
-	names          []string // The path's segments below root.
-	prefix, suffix int      // How many bytes of a matching path precede and follow the tenant's name.
+	text                 string
+	root                 string   // The folder before the first *.
+	segments             []string // The path's segments below root.
+	prefixLen, suffixLen int      // How many bytes of a matching path precede and follow the tenant's name.
 }
 
 // ParsePattern parses a path with wildcards. It returns nil if the path names a single file. A * in
@@ -32,16 +32,16 @@ func ParsePattern(text string) *Pattern {
 		if _, err := os.Lstat(p.root); err == nil {
 			break
 		}
-		p.names = slices.Insert(p.names, 0, filepath.Base(p.root))
+		p.segments = slices.Insert(p.segments, 0, filepath.Base(p.root))
 		p.root = filepath.Dir(p.root)
 	}
 
-	first := strings.Index(path[len(p.root):], "*")
-	if first < 0 {
+	firstStar := strings.Index(path[len(p.root):], "*")
+	if firstStar < 0 {
 		return nil
 	}
-	p.prefix = len(p.root) + first
-	p.suffix = len(path) - strings.LastIndex(path, "*") - 1
+	p.prefixLen = len(p.root) + firstStar
+	p.suffixLen = len(path) - strings.LastIndex(path, "*") - 1
 	return p
 }
 
@@ -54,27 +54,27 @@ func (p *Pattern) String() string { return p.text }
 // Files leaves out SQLite's companion files, outlog's directories, links to other matches, and the
 // files and folders in excluded. If a folder cannot be listed, it returns the other files and an
 // error.
-func (p *Pattern) Files(except []string) (map[string]string, error) {
-	s := search{
-		except: map[string]bool{},
-		found:  map[string]string{},
-		links:  map[string]string{},
+func (p *Pattern) Files(excluded []string) (map[string]string, error) {
+	search := patternSearch{
+		excluded:      map[string]bool{},
+		directMatches: map[string]string{},
+		linkedMatches: map[string]string{},
 	}
-	for _, path := range except {
-		s.except[platform.Resolve(platform.Absolute(path))] = true
+	for _, path := range excluded {
+		search.excluded[platform.Resolve(platform.Absolute(path))] = true
 	}
-	s.walk(p.root, platform.Resolve(p.root), p.names, s.found)
+	search.walk(p.root, platform.Resolve(p.root), p.segments, search.directMatches)
 
 	// If a file matches both directly and through a link, the direct path wins.
-	allMatches := s.links
-	maps.Copy(allMatches, s.found)
+	allMatches := search.linkedMatches
+	maps.Copy(allMatches, search.directMatches)
 
 	files := make(map[string]string, len(allMatches))
 	for _, path := range allMatches {
-		tenant := filepath.ToSlash(path[p.prefix : len(path)-p.suffix])
+		tenant := filepath.ToSlash(path[p.prefixLen : len(path)-p.suffixLen])
 		files[tenant] = path
 	}
-	return files, s.err
+	return files, search.firstErr
 }
 
 // CheckFolder returns an error if the folder before the first * does not exist.
@@ -95,45 +95,45 @@ func isAbsent(err error) bool {
 
 // Within reports whether all matches would be in a folder.
 func (p *Pattern) Within(folder string) bool {
-	below, err := filepath.Rel(platform.Resolve(platform.Absolute(folder)), platform.Resolve(p.root))
+	relative, err := filepath.Rel(platform.Resolve(platform.Absolute(folder)), platform.Resolve(p.root))
 	if err != nil {
 		return false
 	}
-	return filepath.IsLocal(below)
+	return filepath.IsLocal(relative)
 }
 
 // patternSearch is one walk through the folders of a pattern. The keys of its maps are paths with
 // symbolic links resolved, and a match's value is the path through which it was reached.
-type search struct {
-	except       map[string]bool
-	found, links map[string]string
-	err          error
+type patternSearch struct {
+	excluded                     map[string]bool
+	directMatches, linkedMatches map[string]string
+	firstErr                     error
 }
 
 // walk adds the files below folder that match segments to results. Files that it reaches through a
 // symbolic link go to s.linkedMatches instead. resolvedFolder is folder with its links resolved.
-func (s *search) walk(folder, resolved string, names []string, into map[string]string) {
-	for _, e := range s.entries(folder, names[0]) {
-		path := filepath.Join(folder, e.Name())
-		target := filepath.Join(resolved, e.Name())
-		kind := e.Type()
-		entryResults := into
-		if kind&fs.ModeSymlink != 0 {
+func (s *patternSearch) walk(folder, resolvedFolder string, segments []string, results map[string]string) {
+	for _, entry := range s.matchingEntries(folder, segments[0]) {
+		path := filepath.Join(folder, entry.Name())
+		target := filepath.Join(resolvedFolder, entry.Name())
+		mode := entry.Type()
+		entryResults := results
+		if mode&fs.ModeSymlink != 0 {
 			info, err := os.Stat(path)
 			if err != nil {
 				continue
 			}
-			kind = info.Mode()
+			mode = info.Mode()
 			target = platform.Resolve(path)
-			entryResults = s.links
+			entryResults = s.linkedMatches
 		}
 
-		if s.except[target] {
+		if s.excluded[target] {
 			continue
 		}
-		if len(names) > 1 && kind.IsDir() {
-			s.walk(path, target, names[1:], entryResults)
-		} else if len(names) == 1 && kind.IsRegular() && entryResults[target] == "" {
+		if len(segments) > 1 && mode.IsDir() {
+			s.walk(path, target, segments[1:], entryResults)
+		} else if len(segments) == 1 && mode.IsRegular() && entryResults[target] == "" {
 			entryResults[target] = path
 		}
 	}
@@ -141,33 +141,33 @@ func (s *search) walk(folder, resolved string, names []string, into map[string]s
 
 // matchingEntries returns the entries of a folder that match one segment of the pattern. As in a
 // shell, a leading * does not match hidden files.
-func (s *search) entries(folder, name string) (list []fs.DirEntry) {
+func (s *patternSearch) matchingEntries(folder, segment string) (entries []fs.DirEntry) {
 	var err error
-	if parts := strings.Split(name, "*"); len(parts) > 1 {
-		list, err = os.ReadDir(folder)
-		list = slices.DeleteFunc(list, func(e fs.DirEntry) bool {
-			hidden := parts[0] == "" && strings.HasPrefix(e.Name(), ".")
-			return hidden || !matches(parts, e.Name())
+	if parts := strings.Split(segment, "*"); len(parts) > 1 {
+		entries, err = os.ReadDir(folder)
+		entries = slices.DeleteFunc(entries, func(entry fs.DirEntry) bool {
+			isHidden := parts[0] == "" && strings.HasPrefix(entry.Name(), ".")
+			return isHidden || !matchesSegment(parts, entry.Name())
 		})
 	} else {
 		var info fs.FileInfo
-		if info, err = os.Lstat(filepath.Join(folder, name)); err == nil {
-			list = append(list, fs.FileInfoToDirEntry(info))
+		if info, err = os.Lstat(filepath.Join(folder, segment)); err == nil {
+			entries = append(entries, fs.FileInfoToDirEntry(info))
 		}
 	}
 
 	if !isAbsent(err) {
-		s.err = cmp.Or(s.err, err)
+		s.firstErr = cmp.Or(s.firstErr, err)
 	}
-	return slices.DeleteFunc(list, neverMatches)
+	return slices.DeleteFunc(entries, isInternalEntry)
 }
 
 // matchesSegment reports whether a name matches a segment, which the caller has split into parts at
 // each *. Each * must match at least one character.
-func matches(parts []string, name string) bool {
-	rest, begins := strings.CutPrefix(name, parts[0])
-	rest, ends := strings.CutSuffix(rest, parts[len(parts)-1])
-	if !begins || !ends {
+func matchesSegment(parts []string, name string) bool {
+	rest, hasPrefix := strings.CutPrefix(name, parts[0])
+	rest, hasSuffix := strings.CutSuffix(rest, parts[len(parts)-1])
+	if !hasPrefix || !hasSuffix {
 		return false
 	}
 
@@ -187,11 +187,11 @@ func matches(parts []string, name string) bool {
 // superJournal matches the journal of a transaction over several files.
 var superJournal = regexp.MustCompile(`-mj[0-9A-F]{9}$`)
 
-// neverMatches reports whether an entry belongs to SQLite, outlog or the file system.
-func neverMatches(e fs.DirEntry) bool {
-	name := e.Name()
-	if e.IsDir() {
+// isInternalEntry reports whether an entry belongs to SQLite, outlog or the file system.
+func isInternalEntry(entry fs.DirEntry) bool {
+	name := entry.Name()
+	if entry.IsDir() {
 		return strings.HasSuffix(name, DirSuffix) || name == "lost+found"
 	}
-	return databaseOf(name) != name || superJournal.MatchString(name)
+	return trimCompanionSuffix(name) != name || superJournal.MatchString(name)
 }

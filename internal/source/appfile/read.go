@@ -16,49 +16,49 @@ import (
 // Bounds of a read. They limit memory use, and how long the read keeps the
 // application's -wal from being reset.
 const (
-	maxRows  = 500
-	maxBytes = 2 << 20 // An import needs twice this on the disk, within platform.Space.Headroom.
+	maxReadRows  = 500
+	maxReadBytes = 2 << 20 // An import needs twice this on the disk, within platform.Space.Headroom.
 )
 
 // Read returns a batch of the rows whose number is at least from.
-func (f *File) Read(ctx context.Context, from int64) (b intake.Batch, err error) {
-	err = f.inOutbox(ctx, func(ctx context.Context, tx *sql.Tx) (err error) {
-		b, err = f.read(ctx, tx, from)
+func (f *File) Read(ctx context.Context, from int64) (batch intake.Batch, err error) {
+	err = f.withOutboxTx(ctx, func(ctx context.Context, tx *sql.Tx) (err error) {
+		batch, err = f.readBatch(ctx, tx, from)
 		return err
 	})
-	return b, err
+	return batch, err
 }
 
 // Follow is like Read, and also records the state of the files for Changed and Wait.
-func (f *File) Follow(ctx context.Context, from int64) (b intake.Batch, err error) {
+func (f *File) Follow(ctx context.Context, from int64) (batch intake.Batch, err error) {
 	err = f.follow(ctx, f.withTableCheck(func(ctx context.Context, tx *sql.Tx) (err error) {
-		b, err = f.read(ctx, tx, from)
+		batch, err = f.readBatch(ctx, tx, from)
 		return err
 	}))
-	return b, err
+	return batch, err
 }
 
 // Find returns the row with each number, or nil where there is none. It stops after maxReadBytes,
 // so the result may be shorter than numbers.
 func (f *File) Find(ctx context.Context, numbers []int64) (found []*intake.Row, err error) {
-	err = f.inOutbox(ctx, func(ctx context.Context, tx *sql.Tx) (err error) {
-		found, err = f.find(ctx, tx, numbers)
+	err = f.withOutboxTx(ctx, func(ctx context.Context, tx *sql.Tx) (err error) {
+		found, err = f.findRows(ctx, tx, numbers)
 		return err
 	})
 	return found, err
 }
 
-// inOutbox runs do in one read transaction, in which the outbox table is usable.
-func (f *File) inOutbox(ctx context.Context, do func(context.Context, *sql.Tx) error) error {
+// withOutboxTx runs do in one read transaction, in which the outbox table is usable.
+func (f *File) withOutboxTx(ctx context.Context, do func(context.Context, *sql.Tx) error) error {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	return f.snapshot(ctx, f.withTableCheck(do))
+	return f.readSnapshot(ctx, f.withTableCheck(do))
 }
 
 // withTableCheck returns a read that checks the outbox table, and then runs do.
-func (f *File) withTableCheck(do func(context.Context, *sql.Tx) error) reading {
-	return func(ctx context.Context, tx *sql.Tx, at moment) error {
-		if err := f.recheckTableAt(ctx, tx, at.schema); err != nil {
+func (f *File) withTableCheck(do func(context.Context, *sql.Tx) error) readFunc {
+	return func(ctx context.Context, tx *sql.Tx, start readStart) error {
+		if err := f.recheckTableAt(ctx, tx, start.schemaVersion); err != nil {
 			return err
 		}
 		return do(ctx, tx)
@@ -67,7 +67,7 @@ func (f *File) withTableCheck(do func(context.Context, *sql.Tx) error) reading {
 
 // recheckTable takes the read lock, and checks the table again if the schema has changed.
 func (f *File) recheckTable(ctx context.Context, q store.Querier) error {
-	version, err := f.lock(ctx, q)
+	version, err := f.takeReadLock(ctx, q)
 	if err != nil {
 		return err
 	}
@@ -78,115 +78,115 @@ func (f *File) recheckTable(ctx context.Context, q store.Querier) error {
 // PRAGMA schema_version. A new connection compares the schema's SQL instead of the version, because
 // another file with the same version may have been copied over this one.
 func (f *File) recheckTableAt(ctx context.Context, q store.Querier, version int64) error {
-	if f.checked && version == f.schema {
+	if f.isSchemaChecked && version == f.schemaVersion {
 		return nil
 	}
 
 	// As a blob, the text also differs if the file's encoding has changed.
 	const query = `SELECT CAST(coalesce(group_concat(sql, ';'), '') AS BLOB) FROM sqlite_schema`
-	var defined string
-	if err := q.QueryRowContext(ctx, query).Scan(&defined); err != nil {
+	var schemaSQL string
+	if err := q.QueryRowContext(ctx, query).Scan(&schemaSQL); err != nil {
 		return fmt.Errorf("read the schema: %w", err)
 	}
 
-	if f.table == nil || defined != f.defined {
-		t, err := inspectTable(ctx, q, f.opts)
-		unfit, isUnusable := errors.AsType[*TableError](err)
-		isUnrelatedTable := isUnusable && f.opts.Optional && !unfit.resembles
+	if f.table == nil || schemaSQL != f.schemaSQL {
+		table, err := inspectTable(ctx, q, f.opts)
+		tableErr, isUnusable := errors.AsType[*TableError](err)
+		isUnrelatedTable := isUnusable && f.opts.Optional && !tableErr.resemblesOutbox
 		if isUnrelatedTable {
-			return absent("%s has no usable outbox table: table %s %s", unfit.Path, unfit.Table, unfit.Problem)
+			return absentErrorf("%s has no usable outbox table: table %s %s", tableErr.Path, tableErr.Table, tableErr.Problem)
 		}
 		if err != nil {
 			return err
 		}
-		f.table, f.defined = t, defined
+		f.table, f.schemaSQL = table, schemaSQL
 	}
 
-	f.schema, f.checked = version, true
+	f.schemaVersion, f.isSchemaChecked = version, true
 	return nil
 }
 
-func (f *File) read(ctx context.Context, q store.Querier, from int64) (intake.Batch, error) {
-	t := f.table
-	b := intake.Batch{
+func (f *File) readBatch(ctx context.Context, q store.Querier, from int64) (intake.Batch, error) {
+	table := f.table
+	batch := intake.Batch{
 		File:     f.handles.path,
-		Layout:   intake.Layout{Table: t.layout.Table, Columns: maps.Clone(t.layout.Columns)},
-		Shared:   t.shared,
-		Modified: f.handles.stamp().latest(),
+		Layout:   intake.Layout{Table: table.layout.Table, Columns: maps.Clone(table.layout.Columns)},
+		Shared:   table.sharedReason,
+		Modified: f.handles.stamp().lastWriteTime(),
 	}
 
-	err := q.QueryRowContext(ctx, `SELECT coalesce(max(`+t.id+`), 0) FROM `+t.name).Scan(&b.Last)
+	err := q.QueryRowContext(ctx, `SELECT coalesce(max(`+table.quotedKey+`), 0) FROM `+table.quotedName).Scan(&batch.Last)
 	if err != nil {
-		return b, err
+		return batch, err
 	}
-	if b.Last >= from {
-		b.Rows, err = t.rows(ctx, q, from, b.Last)
+	if batch.Last >= from {
+		batch.Rows, err = table.readRows(ctx, q, from, batch.Last)
 	}
-	return b, err
+	return batch, err
 }
 
-func (f *File) find(ctx context.Context, q store.Querier, numbers []int64) (found []*intake.Row, err error) {
+func (f *File) findRows(ctx context.Context, q store.Querier, numbers []int64) (found []*intake.Row, err error) {
 	size := 0
 	for _, number := range numbers {
-		if size >= maxBytes {
+		if size >= maxReadBytes {
 			break
 		}
-		rows, err := f.table.rows(ctx, q, number, number)
+		rows, err := f.table.readRows(ctx, q, number, number)
 		if err != nil {
 			return nil, err
 		}
 
-		var r *intake.Row
+		var row *intake.Row
 		if len(rows) > 0 {
-			r = &rows[0]
-			size += sizeOf(r)
+			row = &rows[0]
+			size += rowSize(row)
 		}
-		found = append(found, r)
+		found = append(found, row)
 	}
 	return found, nil
 }
 
 // readRows returns the rows with numbers in a closed range, up to the bounds of a read. A row whose
 // values SQLite cannot compute is returned as invalid, so that it does not hide the rows after it.
-func (t *table) rows(ctx context.Context, q store.Querier, from, through int64) (list []intake.Row, err error) {
-	where := ` FROM ` + t.name + ` WHERE ` + t.id + ` BETWEEN ? AND ? ORDER BY ` + t.id
+func (t *outboxTable) readRows(ctx context.Context, q store.Querier, from, through int64) (result []intake.Row, err error) {
+	clauses := ` FROM ` + t.quotedName + ` WHERE ` + t.quotedKey + ` BETWEEN ? AND ? ORDER BY ` + t.quotedKey
 	size := 0
 
 	// readUntilError appends rows to result, and advances from past each of them.
-	scan := func() error {
-		rows, err := q.QueryContext(ctx, `SELECT `+t.columns+where, from, through)
+	readUntilError := func() error {
+		rows, err := q.QueryContext(ctx, `SELECT `+t.selectList+clauses, from, through)
 		if err != nil {
 			return err
 		}
 		defer rows.Close()
 
-		for size < maxBytes && len(list) < maxRows && rows.Next() {
-			r, err := scanRow(rows.Scan)
+		for size < maxReadBytes && len(result) < maxReadRows && rows.Next() {
+			row, err := scanRow(rows.Scan)
 			if err != nil {
 				return err
 			}
-			list = append(list, r)
-			size += sizeOf(&r)
-			from = r.Number + 1
+			result = append(result, row)
+			size += rowSize(&row)
+			from = row.Number + 1
 		}
 		return rows.Err()
 	}
 
 	for {
-		cause := scan()
-		if !isValueError(cause) {
-			return list, cause
+		readErr := readUntilError()
+		if !isValueError(readErr) {
+			return result, readErr
 		}
 
 		// The next row has caused the error, so read only its number.
-		r := intake.Row{Invalid: "its values cannot be read: " + cause.Error()}
-		if err := q.QueryRowContext(ctx, `SELECT `+t.id+where+` LIMIT 1`, from, through).Scan(&r.Number); err != nil {
-			return nil, errors.Join(cause, err)
+		row := intake.Row{Invalid: "its values cannot be read: " + readErr.Error()}
+		if err := q.QueryRowContext(ctx, `SELECT `+t.quotedKey+clauses+` LIMIT 1`, from, through).Scan(&row.Number); err != nil {
+			return nil, errors.Join(readErr, err)
 		}
-		list = append(list, r)
-		from = r.Number + 1
-		if r.Number == through || len(list) >= maxRows {
-			return list, nil
+		result = append(result, row)
+		from = row.Number + 1
+		if row.Number == through || len(result) >= maxReadRows {
+			return result, nil
 		}
 	}
 }
@@ -198,9 +198,9 @@ func isValueError(err error) bool {
 }
 
 // rowSize estimates how many bytes of memory a row takes.
-func sizeOf(r *intake.Row) int {
-	e := &r.Event
-	size := len(r.Key) + len(e.AggregateType) + len(e.AggregateID) + len(e.Type) + len(e.ContentType) + len(e.Payload)
+func rowSize(row *intake.Row) int {
+	e := &row.Event
+	size := len(row.Key) + len(e.AggregateType) + len(e.AggregateID) + len(e.Type) + len(e.ContentType) + len(e.Payload)
 	for name, value := range e.Headers {
 		size += len(name) + len(value)
 	}

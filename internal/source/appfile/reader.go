@@ -50,20 +50,20 @@ type Files struct {
 const shmHeadersSize = 96
 
 // Files returns the current state of the files, which may be newer than the snapshot.
-func (s Snapshot) Files() (f Files, err error) {
+func (s Snapshot) Files() (files Files, err error) {
 	h := &s.file.handles
 
 	// On a read-only mount, SQLite ignores a -shm that no other program has open.
-	readsThroughSHM := s.file.sharesIndex() && h.openIndex() && (!h.readOnly || h.othersConnected())
+	readsThroughSHM := s.file.usesSharedIndex() && h.openSHM() && (!h.isReadOnlyMount || h.hasOtherConnection())
 	if readsThroughSHM {
-		f.Index = make([]byte, shmHeadersSize)
-		n, _ := h.index.ReadAt(f.Index, 0)
-		f.Index = f.Index[:n]
+		files.Index = make([]byte, shmHeadersSize)
+		n, _ := h.shm.ReadAt(files.Index, 0)
+		files.Index = files.Index[:n]
 	}
 
-	f.Path = h.path
-	f.Info, err = h.file.Stat()
-	return f, err
+	files.Path = h.path
+	files.Info, err = h.file.Stat()
+	return files, err
 }
 
 // ReadAt reads the file's bytes without taking one of SQLite's locks. It fails if the file is not
@@ -81,30 +81,30 @@ func (r *Reader) ReadAt(b []byte, offset int64) (int, error) {
 func (r *Reader) Read(ctx context.Context, do func(context.Context, Snapshot) error) error {
 	r.file.mu.Lock()
 	defer r.file.mu.Unlock()
-	return r.file.snapshot(ctx, r.reading(do))
+	return r.file.readSnapshot(ctx, r.withSnapshot(do))
 }
 
 // Follow is like Read, and also records the state of the files for Changed and Wait.
 func (r *Reader) Follow(ctx context.Context, do func(context.Context, Snapshot) error) error {
-	return r.follow(ctx, r.reading(do))
+	return r.follow(ctx, r.withSnapshot(do))
 }
 
 // withSnapshot returns a readFunc that passes its transaction to do as a Snapshot.
-func (r *Reader) reading(do func(context.Context, Snapshot) error) reading {
-	return func(ctx context.Context, tx *sql.Tx, at moment) error {
+func (r *Reader) withSnapshot(do func(context.Context, Snapshot) error) readFunc {
+	return func(ctx context.Context, tx *sql.Tx, start readStart) error {
 		f := r.file
-		s := Snapshot{
+		snapshot := Snapshot{
 			Querier:    tx,
-			Schema:     at.schema,
-			Modified:   f.handles.stamp().latest(),
+			Schema:     start.schemaVersion,
+			Modified:   f.handles.stamp().lastWriteTime(),
 			WAL:        f.isWAL,
-			Locked:     !f.handles.proof.lockAt.IsZero(),
+			Locked:     !f.handles.proof.lastLockAt.IsZero(),
 			file:       f,
 			statements: map[string]driver.Stmt{},
 		}
 
-		err := do(ctx, s)
-		return errors.Join(err, s.closeStatements())
+		err := do(ctx, snapshot)
+		return errors.Join(err, snapshot.closeStatements())
 	}
 }
 
@@ -120,10 +120,10 @@ func (s Snapshot) closeStatements() error {
 
 // Scan runs a query, and calls visit with the driver's values of each row until visit returns false.
 // It is faster than database/sql, because it converts no values and prepares each query only once.
-func (s Snapshot) Scan(ctx context.Context, query string, args []any, row func([]driver.Value) bool) error {
-	named := make([]driver.NamedValue, len(args))
+func (s Snapshot) Scan(ctx context.Context, query string, args []any, visit func([]driver.Value) bool) error {
+	namedArgs := make([]driver.NamedValue, len(args))
 	for i, arg := range args {
-		named[i] = driver.NamedValue{Ordinal: i + 1, Value: arg}
+		namedArgs[i] = driver.NamedValue{Ordinal: i + 1, Value: arg}
 	}
 
 	return s.file.conn.Raw(func(conn any) error {
@@ -135,11 +135,11 @@ func (s Snapshot) Scan(ctx context.Context, query string, args []any, row func([
 			s.statements[query] = statement
 		}
 
-		rows, err := s.statements[query].(driver.StmtQueryContext).QueryContext(ctx, named)
+		rows, err := s.statements[query].(driver.StmtQueryContext).QueryContext(ctx, namedArgs)
 		if err != nil {
 			return err
 		}
-		err = visitRows(rows, row)
+		err = visitRows(rows, visit)
 		return errors.Join(err, rows.Close())
 	})
 }

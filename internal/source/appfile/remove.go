@@ -18,17 +18,17 @@ import (
 
 // removeBatchSize limits the rows that one transaction deletes, because other programs cannot read
 // until the transaction ends.
-const removeRows = 100
+const removeBatchSize = 100
 
 // While another program is reading, Remove pauses and tries again. It gives up after
 // maxRemoveFailures failures in one call.
 const (
-	removeTries = 25
-	removePause = time.Millisecond
+	maxRemoveFailures = 25
+	removeRetryDelay  = time.Millisecond
 )
 
-// appIdle is how long the application must not have written to count as idle.
-var appIdle = 2 * time.Second
+// appIdleAfter is how long the application must not have written to count as idle.
+var appIdleAfter = 2 * time.Second
 
 // trimTimeout is how long a trim waits for other programs.
 const trimTimeout = 10 * time.Second
@@ -38,11 +38,11 @@ const defaultAutoCheckpointPages = 1000
 
 // These errors say why Remove has left rows in the table.
 var (
-	errUnproven = errors.New("outlog has not seen the application hold SQLite's default locks during its latest change, " +
+	errNoLockProof = errors.New("outlog has not seen the application hold SQLite's default locks during its latest change, " +
 		"and a write could damage a file with other locks or in a virtual machine")
-	errUnlocked = fmt.Errorf("%w; it may run in a virtual machine such as Docker Desktop's, "+
+	errOpenWithoutLock = fmt.Errorf("%w; it may run in a virtual machine such as Docker Desktop's, "+
 		"or not use SQLite's default locks, and a write could damage the file", intake.ErrUnshared)
-	errReaders = errors.New("another program is always reading or writing the file, " +
+	errFileInUse = errors.New("another program is always reading or writing the file, " +
 		"as Litestream or a transaction that stays open does")
 	errReadOnly = errors.New("the file is on a read-only mount; mount its folder writable, or set remove_rows: false")
 )
@@ -52,7 +52,7 @@ var (
 // began with a read before the deletion committed.
 //
 // It returns how many rows it has deleted, and how many from the start of the list it has examined.
-func (f *File) Remove(ctx context.Context, rows []intake.Place) (deleted, done int, err error) {
+func (f *File) Remove(ctx context.Context, rows []intake.Place) (deleted, examined int, err error) {
 	// An empty read checks that the file and its table are still there.
 	if _, err := f.Find(ctx, nil); err != nil {
 		return 0, 0, err
@@ -64,43 +64,43 @@ func (f *File) Remove(ctx context.Context, rows []intake.Place) (deleted, done i
 		return 0, 0, err
 	}
 
-	err = f.write(context.WithoutCancel(ctx), func() (err error) {
-		deleted, done, err = f.removeInBatches(ctx, rows)
+	err = f.withWriteConnection(context.WithoutCancel(ctx), func() (err error) {
+		deleted, examined, err = f.removeInBatches(ctx, rows)
 		return err
 	})
-	f.ownWrite = f.handles.proof.stamp
+	f.stampAfterRemoval = f.handles.proof.stamp
 
 	switch {
 	case isBusy(err):
-		err = errReaders
+		err = errFileInUse
 	case sqlcode.Of(err) == sqlite3.SQLITE_CONSTRAINT_TRIGGER:
 		err = fmt.Errorf("a trigger of the table refuses to delete rows (%w); "+
 			"drop the trigger, or set remove_rows: false", err)
 	}
-	return deleted, done, err
+	return deleted, examined, err
 }
 
 // checkMayRemove returns an error if deleting rows is not safe now. It also updates f.appWroteAt.
 func (f *File) checkMayRemove() error {
-	f.handles.look() // This updates the lock proof.
-	if f.handles.readOnly {
+	f.handles.readState() // This updates the lock proof.
+	if f.handles.isReadOnlyMount {
 		return errReadOnly
 	}
 	if !f.opts.Trim {
-		if err := f.handles.whyNotWritable(); err != nil {
+		if err := f.handles.checkMayWrite(); err != nil {
 			return err
 		}
 	}
 
 	// Where modification times lag, follow may already have recorded a later write.
 	current := f.handles.stamp()
-	isStampOutdated := reportsLate && !current.latest().After(f.appWrote)
-	if current != f.ownWrite && !isStampOutdated {
-		f.appWrote = current.latest()
+	isStampOutdated := delaysNotifications && !current.lastWriteTime().After(f.appWroteAt)
+	if current != f.stampAfterRemoval && !isStampOutdated {
+		f.appWroteAt = current.lastWriteTime()
 	}
 
-	if removesInPauses && !f.opts.Trim && !f.appIsIdle() {
-		return errReaders
+	if removalNeedsIdleApp && !f.opts.Trim && !f.isAppIdle() {
+		return errFileInUse
 	}
 	return nil
 }
@@ -115,20 +115,20 @@ func (f *File) removeInBatches(ctx context.Context, rows []intake.Place) (delete
 
 	failures := 0
 	for examined < len(rows) {
-		if err := f.handles.checkInPlace(); err != nil {
+		if err := f.handles.checkNotReplaced(); err != nil {
 			return deleted, examined, err
 		}
 
-		batch := rows[examined:min(examined+removeRows, len(rows))]
+		batch := rows[examined:min(examined+removeBatchSize, len(rows))]
 		batchDeleted, batchExamined, err := remove(context.WithoutCancel(ctx), batch)
 		if err != nil {
 			failures++
-			isInUse := isBusy(err) || errors.Is(err, errReaders)
-			shouldRetry := isInUse && failures < removeTries && !f.opts.Trim
+			isInUse := isBusy(err) || errors.Is(err, errFileInUse)
+			shouldRetry := isInUse && failures < maxRemoveFailures && !f.opts.Trim
 			if !shouldRetry {
 				return deleted, examined, err
 			}
-			time.Sleep(removePause) // Most reads are short.
+			time.Sleep(removeRetryDelay) // Most reads are short.
 			continue
 		}
 
@@ -143,57 +143,57 @@ func (f *File) removeInBatches(ctx context.Context, rows []intake.Place) (delete
 
 // removeFunc deletes rows in one transaction. It returns how many rows it has deleted, and how many
 // from the start of the list it has examined.
-type remover func(ctx context.Context, rows []intake.Place) (deleted, examined int, err error)
+type removeFunc func(ctx context.Context, rows []intake.Place) (deleted, examined int, err error)
 
 // prepareRemoval configures the connection for deleting, and returns the removeFunc that suits the
 // journal mode and the options.
-func (f *File) prepareRemoval(ctx context.Context) (remover, error) {
+func (f *File) prepareRemoval(ctx context.Context) (removeFunc, error) {
 	if err := f.recheckTable(ctx, f.conn); err != nil {
 		return nil, err
 	}
-	f.handles.openIndex()
+	f.handles.openSHM()
 
-	remove := remover(f.removeAlone)
-	timeout := time.Duration(0)
+	remove := removeFunc(f.removeInRollbackMode)
+	busyTimeout := time.Duration(0)
 	synchronous := "FULL"
-	checkpoint := 0
+	checkpointPages := 0
 	if f.isWAL {
 		// The deletion need not be synced, because the intake recognises rows that come back.
-		remove, synchronous = f.removeFromWAL, "NORMAL"
+		remove, synchronous = f.removeInWALMode, "NORMAL"
 	}
 	if f.opts.Trim {
-		remove, timeout = f.removeInTurn, trimTimeout
+		remove, busyTimeout = f.removeAsOrdinaryWriter, trimTimeout
 	}
-	if f.opts.Trim || f.appIsIdle() { // Otherwise the application's own commits keep the -wal short.
-		checkpoint = defaultAutoCheckpointPages
+	if f.opts.Trim || f.isAppIdle() { // Otherwise the application's own commits keep the -wal short.
+		checkpointPages = defaultAutoCheckpointPages
 	}
 
 	pragmas := fmt.Sprintf(`PRAGMA busy_timeout = %d; PRAGMA synchronous = %s; PRAGMA wal_autocheckpoint = %d`,
-		timeout.Milliseconds(), synchronous, checkpoint)
+		busyTimeout.Milliseconds(), synchronous, checkpointPages)
 	_, err := f.conn.ExecContext(ctx, pragmas)
 	return remove, err
 }
 
-func (f *File) appIsIdle() bool { return time.Since(f.appWrote).Abs() > appIdle }
+func (f *File) isAppIdle() bool { return time.Since(f.appWroteAt).Abs() > appIdleAfter }
 
-// removeAlone deletes rows from a file with a rollback journal, if no program reads it.
-func (f *File) removeAlone(ctx context.Context, rows []intake.Place) (deleted, examined int, err error) {
-	if f.handles.othersRead() {
-		return 0, 0, errReaders
+// removeInRollbackMode deletes rows from a file with a rollback journal, if no program reads it.
+func (f *File) removeInRollbackMode(ctx context.Context, rows []intake.Place) (deleted, examined int, err error) {
+	if f.handles.hasOtherReader() {
+		return 0, 0, errFileInUse
 	}
-	return f.removeAfter(ctx, `BEGIN EXCLUSIVE`, rows)
+	return f.removeInTransaction(ctx, `BEGIN EXCLUSIVE`, rows)
 }
 
 // removeAsOrdinaryWriter deletes rows as any other program would, without checking for readers.
-func (f *File) removeInTurn(ctx context.Context, rows []intake.Place) (deleted, examined int, err error) {
-	return f.removeAfter(ctx, `BEGIN IMMEDIATE`, rows)
+func (f *File) removeAsOrdinaryWriter(ctx context.Context, rows []intake.Place) (deleted, examined int, err error) {
+	return f.removeInTransaction(ctx, `BEGIN IMMEDIATE`, rows)
 }
 
 // removeInTransaction deletes rows in a transaction that it starts with the statement beginSQL.
-func (f *File) removeAfter(
-	ctx context.Context, begin string, rows []intake.Place,
+func (f *File) removeInTransaction(
+	ctx context.Context, beginSQL string, rows []intake.Place,
 ) (deleted, examined int, err error) {
-	if _, err := f.conn.ExecContext(ctx, begin); err != nil {
+	if _, err := f.conn.ExecContext(ctx, beginSQL); err != nil {
 		return 0, 0, err
 	}
 	defer func() {
@@ -202,7 +202,7 @@ func (f *File) removeAfter(
 		}
 	}()
 
-	query, examined, err := f.removal(ctx, f.conn, rows)
+	query, examined, err := f.buildDelete(ctx, f.conn, rows)
 	if err != nil {
 		return 0, 0, err
 	}
@@ -210,9 +210,9 @@ func (f *File) removeAfter(
 		return 0, 0, err
 	}
 
-	var n int64
+	var affected int64
 	if query != "" {
-		n, err = store.Affected(f.conn.ExecContext(ctx, query))
+		affected, err = store.Affected(f.conn.ExecContext(ctx, query))
 		if err != nil {
 			return 0, 0, err
 		}
@@ -221,7 +221,7 @@ func (f *File) removeAfter(
 	if _, err := f.conn.ExecContext(ctx, `COMMIT`); err != nil {
 		return 0, 0, err
 	}
-	return int(n), examined, nil
+	return int(affected), examined, nil
 }
 
 // keepJournal makes the commit truncate the rollback journal instead of deleting it, if the
@@ -242,37 +242,37 @@ func (f *File) keepJournal(ctx context.Context) error {
 // buildDelete returns the DELETE statement for rows[:examined], which is as many rows as one read
 // covers. It reads them again in the caller's transaction, and leaves out those that are gone or
 // have changed, because a number may belong to another row by now. If no row is left, query is "".
-func (f *File) removal(
+func (f *File) buildDelete(
 	ctx context.Context, q store.Querier, rows []intake.Place,
 ) (query string, examined int, err error) {
 	if err := f.recheckTable(ctx, q); err != nil {
 		return "", 0, err
 	}
 
-	last := rows[len(rows)-1].Number
-	found, err := f.table.rows(ctx, q, rows[0].Number, last)
+	lastNumber := rows[len(rows)-1].Number
+	currentRows, err := f.table.readRows(ctx, q, rows[0].Number, lastNumber)
 	if err != nil {
 		return "", 0, err
 	}
 
-	now := make(map[intake.Place]bool, len(found))
+	isInTable := make(map[intake.Place]bool, len(currentRows))
 	size := 0
-	for i := range found {
-		now[found[i].Place()] = true
-		size += sizeOf(&found[i])
+	for i := range currentRows {
+		isInTable[currentRows[i].Place()] = true
+		size += rowSize(&currentRows[i])
 	}
-	isPartialRead := len(found) >= maxRows || size >= maxBytes
+	isPartialRead := len(currentRows) >= maxReadRows || size >= maxReadBytes
 	if isPartialRead {
-		last = found[len(found)-1].Number
+		lastNumber = currentRows[len(currentRows)-1].Number
 	}
 
 	var numbers []string
 	for _, row := range rows {
-		if row.Number > last {
+		if row.Number > lastNumber {
 			break
 		}
 		examined++
-		if now[row] {
+		if isInTable[row] {
 			numbers = append(numbers, strconv.FormatInt(row.Number, 10))
 		}
 	}
@@ -280,9 +280,9 @@ func (f *File) removal(
 		return "", examined, nil
 	}
 
-	list := strings.Join(numbers, ",")
-	if err := f.table.unreferenced(ctx, q, list); err != nil {
+	numberList := strings.Join(numbers, ",")
+	if err := f.table.checkUnreferenced(ctx, q, numberList); err != nil {
 		return "", 0, err
 	}
-	return `DELETE FROM ` + f.table.name + ` WHERE ` + f.table.id + ` IN (` + list + `)`, examined, nil
+	return `DELETE FROM ` + f.table.quotedName + ` WHERE ` + f.table.quotedKey + ` IN (` + numberList + `)`, examined, nil
 }

@@ -12,9 +12,9 @@ import (
 	"outlog/internal/source/intake"
 )
 
-// TestRemovalKnowsItsRows: a row that has the number of one to be removed, but is another
+// TestRemovalKeepsChangedRows: a row that has the number of one to be removed, but is another
 // one, stays; a row without an event_id is removed by its content.
-func TestRemovalKnowsItsRows(t *testing.T) {
+func TestRemovalKeepsChangedRows(t *testing.T) {
 	appfile.SkipPause(t)
 	for _, mode := range []string{"wal", "delete", "truncate", "persist"} {
 		for _, trim := range []bool{false, true} {

@@ -197,7 +197,7 @@ func TestReplacedDuringARemoval(t *testing.T) {
 	require.Equal(t, 100, deleted)
 
 	// A write that begins now would open the new file, without proof for it.
-	require.ErrorContains(t, f.RemoveAlone(t.Context(), rows), "was replaced")
+	require.ErrorContains(t, f.RemoveInRollbackMode(t.Context(), rows), "was replaced")
 	require.Equal(t, backup, contentOf(t, r.path))
 }
 
@@ -214,8 +214,8 @@ func TestReadAfterAClose(t *testing.T) {
 	require.Equal(t, 2, rows)
 }
 
-// TestPauseAfterARead: on a busy file, the connection is closed for most of the time.
-func TestPauseAfterARead(t *testing.T) {
+// TestCooldownAfterARead: on a busy file, the connection is closed for most of the time.
+func TestCooldownAfterARead(t *testing.T) {
 	t.Parallel()
 	const read = 20 * time.Millisecond
 	_, app, f := following(t)

@@ -21,8 +21,8 @@ func (r *rig) read(o appfile.Options) []intake.Row {
 	return b.Rows
 }
 
-// TestTimes: each common form is understood, and only the first ones go into the id.
-func TestTimes(t *testing.T) {
+// TestCreatedAtFormats: each common form is understood, and only the first ones go into the id.
+func TestCreatedAtFormats(t *testing.T) {
 	r := newRig(t, strings.Replace(ddl, "created_at TEXT", "created_at", 1))
 	inID := []any{"2026-03-04 05:06:00", "2026-03-04T06:06:00.000+01:00", 1772600760, 1772600760000.0}
 	others := []any{"2026-03-04 05:06:00.000000000 +0000 UTC m=+11.313890570", "2026-03-04 06:06:00 +0100 CET", "2026-03-04 05:06:00 +0000", "2026-03-04 05:06:00 UTC",

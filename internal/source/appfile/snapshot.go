@@ -17,34 +17,34 @@ import (
 
 // readFunc is the body of a read transaction. It may run several times, and its results are valid
 // only if the transaction as a whole succeeds.
-type reading func(context.Context, *sql.Tx, moment) error
+type readFunc func(context.Context, *sql.Tx, readStart) error
 
-// moment describes the file at the beginning of a read transaction.
-type moment struct {
-	look             // The files just before the transaction.
-	schema int64     // PRAGMA schema_version
-	opened time.Time // When the connection was opened.
+// readStart describes the file at the beginning of a read transaction.
+type readStart struct {
+	fileState               // The files just before the transaction.
+	schemaVersion int64     // PRAGMA schema_version
+	openedAt      time.Time // When the connection was opened.
 }
 
 // maxReadAttempts is how often a read is attempted if the file keeps changing during it.
-const readTries = 3
+const maxReadAttempts = 3
 
 // readSnapshot opens a connection, and runs do in one read transaction on committed data. It tries
 // again if the file was replaced or the read may be torn. The caller holds f.mu.
-func (f *File) snapshot(ctx context.Context, do reading) (err error) {
+func (f *File) readSnapshot(ctx context.Context, do readFunc) (err error) {
 	// The read is short, and each statement that can be cancelled costs goroutines.
 	ctx = context.WithoutCancel(ctx)
 
-	for range readTries {
-		if err = f.locate(); err != nil {
+	for range maxReadAttempts {
+		if err = f.ensureOpen(); err != nil {
 			return err
 		}
 
-		err = f.trySnapshot(ctx, do)
+		err = f.tryReadSnapshot(ctx, do)
 		if err != nil {
-			err = f.explain(err)
+			err = f.explainReadError(err)
 		}
-		f.tidy()
+		f.cleanUpWAL()
 
 		if !errors.Is(err, errChanged) && !errors.Is(err, errReplaced) {
 			break
@@ -55,32 +55,32 @@ func (f *File) snapshot(ctx context.Context, do reading) (err error) {
 
 // tryReadSnapshot is one attempt of readSnapshot. SQLite's locks keep out only programs that use the
 // same locks, so it checks before and after the read that no other kind of program was writing.
-func (f *File) trySnapshot(ctx context.Context, do reading) (err error) {
+func (f *File) tryReadSnapshot(ctx context.Context, do readFunc) (err error) {
 	h := &f.handles
 	if err := h.checkForeignWriter(); err != nil {
 		return err
 	}
-	mode, began, err := f.readMode()
+	mode, before, err := f.chooseReadMode()
 	if err != nil {
 		return err
 	}
 
 	defer func() {
-		replaced := h.checkInPlace()
-		err = errors.Join(err, f.shut())
-		if mode != atRest && !h.readOnly && h.isWAL() {
-			h.mayOweTidy = true
+		replacedErr := h.checkNotReplaced()
+		err = errors.Join(err, f.disconnect())
+		if mode != modeImmutable && !h.isReadOnlyMount && h.isWAL() {
+			h.mayNeedCleanup = true
 		}
 
 		// A torn read may fail in any way, or not at all. So these errors replace the read's result.
-		if unsafe := cmp.Or(replaced, h.checkForeignWriter()); unsafe != nil {
-			err = unsafe
-		} else if !isBusy(err) && f.mayBeTorn(began) {
+		if unsafeErr := cmp.Or(replacedErr, h.checkForeignWriter()); unsafeErr != nil {
+			err = unsafeErr
+		} else if !isBusy(err) && f.mayBeTorn(before) {
 			err = errChanged
 		}
 	}()
 
-	opened := time.Now()
+	openedAt := time.Now()
 	if err := f.connect(ctx, mode); err != nil {
 		return err
 	}
@@ -90,40 +90,40 @@ func (f *File) trySnapshot(ctx context.Context, do reading) (err error) {
 	}
 	defer func() { err = errors.Join(err, tx.Rollback()) }()
 
-	version, err := f.lock(ctx, tx)
+	version, err := f.takeReadLock(ctx, tx)
 	if err != nil {
 		return err
 	}
 
 	// The lock may have waited for the application to checkpoint and close. Record that change now,
 	// or the lock proof could later mistake it for a backup that was copied over the file.
-	h.look()
-	return do(ctx, tx, moment{look: began, schema: version, opened: opened})
+	h.readState()
+	return do(ctx, tx, readStart{fileState: before, schemaVersion: version, openedAt: openedAt})
 }
 
 // mayBeTorn reports whether the files have changed during a read in a way that the connection's
 // locks do not cover.
-func (f *File) mayBeTorn(began look) bool {
+func (f *File) mayBeTorn(before fileState) bool {
 	h := &f.handles
-	now := h.look()
-	if f.mode != readOnly {
+	after := h.readState()
+	if f.mode != modeReadOnly {
 		// No lock has protected the read, and an immutable connection also ignores the -wal.
-		return now.stamp != began.stamp || (f.mode == atRest && now.walSize > 0)
+		return after.fileStamp != before.fileStamp || (f.mode == modeImmutable && after.walSize > 0)
 	}
 
 	// In WAL mode, the connection learns of commits only through the -shm.
-	committedThroughSHM := f.isWAL && now.index != began.index
-	if committedThroughSHM && h.lockedWithin(sameBurst) {
+	committedThroughSHM := f.isWAL && after.shmHeader != before.shmHeader
+	if committedThroughSHM && h.sawLockWithin(burstWindow) {
 		return false
 	}
 
-	hasChanged := now.stamp != began.stamp || now.counter != began.counter
-	return hasChanged && !h.lockedWithin(sameRequest)
+	hasChanged := after.fileStamp != before.fileStamp || after.changeCounter != before.changeCounter
+	return hasChanged && !h.sawLockWithin(requestWindow)
 }
 
 // takeReadLock makes SQLite take its read lock by reading the schema version, which it returns. It
 // also updates f.isWAL.
-func (f *File) lock(ctx context.Context, q store.Querier) (version int64, err error) {
+func (f *File) takeReadLock(ctx context.Context, q store.Querier) (version int64, err error) {
 	if err := q.QueryRowContext(ctx, `PRAGMA schema_version`).Scan(&version); err != nil {
 		return 0, err
 	}
@@ -133,33 +133,33 @@ func (f *File) lock(ctx context.Context, q store.Querier) (version int64, err er
 
 // explainReadError translates the error of a read for the operator. The result wraps intake.ErrBusy
 // if a later read may succeed.
-func (f *File) explain(err error) error {
-	if reason, ok := errors.AsType[unsafeError](err); ok {
+func (f *File) explainReadError(err error) error {
+	if reason, ok := errors.AsType[unsafeReadError](err); ok {
 		return f.busyError(reason)
 	}
 
 	code := primaryCode(err)
 	switch {
 	case sqlcode.Of(err) == sqlite3.SQLITE_READONLY_ROLLBACK:
-		return f.busyError(errJournal)
+		return f.busyError(errHotJournal)
 	case isBusy(err):
 		return f.busyError(errLocked)
-	case f.handles.readOnly && (code == sqlite3.SQLITE_CANTOPEN || code == sqlite3.SQLITE_READONLY):
-		return f.busyError(errNoIndex)
+	case f.handles.isReadOnlyMount && (code == sqlite3.SQLITE_CANTOPEN || code == sqlite3.SQLITE_READONLY):
+		return f.busyError(errCannotCreateSHM)
 	case code == sqlite3.SQLITE_NOTADB:
 		return fmt.Errorf("%w, or an encrypted one: %s", ErrNoDatabase, f.opts.Path)
 	case code == sqlite3.SQLITE_CORRUPT:
 		// The error is not wrapped, or the operator would get the advice for a damaged log.
 		return fmt.Errorf("read %s: %v; run PRAGMA integrity_check on your application's file, "+
 			"and restore its backup if that fails", f.opts.Path, err)
-	case errors.Is(err, intake.ErrAbsent), errors.Is(err, ErrTable), errors.Is(err, ErrHoldsLog):
+	case errors.Is(err, intake.ErrAbsent), errors.Is(err, ErrTable), errors.Is(err, ErrContainsLog):
 		return err
 	default:
 		return fmt.Errorf("read %s: %w", f.opts.Path, err)
 	}
 }
 
-func (f *File) busyError(reason unsafeError) error {
+func (f *File) busyError(reason unsafeReadError) error {
 	return fmt.Errorf("%s %w: %w", f.opts.Path, intake.ErrBusy, reason)
 }
 

@@ -76,9 +76,9 @@ func TestIdleFolderIsNotWritten(t *testing.T) {
 	require.Equal(t, int64(2), in.Status().Removed, "all but the newest row")
 }
 
-// TestTrimBesideARun: the command removes what the run has to leave, because a program
+// TestTrimAlongsideTheService: the command removes what the run has to leave, because a program
 // always reads.
-func TestTrimBesideARun(t *testing.T) {
+func TestTrimAlongsideTheService(t *testing.T) {
 	t.Parallel()
 	for _, mode := range []string{"wal", "delete"} {
 		t.Run(mode, func(t *testing.T) {

@@ -10,17 +10,17 @@ import (
 
 // sync flushes the file, its -wal or -journal, and their folder to the disk. A commit in WAL mode
 // usually changes only the -wal, so in that mode an unchanged file or folder is skipped.
-func (h *handles) sync() error {
-	if !h.isWAL() || reportsLate {
-		h.synced.file, h.synced.folder = nil, nil
+func (h *fileHandles) sync() error {
+	if !h.isWAL() || delaysNotifications {
+		h.lastSync.file, h.lastSync.folder = nil, nil
 	}
 
 	syncFile := func() error { return syncHandle(h.file) }
-	if err := syncChanged(&h.synced.file, h.file.Stat, syncFile); err != nil {
+	if err := syncIfChanged(&h.lastSync.file, h.file.Stat, syncFile); err != nil {
 		return err
 	}
 	for _, name := range []string{h.path + "-wal", h.path + "-journal"} {
-		if err := syncPath(name); err != nil {
+		if err := syncIfExists(name); err != nil {
 			return err
 		}
 	}
@@ -29,31 +29,31 @@ func (h *handles) sync() error {
 	// journal, which would undo its commit.
 	folder := filepath.Dir(h.path)
 	statFolder := func() (fs.FileInfo, error) { return os.Stat(folder) }
-	syncFolder := func() error { return syncs.dir(folder) }
-	return syncChanged(&h.synced.folder, statFolder, syncFolder)
+	syncFolder := func() error { return syncCalls.dir(folder) }
+	return syncIfChanged(&h.lastSync.folder, statFolder, syncFolder)
 }
 
 // syncIfChanged syncs a file or folder unless it still matches *lastSync, and updates *lastSync.
-func syncChanged(synced *fs.FileInfo, stat func() (fs.FileInfo, error), sync func() error) error {
-	now, err := stat()
+func syncIfChanged(lastSync *fs.FileInfo, stat func() (fs.FileInfo, error), sync func() error) error {
+	current, err := stat()
 	if err != nil {
-		*synced = nil
+		*lastSync = nil
 		return sync()
 	}
-	if *synced != nil && isUnchanged(*synced, now) {
+	if *lastSync != nil && isUnchanged(*lastSync, current) {
 		return nil
 	}
 
 	// A very recent state is not remembered, because a further change might get the same
 	// modification time. The age is measured before the sync, which takes time.
-	isQuiet := stamp{modified: now.ModTime().UnixNano()}.unchangedFor(restTime)
+	isQuiet := fileStamp{modTime: current.ModTime().UnixNano()}.isUnchangedFor(quietPeriod)
 
-	*synced = nil
+	*lastSync = nil
 	if err := sync(); err != nil {
 		return err
 	}
 	if isQuiet {
-		*synced = now
+		*lastSync = current
 	}
 	return nil
 }
@@ -62,14 +62,14 @@ func isUnchanged(before, after fs.FileInfo) bool {
 	return os.SameFile(before, after) && before.Size() == after.Size() && before.ModTime().Equal(after.ModTime())
 }
 
-// syncs are the system calls, in a variable so that tests can replace them.
-var syncs = struct {
+// syncCalls are the system calls, in a variable so that tests can replace them.
+var syncCalls = struct {
 	data func(*os.File) error
 	dir  func(string) error
 }{syncData, platform.SyncDir}
 
-// syncPath syncs a file if it is there.
-func syncPath(name string) error {
+// syncIfExists syncs a file if it is there.
+func syncIfExists(name string) error {
 	f, err := os.OpenFile(name, syncAccess, 0)
 	if os.IsNotExist(err) {
 		return nil
@@ -78,7 +78,7 @@ func syncPath(name string) error {
 		return err
 	}
 
-	err = syncs.data(f)
+	err = syncCalls.data(f)
 	_ = f.Close()
 	return err
 }

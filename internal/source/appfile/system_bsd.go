@@ -10,7 +10,7 @@ import (
 
 // isOpenAnywhere always reports an uncertain result, because these systems cannot tell whether
 // another process has a file open.
-func isOpen(string) (is, sure bool) { return false, false }
+func isOpenAnywhere(string) (isOpen, isCertain bool) { return false, false }
 
 // getLock is the fcntl command that finds a conflicting lock of another process.
 const getLock = unix.F_GETLK

@@ -11,7 +11,7 @@ import (
 
 // isOpenAnywhere reports whether any process has a file open. It asks for a write lease, which the
 // kernel grants only if no process has. isCertain is false on a file system without leases.
-func isOpen(path string) (is, sure bool) {
+func isOpenAnywhere(path string) (isOpen, isCertain bool) {
 	f, err := os.Open(path)
 	if err != nil {
 		return false, os.IsNotExist(err)

@@ -21,31 +21,31 @@ import (
 const syncAccess = os.O_RDONLY
 
 // removalNeedsIdleApp is false, because a removal can keep new readers out on these systems.
-const removesInPauses = false
+const removalNeedsIdleApp = false
 
 // handle is a descriptor of one of the application's files. It stays open between reads.
 type handle = os.File
 
 // statIdentity returns file information that os.SameFile can compare.
-func identify(path string) (os.FileInfo, error) { return os.Stat(path) }
+func statIdentity(path string) (os.FileInfo, error) { return os.Stat(path) }
 
 func openHandle(path string, access int) (*handle, error) { return os.OpenFile(path, access, 0) }
 
-func syncHandle(h *handle) error { return syncs.data(h) }
+func syncHandle(h *handle) error { return syncCalls.data(h) }
 
 // setOFDLock and getOFDLock are F_OFD_SETLK and F_OFD_GETLK, which package unix defines only for
 // Linux. Such a lock belongs to one open file, so it survives when SQLite releases its own locks.
-var setOwn, getOwn = func() (int, int) {
+var setOFDLock, getOFDLock = func() (int, int) {
 	if runtime.GOOS == "linux" {
 		return 37, 36
 	}
 	return 90, 92 // These are the values of macOS. Other systems refuse them.
 }()
 
-// claimedByte is the byte that an outlog process locks to claim the file, far above the
+// claimByte is the byte that an outlog process locks to claim the file, far above the
 // bytes that SQLite locks. The lock goes with the file, whatever path leads to it, and
 // the kernel releases it when the process ends.
-const claimedByte = 0x7fffffff_00000000
+const claimByte = 0x7fffffff_00000000
 
 // openClaimed opens the file and locks out other outlog processes.
 func openClaimed(path string, access int) (*os.File, error) {
@@ -54,16 +54,16 @@ func openClaimed(path string, access int) (*os.File, error) {
 		return nil, err
 	}
 
-	lock := byteRangeLock(unix.F_WRLCK, claimedByte, 1)
+	lock := byteRangeLock(unix.F_WRLCK, claimByte, 1)
 	if access == os.O_RDONLY {
 		lock.Type = unix.F_RDLCK // A read-only descriptor cannot take an exclusive lock.
 	}
-	err = unix.FcntlFlock(f.Fd(), setOwn, lock)
+	err = unix.FcntlFlock(f.Fd(), setOFDLock, lock)
 
 	// Two shared locks do not conflict, so check for another holder even after a success.
 	isRefused := errors.Is(err, unix.EAGAIN) || errors.Is(err, unix.EACCES)
-	if isRefused || isLocked(f, getOwn, unix.F_WRLCK, claimedByte, 1) {
-		closeClaimed(f)
+	if isRefused || hasConflictingLock(f, getOFDLock, unix.F_WRLCK, claimByte, 1) {
+		unlockAndClose(f)
 		return nil, ownedError(path)
 	}
 	return f, nil // On a system without OFD locks, every process may read.
@@ -71,38 +71,40 @@ func openClaimed(path string, access int) (*os.File, error) {
 
 // trimMarkerByte is the byte that `outlog trim` locks, so that the service does not mistake the
 // command's SQLite locks for those of the application.
-const markedByte = claimedByte + 1
+const trimMarkerByte = claimByte + 1
 
 // openForTrim opens the file without claiming it, and sets the trim marker.
-func openMarked(path string) (*os.File, error) {
+func openForTrim(path string) (*os.File, error) {
 	f, err := os.Open(path)
 	if err != nil {
 		return nil, err
 	}
 
 	// On a system without OFD locks, the command runs without a marker.
-	_ = unix.FcntlFlock(f.Fd(), setOwn, byteRangeLock(unix.F_RDLCK, markedByte, 1))
+	_ = unix.FcntlFlock(f.Fd(), setOFDLock, byteRangeLock(unix.F_RDLCK, trimMarkerByte, 1))
 	return f, nil
 }
 
 // unlockAndClose releases the claim or the trim marker, and closes the file. Closing alone is not
 // enough, because a child process shares the descriptor and its locks between fork and exec.
-func closeClaimed(f *os.File) {
-	_ = unix.FcntlFlock(f.Fd(), setOwn, byteRangeLock(unix.F_UNLCK, claimedByte, markedByte-claimedByte+1))
+func unlockAndClose(f *os.File) {
+	_ = unix.FcntlFlock(f.Fd(), setOFDLock, byteRangeLock(unix.F_UNLCK, claimByte, trimMarkerByte-claimByte+1))
 	_ = f.Close()
 }
 
 // isTrimRunning reports whether `outlog trim` has the file open.
-func (h *handles) marked() bool { return isLocked(h.file, getOwn, unix.F_WRLCK, markedByte, 1) }
+func (h *fileHandles) isTrimRunning() bool {
+	return hasConflictingLock(h.file, getOFDLock, unix.F_WRLCK, trimMarkerByte, 1)
+}
 
 // hasConflictingLock reports whether another owner's lock would prevent a lock of lockType on a
 // range of bytes. It takes no lock itself. command is getLock or a similar fcntl command.
-func isLocked(f *os.File, command int, kind int16, start, count int64) bool {
+func hasConflictingLock(f *os.File, command int, lockType int16, start, count int64) bool {
 	if f == nil {
 		return false
 	}
 
-	lock := byteRangeLock(kind, start, count)
+	lock := byteRangeLock(lockType, start, count)
 	if err := unix.FcntlFlock(f.Fd(), command, lock); err != nil {
 		return false
 	}
@@ -113,43 +115,45 @@ func byteRangeLock(lockType int16, start, count int64) *unix.Flock_t {
 	return &unix.Flock_t{Type: lockType, Whence: io.SeekStart, Start: start, Len: count}
 }
 
-// writeLocked reports whether another connection is writing with SQLite's default locks.
-func (h *handles) writeLocked() bool {
-	return isLocked(h.file, getLock, unix.F_RDLCK, lockBytes, lockByteCount) ||
-		isLocked(h.index, getLock, unix.F_RDLCK, writing, writingCount)
+// isWriteLocked reports whether another connection is writing with SQLite's default locks.
+func (h *fileHandles) isWriteLocked() bool {
+	return hasConflictingLock(h.file, getLock, unix.F_RDLCK, lockRangeStart, lockRangeSize) ||
+		hasConflictingLock(h.shm, getLock, unix.F_RDLCK, walWriteLockStart, walWriteLockSize)
 }
 
-// walLocked reports whether another connection has a write transaction open in WAL mode.
-func (h *handles) walLocked() bool { return isLocked(h.index, getLock, unix.F_RDLCK, writing, 1) }
+// isWALWriteLocked reports whether another connection has a write transaction open in WAL mode.
+func (h *fileHandles) isWALWriteLocked() bool {
+	return hasConflictingLock(h.shm, getLock, unix.F_RDLCK, walWriteLockStart, 1)
+}
 
 // canObserveLocks reports whether other programs' locks can be distinguished from outlog's own.
-func (h *handles) seesLocks() bool { return true }
+func (h *fileHandles) canObserveLocks() bool { return true }
 
 // hasOtherConnection reports whether another program has the file open in WAL mode, where every
 // connection holds a lock until it closes. It uses the -shm that openSHM has opened last.
-func (h *handles) othersConnected() bool {
-	if h.connected { // F_GETLK ignores this process, whose connection holds the same lock.
-		return isLocked(h.index, unix.F_GETLK, unix.F_WRLCK, connected, 1)
+func (h *fileHandles) hasOtherConnection() bool {
+	if h.isConnected { // F_GETLK ignores this process, whose connection holds the same lock.
+		return hasConflictingLock(h.shm, unix.F_GETLK, unix.F_WRLCK, connectionLockByte, 1)
 	}
-	return isLocked(h.file, getLock, unix.F_WRLCK, lockBytes, lockByteCount)
+	return hasConflictingLock(h.file, getLock, unix.F_WRLCK, lockRangeStart, lockRangeSize)
 }
 
-// othersClose reports whether another connection has the whole file locked. In WAL mode, the last
+// hasClosingConnection reports whether another connection has the whole file locked. In WAL mode, the last
 // connection does that while it closes.
-func (h *handles) othersClose() bool {
-	return isLocked(h.file, getLock, unix.F_RDLCK, shared, sharedCount)
+func (h *fileHandles) hasClosingConnection() bool {
+	return hasConflictingLock(h.file, getLock, unix.F_RDLCK, sharedRangeStart, sharedRangeSize)
 }
 
 // hasOtherReader reports whether another program reads a file in rollback mode. outlog's own
 // connection must not be reading.
-func (h *handles) othersRead() bool {
-	return isLocked(h.file, getLock, unix.F_WRLCK, shared, sharedCount)
+func (h *fileHandles) hasOtherReader() bool {
+	return hasConflictingLock(h.file, getLock, unix.F_WRLCK, sharedRangeStart, sharedRangeSize)
 }
 
 // removeInWALMode deletes rows from a file in WAL mode while it locks all read marks. It gets those
 // locks only if no other process is reading. Until it releases them, SQLite makes new readers wait,
 // whatever their busy timeout is.
-func (f *File) removeFromWAL(ctx context.Context, rows []intake.Place) (deleted, examined int, err error) {
+func (f *File) removeInWALMode(ctx context.Context, rows []intake.Place) (deleted, examined int, err error) {
 	tx, err := f.conn.BeginTx(ctx, nil)
 	if err != nil {
 		return 0, 0, err
@@ -157,7 +161,7 @@ func (f *File) removeFromWAL(ctx context.Context, rows []intake.Place) (deleted,
 	defer tx.Rollback()
 
 	// buildDelete reads, so outlog's own connection gets its read mark before the others are locked.
-	query, examined, err := f.removal(ctx, tx, rows)
+	query, examined, err := f.buildDelete(ctx, tx, rows)
 	if err != nil {
 		return 0, examined, err
 	}
@@ -165,52 +169,52 @@ func (f *File) removeFromWAL(ctx context.Context, rows []intake.Place) (deleted,
 		return 0, examined, nil
 	}
 
-	if !f.handles.holdReaders() {
-		return 0, 0, errReaders
+	if !f.handles.blockReaders() {
+		return 0, 0, errFileInUse
 	}
-	defer f.handles.admitReaders()
+	defer f.handles.unblockReaders()
 
 	// If the commit may let readers in for a moment, continue only if the application is idle. It
 	// is then very unlikely to begin a read, and would otherwise keep its rows until its next commit.
-	if f.handles.losesReaders() && !f.appIsIdle() {
-		return 0, 0, errReaders
+	if f.handles.commitMayUnblockReaders() && !f.isAppIdle() {
+		return 0, 0, errFileInUse
 	}
 
-	n, err := store.Affected(tx.ExecContext(ctx, query))
+	affected, err := store.Affected(tx.ExecContext(ctx, query))
 	if err != nil {
 		return 0, 0, errors.Join(err, tx.Rollback())
 	}
-	return int(n), examined, tx.Commit()
+	return int(affected), examined, tx.Commit()
 }
 
 // The offsets of two 32-bit counters in the -shm.
 const (
-	frames       = 16
-	framesInFile = 96
+	frameCountOffset        = 16
+	checkpointedCountOffset = 96
 )
 
 // blockReaders locks all read marks, and reports false if another process holds one. These locks
 // belong to the process, so the read mark of outlog's own connection does not conflict.
-func (h *handles) holdReaders() bool { return h.index != nil && h.lockReadMarks(unix.F_WRLCK) }
+func (h *fileHandles) blockReaders() bool { return h.shm != nil && h.lockReadMarks(unix.F_WRLCK) }
 
 // commitMayUnblockReaders reports whether the next commit would release the read marks for a moment
 // while another process is connected. SQLite does that when it resets a -wal whose frames are all
 // checkpointed. The other program's next commit ends this state.
-func (h *handles) losesReaders() bool {
-	var b [framesInFile + 4]byte
-	if _, err := h.index.ReadAt(b[:], 0); err != nil {
+func (h *fileHandles) commitMayUnblockReaders() bool {
+	var header [checkpointedCountOffset + 4]byte
+	if _, err := h.shm.ReadAt(header[:], 0); err != nil {
 		return true
 	}
 
-	frameCount := binary.NativeEndian.Uint32(b[frames:])
-	checkpointedCount := binary.NativeEndian.Uint32(b[framesInFile:])
-	return frameCount == checkpointedCount && h.othersConnected()
+	frameCount := binary.NativeEndian.Uint32(header[frameCountOffset:])
+	checkpointedCount := binary.NativeEndian.Uint32(header[checkpointedCountOffset:])
+	return frameCount == checkpointedCount && h.hasOtherConnection()
 }
 
-func (h *handles) admitReaders() { h.lockReadMarks(unix.F_UNLCK) }
+func (h *fileHandles) unblockReaders() { h.lockReadMarks(unix.F_UNLCK) }
 
-func (h *handles) lockReadMarks(kind int16) bool {
-	return unix.FcntlFlock(h.index.Fd(), unix.F_SETLK, byteRangeLock(kind, readMarks, readMarkCount)) == nil
+func (h *fileHandles) lockReadMarks(lockType int16) bool {
+	return unix.FcntlFlock(h.shm.Fd(), unix.F_SETLK, byteRangeLock(lockType, readMarksStart, readMarkCount)) == nil
 }
 
 // Capacity returns how many Files the process can follow within its limit of descriptors.

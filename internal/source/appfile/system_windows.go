@@ -26,17 +26,17 @@ const syncAccess = os.O_RDWR
 
 // removalNeedsIdleApp is true, because a removal cannot keep new readers out: the locks for that
 // would also keep out outlog's own connection.
-const removesInPauses = true
+const removalNeedsIdleApp = true
 
 // handle stands for one of the application's files. It is open only during each call.
 type handle struct {
-	path     string
-	identity string         // It identifies the file on this machine, whatever path leads to it.
-	object   windows.Handle // The claim or the trim marker, or 0 for neither.
+	path         string
+	identity     string         // It identifies the file on this machine, whatever path leads to it.
+	kernelObject windows.Handle // The claim or the trim marker, or 0 for neither.
 }
 
-// use opens the file for one call, in a way that lets other programs delete it meanwhile.
-func (h *handle) use(access uint32, do func(*os.File) error) error {
+// withFile opens the file for one call, in a way that lets other programs delete it meanwhile.
+func (h *handle) withFile(access uint32, do func(*os.File) error) error {
 	if h == nil {
 		return os.ErrInvalid
 	}
@@ -58,7 +58,7 @@ func (h *handle) use(access uint32, do func(*os.File) error) error {
 }
 
 func (h *handle) ReadAt(b []byte, offset int64) (n int, err error) {
-	err = h.use(windows.GENERIC_READ, func(f *os.File) error {
+	err = h.withFile(windows.GENERIC_READ, func(f *os.File) error {
 		n, err = f.ReadAt(b, offset)
 		return err
 	})
@@ -66,7 +66,7 @@ func (h *handle) ReadAt(b []byte, offset int64) (n int, err error) {
 }
 
 func (h *handle) Stat() (info fs.FileInfo, err error) {
-	err = h.use(0, func(f *os.File) error {
+	err = h.withFile(0, func(f *os.File) error {
 		info, err = f.Stat()
 		return err
 	})
@@ -76,16 +76,16 @@ func (h *handle) Stat() (info fs.FileInfo, err error) {
 // statIdentity returns file information that os.SameFile can compare. With the result of os.Stat,
 // os.SameFile would open the file later, by name and without sharing. It could then find a
 // replacement, or fail on a memory-mapped file such as the -shm.
-func identify(path string) (fs.FileInfo, error) { return (&handle{path: path}).Stat() }
+func statIdentity(path string) (fs.FileInfo, error) { return (&handle{path: path}).Stat() }
 
 func (h *handle) Close() error {
-	if h.object == 0 {
+	if h.kernelObject == 0 {
 		return nil
 	}
-	return windows.CloseHandle(h.object)
+	return windows.CloseHandle(h.kernelObject)
 }
 
-func syncHandle(h *handle) error { return h.use(windows.GENERIC_WRITE, syncs.data) }
+func syncHandle(h *handle) error { return h.withFile(windows.GENERIC_WRITE, syncCalls.data) }
 
 func syncData(f *os.File) error { return f.Sync() }
 
@@ -93,14 +93,14 @@ func openHandle(path string, _ int) (*handle, error) { return &handle{path: path
 
 // The claim and the trim marker are named kernel objects, which exist for as long as a process has
 // them open. Their names end with the file's identity.
-const claimPrefix, markPrefix = `Global\outlog-claim-`, `Global\outlog-trim-`
+const claimPrefix, trimMarkerPrefix = `Global\outlog-claim-`, `Global\outlog-trim-`
 
 // openWithKernelObject returns a handle that holds the file's claim or trim marker, depending on
 // prefix. existed reports whether another handle holds that object too.
-func openNamed(path, prefix string) (h *handle, existed bool, err error) {
+func openWithKernelObject(path, prefix string) (h *handle, existed bool, err error) {
 	h = &handle{path: path}
 	var id windows.ByHandleFileInformation
-	err = h.use(0, func(f *os.File) error {
+	err = h.withFile(0, func(f *os.File) error {
 		return windows.GetFileInformationByHandle(windows.Handle(f.Fd()), &id)
 	})
 	if err != nil {
@@ -110,43 +110,43 @@ func openNamed(path, prefix string) (h *handle, existed bool, err error) {
 
 	// Access is denied if another user has created the object. Other errors are ignored, so where
 	// such objects are unavailable, every process may read.
-	h.object, err = windows.CreateEvent(nil, 0, 0, windows.StringToUTF16Ptr(prefix+h.identity))
+	h.kernelObject, err = windows.CreateEvent(nil, 0, 0, windows.StringToUTF16Ptr(prefix+h.identity))
 	existed = errors.Is(err, windows.ERROR_ALREADY_EXISTS) || errors.Is(err, windows.ERROR_ACCESS_DENIED)
 	return h, existed, nil
 }
 
 // openClaimed returns the file's handle, and locks out other outlog processes.
 func openClaimed(path string, _ int) (*handle, error) {
-	h, existed, err := openNamed(path, claimPrefix)
+	h, existed, err := openWithKernelObject(path, claimPrefix)
 	if existed {
-		closeClaimed(h)
+		unlockAndClose(h)
 		return nil, ownedError(path)
 	}
 	return h, err
 }
 
 // openForTrim returns the file's handle without claiming the file, and sets the trim marker.
-func openMarked(path string) (*handle, error) {
-	h, _, err := openNamed(path, markPrefix)
+func openForTrim(path string) (*handle, error) {
+	h, _, err := openWithKernelObject(path, trimMarkerPrefix)
 	return h, err
 }
 
 // unlockAndClose releases the claim or the trim marker.
-func closeClaimed(h *handle) { _ = h.Close() }
+func unlockAndClose(h *handle) { _ = h.Close() }
 
 // isTrimRunning reports whether `outlog trim` has the file open.
-func (h *handles) marked() bool {
-	mark, err := windows.OpenEvent(windows.SYNCHRONIZE, false, windows.StringToUTF16Ptr(markPrefix+h.file.identity))
+func (h *fileHandles) isTrimRunning() bool {
+	marker, err := windows.OpenEvent(windows.SYNCHRONIZE, false, windows.StringToUTF16Ptr(trimMarkerPrefix+h.file.identity))
 	if err != nil {
 		return errors.Is(err, windows.ERROR_ACCESS_DENIED) // Another user holds the marker.
 	}
-	_ = windows.CloseHandle(mark)
+	_ = windows.CloseHandle(marker)
 	return true
 }
 
-// isOpen reports whether any process has a file open. Only then does Windows refuse to open it
+// isOpenAnywhere reports whether any process has a file open. Only then does Windows refuse to open it
 // without sharing.
-func isOpen(path string) (is, sure bool) {
+func isOpenAnywhere(path string) (isOpen, isCertain bool) {
 	name, err := windows.UTF16PtrFromString(path)
 	if err != nil {
 		return false, false
@@ -169,15 +169,15 @@ const sharedLock, exclusiveLock = 0, windows.LOCKFILE_EXCLUSIVE_LOCK
 // isLockRefused tries to lock a range of bytes, and reports whether another lock prevents that, even
 // a lock of outlog's own connection. If it gets the lock, it calls whileLocked, unless that is nil,
 // and unlocks again.
-func (h *handle) refuses(kind, start, count uint32, meanwhile func()) bool {
-	err := h.use(windows.GENERIC_READ, func(f *os.File) error {
+func (h *handle) isLockRefused(lockType, start, count uint32, whileLocked func()) bool {
+	err := h.withFile(windows.GENERIC_READ, func(f *os.File) error {
 		fd := windows.Handle(f.Fd())
 		offset := &windows.Overlapped{Offset: start}
-		if err := windows.LockFileEx(fd, kind|windows.LOCKFILE_FAIL_IMMEDIATELY, 0, count, 0, offset); err != nil {
+		if err := windows.LockFileEx(fd, lockType|windows.LOCKFILE_FAIL_IMMEDIATELY, 0, count, 0, offset); err != nil {
 			return err
 		}
-		if meanwhile != nil {
-			meanwhile()
+		if whileLocked != nil {
+			whileLocked()
 		}
 
 		// Closing the file would release the lock too, but possibly later.
@@ -186,47 +186,53 @@ func (h *handle) refuses(kind, start, count uint32, meanwhile func()) bool {
 	return errors.Is(err, windows.ERROR_LOCK_VIOLATION)
 }
 
-// writeLocked reports whether another connection is writing to a file with a rollback journal,
+// isWriteLocked reports whether another connection is writing to a file with a rollback journal,
 // with SQLite's default locks. Like SQLite at the start of a read, it takes the read lock, and tries
 // the reserved byte only if there is a journal.
-func (h *handles) writeLocked() bool {
+func (h *fileHandles) isWriteLocked() bool {
 	if h.isWAL() {
 		return false
 	}
 
 	isReserved := false
-	isCommitting := h.file.refuses(sharedLock, shared, sharedCount, func() {
+	isCommitting := h.file.isLockRefused(sharedLock, sharedRangeStart, sharedRangeSize, func() {
 		journalExists := h.journalHeader() != [journalHeaderSize]byte{}
-		isReserved = journalExists && h.file.refuses(sharedLock, reservedByte, 1, nil)
+		isReserved = journalExists && h.file.isLockRefused(sharedLock, reservedByte, 1, nil)
 	})
 	return isCommitting || isReserved
 }
 
 // isWALWriteLocked always reports false, because the write lock of a -wal must not be probed.
-func (h *handles) walLocked() bool { return false }
+func (h *fileHandles) isWALWriteLocked() bool { return false }
 
 // canObserveLocks reports whether other programs' locks can be distinguished from outlog's own.
-func (h *handles) seesLocks() bool { return !h.connected || !h.isWAL() }
+func (h *fileHandles) canObserveLocks() bool { return !h.isConnected || !h.isWAL() }
 
 // hasOtherConnection reports whether another program has the file open in WAL mode, where every
 // connection holds a read lock until it closes. Without a -shm there is no such connection, so the
 // lock is not probed.
-func (h *handles) othersConnected() bool { return !h.connected && h.openIndex() && h.othersRead() }
+func (h *fileHandles) hasOtherConnection() bool {
+	return !h.isConnected && h.openSHM() && h.hasOtherReader()
+}
 
-// othersClose reports whether another connection has the whole file locked. In WAL mode, the last
+// hasClosingConnection reports whether another connection has the whole file locked. In WAL mode, the last
 // connection does that while it closes.
-func (h *handles) othersClose() bool { return h.file.refuses(sharedLock, shared, sharedCount, nil) }
+func (h *fileHandles) hasClosingConnection() bool {
+	return h.file.isLockRefused(sharedLock, sharedRangeStart, sharedRangeSize, nil)
+}
 
 // hasOtherReader reports whether another program has a read lock on the file. outlog's own
 // connection must not hold that lock.
-func (h *handles) othersRead() bool { return h.file.refuses(exclusiveLock, shared, sharedCount, nil) }
+func (h *fileHandles) hasOtherReader() bool {
+	return h.file.isLockRefused(exclusiveLock, sharedRangeStart, sharedRangeSize, nil)
+}
 
-// removeFromWAL deletes rows from a file with a write-ahead log, if no program reads it.
-func (f *File) removeFromWAL(ctx context.Context, rows []intake.Place) (deleted, examined int, err error) {
-	if f.handles.index == nil || f.handles.index.refuses(exclusiveLock, readMarks, readMarkCount, nil) {
-		return 0, 0, errReaders
+// removeInWALMode deletes rows from a file with a write-ahead log, if no program reads it.
+func (f *File) removeInWALMode(ctx context.Context, rows []intake.Place) (deleted, examined int, err error) {
+	if f.handles.shm == nil || f.handles.shm.isLockRefused(exclusiveLock, readMarksStart, readMarkCount, nil) {
+		return 0, 0, errFileInUse
 	}
-	return f.removeInTurn(ctx, rows)
+	return f.removeAsOrdinaryWriter(ctx, rows)
 }
 
 // Capacity returns how many Files the process can follow. Windows allows 16 million handles.

@@ -51,11 +51,11 @@ func TestRemovalWaitsForAPauseOnWindows(t *testing.T) {
 	}
 	t.Run("after a write", func(t *testing.T) {
 		appfile.NeverIdle(t)
-		require.ErrorIs(t, remove(), appfile.ErrReaders)
+		require.ErrorIs(t, remove(), appfile.ErrFileInUse)
 	})
 	appfile.SkipPause(t)
 	r.exec(`BEGIN; SELECT count(*) FROM outbox`)
-	require.ErrorIs(t, remove(), appfile.ErrReaders)
+	require.ErrorIs(t, remove(), appfile.ErrFileInUse)
 	r.exec(`COMMIT`)
 	require.NoError(t, remove())
 }

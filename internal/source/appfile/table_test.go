@@ -14,8 +14,8 @@ import (
 
 const outboxOf = `(id INTEGER PRIMARY KEY AUTOINCREMENT, aggregate_type TEXT, aggregate_id TEXT, type TEXT, payload TEXT, event_id TEXT DEFAULT (lower(hex(randomblob(16)))))`
 
-// TestUnfitTables: a table that would lose events is refused, with what to do about it.
-func TestUnfitTables(t *testing.T) {
+// TestUnusableTablesAreRefused: a table that would lose events is refused, with what to do about it.
+func TestUnusableTablesAreRefused(t *testing.T) {
 	t.Parallel()
 	for name, c := range map[string]struct{ ddl, says string }{
 		"no AUTOINCREMENT":  {strings.Replace("CREATE TABLE outbox "+outboxOf, "AUTOINCREMENT", "/* AUTOINCREMENT */", 1), "without AUTOINCREMENT"},
@@ -41,12 +41,12 @@ func TestFileWithALog(t *testing.T) {
 	in, err := intake.New(r.db, r.log, f, intake.Options{})
 	require.NoError(t, err)
 	err = in.Check(t.Context())
-	require.ErrorIs(t, err, appfile.ErrHoldsLog)
+	require.ErrorIs(t, err, appfile.ErrContainsLog)
 	require.ErrorContains(t, err, "outlog serve")
 }
 
-// TestOtherNames: an outbox that was there before is read by its own names.
-func TestOtherNames(t *testing.T) {
+// TestCustomTableAndColumnNames: an outbox that was there before is read by its own names.
+func TestCustomTableAndColumnNames(t *testing.T) {
 	r := newRig(t, `CREATE TABLE "domain events" (seq INTEGER PRIMARY KEY AUTOINCREMENT, "order" INT, kind TEXT, name TEXT, body BLOB, uuid TEXT NOT NULL, meta TEXT)`)
 	o := appfile.Options{Table: "domain events", Columns: map[string]string{
 		"aggregate_id": "order", "aggregate_type": "kind", "type": "name", "payload": "body", "event_id": "uuid", "headers": "meta"}}

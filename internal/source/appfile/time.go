@@ -40,51 +40,51 @@ var (
 
 // parseIDTime parses created_at for use in an event's id. It accepts only idLayouts and Unix times,
 // and returns the zero time for other formats.
-func idTime(v any) time.Time {
+func parseIDTime(v any) time.Time {
 	switch v := v.(type) {
 	case int64:
-		return epoch(float64(v))
+		return fromUnixTime(float64(v))
 	case float64:
-		return epoch(v)
+		return fromUnixTime(v)
 	case string:
-		if t := parse(idLayouts, v); !t.IsZero() {
+		if t := parseWithLayouts(idLayouts, v); !t.IsZero() {
 			return t
 		}
 		if n, err := strconv.ParseFloat(v, 64); err == nil {
-			return epoch(n)
+			return fromUnixTime(n)
 		}
 	}
 	return time.Time{}
 }
 
-// instant parses a time in any common format. It returns the zero time if it cannot.
-func instant(v any) time.Time {
-	if t := idTime(v); !t.IsZero() || v == nil {
+// parseTime parses a time in any common format. It returns the zero time if it cannot.
+func parseTime(value any) time.Time {
+	if t := parseIDTime(value); !t.IsZero() || value == nil {
 		return t
 	}
 
-	s := strings.TrimSpace(text(v))
-	if t := idTime(s); !t.IsZero() {
+	text := strings.TrimSpace(asText(value))
+	if t := parseIDTime(text); !t.IsZero() {
 		return t
 	}
-	if n, err := strconv.ParseFloat(s, 64); err == nil {
-		return otherNumber(n)
+	if n, err := strconv.ParseFloat(text, 64); err == nil {
+		return fromJulianDayOrNanos(n)
 	}
-	if t := parse(otherLayouts, s); !t.IsZero() {
+	if t := parseWithLayouts(otherLayouts, text); !t.IsZero() {
 		return t
 	}
 
 	// Go's Time.String appends the zone's name and a monotonic reading to the first of otherLayouts.
-	if words := strings.Fields(s); len(words) > 3 {
-		return parse(otherLayouts[:1], strings.Join(words[:3], " "))
+	if words := strings.Fields(text); len(words) > 3 {
+		return parseWithLayouts(otherLayouts[:1], strings.Join(words[:3], " "))
 	}
 	return time.Time{}
 }
 
 // parseWithLayouts parses s with the first layout that fits. It returns the zero time if none does.
-func parse(layouts []string, s string) time.Time {
-	for _, l := range layouts {
-		if t, err := time.Parse(l, s); err == nil {
+func parseWithLayouts(layouts []string, s string) time.Time {
+	for _, layout := range layouts {
+		if t, err := time.Parse(layout, s); err == nil {
 			return t.UTC()
 		}
 	}
@@ -93,7 +93,7 @@ func parse(layouts []string, s string) time.Time {
 
 // fromUnixTime converts seconds, milliseconds or microseconds since 1970. It chooses the unit that
 // gives a year between 1973 and 5138, and returns the zero time if none does.
-func epoch(n float64) time.Time {
+func fromUnixTime(n float64) time.Time {
 	switch {
 	case n >= 1e8 && n < 1e11:
 		return time.UnixMicro(int64(n * 1e6)).UTC()
@@ -107,7 +107,7 @@ func epoch(n float64) time.Time {
 
 const (
 	// The results of SQLite's julianday for the start of 1970 and of 2500.
-	julianEpoch   = 2440587.5
+	julianDay1970 = 2440587.5
 	julianDay2500 = 2634167
 
 	millisPerDay = 86400e3
@@ -115,10 +115,10 @@ const (
 
 // fromJulianDayOrNanos converts a Julian day up to the year 2500, or nanoseconds since 1970. It
 // returns the zero time for other numbers.
-func otherNumber(n float64) time.Time {
+func fromJulianDayOrNanos(n float64) time.Time {
 	switch {
-	case n >= julianEpoch && n < julianDay2500:
-		return time.UnixMilli(int64(math.Round((n - julianEpoch) * millisPerDay))).UTC()
+	case n >= julianDay1970 && n < julianDay2500:
+		return time.UnixMilli(int64(math.Round((n - julianDay1970) * millisPerDay))).UTC()
 	case n >= 1e17 && n < math.MaxInt64:
 		return time.UnixMicro(int64(math.Round(n / 1e3))).UTC()
 	}

@@ -66,6 +66,6 @@ func TestReadAsAnother(t *testing.T) {
 	f, err := appfile.New(appfile.Options{Path: path})
 	require.NoError(t, err)
 	_, err = f.Read(t.Context(), 1)
-	require.ErrorIs(t, err, appfile.ErrUser)
+	require.ErrorIs(t, err, appfile.ErrWrongUser)
 	t.Log(err)
 }

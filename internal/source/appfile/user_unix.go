@@ -18,39 +18,39 @@ import (
 // checkUser returns ErrWrongUser if a read could create a -shm or -wal that the file's owner cannot
 // write. Root may read, because SQLite then gives those files to the owner. On a read-only mount
 // any user may read, because SQLite cannot create files there.
-func mayRead(path string, info fs.FileInfo) error {
-	st, ok := info.Sys().(*syscall.Stat_t)
-	if !ok || int(st.Uid) == os.Geteuid() {
+func checkUser(path string, info fs.FileInfo) error {
+	stat, ok := info.Sys().(*syscall.Stat_t)
+	if !ok || int(stat.Uid) == os.Geteuid() {
 		return nil
 	}
-	actsAsOwner := os.Geteuid() == 0 && mayChown(int(st.Uid), int(st.Gid))
-	if actsAsOwner || onReadOnlyMount(path) {
+	actsAsOwner := os.Geteuid() == 0 && mayChown(int(stat.Uid), int(stat.Gid))
+	if actsAsOwner || isOnReadOnlyMount(path) {
 		return nil
 	}
 
-	owner := strconv.Itoa(int(st.Uid))
+	owner := strconv.Itoa(int(stat.Uid))
 	if u, err := user.LookupId(owner); err == nil {
 		owner = u.Username
 	}
 	advice := "run outlog as " + owner
-	if st.Uid == 0 { // A deployment has probably left the file to root.
+	if stat.Uid == 0 { // A deployment has probably left the file to root.
 		advice = "give the file back to the application's user with `chown`, and run outlog as that user"
 	}
 	return fmt.Errorf("%w: %s belongs to %s, and that user could not write the files "+
-		"that outlog would create next to it; %s", ErrUser, path, owner, advice)
+		"that outlog would create next to it; %s", ErrWrongUser, path, owner, advice)
 }
 
-// onReadOnlyMount reports whether no user can write a file through this path.
-func onReadOnlyMount(path string) bool { return errors.Is(unix.Access(path, unix.W_OK), unix.EROFS) }
+// isOnReadOnlyMount reports whether no user can write a file through this path.
+func isOnReadOnlyMount(path string) bool { return errors.Is(unix.Access(path, unix.W_OK), unix.EROFS) }
 
 // chownSuccesses caches the owners for which mayChown has succeeded, because every read calls it.
-var chownable sync.Map
+var chownSuccesses sync.Map
 
 // mayChown reports whether the process can give a file to a user and a group. In a container, even
 // root may lack that right.
 func mayChown(uid, gid int) bool {
 	owner := [2]int{uid, gid}
-	if _, known := chownable.Load(owner); known {
+	if _, isCached := chownSuccesses.Load(owner); isCached {
 		return true
 	}
 
@@ -64,6 +64,6 @@ func mayChown(uid, gid int) bool {
 	if f.Chown(uid, gid) != nil {
 		return false
 	}
-	chownable.Store(owner, true)
+	chownSuccesses.Store(owner, true)
 	return true
 }

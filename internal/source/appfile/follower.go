@@ -1,0 +1,199 @@
+package appfile
+
+import (
+	"context"
+	"database/sql"
+	"time"
+
+	"outlog/internal/base/platform"
+)
+
+// processStart aligns the polls of idle files.
+var processStart = time.Now()
+
+// follower detects commits since a reader's last Follow. The File and each Reader have their own.
+type follower struct {
+	file         *File
+	subscription *subscription // It is nil before the first Follow, and while notifications are unavailable.
+	schedule     pollSchedule
+	lastState    fileState // The files just before the last Follow.
+}
+
+// follow runs a read, and records the state of the files for Changed and Wait.
+func (f *follower) follow(ctx context.Context, do readFunc) error {
+	file := f.file
+	file.mu.Lock()
+	defer file.mu.Unlock()
+	f.subscribe()
+
+	previous := f.lastState
+	f.lastState = file.handles.readState() // This value stays if the read fails before its transaction begins.
+	openedAt, usedSharedIndex := time.Now(), false
+	err := file.readSnapshot(ctx, func(ctx context.Context, tx *sql.Tx, start readStart) error {
+		f.lastState = start.fileState
+		openedAt, usedSharedIndex = start.openedAt, file.usesSharedIndex()
+		return do(ctx, tx, start)
+	})
+
+	// On Windows, the modification times may not show a commit.
+	after, before := f.lastState.normalized(), previous.normalized()
+	hasUndatedCommit := delaysNotifications && after != before && after.lastWriteTime().Equal(before.lastWriteTime())
+	if hasUndatedCommit {
+		file.appWroteAt = time.Now()
+	}
+
+	wasTooEarly := usedSharedIndex && f.lastState.fileStamp != previous.fileStamp && f.lastState.shmHeader == previous.shmHeader
+	f.schedule.recordRead(openedAt, time.Now(), wasTooEarly)
+
+	// No commit is under way in a quiet file, so it needs no fast polls. That is common at a start.
+	if !delaysNotifications && f.lastState.isUnchangedFor(slowPollWindow) {
+		f.schedule.lastActivity = time.Time{}
+	}
+	return err
+}
+
+// subscribe subscribes to the file's notifications, unless the current subscription still watches
+// the right folder. If that fails, the follower falls back to polling. The caller holds File.mu.
+func (f *follower) subscribe() {
+	file := f.file
+	if f.subscription.isWatching(file.handles.path) && file.handles.file != nil {
+		return
+	}
+	path := platform.Resolve(file.opts.Path)
+	if f.subscription.isWatching(path) {
+		return
+	}
+
+	f.subscription.close()
+	var err error
+	f.subscription, err = newSubscription(path)
+	mustPoll := err != nil
+	if mustPoll && !f.schedule.isPollingOnly {
+		file.opts.Logger.Info("the system does not report changes to the application's file; it is polled instead",
+			"error", err)
+	}
+	f.schedule.setPollingOnly(mustPoll)
+	f.schedule.hasDelayedNotifications = delaysNotifications
+}
+
+// Changed reports whether the files have changed since the last Follow.
+func (f *follower) Changed() bool {
+	f.file.mu.Lock()
+	defer f.file.mu.Unlock()
+	return f.hasChanged()
+}
+
+// hasChanged implements Changed for a caller that holds File.mu.
+func (f *follower) hasChanged() bool {
+	h := &f.file.handles
+	current, previous := h.readState().normalized(), f.lastState.normalized()
+	if h.hasWALWriter {
+		// An open transaction grows the -wal too, so ignore the stamp. The -shm shows the commit.
+		previous.fileStamp = current.fileStamp
+	}
+	return current != previous
+}
+
+// Wait returns when the file has changed since the last Follow and that read's cooldown is over, or
+// when ctx ends.
+func (f *follower) Wait(ctx context.Context) {
+	timer := time.NewTimer(idlePollInterval)
+	defer timer.Stop()
+	defer f.setMuted(false)
+
+	isIdlePoll := false // A change that only the idle poll finds has come without a notification.
+	for ctx.Err() == nil {
+		hasChanged, writer := f.poll()
+		now := time.Now()
+		if hasChanged {
+			f.schedule.missedNotification = f.schedule.missedNotification || isIdlePoll
+			if !now.Before(f.schedule.cooldownEnd) {
+				return
+			}
+		}
+
+		pause, isSpilling := f.schedule.nextPoll(now, writer)
+		if hasChanged { // Polling continues during the cooldown, because it updates the lock proof.
+			pause = min(pause, f.schedule.cooldownEnd.Sub(now))
+		}
+
+		// Only Linux mutes. On macOS that would close descriptors of the files, and so drop the
+		// locks of another reader's connection.
+		subscriptionChanged := f.setMuted(isSpilling && platform.Linux) || f.resubscribe()
+		if subscriptionChanged {
+			continue // A write may have come before the notifications resumed.
+		}
+
+		if pause == idlePollInterval { // All idle files share one wake-up of the process.
+			timer.Reset(idlePollInterval - time.Since(processStart)%idlePollInterval)
+		} else {
+			timer.Reset(pause)
+		}
+
+		select {
+		case <-ctx.Done():
+		case <-f.subscription.channel():
+			f.schedule.recordWrite(time.Now())
+			f.schedule.missedNotification = false
+			isIdlePoll = false
+		case <-timer.C:
+			isIdlePoll = pause == idlePollInterval
+		}
+	}
+}
+
+// poll reports whether the files have changed, and what the locks say about a coming commit.
+func (f *follower) poll() (hasChanged bool, writer writerState) {
+	h := &f.file.handles
+	f.file.mu.Lock()
+	defer f.file.mu.Unlock()
+
+	// The cleanup after the last read was postponed if a closing application still held its lock.
+	f.file.cleanUpWAL()
+
+	hasChanged = f.hasChanged()
+	return hasChanged, writerState{
+		stamp:             h.proof.stamp,
+		holdsWALWriteLock: h.hasWALWriter,
+		holdsWriteLock:    h.hasWALWriter || h.proof.wasWriteLocked,
+		isLockVisible:     notifiesEveryWrite && h.proof.holdsWithin(requestWindow),
+		hasSHM:            h.shm != nil,
+		isRollbackMode:    !f.file.isWAL,
+	}
+}
+
+// setMuted stops or resumes the notifications, and reports whether that changed anything.
+func (f *follower) setMuted(isMuted bool) bool {
+	if f.subscription == nil || f.subscription.isMuted == isMuted {
+		return false
+	}
+
+	if err := f.subscription.setMuted(isMuted); err != nil { // The next subscribe tries again, and logs a failure.
+		f.subscription.close()
+		f.subscription, f.schedule.missedNotification = nil, true
+	}
+	return true
+}
+
+// resubscribe locks the File and calls subscribe. It reports whether the subscription has changed.
+func (f *follower) resubscribe() bool {
+	f.file.mu.Lock()
+	defer f.file.mu.Unlock()
+	before := f.subscription
+	f.subscribe()
+	return f.subscription != before
+}
+
+// Close releases the file. It may be read again afterwards.
+func (f *follower) Close() error {
+	file := f.file
+	file.mu.Lock()
+	defer file.mu.Unlock()
+
+	file.cleanUpWAL()
+	file.release()
+	f.subscription.close()
+	f.subscription = nil
+	f.schedule.setPollingOnly(false)
+	return nil
+}
