@@ -17,28 +17,30 @@ import (
 // manyRows is the number of rows above which a first start asks where to begin.
 const manyRows = 100
 
-// IsMany reports whether a first start asks where to begin in a table whose oldest rows are b.
+// HasManyRows reports whether a table has so many rows that a first start asks the operator where
+// to begin. b must be the table's first batch.
 func (b Batch) IsMany() bool {
 	return len(b.Rows) > manyRows || (b.More() && b.Last-b.Rows[0].Number > manyRows)
 }
 
-// origin decides which file a source is: which record belongs to it (recognise.go, tenancy.go), where a new one
-// begins (this file, marks.go), and whether it is a copy (copies.go).
+// resolver identifies the file behind a source. It finds the file's record (recognise.go,
+// tenancy.go), decides where a new source begins (start.go, marks.go), and detects copies (copies.go).
 type origin struct {
 	*subject
-	required bool // the source has been read, by this run or an earlier one
+	required bool // This run or an earlier run has read the source.
 }
 
-// finding is what the first read of a source has led to.
+// resolution is the result of the first read of a source.
 type finding struct {
 	record
 	first   Batch
-	unread  error // why there is no first
-	fresh   bool  // the source had not begun
-	skipped *Row  // the last row that Options.From skips
+	unread  error // If it is not nil, firstBatch is invalid.
+	fresh   bool  // The source had no starting point before this read.
+	skipped *Row  // The last row that Options.From skips, or nil.
 }
 
-// find finds the source's record, or decides where a new source starts.
+// resolve reads the source's first rows and finds its record. For a new source it also decides
+// where to begin. It does not store the record.
 func (o *origin) find(ctx context.Context, read func(context.Context, int64) (Batch, error)) (f finding, err error) {
 	f.first, f.unread = read(ctx, beforeAll)
 	if f.record, err = o.findRecord(ctx, f.first, f.unread == nil); err != nil {
@@ -47,6 +49,7 @@ func (o *origin) find(ctx context.Context, read func(context.Context, int64) (Ba
 	if err := f.readTenancy(ctx, private.Reader(o.db)); err != nil {
 		return f, err
 	}
+
 	o.required = o.required || f.wasRead()
 	f.fresh = f.id == 0 || f.awaitedAt != 0
 	switch {
@@ -66,7 +69,8 @@ func (o *origin) find(ctx context.Context, read func(context.Context, int64) (Ba
 	return f, f.unread
 }
 
-// noteAsked stores that the operator has been asked where an awaited source begins.
+// recordOperatorAsked stores that the operator has been asked where to begin, if the intake has
+// been waiting for the source.
 func (o *origin) noteAsked(ctx context.Context) error {
 	if o.record.awaitedAt <= 0 {
 		return nil
@@ -77,13 +81,16 @@ func (o *origin) noteAsked(ctx context.Context) error {
 	})
 }
 
-// check is settle without storing the record.
+// check is a dry run of register.
 func (o *origin) check(ctx context.Context) error {
-	f, err := o.find(ctx, o.source.Read) // it takes milliseconds to end a subscription to changes
+	// Follow would subscribe to changes, and ending a subscription takes milliseconds.
+	f, err := o.find(ctx, o.source.Read)
 	return cmp.Or(err, f.unread)
 }
 
-// settle stores the result of find, and Options.From no longer applies. It fails if the source cannot be read.
+// register finds or creates the source's record, and stores it. Once it has succeeded, Options.From
+// no longer applies. If the source cannot be read, register returns that error, but may first store
+// a record that says since when the source is awaited.
 func (o *origin) settle(ctx context.Context) error {
 	f, err := o.find(ctx, o.source.Follow)
 	if err != nil {
@@ -92,6 +99,7 @@ func (o *origin) settle(ctx context.Context) error {
 	if registered := o.record.id != 0 && o.record.id == f.id; f.unread != nil && registered {
 		return f.unread
 	}
+
 	logFile := platform.FileID(o.db.Path())
 	otherLogFile := f.logFile != "" && f.logFile != logFile
 	copied := !f.fresh && (o.opts.Restored || otherLogFile)
@@ -99,11 +107,13 @@ func (o *origin) settle(ctx context.Context) error {
 	if err := private.Reader(o.db).QueryRowContext(ctx, `SELECT EXISTS (SELECT 1 FROM outbox)`).Scan(&used); err != nil {
 		return err
 	}
+
 	s, err := o.register(ctx, f.record, f.fresh, logFile, f.skipped)
 	if err != nil {
 		return err
 	}
 	o.record, o.opts.Restored = s, false
+
 	switch {
 	case copied:
 		o.noticeFresh("the data directory is a copy or was restored: events that were delivered since it was saved may be sent again with the same ids, " +
@@ -121,8 +131,8 @@ func (o *origin) noticeFresh(text string) {
 	}
 }
 
-// start decides what becomes of the rows that a new source has at its first read. It returns
-// the last one to skip, nil for none.
+// chooseStart decides which of a new source's existing rows are skipped. It returns the last row to
+// skip, or nil to import all rows. It returns a *FromError if the operator must decide.
 func (o *origin) start(ctx context.Context, s record, b Batch) (*Row, error) {
 	if o.opts.From == Beginning || len(b.Rows) == 0 {
 		return nil, nil
@@ -195,7 +205,7 @@ func (o *origin) start(ctx context.Context, s record, b Batch) (*Row, error) {
 // clockTick is how far the time of a file may lag behind the clock.
 const clockTick = 20 * time.Millisecond
 
-// asked is the value of record.awaitedAt once the operator has been asked where to begin.
+// operatorAsked is the value of sourceRecord.awaitedAt once the operator has been asked where to begin.
 const asked = -1
 
 // anyImported reports whether one of the rows has a globally unique key that the log knows.
@@ -213,9 +223,11 @@ func (o *origin) anyImported(ctx context.Context, rows []Row) (known bool, err e
 	return known, nil
 }
 
-// register stores that a record belongs to the source at its current path, with its held rows. It
-// writes nothing if that is known already. fresh says that begin has changed the record.
-func (o *origin) register(ctx context.Context, found record, fresh bool, logFile string, skipped *Row) (s record, err error) {
+// saveRecord stores found as the record of the source at its current path, and returns the result.
+// For a known source that has not changed it writes nothing.
+func (o *origin) register(
+	ctx context.Context, found record, fresh bool, logFile string, skipped *Row,
+) (s record, err error) {
 	path := o.source.Name()
 	placed := found
 	placed.path = path
@@ -232,16 +244,19 @@ func (o *origin) register(ctx context.Context, found record, fresh bool, logFile
 	if !fresh && reflect.DeepEqual(placed, found) && o.opts.Group.relays.Load() {
 		return found, nil
 	}
+
 	err = o.db.Update(ctx, func(tx *store.Tx) (err error) {
 		s = placed
 		if err := errors.Join(o.noteSuccession(ctx, tx, found), o.displace(ctx, tx, found), noteRelays(ctx, tx)); err != nil {
 			return err
 		}
+
 		if s.label == "" {
 			if s.label, err = o.freeLabel(ctx, tx); err != nil {
 				return err
 			}
 		}
+
 		if skipped != nil {
 			s.cursor = max(skipped.Number, 0)
 			s.skipThrough = cmp.Or(s.cursor, -1)
@@ -259,17 +274,20 @@ func (o *origin) register(ctx context.Context, found record, fresh bool, logFile
 	if err != nil {
 		return s, fmt.Errorf("store where to begin in %s: %w", path, err)
 	}
+
 	o.opts.Group.relays.Store(true)
 	return s, nil
 }
 
-// freeLabel returns a label that no other source has, because two sources must not make the same ids.
+// chooseLabel returns a label that no other source has. The label goes into event ids, and two
+// sources must not produce the same ids.
 func (o *origin) freeLabel(ctx context.Context, tx *store.Tx) (string, error) {
 	path := filepath.ToSlash(o.source.Name())
 	first := o.opts.Group.labelOf(path)
 	if o.opts.tenant != "" {
 		first = "tenant " + o.opts.tenant
 	}
+
 	for _, label := range []string{first, path} {
 		others, err := readRecords(ctx, tx, `label = ?`, label)
 		if err != nil {
@@ -282,8 +300,8 @@ func (o *origin) freeLabel(ctx context.Context, tx *store.Tx) (string, error) {
 	return fmt.Sprint(path, "#", tx.Now().UnixMicro()), nil
 }
 
-// displace frees the source's path and tenant for its record s, and moves the held rows of s there. The record
-// of a file that was read stays for good, so that no other file gets its id.
+// claimPath takes the source's path and tenant name away from all other records, so that record can
+// be stored with them. Held rows refer to their source by its path, so they move along.
 func (o *origin) displace(ctx context.Context, tx *store.Tx, s record) error {
 	path := o.source.Name()
 	if _, err := tx.ExecContext(ctx, `UPDATE intake_sources SET listed = 0 WHERE `+isNamed, o.opts.tenant); err != nil {
@@ -317,13 +335,14 @@ func (o *origin) displace(ctx context.Context, tx *store.Tx, s record) error {
 	return err
 }
 
-// reportExistingRows says what follows for the rows that a new source already has. used says that
-// the source joins a log with events, whose data directory must not be called new or be deleted.
+// reportExistingRows logs what will happen to the rows that a new source already has. If the log has
+// events, the messages must neither call the data directory new nor advise deleting it.
 func (o *origin) reportExistingRows(b Batch, skipped *Row, used bool) {
 	advice := "if this data directory replaces a lost one, stop outlog, delete the directory and start with --from beginning"
 	if used {
 		advice = "to deliver one of them, insert it again with a new event_id"
 	}
+
 	switch {
 	case skipped != nil:
 		o.opts.Logger.Warn("--from now skips the rows that were already in the table; they are not delivered and not deleted", "through_row", skipped.Number, "advice", advice)

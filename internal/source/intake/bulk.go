@@ -9,15 +9,16 @@ import (
 	"strings"
 )
 
-// In a backlog, most keys are new. Then one query serves all rows of a read, and their records are written many
-// to a statement. No other row of the transaction has such a key, so none misses a record that is written late.
+// This file is the fast path for a backlog, in which most keys are new. One query checks the keys of
+// a whole batch, and the rows with new keys are recorded at the end with multi-row INSERTs. That
+// delay is safe, because no other row of the transaction looks up such a key.
 
-// bulkRows is how many rows one statement writes. The driver binds arguments in quadratic time, so more are slower.
+// rowsPerInsert is small, because the driver binds arguments in quadratic time.
 const bulkRows = 10
 
-// bulk is the part of an import that handles its rows with new keys.
+// bulkBuffer collects the rows of one transaction whose keys are new.
 type bulk struct {
-	isNew    map[int64]bool // by key
+	isNew    map[int64]bool // By rowIdentity.key.
 	unstored []imported
 }
 
@@ -28,11 +29,12 @@ type imported struct {
 	eventID string
 }
 
-// findNewKeys notes the keys that only one of some rows has, and no earlier row.
+// findNewKeys marks the keys that occur only once in rows, and have never been imported.
 func (t *importing) findNewKeys(ctx context.Context, rows []Row) error {
 	if len(rows) < bulkRows {
 		return nil
 	}
+
 	t.isNew = make(map[int64]bool, len(rows))
 	keys := make([]int64, len(rows))
 	for i := range rows {
@@ -40,6 +42,7 @@ func (t *importing) findNewKeys(ctx context.Context, rows []Row) error {
 		_, twice := t.isNew[keys[i]]
 		t.isNew[keys[i]] = !twice
 	}
+
 	list, _ := json.Marshal(keys) // numbers always encode
 	return t.tx.Scan(ctx, `SELECT value FROM json_each(?) j WHERE EXISTS (SELECT 1 FROM intake_imported WHERE key = j.value) > 0`, []any{string(list)},
 		func(v []driver.Value) bool {
@@ -49,7 +52,7 @@ func (t *importing) findNewKeys(ctx context.Context, rows []Row) error {
 		})
 }
 
-// recordRow records a row, at the latest in storeBulk.
+// recordRow records that a row is imported. A row with a new key is buffered until flushPendingRows.
 func (t *importing) recordRow(ctx context.Context, r imported) error {
 	if t.isNew[r.who.key] {
 		t.unstored = append(t.unstored, r)
@@ -58,7 +61,7 @@ func (t *importing) recordRow(ctx context.Context, r imported) error {
 	return t.store(ctx, r)
 }
 
-// storeBulk writes the records that recordRow has kept back.
+// flushPendingRows writes the rows that recordRow has buffered.
 func (t *importing) storeBulk(ctx context.Context) error {
 	for part := range slices.Chunk(t.unstored, bulkRows) {
 		if len(part) == bulkRows {
@@ -67,7 +70,9 @@ func (t *importing) storeBulk(ctx context.Context) error {
 			}
 			continue
 		}
-		for _, r := range part { // a statement for each number of rows would have to be compiled
+
+		// The remainder is written row by row, to avoid compiling a statement for each length.
+		for _, r := range part {
 			if err := t.store(ctx, r); err != nil {
 				return err
 			}
@@ -76,11 +81,13 @@ func (t *importing) storeBulk(ctx context.Context) error {
 	return nil
 }
 
+// writeRows adds either one row or rowsPerInsert rows to the import history and the ledger.
 func (t *importing) store(ctx context.Context, rows ...imported) error {
 	return errors.Join(remember(ctx, t.tx, rows...), t.record.enter(ctx, t.tx, rows...))
 }
 
-// forRows returns a function that gives a statement for one row or for bulkRows. It replaces ROWS with that many tuples.
+// multiRowInsert builds two variants of a statement, in which the word ROWS is replaced with one
+// tuple and with rowsPerInsert tuples. The returned function picks the variant for a row count.
 func forRows(statement, tuple string) func(rows int) string {
 	one := strings.Replace(statement, "ROWS", tuple, 1)
 	many := strings.Replace(statement, "ROWS", tuple+strings.Repeat(", "+tuple, bulkRows-1), 1)

@@ -17,10 +17,12 @@ import (
 	"outlog/store"
 )
 
-// Closing is the safe way to delete a tenant. A command asks for it in the log. The service imports the file's last
-// rows, removes the tenant, and does not touch the file again unless it changes.
+// Closing is the safe way to delete a tenant. `outlog tenants close` stores a request in the log's
+// database. The service then imports the file's last rows, removes the tenant, and does not touch
+// the file again unless it changes.
 
-// closing is a row of intake_closings.
+// closeRequest is a row of intake_closings. The service completes it by setting either fileVersion,
+// on success, or failure.
 type closing struct{ tenant, file, err string }
 
 func (c closing) isOpen() bool { return c.file == "" && c.err == "" }
@@ -36,6 +38,7 @@ func stateOf(path string) string {
 	if err != nil {
 		return ""
 	}
+
 	state := fmt.Sprint(platform.FileID(path), " ", info.Size(), " ", info.ModTime().UnixNano())
 	if wal, err := os.Stat(platform.Resolve(path) + "-wal"); err == nil && wal.Size() > 0 {
 		state += fmt.Sprint(" ", wal.Size(), " ", wal.ModTime().UnixNano())
@@ -43,18 +46,20 @@ func stateOf(path string) string {
 	return state
 }
 
-// isAskedToClose reports whether a command waits for a closing.
+// hasPendingCloseRequest reports whether a command is waiting for a tenant to be closed.
 func (t *Tenants) isAskedToClose(ctx context.Context) bool {
 	open, _ := readClosings(ctx, private.Reader(t.db), `file = '' AND error = ''`) // the next scan reports an error
 	return len(open) > 0
 }
 
-// leaveClosed takes the closed files out of files, and forgets the closings whose files have changed or are gone.
+// excludeClosed deletes the closed tenants from files. If a closed file has changed or is gone, it
+// deletes the close request instead, so that a file of that name is read again.
 func (t *Tenants) leaveClosed(ctx context.Context, files map[string]string) error {
 	done, err := readClosings(ctx, private.Reader(t.db), `file <> ''`)
 	if err != nil {
 		return err
 	}
+
 	for _, c := range done {
 		if stateOf(files[c.tenant]) == c.file {
 			delete(files, c.tenant)
@@ -72,13 +77,15 @@ func forgetClosing(ctx context.Context, db *store.DB, c closing) error {
 	})
 }
 
-// closeAsked carries out the closings that were asked for before the members were last admitted.
+// handleCloseRequests closes tenants, and stores each result for the waiting command. The requests
+// must have been read before the last addMembers, so that their tenants have intakes.
 func (t *Tenants) closeAsked(ctx context.Context, asked []closing) error {
 	for _, c := range asked {
 		id, state, failed := t.finish(ctx, c.tenant)
 		if ctx.Err() != nil {
 			return ctx.Err()
 		}
+
 		err := t.db.Update(ctx, func(tx *store.Tx) error {
 			if failed != nil {
 				_, err := tx.ExecContext(ctx, `UPDATE intake_closings SET error = ? WHERE tenant = ?`, failed.Error(), c.tenant)
@@ -96,12 +103,14 @@ func (t *Tenants) closeAsked(ctx context.Context, asked []closing) error {
 	return nil
 }
 
-// finish imports the rest of a tenant's file and releases it. It returns the tenant's record and the state of the file.
+// drainTenant stops a tenant's intake, imports the rest of its file, and releases the file. It
+// returns the id of the tenant's record, and the version of the file that is completely imported.
 func (t *Tenants) finish(ctx context.Context, name string) (id int64, state string, err error) {
 	m := t.members[name]
 	if m == nil {
 		return 0, "", errors.New("outlog does not read a file of that name")
 	}
+
 	t.drop(name)
 	m.held.decided = true // An operator may just have retried or discarded a row.
 
@@ -110,12 +119,14 @@ func (t *Tenants) finish(ctx context.Context, name string) (id int64, state stri
 		if err := m.Drain(ctx); err != nil {
 			return 0, "", err
 		}
+
 		if m.Status().State == Copy {
 			return 0, "", errors.New("its file is held as a copy, so none of its rows is imported")
 		}
 		if err := refuseHeldRows(ctx, private.Reader(t.db), m.record.path); err != nil {
 			return 0, "", err
 		}
+
 		if state != "" && state == stateOf(m.source.Name()) {
 			return m.record.id, state, nil
 		}
@@ -154,8 +165,8 @@ func refuseHeldRows(ctx context.Context, q store.Querier, source string) error {
 // closeWithin bounds how long CloseTenants waits for each tenant.
 const closeWithin = time.Minute
 
-// CloseTenants has the running service import the last rows of some tenants, release their files, and remove
-// them. When it returns nil, the files can be deleted.
+// CloseTenants asks the running service to import the last rows of some tenants, release their
+// files, and remove the tenants. When it returns nil, the files can be deleted.
 func CloseTenants(ctx context.Context, db *store.DB, names []string, reason string) error {
 	current, err := parked.HasTable(ctx, private.Reader(db), "intake_closings")
 	if err != nil {
@@ -164,6 +175,7 @@ func CloseTenants(ctx context.Context, db *store.DB, names []string, reason stri
 	if !current {
 		return errors.New("the running service is too old for this, or has no tenants; restart it with this version")
 	}
+
 	err = db.Update(ctx, func(tx *store.Tx) error {
 		for _, name := range names {
 			if _, err := tx.ExecContext(ctx, `INSERT OR REPLACE INTO intake_closings (tenant) VALUES (?)`, name); err != nil {
@@ -175,6 +187,7 @@ func CloseTenants(ctx context.Context, db *store.DB, names []string, reason stri
 	if err != nil {
 		return err
 	}
+
 	var errs []error
 	for _, name := range names {
 		if err := awaitClosing(ctx, db, name); err != nil {
@@ -186,6 +199,8 @@ func CloseTenants(ctx context.Context, db *store.DB, names []string, reason stri
 	return errors.Join(errs...)
 }
 
+// waitUntilClosed polls a tenant's close request until the service has completed it. It deletes a
+// request that has failed or timed out.
 func awaitClosing(ctx context.Context, db *store.DB, name string) error {
 	for end := time.Now().Add(closeWithin); time.Now().Before(end) && retry.Sleep(ctx, busyEvery); {
 		found, err := readClosings(ctx, private.Reader(db), `tenant = ?`, name)

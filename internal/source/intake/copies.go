@@ -14,37 +14,42 @@ import (
 	"outlog/store"
 )
 
-// A pattern also matches backups. So whenever a tenant's table is read from its first row, its rows are
-// compared with those that other files have had. A file with such a row is held, and nothing is imported.
+// A pattern may also match backups. So whenever a tenant's table is read from its first row, the
+// intake checks whether those rows were already imported from another file. If so, the file is held
+// as a copy, and none of its rows is imported.
 
 // errCopy ends each step of a tenant whose file is held.
 var errCopy = errors.New("the file is a copy of another one")
 
-// evidence says why a file is a copy. The zero value says that it is none.
+// copyEvidence says why a file is a copy. The zero value means that it is not a copy.
 type evidence struct {
-	source int64 // the original's record; 0 for a listed file, whose unique keys have no scope
-	row    int64 // fingerprint of a row that both have had
+	source int64 // The original's record. It is 0 for a listed file, whose unique keys have no scope.
+	row    int64 // The fingerprint of a row that both files have had, or movedAside.
 }
 
-// movedAside is evidence.row for the original's own file, under a name that contains the original's. Fingerprints are odd.
+// movedAside takes the place of a fingerprint if the file is the original itself, renamed in the
+// way of acme to acme.old.
 const movedAside = 2
 
+// fingerprint hashes a row's key, time and content. The result is odd, so it is never 0 or movedAside.
 func fingerprint(r *Row) int64 {
 	return hash64(r.Key, millis(r.CreatedAt), strconv.FormatInt(contentOf(&r.Event), 10)) | 1
 }
 
-// findOriginal compares the first rows of a tenant's file with those of other files.
+// findOriginal checks whether the first rows of a tenant's file were imported from another file.
 func (s *record) findOriginal(ctx context.Context, q store.Querier, rows []Row) (evidence, error) {
 	if s.copied.row == movedAside {
 		return s.copied, nil
 	}
-	for i := range rows { // the original's rows may have been forgotten since
+	for i := range rows {
 		if fingerprint(&rows[i]) == s.copied.row {
 			return s.copied, nil
 		}
 	}
-	// Tenants often begin with equal rows. Without a unique key, only one row is compared: the first
-	// with a time and a predecessor. None is if the file was seen to begin empty.
+
+	// Tenants often begin with equal rows. So of the rows without a globally unique key, only one is
+	// compared: the first after row 1 that has a time. If outlog has seen the table empty, no such
+	// row is compared.
 	onlyUnique := s.wasEmpty
 	for i := range rows {
 		r := &rows[i]
@@ -55,6 +60,7 @@ func (s *record) findOriginal(ctx context.Context, q store.Querier, rows []Row) 
 			}
 			onlyUnique = true
 		}
+
 		var scope int64
 		found, err := store.Found(q.QueryRowContext(ctx, `SELECT scope FROM intake_imported WHERE key = ? AND content = ? AND (? OR created_at = ?)
 			ORDER BY scope = ? DESC, scope LIMIT 1`, who.key, who.content, who.global, who.time, s.id), &scope)
@@ -62,7 +68,7 @@ func (s *record) findOriginal(ctx context.Context, q store.Querier, rows []Row) 
 			return evidence{}, err
 		}
 		own := s.id != 0 && scope == s.id
-		ownWhenListed := scope == 0 && s.rereadAt != 0
+		ownWhenListed := scope == 0 && s.rereadAt != 0 // The file may have been listed before it was a tenant's.
 		if found && !own && !ownWhenListed {
 			return evidence{scope, fingerprint(r)}, nil
 		}
@@ -70,40 +76,45 @@ func (s *record) findOriginal(ctx context.Context, q store.Querier, rows []Row) 
 	return evidence{}, nil
 }
 
-// vet returns errCopy if a read shows a tenant's file to be a copy. Call done when the rows are imported.
+// checkNotCopy returns errCopy if a batch shows that a tenant's file is a copy. The caller must call
+// unlock after it has imported the batch, and also after an error.
 func (o *origin) vet(ctx context.Context, b Batch) (done func(), err error) {
 	done = func() {}
 	if o.record.tenant == "" {
 		return done, nil
 	}
+
 	if o.record.cursor == 0 {
 		if len(b.Rows) > 0 {
 			syncAbove(filepath.Dir(b.File))
 		}
-		o.opts.Group.firstRows.Lock() // or two copies could both be found to be the first
+		// Without the lock, two files with the same rows could both pass as the original.
+		o.opts.Group.firstRows.Lock()
 		done = o.opts.Group.firstRows.Unlock
 	}
 	return done, o.holdIfCopy(ctx, b)
 }
 
-// syncAbove makes the name of a folder survive a power cut, because a new tenant may have a new folder. It
-// leaves out the folders that this user may not read, where the application makes none either.
+// syncAncestors syncs the folders above a folder, so that a new tenant's folder survives a power cut.
+// It ignores errors, because the application creates nothing in a folder that this user cannot read.
 func syncAbove(folder string) {
 	for ; folder != filepath.Dir(folder); folder = filepath.Dir(folder) {
 		_ = platform.SyncDir(filepath.Dir(folder))
 	}
 }
 
-// holdIfCopy stores what a read shows about the origin of a tenant's file. It returns errCopy for a
-// copy that no operator has accepted.
+// holdIfCopy decides whether a tenant's file is a copy, and stores the result if it has changed. It
+// returns errCopy for a copy that no operator has accepted.
 func (o *origin) holdIfCopy(ctx context.Context, b Batch) (err error) {
 	was := &o.record
 	now := was.tenancy
 	now.copied = evidence{}
 	file := platform.FileID(b.File)
+
+	// Only a file that is read from its first row can be a copy.
 	if was.cursor == 0 {
 		known := *was
-		if file != was.file && was.copied.row == movedAside { // another file has taken its name
+		if file != was.file && was.copied.row == movedAside { // Another file has taken the name.
 			known.copied = evidence{}
 		}
 		if now.copied, err = known.findOriginal(ctx, private.Reader(o.db), b.Rows); err != nil {
@@ -127,31 +138,35 @@ func (o *origin) holdIfCopy(ctx context.Context, b Batch) (err error) {
 	return err
 }
 
-// standing says how likely a file's rows are its tenant's own, from the most likely to the least.
-// The file's identity alone does not show that, because cp overwrites a file in place.
+// continuity says how well a tenant's file continues the rows that were imported from it. The higher
+// the value, the more likely the file is a copy. The file's id on disk is not enough to tell,
+// because cp overwrites a file in place.
 type standing int64
 
 const (
-	hasNoRow     standing = iota // its table is empty
-	hasLastRow                   // it has the last row that was imported
-	hasNextRow                   // it is the same file, and continues with the next number
-	hasLaterRows                 // it is the same file, and continues after a gap
-	rewritten                    // it is the same file, but does not continue
-	replaced                     // it is another file than the tenant had
-	unknown                      // it is new, or was held as a copy
+	hasNoRow     standing = iota // Its table is empty.
+	hasLastRow                   // It has the last row that was imported.
+	hasNextRow                   // It is the same file, and continues with the next number.
+	hasLaterRows                 // It is the same file, and continues after a gap.
+	rewritten                    // It is the same file, but does not continue.
+	replaced                     // It is not the file that the tenant had before.
+	unknown                      // It is new, or was held as a copy.
 )
 
-// standingOf compares a tenant's file with its record. It stores nothing, and leaves errors for the import to report.
+// continuityOf compares a tenant's file with its record. It stores nothing, and leaves errors for
+// the import to report.
 func (t *Tenants) standingOf(ctx context.Context, name, path string) standing {
 	in, err := t.newIntake(name, path, "")
 	if err != nil {
 		return unknown
 	}
 	defer in.Close()
+
 	s, err := in.origin.findTenantRecord(ctx)
 	if err != nil || s.id == 0 || s.readTenancy(ctx, private.Reader(t.db)) != nil || s.copied.row != 0 {
 		return unknown
 	}
+
 	b, err := in.source.Read(impatient(ctx), max(s.cursor, 1))
 	if err == nil && b.Last == 0 {
 		return hasNoRow
@@ -163,6 +178,7 @@ func (t *Tenants) standingOf(ctx context.Context, name, path string) standing {
 			return hasLastRow
 		}
 	}
+
 	switch {
 	case s.file != platform.FileID(path):
 		return replaced
@@ -174,9 +190,8 @@ func (t *Tenants) standingOf(ctx context.Context, name, path string) standing {
 	return rewritten
 }
 
-// sortOriginalsFirst orders tenants so that a file comes before its likely copies: by their standing,
-// then those whose names extend fewer other names, then the older files. It reports whether one of them may be
-// a copy, so that the order matters.
+// sortOriginalsFirst sorts names so that a file comes before its likely copies. It reports whether
+// any of the files may be a copy, because only then does the order matter.
 func (t *Tenants) sortOriginalsFirst(ctx context.Context, names []string, files map[string]string) (matters bool) {
 	ranks := make(map[string][]int64, len(names))
 	for _, name := range names {
@@ -187,7 +202,8 @@ func (t *Tenants) sortOriginalsFirst(ctx context.Context, names []string, files 
 	return len(names) > 0 && standing(ranks[names[len(names)-1]][0]) > hasLaterRows
 }
 
-// namesWithin counts the other tenants with whose name this one begins or ends, as acme.bak and old-acme do with acme.
+// countExtendedNames counts how often name extends another tenant's name, as acme.bak and old-acme
+// extend acme.
 func namesWithin(name string, files map[string]string) (n int64) {
 	for i, r := range name {
 		if strings.ContainsRune(".-_ ~", r) && (files[name[:i]] != "" || files[name[i+1:]] != "") {

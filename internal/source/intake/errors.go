@@ -12,8 +12,8 @@ var (
 	// ErrBusy is wrapped by the error of a source that cannot be read safely right now. The
 	// intake tries again soon, and reports the error once it has lasted a few seconds.
 	ErrBusy = errors.New("cannot be read right now")
-	// ErrUnshared is wrapped by the error of a removal if the application's locks are certain to be
-	// invisible. That does not pass, so it is reported at once.
+	// ErrLocksNotShared is wrapped by the error of a removal if outlog certainly cannot see the
+	// application's locks. Waiting does not help, so the error is reported at once.
 	ErrUnshared = errors.New("a program has the file open without a lock that outlog can see")
 	// ErrFrom is returned by Check and Begin for a source with many rows of which the log
 	// knows none; the caller should say with Options.From where to begin. See *FromError.
@@ -31,7 +31,7 @@ var (
 // FromError says which source has rows that may have been delivered before.
 type FromError struct {
 	Source string
-	Rows   int // at least that many
+	Rows   int // The source has at least this many rows.
 }
 
 func (e *FromError) Error() string {

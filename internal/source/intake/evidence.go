@@ -12,10 +12,11 @@ import (
 	"outlog/store"
 )
 
-// The row is the original, and the log is a copy that may be wrong. So a row is deleted only on a record that
-// says where its event is, and on a proof that the event is finished. Whatever the log lacks, keeps the row.
+// The application's row is the original, and the log is a copy that may be damaged. So deleting a
+// row requires positive evidence: a ledger entry that says where its event is, and a proof that the
+// event is finished. If the log lacks either, the row stays.
 
-// ofEntries begins a query for the ledger's entries r, with the columns of trace.
+// These fragments select an eventLocation for each ledger entry r whose row was not skipped.
 const (
 	traceColumns = `r.number, r.position, o.position IS NOT NULL, CASE
 		WHEN r.position IS NULL THEN EXISTS (SELECT 1 FROM intake_held h WHERE h.event_id = r.event_id)
@@ -27,27 +28,29 @@ const (
 // trace says where the event of a row is.
 type trace struct {
 	number   int64
-	position sql.Null[int64] // NULL: the row is in intake_held
+	position sql.Null[int64] // It is NULL if the row is in intake_held.
 	inLog    bool
-	found    bool // the event is in the log, was pruned, or is held
+	found    bool // The event is in the log or was pruned, or its row is held.
 }
 
 func (t *trace) fields() []any { return []any{&t.number, &t.position, &t.inLog, &t.found} }
 
 func (t *trace) lost() error { return damage.Errorf("the log has lost the event of row %d", t.number) }
 
-// Prove returns the proof for a pass that deletes rows. If the log may be damaged, the error matches
-// sqlcode.ErrDamaged, and no later pass deletes either.
+// Prove returns a proof of which events are finished, which is needed to delete rows. If the log may
+// be damaged, the error matches sqlcode.ErrDamaged, and the damage marker stops later removals too.
 func Prove(ctx context.Context, db *store.DB) (*delivery.Proof, error) {
 	if err := damage.CheckMayDelete(db.Path()); err != nil {
 		return nil, err
 	}
+
 	proof, err := delivery.ProveNow(ctx, db)
 	damage.MarkIfDamaged(db.Path(), err)
 	return proof, err
 }
 
-// Check makes the comparisons of a pass that deletes, for all rows. It passes on a log without tallies.
+// Check verifies the control totals, and that the event of every ledger entry is accounted for. A
+// removal makes the same checks before it deletes rows. A log without control totals passes.
 var Check = store.Check{Name: "rows and their events", Run: func(ctx context.Context, q store.Querier) (string, error) {
 	tallied, err := delivery.HasTallies(ctx, q)
 	if err != nil {
@@ -59,11 +62,13 @@ var Check = store.Check{Name: "rows and their events", Run: func(ctx context.Con
 	if _, err := delivery.Prove(ctx, q); err != nil {
 		return "", err
 	}
+
 	rows, err := q.QueryContext(ctx, `SELECT `+traceColumns+ofEntries)
 	if err != nil {
 		return "", err
 	}
 	defer rows.Close()
+
 	var n int64
 	for ; rows.Next(); n++ {
 		var t trace
@@ -77,8 +82,8 @@ var Check = store.Check{Name: "rows and their events", Run: func(ctx context.Con
 	return "the tallies match, and the events of " + human.Count(n, "row", "rows") + " are accounted for", rows.Err()
 }}
 
-// prover makes the proofs for the running intakes of a group, one at a time and in the background. So many
-// parked events delay no import, and one proof serves many files.
+// prover calls Prove for the intakes of a group, one call at a time, so that one proof serves many
+// files. A proof reads every parked event, so it runs in the background, where it delays no import.
 type prover struct {
 	mu     sync.Mutex
 	latest *attempt
@@ -92,23 +97,26 @@ type attempt struct {
 	restUntil time.Time
 }
 
-// mostPerParked bounds what a proof is charged for a row, as mostPerRow does for a pass.
+// maxCostPerParkedEvent caps the measured cost of a proof, as maxCostPerRow does for a pass.
 const mostPerParked = 5 * time.Microsecond
 
-// last returns the newest attempt, or nil. A pass needs a later one.
+// latestAttempt returns the newest attempt, or nil if there has been none.
 func (p *prover) last() *attempt {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	return p.latest
 }
 
-// after returns a finished attempt that is later than outdated. If there is none within a short wait, it
-// returns when to ask again. An attempt that it starts belongs to running.
-func (p *prover) after(ctx context.Context, db *store.DB, outdated *attempt, running *sync.WaitGroup) (*attempt, time.Duration) {
+// awaitNewer returns a finished attempt that is newer than outdated, and starts that attempt in
+// running if necessary. If none finishes within a short wait, it returns nil and a retry delay.
+func (p *prover) after(
+	ctx context.Context, db *store.DB, outdated *attempt, running *sync.WaitGroup,
+) (*attempt, time.Duration) {
 	a, rest := p.begin(ctx, db, outdated, running)
 	if a == nil {
 		return nil, rest
 	}
+
 	patience := time.NewTimer(removePause)
 	defer patience.Stop()
 	select {
@@ -119,19 +127,26 @@ func (p *prover) after(ctx context.Context, db *store.DB, outdated *attempt, run
 	}
 }
 
-func (p *prover) begin(ctx context.Context, db *store.DB, outdated *attempt, running *sync.WaitGroup) (*attempt, time.Duration) {
+// findOrStartNewer returns an attempt that is newer than outdated, and may still be running. If it
+// is too early to start that attempt, it returns nil and a retry delay.
+func (p *prover) begin(
+	ctx context.Context, db *store.DB, outdated *attempt, running *sync.WaitGroup,
+) (*attempt, time.Duration) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
+
 	if p.latest != outdated {
 		return p.latest, 0
 	}
 	if rest := outdated.rest(); rest > 0 {
 		return nil, rest
 	}
+
 	a := &attempt{done: make(chan struct{})}
 	p.latest = a
 	running.Go(func() {
 		defer close(a.done)
+
 		began := time.Now()
 		a.proof, a.err = Prove(ctx, db)
 		if a.err == nil {

@@ -15,37 +15,45 @@ import (
 // stepsAtOnce bounds the connections and the rows in memory, however many files have changed.
 const stepsAtOnce = 8
 
-// Group is what the intakes of one log share during one run. It works out once what each of them needs
-// to know about all files, so that a start costs the same for each file.
+// Group coordinates the intakes of one log during one run. It computes once what each intake needs
+// to know about all files, so that the cost of a start is linear in the number of files.
 type Group struct {
-	paths   map[string]bool // of the listed files
-	endings map[string]int  // how many of those end in each sequence of names
-	// places has the relative and the resolved form of each path. Finding them takes many system calls.
-	places     func() (relative, resolved map[string]bool)
-	hasPattern bool // set before any intake begins
+	paths   map[string]bool
+	endings map[string]int // How many listed paths have each result of pathSuffixes.
 
-	tenants   atomic.Int64  // that are being read
-	turns     chan struct{} // has a value for each running step
-	firstRows sync.Mutex    // held while a tenant's first rows are compared and imported
-	relays    atomic.Bool   // noteRelays has run
-	fresh     atomic.Bool   // a tenant has reported a new or restored data directory
+	// listedLocations returns the relative and the resolved forms of the listed paths. It computes
+	// them at its first call, because that takes many system calls.
+	places func() (relative, resolved map[string]bool)
+
+	hasPattern bool // It is set before any intake begins.
+
+	tenants   atomic.Int64  // The tenants that have an intake.
+	turns     chan struct{} // A semaphore for maxConcurrentSteps.
+	firstRows sync.Mutex    // It is held while a tenant's first rows are compared and imported.
+	relays    atomic.Bool   // recordRelayStarts has run.
+	fresh     atomic.Bool   // A tenant has reported a new or restored data directory.
 
 	prover  prover
 	lagging laggingImports
 
 	mu      sync.Mutex
-	orphans []orphan // nil until they are read
+	orphans []orphan // It is nil until the first readOrphans.
 }
 
 // NewGroup returns the group for the absolute paths of the listed files. It does no I/O.
 func NewGroup(db *store.DB, files []string) *Group {
-	g := &Group{paths: map[string]bool{}, endings: map[string]int{}, turns: make(chan struct{}, stepsAtOnce)}
+	g := &Group{
+		paths:   map[string]bool{},
+		endings: map[string]int{},
+		turns:   make(chan struct{}, stepsAtOnce),
+	}
 	for _, path := range files {
 		g.paths[path] = true
 		for _, ending := range endingsOf(path) {
 			g.endings[ending]++
 		}
 	}
+
 	g.places = sync.OnceValues(func() (relative, resolved map[string]bool) {
 		relative, resolved = map[string]bool{}, map[string]bool{}
 		for _, path := range files {
@@ -58,7 +66,7 @@ func NewGroup(db *store.DB, files []string) *Group {
 	return g
 }
 
-// endingsOf returns a file's name with none of its folders, then with one, and so on.
+// pathSuffixes returns "app.db", "shop/app.db" and "srv/shop/app.db" for /srv/shop/app.db.
 func endingsOf(path string) (endings []string) {
 	parts := strings.Split(filepath.ToSlash(path), "/")
 	for i := len(parts) - 1; i > 0; i-- {
@@ -67,7 +75,7 @@ func endingsOf(path string) (endings []string) {
 	return endings
 }
 
-// labelOf returns a listed file's name, with as many of its folders as tell it from the other files.
+// shortestUniqueSuffix returns the shortest suffix of a path that no other listed path has.
 func (g *Group) labelOf(path string) string {
 	for _, ending := range endingsOf(path) {
 		if g.endings[ending] <= 1 {
@@ -77,10 +85,10 @@ func (g *Group) labelOf(path string) string {
 	return filepath.ToSlash(path)
 }
 
-// size returns the number of files.
+// sourceCount returns the number of listed files and tenants, and at least 1.
 func (g *Group) size() int64 { return max(int64(len(g.paths))+g.tenants.Load(), 1) }
 
-// claims reports whether a record belongs to one of the listed files by its place.
+// claims reports whether a record belongs to one of the listed files, judging by its location.
 func (g *Group) claims(s record) bool {
 	if !s.listed || g.paths[s.path] {
 		return s.listed
@@ -95,24 +103,27 @@ func (g *Group) unclaimed(ctx context.Context, q store.Querier) ([]record, error
 	return slices.DeleteFunc(all, g.claims), err
 }
 
-// orphan is an unclaimed record with imported rows. Its file may have got another name.
+// orphanedRecord is an unclaimed record with imported rows. Its file may have been renamed.
 type orphan struct {
 	id, cursor int64
 	file       string
-	last       entry // at the cursor
+	last       entry
 }
 
-// readOrphans returns the orphans as of its first call. Some may have been claimed since.
+// readOrphans returns the orphaned records. The result of the first call is cached, so some of the
+// records may have been claimed since.
 func (g *Group) readOrphans(ctx context.Context, q store.Querier) ([]orphan, error) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	if g.orphans != nil {
 		return g.orphans, nil
 	}
+
 	records, err := g.unclaimed(ctx, q)
 	if err != nil {
 		return nil, err
 	}
+
 	orphans := []orphan{}
 	for _, s := range records {
 		entries, err := s.entries(ctx, q, s.cursor, s.cursor)
@@ -120,15 +131,20 @@ func (g *Group) readOrphans(ctx context.Context, q store.Querier) ([]orphan, err
 			return nil, err
 		}
 		if len(entries) > 0 || s.legacyThrough != 0 {
-			orphans = append(orphans, orphan{id: s.id, cursor: s.cursor, file: s.file, last: entries[s.cursor]})
+			orphans = append(orphans, orphan{
+				id:     s.id,
+				cursor: s.cursor,
+				file:   s.file,
+				last:   entries[s.cursor],
+			})
 		}
 	}
 	g.orphans = orphans
 	return orphans, nil
 }
 
-// Unlist records that only the group's files are sources now, and returns those that were read until now
-// and no longer are. Call it when the intakes have begun.
+// Unlist marks the records of all files outside the group as no longer listed. It returns the paths
+// of those that outlog used to read. Call it after the intakes have begun.
 func (g *Group) Unlist(ctx context.Context, db *store.DB) (dropped []string, err error) {
 	records, err := g.unclaimed(ctx, private.Reader(db))
 	records = slices.DeleteFunc(records, func(s record) bool { return !s.listed })
@@ -138,6 +154,7 @@ func (g *Group) Unlist(ctx context.Context, db *store.DB) (dropped []string, err
 	if len(records) == 0 {
 		return nil, nil
 	}
+
 	for _, s := range records {
 		if s.wasRead() {
 			dropped = append(dropped, s.path)

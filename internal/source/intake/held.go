@@ -13,32 +13,32 @@ import (
 	"outlog/store"
 )
 
-// Held is a row that is not in the log.
+// HeldRow is a row that is not imported, because it or an earlier row of its aggregate is invalid.
 type Held struct {
 	EventID       string    `json:"event_id"`
 	Source        string    `json:"source"`
-	Number        int64     `json:"number"` // of the row in its source
+	Number        int64     `json:"number"` // The row's number in its source.
 	AggregateType string    `json:"aggregate_type"`
 	AggregateID   string    `json:"aggregate_id"`
 	Type          string    `json:"type"`
 	State         string    `json:"state"` // dead, blocked, retrying or discarded
 	Reason        string    `json:"reason"`
 	HeldAt        time.Time `json:"held_at"`
-	Waiting       int64     `json:"waiting"` // later rows of its aggregate
-	Payload       string    `json:"-"`       // its first KiB; it may be private, so lists leave it out
+	Waiting       int64     `json:"waiting"` // How many later rows of its aggregate it blocks.
+	Payload       string    `json:"-"`       // The first KiB. It may be private, so lists leave it out.
 }
 
-// ListHeld returns the dead rows and those that are tried again, in the order in which
-// they were read, at most limit of them (0: all).
+// ListHeld returns up to limit dead or retrying rows, in the order in which they were read. A limit
+// of 0 returns all of them.
 func ListHeld(ctx context.Context, db *store.DB, limit int) ([]Held, error) {
 	if limit <= 0 {
-		limit = -1
+		limit = -1 // For SQLite, this means no limit.
 	}
 	return readHeld(ctx, db, `state IN ('dead', 'retrying') ORDER BY id LIMIT ?`, limit)
 }
 
-// FindHeld returns the first held row with an event id, the application's own id, or an
-// aggregate id, alone or as TYPE/ID.
+// FindHeld returns the first held row that matches id. That may be an event id, the application's
+// own event_id, or an aggregate id, alone or as TYPE/ID.
 func FindHeld(ctx context.Context, db *store.DB, id string) (h Held, found bool, err error) {
 	list, err := readHeld(ctx, db, `state <> 'discarded' AND (event_id = upper(?1) OR ?1 IN (nullif(key, ''), aggregate_id, aggregate_type || '/' || aggregate_id)) ORDER BY id LIMIT 1`, id)
 	if len(list) == 0 {
@@ -71,11 +71,11 @@ func readHeld(ctx context.Context, db *store.DB, where string, arg any) ([]Held,
 	return list, nil
 }
 
-// HeldCount counts the rows of a source that hold up others.
+// HeldCount counts the held rows of a source, without those that are only blocked.
 type HeldCount struct {
-	Dead    int64     // invalid rows
-	Retried int64     // rows that wait for another try
-	Since   time.Time // when the oldest was read
+	Dead    int64
+	Retried int64
+	Since   time.Time // When the oldest of the rows was read.
 }
 
 // CountHeld returns a count for each source that has held rows, by its path.
@@ -91,10 +91,10 @@ func CountHeld(ctx context.Context, db *store.DB) (map[string]HeldCount, error) 
 	return counts, err
 }
 
-// Progress says whether the rows of a source get through.
+// Progress shows whether the rows of a source become events, or are all being held.
 type Progress struct {
-	Done  int64 // rows that have become events
-	Stuck int64 // rows that were held since the last of those
+	Done  int64 // The rows that have become events.
+	Stuck int64 // The rows that were held since the last import of an event.
 }
 
 // ReadProgress returns the progress of each source that has made any, by its path. It requires the current format.
@@ -109,22 +109,28 @@ func ReadProgress(ctx context.Context, db *store.DB) (map[string]Progress, error
 	return all, err
 }
 
-// Redrive asks the running intake to try an invalid row again ("" for all of them),
-// with the content that it then has in the source: the application may have
-// corrected it. It returns how many there were. Errors: ErrNotHeld, or the store's.
+// Redrive asks the running intake to retry an invalid row, or all invalid rows if eventID is "". The
+// intake reads the row again, because the application may have corrected it. Redrive returns the
+// number of rows, and ErrNotHeld for an unknown id.
 func Redrive(ctx context.Context, db *store.DB, eventID string) (int64, error) {
-	return oneOrAll(ctx, db, eventID, func(ids []string) (int64, error) { return RedriveRows(ctx, db, ids, "") })
+	return oneOrAll(ctx, db, eventID, func(ids []string) (int64, error) {
+		return RedriveRows(ctx, db, ids, "")
+	})
 }
 
-// Discard gives up an invalid row permanently ("" for all of them): it never becomes an
-// event, and the later rows of its aggregate are imported once the intake runs. It returns
-// how many there were. Errors: ErrNoReason, ErrNotHeld, or the store's.
+// Discard permanently gives up an invalid row, or all invalid rows if eventID is "". The row never
+// becomes an event, and the running intake imports the later rows of its aggregate. Discard returns
+// the number of rows, ErrNoReason for an invalid reason, and ErrNotHeld for an unknown id.
 func Discard(ctx context.Context, db *store.DB, eventID, reason string) (int64, error) {
-	return oneOrAll(ctx, db, eventID, func(ids []string) (int64, error) { return DiscardRows(ctx, db, ids, reason) })
+	return oneOrAll(ctx, db, eventID, func(ids []string) (int64, error) {
+		return DiscardRows(ctx, db, ids, reason)
+	})
 }
 
 // oneOrAll calls do with one id, or with those of all invalid rows if eventID is "".
-func oneOrAll(ctx context.Context, db *store.DB, eventID string, do func(ids []string) (int64, error)) (n int64, err error) {
+func oneOrAll(
+	ctx context.Context, db *store.DB, eventID string, do func(ids []string) (int64, error),
+) (n int64, err error) {
 	ids := []string{strings.ToUpper(eventID)}
 	if eventID == "" {
 		ids, err = store.All(ctx, private.Reader(db), func(rows *sql.Rows, id *string) error { return rows.Scan(id) }, `SELECT event_id FROM intake_held WHERE state = 'dead'`)
@@ -158,9 +164,11 @@ func DiscardRows(ctx context.Context, db *store.DB, ids []string, reason string)
 	return decide(ctx, db, ids, "discarded", reason, `UPDATE intake_held SET state = 'discarded', reason = ?2 WHERE state IN ('dead', 'retrying')`)
 }
 
-// decide runs an operator's action on some rows, and adds one entry to the history. The
-// statement gets the reason as ?2.
-func decide(ctx context.Context, db *store.DB, ids []string, outcome, reason, update string) (n int64, err error) {
+// applyOperatorAction runs update on the held rows with the given event ids, and adds one entry to
+// the history of actions. update must end in a WHERE clause, and may use the reason as ?2.
+func decide(
+	ctx context.Context, db *store.DB, ids []string, outcome, reason, update string,
+) (n int64, err error) {
 	list, err := json.Marshal(ids)
 	if err != nil {
 		return 0, err

@@ -12,13 +12,13 @@ import (
 )
 
 // A held row is invalid, or waits for an invalid row of its aggregate in the same source. It
-// stays in the source. The log keeps a copy too, in case the application deletes it, but only
-// while there is room: copies must never keep other rows out of the log.
+// stays in the source. The log also keeps a copy, in case the application deletes the row. Copies
+// have a quota, because they must never use up the space that other rows' events need.
 
 // rowCopy is a held row as the log stores it.
 type rowCopy struct {
 	Row
-	Partial bool `json:",omitempty"` // the payload is cut off, and the headers are missing
+	Partial bool `json:",omitempty"` // The copy has only the row's number, and at most a payload preview.
 }
 
 // previewBytes is how much of an invalid row's payload operators can always see.
@@ -27,19 +27,19 @@ const previewBytes = 1024
 // heldOverhead is about how many bytes a held row takes in the log without its copy.
 const heldOverhead = 300
 
-// heldSize counts the held rows of a source.
+// heldUsage counts the held rows of a source, and the bytes that they take in the log.
 type heldSize struct{ rows, bytes int64 }
 
-// room is the source's share of Options.Room.
+// heldQuota returns the source's share of Options.MaxHeldBytes.
 func (m *importer) room() int64 { return m.opts.Room / m.opts.Group.size() }
 
-// roomFor reports whether a copy fits. Copies get half of the room; the rest is for
-// the entries of rows without one.
+// hasSpaceForCopy reports whether a full copy fits. Full copies may fill only half of the quota, so
+// that further rows can still be held with a partial copy.
 func (t *importing) roomFor(bytes int) bool {
 	return t.opts.Room == 0 || t.held.bytes+int64(bytes) <= t.room()/2
 }
 
-// copyOf returns what is stored of a row: all of it if there is room.
+// encodeCopy returns the JSON to store for a held row. It is a full copy if the quota allows.
 func (t *importing) copyOf(r *Row, state string) ([]byte, error) {
 	if t.roomFor(len(r.Event.Payload)) {
 		whole, err := json.Marshal(rowCopy{Row: *r})
@@ -50,6 +50,7 @@ func (t *importing) copyOf(r *Row, state string) ([]byte, error) {
 			return whole, nil
 		}
 	}
+
 	c := rowCopy{Row: Row{Number: r.Number}, Partial: true}
 	if state != string(parked.Blocked) {
 		c.Event.Payload = r.Event.Payload[:min(len(r.Event.Payload), previewBytes)]
@@ -57,7 +58,7 @@ func (t *importing) copyOf(r *Row, state string) ([]byte, error) {
 	return json.Marshal(c)
 }
 
-// hold keeps a row that is not in the log. It returns the id under which it did.
+// hold adds a row to intake_held, and returns the event id under which it is held.
 func (t *importing) hold(ctx context.Context, r *Row, id, state, reason string) (string, error) {
 	if t.opts.Room > 0 && t.held.bytes > t.room() {
 		return "", fmt.Errorf("%d rows are invalid or wait for one that is, and max_disk has no room for more; "+
@@ -67,6 +68,7 @@ func (t *importing) hold(ctx context.Context, r *Row, id, state, reason string) 
 	if err != nil {
 		return "", err
 	}
+
 	short := func(s string) string { return validText(s[:min(len(s), maxKeyHeader)]) }
 	e := &r.Event
 	for _, id := range []string{id, t.record.idOfContent(r).String()} { // format 1 may hold another row under the first
@@ -85,8 +87,8 @@ func (t *importing) hold(ctx context.Context, r *Row, id, state, reason string) 
 	return t.record.idOfContent(r).String(), nil // the same row is held already
 }
 
-// relink updates the number of a held row that was found again. If the copies take more than
-// their room, because the limit was lowered, it drops this one.
+// refreshHeldRow updates the number and the copy of a row that was read again, if that row is held.
+// The new copy is partial if the quota has been lowered too far for a full copy.
 func (t *importing) relink(ctx context.Context, r *Row, eventID string) error {
 	var state string
 	var size int64
@@ -98,6 +100,7 @@ func (t *importing) relink(ctx context.Context, r *Row, eventID string) error {
 	if !found {
 		return nil
 	}
+
 	t.held.bytes -= size
 	stored, err := t.copyOf(r, state)
 	t.held.bytes += int64(len(stored))
@@ -105,8 +108,8 @@ func (t *importing) relink(ctx context.Context, r *Row, eventID string) error {
 	return errors.Join(err, updateErr)
 }
 
-// isBlocked reports whether an earlier row of a row's aggregate is held. A row that
-// names no aggregate waits for none.
+// isBlocked reports whether an earlier row of the same aggregate is held. A row without an aggregate
+// is never blocked.
 func (t *importing) isBlocked(ctx context.Context, r *Row) (is bool, err error) {
 	if t.held.rows == 0 || r.Event.AggregateType == "" || r.Event.AggregateID == "" {
 		return false, nil

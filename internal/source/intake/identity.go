@@ -13,15 +13,15 @@ import (
 	"outlog/outbox"
 )
 
-// Place identifies a row where it is. A number alone does not: after a restore or a rebuild,
-// another row may have it.
+// RowRef identifies a row in its source. The number alone is not enough, because another row may
+// have that number after a restore or a rebuild.
 type Place struct {
 	Number  int64
-	mark    int64 // hash of the key, and of the time unless the key is globally unique
-	content int64 // hash of aggregate, type and payload
+	mark    int64 // See Row.keyHash. The ledger stores it in the column "mark".
+	content int64
 }
 
-// Place returns the identity of the row.
+// Ref returns the reference that identifies the row in its source.
 func (r *Row) Place() Place {
 	at := r.IDTime
 	if r.timed() {
@@ -30,6 +30,7 @@ func (r *Row) Place() Place {
 	return Place{r.Number, r.mark(at), contentOf(&r.Event)}
 }
 
+// keyHash hashes the row's key. Unless the key is globally unique, the hash includes createdAt.
 func (r *Row) mark(at time.Time) int64 {
 	if _, global := canonical(r.KeyText); global {
 		return hash64(r.Key, "")
@@ -37,11 +38,11 @@ func (r *Row) mark(at time.Time) int64 {
 	return hash64(r.Key, millis(at))
 }
 
-// formerMark is the mark that format 3 stored, which lacks some forms of the time.
+// format3KeyHash returns the hash as format 3 stored it. That format could parse fewer kinds of time.
 func (r *Row) formerMark() int64 { return r.mark(r.IDTime) }
 
-// timed reports whether the row's time is part of its identity. That holds for an integer key,
-// because a restored or emptied table gives the same integers to other events.
+// hasTimedIntegerKey reports whether the row has an integer key and a time. The time is then part of
+// its identity, because a restored or emptied table gives the same integers to other events.
 func (r *Row) timed() bool {
 	if r.CreatedAt.IsZero() || len(r.KeyText) > 20 {
 		return false
@@ -54,12 +55,13 @@ func contentOf(e *outbox.Event) int64 {
 	return hash64(e.AggregateType, e.AggregateID, e.Type, string(e.Payload))
 }
 
-// canonical returns one spelling for all ways to write a key, and whether the key is unique
-// beyond its file: a ULID, a UUID or 32 hexadecimal digits.
+// canonicalKey normalizes the spelling of a key. isGlobal reports whether the key is globally unique,
+// which is assumed of a ULID, a UUID and any 32 hexadecimal digits.
 func canonical(key string) (text string, global bool) {
 	if id, err := ulid.ParseStrict(strings.ToUpper(key)); err == nil {
 		return id.String(), true
 	}
+
 	digits := key
 	if len(key) == 36 && key[8] == '-' && key[13] == '-' && key[18] == '-' && key[23] == '-' {
 		digits = strings.ReplaceAll(key, "-", "")
@@ -70,24 +72,35 @@ func canonical(key string) (text string, global bool) {
 	return key, false
 }
 
-// identity is what makes two rows the same event: they have the same key, scope and content.
+// rowIdentity is a row's dedup key: rows with the same key, scope and content are the same event.
 type identity struct {
-	key     int64 // hash of the canonical key; for a row without one, of its number and time
-	scope   int64 // the source's id, or 0 for a globally unique key in a listed file
+	key     int64 // The hash of the canonical key, or of the number and time if the row has no key.
+	scope   int64 // The source's id, or 0 for a globally unique key in a listed file.
 	content int64
-	time    int64 // in ms, of a timed row and of a tenant's row without a unique key; otherwise 0
-	global  bool  // the key is globally unique
+
+	// createdAt is in Unix milliseconds. It is set only for a row with an integer key, and for a
+	// tenant's row whose key is not globally unique.
+	time int64
+
+	global bool // The key is globally unique.
 }
 
+// identify returns the identity that a row has in this source.
 func (s *record) identify(r *Row, content int64) identity {
 	key, global := canonical(r.KeyText)
-	who := identity{key: hash64(key), scope: s.id, content: content, global: global}
+	who := identity{
+		key:     hash64(key),
+		scope:   s.id,
+		content: content,
+		global:  global,
+	}
 	if global && s.tenant == "" {
 		who.scope = 0
 	}
 	if key == "" {
 		who.key = hash64(strconv.FormatInt(r.Number, 10), millis(r.IDTime))
 	}
+
 	if r.timed() || (s.tenant != "" && !global && !r.CreatedAt.IsZero()) {
 		who.time = r.CreatedAt.UnixMilli()
 	}
@@ -97,8 +110,8 @@ func (s *record) identify(r *Row, content int64) identity {
 	return who
 }
 
-// idOfKey returns the event id for a globally unique key. A ULID is kept. Any other id begins
-// with the row's time, because rising ids keep the indexes on them dense.
+// eventIDFromKey returns the event id for a globally unique key. A ULID is kept. Any other key is
+// hashed, and prefixed with the row's time, because ascending ids keep their indexes dense.
 func idOfKey(key string, at time.Time) ulid.ULID {
 	if id, err := ulid.ParseStrict(strings.ToUpper(key)); err == nil {
 		return id
@@ -106,36 +119,42 @@ func idOfKey(key string, at time.Time) ulid.ULID {
 	return makeID(at, sha256.Sum256([]byte(key)))
 }
 
-// idOfContent returns the event id for a row whose key alone does not identify it. It depends
-// only on the row and the file's name, so it is the same after a lost data directory.
+// eventIDFromContent returns the event id for a row whose key alone does not identify it. The id
+// depends only on the row and the source's label, so it is the same after a lost data directory.
 func (s *record) idOfContent(r *Row) ulid.ULID {
 	file := s.label
 	number := ""
 	at := time.Time{}
+
 	key, global := canonical(r.KeyText)
 	switch {
-	case global && s.tenant == "": // reused; a copy of the file has the same event
+	case global && s.tenant == "":
+		// The application has reused the key. A copy of the file must produce the same id.
 		file = ""
-	case key == "": // two such rows with the same content are two events
+	case key == "":
+		// Two rows without a key are two events, even if their content is the same.
 		number, at = strconv.FormatInt(r.Number, 10), r.IDTime
 	case r.again:
 		number, at = millis(r.CreatedAt), r.CreatedAt
 	}
+
 	e := &r.Event
 	return makeID(at, hash(file, key, number, e.AggregateType, e.AggregateID, e.Type, string(e.Payload)))
 }
 
+// makeULID builds a ULID from a time, which may be zero, and the first 80 bits of a hash.
 func makeID(at time.Time, sum [sha256.Size]byte) (id ulid.ULID) {
 	if ms := at.UnixMilli(); ms > 0 {
-		_ = id.SetTime(uint64(ms)) // fails after the year 10889, and leaves 0
+		_ = id.SetTime(uint64(ms)) // After the year 10889 this fails, and leaves the time 0.
 	}
-	_ = id.SetEntropy(sum[:10]) // fails for another length
+	_ = id.SetEntropy(sum[:10]) // This fails only for a wrong length.
 	return id
 }
 
 func millis(t time.Time) string { return strconv.FormatInt(t.UnixMilli(), 10) }
 
-// hash digests a list of texts. Each is preceded by its length, so their borders count.
+// hash returns the SHA-256 of some strings. It prefixes each with its length, so that ("ab", "c")
+// differs from ("a", "bc"). Until the end, sum serves as the buffer for those lengths.
 func hash(parts ...string) (sum [sha256.Size]byte) {
 	h := sha256.New()
 	for _, p := range parts {

@@ -17,23 +17,26 @@ import (
 	"outlog/store"
 )
 
-// Table intake_imported has the identity of every row that was read. It outlives rows and events,
-// so a row that comes back with a backup is recognised, unless package retention has forgotten it.
+// The import history, table intake_imported, has the identity of every row that was read. It
+// outlives rows and events. So a row that comes back with a backup is recognised, unless package
+// retention has forgotten it.
 
-// verdict is what earlier rows say about a row.
+// keyHistory describes the earlier rows that had the same key as a new row.
 type verdict struct {
-	repeat  bool   // a row with its key and content was read before,
-	eventID string // and belongs to this event; "" if it was skipped
-	reused  bool   // a row with its key had other content
-	idTaken bool   // and got the id that the key gives
+	repeat  bool   // An earlier row had the same content too.
+	eventID string // The event of that earlier row, or "" if the row was skipped.
+	reused  bool   // The earlier rows all had other content.
+	idTaken bool   // An earlier row may have the event id that is made from the key.
 }
 
 // usesCompared bounds the work for a key that very many rows have.
 const usesCompared = 64
 
-// findEarlierUses looks a row up among the earlier ones. Another tenant's row is never the same event, but
-// it may have the id that a globally unique key gives.
-func (s *record) findEarlierUses(ctx context.Context, tx *store.Tx, who identity, byKey ulid.ULID) (v verdict, err error) {
+// readKeyHistory looks up a row in the import history. keyID is the event id that is made from the
+// row's key. Another tenant's row is never a duplicate, but it may have taken keyID.
+func (s *record) findEarlierUses(
+	ctx context.Context, tx *store.Tx, who identity, byKey ulid.ULID,
+) (v verdict, err error) {
 	lowest, highest := s.id, s.id // of the scopes in which the key counts
 	if who.global {
 		lowest, highest = 0, math.MaxInt64
@@ -57,8 +60,8 @@ func (s *record) findEarlierUses(ctx context.Context, tx *store.Tx, who identity
 	return v, err
 }
 
-// identify returns the identity of a row, and decides whether it repeats the integer key and the
-// content of an earlier row at another time. eventID is the row's event, "" if that is not known.
+// identify sets row.isRecurrence, and returns the row's identity, which depends on that flag.
+// eventID is the row's event, or "" if that is not known.
 func (t *importing) identify(ctx context.Context, r *Row, content int64, eventID string) (identity, error) {
 	r.again = false
 	first := t.record.identify(r, content)
@@ -101,7 +104,7 @@ func (t *importing) identify(ctx context.Context, r *Row, content int64, eventID
 
 var rememberRows = forRows(`INSERT OR REPLACE INTO intake_imported (key, scope, content, event_id, created_at, read_s) VALUES ROWS`, `(?, ?, ?, ?, ?, ?)`)
 
-// remember records that rows belong to their events, or were skipped if they have none.
+// addToHistory adds rows to the import history. A skipped row has no event id, and gets NULL.
 func remember(ctx context.Context, tx *store.Tx, rows ...imported) error {
 	args := make([]any, 0, 6*len(rows))
 	for _, r := range rows {
@@ -111,6 +114,7 @@ func remember(ctx context.Context, tx *store.Tx, rows ...imported) error {
 		}
 		args = append(args, r.who.key, r.who.scope, r.who.content, stored, r.who.time, tx.Now().Unix())
 	}
+
 	_, err := tx.ExecContext(ctx, rememberRows(len(rows)), args...)
 	return err
 }
@@ -118,7 +122,7 @@ func remember(ctx context.Context, tx *store.Tx, rows ...imported) error {
 // idText scans the 16 bytes of a ULID as its text, and NULL as "".
 type idText struct{ to *string }
 
-// Scan is sql.Scanner.
+// Scan implements sql.Scanner.
 func (t idText) Scan(value any) error {
 	*t.to = ""
 	if b, ok := value.([]byte); ok && len(b) == len(ulid.ULID{}) {
@@ -130,8 +134,8 @@ func (t idText) Scan(value any) error {
 // mostEventIDs bounds the result of EventIDs.
 const mostEventIDs = 100
 
-// EventIDs returns the ids of the events that were made from rows with the application's own
-// id, at most 100. It returns none for a log without an intake.
+// EventIDs returns the ids of up to 100 events whose rows had key as their event_id. It returns none
+// for a log without an intake.
 func EventIDs(ctx context.Context, db *store.DB, key string) ([]string, error) {
 	ok, err := parked.HasTable(ctx, private.Reader(db), "intake_imported")
 	if err != nil {
@@ -140,6 +144,7 @@ func EventIDs(ctx context.Context, db *store.DB, key string) ([]string, error) {
 	if !ok || key == "" {
 		return nil, nil
 	}
+
 	text, _ := canonical(key)
 	ids, err := store.All(ctx, private.Reader(db), func(rows *sql.Rows, id *string) error { return rows.Scan(idText{id}) },
 		`SELECT event_id FROM intake_imported WHERE key = ?1 AND event_id IS NOT NULL

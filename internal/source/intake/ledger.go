@@ -17,10 +17,12 @@ import (
 // entry is what the ledger knows about a row.
 type entry struct {
 	number int64
-	// A part is NULL after the columns that it was made of have changed.
+
+	// A hash is NULL if the settings have since named other columns for its inputs.
 	mark, content sql.Null[int64]
-	eventID       string // "": the row was skipped
-	held          bool   // the row is invalid, or waits for one that is
+
+	eventID string // It is "" if the row was skipped.
+	held    bool
 }
 
 // is reports whether the entry describes this row. A held row may have other content by
@@ -35,7 +37,9 @@ func (e entry) current(p Place) bool {
 }
 
 // entries returns the ledger's entries with numbers in a closed range, by number.
-func (s *record) entries(ctx context.Context, q store.Querier, from, through int64) (map[int64]entry, error) {
+func (s *record) entries(
+	ctx context.Context, q store.Querier, from, through int64,
+) (map[int64]entry, error) {
 	list, err := store.All(ctx, q, func(rows *sql.Rows, e *entry) error {
 		return rows.Scan(&e.number, &e.mark, &e.content, &e.eventID, &e.held)
 	}, `SELECT number, mark, content, event_id, EXISTS (SELECT 1 FROM intake_held h WHERE h.event_id = r.event_id AND state <> 'discarded')
@@ -43,6 +47,7 @@ func (s *record) entries(ctx context.Context, q store.Querier, from, through int
 	if err != nil {
 		return nil, fmt.Errorf("read which rows were imported: %w", err)
 	}
+
 	byNumber := make(map[int64]entry, len(list))
 	for _, e := range list {
 		byNumber[e.number] = e
@@ -50,14 +55,17 @@ func (s *record) entries(ctx context.Context, q store.Querier, from, through int
 	return byNumber, nil
 }
 
+// upsertLedger takes the source's id, and tuples of number, key hash, content hash and event id.
+// SQLite needs the WHERE clause to parse an ON CONFLICT that follows a SELECT.
 var enterRows = forRows(`INSERT OR FAIL INTO intake_rows (source, number, mark, content, event_id, position)
 	SELECT ?, column1, column2, column3, column4, coalesce((SELECT position FROM outbox WHERE event_id = column4),
 		iif(column4 = '' OR EXISTS (SELECT 1 FROM intake_held WHERE event_id = column4), NULL, 0)) FROM (VALUES ROWS) WHERE true
 	ON CONFLICT DO UPDATE SET mark = excluded.mark, content = excluded.content, event_id = excluded.event_id,
 		position = iif(excluded.position > 0 OR event_id <> excluded.event_id, excluded.position, position)`, `(?, ?, ?, ?)`)
 
-// enter records which events rows belong to. A new entry whose event is neither in the log nor held gets the
-// position 0: its row has come back after the event was pruned. An entry that exists keeps what it knows.
+// addToLedger records each row's event, and that event's position. The position is NULL for a held or
+// skipped row, and 0 for a row that has come back after its event was pruned. An existing entry
+// keeps the position of its pruned event.
 func (s *record) enter(ctx context.Context, tx *store.Tx, rows ...imported) error {
 	args := append(make([]any, 0, 1+4*len(rows)), s.id)
 	for _, r := range rows {
@@ -72,6 +80,7 @@ func (s *record) forget(ctx context.Context, db *store.DB, numbers []int64) erro
 	if len(numbers) == 0 {
 		return nil
 	}
+
 	return db.UpdateLazy(ctx, func(tx *store.Tx) error {
 		for _, n := range numbers {
 			if _, err := tx.ExecContext(ctx, `DELETE FROM intake_rows WHERE source = ? AND number = ?`, s.id, n); err != nil {
@@ -88,7 +97,8 @@ func AnySkipped(ctx context.Context, q store.Querier) (is bool, err error) {
 	return is, err
 }
 
-// AnyRowless reports whether an unfinished event was made of a row that has left its table, as after a restore.
+// HasEventsWithoutRows reports whether the row of any unfinished event has left its table, as happens
+// when the application's file is restored.
 func AnyRowless(ctx context.Context, q store.Querier) (is bool, err error) {
 	err = q.QueryRowContext(ctx, `SELECT EXISTS (SELECT 1 FROM (`+delivery.Unfinished+` EXCEPT SELECT position FROM intake_rows) u
 		CROSS JOIN outbox o USING (position) WHERE iif(json_valid(o.headers), o.headers ->> ?, NULL) IS NOT NULL)`, outbox.SourceRow).Scan(&is)

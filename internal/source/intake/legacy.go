@@ -19,12 +19,13 @@ import (
 // every id from the key and the time. This file recognises those rows, so that they keep
 // their ids and are not delivered again.
 
-// legacyKeys returns the keys that format 1 may have given a row. For a row without one it
-// made a key of the whole row, with the time if a column for that was named.
+// legacyKeys returns the keys that format 1 may have given a row. If the row had no key, format 1
+// hashed the whole row. That included the time only if a column was configured for it.
 func legacyKeys(r *Row) (keys []string) {
 	if r.Key != "" {
 		return []string{r.Key}
 	}
+
 	e := &r.Event
 	for _, at := range []time.Time{r.IDTime, {}} {
 		b, _ := json.Marshal([]any{r.Number, at, e.AggregateType, e.AggregateID, e.Type, append([]byte{}, e.Payload...)}) // strings, bytes and times
@@ -34,9 +35,12 @@ func legacyKeys(r *Row) (keys []string) {
 	return keys
 }
 
-// legacyEvent returns the event that format 1 made of a row. The id is "" if it made none of
-// a row that it knew, or has pruned it: such a row may have been skipped, so it stays.
-func (m *importer) legacyEvent(ctx context.Context, tx *store.Tx, r *Row, who identity) (eventID string, found bool, err error) {
+// findLegacyEvent reports whether format 1 has read a row, and returns the row's event. eventID is ""
+// if that event is neither in the log nor held. The row then counts as skipped and is never deleted,
+// because a pruned event cannot be told from a skipped row.
+func (m *importer) legacyEvent(
+	ctx context.Context, tx *store.Tx, r *Row, who identity,
+) (eventID string, found bool, err error) {
 	passed := r.Number > 0 && r.Number <= m.record.legacyThrough // format 1 has read this row, or one with its number
 	if passed && m.held.rows > 0 {
 		found, err := store.Found(tx.QueryRowContext(ctx, `SELECT event_id FROM intake_held
@@ -49,6 +53,7 @@ func (m *importer) legacyEvent(ctx context.Context, tx *store.Tx, r *Row, who id
 			return eventID, found, nil
 		}
 	}
+
 	for _, key := range legacyKeys(r) {
 		own := idOfKey(key, r.IDTime)
 		// The time differs if a column for it was named or dropped since.
@@ -57,6 +62,7 @@ func (m *importer) legacyEvent(ctx context.Context, tx *store.Tx, r *Row, who id
 		if err != nil {
 			return "", false, err
 		}
+
 		for _, id := range ids {
 			if id != own && id.Time() != 0 && own.Time() != 0 && !passed {
 				continue
@@ -72,8 +78,9 @@ func (m *importer) legacyEvent(ctx context.Context, tx *store.Tx, r *Row, who id
 	return "", false, nil
 }
 
-// legacyMatch reports whether format 1 gave id to this row, which has the same key. own is the
-// id that it would give the row today.
+// matchLegacyID reports whether format 1 gave storedID to this row, and not to another row with the
+// same key. expectedID is the id that format 1 would give the row today. The results are those of
+// findLegacyEvent.
 func (m *importer) legacyMatch(ctx context.Context, tx *store.Tx, r *Row, who identity, id, own ulid.ULID, passed bool) (eventID string, found bool, err error) {
 	var e outbox.Event
 	logged, err := store.Found(tx.QueryRowContext(ctx, `SELECT aggregate_type, aggregate_id, type, payload FROM outbox WHERE event_id = ?`, id.String()),
@@ -84,12 +91,14 @@ func (m *importer) legacyMatch(ctx context.Context, tx *store.Tx, r *Row, who id
 	if logged && contentOf(&e) == who.content {
 		return id.String(), true, nil
 	}
+
 	var claimed, held bool // by an earlier row with this key; as an invalid or waiting row
 	err = tx.QueryRowContext(ctx, `SELECT EXISTS (SELECT 1 FROM intake_imported WHERE key = ?1 AND scope = ?2 AND (event_id = ?3 OR event_id IS NULL)),
 		EXISTS (SELECT 1 FROM intake_held WHERE event_id = ?4)`, who.key, who.scope, id[:], id.String()).Scan(&claimed, &held)
 	if err != nil {
 		return "", false, err
 	}
+
 	switch {
 	case claimed:
 		return "", false, nil
@@ -102,7 +111,7 @@ func (m *importer) legacyMatch(ctx context.Context, tx *store.Tx, r *Row, who id
 	return "", passed || who.global || r.Key == "" || timedByKey, nil
 }
 
-// isLegacy reports whether format 1 gave out an id.
+// isLegacyID reports whether format 1 has assigned an event id.
 func (t *importing) isLegacy(ctx context.Context, eventID string) (is bool, err error) {
 	id, err := ulid.ParseStrict(eventID)
 	if err != nil {
@@ -114,7 +123,8 @@ func (t *importing) isLegacy(ctx context.Context, eventID string) (is bool, err 
 	return is, err
 }
 
-// legacyBacklog reports whether events are unfinished whose rows format 1 may have deleted.
+// hasLegacyBacklog reports whether any event that format 1 imported is unfinished. Format 1 may
+// already have deleted the rows of such events.
 func (s *record) legacyBacklog(ctx context.Context, q store.Querier) (waits bool, err error) {
 	return delivery.AnyUnfinished(ctx, q, s.legacyHead)
 }

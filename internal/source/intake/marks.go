@@ -6,11 +6,11 @@ import (
 	"time"
 )
 
-// Marks say which rows were in the sources before their application started. Only those count for
-// Options.From, however late the intake begins.
+// Marks records the last row of each source from before the application started. Options.From then
+// applies only up to that row, however late the intake begins.
 type Marks struct {
 	At      time.Time       `json:"at"`
-	Sources map[string]mark `json:"sources,omitempty"` // by name; it lacks those that could not be read
+	Sources map[string]mark `json:"sources,omitempty"` // By name. Unreadable sources are left out.
 }
 
 // mark describes a source by its last row.
@@ -25,7 +25,7 @@ type mark struct {
 
 func (m mark) place() Place { return Place{Number: m.Number, mark: m.Key, content: m.Content} }
 
-// Add marks a source, if it can be read. It does not close it.
+// Add records the source's last row, unless the source is unreadable. It does not close the source.
 func (m *Marks) Add(ctx context.Context, source Source) {
 	var found mark
 	err := WhileBusy(ctx, func() (err error) {
@@ -35,6 +35,7 @@ func (m *Marks) Add(ctx context.Context, source Source) {
 	if err != nil {
 		return
 	}
+
 	if m.Sources == nil {
 		m.Sources = map[string]mark{}
 	}
@@ -52,6 +53,7 @@ func markOf(ctx context.Context, source Source) (mark, error) {
 	if len(b.Rows) == 0 {
 		return mark{Empty: true}, nil
 	}
+
 	last, err := source.Find(ctx, []int64{b.Last})
 	if err != nil {
 		return mark{}, err
@@ -59,12 +61,18 @@ func markOf(ctx context.Context, source Source) (mark, error) {
 	if last[0] == nil {
 		return mark{}, ErrBusy
 	}
+
 	p := last[0].Place()
-	return mark{Many: b.IsMany(), Number: p.Number, Key: p.mark, Content: p.content}, nil
+	return mark{
+		Many:    b.IsMany(),
+		Number:  p.Number,
+		Key:     p.mark,
+		Content: p.content,
+	}, nil
 }
 
-// startAtMark is start for a source that has a mark. decided is false if the source is not the marked one any
-// more, or if only the times of its rows can tell the old ones.
+// startAtMark chooses a new source's start from Options.Marks, and returns the last row to skip, or
+// nil for none. isDecided is false if the mark is missing, outdated or not enough to decide.
 func (o *origin) startAtMark(ctx context.Context) (skipped *Row, decided bool, err error) {
 	m, known := o.opts.Marks.Sources[o.source.Name()]
 	asks := o.opts.From == ""

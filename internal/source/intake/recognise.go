@@ -9,9 +9,9 @@ import (
 	"outlog/store"
 )
 
-// findRecord returns the record that belongs to the source, or an empty one. A source is
-// recognised by its place if it has been listed ever since, else by its last imported row. Its name
-// proves nothing: every tenant's file may be called app.db.
+// findRecord returns the source's record, or the zero record for a new source. A file that has stayed
+// listed is recognised by its location, and any other file by its last imported row. The file's name
+// alone proves nothing, because every customer's file may be called app.db.
 func (o *origin) findRecord(ctx context.Context, b Batch, readable bool) (here record, err error) {
 	if o.opts.tenant != "" {
 		return o.findTenantRecord(ctx)
@@ -39,7 +39,8 @@ func (o *origin) findRecord(ctx context.Context, b Batch, readable bool) (here r
 	return here, nil
 }
 
-// findOrphan returns the unclaimed record whose last row the source has, or an empty one. b has its first rows.
+// findRecordByLastRow returns the orphaned record whose last imported row is in the source, or the
+// zero record. batch has the source's first rows.
 func (o *origin) findOrphan(ctx context.Context, b Batch) (record, error) {
 	orphans, err := o.opts.Group.readOrphans(ctx, private.Reader(o.db))
 	if err != nil {
@@ -84,8 +85,8 @@ func (o *origin) findOrphan(ctx context.Context, b Batch) (record, error) {
 	return record{}, nil
 }
 
-// recognises reports whether r is a record's last row, and that cannot be chance. Two
-// tenants' files often begin with equal rows, and taking one for the other would drop its events.
+// isConclusiveMatch reports whether row is the record's last imported row, and the match cannot be a
+// coincidence. Two customers' files often begin with equal rows, and confusing them would drop events.
 func (o *origin) recognises(ctx context.Context, s record, r *Row, sameFile bool) (bool, error) {
 	same, err := s.atCursor(ctx, private.Reader(o.db), r)
 	if err != nil {
@@ -97,6 +98,9 @@ func (o *origin) recognises(ctx context.Context, s record, r *Row, sameFile bool
 	if _, global := canonical(r.KeyText); global || sameFile {
 		return true, nil
 	}
+
+	// A weaker key suffices only if the row has a time, the old file is gone, and more than one row
+	// was imported from that file.
 	undated := !r.timed() && r.IDTime.IsZero()
 	if s.staysElsewhere(o.db, o.source.Name()) || undated {
 		return false, nil
@@ -108,11 +112,12 @@ func (o *origin) recognises(ctx context.Context, s record, r *Row, sameFile bool
 	return several, err
 }
 
-// atCursor reports whether r is the last row that was imported.
+// isCursorRow reports whether row is the last row that was imported. row may be nil.
 func (s *record) atCursor(ctx context.Context, q store.Querier, r *Row) (bool, error) {
 	if r == nil || r.Number != s.cursor {
 		return false, nil
 	}
+
 	entries, err := s.entries(ctx, q, s.cursor, s.cursor)
 	e, ok := entries[s.cursor]
 	if err != nil {

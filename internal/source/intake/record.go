@@ -32,8 +32,8 @@ type record struct {
 	formerCursor int64
 }
 
-// settling reports whether rows from before the first start or the upgrade may be missing
-// from the ledger. The first audit enters them.
+// needsBackfill reports whether skipped rows or rows of format 1 may still be missing from the
+// ledger. The first audit adds them.
 func (s *record) settling() bool { return s.skipThrough != 0 || s.legacyThrough != 0 }
 
 // skips reports whether --from now applies to a row that the ledger does not have.
@@ -62,7 +62,7 @@ func readRecords(ctx context.Context, q store.Querier, where string, args ...any
 	return list, nil
 }
 
-// save stores a record, and gives a new one its id.
+// save stores the record without its tenancy. It assigns an id to a new record.
 func (s *record) save(ctx context.Context, tx *store.Tx) error {
 	if s.id == 0 {
 		if err := tx.QueryRowContext(ctx, `SELECT coalesce(max(id), 0) + 1 FROM intake_sources`).Scan(&s.id); err != nil {
@@ -89,8 +89,8 @@ func deleteRecord(ctx context.Context, tx *store.Tx, id int64) error {
 	return errors.Join(err, tenantErr)
 }
 
-// relayout stores a source's current layout. It blanks those parts of the ledger that were
-// computed from other columns, so that rows are recognised by the remaining parts.
+// changeLayout stores a new layout. It clears the ledger's hashes whose columns have changed, so that
+// rows are still recognised by their number and the remaining hash.
 func (s *record) relayout(ctx context.Context, tx *store.Tx, to Layout) error {
 	from := s.layout
 	s.layout = to
@@ -115,7 +115,7 @@ func (s *record) relayout(ctx context.Context, tx *store.Tx, to Layout) error {
 	return s.save(ctx, tx)
 }
 
-// whyReread explains why the source is read from its beginning, given the cursor that was lost.
+// rewindReason explains to the operator why the cursor was moved from oldCursor to the beginning.
 func (s *record) whyReread(lost int64) string {
 	if s.formerTable != "" && s.formerCursor == lost {
 		return fmt.Sprintf("the setting table has changed from %[1]s to %[2]s, so %[2]s is read from its beginning, and rows in %[1]s are no longer read", s.formerTable, s.layout.Table)
@@ -131,15 +131,16 @@ func (l Layout) equal(other Layout) bool {
 	return l.Table == other.Table && maps.Equal(l.Columns, other.Columns)
 }
 
-// location is a path in the forms by which records know their files. Finding them takes many system calls.
+// fileLocation has the forms of a path that a record may contain: as configured, relative to the data
+// directory, and with symbolic links resolved. Computing them takes many system calls.
 type location struct{ path, relative, resolved string }
 
 func locate(db *store.DB, path string) location {
 	return location{path, relativeTo(db, path), platform.Resolve(path)}
 }
 
-// isAt reports whether the source was last seen at a path, or at the same place relative to the
-// data directory.
+// isAt reports whether the source was last seen at a location, by either its absolute or its relative
+// path. A record of format 1 has no relative path, and is also compared with the resolved path.
 func (s *record) isAt(l location) bool {
 	return s.path == l.path || s.relative == l.relative || (s.relative == "" && s.path == l.resolved)
 }
@@ -151,13 +152,13 @@ func listedAt(ctx context.Context, db *store.DB, path string) ([]record, error) 
 	return slices.DeleteFunc(list, func(s record) bool { return !s.isAt(l) }), err
 }
 
-// movedTo reports whether a file with the source's name is at path, and none where it was.
+// seemsMovedTo reports whether the record's file is gone, and path has the same base name.
 func (s *record) movedTo(path string) bool {
 	_, err := os.Stat(s.path)
 	return filepath.Base(s.path) == filepath.Base(path) && os.IsNotExist(err)
 }
 
-// place returns where the source is, if it has kept its place relative to the data directory.
+// expectedPath returns where the file is if it has kept its path relative to the data directory.
 func (s *record) place(db *store.DB) string {
 	if filepath.IsAbs(s.relative) {
 		return s.relative
@@ -165,7 +166,7 @@ func (s *record) place(db *store.DB) string {
 	return filepath.Join(filepath.Dir(platform.Resolve(platform.Absolute(db.Path()))), s.relative)
 }
 
-// staysElsewhere reports whether the source's place is not path, and may still have a file.
+// mayExistElsewhere reports whether the record's file may still exist at another location than path.
 func (s *record) staysElsewhere(db *store.DB, path string) bool {
 	taken := func(place string) bool {
 		_, err := os.Stat(place)
@@ -185,17 +186,17 @@ func relativeTo(db *store.DB, path string) string {
 
 // Known is an application's file as a log remembers it.
 type Known struct {
-	// Path is where the file is, if it has kept its place relative to the data directory.
+	// Path is where the file is if it has kept its path relative to the data directory.
 	Path   string
 	Layout Layout
-	Keep   bool // its rows must never be deleted
+	Keep   bool // The file's rows must never be deleted.
 	// Foreign says that the data directory is a copy, and Path leads to the original's file.
 	Foreign bool
 
 	record record
 }
 
-// KnownSources returns the files whose rows a log has imported, by path.
+// KnownSources returns the files whose rows a log has imported, sorted by path.
 func KnownSources(ctx context.Context, db *store.DB) (list []Known, err error) {
 	records, err := readRecords(ctx, private.Reader(db), `true`)
 	taken := map[string]bool{} // the places of listed files

@@ -20,24 +20,24 @@ const (
 	releaseBytes = 8 << 20
 )
 
-// releaser carries out what operators decide about invalid rows.
+// releaser imports held rows after an operator has redriven or discarded an invalid row.
 type releaser struct {
 	*subject
 	rows    *importer
 	removal *remover
-	decided bool // an operator may have redriven or discarded a row
+	decided bool // An operator may have redriven or discarded a row.
 }
 
-// heldRow is a held row that is to be tried.
+// dueRow is a held row that is due for another attempt.
 type heldRow struct {
 	id, number                 int64
 	eventID                    string
 	aggregateType, aggregateID string
-	size                       int64 // of its copy
+	size                       int64
 }
 
-// resume counts the source's held rows, and makes the first one of each aggregate due
-// unless it is invalid.
+// unblockFirstRows counts the source's held rows again. If the first held row of an aggregate is
+// blocked, nothing blocks it any more, so it becomes due.
 func (rl *releaser) resume(ctx context.Context) error {
 	if err := rl.count(ctx); err != nil {
 		return err
@@ -59,7 +59,7 @@ func (rl *releaser) count(ctx context.Context) error {
 	return err
 }
 
-// step carries out what operators have decided about invalid rows.
+// step cleans up after discarded rows, and retries one batch of the held rows that are due.
 func (rl *releaser) step(ctx context.Context) error {
 	if !rl.decided {
 		return nil
@@ -67,6 +67,7 @@ func (rl *releaser) step(ctx context.Context) error {
 	if err := rl.settleDiscarded(ctx); err != nil {
 		return err
 	}
+
 	due, err := rl.dueRows(ctx)
 	if err != nil {
 		return err
@@ -91,6 +92,7 @@ func (rl *releaser) settleDiscarded(ctx context.Context) error {
 	if !any {
 		return nil
 	}
+
 	err := rl.db.UpdateLazy(ctx, func(tx *store.Tx) error {
 		_, err := tx.ExecContext(ctx, `UPDATE intake_held SET row = x'' WHERE `+unsettled, rl.record.path)
 		return err
@@ -98,12 +100,13 @@ func (rl *releaser) settleDiscarded(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
+
 	rl.removal.wanted = true
 	return rl.resume(ctx)
 }
 
-// dueRows returns the rows to try in this step, in order: each due row, and then the rows
-// that wait for it.
+// readDueRows returns the rows to attempt in this step. Each retrying row is followed by the rows
+// that it blocks, in order.
 func (rl *releaser) dueRows(ctx context.Context) (list []heldRow, err error) {
 	const columns = `SELECT id, number, event_id, aggregate_type, aggregate_id, length(row) FROM intake_held `
 	scan := func(rows *sql.Rows, h *heldRow) error {
@@ -113,6 +116,7 @@ func (rl *releaser) dueRows(ctx context.Context) (list []heldRow, err error) {
 	if err != nil {
 		return nil, err
 	}
+
 	for _, h := range heads {
 		list = append(list, h)
 		if h.aggregateType == "" || h.aggregateID == "" {
@@ -125,6 +129,7 @@ func (rl *releaser) dueRows(ctx context.Context) (list []heldRow, err error) {
 		}
 		list = append(list, waiting...)
 	}
+
 	var size int64
 	for i := range list {
 		size += list[i].size
@@ -135,7 +140,7 @@ func (rl *releaser) dueRows(ctx context.Context) (list []heldRow, err error) {
 	return list, nil
 }
 
-// release tries held rows in one transaction, with the content that they now have in the source.
+// release retries held rows in one transaction, with the content that they now have in the source.
 func (rl *releaser) release(ctx context.Context, list []heldRow) error {
 	numbers := make([]int64, len(list))
 	for i := range list {
@@ -145,6 +150,7 @@ func (rl *releaser) release(ctx context.Context, list []heldRow) error {
 	if err != nil {
 		return err
 	}
+
 	return rl.rows.transact(ctx, auditing, func(t *importing) error {
 		type aggregate struct{ kind, id string }
 		stopped := map[aggregate]bool{} // by a row that is still invalid
@@ -154,6 +160,7 @@ func (rl *releaser) release(ctx context.Context, list []heldRow) error {
 			if stopped[a] && a.kind != "" && a.id != "" {
 				continue
 			}
+
 			released, err := t.releaseRow(ctx, h, r)
 			if err != nil {
 				return fmt.Errorf("row %d: %w", h.number, err)
@@ -170,8 +177,8 @@ func (rl *releaser) release(ctx context.Context, list []heldRow) error {
 	})
 }
 
-// releaseRow appends the event of a held row, or marks the row as invalid. r is the row that has
-// its number now; if that is none or another one, the copy is used.
+// releaseRow appends the event of a held row, or marks the row as dead if it is invalid. current is
+// the source's row with the same number, or nil.
 func (t *importing) releaseRow(ctx context.Context, h heldRow, r *Row) (released bool, err error) {
 	var stored []byte
 	found, err := store.Found(t.tx.QueryRowContext(ctx, `SELECT row FROM intake_held WHERE id = ? AND state <> 'discarded'`, h.id), &stored)
@@ -179,12 +186,14 @@ func (t *importing) releaseRow(ctx context.Context, h heldRow, r *Row) (released
 		return true, err
 	}
 	if !found {
-		return true, nil
+		return true, nil // An operator has discarded the row meanwhile.
 	}
+
 	var c rowCopy
 	if err := json.Unmarshal(stored, &c); err != nil {
 		return false, err
 	}
+
 	entries, err := t.record.entries(ctx, t.tx, h.number, h.number)
 	if err != nil {
 		return false, err
@@ -209,6 +218,7 @@ func (t *importing) releaseRow(ctx context.Context, h heldRow, r *Row) (released
 	case !inSource:
 		r = &c.Row
 	}
+
 	id, reason, err := t.append(ctx, r, id)
 	if err != nil {
 		return false, err

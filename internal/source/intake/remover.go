@@ -54,6 +54,7 @@ func (r *remover) step(ctx context.Context) error {
 		r.update(func(s *Status) { s.Stuck = nil })
 		return nil
 	}
+
 	if !r.running {
 		r.sweep.done = true
 	}
@@ -64,6 +65,7 @@ func (r *remover) step(ctx context.Context) error {
 		r.sweep, r.rows = newSweep(nil), 0
 		r.outdated = r.opts.Group.prover.last()
 	}
+
 	rows, again, blocked := r.nextFinished(ctx)
 	if again > 0 {
 		r.due = time.Now().Add(again)
@@ -74,6 +76,7 @@ func (r *remover) step(ctx context.Context) error {
 		r.wanted = true
 		return blocked
 	}
+
 	var deleted int64
 	if blocked == nil {
 		deleted, blocked = r.record.remove(ctx, r.db, r.source, rows)
@@ -90,6 +93,7 @@ func (r *remover) step(ctx context.Context) error {
 			s.Stuck = &Stuck{Since: since, Rows: len(rows), Reason: blocked.Error(), Unshared: errors.Is(blocked, ErrUnshared)}
 		}
 	})
+
 	switch {
 	case blocked != nil:
 		if deleted > 0 {
@@ -124,6 +128,7 @@ func (r *remover) nextFinished(ctx context.Context) (rows []Place, again time.Du
 		}
 		r.sweep.proof = a.proof
 	}
+
 	began := time.Now()
 	rows, err = r.sweep.finished(ctx, r.db, &r.record)
 	if len(rows) == 0 { // deleting is useful work, and earns no pause
@@ -141,11 +146,13 @@ func (r *remover) checkBacklog(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
+
 	r.sweep.waiting = r.sweep.waiting || waits
 	r.update(func(s *Status) { s.Unprotected = waits })
 	if waits {
 		return nil
 	}
+
 	return r.change(ctx, func(tx *store.Tx, s *record) error {
 		s.legacyHead = 0
 		return s.save(ctx, tx)

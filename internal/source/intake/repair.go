@@ -16,9 +16,9 @@ import (
 	"outlog/store"
 )
 
-// Repair restores a changed event from its row, as damage.WithRepair requires. The result must match the
-// event's checksum, so a row that has changed too restores nothing. intakes must have begun. Cost: it
-// reads the whole ledger.
+// Repair restores a corrupt event from its row, as damage.WithRepair requires. The result must match
+// the event's checksum, so a row that has changed restores nothing. The intakes must have begun.
+// Repair is slow, because it scans the whole ledger.
 func Repair(ctx context.Context, db *store.DB, intakes []*Intake, position int64) error {
 	stored, err := damage.ScanEvent(private.Reader(db).QueryRowContext(ctx, `SELECT `+damage.EventColumns+`, checksum FROM outbox WHERE position = ?`, position))
 	if errors.Is(err, sql.ErrNoRows) {
@@ -27,15 +27,17 @@ func Repair(ctx context.Context, db *store.DB, intakes []*Intake, position int64
 	if err != nil {
 		return err
 	}
-	if damage.IsIntact(stored) { // another reader has restored it
+	if damage.IsIntact(stored) { // Another reader has restored it.
 		return nil
 	}
+
 	var path string
 	var number int64
 	_, err = store.Found(private.Reader(db).QueryRowContext(ctx, `SELECT s.name, r.number FROM intake_rows r JOIN intake_sources s ON s.id = r.source WHERE r.position = ?`, position), &path, &number)
 	if err != nil {
 		return err
 	}
+
 	for _, in := range intakes {
 		if in.source.Name() == path {
 			return in.repair(ctx, stored, number)
@@ -44,7 +46,7 @@ func Repair(ctx context.Context, db *store.DB, intakes []*Intake, position int64
 	return damage.ErrCorruptEvent
 }
 
-// repair may run alongside Run.
+// repair restores a stored event from the source's row with a number. It may run alongside Run.
 func (j *subject) repair(ctx context.Context, stored []driver.Value, number int64) error {
 	var found []*Row
 	err := WhileBusy(ctx, func() (err error) {
@@ -60,11 +62,13 @@ func (j *subject) repair(ctx context.Context, stored []driver.Value, number int6
 	if found[0] == nil {
 		return damage.ErrCorruptEvent
 	}
+
 	e := found[0].received(j.opts.tenant)
 	restored := withEvent(stored, e)
 	if !damage.IsIntact(restored) {
 		return damage.ErrCorruptEvent
 	}
+
 	if err := j.db.Update(ctx, func(tx *store.Tx) error { return overwrite(ctx, tx, restored) }); err != nil {
 		return err
 	}
@@ -72,7 +76,8 @@ func (j *subject) repair(ctx context.Context, stored []driver.Value, number int6
 	return nil
 }
 
-// withEvent returns the values of a stored event, with those that the log makes of e.
+// rebuildValues returns a copy of a stored event's values, in which those that come from the row are
+// computed again from event, in the same way as the log computes them.
 func withEvent(stored []driver.Value, e outbox.Received) []driver.Value {
 	headers := map[string]string{}
 	if !e.CreatedAt.IsZero() {
@@ -81,6 +86,7 @@ func withEvent(stored []driver.Value, e outbox.Received) []driver.Value {
 	maps.Copy(headers, e.Headers)
 	maps.Copy(headers, e.Origin)
 	text, _ := json.Marshal(headers) // strings always encode
+
 	position, id := stored[0], stored[1]
 	version, previous := stored[4], stored[5]
 	createdAt, checksum := stored[11], stored[12]
@@ -88,7 +94,8 @@ func withEvent(stored []driver.Value, e outbox.Received) []driver.Value {
 		cmp.Or(e.ContentType, "application/json"), e.Payload, string(text), createdAt, checksum}
 }
 
-// overwrite is the only update of an event, so it lifts the log's guard for one statement.
+// overwriteEvent updates a stored event, which no other code does. It drops the trigger that forbids
+// updates, and creates it again in the same transaction.
 func overwrite(ctx context.Context, tx *store.Tx, v []driver.Value) error {
 	var guard string
 	if err := tx.QueryRowContext(ctx, `SELECT sql FROM sqlite_schema WHERE name = 'outbox_no_update'`).Scan(&guard); err != nil {
@@ -97,11 +104,13 @@ func overwrite(ctx context.Context, tx *store.Tx, v []driver.Value) error {
 	if _, err := tx.ExecContext(ctx, `DROP TRIGGER outbox_no_update`); err != nil {
 		return err
 	}
+
 	_, err := tx.ExecContext(ctx, `UPDATE outbox SET aggregate_type = ?, aggregate_id = ?, type = ?, schema_version = ?, content_type = ?,
 		payload = coalesce(?, x''), headers = ? WHERE position = ?`, v[2], v[3], v[6], v[7], v[8], v[9], v[10], v[0])
 	if err != nil {
 		return err
 	}
+
 	_, err = tx.ExecContext(ctx, guard)
 	return err
 }

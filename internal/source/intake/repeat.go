@@ -6,25 +6,30 @@ import (
 	"github.com/oklog/ulid/v2"
 )
 
-// This file has the rows whose key or content was seen before.
+// This file handles the rows whose key or content was seen before.
 
-// findEarlier returns what earlier rows say about a row. byKey is the id that its key gives.
-func (t *importing) findEarlier(ctx context.Context, r *Row, who identity, byKey ulid.ULID) (v verdict, err error) {
+// findKeyHistory looks for earlier rows with the same key, in the import history and among the rows
+// of format 1. keyID is the event id that is made from the row's key.
+func (t *importing) findEarlier(
+	ctx context.Context, r *Row, who identity, byKey ulid.ULID,
+) (v verdict, err error) {
 	if !t.isNew[who.key] {
 		if v, err = t.record.findEarlierUses(ctx, t.tx, who, byKey); err != nil {
 			return v, err
 		}
 	}
+
 	if v.repeat && t.how == following && r.Number > t.rereadThrough {
 		t.note(Repeated, "row %d has the event_id and the content of an earlier row, so it is not delivered again", r.Number)
 	}
+
 	if !v.repeat && t.legacy && !r.again {
 		v.eventID, v.repeat, err = t.legacyEvent(ctx, t.tx, r, who)
 	}
 	return v, err
 }
 
-// link records that a row belongs to an event that exists already, or was skipped.
+// linkToEvent records that a row belongs to an existing event, or was skipped if eventID is "".
 func (t *importing) link(ctx context.Context, r *Row, p Place, eventID string) error {
 	t.known++
 	if t.held.rows > 0 {
@@ -32,6 +37,7 @@ func (t *importing) link(ctx context.Context, r *Row, p Place, eventID string) e
 			return err
 		}
 	}
+
 	who, err := t.identify(ctx, r, p.content, eventID)
 	if err != nil {
 		return err
@@ -39,8 +45,11 @@ func (t *importing) link(ctx context.Context, r *Row, p Place, eventID string) e
 	return t.store(ctx, imported{who, p, eventID})
 }
 
-// appendAgain is append for a row whose id the log has already. The id of its content is either free, or the same event.
-func (t *importing) appendAgain(ctx context.Context, r *Row, id string) (used, reason string, err error) {
+// resolveIDConflict handles a row whose event id is in the log already. It appends the event under
+// the id that is made from its content instead. If that id is taken too, the row is a duplicate.
+func (t *importing) appendAgain(
+	ctx context.Context, r *Row, id string,
+) (used, reason string, err error) {
 	if byContent := t.record.idOfContent(r).String(); byContent != id {
 		return t.append(ctx, r, byContent)
 	}
@@ -48,7 +57,8 @@ func (t *importing) appendAgain(ctx context.Context, r *Row, id string) (used, r
 	return id, "", nil
 }
 
-// noteOddities notes what an operator should know about a row that has become an event, for which wanted was the first id.
+// addRowNotices tells the operator if there is anything unusual about a newly imported row.
+// preferredID differs from eventID if another event had that id.
 func (t *importing) noteOddities(r *Row, earlier verdict, wanted, eventID string) {
 	switch {
 	case r.again:
@@ -58,6 +68,7 @@ func (t *importing) noteOddities(r *Row, earlier verdict, wanted, eventID string
 	case t.how == auditing:
 		t.note(Late, "row %d appeared or changed after later rows were imported, so its event %s is delivered after theirs", r.Number, eventID)
 	}
+
 	if r.Remark != "" {
 		t.note(Unclear, "row %d: %s", r.Number, r.Remark)
 	}

@@ -9,9 +9,10 @@ import (
 	"outlog/store"
 )
 
-// This file notices that a table is no longer the one that was read.
+// This file handles a table that was emptied, rebuilt, replaced or configured differently.
 
-// observe records what a read says about the source as a whole.
+// recordSourceInfo records a batch's information about the source as a whole, and requests an audit
+// and a removal if the source has changed.
 func (m *importer) observe(ctx context.Context, b Batch) error {
 	if !b.Layout.equal(m.record.layout) {
 		if err := m.change(ctx, func(tx *store.Tx, s *record) error { return s.relayout(ctx, tx, b.Layout) }); err != nil {
@@ -19,12 +20,15 @@ func (m *importer) observe(ctx context.Context, b Batch) error {
 		}
 		m.audit = pass{wanted: true}
 	}
+
 	if m.seen.file != "" && m.seen.file != b.File {
-		m.notice(Reread, fmt.Sprintf("the path now leads to %s; rows that are still written to %s are not read", b.File, m.seen.file))
+		m.notice(Reread, fmt.Sprintf(
+			"the path now leads to %s; rows that are still written to %s are not read", b.File, m.seen.file))
 	}
 	if !b.Modified.Equal(m.seen.modified) || m.seen.shared != b.Shared {
 		m.audit.wanted, m.removal.wanted = true, true
 	}
+
 	m.seen = sighting{b.File, b.Shared, b.Modified}
 	m.update(func(s *Status) {
 		s.Last, s.Removes = b.Last, m.removal.removes()
@@ -35,19 +39,24 @@ func (m *importer) observe(ctx context.Context, b Batch) error {
 	return nil
 }
 
-// afterCursor returns the rows of a read without the one at the cursor, and whether that is still the one that was imported.
-func (m *importer) afterCursor(ctx context.Context, rows []Row) (after []Row, continues bool, err error) {
+// skipCursorRow takes rows that were read from the cursor on, and returns those after the cursor.
+// isCursorValid is false if the last imported row is gone or has changed.
+func (m *importer) afterCursor(
+	ctx context.Context, rows []Row,
+) (after []Row, continues bool, err error) {
 	if m.record.cursor <= 0 {
 		return rows, true, nil
 	}
 	if len(rows) == 0 {
 		return nil, false, nil
 	}
+
 	continues, err = m.record.atCursor(ctx, private.Reader(m.db), &rows[0])
 	return rows[1:], continues, err
 }
 
-// readAgain moves the cursor to the source's beginning.
+// rewind moves the cursor to the source's beginning, and tells the operator why. Duplicates with
+// numbers up to rereadThrough are expected afterwards, and are not reported.
 func (m *importer) readAgain(ctx context.Context, last int64) error {
 	lost := m.record.cursor
 	err := m.change(ctx, func(tx *store.Tx, s *record) error {
@@ -63,6 +72,7 @@ func (m *importer) readAgain(ctx context.Context, last int64) error {
 	if err != nil {
 		return err
 	}
+
 	m.behind = true
 	m.rereadThrough = last
 	m.audit = pass{wanted: true}

@@ -7,19 +7,20 @@ import (
 	"outlog/outbox"
 )
 
-// Source has the rows that become events. One goroutine uses it, except that any may call Name and Find.
+// Source provides the rows that become events. Name and Find are safe for concurrent use. The other
+// methods are meant for one goroutine.
 //
 // A read never waits for rows, and returns a few hundred at most. Its error wraps ErrAbsent
 // if the source does not exist yet, and ErrBusy if it cannot be read safely right now.
 type Source interface {
 	// Name is the source's absolute path.
 	Name() string
-	// Read returns the rows with a number from the given one on.
+	// Read returns a batch of the rows whose number is at least from, in ascending order.
 	Read(ctx context.Context, from int64) (Batch, error)
-	// Follow is Read for the newest rows: Changed and Wait refer to its last call.
+	// Follow is like Read, and also sets the baseline for Changed and Wait.
 	Follow(ctx context.Context, from int64) (Batch, error)
-	// Find returns the row with each number, nil where there is none. If the rows are large,
-	// it answers for the first numbers only.
+	// Find returns the row with each number, or nil where there is none. If the rows are large,
+	// the result covers only the first numbers.
 	Find(ctx context.Context, numbers []int64) ([]*Row, error)
 	// Sync ensures that a power cut cannot undo the rows that were just read.
 	Sync() error
@@ -27,30 +28,32 @@ type Source interface {
 	Changed() bool
 	// Wait returns when Changed is true, or ctx ends.
 	Wait(ctx context.Context)
-	// Remove deletes those of the rows that are unchanged, as long as that harms no other
-	// program. It returns how many it has deleted, and how many from the start of the list
-	// it has dealt with. If those are not all, the error says why.
+	// Remove deletes the given rows if they are unchanged, as long as that harms no other program.
+	// It returns how many rows it has deleted, and how many from the start of the list it has
+	// examined. If it has not examined all of them, the error says why.
 	Remove(ctx context.Context, rows []Place) (deleted, done int, err error)
 	// Close releases the source. It may be read again afterwards.
 	Close() error
 }
 
-// Row is what a source has for one event. Held rows are stored as its JSON.
+// Row is a row of an outbox table. Held rows are stored as JSON, so the field names must not change.
 type Row struct {
 	Number int64
-	// Key is the application's own id of the event, byte for byte. "": it has none.
+	// Key is the application's own id of the event, byte for byte, or "" if the row has none.
 	Key string `json:"-"`
-	// KeyText is Key as people write it: bytes are in hexadecimal.
+	// KeyText is Key in printable form. A binary key is written in hexadecimal.
 	KeyText   string    `json:",omitempty"`
-	CreatedAt time.Time // zero: the source does not say
+	CreatedAt time.Time // It is zero if the source has no time for the row.
 	// IDTime is the time that goes into the event's id. It is zero for the forms of CreatedAt
 	// that the first release did not understand, because ids must not change.
 	IDTime  time.Time    `json:",omitzero"`
-	Event   outbox.Event // without an ID
-	Invalid string       // why the row cannot be an event, "" if the source sees no reason
-	Remark  string       `json:"-"` // what was left out because it was not understood
+	Event   outbox.Event // Its ID is not set.
+	Invalid string       // Why the row cannot be an event, or "" if the source sees no reason.
+	Remark  string       `json:"-"` // A warning about a value that was not understood, and was left out.
 
-	again bool // an earlier row had its integer key and its content, and another time
+	// isRecurrence is true if an earlier row had the same key and content, but this row is a
+	// separate event because of its time. importTx.identify sets it.
+	again bool
 }
 
 // Batch is the result of a read.
@@ -60,7 +63,7 @@ type Batch struct {
 	Last int64
 	// Modified is when the source was last written.
 	Modified time.Time
-	// File is what the source's name leads to, after symbolic links.
+	// File is the source's path with symbolic links resolved.
 	File   string
 	Layout Layout
 	// Shared says why other programs may need the rows too, "" if nothing suggests that.
@@ -73,17 +76,19 @@ func (b Batch) More() bool { return len(b.Rows) > 0 && b.Rows[len(b.Rows)-1].Num
 // Layout says where the parts of an event are in a source.
 type Layout struct {
 	Table   string
-	Columns map[string]string // by outlog's name: the column, or a constant in single quotes
+	Columns map[string]string // From outlog's column name to the table's, or to a constant in single quotes.
 }
 
 type impatientKey struct{}
 
-// impatient returns a context in which a source's reads do not wait for a lock, so that the caller can wait once for many.
+// withoutLockWait returns a context in which a read fails at once if its source is locked. The caller
+// can then share one timeout among many sources.
 func impatient(ctx context.Context) context.Context {
 	return context.WithValue(ctx, impatientKey{}, true)
 }
 
-// LockWait returns how long a read of a source may wait for a lock.
+// LockTimeout returns how long a source's read may wait for a lock: defaultTimeout, or 0 if the
+// caller has disabled waiting in ctx.
 func LockWait(ctx context.Context, usual time.Duration) time.Duration {
 	if ctx.Value(impatientKey{}) != nil {
 		return 0

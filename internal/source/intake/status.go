@@ -16,50 +16,51 @@ type State string
 
 // The states of an intake.
 const (
-	Starting  State = "starting"  // has not read the source yet
-	Following State = "following" // imports rows as they appear
-	Waiting   State = "waiting"   // the source is not there
-	Unused    State = "unused"    // an optional source, or a new tenant's table, is not there
-	Failing   State = "failing"   // the source cannot be read, or the log not written
-	Copy      State = "copy"      // a tenant's file is held, because it has rows of another file
-	Missing   State = "missing"   // a tenant's file is gone, so it has no intake
+	Starting  State = "starting"  // The source has not been read yet.
+	Following State = "following" // Rows are imported as they appear.
+	Waiting   State = "waiting"   // The source does not exist.
+	Unused    State = "unused"    // An optional source, or a new tenant's table, does not exist.
+	Failing   State = "failing"   // The source cannot be read, or the log cannot be written.
+	Copy      State = "copy"      // A tenant's file is held, because it has rows of another file.
+	Missing   State = "missing"   // A tenant's file is gone, so it has no intake.
 )
 
 // Status is the state of an intake.
 type Status struct {
 	Source   string
-	Tenant   string // "" for a listed file
+	Tenant   string // It is "" for a listed file.
 	State    State
-	Since    time.Time // of the state
-	Reason   string    // for Waiting and Failing: why, and what to do
-	Full     bool      // it fails because the log has no room, or cannot be written for another reason
-	Read     bool      // the source has been read since the start
-	WasRead  bool      // by this run or an earlier one
-	Optional bool      // see Options
-	Expected bool      // it is Waiting, and Options.Expected applies
-	Number   int64     // of the last row imported
-	Last     int64     // highest number in the source when it was last read
+	Since    time.Time // When State last changed.
+	Reason   string    // Why the intake is Waiting or Failing, and what to do.
+	Full     bool      // The intake fails because the log is full, or cannot be written for another reason.
+	Read     bool      // This run has read the source.
+	WasRead  bool      // This run or an earlier run has read the source.
+	Optional bool      // See Options.Optional.
+	Expected bool      // The intake is Waiting, and Options.Expected applies.
+	Number   int64     // The number of the last imported row.
+	Last     int64     // The highest number in the source at the last read.
 
-	Taken   int64 // rows that became events since the start
-	Known   int64 // rows that had been imported before
-	Held    int64 // rows that are invalid, or wait for one that is
-	Removed int64 // rows deleted from the source since the start
+	Taken   int64 // Rows that have become events in this run.
+	Known   int64 // Rows that this run has skipped, or found to be imported already.
+	Held    int64 // Rows that are invalid, or are blocked by an invalid row.
+	Removed int64 // Rows that this run has deleted from the source.
 
-	Removes bool     // finished rows are deleted
-	Swept   bool     // a pass has deleted all finished rows since the start
-	Shared  string   // why they are not, if Options.Remove leaves that to the source; see Batch
-	Notices []Notice // the latest of each kind
-	Stuck   *Stuck   // nil unless finished rows cannot be deleted
-	// Unprotected says that events are unfinished whose rows an earlier version may have deleted.
+	Removes bool     // The intake deletes finished rows.
+	Swept   bool     // At least one pass of this run has deleted all finished rows.
+	Shared  string   // Batch.Shared, if Options.Remove leaves the decision to the source.
+	Notices []Notice // The latest notice of each kind.
+	Stuck   *Stuck   // It is nil unless finished rows cannot be deleted.
+
+	// HasLegacyBacklog is true if an earlier version may have deleted the rows of unfinished events.
 	Unprotected bool
 }
 
 // Stuck says why finished rows stay in the source.
 type Stuck struct {
 	Since  time.Time
-	Rows   int // at least so many
+	Rows   int // At least this many rows are affected.
 	Reason string
-	// Unshared says that the cause is ErrUnshared.
+	// LocksNotShared is true if the cause is ErrLocksNotShared.
 	Unshared bool
 }
 
@@ -67,7 +68,7 @@ type Stuck struct {
 type Notice struct {
 	Kind Kind
 	At   time.Time
-	Text string // never quotes a payload
+	Text string // It never quotes a payload.
 }
 
 // Kind is what a notice is about.
@@ -75,26 +76,27 @@ type Kind int
 
 // The kinds of notices.
 const (
-	Fresh    Kind = iota // the data directory is new or restored
-	Reread               // the source was replaced, or is read from its beginning
-	Reused               // a key came again with other content
-	Repeated             // a key came again with the same content
-	Late                 // a row appeared below the cursor
-	Unclear              // a value was not understood
-	invalid              // a row was held; it is only logged, because held rows are listed
+	Fresh    Kind = iota // The data directory is new or restored.
+	Reread               // The source was replaced, or is read from its beginning.
+	Reused               // A key came again with other content.
+	Repeated             // A key came again with the same content.
+	Late                 // A row appeared below the cursor.
+	Unclear              // A value was not understood.
+	invalid              // A row was held. This is only logged, because held rows have their own list.
 )
 
-// board holds the status of an intake, which its jobs change and any goroutine reads.
+// statusTracker publishes the status of an intake. The jobs report to it, and any goroutine may read.
 type board struct {
 	status atomic.Pointer[Status]
 	logger *slog.Logger
 	logged map[Kind]time.Time
 }
 
-// Status returns what the intake does. Safe from any goroutine.
+// Status returns the intake's current status. It is safe for concurrent use.
 func (b *board) Status() Status { return *b.status.Load() }
 
-// BusySince returns when the running step of the import began, or nil if none runs. Safe from any goroutine.
+// StepStartedAt returns when Run began its current step, or nil between steps. It is safe for
+// concurrent use.
 func (in *Intake) BusySince() *time.Time { return in.stepBegan.Load() }
 
 // update changes the status. Only the goroutine in Begin or Run calls it.
@@ -104,10 +106,10 @@ func (b *board) update(change func(*Status)) {
 	b.status.Store(&s)
 }
 
-// logEvery limits each kind of notice in the log, because every row may cause one.
+// noticeLogInterval limits how often each kind of notice is logged, because every row may cause one.
 const logEvery = time.Minute
 
-// notice records and logs a notice.
+// reportNotice replaces the status's notice of the same kind, and logs the new notice.
 func (b *board) notice(kind Kind, text string) {
 	now := time.Now()
 	if kind != invalid {
@@ -115,10 +117,12 @@ func (b *board) notice(kind Kind, text string) {
 			s.Notices = append(slices.DeleteFunc(slices.Clone(s.Notices), func(n Notice) bool { return n.Kind == kind }), Notice{kind, now, text})
 		})
 	}
+
 	if now.Sub(b.logged[kind]) < logEvery {
 		return
 	}
 	b.logged[kind] = now
+
 	switch log := b.logger; kind {
 	case Fresh:
 		log.Warn("the data directory is new or restored", "reason", text)
@@ -131,11 +135,13 @@ func (b *board) notice(kind Kind, text string) {
 	}
 }
 
-// recordResult records how a step ended. It reports false for a source that has been busy only briefly.
+// recordResult reports the result of a step in the status and the log. It returns false, and reports
+// nothing, if the source has been busy for less than busyGracePeriod.
 func (in *Intake) recordResult(ctx context.Context, err error) (reported bool) {
 	if err != nil && ctx.Err() != nil {
 		return true
 	}
+
 	if !errors.Is(err, ErrBusy) {
 		in.busySince = time.Time{}
 	} else if in.busySince.IsZero() {
@@ -161,12 +167,14 @@ func (in *Intake) recordResult(ctx context.Context, err error) (reported bool) {
 	if s := in.Status(); s.State == state && s.Reason == reason {
 		return true
 	}
+
 	expected := state == Waiting && in.opts.Expected && !in.begun && !in.origin.required
 	if !expected {
 		in.outage.Report(ctx, in.opts.Logger, err, "rows cannot be imported", "rows are imported again")
 	} else if !in.Status().Expected {
 		in.opts.Logger.Info("waiting for the application to create its outbox table")
 	}
+
 	in.update(func(s *Status) {
 		s.Expected = expected
 		if s.State != state {

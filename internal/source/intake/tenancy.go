@@ -18,16 +18,18 @@ import (
 // TenantHeader is the header that has the name of an event's tenant.
 const TenantHeader = "tenant"
 
-// OfTenant returns a row's event as it is delivered for a tenant, or unchanged for "". The row's own
-// header of that name does not count, and a missing aggregate id stays missing.
+// WithTenant returns the event with the tenant's name in TenantHeader, replacing any value from the
+// row, and in front of the aggregate id, unless that is empty. It changes nothing if tenant is "".
 func OfTenant(e outbox.Event, tenant string) outbox.Event {
 	if tenant == "" {
 		return e
 	}
+
 	headers := map[string]string{}
 	maps.Copy(headers, e.Headers)
 	headers[TenantHeader] = tenant
 	e.Headers = headers
+
 	if e.AggregateID != "" {
 		e.AggregateID = tenant + ":" + e.AggregateID
 	}
@@ -56,6 +58,7 @@ func (s *record) saveTenancy(ctx context.Context, tx *store.Tx) error {
 		_, err := tx.ExecContext(ctx, `DELETE FROM intake_tenants WHERE source = ?`, s.id)
 		return err
 	}
+
 	_, err := tx.ExecContext(ctx, `INSERT OR REPLACE INTO intake_tenants (source, tenant, missing_since, reread_at, was_empty, accepted, copy_of, copied_row) VALUES (?, ?, ?, ?, ?, ?, ?, ?)`,
 		s.id, s.tenant, s.missingSince, s.rereadAt, s.wasEmpty, s.accepted, s.copied.source, s.copied.row)
 	return err
@@ -65,12 +68,12 @@ func (s *record) saveTenancy(ctx context.Context, tx *store.Tx) error {
 const (
 	// isNamed selects the record of the tenant whose name is the argument.
 	isNamed = `listed AND id IN (SELECT source FROM intake_tenants WHERE tenant = ?)`
-	// isVacant selects records that no present tenant has.
+	// whereVacant selects the records that no tenant with an existing file uses.
 	isVacant = `NOT (listed AND EXISTS (SELECT 1 FROM intake_tenants WHERE source = id AND missing_since = 0))`
 )
 
-// findTenantRecord returns the record that belongs to a tenant's file, or an empty one. Equal rows do
-// not suffice here as they do for a listed file, because no operator has chosen the file: it may be a backup.
+// findTenantRecord returns the record of a tenant's file, or the zero record for a new tenant. Unlike
+// a listed file, it is never recognised by its rows: no operator has chosen it, so it may be a backup.
 func (o *origin) findTenantRecord(ctx context.Context) (record, error) {
 	q := private.Reader(o.db)
 	named, err := readRecords(ctx, q, isNamed, o.opts.tenant)
@@ -99,8 +102,9 @@ func (o *origin) findTenantRecord(ctx context.Context) (record, error) {
 	return o.unlessMovedAside(ctx, vacant[0])
 }
 
-// unlessMovedAside returns the record of a file that has another name now. If that contains its old one, as acme.old
-// does, the file may only make way for a backup. Then it returns a new record, which is held as a copy.
+// recordAfterRename returns the record for a renamed file, which is usually its previous record. But
+// after a rename such as acme to acme.old, the file may only have been moved aside to restore a
+// backup. It then gets a new record, and is held as a copy.
 func (o *origin) unlessMovedAside(ctx context.Context, s record) (record, error) {
 	if err := s.readTenancy(ctx, private.Reader(o.db)); err != nil {
 		return record{}, err
@@ -111,11 +115,13 @@ func (o *origin) unlessMovedAside(ctx context.Context, s record) (record, error)
 	return record{tenancy: tenancy{copied: evidence{s.id, movedAside}}}, nil
 }
 
-// noteSuccession keeps the events of a removed tenant from the one whose record found takes its name now.
+// recordSuccession checks whether the source, whose record is found, takes over the name of a removed
+// tenant. If so, it records that, so that the two tenants' events are kept apart.
 func (o *origin) noteSuccession(ctx context.Context, tx *store.Tx, found record) error {
 	if o.opts.tenant == "" || (found.tenant == o.opts.tenant && found.listed) {
 		return nil
 	}
+
 	var last int64 // of the removed tenants with that name
 	err := tx.QueryRowContext(ctx, `SELECT coalesce(max(id), 0) FROM intake_tenants CROSS JOIN intake_sources ON id = source WHERE tenant = ? AND NOT listed`,
 		o.opts.tenant).Scan(&last)

@@ -19,16 +19,17 @@ import (
 
 // Folder has a file for each tenant.
 type Folder interface {
-	// Files returns the absolute path of each tenant's file, by the tenant's name. With an error, some may be left out.
+	// Files returns the absolute path of each tenant's file, by the tenant's name. If it returns an
+	// error, the map may be incomplete.
 	Files() (map[string]string, error)
-	// Open returns the source for one of them. It does no I/O.
+	// Open returns the source for a tenant's file. It does no I/O.
 	Open(path string) (Source, error)
 	// Capacity is how many sources may be open at once.
 	Capacity() int
 }
 
-// A scan follows the last one after a second, or later if there are so many files that scans would cost
-// more than a few thousandths of a processor.
+// The folder is scanned every second. With many files the interval grows, so that the scans cost
+// only a few thousandths of a processor.
 const (
 	scanEvery   = time.Second
 	scanPerFile = 5 * time.Millisecond
@@ -41,51 +42,63 @@ type Tenants struct {
 	folder Folder
 	opts   Options
 
-	mu      sync.Mutex         // guards the following, which only the goroutine in Begin or Run changes
-	members map[string]*member // by tenant
+	// mu guards the remaining fields. Only the goroutine in Begin or Run changes them, so that
+	// goroutine may read them without the lock.
+	mu      sync.Mutex
+	members map[string]*member // By tenant name.
 	scanned bool
-	matched time.Time // see LastMatch
-	trouble error     // of the last scan
+	matched time.Time
+	trouble error
 }
 
 // member is the intake of one tenant.
 type member struct {
 	*Intake
-	stop func() // ends Run and waits for it; nil before Run
+	stop func() // It ends Run and waits for it. It is nil until the member is started.
 }
 
 func (m *member) close() {
 	if m.stop != nil {
 		m.stop()
 	}
-	_ = m.Close() // nothing is written any more
+	_ = m.Close() // No write is pending, so an error loses nothing.
 }
 
-// NewTenants returns the tenants of a folder. Call it before any intake of o.Group begins, which is
-// required. o.From applies only to the files of the first start. It does no I/O.
+// NewTenants returns the tenants of a folder. It does no I/O. opts.Group is required, and none of its
+// intakes may have begun yet. opts.From applies only to the files that exist at the first start.
 func NewTenants(db *store.DB, log *outbox.Log, folder Folder, o Options) *Tenants {
 	o.Group.hasPattern = true
-	return &Tenants{db: db, log: log, folder: folder, opts: o, members: map[string]*member{}, matched: time.Now()}
+	return &Tenants{
+		db:      db,
+		log:     log,
+		folder:  folder,
+		opts:    o,
+		members: map[string]*member{},
+		matched: time.Now(),
+	}
 }
 
-// Intakes returns the present intakes, in the order of their tenants' names. Safe from any goroutine.
+// Intakes returns the current intakes, sorted by tenant name. It is safe for concurrent use.
 func (t *Tenants) Intakes() (list []*Intake) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
+
 	for _, name := range slices.Sorted(maps.Keys(t.members)) {
 		list = append(list, t.members[name].Intake)
 	}
 	return list
 }
 
-// LastScan reports whether the folder has been scanned, and why some files may have no intake. Safe from any goroutine.
+// LastScan reports whether the folder has been scanned, and returns the last scan's error, which says
+// why some files may have no intake. It is safe for concurrent use.
 func (t *Tenants) LastScan() (scanned bool, trouble error) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	return t.scanned, t.trouble
 }
 
-// LastMatch returns when a scan last found a file, or else the time of NewTenants. Safe from any goroutine.
+// LastMatch returns when a scan last found a file, or else when NewTenants was called. It is safe for
+// concurrent use.
 func (t *Tenants) LastMatch() time.Time {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -97,6 +110,7 @@ func (t *Tenants) newIntake(name, path, from string) (*Intake, error) {
 	if err != nil {
 		return nil, err
 	}
+
 	o := t.opts
 	o.tenant, o.From = name, from
 	return New(t.db, t.log, source, o)
@@ -108,20 +122,23 @@ func (t *Tenants) isFirstStart(ctx context.Context) (first bool, err error) {
 	return first, err
 }
 
-// Check must be called before any target runs. It returns a *FromError if a first start must be told where to begin.
-// No other trouble of a file prevents a start.
+// Check prepares a start, and must be called before any target runs. At the first start, it returns a
+// *FromError if the operator must say where to begin. No other problem with a file prevents a start.
+// At later starts, it records which new tenants have taken the names of removed tenants.
 func (t *Tenants) Check(ctx context.Context) error {
 	first, err := t.isFirstStart(ctx)
 	if err != nil {
 		return err
 	}
-	files, _ := t.folder.Files() // Begin reports that
+
+	files, _ := t.folder.Files() // Begin reports this error.
 	if !first {
 		return cmp.Or(t.leaveClosed(ctx, files), t.noteSuccessions(ctx, files))
 	}
 	if t.opts.From != "" {
 		return nil
 	}
+
 	locks := patience(busyPatience)
 	for _, name := range slices.Sorted(maps.Keys(files)) {
 		in, err := t.newIntake(name, files[name], "")
@@ -135,17 +152,19 @@ func (t *Tenants) Check(ctx context.Context) error {
 	return ctx.Err()
 }
 
-// noteSuccessions finds the names of removed tenants that were taken while no service ran.
+// recordSuccessions records the files that took a removed tenant's name while the service was stopped.
 func (t *Tenants) noteSuccessions(ctx context.Context, files map[string]string) error {
 	free, err := store.All(ctx, private.Reader(t.db), func(rows *sql.Rows, name *string) error { return rows.Scan(name) },
 		`SELECT tenant FROM intake_tenants CROSS JOIN intake_sources ON id = source GROUP BY tenant HAVING NOT max(listed)`)
 	if err != nil {
 		return err
 	}
+
 	for _, name := range free {
 		if files[name] == "" {
 			continue
 		}
+
 		in, err := t.newIntake(name, files[name], "")
 		if err != nil {
 			return err
@@ -161,7 +180,8 @@ func (t *Tenants) noteSuccessions(ctx context.Context, files map[string]string) 
 	return nil
 }
 
-// Begin gives each present file an intake. Call it after Check. LastScan and the intakes report trouble with files.
+// Begin creates an intake for each existing file. Call it after Check. It does not return problems
+// with files: LastScan and the intakes' statuses report those.
 func (t *Tenants) Begin(ctx context.Context) error {
 	first, err := t.isFirstStart(ctx)
 	if err != nil {
@@ -171,6 +191,7 @@ func (t *Tenants) Begin(ctx context.Context) error {
 		t.scan(ctx, Beginning)
 		return ctx.Err()
 	}
+
 	t.scan(ctx, cmp.Or(t.opts.From, Beginning))
 	return t.db.Update(ctx, func(tx *store.Tx) error {
 		_, err := tx.ExecContext(ctx, `INSERT INTO intake_pattern (begun_at) VALUES (?)`, tx.Now().UnixMicro())
@@ -178,9 +199,11 @@ func (t *Tenants) Begin(ctx context.Context) error {
 	})
 }
 
-// Run runs the intakes, and follows the folder and the operators' decisions until ctx ends. Call it after Begin.
+// Run runs the intakes until ctx ends. It scans regularly for new and missing files, and for operators'
+// actions. Call it after Begin.
 func (t *Tenants) Run(ctx context.Context) {
 	defer t.Close()
+
 	for {
 		for _, m := range t.members {
 			if m.stop == nil {
@@ -194,7 +217,8 @@ func (t *Tenants) Run(ctx context.Context) {
 	}
 }
 
-// awaitScan returns when the next scan is due or a command waits for it, and false if ctx ends first.
+// waitForNextScan blocks until a scan is due or a close request is pending. It returns false if ctx
+// ends first.
 func (t *Tenants) awaitScan(ctx context.Context) bool {
 	due := time.Now().Add(time.Duration(len(t.members)) * scanPerFile)
 	for retry.Sleep(ctx, scanEvery) {
@@ -222,7 +246,8 @@ func (t *Tenants) Close() {
 	}
 }
 
-// scan makes the members agree with the folder and the log.
+// scan brings the members up to date with the folder and the log, and records the result for LastScan.
+// from is Options.From for new members.
 func (t *Tenants) scan(ctx context.Context, from string) {
 	asked, errAsked := readClosings(ctx, private.Reader(t.db), `file = '' AND error = ''`) // first, so that the files include theirs
 	files, unlisted := t.folder.Files()
@@ -255,7 +280,8 @@ func (t *Tenants) scan(ctx context.Context, from string) {
 	t.scanned, t.trouble = true, trouble
 }
 
-// dismiss ends the members whose files are gone, and those that must begin again after an operator's decision.
+// removeStaleMembers stops the members whose files are gone, and records those tenants as missing. It
+// also stops the members that an operator has removed or accepted, because they must begin again.
 func (t *Tenants) dismiss(ctx context.Context, files map[string]string, known map[string]Tenant) error {
 	for name, m := range t.members {
 		s := m.Status()
@@ -265,6 +291,7 @@ func (t *Tenants) dismiss(ctx context.Context, files map[string]string, known ma
 			t.drop(name)
 		}
 	}
+
 	var gone []string
 	for name, tenant := range known {
 		if files[name] == "" && tenant.State != Missing {
@@ -277,17 +304,18 @@ func (t *Tenants) dismiss(ctx context.Context, files map[string]string, known ma
 	return markGone(ctx, t.db, gone)
 }
 
-// drop ends a member.
+// removeMember stops a tenant's intake, and forgets it.
 func (t *Tenants) drop(name string) {
 	t.members[name].close()
 	t.members[name].rows.releaseDueEvents()
+
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	delete(t.members, name)
 }
 
-// admit makes a member for each file without one. The files import their first rows
-// here, one after the other, because of two files with the same rows the second counts as the copy.
+// addMembers creates a member for each new file. It imports their first rows one file at a time,
+// likely originals first, because the second of two files with the same rows is held as the copy.
 func (t *Tenants) admit(ctx context.Context, files map[string]string, from string) error {
 	var names []string
 	for name := range files {
@@ -295,6 +323,7 @@ func (t *Tenants) admit(ctx context.Context, files map[string]string, from strin
 			names = append(names, name)
 		}
 	}
+
 	var locks patience
 	if t.hasRoom() && t.sortOriginalsFirst(ctx, names, files) { // sorting reads the files
 		locks = patience(busyPatience)
@@ -303,6 +332,7 @@ func (t *Tenants) admit(ctx context.Context, files map[string]string, from strin
 		if !t.hasRoom() {
 			return fmt.Errorf("%d of %d files are not read, because the limit of open files is too low; raise it (LimitNOFILE, ulimit -n) and restart", len(names)-i, len(files))
 		}
+
 		in, err := t.newIntake(name, files[name], from)
 		if err != nil {
 			return err
@@ -310,6 +340,7 @@ func (t *Tenants) admit(ctx context.Context, files map[string]string, from strin
 		if err := locks.whileBusy(ctx, in.importFirstRows); errors.Is(err, store.ErrUnavailable) || ctx.Err() != nil {
 			return errors.Join(err, in.Close())
 		}
+
 		t.mu.Lock()
 		t.members[name] = &member{Intake: in}
 		t.mu.Unlock()
@@ -317,6 +348,7 @@ func (t *Tenants) admit(ctx context.Context, files map[string]string, from strin
 	return nil
 }
 
+// hasCapacity reports whether the process can open another file.
 func (t *Tenants) hasRoom() bool { return len(t.members)+len(t.opts.Group.paths) < t.folder.Capacity() }
 
 // importFirstRows runs steps until the intake has a cursor, or finds no row.
@@ -333,10 +365,10 @@ func (in *Intake) importFirstRows(ctx context.Context) error {
 	}
 }
 
-// patience is how much longer all locked files together are waited for.
+// lockWaitBudget is the time that is left to wait for locks. Several files share it.
 type patience time.Duration
 
-// whileBusy repeats a read while its file is locked and there is patience left.
+// retryWhileBusy calls read, and repeats it while it returns ErrBusy and the budget lasts.
 func (p *patience) whileBusy(ctx context.Context, read func(context.Context) error) error {
 	for {
 		began := time.Now()

@@ -17,26 +17,27 @@ import (
 	"outlog/store"
 )
 
-// This file has what operators see of tenants, and their actions. Each is stored, and the service carries it out.
+// This file has the operators' queries and actions for tenants. An action is only stored here, and
+// the running service carries it out at its next scan.
 
 // Tenant is a file that the pattern has matched, as the log knows it.
 type Tenant struct {
 	Name   string `json:"name"`
 	File   string `json:"file"`
 	State  State  `json:"state"`  // Following, Waiting, Copy or Missing
-	Events int64  `json:"events"` // imported so far
+	Events int64  `json:"events"` // How many events have been imported.
 	// CopyOf is the original's tenant, or "" if the original is a listed file.
 	CopyOf       string    `json:"copy_of,omitempty"`
 	MissingSince time.Time `json:"missing_since,omitzero"`
-	// MovedAside says of a copy that it is the original's own file.
+	// MovedAside is true if the copy is the original's own file under a new name.
 	MovedAside bool `json:"-"`
 
 	id        int64
 	accepted  bool
-	untouched bool // no row of it was ever imported
+	untouched bool
 }
 
-// Note says why the file is not read, or is "" if it is.
+// Note explains why the file is not being read. It returns "" for a file that is being read.
 func (t Tenant) Note() string {
 	switch {
 	case t.State == Waiting:
@@ -115,7 +116,8 @@ func readTenants(ctx context.Context, q store.Querier, where string, args ...any
 	return list, nil
 }
 
-// markGone records that the files of some tenants are gone. A file that only waited, or was only a copy, leaves no trace.
+// markMissing records that the files of some tenants are gone. A tenant that was only ever waiting
+// for its table, or held as a copy, is deleted instead.
 func markGone(ctx context.Context, db *store.DB, names []string) error {
 	return db.Update(ctx, func(tx *store.Tx) error {
 		for _, name := range names {
@@ -146,8 +148,8 @@ func RemoveTenants(ctx context.Context, db *store.DB, names []string, reason str
 	})
 }
 
-// AcceptTenants releases files that are held as copies. A copy whose original is gone continues where
-// that stopped. Any other is read from its first row. It accepts all or none.
+// AcceptTenants releases files that are held as copies. A copy whose original is gone continues at the
+// original's cursor. Any other copy is read from its first row. It accepts all tenants or none.
 func AcceptTenants(ctx context.Context, db *store.DB, names []string, reason string) error {
 	return actOnTenants(ctx, db, names, "resumed", "accepted its file", reason, func(tx *store.Tx, t Tenant) error {
 		if t.State != Copy {
@@ -158,8 +160,12 @@ func AcceptTenants(ctx context.Context, db *store.DB, names []string, reason str
 	})
 }
 
-// actOnTenants runs an operator's action on each tenant, and adds it to the history.
-func actOnTenants(ctx context.Context, db *store.DB, names []string, outcome, what, reason string, do func(*store.Tx, Tenant) error) error {
+// actOnTenants calls action for each named tenant in one transaction, and records each call in the
+// history of operators' actions.
+func actOnTenants(
+	ctx context.Context, db *store.DB, names []string, outcome, what, reason string,
+	do func(*store.Tx, Tenant) error,
+) error {
 	current, err := parked.HasTable(ctx, private.Reader(db), "intake_tenants")
 	if err != nil {
 		return err
@@ -176,6 +182,7 @@ func actOnTenants(ctx context.Context, db *store.DB, names []string, outcome, wh
 			if len(found) == 0 {
 				return fmt.Errorf("%w: %s; `outlog tenants` lists them", ErrNoTenant, name)
 			}
+
 			if err := do(tx, found[0]); err != nil {
 				return err
 			}
