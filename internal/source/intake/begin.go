@@ -52,21 +52,25 @@ func (o *origin) find(ctx context.Context, read func(context.Context, int64) (Ba
 
 	o.required = o.required || f.wasRead()
 	f.fresh = f.id == 0 || f.awaitedAt != 0
-	switch {
-	case !f.fresh:
+	if !f.fresh {
 		return f, nil
-	case f.unread == nil:
-		f.skipped, err = o.start(ctx, f.record, f.first)
-		f.awaitedAt = 0
-		if errors.Is(err, ErrFrom) {
-			return f, errors.Join(err, o.noteAsked(ctx))
+	}
+
+	if f.unread != nil {
+		shouldAwait := errors.Is(f.unread, ErrAbsent) || o.opts.From == Now || o.opts.tenant != ""
+		if !shouldAwait {
+			return f, f.unread
 		}
-		return f, err
-	case errors.Is(f.unread, ErrAbsent) || o.opts.From == Now || o.opts.tenant != "":
 		f.awaitedAt = cmp.Or(f.awaitedAt, time.Now().UnixMicro())
 		return f, nil
 	}
-	return f, f.unread
+
+	f.skipped, err = o.start(ctx, f.record, f.first)
+	f.awaitedAt = 0
+	if errors.Is(err, ErrFrom) {
+		return f, errors.Join(err, o.noteAsked(ctx))
+	}
+	return f, err
 }
 
 // recordOperatorAsked stores that the operator has been asked where to begin, if the intake has
@@ -96,15 +100,18 @@ func (o *origin) settle(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	if registered := o.record.id != 0 && o.record.id == f.id; f.unread != nil && registered {
+	isRegistered := o.record.id != 0 && o.record.id == f.id
+	if isRegistered && f.unread != nil {
 		return f.unread
 	}
 
 	logFile := platform.FileID(o.db.Path())
 	otherLogFile := f.logFile != "" && f.logFile != logFile
 	copied := !f.fresh && (o.opts.Restored || otherLogFile)
-	var used bool // the log has events, so the data directory is not new
-	if err := private.Reader(o.db).QueryRowContext(ctx, `SELECT EXISTS (SELECT 1 FROM outbox)`).Scan(&used); err != nil {
+
+	const query = `SELECT EXISTS (SELECT 1 FROM outbox)`
+	var used bool
+	if err := private.Reader(o.db).QueryRowContext(ctx, query).Scan(&used); err != nil {
 		return err
 	}
 
@@ -116,7 +123,8 @@ func (o *origin) settle(ctx context.Context) error {
 
 	switch {
 	case copied:
-		o.noticeFresh("the data directory is a copy or was restored: events that were delivered since it was saved may be sent again with the same ids, " +
+		o.noticeFresh("the data directory is a copy or was restored: " +
+			"events that were delivered since it was saved may be sent again with the same ids, " +
 			"also after later events of their aggregate, and aggregate versions continue from the saved ones")
 	case f.fresh && f.unread == nil:
 		o.reportExistingRows(f.first, f.skipped, used)
@@ -137,69 +145,108 @@ func (o *origin) start(ctx context.Context, s record, b Batch) (*Row, error) {
 	if o.opts.From == Beginning || len(b.Rows) == 0 {
 		return nil, nil
 	}
-	known, err := o.anyImported(ctx, b.Rows)
+	hasKnownRows, err := o.hasKnownRows(ctx, s, b.Rows)
 	if err != nil {
 		return nil, err
 	}
-	if known {
+	if hasKnownRows {
 		return nil, nil
 	}
-	if o.opts.tenant != "" { // a copy must not get a cursor, or it would never be held
-		s.tenant = o.opts.tenant
-		copied, err := s.findOriginal(ctx, private.Reader(o.db), b.Rows)
-		if err != nil {
-			return nil, err
-		}
-		if copied.row != 0 {
-			return nil, nil
-		}
-	}
-	var ask error
-	if b.IsMany() {
-		ask = &FromError{Source: o.source.Name(), Rows: len(b.Rows)}
-	}
-	waited := o.record.id != 0 // by this process
-	if o.opts.Marks != nil && s.awaitedAt <= 0 && !waited {
+
+	awaitedAt := s.awaitedAt
+	if o.opts.Marks != nil && awaitedAt <= 0 && !o.hasWaited() {
 		skipped, decided, err := o.startAtMark(ctx)
 		if err != nil {
-			return skipped, err
+			return nil, err
 		}
 		if decided {
 			return skipped, nil
 		}
 		if o.opts.From == Now {
-			s.awaitedAt = o.opts.Marks.At.UnixMicro()
+			awaitedAt = o.opts.Marks.At.UnixMicro()
 		}
 	}
-	awaited := time.UnixMicro(s.awaitedAt)
+
 	switch {
-	case o.opts.From == "" && s.awaitedAt > 0:
+	case o.opts.From == "" && awaitedAt > 0: // The source has appeared after the first start.
 		return nil, nil
-	case o.opts.From == "", s.awaitedAt == asked && waited:
-		return nil, ask
+	case o.opts.From == "":
+		return nil, o.askIfManyRows(b)
+	case awaitedAt == asked && o.hasWaited(): // The operator answers only with another start.
+		return nil, o.askIfManyRows(b)
 	}
-	last, err := o.source.Find(ctx, []int64{b.Last})
+	return o.startFromNow(ctx, b, awaitedAt)
+}
+
+// startFromNow returns the last row that --from now skips, or nil for none. If awaitedAt is
+// positive, "now" is that earlier time, at which the source could not be read.
+func (o *origin) startFromNow(ctx context.Context, b Batch, awaitedAt int64) (*Row, error) {
+	found, err := o.source.Find(ctx, []int64{b.Last})
 	if err != nil {
 		return nil, err
 	}
-	if last[0] == nil {
+	lastRow := found[0]
+	if lastRow == nil {
 		return nil, fmt.Errorf("%s %w: it has changed meanwhile", o.source.Name(), ErrBusy)
 	}
-	// A file that appears late may have rows from before the start, which are skipped, and
-	// rows from after it, which are not. If many rows do not show which they are, the
-	// operator decides with another start.
-	old := func(r *Row) bool { return !r.CreatedAt.IsZero() && r.CreatedAt.Before(awaited.Truncate(time.Second)) }
-	switch {
-	case s.awaitedAt <= 0, b.Modified.Before(awaited.Add(-clockTick)), old(last[0]):
-		return last[0], nil
-	case ask != nil && waited:
-		return nil, ask
+	if awaitedAt <= 0 {
+		return lastRow, nil
 	}
+
+	// A file that appears late may have rows from before the start, which are skipped, and rows
+	// from after the start, which are imported.
+	startTime := time.UnixMicro(awaitedAt)
+	isOld := func(r *Row) bool {
+		return !r.CreatedAt.IsZero() && r.CreatedAt.Before(startTime.Truncate(time.Second))
+	}
+	allAreOld := b.Modified.Before(startTime.Add(-clockTick)) || isOld(lastRow)
+	if allAreOld {
+		return lastRow, nil
+	}
+
+	// If many rows are in doubt, the operator decides with another start.
+	if o.hasWaited() {
+		if err := o.askIfManyRows(b); err != nil {
+			return nil, err
+		}
+	}
+
 	var skipped *Row
-	for i := 0; i < len(b.Rows) && old(&b.Rows[i]); i++ {
+	for i := 0; i < len(b.Rows) && isOld(&b.Rows[i]); i++ {
 		skipped = &b.Rows[i]
 	}
 	return skipped, nil
+}
+
+// hasWaited reports whether this process has already registered the new source while it was unreadable.
+func (o *origin) hasWaited() bool { return o.record.id != 0 }
+
+// askIfManyRows returns a *FromError if the table has too many rows to import them without asking.
+func (o *origin) askIfManyRows(b Batch) error {
+	if !b.IsMany() {
+		return nil
+	}
+	return &FromError{Source: o.source.Name(), Rows: len(b.Rows)}
+}
+
+// hasKnownRows reports whether the log has imported some of a new source's rows from another file.
+// Such a source is read from its beginning. If a tenant's copy skipped rows, it would get a cursor,
+// and would never be recognised as a copy.
+func (o *origin) hasKnownRows(ctx context.Context, s record, rows []Row) (bool, error) {
+	known, err := o.anyImported(ctx, rows)
+	if err != nil {
+		return false, err
+	}
+	if known || o.opts.tenant == "" {
+		return known, nil
+	}
+
+	s.tenant = o.opts.tenant
+	original, err := s.findOriginal(ctx, private.Reader(o.db), rows)
+	if err != nil {
+		return false, err
+	}
+	return original.isCopy(), nil
 }
 
 // clockTick is how far the time of a file may lag behind the clock.
@@ -210,17 +257,25 @@ const asked = -1
 
 // anyImported reports whether one of the rows has a globally unique key that the log knows.
 func (o *origin) anyImported(ctx context.Context, rows []Row) (known bool, err error) {
-	for i := 0; i < len(rows) && !known; i++ {
-		if key, global := canonical(rows[i].KeyText); global {
-			id := idOfKey(rows[i].Key, rows[i].IDTime)
-			err = private.Reader(o.db).QueryRowContext(ctx, `SELECT EXISTS (SELECT 1 FROM intake_imported WHERE key = ? AND scope = 0)
-				OR EXISTS (SELECT 1 FROM intake_known WHERE event_id = ?)`, hash64(key), id[:]).Scan(&known)
+	const query = `
+		SELECT EXISTS (SELECT 1 FROM intake_imported WHERE key = ? AND scope = 0)
+			OR EXISTS (SELECT 1 FROM intake_known WHERE event_id = ?)`
+
+	for _, r := range rows {
+		key, global := canonical(r.KeyText)
+		if !global {
+			continue
 		}
-		if err != nil {
-			return known, err
+
+		id := idOfKey(r.Key, r.IDTime)
+		if err := private.Reader(o.db).QueryRowContext(ctx, query, hash64(key), id[:]).Scan(&known); err != nil {
+			return false, err
+		}
+		if known {
+			return true, nil
 		}
 	}
-	return known, nil
+	return false, nil
 }
 
 // saveRecord stores found as the record of the source at its current path, and returns the result.
@@ -235,19 +290,22 @@ func (o *origin) register(
 	placed.logFile = logFile
 	placed.listed = true
 	placed.file = cmp.Or(platform.FileID(path), found.file)
-	placed.keep = o.opts.Remove != nil && !*o.opts.Remove
+	placed.keep = o.opts.forbidsRemoval()
 	placed.tenant = o.opts.tenant
 	placed.missingSince = 0
 	if placed.tenant == "" {
 		placed.tenancy = tenancy{}
 	}
-	if !fresh && reflect.DeepEqual(placed, found) && o.opts.Group.relays.Load() {
+
+	isUnchanged := !fresh && reflect.DeepEqual(placed, found)
+	if isUnchanged && o.opts.Group.relays.Load() {
 		return found, nil
 	}
 
 	err = o.db.Update(ctx, func(tx *store.Tx) (err error) {
 		s = placed
-		if err := errors.Join(o.noteSuccession(ctx, tx, found), o.displace(ctx, tx, found), noteRelays(ctx, tx)); err != nil {
+		err = errors.Join(o.noteSuccession(ctx, tx, found), o.displace(ctx, tx, found), noteRelays(ctx, tx))
+		if err != nil {
 			return err
 		}
 
@@ -259,7 +317,7 @@ func (o *origin) register(
 
 		if skipped != nil {
 			s.cursor = max(skipped.Number, 0)
-			s.skipThrough = cmp.Or(s.cursor, -1)
+			s.skipThrough = cmp.Or(s.cursor, skipThroughZero)
 		}
 		if err := errors.Join(s.save(ctx, tx), s.saveTenancy(ctx, tx)); err != nil {
 			return err
@@ -267,6 +325,8 @@ func (o *origin) register(
 		if skipped == nil {
 			return nil
 		}
+
+		// The row at the cursor must be in the ledger at once. The first audit adds the other skipped rows.
 		p := skipped.Place()
 		r := imported{who: s.identify(skipped, p.content), place: p}
 		return errors.Join(s.enter(ctx, tx, r), remember(ctx, tx, r))
@@ -304,55 +364,91 @@ func (o *origin) freeLabel(ctx context.Context, tx *store.Tx) (string, error) {
 // be stored with them. Held rows refer to their source by its path, so they move along.
 func (o *origin) displace(ctx context.Context, tx *store.Tx, s record) error {
 	path := o.source.Name()
-	if _, err := tx.ExecContext(ctx, `UPDATE intake_sources SET listed = 0 WHERE `+isNamed, o.opts.tenant); err != nil {
+	_, err := tx.ExecContext(ctx, `UPDATE intake_sources SET listed = 0 WHERE `+isNamed, o.opts.tenant)
+	if err != nil {
 		return err
 	}
-	all, err := readRecords(ctx, tx, `id = ? OR name = ? OR relative = ''`, s.id, path)
-	moveHeld := func(from, to string) {
-		_, failed := tx.ExecContext(ctx, `UPDATE intake_held SET source = ?1 WHERE source = ?2 AND ?1 <> ?2`, to, from)
-		err = cmp.Or(err, failed)
+	candidates, err := readRecords(ctx, tx, `id = ? OR name = ? OR relative = ''`, s.id, path)
+	if err != nil {
+		return err
 	}
-	var same []string // paths of this source
-	for _, other := range all {
-		var failed error
+
+	var previousPaths []string
+	for _, other := range candidates {
 		switch {
 		case other.id == s.id:
-			same = append(same, other.path)
+			previousPaths = append(previousPaths, other.path)
 		case other.path == path && other.wasRead():
-			former := fmt.Sprintf("%s (former file %d)", path, other.id)
-			moveHeld(path, former)
-			_, failed = tx.ExecContext(ctx, `UPDATE intake_sources SET name = ?, listed = 0 WHERE id = ?`, former, other.id)
-		// A missing file gets an empty record, and format 1 left one behind at each move.
-		case other.path == path, s.wasRead() && other.relative == "" && other.movedTo(path) && !o.opts.Group.claims(other):
-			same = append(same, other.path)
-			failed = deleteRecord(ctx, tx, other.id)
+			if err := retireRecord(ctx, tx, other); err != nil {
+				return err
+			}
+		case other.path == path, s.wasRead() && o.isLegacyLeftover(other):
+			// An unread record at this path is the placeholder from when the file was missing.
+			previousPaths = append(previousPaths, other.path)
+			if err := deleteRecord(ctx, tx, other.id); err != nil {
+				return err
+			}
 		}
-		err = cmp.Or(err, failed)
 	}
-	for _, from := range same {
-		moveHeld(from, path)
+
+	for _, from := range previousPaths {
+		if err := moveHeldRows(ctx, tx, from, path); err != nil {
+			return err
+		}
 	}
+	return nil
+}
+
+// isLegacyLeftover reports whether format 1 left a record behind when the source's file was moved.
+func (o *origin) isLegacyLeftover(s record) bool {
+	return s.relative == "" && s.movedTo(o.source.Name()) && !o.opts.Group.claims(s)
+}
+
+// retireRecord renames and unlists the record of a file whose path now belongs to another file. The
+// record is never deleted, so that no other file gets its id.
+func retireRecord(ctx context.Context, tx *store.Tx, s record) error {
+	newName := fmt.Sprintf("%s (former file %d)", s.path, s.id)
+	if err := moveHeldRows(ctx, tx, s.path, newName); err != nil {
+		return err
+	}
+	_, err := tx.ExecContext(ctx, `UPDATE intake_sources SET name = ?, listed = 0 WHERE id = ?`, newName, s.id)
+	return err
+}
+
+func moveHeldRows(ctx context.Context, tx *store.Tx, fromPath, toPath string) error {
+	_, err := tx.ExecContext(ctx, `UPDATE intake_held SET source = ?1 WHERE source = ?2 AND ?1 <> ?2`, toPath, fromPath)
 	return err
 }
 
 // reportExistingRows logs what will happen to the rows that a new source already has. If the log has
 // events, the messages must neither call the data directory new nor advise deleting it.
 func (o *origin) reportExistingRows(b Batch, skipped *Row, used bool) {
-	advice := "if this data directory replaces a lost one, stop outlog, delete the directory and start with --from beginning"
-	if used {
-		advice = "to deliver one of them, insert it again with a new event_id"
+	if skipped != nil {
+		advice := "if this data directory replaces a lost one, " +
+			"stop outlog, delete the directory and start with --from beginning"
+		if used {
+			advice = "to deliver one of them, insert it again with a new event_id"
+		}
+		o.opts.Logger.Warn("--from now skips the rows that were already in the table; "+
+			"they are not delivered and not deleted", "through_row", skipped.Number, "advice", advice)
+		return
+	}
+	if len(b.Rows) == 0 {
+		return
 	}
 
+	earlierRowsDeleted := b.Rows[0].Number > 1 // outlog has probably deleted them.
+	isListedFile := o.opts.tenant == ""
 	switch {
-	case skipped != nil:
-		o.opts.Logger.Warn("--from now skips the rows that were already in the table; they are not delivered and not deleted", "through_row", skipped.Number, "advice", advice)
-	case len(b.Rows) > 0 && b.Rows[0].Number > 1 && !used: // earlier rows were deleted, probably by outlog
+	case earlierRowsDeleted && !used:
 		o.noticeFresh("the data directory is new, but the table was used before: " + afterLoss)
-	case len(b.Rows) > 0 && b.Rows[0].Number > 1 && o.opts.tenant == "":
-		o.opts.Logger.Warn("the rows that are already in the table will be delivered", "note", "if another data directory has read this file, its events may be sent again with the same ids")
-	case len(b.Rows) > 0 && o.opts.tenant == "":
+	case earlierRowsDeleted && isListedFile:
+		o.opts.Logger.Warn("the rows that are already in the table will be delivered",
+			"note", "if another data directory has read this file, its events may be sent again with the same ids")
+	case isListedFile:
 		o.opts.Logger.Info("the rows that are already in the table will be delivered")
 	}
 }
 
-const afterLoss = "events may be sent again with the same ids, aggregate versions start again at 1, and generated signing secrets are new unless their files were kept"
+const afterLoss = "events may be sent again with the same ids, aggregate versions start again at 1, " +
+	"and generated signing secrets are new unless their files were kept"

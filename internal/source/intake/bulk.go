@@ -43,13 +43,16 @@ func (t *importing) findNewKeys(ctx context.Context, rows []Row) error {
 		t.isNew[keys[i]] = !twice
 	}
 
-	list, _ := json.Marshal(keys) // numbers always encode
-	return t.tx.Scan(ctx, `SELECT value FROM json_each(?) j WHERE EXISTS (SELECT 1 FROM intake_imported WHERE key = j.value) > 0`, []any{string(list)},
-		func(v []driver.Value) bool {
-			key, _ := v[0].(int64)
-			t.isNew[key] = false
-			return true
-		})
+	const query = `
+		SELECT value
+		FROM json_each(?) j
+		WHERE EXISTS (SELECT 1 FROM intake_imported WHERE key = j.value) > 0`
+	keysJSON, _ := json.Marshal(keys) // Numbers always encode.
+	return t.tx.Scan(ctx, query, []any{string(keysJSON)}, func(values []driver.Value) bool {
+		key, _ := values[0].(int64)
+		t.isNew[key] = false
+		return true
+	})
 }
 
 // recordRow records that a row is imported. A row with a new key is buffered until flushPendingRows.

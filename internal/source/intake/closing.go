@@ -28,8 +28,12 @@ type closing struct{ tenant, file, err string }
 func (c closing) isOpen() bool { return c.file == "" && c.err == "" }
 
 func readClosings(ctx context.Context, q store.Querier, where string, args ...any) ([]closing, error) {
-	return store.All(ctx, q, func(rows *sql.Rows, c *closing) error { return rows.Scan(&c.tenant, &c.file, &c.err) },
-		`SELECT tenant, file, error FROM intake_closings WHERE `+where, args...)
+	scan := func(rows *sql.Rows, c *closing) error { return rows.Scan(&c.tenant, &c.file, &c.err) }
+	return store.All(ctx, q, scan, `SELECT tenant, file, error FROM intake_closings WHERE `+where, args...)
+}
+
+func readPendingCloseRequests(ctx context.Context, db *store.DB) ([]closing, error) {
+	return readClosings(ctx, private.Reader(db), `file = '' AND error = ''`)
 }
 
 // stateOf returns a text that changes with each commit to a file. It is "" if there is no file.
@@ -40,7 +44,11 @@ func stateOf(path string) string {
 	}
 
 	state := fmt.Sprint(platform.FileID(path), " ", info.Size(), " ", info.ModTime().UnixNano())
-	if wal, err := os.Stat(platform.Resolve(path) + "-wal"); err == nil && wal.Size() > 0 {
+	wal, err := os.Stat(platform.Resolve(path) + "-wal")
+	if err != nil {
+		return state
+	}
+	if wal.Size() > 0 {
 		state += fmt.Sprint(" ", wal.Size(), " ", wal.ModTime().UnixNano())
 	}
 	return state
@@ -48,8 +56,8 @@ func stateOf(path string) string {
 
 // hasPendingCloseRequest reports whether a command is waiting for a tenant to be closed.
 func (t *Tenants) isAskedToClose(ctx context.Context) bool {
-	open, _ := readClosings(ctx, private.Reader(t.db), `file = '' AND error = ''`) // the next scan reports an error
-	return len(open) > 0
+	requests, _ := readPendingCloseRequests(ctx, t.db) // The next scan reports an error.
+	return len(requests) > 0
 }
 
 // excludeClosed deletes the closed tenants from files. If a closed file has changed or is gone, it
@@ -71,8 +79,9 @@ func (t *Tenants) leaveClosed(ctx context.Context, files map[string]string) erro
 }
 
 func forgetClosing(ctx context.Context, db *store.DB, c closing) error {
+	const query = `DELETE FROM intake_closings WHERE tenant = ? AND file = ? AND error = ?`
 	return db.Update(ctx, func(tx *store.Tx) error {
-		_, err := tx.ExecContext(ctx, `DELETE FROM intake_closings WHERE tenant = ? AND file = ? AND error = ?`, c.tenant, c.file, c.err)
+		_, err := tx.ExecContext(ctx, query, c.tenant, c.file, c.err)
 		return err
 	})
 }
@@ -80,6 +89,11 @@ func forgetClosing(ctx context.Context, db *store.DB, c closing) error {
 // handleCloseRequests closes tenants, and stores each result for the waiting command. The requests
 // must have been read before the last addMembers, so that their tenants have intakes.
 func (t *Tenants) closeAsked(ctx context.Context, asked []closing) error {
+	const (
+		saveFailure = `UPDATE intake_closings SET error = ? WHERE tenant = ?`
+		saveSuccess = `INSERT OR REPLACE INTO intake_closings (tenant, file) VALUES (?, ?)`
+	)
+
 	for _, c := range asked {
 		id, state, failed := t.finish(ctx, c.tenant)
 		if ctx.Err() != nil {
@@ -88,10 +102,10 @@ func (t *Tenants) closeAsked(ctx context.Context, asked []closing) error {
 
 		err := t.db.Update(ctx, func(tx *store.Tx) error {
 			if failed != nil {
-				_, err := tx.ExecContext(ctx, `UPDATE intake_closings SET error = ? WHERE tenant = ?`, failed.Error(), c.tenant)
+				_, err := tx.ExecContext(ctx, saveFailure, failed.Error(), c.tenant)
 				return err
 			}
-			if _, err := tx.ExecContext(ctx, `INSERT OR REPLACE INTO intake_closings (tenant, file) VALUES (?, ?)`, c.tenant, state); err != nil {
+			if _, err := tx.ExecContext(ctx, saveSuccess, c.tenant, state); err != nil {
 				return err
 			}
 			return unlist(ctx, tx, id)
@@ -114,7 +128,8 @@ func (t *Tenants) finish(ctx context.Context, name string) (id int64, state stri
 	t.drop(name)
 	m.held.decided = true // An operator may just have retried or discarded a row.
 
-	for range 3 { // the first pass may change the file itself, by deleting rows
+	const attempts = 3 // The first Drain may change the file itself, by deleting rows.
+	for range attempts {
 		state = stateOf(m.source.Name())
 		if err := m.Drain(ctx); err != nil {
 			return 0, "", err
@@ -127,7 +142,8 @@ func (t *Tenants) finish(ctx context.Context, name string) (id int64, state stri
 			return 0, "", err
 		}
 
-		if state != "" && state == stateOf(m.source.Name()) {
+		isUnchanged := state != "" && state == stateOf(m.source.Name())
+		if isUnchanged {
 			return m.record.id, state, nil
 		}
 	}
@@ -141,7 +157,8 @@ const heldRowsNamed = 10
 // They can only become events while their file is read.
 func refuseHeldRows(ctx context.Context, q store.Querier, source string) error {
 	var total int64
-	numbers, err := store.All(ctx, q, func(rows *sql.Rows, number *string) error { return rows.Scan(number, &total) }, `
+	scan := func(rows *sql.Rows, number *string) error { return rows.Scan(number, &total) }
+	numbers, err := store.All(ctx, q, scan, `
 		SELECT number, count(*) OVER ()
 		FROM intake_held
 		WHERE source = ? AND state <> 'discarded'
@@ -157,7 +174,8 @@ func refuseHeldRows(ctx context.Context, q store.Querier, source string) error {
 	if total > heldRowsNamed {
 		numbers = append(numbers, "…")
 	}
-	return fmt.Errorf("%s invalid or held behind an invalid one (id %s); find the invalid ones with `outlog intake list`, "+
+	return fmt.Errorf("%s invalid or held behind an invalid one (id %s); "+
+		"find the invalid ones with `outlog intake list`, "+
 		"then correct each and run `outlog retry ID`, or run `outlog discard ID --reason TEXT`",
 		human.Count(total, "row is", "rows are"), strings.Join(numbers, ", "))
 }
@@ -178,7 +196,8 @@ func CloseTenants(ctx context.Context, db *store.DB, names []string, reason stri
 
 	err = db.Update(ctx, func(tx *store.Tx) error {
 		for _, name := range names {
-			if _, err := tx.ExecContext(ctx, `INSERT OR REPLACE INTO intake_closings (tenant) VALUES (?)`, name); err != nil {
+			_, err := tx.ExecContext(ctx, `INSERT OR REPLACE INTO intake_closings (tenant) VALUES (?)`, name)
+			if err != nil {
 				return err
 			}
 		}
@@ -194,7 +213,10 @@ func CloseTenants(ctx context.Context, db *store.DB, names []string, reason stri
 			errs = append(errs, fmt.Errorf("tenant %s is not closed, so keep its file: %w", name, err))
 			continue
 		}
-		errs = append(errs, db.Update(ctx, func(tx *store.Tx) error { return noteTenantAction(ctx, tx, name, "removed", "closed its file", reason) }))
+		err := db.Update(ctx, func(tx *store.Tx) error {
+			return noteTenantAction(ctx, tx, name, "removed", "closed its file", reason)
+		})
+		errs = append(errs, err)
 	}
 	return errors.Join(errs...)
 }
@@ -202,7 +224,8 @@ func CloseTenants(ctx context.Context, db *store.DB, names []string, reason stri
 // waitUntilClosed polls a tenant's close request until the service has completed it. It deletes a
 // request that has failed or timed out.
 func awaitClosing(ctx context.Context, db *store.DB, name string) error {
-	for end := time.Now().Add(closeWithin); time.Now().Before(end) && retry.Sleep(ctx, busyEvery); {
+	deadline := time.Now().Add(closeWithin)
+	for time.Now().Before(deadline) && retry.Sleep(ctx, busyEvery) {
 		found, err := readClosings(ctx, private.Reader(db), `tenant = ?`, name)
 		switch {
 		case err != nil:
@@ -215,5 +238,7 @@ func awaitClosing(ctx context.Context, db *store.DB, name string) error {
 			return nil
 		}
 	}
-	return errors.Join(errors.New("the service has not finished it; `outlog status` may say why"), forgetClosing(context.WithoutCancel(ctx), db, closing{tenant: name}))
+
+	deleteErr := forgetClosing(context.WithoutCancel(ctx), db, closing{tenant: name})
+	return errors.Join(errors.New("the service has not closed it in time; `outlog status` may say why"), deleteErr)
 }

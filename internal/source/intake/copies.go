@@ -27,6 +27,8 @@ type evidence struct {
 	row    int64 // The fingerprint of a row that both files have had, or movedAside.
 }
 
+func (e evidence) isCopy() bool { return e.row != 0 }
+
 // movedAside takes the place of a fingerprint if the file is the original itself, renamed in the
 // way of acme to acme.old.
 const movedAside = 2
@@ -38,6 +40,15 @@ func fingerprint(r *Row) int64 {
 
 // findOriginal checks whether the first rows of a tenant's file were imported from another file.
 func (s *record) findOriginal(ctx context.Context, q store.Querier, rows []Row) (evidence, error) {
+	// If several sources have had the row, the tenant's own scope comes first.
+	const query = `
+		SELECT scope
+		FROM intake_imported
+		WHERE key = ? AND content = ? AND (? OR created_at = ?)
+		ORDER BY scope = ? DESC, scope
+		LIMIT 1`
+
+	// Earlier evidence stays valid, because retention may have forgotten the original's rows since.
 	if s.copied.row == movedAside {
 		return s.copied, nil
 	}
@@ -62,15 +73,14 @@ func (s *record) findOriginal(ctx context.Context, q store.Querier, rows []Row) 
 		}
 
 		var scope int64
-		found, err := store.Found(q.QueryRowContext(ctx, `SELECT scope FROM intake_imported WHERE key = ? AND content = ? AND (? OR created_at = ?)
-			ORDER BY scope = ? DESC, scope LIMIT 1`, who.key, who.content, who.global, who.time, s.id), &scope)
+		found, err := store.Found(q.QueryRowContext(ctx, query, who.key, who.content, who.global, who.time, s.id), &scope)
 		if err != nil {
 			return evidence{}, err
 		}
 		own := s.id != 0 && scope == s.id
 		ownWhenListed := scope == 0 && s.rereadAt != 0 // The file may have been listed before it was a tenant's.
 		if found && !own && !ownWhenListed {
-			return evidence{scope, fingerprint(r)}, nil
+			return evidence{source: scope, row: fingerprint(r)}, nil
 		}
 	}
 	return evidence{}, nil
@@ -122,20 +132,25 @@ func (o *origin) holdIfCopy(ctx context.Context, b Batch) (err error) {
 		}
 		now.wasEmpty = now.wasEmpty || b.Last == 0
 	}
+
+	// An operator's acceptance applies only to the evidence for which it was given.
 	now.accepted = now.accepted && now.copied == was.copied
-	if now != was.tenancy || (file != "" && file != was.file) {
-		err = o.change(ctx, func(tx *store.Tx, s *record) error {
+
+	isOtherFile := file != "" && file != was.file
+	if now != was.tenancy || isOtherFile {
+		err := o.change(ctx, func(tx *store.Tx, s *record) error {
 			s.tenancy, s.file = now, file
 			return errors.Join(s.save(ctx, tx), s.saveTenancy(ctx, tx))
 		})
+		if err != nil {
+			return err
+		}
 	}
-	if err != nil {
-		return err
-	}
-	if now.copied.row != 0 && !now.accepted {
+
+	if now.copied.isCopy() && !now.accepted {
 		return errCopy
 	}
-	return err
+	return nil
 }
 
 // continuity says how well a tenant's file continues the rows that were imported from it. The higher
@@ -163,19 +178,30 @@ func (t *Tenants) standingOf(ctx context.Context, name, path string) standing {
 	defer in.Close()
 
 	s, err := in.origin.findTenantRecord(ctx)
-	if err != nil || s.id == 0 || s.readTenancy(ctx, private.Reader(t.db)) != nil || s.copied.row != 0 {
+	if err != nil {
+		return unknown
+	}
+	if s.id == 0 {
+		return unknown
+	}
+	if err := s.readTenancy(ctx, private.Reader(t.db)); err != nil {
+		return unknown
+	}
+	if s.copied.isCopy() {
 		return unknown
 	}
 
-	b, err := in.source.Read(impatient(ctx), max(s.cursor, 1))
-	if err == nil && b.Last == 0 {
-		return hasNoRow
-	}
-	var first int64
-	if err == nil && len(b.Rows) > 0 {
-		first = b.Rows[0].Number
-		if same, _ := s.atCursor(ctx, private.Reader(t.db), &b.Rows[0]); same {
-			return hasLastRow
+	var first int64 // It stays 0 if no row can be read from the cursor on.
+	b, readErr := in.source.Read(impatient(ctx), max(s.cursor, 1))
+	if readErr == nil {
+		if b.Last == 0 {
+			return hasNoRow
+		}
+		if len(b.Rows) > 0 {
+			first = b.Rows[0].Number
+			if isCursorRow, _ := s.atCursor(ctx, private.Reader(t.db), &b.Rows[0]); isCursorRow {
+				return hasLastRow
+			}
 		}
 	}
 
@@ -184,7 +210,7 @@ func (t *Tenants) standingOf(ctx context.Context, name, path string) standing {
 		return replaced
 	case first == s.cursor+1 && s.wasRead():
 		return hasNextRow
-	case first > s.cursor, errors.Is(err, ErrBusy): // the import waits for a busy file
+	case first > s.cursor, errors.Is(readErr, ErrBusy): // The import will wait for a busy file.
 		return hasLaterRows
 	}
 	return rewritten
@@ -193,20 +219,42 @@ func (t *Tenants) standingOf(ctx context.Context, name, path string) standing {
 // sortOriginalsFirst sorts names so that a file comes before its likely copies. It reports whether
 // any of the files may be a copy, because only then does the order matter.
 func (t *Tenants) sortOriginalsFirst(ctx context.Context, names []string, files map[string]string) (matters bool) {
-	ranks := make(map[string][]int64, len(names))
-	for _, name := range names {
-		path := files[name]
-		ranks[name] = []int64{int64(t.standingOf(ctx, name, path)), namesWithin(name, files), platform.BirthTime(path).UnixMicro(), int64(len(name))}
+	type sortKey struct {
+		continuity    standing
+		extendedNames int64
+		createdAt     int64
 	}
-	slices.SortFunc(names, func(a, b string) int { return cmp.Or(slices.Compare(ranks[a], ranks[b]), cmp.Compare(a, b)) })
-	return len(names) > 0 && standing(ranks[names[len(names)-1]][0]) > hasLaterRows
+	keys := make(map[string]sortKey, len(names))
+	for _, name := range names {
+		keys[name] = sortKey{
+			continuity:    t.standingOf(ctx, name, files[name]),
+			extendedNames: namesWithin(name, files),
+			createdAt:     platform.BirthTime(files[name]).UnixMicro(),
+		}
+		if keys[name].continuity > hasLaterRows {
+			matters = true
+		}
+	}
+
+	slices.SortFunc(names, func(a, b string) int {
+		keyA, keyB := keys[a], keys[b]
+		return cmp.Or(
+			cmp.Compare(keyA.continuity, keyB.continuity),
+			cmp.Compare(keyA.extendedNames, keyB.extendedNames),
+			cmp.Compare(keyA.createdAt, keyB.createdAt),
+			cmp.Compare(len(a), len(b)),
+			cmp.Compare(a, b),
+		)
+	})
+	return matters
 }
 
 // countExtendedNames counts how often name extends another tenant's name, as acme.bak and old-acme
 // extend acme.
 func namesWithin(name string, files map[string]string) (n int64) {
-	for i, r := range name {
-		if strings.ContainsRune(".-_ ~", r) && (files[name[:i]] != "" || files[name[i+1:]] != "") {
+	for i, char := range name {
+		isSeparator := strings.ContainsRune(".-_ ~", char)
+		if isSeparator && (files[name[:i]] != "" || files[name[i+1:]] != "") {
 			n++
 		}
 	}

@@ -22,7 +22,9 @@ const (
 		WHEN r.position IS NULL THEN EXISTS (SELECT 1 FROM intake_held h WHERE h.event_id = r.event_id)
 		WHEN o.position IS NULL THEN r.position <= (SELECT pruned_through FROM outlog_meta)
 		ELSE o.event_id = r.event_id END IS TRUE`
-	ofEntries = ` FROM intake_rows r LEFT JOIN outbox o ON o.position = r.position WHERE r.event_id <> ''`
+	ofEntries = `
+		FROM intake_rows r LEFT JOIN outbox o ON o.position = r.position
+		WHERE r.event_id <> ''`
 )
 
 // trace says where the event of a row is.
@@ -51,7 +53,9 @@ func Prove(ctx context.Context, db *store.DB) (*delivery.Proof, error) {
 
 // Check verifies the control totals, and that the event of every ledger entry is accounted for. A
 // removal makes the same checks before it deletes rows. A log without control totals passes.
-var Check = store.Check{Name: "rows and their events", Run: func(ctx context.Context, q store.Querier) (string, error) {
+var Check = store.Check{Name: "rows and their events", Run: checkLedger}
+
+func checkLedger(ctx context.Context, q store.Querier) (string, error) {
 	tallied, err := delivery.HasTallies(ctx, q)
 	if err != nil {
 		return "", err
@@ -70,7 +74,8 @@ var Check = store.Check{Name: "rows and their events", Run: func(ctx context.Con
 	defer rows.Close()
 
 	var n int64
-	for ; rows.Next(); n++ {
+	for rows.Next() {
+		n++
 		var t trace
 		if err := rows.Scan(t.fields()...); err != nil {
 			return "", err
@@ -79,8 +84,10 @@ var Check = store.Check{Name: "rows and their events", Run: func(ctx context.Con
 			return "", t.lost()
 		}
 	}
-	return "the tallies match, and the events of " + human.Count(n, "row", "rows") + " are accounted for", rows.Err()
-}}
+
+	summary := "the tallies match, and the events of " + human.Count(n, "row", "rows") + " are accounted for"
+	return summary, rows.Err()
+}
 
 // prover calls Prove for the intakes of a group, one call at a time, so that one proof serves many
 // files. A proof reads every parked event, so it runs in the background, where it delays no import.
@@ -144,17 +151,22 @@ func (p *prover) begin(
 
 	a := &attempt{done: make(chan struct{})}
 	p.latest = a
-	running.Go(func() {
-		defer close(a.done)
-
-		began := time.Now()
-		a.proof, a.err = Prove(ctx, db)
-		if a.err == nil {
-			cost := min(time.Since(began), time.Duration(a.proof.Parked)*mostPerParked)
-			a.restUntil = time.Now().Add(restFactor * cost)
-		}
-	})
+	running.Go(func() { a.run(ctx, db) })
 	return a, 0
+}
+
+// run makes the proof, and sets a cooldown in proportion to its cost.
+func (a *attempt) run(ctx context.Context, db *store.DB) {
+	defer close(a.done)
+
+	began := time.Now()
+	a.proof, a.err = Prove(ctx, db)
+	if a.err != nil {
+		return
+	}
+
+	cost := min(time.Since(began), time.Duration(a.proof.Parked)*mostPerParked)
+	a.restUntil = time.Now().Add(restFactor * cost)
 }
 
 // rest returns how long the next attempt has to wait. a may be nil.

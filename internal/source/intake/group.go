@@ -90,17 +90,25 @@ func (g *Group) size() int64 { return max(int64(len(g.paths))+g.tenants.Load(), 
 
 // claims reports whether a record belongs to one of the listed files, judging by its location.
 func (g *Group) claims(s record) bool {
-	if !s.listed || g.paths[s.path] {
-		return s.listed
+	if !s.listed {
+		return false
 	}
+	if g.paths[s.path] {
+		return true
+	}
+
 	relative, resolved := g.places()
 	return relative[s.relative] || (s.relative == "" && resolved[s.path])
 }
 
 // unclaimed returns the records that belong neither to a listed file nor to a present tenant.
 func (g *Group) unclaimed(ctx context.Context, q store.Querier) ([]record, error) {
-	all, err := readRecords(ctx, q, `NOT (? AND listed AND id IN (SELECT source FROM intake_tenants))`, g.hasPattern)
-	return slices.DeleteFunc(all, g.claims), err
+	const notOfTenant = `NOT (? AND listed AND id IN (SELECT source FROM intake_tenants))`
+	records, err := readRecords(ctx, q, notOfTenant, g.hasPattern)
+	if err != nil {
+		return nil, err
+	}
+	return slices.DeleteFunc(records, g.claims), nil
 }
 
 // orphanedRecord is an unclaimed record with imported rows. Its file may have been renamed.
@@ -147,10 +155,10 @@ func (g *Group) readOrphans(ctx context.Context, q store.Querier) ([]orphan, err
 // of those that outlog used to read. Call it after the intakes have begun.
 func (g *Group) Unlist(ctx context.Context, db *store.DB) (dropped []string, err error) {
 	records, err := g.unclaimed(ctx, private.Reader(db))
-	records = slices.DeleteFunc(records, func(s record) bool { return !s.listed })
 	if err != nil {
 		return nil, err
 	}
+	records = slices.DeleteFunc(records, func(s record) bool { return !s.listed })
 	if len(records) == 0 {
 		return nil, nil
 	}

@@ -40,35 +40,54 @@ func ListHeld(ctx context.Context, db *store.DB, limit int) ([]Held, error) {
 // FindHeld returns the first held row that matches id. That may be an event id, the application's
 // own event_id, or an aggregate id, alone or as TYPE/ID.
 func FindHeld(ctx context.Context, db *store.DB, id string) (h Held, found bool, err error) {
-	list, err := readHeld(ctx, db, `state <> 'discarded' AND (event_id = upper(?1) OR ?1 IN (nullif(key, ''), aggregate_id, aggregate_type || '/' || aggregate_id)) ORDER BY id LIMIT 1`, id)
+	const where = `state <> 'discarded'
+		AND (event_id = upper(?1) OR ?1 IN (nullif(key, ''), aggregate_id, aggregate_type || '/' || aggregate_id))
+		ORDER BY id
+		LIMIT 1`
+
+	list, err := readHeld(ctx, db, where, id)
+	if err != nil {
+		return Held{}, false, err
+	}
 	if len(list) == 0 {
-		return h, false, err
+		return Held{}, false, nil
 	}
 	return list[0], true, nil
 }
 
 func readHeld(ctx context.Context, db *store.DB, where string, arg any) ([]Held, error) {
-	list, err := store.All(ctx, private.Reader(db), func(rows *sql.Rows, h *Held) error {
-		var at int64
-		var stored sql.RawBytes
-		err := rows.Scan(&h.EventID, &h.Source, &h.Number, &h.AggregateType, &h.AggregateID, &h.Type, &h.State, &h.Reason, &at, &stored, &h.Waiting)
-		h.HeldAt = time.UnixMicro(at).UTC()
-		var c rowCopy
-		if err != nil {
-			return err
-		}
-		if json.Unmarshal(stored, &c) == nil { // a discarded row has no copy
-			h.Payload = validText(string(c.Event.Payload[:min(len(c.Event.Payload), previewBytes)]))
-		}
-		return err
-	}, `SELECT event_id, source, number, aggregate_type, aggregate_id, type, state, reason, held_at, row,
-			(SELECT count(*) FROM intake_held b WHERE b.aggregate_type = h.aggregate_type AND b.aggregate_id = h.aggregate_id AND b.state <> 'discarded'
+	// The redundant test for 'discarded' lets SQLite use the partial index intake_held_aggregate.
+	const query = `
+		SELECT event_id, source, number, aggregate_type, aggregate_id, type, state, reason, held_at, row,
+			(SELECT count(*)
+			FROM intake_held b
+			WHERE b.aggregate_type = h.aggregate_type AND b.aggregate_id = h.aggregate_id AND b.state <> 'discarded'
 				AND b.state = 'blocked' AND b.source = h.source AND b.id > h.id)
-		FROM intake_held h WHERE `+where, arg)
+		FROM intake_held h
+		WHERE `
+
+	list, err := store.All(ctx, private.Reader(db), scanHeld, query+where, arg)
 	if err != nil {
 		return nil, fmt.Errorf("list held rows: %w", err)
 	}
 	return list, nil
+}
+
+func scanHeld(rows *sql.Rows, h *Held) error {
+	var heldAt int64
+	var copyJSON sql.RawBytes
+	err := rows.Scan(&h.EventID, &h.Source, &h.Number, &h.AggregateType, &h.AggregateID, &h.Type,
+		&h.State, &h.Reason, &heldAt, &copyJSON, &h.Waiting)
+	if err != nil {
+		return err
+	}
+	h.HeldAt = time.UnixMicro(heldAt).UTC()
+
+	var row rowCopy
+	if json.Unmarshal(copyJSON, &row) == nil { // A discarded row has no copy.
+		h.Payload = validText(string(payloadPreview(row.Event.Payload)))
+	}
+	return nil
 }
 
 // HeldCount counts the held rows of a source, without those that are only blocked.
@@ -80,14 +99,21 @@ type HeldCount struct {
 
 // CountHeld returns a count for each source that has held rows, by its path.
 func CountHeld(ctx context.Context, db *store.DB) (map[string]HeldCount, error) {
+	const query = `
+		SELECT source, sum(state = 'dead'), sum(state = 'retrying'), min(held_at)
+		FROM intake_held
+		WHERE state IN ('dead', 'retrying')
+		GROUP BY source`
+
 	counts := map[string]HeldCount{}
-	_, err := store.All(ctx, private.Reader(db), func(rows *sql.Rows, c *HeldCount) error {
+	_, err := store.All(ctx, private.Reader(db), func(rows *sql.Rows, count *HeldCount) error {
 		var source string
-		var at int64
-		err := rows.Scan(&source, &c.Dead, &c.Retried, &at)
-		counts[source] = HeldCount{c.Dead, c.Retried, time.UnixMicro(at).UTC()}
+		var heldAt int64
+		err := rows.Scan(&source, &count.Dead, &count.Retried, &heldAt)
+		count.Since = time.UnixMicro(heldAt).UTC()
+		counts[source] = *count
 		return err
-	}, `SELECT source, sum(state = 'dead'), sum(state = 'retrying'), min(held_at) FROM intake_held WHERE state IN ('dead', 'retrying') GROUP BY source`)
+	}, query)
 	return counts, err
 }
 
@@ -133,11 +159,12 @@ func oneOrAll(
 ) (n int64, err error) {
 	ids := []string{strings.ToUpper(eventID)}
 	if eventID == "" {
-		ids, err = store.All(ctx, private.Reader(db), func(rows *sql.Rows, id *string) error { return rows.Scan(id) }, `SELECT event_id FROM intake_held WHERE state = 'dead'`)
+		ids, err = store.All(ctx, private.Reader(db), scanString, `SELECT event_id FROM intake_held WHERE state = 'dead'`)
+		if err != nil {
+			return 0, err
+		}
 	}
-	if err != nil {
-		return n, err
-	}
+
 	n, err = do(ids)
 	if err != nil {
 		return n, err
@@ -148,9 +175,12 @@ func oneOrAll(
 	return n, nil
 }
 
+func scanString(rows *sql.Rows, text *string) error { return rows.Scan(text) }
+
 // RedriveRows is Redrive for a list of rows. It ignores ids that no invalid row has.
 func RedriveRows(ctx context.Context, db *store.DB, ids []string, reason string) (int64, error) {
-	return decide(ctx, db, ids, "redriven", reason, `UPDATE intake_held SET state = 'retrying' WHERE state = 'dead'`)
+	const update = `UPDATE intake_held SET state = 'retrying' WHERE state = 'dead'`
+	return decide(ctx, db, ids, "redriven", reason, update)
 }
 
 // MaxReasonBytes bounds the reason of a discard.
@@ -158,10 +188,13 @@ const MaxReasonBytes = 1000
 
 // DiscardRows is Discard for a list of rows. It ignores ids that no invalid row has.
 func DiscardRows(ctx context.Context, db *store.DB, ids []string, reason string) (int64, error) {
-	if reason = strings.TrimSpace(reason); reason == "" || len(reason) > MaxReasonBytes {
+	reason = strings.TrimSpace(reason)
+	if reason == "" || len(reason) > MaxReasonBytes {
 		return 0, ErrNoReason
 	}
-	return decide(ctx, db, ids, "discarded", reason, `UPDATE intake_held SET state = 'discarded', reason = ?2 WHERE state IN ('dead', 'retrying')`)
+
+	const update = `UPDATE intake_held SET state = 'discarded', reason = ?2 WHERE state IN ('dead', 'retrying')`
+	return decide(ctx, db, ids, "discarded", reason, update)
 }
 
 // applyOperatorAction runs update on the held rows with the given event ids, and adds one entry to
@@ -176,8 +209,10 @@ func decide(
 	if len(ids) == 0 {
 		return 0, nil
 	}
+
+	query := update + ` AND event_id IN (SELECT value FROM json_each(?1))`
 	err = db.Update(ctx, func(tx *store.Tx) error {
-		n, err = store.Affected(tx.ExecContext(ctx, update+` AND event_id IN (SELECT value FROM json_each(?1))`, string(list), reason))
+		n, err = store.Affected(tx.ExecContext(ctx, query, string(list), reason))
 		if err != nil {
 			return err
 		}

@@ -24,6 +24,8 @@ type rowCopy struct {
 // previewBytes is how much of an invalid row's payload operators can always see.
 const previewBytes = 1024
 
+func payloadPreview(payload []byte) []byte { return payload[:min(len(payload), previewBytes)] }
+
 // heldOverhead is about how many bytes a held row takes in the log without its copy.
 const heldOverhead = 300
 
@@ -53,13 +55,19 @@ func (t *importing) copyOf(r *Row, state string) ([]byte, error) {
 
 	c := rowCopy{Row: Row{Number: r.Number}, Partial: true}
 	if state != string(parked.Blocked) {
-		c.Event.Payload = r.Event.Payload[:min(len(r.Event.Payload), previewBytes)]
+		c.Event.Payload = payloadPreview(r.Event.Payload)
 	}
 	return json.Marshal(c)
 }
 
 // hold adds a row to intake_held, and returns the event id under which it is held.
 func (t *importing) hold(ctx context.Context, r *Row, id, state, reason string) (string, error) {
+	const insert = `
+		INSERT INTO intake_held
+			(event_id, source, number, key, aggregate_type, aggregate_id, type, row, state, reason, held_at)
+		VALUES (?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?)
+		ON CONFLICT (event_id) DO NOTHING`
+
 	if t.opts.Room > 0 && t.held.bytes > t.room() {
 		return "", fmt.Errorf("%d rows are invalid or wait for one that is, and max_disk has no room for more; "+
 			"`outlog intake list` shows which rows to correct or discard", t.held.rows)
@@ -69,31 +77,37 @@ func (t *importing) hold(ctx context.Context, r *Row, id, state, reason string) 
 		return "", err
 	}
 
-	short := func(s string) string { return validText(s[:min(len(s), maxKeyHeader)]) }
-	e := &r.Event
-	for _, id := range []string{id, t.record.idOfContent(r).String()} { // format 1 may hold another row under the first
-		n, err := store.Affected(t.tx.ExecContext(ctx, `INSERT INTO intake_held (event_id, source, number, key, aggregate_type, aggregate_id, type, row, state, reason, held_at)
-			VALUES (?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?) ON CONFLICT (event_id) DO NOTHING`, id, t.record.path, r.Number, short(r.KeyText),
-			short(e.AggregateType), short(e.AggregateID), short(e.Type), stored, state, retry.TruncateError(reason), t.tx.Now().UnixMicro()))
+	// Format 1 may hold another row under id. The id that is made from the content is the fallback.
+	contentID := t.record.idOfContent(r).String()
+	for _, candidateID := range []string{id, contentID} {
+		n, err := store.Affected(t.tx.ExecContext(ctx, insert,
+			candidateID, t.record.path, r.Number, boundedText(r.KeyText),
+			boundedText(r.Event.AggregateType), boundedText(r.Event.AggregateID), boundedText(r.Event.Type),
+			stored, state, retry.TruncateError(reason), t.tx.Now().UnixMicro()))
 		if err != nil {
 			return "", err
 		}
 		if n == 1 {
 			t.stuck++
-			t.held = heldSize{t.held.rows + 1, t.held.bytes + heldOverhead + int64(len(stored))}
-			return id, nil
+			t.held.rows++
+			t.held.bytes += heldOverhead + int64(len(stored))
+			return candidateID, nil
 		}
 	}
-	return t.record.idOfContent(r).String(), nil // the same row is held already
+	return contentID, nil // The same row is held already.
 }
 
 // refreshHeldRow updates the number and the copy of a row that was read again, if that row is held.
 // The new copy is partial if the quota has been lowered too far for a full copy.
 func (t *importing) relink(ctx context.Context, r *Row, eventID string) error {
+	const (
+		query  = `SELECT state, length(row) FROM intake_held WHERE event_id = ? AND source = ? AND state <> 'discarded'`
+		update = `UPDATE intake_held SET number = ?, row = ? WHERE event_id = ?`
+	)
+
 	var state string
 	var size int64
-	found, err := store.Found(t.tx.QueryRowContext(ctx, `SELECT state, length(row) FROM intake_held WHERE event_id = ? AND source = ? AND state <> 'discarded'`,
-		eventID, t.record.path), &state, &size)
+	found, err := store.Found(t.tx.QueryRowContext(ctx, query, eventID, t.record.path), &state, &size)
 	if err != nil {
 		return err
 	}
@@ -104,7 +118,7 @@ func (t *importing) relink(ctx context.Context, r *Row, eventID string) error {
 	t.held.bytes -= size
 	stored, err := t.copyOf(r, state)
 	t.held.bytes += int64(len(stored))
-	_, updateErr := t.tx.ExecContext(ctx, `UPDATE intake_held SET number = ?, row = ? WHERE event_id = ?`, r.Number, stored, eventID)
+	_, updateErr := t.tx.ExecContext(ctx, update, r.Number, stored, eventID)
 	return errors.Join(err, updateErr)
 }
 
@@ -114,7 +128,11 @@ func (t *importing) isBlocked(ctx context.Context, r *Row) (is bool, err error) 
 	if t.held.rows == 0 || r.Event.AggregateType == "" || r.Event.AggregateID == "" {
 		return false, nil
 	}
-	err = t.tx.QueryRowContext(ctx, `SELECT EXISTS (SELECT 1 FROM intake_held WHERE aggregate_type = ? AND aggregate_id = ? AND state <> 'discarded' AND source = ?)`,
-		r.Event.AggregateType, r.Event.AggregateID, t.record.path).Scan(&is)
+
+	const query = `
+		SELECT EXISTS (
+			SELECT 1 FROM intake_held
+			WHERE aggregate_type = ? AND aggregate_id = ? AND state <> 'discarded' AND source = ?)`
+	err = t.tx.QueryRowContext(ctx, query, r.Event.AggregateType, r.Event.AggregateID, t.record.path).Scan(&is)
 	return is, err
 }

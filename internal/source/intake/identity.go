@@ -27,7 +27,7 @@ func (r *Row) Place() Place {
 	if r.timed() {
 		at = r.CreatedAt
 	}
-	return Place{r.Number, r.mark(at), contentOf(&r.Event)}
+	return Place{Number: r.Number, mark: r.mark(at), content: contentOf(&r.Event)}
 }
 
 // keyHash hashes the row's key. Unless the key is globally unique, the hash includes createdAt.
@@ -44,10 +44,13 @@ func (r *Row) formerMark() int64 { return r.mark(r.IDTime) }
 // hasTimedIntegerKey reports whether the row has an integer key and a time. The time is then part of
 // its identity, because a restored or emptied table gives the same integers to other events.
 func (r *Row) timed() bool {
-	if r.CreatedAt.IsZero() || len(r.KeyText) > 20 {
+	const maxInt64Length = 20
+	if r.CreatedAt.IsZero() || len(r.KeyText) > maxInt64Length {
 		return false
 	}
-	_, err := strconv.ParseInt(strings.TrimSuffix(r.KeyText, ".0"), 10, 64) // some drivers bind every number as REAL
+
+	digits := strings.TrimSuffix(r.KeyText, ".0") // Some drivers bind every number as REAL.
+	_, err := strconv.ParseInt(digits, 10, 64)
 	return err == nil
 }
 
@@ -63,13 +66,17 @@ func canonical(key string) (text string, global bool) {
 	}
 
 	digits := key
-	if len(key) == 36 && key[8] == '-' && key[13] == '-' && key[18] == '-' && key[23] == '-' {
+	hasUUIDDashes := len(key) == 36 && key[8] == '-' && key[13] == '-' && key[18] == '-' && key[23] == '-'
+	if hasUUIDDashes {
 		digits = strings.ReplaceAll(key, "-", "")
 	}
-	if _, err := hex.DecodeString(digits); err == nil && len(digits) == 32 {
-		return strings.ToLower(digits), true
+	if len(digits) != 32 {
+		return key, false
 	}
-	return key, false
+	if _, err := hex.DecodeString(digits); err != nil {
+		return key, false
+	}
+	return strings.ToLower(digits), true
 }
 
 // rowIdentity is a row's dedup key: rows with the same key, scope and content are the same event.
@@ -101,7 +108,8 @@ func (s *record) identify(r *Row, content int64) identity {
 		who.key = hash64(strconv.FormatInt(r.Number, 10), millis(r.IDTime))
 	}
 
-	if r.timed() || (s.tenant != "" && !global && !r.CreatedAt.IsZero()) {
+	isDatedTenantRow := s.tenant != "" && !global && !r.CreatedAt.IsZero()
+	if r.timed() || isDatedTenantRow {
 		who.time = r.CreatedAt.UnixMilli()
 	}
 	if r.again {

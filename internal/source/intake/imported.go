@@ -37,7 +37,14 @@ const usesCompared = 64
 func (s *record) findEarlierUses(
 	ctx context.Context, tx *store.Tx, who identity, byKey ulid.ULID,
 ) (v verdict, err error) {
-	lowest, highest := s.id, s.id // of the scopes in which the key counts
+	const (
+		selectUses      = `SELECT event_id, scope FROM intake_imported WHERE key = ? AND scope BETWEEN ? AND ? LIMIT ?`
+		selectDuplicate = `SELECT event_id FROM intake_imported WHERE key = ? AND scope IN (?, ?) AND content = ?`
+	)
+
+	// A globally unique key is searched in all scopes. But only the source's own scope and scope 0,
+	// which the listed files share, can make the row a duplicate or a reuse.
+	lowest, highest := s.id, s.id
 	if who.global {
 		lowest, highest = 0, math.MaxInt64
 	}
@@ -46,15 +53,16 @@ func (s *record) findEarlierUses(
 		err := rows.Scan(idText{id}, &scope)
 		v.reused = v.reused || scope == lowest || scope == s.id
 		return err
-	}, `SELECT event_id, scope FROM intake_imported WHERE key = ? AND scope BETWEEN ? AND ? LIMIT ?`, who.key, lowest, highest, usesCompared)
+	}, selectUses, who.key, lowest, highest, usesCompared)
 	if err != nil {
 		return v, err
 	}
 	if len(uses) == 0 {
 		return v, nil
 	}
-	v.repeat, err = store.Found(tx.QueryRowContext(ctx, `SELECT event_id FROM intake_imported WHERE key = ? AND scope IN (?, ?) AND content = ?`,
-		who.key, lowest, s.id, who.content), idText{&v.eventID})
+
+	duplicate := tx.QueryRowContext(ctx, selectDuplicate, who.key, lowest, s.id, who.content)
+	v.repeat, err = store.Found(duplicate, idText{&v.eventID})
 	v.reused = v.reused && !v.repeat
 	v.idTaken = len(uses) == usesCompared || slices.Contains(uses, byKey.String())
 	return v, err
@@ -65,44 +73,74 @@ func (s *record) findEarlierUses(
 func (t *importing) identify(ctx context.Context, r *Row, content int64, eventID string) (identity, error) {
 	r.again = false
 	first := t.record.identify(r, content)
-	// A tenant's file that was replaced may be a new customer's, so the time also counts for other keys.
-	replaced := t.record.rereadAt != 0 && first.time != 0 && r.Key != ""
-	if !replaced && (!r.timed() || first.time == 0) {
-		return first, nil
-	}
-	var firstID string
-	var at sql.Null[int64]
-	found, err := store.Found(t.tx.QueryRowContext(ctx, `SELECT event_id, created_at FROM intake_imported WHERE key = ? AND scope = ? AND content = ?`,
-		first.key, first.scope, first.content), idText{&firstID}, &at)
+
+	isRecurrence, err := t.isRecurrence(ctx, r, first, eventID)
 	if err != nil {
 		return first, err
 	}
-	var logged string
-	if found && !at.Valid {
-		_, err = store.Found(t.tx.QueryRowContext(ctx, `SELECT coalesce(headers ->> ?, '') FROM outbox WHERE event_id = ?`, outbox.OccurredAt, firstID), &logged)
+	if !isRecurrence {
+		return first, nil
 	}
-	if err != nil {
-		return t.record.identify(r, content), err
-	}
-	if !found {
-		return t.record.identify(r, content), nil
-	}
-	switch {
-	case eventID != "" && firstID != "":
-		r.again = eventID != firstID
-	case !r.timed():
-		r.again = at.V != 0 && at.V < t.record.rereadAt && at.V != first.time
-	case at.V != 0:
-		r.again = at.V != first.time
-	case logged != "":
-		r.again = logged != cmp.Or(r.Event.Headers[outbox.OccurredAt], r.CreatedAt.UTC().Format(time.RFC3339Nano))
-	default: // the first row's time is lost, but it was imported before timedSince
-		r.again = t.record.timedSince != 0 && first.time > t.record.timedSince
-	}
+
+	r.again = true
 	return t.record.identify(r, content), nil
 }
 
-var rememberRows = forRows(`INSERT OR REPLACE INTO intake_imported (key, scope, content, event_id, created_at, read_s) VALUES ROWS`, `(?, ?, ?, ?, ?, ?)`)
+// isRecurrence reports whether a row has the key and the content of an earlier row, but is a separate
+// event because it was created at another time.
+func (t *importing) isRecurrence(ctx context.Context, r *Row, who identity, eventID string) (bool, error) {
+	const (
+		selectEarlier = `SELECT event_id, created_at FROM intake_imported WHERE key = ? AND scope = ? AND content = ?`
+		selectHeader  = `SELECT coalesce(headers ->> ?, '') FROM outbox WHERE event_id = ?`
+	)
+
+	// The time matters for an integer key. In a tenant's file that was replaced, it matters for other
+	// keys too, because the file may belong to a new customer.
+	isInReplacedFile := t.record.rereadAt != 0 && r.Key != ""
+	timeMatters := who.time != 0 && (isInReplacedFile || r.timed())
+	if !timeMatters {
+		return false, nil
+	}
+
+	var earlierID string
+	var earlierTime sql.Null[int64]
+	result := t.tx.QueryRowContext(ctx, selectEarlier, who.key, who.scope, who.content)
+	found, err := store.Found(result, idText{&earlierID}, &earlierTime)
+	if err != nil {
+		return false, err
+	}
+	if !found {
+		return false, nil
+	}
+
+	// Older formats stored the time only in a header of the event.
+	var earlierHeader string
+	if !earlierTime.Valid {
+		_, err := store.Found(t.tx.QueryRowContext(ctx, selectHeader, outbox.OccurredAt, earlierID), &earlierHeader)
+		if err != nil {
+			return false, err
+		}
+	}
+
+	switch {
+	case eventID != "" && earlierID != "": // The row was imported before, so keep that decision.
+		return eventID != earlierID, nil
+	case !r.timed():
+		predatesReplacement := earlierTime.V != 0 && earlierTime.V < t.record.rereadAt
+		return predatesReplacement && earlierTime.V != who.time, nil
+	case earlierTime.V != 0:
+		return earlierTime.V != who.time, nil
+	case earlierHeader != "":
+		header := cmp.Or(r.Event.Headers[outbox.OccurredAt], r.CreatedAt.UTC().Format(time.RFC3339Nano))
+		return earlierHeader != header, nil
+	default: // The earlier row's time is lost, but that row was imported before timesKnownSince.
+		return t.record.timedSince != 0 && who.time > t.record.timedSince, nil
+	}
+}
+
+var rememberRows = forRows(`
+	INSERT OR REPLACE INTO intake_imported (key, scope, content, event_id, created_at, read_s)
+	VALUES ROWS`, `(?, ?, ?, ?, ?, ?)`)
 
 // addToHistory adds rows to the import history. A skipped row has no event id, and gets NULL.
 func remember(ctx context.Context, tx *store.Tx, rows ...imported) error {
@@ -145,10 +183,16 @@ func EventIDs(ctx context.Context, db *store.DB, key string) ([]string, error) {
 		return nil, nil
 	}
 
+	// Format 1 stored only event ids. After the six bytes of their time, they depend only on the key.
+	const query = `
+		SELECT event_id FROM intake_imported WHERE key = ?1 AND event_id IS NOT NULL
+		UNION
+		SELECT event_id FROM intake_known WHERE substr(event_id, 7) = ?2
+		LIMIT ?3`
 	text, _ := canonical(key)
-	ids, err := store.All(ctx, private.Reader(db), func(rows *sql.Rows, id *string) error { return rows.Scan(idText{id}) },
-		`SELECT event_id FROM intake_imported WHERE key = ?1 AND event_id IS NOT NULL
-		UNION SELECT event_id FROM intake_known WHERE substr(event_id, 7) = ?2 LIMIT ?3`, hash64(text), idOfKey(key, time.Time{}).Entropy(), mostEventIDs)
+	legacySuffix := idOfKey(key, time.Time{}).Entropy()
+	scan := func(rows *sql.Rows, id *string) error { return rows.Scan(idText{id}) }
+	ids, err := store.All(ctx, private.Reader(db), scan, query, hash64(text), legacySuffix, mostEventIDs)
 	if err != nil {
 		return nil, fmt.Errorf("find the events of an application's id: %w", err)
 	}

@@ -28,8 +28,9 @@ func legacyKeys(r *Row) (keys []string) {
 
 	e := &r.Event
 	for _, at := range []time.Time{r.IDTime, {}} {
-		b, _ := json.Marshal([]any{r.Number, at, e.AggregateType, e.AggregateID, e.Type, append([]byte{}, e.Payload...)}) // strings, bytes and times
-		sum := sha256.Sum256(b)
+		fields := []any{r.Number, at, e.AggregateType, e.AggregateID, e.Type, append([]byte{}, e.Payload...)}
+		encoded, _ := json.Marshal(fields) // These types always encode.
+		sum := sha256.Sum256(encoded)
 		keys = append(keys, "row-"+hex.EncodeToString(sum[:16]))
 	}
 	return keys
@@ -41,11 +42,25 @@ func legacyKeys(r *Row) (keys []string) {
 func (m *importer) legacyEvent(
 	ctx context.Context, tx *store.Tx, r *Row, who identity,
 ) (eventID string, found bool, err error) {
-	passed := r.Number > 0 && r.Number <= m.record.legacyThrough // format 1 has read this row, or one with its number
+	const selectHeld = `
+		SELECT event_id
+		FROM intake_held
+		WHERE aggregate_id = ? AND aggregate_type = ? AND state <> 'discarded' AND source = ? AND number = ?`
+
+	// This ignores the first six bytes of an id, which are its time. The time differs if a column
+	// for it was configured or dropped since. An exact match comes first.
+	const selectIDs = `
+		SELECT event_id
+		FROM intake_known
+		WHERE substr(event_id, 7) = ?
+		ORDER BY event_id = ? DESC
+		LIMIT ?`
+
+	passed := m.record.isWithinLegacyCursor(r.Number)
 	if passed && m.held.rows > 0 {
-		found, err := store.Found(tx.QueryRowContext(ctx, `SELECT event_id FROM intake_held
-			WHERE aggregate_id = ? AND aggregate_type = ? AND state <> 'discarded' AND source = ? AND number = ?`,
-			validText(r.Event.AggregateID), validText(r.Event.AggregateType), m.source.Name(), r.Number), &eventID)
+		result := tx.QueryRowContext(ctx, selectHeld,
+			validText(r.Event.AggregateID), validText(r.Event.AggregateType), m.source.Name(), r.Number)
+		found, err := store.Found(result, &eventID)
 		if err != nil {
 			return eventID, found, err
 		}
@@ -56,18 +71,17 @@ func (m *importer) legacyEvent(
 
 	for _, key := range legacyKeys(r) {
 		own := idOfKey(key, r.IDTime)
-		// The time differs if a column for it was named or dropped since.
-		ids, err := store.All(ctx, tx, func(rows *sql.Rows, id *ulid.ULID) error { return rows.Scan(id) },
-			`SELECT event_id FROM intake_known WHERE substr(event_id, 7) = ? ORDER BY event_id = ? DESC LIMIT ?`, own.Entropy(), own[:], usesCompared)
+		scan := func(rows *sql.Rows, id *ulid.ULID) error { return rows.Scan(id) }
+		ids, err := store.All(ctx, tx, scan, selectIDs, own.Entropy(), own[:], usesCompared)
 		if err != nil {
 			return "", false, err
 		}
 
 		for _, id := range ids {
-			if id != own && id.Time() != 0 && own.Time() != 0 && !passed {
+			if haveConflictingTimes(id, own) && !passed {
 				continue
 			}
-			if eventID, found, err = m.legacyMatch(ctx, tx, r, who, id, own, passed); err != nil {
+			if eventID, found, err = m.legacyMatch(ctx, tx, r, who, id, own); err != nil {
 				return eventID, found, err
 			}
 			if found {
@@ -78,12 +92,23 @@ func (m *importer) legacyEvent(
 	return "", false, nil
 }
 
+// isWithinLegacyCursor reports whether format 1 has read a row with this number.
+func (s *record) isWithinLegacyCursor(number int64) bool {
+	return number > 0 && number <= s.legacyThrough
+}
+
+// haveConflictingTimes reports whether two ids of the same key both have a time, and those differ.
+func haveConflictingTimes(a, b ulid.ULID) bool { return a != b && a.Time() != 0 && b.Time() != 0 }
+
 // matchLegacyID reports whether format 1 gave storedID to this row, and not to another row with the
 // same key. expectedID is the id that format 1 would give the row today. The results are those of
 // findLegacyEvent.
-func (m *importer) legacyMatch(ctx context.Context, tx *store.Tx, r *Row, who identity, id, own ulid.ULID, passed bool) (eventID string, found bool, err error) {
+func (m *importer) legacyMatch(
+	ctx context.Context, tx *store.Tx, r *Row, who identity, id, own ulid.ULID,
+) (eventID string, found bool, err error) {
+	const selectEvent = `SELECT aggregate_type, aggregate_id, type, payload FROM outbox WHERE event_id = ?`
 	var e outbox.Event
-	logged, err := store.Found(tx.QueryRowContext(ctx, `SELECT aggregate_type, aggregate_id, type, payload FROM outbox WHERE event_id = ?`, id.String()),
+	logged, err := store.Found(tx.QueryRowContext(ctx, selectEvent, id.String()),
 		&e.AggregateType, &e.AggregateID, &e.Type, &e.Payload)
 	if err != nil {
 		return "", false, err
@@ -92,34 +117,47 @@ func (m *importer) legacyMatch(ctx context.Context, tx *store.Tx, r *Row, who id
 		return id.String(), true, nil
 	}
 
-	var claimed, held bool // by an earlier row with this key; as an invalid or waiting row
-	err = tx.QueryRowContext(ctx, `SELECT EXISTS (SELECT 1 FROM intake_imported WHERE key = ?1 AND scope = ?2 AND (event_id = ?3 OR event_id IS NULL)),
-		EXISTS (SELECT 1 FROM intake_held WHERE event_id = ?4)`, who.key, who.scope, id[:], id.String()).Scan(&claimed, &held)
+	const selectUses = `
+		SELECT
+			EXISTS (SELECT 1 FROM intake_imported WHERE key = ?1 AND scope = ?2 AND (event_id = ?3 OR event_id IS NULL)),
+			EXISTS (SELECT 1 FROM intake_held WHERE event_id = ?4)`
+	var claimed, held bool
+	uses := tx.QueryRowContext(ctx, selectUses, who.key, who.scope, id[:], id.String())
+	err = uses.Scan(&claimed, &held)
 	if err != nil {
 		return "", false, err
 	}
 
+	passed := m.record.isWithinLegacyCursor(r.Number)
 	switch {
 	case claimed:
 		return "", false, nil
-	case logged: // with other content: it is the same row only if it is now read through other columns
-		return id.String(), passed && m.seen.shared != "" && (id == own || id.Time() == 0 || own.Time() == 0), nil
+	case logged:
+		// The event has other content. It can be this row's only if other columns are read now.
+		mayUseOtherColumns := m.seen.shared != ""
+		return id.String(), passed && mayUseOtherColumns && !haveConflictingTimes(id, own), nil
 	case held:
 		return id.String(), true, nil
 	}
-	timedByKey := id == own && id.Time() != 0
-	return "", passed || who.global || r.Key == "" || timedByKey, nil
+
+	// There is no event to compare with, so the row's number, key or time must identify it.
+	hasUniqueKey := who.global || r.Key == "" // Without a key, the id is a hash of the whole row.
+	hasSameTime := id == own && id.Time() != 0
+	return "", passed || hasUniqueKey || hasSameTime, nil
 }
 
 // isLegacyID reports whether format 1 has assigned an event id.
 func (t *importing) isLegacy(ctx context.Context, eventID string) (is bool, err error) {
 	id, err := ulid.ParseStrict(eventID)
 	if err != nil {
-		return is, err
+		return false, err
 	}
-	if t.legacy {
-		err = t.tx.QueryRowContext(ctx, `SELECT EXISTS (SELECT 1 FROM intake_known WHERE event_id = ?)`, id[:]).Scan(&is)
+	if !t.legacy {
+		return false, nil
 	}
+
+	const query = `SELECT EXISTS (SELECT 1 FROM intake_known WHERE event_id = ?)`
+	err = t.tx.QueryRowContext(ctx, query, id[:]).Scan(&is)
 	return is, err
 }
 

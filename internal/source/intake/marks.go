@@ -74,22 +74,27 @@ func markOf(ctx context.Context, source Source) (mark, error) {
 // startAtMark chooses a new source's start from Options.Marks, and returns the last row to skip, or
 // nil for none. isDecided is false if the mark is missing, outdated or not enough to decide.
 func (o *origin) startAtMark(ctx context.Context) (skipped *Row, decided bool, err error) {
-	m, known := o.opts.Marks.Sources[o.source.Name()]
-	asks := o.opts.From == ""
-	if !known || m.Absent || m.Empty {
-		return nil, m.Empty || (m.Absent && asks), nil
+	m, hasMark := o.opts.Marks.Sources[o.source.Name()]
+	isFromUnset := o.opts.From == ""
+	switch {
+	case !hasMark:
+		return nil, false, nil
+	case m.Empty:
+		return nil, true, nil
+	case m.Absent: // With --from now, only the rows' times can tell which rows are old.
+		return nil, isFromUnset, nil
 	}
+
 	found, err := o.source.Find(ctx, []int64{m.Number})
 	if err != nil {
 		return nil, false, err
 	}
-	if found[0] == nil {
+	hasMarkedRow := found[0] != nil && found[0].Place() == m.place()
+	if !hasMarkedRow {
 		return nil, false, nil
 	}
-	switch {
-	case found[0].Place() != m.place():
-		return nil, false, nil
-	case asks:
+
+	if isFromUnset { // A few old rows are imported, but many need the operator's decision.
 		return nil, !m.Many, nil
 	}
 	return found[0], true, nil

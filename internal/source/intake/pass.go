@@ -55,7 +55,8 @@ func (p *pass) charge(began time.Time, rows int) {
 
 // finish ends the pass. The cooldown lasts minCooldown, or longer if the pass was expensive.
 func (p *pass) end(least time.Duration) {
-	p.running, p.due = false, time.Now().Add(max(least, restFactor*p.spent))
+	p.running = false
+	p.due = time.Now().Add(max(least, restFactor*p.spent))
 }
 
 // increaseBackoff delays the next pass by minBackoff at first, doubling up to maxPassBackoff.

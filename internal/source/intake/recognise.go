@@ -3,6 +3,7 @@ package intake
 import (
 	"context"
 	"slices"
+	"sort"
 
 	"outlog/internal/base/platform"
 	"outlog/internal/base/private"
@@ -16,27 +17,45 @@ func (o *origin) findRecord(ctx context.Context, b Batch, readable bool) (here r
 	if o.opts.tenant != "" {
 		return o.findTenantRecord(ctx)
 	}
-	listed, err := listedAt(ctx, o.db, o.source.Name())
-	if i := slices.IndexFunc(listed, func(s record) bool { return s.path == o.source.Name() }); i >= 0 {
-		here = listed[i]
-	} else if i := slices.IndexFunc(listed, func(s record) bool { return !o.opts.Group.paths[s.path] }); i >= 0 {
-		here = listed[i]
-	}
-	started := here.id != 0 && here.awaitedAt == 0
+
+	here, err = o.findRecordByLocation(ctx)
 	if err != nil {
-		return here, err
+		return record{}, err
 	}
-	if started || !readable || len(b.Rows) == 0 {
+	hasStarted := here.id != 0 && here.awaitedAt == 0
+	if hasStarted || !readable || len(b.Rows) == 0 {
 		return here, nil
 	}
-	s, err := o.findOrphan(ctx, b)
+
+	byLastRow, err := o.findOrphan(ctx, b)
 	if err != nil {
-		return s, err
+		return record{}, err
 	}
-	if s.id != 0 {
-		return s, nil
+	if byLastRow.id != 0 {
+		return byLastRow, nil
 	}
 	return here, nil
+}
+
+// findRecordByLocation returns the listed record at the source's location, or the zero record. It
+// prefers a record with exactly the source's path, and never takes that of another listed file.
+func (o *origin) findRecordByLocation(ctx context.Context) (record, error) {
+	records, err := listedAt(ctx, o.db, o.source.Name())
+	if err != nil {
+		return record{}, err
+	}
+
+	for _, candidate := range records {
+		if candidate.path == o.source.Name() {
+			return candidate, nil
+		}
+	}
+	for _, candidate := range records {
+		if !o.opts.Group.paths[candidate.path] {
+			return candidate, nil
+		}
+	}
+	return record{}, nil
 }
 
 // findRecordByLastRow returns the orphaned record whose last imported row is in the source, or the
@@ -46,43 +65,75 @@ func (o *origin) findOrphan(ctx context.Context, b Batch) (record, error) {
 	if err != nil {
 		return record{}, err
 	}
+
+	// The record with the file's own id wins over records that merely have an equal row.
 	file := platform.FileID(o.source.Name())
-	rows := map[int64]*Row{} // at the orphans' cursors
-	for i := range b.Rows {
-		rows[b.Rows[i].Number] = &b.Rows[i]
-	}
-	for _, sameFile := range []bool{true, false} { // the file's own record wins over those with an equal row
+	for _, wantSameFile := range []bool{true, false} {
 		for _, other := range orphans {
-			if sameFile != (file != "" && other.file == file) || other.cursor > b.Last {
+			sameFile := file != "" && other.file == file
+			if sameFile != wantSameFile {
 				continue
 			}
-			r := rows[other.cursor]
-			if other.cursor > b.Rows[len(b.Rows)-1].Number {
-				found, err := o.source.Find(ctx, []int64{other.cursor})
-				if err != nil {
-					return record{}, err
-				}
-				r = found[0]
-			}
-			if r == nil || (other.last.mark.Valid && !other.last.is(r, r.Place())) {
-				continue
-			}
-			now, err := readRecords(ctx, private.Reader(o.db), `id = ?`, other.id)
+
+			match, err := o.matchOrphan(ctx, b, other, sameFile)
 			if err != nil {
 				return record{}, err
 			}
-			for _, s := range slices.DeleteFunc(now, o.opts.Group.claims) {
-				same, err := o.recognises(ctx, s, r, sameFile)
-				if err != nil {
-					return s, err
-				}
-				if same {
-					return s, nil
-				}
+			if match.id != 0 {
+				return match, nil
 			}
 		}
 	}
 	return record{}, nil
+}
+
+// matchOrphan returns the orphan's full record if it belongs to the source, or else the zero record.
+func (o *origin) matchOrphan(ctx context.Context, b Batch, other orphan, sameFile bool) (record, error) {
+	r, err := o.findRow(ctx, b, other.cursor)
+	if err != nil {
+		return record{}, err
+	}
+	mayBeCursorRow := r != nil && (!other.last.mark.Valid || other.last.is(r, r.Place()))
+	if !mayBeCursorRow {
+		return record{}, nil
+	}
+
+	// The orphans are cached, so another intake may have claimed the record meanwhile.
+	records, err := readRecords(ctx, private.Reader(o.db), `id = ?`, other.id)
+	if err != nil {
+		return record{}, err
+	}
+	for _, candidate := range slices.DeleteFunc(records, o.opts.Group.claims) {
+		isMatch, err := o.recognises(ctx, candidate, r, sameFile)
+		if err != nil {
+			return record{}, err
+		}
+		if isMatch {
+			return candidate, nil
+		}
+	}
+	return record{}, nil
+}
+
+// findRow returns the source's row with a number, or nil. It reads the source only if the number is
+// beyond batch, which has the source's first rows and must not be empty.
+func (o *origin) findRow(ctx context.Context, b Batch, number int64) (*Row, error) {
+	if number > b.Last {
+		return nil, nil
+	}
+	if number > b.Rows[len(b.Rows)-1].Number {
+		found, err := o.source.Find(ctx, []int64{number})
+		if err != nil {
+			return nil, err
+		}
+		return found[0], nil
+	}
+
+	i := sort.Search(len(b.Rows), func(i int) bool { return b.Rows[i].Number >= number })
+	if b.Rows[i].Number != number {
+		return nil, nil
+	}
+	return &b.Rows[i], nil
 }
 
 // isConclusiveMatch reports whether row is the record's last imported row, and the match cannot be a
@@ -105,10 +156,13 @@ func (o *origin) recognises(ctx context.Context, s record, r *Row, sameFile bool
 	if s.staysElsewhere(o.db, o.source.Name()) || undated {
 		return false, nil
 	}
-	// Format 1 did not record which file a row came from.
+
+	// Format 1 did not record which file a row came from, so its rows of all files are counted.
+	const query = `
+		SELECT EXISTS (SELECT 1 FROM intake_imported WHERE scope = ? LIMIT 1 OFFSET 1)
+			OR ? > 1 AND EXISTS (SELECT 1 FROM intake_known LIMIT 1 OFFSET 1)`
 	var several bool
-	err = private.Reader(o.db).QueryRowContext(ctx, `SELECT EXISTS (SELECT 1 FROM intake_imported WHERE scope = ? LIMIT 1 OFFSET 1)
-		OR ? > 1 AND EXISTS (SELECT 1 FROM intake_known LIMIT 1 OFFSET 1)`, s.id, s.legacyThrough).Scan(&several)
+	err = private.Reader(o.db).QueryRowContext(ctx, query, s.id, s.legacyThrough).Scan(&several)
 	return several, err
 }
 
@@ -119,12 +173,13 @@ func (s *record) atCursor(ctx context.Context, q store.Querier, r *Row) (bool, e
 	}
 
 	entries, err := s.entries(ctx, q, s.cursor, s.cursor)
-	e, ok := entries[s.cursor]
 	if err != nil {
-		return ok && e.is(r, r.Place()), err
+		return false, err
 	}
-	if ok {
-		return ok && e.is(r, r.Place()), nil
+	if e, ok := entries[s.cursor]; ok {
+		return e.is(r, r.Place()), nil
 	}
+
+	// Format 1 had no ledger, and stored only the key of its last row.
 	return s.legacyThrough == s.cursor && slices.Contains(legacyKeys(r), s.legacyKey), nil
 }

@@ -19,18 +19,43 @@ import (
 
 // record is a source's row in intake_sources; schema.sql explains each column.
 type record struct {
-	id                                                int64
-	path, relative, label, file, logFile, legacyKey   string
-	layout                                            Layout
-	keep, listed                                      bool
-	cursor, timedSince                                int64
-	awaitedAt, skipThrough, legacyThrough, legacyHead int64
-	tenancy                                           // only an intake reads it
+	id     int64
+	label  string // It goes into the event ids that are made from content.
+	layout Layout
+	cursor int64 // The number of the last imported row, or 0.
 
-	// These are not stored: the table that was read before the present one, and its last cursor.
+	path     string
+	relative string // The path from the data directory.
+	file     string // The platform.FileID of the application's file.
+	logFile  string // The platform.FileID of the log. It differs in a copy of the data directory.
+	listed   bool   // It is false once the file has left the settings, or its tenant is removed.
+	keep     bool   // remove_rows was false at the last start.
+
+	// awaitedAt is when the intake began to wait for a source that it has never read, in Unix
+	// microseconds. Otherwise it is 0 or operatorAsked.
+	awaitedAt int64
+
+	// skipThrough is the last number that --from now skips, or skipThroughZero. It is 0 once the
+	// skipped rows are in the ledger.
+	skipThrough int64
+
+	// Rows that were imported before timesKnownSince (in Unix milliseconds) may have no time in the
+	// import history.
+	timedSince int64
+
+	legacyThrough int64  // The cursor of format 1. It is 0 once those rows are in the ledger.
+	legacyKey     string // The key of the row at that cursor.
+	legacyHead    int64  // The last position that format 1 wrote. It is 0 once its events are finished.
+
+	tenancy // readRecords leaves it zero, and loadTenancy fills it.
+
+	// The table and the cursor from before the setting `table` changed. They are not stored.
 	formerTable  string
 	formerCursor int64
 }
+
+// skipThroughZero is the value of skipThrough that skips the numbers up to 0, because 0 skips none.
+const skipThroughZero = -1
 
 // needsBackfill reports whether skipped rows or rows of format 1 may still be missing from the
 // ledger. The first audit adds them.
@@ -43,42 +68,64 @@ func (s *record) skips(number int64) bool {
 
 // readRecords returns the sources that meet a condition, the most recently used first.
 func readRecords(ctx context.Context, q store.Querier, where string, args ...any) ([]record, error) {
-	list, err := store.All(ctx, q, func(rows *sql.Rows, s *record) error {
-		var layout []byte
-		err := rows.Scan(&s.id, &s.path, &s.relative, &s.label, &s.logFile, &s.legacyKey, &layout, &s.keep, &s.cursor,
-			&s.awaitedAt, &s.skipThrough, &s.legacyThrough, &s.legacyHead, &s.listed, &s.timedSince, &s.file)
-		if err != nil {
-			return err
-		}
-		if len(layout) == 0 {
-			return nil
-		}
-		return json.Unmarshal(layout, &s.layout)
-	}, `SELECT id, name, relative, label, log_file, key, layout, keep, number, awaited_at, skip_through, legacy_through, legacy_head, listed, timed_since, file
-		FROM intake_sources WHERE `+where+` ORDER BY updated_at DESC`, args...)
+	query := `
+		SELECT id, name, relative, label, log_file, key, layout, keep, number,
+			awaited_at, skip_through, legacy_through, legacy_head, listed, timed_since, file
+		FROM intake_sources
+		WHERE ` + where + `
+		ORDER BY updated_at DESC`
+
+	list, err := store.All(ctx, q, scanRecord, query, args...)
 	if err != nil {
 		return nil, fmt.Errorf("read the list of application files: %w", err)
 	}
 	return list, nil
 }
 
+func scanRecord(rows *sql.Rows, s *record) error {
+	var layout []byte
+	err := rows.Scan(&s.id, &s.path, &s.relative, &s.label, &s.logFile, &s.legacyKey, &layout,
+		&s.keep, &s.cursor, &s.awaitedAt, &s.skipThrough, &s.legacyThrough, &s.legacyHead,
+		&s.listed, &s.timedSince, &s.file)
+	if err != nil {
+		return err
+	}
+	if len(layout) == 0 {
+		return nil
+	}
+	return json.Unmarshal(layout, &s.layout)
+}
+
 // save stores the record without its tenancy. It assigns an id to a new record.
 func (s *record) save(ctx context.Context, tx *store.Tx) error {
 	if s.id == 0 {
-		if err := tx.QueryRowContext(ctx, `SELECT coalesce(max(id), 0) + 1 FROM intake_sources`).Scan(&s.id); err != nil {
+		const nextID = `SELECT coalesce(max(id), 0) + 1 FROM intake_sources`
+		if err := tx.QueryRowContext(ctx, nextID).Scan(&s.id); err != nil {
 			return err
 		}
 	}
 	layout, err := json.Marshal(s.layout)
-	var done, stuck int64 // only countProgress changes them
-	if err == nil {
-		_, err = store.Found(tx.QueryRowContext(ctx, `DELETE FROM intake_sources WHERE id = ? RETURNING done, stuck`, s.id), &done, &stuck)
+	if err != nil {
+		return err
 	}
-	if err == nil {
-		_, err = tx.ExecContext(ctx, `INSERT INTO intake_sources (id, name, relative, label, log_file, key, layout, keep, number, awaited_at, skip_through, legacy_through, legacy_head, listed, timed_since, file, updated_at, done, stuck)
-			VALUES (?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?)`, s.id, s.path, s.relative, s.label, s.logFile, s.legacyKey, string(layout), s.keep, s.cursor,
-			s.awaitedAt, s.skipThrough, s.legacyThrough, s.legacyHead, s.listed, s.timedSince, s.file, tx.Now().UnixMicro(), done, stuck)
+
+	// The two counters belong to importTx.saveProgress, so they are carried over.
+	const deleteOld = `DELETE FROM intake_sources WHERE id = ? RETURNING done, stuck`
+	var done, stuck int64
+	if _, err := store.Found(tx.QueryRowContext(ctx, deleteOld, s.id), &done, &stuck); err != nil {
+		return err
 	}
+
+	const insert = `
+		INSERT INTO intake_sources (
+			id, name, relative, label, log_file, key, layout, keep, number,
+			awaited_at, skip_through, legacy_through, legacy_head, listed, timed_since, file,
+			updated_at, done, stuck)
+		VALUES (?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?)`
+	_, err = tx.ExecContext(ctx, insert,
+		s.id, s.path, s.relative, s.label, s.logFile, s.legacyKey, string(layout), s.keep, s.cursor,
+		s.awaitedAt, s.skipThrough, s.legacyThrough, s.legacyHead, s.listed, s.timedSince, s.file,
+		tx.Now().UnixMicro(), done, stuck)
 	return err
 }
 
@@ -94,21 +141,29 @@ func deleteRecord(ctx context.Context, tx *store.Tx, id int64) error {
 func (s *record) relayout(ctx context.Context, tx *store.Tx, to Layout) error {
 	from := s.layout
 	s.layout = to
-	if !strings.EqualFold(from.Table, to.Table) {
+	isSameTable := strings.EqualFold(from.Table, to.Table)
+	if !isSameTable {
 		s.formerTable, s.formerCursor = from.Table, s.cursor
 	}
-	changed := func(names ...string) bool {
-		return strings.EqualFold(from.Table, to.Table) && slices.ContainsFunc(names, func(n string) bool { return from.Columns[n] != to.Columns[n] })
-	}
-	key, content := changed("event_id", "created_at"), changed("aggregate_type", "aggregate_id", "type", "payload")
-	if key || content {
-		if _, err := tx.ExecContext(ctx, `UPDATE intake_rows SET mark = iif(?, NULL, mark), content = iif(?, NULL, content) WHERE source = ?`, key, content, s.id); err != nil {
+
+	changed := func(column string) bool { return from.Columns[column] != to.Columns[column] }
+	keyChanged := changed("event_id") || changed("created_at")
+	contentChanged := changed("aggregate_type") || changed("aggregate_id") || changed("type") || changed("payload")
+	if isSameTable && (keyChanged || contentChanged) {
+		const clearHashes = `
+			UPDATE intake_rows
+			SET mark = iif(?, NULL, mark), content = iif(?, NULL, content)
+			WHERE source = ?`
+		if _, err := tx.ExecContext(ctx, clearHashes, keyChanged, contentChanged, s.id); err != nil {
 			return err
 		}
 	}
-	if from.Table != "" && from.Columns["created_at"] != to.Columns["created_at"] {
+
+	// The times in the import history cannot be compared with those of another column.
+	if from.Table != "" && changed("created_at") {
 		s.timedSince = tx.Now().UnixMilli()
-		if _, err := tx.ExecContext(ctx, `UPDATE intake_imported SET created_at = 0 WHERE scope = ? AND created_at IS NOT 0`, s.id); err != nil {
+		const clearTimes = `UPDATE intake_imported SET created_at = 0 WHERE scope = ? AND created_at IS NOT 0`
+		if _, err := tx.ExecContext(ctx, clearTimes, s.id); err != nil {
 			return err
 		}
 	}
@@ -118,9 +173,11 @@ func (s *record) relayout(ctx context.Context, tx *store.Tx, to Layout) error {
 // rewindReason explains to the operator why the cursor was moved from oldCursor to the beginning.
 func (s *record) whyReread(lost int64) string {
 	if s.formerTable != "" && s.formerCursor == lost {
-		return fmt.Sprintf("the setting table has changed from %[1]s to %[2]s, so %[2]s is read from its beginning, and rows in %[1]s are no longer read", s.formerTable, s.layout.Table)
+		return fmt.Sprintf("the setting table has changed from %[1]s to %[2]s, so %[2]s is read from its beginning, "+
+			"and rows in %[1]s are no longer read", s.formerTable, s.layout.Table)
 	}
-	return fmt.Sprintf("row %d, the last one imported, is gone or has changed, so the table is read from its beginning: "+
+	return fmt.Sprintf("row %d, the last one imported, is gone or has changed, "+
+		"so the table is read from its beginning: "+
 		"it was emptied or rebuilt, or the file or the data directory was restored", lost)
 }
 
@@ -136,20 +193,27 @@ func (l Layout) equal(other Layout) bool {
 type location struct{ path, relative, resolved string }
 
 func locate(db *store.DB, path string) location {
-	return location{path, relativeTo(db, path), platform.Resolve(path)}
+	return location{path: path, relative: relativeTo(db, path), resolved: platform.Resolve(path)}
 }
 
 // isAt reports whether the source was last seen at a location, by either its absolute or its relative
 // path. A record of format 1 has no relative path, and is also compared with the resolved path.
 func (s *record) isAt(l location) bool {
-	return s.path == l.path || s.relative == l.relative || (s.relative == "" && s.path == l.resolved)
+	if s.path == l.path || s.relative == l.relative {
+		return true
+	}
+	return s.relative == "" && s.path == l.resolved
 }
 
 // listedAt returns the listed records that were last seen at a path, in the sense of isAt.
 func listedAt(ctx context.Context, db *store.DB, path string) ([]record, error) {
+	const where = `listed AND (name = ? OR name = ? OR relative = ?)`
 	l := locate(db, path)
-	list, err := readRecords(ctx, private.Reader(db), `listed AND (name = ? OR name = ? OR relative = ?)`, l.path, l.resolved, l.relative)
-	return slices.DeleteFunc(list, func(s record) bool { return !s.isAt(l) }), err
+	list, err := readRecords(ctx, private.Reader(db), where, l.path, l.resolved, l.relative)
+	if err != nil {
+		return nil, err
+	}
+	return slices.DeleteFunc(list, func(s record) bool { return !s.isAt(l) }), nil
 }
 
 // seemsMovedTo reports whether the record's file is gone, and path has the same base name.
@@ -163,25 +227,35 @@ func (s *record) place(db *store.DB) string {
 	if filepath.IsAbs(s.relative) {
 		return s.relative
 	}
-	return filepath.Join(filepath.Dir(platform.Resolve(platform.Absolute(db.Path()))), s.relative)
+	return filepath.Join(dataDir(db), s.relative)
+}
+
+// dataDir returns the absolute path of the log's folder, with symbolic links resolved.
+func dataDir(db *store.DB) string {
+	return filepath.Dir(platform.Resolve(platform.Absolute(db.Path())))
 }
 
 // mayExistElsewhere reports whether the record's file may still exist at another location than path.
 func (s *record) staysElsewhere(db *store.DB, path string) bool {
-	taken := func(place string) bool {
-		_, err := os.Stat(place)
+	if s.isAt(locate(db, path)) {
+		return false
+	}
+
+	mayExist := func(name string) bool {
+		_, err := os.Stat(name)
 		return !os.IsNotExist(err)
 	}
-	return !s.isAt(locate(db, path)) && (taken(s.path) || (s.relative != "" && taken(s.place(db))))
+	return mayExist(s.path) || (s.relative != "" && mayExist(s.place(db)))
 }
 
 // relativeTo returns a file's path as seen from the data directory.
 func relativeTo(db *store.DB, path string) string {
 	path = platform.Resolve(path)
-	if rel, err := filepath.Rel(filepath.Dir(platform.Resolve(platform.Absolute(db.Path()))), path); err == nil {
-		return rel
+	relative, err := filepath.Rel(dataDir(db), path)
+	if err != nil {
+		return path // The file is on another drive.
 	}
-	return path // on another drive
+	return relative
 }
 
 // Known is an application's file as a log remembers it.
@@ -199,21 +273,36 @@ type Known struct {
 // KnownSources returns the files whose rows a log has imported, sorted by path.
 func KnownSources(ctx context.Context, db *store.DB) (list []Known, err error) {
 	records, err := readRecords(ctx, private.Reader(db), `true`)
-	taken := map[string]bool{} // the places of listed files
-	for _, s := range records {
-		taken[s.relative] = taken[s.relative] || s.listed
+	if err != nil {
+		return nil, err
 	}
+	isListedPath := map[string]bool{}
 	for _, s := range records {
-		replaced := !s.listed && taken[s.relative]
-		if s.layout.Table == "" || replaced { // the former was never read by this version
+		if s.listed {
+			isListedPath[s.relative] = true
+		}
+	}
+
+	for _, s := range records {
+		hasLayout := s.layout.Table != "" // Otherwise this version has never read the file.
+		wasReplaced := !s.listed && isListedPath[s.relative]
+		if !hasLayout || wasReplaced {
 			continue
 		}
-		k := Known{Path: s.place(db), Layout: s.layout, Keep: s.keep, record: s}
-		k.Foreign = s.logFile != platform.FileID(db.Path()) && k.Path == platform.Resolve(s.path)
-		list = append(list, k)
+
+		path := s.place(db)
+		isLogCopied := s.logFile != platform.FileID(db.Path())
+		list = append(list, Known{
+			Path:    path,
+			Layout:  s.layout,
+			Keep:    s.keep,
+			Foreign: isLogCopied && path == platform.Resolve(s.path),
+			record:  s,
+		})
 	}
+
 	slices.SortFunc(list, func(a, b Known) int { return strings.Compare(a.Path, b.Path) })
-	return list, err
+	return list, nil
 }
 
 // WasRead reports whether a log has read the outbox table of a file, and still expects it.
@@ -225,6 +314,10 @@ func WasRead(ctx context.Context, db *store.DB, path string) (bool, error) {
 	if !ok {
 		return false, nil
 	}
-	here, err := listedAt(ctx, db, path)
-	return slices.ContainsFunc(here, func(s record) bool { return s.wasRead() }), err
+
+	records, err := listedAt(ctx, db, path)
+	if err != nil {
+		return false, err
+	}
+	return slices.ContainsFunc(records, func(s record) bool { return s.wasRead() }), nil
 }

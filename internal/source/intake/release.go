@@ -45,9 +45,17 @@ func (rl *releaser) resume(ctx context.Context) error {
 	if rl.rows.held.rows == 0 {
 		return nil
 	}
+
+	const update = `
+		UPDATE intake_held
+		SET state = 'retrying'
+		WHERE state = 'blocked' AND id IN (
+			SELECT min(id)
+			FROM intake_held
+			WHERE source = ? AND state <> 'discarded'
+			GROUP BY aggregate_id, aggregate_type)`
 	return rl.db.UpdateLazy(ctx, func(tx *store.Tx) error {
-		_, err := tx.ExecContext(ctx, `UPDATE intake_held SET state = 'retrying' WHERE state = 'blocked'
-			AND id IN (SELECT min(id) FROM intake_held WHERE source = ? AND state <> 'discarded' GROUP BY aggregate_id, aggregate_type)`, rl.record.path)
+		_, err := tx.ExecContext(ctx, update, rl.record.path)
 		return err
 	})
 }
@@ -72,21 +80,20 @@ func (rl *releaser) step(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	if len(due) > 0 {
-		err = rl.release(ctx, due)
+	if len(due) == 0 {
+		rl.decided = false
+		return nil
 	}
-	if err != nil {
-		return err
-	}
-	rl.decided = len(due) > 0
-	return nil
+	return rl.release(ctx, due)
 }
 
 // settleDiscarded drops the copies of newly discarded rows, and makes the rows after them due.
 func (rl *releaser) settleDiscarded(ctx context.Context) error {
 	const unsettled = `state = 'discarded' AND length(row) > 0 AND source = ?`
+	const query = `SELECT EXISTS (SELECT 1 FROM intake_held WHERE ` + unsettled + `)`
+
 	var any bool
-	if err := private.Reader(rl.db).QueryRowContext(ctx, `SELECT EXISTS (SELECT 1 FROM intake_held WHERE `+unsettled+`)`, rl.record.path).Scan(&any); err != nil {
+	if err := private.Reader(rl.db).QueryRowContext(ctx, query, rl.record.path).Scan(&any); err != nil {
 		return err
 	}
 	if !any {
@@ -108,11 +115,25 @@ func (rl *releaser) settleDiscarded(ctx context.Context) error {
 // readDueRows returns the rows to attempt in this step. Each retrying row is followed by the rows
 // that it blocks, in order.
 func (rl *releaser) dueRows(ctx context.Context) (list []heldRow, err error) {
-	const columns = `SELECT id, number, event_id, aggregate_type, aggregate_id, length(row) FROM intake_held `
+	// The redundant tests of the state let SQLite use the partial indexes.
+	const (
+		columns = `SELECT id, number, event_id, aggregate_type, aggregate_id, length(row) FROM intake_held `
+
+		selectRetrying = columns + `
+			WHERE state IN ('dead', 'retrying') AND state = 'retrying' AND source = ?
+			ORDER BY id
+			LIMIT ?`
+		selectBlocked = columns + `
+			WHERE aggregate_id = ? AND aggregate_type = ? AND id > ?
+				AND state <> 'discarded' AND state = 'blocked' AND source = ?
+			ORDER BY id
+			LIMIT ?`
+	)
 	scan := func(rows *sql.Rows, h *heldRow) error {
 		return rows.Scan(&h.id, &h.number, &h.eventID, &h.aggregateType, &h.aggregateID, &h.size)
 	}
-	heads, err := store.All(ctx, private.Reader(rl.db), scan, columns+`WHERE state IN ('dead', 'retrying') AND state = 'retrying' AND source = ? ORDER BY id LIMIT ?`, rl.record.path, releaseRows)
+
+	heads, err := store.All(ctx, private.Reader(rl.db), scan, selectRetrying, rl.record.path, releaseRows)
 	if err != nil {
 		return nil, err
 	}
@@ -122,8 +143,8 @@ func (rl *releaser) dueRows(ctx context.Context) (list []heldRow, err error) {
 		if h.aggregateType == "" || h.aggregateID == "" {
 			continue
 		}
-		waiting, err := store.All(ctx, private.Reader(rl.db), scan, columns+`WHERE aggregate_id = ? AND aggregate_type = ? AND id > ? AND state <> 'discarded'
-				AND state = 'blocked' AND source = ? ORDER BY id LIMIT ?`, h.aggregateID, h.aggregateType, h.id, rl.record.path, releaseRows/len(heads))
+		waiting, err := store.All(ctx, private.Reader(rl.db), scan, selectBlocked,
+			h.aggregateID, h.aggregateType, h.id, rl.record.path, releaseRows/len(heads))
 		if err != nil {
 			return nil, err
 		}
@@ -152,36 +173,54 @@ func (rl *releaser) release(ctx context.Context, list []heldRow) error {
 	}
 
 	return rl.rows.transact(ctx, auditing, func(t *importing) error {
-		type aggregate struct{ kind, id string }
-		stopped := map[aggregate]bool{} // by a row that is still invalid
-		for i, r := range current {
-			h := list[i]
-			a := aggregate{h.aggregateType, h.aggregateID}
-			if stopped[a] && a.kind != "" && a.id != "" {
-				continue
-			}
-
-			released, err := t.releaseRow(ctx, h, r)
-			if err != nil {
-				return fmt.Errorf("row %d: %w", h.number, err)
-			}
-			stopped[a] = !released
-		}
-		for a := range stopped {
-			if _, err := t.tx.ExecContext(ctx, `UPDATE intake_held SET state = 'retrying' WHERE state = 'blocked' AND id =
-				(SELECT id FROM intake_held WHERE aggregate_id = ? AND aggregate_type = ? AND state <> 'discarded' AND source = ? ORDER BY id LIMIT 1)`, a.id, a.kind, rl.record.path); err != nil {
-				return err
-			}
-		}
-		return nil
+		return t.releaseRows(ctx, list, current)
 	})
+}
+
+// releaseRows retries held rows in order, and stops each aggregate at a row that is still invalid.
+// currentRows has the source's row for each due row. If it is shorter, the rest waits for a later step.
+func (t *importing) releaseRows(ctx context.Context, due []heldRow, currentRows []*Row) error {
+	type aggregate struct{ kind, id string }
+	isStopped := map[aggregate]bool{} // It has an entry for each aggregate that was attempted.
+	for i, r := range currentRows {
+		h := due[i]
+		key := aggregate{h.aggregateType, h.aggregateID}
+		hasAggregate := key.kind != "" && key.id != ""
+		if hasAggregate && isStopped[key] {
+			continue
+		}
+
+		released, err := t.releaseRow(ctx, h, r)
+		if err != nil {
+			return fmt.Errorf("row %d: %w", h.number, err)
+		}
+		isStopped[key] = !released
+	}
+
+	// If an aggregate had more blocked rows than fit into this step, the next step continues there.
+	const unblockFirst = `
+		UPDATE intake_held
+		SET state = 'retrying'
+		WHERE state = 'blocked' AND id = (
+			SELECT id
+			FROM intake_held
+			WHERE aggregate_id = ? AND aggregate_type = ? AND state <> 'discarded' AND source = ?
+			ORDER BY id
+			LIMIT 1)`
+	for key := range isStopped {
+		if _, err := t.tx.ExecContext(ctx, unblockFirst, key.id, key.kind, t.record.path); err != nil {
+			return err
+		}
+	}
+	return nil
 }
 
 // releaseRow appends the event of a held row, or marks the row as dead if it is invalid. current is
 // the source's row with the same number, or nil.
 func (t *importing) releaseRow(ctx context.Context, h heldRow, r *Row) (released bool, err error) {
+	const selectCopy = `SELECT row FROM intake_held WHERE id = ? AND state <> 'discarded'`
 	var stored []byte
-	found, err := store.Found(t.tx.QueryRowContext(ctx, `SELECT row FROM intake_held WHERE id = ? AND state <> 'discarded'`, h.id), &stored)
+	found, err := store.Found(t.tx.QueryRowContext(ctx, selectCopy, h.id), &stored)
 	if err != nil {
 		return true, err
 	}
@@ -189,53 +228,81 @@ func (t *importing) releaseRow(ctx context.Context, h heldRow, r *Row) (released
 		return true, nil // An operator has discarded the row meanwhile.
 	}
 
-	var c rowCopy
-	if err := json.Unmarshal(stored, &c); err != nil {
+	content, err := t.chooseRetryContent(ctx, h, r, stored)
+	if err != nil {
+		return false, err
+	}
+	id, reason, err := t.append(ctx, content.row, content.eventID)
+	if err != nil {
 		return false, err
 	}
 
+	released = reason == ""
+	if released {
+		_, err = t.tx.ExecContext(ctx, `DELETE FROM intake_held WHERE id = ?`, h.id)
+		t.held.rows--
+		t.held.bytes -= heldOverhead + int64(len(stored))
+	} else {
+		const markDead = `UPDATE intake_held SET state = 'dead', reason = ? WHERE id = ?`
+		_, err = t.tx.ExecContext(ctx, markDead, retry.TruncateError(reason), h.id)
+		id = h.eventID
+	}
+	if err != nil {
+		return released, err
+	}
+	if !content.isFromSource {
+		return released, nil
+	}
+
+	// The ledger must describe the row as it is now.
+	t.known-- // linkToEvent counts the row as a duplicate, which it is not.
+	return released, t.link(ctx, r, r.Place(), id)
+}
+
+// retryContent is the version of a held row that a retry imports.
+type retryContent struct {
+	row          *Row
+	eventID      string
+	isFromSource bool // Otherwise the row is the log's copy.
+}
+
+// chooseRetryContent prefers the source's current row, which the application may have corrected. It
+// falls back to the log's copy if the row was deleted, or if another row has its number now.
+func (t *importing) chooseRetryContent(
+	ctx context.Context, h heldRow, current *Row, stored []byte,
+) (retryContent, error) {
+	var saved rowCopy
+	if err := json.Unmarshal(stored, &saved); err != nil {
+		return retryContent{}, err
+	}
 	entries, err := t.record.entries(ctx, t.tx, h.number, h.number)
 	if err != nil {
-		return false, err
+		return retryContent{}, err
 	}
-	id := h.eventID
-	inSource := r != nil && entries[h.number].eventID == id && entries[h.number].is(r, r.Place())
-	legacy, err := t.isLegacy(ctx, id)
+	hasLegacyID, err := t.isLegacy(ctx, h.eventID)
 	if err != nil {
-		return false, err
-	}
-	var who identity
-	if inSource {
-		who, err = t.identify(ctx, r, contentOf(&r.Event), "")
-	}
-	switch {
-	case err != nil:
-		return false, err
-	case inSource && !who.global && !legacy:
-		id = t.record.idOfContent(r).String() // the id that the corrected row would get in a new data directory
-	case !inSource && c.Partial:
-		r = &Row{Invalid: "the row was deleted from the table while it waited, and max_disk left no room for a copy"}
-	case !inSource:
-		r = &c.Row
+		return retryContent{}, err
 	}
 
-	id, reason, err := t.append(ctx, r, id)
+	e := entries[h.number]
+	isInSource := current != nil && e.eventID == h.eventID && e.is(current, current.Place())
+	if !isInSource {
+		row := &saved.Row
+		if saved.Partial {
+			row = &Row{Invalid: "the row was deleted from the table while it waited, " +
+				"and max_disk left no room for a copy"}
+		}
+		return retryContent{row: row, eventID: h.eventID}, nil
+	}
+
+	who, err := t.identify(ctx, current, contentOf(&current.Event), "")
 	if err != nil {
-		return false, err
+		return retryContent{}, err
 	}
-	if reason != "" {
-		_, err = t.tx.ExecContext(ctx, `UPDATE intake_held SET state = 'dead', reason = ? WHERE id = ?`, retry.TruncateError(reason), h.id)
-		id = h.eventID
-	} else {
-		_, err = t.tx.ExecContext(ctx, `DELETE FROM intake_held WHERE id = ?`, h.id)
-		t.held = heldSize{t.held.rows - 1, t.held.bytes - heldOverhead - int64(len(stored))}
+	eventID := h.eventID
+	if !who.global && !hasLegacyID {
+		// Use the id that the corrected row would get in a new data directory.
+		eventID = t.record.idOfContent(current).String()
 	}
-	if err != nil {
-		return reason == "", err
-	}
-	if inSource {
-		t.known-- // link counts a row that needed no event
-		err = t.link(ctx, r, r.Place(), id)
-	}
-	return reason == "", err
+	return retryContent{row: current, eventID: eventID, isFromSource: true}, nil
 }

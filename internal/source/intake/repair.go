@@ -8,6 +8,7 @@ import (
 	"encoding/json"
 	"errors"
 	"maps"
+	"slices"
 	"time"
 
 	"outlog/internal/base/damage"
@@ -20,7 +21,8 @@ import (
 // the event's checksum, so a row that has changed restores nothing. The intakes must have begun.
 // Repair is slow, because it scans the whole ledger.
 func Repair(ctx context.Context, db *store.DB, intakes []*Intake, position int64) error {
-	stored, err := damage.ScanEvent(private.Reader(db).QueryRowContext(ctx, `SELECT `+damage.EventColumns+`, checksum FROM outbox WHERE position = ?`, position))
+	const selectEvent = `SELECT ` + damage.EventColumns + `, checksum FROM outbox WHERE position = ?`
+	stored, err := damage.ScanEvent(private.Reader(db).QueryRowContext(ctx, selectEvent, position))
 	if errors.Is(err, sql.ErrNoRows) {
 		return damage.ErrCorruptEvent
 	}
@@ -31,9 +33,13 @@ func Repair(ctx context.Context, db *store.DB, intakes []*Intake, position int64
 		return nil
 	}
 
+	const selectRow = `
+		SELECT s.name, r.number
+		FROM intake_rows r JOIN intake_sources s ON s.id = r.source
+		WHERE r.position = ?`
 	var path string
 	var number int64
-	_, err = store.Found(private.Reader(db).QueryRowContext(ctx, `SELECT s.name, r.number FROM intake_rows r JOIN intake_sources s ON s.id = r.source WHERE r.position = ?`, position), &path, &number)
+	_, err = store.Found(private.Reader(db).QueryRowContext(ctx, selectRow, position), &path, &number)
 	if err != nil {
 		return err
 	}
@@ -72,9 +78,23 @@ func (j *subject) repair(ctx context.Context, stored []driver.Value, number int6
 	if err := j.db.Update(ctx, func(tx *store.Tx) error { return overwrite(ctx, tx, restored) }); err != nil {
 		return err
 	}
-	j.opts.Logger.Warn("an event had changed on the disk, and was restored from its row", "position", stored[0], "row", number, "advice", "the disk may be failing; `outlog verify` checks the whole log")
+	j.opts.Logger.Warn("an event had changed on the disk, and was restored from its row",
+		"position", stored[positionIndex], "row", number,
+		"advice", "the disk may be failing; `outlog verify` checks the whole log")
 	return nil
 }
+
+// Indexes into the values that damage.ScanEvent returns.
+const (
+	positionIndex      = 0
+	aggregateTypeIndex = 2
+	aggregateIDIndex   = 3
+	typeIndex          = 6
+	schemaVersionIndex = 7
+	contentTypeIndex   = 8
+	payloadIndex       = 9
+	headersIndex       = 10
+)
 
 // rebuildValues returns a copy of a stored event's values, in which those that come from the row are
 // computed again from event, in the same way as the log computes them.
@@ -85,28 +105,39 @@ func withEvent(stored []driver.Value, e outbox.Received) []driver.Value {
 	}
 	maps.Copy(headers, e.Headers)
 	maps.Copy(headers, e.Origin)
-	text, _ := json.Marshal(headers) // strings always encode
+	headersJSON, _ := json.Marshal(headers) // Strings always encode.
 
-	position, id := stored[0], stored[1]
-	version, previous := stored[4], stored[5]
-	createdAt, checksum := stored[11], stored[12]
-	return []driver.Value{position, id, e.AggregateType, e.AggregateID, version, previous, e.Type, int64(cmp.Or(e.SchemaVersion, 1)),
-		cmp.Or(e.ContentType, "application/json"), e.Payload, string(text), createdAt, checksum}
+	values := slices.Clone(stored)
+	values[aggregateTypeIndex] = e.AggregateType
+	values[aggregateIDIndex] = e.AggregateID
+	values[typeIndex] = e.Type
+	values[schemaVersionIndex] = int64(cmp.Or(e.SchemaVersion, 1))
+	values[contentTypeIndex] = cmp.Or(e.ContentType, "application/json")
+	values[payloadIndex] = e.Payload
+	values[headersIndex] = string(headersJSON)
+	return values
 }
 
 // overwriteEvent updates a stored event, which no other code does. It drops the trigger that forbids
 // updates, and creates it again in the same transaction.
 func overwrite(ctx context.Context, tx *store.Tx, v []driver.Value) error {
+	const selectTrigger = `SELECT sql FROM sqlite_schema WHERE name = 'outbox_no_update'`
 	var guard string
-	if err := tx.QueryRowContext(ctx, `SELECT sql FROM sqlite_schema WHERE name = 'outbox_no_update'`).Scan(&guard); err != nil {
+	if err := tx.QueryRowContext(ctx, selectTrigger).Scan(&guard); err != nil {
 		return err
 	}
 	if _, err := tx.ExecContext(ctx, `DROP TRIGGER outbox_no_update`); err != nil {
 		return err
 	}
 
-	_, err := tx.ExecContext(ctx, `UPDATE outbox SET aggregate_type = ?, aggregate_id = ?, type = ?, schema_version = ?, content_type = ?,
-		payload = coalesce(?, x''), headers = ? WHERE position = ?`, v[2], v[3], v[6], v[7], v[8], v[9], v[10], v[0])
+	const update = `
+		UPDATE outbox
+		SET aggregate_type = ?, aggregate_id = ?, type = ?, schema_version = ?,
+			content_type = ?, payload = coalesce(?, x''), headers = ?
+		WHERE position = ?`
+	_, err := tx.ExecContext(ctx, update,
+		v[aggregateTypeIndex], v[aggregateIDIndex], v[typeIndex], v[schemaVersionIndex],
+		v[contentTypeIndex], v[payloadIndex], v[headersIndex], v[positionIndex])
 	if err != nil {
 		return err
 	}

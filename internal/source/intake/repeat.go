@@ -19,8 +19,11 @@ func (t *importing) findEarlier(
 		}
 	}
 
-	if v.repeat && t.how == following && r.Number > t.rereadThrough {
-		t.note(Repeated, "row %d has the event_id and the content of an earlier row, so it is not delivered again", r.Number)
+	// Duplicates are expected in an audit and after a rewind, and are not reported then.
+	isNewRow := t.how == following && r.Number > t.rereadThrough
+	if v.repeat && isNewRow {
+		t.note(Repeated, "row %d has the event_id and the content of an earlier row, "+
+			"so it is not delivered again", r.Number)
 	}
 
 	if !v.repeat && t.legacy && !r.again {
@@ -42,7 +45,7 @@ func (t *importing) link(ctx context.Context, r *Row, p Place, eventID string) e
 	if err != nil {
 		return err
 	}
-	return t.store(ctx, imported{who, p, eventID})
+	return t.store(ctx, imported{who: who, place: p, eventID: eventID})
 }
 
 // resolveIDConflict handles a row whose event id is in the log already. It appends the event under
@@ -62,11 +65,14 @@ func (t *importing) appendAgain(
 func (t *importing) noteOddities(r *Row, earlier verdict, wanted, eventID string) {
 	switch {
 	case r.again:
-		t.note(Reused, "row %d has the event_id and the content of an earlier row but another created_at, so it became an event of its own, %s", r.Number, eventID)
+		t.note(Reused, "row %d has the event_id and the content of an earlier row but another created_at, "+
+			"so it became an event of its own, %s", r.Number, eventID)
 	case earlier.reused && r.Key != "", eventID != wanted:
-		t.note(Reused, "row %d has the event_id of an earlier row but other content, so it became an event of its own, %s", r.Number, eventID)
+		t.note(Reused, "row %d has the event_id of an earlier row but other content, "+
+			"so it became an event of its own, %s", r.Number, eventID)
 	case t.how == auditing:
-		t.note(Late, "row %d appeared or changed after later rows were imported, so its event %s is delivered after theirs", r.Number, eventID)
+		t.note(Late, "row %d appeared or changed after later rows were imported, "+
+			"so its event %s is delivered after theirs", r.Number, eventID)
 	}
 
 	if r.Remark != "" {

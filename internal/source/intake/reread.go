@@ -29,7 +29,7 @@ func (m *importer) observe(ctx context.Context, b Batch) error {
 		m.audit.wanted, m.removal.wanted = true, true
 	}
 
-	m.seen = sighting{b.File, b.Shared, b.Modified}
+	m.seen = sighting{file: b.File, shared: b.Shared, modified: b.Modified}
 	m.update(func(s *Status) {
 		s.Last, s.Removes = b.Last, m.removal.removes()
 		if m.opts.Remove == nil {

@@ -114,7 +114,8 @@ func (b *board) notice(kind Kind, text string) {
 	now := time.Now()
 	if kind != invalid {
 		b.update(func(s *Status) {
-			s.Notices = append(slices.DeleteFunc(slices.Clone(s.Notices), func(n Notice) bool { return n.Kind == kind }), Notice{kind, now, text})
+			others := slices.DeleteFunc(slices.Clone(s.Notices), func(n Notice) bool { return n.Kind == kind })
+			s.Notices = append(others, Notice{Kind: kind, At: now, Text: text})
 		})
 	}
 
@@ -123,7 +124,8 @@ func (b *board) notice(kind Kind, text string) {
 	}
 	b.logged[kind] = now
 
-	switch log := b.logger; kind {
+	log := b.logger
+	switch kind {
 	case Fresh:
 		log.Warn("the data directory is new or restored", "reason", text)
 	case Reread:
@@ -138,7 +140,8 @@ func (b *board) notice(kind Kind, text string) {
 // recordResult reports the result of a step in the status and the log. It returns false, and reports
 // nothing, if the source has been busy for less than busyGracePeriod.
 func (in *Intake) recordResult(ctx context.Context, err error) (reported bool) {
-	if err != nil && ctx.Err() != nil {
+	wasInterrupted := err != nil && ctx.Err() != nil
+	if wasInterrupted {
 		return true
 	}
 
@@ -147,28 +150,40 @@ func (in *Intake) recordResult(ctx context.Context, err error) (reported bool) {
 	} else if in.busySince.IsZero() {
 		in.busySince = time.Now()
 	}
-	if !in.busySince.IsZero() && time.Since(in.busySince) < busyPatience {
+	isBrieflyBusy := !in.busySince.IsZero() && time.Since(in.busySince) < busyPatience
+	if isBrieflyBusy {
 		in.rows.holdDueEvents() // The file may have been locked before its first read.
 		return false
 	}
-	in.rows.endStep(err)
 
-	state, reason := Following, ""
-	if in.unused(err) {
-		state, err = Unused, nil
-	} else if errors.Is(err, errCopy) {
-		state, err = Copy, nil
-	} else if err != nil {
-		state, reason = Failing, err.Error()
-		if errors.Is(err, ErrAbsent) {
-			state = Waiting
-		}
+	in.rows.endStep(err)
+	switch {
+	case err == nil:
+		in.setState(ctx, Following, nil)
+	case in.unused(err):
+		in.setState(ctx, Unused, nil)
+	case errors.Is(err, errCopy):
+		in.setState(ctx, Copy, nil)
+	case errors.Is(err, ErrAbsent):
+		in.setState(ctx, Waiting, err)
+	default:
+		in.setState(ctx, Failing, err)
+	}
+	return true
+}
+
+// setState publishes and logs the intake's state if it has changed. err is the reason for Waiting or
+// Failing, and otherwise nil.
+func (in *Intake) setState(ctx context.Context, state State, err error) {
+	reason := ""
+	if err != nil {
+		reason = err.Error()
 	}
 	if s := in.Status(); s.State == state && s.Reason == reason {
-		return true
+		return
 	}
 
-	expected := state == Waiting && in.opts.Expected && !in.begun && !in.origin.required
+	expected := state == Waiting && in.opts.Expected && !in.wasEverRead()
 	if !expected {
 		in.outage.Report(ctx, in.opts.Logger, err, "rows cannot be imported", "rows are imported again")
 	} else if !in.Status().Expected {
@@ -181,8 +196,7 @@ func (in *Intake) recordResult(ctx context.Context, err error) (reported bool) {
 			s.State, s.Since = state, time.Now()
 		}
 		s.Reason = reason
-		s.WasRead = in.begun || in.origin.required
+		s.WasRead = in.wasEverRead()
 		s.Full = errors.Is(err, store.ErrUnavailable)
 	})
-	return true
 }

@@ -38,15 +38,22 @@ func OfTenant(e outbox.Event, tenant string) outbox.Event {
 
 // tenancy is a source's row in intake_tenants; schema.sql explains each column. It is zero for a listed file.
 type tenancy struct {
-	tenant                 string
-	missingSince, rereadAt int64
-	wasEmpty, accepted     bool
-	copied                 evidence
+	tenant       string
+	missingSince int64 // When the file was found to be gone, in Unix microseconds, or 0.
+	rereadAt     int64 // When the cursor was last rewound, in Unix milliseconds, or 0.
+	wasEmpty     bool  // outlog has seen the table before it had rows.
+	accepted     bool  // An operator has accepted the copy, and its import has yet to begin.
+	copied       evidence
 }
 
 func (s *record) readTenancy(ctx context.Context, q store.Querier) error {
-	err := q.QueryRowContext(ctx, `SELECT tenant, missing_since, reread_at, was_empty, accepted, copy_of, copied_row FROM intake_tenants WHERE source = ?`, s.id).
-		Scan(&s.tenant, &s.missingSince, &s.rereadAt, &s.wasEmpty, &s.accepted, &s.copied.source, &s.copied.row)
+	const query = `
+		SELECT tenant, missing_since, reread_at, was_empty, accepted, copy_of, copied_row
+		FROM intake_tenants
+		WHERE source = ?`
+
+	err := q.QueryRowContext(ctx, query, s.id).Scan(&s.tenant, &s.missingSince, &s.rereadAt, &s.wasEmpty,
+		&s.accepted, &s.copied.source, &s.copied.row)
 	if errors.Is(err, sql.ErrNoRows) {
 		return nil
 	}
@@ -59,8 +66,12 @@ func (s *record) saveTenancy(ctx context.Context, tx *store.Tx) error {
 		return err
 	}
 
-	_, err := tx.ExecContext(ctx, `INSERT OR REPLACE INTO intake_tenants (source, tenant, missing_since, reread_at, was_empty, accepted, copy_of, copied_row) VALUES (?, ?, ?, ?, ?, ?, ?, ?)`,
-		s.id, s.tenant, s.missingSince, s.rereadAt, s.wasEmpty, s.accepted, s.copied.source, s.copied.row)
+	const insert = `
+		INSERT OR REPLACE INTO intake_tenants
+			(source, tenant, missing_since, reread_at, was_empty, accepted, copy_of, copied_row)
+		VALUES (?, ?, ?, ?, ?, ?, ?, ?)`
+	_, err := tx.ExecContext(ctx, insert, s.id, s.tenant, s.missingSince, s.rereadAt, s.wasEmpty,
+		s.accepted, s.copied.source, s.copied.row)
 	return err
 }
 
@@ -75,31 +86,49 @@ const (
 // findTenantRecord returns the record of a tenant's file, or the zero record for a new tenant. Unlike
 // a listed file, it is never recognised by its rows: no operator has chosen it, so it may be a backup.
 func (o *origin) findTenantRecord(ctx context.Context) (record, error) {
-	q := private.Reader(o.db)
-	named, err := readRecords(ctx, q, isNamed, o.opts.tenant)
+	named, err := readRecords(ctx, private.Reader(o.db), isNamed, o.opts.tenant)
 	if err != nil {
 		return record{}, err
 	}
-	var vacant []record
-	if len(named) > 0 { // an accepted copy takes the place of an original that is gone
-		vacant, err = readRecords(ctx, q, isVacant+` AND id = (SELECT copy_of FROM intake_tenants WHERE source = ? AND accepted)`, named[0].id)
-	} else { // the file was renamed, or was read under other settings
-		l := locate(o.db, o.source.Name())
-		vacant, err = readRecords(ctx, q, isVacant+` AND (file = nullif(?, '') OR name = ? AND listed OR relative = ? AND listed)`, platform.FileID(l.path), l.path, l.relative)
+	if len(named) == 0 {
+		return o.findRecordByFile(ctx)
 	}
+
+	// An accepted copy takes over the record of its original, if the original's file is gone.
+	const isOriginal = `id = (SELECT copy_of FROM intake_tenants WHERE source = ? AND accepted)`
+	originals, err := o.readVacantRecords(ctx, isOriginal, named[0].id)
 	if err != nil {
 		return record{}, err
 	}
-	vacant = slices.DeleteFunc(vacant, o.opts.Group.claims)
-	switch {
-	case len(vacant) == 0 && len(named) == 0:
+	if len(originals) > 0 {
+		return originals[0], nil
+	}
+	return named[0], nil
+}
+
+// findRecordByFile returns the record of a tenant's file that was renamed, or was read under other
+// settings. It returns the zero record for an unknown file.
+func (o *origin) findRecordByFile(ctx context.Context) (record, error) {
+	const isSameFile = `(file = nullif(?, '') OR name = ? AND listed OR relative = ? AND listed)`
+	l := locate(o.db, o.source.Name())
+	records, err := o.readVacantRecords(ctx, isSameFile, platform.FileID(l.path), l.path, l.relative)
+	if err != nil {
+		return record{}, err
+	}
+	if len(records) == 0 {
 		return record{}, nil
-	case len(vacant) == 0:
-		return named[0], nil
-	case len(named) > 0:
-		return vacant[0], nil
 	}
-	return o.unlessMovedAside(ctx, vacant[0])
+	return o.unlessMovedAside(ctx, records[0])
+}
+
+// readVacantRecords returns the records that meet a condition, and that neither a tenant nor a listed
+// file uses.
+func (o *origin) readVacantRecords(ctx context.Context, where string, args ...any) ([]record, error) {
+	records, err := readRecords(ctx, private.Reader(o.db), isVacant+` AND `+where, args...)
+	if err != nil {
+		return nil, err
+	}
+	return slices.DeleteFunc(records, o.opts.Group.claims), nil
 }
 
 // recordAfterRename returns the record for a renamed file, which is usually its previous record. But
@@ -109,22 +138,29 @@ func (o *origin) unlessMovedAside(ctx context.Context, s record) (record, error)
 	if err := s.readTenancy(ctx, private.Reader(o.db)); err != nil {
 		return record{}, err
 	}
-	if s.tenant == "" || s.tenant == o.opts.tenant || !strings.Contains(o.opts.tenant, s.tenant) || s.path == o.source.Name() {
+
+	wasRenamed := s.tenant != "" && s.tenant != o.opts.tenant && s.path != o.source.Name()
+	wasMovedAside := wasRenamed && strings.Contains(o.opts.tenant, s.tenant)
+	if !wasMovedAside {
 		return s, nil
 	}
-	return record{tenancy: tenancy{copied: evidence{s.id, movedAside}}}, nil
+	return record{tenancy: tenancy{copied: evidence{source: s.id, row: movedAside}}}, nil
 }
 
 // recordSuccession checks whether the source, whose record is found, takes over the name of a removed
 // tenant. If so, it records that, so that the two tenants' events are kept apart.
 func (o *origin) noteSuccession(ctx context.Context, tx *store.Tx, found record) error {
-	if o.opts.tenant == "" || (found.tenant == o.opts.tenant && found.listed) {
+	alreadyHasName := found.tenant == o.opts.tenant && found.listed
+	if o.opts.tenant == "" || alreadyHasName {
 		return nil
 	}
 
-	var last int64 // of the removed tenants with that name
-	err := tx.QueryRowContext(ctx, `SELECT coalesce(max(id), 0) FROM intake_tenants CROSS JOIN intake_sources ON id = source WHERE tenant = ? AND NOT listed`,
-		o.opts.tenant).Scan(&last)
+	const query = `
+		SELECT coalesce(max(id), 0)
+		FROM intake_tenants CROSS JOIN intake_sources ON id = source
+		WHERE tenant = ? AND NOT listed`
+	var last int64
+	err := tx.QueryRowContext(ctx, query, o.opts.tenant).Scan(&last)
 	if err != nil {
 		return err
 	}

@@ -3,7 +3,6 @@ package intake
 import (
 	"cmp"
 	"context"
-	"database/sql"
 	"errors"
 	"fmt"
 	"maps"
@@ -118,7 +117,8 @@ func (t *Tenants) newIntake(name, path, from string) (*Intake, error) {
 
 // isFirstStart reports whether no start with a pattern has been completed.
 func (t *Tenants) isFirstStart(ctx context.Context) (first bool, err error) {
-	err = private.Reader(t.db).QueryRowContext(ctx, `SELECT NOT EXISTS (SELECT 1 FROM intake_pattern)`).Scan(&first)
+	const query = `SELECT NOT EXISTS (SELECT 1 FROM intake_pattern)`
+	err = private.Reader(t.db).QueryRowContext(ctx, query).Scan(&first)
 	return first, err
 }
 
@@ -133,7 +133,9 @@ func (t *Tenants) Check(ctx context.Context) error {
 
 	files, _ := t.folder.Files() // Begin reports this error.
 	if !first {
-		return cmp.Or(t.leaveClosed(ctx, files), t.noteSuccessions(ctx, files))
+		closedErr := t.leaveClosed(ctx, files)
+		successionErr := t.noteSuccessions(ctx, files)
+		return cmp.Or(closedErr, successionErr)
 	}
 	if t.opts.From != "" {
 		return nil
@@ -145,7 +147,8 @@ func (t *Tenants) Check(ctx context.Context) error {
 		if err != nil {
 			return err
 		}
-		if err := errors.Join(locks.whileBusy(ctx, in.origin.check), in.Close()); errors.Is(err, ErrFrom) {
+		checkErr := locks.whileBusy(ctx, in.origin.check)
+		if err := errors.Join(checkErr, in.Close()); errors.Is(err, ErrFrom) {
 			return err
 		}
 	}
@@ -154,8 +157,12 @@ func (t *Tenants) Check(ctx context.Context) error {
 
 // recordSuccessions records the files that took a removed tenant's name while the service was stopped.
 func (t *Tenants) noteSuccessions(ctx context.Context, files map[string]string) error {
-	free, err := store.All(ctx, private.Reader(t.db), func(rows *sql.Rows, name *string) error { return rows.Scan(name) },
-		`SELECT tenant FROM intake_tenants CROSS JOIN intake_sources ON id = source GROUP BY tenant HAVING NOT max(listed)`)
+	const query = `
+		SELECT tenant
+		FROM intake_tenants CROSS JOIN intake_sources ON id = source
+		GROUP BY tenant
+		HAVING NOT max(listed)`
+	free, err := store.All(ctx, private.Reader(t.db), scanString, query)
 	if err != nil {
 		return err
 	}
@@ -173,7 +180,8 @@ func (t *Tenants) noteSuccessions(ctx context.Context, files map[string]string) 
 		if err != nil {
 			return err
 		}
-		if err := t.db.Update(ctx, func(tx *store.Tx) error { return in.origin.noteSuccession(ctx, tx, found) }); err != nil {
+		err = t.db.Update(ctx, func(tx *store.Tx) error { return in.origin.noteSuccession(ctx, tx, found) })
+		if err != nil {
 			return err
 		}
 	}
@@ -249,35 +257,54 @@ func (t *Tenants) Close() {
 // scan brings the members up to date with the folder and the log, and records the result for LastScan.
 // from is Options.From for new members.
 func (t *Tenants) scan(ctx context.Context, from string) {
-	asked, errAsked := readClosings(ctx, private.Reader(t.db), `file = '' AND error = ''`) // first, so that the files include theirs
-	files, unlisted := t.folder.Files()
-	stored, err := readTenants(ctx, private.Reader(t.db), `true`)
-	err = cmp.Or(errAsked, err, t.leaveClosed(ctx, files))
-	known := make(map[string]Tenant, len(stored))
-	for _, tenant := range stored {
+	// The requests are read before the folder, so that the listing includes their files.
+	asked, requestsErr := readPendingCloseRequests(ctx, t.db)
+	files, listErr := t.folder.Files()
+	tenants, tenantsErr := readTenants(ctx, private.Reader(t.db), `true`)
+	closedErr := t.leaveClosed(ctx, files)
+
+	// If the listing is incomplete, a tenant keeps its file unless that is certainly gone.
+	isListIncomplete := listErr != nil
+	known := make(map[string]Tenant, len(tenants))
+	for _, tenant := range tenants {
 		known[tenant.Name] = tenant
-		if unlisted != nil && files[tenant.Name] == "" && !tenant.isGone() {
+		if isListIncomplete && files[tenant.Name] == "" && !tenant.isGone() {
 			files[tenant.Name] = tenant.File
 		}
 	}
-	if err == nil { // in this order, so that a renamed file finds its record vacant
-		err = cmp.Or(t.dismiss(ctx, files, known), t.admit(ctx, files, from), t.closeAsked(ctx, asked))
+
+	err := cmp.Or(requestsErr, tenantsErr, closedErr)
+	if err == nil {
+		// Members are removed first, so that a renamed file finds its old record vacant.
+		removeErr := t.dismiss(ctx, files, known)
+		addErr := t.admit(ctx, files, from)
+		closeErr := t.closeAsked(ctx, asked)
+		err = cmp.Or(removeErr, addErr, closeErr)
 	}
+
 	t.opts.Group.tenants.Store(int64(len(t.members)))
-	t.opts.Restored = false
+	t.opts.Restored = false // It applies only to the files of the first scan.
+	t.recordScan(ctx, len(files), cmp.Or(listErr, err))
+}
+
+// recordScan publishes the result of a scan. It logs only the first of several failures in a row.
+func (t *Tenants) recordScan(ctx context.Context, fileCount int, err error) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	if len(files) > 0 {
+
+	if fileCount > 0 {
 		t.matched = time.Now()
 	}
 	if ctx.Err() != nil {
 		return
 	}
-	trouble := cmp.Or(unlisted, err)
-	if trouble != nil && t.trouble == nil && t.opts.Logger != nil {
-		t.opts.Logger.Warn("some tenants' files are not read", "error", trouble)
+
+	isNewFailure := err != nil && t.trouble == nil
+	if isNewFailure && t.opts.Logger != nil {
+		t.opts.Logger.Warn("some tenants' files are not read", "error", err)
 	}
-	t.scanned, t.trouble = true, trouble
+	t.scanned = true
+	t.trouble = err
 }
 
 // removeStaleMembers stops the members whose files are gone, and records those tenants as missing. It
@@ -324,20 +351,29 @@ func (t *Tenants) admit(ctx context.Context, files map[string]string, from strin
 		}
 	}
 
+	// Sorting opens the files, so it needs capacity. Locked files are worth waiting for only if the
+	// order matters.
 	var locks patience
-	if t.hasRoom() && t.sortOriginalsFirst(ctx, names, files) { // sorting reads the files
-		locks = patience(busyPatience)
+	if t.hasRoom() {
+		if matters := t.sortOriginalsFirst(ctx, names, files); matters {
+			locks = patience(busyPatience)
+		}
 	}
+
 	for i, name := range names {
 		if !t.hasRoom() {
-			return fmt.Errorf("%d of %d files are not read, because the limit of open files is too low; raise it (LimitNOFILE, ulimit -n) and restart", len(names)-i, len(files))
+			return fmt.Errorf("%d of %d files are not read, because the limit of open files is too low; "+
+				"raise it (LimitNOFILE, ulimit -n) and restart", len(names)-i, len(files))
 		}
 
 		in, err := t.newIntake(name, files[name], from)
 		if err != nil {
 			return err
 		}
-		if err := locks.whileBusy(ctx, in.importFirstRows); errors.Is(err, store.ErrUnavailable) || ctx.Err() != nil {
+
+		// An error of one file does not stop the scan. The intake reports it, and tries again.
+		err = locks.whileBusy(ctx, in.importFirstRows)
+		if errors.Is(err, store.ErrUnavailable) || ctx.Err() != nil {
 			return errors.Join(err, in.Close())
 		}
 
@@ -359,7 +395,9 @@ func (in *Intake) importFirstRows(ctx context.Context) error {
 		if err != nil {
 			return err
 		}
-		if !in.rows.behind || in.record.cursor != 0 { // otherwise the table is read again
+
+		wasRewound := in.rows.behind && in.record.cursor == 0
+		if !wasRewound {
 			return nil
 		}
 	}
@@ -373,7 +411,10 @@ func (p *patience) whileBusy(ctx context.Context, read func(context.Context) err
 	for {
 		began := time.Now()
 		err := read(impatient(ctx))
-		if !errors.Is(err, ErrBusy) || *p <= 0 || !retry.Sleep(ctx, busyEvery) {
+		if !errors.Is(err, ErrBusy) || *p <= 0 {
+			return err
+		}
+		if !retry.Sleep(ctx, busyEvery) {
 			return err
 		}
 		*p -= patience(time.Since(began))

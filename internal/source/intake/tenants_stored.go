@@ -45,11 +45,13 @@ func (t Tenant) Note() string {
 	case t.State == Missing && HasStrayWAL(t.File):
 		return "its file is gone, so its last events may be missing. " + StrayWAL
 	case t.State == Missing:
-		return "its file is gone or no longer matches the pattern; the events that were imported are still delivered, but the last ones may be missing"
+		return "its file is gone or no longer matches the pattern; " +
+			"the events that were imported are still delivered, but the last ones may be missing"
 	case t.State == Copy && t.MovedAside:
 		return "it is the file of tenant " + t.CopyOf + " under a longer name, so it is held as a backup"
 	case t.State == Copy && t.CopyOf == t.Name:
-		return "it has rows of the removed tenant of that name, so it is held: it is a copy of that file, or has got its -wal"
+		return "it has rows of the removed tenant of that name, so it is held: " +
+			"it is a copy of that file, or has inherited its -wal"
 	case t.State == Copy && t.CopyOf == "":
 		return "it has rows of a listed file, so it is held as a copy"
 	case t.State == Copy:
@@ -59,12 +61,16 @@ func (t Tenant) Note() string {
 }
 
 // StrayWAL is the warning for HasStrayWAL.
-const StrayWAL = "Its -wal is still there: move or delete that too, or SQLite applies it to the next file of that name"
+const StrayWAL = "Its -wal is still there: move or delete that too, " +
+	"or SQLite applies it to the next file of that name"
 
 // HasStrayWAL reports whether a file is gone, but has left commits in its -wal.
 func HasStrayWAL(path string) bool {
 	wal, err := os.Stat(path + "-wal")
-	return err == nil && wal.Size() > 0 && !platform.Exists(path)
+	if err != nil {
+		return false
+	}
+	return wal.Size() > 0 && !platform.Exists(path)
 }
 
 // isGone reports whether the file is certain to be missing, even if no scan has found that yet.
@@ -91,46 +97,70 @@ func TroubledTenants(ctx context.Context, db *store.DB) ([]Tenant, error) {
 }
 
 func readTenants(ctx context.Context, q store.Querier, where string, args ...any) ([]Tenant, error) {
-	list, err := store.All(ctx, q, func(rows *sql.Rows, t *Tenant) error {
-		var missing int64
-		var held, awaited bool
-		var original string
-		err := rows.Scan(&t.id, &t.Name, &t.File, &t.Events, &t.accepted, &t.untouched, &missing, &held, &awaited, &original, &t.MovedAside)
-		switch {
-		case missing != 0:
-			t.State, t.MissingSince = Missing, time.UnixMicro(missing).UTC()
-		case held:
-			t.State, t.CopyOf = Copy, original
-		case awaited:
-			t.State = Waiting
-		default:
-			t.State = Following
-		}
-		return err
-	}, `SELECT id, tenant, name, done, accepted, number = 0 AND reread_at = 0 AND done + stuck = 0, missing_since, copied_row <> 0 AND NOT accepted, awaited_at <> 0,
-			coalesce((SELECT o.tenant FROM intake_tenants o WHERE o.source = t.copy_of), ''), copied_row = `+strconv.Itoa(movedAside)+`
-		FROM intake_tenants t CROSS JOIN intake_sources ON id = source WHERE listed AND (`+where+`) ORDER BY +tenant`, args...)
+	query := `
+		SELECT id, tenant, name, done, accepted,
+			number = 0 AND reread_at = 0 AND done + stuck = 0,
+			missing_since,
+			copied_row <> 0 AND NOT accepted,
+			awaited_at <> 0,
+			coalesce((SELECT o.tenant FROM intake_tenants o WHERE o.source = t.copy_of), ''),
+			copied_row = ` + strconv.Itoa(movedAside) + `
+		FROM intake_tenants t CROSS JOIN intake_sources ON id = source
+		WHERE listed AND (` + where + `)
+		ORDER BY +tenant`
+
+	list, err := store.All(ctx, q, scanTenant, query, args...)
 	if err != nil {
 		return nil, fmt.Errorf("read the list of tenants: %w", err)
 	}
 	return list, nil
 }
 
+func scanTenant(rows *sql.Rows, t *Tenant) error {
+	var missingSince int64
+	var isHeld, isAwaited bool
+	var original string
+	err := rows.Scan(&t.id, &t.Name, &t.File, &t.Events, &t.accepted,
+		&t.untouched, &missingSince, &isHeld, &isAwaited, &original, &t.MovedAside)
+	if err != nil {
+		return err
+	}
+
+	switch {
+	case missingSince != 0:
+		t.State, t.MissingSince = Missing, time.UnixMicro(missingSince).UTC()
+	case isHeld:
+		t.State, t.CopyOf = Copy, original
+	case isAwaited:
+		t.State = Waiting
+	default:
+		t.State = Following
+	}
+	return nil
+}
+
 // markMissing records that the files of some tenants are gone. A tenant that was only ever waiting
 // for its table, or held as a copy, is deleted instead.
 func markGone(ctx context.Context, db *store.DB, names []string) error {
+	const update = `UPDATE intake_tenants SET missing_since = ? WHERE source = ?`
+
 	return db.Update(ctx, func(tx *store.Tx) error {
 		for _, name := range names {
 			found, err := readTenants(ctx, tx, `tenant = ?`, name)
-			for _, t := range found {
-				if t.untouched && (t.State == Waiting || t.State == Copy) {
-					err = deleteRecord(ctx, tx, t.id)
-				} else {
-					_, err = tx.ExecContext(ctx, `UPDATE intake_tenants SET missing_since = ? WHERE source = ?`, tx.Now().UnixMicro(), t.id)
-				}
-			}
 			if err != nil {
 				return err
+			}
+
+			for _, t := range found {
+				wasNeverActive := t.untouched && (t.State == Waiting || t.State == Copy)
+				if wasNeverActive {
+					err = deleteRecord(ctx, tx, t.id)
+				} else {
+					_, err = tx.ExecContext(ctx, update, tx.Now().UnixMicro(), t.id)
+				}
+				if err != nil {
+					return err
+				}
 			}
 		}
 		return nil
@@ -140,24 +170,27 @@ func markGone(ctx context.Context, db *store.DB, names []string) error {
 // RemoveTenants confirms that the files of some tenants are gone for good. Their events stay. Another
 // file with such a name is a new tenant. It removes all or none.
 func RemoveTenants(ctx context.Context, db *store.DB, names []string, reason string) error {
-	return actOnTenants(ctx, db, names, "removed", "confirmed that its file is gone", reason, func(tx *store.Tx, t Tenant) error {
+	remove := func(tx *store.Tx, t Tenant) error {
 		if !t.isGone() {
-			return fmt.Errorf("tenant %s still has its file; run `outlog tenants close` instead, and then delete it", t.Name)
+			return fmt.Errorf("tenant %s still has its file; "+
+				"run `outlog tenants close` instead, and then delete it", t.Name)
 		}
 		return unlist(ctx, tx, t.id)
-	})
+	}
+	return actOnTenants(ctx, db, names, "removed", "confirmed that its file is gone", reason, remove)
 }
 
 // AcceptTenants releases files that are held as copies. A copy whose original is gone continues at the
 // original's cursor. Any other copy is read from its first row. It accepts all tenants or none.
 func AcceptTenants(ctx context.Context, db *store.DB, names []string, reason string) error {
-	return actOnTenants(ctx, db, names, "resumed", "accepted its file", reason, func(tx *store.Tx, t Tenant) error {
+	accept := func(tx *store.Tx, t Tenant) error {
 		if t.State != Copy {
 			return fmt.Errorf("tenant %s is %s, and not held as a copy", t.Name, t.State)
 		}
 		_, err := tx.ExecContext(ctx, `UPDATE intake_tenants SET accepted = 1 WHERE source = ?`, t.id)
 		return err
-	})
+	}
+	return actOnTenants(ctx, db, names, "resumed", "accepted its file", reason, accept)
 }
 
 // actOnTenants calls action for each named tenant in one transaction, and records each call in the
@@ -173,8 +206,10 @@ func actOnTenants(
 	if !current {
 		return ErrNoTenant
 	}
+
+	uniqueNames := slices.Compact(slices.Sorted(slices.Values(names)))
 	return db.Update(ctx, func(tx *store.Tx) error {
-		for _, name := range slices.Compact(slices.Sorted(slices.Values(names))) {
+		for _, name := range uniqueNames {
 			found, err := readTenants(ctx, tx, `tenant = ?`, name)
 			if err != nil {
 				return err
@@ -211,6 +246,12 @@ func IsRemoved(ctx context.Context, db *store.DB, name string) (bool, error) {
 	if !ok {
 		return false, nil
 	}
-	return store.Found(private.Reader(db).QueryRowContext(ctx, `SELECT 1 FROM intake_tenants CROSS JOIN intake_sources ON id = source WHERE tenant = ?
-		GROUP BY tenant HAVING NOT max(listed)`, name), new(int))
+
+	const query = `
+		SELECT 1
+		FROM intake_tenants CROSS JOIN intake_sources ON id = source
+		WHERE tenant = ?
+		GROUP BY tenant
+		HAVING NOT max(listed)`
+	return store.Found(private.Reader(db).QueryRowContext(ctx, query, name), new(int))
 }
