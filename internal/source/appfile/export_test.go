@@ -41,7 +41,7 @@ func SkipPause(t *testing.T) {
 }
 
 // RemovalPlan says how SQLite finds the rows that a removal deletes.
-func (f *File) RemovalPlan(ctx context.Context, rows []intake.Place) (plan []string, err error) {
+func (f *File) RemovalPlan(ctx context.Context, rows []intake.RowRef) (plan []string, err error) {
 	err = f.withOutboxTx(ctx, func(ctx context.Context, tx *sql.Tx) error {
 		query, _, err := f.buildDelete(ctx, tx, rows)
 		if err == nil {
@@ -56,7 +56,7 @@ func (f *File) RemovalPlan(ctx context.Context, rows []intake.Place) (plan []str
 var ErrFileInUse = errFileInUse
 
 // RemoveInRollbackMode is one try to delete rows from a file with a rollback journal.
-func (f *File) RemoveInRollbackMode(ctx context.Context, rows []intake.Place) error {
+func (f *File) RemoveInRollbackMode(ctx context.Context, rows []intake.RowRef) error {
 	return f.withWriteConnection(ctx, func() error {
 		remove, err := f.prepareRemoval(ctx)
 		if err == nil {

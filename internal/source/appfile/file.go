@@ -209,7 +209,7 @@ const readTimeout = time.Second
 func (f *File) connect(ctx context.Context, mode string) (err error) {
 	f.mode = mode
 	escapedPath := (&url.URL{Path: uriPath(f.handles.path)}).EscapedPath()
-	busyTimeout := intake.LockWait(ctx, readTimeout)
+	busyTimeout := intake.LockTimeout(ctx, readTimeout)
 	dsn := fmt.Sprintf("file:%s?mode=%s&_pragma=wal_autocheckpoint(0)&_pragma=busy_timeout(%d)",
 		escapedPath, mode, busyTimeout.Milliseconds())
 	if f.db, err = sql.Open("sqlite", dsn); err != nil {

@@ -54,9 +54,9 @@ func TestRemovesOnlyImportedRows(t *testing.T) {
 		r.order(1, fmt.Sprint("new ", i))
 	}
 	r.exec(`UPDATE outbox SET event_id = NULL WHERE id > 2`)
-	places := make([]intake.Place, len(b.Rows))
+	places := make([]intake.RowRef, len(b.Rows))
 	for i := range places {
-		places[i] = b.Rows[i].Place()
+		places[i] = b.Rows[i].Ref()
 	}
 	n, done, err := f.Remove(t.Context(), places)
 	require.NoError(t, err)

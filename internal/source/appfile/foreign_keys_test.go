@@ -29,7 +29,7 @@ func TestReferencedRowsStay(t *testing.T) {
 			b, err := f.Read(t.Context(), 1)
 			require.NoError(t, err)
 			require.Contains(t, b.Shared, "has a foreign key to it")
-			places := []intake.Place{b.Rows[0].Place(), b.Rows[1].Place()}
+			places := []intake.RowRef{b.Rows[0].Ref(), b.Rows[1].Ref()}
 			deleted, done, err := f.Remove(t.Context(), places)
 			require.ErrorContains(t, err, "refers to row 2 with a foreign key")
 			require.Zero(t, deleted+done)
@@ -63,7 +63,7 @@ func TestTriggerRefusesRemoval(t *testing.T) {
 	defer f.Close()
 	b, err := f.Read(t.Context(), 1)
 	require.NoError(t, err)
-	_, _, err = f.Remove(t.Context(), []intake.Place{b.Rows[0].Place()})
+	_, _, err = f.Remove(t.Context(), []intake.RowRef{b.Rows[0].Ref()})
 	require.ErrorContains(t, err, "a trigger of the table refuses")
 	require.ErrorContains(t, err, "append only")
 }

@@ -97,7 +97,7 @@ func TestOtherLocks(t *testing.T) {
 			b, err := f.Follow(t.Context(), 1)
 			require.NoError(t, err)
 			require.Len(t, b.Rows, 2)
-			n, _, err := f.Remove(t.Context(), []intake.Place{b.Rows[0].Place()})
+			n, _, err := f.Remove(t.Context(), []intake.RowRef{b.Rows[0].Ref()})
 			require.ErrorContains(t, err, "default locks")
 			require.Zero(t, n)
 
@@ -180,7 +180,7 @@ func TestRemovalLeavesReadersAlone(t *testing.T) {
 		app.exec(`BEGIN IMMEDIATE`, insertOf("2"))
 		f.Changed()
 		app.exec(`COMMIT`, `BEGIN`, `SELECT count(*) FROM outbox`)
-		rows := []intake.Place{b.Rows[0].Place()}
+		rows := []intake.RowRef{b.Rows[0].Ref()}
 		_, _, err = f.Remove(t.Context(), rows)
 		require.ErrorContains(t, err, "always reading", mode)
 		if mode == "delete" { // even a refused BEGIN EXCLUSIVE would lock writers out for a moment
@@ -207,7 +207,7 @@ func TestTrimKeepsTheWALShort(t *testing.T) {
 	b, err := f.Read(t.Context(), 1)
 	require.NoError(t, err)
 	for i := range b.Rows { // each commit writes three or four pages
-		n, _, err := f.Remove(t.Context(), []intake.Place{b.Rows[i].Place()})
+		n, _, err := f.Remove(t.Context(), []intake.RowRef{b.Rows[i].Ref()})
 		require.NoError(t, err)
 		require.Equal(t, 1, n)
 	}

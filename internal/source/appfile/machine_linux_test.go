@@ -62,8 +62,8 @@ func TestApplicationInAVirtualMachine(t *testing.T) {
 			b, err := f.Follow(t.Context(), 1)
 			require.NoError(t, err)
 			require.Len(t, b.Rows, i+1)
-			_, _, err = f.Remove(t.Context(), []intake.Place{b.Rows[0].Place()})
-			require.ErrorIs(t, err, intake.ErrUnshared)
+			_, _, err = f.Remove(t.Context(), []intake.RowRef{b.Rows[0].Ref()})
+			require.ErrorIs(t, err, intake.ErrLocksNotShared)
 			_, err = f.Follow(t.Context(), 1)
 			require.NoError(t, err)
 			require.Equal(t, before, files())
@@ -140,7 +140,7 @@ func TestLockProofSurvivesAMissedLockBriefly(t *testing.T) {
 		r.order(1, `{}`)
 		r.disconnect()
 		f.Changed()
-		_, _, err := f.Remove(t.Context(), []intake.Place{b.Rows[row].Place()})
+		_, _, err := f.Remove(t.Context(), []intake.RowRef{b.Rows[row].Ref()})
 		return err
 	}
 	require.NoError(t, missed(30*time.Millisecond, 0))

@@ -41,7 +41,7 @@ var (
 	errNoLockProof = errors.New("outlog has not seen the application hold SQLite's default locks during its latest change, " +
 		"and a write could damage a file with other locks or in a virtual machine")
 	errOpenWithoutLock = fmt.Errorf("%w; it may run in a virtual machine such as Docker Desktop's, "+
-		"or not use SQLite's default locks, and a write could damage the file", intake.ErrUnshared)
+		"or not use SQLite's default locks, and a write could damage the file", intake.ErrLocksNotShared)
 	errFileInUse = errors.New("another program is always reading or writing the file, " +
 		"as Litestream or a transaction that stays open does")
 	errReadOnly = errors.New("the file is on a read-only mount; mount its folder writable, or set remove_rows: false")
@@ -52,7 +52,7 @@ var (
 // began with a read before the deletion committed.
 //
 // It returns how many rows it has deleted, and how many from the start of the list it has examined.
-func (f *File) Remove(ctx context.Context, rows []intake.Place) (deleted, examined int, err error) {
+func (f *File) Remove(ctx context.Context, rows []intake.RowRef) (deleted, examined int, err error) {
 	// An empty read checks that the file and its table are still there.
 	if _, err := f.Find(ctx, nil); err != nil {
 		return 0, 0, err
@@ -107,7 +107,7 @@ func (f *File) checkMayRemove() error {
 
 // removeInBatches deletes rows on the open write connection, with one transaction for each batch.
 // If ctx ends, it stops after the current batch.
-func (f *File) removeInBatches(ctx context.Context, rows []intake.Place) (deleted, examined int, err error) {
+func (f *File) removeInBatches(ctx context.Context, rows []intake.RowRef) (deleted, examined int, err error) {
 	remove, err := f.prepareRemoval(ctx)
 	if err != nil {
 		return 0, 0, err
@@ -143,7 +143,7 @@ func (f *File) removeInBatches(ctx context.Context, rows []intake.Place) (delete
 
 // removeFunc deletes rows in one transaction. It returns how many rows it has deleted, and how many
 // from the start of the list it has examined.
-type removeFunc func(ctx context.Context, rows []intake.Place) (deleted, examined int, err error)
+type removeFunc func(ctx context.Context, rows []intake.RowRef) (deleted, examined int, err error)
 
 // prepareRemoval configures the connection for deleting, and returns the removeFunc that suits the
 // journal mode and the options.
@@ -177,7 +177,7 @@ func (f *File) prepareRemoval(ctx context.Context) (removeFunc, error) {
 func (f *File) isAppIdle() bool { return time.Since(f.appWroteAt).Abs() > appIdleAfter }
 
 // removeInRollbackMode deletes rows from a file with a rollback journal, if no program reads it.
-func (f *File) removeInRollbackMode(ctx context.Context, rows []intake.Place) (deleted, examined int, err error) {
+func (f *File) removeInRollbackMode(ctx context.Context, rows []intake.RowRef) (deleted, examined int, err error) {
 	if f.handles.hasOtherReader() {
 		return 0, 0, errFileInUse
 	}
@@ -185,13 +185,13 @@ func (f *File) removeInRollbackMode(ctx context.Context, rows []intake.Place) (d
 }
 
 // removeAsOrdinaryWriter deletes rows as any other program would, without checking for readers.
-func (f *File) removeAsOrdinaryWriter(ctx context.Context, rows []intake.Place) (deleted, examined int, err error) {
+func (f *File) removeAsOrdinaryWriter(ctx context.Context, rows []intake.RowRef) (deleted, examined int, err error) {
 	return f.removeInTransaction(ctx, `BEGIN IMMEDIATE`, rows)
 }
 
 // removeInTransaction deletes rows in a transaction that it starts with the statement beginSQL.
 func (f *File) removeInTransaction(
-	ctx context.Context, beginSQL string, rows []intake.Place,
+	ctx context.Context, beginSQL string, rows []intake.RowRef,
 ) (deleted, examined int, err error) {
 	if _, err := f.conn.ExecContext(ctx, beginSQL); err != nil {
 		return 0, 0, err
@@ -243,7 +243,7 @@ func (f *File) keepJournal(ctx context.Context) error {
 // covers. It reads them again in the caller's transaction, and leaves out those that are gone or
 // have changed, because a number may belong to another row by now. If no row is left, query is "".
 func (f *File) buildDelete(
-	ctx context.Context, q store.Querier, rows []intake.Place,
+	ctx context.Context, q store.Querier, rows []intake.RowRef,
 ) (query string, examined int, err error) {
 	if err := f.recheckTable(ctx, q); err != nil {
 		return "", 0, err
@@ -255,10 +255,10 @@ func (f *File) buildDelete(
 		return "", 0, err
 	}
 
-	isInTable := make(map[intake.Place]bool, len(currentRows))
+	isInTable := make(map[intake.RowRef]bool, len(currentRows))
 	size := 0
 	for i := range currentRows {
-		isInTable[currentRows[i].Place()] = true
+		isInTable[currentRows[i].Ref()] = true
 		size += rowSize(&currentRows[i])
 	}
 	isPartialRead := len(currentRows) >= maxReadRows || size >= maxReadBytes

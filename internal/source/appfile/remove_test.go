@@ -27,7 +27,7 @@ func TestRemovalKeepsChangedRows(t *testing.T) {
 			f := r.file(appfile.Options{Trim: trim})
 			b, err := f.Read(t.Context(), 1)
 			require.NoError(t, err)
-			places := []intake.Place{b.Rows[0].Place(), b.Rows[1].Place(), b.Rows[2].Place()}
+			places := []intake.RowRef{b.Rows[0].Ref(), b.Rows[1].Ref(), b.Rows[2].Ref()}
 			r.witnessed(f, `UPDATE outbox SET event_id = 'another' WHERE id = 2`)
 			n, _, err := f.Remove(t.Context(), places)
 			require.NoError(t, err)
@@ -50,8 +50,8 @@ func TestRemovalReadsItsRowsOnly(t *testing.T) {
 	f := r.file(appfile.Options{})
 	b, err := f.Read(t.Context(), 1)
 	require.NoError(t, err)
-	named, nameless := b.Rows[0].Place(), b.Rows[1].Place()
-	for _, rows := range [][]intake.Place{{named}, {nameless}, {named, nameless}} {
+	named, nameless := b.Rows[0].Ref(), b.Rows[1].Ref()
+	for _, rows := range [][]intake.RowRef{{named}, {nameless}, {named, nameless}} {
 		plan, err := f.RemovalPlan(t.Context(), rows)
 		require.NoError(t, err)
 		require.Contains(t, strings.Join(plan, "\n"), "SEARCH")
@@ -97,7 +97,7 @@ sys.stdin.readline()
 		appfile.NeverIdle(t)
 		b, err := f.Read(t.Context(), 1)
 		require.NoError(t, err)
-		n, _, err := f.Remove(t.Context(), []intake.Place{b.Rows[0].Place()})
+		n, _, err := f.Remove(t.Context(), []intake.RowRef{b.Rows[0].Ref()})
 		require.Equal(t, n == 0, err != nil, "it says why it has deleted nothing")
 		_, err = in.Write([]byte("\n"))
 		require.NoError(t, err)

@@ -81,7 +81,7 @@ func TestCloseAfterAUse(t *testing.T) {
 		"remove": func(t *testing.T, f *appfile.File) {
 			b, err := f.Read(t.Context(), 1)
 			require.NoError(t, err)
-			deleted, _, err := f.Remove(t.Context(), []intake.Place{b.Rows[0].Place()})
+			deleted, _, err := f.Remove(t.Context(), []intake.RowRef{b.Rows[0].Ref()})
 			require.NoError(t, err)
 			require.Equal(t, 1, deleted)
 		},
@@ -184,9 +184,9 @@ func TestReplacedDuringARemoval(t *testing.T) {
 	app.exec(`WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n WHERE i < 200) INSERT INTO outbox (aggregate_type, aggregate_id, type, payload) SELECT 'order', i, 'T', 1 FROM n`)
 	b, err := f.Read(t.Context(), 1)
 	require.NoError(t, err)
-	var rows []intake.Place
+	var rows []intake.RowRef
 	for _, row := range b.Rows {
-		rows = append(rows, row.Place())
+		rows = append(rows, row.Ref())
 	}
 	replace := sync.OnceFunc(func() {
 		app.close()

@@ -153,7 +153,7 @@ func (h *fileHandles) hasOtherReader() bool {
 // removeInWALMode deletes rows from a file in WAL mode while it locks all read marks. It gets those
 // locks only if no other process is reading. Until it releases them, SQLite makes new readers wait,
 // whatever their busy timeout is.
-func (f *File) removeInWALMode(ctx context.Context, rows []intake.Place) (deleted, examined int, err error) {
+func (f *File) removeInWALMode(ctx context.Context, rows []intake.RowRef) (deleted, examined int, err error) {
 	tx, err := f.conn.BeginTx(ctx, nil)
 	if err != nil {
 		return 0, 0, err

@@ -228,7 +228,7 @@ func (h *fileHandles) hasOtherReader() bool {
 }
 
 // removeInWALMode deletes rows from a file with a write-ahead log, if no program reads it.
-func (f *File) removeInWALMode(ctx context.Context, rows []intake.Place) (deleted, examined int, err error) {
+func (f *File) removeInWALMode(ctx context.Context, rows []intake.RowRef) (deleted, examined int, err error) {
 	if f.handles.shm == nil || f.handles.shm.isLockRefused(exclusiveLock, readMarksStart, readMarkCount, nil) {
 		return 0, 0, errFileInUse
 	}

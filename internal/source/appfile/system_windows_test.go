@@ -29,7 +29,7 @@ func TestRemovalNeedsLocksOnWindows(t *testing.T) {
 			b, err := f.Follow(t.Context(), 1)
 			require.NoError(t, err)
 			require.Len(t, b.Rows, 2)
-			n, _, err := f.Remove(t.Context(), []intake.Place{b.Rows[0].Place()})
+			n, _, err := f.Remove(t.Context(), []intake.RowRef{b.Rows[0].Ref()})
 			require.ErrorContains(t, err, "default locks")
 			require.Zero(t, n)
 		})
@@ -46,7 +46,7 @@ func TestRemovalWaitsForAPauseOnWindows(t *testing.T) {
 	b, err := f.Read(t.Context(), 1)
 	require.NoError(t, err)
 	remove := func() error {
-		_, _, err := f.Remove(t.Context(), []intake.Place{b.Rows[0].Place()})
+		_, _, err := f.Remove(t.Context(), []intake.RowRef{b.Rows[0].Ref()})
 		return err
 	}
 	t.Run("after a write", func(t *testing.T) {

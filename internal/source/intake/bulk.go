@@ -14,33 +14,33 @@ import (
 // delay is safe, because no other row of the transaction looks up such a key.
 
 // rowsPerInsert is small, because the driver binds arguments in quadratic time.
-const bulkRows = 10
+const rowsPerInsert = 10
 
 // bulkBuffer collects the rows of one transaction whose keys are new.
-type bulk struct {
-	isNew    map[int64]bool // By rowIdentity.key.
-	unstored []imported
+type bulkBuffer struct {
+	isNewKey    map[int64]bool // By rowIdentity.key.
+	pendingRows []importedRow
 }
 
-// imported is what the log records of a row.
-type imported struct {
-	who     identity
-	place   Place
-	eventID string
+// importedRow is what the log records of a row.
+type importedRow struct {
+	identity rowIdentity
+	ref      RowRef
+	eventID  string
 }
 
 // findNewKeys marks the keys that occur only once in rows, and have never been imported.
-func (t *importing) findNewKeys(ctx context.Context, rows []Row) error {
-	if len(rows) < bulkRows {
+func (t *importTx) findNewKeys(ctx context.Context, rows []Row) error {
+	if len(rows) < rowsPerInsert {
 		return nil
 	}
 
-	t.isNew = make(map[int64]bool, len(rows))
+	t.isNewKey = make(map[int64]bool, len(rows))
 	keys := make([]int64, len(rows))
 	for i := range rows {
 		keys[i] = t.record.identify(&rows[i], 0).key
-		_, twice := t.isNew[keys[i]]
-		t.isNew[keys[i]] = !twice
+		_, isRepeated := t.isNewKey[keys[i]]
+		t.isNewKey[keys[i]] = !isRepeated
 	}
 
 	const query = `
@@ -50,33 +50,33 @@ func (t *importing) findNewKeys(ctx context.Context, rows []Row) error {
 	keysJSON, _ := json.Marshal(keys) // Numbers always encode.
 	return t.tx.Scan(ctx, query, []any{string(keysJSON)}, func(values []driver.Value) bool {
 		key, _ := values[0].(int64)
-		t.isNew[key] = false
+		t.isNewKey[key] = false
 		return true
 	})
 }
 
 // recordRow records that a row is imported. A row with a new key is buffered until flushPendingRows.
-func (t *importing) recordRow(ctx context.Context, r imported) error {
-	if t.isNew[r.who.key] {
-		t.unstored = append(t.unstored, r)
+func (t *importTx) recordRow(ctx context.Context, row importedRow) error {
+	if t.isNewKey[row.identity.key] {
+		t.pendingRows = append(t.pendingRows, row)
 		return nil
 	}
-	return t.store(ctx, r)
+	return t.writeRows(ctx, row)
 }
 
 // flushPendingRows writes the rows that recordRow has buffered.
-func (t *importing) storeBulk(ctx context.Context) error {
-	for part := range slices.Chunk(t.unstored, bulkRows) {
-		if len(part) == bulkRows {
-			if err := t.store(ctx, part...); err != nil {
+func (t *importTx) flushPendingRows(ctx context.Context) error {
+	for chunk := range slices.Chunk(t.pendingRows, rowsPerInsert) {
+		if len(chunk) == rowsPerInsert {
+			if err := t.writeRows(ctx, chunk...); err != nil {
 				return err
 			}
 			continue
 		}
 
 		// The remainder is written row by row, to avoid compiling a statement for each length.
-		for _, r := range part {
-			if err := t.store(ctx, r); err != nil {
+		for _, row := range chunk {
+			if err := t.writeRows(ctx, row); err != nil {
 				return err
 			}
 		}
@@ -85,19 +85,19 @@ func (t *importing) storeBulk(ctx context.Context) error {
 }
 
 // writeRows adds either one row or rowsPerInsert rows to the import history and the ledger.
-func (t *importing) store(ctx context.Context, rows ...imported) error {
-	return errors.Join(remember(ctx, t.tx, rows...), t.record.enter(ctx, t.tx, rows...))
+func (t *importTx) writeRows(ctx context.Context, rows ...importedRow) error {
+	return errors.Join(addToHistory(ctx, t.tx, rows...), t.record.addToLedger(ctx, t.tx, rows...))
 }
 
 // multiRowInsert builds two variants of a statement, in which the word ROWS is replaced with one
 // tuple and with rowsPerInsert tuples. The returned function picks the variant for a row count.
-func forRows(statement, tuple string) func(rows int) string {
-	one := strings.Replace(statement, "ROWS", tuple, 1)
-	many := strings.Replace(statement, "ROWS", tuple+strings.Repeat(", "+tuple, bulkRows-1), 1)
-	return func(rows int) string {
-		if rows == 1 {
-			return one
+func multiRowInsert(statement, tuple string) func(rowCount int) string {
+	singleRow := strings.Replace(statement, "ROWS", tuple, 1)
+	multiRow := strings.Replace(statement, "ROWS", tuple+strings.Repeat(", "+tuple, rowsPerInsert-1), 1)
+	return func(rowCount int) string {
+		if rowCount == 1 {
+			return singleRow
 		}
-		return many
+		return multiRow
 	}
 }

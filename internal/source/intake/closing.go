@@ -23,92 +23,92 @@ import (
 
 // closeRequest is a row of intake_closings. The service completes it by setting either fileVersion,
 // on success, or failure.
-type closing struct{ tenant, file, err string }
+type closeRequest struct{ tenant, fileVersion, failure string }
 
-func (c closing) isOpen() bool { return c.file == "" && c.err == "" }
+func (c closeRequest) isPending() bool { return c.fileVersion == "" && c.failure == "" }
 
-func readClosings(ctx context.Context, q store.Querier, where string, args ...any) ([]closing, error) {
-	scan := func(rows *sql.Rows, c *closing) error { return rows.Scan(&c.tenant, &c.file, &c.err) }
+func readCloseRequests(ctx context.Context, q store.Querier, where string, args ...any) ([]closeRequest, error) {
+	scan := func(rows *sql.Rows, c *closeRequest) error { return rows.Scan(&c.tenant, &c.fileVersion, &c.failure) }
 	return store.All(ctx, q, scan, `SELECT tenant, file, error FROM intake_closings WHERE `+where, args...)
 }
 
-func readPendingCloseRequests(ctx context.Context, db *store.DB) ([]closing, error) {
-	return readClosings(ctx, private.Reader(db), `file = '' AND error = ''`)
+func readPendingCloseRequests(ctx context.Context, db *store.DB) ([]closeRequest, error) {
+	return readCloseRequests(ctx, private.Reader(db), `file = '' AND error = ''`)
 }
 
-// stateOf returns a text that changes with each commit to a file. It is "" if there is no file.
-func stateOf(path string) string {
+// fileVersion returns a text that changes with each commit to a file. It is "" if there is no file.
+func fileVersion(path string) string {
 	info, err := os.Stat(path)
 	if err != nil {
 		return ""
 	}
 
-	state := fmt.Sprint(platform.FileID(path), " ", info.Size(), " ", info.ModTime().UnixNano())
+	version := fmt.Sprint(platform.FileID(path), " ", info.Size(), " ", info.ModTime().UnixNano())
 	wal, err := os.Stat(platform.Resolve(path) + "-wal")
 	if err != nil {
-		return state
+		return version
 	}
 	if wal.Size() > 0 {
-		state += fmt.Sprint(" ", wal.Size(), " ", wal.ModTime().UnixNano())
+		version += fmt.Sprint(" ", wal.Size(), " ", wal.ModTime().UnixNano())
 	}
-	return state
+	return version
 }
 
 // hasPendingCloseRequest reports whether a command is waiting for a tenant to be closed.
-func (t *Tenants) isAskedToClose(ctx context.Context) bool {
+func (t *Tenants) hasPendingCloseRequest(ctx context.Context) bool {
 	requests, _ := readPendingCloseRequests(ctx, t.db) // The next scan reports an error.
 	return len(requests) > 0
 }
 
 // excludeClosed deletes the closed tenants from files. If a closed file has changed or is gone, it
 // deletes the close request instead, so that a file of that name is read again.
-func (t *Tenants) leaveClosed(ctx context.Context, files map[string]string) error {
-	done, err := readClosings(ctx, private.Reader(t.db), `file <> ''`)
+func (t *Tenants) excludeClosed(ctx context.Context, files map[string]string) error {
+	completed, err := readCloseRequests(ctx, private.Reader(t.db), `file <> ''`)
 	if err != nil {
 		return err
 	}
 
-	for _, c := range done {
-		if stateOf(files[c.tenant]) == c.file {
-			delete(files, c.tenant)
-		} else if err := forgetClosing(ctx, t.db, c); err != nil {
+	for _, request := range completed {
+		if fileVersion(files[request.tenant]) == request.fileVersion {
+			delete(files, request.tenant)
+		} else if err := deleteCloseRequest(ctx, t.db, request); err != nil {
 			return err
 		}
 	}
 	return nil
 }
 
-func forgetClosing(ctx context.Context, db *store.DB, c closing) error {
+func deleteCloseRequest(ctx context.Context, db *store.DB, request closeRequest) error {
 	const query = `DELETE FROM intake_closings WHERE tenant = ? AND file = ? AND error = ?`
 	return db.Update(ctx, func(tx *store.Tx) error {
-		_, err := tx.ExecContext(ctx, query, c.tenant, c.file, c.err)
+		_, err := tx.ExecContext(ctx, query, request.tenant, request.fileVersion, request.failure)
 		return err
 	})
 }
 
 // handleCloseRequests closes tenants, and stores each result for the waiting command. The requests
 // must have been read before the last addMembers, so that their tenants have intakes.
-func (t *Tenants) closeAsked(ctx context.Context, asked []closing) error {
+func (t *Tenants) handleCloseRequests(ctx context.Context, requests []closeRequest) error {
 	const (
 		saveFailure = `UPDATE intake_closings SET error = ? WHERE tenant = ?`
 		saveSuccess = `INSERT OR REPLACE INTO intake_closings (tenant, file) VALUES (?, ?)`
 	)
 
-	for _, c := range asked {
-		id, state, failed := t.finish(ctx, c.tenant)
+	for _, request := range requests {
+		recordID, version, drainErr := t.drainTenant(ctx, request.tenant)
 		if ctx.Err() != nil {
 			return ctx.Err()
 		}
 
 		err := t.db.Update(ctx, func(tx *store.Tx) error {
-			if failed != nil {
-				_, err := tx.ExecContext(ctx, saveFailure, failed.Error(), c.tenant)
+			if drainErr != nil {
+				_, err := tx.ExecContext(ctx, saveFailure, drainErr.Error(), request.tenant)
 				return err
 			}
-			if _, err := tx.ExecContext(ctx, saveSuccess, c.tenant, state); err != nil {
+			if _, err := tx.ExecContext(ctx, saveSuccess, request.tenant, version); err != nil {
 				return err
 			}
-			return unlist(ctx, tx, id)
+			return unlist(ctx, tx, recordID)
 		})
 		if err != nil {
 			return err
@@ -119,39 +119,39 @@ func (t *Tenants) closeAsked(ctx context.Context, asked []closing) error {
 
 // drainTenant stops a tenant's intake, imports the rest of its file, and releases the file. It
 // returns the id of the tenant's record, and the version of the file that is completely imported.
-func (t *Tenants) finish(ctx context.Context, name string) (id int64, state string, err error) {
-	m := t.members[name]
-	if m == nil {
+func (t *Tenants) drainTenant(ctx context.Context, name string) (recordID int64, version string, err error) {
+	member := t.members[name]
+	if member == nil {
 		return 0, "", errors.New("outlog does not read a file of that name")
 	}
 
-	t.drop(name)
-	m.held.decided = true // An operator may just have retried or discarded a row.
+	t.removeMember(name)
+	member.releaser.isRequested = true // An operator may just have retried or discarded a row.
 
 	const attempts = 3 // The first Drain may change the file itself, by deleting rows.
 	for range attempts {
-		state = stateOf(m.source.Name())
-		if err := m.Drain(ctx); err != nil {
+		version = fileVersion(member.source.Name())
+		if err := member.Drain(ctx); err != nil {
 			return 0, "", err
 		}
 
-		if m.Status().State == Copy {
+		if member.Status().State == Copy {
 			return 0, "", errors.New("its file is held as a copy, so none of its rows is imported")
 		}
-		if err := refuseHeldRows(ctx, private.Reader(t.db), m.record.path); err != nil {
+		if err := refuseHeldRows(ctx, private.Reader(t.db), member.record.path); err != nil {
 			return 0, "", err
 		}
 
-		isUnchanged := state != "" && state == stateOf(m.source.Name())
+		isUnchanged := version != "" && version == fileVersion(member.source.Name())
 		if isUnchanged {
-			return m.record.id, state, nil
+			return member.record.id, version, nil
 		}
 	}
 	return 0, "", errors.New("its file is still changing; close the application's connections to it first")
 }
 
-// heldRowsNamed is how many row numbers the error of refuseHeldRows lists.
-const heldRowsNamed = 10
+// maxHeldRowsInError is how many row numbers the error of refuseHeldRows lists.
+const maxHeldRowsInError = 10
 
 // refuseHeldRows returns an error if a source has rows that are invalid, or wait behind an invalid one.
 // They can only become events while their file is read.
@@ -163,7 +163,7 @@ func refuseHeldRows(ctx context.Context, q store.Querier, source string) error {
 		FROM intake_held
 		WHERE source = ? AND state <> 'discarded'
 		ORDER BY id
-		LIMIT ?`, source, heldRowsNamed)
+		LIMIT ?`, source, maxHeldRowsInError)
 	if err != nil {
 		return err
 	}
@@ -171,7 +171,7 @@ func refuseHeldRows(ctx context.Context, q store.Querier, source string) error {
 		return nil
 	}
 
-	if total > heldRowsNamed {
+	if total > maxHeldRowsInError {
 		numbers = append(numbers, "…")
 	}
 	return fmt.Errorf("%s invalid or held behind an invalid one (id %s); "+
@@ -180,17 +180,17 @@ func refuseHeldRows(ctx context.Context, q store.Querier, source string) error {
 		human.Count(total, "row is", "rows are"), strings.Join(numbers, ", "))
 }
 
-// closeWithin bounds how long CloseTenants waits for each tenant.
-const closeWithin = time.Minute
+// closeTimeout bounds how long CloseTenants waits for each tenant.
+const closeTimeout = time.Minute
 
 // CloseTenants asks the running service to import the last rows of some tenants, release their
 // files, and remove the tenants. When it returns nil, the files can be deleted.
 func CloseTenants(ctx context.Context, db *store.DB, names []string, reason string) error {
-	current, err := parked.HasTable(ctx, private.Reader(db), "intake_closings")
+	hasTable, err := parked.HasTable(ctx, private.Reader(db), "intake_closings")
 	if err != nil {
 		return err
 	}
-	if !current {
+	if !hasTable {
 		return errors.New("the running service is too old for this, or has no tenants; restart it with this version")
 	}
 
@@ -209,12 +209,12 @@ func CloseTenants(ctx context.Context, db *store.DB, names []string, reason stri
 
 	var errs []error
 	for _, name := range names {
-		if err := awaitClosing(ctx, db, name); err != nil {
+		if err := waitUntilClosed(ctx, db, name); err != nil {
 			errs = append(errs, fmt.Errorf("tenant %s is not closed, so keep its file: %w", name, err))
 			continue
 		}
 		err := db.Update(ctx, func(tx *store.Tx) error {
-			return noteTenantAction(ctx, tx, name, "removed", "closed its file", reason)
+			return recordTenantAction(ctx, tx, name, "removed", "closed its file", reason)
 		})
 		errs = append(errs, err)
 	}
@@ -223,22 +223,22 @@ func CloseTenants(ctx context.Context, db *store.DB, names []string, reason stri
 
 // waitUntilClosed polls a tenant's close request until the service has completed it. It deletes a
 // request that has failed or timed out.
-func awaitClosing(ctx context.Context, db *store.DB, name string) error {
-	deadline := time.Now().Add(closeWithin)
-	for time.Now().Before(deadline) && retry.Sleep(ctx, busyEvery) {
-		found, err := readClosings(ctx, private.Reader(db), `tenant = ?`, name)
+func waitUntilClosed(ctx context.Context, db *store.DB, name string) error {
+	deadline := time.Now().Add(closeTimeout)
+	for time.Now().Before(deadline) && retry.Sleep(ctx, busyRetryDelay) {
+		requests, err := readCloseRequests(ctx, private.Reader(db), `tenant = ?`, name)
 		switch {
 		case err != nil:
 			return err
-		case len(found) == 0:
+		case len(requests) == 0:
 			return errors.New("its file has changed again")
-		case found[0].err != "":
-			return errors.Join(errors.New(found[0].err), forgetClosing(ctx, db, found[0]))
-		case !found[0].isOpen():
+		case requests[0].failure != "":
+			return errors.Join(errors.New(requests[0].failure), deleteCloseRequest(ctx, db, requests[0]))
+		case !requests[0].isPending():
 			return nil
 		}
 	}
 
-	deleteErr := forgetClosing(context.WithoutCancel(ctx), db, closing{tenant: name})
+	deleteErr := deleteCloseRequest(context.WithoutCancel(ctx), db, closeRequest{tenant: name})
 	return errors.Join(errors.New("the service has not closed it in time; `outlog status` may say why"), deleteErr)
 }

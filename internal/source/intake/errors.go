@@ -14,7 +14,7 @@ var (
 	ErrBusy = errors.New("cannot be read right now")
 	// ErrLocksNotShared is wrapped by the error of a removal if outlog certainly cannot see the
 	// application's locks. Waiting does not help, so the error is reported at once.
-	ErrUnshared = errors.New("a program has the file open without a lock that outlog can see")
+	ErrLocksNotShared = errors.New("a program has the file open without a lock that outlog can see")
 	// ErrFrom is returned by Check and Begin for a source with many rows of which the log
 	// knows none; the caller should say with Options.From where to begin. See *FromError.
 	ErrFrom = errors.New("where to begin is not specified")

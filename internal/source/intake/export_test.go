@@ -8,21 +8,21 @@ import (
 // Step does what Run does between two waits, as if all pauses had passed. more reports that
 // there is more to do at once.
 func (in *Intake) Step(ctx context.Context) (more bool, err error) {
-	in.rows.audit.due, in.removal.due = time.Time{}, time.Time{}
-	in.rows.audit.resetDelay()
-	in.removal.resetDelay()
-	if a := in.opts.Group.prover.last(); a != nil {
+	in.importer.audit.nextStepAt, in.remover.nextStepAt = time.Time{}, time.Time{}
+	in.importer.audit.resetBackoff()
+	in.remover.resetBackoff()
+	if a := in.opts.Group.prover.latestAttempt(); a != nil {
 		<-a.done
-		a.restUntil = time.Time{}
+		a.cooldownEnd = time.Time{}
 	}
 	_, err = in.step(ctx)
-	return in.rows.behind || in.held.decided || in.rows.audit.running || in.rows.audit.wanted || in.removal.running, err
+	return in.importer.needsRead || in.releaser.isRequested || in.importer.audit.isRunning || in.importer.audit.isRequested || in.remover.isRunning, err
 }
 
 // Wake schedules all work, as changes of the source and of the log do.
 func (in *Intake) Wake() {
-	in.rows.behind, in.rows.audit.wanted, in.removal.wanted = true, true, true
-	in.logChanged()
+	in.importer.needsRead, in.importer.audit.isRequested, in.remover.isRequested = true, true, true
+	in.onLogCommit()
 }
 
 // Scan does what Run does between two pauses, without running the intakes.
@@ -30,7 +30,7 @@ func (t *Tenants) Scan(ctx context.Context) { t.scan(ctx, Beginning) }
 
 // StepAndRecord is one iteration of Run, without its waits.
 func (in *Intake) StepAndRecord(ctx context.Context) error {
-	in.rows.wake()
+	in.importer.beginStep()
 	_, err := in.step(ctx)
 	in.recordResult(ctx, err)
 	return err

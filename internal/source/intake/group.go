@@ -12,54 +12,54 @@ import (
 	"outlog/store"
 )
 
-// stepsAtOnce bounds the connections and the rows in memory, however many files have changed.
-const stepsAtOnce = 8
+// maxConcurrentSteps bounds the connections and the rows in memory, however many files have changed.
+const maxConcurrentSteps = 8
 
 // Group coordinates the intakes of one log during one run. It computes once what each intake needs
 // to know about all files, so that the cost of a start is linear in the number of files.
 type Group struct {
-	paths   map[string]bool
-	endings map[string]int // How many listed paths have each result of pathSuffixes.
+	listedPaths  map[string]bool
+	suffixCounts map[string]int // How many listed paths have each result of pathSuffixes.
 
 	// listedLocations returns the relative and the resolved forms of the listed paths. It computes
 	// them at its first call, because that takes many system calls.
-	places func() (relative, resolved map[string]bool)
+	listedLocations func() (relative, resolved map[string]bool)
 
 	hasPattern bool // It is set before any intake begins.
 
-	tenants   atomic.Int64  // The tenants that have an intake.
-	turns     chan struct{} // A semaphore for maxConcurrentSteps.
-	firstRows sync.Mutex    // It is held while a tenant's first rows are compared and imported.
-	relays    atomic.Bool   // recordRelayStarts has run.
-	fresh     atomic.Bool   // A tenant has reported a new or restored data directory.
+	tenantCount        atomic.Int64  // The tenants that have an intake.
+	stepSlots          chan struct{} // A semaphore for maxConcurrentSteps.
+	firstRowsMu        sync.Mutex    // It is held while a tenant's first rows are compared and imported.
+	relaysRecorded     atomic.Bool   // recordRelayStarts has run.
+	newDataDirReported atomic.Bool   // A tenant has reported a new or restored data directory.
 
 	prover  prover
 	lagging laggingImports
 
-	mu      sync.Mutex
-	orphans []orphan // It is nil until the first readOrphans.
+	orphansMu sync.Mutex
+	orphans   []orphanedRecord // It is nil until the first readOrphans.
 }
 
 // NewGroup returns the group for the absolute paths of the listed files. It does no I/O.
 func NewGroup(db *store.DB, files []string) *Group {
 	g := &Group{
-		paths:   map[string]bool{},
-		endings: map[string]int{},
-		turns:   make(chan struct{}, stepsAtOnce),
+		listedPaths:  map[string]bool{},
+		suffixCounts: map[string]int{},
+		stepSlots:    make(chan struct{}, maxConcurrentSteps),
 	}
 	for _, path := range files {
-		g.paths[path] = true
-		for _, ending := range endingsOf(path) {
-			g.endings[ending]++
+		g.listedPaths[path] = true
+		for _, suffix := range pathSuffixes(path) {
+			g.suffixCounts[suffix]++
 		}
 	}
 
-	g.places = sync.OnceValues(func() (relative, resolved map[string]bool) {
+	g.listedLocations = sync.OnceValues(func() (relative, resolved map[string]bool) {
 		relative, resolved = map[string]bool{}, map[string]bool{}
 		for _, path := range files {
-			l := locate(db, path)
-			relative[l.relative] = true
-			resolved[l.resolved] = true
+			location := locate(db, path)
+			relative[location.relative] = true
+			resolved[location.resolved] = true
 		}
 		return relative, resolved
 	})
@@ -67,42 +67,42 @@ func NewGroup(db *store.DB, files []string) *Group {
 }
 
 // pathSuffixes returns "app.db", "shop/app.db" and "srv/shop/app.db" for /srv/shop/app.db.
-func endingsOf(path string) (endings []string) {
+func pathSuffixes(path string) (suffixes []string) {
 	parts := strings.Split(filepath.ToSlash(path), "/")
 	for i := len(parts) - 1; i > 0; i-- {
-		endings = append(endings, strings.Join(parts[i:], "/"))
+		suffixes = append(suffixes, strings.Join(parts[i:], "/"))
 	}
-	return endings
+	return suffixes
 }
 
 // shortestUniqueSuffix returns the shortest suffix of a path that no other listed path has.
-func (g *Group) labelOf(path string) string {
-	for _, ending := range endingsOf(path) {
-		if g.endings[ending] <= 1 {
-			return ending
+func (g *Group) shortestUniqueSuffix(path string) string {
+	for _, suffix := range pathSuffixes(path) {
+		if g.suffixCounts[suffix] <= 1 {
+			return suffix
 		}
 	}
 	return filepath.ToSlash(path)
 }
 
 // sourceCount returns the number of listed files and tenants, and at least 1.
-func (g *Group) size() int64 { return max(int64(len(g.paths))+g.tenants.Load(), 1) }
+func (g *Group) sourceCount() int64 { return max(int64(len(g.listedPaths))+g.tenantCount.Load(), 1) }
 
 // claims reports whether a record belongs to one of the listed files, judging by its location.
-func (g *Group) claims(s record) bool {
-	if !s.listed {
+func (g *Group) claims(record sourceRecord) bool {
+	if !record.isListed {
 		return false
 	}
-	if g.paths[s.path] {
+	if g.listedPaths[record.path] {
 		return true
 	}
 
-	relative, resolved := g.places()
-	return relative[s.relative] || (s.relative == "" && resolved[s.path])
+	relative, resolved := g.listedLocations()
+	return relative[record.relativePath] || (record.relativePath == "" && resolved[record.path])
 }
 
-// unclaimed returns the records that belong neither to a listed file nor to a present tenant.
-func (g *Group) unclaimed(ctx context.Context, q store.Querier) ([]record, error) {
+// readUnclaimed returns the records that belong neither to a listed file nor to a present tenant.
+func (g *Group) readUnclaimed(ctx context.Context, q store.Querier) ([]sourceRecord, error) {
 	const notOfTenant = `NOT (? AND listed AND id IN (SELECT source FROM intake_tenants))`
 	records, err := readRecords(ctx, q, notOfTenant, g.hasPattern)
 	if err != nil {
@@ -112,38 +112,38 @@ func (g *Group) unclaimed(ctx context.Context, q store.Querier) ([]record, error
 }
 
 // orphanedRecord is an unclaimed record with imported rows. Its file may have been renamed.
-type orphan struct {
-	id, cursor int64
-	file       string
-	last       entry
+type orphanedRecord struct {
+	id, cursor  int64
+	fileID      string
+	cursorEntry ledgerEntry
 }
 
 // readOrphans returns the orphaned records. The result of the first call is cached, so some of the
 // records may have been claimed since.
-func (g *Group) readOrphans(ctx context.Context, q store.Querier) ([]orphan, error) {
-	g.mu.Lock()
-	defer g.mu.Unlock()
+func (g *Group) readOrphans(ctx context.Context, q store.Querier) ([]orphanedRecord, error) {
+	g.orphansMu.Lock()
+	defer g.orphansMu.Unlock()
 	if g.orphans != nil {
 		return g.orphans, nil
 	}
 
-	records, err := g.unclaimed(ctx, q)
+	records, err := g.readUnclaimed(ctx, q)
 	if err != nil {
 		return nil, err
 	}
 
-	orphans := []orphan{}
-	for _, s := range records {
-		entries, err := s.entries(ctx, q, s.cursor, s.cursor)
+	orphans := []orphanedRecord{}
+	for _, record := range records {
+		entries, err := record.readLedger(ctx, q, record.cursor, record.cursor)
 		if err != nil {
 			return nil, err
 		}
-		if len(entries) > 0 || s.legacyThrough != 0 {
-			orphans = append(orphans, orphan{
-				id:     s.id,
-				cursor: s.cursor,
-				file:   s.file,
-				last:   entries[s.cursor],
+		if len(entries) > 0 || record.legacyThrough != 0 {
+			orphans = append(orphans, orphanedRecord{
+				id:          record.id,
+				cursor:      record.cursor,
+				fileID:      record.fileID,
+				cursorEntry: entries[record.cursor],
 			})
 		}
 	}
@@ -153,24 +153,24 @@ func (g *Group) readOrphans(ctx context.Context, q store.Querier) ([]orphan, err
 
 // Unlist marks the records of all files outside the group as no longer listed. It returns the paths
 // of those that outlog used to read. Call it after the intakes have begun.
-func (g *Group) Unlist(ctx context.Context, db *store.DB) (dropped []string, err error) {
-	records, err := g.unclaimed(ctx, private.Reader(db))
+func (g *Group) Unlist(ctx context.Context, db *store.DB) (droppedPaths []string, err error) {
+	records, err := g.readUnclaimed(ctx, private.Reader(db))
 	if err != nil {
 		return nil, err
 	}
-	records = slices.DeleteFunc(records, func(s record) bool { return !s.listed })
+	records = slices.DeleteFunc(records, func(record sourceRecord) bool { return !record.isListed })
 	if len(records) == 0 {
 		return nil, nil
 	}
 
-	for _, s := range records {
-		if s.wasRead() {
-			dropped = append(dropped, s.path)
+	for _, record := range records {
+		if record.wasRead() {
+			droppedPaths = append(droppedPaths, record.path)
 		}
 	}
-	return dropped, db.Update(ctx, func(tx *store.Tx) error {
-		for _, s := range records {
-			if err := unlist(ctx, tx, s.id); err != nil {
+	return droppedPaths, db.Update(ctx, func(tx *store.Tx) error {
+		for _, record := range records {
+			if err := unlist(ctx, tx, record.id); err != nil {
 				return err
 			}
 		}

@@ -11,9 +11,9 @@ import (
 	"outlog/store"
 )
 
-// TestReleaseSharesTheTurns: while a long queue is released, rows of other aggregates are imported
+// TestReleaseAlternatesWithImport: while a long queue is released, rows of other aggregates are imported
 // between its parts, and new rows of its own aggregate keep their place.
-func TestReleaseSharesTheTurns(t *testing.T) {
+func TestReleaseAlternatesWithImport(t *testing.T) {
 	t.Parallel()
 	r := newRig(t, store.Options{})
 	r.insert("hot", `{`)
@@ -38,9 +38,9 @@ func TestReleaseSharesTheTurns(t *testing.T) {
 	require.Zero(t, r.in.Status().Held)
 }
 
-// TestCopiesKeepToTheirRoom: held rows that do not fit are read from the table again. One that the
+// TestHeldCopiesStayWithinQuota: held rows that do not fit are read from the table again. One that the
 // application has deleted meanwhile is delivered from its copy, or reported if it has none.
-func TestCopiesKeepToTheirRoom(t *testing.T) {
+func TestHeldCopiesStayWithinQuota(t *testing.T) {
 	t.Parallel()
 	const room = 1 << 20
 	r := newRig(t, store.Options{})

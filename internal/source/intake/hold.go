@@ -30,67 +30,67 @@ func payloadPreview(payload []byte) []byte { return payload[:min(len(payload), p
 const heldOverhead = 300
 
 // heldUsage counts the held rows of a source, and the bytes that they take in the log.
-type heldSize struct{ rows, bytes int64 }
+type heldUsage struct{ rows, bytes int64 }
 
 // heldQuota returns the source's share of Options.MaxHeldBytes.
-func (m *importer) room() int64 { return m.opts.Room / m.opts.Group.size() }
+func (imp *importer) heldQuota() int64 { return imp.opts.Room / imp.opts.Group.sourceCount() }
 
 // hasSpaceForCopy reports whether a full copy fits. Full copies may fill only half of the quota, so
 // that further rows can still be held with a partial copy.
-func (t *importing) roomFor(bytes int) bool {
-	return t.opts.Room == 0 || t.held.bytes+int64(bytes) <= t.room()/2
+func (t *importTx) hasSpaceForCopy(bytes int) bool {
+	return t.opts.Room == 0 || t.held.bytes+int64(bytes) <= t.heldQuota()/2
 }
 
 // encodeCopy returns the JSON to store for a held row. It is a full copy if the quota allows.
-func (t *importing) copyOf(r *Row, state string) ([]byte, error) {
-	if t.roomFor(len(r.Event.Payload)) {
-		whole, err := json.Marshal(rowCopy{Row: *r})
+func (t *importTx) encodeCopy(row *Row, state string) ([]byte, error) {
+	if t.hasSpaceForCopy(len(row.Event.Payload)) {
+		fullCopy, err := json.Marshal(rowCopy{Row: *row})
 		if err != nil {
-			return whole, err
+			return fullCopy, err
 		}
-		if t.roomFor(len(whole)) {
-			return whole, nil
+		if t.hasSpaceForCopy(len(fullCopy)) {
+			return fullCopy, nil
 		}
 	}
 
-	c := rowCopy{Row: Row{Number: r.Number}, Partial: true}
+	partialCopy := rowCopy{Row: Row{Number: row.Number}, Partial: true}
 	if state != string(parked.Blocked) {
-		c.Event.Payload = payloadPreview(r.Event.Payload)
+		partialCopy.Event.Payload = payloadPreview(row.Event.Payload)
 	}
-	return json.Marshal(c)
+	return json.Marshal(partialCopy)
 }
 
 // hold adds a row to intake_held, and returns the event id under which it is held.
-func (t *importing) hold(ctx context.Context, r *Row, id, state, reason string) (string, error) {
+func (t *importTx) hold(ctx context.Context, row *Row, id, state, reason string) (string, error) {
 	const insert = `
 		INSERT INTO intake_held
 			(event_id, source, number, key, aggregate_type, aggregate_id, type, row, state, reason, held_at)
 		VALUES (?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?)
 		ON CONFLICT (event_id) DO NOTHING`
 
-	if t.opts.Room > 0 && t.held.bytes > t.room() {
+	if t.opts.Room > 0 && t.held.bytes > t.heldQuota() {
 		return "", fmt.Errorf("%d rows are invalid or wait for one that is, and max_disk has no room for more; "+
 			"`outlog intake list` shows which rows to correct or discard", t.held.rows)
 	}
-	stored, err := t.copyOf(r, state)
+	copyJSON, err := t.encodeCopy(row, state)
 	if err != nil {
 		return "", err
 	}
 
 	// Format 1 may hold another row under id. The id that is made from the content is the fallback.
-	contentID := t.record.idOfContent(r).String()
+	contentID := t.record.eventIDFromContent(row).String()
 	for _, candidateID := range []string{id, contentID} {
-		n, err := store.Affected(t.tx.ExecContext(ctx, insert,
-			candidateID, t.record.path, r.Number, boundedText(r.KeyText),
-			boundedText(r.Event.AggregateType), boundedText(r.Event.AggregateID), boundedText(r.Event.Type),
-			stored, state, retry.TruncateError(reason), t.tx.Now().UnixMicro()))
+		inserted, err := store.Affected(t.tx.ExecContext(ctx, insert,
+			candidateID, t.record.path, row.Number, boundedText(row.KeyText),
+			boundedText(row.Event.AggregateType), boundedText(row.Event.AggregateID), boundedText(row.Event.Type),
+			copyJSON, state, retry.TruncateError(reason), t.tx.Now().UnixMicro()))
 		if err != nil {
 			return "", err
 		}
-		if n == 1 {
-			t.stuck++
+		if inserted == 1 {
+			t.heldSinceLastEvent++
 			t.held.rows++
-			t.held.bytes += heldOverhead + int64(len(stored))
+			t.held.bytes += heldOverhead + int64(len(copyJSON))
 			return candidateID, nil
 		}
 	}
@@ -99,15 +99,15 @@ func (t *importing) hold(ctx context.Context, r *Row, id, state, reason string) 
 
 // refreshHeldRow updates the number and the copy of a row that was read again, if that row is held.
 // The new copy is partial if the quota has been lowered too far for a full copy.
-func (t *importing) relink(ctx context.Context, r *Row, eventID string) error {
+func (t *importTx) refreshHeldRow(ctx context.Context, row *Row, eventID string) error {
 	const (
 		query  = `SELECT state, length(row) FROM intake_held WHERE event_id = ? AND source = ? AND state <> 'discarded'`
 		update = `UPDATE intake_held SET number = ?, row = ? WHERE event_id = ?`
 	)
 
 	var state string
-	var size int64
-	found, err := store.Found(t.tx.QueryRowContext(ctx, query, eventID, t.record.path), &state, &size)
+	var oldSize int64
+	found, err := store.Found(t.tx.QueryRowContext(ctx, query, eventID, t.record.path), &state, &oldSize)
 	if err != nil {
 		return err
 	}
@@ -115,17 +115,17 @@ func (t *importing) relink(ctx context.Context, r *Row, eventID string) error {
 		return nil
 	}
 
-	t.held.bytes -= size
-	stored, err := t.copyOf(r, state)
-	t.held.bytes += int64(len(stored))
-	_, updateErr := t.tx.ExecContext(ctx, update, r.Number, stored, eventID)
+	t.held.bytes -= oldSize
+	copyJSON, err := t.encodeCopy(row, state)
+	t.held.bytes += int64(len(copyJSON))
+	_, updateErr := t.tx.ExecContext(ctx, update, row.Number, copyJSON, eventID)
 	return errors.Join(err, updateErr)
 }
 
 // isBlocked reports whether an earlier row of the same aggregate is held. A row without an aggregate
 // is never blocked.
-func (t *importing) isBlocked(ctx context.Context, r *Row) (is bool, err error) {
-	if t.held.rows == 0 || r.Event.AggregateType == "" || r.Event.AggregateID == "" {
+func (t *importTx) isBlocked(ctx context.Context, row *Row) (isBlocked bool, err error) {
+	if t.held.rows == 0 || row.Event.AggregateType == "" || row.Event.AggregateID == "" {
 		return false, nil
 	}
 
@@ -133,6 +133,6 @@ func (t *importing) isBlocked(ctx context.Context, r *Row) (is bool, err error) 
 		SELECT EXISTS (
 			SELECT 1 FROM intake_held
 			WHERE aggregate_type = ? AND aggregate_id = ? AND state <> 'discarded' AND source = ?)`
-	err = t.tx.QueryRowContext(ctx, query, r.Event.AggregateType, r.Event.AggregateID, t.record.path).Scan(&is)
-	return is, err
+	err = t.tx.QueryRowContext(ctx, query, row.Event.AggregateType, row.Event.AggregateID, t.record.path).Scan(&isBlocked)
+	return isBlocked, err
 }

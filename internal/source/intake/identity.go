@@ -15,35 +15,35 @@ import (
 
 // RowRef identifies a row in its source. The number alone is not enough, because another row may
 // have that number after a restore or a rebuild.
-type Place struct {
-	Number  int64
-	mark    int64 // See Row.keyHash. The ledger stores it in the column "mark".
-	content int64
+type RowRef struct {
+	Number      int64
+	keyHash     int64 // See Row.keyHash. The ledger stores it in the column "mark".
+	contentHash int64
 }
 
 // Ref returns the reference that identifies the row in its source.
-func (r *Row) Place() Place {
-	at := r.IDTime
-	if r.timed() {
-		at = r.CreatedAt
+func (r *Row) Ref() RowRef {
+	createdAt := r.IDTime
+	if r.hasTimedIntegerKey() {
+		createdAt = r.CreatedAt
 	}
-	return Place{Number: r.Number, mark: r.mark(at), content: contentOf(&r.Event)}
+	return RowRef{Number: r.Number, keyHash: r.keyHash(createdAt), contentHash: hashContent(&r.Event)}
 }
 
 // keyHash hashes the row's key. Unless the key is globally unique, the hash includes createdAt.
-func (r *Row) mark(at time.Time) int64 {
-	if _, global := canonical(r.KeyText); global {
+func (r *Row) keyHash(createdAt time.Time) int64 {
+	if _, isGlobal := canonicalKey(r.KeyText); isGlobal {
 		return hash64(r.Key, "")
 	}
-	return hash64(r.Key, millis(at))
+	return hash64(r.Key, formatMillis(createdAt))
 }
 
 // format3KeyHash returns the hash as format 3 stored it. That format could parse fewer kinds of time.
-func (r *Row) formerMark() int64 { return r.mark(r.IDTime) }
+func (r *Row) format3KeyHash() int64 { return r.keyHash(r.IDTime) }
 
 // hasTimedIntegerKey reports whether the row has an integer key and a time. The time is then part of
 // its identity, because a restored or emptied table gives the same integers to other events.
-func (r *Row) timed() bool {
+func (r *Row) hasTimedIntegerKey() bool {
 	const maxInt64Length = 20
 	if r.CreatedAt.IsZero() || len(r.KeyText) > maxInt64Length {
 		return false
@@ -54,13 +54,13 @@ func (r *Row) timed() bool {
 	return err == nil
 }
 
-func contentOf(e *outbox.Event) int64 {
+func hashContent(e *outbox.Event) int64 {
 	return hash64(e.AggregateType, e.AggregateID, e.Type, string(e.Payload))
 }
 
 // canonicalKey normalizes the spelling of a key. isGlobal reports whether the key is globally unique,
 // which is assumed of a ULID, a UUID and any 32 hexadecimal digits.
-func canonical(key string) (text string, global bool) {
+func canonicalKey(key string) (text string, isGlobal bool) {
 	if id, err := ulid.ParseStrict(strings.ToUpper(key)); err == nil {
 		return id.String(), true
 	}
@@ -80,78 +80,78 @@ func canonical(key string) (text string, global bool) {
 }
 
 // rowIdentity is a row's dedup key: rows with the same key, scope and content are the same event.
-type identity struct {
+type rowIdentity struct {
 	key     int64 // The hash of the canonical key, or of the number and time if the row has no key.
 	scope   int64 // The source's id, or 0 for a globally unique key in a listed file.
 	content int64
 
 	// createdAt is in Unix milliseconds. It is set only for a row with an integer key, and for a
 	// tenant's row whose key is not globally unique.
-	time int64
+	createdAt int64
 
-	global bool // The key is globally unique.
+	isGlobal bool // The key is globally unique.
 }
 
 // identify returns the identity that a row has in this source.
-func (s *record) identify(r *Row, content int64) identity {
-	key, global := canonical(r.KeyText)
-	who := identity{
-		key:     hash64(key),
-		scope:   s.id,
-		content: content,
-		global:  global,
+func (r *sourceRecord) identify(row *Row, content int64) rowIdentity {
+	key, isGlobal := canonicalKey(row.KeyText)
+	identity := rowIdentity{
+		key:      hash64(key),
+		scope:    r.id,
+		content:  content,
+		isGlobal: isGlobal,
 	}
-	if global && s.tenant == "" {
-		who.scope = 0
+	if isGlobal && r.tenant == "" {
+		identity.scope = 0
 	}
 	if key == "" {
-		who.key = hash64(strconv.FormatInt(r.Number, 10), millis(r.IDTime))
+		identity.key = hash64(strconv.FormatInt(row.Number, 10), formatMillis(row.IDTime))
 	}
 
-	isDatedTenantRow := s.tenant != "" && !global && !r.CreatedAt.IsZero()
-	if r.timed() || isDatedTenantRow {
-		who.time = r.CreatedAt.UnixMilli()
+	isDatedTenantRow := r.tenant != "" && !isGlobal && !row.CreatedAt.IsZero()
+	if row.hasTimedIntegerKey() || isDatedTenantRow {
+		identity.createdAt = row.CreatedAt.UnixMilli()
 	}
-	if r.again {
-		who.content = hash64(strconv.FormatInt(content, 10), millis(r.CreatedAt))
+	if row.isRecurrence {
+		identity.content = hash64(strconv.FormatInt(content, 10), formatMillis(row.CreatedAt))
 	}
-	return who
+	return identity
 }
 
 // eventIDFromKey returns the event id for a globally unique key. A ULID is kept. Any other key is
 // hashed, and prefixed with the row's time, because ascending ids keep their indexes dense.
-func idOfKey(key string, at time.Time) ulid.ULID {
+func eventIDFromKey(key string, createdAt time.Time) ulid.ULID {
 	if id, err := ulid.ParseStrict(strings.ToUpper(key)); err == nil {
 		return id
 	}
-	return makeID(at, sha256.Sum256([]byte(key)))
+	return makeULID(createdAt, sha256.Sum256([]byte(key)))
 }
 
 // eventIDFromContent returns the event id for a row whose key alone does not identify it. The id
 // depends only on the row and the source's label, so it is the same after a lost data directory.
-func (s *record) idOfContent(r *Row) ulid.ULID {
-	file := s.label
-	number := ""
-	at := time.Time{}
+func (r *sourceRecord) eventIDFromContent(row *Row) ulid.ULID {
+	label := r.label
+	discriminator := ""
+	idTime := time.Time{}
 
-	key, global := canonical(r.KeyText)
+	key, isGlobal := canonicalKey(row.KeyText)
 	switch {
-	case global && s.tenant == "":
+	case isGlobal && r.tenant == "":
 		// The application has reused the key. A copy of the file must produce the same id.
-		file = ""
+		label = ""
 	case key == "":
 		// Two rows without a key are two events, even if their content is the same.
-		number, at = strconv.FormatInt(r.Number, 10), r.IDTime
-	case r.again:
-		number, at = millis(r.CreatedAt), r.CreatedAt
+		discriminator, idTime = strconv.FormatInt(row.Number, 10), row.IDTime
+	case row.isRecurrence:
+		discriminator, idTime = formatMillis(row.CreatedAt), row.CreatedAt
 	}
 
-	e := &r.Event
-	return makeID(at, hash(file, key, number, e.AggregateType, e.AggregateID, e.Type, string(e.Payload)))
+	e := &row.Event
+	return makeULID(idTime, hash(label, key, discriminator, e.AggregateType, e.AggregateID, e.Type, string(e.Payload)))
 }
 
 // makeULID builds a ULID from a time, which may be zero, and the first 80 bits of a hash.
-func makeID(at time.Time, sum [sha256.Size]byte) (id ulid.ULID) {
+func makeULID(at time.Time, sum [sha256.Size]byte) (id ulid.ULID) {
 	if ms := at.UnixMilli(); ms > 0 {
 		_ = id.SetTime(uint64(ms)) // After the year 10889 this fails, and leaves the time 0.
 	}
@@ -159,15 +159,15 @@ func makeID(at time.Time, sum [sha256.Size]byte) (id ulid.ULID) {
 	return id
 }
 
-func millis(t time.Time) string { return strconv.FormatInt(t.UnixMilli(), 10) }
+func formatMillis(t time.Time) string { return strconv.FormatInt(t.UnixMilli(), 10) }
 
 // hash returns the SHA-256 of some strings. It prefixes each with its length, so that ("ab", "c")
 // differs from ("a", "bc"). Until the end, sum serves as the buffer for those lengths.
 func hash(parts ...string) (sum [sha256.Size]byte) {
 	h := sha256.New()
-	for _, p := range parts {
-		h.Write(byteorder.BigEndian.AppendUint64(sum[:0], uint64(len(p))))
-		h.Write([]byte(p))
+	for _, part := range parts {
+		h.Write(byteorder.BigEndian.AppendUint64(sum[:0], uint64(len(part))))
+		h.Write([]byte(part))
 	}
 	h.Sum(sum[:0])
 	return sum

@@ -14,9 +14,9 @@ import (
 	"outlog/store"
 )
 
-// TestPlaceCommitsWithEvents: when the transaction fails, neither is stored, and the
+// TestCursorCommitsWithEvents: when the transaction fails, neither is stored, and the
 // rows come in later, once.
-func TestPlaceCommitsWithEvents(t *testing.T) {
+func TestCursorCommitsWithEvents(t *testing.T) {
 	var fail error
 	r := newRig(t, store.Options{Failpoint: func(point string) error {
 		if point == "store.before-commit" {
@@ -90,8 +90,8 @@ func TestInvalidRowHoldsItsAggregate(t *testing.T) {
 	require.Zero(t, r.in.Status().Held)
 }
 
-// TestDiscardLetsTheAggregateGoOn: what waited for a discarded row comes in.
-func TestDiscardLetsTheAggregateGoOn(t *testing.T) {
+// TestDiscardUnblocksTheAggregate: what waited for a discarded row comes in.
+func TestDiscardUnblocksTheAggregate(t *testing.T) {
 	r := newRig(t, store.Options{})
 	r.insert("a", nil)
 	r.insert("a", `{"n":2}`)
@@ -183,9 +183,9 @@ func (c *cutOff) Read(ctx context.Context, from int64) (intake.Batch, error) {
 	return c.Source.Read(ctx, from)
 }
 
-// TestStartCutOff: a first start that was to leave out what is there, and ended halfway,
+// TestInterruptedFromNowStillSkips: a first start that was to leave out what is there, and ended halfway,
 // does not make the next one deliver the rest.
-func TestStartCutOff(t *testing.T) {
+func TestInterruptedFromNowStillSkips(t *testing.T) {
 	t.Parallel()
 	r := newRig(t, store.Options{})
 	for range 1200 {

@@ -9,12 +9,12 @@ import (
 // Marks records the last row of each source from before the application started. Options.From then
 // applies only up to that row, however late the intake begins.
 type Marks struct {
-	At      time.Time       `json:"at"`
-	Sources map[string]mark `json:"sources,omitempty"` // By name. Unreadable sources are left out.
+	At      time.Time             `json:"at"`
+	Sources map[string]sourceMark `json:"sources,omitempty"` // By name. Unreadable sources are left out.
 }
 
-// mark describes a source by its last row.
-type mark struct {
+// sourceMark describes a source by its last row.
+type sourceMark struct {
 	Absent  bool  `json:"absent,omitempty"`
 	Empty   bool  `json:"empty,omitempty"`
 	Many    bool  `json:"many,omitempty"`
@@ -23,13 +23,15 @@ type mark struct {
 	Content int64 `json:"content,omitempty"`
 }
 
-func (m mark) place() Place { return Place{Number: m.Number, mark: m.Key, content: m.Content} }
+func (m sourceMark) ref() RowRef {
+	return RowRef{Number: m.Number, keyHash: m.Key, contentHash: m.Content}
+}
 
 // Add records the source's last row, unless the source is unreadable. It does not close the source.
 func (m *Marks) Add(ctx context.Context, source Source) {
-	var found mark
+	var mark sourceMark
 	err := WhileBusy(ctx, func() (err error) {
-		found, err = markOf(ctx, source)
+		mark, err = readMark(ctx, source)
 		return err
 	})
 	if err != nil {
@@ -37,65 +39,65 @@ func (m *Marks) Add(ctx context.Context, source Source) {
 	}
 
 	if m.Sources == nil {
-		m.Sources = map[string]mark{}
+		m.Sources = map[string]sourceMark{}
 	}
-	m.Sources[source.Name()] = found
+	m.Sources[source.Name()] = mark
 }
 
-func markOf(ctx context.Context, source Source) (mark, error) {
-	b, err := source.Read(ctx, beforeAll)
+func readMark(ctx context.Context, source Source) (sourceMark, error) {
+	batch, err := source.Read(ctx, minRowNumber)
 	if errors.Is(err, ErrAbsent) {
-		return mark{Absent: true}, nil
+		return sourceMark{Absent: true}, nil
 	}
 	if err != nil {
-		return mark{Empty: true}, err
+		return sourceMark{Empty: true}, err
 	}
-	if len(b.Rows) == 0 {
-		return mark{Empty: true}, nil
+	if len(batch.Rows) == 0 {
+		return sourceMark{Empty: true}, nil
 	}
 
-	last, err := source.Find(ctx, []int64{b.Last})
+	last, err := source.Find(ctx, []int64{batch.Last})
 	if err != nil {
-		return mark{}, err
+		return sourceMark{}, err
 	}
 	if last[0] == nil {
-		return mark{}, ErrBusy
+		return sourceMark{}, ErrBusy
 	}
 
-	p := last[0].Place()
-	return mark{
-		Many:    b.IsMany(),
-		Number:  p.Number,
-		Key:     p.mark,
-		Content: p.content,
+	ref := last[0].Ref()
+	return sourceMark{
+		Many:    batch.IsMany(),
+		Number:  ref.Number,
+		Key:     ref.keyHash,
+		Content: ref.contentHash,
 	}, nil
 }
 
 // startAtMark chooses a new source's start from Options.Marks, and returns the last row to skip, or
 // nil for none. isDecided is false if the mark is missing, outdated or not enough to decide.
-func (o *origin) startAtMark(ctx context.Context) (skipped *Row, decided bool, err error) {
-	m, hasMark := o.opts.Marks.Sources[o.source.Name()]
-	isFromUnset := o.opts.From == ""
+func (r *resolver) startAtMark(ctx context.Context) (lastSkipped *Row, isDecided bool, err error) {
+	mark, hasMark := r.opts.Marks.Sources[r.source.Name()]
+	isFromUnset := r.opts.From == ""
 	switch {
 	case !hasMark:
 		return nil, false, nil
-	case m.Empty:
+	case mark.Empty:
 		return nil, true, nil
-	case m.Absent: // With --from now, only the rows' times can tell which rows are old.
+	case mark.Absent: // With --from now, only the rows' times can tell which rows are old.
 		return nil, isFromUnset, nil
 	}
 
-	found, err := o.source.Find(ctx, []int64{m.Number})
+	found, err := r.source.Find(ctx, []int64{mark.Number})
 	if err != nil {
 		return nil, false, err
 	}
-	hasMarkedRow := found[0] != nil && found[0].Place() == m.place()
+	hasMarkedRow := found[0] != nil && found[0].Ref() == mark.ref()
 	if !hasMarkedRow {
 		return nil, false, nil
 	}
 
 	if isFromUnset { // A few old rows are imported, but many need the operator's decision.
-		return nil, !m.Many, nil
+		return nil, !mark.Many, nil
 	}
 	return found[0], true, nil
 }

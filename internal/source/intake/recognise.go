@@ -13,147 +13,147 @@ import (
 // findRecord returns the source's record, or the zero record for a new source. A file that has stayed
 // listed is recognised by its location, and any other file by its last imported row. The file's name
 // alone proves nothing, because every customer's file may be called app.db.
-func (o *origin) findRecord(ctx context.Context, b Batch, readable bool) (here record, err error) {
-	if o.opts.tenant != "" {
-		return o.findTenantRecord(ctx)
+func (r *resolver) findRecord(ctx context.Context, batch Batch, isReadable bool) (byLocation sourceRecord, err error) {
+	if r.opts.tenant != "" {
+		return r.findTenantRecord(ctx)
 	}
 
-	here, err = o.findRecordByLocation(ctx)
+	byLocation, err = r.findRecordByLocation(ctx)
 	if err != nil {
-		return record{}, err
+		return sourceRecord{}, err
 	}
-	hasStarted := here.id != 0 && here.awaitedAt == 0
-	if hasStarted || !readable || len(b.Rows) == 0 {
-		return here, nil
+	hasStarted := byLocation.id != 0 && byLocation.awaitedAt == 0
+	if hasStarted || !isReadable || len(batch.Rows) == 0 {
+		return byLocation, nil
 	}
 
-	byLastRow, err := o.findOrphan(ctx, b)
+	byLastRow, err := r.findRecordByLastRow(ctx, batch)
 	if err != nil {
-		return record{}, err
+		return sourceRecord{}, err
 	}
 	if byLastRow.id != 0 {
 		return byLastRow, nil
 	}
-	return here, nil
+	return byLocation, nil
 }
 
 // findRecordByLocation returns the listed record at the source's location, or the zero record. It
 // prefers a record with exactly the source's path, and never takes that of another listed file.
-func (o *origin) findRecordByLocation(ctx context.Context) (record, error) {
-	records, err := listedAt(ctx, o.db, o.source.Name())
+func (r *resolver) findRecordByLocation(ctx context.Context) (sourceRecord, error) {
+	records, err := readListedAt(ctx, r.db, r.source.Name())
 	if err != nil {
-		return record{}, err
+		return sourceRecord{}, err
 	}
 
 	for _, candidate := range records {
-		if candidate.path == o.source.Name() {
+		if candidate.path == r.source.Name() {
 			return candidate, nil
 		}
 	}
 	for _, candidate := range records {
-		if !o.opts.Group.paths[candidate.path] {
+		if !r.opts.Group.listedPaths[candidate.path] {
 			return candidate, nil
 		}
 	}
-	return record{}, nil
+	return sourceRecord{}, nil
 }
 
 // findRecordByLastRow returns the orphaned record whose last imported row is in the source, or the
 // zero record. batch has the source's first rows.
-func (o *origin) findOrphan(ctx context.Context, b Batch) (record, error) {
-	orphans, err := o.opts.Group.readOrphans(ctx, private.Reader(o.db))
+func (r *resolver) findRecordByLastRow(ctx context.Context, batch Batch) (sourceRecord, error) {
+	orphans, err := r.opts.Group.readOrphans(ctx, private.Reader(r.db))
 	if err != nil {
-		return record{}, err
+		return sourceRecord{}, err
 	}
 
 	// The record with the file's own id wins over records that merely have an equal row.
-	file := platform.FileID(o.source.Name())
+	fileID := platform.FileID(r.source.Name())
 	for _, wantSameFile := range []bool{true, false} {
-		for _, other := range orphans {
-			sameFile := file != "" && other.file == file
-			if sameFile != wantSameFile {
+		for _, orphan := range orphans {
+			isSameFile := fileID != "" && orphan.fileID == fileID
+			if isSameFile != wantSameFile {
 				continue
 			}
 
-			match, err := o.matchOrphan(ctx, b, other, sameFile)
+			match, err := r.matchOrphan(ctx, batch, orphan, isSameFile)
 			if err != nil {
-				return record{}, err
+				return sourceRecord{}, err
 			}
 			if match.id != 0 {
 				return match, nil
 			}
 		}
 	}
-	return record{}, nil
+	return sourceRecord{}, nil
 }
 
 // matchOrphan returns the orphan's full record if it belongs to the source, or else the zero record.
-func (o *origin) matchOrphan(ctx context.Context, b Batch, other orphan, sameFile bool) (record, error) {
-	r, err := o.findRow(ctx, b, other.cursor)
+func (r *resolver) matchOrphan(ctx context.Context, batch Batch, orphan orphanedRecord, isSameFile bool) (sourceRecord, error) {
+	row, err := r.findRow(ctx, batch, orphan.cursor)
 	if err != nil {
-		return record{}, err
+		return sourceRecord{}, err
 	}
-	mayBeCursorRow := r != nil && (!other.last.mark.Valid || other.last.is(r, r.Place()))
+	mayBeCursorRow := row != nil && (!orphan.cursorEntry.keyHash.Valid || orphan.cursorEntry.matches(row, row.Ref()))
 	if !mayBeCursorRow {
-		return record{}, nil
+		return sourceRecord{}, nil
 	}
 
 	// The orphans are cached, so another intake may have claimed the record meanwhile.
-	records, err := readRecords(ctx, private.Reader(o.db), `id = ?`, other.id)
+	records, err := readRecords(ctx, private.Reader(r.db), `id = ?`, orphan.id)
 	if err != nil {
-		return record{}, err
+		return sourceRecord{}, err
 	}
-	for _, candidate := range slices.DeleteFunc(records, o.opts.Group.claims) {
-		isMatch, err := o.recognises(ctx, candidate, r, sameFile)
+	for _, candidate := range slices.DeleteFunc(records, r.opts.Group.claims) {
+		isMatch, err := r.isConclusiveMatch(ctx, candidate, row, isSameFile)
 		if err != nil {
-			return record{}, err
+			return sourceRecord{}, err
 		}
 		if isMatch {
 			return candidate, nil
 		}
 	}
-	return record{}, nil
+	return sourceRecord{}, nil
 }
 
 // findRow returns the source's row with a number, or nil. It reads the source only if the number is
 // beyond batch, which has the source's first rows and must not be empty.
-func (o *origin) findRow(ctx context.Context, b Batch, number int64) (*Row, error) {
-	if number > b.Last {
+func (r *resolver) findRow(ctx context.Context, batch Batch, number int64) (*Row, error) {
+	if number > batch.Last {
 		return nil, nil
 	}
-	if number > b.Rows[len(b.Rows)-1].Number {
-		found, err := o.source.Find(ctx, []int64{number})
+	if number > batch.Rows[len(batch.Rows)-1].Number {
+		found, err := r.source.Find(ctx, []int64{number})
 		if err != nil {
 			return nil, err
 		}
 		return found[0], nil
 	}
 
-	i := sort.Search(len(b.Rows), func(i int) bool { return b.Rows[i].Number >= number })
-	if b.Rows[i].Number != number {
+	i := sort.Search(len(batch.Rows), func(i int) bool { return batch.Rows[i].Number >= number })
+	if batch.Rows[i].Number != number {
 		return nil, nil
 	}
-	return &b.Rows[i], nil
+	return &batch.Rows[i], nil
 }
 
 // isConclusiveMatch reports whether row is the record's last imported row, and the match cannot be a
 // coincidence. Two customers' files often begin with equal rows, and confusing them would drop events.
-func (o *origin) recognises(ctx context.Context, s record, r *Row, sameFile bool) (bool, error) {
-	same, err := s.atCursor(ctx, private.Reader(o.db), r)
+func (r *resolver) isConclusiveMatch(ctx context.Context, record sourceRecord, row *Row, isSameFile bool) (bool, error) {
+	isCursorRow, err := record.isCursorRow(ctx, private.Reader(r.db), row)
 	if err != nil {
 		return false, err
 	}
-	if !same {
+	if !isCursorRow {
 		return false, nil
 	}
-	if _, global := canonical(r.KeyText); global || sameFile {
+	if _, isGlobal := canonicalKey(row.KeyText); isGlobal || isSameFile {
 		return true, nil
 	}
 
 	// A weaker key suffices only if the row has a time, the old file is gone, and more than one row
 	// was imported from that file.
-	undated := !r.timed() && r.IDTime.IsZero()
-	if s.staysElsewhere(o.db, o.source.Name()) || undated {
+	isUndated := !row.hasTimedIntegerKey() && row.IDTime.IsZero()
+	if record.mayExistElsewhere(r.db, r.source.Name()) || isUndated {
 		return false, nil
 	}
 
@@ -161,25 +161,25 @@ func (o *origin) recognises(ctx context.Context, s record, r *Row, sameFile bool
 	const query = `
 		SELECT EXISTS (SELECT 1 FROM intake_imported WHERE scope = ? LIMIT 1 OFFSET 1)
 			OR ? > 1 AND EXISTS (SELECT 1 FROM intake_known LIMIT 1 OFFSET 1)`
-	var several bool
-	err = private.Reader(o.db).QueryRowContext(ctx, query, s.id, s.legacyThrough).Scan(&several)
-	return several, err
+	var hasSeveralRows bool
+	err = private.Reader(r.db).QueryRowContext(ctx, query, record.id, record.legacyThrough).Scan(&hasSeveralRows)
+	return hasSeveralRows, err
 }
 
 // isCursorRow reports whether row is the last row that was imported. row may be nil.
-func (s *record) atCursor(ctx context.Context, q store.Querier, r *Row) (bool, error) {
-	if r == nil || r.Number != s.cursor {
+func (r *sourceRecord) isCursorRow(ctx context.Context, q store.Querier, row *Row) (bool, error) {
+	if row == nil || row.Number != r.cursor {
 		return false, nil
 	}
 
-	entries, err := s.entries(ctx, q, s.cursor, s.cursor)
+	entries, err := r.readLedger(ctx, q, r.cursor, r.cursor)
 	if err != nil {
 		return false, err
 	}
-	if e, ok := entries[s.cursor]; ok {
-		return e.is(r, r.Place()), nil
+	if entry, ok := entries[r.cursor]; ok {
+		return entry.matches(row, row.Ref()), nil
 	}
 
 	// Format 1 had no ledger, and stored only the key of its last row.
-	return s.legacyThrough == s.cursor && slices.Contains(legacyKeys(r), s.legacyKey), nil
+	return r.legacyThrough == r.cursor && slices.Contains(legacyKeys(row), r.legacyKey), nil
 }

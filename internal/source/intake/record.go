@@ -17,19 +17,19 @@ import (
 	"outlog/store"
 )
 
-// record is a source's row in intake_sources; schema.sql explains each column.
-type record struct {
+// sourceRecord is a source's row in intake_sources; schema.sql explains each column.
+type sourceRecord struct {
 	id     int64
 	label  string // It goes into the event ids that are made from content.
 	layout Layout
 	cursor int64 // The number of the last imported row, or 0.
 
-	path     string
-	relative string // The path from the data directory.
-	file     string // The platform.FileID of the application's file.
-	logFile  string // The platform.FileID of the log. It differs in a copy of the data directory.
-	listed   bool   // It is false once the file has left the settings, or its tenant is removed.
-	keep     bool   // remove_rows was false at the last start.
+	path         string
+	relativePath string // The path from the data directory.
+	fileID       string // The platform.FileID of the application's file.
+	logFileID    string // The platform.FileID of the log. It differs in a copy of the data directory.
+	isListed     bool   // It is false once the file has left the settings, or its tenant is removed.
+	keepsRows    bool   // remove_rows was false at the last start.
 
 	// awaitedAt is when the intake began to wait for a source that it has never read, in Unix
 	// microseconds. Otherwise it is 0 or operatorAsked.
@@ -41,7 +41,7 @@ type record struct {
 
 	// Rows that were imported before timesKnownSince (in Unix milliseconds) may have no time in the
 	// import history.
-	timedSince int64
+	timesKnownSince int64
 
 	legacyThrough int64  // The cursor of format 1. It is 0 once those rows are in the ledger.
 	legacyKey     string // The key of the row at that cursor.
@@ -59,15 +59,15 @@ const skipThroughZero = -1
 
 // needsBackfill reports whether skipped rows or rows of format 1 may still be missing from the
 // ledger. The first audit adds them.
-func (s *record) settling() bool { return s.skipThrough != 0 || s.legacyThrough != 0 }
+func (r *sourceRecord) needsBackfill() bool { return r.skipThrough != 0 || r.legacyThrough != 0 }
 
 // skips reports whether --from now applies to a row that the ledger does not have.
-func (s *record) skips(number int64) bool {
-	return s.skipThrough != 0 && number <= max(s.skipThrough, 0)
+func (r *sourceRecord) skips(number int64) bool {
+	return r.skipThrough != 0 && number <= max(r.skipThrough, 0)
 }
 
 // readRecords returns the sources that meet a condition, the most recently used first.
-func readRecords(ctx context.Context, q store.Querier, where string, args ...any) ([]record, error) {
+func readRecords(ctx context.Context, q store.Querier, where string, args ...any) ([]sourceRecord, error) {
 	query := `
 		SELECT id, name, relative, label, log_file, key, layout, keep, number,
 			awaited_at, skip_through, legacy_through, legacy_head, listed, timed_since, file
@@ -75,36 +75,36 @@ func readRecords(ctx context.Context, q store.Querier, where string, args ...any
 		WHERE ` + where + `
 		ORDER BY updated_at DESC`
 
-	list, err := store.All(ctx, q, scanRecord, query, args...)
+	records, err := store.All(ctx, q, scanRecord, query, args...)
 	if err != nil {
 		return nil, fmt.Errorf("read the list of application files: %w", err)
 	}
-	return list, nil
+	return records, nil
 }
 
-func scanRecord(rows *sql.Rows, s *record) error {
+func scanRecord(rows *sql.Rows, r *sourceRecord) error {
 	var layout []byte
-	err := rows.Scan(&s.id, &s.path, &s.relative, &s.label, &s.logFile, &s.legacyKey, &layout,
-		&s.keep, &s.cursor, &s.awaitedAt, &s.skipThrough, &s.legacyThrough, &s.legacyHead,
-		&s.listed, &s.timedSince, &s.file)
+	err := rows.Scan(&r.id, &r.path, &r.relativePath, &r.label, &r.logFileID, &r.legacyKey, &layout,
+		&r.keepsRows, &r.cursor, &r.awaitedAt, &r.skipThrough, &r.legacyThrough, &r.legacyHead,
+		&r.isListed, &r.timesKnownSince, &r.fileID)
 	if err != nil {
 		return err
 	}
 	if len(layout) == 0 {
 		return nil
 	}
-	return json.Unmarshal(layout, &s.layout)
+	return json.Unmarshal(layout, &r.layout)
 }
 
 // save stores the record without its tenancy. It assigns an id to a new record.
-func (s *record) save(ctx context.Context, tx *store.Tx) error {
-	if s.id == 0 {
+func (r *sourceRecord) save(ctx context.Context, tx *store.Tx) error {
+	if r.id == 0 {
 		const nextID = `SELECT coalesce(max(id), 0) + 1 FROM intake_sources`
-		if err := tx.QueryRowContext(ctx, nextID).Scan(&s.id); err != nil {
+		if err := tx.QueryRowContext(ctx, nextID).Scan(&r.id); err != nil {
 			return err
 		}
 	}
-	layout, err := json.Marshal(s.layout)
+	layout, err := json.Marshal(r.layout)
 	if err != nil {
 		return err
 	}
@@ -112,7 +112,7 @@ func (s *record) save(ctx context.Context, tx *store.Tx) error {
 	// The two counters belong to importTx.saveProgress, so they are carried over.
 	const deleteOld = `DELETE FROM intake_sources WHERE id = ? RETURNING done, stuck`
 	var done, stuck int64
-	if _, err := store.Found(tx.QueryRowContext(ctx, deleteOld, s.id), &done, &stuck); err != nil {
+	if _, err := store.Found(tx.QueryRowContext(ctx, deleteOld, r.id), &done, &stuck); err != nil {
 		return err
 	}
 
@@ -123,8 +123,8 @@ func (s *record) save(ctx context.Context, tx *store.Tx) error {
 			updated_at, done, stuck)
 		VALUES (?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?)`
 	_, err = tx.ExecContext(ctx, insert,
-		s.id, s.path, s.relative, s.label, s.logFile, s.legacyKey, string(layout), s.keep, s.cursor,
-		s.awaitedAt, s.skipThrough, s.legacyThrough, s.legacyHead, s.listed, s.timedSince, s.file,
+		r.id, r.path, r.relativePath, r.label, r.logFileID, r.legacyKey, string(layout), r.keepsRows, r.cursor,
+		r.awaitedAt, r.skipThrough, r.legacyThrough, r.legacyHead, r.isListed, r.timesKnownSince, r.fileID,
 		tx.Now().UnixMicro(), done, stuck)
 	return err
 }
@@ -138,12 +138,12 @@ func deleteRecord(ctx context.Context, tx *store.Tx, id int64) error {
 
 // changeLayout stores a new layout. It clears the ledger's hashes whose columns have changed, so that
 // rows are still recognised by their number and the remaining hash.
-func (s *record) relayout(ctx context.Context, tx *store.Tx, to Layout) error {
-	from := s.layout
-	s.layout = to
+func (r *sourceRecord) changeLayout(ctx context.Context, tx *store.Tx, to Layout) error {
+	from := r.layout
+	r.layout = to
 	isSameTable := strings.EqualFold(from.Table, to.Table)
 	if !isSameTable {
-		s.formerTable, s.formerCursor = from.Table, s.cursor
+		r.formerTable, r.formerCursor = from.Table, r.cursor
 	}
 
 	changed := func(column string) bool { return from.Columns[column] != to.Columns[column] }
@@ -154,35 +154,35 @@ func (s *record) relayout(ctx context.Context, tx *store.Tx, to Layout) error {
 			UPDATE intake_rows
 			SET mark = iif(?, NULL, mark), content = iif(?, NULL, content)
 			WHERE source = ?`
-		if _, err := tx.ExecContext(ctx, clearHashes, keyChanged, contentChanged, s.id); err != nil {
+		if _, err := tx.ExecContext(ctx, clearHashes, keyChanged, contentChanged, r.id); err != nil {
 			return err
 		}
 	}
 
 	// The times in the import history cannot be compared with those of another column.
 	if from.Table != "" && changed("created_at") {
-		s.timedSince = tx.Now().UnixMilli()
+		r.timesKnownSince = tx.Now().UnixMilli()
 		const clearTimes = `UPDATE intake_imported SET created_at = 0 WHERE scope = ? AND created_at IS NOT 0`
-		if _, err := tx.ExecContext(ctx, clearTimes, s.id); err != nil {
+		if _, err := tx.ExecContext(ctx, clearTimes, r.id); err != nil {
 			return err
 		}
 	}
-	return s.save(ctx, tx)
+	return r.save(ctx, tx)
 }
 
 // rewindReason explains to the operator why the cursor was moved from oldCursor to the beginning.
-func (s *record) whyReread(lost int64) string {
-	if s.formerTable != "" && s.formerCursor == lost {
+func (r *sourceRecord) rewindReason(oldCursor int64) string {
+	if r.formerTable != "" && r.formerCursor == oldCursor {
 		return fmt.Sprintf("the setting table has changed from %[1]s to %[2]s, so %[2]s is read from its beginning, "+
-			"and rows in %[1]s are no longer read", s.formerTable, s.layout.Table)
+			"and rows in %[1]s are no longer read", r.formerTable, r.layout.Table)
 	}
 	return fmt.Sprintf("row %d, the last one imported, is gone or has changed, "+
 		"so the table is read from its beginning: "+
-		"it was emptied or rebuilt, or the file or the data directory was restored", lost)
+		"it was emptied or rebuilt, or the file or the data directory was restored", oldCursor)
 }
 
 // wasRead reports whether the source's table has ever been read.
-func (s *record) wasRead() bool { return s.layout.Table != "" || s.cursor > 0 }
+func (r *sourceRecord) wasRead() bool { return r.layout.Table != "" || r.cursor > 0 }
 
 func (l Layout) equal(other Layout) bool {
 	return l.Table == other.Table && maps.Equal(l.Columns, other.Columns)
@@ -190,44 +190,44 @@ func (l Layout) equal(other Layout) bool {
 
 // fileLocation has the forms of a path that a record may contain: as configured, relative to the data
 // directory, and with symbolic links resolved. Computing them takes many system calls.
-type location struct{ path, relative, resolved string }
+type fileLocation struct{ path, relative, resolved string }
 
-func locate(db *store.DB, path string) location {
-	return location{path: path, relative: relativeTo(db, path), resolved: platform.Resolve(path)}
+func locate(db *store.DB, path string) fileLocation {
+	return fileLocation{path: path, relative: relativeToDataDir(db, path), resolved: platform.Resolve(path)}
 }
 
 // isAt reports whether the source was last seen at a location, by either its absolute or its relative
 // path. A record of format 1 has no relative path, and is also compared with the resolved path.
-func (s *record) isAt(l location) bool {
-	if s.path == l.path || s.relative == l.relative {
+func (r *sourceRecord) isAt(location fileLocation) bool {
+	if r.path == location.path || r.relativePath == location.relative {
 		return true
 	}
-	return s.relative == "" && s.path == l.resolved
+	return r.relativePath == "" && r.path == location.resolved
 }
 
-// listedAt returns the listed records that were last seen at a path, in the sense of isAt.
-func listedAt(ctx context.Context, db *store.DB, path string) ([]record, error) {
+// readListedAt returns the listed records that were last seen at a path, in the sense of isAt.
+func readListedAt(ctx context.Context, db *store.DB, path string) ([]sourceRecord, error) {
 	const where = `listed AND (name = ? OR name = ? OR relative = ?)`
-	l := locate(db, path)
-	list, err := readRecords(ctx, private.Reader(db), where, l.path, l.resolved, l.relative)
+	location := locate(db, path)
+	records, err := readRecords(ctx, private.Reader(db), where, location.path, location.resolved, location.relative)
 	if err != nil {
 		return nil, err
 	}
-	return slices.DeleteFunc(list, func(s record) bool { return !s.isAt(l) }), nil
+	return slices.DeleteFunc(records, func(r sourceRecord) bool { return !r.isAt(location) }), nil
 }
 
 // seemsMovedTo reports whether the record's file is gone, and path has the same base name.
-func (s *record) movedTo(path string) bool {
-	_, err := os.Stat(s.path)
-	return filepath.Base(s.path) == filepath.Base(path) && os.IsNotExist(err)
+func (r *sourceRecord) seemsMovedTo(path string) bool {
+	_, err := os.Stat(r.path)
+	return filepath.Base(r.path) == filepath.Base(path) && os.IsNotExist(err)
 }
 
 // expectedPath returns where the file is if it has kept its path relative to the data directory.
-func (s *record) place(db *store.DB) string {
-	if filepath.IsAbs(s.relative) {
-		return s.relative
+func (r *sourceRecord) expectedPath(db *store.DB) string {
+	if filepath.IsAbs(r.relativePath) {
+		return r.relativePath
 	}
-	return filepath.Join(dataDir(db), s.relative)
+	return filepath.Join(dataDir(db), r.relativePath)
 }
 
 // dataDir returns the absolute path of the log's folder, with symbolic links resolved.
@@ -236,8 +236,8 @@ func dataDir(db *store.DB) string {
 }
 
 // mayExistElsewhere reports whether the record's file may still exist at another location than path.
-func (s *record) staysElsewhere(db *store.DB, path string) bool {
-	if s.isAt(locate(db, path)) {
+func (r *sourceRecord) mayExistElsewhere(db *store.DB, path string) bool {
+	if r.isAt(locate(db, path)) {
 		return false
 	}
 
@@ -245,11 +245,11 @@ func (s *record) staysElsewhere(db *store.DB, path string) bool {
 		_, err := os.Stat(name)
 		return !os.IsNotExist(err)
 	}
-	return mayExist(s.path) || (s.relative != "" && mayExist(s.place(db)))
+	return mayExist(r.path) || (r.relativePath != "" && mayExist(r.expectedPath(db)))
 }
 
-// relativeTo returns a file's path as seen from the data directory.
-func relativeTo(db *store.DB, path string) string {
+// relativeToDataDir returns a file's path as seen from the data directory.
+func relativeToDataDir(db *store.DB, path string) string {
 	path = platform.Resolve(path)
 	relative, err := filepath.Rel(dataDir(db), path)
 	if err != nil {
@@ -267,57 +267,57 @@ type Known struct {
 	// Foreign says that the data directory is a copy, and Path leads to the original's file.
 	Foreign bool
 
-	record record
+	record sourceRecord
 }
 
 // KnownSources returns the files whose rows a log has imported, sorted by path.
-func KnownSources(ctx context.Context, db *store.DB) (list []Known, err error) {
+func KnownSources(ctx context.Context, db *store.DB) (sources []Known, err error) {
 	records, err := readRecords(ctx, private.Reader(db), `true`)
 	if err != nil {
 		return nil, err
 	}
 	isListedPath := map[string]bool{}
-	for _, s := range records {
-		if s.listed {
-			isListedPath[s.relative] = true
+	for _, record := range records {
+		if record.isListed {
+			isListedPath[record.relativePath] = true
 		}
 	}
 
-	for _, s := range records {
-		hasLayout := s.layout.Table != "" // Otherwise this version has never read the file.
-		wasReplaced := !s.listed && isListedPath[s.relative]
+	for _, record := range records {
+		hasLayout := record.layout.Table != "" // Otherwise this version has never read the file.
+		wasReplaced := !record.isListed && isListedPath[record.relativePath]
 		if !hasLayout || wasReplaced {
 			continue
 		}
 
-		path := s.place(db)
-		isLogCopied := s.logFile != platform.FileID(db.Path())
-		list = append(list, Known{
+		path := record.expectedPath(db)
+		isLogCopied := record.logFileID != platform.FileID(db.Path())
+		sources = append(sources, Known{
 			Path:    path,
-			Layout:  s.layout,
-			Keep:    s.keep,
-			Foreign: isLogCopied && path == platform.Resolve(s.path),
-			record:  s,
+			Layout:  record.layout,
+			Keep:    record.keepsRows,
+			Foreign: isLogCopied && path == platform.Resolve(record.path),
+			record:  record,
 		})
 	}
 
-	slices.SortFunc(list, func(a, b Known) int { return strings.Compare(a.Path, b.Path) })
-	return list, nil
+	slices.SortFunc(sources, func(a, b Known) int { return strings.Compare(a.Path, b.Path) })
+	return sources, nil
 }
 
 // WasRead reports whether a log has read the outbox table of a file, and still expects it.
 func WasRead(ctx context.Context, db *store.DB, path string) (bool, error) {
-	ok, err := Current(ctx, db)
+	isMigrated, err := Current(ctx, db)
 	if err != nil {
 		return false, err
 	}
-	if !ok {
+	if !isMigrated {
 		return false, nil
 	}
 
-	records, err := listedAt(ctx, db, path)
+	records, err := readListedAt(ctx, db, path)
 	if err != nil {
 		return false, err
 	}
-	return slices.ContainsFunc(records, func(s record) bool { return s.wasRead() }), nil
+	return slices.ContainsFunc(records, func(r sourceRecord) bool { return r.wasRead() }), nil
 }

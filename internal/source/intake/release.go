@@ -16,33 +16,33 @@ import (
 
 // Bounds of one step.
 const (
-	releaseRows  = 250
-	releaseBytes = 8 << 20
+	maxReleaseRows  = 250
+	maxReleaseBytes = 8 << 20
 )
 
 // releaser imports held rows after an operator has redriven or discarded an invalid row.
 type releaser struct {
 	*subject
-	rows    *importer
-	removal *remover
-	decided bool // An operator may have redriven or discarded a row.
+	importer    *importer
+	remover     *remover
+	isRequested bool // An operator may have redriven or discarded a row.
 }
 
 // dueRow is a held row that is due for another attempt.
-type heldRow struct {
+type dueRow struct {
 	id, number                 int64
 	eventID                    string
 	aggregateType, aggregateID string
-	size                       int64
+	copySize                   int64
 }
 
 // unblockFirstRows counts the source's held rows again. If the first held row of an aggregate is
 // blocked, nothing blocks it any more, so it becomes due.
-func (rl *releaser) resume(ctx context.Context) error {
-	if err := rl.count(ctx); err != nil {
+func (r *releaser) unblockFirstRows(ctx context.Context) error {
+	if err := r.count(ctx); err != nil {
 		return err
 	}
-	if rl.rows.held.rows == 0 {
+	if r.importer.held.rows == 0 {
 		return nil
 	}
 
@@ -54,67 +54,67 @@ func (rl *releaser) resume(ctx context.Context) error {
 			FROM intake_held
 			WHERE source = ? AND state <> 'discarded'
 			GROUP BY aggregate_id, aggregate_type)`
-	return rl.db.UpdateLazy(ctx, func(tx *store.Tx) error {
-		_, err := tx.ExecContext(ctx, update, rl.record.path)
+	return r.db.UpdateLazy(ctx, func(tx *store.Tx) error {
+		_, err := tx.ExecContext(ctx, update, r.record.path)
 		return err
 	})
 }
 
-func (rl *releaser) count(ctx context.Context) error {
-	err := private.Reader(rl.db).QueryRowContext(ctx, `SELECT count(*), coalesce(sum(length(row) + ?), 0) FROM intake_held WHERE source = ? AND state <> 'discarded'`,
-		heldOverhead, rl.record.path).Scan(&rl.rows.held.rows, &rl.rows.held.bytes)
-	rl.update(func(s *Status) { s.Held = rl.rows.held.rows })
+func (r *releaser) count(ctx context.Context) error {
+	err := private.Reader(r.db).QueryRowContext(ctx, `SELECT count(*), coalesce(sum(length(row) + ?), 0) FROM intake_held WHERE source = ? AND state <> 'discarded'`,
+		heldOverhead, r.record.path).Scan(&r.importer.held.rows, &r.importer.held.bytes)
+	r.update(func(s *Status) { s.Held = r.importer.held.rows })
 	return err
 }
 
 // step cleans up after discarded rows, and retries one batch of the held rows that are due.
-func (rl *releaser) step(ctx context.Context) error {
-	if !rl.decided {
+func (r *releaser) step(ctx context.Context) error {
+	if !r.isRequested {
 		return nil
 	}
-	if err := rl.settleDiscarded(ctx); err != nil {
+	if err := r.cleanUpDiscarded(ctx); err != nil {
 		return err
 	}
 
-	due, err := rl.dueRows(ctx)
+	due, err := r.readDueRows(ctx)
 	if err != nil {
 		return err
 	}
 	if len(due) == 0 {
-		rl.decided = false
+		r.isRequested = false
 		return nil
 	}
-	return rl.release(ctx, due)
+	return r.release(ctx, due)
 }
 
-// settleDiscarded drops the copies of newly discarded rows, and makes the rows after them due.
-func (rl *releaser) settleDiscarded(ctx context.Context) error {
-	const unsettled = `state = 'discarded' AND length(row) > 0 AND source = ?`
-	const query = `SELECT EXISTS (SELECT 1 FROM intake_held WHERE ` + unsettled + `)`
+// cleanUpDiscarded drops the copies of newly discarded rows, and makes the rows after them due.
+func (r *releaser) cleanUpDiscarded(ctx context.Context) error {
+	const isNewlyDiscarded = `state = 'discarded' AND length(row) > 0 AND source = ?`
+	const query = `SELECT EXISTS (SELECT 1 FROM intake_held WHERE ` + isNewlyDiscarded + `)`
 
-	var any bool
-	if err := private.Reader(rl.db).QueryRowContext(ctx, query, rl.record.path).Scan(&any); err != nil {
+	var exists bool
+	if err := private.Reader(r.db).QueryRowContext(ctx, query, r.record.path).Scan(&exists); err != nil {
 		return err
 	}
-	if !any {
+	if !exists {
 		return nil
 	}
 
-	err := rl.db.UpdateLazy(ctx, func(tx *store.Tx) error {
-		_, err := tx.ExecContext(ctx, `UPDATE intake_held SET row = x'' WHERE `+unsettled, rl.record.path)
+	err := r.db.UpdateLazy(ctx, func(tx *store.Tx) error {
+		_, err := tx.ExecContext(ctx, `UPDATE intake_held SET row = x'' WHERE `+isNewlyDiscarded, r.record.path)
 		return err
 	})
 	if err != nil {
 		return err
 	}
 
-	rl.removal.wanted = true
-	return rl.resume(ctx)
+	r.remover.isRequested = true
+	return r.unblockFirstRows(ctx)
 }
 
 // readDueRows returns the rows to attempt in this step. Each retrying row is followed by the rows
 // that it blocks, in order.
-func (rl *releaser) dueRows(ctx context.Context) (list []heldRow, err error) {
+func (r *releaser) readDueRows(ctx context.Context) (due []dueRow, err error) {
 	// The redundant tests of the state let SQLite use the partial indexes.
 	const (
 		columns = `SELECT id, number, event_id, aggregate_type, aggregate_id, length(row) FROM intake_held `
@@ -129,72 +129,72 @@ func (rl *releaser) dueRows(ctx context.Context) (list []heldRow, err error) {
 			ORDER BY id
 			LIMIT ?`
 	)
-	scan := func(rows *sql.Rows, h *heldRow) error {
-		return rows.Scan(&h.id, &h.number, &h.eventID, &h.aggregateType, &h.aggregateID, &h.size)
+	scan := func(rows *sql.Rows, row *dueRow) error {
+		return rows.Scan(&row.id, &row.number, &row.eventID, &row.aggregateType, &row.aggregateID, &row.copySize)
 	}
 
-	heads, err := store.All(ctx, private.Reader(rl.db), scan, selectRetrying, rl.record.path, releaseRows)
+	retrying, err := store.All(ctx, private.Reader(r.db), scan, selectRetrying, r.record.path, maxReleaseRows)
 	if err != nil {
 		return nil, err
 	}
 
-	for _, h := range heads {
-		list = append(list, h)
-		if h.aggregateType == "" || h.aggregateID == "" {
+	for _, row := range retrying {
+		due = append(due, row)
+		if row.aggregateType == "" || row.aggregateID == "" {
 			continue
 		}
-		waiting, err := store.All(ctx, private.Reader(rl.db), scan, selectBlocked,
-			h.aggregateID, h.aggregateType, h.id, rl.record.path, releaseRows/len(heads))
+		blocked, err := store.All(ctx, private.Reader(r.db), scan, selectBlocked,
+			row.aggregateID, row.aggregateType, row.id, r.record.path, maxReleaseRows/len(retrying))
 		if err != nil {
 			return nil, err
 		}
-		list = append(list, waiting...)
+		due = append(due, blocked...)
 	}
 
 	var size int64
-	for i := range list {
-		size += list[i].size
-		if size > releaseBytes {
-			return list[:i+1], nil
+	for i := range due {
+		size += due[i].copySize
+		if size > maxReleaseBytes {
+			return due[:i+1], nil
 		}
 	}
-	return list, nil
+	return due, nil
 }
 
 // release retries held rows in one transaction, with the content that they now have in the source.
-func (rl *releaser) release(ctx context.Context, list []heldRow) error {
-	numbers := make([]int64, len(list))
-	for i := range list {
-		numbers[i] = list[i].number
+func (r *releaser) release(ctx context.Context, due []dueRow) error {
+	numbers := make([]int64, len(due))
+	for i := range due {
+		numbers[i] = due[i].number
 	}
-	current, err := rl.source.Find(ctx, numbers)
+	currentRows, err := r.source.Find(ctx, numbers)
 	if err != nil {
 		return err
 	}
 
-	return rl.rows.transact(ctx, auditing, func(t *importing) error {
-		return t.releaseRows(ctx, list, current)
+	return r.importer.transact(ctx, upToCursor, func(t *importTx) error {
+		return t.releaseRows(ctx, due, currentRows)
 	})
 }
 
 // releaseRows retries held rows in order, and stops each aggregate at a row that is still invalid.
 // currentRows has the source's row for each due row. If it is shorter, the rest waits for a later step.
-func (t *importing) releaseRows(ctx context.Context, due []heldRow, currentRows []*Row) error {
-	type aggregate struct{ kind, id string }
+func (t *importTx) releaseRows(ctx context.Context, due []dueRow, currentRows []*Row) error {
+	type aggregate struct{ aggregateType, id string }
 	isStopped := map[aggregate]bool{} // It has an entry for each aggregate that was attempted.
-	for i, r := range currentRows {
-		h := due[i]
-		key := aggregate{h.aggregateType, h.aggregateID}
-		hasAggregate := key.kind != "" && key.id != ""
+	for i, row := range currentRows {
+		held := due[i]
+		key := aggregate{held.aggregateType, held.aggregateID}
+		hasAggregate := key.aggregateType != "" && key.id != ""
 		if hasAggregate && isStopped[key] {
 			continue
 		}
 
-		released, err := t.releaseRow(ctx, h, r)
+		isReleased, err := t.releaseRow(ctx, held, row)
 		if err != nil {
-			return fmt.Errorf("row %d: %w", h.number, err)
+			return fmt.Errorf("row %d: %w", held.number, err)
 		}
-		isStopped[key] = !released
+		isStopped[key] = !isReleased
 	}
 
 	// If an aggregate had more blocked rows than fit into this step, the next step continues there.
@@ -208,7 +208,7 @@ func (t *importing) releaseRows(ctx context.Context, due []heldRow, currentRows 
 			ORDER BY id
 			LIMIT 1)`
 	for key := range isStopped {
-		if _, err := t.tx.ExecContext(ctx, unblockFirst, key.id, key.kind, t.record.path); err != nil {
+		if _, err := t.tx.ExecContext(ctx, unblockFirst, key.id, key.aggregateType, t.record.path); err != nil {
 			return err
 		}
 	}
@@ -217,10 +217,10 @@ func (t *importing) releaseRows(ctx context.Context, due []heldRow, currentRows 
 
 // releaseRow appends the event of a held row, or marks the row as dead if it is invalid. current is
 // the source's row with the same number, or nil.
-func (t *importing) releaseRow(ctx context.Context, h heldRow, r *Row) (released bool, err error) {
+func (t *importTx) releaseRow(ctx context.Context, held dueRow, current *Row) (isReleased bool, err error) {
 	const selectCopy = `SELECT row FROM intake_held WHERE id = ? AND state <> 'discarded'`
-	var stored []byte
-	found, err := store.Found(t.tx.QueryRowContext(ctx, selectCopy, h.id), &stored)
+	var copyJSON []byte
+	found, err := store.Found(t.tx.QueryRowContext(ctx, selectCopy, held.id), &copyJSON)
 	if err != nil {
 		return true, err
 	}
@@ -228,35 +228,35 @@ func (t *importing) releaseRow(ctx context.Context, h heldRow, r *Row) (released
 		return true, nil // An operator has discarded the row meanwhile.
 	}
 
-	content, err := t.chooseRetryContent(ctx, h, r, stored)
+	content, err := t.chooseRetryContent(ctx, held, current, copyJSON)
 	if err != nil {
 		return false, err
 	}
-	id, reason, err := t.append(ctx, content.row, content.eventID)
+	id, invalidReason, err := t.appendEvent(ctx, content.row, content.eventID)
 	if err != nil {
 		return false, err
 	}
 
-	released = reason == ""
-	if released {
-		_, err = t.tx.ExecContext(ctx, `DELETE FROM intake_held WHERE id = ?`, h.id)
+	isReleased = invalidReason == ""
+	if isReleased {
+		_, err = t.tx.ExecContext(ctx, `DELETE FROM intake_held WHERE id = ?`, held.id)
 		t.held.rows--
-		t.held.bytes -= heldOverhead + int64(len(stored))
+		t.held.bytes -= heldOverhead + int64(len(copyJSON))
 	} else {
 		const markDead = `UPDATE intake_held SET state = 'dead', reason = ? WHERE id = ?`
-		_, err = t.tx.ExecContext(ctx, markDead, retry.TruncateError(reason), h.id)
-		id = h.eventID
+		_, err = t.tx.ExecContext(ctx, markDead, retry.TruncateError(invalidReason), held.id)
+		id = held.eventID
 	}
 	if err != nil {
-		return released, err
+		return isReleased, err
 	}
 	if !content.isFromSource {
-		return released, nil
+		return isReleased, nil
 	}
 
 	// The ledger must describe the row as it is now.
-	t.known-- // linkToEvent counts the row as a duplicate, which it is not.
-	return released, t.link(ctx, r, r.Place(), id)
+	t.duplicateCount-- // linkToEvent counts the row as a duplicate, which it is not.
+	return isReleased, t.linkToEvent(ctx, current, current.Ref(), id)
 }
 
 // retryContent is the version of a held row that a retry imports.
@@ -268,41 +268,41 @@ type retryContent struct {
 
 // chooseRetryContent prefers the source's current row, which the application may have corrected. It
 // falls back to the log's copy if the row was deleted, or if another row has its number now.
-func (t *importing) chooseRetryContent(
-	ctx context.Context, h heldRow, current *Row, stored []byte,
+func (t *importTx) chooseRetryContent(
+	ctx context.Context, held dueRow, current *Row, copyJSON []byte,
 ) (retryContent, error) {
 	var saved rowCopy
-	if err := json.Unmarshal(stored, &saved); err != nil {
+	if err := json.Unmarshal(copyJSON, &saved); err != nil {
 		return retryContent{}, err
 	}
-	entries, err := t.record.entries(ctx, t.tx, h.number, h.number)
+	entries, err := t.record.readLedger(ctx, t.tx, held.number, held.number)
 	if err != nil {
 		return retryContent{}, err
 	}
-	hasLegacyID, err := t.isLegacy(ctx, h.eventID)
+	hasLegacyID, err := t.isLegacyID(ctx, held.eventID)
 	if err != nil {
 		return retryContent{}, err
 	}
 
-	e := entries[h.number]
-	isInSource := current != nil && e.eventID == h.eventID && e.is(current, current.Place())
+	entry := entries[held.number]
+	isInSource := current != nil && entry.eventID == held.eventID && entry.matches(current, current.Ref())
 	if !isInSource {
 		row := &saved.Row
 		if saved.Partial {
 			row = &Row{Invalid: "the row was deleted from the table while it waited, " +
 				"and max_disk left no room for a copy"}
 		}
-		return retryContent{row: row, eventID: h.eventID}, nil
+		return retryContent{row: row, eventID: held.eventID}, nil
 	}
 
-	who, err := t.identify(ctx, current, contentOf(&current.Event), "")
+	identity, err := t.identify(ctx, current, hashContent(&current.Event), "")
 	if err != nil {
 		return retryContent{}, err
 	}
-	eventID := h.eventID
-	if !who.global && !hasLegacyID {
+	eventID := held.eventID
+	if !identity.isGlobal && !hasLegacyID {
 		// Use the id that the corrected row would get in a new data directory.
-		eventID = t.record.idOfContent(current).String()
+		eventID = t.record.eventIDFromContent(current).String()
 	}
 	return retryContent{row: current, eventID: eventID, isFromSource: true}, nil
 }

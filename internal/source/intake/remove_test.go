@@ -97,8 +97,8 @@ func TestOnlyImportedRowsAreRemoved(t *testing.T) {
 	require.Equal(t, []string{`6`}, r.rows())
 }
 
-// TestWhoseRowsStay: rows stay in a table that other programs may use, unless Remove says otherwise.
-func TestWhoseRowsStay(t *testing.T) {
+// TestRowsStayInASharedTable: rows stay in a table that other programs may use, unless Remove says otherwise.
+func TestRowsStayInASharedTable(t *testing.T) {
 	t.Parallel()
 	for name, c := range map[string]struct {
 		column string

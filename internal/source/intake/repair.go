@@ -69,13 +69,13 @@ func (j *subject) repair(ctx context.Context, stored []driver.Value, number int6
 		return damage.ErrCorruptEvent
 	}
 
-	e := found[0].received(j.opts.tenant)
-	restored := withEvent(stored, e)
+	event := found[0].toEvent(j.opts.tenant)
+	restored := rebuildValues(stored, event)
 	if !damage.IsIntact(restored) {
 		return damage.ErrCorruptEvent
 	}
 
-	if err := j.db.Update(ctx, func(tx *store.Tx) error { return overwrite(ctx, tx, restored) }); err != nil {
+	if err := j.db.Update(ctx, func(tx *store.Tx) error { return overwriteEvent(ctx, tx, restored) }); err != nil {
 		return err
 	}
 	j.opts.Logger.Warn("an event had changed on the disk, and was restored from its row",
@@ -98,32 +98,32 @@ const (
 
 // rebuildValues returns a copy of a stored event's values, in which those that come from the row are
 // computed again from event, in the same way as the log computes them.
-func withEvent(stored []driver.Value, e outbox.Received) []driver.Value {
+func rebuildValues(stored []driver.Value, event outbox.Received) []driver.Value {
 	headers := map[string]string{}
-	if !e.CreatedAt.IsZero() {
-		headers[outbox.OccurredAt] = e.CreatedAt.UTC().Format(time.RFC3339Nano)
+	if !event.CreatedAt.IsZero() {
+		headers[outbox.OccurredAt] = event.CreatedAt.UTC().Format(time.RFC3339Nano)
 	}
-	maps.Copy(headers, e.Headers)
-	maps.Copy(headers, e.Origin)
+	maps.Copy(headers, event.Headers)
+	maps.Copy(headers, event.Origin)
 	headersJSON, _ := json.Marshal(headers) // Strings always encode.
 
 	values := slices.Clone(stored)
-	values[aggregateTypeIndex] = e.AggregateType
-	values[aggregateIDIndex] = e.AggregateID
-	values[typeIndex] = e.Type
-	values[schemaVersionIndex] = int64(cmp.Or(e.SchemaVersion, 1))
-	values[contentTypeIndex] = cmp.Or(e.ContentType, "application/json")
-	values[payloadIndex] = e.Payload
+	values[aggregateTypeIndex] = event.AggregateType
+	values[aggregateIDIndex] = event.AggregateID
+	values[typeIndex] = event.Type
+	values[schemaVersionIndex] = int64(cmp.Or(event.SchemaVersion, 1))
+	values[contentTypeIndex] = cmp.Or(event.ContentType, "application/json")
+	values[payloadIndex] = event.Payload
 	values[headersIndex] = string(headersJSON)
 	return values
 }
 
 // overwriteEvent updates a stored event, which no other code does. It drops the trigger that forbids
 // updates, and creates it again in the same transaction.
-func overwrite(ctx context.Context, tx *store.Tx, v []driver.Value) error {
+func overwriteEvent(ctx context.Context, tx *store.Tx, values []driver.Value) error {
 	const selectTrigger = `SELECT sql FROM sqlite_schema WHERE name = 'outbox_no_update'`
-	var guard string
-	if err := tx.QueryRowContext(ctx, selectTrigger).Scan(&guard); err != nil {
+	var createTrigger string
+	if err := tx.QueryRowContext(ctx, selectTrigger).Scan(&createTrigger); err != nil {
 		return err
 	}
 	if _, err := tx.ExecContext(ctx, `DROP TRIGGER outbox_no_update`); err != nil {
@@ -136,12 +136,12 @@ func overwrite(ctx context.Context, tx *store.Tx, v []driver.Value) error {
 			content_type = ?, payload = coalesce(?, x''), headers = ?
 		WHERE position = ?`
 	_, err := tx.ExecContext(ctx, update,
-		v[aggregateTypeIndex], v[aggregateIDIndex], v[typeIndex], v[schemaVersionIndex],
-		v[contentTypeIndex], v[payloadIndex], v[headersIndex], v[positionIndex])
+		values[aggregateTypeIndex], values[aggregateIDIndex], values[typeIndex], values[schemaVersionIndex],
+		values[contentTypeIndex], values[payloadIndex], values[headersIndex], values[positionIndex])
 	if err != nil {
 		return err
 	}
 
-	_, err = tx.ExecContext(ctx, guard)
+	_, err = tx.ExecContext(ctx, createTrigger)
 	return err
 }

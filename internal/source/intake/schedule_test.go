@@ -37,7 +37,7 @@ func (s *countedSource) Read(ctx context.Context, from int64) (intake.Batch, err
 	return s.File.Read(ctx, from)
 }
 
-func (s *countedSource) Remove(ctx context.Context, rows []intake.Place) (deleted, done int, err error) {
+func (s *countedSource) Remove(ctx context.Context, rows []intake.RowRef) (deleted, done int, err error) {
 	if s.removals++; s.refuse {
 		s.refuse = false
 		return 0, 0, errors.New("no proof")

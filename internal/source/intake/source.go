@@ -31,7 +31,7 @@ type Source interface {
 	// Remove deletes the given rows if they are unchanged, as long as that harms no other program.
 	// It returns how many rows it has deleted, and how many from the start of the list it has
 	// examined. If it has not examined all of them, the error says why.
-	Remove(ctx context.Context, rows []Place) (deleted, done int, err error)
+	Remove(ctx context.Context, rows []RowRef) (deleted, examined int, err error)
 	// Close releases the source. It may be read again afterwards.
 	Close() error
 }
@@ -53,7 +53,7 @@ type Row struct {
 
 	// isRecurrence is true if an earlier row had the same key and content, but this row is a
 	// separate event because of its time. importTx.identify sets it.
-	again bool
+	isRecurrence bool
 }
 
 // Batch is the result of a read.
@@ -79,19 +79,19 @@ type Layout struct {
 	Columns map[string]string // From outlog's column name to the table's, or to a constant in single quotes.
 }
 
-type impatientKey struct{}
+type noLockWaitKey struct{}
 
 // withoutLockWait returns a context in which a read fails at once if its source is locked. The caller
 // can then share one timeout among many sources.
-func impatient(ctx context.Context) context.Context {
-	return context.WithValue(ctx, impatientKey{}, true)
+func withoutLockWait(ctx context.Context) context.Context {
+	return context.WithValue(ctx, noLockWaitKey{}, true)
 }
 
 // LockTimeout returns how long a source's read may wait for a lock: defaultTimeout, or 0 if the
 // caller has disabled waiting in ctx.
-func LockWait(ctx context.Context, usual time.Duration) time.Duration {
-	if ctx.Value(impatientKey{}) != nil {
+func LockTimeout(ctx context.Context, defaultTimeout time.Duration) time.Duration {
+	if ctx.Value(noLockWaitKey{}) != nil {
 		return 0
 	}
-	return usual
+	return defaultTimeout
 }

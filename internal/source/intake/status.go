@@ -76,61 +76,61 @@ type Kind int
 
 // The kinds of notices.
 const (
-	Fresh    Kind = iota // The data directory is new or restored.
-	Reread               // The source was replaced, or is read from its beginning.
-	Reused               // A key came again with other content.
-	Repeated             // A key came again with the same content.
-	Late                 // A row appeared below the cursor.
-	Unclear              // A value was not understood.
-	invalid              // A row was held. This is only logged, because held rows have their own list.
+	Fresh            Kind = iota // The data directory is new or restored.
+	Reread                       // The source was replaced, or is read from its beginning.
+	Reused                       // A key came again with other content.
+	Repeated                     // A key came again with the same content.
+	Late                         // A row appeared below the cursor.
+	Unclear                      // A value was not understood.
+	noticeInvalidRow             // A row was held. This is only logged, because held rows have their own list.
 )
 
 // statusTracker publishes the status of an intake. The jobs report to it, and any goroutine may read.
-type board struct {
-	status atomic.Pointer[Status]
-	logger *slog.Logger
-	logged map[Kind]time.Time
+type statusTracker struct {
+	status       atomic.Pointer[Status]
+	logger       *slog.Logger
+	lastLoggedAt map[Kind]time.Time
 }
 
 // Status returns the intake's current status. It is safe for concurrent use.
-func (b *board) Status() Status { return *b.status.Load() }
+func (t *statusTracker) Status() Status { return *t.status.Load() }
 
 // StepStartedAt returns when Run began its current step, or nil between steps. It is safe for
 // concurrent use.
-func (in *Intake) BusySince() *time.Time { return in.stepBegan.Load() }
+func (in *Intake) BusySince() *time.Time { return in.stepStartedAt.Load() }
 
 // update changes the status. Only the goroutine in Begin or Run calls it.
-func (b *board) update(change func(*Status)) {
-	s := b.Status()
+func (t *statusTracker) update(change func(*Status)) {
+	s := t.Status()
 	change(&s)
-	b.status.Store(&s)
+	t.status.Store(&s)
 }
 
 // noticeLogInterval limits how often each kind of notice is logged, because every row may cause one.
-const logEvery = time.Minute
+const noticeLogInterval = time.Minute
 
 // reportNotice replaces the status's notice of the same kind, and logs the new notice.
-func (b *board) notice(kind Kind, text string) {
+func (t *statusTracker) reportNotice(kind Kind, text string) {
 	now := time.Now()
-	if kind != invalid {
-		b.update(func(s *Status) {
+	if kind != noticeInvalidRow {
+		t.update(func(s *Status) {
 			others := slices.DeleteFunc(slices.Clone(s.Notices), func(n Notice) bool { return n.Kind == kind })
 			s.Notices = append(others, Notice{Kind: kind, At: now, Text: text})
 		})
 	}
 
-	if now.Sub(b.logged[kind]) < logEvery {
+	if now.Sub(t.lastLoggedAt[kind]) < noticeLogInterval {
 		return
 	}
-	b.logged[kind] = now
+	t.lastLoggedAt[kind] = now
 
-	log := b.logger
+	log := t.logger
 	switch kind {
 	case Fresh:
 		log.Warn("the data directory is new or restored", "reason", text)
 	case Reread:
 		log.Warn("the application's table is read again; rows that were imported before are skipped", "reason", text)
-	case invalid:
+	case noticeInvalidRow:
 		log.Warn("a row is invalid, and later rows of its aggregate wait; `outlog intake list` says why", "first", text)
 	default:
 		log.Warn("a row was imported with a warning", "reason", text)
@@ -139,7 +139,7 @@ func (b *board) notice(kind Kind, text string) {
 
 // recordResult reports the result of a step in the status and the log. It returns false, and reports
 // nothing, if the source has been busy for less than busyGracePeriod.
-func (in *Intake) recordResult(ctx context.Context, err error) (reported bool) {
+func (in *Intake) recordResult(ctx context.Context, err error) (wasReported bool) {
 	wasInterrupted := err != nil && ctx.Err() != nil
 	if wasInterrupted {
 		return true
@@ -150,17 +150,17 @@ func (in *Intake) recordResult(ctx context.Context, err error) (reported bool) {
 	} else if in.busySince.IsZero() {
 		in.busySince = time.Now()
 	}
-	isBrieflyBusy := !in.busySince.IsZero() && time.Since(in.busySince) < busyPatience
+	isBrieflyBusy := !in.busySince.IsZero() && time.Since(in.busySince) < busyGracePeriod
 	if isBrieflyBusy {
-		in.rows.holdDueEvents() // The file may have been locked before its first read.
+		in.importer.holdDueEvents() // The file may have been locked before its first read.
 		return false
 	}
 
-	in.rows.endStep(err)
+	in.importer.endStep(err)
 	switch {
 	case err == nil:
 		in.setState(ctx, Following, nil)
-	case in.unused(err):
+	case in.isUnused(err):
 		in.setState(ctx, Unused, nil)
 	case errors.Is(err, errCopy):
 		in.setState(ctx, Copy, nil)
@@ -183,15 +183,15 @@ func (in *Intake) setState(ctx context.Context, state State, err error) {
 		return
 	}
 
-	expected := state == Waiting && in.opts.Expected && !in.wasEverRead()
-	if !expected {
+	isExpected := state == Waiting && in.opts.Expected && !in.wasEverRead()
+	if !isExpected {
 		in.outage.Report(ctx, in.opts.Logger, err, "rows cannot be imported", "rows are imported again")
 	} else if !in.Status().Expected {
 		in.opts.Logger.Info("waiting for the application to create its outbox table")
 	}
 
 	in.update(func(s *Status) {
-		s.Expected = expected
+		s.Expected = isExpected
 		if s.State != state {
 			s.State, s.Since = state, time.Now()
 		}

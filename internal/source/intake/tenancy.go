@@ -20,20 +20,20 @@ const TenantHeader = "tenant"
 
 // WithTenant returns the event with the tenant's name in TenantHeader, replacing any value from the
 // row, and in front of the aggregate id, unless that is empty. It changes nothing if tenant is "".
-func OfTenant(e outbox.Event, tenant string) outbox.Event {
+func OfTenant(event outbox.Event, tenant string) outbox.Event {
 	if tenant == "" {
-		return e
+		return event
 	}
 
 	headers := map[string]string{}
-	maps.Copy(headers, e.Headers)
+	maps.Copy(headers, event.Headers)
 	headers[TenantHeader] = tenant
-	e.Headers = headers
+	event.Headers = headers
 
-	if e.AggregateID != "" {
-		e.AggregateID = tenant + ":" + e.AggregateID
+	if event.AggregateID != "" {
+		event.AggregateID = tenant + ":" + event.AggregateID
 	}
-	return e
+	return event
 }
 
 // tenancy is a source's row in intake_tenants; schema.sql explains each column. It is zero for a listed file.
@@ -42,27 +42,27 @@ type tenancy struct {
 	missingSince int64 // When the file was found to be gone, in Unix microseconds, or 0.
 	rereadAt     int64 // When the cursor was last rewound, in Unix milliseconds, or 0.
 	wasEmpty     bool  // outlog has seen the table before it had rows.
-	accepted     bool  // An operator has accepted the copy, and its import has yet to begin.
-	copied       evidence
+	isAccepted   bool  // An operator has accepted the copy, and its import has yet to begin.
+	evidence     copyEvidence
 }
 
-func (s *record) readTenancy(ctx context.Context, q store.Querier) error {
+func (r *sourceRecord) loadTenancy(ctx context.Context, q store.Querier) error {
 	const query = `
 		SELECT tenant, missing_since, reread_at, was_empty, accepted, copy_of, copied_row
 		FROM intake_tenants
 		WHERE source = ?`
 
-	err := q.QueryRowContext(ctx, query, s.id).Scan(&s.tenant, &s.missingSince, &s.rereadAt, &s.wasEmpty,
-		&s.accepted, &s.copied.source, &s.copied.row)
+	err := q.QueryRowContext(ctx, query, r.id).Scan(&r.tenant, &r.missingSince, &r.rereadAt, &r.wasEmpty,
+		&r.isAccepted, &r.evidence.originalID, &r.evidence.fingerprint)
 	if errors.Is(err, sql.ErrNoRows) {
 		return nil
 	}
 	return err
 }
 
-func (s *record) saveTenancy(ctx context.Context, tx *store.Tx) error {
-	if s.tenant == "" {
-		_, err := tx.ExecContext(ctx, `DELETE FROM intake_tenants WHERE source = ?`, s.id)
+func (r *sourceRecord) saveTenancy(ctx context.Context, tx *store.Tx) error {
+	if r.tenant == "" {
+		_, err := tx.ExecContext(ctx, `DELETE FROM intake_tenants WHERE source = ?`, r.id)
 		return err
 	}
 
@@ -70,88 +70,88 @@ func (s *record) saveTenancy(ctx context.Context, tx *store.Tx) error {
 		INSERT OR REPLACE INTO intake_tenants
 			(source, tenant, missing_since, reread_at, was_empty, accepted, copy_of, copied_row)
 		VALUES (?, ?, ?, ?, ?, ?, ?, ?)`
-	_, err := tx.ExecContext(ctx, insert, s.id, s.tenant, s.missingSince, s.rereadAt, s.wasEmpty,
-		s.accepted, s.copied.source, s.copied.row)
+	_, err := tx.ExecContext(ctx, insert, r.id, r.tenant, r.missingSince, r.rereadAt, r.wasEmpty,
+		r.isAccepted, r.evidence.originalID, r.evidence.fingerprint)
 	return err
 }
 
 // Conditions on intake_sources.
 const (
-	// isNamed selects the record of the tenant whose name is the argument.
-	isNamed = `listed AND id IN (SELECT source FROM intake_tenants WHERE tenant = ?)`
+	// whereTenantNamed selects the record of the tenant whose name is the argument.
+	whereTenantNamed = `listed AND id IN (SELECT source FROM intake_tenants WHERE tenant = ?)`
 	// whereVacant selects the records that no tenant with an existing file uses.
-	isVacant = `NOT (listed AND EXISTS (SELECT 1 FROM intake_tenants WHERE source = id AND missing_since = 0))`
+	whereVacant = `NOT (listed AND EXISTS (SELECT 1 FROM intake_tenants WHERE source = id AND missing_since = 0))`
 )
 
 // findTenantRecord returns the record of a tenant's file, or the zero record for a new tenant. Unlike
 // a listed file, it is never recognised by its rows: no operator has chosen it, so it may be a backup.
-func (o *origin) findTenantRecord(ctx context.Context) (record, error) {
-	named, err := readRecords(ctx, private.Reader(o.db), isNamed, o.opts.tenant)
+func (r *resolver) findTenantRecord(ctx context.Context) (sourceRecord, error) {
+	byName, err := readRecords(ctx, private.Reader(r.db), whereTenantNamed, r.opts.tenant)
 	if err != nil {
-		return record{}, err
+		return sourceRecord{}, err
 	}
-	if len(named) == 0 {
-		return o.findRecordByFile(ctx)
+	if len(byName) == 0 {
+		return r.findRecordByFile(ctx)
 	}
 
 	// An accepted copy takes over the record of its original, if the original's file is gone.
 	const isOriginal = `id = (SELECT copy_of FROM intake_tenants WHERE source = ? AND accepted)`
-	originals, err := o.readVacantRecords(ctx, isOriginal, named[0].id)
+	originals, err := r.readVacantRecords(ctx, isOriginal, byName[0].id)
 	if err != nil {
-		return record{}, err
+		return sourceRecord{}, err
 	}
 	if len(originals) > 0 {
 		return originals[0], nil
 	}
-	return named[0], nil
+	return byName[0], nil
 }
 
 // findRecordByFile returns the record of a tenant's file that was renamed, or was read under other
 // settings. It returns the zero record for an unknown file.
-func (o *origin) findRecordByFile(ctx context.Context) (record, error) {
+func (r *resolver) findRecordByFile(ctx context.Context) (sourceRecord, error) {
 	const isSameFile = `(file = nullif(?, '') OR name = ? AND listed OR relative = ? AND listed)`
-	l := locate(o.db, o.source.Name())
-	records, err := o.readVacantRecords(ctx, isSameFile, platform.FileID(l.path), l.path, l.relative)
+	location := locate(r.db, r.source.Name())
+	records, err := r.readVacantRecords(ctx, isSameFile, platform.FileID(location.path), location.path, location.relative)
 	if err != nil {
-		return record{}, err
+		return sourceRecord{}, err
 	}
 	if len(records) == 0 {
-		return record{}, nil
+		return sourceRecord{}, nil
 	}
-	return o.unlessMovedAside(ctx, records[0])
+	return r.recordAfterRename(ctx, records[0])
 }
 
 // readVacantRecords returns the records that meet a condition, and that neither a tenant nor a listed
 // file uses.
-func (o *origin) readVacantRecords(ctx context.Context, where string, args ...any) ([]record, error) {
-	records, err := readRecords(ctx, private.Reader(o.db), isVacant+` AND `+where, args...)
+func (r *resolver) readVacantRecords(ctx context.Context, where string, args ...any) ([]sourceRecord, error) {
+	records, err := readRecords(ctx, private.Reader(r.db), whereVacant+` AND `+where, args...)
 	if err != nil {
 		return nil, err
 	}
-	return slices.DeleteFunc(records, o.opts.Group.claims), nil
+	return slices.DeleteFunc(records, r.opts.Group.claims), nil
 }
 
 // recordAfterRename returns the record for a renamed file, which is usually its previous record. But
 // after a rename such as acme to acme.old, the file may only have been moved aside to restore a
 // backup. It then gets a new record, and is held as a copy.
-func (o *origin) unlessMovedAside(ctx context.Context, s record) (record, error) {
-	if err := s.readTenancy(ctx, private.Reader(o.db)); err != nil {
-		return record{}, err
+func (r *resolver) recordAfterRename(ctx context.Context, record sourceRecord) (sourceRecord, error) {
+	if err := record.loadTenancy(ctx, private.Reader(r.db)); err != nil {
+		return sourceRecord{}, err
 	}
 
-	wasRenamed := s.tenant != "" && s.tenant != o.opts.tenant && s.path != o.source.Name()
-	wasMovedAside := wasRenamed && strings.Contains(o.opts.tenant, s.tenant)
+	wasRenamed := record.tenant != "" && record.tenant != r.opts.tenant && record.path != r.source.Name()
+	wasMovedAside := wasRenamed && strings.Contains(r.opts.tenant, record.tenant)
 	if !wasMovedAside {
-		return s, nil
+		return record, nil
 	}
-	return record{tenancy: tenancy{copied: evidence{source: s.id, row: movedAside}}}, nil
+	return sourceRecord{tenancy: tenancy{evidence: copyEvidence{originalID: record.id, fingerprint: movedAside}}}, nil
 }
 
 // recordSuccession checks whether the source, whose record is found, takes over the name of a removed
 // tenant. If so, it records that, so that the two tenants' events are kept apart.
-func (o *origin) noteSuccession(ctx context.Context, tx *store.Tx, found record) error {
-	alreadyHasName := found.tenant == o.opts.tenant && found.listed
-	if o.opts.tenant == "" || alreadyHasName {
+func (r *resolver) recordSuccession(ctx context.Context, tx *store.Tx, found sourceRecord) error {
+	alreadyHasName := found.tenant == r.opts.tenant && found.isListed
+	if r.opts.tenant == "" || alreadyHasName {
 		return nil
 	}
 
@@ -159,13 +159,13 @@ func (o *origin) noteSuccession(ctx context.Context, tx *store.Tx, found record)
 		SELECT coalesce(max(id), 0)
 		FROM intake_tenants CROSS JOIN intake_sources ON id = source
 		WHERE tenant = ? AND NOT listed`
-	var last int64
-	err := tx.QueryRowContext(ctx, query, o.opts.tenant).Scan(&last)
+	var predecessorID int64
+	err := tx.QueryRowContext(ctx, query, r.opts.tenant).Scan(&predecessorID)
 	if err != nil {
 		return err
 	}
-	if last == 0 || last == found.id {
+	if predecessorID == 0 || predecessorID == found.id {
 		return nil
 	}
-	return parked.RecordSuccession(ctx, tx, o.opts.tenant)
+	return parked.RecordSuccession(ctx, tx, r.opts.tenant)
 }

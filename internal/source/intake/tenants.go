@@ -30,8 +30,8 @@ type Folder interface {
 // The folder is scanned every second. With many files the interval grows, so that the scans cost
 // only a few thousandths of a processor.
 const (
-	scanEvery   = time.Second
-	scanPerFile = 5 * time.Millisecond
+	minScanInterval     = time.Second
+	scanIntervalPerFile = 5 * time.Millisecond
 )
 
 // Tenants keeps an intake for each file of a folder, while files come and go.
@@ -43,20 +43,20 @@ type Tenants struct {
 
 	// mu guards the remaining fields. Only the goroutine in Begin or Run changes them, so that
 	// goroutine may read them without the lock.
-	mu      sync.Mutex
-	members map[string]*member // By tenant name.
-	scanned bool
-	matched time.Time
-	trouble error
+	mu          sync.Mutex
+	members     map[string]*tenantMember // By tenant name.
+	hasScanned  bool
+	lastMatchAt time.Time
+	scanErr     error
 }
 
-// member is the intake of one tenant.
-type member struct {
+// tenantMember is the intake of one tenant.
+type tenantMember struct {
 	*Intake
 	stop func() // It ends Run and waits for it. It is nil until the member is started.
 }
 
-func (m *member) close() {
+func (m *tenantMember) close() {
 	if m.stop != nil {
 		m.stop()
 	}
@@ -65,35 +65,35 @@ func (m *member) close() {
 
 // NewTenants returns the tenants of a folder. It does no I/O. opts.Group is required, and none of its
 // intakes may have begun yet. opts.From applies only to the files that exist at the first start.
-func NewTenants(db *store.DB, log *outbox.Log, folder Folder, o Options) *Tenants {
-	o.Group.hasPattern = true
+func NewTenants(db *store.DB, log *outbox.Log, folder Folder, opts Options) *Tenants {
+	opts.Group.hasPattern = true
 	return &Tenants{
-		db:      db,
-		log:     log,
-		folder:  folder,
-		opts:    o,
-		members: map[string]*member{},
-		matched: time.Now(),
+		db:          db,
+		log:         log,
+		folder:      folder,
+		opts:        opts,
+		members:     map[string]*tenantMember{},
+		lastMatchAt: time.Now(),
 	}
 }
 
 // Intakes returns the current intakes, sorted by tenant name. It is safe for concurrent use.
-func (t *Tenants) Intakes() (list []*Intake) {
+func (t *Tenants) Intakes() (intakes []*Intake) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 
 	for _, name := range slices.Sorted(maps.Keys(t.members)) {
-		list = append(list, t.members[name].Intake)
+		intakes = append(intakes, t.members[name].Intake)
 	}
-	return list
+	return intakes
 }
 
 // LastScan reports whether the folder has been scanned, and returns the last scan's error, which says
 // why some files may have no intake. It is safe for concurrent use.
-func (t *Tenants) LastScan() (scanned bool, trouble error) {
+func (t *Tenants) LastScan() (hasScanned bool, scanErr error) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	return t.scanned, t.trouble
+	return t.hasScanned, t.scanErr
 }
 
 // LastMatch returns when a scan last found a file, or else when NewTenants was called. It is safe for
@@ -101,7 +101,7 @@ func (t *Tenants) LastScan() (scanned bool, trouble error) {
 func (t *Tenants) LastMatch() time.Time {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	return t.matched
+	return t.lastMatchAt
 }
 
 func (t *Tenants) newIntake(name, path, from string) (*Intake, error) {
@@ -110,44 +110,44 @@ func (t *Tenants) newIntake(name, path, from string) (*Intake, error) {
 		return nil, err
 	}
 
-	o := t.opts
-	o.tenant, o.From = name, from
-	return New(t.db, t.log, source, o)
+	opts := t.opts
+	opts.tenant, opts.From = name, from
+	return New(t.db, t.log, source, opts)
 }
 
 // isFirstStart reports whether no start with a pattern has been completed.
-func (t *Tenants) isFirstStart(ctx context.Context) (first bool, err error) {
+func (t *Tenants) isFirstStart(ctx context.Context) (isFirst bool, err error) {
 	const query = `SELECT NOT EXISTS (SELECT 1 FROM intake_pattern)`
-	err = private.Reader(t.db).QueryRowContext(ctx, query).Scan(&first)
-	return first, err
+	err = private.Reader(t.db).QueryRowContext(ctx, query).Scan(&isFirst)
+	return isFirst, err
 }
 
 // Check prepares a start, and must be called before any target runs. At the first start, it returns a
 // *FromError if the operator must say where to begin. No other problem with a file prevents a start.
 // At later starts, it records which new tenants have taken the names of removed tenants.
 func (t *Tenants) Check(ctx context.Context) error {
-	first, err := t.isFirstStart(ctx)
+	isFirst, err := t.isFirstStart(ctx)
 	if err != nil {
 		return err
 	}
 
 	files, _ := t.folder.Files() // Begin reports this error.
-	if !first {
-		closedErr := t.leaveClosed(ctx, files)
-		successionErr := t.noteSuccessions(ctx, files)
+	if !isFirst {
+		closedErr := t.excludeClosed(ctx, files)
+		successionErr := t.recordSuccessions(ctx, files)
 		return cmp.Or(closedErr, successionErr)
 	}
 	if t.opts.From != "" {
 		return nil
 	}
 
-	locks := patience(busyPatience)
+	budget := lockWaitBudget(busyGracePeriod)
 	for _, name := range slices.Sorted(maps.Keys(files)) {
 		in, err := t.newIntake(name, files[name], "")
 		if err != nil {
 			return err
 		}
-		checkErr := locks.whileBusy(ctx, in.origin.check)
+		checkErr := budget.retryWhileBusy(ctx, in.resolver.check)
 		if err := errors.Join(checkErr, in.Close()); errors.Is(err, ErrFrom) {
 			return err
 		}
@@ -156,18 +156,18 @@ func (t *Tenants) Check(ctx context.Context) error {
 }
 
 // recordSuccessions records the files that took a removed tenant's name while the service was stopped.
-func (t *Tenants) noteSuccessions(ctx context.Context, files map[string]string) error {
+func (t *Tenants) recordSuccessions(ctx context.Context, files map[string]string) error {
 	const query = `
 		SELECT tenant
 		FROM intake_tenants CROSS JOIN intake_sources ON id = source
 		GROUP BY tenant
 		HAVING NOT max(listed)`
-	free, err := store.All(ctx, private.Reader(t.db), scanString, query)
+	removedNames, err := store.All(ctx, private.Reader(t.db), scanString, query)
 	if err != nil {
 		return err
 	}
 
-	for _, name := range free {
+	for _, name := range removedNames {
 		if files[name] == "" {
 			continue
 		}
@@ -176,11 +176,11 @@ func (t *Tenants) noteSuccessions(ctx context.Context, files map[string]string) 
 		if err != nil {
 			return err
 		}
-		found, err := in.origin.findTenantRecord(ctx)
+		found, err := in.resolver.findTenantRecord(ctx)
 		if err != nil {
 			return err
 		}
-		err = t.db.Update(ctx, func(tx *store.Tx) error { return in.origin.noteSuccession(ctx, tx, found) })
+		err = t.db.Update(ctx, func(tx *store.Tx) error { return in.resolver.recordSuccession(ctx, tx, found) })
 		if err != nil {
 			return err
 		}
@@ -191,11 +191,11 @@ func (t *Tenants) noteSuccessions(ctx context.Context, files map[string]string) 
 // Begin creates an intake for each existing file. Call it after Check. It does not return problems
 // with files: LastScan and the intakes' statuses report those.
 func (t *Tenants) Begin(ctx context.Context) error {
-	first, err := t.isFirstStart(ctx)
+	isFirst, err := t.isFirstStart(ctx)
 	if err != nil {
 		return err
 	}
-	if !first {
+	if !isFirst {
 		t.scan(ctx, Beginning)
 		return ctx.Err()
 	}
@@ -213,12 +213,12 @@ func (t *Tenants) Run(ctx context.Context) {
 	defer t.Close()
 
 	for {
-		for _, m := range t.members {
-			if m.stop == nil {
-				m.stop = launch(ctx, m.Intake)
+		for _, member := range t.members {
+			if member.stop == nil {
+				member.stop = launch(ctx, member.Intake)
 			}
 		}
-		if !t.awaitScan(ctx) {
+		if !t.waitForNextScan(ctx) {
 			return
 		}
 		t.scan(ctx, Beginning)
@@ -227,10 +227,10 @@ func (t *Tenants) Run(ctx context.Context) {
 
 // waitForNextScan blocks until a scan is due or a close request is pending. It returns false if ctx
 // ends first.
-func (t *Tenants) awaitScan(ctx context.Context) bool {
-	due := time.Now().Add(time.Duration(len(t.members)) * scanPerFile)
-	for retry.Sleep(ctx, scanEvery) {
-		if time.Now().After(due) || t.isAskedToClose(ctx) {
+func (t *Tenants) waitForNextScan(ctx context.Context) bool {
+	dueAt := time.Now().Add(time.Duration(len(t.members)) * scanIntervalPerFile)
+	for retry.Sleep(ctx, minScanInterval) {
+		if time.Now().After(dueAt) || t.hasPendingCloseRequest(ctx) {
 			return true
 		}
 	}
@@ -249,8 +249,8 @@ func launch(ctx context.Context, in *Intake) (stop func()) {
 
 // Close releases the files. Run does that itself when it ends.
 func (t *Tenants) Close() {
-	for _, m := range t.members {
-		m.close()
+	for _, member := range t.members {
+		member.close()
 	}
 }
 
@@ -258,16 +258,16 @@ func (t *Tenants) Close() {
 // from is Options.From for new members.
 func (t *Tenants) scan(ctx context.Context, from string) {
 	// The requests are read before the folder, so that the listing includes their files.
-	asked, requestsErr := readPendingCloseRequests(ctx, t.db)
+	requests, requestsErr := readPendingCloseRequests(ctx, t.db)
 	files, listErr := t.folder.Files()
 	tenants, tenantsErr := readTenants(ctx, private.Reader(t.db), `true`)
-	closedErr := t.leaveClosed(ctx, files)
+	closedErr := t.excludeClosed(ctx, files)
 
 	// If the listing is incomplete, a tenant keeps its file unless that is certainly gone.
 	isListIncomplete := listErr != nil
-	known := make(map[string]Tenant, len(tenants))
+	storedTenants := make(map[string]Tenant, len(tenants))
 	for _, tenant := range tenants {
-		known[tenant.Name] = tenant
+		storedTenants[tenant.Name] = tenant
 		if isListIncomplete && files[tenant.Name] == "" && !tenant.isGone() {
 			files[tenant.Name] = tenant.File
 		}
@@ -276,13 +276,13 @@ func (t *Tenants) scan(ctx context.Context, from string) {
 	err := cmp.Or(requestsErr, tenantsErr, closedErr)
 	if err == nil {
 		// Members are removed first, so that a renamed file finds its old record vacant.
-		removeErr := t.dismiss(ctx, files, known)
-		addErr := t.admit(ctx, files, from)
-		closeErr := t.closeAsked(ctx, asked)
+		removeErr := t.removeStaleMembers(ctx, files, storedTenants)
+		addErr := t.addMembers(ctx, files, from)
+		closeErr := t.handleCloseRequests(ctx, requests)
 		err = cmp.Or(removeErr, addErr, closeErr)
 	}
 
-	t.opts.Group.tenants.Store(int64(len(t.members)))
+	t.opts.Group.tenantCount.Store(int64(len(t.members)))
 	t.opts.Restored = false // It applies only to the files of the first scan.
 	t.recordScan(ctx, len(files), cmp.Or(listErr, err))
 }
@@ -293,48 +293,48 @@ func (t *Tenants) recordScan(ctx context.Context, fileCount int, err error) {
 	defer t.mu.Unlock()
 
 	if fileCount > 0 {
-		t.matched = time.Now()
+		t.lastMatchAt = time.Now()
 	}
 	if ctx.Err() != nil {
 		return
 	}
 
-	isNewFailure := err != nil && t.trouble == nil
+	isNewFailure := err != nil && t.scanErr == nil
 	if isNewFailure && t.opts.Logger != nil {
 		t.opts.Logger.Warn("some tenants' files are not read", "error", err)
 	}
-	t.scanned = true
-	t.trouble = err
+	t.hasScanned = true
+	t.scanErr = err
 }
 
 // removeStaleMembers stops the members whose files are gone, and records those tenants as missing. It
 // also stops the members that an operator has removed or accepted, because they must begin again.
-func (t *Tenants) dismiss(ctx context.Context, files map[string]string, known map[string]Tenant) error {
-	for name, m := range t.members {
-		s := m.Status()
-		removed := s.Read && known[name].id == 0
-		accepted := s.State == Copy && known[name].accepted
-		if files[name] == "" || removed || accepted {
-			t.drop(name)
+func (t *Tenants) removeStaleMembers(ctx context.Context, files map[string]string, storedTenants map[string]Tenant) error {
+	for name, member := range t.members {
+		status := member.Status()
+		wasRemoved := status.Read && storedTenants[name].id == 0
+		wasAccepted := status.State == Copy && storedTenants[name].isAccepted
+		if files[name] == "" || wasRemoved || wasAccepted {
+			t.removeMember(name)
 		}
 	}
 
-	var gone []string
-	for name, tenant := range known {
+	var missingNames []string
+	for name, tenant := range storedTenants {
 		if files[name] == "" && tenant.State != Missing {
-			gone = append(gone, name)
+			missingNames = append(missingNames, name)
 		}
 	}
-	if len(gone) == 0 {
+	if len(missingNames) == 0 {
 		return nil
 	}
-	return markGone(ctx, t.db, gone)
+	return markMissing(ctx, t.db, missingNames)
 }
 
 // removeMember stops a tenant's intake, and forgets it.
-func (t *Tenants) drop(name string) {
+func (t *Tenants) removeMember(name string) {
 	t.members[name].close()
-	t.members[name].rows.releaseDueEvents()
+	t.members[name].importer.releaseDueEvents()
 
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -343,7 +343,7 @@ func (t *Tenants) drop(name string) {
 
 // addMembers creates a member for each new file. It imports their first rows one file at a time,
 // likely originals first, because the second of two files with the same rows is held as the copy.
-func (t *Tenants) admit(ctx context.Context, files map[string]string, from string) error {
+func (t *Tenants) addMembers(ctx context.Context, files map[string]string, from string) error {
 	var names []string
 	for name := range files {
 		if t.members[name] == nil {
@@ -353,15 +353,15 @@ func (t *Tenants) admit(ctx context.Context, files map[string]string, from strin
 
 	// Sorting opens the files, so it needs capacity. Locked files are worth waiting for only if the
 	// order matters.
-	var locks patience
-	if t.hasRoom() {
-		if matters := t.sortOriginalsFirst(ctx, names, files); matters {
-			locks = patience(busyPatience)
+	var budget lockWaitBudget
+	if t.hasCapacity() {
+		if orderMatters := t.sortOriginalsFirst(ctx, names, files); orderMatters {
+			budget = lockWaitBudget(busyGracePeriod)
 		}
 	}
 
 	for i, name := range names {
-		if !t.hasRoom() {
+		if !t.hasCapacity() {
 			return fmt.Errorf("%d of %d files are not read, because the limit of open files is too low; "+
 				"raise it (LimitNOFILE, ulimit -n) and restart", len(names)-i, len(files))
 		}
@@ -372,20 +372,22 @@ func (t *Tenants) admit(ctx context.Context, files map[string]string, from strin
 		}
 
 		// An error of one file does not stop the scan. The intake reports it, and tries again.
-		err = locks.whileBusy(ctx, in.importFirstRows)
+		err = budget.retryWhileBusy(ctx, in.importFirstRows)
 		if errors.Is(err, store.ErrUnavailable) || ctx.Err() != nil {
 			return errors.Join(err, in.Close())
 		}
 
 		t.mu.Lock()
-		t.members[name] = &member{Intake: in}
+		t.members[name] = &tenantMember{Intake: in}
 		t.mu.Unlock()
 	}
 	return nil
 }
 
 // hasCapacity reports whether the process can open another file.
-func (t *Tenants) hasRoom() bool { return len(t.members)+len(t.opts.Group.paths) < t.folder.Capacity() }
+func (t *Tenants) hasCapacity() bool {
+	return len(t.members)+len(t.opts.Group.listedPaths) < t.folder.Capacity()
+}
 
 // importFirstRows runs steps until the intake has a cursor, or finds no row.
 func (in *Intake) importFirstRows(ctx context.Context) error {
@@ -396,7 +398,7 @@ func (in *Intake) importFirstRows(ctx context.Context) error {
 			return err
 		}
 
-		wasRewound := in.rows.behind && in.record.cursor == 0
+		wasRewound := in.importer.needsRead && in.record.cursor == 0
 		if !wasRewound {
 			return nil
 		}
@@ -404,19 +406,19 @@ func (in *Intake) importFirstRows(ctx context.Context) error {
 }
 
 // lockWaitBudget is the time that is left to wait for locks. Several files share it.
-type patience time.Duration
+type lockWaitBudget time.Duration
 
 // retryWhileBusy calls read, and repeats it while it returns ErrBusy and the budget lasts.
-func (p *patience) whileBusy(ctx context.Context, read func(context.Context) error) error {
+func (b *lockWaitBudget) retryWhileBusy(ctx context.Context, read func(context.Context) error) error {
 	for {
-		began := time.Now()
-		err := read(impatient(ctx))
-		if !errors.Is(err, ErrBusy) || *p <= 0 {
+		startedAt := time.Now()
+		err := read(withoutLockWait(ctx))
+		if !errors.Is(err, ErrBusy) || *b <= 0 {
 			return err
 		}
-		if !retry.Sleep(ctx, busyEvery) {
+		if !retry.Sleep(ctx, busyRetryDelay) {
 			return err
 		}
-		*p -= patience(time.Since(began))
+		*b -= lockWaitBudget(time.Since(startedAt))
 	}
 }

@@ -311,7 +311,7 @@ func TestCopyAtFirstStart(t *testing.T) {
 	}
 }
 
-func TestWaysOutOfACopy(t *testing.T) {
+func TestResolvingAHeldCopy(t *testing.T) {
 	for name, c := range map[string]struct {
 		do   func(*house)
 		want []string

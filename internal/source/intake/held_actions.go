@@ -73,19 +73,19 @@ func readHeld(ctx context.Context, db *store.DB, where string, arg any) ([]Held,
 	return list, nil
 }
 
-func scanHeld(rows *sql.Rows, h *Held) error {
+func scanHeld(rows *sql.Rows, held *Held) error {
 	var heldAt int64
 	var copyJSON sql.RawBytes
-	err := rows.Scan(&h.EventID, &h.Source, &h.Number, &h.AggregateType, &h.AggregateID, &h.Type,
-		&h.State, &h.Reason, &heldAt, &copyJSON, &h.Waiting)
+	err := rows.Scan(&held.EventID, &held.Source, &held.Number, &held.AggregateType, &held.AggregateID, &held.Type,
+		&held.State, &held.Reason, &heldAt, &copyJSON, &held.Waiting)
 	if err != nil {
 		return err
 	}
-	h.HeldAt = time.UnixMicro(heldAt).UTC()
+	held.HeldAt = time.UnixMicro(heldAt).UTC()
 
 	var row rowCopy
 	if json.Unmarshal(copyJSON, &row) == nil { // A discarded row has no copy.
-		h.Payload = validText(string(payloadPreview(row.Event.Payload)))
+		held.Payload = validText(string(payloadPreview(row.Event.Payload)))
 	}
 	return nil
 }
@@ -125,21 +125,21 @@ type Progress struct {
 
 // ReadProgress returns the progress of each source that has made any, by its path. It requires the current format.
 func ReadProgress(ctx context.Context, db *store.DB) (map[string]Progress, error) {
-	all := map[string]Progress{}
+	byPath := map[string]Progress{}
 	_, err := store.All(ctx, private.Reader(db), func(rows *sql.Rows, p *Progress) error {
 		var source string
 		err := rows.Scan(&source, &p.Done, &p.Stuck)
-		all[source] = *p
+		byPath[source] = *p
 		return err
 	}, `SELECT name, done, stuck FROM intake_sources WHERE listed AND done + stuck > 0`)
-	return all, err
+	return byPath, err
 }
 
 // Redrive asks the running intake to retry an invalid row, or all invalid rows if eventID is "". The
 // intake reads the row again, because the application may have corrected it. Redrive returns the
 // number of rows, and ErrNotHeld for an unknown id.
 func Redrive(ctx context.Context, db *store.DB, eventID string) (int64, error) {
-	return oneOrAll(ctx, db, eventID, func(ids []string) (int64, error) {
+	return applyToOneOrAll(ctx, db, eventID, func(ids []string) (int64, error) {
 		return RedriveRows(ctx, db, ids, "")
 	})
 }
@@ -148,15 +148,15 @@ func Redrive(ctx context.Context, db *store.DB, eventID string) (int64, error) {
 // becomes an event, and the running intake imports the later rows of its aggregate. Discard returns
 // the number of rows, ErrNoReason for an invalid reason, and ErrNotHeld for an unknown id.
 func Discard(ctx context.Context, db *store.DB, eventID, reason string) (int64, error) {
-	return oneOrAll(ctx, db, eventID, func(ids []string) (int64, error) {
+	return applyToOneOrAll(ctx, db, eventID, func(ids []string) (int64, error) {
 		return DiscardRows(ctx, db, ids, reason)
 	})
 }
 
-// oneOrAll calls do with one id, or with those of all invalid rows if eventID is "".
-func oneOrAll(
+// applyToOneOrAll calls do with one id, or with those of all invalid rows if eventID is "".
+func applyToOneOrAll(
 	ctx context.Context, db *store.DB, eventID string, do func(ids []string) (int64, error),
-) (n int64, err error) {
+) (count int64, err error) {
 	ids := []string{strings.ToUpper(eventID)}
 	if eventID == "" {
 		ids, err = store.All(ctx, private.Reader(db), scanString, `SELECT event_id FROM intake_held WHERE state = 'dead'`)
@@ -165,14 +165,14 @@ func oneOrAll(
 		}
 	}
 
-	n, err = do(ids)
+	count, err = do(ids)
 	if err != nil {
-		return n, err
+		return count, err
 	}
-	if n == 0 && eventID != "" {
-		return n, fmt.Errorf("%w: %s", ErrNotHeld, eventID)
+	if count == 0 && eventID != "" {
+		return count, fmt.Errorf("%w: %s", ErrNotHeld, eventID)
 	}
-	return n, nil
+	return count, nil
 }
 
 func scanString(rows *sql.Rows, text *string) error { return rows.Scan(text) }
@@ -180,7 +180,7 @@ func scanString(rows *sql.Rows, text *string) error { return rows.Scan(text) }
 // RedriveRows is Redrive for a list of rows. It ignores ids that no invalid row has.
 func RedriveRows(ctx context.Context, db *store.DB, ids []string, reason string) (int64, error) {
 	const update = `UPDATE intake_held SET state = 'retrying' WHERE state = 'dead'`
-	return decide(ctx, db, ids, "redriven", reason, update)
+	return applyOperatorAction(ctx, db, ids, "redriven", reason, update)
 }
 
 // MaxReasonBytes bounds the reason of a discard.
@@ -194,15 +194,15 @@ func DiscardRows(ctx context.Context, db *store.DB, ids []string, reason string)
 	}
 
 	const update = `UPDATE intake_held SET state = 'discarded', reason = ?2 WHERE state IN ('dead', 'retrying')`
-	return decide(ctx, db, ids, "discarded", reason, update)
+	return applyOperatorAction(ctx, db, ids, "discarded", reason, update)
 }
 
 // applyOperatorAction runs update on the held rows with the given event ids, and adds one entry to
 // the history of actions. update must end in a WHERE clause, and may use the reason as ?2.
-func decide(
+func applyOperatorAction(
 	ctx context.Context, db *store.DB, ids []string, outcome, reason, update string,
-) (n int64, err error) {
-	list, err := json.Marshal(ids)
+) (count int64, err error) {
+	idsJSON, err := json.Marshal(ids)
 	if err != nil {
 		return 0, err
 	}
@@ -212,14 +212,14 @@ func decide(
 
 	query := update + ` AND event_id IN (SELECT value FROM json_each(?1))`
 	err = db.Update(ctx, func(tx *store.Tx) error {
-		n, err = store.Affected(tx.ExecContext(ctx, query, string(list), reason))
+		count, err = store.Affected(tx.ExecContext(ctx, query, string(idsJSON), reason))
 		if err != nil {
 			return err
 		}
-		if n > 0 {
-			_, err = parked.Queue{Consumer: parked.InvalidRows}.RecordBulkAction(ctx, tx, outcome, reason, n)
+		if count > 0 {
+			_, err = parked.Queue{Consumer: parked.InvalidRows}.RecordBulkAction(ctx, tx, outcome, reason, count)
 		}
 		return err
 	})
-	return n, err
+	return count, err
 }

@@ -9,8 +9,8 @@ import (
 	"outlog/outbox"
 )
 
-// columnOf gives the column for each field of an event, because operators know only the table.
-var columnOf = map[string]string{
+// columnOfField gives the column for each field of an event, because operators know only the table.
+var columnOfField = map[string]string{
 	"AggregateType": "aggregate_type",
 	"AggregateID":   "aggregate_id",
 	"Type":          "type",
@@ -22,13 +22,13 @@ var columnOf = map[string]string{
 
 // refusalReason explains why the log has refused a row's event, using the table's column names. It
 // returns "" if err is not such a refusal.
-func whyRefused(err error) string {
-	if e, ok := errors.AsType[*outbox.InvalidEventError](err); ok {
-		subject := cmp.Or(columnOf[e.Field], e.Field)
-		if e.Value != "" {
-			subject += fmt.Sprintf(" %q", e.Value)
+func refusalReason(err error) string {
+	if invalid, ok := errors.AsType[*outbox.InvalidEventError](err); ok {
+		subject := cmp.Or(columnOfField[invalid.Field], invalid.Field)
+		if invalid.Value != "" {
+			subject += fmt.Sprintf(" %q", invalid.Value)
 		}
-		return subject + " " + strings.Replace(e.Reason, "which ContentType", "which content_type", 1)
+		return subject + " " + strings.Replace(invalid.Reason, "which ContentType", "which content_type", 1)
 	}
 
 	if errors.Is(err, outbox.ErrInvalidEvent) || errors.Is(err, outbox.ErrUnknownVersion) {

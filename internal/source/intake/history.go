@@ -22,21 +22,21 @@ import (
 // retention has forgotten it.
 
 // keyHistory describes the earlier rows that had the same key as a new row.
-type verdict struct {
-	repeat  bool   // An earlier row had the same content too.
-	eventID string // The event of that earlier row, or "" if the row was skipped.
-	reused  bool   // The earlier rows all had other content.
-	idTaken bool   // An earlier row may have the event id that is made from the key.
+type keyHistory struct {
+	isDuplicate bool   // An earlier row had the same content too.
+	eventID     string // The event of that earlier row, or "" if the row was skipped.
+	isKeyReused bool   // The earlier rows all had other content.
+	isIDTaken   bool   // An earlier row may have the event id that is made from the key.
 }
 
-// usesCompared bounds the work for a key that very many rows have.
-const usesCompared = 64
+// maxKeyUses bounds the work for a key that very many rows have.
+const maxKeyUses = 64
 
 // readKeyHistory looks up a row in the import history. keyID is the event id that is made from the
 // row's key. Another tenant's row is never a duplicate, but it may have taken keyID.
-func (s *record) findEarlierUses(
-	ctx context.Context, tx *store.Tx, who identity, byKey ulid.ULID,
-) (v verdict, err error) {
+func (r *sourceRecord) readKeyHistory(
+	ctx context.Context, tx *store.Tx, identity rowIdentity, keyID ulid.ULID,
+) (history keyHistory, err error) {
 	const (
 		selectUses      = `SELECT event_id, scope FROM intake_imported WHERE key = ? AND scope BETWEEN ? AND ? LIMIT ?`
 		selectDuplicate = `SELECT event_id FROM intake_imported WHERE key = ? AND scope IN (?, ?) AND content = ?`
@@ -44,51 +44,51 @@ func (s *record) findEarlierUses(
 
 	// A globally unique key is searched in all scopes. But only the source's own scope and scope 0,
 	// which the listed files share, can make the row a duplicate or a reuse.
-	lowest, highest := s.id, s.id
-	if who.global {
-		lowest, highest = 0, math.MaxInt64
+	minScope, maxScope := r.id, r.id
+	if identity.isGlobal {
+		minScope, maxScope = 0, math.MaxInt64
 	}
-	uses, err := store.All(ctx, tx, func(rows *sql.Rows, id *string) error {
+	usedIDs, err := store.All(ctx, tx, func(rows *sql.Rows, id *string) error {
 		var scope int64
-		err := rows.Scan(idText{id}, &scope)
-		v.reused = v.reused || scope == lowest || scope == s.id
+		err := rows.Scan(ulidScanner{id}, &scope)
+		history.isKeyReused = history.isKeyReused || scope == minScope || scope == r.id
 		return err
-	}, selectUses, who.key, lowest, highest, usesCompared)
+	}, selectUses, identity.key, minScope, maxScope, maxKeyUses)
 	if err != nil {
-		return v, err
+		return history, err
 	}
-	if len(uses) == 0 {
-		return v, nil
+	if len(usedIDs) == 0 {
+		return history, nil
 	}
 
-	duplicate := tx.QueryRowContext(ctx, selectDuplicate, who.key, lowest, s.id, who.content)
-	v.repeat, err = store.Found(duplicate, idText{&v.eventID})
-	v.reused = v.reused && !v.repeat
-	v.idTaken = len(uses) == usesCompared || slices.Contains(uses, byKey.String())
-	return v, err
+	duplicate := tx.QueryRowContext(ctx, selectDuplicate, identity.key, minScope, r.id, identity.content)
+	history.isDuplicate, err = store.Found(duplicate, ulidScanner{&history.eventID})
+	history.isKeyReused = history.isKeyReused && !history.isDuplicate
+	history.isIDTaken = len(usedIDs) == maxKeyUses || slices.Contains(usedIDs, keyID.String())
+	return history, err
 }
 
 // identify sets row.isRecurrence, and returns the row's identity, which depends on that flag.
 // eventID is the row's event, or "" if that is not known.
-func (t *importing) identify(ctx context.Context, r *Row, content int64, eventID string) (identity, error) {
-	r.again = false
-	first := t.record.identify(r, content)
+func (t *importTx) identify(ctx context.Context, row *Row, content int64, eventID string) (rowIdentity, error) {
+	row.isRecurrence = false
+	identity := t.record.identify(row, content)
 
-	isRecurrence, err := t.isRecurrence(ctx, r, first, eventID)
+	isRecurrence, err := t.isRecurrence(ctx, row, identity, eventID)
 	if err != nil {
-		return first, err
+		return identity, err
 	}
 	if !isRecurrence {
-		return first, nil
+		return identity, nil
 	}
 
-	r.again = true
-	return t.record.identify(r, content), nil
+	row.isRecurrence = true
+	return t.record.identify(row, content), nil
 }
 
 // isRecurrence reports whether a row has the key and the content of an earlier row, but is a separate
 // event because it was created at another time.
-func (t *importing) isRecurrence(ctx context.Context, r *Row, who identity, eventID string) (bool, error) {
+func (t *importTx) isRecurrence(ctx context.Context, row *Row, identity rowIdentity, eventID string) (bool, error) {
 	const (
 		selectEarlier = `SELECT event_id, created_at FROM intake_imported WHERE key = ? AND scope = ? AND content = ?`
 		selectHeader  = `SELECT coalesce(headers ->> ?, '') FROM outbox WHERE event_id = ?`
@@ -96,16 +96,16 @@ func (t *importing) isRecurrence(ctx context.Context, r *Row, who identity, even
 
 	// The time matters for an integer key. In a tenant's file that was replaced, it matters for other
 	// keys too, because the file may belong to a new customer.
-	isInReplacedFile := t.record.rereadAt != 0 && r.Key != ""
-	timeMatters := who.time != 0 && (isInReplacedFile || r.timed())
+	isInReplacedFile := t.record.rereadAt != 0 && row.Key != ""
+	timeMatters := identity.createdAt != 0 && (isInReplacedFile || row.hasTimedIntegerKey())
 	if !timeMatters {
 		return false, nil
 	}
 
 	var earlierID string
 	var earlierTime sql.Null[int64]
-	result := t.tx.QueryRowContext(ctx, selectEarlier, who.key, who.scope, who.content)
-	found, err := store.Found(result, idText{&earlierID}, &earlierTime)
+	result := t.tx.QueryRowContext(ctx, selectEarlier, identity.key, identity.scope, identity.content)
+	found, err := store.Found(result, ulidScanner{&earlierID}, &earlierTime)
 	if err != nil {
 		return false, err
 	}
@@ -125,61 +125,61 @@ func (t *importing) isRecurrence(ctx context.Context, r *Row, who identity, even
 	switch {
 	case eventID != "" && earlierID != "": // The row was imported before, so keep that decision.
 		return eventID != earlierID, nil
-	case !r.timed():
+	case !row.hasTimedIntegerKey():
 		predatesReplacement := earlierTime.V != 0 && earlierTime.V < t.record.rereadAt
-		return predatesReplacement && earlierTime.V != who.time, nil
+		return predatesReplacement && earlierTime.V != identity.createdAt, nil
 	case earlierTime.V != 0:
-		return earlierTime.V != who.time, nil
+		return earlierTime.V != identity.createdAt, nil
 	case earlierHeader != "":
-		header := cmp.Or(r.Event.Headers[outbox.OccurredAt], r.CreatedAt.UTC().Format(time.RFC3339Nano))
+		header := cmp.Or(row.Event.Headers[outbox.OccurredAt], row.CreatedAt.UTC().Format(time.RFC3339Nano))
 		return earlierHeader != header, nil
 	default: // The earlier row's time is lost, but that row was imported before timesKnownSince.
-		return t.record.timedSince != 0 && who.time > t.record.timedSince, nil
+		return t.record.timesKnownSince != 0 && identity.createdAt > t.record.timesKnownSince, nil
 	}
 }
 
-var rememberRows = forRows(`
+var insertHistory = multiRowInsert(`
 	INSERT OR REPLACE INTO intake_imported (key, scope, content, event_id, created_at, read_s)
 	VALUES ROWS`, `(?, ?, ?, ?, ?, ?)`)
 
 // addToHistory adds rows to the import history. A skipped row has no event id, and gets NULL.
-func remember(ctx context.Context, tx *store.Tx, rows ...imported) error {
+func addToHistory(ctx context.Context, tx *store.Tx, rows ...importedRow) error {
 	args := make([]any, 0, 6*len(rows))
-	for _, r := range rows {
-		var stored any
-		if id, err := ulid.ParseStrict(r.eventID); err == nil {
-			stored = id[:]
+	for _, row := range rows {
+		var idBytes any
+		if id, err := ulid.ParseStrict(row.eventID); err == nil {
+			idBytes = id[:]
 		}
-		args = append(args, r.who.key, r.who.scope, r.who.content, stored, r.who.time, tx.Now().Unix())
+		args = append(args, row.identity.key, row.identity.scope, row.identity.content, idBytes, row.identity.createdAt, tx.Now().Unix())
 	}
 
-	_, err := tx.ExecContext(ctx, rememberRows(len(rows)), args...)
+	_, err := tx.ExecContext(ctx, insertHistory(len(rows)), args...)
 	return err
 }
 
-// idText scans the 16 bytes of a ULID as its text, and NULL as "".
-type idText struct{ to *string }
+// ulidScanner scans the 16 bytes of a ULID as its text, and NULL as "".
+type ulidScanner struct{ dest *string }
 
 // Scan implements sql.Scanner.
-func (t idText) Scan(value any) error {
-	*t.to = ""
+func (s ulidScanner) Scan(value any) error {
+	*s.dest = ""
 	if b, ok := value.([]byte); ok && len(b) == len(ulid.ULID{}) {
-		*t.to = ulid.ULID(b).String()
+		*s.dest = ulid.ULID(b).String()
 	}
 	return nil
 }
 
-// mostEventIDs bounds the result of EventIDs.
-const mostEventIDs = 100
+// maxEventIDs bounds the result of EventIDs.
+const maxEventIDs = 100
 
 // EventIDs returns the ids of up to 100 events whose rows had key as their event_id. It returns none
 // for a log without an intake.
 func EventIDs(ctx context.Context, db *store.DB, key string) ([]string, error) {
-	ok, err := parked.HasTable(ctx, private.Reader(db), "intake_imported")
+	hasTable, err := parked.HasTable(ctx, private.Reader(db), "intake_imported")
 	if err != nil {
 		return nil, err
 	}
-	if !ok || key == "" {
+	if !hasTable || key == "" {
 		return nil, nil
 	}
 
@@ -189,10 +189,10 @@ func EventIDs(ctx context.Context, db *store.DB, key string) ([]string, error) {
 		UNION
 		SELECT event_id FROM intake_known WHERE substr(event_id, 7) = ?2
 		LIMIT ?3`
-	text, _ := canonical(key)
-	legacySuffix := idOfKey(key, time.Time{}).Entropy()
-	scan := func(rows *sql.Rows, id *string) error { return rows.Scan(idText{id}) }
-	ids, err := store.All(ctx, private.Reader(db), scan, query, hash64(text), legacySuffix, mostEventIDs)
+	canonical, _ := canonicalKey(key)
+	legacySuffix := eventIDFromKey(key, time.Time{}).Entropy()
+	scan := func(rows *sql.Rows, id *string) error { return rows.Scan(ulidScanner{id}) }
+	ids, err := store.All(ctx, private.Reader(db), scan, query, hash64(canonical), legacySuffix, maxEventIDs)
 	if err != nil {
 		return nil, fmt.Errorf("find the events of an application's id: %w", err)
 	}

@@ -32,9 +32,9 @@ type Tenant struct {
 	// MovedAside is true if the copy is the original's own file under a new name.
 	MovedAside bool `json:"-"`
 
-	id        int64
-	accepted  bool
-	untouched bool
+	id                 int64
+	isAccepted         bool
+	hasImportedNothing bool
 }
 
 // Note explains why the file is not being read. It returns "" for a file that is being read.
@@ -81,11 +81,11 @@ func (t Tenant) isGone() bool {
 
 // ListTenants returns the tenants in the order of their names. It returns none for a log of an earlier format.
 func ListTenants(ctx context.Context, db *store.DB) ([]Tenant, error) {
-	ok, err := parked.HasTable(ctx, private.Reader(db), "intake_tenants")
+	hasTable, err := parked.HasTable(ctx, private.Reader(db), "intake_tenants")
 	if err != nil {
 		return nil, err
 	}
-	if !ok {
+	if !hasTable {
 		return nil, nil
 	}
 	return readTenants(ctx, private.Reader(db), `true`)
@@ -109,39 +109,39 @@ func readTenants(ctx context.Context, q store.Querier, where string, args ...any
 		WHERE listed AND (` + where + `)
 		ORDER BY +tenant`
 
-	list, err := store.All(ctx, q, scanTenant, query, args...)
+	tenants, err := store.All(ctx, q, scanTenant, query, args...)
 	if err != nil {
 		return nil, fmt.Errorf("read the list of tenants: %w", err)
 	}
-	return list, nil
+	return tenants, nil
 }
 
-func scanTenant(rows *sql.Rows, t *Tenant) error {
+func scanTenant(rows *sql.Rows, tenant *Tenant) error {
 	var missingSince int64
 	var isHeld, isAwaited bool
 	var original string
-	err := rows.Scan(&t.id, &t.Name, &t.File, &t.Events, &t.accepted,
-		&t.untouched, &missingSince, &isHeld, &isAwaited, &original, &t.MovedAside)
+	err := rows.Scan(&tenant.id, &tenant.Name, &tenant.File, &tenant.Events, &tenant.isAccepted,
+		&tenant.hasImportedNothing, &missingSince, &isHeld, &isAwaited, &original, &tenant.MovedAside)
 	if err != nil {
 		return err
 	}
 
 	switch {
 	case missingSince != 0:
-		t.State, t.MissingSince = Missing, time.UnixMicro(missingSince).UTC()
+		tenant.State, tenant.MissingSince = Missing, time.UnixMicro(missingSince).UTC()
 	case isHeld:
-		t.State, t.CopyOf = Copy, original
+		tenant.State, tenant.CopyOf = Copy, original
 	case isAwaited:
-		t.State = Waiting
+		tenant.State = Waiting
 	default:
-		t.State = Following
+		tenant.State = Following
 	}
 	return nil
 }
 
 // markMissing records that the files of some tenants are gone. A tenant that was only ever waiting
 // for its table, or held as a copy, is deleted instead.
-func markGone(ctx context.Context, db *store.DB, names []string) error {
+func markMissing(ctx context.Context, db *store.DB, names []string) error {
 	const update = `UPDATE intake_tenants SET missing_since = ? WHERE source = ?`
 
 	return db.Update(ctx, func(tx *store.Tx) error {
@@ -151,12 +151,12 @@ func markGone(ctx context.Context, db *store.DB, names []string) error {
 				return err
 			}
 
-			for _, t := range found {
-				wasNeverActive := t.untouched && (t.State == Waiting || t.State == Copy)
+			for _, tenant := range found {
+				wasNeverActive := tenant.hasImportedNothing && (tenant.State == Waiting || tenant.State == Copy)
 				if wasNeverActive {
-					err = deleteRecord(ctx, tx, t.id)
+					err = deleteRecord(ctx, tx, tenant.id)
 				} else {
-					_, err = tx.ExecContext(ctx, update, tx.Now().UnixMicro(), t.id)
+					_, err = tx.ExecContext(ctx, update, tx.Now().UnixMicro(), tenant.id)
 				}
 				if err != nil {
 					return err
@@ -196,14 +196,14 @@ func AcceptTenants(ctx context.Context, db *store.DB, names []string, reason str
 // actOnTenants calls action for each named tenant in one transaction, and records each call in the
 // history of operators' actions.
 func actOnTenants(
-	ctx context.Context, db *store.DB, names []string, outcome, what, reason string,
-	do func(*store.Tx, Tenant) error,
+	ctx context.Context, db *store.DB, names []string, outcome, description, reason string,
+	action func(*store.Tx, Tenant) error,
 ) error {
-	current, err := parked.HasTable(ctx, private.Reader(db), "intake_tenants")
+	hasTable, err := parked.HasTable(ctx, private.Reader(db), "intake_tenants")
 	if err != nil {
 		return err
 	}
-	if !current {
+	if !hasTable {
 		return ErrNoTenant
 	}
 
@@ -218,10 +218,10 @@ func actOnTenants(
 				return fmt.Errorf("%w: %s; `outlog tenants` lists them", ErrNoTenant, name)
 			}
 
-			if err := do(tx, found[0]); err != nil {
+			if err := action(tx, found[0]); err != nil {
 				return err
 			}
-			if err := noteTenantAction(ctx, tx, name, outcome, what, reason); err != nil {
+			if err := recordTenantAction(ctx, tx, name, outcome, description, reason); err != nil {
 				return err
 			}
 		}
@@ -229,21 +229,21 @@ func actOnTenants(
 	})
 }
 
-func noteTenantAction(ctx context.Context, tx *store.Tx, name, outcome, what, reason string) error {
+func recordTenantAction(ctx context.Context, tx *store.Tx, name, outcome, description, reason string) error {
 	if reason != "" {
-		what += ": " + reason
+		description += ": " + reason
 	}
-	_, err := (parked.Queue{}).RecordBulkAction(ctx, tx, outcome, "tenant "+name+": "+what, 0)
+	_, err := (parked.Queue{}).RecordBulkAction(ctx, tx, outcome, "tenant "+name+": "+description, 0)
 	return err
 }
 
 // IsRemoved reports whether a name has belonged to a tenant, and belongs to none now.
 func IsRemoved(ctx context.Context, db *store.DB, name string) (bool, error) {
-	ok, err := parked.HasTable(ctx, private.Reader(db), "intake_tenants")
+	hasTable, err := parked.HasTable(ctx, private.Reader(db), "intake_tenants")
 	if err != nil {
 		return false, err
 	}
-	if !ok {
+	if !hasTable {
 		return false, nil
 	}
 

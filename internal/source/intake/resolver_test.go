@@ -42,8 +42,8 @@ func TestAddedFile(t *testing.T) {
 	require.Empty(t, r.noticed())
 }
 
-// TestRemaining: the rows that wait for a target are counted, the newest one is not.
-func TestRemaining(t *testing.T) {
+// TestRemainingCountsWaitingRows: the rows that wait for a target are counted, the newest one is not.
+func TestRemainingCountsWaitingRows(t *testing.T) {
 	r := newRig(t, store.Options{})
 	r.begin(intake.Options{Remove: new(false)})
 	for i := range 5 {
@@ -200,8 +200,8 @@ func TestRecognitionNeedsEvidence(t *testing.T) {
 	}
 }
 
-// TestOtherTableIsNoRestore: the notice reports a change of the setting table as the cause.
-func TestOtherTableIsNoRestore(t *testing.T) {
+// TestChangedTableIsNotReportedAsRestore: the notice reports a change of the setting table as the cause.
+func TestChangedTableIsNotReportedAsRestore(t *testing.T) {
 	r := newRig(t, store.Options{})
 	r.insert(1, `1`)
 	r.follow()

@@ -1,0 +1,81 @@
+package intake
+
+import (
+	"context"
+
+	"github.com/oklog/ulid/v2"
+)
+
+// This file handles the rows whose key or content was seen before.
+
+// findKeyHistory looks for earlier rows with the same key, in the import history and among the rows
+// of format 1. keyID is the event id that is made from the row's key.
+func (t *importTx) findKeyHistory(
+	ctx context.Context, row *Row, identity rowIdentity, keyID ulid.ULID,
+) (history keyHistory, err error) {
+	if !t.isNewKey[identity.key] {
+		if history, err = t.record.readKeyHistory(ctx, t.tx, identity, keyID); err != nil {
+			return history, err
+		}
+	}
+
+	// Duplicates are expected in an audit and after a rewind, and are not reported then.
+	isNewRow := t.side == afterCursor && row.Number > t.rereadThrough
+	if history.isDuplicate && isNewRow {
+		t.addNotice(Repeated, "row %d has the event_id and the content of an earlier row, "+
+			"so it is not delivered again", row.Number)
+	}
+
+	if !history.isDuplicate && t.hasLegacyRows && !row.isRecurrence {
+		history.eventID, history.isDuplicate, err = t.findLegacyEvent(ctx, t.tx, row, identity)
+	}
+	return history, err
+}
+
+// linkToEvent records that a row belongs to an existing event, or was skipped if eventID is "".
+func (t *importTx) linkToEvent(ctx context.Context, row *Row, ref RowRef, eventID string) error {
+	t.duplicateCount++
+	if t.held.rows > 0 {
+		if err := t.refreshHeldRow(ctx, row, eventID); err != nil {
+			return err
+		}
+	}
+
+	identity, err := t.identify(ctx, row, ref.contentHash, eventID)
+	if err != nil {
+		return err
+	}
+	return t.writeRows(ctx, importedRow{identity: identity, ref: ref, eventID: eventID})
+}
+
+// resolveIDConflict handles a row whose event id is in the log already. It appends the event under
+// the id that is made from its content instead. If that id is taken too, the row is a duplicate.
+func (t *importTx) resolveIDConflict(
+	ctx context.Context, row *Row, id string,
+) (usedID, invalidReason string, err error) {
+	if contentID := t.record.eventIDFromContent(row).String(); contentID != id {
+		return t.appendEvent(ctx, row, contentID)
+	}
+	t.duplicateCount++
+	return id, "", nil
+}
+
+// addRowNotices tells the operator if there is anything unusual about a newly imported row.
+// preferredID differs from eventID if another event had that id.
+func (t *importTx) addRowNotices(row *Row, history keyHistory, preferredID, eventID string) {
+	switch {
+	case row.isRecurrence:
+		t.addNotice(Reused, "row %d has the event_id and the content of an earlier row but another created_at, "+
+			"so it became an event of its own, %s", row.Number, eventID)
+	case history.isKeyReused && row.Key != "", eventID != preferredID:
+		t.addNotice(Reused, "row %d has the event_id of an earlier row but other content, "+
+			"so it became an event of its own, %s", row.Number, eventID)
+	case t.side == upToCursor:
+		t.addNotice(Late, "row %d appeared or changed after later rows were imported, "+
+			"so its event %s is delivered after theirs", row.Number, eventID)
+	}
+
+	if row.Remark != "" {
+		t.addNotice(Unclear, "row %d: %s", row.Number, row.Remark)
+	}
+}

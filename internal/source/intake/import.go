@@ -1,0 +1,319 @@
+package intake
+
+import (
+	"context"
+	"fmt"
+	"math"
+	"strconv"
+	"strings"
+
+	"outlog/internal/base/private"
+	"outlog/internal/engine/parked"
+	"outlog/outbox"
+	"outlog/store"
+)
+
+// This file has the path of a new, valid row, from the read to its event. The rare cases have their
+// own files: a table that has changed (rewind.go), a copy of a tenant's file (copies.go), a row that
+// was read before (duplicates.go), and an invalid row (hold.go).
+
+// importer decides which rows are new, and turns them into events.
+type importer struct {
+	*subject
+	log      *outbox.Log
+	resolver *resolver
+	remover  *remover
+
+	needsRead     bool      // the source has to be read, whether or not it changes
+	hasLegacyRows bool      // the log has rows that format 1 imported
+	rereadThrough int64     // up to this number, rows that were imported before are expected
+	held          heldUsage // changes with the transactions of an import
+	audit         passSchedule
+	lag           importLag
+}
+
+// begin prepares the first read.
+func (imp *importer) begin(ctx context.Context) error {
+	imp.needsRead, imp.audit.isRequested = true, true
+	imp.holdDueEvents()
+	return private.Reader(imp.db).QueryRowContext(ctx, `SELECT EXISTS (SELECT 1 FROM intake_known)`).Scan(&imp.hasLegacyRows)
+}
+
+// step imports the next batch if the source may have new rows.
+func (imp *importer) step(ctx context.Context) error {
+	if !imp.needsRead && !imp.source.Changed() {
+		return nil
+	}
+
+	err := imp.importNewRows(ctx)
+	if err != nil {
+		imp.needsRead = true
+	}
+	return err
+}
+
+// importNewRows imports one batch of the rows after the cursor. It reads the row at the cursor too.
+// If that row is gone or has changed, it rewinds the cursor instead.
+func (imp *importer) importNewRows(ctx context.Context) error {
+	readAt := imp.db.Now()
+	batch, err := imp.source.Follow(ctx, max(imp.record.cursor, 1))
+	if err != nil {
+		return err
+	}
+	if err := imp.recordSourceInfo(ctx, batch); err != nil {
+		return err
+	}
+
+	unlock, err := imp.resolver.checkNotCopy(ctx, batch)
+	defer unlock()
+	if err != nil {
+		return err
+	}
+
+	// An operator's acceptance of a copy covers only this batch, and another read is needed to end it.
+	mustEndAcceptance := imp.record.isAccepted && len(batch.Rows) > 0
+	imp.needsRead = batch.More() || mustEndAcceptance
+
+	rows, isCursorValid, err := imp.skipCursorRow(ctx, batch.Rows)
+	if err != nil {
+		return err
+	}
+	if !isCursorValid {
+		return imp.rewind(ctx, batch.Last)
+	}
+	if err := imp.importRows(ctx, rows, afterCursor); err != nil {
+		return err
+	}
+
+	imp.lag.advance(readAt, imp.record.cursor, batch.Last, batch.More())
+	imp.holdDueEvents()
+	return nil
+}
+
+// cursorSide says on which side of the cursor the rows of an import are.
+type cursorSide bool
+
+const (
+	afterCursor cursorSide = false // They are new, and the cursor moves past them.
+	upToCursor  cursorSide = true  // They come from an audit or a release, and the cursor stays.
+)
+
+// importRows imports rows in one transaction, which also moves the cursor if they are after it. The
+// rows must be ordered by number.
+func (imp *importer) importRows(ctx context.Context, rows []Row, side cursorSide) error {
+	if len(rows) == 0 {
+		return nil
+	}
+
+	lastNumber := rows[len(rows)-1].Number
+	err := imp.transact(ctx, side, func(t *importTx) error { return t.importRows(ctx, rows) })
+	if err != nil {
+		return err
+	}
+
+	if side == afterCursor {
+		imp.record.cursor = lastNumber
+		imp.update(func(s *Status) { s.Number = lastNumber })
+	}
+	return nil
+}
+
+// importTx is one transaction that imports rows. It collects counts and notices, which the importer
+// reports only after the commit.
+type importTx struct {
+	*importer
+	tx                         *store.Tx
+	side                       cursorSide
+	held                       heldUsage
+	eventCount, duplicateCount int64
+	heldSinceLastEvent         int64 // rows that were held after the last of the events
+	notices                    []Notice
+	bulkBuffer
+}
+
+// transact runs do in one import transaction. The commit does not wait for the disk, because after a
+// power cut the rows are still in the source, and are imported again.
+func (imp *importer) transact(ctx context.Context, side cursorSide, do func(*importTx) error) error {
+	// An event must not survive a power cut that undoes the application's commit.
+	if err := imp.source.Sync(); err != nil {
+		return err
+	}
+
+	var t importTx
+	err := imp.db.UpdateLazy(ctx, func(tx *store.Tx) error {
+		t = importTx{importer: imp, tx: tx, side: side, held: imp.held}
+		if err := do(&t); err != nil {
+			return err
+		}
+		return t.saveProgress(ctx)
+	})
+	if err != nil {
+		return fmt.Errorf("import rows: %w", err)
+	}
+
+	imp.held = t.held
+	imp.remover.recordImport(t.eventCount + t.duplicateCount)
+	for _, notice := range t.notices {
+		imp.reportNotice(notice.Kind, notice.Text)
+	}
+	imp.update(func(s *Status) {
+		s.Taken += t.eventCount
+		s.Known += t.duplicateCount
+		s.Held = t.held.rows
+	})
+	return nil
+}
+
+// importRows imports at least one row, and stores the new cursor if the rows are after the old one.
+func (t *importTx) importRows(ctx context.Context, rows []Row) error {
+	lastNumber := rows[len(rows)-1].Number
+	entries, err := t.record.readLedger(ctx, t.tx, rows[0].Number, lastNumber)
+	if err != nil {
+		return err
+	}
+	if err := t.findNewKeys(ctx, rows); err != nil {
+		return err
+	}
+
+	for i := range rows {
+		if err := t.importRow(ctx, &rows[i], entries); err != nil {
+			return err
+		}
+	}
+	if err := t.flushPendingRows(ctx); err != nil {
+		return err
+	}
+
+	if t.side == afterCursor {
+		const saveCursor = `UPDATE intake_sources SET number = ?, updated_at = ? WHERE name = ?`
+		_, err = t.tx.ExecContext(ctx, saveCursor, lastNumber, t.tx.Now().UnixMicro(), t.record.path)
+	}
+	return err
+}
+
+// importRow turns a row into an event, unless it is in the ledger, is a duplicate, or is skipped.
+func (t *importTx) importRow(ctx context.Context, row *Row, ledger map[int64]ledgerEntry) error {
+	ref := row.Ref()
+	if entry, isInLedger := ledger[row.Number]; isInLedger && entry.matches(row, ref) {
+		return t.linkToEvent(ctx, row, ref, entry.eventID)
+	}
+
+	identity, err := t.identify(ctx, row, ref.contentHash, "")
+	if err != nil {
+		return err
+	}
+	id := eventIDFromKey(row.Key, row.IDTime)
+	history, err := t.findKeyHistory(ctx, row, identity, id)
+	if err != nil {
+		return err
+	}
+	if history.isDuplicate || t.record.skips(row.Number) {
+		return t.linkToEvent(ctx, row, ref, history.eventID)
+	}
+
+	if !identity.isGlobal || history.isIDTaken {
+		id = t.record.eventIDFromContent(row)
+	}
+	eventID, err := t.appendOrHold(ctx, row, id.String())
+	if err != nil {
+		return fmt.Errorf("row %d: %w", row.Number, err)
+	}
+	t.addRowNotices(row, history, id.String(), eventID)
+	return t.recordRow(ctx, importedRow{identity: identity, ref: ref, eventID: eventID})
+}
+
+// appendOrHold appends a new row's event, or holds the row if it is blocked or invalid. It returns
+// the event id that it has used.
+func (t *importTx) appendOrHold(ctx context.Context, row *Row, id string) (string, error) {
+	isBlocked, err := t.isBlocked(ctx, row)
+	if err != nil {
+		return "", err
+	}
+	if isBlocked {
+		return t.hold(ctx, row, id, string(parked.Blocked), "")
+	}
+
+	id, invalidReason, err := t.appendEvent(ctx, row, id)
+	if err != nil {
+		return "", err
+	}
+	if invalidReason != "" {
+		t.addNotice(noticeInvalidRow, "row %d", row.Number)
+		return t.hold(ctx, row, id, string(parked.Dead), invalidReason)
+	}
+	return id, nil
+}
+
+// appendEvent appends a row's event to the log. usedID differs from id if another event has that id.
+// If the row is invalid, nothing is appended, and invalidReason says why.
+func (t *importTx) appendEvent(ctx context.Context, row *Row, id string) (usedID, invalidReason string, err error) {
+	if row.Invalid != "" {
+		return id, row.Invalid, nil
+	}
+
+	event := row.toEvent(t.record.tenant)
+	event.ID = id
+	receipt, err := t.log.Receive(ctx, t.tx, event)
+	if invalidReason := refusalReason(err); invalidReason != "" {
+		return id, invalidReason, nil
+	}
+	if err != nil {
+		return "", "", err
+	}
+
+	if receipt.Known {
+		return t.resolveIDConflict(ctx, row, id)
+	}
+	t.eventCount++
+	t.heldSinceLastEvent = 0
+	return id, "", nil
+}
+
+// maxKeyBytes bounds the header with the application's id, which counts towards no other limit. It
+// also bounds the texts by which held rows are listed.
+const maxKeyBytes = 1024
+
+// toEvent returns a row's event, without an id.
+func (r *Row) toEvent(tenant string) outbox.Received {
+	event := outbox.Received{
+		Event:     OfTenant(r.Event, tenant),
+		CreatedAt: r.CreatedAt,
+		Origin:    map[string]string{outbox.SourceRow: strconv.FormatInt(r.Number, 10)},
+	}
+	if r.KeyText != "" {
+		event.Origin[outbox.SourceEventID] = boundedText(r.KeyText)
+	}
+	return event
+}
+
+// saveProgress adds the transaction's rows to the counts of ReadProgress.
+func (t *importTx) saveProgress(ctx context.Context) error {
+	if t.eventCount+t.heldSinceLastEvent == 0 {
+		return nil
+	}
+
+	const update = `
+		UPDATE intake_sources
+		SET done = done + ?1, stuck = iif(?1 > 0, 0, stuck) + ?2
+		WHERE name = ?3`
+	_, err := t.tx.ExecContext(ctx, update, t.eventCount, t.heldSinceLastEvent, t.record.path)
+	return err
+}
+
+// addNotice queues a notice for after the commit, unless a notice of that kind is queued already.
+func (t *importTx) addNotice(kind Kind, format string, args ...any) {
+	for _, n := range t.notices {
+		if n.Kind == kind {
+			return
+		}
+	}
+	t.notices = append(t.notices, Notice{Kind: kind, Text: fmt.Sprintf(format, args...)})
+}
+
+func validText(s string) string { return strings.ToValidUTF8(s, "\uFFFD") }
+
+// boundedText truncates s to maxKeyBytes, and makes it valid UTF-8.
+func boundedText(s string) string { return validText(s[:min(len(s), maxKeyBytes)]) }
+
+// minRowNumber is below the number of every row.
+const minRowNumber = math.MinInt64

@@ -1,0 +1,69 @@
+package intake
+
+import "time"
+
+// A pass over many rows is followed by a cooldown of cooldownFactor times its duration. That limits
+// audits and removals to 2 % of a processor each, however many rows stay in the table.
+const cooldownFactor = 50
+
+// maxPassBackoff is the pause between passes while the source keeps changing. A pass has a fixed
+// cost that exceeds the cost of an event, so one pass should serve many events.
+const maxPassBackoff = 10 * time.Second
+
+// passSchedule schedules an audit or a removal. A pass goes through all rows in several steps.
+type passSchedule struct {
+	isRequested bool // Something has changed since the last pass began.
+	isRunning   bool
+	nextRow     int64         // The row number at which a running audit continues.
+	cost        time.Duration // The cost of the running pass so far.
+	nextStepAt  time.Time     // The earliest time for the next step.
+
+	// The backoff doubles with each pass that closely follows another. Unlike the cooldown in
+	// nextStepAt, it can be cut short by resetBackoff.
+	backoff    time.Duration
+	backoffEnd time.Time
+}
+
+// timeUntilStep returns the time until the next step, and false if there is nothing to do.
+func (p *passSchedule) timeUntilStep() (time.Duration, bool) {
+	return max(time.Until(p.nextStepAt), time.Until(p.backoffEnd)), p.isRequested || p.isRunning
+}
+
+// startStep reports whether a step is due, and begins a pass if none is running.
+func (p *passSchedule) startStep() bool {
+	if wait, ok := p.timeUntilStep(); !ok || wait > 0 {
+		return false
+	}
+
+	if !p.isRunning {
+		if time.Since(p.backoffEnd) > maxPassBackoff { // The source was quiet, or the last pass was blocked.
+			p.backoff = 0
+		}
+		*p = passSchedule{isRunning: true, nextRow: minRowNumber, backoff: p.backoff}
+	}
+	return true
+}
+
+// maxCostPerRow caps the measured cost of a step. A step that takes longer has waited for a lock or
+// for the processor, which is no reason for a longer cooldown.
+const maxCostPerRow = time.Millisecond
+
+// addCost adds the cost of a step to the running pass.
+func (p *passSchedule) addCost(startedAt time.Time, rows int) {
+	p.cost += min(time.Since(startedAt), time.Duration(rows)*maxCostPerRow)
+}
+
+// finish ends the pass. The cooldown lasts minCooldown, or longer if the pass was expensive.
+func (p *passSchedule) finish(minCooldown time.Duration) {
+	p.isRunning = false
+	p.nextStepAt = time.Now().Add(max(minCooldown, cooldownFactor*p.cost))
+}
+
+// increaseBackoff delays the next pass by minBackoff at first, doubling up to maxPassBackoff.
+func (p *passSchedule) increaseBackoff(minBackoff time.Duration) {
+	p.backoff = min(max(2*p.backoff, minBackoff), maxPassBackoff)
+	p.backoffEnd = time.Now().Add(p.backoff)
+}
+
+// resetBackoff undoes increaseBackoff.
+func (p *passSchedule) resetBackoff() { p.backoff, p.backoffEnd = 0, time.Time{} }

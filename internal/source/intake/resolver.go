@@ -1,0 +1,273 @@
+package intake
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"path/filepath"
+	"reflect"
+	"time"
+
+	"outlog/internal/base/platform"
+	"outlog/internal/base/private"
+	"outlog/store"
+)
+
+// resolver identifies the file behind a source. It finds the file's record (recognise.go,
+// tenancy.go), decides where a new source begins (start.go, marks.go), and detects copies (copies.go).
+type resolver struct {
+	*subject
+	wasRead bool // This run or an earlier run has read the source.
+}
+
+// resolution is the result of the first read of a source.
+type resolution struct {
+	sourceRecord
+	firstBatch  Batch
+	readErr     error // If it is not nil, firstBatch is invalid.
+	isNew       bool  // The source had no starting point before this read.
+	lastSkipped *Row  // The last row that Options.From skips, or nil.
+}
+
+// resolve reads the source's first rows and finds its record. For a new source it also decides
+// where to begin. It does not store the record.
+func (r *resolver) resolve(ctx context.Context, read func(context.Context, int64) (Batch, error)) (result resolution, err error) {
+	result.firstBatch, result.readErr = read(ctx, minRowNumber)
+	if result.sourceRecord, err = r.findRecord(ctx, result.firstBatch, result.readErr == nil); err != nil {
+		return result, err
+	}
+	if err := result.loadTenancy(ctx, private.Reader(r.db)); err != nil {
+		return result, err
+	}
+
+	r.wasRead = r.wasRead || result.wasRead()
+	result.isNew = result.id == 0 || result.awaitedAt != 0
+	if !result.isNew {
+		return result, nil
+	}
+
+	if result.readErr != nil {
+		shouldAwait := errors.Is(result.readErr, ErrAbsent) || r.opts.From == Now || r.opts.tenant != ""
+		if !shouldAwait {
+			return result, result.readErr
+		}
+		result.awaitedAt = cmp.Or(result.awaitedAt, time.Now().UnixMicro())
+		return result, nil
+	}
+
+	result.lastSkipped, err = r.chooseStart(ctx, result.sourceRecord, result.firstBatch)
+	result.awaitedAt = 0
+	if errors.Is(err, ErrFrom) {
+		return result, errors.Join(err, r.recordOperatorAsked(ctx))
+	}
+	return result, err
+}
+
+// recordOperatorAsked stores that the operator has been asked where to begin, if the intake has
+// been waiting for the source.
+func (r *resolver) recordOperatorAsked(ctx context.Context) error {
+	if r.record.awaitedAt <= 0 {
+		return nil
+	}
+	return r.change(ctx, func(tx *store.Tx, record *sourceRecord) error {
+		record.awaitedAt = operatorAsked
+		return record.save(ctx, tx)
+	})
+}
+
+// check is a dry run of register.
+func (r *resolver) check(ctx context.Context) error {
+	// Follow would subscribe to changes, and ending a subscription takes milliseconds.
+	result, err := r.resolve(ctx, r.source.Read)
+	return cmp.Or(err, result.readErr)
+}
+
+// register finds or creates the source's record, and stores it. Once it has succeeded, Options.From
+// no longer applies. If the source cannot be read, register returns that error, but may first store
+// a record that says since when the source is awaited.
+func (r *resolver) register(ctx context.Context) error {
+	result, err := r.resolve(ctx, r.source.Follow)
+	if err != nil {
+		return err
+	}
+	isRegistered := r.record.id != 0 && r.record.id == result.id
+	if isRegistered && result.readErr != nil {
+		return result.readErr
+	}
+
+	logFileID := platform.FileID(r.db.Path())
+	isOtherLogFile := result.logFileID != "" && result.logFileID != logFileID
+	isLogCopied := !result.isNew && (r.opts.Restored || isOtherLogFile)
+
+	const query = `SELECT EXISTS (SELECT 1 FROM outbox)`
+	var logHasEvents bool
+	if err := private.Reader(r.db).QueryRowContext(ctx, query).Scan(&logHasEvents); err != nil {
+		return err
+	}
+
+	record, err := r.saveRecord(ctx, result.sourceRecord, result.isNew, logFileID, result.lastSkipped)
+	if err != nil {
+		return err
+	}
+	r.record, r.opts.Restored = record, false
+
+	switch {
+	case isLogCopied:
+		r.reportNewDataDir("the data directory is a copy or was restored: " +
+			"events that were delivered since it was saved may be sent again with the same ids, " +
+			"also after later events of their aggregate, and aggregate versions continue from the saved ones")
+	case result.isNew && result.readErr == nil:
+		r.reportExistingRows(result.firstBatch, result.lastSkipped, logHasEvents)
+	}
+	return result.readErr
+}
+
+// reportNewDataDir reports a new or restored data directory, once for all tenants.
+func (r *resolver) reportNewDataDir(text string) {
+	if r.opts.tenant == "" || !r.opts.Group.newDataDirReported.Swap(true) {
+		r.reportNotice(Fresh, text)
+	}
+}
+
+// saveRecord stores found as the record of the source at its current path, and returns the result.
+// For a known source that has not changed it writes nothing.
+func (r *resolver) saveRecord(
+	ctx context.Context, found sourceRecord, isNew bool, logFileID string, lastSkipped *Row,
+) (record sourceRecord, err error) {
+	path := r.source.Name()
+	updated := found
+	updated.path = path
+	updated.relativePath = relativeToDataDir(r.db, path)
+	updated.logFileID = logFileID
+	updated.isListed = true
+	updated.fileID = cmp.Or(platform.FileID(path), found.fileID)
+	updated.keepsRows = r.opts.forbidsRemoval()
+	updated.tenant = r.opts.tenant
+	updated.missingSince = 0
+	if updated.tenant == "" {
+		updated.tenancy = tenancy{}
+	}
+
+	isUnchanged := !isNew && reflect.DeepEqual(updated, found)
+	if isUnchanged && r.opts.Group.relaysRecorded.Load() {
+		return found, nil
+	}
+
+	err = r.db.Update(ctx, func(tx *store.Tx) (err error) {
+		record = updated
+		err = errors.Join(r.recordSuccession(ctx, tx, found), r.claimPath(ctx, tx, found), recordRelayStarts(ctx, tx))
+		if err != nil {
+			return err
+		}
+
+		if record.label == "" {
+			if record.label, err = r.chooseLabel(ctx, tx); err != nil {
+				return err
+			}
+		}
+
+		if lastSkipped != nil {
+			record.cursor = max(lastSkipped.Number, 0)
+			record.skipThrough = cmp.Or(record.cursor, skipThroughZero)
+		}
+		if err := errors.Join(record.save(ctx, tx), record.saveTenancy(ctx, tx)); err != nil {
+			return err
+		}
+		if lastSkipped == nil {
+			return nil
+		}
+
+		// The row at the cursor must be in the ledger at once. The first audit adds the other skipped rows.
+		ref := lastSkipped.Ref()
+		row := importedRow{identity: record.identify(lastSkipped, ref.contentHash), ref: ref}
+		return errors.Join(record.addToLedger(ctx, tx, row), addToHistory(ctx, tx, row))
+	})
+	if err != nil {
+		return record, fmt.Errorf("store where to begin in %s: %w", path, err)
+	}
+
+	r.opts.Group.relaysRecorded.Store(true)
+	return record, nil
+}
+
+// chooseLabel returns a label that no other source has. The label goes into event ids, and two
+// sources must not produce the same ids.
+func (r *resolver) chooseLabel(ctx context.Context, tx *store.Tx) (string, error) {
+	path := filepath.ToSlash(r.source.Name())
+	preferred := r.opts.Group.shortestUniqueSuffix(path)
+	if r.opts.tenant != "" {
+		preferred = "tenant " + r.opts.tenant
+	}
+
+	for _, label := range []string{preferred, path} {
+		others, err := readRecords(ctx, tx, `label = ?`, label)
+		if err != nil {
+			return label, err
+		}
+		if len(others) == 0 {
+			return label, nil
+		}
+	}
+	return fmt.Sprint(path, "#", tx.Now().UnixMicro()), nil
+}
+
+// claimPath takes the source's path and tenant name away from all other records, so that record can
+// be stored with them. Held rows refer to their source by its path, so they move along.
+func (r *resolver) claimPath(ctx context.Context, tx *store.Tx, record sourceRecord) error {
+	path := r.source.Name()
+	_, err := tx.ExecContext(ctx, `UPDATE intake_sources SET listed = 0 WHERE `+whereTenantNamed, r.opts.tenant)
+	if err != nil {
+		return err
+	}
+	candidates, err := readRecords(ctx, tx, `id = ? OR name = ? OR relative = ''`, record.id, path)
+	if err != nil {
+		return err
+	}
+
+	var previousPaths []string
+	for _, other := range candidates {
+		switch {
+		case other.id == record.id:
+			previousPaths = append(previousPaths, other.path)
+		case other.path == path && other.wasRead():
+			if err := retireRecord(ctx, tx, other); err != nil {
+				return err
+			}
+		case other.path == path, record.wasRead() && r.isLegacyLeftover(other):
+			// An unread record at this path is the placeholder from when the file was missing.
+			previousPaths = append(previousPaths, other.path)
+			if err := deleteRecord(ctx, tx, other.id); err != nil {
+				return err
+			}
+		}
+	}
+
+	for _, from := range previousPaths {
+		if err := moveHeldRows(ctx, tx, from, path); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// isLegacyLeftover reports whether format 1 left a record behind when the source's file was moved.
+func (r *resolver) isLegacyLeftover(record sourceRecord) bool {
+	return record.relativePath == "" && record.seemsMovedTo(r.source.Name()) && !r.opts.Group.claims(record)
+}
+
+// retireRecord renames and unlists the record of a file whose path now belongs to another file. The
+// record is never deleted, so that no other file gets its id.
+func retireRecord(ctx context.Context, tx *store.Tx, record sourceRecord) error {
+	newName := fmt.Sprintf("%s (former file %d)", record.path, record.id)
+	if err := moveHeldRows(ctx, tx, record.path, newName); err != nil {
+		return err
+	}
+	_, err := tx.ExecContext(ctx, `UPDATE intake_sources SET name = ?, listed = 0 WHERE id = ?`, newName, record.id)
+	return err
+}
+
+func moveHeldRows(ctx context.Context, tx *store.Tx, fromPath, toPath string) error {
+	_, err := tx.ExecContext(ctx, `UPDATE intake_held SET source = ?1 WHERE source = ?2 AND ?1 <> ?2`, toPath, fromPath)
+	return err
+}
