@@ -98,9 +98,7 @@ func (r *resolver) checkNotCopy(ctx context.Context, batch Batch) (unlock func()
 		if len(batch.Rows) > 0 {
 			syncAncestors(filepath.Dir(batch.File))
 		}
-		// Without the lock, two files with the same rows could both pass as the original.
-		r.opts.Group.firstRowsMu.Lock()
-		unlock = r.opts.Group.firstRowsMu.Unlock
+		unlock = r.opts.Group.lockFirstRows()
 	}
 	return unlock, r.holdIfCopy(ctx, batch)
 }

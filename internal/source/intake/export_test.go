@@ -30,7 +30,7 @@ func (t *Tenants) Scan(ctx context.Context) { t.scan(ctx, Beginning) }
 
 // StepAndRecord is one iteration of Run, without its waits.
 func (in *Intake) StepAndRecord(ctx context.Context) error {
-	in.importer.beginStep()
+	in.lag.beginStep()
 	_, err := in.step(ctx)
 	in.recordResult(ctx, err)
 	return err

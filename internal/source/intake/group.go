@@ -85,6 +85,36 @@ func (g *Group) shortestUniqueSuffix(path string) string {
 	return filepath.ToSlash(path)
 }
 
+// acquireStepSlot waits until fewer than maxConcurrentSteps steps are running. It reports false if
+// ctx ends first.
+func (g *Group) acquireStepSlot(ctx context.Context) (release func(), ok bool) {
+	select {
+	case g.stepSlots <- struct{}{}:
+		return func() { <-g.stepSlots }, true
+	case <-ctx.Done():
+		return nil, false
+	}
+}
+
+// lockFirstRows lets one tenant at a time compare and import its first rows. Otherwise two files with
+// the same rows could both pass as the original.
+func (g *Group) lockFirstRows() (unlock func()) {
+	g.firstRowsMu.Lock()
+	return g.firstRowsMu.Unlock
+}
+
+// shouldReportNewDataDir returns true only at its first call, so that one tenant reports for all.
+func (g *Group) shouldReportNewDataDir() bool { return !g.newDataDirReported.Swap(true) }
+
+func (g *Group) areRelaysRecorded() bool { return g.relaysRecorded.Load() }
+
+func (g *Group) markRelaysRecorded() { g.relaysRecorded.Store(true) }
+
+// enableTenants makes the tenants' records belong to the group. Call it before any intake begins.
+func (g *Group) enableTenants() { g.hasPattern = true }
+
+func (g *Group) setTenantCount(count int) { g.tenantCount.Store(int64(count)) }
+
 // sourceCount returns the number of listed files and tenants, and at least 1.
 func (g *Group) sourceCount() int64 { return max(int64(len(g.listedPaths))+g.tenantCount.Load(), 1) }
 

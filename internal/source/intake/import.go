@@ -29,19 +29,22 @@ type importer struct {
 	rereadThrough int64     // up to this number, rows that were imported before are expected
 	held          heldUsage // changes with the transactions of an import
 	audit         passSchedule
-	lag           importLag
+	lag           *lagTracker
 }
 
 // begin prepares the first read.
 func (imp *importer) begin(ctx context.Context) error {
 	imp.needsRead, imp.audit.isRequested = true, true
-	imp.holdDueEvents()
+	imp.lag.holdDueEvents()
 	return private.Reader(imp.db).QueryRowContext(ctx, `SELECT EXISTS (SELECT 1 FROM intake_known)`).Scan(&imp.hasLegacyRows)
 }
 
+// isCaughtUp reports whether all rows are imported, and the source has not changed since.
+func (imp *importer) isCaughtUp() bool { return !imp.needsRead && !imp.source.Changed() }
+
 // step imports the next batch if the source may have new rows.
 func (imp *importer) step(ctx context.Context) error {
-	if !imp.needsRead && !imp.source.Changed() {
+	if imp.isCaughtUp() {
 		return nil
 	}
 
@@ -85,8 +88,7 @@ func (imp *importer) importNewRows(ctx context.Context) error {
 		return err
 	}
 
-	imp.lag.advance(readAt, imp.record.cursor, batch.Last, batch.More())
-	imp.holdDueEvents()
+	imp.lag.recordBatch(readAt, imp.record.cursor, batch)
 	return nil
 }
 

@@ -125,7 +125,7 @@ func (r *resolver) register(ctx context.Context) error {
 
 // reportNewDataDir reports a new or restored data directory, once for all tenants.
 func (r *resolver) reportNewDataDir(text string) {
-	if r.opts.tenant == "" || !r.opts.Group.newDataDirReported.Swap(true) {
+	if r.opts.tenant == "" || r.opts.Group.shouldReportNewDataDir() {
 		r.reportNotice(Fresh, text)
 	}
 }
@@ -150,7 +150,7 @@ func (r *resolver) saveRecord(
 	}
 
 	isUnchanged := !isNew && reflect.DeepEqual(updated, found)
-	if isUnchanged && r.opts.Group.relaysRecorded.Load() {
+	if isUnchanged && r.opts.Group.areRelaysRecorded() {
 		return found, nil
 	}
 
@@ -187,7 +187,7 @@ func (r *resolver) saveRecord(
 		return record, fmt.Errorf("store where to begin in %s: %w", path, err)
 	}
 
-	r.opts.Group.relaysRecorded.Store(true)
+	r.opts.Group.markRelaysRecorded()
 	return record, nil
 }
 

@@ -152,13 +152,16 @@ func (in *Intake) recordResult(ctx context.Context, err error) (wasReported bool
 	}
 	isBrieflyBusy := !in.busySince.IsZero() && time.Since(in.busySince) < busyGracePeriod
 	if isBrieflyBusy {
-		in.importer.holdDueEvents() // The file may have been locked before its first read.
+		in.lag.holdDueEvents() // The file may have been locked before its first read.
 		return false
 	}
 
-	in.importer.endStep(err)
+	succeeded := err == nil
+	isIdle := succeeded && in.importer.isCaughtUp()
+	in.lag.endStep(isIdle, err)
+
 	switch {
-	case err == nil:
+	case succeeded:
 		in.setState(ctx, Following, nil)
 	case in.isUnused(err):
 		in.setState(ctx, Unused, nil)

@@ -56,6 +56,22 @@ type tenantMember struct {
 	stop func() // It ends Run and waits for it. It is nil until the member is started.
 }
 
+// ensureRunning starts the intake's Run in a goroutine, unless it has been started before.
+func (m *tenantMember) ensureRunning(ctx context.Context) {
+	if m.stop != nil {
+		return
+	}
+
+	ctx, cancel := context.WithCancel(ctx)
+	var running sync.WaitGroup
+	running.Go(func() { _ = m.Run(ctx) }) // The intake reports its errors through its status.
+	m.stop = func() {
+		cancel()
+		running.Wait()
+	}
+}
+
+// close stops the intake if it is running, and releases its file.
 func (m *tenantMember) close() {
 	if m.stop != nil {
 		m.stop()
@@ -66,7 +82,7 @@ func (m *tenantMember) close() {
 // NewTenants returns the tenants of a folder. It does no I/O. opts.Group is required, and none of its
 // intakes may have begun yet. opts.From applies only to the files that exist at the first start.
 func NewTenants(db *store.DB, log *outbox.Log, folder Folder, opts Options) *Tenants {
-	opts.Group.hasPattern = true
+	opts.Group.enableTenants()
 	return &Tenants{
 		db:          db,
 		log:         log,
@@ -214,9 +230,7 @@ func (t *Tenants) Run(ctx context.Context) {
 
 	for {
 		for _, member := range t.members {
-			if member.stop == nil {
-				member.stop = launch(ctx, member.Intake)
-			}
+			member.ensureRunning(ctx)
 		}
 		if !t.waitForNextScan(ctx) {
 			return
@@ -235,16 +249,6 @@ func (t *Tenants) waitForNextScan(ctx context.Context) bool {
 		}
 	}
 	return false
-}
-
-func launch(ctx context.Context, in *Intake) (stop func()) {
-	ctx, cancel := context.WithCancel(ctx)
-	var running sync.WaitGroup
-	running.Go(func() { _ = in.Run(ctx) }) // it reports errors only through its status
-	return func() {
-		cancel()
-		running.Wait()
-	}
 }
 
 // Close releases the files. Run does that itself when it ends.
@@ -282,7 +286,7 @@ func (t *Tenants) scan(ctx context.Context, from string) {
 		err = cmp.Or(removeErr, addErr, closeErr)
 	}
 
-	t.opts.Group.tenantCount.Store(int64(len(t.members)))
+	t.opts.Group.setTenantCount(len(t.members))
 	t.opts.Restored = false // It applies only to the files of the first scan.
 	t.recordScan(ctx, len(files), cmp.Or(listErr, err))
 }
@@ -334,7 +338,7 @@ func (t *Tenants) removeStaleMembers(ctx context.Context, files map[string]strin
 // removeMember stops a tenant's intake, and forgets it.
 func (t *Tenants) removeMember(name string) {
 	t.members[name].close()
-	t.members[name].importer.releaseDueEvents()
+	t.members[name].lag.releaseDueEvents()
 
 	t.mu.Lock()
 	defer t.mu.Unlock()
