@@ -138,13 +138,13 @@ func (t *Tenants) drainTenant(ctx context.Context, name string) (recordID int64,
 		if member.Status().State == Copy {
 			return 0, "", errors.New("its file is held as a copy, so none of its rows is imported")
 		}
-		if err := refuseHeldRows(ctx, private.Reader(t.db), member.record.path); err != nil {
+		if err := refuseHeldRows(ctx, private.Reader(t.db), member.record.path()); err != nil {
 			return 0, "", err
 		}
 
 		isUnchanged := version != "" && version == fileVersion(member.source.Name())
 		if isUnchanged {
-			return member.record.id, version, nil
+			return member.record.current().id, version, nil
 		}
 	}
 	return 0, "", errors.New("its file is still changing; close the application's connections to it first")

@@ -90,11 +90,11 @@ func (r *sourceRecord) findOriginal(ctx context.Context, q store.Querier, rows [
 // unlock after it has imported the batch, and also after an error.
 func (r *resolver) checkNotCopy(ctx context.Context, batch Batch) (unlock func(), err error) {
 	unlock = func() {}
-	if r.record.tenant == "" {
+	if r.record.current().tenant == "" {
 		return unlock, nil
 	}
 
-	if r.record.cursor == 0 {
+	if r.record.cursor() == 0 {
 		if len(batch.Rows) > 0 {
 			syncAncestors(filepath.Dir(batch.File))
 		}
@@ -114,7 +114,7 @@ func syncAncestors(folder string) {
 // holdIfCopy decides whether a tenant's file is a copy, and stores the result if it has changed. It
 // returns errCopy for a copy that no operator has accepted.
 func (r *resolver) holdIfCopy(ctx context.Context, batch Batch) (err error) {
-	before := &r.record
+	before := r.record.current()
 	after := before.tenancy
 	after.evidence = copyEvidence{}
 	fileID := platform.FileID(batch.File)
@@ -136,11 +136,7 @@ func (r *resolver) holdIfCopy(ctx context.Context, batch Batch) (err error) {
 
 	isOtherFile := fileID != "" && fileID != before.fileID
 	if after != before.tenancy || isOtherFile {
-		err := r.change(ctx, func(tx *store.Tx, record *sourceRecord) error {
-			record.tenancy, record.fileID = after, fileID
-			return errors.Join(record.save(ctx, tx), record.saveTenancy(ctx, tx))
-		})
-		if err != nil {
+		if err := r.record.setTenancy(ctx, after, fileID); err != nil {
 			return err
 		}
 	}

@@ -27,7 +27,7 @@ func (t *importTx) findKeyHistory(
 	}
 
 	if !history.isDuplicate && t.hasLegacyRows && !row.isRecurrence {
-		history.eventID, history.isDuplicate, err = t.findLegacyEvent(ctx, t.tx, row, identity)
+		history.eventID, history.isDuplicate, err = t.findLegacyEvent(ctx, row, identity)
 	}
 	return history, err
 }

@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 
+	"outlog/internal/base/private"
 	"outlog/internal/base/retry"
 	"outlog/internal/engine/parked"
 	"outlog/store"
@@ -32,8 +33,24 @@ const heldOverhead = 300
 // heldUsage counts the held rows of a source, and the bytes that they take in the log.
 type heldUsage struct{ rows, bytes int64 }
 
+func (imp *importer) hasHeldRows() bool { return imp.held.rows > 0 }
+
+// recountHeldRows reads imp.held from the database. That is needed at the start and after a discard.
+// The importer's own transactions keep the count up to date otherwise.
+func (imp *importer) recountHeldRows(ctx context.Context) error {
+	const query = `
+		SELECT count(*), coalesce(sum(length(row) + ?), 0)
+		FROM intake_held
+		WHERE source = ? AND state <> 'discarded'`
+
+	result := private.Reader(imp.db).QueryRowContext(ctx, query, heldOverhead, imp.record.path())
+	err := result.Scan(&imp.held.rows, &imp.held.bytes)
+	imp.status.update(func(s *Status) { s.Held = imp.held.rows })
+	return err
+}
+
 // heldQuota returns the source's share of Options.MaxHeldBytes.
-func (imp *importer) heldQuota() int64 { return imp.opts.Room / imp.opts.Group.sourceCount() }
+func (t *importTx) heldQuota() int64 { return t.opts.Room / t.opts.Group.sourceCount() }
 
 // hasSpaceForCopy reports whether a full copy fits. Full copies may fill only half of the quota, so
 // that further rows can still be held with a partial copy.

@@ -19,17 +19,19 @@ import (
 
 // importer decides which rows are new, and turns them into events.
 type importer struct {
-	*subject
-	log      *outbox.Log
+	dependencies
+	record   *recordKeeper
+	status   *statusTracker
+	lag      *lagTracker
 	resolver *resolver
 	remover  *remover
 
-	needsRead     bool      // the source has to be read, whether or not it changes
-	hasLegacyRows bool      // the log has rows that format 1 imported
-	rereadThrough int64     // up to this number, rows that were imported before are expected
-	held          heldUsage // changes with the transactions of an import
+	needsRead     bool       // The source must be read even if it reports no change.
+	lastRead      sourceInfo // It is zero until the first read has succeeded.
+	hasLegacyRows bool       // The log has rows that format 1 imported.
+	rereadThrough int64      // After a rewind, duplicates are expected up to this number.
+	held          heldUsage
 	audit         passSchedule
-	lag           *lagTracker
 }
 
 // begin prepares the first read.
@@ -59,7 +61,7 @@ func (imp *importer) step(ctx context.Context) error {
 // If that row is gone or has changed, it rewinds the cursor instead.
 func (imp *importer) importNewRows(ctx context.Context) error {
 	readAt := imp.db.Now()
-	batch, err := imp.source.Follow(ctx, max(imp.record.cursor, 1))
+	batch, err := imp.source.Follow(ctx, max(imp.record.cursor(), 1))
 	if err != nil {
 		return err
 	}
@@ -74,7 +76,7 @@ func (imp *importer) importNewRows(ctx context.Context) error {
 	}
 
 	// An operator's acceptance of a copy covers only this batch, and another read is needed to end it.
-	mustEndAcceptance := imp.record.isAccepted && len(batch.Rows) > 0
+	mustEndAcceptance := imp.record.current().isAccepted && len(batch.Rows) > 0
 	imp.needsRead = batch.More() || mustEndAcceptance
 
 	rows, isCursorValid, err := imp.skipCursorRow(ctx, batch.Rows)
@@ -88,7 +90,7 @@ func (imp *importer) importNewRows(ctx context.Context) error {
 		return err
 	}
 
-	imp.lag.recordBatch(readAt, imp.record.cursor, batch)
+	imp.lag.recordBatch(readAt, imp.record.cursor(), batch)
 	return nil
 }
 
@@ -114,8 +116,8 @@ func (imp *importer) importRows(ctx context.Context, rows []Row, side cursorSide
 	}
 
 	if side == afterCursor {
-		imp.record.cursor = lastNumber
-		imp.update(func(s *Status) { s.Number = lastNumber })
+		imp.record.onCursorCommitted(lastNumber)
+		imp.status.update(func(s *Status) { s.Number = lastNumber })
 	}
 	return nil
 }
@@ -123,13 +125,22 @@ func (imp *importer) importRows(ctx context.Context, rows []Row, side cursorSide
 // importTx is one transaction that imports rows. It collects counts and notices, which the importer
 // reports only after the commit.
 type importTx struct {
-	*importer
-	tx                         *store.Tx
-	side                       cursorSide
-	held                       heldUsage
-	eventCount, duplicateCount int64
-	heldSinceLastEvent         int64 // rows that were held after the last of the events
-	notices                    []Notice
+	dependencies
+	tx   *store.Tx
+	side cursorSide
+
+	// These describe the source when the transaction began, and do not change.
+	record        *sourceRecord
+	rereadThrough int64
+	hasLegacyRows bool
+	hadHeldRows   bool
+	isTableShared bool // See Batch.Shared.
+
+	held               heldUsage
+	eventCount         int64
+	duplicateCount     int64 // It includes skipped rows.
+	heldSinceLastEvent int64
+	notices            []Notice
 	bulkBuffer
 }
 
@@ -143,7 +154,17 @@ func (imp *importer) transact(ctx context.Context, side cursorSide, do func(*imp
 
 	var t importTx
 	err := imp.db.UpdateLazy(ctx, func(tx *store.Tx) error {
-		t = importTx{importer: imp, tx: tx, side: side, held: imp.held}
+		t = importTx{
+			dependencies:  imp.dependencies,
+			tx:            tx,
+			side:          side,
+			record:        imp.record.current(),
+			rereadThrough: imp.rereadThrough,
+			hasLegacyRows: imp.hasLegacyRows,
+			hadHeldRows:   imp.hasHeldRows(),
+			isTableShared: imp.lastRead.sharedReason != "",
+			held:          imp.held,
+		}
 		if err := do(&t); err != nil {
 			return err
 		}
@@ -156,9 +177,9 @@ func (imp *importer) transact(ctx context.Context, side cursorSide, do func(*imp
 	imp.held = t.held
 	imp.remover.recordImport(t.eventCount + t.duplicateCount)
 	for _, notice := range t.notices {
-		imp.reportNotice(notice.Kind, notice.Text)
+		imp.status.reportNotice(notice.Kind, notice.Text)
 	}
-	imp.update(func(s *Status) {
+	imp.status.update(func(s *Status) {
 		s.Taken += t.eventCount
 		s.Known += t.duplicateCount
 		s.Held = t.held.rows

@@ -39,8 +39,8 @@ func legacyKeys(row *Row) (keys []string) {
 // findLegacyEvent reports whether format 1 has read a row, and returns the row's event. eventID is ""
 // if that event is neither in the log nor held. The row then counts as skipped and is never deleted,
 // because a pruned event cannot be told from a skipped row.
-func (imp *importer) findLegacyEvent(
-	ctx context.Context, tx *store.Tx, row *Row, identity rowIdentity,
+func (t *importTx) findLegacyEvent(
+	ctx context.Context, row *Row, identity rowIdentity,
 ) (eventID string, found bool, err error) {
 	const selectHeld = `
 		SELECT event_id
@@ -56,10 +56,10 @@ func (imp *importer) findLegacyEvent(
 		ORDER BY event_id = ? DESC
 		LIMIT ?`
 
-	wasNumberRead := imp.record.isWithinLegacyCursor(row.Number)
-	if wasNumberRead && imp.held.rows > 0 {
-		result := tx.QueryRowContext(ctx, selectHeld,
-			validText(row.Event.AggregateID), validText(row.Event.AggregateType), imp.source.Name(), row.Number)
+	wasNumberRead := t.record.isWithinLegacyCursor(row.Number)
+	if wasNumberRead && t.hadHeldRows {
+		result := t.tx.QueryRowContext(ctx, selectHeld,
+			validText(row.Event.AggregateID), validText(row.Event.AggregateType), t.source.Name(), row.Number)
 		found, err := store.Found(result, &eventID)
 		if err != nil {
 			return eventID, found, err
@@ -72,7 +72,7 @@ func (imp *importer) findLegacyEvent(
 	for _, key := range legacyKeys(row) {
 		expectedID := eventIDFromKey(key, row.IDTime)
 		scan := func(rows *sql.Rows, storedID *ulid.ULID) error { return rows.Scan(storedID) }
-		ids, err := store.All(ctx, tx, scan, selectIDs, expectedID.Entropy(), expectedID[:], maxKeyUses)
+		ids, err := store.All(ctx, t.tx, scan, selectIDs, expectedID.Entropy(), expectedID[:], maxKeyUses)
 		if err != nil {
 			return "", false, err
 		}
@@ -81,7 +81,7 @@ func (imp *importer) findLegacyEvent(
 			if haveConflictingTimes(storedID, expectedID) && !wasNumberRead {
 				continue
 			}
-			if eventID, found, err = imp.matchLegacyID(ctx, tx, row, identity, storedID, expectedID); err != nil {
+			if eventID, found, err = t.matchLegacyID(ctx, row, identity, storedID, expectedID); err != nil {
 				return eventID, found, err
 			}
 			if found {
@@ -103,12 +103,12 @@ func haveConflictingTimes(a, b ulid.ULID) bool { return a != b && a.Time() != 0 
 // matchLegacyID reports whether format 1 gave storedID to this row, and not to another row with the
 // same key. expectedID is the id that format 1 would give the row today. The results are those of
 // findLegacyEvent.
-func (imp *importer) matchLegacyID(
-	ctx context.Context, tx *store.Tx, row *Row, identity rowIdentity, storedID, expectedID ulid.ULID,
+func (t *importTx) matchLegacyID(
+	ctx context.Context, row *Row, identity rowIdentity, storedID, expectedID ulid.ULID,
 ) (eventID string, found bool, err error) {
 	const selectEvent = `SELECT aggregate_type, aggregate_id, type, payload FROM outbox WHERE event_id = ?`
 	var event outbox.Event
-	isInLog, err := store.Found(tx.QueryRowContext(ctx, selectEvent, storedID.String()),
+	isInLog, err := store.Found(t.tx.QueryRowContext(ctx, selectEvent, storedID.String()),
 		&event.AggregateType, &event.AggregateID, &event.Type, &event.Payload)
 	if err != nil {
 		return "", false, err
@@ -122,19 +122,19 @@ func (imp *importer) matchLegacyID(
 			EXISTS (SELECT 1 FROM intake_imported WHERE key = ?1 AND scope = ?2 AND (event_id = ?3 OR event_id IS NULL)),
 			EXISTS (SELECT 1 FROM intake_held WHERE event_id = ?4)`
 	var belongsToOtherRow, isHeld bool
-	uses := tx.QueryRowContext(ctx, selectUses, identity.key, identity.scope, storedID[:], storedID.String())
+	uses := t.tx.QueryRowContext(ctx, selectUses, identity.key, identity.scope, storedID[:], storedID.String())
 	err = uses.Scan(&belongsToOtherRow, &isHeld)
 	if err != nil {
 		return "", false, err
 	}
 
-	wasNumberRead := imp.record.isWithinLegacyCursor(row.Number)
+	wasNumberRead := t.record.isWithinLegacyCursor(row.Number)
 	switch {
 	case belongsToOtherRow:
 		return "", false, nil
 	case isInLog:
 		// The event has other content. It can be this row's only if other columns are read now.
-		mayUseOtherColumns := imp.lastRead.sharedReason != ""
+		mayUseOtherColumns := t.isTableShared
 		return storedID.String(), wasNumberRead && mayUseOtherColumns && !haveConflictingTimes(storedID, expectedID), nil
 	case isHeld:
 		return storedID.String(), true, nil

@@ -22,9 +22,11 @@ const (
 
 // releaser imports held rows after an operator has redriven or discarded an invalid row.
 type releaser struct {
-	*subject
-	importer    *importer
-	remover     *remover
+	dependencies
+	record   *recordKeeper
+	importer *importer
+	remover  *remover
+
 	isRequested bool // An operator may have redriven or discarded a row.
 }
 
@@ -39,7 +41,7 @@ type dueRow struct {
 // unblockFirstRows counts the source's held rows again. If the first held row of an aggregate is
 // blocked, nothing blocks it any more, so it becomes due.
 func (r *releaser) unblockFirstRows(ctx context.Context) error {
-	if err := r.count(ctx); err != nil {
+	if err := r.importer.recountHeldRows(ctx); err != nil {
 		return err
 	}
 	if r.importer.held.rows == 0 {
@@ -55,16 +57,9 @@ func (r *releaser) unblockFirstRows(ctx context.Context) error {
 			WHERE source = ? AND state <> 'discarded'
 			GROUP BY aggregate_id, aggregate_type)`
 	return r.db.UpdateLazy(ctx, func(tx *store.Tx) error {
-		_, err := tx.ExecContext(ctx, update, r.record.path)
+		_, err := tx.ExecContext(ctx, update, r.record.path())
 		return err
 	})
-}
-
-func (r *releaser) count(ctx context.Context) error {
-	err := private.Reader(r.db).QueryRowContext(ctx, `SELECT count(*), coalesce(sum(length(row) + ?), 0) FROM intake_held WHERE source = ? AND state <> 'discarded'`,
-		heldOverhead, r.record.path).Scan(&r.importer.held.rows, &r.importer.held.bytes)
-	r.update(func(s *Status) { s.Held = r.importer.held.rows })
-	return err
 }
 
 // step cleans up after discarded rows, and retries one batch of the held rows that are due.
@@ -93,7 +88,7 @@ func (r *releaser) cleanUpDiscarded(ctx context.Context) error {
 	const query = `SELECT EXISTS (SELECT 1 FROM intake_held WHERE ` + isNewlyDiscarded + `)`
 
 	var exists bool
-	if err := private.Reader(r.db).QueryRowContext(ctx, query, r.record.path).Scan(&exists); err != nil {
+	if err := private.Reader(r.db).QueryRowContext(ctx, query, r.record.path()).Scan(&exists); err != nil {
 		return err
 	}
 	if !exists {
@@ -101,7 +96,7 @@ func (r *releaser) cleanUpDiscarded(ctx context.Context) error {
 	}
 
 	err := r.db.UpdateLazy(ctx, func(tx *store.Tx) error {
-		_, err := tx.ExecContext(ctx, `UPDATE intake_held SET row = x'' WHERE `+isNewlyDiscarded, r.record.path)
+		_, err := tx.ExecContext(ctx, `UPDATE intake_held SET row = x'' WHERE `+isNewlyDiscarded, r.record.path())
 		return err
 	})
 	if err != nil {
@@ -133,7 +128,7 @@ func (r *releaser) readDueRows(ctx context.Context) (due []dueRow, err error) {
 		return rows.Scan(&row.id, &row.number, &row.eventID, &row.aggregateType, &row.aggregateID, &row.copySize)
 	}
 
-	retrying, err := store.All(ctx, private.Reader(r.db), scan, selectRetrying, r.record.path, maxReleaseRows)
+	retrying, err := store.All(ctx, private.Reader(r.db), scan, selectRetrying, r.record.path(), maxReleaseRows)
 	if err != nil {
 		return nil, err
 	}
@@ -144,7 +139,7 @@ func (r *releaser) readDueRows(ctx context.Context) (due []dueRow, err error) {
 			continue
 		}
 		blocked, err := store.All(ctx, private.Reader(r.db), scan, selectBlocked,
-			row.aggregateID, row.aggregateType, row.id, r.record.path, maxReleaseRows/len(retrying))
+			row.aggregateID, row.aggregateType, row.id, r.record.path(), maxReleaseRows/len(retrying))
 		if err != nil {
 			return nil, err
 		}

@@ -9,12 +9,13 @@ import (
 
 	"outlog/internal/base/private"
 	"outlog/internal/base/sqlcode"
-	"outlog/store"
 )
 
 // remover deletes finished rows while the intake runs, one step at a time.
 type remover struct {
-	*subject
+	dependencies
+	record *recordKeeper
+	status *statusTracker
 	passSchedule
 	sweep ledgerSweep
 	// outdatedProof is the group's last proof from before the pass, and proving runs the one that the intake has begun.
@@ -38,20 +39,12 @@ func (r *remover) countRows(rows int64) {
 	}
 }
 
-// removes reports whether the intake deletes finished rows.
-func (r *remover) removes() bool {
-	if r.opts.Remove != nil {
-		return *r.opts.Remove
-	}
-	return r.lastRead.sharedReason == ""
-}
-
 // step does one step of a removal, if one is due. What keeps it from deleting rows is
 // reported in the status, and does not stop the import.
-func (r *remover) step(ctx context.Context) error {
-	if !r.removes() {
+func (r *remover) step(ctx context.Context, sharedReason string) error {
+	if !r.opts.allowsRemoval(sharedReason) {
 		r.isRequested, r.isRunning = false, false
-		r.update(func(s *Status) { s.Stuck = nil })
+		r.status.update(func(s *Status) { s.Stuck = nil })
 		return nil
 	}
 
@@ -79,10 +72,10 @@ func (r *remover) step(ctx context.Context) error {
 
 	var deleted int64
 	if blocked == nil {
-		deleted, blocked = r.record.removeRows(ctx, r.db, r.source, rows)
+		deleted, blocked = r.record.current().removeRows(ctx, r.db, r.source, rows)
 	}
 	var err error
-	r.update(func(s *Status) {
+	r.status.update(func(s *Status) {
 		s.Removed += deleted
 		s.Swept = s.Swept || (blocked == nil && r.sweep.isDone)
 		switch {
@@ -130,7 +123,7 @@ func (r *remover) nextFinishedRows(ctx context.Context) (rows []RowRef, again ti
 	}
 
 	startedAt := time.Now()
-	rows, err = r.sweep.nextFinishedRows(ctx, r.db, &r.record)
+	rows, err = r.sweep.nextFinishedRows(ctx, r.db, r.record.current())
 	if len(rows) == 0 { // deleting is useful work, and earns no pause
 		r.addCost(startedAt, r.sweep.examined)
 	}
@@ -139,22 +132,19 @@ func (r *remover) nextFinishedRows(ctx context.Context) (rows []RowRef, again ti
 
 // updateLegacyBacklog updates whether events from before the upgrade to format 2 are unfinished.
 func (r *remover) updateLegacyBacklog(ctx context.Context) error {
-	if r.record.legacyHead == 0 {
+	if r.record.current().legacyHead == 0 {
 		return nil
 	}
-	waits, err := r.record.hasLegacyBacklog(ctx, private.Reader(r.db))
+	waits, err := r.record.current().hasLegacyBacklog(ctx, private.Reader(r.db))
 	if err != nil {
 		return err
 	}
 
 	r.sweep.hasWaitingRows = r.sweep.hasWaitingRows || waits
-	r.update(func(s *Status) { s.Unprotected = waits })
+	r.status.update(func(s *Status) { s.Unprotected = waits })
 	if waits {
 		return nil
 	}
 
-	return r.change(ctx, func(tx *store.Tx, s *sourceRecord) error {
-		s.legacyHead = 0
-		return s.save(ctx, tx)
-	})
+	return r.record.clearLegacyBacklog(ctx)
 }

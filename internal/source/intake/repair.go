@@ -52,11 +52,12 @@ func Repair(ctx context.Context, db *store.DB, intakes []*Intake, position int64
 	return damage.ErrCorruptEvent
 }
 
-// repair restores a stored event from the source's row with a number. It may run alongside Run.
-func (j *subject) repair(ctx context.Context, stored []driver.Value, number int64) error {
+// repair restores a stored event from the source's row with a number. It may run alongside Run,
+// so it uses only the intake's dependencies.
+func (in *Intake) repair(ctx context.Context, stored []driver.Value, number int64) error {
 	var found []*Row
 	err := WhileBusy(ctx, func() (err error) {
-		found, err = j.source.Find(ctx, []int64{number})
+		found, err = in.source.Find(ctx, []int64{number})
 		return err
 	})
 	if errors.Is(err, ErrBusy) || ctx.Err() != nil {
@@ -69,16 +70,16 @@ func (j *subject) repair(ctx context.Context, stored []driver.Value, number int6
 		return damage.ErrCorruptEvent
 	}
 
-	event := found[0].toEvent(j.opts.tenant)
+	event := found[0].toEvent(in.opts.tenant)
 	restored := rebuildValues(stored, event)
 	if !damage.IsIntact(restored) {
 		return damage.ErrCorruptEvent
 	}
 
-	if err := j.db.Update(ctx, func(tx *store.Tx) error { return overwriteEvent(ctx, tx, restored) }); err != nil {
+	if err := in.db.Update(ctx, func(tx *store.Tx) error { return overwriteEvent(ctx, tx, restored) }); err != nil {
 		return err
 	}
-	j.opts.Logger.Warn("an event had changed on the disk, and was restored from its row",
+	in.opts.Logger.Warn("an event had changed on the disk, and was restored from its row",
 		"position", stored[positionIndex], "row", number,
 		"advice", "the disk may be failing; `outlog verify` checks the whole log")
 	return nil

@@ -17,8 +17,12 @@ import (
 // resolver identifies the file behind a source. It finds the file's record (recognise.go,
 // tenancy.go), decides where a new source begins (start.go, marks.go), and detects copies (copies.go).
 type resolver struct {
-	*subject
-	wasRead bool // This run or an earlier run has read the source.
+	dependencies
+	record *recordKeeper
+	status *statusTracker
+
+	isLogRestored bool // It starts as Options.Restored, and applies only to the first registration.
+	wasRead       bool // This run or an earlier run has read the source.
 }
 
 // resolution is the result of the first read of a source.
@@ -59,21 +63,9 @@ func (r *resolver) resolve(ctx context.Context, read func(context.Context, int64
 	result.lastSkipped, err = r.chooseStart(ctx, result.sourceRecord, result.firstBatch)
 	result.awaitedAt = 0
 	if errors.Is(err, ErrFrom) {
-		return result, errors.Join(err, r.recordOperatorAsked(ctx))
+		return result, errors.Join(err, r.record.markOperatorAsked(ctx))
 	}
 	return result, err
-}
-
-// recordOperatorAsked stores that the operator has been asked where to begin, if the intake has
-// been waiting for the source.
-func (r *resolver) recordOperatorAsked(ctx context.Context) error {
-	if r.record.awaitedAt <= 0 {
-		return nil
-	}
-	return r.change(ctx, func(tx *store.Tx, record *sourceRecord) error {
-		record.awaitedAt = operatorAsked
-		return record.save(ctx, tx)
-	})
 }
 
 // check is a dry run of register.
@@ -91,14 +83,14 @@ func (r *resolver) register(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	isRegistered := r.record.id != 0 && r.record.id == result.id
+	isRegistered := result.id != 0 && result.id == r.record.current().id
 	if isRegistered && result.readErr != nil {
 		return result.readErr
 	}
 
 	logFileID := platform.FileID(r.db.Path())
 	isOtherLogFile := result.logFileID != "" && result.logFileID != logFileID
-	isLogCopied := !result.isNew && (r.opts.Restored || isOtherLogFile)
+	isLogCopied := !result.isNew && (r.isLogRestored || isOtherLogFile)
 
 	const query = `SELECT EXISTS (SELECT 1 FROM outbox)`
 	var logHasEvents bool
@@ -110,7 +102,8 @@ func (r *resolver) register(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	r.record, r.opts.Restored = record, false
+	r.record.onRegistered(record)
+	r.isLogRestored = false
 
 	switch {
 	case isLogCopied:
@@ -126,7 +119,7 @@ func (r *resolver) register(ctx context.Context) error {
 // reportNewDataDir reports a new or restored data directory, once for all tenants.
 func (r *resolver) reportNewDataDir(text string) {
 	if r.opts.tenant == "" || r.opts.Group.shouldReportNewDataDir() {
-		r.reportNotice(Fresh, text)
+		r.status.reportNotice(Fresh, text)
 	}
 }
 

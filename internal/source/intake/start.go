@@ -97,7 +97,7 @@ func (r *resolver) startFromNow(ctx context.Context, batch Batch, awaitedAt int6
 }
 
 // hasWaited reports whether this process has already registered the new source while it was unreadable.
-func (r *resolver) hasWaited() bool { return r.record.id != 0 }
+func (r *resolver) hasWaited() bool { return r.record.current().id != 0 }
 
 // askIfManyRows returns a *FromError if the table has too many rows to import them without asking.
 func (r *resolver) askIfManyRows(batch Batch) error {

@@ -3,9 +3,6 @@ package intake
 import (
 	"context"
 	"errors"
-	"log/slog"
-	"slices"
-	"sync/atomic"
 	"time"
 
 	"outlog/store"
@@ -85,57 +82,12 @@ const (
 	noticeInvalidRow             // A row was held. This is only logged, because held rows have their own list.
 )
 
-// statusTracker publishes the status of an intake. The jobs report to it, and any goroutine may read.
-type statusTracker struct {
-	status       atomic.Pointer[Status]
-	logger       *slog.Logger
-	lastLoggedAt map[Kind]time.Time
-}
-
 // Status returns the intake's current status. It is safe for concurrent use.
-func (t *statusTracker) Status() Status { return *t.status.Load() }
+func (in *Intake) Status() Status { return in.status.get() }
 
 // StepStartedAt returns when Run began its current step, or nil between steps. It is safe for
 // concurrent use.
 func (in *Intake) BusySince() *time.Time { return in.stepStartedAt.Load() }
-
-// update changes the status. Only the goroutine in Begin or Run calls it.
-func (t *statusTracker) update(change func(*Status)) {
-	s := t.Status()
-	change(&s)
-	t.status.Store(&s)
-}
-
-// noticeLogInterval limits how often each kind of notice is logged, because every row may cause one.
-const noticeLogInterval = time.Minute
-
-// reportNotice replaces the status's notice of the same kind, and logs the new notice.
-func (t *statusTracker) reportNotice(kind Kind, text string) {
-	now := time.Now()
-	if kind != noticeInvalidRow {
-		t.update(func(s *Status) {
-			others := slices.DeleteFunc(slices.Clone(s.Notices), func(n Notice) bool { return n.Kind == kind })
-			s.Notices = append(others, Notice{Kind: kind, At: now, Text: text})
-		})
-	}
-
-	if now.Sub(t.lastLoggedAt[kind]) < noticeLogInterval {
-		return
-	}
-	t.lastLoggedAt[kind] = now
-
-	log := t.logger
-	switch kind {
-	case Fresh:
-		log.Warn("the data directory is new or restored", "reason", text)
-	case Reread:
-		log.Warn("the application's table is read again; rows that were imported before are skipped", "reason", text)
-	case noticeInvalidRow:
-		log.Warn("a row is invalid, and later rows of its aggregate wait; `outlog intake list` says why", "first", text)
-	default:
-		log.Warn("a row was imported with a warning", "reason", text)
-	}
-}
 
 // recordResult reports the result of a step in the status and the log. It returns false, and reports
 // nothing, if the source has been busy for less than busyGracePeriod.
@@ -193,7 +145,7 @@ func (in *Intake) setState(ctx context.Context, state State, err error) {
 		in.opts.Logger.Info("waiting for the application to create its outbox table")
 	}
 
-	in.update(func(s *Status) {
+	in.status.update(func(s *Status) {
 		s.Expected = isExpected
 		if s.State != state {
 			s.State, s.Since = state, time.Now()

@@ -402,7 +402,7 @@ func (in *Intake) importFirstRows(ctx context.Context) error {
 			return err
 		}
 
-		wasRewound := in.importer.needsRead && in.record.cursor == 0
+		wasRewound := in.importer.needsRead && in.record.cursor() == 0
 		if !wasRewound {
 			return nil
 		}
