@@ -126,7 +126,7 @@ func (t *Tenants) drainTenant(ctx context.Context, name string) (recordID int64,
 	}
 
 	t.removeMember(name)
-	member.releaser.isRequested = true // An operator may just have retried or discarded a row.
+	member.releaser.request() // An operator may just have retried or discarded a row.
 
 	const attempts = 3 // The first Drain may change the file itself, by deleting rows.
 	for range attempts {

@@ -8,20 +8,22 @@ import (
 // Step does what Run does between two waits, as if all pauses had passed. more reports that
 // there is more to do at once.
 func (in *Intake) Step(ctx context.Context) (more bool, err error) {
-	in.importer.audit.nextStepAt, in.remover.nextStepAt = time.Time{}, time.Time{}
+	in.importer.audit.nextStepAt, in.remover.schedule.nextStepAt = time.Time{}, time.Time{}
 	in.importer.audit.resetBackoff()
-	in.remover.resetBackoff()
+	in.remover.schedule.resetBackoff()
 	if a := in.opts.Group.prover.latestAttempt(); a != nil {
 		<-a.done
 		a.cooldownEnd = time.Time{}
 	}
 	_, err = in.step(ctx)
-	return in.importer.needsRead || in.releaser.isRequested || in.importer.audit.isRunning || in.importer.audit.isRequested || in.remover.isRunning, err
+	return in.importer.needsRead || in.releaser.isRequested || in.importer.audit.isRunning || in.importer.audit.isRequested || in.remover.schedule.isRunning, err
 }
 
 // Wake schedules all work, as changes of the source and of the log do.
 func (in *Intake) Wake() {
-	in.importer.needsRead, in.importer.audit.isRequested, in.remover.isRequested = true, true, true
+	in.importer.requestRead()
+	in.importer.audit.request()
+	in.remover.requestPass()
 	in.onLogCommit()
 }
 

@@ -45,7 +45,7 @@ func (imp *importer) recountHeldRows(ctx context.Context) error {
 
 	result := private.Reader(imp.db).QueryRowContext(ctx, query, heldOverhead, imp.record.path())
 	err := result.Scan(&imp.held.rows, &imp.held.bytes)
-	imp.status.update(func(s *Status) { s.Held = imp.held.rows })
+	imp.status.setHeld(imp.held.rows)
 	return err
 }
 

@@ -36,10 +36,16 @@ type importer struct {
 
 // begin prepares the first read.
 func (imp *importer) begin(ctx context.Context) error {
-	imp.needsRead, imp.audit.isRequested = true, true
+	imp.needsRead = true
+	imp.audit.request()
 	imp.lag.holdDueEvents()
-	return private.Reader(imp.db).QueryRowContext(ctx, `SELECT EXISTS (SELECT 1 FROM intake_known)`).Scan(&imp.hasLegacyRows)
+
+	const query = `SELECT EXISTS (SELECT 1 FROM intake_known)`
+	return private.Reader(imp.db).QueryRowContext(ctx, query).Scan(&imp.hasLegacyRows)
 }
+
+// requestRead makes the next step read the source, even if the source reports no change.
+func (imp *importer) requestRead() { imp.needsRead = true }
 
 // isCaughtUp reports whether all rows are imported, and the source has not changed since.
 func (imp *importer) isCaughtUp() bool { return !imp.needsRead && !imp.source.Changed() }
@@ -117,7 +123,7 @@ func (imp *importer) importRows(ctx context.Context, rows []Row, side cursorSide
 
 	if side == afterCursor {
 		imp.record.onCursorCommitted(lastNumber)
-		imp.status.update(func(s *Status) { s.Number = lastNumber })
+		imp.status.setCursor(lastNumber)
 	}
 	return nil
 }
@@ -179,11 +185,7 @@ func (imp *importer) transact(ctx context.Context, side cursorSide, do func(*imp
 	for _, notice := range t.notices {
 		imp.status.reportNotice(notice.Kind, notice.Text)
 	}
-	imp.status.update(func(s *Status) {
-		s.Taken += t.eventCount
-		s.Known += t.duplicateCount
-		s.Held = t.held.rows
-	})
+	imp.status.recordImport(t.eventCount, t.duplicateCount, t.held.rows)
 	return nil
 }
 

@@ -24,6 +24,19 @@ type passSchedule struct {
 	backoffEnd time.Time
 }
 
+// request asks for a pass. If a pass is running, another follows it.
+func (p *passSchedule) request() { p.isRequested = true }
+
+// restart abandons any running pass, and makes a new pass due at once.
+func (p *passSchedule) restart() { *p = passSchedule{isRequested: true} }
+
+// cancel abandons any running or requested pass.
+func (p *passSchedule) cancel() { p.isRequested, p.isRunning = false, false }
+
+func (p *passSchedule) continueAt(rowNumber int64) { p.nextRow = rowNumber }
+
+func (p *passSchedule) delayNextStep(delay time.Duration) { p.nextStepAt = time.Now().Add(delay) }
+
 // timeUntilStep returns the time until the next step, and false if there is nothing to do.
 func (p *passSchedule) timeUntilStep() (time.Duration, bool) {
 	return max(time.Until(p.nextStepAt), time.Until(p.backoffEnd)), p.isRequested || p.isRunning

@@ -30,6 +30,9 @@ type releaser struct {
 	isRequested bool // An operator may have redriven or discarded a row.
 }
 
+// request makes the next step check for redriven and discarded rows.
+func (r *releaser) request() { r.isRequested = true }
+
 // dueRow is a held row that is due for another attempt.
 type dueRow struct {
 	id, number                 int64
@@ -44,7 +47,7 @@ func (r *releaser) unblockFirstRows(ctx context.Context) error {
 	if err := r.importer.recountHeldRows(ctx); err != nil {
 		return err
 	}
-	if r.importer.held.rows == 0 {
+	if !r.importer.hasHeldRows() {
 		return nil
 	}
 
@@ -103,7 +106,7 @@ func (r *releaser) cleanUpDiscarded(ctx context.Context) error {
 		return err
 	}
 
-	r.remover.isRequested = true
+	r.remover.requestPass()
 	return r.unblockFirstRows(ctx)
 }
 

@@ -1,9 +1,7 @@
 package intake
 
 import (
-	"cmp"
 	"context"
-	"errors"
 	"sync"
 	"time"
 
@@ -11,140 +9,181 @@ import (
 	"outlog/internal/base/sqlcode"
 )
 
-// remover deletes finished rows while the intake runs, one step at a time.
+// remover deletes finished rows while the intake runs. Each pass first gets a new proof of which
+// events are finished, and then sweeps the ledger in steps, so that imports continue meanwhile.
 type remover struct {
 	dependencies
 	record *recordKeeper
 	status *statusTracker
-	passSchedule
-	sweep ledgerSweep
-	// outdatedProof is the group's last proof from before the pass, and proving runs the one that the intake has begun.
-	outdatedProof *proofAttempt
-	proving       sync.WaitGroup
-	blockedDelay  time.Duration // grows each time a pass is blocked; otherwise 0
-	recentRows    int64         // imported or deleted since the last pass began
+
+	schedule     passSchedule
+	blockedDelay time.Duration // It doubles with each pass that cannot delete rows.
+	recentRows   int64         // The rows that were imported or deleted since the last pass began.
+
+	outdatedProof *proofAttempt  // The group's latest proof when the pass began.
+	proving       sync.WaitGroup // It tracks the proofs that this remover has started.
+	sweep         *ledgerSweep   // It is nil until the pass has its proof.
+
+	// hasWaitingRows is true if the latest pass has met unfinished events, so a commit to the log
+	// may give the next pass work.
+	hasWaitingRows bool
 }
 
-// recordImport notes rows that have entered the ledger.
+func (r *remover) requestPass() { r.schedule.request() }
+
+// recordImport requests a pass for rows that have entered the ledger.
 func (r *remover) recordImport(rows int64) {
-	r.isRequested = true
+	r.schedule.request()
 	r.countRows(rows)
 }
 
-// countRows notes imported or deleted rows, and hurries the next pass once they are many.
+// countRows counts imported or deleted rows. Once they are many, the next pass comes sooner.
 func (r *remover) countRows(rows int64) {
 	r.recentRows += rows
 	if r.recentRows >= rowsToResetBackoff {
-		r.resetBackoff()
+		r.schedule.resetBackoff()
 	}
 }
 
-// step does one step of a removal, if one is due. What keeps it from deleting rows is
-// reported in the status, and does not stop the import.
+// onLogCommit requests a pass if the commit may have finished a row's event. A running pass is not
+// enough, because its proof may be older than the commit.
+func (r *remover) onLogCommit() {
+	if r.hasWaitingRows || r.schedule.isRunning {
+		r.schedule.request()
+	}
+}
+
+// waitsForLogCommit reports whether rows are waiting, and no further pass is requested for them yet.
+func (r *remover) waitsForLogCommit() bool { return r.hasWaitingRows && !r.schedule.isRequested }
+
+// waitForProof blocks until no proof that the remover has started is running.
+func (r *remover) waitForProof() { r.proving.Wait() }
+
+// step deletes the next finished rows, if a step is due. sharedReason is Batch.Shared of the last
+// read. A damaged log or a failed deletion must not stop the import, so step reports those in the
+// status, and returns nil.
 func (r *remover) step(ctx context.Context, sharedReason string) error {
 	if !r.opts.allowsRemoval(sharedReason) {
-		r.isRequested, r.isRunning = false, false
-		r.status.update(func(s *Status) { s.Stuck = nil })
+		r.schedule.cancel()
+		r.status.clearBlockedRemoval()
 		return nil
 	}
 
-	if !r.isRunning {
-		r.sweep.isDone = true
-	}
-	if !r.startStep() {
+	isNewPass := !r.schedule.isRunning
+	if !r.schedule.startStep() {
 		return nil
 	}
-	if r.sweep.isDone {
-		r.sweep, r.recentRows = newLedgerSweep(nil), 0
-		r.outdatedProof = r.opts.Group.prover.latestAttempt()
+	if isNewPass {
+		r.beginPass()
 	}
 
-	rows, again, blocked := r.nextFinishedRows(ctx)
-	if again > 0 {
-		r.nextStepAt = time.Now().Add(again)
+	rows, proofDelay, err := r.nextFinishedRows(ctx)
+	if sqlcode.IsDamaged(err) {
+		r.status.recordFailedRemoval(0, 0, err)
+		r.retryPassLater(0)
 		return nil
 	}
-	if blocked != nil && !sqlcode.IsDamaged(blocked) {
-		r.finish(0)
-		r.isRequested = true
-		return blocked
+	if err != nil {
+		r.schedule.finish(0)
+		r.schedule.request()
+		return err
 	}
-
-	var deleted int64
-	if blocked == nil {
-		deleted, blocked = r.record.current().removeRows(ctx, r.db, r.source, rows)
+	if proofDelay > 0 {
+		r.schedule.delayNextStep(proofDelay)
+		return nil
 	}
-	var err error
-	r.status.update(func(s *Status) {
-		s.Removed += deleted
-		s.Swept = s.Swept || (blocked == nil && r.sweep.isDone)
-		switch {
-		case deleted > 0, blocked == nil && r.sweep.isDone: // before the end of a pass, a later step may still be blocked
-			s.Stuck = nil
-		case blocked != nil:
-			since := cmp.Or(s.Stuck, &Stuck{Since: time.Now()}).Since
-			s.Stuck = &Stuck{Since: since, Rows: len(rows), Reason: blocked.Error(), Unshared: errors.Is(blocked, ErrLocksNotShared)}
-		}
-	})
-
-	switch {
-	case blocked != nil:
-		if deleted > 0 {
-			r.blockedDelay = 0
-		}
-		r.blockedDelay = min(max(2*r.blockedDelay, minRemovalInterval), maxBlockedRemovalDelay)
-		r.finish(r.blockedDelay)
-		r.isRequested = true
-	case r.sweep.isDone:
-		r.blockedDelay = 0
-		r.sweep.unfinishedAggregates, r.sweep.proof = nil, nil
-		r.outdatedProof = nil
-		r.finish(minRemovalInterval)
-		r.increaseBackoff(minRemovalInterval)
-		err = r.updateLegacyBacklog(ctx)
-	case len(rows) > 0:
-		r.nextStepAt = time.Now().Add(removalStepPause)
-	}
-	r.countRows(deleted)
-	return err
+	return r.deleteRows(ctx, rows)
 }
 
-// nextFinishedRows returns the next rows of the running pass, or how long it has to wait for its proof.
-func (r *remover) nextFinishedRows(ctx context.Context) (rows []RowRef, again time.Duration, err error) {
-	if r.sweep.proof == nil {
-		a, again := r.opts.Group.prover.awaitNewer(ctx, r.db, r.outdatedProof, &r.proving)
-		if a == nil {
-			return nil, again, nil
+func (r *remover) beginPass() {
+	r.sweep = nil
+	r.hasWaitingRows = false
+	r.recentRows = 0
+	r.outdatedProof = r.opts.Group.prover.latestAttempt()
+}
+
+// nextFinishedRows returns the next rows that the running pass may delete. While the pass has no
+// proof, it returns how long to wait for the proof instead.
+func (r *remover) nextFinishedRows(ctx context.Context) (rows []RowRef, proofDelay time.Duration, err error) {
+	if r.sweep == nil {
+		attempt, delay := r.opts.Group.prover.awaitNewer(ctx, r.db, r.outdatedProof, &r.proving)
+		if attempt == nil {
+			return nil, delay, nil
 		}
-		if a.err != nil {
-			return nil, 0, a.err
+		if attempt.err != nil {
+			return nil, 0, attempt.err
 		}
-		r.sweep.proof = a.proof
+		r.sweep = newLedgerSweep(attempt.proof)
 	}
 
 	startedAt := time.Now()
 	rows, err = r.sweep.nextFinishedRows(ctx, r.db, r.record.current())
-	if len(rows) == 0 { // deleting is useful work, and earns no pause
-		r.addCost(startedAt, r.sweep.examined)
+	r.hasWaitingRows = r.sweep.hasWaitingRows
+	if len(rows) == 0 { // Only a search that finds nothing lengthens the cooldown.
+		r.schedule.addCost(startedAt, r.sweep.examined)
 	}
 	return rows, 0, err
 }
 
-// updateLegacyBacklog updates whether events from before the upgrade to format 2 are unfinished.
-func (r *remover) updateLegacyBacklog(ctx context.Context) error {
-	if r.record.current().legacyHead == 0 {
+// deleteRows deletes the finished rows of one step, and schedules the next step or pass.
+func (r *remover) deleteRows(ctx context.Context, rows []RowRef) error {
+	deleted, err := r.record.current().removeRows(ctx, r.db, r.source, rows)
+	if err != nil {
+		r.status.recordFailedRemoval(len(rows), deleted, err)
+		r.retryPassLater(deleted)
 		return nil
 	}
-	waits, err := r.record.current().hasLegacyBacklog(ctx, private.Reader(r.db))
+	r.status.recordRemoval(deleted, r.sweep.isDone)
+
+	if r.sweep.isDone {
+		err = r.finishPass(ctx)
+	} else if len(rows) > 0 {
+		r.schedule.delayNextStep(removalStepPause)
+	}
+	r.countRows(deleted) // This comes last, because it may cancel the backoff that finishPass has set.
+	return err
+}
+
+// retryPassLater ends a pass whose step has failed, and requests another pass. The delay doubles each
+// time, but starts over if the failed step has deleted some rows.
+func (r *remover) retryPassLater(deleted int64) {
+	if deleted > 0 {
+		r.blockedDelay = 0
+	}
+	r.blockedDelay = min(max(2*r.blockedDelay, minRemovalInterval), maxBlockedRemovalDelay)
+
+	r.schedule.finish(r.blockedDelay)
+	r.schedule.request()
+	r.countRows(deleted)
+}
+
+// finishPass ends a successful pass, and frees the memory of its sweep and its proofs.
+func (r *remover) finishPass(ctx context.Context) error {
+	r.sweep = nil
+	r.outdatedProof = nil
+	r.blockedDelay = 0
+
+	r.schedule.finish(minRemovalInterval)
+	r.schedule.increaseBackoff(minRemovalInterval)
+	return r.updateLegacyBacklog(ctx)
+}
+
+// updateLegacyBacklog reports in the status whether any event that format 1 imported is unfinished.
+// Once all are finished, it stores that, and never checks again.
+func (r *remover) updateLegacyBacklog(ctx context.Context) error {
+	record := r.record.current()
+	if record.legacyHead == 0 {
+		return nil
+	}
+	hasBacklog, err := record.hasLegacyBacklog(ctx, private.Reader(r.db))
 	if err != nil {
 		return err
 	}
 
-	r.sweep.hasWaitingRows = r.sweep.hasWaitingRows || waits
-	r.status.update(func(s *Status) { s.Unprotected = waits })
-	if waits {
+	r.status.setLegacyBacklog(hasBacklog)
+	if hasBacklog {
+		r.hasWaitingRows = true // A later commit must trigger this check again.
 		return nil
 	}
-
 	return r.record.clearLegacyBacklog(ctx)
 }

@@ -24,7 +24,7 @@ func (imp *importer) recordSourceInfo(ctx context.Context, batch Batch) error {
 		if err := imp.record.setLayout(ctx, batch.Layout); err != nil {
 			return err
 		}
-		imp.audit = passSchedule{isRequested: true}
+		imp.audit.restart()
 	}
 
 	if imp.lastRead.resolvedPath != "" && imp.lastRead.resolvedPath != batch.File {
@@ -32,16 +32,12 @@ func (imp *importer) recordSourceInfo(ctx context.Context, batch Batch) error {
 			"the path now leads to %s; rows that are still written to %s are not read", batch.File, imp.lastRead.resolvedPath))
 	}
 	if !batch.Modified.Equal(imp.lastRead.modTime) || imp.lastRead.sharedReason != batch.Shared {
-		imp.audit.isRequested, imp.remover.isRequested = true, true
+		imp.audit.request()
+		imp.remover.requestPass()
 	}
 
 	imp.lastRead = sourceInfo{resolvedPath: batch.File, sharedReason: batch.Shared, modTime: batch.Modified}
-	imp.status.update(func(s *Status) {
-		s.Last, s.Removes = batch.Last, imp.opts.allowsRemoval(batch.Shared)
-		if imp.opts.Remove == nil {
-			s.Shared = batch.Shared
-		}
-	})
+	imp.status.recordRead(batch, imp.opts)
 	return nil
 }
 
@@ -71,7 +67,7 @@ func (imp *importer) rewind(ctx context.Context, rereadThrough int64) error {
 
 	imp.needsRead = true
 	imp.rereadThrough = rereadThrough
-	imp.audit = passSchedule{isRequested: true}
+	imp.audit.restart()
 	imp.status.reportNotice(Reread, imp.record.current().rewindReason(oldCursor))
 	return nil
 }

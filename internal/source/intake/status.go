@@ -4,8 +4,6 @@ import (
 	"context"
 	"errors"
 	"time"
-
-	"outlog/store"
 )
 
 // State says what an intake does.
@@ -130,11 +128,7 @@ func (in *Intake) recordResult(ctx context.Context, err error) (wasReported bool
 // setState publishes and logs the intake's state if it has changed. err is the reason for Waiting or
 // Failing, and otherwise nil.
 func (in *Intake) setState(ctx context.Context, state State, err error) {
-	reason := ""
-	if err != nil {
-		reason = err.Error()
-	}
-	if s := in.Status(); s.State == state && s.Reason == reason {
+	if s := in.Status(); s.State == state && s.Reason == errorText(err) {
 		return
 	}
 
@@ -145,13 +139,12 @@ func (in *Intake) setState(ctx context.Context, state State, err error) {
 		in.opts.Logger.Info("waiting for the application to create its outbox table")
 	}
 
-	in.status.update(func(s *Status) {
-		s.Expected = isExpected
-		if s.State != state {
-			s.State, s.Since = state, time.Now()
-		}
-		s.Reason = reason
-		s.WasRead = in.wasEverRead()
-		s.Full = errors.Is(err, store.ErrUnavailable)
-	})
+	in.status.setState(state, err, isExpected, in.wasEverRead())
+}
+
+func errorText(err error) string {
+	if err == nil {
+		return ""
+	}
+	return err.Error()
 }

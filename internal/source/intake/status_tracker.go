@@ -1,10 +1,13 @@
 package intake
 
 import (
+	"errors"
 	"log/slog"
 	"slices"
 	"sync/atomic"
 	"time"
+
+	"outlog/store"
 )
 
 // statusTracker publishes the status of an intake. The jobs report to it, and any goroutine may read.
@@ -28,11 +31,105 @@ func newStatusTracker(source string, opts Options) *statusTracker {
 
 func (t *statusTracker) get() Status { return *t.status.Load() }
 
-// update changes the status. Only the goroutine in Begin or Run calls it.
+// update publishes a changed copy of the status. Only the goroutine that drives the intake calls it.
 func (t *statusTracker) update(change func(*Status)) {
 	s := t.get()
 	change(&s)
 	t.status.Store(&s)
+}
+
+// setState records the intake's state. err is the reason for Waiting or Failing, and otherwise nil.
+func (t *statusTracker) setState(state State, err error, isExpected, wasRead bool) {
+	t.update(func(s *Status) {
+		if s.State != state {
+			s.State, s.Since = state, time.Now()
+		}
+		s.Reason = errorText(err)
+		s.Full = errors.Is(err, store.ErrUnavailable)
+		s.Expected = isExpected
+		s.WasRead = wasRead
+	})
+}
+
+func (t *statusTracker) recordBegin(cursor int64) {
+	t.update(func(s *Status) {
+		s.Read = true
+		s.Number = cursor
+	})
+}
+
+// recordRead records the source's last row, and whether finished rows are deleted from the source.
+func (t *statusTracker) recordRead(batch Batch, opts Options) {
+	t.update(func(s *Status) {
+		s.Last = batch.Last
+		s.Removes = opts.allowsRemoval(batch.Shared)
+		if opts.Remove == nil {
+			s.Shared = batch.Shared
+		}
+	})
+}
+
+func (t *statusTracker) recordImport(events, duplicates, totalHeld int64) {
+	t.update(func(s *Status) {
+		s.Taken += events
+		s.Known += duplicates
+		s.Held = totalHeld
+	})
+}
+
+// recordRemoval records a successful step of a removal. A step that neither deletes rows nor ends its
+// pass does not show that deleting works again, so it leaves an earlier BlockedRemoval in place.
+func (t *statusTracker) recordRemoval(deleted int64, isPassDone bool) {
+	t.update(func(s *Status) {
+		s.Removed += deleted
+		s.Swept = s.Swept || isPassDone
+		if deleted > 0 || isPassDone {
+			s.Stuck = nil
+		}
+	})
+}
+
+// recordFailedRemoval records a step that could not delete all of its finished rows. The removal
+// counts as blocked only if the step has deleted none.
+func (t *statusTracker) recordFailedRemoval(finished int, deleted int64, err error) {
+	t.update(func(s *Status) {
+		s.Removed += deleted
+		if deleted > 0 {
+			s.Stuck = nil
+			return
+		}
+
+		since := time.Now()
+		if s.Stuck != nil {
+			since = s.Stuck.Since
+		}
+		s.Stuck = &Stuck{
+			Since:    since,
+			Rows:     finished,
+			Reason:   err.Error(),
+			Unshared: errors.Is(err, ErrLocksNotShared),
+		}
+	})
+}
+
+func (t *statusTracker) clearBlockedRemoval() {
+	t.update(func(s *Status) { s.Stuck = nil })
+}
+
+func (t *statusTracker) setCursor(cursor int64) {
+	t.update(func(s *Status) { s.Number = cursor })
+}
+
+func (t *statusTracker) setHeld(rows int64) {
+	t.update(func(s *Status) { s.Held = rows })
+}
+
+func (t *statusTracker) setSwept(isSwept bool) {
+	t.update(func(s *Status) { s.Swept = isSwept })
+}
+
+func (t *statusTracker) setLegacyBacklog(hasBacklog bool) {
+	t.update(func(s *Status) { s.Unprotected = hasBacklog })
 }
 
 // noticeLogInterval limits how often each kind of notice is logged, because every row may cause one.
