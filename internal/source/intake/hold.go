@@ -8,13 +8,23 @@ import (
 
 	"outlog/internal/base/private"
 	"outlog/internal/base/retry"
-	"outlog/internal/engine/parked"
 	"outlog/store"
 )
 
 // A held row is invalid, or waits for an invalid row of its aggregate in the same source. It
 // stays in the source. The log also keeps a copy, in case the application deletes the row. Copies
 // have a quota, because they must never use up the space that other rows' events need.
+
+// heldState is the column state of intake_held. Queries spell the states out, so that SQLite can match
+// them with its partial indexes.
+type heldState string
+
+const (
+	heldDead      heldState = "dead"      // The row is invalid, and waits for an operator.
+	heldBlocked   heldState = "blocked"   // An earlier row of its aggregate is held.
+	heldRetrying  heldState = "retrying"  // It was redriven or unblocked, and is due.
+	heldDiscarded heldState = "discarded" // An operator has given it up.
+)
 
 // rowCopy is a held row as the log stores it.
 type rowCopy struct {
@@ -59,7 +69,7 @@ func (t *importTx) hasSpaceForCopy(bytes int) bool {
 }
 
 // encodeCopy returns the JSON to store for a held row. It is a full copy if the quota allows.
-func (t *importTx) encodeCopy(row *Row, state string) ([]byte, error) {
+func (t *importTx) encodeCopy(row *Row, state heldState) ([]byte, error) {
 	if t.hasSpaceForCopy(len(row.Event.Payload)) {
 		fullCopy, err := json.Marshal(rowCopy{Row: *row})
 		if err != nil {
@@ -71,14 +81,14 @@ func (t *importTx) encodeCopy(row *Row, state string) ([]byte, error) {
 	}
 
 	partialCopy := rowCopy{Row: Row{Number: row.Number}, Partial: true}
-	if state != string(parked.Blocked) {
+	if state != heldBlocked {
 		partialCopy.Event.Payload = payloadPreview(row.Event.Payload)
 	}
 	return json.Marshal(partialCopy)
 }
 
 // hold adds a row to intake_held, and returns the event id under which it is held.
-func (t *importTx) hold(ctx context.Context, row *Row, id, state, reason string) (string, error) {
+func (t *importTx) hold(ctx context.Context, row *Row, id string, state heldState, reason string) (string, error) {
 	const insert = `
 		INSERT INTO intake_held
 			(event_id, source, number, key, aggregate_type, aggregate_id, type, row, state, reason, held_at)
@@ -100,7 +110,7 @@ func (t *importTx) hold(ctx context.Context, row *Row, id, state, reason string)
 		inserted, err := store.Affected(t.tx.ExecContext(ctx, insert,
 			candidateID, t.record.path, row.Number, boundedText(row.KeyText),
 			boundedText(row.Event.AggregateType), boundedText(row.Event.AggregateID), boundedText(row.Event.Type),
-			copyJSON, state, retry.TruncateError(reason), t.tx.Now().UnixMicro()))
+			copyJSON, string(state), retry.TruncateError(reason), t.tx.Now().UnixMicro()))
 		if err != nil {
 			return "", err
 		}
@@ -122,7 +132,7 @@ func (t *importTx) refreshHeldRow(ctx context.Context, row *Row, eventID string)
 		update = `UPDATE intake_held SET number = ?, row = ? WHERE event_id = ?`
 	)
 
-	var state string
+	var state heldState
 	var oldSize int64
 	found, err := store.Found(t.tx.QueryRowContext(ctx, query, eventID, t.record.path), &state, &oldSize)
 	if err != nil {

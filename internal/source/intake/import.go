@@ -8,7 +8,6 @@ import (
 	"strings"
 
 	"outlog/internal/base/private"
-	"outlog/internal/engine/parked"
 	"outlog/outbox"
 	"outlog/store"
 )
@@ -255,7 +254,7 @@ func (t *importTx) appendOrHold(ctx context.Context, row *Row, id string) (strin
 		return "", err
 	}
 	if isBlocked {
-		return t.hold(ctx, row, id, string(parked.Blocked), "")
+		return t.hold(ctx, row, id, heldBlocked, "")
 	}
 
 	id, invalidReason, err := t.appendEvent(ctx, row, id)
@@ -264,7 +263,7 @@ func (t *importTx) appendOrHold(ctx context.Context, row *Row, id string) (strin
 	}
 	if invalidReason != "" {
 		t.addNotice(noticeInvalidRow, "row %d", row.Number)
-		return t.hold(ctx, row, id, string(parked.Dead), invalidReason)
+		return t.hold(ctx, row, id, heldDead, invalidReason)
 	}
 	return id, nil
 }
