@@ -42,7 +42,10 @@ func (f *follower) follow(ctx context.Context, do readFunc) error {
 		file.appWroteAt = time.Now()
 	}
 
-	wasTooEarly := usedSharedIndex && f.lastState.fileStamp != previous.fileStamp && f.lastState.shmHeader == previous.shmHeader
+	// If the files were written but the -shm shows no new commit, that commit may still be coming.
+	wasWritten := f.lastState.fileStamp != previous.fileStamp
+	sawCommit := f.lastState.shmHeader != previous.shmHeader
+	wasTooEarly := usedSharedIndex && wasWritten && !sawCommit
 	f.schedule.recordRead(openedAt, time.Now(), wasTooEarly)
 
 	// No commit is under way in a quiet file, so it needs no fast polls. That is common at a start.
@@ -170,7 +173,8 @@ func (f *follower) setMuted(isMuted bool) bool {
 
 	if err := f.subscription.setMuted(isMuted); err != nil { // The next subscribe tries again, and logs a failure.
 		f.subscription.close()
-		f.subscription, f.schedule.missedNotification = nil, true
+		f.subscription = nil
+		f.schedule.missedNotification = true
 	}
 	return true
 }

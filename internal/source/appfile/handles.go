@@ -17,8 +17,13 @@ func readStamp(path string) (s fileStamp) {
 	if info, err := os.Stat(path); err == nil {
 		s.size, s.modTime = info.Size(), info.ModTime().UnixNano()
 	}
-	if info, err := os.Stat(path + "-wal"); err == nil && info.Size() > 0 {
-		s.walSize, s.walModTime = info.Size(), info.ModTime().UnixNano()
+
+	wal, err := os.Stat(path + "-wal")
+	if err != nil {
+		return s
+	}
+	if wal.Size() > 0 {
+		s.walSize, s.walModTime = wal.Size(), wal.ModTime().UnixNano()
 	}
 	return s
 }

@@ -116,13 +116,15 @@ func (h *fileHandles) sawLockWithin(d time.Duration) bool {
 // connection must be closed.
 func (h *fileHandles) checkMayWrite() error {
 	isOpenWithoutLock, isCertain := h.isWALOpenWithoutLock()
-	switch {
-	case isOpenWithoutLock:
+	if isOpenWithoutLock {
 		return errOpenWithoutLock
-	case h.sawLockWithin(requestWindow), isCertain && h.sawLockWithin(burstWindow):
-		return nil
 	}
-	return errNoLockProof
+
+	hasProof := h.sawLockWithin(requestWindow) || (isCertain && h.sawLockWithin(burstWindow))
+	if !hasProof {
+		return errNoLockProof
+	}
+	return nil
 }
 
 // isWALOpenWithoutLock reports whether a program has the -wal open although no process holds a lock.
@@ -156,7 +158,8 @@ const (
 	errChanged unsafeReadError = "it changes during each read, and not under SQLite's default locks; " +
 		"outlog reads when the application pauses"
 	errReplaced        unsafeReadError = "it or its -shm was replaced while outlog had it open"
-	errCannotCreateSHM unsafeReadError = "it is on a read-only mount, where SQLite cannot create the -shm that its -wal needs; " +
+	errCannotCreateSHM unsafeReadError = "it is on a read-only mount, " +
+		"where SQLite cannot create the -shm that its -wal needs; " +
 		"start the application, or mount the folder writable"
 	errLocked unsafeReadError = "another program keeps it locked, " +
 		"in a long transaction or with PRAGMA locking_mode = exclusive; end the transaction, or remove that pragma"

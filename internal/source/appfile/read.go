@@ -180,7 +180,8 @@ func (t *outboxTable) readRows(ctx context.Context, q store.Querier, from, throu
 
 		// The next row has caused the error, so read only its number.
 		row := intake.Row{Invalid: "its values cannot be read: " + readErr.Error()}
-		if err := q.QueryRowContext(ctx, `SELECT `+t.quotedKey+clauses+` LIMIT 1`, from, through).Scan(&row.Number); err != nil {
+		selectNumber := `SELECT ` + t.quotedKey + clauses + ` LIMIT 1`
+		if err := q.QueryRowContext(ctx, selectNumber, from, through).Scan(&row.Number); err != nil {
 			return nil, errors.Join(readErr, err)
 		}
 		result = append(result, row)

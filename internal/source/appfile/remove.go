@@ -38,8 +38,8 @@ const defaultAutoCheckpointPages = 1000
 
 // These errors say why Remove has left rows in the table.
 var (
-	errNoLockProof = errors.New("outlog has not seen the application hold SQLite's default locks during its latest change, " +
-		"and a write could damage a file with other locks or in a virtual machine")
+	errNoLockProof = errors.New("outlog has not seen the application hold SQLite's default locks " +
+		"during its latest change, and a write could damage a file with other locks or in a virtual machine")
 	errOpenWithoutLock = fmt.Errorf("%w; it may run in a virtual machine such as Docker Desktop's, "+
 		"or not use SQLite's default locks, and a write could damage the file", intake.ErrLocksNotShared)
 	errFileInUse = errors.New("another program is always reading or writing the file, " +

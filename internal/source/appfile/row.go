@@ -20,7 +20,8 @@ import (
 // scanRow converts one result of outboxTable.selectList to a Row. A value that cannot be part of an
 // event is not an error, but sets Row.Invalid.
 func scanRow(scan func(...any) error) (row intake.Row, err error) {
-	var eventID, aggregateType, aggregateID, eventType, payload, createdAt, headers, contentType, version, oversizeReport any
+	var eventID, aggregateType, aggregateID, eventType, payload any
+	var createdAt, headers, contentType, version, oversizeReport any
 	err = scan(&row.Number, &eventID, &aggregateType, &aggregateID, &eventType, &payload,
 		&createdAt, &headers, &contentType, &version, &oversizeReport)
 	if err != nil {

@@ -134,8 +134,9 @@ func (t *importTx) matchLegacyID(
 		return "", false, nil
 	case isInLog:
 		// The event has other content. It can be this row's only if other columns are read now.
-		mayUseOtherColumns := t.isTableShared
-		return storedID.String(), wasNumberRead && mayUseOtherColumns && !haveConflictingTimes(storedID, expectedID), nil
+		// A table with configured columns always counts as shared.
+		isSameRow := wasNumberRead && t.isTableShared && !haveConflictingTimes(storedID, expectedID)
+		return storedID.String(), isSameRow, nil
 	case isHeld:
 		return storedID.String(), true, nil
 	}
