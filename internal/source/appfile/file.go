@@ -32,7 +32,8 @@ type File struct {
 	conn *sql.Conn
 	mode string
 
-	// table caches the last inspection of the outbox table. It is valid while the schema is unchanged.
+	// table caches the last inspection of the outbox table. It is valid while the schema is
+	// unchanged.
 	table           *outboxTable
 	schemaSQL       string // The definitions of all objects in the file.
 	schemaVersion   int64  // PRAGMA schema_version
@@ -139,7 +140,8 @@ const (
 	modeImmutable = "ro&immutable=1"
 
 	// modePrivateIndex reads a -wal whose writer may not see outlog's locks. It builds the WAL
-	// index in memory, because rebuilding the -shm would make that writer overwrite its own commits.
+	// index in memory, because rebuilding the -shm would make that writer overwrite its own
+	// commits.
 	modePrivateIndex = "ro&readonly_shm=1"
 
 	modeReadWrite = "rw"

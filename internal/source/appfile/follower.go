@@ -104,7 +104,7 @@ func (f *follower) Wait(ctx context.Context) {
 	defer timer.Stop()
 	defer f.setMuted(false)
 
-	isIdlePoll := false // A change that only the idle poll finds has come without a notification.
+	isIdlePoll := false // If the idle poll finds a change, a notification was missed.
 	for ctx.Err() == nil {
 		hasChanged, writer := f.poll()
 		now := time.Now()
@@ -120,8 +120,9 @@ func (f *follower) Wait(ctx context.Context) {
 			pause = min(pause, f.schedule.cooldownEnd.Sub(now))
 		}
 
-		// Only Linux mutes. On macOS that would close descriptors of the files, and so drop the
-		// locks of another reader's connection.
+		// Notifications are muted during a large transaction, but only on Linux. On macOS, muting
+		// would close descriptors of the files, and so drop the locks of another reader's
+		// connection.
 		subscriptionChanged := f.setMuted(isSpilling && platform.Linux) || f.resubscribe()
 		if subscriptionChanged {
 			continue // A write may have come before the notifications resumed.

@@ -17,9 +17,9 @@ type foreignKey struct {
 	joinCondition string // It calls the referring table "child", and the outbox table "parent".
 }
 
-// selectForeignKeys lists the foreign keys to the table ?1, whose primary key has the quoted name ?2.
-// A schema may have hundreds of tables, so the query inspects only those whose SQL mentions ?1. It
-// inspects all tables if the name has special characters, which may be escaped in the SQL.
+// selectForeignKeys lists the foreign keys to the table ?1, whose primary key has the quoted name
+// ?2. A schema may have hundreds of tables, so the query inspects only those whose SQL mentions ?1.
+// It inspects all tables if the name has special characters, which may be escaped in the SQL.
 const selectForeignKeys = `
 	SELECT s.name, group_concat(
 		format('parent.%s = child."%w"', iif(k."to" IS NULL, ?2, format('"%w"', k."to")), k."from"), ' AND ')

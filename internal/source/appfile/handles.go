@@ -28,7 +28,6 @@ func readStamp(path string) (s fileStamp) {
 	return s
 }
 
-// lastWriteTime returns the time of the last write.
 func (s fileStamp) lastWriteTime() time.Time { return time.Unix(0, max(s.modTime, s.walModTime)) }
 
 // isUnchangedFor reports whether the last write is more than d ago.
@@ -40,7 +39,8 @@ func (s fileStamp) isUnchangedFor(d time.Duration) bool {
 	return time.Since(s.lastWriteTime()).Abs() > d
 }
 
-// fileState holds the values that reveal another connection's commit, and can be read without a lock.
+// fileState holds the values that reveal another connection's commit, and can be read without a
+// lock.
 type fileState struct {
 	fileStamp
 	changeCounter [4]byte  // From the database header. It changes with each commit in rollback mode.
@@ -169,7 +169,8 @@ func (h *fileHandles) readState() (state fileState) {
 		_, _ = h.file.ReadAt(state.changeCounter[:], changeCounterOffset)
 	}
 
-	// The lock is checked before the header is read, so that a commit shows in at least one of them.
+	// The lock is checked before the header is read, so that a commit shows in at least one of
+	// them.
 	hasSHM := h.openSHM()
 	h.hasWALWriter = h.isWALWriteLocked()
 	if hasSHM {

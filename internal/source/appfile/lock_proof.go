@@ -18,8 +18,8 @@ import (
 // outlog misses the lock for some of its changes. The proof survives such a change if a lock was
 // seen shortly before, and no program has the -wal open without a lock.
 //
-// The proof ends if the database file itself changes while it has a -wal and no connection. A backup
-// may have been copied over the file, and the old -wal must not be checkpointed into it.
+// The proof ends if the database file itself changes while it has a -wal and no connection. A
+// backup may have been copied over the file, and the old -wal must not be checkpointed into it.
 //
 // outlog's own commands do not count. The proof is never stored, because the application may
 // have changed by the next start.
@@ -91,6 +91,7 @@ func (h *fileHandles) updateProof() fileStamp {
 		// A writer that held the lock at the last check also accounts for the changes since.
 		proof.sawLock, proof.lockAge = true, 0
 	case stamp != proof.stamp:
+		// In WAL mode, any recent lock counts. The caller decides how recent it must be.
 		proof.sawLock = !proof.lastLockAt.IsZero() && h.isWAL()
 		proof.lockAge = now.Sub(proof.lastLockAt)
 	}
@@ -127,8 +128,8 @@ func (h *fileHandles) checkMayWrite() error {
 	return nil
 }
 
-// isWALOpenWithoutLock reports whether a program has the -wal open although no process holds a lock.
-// isCertain is false if the system cannot tell.
+// isWALOpenWithoutLock reports whether a program has the -wal open although no process holds a
+// lock. isCertain is false if the system cannot tell.
 func (h *fileHandles) isWALOpenWithoutLock() (isOpen, isCertain bool) {
 	const attempts = 5 // A connection may open or close between the two checks.
 	for range attempts {

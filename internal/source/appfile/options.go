@@ -35,7 +35,7 @@ type Options struct {
 	// the file, and Remove waits for the write lock like any other writer. Remove needs no lock
 	// proof either, because an operator has asked for the deletion.
 	Trim bool
-	// Logger receives the messages about the file. nil: none.
+	// Logger receives the messages about the file. If it is nil, they are discarded.
 	Logger *slog.Logger
 }
 
@@ -51,7 +51,8 @@ func (o Options) withDefaults() (Options, error) {
 
 	for _, name := range slices.Sorted(maps.Keys(o.Columns)) {
 		if !slices.Contains(columnNames, name) {
-			return o, fmt.Errorf("%w: Columns has the unknown key %q; valid keys: %v", ErrInvalidOption, name, columnNames)
+			return o, fmt.Errorf("%w: Columns has the unknown key %q; valid keys: %v",
+				ErrInvalidOption, name, columnNames)
 		}
 	}
 

@@ -13,9 +13,9 @@ import (
 )
 
 // The last connection to close removes the -wal. If the application closes the file while outlog is
-// reading, and deletes it before cleanUpWAL has run, the -wal stays behind. SQLite would apply it to
-// the next file of that name, so outlog quarantines it under a hidden name. The -wal may hold the
-// only copy of a commit, so it is never deleted, and is restored if its file returns.
+// reading, and deletes it before cleanUpWAL has run, the -wal stays behind. SQLite would apply it
+// to the next file of that name, so outlog quarantines it under a hidden name. The -wal may hold
+// the only copy of a commit, so it is never deleted, and is restored if its file returns.
 
 // quarantineDelay is how long a file must be gone before its -wal is moved.
 const quarantineDelay = 2 * time.Second
@@ -90,7 +90,8 @@ func (o orphanedWAL) quarantine() {
 			platform.BirthTime(o.filePath).After(current.ModTime()) &&
 			platform.FileID(o.filePath) != o.fileID
 		if newFileHasOldWAL {
-			o.logger.Warn("a new file has the -wal of an earlier one, so it may show that file's data", "file", o.filePath,
+			o.logger.Warn("a new file has the -wal of an earlier one, so it may show that file's data",
+				"file", o.filePath,
 				"advice", "close and delete the file with its -wal and -shm, and create it again")
 		}
 		return

@@ -15,7 +15,8 @@ import (
 	"outlog/internal/base/platform"
 )
 
-// Pattern is a path in which each * stands for one or more characters of a name. No other character is special.
+// Pattern is a path in which each * stands for one or more characters of a name. No other character
+// is special.
 type Pattern struct {
 	text                 string
 	root                 string   // The folder before the first *.

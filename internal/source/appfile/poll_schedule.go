@@ -15,7 +15,8 @@ import (
 // polls for two seconds after each write.
 
 const (
-	// Polls are fast for fastPollWindow after a write, and then slow until slowPollWindow has passed.
+	// Polls are fast for fastPollWindow after a write, and then slow until slowPollWindow has
+	// passed.
 	fastPollInterval = time.Millisecond
 	fastPollWindow   = 100 * time.Millisecond
 	slowPollInterval = 10 * time.Millisecond
@@ -29,7 +30,8 @@ const (
 
 	// These replace idlePollInterval where notifications may be delayed. Each poll there opens the
 	// file for a moment. A rollback journal needs fewer polls, because most applications sync its
-	// commits. A file without a -wal in use needs none, because a new -wal is reported at once.
+	// commits. In WAL mode, a file that no program has open needs no extra polls, because a new
+	// -wal is reported at once.
 	delayedWALPollInterval      = 50 * time.Millisecond
 	delayedRollbackPollInterval = 500 * time.Millisecond
 )
@@ -86,7 +88,8 @@ func (p *pollSchedule) setPollingOnly(isPollingOnly bool) {
 	p.isPollingOnly = isPollingOnly
 }
 
-// recordRead records a read whose connection was open from openedAt until now, and starts the cooldown.
+// recordRead records a read whose connection was open from openedAt until now, and starts the
+// cooldown.
 func (p *pollSchedule) recordRead(openedAt, now time.Time, wasTooEarly bool) {
 	p.lastActivity, p.burstStart = now, now
 	p.readTooEarly = wasTooEarly
@@ -118,7 +121,8 @@ func (p *pollSchedule) nextPoll(now time.Time, writer writerState) (pause time.D
 	lacksNotifications := p.isPollingOnly || p.missedNotification
 	mayCommitUnnoticed := sinceActivity < slowPollWindow && (!writer.isLockVisible || p.readTooEarly)
 	switch {
-	case sinceActivity < fastPollWindow && (lacksNotifications || !writer.isLockVisible): // These polls also catch the lock of a short request.
+	case sinceActivity < fastPollWindow && (lacksNotifications || !writer.isLockVisible):
+		// These polls also catch the lock of a short request.
 		return fastPollInterval, false
 	case sinceActivity < slowPollWindow && lacksNotifications:
 		return slowPollInterval, false

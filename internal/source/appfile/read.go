@@ -94,7 +94,8 @@ func (f *File) recheckTableAt(ctx context.Context, q store.Querier, version int6
 		tableErr, isUnusable := errors.AsType[*TableError](err)
 		isUnrelatedTable := isUnusable && f.opts.Optional && !tableErr.resemblesOutbox
 		if isUnrelatedTable {
-			return absentErrorf("%s has no usable outbox table: table %s %s", tableErr.Path, tableErr.Table, tableErr.Problem)
+			return absentErrorf("%s has no usable outbox table: table %s %s",
+				tableErr.Path, tableErr.Table, tableErr.Problem)
 		}
 		if err != nil {
 			return err
@@ -148,7 +149,9 @@ func (f *File) findRows(ctx context.Context, q store.Querier, numbers []int64) (
 
 // readRows returns the rows with numbers in a closed range, up to the bounds of a read. A row whose
 // values SQLite cannot compute is returned as invalid, so that it does not hide the rows after it.
-func (t *outboxTable) readRows(ctx context.Context, q store.Querier, from, through int64) (result []intake.Row, err error) {
+func (t *outboxTable) readRows(
+	ctx context.Context, q store.Querier, from, through int64,
+) (result []intake.Row, err error) {
 	clauses := ` FROM ` + t.quotedName + ` WHERE ` + t.quotedKey + ` BETWEEN ? AND ? ORDER BY ` + t.quotedKey
 	size := 0
 

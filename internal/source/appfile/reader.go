@@ -118,8 +118,9 @@ func (s Snapshot) closeStatements() error {
 	})
 }
 
-// Scan runs a query, and calls visit with the driver's values of each row until visit returns false.
-// It is faster than database/sql, because it converts no values and prepares each query only once.
+// Scan runs a query, and calls visit with the driver's values of each row until visit returns
+// false. It is faster than database/sql, because it converts no values and prepares each query only
+// once.
 func (s Snapshot) Scan(ctx context.Context, query string, args []any, visit func([]driver.Value) bool) error {
 	namedArgs := make([]driver.NamedValue, len(args))
 	for i, arg := range args {

@@ -53,13 +53,15 @@ func (f *File) readSnapshot(ctx context.Context, do readFunc) (err error) {
 	return err
 }
 
-// tryReadSnapshot is one attempt of readSnapshot. SQLite's locks keep out only programs that use the
-// same locks, so it checks before and after the read that no other kind of program was writing.
+// tryReadSnapshot is one attempt of readSnapshot. SQLite's locks keep out only programs that use
+// the same locks, so it checks before and after the read that no other kind of program was writing.
 func (f *File) tryReadSnapshot(ctx context.Context, do readFunc) (err error) {
 	h := &f.handles
 	if err := h.checkForeignWriter(); err != nil {
 		return err
 	}
+
+	// mayBeTorn detects any change from this state on.
 	mode, before, err := f.chooseReadMode()
 	if err != nil {
 		return err
@@ -72,7 +74,8 @@ func (f *File) tryReadSnapshot(ctx context.Context, do readFunc) (err error) {
 			h.mayNeedCleanup = true
 		}
 
-		// A torn read may fail in any way, or not at all. So these errors replace the read's result.
+		// A torn read may fail in any way, or not at all. So these errors replace the read's
+		// result.
 		if unsafeErr := cmp.Or(replacedErr, h.checkForeignWriter()); unsafeErr != nil {
 			err = unsafeErr
 		} else if !isBusy(err) && f.mayBeTorn(before) {
@@ -107,7 +110,8 @@ func (f *File) mayBeTorn(before fileState) bool {
 	h := &f.handles
 	after := h.readState()
 	if f.mode != modeReadOnly {
-		// No lock has protected the read, and an immutable connection also ignores the -wal.
+		// The writer could not see this reader, so any change may have torn the read. An immutable
+		// connection also ignores the -wal, so it would miss the commits there.
 		return after.fileStamp != before.fileStamp || (f.mode == modeImmutable && after.walSize > 0)
 	}
 

@@ -138,8 +138,8 @@ func (h *fileHandles) hasOtherConnection() bool {
 	return hasConflictingLock(h.file, getLock, unix.F_WRLCK, lockRangeStart, lockRangeSize)
 }
 
-// hasClosingConnection reports whether another connection has the whole file locked. In WAL mode, the last
-// connection does that while it closes.
+// hasClosingConnection reports whether another connection has the whole file locked. In WAL mode,
+// the last connection does that while it closes.
 func (h *fileHandles) hasClosingConnection() bool {
 	return hasConflictingLock(h.file, getLock, unix.F_RDLCK, sharedRangeStart, sharedRangeSize)
 }
@@ -160,7 +160,8 @@ func (f *File) removeInWALMode(ctx context.Context, rows []intake.RowRef) (delet
 	}
 	defer tx.Rollback()
 
-	// buildDelete reads, so outlog's own connection gets its read mark before the others are locked.
+	// buildDelete reads, so outlog's own connection gets its read mark before the others are
+	// locked.
 	query, examined, err := f.buildDelete(ctx, tx, rows)
 	if err != nil {
 		return 0, examined, err
@@ -175,7 +176,8 @@ func (f *File) removeInWALMode(ctx context.Context, rows []intake.RowRef) (delet
 	defer f.handles.unblockReaders()
 
 	// If the commit may let readers in for a moment, continue only if the application is idle. It
-	// is then very unlikely to begin a read, and would otherwise keep its rows until its next commit.
+	// is then very unlikely to begin a read, and would otherwise keep its rows until its next
+	// commit.
 	if f.handles.commitMayUnblockReaders() && !f.isAppIdle() {
 		return 0, 0, errFileInUse
 	}

@@ -136,7 +136,8 @@ func unlockAndClose(h *handle) { _ = h.Close() }
 
 // isTrimRunning reports whether `outlog trim` has the file open.
 func (h *fileHandles) isTrimRunning() bool {
-	marker, err := windows.OpenEvent(windows.SYNCHRONIZE, false, windows.StringToUTF16Ptr(trimMarkerPrefix+h.file.identity))
+	marker, err := windows.OpenEvent(windows.SYNCHRONIZE, false,
+		windows.StringToUTF16Ptr(trimMarkerPrefix+h.file.identity))
 	if err != nil {
 		return errors.Is(err, windows.ERROR_ACCESS_DENIED) // Another user holds the marker.
 	}
@@ -144,8 +145,8 @@ func (h *fileHandles) isTrimRunning() bool {
 	return true
 }
 
-// isOpenAnywhere reports whether any process has a file open. Only then does Windows refuse to open it
-// without sharing.
+// isOpenAnywhere reports whether any process has a file open. Only then does Windows refuse to open
+// it without sharing.
 func isOpenAnywhere(path string) (isOpen, isCertain bool) {
 	name, err := windows.UTF16PtrFromString(path)
 	if err != nil {
@@ -166,9 +167,9 @@ func isOpenAnywhere(path string) (isOpen, isCertain bool) {
 // Kinds of lock.
 const sharedLock, exclusiveLock = 0, windows.LOCKFILE_EXCLUSIVE_LOCK
 
-// isLockRefused tries to lock a range of bytes, and reports whether another lock prevents that, even
-// a lock of outlog's own connection. If it gets the lock, it calls whileLocked, unless that is nil,
-// and unlocks again.
+// isLockRefused tries to lock a range of bytes, and reports whether another lock prevents that,
+// even a lock of outlog's own connection. If it gets the lock, it calls whileLocked, unless that is
+// nil, and unlocks again.
 func (h *handle) isLockRefused(lockType, start, count uint32, whileLocked func()) bool {
 	err := h.withFile(windows.GENERIC_READ, func(f *os.File) error {
 		fd := windows.Handle(f.Fd())
@@ -187,8 +188,8 @@ func (h *handle) isLockRefused(lockType, start, count uint32, whileLocked func()
 }
 
 // isWriteLocked reports whether another connection is writing to a file with a rollback journal,
-// with SQLite's default locks. Like SQLite at the start of a read, it takes the read lock, and tries
-// the reserved byte only if there is a journal.
+// with SQLite's default locks. Like SQLite at the start of a read, it takes the read lock, and
+// tries the reserved byte only if there is a journal.
 func (h *fileHandles) isWriteLocked() bool {
 	if h.isWAL() {
 		return false
@@ -215,8 +216,8 @@ func (h *fileHandles) hasOtherConnection() bool {
 	return !h.isConnected && h.openSHM() && h.hasOtherReader()
 }
 
-// hasClosingConnection reports whether another connection has the whole file locked. In WAL mode, the last
-// connection does that while it closes.
+// hasClosingConnection reports whether another connection has the whole file locked. In WAL mode,
+// the last connection does that while it closes.
 func (h *fileHandles) hasClosingConnection() bool {
 	return h.file.isLockRefused(sharedLock, sharedRangeStart, sharedRangeSize, nil)
 }

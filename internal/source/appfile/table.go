@@ -197,7 +197,8 @@ func (t *outboxTable) buildSelectList(ctx context.Context, q store.Querier, opts
 		case found:
 			// CASE also drops the declared type, which would make the driver convert the value.
 			quoted := quoteIdentifier(column.name)
-			expressions = append(expressions, fmt.Sprintf("CASE WHEN octet_length(%[1]s) <= %[2]d THEN %[1]s END", quoted, limit))
+			expressions = append(expressions,
+				fmt.Sprintf("CASE WHEN octet_length(%[1]s) <= %[2]d THEN %[1]s END", quoted, limit))
 			oversizeExpr += fmt.Sprintf(" WHEN octet_length(%[1]s) > %[2]d THEN '%[3]s has ' || octet_length(%[1]s)",
 				quoted, limit, name)
 			t.layout.Columns[name] = column.name
@@ -228,7 +229,8 @@ func (t *outboxTable) checkEventIDColumn(opts Options, columns []columnInfo, nam
 				strings.Trim(t.quotedKey, `"`))
 	}
 	if isConstantDefault(column.defaultSQL) {
-		return opts.tableError(fmt.Sprintf("gives all rows the same identity: the default of column %s is a constant", name),
+		return opts.tableError(
+			fmt.Sprintf("gives all rows the same identity: the default of column %s is a constant", name),
 			"if a schema dump has made the table, drop it and use the migration that `outlog init` prints")
 	}
 	return nil
@@ -250,8 +252,8 @@ func hasAutoincrement(ddl string) bool {
 	return strings.Contains(strings.ToUpper(quotesAndComments.ReplaceAllString(ddl, " ")), "AUTOINCREMENT")
 }
 
-// isConstantDefault reports whether a default gives every row the same id. Some tools dump the text of
-// a function as a constant.
+// isConstantDefault reports whether a default gives every row the same id. Some tools dump the text
+// of a function as a constant.
 func isConstantDefault(defaultSQL sql.NullString) bool {
 	hasDefault := defaultSQL.Valid && defaultSQL.String != "''" && !strings.EqualFold(defaultSQL.String, "NULL")
 	return hasDefault && !functionCall.MatchString(quotesAndComments.ReplaceAllString(defaultSQL.String, " "))

@@ -74,7 +74,8 @@ func parseTime(value any) time.Time {
 		return t
 	}
 
-	// Go's Time.String appends the zone's name and a monotonic reading to the first of otherLayouts.
+	// Go's Time.String appends the zone's name and a monotonic reading to the first of
+	// otherLayouts.
 	if words := strings.Fields(text); len(words) > 3 {
 		return parseWithLayouts(otherLayouts[:1], strings.Join(words[:3], " "))
 	}

@@ -9,8 +9,8 @@ import (
 	"strings"
 )
 
-// This file is the fast path for a backlog, in which most keys are new. One query checks the keys of
-// a whole batch, and the rows with new keys are recorded at the end with multi-row INSERTs. That
+// This file is the fast path for a backlog, in which most keys are new. One query checks the keys
+// of a whole batch, and the rows with new keys are recorded at the end with multi-row INSERTs. That
 // delay is safe, because no other row of the transaction looks up such a key.
 
 // rowsPerInsert is small, because the driver binds arguments in quadratic time.
@@ -55,7 +55,8 @@ func (t *importTx) findNewKeys(ctx context.Context, rows []Row) error {
 	})
 }
 
-// recordRow records that a row is imported. A row with a new key is buffered until flushPendingRows.
+// recordRow records that a row is imported. A row with a new key is buffered until
+// flushPendingRows.
 func (t *importTx) recordRow(ctx context.Context, row importedRow) error {
 	if t.isNewKey[row.identity.key] {
 		t.pendingRows = append(t.pendingRows, row)

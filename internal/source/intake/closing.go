@@ -153,8 +153,8 @@ func (t *Tenants) drainTenant(ctx context.Context, name string) (recordID int64,
 // maxHeldRowsInError is how many row numbers the error of refuseHeldRows lists.
 const maxHeldRowsInError = 10
 
-// refuseHeldRows returns an error if a source has rows that are invalid, or wait behind an invalid one.
-// They can only become events while their file is read.
+// refuseHeldRows returns an error if a source has rows that are invalid, or wait behind an invalid
+// one. They can only become events while their file is read.
 func refuseHeldRows(ctx context.Context, q store.Querier, source string) error {
 	var total int64
 	scan := func(rows *sql.Rows, number *string) error { return rows.Scan(number, &total) }

@@ -29,11 +29,12 @@ type copyEvidence struct {
 
 func (e copyEvidence) isCopy() bool { return e.fingerprint != 0 }
 
-// movedAside takes the place of a fingerprint if the file is the original itself, renamed in the
-// way of acme to acme.old.
+// movedAside takes the place of a fingerprint if the file is the original itself, after a rename
+// such as acme to acme.old.
 const movedAside = 2
 
-// fingerprint hashes a row's key, time and content. The result is odd, so it is never 0 or movedAside.
+// fingerprint hashes a row's key, time and content. The result is odd, so it is never 0 or
+// movedAside.
 func fingerprint(row *Row) int64 {
 	return hash64(row.Key, formatMillis(row.CreatedAt), strconv.FormatInt(hashContent(&row.Event), 10)) | 1
 }
@@ -58,9 +59,9 @@ func (r *sourceRecord) findOriginal(ctx context.Context, q store.Querier, rows [
 		}
 	}
 
-	// Tenants often begin with equal rows. So of the rows without a globally unique key, only one is
-	// compared: the first after row 1 that has a time. If outlog has seen the table empty, no such
-	// row is compared.
+	// Tenants often begin with equal rows. So of the rows without a globally unique key, only one
+	// is compared: the first after row 1 that has a time. If outlog has seen the table empty, no
+	// such row is compared.
 	onlyGlobalKeys := r.wasEmpty
 	for i := range rows {
 		row := &rows[i]
@@ -73,7 +74,8 @@ func (r *sourceRecord) findOriginal(ctx context.Context, q store.Querier, rows [
 		}
 
 		var scope int64
-		found, err := store.Found(q.QueryRowContext(ctx, query, identity.key, identity.content, identity.isGlobal, identity.createdAt, r.id), &scope)
+		found, err := store.Found(q.QueryRowContext(ctx, query,
+			identity.key, identity.content, identity.isGlobal, identity.createdAt, r.id), &scope)
 		if err != nil {
 			return copyEvidence{}, err
 		}
@@ -86,8 +88,8 @@ func (r *sourceRecord) findOriginal(ctx context.Context, q store.Querier, rows [
 	return copyEvidence{}, nil
 }
 
-// checkNotCopy returns errCopy if a batch shows that a tenant's file is a copy. The caller must call
-// unlock after it has imported the batch, and also after an error.
+// checkNotCopy returns errCopy if a batch shows that a tenant's file is a copy. The caller must
+// call unlock after it has imported the batch, and also after an error.
 func (r *resolver) checkNotCopy(ctx context.Context, batch Batch) (unlock func(), err error) {
 	unlock = func() {}
 	if r.record.current().tenant == "" {
@@ -103,8 +105,9 @@ func (r *resolver) checkNotCopy(ctx context.Context, batch Batch) (unlock func()
 	return unlock, r.holdIfCopy(ctx, batch)
 }
 
-// syncAncestors syncs the folders above a folder, so that a new tenant's folder survives a power cut.
-// It ignores errors, because the application creates nothing in a folder that this user cannot read.
+// syncAncestors syncs the folders above a folder, so that a new tenant's folder survives a power
+// cut. It ignores errors, because the application creates nothing in a folder that this user cannot
+// read.
 func syncAncestors(folder string) {
 	for ; folder != filepath.Dir(folder); folder = filepath.Dir(folder) {
 		_ = platform.SyncDir(filepath.Dir(folder))
@@ -147,9 +150,9 @@ func (r *resolver) holdIfCopy(ctx context.Context, batch Batch) (err error) {
 	return nil
 }
 
-// continuity says how well a tenant's file continues the rows that were imported from it. The higher
-// the value, the more likely the file is a copy. The file's id on disk is not enough to tell,
-// because cp overwrites a file in place.
+// continuity says how well a tenant's file continues the rows that were imported from it. The
+// higher the value, the more likely the file is a copy. The file's id on disk is not enough to
+// tell, because cp overwrites a file in place.
 type continuity int64
 
 const (

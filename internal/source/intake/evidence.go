@@ -43,8 +43,9 @@ func (l *eventLocation) lostError() error {
 	return damage.Errorf("the log has lost the event of row %d", l.number)
 }
 
-// Prove returns a proof of which events are finished, which is needed to delete rows. If the log may
-// be damaged, the error matches sqlcode.ErrDamaged, and the damage marker stops later removals too.
+// Prove returns a proof of which events are finished, which is needed to delete rows. If the log
+// may be damaged, the error matches sqlcode.ErrDamaged, and the damage marker stops later removals
+// too.
 func Prove(ctx context.Context, db *store.DB) (*delivery.Proof, error) {
 	if err := damage.CheckMayDelete(db.Path()); err != nil {
 		return nil, err

@@ -12,7 +12,8 @@ import (
 	"outlog/store"
 )
 
-// maxConcurrentSteps bounds the connections and the rows in memory, however many files have changed.
+// maxConcurrentSteps bounds the connections and the rows in memory, however many files have
+// changed.
 const maxConcurrentSteps = 8
 
 // Group coordinates the intakes of one log during one run. It computes once what each intake needs
@@ -96,8 +97,8 @@ func (g *Group) acquireStepSlot(ctx context.Context) (release func(), ok bool) {
 	}
 }
 
-// lockFirstRows lets one tenant at a time compare and import its first rows. Otherwise two files with
-// the same rows could both pass as the original.
+// lockFirstRows lets one tenant at a time compare and import its first rows. Otherwise two files
+// with the same rows could both pass as the original.
 func (g *Group) lockFirstRows() (unlock func()) {
 	g.firstRowsMu.Lock()
 	return g.firstRowsMu.Unlock

@@ -123,7 +123,8 @@ type Progress struct {
 	Stuck int64 // The rows that were held since the last import of an event.
 }
 
-// ReadProgress returns the progress of each source that has made any, by its path. It requires the current format.
+// ReadProgress returns the progress of each source that has made any, by its path. It requires the
+// current format.
 func ReadProgress(ctx context.Context, db *store.DB) (map[string]Progress, error) {
 	byPath := map[string]Progress{}
 	_, err := store.All(ctx, private.Reader(db), func(rows *sql.Rows, p *Progress) error {
@@ -135,9 +136,9 @@ func ReadProgress(ctx context.Context, db *store.DB) (map[string]Progress, error
 	return byPath, err
 }
 
-// Redrive asks the running intake to retry an invalid row, or all invalid rows if eventID is "". The
-// intake reads the row again, because the application may have corrected it. Redrive returns the
-// number of rows, and ErrNotHeld for an unknown id.
+// Redrive asks the running intake to retry an invalid row, or all invalid rows if eventID is "".
+// The intake reads the row again, because the application may have corrected it. Redrive returns
+// the number of rows, and ErrNotHeld for an unknown id.
 func Redrive(ctx context.Context, db *store.DB, eventID string) (int64, error) {
 	return applyToOneOrAll(ctx, db, eventID, func(ids []string) (int64, error) {
 		return RedriveRows(ctx, db, ids, "")

@@ -86,16 +86,16 @@ func (t *importTx) identify(ctx context.Context, row *Row, content int64, eventI
 	return t.record.identify(row, content), nil
 }
 
-// isRecurrence reports whether a row has the key and the content of an earlier row, but is a separate
-// event because it was created at another time.
+// isRecurrence reports whether a row has the key and the content of an earlier row, but is a
+// separate event because it was created at another time.
 func (t *importTx) isRecurrence(ctx context.Context, row *Row, identity rowIdentity, eventID string) (bool, error) {
 	const (
 		selectEarlier = `SELECT event_id, created_at FROM intake_imported WHERE key = ? AND scope = ? AND content = ?`
 		selectHeader  = `SELECT coalesce(headers ->> ?, '') FROM outbox WHERE event_id = ?`
 	)
 
-	// The time matters for an integer key. In a tenant's file that was replaced, it matters for other
-	// keys too, because the file may belong to a new customer.
+	// The time matters for an integer key. In a tenant's file that was replaced, it matters for
+	// other keys too, because the file may belong to a new customer.
 	isInReplacedFile := t.record.rereadAt != 0 && row.Key != ""
 	timeMatters := identity.createdAt != 0 && (isInReplacedFile || row.hasTimedIntegerKey())
 	if !timeMatters {
@@ -150,7 +150,8 @@ func addToHistory(ctx context.Context, tx *store.Tx, rows ...importedRow) error 
 		if id, err := ulid.ParseStrict(row.eventID); err == nil {
 			idBytes = id[:]
 		}
-		args = append(args, row.identity.key, row.identity.scope, row.identity.content, idBytes, row.identity.createdAt, tx.Now().Unix())
+		args = append(args, row.identity.key, row.identity.scope, row.identity.content,
+			idBytes, row.identity.createdAt, tx.Now().Unix())
 	}
 
 	_, err := tx.ExecContext(ctx, insertHistory(len(rows)), args...)
@@ -172,8 +173,8 @@ func (s ulidScanner) Scan(value any) error {
 // maxEventIDs bounds the result of EventIDs.
 const maxEventIDs = 100
 
-// EventIDs returns the ids of up to 100 events whose rows had key as their event_id. It returns none
-// for a log without an intake.
+// EventIDs returns the ids of up to 100 events whose rows had key as their event_id. It returns
+// none for a log without an intake.
 func EventIDs(ctx context.Context, db *store.DB, key string) ([]string, error) {
 	hasTable, err := parked.HasTable(ctx, private.Reader(db), "intake_imported")
 	if err != nil {
@@ -183,7 +184,8 @@ func EventIDs(ctx context.Context, db *store.DB, key string) ([]string, error) {
 		return nil, nil
 	}
 
-	// Format 1 stored only event ids. After the six bytes of their time, they depend only on the key.
+	// Format 1 stored only event ids. After the six bytes of their time, they depend only on the
+	// key.
 	const query = `
 		SELECT event_id FROM intake_imported WHERE key = ?1 AND event_id IS NOT NULL
 		UNION

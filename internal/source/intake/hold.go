@@ -15,8 +15,8 @@ import (
 // stays in the source. The log also keeps a copy, in case the application deletes the row. Copies
 // have a quota, because they must never use up the space that other rows' events need.
 
-// heldState is the column state of intake_held. Queries spell the states out, so that SQLite can match
-// them with its partial indexes.
+// heldState is the column state of intake_held. Queries spell the states out, so that SQLite can
+// match them with its partial indexes.
 type heldState string
 
 const (
@@ -45,8 +45,8 @@ type heldUsage struct{ rows, bytes int64 }
 
 func (imp *importer) hasHeldRows() bool { return imp.held.rows > 0 }
 
-// recountHeldRows reads imp.held from the database. That is needed at the start and after a discard.
-// The importer's own transactions keep the count up to date otherwise.
+// recountHeldRows reads imp.held from the database. That is needed at the start and after a
+// discard. The importer's own transactions keep the count up to date otherwise.
 func (imp *importer) recountHeldRows(ctx context.Context) error {
 	const query = `
 		SELECT count(*), coalesce(sum(length(row) + ?), 0)
@@ -149,8 +149,8 @@ func (t *importTx) refreshHeldRow(ctx context.Context, row *Row, eventID string)
 	return errors.Join(err, updateErr)
 }
 
-// isBlocked reports whether an earlier row of the same aggregate is held. A row without an aggregate
-// is never blocked.
+// isBlocked reports whether an earlier row of the same aggregate is held. A row without an
+// aggregate is never blocked.
 func (t *importTx) isBlocked(ctx context.Context, row *Row) (isBlocked bool, err error) {
 	if t.held.rows == 0 || row.Event.AggregateType == "" || row.Event.AggregateID == "" {
 		return false, nil

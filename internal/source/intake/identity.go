@@ -38,11 +38,12 @@ func (r *Row) keyHash(createdAt time.Time) int64 {
 	return hash64(r.Key, formatMillis(createdAt))
 }
 
-// format3KeyHash returns the hash as format 3 stored it. That format could parse fewer kinds of time.
+// format3KeyHash returns the hash as format 3 stored it. That format could parse fewer kinds of
+// time.
 func (r *Row) format3KeyHash() int64 { return r.keyHash(r.IDTime) }
 
-// hasTimedIntegerKey reports whether the row has an integer key and a time. The time is then part of
-// its identity, because a restored or emptied table gives the same integers to other events.
+// hasTimedIntegerKey reports whether the row has an integer key and a time. The time is then part
+// of its identity, because a restored or emptied table gives the same integers to other events.
 func (r *Row) hasTimedIntegerKey() bool {
 	const maxInt64Length = 20
 	if r.CreatedAt.IsZero() || len(r.KeyText) > maxInt64Length {
@@ -58,8 +59,8 @@ func hashContent(e *outbox.Event) int64 {
 	return hash64(e.AggregateType, e.AggregateID, e.Type, string(e.Payload))
 }
 
-// canonicalKey normalizes the spelling of a key. isGlobal reports whether the key is globally unique,
-// which is assumed of a ULID, a UUID and any 32 hexadecimal digits.
+// canonicalKey normalizes the spelling of a key. isGlobal reports whether the key is globally
+// unique, which is assumed of a ULID, a UUID and any 32 hexadecimal digits.
 func canonicalKey(key string) (text string, isGlobal bool) {
 	if id, err := ulid.ParseStrict(strings.ToUpper(key)); err == nil {
 		return id.String(), true

@@ -13,8 +13,8 @@ import (
 )
 
 // This file has the path of a new, valid row, from the read to its event. The rare cases have their
-// own files: a table that has changed (rewind.go), a copy of a tenant's file (copies.go), a row that
-// was read before (duplicates.go), and an invalid row (hold.go).
+// own files: a table that has changed (rewind.go), a copy of a tenant's file (copies.go), a row
+// that was read before (duplicates.go), and an invalid row (hold.go).
 
 // importer decides which rows are new, and turns them into events.
 type importer struct {
@@ -80,7 +80,8 @@ func (imp *importer) importNewRows(ctx context.Context) error {
 		return err
 	}
 
-	// An operator's acceptance of a copy covers only this batch, and another read is needed to end it.
+	// An operator's acceptance of a copy covers only this batch, and another read is needed to end
+	// it.
 	mustEndAcceptance := imp.record.current().isAccepted && len(batch.Rows) > 0
 	imp.needsRead = batch.More() || mustEndAcceptance
 
@@ -149,8 +150,8 @@ type importTx struct {
 	bulkBuffer
 }
 
-// transact runs do in one import transaction. The commit does not wait for the disk, because after a
-// power cut the rows are still in the source, and are imported again.
+// transact runs do in one import transaction. The commit does not wait for the disk, because after
+// a power cut the rows are still in the source, and are imported again.
 func (imp *importer) transact(ctx context.Context, side cursorSide, do func(*importTx) error) error {
 	// An event must not survive a power cut that undoes the application's commit.
 	if err := imp.source.Sync(); err != nil {
@@ -188,7 +189,8 @@ func (imp *importer) transact(ctx context.Context, side cursorSide, do func(*imp
 	return nil
 }
 
-// importRows imports at least one row, and stores the new cursor if the rows are after the old one.
+// importRows imports rows, which must not be empty. If they are after the cursor, it stores the new
+// cursor too.
 func (t *importTx) importRows(ctx context.Context, rows []Row) error {
 	lastNumber := rows[len(rows)-1].Number
 	entries, err := t.record.readLedger(ctx, t.tx, rows[0].Number, lastNumber)
@@ -268,8 +270,8 @@ func (t *importTx) appendOrHold(ctx context.Context, row *Row, id string) (strin
 	return id, nil
 }
 
-// appendEvent appends a row's event to the log. usedID differs from id if another event has that id.
-// If the row is invalid, nothing is appended, and invalidReason says why.
+// appendEvent appends a row's event to the log. usedID differs from id if another event has that
+// id. If the row is invalid, nothing is appended, and invalidReason says why.
 func (t *importTx) appendEvent(ctx context.Context, row *Row, id string) (usedID, invalidReason string, err error) {
 	if row.Invalid != "" {
 		return id, row.Invalid, nil
@@ -339,5 +341,5 @@ func validText(s string) string { return strings.ToValidUTF8(s, "\uFFFD") }
 // boundedText truncates s to maxKeyBytes, and makes it valid UTF-8.
 func boundedText(s string) string { return validText(s[:min(len(s), maxKeyBytes)]) }
 
-// minRowNumber is below the number of every row.
+// minRowNumber is where a read of all rows begins, because row numbers may be negative.
 const minRowNumber = math.MinInt64

@@ -82,8 +82,8 @@ var upsertLedger = multiRowInsert(`
 		position = iif(excluded.position > 0 OR event_id <> excluded.event_id, excluded.position, position)`,
 	`(?, ?, ?, ?)`)
 
-// addToLedger records each row's event, and that event's position. The position is NULL for a held or
-// skipped row, and 0 for a row that has come back after its event was pruned. An existing entry
+// addToLedger records each row's event, and that event's position. The position is NULL for a held
+// or skipped row, and 0 for a row that has come back after its event was pruned. An existing entry
 // keeps the position of its pruned event.
 func (r *sourceRecord) addToLedger(ctx context.Context, tx *store.Tx, rows ...importedRow) error {
 	args := append(make([]any, 0, 1+4*len(rows)), r.id)
@@ -118,8 +118,8 @@ func AnySkipped(ctx context.Context, q store.Querier) (exists bool, err error) {
 	return exists, err
 }
 
-// HasEventsWithoutRows reports whether the row of any unfinished event has left its table, as happens
-// when the application's file is restored.
+// HasEventsWithoutRows reports whether the row of any unfinished event has left its table, as
+// happens when the application's file is restored.
 func AnyRowless(ctx context.Context, q store.Querier) (exists bool, err error) {
 	const query = `
 		SELECT EXISTS (

@@ -28,6 +28,7 @@ func legacyKeys(row *Row) (keys []string) {
 
 	e := &row.Event
 	for _, createdAt := range []time.Time{row.IDTime, {}} {
+		// The copy of the payload makes nil encode as "", and not as null.
 		fields := []any{row.Number, createdAt, e.AggregateType, e.AggregateID, e.Type, append([]byte{}, e.Payload...)}
 		encoded, _ := json.Marshal(fields) // These types always encode.
 		sum := sha256.Sum256(encoded)
@@ -36,9 +37,9 @@ func legacyKeys(row *Row) (keys []string) {
 	return keys
 }
 
-// findLegacyEvent reports whether format 1 has read a row, and returns the row's event. eventID is ""
-// if that event is neither in the log nor held. The row then counts as skipped and is never deleted,
-// because a pruned event cannot be told from a skipped row.
+// findLegacyEvent reports whether format 1 has read a row, and returns the row's event. eventID is
+// "" if that event is neither in the log nor held. The row then counts as skipped and is never
+// deleted, because a pruned event cannot be told from a skipped row.
 func (t *importTx) findLegacyEvent(
 	ctx context.Context, row *Row, identity rowIdentity,
 ) (eventID string, found bool, err error) {

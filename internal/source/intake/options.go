@@ -6,26 +6,29 @@ import (
 
 // Options configures an Intake. The zero value of each field is its default.
 type Options struct {
-	// From says where to begin in a source that is new to the log: Beginning or Now. If it is empty,
-	// the intake imports all rows, but Check and Begin return a *FromError for more than 100 rows.
+	// From says where to begin in a source that is new to the log: Beginning or Now. If it is
+	// empty, the intake imports all rows, but Check and Begin return a *FromError for more than 100
+	// rows.
 	From string
-	// Marks, unless it is nil, limits From to the rows that were there before the application started.
+	// Marks, unless it is nil, limits From to the rows that were there before the application
+	// started.
 	Marks *Marks
 	// Remove says whether finished rows are deleted from the source. If it is nil, they are deleted
 	// unless the source says that other programs may need them.
 	Remove *bool
 	// Group has all sources of the log. By default, the source is alone in a new group.
 	Group *Group
-	// MaxHeldBytes limits the space that held rows take in the log. Each source of the group gets an
-	// equal share. 0 means no limit.
+	// MaxHeldBytes limits the space that held rows take in the log. Each source of the group gets
+	// an equal share. 0 means no limit.
 	Room int64
 	// Restored says that the log's database is a backup that has not been used yet.
 	Restored bool
-	// Expected says that the application is about to create the source, unless it has ever been read.
+	// Expected says that the application is about to create the source, unless it has ever been
+	// read.
 	Expected bool
 	// Optional says that the source need not exist, unless it has ever been read.
 	Optional bool
-	// Logger receives the intake's messages. nil: none.
+	// Logger receives the intake's messages. If it is nil, they are discarded.
 	Logger *slog.Logger
 
 	tenant string // It is "" for a listed file.

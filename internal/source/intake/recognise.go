@@ -10,9 +10,9 @@ import (
 	"outlog/store"
 )
 
-// findRecord returns the source's record, or the zero record for a new source. A file that has stayed
-// listed is recognised by its location, and any other file by its last imported row. The file's name
-// alone proves nothing, because every customer's file may be called app.db.
+// findRecord returns the source's record, or the zero record for a new source. A file that has
+// stayed listed is recognised by its location, and any other file by its last imported row. The
+// file's name alone proves nothing, because every customer's file may be called app.db.
 func (r *resolver) findRecord(ctx context.Context, batch Batch, isReadable bool) (byLocation sourceRecord, err error) {
 	if r.opts.tenant != "" {
 		return r.findTenantRecord(ctx)
@@ -87,8 +87,11 @@ func (r *resolver) findRecordByLastRow(ctx context.Context, batch Batch) (source
 	return sourceRecord{}, nil
 }
 
-// matchOrphan returns the orphan's full record if it belongs to the source, or else the zero record.
-func (r *resolver) matchOrphan(ctx context.Context, batch Batch, orphan orphanedRecord, isSameFile bool) (sourceRecord, error) {
+// matchOrphan returns the orphan's full record if it belongs to the source, or else the zero
+// record.
+func (r *resolver) matchOrphan(
+	ctx context.Context, batch Batch, orphan orphanedRecord, isSameFile bool,
+) (sourceRecord, error) {
 	row, err := r.findRow(ctx, batch, orphan.cursor)
 	if err != nil {
 		return sourceRecord{}, err
@@ -136,9 +139,12 @@ func (r *resolver) findRow(ctx context.Context, batch Batch, number int64) (*Row
 	return &batch.Rows[i], nil
 }
 
-// isConclusiveMatch reports whether row is the record's last imported row, and the match cannot be a
-// coincidence. Two customers' files often begin with equal rows, and confusing them would drop events.
-func (r *resolver) isConclusiveMatch(ctx context.Context, record sourceRecord, row *Row, isSameFile bool) (bool, error) {
+// isConclusiveMatch reports whether row is the record's last imported row, and the match cannot be
+// a coincidence. Two customers' files often begin with equal rows, and confusing them would drop
+// events.
+func (r *resolver) isConclusiveMatch(
+	ctx context.Context, record sourceRecord, row *Row, isSameFile bool,
+) (bool, error) {
 	isCursorRow, err := record.isCursorRow(ctx, private.Reader(r.db), row)
 	if err != nil {
 		return false, err

@@ -136,8 +136,8 @@ func deleteRecord(ctx context.Context, tx *store.Tx, id int64) error {
 	return errors.Join(err, tenantErr)
 }
 
-// changeLayout stores a new layout. It clears the ledger's hashes whose columns have changed, so that
-// rows are still recognised by their number and the remaining hash.
+// changeLayout stores a new layout. It clears the ledger's hashes whose columns have changed, so
+// that rows are still recognised by their number and the remaining hash.
 func (r *sourceRecord) changeLayout(ctx context.Context, tx *store.Tx, to Layout) error {
 	from := r.layout
 	r.layout = to
@@ -188,16 +188,17 @@ func (l Layout) equal(other Layout) bool {
 	return l.Table == other.Table && maps.Equal(l.Columns, other.Columns)
 }
 
-// fileLocation has the forms of a path that a record may contain: as configured, relative to the data
-// directory, and with symbolic links resolved. Computing them takes many system calls.
+// fileLocation has the forms of a path that a record may contain: as configured, relative to the
+// data directory, and with symbolic links resolved. Computing them takes many system calls.
 type fileLocation struct{ path, relative, resolved string }
 
 func locate(db *store.DB, path string) fileLocation {
 	return fileLocation{path: path, relative: relativeToDataDir(db, path), resolved: platform.Resolve(path)}
 }
 
-// isAt reports whether the source was last seen at a location, by either its absolute or its relative
-// path. A record of format 1 has no relative path, and is also compared with the resolved path.
+// isAt reports whether the source was last seen at a location, by either its absolute or its
+// relative path. A record of format 1 has no relative path, and is also compared with the resolved
+// path.
 func (r *sourceRecord) isAt(location fileLocation) bool {
 	if r.path == location.path || r.relativePath == location.relative {
 		return true
@@ -235,7 +236,8 @@ func dataDir(db *store.DB) string {
 	return filepath.Dir(platform.Resolve(platform.Absolute(db.Path())))
 }
 
-// mayExistElsewhere reports whether the record's file may still exist at another location than path.
+// mayExistElsewhere reports whether the record's file may still exist at another location than
+// path.
 func (r *sourceRecord) mayExistElsewhere(db *store.DB, path string) bool {
 	if r.isAt(locate(db, path)) {
 		return false

@@ -176,7 +176,8 @@ func (r *releaser) release(ctx context.Context, due []dueRow) error {
 }
 
 // releaseRows retries held rows in order, and stops each aggregate at a row that is still invalid.
-// currentRows has the source's row for each due row. If it is shorter, the rest waits for a later step.
+// currentRows has the source's row for each due row. If it is shorter, the rest waits for a later
+// step.
 func (t *importTx) releaseRows(ctx context.Context, due []dueRow, currentRows []*Row) error {
 	type aggregate struct{ aggregateType, id string }
 	isStopped := map[aggregate]bool{} // It has an entry for each aggregate that was attempted.

@@ -53,7 +53,8 @@ func (r *remover) onLogCommit() {
 	}
 }
 
-// waitsForLogCommit reports whether rows are waiting, and no further pass is requested for them yet.
+// waitsForLogCommit reports whether rows are waiting, and no further pass is requested for them
+// yet.
 func (r *remover) waitsForLogCommit() bool { return r.hasWaitingRows && !r.schedule.isRequested }
 
 // waitForProof blocks until no proof that the remover has started is running.
@@ -144,8 +145,8 @@ func (r *remover) deleteRows(ctx context.Context, rows []RowRef) error {
 	return err
 }
 
-// retryPassLater ends a pass whose step has failed, and requests another pass. The delay doubles each
-// time, but starts over if the failed step has deleted some rows.
+// retryPassLater ends a pass whose step has failed, and requests another pass. The delay doubles
+// each time, but starts over if the failed step has deleted some rows.
 func (r *remover) retryPassLater(deleted int64) {
 	if deleted > 0 {
 		r.blockedDelay = 0

@@ -17,9 +17,9 @@ import (
 	"outlog/store"
 )
 
-// Repair restores a corrupt event from its row, as damage.WithRepair requires. The result must match
-// the event's checksum, so a row that has changed restores nothing. The intakes must have begun.
-// Repair is slow, because it scans the whole ledger.
+// Repair restores a corrupt event from its row, as damage.WithRepair requires. The result must
+// match the event's checksum, so a row that has changed restores nothing. The intakes must have
+// begun. Repair is slow, because it scans the whole ledger.
 func Repair(ctx context.Context, db *store.DB, intakes []*Intake, position int64) error {
 	const selectEvent = `SELECT ` + damage.EventColumns + `, checksum FROM outbox WHERE position = ?`
 	stored, err := damage.ScanEvent(private.Reader(db).QueryRowContext(ctx, selectEvent, position))
@@ -97,8 +97,8 @@ const (
 	headersIndex       = 10
 )
 
-// rebuildValues returns a copy of a stored event's values, in which those that come from the row are
-// computed again from event, in the same way as the log computes them.
+// rebuildValues returns a copy of a stored event's values, in which those that come from the row
+// are computed again from event, in the same way as the log computes them.
 func rebuildValues(stored []driver.Value, event outbox.Received) []driver.Value {
 	headers := map[string]string{}
 	if !event.CreatedAt.IsZero() {
@@ -119,8 +119,8 @@ func rebuildValues(stored []driver.Value, event outbox.Received) []driver.Value 
 	return values
 }
 
-// overwriteEvent updates a stored event, which no other code does. It drops the trigger that forbids
-// updates, and creates it again in the same transaction.
+// overwriteEvent updates a stored event, which no other code does. It drops the trigger that
+// forbids updates, and creates it again in the same transaction.
 func overwriteEvent(ctx context.Context, tx *store.Tx, values []driver.Value) error {
 	const selectTrigger = `SELECT sql FROM sqlite_schema WHERE name = 'outbox_no_update'`
 	var createTrigger string

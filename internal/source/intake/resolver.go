@@ -15,7 +15,8 @@ import (
 )
 
 // resolver identifies the file behind a source. It finds the file's record (recognise.go,
-// tenancy.go), decides where a new source begins (start.go, marks.go), and detects copies (copies.go).
+// tenancy.go), decides where a new source begins (start.go, marks.go), and detects copies
+// (copies.go).
 type resolver struct {
 	dependencies
 	record *recordKeeper
@@ -36,7 +37,9 @@ type resolution struct {
 
 // resolve reads the source's first rows and finds its record. For a new source it also decides
 // where to begin. It does not store the record.
-func (r *resolver) resolve(ctx context.Context, read func(context.Context, int64) (Batch, error)) (result resolution, err error) {
+func (r *resolver) resolve(
+	ctx context.Context, read func(context.Context, int64) (Batch, error),
+) (result resolution, err error) {
 	result.firstBatch, result.readErr = read(ctx, minRowNumber)
 	if result.sourceRecord, err = r.findRecord(ctx, result.firstBatch, result.readErr == nil); err != nil {
 		return result, err
@@ -171,7 +174,8 @@ func (r *resolver) saveRecord(
 			return nil
 		}
 
-		// The row at the cursor must be in the ledger at once. The first audit adds the other skipped rows.
+		// The row at the cursor must be in the ledger at once. The first audit adds the other
+		// skipped rows.
 		ref := lastSkipped.Ref()
 		row := importedRow{identity: record.identify(lastSkipped, ref.contentHash), ref: ref}
 		return errors.Join(record.addToLedger(ctx, tx, row), addToHistory(ctx, tx, row))

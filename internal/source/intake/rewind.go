@@ -29,7 +29,8 @@ func (imp *importer) recordSourceInfo(ctx context.Context, batch Batch) error {
 
 	if imp.lastRead.resolvedPath != "" && imp.lastRead.resolvedPath != batch.File {
 		imp.status.reportNotice(Reread, fmt.Sprintf(
-			"the path now leads to %s; rows that are still written to %s are not read", batch.File, imp.lastRead.resolvedPath))
+			"the path now leads to %s; rows that are still written to %s are not read",
+			batch.File, imp.lastRead.resolvedPath))
 	}
 	if !batch.Modified.Equal(imp.lastRead.modTime) || imp.lastRead.sharedReason != batch.Shared {
 		imp.audit.request()

@@ -36,7 +36,8 @@ type Source interface {
 	Close() error
 }
 
-// Row is a row of an outbox table. Held rows are stored as JSON, so the field names must not change.
+// Row is a row of an outbox table. Held rows are stored as JSON, so the field names must not
+// change.
 type Row struct {
 	Number int64
 	// Key is the application's own id of the event, byte for byte, or "" if the row has none.
@@ -81,8 +82,8 @@ type Layout struct {
 
 type noLockWaitKey struct{}
 
-// withoutLockWait returns a context in which a read fails at once if its source is locked. The caller
-// can then share one timeout among many sources.
+// withoutLockWait returns a context in which a read fails at once if its source is locked. The
+// caller can then share one timeout among many sources.
 func withoutLockWait(ctx context.Context) context.Context {
 	return context.WithValue(ctx, noLockWaitKey{}, true)
 }

@@ -96,7 +96,8 @@ func (r *resolver) startFromNow(ctx context.Context, batch Batch, awaitedAt int6
 	return lastSkipped, nil
 }
 
-// hasWaited reports whether this process has already registered the new source while it was unreadable.
+// hasWaited reports whether this process has already registered the new source while it was
+// unreadable.
 func (r *resolver) hasWaited() bool { return r.record.current().id != 0 }
 
 // askIfManyRows returns a *FromError if the table has too many rows to import them without asking.
@@ -130,7 +131,8 @@ func (r *resolver) hasKnownRows(ctx context.Context, record sourceRecord, rows [
 // modTimeTolerance is how far the time of a file may lag behind the clock.
 const modTimeTolerance = 20 * time.Millisecond
 
-// operatorAsked is the value of sourceRecord.awaitedAt once the operator has been asked where to begin.
+// operatorAsked is the value of sourceRecord.awaitedAt once the operator has been asked where to
+// begin.
 const operatorAsked = -1
 
 // anyKeyImported reports whether one of the rows has a globally unique key that the log knows.
@@ -156,8 +158,8 @@ func (r *resolver) anyKeyImported(ctx context.Context, rows []Row) (isKnown bool
 	return false, nil
 }
 
-// reportExistingRows logs what will happen to the rows that a new source already has. If the log has
-// events, the messages must neither call the data directory new nor advise deleting it.
+// reportExistingRows logs what will happen to the rows that a new source already has. If the log
+// has events, the messages must neither call the data directory new nor advise deleting it.
 func (r *resolver) reportExistingRows(batch Batch, lastSkipped *Row, logHasEvents bool) {
 	if lastSkipped != nil {
 		advice := "if this data directory replaces a lost one, " +

@@ -46,7 +46,8 @@ type Status struct {
 	Notices []Notice // The latest notice of each kind.
 	Stuck   *Stuck   // It is nil unless finished rows cannot be deleted.
 
-	// HasLegacyBacklog is true if an earlier version may have deleted the rows of unfinished events.
+	// HasLegacyBacklog is true if an earlier version may have deleted the rows of unfinished
+	// events.
 	Unprotected bool
 }
 
@@ -87,8 +88,8 @@ func (in *Intake) Status() Status { return in.status.get() }
 // concurrent use.
 func (in *Intake) BusySince() *time.Time { return in.stepStartedAt.Load() }
 
-// recordResult reports the result of a step in the status and the log. It returns false, and reports
-// nothing, if the source has been busy for less than busyGracePeriod.
+// recordResult reports the result of a step in the status and the log. It returns false, and
+// reports nothing, if the source has been busy for less than busyGracePeriod.
 func (in *Intake) recordResult(ctx context.Context, err error) (wasReported bool) {
 	wasInterrupted := err != nil && ctx.Err() != nil
 	if wasInterrupted {
@@ -125,8 +126,8 @@ func (in *Intake) recordResult(ctx context.Context, err error) (wasReported bool
 	return true
 }
 
-// setState publishes and logs the intake's state if it has changed. err is the reason for Waiting or
-// Failing, and otherwise nil.
+// setState publishes and logs the intake's state if it has changed. err is the reason for Waiting
+// or Failing, and otherwise nil.
 func (in *Intake) setState(ctx context.Context, state State, err error) {
 	if s := in.Status(); s.State == state && s.Reason == errorText(err) {
 		return

@@ -10,7 +10,8 @@ import (
 	"outlog/store"
 )
 
-// statusTracker publishes the status of an intake. The jobs report to it, and any goroutine may read.
+// statusTracker publishes the status of an intake. The jobs report to it, and any goroutine may
+// read.
 type statusTracker struct {
 	status       atomic.Pointer[Status]
 	logger       *slog.Logger
@@ -31,7 +32,8 @@ func newStatusTracker(source string, opts Options) *statusTracker {
 
 func (t *statusTracker) get() Status { return *t.status.Load() }
 
-// update publishes a changed copy of the status. Only the goroutine that drives the intake calls it.
+// update publishes a changed copy of the status. Only the goroutine that drives the intake calls
+// it.
 func (t *statusTracker) update(change func(*Status)) {
 	s := t.get()
 	change(&s)
@@ -77,8 +79,9 @@ func (t *statusTracker) recordImport(events, duplicates, totalHeld int64) {
 	})
 }
 
-// recordRemoval records a successful step of a removal. A step that neither deletes rows nor ends its
-// pass does not show that deleting works again, so it leaves an earlier BlockedRemoval in place.
+// recordRemoval records a successful step of a removal. A step that neither deletes rows nor ends
+// its pass does not show that deleting works again, so it leaves an earlier BlockedRemoval in
+// place.
 func (t *statusTracker) recordRemoval(deleted int64, isPassDone bool) {
 	t.update(func(s *Status) {
 		s.Removed += deleted
@@ -132,7 +135,8 @@ func (t *statusTracker) setLegacyBacklog(hasBacklog bool) {
 	t.update(func(s *Status) { s.Unprotected = hasBacklog })
 }
 
-// noticeLogInterval limits how often each kind of notice is logged, because every row may cause one.
+// noticeLogInterval limits how often each kind of notice is logged, because every row may cause
+// one.
 const noticeLogInterval = time.Minute
 
 // reportNotice replaces the status's notice of the same kind, and logs the new notice.

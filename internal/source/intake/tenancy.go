@@ -36,7 +36,8 @@ func OfTenant(event outbox.Event, tenant string) outbox.Event {
 	return event
 }
 
-// tenancy is a source's row in intake_tenants; schema.sql explains each column. It is zero for a listed file.
+// tenancy is a source's row in intake_tenants; schema.sql explains each column. It is zero for a
+// listed file.
 type tenancy struct {
 	tenant       string
 	missingSince int64 // When the file was found to be gone, in Unix microseconds, or 0.
@@ -83,8 +84,9 @@ const (
 	whereVacant = `NOT (listed AND EXISTS (SELECT 1 FROM intake_tenants WHERE source = id AND missing_since = 0))`
 )
 
-// findTenantRecord returns the record of a tenant's file, or the zero record for a new tenant. Unlike
-// a listed file, it is never recognised by its rows: no operator has chosen it, so it may be a backup.
+// findTenantRecord returns the record of a tenant's file, or the zero record for a new tenant.
+// Unlike a listed file, it is never recognised by its rows: no operator has chosen it, so it may be
+// a backup.
 func (r *resolver) findTenantRecord(ctx context.Context) (sourceRecord, error) {
 	byName, err := readRecords(ctx, private.Reader(r.db), whereTenantNamed, r.opts.tenant)
 	if err != nil {
@@ -121,8 +123,8 @@ func (r *resolver) findRecordByFile(ctx context.Context) (sourceRecord, error) {
 	return r.recordAfterRename(ctx, records[0])
 }
 
-// readVacantRecords returns the records that meet a condition, and that neither a tenant nor a listed
-// file uses.
+// readVacantRecords returns the records that meet a condition, and that neither a tenant nor a
+// listed file uses.
 func (r *resolver) readVacantRecords(ctx context.Context, where string, args ...any) ([]sourceRecord, error) {
 	records, err := readRecords(ctx, private.Reader(r.db), whereVacant+` AND `+where, args...)
 	if err != nil {
@@ -131,8 +133,8 @@ func (r *resolver) readVacantRecords(ctx context.Context, where string, args ...
 	return slices.DeleteFunc(records, r.opts.Group.claims), nil
 }
 
-// recordAfterRename returns the record for a renamed file, which is usually its previous record. But
-// after a rename such as acme to acme.old, the file may only have been moved aside to restore a
+// recordAfterRename returns the record for a renamed file, which is usually its previous record.
+// But after a rename such as acme to acme.old, the file may only have been moved aside to restore a
 // backup. It then gets a new record, and is held as a copy.
 func (r *resolver) recordAfterRename(ctx context.Context, record sourceRecord) (sourceRecord, error) {
 	if err := record.loadTenancy(ctx, private.Reader(r.db)); err != nil {
@@ -147,8 +149,8 @@ func (r *resolver) recordAfterRename(ctx context.Context, record sourceRecord) (
 	return sourceRecord{tenancy: tenancy{evidence: copyEvidence{originalID: record.id, fingerprint: movedAside}}}, nil
 }
 
-// recordSuccession checks whether the source, whose record is found, takes over the name of a removed
-// tenant. If so, it records that, so that the two tenants' events are kept apart.
+// recordSuccession checks whether the source, whose record is found, takes over the name of a
+// removed tenant. If so, it records that, so that the two tenants' events are kept apart.
 func (r *resolver) recordSuccession(ctx context.Context, tx *store.Tx, found sourceRecord) error {
 	alreadyHasName := found.tenant == r.opts.tenant && found.isListed
 	if r.opts.tenant == "" || alreadyHasName {

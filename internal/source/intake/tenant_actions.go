@@ -79,7 +79,8 @@ func (t Tenant) isGone() bool {
 	return t.State == Missing || errors.Is(err, fs.ErrNotExist)
 }
 
-// ListTenants returns the tenants in the order of their names. It returns none for a log of an earlier format.
+// ListTenants returns the tenants in the order of their names. It returns none for a log of an
+// earlier format.
 func ListTenants(ctx context.Context, db *store.DB) ([]Tenant, error) {
 	hasTable, err := parked.HasTable(ctx, private.Reader(db), "intake_tenants")
 	if err != nil {
@@ -167,8 +168,8 @@ func markMissing(ctx context.Context, db *store.DB, names []string) error {
 	})
 }
 
-// RemoveTenants confirms that the files of some tenants are gone for good. Their events stay. Another
-// file with such a name is a new tenant. It removes all or none.
+// RemoveTenants confirms that the files of some tenants are gone for good. Their events stay.
+// Another file with such a name is a new tenant. It removes all or none.
 func RemoveTenants(ctx context.Context, db *store.DB, names []string, reason string) error {
 	remove := func(tx *store.Tx, t Tenant) error {
 		if !t.isGone() {
@@ -180,8 +181,8 @@ func RemoveTenants(ctx context.Context, db *store.DB, names []string, reason str
 	return actOnTenants(ctx, db, names, "removed", "confirmed that its file is gone", reason, remove)
 }
 
-// AcceptTenants releases files that are held as copies. A copy whose original is gone continues at the
-// original's cursor. Any other copy is read from its first row. It accepts all tenants or none.
+// AcceptTenants releases files that are held as copies. A copy whose original is gone continues at
+// the original's cursor. Any other copy is read from its first row. It accepts all tenants or none.
 func AcceptTenants(ctx context.Context, db *store.DB, names []string, reason string) error {
 	accept := func(tx *store.Tx, t Tenant) error {
 		if t.State != Copy {

@@ -79,8 +79,9 @@ func (m *tenantMember) close() {
 	_ = m.Close() // No write is pending, so an error loses nothing.
 }
 
-// NewTenants returns the tenants of a folder. It does no I/O. opts.Group is required, and none of its
-// intakes may have begun yet. opts.From applies only to the files that exist at the first start.
+// NewTenants returns the tenants of a folder. It does no I/O. opts.Group is required, and none of
+// its intakes may have begun yet. opts.From applies only to the files that exist at the first
+// start.
 func NewTenants(db *store.DB, log *outbox.Log, folder Folder, opts Options) *Tenants {
 	opts.Group.enableTenants()
 	return &Tenants{
@@ -104,16 +105,16 @@ func (t *Tenants) Intakes() (intakes []*Intake) {
 	return intakes
 }
 
-// LastScan reports whether the folder has been scanned, and returns the last scan's error, which says
-// why some files may have no intake. It is safe for concurrent use.
+// LastScan reports whether the folder has been scanned, and returns the last scan's error, which
+// says why some files may have no intake. It is safe for concurrent use.
 func (t *Tenants) LastScan() (hasScanned bool, scanErr error) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	return t.hasScanned, t.scanErr
 }
 
-// LastMatch returns when a scan last found a file, or else when NewTenants was called. It is safe for
-// concurrent use.
+// LastMatch returns when a scan last found a file, or else when NewTenants was called. It is safe
+// for concurrent use.
 func (t *Tenants) LastMatch() time.Time {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -138,9 +139,9 @@ func (t *Tenants) isFirstStart(ctx context.Context) (isFirst bool, err error) {
 	return isFirst, err
 }
 
-// Check prepares a start, and must be called before any target runs. At the first start, it returns a
-// *FromError if the operator must say where to begin. No other problem with a file prevents a start.
-// At later starts, it records which new tenants have taken the names of removed tenants.
+// Check prepares a start, and must be called before any target runs. At the first start, it returns
+// a *FromError if the operator must say where to begin. No other problem with a file prevents a
+// start. At later starts, it records which new tenants have taken the names of removed tenants.
 func (t *Tenants) Check(ctx context.Context) error {
 	isFirst, err := t.isFirstStart(ctx)
 	if err != nil {
@@ -171,7 +172,8 @@ func (t *Tenants) Check(ctx context.Context) error {
 	return ctx.Err()
 }
 
-// recordSuccessions records the files that took a removed tenant's name while the service was stopped.
+// recordSuccessions records the files that took a removed tenant's name while the service was
+// stopped.
 func (t *Tenants) recordSuccessions(ctx context.Context, files map[string]string) error {
 	const query = `
 		SELECT tenant
@@ -223,8 +225,8 @@ func (t *Tenants) Begin(ctx context.Context) error {
 	})
 }
 
-// Run runs the intakes until ctx ends. It scans regularly for new and missing files, and for operators'
-// actions. Call it after Begin.
+// Run runs the intakes until ctx ends. It scans regularly for new and missing files, and for
+// operators' actions. Call it after Begin.
 func (t *Tenants) Run(ctx context.Context) {
 	defer t.Close()
 
@@ -258,8 +260,8 @@ func (t *Tenants) Close() {
 	}
 }
 
-// scan brings the members up to date with the folder and the log, and records the result for LastScan.
-// from is Options.From for new members.
+// scan brings the members up to date with the folder and the log, and records the result for
+// LastScan. from is Options.From for new members.
 func (t *Tenants) scan(ctx context.Context, from string) {
 	// The requests are read before the folder, so that the listing includes their files.
 	requests, requestsErr := readPendingCloseRequests(ctx, t.db)
@@ -311,9 +313,12 @@ func (t *Tenants) recordScan(ctx context.Context, fileCount int, err error) {
 	t.scanErr = err
 }
 
-// removeStaleMembers stops the members whose files are gone, and records those tenants as missing. It
-// also stops the members that an operator has removed or accepted, because they must begin again.
-func (t *Tenants) removeStaleMembers(ctx context.Context, files map[string]string, storedTenants map[string]Tenant) error {
+// removeStaleMembers stops the members whose files are gone, and records those tenants as missing.
+// It also stops the members that an operator has removed or accepted, because they must begin
+// again.
+func (t *Tenants) removeStaleMembers(
+	ctx context.Context, files map[string]string, storedTenants map[string]Tenant,
+) error {
 	for name, member := range t.members {
 		status := member.Status()
 		wasRemoved := status.Read && storedTenants[name].id == 0
