@@ -1,6 +1,7 @@
 package appfile
 
 import (
+	"cmp"
 	"context"
 	"database/sql"
 	"database/sql/driver"
@@ -141,7 +142,8 @@ func (s Snapshot) Scan(ctx context.Context, query string, args []any, visit func
 			return err
 		}
 		err = visitRows(rows, visit)
-		return errors.Join(err, rows.Close())
+		closeErr := rows.Close() // After a failed row, SQLite reports the same error here again.
+		return cmp.Or(err, closeErr)
 	})
 }
 
