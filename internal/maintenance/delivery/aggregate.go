@@ -24,8 +24,8 @@ const withFirstParked = `
 			ORDER BY position
 			LIMIT 1))`
 
-// Blockers returns the ids of the events below a position that hold up an aggregate at any consumer
-// or relay, in log order. They include its first dead event, even if that blocks no other.
+// Blockers returns the ids of the events below a position that block an aggregate at any consumer
+// or relay, in log order. They include the aggregate's first dead event, even if it blocks nothing.
 func Blockers(ctx context.Context, q store.Querier, a outbox.Aggregate, below int64) ([]string, error) {
 	return store.All(ctx, q, scanOne[string], withFirstParked+`
 		SELECT o.event_id
@@ -44,6 +44,7 @@ func FinishedThrough(ctx context.Context, q store.Querier, a outbox.Aggregate) (
 		FROM (
 			SELECT position - 1 AS position FROM first_parked
 			UNION ALL SELECT position FROM outlog_consumers
-			UNION ALL SELECT position FROM outlog_relay WHERE name = 'upstream' OR position > 0)`, a.Type, a.ID).Scan(&position)
+			UNION ALL SELECT position FROM outlog_relay WHERE name = 'upstream' OR position > 0)`,
+		a.Type, a.ID).Scan(&position)
 	return position, err
 }

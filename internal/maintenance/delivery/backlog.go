@@ -10,45 +10,59 @@ import (
 	"outlog/store"
 )
 
-// CountLimit is the number of events at which a count stops, so that its cost does not grow with a backlog.
+// CountLimit caps the counts of events, so that their cost does not grow with a backlog. A count of
+// CountLimit+1 means "more than CountLimit".
 const CountLimit = 10_000
 
-// Backlog is the unread and the parked events of a consumer or relay. The counts of
-// parked events stop at CountLimit+1 for each state.
+// Backlog describes the unread and the parked events of a consumer or relay. Call ReadParked to fill
+// it, and then ReadLag to add the unread events. The counts of parked events stop at CountLimit+1
+// for each state.
 type Backlog struct {
-	LagEvents  int64   `json:"lag_events"`  // unread, of the types it takes
-	LagSeconds float64 `json:"lag_seconds"` // age of the oldest of them, 0: there is none
-	Parked     int64   `json:"parked"`      // waiting for another attempt, for their time, or for an earlier event
-	Dead       int64   `json:"dead"`        // waiting for a person
+	// LagEvents counts the unread events of the types that the consumer subscribes to. LagSeconds
+	// is the age of the oldest, or 0 if there is none.
+	LagEvents  int64   `json:"lag_events"`
+	LagSeconds float64 `json:"lag_seconds"`
+
+	// Parked counts the events that wait for a retry, for their not_before, or for an earlier
+	// event. It excludes the Dead events, which wait for an operator.
+	Parked int64 `json:"parked"`
+	Dead   int64 `json:"dead"`
+
 	// DelaySeconds is the age of the oldest undelivered event; see Delay. ReadLag sets it.
 	DelaySeconds float64 `json:"delay_seconds,omitempty"`
-	// Due counts the waiting and failing events, without those of Later. ReadLag sets it.
+
+	// Due counts the waiting and failing events, except those in AwaitingNotBefore. ReadLag sets it.
 	Due int64 `json:"waiting,omitempty"`
-	// Waiting counts the events in the state Waiting. ReadLag adds the unread ones.
+	// Waiting counts the events in the state Waiting. ReadLag adds the unread events.
 	Waiting int64 `json:"untried,omitempty"`
 	// Failing counts the events that have failed and will be retried.
 	Failing int64 `json:"failing,omitempty"`
-	// Oldest is the first dead event in the log, else the first that failed and is
-	// tried again, else null. Fix that one first.
+
+	// OldestFailure is the event that an operator should fix first: the first dead event in the
+	// log, or else LongestFailing.
 	Oldest *Failed `json:"oldest"`
-	// Later is how many of the parked events only wait for their time, and LaterFrom
-	// the earliest of those times.
+
+	// AwaitingNotBefore counts the events that are parked only because of their not_before, and
+	// EarliestNotBefore is the first of those times.
 	Later     int64      `json:"later,omitempty"`
 	LaterFrom *time.Time `json:"later_from,omitempty"`
-	// Scheduled counts those of Later whose time is still ahead. ReadLag sets it.
+	// Scheduled counts the events in AwaitingNotBefore that are not due yet. ReadLag sets it.
 	Scheduled int64 `json:"-"`
-	// BehindLater describes the events that wait behind those, or is nil if none does. ReadBehindLater sets it.
+	// BlockedByDelay describes the events that wait behind those in AwaitingNotBefore, or is nil
+	// if there are none. ReadBlockedByDelay sets it.
 	BehindLater *BehindLater `json:"behind_later,omitempty"`
-	// Retried is the event that has been failing the longest, nil if there is none.
+
+	// LongestFailing is the event that has been failing the longest, or nil.
 	Retried *Failed `json:"-"`
-	// Typical and TypicalDead are a failing and a dead event with the commonest error, or nil if there is
-	// none. They are Retried and Oldest if those have it.
+	// TypicalFailing and TypicalDead are a failing and a dead event with the most common error, or
+	// nil. They point to LongestFailing and OldestFailure if those events have that error.
 	Typical, TypicalDead *Failed `json:"-"`
-	// Passed counts the events after the cursor that are finished or parked. ReadLag sets it.
+
+	// FinishedOrParkedAhead counts such events after the cursor. ReadLag sets it.
 	Passed int64 `json:"-"`
 }
 
-// WaitingNow returns Waiting without Scheduled.
+// WaitingNow counts the waiting events, except those whose not_before is still ahead.
 func (b Backlog) WaitingNow() int64 { return max(b.Waiting-b.Scheduled, 0) }
 
 func (b *Backlog) countScheduled(ctx context.Context, q store.Querier, consumer string, now time.Time) error {
@@ -65,12 +79,16 @@ func (b *Backlog) countScheduled(ctx context.Context, q store.Querier, consumer 
 
 // BehindLater describes the events that wait behind a delayed event of their aggregate.
 type BehindLater struct {
-	Events  int64     `json:"events"`   // up to CountLimit+1
-	Until   time.Time `json:"until"`    // when the last of those delayed events is due
-	EventID string    `json:"event_id"` // of that one
+	// Events counts the blocked events, up to CountLimit+1.
+	Events int64 `json:"events"`
+
+	// Until and EventID describe the blocking event that is due last.
+	Until   time.Time `json:"until"`
+	EventID string    `json:"event_id"`
 }
 
-// ReadBehindLater adds BehindLater to what ReadParked has counted. It costs a look-up for each delayed event.
+// ReadBlockedByDelay sets b.BlockedByDelay. Call ReadParked first. It costs a look-up for each
+// delayed event.
 func (b *Backlog) ReadBehindLater(ctx context.Context, q store.Querier, consumer string) error {
 	if b.Later == 0 || b.Later == b.Parked {
 		return nil
@@ -88,18 +106,21 @@ func (b *Backlog) ReadBehindLater(ctx context.Context, q store.Querier, consumer
 	return err
 }
 
-// Failed is an event that failed and was not applied yet.
+// FailedEvent is a failing or dead event.
 type Failed struct {
-	EventID       string    `json:"event_id"`
-	Position      int64     `json:"position"`
-	AggregateType string    `json:"aggregate_type"`
-	AggregateID   string    `json:"aggregate_id"`
-	State         string    `json:"state"` // dead, retrying, running, delayed
-	Attempts      int       `json:"attempts"`
-	Error         string    `json:"error"` // the last one's first line
-	Since         time.Time `json:"since"` // when it died; of others, when they first failed
+	EventID       string `json:"event_id"`
+	Position      int64  `json:"position"`
+	AggregateType string `json:"aggregate_type"`
+	AggregateID   string `json:"aggregate_id"`
+	State         string `json:"state"` // It is dead, retrying, running or delayed.
+	Attempts      int    `json:"attempts"`
+	// Error is the first line of the last error.
+	Error string `json:"error"`
+	// Since is when a dead event died, or when a failing event first failed.
+	Since time.Time `json:"since"`
 
-	Summary     string `json:"-"` // of the last error. It may quote the receiver, so it is never logged
+	// Summary is the last error in one line. It may quote the receiver, so it must not be logged.
+	Summary     string `json:"-"`
 	Fingerprint string `json:"-"`
 	IsUnrouted  bool   `json:"-"` // See parked.IsUnrouted.
 }
@@ -153,10 +174,11 @@ func (b *Backlog) ReadParked(ctx context.Context, q store.Querier, consumer stri
 // ParkedStates lists the states of parked events.
 var ParkedStates = []parked.State{parked.Blocked, parked.Dead, parked.Delayed, parked.Retrying, parked.Running}
 
-// inState selects up to ?3 parked events of consumer ?1 in state ?2, those due first.
+// fromParkedInState selects up to ?3 parked events of consumer ?1 in state ?2, in the order in which
+// they are due.
 const inState = `FROM outlog_parked INDEXED BY outlog_parked_due WHERE consumer = ?1 AND state = ?2 ORDER BY next_attempt_at LIMIT ?3`
 
-// readFailing counts the events that have failed and will be retried, and reads the oldest.
+// readFailing sets Failing, LongestFailing and TypicalFailing.
 func (b *Backlog) readFailing(ctx context.Context, q store.Querier, consumer string) (err error) {
 	const from = ` FROM outlog_parked INDEXED BY outlog_parked_failing WHERE consumer = ?1 AND failing_since > 0`
 	if err := q.QueryRowContext(ctx, `SELECT count(*) FROM (SELECT 1`+from+` LIMIT ?2)`, consumer, CountLimit+1).Scan(&b.Failing); err != nil {
@@ -165,6 +187,7 @@ func (b *Backlog) readFailing(ctx context.Context, q store.Querier, consumer str
 	if b.Failing == 0 {
 		return nil
 	}
+
 	if b.Retried, err = firstFailed(ctx, q, `failing_since`+from+` ORDER BY failing_since`, consumer); err != nil {
 		return err
 	}
@@ -172,9 +195,12 @@ func (b *Backlog) readFailing(ctx context.Context, q store.Querier, consumer str
 	return err
 }
 
-// typical returns an event with the commonest error among the first comparedErrors of a selection, which
-// begins with FROM and has the newest first. It prefers oldest, if that has the same error.
-func typical(ctx context.Context, q store.Querier, oldest *Failed, selection, consumer string) (*Failed, error) {
+// readTypicalFailure returns an event with the most common error among the newest maxErrorsCompared
+// failures. It returns oldest itself if that event has this error. fromNewest selects the failures,
+// with the clauses from FROM to ORDER BY.
+func typical(
+	ctx context.Context, q store.Querier, oldest *Failed, selection, consumer string,
+) (*Failed, error) {
 	if oldest == nil {
 		return nil, nil
 	}
@@ -190,7 +216,8 @@ func typical(ctx context.Context, q store.Querier, oldest *Failed, selection, co
 	return firstFailed(ctx, q, `failed_at FROM outlog_parked WHERE consumer = ?1 AND event_id = ?2`, consumer, id)
 }
 
-// countWaiting counts the parked events that have not failed, among those of each state that are due first.
+// countWaiting sets Waiting to the number of parked events that have not failed. In each state, it
+// examines only the CountLimit+1 events that are due first.
 func (b *Backlog) countWaiting(ctx context.Context, q store.Querier, consumer string) error {
 	b.Waiting = 0
 	for _, state := range ParkedStates {
@@ -217,22 +244,25 @@ func firstFailed(ctx context.Context, q store.Querier, rest string, args ...any)
 	if !found {
 		return nil, nil
 	}
+
 	f.Summary = parked.Summary(f.Error)
 	f.Error = retry.FirstLine(f.Error)
 	f.Since = time.UnixMicro(at).UTC()
 	return &f, nil
 }
 
-// ParkedSince counts a consumer's parked events in one of ParkedStates, up to CountLimit+1, and
-// returns when the oldest of those was parked.
-func ParkedSince(ctx context.Context, q store.Querier, consumer string, state parked.State) (n int64, since time.Time, err error) {
+// CountParked counts a consumer's parked events in a state, up to CountLimit+1. It also returns when
+// the oldest of the counted events was parked.
+func ParkedSince(
+	ctx context.Context, q store.Querier, consumer string, state parked.State,
+) (n int64, since time.Time, err error) {
 	var at int64
 	err = q.QueryRowContext(ctx, `SELECT count(*), coalesce(min(parked_at), 0) FROM (SELECT parked_at `+inState+`)`, consumer, state, CountLimit+1).Scan(&n, &at)
 	return n, instant(at), err
 }
 
-// NextAttempt returns when a consumer next retries a failed event, or the zero time if none
-// waits for that.
+// NextAttempt returns when a consumer next retries a failed event, or the zero time if no retry is
+// scheduled.
 func NextAttempt(ctx context.Context, q store.Querier, name string) (time.Time, error) {
 	var at sql.Null[int64]
 	err := q.QueryRowContext(ctx, `SELECT min(next_attempt_at) FROM (SELECT next_attempt_at, state FROM outlog_parked
@@ -246,17 +276,21 @@ func NextAttempt(ctx context.Context, q store.Querier, name string) (time.Time, 
 	return instant(at.V), nil
 }
 
-// DueSince returns since when a waiting and a failing event in one of ParkedStates have been due,
-// of those that were due by a time. A result is zero if there is no such event.
-func DueSince(ctx context.Context, q store.Querier, name string, state parked.State, by time.Time) (waiting, failing time.Time, err error) {
+// DueSince examines a consumer's parked events in a state that are due at now. It returns the
+// earliest due time of those that have not failed, and of those that have. A result is zero if
+// there is no such event.
+func DueSince(
+	ctx context.Context, q store.Querier, name string, state parked.State, by time.Time,
+) (waiting, failing time.Time, err error) {
 	due := "next_attempt_at"
-	if state == parked.Running { // an event that was parked during its call has no such time
+	if state == parked.Running { // An event that was parked while in flight has no next_attempt_at.
 		due = "coalesce(next_attempt_at, parked_at)"
 	}
 	var w, f sql.Null[int64]
 	err = q.QueryRowContext(ctx, `SELECT min(at) FILTER (WHERE failing_since = 0), min(at) FILTER (WHERE failing_since > 0)
 		FROM (SELECT `+due+` AS at, failing_since FROM outlog_parked INDEXED BY outlog_parked_due
 			WHERE consumer = ? AND state = ? AND `+due+` <= ? ORDER BY next_attempt_at LIMIT 1000)`, name, state, by.UnixMicro()).Scan(&w, &f)
+
 	if w.Valid {
 		waiting = time.UnixMicro(w.V)
 	}
@@ -266,17 +300,17 @@ func DueSince(ctx context.Context, q store.Querier, name string, state parked.St
 	return waiting, failing, err
 }
 
-// MetOutage reports whether the call that failed at the given time met an outage, and its event is still
-// waiting. It knows only the latest failure that counted no attempt.
+// FailedInOutage reports whether an outage caused the failure at failedAt, and its event is still
+// parked for that reason. It finds only the consumer's latest failure that used no attempt.
 func MetOutage(ctx context.Context, q store.Querier, name string, at time.Time) (bool, error) {
 	return store.Found(q.QueryRowContext(ctx, `SELECT 1 FROM outlog_parked WHERE consumer = ?1 AND cause = ?3 AND event_id =
 		(SELECT iif(at = ?2, event_id, '') FROM outlog_responses WHERE consumer = ?1 AND failed = 1 ORDER BY seq DESC LIMIT 1)`,
 		name, at.UnixMicro(), string(parked.Outage)), new(int))
 }
 
-// BeganToFail returns when the first failed attempt began, for the first two aggregates that have
-// begun to fail after a time. The duration of an event's last attempt stands in for that of its
-// first, which matters when attempts time out.
+// FirstFailureTimes finds the first two aggregates that began to fail after a time, and returns when
+// the first failed attempt of each started. It estimates that attempt's duration by the duration of
+// the event's last attempt. The duration matters when attempts time out.
 func BeganToFail(ctx context.Context, q store.Querier, name string, after time.Time) ([]time.Time, error) {
 	return store.All(ctx, q, func(rows *sql.Rows, began *time.Time) error {
 		var at int64
@@ -289,15 +323,16 @@ func BeganToFail(ctx context.Context, q store.Querier, name string, after time.T
 		GROUP BY aggregate_type, aggregate_id ORDER BY at LIMIT 2`, name, max(after.UnixMicro(), 0))
 }
 
-// CountLasting counts the failing events whose first failure was no later than a time, up to CountLimit+1.
+// CountLongFailing counts the events that have been failing since cutoff or longer, up to
+// CountLimit+1.
 func CountLasting(ctx context.Context, q store.Querier, name string, by time.Time) (n int64, err error) {
 	err = q.QueryRowContext(ctx, `SELECT count(*) FROM (SELECT 1 FROM outlog_parked INDEXED BY outlog_parked_failing
 		WHERE consumer = ? AND failing_since > 0 AND failing_since <= ? LIMIT ?)`, name, by.UnixMicro(), CountLimit+1).Scan(&n)
 	return n, err
 }
 
-// CountStuck counts the events that first failed after a time and are failing or dead, and those that
-// were blocked by a failing or dead event after it. It looks at 100 of each.
+// CountStuck counts the events that got stuck after a time. An event is stuck if it is failing,
+// dead, or blocked by a failing or dead event. At most 100 events of each kind are examined.
 func CountStuck(ctx context.Context, q store.Querier, name string, after time.Time) (n int64, err error) {
 	err = q.QueryRowContext(ctx, `SELECT
 		(SELECT count(*) FROM (SELECT 1 FROM outlog_parked INDEXED BY outlog_parked_failing

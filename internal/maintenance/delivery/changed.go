@@ -14,7 +14,7 @@ type ChangedEvents struct {
 	Unfinished []int64
 }
 
-// FindChanged reads the whole log, and returns its changed events.
+// FindDamagedEvents reads the whole log, and returns the events that do not match their checksums.
 func FindChanged(ctx context.Context, db *store.DB) (changed ChangedEvents, err error) {
 	_, positions, err := damage.CheckEvents(ctx, private.Reader(db))
 	if err != nil {

@@ -12,27 +12,33 @@ import (
 	"outlog/store"
 )
 
-// Delay describes a consumer's oldest undelivered event. Dead events do not count, nor events
-// whose not_before is still ahead, nor those that wait behind either.
+// Delay describes the oldest undelivered events of a consumer. It ignores dead events, events whose
+// not_before is still ahead, and the events that are blocked by either.
 type Delay struct {
-	Age       time.Duration // since the event was appended, or since its not_before; 0 if there is none
-	Error     string        // the first line of its last error, if it is failing
-	Postponed bool          // a worker or handler has put it back for later
-	// Redriven says that it or one of the next oldest events was dead, and that a person has retried it.
+	// Age is the time since the oldest event was appended, or since its not_before. It is 0 if
+	// there is no undelivered event.
+	Age time.Duration
+	// Error is the first line of the oldest event's last error, if that event is failing.
+	Error string
+	// Postponed is true if a worker or handler has postponed the oldest event.
+	Postponed bool
+	// Redriven is true if one of the oldest few events was dead, and an operator has retried it.
 	Redriven bool
-	// Floor is the lowest position among the events that count, or 0 if there is none.
+
+	// FirstUndelivered is the lowest position of an undelivered event, or 0 if there is none.
 	Floor int64
-	// Unread is the lowest position among those that have no parked row, or 0.
+	// FirstUnread is the lowest position of an undelivered event that is not parked, or 0.
 	Unread int64
-	// UnreadSince is since when the oldest of those has been due, or zero.
+	// UnreadSince is when the oldest unread event became due, or zero.
 	UnreadSince time.Time
 }
 
-// fewest is how many events of each kind are read. The first in the log is the oldest, unless it had a not_before.
+// oldestSampleSize is how many events of each state are examined to find the oldest. The first in
+// the log is usually the oldest, but not if it had a not_before.
 const fewest = 20
 
-// selectOldest selects the first parked events that are not behind another, for consumer ?1. An event
-// that was sent again on request is as old as that request.
+// selectOldestParked selects the first ?2 retrying, running and delayed events of consumer ?1. If an
+// operator has resent an event, the time of that request replaces its created_at.
 var selectOldest = `SELECT max(o.created_at, coalesce((SELECT max(at) FROM outlog_attempts WHERE consumer = ?1 AND event_id = k.event_id AND outcome = 'resent'), 0)),
 		o.headers, o.position, iif(k.failing_since > 0, k.last_error, ''), k.cause = 'later',
 		k.failed_at > 0 AND EXISTS (SELECT 1 FROM outlog_attempts WHERE consumer = ?1 AND event_id = k.event_id AND outcome = 'redriven')
@@ -83,8 +89,9 @@ func ReadDelay(ctx context.Context, q store.Querier, name string, cursor int64, 
 	return d, err
 }
 
-// dueAt returns when an event could first be sent. One that is dated after now was stored during
-// the read, or before the clock was set back, so only its not_before can make it wait.
+// dueAt returns when an event could first be sent. An event that is dated after now was stored
+// during the read, or before the clock was set back. Its date is ignored, so that only a not_before
+// can make it wait.
 func dueAt(e outbox.Record, now time.Time) time.Time {
 	if e.CreatedAt.After(now) {
 		e.CreatedAt = time.UnixMicro(0)
@@ -92,8 +99,9 @@ func dueAt(e outbox.Record, now time.Time) time.Time {
 	return e.DueAt()
 }
 
-// LastArrival returns when a consumer's newest parked event was appended, or when the consumer first ran if
-// that is later. A running event may yet be skipped, so it counts only if it was parked by a time.
+// LastArrival returns when a consumer's newest parked event was appended, or when the consumer first
+// ran if that is later. The target's filter may still skip a running event, so a running event
+// counts only if it was parked no later than parkedBy.
 func LastArrival(ctx context.Context, q store.Querier, name string, parkedBy time.Time) (time.Time, error) {
 	const newestWaiting = `SELECT max(position) FROM outlog_parked INDEXED BY outlog_parked_waiting WHERE consumer = ?1 AND state = `
 	var at int64

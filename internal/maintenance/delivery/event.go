@@ -11,15 +11,16 @@ import (
 	"outlog/store"
 )
 
-// Place is a consumer or relay at which an event is parked, or has a history.
+// ConsumerEntry describes an event at a consumer or relay that has parked it, or has a history of it.
 type Place struct {
 	Consumer    string
-	State       string // one of ParkedStates; "" if it is no longer parked
+	State       string // It is one of ParkedStates, or "" if the event is no longer parked.
 	Attempts    int
 	Fingerprint string
 }
 
-// Places returns an event's places by name, or only that of a consumer unless consumer is "".
+// ConsumerEntries returns the entries of an event, ordered by consumer. If consumer is not empty, it
+// returns only that consumer's entry.
 func Places(ctx context.Context, q store.Querier, eventID, consumer string) ([]Place, error) {
 	return store.All(ctx, q, func(rows *sql.Rows, p *Place) error {
 		return rows.Scan(&p.Consumer, &p.State, &p.Attempts, &p.Fingerprint)
@@ -31,7 +32,7 @@ func Places(ctx context.Context, q store.Querier, eventID, consumer string) ([]P
 		   OR EXISTS (SELECT 1 FROM outlog_attempts h WHERE h.consumer = p.consumer AND h.event_id = ?1)) ORDER BY p.consumer`, eventID, consumer)
 }
 
-// ParkedAt returns how an event is parked at a consumer or relay, or nil if it is not.
+// ReadParkedEvent returns an event's parked row at a consumer or relay, or nil if it is not parked.
 func ParkedAt(ctx context.Context, q store.Querier, name, eventID string) (*consumer.Parked, error) {
 	var k consumer.Parked
 	var due sql.Null[int64]
@@ -40,6 +41,7 @@ func ParkedAt(ctx context.Context, q store.Querier, name, eventID string) (*cons
 	if !found {
 		return nil, err
 	}
+
 	k.NextAttemptAt = optional(due)
 	return &k, nil
 }
@@ -52,8 +54,10 @@ type Blocked struct {
 	Position         int64  `json:"position"`
 }
 
-// BlockedBy returns how many events r blocks, and up to limit of them.
-func BlockedBy(ctx context.Context, q store.Querier, consumer string, r *outbox.Record, limit int) (n int64, list []Blocked, err error) {
+// BlockedBy returns how many events wait behind the given event, and the first limit of them.
+func BlockedBy(
+	ctx context.Context, q store.Querier, consumer string, r *outbox.Record, limit int,
+) (n int64, list []Blocked, err error) {
 	blocked := `
 		FROM outlog_parked k
 		CROSS JOIN outlog_parked b INDEXED BY outlog_parked_aggregate ON ` + parked.Blocks("k", "b") + `
@@ -71,9 +75,11 @@ func BlockedBy(ctx context.Context, q store.Querier, consumer string, r *outbox.
 	return n, list, err
 }
 
-// WaitsFor returns the id and position of the first event that holds up r, and that event's last
-// error. It returns nil if none does.
-func WaitsFor(ctx context.Context, q store.Querier, consumer string, r *outbox.Record) (_ *Link, why string, err error) {
+// FirstBlocker returns the id, the position and the last error of the first event that blocks the
+// given event. It returns nil if the event is not blocked.
+func WaitsFor(
+	ctx context.Context, q store.Querier, consumer string, r *outbox.Record,
+) (_ *Link, why string, err error) {
 	var first Link
 	waits, err := store.Found(q.QueryRowContext(ctx, `SELECT h.event_id, h.position, h.last_error FROM outlog_parked b
 		CROSS JOIN outlog_parked h ON h.consumer = ?1 AND h.event_id = `+parked.FirstBlocker("b")+` WHERE b.consumer = ?1 AND b.event_id = ?2`,
@@ -84,17 +90,19 @@ func WaitsFor(ctx context.Context, q store.Querier, consumer string, r *outbox.R
 	return &first, why, nil
 }
 
-// ParkedIDs returns up to limit ids that begin with a prefix, of events that are parked at any consumer.
+// ParkedIDs searches the parked events of all consumers, and returns up to limit ids that begin with
+// prefix.
 func ParkedIDs(ctx context.Context, q store.Querier, prefix string, limit int) ([]string, error) {
 	return store.All(ctx, q, scanOne[string], `SELECT DISTINCT event_id FROM outlog_consumers c CROSS JOIN outlog_parked k ON k.consumer = c.name
 		WHERE event_id > ?1 AND event_id < ?1 || '~' LIMIT ?2`, prefix, limit)
 }
 
-// EndsLease begins the entry in an event's history with which an operator ends a worker's lease.
+// LeaseRevokedPrefix begins the text of the history entry with which an operator ends a worker's
+// lease.
 const EndsLease = "ended the worker's lease"
 
-// EndedLeases returns when an operator last asked to end a lease, for each running event of a
-// target that has such a request.
+// RevokedLeases finds a target's running events whose lease an operator has asked to end. It returns
+// the time of the latest such request by event id.
 func EndedLeases(ctx context.Context, q store.Querier, target string) (map[string]time.Time, error) {
 	asked := map[string]time.Time{}
 	_, err := store.All(ctx, q, func(rows *sql.Rows, id *string) error {
@@ -107,16 +115,16 @@ func EndedLeases(ctx context.Context, q store.Querier, target string) (map[strin
 	return asked, err
 }
 
-// IsUntried reports whether a consumer or relay has yet to make its first attempt for the event at a
-// position. A relay counts only if it has parked the event.
+// IsUntried reports whether a consumer or relay has yet to make its first attempt for the event at
+// a position. For a relay, it is true only if the event is parked; see also IsUnreadByRelay.
 func IsUntried(ctx context.Context, q store.Querier, name string, position int64) (is bool, err error) {
 	err = q.QueryRowContext(ctx, `SELECT EXISTS (SELECT 1`+fromLog+`o.position = ?2 AND `+isUnread+`) OR EXISTS (SELECT 1 FROM outlog_parked
 		WHERE consumer = ?1 AND event_id = (SELECT event_id FROM outbox WHERE position = ?2) AND (`+parked.IsUntried+`) IS TRUE)`, name, position).Scan(&is)
 	return is, err
 }
 
-// IsUnreached reports whether a relay is in use, and has yet to read the event at a position. It parks an
-// event before its cursor passes it.
+// IsUnreadByRelay reports whether a relay is in use, and has yet to read the event at a position.
+// The cursor alone does not show that, because a relay parks an event before its cursor passes it.
 func IsUnreached(ctx context.Context, q store.Querier, relay string, position int64) (bool, error) {
 	inUse := `r.name = 'main' AND r.position > 0`
 	if relay == parked.Upstream {

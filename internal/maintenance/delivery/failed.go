@@ -12,27 +12,31 @@ import (
 	"outlog/store"
 )
 
-// Failures selects parked events. A field that is "" does not narrow the selection, and
-// Fingerprint must be "" if EventID is set.
+// FailureSelector selects parked events. An empty field matches all events. Fingerprint must be
+// empty if EventID is set.
 type Failures struct {
 	EventID, Fingerprint, Consumer string
-	// Condition selects their states: parked.IsDead, parked.AwaitsRetry, parked.IsPostponed,
-	// IsRerunning, or several of them in parentheses. It is required.
+
+	// Condition is required. It is an SQL condition on the state: parked.IsDead, parked.AwaitsRetry,
+	// parked.IsPostponed, IsRerunningSQL, or several of them in parentheses.
 	Condition string
 	Filter    Filter
 	Aggregate outbox.Aggregate
-	// OnlyDead says that Condition requires parked.IsDead, so that the index of dead events can be used.
+
+	// OnlyDead promises that Condition implies parked.IsDead, so that the index of dead events can
+	// be used.
 	OnlyDead bool
 }
 
-// IsRerunning selects events that have failed, and whose next attempt is claimed or waits for its
-// turn: failing events, and dead ones that an operator has retried.
+// IsRerunningSQL selects failed events that need no further request to run again: failing events
+// that are in flight or blocked, and dead events that an operator has retried.
 const IsRerunning = `(failing_since > 0 AND +state IN ('running', 'blocked') OR ` + wasDead + `)`
 
-// wasDead selects retried events that have not failed again. Only a death empties the cause of a failure.
+// isRedrivenSQL selects the formerly dead events that have not failed again since their retry. A
+// failed event has an empty cause only if it has been dead.
 const wasDead = `(failed_at > 0 AND cause = '' AND +state IN ('retrying', 'running', 'blocked'))`
 
-// from returns the FROM and WHERE clauses of the selection, for args.
+// fromClause returns the FROM and WHERE clauses. argsWithLimit lists their parameters.
 func (s Failures) from() string {
 	switch {
 	case s.Aggregate != (outbox.Aggregate{}):
@@ -44,15 +48,19 @@ func (s Failures) from() string {
 	return `FROM outlog_parked WHERE ` + s.where()
 }
 
+// whereCondition returns the condition for all fields except Aggregate. Each variant mentions the
+// parameters ?1 to ?3, and only tests that an unused one is empty.
 func (s Failures) where() string {
 	where := `consumer IN (SELECT name FROM outlog_consumers UNION ALL VALUES ('relay'), ('relay:upstream')) AND ?3 = ''`
 	if s.Consumer != "" {
 		where = `consumer = ?3`
 	}
+
 	where += ` AND ` + s.Condition
 	if s.Filter != (Filter{}) {
 		where += ` AND EXISTS (SELECT 1 FROM outbox o WHERE o.position = outlog_parked.position AND ` + matches("outlog_parked.status") + `)`
 	}
+
 	if s.EventID != "" {
 		return where + ` AND event_id = ?1 AND ?2 = ''`
 	}
@@ -61,9 +69,13 @@ func (s Failures) where() string {
 
 func (s Failures) args() []any { return s.limited(0) }
 
-// limited returns args with a limit as ?4.
+// argsWithLimit returns the arguments for fromClause, with limit as ?4.
 func (s Failures) limited(limit int) []any {
-	return slices.Concat([]any{s.EventID, s.Fingerprint, s.Consumer, limit}, s.Filter.args(), []any{s.Aggregate.Type, s.Aggregate.ID})
+	return slices.Concat(
+		[]any{s.EventID, s.Fingerprint, s.Consumer, limit}, // ?1 to ?4
+		s.Filter.args(),                         // ?5 to ?10
+		[]any{s.Aggregate.Type, s.Aggregate.ID}, // ?11 and ?12
+	)
 }
 
 // Key identifies a parked event at a consumer.
@@ -73,37 +85,42 @@ type Key struct {
 	Dead              bool
 }
 
-// Keys returns the selected events, by consumer and position.
+// Keys returns the keys of the selected events, ordered by consumer and position.
 func (s Failures) Keys(ctx context.Context, q store.Querier) ([]Key, error) {
 	return store.All(ctx, q, func(rows *sql.Rows, k *Key) error { return rows.Scan(&k.Consumer, &k.EventID, &k.Position, &k.Dead) },
 		`SELECT consumer, event_id, position, state = 'dead' `+s.from()+` ORDER BY consumer, position`, s.args()...)
 }
 
-// Consumers returns the names of the consumers that have selected events, in order.
+// Consumers returns the sorted names of the consumers at which the selected events are parked.
 func (s Failures) Consumers(ctx context.Context, q store.Querier) ([]string, error) {
 	return store.All(ctx, q, scanOne[string], `SELECT DISTINCT consumer `+s.from()+` ORDER BY consumer`, s.args()...)
 }
 
 // DeadLetter is a delivery that is dead or waits for a retry, or an invalid row.
 type DeadLetter struct {
-	Consumer         string    `json:"consumer"` // "relay": it cannot be published; parked.InvalidRows: it is a row
+	// Consumer is "relay" for an event that cannot be published, and parked.InvalidRows for a row.
+	Consumer         string    `json:"consumer"`
 	EventID          string    `json:"event_id"`
 	Type             string    `json:"type"`
 	AggregateType    string    `json:"aggregate_type"`
 	AggregateID      string    `json:"aggregate_id"`
 	AggregateVersion int64     `json:"aggregate_version"`
-	Position         int64     `json:"position"` // 0 for a row
+	Position         int64     `json:"position"` // It is 0 for a row.
 	Attempts         int       `json:"attempts"`
-	Error            string    `json:"error"` // first line of the last error
+	Error            string    `json:"error"` // It is the first line of the last error.
 	Fingerprint      string    `json:"fingerprint"`
 	FailedAt         time.Time `json:"failed_at"`
-	Waiting          int64     `json:"waiting"`            // later events of its aggregate that it blocks
-	Retrying         bool      `json:"retrying,omitempty"` // it is not dead
+
+	// Waiting counts the later events of the aggregate that this event blocks.
+	Waiting int64 `json:"waiting"`
+	// Retrying is true if the event is not dead.
+	Retrying bool `json:"retrying,omitempty"`
 }
 
+// countBlockedSQL counts the events that the parked row with the alias k blocks.
 var selectWaiting = `(SELECT count(*) FROM outlog_parked b WHERE ` + parked.Blocks("k", "b") + `)`
 
-// List returns up to limit of the selected events, by consumer and position.
+// List returns up to limit of the selected events, ordered by consumer and position.
 func (s Failures) List(ctx context.Context, q store.Querier, limit int) ([]DeadLetter, error) {
 	return store.All(ctx, q, func(rows *sql.Rows, d *DeadLetter) error {
 		var at int64
@@ -119,19 +136,24 @@ func (s Failures) List(ctx context.Context, q store.Querier, limit int) ([]DeadL
 
 // DeadGroup holds the dead letters of one consumer that have the same fingerprint.
 type DeadGroup struct {
-	Consumer      string    `json:"consumer"`
-	Fingerprint   string    `json:"fingerprint"`
-	Label         string    `json:"label"` // true of all of them; see parked.Label
-	Count         int64     `json:"count"`
-	First         time.Time `json:"first"` // when the earliest of them died
-	Last          time.Time `json:"last"`
-	SampleEventID string    `json:"sample_event_id"` // the last of them
-	SampleError   string    `json:"sample_error"`    // its first line
-	Answer        string    `json:"-"`               // its whole error
-	Status        int       `json:"-"`               // its HTTP or exit status, 0 if there is none
+	Consumer    string `json:"consumer"`
+	Fingerprint string `json:"fingerprint"`
+	Label       string `json:"label"` // It shows what all their errors have in common; see parked.Label.
+	Count       int64  `json:"count"`
+
+	// First and Last are the earliest and the latest time at which one of the events died.
+	First time.Time `json:"first"`
+	Last  time.Time `json:"last"`
+
+	// The other fields describe the event that died last.
+	SampleEventID string `json:"sample_event_id"`
+	SampleError   string `json:"sample_error"` // It is the first line of FullError.
+	Answer        string `json:"-"`
+	Status        int    `json:"-"` // It is the HTTP or exit status, or 0 if there is none.
 }
 
-// Groups returns the selected events grouped by their error: by consumer, the largest first.
+// Groups groups the selected events by their error. The result is ordered by consumer, and then has
+// the largest group first.
 func (s Failures) Groups(ctx context.Context, q store.Querier) ([]DeadGroup, error) {
 	groups, err := s.countGroups(ctx, q)
 	if err != nil {
@@ -143,11 +165,11 @@ func (s Failures) Groups(ctx context.Context, q store.Querier) ([]DeadGroup, err
 	return groups, s.labelGroups(ctx, q, groups)
 }
 
-// comparedErrors bounds how many errors are read for the labels of one list, or to find the commonest.
-// The label of a group that has more members shows only what its fingerprint guarantees.
+// maxErrorsCompared limits how many errors are read to label a list of groups, or to find the most
+// common error.
 const comparedErrors = 1000
 
-// labelGroups sets the label of each group.
+// labelGroups sets the label of each group to the text that its errors have in common.
 func (s Failures) labelGroups(ctx context.Context, q store.Querier, groups []DeadGroup) error {
 	type key struct{ consumer, fingerprint string }
 	errorsOf := map[key][]string{}
@@ -160,6 +182,7 @@ func (s Failures) labelGroups(ctx context.Context, q store.Querier, groups []Dea
 	if err != nil {
 		return err
 	}
+
 	for i, g := range groups {
 		var label parked.Label
 		label.Add(g.Answer)
@@ -175,7 +198,7 @@ func (s Failures) labelGroups(ctx context.Context, q store.Querier, groups []Dea
 	return nil
 }
 
-// countGroups is Groups without the labels.
+// readGroups returns the groups without their labels.
 func (s Failures) countGroups(ctx context.Context, q store.Querier) ([]DeadGroup, error) {
 	return store.All(ctx, q, func(rows *sql.Rows, g *DeadGroup) error {
 		var first, last int64
@@ -191,7 +214,7 @@ func (s Failures) countGroups(ctx context.Context, q store.Querier) ([]DeadGroup
 		ORDER BY k.consumer, g.n DESC, k.fingerprint`, s.args()...)
 }
 
-// CountBlocked counts the events that wait for the selected ones.
+// CountBlocked counts the events that wait behind the selected events.
 func (s Failures) CountBlocked(ctx context.Context, q store.Querier) (n int64, err error) {
 	err = q.QueryRowContext(ctx, `SELECT coalesce(sum(`+selectWaiting+`), 0)
 		FROM (SELECT consumer, aggregate_type, aggregate_id, state, delay_us, min(position) AS position

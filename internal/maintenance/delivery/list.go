@@ -24,21 +24,25 @@ type Delivery struct {
 	Link
 	Consumer string
 	Standing
-	Facts    Facts // on which Standing is based
+	Facts    Facts // Status is derived from these.
 	Attempts int
-	Status   int // of the last response, 0 if there is none
-	Duration time.Duration
-	Answer   string     // the last response or error, or why it waits
-	At       *time.Time // of the last attempt
-	NextAt   *time.Time // of the next one, if it has a time
 
-	order   int64 // within its state
+	// StatusCode is the HTTP or exit status of the last response, or 0 if there is none.
+	Status   int
+	Duration time.Duration
+	// Response is the last response or error, or the reason why the event waits.
+	Answer string
+	At     *time.Time
+	NextAt *time.Time // It is nil unless an attempt is scheduled.
+
+	order   int64 // It orders deliveries of the same state across consumers.
 	headers string
 }
 
-// Summary returns Answer as one line.
+// Summary returns Response as one line.
 func (d Delivery) Summary() string {
-	if d.Is == Delivered { // a success is stored without a first line of outlog's own
+	if d.Is == Delivered {
+		// parked.Summary expects outlog's own description in the first line. A success has none.
 		return parked.Summary("\n" + d.Answer)
 	}
 	return parked.Summary(d.Answer)
@@ -48,11 +52,13 @@ func (d Delivery) Summary() string {
 type Page struct {
 	Consumer    string
 	State       State
-	Fingerprint string // of failing and dead ones; "": any error
+	Fingerprint string // If set, it selects the failing or dead deliveries with that error.
 	Filter
 	Offset, Limit int
 }
 
+// The queries of a Page have these parameters: ?1 is the consumer, ?2 the fingerprint, ?3 the limit,
+// ?4 the offset, and ?5 to ?10 the Filter. They all return the columns that scanDelivery reads.
 const (
 	eventColumns  = `o.event_id, o.position, o.type, o.aggregate_type, o.aggregate_id, o.aggregate_version, o.created_at, o.headers`
 	parkedColumns = eventColumns + `, ` + rowColumns + `, k.attempts, k.status, k.duration_us, k.last_error, nullif(k.failed_at, 0), iif(k.failing_since > 0, k.failing_since, o.position)`
@@ -159,31 +165,36 @@ func (s Page) Across(ctx context.Context, db *store.DB, consumers []string, stat
 	return all[min(s.Offset, len(all)):min(one.Limit, len(all))], nil
 }
 
-// Offered is an event that was delivered, skipped by when, or overtaken.
+// ProcessedEvent is an event that a consumer has delivered, or has skipped for the reason Filtered
+// or Overtaken.
 type Offered struct {
 	Position int64
-	Skipped  bool // it was not delivered
+	Skipped  bool
 }
 
-// ListOffered returns those of a consumer's events at the positions from first and below beyond
-// that were appended in a period, given in microseconds. It leaves out superseded events, which are never sent again.
-func ListOffered(ctx context.Context, q store.Querier, name string, first, beyond, since, until int64) ([]Offered, error) {
+// ListProcessed returns a consumer's processed events with start <= position < end that were
+// appended between since and until, in Unix microseconds. It leaves out superseded events, because
+// they are never sent again.
+func ListOffered(
+	ctx context.Context, q store.Querier, name string, first, beyond, since, until int64,
+) ([]Offered, error) {
 	return store.All(ctx, q, func(rows *sql.Rows, e *Offered) error { return rows.Scan(&e.Position, &e.Skipped) },
 		`SELECT o.position, `+wasNotSent+fromLog+`o.position >= ?2 AND o.position < ?3 AND o.created_at BETWEEN ?4 AND ?5 AND `+wasOffered+`
 			AND NOT `+parked.IsSuperseded+` ORDER BY o.position`,
 		name, first, beyond, since, until)
 }
 
-// Undelivered counts a consumer's events of one type.
+// UndeliveredCount counts a consumer's undelivered events of one type.
 type Undelivered struct {
 	Type string
-	Open int64 // waiting or failing
+	Open int64 // These events are waiting or failing.
 	Dead int64
-	// Delayed counts those of Open that have a not_before.
+	// Delayed counts the open events that have a not_before.
 	Delayed int64
 }
 
-// CountUndelivered counts a consumer's waiting, failing and dead events exactly, by type. It reads all of them.
+// CountUndelivered counts a consumer's waiting, failing and dead events by type. The counts are
+// exact, so it reads all those events.
 func CountUndelivered(ctx context.Context, q store.Querier, name string) ([]Undelivered, error) {
 	return store.All(ctx, q, func(rows *sql.Rows, u *Undelivered) error { return rows.Scan(&u.Type, &u.Open, &u.Dead, &u.Delayed) },
 		`SELECT type, sum(NOT dead), sum(dead), sum(delayed AND NOT dead) FROM (
@@ -192,17 +203,20 @@ func CountUndelivered(ctx context.Context, q store.Querier, name string) ([]Unde
 			FROM outlog_parked k CROSS JOIN outbox o ON o.position = k.position WHERE k.consumer = ?1) GROUP BY type`, name)
 }
 
-// CountLeftOut counts the events in the log that a consumer has skipped without its when. It
-// reads all events of the skipped ranges.
+// CountInSkippedRanges counts the events that a consumer has skipped for the reason InSkippedRange.
+// It reads all events of those ranges.
 func CountLeftOut(ctx context.Context, q store.Querier, name string) (n int64, err error) {
 	err = q.QueryRowContext(ctx, `SELECT count(DISTINCT o.position) FROM outlog_consumers c CROSS JOIN outlog_skips s CROSS JOIN outbox o
 		WHERE c.name = ?1 AND s.consumer = ?1 AND `+inSkip+` AND `+takes+` AND NOT `+parked.IsFinishedOrParked, name).Scan(&n)
 	return n, err
 }
 
-// CountPassedOver counts the events up to a consumer's cursor that it takes now, and that it has
-// skipped because its earlier patterns (a JSON array) lacked their type. It also returns the first position.
-func CountPassedOver(ctx context.Context, q store.Querier, name, earlier string) (n, first int64, err error) {
+// CountSkippedOfNewTypes counts the events that a consumer skipped before it subscribed to their
+// type, and returns the position of the first. previousTypes is the JSON array of the consumer's
+// earlier type patterns.
+func CountPassedOver(
+	ctx context.Context, q store.Querier, name, earlier string,
+) (n, first int64, err error) {
 	err = q.QueryRowContext(ctx, `SELECT count(DISTINCT o.position), coalesce(min(o.position), 0) FROM outlog_consumers c CROSS JOIN outlog_skips s CROSS JOIN outbox o
 		WHERE c.name = ?1 AND s.consumer = ?1 AND s.type <> '' AND `+inSkip+` AND `+takes+` AND NOT `+consumerstate.RoutesType("o.type", "?2")+` AND NOT `+parked.IsFinishedOrParked,
 		name, earlier).Scan(&n, &first)
@@ -218,8 +232,8 @@ func CountOvertaken(ctx context.Context, q store.Querier, name string, after int
 	return n, instant(at), err
 }
 
-// CountReset returns how many events a reset to a position would skip, and how many it would
-// repeat.
+// PreviewReset returns how many events a reset of the consumer's cursor to a position would skip,
+// and how many it would repeat.
 func CountReset(ctx context.Context, q store.Querier, name string, to int64) (skipped, repeated int64, err error) {
 	err = q.QueryRowContext(ctx, `SELECT (SELECT count(*)`+fromLog+`o.position <= ?2 AND `+isUnread+`)
 			+ (SELECT count(*) FROM outlog_consumers c CROSS JOIN outlog_parked k WHERE c.name = ?1 AND c.resendable

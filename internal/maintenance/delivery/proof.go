@@ -11,25 +11,30 @@ import (
 	"outlog/store"
 )
 
-// Proof says which events were finished everywhere at one moment. An event counts as finished because
-// it has no parked row, which a damaged page could cause too. So a Proof exists only if the parked rows
-// that it has read agree with the tallies, which schema.sql explains.
+// Proof shows which events all consumers and relays had finished at one moment: the events up to
+// Horizon that are not parked.
+//
+// A damaged page can lose a parked row, which would make an unfinished event look finished. So a
+// Proof is only returned if the parked rows agree with their control totals. schema.sql explains
+// those totals, which are in the columns named tally.
 type Proof struct {
-	// Horizon is the result of that query, or -1 if the log has no reader.
+	// Horizon is the lowest cursor of all consumers and relays, or -1 if the log has none.
 	Horizon int64
-	// Tallied is false for a log without tallies: that of a Go program, or one that is not migrated yet.
+	// HasControlTotals is false for the log of a Go program, and for a log that is not migrated yet.
 	Tallied bool
-	// Parked is the number of parked rows, which is what the proof has cost.
+	// ParkedRows is the number of rows that were read. It is a measure of the proof's cost.
 	Parked int
 
-	parked map[int64]uint64 // a bit for each position
+	parked map[int64]uint64 // It is a sparse bitmap with one bit for each position.
 }
 
 // IsParked reports whether a consumer or relay has parked the event at a position.
-func (p *Proof) IsParked(position int64) bool { return p.parked[position/64]&(1<<(position%64)) != 0 }
+func (p *Proof) IsParked(position int64) bool {
+	return p.parked[position/64]&(1<<(position%64)) != 0
+}
 
-// Prove reads every parked row. All reads of q must see one snapshot. If the log contradicts its tallies,
-// the error matches sqlcode.ErrDamaged.
+// Prove reads every parked row, and returns a Proof. All reads of q must see one snapshot. If the
+// rows contradict their control totals, the error matches sqlcode.ErrDamaged.
 func Prove(ctx context.Context, q store.Querier) (*Proof, error) {
 	p := &Proof{parked: map[int64]uint64{}}
 	var err error
@@ -61,25 +66,29 @@ func Prove(ctx context.Context, q store.Querier) (*Proof, error) {
 	return p, nil
 }
 
-// HasTallies reports whether a log keeps tallies.
+// HasControlTotals reports whether a log has the triggers that maintain control totals.
 func HasTallies(ctx context.Context, q store.Querier) (bool, error) {
 	return parked.HasTable(ctx, q, "intake_tally_parked")
 }
 
-// queue is a consumer, with the sum that the weights of its parked events must have.
+// controlTotal is the sum that the weights of a consumer's parked events must have.
 type queue struct {
 	name  string
 	tally int64
 }
 
-// add reads the parked rows whose consumer meets a condition, and compares them with a tally.
-func (p *Proof) add(ctx context.Context, q store.Querier, c queue, what, condition string) error {
+// addParkedRows adds the parked rows that meet a condition to the proof, and checks them against
+// their control total. In the condition, ?1 is total.consumer. description is used in the error.
+func (p *Proof) add(
+	ctx context.Context, q store.Querier, c queue, what, condition string,
+) error {
 	rows, err := q.QueryContext(ctx, `SELECT coalesce(position, 0), coalesce(position * 1588635695 % 2147483647 * position % 1000000007 + 1, 0)
 		FROM outlog_parked NOT INDEXED WHERE consumer `+condition, c.name)
 	if err != nil {
 		return err
 	}
 	defer rows.Close()
+
 	var sum, position, weight int64
 	for rows.Next() {
 		if err := rows.Scan(&position, &weight); err != nil {
@@ -93,13 +102,14 @@ func (p *Proof) add(ctx context.Context, q store.Querier, c queue, what, conditi
 	if err := rows.Err(); err != nil {
 		return err
 	}
+
 	if p.Tallied && sum != c.tally {
 		return damage.Errorf("the list of %s does not match its tally", what)
 	}
 	return nil
 }
 
-// ProveNow is Prove on a snapshot of its own.
+// ProveNow calls Prove in a new read transaction.
 func ProveNow(ctx context.Context, db *store.DB) (*Proof, error) {
 	snapshot, err := private.Reader(db).BeginTx(ctx, nil)
 	if err != nil {

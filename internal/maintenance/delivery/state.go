@@ -1,10 +1,14 @@
-// Package delivery reads the state of deliveries: which state one is in, how many are in each,
-// and how old the oldest is. It only reads; package parked has the actions.
+// Package delivery reads the state of deliveries. A delivery is one event for one consumer or relay.
+// The package finds a delivery's state, counts the deliveries in each state, and measures the age of
+// the oldest. It only reads; package parked has the actions.
 //
-// A cursor alone does not tell the state. An event at or below it may be parked. An event after
-// it, up to outlog_consumers.ahead_through, may be delivered, skipped, parked or given up. So an
-// event's own rows decide first, and the cursor decides only for an event without any. Such an
-// event after the cursor is called unread here.
+// A cursor alone does not determine the state. An event at or below the cursor may be parked. An
+// event after it, up to outlog_consumers.ahead_through, may be delivered, skipped, parked or given
+// up. So an event's inbox row or parked row decides first, and the cursor decides only if there is
+// neither. An event after the cursor that has no such row is called unread.
+//
+// The SQL uses the aliases o for outbox, c for outlog_consumers and k for outlog_parked. CROSS JOIN
+// fixes the order of a join, and a unary + keeps SQLite from using an index on that column.
 package delivery
 
 import (
@@ -23,12 +27,13 @@ type State string
 
 // The states of a delivery.
 const (
-	Waiting   State = "waiting"   // it has not failed: it is not tried yet, or its first attempt is running
-	Failing   State = "failing"   // an attempt failed, and another is planned or running
-	Dead      State = "dead"      // no further attempt is planned
-	Delivered State = "delivered" // an attempt succeeded
-	Skipped   State = "skipped"   // by the target's when, by a reset, or because it is superseded
-	GivenUp   State = "given up"  // an operator has discarded it
+	Waiting   State = "waiting"   // It has not been tried yet, or its first attempt is running.
+	Failing   State = "failing"   // An attempt failed, and another is planned or running.
+	Dead      State = "dead"      // No further attempt is planned.
+	Delivered State = "delivered" // An attempt succeeded.
+	Skipped   State = "skipped"   // It was filtered, superseded, or passed by a reset.
+	GivenUp   State = "given up"  // An operator has discarded it.
+
 	// NotSubscribed says that there is no delivery, because the event is not meant for the consumer.
 	NotSubscribed State = "not subscribed"
 )
@@ -53,13 +58,14 @@ type Outcome struct {
 	Facts
 }
 
-// Outcomes returns the state of an event at each consumer, by name. It leaves out the facts that depend on
-// the time or on other processes.
+// Outcomes returns the state of an event at each consumer, ordered by name. It leaves out the facts
+// that depend on the current time or on other processes.
 func Outcomes(ctx context.Context, q store.Querier, eventID string, position int64, eventType string) ([]Outcome, error) {
 	all, err := consumer.Outcomes(ctx, q, eventID, position, eventType)
 	if err != nil {
 		return nil, err
 	}
+
 	list := make([]Outcome, len(all))
 	for i, o := range all {
 		list[i].Outcome = o
@@ -70,38 +76,42 @@ func Outcomes(ctx context.Context, q store.Querier, eventID string, position int
 	return list, nil
 }
 
-// Conditions on the event o of the log, for consumer ?1.
+// These are conditions on the event with the alias o, for the consumer ?1.
 const (
 	isFiltered  = `EXISTS (SELECT 1 FROM outlog_inbox WHERE consumer = ?1 AND event_id = o.event_id AND applied_at = 0) > 0`
 	isOvertaken = `EXISTS (SELECT 1 FROM outlog_inbox WHERE consumer = ?1 AND event_id = o.event_id AND applied_at = ` + parked.Overtaken + `) > 0`
-	// isWithdrawn holds for a superseded event, unless it had been sent by then.
+	// isCancelledSQL holds for an event that was superseded before it was sent.
 	isWithdrawn = `(` + parked.IsSuperseded + ` AND NOT ` + parked.WasAccepted + `)`
 	wasNotSent  = `(` + isFiltered + ` OR ` + isOvertaken + ` OR ` + isWithdrawn + `)`
 	inSkip      = `(s.type IN ('', o.type) OR o.type GLOB s.type) AND o.position > s.after_position AND o.position <= s.through_position`
 
-	// WasHandled holds if a handler has succeeded for the event, as far as the inbox remembers.
+	// WasHandledSQL holds if a handler has succeeded for the event, and its inbox row still exists.
 	WasHandled = parked.InInbox + ` AND NOT ` + parked.IsDiscarded + ` AND NOT ` + isWithdrawn
 	// IsDead holds if the event is dead.
 	IsDead = `EXISTS (SELECT 1 FROM outlog_parked WHERE consumer = ?1 AND event_id = o.event_id AND ` + parked.IsDead + `)`
 )
 
-// Conditions that also need the consumer's row c, which fromLog provides.
+// These conditions also need the consumer's row with the alias c, which fromLogWhere provides.
 var (
 	takes = consumerstate.RoutesEvent("o", "c.types")
+
 	// isUnread holds for a waiting event that has no parked row.
 	isUnread = `o.position > c.position AND ` + takes + ` AND NOT ` + parked.IsFinishedOrParked
-	// wasOffered holds for an event that was delivered, skipped by when, or overtaken. An inbox row proves
-	// that, also after the cursor and inside a skipped range.
+
+	// wasProcessedSQL holds for an event that was delivered, filtered or overtaken. An inbox row
+	// proves that wherever the event is. Without one, the cursor must have passed the event, and no
+	// skipped range may cover it.
 	wasOffered = `o.position > c.start_position AND o.position <= max(c.position, c.ahead_through) AND ` + takes + `
 		AND (` + WasHandled + ` OR o.position <= c.position AND NOT ` + parked.IsFinishedOrParked + `
 			AND NOT EXISTS (SELECT 1 FROM outlog_skips s WHERE s.consumer = ?1 AND ` + inSkip + `))`
 )
 
+// fromLogWhere joins the consumer ?1 with the log. A condition must follow it.
 const fromLog = ` FROM outlog_consumers c CROSS JOIN outbox o WHERE c.name = ?1 AND `
 
 func instant(micros int64) time.Time { return time.UnixMicro(micros).UTC() }
 
-// optional converts a column of microseconds; NULL becomes nil.
+// fromNullMicros converts a column of Unix microseconds. NULL becomes nil.
 func optional(micros sql.Null[int64]) *time.Time {
 	if !micros.Valid {
 		return nil

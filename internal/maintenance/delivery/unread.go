@@ -12,11 +12,11 @@ import (
 	"outlog/store"
 )
 
-// reader is what a query for the events after a cursor needs to know of a consumer or relay.
+// logReader is a consumer or relay, with the values that are needed to find its unread events.
 type reader struct {
 	name          string
 	cursor, ahead int64
-	types         string // a JSON array; "" for a relay, which takes all
+	types         string // It is a JSON array of patterns, or "" for a relay, which reads all types.
 }
 
 func readerAt(ctx context.Context, q store.Querier, name string, cursor int64) (reader, error) {
@@ -25,20 +25,23 @@ func readerAt(ctx context.Context, q store.Querier, name string, cursor int64) (
 	return r, err
 }
 
-// afterCursor selects the events after a cursor, for the arguments of reader.first. Beyond
-// ahead_through, only a reset that keeps discards leaves rows, and those are in the inbox.
+// eventsAfterCursorSQL selects the events after a cursor; logReader.args supplies its parameters.
+// Beyond ahead_through it checks only the inbox. The only rows there are discards that a reset has
+// kept.
 var afterCursor = `(SELECT position, ?4 = '' OR ` + consumerstate.RoutesEvent("o", "?4") + ` AS taken,
 		CASE WHEN position <= ?3 THEN ` + parked.IsFinishedOrParked + ` ELSE ?4 <> '' AND ` + parked.InInbox + ` END AS passed
 	FROM outbox o WHERE position > ?2 ORDER BY position LIMIT ?5)`
 
-// first returns the arguments with which afterCursor selects n events, or all if n is -1.
-func (r reader) first(n int64) []any { return []any{r.name, r.cursor, r.ahead, r.types, n} }
+// args returns the arguments with which eventsAfterCursorSQL selects up to limit events.
+func (r reader) first(n int64) []any {
+	return []any{r.name, r.cursor, r.ahead, r.types, n}
+}
 
-// limit returns how many events after the cursor are counted exactly. Those that may be passed do
-// not use up CountLimit.
+// scanLimit returns how many events after the cursor are examined. The events up to aheadThrough may
+// all be finished or parked, so they get an allowance in addition to CountLimit.
 func (r reader) limit() int64 { return CountLimit + 1 + min(max(r.ahead-r.cursor, 0), CountLimit) }
 
-// tally counts some events after a cursor.
+// lagCounts is the result of scanning events after a cursor.
 type tally struct {
 	rows, taken, passed, unread int64
 	last, head                  int64           // the last position that was counted, and that of the log
@@ -54,10 +57,13 @@ func (r reader) tally(ctx context.Context, q store.Querier, limit int64) (t tall
 	return t, err
 }
 
-// ReadLag adds the unread events to what ReadParked has counted; use one snapshot for both. It
-// counts the first CountLimit exactly, and extrapolates the rest. If none of those is for the
-// consumer, thorough makes it read the rest of the log.
-func (b *Backlog) ReadLag(ctx context.Context, q store.Querier, name string, cursor int64, now time.Time, thorough bool) error {
+// ReadLag adds the unread events to the backlog. Call ReadParked first, in the same snapshot.
+//
+// It counts the first CountLimit events exactly, and extrapolates the rest. If none of those events
+// is for the consumer, allowFullScan makes it read the rest of the log.
+func (b *Backlog) ReadLag(
+	ctx context.Context, q store.Querier, name string, cursor int64, now time.Time, thorough bool,
+) error {
 	r, err := readerAt(ctx, q, name, cursor)
 	if err != nil {
 		return err
@@ -83,6 +89,7 @@ func (b *Backlog) ReadLag(ctx context.Context, q store.Querier, name string, cur
 	if b.Due == 0 && b.Parked == 0 {
 		return nil
 	}
+
 	if err := b.countScheduled(ctx, q, name, now); err != nil {
 		return err
 	}
@@ -109,11 +116,11 @@ func firstUnread(ctx context.Context, q store.Querier, name string, cursor int64
 // Recent counts the finished events near a target's cursor.
 type Recent struct {
 	Delivered int64 `json:"delivered"`
-	Skipped   int64 `json:"skipped"` // by its when
+	Skipped   int64 `json:"skipped"` // The target's `when` has filtered these out.
 }
 
-// ReadRecent counts what a target has delivered and what its when has skipped, among the
-// CountLimit events on each side of its cursor. It costs up to three look-ups for each.
+// CountRecent counts the events that a target has delivered or filtered out, among the CountLimit
+// events on each side of its cursor. Each event costs up to three look-ups.
 func ReadRecent(ctx context.Context, q store.Querier, name string, cursor int64) (*Recent, error) {
 	var n Recent
 	r, err := readerAt(ctx, q, name, cursor)

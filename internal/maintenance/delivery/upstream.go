@@ -10,7 +10,8 @@ import (
 	"outlog/store"
 )
 
-// sqlFollowsParkedDelay is a condition on a row of outbox with the alias o.
+// followsParkedDelaySQL holds for the event with the alias o if an earlier event of its aggregate
+// waits for its not_before at the upstream relay.
 const sqlFollowsParkedDelay = `EXISTS (
 		SELECT 1 FROM outlog_parked INDEXED BY outlog_parked_aggregate
 		WHERE aggregate_id = o.aggregate_id AND aggregate_type = o.aggregate_type
@@ -102,6 +103,7 @@ func (b *SiteBacklog) scan(ctx context.Context, q store.Querier, cursor int64) e
 	return rows.Err()
 }
 
+// expect adds a position to b.expected, by extending the last range if possible.
 func (b *SiteBacklog) expect(position int64) {
 	if last := len(b.expected) - 1; last >= 0 && b.expected[last].through == position-1 {
 		b.expected[last].through = position

@@ -10,57 +10,68 @@ import (
 	"outlog/store"
 )
 
-// Why says what a delivery waits for, or why it was not made. Package admin has the words and the actions for each.
+// Reason says what a delivery waits for, or why it was not made. Package admin has the text and the
+// operator's actions for each reason.
 type Why int
 
 // The reasons.
 const (
-	NoReason Why = iota // it is delivered or given up
+	NoReason Why = iota // The event is delivered or given up.
 
-	Turn         // it is due
-	EarlierEvent // of its aggregate
-	ItsTime      // in its not_before header
-	Backoff      // after its own failure
-	Postponed    // by its receiver, or while the relay tries other events
-	Probe        // the whole consumer backs off
-	Paused
-	Attempt     // one is running or about to begin
-	Lease       // a worker holds it
-	Interrupted // its attempt has ended with its process
-	NewProgram  // that knows its schema version
-	NotRunning  // it is due, and no process owns the log
-	Removed     // the process that owns the log does not run the consumer
-	Worker      // it is due at a pull target
+	// A waiting or failing delivery has one of these reasons.
 
-	Person    // it is dead
-	Route     // it is dead, because a release has removed its route
-	Missed    // it is dead, because it was appended while its route was absent
-	Successor // it is dead, because a new tenant has taken the name of its own
+	Turn         // The event is due, and waits to be sent.
+	EarlierEvent // An earlier event of its aggregate is unfinished.
+	ItsTime      // Its not_before is still ahead.
+	Backoff      // It has failed, and waits for its retry.
+	Postponed    // The receiver has postponed it, or the relay tries other events first.
+	Probe        // The consumer's circuit breaker has tripped.
+	Paused       // The consumer is paused.
+	Attempt      // An attempt is running or about to begin.
+	Lease        // A worker holds the event.
+	Interrupted  // The process ended during the attempt.
+	NewProgram   // It waits for a program that knows its schema version.
+	NotRunning   // It is due, but no process owns the log.
+	Removed      // The process that owns the log does not run the consumer.
+	Worker       // It is due at a pull target.
 
-	Filtered   // by the target's when, or by a handler
-	Superseded // by a later event of its aggregate
-	Overtaken  // its type was added after a newer event of its aggregate had been sent
-	LeftOut    // by a reset, or by the types of that time
-	OtherType  // or the consumer began after it
+	// A dead delivery has one of these reasons.
 
-	// Reasons is their number.
+	Person    // No further attempt is planned.
+	Route     // A release has removed the route for its type.
+	Missed    // It was appended while the program had no route for its type.
+	Successor // A new tenant has taken the name of the event's tenant.
+
+	// These reasons explain why an event was not sent at all.
+
+	Filtered   // The target's `when` or a handler has skipped it.
+	Superseded // A later event of its aggregate has replaced or cancelled it.
+	Overtaken  // Its type was added after a newer event of its aggregate had been sent.
+	LeftOut    // A reset passed it, or the consumer subscribed to its type only later.
+	OtherType  // The consumer does not subscribe to its type, or started after it.
+
+	// ReasonCount is the number of reasons.
 	Reasons
 )
 
 // Standing is the state of a delivery with its reason.
 type Standing struct {
-	Is    State
-	Why   Why
-	Until time.Time // of ItsTime, Backoff, Postponed, Probe and Lease
-	Since time.Time // of Attempt and Lease, if it is known
+	Is  State
+	Why Why
 
-	SupersededBy string // of Superseded: an event id
+	// Until is the end of the wait, for Scheduled, Backoff, Postponed, AwaitingProbe and Leased.
+	Until time.Time
+	// Since is the start of the attempt, for InFlight and Leased. It is zero if it is not known.
+	Since time.Time
+	// SupersededBy is the id of the later event, for Superseded.
+	SupersededBy string
 }
 
 // IsRunning reports whether a worker, a receiver or a handler has the event, or is about to get it.
 func (s Standing) IsRunning() bool { return s.Why == Attempt || s.Why == Lease }
 
-// Label returns the state for people, which tells running and delayed deliveries from waiting ones.
+// Label returns the state for display. Unlike State, it distinguishes running and delayed
+// deliveries from other waiting ones.
 func (s Standing) Label() string {
 	switch {
 	case s.Is == Waiting && s.IsRunning():
@@ -71,24 +82,26 @@ func (s Standing) Label() string {
 	return string(s.Is)
 }
 
-// Facts is what decides the standing of a delivery.
+// Facts are the inputs from which the Status of a delivery is derived.
 type Facts struct {
-	unparked State // if it has no parked row
-	leftOut  Why   // of Skipped
+	unparked State
+	leftOut  Why // It is set if stateIfNotParked is Skipped.
 	row      row
 
 	supersededBy string
 
 	Paused    bool
 	NextProbe time.Time
-	// The caller may add these.
-	NotBefore   time.Time // unless an operator has had the event sent now
+
+	// ReadFacts does not set the following fields. The caller may add them.
+
+	NotBefore   time.Time // It is zero if an operator has ended the delay.
 	LeasedUntil time.Time
-	Stopped     bool // no process runs the consumer
-	Removed     bool // it is Stopped, although a process owns the log
+	Stopped     bool // No process runs the consumer.
+	Removed     bool // A process owns the log, but does not run the consumer.
 }
 
-// row is what the parked row of a delivery says. Its state is "" if there is none.
+// parkedRow is a delivery's row in outlog_parked. Its state is empty if the event is not parked.
 type row struct {
 	state                                             parked.State
 	failing, forTime, unrouted, missed, ofPredecessor bool
@@ -96,18 +109,36 @@ type row struct {
 	next                                              sql.Null[int64]
 }
 
-// rowColumns are the fields of a row, from outlog_parked.
+// parkedRowColumns are the columns that parkedRow.scanTargets receives.
 const rowColumns = `state, failing_since > 0, ` + parked.AwaitsNotBefore + `, ` + parked.IsUnrouted + `, ` + parked.IsMissed + `, ` + parked.IsOfPredecessor + `, iif(state IN ('retrying', 'delayed'), next_attempt_at, NULL), started_at`
 
 func (r *row) fields() []any {
-	return []any{&r.state, &r.failing, &r.forTime, &r.unrouted, &r.missed, &r.ofPredecessor, &r.next, &r.startedAt}
+	return []any{
+		&r.state,
+		&r.failing,
+		&r.forTime,
+		&r.unrouted,
+		&r.missed,
+		&r.ofPredecessor,
+		&r.next,
+		&r.startedAt,
+	}
 }
 
-// stateWithoutRow converts the states of a consumer.Outcome.
-var stateWithoutRow = map[string]State{"pending": Waiting, "applied": Delivered, "skipped": Skipped, "discarded": GivenUp, "passed_over": NotSubscribed}
+// stateByOutcome converts the state of a consumer.Outcome, for an event that is not parked.
+var stateWithoutRow = map[string]State{
+	"pending":     Waiting,
+	"applied":     Delivered,
+	"skipped":     Skipped,
+	"discarded":   GivenUp,
+	"passed_over": NotSubscribed,
+}
 
-// ReadFacts reads the stored facts of a delivery to a consumer or relay. outcome is the state of its consumer.Outcome.
-func ReadFacts(ctx context.Context, q store.Querier, name, eventID string, position int64, outcome string) (Facts, error) {
+// ReadFacts reads the stored facts of a delivery to a consumer or relay. outcome is the State field
+// of the delivery's consumer.Outcome.
+func ReadFacts(
+	ctx context.Context, q store.Querier, name, eventID string, position int64, outcome string,
+) (Facts, error) {
 	f, err := factsOfConsumer(ctx, q, name)
 	if err != nil {
 		return f, err
@@ -115,6 +146,7 @@ func ReadFacts(ctx context.Context, q store.Querier, name, eventID string, posit
 	if f.supersededBy, err = parked.SupersededBy(ctx, q, position); err != nil {
 		return f, err
 	}
+
 	f.unparked = stateWithoutRow[outcome]
 	if f.unparked == Skipped {
 		err = q.QueryRowContext(ctx, `SELECT CASE WHEN `+isFiltered+` THEN ?3 WHEN `+isOvertaken+` THEN ?4 ELSE ?5 END FROM (SELECT ?2 AS event_id) o`,
@@ -125,7 +157,8 @@ func ReadFacts(ctx context.Context, q store.Querier, name, eventID string, posit
 	return f, err
 }
 
-// AddDelay adds what an event's not_before means for its open delivery to a consumer or relay.
+// AddDelay records whether the event of a waiting or failing delivery is superseded, or still waits
+// for its not_before.
 func (f *Facts) AddDelay(ctx context.Context, q store.Querier, name string, r *outbox.Record, now time.Time) error {
 	delay, err := parked.Queue{Consumer: name}.CheckDelay(ctx, q, r, now)
 	if err != nil {
@@ -161,10 +194,11 @@ func (f Facts) Is() State {
 	return Waiting
 }
 
-// At returns the standing of the delivery at a time.
+// StatusAt returns the state of the delivery and the reason for it, at the time now.
 func (f Facts) At(now time.Time) Standing {
 	s := Standing{Is: f.Is()}
 	isUnsent := s.Is == Skipped || (s.Is == Waiting && f.row.state != parked.Running)
+
 	switch {
 	case f.supersededBy != "" && isUnsent:
 		s = Standing{Is: Skipped, Why: Superseded, SupersededBy: f.supersededBy}
@@ -189,12 +223,13 @@ func (f Facts) At(now time.Time) Standing {
 	return s
 }
 
-// whyOpen returns what a waiting or failing delivery waits for. Of several reasons it returns the one that
-// is closest to the event.
+// waitReason returns what a waiting or failing delivery waits for, and until when if that is known.
+// If several reasons apply, it prefers the event's own reasons to those of its whole consumer.
 func (f Facts) whyOpen(now time.Time) (Why, time.Time) {
 	var none time.Time
 	r := f.row
 	next := instant(r.next.V)
+
 	switch {
 	case f.LeasedUntil.After(now):
 		return Lease, f.LeasedUntil

@@ -9,11 +9,12 @@ import (
 	"outlog/store"
 )
 
-// Horizon gives the position up to which all readers of the log have finished or parked
-// every event, and NULL if the log has no reader.
+// SelectHorizon selects the position up to which all consumers and relays have finished or parked
+// every event. The result is NULL if the log has neither.
 const Horizon = `SELECT min(position) FROM (SELECT position FROM outlog_consumers UNION ALL SELECT position FROM outlog_relay WHERE token > 0)`
 
-// Unfinished gives the positions of the events that a reader of the log has yet to finish. Some may come twice.
+// SelectUnfinished selects the positions of the events that a consumer or relay has yet to finish.
+// The result may have duplicates.
 const Unfinished = `SELECT position FROM outbox WHERE position > (` + Horizon + `) UNION ALL SELECT position FROM outlog_parked`
 
 // AnyUnfinished reports whether a consumer or relay has yet to finish an event up to a position.
@@ -27,7 +28,9 @@ const selectBusy = `SELECT EXISTS (SELECT 1 FROM outlog_parked WHERE consumer = 
 	OR NOT paused AND (position < ?2 OR EXISTS (SELECT 1 FROM outlog_parked WHERE consumer = ?1 AND state IN ('retrying', 'delayed') AND next_attempt_at <= ?3))
 	FROM outlog_consumers WHERE name = ?1`
 
-// IsBusy reports whether a consumer has work left, up to a position, that was due by a time.
+// IsBusy reports whether a consumer has work left: an event in flight, or an operator's pending
+// request. Unless it is paused, it is also busy while its cursor is below through, or while a parked
+// event is due by dueBy.
 func IsBusy(ctx context.Context, q store.Querier, name string, through int64, by time.Time) (busy bool, err error) {
 	err = q.QueryRowContext(ctx, selectBusy, name, through, by.UnixMicro()).Scan(&busy)
 	return busy, err
@@ -41,14 +44,18 @@ var selectDue = `SELECT NOT paused AND (
 		WHERE aggregate_id = o.aggregate_id AND aggregate_type = o.aggregate_type AND consumer = ?1 AND state <> 'dead')))
 	FROM outlog_consumers c WHERE name = ?1`
 
-// AnyDue reports whether a pull target has an event that a worker could get: one that is due, or
-// unread with no earlier event in its way. If more events are running than are leased, some are on
-// their way to or from a worker, which counts too. Errors: sql.ErrNoRows for an unknown target.
+// AnyDue reports whether a pull target has an event that a worker could get: a parked event that is
+// due, or an unread event that is not blocked. It is also true if more events are running than are
+// leased, because the others are on their way to or from a worker.
+//
+// It returns sql.ErrNoRows for an unknown target.
 func AnyDue(ctx context.Context, q store.Querier, name string, now time.Time, leased int) (due bool, err error) {
 	err = q.QueryRowContext(ctx, selectDue, name, now.UnixMicro(), leased).Scan(&due)
 	return due, err
 }
 
+// selectPendingWork describes the work of the consumers and relays in the JSON array ?1: cursors
+// behind the head, up to five parked events that run or are due by ?2, and up to five requests.
 const selectMoving = `
 WITH head (position) AS (SELECT coalesce(max(position), 0) FROM outbox),
   cursors (name, position) AS (SELECT name, position FROM outlog_consumers
@@ -67,9 +74,12 @@ SELECT position, (SELECT coalesce(group_concat(what, '; '), '') FROM (
      WHERE done_at = 0 AND consumer IN parts ORDER BY id LIMIT 5)))
   FROM head`
 
-// Moving returns the head of the log, and in words the work that some consumers and relays have
-// left up to it, or "" if they have none. It includes the parked events that are due by a time, given in microseconds.
-func Moving(ctx context.Context, q store.Querier, names []string, due int64) (head int64, work string, err error) {
+// DescribePendingWork returns the head of the log, and a description of the work that the named
+// consumers and relays have left. The description is empty if they have none. A parked event counts
+// if it is running, or due by dueByMicros.
+func Moving(
+	ctx context.Context, q store.Querier, names []string, due int64,
+) (head int64, work string, err error) {
 	list, err := json.Marshal(names)
 	if err == nil {
 		err = q.QueryRowContext(ctx, selectMoving, string(list), due).Scan(&head, &work)
@@ -77,16 +87,21 @@ func Moving(ctx context.Context, q store.Querier, names []string, due int64) (he
 	return head, work, err
 }
 
-// Unsent is what a site's log holds for headquarters.
+// UnsentEvents describes the events that a site has yet to send to headquarters.
 type Unsent struct {
-	Head, Parked      int64
-	Oldest            int64 // when the oldest unsent event was appended, in µs; 0: there is none
-	NextID, HeadID    string
+	// Head is the last position of the log. Parked counts the relay's parked events, but is 0
+	// unless one of them has failed.
+	Head, Parked int64
+	// OldestAt is when the oldest unsent event was appended, in Unix microseconds, or 0.
+	Oldest int64
+	// NextID and HeadID identify the first event after the cursor, and the last event of the log.
+	NextID, HeadID string
+	// FailedID and Failure are the id and the last error of the first event that has failed.
 	FailedID, Failure string
 }
 
-// ReadUnsent reads the backlog after a position. Events that wait for their not_before do not
-// count, nor those behind them unless another event has failed.
+// ReadUnsent reads the backlog of the upstream relay. It ignores events that are parked until their
+// not_before. The events that they block are counted only if another event has failed.
 func ReadUnsent(ctx context.Context, q store.Querier, cursor int64) (b Unsent, err error) {
 	err = q.QueryRowContext(ctx, `WITH
 		waiting AS (SELECT * FROM outlog_parked WHERE consumer = ?2 AND NOT `+parked.AwaitsNotBefore+`),

@@ -8,30 +8,34 @@ import (
 	"outlog/internal/maintenance/health/rules"
 )
 
-// Audience follows what the recipient of a node's notifications was told.
+// NotificationState tracks which incidents have been reported to the recipient of a node's
+// notifications. It is a view of a Watch, which holds the data.
 type Audience struct{ w *Watch }
 
-// AudienceOf returns the audience of a watch. A node has one recipient at most.
+// NotificationStateOf returns the notification state of a watch. A node has at most one recipient.
 func AudienceOf(w *Watch) Audience { return Audience{w} }
 
-// earlierTrouble stands for an alarm that the log knows nothing more of. It ends at once, so an all-clear follows.
+// earlierAlarmKey is a placeholder for an alarm that was sent, but of which the log has no record.
+// It has no incident, so it counts as ended and leads to an all-clear.
 var earlierTrouble = rules.Key{Name: "earlier"}
 
-// OweAllClear makes an all-clear follow, unless there is trouble. It is for a restored log, which
-// knows nothing of the alarm that has led to its restore. Call it after a check.
+// RequestAllClear makes an all-clear follow once the node is healthy. A restored log needs that,
+// because it has no record of the alarm that led to the restore. Call it after a health check.
 func (a Audience) OweAllClear() {
 	a.w.mu.Lock()
 	defer a.w.mu.Unlock()
+
 	told := map[rules.Key]rules.Incident{earlierTrouble: {}}
 	maps.Copy(told, a.w.state.Told)
 	a.w.state.Told, a.w.unsaved.heard = told, told
 }
 
-// Message is what the recipient does not know yet.
+// Message is the content of a notification.
 type Message struct {
-	Kind rules.Kind // "" if no message is due
-	// News has the reasons of the incidents that have opened or grown, or the pauses that it reminds of. Rest
-	// has all others that need attention.
+	// Kind is empty if no message is due.
+	Kind rules.Kind
+	// News has the reasons of the incidents that have opened or become worse, or the pauses that a
+	// reminder is about. Ongoing has all other reasons that need attention.
 	News, Rest []Reason
 	Better     []Improvement
 
@@ -41,7 +45,7 @@ type Message struct {
 // Improvement is an incident that has ended, or is no longer critical.
 type Improvement struct {
 	Component string
-	Cause     string // in a word or two, as it was told
+	Cause     string // It is the short name of the cause that was last reported.
 	Ended     bool
 }
 
@@ -50,6 +54,7 @@ func (a Audience) Due(c Check) Message {
 	a.w.mu.Lock()
 	state := a.w.state
 	a.w.mu.Unlock()
+
 	m := Message{due: state.Due()}
 	m.Kind = m.due.Kind
 	for _, r := range Urgent(c.Reasons) {
@@ -59,11 +64,13 @@ func (a Audience) Due(c Check) Message {
 			m.Rest = append(m.Rest, r)
 		}
 	}
+
 	for _, r := range c.Reasons {
 		if TargetPaused.Is(r) && slices.Contains(m.due.Paused, rules.Key{Stage: r.Component, Name: rules.Withheld.Name}) {
 			m.News = append(m.News, r)
 		}
 	}
+
 	for _, k := range m.due.Better {
 		if k != earlierTrouble {
 			m.Better = append(m.Better, Improvement{k.Stage, state.Told[k].Cause, !state.Incidents[k].Open})
@@ -72,16 +79,18 @@ func (a Audience) Due(c Check) Message {
 	return m
 }
 
-// Sent notes that the recipient has a message. The history gets its summary with the next Save.
+// MarkSent records that a message was sent. The next Save adds its summary to the history.
 func (a Audience) Sent(m Message, at time.Time, summary string) {
 	a.w.mu.Lock()
 	defer a.w.mu.Unlock()
+
 	a.w.state = a.w.state.After(m.due)
 	a.w.unsaved.heard = a.w.state.Told
 	a.w.unsaved.addNote(at, notified, summary)
 }
 
-// Skipped notes that the recipient does not want a message. Only this process remembers that.
+// MarkSkipped records that the recipient does not want a message. That is not saved, so the next
+// process offers the message again.
 func (a Audience) Skipped(m Message) {
 	a.w.mu.Lock()
 	defer a.w.mu.Unlock()

@@ -8,20 +8,20 @@ import (
 	"outlog/store"
 )
 
-// ReadHead returns the position of the newest event that the log has or had.
+// ReadHead returns the position of the newest event, even if that event has been pruned.
 func ReadHead(ctx context.Context, q store.Querier) (head int64, err error) {
 	err = q.QueryRowContext(ctx, `SELECT max(pruned_through, coalesce((SELECT max(position) FROM outbox), 0)) FROM outlog_meta`).Scan(&head)
 	return head, err
 }
 
-// OldestPending returns the age of the first event after a cursor, 0 if there is none or the
-// database cannot be read. Cost: one row.
+// OldestPendingAge returns the age of the first event after a cursor. It returns 0 if there is no
+// such event, or if the database cannot be read. It reads one row.
 func OldestPending(ctx context.Context, q store.Querier, cursor int64, now time.Time) time.Duration {
 	var at int64
 	if q.QueryRowContext(ctx, `SELECT created_at FROM outbox WHERE position > ? ORDER BY position LIMIT 1`, cursor).Scan(&at) != nil {
 		return 0
 	}
-	return max(0, now.Sub(time.UnixMicro(at))) // the writer's clock may have been ahead
+	return max(0, now.Sub(time.UnixMicro(at))) // The writer's clock may have been ahead.
 }
 
 // NullTime converts a column of microseconds to UTC; NULL becomes nil.

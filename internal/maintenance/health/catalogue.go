@@ -6,10 +6,11 @@ import (
 	"outlog/internal/maintenance/health/rules"
 )
 
-// The catalogue has every kind of trouble: its name, its symptom, and what the rules make of it. The names
-// are stored, and pass between a service and its commands.
+// The catalogue lists every kind of problem, with its name, its symptom, and how the rules treat it.
+// kind.go explains the constructors and their options. The names in quotes must not change: they are
+// stored, and a service sends them to the commands.
 
-// Targets, consumers and relays. These kinds put the causes of the rules' table into words.
+// These kinds describe the causes that package rules derives for targets, consumers and relays.
 var (
 	ReceiverFails = wording("receiver fails", Still, rules.Stalled)
 	WorkerMissing = wording("worker missing", NoWorker, rules.Stalled)
@@ -35,7 +36,7 @@ var (
 	StreamUnread    = fault("unreadable stream", SourceDown, Degraded, after(rules.Check))
 	Expires         = fault("expiring", Expiring, Degraded)
 	TargetSilent    = fault("no events", NoEvents, Degraded)
-	HoldsWriter     = finding("holds the writer", Hanging, Critical) // the database has the incident
+	HoldsWriter     = finding("holds the writer", Hanging, Critical) // The database has the incident.
 	TargetPaused    = note("paused", Still)
 	TargetLeftOver  = note("left over", Pruning)
 	FailedUnwatched = finding("failed while not running", Retried, Degraded, mild)
@@ -79,7 +80,7 @@ var (
 	LogReplaced        = fault("replaced", Replaced, Critical)
 	LogReadOnly        = fault("read-only", ReadOnly, Critical)
 	LogDamaged         = fault("damaged", Damaged, Critical)
-	LogSuspect         = finding("suspect", Damaged, Critical) // it sends no alarm, because the check follows within seconds
+	LogSuspect         = finding("suspect", Damaged, Critical) // It needs no alarm: a check follows in seconds.
 	LogRecovered       = fault("recovered", Fresh, Degraded)
 	WALPinned          = fault("WAL pinned", WAL, Critical)
 	DiskFull           = fault("full", Full, Critical, room)
@@ -87,14 +88,14 @@ var (
 	DiskFills          = fault("filling", Filling, Degraded, room)
 	BudgetNarrow       = fault("max_disk near", Filling, Degraded, room, mild)
 	PruningFails       = fault("pruning fails", Pruning, Degraded, after(pruningRounds), noteAtFirst)
-	RunFailed          = finding("run failed", Stopped, Critical)  // no check follows that could open an incident
-	NotStarted         = finding("not started", Stopped, Critical) // there is no log that could store an incident
+	RunFailed          = finding("run failed", Stopped, Critical)  // No later check could open an incident.
+	NotStarted         = finding("not started", Stopped, Critical) // There is no log to store an incident.
 	SuccessorWaits     = note("successor waits", Locked)
 	Crashing           = fault("crashing", Killed, Degraded)
 	ChecksSlow         = fault("slow", Slow, Degraded, after(rules.Settle), noteAtFirst)
 	ReloadRefused      = fault("reload refused", Reload, Degraded)
 	HeartbeatUnwatched = fault("unwatched", Unheard, Degraded, mild)
-	NotifyFails        = finding("notify fails", Unnotified, Degraded) // no message could tell of it
+	NotifyFails        = finding("notify fails", Unnotified, Degraded) // No message could report it.
 	NotifyFailed       = note("notify failed", Unnotified)
 	HeartbeatLost      = note("heartbeat failed", Unheard)
 	PruningHeld        = note("pruning held", Pruning)
@@ -123,7 +124,7 @@ var (
 	HubRestored     = note("hub restored", Restored)
 )
 
-// What only `outlog doctor` finds.
+// Only `outlog doctor` reports these kinds.
 var (
 	SettingsRefused = finding("settings refused", Settings, Degraded)
 	NotAnswering    = finding("not answering", Silent, Degraded)

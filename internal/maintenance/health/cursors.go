@@ -15,56 +15,70 @@ import (
 // Cursors is the stored state of a log's relays and consumers.
 type Cursors struct {
 	Relay Relay `json:"relay"`
-	// Upstream is the relay to headquarters, null if the log has none.
+	// Upstream is the relay to headquarters, or nil if the log has none.
 	Upstream  *Relay     `json:"upstream,omitempty"`
-	Consumers []Consumer `json:"consumers"` // by name
+	Consumers []Consumer `json:"consumers"` // They are sorted by name.
 }
 
-// Relay is the stored state of a relay. In the database of a mirror it describes the mirror,
-// and no event waits for it.
+// Relay is the stored state of a relay. In the database of a mirror it describes the mirror instead,
+// which has no backlog.
 type Relay struct {
 	Mirror    bool   `json:"mirror,omitempty"`
 	Position  int64  `json:"position"`
 	StreamSeq uint64 `json:"stream_seq"`
-	Token     int64  `json:"token"` // how often the database has changed owners
-	retired   bool   // nothing publishes the log any more
+	Token     int64  `json:"token"` // The fencing token counts how often the database has changed owners.
+	retired   bool
 	delivery.Backlog
 }
 
-// Exists reports whether something brings log and stream together.
+// Exists reports whether the relay or mirror is still in use. It is false once nothing publishes the
+// log any more.
 func (r *Relay) Exists() bool { return !r.retired }
 
-// Consumer is all there is to know about a consumer.
+// Consumer is the stored state of a consumer, with the counts of its backlog.
 type Consumer struct {
 	Name       string `json:"name"`
 	Position   int64  `json:"position"`
 	Generation int64  `json:"generation"`
-	Paused     bool   `json:"paused"` // by a person
-	// PausedSince is null while it is not paused, or if that is not known.
+
+	// Paused is true after a pause by an operator, or after the receiver has answered 410 Gone.
+	Paused bool `json:"paused"`
+	// PausedSince is nil if the consumer is not paused, or if the time is not known.
 	PausedSince  *time.Time `json:"paused_since"`
 	PausedReason string     `json:"paused_reason"`
+
 	delivery.Backlog
-	StartPosition int64   `json:"start_position"` // events up to here are not its business
-	Running       bool    `json:"running"`        // in a live program
-	OnDead        string  `json:"on_dead"`        // block or skip
-	Retrying      int64   `json:"retrying"`       // waiting for another attempt
-	Delayed       int64   `json:"delayed"`        // waiting for their time, or for a program that knows their schema version
-	Blocked       int64   `json:"blocked"`        // waiting for an earlier event of their aggregate
-	Executing     int64   `json:"executing"`      // external effects under way
-	Skipped       []Range `json:"skipped"`        // left out: by resets to a later position, and of types new to it
-	ResetPending  bool    `json:"reset_pending"`  // a reset was asked for and is not done yet
-	// LastSuccess is when it last delivered or applied an event, null if that is not known.
+
+	// StartPosition is the position after which the consumer began to read.
+	StartPosition int64 `json:"start_position"`
+	// Running is true if a live process runs the consumer.
+	Running bool `json:"running"`
+	// OnDead is "block" or "skip".
+	OnDead string `json:"on_dead"`
+
+	// These count the parked events by their state.
+	Retrying  int64 `json:"retrying"`  // They wait for another attempt.
+	Delayed   int64 `json:"delayed"`   // They wait for a time, or for a program that knows their schema version.
+	Blocked   int64 `json:"blocked"`   // They wait for an earlier event of their aggregate.
+	Executing int64 `json:"executing"` // They are in flight.
+
+	// Skipped has the ranges that a reset has passed, and those from before a type was added.
+	Skipped []Range `json:"skipped"`
+	// ResetPending is true if a reset was requested, and has not happened yet.
+	ResetPending bool `json:"reset_pending"`
+	// LastSuccess is when the consumer last delivered or applied an event, or nil if that is not known.
 	LastSuccess *time.Time `json:"last_success,omitempty"`
-	// Pace is the requests per second to which a limit of its receiver slows it, 0 if none does.
+	// ThrottledRate is the requests per second to which the adaptive throttle has slowed the
+	// consumer, or 0 if it is not throttled.
 	Pace float64 `json:"pace_per_second,omitempty"`
-	// Recent is nil unless it is a target, and a command has counted its recent events.
+	// Recent is nil unless the consumer is a target, and a command has counted its recent events.
 	Recent *delivery.Recent `json:"recent,omitempty"`
 
-	done  int64 // successes, ever
+	done  int64
 	rates parked.Rates
 }
 
-// State returns "running", or the reasons why the consumer is not.
+// State returns "running", or a list of the reasons why the consumer is not running.
 func (c *Consumer) State() string {
 	var states []string
 	if !c.Running {
@@ -76,22 +90,23 @@ func (c *Consumer) State() string {
 	if c.ResetPending {
 		states = append(states, "reset pending")
 	}
+
 	if len(states) == 0 {
 		return "running"
 	}
 	return strings.Join(states, ", ")
 }
 
-// Range is the positions above After, up to Through; with a Type only the events
-// of that.
+// Range is the positions above After, up to and including Through. If Type is set, the range covers
+// only the events of that type.
 type Range struct {
 	After   int64  `json:"after"`
 	Through int64  `json:"through"`
 	Type    string `json:"type,omitempty"`
 }
 
-// ReadCursors reads cursors, pauses and parked events. It leaves out lags and skipped ranges,
-// so its cost does not grow with the log. owned says that the database has a live owner.
+// ReadCursors reads cursors, pauses and parked events. It leaves out lags and skipped ranges, so its
+// cost does not grow with the log. hasOwner says whether a live process owns the database.
 func ReadCursors(ctx context.Context, q store.Querier, owned bool) (c Cursors, err error) {
 	relay, err := readRelay(ctx, q, `name IN ('main', 'mirror')`, parked.Relay)
 	if relay != nil {
@@ -109,8 +124,8 @@ func ReadCursors(ctx context.Context, q store.Querier, owned bool) (c Cursors, e
 	return c, nil
 }
 
-// readRelay reads the relay whose row meets a condition, nil if there is none. A mirror's row
-// takes the place of the main relay's.
+// readRelay reads the relay whose row meets a condition, or returns nil if there is none. It prefers
+// a mirror's row to the main relay's. queue is the name under which the relay parks events.
 func readRelay(ctx context.Context, q store.Querier, condition, queue string) (*Relay, error) {
 	var r Relay
 	found, err := store.Found(q.QueryRowContext(ctx, `SELECT name = 'mirror' AS mirror, position, stream_seq, max(token, 0), token < 0
@@ -121,6 +136,7 @@ func readRelay(ctx context.Context, q store.Querier, condition, queue string) (*
 	if !found {
 		return nil, nil
 	}
+
 	_, err = r.ReadParked(ctx, q, queue)
 	return &r, err
 }

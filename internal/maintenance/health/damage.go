@@ -24,6 +24,7 @@ func ofDamage(found error) []Reason {
 	if found == nil {
 		return nil
 	}
+
 	why := human.Printable(found.Error())
 	if note, isNote := errors.AsType[*damage.Marker](found); !isNote || note.Confirmed {
 		return []Reason{LogDamaged.Of(DatabaseStage, "it is damaged, so nothing is deleted: "+why, AdviceDamaged)}
@@ -32,8 +33,11 @@ func ofDamage(found error) []Reason {
 		"a running service checks it within seconds, and otherwise `outlog recover` does; "+systemLog+" shows disk errors")}
 }
 
-// Examine opens a log afresh, so that no cached page hides anything. It checks the whole file at full speed, and
-// makes one more check. found is nil if the file is sound. err says that it could not be examined.
+// CheckFile checks a whole log file for damage at full speed, and then runs extraCheck. It opens the
+// file again, so that cached pages cannot hide any damage.
+//
+// damageErr describes the damage, and is nil if there is none. err is set if the file could not be
+// checked.
 func Examine(ctx context.Context, database string, more store.Check) (found, err error) {
 	err = examine(ctx, database, more)
 	if ctx.Err() != nil {
@@ -67,8 +71,9 @@ func examine(ctx context.Context, database string, more store.Check) error {
 	return inSnapshot(ctx, private.Reader(db).DB, more)
 }
 
-// AsDamage returns an error that matches sqlcode.ErrDamaged, for an error of reading a file that is known to be
-// a log. A damaged page can cause any error, so it returns nil only for those that have another cause.
+// AsDamage interprets an error from reading a file that is known to be a log. A damaged page can
+// cause almost any error. So the result matches sqlcode.ErrDamaged, unless err is nil or has a known
+// other cause. In those cases the result is nil.
 func AsDamage(err error) error {
 	_, ofSystem := errors.AsType[*fs.PathError](err)
 	switch {
@@ -83,7 +88,7 @@ func AsDamage(err error) error {
 	return damage.Errorf("%v", err)
 }
 
-// CheckPages runs SQLite's check for a table, or with "1" for the whole file.
+// CheckPages runs SQLite's integrity check for one table, or for wholeFile.
 func CheckPages(ctx context.Context, q store.Querier, of string) error {
 	var result string
 	if err := q.QueryRowContext(ctx, `PRAGMA main.integrity_check(`+of+`)`).Scan(&result); err != nil {
@@ -101,13 +106,14 @@ func inSnapshot(ctx context.Context, db *sql.DB, check store.Check) error {
 		return err
 	}
 	defer snapshot.Rollback()
+
 	_, err = check.Run(ctx, snapshot)
 	return err
 }
 
-// FindDamage reads all of outlog's tables, and makes one more check. The error for the first damage that it finds
-// matches sqlcode.IsDamaged. It takes a twentieth of the time at most. Each table is one read, except the log: a
-// read that takes hours would make the write-ahead log grow for so long.
+// ScanForDamage checks all of outlog's tables in the background of a running node, and then runs
+// extraCheck. It pauses between reads, so that it is busy for at most 5 % of the time. It stops at
+// the first damage, with an error that satisfies sqlcode.IsDamaged.
 func FindDamage(ctx context.Context, db *sql.DB, more store.Check) error {
 	tables, err := store.All(ctx, db, func(rows *sql.Rows, name *string) error { return rows.Scan(name) }, `SELECT name FROM sqlite_schema
 		WHERE type = 'table' AND (name GLOB 'outlog_*' OR name GLOB 'intake_*' OR name GLOB 'capture_*' OR name GLOB 'fleet_*') AND name NOT GLOB '*[^a-z_]*'`)
@@ -136,7 +142,7 @@ func FindDamage(ctx context.Context, db *sql.DB, more store.Check) error {
 	return inSnapshot(ctx, db, more)
 }
 
-// runThrottled runs a step, and then rests 19 times as long.
+// runThrottled runs a step, and then sleeps 19 times as long as the step took.
 func runThrottled(ctx context.Context, step func() error) error {
 	began := time.Now()
 	if err := step(); err != nil {

@@ -12,7 +12,8 @@ import (
 	"outlog/store"
 )
 
-// Advice for errors of the database. Commands end their errors with these, too.
+// These texts say what to do about an error of the database. Commands also append them to their
+// error messages.
 const (
 	AdviceFull     = "free space outside the data directory, or remove old events with `outlog prune`, which has a reserve for that: docs/reference/retention.md, A full disk"
 	AdviceDamaged  = "run `outlog recover`, which checks the file again and says how to continue: docs/reference/damage.md"
@@ -20,7 +21,7 @@ const (
 	AdviceReadOnly = "the data directory cannot be written; commands that only read still work"
 )
 
-// Advice that names commands of the operating system.
+// These texts mention commands that depend on the operating system.
 var (
 	AdviceOwner = platform.ByShell("`ls -la` of the directory shows who owns its files: run outlog as that user, or change the owner with `chown -R`",
 		"`icacls` of the directory shows who may use its files: run outlog as such a user, or grant access with `icacls /grant`")
@@ -32,8 +33,8 @@ var (
 	systemLog = platform.BySystem("`dmesg`", "`log show --last 1h`", "`eventvwr`")
 )
 
-// OfError returns the kind of an error of the database, and what to do about it. The kind is nil
-// for an error that is not the database's.
+// ClassifyError returns the kind of a database error, and what to do about it. The kind is nil if the
+// error does not come from the database.
 func OfError(err error) (kind *Kind, advice string) {
 	switch {
 	case errors.Is(err, store.ErrReplaced):
@@ -54,8 +55,8 @@ func OfError(err error) (kind *Kind, advice string) {
 	return nil, ""
 }
 
-// NotAllowed reports whether the operating system refuses this user. SQLite has to
-// write beside a database even to read it.
+// IsAccessDenied reports whether err means that the operating system denies this user access. That
+// includes read-only errors, because SQLite must write files next to a database even to read it.
 func NotAllowed(err error) bool {
 	readOnly := sqlcode.Of(err)&0xff == sqlite3.SQLITE_READONLY || errors.Is(err, store.ErrReadOnlyFS)
 	return errors.Is(err, fs.ErrPermission) || sqlcode.IsCantOpen(err) || readOnly

@@ -5,8 +5,8 @@ import (
 	"strings"
 )
 
-// summary returns a headline for the reasons that need attention, or Well if there are none. It has
-// no numbers or times, so the same trouble always has the same summary.
+// summarizeProblems returns a headline for the reasons that need attention, or HealthyHeadline if
+// there are none. It contains no numbers or times, so the same problem always has the same summary.
 func summary(list []Reason) string {
 	var stalled, unread, refused, uncaptured, failing, behind, unproven, dead, silent, others []string
 	for _, r := range Urgent(list) {
@@ -37,12 +37,14 @@ func summary(list []Reason) string {
 			silent = append(silent, name)
 		case r.Symptom == Unproven:
 			others = append(others, notRecoveredYet)
-		case r.Symptom == Apart && r.Lasting: // a past loss; new events may well arrive
+		case r.Symptom == Apart && r.Lasting:
+			// Events were lost in the past. The symptom would wrongly say that none arrive now.
 			others = append(others, "Events of a site may be missing at headquarters.")
 		default:
 			others = append(others, r.Symptom+".")
 		}
 	}
+
 	slices.Sort(others)
 	return sentences(
 		about("Events cannot be read from ", unread, "."),
@@ -59,12 +61,14 @@ func summary(list []Reason) string {
 
 const notRecoveredYet = "Earlier trouble may not be over."
 
-// Headline says in a few sentences what needs attention. If nothing does, it returns Well, unless a target
-// is paused, failing, not recovered or no longer configured, or a site is offline.
+// Headline says in a few sentences what needs attention. If nothing does, it summarizes the most
+// important notes, such as a paused target or an offline site. Without such notes it returns
+// HealthyHeadline.
 func Headline(list []Reason) string {
 	if LevelOf(list) != OK {
 		return summary(list)
 	}
+
 	var paused, failing, unproven, leftOver []string
 	var offline, others string
 	for _, r := range list {
@@ -86,11 +90,17 @@ func Headline(list []Reason) string {
 			offline = "This site is offline, so events for headquarters wait in its log."
 		}
 	}
-	return sentences(about("Deliveries to ", paused, " are paused."), about("Deliveries to ", unproven, " have not recovered yet."),
-		about("Some deliveries to ", failing, " have failed."), about("Events for ", leftOver, " are kept, but no longer sent."), offline, others)
+
+	return sentences(
+		about("Deliveries to ", paused, " are paused."),
+		about("Deliveries to ", unproven, " have not recovered yet."),
+		about("Some deliveries to ", failing, " have failed."),
+		about("Events for ", leftOver, " are kept, but no longer sent."),
+		offline,
+		others)
 }
 
-// sentences joins the parts that are not empty, or returns Well if all are.
+// joinHeadline joins the parts that are not empty. If all are empty, it returns HealthyHeadline.
 func sentences(parts ...string) string {
 	if parts = slices.DeleteFunc(parts, func(s string) bool { return s == "" }); len(parts) == 0 {
 		return Well
@@ -112,8 +122,9 @@ func about(before string, names []string, after string) string {
 	}
 }
 
-// ByName returns a text that begins with its component, such as "consumer crm: crm is paused".
-// A target or consumer is called by its name alone, and only once: "crm is paused".
+// ShortenConsumerPrefix shortens a text that begins with the component of a target or consumer, so
+// that only the name remains, and only once. "consumer crm: crm is paused" becomes "crm is paused".
+// Any other text is returned unchanged.
 func ByName(component, text string) string {
 	name, ok := ConsumerOf(component)
 	detail, begins := strings.CutPrefix(text, component+": ")

@@ -14,39 +14,49 @@ import (
 	"outlog/store"
 )
 
-// Happening is something that a person or a process did to a log, or a trouble
-// that the node had.
+// HistoryEntry records an operator's action, the start or stop of a process, or the beginning or end
+// of an incident.
 type Happening struct {
-	ID       int64     `json:"id"`
-	At       time.Time `json:"at"`
-	What     string    `json:"what"`     // started, stopped, trouble, recovered, paused, resumed, reset, removed, redriven, retried, resent, discarded
-	Consumer string    `json:"consumer"` // "" if it is about none
-	EventID  string    `json:"event_id"` // "" if it is about none
-	Detail   string    `json:"detail"`
-	User     string    `json:"user,omitempty"`   // the operator, if known
-	Events   int64     `json:"events,omitempty"` // how many events an action on several has changed
-	// Incident says what a trouble or a recovery is about. It is nil in entries of earlier formats.
+	ID int64     `json:"id"`
+	At time.Time `json:"at"`
+	// Kind is started, stopped, trouble, recovered, notified, paused, resumed, reset, removed,
+	// redriven, retried, resent or discarded.
+	What string `json:"what"`
+
+	// Consumer and EventID are empty if the entry is not about a consumer or a single event.
+	Consumer string `json:"consumer"`
+	EventID  string `json:"event_id"`
+	Detail   string `json:"detail"`
+
+	// User is the operator's name, if it is known.
+	User string `json:"user,omitempty"`
+	// Events is the number of events that a bulk action has changed.
+	Events int64 `json:"events,omitempty"`
+	// Incident is set for the kinds trouble and recovered, except in entries of earlier formats.
 	Incident *Key `json:"incident,omitempty"`
 }
 
-// notified is what the history calls a notification that was sent.
+// entryKindNotified is the kind of the history entry for a notification that was sent.
 const notified = "notified"
 
-// Well is the summary of a log in which nothing needs attention.
+// HealthyHeadline is the summary of a log in which nothing needs attention.
 const Well = "Events are flowing."
 
-// lastMessageWasBad reports whether a notification was sent, and the last one was no all-clear. It is for logs of
-// earlier formats, which have only the summaries.
+// lastMessageWasAlarm reports whether the last notification, if any, was about a problem. It compares
+// the summary with the two texts that an all-clear has had, because logs of earlier formats store
+// nothing else.
 func lastMessageWasBad(ctx context.Context, q store.Querier) (bad bool, err error) {
 	_, err = store.Found(q.QueryRowContext(ctx, `SELECT error NOT IN (?, 'Events move.') FROM outlog_attempts INDEXED BY outlog_attempts_history
 		WHERE `+isHistory+` AND outcome = 'notified' ORDER BY id DESC LIMIT 1`, Well), &bad)
 	return bad, err
 }
 
-// isHistory is the condition of the index outlog_attempts_history.
+// isHistorySQL selects the rows of outlog_attempts that are history entries. It is the condition of
+// the partial index outlog_attempts_history.
 const isHistory = `outcome <> 'failed' AND (outcome <> 'reset' OR event_id = '') AND part_of = 0`
 
-// Note adds a happening to the history, unless an earlier try has done so.
+// AppendHistory adds an entry to the history. It does nothing if the same entry is among the last
+// 1,000 rows, so a write with an unknown result can be repeated.
 func Note(ctx context.Context, tx outbox.Execer, at time.Time, what, detail string) error {
 	_, err := tx.ExecContext(ctx, `INSERT INTO outlog_attempts (at, outcome, error) SELECT ?1, ?2, ?3 WHERE NOT EXISTS (SELECT 1 FROM outlog_attempts
 		WHERE id > (SELECT max(id) FROM outlog_attempts) - 1000 AND at = ?1 AND outcome = ?2 AND error = ?3)`, at.UnixMicro(), what, detail)
@@ -56,8 +66,8 @@ func Note(ctx context.Context, tx outbox.Execer, at time.Time, what, detail stri
 	return nil
 }
 
-// ReadHistory returns the last limit entries after an entry, the oldest first. An action on
-// several events is one entry.
+// ReadHistory returns the newest limit entries with an id above afterID, oldest first. A bulk action
+// is one entry.
 func ReadHistory(ctx context.Context, db *store.DB, after int64, limit int) ([]Happening, error) {
 	list, err := store.All(ctx, private.Reader(db), scanHappening, `SELECT * FROM (SELECT id, at, outcome, consumer, event_id, error,
 			iif(outcome = 'reset' AND json_valid(error), coalesce(error ->> 'user', ''), actor), events, incident FROM outlog_attempts
@@ -74,6 +84,7 @@ func scanHappening(rows *sql.Rows, h *Happening) error {
 	if err := rows.Scan(&h.ID, &at, &h.What, &h.Consumer, &h.EventID, &h.Detail, &h.User, &h.Events, &incident); err != nil {
 		return err
 	}
+
 	h.At = time.UnixMicro(at).UTC()
 	if incident == "" {
 		return nil
@@ -81,7 +92,8 @@ func scanHappening(rows *sql.Rows, h *Happening) error {
 	return json.Unmarshal([]byte(incident), &h.Incident)
 }
 
-// Note adds the change to the history, unless an earlier try has done so.
+// AppendToHistory adds the change to the history. It does nothing if the change is already the
+// incident's latest entry, so a write with an unknown result can be repeated.
 func (c Change) Note(ctx context.Context, tx outbox.Execer) error {
 	at, what := c.Since, "trouble"
 	if !c.Ended.IsZero() {
@@ -101,13 +113,15 @@ func (c Change) Note(ctx context.Context, tx outbox.Execer) error {
 	return err
 }
 
-// storedKey is the column incident.
+// storedIncidentKey is the JSON in the column outlog_attempts.incident.
 type storedKey struct {
 	Key
 	Topic rules.Topic `json:"topic,omitempty"`
 }
 
-// ReadOpen returns the entries that have begun and not ended. It requires the current format.
+// ReadOpenIncidents returns the incidents whose latest history entry is a beginning. An incident
+// counts as notified if any notification was sent after that entry. The log must have the current
+// format.
 func ReadOpen(ctx context.Context, q store.Querier) ([]Incident, error) {
 	const entries = `FROM outlog_attempts INDEXED BY outlog_attempts_history WHERE ` + isHistory
 	return store.All(ctx, q, func(rows *sql.Rows, i *Incident) error {
@@ -127,8 +141,9 @@ func ReadOpen(ctx context.Context, q store.Querier) ([]Incident, error) {
 		FROM (SELECT max(id) AS last, incident, at, error, outcome `+entries+` AND incident <> '' GROUP BY incident) WHERE outcome = 'trouble' ORDER BY last`)
 }
 
-// Deaths counts how often a process that owned the log ended without an orderly
-// stop since a time. owned: the last one still lives.
+// CountCrashes counts the processes that have started since a time, and have ended without a clean
+// stop. hasOwner says whether the latest process is still running. Only the last 100 history
+// entries are examined.
 func Deaths(ctx context.Context, db *store.DB, since time.Time, owned bool) (n int, err error) {
 	list, err := ReadHistory(ctx, db, 0, 100)
 	if err != nil {
@@ -150,10 +165,10 @@ func Deaths(ctx context.Context, db *store.DB, since time.Time, owned bool) (n i
 	return n, nil
 }
 
-// searchedEntries is how many of the latest entries of the history a check searches.
+// maxEntriesSearched limits how far back in the history a health check searches.
 const searchedEntries = 1000
 
-// lastResume returns when a person last resumed a consumer, or the zero time.
+// readLastResume returns when an operator last resumed a consumer, or the zero time.
 func lastResume(ctx context.Context, q store.Querier, name string) (time.Time, error) {
 	var at int64
 	found, err := store.Found(q.QueryRowContext(ctx, `SELECT at FROM (SELECT id, at, outcome FROM outlog_attempts INDEXED BY outlog_attempts_event
@@ -167,8 +182,8 @@ func lastResume(ctx context.Context, q store.Querier, name string) (time.Time, e
 	return time.UnixMicro(at), nil
 }
 
-// stoppedFor adds up the times from each clean stop after a time to the next start. When a killed process
-// ended is not known.
+// readDowntime returns how long outlog has been stopped since a time. It adds up the periods from
+// each clean stop to the next start. Crashes do not count, because their time is not known.
 func stoppedFor(ctx context.Context, q store.Querier, after time.Time) (time.Duration, error) {
 	var micros int64
 	err := q.QueryRowContext(ctx, `SELECT coalesce(sum(max(0, next_at - at)), 0) FROM (SELECT at, outcome, lead(at) OVER (ORDER BY id) AS next_at

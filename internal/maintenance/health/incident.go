@@ -9,23 +9,24 @@ import (
 	"outlog/internal/maintenance/health/rules"
 )
 
-// The history shows an incident of the rules as one entry for each level to which it has risen. All of them
-// end with it. This file derives those entries.
+// This file derives the history's view of incidents. The history has one entry, an Incident, for each
+// level to which a rules.Incident has risen. All those entries end when the rules.Incident ends.
 
-// The kinds of entries that cover several symptoms of a target.
+// These values of Key.Kind stand for any of a target's deliverySymptoms: IncidentStall at the level
+// Critical, and incidentLate below it.
 const (
 	Stall = "stall"
 	late  = "late"
 )
 
-// Key identifies what an entry is about. At most one with each key is open.
+// Key identifies an incident in the history. At most one incident with each key is open.
 type Key struct {
 	Component string `json:"component"`
-	Kind      string `json:"kind"` // Stall, late, or a symptom
+	Kind      string `json:"kind"` // It is "stall", "late", or a symptom.
 	Level     Level  `json:"level"`
 }
 
-// Key returns the key of the entry that a reason opens.
+// Key returns the key of the incident that the reason opens.
 func (r Reason) Key() Key {
 	k := Key{r.Component, r.Symptom, r.Level()}
 	_, isConsumer := k.Consumer()
@@ -38,33 +39,35 @@ func (r Reason) Key() Key {
 	return k
 }
 
-// Consumer returns the name of the target or consumer that the key is about, if it is about one.
+// Consumer returns the name of the key's target or consumer. ok is false for any other stage.
 func (k Key) Consumer() (name string, ok bool) { return ConsumerOf(k.Component) }
 
-// Incident is an open entry.
+// Incident is an incident that is open in the history.
 type Incident struct {
 	Key
-	Since  time.Time
-	Detail string // of the reason with which it opened, without an aggregate id
-	// Present says that the last check has found its cause.
+	Since time.Time
+	// Detail is the detail of the reason that opened the incident, without any aggregate id.
+	Detail string
+	// Present is true if the last check found the incident's cause.
 	Present bool
-	// Acknowledged says that a person has paused the target.
+	// Acknowledged is true if an operator has paused the target.
 	Acknowledged bool
-	// Restored says that it comes from an earlier process, and that its cause has not shown since.
+	// Restored is true if an earlier process opened the incident, and this process has not found
+	// its cause yet.
 	Restored bool
-	// Notified says that an alarm was sent for it.
+	// Notified is true if an alarm was sent for the incident.
 	Notified bool
 
-	topic rules.Topic // "" in an entry of an earlier format
+	topic rules.Topic // It is empty if the entry was written in an earlier format.
 }
 
-// Change is the beginning or the end of an entry.
+// Change is the beginning or the end of an Incident.
 type Change struct {
 	Incident
-	Ended time.Time // zero for a beginning
+	Ended time.Time // It is zero for a beginning.
 }
 
-// incident returns the key of the incident that an entry belongs to.
+// incidentKey returns the key of the rules.Incident that this history entry belongs to.
 func (e Incident) incident() rules.Key {
 	topic := cmp.Or(e.topic, rules.Topic(e.Kind))
 	if e.topic == "" {
@@ -80,10 +83,13 @@ func (e Incident) incident() rules.Key {
 	return rules.Key{Stage: e.Component, Name: string(topic)}
 }
 
-// updateEntries brings the open entries up to date with the incidents. The caller holds w.mu.
+// updateOpenEntries brings w.openEntries in line with the incidents of the rules, and returns the
+// entries that have ended or begun. The caller holds w.mu.
 func (w *Watch) updateEntries(shown []Reason, now time.Time) (changes []Change) {
 	var open []Incident
 	reached := map[rules.Key]Level{}
+
+	// End the entries whose incidents have ended, and refresh the others.
 	for _, e := range w.entries {
 		k := e.incident()
 		i := w.state.Incidents[k]
@@ -91,6 +97,7 @@ func (w *Watch) updateEntries(shown []Reason, now time.Time) (changes []Change) 
 			changes = append(changes, Change{e, now})
 			continue
 		}
+
 		_, e.Notified = w.state.Told[k]
 		e.Present = i.Present
 		e.Acknowledged = i.Level == rules.OK
@@ -98,6 +105,9 @@ func (w *Watch) updateEntries(shown []Reason, now time.Time) (changes []Change) 
 		open = append(open, e)
 		reached[k] = max(reached[k], e.Level)
 	}
+
+	// Begin an entry for each incident that has reached a new level. The first reason at that
+	// level describes it.
 	for _, r := range shown {
 		k := r.incident()
 		if level := Level(w.state.Incidents[k].Level); level == r.Level() && level > reached[k] {
@@ -107,22 +117,36 @@ func (w *Watch) updateEntries(shown []Reason, now time.Time) (changes []Change) 
 			reached[k] = e.Level
 		}
 	}
+
 	w.entries = open
 	return changes
 }
 
-// adopt returns a state for a log that has none saved, with the incidents that its history has open.
+// stateFromHistory rebuilds the state of the rules from the history's open entries, for a log that
+// has no saved state. Each incident gets the highest level among its entries.
 func adopt(open []Incident) rules.State {
-	s := rules.State{Incidents: map[rules.Key]rules.Incident{}, Told: map[rules.Key]rules.Incident{}}
+	s := rules.State{
+		Incidents: map[rules.Key]rules.Incident{},
+		Told:      map[rules.Key]rules.Incident{},
+	}
 	for _, e := range open {
 		k := e.incident()
 		if Level(s.Incidents[k].Level) >= e.Level {
 			continue
 		}
+
 		s.Serial++
-		// The first check lowers the mark to the head. Until the set-aside events are counted, none are news.
-		i := rules.Incident{Open: true, Level: rules.Level(e.Level), Cause: e.Kind, Since: e.Since, Mark: math.MaxInt64, NeedsProof: e.Kind == Stall,
-			Count: math.MaxInt32, Serial: s.Serial, Rises: 1}
+		i := rules.Incident{
+			Open:       true,
+			Level:      rules.Level(e.Level),
+			Cause:      e.Kind,
+			Since:      e.Since,
+			Mark:       math.MaxInt64, // The first check lowers it to the head of the log.
+			NeedsProof: e.Kind == Stall,
+			Count:      math.MaxInt32, // The first real count must not look like growth.
+			Serial:     s.Serial,
+			Rises:      1,
+		}
 		s.Incidents[k] = i
 		if e.Notified {
 			s.Told[k] = i

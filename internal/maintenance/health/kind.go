@@ -8,21 +8,22 @@ import (
 	"outlog/internal/maintenance/health/rules"
 )
 
-// Kind is a row of the catalogue.
+// Kind is a kind of problem. catalogue.go defines all kinds.
 type Kind struct {
 	name, symptom string
 	cause         rules.Cause
 
-	noteAtFirst bool // until its cause shows it is a note; otherwise it is left out
-	mild        bool // its Severity is Warning at any level
-	routine     bool // a correct first start has it, so it is not logged as trouble
-	hung        bool // outlog itself makes no progress, so a restart may help
+	// The options noteAtFirst, warningSeverity, routine and hung set these fields.
+	noteAtFirst bool
+	mild        bool
+	routine     bool
+	hung        bool
 }
 
 // catalogue has all kinds, in the order of their definition.
 var catalogue []*Kind
 
-// wording defines words for a cause.
+// kindForCause adds a kind to the catalogue. Several kinds may describe the same cause.
 func wording(name, symptom string, cause rules.Cause, traits ...func(*Kind)) *Kind {
 	k := &Kind{name: name, symptom: symptom, cause: cause}
 	for _, trait := range traits {
@@ -32,12 +33,13 @@ func wording(name, symptom string, cause rules.Cause, traits ...func(*Kind)) *Ki
 	return k
 }
 
-// fault defines a cause that opens an incident. Unless a trait names a topic, that is its symptom.
+// fault defines a kind that opens an incident. The incident's topic is the symptom, unless an option
+// sets another.
 func fault(name, symptom string, level Level, traits ...func(*Kind)) *Kind {
 	return wording(name, symptom, rules.Cause{Name: name, Topic: rules.Topic(symptom), Level: rules.Level(level)}, traits...)
 }
 
-// finding defines something that is only shown, and opens no incident.
+// finding defines a kind that is only displayed, and opens no incident.
 func finding(name, symptom string, level Level, traits ...func(*Kind)) *Kind {
 	return wording(name, symptom, rules.Cause{Name: name, Level: rules.Level(level)}, traits...)
 }
@@ -47,47 +49,79 @@ func note(name, symptom string, traits ...func(*Kind)) *Kind {
 	return finding(name, symptom, OK, traits...)
 }
 
-func flow(k *Kind)        { k.cause.Topic = rules.Flow }
-func room(k *Kind)        { k.cause.Topic = rules.Room }
-func needsProof(k *Kind)  { k.cause.Proof = true }
+// The following functions are the options of a kind.
+
+// flowTopic makes the kind part of its stage's incident about the flow of events.
+func flow(k *Kind) { k.cause.Topic = rules.Flow }
+
+// diskSpaceTopic makes the kind part of the incident about disk space.
+func room(k *Kind) { k.cause.Topic = rules.Room }
+
+// needsSuccess keeps the incident open until the stage has had a success.
+func needsProof(k *Kind) { k.cause.Proof = true }
+
+// noteAtFirst shows the reason as a note until its cause is visible, instead of hiding it.
 func noteAtFirst(k *Kind) { k.noteAtFirst = true }
-func mild(k *Kind)        { k.mild = true }
-func routine(k *Kind)     { k.routine = true }
-func hung(k *Kind)        { k.hung = true }
 
-func after(d time.Duration) func(*Kind) { return func(k *Kind) { k.cause.After = d } }
+// warningSeverity gives the reason the severity Warning at any level.
+func mild(k *Kind) { k.mild = true }
 
-// Of returns a reason of this kind. Its date is that of the first check that finds it.
+// routine keeps the reason out of the service's log, because it is normal at a first start.
+func routine(k *Kind) { k.routine = true }
+
+// hung means that outlog itself makes no progress, so that a restart may help; see Watch.Hung.
+func hung(k *Kind) { k.hung = true }
+
+// after sets how long the cause must hold before it is visible.
+func after(d time.Duration) func(*Kind) {
+	return func(k *Kind) { k.cause.After = d }
+}
+
+// Reason returns a reason of this kind. Its Since will be the time of the first check that finds it.
 func (k *Kind) Of(component, detail, advice string) Reason {
 	return k.OfSince(component, time.Time{}, detail, advice)
 }
 
-// OfSince returns a reason of this kind whose beginning is known.
+// ReasonSince returns a reason of this kind for a problem whose beginning is known.
 func (k *Kind) OfSince(component string, since time.Time, detail, advice string) Reason {
-	r := Reason{Component: component, Symptom: k.symptom, Since: timeOrNil(since), Detail: detail, Advice: advice, kind: k}
+	r := Reason{
+		Component: component,
+		Symptom:   k.symptom,
+		Since:     timeOrNil(since),
+		Detail:    detail,
+		Advice:    advice,
+		kind:      k,
+	}
 	return r.at(Level(k.cause.Level))
 }
 
 // Is reports whether a reason has this kind.
 func (k *Kind) Is(r Reason) bool { return r.kind == k }
 
-// at returns the reason with the fields that stand for a level.
+// withLevel returns a copy of r at the given level. It sets the three fields from which Reason.Level
+// derives the level.
 func (r Reason) at(level Level) Reason {
 	r.Severity = Problem
 	if level == OK || r.kind.mild {
 		r.Severity = Warning
 	}
+
 	r.NotReady = level == Critical
 	r.Lasting = level == Degraded && r.kind.mild
 	return r
 }
 
-// cause returns what the rules make of a reason. That of another program is a fault at its own level.
+// cause returns the reason's cause for the rules. A reason that another program has created has no
+// kind, and is treated as a fault at the reason's level.
 func (r Reason) cause() rules.Cause {
 	if r.kind != nil {
 		return r.kind.cause
 	}
-	return rules.Cause{Name: fmt.Sprint(r.Symptom, " ", r.Level()), Topic: rules.Topic(r.Symptom), Level: rules.Level(r.Level())}
+	return rules.Cause{
+		Name:  fmt.Sprint(r.Symptom, " ", r.Level()),
+		Topic: rules.Topic(r.Symptom),
+		Level: rules.Level(r.Level()),
+	}
 }
 
 // timer returns the key of the reason's timer.
@@ -98,7 +132,8 @@ func (r Reason) incident() rules.Key {
 	return rules.Key{Stage: r.Component, Name: string(r.cause().Topic)}
 }
 
-// KindNames returns the name of each reason's kind, or "". The JSON of a reason lacks it.
+// KindNames returns the name of each reason's kind, or "" if it has none. A service sends these names
+// separately, because the JSON of a Reason does not include them.
 func KindNames(list []Reason) []string {
 	names := make([]string, len(list))
 	for i, r := range list {
@@ -109,7 +144,8 @@ func KindNames(list []Reason) []string {
 	return names
 }
 
-// SetKinds gives reasons that were read from JSON the kinds of KindNames. An older service sends no names.
+// SetKinds restores the kinds of reasons that were decoded from JSON, given the result of KindNames.
+// An older service sends no names, which leaves the kinds unset.
 func SetKinds(list []Reason, names []string) {
 	for i := range min(len(list), len(names)) {
 		if at := slices.IndexFunc(catalogue, func(k *Kind) bool { return k.name == names[i] }); at >= 0 {
@@ -118,11 +154,19 @@ func SetKinds(list []Reason, names []string) {
 	}
 }
 
-// FromSentence returns the reason for a sentence of the first release, whose service says nothing
-// else about trouble that stops events.
+// LegacyReason returns a reason for a problem that a service of the first release has reported. That
+// service sends only a sentence for each critical problem, so the kind is guessed from the component.
 func FromSentence(component, detail string) Reason {
-	kinds := map[string]*Kind{DatabaseStage: WritesFail, DiskStage: BudgetSpent, LinkStage: CollectingFails,
-		BrokerStage: BrokerDown, RelayStage: RelayBlocked, MirrorStage: RelayBlocked, StreamStage: RelayBlocked}
+	kinds := map[string]*Kind{
+		DatabaseStage: WritesFail,
+		DiskStage:     BudgetSpent,
+		LinkStage:     CollectingFails,
+		BrokerStage:   BrokerDown,
+		RelayStage:    RelayBlocked,
+		MirrorStage:   RelayBlocked,
+		StreamStage:   RelayBlocked,
+	}
+
 	kind, known := kinds[component]
 	if !known {
 		kind = ReceiverFails
@@ -130,8 +174,8 @@ func FromSentence(component, detail string) Reason {
 	return kind.Of(component, detail, "look at the service's log")
 }
 
-// RenewalOverdue reports whether something that is valid from one time to another is in its last
-// week, or in the last tenth of its life if that is shorter. from is zero if it is not known.
+// IsRenewalOverdue reports whether a certificate or credential expires within a week, or within a
+// tenth of its lifetime if that is shorter. validFrom is zero if it is not known.
 func RenewalOverdue(from, to, now time.Time) bool {
 	return to.Sub(now) < min(7*24*time.Hour, to.Sub(from)/10)
 }

@@ -6,13 +6,13 @@ import (
 	"outlog/internal/maintenance/health/rules"
 )
 
-// Level is rules.Level as programs know it from Reason.Level.
+// Level says how urgent a reason is. It is the public API's counterpart of rules.Level.
 type Level int
 
 // The levels, from best to worst.
 const (
 	OK       = Level(rules.OK)
-	Degraded = Level(rules.Degraded) // people read it as "warning"
+	Degraded = Level(rules.Degraded) // Messages and the manual call it "warning".
 	Critical = Level(rules.Critical)
 )
 
@@ -36,12 +36,13 @@ func LevelOf(list []Reason) Level {
 	return worst
 }
 
-// Urgent returns the reasons that need attention: those whose level is not OK.
+// NeedingAttention returns the reasons whose level is not OK.
 func Urgent(list []Reason) []Reason {
 	return slices.DeleteFunc(slices.Clone(list), func(r Reason) bool { return r.Level() == OK })
 }
 
-// Word returns the word that introduces a reason of a level. Those above OK are the words of Nagios.
+// LevelLabel returns the label that is printed before a reason. WARNING and CRITICAL are the words
+// that Nagios uses.
 func Word(l Level) string {
 	return [...]string{OK: "NOTE", Degraded: "WARNING", Critical: "CRITICAL"}[l]
 }

@@ -7,17 +7,18 @@ import (
 	"outlog/internal/maintenance/health/rules"
 )
 
-// Report is what stages say about themselves at a check.
+// Report collects what the stages report during one health check.
 type Report struct {
 	reasons []Reason
-	flows   map[string]rules.Facts // by component
+	flows   map[string]rules.Facts // The key is the component.
 	untried []string
 }
 
-// Add reports trouble.
+// Add reports problems.
 func (r *Report) Add(reasons ...Reason) { r.reasons = append(r.reasons, reasons...) }
 
-// Flow reports how the work of a stage is going. The stage also adds a reason for each cause of the facts.
+// SetFacts reports the progress and the backlog of a stage. The caller must also add a reason for
+// each cause that follows from these facts.
 func (r *Report) Flow(component string, f rules.Facts) {
 	if r.flows == nil {
 		r.flows = map[string]rules.Facts{}
@@ -25,10 +26,13 @@ func (r *Report) Flow(component string, f rules.Facts) {
 	r.flows[component] = f
 }
 
-// Untried reports a stage that does not know yet how it is, so that its incidents stay as they are.
-func (r *Report) Untried(component string) { r.untried = append(r.untried, component) }
+// MarkUnchecked reports that the health of a stage is not known yet. Its incidents stay as they are.
+func (r *Report) Untried(component string) {
+	r.untried = append(r.untried, component)
+}
 
-// Reporter reports on some stages. An error says that it could not read the log. It must not block.
+// Reporter adds the health of one or more stages to a report. It returns an error only if it cannot
+// read the log. It must not block.
 type Reporter func(ctx context.Context, r *Report) error
 
 // Register adds a reporter to the checks of a watch.
@@ -38,8 +42,8 @@ func Register(w *Watch, r Reporter) {
 	w.reporters = append(w.reporters, r)
 }
 
-// Gather completes the facts of a check with the reports of other stages, and returns their reasons.
-// ctx limits the whole check.
+// Gather runs the registered reporters, stores their report in facts, and returns their reasons. It
+// stops at the first read error. ctx must carry the timeout of the whole health check.
 func Gather(ctx context.Context, w *Watch, f *Facts) []Reason {
 	w.mu.Lock()
 	reporters := w.reporters
@@ -59,16 +63,14 @@ func Gather(ctx context.Context, w *Watch, f *Facts) []Reason {
 // complete reports whether the check has read everything.
 func (f *Facts) complete() bool { return !f.slow && f.Database.Unreadable == nil }
 
-// sighting is a check as the rules take it, with the words for what it has found.
+// observation is the input for the rules, together with the reasons that describe it to people.
 type sighting struct {
 	rules.Look
-	reasons []Reason // each at the level that it has once it shows
+	reasons []Reason // Each has its full level, even if its cause is not visible yet.
 }
 
-// sight turns facts and the reasons of other stages into a sighting. s gives dates to the words.
-//
-// Storage and process are always seen, because their state is in memory. No other stage is seen by a
-// check that is incomplete, or while the storage blocks it.
+// observe turns the facts and the reporters' reasons into an observation. state is the state of the
+// rules before this check.
 func (f *Facts) sight(others []Reason, s rules.State) sighting {
 	var r Report
 	writesFail := f.reportStorage(&r)
@@ -109,7 +111,8 @@ func (f *Facts) sight(others []Reason, s rules.State) sighting {
 	return sighting{look, r.reasons}
 }
 
-// ownStages are the storage and the process.
+// alwaysCheckedStages are the storage and the process. Their state is in memory, so it is known even
+// if the database cannot be read.
 var ownStages = []string{DatabaseStage, DiskStage, ProcessStage}
 
 // appends reports whether a stage brings events into the log.

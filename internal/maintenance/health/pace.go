@@ -19,8 +19,9 @@ const (
 // isHeld reports whether a consumer sends nothing for longer than between any two probes, as its receiver has asked.
 func isHeld(p parked.Progress, now time.Time) bool { return p.NextProbeAt.Sub(now) > 10*time.Second }
 
-// paceOf returns the requests per second to which a limit slows a consumer, or 0. The gap between its
-// requests also counts those that are refused, so a measurement is better.
+// throttledRate returns the requests per second to which the adaptive throttle has slowed a consumer,
+// or 0. It prefers a recently measured limit, because the send interval also counts the requests
+// that the receiver rejects.
 func paceOf(p parked.Progress, now time.Time) float64 {
 	switch {
 	case p.SendInterval <= 0 || isHeld(p, now):
@@ -31,7 +32,7 @@ func paceOf(p parked.Progress, now time.Time) float64 {
 	return 1 / p.SendInterval.Seconds()
 }
 
-// PaceText returns the pace in words, or "" if the consumer is not slowed.
+// ThrottledRateText returns ThrottledRate in words, or "" if the consumer is not throttled.
 func (c Consumer) PaceText() string {
 	if c.Pace == 0 {
 		return ""
@@ -51,8 +52,8 @@ func perSecondText(n float64) string {
 	return human.Number(int64(math.Round(n))) + " requests per second"
 }
 
-// RateAdvice returns a note if a target has recently met a limit that its rate does not keep. rate is
-// per second, and 0 if it has none.
+// RateAdvice returns a note if a target has recently hit its receiver's rate limit, unless its
+// configured rate is below that limit. configuredRate is per second, and 0 if there is none.
 func RateAdvice(c Consumer, rate float64, now time.Time) []Reason {
 	limit, ago := c.rates.LimitPerSecond, now.Sub(c.rates.LimitMetAt)
 	if ago >= limitIsRecent || (rate > 0 && rate < limit) {
@@ -63,7 +64,8 @@ func RateAdvice(c Consumer, rate float64, now time.Time) []Reason {
 		"to avoid refusals, give the target `rate: "+rateText(rateMargin*limit)+"`, or a little less than the receiver's documented limit; a `burst` must be within that too")}
 }
 
-// rateText writes requests per second as a value of the setting rate, rounded down to a whole number of at least 5.
+// formatRateSetting formats a value for the setting `rate`, rounded down to a whole number. It uses
+// minutes or hours if the number would otherwise be below 5.
 func rateText(n float64) string {
 	unit := "s"
 	for _, longer := range []string{"m", "h"} {

@@ -9,8 +9,8 @@ import (
 
 // Severities of a reason.
 const (
-	Problem = "problem" // a person has to act, or the cause has to end
-	Warning = "warning" // a person should know
+	Problem = "problem" // An operator must act, unless the cause ends by itself.
+	Warning = "warning" // An operator should know about it.
 )
 
 // Reason is one problem or warning.
@@ -23,8 +23,8 @@ type Reason struct {
 	Detail string `json:"detail"`
 	// Advice says what to do, and includes the command if there is one.
 	Advice string `json:"advice"`
-	// Component is the stage that has the trouble: database, disk, stream, broker, relay, mirror, pruning, node,
-	// directory, clock, settings, or "consumer" and its name.
+	// Component is the stage that has the problem: database, disk, stream, broker, relay, mirror,
+	// pruning, node, directory, clock, settings, or "consumer" and its name.
 	Component string `json:"component"`
 	// Since is when the condition began, or nil if that is not known.
 	Since *time.Time `json:"since"`
@@ -35,12 +35,13 @@ type Reason struct {
 	// last. Failing deliveries get it after five minutes.
 	Lasting bool `json:"lasting,omitempty"`
 
-	kind      *Kind  // nil if another program has made the reason
-	anonymous string // Detail without its aggregate id; "" if it has none
-	response  string // see ResponseOf
+	kind      *Kind  // It is nil if another program has created the reason.
+	anonymous string // It is Detail without the aggregate id, or "" if Detail has none.
+	response  string // See ResponseOf.
 }
 
-// ResponseOf returns what the receiver said about the event of a reason, or "". It must not be logged.
+// ResponseOf returns the receiver's response for the event that a reason mentions, or "". The
+// response must not be logged.
 func ResponseOf(r Reason) string { return r.response }
 
 // String returns the reason as a sentence. The component comes first, unless the detail begins
@@ -52,7 +53,7 @@ func (r Reason) String() string {
 	return r.Component + ": " + r.Detail
 }
 
-// Sentences are those of the reasons for which a node is not ready.
+// NotReadyMessages returns a sentence for each reason that makes the node not ready.
 func Sentences(list []Reason) []string {
 	var s []string
 	for _, r := range list {
@@ -68,10 +69,11 @@ type key struct{ component, symptom string }
 
 func (r Reason) key() key { return key{r.Component, r.Symptom} }
 
-// Sort puts reasons that stop events first, then others that need attention. Of several reasons
-// with the same component and symptom it keeps the first.
+// SortAndDeduplicate sorts reasons in place, with the worst level first. Of several reasons with the
+// same component and symptom, it keeps only the first.
 func Sort(l []Reason) []Reason {
 	slices.SortStableFunc(l, func(a, b Reason) int { return cmp.Compare(b.Level(), a.Level()) })
+
 	seen := map[key]bool{}
 	return slices.DeleteFunc(l, func(r Reason) bool {
 		again := seen[r.key()]

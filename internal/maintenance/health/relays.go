@@ -16,25 +16,36 @@ func (f *Facts) reportRelays(r *Report) {
 	if f.Relay.Mirror {
 		stage = MirrorStage
 	}
+
 	if f.Broker != "" {
-		r.Add(BrokerDown.Of(BrokerStage, f.Broker, "local deliveries continue; search the service's log for errors of the NATS server"))
+		r.Add(BrokerDown.Of(BrokerStage, f.Broker,
+			"local deliveries continue; search the service's log for errors of the NATS server"))
 		r.Untried(stage)
 		r.Untried(StreamStage)
 	} else {
 		f.reportPublishing(r, stage)
 	}
+
 	if risk := f.Relay.Risk; risk != "" {
 		r.Add(StreamLossy.Of(StreamStage, risk, "outlog keeps publishing; unless this is intended, correct the setting or permission on the NATS server, and restart outlog"))
 	}
 	r.Add(setAside(stage, parked.Relay, f.Relay.Backlog, !f.Stopped, f.Now)...)
+
 	if f.Upstream.Token > 0 {
 		f.reportLink(r)
 	}
 }
 
-// flow returns the facts that all relays have.
+// ruleFacts returns the input for the rules that is the same for all kinds of relay.
 func (p RelayFacts) flow(head int64, now time.Time) rules.Facts {
-	f := rules.Facts{Done: p.Position, Head: head, Failing: p.Failing, FailingFor: failingFor(p.Backlog, now), Aside: p.Dead, Removed: p.Gone}
+	f := rules.Facts{
+		Done:       p.Position,
+		Head:       head,
+		Failing:    p.Failing,
+		FailingFor: failingFor(p.Backlog, now),
+		Aside:      p.Dead,
+		Removed:    p.Gone,
+	}
 	if p.Exists() && !p.Mirror && head > p.Position {
 		f.Floor, f.Unread = p.Position+1, p.Position+1
 	}
@@ -48,6 +59,7 @@ func (p RelayFacts) flow(head int64, now time.Time) rules.Facts {
 func (f *Facts) reportPublishing(r *Report, stage string) {
 	p := f.Relay
 	facts := p.flow(f.Head, f.Now)
+
 	if since := p.Outage.Since; !since.IsZero() {
 		advice := "it resumes by itself when the cause ends"
 		if p.NeedsPerson {
@@ -66,7 +78,8 @@ func (f *Facts) reportPublishing(r *Report, stage string) {
 	}
 }
 
-// reportLink reports on the relay to headquarters. A site keeps working without it, so it is patient.
+// reportUpstream reports on the relay to headquarters. It never counts as stalled, because a site
+// keeps working offline.
 func (f *Facts) reportLink(r *Report) {
 	u := f.Upstream
 	facts := u.flow(f.Head, f.Now)

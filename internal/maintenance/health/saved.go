@@ -14,28 +14,33 @@ import (
 	"outlog/store"
 )
 
-// The state of the rules is one row of outlog_health. It is written together with the entries that the
-// history gets, so the two agree.
+// The state of the rules is one row of outlog_health. It is written in the same transaction as the
+// new history entries, so the two always agree.
 
 const (
-	// saveWithin bounds a write: it must not hold up a check or a stop.
+	// saveTimeout keeps a blocked write from delaying a health check or a shutdown.
 	saveWithin = time.Second
-	// keptEntries is how many entries wait at most for a database that takes no writes.
+	// maxPendingEntries limits the history entries that queue up while the database cannot be
+	// written. Further entries are dropped.
 	keptEntries = 100
 )
 
-// entry writes an entry of the history.
+// entryWriter writes one history entry.
 type entry func(context.Context, outbox.Execer) error
 
-// unsaved is what a watch has yet to write.
+// saveState holds what a Watch has yet to write, and what it wrote last. Watch.mu protects it.
 type unsaved struct {
-	writing sync.Mutex // held during Save, before Watch.mu
+	// mu lets only one Save run at a time. Lock it before Watch.mu.
+	writing sync.Mutex
 
 	entries []entry
-	// heard is State.Told without the messages that were skipped, which the next process offers again.
-	heard   map[rules.Key]rules.Incident
+
+	// notified is saved instead of State.Notified. It does not reflect skipped messages, so that
+	// the next process offers them again.
+	heard map[rules.Key]rules.Incident
+
 	saved   rules.State
-	savedAt time.Duration // by Watch.life
+	savedAt time.Duration
 }
 
 func (u *unsaved) add(e entry) {
@@ -44,12 +49,15 @@ func (u *unsaved) add(e entry) {
 	}
 }
 
-// addNote adds an entry that has only a text.
+// enqueueText queues a history entry that belongs to no incident.
 func (u *unsaved) addNote(at time.Time, what, detail string) {
-	u.add(func(ctx context.Context, tx outbox.Execer) error { return Note(ctx, tx, at, what, detail) })
+	u.add(func(ctx context.Context, tx outbox.Execer) error {
+		return Note(ctx, tx, at, what, detail)
+	})
 }
 
-// ReadSaved returns the saved state of the rules. found is false if the log has none that can be read.
+// ReadSavedState returns the saved state of the rules. found is false if the log has no saved state,
+// or if that state cannot be decoded.
 func ReadSaved(ctx context.Context, q store.Querier) (s rules.State, found bool, err error) {
 	var text []byte
 	found, err = store.Found(q.QueryRowContext(ctx, `SELECT state FROM outlog_health`), &text)
@@ -62,20 +70,26 @@ func ReadSaved(ctx context.Context, q store.Querier) (s rules.State, found bool,
 	return s, true, nil
 }
 
-// Start begins the regular checks of a process with what the log has saved, and returns the open entries of
-// the history. After an error the checks begin without them. Save must follow.
+// Start loads the saved state into w, queues the history entry "started", and returns the open
+// incidents. Even after an error, w is ready for regular checks. The caller must then call Save.
 func Start(ctx context.Context, db *store.DB, w *Watch) ([]Incident, error) {
-	saved, open, err := readStart(context.WithoutCancel(ctx), private.Reader(db)) // a stop must not replace the saved state by an empty one
+	// The read ignores cancellation. Otherwise a shutdown at this moment would replace the saved
+	// state by an empty one.
+	saved, open, err := readStart(context.WithoutCancel(ctx), private.Reader(db))
+
 	w.mu.Lock()
 	w.state = saved
 	w.unsaved.saved = saved
 	w.unsaved.heard = saved.Told
 	w.unsaved.addNote(db.Now(), "started", fmt.Sprintf("pid %d", os.Getpid()))
 	w.mu.Unlock()
+
 	w.Begin(time.Now(), open)
 	return open, err
 }
 
+// readInitialState returns the saved state and the open incidents. If there is no saved state, it
+// rebuilds one from the history.
 func readStart(ctx context.Context, q store.Querier) (rules.State, []Incident, error) {
 	open, err := ReadOpen(ctx, q)
 	if err != nil {
@@ -88,6 +102,7 @@ func readStart(ctx context.Context, q store.Querier) (rules.State, []Incident, e
 	if found {
 		return saved, open, nil
 	}
+
 	saved = adopt(open)
 	unwell, err := lastMessageWasBad(ctx, q)
 	if unwell && len(saved.Told) == 0 {
@@ -96,21 +111,23 @@ func readStart(ctx context.Context, q store.Querier) (rules.State, []Incident, e
 	return saved, open, err
 }
 
-// Stop ends the regular checks, and notes that in the history: a start without a stop is a process
-// that was killed. Save must follow.
+// Stop ends the regular checks, and queues the history entry "stopped". Without that entry, the
+// process counts as crashed. The caller must then call Save.
 func Stop(db *store.DB, w *Watch) {
 	w.End()
+
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	w.unsaved.addNote(db.Now(), "stopped", fmt.Sprintf("pid %d", os.Getpid()))
 }
 
-// Save writes the new entries of the history and the state of the rules, if there is a need. After an
-// error, the next call writes them.
+// Save writes the queued history entries and the state of the rules, unless nothing needs saving.
+// After an error, the next call tries again.
 func Save(ctx context.Context, db *store.DB, w *Watch) error {
 	u := &w.unsaved
 	u.writing.Lock()
 	defer u.writing.Unlock()
+
 	w.mu.Lock()
 	entries := u.entries
 	life := w.life
@@ -121,6 +138,7 @@ func Save(ctx context.Context, db *store.DB, w *Watch) error {
 	if !needed {
 		return nil
 	}
+
 	text, err := json.Marshal(state)
 	if err != nil {
 		return err
@@ -137,6 +155,7 @@ func Save(ctx context.Context, db *store.DB, w *Watch) error {
 	if err != nil {
 		return err
 	}
+
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	u.entries = u.entries[len(entries):]
@@ -144,13 +163,18 @@ func Save(ctx context.Context, db *store.DB, w *Watch) error {
 	return nil
 }
 
-// Write runs a transaction of the health checks. It returns after saveWithin even if it shares a
-// transaction with a callback that hangs, so it may have committed despite an error.
+// UpdateWithTimeout runs a transaction for the health checks, even if ctx has ended. It returns after
+// saveTimeout at the latest, also when another callback of the same group commit hangs. So the
+// transaction may still commit after an error.
 func Write(ctx context.Context, db *store.DB, do func(context.Context, *store.Tx) error) error {
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), saveWithin)
 	defer cancel()
+
 	written := make(chan error, 1)
-	go func() { written <- db.UpdateLazy(ctx, func(tx *store.Tx) error { return do(ctx, tx) }) }()
+	go func() {
+		written <- db.UpdateLazy(ctx, func(tx *store.Tx) error { return do(ctx, tx) })
+	}()
+
 	select {
 	case err := <-written:
 		return err

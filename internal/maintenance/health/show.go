@@ -9,16 +9,16 @@ import (
 	"outlog/internal/maintenance/health/rules"
 )
 
-// Evaluate returns the reasons for some facts and a saved state, in the order of Sort. It is for a
-// reader that is not the running node. An empty list is a healthy log.
+// Evaluate returns the reasons for the given facts and a saved state, worst first. It is for callers
+// other than the running node, such as commands. An empty result means that the log is healthy.
 func Evaluate(f Facts, saved rules.State, others ...Reason) []Reason {
 	seen := f.sight(others, saved)
-	seen.Complete = false // only the node knows its other stages
+	seen.Complete = false // Only the running node knows all its stages.
 	return seen.show(saved.Judge(seen.Look), &f)
 }
 
-// show returns the reasons of a sighting at the levels that the timers give them, and one for each
-// incident that is open without a reason. s has judged the sighting.
+// reasonsToReport returns the reasons that users see, worst first. state must already include this
+// observation.
 func (seen sighting) show(s rules.State, f *Facts) []Reason {
 	list := []Reason{}
 	for _, r := range seen.reasons {
@@ -49,14 +49,16 @@ func (seen sighting) show(s rules.State, f *Facts) []Reason {
 	return Sort(list)
 }
 
-// onlyDied reports whether an incident is open only because its events have died, which has a reason of its own.
+// isOpenOnlyForDeadEvents reports whether an incident stays open only because its events have died.
+// The reason EventsDead already reports those.
 func (seen sighting) onlyDied(k rules.Key, i rules.Incident) bool {
 	facts := seen.Stages[k.Stage]
 	return facts != nil && facts.Stuck > 0 && facts.Aside > 0 && !i.Owed && !i.NeedsProof
 }
 
-// notRecovered describes an open incident that has no cause which shows. It needs attention while its
-// work is unfinished, or while the running node cannot tell.
+// notRecoveredReason describes an open incident that has no visible cause. The reason needs attention
+// while the incident has unfinished work, or while the running node cannot check the stage.
+// Otherwise it is a note.
 func (seen sighting) notRecovered(k rules.Key, i rules.Incident, f *Facts) Reason {
 	facts := seen.Stages[k.Stage]
 	subject, isConsumer := ConsumerOf(k.Stage)
@@ -72,7 +74,8 @@ func (seen sighting) notRecovered(k rules.Key, i rules.Incident, f *Facts) Reaso
 		detail, advice = subject+" has not been seen to recover from "+trouble, "the incident ends when a check finds it working"
 	case facts.Removed && isConsumer:
 		detail = subject + " is not running, and has not recovered from " + trouble
-		advice = "configure it again, or give up its events with `outlog targets remove " + human.ShellQuote(subject) + "`"
+		advice = "configure it again, or give up its events with `outlog targets remove " +
+			human.ShellQuote(subject) + "`"
 	case facts.Paused:
 		detail += "; the incident is acknowledged"
 		advice = "the incident ends when it is resumed and has caught up"
@@ -87,7 +90,7 @@ func (seen sighting) notRecovered(k rules.Key, i rules.Incident, f *Facts) Reaso
 	return r
 }
 
-// clock writes a time for a message: with its date only if it was not today.
+// formatTime formats a time for a message. It leaves out the date if that is today.
 func clock(t, now time.Time) string {
 	t, now = t.UTC(), now.UTC()
 	if t.YearDay() == now.YearDay() && t.Year() == now.Year() {

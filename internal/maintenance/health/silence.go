@@ -13,13 +13,15 @@ import (
 	"outlog/store"
 )
 
-// readSilence returns since when no event has come for a target, or the zero time if that is within its limit.
-// It requires c.Waits.Delay.
+// readSilentSince returns when a target last had a new event, if that is longer ago than SilentAfter.
+// Otherwise it returns the zero time. c.Pending.Delay must have been read.
 func (c *ConsumerFacts) readSilence(ctx context.Context, q store.Querier, now time.Time) (time.Time, error) {
 	if c.SilentAfter == 0 || now.Sub(c.lastSuccess(now)) <= c.SilentAfter {
 		return time.Time{}, nil
 	}
-	// An event that waits has come. One that when skips waits only for a moment.
+
+	// A waiting event ends the silence. But it must have waited for ConfirmTime, because an event
+	// that the target's `when` filters out also waits for a moment.
 	settled := now.Add(-rules.Confirm)
 	if unread := c.Waits.Delay.UnreadSince; !unread.IsZero() && !unread.After(settled) {
 		return time.Time{}, nil
@@ -40,6 +42,8 @@ func (c *ConsumerFacts) readSilence(ctx context.Context, q store.Querier, now ti
 	if now.Sub(since) <= c.SilentAfter {
 		return time.Time{}, nil
 	}
+
+	// The time in which outlog was stopped does not count as silence.
 	stopped, err := stoppedFor(ctx, q, since)
 	if err != nil {
 		return time.Time{}, err
@@ -50,7 +54,7 @@ func (c *ConsumerFacts) readSilence(ctx context.Context, q store.Querier, now ti
 	return since, nil
 }
 
-// silent describes a target for which no event has come for longer than its limit.
+// silentReason describes a target that has had no new event for longer than SilentAfter.
 func (c *ConsumerFacts) silent(now time.Time) Reason {
 	detail := fmt.Sprintf("%s has had no new event since %s", human.Printable(c.Name), clock(c.Waits.SilentSince, now))
 	return TargetSilent.Of(Component(c.Name), detail, "check that the application still writes its events, and compare the target's types and when with `outlog events`; "+

@@ -6,15 +6,15 @@ import (
 	"outlog/internal/base/human"
 )
 
-// A stage is a part of a node that can have trouble. Reason.Component names it: by its kind alone, or by
-// its kind, a space and its name.
+// A stage is a part of a node whose health is checked. The string that identifies a stage is called
+// its component. It is the kind of the stage ("disk"), or the kind and a name ("consumer crm").
 
-// The kinds of stages that several packages know.
+// These kinds of stages are used by several packages.
 const (
 	ConsumerStage = "consumer" // a target or a Go consumer
 	SourceStage   = "source"   // the import from an application's file
 	TableStage    = "table"    // a captured table
-	SiteStage     = "site"     // as headquarters sees it
+	SiteStage     = "site"     // a site, as headquarters sees it
 	LinkStage     = "headquarters"
 	RelayStage    = "relay"
 	MirrorStage   = "mirror"
@@ -40,7 +40,8 @@ func SplitStage(component string) (kind, name string) {
 // Component returns the component of a target or consumer.
 func Component(name string) string { return Stage(ConsumerStage, name) }
 
-// ConsumerOf returns the name of the target or consumer that a component is, if it is one.
+// ConsumerName returns the name in the component of a target or consumer. ok is false for any other
+// stage.
 func ConsumerOf(component string) (name string, ok bool) {
 	return strings.CutPrefix(component, ConsumerStage+" ")
 }

@@ -10,19 +10,29 @@ import (
 	"outlog/store"
 )
 
-// Trouble below these thresholds is not reported.
+// Problems below these thresholds are not reported.
 const (
-	slowCallbackAfter    = time.Second      // an Update callback, which blocks all writers
-	slowOwnCallbackAfter = 15 * time.Second // one of outlog's own
-	pinnedAfter          = time.Minute      // a read that pins the write-ahead log,
-	pinnedBytes          = 256 << 20        // once the log is this large
-	littleRoom           = 256 << 20        // free bytes on a disk that is much larger
-	noRoom               = 64 << 10         // free bytes with which the disk counts as full
-	manyDeaths           = 3                // in an hour
-	pruningRounds        = 2 * time.Minute  // two rounds, because an error shows until the next round
+	// An Update callback blocks all other writers. outlog's own callbacks get more time.
+	slowCallbackAfter    = time.Second
+	slowOwnCallbackAfter = 15 * time.Second
+
+	// A read that pins the write-ahead log is reported once it has run for pinnedWALAfter, and the
+	// write-ahead log has grown to pinnedWALBytes.
+	pinnedAfter = time.Minute
+	pinnedBytes = 256 << 20
+
+	// With less free space than this, the disk is filling up or full. See also Disk.lowSpaceThreshold.
+	littleRoom = 256 << 20
+	noRoom     = 64 << 10
+
+	manyDeaths = 3
+
+	// pruningFailureAfter covers two rounds, because a single error stays until the next round.
+	pruningRounds = 2 * time.Minute
 )
 
-// reportStorage adds the faults of the database and its disk, and reports whether they stop all other stages.
+// reportStorage adds the problems of the database and its disk. It returns true if they block all
+// other stages.
 func (f *Facts) reportStorage(r *Report) (writesFail bool) {
 	d := f.Database
 	stopping := append(f.failure(), f.holder()...)
@@ -40,7 +50,7 @@ func (f *Facts) reportStorage(r *Report) (writesFail bool) {
 	return len(stopping) > 0
 }
 
-// failure describes the error with which writes or reads fail.
+// databaseErrorReasons describes the error with which writes or reads fail, if there is one.
 func (f *Facts) failure() []Reason {
 	what, err := "writes fail", f.Database.Unwritable
 	if err == nil {
@@ -49,18 +59,22 @@ func (f *Facts) failure() []Reason {
 	if err == nil {
 		return nil
 	}
+
 	kind, advice := OfError(err)
 	if kind == nil {
 		kind, advice = WritesFail, AdviceDisk
 	}
+
 	if kind != DiskFull {
 		return []Reason{kind.OfSince(DatabaseStage, f.Database.Since, what+": "+err.Error(), advice)}
 	}
+
 	cause, remedy := f.whyFull()
 	return []Reason{kind.OfSince(DiskStage, f.Database.Since, what+": "+err.Error()+cause, cmp.Or(remedy, advice))}
 }
 
-// holder describes a callback that has had the writer for too long.
+// slowCallbackReasons describes an Update callback that has blocked the other writers for too long,
+// if there is one.
 func (f *Facts) holder() []Reason {
 	d := f.Database
 	switch running := f.Now.Sub(d.HolderSince); {
@@ -74,15 +88,17 @@ func (f *Facts) holder() []Reason {
 	return nil
 }
 
-// room describes a disk or a budget that is full, or soon will be.
+// diskSpaceReasons describes a disk or a disk budget that is full, or soon will be.
 func (f *Facts) room() []Reason {
 	d := f.Disk
 	raise := "; or raise max_disk (--max-disk) and restart"
 	if d.IsLimit {
 		raise = "; or enlarge the disk"
 	}
+
 	cause, advice := f.whyFull()
 	advice = cmp.Or(advice, "`outlog prune --help` shows how to remove old events")
+
 	switch {
 	case d.Spent != "":
 		return []Reason{BudgetSpent.Of(DiskStage, "no new events are accepted: "+d.Spent+cause, advice+raise)}
@@ -99,17 +115,18 @@ func (f *Facts) room() []Reason {
 	return nil
 }
 
-// little returns the number of bytes that count as little on this disk.
+// lowSpaceThreshold returns lowFreeSpaceBytes, or 5 % of the disk if that is less.
 func (d Disk) little() int64 { return min(littleRoom, d.Total/20) }
 
 // unusualWALBytes is four times what the write-ahead log holds between two regular checkpoints.
 const unusualWALBytes = 16 << 20
 
-// whyFull returns the root cause of a lack of room as the end of a sentence, and its remedy. Both are ""
-// if pruning is all that it takes.
+// explainLowSpace finds the root cause of a lack of space. cause is a clause to append to a reason's
+// detail, and may be empty. advice is empty too if pruning is all that is needed.
 func (f *Facts) whyFull() (cause, advice string) {
 	d := f.Disk
 	withinMaxDisk := d.IsLimit || (d.Spent == "" && d.Narrow == "")
+
 	switch {
 	case d.Records > 0:
 		return "", "set `forget`, such as 90d, and restart: pruning does not delete the records of rows and aggregates"

@@ -1,6 +1,7 @@
 package health
 
-// The symptoms. Each is a heading of docs/reference/troubleshooting.md.
+// These are the values of Reason.Symptom. Each is a heading of docs/reference/troubleshooting.md.
+// They are released, and stored with incidents.
 const (
 	Settings   = "The node does not start: settings are refused"
 	Suspect    = "A setting may be a mistake"
@@ -68,6 +69,6 @@ const (
 	Restored    = "Headquarters was restored from a backup"
 )
 
-// GoneReason is the stored reason of a pause that a receiver caused by answering 410. It tells
-// that pause from one that a person asked for.
+// GoneReason is the stored reason of a pause that a receiver has caused by answering 410. It
+// distinguishes that pause from an operator's.
 const GoneReason = "answered 410 Gone"

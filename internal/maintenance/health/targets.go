@@ -9,14 +9,27 @@ import (
 	"outlog/internal/maintenance/health/rules"
 )
 
-// flow returns the facts of a target or consumer.
+// ruleFacts returns the input for the rules about a target or consumer.
 func (c *ConsumerFacts) flow(head int64, now time.Time) rules.Facts {
 	w := c.Waits
 	f := rules.Facts{
-		Done: c.done, Fresh: int64(len(w.Recent)), Stuck: w.Stuck,
-		Failing: c.Failing, FailingFor: failingFor(c.Backlog, now), Lasting: w.Lasting, Aside: c.Dead, Retrying: w.Delay.Redriven,
-		Age: c.sinceResume(w.Delay.Age, now), Floor: w.Delay.Floor, Unread: w.Delay.Unread, Head: head,
-		Grace: c.Interval, MaxDelay: c.MaxDelay, Paused: c.Paused, Removed: c.Live == nil, Patient: c.Patient,
+		Done:       c.done,
+		Fresh:      int64(len(w.Recent)),
+		Stuck:      w.Stuck,
+		Failing:    c.Failing,
+		FailingFor: failingFor(c.Backlog, now),
+		Lasting:    w.Lasting,
+		Aside:      c.Dead,
+		Retrying:   w.Delay.Redriven,
+		Age:        c.sinceResume(w.Delay.Age, now),
+		Floor:      w.Delay.Floor,
+		Unread:     w.Delay.Unread,
+		Head:       head,
+		Grace:      c.Interval,
+		MaxDelay:   c.MaxDelay,
+		Paused:     c.Paused,
+		Removed:    c.Live == nil,
+		Patient:    c.Patient,
 	}
 	if c.isLateForItsTurn(now) {
 		f.Late = w.Unread
@@ -45,14 +58,14 @@ func (c *ConsumerFacts) flow(head int64, now time.Time) rules.Facts {
 	return f
 }
 
-// isLateForItsTurn reports whether an event has waited for its first attempt for longer than MaxDelay.
+// isFirstAttemptLate reports whether an event has waited longer than MaxDelay for its first attempt.
 func (c *ConsumerFacts) isLateForItsTurn(now time.Time) bool {
 	since := c.Waits.Delay.UnreadSince
 	return c.MaxDelay > 0 && !since.IsZero() && c.sinceResume(now.Sub(since), now) > c.MaxDelay
 }
 
-// sinceResume returns the part of a wait that has passed since the last resume. A resume in the future
-// was made before the clock was set back, so it does not count.
+// waitSinceResume returns the part of a wait that has passed since the last resume. It ignores a
+// resume that is dated in the future, because the clock has been set back since.
 func (c *ConsumerFacts) sinceResume(wait time.Duration, now time.Time) time.Duration {
 	if c.Waits.Resumed.After(now.Add(clockSlack)) {
 		return wait
@@ -67,6 +80,7 @@ func (c *ConsumerFacts) report(r *Report, f *Facts, s rules.State, writesFail bo
 	if c.Live != nil && c.Live.ActiveSince.IsZero() {
 		r.Untried(stage)
 	}
+
 	r.Add(c.faults(f.Now, writesFail)...)
 	if facts.Has(rules.Stalled) {
 		since := f.Now
@@ -84,15 +98,17 @@ func (c *ConsumerFacts) report(r *Report, f *Facts, s rules.State, writesFail bo
 	if !c.Waits.SilentSince.IsZero() {
 		r.Add(c.silent(f.Now))
 	}
+
 	backlog := c.Backlog
 	if c.Paused {
 		r.Add(c.paused(f.Now))
-		backlog.Retried = nil // nothing is attempted
+		backlog.Retried = nil // A paused consumer makes no attempts, so failing events are not reported.
 	}
 	r.Add(setAside(stage, c.Name, backlog, c.Live != nil, f.Now)...)
 }
 
-// faults returns the trouble that a running consumer knows of itself.
+// liveFaults returns the problems that a running consumer reports itself: a handler that hangs, or a
+// database that blocks it.
 func (c *ConsumerFacts) faults(now time.Time, writesFail bool) []Reason {
 	stage, live := Component(c.Name), c.Live
 	switch {

@@ -13,17 +13,19 @@ import (
 	"outlog/internal/maintenance/health/rules"
 )
 
-// This file puts the trouble of targets and consumers into words. It decides nothing.
+// This file describes the problems of targets and consumers. targets.go decides which ones apply.
 
 const adviceOutcome = "if a webhook refuses only certain events, say so with the target's outcome"
 
 const adviceHanging = "restarting the program is safe; if it hangs on the same event again, see docs/reference/troubleshooting.md"
 
 func (c *ConsumerFacts) hanging() string {
-	return fmt.Sprintf("%s has been handling %s for %s", human.Printable(c.Name), human.Printable(c.Live.Handling), human.Duration(c.Live.HandlingFor))
+	return fmt.Sprintf("%s has been handling %s for %s",
+		human.Printable(c.Name), human.Printable(c.Live.Handling), human.Duration(c.Live.HandlingFor))
 }
 
-// stalled says why a consumer has had no success since a time.
+// stalledReason explains why a running consumer has had no success. since is the time of the first
+// check that found it stalled.
 func (c *ConsumerFacts) stalled(since, now time.Time) Reason {
 	stage, name := Component(c.Name), human.Printable(c.Name)
 	live := c.Live
@@ -48,7 +50,8 @@ func (c *ConsumerFacts) stalled(since, now time.Time) Reason {
 	return NothingIsSent.OfSince(stage, since, nothing+c.waiting(), "restart the service; no event is lost by that")
 }
 
-// failures describes the attempts since the last success, of which the last ended with text.
+// describeFailures describes the attempts since the last success, in a phrase that follows the
+// consumer's name.
 func (c *ConsumerFacts) failures(text string, stalled, now time.Time) string {
 	since, same := c.Waits.Progress.FailingSince, c.Live.SameFailureSince
 	if since.IsZero() || since.Before(c.lastSuccess(now)) {
@@ -59,15 +62,17 @@ func (c *ConsumerFacts) failures(text string, stalled, now time.Time) string {
 	if answered && !same.IsZero() && same.Sub(since) < rules.Patience && !strings.Contains(answer, ";") {
 		return fmt.Sprintf("has answered %s to every request since %s", human.Printable(answer), clock(same, now))
 	}
+
 	if f := c.Typical; f != nil && f.Error != text {
 		text += "; the commonest error of its failing events: " + f.Error
 	}
 	return fmt.Sprintf("has failed every attempt since %s (%s)", clock(since, now), human.Printable(text))
 }
 
-// shutOut describes a consumer at which many events in a row have failed, died or been blocked.
+// allFailingReason describes a consumer whose recent events have all failed, died or been blocked.
 func (c *ConsumerFacts) shutOut() Reason {
-	detail := fmt.Sprintf("%s has accepted none of its last %d events or more", human.Printable(c.Name), rules.Many)
+	detail := fmt.Sprintf("%s has accepted none of its last %d events or more",
+		human.Printable(c.Name), rules.Many)
 	if last := c.Waits.Progress.Last; last.Failed {
 		detail += " (the last attempt: " + human.Printable(retry.FirstLine(last.Answer)) + ")"
 	}
@@ -79,13 +84,16 @@ func (c *ConsumerFacts) shutOut() Reason {
 // adviceStalled says what to do about a receiver that accepts nothing.
 func (c *ConsumerFacts) adviceStalled(now time.Time) string {
 	if p := c.Waits.Progress; isHeld(p, now) {
-		return fmt.Sprintf("the receiver has asked outlog to wait until %s; `outlog resume %s` ends that; %s", clock(p.NextProbeAt, now), human.ShellQuote(c.Name), adviceOutcome)
+		return fmt.Sprintf("the receiver has asked outlog to wait until %s; `outlog resume %s` ends that; %s",
+			clock(p.NextProbeAt, now), human.ShellQuote(c.Name), adviceOutcome)
 	}
 	return c.adviceFailing()
 }
 
+// failingAdvice says what to do about a consumer's failing events.
 func (c *ConsumerFacts) adviceFailing() string {
-	advice := "fix the cause, then `outlog retry --target " + human.ShellQuote(c.Name) + "` sends the failing events at once"
+	advice := "fix the cause, then `outlog retry --target " + human.ShellQuote(c.Name) +
+		"` sends the failing events at once"
 	if f := cmp.Or(c.Typical, c.Retried); f != nil {
 		advice += "; `outlog explain " + human.ShellQuote(f.EventID) + "` shows a whole response"
 	}
@@ -98,7 +106,8 @@ func (c *ConsumerFacts) adviceFailing() string {
 	return advice
 }
 
-// waiting returns the end of a sentence that says how many events are waiting and failing, or "" if none is.
+// backlogSuffix returns a clause such as "; 3 events are waiting and 2 failing", or "" if there are
+// no such events.
 func (c *ConsumerFacts) waiting() string {
 	are := func(n int64, state delivery.State) string {
 		if n == 1 {
@@ -117,7 +126,7 @@ func (c *ConsumerFacts) waiting() string {
 	return ""
 }
 
-// late describes a target whose oldest undelivered event is older than its limit.
+// lateReason describes a target whose oldest undelivered event is older than MaxDelay.
 func (c *ConsumerFacts) late(now time.Time) Reason {
 	cause, advice := c.whyLate(now)
 	trend := [...]string{catchingUp: " and is catching up", notCatchingUp: " and is not catching up"}[c.Trend]
@@ -160,6 +169,7 @@ func (c *ConsumerFacts) paused(now time.Time) Reason {
 		}
 		return TargetPaused.OfSince(stage, since, detail, resume)
 	}
+
 	advice := "correct the URL or the receiver, then " + resume
 	if f := c.Retried; f != nil && f.Error == GoneReason {
 		advice += fmt.Sprintf("; if the receiver refuses only that one event, first give it up with `outlog discard %s --target %s --reason TEXT`",
@@ -213,8 +223,11 @@ func setAside(stage, queue string, b delivery.Backlog, runs bool, now time.Time)
 	return list
 }
 
-// failed returns a reason that counts some events, and shows the aggregate and the error of one of them.
-func failed(kind *Kind, stage, events string, since time.Time, f *delivery.Failed, advice string) Reason {
+// reasonWithExample returns a reason whose detail is intro, followed by the aggregate and the error
+// of one event: "crm has 3 dead events, the first of order/17: answered 422".
+func failed(
+	kind *Kind, stage, events string, since time.Time, f *delivery.Failed, advice string,
+) Reason {
 	aggregate, cause := human.Printable(f.AggregateType+"/"+f.AggregateID), human.Printable(f.Error)
 	r := kind.OfSince(stage, since, fmt.Sprintf("%s of %s: %s", events, aggregate, cause), advice)
 	r.anonymous = strings.TrimSuffix(events, ",") + ": " + cause

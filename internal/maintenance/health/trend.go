@@ -2,10 +2,10 @@ package health
 
 import "time"
 
-// Trend says whether a backlog shrinks. It is only put into words.
+// Trend says whether a backlog is shrinking. It appears only in messages, and affects no level.
 type Trend int
 
-// The trends. It is unknown until the backlog has been counted twice, trendFrom apart.
+// The trend is unknown until there are two samples that are minTrendPeriod apart.
 const (
 	unknown Trend = iota
 	catchingUp
@@ -40,10 +40,11 @@ func (c *counts) add(now backlogSample) Trend {
 	return notCatchingUp
 }
 
-// trends has the counts of each consumer that is near its limit.
+// trendTrackers has a tracker for each consumer whose delay is near its MaxDelay, by name.
 type trends map[string]*counts
 
-// follow sets the trend of each such consumer, and returns the counts for the next check.
+// update sets the Trend of each unpaused consumer that is near its MaxDelay. It returns the trackers
+// for the next check, without those of all other consumers.
 func (t trends) follow(f *Facts) trends {
 	next := trends{}
 	for i := range f.Consumers {
@@ -60,5 +61,7 @@ func (t trends) follow(f *Facts) trends {
 	return next
 }
 
-// nearLimit reports whether the delay is at least half of the target's limit.
-func (c *ConsumerFacts) nearLimit() bool { return c.MaxDelay > 0 && c.Waits.Delay.Age >= c.MaxDelay/2 }
+// isNearMaxDelay reports whether the target's delay is at least half of its MaxDelay.
+func (c *ConsumerFacts) nearLimit() bool {
+	return c.MaxDelay > 0 && c.Waits.Delay.Age >= c.MaxDelay/2
+}

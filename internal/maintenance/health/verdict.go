@@ -5,11 +5,11 @@ import "slices"
 // Verdict is the health of a target, a consumer or a relay.
 type Verdict struct {
 	Level   Level
-	State   string   // in a word or two
-	Reasons []Reason // worst first
+	State   string   // It is a short label, such as "stalled".
+	Reasons []Reason // The worst comes first.
 }
 
-// The states that other packages tell apart.
+// Other packages test for these values of Verdict.State.
 const (
 	Healthy      = "healthy"
 	Stalled      = "stalled"
@@ -19,11 +19,11 @@ const (
 	Failing      = "failing"
 )
 
-// states has the state for each symptom, unless the stage is critical. The first that applies counts.
+// stateBySymptom gives the state of a stage that is not critical. The first matching row wins.
 var states = []struct{ symptom, state string }{
 	{Unconnected, NotConnected},
 	{Apart, Offline},
-	{Still, Paused},
+	{Still, Paused}, // Below the level Critical, only a pause has this symptom.
 	{Dead, "dead events"},
 	{Retried, Failing},
 	{Behind, "behind"},
@@ -31,10 +31,12 @@ var states = []struct{ symptom, state string }{
 	{TargetSilent.symptom, "silent"},
 }
 
-// Of returns the verdict on a target or consumer, given all reasons of its node.
-func Of(list []Reason, name string) Verdict { return OfStages(list, Component(name)) }
+// ConsumerVerdict returns the health of a target or consumer, given all reasons of its node.
+func Of(list []Reason, name string) Verdict {
+	return OfStages(list, Component(name))
+}
 
-// OfStages returns one verdict on some stages.
+// StagesVerdict returns the combined health of the given stages.
 func OfStages(list []Reason, components ...string) Verdict {
 	v := Verdict{State: Healthy}
 	for _, r := range list {
@@ -44,6 +46,7 @@ func OfStages(list []Reason, components ...string) Verdict {
 	}
 	v.Reasons = Sort(v.Reasons)
 	v.Level = LevelOf(v.Reasons)
+
 	if v.Level == Critical {
 		v.State = Stalled
 		return v

@@ -13,39 +13,48 @@ import (
 	"outlog/store"
 )
 
-// Waits is what the log says about a consumer's unfinished events. A time is zero if no such event exists.
+// PendingWork is what the log shows about a consumer's unfinished events. A time is zero if there is
+// no such event.
 type Waits struct {
-	// Untried is since when an event has been due that has not failed.
+	// UntriedSince is the earliest due time of an event that has not failed.
 	Untried time.Time
-	// Overdue is since when the retry of a failed event has been due, if that is a Check ago.
+	// RetryOverdueSince is the earliest due time of a retry, if that is at least one
+	// rules.CheckInterval ago.
 	Overdue time.Time
-	// Recent has a time for each of the first two aggregates that began to fail after the last success.
+
+	// NewFailureTimes has a time for each of the first two aggregates that began to fail after the
+	// last success.
 	Recent []time.Time
-	// Stuck counts the events that have failed, died or been blocked since then, at least up to rules.Many.
+	// Stuck counts the events that have failed, died or been blocked since the last success. The
+	// count is capped, but not below rules.ManyFailures.
 	Stuck int64
-	// Lasting counts the events that have each been failing for rules.Long.
+	// LongFailing counts the events that have each been failing for rules.LongFailureTime.
 	Lasting int64
-	// Unread counts the waiting events that have no parked row. It is only read when a sentence may need it.
+	// Unread counts the waiting events that are not parked. It is read only if a reason may show it.
 	Unread int64
+
 	// Delay describes the oldest undelivered event.
 	Delay delivery.Delay
-	// Resumed is when a person last resumed the consumer. It is only read if Delay exceeds MaxDelay.
+	// ResumedAt is when an operator last resumed the consumer. It is read only if the delay exceeds
+	// MaxDelay.
 	Resumed time.Time
-	// SilentSince is since when no event has come, if that is longer than SilentAfter.
+	// SilentSince is when the last event arrived, if that is longer ago than SilentAfter.
 	SilentSince time.Time
-	// Due estimates the waiting and failing events, once the delay is half of MaxDelay.
+	// Due estimates the waiting and failing events. It is read together with Unread.
 	Due int64
+
 	// Progress has the stored result of the last attempt, which survives a restart.
 	Progress parked.Progress
-	// WasDown says that this attempt met an outage, and that none has finished since the restart.
+	// WasDownBeforeStart is true if an outage made the previous process's last attempt fail, and
+	// this process has not finished an attempt yet.
 	WasDown bool
 }
 
-// clockSlack is how far a stored time may lie ahead before the clock counts as set back. It
-// covers what happens between the start of a health check and its reads.
+// clockTolerance is how far in the future a stored time may be before the clock counts as set back.
+// It allows for writes between the start of a health check and its reads.
 const clockSlack = 2 * rules.Check
 
-// ReadWaits sets c.Waits. Every query has a limit, so the cost does not grow with the backlog.
+// ReadPending sets c.Pending. Every query has a limit, so the cost does not grow with the backlog.
 func (c *ConsumerFacts) ReadWaits(ctx context.Context, q store.Querier, now time.Time) (err error) {
 	w := &c.Waits
 	if w.Delay, err = delivery.ReadDelay(ctx, q, c.Name, c.Position, now); err != nil {
@@ -59,11 +68,14 @@ func (c *ConsumerFacts) ReadWaits(ctx context.Context, q store.Querier, now time
 			return err
 		}
 	}
+
+	// The remaining facts matter only for a consumer that should be delivering events.
 	pausedByPerson := c.Paused && c.PausedReason != GoneReason
 	finished := w.Delay.Floor == 0 && c.Parked+c.Dead == 0
 	if c.Live == nil || pausedByPerson || finished {
 		return nil
 	}
+
 	w.Untried = w.Delay.UnreadSince
 	success := c.lastSuccess(now)
 	if c.Paused || c.nearLimit() || now.Sub(success) >= rules.Patience {
@@ -73,6 +85,7 @@ func (c *ConsumerFacts) ReadWaits(ctx context.Context, q store.Querier, now time
 		}
 		w.Due, w.Unread = backlog.Due, backlog.LagEvents
 	}
+
 	if w.Progress, err = parked.ReadProgress(ctx, q, c.Name); err != nil {
 		return err
 	}
@@ -90,6 +103,7 @@ func (c *ConsumerFacts) readParked(ctx context.Context, q store.Querier, success
 		if err != nil {
 			return err
 		}
+
 		w.Untried = earlierOf(w.Untried, untried)
 		if state != parked.Running && now.Sub(failed) >= rules.Check {
 			w.Overdue = earlierOf(w.Overdue, failed)
@@ -108,6 +122,7 @@ func (c *ConsumerFacts) readParked(ctx context.Context, q store.Querier, success
 			return err
 		}
 	}
+
 	if w.Recent, err = delivery.BeganToFail(ctx, q, c.Name, success); err != nil {
 		return err
 	}
@@ -115,8 +130,8 @@ func (c *ConsumerFacts) readParked(ctx context.Context, q store.Querier, success
 	return err
 }
 
-// failingFor returns for how long the oldest failing event has been failing. After the clock was set
-// back that is unknown, and only the stopwatch counts.
+// failingFor returns how long the oldest failing event has been failing. That is unknown after the
+// clock was set back. It then returns the maximum duration, so that the rules rely on their own timer.
 func failingFor(b delivery.Backlog, now time.Time) time.Duration {
 	switch {
 	case b.Retried == nil:
@@ -127,8 +142,8 @@ func failingFor(b delivery.Backlog, now time.Time) time.Duration {
 	return max(0, now.Sub(b.Retried.Since))
 }
 
-// lastSuccess returns when the consumer last delivered an event, or the zero time. A time in
-// the future was taken before the clock was set back, so it does not count.
+// lastSuccessAt returns when the consumer last delivered an event, or the zero time. It ignores a
+// time in the future, which was recorded before the clock was set back.
 func (c *ConsumerFacts) lastSuccess(now time.Time) (at time.Time) {
 	stored, live := *cmp.Or(c.LastSuccess, &time.Time{}), time.Time{}
 	if c.Live != nil {
@@ -142,8 +157,8 @@ func (c *ConsumerFacts) lastSuccess(now time.Time) (at time.Time) {
 	return at
 }
 
-// lastFailure returns the first line of the last finished attempt's error, or "" if that attempt
-// did not fail. Until an attempt has finished in this process, the stored one counts.
+// lastFailure returns the first line of the last finished attempt's error, or "" if that attempt did
+// not fail. Until this process has finished an attempt, it uses the stored result.
 func (c *ConsumerFacts) lastFailure() string {
 	switch last := c.Waits.Progress.Last; {
 	case !c.Live.LastFailureAt.IsZero():
@@ -154,13 +169,14 @@ func (c *ConsumerFacts) lastFailure() string {
 	return ""
 }
 
-// failedBeforeStart reports whether the last finished attempt is a stored failure of an earlier process.
+// failedBeforeStart reports whether the last finished attempt is a failure that an earlier process
+// has stored.
 func (c *ConsumerFacts) failedBeforeStart() bool {
 	last := c.Waits.Progress.Last
 	return c.Live.LastFailureAt.IsZero() && last.Failed && last.At.After(c.Live.LastSuccessAt) && last.At.Before(c.Live.ActiveSince)
 }
 
-// earlierOf returns the earlier of two times that may be unset.
+// earlierOf returns the earlier of two times, ignoring a time that is zero.
 func earlierOf(a, b time.Time) time.Time {
 	if a.IsZero() || (!b.IsZero() && b.Before(a)) {
 		return b

@@ -7,7 +7,7 @@ import (
 	"outlog/outbox"
 )
 
-// columns are the fields of an event that both formats write alike.
+// commonColumns are the fields of an event that both formats write in the same way.
 type columns struct {
 	Position         int64  `json:"position" parquet:"position"`
 	EventID          string `json:"event_id" parquet:"event_id"`
@@ -21,20 +21,28 @@ type columns struct {
 	Headers          string `json:"headers" parquet:"headers"` // a JSON object of strings
 }
 
-// columnsOf returns an event's columns. They have U+FFFD for bytes that are not UTF-8,
-// which another program may have stored: neither JSON nor a Parquet column of strings can
-// hold them. raw has the bytes of those columns by name; nil: none.
+// columnsOf returns an event's columns. Another program may have stored invalid UTF-8, which
+// neither JSON nor a Parquet string can hold, so such bytes are replaced by U+FFFD. raw has the
+// original bytes of the affected columns by name, and is nil if there are none.
 func columnsOf(r *outbox.Record) (c columns, raw map[string][]byte) {
 	c = columns{
-		Position: r.Position, EventID: r.EventID, AggregateType: r.AggregateType, AggregateID: r.AggregateID,
-		AggregateVersion: r.AggregateVersion, PreviousPosition: r.Previous, Type: r.Type, SchemaVersion: int64(r.SchemaVersion),
-		ContentType: r.ContentType, Headers: r.RawHeaders,
+		Position:         r.Position,
+		EventID:          r.EventID,
+		AggregateType:    r.AggregateType,
+		AggregateID:      r.AggregateID,
+		AggregateVersion: r.AggregateVersion,
+		PreviousPosition: r.Previous,
+		Type:             r.Type,
+		SchemaVersion:    int64(r.SchemaVersion),
+		ContentType:      r.ContentType,
+		Headers:          r.RawHeaders,
 	}
 	for name, text := range map[string]*string{"event_id": &c.EventID, "aggregate_type": &c.AggregateType, "aggregate_id": &c.AggregateID,
 		"type": &c.Type, "content_type": &c.ContentType, "headers": &c.Headers} {
 		if utf8.ValidString(*text) {
 			continue
 		}
+
 		if raw == nil {
 			raw = map[string][]byte{}
 		}

@@ -13,40 +13,46 @@ import (
 	"outlog/store"
 )
 
-// SQLite overwrites a row that is deleted or changed. But when it moves rows between pages, it leaves
-// old copies in their unused space, which outlive the rows themselves. Erasure zeroes that space in
-// every page of the file, so it needs no list of the tables that hold personal data.
+// SQLite overwrites a row that is deleted or changed. But when it moves rows between pages, it
+// leaves old copies in the pages' unused space, and those copies outlive the rows. Erasure zeroes
+// that space in every page of the file, so it needs no list of the tables with personal data.
 
-// blockBytes is how much is read in a row, and rewritten in one transaction at most.
+// eraseBlockBytes is the size of the blocks in which the file is erased. Each block needs at most
+// one transaction.
 const blockBytes = 512 << 10
 
-// Erase overwrites what is left of deleted and changed rows in the whole file. It reads every page,
-// and writes those that have such remains.
+// Erase overwrites the remains of deleted and changed rows in the whole file. It reads every page,
+// and writes only the pages that have such remains.
 func Erase(ctx context.Context, db *store.DB) error {
 	e := eraser{db: db, pace: &pace{database: db.Path()}, dirty: true}
 	return e.advance(ctx, math.MaxInt64)
 }
 
-// eraser goes round the file from its end to its beginning, because a file that shrinks moves its
-// last pages forward.
+// eraser erases the file block by block, and wraps around when it reaches the first page. It works
+// backwards, because a file that shrinks moves its last pages towards the beginning.
 type eraser struct {
-	db    *store.DB
-	pace  *pace
-	next  uint32 // the highest page of the next block; 0 stands for the last page of the file
-	dirty bool   // the file has changed since the last call of advance
-	left  int64  // pages to visit until each was seen after the last change
+	db   *store.DB
+	pace *pace
+
+	// nextPage is the highest page of the next block. Zero means the last page of the file.
+	next uint32
+	// fileChanged is true if the file was written since the last call of advance.
+	dirty bool
+	// pagesLeft counts the pages that have not been visited since the last change.
+	left int64
 }
 
 // pending reports whether a page may have changed since its last visit.
 func (e *eraser) pending() bool { return e.dirty || e.left > 0 }
 
-// advance visits the pending pages, up to about so many bytes.
+// advance erases pending pages until none is left, or until it has read about budgetBytes.
 func (e *eraser) advance(ctx context.Context, bytes int64) error {
 	for bytes > 0 && e.pending() {
 		file, err := readFile(ctx, private.Reader(e.db))
 		if err != nil {
 			return err
 		}
+
 		if e.dirty {
 			e.dirty = false
 			e.left = int64(file.PageCount)
@@ -54,10 +60,12 @@ func (e *eraser) advance(ctx context.Context, bytes int64) error {
 		if e.next == 0 || e.next > file.PageCount {
 			e.next = file.PageCount
 		}
+
 		count := min(e.next, blockBytes/file.PageSize)
 		if err := e.eraseBlock(ctx, file, e.next-count+1, e.next); err != nil {
 			return fmt.Errorf("erase the remains of deleted rows: %w", err)
 		}
+
 		e.next -= count
 		e.left -= int64(count)
 		bytes -= int64(count * file.PageSize)
@@ -65,7 +73,8 @@ func (e *eraser) advance(ctx context.Context, bytes int64) error {
 	return nil
 }
 
-// eraseBlock erases the pages from first to last. It blocks other writers only for those that need it.
+// eraseBlock erases the pages from first to last. It examines them on a read connection, so that it
+// blocks other writers only while it rewrites the pages that have remains.
 func (e *eraser) eraseBlock(ctx context.Context, file pages.Header, first, last uint32) error {
 	var found []uint32
 	for number := first; number <= last; number++ {
@@ -80,6 +89,7 @@ func (e *eraser) eraseBlock(ctx context.Context, file pages.Header, first, last 
 	if len(found) == 0 {
 		return ctx.Err()
 	}
+
 	began := time.Now()
 	if err := update(ctx, e.db, func(tx *store.Tx) error { return erasePages(ctx, tx, found) }); err != nil {
 		return err
@@ -87,12 +97,14 @@ func (e *eraser) eraseBlock(ctx context.Context, file pages.Header, first, last 
 	return e.pace.pause(ctx, time.Since(began))
 }
 
-// erasePages reads some pages again, because they may have changed, and rewrites them.
+// erasePages zeroes the unused space of the given pages. It reads them again inside tx, because
+// they may have changed since they were examined.
 func erasePages(ctx context.Context, tx *store.Tx, numbers []uint32) error {
 	file, err := readFile(ctx, tx)
 	if err != nil {
 		return err
 	}
+
 	for _, number := range numbers {
 		data, err := readPage(ctx, tx, number)
 		if err != nil {
@@ -101,6 +113,7 @@ func erasePages(ctx context.Context, tx *store.Tx, numbers []uint32) error {
 		if !file.ZeroUnusedSpace(number, data) {
 			continue
 		}
+
 		if _, err := tx.ExecContext(ctx, `UPDATE sqlite_dbpage SET data = ? WHERE pgno = ?`, data, number); err != nil {
 			return fmt.Errorf("write page %d: %w", number, err)
 		}
@@ -125,7 +138,7 @@ func readFile(ctx context.Context, from scanner) (pages.Header, error) {
 	return file, nil
 }
 
-// readPage returns no bytes for a page after the end of the file.
+// readPage returns the content of a page, or nil for a page beyond the end of the file.
 func readPage(ctx context.Context, from scanner, number uint32) (data []byte, err error) {
 	err = from.Scan(ctx, `SELECT data FROM sqlite_dbpage WHERE pgno = ?`, []any{int64(number)}, func(v []driver.Value) bool {
 		data, _ = v[0].([]byte)
@@ -137,7 +150,8 @@ func readPage(ctx context.Context, from scanner, number uint32) (data []byte, er
 	return data, nil
 }
 
-// erasing is update for a transaction that removes data for good.
+// deletePermanently runs a transaction that deletes data. It then notifies the store, which soon
+// makes a WAL checkpoint so that the old pages are overwritten on disk.
 func erasing(ctx context.Context, db *store.DB, do func(*store.Tx) error) error {
 	defer private.NotifyErased(db)
 	return update(ctx, db, do)

@@ -17,17 +17,19 @@ import (
 	"outlog/store"
 )
 
-// Records outlive the events that they describe: the version of each aggregate, and the identity of
-// each imported row and posted event. Forgetting deletes those whose events are all pruned and old.
-// No index leads to them, because it would cost a page for each event, so it reads the whole tables.
+// Some records outlive the events that they describe: the version of each aggregate, and the
+// identity of each imported row and posted event. Forgetting deletes such a record once its events
+// are all pruned and old enough. It scans the whole tables, because an index would cost a page
+// write for each event.
 
-// mark says that no event up to a position was appended after a time.
+// ageMark dates pruned events: no event up to the position through was appended after newestAt,
+// which is in Unix microseconds. Each mark is a row of outlog_pruned_times.
 type mark struct{ through, newestAt int64 }
 
-// markShare bounds the period that one mark covers, as a share of its age.
+// ageMarkResolution limits the merging of marks. A merged mark covers at most 1/32 of its own age.
 const markShare = 32
 
-// noteAge adds a mark for events that pruning passes.
+// recordAgeMark adds a mark for events that are being pruned.
 func noteAge(ctx context.Context, tx *store.Tx, events []outbox.Extent) error {
 	var newest int64
 	now := tx.Now().UnixMicro()
@@ -43,23 +45,24 @@ func noteAge(ctx context.Context, tx *store.Tx, events []outbox.Extent) error {
 	return err
 }
 
-// markBefore returns the last mark whose events are all older than a time, or the zero mark.
+// lastMarkBefore returns the last mark whose events were all appended by t, or the zero mark.
 func markBefore(ctx context.Context, q store.Querier, t time.Time) (m mark, err error) {
 	_, err = store.Found(q.QueryRowContext(ctx, `SELECT through, newest_at FROM outlog_pruned_times WHERE newest_at <= ? ORDER BY through DESC LIMIT 1`, t.UnixMicro()),
 		&m.through, &m.newestAt)
 	return m, err
 }
 
-// PrunedSince returns a pruned position that the log has reached soon after a time, and when. The
-// position is 0 if none is known.
+// FirstAgeMarkSince returns the position and the time of the first age mark at or after t. It shows
+// how far the log had grown by then, although those events are pruned. The position is 0 if there
+// is no such mark.
 func PrunedSince(ctx context.Context, q store.Querier, t time.Time) (through int64, at time.Time, err error) {
 	var micros int64
 	_, err = store.Found(q.QueryRowContext(ctx, `SELECT through, newest_at FROM outlog_pruned_times WHERE newest_at >= ? ORDER BY through LIMIT 1`, t.UnixMicro()), &through, &micros)
 	return through, time.UnixMicro(micros), err
 }
 
-// NewestPruned returns when the newest pruned event was appended, or the zero time if nothing was pruned.
-// A log that was pruned without marks knows only the time in that event's id.
+// NewestPrunedAt returns when the newest pruned event was appended, or the zero time if nothing was
+// pruned. For a log that was pruned without age marks, it uses the timestamp in the event's id.
 func NewestPruned(ctx context.Context, q store.Querier) (time.Time, error) {
 	var micros int64
 	if err := q.QueryRowContext(ctx, `SELECT max(pruned_created_at, coalesce((SELECT max(newest_at) FROM outlog_pruned_times), 0)) FROM outlog_meta`).Scan(&micros); err != nil {
@@ -71,40 +74,55 @@ func NewestPruned(ctx context.Context, q store.Querier) (time.Time, error) {
 	return time.UnixMicro(micros), nil
 }
 
-// records is a table of records.
+// recordTable describes a table whose old records are deleted, or have their texts cleared.
 type records struct {
 	table string
 	key   []string
-	// old is the condition that a record r is not newer than the mark with ?1 as its position
-	// and ?2 as its time.
+
+	// isExpiredSQL is the condition that the record with the alias r can be forgotten. ?1 is the
+	// position of an ageMark, and ?2 is its time.
 	old string
-	// event is the column that has a record's event id as bytes, which SQL cannot compare; else NULL.
+
+	// binaryIDColumn is the column that holds a record's event id as bytes, or "NULL" if there is
+	// none. SQL cannot compare such an id with the log's ids, so the sweep converts it to text.
 	event string
-	// clear has the assignments that remove the texts of a record that stays; "" if it is deleted.
+
+	// clearTextsSQL is a SET clause that clears a record's texts. If it is empty, the whole record
+	// is deleted.
 	clear string
 }
 
-// A skipped row has no event id. Its record stays, so that the row is never sent.
+// recordTables lists the tables whose records outlive their events.
 var recordTables = []records{{
-	table: "outlog_aggregates", key: []string{"aggregate_type", "aggregate_id"}, event: "NULL",
-	old: `last_position <= ?1 AND NOT EXISTS (SELECT 1 FROM outbox WHERE position = r.last_position)`,
+	table: "outlog_aggregates",
+	key:   []string{"aggregate_type", "aggregate_id"},
+	event: "NULL",
+	old:   `last_position <= ?1 AND NOT EXISTS (SELECT 1 FROM outbox WHERE position = r.last_position)`,
 }, {
-	table: "intake_posted", key: []string{"key"}, event: "NULL",
-	old: `received_at <= ?2 + 1000000 AND NOT EXISTS (SELECT 1 FROM outbox WHERE event_id = r.event_id)`,
+	table: "intake_posted",
+	key:   []string{"key"},
+	event: "NULL",
+	old:   `received_at <= ?2 + 1000000 AND NOT EXISTS (SELECT 1 FROM outbox WHERE event_id = r.event_id)`,
 }, {
-	table: "intake_imported", key: []string{"key", "scope", "content"}, event: "event_id",
+	table: "intake_imported",
+	key:   []string{"key", "scope", "content"},
+	event: "event_id",
+	// A skipped row has no event id. Its record stays, so that the row is never sent.
 	old: `event_id IS NOT NULL AND coalesce(read_s, (SELECT read_s FROM intake_undated)) <= ?2 / 1000000 + 1`,
 }}
 
-// forget deletes the records up to a mark, and returns how many. It also clears the texts that are
-// about those events, or were written before a time.
-func forget(ctx context.Context, db *store.DB, m mark, written time.Time, p *pace) (n int64, err error) {
+// forgetRecords deletes the records of the pruned events up to mark, and returns their number. It
+// also clears old texts; see forgetTexts.
+func forget(
+	ctx context.Context, db *store.DB, m mark, written time.Time, p *pace,
+) (n int64, err error) {
 	if err := forgetTexts(ctx, db, m, written, p); err != nil {
 		return 0, err
 	}
 	if m.through == 0 {
 		return 0, nil
 	}
+
 	for _, t := range recordTables {
 		deleted, err := t.forget(ctx, db, m, p)
 		n += deleted
@@ -112,6 +130,7 @@ func forget(ctx context.Context, db *store.DB, m mark, written time.Time, p *pac
 			return n, err
 		}
 	}
+
 	err = db.UpdateLazy(ctx, func(tx *store.Tx) error {
 		_, err := tx.ExecContext(ctx, `DELETE FROM outlog_pruned_times WHERE through < ?`, m.through)
 		return err
@@ -122,7 +141,8 @@ func forget(ctx context.Context, db *store.DB, m mark, written time.Time, p *pac
 	return n, giveBack(ctx, db, p)
 }
 
-// forget sweeps the table, if the log has it, and returns how many records were old.
+// forget deletes or clears the table's expired records, and returns their number. It does nothing
+// if the log has no such table.
 func (t records) forget(ctx context.Context, db *store.DB, m mark, p *pace) (int64, error) {
 	has, err := parked.HasTable(ctx, private.Reader(db), t.table)
 	s := sweep{records: t, db: db, mark: m}
@@ -141,7 +161,7 @@ func (t records) forget(ctx context.Context, db *store.DB, m mark, p *pace) (int
 	return s.deleted, nil
 }
 
-// action returns the beginning of the statement that forgets a record r.
+// forgetSQL returns the statement that forgets a record, without its WHERE clause.
 func (t records) action() string {
 	if t.clear == "" {
 		return `DELETE FROM ` + t.table + ` AS r`
@@ -155,17 +175,18 @@ type sweep struct {
 	mark
 	db      *store.DB
 	rows    ledger
-	after   []any // the last key that was examined
+	after   []any // The next chunk begins after this key.
 	deleted int64
 }
 
-// candidate is a record that was old when it was read.
+// expiredRecord is a record that had expired when the sweep read it.
 type candidate struct {
 	key     []any
-	eventID string // "" unless the table has the column event
+	eventID string // It is empty unless the table has a binaryIDColumn.
 }
 
-// next examines up to chunkRows records, and reports whether there may be more.
+// forgetNextChunk examines up to maxChunkRows records, and forgets those that have expired. It
+// reports whether the table may have more records.
 func (s *sweep) next(ctx context.Context) (more bool, err error) {
 	key, values := strings.Join(s.key, ", "), strings.Join([]string{"?3", "?4", "?5"}[:len(s.key)], ", ")
 	query := `SELECT ` + s.old + `, ` + s.event + `, ` + key + ` FROM ` + s.table + ` r`
@@ -214,14 +235,14 @@ func (s *sweep) next(ctx context.Context) (more bool, err error) {
 	return seen == chunkRows, err
 }
 
-// ledger is a Bloom filter of the events whose rows are still in an application's table. A false match
-// keeps a record until a later sweep, which has another seed.
+// ledgerFilter is a Bloom filter of the events whose rows are still in an application's table. A
+// false positive only keeps a record until a later sweep, which uses another seed.
 type ledger struct {
 	seed maphash.Seed
 	bits []byte
 }
 
-// ledgerBytes is the size of a ledger. With a million rows, 3 % of all other events match.
+// ledgerFilterBytes gives a false positive rate of 3 % with a million rows.
 const ledgerBytes = 4 << 20
 
 func (l ledger) bit(eventID string) (*byte, byte) {
@@ -248,14 +269,15 @@ func readLedger(ctx context.Context, db *store.DB) (ledger, error) {
 	return l, cmp.Or(err, ctx.Err())
 }
 
-// MeasureRecords returns the size of the records that forgetting can delete, and the number of rows and
-// posted events among them. It reads all their pages.
+// MeasureRecords returns the size of the tables that forgetting can shrink, and how many imported
+// rows and posted events they record. It reads all their pages.
 func MeasureRecords(ctx context.Context, q store.Querier) (bytes, events int64, err error) {
 	for i, t := range recordTables {
 		var size, cells int64
 		if _, err := store.Found(q.QueryRowContext(ctx, `SELECT pgsize, ncell FROM dbstat WHERE name = ? AND aggregate = 1`, t.table), &size, &cells); err != nil {
 			return 0, 0, fmt.Errorf("measure %s: %w", t.table, err)
 		}
+
 		bytes += size
 		if i > 0 {
 			events += cells

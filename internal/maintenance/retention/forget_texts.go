@@ -8,19 +8,22 @@ import (
 	"outlog/store"
 )
 
-// Any text may quote an aggregate id or a payload: an error, a response, a URL, an operator's reason.
-// No text is searched. One that belongs to an event is cleared when that event is forgotten, and any
-// other when it is as old as a forgotten event. The history keeps what happened, when, and by whom.
+// Any stored text may quote an aggregate id or a payload: an error, a response, a URL or an
+// operator's reason. So texts are cleared regardless of their content. A text that belongs to an
+// event is cleared when that event is forgotten, and any other text when it reaches the same age.
+// The history still shows what happened, when, and who did it.
 
-// forgottenText replaces a text that people would otherwise miss.
+// forgottenTextSQL replaces a cleared text where an operator would expect to see one.
 const forgottenText = `'[forgotten]'`
 
-// isForgotten returns the condition that the event at a row's position is forgotten.
+// isForgottenSQL returns the condition that the row with the given alias belongs to a forgotten
+// event: the event is pruned, and not after the age mark's position ?1.
 func isForgotten(row string) string {
 	return `(` + row + `.position <= ?1 AND NOT EXISTS (SELECT 1 FROM outbox WHERE position = ` + row + `.position))`
 }
 
-// textTables returns the tables that have texts. Those about no event are old if they were written before a time.
+// textTables describes the tables that store texts. A text that belongs to no event has expired if
+// it was written before textCutoff.
 func textTables(written time.Time) []records {
 	isOld := fmt.Sprint(` < `, written.UnixMicro())
 	// These entries quote nothing, and some are read again: a reset's arguments, and an alarm's summary.
@@ -33,23 +36,32 @@ func textTables(written time.Time) []records {
 			AND iif(event_id <> '', ` + isForgotten("r") + `, (at` + isOld + ` OR ` + ofForgotten + `) AND ` + isText + `)`,
 		clear: `error = iif(error = '', '', ` + forgottenText + `), stack = '', request = ''`,
 	}, {
-		table: "outlog_responses", key: []string{"consumer", "failed", "seq"}, event: "NULL",
-		old: isForgotten("r"),
+		table: "outlog_responses",
+		key:   []string{"consumer", "failed", "seq"},
+		event: "NULL",
+		old:   isForgotten("r"),
 	}, {
-		// The last success is also the newest of the responses, until the sweep above deletes it.
-		table: "outlog_progress", key: []string{"consumer"}, event: "NULL",
+		// After a success, last_answer is a copy of the consumer's newest successful response. It
+		// is cleared once the sweep of outlog_responses has deleted the original.
+		table: "outlog_progress",
+		key:   []string{"consumer"},
+		event: "NULL",
 		old: `last_answer <> '' AND (last_at` + isOld + `
 			OR NOT last_failed AND NOT EXISTS (SELECT 1 FROM outlog_responses WHERE consumer = r.consumer AND failed = 0))`,
 		clear: `last_answer = ''`,
 	}, {
-		// A row that is not empty tells the intake to release the rows behind it.
-		table: "intake_held", key: []string{"id"}, event: "NULL",
+		// If the column row has content, it keeps one zero byte. That tells the intake to release
+		// the rows that wait behind the discarded one.
+		table: "intake_held",
+		key:   []string{"id"},
+		event: "NULL",
 		old:   `state = 'discarded' AND reason <> ` + forgottenText + ` AND held_at` + isOld,
 		clear: `key = '', aggregate_type = '', aggregate_id = '', type = '', reason = ` + forgottenText + `, row = zeroblob(length(row) > 0)`,
 	}}
 }
 
-// forgetTexts clears the texts about the events up to a mark, and the others that were written before a time.
+// forgetTexts clears the texts of the pruned events up to mark. It also clears the texts that
+// belong to no event and were written before textCutoff.
 func forgetTexts(ctx context.Context, db *store.DB, m mark, written time.Time, p *pace) error {
 	for _, t := range textTables(written) {
 		if _, err := t.forget(ctx, db, m, p); err != nil {

@@ -15,7 +15,8 @@ import (
 // SQLite needs space even to delete, because each changed page is first appended to the
 // write-ahead log. This file lets pruning work with only the space of the reserve file.
 
-// UseReserve deletes the reserve file of a database, and reports whether that freed it.
+// UseReserve frees disk space by deleting the database's reserve file. It reports whether the file
+// was deleted.
 func UseReserve(database string, logger *slog.Logger) bool {
 	deleted, err := platform.ReleaseReserve(database)
 	if err != nil {
@@ -30,8 +31,8 @@ func UseReserve(database string, logger *slog.Logger) bool {
 // isLogFull reports whether err is a lack of space for the database, and not for an archive.
 func isLogFull(err error) bool { return store.IsFull(err) && sqlcode.Of(err) != 0 }
 
-// update is UpdateLazy. On a full disk it makes a checkpoint and tries once more, because the
-// transaction can then reuse the space of the write-ahead log.
+// updateRetryingIfFull calls UpdateLazy. On a full disk it makes a WAL checkpoint and tries once
+// more, because the transaction can then reuse the space of the write-ahead log.
 func update(ctx context.Context, db *store.DB, change func(*store.Tx) error) error {
 	err := db.UpdateLazy(ctx, change)
 	if !store.IsFull(err) {

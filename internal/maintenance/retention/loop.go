@@ -19,31 +19,49 @@ import (
 )
 
 const (
-	// every is the pause between two rounds of a running node, or a sixth of the retention if that is shorter.
+	// maxRoundInterval is the usual pause between two rounds of a running node. Run uses a sixth
+	// of the retention instead if that is shorter.
 	every = time.Minute
-	// fileEvents are worth an archive file; fewer wait, but not longer than
-	// fileWithin.
+
+	// Expired events wait for an archive file until there are minEventsPerArchiveFile of them, or
+	// until maxArchiveWait has passed since the last file.
 	fileEvents = 10_000
 	fileWithin = time.Hour
-	// step is by how much the clock must be set for age to count no more, and
-	// distrust for how long: time to see that events would go too early.
+
+	// After the clock has jumped by more than maxClockJump, nothing expires by age for
+	// clockSettleTime. That gives an operator time to notice a wrong clock before events are lost.
 	step     = time.Hour
 	distrust = time.Hour
-	// catchUp is the time to the first round if the last process lived too briefly for one. Otherwise
-	// that round waits like any other, so that a machine that has just started can set its clock.
+
+	// earlyRoundDelay is the time until the first round if the previous process exited before it
+	// had a regular round. Otherwise the first round waits for the whole interval, so that a
+	// machine that has just booted can set its clock.
 	catchUp = time.Second
-	// roundBytes is how much of the file a round erases. An SD card reads that in about a second.
+
+	// eraseBytesPerRound is about as much as an SD card reads in a second.
 	roundBytes = 16 << 20
 )
 
-// LoopOptions says which rows a running node keeps.
+// LoopOptions configures the retention of a running node.
 type LoopOptions struct {
-	Options                   // a zero Rule: every event
-	InboxWindow int64         // positions below a consumer's cursor whose inbox rows stay; negative: all
-	HistoryAge  time.Duration // of failed attempts; negative: for ever
-	Forget      time.Duration // age of the records of pruned events; 0: for ever
-	// Narrow reports whether the disk budget is nearly used up. Younger records are then forgotten too.
+	// Options selects the events to prune. With a zero Rule, all events are kept.
+	Options
+
+	// InboxWindow is the number of positions below a consumer's cursor whose inbox rows are kept.
+	// If it is negative, all rows are kept.
+	InboxWindow int64
+
+	// HistoryAge is how long failed attempts are kept. If it is negative, they are kept for ever.
+	HistoryAge time.Duration
+
+	// ForgetAfter is the age at which the records of pruned events are deleted. If it is zero,
+	// they are kept for ever.
+	Forget time.Duration
+
+	// IsBudgetLow reports whether the disk budget is nearly used up. Records are then forgotten
+	// before they reach ForgetAfter.
 	Narrow func(context.Context) bool
+
 	Logger *slog.Logger
 }
 
@@ -55,7 +73,7 @@ type Loop struct {
 	memory memory
 
 	schedule
-	stored  schedule // as its file has it
+	stored  schedule
 	eraser  eraser
 	commits <-chan struct{}
 
@@ -64,24 +82,32 @@ type Loop struct {
 	blocker atomic.Pointer[Blocker]
 	hasRun  atomic.Bool
 
-	forgotten mark // up to here
+	forgotten mark
 }
 
 // NewLoop returns the loop of a node. It does no I/O.
 func NewLoop(db *store.DB, log *outbox.Log, o LoopOptions) *Loop {
-	l := &Loop{db: db, log: log, opts: o, memory: memory{mostKept: 20 * chunkRows}}
+	l := &Loop{
+		db:     db,
+		log:    log,
+		opts:   o,
+		memory: memory{mostKept: 20 * chunkRows},
+	}
 	l.eraser = eraser{db: db, pace: &l.memory.pace, dirty: true}
 	return l
 }
 
-// Run prunes every minute until ctx ends, and at each request of WithRequests. It logs a failure and
-// tries again. It writes nothing when nothing has changed or expired.
+// Run does a round of pruning every minute, and on request (see WithRoundRequests), until ctx ends.
+// It logs a failure and tries again in the next round. It writes nothing while nothing has changed
+// or expired.
 func (l *Loop) Run(ctx context.Context) {
 	commits, stop := l.db.SubscribeAll()
 	defer stop()
 	l.commits = commits
 	l.clock = clock{wall: l.db.Now(), steady: time.Now()}
 	l.loadSchedule()
+
+	// If every process exited before its first regular round, the log would never be pruned.
 	requests := requestsOf(ctx)
 	var early <-chan time.Time
 	if l.Brief && requests == nil {
@@ -93,6 +119,7 @@ func (l *Loop) Run(ctx context.Context) {
 	between := min(every, cmp.Or(l.opts.OlderThan/6, every))
 	regular := time.NewTimer(between)
 	defer regular.Stop()
+
 	for ctx.Err() == nil {
 		select {
 		case <-ctx.Done():
@@ -114,18 +141,27 @@ func (l *Loop) Run(ctx context.Context) {
 	}
 }
 
-// round does all periodic work once, and erases up to so many bytes of the file.
+// runRound does all periodic work once, and erases up to eraseBytes of the file. A step that fails
+// does not prevent the others.
 func (l *Loop) round(ctx context.Context, erasedBytes int64) {
-	err := errors.Join(l.events(ctx), l.records(ctx), l.inboxes(ctx), l.history(ctx), l.erase(ctx, erasedBytes))
+	err := errors.Join(
+		l.events(ctx),
+		l.records(ctx),
+		l.inboxes(ctx),
+		l.history(ctx),
+		l.erase(ctx, erasedBytes),
+	)
 	l.trouble.Report(ctx, l.opts.Logger, err, "pruning is blocked", "pruning resumed")
 	l.hasRun.Store(true)
 }
 
-// HasRun reports whether a round has ended, so that Trouble knows how pruning is. Safe from any goroutine.
+// HasRun reports whether a round has ended. Until then, Outage cannot know whether pruning works.
+// It is safe for concurrent use.
 func (l *Loop) HasRun() bool { return l.hasRun.Load() }
 
-// erase continues the erasure. It spares a Go program that neither prunes nor forgets, because the
-// file is then mostly that program's own, and keeps all its events anyway.
+// erase erases up to budgetBytes more of the file. It does nothing in a Go program that neither
+// prunes nor forgets, because that file mostly holds the program's own tables, and keeps all its
+// events anyway.
 func (l *Loop) erase(ctx context.Context, bytes int64) error {
 	if l.opts.Rule == (Rule{}) && l.opts.Forget == 0 {
 		imports, err := parked.HasTable(ctx, private.Reader(l.db), "intake_sources")
@@ -136,6 +172,7 @@ func (l *Loop) erase(ctx context.Context, bytes int64) error {
 			return nil
 		}
 	}
+
 	select {
 	case <-l.commits:
 		l.eraser.dirty = true
@@ -144,18 +181,22 @@ func (l *Loop) erase(ctx context.Context, bytes int64) error {
 	if !l.eraser.pending() {
 		return nil
 	}
+
 	l.ErasedAt = time.Now()
 	return l.eraser.advance(ctx, bytes)
 }
 
-// Trouble returns since when pruning fails, and why; the zero time while it works. An event
-// that has a holder does not count as a failure; see outbox.Holders. Safe from any goroutine.
+// Outage returns since when pruning has been failing, and why. The time is zero while it works. A
+// holder that keeps expired events is not a failure; see Blocker. It is safe for concurrent use.
 func (l *Loop) Trouble() (since time.Time, reason string) { return l.trouble.Status() }
 
+// pruneEvents archives and deletes the expired events. On a full disk it frees the reserve file and
+// tries once more.
 func (l *Loop) events(ctx context.Context) error {
 	o := l.opts.Options
 	if by, stepped := l.clock.stepped(l.db.Now()); stepped {
-		l.opts.Logger.Warn("the clock was set; no event is pruned for its age until it has been steady for an hour", "by", by.Round(time.Second))
+		l.opts.Logger.Warn("the clock was set; no event is pruned for its age until it has been steady for an hour",
+			"by", by.Round(time.Second))
 	}
 	if l.clock.distrusted() {
 		o.OlderThan = 0
@@ -166,28 +207,31 @@ func (l *Loop) events(ctx context.Context) error {
 	if time.Since(l.FiledAt) < fileWithin {
 		o.MinArchive = fileEvents
 	}
+
 	r, err := prune(ctx, l.db, l.log, o, &l.memory)
 	if isLogFull(err) && UseReserve(l.db.Path(), l.opts.Logger) {
 		l.memory.hurry()
 		r, err = prune(ctx, l.db, l.log, o, &l.memory)
 	}
+
 	l.noteHolder(r.Holders)
 	if len(r.Files) > 0 {
 		l.FiledAt = time.Now()
 	}
 	if r.Events > 0 {
-		l.opts.Logger.Info("events pruned", "events", r.Events, "bytes", r.Bytes, "through", r.Through, "archived", len(r.Files))
+		l.opts.Logger.Info("events pruned",
+			"events", r.Events, "bytes", r.Bytes, "through", r.Through, "archived", len(r.Files))
 	}
 	return err
 }
 
-// Blocker is a holder that keeps expired events in the log, and has not moved since a time.
+// Blocker is a holder that keeps expired events in the log, and makes no progress.
 type Blocker struct {
 	outbox.Holder
 	Since time.Time
 }
 
-// Explain returns the cause as the end of a sentence, and what to do about it.
+// Explain returns why the events are kept, as a clause that can follow "because", and what to do.
 func (h *Blocker) Explain() (why, advice string) {
 	switch h.Kind {
 	case "consumer":
@@ -200,7 +244,8 @@ func (h *Blocker) Explain() (why, advice string) {
 	return h.String(), "they are deleted when the relay has continued"
 }
 
-// Blocker returns what has kept expired events for a minute, or nil. Safe from any goroutine.
+// Blocker returns the holder that has blocked pruning for at least a minute, or nil. It is safe for
+// concurrent use.
 func (l *Loop) Blocker() *Blocker {
 	if h := l.blocker.Load(); h != nil && time.Since(h.Since) >= every {
 		return h
@@ -208,6 +253,8 @@ func (l *Loop) Blocker() *Blocker {
 	return nil
 }
 
+// updateBlocker records the first of a round's holders. Blocker.Since is kept as long as the same
+// holder stays at the same position.
 func (l *Loop) noteHolder(blocking []outbox.Holder) {
 	switch before := l.blocker.Load(); {
 	case len(blocking) == 0 || blocking[0].Kind == "stream": // that ends within a minute
@@ -217,21 +264,24 @@ func (l *Loop) noteHolder(blocking []outbox.Holder) {
 	}
 }
 
-// sweeps is how often the records are read within the time for which they are kept.
+// sweepsPerForgetPeriod is how often the record tables are scanned within ForgetAfter.
 const sweeps = 16
 
-// records forgets the old records. While the disk budget is narrow, it repeats that for a quarter of the age.
+// forgetOldRecords forgets the expired records if a sweep is due. While the disk budget is low, it
+// then forgets younger and younger records, dividing the age by four each time.
 func (l *Loop) records(ctx context.Context) error {
 	age, now := l.opts.Forget, l.db.Now()
 	if age == 0 || l.clock.distrusted() {
 		return nil
 	}
+
 	if now.Sub(l.ForgotAt).Abs() >= age/sweeps {
 		if err := l.forget(ctx, now, age); err != nil {
 			return err
 		}
 		l.ForgotAt = now
 	}
+
 	for age >= time.Second && l.opts.Narrow != nil && l.opts.Narrow(ctx) {
 		age /= 4
 		if err := l.forget(ctx, now, age); err != nil {
@@ -241,8 +291,8 @@ func (l *Loop) records(ctx context.Context) error {
 	return nil
 }
 
-// forget deletes the records that have an age. For an age below Forget, it does nothing unless a
-// further event has reached that age.
+// forgetOlderThan deletes the records that are older than age. If age is less than ForgetAfter, it
+// skips the sweep unless further events have reached that age since the last one.
 func (l *Loop) forget(ctx context.Context, now time.Time, age time.Duration) error {
 	m, err := markBefore(ctx, private.Reader(l.db), now.Add(-age))
 	if err != nil {
@@ -264,7 +314,7 @@ func (l *Loop) forget(ctx context.Context, now time.Time, age time.Duration) err
 	return err
 }
 
-// inboxes removes the inbox rows of all consumers that are out of the window.
+// trimInboxes deletes each consumer's inbox rows that are more than InboxWindow below its cursor.
 func (l *Loop) inboxes(ctx context.Context) error {
 	if l.opts.InboxWindow < 0 {
 		return nil
@@ -282,18 +332,20 @@ func (l *Loop) history(ctx context.Context) error {
 	if l.opts.HistoryAge < 0 || l.clock.distrusted() {
 		return nil
 	}
-	return l.memory.repeat(ctx, func() (bool, error) { return parked.TrimHistory(ctx, l.db, l.opts.HistoryAge, chunkRows) })
+	return l.memory.repeat(ctx, func() (bool, error) {
+		return parked.TrimHistory(ctx, l.db, l.opts.HistoryAge, chunkRows)
+	})
 }
 
-// clock notices that the time was set, by comparing it with a clock that cannot
-// be. A machine that was asleep looks the same, which does no harm.
+// clockJumpDetector notices that the wall clock was set, by comparing it with the monotonic clock.
+// A machine that was suspended looks the same, which does no harm.
 type clock struct {
 	wall, steady time.Time
-	until        time.Time // by the steady clock
+	until        time.Time // It is compared by the monotonic clock.
 }
 
-// stepped reports whether the time was set since the last call, and by how
-// much.
+// detectJump returns how far the wall clock was moved since the last call, and whether that exceeds
+// maxClockJump.
 func (c *clock) stepped(wall time.Time) (by time.Duration, ok bool) {
 	steady := time.Now()
 	by = wall.Sub(c.wall) - steady.Sub(c.steady)

@@ -13,8 +13,8 @@ import (
 	"outlog/outbox"
 )
 
-// line is an event as one line of JSON. A payload that is UTF-8 text, byte for
-// byte as it was appended, is in payload; any other is in payload_base64.
+// ndjsonEvent is one line of an NDJSON file. A payload that is valid UTF-8 is stored unchanged in
+// payload, and any other in payload_base64.
 type line struct {
 	columns
 	CreatedAt     time.Time `json:"created_at"`
@@ -31,6 +31,7 @@ func writeNDJSON(w io.Writer, records iter.Seq[*outbox.Record]) error {
 	}
 	lines := json.NewEncoder(zip)
 	lines.SetEscapeHTML(false)
+
 	for r := range records {
 		l := line{CreatedAt: r.CreatedAt, PayloadBase64: r.Payload}
 		l.columns, l.Raw = columnsOf(r)
@@ -50,6 +51,7 @@ func readNDJSON(path string) (entries []entry, err error) {
 		return nil, err
 	}
 	defer f.Close()
+
 	zip, err := zstd.NewReader(f, zstd.WithDecoderConcurrency(1))
 	if err != nil {
 		return nil, err

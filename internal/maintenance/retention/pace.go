@@ -8,22 +8,24 @@ import (
 	"outlog/internal/base/retry"
 )
 
-// The pause after a transaction is so many times as long as the transaction.
+// The pause after a transaction is its duration multiplied by one of these factors.
 const (
 	usualRest   = 19
 	hurriedRest = 1
 )
 
-// pace leaves the database to other writers for most of the time. If that is too slow for the log's
-// growth, it leaves them half of the time.
+// pruneThrottle pauses between transactions, so that pruning uses only 5 % of the writer's time. If
+// that is too slow for the log's growth, it allows 50 %.
 type pace struct {
-	long int // rounds in a row that have outlasted the pause between rounds
-	// database is set for a command, which pauses only while a service owns that file.
+	// slowRounds counts the rounds in a row that took longer than the interval between rounds.
+	long int
+
+	// commandDBPath is set if a command prunes, and not the service. A command pauses only while a
+	// service owns that database.
 	database string
 }
 
-// noteRound records how long a round took. One long round may be a backlog. Two show that pruning is
-// barely as fast as the log grows, or slower.
+// recordRound counts a round as slow if it took longer than the interval between rounds.
 func (p *pace) noteRound(took, between time.Duration) {
 	p.long++
 	if took <= between {
@@ -31,10 +33,10 @@ func (p *pace) noteRound(took, between time.Duration) {
 	}
 }
 
-// hurry shortens the pauses until a round has ended in time.
+// catchUp shortens the pauses until a round ends within its interval.
 func (p *pace) hurry() { p.long = max(p.long, 2) }
 
-// pause waits after a transaction that took so long.
+// pause sleeps after a transaction of the given duration, for at most a second.
 func (p *pace) pause(ctx context.Context, took time.Duration) error {
 	if p.database != "" && !platform.MayBeOwned(p.database) {
 		return ctx.Err()
@@ -59,6 +61,7 @@ func (p *pace) repeat(ctx context.Context, fn func() (more bool, err error)) err
 		if !more {
 			return nil
 		}
+
 		if err := p.pause(ctx, time.Since(start)); err != nil {
 			return err
 		}

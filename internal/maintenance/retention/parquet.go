@@ -13,8 +13,8 @@ import (
 	"outlog/outbox"
 )
 
-// row is an event as a row of a Parquet file: strings, 64-bit integers, a
-// timestamp of microseconds UTC, and the payload as bytes.
+// row is an event as a row of a Parquet file. The library writes the name of this type into each
+// file, as the name of its schema.
 type row struct {
 	columns
 	CreatedAt int64  `parquet:"created_at,timestamp(microsecond)"`
@@ -23,15 +23,19 @@ type row struct {
 	Raw string `parquet:"raw,dict"`
 }
 
-// rowGroup is the number of events that lie together, and are held in memory while a file
-// is written.
+// rowsPerGroup is the size of a Parquet row group. The writer holds one group in memory.
 const rowGroup = 10_000
 
 // errNoParquet is set in a program that was built without Parquet.
 var errNoParquet error
 
 func writeParquet(w io.Writer, records iter.Seq[*outbox.Record]) error {
-	out := parquet.NewGenericWriter[row](w, parquet.Compression(&parquet.Zstd), parquet.CreatedBy("outlog", "1", ""), parquet.MaxRowsPerRowGroup(rowGroup))
+	out := parquet.NewGenericWriter[row](w,
+		parquet.Compression(&parquet.Zstd),
+		parquet.CreatedBy("outlog", "1", ""),
+		parquet.MaxRowsPerRowGroup(rowGroup),
+	)
+
 	for r := range records {
 		c, raw := columnsOf(r)
 		rawJSON := []byte("{}")
@@ -46,7 +50,8 @@ func writeParquet(w io.Writer, records iter.Seq[*outbox.Record]) error {
 }
 
 func readParquet(path string) (entries []entry, err error) {
-	defer func() { // the library may panic at a damaged file
+	// The library may panic on a damaged file.
+	defer func() {
 		if p := recover(); p != nil {
 			err = fmt.Errorf("invalid Parquet file: %v", p)
 		}

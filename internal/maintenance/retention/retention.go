@@ -18,22 +18,25 @@ import (
 )
 
 const (
-	// chunkRows is how many events a transaction deletes at most; fewer when
-	// they take longer than chunkTime, because all writers wait for it.
+	// Events are deleted in chunks, with one transaction each. All other writers wait for that
+	// transaction, so the size of a chunk is adjusted until it takes about targetChunkTime.
 	chunkRows    = 1000
 	chunkRowsMin = 20
 	chunkTime    = 2 * time.Millisecond
-	// chunkBytes limits the size of those events. Deleting overwrites them, which takes as much
-	// space in the write-ahead log.
+
+	// maxChunkBytes limits the size of a chunk's events. Deleting overwrites them, which takes as
+	// much space in the write-ahead log.
 	chunkBytes = outbox.MaxEventBytes
-	// chunkSpace is how many bytes of free pages a transaction gives back.
+
+	// shrinkBytesPerTx is how many bytes of free pages a transaction returns to the file system.
 	chunkSpace = 800 << 10
 
 	// Limits of one archive file.
 	fileRows  = 100_000
 	fileBytes = 64 << 20
-	// worthBytes of payloads and headers are archived at once, whatever MinArchive says. A few
-	// large events would otherwise use up the disk budget while they wait.
+
+	// Once the expired payloads and headers reach archiveAtOnceBytes, they are archived regardless
+	// of MinArchiveEvents. A few large events could otherwise use up the disk budget while they wait.
 	worthBytes = 4 << 20
 )
 
@@ -43,13 +46,14 @@ type Options struct {
 	Needs outbox.Needs
 	// Archive, when set, gets the events before they are deleted.
 	Archive *Archive
-	// MinArchive is how many events are worth a file; fewer stay in the log, unless they are large.
+	// MinArchiveEvents is the smallest number of events for which a file is written. Fewer events
+	// stay in the log, unless they are large.
 	MinArchive int
-	// DryRun changes nothing.
+	// DryRun reports what would be pruned, and changes nothing.
 	DryRun bool
 	// WouldArchive makes a dry run without an Archive select the events of a run with one.
 	WouldArchive bool
-	// Progress, when set, is called with the number of events of each step.
+	// Progress, when set, is called after each chunk with the number of events that it deleted.
 	Progress func(events int)
 	// Failpoint, when set, is called at the named points; an error ends the run
 	// there. For tests only.
@@ -58,43 +62,60 @@ type Options struct {
 
 // Result describes the events that were pruned, or would be.
 type Result struct {
-	DryRun  bool            `json:"dry_run"`
-	From    int64           `json:"from"`           // the horizon before
-	Through int64           `json:"pruned_through"` // and after
-	Events  int64           `json:"events"`         // deleted
-	Bytes   int64           `json:"bytes"`          // of their payloads and headers
-	Kept    int64           `json:"kept,omitempty"` // expired events that stay, because they or earlier ones of their aggregates are parked
-	Holders []outbox.Holder `json:"held_by"`        // the holders of the next expired event, in log order
-	Files   []string        `json:"archived"`       // files written
+	DryRun bool `json:"dry_run"`
+
+	// From and Through are the log's horizon (the last pruned position) before and after the run.
+	From    int64 `json:"from"`
+	Through int64 `json:"pruned_through"`
+
+	// Events counts the deleted events, and Bytes is the size of their payloads and headers.
+	Events int64 `json:"events"`
+	Bytes  int64 `json:"bytes"`
+
+	// Kept counts the expired events that stay below the horizon, because they or earlier events
+	// of their aggregates are parked.
+	Kept int64 `json:"kept,omitempty"`
+
+	// Holders lists what keeps the next expired event in the log, in log order.
+	Holders []outbox.Holder `json:"held_by"`
+
+	// Files has the paths of the archive files that were written.
+	Files []string `json:"archived"`
 }
 
-// memory is what a Loop keeps from one run to the next.
+// pruneState is the state that a Loop carries from one run to the next.
 type memory struct {
 	pace
 	sizer sizer
-	// revisit is the position after which the events that were kept are examined next. A run
-	// ends that work after it has seen mostKept of them stay, unless that is 0.
-	revisit  int64
+
+	// revisitAfter is the position after which revisitKept continues.
+	revisit int64
+
+	// maxKeptPerRun ends revisitKept once it has seen this many events that must still be kept.
+	// Zero means no limit.
 	mostKept int64
 }
 
-// run is one Prune.
+// pruneRun is one pass over the expired events.
 type run struct {
 	Options
 	db  *store.DB
 	log *outbox.Log
 	*memory
-	began  time.Time // ages count up to here, so that a run ends on a busy log
-	rows   int       // of the next chunk
+
+	// startedAt is the time at which ages are measured. With the current time, a run on a busy log
+	// might never end.
+	began  time.Time
+	rows   int
 	result Result
 }
 
-// Prune removes the events that the rule lets go and that have no holder, the oldest
-// first, and then calls Erase. It can be ended at any time and continues from there at the next
-// call. Several processes may prune the same log.
+// Prune deletes the expired events that have no holder, oldest first, and then calls Erase. It can
+// be interrupted at any time, and the next call continues the work. Several processes may prune the
+// same log.
 //
-// Errors: ErrNoRule, ErrNotStored, ErrConflict, ctx's, or the
-// store's. The Result is true in any case.
+// It returns ErrNoRule, ErrNotStored, ErrConflict, or an error of ctx or the store. The Result is
+// accurate even then.
 func Prune(ctx context.Context, db *store.DB, log *outbox.Log, o Options) (Result, error) {
 	result, err := prune(ctx, db, log, o, &memory{pace: pace{database: db.Path()}})
 	if err != nil {
@@ -146,19 +167,22 @@ func (r *run) all(ctx context.Context) error {
 	return err
 }
 
-// PassesParked reports whether pruning passes parked events. It does not in a log of format 4 or older,
-// whose service expects no event below the horizon, and which has no table for marks.
+// CanPrunePastParked reports whether pruning may keep a parked event and continue after it. It may
+// not in a log of format 4 or older: that log's service expects no event below the horizon, and
+// there is no table for age marks.
 func PassesParked(ctx context.Context, q store.Querier) (bool, error) {
 	return parked.HasTable(ctx, q, "outlog_pruned_times")
 }
 
-// isOutdated reports whether events have got a holder, or another process has pruned, since they were read.
+// isBatchOutdated reports whether a deletion failed because the log has changed since the events
+// were selected: they now have a holder, or another process has pruned.
 func isOutdated(err error) bool {
 	_, blocking := errors.AsType[*outbox.HeldError](err)
 	return blocking || errors.Is(err, outbox.ErrHorizonMoved)
 }
 
-// revisitKept deletes the events that earlier runs have kept, as far as they are finished by now.
+// revisitKept examines the events that earlier runs kept below the horizon because of a parked
+// event, and deletes those that are finished by now. After the last one it rewinds for the next run.
 func (r *run) revisitKept(ctx context.Context) error {
 	for r.mostKept == 0 || r.result.Kept < r.mostKept {
 		page, err := r.log.Extents(ctx, r.revisit, chunkRows)
@@ -180,7 +204,7 @@ func (r *run) revisitKept(ctx context.Context) error {
 	return nil
 }
 
-// readLogStart reads where the log begins, and its size if the rule has one.
+// readHorizonAndSize reads the log's horizon. It also measures the log if the rule limits its size.
 func (r *run) readLogStart(ctx context.Context) (err error) {
 	if r.result.Through, err = r.log.Horizon(ctx); err != nil {
 		return err
@@ -191,8 +215,8 @@ func (r *run) readLogStart(ctx context.Context) (err error) {
 	return r.sizer.update(ctx, r.log, r.result.Through)
 }
 
-// gather returns the oldest events that have expired and have no holder: one page, or for
-// an archive one file.
+// selectBatch returns the oldest events that have expired and have no holder. A batch is one page
+// of events, or as many as fit into one file if there is an archive.
 func (r *run) gather(ctx context.Context) (events []outbox.Extent, err error) {
 	for after := r.result.Through; ; after = events[len(events)-1].Position {
 		page, err := r.log.Extents(ctx, after, chunkRows)
@@ -215,7 +239,8 @@ func (r *run) gather(ctx context.Context) (events []outbox.Extent, err error) {
 	}
 }
 
-// unneeded returns the leading events that have no holder.
+// cutAtFirstHolder returns the leading events that have no holder. It records the holders of the
+// other events in the result.
 func (r *run) unneeded(ctx context.Context, after int64, events []outbox.Extent) ([]outbox.Extent, error) {
 	if len(events) == 0 {
 		return nil, nil
@@ -241,17 +266,18 @@ func (r *run) unneeded(ctx context.Context, after int64, events []outbox.Extent)
 	return before(events, blocking[0].Position), nil
 }
 
-// before returns the leading events up to a position.
+// eventsThrough returns the leading events up to and including a position.
 func before(events []outbox.Extent, through int64) []outbox.Extent {
 	return events[:sort.Search(len(events), func(i int) bool { return events[i].Position > through })]
 }
 
-// delete removes events in as many transactions as it takes.
+// deleteInChunks deletes events in short transactions, and pauses after each.
 func (r *run) delete(ctx context.Context, events []outbox.Extent) error {
 	for len(events) > 0 {
 		chunk := firstChunk(events, r.rows)
 		took, err := r.transact(ctx, chunk)
-		if store.IsFull(err) && len(chunk) > 1 { // Small events can change many pages of the indexes.
+		if store.IsFull(err) && len(chunk) > 1 {
+			// Even small events can change many pages of the indexes, so fewer of them may fit.
 			r.rows = len(chunk) / 2
 			continue
 		}
@@ -271,7 +297,7 @@ func (r *run) delete(ctx context.Context, events []outbox.Extent) error {
 	return nil
 }
 
-// firstChunk returns the leading events within a number of rows and chunkBytes, but at least one.
+// firstChunk returns the leading events that fit into maxRows and maxChunkBytes, but at least one.
 func firstChunk(events []outbox.Extent, rows int) []outbox.Extent {
 	var bytes int64
 	for i, e := range events {
@@ -284,11 +310,13 @@ func firstChunk(events []outbox.Extent, rows int) []outbox.Extent {
 	return events
 }
 
-// transact deletes events in one transaction. A power cut may take it back, whole.
+// deleteChunk deletes events in one transaction, and returns for how long it held the writer. The
+// commit is not synced, so a power cut may undo it as a whole.
 func (r *run) transact(ctx context.Context, events []outbox.Extent) (took time.Duration, err error) {
 	if r.DryRun {
 		return 0, nil
 	}
+
 	last := events[len(events)-1].Position
 	err = erasing(ctx, r.db, func(tx *store.Tx) error {
 		start := time.Now()
@@ -300,6 +328,7 @@ func (r *run) transact(ctx context.Context, events []outbox.Extent) (took time.D
 		if moved {
 			return outbox.ErrHorizonMoved
 		}
+
 		if err := r.dropCopies(ctx, tx, events); err != nil {
 			return err
 		}
@@ -314,13 +343,15 @@ func (r *run) transact(ctx context.Context, events []outbox.Extent) (took time.D
 				return err
 			}
 		}
+
 		_, err := giveBackChunk(ctx, tx)
 		return err
 	})
 	return took, err
 }
 
-// dropCopies deletes the inbox rows and the corrected payloads of the events that are not kept.
+// deleteDependentData deletes the inbox rows and the corrected payloads of the events that are not
+// kept.
 func (r *run) dropCopies(ctx context.Context, tx *store.Tx, events []outbox.Extent) error {
 	revisited := events[0].Position <= r.result.Through // then kept events may lie between them
 	for i := 0; i < len(events); i++ {
@@ -342,11 +373,13 @@ func (r *run) dropCopies(ctx context.Context, tx *store.Tx, events []outbox.Exte
 	return nil
 }
 
+// recordChunk adds a pruned chunk to the result, and reports the progress.
 func (r *run) count(events []outbox.Extent) {
 	if last := events[len(events)-1].Position; last > r.result.Through {
 		r.result.Through = last
 		r.sizer.pruned(events)
 	}
+
 	before := r.result.Events
 	for _, e := range events {
 		if e.Kept {
@@ -361,7 +394,7 @@ func (r *run) count(events []outbox.Extent) {
 	}
 }
 
-// shrink gives back the pages that the run has freed.
+// shrinkIfPruned shrinks the database file if the run has deleted events.
 func (r *run) shrink(ctx context.Context) error {
 	if r.result.Events == 0 || r.DryRun {
 		return nil
@@ -369,7 +402,7 @@ func (r *run) shrink(ctx context.Context) error {
 	return giveBack(ctx, r.db, &r.pace)
 }
 
-// giveBack shrinks the file by the pages that are free.
+// shrinkFile returns the database's free pages to the file system, in short transactions.
 func giveBack(ctx context.Context, db *store.DB, p *pace) error {
 	return p.repeat(ctx, func() (bool, error) {
 		var left int64
@@ -381,7 +414,8 @@ func giveBack(ctx context.Context, db *store.DB, p *pace) error {
 	})
 }
 
-// giveBackChunk shrinks the file by up to chunkSpace, and returns how many more pages could be given back.
+// shrinkOneStep shrinks the file by up to shrinkBytesPerTx, and returns how many more pages could
+// be released.
 func giveBackChunk(ctx context.Context, tx *store.Tx) (left int64, err error) {
 	var pageSize int64
 	if err := tx.QueryRowContext(ctx, `SELECT page_size FROM pragma_page_size`).Scan(&pageSize); err != nil {

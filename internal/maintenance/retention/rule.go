@@ -9,15 +9,17 @@ import (
 	"outlog/outbox"
 )
 
-// Rule says which events are not wanted any more. An event goes when any of
-// the three says so, and never before an older one.
+// Rule says which events have expired. An event expires when any of the three fields applies, but
+// never before an earlier event of the log. A zero field is ignored.
 type Rule struct {
-	OlderThan time.Duration // 0: age does not matter
-	MaxBytes  int64         // of the log: payloads, headers, and eventBytes each; 0: size does not matter
-	Through   int64         // position; 0: none
+	OlderThan time.Duration
+	// MaxBytes limits the size of the log: payloads, headers, and eventOverheadBytes for each event.
+	MaxBytes int64
+	// Through is the last position to prune.
+	Through int64
 }
 
-// ErrNoRule is returned for a Rule that lets nothing go.
+// ErrNoRule is returned for a Rule that is empty or has a negative field.
 var ErrNoRule = errors.New("nothing says what to prune: name an age, a size or a position")
 
 func (r Rule) check() error {
@@ -30,21 +32,20 @@ func (r Rule) check() error {
 	return nil
 }
 
-// eventBytes is the approximate size of an event without payload and headers: its other
-// columns, its indexes, its inbox rows.
+// eventOverheadBytes is the approximate size of an event without payload and headers: its other
+// columns, its index entries and its inbox rows.
 const eventBytes = 256
 
-// wrongClock is how far in the future an event's time must lie to say nothing
-// about its age.
+// maxClockSkew is how far in the future an event may be dated. A later time comes from a wrong
+// clock, and says nothing about the event's age.
 const wrongClock = time.Hour
 
-// expired returns the leading events of a page that the rule lets go. size is
-// that of the whole log, page included.
+// expiredPrefix returns the leading events of a page that have expired. logBytes is the size of the
+// log from the page's first event on.
 //
-// The log's order is the order of the commits. So an event whose time lies in
-// the future, because a wrong clock wrote it, is at least as old as the next
-// one with a believable time: it goes when that one does, and does not keep
-// everything after it for years.
+// The log is in commit order. So an event that a wrong clock has dated in the future is at least as
+// old as the next event with a plausible time. It expires together with that event, instead of
+// keeping all later events for years.
 func (r Rule) expired(ctx context.Context, log *outbox.Log, page []outbox.Extent, size int64, now time.Time) ([]outbox.Extent, error) {
 	cutoff := now.Add(-r.OlderThan)
 	n := 0
@@ -78,24 +79,26 @@ func bytesOf(events []outbox.Extent) (bytes int64) {
 	return bytes
 }
 
-// sizeOf is how much events count towards Rule.MaxBytes.
-func sizeOf(events []outbox.Extent) int64 { return bytesOf(events) + eventBytes*int64(len(events)) }
-
-// sizer adds up the log once, and from then on only new events.
-type sizer struct {
-	from, through int64 // the events counted: those after from, up to through
-	bytes         int64 // their sizeOf
+// storedBytes returns how much events count towards Rule.MaxBytes.
+func sizeOf(events []outbox.Extent) int64 {
+	return bytesOf(events) + eventBytes*int64(len(events))
 }
 
-// sizePage is how many events are added up at a time.
+// sizeTracker keeps the size of the log. It reads the whole log once, and then only new events.
+type sizer struct {
+	from, through int64 // The events in this range of positions have been counted.
+	bytes         int64 // See storedBytes.
+}
+
+// sizePageRows is how many events the sizeTracker reads at a time.
 const sizePage = 10_000
 
-// update counts the events of a log that begins after horizon.
-// Cost: it reads every event's row once, about 1 µs each.
+// update adds the events after horizon that have not been counted yet. Each costs about 1 µs.
 func (s *sizer) update(ctx context.Context, log *outbox.Log, horizon int64) error {
-	if s.from != horizon { // another process has pruned
+	if s.from != horizon { // Another process has pruned, so count from the start.
 		*s = sizer{from: horizon, through: horizon}
 	}
+
 	for {
 		page, err := log.Extents(ctx, s.through, sizePage)
 		if err != nil {
@@ -104,12 +107,13 @@ func (s *sizer) update(ctx context.Context, log *outbox.Log, horizon int64) erro
 		if len(page) == 0 {
 			return nil
 		}
+
 		s.bytes += sizeOf(page)
 		s.through = page[len(page)-1].Position
 	}
 }
 
-// pruned takes events off the sum.
+// subtract removes pruned events from the size.
 func (s *sizer) pruned(events []outbox.Extent) {
 	s.bytes -= sizeOf(events)
 	s.from = events[len(events)-1].Position

@@ -9,11 +9,11 @@ import (
 	"outlog/outbox"
 )
 
-// archive makes sure that events are in a file, and returns those that are:
-// fewer when a file ends among them, none when they are not worth one yet.
+// archive makes sure that events are in an archive file, and returns the events that may now be
+// deleted. It returns none if there are too few for a file so far.
 //
-// A file that holds the first of them was left by a run that was cut short. It must hold
-// the same events as the log, and then they need no second file.
+// An interrupted run may have left a file that holds the first event. archive then checks that file
+// against the log instead of writing another, and returns only the events that the file holds.
 func (r *run) archive(ctx context.Context, events []outbox.Extent) ([]outbox.Extent, error) {
 	f, have, err := r.Archive.Covers(events[0].Position)
 	if err != nil {
@@ -26,6 +26,7 @@ func (r *run) archive(ctx context.Context, events []outbox.Extent) ([]outbox.Ext
 	if len(events) < r.MinArchive && bytesOf(events) < worthBytes {
 		return nil, nil
 	}
+
 	if f, err = r.write(ctx, events); err != nil {
 		return nil, err
 	}
@@ -41,6 +42,7 @@ func (r *run) write(ctx context.Context, events []outbox.Extent) (ArchiveFile, e
 		if after >= page.Through {
 			return nil, ctx.Err()
 		}
+
 		rows, err := r.log.Read(ctx, after, page)
 		if err != nil {
 			return nil, err
@@ -48,19 +50,21 @@ func (r *run) write(ctx context.Context, events []outbox.Extent) (ArchiveFile, e
 		if len(rows) == 0 || n+len(rows) > len(events) || rows[0].EventID != events[n].EventID {
 			return nil, outbox.ErrHorizonMoved // another process prunes the same events
 		}
+
 		after = rows[len(rows)-1].Position
 		n += len(rows)
 		return rows, nil
 	})
 }
 
-// compare makes sure that a file holds events.
+// verifyFileHolds returns ErrConflict unless the file has all the events, at the same positions.
 func compare(f ArchiveFile, events []outbox.Extent) error {
 	filed, err := f.entries()
 	if err != nil {
 		return err
 	}
 	filed = slices.DeleteFunc(filed, func(e entry) bool { return e.Position < events[0].Position })
+
 	for i, e := range events {
 		if i == len(filed) {
 			return fmt.Errorf("%w: %s lacks the event at position %d", ErrConflict, f.Path, e.Position)

@@ -7,22 +7,26 @@ import (
 	"time"
 )
 
-// schedule is how far the periodic work has come. It is kept in a file next to the database, so that
-// a process that lives briefly continues the work of the last one. Nothing depends on that file:
-// without it, the work merely begins again.
+// schedule is the progress of the periodic work. It is saved in a file next to the database, so
+// that a short-lived process continues where the previous one stopped. If the file is lost, the
+// work only starts over.
 type schedule struct {
-	// Brief says that the process has not lived until a regular round.
-	Brief    bool      `json:"brief"`
-	FiledAt  time.Time `json:"filed_at"`  // when an archive file was last written, or the schedule began
-	ForgotAt time.Time `json:"forgot_at"` // when the records were last swept, by the log's clock
-	ErasedAt time.Time `json:"erased_at"` // when erasure last advanced
-	Page     uint32    `json:"page"`      // see eraser.next
-	Revisit  int64     `json:"revisit"`   // see memory.revisit
+	// ShortLived is true until the process has finished a regular round.
+	Brief bool `json:"brief"`
+	// ArchivedAt is when the last archive file was written, or else when the schedule began.
+	FiledAt time.Time `json:"filed_at"`
+	// ForgotAt is when the record tables were last swept, by the log's clock.
+	ForgotAt time.Time `json:"forgot_at"`
+	// ErasedAt is when the eraser last ran.
+	ErasedAt time.Time `json:"erased_at"`
+
+	Page    uint32 `json:"page"`    // See eraser.nextPage.
+	Revisit int64  `json:"revisit"` // See pruneState.revisitAfter.
 }
 
 func (l *Loop) schedulePath() string { return l.db.Path() + ".pruning" }
 
-// loadSchedule continues with the stored schedule, if there is one.
+// loadSchedule restores the progress of the previous process.
 func (l *Loop) loadSchedule() {
 	text, err := os.ReadFile(l.schedulePath())
 	if err != nil || json.Unmarshal(text, &l.stored) != nil {
@@ -56,12 +60,12 @@ func (l *Loop) saveSchedule() {
 
 type requestsKey struct{}
 
-// request asks for a round, and is closed after it.
+// roundRequest asks a Loop for a round. The Loop closes it when the round has ended.
 type request chan struct{}
 
-// WithRequests returns a context for a node, and a function that makes the node's Loop run a round and
-// waits for it. The round does not yield to other writers for long, and it catches up on the erasure
-// since the last one. It is meant for a process that is about to exit.
+// WithRoundRequests lets a process prune just before it exits. Run the node with the returned
+// context. runRound then makes the node's Loop do a round, and waits for it. That round uses short
+// pauses, and erases as much as all the rounds that were missed since the last one.
 func WithRequests(ctx context.Context) (_ context.Context, round func()) {
 	requests := make(chan request)
 	return context.WithValue(ctx, requestsKey{}, requests), func() {
@@ -74,7 +78,7 @@ func WithRequests(ctx context.Context) (_ context.Context, round func()) {
 	}
 }
 
-// requestsOf returns the channel of WithRequests, or nil.
+// roundRequestsFrom returns the channel that WithRoundRequests has put into ctx, or nil.
 func requestsOf(ctx context.Context) chan request {
 	requests, _ := ctx.Value(requestsKey{}).(chan request)
 	return requests

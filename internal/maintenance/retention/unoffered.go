@@ -9,14 +9,15 @@ import (
 	"outlog/store"
 )
 
-// KindUnoffered is the kind of the holder that Unoffered returns.
+// KindNoTarget is the kind of the holder that NoTargetHolder returns.
 const KindUnoffered = "unoffered"
 
-// UnofferedAdvice says how such events can be pruned.
+// NoTargetAdvice tells an operator how to release the events of that holder.
 const UnofferedAdvice = "add a target, which then gets them, or use an archive, which lets outlog prune them"
 
-// selectUnoffered finds the first position, from pruned_through on, whose next event no removed target
-// or stream has had. It has no result if the log has a reader, or reads no application's table.
+// selectUnoffered finds the position before the first event that was never offered to any target or
+// stream, including removed ones. That is either the horizon or the end of an offered range. There
+// is no result if the log has a consumer or relay, or reads no application's table.
 const selectUnoffered = `
 WITH had (after, through) AS (SELECT after, coalesce(through, (SELECT position FROM outlog_relay WHERE name = relay)) FROM intake_offered)
 SELECT edge FROM (SELECT pruned_through AS edge FROM outlog_meta UNION SELECT through FROM had, outlog_meta WHERE through > pruned_through)
@@ -25,8 +26,8 @@ SELECT edge FROM (SELECT pruned_through AS edge FROM outlog_meta UNION SELECT th
    AND (EXISTS (SELECT 1 FROM intake_sources WHERE listed) OR EXISTS (SELECT 1 FROM capture_tables WHERE listed))
  ORDER BY edge LIMIT 1`
 
-// Unoffered returns the holder of the events that wait for a log's first target, or nil. It applies
-// to a log that imports an application's rows and has no target, stream or headquarters.
+// NoTargetHolder returns a holder for the events that wait for a log's first target, or nil. It
+// applies to a log that imports an application's rows and has no target, stream or headquarters.
 func Unoffered(ctx context.Context, q store.Querier) (*outbox.Holder, error) {
 	h := outbox.Holder{Kind: KindUnoffered}
 	found, err := parked.HasTable(ctx, q, "intake_offered")

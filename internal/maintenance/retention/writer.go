@@ -12,12 +12,12 @@ import (
 	"outlog/outbox"
 )
 
-// Write makes a file of the events that next returns, page after page in log order,
-// until it returns none. When Write returns nil the file survives a power cut;
-// otherwise there is none, or at worst a whole one. Errors: next's, ErrNotStored.
+// Write stores events in a new file. It calls nextPage for pages of events in log order, until a
+// page is empty. If Write returns nil, the file survives a power cut. After an error, which is
+// either nextPage's or ErrNotStored, there is no file or a complete one.
 func (d *Archive) Write(next func() ([]outbox.Record, error)) (f ArchiveFile, err error) {
 	d.sweep()
-	tmp, err := os.CreateTemp(d.path, temporary) // mode 0600
+	tmp, err := os.CreateTemp(d.path, temporary) // Its mode is 0600.
 	if err != nil {
 		return f, fmt.Errorf("%w: %w", ErrNotStored, err)
 	}
@@ -42,7 +42,7 @@ func (d *Archive) Write(next func() ([]outbox.Record, error)) (f ArchiveFile, er
 	return ArchiveFile{}, cmp.Or(unread, fmt.Errorf("%w: %w", ErrNotStored, err))
 }
 
-// finish syncs a temporary file, and only then gives it its name.
+// commitFile syncs a temporary file, and only then renames it to its final name. It sets file.Path.
 func (d *Archive) finish(tmp *os.File, f *ArchiveFile) error {
 	if f.First == 0 {
 		return errors.New("no events")
@@ -50,6 +50,7 @@ func (d *Archive) finish(tmp *os.File, f *ArchiveFile) error {
 	if err := errors.Join(tmp.Sync(), tmp.Close()); err != nil {
 		return err
 	}
+
 	f.Path = filepath.Join(d.path, fmt.Sprintf("outlog-%s-%019d-%019d.%s", d.logID, f.First, f.Last, d.ending))
 	if err := platform.Rename(tmp.Name(), f.Path); err != nil {
 		return err
@@ -60,10 +61,10 @@ func (d *Archive) finish(tmp *os.File, f *ArchiveFile) error {
 // temporary is the pattern of a file's name while it is written.
 const temporary = ".outlog-archive-*.tmp"
 
-// sweep removes temporary files of killed runs. A file that was written to within a day may
-// be another process's.
+// removeStaleTempFiles removes the temporary files of killed processes. It keeps a file that was
+// modified within a day, because another process may still be writing it.
 func (d *Archive) sweep() {
-	entries, _ := os.ReadDir(d.path) // creating the file will say what is wrong
+	entries, _ := os.ReadDir(d.path) // Write reports a bad directory when it creates its file.
 	for _, e := range entries {
 		if ok, _ := filepath.Match(temporary, e.Name()); !ok {
 			continue

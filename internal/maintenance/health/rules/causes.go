@@ -1,19 +1,24 @@
-// Package rules is outlog's model of trouble. It has no SQL, no clock and no English.
+// Package rules decides when a problem becomes an incident, and when to send a notification. It is
+// a pure state machine: it runs no SQL, reads no clock, and has no texts for people.
 //
 //	facts ─► causes ─► incidents ─► messages
 //
-// Each stage (a target, a source, the storage) reports the same Facts. One table, in this file,
-// turns them into causes. A cause that lasts opens an incident (judge.go), and a message is the
-// difference between the incidents and what was last told (tell.go).
+// At each health check, every stage (a target, a source, the storage) reports its Facts. The table
+// in Facts.Causes turns them into causes. Each cause has a Timer, and becomes visible in the status
+// once it has held for long enough. A visible cause that has held for ConfirmTime opens an incident
+// (incidents.go). A message reports how the incidents have changed since the last message
+// (messages.go).
 //
-// Time is a stopwatch that each check advances, so setting the clock changes nothing.
+// Timers add up the monotonic time between checks, so setting the clock does not affect them.
 //
 // # Invariants, each with its test
 //
-//  1. A check that could not look changes nothing (TestBlindCheckChangesNothing).
+//  1. A stage that could not be checked keeps its state (TestUncheckedStageKeepsItsState).
 //  2. An incident ends only when the work that opened it is finished (TestRandomDays).
-//  3. Every lasting outage has one alarm, and a healthy life has none (TestRandomDays, TestScenarios).
-//  4. Trouble that is partial, grows or comes in steps is told as a user expects (TestRandomDaysOfAUser).
+//  3. Every lasting outage causes one alarm, and a healthy node causes none (TestRandomDays,
+//     TestScenarios).
+//  4. Failures that are partial, grow or come in steps are reported as a user expects
+//     (TestRandomDaysOfAUser).
 package rules
 
 import (
@@ -21,105 +26,157 @@ import (
 	"time"
 )
 
-// The constants of the model.
 const (
-	Check     = 5 * time.Second  // between two checks
-	Confirm   = 10 * time.Second // a cause opens no incident sooner, so that blips are ignored
-	Patience  = 30 * time.Second // outlasts a deployment of the receiver
-	Settle    = time.Minute      // good news must last this long
-	Long      = 5 * time.Minute  // about five retries
-	Many      = 10               // more than bad luck
-	Flaps     = 3                // twice may be chance
-	FlapQuiet = time.Hour        // a flapping incident must keep its level this long to count as steady
-	FlapLasts = 15 * time.Minute // a relapse of a flapping incident is told once it has lasted this long
+	// CheckInterval is the time between two regular health checks.
+	Check = 5 * time.Second
+
+	// ConfirmTime is how long any cause must hold to open an incident, so that blips are ignored.
+	Confirm = 10 * time.Second
+
+	// StallTimeout is how long a stage may make no progress. It outlasts a receiver's deployment.
+	Patience = 30 * time.Second
+
+	// SettleTime is how long an improvement must last before it is reported.
+	Settle = time.Minute
+
+	// LongFailureTime is how long failures may continue before they need attention. It allows for
+	// about five retries.
+	Long = 5 * time.Minute
+
+	// ManyFailures is a number of failed events that is more than bad luck. It is also the factor
+	// by which an incident must grow to cause another message.
+	Many = 10
+
+	// FlapThreshold is how often an incident must occur to count as flapping. Twice may be chance.
+	Flaps = 3
+
+	// FlapResetTime is how long an incident must keep its level to stop counting as flapping.
+	FlapQuiet = time.Hour
+
+	// RelapseAlarmDelay is how long a relapse of a flapping incident must last to cause an alarm.
+	FlapLasts = 15 * time.Minute
 )
 
-// Level says how urgent trouble is. Its value is the exit status of `outlog status --check`.
+// Level says how urgent a problem is. Its value is the exit status of `outlog status --check`.
 type Level int
 
 // The levels, from best to worst.
 const (
-	OK       Level = iota // nothing needs attention
-	Degraded              // events flow, but something needs attention
-	Critical              // writes fail, or a whole target or source stands still
+	OK       Level = iota // Nothing needs attention.
+	Degraded              // Events flow, but something needs attention.
+	Critical              // Writes fail, or a whole target or source is stalled.
 )
 
 // Topic groups the causes of one stage that share an incident.
 type Topic string
 
-// The topics that several causes have.
+// These topics are shared by several causes. Their values are stored.
 const (
-	Flow     Topic = "flow"  // work does not get done; the incident lasts until that work is finished
-	SetAside Topic = "aside" // work waits for a person
-	Room     Topic = "room"  // on the disk
+	Flow     Topic = "flow"  // Events are not getting through. The incident lasts until they have.
+	SetAside Topic = "aside" // Dead events or invalid rows wait for an operator.
+	Room     Topic = "room"  // The disk or the disk budget is running out.
 )
 
-// Cause is a kind of trouble. The saved state has copies of it, so the keys are a stored format.
+// Cause is a kind of problem. The saved State has copies of it, so its JSON is a stored format.
 type Cause struct {
-	Name  string        `json:"name"`
-	Topic Topic         `json:"topic,omitempty"` // "": it is only shown, and opens no incident
-	Level Level         `json:"level"`
-	After time.Duration `json:"after,omitempty"` // how long it must hold before it shows
-	// Proof says that only a success ends it. A success also restarts its timer.
+	Name string `json:"name"`
+	// Topic is empty for a cause that is only displayed, and opens no incident.
+	Topic Topic `json:"topic,omitempty"`
+	Level Level `json:"level"`
+	// VisibleAfter is how long the cause must hold before it is reported at its Level.
+	After time.Duration `json:"after,omitempty"`
+	// NeedsSuccess is true if only a success ends the cause's incident. Each success also restarts
+	// the cause's timer.
 	Proof bool `json:"proof,omitempty"`
 }
 
-// The causes that follow from the counts in Facts. All others are faults, which a stage reports itself.
+// These causes are derived from the counts in Facts. A stage reports all others itself, in
+// Facts.Faults. The names are stored.
 var (
-	Stalled = Cause{Name: "stalled", Topic: Flow, Level: Critical, After: Patience, Proof: true}
-	ShutOut = Cause{Name: "shut out", Topic: Flow, Level: Critical, After: Long, Proof: true}
+	Stalled = Cause{
+		Name:  "stalled",
+		Topic: Flow,
+		Level: Critical,
+		After: Patience,
+		Proof: true,
+	}
+	ShutOut = Cause{
+		Name:  "shut out",
+		Topic: Flow,
+		Level: Critical,
+		After: Long,
+		Proof: true,
+	}
 	Failing = Cause{Name: "failing", Topic: Flow, Level: Degraded, After: Long}
 	Late    = Cause{Name: "late", Topic: Flow, Level: Degraded}
 	Aside   = Cause{Name: "aside", Topic: SetAside, Level: Degraded}
-	// Withheld opens no incident. When it shows, a reminder is sent, and its time begins again.
+
+	// PausedWithBacklog opens no incident. When it becomes visible, a reminder is sent and its
+	// timer restarts.
 	Withheld = Cause{Name: "withheld", After: 24 * time.Hour}
 )
 
-// Facts are what a check has found out about a stage. Its backlog is the items that wait or fail,
-// without those that are set aside, not yet due, or behind either.
+// Facts are what a health check has found out about one stage.
+//
+// A stage's backlog is its waiting and failing events. It excludes events that are dead or not yet
+// due, and the events that those block. For a source, the counts are of rows instead of events.
 type Facts struct {
-	Done int64 // successes, ever
+	// Successes counts all successes of the stage. The rules only test whether it has changed.
+	Done int64
 
-	// Waiting identifies the oldest item that is due or running and has not failed; 0 if there is none.
+	// OldestWaitingID identifies the oldest event that is due or running and has not failed, or is
+	// 0 if there is none. It may be any number that changes when another event becomes the oldest.
 	Waiting int64
-	// Refused says that there is a backlog, and that the receiver is unreachable or limiting.
+	// ReceiverDown is true if there is a backlog, and the receiver is unreachable or rate-limits
+	// all requests.
 	Refused bool
-	// Fresh counts the aggregates that began to fail since the last success, and still do.
+	// NewlyFailingAggregates counts the failing aggregates that began to fail after the last success.
 	Fresh int64
-	// Stuck counts the items that have failed, died or been blocked since the last success, and remain so.
+	// Stuck counts the events that have failed, died or been blocked since the last success, and
+	// are still in such a state.
 	Stuck int64
 
-	// Retrying says that items which were set aside are being tried again, so they may come back.
+	// Redriving is true while formerly dead events are being retried. They may die again.
 	Retrying bool
 
+	// Failing counts the events that will be retried, and Dead those that wait for an operator.
 	Failing, Aside int64
-	FailingFor     time.Duration // of the item that has been failing the longest
-	Lasting        int64         // the items that have each been failing for Long
-	Late           int64         // the items that have not had their turn, if the first of them is older than MaxDelay
+	// FailingFor is the longest time for which any one event has been failing.
+	FailingFor time.Duration
+	// LongFailing counts the events that have each been failing for LongFailureTime.
+	Lasting int64
+	// Late counts the unread events if the first of them is older than MaxDelay, and is otherwise 0.
+	Late int64
 
-	Age    time.Duration // of the oldest item of the backlog, since the last resume at most
-	Floor  int64         // the lowest position in the backlog; 0 if it is empty
-	Unread int64         // the lowest position in the backlog that has not had its turn; 0 if there is none
-	Head   int64         // the newest position
+	// OldestAge is the age of the backlog's oldest event, but at most the time since the last resume.
+	Age time.Duration
+	// FirstUndelivered is the lowest position in the backlog, or 0 if the backlog is empty.
+	Floor int64
+	// FirstUnread is the lowest position in the backlog that has had no attempt, or 0.
+	Unread int64
+	// Head is the newest position of the log.
+	Head int64
 
-	// Grace is added to the waits of the table: the interval of a rate, or how long an attempt has run.
+	// Grace is added to the VisibleAfter of each cause that has one. It covers expected waits: the
+	// interval of a rate limit, or how long the current attempt has been running.
 	Grace time.Duration
-	// Failed says that the last attempt has failed or overrun its time. Otherwise a grace lasts as long as its
-	// timer, because an attempt ends a moment before its success is counted.
+	// LastAttemptFailed is true if the last attempt has failed or exceeded its timeout.
 	Failed bool
 
-	MaxDelay time.Duration // 0: no limit
+	MaxDelay time.Duration // Zero means no limit.
 	Paused   bool
-	Removed  bool // from the configuration, but not from the log
-	Patient  bool // its backlog may stand still
+	Removed  bool // The stage has left the configuration, but the log still has its cursor.
+	Patient  bool // The causes Stalled and AllFailing do not apply.
 
+	// Faults are the causes that the stage has detected itself.
 	Faults []Cause
 }
 
-// Causes is the table from facts to causes.
+// Causes returns the causes that hold: the stage's own faults, and those that its counts imply.
 func (f Facts) Causes() []Cause {
 	active := !f.Paused && !f.Removed
 	urgent := active && !f.Patient
+
 	table := []struct {
 		cause Cause
 		holds bool
@@ -131,6 +188,7 @@ func (f Facts) Causes() []Cause {
 		{Aside, f.Aside > 0},
 		{Withheld, f.Paused && !f.Removed && f.Floor != 0},
 	}
+
 	causes := slices.Clone(f.Faults)
 	for _, row := range table {
 		if row.holds {

@@ -2,18 +2,20 @@ package rules
 
 import "time"
 
-// Look is the result of one check.
+// CheckResult is the input that one health check gives to the rules.
 type Look struct {
-	// Stages has the facts of each stage, or nil if the check could not look at it.
+	// Stages has the facts of each stage. A nil value means that the stage could not be checked.
 	Stages map[string]*Facts
-	// Complete says that a stage which is not in Stages no longer exists. Otherwise it counts as not looked at.
+	// Complete is true if a stage that is missing from Stages no longer exists. Otherwise such a
+	// stage counts as not checked.
 	Complete bool
-	// Elapsed is the time since the last check, by a monotonic clock. With 0, no timer advances.
+	// Elapsed is the monotonic time since the last check. If it is zero, no timer advances.
 	Elapsed time.Duration
-	At      time.Time // only for people
+	// At is the time of the check. It is only displayed; no rule depends on it.
+	At time.Time
 }
 
-// Sees reports whether the check knows the state of a stage.
+// HasChecked reports whether the result has a stage's facts, or shows that the stage is gone.
 func (l Look) Sees(stage string) bool {
 	f, listed := l.Stages[stage]
 	if !listed {
@@ -22,9 +24,11 @@ func (l Look) Sees(stage string) bool {
 	return f != nil
 }
 
-// Judge returns the state after a check.
+// Advance returns the state after a health check.
 func (s State) Judge(l Look) State {
-	l.Elapsed = min(l.Elapsed, 2*Check) // a process that was suspended has seen nothing meanwhile
+	// A longer gap means that the process was suspended, and has observed nothing meanwhile.
+	l.Elapsed = min(l.Elapsed, 2*Check)
+
 	next := s
 	next.Timers = s.advanceTimers(l)
 	next.Incidents = map[Key]Incident{}
@@ -39,6 +43,7 @@ func (s State) Judge(l Look) State {
 			next.Serial = max(next.Serial, i.Serial)
 		}
 	}
+
 	next.Told = next.Lowered(s.Told)
 	next.Silent, next.Gathered = 0, 0
 	if len(s.Told) > 0 {
@@ -50,7 +55,8 @@ func (s State) Judge(l Look) State {
 	return next
 }
 
-// advanceTimers returns a timer for each cause that holds, and keeps those of the stages that were not looked at.
+// advanceTimers returns a timer for each cause that holds. The timers of stages that were not checked
+// stay as they are.
 func (s State) advanceTimers(l Look) map[Key]Timer {
 	timers := map[Key]Timer{}
 	for k, t := range s.Timers {
@@ -58,6 +64,7 @@ func (s State) advanceTimers(l Look) map[Key]Timer {
 			timers[k] = t
 		}
 	}
+
 	for stage, f := range l.Stages {
 		if f == nil {
 			continue
@@ -95,12 +102,13 @@ func (t Timer) restarts(f *Facts) bool {
 	return (t.Cause.Proof && succeeded) || (t.Cause == Stalled && movedOn)
 }
 
-// worstCauses returns, for each stage and topic, the timer of the worst cause that opens or keeps an
-// incident. To keep one at its level, a cause need not be confirmed, even if it is worse.
+// worstCauses returns the timer of the worst visible cause for each incident, by stage and topic.
 func (s State) worstCauses(timers map[Key]Timer) map[Key]*Timer {
 	worst := map[Key]*Timer{}
 	for timed, t := range timers {
 		k := Key{timed.Stage, string(t.Cause.Topic)}
+
+		// An unconfirmed cause can keep an incident at its level, but cannot open or raise it.
 		if t.untilConfirmed() > 0 {
 			t.Cause.Level = min(t.Cause.Level, s.Incidents[k].Level)
 		}

@@ -7,26 +7,33 @@ import (
 	"time"
 )
 
-// State is all that the model remembers. It is saved as JSON, so its keys are a stored format. The
-// zero value is a healthy log. No method changes a State, so copies may share its maps.
+// State is everything that the rules remember between checks. It is saved as JSON, so its keys are a
+// stored format. The zero value is a healthy log. No method modifies a State, so copies may share
+// their maps.
 type State struct {
-	Timers    map[Key]Timer    `json:"timers,omitempty"`    // by stage and cause
-	Incidents map[Key]Incident `json:"incidents,omitempty"` // by stage and topic
-	// Told has the incidents as the recipient of messages last heard of them.
+	// Timers has a timer for each cause that holds, by stage and cause.
+	Timers map[Key]Timer `json:"timers,omitempty"`
+	// Incidents has the open and the recently ended incidents, by stage and topic.
+	Incidents map[Key]Incident `json:"incidents,omitempty"`
+	// Notified has each incident as it was last reported to the recipient of notifications.
 	Told map[Key]Incident `json:"told,omitempty"`
 
-	Serial   int64         `json:"serial,omitempty"`   // of the latest rise of an incident
-	Silent   time.Duration `json:"silent,omitempty"`   // since the last message
-	Gathered time.Duration `json:"gathered,omitempty"` // for how long there has been news
+	// LastSerial is the highest Incident.Serial so far.
+	Serial int64 `json:"serial,omitempty"`
+	// SinceLastMessage is the timer for reminders. It runs while Notified is not empty.
+	Silent time.Duration `json:"silent,omitempty"`
+	// NewsPendingFor is how long a new or worse incident has waited to be reported.
+	Gathered time.Duration `json:"gathered,omitempty"`
 
-	// ShortLives counts the processes in a row, this one included, that have neither lived for Settle nor stopped cleanly.
+	// ShortRuns counts the consecutive processes, including this one, that have neither run for
+	// SettleTime nor stopped cleanly.
 	ShortLives int `json:"short_lives,omitempty"`
 }
 
-// Key is a stage with the name of a cause or a topic.
+// Key identifies a timer or an incident. Name is the name of a timer's cause, or an incident's topic.
 type Key struct{ Stage, Name string }
 
-// MarshalText returns the stored form of the key. Only the stage may contain a bar.
+// MarshalText returns the stored form of the key. The stage comes last, because it may contain "|".
 func (k Key) MarshalText() ([]byte, error) { return []byte(k.Name + "|" + k.Stage), nil }
 
 // UnmarshalText reads the stored form of a key.
@@ -38,46 +45,68 @@ func (k *Key) UnmarshalText(text []byte) error {
 	return nil
 }
 
-// Timer says for how long a cause has held.
+// Timer measures how long a cause has held.
 type Timer struct {
-	Cause   Cause         `json:"cause"`
-	Held    time.Duration `json:"held"`
-	Grace   time.Duration `json:"grace,omitempty"`
-	Done    int64         `json:"done,omitempty"`    // Facts.Done at the last check
-	Waiting int64         `json:"waiting,omitempty"` // Facts.Waiting at the last check
-	Since   time.Time     `json:"since"`             // only for people; no rule reads it
+	Cause Cause         `json:"cause"`
+	Held  time.Duration `json:"held"`
+	Grace time.Duration `json:"grace,omitempty"` // See Facts.Grace.
+
+	// These are the Facts of the last check. The next check compares them to detect progress.
+	Done    int64 `json:"done,omitempty"`
+	Waiting int64 `json:"waiting,omitempty"`
+
+	// Since is when the timer started. It is only displayed; no rule depends on it.
+	Since time.Time `json:"since"`
 }
 
-// Shows reports whether the cause has held for long enough to have its level.
+// IsVisible reports whether the cause has held for long enough to be reported at its level.
 func (t Timer) Shows() bool { return t.Held >= t.Cause.After+t.Grace }
 
 // untilConfirmed returns how much longer the cause must hold to open an incident.
-func (t Timer) untilConfirmed() time.Duration { return max(t.Cause.After+t.Grace, Confirm) - t.Held }
+func (t Timer) untilConfirmed() time.Duration {
+	return max(t.Cause.After+t.Grace, Confirm) - t.Held
+}
 
-// counts reports whether the cause can open an incident.
 func (t Timer) counts() bool { return t.Cause.Topic != "" && t.Cause.Level > OK }
 
-// Incident is the trouble of one stage with one topic. It is remembered for a while after its end.
+// Incident is the problem of one stage with one topic. It is remembered for a while after its end,
+// to report the recovery and to detect flapping.
 type Incident struct {
-	Open    bool      `json:"open,omitempty"`
-	Level   Level     `json:"level,omitempty"`
-	Cause   string    `json:"cause,omitempty"`   // the name of the latest cause at its level
-	Since   time.Time `json:"since"`             // when it reached its highest level; only for people
-	Present bool      `json:"present,omitempty"` // a cause of its level holds
+	Open bool `json:"open,omitempty"`
+	// Level is OK if the incident has ended, or if a pause has acknowledged it.
+	Level Level `json:"level,omitempty"`
+	// Cause is the name of the latest cause at the incident's level.
+	Cause string `json:"cause,omitempty"`
+	// Since is when the cause of its latest rise began. It is only displayed.
+	Since time.Time `json:"since"`
+	// CausePresent is true while a cause at the incident's level holds.
+	Present bool `json:"present,omitempty"`
 
-	Mark int64 `json:"mark,omitempty"` // Facts.Head when a cause of its level last held, or the stage was paused
-	Owed bool  `json:"owed,omitempty"` // work up to Mark is unfinished
+	// AffectedThrough is the last position that the incident affects. It is the head of the log at
+	// the last check that found a cause of its level, or found the stage paused.
+	Mark int64 `json:"mark,omitempty"`
+	// HasUnfinishedWork is true while the backlog has an event up to AffectedThrough.
+	Owed bool `json:"owed,omitempty"`
 
-	// NeedsProof says that only a success ends it. Done is Facts.Done when such a cause last held.
+	// NeedsSuccess is true if only a success ends the incident. Successes is Facts.Successes at
+	// the last check that found such a cause.
 	NeedsProof bool  `json:"needs_proof,omitempty"`
 	Done       int64 `json:"done,omitempty"`
 
-	Count  int64         `json:"count,omitempty"`  // of the items that are set aside, or failing
-	Late   int64         `json:"late,omitempty"`   // Facts.Late
-	Serial int64         `json:"serial,omitempty"` // of its latest rise; 0 once it has fallen or ended
-	Rises  int           `json:"rises,omitempty"`  // its opening and its returns, since it was last steady for FlapQuiet
-	Steady time.Duration `json:"steady,omitempty"` // since its level last changed
-	Calm   time.Duration `json:"calm,omitempty"`   // for how long a lower level has been justified
+	// Count is the number of dead or of failing events, depending on the topic.
+	Count int64 `json:"count,omitempty"`
+	// Late is the latest Facts.Late.
+	Late int64 `json:"late,omitempty"`
+
+	// Serial identifies the latest rise of the level, so that a relapse differs from the rise that
+	// was already reported. It is 0 once the incident has fallen or ended.
+	Serial int64 `json:"serial,omitempty"`
+	// Occurrences counts the openings and relapses since the level was last steady for FlapResetTime.
+	Rises int `json:"rises,omitempty"`
+	// SteadyFor is the time since the incident last opened, ended or changed its level.
+	Steady time.Duration `json:"steady,omitempty"`
+	// ImprovedFor is how long the facts have justified a lower level.
+	Calm time.Duration `json:"calm,omitempty"`
 }
 
 // Unrecovered reports whether the incident needs attention because its work is unfinished.
@@ -91,6 +120,7 @@ func (s State) Level() Level {
 			level = max(level, t.Cause.Level)
 		}
 	}
+
 	for _, i := range s.Incidents {
 		if i.Unrecovered() {
 			level = max(level, Degraded)
@@ -99,19 +129,22 @@ func (s State) Level() Level {
 	return level
 }
 
-// Beats reports whether the heartbeat is sent.
+// AllowsHeartbeat reports whether the heartbeat may be sent. It stops while the node is critical or
+// a critical incident has unfinished work. After a short run, it waits until the new process has
+// proved stable.
 func (s State) Beats() bool {
 	for _, i := range s.Incidents {
 		if i.Owed && i.Level == Critical {
 			return false
 		}
 	}
+
 	afterShortLife := s.ShortLives > 1
 	return !afterShortLife && s.Level() < Critical
 }
 
-// Started returns the state with which a new process continues. The attempts of the earlier process have
-// ended with it, and so has their grace.
+// AfterStart returns the state with which a new process continues. The attempts of the previous
+// process have ended with it, so their grace periods are taken off the timers.
 func (s State) Started() State {
 	s.Timers = maps.Clone(s.Timers)
 	for k, t := range s.Timers {
@@ -119,25 +152,29 @@ func (s State) Started() State {
 		t.Grace = 0
 		s.Timers[k] = t
 	}
+
 	s.ShortLives++
 	return s
 }
 
-// Survived returns the state of a process that has lived for Settle, or stops cleanly.
+// AfterStableRun returns the state once the process has run for SettleTime, or stops cleanly.
 func (s State) Survived() State {
 	s.ShortLives = 0
 	return s
 }
 
-// Crashing reports whether Flaps processes in a row were killed within Settle.
+// IsCrashLooping reports whether the previous FlapThreshold processes were all killed within
+// SettleTime of their start.
 func (s State) Crashing() bool { return s.ShortLives > Flaps }
 
-// saveRarely is the longest time between two saves during trouble.
+// maxSaveInterval is the longest time between two saves while there is a problem.
 const saveRarely = 10 * time.Minute
 
-// NeedsSaving reports whether the state should replace one that was saved a while ago, in a process that has
-// lived for life. Timers are saved only during trouble: at each check of a first minute, and then each
-// minute. While the trouble merely lasts, they are saved less and less often.
+// NeedsSaving reports whether s should replace the saved state.
+//
+// A change that affects notifications is saved at once. Timers are saved only while there is a
+// problem: at each check of the process's first minute, and then once a minute. While the problem
+// does not change, the interval grows with the uptime, up to maxSaveInterval.
 func (s State) NeedsSaving(saved State, ago, life time.Duration) bool {
 	sameLevel := func(a, b Incident) bool { return a.Open == b.Open && a.Level == b.Level }
 	if s.ShortLives != saved.ShortLives || !maps.Equal(s.Told, saved.Told) || !maps.EqualFunc(s.Incidents, saved.Incidents, sameLevel) {
@@ -151,7 +188,8 @@ func (s State) NeedsSaving(saved State, ago, life time.Duration) bool {
 	return due && (s.troubled() || saved.troubled())
 }
 
-// merelyLasts reports whether no timer runs towards an alarm, or towards the end of an incident.
+// isSteady reports whether the incidents simply continue: no timer is running towards an alarm, or
+// towards the end of an incident.
 func (s State) merelyLasts() bool {
 	for _, i := range s.Incidents {
 		relapsed := i.Rises >= Flaps && i.Steady < FlapLasts
@@ -159,6 +197,7 @@ func (s State) merelyLasts() bool {
 			return false
 		}
 	}
+
 	for k, t := range s.Timers {
 		if t.counts() && t.Cause.Level > s.Incidents[Key{k.Stage, string(t.Cause.Topic)}].Level {
 			return false
@@ -167,7 +206,7 @@ func (s State) merelyLasts() bool {
 	return true
 }
 
-// troubled reports whether a restart must not set the stopwatch back.
+// hasTimersToSave reports whether the state measures a time that must continue after a restart.
 func (s State) troubled() bool {
 	for _, i := range s.Incidents {
 		if i.Open || i.Rises > 0 {
@@ -182,7 +221,8 @@ func (s State) troubled() bool {
 	return s.hasLastingCause()
 }
 
-// hasLastingCause reports whether a cause shows, or has outlasted its grace and a tenth of its wait.
+// hasLastingCause reports whether a cause that can open an incident is more than a passing failure.
+// It must be visible, or have held for its grace period plus a tenth of its VisibleAfter.
 func (s State) hasLastingCause() bool {
 	for _, t := range s.Timers {
 		if t.counts() && (t.Shows() || t.Held > t.Grace+t.Cause.After/10) {

@@ -7,29 +7,35 @@ import (
 	"time"
 )
 
-// Kind says what a message is sent for. Its values are the key `kind` of a notification.
+// MessageKind says why a message is sent. It is the value of the key `kind` in a notification.
 type Kind string
 
 // The kinds of messages.
 const (
-	Alarm    Kind = "alarm"     // an incident has opened, or has come back
-	Flapping Kind = "flapping"  // it has come back again and again
-	Worse    Kind = "worse"     // its level is above the one that was told, or Many times as many items are in trouble
-	Reminder Kind = "reminder"  // trouble lasts, or a pause holds items back
-	Update   Kind = "update"    // an incident has ended or fallen, and others remain
-	AllClear Kind = "all-clear" // all incidents have ended
+	Alarm    Kind = "alarm"     // An incident has opened, or has come back.
+	Flapping Kind = "flapping"  // An incident keeps coming back.
+	Worse    Kind = "worse"     // An incident's level has risen, or it affects ten times as many events.
+	Reminder Kind = "reminder"  // An incident continues, or a pause holds events back.
+	Update   Kind = "update"    // An incident has ended or fallen, and others remain.
+	AllClear Kind = "all-clear" // All incidents have ended.
 )
 
-// remindAfter is how long trouble of each level may last without a message.
+// remindAfter is how long an incident of each level may continue without a message.
 var remindAfter = map[Level]time.Duration{Degraded: 24 * time.Hour, Critical: 4 * time.Hour}
 
-// Message is the difference between the incidents and what was told.
+// Message describes how the incidents have changed since they were last reported.
 type Message struct {
-	Kind   Kind  // "" if no message is due
-	News   []Key // incidents that have opened or grown
-	Better []Key // incidents that have ended or fallen
-	Paused []Key // timers of Withheld that it reminds of
-	told   map[Key]Incident
+	// Kind is empty if no message is due.
+	Kind Kind
+	// News has the incidents that have opened or become worse.
+	News []Key
+	// Improved has the incidents that have ended or fallen to a lower level.
+	Better []Key
+	// Paused has the timers of PausedWithBacklog that a reminder is about.
+	Paused []Key
+
+	// notified becomes State.Notified once the message has been sent.
+	told map[Key]Incident
 }
 
 // Due returns the message that should be sent now.
@@ -61,7 +67,8 @@ func (s State) Due() Message {
 	return m
 }
 
-// pauseReminder returns a reminder of the pauses that have held items back for too long, or no message.
+// pauseReminder returns a reminder of the pauses that have held events back for a day, or the zero
+// Message if there are none.
 func (s State) pauseReminder() Message {
 	long := map[Key]bool{}
 	for k, t := range s.Timers {
@@ -69,13 +76,15 @@ func (s State) pauseReminder() Message {
 			long[k] = true
 		}
 	}
+
 	if len(long) == 0 {
 		return Message{}
 	}
 	return Message{Kind: Reminder, Paused: Sorted(long), told: s.Told}
 }
 
-// isCritical reports whether the flow of a stage is critical, which silences its other trouble.
+// isFlowCritical reports whether a stage's flow incident is critical. That suppresses the messages
+// about the stage's other problems.
 func (s State) isCritical(stage string) bool {
 	return s.Incidents[Key{stage, string(Flow)}].Level == Critical
 }
@@ -83,15 +92,19 @@ func (s State) isCritical(stage string) bool {
 // After returns the state once a message has been sent.
 func (s State) After(m Message) State {
 	s.Told = m.told
+
+	// The timers of the reported pauses restart, so that the next reminder follows a day later.
 	s.Timers = maps.Clone(s.Timers)
 	for _, k := range m.Paused {
 		delete(s.Timers, k)
 	}
+
 	s.Silent, s.Gathered = 0, 0
 	return s
 }
 
-// news returns what each incident has to say to someone who knows s.Told.
+// news returns the incidents that have opened or become worse since they were last reported, each
+// with the kind of message that it needs.
 func (s State) news() map[Key]Kind {
 	news := map[Key]Kind{}
 	for k := range s.Incidents {
@@ -102,6 +115,7 @@ func (s State) news() map[Key]Kind {
 	return news
 }
 
+// newsKind returns the kind of message that an incident needs, or "" if it has no bad news.
 func (s State) newsOf(k Key) Kind {
 	i := s.Incidents[k]
 	told, known := s.Told[k]
@@ -122,11 +136,12 @@ func (s State) newsOf(k Key) Kind {
 	return ""
 }
 
-// grown reports whether a count is Many times an earlier one.
+// hasMultiplied reports whether a count has grown by the factor ManyFailures. A previous count of 0
+// is treated as 1.
 func grown(now, before int64) bool { return now >= Many*max(1, before) }
 
-// Lowered returns told incidents with their counts lowered to the present ones, so that growth counts
-// from the least since the last message.
+// WithLoweredCounts returns a copy of notified in which each Count has followed its incident's count
+// downwards. Growth is thus measured from the lowest count since the last message.
 func (s State) Lowered(told map[Key]Incident) map[Key]Incident {
 	lowered := maps.Clone(told)
 	for k, t := range told {
@@ -138,10 +153,12 @@ func (s State) Lowered(told map[Key]Incident) map[Key]Incident {
 	return lowered
 }
 
-// hasLasted reports whether a cause at an incident's level has held for FlapLasts.
+// hasRelapseLasted reports whether a cause at an incident's level has held for RelapseAlarmDelay.
 func (s State) hasLasted(k Key) bool {
 	for timed, t := range s.Timers {
-		same := timed.Stage == k.Stage && t.Cause.Topic == Topic(k.Name) && t.Cause.Level == s.Incidents[k].Level
+		same := timed.Stage == k.Stage &&
+			t.Cause.Topic == Topic(k.Name) &&
+			t.Cause.Level == s.Incidents[k].Level
 		if same && t.Held >= FlapLasts {
 			return true
 		}
@@ -149,7 +166,8 @@ func (s State) hasLasted(k Key) bool {
 	return false
 }
 
-// better returns the told incidents that have ended or fallen, and have stayed so for long enough.
+// improvedIncidents returns the reported incidents that have ended or fallen to a lower level, and
+// have stayed that way for long enough.
 func (s State) better() []Key {
 	found := map[Key]bool{}
 	for k, told := range s.Told {
@@ -165,7 +183,7 @@ func (s State) better() []Key {
 	return Sorted(found)
 }
 
-// moreIsComing reports whether a cause is about to be confirmed, so that one message can tell it too.
+// isIncidentImminent reports whether a cause will be confirmed within ConfirmTime if it continues.
 func (s State) moreIsComing() bool {
 	for _, t := range s.Timers {
 		if wait := t.untilConfirmed(); t.counts() && wait > 0 && wait <= Confirm {
@@ -175,7 +193,7 @@ func (s State) moreIsComing() bool {
 	return false
 }
 
-// isWell reports whether no incident is open, and no cause is on its way to open one.
+// isHealthy reports whether no incident is open, and no lasting cause may soon open one.
 func (s State) isWell() bool {
 	for _, i := range s.Incidents {
 		if i.Open {
@@ -185,7 +203,7 @@ func (s State) isWell() bool {
 	return !s.hasLastingCause()
 }
 
-// remains reports whether one of some told incidents is open or flapping.
+// hasOngoingIncident reports whether any of the notified incidents is still open or flapping.
 func (s State) remains(told map[Key]Incident) bool {
 	for k, t := range told {
 		if s.Incidents[k].Open || t.Rises >= Flaps {
@@ -195,6 +213,7 @@ func (s State) remains(told map[Key]Incident) bool {
 	return false
 }
 
+// needsReminder reports whether a notified incident has continued for too long without a message.
 func (s State) needsReminder(told map[Key]Incident) bool {
 	level := OK
 	for k := range told {
@@ -205,7 +224,7 @@ func (s State) needsReminder(told map[Key]Incident) bool {
 	return level > OK && s.Silent >= remindAfter[level]
 }
 
-// Sorted returns the keys of a map, by stage and name.
+// SortedKeys returns the keys of a map, ordered by stage and name.
 func Sorted[V any](m map[Key]V) []Key {
 	return slices.SortedFunc(maps.Keys(m), func(a, b Key) int {
 		return cmp.Or(cmp.Compare(a.Stage, b.Stage), cmp.Compare(a.Name, b.Name))
