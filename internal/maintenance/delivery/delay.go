@@ -1,7 +1,6 @@
 package delivery
 
 import (
-	"cmp"
 	"context"
 	"database/sql"
 	"time"
@@ -39,54 +38,110 @@ const fewest = 20
 
 // selectOldestParked selects the first ?2 retrying, running and delayed events of consumer ?1. If an
 // operator has resent an event, the time of that request replaces its created_at.
-var selectOldest = `SELECT max(o.created_at, coalesce((SELECT max(at) FROM outlog_attempts WHERE consumer = ?1 AND event_id = k.event_id AND outcome = 'resent'), 0)),
-		o.headers, o.position, iif(k.failing_since > 0, k.last_error, ''), k.cause = 'later',
-		k.failed_at > 0 AND EXISTS (SELECT 1 FROM outlog_attempts WHERE consumer = ?1 AND event_id = k.event_id AND outcome = 'redriven')
-	FROM (SELECT * FROM (SELECT event_id FROM outlog_parked INDEXED BY outlog_parked_waiting WHERE consumer = ?1 AND state = 'retrying' ORDER BY position LIMIT ?2)
-		UNION ALL SELECT * FROM (SELECT event_id FROM (SELECT event_id, position FROM outlog_parked INDEXED BY outlog_parked_due
-			WHERE consumer = ?1 AND state = 'running' LIMIT 5000) ORDER BY position LIMIT ?2)
-		UNION ALL SELECT * FROM (SELECT event_id FROM outlog_parked INDEXED BY outlog_parked_due WHERE consumer = ?1 AND state = 'delayed' ORDER BY next_attempt_at LIMIT ?2)) first
-	CROSS JOIN outlog_parked k ON k.consumer = ?1 AND k.event_id = first.event_id CROSS JOIN outbox o ON o.position = k.position`
+var selectOldest = `
+	SELECT
+		max(o.created_at, coalesce((
+			SELECT max(at) FROM outlog_attempts
+			WHERE consumer = ?1 AND event_id = k.event_id AND outcome = 'resent'), 0)),
+		o.headers,
+		o.position,
+		iif(k.failing_since > 0, k.last_error, ''),
+		k.cause = 'later',
+		k.failed_at > 0 AND EXISTS (
+			SELECT 1 FROM outlog_attempts
+			WHERE consumer = ?1 AND event_id = k.event_id AND outcome = 'redriven')
+	FROM (
+		SELECT * FROM (
+			SELECT event_id FROM outlog_parked INDEXED BY outlog_parked_waiting
+			WHERE consumer = ?1 AND state = 'retrying'
+			ORDER BY position LIMIT ?2)
+		UNION ALL SELECT * FROM (
+			SELECT event_id FROM (
+				SELECT event_id, position FROM outlog_parked INDEXED BY outlog_parked_due
+				WHERE consumer = ?1 AND state = 'running'
+				LIMIT 5000)
+			ORDER BY position LIMIT ?2)
+		UNION ALL SELECT * FROM (
+			SELECT event_id FROM outlog_parked INDEXED BY outlog_parked_due
+			WHERE consumer = ?1 AND state = 'delayed'
+			ORDER BY next_attempt_at LIMIT ?2)
+	) first
+	CROSS JOIN outlog_parked k ON k.consumer = ?1 AND k.event_id = first.event_id
+	CROSS JOIN outbox o ON o.position = k.position`
 
 // ReadDelay reads the delay of a consumer or relay. Its cost does not grow with the backlog.
-func ReadDelay(ctx context.Context, q store.Querier, name string, cursor int64, now time.Time) (d Delay, err error) {
-	first, err := firstUnread(ctx, q, name, cursor)
+func ReadDelay(ctx context.Context, q store.Querier, name string, cursor int64, now time.Time) (Delay, error) {
+	var delay Delay
+	unreadEvents, err := firstUnread(ctx, q, name, cursor)
 	if err != nil {
-		return d, err
+		return delay, err
 	}
-	for _, e := range first {
-		if due := dueAt(e, now); !due.After(now) {
-			d.Age = max(d.Age, now.Sub(e.DueAt()))
-			d.Floor = cmp.Or(d.Floor, e.Position)
-			d.Unread = d.Floor
-			if d.UnreadSince.IsZero() || due.Before(d.UnreadSince) {
-				d.UnreadSince = due
-			}
-		}
+	for _, event := range unreadEvents {
+		delay.addUnread(event, now)
 	}
-	all, err := store.All(ctx, q, func(rows *sql.Rows, d *Delay) error {
-		var e outbox.Record
-		var at int64
-		err := rows.Scan(&at, &e.RawHeaders, &e.Position, &d.Error, &d.Postponed, &d.Redriven)
-		e.CreatedAt = instant(at)
-		d.Age, d.Error = now.Sub(e.DueAt()), retry.FirstLine(d.Error)
-		if !dueAt(e, now).After(now) {
-			d.Floor = e.Position
-		}
-		return err
-	}, selectOldest, name, fewest)
-	for _, other := range all {
-		if other.Age > d.Age {
-			d.Age = other.Age
-			d.Error = other.Error
-			d.Postponed = other.Postponed
-		}
-		if other.Floor != 0 {
-			d.Floor = min(cmp.Or(d.Floor, other.Floor), other.Floor)
-		}
-		d.Redriven = d.Redriven || other.Redriven
+
+	parkedDelays, err := readParkedDelays(ctx, q, name, now)
+	if err != nil {
+		return delay, err
 	}
-	return d, err
+	for _, parkedDelay := range parkedDelays {
+		delay.addParked(parkedDelay)
+	}
+	return delay, nil
+}
+
+// addUnread includes an unread event in d, if the event is due. Call it in log order.
+func (d *Delay) addUnread(event outbox.Record, now time.Time) {
+	dueTime := dueAt(event, now)
+	if dueTime.After(now) {
+		return
+	}
+
+	d.Age = max(d.Age, now.Sub(event.DueAt()))
+	if d.Unread == 0 {
+		d.Unread = event.Position
+		d.Floor = event.Position
+	}
+	if d.UnreadSince.IsZero() || dueTime.Before(d.UnreadSince) {
+		d.UnreadSince = dueTime
+	}
+}
+
+// addParked includes the delay of one parked event in d.
+func (d *Delay) addParked(event Delay) {
+	if event.Age > d.Age {
+		d.Age = event.Age
+		d.Error = event.Error
+		d.Postponed = event.Postponed
+	}
+
+	isDue := event.Floor != 0
+	if isDue && (d.Floor == 0 || event.Floor < d.Floor) {
+		d.Floor = event.Floor
+	}
+	d.Redriven = d.Redriven || event.Redriven
+}
+
+// readParkedDelays returns a Delay for each of a consumer's oldest parked events. FirstUndelivered
+// is the event's position if it is due, and otherwise 0.
+func readParkedDelays(ctx context.Context, q store.Querier, name string, now time.Time) ([]Delay, error) {
+	scan := func(rows *sql.Rows, d *Delay) error {
+		var event outbox.Record
+		var createdAt int64
+		err := rows.Scan(&createdAt, &event.RawHeaders, &event.Position, &d.Error, &d.Postponed, &d.Redriven)
+		if err != nil {
+			return err
+		}
+
+		event.CreatedAt = instant(createdAt)
+		d.Age = now.Sub(event.DueAt())
+		d.Error = retry.FirstLine(d.Error)
+		if !dueAt(event, now).After(now) {
+			d.Floor = event.Position
+		}
+		return nil
+	}
+	return store.All(ctx, q, scan, selectOldest, name, fewest)
 }
 
 // dueAt returns when an event could first be sent. An event that is dated after now was stored
@@ -103,13 +158,27 @@ func dueAt(e outbox.Record, now time.Time) time.Time {
 // ran if that is later. The target's filter may still skip a running event, so a running event
 // counts only if it was parked no later than parkedBy.
 func LastArrival(ctx context.Context, q store.Querier, name string, parkedBy time.Time) (time.Time, error) {
-	const newestWaiting = `SELECT max(position) FROM outlog_parked INDEXED BY outlog_parked_waiting WHERE consumer = ?1 AND state = `
+	const newestInState = `
+		SELECT max(position) FROM outlog_parked INDEXED BY outlog_parked_waiting
+		WHERE consumer = ?1 AND state = `
+	const newestDead = `
+		SELECT max(position) FROM outlog_parked INDEXED BY outlog_parked_dead
+		WHERE consumer = ?1 AND state = 'dead'`
+	const newestRunning = `
+		SELECT max(position) FROM (SELECT position, parked_at ` + inState + `)
+		WHERE parked_at <= ?4`
+	const query = `
+		SELECT max(at)
+		FROM (
+			SELECT coalesce(max(created_at), 0) AS at FROM outlog_consumers WHERE name = ?1
+			UNION ALL SELECT created_at FROM outbox WHERE position IN (
+				(` + newestInState + `'retrying'),
+				(` + newestInState + `'blocked'),
+				(` + newestInState + `'delayed'),
+				(` + newestDead + `),
+				(` + newestRunning + `)))`
+
 	var at int64
-	err := q.QueryRowContext(ctx, `SELECT max(at) FROM (SELECT coalesce(max(created_at), 0) AS at FROM outlog_consumers WHERE name = ?1
-		UNION ALL SELECT created_at FROM outbox WHERE position IN (
-			(`+newestWaiting+`'retrying'), (`+newestWaiting+`'blocked'), (`+newestWaiting+`'delayed'),
-			(SELECT max(position) FROM outlog_parked INDEXED BY outlog_parked_dead WHERE consumer = ?1 AND state = 'dead'),
-			(SELECT max(position) FROM (SELECT position, parked_at `+inState+`) WHERE parked_at <= ?4)))`,
-		name, parked.Running, CountLimit, parkedBy.UnixMicro()).Scan(&at)
+	err := q.QueryRowContext(ctx, query, name, parked.Running, CountLimit, parkedBy.UnixMicro()).Scan(&at)
 	return instant(at), err
 }

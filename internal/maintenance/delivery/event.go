@@ -22,24 +22,40 @@ type Place struct {
 // ConsumerEntries returns the entries of an event, ordered by consumer. If consumer is not empty, it
 // returns only that consumer's entry.
 func Places(ctx context.Context, q store.Querier, eventID, consumer string) ([]Place, error) {
-	return store.All(ctx, q, func(rows *sql.Rows, p *Place) error {
-		return rows.Scan(&p.Consumer, &p.State, &p.Attempts, &p.Fingerprint)
-	}, `SELECT p.consumer, coalesce(k.state, ''), coalesce(k.attempts, 0), coalesce(k.fingerprint, '')
-		FROM (SELECT name AS consumer FROM outlog_consumers UNION VALUES ('relay'), ('relay:upstream')
-		      UNION SELECT consumer FROM outlog_attempts WHERE event_id = ?1) p
+	const query = `
+		SELECT p.consumer, coalesce(k.state, ''), coalesce(k.attempts, 0), coalesce(k.fingerprint, '')
+		FROM (
+			SELECT name AS consumer FROM outlog_consumers
+			UNION VALUES ('relay'), ('relay:upstream')
+			UNION SELECT consumer FROM outlog_attempts WHERE event_id = ?1) p
 		LEFT JOIN outlog_parked k ON k.consumer = p.consumer AND k.event_id = ?1
-		WHERE (?2 = '' OR p.consumer = ?2) AND (k.event_id IS NOT NULL
-		   OR EXISTS (SELECT 1 FROM outlog_attempts h WHERE h.consumer = p.consumer AND h.event_id = ?1)) ORDER BY p.consumer`, eventID, consumer)
+		WHERE (?2 = '' OR p.consumer = ?2)
+			AND (k.event_id IS NOT NULL
+				OR EXISTS (SELECT 1 FROM outlog_attempts h WHERE h.consumer = p.consumer AND h.event_id = ?1))
+		ORDER BY p.consumer`
+
+	scan := func(rows *sql.Rows, e *Place) error {
+		return rows.Scan(&e.Consumer, &e.State, &e.Attempts, &e.Fingerprint)
+	}
+	return store.All(ctx, q, scan, query, eventID, consumer)
 }
 
 // ReadParkedEvent returns an event's parked row at a consumer or relay, or nil if it is not parked.
 func ParkedAt(ctx context.Context, q store.Querier, name, eventID string) (*consumer.Parked, error) {
+	const query = `
+		SELECT state, attempts, last_error, CASE WHEN state IN ('retrying', 'delayed') THEN next_attempt_at END
+		FROM outlog_parked
+		WHERE consumer = ? AND event_id = ?`
+
 	var k consumer.Parked
 	var due sql.Null[int64]
-	found, err := store.Found(q.QueryRowContext(ctx, `SELECT state, attempts, last_error, CASE WHEN state IN ('retrying', 'delayed') THEN next_attempt_at END
-		FROM outlog_parked WHERE consumer = ? AND event_id = ?`, name, eventID), &k.State, &k.Attempts, &k.LastError, &due)
-	if !found {
+	result := q.QueryRowContext(ctx, query, name, eventID)
+	found, err := store.Found(result, &k.State, &k.Attempts, &k.LastError, &due)
+	if err != nil {
 		return nil, err
+	}
+	if !found {
+		return nil, nil
 	}
 
 	k.NextAttemptAt = optional(due)
@@ -65,13 +81,16 @@ func BlockedBy(
 	if err := q.QueryRowContext(ctx, `SELECT count(*)`+blocked, consumer, r.EventID).Scan(&n); err != nil {
 		return 0, nil, err
 	}
-	list, err = store.All(ctx, q, func(rows *sql.Rows, b *Blocked) error {
-		return rows.Scan(&b.EventID, &b.Type, &b.AggregateVersion, &b.Position)
-	}, `SELECT b.event_id, coalesce(o.type, ''), coalesce(o.aggregate_version, 0), b.position
-		FROM (SELECT b.event_id, b.position`+blocked+` ORDER BY b.position LIMIT ?3) b
+
+	query := `
+		SELECT b.event_id, coalesce(o.type, ''), coalesce(o.aggregate_version, 0), b.position
+		FROM (SELECT b.event_id, b.position` + blocked + ` ORDER BY b.position LIMIT ?3) b
 		LEFT JOIN outbox o ON o.position = b.position
-		ORDER BY b.position`,
-		consumer, r.EventID, limit)
+		ORDER BY b.position`
+	scan := func(rows *sql.Rows, b *Blocked) error {
+		return rows.Scan(&b.EventID, &b.Type, &b.AggregateVersion, &b.Position)
+	}
+	list, err = store.All(ctx, q, scan, query, consumer, r.EventID, limit)
 	return n, list, err
 }
 
@@ -80,12 +99,20 @@ func BlockedBy(
 func WaitsFor(
 	ctx context.Context, q store.Querier, consumer string, r *outbox.Record,
 ) (_ *Link, why string, err error) {
+	query := `
+		SELECT h.event_id, h.position, h.last_error
+		FROM outlog_parked b
+		CROSS JOIN outlog_parked h ON h.consumer = ?1 AND h.event_id = ` + parked.FirstBlocker("b") + `
+		WHERE b.consumer = ?1 AND b.event_id = ?2`
+
 	var first Link
-	waits, err := store.Found(q.QueryRowContext(ctx, `SELECT h.event_id, h.position, h.last_error FROM outlog_parked b
-		CROSS JOIN outlog_parked h ON h.consumer = ?1 AND h.event_id = `+parked.FirstBlocker("b")+` WHERE b.consumer = ?1 AND b.event_id = ?2`,
-		consumer, r.EventID), &first.EventID, &first.Position, &why)
-	if !waits {
+	result := q.QueryRowContext(ctx, query, consumer, r.EventID)
+	found, err := store.Found(result, &first.EventID, &first.Position, &why)
+	if err != nil {
 		return nil, "", err
+	}
+	if !found {
+		return nil, "", nil
 	}
 	return &first, why, nil
 }
@@ -93,8 +120,15 @@ func WaitsFor(
 // ParkedIDs searches the parked events of all consumers, and returns up to limit ids that begin with
 // prefix.
 func ParkedIDs(ctx context.Context, q store.Querier, prefix string, limit int) ([]string, error) {
-	return store.All(ctx, q, scanOne[string], `SELECT DISTINCT event_id FROM outlog_consumers c CROSS JOIN outlog_parked k ON k.consumer = c.name
-		WHERE event_id > ?1 AND event_id < ?1 || '~' LIMIT ?2`, prefix, limit)
+	// The tilde sorts after every character of an id.
+	const query = `
+		SELECT DISTINCT event_id
+		FROM outlog_consumers c
+		CROSS JOIN outlog_parked k ON k.consumer = c.name
+		WHERE event_id > ?1 AND event_id < ?1 || '~'
+		LIMIT ?2`
+
+	return store.All(ctx, q, scanOne[string], query, prefix, limit)
 }
 
 // LeaseRevokedPrefix begins the text of the history entry with which an operator ends a worker's
@@ -104,22 +138,36 @@ const EndsLease = "ended the worker's lease"
 // RevokedLeases finds a target's running events whose lease an operator has asked to end. It returns
 // the time of the latest such request by event id.
 func EndedLeases(ctx context.Context, q store.Querier, target string) (map[string]time.Time, error) {
-	asked := map[string]time.Time{}
-	_, err := store.All(ctx, q, func(rows *sql.Rows, id *string) error {
-		var at int64
-		err := rows.Scan(id, &at)
-		asked[*id] = instant(at)
+	const query = `
+		SELECT k.event_id, h.at
+		FROM outlog_parked k
+		CROSS JOIN outlog_attempts h ON h.consumer = k.consumer AND h.event_id = k.event_id
+		WHERE k.consumer = ? AND k.state = 'running' AND h.outcome = 'retried' AND instr(h.error, ?) = 1
+		ORDER BY h.id`
+
+	revokedAt := map[string]time.Time{}
+	collect := func(rows *sql.Rows, eventID *string) error {
+		var micros int64
+		err := rows.Scan(eventID, &micros)
+		revokedAt[*eventID] = instant(micros)
 		return err
-	}, `SELECT k.event_id, h.at FROM outlog_parked k CROSS JOIN outlog_attempts h ON h.consumer = k.consumer AND h.event_id = k.event_id
-		WHERE k.consumer = ? AND k.state = 'running' AND h.outcome = 'retried' AND instr(h.error, ?) = 1 ORDER BY h.id`, target, EndsLease)
-	return asked, err
+	}
+	_, err := store.All(ctx, q, collect, query, target, EndsLease)
+	return revokedAt, err
 }
 
 // IsUntried reports whether a consumer or relay has yet to make its first attempt for the event at
 // a position. For a relay, it is true only if the event is parked; see also IsUnreadByRelay.
 func IsUntried(ctx context.Context, q store.Querier, name string, position int64) (is bool, err error) {
-	err = q.QueryRowContext(ctx, `SELECT EXISTS (SELECT 1`+fromLog+`o.position = ?2 AND `+isUnread+`) OR EXISTS (SELECT 1 FROM outlog_parked
-		WHERE consumer = ?1 AND event_id = (SELECT event_id FROM outbox WHERE position = ?2) AND (`+parked.IsUntried+`) IS TRUE)`, name, position).Scan(&is)
+	query := `
+		SELECT EXISTS (SELECT 1` + fromLog + `o.position = ?2 AND ` + isUnread + `)
+			OR EXISTS (
+				SELECT 1 FROM outlog_parked
+				WHERE consumer = ?1
+					AND event_id = (SELECT event_id FROM outbox WHERE position = ?2)
+					AND (` + parked.IsUntried + `) IS TRUE)`
+
+	err = q.QueryRowContext(ctx, query, name, position).Scan(&is)
 	return is, err
 }
 
@@ -130,7 +178,12 @@ func IsUnreached(ctx context.Context, q store.Querier, relay string, position in
 	if relay == parked.Upstream {
 		inUse = `r.name = 'upstream'`
 	}
-	return store.Found(q.QueryRowContext(ctx, `SELECT 1 FROM outlog_relay r, outbox o WHERE `+inUse+` AND o.position = ?2 AND r.position < ?2
-		AND NOT EXISTS (SELECT 1 FROM outlog_parked WHERE consumer = ?1 AND event_id = o.event_id)
-		AND NOT EXISTS (SELECT 1 FROM outlog_attempts WHERE consumer = ?1 AND event_id = o.event_id)`, relay, position), new(int))
+
+	query := `
+		SELECT 1
+		FROM outlog_relay r, outbox o
+		WHERE ` + inUse + ` AND o.position = ?2 AND r.position < ?2
+			AND NOT EXISTS (SELECT 1 FROM outlog_parked WHERE consumer = ?1 AND event_id = o.event_id)
+			AND NOT EXISTS (SELECT 1 FROM outlog_attempts WHERE consumer = ?1 AND event_id = o.event_id)`
+	return store.Found(q.QueryRowContext(ctx, query, relay, position), new(int))
 }

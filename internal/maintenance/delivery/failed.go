@@ -58,7 +58,9 @@ func (s Failures) where() string {
 
 	where += ` AND ` + s.Condition
 	if s.Filter != (Filter{}) {
-		where += ` AND EXISTS (SELECT 1 FROM outbox o WHERE o.position = outlog_parked.position AND ` + matches("outlog_parked.status") + `)`
+		where += ` AND EXISTS (
+			SELECT 1 FROM outbox o
+			WHERE o.position = outlog_parked.position AND ` + matches("outlog_parked.status") + `)`
 	}
 
 	if s.EventID != "" {
@@ -87,13 +89,17 @@ type Key struct {
 
 // Keys returns the keys of the selected events, ordered by consumer and position.
 func (s Failures) Keys(ctx context.Context, q store.Querier) ([]Key, error) {
-	return store.All(ctx, q, func(rows *sql.Rows, k *Key) error { return rows.Scan(&k.Consumer, &k.EventID, &k.Position, &k.Dead) },
-		`SELECT consumer, event_id, position, state = 'dead' `+s.from()+` ORDER BY consumer, position`, s.args()...)
+	query := `SELECT consumer, event_id, position, state = 'dead' ` + s.from() + ` ORDER BY consumer, position`
+	scan := func(rows *sql.Rows, k *Key) error {
+		return rows.Scan(&k.Consumer, &k.EventID, &k.Position, &k.Dead)
+	}
+	return store.All(ctx, q, scan, query, s.args()...)
 }
 
 // Consumers returns the sorted names of the consumers at which the selected events are parked.
 func (s Failures) Consumers(ctx context.Context, q store.Querier) ([]string, error) {
-	return store.All(ctx, q, scanOne[string], `SELECT DISTINCT consumer `+s.from()+` ORDER BY consumer`, s.args()...)
+	query := `SELECT DISTINCT consumer ` + s.from() + ` ORDER BY consumer`
+	return store.All(ctx, q, scanOne[string], query, s.args()...)
 }
 
 // DeadLetter is a delivery that is dead or waits for a retry, or an invalid row.
@@ -122,16 +128,24 @@ var selectWaiting = `(SELECT count(*) FROM outlog_parked b WHERE ` + parked.Bloc
 
 // List returns up to limit of the selected events, ordered by consumer and position.
 func (s Failures) List(ctx context.Context, q store.Querier, limit int) ([]DeadLetter, error) {
-	return store.All(ctx, q, func(rows *sql.Rows, d *DeadLetter) error {
-		var at int64
-		err := rows.Scan(&d.Consumer, &d.EventID, &d.Type, &d.AggregateType, &d.AggregateID, &d.AggregateVersion, &d.Position,
-			&d.Attempts, &d.Error, &d.Fingerprint, &at, &d.Waiting, &d.Retrying)
-		d.Error, d.FailedAt = retry.FirstLine(d.Error), instant(at)
+	query := `
+		SELECT k.consumer, k.event_id, coalesce(o.type, ''), k.aggregate_type, k.aggregate_id,
+			coalesce(o.aggregate_version, 0), k.position, k.attempts, k.last_error, k.fingerprint,
+			k.failed_at, ` + selectWaiting + `, k.state <> 'dead'
+		FROM (SELECT * ` + s.from() + ` ORDER BY consumer, position LIMIT ?4) k
+		LEFT JOIN outbox o ON o.position = k.position
+		ORDER BY k.consumer, k.position`
+
+	scan := func(rows *sql.Rows, d *DeadLetter) error {
+		var failedAt int64
+		err := rows.Scan(&d.Consumer, &d.EventID, &d.Type, &d.AggregateType, &d.AggregateID,
+			&d.AggregateVersion, &d.Position, &d.Attempts, &d.Error, &d.Fingerprint,
+			&failedAt, &d.Waiting, &d.Retrying)
+		d.Error = retry.FirstLine(d.Error)
+		d.FailedAt = instant(failedAt)
 		return err
-	}, `SELECT k.consumer, k.event_id, coalesce(o.type, ''), k.aggregate_type, k.aggregate_id, coalesce(o.aggregate_version, 0), k.position,
-			k.attempts, k.last_error, k.fingerprint, k.failed_at, `+selectWaiting+`, k.state <> 'dead'
-		FROM (SELECT * `+s.from()+` ORDER BY consumer, position LIMIT ?4) k
-		LEFT JOIN outbox o ON o.position = k.position ORDER BY k.consumer, k.position`, s.limited(limit)...)
+	}
+	return store.All(ctx, q, scan, query, s.limited(limit)...)
 }
 
 // DeadGroup holds the dead letters of one consumer that have the same fingerprint.
@@ -173,12 +187,15 @@ const comparedErrors = 1000
 func (s Failures) labelGroups(ctx context.Context, q store.Querier, groups []DeadGroup) error {
 	type key struct{ consumer, fingerprint string }
 	errorsOf := map[key][]string{}
-	_, err := store.All(ctx, q, func(rows *sql.Rows, k *key) error {
+	collect := func(rows *sql.Rows, k *key) error {
 		var text string
 		err := rows.Scan(&k.consumer, &k.fingerprint, &text)
 		errorsOf[*k] = append(errorsOf[*k], text)
 		return err
-	}, `SELECT consumer, fingerprint, last_error `+s.from()+` LIMIT ?4`, s.limited(comparedErrors)...)
+	}
+
+	query := `SELECT consumer, fingerprint, last_error ` + s.from() + ` LIMIT ?4`
+	_, err := store.All(ctx, q, collect, query, s.limited(comparedErrors)...)
 	if err != nil {
 		return err
 	}
@@ -190,7 +207,10 @@ func (s Failures) labelGroups(ctx context.Context, q store.Querier, groups []Dea
 		for _, text := range read {
 			label.Add(text)
 		}
-		if g.Count > max(int64(len(read)), 1) {
+
+		// If some errors were not read, the label may show only what the fingerprint guarantees.
+		hasUnreadErrors := g.Count > max(int64(len(read)), 1)
+		if hasUnreadErrors {
 			label.AddSimilar(g.Answer, g.Status, g.Fingerprint)
 		}
 		groups[i].Label = label.String()
@@ -200,24 +220,39 @@ func (s Failures) labelGroups(ctx context.Context, q store.Querier, groups []Dea
 
 // readGroups returns the groups without their labels.
 func (s Failures) countGroups(ctx context.Context, q store.Querier) ([]DeadGroup, error) {
-	return store.All(ctx, q, func(rows *sql.Rows, g *DeadGroup) error {
+	// The column newest finds a group's latest event: it is the time of the failure, followed by
+	// the 26 characters of the event id.
+	query := `
+		SELECT k.consumer, k.fingerprint, g.n, g.first, g.last, k.event_id, k.last_error, k.status
+		FROM (
+			SELECT consumer, fingerprint, count(*) AS n, min(failed_at) AS first, max(failed_at) AS last,
+				max(failed_at || event_id) AS newest
+			` + s.from() + `
+			GROUP BY consumer, fingerprint) g
+		JOIN outlog_parked k ON k.consumer = g.consumer AND k.event_id = substr(g.newest, -26)
+		ORDER BY k.consumer, g.n DESC, k.fingerprint`
+
+	scan := func(rows *sql.Rows, g *DeadGroup) error {
 		var first, last int64
 		err := rows.Scan(&g.Consumer, &g.Fingerprint, &g.Count, &first, &last, &g.SampleEventID, &g.Answer, &g.Status)
 		g.First = instant(first)
 		g.Last = instant(last)
 		g.SampleError = retry.FirstLine(g.Answer)
 		return err
-	}, `SELECT k.consumer, k.fingerprint, g.n, g.first, g.last, k.event_id, k.last_error, k.status
-		FROM (SELECT consumer, fingerprint, count(*) AS n, min(failed_at) AS first, max(failed_at) AS last, max(failed_at || event_id) AS newest
-		        `+s.from()+` GROUP BY consumer, fingerprint) g
-		JOIN outlog_parked k ON k.consumer = g.consumer AND k.event_id = substr(g.newest, -26)
-		ORDER BY k.consumer, g.n DESC, k.fingerprint`, s.args()...)
+	}
+	return store.All(ctx, q, scan, query, s.args()...)
 }
 
 // CountBlocked counts the events that wait behind the selected events.
 func (s Failures) CountBlocked(ctx context.Context, q store.Querier) (n int64, err error) {
-	err = q.QueryRowContext(ctx, `SELECT coalesce(sum(`+selectWaiting+`), 0)
-		FROM (SELECT consumer, aggregate_type, aggregate_id, state, delay_us, min(position) AS position
-			`+s.from()+` AND `+parked.CanBlock("outlog_parked")+` GROUP BY +aggregate_id, aggregate_type, consumer) k`, s.args()...).Scan(&n)
+	// Only the first blocker of each aggregate is used, so that no event is counted twice.
+	query := `
+		SELECT coalesce(sum(` + selectWaiting + `), 0)
+		FROM (
+			SELECT consumer, aggregate_type, aggregate_id, state, delay_us, min(position) AS position
+			` + s.from() + ` AND ` + parked.CanBlock("outlog_parked") + `
+			GROUP BY +aggregate_id, aggregate_type, consumer) k`
+
+	err = q.QueryRowContext(ctx, query, s.args()...).Scan(&n)
 	return n, err
 }

@@ -7,6 +7,7 @@ import (
 	"errors"
 	"fmt"
 	"slices"
+	"strings"
 	"time"
 
 	"outlog/internal/base/private"
@@ -60,109 +61,221 @@ type Page struct {
 // The queries of a Page have these parameters: ?1 is the consumer, ?2 the fingerprint, ?3 the limit,
 // ?4 the offset, and ?5 to ?10 the Filter. They all return the columns that scanDelivery reads.
 const (
-	eventColumns  = `o.event_id, o.position, o.type, o.aggregate_type, o.aggregate_id, o.aggregate_version, o.created_at, o.headers`
-	parkedColumns = eventColumns + `, ` + rowColumns + `, k.attempts, k.status, k.duration_us, k.last_error, nullif(k.failed_at, 0), iif(k.failing_since > 0, k.failing_since, o.position)`
-	noRow         = `, '', 0, 0, 0, 0, 0, NULL, 0`
-	onePage       = ` LIMIT ?3 OFFSET ?4`
+	eventColumns = `o.event_id, o.position, o.type, o.aggregate_type, o.aggregate_id, o.aggregate_version,
+		o.created_at, o.headers`
+
+	parkedColumns = eventColumns + `, ` + rowColumns + `,
+		k.attempts, k.status, k.duration_us, k.last_error, nullif(k.failed_at, 0),
+		iif(k.failing_since > 0, k.failing_since, o.position)`
+
+	// notParkedColumns replaces parkedRowColumns for an event that is not parked.
+	noRow = `, '', 0, 0, 0, 0, 0, NULL, 0`
+
+	onePage = ` LIMIT ?3 OFFSET ?4`
 )
 
-var fromParked = ` FROM outlog_parked k CROSS JOIN outbox o ON o.position = k.position WHERE k.consumer = ?1 AND (?2 = '' OR k.fingerprint = ?2) AND ` + matches("k.status") + ` AND `
-
-// waitingIn selects enough parked events of a state that have not failed to fill a page.
-func waitingIn(state parked.State) string {
-	return `SELECT * FROM (SELECT ` + parkedColumns + fromParked + `k.state = '` + string(state) + `' AND k.failing_since = 0 ORDER BY k.position LIMIT ?3 + ?4) UNION ALL `
+// selectParkedWhere returns a query for a Page's parked events that meet a condition.
+func selectParkedWhere(condition string) string {
+	return `
+		SELECT ` + parkedColumns + `
+		FROM outlog_parked k
+		CROSS JOIN outbox o ON o.position = k.position
+		WHERE k.consumer = ?1
+			AND (?2 = '' OR k.fingerprint = ?2)
+			AND ` + matches("k.status") + `
+			AND ` + condition
 }
 
-// deliveryQueries has the query of each state. None reads more than its page needs, apart from
+// selectWaitingPage returns the query for waiting deliveries. It merges the unread events with the
+// parked events that have not failed, and reads only enough of each kind to fill the page.
+func selectWaitingPage() string {
+	var parts []string
+	for _, state := range []parked.State{parked.Running, parked.Retrying, parked.Blocked, parked.Delayed} {
+		selectParked := selectParkedWhere(`k.state = '` + string(state) + `' AND k.failing_since = 0`)
+		parts = append(parts, `SELECT * FROM (`+selectParked+` ORDER BY k.position LIMIT ?3 + ?4)`)
+	}
+
+	selectUnread := `SELECT ` + eventColumns + noRow + `, 0, 0, 0, '', NULL, o.position` +
+		fromLog + isUnread + ` AND NOT ` + parked.IsSuperseded + ` AND ` + matches("0")
+	parts = append(parts, `SELECT * FROM (`+selectUnread+` ORDER BY o.position LIMIT ?3 + ?4)`)
+
+	const orderByPosition = ` ORDER BY 2`
+	return strings.Join(parts, ` UNION ALL `) + orderByPosition + onePage
+}
+
+// pageQueries has the query for each state. No query reads more rows than its page needs, apart from
 // events of other types.
 var deliveryQueries = map[State]string{
-	Dead:    `SELECT ` + parkedColumns + fromParked + `k.state = 'dead' ORDER BY k.position` + onePage,
-	Failing: `SELECT ` + parkedColumns + fromParked + `k.failing_since > 0 ORDER BY k.failing_since` + onePage,
-	Waiting: waitingIn(parked.Running) + waitingIn(parked.Retrying) + waitingIn(parked.Blocked) + waitingIn(parked.Delayed) +
-		`SELECT * FROM (SELECT ` + eventColumns + noRow + `, 0, 0, 0, '', NULL, o.position` + fromLog + isUnread + ` AND NOT ` + parked.IsSuperseded + ` AND ` + matches("0") + ` ORDER BY o.position LIMIT ?3 + ?4) ORDER BY 2` + onePage,
-	Delivered: `SELECT ` + eventColumns + noRow + `, r.attempt, r.status, r.duration_us, r.answer, r.at, -r.at
-		FROM outlog_responses r CROSS JOIN outbox o ON o.position = r.position WHERE r.consumer = ?1 AND r.failed = 0 AND ?2 = '' AND ` + matches("r.status") + ` ORDER BY r.seq DESC` + onePage,
+	Dead:    selectParkedWhere(`k.state = 'dead'`) + ` ORDER BY k.position` + onePage,
+	Failing: selectParkedWhere(`k.failing_since > 0`) + ` ORDER BY k.failing_since` + onePage,
+	Waiting: selectWaitingPage(),
+	Delivered: `
+		SELECT ` + eventColumns + noRow + `, r.attempt, r.status, r.duration_us, r.answer, r.at, -r.at
+		FROM outlog_responses r
+		CROSS JOIN outbox o ON o.position = r.position
+		WHERE r.consumer = ?1 AND r.failed = 0 AND ?2 = '' AND ` + matches("r.status") + `
+		ORDER BY r.seq DESC` + onePage,
 }
 
-// deliveredFromLog is for consumers without a response for each success: those that apply events in the
-// database, those of earlier versions, and many targets.
-var deliveredFromLog = `WITH r AS MATERIALIZED (SELECT position, attempt, status, duration_us, answer, max(at) AS at FROM outlog_responses
-		WHERE consumer = ?1 AND failed = 0 GROUP BY position)
-	SELECT ` + eventColumns + noRow + `, coalesce(r.attempt, EXISTS (SELECT 1 FROM outlog_responses WHERE consumer = ?1 AND failed = 0)), coalesce(r.status, 0), coalesce(r.duration_us, 0), coalesce(r.answer, ''),
-		coalesce(r.at, (SELECT applied_at FROM outlog_inbox i WHERE i.consumer = ?1 AND i.event_id = o.event_id)), -o.created_at
-	FROM (SELECT ` + eventColumns + fromLog + wasOffered + ` AND ?2 = '' AND NOT ` + wasNotSent + ` AND ` + matches("coalesce((SELECT status FROM r WHERE ?8 > 0 AND r.position = o.position), 0)") + `
-		ORDER BY o.position DESC` + onePage + `) o LEFT JOIN r USING (position) ORDER BY o.position DESC`
+// selectDeliveredFromLog lists the delivered events of a consumer that does not store a response for
+// each success. That is so if it applies events in the database, if an earlier version ran it, or
+// if the log has many targets.
+var deliveredFromLog = `
+	WITH r AS MATERIALIZED (
+		SELECT position, attempt, status, duration_us, answer, max(at) AS at
+		FROM outlog_responses
+		WHERE consumer = ?1 AND failed = 0
+		GROUP BY position)
+	SELECT ` + eventColumns + noRow + `,
+		coalesce(r.attempt, EXISTS (SELECT 1 FROM outlog_responses WHERE consumer = ?1 AND failed = 0)),
+		coalesce(r.status, 0),
+		coalesce(r.duration_us, 0),
+		coalesce(r.answer, ''),
+		coalesce(r.at, (SELECT applied_at FROM outlog_inbox i WHERE i.consumer = ?1 AND i.event_id = o.event_id)),
+		-o.created_at
+	FROM (
+		SELECT ` + eventColumns + fromLog + wasOffered + `
+			AND ?2 = ''
+			AND NOT ` + wasNotSent + `
+			AND ` + matches("coalesce((SELECT status FROM r WHERE ?8 > 0 AND r.position = o.position), 0)") + `
+		ORDER BY o.position DESC` + onePage + `) o
+	LEFT JOIN r USING (position)
+	ORDER BY o.position DESC`
 
 // List returns the page: delivered events newest first, all others oldest first.
 func (s Page) List(ctx context.Context, db *store.DB) ([]Delivery, error) {
-	query, ok := deliveryQueries[s.State]
-	if !ok {
+	if _, ok := deliveryQueries[s.State]; !ok {
 		return nil, fmt.Errorf("%w %q; use waiting, failing, dead or delivered", ErrState, s.State)
 	}
-	if s.State == Delivered {
-		var complete bool
-		if err := private.Reader(db).QueryRowContext(ctx, `SELECT EXISTS (SELECT 1 FROM outlog_responses WHERE consumer = ? AND failed = 0)
-			AND (SELECT count(*) FROM outlog_consumers) <= ?`, s.Consumer, parked.FewTargets).Scan(&complete); err != nil {
-			return nil, fmt.Errorf("list %s deliveries: %w", s.State, err)
-		}
-		if !complete {
-			query = deliveredFromLog
-		}
+
+	deliveries, err := s.read(ctx, db)
+	if err != nil {
+		return nil, fmt.Errorf("list %s deliveries: %w", s.State, err)
+	}
+	return deliveries, nil
+}
+
+func (s Page) read(ctx context.Context, db *store.DB) ([]Delivery, error) {
+	query, err := s.chooseQuery(ctx, private.Reader(db))
+	if err != nil {
+		return nil, err
 	}
 	facts, err := factsOfConsumer(ctx, private.Reader(db), s.Consumer)
 	if err != nil {
-		return nil, fmt.Errorf("list %s deliveries: %w", s.State, err)
+		return nil, err
 	}
 	facts.unparked = s.State
-	list, err := store.All(ctx, private.Reader(db), func(rows *sql.Rows, d *Delivery) error {
-		var created, micros int64
-		var at sql.Null[int64]
-		event := []any{&d.EventID, &d.Position, &d.Type, &d.AggregateType, &d.AggregateID, &d.AggregateVersion, &created, &d.headers}
-		err := rows.Scan(slices.Concat(event, facts.row.fields(), []any{&d.Attempts, &d.Status, &micros, &d.Answer, &at, &d.order})...)
+
+	scan := func(rows *sql.Rows, d *Delivery) error {
 		d.Consumer = s.Consumer
 		d.Facts = facts
-		d.Standing = facts.At(db.Now())
-		if d.Answer == parked.BlockedReason && d.Why != EarlierEvent { // its row keeps that text when its turn comes
-			d.Answer = ""
-		}
-		d.CreatedAt = instant(created)
-		d.Duration = time.Duration(micros) * time.Microsecond
-		d.At = optional(at)
-		d.NextAt = optional(facts.row.next)
-		return err
-	}, query, append([]any{s.Consumer, s.Fingerprint, s.Limit, s.Offset}, s.args()...)...)
+		return scanDelivery(rows, d, db.Now())
+	}
+	args := append([]any{s.Consumer, s.Fingerprint, s.Limit, s.Offset}, s.Filter.args()...)
+	deliveries, err := store.All(ctx, private.Reader(db), scan, query, args...)
 	if err != nil {
-		return nil, fmt.Errorf("list %s deliveries: %w", s.State, err)
+		return nil, err
 	}
 
-	for i := 0; s.State == Waiting && i < len(list); i++ {
-		d := &list[i]
-		event := outbox.Record{Position: d.Position, EventID: d.EventID, RawHeaders: d.headers, CreatedAt: d.CreatedAt}
-		if err := d.Facts.AddDelay(ctx, private.Reader(db), s.Consumer, &event, db.Now()); err != nil {
-			return nil, fmt.Errorf("list %s deliveries: %w", s.State, err)
+	if s.State == Waiting {
+		for i := range deliveries {
+			if err := deliveries[i].applyNotBefore(ctx, db); err != nil {
+				return nil, err
+			}
 		}
-		d.Standing = d.Facts.At(db.Now())
 	}
-	return list, nil
+	return deliveries, nil
 }
 
-// Across returns the page for several consumers and states instead of its own. The states follow
-// each other. It reads Offset more deliveries of each than it returns.
-func (s Page) Across(ctx context.Context, db *store.DB, consumers []string, states []State) (all []Delivery, err error) {
-	one := s
-	one.Offset, one.Limit = 0, s.Offset+s.Limit
-	for _, one.State = range states {
-		first := len(all)
-		for _, one.Consumer = range consumers {
-			list, err := one.List(ctx, db)
+// chooseQuery returns the page's query. Delivered events are listed from the stored responses if the
+// consumer stores one for each success, and otherwise from the log.
+func (s Page) chooseQuery(ctx context.Context, q store.Querier) (string, error) {
+	if s.State != Delivered {
+		return deliveryQueries[s.State], nil
+	}
+
+	const query = `
+		SELECT EXISTS (SELECT 1 FROM outlog_responses WHERE consumer = ? AND failed = 0)
+			AND (SELECT count(*) FROM outlog_consumers) <= ?`
+	var storesEachResponse bool
+	if err := q.QueryRowContext(ctx, query, s.Consumer, parked.FewTargets).Scan(&storesEachResponse); err != nil {
+		return "", err
+	}
+
+	if storesEachResponse {
+		return deliveryQueries[Delivered], nil
+	}
+	return deliveredFromLog, nil
+}
+
+// scanDelivery reads one row of a page's query into d, which already has its consumer's facts.
+func scanDelivery(rows *sql.Rows, d *Delivery, now time.Time) error {
+	var createdAt, durationMicros int64
+	var lastAttemptAt sql.Null[int64]
+	eventFields := []any{
+		&d.EventID, &d.Position, &d.Type, &d.AggregateType, &d.AggregateID, &d.AggregateVersion,
+		&createdAt, &d.headers,
+	}
+	attemptFields := []any{&d.Attempts, &d.Status, &durationMicros, &d.Answer, &lastAttemptAt, &d.order}
+	if err := rows.Scan(slices.Concat(eventFields, d.Facts.row.fields(), attemptFields)...); err != nil {
+		return err
+	}
+
+	d.CreatedAt = instant(createdAt)
+	d.Duration = time.Duration(durationMicros) * time.Microsecond
+	d.At = optional(lastAttemptAt)
+	d.NextAt = optional(d.Facts.row.next)
+	d.Standing = d.Facts.At(now)
+
+	// A parked row keeps this text after the event has been unblocked.
+	if d.Answer == parked.BlockedReason && d.Why != EarlierEvent {
+		d.Answer = ""
+	}
+	return nil
+}
+
+// applyNotBefore updates the status of a waiting delivery whose event may be delayed or superseded.
+func (d *Delivery) applyNotBefore(ctx context.Context, db *store.DB) error {
+	event := outbox.Record{
+		Position:   d.Position,
+		EventID:    d.EventID,
+		RawHeaders: d.headers,
+		CreatedAt:  d.CreatedAt,
+	}
+	if err := d.Facts.AddDelay(ctx, private.Reader(db), d.Consumer, &event, db.Now()); err != nil {
+		return err
+	}
+
+	d.Standing = d.Facts.At(db.Now())
+	return nil
+}
+
+// ListAcross is like List for several consumers and states, and ignores p.Consumer and p.State. The
+// result is grouped by state, in the given order. It reads up to Offset+Limit deliveries for each
+// combination, because the offset applies to the merged list.
+func (s Page) Across(ctx context.Context, db *store.DB, consumers []string, states []State) ([]Delivery, error) {
+	end := s.Offset + s.Limit
+	part := s
+	part.Offset = 0
+	part.Limit = end
+
+	var merged []Delivery
+	for _, state := range states {
+		var sameState []Delivery
+		for _, consumer := range consumers {
+			part.State = state
+			part.Consumer = consumer
+			deliveries, err := part.List(ctx, db)
 			if err != nil {
 				return nil, err
 			}
-			all = append(all, list...)
+			sameState = append(sameState, deliveries...)
 		}
-		slices.SortStableFunc(all[first:], func(a, b Delivery) int { return cmp.Compare(a.order, b.order) })
+
+		slices.SortStableFunc(sameState, func(a, b Delivery) int { return cmp.Compare(a.order, b.order) })
+		merged = append(merged, sameState...)
 	}
-	return all[min(s.Offset, len(all)):min(one.Limit, len(all))], nil
+	return merged[min(s.Offset, len(merged)):min(end, len(merged))], nil
 }
 
 // ProcessedEvent is an event that a consumer has delivered, or has skipped for the reason Filtered
@@ -178,10 +291,15 @@ type Offered struct {
 func ListOffered(
 	ctx context.Context, q store.Querier, name string, first, beyond, since, until int64,
 ) ([]Offered, error) {
-	return store.All(ctx, q, func(rows *sql.Rows, e *Offered) error { return rows.Scan(&e.Position, &e.Skipped) },
-		`SELECT o.position, `+wasNotSent+fromLog+`o.position >= ?2 AND o.position < ?3 AND o.created_at BETWEEN ?4 AND ?5 AND `+wasOffered+`
-			AND NOT `+parked.IsSuperseded+` ORDER BY o.position`,
-		name, first, beyond, since, until)
+	query := `
+		SELECT o.position, ` + wasNotSent + fromLog + `o.position >= ?2 AND o.position < ?3
+			AND o.created_at BETWEEN ?4 AND ?5
+			AND ` + wasOffered + `
+			AND NOT ` + parked.IsSuperseded + `
+		ORDER BY o.position`
+
+	scan := func(rows *sql.Rows, e *Offered) error { return rows.Scan(&e.Position, &e.Skipped) }
+	return store.All(ctx, q, scan, query, name, first, beyond, since, until)
 }
 
 // UndeliveredCount counts a consumer's undelivered events of one type.
@@ -196,18 +314,38 @@ type Undelivered struct {
 // CountUndelivered counts a consumer's waiting, failing and dead events by type. The counts are
 // exact, so it reads all those events.
 func CountUndelivered(ctx context.Context, q store.Querier, name string) ([]Undelivered, error) {
-	return store.All(ctx, q, func(rows *sql.Rows, u *Undelivered) error { return rows.Scan(&u.Type, &u.Open, &u.Dead, &u.Delayed) },
-		`SELECT type, sum(NOT dead), sum(dead), sum(delayed AND NOT dead) FROM (
-			SELECT o.type, 0 AS dead, `+parked.HasNotBefore+` AS delayed`+fromLog+isUnread+` AND NOT `+parked.IsSuperseded+`
-			UNION ALL SELECT o.type, k.state = 'dead', `+parked.HasNotBefore+`
-			FROM outlog_parked k CROSS JOIN outbox o ON o.position = k.position WHERE k.consumer = ?1) GROUP BY type`, name)
+	query := `
+		SELECT type, sum(NOT dead), sum(dead), sum(delayed AND NOT dead)
+		FROM (
+			SELECT o.type, 0 AS dead, ` + parked.HasNotBefore + ` AS delayed
+			` + fromLog + isUnread + ` AND NOT ` + parked.IsSuperseded + `
+			UNION ALL
+			SELECT o.type, k.state = 'dead', ` + parked.HasNotBefore + `
+			FROM outlog_parked k
+			CROSS JOIN outbox o ON o.position = k.position
+			WHERE k.consumer = ?1)
+		GROUP BY type`
+
+	scan := func(rows *sql.Rows, u *Undelivered) error {
+		return rows.Scan(&u.Type, &u.Open, &u.Dead, &u.Delayed)
+	}
+	return store.All(ctx, q, scan, query, name)
 }
 
 // CountInSkippedRanges counts the events that a consumer has skipped for the reason InSkippedRange.
 // It reads all events of those ranges.
 func CountLeftOut(ctx context.Context, q store.Querier, name string) (n int64, err error) {
-	err = q.QueryRowContext(ctx, `SELECT count(DISTINCT o.position) FROM outlog_consumers c CROSS JOIN outlog_skips s CROSS JOIN outbox o
-		WHERE c.name = ?1 AND s.consumer = ?1 AND `+inSkip+` AND `+takes+` AND NOT `+parked.IsFinishedOrParked, name).Scan(&n)
+	query := `
+		SELECT count(DISTINCT o.position)
+		FROM outlog_consumers c
+		CROSS JOIN outlog_skips s
+		CROSS JOIN outbox o
+		WHERE c.name = ?1 AND s.consumer = ?1
+			AND ` + inSkip + `
+			AND ` + takes + `
+			AND NOT ` + parked.IsFinishedOrParked
+
+	err = q.QueryRowContext(ctx, query, name).Scan(&n)
 	return n, err
 }
 
@@ -217,29 +355,54 @@ func CountLeftOut(ctx context.Context, q store.Querier, name string) (n int64, e
 func CountPassedOver(
 	ctx context.Context, q store.Querier, name, earlier string,
 ) (n, first int64, err error) {
-	err = q.QueryRowContext(ctx, `SELECT count(DISTINCT o.position), coalesce(min(o.position), 0) FROM outlog_consumers c CROSS JOIN outlog_skips s CROSS JOIN outbox o
-		WHERE c.name = ?1 AND s.consumer = ?1 AND s.type <> '' AND `+inSkip+` AND `+takes+` AND NOT `+consumerstate.RoutesType("o.type", "?2")+` AND NOT `+parked.IsFinishedOrParked,
-		name, earlier).Scan(&n, &first)
+	query := `
+		SELECT count(DISTINCT o.position), coalesce(min(o.position), 0)
+		FROM outlog_consumers c
+		CROSS JOIN outlog_skips s
+		CROSS JOIN outbox o
+		WHERE c.name = ?1 AND s.consumer = ?1 AND s.type <> ''
+			AND ` + inSkip + `
+			AND ` + takes + `
+			AND NOT ` + consumerstate.RoutesType("o.type", "?2") + `
+			AND NOT ` + parked.IsFinishedOrParked
+
+	err = q.QueryRowContext(ctx, query, name, earlier).Scan(&n, &first)
 	return n, first, err
 }
 
 // CountOvertaken counts a consumer's overtaken events after a position (see Overtaken), and
 // returns when the earliest was appended.
 func CountOvertaken(ctx context.Context, q store.Querier, name string, after int64) (n int64, since time.Time, err error) {
+	const query = `
+		SELECT count(*), coalesce(min(o.created_at), 0)
+		` + fromLog + `o.position > ?2 AND o.position <= c.ahead_through AND ` + isOvertaken
+
 	var at int64
-	err = q.QueryRowContext(ctx, `SELECT count(*), coalesce(min(o.created_at), 0)`+fromLog+`o.position > ?2 AND o.position <= c.ahead_through AND `+isOvertaken,
-		name, after).Scan(&n, &at)
+	err = q.QueryRowContext(ctx, query, name, after).Scan(&n, &at)
 	return n, instant(at), err
 }
 
 // PreviewReset returns how many events a reset of the consumer's cursor to a position would skip,
 // and how many it would repeat.
 func CountReset(ctx context.Context, q store.Querier, name string, to int64) (skipped, repeated int64, err error) {
-	err = q.QueryRowContext(ctx, `SELECT (SELECT count(*)`+fromLog+`o.position <= ?2 AND `+isUnread+`)
-			+ (SELECT count(*) FROM outlog_consumers c CROSS JOIN outlog_parked k WHERE c.name = ?1 AND c.resendable
-				AND (c.position < ?2 OR ?2 >= (SELECT max(position) FROM outbox))
-				AND k.consumer = ?1 AND k.position <= ?2 AND k.state <> 'dead'),
-		(SELECT count(*)`+fromLog+`o.position > ?2 AND o.position <= max(c.position, c.ahead_through) AND `+takes+`
-			AND (o.position <= c.position OR `+parked.IsFinishedOrParked+`))`, name, to).Scan(&skipped, &repeated)
+	countSkippedUnread := `SELECT count(*)` + fromLog + `o.position <= ?2 AND ` + isUnread
+
+	// A resendable consumer also skips parked events, if it is reset forward or to the log's head.
+	const countSkippedParked = `
+		SELECT count(*)
+		FROM outlog_consumers c
+		CROSS JOIN outlog_parked k
+		WHERE c.name = ?1 AND c.resendable
+			AND (c.position < ?2 OR ?2 >= (SELECT max(position) FROM outbox))
+			AND k.consumer = ?1 AND k.position <= ?2 AND k.state <> 'dead'`
+
+	countRepeated := `
+		SELECT count(*)` + fromLog + `o.position > ?2
+			AND o.position <= max(c.position, c.ahead_through)
+			AND ` + takes + `
+			AND (o.position <= c.position OR ` + parked.IsFinishedOrParked + `)`
+
+	query := `SELECT (` + countSkippedUnread + `) + (` + countSkippedParked + `), (` + countRepeated + `)`
+	err = q.QueryRowContext(ctx, query, name, to).Scan(&skipped, &repeated)
 	return skipped, repeated, err
 }

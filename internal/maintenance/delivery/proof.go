@@ -33,6 +33,10 @@ func (p *Proof) IsParked(position int64) bool {
 	return p.parked[position/64]&(1<<(position%64)) != 0
 }
 
+func (p *Proof) markParked(position int64) {
+	p.parked[position/64] |= 1 << (position % 64)
+}
+
 // Prove reads every parked row, and returns a Proof. All reads of q must see one snapshot. If the
 // rows contradict their control totals, the error matches sqlcode.ErrDamaged.
 func Prove(ctx context.Context, q store.Querier) (*Proof, error) {
@@ -41,26 +45,38 @@ func Prove(ctx context.Context, q store.Querier) (*Proof, error) {
 	if p.Tallied, err = HasTallies(ctx, q); err != nil {
 		return nil, err
 	}
-	var whole int64
-	err = q.QueryRowContext(ctx, `SELECT coalesce((`+Horizon+`), -1), coalesce(tally, 0)
-		- (SELECT coalesce(sum(created_at % 1000000007 + 2 * generation + paused), 0) FROM outlog_consumers) FROM outlog_meta`).Scan(&p.Horizon, &whole)
+
+	// The log's own total covers the list of consumers and the relays' parked events. Subtracting
+	// the consumers' weights leaves the total for the relays.
+	const selectHorizonAndRelayTotal = `
+		SELECT
+			coalesce((` + Horizon + `), -1),
+			coalesce(tally, 0)
+				- (SELECT coalesce(sum(created_at % 1000000007 + 2 * generation + paused), 0) FROM outlog_consumers)
+		FROM outlog_meta`
+	relays := queue{name: "relay"}
+	err = q.QueryRowContext(ctx, selectHorizonAndRelayTotal).Scan(&p.Horizon, &relays.tally)
 	if errors.Is(err, sql.ErrNoRows) {
-		return nil, damage.Errorf("the log has lost its own record")
+		return nil, damage.Errorf("the log's row in outlog_meta is missing")
 	}
 	if err != nil {
 		return nil, err
 	}
-	queues, err := store.All(ctx, q, func(rows *sql.Rows, c *queue) error { return rows.Scan(&c.name, &c.tally) },
-		`SELECT coalesce(name, ''), coalesce(tally + position, -1) FROM outlog_consumers`)
+
+	// A consumer's total is stored with its cursor subtracted, so that it covers the cursor too.
+	const selectConsumerTotals = `SELECT coalesce(name, ''), coalesce(tally + position, -1) FROM outlog_consumers`
+	scan := func(rows *sql.Rows, t *queue) error { return rows.Scan(&t.name, &t.tally) }
+	totals, err := store.All(ctx, q, scan, selectConsumerTotals)
 	if err != nil {
 		return nil, err
 	}
-	for _, c := range queues {
-		if err := p.add(ctx, q, c, "the unfinished events of "+c.name, `= ?1`); err != nil {
+
+	for _, total := range totals {
+		if err := p.add(ctx, q, total, "the unfinished events of "+total.name, `consumer = ?1`); err != nil {
 			return nil, err
 		}
 	}
-	if err := p.add(ctx, q, queue{"relay", whole}, "the targets", `IN (?1, 'relay:upstream')`); err != nil {
+	if err := p.add(ctx, q, relays, "the targets", `consumer IN (?1, 'relay:upstream')`); err != nil {
 		return nil, err
 	}
 	return p, nil
@@ -82,8 +98,12 @@ type queue struct {
 func (p *Proof) add(
 	ctx context.Context, q store.Querier, c queue, what, condition string,
 ) error {
-	rows, err := q.QueryContext(ctx, `SELECT coalesce(position, 0), coalesce(position * 1588635695 % 2147483647 * position % 1000000007 + 1, 0)
-		FROM outlog_parked NOT INDEXED WHERE consumer `+condition, c.name)
+	// The second column is the row's weight, calculated as in the triggers of schema.sql.
+	query := `
+		SELECT coalesce(position, 0), coalesce(position * 1588635695 % 2147483647 * position % 1000000007 + 1, 0)
+		FROM outlog_parked NOT INDEXED
+		WHERE ` + condition
+	rows, err := q.QueryContext(ctx, query, c.name)
 	if err != nil {
 		return err
 	}
@@ -95,8 +115,7 @@ func (p *Proof) add(
 			return err
 		}
 		sum += weight
-		position = max(position, 0)
-		p.parked[position/64] |= 1 << (position % 64)
+		p.markParked(max(position, 0)) // A damaged row may have a negative position.
 		p.Parked++
 	}
 	if err := rows.Err(); err != nil {
@@ -104,7 +123,7 @@ func (p *Proof) add(
 	}
 
 	if p.Tallied && sum != c.tally {
-		return damage.Errorf("the list of %s does not match its tally", what)
+		return damage.Errorf("the list of %s does not match its control total", what)
 	}
 	return nil
 }

@@ -78,12 +78,21 @@ func Outcomes(ctx context.Context, q store.Querier, eventID string, position int
 
 // These are conditions on the event with the alias o, for the consumer ?1.
 const (
-	isFiltered  = `EXISTS (SELECT 1 FROM outlog_inbox WHERE consumer = ?1 AND event_id = o.event_id AND applied_at = 0) > 0`
-	isOvertaken = `EXISTS (SELECT 1 FROM outlog_inbox WHERE consumer = ?1 AND event_id = o.event_id AND applied_at = ` + parked.Overtaken + `) > 0`
+	// An inbox row marks a filtered or overtaken event by a special value of applied_at.
+	isFiltered = `EXISTS (
+		SELECT 1 FROM outlog_inbox
+		WHERE consumer = ?1 AND event_id = o.event_id AND applied_at = 0) > 0`
+	isOvertaken = `EXISTS (
+		SELECT 1 FROM outlog_inbox
+		WHERE consumer = ?1 AND event_id = o.event_id AND applied_at = ` + parked.Overtaken + `) > 0`
+
 	// isCancelledSQL holds for an event that was superseded before it was sent.
 	isWithdrawn = `(` + parked.IsSuperseded + ` AND NOT ` + parked.WasAccepted + `)`
 	wasNotSent  = `(` + isFiltered + ` OR ` + isOvertaken + ` OR ` + isWithdrawn + `)`
-	inSkip      = `(s.type IN ('', o.type) OR o.type GLOB s.type) AND o.position > s.after_position AND o.position <= s.through_position`
+
+	// inSkippedRangeSQL holds if the row of outlog_skips with the alias s covers the event.
+	inSkip = `(s.type IN ('', o.type) OR o.type GLOB s.type)
+		AND o.position > s.after_position AND o.position <= s.through_position`
 
 	// WasHandledSQL holds if a handler has succeeded for the event, and its inbox row still exists.
 	WasHandled = parked.InInbox + ` AND NOT ` + parked.IsDiscarded + ` AND NOT ` + isWithdrawn

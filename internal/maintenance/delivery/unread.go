@@ -20,17 +20,31 @@ type reader struct {
 }
 
 func readerAt(ctx context.Context, q store.Querier, name string, cursor int64) (reader, error) {
+	const query = `SELECT ahead_through, types FROM outlog_consumers WHERE name = ?`
+
+	// A relay has no such row, and keeps the zero values.
 	r := reader{name: name, cursor: cursor}
-	_, err := store.Found(q.QueryRowContext(ctx, `SELECT ahead_through, types FROM outlog_consumers WHERE name = ?`, name), &r.ahead, &r.types)
+	_, err := store.Found(q.QueryRowContext(ctx, query, name), &r.ahead, &r.types)
 	return r, err
 }
 
 // eventsAfterCursorSQL selects the events after a cursor; logReader.args supplies its parameters.
 // Beyond ahead_through it checks only the inbox. The only rows there are discards that a reset has
 // kept.
-var afterCursor = `(SELECT position, ?4 = '' OR ` + consumerstate.RoutesEvent("o", "?4") + ` AS taken,
-		CASE WHEN position <= ?3 THEN ` + parked.IsFinishedOrParked + ` ELSE ?4 <> '' AND ` + parked.InInbox + ` END AS passed
-	FROM outbox o WHERE position > ?2 ORDER BY position LIMIT ?5)`
+var afterCursor = `(
+	SELECT
+		position,
+		?4 = '' OR ` + consumerstate.RoutesEvent("o", "?4") + ` AS subscribed,
+		CASE WHEN position <= ?3 THEN ` + parked.IsFinishedOrParked + `
+			ELSE ?4 <> '' AND ` + parked.InInbox + `
+		END AS finished_or_parked
+	FROM outbox o
+	WHERE position > ?2
+	ORDER BY position
+	LIMIT ?5)`
+
+// noLimit is the value of LIMIT with which SQLite returns all rows.
+const noLimit = -1
 
 // args returns the arguments with which eventsAfterCursorSQL selects up to limit events.
 func (r reader) first(n int64) []any {
@@ -39,22 +53,62 @@ func (r reader) first(n int64) []any {
 
 // scanLimit returns how many events after the cursor are examined. The events up to aheadThrough may
 // all be finished or parked, so they get an allowance in addition to CountLimit.
-func (r reader) limit() int64 { return CountLimit + 1 + min(max(r.ahead-r.cursor, 0), CountLimit) }
+func (r reader) limit() int64 {
+	eventsAhead := max(r.ahead-r.cursor, 0)
+	return CountLimit + 1 + min(eventsAhead, CountLimit)
+}
 
 // lagCounts is the result of scanning events after a cursor.
 type tally struct {
-	rows, taken, passed, unread int64
-	last, head                  int64           // the last position that was counted, and that of the log
-	oldest                      sql.Null[int64] // when the first unread event was appended
+	rows   int64
+	taken  int64
+	passed int64
+	unread int64 // These are subscribed, and neither finished nor parked.
+
+	last   int64
+	head   int64 // It is the last position of the log.
+	oldest sql.Null[int64]
 }
 
 func (r reader) tally(ctx context.Context, q store.Querier, limit int64) (t tally, err error) {
-	err = q.QueryRowContext(ctx, `SELECT n, n_taken, n_passed, n_unread, last, coalesce((SELECT max(position) FROM outbox), 0), (SELECT created_at FROM outbox WHERE position = first)
-		FROM (SELECT count(*) AS n, count(*) FILTER (WHERE taken) AS n_taken, count(*) FILTER (WHERE passed) AS n_passed,
-			count(*) FILTER (WHERE taken AND NOT passed) AS n_unread, coalesce(max(position), 0) AS last,
-			min(position) FILTER (WHERE taken AND NOT passed) AS first FROM `+afterCursor+`)`, r.first(limit)...).
-		Scan(&t.rows, &t.taken, &t.passed, &t.unread, &t.last, &t.head, &t.oldest)
+	query := `
+		SELECT n, n_subscribed, n_finished_or_parked, n_unread, last,
+			coalesce((SELECT max(position) FROM outbox), 0),
+			(SELECT created_at FROM outbox WHERE position = first)
+		FROM (
+			SELECT
+				count(*) AS n,
+				count(*) FILTER (WHERE subscribed) AS n_subscribed,
+				count(*) FILTER (WHERE finished_or_parked) AS n_finished_or_parked,
+				count(*) FILTER (WHERE subscribed AND NOT finished_or_parked) AS n_unread,
+				coalesce(max(position), 0) AS last,
+				min(position) FILTER (WHERE subscribed AND NOT finished_or_parked) AS first
+			FROM ` + afterCursor + `)`
+
+	err = q.QueryRowContext(ctx, query, r.first(limit)...).Scan(
+		&t.rows, &t.taken, &t.passed, &t.unread,
+		&t.last, &t.head, &t.oldest)
 	return t, err
+}
+
+// estimateLag counts the events up to scanLimit, and extrapolates the number of unread events to the
+// rest of the log. If it finds no unread event and allowFullScan is set, it counts the rest instead.
+func (r reader) estimateLag(ctx context.Context, q store.Querier, allowFullScan bool) (tally, error) {
+	counts, err := r.tally(ctx, q, r.limit())
+	if err != nil {
+		return counts, err
+	}
+	if counts.rows < r.limit() {
+		return counts, nil
+	}
+	if counts.unread == 0 && allowFullScan {
+		return r.tally(ctx, q, noLimit)
+	}
+
+	positionsScanned := float64(counts.last - r.cursor)
+	positionsLeft := float64(counts.head - counts.last)
+	counts.unread += int64(positionsLeft * float64(counts.taken) / positionsScanned)
+	return counts, nil
 }
 
 // ReadLag adds the unread events to the backlog. Call ReadParked first, in the same snapshot.
@@ -68,23 +122,18 @@ func (b *Backlog) ReadLag(
 	if err != nil {
 		return err
 	}
-	t, err := r.tally(ctx, q, r.limit())
-	stoppedEarly := err == nil && t.rows >= r.limit()
-	switch {
-	case stoppedEarly && t.unread == 0 && thorough:
-		t, err = r.tally(ctx, q, -1)
-	case stoppedEarly:
-		t.unread += int64(float64(t.head-t.last) * float64(t.taken) / float64(t.last-cursor))
+	t, err := r.estimateLag(ctx, q, thorough)
+	if err != nil {
+		return err
 	}
+
 	b.LagEvents = t.unread
 	b.Passed = t.passed
 	b.Waiting += t.unread
 	b.Due = t.unread + b.Parked - b.Later
 	if t.oldest.Valid {
-		b.LagSeconds = max(0, now.Sub(instant(t.oldest.V)).Seconds()) // the writer's clock may have been ahead
-	}
-	if err != nil {
-		return err
+		age := now.Sub(instant(t.oldest.V))
+		b.LagSeconds = max(0, age.Seconds()) // The writer's clock may have been ahead.
 	}
 	if b.Due == 0 && b.Parked == 0 {
 		return nil
@@ -104,13 +153,24 @@ func firstUnread(ctx context.Context, q store.Querier, name string, cursor int64
 	if err != nil {
 		return nil, err
 	}
-	return store.All(ctx, q, func(rows *sql.Rows, e *outbox.Record) error {
-		var at int64
-		err := rows.Scan(&e.Position, &at, &e.RawHeaders)
-		e.CreatedAt = instant(at)
+
+	query := `
+		SELECT position, created_at, headers
+		FROM outbox
+		WHERE position IN (
+			SELECT position FROM ` + afterCursor + `
+			WHERE subscribed AND NOT finished_or_parked
+			LIMIT ?6)
+		ORDER BY position`
+	args := append(r.first(r.limit()), fewest)
+
+	scan := func(rows *sql.Rows, e *outbox.Record) error {
+		var createdAt int64
+		err := rows.Scan(&e.Position, &createdAt, &e.RawHeaders)
+		e.CreatedAt = instant(createdAt)
 		return err
-	}, `SELECT position, created_at, headers FROM outbox WHERE position IN (SELECT position FROM `+afterCursor+` WHERE taken AND NOT passed LIMIT ?6)
-		ORDER BY position`, append(r.first(r.limit()), fewest)...)
+	}
+	return store.All(ctx, q, scan, query, args...)
 }
 
 // Recent counts the finished events near a target's cursor.
@@ -122,14 +182,27 @@ type Recent struct {
 // CountRecent counts the events that a target has delivered or filtered out, among the CountLimit
 // events on each side of its cursor. Each event costs up to three look-ups.
 func ReadRecent(ctx context.Context, q store.Querier, name string, cursor int64) (*Recent, error) {
-	var n Recent
+	const query = `
+		SELECT
+			count(*) FILTER (WHERE i.applied_at NOT IN (0, ` + parked.Overtaken + `)),
+			count(*) FILTER (WHERE i.applied_at = 0 AND NOT ` + parked.IsSuperseded + `)
+		FROM (
+			SELECT * FROM (
+				SELECT position, event_id FROM outbox WHERE position <= ?2 ORDER BY position DESC LIMIT ?4)
+			UNION ALL SELECT * FROM (
+				SELECT position, event_id FROM outbox WHERE position > ?2 AND position <= ?3 ORDER BY position LIMIT ?4)
+		) o
+		CROSS JOIN outlog_inbox i ON i.consumer = ?1 AND i.event_id = o.event_id
+		WHERE NOT ` + parked.IsDiscarded
+
 	r, err := readerAt(ctx, q, name, cursor)
-	if err == nil {
-		err = q.QueryRowContext(ctx, `SELECT count(*) FILTER (WHERE i.applied_at NOT IN (0, `+parked.Overtaken+`)), count(*) FILTER (WHERE i.applied_at = 0 AND NOT `+parked.IsSuperseded+`)
-			FROM (SELECT * FROM (SELECT position, event_id FROM outbox WHERE position <= ?2 ORDER BY position DESC LIMIT ?4)
-				UNION ALL SELECT * FROM (SELECT position, event_id FROM outbox WHERE position > ?2 AND position <= ?3 ORDER BY position LIMIT ?4)) o
-			CROSS JOIN outlog_inbox i ON i.consumer = ?1 AND i.event_id = o.event_id WHERE NOT `+parked.IsDiscarded, name, cursor, r.ahead, CountLimit).Scan(&n.Delivered, &n.Skipped)
+	if err != nil {
+		return nil, fmt.Errorf("count the recent deliveries of %s: %w", name, err)
 	}
+
+	var n Recent
+	result := q.QueryRowContext(ctx, query, name, cursor, r.ahead, CountLimit)
+	err = result.Scan(&n.Delivered, &n.Skipped)
 	if err != nil {
 		return nil, fmt.Errorf("count the recent deliveries of %s: %w", name, err)
 	}

@@ -103,14 +103,26 @@ type Facts struct {
 
 // parkedRow is a delivery's row in outlog_parked. Its state is empty if the event is not parked.
 type row struct {
-	state                                             parked.State
-	failing, forTime, unrouted, missed, ofPredecessor bool
-	startedAt                                         int64
-	next                                              sql.Null[int64]
+	state         parked.State
+	failing       bool
+	forTime       bool
+	unrouted      bool // See RouteRemoved.
+	missed        bool // See AppendedWithoutRoute.
+	ofPredecessor bool // See TenantReplaced.
+	startedAt     int64
+	next          sql.Null[int64]
 }
 
 // parkedRowColumns are the columns that parkedRow.scanTargets receives.
-const rowColumns = `state, failing_since > 0, ` + parked.AwaitsNotBefore + `, ` + parked.IsUnrouted + `, ` + parked.IsMissed + `, ` + parked.IsOfPredecessor + `, iif(state IN ('retrying', 'delayed'), next_attempt_at, NULL), started_at`
+const rowColumns = `
+	state,
+	failing_since > 0,
+	` + parked.AwaitsNotBefore + `,
+	` + parked.IsUnrouted + `,
+	` + parked.IsMissed + `,
+	` + parked.IsOfPredecessor + `,
+	iif(state IN ('retrying', 'delayed'), next_attempt_at, NULL),
+	started_at`
 
 func (r *row) fields() []any {
 	return []any{
@@ -149,11 +161,15 @@ func ReadFacts(
 
 	f.unparked = stateWithoutRow[outcome]
 	if f.unparked == Skipped {
-		err = q.QueryRowContext(ctx, `SELECT CASE WHEN `+isFiltered+` THEN ?3 WHEN `+isOvertaken+` THEN ?4 ELSE ?5 END FROM (SELECT ?2 AS event_id) o`,
-			name, eventID, Filtered, Overtaken, LeftOut).Scan(&f.leftOut)
+		const query = `
+			SELECT CASE WHEN ` + isFiltered + ` THEN ?3 WHEN ` + isOvertaken + ` THEN ?4 ELSE ?5 END
+			FROM (SELECT ?2 AS event_id) o`
+		err = q.QueryRowContext(ctx, query, name, eventID, Filtered, Overtaken, LeftOut).Scan(&f.leftOut)
 		return f, err
 	}
-	_, err = store.Found(q.QueryRowContext(ctx, `SELECT `+rowColumns+` FROM outlog_parked WHERE consumer = ? AND event_id = ?`, name, eventID), f.row.fields()...)
+
+	const query = `SELECT ` + rowColumns + ` FROM outlog_parked WHERE consumer = ? AND event_id = ?`
+	_, err = store.Found(q.QueryRowContext(ctx, query, name, eventID), f.row.fields()...)
 	return f, err
 }
 
@@ -174,9 +190,13 @@ func (f *Facts) AddDelay(ctx context.Context, q store.Querier, name string, r *o
 
 // factsOfConsumer returns the facts that all deliveries of a consumer share.
 func factsOfConsumer(ctx context.Context, q store.Querier, name string) (f Facts, err error) {
+	const query = `
+		SELECT paused, iif(running, coalesce((SELECT next_probe_at FROM outlog_progress WHERE consumer = name), 0), 0)
+		FROM outlog_consumers
+		WHERE name = ?`
+
 	var probe int64
-	_, err = store.Found(q.QueryRowContext(ctx, `SELECT paused, iif(running, coalesce((SELECT next_probe_at FROM outlog_progress WHERE consumer = name), 0), 0)
-		FROM outlog_consumers WHERE name = ?`, name), &f.Paused, &probe)
+	_, err = store.Found(q.QueryRowContext(ctx, query, name), &f.Paused, &probe)
 	f.NextProbe = instant(probe)
 	return f, err
 }

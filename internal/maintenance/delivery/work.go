@@ -11,22 +11,36 @@ import (
 
 // SelectHorizon selects the position up to which all consumers and relays have finished or parked
 // every event. The result is NULL if the log has neither.
-const Horizon = `SELECT min(position) FROM (SELECT position FROM outlog_consumers UNION ALL SELECT position FROM outlog_relay WHERE token > 0)`
+const Horizon = `
+	SELECT min(position)
+	FROM (
+		SELECT position FROM outlog_consumers
+		UNION ALL SELECT position FROM outlog_relay WHERE token > 0)`
 
 // SelectUnfinished selects the positions of the events that a consumer or relay has yet to finish.
 // The result may have duplicates.
-const Unfinished = `SELECT position FROM outbox WHERE position > (` + Horizon + `) UNION ALL SELECT position FROM outlog_parked`
+const Unfinished = `
+	SELECT position FROM outbox WHERE position > (` + Horizon + `)
+	UNION ALL SELECT position FROM outlog_parked`
 
 // AnyUnfinished reports whether a consumer or relay has yet to finish an event up to a position.
 func AnyUnfinished(ctx context.Context, q store.Querier, through int64) (is bool, err error) {
-	err = q.QueryRowContext(ctx, `SELECT coalesce((`+Horizon+`), ?1) < ?1 OR EXISTS (SELECT 1 FROM outlog_parked WHERE position <= ?1)`, through).Scan(&is)
+	const query = `
+		SELECT coalesce((` + Horizon + `), ?1) < ?1
+			OR EXISTS (SELECT 1 FROM outlog_parked WHERE position <= ?1)`
+
+	err = q.QueryRowContext(ctx, query, through).Scan(&is)
 	return is, err
 }
 
-const selectBusy = `SELECT EXISTS (SELECT 1 FROM outlog_parked WHERE consumer = ?1 AND state = 'running')
-	OR EXISTS (SELECT 1 FROM outlog_requests WHERE consumer = ?1 AND done_at = 0)
-	OR NOT paused AND (position < ?2 OR EXISTS (SELECT 1 FROM outlog_parked WHERE consumer = ?1 AND state IN ('retrying', 'delayed') AND next_attempt_at <= ?3))
-	FROM outlog_consumers WHERE name = ?1`
+const selectBusy = `
+	SELECT EXISTS (SELECT 1 FROM outlog_parked WHERE consumer = ?1 AND state = 'running')
+		OR EXISTS (SELECT 1 FROM outlog_requests WHERE consumer = ?1 AND done_at = 0)
+		OR NOT paused AND (position < ?2 OR EXISTS (
+			SELECT 1 FROM outlog_parked
+			WHERE consumer = ?1 AND state IN ('retrying', 'delayed') AND next_attempt_at <= ?3))
+	FROM outlog_consumers
+	WHERE name = ?1`
 
 // IsBusy reports whether a consumer has work left: an event in flight, or an operator's pending
 // request. Unless it is paused, it is also busy while its cursor is below through, or while a parked
@@ -36,13 +50,19 @@ func IsBusy(ctx context.Context, q store.Querier, name string, through int64, by
 	return busy, err
 }
 
-var selectDue = `SELECT NOT paused AND (
-	EXISTS (SELECT 1 FROM outlog_parked WHERE consumer = ?1 AND state = 'retrying' AND next_attempt_at <= ?2)
-	OR EXISTS (SELECT 1 FROM outlog_parked WHERE consumer = ?1 AND state = 'delayed' AND next_attempt_at <= ?2)
-	OR (SELECT count(*) FROM outlog_parked WHERE consumer = ?1 AND state = 'running') > ?3
-	OR EXISTS (SELECT 1 FROM outbox o WHERE ` + isUnread + ` AND NOT EXISTS (SELECT 1 FROM outlog_parked INDEXED BY outlog_parked_aggregate
-		WHERE aggregate_id = o.aggregate_id AND aggregate_type = o.aggregate_type AND consumer = ?1 AND state <> 'dead')))
-	FROM outlog_consumers c WHERE name = ?1`
+var selectDue = `
+	SELECT NOT paused AND (
+		EXISTS (SELECT 1 FROM outlog_parked WHERE consumer = ?1 AND state = 'retrying' AND next_attempt_at <= ?2)
+		OR EXISTS (SELECT 1 FROM outlog_parked WHERE consumer = ?1 AND state = 'delayed' AND next_attempt_at <= ?2)
+		OR (SELECT count(*) FROM outlog_parked WHERE consumer = ?1 AND state = 'running') > ?3
+		OR EXISTS (
+			SELECT 1 FROM outbox o
+			WHERE ` + isUnread + ` AND NOT EXISTS (
+				SELECT 1 FROM outlog_parked INDEXED BY outlog_parked_aggregate
+				WHERE aggregate_id = o.aggregate_id AND aggregate_type = o.aggregate_type
+					AND consumer = ?1 AND state <> 'dead')))
+	FROM outlog_consumers c
+	WHERE name = ?1`
 
 // AnyDue reports whether a pull target has an event that a worker could get: a parked event that is
 // due, or an unread event that is not blocked. It is also true if more events are running than are
@@ -57,22 +77,34 @@ func AnyDue(ctx context.Context, q store.Querier, name string, now time.Time, le
 // selectPendingWork describes the work of the consumers and relays in the JSON array ?1: cursors
 // behind the head, up to five parked events that run or are due by ?2, and up to five requests.
 const selectMoving = `
-WITH head (position) AS (SELECT coalesce(max(position), 0) FROM outbox),
-  cursors (name, position) AS (SELECT name, position FROM outlog_consumers
-    UNION ALL SELECT 'relay', position FROM outlog_relay WHERE name = 'main'
-    UNION ALL SELECT 'relay:upstream', position FROM outlog_relay WHERE name = 'upstream'),
-  parts (name) AS (SELECT value FROM json_each(?1))
-SELECT position, (SELECT coalesce(group_concat(what, '; '), '') FROM (
-  SELECT parts.name || coalesce(' is at position ' || cursors.position || ' of ' || head.position, ' has not begun') AS what
-    FROM parts JOIN head LEFT JOIN cursors USING (name) WHERE cursors.position IS NULL OR cursors.position < head.position
-  UNION ALL SELECT * FROM (
-    SELECT consumer || ': ' || event_id || ' is ' || state || ' after ' || attempts || ' attempts: ' || last_error FROM outlog_parked
-     WHERE consumer IN parts AND (state = 'running' OR state IN ('retrying', 'delayed') AND next_attempt_at <= ?2)
-     ORDER BY consumer, position LIMIT 5)
-  UNION ALL SELECT * FROM (
-    SELECT 'a ' || verb || ' of ' || consumer || ' is to be done' FROM outlog_requests
-     WHERE done_at = 0 AND consumer IN parts ORDER BY id LIMIT 5)))
-  FROM head`
+	WITH head (position) AS (SELECT coalesce(max(position), 0) FROM outbox),
+	cursors (name, position) AS (
+		SELECT name, position FROM outlog_consumers
+		UNION ALL SELECT 'relay', position FROM outlog_relay WHERE name = 'main'
+		UNION ALL SELECT 'relay:upstream', position FROM outlog_relay WHERE name = 'upstream'),
+	parts (name) AS (SELECT value FROM json_each(?1))
+	SELECT position, (SELECT coalesce(group_concat(what, '; '), '') FROM (
+		SELECT parts.name
+			|| coalesce(' is at position ' || cursors.position || ' of ' || head.position, ' has not begun') AS what
+		FROM parts JOIN head LEFT JOIN cursors USING (name)
+		WHERE cursors.position IS NULL OR cursors.position < head.position
+
+		UNION ALL SELECT * FROM (
+			SELECT consumer || ': ' || event_id || ' is ' || state
+				|| ' after ' || attempts || ' attempts: ' || last_error
+			FROM outlog_parked
+			WHERE consumer IN parts
+				AND (state = 'running' OR state IN ('retrying', 'delayed') AND next_attempt_at <= ?2)
+			ORDER BY consumer, position
+			LIMIT 5)
+
+		UNION ALL SELECT * FROM (
+			SELECT 'a ' || verb || ' of ' || consumer || ' is to be done'
+			FROM outlog_requests
+			WHERE done_at = 0 AND consumer IN parts
+			ORDER BY id
+			LIMIT 5)))
+	FROM head`
 
 // DescribePendingWork returns the head of the log, and a description of the work that the named
 // consumers and relays have left. The description is empty if they have none. A parked event counts
@@ -81,9 +113,11 @@ func Moving(
 	ctx context.Context, q store.Querier, names []string, due int64,
 ) (head int64, work string, err error) {
 	list, err := json.Marshal(names)
-	if err == nil {
-		err = q.QueryRowContext(ctx, selectMoving, string(list), due).Scan(&head, &work)
+	if err != nil {
+		return 0, "", err
 	}
+
+	err = q.QueryRowContext(ctx, selectMoving, string(list), due).Scan(&head, &work)
 	return head, work, err
 }
 
@@ -103,19 +137,34 @@ type Unsent struct {
 // ReadUnsent reads the backlog of the upstream relay. It ignores events that are parked until their
 // not_before. The events that they block are counted only if another event has failed.
 func ReadUnsent(ctx context.Context, q store.Querier, cursor int64) (b Unsent, err error) {
-	err = q.QueryRowContext(ctx, `WITH
-		waiting AS (SELECT * FROM outlog_parked WHERE consumer = ?2 AND NOT `+parked.AwaitsNotBefore+`),
+	const query = `
+		WITH waiting AS (
+			SELECT * FROM outlog_parked
+			WHERE consumer = ?2 AND NOT ` + parked.AwaitsNotBefore + `),
 		failed AS (
 			SELECT event_id, position, last_error FROM waiting
-			WHERE attempts > 0 OR state <> 'blocked' AND NOT (`+parked.IsUntried+`)
+			WHERE attempts > 0 OR state <> 'blocked' AND NOT (` + parked.IsUntried + `)
 			ORDER BY position LIMIT 1),
-		next AS (SELECT event_id, created_at FROM outbox WHERE position > max(?1, (SELECT pruned_through FROM outlog_meta)) ORDER BY position LIMIT 1),
-		head AS (SELECT event_id, position FROM outbox WHERE position > (SELECT pruned_through FROM outlog_meta) ORDER BY position DESC LIMIT 1)
-		SELECT coalesce(head.position, m.pruned_through), coalesce(next.event_id, ''), coalesce(head.event_id, ''),
-			coalesce(failed.event_id, ''), coalesce(failed.last_error, ''),
+		next AS (
+			SELECT event_id, created_at FROM outbox
+			WHERE position > max(?1, (SELECT pruned_through FROM outlog_meta))
+			ORDER BY position LIMIT 1),
+		head AS (
+			SELECT event_id, position FROM outbox
+			WHERE position > (SELECT pruned_through FROM outlog_meta)
+			ORDER BY position DESC LIMIT 1)
+		SELECT
+			coalesce(head.position, m.pruned_through),
+			coalesce(next.event_id, ''),
+			coalesce(head.event_id, ''),
+			coalesce(failed.event_id, ''),
+			coalesce(failed.last_error, ''),
 			CASE WHEN failed.position IS NULL THEN 0 ELSE (SELECT count(*) FROM waiting) END,
 			coalesce((SELECT created_at FROM outbox WHERE position = failed.position), next.created_at, 0)
-		FROM outlog_meta m LEFT JOIN next LEFT JOIN head LEFT JOIN failed`,
-		cursor, parked.Upstream).Scan(&b.Head, &b.NextID, &b.HeadID, &b.FailedID, &b.Failure, &b.Parked, &b.Oldest)
+		FROM outlog_meta m LEFT JOIN next LEFT JOIN head LEFT JOIN failed`
+
+	err = q.QueryRowContext(ctx, query, cursor, parked.Upstream).Scan(
+		&b.Head, &b.NextID, &b.HeadID, &b.FailedID, &b.Failure,
+		&b.Parked, &b.Oldest)
 	return b, err
 }

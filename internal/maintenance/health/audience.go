@@ -27,7 +27,8 @@ func (a Audience) OweAllClear() {
 
 	told := map[rules.Key]rules.Incident{earlierTrouble: {}}
 	maps.Copy(told, a.w.state.Told)
-	a.w.state.Told, a.w.unsaved.heard = told, told
+	a.w.state.Told = told
+	a.w.unsaved.heard = told
 }
 
 // Message is the content of a notification.
@@ -66,14 +67,19 @@ func (a Audience) Due(c Check) Message {
 	}
 
 	for _, r := range c.Reasons {
-		if TargetPaused.Is(r) && slices.Contains(m.due.Paused, rules.Key{Stage: r.Component, Name: rules.Withheld.Name}) {
+		pauseTimer := rules.Key{Stage: r.Component, Name: rules.Withheld.Name}
+		if TargetPaused.Is(r) && slices.Contains(m.due.Paused, pauseTimer) {
 			m.News = append(m.News, r)
 		}
 	}
 
 	for _, k := range m.due.Better {
 		if k != earlierTrouble {
-			m.Better = append(m.Better, Improvement{k.Stage, state.Told[k].Cause, !state.Incidents[k].Open})
+			m.Better = append(m.Better, Improvement{
+				Component: k.Stage,
+				Cause:     state.Told[k].Cause,
+				Ended:     !state.Incidents[k].Open,
+			})
 		}
 	}
 	return m

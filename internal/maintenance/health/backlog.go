@@ -10,15 +10,18 @@ import (
 
 // ReadHead returns the position of the newest event, even if that event has been pruned.
 func ReadHead(ctx context.Context, q store.Querier) (head int64, err error) {
-	err = q.QueryRowContext(ctx, `SELECT max(pruned_through, coalesce((SELECT max(position) FROM outbox), 0)) FROM outlog_meta`).Scan(&head)
+	const query = `SELECT max(pruned_through, coalesce((SELECT max(position) FROM outbox), 0)) FROM outlog_meta`
+	err = q.QueryRowContext(ctx, query).Scan(&head)
 	return head, err
 }
 
 // OldestPendingAge returns the age of the first event after a cursor. It returns 0 if there is no
 // such event, or if the database cannot be read. It reads one row.
 func OldestPending(ctx context.Context, q store.Querier, cursor int64, now time.Time) time.Duration {
+	const query = `SELECT created_at FROM outbox WHERE position > ? ORDER BY position LIMIT 1`
+
 	var at int64
-	if q.QueryRowContext(ctx, `SELECT created_at FROM outbox WHERE position > ? ORDER BY position LIMIT 1`, cursor).Scan(&at) != nil {
+	if err := q.QueryRowContext(ctx, query, cursor).Scan(&at); err != nil {
 		return 0
 	}
 	return max(0, now.Sub(time.UnixMicro(at))) // The writer's clock may have been ahead.

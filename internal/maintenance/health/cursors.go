@@ -107,29 +107,42 @@ type Range struct {
 
 // ReadCursors reads cursors, pauses and parked events. It leaves out lags and skipped ranges, so its
 // cost does not grow with the log. hasOwner says whether a live process owns the database.
-func ReadCursors(ctx context.Context, q store.Querier, owned bool) (c Cursors, err error) {
+func ReadCursors(ctx context.Context, q store.Querier, owned bool) (Cursors, error) {
+	var cursors Cursors
+	if err := cursors.read(ctx, q, owned); err != nil {
+		return Cursors{}, fmt.Errorf("read cursors and parked events: %w", err)
+	}
+	return cursors, nil
+}
+
+func (c *Cursors) read(ctx context.Context, q store.Querier, owned bool) error {
 	relay, err := readRelay(ctx, q, `name IN ('main', 'mirror')`, parked.Relay)
+	if err != nil {
+		return err
+	}
 	if relay != nil {
 		c.Relay = *relay
 	}
-	if err == nil {
-		c.Upstream, err = readRelay(ctx, q, `name = 'upstream'`, parked.Upstream)
+
+	if c.Upstream, err = readRelay(ctx, q, `name = 'upstream'`, parked.Upstream); err != nil {
+		return err
 	}
-	if err == nil {
-		c.Consumers, err = readConsumers(ctx, q, owned)
-	}
-	if err != nil {
-		return Cursors{}, fmt.Errorf("read cursors and parked events: %w", err)
-	}
-	return c, nil
+	c.Consumers, err = readConsumers(ctx, q, owned)
+	return err
 }
 
 // readRelay reads the relay whose row meets a condition, or returns nil if there is none. It prefers
 // a mirror's row to the main relay's. queue is the name under which the relay parks events.
 func readRelay(ctx context.Context, q store.Querier, condition, queue string) (*Relay, error) {
+	query := `
+		SELECT name = 'mirror' AS mirror, position, stream_seq, max(token, 0), token < 0
+		FROM outlog_relay
+		WHERE ` + condition + `
+		ORDER BY mirror DESC`
+
 	var r Relay
-	found, err := store.Found(q.QueryRowContext(ctx, `SELECT name = 'mirror' AS mirror, position, stream_seq, max(token, 0), token < 0
-		FROM outlog_relay WHERE `+condition+` ORDER BY mirror DESC`), &r.Mirror, &r.Position, &r.StreamSeq, &r.Token, &r.retired)
+	row := q.QueryRowContext(ctx, query)
+	found, err := store.Found(row, &r.Mirror, &r.Position, &r.StreamSeq, &r.Token, &r.retired)
 	if err != nil {
 		return nil, err
 	}
@@ -143,33 +156,53 @@ func readRelay(ctx context.Context, q store.Querier, condition, queue string) (*
 
 // readConsumers reads all consumers, ordered by name.
 func readConsumers(ctx context.Context, q store.Querier, owned bool) ([]Consumer, error) {
-	list, err := store.All(ctx, q, func(rows *sql.Rows, c *Consumer) error {
-		var pausedAt sql.Null[int64]
-		err := rows.Scan(&c.Name, &c.Position, &c.Generation, &c.Paused, &pausedAt, &c.PausedReason, &c.StartPosition, &c.Running, &c.OnDead, &c.ResetPending)
-		c.PausedSince, c.Running = NullTime(pausedAt), c.Running && owned
-		return err
-	}, `SELECT name, position, generation, paused, nullif(paused_at, 0), paused_reason, start_position, running, on_dead,
+	const query = `
+		SELECT name, position, generation, paused, nullif(paused_at, 0), paused_reason,
+			start_position, running, on_dead,
 			EXISTS (SELECT 1 FROM outlog_requests WHERE consumer = name AND done_at = 0)
-		FROM outlog_consumers ORDER BY name`)
-	for i := range list {
-		c := &list[i]
-		counts, err := c.ReadParked(ctx, q, c.Name)
-		var p parked.Progress
-		if err == nil {
-			p, err = parked.ReadProgress(ctx, q, c.Name)
-		}
-		if err != nil {
-			return nil, fmt.Errorf("consumer %s: %w", c.Name, err)
-		}
-		c.LastSuccess, c.done = timeOrNil(p.SucceededAt), p.Done
-		c.rates = p.Rates
-		if c.Running {
-			c.Pace = paceOf(p, time.Now())
-		}
-		c.Retrying = counts[parked.Retrying]
-		c.Delayed = counts[parked.Delayed]
-		c.Blocked = counts[parked.Blocked]
-		c.Executing = counts[parked.Running]
+		FROM outlog_consumers
+		ORDER BY name`
+
+	scan := func(rows *sql.Rows, c *Consumer) error {
+		var pausedAt sql.Null[int64]
+		err := rows.Scan(&c.Name, &c.Position, &c.Generation, &c.Paused, &pausedAt, &c.PausedReason,
+			&c.StartPosition, &c.Running, &c.OnDead, &c.ResetPending)
+		c.PausedSince = NullTime(pausedAt)
+		c.Running = c.Running && owned // A killed process leaves the column set.
+		return err
 	}
-	return list, err
+	consumers, err := store.All(ctx, q, scan, query)
+	if err != nil {
+		return nil, err
+	}
+
+	for i := range consumers {
+		if err := consumers[i].readBacklogAndProgress(ctx, q); err != nil {
+			return nil, fmt.Errorf("consumer %s: %w", consumers[i].Name, err)
+		}
+	}
+	return consumers, nil
+}
+
+func (c *Consumer) readBacklogAndProgress(ctx context.Context, q store.Querier) error {
+	counts, err := c.ReadParked(ctx, q, c.Name)
+	if err != nil {
+		return err
+	}
+	c.Retrying = counts[parked.Retrying]
+	c.Delayed = counts[parked.Delayed]
+	c.Blocked = counts[parked.Blocked]
+	c.Executing = counts[parked.Running]
+
+	progress, err := parked.ReadProgress(ctx, q, c.Name)
+	if err != nil {
+		return err
+	}
+	c.LastSuccess = timeOrNil(progress.SucceededAt)
+	c.done = progress.Done
+	c.rates = progress.Rates
+	if c.Running {
+		c.Pace = paceOf(progress, time.Now())
+	}
+	return nil
 }

@@ -19,18 +19,27 @@ import (
 	"outlog/store"
 )
 
-// ofDamage reports Database.Damaged.
+// wholeFile makes CheckPages check all tables. For integrity_check, a number instead of a table's
+// name is the maximum number of errors to report.
+const wholeFile = "1"
+
+// damageReasons returns the reason for a confirmed or suspected damage, or nil if damageErr is nil.
 func ofDamage(found error) []Reason {
 	if found == nil {
 		return nil
 	}
 
 	why := human.Printable(found.Error())
-	if note, isNote := errors.AsType[*damage.Marker](found); !isNote || note.Confirmed {
+	marker, isMarker := errors.AsType[*damage.Marker](found)
+	isConfirmed := !isMarker || marker.Confirmed
+	if isConfirmed {
 		return []Reason{LogDamaged.Of(DatabaseStage, "it is damaged, so nothing is deleted: "+why, AdviceDamaged)}
 	}
-	return []Reason{LogSuspect.Of(DatabaseStage, "it may be damaged, so nothing is deleted until the whole file has passed a check: "+why,
-		"a running service checks it within seconds, and otherwise `outlog recover` does; "+systemLog+" shows disk errors")}
+
+	detail := "it may be damaged, so nothing is deleted until the whole file has passed a check: " + why
+	advice := "a running service checks it within seconds, and otherwise `outlog recover` does; " +
+		systemLog + " shows disk errors"
+	return []Reason{LogSuspect.Of(DatabaseStage, detail, advice)}
 }
 
 // CheckFile checks a whole log file for damage at full speed, and then runs extraCheck. It opens the
@@ -55,30 +64,35 @@ func examine(ctx context.Context, database string, more store.Check) error {
 		return err
 	}
 	defer db.Close()
-	err = CheckPages(ctx, private.Reader(db), "1")
-	if sqlcode.Of(err)&0xff == sqlite3.SQLITE_ERROR { // a table needs a collation or function that this program lacks
-		err = CheckPages(ctx, private.Reader(db), "outbox")
+	reader := private.Reader(db)
+
+	err = CheckPages(ctx, reader, wholeFile)
+	if sqlcode.Of(err)&0xff == sqlite3.SQLITE_ERROR {
+		// Some table needs a collation or function that this program lacks, so check only the events.
+		err = CheckPages(ctx, reader, "outbox")
 	}
 	if err != nil {
 		return err
 	}
-	if err := private.Reader(db).QueryRowContext(ctx, `SELECT log_id FROM outlog_meta`).Scan(new(string)); err != nil {
+
+	// The log's own row must exist, and each consumer's types must be valid JSON.
+	if err := reader.QueryRowContext(ctx, `SELECT log_id FROM outlog_meta`).Scan(new(string)); err != nil {
 		return err
 	}
-	if err := private.Reader(db).QueryRowContext(ctx, `SELECT count(json(types)) FROM outlog_consumers`).Scan(new(int)); err != nil {
+	const parseTypes = `SELECT count(json(types)) FROM outlog_consumers`
+	if err := reader.QueryRowContext(ctx, parseTypes).Scan(new(int)); err != nil {
 		return err
 	}
-	return inSnapshot(ctx, private.Reader(db).DB, more)
+
+	return inSnapshot(ctx, reader.DB, more)
 }
 
 // AsDamage interprets an error from reading a file that is known to be a log. A damaged page can
 // cause almost any error. So the result matches sqlcode.ErrDamaged, unless err is nil or has a known
 // other cause. In those cases the result is nil.
 func AsDamage(err error) error {
-	_, ofSystem := errors.AsType[*fs.PathError](err)
 	switch {
-	case err == nil, ofSystem, errors.Is(err, platform.ErrOwned), errors.Is(err, store.ErrMissing), errors.Is(err, store.ErrNewer),
-		errors.Is(err, store.ErrOlder), errors.Is(err, store.ErrReadOnlyFS), store.IsUnavailable(err):
+	case err == nil, isUnrelatedToDamage(err):
 		return nil
 	case errors.Is(err, store.ErrForeign):
 		return damage.Errorf("it cannot be read as a log any more")
@@ -86,6 +100,17 @@ func AsDamage(err error) error {
 		return damage.Errorf("a record that every log has is missing")
 	}
 	return damage.Errorf("%v", err)
+}
+
+func isUnrelatedToDamage(err error) bool {
+	_, isPathError := errors.AsType[*fs.PathError](err)
+	return isPathError ||
+		errors.Is(err, platform.ErrOwned) ||
+		errors.Is(err, store.ErrMissing) ||
+		errors.Is(err, store.ErrNewer) ||
+		errors.Is(err, store.ErrOlder) ||
+		errors.Is(err, store.ErrReadOnlyFS) ||
+		store.IsUnavailable(err)
 }
 
 // CheckPages runs SQLite's integrity check for one table, or for wholeFile.
@@ -115,8 +140,16 @@ func inSnapshot(ctx context.Context, db *sql.DB, check store.Check) error {
 // extraCheck. It pauses between reads, so that it is busy for at most 5 % of the time. It stops at
 // the first damage, with an error that satisfies sqlcode.IsDamaged.
 func FindDamage(ctx context.Context, db *sql.DB, more store.Check) error {
-	tables, err := store.All(ctx, db, func(rows *sql.Rows, name *string) error { return rows.Scan(name) }, `SELECT name FROM sqlite_schema
-		WHERE type = 'table' AND (name GLOB 'outlog_*' OR name GLOB 'intake_*' OR name GLOB 'capture_*' OR name GLOB 'fleet_*') AND name NOT GLOB '*[^a-z_]*'`)
+	// The last condition excludes names that would need quoting.
+	const selectTables = `
+		SELECT name
+		FROM sqlite_schema
+		WHERE type = 'table'
+			AND (name GLOB 'outlog_*' OR name GLOB 'intake_*' OR name GLOB 'capture_*' OR name GLOB 'fleet_*')
+			AND name NOT GLOB '*[^a-z_]*'`
+
+	scanName := func(rows *sql.Rows, name *string) error { return rows.Scan(name) }
+	tables, err := store.All(ctx, db, scanName, selectTables)
 	if err != nil {
 		return err
 	}
@@ -125,21 +158,46 @@ func FindDamage(ctx context.Context, db *sql.DB, more store.Check) error {
 			return err
 		}
 	}
-	for after := (sql.Null[int64]{Valid: true}); after.Valid; {
-		var unindexed int64 // instr makes SQLite read every page of a payload
+
+	if err := scanEvents(ctx, db); err != nil {
+		return err
+	}
+	return inSnapshot(ctx, db, more)
+}
+
+// scanEvents reads every event, and checks that the index of ids has it. It reads 500 events at a
+// time. A single integrity check could take hours, and the write-ahead log would grow all that time.
+func scanEvents(ctx context.Context, db *sql.DB) error {
+	// The third column is not used. It makes SQLite read every page of the payloads and headers.
+	const query = `
+		SELECT max(position), count(*) FILTER (WHERE NOT indexed_id), sum(instr(payload, x'ff00') + length(headers))
+		FROM (
+			SELECT position, payload, headers,
+				EXISTS (SELECT 1 FROM outbox i WHERE i.event_id = o.event_id) AS indexed_id
+			FROM outbox o
+			WHERE position > ?
+			ORDER BY position
+			LIMIT 500)`
+
+	var cursor int64
+	for {
+		var lastPosition sql.Null[int64]
+		var missingFromIndex int64
 		err := runThrottled(ctx, func() error {
-			return db.QueryRowContext(ctx, `SELECT max(position), count(*) FILTER (WHERE NOT indexed_id), sum(instr(payload, x'ff00') + length(headers))
-				FROM (SELECT position, payload, headers, EXISTS (SELECT 1 FROM outbox i WHERE i.event_id = o.event_id) AS indexed_id
-					FROM outbox o WHERE position > ? ORDER BY position LIMIT 500)`, after.V).Scan(&after, &unindexed, new(any))
+			return db.QueryRowContext(ctx, query, cursor).Scan(&lastPosition, &missingFromIndex, new(any))
 		})
 		if err != nil {
 			return err
 		}
-		if unindexed > 0 {
+
+		if missingFromIndex > 0 {
 			return damage.Errorf("an event is missing from the index of ids")
 		}
+		if !lastPosition.Valid {
+			return nil
+		}
+		cursor = lastPosition.V
 	}
-	return inSnapshot(ctx, db, more)
 }
 
 // runThrottled runs a step, and then sleeps 19 times as long as the step took.

@@ -15,17 +15,24 @@ import (
 // These texts say what to do about an error of the database. Commands also append them to their
 // error messages.
 const (
-	AdviceFull     = "free space outside the data directory, or remove old events with `outlog prune`, which has a reserve for that: docs/reference/retention.md, A full disk"
-	AdviceDamaged  = "run `outlog recover`, which checks the file again and says how to continue: docs/reference/damage.md"
-	AdviceReplaced = "find the file and put it back before you start anything on this directory; if it is gone for good, see docs/reference/troubleshooting.md, The database file is gone"
+	AdviceFull = "free space outside the data directory, or remove old events with `outlog prune`, " +
+		"which has a reserve for that: docs/reference/retention.md, A full disk"
+	AdviceDamaged = "run `outlog recover`, which checks the file again and says how to continue: " +
+		"docs/reference/damage.md"
+	AdviceReplaced = "find the file and put it back before you start anything on this directory; " +
+		"if it is gone for good, see docs/reference/troubleshooting.md, The database file is gone"
 	AdviceReadOnly = "the data directory cannot be written; commands that only read still work"
 )
 
 // These texts mention commands that depend on the operating system.
 var (
-	AdviceOwner = platform.ByShell("`ls -la` of the directory shows who owns its files: run outlog as that user, or change the owner with `chown -R`",
-		"`icacls` of the directory shows who may use its files: run outlog as such a user, or grant access with `icacls /grant`")
-	AdviceBusy = OpenedBy + " lists the programs that have the database file open: end the one that is in a transaction"
+	AdviceOwner = platform.ByShell(
+		"`ls -la` of the directory shows who owns its files: "+
+			"run outlog as that user, or change the owner with `chown -R`",
+		"`icacls` of the directory shows who may use its files: "+
+			"run outlog as such a user, or grant access with `icacls /grant`")
+	AdviceBusy = OpenedBy + " lists the programs that have the database file open: " +
+		"end the one that is in a transaction"
 	AdviceDisk = "try again; if it persists, check the service's log, and " + systemLog + " for disk errors"
 
 	// OpenedBy is the tool that shows which programs have a file open.

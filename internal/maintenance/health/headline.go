@@ -8,14 +8,20 @@ import (
 // summarizeProblems returns a headline for the reasons that need attention, or HealthyHeadline if
 // there are none. It contains no numbers or times, so the same problem always has the same summary.
 func summary(list []Reason) string {
-	var stalled, unread, refused, uncaptured, failing, behind, unproven, dead, silent, others []string
+	// These collect the names of the affected stages, for one sentence each.
+	var stalled, unread, refused, uncaptured, failing, behind, unproven, dead, silent []string
+	var others []string
+
 	for _, r := range Urgent(list) {
 		kind, name := SplitStage(r.Component)
-		isStorage, isConsumer := kind == DatabaseStage || kind == DiskStage, kind == ConsumerStage
+		isConsumer := kind == ConsumerStage
+		isStorage := kind == DatabaseStage || kind == DiskStage
+		blocksWrites := isStorage && r.NotReady && r.Symptom != WAL && r.Symptom != Damaged
+
 		switch {
 		case r.Symptom == Replaced:
 			return r.Symptom + "."
-		case isStorage && r.NotReady && r.Symptom != WAL && r.Symptom != Damaged:
+		case blocksWrites:
 			return "New events cannot be stored. Stored events are safe."
 		case isConsumer && r.NotReady:
 			stalled = append(stalled, name)
@@ -102,7 +108,8 @@ func Headline(list []Reason) string {
 
 // joinHeadline joins the parts that are not empty. If all are empty, it returns HealthyHeadline.
 func sentences(parts ...string) string {
-	if parts = slices.DeleteFunc(parts, func(s string) bool { return s == "" }); len(parts) == 0 {
+	parts = slices.DeleteFunc(parts, func(s string) bool { return s == "" })
+	if len(parts) == 0 {
 		return Well
 	}
 	return strings.Join(parts, " ")
@@ -112,12 +119,14 @@ func sentences(parts ...string) string {
 func about(before string, names []string, after string) string {
 	slices.Sort(names)
 	names = slices.Compact(names)
-	switch last := len(names) - 1; last {
-	case -1:
-		return ""
+
+	switch len(names) {
 	case 0:
+		return ""
+	case 1:
 		return before + names[0] + after
 	default:
+		last := len(names) - 1
 		return before + strings.Join(names[:last], ", ") + " and " + names[last] + after
 	}
 }

@@ -5,6 +5,7 @@ import (
 	"database/sql"
 	"encoding/json"
 	"fmt"
+	"slices"
 	"strings"
 	"time"
 
@@ -46,8 +47,14 @@ const Well = "Events are flowing."
 // the summary with the two texts that an all-clear has had, because logs of earlier formats store
 // nothing else.
 func lastMessageWasBad(ctx context.Context, q store.Querier) (bad bool, err error) {
-	_, err = store.Found(q.QueryRowContext(ctx, `SELECT error NOT IN (?, 'Events move.') FROM outlog_attempts INDEXED BY outlog_attempts_history
-		WHERE `+isHistory+` AND outcome = 'notified' ORDER BY id DESC LIMIT 1`, Well), &bad)
+	const query = `
+		SELECT error NOT IN (?, 'Events move.')
+		FROM outlog_attempts INDEXED BY outlog_attempts_history
+		WHERE ` + isHistory + ` AND outcome = 'notified'
+		ORDER BY id DESC
+		LIMIT 1`
+
+	_, err = store.Found(q.QueryRowContext(ctx, query, Well), &bad)
 	return bad, err
 }
 
@@ -58,10 +65,16 @@ const isHistory = `outcome <> 'failed' AND (outcome <> 'reset' OR event_id = '')
 // AppendHistory adds an entry to the history. It does nothing if the same entry is among the last
 // 1,000 rows, so a write with an unknown result can be repeated.
 func Note(ctx context.Context, tx outbox.Execer, at time.Time, what, detail string) error {
-	_, err := tx.ExecContext(ctx, `INSERT INTO outlog_attempts (at, outcome, error) SELECT ?1, ?2, ?3 WHERE NOT EXISTS (SELECT 1 FROM outlog_attempts
-		WHERE id > (SELECT max(id) FROM outlog_attempts) - 1000 AND at = ?1 AND outcome = ?2 AND error = ?3)`, at.UnixMicro(), what, detail)
+	const insert = `
+		INSERT INTO outlog_attempts (at, outcome, error)
+		SELECT ?1, ?2, ?3
+		WHERE NOT EXISTS (
+			SELECT 1 FROM outlog_attempts
+			WHERE id > (SELECT max(id) FROM outlog_attempts) - 1000 AND at = ?1 AND outcome = ?2 AND error = ?3)`
+
+	_, err := tx.ExecContext(ctx, insert, at.UnixMicro(), what, detail)
 	if err != nil {
-		return fmt.Errorf("note in the history: %w", err)
+		return fmt.Errorf("add an entry to the history: %w", err)
 	}
 	return nil
 }
@@ -69,9 +82,19 @@ func Note(ctx context.Context, tx outbox.Execer, at time.Time, what, detail stri
 // ReadHistory returns the newest limit entries with an id above afterID, oldest first. A bulk action
 // is one entry.
 func ReadHistory(ctx context.Context, db *store.DB, after int64, limit int) ([]Happening, error) {
-	list, err := store.All(ctx, private.Reader(db), scanHappening, `SELECT * FROM (SELECT id, at, outcome, consumer, event_id, error,
-			iif(outcome = 'reset' AND json_valid(error), coalesce(error ->> 'user', ''), actor), events, incident FROM outlog_attempts
-		WHERE id > ? AND outcome <> 'failed' AND (outcome <> 'reset' OR event_id = '') AND part_of = 0 ORDER BY id DESC LIMIT ?) ORDER BY id`, after, limit)
+	// A reset stores its user among its arguments, which are JSON in the column error.
+	const query = `
+		SELECT * FROM (
+			SELECT id, at, outcome, consumer, event_id, error,
+				iif(outcome = 'reset' AND json_valid(error), coalesce(error ->> 'user', ''), actor),
+				events, incident
+			FROM outlog_attempts
+			WHERE id > ? AND ` + isHistory + `
+			ORDER BY id DESC
+			LIMIT ?)
+		ORDER BY id`
+
+	list, err := store.All(ctx, private.Reader(db), scanHappening, query, after, limit)
 	if err != nil {
 		return nil, fmt.Errorf("read history: %w", err)
 	}
@@ -81,7 +104,8 @@ func ReadHistory(ctx context.Context, db *store.DB, after int64, limit int) ([]H
 func scanHappening(rows *sql.Rows, h *Happening) error {
 	var at int64
 	var incident string
-	if err := rows.Scan(&h.ID, &at, &h.What, &h.Consumer, &h.EventID, &h.Detail, &h.User, &h.Events, &incident); err != nil {
+	err := rows.Scan(&h.ID, &at, &h.What, &h.Consumer, &h.EventID, &h.Detail, &h.User, &h.Events, &incident)
+	if err != nil {
 		return err
 	}
 
@@ -95,11 +119,23 @@ func scanHappening(rows *sql.Rows, h *Happening) error {
 // AppendToHistory adds the change to the history. It does nothing if the change is already the
 // incident's latest entry, so a write with an unknown result can be repeated.
 func (c Change) Note(ctx context.Context, tx outbox.Execer) error {
+	const insert = `
+		INSERT INTO outlog_attempts (at, outcome, error, incident, consumer)
+		SELECT ?1, ?2, ?3, ?4, ?5
+		WHERE NOT EXISTS (
+			SELECT 1
+			FROM (
+				SELECT at, outcome FROM outlog_attempts
+				WHERE id > (SELECT max(id) FROM outlog_attempts) - 1000 AND incident = ?4
+				ORDER BY id DESC
+				LIMIT 1)
+			WHERE at = ?1 AND outcome = ?2)`
+
 	at, what := c.Since, "trouble"
 	if !c.Ended.IsZero() {
 		at, what = c.Ended, "recovered"
 	}
-	key, err := json.Marshal(storedKey{c.Key, c.topic})
+	key, err := json.Marshal(storedKey{Key: c.Key, Topic: c.topic})
 	if err != nil {
 		return err
 	}
@@ -107,9 +143,8 @@ func (c Change) Note(ctx context.Context, tx outbox.Execer) error {
 	if !isConsumer {
 		name = ""
 	}
-	_, err = tx.ExecContext(ctx, `INSERT INTO outlog_attempts (at, outcome, error, incident, consumer) SELECT ?1, ?2, ?3, ?4, ?5 WHERE NOT EXISTS (SELECT 1 FROM
-		(SELECT at, outcome FROM outlog_attempts WHERE id > (SELECT max(id) FROM outlog_attempts) - 1000 AND incident = ?4 ORDER BY id DESC LIMIT 1) WHERE at = ?1 AND outcome = ?2)`,
-		at.UnixMicro(), what, c.Component+": "+c.Detail, string(key), name)
+
+	_, err = tx.ExecContext(ctx, insert, at.UnixMicro(), what, c.Component+": "+c.Detail, string(key), name)
 	return err
 }
 
@@ -124,21 +159,35 @@ type storedKey struct {
 // format.
 func ReadOpen(ctx context.Context, q store.Querier) ([]Incident, error) {
 	const entries = `FROM outlog_attempts INDEXED BY outlog_attempts_history WHERE ` + isHistory
-	return store.All(ctx, q, func(rows *sql.Rows, i *Incident) error {
-		var text []byte
-		var at int64
-		if err := rows.Scan(&text, &at, &i.Detail, &i.Notified); err != nil {
-			return err
-		}
-		var key storedKey
-		err := json.Unmarshal(text, &key)
-		i.Key, i.topic = key.Key, key.Topic
-		i.Since = time.UnixMicro(at).UTC()
-		i.Detail = strings.TrimPrefix(i.Detail, i.Component+": ")
-		i.Restored = true
+	const query = `
+		SELECT incident, at, error, last < (SELECT coalesce(max(id), 0) ` + entries + ` AND outcome = 'notified')
+		FROM (
+			SELECT max(id) AS last, incident, at, error, outcome
+			` + entries + ` AND incident <> ''
+			GROUP BY incident)
+		WHERE outcome = 'trouble'
+		ORDER BY last`
+
+	return store.All(ctx, q, scanOpenIncident, query)
+}
+
+func scanOpenIncident(rows *sql.Rows, incident *Incident) error {
+	var keyJSON []byte
+	var since int64
+	if err := rows.Scan(&keyJSON, &since, &incident.Detail, &incident.Notified); err != nil {
 		return err
-	}, `SELECT incident, at, error, last < (SELECT coalesce(max(id), 0) `+entries+` AND outcome = 'notified')
-		FROM (SELECT max(id) AS last, incident, at, error, outcome `+entries+` AND incident <> '' GROUP BY incident) WHERE outcome = 'trouble' ORDER BY last`)
+	}
+	var stored storedKey
+	if err := json.Unmarshal(keyJSON, &stored); err != nil {
+		return err
+	}
+
+	incident.Key = stored.Key
+	incident.topic = stored.Topic
+	incident.Since = time.UnixMicro(since).UTC()
+	incident.Detail = strings.TrimPrefix(incident.Detail, incident.Component+": ")
+	incident.Restored = true
+	return nil
 }
 
 // CountCrashes counts the processes that have started since a time, and have ended without a clean
@@ -149,17 +198,22 @@ func Deaths(ctx context.Context, db *store.DB, since time.Time, owned bool) (n i
 	if err != nil {
 		return 0, err
 	}
-	for alive := owned; len(list) > 0; list = list[:len(list)-1] { // the latest first
-		switch h := list[len(list)-1]; {
-		case h.At.Before(since):
-			return n, nil
-		case h.What == "stopped":
-			alive = true // the start before it belongs to this stop
-		case h.What == "started":
-			if !alive {
+
+	// The loop goes back in time, so it sees a process's stop before its start.
+	isRunningOrStopped := owned
+	for _, h := range slices.Backward(list) {
+		if h.At.Before(since) {
+			break
+		}
+
+		switch h.What {
+		case "stopped":
+			isRunningOrStopped = true
+		case "started":
+			if !isRunningOrStopped {
 				n++
 			}
-			alive = false
+			isRunningOrStopped = false
 		}
 	}
 	return n, nil
@@ -170,9 +224,20 @@ const searchedEntries = 1000
 
 // readLastResume returns when an operator last resumed a consumer, or the zero time.
 func lastResume(ctx context.Context, q store.Querier, name string) (time.Time, error) {
+	const query = `
+		SELECT at
+		FROM (
+			SELECT id, at, outcome
+			FROM outlog_attempts INDEXED BY outlog_attempts_event
+			WHERE consumer = ? AND event_id = ''
+			ORDER BY id DESC
+			LIMIT ?)
+		WHERE outcome = 'resumed'
+		ORDER BY id DESC
+		LIMIT 1`
+
 	var at int64
-	found, err := store.Found(q.QueryRowContext(ctx, `SELECT at FROM (SELECT id, at, outcome FROM outlog_attempts INDEXED BY outlog_attempts_event
-		WHERE consumer = ? AND event_id = '' ORDER BY id DESC LIMIT ?) WHERE outcome = 'resumed' ORDER BY id DESC LIMIT 1`, name, searchedEntries), &at)
+	found, err := store.Found(q.QueryRowContext(ctx, query, name, searchedEntries), &at)
 	if err != nil {
 		return time.Time{}, err
 	}
@@ -185,10 +250,20 @@ func lastResume(ctx context.Context, q store.Querier, name string) (time.Time, e
 // readDowntime returns how long outlog has been stopped since a time. It adds up the periods from
 // each clean stop to the next start. Crashes do not count, because their time is not known.
 func stoppedFor(ctx context.Context, q store.Querier, after time.Time) (time.Duration, error) {
+	const query = `
+		SELECT coalesce(sum(max(0, next_at - at)), 0)
+		FROM (
+			SELECT at, outcome, lead(at) OVER (ORDER BY id) AS next_at
+			FROM (
+				SELECT id, at, outcome
+				FROM outlog_attempts INDEXED BY outlog_attempts_event
+				WHERE consumer = '' AND event_id = ''
+				ORDER BY id DESC
+				LIMIT ?2)
+			WHERE outcome IN ('started', 'stopped'))
+		WHERE outcome = 'stopped' AND at >= ?1`
+
 	var micros int64
-	err := q.QueryRowContext(ctx, `SELECT coalesce(sum(max(0, next_at - at)), 0) FROM (SELECT at, outcome, lead(at) OVER (ORDER BY id) AS next_at
-		FROM (SELECT id, at, outcome FROM outlog_attempts INDEXED BY outlog_attempts_event
-			WHERE consumer = '' AND event_id = '' ORDER BY id DESC LIMIT ?2) WHERE outcome IN ('started', 'stopped'))
-		WHERE outcome = 'stopped' AND at >= ?1`, after.UnixMicro(), searchedEntries).Scan(&micros)
+	err := q.QueryRowContext(ctx, query, after.UnixMicro(), searchedEntries).Scan(&micros)
 	return time.Duration(micros) * time.Microsecond, err
 }

@@ -19,6 +19,15 @@ const (
 	late  = "late"
 )
 
+var deliverySymptoms = []string{
+	Still,
+	Gone,
+	NoWorker,
+	Hanging,
+	Retried,
+	Behind,
+}
+
 // Key identifies an incident in the history. At most one incident with each key is open.
 type Key struct {
 	Component string `json:"component"`
@@ -28,9 +37,10 @@ type Key struct {
 
 // Key returns the key of the incident that the reason opens.
 func (r Reason) Key() Key {
-	k := Key{r.Component, r.Symptom, r.Level()}
+	k := Key{Component: r.Component, Kind: r.Symptom, Level: r.Level()}
+
 	_, isConsumer := k.Consumer()
-	if isConsumer && slices.Contains([]string{Still, Gone, NoWorker, Hanging, Retried, Behind}, r.Symptom) {
+	if isConsumer && slices.Contains(deliverySymptoms, r.Symptom) {
 		k.Kind = late
 		if r.NotReady {
 			k.Kind = Stall
@@ -69,18 +79,26 @@ type Change struct {
 
 // incidentKey returns the key of the rules.Incident that this history entry belongs to.
 func (e Incident) incident() rules.Key {
-	topic := cmp.Or(e.topic, rules.Topic(e.Kind))
-	if e.topic == "" {
-		i := slices.IndexFunc(catalogue, func(k *Kind) bool {
-			return k.symptom == e.Kind && Level(k.cause.Level) == e.Level && k.cause.Topic != ""
-		})
-		if e.Kind == Stall || e.Kind == late {
-			topic = rules.Flow
-		} else if i >= 0 {
-			topic = catalogue[i].cause.Topic
-		}
+	topic := e.topic
+	if topic == "" {
+		topic = inferTopic(e.Key)
 	}
 	return rules.Key{Stage: e.Component, Name: string(topic)}
+}
+
+// inferTopic returns the topic of a history entry that an earlier format has stored without one.
+func inferTopic(k Key) rules.Topic {
+	if k.Kind == Stall || k.Kind == late {
+		return rules.Flow
+	}
+
+	for _, kind := range catalogue {
+		isMatch := kind.symptom == k.Kind && Level(kind.cause.Level) == k.Level
+		if isMatch && kind.cause.Topic != "" {
+			return kind.cause.Topic
+		}
+	}
+	return rules.Topic(k.Kind)
 }
 
 // updateOpenEntries brings w.openEntries in line with the incidents of the rules, and returns the
@@ -94,7 +112,7 @@ func (w *Watch) updateEntries(shown []Reason, now time.Time) (changes []Change) 
 		k := e.incident()
 		i := w.state.Incidents[k]
 		if !i.Open {
-			changes = append(changes, Change{e, now})
+			changes = append(changes, Change{Incident: e, Ended: now})
 			continue
 		}
 
@@ -110,12 +128,21 @@ func (w *Watch) updateEntries(shown []Reason, now time.Time) (changes []Change) 
 	// level describes it.
 	for _, r := range shown {
 		k := r.incident()
-		if level := Level(w.state.Incidents[k].Level); level == r.Level() && level > reached[k] {
-			e := Incident{Key: r.Key(), Since: *cmp.Or(r.Since, &now), Detail: cmp.Or(r.anonymous, r.Detail), Present: true, topic: r.cause().Topic}
-			changes = append(changes, Change{Incident: e})
-			open = append(open, e)
-			reached[k] = e.Level
+		level := Level(w.state.Incidents[k].Level)
+		if level != r.Level() || level <= reached[k] {
+			continue
 		}
+
+		e := Incident{
+			Key:     r.Key(),
+			Since:   *cmp.Or(r.Since, &now),
+			Detail:  cmp.Or(r.anonymous, r.Detail),
+			Present: true,
+			topic:   r.cause().Topic,
+		}
+		changes = append(changes, Change{Incident: e})
+		open = append(open, e)
+		reached[k] = e.Level
 	}
 
 	w.entries = open

@@ -36,7 +36,8 @@ func wording(name, symptom string, cause rules.Cause, traits ...func(*Kind)) *Ki
 // fault defines a kind that opens an incident. The incident's topic is the symptom, unless an option
 // sets another.
 func fault(name, symptom string, level Level, traits ...func(*Kind)) *Kind {
-	return wording(name, symptom, rules.Cause{Name: name, Topic: rules.Topic(symptom), Level: rules.Level(level)}, traits...)
+	cause := rules.Cause{Name: name, Topic: rules.Topic(symptom), Level: rules.Level(level)}
+	return wording(name, symptom, cause, traits...)
 }
 
 // finding defines a kind that is only displayed, and opens no incident.
@@ -148,7 +149,8 @@ func KindNames(list []Reason) []string {
 // An older service sends no names, which leaves the kinds unset.
 func SetKinds(list []Reason, names []string) {
 	for i := range min(len(list), len(names)) {
-		if at := slices.IndexFunc(catalogue, func(k *Kind) bool { return k.name == names[i] }); at >= 0 {
+		at := slices.IndexFunc(catalogue, func(k *Kind) bool { return k.name == names[i] })
+		if at >= 0 {
 			list[i].kind = catalogue[at]
 		}
 	}
@@ -177,5 +179,7 @@ func FromSentence(component, detail string) Reason {
 // IsRenewalOverdue reports whether a certificate or credential expires within a week, or within a
 // tenth of its lifetime if that is shorter. validFrom is zero if it is not known.
 func RenewalOverdue(from, to, now time.Time) bool {
-	return to.Sub(now) < min(7*24*time.Hour, to.Sub(from)/10)
+	const week = 7 * 24 * time.Hour
+	lifetime := to.Sub(from)
+	return to.Sub(now) < min(week, lifetime/10)
 }

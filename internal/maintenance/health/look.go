@@ -49,13 +49,18 @@ func Gather(ctx context.Context, w *Watch, f *Facts) []Reason {
 	reporters := w.reporters
 	f.runError = w.runError
 	w.mu.Unlock()
+
 	for _, report := range reporters {
-		if f.Database.Unreadable == nil {
-			f.Database.Unreadable = report(ctx, &f.report)
+		if f.Database.Unreadable != nil {
+			break
 		}
+		f.Database.Unreadable = report(ctx, &f.report)
 	}
+
+	// After a timeout, a failed read is not the database's fault.
 	if ctx.Err() != nil {
-		f.slow, f.Database.Unreadable = true, nil
+		f.slow = true
+		f.Database.Unreadable = nil
 	}
 	return f.report.reasons
 }
@@ -75,7 +80,9 @@ func (f *Facts) sight(others []Reason, s rules.State) sighting {
 	var r Report
 	writesFail := f.reportStorage(&r)
 	f.reportProcess(&r, s)
-	if f.complete() && f.runError == nil { // the stages of a stopped node are not at fault
+
+	// If the node has stopped with an error, its other stages are not at fault.
+	if f.complete() && f.runError == nil {
 		f.reportRelays(&r)
 		f.reportPruning(&r)
 		for i := range f.Consumers {
@@ -83,32 +90,57 @@ func (f *Facts) sight(others []Reason, s rules.State) sighting {
 		}
 		r.Add(others...)
 	}
-	look := rules.Look{At: f.Now.UTC(), Complete: f.complete() && !writesFail && !f.Stopped, Stages: map[string]*rules.Facts{}}
-	for _, flows := range []map[string]rules.Facts{r.flows, f.report.flows} {
-		for stage, facts := range flows {
-			look.Stages[stage] = &facts
-		}
+
+	result := rules.Look{
+		At:       f.Now.UTC(),
+		Complete: f.complete() && !writesFail && !f.Stopped,
+		Stages:   f.collectStageFacts(&r, writesFail),
+	}
+	return sighting{Look: result, reasons: r.reasons}
+}
+
+// collectStageFacts merges report with the report of the registered reporters. It returns the facts
+// of each stage, or nil for a stage that could not be checked.
+func (f *Facts) collectStageFacts(report *Report, writesFail bool) map[string]*rules.Facts {
+	stages := map[string]*rules.Facts{}
+	for stage, facts := range report.flows {
+		stages[stage] = &facts
+	}
+	for stage, facts := range f.report.flows {
+		stages[stage] = &facts
 	}
 	for _, stage := range ownStages {
-		look.Stages[stage] = &rules.Facts{}
+		stages[stage] = &rules.Facts{}
 	}
-	for _, reason := range r.reasons {
-		if look.Stages[reason.Component] == nil {
-			look.Stages[reason.Component] = &rules.Facts{}
+
+	for _, reason := range report.reasons {
+		if stages[reason.Component] == nil {
+			stages[reason.Component] = &rules.Facts{}
 		}
-		facts := look.Stages[reason.Component]
+		facts := stages[reason.Component]
 		facts.Faults = append(facts.Faults, reason.cause())
 	}
-	for _, stage := range slices.Concat(r.untried, f.report.untried) {
-		look.Stages[stage] = nil
+
+	for _, stage := range slices.Concat(report.untried, f.report.untried) {
+		stages[stage] = nil
 	}
-	for stage := range look.Stages {
-		cutOff := writesFail || !f.complete() || (f.Disk.Spent != "" && appends(stage))
-		if cutOff && !slices.Contains(ownStages, stage) {
-			look.Stages[stage] = nil
+	for stage := range stages {
+		if !f.canCheck(stage, writesFail) {
+			stages[stage] = nil
 		}
 	}
-	return sighting{look, r.reasons}
+	return stages
+}
+
+// canCheck reports whether this check can tell the health of a stage. It cannot while the storage
+// blocks the stage, so that a storage failure causes only one alarm.
+func (f *Facts) canCheck(stage string, writesFail bool) bool {
+	if slices.Contains(ownStages, stage) {
+		return true
+	}
+
+	isBlockedByBudget := f.Disk.Spent != "" && appends(stage)
+	return f.complete() && !writesFail && !isBlockedByBudget
 }
 
 // alwaysCheckedStages are the storage and the process. Their state is in memory, so it is known even

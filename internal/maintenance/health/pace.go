@@ -10,14 +10,22 @@ import (
 )
 
 const (
-	// limitIsCurrent is how long a measured limit describes the pace, and limitIsRecent how long it is worth advice.
-	limitIsCurrent, limitIsRecent = 5 * time.Minute, 24 * time.Hour
-	// rateMargin is the share of a limit that a rate should use, because requests do not arrive as evenly as they leave.
+	// A measured rate limit is shown as the current rate for measuredLimitMaxAge, and leads to
+	// advice for rateAdviceMaxAge.
+	limitIsCurrent = 5 * time.Minute
+	limitIsRecent  = 24 * time.Hour
+
+	// rateMargin is the share of the receiver's limit that the suggested rate uses. Requests do not
+	// arrive as evenly as they are sent.
 	rateMargin = 0.9
 )
 
-// isHeld reports whether a consumer sends nothing for longer than between any two probes, as its receiver has asked.
-func isHeld(p parked.Progress, now time.Time) bool { return p.NextProbeAt.Sub(now) > 10*time.Second }
+// isWaitingForRetryAfter reports whether the receiver has asked the consumer to wait. That shows in a
+// next probe that is further away than the circuit breaker would ever schedule it.
+func isHeld(p parked.Progress, now time.Time) bool {
+	const maxProbeInterval = 10 * time.Second
+	return p.NextProbeAt.Sub(now) > maxProbeInterval
+}
 
 // throttledRate returns the requests per second to which the adaptive throttle has slowed a consumer,
 // or 0. It prefers a recently measured limit, because the send interval also counts the requests
@@ -55,23 +63,29 @@ func perSecondText(n float64) string {
 // RateAdvice returns a note if a target has recently hit its receiver's rate limit, unless its
 // configured rate is below that limit. configuredRate is per second, and 0 if there is none.
 func RateAdvice(c Consumer, rate float64, now time.Time) []Reason {
-	limit, ago := c.rates.LimitPerSecond, now.Sub(c.rates.LimitMetAt)
-	if ago >= limitIsRecent || (rate > 0 && rate < limit) {
+	limit := c.rates.LimitPerSecond
+	age := now.Sub(c.rates.LimitMetAt)
+	isWithinLimit := rate > 0 && rate < limit
+	if age >= limitIsRecent || isWithinLimit {
 		return nil
 	}
-	detail := fmt.Sprintf("%s met a limit of its receiver %s ago, which accepted about %s", human.Printable(c.Name), human.Duration(max(ago, time.Second)), perSecondText(limit))
-	return []Reason{LimitMet.Of(Component(c.Name), detail,
-		"to avoid refusals, give the target `rate: "+rateText(rateMargin*limit)+"`, or a little less than the receiver's documented limit; a `burst` must be within that too")}
+
+	detail := fmt.Sprintf("%s met a limit of its receiver %s ago, which accepted about %s",
+		human.Printable(c.Name), human.Duration(max(age, time.Second)), perSecondText(limit))
+	advice := "to avoid refusals, give the target `rate: " + rateText(rateMargin*limit) + "`, " +
+		"or a little less than the receiver's documented limit; a `burst` must be within that too"
+	return []Reason{LimitMet.Of(Component(c.Name), detail, advice)}
 }
 
 // formatRateSetting formats a value for the setting `rate`, rounded down to a whole number. It uses
 // minutes or hours if the number would otherwise be below 5.
 func rateText(n float64) string {
-	unit := "s"
-	for _, longer := range []string{"m", "h"} {
-		if n < 5 {
-			n, unit = 60*n, longer
-		}
+	count, unit := n, "s"
+	if count < 5 {
+		count, unit = 60*count, "m"
 	}
-	return fmt.Sprintf("%.0f requests/%s", max(math.Floor(n), 1), unit)
+	if count < 5 {
+		count, unit = 60*count, "h"
+	}
+	return fmt.Sprintf("%.0f requests/%s", max(math.Floor(count), 1), unit)
 }

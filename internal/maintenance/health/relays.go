@@ -27,7 +27,9 @@ func (f *Facts) reportRelays(r *Report) {
 	}
 
 	if risk := f.Relay.Risk; risk != "" {
-		r.Add(StreamLossy.Of(StreamStage, risk, "outlog keeps publishing; unless this is intended, correct the setting or permission on the NATS server, and restart outlog"))
+		advice := "outlog keeps publishing; unless this is intended, " +
+			"correct the setting or permission on the NATS server, and restart outlog"
+		r.Add(StreamLossy.Of(StreamStage, risk, advice))
 	}
 	r.Add(setAside(stage, parked.Relay, f.Relay.Backlog, !f.Stopped, f.Now)...)
 
@@ -46,8 +48,11 @@ func (p RelayFacts) flow(head int64, now time.Time) rules.Facts {
 		Aside:      p.Dead,
 		Removed:    p.Gone,
 	}
-	if p.Exists() && !p.Mirror && head > p.Position {
-		f.Floor, f.Unread = p.Position+1, p.Position+1
+
+	hasUnreadEvents := p.Exists() && !p.Mirror && head > p.Position
+	if hasUnreadEvents {
+		f.Floor = p.Position + 1
+		f.Unread = p.Position + 1
 	}
 	if p.Retried != nil {
 		f.Floor = p.Retried.Position
@@ -65,16 +70,22 @@ func (f *Facts) reportPublishing(r *Report, stage string) {
 		if p.NeedsPerson {
 			advice = "this needs your decision: `outlog reconcile --dry-run` shows how stream and log differ"
 		}
-		r.Add(RelayBlocked.OfSince(stage, since, fmt.Sprintf("blocked for %s: %s", human.Duration(f.Now.Sub(since)), p.Outage.Why), advice))
+		detail := fmt.Sprintf("blocked for %s: %s", human.Duration(f.Now.Sub(since)), p.Outage.Why)
+		r.Add(RelayBlocked.OfSince(stage, since, detail, advice))
 	} else if p.Waits > 0 {
+		// The rules hide this reason until the cursor has not moved for rules.StallTimeout.
 		facts.Waiting = p.Position + 1
-		detail := fmt.Sprintf("nothing was published for %s, and the oldest event has waited for %s", human.Duration(p.Still), human.Duration(p.Waits))
-		r.Add(RelayStands.Of(stage, detail, "restart the service; no event is lost by that"))
+		detail := fmt.Sprintf("nothing was published for %s, and the oldest event has waited for %s",
+			human.Duration(p.Still), human.Duration(p.Waits))
+		r.Add(RelayStands.Of(stage, detail, adviceRestart))
 	}
 	r.Flow(stage, facts)
-	if s := f.Source; !s.Since.IsZero() {
-		r.Add(StreamUnread.OfSince(StreamStage, s.Since, "events are read from the log without it: "+s.Why,
-			"deliveries continue, more slowly; `"+platform.ByShell("ls -lR", "icacls /t")+"` of jetstream/ shows files of another owner"))
+
+	if outage := f.Source; !outage.Since.IsZero() {
+		detail := "events are read from the log without it: " + outage.Why
+		advice := "deliveries continue, more slowly; check with `" + platform.ByShell("ls -lR", "icacls /t") +
+			"` whether files in jetstream/ belong to another user"
+		r.Add(StreamUnread.OfSince(StreamStage, outage.Since, detail, advice))
 	}
 }
 
@@ -83,17 +94,27 @@ func (f *Facts) reportPublishing(r *Report, stage string) {
 func (f *Facts) reportLink(r *Report) {
 	u := f.Upstream
 	facts := u.flow(f.Head, f.Now)
-	facts.Done, facts.Patient = u.Answers, true
+	facts.Done = u.Answers
+	facts.Patient = true
 	r.Flow(LinkStage, facts)
-	switch since := u.Outage.Since; {
+
+	since := u.Outage.Since
+	hasOutage := !since.IsZero()
+	switch {
 	case u.Gone:
-		r.Add(SiteDisowned.Of(LinkStage, "this node is no longer a site, and events stay in the log for headquarters",
-			"start it with its join or upstream settings again; or stop it, and `outlog targets remove "+human.ShellQuote(parked.Upstream)+"` forgets headquarters"))
-	case !since.IsZero() && u.NeedsPerson:
-		r.Add(SiteLockedOut.OfSince(LinkStage, since, u.Outage.Why, "events wait in the log; put the new token into the site's token file, or restart the site with it"))
-	case !since.IsZero():
-		r.Add(SiteOffline.OfSince(LinkStage, since, fmt.Sprintf("not reached for %s: %s", human.Duration(f.Now.Sub(since)), u.Outage.Why),
-			"events wait in the log, and follow by themselves once the cause ends"))
+		detail := "this node is no longer a site, and events stay in the log for headquarters"
+		advice := "start it with its join or upstream settings again; or stop it, and " +
+			"`outlog targets remove " + human.ShellQuote(parked.Upstream) + "` forgets headquarters"
+		r.Add(SiteDisowned.Of(LinkStage, detail, advice))
+	case hasOutage && u.NeedsPerson:
+		advice := "events wait in the log; put the new token into the site's token file, or restart the site with it"
+		r.Add(SiteLockedOut.OfSince(LinkStage, since, u.Outage.Why, advice))
+	case hasOutage:
+		detail := fmt.Sprintf("not reached for %s: %s", human.Duration(f.Now.Sub(since)), u.Outage.Why)
+		advice := "events wait in the log, and are sent automatically once the cause ends"
+		r.Add(SiteOffline.OfSince(LinkStage, since, detail, advice))
 	}
-	r.Add(setAside(LinkStage, parked.Upstream, u.Backlog, !u.Gone && !f.Stopped, f.Now)...)
+
+	isRunning := !u.Gone && !f.Stopped
+	r.Add(setAside(LinkStage, parked.Upstream, u.Backlog, isRunning, f.Now)...)
 }

@@ -64,7 +64,11 @@ func ReadSaved(ctx context.Context, q store.Querier) (s rules.State, found bool,
 	if err != nil {
 		return s, false, fmt.Errorf("read the saved health: %w", err)
 	}
-	if !found || json.Unmarshal(text, &s) != nil {
+	if !found {
+		return rules.State{}, false, nil
+	}
+
+	if err := json.Unmarshal(text, &s); err != nil {
 		return rules.State{}, false, nil
 	}
 	return s, true, nil
@@ -105,10 +109,13 @@ func readStart(ctx context.Context, q store.Querier) (rules.State, []Incident, e
 
 	saved = adopt(open)
 	unwell, err := lastMessageWasBad(ctx, q)
-	if unwell && len(saved.Told) == 0 {
-		saved.Told[earlierTrouble] = rules.Incident{}
+	if err != nil {
+		return saved, open, err
 	}
-	return saved, open, err
+	if unwell && len(saved.Told) == 0 {
+		saved.Told[earlierTrouble] = rules.Incident{} // The recipient still waits for an all-clear.
+	}
+	return saved, open, nil
 }
 
 // Stop ends the regular checks, and queues the history entry "stopped". Without that entry, the
@@ -158,8 +165,9 @@ func Save(ctx context.Context, db *store.DB, w *Watch) error {
 
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	u.entries = u.entries[len(entries):]
-	u.saved, u.savedAt = state, life
+	u.entries = u.entries[len(entries):] // More may have been queued during the write.
+	u.saved = state
+	u.savedAt = life
 	return nil
 }
 

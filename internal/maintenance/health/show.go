@@ -20,40 +20,54 @@ func Evaluate(f Facts, saved rules.State, others ...Reason) []Reason {
 // reasonsToReport returns the reasons that users see, worst first. state must already include this
 // observation.
 func (seen sighting) show(s rules.State, f *Facts) []Reason {
-	list := []Reason{}
-	for _, r := range seen.reasons {
-		t, timed := s.Timers[r.timer()]
-		if !timed { // its stage was not looked at
-			t = rules.Timer{Cause: r.cause()}
-		}
-		r.Since = cmp.Or(r.Since, timeOrNil(t.Since))
-		if t.Shows() {
-			list = append(list, r)
-		} else if r.kind != nil && r.kind.noteAtFirst {
-			list = append(list, r.at(OK))
-		}
-	}
+	list := seen.visibleReasons(s)
 	levels := map[rules.Key]Level{}
 	for _, r := range list {
 		levels[r.incident()] = max(levels[r.incident()], r.Level())
 	}
-	// A stage that stands still is also failing and late, which says nothing more.
+
+	// A stalled stage is also failing and late. Those reasons add nothing.
 	list = slices.DeleteFunc(list, func(r Reason) bool {
-		return r.cause().Topic == rules.Flow && !r.NotReady && levels[r.incident()] == Critical
+		isFlowCritical := r.cause().Topic == rules.Flow && levels[r.incident()] == Critical
+		return isFlowCritical && !r.NotReady
 	})
+
+	// An open incident that no other reason explains is shown as not recovered.
 	for _, k := range rules.Sorted(s.Incidents) {
-		if i := s.Incidents[k]; i.Open && levels[k] == OK && !seen.onlyDied(k, i) {
+		i := s.Incidents[k]
+		if i.Open && levels[k] == OK && !seen.onlyDied(k, i) {
 			list = append(list, seen.notRecovered(k, i, f))
 		}
 	}
 	return Sort(list)
 }
 
+// visibleReasons returns the observed reasons whose causes have held for long enough. It includes
+// the others as notes if their kind asks for that. A reason without a Since gets its timer's.
+func (seen sighting) visibleReasons(s rules.State) []Reason {
+	visible := []Reason{}
+	for _, reason := range seen.reasons {
+		timer, hasTimer := s.Timers[reason.timer()]
+		if !hasTimer { // The reason's stage was not checked.
+			timer = rules.Timer{Cause: reason.cause()}
+		}
+		reason.Since = cmp.Or(reason.Since, timeOrNil(timer.Since))
+
+		if timer.Shows() {
+			visible = append(visible, reason)
+		} else if reason.kind != nil && reason.kind.noteAtFirst {
+			visible = append(visible, reason.at(OK))
+		}
+	}
+	return visible
+}
+
 // isOpenOnlyForDeadEvents reports whether an incident stays open only because its events have died.
 // The reason EventsDead already reports those.
 func (seen sighting) onlyDied(k rules.Key, i rules.Incident) bool {
 	facts := seen.Stages[k.Stage]
-	return facts != nil && facts.Stuck > 0 && facts.Aside > 0 && !i.Owed && !i.NeedsProof
+	hasNewDeadEvents := facts != nil && facts.Stuck > 0 && facts.Aside > 0
+	return hasNewDeadEvents && !i.Owed && !i.NeedsProof
 }
 
 // notRecoveredReason describes an open incident that has no visible cause. The reason needs attention
@@ -65,13 +79,16 @@ func (seen sighting) notRecovered(k rules.Key, i rules.Incident, f *Facts) Reaso
 	if !isConsumer {
 		subject = "it"
 	}
-	trouble := "the trouble that began at " + clock(i.Since, f.Now)
-	detail, advice := subject+" has not recovered from "+trouble, "the incident ends with its next success"
+
+	trouble := "the incident that began at " + clock(i.Since, f.Now)
+	detail := subject + " has not recovered from " + trouble
+	advice := "the incident ends with its next success"
 	switch {
 	case f.Stopped:
-		advice = "start outlog, which finds out whether the trouble is over"
+		advice = "start outlog to check whether it has recovered"
 	case facts == nil:
-		detail, advice = subject+" has not been seen to recover from "+trouble, "the incident ends when a check finds it working"
+		detail = subject + " has not been seen to recover from " + trouble
+		advice = "the incident ends when a check finds it working"
 	case facts.Removed && isConsumer:
 		detail = subject + " is not running, and has not recovered from " + trouble
 		advice = "configure it again, or give up its events with `outlog targets remove " +
@@ -83,11 +100,13 @@ func (seen sighting) notRecovered(k rules.Key, i rules.Incident, f *Facts) Reaso
 		detail = subject + " has not finished the events of " + trouble
 		advice = "the incident ends when they are delivered or discarded"
 	}
-	r := NotRecovered.OfSince(k.Stage, i.Since, detail, advice)
-	if unknown := facts == nil && !f.Stopped && i.Level > rules.OK; !unknown && !i.Unrecovered() {
-		return r.at(OK)
+
+	reason := NotRecovered.OfSince(k.Stage, i.Since, detail, advice)
+	mayStillFail := facts == nil && !f.Stopped && i.Level > rules.OK
+	if mayStillFail || i.Unrecovered() {
+		return reason
 	}
-	return r
+	return reason.at(OK)
 }
 
 // formatTime formats a time for a message. It leaves out the date if that is today.

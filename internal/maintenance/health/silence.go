@@ -23,22 +23,15 @@ func (c *ConsumerFacts) readSilence(ctx context.Context, q store.Querier, now ti
 	// A waiting event ends the silence. But it must have waited for ConfirmTime, because an event
 	// that the target's `when` filters out also waits for a moment.
 	settled := now.Add(-rules.Confirm)
-	if unread := c.Waits.Delay.UnreadSince; !unread.IsZero() && !unread.After(settled) {
+	unreadSince := c.Waits.Delay.UnreadSince
+	if !unreadSince.IsZero() && !unreadSince.After(settled) {
 		return time.Time{}, nil
 	}
-	since, err := delivery.LastArrival(ctx, q, c.Name, settled)
+
+	since, err := c.readLastActivity(ctx, q, settled, now)
 	if err != nil {
 		return time.Time{}, err
 	}
-	p, err := parked.ReadProgress(ctx, q, c.Name)
-	if err != nil {
-		return time.Time{}, err
-	}
-	lastAttempt := p.SucceededAt
-	if c.Failing == 0 { // so it was not the retry of an old event. Its event may have been discarded since
-		lastAttempt = p.Last.At
-	}
-	since = slices.MaxFunc([]time.Time{since, lastAttempt, c.lastSuccess(now)}, time.Time.Compare)
 	if now.Sub(since) <= c.SilentAfter {
 		return time.Time{}, nil
 	}
@@ -54,9 +47,35 @@ func (c *ConsumerFacts) readSilence(ctx context.Context, q store.Querier, now ti
 	return since, nil
 }
 
+// readLastActivity returns the latest time at which the target is known to have had a new event.
+// delivery.LastArrival explains parkedBy.
+func (c *ConsumerFacts) readLastActivity(
+	ctx context.Context, q store.Querier, parkedBy, now time.Time,
+) (time.Time, error) {
+	lastArrival, err := delivery.LastArrival(ctx, q, c.Name, parkedBy)
+	if err != nil {
+		return time.Time{}, err
+	}
+	progress, err := parked.ReadProgress(ctx, q, c.Name)
+	if err != nil {
+		return time.Time{}, err
+	}
+
+	// A failed attempt counts too, because its event may have been discarded since. But while
+	// events are failing, the last attempt may only have been the retry of an old event.
+	lastAttempt := progress.Last.At
+	if c.Failing != 0 {
+		lastAttempt = progress.SucceededAt
+	}
+	return slices.MaxFunc([]time.Time{lastArrival, lastAttempt, c.lastSuccess(now)}, time.Time.Compare), nil
+}
+
 // silentReason describes a target that has had no new event for longer than SilentAfter.
 func (c *ConsumerFacts) silent(now time.Time) Reason {
-	detail := fmt.Sprintf("%s has had no new event since %s", human.Printable(c.Name), clock(c.Waits.SilentSince, now))
-	return TargetSilent.Of(Component(c.Name), detail, "check that the application still writes its events, and compare the target's types and when with `outlog events`; "+
-		"if "+human.Duration(c.SilentAfter)+" without an event is normal, raise the target's silent_after")
+	detail := fmt.Sprintf("%s has had no new event since %s",
+		human.Printable(c.Name), clock(c.Waits.SilentSince, now))
+	advice := "check that the application still writes its events, " +
+		"and compare the target's types and when with `outlog events`; " +
+		"if " + human.Duration(c.SilentAfter) + " without an event is normal, raise the target's silent_after"
+	return TargetSilent.Of(Component(c.Name), detail, advice)
 }

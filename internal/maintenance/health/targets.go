@@ -1,7 +1,6 @@
 package health
 
 import (
-	"cmp"
 	"fmt"
 	"time"
 
@@ -34,28 +33,42 @@ func (c *ConsumerFacts) flow(head int64, now time.Time) rules.Facts {
 	if c.isLateForItsTurn(now) {
 		f.Late = w.Unread
 	}
-	live := c.Live
-	if live == nil {
-		return f
-	}
-	stored := cmp.Or(c.LastSuccess, &time.Time{})
-	if live.LastSuccessAt.Truncate(time.Microsecond).After(*stored) { // it is not stored yet
-		f.Done++
-	}
-	oldest := w.Untried
-	idle := live.Running == 0 && !live.Throttled && live.PausedSince.IsZero()
-	if idle && !w.Overdue.IsZero() { // a retry is due, and does not begin
-		oldest = earlierOf(oldest, w.Overdue)
-	}
-	if !oldest.IsZero() {
-		f.Waiting = max(1, oldest.UnixMicro())
-	}
-	f.Refused = (live.Down || w.WasDown) && c.Failing > 0
-	f.Failed = c.lastFailure() != "" || live.Overdue
-	if !f.Failed {
-		f.Grace = max(f.Grace, c.Interval*time.Duration(c.Batch), w.Progress.SendInterval, live.HandlingFor)
+
+	if c.Live != nil {
+		c.addLiveFacts(&f)
 	}
 	return f
+}
+
+// addLiveFacts adds the facts that only the running consumer knows.
+func (c *ConsumerFacts) addLiveFacts(facts *rules.Facts) {
+	live := c.Live
+
+	// Successes are stored with a delay, and with a precision of microseconds.
+	hasUnsavedSuccess := live.LastSuccessAt.Truncate(time.Microsecond).After(timeOrZero(c.LastSuccess))
+	if hasUnsavedSuccess {
+		facts.Done++
+	}
+
+	// An overdue retry counts as waiting if nothing explains why it has not begun.
+	waitingSince := c.Waits.Untried
+	isBackingOff := !live.PausedSince.IsZero()
+	isIdle := live.Running == 0 && !live.Throttled && !isBackingOff
+	if isIdle && !c.Waits.Overdue.IsZero() {
+		waitingSince = earlierOf(waitingSince, c.Waits.Overdue)
+	}
+	if !waitingSince.IsZero() {
+		facts.Waiting = max(1, waitingSince.UnixMicro()) // Zero would mean that no event waits.
+	}
+
+	facts.Refused = (live.Down || c.Waits.WasDown) && c.Failing > 0
+	facts.Failed = c.lastFailure() != "" || live.Overdue
+
+	// Unless attempts fail, waiting for a rate limit or for a running attempt is no stall.
+	if !facts.Failed {
+		batchInterval := c.Interval * time.Duration(c.Batch)
+		facts.Grace = max(facts.Grace, batchInterval, c.Waits.Progress.SendInterval, live.HandlingFor)
+	}
 }
 
 // isFirstAttemptLate reports whether an event has waited longer than MaxDelay for its first attempt.
@@ -75,9 +88,11 @@ func (c *ConsumerFacts) sinceResume(wait time.Duration, now time.Time) time.Dura
 
 // report adds the facts and the reasons of a target or consumer.
 func (c *ConsumerFacts) report(r *Report, f *Facts, s rules.State, writesFail bool) {
-	stage, facts := Component(c.Name), c.flow(f.Head, f.Now)
+	stage := Component(c.Name)
+	facts := c.flow(f.Head, f.Now)
 	r.Flow(stage, facts)
-	if c.Live != nil && c.Live.ActiveSince.IsZero() {
+	isStarting := c.Live != nil && c.Live.ActiveSince.IsZero()
+	if isStarting {
 		r.Untried(stage)
 	}
 
@@ -110,17 +125,26 @@ func (c *ConsumerFacts) report(r *Report, f *Facts, s rules.State, writesFail bo
 // liveFaults returns the problems that a running consumer reports itself: a handler that hangs, or a
 // database that blocks it.
 func (c *ConsumerFacts) faults(now time.Time, writesFail bool) []Reason {
-	stage, live := Component(c.Name), c.Live
-	switch {
-	case live == nil:
+	live := c.Live
+	if live == nil {
 		return nil
-	case live.Overdue && writesFail:
-		return []Reason{HoldsWriter.OfSince(stage, now.Add(-live.HandlingFor), c.hanging(), adviceHanging)}
-	case live.Overdue:
-		return []Reason{HandlerHangs.OfSince(stage, now.Add(-live.HandlingFor), c.hanging(), adviceHanging)}
-	case !live.TroubleSince.IsZero() && !writesFail:
-		detail := fmt.Sprintf("%s has been blocked by the database for %s: %s", human.Printable(c.Name), human.Duration(now.Sub(live.TroubleSince)), live.LastError)
-		return []Reason{ConsumerBlocked.OfSince(stage, live.TroubleSince, detail, "it resumes by itself when the database accepts writes again")}
+	}
+	stage := Component(c.Name)
+
+	if live.Overdue {
+		kind := HandlerHangs
+		if writesFail {
+			kind = HoldsWriter
+		}
+		return []Reason{kind.OfSince(stage, now.Add(-live.HandlingFor), c.hanging(), adviceHanging)}
+	}
+
+	// If all writes fail, the database already has a reason for that.
+	if !live.TroubleSince.IsZero() && !writesFail {
+		detail := fmt.Sprintf("%s has been blocked by the database for %s: %s",
+			human.Printable(c.Name), human.Duration(now.Sub(live.TroubleSince)), live.LastError)
+		advice := "it resumes by itself when the database accepts writes again"
+		return []Reason{ConsumerBlocked.OfSince(stage, live.TroubleSince, detail, advice)}
 	}
 	return nil
 }

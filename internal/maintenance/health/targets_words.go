@@ -15,9 +15,12 @@ import (
 
 // This file describes the problems of targets and consumers. targets.go decides which ones apply.
 
-const adviceOutcome = "if a webhook refuses only certain events, say so with the target's outcome"
-
-const adviceHanging = "restarting the program is safe; if it hangs on the same event again, see docs/reference/troubleshooting.md"
+const (
+	adviceOutcome = "if a webhook refuses only certain events, say so with the target's outcome"
+	adviceRestart = "restart the service; no event will be lost"
+	adviceHanging = "restarting the program is safe; " +
+		"if it hangs on the same event again, see docs/reference/troubleshooting.md"
+)
 
 func (c *ConsumerFacts) hanging() string {
 	return fmt.Sprintf("%s has been handling %s for %s",
@@ -27,39 +30,61 @@ func (c *ConsumerFacts) hanging() string {
 // stalledReason explains why a running consumer has had no success. since is the time of the first
 // check that found it stalled.
 func (c *ConsumerFacts) stalled(since, now time.Time) Reason {
-	stage, name := Component(c.Name), human.Printable(c.Name)
+	name := human.Printable(c.Name)
 	live := c.Live
 	failure := c.lastFailure()
-	if began := c.Waits.Progress.FailingSince; failure != "" && began.Before(since) && since.Sub(began) <= 2*rules.Check {
-		since = began // a check notices a failure only afterwards
+
+	// If the failures began just before that check, their start is the more accurate time.
+	failingSince := c.Waits.Progress.FailingSince
+	beganJustBefore := failingSince.Before(since) && since.Sub(failingSince) <= 2*rules.Check
+	if failure != "" && beganJustBefore {
+		since = failingSince
 	}
-	nothing := fmt.Sprintf("%s has received nothing since %s", name, clock(since, now))
+
+	reason := func(kind *Kind, detail, advice string) Reason {
+		return kind.OfSince(Component(c.Name), since, detail+c.waiting(), advice)
+	}
+	nothingReceived := fmt.Sprintf("%s has received nothing since %s", name, clock(since, now))
+	isHanging := live.Overdue && (failure == "" || live.HandlingFor > 2*rules.Patience)
+	hasFailedRecently := now.Sub(live.LastFailureAt) < rules.Patience
+
 	switch {
-	case live.Overdue && (failure == "" || live.HandlingFor > 2*rules.Patience):
-		return HandlerStalls.OfSince(stage, since, c.hanging()+c.waiting(), adviceHanging)
-	case live.NoRoom && live.Running == 0 && now.Sub(live.LastFailureAt) >= rules.Patience:
-		return WorkerMissing.OfSince(stage, since, fmt.Sprintf("%s has had no worker asking for events since %s%s", name, clock(since, now), c.waiting()),
-			"start a worker, or find out what the workers are waiting for; no event is lost")
+	case isHanging:
+		return reason(HandlerStalls, c.hanging(), adviceHanging)
+	case c.hasNoWorker() && !hasFailedRecently:
+		detail := fmt.Sprintf("%s has had no worker asking for events since %s", name, clock(since, now))
+		advice := "start a worker, or find out what the workers are waiting for; no event is lost"
+		return reason(WorkerMissing, detail, advice)
 	case failure != "":
-		return ReceiverFails.OfSince(stage, since, name+" "+c.failures(failure, since, now)+c.waiting(), c.adviceStalled(now))
+		return reason(ReceiverFails, name+" "+c.failures(failure, since, now), c.adviceStalled(now))
 	case c.Retried != nil && len(c.Waits.Recent) > 0:
-		return ReceiverFails.OfSince(stage, since, nothing+" ("+human.Printable(cmp.Or(c.Typical, c.Retried).Error)+")"+c.waiting(), c.adviceStalled(now))
+		example := cmp.Or(c.Typical, c.Retried)
+		return reason(ReceiverFails, nothingReceived+" ("+human.Printable(example.Error)+")", c.adviceStalled(now))
 	case live.Running > 0:
-		return ReceiverFails.OfSince(stage, since, nothing+c.waiting(), "an attempt is running; check that the receiver is working")
+		return reason(ReceiverFails, nothingReceived, "an attempt is running; check that the receiver is working")
 	}
-	return NothingIsSent.OfSince(stage, since, nothing+c.waiting(), "restart the service; no event is lost by that")
+	return reason(NothingIsSent, nothingReceived, adviceRestart)
 }
+
+// hasNoWorker reports whether a pull target has no worker that asks for events or holds any.
+func (c *ConsumerFacts) hasNoWorker() bool { return c.Live.NoRoom && c.Live.Running == 0 }
 
 // describeFailures describes the attempts since the last success, in a phrase that follows the
 // consumer's name.
 func (c *ConsumerFacts) failures(text string, stalled, now time.Time) string {
-	since, same := c.Waits.Progress.FailingSince, c.Live.SameFailureSince
+	since := c.Waits.Progress.FailingSince
+	same := c.Live.SameFailureSince
 	if since.IsZero() || since.Before(c.lastSuccess(now)) {
 		since = cmp.Or(same, stalled)
 	}
-	// After a restart the answer is only known to be the same since the start.
-	answer, answered := strings.CutPrefix(text, "answered ") // only the grammar depends on this
-	if answered && !same.IsZero() && same.Sub(since) < rules.Patience && !strings.Contains(answer, ";") {
+
+	// "Every request" is only true if the error has been the same from about the first failure on.
+	// After a restart, that is known only for the time since the start.
+	isAlwaysSame := !same.IsZero() && same.Sub(since) < rules.Patience
+	// The error is parsed only to see whether it fits into the sentence.
+	answer, hasPrefix := strings.CutPrefix(text, "answered ")
+	isPlainStatus := hasPrefix && !strings.Contains(answer, ";")
+	if isAlwaysSame && isPlainStatus {
 		return fmt.Sprintf("has answered %s to every request since %s", human.Printable(answer), clock(same, now))
 	}
 
@@ -76,9 +101,11 @@ func (c *ConsumerFacts) shutOut() Reason {
 	if last := c.Waits.Progress.Last; last.Failed {
 		detail += " (the last attempt: " + human.Printable(retry.FirstLine(last.Answer)) + ")"
 	}
-	word := human.ShellQuote(c.Name)
-	return TargetShutOut.Of(Component(c.Name), detail+c.waiting(),
-		"`outlog deliveries --target "+word+" --group` shows the errors; fix the cause, then use `outlog retry --target "+word+"`")
+
+	quotedName := human.ShellQuote(c.Name)
+	advice := "`outlog deliveries --target " + quotedName + " --group` shows the errors; " +
+		"fix the cause, then use `outlog retry --target " + quotedName + "`"
+	return TargetShutOut.Of(Component(c.Name), detail+c.waiting(), advice)
 }
 
 // adviceStalled says what to do about a receiver that accepts nothing.
@@ -97,7 +124,7 @@ func (c *ConsumerFacts) adviceFailing() string {
 	if f := cmp.Or(c.Typical, c.Retried); f != nil {
 		advice += "; `outlog explain " + human.ShellQuote(f.EventID) + "` shows a whole response"
 	}
-	if c.Live.NoRoom && c.Live.Running == 0 {
+	if c.hasNoWorker() {
 		advice = "if no worker is running, start one; " + advice
 	}
 	if c.Waits.Progress.Last.Status == http.StatusTooManyRequests {
@@ -115,7 +142,9 @@ func (c *ConsumerFacts) waiting() string {
 		}
 		return Number(n) + " events are " + string(state)
 	}
-	switch waiting := c.Waits.Unread + c.Waiting; {
+
+	waiting := c.Waits.Unread + c.Waiting
+	switch {
 	case waiting > 0 && c.Failing > 0:
 		return "; " + are(waiting, delivery.Waiting) + " and " + Number(c.Failing) + " failing"
 	case waiting > 0:
@@ -128,99 +157,152 @@ func (c *ConsumerFacts) waiting() string {
 
 // lateReason describes a target whose oldest undelivered event is older than MaxDelay.
 func (c *ConsumerFacts) late(now time.Time) Reason {
+	var trend string
+	switch c.Trend {
+	case catchingUp:
+		trend = " and is catching up"
+	case notCatchingUp:
+		trend = " and is not catching up"
+	}
+
 	cause, advice := c.whyLate(now)
-	trend := [...]string{catchingUp: " and is catching up", notCatchingUp: " and is not catching up"}[c.Trend]
-	detail := fmt.Sprintf("%s is %s behind%s: %s%s", human.Printable(c.Name), human.Duration(c.Waits.Delay.Age), trend, cause, c.waiting())
-	return TargetLate.Of(Component(c.Name), detail, advice+"; if a delay above "+human.Duration(c.MaxDelay)+" is acceptable, raise the target's max_delay")
+	detail := fmt.Sprintf("%s is %s behind%s: %s%s",
+		human.Printable(c.Name), human.Duration(c.Waits.Delay.Age), trend, cause, c.waiting())
+	advice += "; if a delay above " + human.Duration(c.MaxDelay) + " is acceptable, raise the target's max_delay"
+	return TargetLate.Of(Component(c.Name), detail, advice)
 }
 
 // whyLate returns the cause of a delay, and what to do about it.
 func (c *ConsumerFacts) whyLate(now time.Time) (cause, advice string) {
-	delay, last := c.Waits.Delay, c.Waits.Progress.Last
-	switch s := c.Live; {
+	delay := c.Waits.Delay
+	lastAttempt := c.Waits.Progress.Last
+
+	switch {
 	case c.Pace > 0:
-		return "a limit of its receiver slows it to " + c.PaceText(), "raise the receiver's limit, or send fewer requests with batch, types or when; " + adviceOutcome
-	case s.Throttled:
-		return "its rate holds events back", "raise its rate, or send fewer requests with batch, types or when"
+		cause = "a limit of its receiver slows it to " + c.PaceText()
+		advice = "raise the receiver's limit, or send fewer requests with batch, types or when; " + adviceOutcome
+	case c.Live.Throttled:
+		cause = "its rate holds events back"
+		advice = "raise its rate, or send fewer requests with batch, types or when"
 	case delay.Error != "" && !c.isLateForItsTurn(now):
-		return "its oldest event is failing (" + human.Printable(delay.Error) + ")", c.adviceFailing()
+		cause = "its oldest event is failing (" + human.Printable(delay.Error) + ")"
+		advice = c.adviceFailing()
 	case delay.Postponed:
-		return "its oldest event was postponed", "find out what the worker or the receiver is waiting for"
-	case s.NoRoom && s.Running == 0:
-		return "no worker is asking for events", "start a worker, or more of them"
-	case last.Duration > 0:
-		return "its last attempt took " + human.Duration(last.Duration), "make the receiver faster, or raise the target's concurrency or batch"
+		cause = "its oldest event was postponed"
+		advice = "find out what the worker or the receiver is waiting for"
+	case c.hasNoWorker():
+		cause = "no worker is asking for events"
+		advice = "start a worker, or more of them"
+	case lastAttempt.Duration > 0:
+		cause = "its last attempt took " + human.Duration(lastAttempt.Duration)
+		advice = "make the receiver faster, or raise the target's concurrency or batch"
+	default:
+		cause = "no attempt has ended yet"
+		advice = "check that the receiver is working"
 	}
-	return "no attempt has ended yet", "check that the receiver is working"
+	return cause, advice
 }
 
-// paused describes a pause by a person, or one that the receiver has caused.
+// reasonForPause describes a paused target or consumer.
 func (c *ConsumerFacts) paused(now time.Time) Reason {
-	stage, name := Component(c.Name), human.Printable(c.Name)
-	resume := "`outlog resume " + human.ShellQuote(c.Name) + "`"
-	since := *cmp.Or(c.PausedSince, &time.Time{})
-	if c.PausedReason != GoneReason {
-		detail := name + " was paused by a person"
-		if c.PausedReason != "" {
-			detail += ": " + human.Printable(c.PausedReason)
-		}
-		if age := c.Waits.Delay.Age; age >= rules.Withheld.After {
-			detail += "; its oldest event has waited for " + human.Duration(age)
-		}
-		return TargetPaused.OfSince(stage, since, detail, resume)
+	if c.PausedReason == GoneReason {
+		return c.receiverGoneReason(now)
 	}
 
-	advice := "correct the URL or the receiver, then " + resume
-	if f := c.Retried; f != nil && f.Error == GoneReason {
-		advice += fmt.Sprintf("; if the receiver refuses only that one event, first give it up with `outlog discard %s --target %s --reason TEXT`",
-			human.ShellQuote(f.EventID), human.ShellQuote(c.Name))
+	detail := human.Printable(c.Name) + " was paused by a person"
+	if c.PausedReason != "" {
+		detail += ": " + human.Printable(c.PausedReason)
 	}
-	detail := fmt.Sprintf("%s %s at %s, so outlog has stopped sending to it%s", name, GoneReason, clock(cmp.Or(since, now), now), c.waiting())
-	return ReceiverGone.OfSince(stage, since, detail, advice)
+	if age := c.Waits.Delay.Age; age >= rules.Withheld.After {
+		detail += "; its oldest event has waited for " + human.Duration(age)
+	}
+
+	advice := "`outlog resume " + human.ShellQuote(c.Name) + "`"
+	return TargetPaused.OfSince(Component(c.Name), timeOrZero(c.PausedSince), detail, advice)
 }
 
-// mostOften introduces an event with the commonest error, if the oldest event has another.
+// receiverGoneReason describes a target that outlog has paused, because its receiver answered 410.
+func (c *ConsumerFacts) receiverGoneReason(now time.Time) Reason {
+	since := timeOrZero(c.PausedSince)
+	detail := fmt.Sprintf("%s %s at %s, so outlog has stopped sending to it%s",
+		human.Printable(c.Name), GoneReason, clock(cmp.Or(since, now), now), c.waiting())
+
+	advice := "correct the URL or the receiver, then `outlog resume " + human.ShellQuote(c.Name) + "`"
+	if event := c.Retried; event != nil && event.Error == GoneReason {
+		advice += fmt.Sprintf("; if the receiver refuses only that one event, "+
+			"first give it up with `outlog discard %s --target %s --reason TEXT`",
+			human.ShellQuote(event.EventID), human.ShellQuote(c.Name))
+	}
+	return ReceiverGone.OfSince(Component(c.Name), since, detail, advice)
+}
+
+// typicalErrorPhrase introduces an event with the most common error, if the oldest has another.
 const mostOften = "most often with the error"
 
-// setAside describes the failing and the dead events of a consumer or relay, whose queue has the given name.
-func setAside(stage, queue string, b delivery.Backlog, runs bool, now time.Time) (list []Reason) {
-	subject := ""
-	if name, ok := ConsumerOf(stage); ok {
-		subject = name + " has "
+// failedEventReasons describes the failing and the dead events of a consumer or relay. queue is the
+// name under which it parks events.
+func setAside(stage, queue string, backlog delivery.Backlog, isRunning bool, now time.Time) []Reason {
+	var reasons []Reason
+	if backlog.Retried != nil {
+		reasons = append(reasons, failingEventsReason(stage, backlog, isRunning, now))
 	}
-	if oldest := b.Retried; oldest != nil {
-		f := cmp.Or(b.Typical, oldest)
-		events := Number(b.Failing) + " failing events, the oldest"
-		if f != oldest {
-			events = Number(b.Failing) + " failing events, " + mostOften
-		} else if b.Failing <= 1 {
-			events = "1 failing event,"
-		}
-		advice := "`outlog explain " + human.ShellQuote(f.EventID) + "` shows the error"
-		r := failed(EventsFail, stage, subject+events, oldest.Since, f, advice+" and the next attempt")
-		if !runs { // so it has no timer
-			r = failed(FailedUnwatched, stage, subject+events, oldest.Since, f, advice+"; no attempt is made while it is not running")
-			if now.Sub(oldest.Since) < rules.Long {
-				r = r.at(OK)
-			}
-		}
-		list = append(list, r)
+	if backlog.Dead > 0 && backlog.Oldest != nil {
+		reasons = append(reasons, deadEventsReason(stage, queue, backlog))
 	}
-	if first := b.Oldest; b.Dead > 0 && first != nil {
-		f := cmp.Or(b.TypicalDead, first)
-		events := Number(b.Dead) + " dead events, the first"
-		if f != first {
-			events = Number(b.Dead) + " dead events, " + mostOften
-		} else if b.Dead == 1 {
-			events = "1 dead event,"
-		}
-		advice := fmt.Sprintf("`outlog explain %s` shows why, and whether a retry helps; then use `outlog retry --target %s`, or see `outlog discard --help`", human.ShellQuote(f.EventID), human.ShellQuote(queue))
-		if f.IsUnrouted {
-			advice = fmt.Sprintf("bring the type back, or give its events up with `outlog discard --target %s --fingerprint %s --reason TEXT`", human.ShellQuote(queue), f.Fingerprint)
-		}
-		list = append(list, failed(EventsDead, stage, subject+events, first.Since, f, advice))
+	return reasons
+}
+
+func failingEventsReason(stage string, backlog delivery.Backlog, isRunning bool, now time.Time) Reason {
+	oldest := backlog.Retried
+	example := cmp.Or(backlog.Typical, oldest)
+
+	var intro string
+	switch {
+	case example != oldest:
+		intro = Number(backlog.Failing) + " failing events, " + mostOften
+	case backlog.Failing <= 1:
+		intro = "1 failing event,"
+	default:
+		intro = Number(backlog.Failing) + " failing events, the oldest"
 	}
-	return list
+
+	advice := "`outlog explain " + human.ShellQuote(example.EventID) + "` shows the error"
+	if isRunning {
+		return failed(EventsFail, stage, intro, oldest.Since, example, advice+" and the next attempt")
+	}
+
+	// A stage that is not running has no timer for its failures, so their age decides the level.
+	advice += "; no attempt is made while it is not running"
+	reason := failed(FailedUnwatched, stage, intro, oldest.Since, example, advice)
+	if now.Sub(oldest.Since) < rules.Long {
+		return reason.at(OK)
+	}
+	return reason
+}
+
+func deadEventsReason(stage, queue string, backlog delivery.Backlog) Reason {
+	first := backlog.Oldest
+	example := cmp.Or(backlog.TypicalDead, first)
+
+	var intro string
+	switch {
+	case example != first:
+		intro = Number(backlog.Dead) + " dead events, " + mostOften
+	case backlog.Dead == 1:
+		intro = "1 dead event,"
+	default:
+		intro = Number(backlog.Dead) + " dead events, the first"
+	}
+
+	advice := fmt.Sprintf("`outlog explain %s` shows why, and whether a retry helps; "+
+		"then use `outlog retry --target %s`, or see `outlog discard --help`",
+		human.ShellQuote(example.EventID), human.ShellQuote(queue))
+	if example.IsUnrouted {
+		advice = fmt.Sprintf("bring the type back, or give its events up with "+
+			"`outlog discard --target %s --fingerprint %s --reason TEXT`",
+			human.ShellQuote(queue), example.Fingerprint)
+	}
+	return failed(EventsDead, stage, intro, first.Since, example, advice)
 }
 
 // reasonWithExample returns a reason whose detail is intro, followed by the aggregate and the error
@@ -228,7 +310,12 @@ func setAside(stage, queue string, b delivery.Backlog, runs bool, now time.Time)
 func failed(
 	kind *Kind, stage, events string, since time.Time, f *delivery.Failed, advice string,
 ) Reason {
-	aggregate, cause := human.Printable(f.AggregateType+"/"+f.AggregateID), human.Printable(f.Error)
+	if name, isConsumer := ConsumerOf(stage); isConsumer {
+		events = name + " has " + events
+	}
+	aggregate := human.Printable(f.AggregateType + "/" + f.AggregateID)
+	cause := human.Printable(f.Error)
+
 	r := kind.OfSince(stage, since, fmt.Sprintf("%s of %s: %s", events, aggregate, cause), advice)
 	r.anonymous = strings.TrimSuffix(events, ",") + ": " + cause
 	if f.Summary != f.Error {

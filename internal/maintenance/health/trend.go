@@ -12,29 +12,36 @@ const (
 	notCatchingUp
 )
 
-// A backlog is compared with a count that is at least trendFrom and usually about trendOver old.
-const trendFrom, trendOver = 10 * time.Second, 2 * time.Minute
+// A backlog is compared with a sample that is at least minTrendPeriod old. A new sample is kept
+// every trendSampleInterval.
+const (
+	trendFrom = 10 * time.Second
+	trendOver = 2 * time.Minute
+)
 
-// backlogSample is a backlog at one time.
+// backlogSample is the size of a backlog at one time.
 type backlogSample struct {
 	at  time.Time
 	due int64
 }
 
-// counts are two counts of one backlog, the older first.
-type counts [2]backlogSample
+// trendTracker keeps two earlier samples of one backlog.
+type counts struct{ older, newer backlogSample }
 
-// add notes a count, and returns the trend since the older one.
-func (c *counts) add(now backlogSample) Trend {
-	if c[0].at.IsZero() {
-		*c = counts{now, now}
-	} else if now.at.Sub(c[1].at) >= trendOver {
-		*c = counts{c[1], now}
+// add records a sample, and returns the trend since the older of the kept samples.
+func (c *counts) add(sample backlogSample) Trend {
+	if c.older.at.IsZero() {
+		c.older = sample
+		c.newer = sample
+	} else if sample.at.Sub(c.newer.at) >= trendOver {
+		c.older = c.newer
+		c.newer = sample
 	}
+
 	switch {
-	case now.at.Sub(c[0].at) < trendFrom:
+	case sample.at.Sub(c.older.at) < trendFrom:
 		return unknown
-	case now.due < c[0].due:
+	case sample.due < c.older.due:
 		return catchingUp
 	}
 	return notCatchingUp
@@ -52,11 +59,13 @@ func (t trends) follow(f *Facts) trends {
 		if !c.nearLimit() || c.Paused {
 			continue
 		}
-		next[c.Name] = t[c.Name]
-		if next[c.Name] == nil {
-			next[c.Name] = &counts{}
+
+		tracker := t[c.Name]
+		if tracker == nil {
+			tracker = &counts{}
 		}
-		c.Trend = next[c.Name].add(backlogSample{f.Now, c.Waits.Due})
+		c.Trend = tracker.add(backlogSample{at: f.Now, due: c.Waits.Due})
+		next[c.Name] = tracker
 	}
 	return next
 }

@@ -78,25 +78,37 @@ func (c *ConsumerFacts) ReadWaits(ctx context.Context, q store.Querier, now time
 
 	w.Untried = w.Delay.UnreadSince
 	success := c.lastSuccess(now)
-	if c.Paused || c.nearLimit() || now.Sub(success) >= rules.Patience {
+	needsBacklogSize := c.Paused || c.nearLimit() || now.Sub(success) >= rules.Patience
+	if needsBacklogSize {
 		backlog := c.Backlog
-		if err := backlog.ReadLag(ctx, q, c.Name, c.Position, now, false); err != nil {
+		const allowFullScan = false
+		if err := backlog.ReadLag(ctx, q, c.Name, c.Position, now, allowFullScan); err != nil {
 			return err
 		}
-		w.Due, w.Unread = backlog.Due, backlog.LagEvents
+		w.Due = backlog.Due
+		w.Unread = backlog.LagEvents
 	}
 
 	if w.Progress, err = parked.ReadProgress(ctx, q, c.Name); err != nil {
 		return err
 	}
-	return c.readParked(ctx, q, success, now)
+	if err := c.readDueTimes(ctx, q, now); err != nil {
+		return err
+	}
+	return c.readFailures(ctx, q, success, now)
 }
 
-// readParked looks at the parked events that are due, and at those that have had trouble since a success.
-func (c *ConsumerFacts) readParked(ctx context.Context, q store.Querier, success, now time.Time) (err error) {
+// readDueTimes updates UntriedSince and RetryOverdueSince with the parked events that are due.
+func (c *ConsumerFacts) readDueTimes(ctx context.Context, q store.Querier, now time.Time) error {
 	w := &c.Waits
-	for state, n := range map[parked.State]int64{parked.Retrying: c.Retrying, parked.Delayed: c.Delayed, parked.Running: c.Executing} {
-		if n == 0 {
+	countByState := map[parked.State]int64{
+		parked.Retrying: c.Retrying,
+		parked.Delayed:  c.Delayed,
+		parked.Running:  c.Executing,
+	}
+
+	for state, count := range countByState {
+		if count == 0 {
 			continue
 		}
 		untried, failed, err := delivery.DueSince(ctx, q, c.Name, state, now)
@@ -109,16 +121,25 @@ func (c *ConsumerFacts) readParked(ctx context.Context, q store.Querier, success
 			w.Overdue = earlierOf(w.Overdue, failed)
 		}
 	}
+	return nil
+}
+
+// readFailures reads the facts about the consumer's failing and dead events.
+func (c *ConsumerFacts) readFailures(ctx context.Context, q store.Querier, success, now time.Time) (err error) {
 	if c.Failing+c.Dead == 0 {
 		return nil
 	}
+	w := &c.Waits
+
 	if c.failedBeforeStart() {
-		if w.WasDown, err = delivery.MetOutage(ctx, q, c.Name, w.Progress.Last.At); err != nil {
+		w.WasDown, err = delivery.MetOutage(ctx, q, c.Name, w.Progress.Last.At)
+		if err != nil {
 			return err
 		}
 	}
 	if failingFor(c.Backlog, now) >= rules.Long {
-		if w.Lasting, err = delivery.CountLasting(ctx, q, c.Name, now.Add(-rules.Long)); err != nil {
+		w.Lasting, err = delivery.CountLasting(ctx, q, c.Name, now.Add(-rules.Long))
+		if err != nil {
 			return err
 		}
 	}
@@ -145,12 +166,15 @@ func failingFor(b delivery.Backlog, now time.Time) time.Duration {
 // lastSuccessAt returns when the consumer last delivered an event, or the zero time. It ignores a
 // time in the future, which was recorded before the clock was set back.
 func (c *ConsumerFacts) lastSuccess(now time.Time) (at time.Time) {
-	stored, live := *cmp.Or(c.LastSuccess, &time.Time{}), time.Time{}
+	candidates := []time.Time{timeOrZero(c.LastSuccess)}
 	if c.Live != nil {
-		live = c.Live.LastSuccessAt.Round(0)
+		// Round(0) strips the monotonic reading, so that wall clock times are compared.
+		candidates = append(candidates, c.Live.LastSuccessAt.Round(0))
 	}
-	for _, t := range []time.Time{stored, live} {
-		if t.After(at) && !t.After(now.Add(clockSlack)) {
+
+	for _, t := range candidates {
+		isInFuture := t.After(now.Add(clockSlack))
+		if t.After(at) && !isInFuture {
 			at = t
 		}
 	}
@@ -160,11 +184,11 @@ func (c *ConsumerFacts) lastSuccess(now time.Time) (at time.Time) {
 // lastFailure returns the first line of the last finished attempt's error, or "" if that attempt did
 // not fail. Until this process has finished an attempt, it uses the stored result.
 func (c *ConsumerFacts) lastFailure() string {
-	switch last := c.Waits.Progress.Last; {
+	switch {
 	case !c.Live.LastFailureAt.IsZero():
 		return cmp.Or(retry.FirstLine(c.Live.LastFailure), "no reason given")
 	case c.failedBeforeStart():
-		return cmp.Or(retry.FirstLine(last.Answer), "no reason given")
+		return cmp.Or(retry.FirstLine(c.Waits.Progress.Last.Answer), "no reason given")
 	}
 	return ""
 }
@@ -173,7 +197,8 @@ func (c *ConsumerFacts) lastFailure() string {
 // has stored.
 func (c *ConsumerFacts) failedBeforeStart() bool {
 	last := c.Waits.Progress.Last
-	return c.Live.LastFailureAt.IsZero() && last.Failed && last.At.After(c.Live.LastSuccessAt) && last.At.Before(c.Live.ActiveSince)
+	isLatestResult := c.Live.LastFailureAt.IsZero() && last.At.After(c.Live.LastSuccessAt)
+	return last.Failed && isLatestResult && last.At.Before(c.Live.ActiveSince)
 }
 
 // earlierOf returns the earlier of two times, ignoring a time that is zero.

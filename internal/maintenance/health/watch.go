@@ -87,9 +87,11 @@ func (w *Watch) Begin(now time.Time, open []Incident) {
 	defer w.mu.Unlock()
 
 	w.state = w.state.Started()
-	w.answers = w.state.Incidents[rules.Key{Stage: LinkStage, Name: string(rules.Flow)}].Done
+	upstreamIncident := w.state.Incidents[rules.Key{Stage: LinkStage, Name: string(rules.Flow)}]
+	w.answers = upstreamIncident.Done
 	w.entries = open
-	w.checkedAt, w.life = now, 0
+	w.checkedAt = now
+	w.life = 0
 	w.latest = Check{At: now}
 }
 
@@ -116,8 +118,10 @@ func EndsInFailure(w *Watch) {
 func OwesCrashAlarm(w *Watch) bool {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	_, told := w.state.Told[Crashing.Of(ProcessStage, "", "").incident()]
-	return w.state.Crashing() && !told
+
+	crashIncident := rules.Key{Stage: ProcessStage, Name: string(Crashing.cause.Topic)}
+	_, wasNotified := w.state.Told[crashIncident]
+	return w.state.Crashing() && !wasNotified
 }
 
 // DatedReasons returns the reasons to report for the facts and the reporters' reasons, each with the
@@ -257,27 +261,40 @@ func (w *Watch) Log(log *slog.Logger, now time.Time, list []Reason) {
 	was := w.logged
 	w.logged = logged
 	w.mu.Unlock()
+
 	for _, r := range list {
-		if before, ok := was[r.key()]; !ok || r.Level() > before.Level() {
-			about := []any{"reason", ByName(r.Component, r.String()), "advice", r.Advice, "not_ready", r.NotReady}
-			if r.Severity == Problem {
-				log.Error("trouble found", about...)
-			} else {
-				log.Warn("trouble found", about...)
-			}
+		earlier, wasLogged := was[r.key()]
+		if !wasLogged || r.Level() > earlier.Level() {
+			logReasonFound(log, r)
 		}
 	}
+
 	for k, r := range was {
-		after, stays := logged[k]
-		_, unproven := logged[key{k.component, Unproven}]
-		ended := !stays || (r.NotReady && !after.NotReady)
-		if !ended || unproven {
-			continue
+		latest, isPresent := logged[k]
+		isNoLongerCritical := r.NotReady && !latest.NotReady
+		hasEnded := !isPresent || isNoLongerCritical
+
+		// While the stage is shown as not recovered, it is too early to log an end.
+		_, isUnrecovered := logged[key{component: k.component, symptom: Unproven}]
+		if hasEnded && !isUnrecovered {
+			logReasonEnded(log, r, now)
 		}
-		about := []any{"reason", ByName(r.Component, r.String())}
-		if r.Since != nil {
-			about = append(about, "after", now.Sub(*r.Since).Round(time.Second))
-		}
-		log.Info("trouble ended", about...)
 	}
+}
+
+func logReasonFound(log *slog.Logger, r Reason) {
+	attrs := []any{"reason", ByName(r.Component, r.String()), "advice", r.Advice, "not_ready", r.NotReady}
+	if r.Severity == Problem {
+		log.Error("trouble found", attrs...)
+	} else {
+		log.Warn("trouble found", attrs...)
+	}
+}
+
+func logReasonEnded(log *slog.Logger, r Reason, now time.Time) {
+	attrs := []any{"reason", ByName(r.Component, r.String())}
+	if r.Since != nil {
+		attrs = append(attrs, "after", now.Sub(*r.Since).Round(time.Second))
+	}
+	log.Info("trouble ended", attrs...)
 }

@@ -90,8 +90,10 @@ func (d *Archive) Covers(position int64) (f ArchiveFile, ok bool, err error) {
 
 		first, _ := strconv.ParseInt(m[2], 10, 64)
 		last, _ := strconv.ParseInt(m[3], 10, 64)
-		if first <= position && position <= last && last >= f.Last {
-			f, ok = ArchiveFile{filepath.Join(d.path, e.Name()), first, last}, true
+		containsPosition := first <= position && position <= last
+		if containsPosition && last >= f.Last {
+			f = ArchiveFile{Path: filepath.Join(d.path, e.Name()), First: first, Last: last}
+			ok = true
 		}
 	}
 	return f, ok, nil

@@ -37,8 +37,16 @@ func columnsOf(r *outbox.Record) (c columns, raw map[string][]byte) {
 		ContentType:      r.ContentType,
 		Headers:          r.RawHeaders,
 	}
-	for name, text := range map[string]*string{"event_id": &c.EventID, "aggregate_type": &c.AggregateType, "aggregate_id": &c.AggregateID,
-		"type": &c.Type, "content_type": &c.ContentType, "headers": &c.Headers} {
+
+	textColumns := map[string]*string{
+		"event_id":       &c.EventID,
+		"aggregate_type": &c.AggregateType,
+		"aggregate_id":   &c.AggregateID,
+		"type":           &c.Type,
+		"content_type":   &c.ContentType,
+		"headers":        &c.Headers,
+	}
+	for name, text := range textColumns {
 		if utf8.ValidString(*text) {
 			continue
 		}

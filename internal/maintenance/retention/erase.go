@@ -128,19 +128,21 @@ type scanner interface {
 
 func readFile(ctx context.Context, from scanner) (pages.Header, error) {
 	first, err := readPage(ctx, from, 1)
-	file := pages.ParseHeader(first)
 	if err != nil {
-		return file, err
+		return pages.Header{}, err
 	}
+
+	file := pages.ParseHeader(first)
 	if file.PageCount == 0 {
-		return file, errors.New("the first page of the database does not give its size")
+		return file, errors.New("the database header has no valid page count")
 	}
 	return file, nil
 }
 
 // readPage returns the content of a page, or nil for a page beyond the end of the file.
 func readPage(ctx context.Context, from scanner, number uint32) (data []byte, err error) {
-	err = from.Scan(ctx, `SELECT data FROM sqlite_dbpage WHERE pgno = ?`, []any{int64(number)}, func(v []driver.Value) bool {
+	const query = `SELECT data FROM sqlite_dbpage WHERE pgno = ?`
+	err = from.Scan(ctx, query, []any{int64(number)}, func(v []driver.Value) bool {
 		data, _ = v[0].([]byte)
 		return false
 	})

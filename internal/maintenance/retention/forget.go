@@ -6,6 +6,7 @@ import (
 	"database/sql/driver"
 	"fmt"
 	"hash/maphash"
+	"slices"
 	"strings"
 	"time"
 
@@ -31,24 +32,39 @@ const markShare = 32
 
 // recordAgeMark adds a mark for events that are being pruned.
 func noteAge(ctx context.Context, tx *store.Tx, events []outbox.Extent) error {
-	var newest int64
-	now := tx.Now().UnixMicro()
-	for _, e := range events {
-		newest = max(newest, e.CreatedAt.UnixMicro())
-	}
-	_, err := tx.ExecContext(ctx, `
+	// A mark is never dated in the future, and otherwise never before the previous mark.
+	const insertMark = `
 		INSERT INTO outlog_pruned_times (through, newest_at)
-		VALUES (?1, min(?3, max(?2, coalesce((SELECT newest_at FROM outlog_pruned_times ORDER BY through DESC LIMIT 1), 0))));
-		DELETE FROM outlog_pruned_times WHERE through = (SELECT through FROM outlog_pruned_times ORDER BY through DESC LIMIT 1 OFFSET 1)
-		   AND ?2 - (SELECT newest_at FROM outlog_pruned_times ORDER BY through DESC LIMIT 1 OFFSET 2) < (?3 - ?2) / ?4`,
-		events[len(events)-1].Position, newest, now, markShare)
+		VALUES (?1, min(?3, max(?2,
+			coalesce((SELECT newest_at FROM outlog_pruned_times ORDER BY through DESC LIMIT 1), 0))));`
+	// The new mark replaces the previous one if the two together cover only a short period.
+	const mergeWithPrevious = `
+		DELETE FROM outlog_pruned_times
+		WHERE through = (SELECT through FROM outlog_pruned_times ORDER BY through DESC LIMIT 1 OFFSET 1)
+			AND ?2 - (SELECT newest_at FROM outlog_pruned_times ORDER BY through DESC LIMIT 1 OFFSET 2)
+				< (?3 - ?2) / ?4`
+
+	var newestAt int64
+	for _, e := range events {
+		newestAt = max(newestAt, e.CreatedAt.UnixMicro())
+	}
+
+	lastPosition := events[len(events)-1].Position
+	now := tx.Now().UnixMicro()
+	_, err := tx.ExecContext(ctx, insertMark+mergeWithPrevious, lastPosition, newestAt, now, markShare)
 	return err
 }
 
 // lastMarkBefore returns the last mark whose events were all appended by t, or the zero mark.
 func markBefore(ctx context.Context, q store.Querier, t time.Time) (m mark, err error) {
-	_, err = store.Found(q.QueryRowContext(ctx, `SELECT through, newest_at FROM outlog_pruned_times WHERE newest_at <= ? ORDER BY through DESC LIMIT 1`, t.UnixMicro()),
-		&m.through, &m.newestAt)
+	const query = `
+		SELECT through, newest_at
+		FROM outlog_pruned_times
+		WHERE newest_at <= ?
+		ORDER BY through DESC
+		LIMIT 1`
+
+	_, err = store.Found(q.QueryRowContext(ctx, query, t.UnixMicro()), &m.through, &m.newestAt)
 	return m, err
 }
 
@@ -56,16 +72,27 @@ func markBefore(ctx context.Context, q store.Querier, t time.Time) (m mark, err 
 // how far the log had grown by then, although those events are pruned. The position is 0 if there
 // is no such mark.
 func PrunedSince(ctx context.Context, q store.Querier, t time.Time) (through int64, at time.Time, err error) {
+	const query = `
+		SELECT through, newest_at
+		FROM outlog_pruned_times
+		WHERE newest_at >= ?
+		ORDER BY through
+		LIMIT 1`
+
 	var micros int64
-	_, err = store.Found(q.QueryRowContext(ctx, `SELECT through, newest_at FROM outlog_pruned_times WHERE newest_at >= ? ORDER BY through LIMIT 1`, t.UnixMicro()), &through, &micros)
+	_, err = store.Found(q.QueryRowContext(ctx, query, t.UnixMicro()), &through, &micros)
 	return through, time.UnixMicro(micros), err
 }
 
 // NewestPrunedAt returns when the newest pruned event was appended, or the zero time if nothing was
 // pruned. For a log that was pruned without age marks, it uses the timestamp in the event's id.
 func NewestPruned(ctx context.Context, q store.Querier) (time.Time, error) {
+	const query = `
+		SELECT max(pruned_created_at, coalesce((SELECT max(newest_at) FROM outlog_pruned_times), 0))
+		FROM outlog_meta`
+
 	var micros int64
-	if err := q.QueryRowContext(ctx, `SELECT max(pruned_created_at, coalesce((SELECT max(newest_at) FROM outlog_pruned_times), 0)) FROM outlog_meta`).Scan(&micros); err != nil {
+	if err := q.QueryRowContext(ctx, query).Scan(&micros); err != nil {
 		return time.Time{}, err
 	}
 	if micros == 0 {
@@ -127,7 +154,7 @@ func forget(
 		deleted, err := t.forget(ctx, db, m, p)
 		n += deleted
 		if err != nil {
-			return n, err
+			return n, fmt.Errorf("forget old records in %s: %w", t.table, err)
 		}
 	}
 
@@ -144,21 +171,23 @@ func forget(
 // forget deletes or clears the table's expired records, and returns their number. It does nothing
 // if the log has no such table.
 func (t records) forget(ctx context.Context, db *store.DB, m mark, p *pace) (int64, error) {
-	has, err := parked.HasTable(ctx, private.Reader(db), t.table)
+	exists, err := parked.HasTable(ctx, private.Reader(db), t.table)
+	if err != nil {
+		return 0, err
+	}
+	if !exists {
+		return 0, nil
+	}
+
 	s := sweep{records: t, db: db, mark: m}
-	if has && t.event != "NULL" {
-		s.rows, err = readLedger(ctx, db)
+	if t.event != "NULL" {
+		if s.rows, err = readLedger(ctx, db); err != nil {
+			return 0, err
+		}
 	}
-	if err != nil {
-		return s.deleted, fmt.Errorf("forget old records in %s: %w", t.table, err)
-	}
-	if has {
-		err = p.repeat(ctx, func() (bool, error) { return s.next(ctx) })
-	}
-	if err != nil {
-		return s.deleted, fmt.Errorf("forget old records in %s: %w", t.table, err)
-	}
-	return s.deleted, nil
+
+	err = p.repeat(ctx, func() (bool, error) { return s.next(ctx) })
+	return s.deleted, err
 }
 
 // forgetSQL returns the statement that forgets a record, without its WHERE clause.
@@ -169,7 +198,13 @@ func (t records) action() string {
 	return `UPDATE ` + t.table + ` AS r SET ` + t.clear
 }
 
-// sweep goes through one table in the order of its key.
+// compareKeySQL returns a condition that compares a record's key with the parameters from ?3 on.
+func (t records) compareKeySQL(operator string) string {
+	parameters := []string{"?3", "?4", "?5"}[:len(t.key)]
+	return fmt.Sprintf("(%s) %s (%s)", strings.Join(t.key, ", "), operator, strings.Join(parameters, ", "))
+}
+
+// tableSweep is one scan of a recordTable, in chunks and in the order of its key.
 type sweep struct {
 	records
 	mark
@@ -188,51 +223,75 @@ type candidate struct {
 // forgetNextChunk examines up to maxChunkRows records, and forgets those that have expired. It
 // reports whether the table may have more records.
 func (s *sweep) next(ctx context.Context) (more bool, err error) {
-	key, values := strings.Join(s.key, ", "), strings.Join([]string{"?3", "?4", "?5"}[:len(s.key)], ", ")
-	query := `SELECT ` + s.old + `, ` + s.event + `, ` + key + ` FROM ` + s.table + ` r`
-	if s.after != nil {
-		query += ` WHERE (` + key + `) > (` + values + `)`
-	}
-	var old []candidate
-	var seen int
-	err = private.Reader(s.db).Scan(ctx, query+` ORDER BY `+key, append([]any{s.through, s.newestAt}, s.after...), func(v []driver.Value) bool {
-		c := candidate{key: make([]any, len(s.key))}
-		for i := range c.key {
-			c.key[i] = v[2+i]
-		}
-		if id, ok := v[1].([]byte); ok {
-			c.eventID = ulid.ULID(id).String()
-		}
-		s.after = c.key
-		if v[0] == int64(1) && !s.rows.mayHave(c.eventID) {
-			old = append(old, c)
-		}
-		seen++
-		return seen < chunkRows
-	})
+	expired, more, err := s.readChunk(ctx)
 	if err != nil {
 		return false, err
 	}
-	if len(old) == 0 {
-		return seen == chunkRows, nil
+	if len(expired) == 0 {
+		return more, nil
 	}
-	var deleted int64
-	err = erasing(ctx, s.db, func(tx *store.Tx) error {
-		deleted = 0
-		statement := fmt.Sprintf(`%s WHERE (%s) = (%s) AND %s AND NOT EXISTS (SELECT 1 FROM outbox WHERE event_id = ?%d)`, s.action(), key, values, s.old, len(s.key)+3)
-		for _, c := range old {
-			n, err := store.Affected(tx.ExecContext(ctx, statement, append(append([]any{s.through, s.newestAt}, c.key...), c.eventID)...))
-			deleted += n
+	return more, s.forgetExpired(ctx, expired)
+}
+
+// readChunk returns the expired records among the next maxChunkRows, and advances s.lastKey. It
+// leaves out the records of rows that may still be in the application's table.
+func (s *sweep) readChunk(ctx context.Context) (expired []candidate, more bool, err error) {
+	keyList := strings.Join(s.key, ", ")
+	query := `SELECT ` + s.old + `, ` + s.event + `, ` + keyList + ` FROM ` + s.table + ` r`
+	if s.after != nil {
+		query += ` WHERE ` + s.compareKeySQL(">")
+	}
+	query += ` ORDER BY ` + keyList
+	args := append([]any{s.through, s.newestAt}, s.after...)
+
+	var rowsRead int
+	err = private.Reader(s.db).Scan(ctx, query, args, func(values []driver.Value) bool {
+		isExpired := values[0] == int64(1)
+		var record candidate
+		if id, ok := values[1].([]byte); ok {
+			record.eventID = ulid.ULID(id).String()
+		}
+		record.key = make([]any, len(s.key))
+		for i := range record.key {
+			record.key[i] = values[2+i]
+		}
+
+		if isExpired && !s.rows.mayHave(record.eventID) {
+			expired = append(expired, record)
+		}
+		s.after = record.key
+		rowsRead++
+		return rowsRead < chunkRows
+	})
+	return expired, rowsRead == chunkRows, err
+}
+
+// forgetExpired deletes or clears records in one transaction. It skips a record that is no longer
+// expired, or whose event is still in the log.
+func (s *sweep) forgetExpired(ctx context.Context, expired []candidate) error {
+	eventIDParameter := len(s.key) + 3 // It follows the mark's two parameters and the key.
+	statement := fmt.Sprintf(`%s WHERE %s AND %s AND NOT EXISTS (SELECT 1 FROM outbox WHERE event_id = ?%d)`,
+		s.action(), s.compareKeySQL("="), s.old, eventIDParameter)
+
+	var count int64
+	err := erasing(ctx, s.db, func(tx *store.Tx) error {
+		count = 0 // The transaction may be repeated.
+		for _, record := range expired {
+			args := slices.Concat([]any{s.through, s.newestAt}, record.key, []any{record.eventID})
+			n, err := store.Affected(tx.ExecContext(ctx, statement, args...))
 			if err != nil {
 				return err
 			}
+			count += n
 		}
 		return nil
 	})
-	if err == nil {
-		s.deleted += deleted
+	if err != nil {
+		return err
 	}
-	return seen == chunkRows, err
+
+	s.deleted += count
+	return nil
 }
 
 // ledgerFilter is a Bloom filter of the events whose rows are still in an application's table. A
@@ -245,25 +304,26 @@ type ledger struct {
 // ledgerFilterBytes gives a false positive rate of 3 % with a million rows.
 const ledgerBytes = 4 << 20
 
-func (l ledger) bit(eventID string) (*byte, byte) {
-	h := maphash.String(l.seed, eventID)
-	return &l.bits[h>>3%ledgerBytes], 1 << (h % 8)
+// locate returns the index and the mask of the bit that stands for an event.
+func (l ledger) locate(eventID string) (index uint64, mask byte) {
+	hash := maphash.String(l.seed, eventID)
+	return (hash / 8) % ledgerBytes, 1 << (hash % 8)
 }
 
 func (l ledger) mayHave(eventID string) bool {
 	if l.bits == nil {
 		return false
 	}
-	b, bit := l.bit(eventID)
-	return *b&bit != 0
+	index, mask := l.locate(eventID)
+	return l.bits[index]&mask != 0
 }
 
 func readLedger(ctx context.Context, db *store.DB) (ledger, error) {
-	l := ledger{maphash.MakeSeed(), make([]byte, ledgerBytes)}
+	l := ledger{seed: maphash.MakeSeed(), bits: make([]byte, ledgerBytes)}
 	err := private.Reader(db).Scan(ctx, `SELECT event_id FROM intake_rows`, nil, func(v []driver.Value) bool {
 		id, _ := v[0].(string)
-		b, bit := l.bit(id)
-		*b |= bit
+		index, mask := l.locate(id)
+		l.bits[index] |= mask
 		return ctx.Err() == nil
 	})
 	return l, cmp.Or(err, ctx.Err())
@@ -272,14 +332,16 @@ func readLedger(ctx context.Context, db *store.DB) (ledger, error) {
 // MeasureRecords returns the size of the tables that forgetting can shrink, and how many imported
 // rows and posted events they record. It reads all their pages.
 func MeasureRecords(ctx context.Context, q store.Querier) (bytes, events int64, err error) {
-	for i, t := range recordTables {
+	const query = `SELECT pgsize, ncell FROM dbstat WHERE name = ? AND aggregate = 1`
+
+	for _, t := range recordTables {
 		var size, cells int64
-		if _, err := store.Found(q.QueryRowContext(ctx, `SELECT pgsize, ncell FROM dbstat WHERE name = ? AND aggregate = 1`, t.table), &size, &cells); err != nil {
+		if _, err := store.Found(q.QueryRowContext(ctx, query, t.table), &size, &cells); err != nil {
 			return 0, 0, fmt.Errorf("measure %s: %w", t.table, err)
 		}
 
 		bytes += size
-		if i > 0 {
+		if t.table != "outlog_aggregates" {
 			events += cells
 		}
 	}

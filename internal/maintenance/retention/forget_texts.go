@@ -26,14 +26,25 @@ func isForgotten(row string) string {
 // it was written before textCutoff.
 func textTables(written time.Time) []records {
 	isOld := fmt.Sprint(` < `, written.UnixMicro())
-	// These entries quote nothing, and some are read again: a reset's arguments, and an alarm's summary.
+
+	// The excluded history entries quote no user data. Some of them are also read again: a reset's
+	// arguments, and a notification's summary.
 	const isText = `outcome NOT IN ('started', 'stopped', 'reset', 'notified')`
-	// An action on several events has the same reason as the entry of its first event.
-	ofForgotten := `EXISTS (SELECT 1 FROM outlog_attempts p WHERE p.id = r.id + 1 AND p.part_of = r.id AND ` + isForgotten("p") + `)`
+
+	// The entry of a bulk action has the same reason as the entry of its first event, which
+	// follows it. So the two must be cleared together.
+	ofForgotten := `EXISTS (
+		SELECT 1 FROM outlog_attempts p
+		WHERE p.id = r.id + 1 AND p.part_of = r.id AND ` + isForgotten("p") + `)`
+
 	return []records{{
-		table: "outlog_attempts", key: []string{"id"}, event: "NULL",
+		table: "outlog_attempts",
+		key:   []string{"id"},
+		event: "NULL",
 		old: `(error NOT IN ('', ` + forgottenText + `) OR stack <> '' OR request <> '')
-			AND iif(event_id <> '', ` + isForgotten("r") + `, (at` + isOld + ` OR ` + ofForgotten + `) AND ` + isText + `)`,
+			AND iif(event_id <> '',
+				` + isForgotten("r") + `,
+				(at` + isOld + ` OR ` + ofForgotten + `) AND ` + isText + `)`,
 		clear: `error = iif(error = '', '', ` + forgottenText + `), stack = '', request = ''`,
 	}, {
 		table: "outlog_responses",
@@ -56,7 +67,8 @@ func textTables(written time.Time) []records {
 		key:   []string{"id"},
 		event: "NULL",
 		old:   `state = 'discarded' AND reason <> ` + forgottenText + ` AND held_at` + isOld,
-		clear: `key = '', aggregate_type = '', aggregate_id = '', type = '', reason = ` + forgottenText + `, row = zeroblob(length(row) > 0)`,
+		clear: `key = '', aggregate_type = '', aggregate_id = '', type = '',
+			reason = ` + forgottenText + `, row = zeroblob(length(row) > 0)`,
 	}}
 }
 
@@ -65,7 +77,7 @@ func textTables(written time.Time) []records {
 func forgetTexts(ctx context.Context, db *store.DB, m mark, written time.Time, p *pace) error {
 	for _, t := range textTables(written) {
 		if _, err := t.forget(ctx, db, m, p); err != nil {
-			return err
+			return fmt.Errorf("forget old records in %s: %w", t.table, err)
 		}
 	}
 	return nil

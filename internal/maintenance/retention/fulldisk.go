@@ -47,7 +47,8 @@ func update(ctx context.Context, db *store.DB, change func(*store.Tx) error) err
 
 	err = db.UpdateLazy(ctx, change)
 	if isBlocked && store.IsFull(err) {
-		return fmt.Errorf("%w, and an open transaction keeps the write-ahead log from being reused; first end the program that holds it", err)
+		return fmt.Errorf("%w, and an open transaction keeps the write-ahead log from being reused; "+
+			"first end the program that holds it", err)
 	}
 	return err
 }

@@ -129,7 +129,9 @@ func (l *Loop) Run(ctx context.Context) {
 			began := time.Now()
 			l.round(ctx, roundBytes)
 			l.memory.noteRound(time.Since(began), between)
-			l.Brief = l.Brief && ctx.Err() != nil
+			if ctx.Err() == nil {
+				l.Brief = false
+			}
 			regular.Reset(between)
 		case done := <-requests:
 			missed := max(1, int64(time.Since(l.ErasedAt)/every))
@@ -163,7 +165,8 @@ func (l *Loop) HasRun() bool { return l.hasRun.Load() }
 // prunes nor forgets, because that file mostly holds the program's own tables, and keeps all its
 // events anyway.
 func (l *Loop) erase(ctx context.Context, bytes int64) error {
-	if l.opts.Rule == (Rule{}) && l.opts.Forget == 0 {
+	keepsEverything := l.opts.Rule == (Rule{}) && l.opts.Forget == 0
+	if keepsEverything {
 		imports, err := parked.HasTable(ctx, private.Reader(l.db), "intake_sources")
 		if err != nil {
 			return err
@@ -235,13 +238,15 @@ type Blocker struct {
 func (h *Blocker) Explain() (why, advice string) {
 	switch h.Kind {
 	case "consumer":
-		return h.Name + " has not received them", fmt.Sprintf("`outlog resume %[1]s` if it is paused, or start its worker; if it is gone for good, `outlog targets remove %[1]s` forgets it", human.ShellQuote(h.Name))
+		advice = fmt.Sprintf("`outlog resume %[1]s` if it is paused, or start its worker; "+
+			"if it is gone for good, `outlog targets remove %[1]s` forgets it", human.ShellQuote(h.Name))
+		return h.Name + " has not received them", advice
 	case "parked":
 		return h.String(), "`outlog deliveries` shows why it has failed"
 	case KindUnoffered:
 		return h.String(), UnofferedAdvice
 	}
-	return h.String(), "they are deleted when the relay has continued"
+	return h.String(), "they are deleted once the relay has published them"
 }
 
 // Blocker returns the holder that has blocked pruning for at least a minute, or nil. It is safe for
@@ -256,11 +261,15 @@ func (l *Loop) Blocker() *Blocker {
 // updateBlocker records the first of a round's holders. Blocker.Since is kept as long as the same
 // holder stays at the same position.
 func (l *Loop) noteHolder(blocking []outbox.Holder) {
-	switch before := l.blocker.Load(); {
-	case len(blocking) == 0 || blocking[0].Kind == "stream": // that ends within a minute
+	// The stream is no blocker, because it holds a published event for only a minute.
+	if len(blocking) == 0 || blocking[0].Kind == "stream" {
 		l.blocker.Store(nil)
-	case before == nil || before.Holder != blocking[0]:
-		l.blocker.Store(&Blocker{blocking[0], time.Now()})
+		return
+	}
+
+	previous := l.blocker.Load()
+	if previous == nil || previous.Holder != blocking[0] {
+		l.blocker.Store(&Blocker{Holder: blocking[0], Since: time.Now()})
 	}
 }
 
@@ -275,7 +284,8 @@ func (l *Loop) records(ctx context.Context) error {
 		return nil
 	}
 
-	if now.Sub(l.ForgotAt).Abs() >= age/sweeps {
+	isSweepDue := now.Sub(l.ForgotAt).Abs() >= age/sweeps
+	if isSweepDue {
 		if err := l.forget(ctx, now, age); err != nil {
 			return err
 		}
@@ -298,20 +308,26 @@ func (l *Loop) forget(ctx context.Context, now time.Time, age time.Duration) err
 	if err != nil {
 		return err
 	}
-	if age < l.opts.Forget && m.through <= l.forgotten.through {
+	isEarly := age < l.opts.Forget
+	if isEarly && m.through <= l.forgotten.through {
 		return nil
 	}
-	n, err := forget(ctx, l.db, m, now.Add(-l.opts.Forget), &l.memory.pace)
-	if err == nil {
-		l.forgotten = m
-	}
+
+	// The count is logged even after an error, because those records are gone.
+	count, err := forget(ctx, l.db, m, now.Add(-l.opts.Forget), &l.memory.pace)
 	switch {
-	case n > 0 && age < l.opts.Forget:
-		l.opts.Logger.Warn("records forgotten early, because the disk budget is nearly used up", "records", n, "older_than", age.Round(time.Second))
-	case n > 0:
-		l.opts.Logger.Info("records forgotten", "records", n, "through", m.through)
+	case count > 0 && isEarly:
+		l.opts.Logger.Warn("records forgotten early, because the disk budget is nearly used up",
+			"records", count, "older_than", age.Round(time.Second))
+	case count > 0:
+		l.opts.Logger.Info("records forgotten", "records", count, "through", m.through)
 	}
-	return err
+	if err != nil {
+		return err
+	}
+
+	l.forgotten = m
+	return nil
 }
 
 // trimInboxes deletes each consumer's inbox rows that are more than InboxWindow below its cursor.
@@ -320,12 +336,19 @@ func (l *Loop) inboxes(ctx context.Context) error {
 		return nil
 	}
 	names, err := consumerstate.Names(ctx, private.Reader(l.db))
+	if err != nil {
+		return err
+	}
+
 	for _, name := range names {
-		if err == nil {
-			err = l.memory.repeat(ctx, func() (bool, error) { return consumerstate.TrimInbox(ctx, l.db, name, l.opts.InboxWindow, chunkRows) })
+		err := l.memory.repeat(ctx, func() (bool, error) {
+			return consumerstate.TrimInbox(ctx, l.db, name, l.opts.InboxWindow, chunkRows)
+		})
+		if err != nil {
+			return err
 		}
 	}
-	return err
+	return nil
 }
 
 func (l *Loop) history(ctx context.Context) error {
@@ -350,7 +373,9 @@ func (c *clock) stepped(wall time.Time) (by time.Duration, ok bool) {
 	steady := time.Now()
 	by = wall.Sub(c.wall) - steady.Sub(c.steady)
 	c.wall, c.steady = wall, steady
-	if ok = by.Abs() > step; ok {
+
+	ok = by.Abs() > step
+	if ok {
 		c.until = steady.Add(distrust)
 	}
 	return by, ok

@@ -33,11 +33,14 @@ func writeNDJSON(w io.Writer, records iter.Seq[*outbox.Record]) error {
 	lines.SetEscapeHTML(false)
 
 	for r := range records {
-		l := line{CreatedAt: r.CreatedAt, PayloadBase64: r.Payload}
+		l := line{CreatedAt: r.CreatedAt}
 		l.columns, l.Raw = columnsOf(r)
 		if utf8.Valid(r.Payload) {
-			l.Payload, l.PayloadBase64 = new(string(r.Payload)), nil
+			l.Payload = new(string(r.Payload))
+		} else {
+			l.PayloadBase64 = r.Payload
 		}
+
 		if err := lines.Encode(l); err != nil {
 			return err
 		}
@@ -57,11 +60,15 @@ func readNDJSON(path string) (entries []entry, err error) {
 		return nil, err
 	}
 	defer zip.Close()
-	for lines := json.NewDecoder(zip); ; {
+
+	decoder := json.NewDecoder(zip)
+	for {
 		var e entry
-		if err := lines.Decode(&e); err == io.EOF {
+		err := decoder.Decode(&e)
+		if err == io.EOF {
 			return entries, nil
-		} else if err != nil {
+		}
+		if err != nil {
 			return nil, err
 		}
 		entries = append(entries, e)

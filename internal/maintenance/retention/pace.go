@@ -14,6 +14,10 @@ const (
 	hurriedRest = 1
 )
 
+// slowRoundsUntilCatchUp is the number of slow rounds in a row after which the pauses are shortened.
+// One slow round may be a backlog. Two show that pruning barely keeps up with the log, if at all.
+const slowRoundsUntilCatchUp = 2
+
 // pruneThrottle pauses between transactions, so that pruning uses only 5 % of the writer's time. If
 // that is too slow for the log's growth, it allows 50 %.
 type pace struct {
@@ -27,23 +31,25 @@ type pace struct {
 
 // recordRound counts a round as slow if it took longer than the interval between rounds.
 func (p *pace) noteRound(took, between time.Duration) {
-	p.long++
-	if took <= between {
+	if took > between {
+		p.long++
+	} else {
 		p.long = 0
 	}
 }
 
 // catchUp shortens the pauses until a round ends within its interval.
-func (p *pace) hurry() { p.long = max(p.long, 2) }
+func (p *pace) hurry() { p.long = max(p.long, slowRoundsUntilCatchUp) }
 
 // pause sleeps after a transaction of the given duration, for at most a second.
 func (p *pace) pause(ctx context.Context, took time.Duration) error {
-	if p.database != "" && !platform.MayBeOwned(p.database) {
+	isOnlyWriter := p.database != "" && !platform.MayBeOwned(p.database)
+	if isOnlyWriter {
 		return ctx.Err()
 	}
 
 	rest := usualRest * took
-	if p.long >= 2 {
+	if p.long >= slowRoundsUntilCatchUp {
 		rest = hurriedRest * took
 	}
 	retry.Sleep(ctx, min(rest, time.Second))

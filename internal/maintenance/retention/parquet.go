@@ -42,7 +42,14 @@ func writeParquet(w io.Writer, records iter.Seq[*outbox.Record]) error {
 		if raw != nil {
 			rawJSON, _ = json.Marshal(raw)
 		}
-		if _, err := out.Write([]row{{c, r.CreatedAt.UnixMicro(), r.Payload, string(rawJSON)}}); err != nil {
+
+		event := row{
+			columns:   c,
+			CreatedAt: r.CreatedAt.UnixMicro(),
+			Payload:   r.Payload,
+			Raw:       string(rawJSON),
+		}
+		if _, err := out.Write([]row{event}); err != nil {
 			return err
 		}
 	}

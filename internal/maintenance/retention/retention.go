@@ -20,9 +20,10 @@ import (
 const (
 	// Events are deleted in chunks, with one transaction each. All other writers wait for that
 	// transaction, so the size of a chunk is adjusted until it takes about targetChunkTime.
-	chunkRows    = 1000
-	chunkRowsMin = 20
-	chunkTime    = 2 * time.Millisecond
+	chunkRows        = 1000
+	chunkRowsMin     = 20
+	initialChunkRows = 100
+	chunkTime        = 2 * time.Millisecond
 
 	// maxChunkBytes limits the size of a chunk's events. Deleting overwrites them, which takes as
 	// much space in the write-ahead log.
@@ -128,8 +129,15 @@ func Prune(ctx context.Context, db *store.DB, log *outbox.Log, o Options) (Resul
 }
 
 func prune(ctx context.Context, db *store.DB, log *outbox.Log, o Options, m *memory) (Result, error) {
-	r := &run{Options: o, db: db, log: log, memory: m, began: db.Now(), rows: 100,
-		result: Result{DryRun: o.DryRun, Holders: []outbox.Holder{}, Files: []string{}}}
+	r := &run{
+		Options: o,
+		db:      db,
+		log:     log,
+		memory:  m,
+		began:   db.Now(),
+		rows:    initialChunkRows,
+		result:  Result{DryRun: o.DryRun, Holders: []outbox.Holder{}, Files: []string{}},
+	}
 	if err := r.all(ctx); err != nil {
 		return r.result, fmt.Errorf("prune: %w", err)
 	}
@@ -143,28 +151,56 @@ func (r *run) all(ctx context.Context) error {
 	if err := damage.CheckMayDelete(r.db.Path()); err != nil {
 		return err
 	}
+
 	var err error
-	if r.Needs.PassParked, err = PassesParked(ctx, private.Reader(r.db)); err == nil {
-		err = r.readLogStart(ctx)
+	if r.Needs.PassParked, err = PassesParked(ctx, private.Reader(r.db)); err != nil {
+		return err
 	}
-	r.result.From = r.result.Through
-	if err == nil {
-		err = r.revisitKept(ctx)
+	err = r.readLogStart(ctx)
+	r.result.From = r.result.Through // The result must be consistent after an error too.
+	if err != nil {
+		return err
 	}
-	for err == nil {
-		var events []outbox.Extent
-		if events, err = r.gather(ctx); len(events) > 0 && r.Archive != nil && !r.DryRun {
-			events, err = r.archive(ctx, events)
-		}
-		if err != nil || len(events) == 0 {
+
+	if err := r.revisitKept(ctx); err != nil {
+		return err
+	}
+	return r.deleteExpired(ctx)
+}
+
+// deleteExpired deletes batches of expired events until none is left, and then shrinks the file.
+func (r *run) deleteExpired(ctx context.Context) error {
+	for {
+		events, err := r.prepareBatch(ctx)
+		if err != nil {
 			return errors.Join(err, r.shrink(ctx))
 		}
+		if len(events) == 0 {
+			return r.shrink(ctx)
+		}
+
 		err = r.delete(ctx, events)
 		if isOutdated(err) {
 			err = r.readLogStart(ctx)
 		}
+		if err != nil {
+			return err
+		}
 	}
-	return err
+}
+
+// prepareBatch returns the next events to delete. If there is an archive, it stores them first.
+func (r *run) prepareBatch(ctx context.Context) ([]outbox.Extent, error) {
+	events, err := r.gather(ctx)
+	if err != nil {
+		return nil, err
+	}
+
+	needsArchiving := len(events) > 0 && r.Archive != nil && !r.DryRun
+	if !needsArchiving {
+		return events, nil
+	}
+	return r.archive(ctx, events)
 }
 
 // CanPrunePastParked reports whether pruning may keep a parked event and continue after it. It may
@@ -186,19 +222,27 @@ func isOutdated(err error) bool {
 func (r *run) revisitKept(ctx context.Context) error {
 	for r.mostKept == 0 || r.result.Kept < r.mostKept {
 		page, err := r.log.Extents(ctx, r.revisit, chunkRows)
-		if page = before(page, r.result.From); err != nil || len(page) == 0 {
+		if err != nil {
 			r.revisit = 0
 			return err
 		}
-		last := page[len(page)-1].Position
+		page = before(page, r.result.From)
+		if len(page) == 0 {
+			r.revisit = 0
+			return nil
+		}
+
 		finished := slices.DeleteFunc(slices.Clone(page), func(e outbox.Extent) bool { return e.Kept })
-		if err := r.delete(ctx, finished); isOutdated(err) {
+		err = r.delete(ctx, finished)
+		if isOutdated(err) {
 			r.revisit = 0
 			return r.readLogStart(ctx)
-		} else if err != nil {
+		}
+		if err != nil {
 			return err
 		}
-		r.revisit = last
+
+		r.revisit = page[len(page)-1].Position
 		r.result.Kept += int64(len(page) - len(finished))
 	}
 	return nil
@@ -218,25 +262,45 @@ func (r *run) readLogStart(ctx context.Context) (err error) {
 // selectBatch returns the oldest events that have expired and have no holder. A batch is one page
 // of events, or as many as fit into one file if there is an archive.
 func (r *run) gather(ctx context.Context) (events []outbox.Extent, err error) {
-	for after := r.result.Through; ; after = events[len(events)-1].Position {
-		page, err := r.log.Extents(ctx, after, chunkRows)
-		if err == nil {
-			page, err = r.expired(ctx, r.log, page, r.sizer.bytes-sizeOf(events), r.began)
-		}
-		if err == nil {
-			page, err = r.unneeded(ctx, after, page)
-		}
+	after := r.result.Through
+	for {
+		page, err := r.readPrunablePage(ctx, after, r.sizer.bytes-sizeOf(events))
 		if err != nil {
 			return nil, err
 		}
-		for i := range page { // such an event has finished since it was read, or it would have a holder
-			page[i].Kept = page[i].Kept && r.Needs.PassParked
-		}
 		events = append(events, page...)
-		if len(page) < chunkRows || r.Archive == nil || len(events) >= fileRows || bytesOf(events) >= fileBytes {
+
+		isLastPage := len(page) < chunkRows
+		isBatchFull := r.Archive == nil || len(events) >= fileRows || bytesOf(events) >= fileBytes
+		if isLastPage || isBatchFull {
 			return events, nil
 		}
+		after = events[len(events)-1].Position
 	}
+}
+
+// readPrunablePage returns up to maxChunkRows events after a position. It stops at the first event
+// that has not expired or has a holder. logBytes is the size of the log after that position.
+func (r *run) readPrunablePage(ctx context.Context, after, logBytes int64) ([]outbox.Extent, error) {
+	page, err := r.log.Extents(ctx, after, chunkRows)
+	if err != nil {
+		return nil, err
+	}
+	if page, err = r.expired(ctx, r.log, page, logBytes, r.began); err != nil {
+		return nil, err
+	}
+	if page, err = r.unneeded(ctx, after, page); err != nil {
+		return nil, err
+	}
+
+	// Without PassParked, a parked event is a holder and would have ended the page. So any event
+	// that is still marked as kept has finished since it was read.
+	if !r.Needs.PassParked {
+		for i := range page {
+			page[i].Kept = false
+		}
+	}
+	return page, nil
 }
 
 // cutAtFirstHolder returns the leading events that have no holder. It records the holders of the
@@ -250,15 +314,20 @@ func (r *run) unneeded(ctx context.Context, after int64, events []outbox.Extent)
 	if err != nil {
 		return events, err
 	}
+
+	// Events that wait for the log's first target may only be pruned into an archive.
 	if r.Archive == nil && !r.WouldArchive {
-		var h *outbox.Holder
-		if h, err = Unoffered(ctx, private.Reader(r.db)); h != nil && h.Position < last && (len(blocking) == 0 || h.Position < blocking[0].Position) {
-			blocking = append([]outbox.Holder{*h}, blocking...)
+		holder, err := Unoffered(ctx, private.Reader(r.db))
+		if err != nil {
+			return events, err
+		}
+		holdsEvents := holder != nil && holder.Position < last
+		isFirstHolder := holdsEvents && (len(blocking) == 0 || holder.Position < blocking[0].Position)
+		if isFirstHolder {
+			blocking = append([]outbox.Holder{*holder}, blocking...)
 		}
 	}
-	if err != nil {
-		return events, err
-	}
+
 	if len(blocking) == 0 {
 		return events, nil
 	}
@@ -268,7 +337,8 @@ func (r *run) unneeded(ctx context.Context, after int64, events []outbox.Extent)
 
 // eventsThrough returns the leading events up to and including a position.
 func before(events []outbox.Extent, through int64) []outbox.Extent {
-	return events[:sort.Search(len(events), func(i int) bool { return events[i].Position > through })]
+	end := sort.Search(len(events), func(i int) bool { return events[i].Position > through })
+	return events[:end]
 }
 
 // deleteInChunks deletes events in short transactions, and pauses after each.
@@ -287,14 +357,25 @@ func (r *run) delete(ctx context.Context, events []outbox.Extent) error {
 
 		events = events[len(chunk):]
 		r.count(chunk)
-		if took > 0 { // find out how many events can be deleted without holding up others for long
-			r.rows = min(max(int(int64(len(chunk))*int64(chunkTime)/int64(took)), r.rows/2, chunkRowsMin), 2*r.rows, chunkRows)
-		}
+		r.adjustChunkRows(len(chunk), took)
 		if err := r.pause(ctx, took); err != nil {
 			return err
 		}
 	}
 	return nil
+}
+
+// adjustChunkRows sizes the next chunk to take about targetChunkTime, given that the last one took
+// duration for rowCount events. The size at most halves or doubles in one step.
+func (r *run) adjustChunkRows(rowCount int, duration time.Duration) {
+	if duration <= 0 {
+		return
+	}
+
+	idealRows := int(int64(rowCount) * int64(chunkTime) / int64(duration))
+	lowerBound := max(r.rows/2, chunkRowsMin)
+	upperBound := min(2*r.rows, chunkRows)
+	r.rows = min(max(idealRows, lowerBound), upperBound)
 }
 
 // firstChunk returns the leading events that fit into maxRows and maxChunkBytes, but at least one.
@@ -321,8 +402,12 @@ func (r *run) transact(ctx context.Context, events []outbox.Extent) (took time.D
 	err = erasing(ctx, r.db, func(tx *store.Tx) error {
 		start := time.Now()
 		defer func() { took = time.Since(start) }()
-		var moved bool // then the log was smaller than gather took it to be
-		if err := tx.QueryRowContext(ctx, `SELECT pruned_through <> ? FROM outlog_meta`, r.result.Through).Scan(&moved); err != nil {
+
+		// If another process has pruned, the log is smaller than selectBatch assumed, and a size
+		// limit may no longer apply to these events.
+		const query = `SELECT pruned_through <> ? FROM outlog_meta`
+		var moved bool
+		if err := tx.QueryRowContext(ctx, query, r.result.Through).Scan(&moved); err != nil {
 			return err
 		}
 		if moved {
@@ -338,7 +423,10 @@ func (r *run) transact(ctx context.Context, events []outbox.Extent) (took time.D
 		if err := relay.Forget(ctx, tx, last); err != nil {
 			return err
 		}
-		if last > r.result.Through && r.Needs.PassParked {
+
+		advancesHorizon := last > r.result.Through
+		hasAgeMarks := r.Needs.PassParked // See CanPrunePastParked.
+		if advancesHorizon && hasAgeMarks {
 			if err := noteAge(ctx, tx, events); err != nil {
 				return err
 			}
@@ -353,24 +441,42 @@ func (r *run) transact(ctx context.Context, events []outbox.Extent) (took time.D
 // deleteDependentData deletes the inbox rows and the corrected payloads of the events that are not
 // kept.
 func (r *run) dropCopies(ctx context.Context, tx *store.Tx, events []outbox.Extent) error {
-	revisited := events[0].Position <= r.result.Through // then kept events may lie between them
-	for i := 0; i < len(events); i++ {
-		if events[i].Kept {
-			continue
-		}
-		first := events[i].Position
-		for i+1 < len(events) && !events[i+1].Kept && (!revisited || events[i+1].Position == events[i].Position+1) {
-			i++
-		}
-		if err := consumerstate.Forget(ctx, tx, first-1, events[i].Position); err != nil {
+	const clearCorrectedPayloads = `
+		UPDATE outlog_attempts INDEXED BY outlog_attempts_corrected
+		SET payload = NULL
+		WHERE payload IS NOT NULL AND position BETWEEN ? AND ?`
+
+	for _, span := range r.deletedRanges(events) {
+		if err := consumerstate.Forget(ctx, tx, span.first-1, span.last); err != nil {
 			return err
 		}
-		if _, err := tx.ExecContext(ctx, `UPDATE outlog_attempts INDEXED BY outlog_attempts_corrected SET payload = NULL
-			WHERE payload IS NOT NULL AND position BETWEEN ? AND ?`, first, events[i].Position); err != nil {
+		if _, err := tx.ExecContext(ctx, clearCorrectedPayloads, span.first, span.last); err != nil {
 			return err
 		}
 	}
 	return nil
+}
+
+type positionRange struct{ first, last int64 }
+
+// deletedRanges groups the events that are not kept into ranges that contain no kept event.
+func (r *run) deletedRanges(events []outbox.Extent) (ranges []positionRange) {
+	// A batch from below the horizon lists only finished events, so any gap may hide a kept one.
+	splitsAtGaps := events[0].Position <= r.result.Through
+
+	for i, event := range events {
+		if event.Kept {
+			continue
+		}
+
+		followsDeleted := i > 0 && !events[i-1].Kept
+		followsGap := i > 0 && event.Position != events[i-1].Position+1
+		if !followsDeleted || (splitsAtGaps && followsGap) {
+			ranges = append(ranges, positionRange{first: event.Position})
+		}
+		ranges[len(ranges)-1].last = event.Position
+	}
+	return ranges
 }
 
 // recordChunk adds a pruned chunk to the result, and reports the progress.

@@ -20,7 +20,7 @@ type Rule struct {
 }
 
 // ErrNoRule is returned for a Rule that is empty or has a negative field.
-var ErrNoRule = errors.New("nothing says what to prune: name an age, a size or a position")
+var ErrNoRule = errors.New("no retention rule is set: specify an age, a size or a position")
 
 func (r Rule) check() error {
 	if r.OlderThan < 0 || r.MaxBytes < 0 || r.Through < 0 {
@@ -46,14 +46,20 @@ const wrongClock = time.Hour
 // The log is in commit order. So an event that a wrong clock has dated in the future is at least as
 // old as the next event with a plausible time. It expires together with that event, instead of
 // keeping all later events for years.
-func (r Rule) expired(ctx context.Context, log *outbox.Log, page []outbox.Extent, size int64, now time.Time) ([]outbox.Extent, error) {
+func (r Rule) expired(
+	ctx context.Context, log *outbox.Log, page []outbox.Extent, size int64, now time.Time,
+) ([]outbox.Extent, error) {
 	cutoff := now.Add(-r.OlderThan)
+	latestPlausibleTime := now.Add(wrongClock)
+
 	n := 0
 	for i, e := range page {
-		switch {
-		case e.Position <= r.Through, r.MaxBytes > 0 && size > r.MaxBytes, r.OlderThan > 0 && e.CreatedAt.Before(cutoff):
+		isLogTooLarge := r.MaxBytes > 0 && size > r.MaxBytes
+		isTooOld := r.OlderThan > 0 && e.CreatedAt.Before(cutoff)
+		isAgeUnknown := r.OlderThan != 0 && e.CreatedAt.After(latestPlausibleTime)
+		if e.Position <= r.Through || isLogTooLarge || isTooOld {
 			n = i + 1
-		case r.OlderThan == 0, !e.CreatedAt.After(now.Add(wrongClock)):
+		} else if !isAgeUnknown {
 			return page[:n], nil
 		}
 		size -= e.Bytes + eventBytes
@@ -61,7 +67,9 @@ func (r Rule) expired(ctx context.Context, log *outbox.Log, page []outbox.Extent
 	if n == len(page) {
 		return page, nil
 	}
-	at, found, err := log.NextBefore(ctx, page[len(page)-1].Position, now.Add(wrongClock))
+
+	// The page ends with events from the future, so the next plausible time in the log decides.
+	at, found, err := log.NextBefore(ctx, page[len(page)-1].Position, latestPlausibleTime)
 	if err != nil {
 		return page[:n], err
 	}

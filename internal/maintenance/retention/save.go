@@ -23,7 +23,9 @@ func (r *run) archive(ctx context.Context, events []outbox.Extent) ([]outbox.Ext
 		events = before(events, f.Last)
 		return events, compare(f, events)
 	}
-	if len(events) < r.MinArchive && bytesOf(events) < worthBytes {
+
+	isBatchTooSmall := len(events) < r.MinArchive && bytesOf(events) < worthBytes
+	if isBatchTooSmall {
 		return nil, nil
 	}
 
@@ -36,8 +38,11 @@ func (r *run) archive(ctx context.Context, events []outbox.Extent) ([]outbox.Ext
 
 // write stores events in a new file.
 func (r *run) write(ctx context.Context, events []outbox.Extent) (ArchiveFile, error) {
-	page := outbox.Page{Rows: 500, Bytes: 8 << 20, Through: events[len(events)-1].Position} // so that no read is long
-	after, n := events[0].Position-1, 0
+	// Small pages keep each read short.
+	page := outbox.Page{Rows: 500, Bytes: 8 << 20, Through: events[len(events)-1].Position}
+	after := events[0].Position - 1
+	n := 0
+
 	return r.Archive.Write(func() ([]outbox.Record, error) {
 		if after >= page.Through {
 			return nil, ctx.Err()
@@ -47,8 +52,10 @@ func (r *run) write(ctx context.Context, events []outbox.Extent) (ArchiveFile, e
 		if err != nil {
 			return nil, err
 		}
-		if len(rows) == 0 || n+len(rows) > len(events) || rows[0].EventID != events[n].EventID {
-			return nil, outbox.ErrHorizonMoved // another process prunes the same events
+		matchesBatch := len(rows) > 0 && n+len(rows) <= len(events) &&
+			rows[0].EventID == events[n].EventID
+		if !matchesBatch {
+			return nil, outbox.ErrHorizonMoved // Another process is pruning the same events.
 		}
 
 		after = rows[len(rows)-1].Position
@@ -69,7 +76,7 @@ func compare(f ArchiveFile, events []outbox.Extent) error {
 		if i == len(filed) {
 			return fmt.Errorf("%w: %s lacks the event at position %d", ErrConflict, f.Path, e.Position)
 		}
-		if filed[i] != (entry{e.Position, validText(e.EventID)}) {
+		if filed[i] != (entry{Position: e.Position, EventID: validText(e.EventID)}) {
 			return fmt.Errorf("%w: %s has event %s at position %d, the log has %s at position %d", ErrConflict,
 				f.Path, filed[i].EventID, filed[i].Position, e.EventID, e.Position)
 		}

@@ -28,10 +28,7 @@ func (l *Loop) schedulePath() string { return l.db.Path() + ".pruning" }
 
 // loadSchedule restores the progress of the previous process.
 func (l *Loop) loadSchedule() {
-	text, err := os.ReadFile(l.schedulePath())
-	if err != nil || json.Unmarshal(text, &l.stored) != nil {
-		l.stored = schedule{}
-	}
+	l.stored = readSchedule(l.schedulePath())
 	l.schedule = l.stored
 	l.eraser.next = l.Page
 	l.memory.revisit = l.Revisit
@@ -47,15 +44,34 @@ func (l *Loop) saveSchedule() {
 	if l.schedule == l.stored {
 		return
 	}
-	text, err := json.Marshal(l.schedule)
-	if err == nil {
-		err = os.WriteFile(l.schedulePath(), text, 0o600)
-	}
-	if err != nil {
+
+	if err := writeSchedule(l.schedulePath(), l.schedule); err != nil {
 		l.opts.Logger.Debug("could not store the schedule of pruning", "error", err)
 		return
 	}
 	l.stored = l.schedule
+}
+
+// readSchedule returns the schedule in a file, or the zero schedule if the file is unreadable.
+func readSchedule(path string) schedule {
+	text, err := os.ReadFile(path)
+	if err != nil {
+		return schedule{}
+	}
+
+	var s schedule
+	if err := json.Unmarshal(text, &s); err != nil {
+		return schedule{}
+	}
+	return s
+}
+
+func writeSchedule(path string, s schedule) error {
+	text, err := json.Marshal(s)
+	if err != nil {
+		return err
+	}
+	return os.WriteFile(path, text, 0o600)
 }
 
 type requestsKey struct{}
@@ -68,7 +84,7 @@ type request chan struct{}
 // pauses, and erases as much as all the rounds that were missed since the last one.
 func WithRequests(ctx context.Context) (_ context.Context, round func()) {
 	requests := make(chan request)
-	return context.WithValue(ctx, requestsKey{}, requests), func() {
+	round = func() {
 		done := make(request)
 		select {
 		case requests <- done:
@@ -76,6 +92,7 @@ func WithRequests(ctx context.Context) (_ context.Context, round func()) {
 		case <-ctx.Done():
 		}
 	}
+	return context.WithValue(ctx, requestsKey{}, requests), round
 }
 
 // roundRequestsFrom returns the channel that WithRoundRequests has put into ctx, or nil.

@@ -13,27 +13,40 @@ import (
 const KindUnoffered = "unoffered"
 
 // NoTargetAdvice tells an operator how to release the events of that holder.
-const UnofferedAdvice = "add a target, which then gets them, or use an archive, which lets outlog prune them"
+const UnofferedAdvice = "add a target to deliver them, or use an archive, which lets outlog prune them"
 
 // selectUnoffered finds the position before the first event that was never offered to any target or
 // stream, including removed ones. That is either the horizon or the end of an offered range. There
 // is no result if the log has a consumer or relay, or reads no application's table.
 const selectUnoffered = `
-WITH had (after, through) AS (SELECT after, coalesce(through, (SELECT position FROM outlog_relay WHERE name = relay)) FROM intake_offered)
-SELECT edge FROM (SELECT pruned_through AS edge FROM outlog_meta UNION SELECT through FROM had, outlog_meta WHERE through > pruned_through)
- WHERE NOT EXISTS (SELECT 1 FROM had WHERE after <= edge AND edge < through) AND EXISTS (SELECT 1 FROM outbox WHERE position > edge)
-   AND NOT EXISTS (SELECT 1 FROM outlog_consumers) AND NOT EXISTS (SELECT 1 FROM outlog_relay WHERE token > 0)
-   AND (EXISTS (SELECT 1 FROM intake_sources WHERE listed) OR EXISTS (SELECT 1 FROM capture_tables WHERE listed))
- ORDER BY edge LIMIT 1`
+	WITH offered (after, through) AS (
+		SELECT after, coalesce(through, (SELECT position FROM outlog_relay WHERE name = relay))
+		FROM intake_offered)
+	SELECT edge
+	FROM (
+		SELECT pruned_through AS edge FROM outlog_meta
+		UNION SELECT through FROM offered, outlog_meta WHERE through > pruned_through)
+	WHERE NOT EXISTS (SELECT 1 FROM offered WHERE after <= edge AND edge < through)
+		AND EXISTS (SELECT 1 FROM outbox WHERE position > edge)
+		AND NOT EXISTS (SELECT 1 FROM outlog_consumers)
+		AND NOT EXISTS (SELECT 1 FROM outlog_relay WHERE token > 0)
+		AND (EXISTS (SELECT 1 FROM intake_sources WHERE listed) OR EXISTS (SELECT 1 FROM capture_tables WHERE listed))
+	ORDER BY edge
+	LIMIT 1`
 
 // NoTargetHolder returns a holder for the events that wait for a log's first target, or nil. It
 // applies to a log that imports an application's rows and has no target, stream or headquarters.
 func Unoffered(ctx context.Context, q store.Querier) (*outbox.Holder, error) {
-	h := outbox.Holder{Kind: KindUnoffered}
-	found, err := parked.HasTable(ctx, q, "intake_offered")
-	if found {
-		found, err = store.Found(q.QueryRowContext(ctx, selectUnoffered), &h.Position)
+	hasIntake, err := parked.HasTable(ctx, q, "intake_offered")
+	if err != nil {
+		return nil, fmt.Errorf("find the events that no target has had: %w", err)
 	}
+	if !hasIntake {
+		return nil, nil
+	}
+
+	h := outbox.Holder{Kind: KindUnoffered}
+	found, err := store.Found(q.QueryRowContext(ctx, selectUnoffered), &h.Position)
 	if err != nil {
 		return nil, fmt.Errorf("find the events that no target has had: %w", err)
 	}

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"errors"
 	"fmt"
+	"io"
 	"os"
 	"path/filepath"
 	"time"
@@ -21,25 +22,55 @@ func (d *Archive) Write(next func() ([]outbox.Record, error)) (f ArchiveFile, er
 	if err != nil {
 		return f, fmt.Errorf("%w: %w", ErrNotStored, err)
 	}
-	var page []outbox.Record
-	var unread error
-	err = d.encode(tmp, func(yield func(*outbox.Record) bool) {
-		for page, unread = next(); unread == nil && len(page) > 0; page, unread = next() {
-			f.First, f.Last = cmp.Or(f.First, page[0].Position), page[len(page)-1].Position
+	defer func() {
+		if err != nil {
+			_ = tmp.Close()
+			_ = os.Remove(tmp.Name())
+		}
+	}()
+
+	if f, err = d.encodePages(tmp, next); err != nil {
+		return ArchiveFile{}, err
+	}
+	if err := d.finish(tmp, &f); err != nil {
+		return ArchiveFile{}, fmt.Errorf("%w: %w", ErrNotStored, err)
+	}
+	return f, nil
+}
+
+// encodePages writes all pages of events to w. The result has their positions, but no path yet.
+func (d *Archive) encodePages(w io.Writer, nextPage func() ([]outbox.Record, error)) (ArchiveFile, error) {
+	var file ArchiveFile
+	var readErr error
+	events := func(yield func(*outbox.Record) bool) {
+		for {
+			page, err := nextPage()
+			if err != nil {
+				readErr = err
+				return
+			}
+			if len(page) == 0 {
+				return
+			}
+
+			file.First = cmp.Or(file.First, page[0].Position)
+			file.Last = page[len(page)-1].Position
 			for i := range page {
 				if !yield(&page[i]) {
 					return
 				}
 			}
 		}
-	})
-	if err == nil && unread == nil {
-		if err = d.finish(tmp, &f); err == nil {
-			return f, nil
-		}
 	}
-	_, _ = tmp.Close(), os.Remove(tmp.Name())
-	return ArchiveFile{}, cmp.Or(unread, fmt.Errorf("%w: %w", ErrNotStored, err))
+
+	writeErr := d.encode(w, events)
+	if readErr != nil {
+		return ArchiveFile{}, readErr
+	}
+	if writeErr != nil {
+		return ArchiveFile{}, fmt.Errorf("%w: %w", ErrNotStored, writeErr)
+	}
+	return file, nil
 }
 
 // commitFile syncs a temporary file, and only then renames it to its final name. It sets file.Path.
@@ -69,8 +100,13 @@ func (d *Archive) sweep() {
 		if ok, _ := filepath.Match(temporary, e.Name()); !ok {
 			continue
 		}
-		if st, err := e.Info(); err == nil && time.Since(st.ModTime()) > 24*time.Hour {
-			_ = os.Remove(filepath.Join(d.path, e.Name())) // the next run tries again
+		info, err := e.Info()
+		if err != nil {
+			continue
+		}
+
+		if time.Since(info.ModTime()) > 24*time.Hour {
+			_ = os.Remove(filepath.Join(d.path, e.Name())) // The next run tries again.
 		}
 	}
 }

@@ -176,12 +176,14 @@ type Facts struct {
 func (f Facts) Causes() []Cause {
 	active := !f.Paused && !f.Removed
 	urgent := active && !f.Patient
+	// The failures of a single aggregate may be the fault of its event, so they are no stall.
+	expectsSuccess := f.Waiting != 0 || f.Refused || f.Fresh >= 2
 
 	table := []struct {
 		cause Cause
 		holds bool
 	}{
-		{Stalled, urgent && (f.Waiting != 0 || f.Refused || f.Fresh >= 2)},
+		{Stalled, urgent && expectsSuccess},
 		{ShutOut, urgent && f.Stuck >= Many},
 		{Failing, active && f.Failing > 0},
 		{Late, active && f.MaxDelay > 0 && f.Age > f.MaxDelay},

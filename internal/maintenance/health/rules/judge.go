@@ -38,7 +38,10 @@ func (s State) Judge(l Look) State {
 		if l.Sees(k.Stage) {
 			i = i.follow(Topic(k.Name), worst[k], l.Stages[k.Stage], l.Elapsed, s.Serial+1)
 		}
-		if _, told := s.Told[k]; told || i.Open || i.Rises > 0 {
+
+		// An incident that has ended is kept until its end is reported, and while it may flap.
+		_, wasNotified := s.Told[k]
+		if i.Open || wasNotified || i.Rises > 0 {
 			next.Incidents[k] = i
 			next.Serial = max(next.Serial, i.Serial)
 		}
@@ -70,43 +73,58 @@ func (s State) advanceTimers(l Look) map[Key]Timer {
 			continue
 		}
 		for _, c := range f.Causes() {
-			k := Key{stage, c.Name}
-			t, ran := s.Timers[k]
-			if ran && !t.restarts(f) {
+			k := Key{Stage: stage, Name: c.Name}
+			t, isRunning := s.Timers[k]
+			if isRunning && !t.restarts(f) {
 				t.Held += l.Elapsed
 			} else {
 				t = Timer{Since: l.At}
 			}
-			if c == Failing { // items that fail one after another do not add up
-				t.Held = min(t.Held, f.FailingFor)
-			}
-			t.Cause = c
-			t.Done, t.Waiting = f.Done, f.Waiting
-			if f.Failed {
-				t.Grace = 0
-			}
-			if c.After > 0 {
-				t.Grace = max(t.Grace, f.Grace)
-			}
+			t.recordFacts(c, f)
 			timers[k] = t
 		}
 	}
 	return timers
 }
 
-// restarts reports whether a stage has made progress that the timer's cause denies. Work may
-// move on without a success: a filter skips it, or a worker postpones it.
+// recordFacts updates the timer of a cause with the latest facts of its stage.
+func (t *Timer) recordFacts(cause Cause, facts *Facts) {
+	t.Cause = cause
+	t.Done = facts.Done
+	t.Waiting = facts.Waiting
+
+	// One event must keep failing. Brief failures of one event after another do not add up.
+	if cause == Failing {
+		t.Held = min(t.Held, facts.FailingFor)
+	}
+
+	// Only a failure takes a grace period back. The end of an attempt does not, because a check
+	// may run between that end and the moment at which the success is counted.
+	if facts.Failed {
+		t.Grace = 0
+	}
+	if cause.After > 0 {
+		t.Grace = max(t.Grace, facts.Grace)
+	}
+}
+
+// shouldRestart reports whether the stage has made progress that contradicts the timer's cause.
 func (t Timer) restarts(f *Facts) bool {
-	succeeded := f.Done != t.Done
-	movedOn := f.Waiting != t.Waiting && f.Fresh == 0 && !f.Refused
-	return (t.Cause.Proof && succeeded) || (t.Cause == Stalled && movedOn)
+	hasSucceeded := f.Done != t.Done
+	if t.Cause.Proof && hasSucceeded {
+		return true
+	}
+
+	// A stage can also advance without a success: a filter skips an event, or a worker postpones it.
+	hasAdvanced := f.Waiting != t.Waiting && f.Fresh == 0 && !f.Refused
+	return t.Cause == Stalled && hasAdvanced
 }
 
 // worstCauses returns the timer of the worst visible cause for each incident, by stage and topic.
 func (s State) worstCauses(timers map[Key]Timer) map[Key]*Timer {
 	worst := map[Key]*Timer{}
 	for timed, t := range timers {
-		k := Key{timed.Stage, string(t.Cause.Topic)}
+		k := Key{Stage: timed.Stage, Name: string(t.Cause.Topic)}
 
 		// An unconfirmed cause can keep an incident at its level, but cannot open or raise it.
 		if t.untilConfirmed() > 0 {
@@ -132,95 +150,147 @@ func (t Timer) isWorseThan(other *Timer) bool {
 	return t.Cause.Name > other.Cause.Name
 }
 
-// follow returns the incident after a check. t has the worst cause of its topic, or is nil. f is nil
-// for a stage that no longer exists, which owes nothing. serial is that of a rise.
-func (i Incident) follow(topic Topic, t *Timer, f *Facts, elapsed time.Duration, serial int64) Incident {
-	if f == nil {
-		f = &Facts{}
+// advance returns the incident after a health check.
+//
+// worst is the timer of the topic's worst cause, or nil if there is none. facts is nil if the stage
+// no longer exists, which ends the incident. If the level rises, the incident gets nextSerial.
+func (i Incident) follow(topic Topic, worst *Timer, facts *Facts, elapsed time.Duration, nextSerial int64) Incident {
+	if facts == nil {
+		facts = &Facts{}
 		i.NeedsProof = false
 	}
-	before, wasOpen := i.Level, i.Open
-	found := OK
-	if t != nil {
-		found = t.Cause.Level
-		i.note(t.Cause, f)
+	previous := i
+
+	causeLevel := OK
+	if worst != nil {
+		causeLevel = worst.Cause.Level
+		i.note(worst.Cause, facts)
 	}
-	if topic == Flow && f.Paused && i.Open { // what the pause holds back is owed too
-		i.Mark = f.Head
-	}
-	i.Mark = min(i.Mark, f.Head) // the log may have been restored
-	i.Present = t != nil && found >= before
-	i.Owed = i.Open && (topic == Flow || topic == SetAside) && f.Floor != 0 && f.Floor <= i.Mark
-	i.resize(topic, f, found > before)
-	proven := !i.NeedsProof || f.Done != i.Done
-	stuck := topic == Flow && f.Stuck > 0 // items that die are finished, but that is no recovery
-	hadTheirTurn := f.Unread == 0 || f.Unread > i.Mark
-	caughtUp := !i.NeedsProof || (proven && hadTheirTurn)
+	isRising := causeLevel > previous.Level
+	i.Present = worst != nil && causeLevel >= previous.Level
+	i.updateUnfinishedWork(topic, facts)
+	i.resize(topic, facts, isRising)
+
 	i.Steady += elapsed
-	i.Calm += elapsed
-	if found >= before || !caughtUp {
+	if causeLevel < previous.Level && i.hasCaughtUp(facts) {
+		i.Calm += elapsed
+	} else {
 		i.Calm = 0
 	}
 
 	switch {
-	case found > before:
-		i.Level = found
-		i.Since = t.Since
-		hadFallen := i.Serial == 0 && before > OK
-		if !wasOpen || hadFallen { // a step upward and a resume are no return
-			i.Rises++
-		}
-		i.Serial = serial
-	case t == nil && !i.Owed && proven && !stuck:
+	case isRising:
+		i.raise(worst, previous.Open, nextSerial)
+	case worst == nil && i.hasRecovered(topic, facts):
 		i.Open = false
 		i.Level = OK
 		i.NeedsProof = false
-	case f.Paused:
-		i.Level = found
-	case f.Removed, i.Calm >= Settle:
-		i.Level = max(found, min(before, Degraded))
+	case facts.Paused:
+		// A pause acknowledges the incident. It stays open, even at the level OK.
+		i.Level = causeLevel
+	case facts.Removed, i.Calm >= Settle:
+		// A critical incident falls to Degraded, unless its cause is still critical.
+		i.Level = max(causeLevel, min(previous.Level, Degraded))
 	}
 
-	if t != nil && found >= i.Level {
-		i.Cause = t.Cause.Name
+	if worst != nil && causeLevel >= i.Level {
+		i.Cause = worst.Cause.Name
 	}
-	if i.Level < before && !f.Paused {
-		i.Serial = 0
-	}
-	if i.Level != before || i.Open != wasOpen {
-		i.Steady, i.Calm = 0, 0
-	}
-	if i.Steady >= FlapQuiet {
-		i.Rises = 0
-	}
+	i.recordTransition(previous, facts.Paused)
 	return i
 }
 
-// note records the work that a cause holds up.
-func (i *Incident) note(c Cause, f *Facts) {
+// recordCause opens the incident, and records what must happen before it can end.
+func (i *Incident) note(cause Cause, facts *Facts) {
 	i.Open = true
-	if c.Level >= i.Level {
-		i.Mark = f.Head
+	if cause.Level >= i.Level {
+		i.Mark = facts.Head
 	}
-	if c.Proof {
+	if cause.Proof {
 		i.NeedsProof = true
-		i.Done = f.Done
+		i.Done = facts.Done
 	}
 }
 
-// resize records how many items are in trouble. A message names all that are failing, but only those
-// that have each failed for Long make that number grow.
-func (i *Incident) resize(topic Topic, f *Facts, rises bool) {
+// updateUnfinishedWork determines whether the backlog still has events that the incident affected.
+func (i *Incident) updateUnfinishedWork(topic Topic, facts *Facts) {
+	if topic == Flow && facts.Paused && i.Open {
+		i.Mark = facts.Head // The events that a pause holds back must be delivered too.
+	}
+	i.Mark = min(i.Mark, facts.Head) // The log may have been restored from a backup.
+
+	isAboutEvents := topic == Flow || topic == SetAside
+	hasAffectedBacklog := facts.Floor != 0 && facts.Floor <= i.Mark
+	i.Owed = i.Open && isAboutEvents && hasAffectedBacklog
+}
+
+// updateCounts records how many events the incident affects. A large increase causes a message.
+func (i *Incident) resize(topic Topic, facts *Facts, isRising bool) {
 	switch topic {
 	case SetAside:
-		if !f.Retrying || f.Aside > i.Count {
-			i.Count = f.Aside
+		// The count does not fall during a redrive, because the events may die again.
+		if !facts.Retrying || facts.Aside > i.Count {
+			i.Count = facts.Aside
 		}
 	case Flow:
-		i.Late = f.Late
-		if rises || f.Failing < i.Count || grown(f.Lasting, i.Count) {
-			i.Count = f.Failing
+		i.Late = facts.Late
+
+		// The count includes all failing events, like a message does. But while the level stays
+		// the same, it increases only if many events have each been failing for a long time.
+		if isRising || facts.Failing < i.Count || grown(facts.Lasting, i.Count) {
+			i.Count = facts.Failing
 		}
+	}
+}
+
+// hasCaughtUp reports whether the stage works well enough for the incident's level to fall. If the
+// incident needs a success, there must have been one, and an attempt for each affected event.
+func (i Incident) hasCaughtUp(facts *Facts) bool {
+	if !i.NeedsProof {
+		return true
+	}
+
+	hasSucceeded := facts.Done != i.Done
+	hasTriedAll := facts.Unread == 0 || facts.Unread > i.Mark
+	return hasSucceeded && hasTriedAll
+}
+
+// hasRecovered reports whether an incident that no longer has a cause can end.
+func (i Incident) hasRecovered(topic Topic, facts *Facts) bool {
+	awaitsSuccess := i.NeedsProof && facts.Done == i.Done
+	// Events that die leave the backlog, but that is no recovery.
+	hasStuckEvents := topic == Flow && facts.Stuck > 0
+	return !i.Owed && !awaitsSuccess && !hasStuckEvents
+}
+
+// raise lifts the incident to the level of a timer's cause.
+func (i *Incident) raise(timer *Timer, wasOpen bool, serial int64) {
+	// Only an opening or a relapse counts towards flapping. A first step from Degraded to Critical
+	// does not, nor does the rise after a paused target is resumed.
+	isRelapse := i.Serial == 0 && i.Level > OK
+	if !wasOpen || isRelapse {
+		i.Rises++
+	}
+
+	i.Level = timer.Cause.Level
+	i.Since = timer.Since
+	i.Serial = serial
+}
+
+// recordTransition updates the fields that detect relapses and flapping, given the incident as it
+// was before the check.
+func (i *Incident) recordTransition(previous Incident, isPaused bool) {
+	hasImproved := i.Level < previous.Level && !isPaused
+	if hasImproved {
+		i.Serial = 0
+	}
+
+	if i.Level != previous.Level || i.Open != previous.Open {
+		i.Steady = 0
+		i.Calm = 0
+	}
+	if i.Steady >= FlapQuiet {
+		i.Rises = 0
 	}
 }
 

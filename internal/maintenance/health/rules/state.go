@@ -112,6 +112,8 @@ type Incident struct {
 // Unrecovered reports whether the incident needs attention because its work is unfinished.
 func (i Incident) Unrecovered() bool { return i.Owed && i.Level > OK }
 
+func (i Incident) isFlapping() bool { return i.Rises >= Flaps }
+
 // Level returns the level of the whole node.
 func (s State) Level() Level {
 	level := OK
@@ -177,9 +179,13 @@ const saveRarely = 10 * time.Minute
 // does not change, the interval grows with the uptime, up to maxSaveInterval.
 func (s State) NeedsSaving(saved State, ago, life time.Duration) bool {
 	sameLevel := func(a, b Incident) bool { return a.Open == b.Open && a.Level == b.Level }
-	if s.ShortLives != saved.ShortLives || !maps.Equal(s.Told, saved.Told) || !maps.EqualFunc(s.Incidents, saved.Incidents, sameLevel) {
+	hasChanged := s.ShortLives != saved.ShortLives ||
+		!maps.Equal(s.Told, saved.Told) ||
+		!maps.EqualFunc(s.Incidents, saved.Incidents, sameLevel)
+	if hasChanged {
 		return true
 	}
+
 	every := time.Minute
 	if s.merelyLasts() && saved.merelyLasts() {
 		every = min(life/2, saveRarely)
@@ -192,14 +198,15 @@ func (s State) NeedsSaving(saved State, ago, life time.Duration) bool {
 // towards the end of an incident.
 func (s State) merelyLasts() bool {
 	for _, i := range s.Incidents {
-		relapsed := i.Rises >= Flaps && i.Steady < FlapLasts
+		relapsed := i.isFlapping() && i.Steady < FlapLasts
 		if !i.Present || relapsed {
 			return false
 		}
 	}
 
 	for k, t := range s.Timers {
-		if t.counts() && t.Cause.Level > s.Incidents[Key{k.Stage, string(t.Cause.Topic)}].Level {
+		incident := s.Incidents[Key{Stage: k.Stage, Name: string(t.Cause.Topic)}]
+		if t.counts() && t.Cause.Level > incident.Level {
 			return false
 		}
 	}
@@ -225,7 +232,8 @@ func (s State) troubled() bool {
 // It must be visible, or have held for its grace period plus a tenth of its VisibleAfter.
 func (s State) hasLastingCause() bool {
 	for _, t := range s.Timers {
-		if t.counts() && (t.Shows() || t.Held > t.Grace+t.Cause.After/10) {
+		isLasting := t.Shows() || t.Held > t.Grace+t.Cause.After/10
+		if t.counts() && isLasting {
 			return true
 		}
 	}

@@ -41,23 +41,23 @@ type Message struct {
 // Due returns the message that should be sent now.
 func (s State) Due() Message {
 	news := s.news()
-	m := Message{News: Sorted(news), Better: s.better(), told: map[Key]Incident{}}
-	maps.Copy(m.told, s.Told)
-	for _, k := range slices.Concat(m.News, m.Better) {
-		delete(m.told, k)
-		if i := s.Incidents[k]; i.Open {
-			m.told[k] = i
-		}
+	if len(news) > 0 && s.Gathered < Confirm && s.moreIsComing() {
+		return Message{} // Wait briefly, so that one message reports both incidents.
 	}
-	wasBad := func(k Key) bool { return s.Told[k].Level > OK } // otherwise only an all-clear is owed
+
+	m := Message{News: Sorted(news), Better: s.better()}
+	m.told = s.notifiedAfter(slices.Concat(m.News, m.Better))
+
+	// An entry with the level OK is a placeholder that asks only for an all-clear.
+	wasRealIncident := func(k Key) bool { return s.Told[k].Level > OK }
+
 	switch {
-	case len(news) > 0 && s.Gathered < Confirm && s.moreIsComing():
-		return Message{}
 	case len(news) > 0:
-		m.Kind = slices.Min(slices.Collect(maps.Values(news))) // Alarm, Flapping and Worse sort in that order
+		// The alphabetical order of Alarm, Flapping and Worse is also their precedence.
+		m.Kind = slices.Min(slices.Collect(maps.Values(news)))
 	case len(m.Better) > 0 && len(m.told) == 0 && s.isWell():
 		m.Kind = AllClear
-	case slices.ContainsFunc(m.Better, wasBad) && s.remains(m.told):
+	case slices.ContainsFunc(m.Better, wasRealIncident) && s.remains(m.told):
 		m.Kind = Update
 	case s.needsReminder(m.told):
 		m.Kind = Reminder
@@ -65,6 +65,21 @@ func (s State) Due() Message {
 		return s.pauseReminder()
 	}
 	return m
+}
+
+// notifiedAfter returns s.Notified as it will be after a message about the given incidents.
+func (s State) notifiedAfter(reported []Key) map[Key]Incident {
+	notified := map[Key]Incident{}
+	maps.Copy(notified, s.Told)
+
+	for _, key := range reported {
+		if incident := s.Incidents[key]; incident.Open {
+			notified[key] = incident
+		} else {
+			delete(notified, key)
+		}
+	}
+	return notified
 }
 
 // pauseReminder returns a reminder of the pauses that have held events back for a day, or the zero
@@ -86,7 +101,7 @@ func (s State) pauseReminder() Message {
 // isFlowCritical reports whether a stage's flow incident is critical. That suppresses the messages
 // about the stage's other problems.
 func (s State) isCritical(stage string) bool {
-	return s.Incidents[Key{stage, string(Flow)}].Level == Critical
+	return s.Incidents[Key{Stage: stage, Name: string(Flow)}].Level == Critical
 }
 
 // After returns the state once a message has been sent.
@@ -118,19 +133,25 @@ func (s State) news() map[Key]Kind {
 // newsKind returns the kind of message that an incident needs, or "" if it has no bad news.
 func (s State) newsOf(k Key) Kind {
 	i := s.Incidents[k]
-	told, known := s.Told[k]
-	silenced := Topic(k.Name) != Flow && s.isCritical(k.Stage)
-	larger := told.Level == Degraded && (grown(i.Count, told.Count) || grown(i.Late, told.Late))
+	isSuppressed := Topic(k.Name) != Flow && s.isCritical(k.Stage)
+	if !i.Present || isSuppressed {
+		return ""
+	}
+
+	told, wasNotified := s.Told[k]
+	hasMoreEvents := told.Level == Degraded &&
+		(grown(i.Count, told.Count) || grown(i.Late, told.Late))
+	isWorse := i.Level > told.Level || hasMoreEvents
+	isSameOrBetter := i.Serial == told.Serial || i.Level < told.Level
+
 	switch {
-	case !i.Present || silenced:
-		return ""
-	case i.Rises >= Flaps && told.Rises < Flaps:
+	case i.isFlapping() && !told.isFlapping():
 		return Flapping
-	case known && (i.Level > told.Level || larger):
+	case wasNotified && isWorse:
 		return Worse
-	case known && (i.Serial == told.Serial || i.Level < told.Level):
+	case wasNotified && isSameOrBetter:
 		return ""
-	case i.Rises < Flaps, s.hasLasted(k):
+	case !i.isFlapping(), s.hasLasted(k):
 		return Alarm
 	}
 	return ""
@@ -171,10 +192,12 @@ func (s State) hasLasted(k Key) bool {
 func (s State) better() []Key {
 	found := map[Key]bool{}
 	for k, told := range s.Told {
-		i, wait := s.Incidents[k], Settle
-		if told.Rises >= Flaps {
+		wait := Settle
+		if told.isFlapping() {
 			wait = FlapQuiet
 		}
+
+		i := s.Incidents[k]
 		fallen := i.Level > OK && i.Level < told.Level
 		if i.Steady >= wait && (fallen || !i.Open) {
 			found[k] = true
@@ -186,7 +209,8 @@ func (s State) better() []Key {
 // isIncidentImminent reports whether a cause will be confirmed within ConfirmTime if it continues.
 func (s State) moreIsComing() bool {
 	for _, t := range s.Timers {
-		if wait := t.untilConfirmed(); t.counts() && wait > 0 && wait <= Confirm {
+		remaining := t.untilConfirmed()
+		if t.counts() && remaining > 0 && remaining <= Confirm {
 			return true
 		}
 	}
@@ -206,7 +230,7 @@ func (s State) isWell() bool {
 // hasOngoingIncident reports whether any of the notified incidents is still open or flapping.
 func (s State) remains(told map[Key]Incident) bool {
 	for k, t := range told {
-		if s.Incidents[k].Open || t.Rises >= Flaps {
+		if s.Incidents[k].Open || t.isFlapping() {
 			return true
 		}
 	}
