@@ -50,7 +50,7 @@ type Backlog struct {
 	Scheduled int64 `json:"-"`
 	// BlockedByDelay describes the events that wait behind those in AwaitingNotBefore, or is nil
 	// if there are none. ReadBlockedByDelay sets it.
-	BehindLater *BehindLater `json:"behind_later,omitempty"`
+	BehindLater *BlockedByDelay `json:"behind_later,omitempty"`
 
 	// LongestFailing is the event that has been failing the longest, or nil.
 	Retried *Failed `json:"-"`
@@ -68,7 +68,7 @@ func (b Backlog) WaitingNow() int64 { return max(b.Waiting-b.Scheduled, 0) }
 func (b *Backlog) countScheduled(ctx context.Context, q store.Querier, consumer string, now time.Time) error {
 	const query = `
 		SELECT count(*)
-		FROM (SELECT next_attempt_at, state, cause ` + inState + `)
+		FROM (SELECT next_attempt_at, state, cause ` + fromParkedInState + `)
 		WHERE ` + parked.AwaitsNotBefore + ` AND next_attempt_at > ?4`
 
 	if b.Later == 0 {
@@ -77,8 +77,8 @@ func (b *Backlog) countScheduled(ctx context.Context, q store.Querier, consumer 
 	return q.QueryRowContext(ctx, query, consumer, parked.Delayed, CountLimit+1, now.UnixMicro()).Scan(&b.Scheduled)
 }
 
-// BehindLater describes the events that wait behind a delayed event of their aggregate.
-type BehindLater struct {
+// BlockedByDelay describes the events that wait behind a delayed event of their aggregate.
+type BlockedByDelay struct {
 	// Events counts the blocked events, up to CountLimit+1.
 	Events int64 `json:"events"`
 
@@ -100,12 +100,12 @@ func (b *Backlog) ReadBehindLater(ctx context.Context, q store.Querier, consumer
 		SELECT count(*), max(next_attempt_at), event_id
 		FROM (
 			SELECT d.next_attempt_at, d.event_id
-			FROM (SELECT * FROM (SELECT * ` + inState + `) WHERE ` + parked.AwaitsNotBefore + `) d
+			FROM (SELECT * FROM (SELECT * ` + fromParkedInState + `) WHERE ` + parked.AwaitsNotBefore + `) d
 			CROSS JOIN outlog_parked k INDEXED BY outlog_parked_aggregate ON ` + parked.Blocks("d", "k") + `
 			LIMIT ?3)
 		HAVING count(*) > 0`
 
-	var blocked BehindLater
+	var blocked BlockedByDelay
 	var until int64
 	result := q.QueryRowContext(ctx, query, consumer, parked.Delayed, CountLimit+1)
 	found, err := store.Found(result, &blocked.Events, &until, &blocked.EventID)
@@ -114,7 +114,7 @@ func (b *Backlog) ReadBehindLater(ctx context.Context, q store.Querier, consumer
 	}
 
 	if found {
-		blocked.Until = instant(until)
+		blocked.Until = fromMicros(until)
 		b.BehindLater = &blocked
 	}
 	return nil
@@ -142,7 +142,7 @@ type Failed struct {
 // ReadParked reads the parked events of a consumer or relay, and returns how many are in each
 // state. Every query has a limit, so the cost does not grow with the number of events.
 func (b *Backlog) ReadParked(ctx context.Context, q store.Querier, consumer string) (map[parked.State]int64, error) {
-	const countInState = `SELECT count(*) FROM (SELECT 1 ` + inState + `)`
+	const countInState = `SELECT count(*) FROM (SELECT 1 ` + fromParkedInState + `)`
 
 	counts := map[parked.State]int64{}
 	for _, state := range ParkedStates {
@@ -187,7 +187,7 @@ func (b *Backlog) ReadParked(ctx context.Context, q store.Querier, consumer stri
 func (b *Backlog) countAwaitingNotBefore(ctx context.Context, q store.Querier, consumer string) error {
 	const query = `
 		SELECT count(*), min(next_attempt_at)
-		FROM (SELECT next_attempt_at, state, cause ` + inState + `)
+		FROM (SELECT next_attempt_at, state, cause ` + fromParkedInState + `)
 		WHERE ` + parked.AwaitsNotBefore
 
 	var earliest sql.Null[int64]
@@ -195,7 +195,7 @@ func (b *Backlog) countAwaitingNotBefore(ctx context.Context, q store.Querier, c
 	if err != nil {
 		return err
 	}
-	b.LaterFrom = optional(earliest)
+	b.LaterFrom = fromNullMicros(earliest)
 	return nil
 }
 
@@ -203,11 +203,11 @@ func (b *Backlog) countAwaitingNotBefore(ctx context.Context, q store.Querier, c
 func (b *Backlog) readDead(ctx context.Context, q store.Querier, consumer string) (err error) {
 	const fromDead = ` FROM outlog_parked WHERE consumer = ?1 AND state = 'dead'`
 
-	b.Oldest, err = firstFailed(ctx, q, "failed_at", fromDead+` ORDER BY position`, consumer)
+	b.Oldest, err = readFailedEvent(ctx, q, "failed_at", fromDead+` ORDER BY position`, consumer)
 	if err != nil {
 		return err
 	}
-	b.TypicalDead, err = typical(ctx, q, b.Oldest, fromDead+` ORDER BY position DESC`, consumer)
+	b.TypicalDead, err = readTypicalFailure(ctx, q, b.Oldest, fromDead+` ORDER BY position DESC`, consumer)
 	return err
 }
 
@@ -216,7 +216,7 @@ var ParkedStates = []parked.State{parked.Blocked, parked.Dead, parked.Delayed, p
 
 // fromParkedInState selects up to ?3 parked events of consumer ?1 in state ?2, in the order in which
 // they are due.
-const inState = `
+const fromParkedInState = `
 	FROM outlog_parked INDEXED BY outlog_parked_due
 	WHERE consumer = ?1 AND state = ?2
 	ORDER BY next_attempt_at
@@ -224,10 +224,10 @@ const inState = `
 
 // readFailing sets Failing, LongestFailing and TypicalFailing.
 func (b *Backlog) readFailing(ctx context.Context, q store.Querier, consumer string) (err error) {
-	const from = `
+	const fromFailing = `
 		FROM outlog_parked INDEXED BY outlog_parked_failing
 		WHERE consumer = ?1 AND failing_since > 0`
-	const countFailing = `SELECT count(*) FROM (SELECT 1` + from + ` LIMIT ?2)`
+	const countFailing = `SELECT count(*) FROM (SELECT 1` + fromFailing + ` LIMIT ?2)`
 
 	if err := q.QueryRowContext(ctx, countFailing, consumer, CountLimit+1).Scan(&b.Failing); err != nil {
 		return err
@@ -236,19 +236,19 @@ func (b *Backlog) readFailing(ctx context.Context, q store.Querier, consumer str
 		return nil
 	}
 
-	b.Retried, err = firstFailed(ctx, q, "failing_since", from+` ORDER BY failing_since`, consumer)
+	b.Retried, err = readFailedEvent(ctx, q, "failing_since", fromFailing+` ORDER BY failing_since`, consumer)
 	if err != nil {
 		return err
 	}
-	b.Typical, err = typical(ctx, q, b.Retried, from+` ORDER BY failing_since DESC`, consumer)
+	b.Typical, err = readTypicalFailure(ctx, q, b.Retried, fromFailing+` ORDER BY failing_since DESC`, consumer)
 	return err
 }
 
 // readTypicalFailure returns an event with the most common error among the newest maxErrorsCompared
 // failures. It returns oldest itself if that event has this error. fromNewest selects the failures,
 // with the clauses from FROM to ORDER BY.
-func typical(
-	ctx context.Context, q store.Querier, oldest *Failed, selection, consumer string,
+func readTypicalFailure(
+	ctx context.Context, q store.Querier, oldest *Failed, fromNewest, consumer string,
 ) (*Failed, error) {
 	if oldest == nil {
 		return nil, nil
@@ -256,13 +256,13 @@ func typical(
 
 	query := `
 		SELECT min(event_id), fingerprint
-		FROM (SELECT event_id, fingerprint` + selection + ` LIMIT ?2)
+		FROM (SELECT event_id, fingerprint` + fromNewest + ` LIMIT ?2)
 		GROUP BY fingerprint
 		ORDER BY count(*) DESC, fingerprint = ?3 DESC
 		LIMIT 1`
 
 	var id, fingerprint string
-	result := q.QueryRowContext(ctx, query, consumer, comparedErrors, oldest.Fingerprint)
+	result := q.QueryRowContext(ctx, query, consumer, maxErrorsCompared, oldest.Fingerprint)
 	_, err := store.Found(result, &id, &fingerprint)
 	if err != nil {
 		return nil, err
@@ -272,7 +272,7 @@ func typical(
 	}
 
 	const fromEvent = ` FROM outlog_parked WHERE consumer = ?1 AND event_id = ?2`
-	return firstFailed(ctx, q, "failed_at", fromEvent, consumer, id)
+	return readFailedEvent(ctx, q, "failed_at", fromEvent, consumer, id)
 }
 
 // countWaiting sets Waiting to the number of parked events that have not failed. In each state, it
@@ -280,7 +280,7 @@ func typical(
 func (b *Backlog) countWaiting(ctx context.Context, q store.Querier, consumer string) error {
 	const query = `
 		SELECT count(*)
-		FROM (SELECT state <> 'dead' AND failing_since = 0 AS waits ` + inState + `)
+		FROM (SELECT state <> 'dead' AND failing_since = 0 AS waits ` + fromParkedInState + `)
 		WHERE waits`
 
 	b.Waiting = 0
@@ -296,7 +296,7 @@ func (b *Backlog) countWaiting(ctx context.Context, q store.Querier, consumer st
 
 // readFailedEvent returns the first parked event that fromClauses selects, or nil if there is none.
 // The value of sinceColumn becomes the event's Since.
-func firstFailed(
+func readFailedEvent(
 	ctx context.Context, q store.Querier, sinceColumn, fromClauses string, args ...any,
 ) (*Failed, error) {
 	query := `
@@ -304,11 +304,11 @@ func firstFailed(
 			` + parked.IsUnrouted + `, ` + sinceColumn + fromClauses + `
 		LIMIT 1`
 
-	var f Failed
-	var at int64
+	var event Failed
+	var since int64
 	found, err := store.Found(q.QueryRowContext(ctx, query, args...),
-		&f.EventID, &f.Position, &f.AggregateType, &f.AggregateID, &f.State,
-		&f.Attempts, &f.Error, &f.Fingerprint, &f.IsUnrouted, &at)
+		&event.EventID, &event.Position, &event.AggregateType, &event.AggregateID, &event.State,
+		&event.Attempts, &event.Error, &event.Fingerprint, &event.IsUnrouted, &since)
 	if err != nil {
 		return nil, err
 	}
@@ -316,164 +316,8 @@ func firstFailed(
 		return nil, nil
 	}
 
-	f.Summary = parked.Summary(f.Error)
-	f.Error = retry.FirstLine(f.Error)
-	f.Since = time.UnixMicro(at).UTC()
-	return &f, nil
-}
-
-// CountParked counts a consumer's parked events in a state, up to CountLimit+1. It also returns when
-// the oldest of the counted events was parked.
-func ParkedSince(
-	ctx context.Context, q store.Querier, consumer string, state parked.State,
-) (n int64, since time.Time, err error) {
-	const query = `SELECT count(*), coalesce(min(parked_at), 0) FROM (SELECT parked_at ` + inState + `)`
-
-	var at int64
-	err = q.QueryRowContext(ctx, query, consumer, state, CountLimit+1).Scan(&n, &at)
-	return n, instant(at), err
-}
-
-// NextAttempt returns when a consumer next retries a failed event, or the zero time if no retry is
-// scheduled.
-func NextAttempt(ctx context.Context, q store.Querier, name string) (time.Time, error) {
-	const query = `
-		SELECT min(next_attempt_at)
-		FROM (SELECT next_attempt_at, state FROM outlog_parked WHERE consumer = ? AND failing_since > 0 LIMIT ?)
-		WHERE state IN ('retrying', 'delayed')`
-
-	var at sql.Null[int64]
-	err := q.QueryRowContext(ctx, query, name, CountLimit).Scan(&at)
-	if err != nil {
-		return time.Time{}, err
-	}
-	if !at.Valid {
-		return time.Time{}, nil
-	}
-	return instant(at.V), nil
-}
-
-// DueSince examines a consumer's parked events in a state that are due at now. It returns the
-// earliest due time of those that have not failed, and of those that have. A result is zero if
-// there is no such event.
-func DueSince(
-	ctx context.Context, q store.Querier, name string, state parked.State, by time.Time,
-) (waiting, failing time.Time, err error) {
-	due := "next_attempt_at"
-	if state == parked.Running { // An event that was parked while in flight has no next_attempt_at.
-		due = "coalesce(next_attempt_at, parked_at)"
-	}
-	query := `
-		SELECT min(at) FILTER (WHERE failing_since = 0), min(at) FILTER (WHERE failing_since > 0)
-		FROM (
-			SELECT ` + due + ` AS at, failing_since
-			FROM outlog_parked INDEXED BY outlog_parked_due
-			WHERE consumer = ? AND state = ? AND ` + due + ` <= ?
-			ORDER BY next_attempt_at
-			LIMIT 1000)`
-
-	var w, f sql.Null[int64]
-	err = q.QueryRowContext(ctx, query, name, state, by.UnixMicro()).Scan(&w, &f)
-	if err != nil {
-		return time.Time{}, time.Time{}, err
-	}
-
-	if w.Valid {
-		waiting = time.UnixMicro(w.V)
-	}
-	if f.Valid {
-		failing = time.UnixMicro(f.V)
-	}
-	return waiting, failing, nil
-}
-
-// FailedInOutage reports whether an outage caused the failure at failedAt, and its event is still
-// parked for that reason. It finds only the consumer's latest failure that used no attempt.
-func MetOutage(ctx context.Context, q store.Querier, name string, at time.Time) (bool, error) {
-	const query = `
-		SELECT 1
-		FROM outlog_parked
-		WHERE consumer = ?1 AND cause = ?3 AND event_id = (
-			SELECT iif(at = ?2, event_id, '')
-			FROM outlog_responses
-			WHERE consumer = ?1 AND failed = 1
-			ORDER BY seq DESC
-			LIMIT 1)`
-
-	return store.Found(q.QueryRowContext(ctx, query, name, at.UnixMicro(), string(parked.Outage)), new(int))
-}
-
-// FirstFailureTimes finds the first two aggregates that began to fail after a time, and returns when
-// the first failed attempt of each started. It estimates that attempt's duration by the duration of
-// the event's last attempt. The duration matters when attempts time out.
-func BeganToFail(ctx context.Context, q store.Querier, name string, after time.Time) ([]time.Time, error) {
-	const query = `
-		SELECT min(failing_since - duration_us) AS at
-		FROM (
-			SELECT failing_since, duration_us, aggregate_type, aggregate_id
-			FROM outlog_parked INDEXED BY outlog_parked_failing
-			WHERE consumer = ? AND failing_since > 0 AND failing_since > ?
-			ORDER BY failing_since
-			LIMIT 100)
-		GROUP BY aggregate_type, aggregate_id
-		ORDER BY at
-		LIMIT 2`
-
-	scan := func(rows *sql.Rows, began *time.Time) error {
-		var at int64
-		err := rows.Scan(&at)
-		*began = time.UnixMicro(at)
-		return err
-	}
-	return store.All(ctx, q, scan, query, name, max(after.UnixMicro(), 0))
-}
-
-// CountLongFailing counts the events that have been failing since cutoff or longer, up to
-// CountLimit+1.
-func CountLasting(ctx context.Context, q store.Querier, name string, by time.Time) (n int64, err error) {
-	const query = `
-		SELECT count(*)
-		FROM (
-			SELECT 1
-			FROM outlog_parked INDEXED BY outlog_parked_failing
-			WHERE consumer = ? AND failing_since > 0 AND failing_since <= ?
-			LIMIT ?)`
-
-	err = q.QueryRowContext(ctx, query, name, by.UnixMicro(), CountLimit+1).Scan(&n)
-	return n, err
-}
-
-// CountStuck counts the events that got stuck after a time. An event is stuck if it is failing,
-// dead, or blocked by a failing or dead event. At most 100 events of each kind are examined.
-func CountStuck(ctx context.Context, q store.Querier, name string, after time.Time) (n int64, err error) {
-	const countFailing = `
-		SELECT count(*)
-		FROM (
-			SELECT 1 FROM outlog_parked INDEXED BY outlog_parked_failing
-			WHERE consumer = ?1 AND failing_since > 0 AND failing_since > ?2
-			LIMIT 100)`
-	const countDead = `
-		SELECT count(*)
-		FROM (
-			SELECT parked_at FROM outlog_parked INDEXED BY outlog_parked_dead
-			WHERE consumer = ?1 AND state = 'dead'
-			ORDER BY position DESC
-			LIMIT 100)
-		WHERE parked_at > ?2`
-	countBlocked := `
-		SELECT count(*)
-		FROM (
-			SELECT * FROM outlog_parked INDEXED BY outlog_parked_waiting
-			WHERE consumer = ?1 AND state = 'blocked'
-			ORDER BY position DESC
-			LIMIT 100) b
-		WHERE parked_at > ?2 AND EXISTS (
-			SELECT 1 FROM outlog_parked k INDEXED BY outlog_parked_aggregate
-			WHERE ` + parked.Blocks("k", "b") + `
-				AND k.state IN ('dead', 'retrying', 'running', 'delayed')
-				AND (k.state = 'dead' OR k.failing_since > 0))`
-
-	query := `SELECT (` + countFailing + `) + (` + countDead + `) + (` + countBlocked + `)`
-	err = q.QueryRowContext(ctx, query, name, max(after.UnixMicro(), 0)).Scan(&n)
-	return n, err
+	event.Summary = parked.Summary(event.Error)
+	event.Error = retry.FirstLine(event.Error)
+	event.Since = time.UnixMicro(since).UTC()
+	return &event, nil
 }

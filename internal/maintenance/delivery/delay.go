@@ -25,20 +25,20 @@ type Delay struct {
 	Redriven bool
 
 	// FirstUndelivered is the lowest position of an undelivered event, or 0 if there is none.
-	Floor int64
+	FirstUndelivered int64
 	// FirstUnread is the lowest position of an undelivered event that is not parked, or 0.
-	Unread int64
+	FirstUnread int64
 	// UnreadSince is when the oldest unread event became due, or zero.
 	UnreadSince time.Time
 }
 
 // oldestSampleSize is how many events of each state are examined to find the oldest. The first in
 // the log is usually the oldest, but not if it had a not_before.
-const fewest = 20
+const oldestSampleSize = 20
 
 // selectOldestParked selects the first ?2 retrying, running and delayed events of consumer ?1. If an
 // operator has resent an event, the time of that request replaces its created_at.
-var selectOldest = `
+var selectOldestParked = `
 	SELECT
 		max(o.created_at, coalesce((
 			SELECT max(at) FROM outlog_attempts
@@ -72,7 +72,7 @@ var selectOldest = `
 // ReadDelay reads the delay of a consumer or relay. Its cost does not grow with the backlog.
 func ReadDelay(ctx context.Context, q store.Querier, name string, cursor int64, now time.Time) (Delay, error) {
 	var delay Delay
-	unreadEvents, err := firstUnread(ctx, q, name, cursor)
+	unreadEvents, err := readFirstUnread(ctx, q, name, cursor)
 	if err != nil {
 		return delay, err
 	}
@@ -98,9 +98,9 @@ func (d *Delay) addUnread(event outbox.Record, now time.Time) {
 	}
 
 	d.Age = max(d.Age, now.Sub(event.DueAt()))
-	if d.Unread == 0 {
-		d.Unread = event.Position
-		d.Floor = event.Position
+	if d.FirstUnread == 0 {
+		d.FirstUnread = event.Position
+		d.FirstUndelivered = event.Position
 	}
 	if d.UnreadSince.IsZero() || dueTime.Before(d.UnreadSince) {
 		d.UnreadSince = dueTime
@@ -115,9 +115,9 @@ func (d *Delay) addParked(event Delay) {
 		d.Postponed = event.Postponed
 	}
 
-	isDue := event.Floor != 0
-	if isDue && (d.Floor == 0 || event.Floor < d.Floor) {
-		d.Floor = event.Floor
+	isDue := event.FirstUndelivered != 0
+	if isDue && (d.FirstUndelivered == 0 || event.FirstUndelivered < d.FirstUndelivered) {
+		d.FirstUndelivered = event.FirstUndelivered
 	}
 	d.Redriven = d.Redriven || event.Redriven
 }
@@ -133,15 +133,15 @@ func readParkedDelays(ctx context.Context, q store.Querier, name string, now tim
 			return err
 		}
 
-		event.CreatedAt = instant(createdAt)
+		event.CreatedAt = fromMicros(createdAt)
 		d.Age = now.Sub(event.DueAt())
 		d.Error = retry.FirstLine(d.Error)
 		if !dueAt(event, now).After(now) {
-			d.Floor = event.Position
+			d.FirstUndelivered = event.Position
 		}
 		return nil
 	}
-	return store.All(ctx, q, scan, selectOldest, name, fewest)
+	return store.All(ctx, q, scan, selectOldestParked, name, oldestSampleSize)
 }
 
 // dueAt returns when an event could first be sent. An event that is dated after now was stored
@@ -165,7 +165,7 @@ func LastArrival(ctx context.Context, q store.Querier, name string, parkedBy tim
 		SELECT max(position) FROM outlog_parked INDEXED BY outlog_parked_dead
 		WHERE consumer = ?1 AND state = 'dead'`
 	const newestRunning = `
-		SELECT max(position) FROM (SELECT position, parked_at ` + inState + `)
+		SELECT max(position) FROM (SELECT position, parked_at ` + fromParkedInState + `)
 		WHERE parked_at <= ?4`
 	const query = `
 		SELECT max(at)
@@ -180,5 +180,5 @@ func LastArrival(ctx context.Context, q store.Querier, name string, parkedBy tim
 
 	var at int64
 	err := q.QueryRowContext(ctx, query, name, parked.Running, CountLimit, parkedBy.UnixMicro()).Scan(&at)
-	return instant(at), err
+	return fromMicros(at), err
 }

@@ -12,7 +12,7 @@ import (
 )
 
 // ConsumerEntry describes an event at a consumer or relay that has parked it, or has a history of it.
-type Place struct {
+type ConsumerEntry struct {
 	Consumer    string
 	State       string // It is one of ParkedStates, or "" if the event is no longer parked.
 	Attempts    int
@@ -21,7 +21,7 @@ type Place struct {
 
 // ConsumerEntries returns the entries of an event, ordered by consumer. If consumer is not empty, it
 // returns only that consumer's entry.
-func Places(ctx context.Context, q store.Querier, eventID, consumer string) ([]Place, error) {
+func Places(ctx context.Context, q store.Querier, eventID, consumer string) ([]ConsumerEntry, error) {
 	const query = `
 		SELECT p.consumer, coalesce(k.state, ''), coalesce(k.attempts, 0), coalesce(k.fingerprint, '')
 		FROM (
@@ -34,7 +34,7 @@ func Places(ctx context.Context, q store.Querier, eventID, consumer string) ([]P
 				OR EXISTS (SELECT 1 FROM outlog_attempts h WHERE h.consumer = p.consumer AND h.event_id = ?1))
 		ORDER BY p.consumer`
 
-	scan := func(rows *sql.Rows, e *Place) error {
+	scan := func(rows *sql.Rows, e *ConsumerEntry) error {
 		return rows.Scan(&e.Consumer, &e.State, &e.Attempts, &e.Fingerprint)
 	}
 	return store.All(ctx, q, scan, query, eventID, consumer)
@@ -47,10 +47,10 @@ func ParkedAt(ctx context.Context, q store.Querier, name, eventID string) (*cons
 		FROM outlog_parked
 		WHERE consumer = ? AND event_id = ?`
 
-	var k consumer.Parked
-	var due sql.Null[int64]
+	var event consumer.Parked
+	var nextAttemptAt sql.Null[int64]
 	result := q.QueryRowContext(ctx, query, name, eventID)
-	found, err := store.Found(result, &k.State, &k.Attempts, &k.LastError, &due)
+	found, err := store.Found(result, &event.State, &event.Attempts, &event.LastError, &nextAttemptAt)
 	if err != nil {
 		return nil, err
 	}
@@ -58,8 +58,8 @@ func ParkedAt(ctx context.Context, q store.Querier, name, eventID string) (*cons
 		return nil, nil
 	}
 
-	k.NextAttemptAt = optional(due)
-	return &k, nil
+	event.NextAttemptAt = fromNullMicros(nextAttemptAt)
+	return &event, nil
 }
 
 // Blocked is an event that waits for an earlier one of its aggregate.
@@ -72,49 +72,49 @@ type Blocked struct {
 
 // BlockedBy returns how many events wait behind the given event, and the first limit of them.
 func BlockedBy(
-	ctx context.Context, q store.Querier, consumer string, r *outbox.Record, limit int,
-) (n int64, list []Blocked, err error) {
-	blocked := `
+	ctx context.Context, q store.Querier, consumer string, event *outbox.Record, limit int,
+) (total int64, list []Blocked, err error) {
+	fromBlocked := `
 		FROM outlog_parked k
 		CROSS JOIN outlog_parked b INDEXED BY outlog_parked_aggregate ON ` + parked.Blocks("k", "b") + `
 		WHERE k.consumer = ?1 AND k.event_id = ?2`
-	if err := q.QueryRowContext(ctx, `SELECT count(*)`+blocked, consumer, r.EventID).Scan(&n); err != nil {
+	if err := q.QueryRowContext(ctx, `SELECT count(*)`+fromBlocked, consumer, event.EventID).Scan(&total); err != nil {
 		return 0, nil, err
 	}
 
 	query := `
 		SELECT b.event_id, coalesce(o.type, ''), coalesce(o.aggregate_version, 0), b.position
-		FROM (SELECT b.event_id, b.position` + blocked + ` ORDER BY b.position LIMIT ?3) b
+		FROM (SELECT b.event_id, b.position` + fromBlocked + ` ORDER BY b.position LIMIT ?3) b
 		LEFT JOIN outbox o ON o.position = b.position
 		ORDER BY b.position`
 	scan := func(rows *sql.Rows, b *Blocked) error {
 		return rows.Scan(&b.EventID, &b.Type, &b.AggregateVersion, &b.Position)
 	}
-	list, err = store.All(ctx, q, scan, query, consumer, r.EventID, limit)
-	return n, list, err
+	list, err = store.All(ctx, q, scan, query, consumer, event.EventID, limit)
+	return total, list, err
 }
 
 // FirstBlocker returns the id, the position and the last error of the first event that blocks the
 // given event. It returns nil if the event is not blocked.
 func WaitsFor(
-	ctx context.Context, q store.Querier, consumer string, r *outbox.Record,
-) (_ *Link, why string, err error) {
+	ctx context.Context, q store.Querier, consumer string, event *outbox.Record,
+) (_ *Link, lastError string, err error) {
 	query := `
 		SELECT h.event_id, h.position, h.last_error
 		FROM outlog_parked b
 		CROSS JOIN outlog_parked h ON h.consumer = ?1 AND h.event_id = ` + parked.FirstBlocker("b") + `
 		WHERE b.consumer = ?1 AND b.event_id = ?2`
 
-	var first Link
-	result := q.QueryRowContext(ctx, query, consumer, r.EventID)
-	found, err := store.Found(result, &first.EventID, &first.Position, &why)
+	var blocker Link
+	result := q.QueryRowContext(ctx, query, consumer, event.EventID)
+	found, err := store.Found(result, &blocker.EventID, &blocker.Position, &lastError)
 	if err != nil {
 		return nil, "", err
 	}
 	if !found {
 		return nil, "", nil
 	}
-	return &first, why, nil
+	return &blocker, lastError, nil
 }
 
 // ParkedIDs searches the parked events of all consumers, and returns up to limit ids that begin with
@@ -149,7 +149,7 @@ func EndedLeases(ctx context.Context, q store.Querier, target string) (map[strin
 	collect := func(rows *sql.Rows, eventID *string) error {
 		var micros int64
 		err := rows.Scan(eventID, &micros)
-		revokedAt[*eventID] = instant(micros)
+		revokedAt[*eventID] = fromMicros(micros)
 		return err
 	}
 	_, err := store.All(ctx, q, collect, query, target, EndsLease)
@@ -158,17 +158,17 @@ func EndedLeases(ctx context.Context, q store.Querier, target string) (map[strin
 
 // IsUntried reports whether a consumer or relay has yet to make its first attempt for the event at
 // a position. For a relay, it is true only if the event is parked; see also IsUnreadByRelay.
-func IsUntried(ctx context.Context, q store.Querier, name string, position int64) (is bool, err error) {
+func IsUntried(ctx context.Context, q store.Querier, name string, position int64) (isUntried bool, err error) {
 	query := `
-		SELECT EXISTS (SELECT 1` + fromLog + `o.position = ?2 AND ` + isUnread + `)
+		SELECT EXISTS (SELECT 1` + fromLogWhere + `o.position = ?2 AND ` + isUnreadSQL + `)
 			OR EXISTS (
 				SELECT 1 FROM outlog_parked
 				WHERE consumer = ?1
 					AND event_id = (SELECT event_id FROM outbox WHERE position = ?2)
 					AND (` + parked.IsUntried + `) IS TRUE)`
 
-	err = q.QueryRowContext(ctx, query, name, position).Scan(&is)
-	return is, err
+	err = q.QueryRowContext(ctx, query, name, position).Scan(&isUntried)
+	return isUntried, err
 }
 
 // IsUnreadByRelay reports whether a relay is in use, and has yet to read the event at a position.

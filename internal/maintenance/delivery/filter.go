@@ -21,10 +21,10 @@ type Filter struct {
 
 // matchesFilterSQL returns the condition that the event with the alias o matches a Filter. statusSQL
 // is the expression for its last response's status. Filter.args supplies the parameters ?5 to ?10.
-func matches(status string) string {
+func matchesFilterSQL(statusSQL string) string {
 	return `(?5 = '' OR o.type GLOB ?5)
 		AND o.created_at BETWEEN ?6 AND ?7
-		AND +` + status + ` BETWEEN ?8 AND ?9
+		AND +` + statusSQL + ` BETWEEN ?8 AND ?9
 		AND (?10 = '' OR instr(o.aggregate_id, ?10 || ':') = 1)`
 }
 

@@ -11,7 +11,6 @@ import (
 	"time"
 
 	"outlog/internal/base/private"
-	"outlog/internal/engine/consumerstate"
 	"outlog/internal/engine/parked"
 	"outlog/outbox"
 	"outlog/store"
@@ -36,7 +35,7 @@ type Delivery struct {
 	At     *time.Time
 	NextAt *time.Time // It is nil unless an attempt is scheduled.
 
-	order   int64 // It orders deliveries of the same state across consumers.
+	sortKey int64 // It orders deliveries of the same state across consumers.
 	headers string
 }
 
@@ -64,14 +63,14 @@ const (
 	eventColumns = `o.event_id, o.position, o.type, o.aggregate_type, o.aggregate_id, o.aggregate_version,
 		o.created_at, o.headers`
 
-	parkedColumns = eventColumns + `, ` + rowColumns + `,
+	parkedColumns = eventColumns + `, ` + parkedRowColumns + `,
 		k.attempts, k.status, k.duration_us, k.last_error, nullif(k.failed_at, 0),
 		iif(k.failing_since > 0, k.failing_since, o.position)`
 
 	// notParkedColumns replaces parkedRowColumns for an event that is not parked.
-	noRow = `, '', 0, 0, 0, 0, 0, NULL, 0`
+	notParkedColumns = `, '', 0, 0, 0, 0, 0, NULL, 0`
 
-	onePage = ` LIMIT ?3 OFFSET ?4`
+	limitToPage = ` LIMIT ?3 OFFSET ?4`
 )
 
 // selectParkedWhere returns a query for a Page's parked events that meet a condition.
@@ -82,7 +81,7 @@ func selectParkedWhere(condition string) string {
 		CROSS JOIN outbox o ON o.position = k.position
 		WHERE k.consumer = ?1
 			AND (?2 = '' OR k.fingerprint = ?2)
-			AND ` + matches("k.status") + `
+			AND ` + matchesFilterSQL("k.status") + `
 			AND ` + condition
 }
 
@@ -95,38 +94,38 @@ func selectWaitingPage() string {
 		parts = append(parts, `SELECT * FROM (`+selectParked+` ORDER BY k.position LIMIT ?3 + ?4)`)
 	}
 
-	selectUnread := `SELECT ` + eventColumns + noRow + `, 0, 0, 0, '', NULL, o.position` +
-		fromLog + isUnread + ` AND NOT ` + parked.IsSuperseded + ` AND ` + matches("0")
+	selectUnread := `SELECT ` + eventColumns + notParkedColumns + `, 0, 0, 0, '', NULL, o.position` +
+		fromLogWhere + isUnreadSQL + ` AND NOT ` + parked.IsSuperseded + ` AND ` + matchesFilterSQL("0")
 	parts = append(parts, `SELECT * FROM (`+selectUnread+` ORDER BY o.position LIMIT ?3 + ?4)`)
 
 	const orderByPosition = ` ORDER BY 2`
-	return strings.Join(parts, ` UNION ALL `) + orderByPosition + onePage
+	return strings.Join(parts, ` UNION ALL `) + orderByPosition + limitToPage
 }
 
 // pageQueries has the query for each state. No query reads more rows than its page needs, apart from
 // events of other types.
-var deliveryQueries = map[State]string{
-	Dead:    selectParkedWhere(`k.state = 'dead'`) + ` ORDER BY k.position` + onePage,
-	Failing: selectParkedWhere(`k.failing_since > 0`) + ` ORDER BY k.failing_since` + onePage,
+var pageQueries = map[State]string{
+	Dead:    selectParkedWhere(`k.state = 'dead'`) + ` ORDER BY k.position` + limitToPage,
+	Failing: selectParkedWhere(`k.failing_since > 0`) + ` ORDER BY k.failing_since` + limitToPage,
 	Waiting: selectWaitingPage(),
 	Delivered: `
-		SELECT ` + eventColumns + noRow + `, r.attempt, r.status, r.duration_us, r.answer, r.at, -r.at
+		SELECT ` + eventColumns + notParkedColumns + `, r.attempt, r.status, r.duration_us, r.answer, r.at, -r.at
 		FROM outlog_responses r
 		CROSS JOIN outbox o ON o.position = r.position
-		WHERE r.consumer = ?1 AND r.failed = 0 AND ?2 = '' AND ` + matches("r.status") + `
-		ORDER BY r.seq DESC` + onePage,
+		WHERE r.consumer = ?1 AND r.failed = 0 AND ?2 = '' AND ` + matchesFilterSQL("r.status") + `
+		ORDER BY r.seq DESC` + limitToPage,
 }
 
 // selectDeliveredFromLog lists the delivered events of a consumer that does not store a response for
 // each success. That is so if it applies events in the database, if an earlier version ran it, or
 // if the log has many targets.
-var deliveredFromLog = `
+var selectDeliveredFromLog = `
 	WITH r AS MATERIALIZED (
 		SELECT position, attempt, status, duration_us, answer, max(at) AS at
 		FROM outlog_responses
 		WHERE consumer = ?1 AND failed = 0
 		GROUP BY position)
-	SELECT ` + eventColumns + noRow + `,
+	SELECT ` + eventColumns + notParkedColumns + `,
 		coalesce(r.attempt, EXISTS (SELECT 1 FROM outlog_responses WHERE consumer = ?1 AND failed = 0)),
 		coalesce(r.status, 0),
 		coalesce(r.duration_us, 0),
@@ -134,50 +133,50 @@ var deliveredFromLog = `
 		coalesce(r.at, (SELECT applied_at FROM outlog_inbox i WHERE i.consumer = ?1 AND i.event_id = o.event_id)),
 		-o.created_at
 	FROM (
-		SELECT ` + eventColumns + fromLog + wasOffered + `
+		SELECT ` + eventColumns + fromLogWhere + wasProcessedSQL + `
 			AND ?2 = ''
-			AND NOT ` + wasNotSent + `
-			AND ` + matches("coalesce((SELECT status FROM r WHERE ?8 > 0 AND r.position = o.position), 0)") + `
-		ORDER BY o.position DESC` + onePage + `) o
+			AND NOT ` + wasNotSentSQL + `
+			AND ` + matchesFilterSQL("coalesce((SELECT status FROM r WHERE ?8 > 0 AND r.position = o.position), 0)") + `
+		ORDER BY o.position DESC` + limitToPage + `) o
 	LEFT JOIN r USING (position)
 	ORDER BY o.position DESC`
 
 // List returns the page: delivered events newest first, all others oldest first.
-func (s Page) List(ctx context.Context, db *store.DB) ([]Delivery, error) {
-	if _, ok := deliveryQueries[s.State]; !ok {
-		return nil, fmt.Errorf("%w %q; use waiting, failing, dead or delivered", ErrState, s.State)
+func (p Page) List(ctx context.Context, db *store.DB) ([]Delivery, error) {
+	if _, ok := pageQueries[p.State]; !ok {
+		return nil, fmt.Errorf("%w %q; use waiting, failing, dead or delivered", ErrState, p.State)
 	}
 
-	deliveries, err := s.read(ctx, db)
+	deliveries, err := p.read(ctx, db)
 	if err != nil {
-		return nil, fmt.Errorf("list %s deliveries: %w", s.State, err)
+		return nil, fmt.Errorf("list %s deliveries: %w", p.State, err)
 	}
 	return deliveries, nil
 }
 
-func (s Page) read(ctx context.Context, db *store.DB) ([]Delivery, error) {
-	query, err := s.chooseQuery(ctx, private.Reader(db))
+func (p Page) read(ctx context.Context, db *store.DB) ([]Delivery, error) {
+	query, err := p.chooseQuery(ctx, private.Reader(db))
 	if err != nil {
 		return nil, err
 	}
-	facts, err := factsOfConsumer(ctx, private.Reader(db), s.Consumer)
+	facts, err := readConsumerFacts(ctx, private.Reader(db), p.Consumer)
 	if err != nil {
 		return nil, err
 	}
-	facts.unparked = s.State
+	facts.stateIfNotParked = p.State
 
 	scan := func(rows *sql.Rows, d *Delivery) error {
-		d.Consumer = s.Consumer
+		d.Consumer = p.Consumer
 		d.Facts = facts
 		return scanDelivery(rows, d, db.Now())
 	}
-	args := append([]any{s.Consumer, s.Fingerprint, s.Limit, s.Offset}, s.Filter.args()...)
+	args := append([]any{p.Consumer, p.Fingerprint, p.Limit, p.Offset}, p.Filter.args()...)
 	deliveries, err := store.All(ctx, private.Reader(db), scan, query, args...)
 	if err != nil {
 		return nil, err
 	}
 
-	if s.State == Waiting {
+	if p.State == Waiting {
 		for i := range deliveries {
 			if err := deliveries[i].applyNotBefore(ctx, db); err != nil {
 				return nil, err
@@ -189,23 +188,23 @@ func (s Page) read(ctx context.Context, db *store.DB) ([]Delivery, error) {
 
 // chooseQuery returns the page's query. Delivered events are listed from the stored responses if the
 // consumer stores one for each success, and otherwise from the log.
-func (s Page) chooseQuery(ctx context.Context, q store.Querier) (string, error) {
-	if s.State != Delivered {
-		return deliveryQueries[s.State], nil
+func (p Page) chooseQuery(ctx context.Context, q store.Querier) (string, error) {
+	if p.State != Delivered {
+		return pageQueries[p.State], nil
 	}
 
 	const query = `
 		SELECT EXISTS (SELECT 1 FROM outlog_responses WHERE consumer = ? AND failed = 0)
 			AND (SELECT count(*) FROM outlog_consumers) <= ?`
 	var storesEachResponse bool
-	if err := q.QueryRowContext(ctx, query, s.Consumer, parked.FewTargets).Scan(&storesEachResponse); err != nil {
+	if err := q.QueryRowContext(ctx, query, p.Consumer, parked.FewTargets).Scan(&storesEachResponse); err != nil {
 		return "", err
 	}
 
 	if storesEachResponse {
-		return deliveryQueries[Delivered], nil
+		return pageQueries[Delivered], nil
 	}
-	return deliveredFromLog, nil
+	return selectDeliveredFromLog, nil
 }
 
 // scanDelivery reads one row of a page's query into d, which already has its consumer's facts.
@@ -216,15 +215,15 @@ func scanDelivery(rows *sql.Rows, d *Delivery, now time.Time) error {
 		&d.EventID, &d.Position, &d.Type, &d.AggregateType, &d.AggregateID, &d.AggregateVersion,
 		&createdAt, &d.headers,
 	}
-	attemptFields := []any{&d.Attempts, &d.Status, &durationMicros, &d.Answer, &lastAttemptAt, &d.order}
-	if err := rows.Scan(slices.Concat(eventFields, d.Facts.row.fields(), attemptFields)...); err != nil {
+	attemptFields := []any{&d.Attempts, &d.Status, &durationMicros, &d.Answer, &lastAttemptAt, &d.sortKey}
+	if err := rows.Scan(slices.Concat(eventFields, d.Facts.row.scanTargets(), attemptFields)...); err != nil {
 		return err
 	}
 
-	d.CreatedAt = instant(createdAt)
+	d.CreatedAt = fromMicros(createdAt)
 	d.Duration = time.Duration(durationMicros) * time.Microsecond
-	d.At = optional(lastAttemptAt)
-	d.NextAt = optional(d.Facts.row.next)
+	d.At = fromNullMicros(lastAttemptAt)
+	d.NextAt = fromNullMicros(d.Facts.row.nextAttemptAt)
 	d.Standing = d.Facts.At(now)
 
 	// A parked row keeps this text after the event has been unblocked.
@@ -253,9 +252,9 @@ func (d *Delivery) applyNotBefore(ctx context.Context, db *store.DB) error {
 // ListAcross is like List for several consumers and states, and ignores p.Consumer and p.State. The
 // result is grouped by state, in the given order. It reads up to Offset+Limit deliveries for each
 // combination, because the offset applies to the merged list.
-func (s Page) Across(ctx context.Context, db *store.DB, consumers []string, states []State) ([]Delivery, error) {
-	end := s.Offset + s.Limit
-	part := s
+func (p Page) Across(ctx context.Context, db *store.DB, consumers []string, states []State) ([]Delivery, error) {
+	end := p.Offset + p.Limit
+	part := p
 	part.Offset = 0
 	part.Limit = end
 
@@ -272,15 +271,15 @@ func (s Page) Across(ctx context.Context, db *store.DB, consumers []string, stat
 			sameState = append(sameState, deliveries...)
 		}
 
-		slices.SortStableFunc(sameState, func(a, b Delivery) int { return cmp.Compare(a.order, b.order) })
+		slices.SortStableFunc(sameState, func(a, b Delivery) int { return cmp.Compare(a.sortKey, b.sortKey) })
 		merged = append(merged, sameState...)
 	}
-	return merged[min(s.Offset, len(merged)):min(end, len(merged))], nil
+	return merged[min(p.Offset, len(merged)):min(end, len(merged))], nil
 }
 
 // ProcessedEvent is an event that a consumer has delivered, or has skipped for the reason Filtered
 // or Overtaken.
-type Offered struct {
+type ProcessedEvent struct {
 	Position int64
 	Skipped  bool
 }
@@ -289,120 +288,15 @@ type Offered struct {
 // appended between since and until, in Unix microseconds. It leaves out superseded events, because
 // they are never sent again.
 func ListOffered(
-	ctx context.Context, q store.Querier, name string, first, beyond, since, until int64,
-) ([]Offered, error) {
+	ctx context.Context, q store.Querier, name string, start, end, since, until int64,
+) ([]ProcessedEvent, error) {
 	query := `
-		SELECT o.position, ` + wasNotSent + fromLog + `o.position >= ?2 AND o.position < ?3
+		SELECT o.position, ` + wasNotSentSQL + fromLogWhere + `o.position >= ?2 AND o.position < ?3
 			AND o.created_at BETWEEN ?4 AND ?5
-			AND ` + wasOffered + `
+			AND ` + wasProcessedSQL + `
 			AND NOT ` + parked.IsSuperseded + `
 		ORDER BY o.position`
 
-	scan := func(rows *sql.Rows, e *Offered) error { return rows.Scan(&e.Position, &e.Skipped) }
-	return store.All(ctx, q, scan, query, name, first, beyond, since, until)
-}
-
-// UndeliveredCount counts a consumer's undelivered events of one type.
-type Undelivered struct {
-	Type string
-	Open int64 // These events are waiting or failing.
-	Dead int64
-	// Delayed counts the open events that have a not_before.
-	Delayed int64
-}
-
-// CountUndelivered counts a consumer's waiting, failing and dead events by type. The counts are
-// exact, so it reads all those events.
-func CountUndelivered(ctx context.Context, q store.Querier, name string) ([]Undelivered, error) {
-	query := `
-		SELECT type, sum(NOT dead), sum(dead), sum(delayed AND NOT dead)
-		FROM (
-			SELECT o.type, 0 AS dead, ` + parked.HasNotBefore + ` AS delayed
-			` + fromLog + isUnread + ` AND NOT ` + parked.IsSuperseded + `
-			UNION ALL
-			SELECT o.type, k.state = 'dead', ` + parked.HasNotBefore + `
-			FROM outlog_parked k
-			CROSS JOIN outbox o ON o.position = k.position
-			WHERE k.consumer = ?1)
-		GROUP BY type`
-
-	scan := func(rows *sql.Rows, u *Undelivered) error {
-		return rows.Scan(&u.Type, &u.Open, &u.Dead, &u.Delayed)
-	}
-	return store.All(ctx, q, scan, query, name)
-}
-
-// CountInSkippedRanges counts the events that a consumer has skipped for the reason InSkippedRange.
-// It reads all events of those ranges.
-func CountLeftOut(ctx context.Context, q store.Querier, name string) (n int64, err error) {
-	query := `
-		SELECT count(DISTINCT o.position)
-		FROM outlog_consumers c
-		CROSS JOIN outlog_skips s
-		CROSS JOIN outbox o
-		WHERE c.name = ?1 AND s.consumer = ?1
-			AND ` + inSkip + `
-			AND ` + takes + `
-			AND NOT ` + parked.IsFinishedOrParked
-
-	err = q.QueryRowContext(ctx, query, name).Scan(&n)
-	return n, err
-}
-
-// CountSkippedOfNewTypes counts the events that a consumer skipped before it subscribed to their
-// type, and returns the position of the first. previousTypes is the JSON array of the consumer's
-// earlier type patterns.
-func CountPassedOver(
-	ctx context.Context, q store.Querier, name, earlier string,
-) (n, first int64, err error) {
-	query := `
-		SELECT count(DISTINCT o.position), coalesce(min(o.position), 0)
-		FROM outlog_consumers c
-		CROSS JOIN outlog_skips s
-		CROSS JOIN outbox o
-		WHERE c.name = ?1 AND s.consumer = ?1 AND s.type <> ''
-			AND ` + inSkip + `
-			AND ` + takes + `
-			AND NOT ` + consumerstate.RoutesType("o.type", "?2") + `
-			AND NOT ` + parked.IsFinishedOrParked
-
-	err = q.QueryRowContext(ctx, query, name, earlier).Scan(&n, &first)
-	return n, first, err
-}
-
-// CountOvertaken counts a consumer's overtaken events after a position (see Overtaken), and
-// returns when the earliest was appended.
-func CountOvertaken(ctx context.Context, q store.Querier, name string, after int64) (n int64, since time.Time, err error) {
-	const query = `
-		SELECT count(*), coalesce(min(o.created_at), 0)
-		` + fromLog + `o.position > ?2 AND o.position <= c.ahead_through AND ` + isOvertaken
-
-	var at int64
-	err = q.QueryRowContext(ctx, query, name, after).Scan(&n, &at)
-	return n, instant(at), err
-}
-
-// PreviewReset returns how many events a reset of the consumer's cursor to a position would skip,
-// and how many it would repeat.
-func CountReset(ctx context.Context, q store.Querier, name string, to int64) (skipped, repeated int64, err error) {
-	countSkippedUnread := `SELECT count(*)` + fromLog + `o.position <= ?2 AND ` + isUnread
-
-	// A resendable consumer also skips parked events, if it is reset forward or to the log's head.
-	const countSkippedParked = `
-		SELECT count(*)
-		FROM outlog_consumers c
-		CROSS JOIN outlog_parked k
-		WHERE c.name = ?1 AND c.resendable
-			AND (c.position < ?2 OR ?2 >= (SELECT max(position) FROM outbox))
-			AND k.consumer = ?1 AND k.position <= ?2 AND k.state <> 'dead'`
-
-	countRepeated := `
-		SELECT count(*)` + fromLog + `o.position > ?2
-			AND o.position <= max(c.position, c.ahead_through)
-			AND ` + takes + `
-			AND (o.position <= c.position OR ` + parked.IsFinishedOrParked + `)`
-
-	query := `SELECT (` + countSkippedUnread + `) + (` + countSkippedParked + `), (` + countRepeated + `)`
-	err = q.QueryRowContext(ctx, query, name, to).Scan(&skipped, &repeated)
-	return skipped, repeated, err
+	scan := func(rows *sql.Rows, e *ProcessedEvent) error { return rows.Scan(&e.Position, &e.Skipped) }
+	return store.All(ctx, q, scan, query, name, start, end, since, until)
 }

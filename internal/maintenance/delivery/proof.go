@@ -25,24 +25,24 @@ type Proof struct {
 	// ParkedRows is the number of rows that were read. It is a measure of the proof's cost.
 	Parked int
 
-	parked map[int64]uint64 // It is a sparse bitmap with one bit for each position.
+	parkedPositions map[int64]uint64 // It is a sparse bitmap with one bit for each position.
 }
 
 // IsParked reports whether a consumer or relay has parked the event at a position.
 func (p *Proof) IsParked(position int64) bool {
-	return p.parked[position/64]&(1<<(position%64)) != 0
+	return p.parkedPositions[position/64]&(1<<(position%64)) != 0
 }
 
 func (p *Proof) markParked(position int64) {
-	p.parked[position/64] |= 1 << (position % 64)
+	p.parkedPositions[position/64] |= 1 << (position % 64)
 }
 
 // Prove reads every parked row, and returns a Proof. All reads of q must see one snapshot. If the
 // rows contradict their control totals, the error matches sqlcode.ErrDamaged.
 func Prove(ctx context.Context, q store.Querier) (*Proof, error) {
-	p := &Proof{parked: map[int64]uint64{}}
+	proof := &Proof{parkedPositions: map[int64]uint64{}}
 	var err error
-	if p.Tallied, err = HasTallies(ctx, q); err != nil {
+	if proof.Tallied, err = HasTallies(ctx, q); err != nil {
 		return nil, err
 	}
 
@@ -54,8 +54,8 @@ func Prove(ctx context.Context, q store.Querier) (*Proof, error) {
 			coalesce(tally, 0)
 				- (SELECT coalesce(sum(created_at % 1000000007 + 2 * generation + paused), 0) FROM outlog_consumers)
 		FROM outlog_meta`
-	relays := queue{name: "relay"}
-	err = q.QueryRowContext(ctx, selectHorizonAndRelayTotal).Scan(&p.Horizon, &relays.tally)
+	relays := controlTotal{consumer: "relay"}
+	err = q.QueryRowContext(ctx, selectHorizonAndRelayTotal).Scan(&proof.Horizon, &relays.sum)
 	if errors.Is(err, sql.ErrNoRows) {
 		return nil, damage.Errorf("the log's row in outlog_meta is missing")
 	}
@@ -65,21 +65,21 @@ func Prove(ctx context.Context, q store.Querier) (*Proof, error) {
 
 	// A consumer's total is stored with its cursor subtracted, so that it covers the cursor too.
 	const selectConsumerTotals = `SELECT coalesce(name, ''), coalesce(tally + position, -1) FROM outlog_consumers`
-	scan := func(rows *sql.Rows, t *queue) error { return rows.Scan(&t.name, &t.tally) }
+	scan := func(rows *sql.Rows, t *controlTotal) error { return rows.Scan(&t.consumer, &t.sum) }
 	totals, err := store.All(ctx, q, scan, selectConsumerTotals)
 	if err != nil {
 		return nil, err
 	}
 
 	for _, total := range totals {
-		if err := p.add(ctx, q, total, "the unfinished events of "+total.name, `consumer = ?1`); err != nil {
+		if err := proof.addParkedRows(ctx, q, total, "the unfinished events of "+total.consumer, `consumer = ?1`); err != nil {
 			return nil, err
 		}
 	}
-	if err := p.add(ctx, q, relays, "the targets", `consumer IN (?1, 'relay:upstream')`); err != nil {
+	if err := proof.addParkedRows(ctx, q, relays, "the targets", `consumer IN (?1, 'relay:upstream')`); err != nil {
 		return nil, err
 	}
-	return p, nil
+	return proof, nil
 }
 
 // HasControlTotals reports whether a log has the triggers that maintain control totals.
@@ -88,22 +88,22 @@ func HasTallies(ctx context.Context, q store.Querier) (bool, error) {
 }
 
 // controlTotal is the sum that the weights of a consumer's parked events must have.
-type queue struct {
-	name  string
-	tally int64
+type controlTotal struct {
+	consumer string
+	sum      int64
 }
 
 // addParkedRows adds the parked rows that meet a condition to the proof, and checks them against
 // their control total. In the condition, ?1 is total.consumer. description is used in the error.
-func (p *Proof) add(
-	ctx context.Context, q store.Querier, c queue, what, condition string,
+func (p *Proof) addParkedRows(
+	ctx context.Context, q store.Querier, total controlTotal, description, condition string,
 ) error {
 	// The second column is the row's weight, calculated as in the triggers of schema.sql.
 	query := `
 		SELECT coalesce(position, 0), coalesce(position * 1588635695 % 2147483647 * position % 1000000007 + 1, 0)
 		FROM outlog_parked NOT INDEXED
 		WHERE ` + condition
-	rows, err := q.QueryContext(ctx, query, c.name)
+	rows, err := q.QueryContext(ctx, query, total.consumer)
 	if err != nil {
 		return err
 	}
@@ -122,8 +122,8 @@ func (p *Proof) add(
 		return err
 	}
 
-	if p.Tallied && sum != c.tally {
-		return damage.Errorf("the list of %s does not match its control total", what)
+	if p.Tallied && sum != total.sum {
+		return damage.Errorf("the list of %s does not match its control total", description)
 	}
 	return nil
 }

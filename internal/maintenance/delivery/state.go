@@ -61,71 +61,71 @@ type Outcome struct {
 // Outcomes returns the state of an event at each consumer, ordered by name. It leaves out the facts
 // that depend on the current time or on other processes.
 func Outcomes(ctx context.Context, q store.Querier, eventID string, position int64, eventType string) ([]Outcome, error) {
-	all, err := consumer.Outcomes(ctx, q, eventID, position, eventType)
+	consumerOutcomes, err := consumer.Outcomes(ctx, q, eventID, position, eventType)
 	if err != nil {
 		return nil, err
 	}
 
-	list := make([]Outcome, len(all))
-	for i, o := range all {
-		list[i].Outcome = o
-		if list[i].Facts, err = ReadFacts(ctx, q, o.Name, eventID, position, o.State); err != nil {
+	outcomes := make([]Outcome, len(consumerOutcomes))
+	for i, o := range consumerOutcomes {
+		outcomes[i].Outcome = o
+		if outcomes[i].Facts, err = ReadFacts(ctx, q, o.Name, eventID, position, o.State); err != nil {
 			return nil, err
 		}
 	}
-	return list, nil
+	return outcomes, nil
 }
 
 // These are conditions on the event with the alias o, for the consumer ?1.
 const (
 	// An inbox row marks a filtered or overtaken event by a special value of applied_at.
-	isFiltered = `EXISTS (
+	isFilteredSQL = `EXISTS (
 		SELECT 1 FROM outlog_inbox
 		WHERE consumer = ?1 AND event_id = o.event_id AND applied_at = 0) > 0`
-	isOvertaken = `EXISTS (
+	isOvertakenSQL = `EXISTS (
 		SELECT 1 FROM outlog_inbox
 		WHERE consumer = ?1 AND event_id = o.event_id AND applied_at = ` + parked.Overtaken + `) > 0`
 
 	// isCancelledSQL holds for an event that was superseded before it was sent.
-	isWithdrawn = `(` + parked.IsSuperseded + ` AND NOT ` + parked.WasAccepted + `)`
-	wasNotSent  = `(` + isFiltered + ` OR ` + isOvertaken + ` OR ` + isWithdrawn + `)`
+	isCancelledSQL = `(` + parked.IsSuperseded + ` AND NOT ` + parked.WasAccepted + `)`
+	wasNotSentSQL  = `(` + isFilteredSQL + ` OR ` + isOvertakenSQL + ` OR ` + isCancelledSQL + `)`
 
 	// inSkippedRangeSQL holds if the row of outlog_skips with the alias s covers the event.
-	inSkip = `(s.type IN ('', o.type) OR o.type GLOB s.type)
+	inSkippedRangeSQL = `(s.type IN ('', o.type) OR o.type GLOB s.type)
 		AND o.position > s.after_position AND o.position <= s.through_position`
 
 	// WasHandledSQL holds if a handler has succeeded for the event, and its inbox row still exists.
-	WasHandled = parked.InInbox + ` AND NOT ` + parked.IsDiscarded + ` AND NOT ` + isWithdrawn
+	WasHandled = parked.InInbox + ` AND NOT ` + parked.IsDiscarded + ` AND NOT ` + isCancelledSQL
 	// IsDead holds if the event is dead.
 	IsDead = `EXISTS (SELECT 1 FROM outlog_parked WHERE consumer = ?1 AND event_id = o.event_id AND ` + parked.IsDead + `)`
 )
 
 // These conditions also need the consumer's row with the alias c, which fromLogWhere provides.
 var (
-	takes = consumerstate.RoutesEvent("o", "c.types")
+	isSubscribedSQL = consumerstate.RoutesEvent("o", "c.types")
 
-	// isUnread holds for a waiting event that has no parked row.
-	isUnread = `o.position > c.position AND ` + takes + ` AND NOT ` + parked.IsFinishedOrParked
+	// isUnreadSQL holds for a waiting event that has no parked row.
+	isUnreadSQL = `o.position > c.position AND ` + isSubscribedSQL + ` AND NOT ` + parked.IsFinishedOrParked
 
 	// wasProcessedSQL holds for an event that was delivered, filtered or overtaken. An inbox row
 	// proves that wherever the event is. Without one, the cursor must have passed the event, and no
 	// skipped range may cover it.
-	wasOffered = `o.position > c.start_position AND o.position <= max(c.position, c.ahead_through) AND ` + takes + `
+	wasProcessedSQL = `o.position > c.start_position AND o.position <= max(c.position, c.ahead_through) AND ` + isSubscribedSQL + `
 		AND (` + WasHandled + ` OR o.position <= c.position AND NOT ` + parked.IsFinishedOrParked + `
-			AND NOT EXISTS (SELECT 1 FROM outlog_skips s WHERE s.consumer = ?1 AND ` + inSkip + `))`
+			AND NOT EXISTS (SELECT 1 FROM outlog_skips s WHERE s.consumer = ?1 AND ` + inSkippedRangeSQL + `))`
 )
 
 // fromLogWhere joins the consumer ?1 with the log. A condition must follow it.
-const fromLog = ` FROM outlog_consumers c CROSS JOIN outbox o WHERE c.name = ?1 AND `
+const fromLogWhere = ` FROM outlog_consumers c CROSS JOIN outbox o WHERE c.name = ?1 AND `
 
-func instant(micros int64) time.Time { return time.UnixMicro(micros).UTC() }
+func fromMicros(micros int64) time.Time { return time.UnixMicro(micros).UTC() }
 
 // fromNullMicros converts a column of Unix microseconds. NULL becomes nil.
-func optional(micros sql.Null[int64]) *time.Time {
+func fromNullMicros(micros sql.Null[int64]) *time.Time {
 	if !micros.Valid {
 		return nil
 	}
-	return new(instant(micros.V))
+	return new(fromMicros(micros.V))
 }
 
 func scanOne[T any](rows *sql.Rows, v *T) error { return rows.Scan(v) }

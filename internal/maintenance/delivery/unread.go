@@ -13,25 +13,25 @@ import (
 )
 
 // logReader is a consumer or relay, with the values that are needed to find its unread events.
-type reader struct {
-	name          string
-	cursor, ahead int64
-	types         string // It is a JSON array of patterns, or "" for a relay, which reads all types.
+type logReader struct {
+	name                 string
+	cursor, aheadThrough int64
+	types                string // It is a JSON array of patterns, or "" for a relay, which reads all types.
 }
 
-func readerAt(ctx context.Context, q store.Querier, name string, cursor int64) (reader, error) {
+func loadLogReader(ctx context.Context, q store.Querier, name string, cursor int64) (logReader, error) {
 	const query = `SELECT ahead_through, types FROM outlog_consumers WHERE name = ?`
 
 	// A relay has no such row, and keeps the zero values.
-	r := reader{name: name, cursor: cursor}
-	_, err := store.Found(q.QueryRowContext(ctx, query, name), &r.ahead, &r.types)
+	r := logReader{name: name, cursor: cursor}
+	_, err := store.Found(q.QueryRowContext(ctx, query, name), &r.aheadThrough, &r.types)
 	return r, err
 }
 
 // eventsAfterCursorSQL selects the events after a cursor; logReader.args supplies its parameters.
 // Beyond ahead_through it checks only the inbox. The only rows there are discards that a reset has
 // kept.
-var afterCursor = `(
+var eventsAfterCursorSQL = `(
 	SELECT
 		position,
 		?4 = '' OR ` + consumerstate.RoutesEvent("o", "?4") + ` AS subscribed,
@@ -47,30 +47,30 @@ var afterCursor = `(
 const noLimit = -1
 
 // args returns the arguments with which eventsAfterCursorSQL selects up to limit events.
-func (r reader) first(n int64) []any {
-	return []any{r.name, r.cursor, r.ahead, r.types, n}
+func (r logReader) args(limit int64) []any {
+	return []any{r.name, r.cursor, r.aheadThrough, r.types, limit}
 }
 
 // scanLimit returns how many events after the cursor are examined. The events up to aheadThrough may
 // all be finished or parked, so they get an allowance in addition to CountLimit.
-func (r reader) limit() int64 {
-	eventsAhead := max(r.ahead-r.cursor, 0)
+func (r logReader) scanLimit() int64 {
+	eventsAhead := max(r.aheadThrough-r.cursor, 0)
 	return CountLimit + 1 + min(eventsAhead, CountLimit)
 }
 
 // lagCounts is the result of scanning events after a cursor.
-type tally struct {
-	rows   int64
-	taken  int64
-	passed int64
-	unread int64 // These are subscribed, and neither finished nor parked.
+type lagCounts struct {
+	scanned          int64
+	subscribed       int64
+	finishedOrParked int64
+	unread           int64 // These are subscribed, and neither finished nor parked.
 
-	last   int64
-	head   int64 // It is the last position of the log.
-	oldest sql.Null[int64]
+	lastScannedPosition  int64
+	head                 int64 // It is the last position of the log.
+	firstUnreadCreatedAt sql.Null[int64]
 }
 
-func (r reader) tally(ctx context.Context, q store.Querier, limit int64) (t tally, err error) {
+func (r logReader) countAfterCursor(ctx context.Context, q store.Querier, limit int64) (counts lagCounts, err error) {
 	query := `
 		SELECT n, n_subscribed, n_finished_or_parked, n_unread, last,
 			coalesce((SELECT max(position) FROM outbox), 0),
@@ -83,31 +83,31 @@ func (r reader) tally(ctx context.Context, q store.Querier, limit int64) (t tall
 				count(*) FILTER (WHERE subscribed AND NOT finished_or_parked) AS n_unread,
 				coalesce(max(position), 0) AS last,
 				min(position) FILTER (WHERE subscribed AND NOT finished_or_parked) AS first
-			FROM ` + afterCursor + `)`
+			FROM ` + eventsAfterCursorSQL + `)`
 
-	err = q.QueryRowContext(ctx, query, r.first(limit)...).Scan(
-		&t.rows, &t.taken, &t.passed, &t.unread,
-		&t.last, &t.head, &t.oldest)
-	return t, err
+	err = q.QueryRowContext(ctx, query, r.args(limit)...).Scan(
+		&counts.scanned, &counts.subscribed, &counts.finishedOrParked, &counts.unread,
+		&counts.lastScannedPosition, &counts.head, &counts.firstUnreadCreatedAt)
+	return counts, err
 }
 
 // estimateLag counts the events up to scanLimit, and extrapolates the number of unread events to the
 // rest of the log. If it finds no unread event and allowFullScan is set, it counts the rest instead.
-func (r reader) estimateLag(ctx context.Context, q store.Querier, allowFullScan bool) (tally, error) {
-	counts, err := r.tally(ctx, q, r.limit())
+func (r logReader) estimateLag(ctx context.Context, q store.Querier, allowFullScan bool) (lagCounts, error) {
+	counts, err := r.countAfterCursor(ctx, q, r.scanLimit())
 	if err != nil {
 		return counts, err
 	}
-	if counts.rows < r.limit() {
+	if counts.scanned < r.scanLimit() {
 		return counts, nil
 	}
 	if counts.unread == 0 && allowFullScan {
-		return r.tally(ctx, q, noLimit)
+		return r.countAfterCursor(ctx, q, noLimit)
 	}
 
-	positionsScanned := float64(counts.last - r.cursor)
-	positionsLeft := float64(counts.head - counts.last)
-	counts.unread += int64(positionsLeft * float64(counts.taken) / positionsScanned)
+	positionsScanned := float64(counts.lastScannedPosition - r.cursor)
+	positionsLeft := float64(counts.head - counts.lastScannedPosition)
+	counts.unread += int64(positionsLeft * float64(counts.subscribed) / positionsScanned)
 	return counts, nil
 }
 
@@ -116,23 +116,23 @@ func (r reader) estimateLag(ctx context.Context, q store.Querier, allowFullScan 
 // It counts the first CountLimit events exactly, and extrapolates the rest. If none of those events
 // is for the consumer, allowFullScan makes it read the rest of the log.
 func (b *Backlog) ReadLag(
-	ctx context.Context, q store.Querier, name string, cursor int64, now time.Time, thorough bool,
+	ctx context.Context, q store.Querier, name string, cursor int64, now time.Time, allowFullScan bool,
 ) error {
-	r, err := readerAt(ctx, q, name, cursor)
+	reader, err := loadLogReader(ctx, q, name, cursor)
 	if err != nil {
 		return err
 	}
-	t, err := r.estimateLag(ctx, q, thorough)
+	counts, err := reader.estimateLag(ctx, q, allowFullScan)
 	if err != nil {
 		return err
 	}
 
-	b.LagEvents = t.unread
-	b.Passed = t.passed
-	b.Waiting += t.unread
-	b.Due = t.unread + b.Parked - b.Later
-	if t.oldest.Valid {
-		age := now.Sub(instant(t.oldest.V))
+	b.LagEvents = counts.unread
+	b.Passed = counts.finishedOrParked
+	b.Waiting += counts.unread
+	b.Due = counts.unread + b.Parked - b.Later
+	if counts.firstUnreadCreatedAt.Valid {
+		age := now.Sub(fromMicros(counts.firstUnreadCreatedAt.V))
 		b.LagSeconds = max(0, age.Seconds()) // The writer's clock may have been ahead.
 	}
 	if b.Due == 0 && b.Parked == 0 {
@@ -147,9 +147,9 @@ func (b *Backlog) ReadLag(
 	return err
 }
 
-// firstUnread returns the position, the time and the headers of the first few unread events.
-func firstUnread(ctx context.Context, q store.Querier, name string, cursor int64) ([]outbox.Record, error) {
-	r, err := readerAt(ctx, q, name, cursor)
+// readFirstUnread returns the position, the time and the headers of the first few unread events.
+func readFirstUnread(ctx context.Context, q store.Querier, name string, cursor int64) ([]outbox.Record, error) {
+	reader, err := loadLogReader(ctx, q, name, cursor)
 	if err != nil {
 		return nil, err
 	}
@@ -158,16 +158,16 @@ func firstUnread(ctx context.Context, q store.Querier, name string, cursor int64
 		SELECT position, created_at, headers
 		FROM outbox
 		WHERE position IN (
-			SELECT position FROM ` + afterCursor + `
+			SELECT position FROM ` + eventsAfterCursorSQL + `
 			WHERE subscribed AND NOT finished_or_parked
 			LIMIT ?6)
 		ORDER BY position`
-	args := append(r.first(r.limit()), fewest)
+	args := append(reader.args(reader.scanLimit()), oldestSampleSize)
 
 	scan := func(rows *sql.Rows, e *outbox.Record) error {
 		var createdAt int64
 		err := rows.Scan(&e.Position, &createdAt, &e.RawHeaders)
-		e.CreatedAt = instant(createdAt)
+		e.CreatedAt = fromMicros(createdAt)
 		return err
 	}
 	return store.All(ctx, q, scan, query, args...)
@@ -195,16 +195,16 @@ func ReadRecent(ctx context.Context, q store.Querier, name string, cursor int64)
 		CROSS JOIN outlog_inbox i ON i.consumer = ?1 AND i.event_id = o.event_id
 		WHERE NOT ` + parked.IsDiscarded
 
-	r, err := readerAt(ctx, q, name, cursor)
+	reader, err := loadLogReader(ctx, q, name, cursor)
 	if err != nil {
 		return nil, fmt.Errorf("count the recent deliveries of %s: %w", name, err)
 	}
 
-	var n Recent
-	result := q.QueryRowContext(ctx, query, name, cursor, r.ahead, CountLimit)
-	err = result.Scan(&n.Delivered, &n.Skipped)
+	var counts Recent
+	result := q.QueryRowContext(ctx, query, name, cursor, reader.aheadThrough, CountLimit)
+	err = result.Scan(&counts.Delivered, &counts.Skipped)
 	if err != nil {
 		return nil, fmt.Errorf("count the recent deliveries of %s: %w", name, err)
 	}
-	return &n, nil
+	return &counts, nil
 }

@@ -12,7 +12,7 @@ import (
 
 // followsParkedDelaySQL holds for the event with the alias o if an earlier event of its aggregate
 // waits for its not_before at the upstream relay.
-const sqlFollowsParkedDelay = `EXISTS (
+const followsParkedDelaySQL = `EXISTS (
 		SELECT 1 FROM outlog_parked INDEXED BY outlog_parked_aggregate
 		WHERE aggregate_id = o.aggregate_id AND aggregate_type = o.aggregate_type
 			AND consumer = '` + parked.Upstream + `' AND position < o.position AND ` + parked.AwaitsNotBefore + `)`
@@ -43,7 +43,7 @@ func (b *SiteBacklog) Read(
 				SELECT position FROM outlog_parked
 				WHERE consumer = '` + parked.Upstream + `' AND position <= ?1 AND NOT ` + parked.AwaitsNotBefore + `
 			) CROSS JOIN outbox o USING (position)
-			WHERE NOT ` + sqlFollowsParkedDelay + ` AND NOT ` + parked.HasNotBefore + `
+			WHERE NOT ` + followsParkedDelaySQL + ` AND NOT ` + parked.HasNotBefore + `
 		)
 		SELECT (SELECT count(*) FROM failed), coalesce(group_concat(event_id, ' '), '')
 		FROM outbox
@@ -68,7 +68,7 @@ func (b *SiteBacklog) Read(
 // scan reads the events after cursor that it has not read before.
 func (b *SiteBacklog) scan(ctx context.Context, q store.Querier, cursor int64) error {
 	const query = `
-		SELECT position, aggregate_type, aggregate_id, ` + parked.HasNotBefore + `, ` + sqlFollowsParkedDelay + `
+		SELECT position, aggregate_type, aggregate_id, ` + parked.HasNotBefore + `, ` + followsParkedDelaySQL + `
 		FROM outbox o
 		WHERE position > ?
 		ORDER BY position`

@@ -24,13 +24,13 @@ const Unfinished = `
 	UNION ALL SELECT position FROM outlog_parked`
 
 // AnyUnfinished reports whether a consumer or relay has yet to finish an event up to a position.
-func AnyUnfinished(ctx context.Context, q store.Querier, through int64) (is bool, err error) {
+func AnyUnfinished(ctx context.Context, q store.Querier, through int64) (found bool, err error) {
 	const query = `
 		SELECT coalesce((` + Horizon + `), ?1) < ?1
 			OR EXISTS (SELECT 1 FROM outlog_parked WHERE position <= ?1)`
 
-	err = q.QueryRowContext(ctx, query, through).Scan(&is)
-	return is, err
+	err = q.QueryRowContext(ctx, query, through).Scan(&found)
+	return found, err
 }
 
 const selectBusy = `
@@ -45,8 +45,8 @@ const selectBusy = `
 // IsBusy reports whether a consumer has work left: an event in flight, or an operator's pending
 // request. Unless it is paused, it is also busy while its cursor is below through, or while a parked
 // event is due by dueBy.
-func IsBusy(ctx context.Context, q store.Querier, name string, through int64, by time.Time) (busy bool, err error) {
-	err = q.QueryRowContext(ctx, selectBusy, name, through, by.UnixMicro()).Scan(&busy)
+func IsBusy(ctx context.Context, q store.Querier, name string, through int64, dueBy time.Time) (busy bool, err error) {
+	err = q.QueryRowContext(ctx, selectBusy, name, through, dueBy.UnixMicro()).Scan(&busy)
 	return busy, err
 }
 
@@ -57,7 +57,7 @@ var selectDue = `
 		OR (SELECT count(*) FROM outlog_parked WHERE consumer = ?1 AND state = 'running') > ?3
 		OR EXISTS (
 			SELECT 1 FROM outbox o
-			WHERE ` + isUnread + ` AND NOT EXISTS (
+			WHERE ` + isUnreadSQL + ` AND NOT EXISTS (
 				SELECT 1 FROM outlog_parked INDEXED BY outlog_parked_aggregate
 				WHERE aggregate_id = o.aggregate_id AND aggregate_type = o.aggregate_type
 					AND consumer = ?1 AND state <> 'dead')))
@@ -76,7 +76,7 @@ func AnyDue(ctx context.Context, q store.Querier, name string, now time.Time, le
 
 // selectPendingWork describes the work of the consumers and relays in the JSON array ?1: cursors
 // behind the head, up to five parked events that run or are due by ?2, and up to five requests.
-const selectMoving = `
+const selectPendingWork = `
 	WITH head (position) AS (SELECT coalesce(max(position), 0) FROM outbox),
 	cursors (name, position) AS (
 		SELECT name, position FROM outlog_consumers
@@ -110,19 +110,19 @@ const selectMoving = `
 // consumers and relays have left. The description is empty if they have none. A parked event counts
 // if it is running, or due by dueByMicros.
 func Moving(
-	ctx context.Context, q store.Querier, names []string, due int64,
+	ctx context.Context, q store.Querier, names []string, dueByMicros int64,
 ) (head int64, work string, err error) {
-	list, err := json.Marshal(names)
+	namesJSON, err := json.Marshal(names)
 	if err != nil {
 		return 0, "", err
 	}
 
-	err = q.QueryRowContext(ctx, selectMoving, string(list), due).Scan(&head, &work)
+	err = q.QueryRowContext(ctx, selectPendingWork, string(namesJSON), dueByMicros).Scan(&head, &work)
 	return head, work, err
 }
 
 // UnsentEvents describes the events that a site has yet to send to headquarters.
-type Unsent struct {
+type UnsentEvents struct {
 	// Head is the last position of the log. Parked counts the relay's parked events, but is 0
 	// unless one of them has failed.
 	Head, Parked int64
@@ -136,7 +136,7 @@ type Unsent struct {
 
 // ReadUnsent reads the backlog of the upstream relay. It ignores events that are parked until their
 // not_before. The events that they block are counted only if another event has failed.
-func ReadUnsent(ctx context.Context, q store.Querier, cursor int64) (b Unsent, err error) {
+func ReadUnsent(ctx context.Context, q store.Querier, cursor int64) (unsent UnsentEvents, err error) {
 	const query = `
 		WITH waiting AS (
 			SELECT * FROM outlog_parked
@@ -164,7 +164,7 @@ func ReadUnsent(ctx context.Context, q store.Querier, cursor int64) (b Unsent, e
 		FROM outlog_meta m LEFT JOIN next LEFT JOIN head LEFT JOIN failed`
 
 	err = q.QueryRowContext(ctx, query, cursor, parked.Upstream).Scan(
-		&b.Head, &b.NextID, &b.HeadID, &b.FailedID, &b.Failure,
-		&b.Parked, &b.Oldest)
-	return b, err
+		&unsent.Head, &unsent.NextID, &unsent.HeadID, &unsent.FailedID, &unsent.Failure,
+		&unsent.Parked, &unsent.Oldest)
+	return unsent, err
 }

@@ -20,11 +20,11 @@ func ReadHead(ctx context.Context, q store.Querier) (head int64, err error) {
 func OldestPending(ctx context.Context, q store.Querier, cursor int64, now time.Time) time.Duration {
 	const query = `SELECT created_at FROM outbox WHERE position > ? ORDER BY position LIMIT 1`
 
-	var at int64
-	if err := q.QueryRowContext(ctx, query, cursor).Scan(&at); err != nil {
+	var createdAt int64
+	if err := q.QueryRowContext(ctx, query, cursor).Scan(&createdAt); err != nil {
 		return 0
 	}
-	return max(0, now.Sub(time.UnixMicro(at))) // The writer's clock may have been ahead.
+	return max(0, now.Sub(time.UnixMicro(createdAt))) // The writer's clock may have been ahead.
 }
 
 // NullTime converts a column of microseconds to UTC; NULL becomes nil.

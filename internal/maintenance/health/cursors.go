@@ -27,13 +27,13 @@ type Relay struct {
 	Position  int64  `json:"position"`
 	StreamSeq uint64 `json:"stream_seq"`
 	Token     int64  `json:"token"` // The fencing token counts how often the database has changed owners.
-	retired   bool
+	isRetired bool
 	delivery.Backlog
 }
 
 // Exists reports whether the relay or mirror is still in use. It is false once nothing publishes the
 // log any more.
-func (r *Relay) Exists() bool { return !r.retired }
+func (r *Relay) Exists() bool { return !r.isRetired }
 
 // Consumer is the stored state of a consumer, with the counts of its backlog.
 type Consumer struct {
@@ -74,8 +74,8 @@ type Consumer struct {
 	// Recent is nil unless the consumer is a target, and a command has counted its recent events.
 	Recent *delivery.Recent `json:"recent,omitempty"`
 
-	done  int64
-	rates parked.Rates
+	successes int64
+	rates     parked.Rates
 }
 
 // State returns "running", or a list of the reasons why the consumer is not running.
@@ -107,15 +107,15 @@ type Range struct {
 
 // ReadCursors reads cursors, pauses and parked events. It leaves out lags and skipped ranges, so its
 // cost does not grow with the log. hasOwner says whether a live process owns the database.
-func ReadCursors(ctx context.Context, q store.Querier, owned bool) (Cursors, error) {
+func ReadCursors(ctx context.Context, q store.Querier, hasOwner bool) (Cursors, error) {
 	var cursors Cursors
-	if err := cursors.read(ctx, q, owned); err != nil {
+	if err := cursors.read(ctx, q, hasOwner); err != nil {
 		return Cursors{}, fmt.Errorf("read cursors and parked events: %w", err)
 	}
 	return cursors, nil
 }
 
-func (c *Cursors) read(ctx context.Context, q store.Querier, owned bool) error {
+func (c *Cursors) read(ctx context.Context, q store.Querier, hasOwner bool) error {
 	relay, err := readRelay(ctx, q, `name IN ('main', 'mirror')`, parked.Relay)
 	if err != nil {
 		return err
@@ -127,7 +127,7 @@ func (c *Cursors) read(ctx context.Context, q store.Querier, owned bool) error {
 	if c.Upstream, err = readRelay(ctx, q, `name = 'upstream'`, parked.Upstream); err != nil {
 		return err
 	}
-	c.Consumers, err = readConsumers(ctx, q, owned)
+	c.Consumers, err = readConsumers(ctx, q, hasOwner)
 	return err
 }
 
@@ -142,7 +142,7 @@ func readRelay(ctx context.Context, q store.Querier, condition, queue string) (*
 
 	var r Relay
 	row := q.QueryRowContext(ctx, query)
-	found, err := store.Found(row, &r.Mirror, &r.Position, &r.StreamSeq, &r.Token, &r.retired)
+	found, err := store.Found(row, &r.Mirror, &r.Position, &r.StreamSeq, &r.Token, &r.isRetired)
 	if err != nil {
 		return nil, err
 	}
@@ -155,7 +155,7 @@ func readRelay(ctx context.Context, q store.Querier, condition, queue string) (*
 }
 
 // readConsumers reads all consumers, ordered by name.
-func readConsumers(ctx context.Context, q store.Querier, owned bool) ([]Consumer, error) {
+func readConsumers(ctx context.Context, q store.Querier, hasOwner bool) ([]Consumer, error) {
 	const query = `
 		SELECT name, position, generation, paused, nullif(paused_at, 0), paused_reason,
 			start_position, running, on_dead,
@@ -168,7 +168,7 @@ func readConsumers(ctx context.Context, q store.Querier, owned bool) ([]Consumer
 		err := rows.Scan(&c.Name, &c.Position, &c.Generation, &c.Paused, &pausedAt, &c.PausedReason,
 			&c.StartPosition, &c.Running, &c.OnDead, &c.ResetPending)
 		c.PausedSince = NullTime(pausedAt)
-		c.Running = c.Running && owned // A killed process leaves the column set.
+		c.Running = c.Running && hasOwner // A killed process leaves the column set.
 		return err
 	}
 	consumers, err := store.All(ctx, q, scan, query)
@@ -199,10 +199,10 @@ func (c *Consumer) readBacklogAndProgress(ctx context.Context, q store.Querier) 
 		return err
 	}
 	c.LastSuccess = timeOrNil(progress.SucceededAt)
-	c.done = progress.Done
+	c.successes = progress.Done
 	c.rates = progress.Rates
 	if c.Running {
-		c.Pace = paceOf(progress, time.Now())
+		c.Pace = throttledRate(progress, time.Now())
 	}
 	return nil
 }

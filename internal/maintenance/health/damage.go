@@ -24,21 +24,21 @@ import (
 const wholeFile = "1"
 
 // damageReasons returns the reason for a confirmed or suspected damage, or nil if damageErr is nil.
-func ofDamage(found error) []Reason {
-	if found == nil {
+func damageReasons(damageErr error) []Reason {
+	if damageErr == nil {
 		return nil
 	}
 
-	why := human.Printable(found.Error())
-	marker, isMarker := errors.AsType[*damage.Marker](found)
+	description := human.Printable(damageErr.Error())
+	marker, isMarker := errors.AsType[*damage.Marker](damageErr)
 	isConfirmed := !isMarker || marker.Confirmed
 	if isConfirmed {
-		return []Reason{LogDamaged.Of(DatabaseStage, "it is damaged, so nothing is deleted: "+why, AdviceDamaged)}
+		return []Reason{LogDamaged.Of(DatabaseStage, "it is damaged, so nothing is deleted: "+description, AdviceDamaged)}
 	}
 
-	detail := "it may be damaged, so nothing is deleted until the whole file has passed a check: " + why
+	detail := "it may be damaged, so nothing is deleted until the whole file has passed a check: " + description
 	advice := "a running service checks it within seconds, and otherwise `outlog recover` does; " +
-		systemLog + " shows disk errors"
+		systemLogTool + " shows disk errors"
 	return []Reason{LogSuspect.Of(DatabaseStage, detail, advice)}
 }
 
@@ -47,19 +47,19 @@ func ofDamage(found error) []Reason {
 //
 // damageErr describes the damage, and is nil if there is none. err is set if the file could not be
 // checked.
-func Examine(ctx context.Context, database string, more store.Check) (found, err error) {
-	err = examine(ctx, database, more)
+func Examine(ctx context.Context, dbPath string, extraCheck store.Check) (damageErr, err error) {
+	err = runFileChecks(ctx, dbPath, extraCheck)
 	if ctx.Err() != nil {
 		return nil, ctx.Err()
 	}
-	if found := AsDamage(err); found != nil {
-		return found, nil
+	if damageErr := AsDamage(err); damageErr != nil {
+		return damageErr, nil
 	}
 	return nil, err
 }
 
-func examine(ctx context.Context, database string, more store.Check) error {
-	db, err := store.OpenReader(ctx, database)
+func runFileChecks(ctx context.Context, dbPath string, extraCheck store.Check) error {
+	db, err := store.OpenReader(ctx, dbPath)
 	if err != nil {
 		return err
 	}
@@ -84,7 +84,7 @@ func examine(ctx context.Context, database string, more store.Check) error {
 		return err
 	}
 
-	return inSnapshot(ctx, reader.DB, more)
+	return runInSnapshot(ctx, reader.DB, extraCheck)
 }
 
 // AsDamage interprets an error from reading a file that is known to be a log. A damaged page can
@@ -114,9 +114,9 @@ func isUnrelatedToDamage(err error) bool {
 }
 
 // CheckPages runs SQLite's integrity check for one table, or for wholeFile.
-func CheckPages(ctx context.Context, q store.Querier, of string) error {
+func CheckPages(ctx context.Context, q store.Querier, table string) error {
 	var result string
-	if err := q.QueryRowContext(ctx, `PRAGMA main.integrity_check(`+of+`)`).Scan(&result); err != nil {
+	if err := q.QueryRowContext(ctx, `PRAGMA main.integrity_check(`+table+`)`).Scan(&result); err != nil {
 		return err
 	}
 	if result != "ok" {
@@ -125,7 +125,7 @@ func CheckPages(ctx context.Context, q store.Querier, of string) error {
 	return nil
 }
 
-func inSnapshot(ctx context.Context, db *sql.DB, check store.Check) error {
+func runInSnapshot(ctx context.Context, db *sql.DB, check store.Check) error {
 	snapshot, err := db.BeginTx(ctx, nil)
 	if err != nil {
 		return err
@@ -139,7 +139,7 @@ func inSnapshot(ctx context.Context, db *sql.DB, check store.Check) error {
 // ScanForDamage checks all of outlog's tables in the background of a running node, and then runs
 // extraCheck. It pauses between reads, so that it is busy for at most 5 % of the time. It stops at
 // the first damage, with an error that satisfies sqlcode.IsDamaged.
-func FindDamage(ctx context.Context, db *sql.DB, more store.Check) error {
+func FindDamage(ctx context.Context, db *sql.DB, extraCheck store.Check) error {
 	// The last condition excludes names that would need quoting.
 	const selectTables = `
 		SELECT name
@@ -162,7 +162,7 @@ func FindDamage(ctx context.Context, db *sql.DB, more store.Check) error {
 	if err := scanEvents(ctx, db); err != nil {
 		return err
 	}
-	return inSnapshot(ctx, db, more)
+	return runInSnapshot(ctx, db, extraCheck)
 }
 
 // scanEvents reads every event, and checks that the index of ids has it. It reads 500 events at a
@@ -202,10 +202,10 @@ func scanEvents(ctx context.Context, db *sql.DB) error {
 
 // runThrottled runs a step, and then sleeps 19 times as long as the step took.
 func runThrottled(ctx context.Context, step func() error) error {
-	began := time.Now()
+	start := time.Now()
 	if err := step(); err != nil {
 		return err
 	}
-	retry.Sleep(ctx, 19*time.Since(began))
+	retry.Sleep(ctx, 19*time.Since(start))
 	return ctx.Err()
 }

@@ -33,11 +33,11 @@ var (
 			"run outlog as such a user, or grant access with `icacls /grant`")
 	AdviceBusy = OpenedBy + " lists the programs that have the database file open: " +
 		"end the one that is in a transaction"
-	AdviceDisk = "try again; if it persists, check the service's log, and " + systemLog + " for disk errors"
+	AdviceDisk = "try again; if it persists, check the service's log, and " + systemLogTool + " for disk errors"
 
 	// OpenedBy is the tool that shows which programs have a file open.
-	OpenedBy  = platform.BySystem("`fuser`", "`lsof`", "`resmon`, under Associated Handles,")
-	systemLog = platform.BySystem("`dmesg`", "`log show --last 1h`", "`eventvwr`")
+	OpenedBy      = platform.BySystem("`fuser`", "`lsof`", "`resmon`, under Associated Handles,")
+	systemLogTool = platform.BySystem("`dmesg`", "`log show --last 1h`", "`eventvwr`")
 )
 
 // ClassifyError returns the kind of a database error, and what to do about it. The kind is nil if the
@@ -52,7 +52,7 @@ func OfError(err error) (kind *Kind, advice string) {
 		return LogDamaged, AdviceDamaged
 	case errors.Is(err, store.ErrReadOnlyFS), errors.Is(err, syscall.EROFS):
 		return LogReadOnly, AdviceReadOnly
-	case NotAllowed(err):
+	case IsAccessDenied(err):
 		return LogReadOnly, AdviceOwner
 	case errors.Is(err, store.ErrLocked), sqlcode.Of(err)&0xff == sqlite3.SQLITE_BUSY:
 		return LogLocked, AdviceBusy
@@ -64,7 +64,7 @@ func OfError(err error) (kind *Kind, advice string) {
 
 // IsAccessDenied reports whether err means that the operating system denies this user access. That
 // includes read-only errors, because SQLite must write files next to a database even to read it.
-func NotAllowed(err error) bool {
-	readOnly := sqlcode.Of(err)&0xff == sqlite3.SQLITE_READONLY || errors.Is(err, store.ErrReadOnlyFS)
-	return errors.Is(err, fs.ErrPermission) || sqlcode.IsCantOpen(err) || readOnly
+func IsAccessDenied(err error) bool {
+	isReadOnly := sqlcode.Of(err)&0xff == sqlite3.SQLITE_READONLY || errors.Is(err, store.ErrReadOnlyFS)
+	return errors.Is(err, fs.ErrPermission) || sqlcode.IsCantOpen(err) || isReadOnly
 }

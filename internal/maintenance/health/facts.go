@@ -38,9 +38,9 @@ type Facts struct {
 	Deaths int
 
 	// Gather sets the remaining fields.
-	report   Report // It comes from the registered reporters.
+	gathered Report // It comes from the registered reporters.
 	runError error  // The node has stopped with this error.
-	slow     bool
+	timedOut bool
 }
 
 // Outage is a problem that is still going on. Since is zero if there is none.
@@ -112,7 +112,7 @@ type ConsumerFacts struct {
 	// Live is nil if no running program has the consumer.
 	Live *consumer.Status
 	// Pending is set by ReadPending.
-	Waits Waits
+	Waits PendingWork
 	Limit
 	// RateInterval is the time between two attempts that the configured rate requires.
 	Interval time.Duration

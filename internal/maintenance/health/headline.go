@@ -7,19 +7,19 @@ import (
 
 // summarizeProblems returns a headline for the reasons that need attention, or HealthyHeadline if
 // there are none. It contains no numbers or times, so the same problem always has the same summary.
-func summary(list []Reason) string {
+func summarizeProblems(reasons []Reason) string {
 	// These collect the names of the affected stages, for one sentence each.
-	var stalled, unread, refused, uncaptured, failing, behind, unproven, dead, silent []string
-	var others []string
+	var stalled, unreadable, refused, uncaptured, failing, behind, unrecovered, dead, silent []string
+	var otherSentences []string
 
-	for _, r := range Urgent(list) {
-		kind, name := SplitStage(r.Component)
-		isConsumer := kind == ConsumerStage
-		isStorage := kind == DatabaseStage || kind == DiskStage
+	for _, r := range Urgent(reasons) {
+		stageKind, name := SplitStage(r.Component)
+		isConsumer := stageKind == ConsumerStage
+		isStorage := stageKind == DatabaseStage || stageKind == DiskStage
 		blocksWrites := isStorage && r.NotReady && r.Symptom != WAL && r.Symptom != Damaged
 
 		switch {
-		case r.Symptom == Replaced:
+		case r.Symptom == SymptomDatabaseGone:
 			return r.Symptom + "."
 		case blocksWrites:
 			return "New events cannot be stored. Stored events are safe."
@@ -27,42 +27,42 @@ func summary(list []Reason) string {
 			stalled = append(stalled, name)
 		case RowsShutOut.Is(r):
 			refused = append(refused, name)
-		case kind == SourceStage && r.NotReady:
-			unread = append(unread, name)
-		case kind == TableStage && r.Symptom == Uncaptured:
+		case stageKind == SourceStage && r.NotReady:
+			unreadable = append(unreadable, name)
+		case stageKind == TableStage && r.Symptom == Uncaptured:
 			uncaptured = append(uncaptured, name)
 		case isConsumer && r.Symptom == Retried:
 			failing = append(failing, name)
 		case isConsumer && r.Symptom == Behind:
 			behind = append(behind, name)
-		case isConsumer && r.Symptom == Unproven:
-			unproven = append(unproven, name)
+		case isConsumer && r.Symptom == SymptomNotRecovered:
+			unrecovered = append(unrecovered, name)
 		case isConsumer && r.Symptom == Dead:
 			dead = append(dead, name)
 		case isConsumer && r.Symptom == TargetSilent.symptom:
 			silent = append(silent, name)
-		case r.Symptom == Unproven:
-			others = append(others, notRecoveredYet)
+		case r.Symptom == SymptomNotRecovered:
+			otherSentences = append(otherSentences, notRecoveredYet)
 		case r.Symptom == Apart && r.Lasting:
 			// Events were lost in the past. The symptom would wrongly say that none arrive now.
-			others = append(others, "Events of a site may be missing at headquarters.")
+			otherSentences = append(otherSentences, "Events of a site may be missing at headquarters.")
 		default:
-			others = append(others, r.Symptom+".")
+			otherSentences = append(otherSentences, r.Symptom+".")
 		}
 	}
 
-	slices.Sort(others)
-	return sentences(
-		about("Events cannot be read from ", unread, "."),
-		about("All new rows of ", refused, " are refused."),
-		about("Changes of ", uncaptured, " are not captured."),
-		about("Deliveries to ", stalled, " are stalled."),
-		about("Some deliveries to ", failing, " keep failing."),
-		about("Deliveries to ", behind, " are late."),
-		about("Deliveries to ", unproven, " have not recovered yet."),
-		about("There are dead events for ", dead, "."),
-		about("No events are coming for ", silent, "."),
-		strings.Join(slices.Compact(others), " "))
+	slices.Sort(otherSentences)
+	return joinHeadline(
+		sentenceAbout("Events cannot be read from ", unreadable, "."),
+		sentenceAbout("All new rows of ", refused, " are refused."),
+		sentenceAbout("Changes of ", uncaptured, " are not captured."),
+		sentenceAbout("Deliveries to ", stalled, " are stalled."),
+		sentenceAbout("Some deliveries to ", failing, " keep failing."),
+		sentenceAbout("Deliveries to ", behind, " are late."),
+		sentenceAbout("Deliveries to ", unrecovered, " have not recovered yet."),
+		sentenceAbout("There are dead events for ", dead, "."),
+		sentenceAbout("No events are coming for ", silent, "."),
+		strings.Join(slices.Compact(otherSentences), " "))
 }
 
 const notRecoveredYet = "Earlier trouble may not be over."
@@ -70,44 +70,44 @@ const notRecoveredYet = "Earlier trouble may not be over."
 // Headline says in a few sentences what needs attention. If nothing does, it summarizes the most
 // important notes, such as a paused target or an offline site. Without such notes it returns
 // HealthyHeadline.
-func Headline(list []Reason) string {
-	if LevelOf(list) != OK {
-		return summary(list)
+func Headline(reasons []Reason) string {
+	if LevelOf(reasons) != OK {
+		return summarizeProblems(reasons)
 	}
 
-	var paused, failing, unproven, leftOver []string
-	var offline, others string
-	for _, r := range list {
+	var paused, failing, unrecovered, unconfigured []string
+	var offlineSentence, otherSentence string
+	for _, r := range reasons {
 		name, isConsumer := ConsumerOf(r.Component)
 		switch {
-		case isConsumer && Of(list, name).State == Paused:
+		case isConsumer && Of(reasons, name).State == Paused:
 			paused = append(paused, name)
-		case isConsumer && r.Symptom == Unproven:
-			unproven = append(unproven, name)
+		case isConsumer && r.Symptom == SymptomNotRecovered:
+			unrecovered = append(unrecovered, name)
 		case isConsumer && r.Symptom == Retried:
 			failing = append(failing, name)
 		case isConsumer && r.Symptom == Pruning:
-			leftOver = append(leftOver, name)
-		case r.Symptom == Unproven:
-			others = notRecoveredYet
-		case r.Symptom == Slow:
-			others = Slow + "."
+			unconfigured = append(unconfigured, name)
+		case r.Symptom == SymptomNotRecovered:
+			otherSentence = notRecoveredYet
+		case r.Symptom == SymptomSlowChecks:
+			otherSentence = SymptomSlowChecks + "."
 		case SiteOffline.Is(r):
-			offline = "This site is offline, so events for headquarters wait in its log."
+			offlineSentence = "This site is offline, so events for headquarters wait in its log."
 		}
 	}
 
-	return sentences(
-		about("Deliveries to ", paused, " are paused."),
-		about("Deliveries to ", unproven, " have not recovered yet."),
-		about("Some deliveries to ", failing, " have failed."),
-		about("Events for ", leftOver, " are kept, but no longer sent."),
-		offline,
-		others)
+	return joinHeadline(
+		sentenceAbout("Deliveries to ", paused, " are paused."),
+		sentenceAbout("Deliveries to ", unrecovered, " have not recovered yet."),
+		sentenceAbout("Some deliveries to ", failing, " have failed."),
+		sentenceAbout("Events for ", unconfigured, " are kept, but no longer sent."),
+		offlineSentence,
+		otherSentence)
 }
 
 // joinHeadline joins the parts that are not empty. If all are empty, it returns HealthyHeadline.
-func sentences(parts ...string) string {
+func joinHeadline(parts ...string) string {
 	parts = slices.DeleteFunc(parts, func(s string) bool { return s == "" })
 	if len(parts) == 0 {
 		return Well
@@ -115,8 +115,8 @@ func sentences(parts ...string) string {
 	return strings.Join(parts, " ")
 }
 
-// about returns a sentence that lists names in alphabetical order, or "" if there are none.
-func about(before string, names []string, after string) string {
+// sentenceAbout returns a sentence that lists names in alphabetical order, or "" if there are none.
+func sentenceAbout(prefix string, names []string, suffix string) string {
 	slices.Sort(names)
 	names = slices.Compact(names)
 
@@ -124,10 +124,10 @@ func about(before string, names []string, after string) string {
 	case 0:
 		return ""
 	case 1:
-		return before + names[0] + after
+		return prefix + names[0] + suffix
 	default:
 		last := len(names) - 1
-		return before + strings.Join(names[:last], ", ") + " and " + names[last] + after
+		return prefix + strings.Join(names[:last], ", ") + " and " + names[last] + suffix
 	}
 }
 
@@ -135,10 +135,10 @@ func about(before string, names []string, after string) string {
 // that only the name remains, and only once. "consumer crm: crm is paused" becomes "crm is paused".
 // Any other text is returned unchanged.
 func ByName(component, text string) string {
-	name, ok := ConsumerOf(component)
-	detail, begins := strings.CutPrefix(text, component+": ")
+	name, isConsumer := ConsumerOf(component)
+	detail, hasPrefix := strings.CutPrefix(text, component+": ")
 	switch {
-	case !ok || !begins:
+	case !isConsumer || !hasPrefix:
 		return text
 	case strings.HasPrefix(detail, name+" "):
 		return detail

@@ -11,38 +11,38 @@ import (
 // the same trouble.
 func TestSummary(t *testing.T) {
 	mail := Reason{Component: "consumer mail", Symptom: Still, Severity: Problem, NotReady: true, Detail: "for 31s"}
-	stock := Reason{Component: "consumer stock", Symptom: Hanging, Severity: Problem, NotReady: true}
-	relay := Reason{Component: "relay", Symptom: Unstreamed, Severity: Problem, NotReady: true}
+	stock := Reason{Component: "consumer stock", Symptom: SymptomHandlerHangs, Severity: Problem, NotReady: true}
+	relay := Reason{Component: "relay", Symptom: SymptomNotPublished, Severity: Problem, NotReady: true}
 	dead := Reason{Component: "consumer mail", Symptom: Dead, Severity: Problem}
 	for want, list := range map[string][]Reason{
 		Well:                              {{Component: "consumer mail", Symptom: Still, Severity: Warning}, {Component: "consumer mail", Symptom: Retried, Severity: Warning}},
 		"There are dead events for mail.": {dead, dead},
-		"Deliveries to mail and stock are stalled.":                                           {stock, mail, mail},
-		"Deliveries to mail are stalled. There are dead events for mail. " + Unstreamed + ".": {dead, relay, mail},
-		"Events cannot be read from app.db.":                                                  {{Component: "source app.db", Symptom: Unread, Severity: Warning, NotReady: true}},
-		"Some deliveries to mail keep failing.":                                               {{Component: "consumer mail", Symptom: Retried, Severity: Warning, Lasting: true}},
-		"Deliveries to mail have not recovered yet.":                                          {{Component: "consumer mail", Symptom: Unproven, Severity: Warning, Lasting: true}},
-		"New events cannot be stored. Stored events are safe.":                                {mail, {Component: "disk", Symptom: Full, Severity: Problem, NotReady: true}},
+		"Deliveries to mail and stock are stalled.":                                                    {stock, mail, mail},
+		"Deliveries to mail are stalled. There are dead events for mail. " + SymptomNotPublished + ".": {dead, relay, mail},
+		"Events cannot be read from app.db.":                                                           {{Component: "source app.db", Symptom: Unread, Severity: Warning, NotReady: true}},
+		"Some deliveries to mail keep failing.":                                                        {{Component: "consumer mail", Symptom: Retried, Severity: Warning, Lasting: true}},
+		"Deliveries to mail have not recovered yet.":                                                   {{Component: "consumer mail", Symptom: SymptomNotRecovered, Severity: Warning, Lasting: true}},
+		"New events cannot be stored. Stored events are safe.":                                         {mail, {Component: "disk", Symptom: Full, Severity: Problem, NotReady: true}},
 		WAL + ".":     {{Component: "database", Symptom: WAL, Severity: Problem, NotReady: true}},
 		Pruning + ".": {{Component: "pruning", Symptom: Pruning, Severity: Problem}},
 	} {
-		require.Equal(t, want, summary(list))
+		require.Equal(t, want, summarizeProblems(list))
 	}
-	require.Equal(t, Well, summary(nil))
+	require.Equal(t, Well, summarizeProblems(nil))
 	later := mail
 	since := time.Now()
 	later.Detail, later.Since = "for 2m", &since
-	require.Equal(t, summary([]Reason{mail}), summary([]Reason{later}))
+	require.Equal(t, summarizeProblems([]Reason{mail}), summarizeProblems([]Reason{later}))
 }
 
-// TestSummaryAgreesWithLevel: the summary is Well exactly when the level is OK, whichever part
+// TestSummaryAgreesWithLevel: the summary is HealthyHeadline exactly when the level is OK, whichever part
 // reports whichever reason. Notifications depend on the summary, and monitoring on the level.
 func TestSummaryAgreesWithLevel(t *testing.T) {
 	for _, component := range []string{"consumer a", "source a", "database", "disk", "relay", "notify", "site a", "something new"} {
 		for _, symptom := range []string{Still, Retried, Dead, WAL, Unread, "Something new"} {
 			for bits := range 8 {
 				list := []Reason{{Component: component, Symptom: symptom, Severity: []string{Warning, Problem}[bits&1], NotReady: bits&2 > 0, Lasting: bits&4 > 0}}
-				require.Equal(t, bits == 0, summary(list) == Well, "%+v", list)
+				require.Equal(t, bits == 0, summarizeProblems(list) == Well, "%+v", list)
 				require.Equal(t, bits == 0, LevelOf(list) == OK, "%+v", list)
 			}
 		}

@@ -38,7 +38,7 @@ type Happening struct {
 }
 
 // entryKindNotified is the kind of the history entry for a notification that was sent.
-const notified = "notified"
+const entryKindNotified = "notified"
 
 // HealthyHeadline is the summary of a log in which nothing needs attention.
 const Well = "Events are flowing."
@@ -46,25 +46,25 @@ const Well = "Events are flowing."
 // lastMessageWasAlarm reports whether the last notification, if any, was about a problem. It compares
 // the summary with the two texts that an all-clear has had, because logs of earlier formats store
 // nothing else.
-func lastMessageWasBad(ctx context.Context, q store.Querier) (bad bool, err error) {
+func lastMessageWasAlarm(ctx context.Context, q store.Querier) (wasAlarm bool, err error) {
 	const query = `
 		SELECT error NOT IN (?, 'Events move.')
 		FROM outlog_attempts INDEXED BY outlog_attempts_history
-		WHERE ` + isHistory + ` AND outcome = 'notified'
+		WHERE ` + isHistorySQL + ` AND outcome = 'notified'
 		ORDER BY id DESC
 		LIMIT 1`
 
-	_, err = store.Found(q.QueryRowContext(ctx, query, Well), &bad)
-	return bad, err
+	_, err = store.Found(q.QueryRowContext(ctx, query, Well), &wasAlarm)
+	return wasAlarm, err
 }
 
 // isHistorySQL selects the rows of outlog_attempts that are history entries. It is the condition of
 // the partial index outlog_attempts_history.
-const isHistory = `outcome <> 'failed' AND (outcome <> 'reset' OR event_id = '') AND part_of = 0`
+const isHistorySQL = `outcome <> 'failed' AND (outcome <> 'reset' OR event_id = '') AND part_of = 0`
 
 // AppendHistory adds an entry to the history. It does nothing if the same entry is among the last
 // 1,000 rows, so a write with an unknown result can be repeated.
-func Note(ctx context.Context, tx outbox.Execer, at time.Time, what, detail string) error {
+func Note(ctx context.Context, tx outbox.Execer, at time.Time, kind, detail string) error {
 	const insert = `
 		INSERT INTO outlog_attempts (at, outcome, error)
 		SELECT ?1, ?2, ?3
@@ -72,7 +72,7 @@ func Note(ctx context.Context, tx outbox.Execer, at time.Time, what, detail stri
 			SELECT 1 FROM outlog_attempts
 			WHERE id > (SELECT max(id) FROM outlog_attempts) - 1000 AND at = ?1 AND outcome = ?2 AND error = ?3)`
 
-	_, err := tx.ExecContext(ctx, insert, at.UnixMicro(), what, detail)
+	_, err := tx.ExecContext(ctx, insert, at.UnixMicro(), kind, detail)
 	if err != nil {
 		return fmt.Errorf("add an entry to the history: %w", err)
 	}
@@ -81,7 +81,7 @@ func Note(ctx context.Context, tx outbox.Execer, at time.Time, what, detail stri
 
 // ReadHistory returns the newest limit entries with an id above afterID, oldest first. A bulk action
 // is one entry.
-func ReadHistory(ctx context.Context, db *store.DB, after int64, limit int) ([]Happening, error) {
+func ReadHistory(ctx context.Context, db *store.DB, afterID int64, limit int) ([]Happening, error) {
 	// A reset stores its user among its arguments, which are JSON in the column error.
 	const query = `
 		SELECT * FROM (
@@ -89,36 +89,36 @@ func ReadHistory(ctx context.Context, db *store.DB, after int64, limit int) ([]H
 				iif(outcome = 'reset' AND json_valid(error), coalesce(error ->> 'user', ''), actor),
 				events, incident
 			FROM outlog_attempts
-			WHERE id > ? AND ` + isHistory + `
+			WHERE id > ? AND ` + isHistorySQL + `
 			ORDER BY id DESC
 			LIMIT ?)
 		ORDER BY id`
 
-	list, err := store.All(ctx, private.Reader(db), scanHappening, query, after, limit)
+	entries, err := store.All(ctx, private.Reader(db), scanHistoryEntry, query, afterID, limit)
 	if err != nil {
 		return nil, fmt.Errorf("read history: %w", err)
 	}
-	return list, nil
+	return entries, nil
 }
 
-func scanHappening(rows *sql.Rows, h *Happening) error {
+func scanHistoryEntry(rows *sql.Rows, e *Happening) error {
 	var at int64
-	var incident string
-	err := rows.Scan(&h.ID, &at, &h.What, &h.Consumer, &h.EventID, &h.Detail, &h.User, &h.Events, &incident)
+	var incidentJSON string
+	err := rows.Scan(&e.ID, &at, &e.What, &e.Consumer, &e.EventID, &e.Detail, &e.User, &e.Events, &incidentJSON)
 	if err != nil {
 		return err
 	}
 
-	h.At = time.UnixMicro(at).UTC()
-	if incident == "" {
+	e.At = time.UnixMicro(at).UTC()
+	if incidentJSON == "" {
 		return nil
 	}
-	return json.Unmarshal([]byte(incident), &h.Incident)
+	return json.Unmarshal([]byte(incidentJSON), &e.Incident)
 }
 
 // AppendToHistory adds the change to the history. It does nothing if the change is already the
 // incident's latest entry, so a write with an unknown result can be repeated.
-func (c Change) Note(ctx context.Context, tx outbox.Execer) error {
+func (c Change) AppendToHistory(ctx context.Context, tx outbox.Execer) error {
 	const insert = `
 		INSERT INTO outlog_attempts (at, outcome, error, incident, consumer)
 		SELECT ?1, ?2, ?3, ?4, ?5
@@ -131,11 +131,11 @@ func (c Change) Note(ctx context.Context, tx outbox.Execer) error {
 				LIMIT 1)
 			WHERE at = ?1 AND outcome = ?2)`
 
-	at, what := c.Since, "trouble"
+	at, kind := c.Since, "trouble"
 	if !c.Ended.IsZero() {
-		at, what = c.Ended, "recovered"
+		at, kind = c.Ended, "recovered"
 	}
-	key, err := json.Marshal(storedKey{Key: c.Key, Topic: c.topic})
+	keyJSON, err := json.Marshal(storedIncidentKey{Key: c.Key, Topic: c.topic})
 	if err != nil {
 		return err
 	}
@@ -144,12 +144,12 @@ func (c Change) Note(ctx context.Context, tx outbox.Execer) error {
 		name = ""
 	}
 
-	_, err = tx.ExecContext(ctx, insert, at.UnixMicro(), what, c.Component+": "+c.Detail, string(key), name)
+	_, err = tx.ExecContext(ctx, insert, at.UnixMicro(), kind, c.Component+": "+c.Detail, string(keyJSON), name)
 	return err
 }
 
 // storedIncidentKey is the JSON in the column outlog_attempts.incident.
-type storedKey struct {
+type storedIncidentKey struct {
 	Key
 	Topic rules.Topic `json:"topic,omitempty"`
 }
@@ -157,13 +157,13 @@ type storedKey struct {
 // ReadOpenIncidents returns the incidents whose latest history entry is a beginning. An incident
 // counts as notified if any notification was sent after that entry. The log must have the current
 // format.
-func ReadOpen(ctx context.Context, q store.Querier) ([]Incident, error) {
-	const entries = `FROM outlog_attempts INDEXED BY outlog_attempts_history WHERE ` + isHistory
+func ReadOpenIncidents(ctx context.Context, q store.Querier) ([]Incident, error) {
+	const fromHistory = `FROM outlog_attempts INDEXED BY outlog_attempts_history WHERE ` + isHistorySQL
 	const query = `
-		SELECT incident, at, error, last < (SELECT coalesce(max(id), 0) ` + entries + ` AND outcome = 'notified')
+		SELECT incident, at, error, last < (SELECT coalesce(max(id), 0) ` + fromHistory + ` AND outcome = 'notified')
 		FROM (
 			SELECT max(id) AS last, incident, at, error, outcome
-			` + entries + ` AND incident <> ''
+			` + fromHistory + ` AND incident <> ''
 			GROUP BY incident)
 		WHERE outcome = 'trouble'
 		ORDER BY last`
@@ -177,7 +177,7 @@ func scanOpenIncident(rows *sql.Rows, incident *Incident) error {
 	if err := rows.Scan(&keyJSON, &since, &incident.Detail, &incident.Notified); err != nil {
 		return err
 	}
-	var stored storedKey
+	var stored storedIncidentKey
 	if err := json.Unmarshal(keyJSON, &stored); err != nil {
 		return err
 	}
@@ -193,37 +193,37 @@ func scanOpenIncident(rows *sql.Rows, incident *Incident) error {
 // CountCrashes counts the processes that have started since a time, and have ended without a clean
 // stop. hasOwner says whether the latest process is still running. Only the last 100 history
 // entries are examined.
-func Deaths(ctx context.Context, db *store.DB, since time.Time, owned bool) (n int, err error) {
-	list, err := ReadHistory(ctx, db, 0, 100)
+func Deaths(ctx context.Context, db *store.DB, since time.Time, hasOwner bool) (crashes int, err error) {
+	entries, err := ReadHistory(ctx, db, 0, 100)
 	if err != nil {
 		return 0, err
 	}
 
 	// The loop goes back in time, so it sees a process's stop before its start.
-	isRunningOrStopped := owned
-	for _, h := range slices.Backward(list) {
-		if h.At.Before(since) {
+	isRunningOrStopped := hasOwner
+	for _, entry := range slices.Backward(entries) {
+		if entry.At.Before(since) {
 			break
 		}
 
-		switch h.What {
+		switch entry.What {
 		case "stopped":
 			isRunningOrStopped = true
 		case "started":
 			if !isRunningOrStopped {
-				n++
+				crashes++
 			}
 			isRunningOrStopped = false
 		}
 	}
-	return n, nil
+	return crashes, nil
 }
 
 // maxEntriesSearched limits how far back in the history a health check searches.
-const searchedEntries = 1000
+const maxEntriesSearched = 1000
 
 // readLastResume returns when an operator last resumed a consumer, or the zero time.
-func lastResume(ctx context.Context, q store.Querier, name string) (time.Time, error) {
+func readLastResume(ctx context.Context, q store.Querier, name string) (time.Time, error) {
 	const query = `
 		SELECT at
 		FROM (
@@ -237,7 +237,7 @@ func lastResume(ctx context.Context, q store.Querier, name string) (time.Time, e
 		LIMIT 1`
 
 	var at int64
-	found, err := store.Found(q.QueryRowContext(ctx, query, name, searchedEntries), &at)
+	found, err := store.Found(q.QueryRowContext(ctx, query, name, maxEntriesSearched), &at)
 	if err != nil {
 		return time.Time{}, err
 	}
@@ -249,7 +249,7 @@ func lastResume(ctx context.Context, q store.Querier, name string) (time.Time, e
 
 // readDowntime returns how long outlog has been stopped since a time. It adds up the periods from
 // each clean stop to the next start. Crashes do not count, because their time is not known.
-func stoppedFor(ctx context.Context, q store.Querier, after time.Time) (time.Duration, error) {
+func readDowntime(ctx context.Context, q store.Querier, since time.Time) (time.Duration, error) {
 	const query = `
 		SELECT coalesce(sum(max(0, next_at - at)), 0)
 		FROM (
@@ -264,6 +264,6 @@ func stoppedFor(ctx context.Context, q store.Querier, after time.Time) (time.Dur
 		WHERE outcome = 'stopped' AND at >= ?1`
 
 	var micros int64
-	err := q.QueryRowContext(ctx, query, after.UnixMicro(), searchedEntries).Scan(&micros)
+	err := q.QueryRowContext(ctx, query, since.UnixMicro(), maxEntriesSearched).Scan(&micros)
 	return time.Duration(micros) * time.Microsecond, err
 }

@@ -15,15 +15,15 @@ import (
 // These values of Key.Kind stand for any of a target's deliverySymptoms: IncidentStall at the level
 // Critical, and incidentLate below it.
 const (
-	Stall = "stall"
-	late  = "late"
+	IncidentStall = "stall"
+	incidentLate  = "late"
 )
 
 var deliverySymptoms = []string{
 	Still,
 	Gone,
-	NoWorker,
-	Hanging,
+	SymptomNoWorker,
+	SymptomHandlerHangs,
 	Retried,
 	Behind,
 }
@@ -41,9 +41,9 @@ func (r Reason) Key() Key {
 
 	_, isConsumer := k.Consumer()
 	if isConsumer && slices.Contains(deliverySymptoms, r.Symptom) {
-		k.Kind = late
+		k.Kind = incidentLate
 		if r.NotReady {
-			k.Kind = Stall
+			k.Kind = IncidentStall
 		}
 	}
 	return k
@@ -78,18 +78,18 @@ type Change struct {
 }
 
 // incidentKey returns the key of the rules.Incident that this history entry belongs to.
-func (e Incident) incident() rules.Key {
-	topic := e.topic
+func (i Incident) incidentKey() rules.Key {
+	topic := i.topic
 	if topic == "" {
-		topic = inferTopic(e.Key)
+		topic = inferTopic(i.Key)
 	}
-	return rules.Key{Stage: e.Component, Name: string(topic)}
+	return rules.Key{Stage: i.Component, Name: string(topic)}
 }
 
 // inferTopic returns the topic of a history entry that an earlier format has stored without one.
 func inferTopic(k Key) rules.Topic {
-	if k.Kind == Stall || k.Kind == late {
-		return rules.Flow
+	if k.Kind == IncidentStall || k.Kind == incidentLate {
+		return rules.FlowTopic
 	}
 
 	for _, kind := range catalogue {
@@ -103,81 +103,81 @@ func inferTopic(k Key) rules.Topic {
 
 // updateOpenEntries brings w.openEntries in line with the incidents of the rules, and returns the
 // entries that have ended or begun. The caller holds w.mu.
-func (w *Watch) updateEntries(shown []Reason, now time.Time) (changes []Change) {
-	var open []Incident
-	reached := map[rules.Key]Level{}
+func (w *Watch) updateOpenEntries(reasons []Reason, now time.Time) (changes []Change) {
+	var openEntries []Incident
+	highestLevel := map[rules.Key]Level{}
 
 	// End the entries whose incidents have ended, and refresh the others.
-	for _, e := range w.entries {
-		k := e.incident()
-		i := w.state.Incidents[k]
-		if !i.Open {
-			changes = append(changes, Change{Incident: e, Ended: now})
+	for _, entry := range w.openEntries {
+		key := entry.incidentKey()
+		incident := w.state.Incidents[key]
+		if !incident.Open {
+			changes = append(changes, Change{Incident: entry, Ended: now})
 			continue
 		}
 
-		_, e.Notified = w.state.Told[k]
-		e.Present = i.Present
-		e.Acknowledged = i.Level == rules.OK
-		e.Restored = e.Restored && !i.Present
-		open = append(open, e)
-		reached[k] = max(reached[k], e.Level)
+		_, entry.Notified = w.state.Told[key]
+		entry.Present = incident.CausePresent
+		entry.Acknowledged = incident.Level == rules.OK
+		entry.Restored = entry.Restored && !incident.CausePresent
+		openEntries = append(openEntries, entry)
+		highestLevel[key] = max(highestLevel[key], entry.Level)
 	}
 
 	// Begin an entry for each incident that has reached a new level. The first reason at that
 	// level describes it.
-	for _, r := range shown {
-		k := r.incident()
-		level := Level(w.state.Incidents[k].Level)
-		if level != r.Level() || level <= reached[k] {
+	for _, reason := range reasons {
+		key := reason.incidentKey()
+		level := Level(w.state.Incidents[key].Level)
+		if level != reason.Level() || level <= highestLevel[key] {
 			continue
 		}
 
-		e := Incident{
-			Key:     r.Key(),
-			Since:   *cmp.Or(r.Since, &now),
-			Detail:  cmp.Or(r.anonymous, r.Detail),
+		entry := Incident{
+			Key:     reason.Key(),
+			Since:   *cmp.Or(reason.Since, &now),
+			Detail:  cmp.Or(reason.redactedDetail, reason.Detail),
 			Present: true,
-			topic:   r.cause().Topic,
+			topic:   reason.cause().Topic,
 		}
-		changes = append(changes, Change{Incident: e})
-		open = append(open, e)
-		reached[k] = e.Level
+		changes = append(changes, Change{Incident: entry})
+		openEntries = append(openEntries, entry)
+		highestLevel[key] = entry.Level
 	}
 
-	w.entries = open
+	w.openEntries = openEntries
 	return changes
 }
 
 // stateFromHistory rebuilds the state of the rules from the history's open entries, for a log that
 // has no saved state. Each incident gets the highest level among its entries.
-func adopt(open []Incident) rules.State {
-	s := rules.State{
+func stateFromHistory(openEntries []Incident) rules.State {
+	state := rules.State{
 		Incidents: map[rules.Key]rules.Incident{},
 		Told:      map[rules.Key]rules.Incident{},
 	}
-	for _, e := range open {
-		k := e.incident()
-		if Level(s.Incidents[k].Level) >= e.Level {
+	for _, entry := range openEntries {
+		key := entry.incidentKey()
+		if Level(state.Incidents[key].Level) >= entry.Level {
 			continue
 		}
 
-		s.Serial++
-		i := rules.Incident{
-			Open:       true,
-			Level:      rules.Level(e.Level),
-			Cause:      e.Kind,
-			Since:      e.Since,
-			Mark:       math.MaxInt64, // The first check lowers it to the head of the log.
-			NeedsProof: e.Kind == Stall,
-			Count:      math.MaxInt32, // The first real count must not look like growth.
-			Serial:     s.Serial,
-			Rises:      1,
+		state.LastSerial++
+		incident := rules.Incident{
+			Open:            true,
+			Level:           rules.Level(entry.Level),
+			Cause:           entry.Kind,
+			Since:           entry.Since,
+			AffectedThrough: math.MaxInt64, // The first check lowers it to the head of the log.
+			NeedsSuccess:    entry.Kind == IncidentStall,
+			Count:           math.MaxInt32, // The first real count must not look like growth.
+			Serial:          state.LastSerial,
+			Occurrences:     1,
 		}
-		s.Incidents[k] = i
-		if e.Notified {
-			s.Told[k] = i
+		state.Incidents[key] = incident
+		if entry.Notified {
+			state.Told[key] = incident
 		}
 	}
-	return s
+	return state
 }

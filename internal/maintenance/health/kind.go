@@ -14,20 +14,20 @@ type Kind struct {
 	cause         rules.Cause
 
 	// The options noteAtFirst, warningSeverity, routine and hung set these fields.
-	noteAtFirst bool
-	mild        bool
-	routine     bool
-	hung        bool
+	startsAsNote       bool
+	hasWarningSeverity bool
+	isRoutine          bool
+	meansHung          bool
 }
 
 // catalogue has all kinds, in the order of their definition.
 var catalogue []*Kind
 
 // kindForCause adds a kind to the catalogue. Several kinds may describe the same cause.
-func wording(name, symptom string, cause rules.Cause, traits ...func(*Kind)) *Kind {
+func kindForCause(name, symptom string, cause rules.Cause, options ...func(*Kind)) *Kind {
 	k := &Kind{name: name, symptom: symptom, cause: cause}
-	for _, trait := range traits {
-		trait(k)
+	for _, apply := range options {
+		apply(k)
 	}
 	catalogue = append(catalogue, k)
 	return k
@@ -35,47 +35,47 @@ func wording(name, symptom string, cause rules.Cause, traits ...func(*Kind)) *Ki
 
 // fault defines a kind that opens an incident. The incident's topic is the symptom, unless an option
 // sets another.
-func fault(name, symptom string, level Level, traits ...func(*Kind)) *Kind {
+func fault(name, symptom string, level Level, options ...func(*Kind)) *Kind {
 	cause := rules.Cause{Name: name, Topic: rules.Topic(symptom), Level: rules.Level(level)}
-	return wording(name, symptom, cause, traits...)
+	return kindForCause(name, symptom, cause, options...)
 }
 
 // finding defines a kind that is only displayed, and opens no incident.
-func finding(name, symptom string, level Level, traits ...func(*Kind)) *Kind {
-	return wording(name, symptom, rules.Cause{Name: name, Level: rules.Level(level)}, traits...)
+func finding(name, symptom string, level Level, options ...func(*Kind)) *Kind {
+	return kindForCause(name, symptom, rules.Cause{Name: name, Level: rules.Level(level)}, options...)
 }
 
 // note defines a finding that needs no attention.
-func note(name, symptom string, traits ...func(*Kind)) *Kind {
-	return finding(name, symptom, OK, traits...)
+func note(name, symptom string, options ...func(*Kind)) *Kind {
+	return finding(name, symptom, OK, options...)
 }
 
 // The following functions are the options of a kind.
 
 // flowTopic makes the kind part of its stage's incident about the flow of events.
-func flow(k *Kind) { k.cause.Topic = rules.Flow }
+func flowTopic(k *Kind) { k.cause.Topic = rules.FlowTopic }
 
 // diskSpaceTopic makes the kind part of the incident about disk space.
-func room(k *Kind) { k.cause.Topic = rules.Room }
+func diskSpaceTopic(k *Kind) { k.cause.Topic = rules.DiskSpaceTopic }
 
 // needsSuccess keeps the incident open until the stage has had a success.
-func needsProof(k *Kind) { k.cause.Proof = true }
+func needsSuccess(k *Kind) { k.cause.NeedsSuccess = true }
 
 // noteAtFirst shows the reason as a note until its cause is visible, instead of hiding it.
-func noteAtFirst(k *Kind) { k.noteAtFirst = true }
+func noteAtFirst(k *Kind) { k.startsAsNote = true }
 
 // warningSeverity gives the reason the severity Warning at any level.
-func mild(k *Kind) { k.mild = true }
+func warningSeverity(k *Kind) { k.hasWarningSeverity = true }
 
 // routine keeps the reason out of the service's log, because it is normal at a first start.
-func routine(k *Kind) { k.routine = true }
+func routine(k *Kind) { k.isRoutine = true }
 
 // hung means that outlog itself makes no progress, so that a restart may help; see Watch.Hung.
-func hung(k *Kind) { k.hung = true }
+func hung(k *Kind) { k.meansHung = true }
 
 // after sets how long the cause must hold before it is visible.
 func after(d time.Duration) func(*Kind) {
-	return func(k *Kind) { k.cause.After = d }
+	return func(k *Kind) { k.cause.VisibleAfter = d }
 }
 
 // Reason returns a reason of this kind. Its Since will be the time of the first check that finds it.
@@ -93,7 +93,7 @@ func (k *Kind) OfSince(component string, since time.Time, detail, advice string)
 		Advice:    advice,
 		kind:      k,
 	}
-	return r.at(Level(k.cause.Level))
+	return r.withLevel(Level(k.cause.Level))
 }
 
 // Is reports whether a reason has this kind.
@@ -101,14 +101,14 @@ func (k *Kind) Is(r Reason) bool { return r.kind == k }
 
 // withLevel returns a copy of r at the given level. It sets the three fields from which Reason.Level
 // derives the level.
-func (r Reason) at(level Level) Reason {
+func (r Reason) withLevel(level Level) Reason {
 	r.Severity = Problem
-	if level == OK || r.kind.mild {
+	if level == OK || r.kind.hasWarningSeverity {
 		r.Severity = Warning
 	}
 
 	r.NotReady = level == Critical
-	r.Lasting = level == Degraded && r.kind.mild
+	r.Lasting = level == Degraded && r.kind.hasWarningSeverity
 	return r
 }
 
@@ -125,19 +125,19 @@ func (r Reason) cause() rules.Cause {
 	}
 }
 
-// timer returns the key of the reason's timer.
-func (r Reason) timer() rules.Key { return rules.Key{Stage: r.Component, Name: r.cause().Name} }
+// timerKey returns the key of the reason's timer.
+func (r Reason) timerKey() rules.Key { return rules.Key{Stage: r.Component, Name: r.cause().Name} }
 
-// incident returns the key of the incident that the reason belongs to.
-func (r Reason) incident() rules.Key {
+// incidentKey returns the key of the incident that the reason belongs to.
+func (r Reason) incidentKey() rules.Key {
 	return rules.Key{Stage: r.Component, Name: string(r.cause().Topic)}
 }
 
 // KindNames returns the name of each reason's kind, or "" if it has none. A service sends these names
 // separately, because the JSON of a Reason does not include them.
-func KindNames(list []Reason) []string {
-	names := make([]string, len(list))
-	for i, r := range list {
+func KindNames(reasons []Reason) []string {
+	names := make([]string, len(reasons))
+	for i, r := range reasons {
 		if r.kind != nil {
 			names[i] = r.kind.name
 		}
@@ -147,11 +147,11 @@ func KindNames(list []Reason) []string {
 
 // SetKinds restores the kinds of reasons that were decoded from JSON, given the result of KindNames.
 // An older service sends no names, which leaves the kinds unset.
-func SetKinds(list []Reason, names []string) {
-	for i := range min(len(list), len(names)) {
-		at := slices.IndexFunc(catalogue, func(k *Kind) bool { return k.name == names[i] })
-		if at >= 0 {
-			list[i].kind = catalogue[at]
+func SetKinds(reasons []Reason, names []string) {
+	for i := range min(len(reasons), len(names)) {
+		index := slices.IndexFunc(catalogue, func(k *Kind) bool { return k.name == names[i] })
+		if index >= 0 {
+			reasons[i].kind = catalogue[index]
 		}
 	}
 }
@@ -159,9 +159,9 @@ func SetKinds(list []Reason, names []string) {
 // LegacyReason returns a reason for a problem that a service of the first release has reported. That
 // service sends only a sentence for each critical problem, so the kind is guessed from the component.
 func FromSentence(component, detail string) Reason {
-	kinds := map[string]*Kind{
+	kindByComponent := map[string]*Kind{
 		DatabaseStage: WritesFail,
-		DiskStage:     BudgetSpent,
+		DiskStage:     BudgetExhausted,
 		LinkStage:     CollectingFails,
 		BrokerStage:   BrokerDown,
 		RelayStage:    RelayBlocked,
@@ -169,8 +169,8 @@ func FromSentence(component, detail string) Reason {
 		StreamStage:   RelayBlocked,
 	}
 
-	kind, known := kinds[component]
-	if !known {
+	kind, ok := kindByComponent[component]
+	if !ok {
 		kind = ReceiverFails
 	}
 	return kind.Of(component, detail, "look at the service's log")
@@ -178,8 +178,8 @@ func FromSentence(component, detail string) Reason {
 
 // IsRenewalOverdue reports whether a certificate or credential expires within a week, or within a
 // tenth of its lifetime if that is shorter. validFrom is zero if it is not known.
-func RenewalOverdue(from, to, now time.Time) bool {
+func RenewalOverdue(validFrom, expiresAt, now time.Time) bool {
 	const week = 7 * 24 * time.Hour
-	lifetime := to.Sub(from)
-	return to.Sub(now) < min(week, lifetime/10)
+	lifetime := expiresAt.Sub(validFrom)
+	return expiresAt.Sub(now) < min(week, lifetime/10)
 }

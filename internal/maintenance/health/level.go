@@ -28,17 +28,17 @@ func (r Reason) Level() Level {
 }
 
 // LevelOf returns the worst level in a list.
-func LevelOf(list []Reason) Level {
+func LevelOf(reasons []Reason) Level {
 	worst := OK
-	for _, r := range list {
+	for _, r := range reasons {
 		worst = max(worst, r.Level())
 	}
 	return worst
 }
 
 // NeedingAttention returns the reasons whose level is not OK.
-func Urgent(list []Reason) []Reason {
-	return slices.DeleteFunc(slices.Clone(list), func(r Reason) bool { return r.Level() == OK })
+func Urgent(reasons []Reason) []Reason {
+	return slices.DeleteFunc(slices.Clone(reasons), func(r Reason) bool { return r.Level() == OK })
 }
 
 // LevelLabel returns the label that is printed before a reason. WARNING and CRITICAL are the words

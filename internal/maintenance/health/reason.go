@@ -35,9 +35,9 @@ type Reason struct {
 	// last. Failing deliveries get it after five minutes.
 	Lasting bool `json:"lasting,omitempty"`
 
-	kind      *Kind  // It is nil if another program has created the reason.
-	anonymous string // It is Detail without the aggregate id, or "" if Detail has none.
-	response  string // See ResponseOf.
+	kind           *Kind  // It is nil if another program has created the reason.
+	redactedDetail string // It is Detail without the aggregate id, or "" if Detail has none.
+	response       string // See ResponseOf.
 }
 
 // ResponseOf returns the receiver's response for the event that a reason mentions, or "". The
@@ -54,31 +54,31 @@ func (r Reason) String() string {
 }
 
 // NotReadyMessages returns a sentence for each reason that makes the node not ready.
-func Sentences(list []Reason) []string {
-	var s []string
-	for _, r := range list {
+func Sentences(reasons []Reason) []string {
+	var messages []string
+	for _, r := range reasons {
 		if r.NotReady {
-			s = append(s, r.String())
+			messages = append(messages, r.String())
 		}
 	}
-	return s
+	return messages
 }
 
-// key identifies a reason across checks.
-type key struct{ component, symptom string }
+// reasonID identifies a reason across checks.
+type reasonID struct{ component, symptom string }
 
-func (r Reason) key() key { return key{r.Component, r.Symptom} }
+func (r Reason) id() reasonID { return reasonID{r.Component, r.Symptom} }
 
 // SortAndDeduplicate sorts reasons in place, with the worst level first. Of several reasons with the
 // same component and symptom, it keeps only the first.
-func Sort(l []Reason) []Reason {
-	slices.SortStableFunc(l, func(a, b Reason) int { return cmp.Compare(b.Level(), a.Level()) })
+func SortAndDeduplicate(reasons []Reason) []Reason {
+	slices.SortStableFunc(reasons, func(a, b Reason) int { return cmp.Compare(b.Level(), a.Level()) })
 
-	seen := map[key]bool{}
-	return slices.DeleteFunc(l, func(r Reason) bool {
-		again := seen[r.key()]
-		seen[r.key()] = true
-		return again
+	seen := map[reasonID]bool{}
+	return slices.DeleteFunc(reasons, func(r Reason) bool {
+		isDuplicate := seen[r.id()]
+		seen[r.id()] = true
+		return isDuplicate
 	})
 }
 

@@ -11,110 +11,110 @@ import (
 )
 
 // reportRelays reports on the broker, the relay or mirror, and the link to headquarters.
-func (f *Facts) reportRelays(r *Report) {
+func (f *Facts) reportRelays(report *Report) {
 	stage := RelayStage
 	if f.Relay.Mirror {
 		stage = MirrorStage
 	}
 
 	if f.Broker != "" {
-		r.Add(BrokerDown.Of(BrokerStage, f.Broker,
+		report.Add(BrokerDown.Of(BrokerStage, f.Broker,
 			"local deliveries continue; search the service's log for errors of the NATS server"))
-		r.Untried(stage)
-		r.Untried(StreamStage)
+		report.Untried(stage)
+		report.Untried(StreamStage)
 	} else {
-		f.reportPublishing(r, stage)
+		f.reportPublishing(report, stage)
 	}
 
 	if risk := f.Relay.Risk; risk != "" {
 		advice := "outlog keeps publishing; unless this is intended, " +
 			"correct the setting or permission on the NATS server, and restart outlog"
-		r.Add(StreamLossy.Of(StreamStage, risk, advice))
+		report.Add(StreamLossy.Of(StreamStage, risk, advice))
 	}
-	r.Add(setAside(stage, parked.Relay, f.Relay.Backlog, !f.Stopped, f.Now)...)
+	report.Add(failedEventReasons(stage, parked.Relay, f.Relay.Backlog, !f.Stopped, f.Now)...)
 
 	if f.Upstream.Token > 0 {
-		f.reportLink(r)
+		f.reportUpstream(report)
 	}
 }
 
 // ruleFacts returns the input for the rules that is the same for all kinds of relay.
-func (p RelayFacts) flow(head int64, now time.Time) rules.Facts {
-	f := rules.Facts{
-		Done:       p.Position,
+func (r RelayFacts) ruleFacts(head int64, now time.Time) rules.Facts {
+	facts := rules.Facts{
+		Done:       r.Position,
 		Head:       head,
-		Failing:    p.Failing,
-		FailingFor: failingFor(p.Backlog, now),
-		Aside:      p.Dead,
-		Removed:    p.Gone,
+		Failing:    r.Failing,
+		FailingFor: failingFor(r.Backlog, now),
+		Aside:      r.Dead,
+		Removed:    r.Gone,
 	}
 
-	hasUnreadEvents := p.Exists() && !p.Mirror && head > p.Position
+	hasUnreadEvents := r.Exists() && !r.Mirror && head > r.Position
 	if hasUnreadEvents {
-		f.Floor = p.Position + 1
-		f.Unread = p.Position + 1
+		facts.FirstUndelivered = r.Position + 1
+		facts.FirstUnread = r.Position + 1
 	}
-	if p.Retried != nil {
-		f.Floor = p.Retried.Position
+	if r.Retried != nil {
+		facts.FirstUndelivered = r.Retried.Position
 	}
-	return f
+	return facts
 }
 
 // reportPublishing reports on the relay or mirror while the broker is up.
-func (f *Facts) reportPublishing(r *Report, stage string) {
-	p := f.Relay
-	facts := p.flow(f.Head, f.Now)
+func (f *Facts) reportPublishing(report *Report, stage string) {
+	relay := f.Relay
+	facts := relay.ruleFacts(f.Head, f.Now)
 
-	if since := p.Outage.Since; !since.IsZero() {
+	if since := relay.Outage.Since; !since.IsZero() {
 		advice := "it resumes by itself when the cause ends"
-		if p.NeedsPerson {
+		if relay.NeedsPerson {
 			advice = "this needs your decision: `outlog reconcile --dry-run` shows how stream and log differ"
 		}
-		detail := fmt.Sprintf("blocked for %s: %s", human.Duration(f.Now.Sub(since)), p.Outage.Why)
-		r.Add(RelayBlocked.OfSince(stage, since, detail, advice))
-	} else if p.Waits > 0 {
+		detail := fmt.Sprintf("blocked for %s: %s", human.Duration(f.Now.Sub(since)), relay.Outage.Why)
+		report.Add(RelayBlocked.OfSince(stage, since, detail, advice))
+	} else if relay.Waits > 0 {
 		// The rules hide this reason until the cursor has not moved for rules.StallTimeout.
-		facts.Waiting = p.Position + 1
+		facts.OldestWaitingID = relay.Position + 1
 		detail := fmt.Sprintf("nothing was published for %s, and the oldest event has waited for %s",
-			human.Duration(p.Still), human.Duration(p.Waits))
-		r.Add(RelayStands.Of(stage, detail, adviceRestart))
+			human.Duration(relay.Still), human.Duration(relay.Waits))
+		report.Add(RelayStalled.Of(stage, detail, adviceRestart))
 	}
-	r.Flow(stage, facts)
+	report.Flow(stage, facts)
 
 	if outage := f.Source; !outage.Since.IsZero() {
 		detail := "events are read from the log without it: " + outage.Why
 		advice := "deliveries continue, more slowly; check with `" + platform.ByShell("ls -lR", "icacls /t") +
 			"` whether files in jetstream/ belong to another user"
-		r.Add(StreamUnread.OfSince(StreamStage, outage.Since, detail, advice))
+		report.Add(StreamUnreadable.OfSince(StreamStage, outage.Since, detail, advice))
 	}
 }
 
 // reportUpstream reports on the relay to headquarters. It never counts as stalled, because a site
 // keeps working offline.
-func (f *Facts) reportLink(r *Report) {
-	u := f.Upstream
-	facts := u.flow(f.Head, f.Now)
-	facts.Done = u.Answers
-	facts.Patient = true
-	r.Flow(LinkStage, facts)
+func (f *Facts) reportUpstream(report *Report) {
+	upstream := f.Upstream
+	facts := upstream.ruleFacts(f.Head, f.Now)
+	facts.Done = upstream.Answers
+	facts.MayStall = true
+	report.Flow(LinkStage, facts)
 
-	since := u.Outage.Since
+	since := upstream.Outage.Since
 	hasOutage := !since.IsZero()
 	switch {
-	case u.Gone:
+	case upstream.Gone:
 		detail := "this node is no longer a site, and events stay in the log for headquarters"
 		advice := "start it with its join or upstream settings again; or stop it, and " +
 			"`outlog targets remove " + human.ShellQuote(parked.Upstream) + "` forgets headquarters"
-		r.Add(SiteDisowned.Of(LinkStage, detail, advice))
-	case hasOutage && u.NeedsPerson:
+		report.Add(NoLongerASite.Of(LinkStage, detail, advice))
+	case hasOutage && upstream.NeedsPerson:
 		advice := "events wait in the log; put the new token into the site's token file, or restart the site with it"
-		r.Add(SiteLockedOut.OfSince(LinkStage, since, u.Outage.Why, advice))
+		report.Add(SiteLockedOut.OfSince(LinkStage, since, upstream.Outage.Why, advice))
 	case hasOutage:
-		detail := fmt.Sprintf("not reached for %s: %s", human.Duration(f.Now.Sub(since)), u.Outage.Why)
+		detail := fmt.Sprintf("not reached for %s: %s", human.Duration(f.Now.Sub(since)), upstream.Outage.Why)
 		advice := "events wait in the log, and are sent automatically once the cause ends"
-		r.Add(SiteOffline.OfSince(LinkStage, since, detail, advice))
+		report.Add(SiteOffline.OfSince(LinkStage, since, detail, advice))
 	}
 
-	isRunning := !u.Gone && !f.Stopped
-	r.Add(setAside(LinkStage, parked.Upstream, u.Backlog, isRunning, f.Now)...)
+	isRunning := !upstream.Gone && !f.Stopped
+	report.Add(failedEventReasons(LinkStage, parked.Upstream, upstream.Backlog, isRunning, f.Now)...)
 }

@@ -19,59 +19,59 @@ import (
 
 const (
 	// saveTimeout keeps a blocked write from delaying a health check or a shutdown.
-	saveWithin = time.Second
+	saveTimeout = time.Second
 	// maxPendingEntries limits the history entries that queue up while the database cannot be
 	// written. Further entries are dropped.
-	keptEntries = 100
+	maxPendingEntries = 100
 )
 
 // entryWriter writes one history entry.
-type entry func(context.Context, outbox.Execer) error
+type entryWriter func(context.Context, outbox.Execer) error
 
 // saveState holds what a Watch has yet to write, and what it wrote last. Watch.mu protects it.
-type unsaved struct {
+type saveState struct {
 	// mu lets only one Save run at a time. Lock it before Watch.mu.
-	writing sync.Mutex
+	mu sync.Mutex
 
-	entries []entry
+	pendingEntries []entryWriter
 
 	// notified is saved instead of State.Notified. It does not reflect skipped messages, so that
 	// the next process offers them again.
-	heard map[rules.Key]rules.Incident
+	notified map[rules.Key]rules.Incident
 
-	saved   rules.State
-	savedAt time.Duration
+	lastSaved    rules.State
+	uptimeAtSave time.Duration
 }
 
-func (u *unsaved) add(e entry) {
-	if len(u.entries) < keptEntries {
-		u.entries = append(u.entries, e)
+func (s *saveState) enqueue(entry entryWriter) {
+	if len(s.pendingEntries) < maxPendingEntries {
+		s.pendingEntries = append(s.pendingEntries, entry)
 	}
 }
 
 // enqueueText queues a history entry that belongs to no incident.
-func (u *unsaved) addNote(at time.Time, what, detail string) {
-	u.add(func(ctx context.Context, tx outbox.Execer) error {
-		return Note(ctx, tx, at, what, detail)
+func (s *saveState) enqueueText(at time.Time, kind, detail string) {
+	s.enqueue(func(ctx context.Context, tx outbox.Execer) error {
+		return Note(ctx, tx, at, kind, detail)
 	})
 }
 
 // ReadSavedState returns the saved state of the rules. found is false if the log has no saved state,
 // or if that state cannot be decoded.
-func ReadSaved(ctx context.Context, q store.Querier) (s rules.State, found bool, err error) {
+func ReadSaved(ctx context.Context, q store.Querier) (state rules.State, found bool, err error) {
 	var text []byte
 	found, err = store.Found(q.QueryRowContext(ctx, `SELECT state FROM outlog_health`), &text)
 	if err != nil {
-		return s, false, fmt.Errorf("read the saved health: %w", err)
+		return state, false, fmt.Errorf("read the saved health: %w", err)
 	}
 	if !found {
 		return rules.State{}, false, nil
 	}
 
-	if err := json.Unmarshal(text, &s); err != nil {
+	if err := json.Unmarshal(text, &state); err != nil {
 		return rules.State{}, false, nil
 	}
-	return s, true, nil
+	return state, true, nil
 }
 
 // Start loads the saved state into w, queues the history entry "started", and returns the open
@@ -79,43 +79,43 @@ func ReadSaved(ctx context.Context, q store.Querier) (s rules.State, found bool,
 func Start(ctx context.Context, db *store.DB, w *Watch) ([]Incident, error) {
 	// The read ignores cancellation. Otherwise a shutdown at this moment would replace the saved
 	// state by an empty one.
-	saved, open, err := readStart(context.WithoutCancel(ctx), private.Reader(db))
+	state, openIncidents, err := readInitialState(context.WithoutCancel(ctx), private.Reader(db))
 
 	w.mu.Lock()
-	w.state = saved
-	w.unsaved.saved = saved
-	w.unsaved.heard = saved.Told
-	w.unsaved.addNote(db.Now(), "started", fmt.Sprintf("pid %d", os.Getpid()))
+	w.state = state
+	w.save.lastSaved = state
+	w.save.notified = state.Told
+	w.save.enqueueText(db.Now(), "started", fmt.Sprintf("pid %d", os.Getpid()))
 	w.mu.Unlock()
 
-	w.Begin(time.Now(), open)
-	return open, err
+	w.Begin(time.Now(), openIncidents)
+	return openIncidents, err
 }
 
 // readInitialState returns the saved state and the open incidents. If there is no saved state, it
 // rebuilds one from the history.
-func readStart(ctx context.Context, q store.Querier) (rules.State, []Incident, error) {
-	open, err := ReadOpen(ctx, q)
+func readInitialState(ctx context.Context, q store.Querier) (rules.State, []Incident, error) {
+	openIncidents, err := ReadOpenIncidents(ctx, q)
 	if err != nil {
 		return rules.State{}, nil, err
 	}
-	saved, found, err := ReadSaved(ctx, q)
+	state, found, err := ReadSaved(ctx, q)
 	if err != nil {
-		return saved, open, err
+		return state, openIncidents, err
 	}
 	if found {
-		return saved, open, nil
+		return state, openIncidents, nil
 	}
 
-	saved = adopt(open)
-	unwell, err := lastMessageWasBad(ctx, q)
+	state = stateFromHistory(openIncidents)
+	wasAlarm, err := lastMessageWasAlarm(ctx, q)
 	if err != nil {
-		return saved, open, err
+		return state, openIncidents, err
 	}
-	if unwell && len(saved.Told) == 0 {
-		saved.Told[earlierTrouble] = rules.Incident{} // The recipient still waits for an all-clear.
+	if wasAlarm && len(state.Told) == 0 {
+		state.Told[earlierAlarmKey] = rules.Incident{} // The recipient still waits for an all-clear.
 	}
-	return saved, open, nil
+	return state, openIncidents, nil
 }
 
 // Stop ends the regular checks, and queues the history entry "stopped". Without that entry, the
@@ -125,28 +125,28 @@ func Stop(db *store.DB, w *Watch) {
 
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	w.unsaved.addNote(db.Now(), "stopped", fmt.Sprintf("pid %d", os.Getpid()))
+	w.save.enqueueText(db.Now(), "stopped", fmt.Sprintf("pid %d", os.Getpid()))
 }
 
 // Save writes the queued history entries and the state of the rules, unless nothing needs saving.
 // After an error, the next call tries again.
 func Save(ctx context.Context, db *store.DB, w *Watch) error {
-	u := &w.unsaved
-	u.writing.Lock()
-	defer u.writing.Unlock()
+	save := &w.save
+	save.mu.Lock()
+	defer save.mu.Unlock()
 
 	w.mu.Lock()
-	entries := u.entries
-	life := w.life
+	entries := save.pendingEntries
+	uptime := w.uptime
 	state := w.state
-	state.Told = u.heard
-	needed := len(entries) > 0 || state.NeedsSaving(u.saved, life-u.savedAt, life)
+	state.Told = save.notified
+	needsSaving := len(entries) > 0 || state.NeedsSaving(save.lastSaved, uptime-save.uptimeAtSave, uptime)
 	w.mu.Unlock()
-	if !needed {
+	if !needsSaving {
 		return nil
 	}
 
-	text, err := json.Marshal(state)
+	stateJSON, err := json.Marshal(state)
 	if err != nil {
 		return err
 	}
@@ -156,7 +156,7 @@ func Save(ctx context.Context, db *store.DB, w *Watch) error {
 				return err
 			}
 		}
-		_, err := tx.ExecContext(ctx, `INSERT OR REPLACE INTO outlog_health (id, state) VALUES (1, ?)`, string(text))
+		_, err := tx.ExecContext(ctx, `INSERT OR REPLACE INTO outlog_health (id, state) VALUES (1, ?)`, string(stateJSON))
 		return err
 	})
 	if err != nil {
@@ -165,26 +165,26 @@ func Save(ctx context.Context, db *store.DB, w *Watch) error {
 
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	u.entries = u.entries[len(entries):] // More may have been queued during the write.
-	u.saved = state
-	u.savedAt = life
+	save.pendingEntries = save.pendingEntries[len(entries):] // More may have been queued during the write.
+	save.lastSaved = state
+	save.uptimeAtSave = uptime
 	return nil
 }
 
 // UpdateWithTimeout runs a transaction for the health checks, even if ctx has ended. It returns after
 // saveTimeout at the latest, also when another callback of the same group commit hangs. So the
 // transaction may still commit after an error.
-func Write(ctx context.Context, db *store.DB, do func(context.Context, *store.Tx) error) error {
-	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), saveWithin)
+func Write(ctx context.Context, db *store.DB, change func(context.Context, *store.Tx) error) error {
+	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), saveTimeout)
 	defer cancel()
 
-	written := make(chan error, 1)
+	result := make(chan error, 1)
 	go func() {
-		written <- db.UpdateLazy(ctx, func(tx *store.Tx) error { return do(ctx, tx) })
+		result <- db.UpdateLazy(ctx, func(tx *store.Tx) error { return change(ctx, tx) })
 	}()
 
 	select {
-	case err := <-written:
+	case err := <-result:
 		return err
 	case <-ctx.Done():
 		return ctx.Err()

@@ -15,36 +15,36 @@ import (
 
 // readSilentSince returns when a target last had a new event, if that is longer ago than SilentAfter.
 // Otherwise it returns the zero time. c.Pending.Delay must have been read.
-func (c *ConsumerFacts) readSilence(ctx context.Context, q store.Querier, now time.Time) (time.Time, error) {
-	if c.SilentAfter == 0 || now.Sub(c.lastSuccess(now)) <= c.SilentAfter {
+func (c *ConsumerFacts) readSilentSince(ctx context.Context, q store.Querier, now time.Time) (time.Time, error) {
+	if c.SilentAfter == 0 || now.Sub(c.lastSuccessAt(now)) <= c.SilentAfter {
 		return time.Time{}, nil
 	}
 
 	// A waiting event ends the silence. But it must have waited for ConfirmTime, because an event
 	// that the target's `when` filters out also waits for a moment.
-	settled := now.Add(-rules.Confirm)
+	cutoff := now.Add(-rules.ConfirmTime)
 	unreadSince := c.Waits.Delay.UnreadSince
-	if !unreadSince.IsZero() && !unreadSince.After(settled) {
+	if !unreadSince.IsZero() && !unreadSince.After(cutoff) {
 		return time.Time{}, nil
 	}
 
-	since, err := c.readLastActivity(ctx, q, settled, now)
+	lastActivity, err := c.readLastActivity(ctx, q, cutoff, now)
 	if err != nil {
 		return time.Time{}, err
 	}
-	if now.Sub(since) <= c.SilentAfter {
+	if now.Sub(lastActivity) <= c.SilentAfter {
 		return time.Time{}, nil
 	}
 
 	// The time in which outlog was stopped does not count as silence.
-	stopped, err := stoppedFor(ctx, q, since)
+	downtime, err := readDowntime(ctx, q, lastActivity)
 	if err != nil {
 		return time.Time{}, err
 	}
-	if now.Sub(since)-stopped <= c.SilentAfter {
+	if now.Sub(lastActivity)-downtime <= c.SilentAfter {
 		return time.Time{}, nil
 	}
-	return since, nil
+	return lastActivity, nil
 }
 
 // readLastActivity returns the latest time at which the target is known to have had a new event.
@@ -67,13 +67,13 @@ func (c *ConsumerFacts) readLastActivity(
 	if c.Failing != 0 {
 		lastAttempt = progress.SucceededAt
 	}
-	return slices.MaxFunc([]time.Time{lastArrival, lastAttempt, c.lastSuccess(now)}, time.Time.Compare), nil
+	return slices.MaxFunc([]time.Time{lastArrival, lastAttempt, c.lastSuccessAt(now)}, time.Time.Compare), nil
 }
 
 // silentReason describes a target that has had no new event for longer than SilentAfter.
-func (c *ConsumerFacts) silent(now time.Time) Reason {
+func (c *ConsumerFacts) silentReason(now time.Time) Reason {
 	detail := fmt.Sprintf("%s has had no new event since %s",
-		human.Printable(c.Name), clock(c.Waits.SilentSince, now))
+		human.Printable(c.Name), formatTime(c.Waits.SilentSince, now))
 	advice := "check that the application still writes its events, " +
 		"and compare the target's types and when with `outlog events`; " +
 		"if " + human.Duration(c.SilentAfter) + " without an event is normal, raise the target's silent_after"

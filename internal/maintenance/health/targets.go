@@ -9,35 +9,35 @@ import (
 )
 
 // ruleFacts returns the input for the rules about a target or consumer.
-func (c *ConsumerFacts) flow(head int64, now time.Time) rules.Facts {
-	w := c.Waits
-	f := rules.Facts{
-		Done:       c.done,
-		Fresh:      int64(len(w.Recent)),
-		Stuck:      w.Stuck,
-		Failing:    c.Failing,
-		FailingFor: failingFor(c.Backlog, now),
-		Lasting:    w.Lasting,
-		Aside:      c.Dead,
-		Retrying:   w.Delay.Redriven,
-		Age:        c.sinceResume(w.Delay.Age, now),
-		Floor:      w.Delay.Floor,
-		Unread:     w.Delay.Unread,
-		Head:       head,
-		Grace:      c.Interval,
-		MaxDelay:   c.MaxDelay,
-		Paused:     c.Paused,
-		Removed:    c.Live == nil,
-		Patient:    c.Patient,
+func (c *ConsumerFacts) ruleFacts(head int64, now time.Time) rules.Facts {
+	pending := c.Waits
+	facts := rules.Facts{
+		Done:                   c.successes,
+		NewlyFailingAggregates: int64(len(pending.NewFailureTimes)),
+		Stuck:                  pending.Stuck,
+		Failing:                c.Failing,
+		FailingFor:             failingFor(c.Backlog, now),
+		LongFailing:            pending.LongFailing,
+		Aside:                  c.Dead,
+		Redriving:              pending.Delay.Redriven,
+		OldestAge:              c.waitSinceResume(pending.Delay.Age, now),
+		FirstUndelivered:       pending.Delay.FirstUndelivered,
+		FirstUnread:            pending.Delay.FirstUnread,
+		Head:                   head,
+		Grace:                  c.Interval,
+		MaxDelay:               c.MaxDelay,
+		Paused:                 c.Paused,
+		Removed:                c.Live == nil,
+		MayStall:               c.Patient,
 	}
-	if c.isLateForItsTurn(now) {
-		f.Late = w.Unread
+	if c.isFirstAttemptLate(now) {
+		facts.Late = pending.Unread
 	}
 
 	if c.Live != nil {
-		c.addLiveFacts(&f)
+		c.addLiveFacts(&facts)
 	}
-	return f
+	return facts
 }
 
 // addLiveFacts adds the facts that only the running consumer knows.
@@ -54,77 +54,77 @@ func (c *ConsumerFacts) addLiveFacts(facts *rules.Facts) {
 	waitingSince := c.Waits.Untried
 	isBackingOff := !live.PausedSince.IsZero()
 	isIdle := live.Running == 0 && !live.Throttled && !isBackingOff
-	if isIdle && !c.Waits.Overdue.IsZero() {
-		waitingSince = earlierOf(waitingSince, c.Waits.Overdue)
+	if isIdle && !c.Waits.RetryOverdueSince.IsZero() {
+		waitingSince = earlierOf(waitingSince, c.Waits.RetryOverdueSince)
 	}
 	if !waitingSince.IsZero() {
-		facts.Waiting = max(1, waitingSince.UnixMicro()) // Zero would mean that no event waits.
+		facts.OldestWaitingID = max(1, waitingSince.UnixMicro()) // Zero would mean that no event waits.
 	}
 
-	facts.Refused = (live.Down || c.Waits.WasDown) && c.Failing > 0
-	facts.Failed = c.lastFailure() != "" || live.Overdue
+	facts.ReceiverDown = (live.Down || c.Waits.WasDownBeforeStart) && c.Failing > 0
+	facts.LastAttemptFailed = c.lastFailure() != "" || live.Overdue
 
 	// Unless attempts fail, waiting for a rate limit or for a running attempt is no stall.
-	if !facts.Failed {
+	if !facts.LastAttemptFailed {
 		batchInterval := c.Interval * time.Duration(c.Batch)
 		facts.Grace = max(facts.Grace, batchInterval, c.Waits.Progress.SendInterval, live.HandlingFor)
 	}
 }
 
 // isFirstAttemptLate reports whether an event has waited longer than MaxDelay for its first attempt.
-func (c *ConsumerFacts) isLateForItsTurn(now time.Time) bool {
+func (c *ConsumerFacts) isFirstAttemptLate(now time.Time) bool {
 	since := c.Waits.Delay.UnreadSince
-	return c.MaxDelay > 0 && !since.IsZero() && c.sinceResume(now.Sub(since), now) > c.MaxDelay
+	return c.MaxDelay > 0 && !since.IsZero() && c.waitSinceResume(now.Sub(since), now) > c.MaxDelay
 }
 
 // waitSinceResume returns the part of a wait that has passed since the last resume. It ignores a
 // resume that is dated in the future, because the clock has been set back since.
-func (c *ConsumerFacts) sinceResume(wait time.Duration, now time.Time) time.Duration {
-	if c.Waits.Resumed.After(now.Add(clockSlack)) {
+func (c *ConsumerFacts) waitSinceResume(wait time.Duration, now time.Time) time.Duration {
+	if c.Waits.ResumedAt.After(now.Add(clockTolerance)) {
 		return wait
 	}
-	return min(wait, now.Sub(c.Waits.Resumed))
+	return min(wait, now.Sub(c.Waits.ResumedAt))
 }
 
-// report adds the facts and the reasons of a target or consumer.
-func (c *ConsumerFacts) report(r *Report, f *Facts, s rules.State, writesFail bool) {
+// addToReport adds the facts and the reasons of a target or consumer.
+func (c *ConsumerFacts) addToReport(report *Report, nodeFacts *Facts, state rules.State, writesFail bool) {
 	stage := Component(c.Name)
-	facts := c.flow(f.Head, f.Now)
-	r.Flow(stage, facts)
+	facts := c.ruleFacts(nodeFacts.Head, nodeFacts.Now)
+	report.Flow(stage, facts)
 	isStarting := c.Live != nil && c.Live.ActiveSince.IsZero()
 	if isStarting {
-		r.Untried(stage)
+		report.Untried(stage)
 	}
 
-	r.Add(c.faults(f.Now, writesFail)...)
+	report.Add(c.liveFaults(nodeFacts.Now, writesFail)...)
 	if facts.Has(rules.Stalled) {
-		since := f.Now
-		if t, ran := s.Timers[rules.Key{Stage: stage, Name: rules.Stalled.Name}]; ran {
-			since = t.Since
+		since := nodeFacts.Now
+		if timer, ok := state.Timers[rules.Key{Stage: stage, Name: rules.Stalled.Name}]; ok {
+			since = timer.Since
 		}
-		r.Add(c.stalled(since, f.Now))
+		report.Add(c.stalledReason(since, nodeFacts.Now))
 	}
 	if facts.Has(rules.ShutOut) {
-		r.Add(c.shutOut())
+		report.Add(c.allFailingReason())
 	}
 	if facts.Has(rules.Late) {
-		r.Add(c.late(f.Now))
+		report.Add(c.lateReason(nodeFacts.Now))
 	}
 	if !c.Waits.SilentSince.IsZero() {
-		r.Add(c.silent(f.Now))
+		report.Add(c.silentReason(nodeFacts.Now))
 	}
 
 	backlog := c.Backlog
 	if c.Paused {
-		r.Add(c.paused(f.Now))
+		report.Add(c.reasonForPause(nodeFacts.Now))
 		backlog.Retried = nil // A paused consumer makes no attempts, so failing events are not reported.
 	}
-	r.Add(setAside(stage, c.Name, backlog, c.Live != nil, f.Now)...)
+	report.Add(failedEventReasons(stage, c.Name, backlog, c.Live != nil, nodeFacts.Now)...)
 }
 
 // liveFaults returns the problems that a running consumer reports itself: a handler that hangs, or a
 // database that blocks it.
-func (c *ConsumerFacts) faults(now time.Time, writesFail bool) []Reason {
+func (c *ConsumerFacts) liveFaults(now time.Time, writesFail bool) []Reason {
 	live := c.Live
 	if live == nil {
 		return nil
@@ -134,9 +134,9 @@ func (c *ConsumerFacts) faults(now time.Time, writesFail bool) []Reason {
 	if live.Overdue {
 		kind := HandlerHangs
 		if writesFail {
-			kind = HoldsWriter
+			kind = HandlerHoldsWriter
 		}
-		return []Reason{kind.OfSince(stage, now.Add(-live.HandlingFor), c.hanging(), adviceHanging)}
+		return []Reason{kind.OfSince(stage, now.Add(-live.HandlingFor), c.hangingDetail(), adviceHanging)}
 	}
 
 	// If all writes fail, the database already has a reason for that.

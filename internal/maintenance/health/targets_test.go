@@ -21,7 +21,7 @@ func TestFactsOfATarget(t *testing.T) {
 		c.Retried, c.Failing, c.Parked = &delivery.Failed{EventID: "E", AggregateType: "order", AggregateID: "7", Error: "answered 401", Since: since}, 2, 2
 		c.Live.LastFailureAt, c.Live.LastFailure, c.Live.SameFailureSince, c.Waits.Progress.FailingSince = now, "answered 401\nthe body", since, since
 		for range recent {
-			c.Waits.Recent = append(c.Waits.Recent, since)
+			c.Waits.NewFailureTimes = append(c.Waits.NewFailureTimes, since)
 		}
 	}
 	const (
@@ -51,7 +51,7 @@ func TestFactsOfATarget(t *testing.T) {
 			"crm has had no worker asking for events since 03:03 UTC; 312 events are waiting"},
 		"no worker for a retry": {func(c *ConsumerFacts) {
 			failing(c, minute, 1)
-			c.Waits.Overdue, c.Live.NoRoom = minute, true
+			c.Waits.RetryOverdueSince, c.Live.NoRoom = minute, true
 			c.Live.LastFailureAt = minute
 		}, Critical,
 			"crm has had no worker asking for events since 03:03 UTC; 2 events are failing"},
@@ -133,7 +133,7 @@ func TestOneEventMustKeepFailing(t *testing.T) {
 		failing := func() Level {
 			return LevelOf(c.check(rules.Check, target(func(f *ConsumerFacts) {
 				f.Failing, f.Retried = 1, &delivery.Failed{Since: c.at.Add(-age)}
-				f.done = c.at.Unix()
+				f.successes = c.at.Unix()
 			})))
 		}
 		for range rules.Long / rules.Check {
@@ -150,10 +150,10 @@ func TestOneEventMustKeepFailing(t *testing.T) {
 func TestIncidentOutlastsConfiguration(t *testing.T) {
 	for paused, level := range map[bool]Level{false: Degraded, true: OK} {
 		c := checkerAt(now)
-		c.check(time.Minute, target(func(f *ConsumerFacts) { f.Waits.Untried, f.Waits.Delay.Floor = now, 3 }))
+		c.check(time.Minute, target(func(f *ConsumerFacts) { f.Waits.Untried, f.Waits.Delay.FirstUndelivered = now, 3 }))
 		list := c.check(time.Hour, target(func(f *ConsumerFacts) {
 			f.Live, f.Paused = nil, paused
-			f.Waits.Delay.Floor = 3
+			f.Waits.Delay.FirstUndelivered = 3
 		}))
 		require.Equal(t, level, LevelOf(list))
 		require.True(t, slices.ContainsFunc(list, NotRecovered.Is))

@@ -7,7 +7,7 @@ type Trend int
 
 // The trend is unknown until there are two samples that are minTrendPeriod apart.
 const (
-	unknown Trend = iota
+	trendUnknown Trend = iota
 	catchingUp
 	notCatchingUp
 )
@@ -15,62 +15,62 @@ const (
 // A backlog is compared with a sample that is at least minTrendPeriod old. A new sample is kept
 // every trendSampleInterval.
 const (
-	trendFrom = 10 * time.Second
-	trendOver = 2 * time.Minute
+	minTrendPeriod      = 10 * time.Second
+	trendSampleInterval = 2 * time.Minute
 )
 
 // backlogSample is the size of a backlog at one time.
 type backlogSample struct {
-	at  time.Time
-	due int64
+	at   time.Time
+	size int64
 }
 
 // trendTracker keeps two earlier samples of one backlog.
-type counts struct{ older, newer backlogSample }
+type trendTracker struct{ older, newer backlogSample }
 
 // add records a sample, and returns the trend since the older of the kept samples.
-func (c *counts) add(sample backlogSample) Trend {
-	if c.older.at.IsZero() {
-		c.older = sample
-		c.newer = sample
-	} else if sample.at.Sub(c.newer.at) >= trendOver {
-		c.older = c.newer
-		c.newer = sample
+func (t *trendTracker) add(sample backlogSample) Trend {
+	if t.older.at.IsZero() {
+		t.older = sample
+		t.newer = sample
+	} else if sample.at.Sub(t.newer.at) >= trendSampleInterval {
+		t.older = t.newer
+		t.newer = sample
 	}
 
 	switch {
-	case sample.at.Sub(c.older.at) < trendFrom:
-		return unknown
-	case sample.due < c.older.due:
+	case sample.at.Sub(t.older.at) < minTrendPeriod:
+		return trendUnknown
+	case sample.size < t.older.size:
 		return catchingUp
 	}
 	return notCatchingUp
 }
 
 // trendTrackers has a tracker for each consumer whose delay is near its MaxDelay, by name.
-type trends map[string]*counts
+type trendTrackers map[string]*trendTracker
 
 // update sets the Trend of each unpaused consumer that is near its MaxDelay. It returns the trackers
 // for the next check, without those of all other consumers.
-func (t trends) follow(f *Facts) trends {
-	next := trends{}
-	for i := range f.Consumers {
-		c := &f.Consumers[i]
-		if !c.nearLimit() || c.Paused {
+func (t trendTrackers) update(facts *Facts) trendTrackers {
+	next := trendTrackers{}
+	for i := range facts.Consumers {
+		c := &facts.Consumers[i]
+		if !c.isNearMaxDelay() || c.Paused {
 			continue
 		}
 
 		tracker := t[c.Name]
 		if tracker == nil {
-			tracker = &counts{}
+			tracker = &trendTracker{}
 		}
-		c.Trend = tracker.add(backlogSample{at: f.Now, due: c.Waits.Due})
+		c.Trend = tracker.add(backlogSample{at: facts.Now, size: c.Waits.Due})
 		next[c.Name] = tracker
 	}
 	return next
 }
 
 // isNearMaxDelay reports whether the target's delay is at least half of its MaxDelay.
-func (c *ConsumerFacts) nearLimit() bool {
+func (c *ConsumerFacts) isNearMaxDelay() bool {
 	return c.MaxDelay > 0 && c.Waits.Delay.Age >= c.MaxDelay/2
 }

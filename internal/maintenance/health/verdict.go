@@ -20,45 +20,45 @@ const (
 )
 
 // stateBySymptom gives the state of a stage that is not critical. The first matching row wins.
-var states = []struct{ symptom, state string }{
+var stateBySymptom = []struct{ symptom, state string }{
 	{Unconnected, NotConnected},
 	{Apart, Offline},
 	{Still, Paused}, // Below the level Critical, only a pause has this symptom.
 	{Dead, "dead events"},
 	{Retried, Failing},
 	{Behind, "behind"},
-	{Unproven, "not recovered"},
+	{SymptomNotRecovered, "not recovered"},
 	{TargetSilent.symptom, "silent"},
 }
 
 // ConsumerVerdict returns the health of a target or consumer, given all reasons of its node.
-func Of(list []Reason, name string) Verdict {
-	return OfStages(list, Component(name))
+func Of(reasons []Reason, name string) Verdict {
+	return OfStages(reasons, Component(name))
 }
 
 // StagesVerdict returns the combined health of the given stages.
-func OfStages(list []Reason, components ...string) Verdict {
-	v := Verdict{State: Healthy}
-	for _, r := range list {
+func OfStages(reasons []Reason, components ...string) Verdict {
+	verdict := Verdict{State: Healthy}
+	for _, r := range reasons {
 		if slices.Contains(components, r.Component) {
-			v.Reasons = append(v.Reasons, r)
+			verdict.Reasons = append(verdict.Reasons, r)
 		}
 	}
-	v.Reasons = Sort(v.Reasons)
-	v.Level = LevelOf(v.Reasons)
+	verdict.Reasons = SortAndDeduplicate(verdict.Reasons)
+	verdict.Level = LevelOf(verdict.Reasons)
 
-	if v.Level == Critical {
-		v.State = Stalled
-		return v
+	if verdict.Level == Critical {
+		verdict.State = Stalled
+		return verdict
 	}
-	if v.Level == Degraded {
-		v.State = "needs attention"
+	if verdict.Level == Degraded {
+		verdict.State = "needs attention"
 	}
-	for _, s := range states {
-		if slices.ContainsFunc(v.Reasons, func(r Reason) bool { return r.Symptom == s.symptom }) {
-			v.State = s.state
+	for _, row := range stateBySymptom {
+		if slices.ContainsFunc(verdict.Reasons, func(r Reason) bool { return r.Symptom == row.symptom }) {
+			verdict.State = row.state
 			break
 		}
 	}
-	return v
+	return verdict
 }

@@ -22,27 +22,27 @@ type Watch struct {
 	// checkedAt is the time of the last regular check, or of the start.
 	checkedAt time.Time
 	// uptime is the sum of the times between this process's regular checks.
-	life time.Duration
+	uptime time.Duration
 	// earlierResponses is the count of responses from headquarters that a saved incident has
 	// recorded. This process counts on from there, so that a restart does not look like a success.
-	answers int64
+	earlierResponses int64
 	// openEntries are the incidents that are open in the history.
-	entries []Incident
-	unsaved unsaved
+	openEntries []Incident
+	save        saveState
 
 	// lastCompleteReasons are the reasons of the last complete check, except those of
 	// alwaysCheckedStages. An incomplete check repeats them.
-	earlier []Reason
-	trends  trends
+	lastCompleteReasons []Reason
+	trends              trendTrackers
 	// loggedReasons are the reasons that Log has reported, and that have not ended yet.
-	logged map[key]Reason
+	loggedReasons map[reasonID]Reason
 
-	runError error // See SetRunError.
-	failed   bool  // See MarkApplicationFailed.
+	runError          error // See SetRunError.
+	applicationFailed bool  // See MarkApplicationFailed.
 
 	latest Check
 	// published is closed by the next Publish. It is nil unless a caller of Next is waiting.
-	next chan struct{}
+	published chan struct{}
 }
 
 // Check is the result of one of a running node's regular checks.
@@ -57,7 +57,7 @@ type Check struct {
 // AllowsHeartbeat reports whether a heartbeat may be sent after a check. The heartbeat also stops
 // while notifications fail, because its absence is then the only way to alert an operator.
 func Beats(c Check) bool {
-	return c.state.Beats() &&
+	return c.state.AllowsHeartbeat() &&
 		LevelOf(c.Reasons) < Critical &&
 		!slices.ContainsFunc(c.Reasons, NotifyFails.Is)
 }
@@ -86,12 +86,12 @@ func (w *Watch) Begin(now time.Time, open []Incident) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 
-	w.state = w.state.Started()
-	upstreamIncident := w.state.Incidents[rules.Key{Stage: LinkStage, Name: string(rules.Flow)}]
-	w.answers = upstreamIncident.Done
-	w.entries = open
+	w.state = w.state.AfterStart()
+	upstreamIncident := w.state.Incidents[rules.Key{Stage: LinkStage, Name: string(rules.FlowTopic)}]
+	w.earlierResponses = upstreamIncident.Successes
+	w.openEntries = open
 	w.checkedAt = now
-	w.life = 0
+	w.uptime = 0
 	w.latest = Check{At: now}
 }
 
@@ -100,8 +100,8 @@ func (w *Watch) End() {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 
-	if !w.failed {
-		w.state = w.state.Survived()
+	if !w.applicationFailed {
+		w.state = w.state.AfterStableRun()
 	}
 	w.latest = Check{}
 }
@@ -111,7 +111,7 @@ func (w *Watch) End() {
 func EndsInFailure(w *Watch) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	w.failed = true
+	w.applicationFailed = true
 }
 
 // IsCrashAlarmPending reports whether the process is in a crash loop for which no alarm was sent yet.
@@ -119,78 +119,78 @@ func OwesCrashAlarm(w *Watch) bool {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 
-	crashIncident := rules.Key{Stage: ProcessStage, Name: string(Crashing.cause.Topic)}
+	crashIncident := rules.Key{Stage: ProcessStage, Name: string(CrashLoop.cause.Topic)}
 	_, wasNotified := w.state.Told[crashIncident]
-	return w.state.Crashing() && !wasNotified
+	return w.state.IsCrashLooping() && !wasNotified
 }
 
 // DatedReasons returns the reasons to report for the facts and the reporters' reasons, each with the
 // time at which it began. It advances no timer, so it can be called at any time.
-func (w *Watch) DatedReasons(f Facts, others []Reason) []Reason {
+func (w *Watch) DatedReasons(facts Facts, otherReasons []Reason) []Reason {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 
-	seen := w.sight(&f, others)
-	return seen.show(w.state.Judge(seen.Look), &f)
+	observed := w.observe(&facts, otherReasons)
+	return observed.reasonsToReport(w.state.Advance(observed.CheckResult), &facts)
 }
 
 // Update applies a regular check to the state of the rules. It returns the incidents that have begun
 // or ended, and queues them for the history. The caller must then call Publish.
-func (w *Watch) Update(f Facts, others []Reason) []Change {
+func (w *Watch) Update(facts Facts, otherReasons []Reason) []Change {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 
-	elapsed := f.Now.Sub(w.checkedAt)
-	w.checkedAt = f.Now
-	w.life += elapsed
-	if w.life >= rules.Settle {
-		w.state = w.state.Survived()
+	elapsed := facts.Now.Sub(w.checkedAt)
+	w.checkedAt = facts.Now
+	w.uptime += elapsed
+	if w.uptime >= rules.Settle {
+		w.state = w.state.AfterStableRun()
 	}
 
-	seen := w.sight(&f, others)
-	seen.Elapsed = elapsed
-	w.state = w.state.Judge(seen.Look)
-	w.unsaved.heard = w.state.Lowered(w.unsaved.heard)
+	observed := w.observe(&facts, otherReasons)
+	observed.Elapsed = elapsed
+	w.state = w.state.Advance(observed.CheckResult)
+	w.save.notified = w.state.WithLoweredCounts(w.save.notified)
 
-	changes := w.updateEntries(seen.show(w.state, &f), f.Now)
+	changes := w.updateOpenEntries(observed.reasonsToReport(w.state, &facts), facts.Now)
 	for _, c := range changes {
-		w.unsaved.add(c.Note)
+		w.save.enqueue(c.AppendToHistory)
 	}
 	return changes
 }
 
 // observe calls Facts.observe, and adds what earlier checks have found: the trends of backlogs, and
 // the reasons that an incomplete check could not read. The caller holds w.mu.
-func (w *Watch) sight(f *Facts, others []Reason) sighting {
-	f.Upstream.Answers += w.answers
-	if !f.complete() {
-		seen := f.sight(others, w.state)
-		seen.reasons = append(seen.reasons, w.earlier...)
-		return seen
+func (w *Watch) observe(facts *Facts, otherReasons []Reason) observation {
+	facts.Upstream.Answers += w.earlierResponses
+	if !facts.isComplete() {
+		observed := facts.observe(otherReasons, w.state)
+		observed.reasons = append(observed.reasons, w.lastCompleteReasons...)
+		return observed
 	}
 
-	w.trends = w.trends.follow(f)
-	seen := f.sight(others, w.state)
-	w.earlier = slices.DeleteFunc(slices.Clone(seen.reasons), func(r Reason) bool {
-		return slices.Contains(ownStages, r.Component)
+	w.trends = w.trends.update(facts)
+	observed := facts.observe(otherReasons, w.state)
+	w.lastCompleteReasons = slices.DeleteFunc(slices.Clone(observed.reasons), func(r Reason) bool {
+		return slices.Contains(alwaysCheckedStages, r.Component)
 	})
-	return seen
+	return observed
 }
 
 // Publish stores the result of a regular check, and wakes the callers of Next.
-func (w *Watch) Publish(now time.Time, list []Reason) {
+func (w *Watch) Publish(now time.Time, reasons []Reason) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 
 	w.latest = Check{
 		At:        now,
-		Reasons:   list,
-		Incidents: slices.Clone(w.entries),
+		Reasons:   reasons,
+		Incidents: slices.Clone(w.openEntries),
 		state:     w.state,
 	}
-	if w.next != nil {
-		close(w.next)
-		w.next = nil
+	if w.published != nil {
+		close(w.published)
+		w.published = nil
 	}
 }
 
@@ -198,14 +198,14 @@ func (w *Watch) Publish(now time.Time, list []Reason) {
 // ended.
 func (w *Watch) Next(ctx context.Context) (Check, bool) {
 	w.mu.Lock()
-	if w.next == nil {
-		w.next = make(chan struct{})
+	if w.published == nil {
+		w.published = make(chan struct{})
 	}
-	next := w.next
+	published := w.published
 	w.mu.Unlock()
 
 	select {
-	case <-next:
+	case <-published:
 	case <-ctx.Done():
 		return Check{}, false
 	}
@@ -241,8 +241,8 @@ func (w *Watch) Hung(now time.Time) string {
 
 	for _, r := range w.latest.Reasons {
 		// Timers survive a restart, but only the time in this process counts.
-		held := min(w.latest.state.Timers[r.timer()].Held, w.life)
-		if r.kind != nil && r.kind.hung && held >= HungAfter {
+		heldFor := min(w.latest.state.Timers[r.timerKey()].HeldFor, w.uptime)
+		if r.kind != nil && r.kind.meansHung && heldFor >= HungAfter {
 			return r.String()
 		}
 	}
@@ -250,32 +250,32 @@ func (w *Watch) Hung(now time.Time) string {
 }
 
 // Log logs each reason that is new or more urgent since the last call, and each that has ended.
-func (w *Watch) Log(log *slog.Logger, now time.Time, list []Reason) {
-	list = slices.DeleteFunc(slices.Clone(list), func(r Reason) bool { return r.kind != nil && r.kind.routine })
-	logged := map[key]Reason{}
-	for _, r := range list {
-		logged[r.key()] = r
+func (w *Watch) Log(log *slog.Logger, now time.Time, reasons []Reason) {
+	reasons = slices.DeleteFunc(slices.Clone(reasons), func(r Reason) bool { return r.kind != nil && r.kind.isRoutine })
+	current := map[reasonID]Reason{}
+	for _, r := range reasons {
+		current[r.id()] = r
 	}
 
 	w.mu.Lock()
-	was := w.logged
-	w.logged = logged
+	previous := w.loggedReasons
+	w.loggedReasons = current
 	w.mu.Unlock()
 
-	for _, r := range list {
-		earlier, wasLogged := was[r.key()]
+	for _, r := range reasons {
+		earlier, wasLogged := previous[r.id()]
 		if !wasLogged || r.Level() > earlier.Level() {
 			logReasonFound(log, r)
 		}
 	}
 
-	for k, r := range was {
-		latest, isPresent := logged[k]
+	for id, r := range previous {
+		latest, isPresent := current[id]
 		isNoLongerCritical := r.NotReady && !latest.NotReady
 		hasEnded := !isPresent || isNoLongerCritical
 
 		// While the stage is shown as not recovered, it is too early to log an end.
-		_, isUnrecovered := logged[key{component: k.component, symptom: Unproven}]
+		_, isUnrecovered := current[reasonID{component: id.component, symptom: SymptomNotRecovered}]
 		if hasEnded && !isUnrecovered {
 			logReasonEnded(log, r, now)
 		}

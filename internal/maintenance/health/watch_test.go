@@ -64,7 +64,7 @@ func (c *checker) history() (lines []string) {
 func lasted(d time.Duration, f Facts) []Reason { return checkerAt(ago(d)).check(d+rules.Check, f) }
 
 // named are consumers a, b, …, each with this state.
-func named(n int, live consumer.Status, w Waits) (list []ConsumerFacts) {
+func named(n int, live consumer.Status, w PendingWork) (list []ConsumerFacts) {
 	for i := range n {
 		c := live
 		c.Name, c.ActiveSince = string(rune('a'+i)), ago(time.Hour)
@@ -73,35 +73,35 @@ func named(n int, live consumer.Status, w Waits) (list []ConsumerFacts) {
 	return list
 }
 
-// TestEachTroubleIsFound after a minute, as what it is, and only at the stage that causes it. The symptoms
+// TestEachProblemIsReported after a minute, as what it is, and only at the stage that causes it. The symptoms
 // and components are released.
-func TestEachTroubleIsFound(t *testing.T) {
+func TestEachProblemIsReported(t *testing.T) {
 	event := &delivery.Failed{EventID: "E", AggregateType: "order", AggregateID: "1", Error: "no such host", Since: ago(time.Hour)}
 	stands := Stands{Still: time.Minute, Waits: time.Minute}
-	waits := Waits{Untried: ago(time.Minute)}
+	waits := PendingWork{Untried: ago(time.Minute)}
 	for name, c := range map[string]struct {
 		facts Facts
 		want  []string // component, not_ready, symptom
 	}{
-		"healthy": {Facts{Consumers: named(3, consumer.Status{}, Waits{})}, nil},
+		"healthy": {Facts{Consumers: named(3, consumer.Status{}, PendingWork{})}, nil},
 		"writes fail, and so all wait": {Facts{Database: Database{Unwritable: errors.New("disk I/O error"), Since: ago(time.Second)},
 			Relay: RelayFacts{Stands: stands, Outage: Spell{ago(time.Minute), "x"}}, Consumers: named(3, consumer.Status{TroubleSince: ago(time.Minute)}, waits)},
-			[]string{"database true " + NoWrites}},
+			[]string{"database true " + SymptomWritesFail}},
 		"a callback holds the writer, and so all wait": {Facts{Database: Database{Holder: "f", HolderSince: ago(time.Minute)}, Relay: RelayFacts{Stands: stands}, Consumers: named(9, consumer.Status{}, waits)},
 			[]string{"database true " + Holding}},
 		"an own write on a busy machine": {Facts{Database: Database{Holder: "f", OwnHolder: true, HolderSince: ago(slowOwnCallbackAfter)}}, nil},
-		"an own write hangs":             {Facts{Database: Database{Holder: "f", OwnHolder: true, HolderSince: ago(time.Minute)}}, []string{"database true " + NoWrites}},
+		"an own write hangs":             {Facts{Database: Database{Holder: "f", OwnHolder: true, HolderSince: ago(time.Minute)}}, []string{"database true " + SymptomWritesFail}},
 		"a short callback":               {Facts{Database: Database{Holder: "f", HolderSince: ago(time.Second / 2)}}, nil},
-		"the file is gone":               {Facts{Database: Database{Unwritable: fmt.Errorf("look: %w", store.ErrReplaced)}}, []string{"database true " + Replaced}},
+		"the file is gone":               {Facts{Database: Database{Unwritable: fmt.Errorf("look: %w", store.ErrReplaced)}}, []string{"database true " + SymptomDatabaseGone}},
 		"another program writes":         {Facts{Database: Database{Unwritable: store.ErrLocked}}, []string{"database true " + Busy}},
-		"a read keeps the WAL":           {Facts{Database: Database{WAL: store.WAL{Bytes: pinnedBytes, Oldest: &store.Reading{Since: ago(pinnedAfter)}}}}, []string{"database true " + WAL}},
-		"the broker is down":             {Facts{Broker: "no room", Source: Spell{ago(time.Minute), "x"}, Relay: RelayFacts{Outage: Spell{ago(time.Minute), "x"}, Stands: stands}}, []string{"broker true " + Unstreamed}},
-		"the relay is held up":           {Facts{Relay: RelayFacts{Outage: Spell{ago(time.Minute), "x"}, Stands: stands}}, []string{"relay true " + Unstreamed}},
-		"the relay stands still":         {Facts{Relay: RelayFacts{Stands: stands}}, []string{"relay true " + Unstreamed}},
-		"the mirror is held up":          {Facts{Relay: RelayFacts{Relay: Relay{Mirror: true}, Outage: Spell{ago(time.Minute), "x"}}}, []string{"mirror true " + Unstreamed}},
-		"consumers without the stream":   {Facts{Source: Spell{ago(time.Minute), "permission denied"}}, []string{"stream false " + SourceDown}},
-		"a handler holds the writer": {Facts{Database: Database{Holder: "f", HolderSince: ago(time.Minute)}, Consumers: named(1, consumer.Status{Overdue: true}, Waits{})},
-			[]string{"database true " + Holding, "consumer a true " + Hanging}},
+		"a read keeps the WAL":           {Facts{Database: Database{WAL: store.WAL{Bytes: pinnedWALBytes, Oldest: &store.Reading{Since: ago(pinnedWALAfter)}}}}, []string{"database true " + WAL}},
+		"the broker is down":             {Facts{Broker: "no room", Source: Spell{ago(time.Minute), "x"}, Relay: RelayFacts{Outage: Spell{ago(time.Minute), "x"}, Stands: stands}}, []string{"broker true " + SymptomNotPublished}},
+		"the relay is held up":           {Facts{Relay: RelayFacts{Outage: Spell{ago(time.Minute), "x"}, Stands: stands}}, []string{"relay true " + SymptomNotPublished}},
+		"the relay stands still":         {Facts{Relay: RelayFacts{Stands: stands}}, []string{"relay true " + SymptomNotPublished}},
+		"the mirror is held up":          {Facts{Relay: RelayFacts{Relay: Relay{Mirror: true}, Outage: Spell{ago(time.Minute), "x"}}}, []string{"mirror true " + SymptomNotPublished}},
+		"consumers without the stream":   {Facts{Source: Spell{ago(time.Minute), "permission denied"}}, []string{"stream false " + SymptomStreamUnreadable}},
+		"a handler holds the writer": {Facts{Database: Database{Holder: "f", HolderSince: ago(time.Minute)}, Consumers: named(1, consumer.Status{Overdue: true}, PendingWork{})},
+			[]string{"database true " + Holding, "consumer a true " + SymptomHandlerHangs}},
 		"a consumer is stalled": {Facts{Consumers: named(1, consumer.Status{}, waits)}, []string{"consumer a true " + Still}},
 		"dead":                  {Facts{Consumers: []ConsumerFacts{{Consumer: Consumer{Name: "a", Backlog: delivery.Backlog{Dead: 2, Oldest: event}}}}}, []string{"consumer a false " + Dead}},
 		"tried again": {Facts{Consumers: []ConsumerFacts{{Consumer: Consumer{Name: "a", Backlog: delivery.Backlog{Parked: 1, Retried: event}}, Live: &consumer.Status{ActiveSince: now}}}},
@@ -111,13 +111,13 @@ func TestEachTroubleIsFound(t *testing.T) {
 		"pruning fails":                 {Facts{Pruning: Spell{ago(time.Minute), "no such directory"}}, []string{"pruning false " + Pruning}},
 		"appends are refused":           {Facts{Disk: Disk{Spent: "63 of 64 MiB are used"}}, []string{"disk true " + Filling}},
 		"appends will be refused":       {Facts{Disk: Disk{Narrow: "58 of 64 MiB are used"}}, []string{"disk false " + Filling}},
-		"little room on a large disk":   {Facts{Disk: Disk{Free: littleRoom - 1, Total: 1 << 40}}, []string{"disk false " + Filling}},
-		"the same room on a small disk": {Facts{Disk: Disk{Free: littleRoom - 1, Total: 1 << 30}}, nil},
+		"little room on a large disk":   {Facts{Disk: Disk{Free: lowFreeSpaceBytes - 1, Total: 1 << 40}}, []string{"disk false " + Filling}},
+		"the same room on a small disk": {Facts{Disk: Disk{Free: lowFreeSpaceBytes - 1, Total: 1 << 30}}, nil},
 		"a site without a line":         {Facts{Upstream: RelayFacts{Relay: Relay{Token: 1}, Outage: Spell{ago(time.Minute), "x"}}}, []string{"headquarters false " + Apart}},
 		"no longer a site":              {Facts{Upstream: RelayFacts{Relay: Relay{Token: 1}, Gone: true}}, []string{"headquarters false " + Apart}},
-		"the stream loses messages":     {Facts{Relay: RelayFacts{Risk: "work-queue"}}, []string{"stream false " + Lossy}},
-		"the file is on a network":      {Facts{Database: Database{Risks: []error{store.ErrNetworkFS}}}, []string{"database false " + Risky}},
-		"killed again and again":        {Facts{Deaths: manyDeaths}, []string{"node false " + Killed}},
+		"the stream loses messages":     {Facts{Relay: RelayFacts{Risk: "work-queue"}}, []string{"stream false " + SymptomStreamLossy}},
+		"the file is on a network":      {Facts{Database: Database{Risks: []error{store.ErrNetworkFS}}}, []string{"database false " + SymptomUnsafeLocation}},
+		"killed again and again":        {Facts{Deaths: frequentCrashesPerHour}, []string{"node false " + SymptomKilled}},
 	} {
 		var got []string
 		for _, r := range lasted(time.Minute, c.facts) {
@@ -131,14 +131,14 @@ func TestEachTroubleIsFound(t *testing.T) {
 	}
 }
 
-// TestBriefTroubleIsLeftOut until its cause has lasted.
-func TestBriefTroubleIsLeftOut(t *testing.T) {
+// TestBriefProblemsAreNotReported until its cause has lasted.
+func TestBriefProblemsAreNotReported(t *testing.T) {
 	require.Empty(t, lasted(0, Facts{Relay: RelayFacts{Outage: Spell{now, "x"}}}))
 	require.Empty(t, lasted(30*time.Second, Facts{Upstream: RelayFacts{Relay: Relay{Token: 1}, Outage: Spell{now, "x"}}}))
 }
 
-// TestWatchLogsTwoLines for each reason, however often it is seen, and dates it by the first check.
-func TestWatchLogsTwoLines(t *testing.T) {
+// TestWatchLogsStartAndEndOnce for each reason, however often it is seen, and dates it by the first check.
+func TestWatchLogsStartAndEndOnce(t *testing.T) {
 	c := checkerAt(now)
 	var log testkit.Lines
 	look := func(f Facts) []Reason {
@@ -157,10 +157,10 @@ func TestWatchLogsTwoLines(t *testing.T) {
 	require.Equal(t, 2, log.With("trouble found"))
 }
 
-var waitingTarget = Facts{Consumers: named(1, consumer.Status{}, Waits{Untried: ago(time.Minute)})}
+var waitingTarget = Facts{Consumers: named(1, consumer.Status{}, PendingWork{Untried: ago(time.Minute)})}
 
-// TestAskingChangesNothing, however often and for however long.
-func TestAskingChangesNothing(t *testing.T) {
+// TestQueriesAdvanceNoTimer, however often and for however long.
+func TestQueriesAdvanceNoTimer(t *testing.T) {
 	c := checkerAt(now)
 	c.check(rules.Check, waitingTarget)
 	f := waitingTarget
@@ -170,8 +170,8 @@ func TestAskingChangesNothing(t *testing.T) {
 	require.Equal(t, Critical, LevelOf(c.check(rules.Patience, waitingTarget)))
 }
 
-// TestSlowCheckKeepsTheLastAnswer: it neither blames the storage nor forgets trouble, and is trouble itself if it lasts.
-func TestSlowCheckKeepsTheLastAnswer(t *testing.T) {
+// TestSlowCheckKeepsThePreviousReasons: it neither blames the storage nor forgets trouble, and is trouble itself if it lasts.
+func TestSlowCheckKeepsThePreviousReasons(t *testing.T) {
 	c, invalid := checkerAt(now), RowsInvalid.Of("source app.db", "1 row cannot become an event", "correct it")
 	before := c.check(time.Minute, waitingTarget, invalid)
 	expired, cancel := context.WithTimeout(t.Context(), 0)
@@ -182,12 +182,12 @@ func TestSlowCheckKeepsTheLastAnswer(t *testing.T) {
 	during := c.check(45*time.Second, slow)
 	require.Equal(t, before, during[:2])
 	require.Len(t, during, 3)
-	require.Equal(t, []any{Slow, OK}, []any{during[2].Symptom, during[2].Level()})
+	require.Equal(t, []any{SymptomSlowChecks, OK}, []any{during[2].Symptom, during[2].Level()})
 	require.Equal(t, []string{"+source app.db: " + Rows, "+consumer a: stall"}, c.history())
 
 	c.check(time.Minute, slow)
 	require.Equal(t, before, c.check(rules.Check, waitingTarget, invalid))
-	require.Equal(t, []string{"+node: " + Slow, "-node: " + Slow}, c.history()[2:])
+	require.Equal(t, []string{"+node: " + SymptomSlowChecks, "-node: " + SymptomSlowChecks}, c.history()[2:])
 }
 
 // TestUnreadableStageEndsNothing: an error of a reporter is the database's.
@@ -198,7 +198,7 @@ func TestUnreadableStageEndsNothing(t *testing.T) {
 	var f Facts
 	require.Empty(t, Gather(t.Context(), &c.Watch, &f))
 	require.Len(t, c.check(time.Minute, f), 2)
-	require.Equal(t, []string{"+source app.db: " + Rows, "+database: " + NoWrites}, c.history())
+	require.Equal(t, []string{"+source app.db: " + Rows, "+database: " + SymptomWritesFail}, c.history())
 }
 
 // TestOnlyStorageAlarms while it blocks other stages. The error that a source still has afterwards is no
@@ -207,7 +207,7 @@ func TestOnlyStorageAlarms(t *testing.T) {
 	unstored := RowsUnstored.Of("source app.db", "the disk is full", "make room")
 	failing := waitingTarget
 	failing.Database.Unwritable = errors.New("disk I/O error")
-	for symptom, f := range map[string]Facts{"database: " + NoWrites: failing, "disk: " + Filling: {Disk: Disk{Spent: "64 MiB are used"}}} {
+	for symptom, f := range map[string]Facts{"database: " + SymptomWritesFail: failing, "disk: " + Filling: {Disk: Disk{Spent: "64 MiB are used"}}} {
 		c := checkerAt(now)
 		c.check(time.Hour, f, unstored)
 		c.check(rules.Settle, Facts{}, unstored)
@@ -235,21 +235,21 @@ func TestFullDiskNamesItsRootCause(t *testing.T) {
 	}
 }
 
-// TestUntriedStageKeepsItsIncident after a restart, and says so.
-func TestUntriedStageKeepsItsIncident(t *testing.T) {
+// TestUncheckedStageKeepsItsIncident after a restart, and says so.
+func TestUncheckedStageKeepsItsIncident(t *testing.T) {
 	c := checkerAt(now)
 	c.check(3*time.Minute, Facts{Pruning: Spell{now, "no such directory"}})
-	c.Begin(c.at, c.entries)
+	c.Begin(c.at, c.openEntries)
 	list := c.check(time.Minute, Facts{PruningUntried: true})
 	require.Len(t, list, 1)
-	require.Equal(t, []any{Unproven, Degraded}, []any{list[0].Symptom, list[0].Level()})
+	require.Equal(t, []any{SymptomNotRecovered, Degraded}, []any{list[0].Symptom, list[0].Level()})
 	require.Len(t, c.history(), 1)
 	require.Empty(t, c.check(rules.Check, Facts{}))
 	require.Len(t, c.history(), 2)
 }
 
-// TestLockedOutSiteNeedsAnAnswer of headquarters, whose count begins again at each start.
-func TestLockedOutSiteNeedsAnAnswer(t *testing.T) {
+// TestLockedOutSiteNeedsAResponse of headquarters, whose count begins again at each start.
+func TestLockedOutSiteNeedsAResponse(t *testing.T) {
 	link := func(answers int64, outage string) Facts {
 		u := RelayFacts{Relay: Relay{Token: 1}, Answers: answers, NeedsPerson: outage == "rejected"}
 		if outage != "" {
@@ -259,37 +259,37 @@ func TestLockedOutSiteNeedsAnAnswer(t *testing.T) {
 	}
 	c := checkerAt(now)
 	c.check(time.Minute, link(1, "rejected"))
-	c.Begin(c.at, c.entries)
+	c.Begin(c.at, c.openEntries)
 	c.check(time.Hour, link(0, "no route"))
 	require.Equal(t, []string{"+headquarters: " + Apart}, c.history())
 	c.check(rules.Check, link(1, ""))
 	require.Len(t, c.history(), 2)
 }
 
-// TestEarlierIncidentsAreAdopted from a history without a saved state: they go on under their entries, and are not told again.
-func TestEarlierIncidentsAreAdopted(t *testing.T) {
+// TestStateIsRebuiltFromHistory from a history without a saved state: they go on under their entries, and are not told again.
+func TestStateIsRebuiltFromHistory(t *testing.T) {
 	open := []Incident{
-		{Key: Key{"consumer a", Stall, Critical}, Notified: true},
+		{Key: Key{"consumer a", IncidentStall, Critical}, Notified: true},
 		{Key: Key{"source app.db", Rows, Degraded}, Notified: true},
 		{Key: Key{"disk", Filling, Degraded}, Notified: true},
 	}
 	c := checkerAt(now)
-	c.state = adopt(open)
+	c.state = stateFromHistory(open)
 	c.Begin(c.at, open)
 	f := waitingTarget
 	f.Disk.Narrow = "58 MiB are used"
-	f.report.Flow("source app.db", rules.Facts{Aside: 30})
+	f.gathered.Flow("source app.db", rules.Facts{Aside: 30})
 	for range 20 {
 		c.check(rules.Check, f, RowsInvalid.Of("source app.db", "30 rows", "correct them"))
-		require.Empty(t, c.state.Due().Kind)
+		require.Empty(t, c.state.DueMessage().Kind)
 	}
 	require.Empty(t, c.history())
 
-	delivered := Facts{Consumers: named(1, consumer.Status{}, Waits{})}
-	delivered.Consumers[0].done = 1
+	delivered := Facts{Consumers: named(1, consumer.Status{}, PendingWork{})}
+	delivered.Consumers[0].successes = 1
 	require.Empty(t, c.check(rules.Settle+rules.Check, delivered))
 	require.Len(t, c.history(), 3)
-	require.Equal(t, rules.AllClear, c.state.Due().Kind)
+	require.Equal(t, rules.AllClear, c.state.DueMessage().Kind)
 }
 
 // TestKindsSurviveJSON by their names, of which no two are equal.

@@ -40,16 +40,16 @@ var (
 
 // Archive is a directory of archive files of one log.
 type Archive struct {
-	path   string
-	logID  string
-	ending string // New files get this extension.
-	encode func(io.Writer, iter.Seq[*outbox.Record]) error
+	path      string
+	logID     string
+	extension string // New files get this extension.
+	encode    func(io.Writer, iter.Seq[*outbox.Record]) error
 }
 
 // OpenArchive returns the archive in the directory path. It creates a missing directory with mode
 // 0700. Several logs may share one directory.
 func OpenArchive(path, logID string, format Format) (*Archive, error) {
-	d := &Archive{path: path, logID: logID, ending: "ndjson.zst", encode: writeNDJSON}
+	archive := &Archive{path: path, logID: logID, extension: "ndjson.zst", encode: writeNDJSON}
 	if format != NDJSON && format != Parquet {
 		return nil, fmt.Errorf("%w: %q", ErrFormat, format)
 	}
@@ -57,13 +57,13 @@ func OpenArchive(path, logID string, format Format) (*Archive, error) {
 		if errNoParquet != nil {
 			return nil, errNoParquet
 		}
-		d.ending, d.encode = "parquet", writeParquet
+		archive.extension, archive.encode = "parquet", writeParquet
 	}
 
 	if err := os.MkdirAll(path, 0o700); err != nil {
 		return nil, fmt.Errorf("archive directory: %w", err)
 	}
-	return d, nil
+	return archive, nil
 }
 
 // ArchiveFile is one file of an archive.
@@ -72,49 +72,49 @@ type ArchiveFile struct {
 	First, Last int64 // These are the positions of its first and last event.
 }
 
-var fileName = regexp.MustCompile(`^outlog-([A-Za-z0-9_-]+)-([0-9]{19})-([0-9]{19})\.(ndjson\.zst|parquet)$`)
+var fileNamePattern = regexp.MustCompile(`^outlog-([A-Za-z0-9_-]+)-([0-9]{19})-([0-9]{19})\.(ndjson\.zst|parquet)$`)
 
 // FileContaining returns the file that holds this log's event at position. If several files do, it
 // returns the one that ends last. ok is false if there is none.
-func (d *Archive) Covers(position int64) (f ArchiveFile, ok bool, err error) {
-	entries, err := os.ReadDir(d.path)
+func (a *Archive) FileContaining(position int64) (file ArchiveFile, ok bool, err error) {
+	entries, err := os.ReadDir(a.path)
 	if err != nil {
-		return f, false, fmt.Errorf("read archive: %w", err)
+		return file, false, fmt.Errorf("read archive: %w", err)
 	}
 
 	for _, e := range entries {
-		m := fileName.FindStringSubmatch(e.Name())
-		if m == nil || m[1] != d.logID {
+		match := fileNamePattern.FindStringSubmatch(e.Name())
+		if match == nil || match[1] != a.logID {
 			continue
 		}
 
-		first, _ := strconv.ParseInt(m[2], 10, 64)
-		last, _ := strconv.ParseInt(m[3], 10, 64)
+		first, _ := strconv.ParseInt(match[2], 10, 64)
+		last, _ := strconv.ParseInt(match[3], 10, 64)
 		containsPosition := first <= position && position <= last
-		if containsPosition && last >= f.Last {
-			f = ArchiveFile{Path: filepath.Join(d.path, e.Name()), First: first, Last: last}
+		if containsPosition && last >= file.Last {
+			file = ArchiveFile{Path: filepath.Join(a.path, e.Name()), First: first, Last: last}
 			ok = true
 		}
 	}
-	return f, ok, nil
+	return file, ok, nil
 }
 
 // archivedEvent has the columns that are read back from a file to compare it with the log.
-type entry struct {
+type archivedEvent struct {
 	Position int64  `json:"position" parquet:"position"`
 	EventID  string `json:"event_id" parquet:"event_id"`
 }
 
-// entries returns the events of the file, in log order.
-func (f ArchiveFile) entries() ([]entry, error) {
+// readEvents returns the events of the file, in log order.
+func (f ArchiveFile) readEvents() ([]archivedEvent, error) {
 	read := readNDJSON
 	if strings.HasSuffix(f.Path, ".parquet") {
 		read = readParquet
 	}
 
-	entries, err := read(f.Path)
+	events, err := read(f.Path)
 	if err != nil {
 		return nil, fmt.Errorf("read archive %s: %w", f.Path, err)
 	}
-	return entries, nil
+	return events, nil
 }

@@ -71,7 +71,7 @@ func list(t *testing.T, dir string) (names []string) {
 	return names
 }
 
-func TestEventsComeBackAsTheyWere(t *testing.T) {
+func TestArchiveRoundTrip(t *testing.T) {
 	for _, f := range []retention.Format{retention.NDJSON, retention.Parquet} {
 		t.Run(string(f), func(t *testing.T) {
 			want := records(5, testkit.Sized(11_000, 25_000)) // more than a page and a row group
@@ -194,9 +194,9 @@ func TestBuildTagLeavesParquetOut(t *testing.T) {
 	require.NoError(t, err, string(out))
 }
 
-// TestLeftoversGo: a killed run's temporary file is removed after a day; a younger file may be
+// TestLeftoversAreRemovedAfterADay: a killed run's temporary file is removed after a day; a younger file may be
 // another process's.
-func TestLeftoversGo(t *testing.T) {
+func TestLeftoversAreRemovedAfterADay(t *testing.T) {
 	dir := t.TempDir()
 	for name, age := range map[string]time.Duration{".outlog-archive-1.tmp": 25 * time.Hour, ".outlog-archive-2.tmp": time.Hour, "mine.tmp": 48 * time.Hour} {
 		path := filepath.Join(dir, name)
@@ -234,8 +234,8 @@ func TestNeverHalfAFile(t *testing.T) {
 	}
 }
 
-// TestNothingIsLeftOfAFile whose events cannot be read to the end, or that has none.
-func TestNothingIsLeftOfAFile(t *testing.T) {
+// TestReadErrorLeavesNoFile whose events cannot be read to the end, or that has none.
+func TestReadErrorLeavesNoFile(t *testing.T) {
 	dir := t.TempDir()
 	page := records(1, 10)
 	_, err := open(t, dir, retention.NDJSON).Write(func() ([]outbox.Record, error) {
@@ -252,7 +252,7 @@ func TestNothingIsLeftOfAFile(t *testing.T) {
 	require.Empty(t, list(t, dir))
 }
 
-func TestCovers(t *testing.T) {
+func TestFileContaining(t *testing.T) {
 	dir := t.TempDir()
 	d := open(t, dir, retention.NDJSON)
 	write(t, d, records(1, 10)...)
@@ -262,7 +262,7 @@ func TestCovers(t *testing.T) {
 	write(t, other, records(1, 100)...)
 	require.NoError(t, os.WriteFile(filepath.Join(dir, "README"), nil, 0o600))
 	for position, last := range map[int64]int64{1: 10, 4: 10, 5: 14, 14: 14, 15: 0, 50: 0} {
-		f, ok, err := d.Covers(position)
+		f, ok, err := d.FileContaining(position)
 		require.NoError(t, err)
 		require.Equal(t, last != 0, ok)
 		require.Equal(t, last, f.Last, "position %d", position)

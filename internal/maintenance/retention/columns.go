@@ -8,7 +8,7 @@ import (
 )
 
 // commonColumns are the fields of an event that both formats write in the same way.
-type columns struct {
+type commonColumns struct {
 	Position         int64  `json:"position" parquet:"position"`
 	EventID          string `json:"event_id" parquet:"event_id"`
 	AggregateType    string `json:"aggregate_type" parquet:"aggregate_type,dict"`
@@ -24,27 +24,27 @@ type columns struct {
 // columnsOf returns an event's columns. Another program may have stored invalid UTF-8, which
 // neither JSON nor a Parquet string can hold, so such bytes are replaced by U+FFFD. raw has the
 // original bytes of the affected columns by name, and is nil if there are none.
-func columnsOf(r *outbox.Record) (c columns, raw map[string][]byte) {
-	c = columns{
-		Position:         r.Position,
-		EventID:          r.EventID,
-		AggregateType:    r.AggregateType,
-		AggregateID:      r.AggregateID,
-		AggregateVersion: r.AggregateVersion,
-		PreviousPosition: r.Previous,
-		Type:             r.Type,
-		SchemaVersion:    int64(r.SchemaVersion),
-		ContentType:      r.ContentType,
-		Headers:          r.RawHeaders,
+func columnsOf(event *outbox.Record) (columns commonColumns, raw map[string][]byte) {
+	columns = commonColumns{
+		Position:         event.Position,
+		EventID:          event.EventID,
+		AggregateType:    event.AggregateType,
+		AggregateID:      event.AggregateID,
+		AggregateVersion: event.AggregateVersion,
+		PreviousPosition: event.Previous,
+		Type:             event.Type,
+		SchemaVersion:    int64(event.SchemaVersion),
+		ContentType:      event.ContentType,
+		Headers:          event.RawHeaders,
 	}
 
 	textColumns := map[string]*string{
-		"event_id":       &c.EventID,
-		"aggregate_type": &c.AggregateType,
-		"aggregate_id":   &c.AggregateID,
-		"type":           &c.Type,
-		"content_type":   &c.ContentType,
-		"headers":        &c.Headers,
+		"event_id":       &columns.EventID,
+		"aggregate_type": &columns.AggregateType,
+		"aggregate_id":   &columns.AggregateID,
+		"type":           &columns.Type,
+		"content_type":   &columns.ContentType,
+		"headers":        &columns.Headers,
 	}
 	for name, text := range textColumns {
 		if utf8.ValidString(*text) {
@@ -55,9 +55,9 @@ func columnsOf(r *outbox.Record) (c columns, raw map[string][]byte) {
 			raw = map[string][]byte{}
 		}
 		raw[name] = []byte(*text)
-		*text = validText(*text)
+		*text = toValidUTF8(*text)
 	}
-	return c, raw
+	return columns, raw
 }
 
-func validText(s string) string { return strings.ToValidUTF8(s, "\ufffd") }
+func toValidUTF8(s string) string { return strings.ToValidUTF8(s, "\ufffd") }

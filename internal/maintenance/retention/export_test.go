@@ -20,7 +20,7 @@ import (
 // the file.
 func ReadIDs(path string) (out map[int64]string, err error) {
 	out = map[int64]string{}
-	entries, err := ArchiveFile{Path: path}.entries()
+	entries, err := ArchiveFile{Path: path}.readEvents()
 	for _, e := range entries {
 		out[e.Position] = e.EventID
 	}
@@ -60,7 +60,7 @@ func ReadArchive(path string) (out []outbox.Record, err error) {
 	}
 	defer zip.Close()
 	for lines := json.NewDecoder(zip); ; {
-		var l line
+		var l ndjsonEvent
 		if err := lines.Decode(&l); err == io.EOF {
 			return out, nil
 		} else if err != nil {
@@ -86,16 +86,16 @@ func restore(r outbox.Record, raw map[string][]byte) outbox.Record {
 
 // FailAfter makes the files that d creates take only n more bytes, then fail as
 // a full disk does.
-func (d *Archive) FailAfter(n int, err error) {
-	encode := d.encode
-	d.encode = func(w io.Writer, records iter.Seq[*outbox.Record]) error {
+func (a *Archive) FailAfter(n int, err error) {
+	encode := a.encode
+	a.encode = func(w io.Writer, records iter.Seq[*outbox.Record]) error {
 		return encode(&fullFile{Writer: w, left: n, err: err}, records)
 	}
 }
 
 // Files returns the paths of the archive's files, in the order of their first positions.
-func (d *Archive) Files() ([]string, error) {
-	return filepath.Glob(filepath.Join(d.path, "outlog-"+d.logID+"-*"))
+func (a *Archive) Files() ([]string, error) {
+	return filepath.Glob(filepath.Join(a.path, "outlog-"+a.logID+"-*"))
 }
 
 type fullFile struct {

@@ -25,13 +25,13 @@ import (
 
 // ageMark dates pruned events: no event up to the position through was appended after newestAt,
 // which is in Unix microseconds. Each mark is a row of outlog_pruned_times.
-type mark struct{ through, newestAt int64 }
+type ageMark struct{ through, newestAt int64 }
 
 // ageMarkResolution limits the merging of marks. A merged mark covers at most 1/32 of its own age.
-const markShare = 32
+const ageMarkResolution = 32
 
 // recordAgeMark adds a mark for events that are being pruned.
-func noteAge(ctx context.Context, tx *store.Tx, events []outbox.Extent) error {
+func recordAgeMark(ctx context.Context, tx *store.Tx, events []outbox.Extent) error {
 	// A mark is never dated in the future, and otherwise never before the previous mark.
 	const insertMark = `
 		INSERT INTO outlog_pruned_times (through, newest_at)
@@ -51,12 +51,12 @@ func noteAge(ctx context.Context, tx *store.Tx, events []outbox.Extent) error {
 
 	lastPosition := events[len(events)-1].Position
 	now := tx.Now().UnixMicro()
-	_, err := tx.ExecContext(ctx, insertMark+mergeWithPrevious, lastPosition, newestAt, now, markShare)
+	_, err := tx.ExecContext(ctx, insertMark+mergeWithPrevious, lastPosition, newestAt, now, ageMarkResolution)
 	return err
 }
 
 // lastMarkBefore returns the last mark whose events were all appended by t, or the zero mark.
-func markBefore(ctx context.Context, q store.Querier, t time.Time) (m mark, err error) {
+func lastMarkBefore(ctx context.Context, q store.Querier, t time.Time) (mark ageMark, err error) {
 	const query = `
 		SELECT through, newest_at
 		FROM outlog_pruned_times
@@ -64,8 +64,8 @@ func markBefore(ctx context.Context, q store.Querier, t time.Time) (m mark, err 
 		ORDER BY through DESC
 		LIMIT 1`
 
-	_, err = store.Found(q.QueryRowContext(ctx, query, t.UnixMicro()), &m.through, &m.newestAt)
-	return m, err
+	_, err = store.Found(q.QueryRowContext(ctx, query, t.UnixMicro()), &mark.through, &mark.newestAt)
+	return mark, err
 }
 
 // FirstAgeMarkSince returns the position and the time of the first age mark at or after t. It shows
@@ -102,75 +102,75 @@ func NewestPruned(ctx context.Context, q store.Querier) (time.Time, error) {
 }
 
 // recordTable describes a table whose old records are deleted, or have their texts cleared.
-type records struct {
-	table string
-	key   []string
+type recordTable struct {
+	table      string
+	keyColumns []string
 
 	// isExpiredSQL is the condition that the record with the alias r can be forgotten. ?1 is the
 	// position of an ageMark, and ?2 is its time.
-	old string
+	isExpiredSQL string
 
 	// binaryIDColumn is the column that holds a record's event id as bytes, or "NULL" if there is
 	// none. SQL cannot compare such an id with the log's ids, so the sweep converts it to text.
-	event string
+	binaryIDColumn string
 
 	// clearTextsSQL is a SET clause that clears a record's texts. If it is empty, the whole record
 	// is deleted.
-	clear string
+	clearTextsSQL string
 }
 
 // recordTables lists the tables whose records outlive their events.
-var recordTables = []records{{
-	table: "outlog_aggregates",
-	key:   []string{"aggregate_type", "aggregate_id"},
-	event: "NULL",
-	old:   `last_position <= ?1 AND NOT EXISTS (SELECT 1 FROM outbox WHERE position = r.last_position)`,
+var recordTables = []recordTable{{
+	table:          "outlog_aggregates",
+	keyColumns:     []string{"aggregate_type", "aggregate_id"},
+	binaryIDColumn: "NULL",
+	isExpiredSQL:   `last_position <= ?1 AND NOT EXISTS (SELECT 1 FROM outbox WHERE position = r.last_position)`,
 }, {
-	table: "intake_posted",
-	key:   []string{"key"},
-	event: "NULL",
-	old:   `received_at <= ?2 + 1000000 AND NOT EXISTS (SELECT 1 FROM outbox WHERE event_id = r.event_id)`,
+	table:          "intake_posted",
+	keyColumns:     []string{"key"},
+	binaryIDColumn: "NULL",
+	isExpiredSQL:   `received_at <= ?2 + 1000000 AND NOT EXISTS (SELECT 1 FROM outbox WHERE event_id = r.event_id)`,
 }, {
-	table: "intake_imported",
-	key:   []string{"key", "scope", "content"},
-	event: "event_id",
+	table:          "intake_imported",
+	keyColumns:     []string{"key", "scope", "content"},
+	binaryIDColumn: "event_id",
 	// A skipped row has no event id. Its record stays, so that the row is never sent.
-	old: `event_id IS NOT NULL AND coalesce(read_s, (SELECT read_s FROM intake_undated)) <= ?2 / 1000000 + 1`,
+	isExpiredSQL: `event_id IS NOT NULL AND coalesce(read_s, (SELECT read_s FROM intake_undated)) <= ?2 / 1000000 + 1`,
 }}
 
 // forgetRecords deletes the records of the pruned events up to mark, and returns their number. It
 // also clears old texts; see forgetTexts.
-func forget(
-	ctx context.Context, db *store.DB, m mark, written time.Time, p *pace,
-) (n int64, err error) {
-	if err := forgetTexts(ctx, db, m, written, p); err != nil {
+func forgetRecords(
+	ctx context.Context, db *store.DB, mark ageMark, textCutoff time.Time, throttle *pruneThrottle,
+) (total int64, err error) {
+	if err := forgetTexts(ctx, db, mark, textCutoff, throttle); err != nil {
 		return 0, err
 	}
-	if m.through == 0 {
+	if mark.through == 0 {
 		return 0, nil
 	}
 
 	for _, t := range recordTables {
-		deleted, err := t.forget(ctx, db, m, p)
-		n += deleted
+		deleted, err := t.forget(ctx, db, mark, throttle)
+		total += deleted
 		if err != nil {
-			return n, fmt.Errorf("forget old records in %s: %w", t.table, err)
+			return total, fmt.Errorf("forget old records in %s: %w", t.table, err)
 		}
 	}
 
 	err = db.UpdateLazy(ctx, func(tx *store.Tx) error {
-		_, err := tx.ExecContext(ctx, `DELETE FROM outlog_pruned_times WHERE through < ?`, m.through)
+		_, err := tx.ExecContext(ctx, `DELETE FROM outlog_pruned_times WHERE through < ?`, mark.through)
 		return err
 	})
 	if err != nil {
-		return n, err
+		return total, err
 	}
-	return n, giveBack(ctx, db, p)
+	return total, shrinkFile(ctx, db, throttle)
 }
 
 // forget deletes or clears the table's expired records, and returns their number. It does nothing
 // if the log has no such table.
-func (t records) forget(ctx context.Context, db *store.DB, m mark, p *pace) (int64, error) {
+func (t recordTable) forget(ctx context.Context, db *store.DB, mark ageMark, throttle *pruneThrottle) (int64, error) {
 	exists, err := parked.HasTable(ctx, private.Reader(db), t.table)
 	if err != nil {
 		return 0, err
@@ -179,50 +179,50 @@ func (t records) forget(ctx context.Context, db *store.DB, m mark, p *pace) (int
 		return 0, nil
 	}
 
-	s := sweep{records: t, db: db, mark: m}
-	if t.event != "NULL" {
-		if s.rows, err = readLedger(ctx, db); err != nil {
+	sweep := tableSweep{recordTable: t, db: db, ageMark: mark}
+	if t.binaryIDColumn != "NULL" {
+		if sweep.ledger, err = readLedgerFilter(ctx, db); err != nil {
 			return 0, err
 		}
 	}
 
-	err = p.repeat(ctx, func() (bool, error) { return s.next(ctx) })
-	return s.deleted, err
+	err = throttle.repeat(ctx, func() (bool, error) { return sweep.forgetNextChunk(ctx) })
+	return sweep.forgottenCount, err
 }
 
 // forgetSQL returns the statement that forgets a record, without its WHERE clause.
-func (t records) action() string {
-	if t.clear == "" {
+func (t recordTable) forgetSQL() string {
+	if t.clearTextsSQL == "" {
 		return `DELETE FROM ` + t.table + ` AS r`
 	}
-	return `UPDATE ` + t.table + ` AS r SET ` + t.clear
+	return `UPDATE ` + t.table + ` AS r SET ` + t.clearTextsSQL
 }
 
 // compareKeySQL returns a condition that compares a record's key with the parameters from ?3 on.
-func (t records) compareKeySQL(operator string) string {
-	parameters := []string{"?3", "?4", "?5"}[:len(t.key)]
-	return fmt.Sprintf("(%s) %s (%s)", strings.Join(t.key, ", "), operator, strings.Join(parameters, ", "))
+func (t recordTable) compareKeySQL(operator string) string {
+	parameters := []string{"?3", "?4", "?5"}[:len(t.keyColumns)]
+	return fmt.Sprintf("(%s) %s (%s)", strings.Join(t.keyColumns, ", "), operator, strings.Join(parameters, ", "))
 }
 
 // tableSweep is one scan of a recordTable, in chunks and in the order of its key.
-type sweep struct {
-	records
-	mark
-	db      *store.DB
-	rows    ledger
-	after   []any // The next chunk begins after this key.
-	deleted int64
+type tableSweep struct {
+	recordTable
+	ageMark
+	db             *store.DB
+	ledger         ledgerFilter
+	lastKey        []any // The next chunk begins after this key.
+	forgottenCount int64
 }
 
 // expiredRecord is a record that had expired when the sweep read it.
-type candidate struct {
+type expiredRecord struct {
 	key     []any
 	eventID string // It is empty unless the table has a binaryIDColumn.
 }
 
 // forgetNextChunk examines up to maxChunkRows records, and forgets those that have expired. It
 // reports whether the table may have more records.
-func (s *sweep) next(ctx context.Context) (more bool, err error) {
+func (s *tableSweep) forgetNextChunk(ctx context.Context) (more bool, err error) {
 	expired, more, err := s.readChunk(ctx)
 	if err != nil {
 		return false, err
@@ -235,46 +235,46 @@ func (s *sweep) next(ctx context.Context) (more bool, err error) {
 
 // readChunk returns the expired records among the next maxChunkRows, and advances s.lastKey. It
 // leaves out the records of rows that may still be in the application's table.
-func (s *sweep) readChunk(ctx context.Context) (expired []candidate, more bool, err error) {
-	keyList := strings.Join(s.key, ", ")
-	query := `SELECT ` + s.old + `, ` + s.event + `, ` + keyList + ` FROM ` + s.table + ` r`
-	if s.after != nil {
+func (s *tableSweep) readChunk(ctx context.Context) (expired []expiredRecord, more bool, err error) {
+	keyList := strings.Join(s.keyColumns, ", ")
+	query := `SELECT ` + s.isExpiredSQL + `, ` + s.binaryIDColumn + `, ` + keyList + ` FROM ` + s.table + ` r`
+	if s.lastKey != nil {
 		query += ` WHERE ` + s.compareKeySQL(">")
 	}
 	query += ` ORDER BY ` + keyList
-	args := append([]any{s.through, s.newestAt}, s.after...)
+	args := append([]any{s.through, s.newestAt}, s.lastKey...)
 
 	var rowsRead int
 	err = private.Reader(s.db).Scan(ctx, query, args, func(values []driver.Value) bool {
 		isExpired := values[0] == int64(1)
-		var record candidate
+		var record expiredRecord
 		if id, ok := values[1].([]byte); ok {
 			record.eventID = ulid.ULID(id).String()
 		}
-		record.key = make([]any, len(s.key))
+		record.key = make([]any, len(s.keyColumns))
 		for i := range record.key {
 			record.key[i] = values[2+i]
 		}
 
-		if isExpired && !s.rows.mayHave(record.eventID) {
+		if isExpired && !s.ledger.mayContain(record.eventID) {
 			expired = append(expired, record)
 		}
-		s.after = record.key
+		s.lastKey = record.key
 		rowsRead++
-		return rowsRead < chunkRows
+		return rowsRead < maxChunkRows
 	})
-	return expired, rowsRead == chunkRows, err
+	return expired, rowsRead == maxChunkRows, err
 }
 
 // forgetExpired deletes or clears records in one transaction. It skips a record that is no longer
 // expired, or whose event is still in the log.
-func (s *sweep) forgetExpired(ctx context.Context, expired []candidate) error {
-	eventIDParameter := len(s.key) + 3 // It follows the mark's two parameters and the key.
+func (s *tableSweep) forgetExpired(ctx context.Context, expired []expiredRecord) error {
+	eventIDParameter := len(s.keyColumns) + 3 // It follows the mark's two parameters and the key.
 	statement := fmt.Sprintf(`%s WHERE %s AND %s AND NOT EXISTS (SELECT 1 FROM outbox WHERE event_id = ?%d)`,
-		s.action(), s.compareKeySQL("="), s.old, eventIDParameter)
+		s.forgetSQL(), s.compareKeySQL("="), s.isExpiredSQL, eventIDParameter)
 
 	var count int64
-	err := erasing(ctx, s.db, func(tx *store.Tx) error {
+	err := deletePermanently(ctx, s.db, func(tx *store.Tx) error {
 		count = 0 // The transaction may be repeated.
 		for _, record := range expired {
 			args := slices.Concat([]any{s.through, s.newestAt}, record.key, []any{record.eventID})
@@ -290,43 +290,43 @@ func (s *sweep) forgetExpired(ctx context.Context, expired []candidate) error {
 		return err
 	}
 
-	s.deleted += count
+	s.forgottenCount += count
 	return nil
 }
 
 // ledgerFilter is a Bloom filter of the events whose rows are still in an application's table. A
 // false positive only keeps a record until a later sweep, which uses another seed.
-type ledger struct {
+type ledgerFilter struct {
 	seed maphash.Seed
 	bits []byte
 }
 
 // ledgerFilterBytes gives a false positive rate of 3 % with a million rows.
-const ledgerBytes = 4 << 20
+const ledgerFilterBytes = 4 << 20
 
 // locate returns the index and the mask of the bit that stands for an event.
-func (l ledger) locate(eventID string) (index uint64, mask byte) {
-	hash := maphash.String(l.seed, eventID)
-	return (hash / 8) % ledgerBytes, 1 << (hash % 8)
+func (f ledgerFilter) locate(eventID string) (index uint64, mask byte) {
+	hash := maphash.String(f.seed, eventID)
+	return (hash / 8) % ledgerFilterBytes, 1 << (hash % 8)
 }
 
-func (l ledger) mayHave(eventID string) bool {
-	if l.bits == nil {
+func (f ledgerFilter) mayContain(eventID string) bool {
+	if f.bits == nil {
 		return false
 	}
-	index, mask := l.locate(eventID)
-	return l.bits[index]&mask != 0
+	index, mask := f.locate(eventID)
+	return f.bits[index]&mask != 0
 }
 
-func readLedger(ctx context.Context, db *store.DB) (ledger, error) {
-	l := ledger{seed: maphash.MakeSeed(), bits: make([]byte, ledgerBytes)}
+func readLedgerFilter(ctx context.Context, db *store.DB) (ledgerFilter, error) {
+	filter := ledgerFilter{seed: maphash.MakeSeed(), bits: make([]byte, ledgerFilterBytes)}
 	err := private.Reader(db).Scan(ctx, `SELECT event_id FROM intake_rows`, nil, func(v []driver.Value) bool {
 		id, _ := v[0].(string)
-		index, mask := l.locate(id)
-		l.bits[index] |= mask
+		index, mask := filter.locate(id)
+		filter.bits[index] |= mask
 		return ctx.Err() == nil
 	})
-	return l, cmp.Or(err, ctx.Err())
+	return filter, cmp.Or(err, ctx.Err())
 }
 
 // MeasureRecords returns the size of the tables that forgetting can shrink, and how many imported

@@ -14,69 +14,69 @@ import (
 // The history still shows what happened, when, and who did it.
 
 // forgottenTextSQL replaces a cleared text where an operator would expect to see one.
-const forgottenText = `'[forgotten]'`
+const forgottenTextSQL = `'[forgotten]'`
 
 // isForgottenSQL returns the condition that the row with the given alias belongs to a forgotten
 // event: the event is pruned, and not after the age mark's position ?1.
-func isForgotten(row string) string {
-	return `(` + row + `.position <= ?1 AND NOT EXISTS (SELECT 1 FROM outbox WHERE position = ` + row + `.position))`
+func isForgottenSQL(alias string) string {
+	return `(` + alias + `.position <= ?1 AND NOT EXISTS (SELECT 1 FROM outbox WHERE position = ` + alias + `.position))`
 }
 
 // textTables describes the tables that store texts. A text that belongs to no event has expired if
 // it was written before textCutoff.
-func textTables(written time.Time) []records {
-	isOld := fmt.Sprint(` < `, written.UnixMicro())
+func textTables(textCutoff time.Time) []recordTable {
+	isBeforeCutoff := fmt.Sprint(` < `, textCutoff.UnixMicro())
 
 	// The excluded history entries quote no user data. Some of them are also read again: a reset's
 	// arguments, and a notification's summary.
-	const isText = `outcome NOT IN ('started', 'stopped', 'reset', 'notified')`
+	const mayQuoteData = `outcome NOT IN ('started', 'stopped', 'reset', 'notified')`
 
 	// The entry of a bulk action has the same reason as the entry of its first event, which
 	// follows it. So the two must be cleared together.
-	ofForgotten := `EXISTS (
+	isFirstEventForgotten := `EXISTS (
 		SELECT 1 FROM outlog_attempts p
-		WHERE p.id = r.id + 1 AND p.part_of = r.id AND ` + isForgotten("p") + `)`
+		WHERE p.id = r.id + 1 AND p.part_of = r.id AND ` + isForgottenSQL("p") + `)`
 
-	return []records{{
-		table: "outlog_attempts",
-		key:   []string{"id"},
-		event: "NULL",
-		old: `(error NOT IN ('', ` + forgottenText + `) OR stack <> '' OR request <> '')
+	return []recordTable{{
+		table:          "outlog_attempts",
+		keyColumns:     []string{"id"},
+		binaryIDColumn: "NULL",
+		isExpiredSQL: `(error NOT IN ('', ` + forgottenTextSQL + `) OR stack <> '' OR request <> '')
 			AND iif(event_id <> '',
-				` + isForgotten("r") + `,
-				(at` + isOld + ` OR ` + ofForgotten + `) AND ` + isText + `)`,
-		clear: `error = iif(error = '', '', ` + forgottenText + `), stack = '', request = ''`,
+				` + isForgottenSQL("r") + `,
+				(at` + isBeforeCutoff + ` OR ` + isFirstEventForgotten + `) AND ` + mayQuoteData + `)`,
+		clearTextsSQL: `error = iif(error = '', '', ` + forgottenTextSQL + `), stack = '', request = ''`,
 	}, {
-		table: "outlog_responses",
-		key:   []string{"consumer", "failed", "seq"},
-		event: "NULL",
-		old:   isForgotten("r"),
+		table:          "outlog_responses",
+		keyColumns:     []string{"consumer", "failed", "seq"},
+		binaryIDColumn: "NULL",
+		isExpiredSQL:   isForgottenSQL("r"),
 	}, {
 		// After a success, last_answer is a copy of the consumer's newest successful response. It
 		// is cleared once the sweep of outlog_responses has deleted the original.
-		table: "outlog_progress",
-		key:   []string{"consumer"},
-		event: "NULL",
-		old: `last_answer <> '' AND (last_at` + isOld + `
+		table:          "outlog_progress",
+		keyColumns:     []string{"consumer"},
+		binaryIDColumn: "NULL",
+		isExpiredSQL: `last_answer <> '' AND (last_at` + isBeforeCutoff + `
 			OR NOT last_failed AND NOT EXISTS (SELECT 1 FROM outlog_responses WHERE consumer = r.consumer AND failed = 0))`,
-		clear: `last_answer = ''`,
+		clearTextsSQL: `last_answer = ''`,
 	}, {
 		// If the column row has content, it keeps one zero byte. That tells the intake to release
 		// the rows that wait behind the discarded one.
-		table: "intake_held",
-		key:   []string{"id"},
-		event: "NULL",
-		old:   `state = 'discarded' AND reason <> ` + forgottenText + ` AND held_at` + isOld,
-		clear: `key = '', aggregate_type = '', aggregate_id = '', type = '',
-			reason = ` + forgottenText + `, row = zeroblob(length(row) > 0)`,
+		table:          "intake_held",
+		keyColumns:     []string{"id"},
+		binaryIDColumn: "NULL",
+		isExpiredSQL:   `state = 'discarded' AND reason <> ` + forgottenTextSQL + ` AND held_at` + isBeforeCutoff,
+		clearTextsSQL: `key = '', aggregate_type = '', aggregate_id = '', type = '',
+			reason = ` + forgottenTextSQL + `, row = zeroblob(length(row) > 0)`,
 	}}
 }
 
 // forgetTexts clears the texts of the pruned events up to mark. It also clears the texts that
 // belong to no event and were written before textCutoff.
-func forgetTexts(ctx context.Context, db *store.DB, m mark, written time.Time, p *pace) error {
-	for _, t := range textTables(written) {
-		if _, err := t.forget(ctx, db, m, p); err != nil {
+func forgetTexts(ctx context.Context, db *store.DB, mark ageMark, textCutoff time.Time, throttle *pruneThrottle) error {
+	for _, t := range textTables(textCutoff) {
+		if _, err := t.forget(ctx, db, mark, throttle); err != nil {
 			return fmt.Errorf("forget old records in %s: %w", t.table, err)
 		}
 	}

@@ -17,8 +17,8 @@ import (
 
 // UseReserve frees disk space by deleting the database's reserve file. It reports whether the file
 // was deleted.
-func UseReserve(database string, logger *slog.Logger) bool {
-	deleted, err := platform.ReleaseReserve(database)
+func UseReserve(dbPath string, logger *slog.Logger) bool {
+	deleted, err := platform.ReleaseReserve(dbPath)
 	if err != nil {
 		logger.Warn("could not delete the reserve file", "error", err)
 	}
@@ -28,12 +28,12 @@ func UseReserve(database string, logger *slog.Logger) bool {
 	return deleted
 }
 
-// isLogFull reports whether err is a lack of space for the database, and not for an archive.
-func isLogFull(err error) bool { return store.IsFull(err) && sqlcode.Of(err) != 0 }
+// isDatabaseDiskFull reports whether err is a lack of space for the database, and not for an archive.
+func isDatabaseDiskFull(err error) bool { return store.IsFull(err) && sqlcode.Of(err) != 0 }
 
 // updateRetryingIfFull calls UpdateLazy. On a full disk it makes a WAL checkpoint and tries once
 // more, because the transaction can then reuse the space of the write-ahead log.
-func update(ctx context.Context, db *store.DB, change func(*store.Tx) error) error {
+func updateRetryingIfFull(ctx context.Context, db *store.DB, change func(*store.Tx) error) error {
 	err := db.UpdateLazy(ctx, change)
 	if !store.IsFull(err) {
 		return err

@@ -98,9 +98,9 @@ func TestLoopKeepsEverything(t *testing.T) {
 	})
 }
 
-// TestClockStep: when the clock is set by more than an hour, pruning by age stops
+// TestClockJumpSuspendsPruningByAge: when the clock is set by more than an hour, pruning by age stops
 // for an hour. A smaller step does not stop it, and pruning by size goes on.
-func TestClockStep(t *testing.T) {
+func TestClockJumpSuspendsPruningByAge(t *testing.T) {
 	testkit.OnlyWhole(t)
 	synctest.Test(t, func(t *testing.T) {
 		r := newRig(t)
@@ -127,9 +127,9 @@ func TestClockStep(t *testing.T) {
 	})
 }
 
-// TestLoopArchivesNotEveryMinute: a file is written when there is enough for
+// TestLoopBatchesArchiveFiles: a file is written when there is enough for
 // one, or an hour has passed.
-func TestLoopArchivesNotEveryMinute(t *testing.T) {
+func TestLoopBatchesArchiveFiles(t *testing.T) {
 	testkit.OnlyWhole(t)
 	synctest.Test(t, func(t *testing.T) {
 		r := newRig(t)
@@ -151,9 +151,9 @@ func TestLoopArchivesNotEveryMinute(t *testing.T) {
 	})
 }
 
-// TestHeldUpIsTwoLines: rounds that fail are logged when they begin to, and when
+// TestOutageIsLoggedAtStartAndEnd: rounds that fail are logged when they begin to, and when
 // one succeeds.
-func TestHeldUpIsTwoLines(t *testing.T) {
+func TestOutageIsLoggedAtStartAndEnd(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		r := newRig(t)
 		r.exec(`ALTER TABLE outlog_attempts RENAME TO away`)

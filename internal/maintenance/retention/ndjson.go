@@ -15,8 +15,8 @@ import (
 
 // ndjsonEvent is one line of an NDJSON file. A payload that is valid UTF-8 is stored unchanged in
 // payload, and any other in payload_base64.
-type line struct {
-	columns
+type ndjsonEvent struct {
+	commonColumns
 	CreatedAt     time.Time `json:"created_at"`
 	Payload       *string   `json:"payload,omitempty"`
 	PayloadBase64 []byte    `json:"payload_base64,omitempty"`
@@ -25,52 +25,52 @@ type line struct {
 }
 
 func writeNDJSON(w io.Writer, records iter.Seq[*outbox.Record]) error {
-	zip, err := zstd.NewWriter(w, zstd.WithEncoderConcurrency(1))
+	compressor, err := zstd.NewWriter(w, zstd.WithEncoderConcurrency(1))
 	if err != nil {
 		return err
 	}
-	lines := json.NewEncoder(zip)
-	lines.SetEscapeHTML(false)
+	encoder := json.NewEncoder(compressor)
+	encoder.SetEscapeHTML(false)
 
 	for r := range records {
-		l := line{CreatedAt: r.CreatedAt}
-		l.columns, l.Raw = columnsOf(r)
+		line := ndjsonEvent{CreatedAt: r.CreatedAt}
+		line.commonColumns, line.Raw = columnsOf(r)
 		if utf8.Valid(r.Payload) {
-			l.Payload = new(string(r.Payload))
+			line.Payload = new(string(r.Payload))
 		} else {
-			l.PayloadBase64 = r.Payload
+			line.PayloadBase64 = r.Payload
 		}
 
-		if err := lines.Encode(l); err != nil {
+		if err := encoder.Encode(line); err != nil {
 			return err
 		}
 	}
-	return zip.Close()
+	return compressor.Close()
 }
 
-func readNDJSON(path string) (entries []entry, err error) {
+func readNDJSON(path string) (events []archivedEvent, err error) {
 	f, err := os.Open(path)
 	if err != nil {
 		return nil, err
 	}
 	defer f.Close()
 
-	zip, err := zstd.NewReader(f, zstd.WithDecoderConcurrency(1))
+	decompressor, err := zstd.NewReader(f, zstd.WithDecoderConcurrency(1))
 	if err != nil {
 		return nil, err
 	}
-	defer zip.Close()
+	defer decompressor.Close()
 
-	decoder := json.NewDecoder(zip)
+	decoder := json.NewDecoder(decompressor)
 	for {
-		var e entry
+		var e archivedEvent
 		err := decoder.Decode(&e)
 		if err == io.EOF {
-			return entries, nil
+			return events, nil
 		}
 		if err != nil {
 			return nil, err
 		}
-		entries = append(entries, e)
+		events = append(events, e)
 	}
 }

@@ -14,4 +14,4 @@ var errNoParquet = fmt.Errorf("%w: this program was built without Parquet (build
 
 func writeParquet(io.Writer, iter.Seq[*outbox.Record]) error { return errNoParquet }
 
-func readParquet(string) ([]entry, error) { return nil, errNoParquet }
+func readParquet(string) ([]archivedEvent, error) { return nil, errNoParquet }

@@ -16,7 +16,7 @@ import (
 // row is an event as a row of a Parquet file. The library writes the name of this type into each
 // file, as the name of its schema.
 type row struct {
-	columns
+	commonColumns
 	CreatedAt int64  `parquet:"created_at,timestamp(microsecond)"`
 	Payload   []byte `parquet:"payload"`
 	// Raw is a JSON object: the bytes, as base64, of each column that is not UTF-8.
@@ -24,7 +24,7 @@ type row struct {
 }
 
 // rowsPerGroup is the size of a Parquet row group. The writer holds one group in memory.
-const rowGroup = 10_000
+const rowsPerGroup = 10_000
 
 // errNoParquet is set in a program that was built without Parquet.
 var errNoParquet error
@@ -33,21 +33,21 @@ func writeParquet(w io.Writer, records iter.Seq[*outbox.Record]) error {
 	out := parquet.NewGenericWriter[row](w,
 		parquet.Compression(&parquet.Zstd),
 		parquet.CreatedBy("outlog", "1", ""),
-		parquet.MaxRowsPerRowGroup(rowGroup),
+		parquet.MaxRowsPerRowGroup(rowsPerGroup),
 	)
 
 	for r := range records {
-		c, raw := columnsOf(r)
+		columns, raw := columnsOf(r)
 		rawJSON := []byte("{}")
 		if raw != nil {
 			rawJSON, _ = json.Marshal(raw)
 		}
 
 		event := row{
-			columns:   c,
-			CreatedAt: r.CreatedAt.UnixMicro(),
-			Payload:   r.Payload,
-			Raw:       string(rawJSON),
+			commonColumns: columns,
+			CreatedAt:     r.CreatedAt.UnixMicro(),
+			Payload:       r.Payload,
+			Raw:           string(rawJSON),
 		}
 		if _, err := out.Write([]row{event}); err != nil {
 			return err
@@ -56,12 +56,12 @@ func writeParquet(w io.Writer, records iter.Seq[*outbox.Record]) error {
 	return out.Close()
 }
 
-func readParquet(path string) (entries []entry, err error) {
+func readParquet(path string) (events []archivedEvent, err error) {
 	// The library may panic on a damaged file.
 	defer func() {
 		if p := recover(); p != nil {
 			err = fmt.Errorf("invalid Parquet file: %v", p)
 		}
 	}()
-	return parquet.ReadFile[entry](path)
+	return parquet.ReadFile[archivedEvent](path)
 }

@@ -22,7 +22,7 @@ type Rule struct {
 // ErrNoRule is returned for a Rule that is empty or has a negative field.
 var ErrNoRule = errors.New("no retention rule is set: specify an age, a size or a position")
 
-func (r Rule) check() error {
+func (r Rule) validate() error {
 	if r.OlderThan < 0 || r.MaxBytes < 0 || r.Through < 0 {
 		return fmt.Errorf("%w; none may be negative", ErrNoRule)
 	}
@@ -34,11 +34,11 @@ func (r Rule) check() error {
 
 // eventOverheadBytes is the approximate size of an event without payload and headers: its other
 // columns, its index entries and its inbox rows.
-const eventBytes = 256
+const eventOverheadBytes = 256
 
 // maxClockSkew is how far in the future an event may be dated. A later time comes from a wrong
 // clock, and says nothing about the event's age.
-const wrongClock = time.Hour
+const maxClockSkew = time.Hour
 
 // expiredPrefix returns the leading events of a page that have expired. logBytes is the size of the
 // log from the page's first event on.
@@ -46,41 +46,41 @@ const wrongClock = time.Hour
 // The log is in commit order. So an event that a wrong clock has dated in the future is at least as
 // old as the next event with a plausible time. It expires together with that event, instead of
 // keeping all later events for years.
-func (r Rule) expired(
-	ctx context.Context, log *outbox.Log, page []outbox.Extent, size int64, now time.Time,
+func (r Rule) expiredPrefix(
+	ctx context.Context, log *outbox.Log, page []outbox.Extent, logBytes int64, now time.Time,
 ) ([]outbox.Extent, error) {
 	cutoff := now.Add(-r.OlderThan)
-	latestPlausibleTime := now.Add(wrongClock)
+	latestPlausibleTime := now.Add(maxClockSkew)
 
-	n := 0
+	expiredCount := 0
 	for i, e := range page {
-		isLogTooLarge := r.MaxBytes > 0 && size > r.MaxBytes
+		isLogTooLarge := r.MaxBytes > 0 && logBytes > r.MaxBytes
 		isTooOld := r.OlderThan > 0 && e.CreatedAt.Before(cutoff)
 		isAgeUnknown := r.OlderThan != 0 && e.CreatedAt.After(latestPlausibleTime)
 		if e.Position <= r.Through || isLogTooLarge || isTooOld {
-			n = i + 1
+			expiredCount = i + 1
 		} else if !isAgeUnknown {
-			return page[:n], nil
+			return page[:expiredCount], nil
 		}
-		size -= e.Bytes + eventBytes
+		logBytes -= e.Bytes + eventOverheadBytes
 	}
-	if n == len(page) {
+	if expiredCount == len(page) {
 		return page, nil
 	}
 
 	// The page ends with events from the future, so the next plausible time in the log decides.
-	at, found, err := log.NextBefore(ctx, page[len(page)-1].Position, latestPlausibleTime)
+	nextCreatedAt, found, err := log.NextBefore(ctx, page[len(page)-1].Position, latestPlausibleTime)
 	if err != nil {
-		return page[:n], err
+		return page[:expiredCount], err
 	}
-	if found && at.Before(cutoff) {
+	if found && nextCreatedAt.Before(cutoff) {
 		return page, nil
 	}
-	return page[:n], nil
+	return page[:expiredCount], nil
 }
 
-// bytesOf adds up the payloads and headers of events.
-func bytesOf(events []outbox.Extent) (bytes int64) {
+// contentBytes adds up the payloads and headers of events.
+func contentBytes(events []outbox.Extent) (bytes int64) {
 	for _, e := range events {
 		bytes += e.Bytes
 	}
@@ -88,27 +88,27 @@ func bytesOf(events []outbox.Extent) (bytes int64) {
 }
 
 // storedBytes returns how much events count towards Rule.MaxBytes.
-func sizeOf(events []outbox.Extent) int64 {
-	return bytesOf(events) + eventBytes*int64(len(events))
+func storedBytes(events []outbox.Extent) int64 {
+	return contentBytes(events) + eventOverheadBytes*int64(len(events))
 }
 
 // sizeTracker keeps the size of the log. It reads the whole log once, and then only new events.
-type sizer struct {
-	from, through int64 // The events in this range of positions have been counted.
-	bytes         int64 // See storedBytes.
+type sizeTracker struct {
+	after, through int64 // The events in this range of positions have been counted.
+	bytes          int64 // See storedBytes.
 }
 
 // sizePageRows is how many events the sizeTracker reads at a time.
-const sizePage = 10_000
+const sizePageRows = 10_000
 
 // update adds the events after horizon that have not been counted yet. Each costs about 1 µs.
-func (s *sizer) update(ctx context.Context, log *outbox.Log, horizon int64) error {
-	if s.from != horizon { // Another process has pruned, so count from the start.
-		*s = sizer{from: horizon, through: horizon}
+func (s *sizeTracker) update(ctx context.Context, log *outbox.Log, horizon int64) error {
+	if s.after != horizon { // Another process has pruned, so count from the start.
+		*s = sizeTracker{after: horizon, through: horizon}
 	}
 
 	for {
-		page, err := log.Extents(ctx, s.through, sizePage)
+		page, err := log.Extents(ctx, s.through, sizePageRows)
 		if err != nil {
 			return err
 		}
@@ -116,14 +116,14 @@ func (s *sizer) update(ctx context.Context, log *outbox.Log, horizon int64) erro
 			return nil
 		}
 
-		s.bytes += sizeOf(page)
+		s.bytes += storedBytes(page)
 		s.through = page[len(page)-1].Position
 	}
 }
 
 // subtract removes pruned events from the size.
-func (s *sizer) pruned(events []outbox.Extent) {
-	s.bytes -= sizeOf(events)
-	s.from = events[len(events)-1].Position
-	s.through = max(s.through, s.from)
+func (s *sizeTracker) subtract(events []outbox.Extent) {
+	s.bytes -= storedBytes(events)
+	s.after = events[len(events)-1].Position
+	s.through = max(s.through, s.after)
 }

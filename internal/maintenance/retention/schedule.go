@@ -12,36 +12,36 @@ import (
 // work only starts over.
 type schedule struct {
 	// ShortLived is true until the process has finished a regular round.
-	Brief bool `json:"brief"`
+	ShortLived bool `json:"brief"`
 	// ArchivedAt is when the last archive file was written, or else when the schedule began.
-	FiledAt time.Time `json:"filed_at"`
+	ArchivedAt time.Time `json:"filed_at"`
 	// ForgotAt is when the record tables were last swept, by the log's clock.
 	ForgotAt time.Time `json:"forgot_at"`
 	// ErasedAt is when the eraser last ran.
 	ErasedAt time.Time `json:"erased_at"`
 
-	Page    uint32 `json:"page"`    // See eraser.nextPage.
-	Revisit int64  `json:"revisit"` // See pruneState.revisitAfter.
+	NextPage     uint32 `json:"page"`    // See eraser.nextPage.
+	RevisitAfter int64  `json:"revisit"` // See pruneState.revisitAfter.
 }
 
 func (l *Loop) schedulePath() string { return l.db.Path() + ".pruning" }
 
 // loadSchedule restores the progress of the previous process.
 func (l *Loop) loadSchedule() {
-	l.stored = readSchedule(l.schedulePath())
-	l.schedule = l.stored
-	l.eraser.next = l.Page
-	l.memory.revisit = l.Revisit
-	if l.FiledAt.IsZero() || l.FiledAt.After(time.Now()) {
-		l.FiledAt = time.Now()
+	l.savedSchedule = readSchedule(l.schedulePath())
+	l.schedule = l.savedSchedule
+	l.eraser.nextPage = l.NextPage
+	l.state.revisitAfter = l.RevisitAfter
+	if l.ArchivedAt.IsZero() || l.ArchivedAt.After(time.Now()) {
+		l.ArchivedAt = time.Now()
 	}
 }
 
 // saveSchedule stores the schedule if it has changed.
 func (l *Loop) saveSchedule() {
-	l.Page = l.eraser.next
-	l.Revisit = l.memory.revisit
-	if l.schedule == l.stored {
+	l.NextPage = l.eraser.nextPage
+	l.RevisitAfter = l.state.revisitAfter
+	if l.schedule == l.savedSchedule {
 		return
 	}
 
@@ -49,7 +49,7 @@ func (l *Loop) saveSchedule() {
 		l.opts.Logger.Debug("could not store the schedule of pruning", "error", err)
 		return
 	}
-	l.stored = l.schedule
+	l.savedSchedule = l.schedule
 }
 
 // readSchedule returns the schedule in a file, or the zero schedule if the file is unreadable.
@@ -74,29 +74,29 @@ func writeSchedule(path string, s schedule) error {
 	return os.WriteFile(path, text, 0o600)
 }
 
-type requestsKey struct{}
+type roundRequestsKey struct{}
 
 // roundRequest asks a Loop for a round. The Loop closes it when the round has ended.
-type request chan struct{}
+type roundRequest chan struct{}
 
 // WithRoundRequests lets a process prune just before it exits. Run the node with the returned
 // context. runRound then makes the node's Loop do a round, and waits for it. That round uses short
 // pauses, and erases as much as all the rounds that were missed since the last one.
-func WithRequests(ctx context.Context) (_ context.Context, round func()) {
-	requests := make(chan request)
-	round = func() {
-		done := make(request)
+func WithRequests(ctx context.Context) (_ context.Context, runRound func()) {
+	requests := make(chan roundRequest)
+	runRound = func() {
+		done := make(roundRequest)
 		select {
 		case requests <- done:
 			<-done
 		case <-ctx.Done():
 		}
 	}
-	return context.WithValue(ctx, requestsKey{}, requests), round
+	return context.WithValue(ctx, roundRequestsKey{}, requests), runRound
 }
 
 // roundRequestsFrom returns the channel that WithRoundRequests has put into ctx, or nil.
-func requestsOf(ctx context.Context) chan request {
-	requests, _ := ctx.Value(requestsKey{}).(chan request)
+func roundRequestsFrom(ctx context.Context) chan roundRequest {
+	requests, _ := ctx.Value(roundRequestsKey{}).(chan roundRequest)
 	return requests
 }

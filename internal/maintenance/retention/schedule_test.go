@@ -35,8 +35,8 @@ func (r *rig) once(o retention.LoopOptions) {
 	loop.Wait()
 }
 
-// TestBriefProcessesPrune: only a process that follows a brief one prunes before its first minute has passed.
-func TestBriefProcessesPrune(t *testing.T) {
+// TestShortLivedProcessesPrune: only a process that follows a brief one prunes before its first minute has passed.
+func TestShortLivedProcessesPrune(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		r, o := newRig(t), retention.LoopOptions{Options: older(day)}
 		r.live(o, 90*time.Second)
@@ -51,8 +51,8 @@ func TestBriefProcessesPrune(t *testing.T) {
 	})
 }
 
-// TestBriefProcessesArchive: the hour that a few events wait for their file counts across processes.
-func TestBriefProcessesArchive(t *testing.T) {
+// TestShortLivedProcessesArchive: the hour that a few events wait for their file counts across processes.
+func TestShortLivedProcessesArchive(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		r, o := newRig(t), retention.LoopOptions{Options: older(day)}
 		o.Archive, _ = r.archive(retention.NDJSON)

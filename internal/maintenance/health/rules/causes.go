@@ -31,7 +31,7 @@ const (
 	Check = 5 * time.Second
 
 	// ConfirmTime is how long any cause must hold to open an incident, so that blips are ignored.
-	Confirm = 10 * time.Second
+	ConfirmTime = 10 * time.Second
 
 	// StallTimeout is how long a stage may make no progress. It outlasts a receiver's deployment.
 	Patience = 30 * time.Second
@@ -51,10 +51,10 @@ const (
 	Flaps = 3
 
 	// FlapResetTime is how long an incident must keep its level to stop counting as flapping.
-	FlapQuiet = time.Hour
+	FlapResetTime = time.Hour
 
 	// RelapseAlarmDelay is how long a relapse of a flapping incident must last to cause an alarm.
-	FlapLasts = 15 * time.Minute
+	RelapseAlarmDelay = 15 * time.Minute
 )
 
 // Level says how urgent a problem is. Its value is the exit status of `outlog status --check`.
@@ -72,9 +72,9 @@ type Topic string
 
 // These topics are shared by several causes. Their values are stored.
 const (
-	Flow     Topic = "flow"  // Events are not getting through. The incident lasts until they have.
-	SetAside Topic = "aside" // Dead events or invalid rows wait for an operator.
-	Room     Topic = "room"  // The disk or the disk budget is running out.
+	FlowTopic      Topic = "flow"  // Events are not getting through. The incident lasts until they have.
+	OperatorTopic  Topic = "aside" // Dead events or invalid rows wait for an operator.
+	DiskSpaceTopic Topic = "room"  // The disk or the disk budget is running out.
 )
 
 // Cause is a kind of problem. The saved State has copies of it, so its JSON is a stored format.
@@ -84,36 +84,36 @@ type Cause struct {
 	Topic Topic `json:"topic,omitempty"`
 	Level Level `json:"level"`
 	// VisibleAfter is how long the cause must hold before it is reported at its Level.
-	After time.Duration `json:"after,omitempty"`
+	VisibleAfter time.Duration `json:"after,omitempty"`
 	// NeedsSuccess is true if only a success ends the cause's incident. Each success also restarts
 	// the cause's timer.
-	Proof bool `json:"proof,omitempty"`
+	NeedsSuccess bool `json:"proof,omitempty"`
 }
 
 // These causes are derived from the counts in Facts. A stage reports all others itself, in
 // Facts.Faults. The names are stored.
 var (
 	Stalled = Cause{
-		Name:  "stalled",
-		Topic: Flow,
-		Level: Critical,
-		After: Patience,
-		Proof: true,
+		Name:         "stalled",
+		Topic:        FlowTopic,
+		Level:        Critical,
+		VisibleAfter: Patience,
+		NeedsSuccess: true,
 	}
 	ShutOut = Cause{
-		Name:  "shut out",
-		Topic: Flow,
-		Level: Critical,
-		After: Long,
-		Proof: true,
+		Name:         "shut out",
+		Topic:        FlowTopic,
+		Level:        Critical,
+		VisibleAfter: Long,
+		NeedsSuccess: true,
 	}
-	Failing = Cause{Name: "failing", Topic: Flow, Level: Degraded, After: Long}
-	Late    = Cause{Name: "late", Topic: Flow, Level: Degraded}
-	Aside   = Cause{Name: "aside", Topic: SetAside, Level: Degraded}
+	Failing = Cause{Name: "failing", Topic: FlowTopic, Level: Degraded, VisibleAfter: Long}
+	Late    = Cause{Name: "late", Topic: FlowTopic, Level: Degraded}
+	Aside   = Cause{Name: "aside", Topic: OperatorTopic, Level: Degraded}
 
 	// PausedWithBacklog opens no incident. When it becomes visible, a reminder is sent and its
 	// timer restarts.
-	Withheld = Cause{Name: "withheld", After: 24 * time.Hour}
+	PausedWithBacklog = Cause{Name: "withheld", VisibleAfter: 24 * time.Hour}
 )
 
 // Facts are what a health check has found out about one stage.
@@ -126,34 +126,34 @@ type Facts struct {
 
 	// OldestWaitingID identifies the oldest event that is due or running and has not failed, or is
 	// 0 if there is none. It may be any number that changes when another event becomes the oldest.
-	Waiting int64
+	OldestWaitingID int64
 	// ReceiverDown is true if there is a backlog, and the receiver is unreachable or rate-limits
 	// all requests.
-	Refused bool
+	ReceiverDown bool
 	// NewlyFailingAggregates counts the failing aggregates that began to fail after the last success.
-	Fresh int64
+	NewlyFailingAggregates int64
 	// Stuck counts the events that have failed, died or been blocked since the last success, and
 	// are still in such a state.
 	Stuck int64
 
 	// Redriving is true while formerly dead events are being retried. They may die again.
-	Retrying bool
+	Redriving bool
 
 	// Failing counts the events that will be retried, and Dead those that wait for an operator.
 	Failing, Aside int64
 	// FailingFor is the longest time for which any one event has been failing.
 	FailingFor time.Duration
 	// LongFailing counts the events that have each been failing for LongFailureTime.
-	Lasting int64
+	LongFailing int64
 	// Late counts the unread events if the first of them is older than MaxDelay, and is otherwise 0.
 	Late int64
 
 	// OldestAge is the age of the backlog's oldest event, but at most the time since the last resume.
-	Age time.Duration
+	OldestAge time.Duration
 	// FirstUndelivered is the lowest position in the backlog, or 0 if the backlog is empty.
-	Floor int64
+	FirstUndelivered int64
 	// FirstUnread is the lowest position in the backlog that has had no attempt, or 0.
-	Unread int64
+	FirstUnread int64
 	// Head is the newest position of the log.
 	Head int64
 
@@ -161,12 +161,12 @@ type Facts struct {
 	// interval of a rate limit, or how long the current attempt has been running.
 	Grace time.Duration
 	// LastAttemptFailed is true if the last attempt has failed or exceeded its timeout.
-	Failed bool
+	LastAttemptFailed bool
 
 	MaxDelay time.Duration // Zero means no limit.
 	Paused   bool
 	Removed  bool // The stage has left the configuration, but the log still has its cursor.
-	Patient  bool // The causes Stalled and AllFailing do not apply.
+	MayStall bool // The causes Stalled and AllFailing do not apply.
 
 	// Faults are the causes that the stage has detected itself.
 	Faults []Cause
@@ -174,21 +174,21 @@ type Facts struct {
 
 // Causes returns the causes that hold: the stage's own faults, and those that its counts imply.
 func (f Facts) Causes() []Cause {
-	active := !f.Paused && !f.Removed
-	urgent := active && !f.Patient
+	isActive := !f.Paused && !f.Removed
+	mustMakeProgress := isActive && !f.MayStall
 	// The failures of a single aggregate may be the fault of its event, so they are no stall.
-	expectsSuccess := f.Waiting != 0 || f.Refused || f.Fresh >= 2
+	expectsSuccess := f.OldestWaitingID != 0 || f.ReceiverDown || f.NewlyFailingAggregates >= 2
 
 	table := []struct {
 		cause Cause
 		holds bool
 	}{
-		{Stalled, urgent && expectsSuccess},
-		{ShutOut, urgent && f.Stuck >= Many},
-		{Failing, active && f.Failing > 0},
-		{Late, active && f.MaxDelay > 0 && f.Age > f.MaxDelay},
+		{Stalled, mustMakeProgress && expectsSuccess},
+		{ShutOut, mustMakeProgress && f.Stuck >= Many},
+		{Failing, isActive && f.Failing > 0},
+		{Late, isActive && f.MaxDelay > 0 && f.OldestAge > f.MaxDelay},
 		{Aside, f.Aside > 0},
-		{Withheld, f.Paused && !f.Removed && f.Floor != 0},
+		{PausedWithBacklog, f.Paused && !f.Removed && f.FirstUndelivered != 0},
 	}
 
 	causes := slices.Clone(f.Faults)

@@ -263,7 +263,7 @@ type truth struct {
 
 // measure sets the truth, and derives the facts as health.ConsumerFacts.flow does.
 func (q *target) measure() {
-	f := Facts{Done: q.done, Head: q.head, MaxDelay: q.maxDelay, Paused: q.paused, Patient: q.patient, Grace: q.interval}
+	f := Facts{Done: q.done, Head: q.head, MaxDelay: q.maxDelay, Paused: q.paused, MayStall: q.patient, Grace: q.interval}
 	var t truth
 	var overdue int64
 	now := q.s.now
@@ -297,32 +297,32 @@ func (q *target) measure() {
 		case e.parked && blocked:
 			continue
 		default:
-			f.Waiting = cmp.Or(f.Waiting, int64(e.born))
+			f.OldestWaitingID = cmp.Or(f.OldestWaitingID, int64(e.born))
 			t.firstInTurn = cmp.Or(t.firstInTurn, e.position)
 			if !e.parked {
-				f.Unread = cmp.Or(f.Unread, e.position)
+				f.FirstUnread = cmp.Or(f.FirstUnread, e.position)
 				t.unread++
 			}
 			if !e.parked && wait > q.maxDelay {
 				t.late++
 			}
 		}
-		f.Floor = cmp.Or(f.Floor, e.position)
+		f.FirstUndelivered = cmp.Or(f.FirstUndelivered, e.position)
 		t.retrying = t.retrying || e.retried
 		t.longest = max(t.longest, wait)
 	}
 	t.hasDue = t.firstInTurn != 0 || overdue != 0
-	f.Age = t.longest
-	f.Failing, f.Lasting = t.failing, t.lasting
-	f.Aside, f.Retrying = t.dead, t.retrying
-	f.Fresh = min(t.freshAggregates, 2)
-	f.Refused = q.last == "down" && t.failing > 0
-	f.Failed = q.last != "ok" && q.last != ""
-	if !f.Failed {
+	f.OldestAge = t.longest
+	f.Failing, f.LongFailing = t.failing, t.lasting
+	f.Aside, f.Redriving = t.dead, t.retrying
+	f.NewlyFailingAggregates = min(t.freshAggregates, 2)
+	f.ReceiverDown = q.last == "down" && t.failing > 0
+	f.LastAttemptFailed = q.last != "ok" && q.last != ""
+	if !f.LastAttemptFailed {
 		f.Grace = max(f.Grace, q.running)
 	}
 	if q.workerIsAway() {
-		f.Waiting = cmp.Or(f.Waiting, min(overdue, 1))
+		f.OldestWaitingID = cmp.Or(f.OldestWaitingID, min(overdue, 1))
 	}
 	if t.late > 0 {
 		f.Late = t.unread

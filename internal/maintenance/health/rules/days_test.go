@@ -113,9 +113,9 @@ func (s *sim) act(what string) {
 	case "restart", "kill":
 		s.note("> %s", what)
 		if what == "restart" && s.disk < Critical {
-			s.saved = s.state.Survived()
+			s.saved = s.state.AfterStableRun()
 		}
-		s.state = s.saved.Started()
+		s.state = s.saved.AfterStart()
 		s.started = s.now
 		s.pruningFails = false
 		clear(s.since) // a kill may set the stopwatch back
@@ -145,7 +145,7 @@ func (s *sim) run(d time.Duration) {
 		s.now += Check
 		if (s.now-s.started)%time.Minute == 0 {
 			s.pruningFails = s.disk == Critical
-			s.state = s.state.Survived()
+			s.state = s.state.AfterStableRun()
 		}
 		for _, q := range s.targets {
 			if s.disk < Critical {
@@ -154,11 +154,11 @@ func (s *sim) run(d time.Duration) {
 			}
 			q.measure()
 		}
-		s.state = s.state.Judge(s.look())
-		m := s.state.Due()
+		s.state = s.state.Advance(s.look())
+		m := s.state.DueMessage()
 		s.judge(m)
 		if m.Kind != "" {
-			s.state = s.state.After(m)
+			s.state = s.state.AfterMessage(m)
 		}
 		if s.disk < Critical && s.state.NeedsSaving(s.saved, s.now-s.savedAt, s.now-s.started) {
 			s.saved, s.savedAt = s.state, s.now
@@ -166,9 +166,9 @@ func (s *sim) run(d time.Duration) {
 	}
 }
 
-// look follows health.Facts.sight and the catalogue.
-func (s *sim) look() Look {
-	l := Look{Stages: map[string]*Facts{"disk": {}}, Complete: s.disk < Critical, Elapsed: Check}
+// look follows health.Facts.observe and the catalogue.
+func (s *sim) look() CheckResult {
+	l := CheckResult{Stages: map[string]*Facts{"disk": {}}, Complete: s.disk < Critical, Elapsed: Check}
 	l.Stages["disk"].fault("filling", s.disk == Degraded)
 	l.Stages["disk"].fault("full", s.disk == Critical)
 	if !l.Complete {
@@ -178,7 +178,7 @@ func (s *sim) look() Look {
 		l.Stages[q.name] = &q.facts
 	}
 	if s.pruningFails {
-		l.Stages["pruning"] = &Facts{Faults: []Cause{{Name: "pruning fails", Topic: "pruning", Level: Degraded, After: 2 * time.Minute}}}
+		l.Stages["pruning"] = &Facts{Faults: []Cause{{Name: "pruning fails", Topic: "pruning", Level: Degraded, VisibleAfter: 2 * time.Minute}}}
 	}
 	return l
 }

@@ -23,7 +23,7 @@ const (
 	fewMessages  = "at most 10 messages about one incident in an hour"
 )
 
-var theDisk = Key{"disk", string(Room)}
+var theDisk = Key{"disk", string(DiskSpaceTopic)}
 
 // user remembers what has happened, and what the messages have said.
 type user struct {
@@ -51,8 +51,8 @@ type memory struct {
 	troubleAt                          time.Duration
 }
 
-func (q *target) flow() Key  { return Key{q.name, string(Flow)} }
-func (q *target) aside() Key { return Key{q.name, string(SetAside)} }
+func (q *target) flow() Key  { return Key{q.name, string(FlowTopic)} }
+func (q *target) aside() Key { return Key{q.name, string(OperatorTopic)} }
 
 func (q *target) isActive() bool { return !q.paused && q.s.disk < Critical }
 
@@ -165,7 +165,7 @@ func (q *target) isWell() bool {
 // showsCritical is what `status` says.
 func (q *target) showsCritical() bool {
 	for k, t := range q.s.state.Timers {
-		if k.Stage == q.name && t.Shows() && t.Cause.Level == Critical {
+		if k.Stage == q.name && t.IsVisible() && t.Cause.Level == Critical {
 			return true
 		}
 	}
@@ -216,18 +216,18 @@ func (q *target) judgeGrowth() {
 }
 
 func (s *sim) hear(m Message) {
-	s.note("%s: news %v, better %v", m.Kind, m.News, m.Better)
+	s.note("%s: news %v, better %v", m.Kind, m.News, m.Improved)
 	s.kinds = append(s.kinds, m.Kind)
 	for _, k := range m.News {
 		if k.Stage == "disk" || k.Stage == "pruning" {
 			s.breaks(noStaleAlarm, k != theDisk || s.disk == OK)
 		}
-		if s.state.newsOf(k) == Flapping {
+		if s.state.newsKind(k) == Flapping {
 			s.flaps[k] = true
 			s.breaks(noFalseFlap, s.spells[k].n < 3)
 		}
 	}
-	for _, k := range slices.Concat(m.News, m.Better) {
+	for _, k := range slices.Concat(m.News, m.Improved) {
 		s.sentAt[k] = append(slices.DeleteFunc(s.sentAt[k], func(at time.Duration) bool { return s.now-at >= time.Hour }), s.now)
 		s.breaks(fewMessages, len(s.sentAt[k]) > 10)
 		s.heard[k] = s.state.Incidents[k].Level
@@ -252,7 +252,7 @@ func (q *target) hear(m Message) {
 	s.breaks(noFalseAlarm, slices.Contains(m.News, q.flow()) && !hadTrouble)
 	s.breaks(noFalseAlarm, slices.Contains(m.News, q.aside()) && t.dead == 0)
 	s.breaks(clearIsTrue, m.Kind == AllClear && !q.paused && t.dead+t.lasting > 0)
-	about := slices.Concat(m.News, m.Better)
+	about := slices.Concat(m.News, m.Improved)
 	if slices.Contains(about, q.flow()) {
 		q.told.failing, q.least.failing = t.failing, t.failing
 		q.told.unread = t.unread

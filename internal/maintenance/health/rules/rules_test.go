@@ -241,12 +241,12 @@ func TestScenarios(t *testing.T) {
 	}
 }
 
-// TestBlindCheckChangesNothing, whether one stage or the whole check could not look.
-func TestBlindCheckChangesNothing(t *testing.T) {
+// TestUncheckedStageKeepsItsState, whether one stage or the whole check could not look.
+func TestUncheckedStageKeepsItsState(t *testing.T) {
 	w := newWorld(t, crm(queue{answer: only("dead", at(1))})).down("down", 2*minute)
 	require.Len(t, w.state.Incidents, 2)
-	for _, l := range []Look{{Elapsed: Check}, {Elapsed: Check, Complete: true, Stages: map[string]*Facts{"crm": nil}}} {
-		after := w.state.Judge(l)
+	for _, l := range []CheckResult{{Elapsed: Check}, {Elapsed: Check, Complete: true, Stages: map[string]*Facts{"crm": nil}}} {
+		after := w.state.Advance(l)
 		require.Equal(t, w.state.Timers, after.Timers)
 		require.Equal(t, w.state.Incidents, after.Incidents)
 	}
@@ -255,68 +255,70 @@ func TestBlindCheckChangesNothing(t *testing.T) {
 // TestGraceOutlastsItsAttempt, whose success a check may not see yet. A failure ends it at once.
 func TestGraceOutlastsItsAttempt(t *testing.T) {
 	var s State
-	look := func(f Facts) Look { return Look{Stages: map[string]*Facts{"crm": &f}, Complete: true, Elapsed: Check} }
-	for running := range 10 * minute / Check {
-		s = s.Judge(look(Facts{Waiting: 1, Grace: running * Check}))
+	look := func(f Facts) CheckResult {
+		return CheckResult{Stages: map[string]*Facts{"crm": &f}, Complete: true, Elapsed: Check}
 	}
-	require.Equal(t, OK, s.Judge(look(Facts{Waiting: 1})).Level())
-	require.Equal(t, Critical, s.Judge(look(Facts{Waiting: 1, Failed: true})).Level())
+	for running := range 10 * minute / Check {
+		s = s.Advance(look(Facts{OldestWaitingID: 1, Grace: running * Check}))
+	}
+	require.Equal(t, OK, s.Advance(look(Facts{OldestWaitingID: 1})).Level())
+	require.Equal(t, Critical, s.Advance(look(Facts{OldestWaitingID: 1, LastAttemptFailed: true})).Level())
 }
 
 // judged returns the state after some checks of one stage.
 func judged(s State, checks int, facts func(check int64) Facts) State {
 	for i := range int64(checks) {
-		s = s.Judge(Look{Stages: map[string]*Facts{"crm": new(facts(i))}, Elapsed: Check})
+		s = s.Advance(CheckResult{Stages: map[string]*Facts{"crm": new(facts(i))}, Elapsed: Check})
 	}
 	return s
 }
 
 // TestSuccessBetweenRefusalsIsNoStall: a receiver at its limit may refuse the last call before every check.
 func TestSuccessBetweenRefusalsIsNoStall(t *testing.T) {
-	s := judged(State{}, 100, func(i int64) Facts { return Facts{Done: i, Refused: true} })
+	s := judged(State{}, 100, func(i int64) Facts { return Facts{Done: i, ReceiverDown: true} })
 	require.Empty(t, s.Incidents)
 }
 
-// TestRestoredLogOwesNoLostPositions: new events that get the positions of lost ones keep no incident open.
-func TestRestoredLogOwesNoLostPositions(t *testing.T) {
-	flow := Key{"crm", string(Flow)}
-	s := judged(State{}, 10, func(int64) Facts { return Facts{Refused: true, Floor: 900, Head: 1000} })
+// TestRestoredLogIgnoresLostPositions: new events that get the positions of lost ones keep no incident open.
+func TestRestoredLogIgnoresLostPositions(t *testing.T) {
+	flow := Key{"crm", string(FlowTopic)}
+	s := judged(State{}, 10, func(int64) Facts { return Facts{ReceiverDown: true, FirstUndelivered: 900, Head: 1000} })
 	require.True(t, s.Incidents[flow].Open)
-	s = judged(s, 3, func(i int64) Facts { return Facts{Done: 1 + i, Floor: 10 + i, Head: 10 + i} })
+	s = judged(s, 3, func(i int64) Facts { return Facts{Done: 1 + i, FirstUndelivered: 10 + i, Head: 10 + i} })
 	require.False(t, s.Incidents[flow].Open)
 }
 
 // TestPassingFailuresDelayNoAllClear: at a busy receiver, some event is always waiting for its first retry.
 func TestPassingFailuresDelayNoAllClear(t *testing.T) {
-	s := judged(State{}, 10, func(int64) Facts { return Facts{Refused: true} })
-	s = judged(s.After(s.Due()), 15, func(i int64) Facts { return Facts{Done: 1 + i, Failing: 3, FailingFor: 8 * second} })
-	require.Equal(t, AllClear, s.Due().Kind)
+	s := judged(State{}, 10, func(int64) Facts { return Facts{ReceiverDown: true} })
+	s = judged(s.AfterMessage(s.DueMessage()), 15, func(i int64) Facts { return Facts{Done: 1 + i, Failing: 3, FailingFor: 8 * second} })
+	require.Equal(t, AllClear, s.DueMessage().Kind)
 }
 
-// TestEarlierStateContinues: it has the key backlog, and no count of failing items. Only Many of those are news.
+// TestEarlierStateContinues: it has the key backlog, and no count of failing items. Only ManyFailures of those are news.
 func TestEarlierStateContinues(t *testing.T) {
 	for _, c := range []struct {
 		file  string
 		facts Facts
 		want  Kind
 	}{
-		{"failing", Facts{Done: 5, Failing: 1, Lasting: 1, FailingFor: hour, Floor: 3, Head: 9}, ""},
-		{"failing", Facts{Done: 5, Failing: Many, Lasting: Many, FailingFor: hour, Floor: 3, Head: 20}, Worse},
-		{"stalled", Facts{Done: 5, Refused: true, Failing: 80, Lasting: 80, FailingFor: hour, Floor: 3, Unread: 83, Head: 602}, ""},
+		{"failing", Facts{Done: 5, Failing: 1, LongFailing: 1, FailingFor: hour, FirstUndelivered: 3, Head: 9}, ""},
+		{"failing", Facts{Done: 5, Failing: Many, LongFailing: Many, FailingFor: hour, FirstUndelivered: 3, Head: 20}, Worse},
+		{"stalled", Facts{Done: 5, ReceiverDown: true, Failing: 80, LongFailing: 80, FailingFor: hour, FirstUndelivered: 3, FirstUnread: 83, Head: 602}, ""},
 		{"stalled", Facts{Done: 605, Head: 602}, AllClear},
 	} {
 		text, err := os.ReadFile("testdata/" + c.file + ".json")
 		require.NoError(t, err)
 		var s State
 		require.NoError(t, json.Unmarshal(text, &s))
-		require.Equal(t, c.want, judged(s.Started(), 20, func(int64) Facts { return c.facts }).Due().Kind, "%+v", c)
+		require.Equal(t, c.want, judged(s.AfterStart(), 20, func(int64) Facts { return c.facts }).DueMessage().Kind, "%+v", c)
 	}
 }
 
-// TestSuspendedProcessSawNothing: a long gap between two checks confirms no more than a short one.
-func TestSuspendedProcessSawNothing(t *testing.T) {
-	l := Look{Stages: map[string]*Facts{"crm": {Waiting: 1}}, Complete: true, Elapsed: day}
-	require.Equal(t, OK, State{}.Judge(l).Judge(l).Level())
+// TestSuspensionConfirmsNoCause: a long gap between two checks confirms no more than a short one.
+func TestSuspensionConfirmsNoCause(t *testing.T) {
+	l := CheckResult{Stages: map[string]*Facts{"crm": {OldestWaitingID: 1}}, Complete: true, Elapsed: day}
+	require.Equal(t, OK, State{}.Advance(l).Advance(l).Level())
 }
 
 // TestRandomDays has outages, kills, clock steps and slow checks, and compares the messages with the outages.
@@ -328,7 +330,7 @@ func TestRandomDays(t *testing.T) {
 			d.outage(d.about(scale / 2))
 			d.live(d.about(scale))
 		}
-		require.LessOrEqual(t, len(d.messages), 2*Flaps*int(d.now/FlapQuiet))
+		require.LessOrEqual(t, len(d.messages), 2*Flaps*int(d.now/FlapResetTime))
 		d.retry().busy(false).run(2*hour+10*minute).shows(OK, beating)
 		require.Equal(t, allClear, d.messages[len(d.messages)-1].text)
 		d.writes = 0
@@ -366,7 +368,7 @@ func (d *randomDay) live(length time.Duration) {
 
 func (d *randomDay) outage(length time.Duration) {
 	const lasting = 2 * minute
-	flow, before := d.state.Incidents[Key{"crm", string(Flow)}], len(d.messages)
+	flow, before := d.state.Incidents[Key{"crm", string(FlowTopic)}], len(d.messages)
 	d.is([]string{"down", "fail", "absent"}[d.random.IntN(3)])
 	d.live(min(length, lasting))
 	if length >= lasting {
@@ -384,8 +386,8 @@ func (d *randomDay) outage(length time.Duration) {
 	}
 	require.LessOrEqual(d.t, alarms, 1, "%v", d.messages[before:])
 	mustAlarmAfter := lasting
-	if flow.Rises >= Flaps {
-		mustAlarmAfter += FlapLasts
+	if flow.Occurrences >= Flaps {
+		mustAlarmAfter += RelapseAlarmDelay
 	}
 	if !flow.Open && length >= mustAlarmAfter {
 		require.Equal(d.t, 1, alarms, "for the outage that ended at %v", d.now)

@@ -19,15 +19,15 @@ type State struct {
 	Told map[Key]Incident `json:"told,omitempty"`
 
 	// LastSerial is the highest Incident.Serial so far.
-	Serial int64 `json:"serial,omitempty"`
+	LastSerial int64 `json:"serial,omitempty"`
 	// SinceLastMessage is the timer for reminders. It runs while Notified is not empty.
-	Silent time.Duration `json:"silent,omitempty"`
+	SinceLastMessage time.Duration `json:"silent,omitempty"`
 	// NewsPendingFor is how long a new or worse incident has waited to be reported.
-	Gathered time.Duration `json:"gathered,omitempty"`
+	NewsPendingFor time.Duration `json:"gathered,omitempty"`
 
 	// ShortRuns counts the consecutive processes, including this one, that have neither run for
 	// SettleTime nor stopped cleanly.
-	ShortLives int `json:"short_lives,omitempty"`
+	ShortRuns int `json:"short_lives,omitempty"`
 }
 
 // Key identifies a timer or an incident. Name is the name of a timer's cause, or an incident's topic.
@@ -47,27 +47,27 @@ func (k *Key) UnmarshalText(text []byte) error {
 
 // Timer measures how long a cause has held.
 type Timer struct {
-	Cause Cause         `json:"cause"`
-	Held  time.Duration `json:"held"`
-	Grace time.Duration `json:"grace,omitempty"` // See Facts.Grace.
+	Cause   Cause         `json:"cause"`
+	HeldFor time.Duration `json:"held"`
+	Grace   time.Duration `json:"grace,omitempty"` // See Facts.Grace.
 
 	// These are the Facts of the last check. The next check compares them to detect progress.
-	Done    int64 `json:"done,omitempty"`
-	Waiting int64 `json:"waiting,omitempty"`
+	Successes       int64 `json:"done,omitempty"`
+	OldestWaitingID int64 `json:"waiting,omitempty"`
 
 	// Since is when the timer started. It is only displayed; no rule depends on it.
 	Since time.Time `json:"since"`
 }
 
 // IsVisible reports whether the cause has held for long enough to be reported at its level.
-func (t Timer) Shows() bool { return t.Held >= t.Cause.After+t.Grace }
+func (t Timer) IsVisible() bool { return t.HeldFor >= t.Cause.VisibleAfter+t.Grace }
 
-// untilConfirmed returns how much longer the cause must hold to open an incident.
-func (t Timer) untilConfirmed() time.Duration {
-	return max(t.Cause.After+t.Grace, Confirm) - t.Held
+// timeUntilConfirmed returns how much longer the cause must hold to open an incident.
+func (t Timer) timeUntilConfirmed() time.Duration {
+	return max(t.Cause.VisibleAfter+t.Grace, ConfirmTime) - t.HeldFor
 }
 
-func (t Timer) counts() bool { return t.Cause.Topic != "" && t.Cause.Level > OK }
+func (t Timer) canOpenIncident() bool { return t.Cause.Topic != "" && t.Cause.Level > OK }
 
 // Incident is the problem of one stage with one topic. It is remembered for a while after its end,
 // to report the recovery and to detect flapping.
@@ -80,18 +80,18 @@ type Incident struct {
 	// Since is when the cause of its latest rise began. It is only displayed.
 	Since time.Time `json:"since"`
 	// CausePresent is true while a cause at the incident's level holds.
-	Present bool `json:"present,omitempty"`
+	CausePresent bool `json:"present,omitempty"`
 
 	// AffectedThrough is the last position that the incident affects. It is the head of the log at
 	// the last check that found a cause of its level, or found the stage paused.
-	Mark int64 `json:"mark,omitempty"`
+	AffectedThrough int64 `json:"mark,omitempty"`
 	// HasUnfinishedWork is true while the backlog has an event up to AffectedThrough.
-	Owed bool `json:"owed,omitempty"`
+	HasUnfinishedWork bool `json:"owed,omitempty"`
 
 	// NeedsSuccess is true if only a success ends the incident. Successes is Facts.Successes at
 	// the last check that found such a cause.
-	NeedsProof bool  `json:"needs_proof,omitempty"`
-	Done       int64 `json:"done,omitempty"`
+	NeedsSuccess bool  `json:"needs_proof,omitempty"`
+	Successes    int64 `json:"done,omitempty"`
 
 	// Count is the number of dead or of failing events, depending on the topic.
 	Count int64 `json:"count,omitempty"`
@@ -102,29 +102,29 @@ type Incident struct {
 	// was already reported. It is 0 once the incident has fallen or ended.
 	Serial int64 `json:"serial,omitempty"`
 	// Occurrences counts the openings and relapses since the level was last steady for FlapResetTime.
-	Rises int `json:"rises,omitempty"`
+	Occurrences int `json:"rises,omitempty"`
 	// SteadyFor is the time since the incident last opened, ended or changed its level.
-	Steady time.Duration `json:"steady,omitempty"`
+	SteadyFor time.Duration `json:"steady,omitempty"`
 	// ImprovedFor is how long the facts have justified a lower level.
-	Calm time.Duration `json:"calm,omitempty"`
+	ImprovedFor time.Duration `json:"calm,omitempty"`
 }
 
-// Unrecovered reports whether the incident needs attention because its work is unfinished.
-func (i Incident) Unrecovered() bool { return i.Owed && i.Level > OK }
+// IsUnrecovered reports whether the incident needs attention because its work is unfinished.
+func (i Incident) IsUnrecovered() bool { return i.HasUnfinishedWork && i.Level > OK }
 
-func (i Incident) isFlapping() bool { return i.Rises >= Flaps }
+func (i Incident) isFlapping() bool { return i.Occurrences >= Flaps }
 
 // Level returns the level of the whole node.
 func (s State) Level() Level {
 	level := OK
-	for _, t := range s.Timers {
-		if t.counts() && t.Shows() {
-			level = max(level, t.Cause.Level)
+	for _, timer := range s.Timers {
+		if timer.canOpenIncident() && timer.IsVisible() {
+			level = max(level, timer.Cause.Level)
 		}
 	}
 
-	for _, i := range s.Incidents {
-		if i.Unrecovered() {
+	for _, incident := range s.Incidents {
+		if incident.IsUnrecovered() {
 			level = max(level, Degraded)
 		}
 	}
@@ -134,79 +134,79 @@ func (s State) Level() Level {
 // AllowsHeartbeat reports whether the heartbeat may be sent. It stops while the node is critical or
 // a critical incident has unfinished work. After a short run, it waits until the new process has
 // proved stable.
-func (s State) Beats() bool {
-	for _, i := range s.Incidents {
-		if i.Owed && i.Level == Critical {
+func (s State) AllowsHeartbeat() bool {
+	for _, incident := range s.Incidents {
+		if incident.HasUnfinishedWork && incident.Level == Critical {
 			return false
 		}
 	}
 
-	afterShortLife := s.ShortLives > 1
-	return !afterShortLife && s.Level() < Critical
+	followsShortRun := s.ShortRuns > 1
+	return !followsShortRun && s.Level() < Critical
 }
 
 // AfterStart returns the state with which a new process continues. The attempts of the previous
 // process have ended with it, so their grace periods are taken off the timers.
-func (s State) Started() State {
+func (s State) AfterStart() State {
 	s.Timers = maps.Clone(s.Timers)
-	for k, t := range s.Timers {
-		t.Held = max(0, t.Held-t.Grace)
-		t.Grace = 0
-		s.Timers[k] = t
+	for key, timer := range s.Timers {
+		timer.HeldFor = max(0, timer.HeldFor-timer.Grace)
+		timer.Grace = 0
+		s.Timers[key] = timer
 	}
 
-	s.ShortLives++
+	s.ShortRuns++
 	return s
 }
 
 // AfterStableRun returns the state once the process has run for SettleTime, or stops cleanly.
-func (s State) Survived() State {
-	s.ShortLives = 0
+func (s State) AfterStableRun() State {
+	s.ShortRuns = 0
 	return s
 }
 
 // IsCrashLooping reports whether the previous FlapThreshold processes were all killed within
 // SettleTime of their start.
-func (s State) Crashing() bool { return s.ShortLives > Flaps }
+func (s State) IsCrashLooping() bool { return s.ShortRuns > Flaps }
 
 // maxSaveInterval is the longest time between two saves while there is a problem.
-const saveRarely = 10 * time.Minute
+const maxSaveInterval = 10 * time.Minute
 
 // NeedsSaving reports whether s should replace the saved state.
 //
 // A change that affects notifications is saved at once. Timers are saved only while there is a
 // problem: at each check of the process's first minute, and then once a minute. While the problem
 // does not change, the interval grows with the uptime, up to maxSaveInterval.
-func (s State) NeedsSaving(saved State, ago, life time.Duration) bool {
+func (s State) NeedsSaving(saved State, sinceSave, uptime time.Duration) bool {
 	sameLevel := func(a, b Incident) bool { return a.Open == b.Open && a.Level == b.Level }
-	hasChanged := s.ShortLives != saved.ShortLives ||
+	hasChanged := s.ShortRuns != saved.ShortRuns ||
 		!maps.Equal(s.Told, saved.Told) ||
 		!maps.EqualFunc(s.Incidents, saved.Incidents, sameLevel)
 	if hasChanged {
 		return true
 	}
 
-	every := time.Minute
-	if s.merelyLasts() && saved.merelyLasts() {
-		every = min(life/2, saveRarely)
+	interval := time.Minute
+	if s.isSteady() && saved.isSteady() {
+		interval = min(uptime/2, maxSaveInterval)
 	}
-	due := life <= Settle || ago >= every
-	return due && (s.troubled() || saved.troubled())
+	isDue := uptime <= Settle || sinceSave >= interval
+	return isDue && (s.hasTimersToSave() || saved.hasTimersToSave())
 }
 
 // isSteady reports whether the incidents simply continue: no timer is running towards an alarm, or
 // towards the end of an incident.
-func (s State) merelyLasts() bool {
-	for _, i := range s.Incidents {
-		relapsed := i.isFlapping() && i.Steady < FlapLasts
-		if !i.Present || relapsed {
+func (s State) isSteady() bool {
+	for _, incident := range s.Incidents {
+		awaitsRelapseAlarm := incident.isFlapping() && incident.SteadyFor < RelapseAlarmDelay
+		if !incident.CausePresent || awaitsRelapseAlarm {
 			return false
 		}
 	}
 
-	for k, t := range s.Timers {
-		incident := s.Incidents[Key{Stage: k.Stage, Name: string(t.Cause.Topic)}]
-		if t.counts() && t.Cause.Level > incident.Level {
+	for key, timer := range s.Timers {
+		incident := s.Incidents[Key{Stage: key.Stage, Name: string(timer.Cause.Topic)}]
+		if timer.canOpenIncident() && timer.Cause.Level > incident.Level {
 			return false
 		}
 	}
@@ -214,14 +214,14 @@ func (s State) merelyLasts() bool {
 }
 
 // hasTimersToSave reports whether the state measures a time that must continue after a restart.
-func (s State) troubled() bool {
-	for _, i := range s.Incidents {
-		if i.Open || i.Rises > 0 {
+func (s State) hasTimersToSave() bool {
+	for _, incident := range s.Incidents {
+		if incident.Open || incident.Occurrences > 0 {
 			return true
 		}
 	}
-	for _, t := range s.Timers {
-		if t.Cause == Withheld {
+	for _, timer := range s.Timers {
+		if timer.Cause == PausedWithBacklog {
 			return true
 		}
 	}
@@ -231,9 +231,9 @@ func (s State) troubled() bool {
 // hasLastingCause reports whether a cause that can open an incident is more than a passing failure.
 // It must be visible, or have held for its grace period plus a tenth of its VisibleAfter.
 func (s State) hasLastingCause() bool {
-	for _, t := range s.Timers {
-		isLasting := t.Shows() || t.Held > t.Grace+t.Cause.After/10
-		if t.counts() && isLasting {
+	for _, timer := range s.Timers {
+		isLasting := timer.IsVisible() || timer.HeldFor > timer.Grace+timer.Cause.VisibleAfter/10
+		if timer.canOpenIncident() && isLasting {
 			return true
 		}
 	}

@@ -23,16 +23,16 @@ const (
 
 // faults are those that the world's stages report.
 var faults = map[string]Cause{
-	"gone":         {Topic: Flow, Level: Critical, Proof: true},
-	"unreadable":   {Topic: Flow, Level: Critical},
-	"locked out":   {Topic: Flow, Level: Degraded, Proof: true},
-	"offline":      {After: minute},
-	"full":         {Topic: Room, Level: Critical},
-	"filling":      {Topic: Room, Level: Degraded},
+	"gone":         {Topic: FlowTopic, Level: Critical, NeedsSuccess: true},
+	"unreadable":   {Topic: FlowTopic, Level: Critical},
+	"locked out":   {Topic: FlowTopic, Level: Degraded, NeedsSuccess: true},
+	"offline":      {VisibleAfter: minute},
+	"full":         {Topic: DiskSpaceTopic, Level: Critical},
+	"filling":      {Topic: DiskSpaceTopic, Level: Degraded},
 	"expiring":     {Topic: "expiring", Level: Degraded},
 	"site stopped": {Topic: "site", Level: Degraded},
 	"crashing":     {Topic: "crashing", Level: Degraded},
-	"slow":         {Topic: "slow", Level: Degraded, After: Settle},
+	"slow":         {Topic: "slow", Level: Degraded, VisibleAfter: Settle},
 }
 
 func (f *Facts) fault(name string, holds bool) {
@@ -161,7 +161,7 @@ func (q *queue) attempt(e *item, now time.Duration) (how string) {
 }
 
 func (q *queue) facts(now, wall time.Duration) *Facts {
-	f := &Facts{Done: q.done, Head: q.head, Grace: q.rate, MaxDelay: cmp.Or(q.maxDelay, 15*minute), Paused: q.paused, Removed: q.removed, Patient: q.patient}
+	f := &Facts{Done: q.done, Head: q.head, Grace: q.rate, MaxDelay: cmp.Or(q.maxDelay, 15*minute), Paused: q.paused, Removed: q.removed, MayStall: q.patient}
 	dead, troubled := map[int64]bool{}, map[int64]bool{}
 	for _, e := range q.items {
 		if e.dead {
@@ -174,31 +174,31 @@ func (q *queue) facts(now, wall time.Duration) *Facts {
 		if dead[e.aggregate] {
 			continue
 		}
-		f.Floor = cmp.Or(f.Floor, e.position)
-		f.Age = max(f.Age, min(wall-e.born, now-q.resumedAt))
-		f.Retrying = f.Retrying || e.retried
+		f.FirstUndelivered = cmp.Or(f.FirstUndelivered, e.position)
+		f.OldestAge = max(f.OldestAge, min(wall-e.born, now-q.resumedAt))
+		f.Redriving = f.Redriving || e.retried
 		if e.tries > 0 {
 			f.Failing++
 			f.FailingFor = max(f.FailingFor, now-e.failedAt)
 			if now-e.failedAt >= Long {
-				f.Lasting++
+				f.LongFailing++
 			}
 		}
 		if !troubled[e.aggregate] {
-			f.Waiting = cmp.Or(f.Waiting, e.position)
-			f.Unread = f.Waiting
+			f.OldestWaitingID = cmp.Or(f.OldestWaitingID, e.position)
+			f.FirstUnread = f.OldestWaitingID
 		}
 	}
-	f.Refused = f.Floor > 0 && q.failed == "down"
-	if f.Refused {
+	f.ReceiverDown = f.FirstUndelivered > 0 && q.failed == "down"
+	if f.ReceiverDown {
 		f.Failing = max(f.Failing, 1)
-		f.FailingFor = max(f.FailingFor, f.Age)
+		f.FailingFor = max(f.FailingFor, f.OldestAge)
 	}
-	f.Failed = q.failed != ""
-	if !f.Failed {
+	f.LastAttemptFailed = q.failed != ""
+	if !f.LastAttemptFailed {
 		f.Grace = max(f.Grace, q.running)
 	}
-	f.Fresh = min(q.fresh, f.Failing)
+	f.NewlyFailingAggregates = min(q.fresh, f.Failing)
 	f.Stuck = min(q.stuck, int64(len(q.items)))
 	f.fault(q.fault, true)
 	f.fault(q.failed, true)
@@ -227,7 +227,7 @@ type world struct {
 
 func newWorld(t *testing.T, queues map[string]*queue) *world {
 	w := &world{t: t, queues: queues, q: queues[slices.Min(slices.Collect(maps.Keys(queues)))]}
-	w.state = w.state.Started()
+	w.state = w.state.AfterStart()
 	w.disk = w.state
 	return w
 }
@@ -241,19 +241,19 @@ func (w *world) save() {
 }
 
 func (w *world) kill() *world {
-	w.state = w.disk.Started()
+	w.state = w.disk.AfterStart()
 	w.life = 0
 	w.save()
 	return w
 }
 
 func (w *world) restart() *world {
-	w.state = w.state.Survived()
+	w.state = w.state.AfterStableRun()
 	w.save()
 	return w.kill()
 }
 
-func (w *world) look() Look {
+func (w *world) look() CheckResult {
 	wall, used := w.now+w.skew, 0.0
 	for _, q := range w.queues {
 		if w.room > 0 {
@@ -264,8 +264,8 @@ func (w *world) look() Look {
 	storage.fault("full", used >= 1 || w.unwritable)
 	storage.fault("filling", used > 0.84)
 	process.fault("slow", w.slow)
-	process.fault("crashing", w.state.Crashing())
-	l := Look{Stages: map[string]*Facts{"storage": storage, "process": process}, Complete: !w.slow && !w.unwritable, Elapsed: Check}
+	process.fault("crashing", w.state.IsCrashLooping())
+	l := CheckResult{Stages: map[string]*Facts{"storage": storage, "process": process}, Complete: !w.slow && !w.unwritable, Elapsed: Check}
 	for name, q := range w.queues {
 		if w.unwritable {
 			continue
@@ -285,22 +285,22 @@ func (w *world) step() {
 	w.now += Check
 	w.life += Check
 	if w.life >= Settle {
-		w.state = w.state.Survived()
+		w.state = w.state.AfterStableRun()
 	}
-	w.state = w.state.Judge(w.look())
-	if m := w.state.Due(); m.Kind != "" && !w.pagerDown {
+	w.state = w.state.Advance(w.look())
+	if m := w.state.DueMessage(); m.Kind != "" && !w.pagerDown {
 		var news []string
 		for _, k := range m.News {
 			news = append(news, k.Stage+" "+w.state.Incidents[k].Cause)
 		}
 		w.messages = append(w.messages, sent{w.now, strings.TrimSuffix(string(m.Kind)+": "+strings.Join(news, ", "), ": ")})
-		w.state = w.state.After(m)
+		w.state = w.state.AfterMessage(m)
 	}
-	if w.state.Beats() {
+	if w.state.AllowsHeartbeat() {
 		w.lastBeat = w.now
 	}
 	if !w.unwritable && w.state.NeedsSaving(w.disk, w.now-w.savedAt, w.life) {
-		if w.state.ShortLives == w.disk.ShortLives { // each process notes once that it has survived
+		if w.state.ShortRuns == w.disk.ShortRuns { // each process notes once that it has survived
 			w.writes++
 		}
 		w.save()

@@ -22,14 +22,14 @@ const (
 		"if it hangs on the same event again, see docs/reference/troubleshooting.md"
 )
 
-func (c *ConsumerFacts) hanging() string {
+func (c *ConsumerFacts) hangingDetail() string {
 	return fmt.Sprintf("%s has been handling %s for %s",
 		human.Printable(c.Name), human.Printable(c.Live.Handling), human.Duration(c.Live.HandlingFor))
 }
 
 // stalledReason explains why a running consumer has had no success. since is the time of the first
 // check that found it stalled.
-func (c *ConsumerFacts) stalled(since, now time.Time) Reason {
+func (c *ConsumerFacts) stalledReason(since, now time.Time) Reason {
 	name := human.Printable(c.Name)
 	live := c.Live
 	failure := c.lastFailure()
@@ -42,24 +42,24 @@ func (c *ConsumerFacts) stalled(since, now time.Time) Reason {
 	}
 
 	reason := func(kind *Kind, detail, advice string) Reason {
-		return kind.OfSince(Component(c.Name), since, detail+c.waiting(), advice)
+		return kind.OfSince(Component(c.Name), since, detail+c.backlogSuffix(), advice)
 	}
-	nothingReceived := fmt.Sprintf("%s has received nothing since %s", name, clock(since, now))
+	nothingReceived := fmt.Sprintf("%s has received nothing since %s", name, formatTime(since, now))
 	isHanging := live.Overdue && (failure == "" || live.HandlingFor > 2*rules.Patience)
 	hasFailedRecently := now.Sub(live.LastFailureAt) < rules.Patience
 
 	switch {
 	case isHanging:
-		return reason(HandlerStalls, c.hanging(), adviceHanging)
+		return reason(HandlerStalls, c.hangingDetail(), adviceHanging)
 	case c.hasNoWorker() && !hasFailedRecently:
-		detail := fmt.Sprintf("%s has had no worker asking for events since %s", name, clock(since, now))
+		detail := fmt.Sprintf("%s has had no worker asking for events since %s", name, formatTime(since, now))
 		advice := "start a worker, or find out what the workers are waiting for; no event is lost"
 		return reason(WorkerMissing, detail, advice)
 	case failure != "":
-		return reason(ReceiverFails, name+" "+c.failures(failure, since, now), c.adviceStalled(now))
-	case c.Retried != nil && len(c.Waits.Recent) > 0:
+		return reason(ReceiverFails, name+" "+c.describeFailures(failure, since, now), c.stalledAdvice(now))
+	case c.Retried != nil && len(c.Waits.NewFailureTimes) > 0:
 		example := cmp.Or(c.Typical, c.Retried)
-		return reason(ReceiverFails, nothingReceived+" ("+human.Printable(example.Error)+")", c.adviceStalled(now))
+		return reason(ReceiverFails, nothingReceived+" ("+human.Printable(example.Error)+")", c.stalledAdvice(now))
 	case live.Running > 0:
 		return reason(ReceiverFails, nothingReceived, "an attempt is running; check that the receiver is working")
 	}
@@ -71,31 +71,31 @@ func (c *ConsumerFacts) hasNoWorker() bool { return c.Live.NoRoom && c.Live.Runn
 
 // describeFailures describes the attempts since the last success, in a phrase that follows the
 // consumer's name.
-func (c *ConsumerFacts) failures(text string, stalled, now time.Time) string {
+func (c *ConsumerFacts) describeFailures(lastError string, stalledSince, now time.Time) string {
 	since := c.Waits.Progress.FailingSince
-	same := c.Live.SameFailureSince
-	if since.IsZero() || since.Before(c.lastSuccess(now)) {
-		since = cmp.Or(same, stalled)
+	sameSince := c.Live.SameFailureSince
+	if since.IsZero() || since.Before(c.lastSuccessAt(now)) {
+		since = cmp.Or(sameSince, stalledSince)
 	}
 
 	// "Every request" is only true if the error has been the same from about the first failure on.
 	// After a restart, that is known only for the time since the start.
-	isAlwaysSame := !same.IsZero() && same.Sub(since) < rules.Patience
+	isAlwaysSame := !sameSince.IsZero() && sameSince.Sub(since) < rules.Patience
 	// The error is parsed only to see whether it fits into the sentence.
-	answer, hasPrefix := strings.CutPrefix(text, "answered ")
-	isPlainStatus := hasPrefix && !strings.Contains(answer, ";")
+	status, hasPrefix := strings.CutPrefix(lastError, "answered ")
+	isPlainStatus := hasPrefix && !strings.Contains(status, ";")
 	if isAlwaysSame && isPlainStatus {
-		return fmt.Sprintf("has answered %s to every request since %s", human.Printable(answer), clock(same, now))
+		return fmt.Sprintf("has answered %s to every request since %s", human.Printable(status), formatTime(sameSince, now))
 	}
 
-	if f := c.Typical; f != nil && f.Error != text {
-		text += "; the commonest error of its failing events: " + f.Error
+	if typical := c.Typical; typical != nil && typical.Error != lastError {
+		lastError += "; the commonest error of its failing events: " + typical.Error
 	}
-	return fmt.Sprintf("has failed every attempt since %s (%s)", clock(since, now), human.Printable(text))
+	return fmt.Sprintf("has failed every attempt since %s (%s)", formatTime(since, now), human.Printable(lastError))
 }
 
 // allFailingReason describes a consumer whose recent events have all failed, died or been blocked.
-func (c *ConsumerFacts) shutOut() Reason {
+func (c *ConsumerFacts) allFailingReason() Reason {
 	detail := fmt.Sprintf("%s has accepted none of its last %d events or more",
 		human.Printable(c.Name), rules.Many)
 	if last := c.Waits.Progress.Last; last.Failed {
@@ -105,24 +105,24 @@ func (c *ConsumerFacts) shutOut() Reason {
 	quotedName := human.ShellQuote(c.Name)
 	advice := "`outlog deliveries --target " + quotedName + " --group` shows the errors; " +
 		"fix the cause, then use `outlog retry --target " + quotedName + "`"
-	return TargetShutOut.Of(Component(c.Name), detail+c.waiting(), advice)
+	return TargetShutOut.Of(Component(c.Name), detail+c.backlogSuffix(), advice)
 }
 
-// adviceStalled says what to do about a receiver that accepts nothing.
-func (c *ConsumerFacts) adviceStalled(now time.Time) string {
-	if p := c.Waits.Progress; isHeld(p, now) {
+// stalledAdvice says what to do about a receiver that accepts nothing.
+func (c *ConsumerFacts) stalledAdvice(now time.Time) string {
+	if progress := c.Waits.Progress; isWaitingForRetryAfter(progress, now) {
 		return fmt.Sprintf("the receiver has asked outlog to wait until %s; `outlog resume %s` ends that; %s",
-			clock(p.NextProbeAt, now), human.ShellQuote(c.Name), adviceOutcome)
+			formatTime(progress.NextProbeAt, now), human.ShellQuote(c.Name), adviceOutcome)
 	}
-	return c.adviceFailing()
+	return c.failingAdvice()
 }
 
 // failingAdvice says what to do about a consumer's failing events.
-func (c *ConsumerFacts) adviceFailing() string {
+func (c *ConsumerFacts) failingAdvice() string {
 	advice := "fix the cause, then `outlog retry --target " + human.ShellQuote(c.Name) +
 		"` sends the failing events at once"
-	if f := cmp.Or(c.Typical, c.Retried); f != nil {
-		advice += "; `outlog explain " + human.ShellQuote(f.EventID) + "` shows a whole response"
+	if example := cmp.Or(c.Typical, c.Retried); example != nil {
+		advice += "; `outlog explain " + human.ShellQuote(example.EventID) + "` shows a whole response"
 	}
 	if c.hasNoWorker() {
 		advice = "if no worker is running, start one; " + advice
@@ -135,8 +135,8 @@ func (c *ConsumerFacts) adviceFailing() string {
 
 // backlogSuffix returns a clause such as "; 3 events are waiting and 2 failing", or "" if there are
 // no such events.
-func (c *ConsumerFacts) waiting() string {
-	are := func(n int64, state delivery.State) string {
+func (c *ConsumerFacts) backlogSuffix() string {
+	describe := func(n int64, state delivery.State) string {
 		if n == 1 {
 			return "1 event is " + string(state)
 		}
@@ -146,17 +146,17 @@ func (c *ConsumerFacts) waiting() string {
 	waiting := c.Waits.Unread + c.Waiting
 	switch {
 	case waiting > 0 && c.Failing > 0:
-		return "; " + are(waiting, delivery.Waiting) + " and " + Number(c.Failing) + " failing"
+		return "; " + describe(waiting, delivery.Waiting) + " and " + Number(c.Failing) + " failing"
 	case waiting > 0:
-		return "; " + are(waiting, delivery.Waiting)
+		return "; " + describe(waiting, delivery.Waiting)
 	case c.Failing > 0:
-		return "; " + are(c.Failing, delivery.Failing)
+		return "; " + describe(c.Failing, delivery.Failing)
 	}
 	return ""
 }
 
 // lateReason describes a target whose oldest undelivered event is older than MaxDelay.
-func (c *ConsumerFacts) late(now time.Time) Reason {
+func (c *ConsumerFacts) lateReason(now time.Time) Reason {
 	var trend string
 	switch c.Trend {
 	case catchingUp:
@@ -165,15 +165,15 @@ func (c *ConsumerFacts) late(now time.Time) Reason {
 		trend = " and is not catching up"
 	}
 
-	cause, advice := c.whyLate(now)
+	cause, advice := c.explainDelay(now)
 	detail := fmt.Sprintf("%s is %s behind%s: %s%s",
-		human.Printable(c.Name), human.Duration(c.Waits.Delay.Age), trend, cause, c.waiting())
+		human.Printable(c.Name), human.Duration(c.Waits.Delay.Age), trend, cause, c.backlogSuffix())
 	advice += "; if a delay above " + human.Duration(c.MaxDelay) + " is acceptable, raise the target's max_delay"
 	return TargetLate.Of(Component(c.Name), detail, advice)
 }
 
-// whyLate returns the cause of a delay, and what to do about it.
-func (c *ConsumerFacts) whyLate(now time.Time) (cause, advice string) {
+// explainDelay returns the cause of a delay, and what to do about it.
+func (c *ConsumerFacts) explainDelay(now time.Time) (cause, advice string) {
 	delay := c.Waits.Delay
 	lastAttempt := c.Waits.Progress.Last
 
@@ -184,9 +184,9 @@ func (c *ConsumerFacts) whyLate(now time.Time) (cause, advice string) {
 	case c.Live.Throttled:
 		cause = "its rate holds events back"
 		advice = "raise its rate, or send fewer requests with batch, types or when"
-	case delay.Error != "" && !c.isLateForItsTurn(now):
+	case delay.Error != "" && !c.isFirstAttemptLate(now):
 		cause = "its oldest event is failing (" + human.Printable(delay.Error) + ")"
-		advice = c.adviceFailing()
+		advice = c.failingAdvice()
 	case delay.Postponed:
 		cause = "its oldest event was postponed"
 		advice = "find out what the worker or the receiver is waiting for"
@@ -204,7 +204,7 @@ func (c *ConsumerFacts) whyLate(now time.Time) (cause, advice string) {
 }
 
 // reasonForPause describes a paused target or consumer.
-func (c *ConsumerFacts) paused(now time.Time) Reason {
+func (c *ConsumerFacts) reasonForPause(now time.Time) Reason {
 	if c.PausedReason == GoneReason {
 		return c.receiverGoneReason(now)
 	}
@@ -213,7 +213,7 @@ func (c *ConsumerFacts) paused(now time.Time) Reason {
 	if c.PausedReason != "" {
 		detail += ": " + human.Printable(c.PausedReason)
 	}
-	if age := c.Waits.Delay.Age; age >= rules.Withheld.After {
+	if age := c.Waits.Delay.Age; age >= rules.PausedWithBacklog.VisibleAfter {
 		detail += "; its oldest event has waited for " + human.Duration(age)
 	}
 
@@ -225,7 +225,7 @@ func (c *ConsumerFacts) paused(now time.Time) Reason {
 func (c *ConsumerFacts) receiverGoneReason(now time.Time) Reason {
 	since := timeOrZero(c.PausedSince)
 	detail := fmt.Sprintf("%s %s at %s, so outlog has stopped sending to it%s",
-		human.Printable(c.Name), GoneReason, clock(cmp.Or(since, now), now), c.waiting())
+		human.Printable(c.Name), GoneReason, formatTime(cmp.Or(since, now), now), c.backlogSuffix())
 
 	advice := "correct the URL or the receiver, then `outlog resume " + human.ShellQuote(c.Name) + "`"
 	if event := c.Retried; event != nil && event.Error == GoneReason {
@@ -237,11 +237,11 @@ func (c *ConsumerFacts) receiverGoneReason(now time.Time) Reason {
 }
 
 // typicalErrorPhrase introduces an event with the most common error, if the oldest has another.
-const mostOften = "most often with the error"
+const typicalErrorPhrase = "most often with the error"
 
 // failedEventReasons describes the failing and the dead events of a consumer or relay. queue is the
 // name under which it parks events.
-func setAside(stage, queue string, backlog delivery.Backlog, isRunning bool, now time.Time) []Reason {
+func failedEventReasons(stage, queue string, backlog delivery.Backlog, isRunning bool, now time.Time) []Reason {
 	var reasons []Reason
 	if backlog.Retried != nil {
 		reasons = append(reasons, failingEventsReason(stage, backlog, isRunning, now))
@@ -259,7 +259,7 @@ func failingEventsReason(stage string, backlog delivery.Backlog, isRunning bool,
 	var intro string
 	switch {
 	case example != oldest:
-		intro = Number(backlog.Failing) + " failing events, " + mostOften
+		intro = Number(backlog.Failing) + " failing events, " + typicalErrorPhrase
 	case backlog.Failing <= 1:
 		intro = "1 failing event,"
 	default:
@@ -268,14 +268,14 @@ func failingEventsReason(stage string, backlog delivery.Backlog, isRunning bool,
 
 	advice := "`outlog explain " + human.ShellQuote(example.EventID) + "` shows the error"
 	if isRunning {
-		return failed(EventsFail, stage, intro, oldest.Since, example, advice+" and the next attempt")
+		return reasonWithExample(EventsFail, stage, intro, oldest.Since, example, advice+" and the next attempt")
 	}
 
 	// A stage that is not running has no timer for its failures, so their age decides the level.
 	advice += "; no attempt is made while it is not running"
-	reason := failed(FailedUnwatched, stage, intro, oldest.Since, example, advice)
+	reason := reasonWithExample(FailingNotRunning, stage, intro, oldest.Since, example, advice)
 	if now.Sub(oldest.Since) < rules.Long {
-		return reason.at(OK)
+		return reason.withLevel(OK)
 	}
 	return reason
 }
@@ -287,7 +287,7 @@ func deadEventsReason(stage, queue string, backlog delivery.Backlog) Reason {
 	var intro string
 	switch {
 	case example != first:
-		intro = Number(backlog.Dead) + " dead events, " + mostOften
+		intro = Number(backlog.Dead) + " dead events, " + typicalErrorPhrase
 	case backlog.Dead == 1:
 		intro = "1 dead event,"
 	default:
@@ -302,24 +302,24 @@ func deadEventsReason(stage, queue string, backlog delivery.Backlog) Reason {
 			"`outlog discard --target %s --fingerprint %s --reason TEXT`",
 			human.ShellQuote(queue), example.Fingerprint)
 	}
-	return failed(EventsDead, stage, intro, first.Since, example, advice)
+	return reasonWithExample(EventsDead, stage, intro, first.Since, example, advice)
 }
 
 // reasonWithExample returns a reason whose detail is intro, followed by the aggregate and the error
 // of one event: "crm has 3 dead events, the first of order/17: answered 422".
-func failed(
-	kind *Kind, stage, events string, since time.Time, f *delivery.Failed, advice string,
+func reasonWithExample(
+	kind *Kind, stage, intro string, since time.Time, example *delivery.Failed, advice string,
 ) Reason {
 	if name, isConsumer := ConsumerOf(stage); isConsumer {
-		events = name + " has " + events
+		intro = name + " has " + intro
 	}
-	aggregate := human.Printable(f.AggregateType + "/" + f.AggregateID)
-	cause := human.Printable(f.Error)
+	aggregate := human.Printable(example.AggregateType + "/" + example.AggregateID)
+	cause := human.Printable(example.Error)
 
-	r := kind.OfSince(stage, since, fmt.Sprintf("%s of %s: %s", events, aggregate, cause), advice)
-	r.anonymous = strings.TrimSuffix(events, ",") + ": " + cause
-	if f.Summary != f.Error {
-		r.response = f.Summary
+	reason := kind.OfSince(stage, since, fmt.Sprintf("%s of %s: %s", intro, aggregate, cause), advice)
+	reason.redactedDetail = strings.TrimSuffix(intro, ",") + ": " + cause
+	if example.Summary != example.Error {
+		reason.response = example.Summary
 	}
-	return r
+	return reason
 }

@@ -175,9 +175,9 @@ func TestRules(t *testing.T) {
 	}
 }
 
-// TestSizeBesideAnotherPruner: events that another process prunes between two pages of a run
+// TestSizeLimitWithConcurrentPruner: events that another process prunes between two pages of a run
 // count towards the size, so the run takes none that the rule keeps.
-func TestSizeBesideAnotherPruner(t *testing.T) {
+func TestSizeLimitWithConcurrentPruner(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		r := newRig(t)
 		r.append(3000, 0)
@@ -210,8 +210,8 @@ func TestWrongClocks(t *testing.T) {
 	require.Equal(t, int64(2530), r.prune(older(day)).Through)
 }
 
-// TestHeld: an event with a holder stays until the holder is gone, and the holder is named.
-func TestHeld(t *testing.T) {
+// TestHolderKeepsExpiredEvents: an event with a holder stays until the holder is gone, and the holder is named.
+func TestHolderKeepsExpiredEvents(t *testing.T) {
 	t.Parallel()
 	r := newRig(t)
 	r.append(3000, 10*day)
@@ -370,7 +370,7 @@ func TestFewEventsAreNotWorthAFile(t *testing.T) {
 	r.append(50, 10*day)
 	d, _ := r.archive(retention.NDJSON)
 	o := older(day)
-	o.Archive, o.MinArchive = d, 51
+	o.Archive, o.MinArchiveEvents = d, 51
 	require.Zero(t, r.prune(o).Events)
 	r.append(1, 10*day)
 	require.Equal(t, int64(51), r.prune(o).Events)
@@ -388,14 +388,14 @@ func TestLargeEventsDoNotWait(t *testing.T) {
 	r.append(0, 10*day)
 	o := older(day)
 	o.Archive, _ = r.archive(retention.NDJSON)
-	o.MinArchive = 10_000
+	o.MinArchiveEvents = 10_000
 	require.Equal(t, int64(7), r.prune(o).Events)
 }
 
-// TestBesideAppendsAndNewConsumers prunes while events are appended, and
+// TestPruneDuringAppendsAndNewConsumers prunes while events are appended, and
 // consumers come that want all there is: each gets every event from where it
 // began, or is told that it cannot, and no new event is lost.
-func TestBesideAppendsAndNewConsumers(t *testing.T) {
+func TestPruneDuringAppendsAndNewConsumers(t *testing.T) {
 	testkit.OnlyWhole(t)
 	t.Parallel()
 	r := newRig(t)

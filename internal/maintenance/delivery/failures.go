@@ -30,27 +30,27 @@ type Failures struct {
 
 // IsRerunningSQL selects failed events that need no further request to run again: failing events
 // that are in flight or blocked, and dead events that an operator has retried.
-const IsRerunning = `(failing_since > 0 AND +state IN ('running', 'blocked') OR ` + wasDead + `)`
+const IsRerunning = `(failing_since > 0 AND +state IN ('running', 'blocked') OR ` + isRedrivenSQL + `)`
 
 // isRedrivenSQL selects the formerly dead events that have not failed again since their retry. A
 // failed event has an empty cause only if it has been dead.
-const wasDead = `(failed_at > 0 AND cause = '' AND +state IN ('retrying', 'running', 'blocked'))`
+const isRedrivenSQL = `(failed_at > 0 AND cause = '' AND +state IN ('retrying', 'running', 'blocked'))`
 
 // fromClause returns the FROM and WHERE clauses. argsWithLimit lists their parameters.
-func (s Failures) from() string {
+func (s Failures) fromClause() string {
 	switch {
 	case s.Aggregate != (outbox.Aggregate{}):
 		return `FROM outlog_parked INDEXED BY outlog_parked_aggregate
-			WHERE aggregate_type = ?11 AND aggregate_id = ?12 AND ` + s.where()
+			WHERE aggregate_type = ?11 AND aggregate_id = ?12 AND ` + s.whereCondition()
 	case s.OnlyDead && s.EventID == "":
-		return `FROM outlog_parked INDEXED BY outlog_parked_dead WHERE ` + s.where()
+		return `FROM outlog_parked INDEXED BY outlog_parked_dead WHERE ` + s.whereCondition()
 	}
-	return `FROM outlog_parked WHERE ` + s.where()
+	return `FROM outlog_parked WHERE ` + s.whereCondition()
 }
 
 // whereCondition returns the condition for all fields except Aggregate. Each variant mentions the
 // parameters ?1 to ?3, and only tests that an unused one is empty.
-func (s Failures) where() string {
+func (s Failures) whereCondition() string {
 	where := `consumer IN (SELECT name FROM outlog_consumers UNION ALL VALUES ('relay'), ('relay:upstream')) AND ?3 = ''`
 	if s.Consumer != "" {
 		where = `consumer = ?3`
@@ -60,7 +60,7 @@ func (s Failures) where() string {
 	if s.Filter != (Filter{}) {
 		where += ` AND EXISTS (
 			SELECT 1 FROM outbox o
-			WHERE o.position = outlog_parked.position AND ` + matches("outlog_parked.status") + `)`
+			WHERE o.position = outlog_parked.position AND ` + matchesFilterSQL("outlog_parked.status") + `)`
 	}
 
 	if s.EventID != "" {
@@ -69,10 +69,10 @@ func (s Failures) where() string {
 	return where + ` AND ?1 = '' AND (?2 = '' OR fingerprint = ?2)`
 }
 
-func (s Failures) args() []any { return s.limited(0) }
+func (s Failures) args() []any { return s.argsWithLimit(0) }
 
 // argsWithLimit returns the arguments for fromClause, with limit as ?4.
-func (s Failures) limited(limit int) []any {
+func (s Failures) argsWithLimit(limit int) []any {
 	return slices.Concat(
 		[]any{s.EventID, s.Fingerprint, s.Consumer, limit}, // ?1 to ?4
 		s.Filter.args(),                         // ?5 to ?10
@@ -89,7 +89,7 @@ type Key struct {
 
 // Keys returns the keys of the selected events, ordered by consumer and position.
 func (s Failures) Keys(ctx context.Context, q store.Querier) ([]Key, error) {
-	query := `SELECT consumer, event_id, position, state = 'dead' ` + s.from() + ` ORDER BY consumer, position`
+	query := `SELECT consumer, event_id, position, state = 'dead' ` + s.fromClause() + ` ORDER BY consumer, position`
 	scan := func(rows *sql.Rows, k *Key) error {
 		return rows.Scan(&k.Consumer, &k.EventID, &k.Position, &k.Dead)
 	}
@@ -98,7 +98,7 @@ func (s Failures) Keys(ctx context.Context, q store.Querier) ([]Key, error) {
 
 // Consumers returns the sorted names of the consumers at which the selected events are parked.
 func (s Failures) Consumers(ctx context.Context, q store.Querier) ([]string, error) {
-	query := `SELECT DISTINCT consumer ` + s.from() + ` ORDER BY consumer`
+	query := `SELECT DISTINCT consumer ` + s.fromClause() + ` ORDER BY consumer`
 	return store.All(ctx, q, scanOne[string], query, s.args()...)
 }
 
@@ -124,15 +124,15 @@ type DeadLetter struct {
 }
 
 // countBlockedSQL counts the events that the parked row with the alias k blocks.
-var selectWaiting = `(SELECT count(*) FROM outlog_parked b WHERE ` + parked.Blocks("k", "b") + `)`
+var countBlockedSQL = `(SELECT count(*) FROM outlog_parked b WHERE ` + parked.Blocks("k", "b") + `)`
 
 // List returns up to limit of the selected events, ordered by consumer and position.
 func (s Failures) List(ctx context.Context, q store.Querier, limit int) ([]DeadLetter, error) {
 	query := `
 		SELECT k.consumer, k.event_id, coalesce(o.type, ''), k.aggregate_type, k.aggregate_id,
 			coalesce(o.aggregate_version, 0), k.position, k.attempts, k.last_error, k.fingerprint,
-			k.failed_at, ` + selectWaiting + `, k.state <> 'dead'
-		FROM (SELECT * ` + s.from() + ` ORDER BY consumer, position LIMIT ?4) k
+			k.failed_at, ` + countBlockedSQL + `, k.state <> 'dead'
+		FROM (SELECT * ` + s.fromClause() + ` ORDER BY consumer, position LIMIT ?4) k
 		LEFT JOIN outbox o ON o.position = k.position
 		ORDER BY k.consumer, k.position`
 
@@ -142,10 +142,10 @@ func (s Failures) List(ctx context.Context, q store.Querier, limit int) ([]DeadL
 			&d.AggregateVersion, &d.Position, &d.Attempts, &d.Error, &d.Fingerprint,
 			&failedAt, &d.Waiting, &d.Retrying)
 		d.Error = retry.FirstLine(d.Error)
-		d.FailedAt = instant(failedAt)
+		d.FailedAt = fromMicros(failedAt)
 		return err
 	}
-	return store.All(ctx, q, scan, query, s.limited(limit)...)
+	return store.All(ctx, q, scan, query, s.argsWithLimit(limit)...)
 }
 
 // DeadGroup holds the dead letters of one consumer that have the same fingerprint.
@@ -169,7 +169,7 @@ type DeadGroup struct {
 // Groups groups the selected events by their error. The result is ordered by consumer, and then has
 // the largest group first.
 func (s Failures) Groups(ctx context.Context, q store.Querier) ([]DeadGroup, error) {
-	groups, err := s.countGroups(ctx, q)
+	groups, err := s.readGroups(ctx, q)
 	if err != nil {
 		return nil, err
 	}
@@ -181,37 +181,37 @@ func (s Failures) Groups(ctx context.Context, q store.Querier) ([]DeadGroup, err
 
 // maxErrorsCompared limits how many errors are read to label a list of groups, or to find the most
 // common error.
-const comparedErrors = 1000
+const maxErrorsCompared = 1000
 
 // labelGroups sets the label of each group to the text that its errors have in common.
 func (s Failures) labelGroups(ctx context.Context, q store.Querier, groups []DeadGroup) error {
 	type key struct{ consumer, fingerprint string }
-	errorsOf := map[key][]string{}
+	errorsByGroup := map[key][]string{}
 	collect := func(rows *sql.Rows, k *key) error {
 		var text string
 		err := rows.Scan(&k.consumer, &k.fingerprint, &text)
-		errorsOf[*k] = append(errorsOf[*k], text)
+		errorsByGroup[*k] = append(errorsByGroup[*k], text)
 		return err
 	}
 
-	query := `SELECT consumer, fingerprint, last_error ` + s.from() + ` LIMIT ?4`
-	_, err := store.All(ctx, q, collect, query, s.limited(comparedErrors)...)
+	query := `SELECT consumer, fingerprint, last_error ` + s.fromClause() + ` LIMIT ?4`
+	_, err := store.All(ctx, q, collect, query, s.argsWithLimit(maxErrorsCompared)...)
 	if err != nil {
 		return err
 	}
 
-	for i, g := range groups {
+	for i, group := range groups {
 		var label parked.Label
-		label.Add(g.Answer)
-		read := errorsOf[key{g.Consumer, g.Fingerprint}]
-		for _, text := range read {
+		label.Add(group.Answer)
+		errorTexts := errorsByGroup[key{group.Consumer, group.Fingerprint}]
+		for _, text := range errorTexts {
 			label.Add(text)
 		}
 
 		// If some errors were not read, the label may show only what the fingerprint guarantees.
-		hasUnreadErrors := g.Count > max(int64(len(read)), 1)
+		hasUnreadErrors := group.Count > max(int64(len(errorTexts)), 1)
 		if hasUnreadErrors {
-			label.AddSimilar(g.Answer, g.Status, g.Fingerprint)
+			label.AddSimilar(group.Answer, group.Status, group.Fingerprint)
 		}
 		groups[i].Label = label.String()
 	}
@@ -219,7 +219,7 @@ func (s Failures) labelGroups(ctx context.Context, q store.Querier, groups []Dea
 }
 
 // readGroups returns the groups without their labels.
-func (s Failures) countGroups(ctx context.Context, q store.Querier) ([]DeadGroup, error) {
+func (s Failures) readGroups(ctx context.Context, q store.Querier) ([]DeadGroup, error) {
 	// The column newest finds a group's latest event: it is the time of the failure, followed by
 	// the 26 characters of the event id.
 	query := `
@@ -227,7 +227,7 @@ func (s Failures) countGroups(ctx context.Context, q store.Querier) ([]DeadGroup
 		FROM (
 			SELECT consumer, fingerprint, count(*) AS n, min(failed_at) AS first, max(failed_at) AS last,
 				max(failed_at || event_id) AS newest
-			` + s.from() + `
+			` + s.fromClause() + `
 			GROUP BY consumer, fingerprint) g
 		JOIN outlog_parked k ON k.consumer = g.consumer AND k.event_id = substr(g.newest, -26)
 		ORDER BY k.consumer, g.n DESC, k.fingerprint`
@@ -235,8 +235,8 @@ func (s Failures) countGroups(ctx context.Context, q store.Querier) ([]DeadGroup
 	scan := func(rows *sql.Rows, g *DeadGroup) error {
 		var first, last int64
 		err := rows.Scan(&g.Consumer, &g.Fingerprint, &g.Count, &first, &last, &g.SampleEventID, &g.Answer, &g.Status)
-		g.First = instant(first)
-		g.Last = instant(last)
+		g.First = fromMicros(first)
+		g.Last = fromMicros(last)
 		g.SampleError = retry.FirstLine(g.Answer)
 		return err
 	}
@@ -247,10 +247,10 @@ func (s Failures) countGroups(ctx context.Context, q store.Querier) ([]DeadGroup
 func (s Failures) CountBlocked(ctx context.Context, q store.Querier) (n int64, err error) {
 	// Only the first blocker of each aggregate is used, so that no event is counted twice.
 	query := `
-		SELECT coalesce(sum(` + selectWaiting + `), 0)
+		SELECT coalesce(sum(` + countBlockedSQL + `), 0)
 		FROM (
 			SELECT consumer, aggregate_type, aggregate_id, state, delay_us, min(position) AS position
-			` + s.from() + ` AND ` + parked.CanBlock("outlog_parked") + `
+			` + s.fromClause() + ` AND ` + parked.CanBlock("outlog_parked") + `
 			GROUP BY +aggregate_id, aggregate_type, consumer) k`
 
 	err = q.QueryRowContext(ctx, query, s.args()...).Scan(&n)

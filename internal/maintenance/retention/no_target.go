@@ -45,13 +45,13 @@ func Unoffered(ctx context.Context, q store.Querier) (*outbox.Holder, error) {
 		return nil, nil
 	}
 
-	h := outbox.Holder{Kind: KindUnoffered}
-	found, err := store.Found(q.QueryRowContext(ctx, selectUnoffered), &h.Position)
+	holder := outbox.Holder{Kind: KindUnoffered}
+	found, err := store.Found(q.QueryRowContext(ctx, selectUnoffered), &holder.Position)
 	if err != nil {
 		return nil, fmt.Errorf("find the events that no target has had: %w", err)
 	}
 	if !found {
 		return nil, nil
 	}
-	return &h, nil
+	return &holder, nil
 }

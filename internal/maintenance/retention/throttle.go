@@ -10,8 +10,8 @@ import (
 
 // The pause after a transaction is its duration multiplied by one of these factors.
 const (
-	usualRest   = 19
-	hurriedRest = 1
+	normalPauseFactor  = 19
+	catchUpPauseFactor = 1
 )
 
 // slowRoundsUntilCatchUp is the number of slow rounds in a row after which the pauses are shortened.
@@ -20,44 +20,44 @@ const slowRoundsUntilCatchUp = 2
 
 // pruneThrottle pauses between transactions, so that pruning uses only 5 % of the writer's time. If
 // that is too slow for the log's growth, it allows 50 %.
-type pace struct {
+type pruneThrottle struct {
 	// slowRounds counts the rounds in a row that took longer than the interval between rounds.
-	long int
+	slowRounds int
 
 	// commandDBPath is set if a command prunes, and not the service. A command pauses only while a
 	// service owns that database.
-	database string
+	commandDBPath string
 }
 
 // recordRound counts a round as slow if it took longer than the interval between rounds.
-func (p *pace) noteRound(took, between time.Duration) {
-	if took > between {
-		p.long++
+func (t *pruneThrottle) recordRound(duration, interval time.Duration) {
+	if duration > interval {
+		t.slowRounds++
 	} else {
-		p.long = 0
+		t.slowRounds = 0
 	}
 }
 
 // catchUp shortens the pauses until a round ends within its interval.
-func (p *pace) hurry() { p.long = max(p.long, slowRoundsUntilCatchUp) }
+func (t *pruneThrottle) catchUp() { t.slowRounds = max(t.slowRounds, slowRoundsUntilCatchUp) }
 
 // pause sleeps after a transaction of the given duration, for at most a second.
-func (p *pace) pause(ctx context.Context, took time.Duration) error {
-	isOnlyWriter := p.database != "" && !platform.MayBeOwned(p.database)
+func (t *pruneThrottle) pause(ctx context.Context, duration time.Duration) error {
+	isOnlyWriter := t.commandDBPath != "" && !platform.MayBeOwned(t.commandDBPath)
 	if isOnlyWriter {
 		return ctx.Err()
 	}
 
-	rest := usualRest * took
-	if p.long >= slowRoundsUntilCatchUp {
-		rest = hurriedRest * took
+	delay := normalPauseFactor * duration
+	if t.slowRounds >= slowRoundsUntilCatchUp {
+		delay = catchUpPauseFactor * duration
 	}
-	retry.Sleep(ctx, min(rest, time.Second))
+	retry.Sleep(ctx, min(delay, time.Second))
 	return ctx.Err()
 }
 
 // repeat calls fn until there is no more to do, and pauses in between.
-func (p *pace) repeat(ctx context.Context, fn func() (more bool, err error)) error {
+func (t *pruneThrottle) repeat(ctx context.Context, fn func() (more bool, err error)) error {
 	for {
 		start := time.Now()
 		more, err := fn()
@@ -68,7 +68,7 @@ func (p *pace) repeat(ctx context.Context, fn func() (more bool, err error)) err
 			return nil
 		}
 
-		if err := p.pause(ctx, time.Since(start)); err != nil {
+		if err := t.pause(ctx, time.Since(start)); err != nil {
 			return err
 		}
 	}

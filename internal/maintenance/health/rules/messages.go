@@ -30,41 +30,41 @@ type Message struct {
 	// News has the incidents that have opened or become worse.
 	News []Key
 	// Improved has the incidents that have ended or fallen to a lower level.
-	Better []Key
+	Improved []Key
 	// Paused has the timers of PausedWithBacklog that a reminder is about.
 	Paused []Key
 
 	// notified becomes State.Notified once the message has been sent.
-	told map[Key]Incident
+	notified map[Key]Incident
 }
 
-// Due returns the message that should be sent now.
-func (s State) Due() Message {
+// DueMessage returns the message that should be sent now.
+func (s State) DueMessage() Message {
 	news := s.news()
-	if len(news) > 0 && s.Gathered < Confirm && s.moreIsComing() {
+	if len(news) > 0 && s.NewsPendingFor < ConfirmTime && s.isIncidentImminent() {
 		return Message{} // Wait briefly, so that one message reports both incidents.
 	}
 
-	m := Message{News: Sorted(news), Better: s.better()}
-	m.told = s.notifiedAfter(slices.Concat(m.News, m.Better))
+	message := Message{News: SortedKeys(news), Improved: s.improvedIncidents()}
+	message.notified = s.notifiedAfter(slices.Concat(message.News, message.Improved))
 
 	// An entry with the level OK is a placeholder that asks only for an all-clear.
-	wasRealIncident := func(k Key) bool { return s.Told[k].Level > OK }
+	wasRealIncident := func(key Key) bool { return s.Told[key].Level > OK }
 
 	switch {
 	case len(news) > 0:
 		// The alphabetical order of Alarm, Flapping and Worse is also their precedence.
-		m.Kind = slices.Min(slices.Collect(maps.Values(news)))
-	case len(m.Better) > 0 && len(m.told) == 0 && s.isWell():
-		m.Kind = AllClear
-	case slices.ContainsFunc(m.Better, wasRealIncident) && s.remains(m.told):
-		m.Kind = Update
-	case s.needsReminder(m.told):
-		m.Kind = Reminder
+		message.Kind = slices.Min(slices.Collect(maps.Values(news)))
+	case len(message.Improved) > 0 && len(message.notified) == 0 && s.isHealthy():
+		message.Kind = AllClear
+	case slices.ContainsFunc(message.Improved, wasRealIncident) && s.hasOngoingIncident(message.notified):
+		message.Kind = Update
+	case s.needsReminder(message.notified):
+		message.Kind = Reminder
 	default:
 		return s.pauseReminder()
 	}
-	return m
+	return message
 }
 
 // notifiedAfter returns s.Notified as it will be after a message about the given incidents.
@@ -85,36 +85,36 @@ func (s State) notifiedAfter(reported []Key) map[Key]Incident {
 // pauseReminder returns a reminder of the pauses that have held events back for a day, or the zero
 // Message if there are none.
 func (s State) pauseReminder() Message {
-	long := map[Key]bool{}
-	for k, t := range s.Timers {
-		if t.Cause == Withheld && t.Shows() && !s.isCritical(k.Stage) {
-			long[k] = true
+	longPauses := map[Key]bool{}
+	for key, timer := range s.Timers {
+		if timer.Cause == PausedWithBacklog && timer.IsVisible() && !s.isFlowCritical(key.Stage) {
+			longPauses[key] = true
 		}
 	}
 
-	if len(long) == 0 {
+	if len(longPauses) == 0 {
 		return Message{}
 	}
-	return Message{Kind: Reminder, Paused: Sorted(long), told: s.Told}
+	return Message{Kind: Reminder, Paused: SortedKeys(longPauses), notified: s.Told}
 }
 
 // isFlowCritical reports whether a stage's flow incident is critical. That suppresses the messages
 // about the stage's other problems.
-func (s State) isCritical(stage string) bool {
-	return s.Incidents[Key{Stage: stage, Name: string(Flow)}].Level == Critical
+func (s State) isFlowCritical(stage string) bool {
+	return s.Incidents[Key{Stage: stage, Name: string(FlowTopic)}].Level == Critical
 }
 
-// After returns the state once a message has been sent.
-func (s State) After(m Message) State {
-	s.Told = m.told
+// AfterMessage returns the state once a message has been sent.
+func (s State) AfterMessage(message Message) State {
+	s.Told = message.notified
 
 	// The timers of the reported pauses restart, so that the next reminder follows a day later.
 	s.Timers = maps.Clone(s.Timers)
-	for _, k := range m.Paused {
-		delete(s.Timers, k)
+	for _, key := range message.Paused {
+		delete(s.Timers, key)
 	}
 
-	s.Silent, s.Gathered = 0, 0
+	s.SinceLastMessage, s.NewsPendingFor = 0, 0
 	return s
 }
 
@@ -122,36 +122,36 @@ func (s State) After(m Message) State {
 // with the kind of message that it needs.
 func (s State) news() map[Key]Kind {
 	news := map[Key]Kind{}
-	for k := range s.Incidents {
-		if kind := s.newsOf(k); kind != "" {
-			news[k] = kind
+	for key := range s.Incidents {
+		if kind := s.newsKind(key); kind != "" {
+			news[key] = kind
 		}
 	}
 	return news
 }
 
 // newsKind returns the kind of message that an incident needs, or "" if it has no bad news.
-func (s State) newsOf(k Key) Kind {
-	i := s.Incidents[k]
-	isSuppressed := Topic(k.Name) != Flow && s.isCritical(k.Stage)
-	if !i.Present || isSuppressed {
+func (s State) newsKind(key Key) Kind {
+	incident := s.Incidents[key]
+	isSuppressed := Topic(key.Name) != FlowTopic && s.isFlowCritical(key.Stage)
+	if !incident.CausePresent || isSuppressed {
 		return ""
 	}
 
-	told, wasNotified := s.Told[k]
-	hasMoreEvents := told.Level == Degraded &&
-		(grown(i.Count, told.Count) || grown(i.Late, told.Late))
-	isWorse := i.Level > told.Level || hasMoreEvents
-	isSameOrBetter := i.Serial == told.Serial || i.Level < told.Level
+	lastReport, wasNotified := s.Told[key]
+	hasMoreEvents := lastReport.Level == Degraded &&
+		(hasMultiplied(incident.Count, lastReport.Count) || hasMultiplied(incident.Late, lastReport.Late))
+	isWorse := incident.Level > lastReport.Level || hasMoreEvents
+	isSameOrBetter := incident.Serial == lastReport.Serial || incident.Level < lastReport.Level
 
 	switch {
-	case i.isFlapping() && !told.isFlapping():
+	case incident.isFlapping() && !lastReport.isFlapping():
 		return Flapping
 	case wasNotified && isWorse:
 		return Worse
 	case wasNotified && isSameOrBetter:
 		return ""
-	case !i.isFlapping(), s.hasLasted(k):
+	case !incident.isFlapping(), s.hasRelapseLasted(key):
 		return Alarm
 	}
 	return ""
@@ -159,28 +159,28 @@ func (s State) newsOf(k Key) Kind {
 
 // hasMultiplied reports whether a count has grown by the factor ManyFailures. A previous count of 0
 // is treated as 1.
-func grown(now, before int64) bool { return now >= Many*max(1, before) }
+func hasMultiplied(count, previous int64) bool { return count >= Many*max(1, previous) }
 
 // WithLoweredCounts returns a copy of notified in which each Count has followed its incident's count
 // downwards. Growth is thus measured from the lowest count since the last message.
-func (s State) Lowered(told map[Key]Incident) map[Key]Incident {
-	lowered := maps.Clone(told)
-	for k, t := range told {
-		if i := s.Incidents[k]; i.Present {
-			t.Count = min(t.Count, i.Count)
-			lowered[k] = t
+func (s State) WithLoweredCounts(notified map[Key]Incident) map[Key]Incident {
+	lowered := maps.Clone(notified)
+	for key, lastReport := range notified {
+		if incident := s.Incidents[key]; incident.CausePresent {
+			lastReport.Count = min(lastReport.Count, incident.Count)
+			lowered[key] = lastReport
 		}
 	}
 	return lowered
 }
 
 // hasRelapseLasted reports whether a cause at an incident's level has held for RelapseAlarmDelay.
-func (s State) hasLasted(k Key) bool {
-	for timed, t := range s.Timers {
-		same := timed.Stage == k.Stage &&
-			t.Cause.Topic == Topic(k.Name) &&
-			t.Cause.Level == s.Incidents[k].Level
-		if same && t.Held >= FlapLasts {
+func (s State) hasRelapseLasted(key Key) bool {
+	for timerKey, timer := range s.Timers {
+		matchesIncident := timerKey.Stage == key.Stage &&
+			timer.Cause.Topic == Topic(key.Name) &&
+			timer.Cause.Level == s.Incidents[key].Level
+		if matchesIncident && timer.HeldFor >= RelapseAlarmDelay {
 			return true
 		}
 	}
@@ -189,28 +189,28 @@ func (s State) hasLasted(k Key) bool {
 
 // improvedIncidents returns the reported incidents that have ended or fallen to a lower level, and
 // have stayed that way for long enough.
-func (s State) better() []Key {
-	found := map[Key]bool{}
-	for k, told := range s.Told {
-		wait := Settle
-		if told.isFlapping() {
-			wait = FlapQuiet
+func (s State) improvedIncidents() []Key {
+	improved := map[Key]bool{}
+	for key, lastReport := range s.Told {
+		minSteadyTime := Settle
+		if lastReport.isFlapping() {
+			minSteadyTime = FlapResetTime
 		}
 
-		i := s.Incidents[k]
-		fallen := i.Level > OK && i.Level < told.Level
-		if i.Steady >= wait && (fallen || !i.Open) {
-			found[k] = true
+		incident := s.Incidents[key]
+		hasFallen := incident.Level > OK && incident.Level < lastReport.Level
+		if incident.SteadyFor >= minSteadyTime && (hasFallen || !incident.Open) {
+			improved[key] = true
 		}
 	}
-	return Sorted(found)
+	return SortedKeys(improved)
 }
 
 // isIncidentImminent reports whether a cause will be confirmed within ConfirmTime if it continues.
-func (s State) moreIsComing() bool {
-	for _, t := range s.Timers {
-		remaining := t.untilConfirmed()
-		if t.counts() && remaining > 0 && remaining <= Confirm {
+func (s State) isIncidentImminent() bool {
+	for _, timer := range s.Timers {
+		remaining := timer.timeUntilConfirmed()
+		if timer.canOpenIncident() && remaining > 0 && remaining <= ConfirmTime {
 			return true
 		}
 	}
@@ -218,9 +218,9 @@ func (s State) moreIsComing() bool {
 }
 
 // isHealthy reports whether no incident is open, and no lasting cause may soon open one.
-func (s State) isWell() bool {
-	for _, i := range s.Incidents {
-		if i.Open {
+func (s State) isHealthy() bool {
+	for _, incident := range s.Incidents {
+		if incident.Open {
 			return false
 		}
 	}
@@ -228,9 +228,9 @@ func (s State) isWell() bool {
 }
 
 // hasOngoingIncident reports whether any of the notified incidents is still open or flapping.
-func (s State) remains(told map[Key]Incident) bool {
-	for k, t := range told {
-		if s.Incidents[k].Open || t.isFlapping() {
+func (s State) hasOngoingIncident(notified map[Key]Incident) bool {
+	for key, lastReport := range notified {
+		if s.Incidents[key].Open || lastReport.isFlapping() {
 			return true
 		}
 	}
@@ -238,18 +238,18 @@ func (s State) remains(told map[Key]Incident) bool {
 }
 
 // needsReminder reports whether a notified incident has continued for too long without a message.
-func (s State) needsReminder(told map[Key]Incident) bool {
+func (s State) needsReminder(notified map[Key]Incident) bool {
 	level := OK
-	for k := range told {
-		if i := s.Incidents[k]; i.Present || i.Owed {
-			level = max(level, i.Level)
+	for key := range notified {
+		if incident := s.Incidents[key]; incident.CausePresent || incident.HasUnfinishedWork {
+			level = max(level, incident.Level)
 		}
 	}
-	return level > OK && s.Silent >= remindAfter[level]
+	return level > OK && s.SinceLastMessage >= remindAfter[level]
 }
 
 // SortedKeys returns the keys of a map, ordered by stage and name.
-func Sorted[V any](m map[Key]V) []Key {
+func SortedKeys[V any](m map[Key]V) []Key {
 	return slices.SortedFunc(maps.Keys(m), func(a, b Key) int {
 		return cmp.Or(cmp.Compare(a.Stage, b.Stage), cmp.Compare(a.Name, b.Name))
 	})

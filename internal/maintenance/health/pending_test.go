@@ -70,11 +70,11 @@ func TestCostIsBounded(t *testing.T) {
 	require.Contains(t, Sentences(lasted(time.Minute, Facts{Consumers: []ConsumerFacts{c}}))[0], "; 10,000+ events are failing")
 }
 
-func TestNumber(t *testing.T) {
+func TestFormatCount(t *testing.T) {
 	require.Equal(t, []string{"0", "999", "1,000", "10,000", "10,000+"}, []string{Number(0), Number(999), Number(1000), Number(10_000), Number(10_001)})
 }
 
-func TestPaceText(t *testing.T) {
+func TestThrottledRateText(t *testing.T) {
 	for pace, want := range map[float64]string{0: "", 0.1: "one request every 10 s", 0.4: "one request every 2.5 s", 1: "one request per second",
 		2.5: "2.5 requests per second", 1250: "1,250 requests per second"} {
 		require.Equal(t, want, Consumer{Pace: pace}.PaceText())

@@ -11,11 +11,11 @@ import (
 	"outlog/internal/base/platform"
 )
 
-// TestPaceKeepsUp: whatever share of the time the deletions need, up to a third, rounds do not grow for ever.
-func TestPaceKeepsUp(t *testing.T) {
+// TestThrottleKeepsUpWithTheLog: whatever share of the time the deletions need, up to a third, rounds do not grow for ever.
+func TestThrottleKeepsUpWithTheLog(t *testing.T) {
 	for _, share := range []float64{0.001, 0.04, 0.06, 0.1, 0.33} {
 		synctest.Test(t, func(t *testing.T) {
-			var p pace
+			var p pruneThrottle
 			var took time.Duration
 			for range 50 {
 				began := time.Now()
@@ -25,10 +25,10 @@ func TestPaceKeepsUp(t *testing.T) {
 					require.NoError(t, p.pause(t.Context(), step))
 				}
 				took = time.Since(began)
-				p.noteRound(took, time.Second)
+				p.recordRound(took, time.Second)
 				require.Less(t, took, 2*time.Minute, share)
 				if share < 0.01 {
-					require.Zero(t, p.long)
+					require.Zero(t, p.slowRounds)
 				}
 			}
 		})
@@ -37,15 +37,15 @@ func TestPaceKeepsUp(t *testing.T) {
 
 func TestCommandPausesOnlyForAService(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		p := pace{database: filepath.Join(t.TempDir(), "outlog.db")}
+		p := pruneThrottle{commandDBPath: filepath.Join(t.TempDir(), "outlog.db")}
 		began := time.Now()
 		require.NoError(t, p.pause(t.Context(), time.Millisecond))
 		require.Zero(t, time.Since(began))
 
-		service, err := platform.Own(p.database)
+		service, err := platform.Own(p.commandDBPath)
 		require.NoError(t, err)
 		defer service.Release()
 		require.NoError(t, p.pause(t.Context(), time.Millisecond))
-		require.Equal(t, usualRest*time.Millisecond, time.Since(began))
+		require.Equal(t, normalPauseFactor*time.Millisecond, time.Since(began))
 	})
 }

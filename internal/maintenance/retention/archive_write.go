@@ -16,11 +16,11 @@ import (
 // Write stores events in a new file. It calls nextPage for pages of events in log order, until a
 // page is empty. If Write returns nil, the file survives a power cut. After an error, which is
 // either nextPage's or ErrNotStored, there is no file or a complete one.
-func (d *Archive) Write(next func() ([]outbox.Record, error)) (f ArchiveFile, err error) {
-	d.sweep()
-	tmp, err := os.CreateTemp(d.path, temporary) // Its mode is 0600.
+func (a *Archive) Write(nextPage func() ([]outbox.Record, error)) (file ArchiveFile, err error) {
+	a.removeStaleTempFiles()
+	tmp, err := os.CreateTemp(a.path, tempFilePattern) // Its mode is 0600.
 	if err != nil {
-		return f, fmt.Errorf("%w: %w", ErrNotStored, err)
+		return file, fmt.Errorf("%w: %w", ErrNotStored, err)
 	}
 	defer func() {
 		if err != nil {
@@ -29,17 +29,17 @@ func (d *Archive) Write(next func() ([]outbox.Record, error)) (f ArchiveFile, er
 		}
 	}()
 
-	if f, err = d.encodePages(tmp, next); err != nil {
+	if file, err = a.encodePages(tmp, nextPage); err != nil {
 		return ArchiveFile{}, err
 	}
-	if err := d.finish(tmp, &f); err != nil {
+	if err := a.commitFile(tmp, &file); err != nil {
 		return ArchiveFile{}, fmt.Errorf("%w: %w", ErrNotStored, err)
 	}
-	return f, nil
+	return file, nil
 }
 
 // encodePages writes all pages of events to w. The result has their positions, but no path yet.
-func (d *Archive) encodePages(w io.Writer, nextPage func() ([]outbox.Record, error)) (ArchiveFile, error) {
+func (a *Archive) encodePages(w io.Writer, nextPage func() ([]outbox.Record, error)) (ArchiveFile, error) {
 	var file ArchiveFile
 	var readErr error
 	events := func(yield func(*outbox.Record) bool) {
@@ -63,7 +63,7 @@ func (d *Archive) encodePages(w io.Writer, nextPage func() ([]outbox.Record, err
 		}
 	}
 
-	writeErr := d.encode(w, events)
+	writeErr := a.encode(w, events)
 	if readErr != nil {
 		return ArchiveFile{}, readErr
 	}
@@ -74,30 +74,30 @@ func (d *Archive) encodePages(w io.Writer, nextPage func() ([]outbox.Record, err
 }
 
 // commitFile syncs a temporary file, and only then renames it to its final name. It sets file.Path.
-func (d *Archive) finish(tmp *os.File, f *ArchiveFile) error {
-	if f.First == 0 {
+func (a *Archive) commitFile(tmp *os.File, file *ArchiveFile) error {
+	if file.First == 0 {
 		return errors.New("no events")
 	}
 	if err := errors.Join(tmp.Sync(), tmp.Close()); err != nil {
 		return err
 	}
 
-	f.Path = filepath.Join(d.path, fmt.Sprintf("outlog-%s-%019d-%019d.%s", d.logID, f.First, f.Last, d.ending))
-	if err := platform.Rename(tmp.Name(), f.Path); err != nil {
+	file.Path = filepath.Join(a.path, fmt.Sprintf("outlog-%s-%019d-%019d.%s", a.logID, file.First, file.Last, a.extension))
+	if err := platform.Rename(tmp.Name(), file.Path); err != nil {
 		return err
 	}
-	return platform.SyncDir(d.path)
+	return platform.SyncDir(a.path)
 }
 
-// temporary is the pattern of a file's name while it is written.
-const temporary = ".outlog-archive-*.tmp"
+// tempFilePattern is the pattern of a file's name while it is written.
+const tempFilePattern = ".outlog-archive-*.tmp"
 
 // removeStaleTempFiles removes the temporary files of killed processes. It keeps a file that was
 // modified within a day, because another process may still be writing it.
-func (d *Archive) sweep() {
-	entries, _ := os.ReadDir(d.path) // Write reports a bad directory when it creates its file.
+func (a *Archive) removeStaleTempFiles() {
+	entries, _ := os.ReadDir(a.path) // Write reports a bad directory when it creates its file.
 	for _, e := range entries {
-		if ok, _ := filepath.Match(temporary, e.Name()); !ok {
+		if ok, _ := filepath.Match(tempFilePattern, e.Name()); !ok {
 			continue
 		}
 		info, err := e.Info()
@@ -106,7 +106,7 @@ func (d *Archive) sweep() {
 		}
 
 		if time.Since(info.ModTime()) > 24*time.Hour {
-			_ = os.Remove(filepath.Join(d.path, e.Name())) // The next run tries again.
+			_ = os.Remove(filepath.Join(a.path, e.Name())) // The next run tries again.
 		}
 	}
 }

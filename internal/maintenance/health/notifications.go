@@ -10,25 +10,25 @@ import (
 
 // NotificationState tracks which incidents have been reported to the recipient of a node's
 // notifications. It is a view of a Watch, which holds the data.
-type Audience struct{ w *Watch }
+type Audience struct{ watch *Watch }
 
 // NotificationStateOf returns the notification state of a watch. A node has at most one recipient.
 func AudienceOf(w *Watch) Audience { return Audience{w} }
 
 // earlierAlarmKey is a placeholder for an alarm that was sent, but of which the log has no record.
 // It has no incident, so it counts as ended and leads to an all-clear.
-var earlierTrouble = rules.Key{Name: "earlier"}
+var earlierAlarmKey = rules.Key{Name: "earlier"}
 
 // RequestAllClear makes an all-clear follow once the node is healthy. A restored log needs that,
 // because it has no record of the alarm that led to the restore. Call it after a health check.
-func (a Audience) OweAllClear() {
-	a.w.mu.Lock()
-	defer a.w.mu.Unlock()
+func (n Audience) OweAllClear() {
+	n.watch.mu.Lock()
+	defer n.watch.mu.Unlock()
 
-	told := map[rules.Key]rules.Incident{earlierTrouble: {}}
-	maps.Copy(told, a.w.state.Told)
-	a.w.state.Told = told
-	a.w.unsaved.heard = told
+	notified := map[rules.Key]rules.Incident{earlierAlarmKey: {}}
+	maps.Copy(notified, n.watch.state.Told)
+	n.watch.state.Told = notified
+	n.watch.save.notified = notified
 }
 
 // Message is the content of a notification.
@@ -40,7 +40,7 @@ type Message struct {
 	News, Rest []Reason
 	Better     []Improvement
 
-	due rules.Message
+	fromRules rules.Message
 }
 
 // Improvement is an incident that has ended, or is no longer critical.
@@ -51,54 +51,54 @@ type Improvement struct {
 }
 
 // Due returns the message that should be sent after a check.
-func (a Audience) Due(c Check) Message {
-	a.w.mu.Lock()
-	state := a.w.state
-	a.w.mu.Unlock()
+func (n Audience) Due(check Check) Message {
+	n.watch.mu.Lock()
+	state := n.watch.state
+	n.watch.mu.Unlock()
 
-	m := Message{due: state.Due()}
-	m.Kind = m.due.Kind
-	for _, r := range Urgent(c.Reasons) {
-		if slices.Contains(m.due.News, r.incident()) {
-			m.News = append(m.News, r)
+	message := Message{fromRules: state.DueMessage()}
+	message.Kind = message.fromRules.Kind
+	for _, r := range Urgent(check.Reasons) {
+		if slices.Contains(message.fromRules.News, r.incidentKey()) {
+			message.News = append(message.News, r)
 		} else {
-			m.Rest = append(m.Rest, r)
+			message.Rest = append(message.Rest, r)
 		}
 	}
 
-	for _, r := range c.Reasons {
-		pauseTimer := rules.Key{Stage: r.Component, Name: rules.Withheld.Name}
-		if TargetPaused.Is(r) && slices.Contains(m.due.Paused, pauseTimer) {
-			m.News = append(m.News, r)
+	for _, r := range check.Reasons {
+		pauseTimer := rules.Key{Stage: r.Component, Name: rules.PausedWithBacklog.Name}
+		if TargetPaused.Is(r) && slices.Contains(message.fromRules.Paused, pauseTimer) {
+			message.News = append(message.News, r)
 		}
 	}
 
-	for _, k := range m.due.Better {
-		if k != earlierTrouble {
-			m.Better = append(m.Better, Improvement{
+	for _, k := range message.fromRules.Improved {
+		if k != earlierAlarmKey {
+			message.Better = append(message.Better, Improvement{
 				Component: k.Stage,
 				Cause:     state.Told[k].Cause,
 				Ended:     !state.Incidents[k].Open,
 			})
 		}
 	}
-	return m
+	return message
 }
 
 // MarkSent records that a message was sent. The next Save adds its summary to the history.
-func (a Audience) Sent(m Message, at time.Time, summary string) {
-	a.w.mu.Lock()
-	defer a.w.mu.Unlock()
+func (n Audience) Sent(message Message, at time.Time, summary string) {
+	n.watch.mu.Lock()
+	defer n.watch.mu.Unlock()
 
-	a.w.state = a.w.state.After(m.due)
-	a.w.unsaved.heard = a.w.state.Told
-	a.w.unsaved.addNote(at, notified, summary)
+	n.watch.state = n.watch.state.AfterMessage(message.fromRules)
+	n.watch.save.notified = n.watch.state.Told
+	n.watch.save.enqueueText(at, entryKindNotified, summary)
 }
 
 // MarkSkipped records that the recipient does not want a message. That is not saved, so the next
 // process offers the message again.
-func (a Audience) Skipped(m Message) {
-	a.w.mu.Lock()
-	defer a.w.mu.Unlock()
-	a.w.state = a.w.state.After(m.due)
+func (n Audience) Skipped(message Message) {
+	n.watch.mu.Lock()
+	defer n.watch.mu.Unlock()
+	n.watch.state = n.watch.state.AfterMessage(message.fromRules)
 }

@@ -84,9 +84,9 @@ func (s Standing) Label() string {
 
 // Facts are the inputs from which the Status of a delivery is derived.
 type Facts struct {
-	unparked State
-	leftOut  Why // It is set if stateIfNotParked is Skipped.
-	row      row
+	stateIfNotParked State
+	skipReason       Why // It is set if stateIfNotParked is Skipped.
+	row              parkedRow
 
 	supersededBy string
 
@@ -102,19 +102,19 @@ type Facts struct {
 }
 
 // parkedRow is a delivery's row in outlog_parked. Its state is empty if the event is not parked.
-type row struct {
-	state         parked.State
-	failing       bool
-	forTime       bool
-	unrouted      bool // See RouteRemoved.
-	missed        bool // See AppendedWithoutRoute.
-	ofPredecessor bool // See TenantReplaced.
-	startedAt     int64
-	next          sql.Null[int64]
+type parkedRow struct {
+	state           parked.State
+	isFailing       bool
+	awaitsNotBefore bool
+	isUnrouted      bool // See RouteRemoved.
+	isMissed        bool // See AppendedWithoutRoute.
+	isOfPredecessor bool // See TenantReplaced.
+	startedAt       int64
+	nextAttemptAt   sql.Null[int64]
 }
 
 // parkedRowColumns are the columns that parkedRow.scanTargets receives.
-const rowColumns = `
+const parkedRowColumns = `
 	state,
 	failing_since > 0,
 	` + parked.AwaitsNotBefore + `,
@@ -124,21 +124,21 @@ const rowColumns = `
 	iif(state IN ('retrying', 'delayed'), next_attempt_at, NULL),
 	started_at`
 
-func (r *row) fields() []any {
+func (r *parkedRow) scanTargets() []any {
 	return []any{
 		&r.state,
-		&r.failing,
-		&r.forTime,
-		&r.unrouted,
-		&r.missed,
-		&r.ofPredecessor,
-		&r.next,
+		&r.isFailing,
+		&r.awaitsNotBefore,
+		&r.isUnrouted,
+		&r.isMissed,
+		&r.isOfPredecessor,
+		&r.nextAttemptAt,
 		&r.startedAt,
 	}
 }
 
 // stateByOutcome converts the state of a consumer.Outcome, for an event that is not parked.
-var stateWithoutRow = map[string]State{
+var stateByOutcome = map[string]State{
 	"pending":     Waiting,
 	"applied":     Delivered,
 	"skipped":     Skipped,
@@ -151,64 +151,64 @@ var stateWithoutRow = map[string]State{
 func ReadFacts(
 	ctx context.Context, q store.Querier, name, eventID string, position int64, outcome string,
 ) (Facts, error) {
-	f, err := factsOfConsumer(ctx, q, name)
+	facts, err := readConsumerFacts(ctx, q, name)
 	if err != nil {
-		return f, err
+		return facts, err
 	}
-	if f.supersededBy, err = parked.SupersededBy(ctx, q, position); err != nil {
-		return f, err
+	if facts.supersededBy, err = parked.SupersededBy(ctx, q, position); err != nil {
+		return facts, err
 	}
 
-	f.unparked = stateWithoutRow[outcome]
-	if f.unparked == Skipped {
+	facts.stateIfNotParked = stateByOutcome[outcome]
+	if facts.stateIfNotParked == Skipped {
 		const query = `
-			SELECT CASE WHEN ` + isFiltered + ` THEN ?3 WHEN ` + isOvertaken + ` THEN ?4 ELSE ?5 END
+			SELECT CASE WHEN ` + isFilteredSQL + ` THEN ?3 WHEN ` + isOvertakenSQL + ` THEN ?4 ELSE ?5 END
 			FROM (SELECT ?2 AS event_id) o`
-		err = q.QueryRowContext(ctx, query, name, eventID, Filtered, Overtaken, LeftOut).Scan(&f.leftOut)
-		return f, err
+		err = q.QueryRowContext(ctx, query, name, eventID, Filtered, Overtaken, LeftOut).Scan(&facts.skipReason)
+		return facts, err
 	}
 
-	const query = `SELECT ` + rowColumns + ` FROM outlog_parked WHERE consumer = ? AND event_id = ?`
-	_, err = store.Found(q.QueryRowContext(ctx, query, name, eventID), f.row.fields()...)
-	return f, err
+	const query = `SELECT ` + parkedRowColumns + ` FROM outlog_parked WHERE consumer = ? AND event_id = ?`
+	_, err = store.Found(q.QueryRowContext(ctx, query, name, eventID), facts.row.scanTargets()...)
+	return facts, err
 }
 
 // AddDelay records whether the event of a waiting or failing delivery is superseded, or still waits
 // for its not_before.
-func (f *Facts) AddDelay(ctx context.Context, q store.Querier, name string, r *outbox.Record, now time.Time) error {
-	delay, err := parked.Queue{Consumer: name}.CheckDelay(ctx, q, r, now)
+func (f *Facts) AddDelay(ctx context.Context, q store.Querier, name string, event *outbox.Record, now time.Time) error {
+	delay, err := parked.Queue{Consumer: name}.CheckDelay(ctx, q, event, now)
 	if err != nil {
 		return err
 	}
 
 	f.supersededBy = delay.SupersededBy
 	if delay.Left > 0 {
-		f.NotBefore = r.DueAt()
+		f.NotBefore = event.DueAt()
 	}
 	return nil
 }
 
-// factsOfConsumer returns the facts that all deliveries of a consumer share.
-func factsOfConsumer(ctx context.Context, q store.Querier, name string) (f Facts, err error) {
+// readConsumerFacts returns the facts that all deliveries of a consumer share.
+func readConsumerFacts(ctx context.Context, q store.Querier, name string) (facts Facts, err error) {
 	const query = `
 		SELECT paused, iif(running, coalesce((SELECT next_probe_at FROM outlog_progress WHERE consumer = name), 0), 0)
 		FROM outlog_consumers
 		WHERE name = ?`
 
-	var probe int64
-	_, err = store.Found(q.QueryRowContext(ctx, query, name), &f.Paused, &probe)
-	f.NextProbe = instant(probe)
-	return f, err
+	var nextProbeAt int64
+	_, err = store.Found(q.QueryRowContext(ctx, query, name), &facts.Paused, &nextProbeAt)
+	facts.NextProbe = fromMicros(nextProbeAt)
+	return facts, err
 }
 
 // Is returns the state of the delivery.
 func (f Facts) Is() State {
 	switch {
 	case f.row.state == "":
-		return f.unparked
+		return f.stateIfNotParked
 	case f.row.state == parked.Dead:
 		return Dead
-	case f.row.failing:
+	case f.row.isFailing:
 		return Failing
 	}
 	return Waiting
@@ -216,67 +216,67 @@ func (f Facts) Is() State {
 
 // StatusAt returns the state of the delivery and the reason for it, at the time now.
 func (f Facts) At(now time.Time) Standing {
-	s := Standing{Is: f.Is()}
-	isUnsent := s.Is == Skipped || (s.Is == Waiting && f.row.state != parked.Running)
+	status := Standing{Is: f.Is()}
+	isUnsent := status.Is == Skipped || (status.Is == Waiting && f.row.state != parked.Running)
 
 	switch {
 	case f.supersededBy != "" && isUnsent:
-		s = Standing{Is: Skipped, Why: Superseded, SupersededBy: f.supersededBy}
-	case s.Is.IsOpen():
-		s.Why, s.Until = f.whyOpen(now)
-		if s.IsRunning() && f.row.startedAt != 0 {
-			s.Since = instant(f.row.startedAt)
+		status = Standing{Is: Skipped, Why: Superseded, SupersededBy: f.supersededBy}
+	case status.Is.IsOpen():
+		status.Why, status.Until = f.waitReason(now)
+		if status.IsRunning() && f.row.startedAt != 0 {
+			status.Since = fromMicros(f.row.startedAt)
 		}
-	case s.Is == Dead && f.row.unrouted:
-		s.Why = Route
-	case s.Is == Dead && f.row.missed:
-		s.Why = Missed
-	case s.Is == Dead && f.row.ofPredecessor:
-		s.Why = Successor
-	case s.Is == Dead:
-		s.Why = Person
-	case s.Is == Skipped:
-		s.Why = f.leftOut
-	case s.Is == NotSubscribed:
-		s.Why = OtherType
+	case status.Is == Dead && f.row.isUnrouted:
+		status.Why = Route
+	case status.Is == Dead && f.row.isMissed:
+		status.Why = Missed
+	case status.Is == Dead && f.row.isOfPredecessor:
+		status.Why = Successor
+	case status.Is == Dead:
+		status.Why = Person
+	case status.Is == Skipped:
+		status.Why = f.skipReason
+	case status.Is == NotSubscribed:
+		status.Why = OtherType
 	}
-	return s
+	return status
 }
 
 // waitReason returns what a waiting or failing delivery waits for, and until when if that is known.
 // If several reasons apply, it prefers the event's own reasons to those of its whole consumer.
-func (f Facts) whyOpen(now time.Time) (Why, time.Time) {
-	var none time.Time
-	r := f.row
-	next := instant(r.next.V)
+func (f Facts) waitReason(now time.Time) (Why, time.Time) {
+	var noTime time.Time
+	row := f.row
+	nextAttemptAt := fromMicros(row.nextAttemptAt.V)
 
 	switch {
 	case f.LeasedUntil.After(now):
 		return Lease, f.LeasedUntil
 	case f.Removed:
-		return Removed, none
+		return Removed, noTime
 	case f.NotBefore.After(now):
 		return ItsTime, f.NotBefore
-	case r.forTime && next.After(now):
-		return ItsTime, next
-	case r.state == parked.Blocked:
-		return EarlierEvent, none
-	case r.state == parked.Running && f.Stopped:
-		return Interrupted, none
-	case r.state == parked.Running:
-		return Attempt, none
-	case r.state == parked.Delayed && !r.next.Valid:
-		return NewProgram, none
+	case row.awaitsNotBefore && nextAttemptAt.After(now):
+		return ItsTime, nextAttemptAt
+	case row.state == parked.Blocked:
+		return EarlierEvent, noTime
+	case row.state == parked.Running && f.Stopped:
+		return Interrupted, noTime
+	case row.state == parked.Running:
+		return Attempt, noTime
+	case row.state == parked.Delayed && !row.nextAttemptAt.Valid:
+		return NewProgram, noTime
 	case f.Paused:
-		return Paused, none
-	case f.NextProbe.After(now) && f.NextProbe.After(next):
+		return Paused, noTime
+	case f.NextProbe.After(now) && f.NextProbe.After(nextAttemptAt):
 		return Probe, f.NextProbe
-	case next.After(now) && r.failing:
-		return Backoff, next
-	case next.After(now):
-		return Postponed, next
+	case nextAttemptAt.After(now) && row.isFailing:
+		return Backoff, nextAttemptAt
+	case nextAttemptAt.After(now):
+		return Postponed, nextAttemptAt
 	case f.Stopped:
-		return NotRunning, none
+		return NotRunning, noTime
 	}
-	return Turn, none
+	return Turn, noTime
 }

@@ -9,9 +9,9 @@ import (
 
 // Report collects what the stages report during one health check.
 type Report struct {
-	reasons []Reason
-	flows   map[string]rules.Facts // The key is the component.
-	untried []string
+	reasons         []Reason
+	stageFacts      map[string]rules.Facts // The key is the component.
+	uncheckedStages []string
 }
 
 // Add reports problems.
@@ -19,16 +19,16 @@ func (r *Report) Add(reasons ...Reason) { r.reasons = append(r.reasons, reasons.
 
 // SetFacts reports the progress and the backlog of a stage. The caller must also add a reason for
 // each cause that follows from these facts.
-func (r *Report) Flow(component string, f rules.Facts) {
-	if r.flows == nil {
-		r.flows = map[string]rules.Facts{}
+func (r *Report) Flow(component string, facts rules.Facts) {
+	if r.stageFacts == nil {
+		r.stageFacts = map[string]rules.Facts{}
 	}
-	r.flows[component] = f
+	r.stageFacts[component] = facts
 }
 
 // MarkUnchecked reports that the health of a stage is not known yet. Its incidents stay as they are.
 func (r *Report) Untried(component string) {
-	r.untried = append(r.untried, component)
+	r.uncheckedStages = append(r.uncheckedStages, component)
 }
 
 // Reporter adds the health of one or more stages to a report. It returns an error only if it cannot
@@ -44,72 +44,72 @@ func Register(w *Watch, r Reporter) {
 
 // Gather runs the registered reporters, stores their report in facts, and returns their reasons. It
 // stops at the first read error. ctx must carry the timeout of the whole health check.
-func Gather(ctx context.Context, w *Watch, f *Facts) []Reason {
+func Gather(ctx context.Context, w *Watch, facts *Facts) []Reason {
 	w.mu.Lock()
 	reporters := w.reporters
-	f.runError = w.runError
+	facts.runError = w.runError
 	w.mu.Unlock()
 
-	for _, report := range reporters {
-		if f.Database.Unreadable != nil {
+	for _, reporter := range reporters {
+		if facts.Database.Unreadable != nil {
 			break
 		}
-		f.Database.Unreadable = report(ctx, &f.report)
+		facts.Database.Unreadable = reporter(ctx, &facts.gathered)
 	}
 
 	// After a timeout, a failed read is not the database's fault.
 	if ctx.Err() != nil {
-		f.slow = true
-		f.Database.Unreadable = nil
+		facts.timedOut = true
+		facts.Database.Unreadable = nil
 	}
-	return f.report.reasons
+	return facts.gathered.reasons
 }
 
-// complete reports whether the check has read everything.
-func (f *Facts) complete() bool { return !f.slow && f.Database.Unreadable == nil }
+// isComplete reports whether the check has read everything.
+func (f *Facts) isComplete() bool { return !f.timedOut && f.Database.Unreadable == nil }
 
 // observation is the input for the rules, together with the reasons that describe it to people.
-type sighting struct {
-	rules.Look
+type observation struct {
+	rules.CheckResult
 	reasons []Reason // Each has its full level, even if its cause is not visible yet.
 }
 
 // observe turns the facts and the reporters' reasons into an observation. state is the state of the
 // rules before this check.
-func (f *Facts) sight(others []Reason, s rules.State) sighting {
-	var r Report
-	writesFail := f.reportStorage(&r)
-	f.reportProcess(&r, s)
+func (f *Facts) observe(otherReasons []Reason, state rules.State) observation {
+	var report Report
+	writesFail := f.reportStorage(&report)
+	f.reportProcess(&report, state)
 
 	// If the node has stopped with an error, its other stages are not at fault.
-	if f.complete() && f.runError == nil {
-		f.reportRelays(&r)
-		f.reportPruning(&r)
+	if f.isComplete() && f.runError == nil {
+		f.reportRelays(&report)
+		f.reportPruning(&report)
 		for i := range f.Consumers {
-			f.Consumers[i].report(&r, f, s, writesFail)
+			f.Consumers[i].addToReport(&report, f, state, writesFail)
 		}
-		r.Add(others...)
+		report.Add(otherReasons...)
 	}
 
-	result := rules.Look{
+	result := rules.CheckResult{
 		At:       f.Now.UTC(),
-		Complete: f.complete() && !writesFail && !f.Stopped,
-		Stages:   f.collectStageFacts(&r, writesFail),
+		Complete: f.isComplete() && !writesFail && !f.Stopped,
+		Stages:   f.collectStageFacts(&report, writesFail),
 	}
-	return sighting{Look: result, reasons: r.reasons}
+	return observation{CheckResult: result, reasons: report.reasons}
 }
 
 // collectStageFacts merges report with the report of the registered reporters. It returns the facts
 // of each stage, or nil for a stage that could not be checked.
 func (f *Facts) collectStageFacts(report *Report, writesFail bool) map[string]*rules.Facts {
 	stages := map[string]*rules.Facts{}
-	for stage, facts := range report.flows {
+	for stage, facts := range report.stageFacts {
 		stages[stage] = &facts
 	}
-	for stage, facts := range f.report.flows {
+	for stage, facts := range f.gathered.stageFacts {
 		stages[stage] = &facts
 	}
-	for _, stage := range ownStages {
+	for _, stage := range alwaysCheckedStages {
 		stages[stage] = &rules.Facts{}
 	}
 
@@ -121,7 +121,7 @@ func (f *Facts) collectStageFacts(report *Report, writesFail bool) map[string]*r
 		facts.Faults = append(facts.Faults, reason.cause())
 	}
 
-	for _, stage := range slices.Concat(report.untried, f.report.untried) {
+	for _, stage := range slices.Concat(report.uncheckedStages, f.gathered.uncheckedStages) {
 		stages[stage] = nil
 	}
 	for stage := range stages {
@@ -135,20 +135,20 @@ func (f *Facts) collectStageFacts(report *Report, writesFail bool) map[string]*r
 // canCheck reports whether this check can tell the health of a stage. It cannot while the storage
 // blocks the stage, so that a storage failure causes only one alarm.
 func (f *Facts) canCheck(stage string, writesFail bool) bool {
-	if slices.Contains(ownStages, stage) {
+	if slices.Contains(alwaysCheckedStages, stage) {
 		return true
 	}
 
-	isBlockedByBudget := f.Disk.Spent != "" && appends(stage)
-	return f.complete() && !writesFail && !isBlockedByBudget
+	isBlockedByBudget := f.Disk.Spent != "" && appendsEvents(stage)
+	return f.isComplete() && !writesFail && !isBlockedByBudget
 }
 
 // alwaysCheckedStages are the storage and the process. Their state is in memory, so it is known even
 // if the database cannot be read.
-var ownStages = []string{DatabaseStage, DiskStage, ProcessStage}
+var alwaysCheckedStages = []string{DatabaseStage, DiskStage, ProcessStage}
 
-// appends reports whether a stage brings events into the log.
-func appends(component string) bool {
+// appendsEvents reports whether a stage brings events into the log.
+func appendsEvents(component string) bool {
 	kind, _ := SplitStage(component)
 	return kind == SourceStage || kind == TableStage || kind == LinkStage
 }

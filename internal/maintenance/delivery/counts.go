@@ -1,0 +1,116 @@
+package delivery
+
+import (
+	"context"
+	"database/sql"
+	"time"
+
+	"outlog/internal/engine/consumerstate"
+	"outlog/internal/engine/parked"
+	"outlog/store"
+)
+
+// UndeliveredCount counts a consumer's undelivered events of one type.
+type Undelivered struct {
+	Type string
+	Open int64 // These events are waiting or failing.
+	Dead int64
+	// Delayed counts the open events that have a not_before.
+	Delayed int64
+}
+
+// CountUndelivered counts a consumer's waiting, failing and dead events by type. The counts are
+// exact, so it reads all those events.
+func CountUndelivered(ctx context.Context, q store.Querier, name string) ([]Undelivered, error) {
+	query := `
+		SELECT type, sum(NOT dead), sum(dead), sum(delayed AND NOT dead)
+		FROM (
+			SELECT o.type, 0 AS dead, ` + parked.HasNotBefore + ` AS delayed
+			` + fromLogWhere + isUnreadSQL + ` AND NOT ` + parked.IsSuperseded + `
+			UNION ALL
+			SELECT o.type, k.state = 'dead', ` + parked.HasNotBefore + `
+			FROM outlog_parked k
+			CROSS JOIN outbox o ON o.position = k.position
+			WHERE k.consumer = ?1)
+		GROUP BY type`
+
+	scan := func(rows *sql.Rows, u *Undelivered) error {
+		return rows.Scan(&u.Type, &u.Open, &u.Dead, &u.Delayed)
+	}
+	return store.All(ctx, q, scan, query, name)
+}
+
+// CountInSkippedRanges counts the events that a consumer has skipped for the reason InSkippedRange.
+// It reads all events of those ranges.
+func CountLeftOut(ctx context.Context, q store.Querier, name string) (n int64, err error) {
+	query := `
+		SELECT count(DISTINCT o.position)
+		FROM outlog_consumers c
+		CROSS JOIN outlog_skips s
+		CROSS JOIN outbox o
+		WHERE c.name = ?1 AND s.consumer = ?1
+			AND ` + inSkippedRangeSQL + `
+			AND ` + isSubscribedSQL + `
+			AND NOT ` + parked.IsFinishedOrParked
+
+	err = q.QueryRowContext(ctx, query, name).Scan(&n)
+	return n, err
+}
+
+// CountSkippedOfNewTypes counts the events that a consumer skipped before it subscribed to their
+// type, and returns the position of the first. previousTypes is the JSON array of the consumer's
+// earlier type patterns.
+func CountPassedOver(
+	ctx context.Context, q store.Querier, name, previousTypes string,
+) (n, firstPosition int64, err error) {
+	query := `
+		SELECT count(DISTINCT o.position), coalesce(min(o.position), 0)
+		FROM outlog_consumers c
+		CROSS JOIN outlog_skips s
+		CROSS JOIN outbox o
+		WHERE c.name = ?1 AND s.consumer = ?1 AND s.type <> ''
+			AND ` + inSkippedRangeSQL + `
+			AND ` + isSubscribedSQL + `
+			AND NOT ` + consumerstate.RoutesType("o.type", "?2") + `
+			AND NOT ` + parked.IsFinishedOrParked
+
+	err = q.QueryRowContext(ctx, query, name, previousTypes).Scan(&n, &firstPosition)
+	return n, firstPosition, err
+}
+
+// CountOvertaken counts a consumer's overtaken events after a position (see Overtaken), and
+// returns when the earliest was appended.
+func CountOvertaken(ctx context.Context, q store.Querier, name string, after int64) (n int64, since time.Time, err error) {
+	const query = `
+		SELECT count(*), coalesce(min(o.created_at), 0)
+		` + fromLogWhere + `o.position > ?2 AND o.position <= c.ahead_through AND ` + isOvertakenSQL
+
+	var at int64
+	err = q.QueryRowContext(ctx, query, name, after).Scan(&n, &at)
+	return n, fromMicros(at), err
+}
+
+// PreviewReset returns how many events a reset of the consumer's cursor to a position would skip,
+// and how many it would repeat.
+func CountReset(ctx context.Context, q store.Querier, name string, to int64) (skipped, repeated int64, err error) {
+	countSkippedUnread := `SELECT count(*)` + fromLogWhere + `o.position <= ?2 AND ` + isUnreadSQL
+
+	// A resendable consumer also skips parked events, if it is reset forward or to the log's head.
+	const countSkippedParked = `
+		SELECT count(*)
+		FROM outlog_consumers c
+		CROSS JOIN outlog_parked k
+		WHERE c.name = ?1 AND c.resendable
+			AND (c.position < ?2 OR ?2 >= (SELECT max(position) FROM outbox))
+			AND k.consumer = ?1 AND k.position <= ?2 AND k.state <> 'dead'`
+
+	countRepeated := `
+		SELECT count(*)` + fromLogWhere + `o.position > ?2
+			AND o.position <= max(c.position, c.ahead_through)
+			AND ` + isSubscribedSQL + `
+			AND (o.position <= c.position OR ` + parked.IsFinishedOrParked + `)`
+
+	query := `SELECT (` + countSkippedUnread + `) + (` + countSkippedParked + `), (` + countRepeated + `)`
+	err = q.QueryRowContext(ctx, query, name, to).Scan(&skipped, &repeated)
+	return skipped, repeated, err
+}

@@ -1,0 +1,166 @@
+package delivery
+
+import (
+	"context"
+	"database/sql"
+	"time"
+
+	"outlog/internal/engine/parked"
+	"outlog/store"
+)
+
+// CountParked counts a consumer's parked events in a state, up to CountLimit+1. It also returns when
+// the oldest of the counted events was parked.
+func ParkedSince(
+	ctx context.Context, q store.Querier, consumer string, state parked.State,
+) (n int64, since time.Time, err error) {
+	const query = `SELECT count(*), coalesce(min(parked_at), 0) FROM (SELECT parked_at ` + fromParkedInState + `)`
+
+	var at int64
+	err = q.QueryRowContext(ctx, query, consumer, state, CountLimit+1).Scan(&n, &at)
+	return n, fromMicros(at), err
+}
+
+// NextAttempt returns when a consumer next retries a failed event, or the zero time if no retry is
+// scheduled.
+func NextAttempt(ctx context.Context, q store.Querier, name string) (time.Time, error) {
+	const query = `
+		SELECT min(next_attempt_at)
+		FROM (SELECT next_attempt_at, state FROM outlog_parked WHERE consumer = ? AND failing_since > 0 LIMIT ?)
+		WHERE state IN ('retrying', 'delayed')`
+
+	var at sql.Null[int64]
+	err := q.QueryRowContext(ctx, query, name, CountLimit).Scan(&at)
+	if err != nil {
+		return time.Time{}, err
+	}
+	if !at.Valid {
+		return time.Time{}, nil
+	}
+	return fromMicros(at.V), nil
+}
+
+// DueSince examines a consumer's parked events in a state that are due at now. It returns the
+// earliest due time of those that have not failed, and of those that have. A result is zero if
+// there is no such event.
+func DueSince(
+	ctx context.Context, q store.Querier, name string, state parked.State, now time.Time,
+) (waiting, failing time.Time, err error) {
+	dueAtSQL := "next_attempt_at"
+	if state == parked.Running { // An event that was parked while in flight has no next_attempt_at.
+		dueAtSQL = "coalesce(next_attempt_at, parked_at)"
+	}
+	query := `
+		SELECT min(at) FILTER (WHERE failing_since = 0), min(at) FILTER (WHERE failing_since > 0)
+		FROM (
+			SELECT ` + dueAtSQL + ` AS at, failing_since
+			FROM outlog_parked INDEXED BY outlog_parked_due
+			WHERE consumer = ? AND state = ? AND ` + dueAtSQL + ` <= ?
+			ORDER BY next_attempt_at
+			LIMIT 1000)`
+
+	var waitingMicros, failingMicros sql.Null[int64]
+	err = q.QueryRowContext(ctx, query, name, state, now.UnixMicro()).Scan(&waitingMicros, &failingMicros)
+	if err != nil {
+		return time.Time{}, time.Time{}, err
+	}
+
+	if waitingMicros.Valid {
+		waiting = time.UnixMicro(waitingMicros.V)
+	}
+	if failingMicros.Valid {
+		failing = time.UnixMicro(failingMicros.V)
+	}
+	return waiting, failing, nil
+}
+
+// FailedInOutage reports whether an outage caused the failure at failedAt, and its event is still
+// parked for that reason. It finds only the consumer's latest failure that used no attempt.
+func FailedInOutage(ctx context.Context, q store.Querier, name string, failedAt time.Time) (bool, error) {
+	const query = `
+		SELECT 1
+		FROM outlog_parked
+		WHERE consumer = ?1 AND cause = ?3 AND event_id = (
+			SELECT iif(at = ?2, event_id, '')
+			FROM outlog_responses
+			WHERE consumer = ?1 AND failed = 1
+			ORDER BY seq DESC
+			LIMIT 1)`
+
+	return store.Found(q.QueryRowContext(ctx, query, name, failedAt.UnixMicro(), string(parked.Outage)), new(int))
+}
+
+// FirstFailureTimes finds the first two aggregates that began to fail after a time, and returns when
+// the first failed attempt of each started. It estimates that attempt's duration by the duration of
+// the event's last attempt. The duration matters when attempts time out.
+func FirstFailureTimes(ctx context.Context, q store.Querier, name string, after time.Time) ([]time.Time, error) {
+	const query = `
+		SELECT min(failing_since - duration_us) AS at
+		FROM (
+			SELECT failing_since, duration_us, aggregate_type, aggregate_id
+			FROM outlog_parked INDEXED BY outlog_parked_failing
+			WHERE consumer = ? AND failing_since > 0 AND failing_since > ?
+			ORDER BY failing_since
+			LIMIT 100)
+		GROUP BY aggregate_type, aggregate_id
+		ORDER BY at
+		LIMIT 2`
+
+	scan := func(rows *sql.Rows, startedAt *time.Time) error {
+		var at int64
+		err := rows.Scan(&at)
+		*startedAt = time.UnixMicro(at)
+		return err
+	}
+	return store.All(ctx, q, scan, query, name, max(after.UnixMicro(), 0))
+}
+
+// CountLongFailing counts the events that have been failing since cutoff or longer, up to
+// CountLimit+1.
+func CountLongFailing(ctx context.Context, q store.Querier, name string, cutoff time.Time) (n int64, err error) {
+	const query = `
+		SELECT count(*)
+		FROM (
+			SELECT 1
+			FROM outlog_parked INDEXED BY outlog_parked_failing
+			WHERE consumer = ? AND failing_since > 0 AND failing_since <= ?
+			LIMIT ?)`
+
+	err = q.QueryRowContext(ctx, query, name, cutoff.UnixMicro(), CountLimit+1).Scan(&n)
+	return n, err
+}
+
+// CountStuck counts the events that got stuck after a time. An event is stuck if it is failing,
+// dead, or blocked by a failing or dead event. At most 100 events of each kind are examined.
+func CountStuck(ctx context.Context, q store.Querier, name string, after time.Time) (n int64, err error) {
+	const countFailing = `
+		SELECT count(*)
+		FROM (
+			SELECT 1 FROM outlog_parked INDEXED BY outlog_parked_failing
+			WHERE consumer = ?1 AND failing_since > 0 AND failing_since > ?2
+			LIMIT 100)`
+	const countDead = `
+		SELECT count(*)
+		FROM (
+			SELECT parked_at FROM outlog_parked INDEXED BY outlog_parked_dead
+			WHERE consumer = ?1 AND state = 'dead'
+			ORDER BY position DESC
+			LIMIT 100)
+		WHERE parked_at > ?2`
+	countBlocked := `
+		SELECT count(*)
+		FROM (
+			SELECT * FROM outlog_parked INDEXED BY outlog_parked_waiting
+			WHERE consumer = ?1 AND state = 'blocked'
+			ORDER BY position DESC
+			LIMIT 100) b
+		WHERE parked_at > ?2 AND EXISTS (
+			SELECT 1 FROM outlog_parked k INDEXED BY outlog_parked_aggregate
+			WHERE ` + parked.Blocks("k", "b") + `
+				AND k.state IN ('dead', 'retrying', 'running', 'delayed')
+				AND (k.state = 'dead' OR k.failing_since > 0))`
+
+	query := `SELECT (` + countFailing + `) + (` + countDead + `) + (` + countBlocked + `)`
+	err = q.QueryRowContext(ctx, query, name, max(after.UnixMicro(), 0)).Scan(&n)
+	return n, err
+}

@@ -1,0 +1,340 @@
+package retention
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"sort"
+	"time"
+
+	"outlog/internal/base/damage"
+	"outlog/internal/base/private"
+	"outlog/internal/engine/parked"
+	"outlog/outbox"
+	"outlog/store"
+)
+
+const (
+	// Events are deleted in chunks, with one transaction each. All other writers wait for that
+	// transaction, so the size of a chunk is adjusted until it takes about targetChunkTime.
+	maxChunkRows     = 1000
+	minChunkRows     = 20
+	initialChunkRows = 100
+	targetChunkTime  = 2 * time.Millisecond
+
+	// maxChunkBytes limits the size of a chunk's events. Deleting overwrites them, which takes as
+	// much space in the write-ahead log.
+	maxChunkBytes = outbox.MaxEventBytes
+
+	// shrinkBytesPerTx is how many bytes of free pages a transaction returns to the file system.
+	shrinkBytesPerTx = 800 << 10
+
+	// Limits of one archive file.
+	maxArchiveFileRows  = 100_000
+	maxArchiveFileBytes = 64 << 20
+
+	// Once the expired payloads and headers reach archiveAtOnceBytes, they are archived regardless
+	// of MinArchiveEvents. A few large events could otherwise use up the disk budget while they wait.
+	archiveAtOnceBytes = 4 << 20
+)
+
+// Options says which events to prune, and how.
+type Options struct {
+	Rule
+	Needs outbox.Needs
+	// Archive, when set, gets the events before they are deleted.
+	Archive *Archive
+	// MinArchiveEvents is the smallest number of events for which a file is written. Fewer events
+	// stay in the log, unless they are large.
+	MinArchiveEvents int
+	// DryRun reports what would be pruned, and changes nothing.
+	DryRun bool
+	// WouldArchive makes a dry run without an Archive select the events of a run with one.
+	WouldArchive bool
+	// Progress, when set, is called after each chunk with the number of events that it deleted.
+	Progress func(events int)
+	// Failpoint, when set, is called at the named points; an error ends the run
+	// there. For tests only.
+	Failpoint func(point string) error
+}
+
+// Result describes the events that were pruned, or would be.
+type Result struct {
+	DryRun bool `json:"dry_run"`
+
+	// From and Through are the log's horizon (the last pruned position) before and after the run.
+	From    int64 `json:"from"`
+	Through int64 `json:"pruned_through"`
+
+	// Events counts the deleted events, and Bytes is the size of their payloads and headers.
+	Events int64 `json:"events"`
+	Bytes  int64 `json:"bytes"`
+
+	// Kept counts the expired events that stay below the horizon, because they or earlier events
+	// of their aggregates are parked.
+	Kept int64 `json:"kept,omitempty"`
+
+	// Holders lists what keeps the next expired event in the log, in log order.
+	Holders []outbox.Holder `json:"held_by"`
+
+	// Files has the paths of the archive files that were written.
+	Files []string `json:"archived"`
+}
+
+// pruneState is the state that a Loop carries from one run to the next.
+type pruneState struct {
+	pruneThrottle
+	logSize sizeTracker
+
+	// revisitAfter is the position after which revisitKept continues.
+	revisitAfter int64
+
+	// maxKeptPerRun ends revisitKept once it has seen this many events that must still be kept.
+	// Zero means no limit.
+	maxKeptPerRun int64
+}
+
+// pruneRun is one pass over the expired events.
+type pruneRun struct {
+	Options
+	db  *store.DB
+	log *outbox.Log
+	*pruneState
+
+	// startedAt is the time at which ages are measured. With the current time, a run on a busy log
+	// might never end.
+	startedAt     time.Time
+	nextChunkRows int
+	result        Result
+}
+
+// Prune deletes the expired events that have no holder, oldest first, and then calls Erase. It can
+// be interrupted at any time, and the next call continues the work. Several processes may prune the
+// same log.
+//
+// It returns ErrNoRule, ErrNotStored, ErrConflict, or an error of ctx or the store. The Result is
+// accurate even then.
+func Prune(ctx context.Context, db *store.DB, log *outbox.Log, opts Options) (Result, error) {
+	result, err := prune(ctx, db, log, opts, &pruneState{pruneThrottle: pruneThrottle{commandDBPath: db.Path()}})
+	if err != nil {
+		return result, err
+	}
+	if opts.DryRun {
+		return result, nil
+	}
+	return result, Erase(ctx, db)
+}
+
+func prune(ctx context.Context, db *store.DB, log *outbox.Log, opts Options, state *pruneState) (Result, error) {
+	r := &pruneRun{
+		Options:       opts,
+		db:            db,
+		log:           log,
+		pruneState:    state,
+		startedAt:     db.Now(),
+		nextChunkRows: initialChunkRows,
+		result:        Result{DryRun: opts.DryRun, Holders: []outbox.Holder{}, Files: []string{}},
+	}
+	if err := r.execute(ctx); err != nil {
+		return r.result, fmt.Errorf("prune: %w", err)
+	}
+	return r.result, nil
+}
+
+func (r *pruneRun) execute(ctx context.Context) error {
+	if err := r.validate(); err != nil {
+		return err
+	}
+	if err := damage.CheckMayDelete(r.db.Path()); err != nil {
+		return err
+	}
+
+	var err error
+	if r.Needs.PassParked, err = PassesParked(ctx, private.Reader(r.db)); err != nil {
+		return err
+	}
+	err = r.readHorizonAndSize(ctx)
+	r.result.From = r.result.Through // The result must be consistent after an error too.
+	if err != nil {
+		return err
+	}
+
+	if err := r.revisitKept(ctx); err != nil {
+		return err
+	}
+	return r.deleteExpired(ctx)
+}
+
+// deleteExpired deletes batches of expired events until none is left, and then shrinks the file.
+func (r *pruneRun) deleteExpired(ctx context.Context) error {
+	for {
+		events, err := r.prepareBatch(ctx)
+		if err != nil {
+			return errors.Join(err, r.shrinkIfPruned(ctx))
+		}
+		if len(events) == 0 {
+			return r.shrinkIfPruned(ctx)
+		}
+
+		err = r.deleteInChunks(ctx, events)
+		if isBatchOutdated(err) {
+			err = r.readHorizonAndSize(ctx)
+		}
+		if err != nil {
+			return err
+		}
+	}
+}
+
+// prepareBatch returns the next events to delete. If there is an archive, it stores them first.
+func (r *pruneRun) prepareBatch(ctx context.Context) ([]outbox.Extent, error) {
+	events, err := r.selectBatch(ctx)
+	if err != nil {
+		return nil, err
+	}
+
+	needsArchiving := len(events) > 0 && r.Archive != nil && !r.DryRun
+	if !needsArchiving {
+		return events, nil
+	}
+	return r.archive(ctx, events)
+}
+
+// CanPrunePastParked reports whether pruning may keep a parked event and continue after it. It may
+// not in a log of format 4 or older: that log's service expects no event below the horizon, and
+// there is no table for age marks.
+func PassesParked(ctx context.Context, q store.Querier) (bool, error) {
+	return parked.HasTable(ctx, q, "outlog_pruned_times")
+}
+
+// isBatchOutdated reports whether a deletion failed because the log has changed since the events
+// were selected: they now have a holder, or another process has pruned.
+func isBatchOutdated(err error) bool {
+	_, hasHolder := errors.AsType[*outbox.HeldError](err)
+	return hasHolder || errors.Is(err, outbox.ErrHorizonMoved)
+}
+
+// revisitKept examines the events that earlier runs kept below the horizon because of a parked
+// event, and deletes those that are finished by now. After the last one it rewinds for the next run.
+func (r *pruneRun) revisitKept(ctx context.Context) error {
+	for r.maxKeptPerRun == 0 || r.result.Kept < r.maxKeptPerRun {
+		page, err := r.log.Extents(ctx, r.revisitAfter, maxChunkRows)
+		if err != nil {
+			r.revisitAfter = 0
+			return err
+		}
+		page = eventsThrough(page, r.result.From)
+		if len(page) == 0 {
+			r.revisitAfter = 0
+			return nil
+		}
+
+		finished := slices.DeleteFunc(slices.Clone(page), func(e outbox.Extent) bool { return e.Kept })
+		err = r.deleteInChunks(ctx, finished)
+		if isBatchOutdated(err) {
+			r.revisitAfter = 0
+			return r.readHorizonAndSize(ctx)
+		}
+		if err != nil {
+			return err
+		}
+
+		r.revisitAfter = page[len(page)-1].Position
+		r.result.Kept += int64(len(page) - len(finished))
+	}
+	return nil
+}
+
+// readHorizonAndSize reads the log's horizon. It also measures the log if the rule limits its size.
+func (r *pruneRun) readHorizonAndSize(ctx context.Context) (err error) {
+	if r.result.Through, err = r.log.Horizon(ctx); err != nil {
+		return err
+	}
+	if r.MaxBytes == 0 {
+		return nil
+	}
+	return r.logSize.update(ctx, r.log, r.result.Through)
+}
+
+// selectBatch returns the oldest events that have expired and have no holder. A batch is one page
+// of events, or as many as fit into one file if there is an archive.
+func (r *pruneRun) selectBatch(ctx context.Context) (events []outbox.Extent, err error) {
+	after := r.result.Through
+	for {
+		page, err := r.readPrunablePage(ctx, after, r.logSize.bytes-storedBytes(events))
+		if err != nil {
+			return nil, err
+		}
+		events = append(events, page...)
+
+		isLastPage := len(page) < maxChunkRows
+		isBatchFull := r.Archive == nil || len(events) >= maxArchiveFileRows || contentBytes(events) >= maxArchiveFileBytes
+		if isLastPage || isBatchFull {
+			return events, nil
+		}
+		after = events[len(events)-1].Position
+	}
+}
+
+// readPrunablePage returns up to maxChunkRows events after a position. It stops at the first event
+// that has not expired or has a holder. logBytes is the size of the log after that position.
+func (r *pruneRun) readPrunablePage(ctx context.Context, after, logBytes int64) ([]outbox.Extent, error) {
+	page, err := r.log.Extents(ctx, after, maxChunkRows)
+	if err != nil {
+		return nil, err
+	}
+	if page, err = r.expiredPrefix(ctx, r.log, page, logBytes, r.startedAt); err != nil {
+		return nil, err
+	}
+	if page, err = r.cutAtFirstHolder(ctx, after, page); err != nil {
+		return nil, err
+	}
+
+	// Without PassParked, a parked event is a holder and would have ended the page. So any event
+	// that is still marked as kept has finished since it was read.
+	if !r.Needs.PassParked {
+		for i := range page {
+			page[i].Kept = false
+		}
+	}
+	return page, nil
+}
+
+// cutAtFirstHolder returns the leading events that have no holder. It records the holders of the
+// other events in the result.
+func (r *pruneRun) cutAtFirstHolder(ctx context.Context, after int64, events []outbox.Extent) ([]outbox.Extent, error) {
+	if len(events) == 0 {
+		return nil, nil
+	}
+	lastPosition := events[len(events)-1].Position
+	holders, err := outbox.Holders(ctx, private.Reader(r.db), after, lastPosition, r.db.Now(), r.Needs)
+	if err != nil {
+		return events, err
+	}
+
+	// Events that wait for the log's first target may only be pruned into an archive.
+	if r.Archive == nil && !r.WouldArchive {
+		holder, err := Unoffered(ctx, private.Reader(r.db))
+		if err != nil {
+			return events, err
+		}
+		holdsEvents := holder != nil && holder.Position < lastPosition
+		isFirstHolder := holdsEvents && (len(holders) == 0 || holder.Position < holders[0].Position)
+		if isFirstHolder {
+			holders = append([]outbox.Holder{*holder}, holders...)
+		}
+	}
+
+	if len(holders) == 0 {
+		return events, nil
+	}
+	r.result.Holders = holders
+	return eventsThrough(events, holders[0].Position), nil
+}
+
+// eventsThrough returns the leading events up to and including a position.
+func eventsThrough(events []outbox.Extent, through int64) []outbox.Extent {
+	end := sort.Search(len(events), func(i int) bool { return events[i].Position > through })
+	return events[:end]
+}

@@ -1,0 +1,200 @@
+package retention
+
+import (
+	"context"
+	"time"
+
+	"outlog/internal/engine/consumerstate"
+	"outlog/outbox"
+	"outlog/relay"
+	"outlog/store"
+)
+
+// deleteInChunks deletes events in short transactions, and pauses after each.
+func (r *pruneRun) deleteInChunks(ctx context.Context, events []outbox.Extent) error {
+	for len(events) > 0 {
+		chunk := firstChunk(events, r.nextChunkRows)
+		duration, err := r.deleteChunk(ctx, chunk)
+		if store.IsFull(err) && len(chunk) > 1 {
+			// Even small events can change many pages of the indexes, so fewer of them may fit.
+			r.nextChunkRows = len(chunk) / 2
+			continue
+		}
+		if err != nil {
+			return err
+		}
+
+		events = events[len(chunk):]
+		r.recordChunk(chunk)
+		r.adjustChunkRows(len(chunk), duration)
+		if err := r.pause(ctx, duration); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// adjustChunkRows sizes the next chunk to take about targetChunkTime, given that the last one took
+// duration for rowCount events. The size at most halves or doubles in one step.
+func (r *pruneRun) adjustChunkRows(rowCount int, duration time.Duration) {
+	if duration <= 0 {
+		return
+	}
+
+	idealRows := int(int64(rowCount) * int64(targetChunkTime) / int64(duration))
+	lowerBound := max(r.nextChunkRows/2, minChunkRows)
+	upperBound := min(2*r.nextChunkRows, maxChunkRows)
+	r.nextChunkRows = min(max(idealRows, lowerBound), upperBound)
+}
+
+// firstChunk returns the leading events that fit into maxRows and maxChunkBytes, but at least one.
+func firstChunk(events []outbox.Extent, maxRows int) []outbox.Extent {
+	var bytes int64
+	for i, e := range events {
+		bytes += e.Bytes
+		isBeyondLimit := i >= maxRows || bytes > maxChunkBytes
+		if isBeyondLimit && i > 0 {
+			return events[:i]
+		}
+	}
+	return events
+}
+
+// deleteChunk deletes events in one transaction, and returns for how long it held the writer. The
+// commit is not synced, so a power cut may undo it as a whole.
+func (r *pruneRun) deleteChunk(ctx context.Context, events []outbox.Extent) (duration time.Duration, err error) {
+	if r.DryRun {
+		return 0, nil
+	}
+
+	lastPosition := events[len(events)-1].Position
+	err = deletePermanently(ctx, r.db, func(tx *store.Tx) error {
+		start := time.Now()
+		defer func() { duration = time.Since(start) }()
+
+		// If another process has pruned, the log is smaller than selectBatch assumed, and a size
+		// limit may no longer apply to these events.
+		const query = `SELECT pruned_through <> ? FROM outlog_meta`
+		var hasHorizonMoved bool
+		if err := tx.QueryRowContext(ctx, query, r.result.Through).Scan(&hasHorizonMoved); err != nil {
+			return err
+		}
+		if hasHorizonMoved {
+			return outbox.ErrHorizonMoved
+		}
+
+		if err := r.deleteDependentData(ctx, tx, events); err != nil {
+			return err
+		}
+		if err := r.log.Prune(ctx, tx, events, r.Needs); err != nil {
+			return err
+		}
+		if err := relay.Forget(ctx, tx, lastPosition); err != nil {
+			return err
+		}
+
+		advancesHorizon := lastPosition > r.result.Through
+		hasAgeMarks := r.Needs.PassParked // See CanPrunePastParked.
+		if advancesHorizon && hasAgeMarks {
+			if err := recordAgeMark(ctx, tx, events); err != nil {
+				return err
+			}
+		}
+
+		_, err := shrinkOneStep(ctx, tx)
+		return err
+	})
+	return duration, err
+}
+
+// deleteDependentData deletes the inbox rows and the corrected payloads of the events that are not
+// kept.
+func (r *pruneRun) deleteDependentData(ctx context.Context, tx *store.Tx, events []outbox.Extent) error {
+	const clearCorrectedPayloads = `
+		UPDATE outlog_attempts INDEXED BY outlog_attempts_corrected
+		SET payload = NULL
+		WHERE payload IS NOT NULL AND position BETWEEN ? AND ?`
+
+	for _, span := range r.deletedRanges(events) {
+		if err := consumerstate.Forget(ctx, tx, span.first-1, span.last); err != nil {
+			return err
+		}
+		if _, err := tx.ExecContext(ctx, clearCorrectedPayloads, span.first, span.last); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+type positionRange struct{ first, last int64 }
+
+// deletedRanges groups the events that are not kept into ranges that contain no kept event.
+func (r *pruneRun) deletedRanges(events []outbox.Extent) (ranges []positionRange) {
+	// A batch from below the horizon lists only finished events, so any gap may hide a kept one.
+	splitsAtGaps := events[0].Position <= r.result.Through
+
+	for i, event := range events {
+		if event.Kept {
+			continue
+		}
+
+		followsDeleted := i > 0 && !events[i-1].Kept
+		followsGap := i > 0 && event.Position != events[i-1].Position+1
+		if !followsDeleted || (splitsAtGaps && followsGap) {
+			ranges = append(ranges, positionRange{first: event.Position})
+		}
+		ranges[len(ranges)-1].last = event.Position
+	}
+	return ranges
+}
+
+// recordChunk adds a pruned chunk to the result, and reports the progress.
+func (r *pruneRun) recordChunk(events []outbox.Extent) {
+	if lastPosition := events[len(events)-1].Position; lastPosition > r.result.Through {
+		r.result.Through = lastPosition
+		r.logSize.subtract(events)
+	}
+
+	previousCount := r.result.Events
+	for _, e := range events {
+		if e.Kept {
+			r.result.Kept++
+		} else {
+			r.result.Events++
+			r.result.Bytes += e.Bytes
+		}
+	}
+	if r.Progress != nil {
+		r.Progress(int(r.result.Events - previousCount))
+	}
+}
+
+// shrinkIfPruned shrinks the database file if the run has deleted events.
+func (r *pruneRun) shrinkIfPruned(ctx context.Context) error {
+	if r.result.Events == 0 || r.DryRun {
+		return nil
+	}
+	return shrinkFile(ctx, r.db, &r.pruneThrottle)
+}
+
+// shrinkFile returns the database's free pages to the file system, in short transactions.
+func shrinkFile(ctx context.Context, db *store.DB, throttle *pruneThrottle) error {
+	return throttle.repeat(ctx, func() (bool, error) {
+		var pagesLeft int64
+		err := updateRetryingIfFull(ctx, db, func(tx *store.Tx) (err error) {
+			pagesLeft, err = shrinkOneStep(ctx, tx)
+			return err
+		})
+		return pagesLeft > 0, err
+	})
+}
+
+// shrinkOneStep shrinks the file by up to shrinkBytesPerTx, and returns how many more pages could
+// be released.
+func shrinkOneStep(ctx context.Context, tx *store.Tx) (pagesLeft int64, err error) {
+	var pageSize int64
+	if err := tx.QueryRowContext(ctx, `SELECT page_size FROM pragma_page_size`).Scan(&pageSize); err != nil {
+		return 0, err
+	}
+	return tx.GiveBack(shrinkBytesPerTx / pageSize)
+}
