@@ -14,9 +14,9 @@ import (
 // CountLimit+1 means "more than CountLimit".
 const CountLimit = 10_000
 
-// Backlog describes the unread and the parked events of a consumer or relay. Call ReadParked to fill
-// it, and then ReadLag to add the unread events. The counts of parked events stop at CountLimit+1
-// for each state.
+// Backlog describes the unread and the parked events of a consumer or relay. Call ReadParked to
+// fill it, and then ReadLag to add the unread events. The counts of parked events stop at
+// CountLimit+1 for each state.
 type Backlog struct {
 	// LagEvents counts the unread events of the types that the consumer subscribes to. LagSeconds
 	// is the age of the oldest, or 0 if there is none.
@@ -31,7 +31,8 @@ type Backlog struct {
 	// DelaySeconds is the age of the oldest undelivered event; see Delay. ReadLag sets it.
 	DelaySeconds float64 `json:"delay_seconds,omitempty"`
 
-	// Due counts the waiting and failing events, except those in AwaitingNotBefore. ReadLag sets it.
+	// Due counts the waiting and failing events, except those in AwaitingNotBefore. ReadLag sets
+	// it.
 	Due int64 `json:"waiting,omitempty"`
 	// Waiting counts the events in the state Waiting. ReadLag adds the unread events.
 	Waiting int64 `json:"untried,omitempty"`
@@ -214,8 +215,8 @@ func (b *Backlog) readDead(ctx context.Context, q store.Querier, consumer string
 // ParkedStates lists the states of parked events.
 var ParkedStates = []parked.State{parked.Blocked, parked.Dead, parked.Delayed, parked.Retrying, parked.Running}
 
-// fromParkedInState selects up to ?3 parked events of consumer ?1 in state ?2, in the order in which
-// they are due.
+// fromParkedInState selects up to ?3 parked events of consumer ?1 in state ?2, in the order in
+// which they are due.
 const fromParkedInState = `
 	FROM outlog_parked INDEXED BY outlog_parked_due
 	WHERE consumer = ?1 AND state = ?2
@@ -240,7 +241,9 @@ func (b *Backlog) readFailing(ctx context.Context, q store.Querier, consumer str
 	if err != nil {
 		return err
 	}
-	b.Typical, err = readTypicalFailure(ctx, q, b.Retried, fromFailing+` ORDER BY failing_since DESC`, consumer)
+
+	const fromNewest = fromFailing + ` ORDER BY failing_since DESC`
+	b.Typical, err = readTypicalFailure(ctx, q, b.Retried, fromNewest, consumer)
 	return err
 }
 

@@ -80,7 +80,9 @@ func CountPassedOver(
 
 // CountOvertaken counts a consumer's overtaken events after a position (see Overtaken), and
 // returns when the earliest was appended.
-func CountOvertaken(ctx context.Context, q store.Querier, name string, after int64) (n int64, since time.Time, err error) {
+func CountOvertaken(
+	ctx context.Context, q store.Querier, name string, after int64,
+) (n int64, since time.Time, err error) {
 	const query = `
 		SELECT count(*), coalesce(min(o.created_at), 0)
 		` + fromLogWhere + `o.position > ?2 AND o.position <= c.ahead_through AND ` + isOvertakenSQL

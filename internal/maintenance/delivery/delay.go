@@ -36,8 +36,8 @@ type Delay struct {
 // the log is usually the oldest, but not if it had a not_before.
 const oldestSampleSize = 20
 
-// selectOldestParked selects the first ?2 retrying, running and delayed events of consumer ?1. If an
-// operator has resent an event, the time of that request replaces its created_at.
+// selectOldestParked selects the first ?2 retrying, running and delayed events of consumer ?1. If
+// an operator has resent an event, the time of that request replaces its created_at.
 var selectOldestParked = `
 	SELECT
 		max(o.created_at, coalesce((
@@ -154,9 +154,9 @@ func dueAt(e outbox.Record, now time.Time) time.Time {
 	return e.DueAt()
 }
 
-// LastArrival returns when a consumer's newest parked event was appended, or when the consumer first
-// ran if that is later. The target's filter may still skip a running event, so a running event
-// counts only if it was parked no later than parkedBy.
+// LastArrival returns when a consumer's newest parked event was appended, or when the consumer
+// first ran if that is later. The target's filter may still skip a running event, so a running
+// event counts only if it was parked no later than parkedBy.
 func LastArrival(ctx context.Context, q store.Querier, name string, parkedBy time.Time) (time.Time, error) {
 	const newestInState = `
 		SELECT max(position) FROM outlog_parked INDEXED BY outlog_parked_waiting

@@ -11,7 +11,8 @@ import (
 	"outlog/store"
 )
 
-// ConsumerEntry describes an event at a consumer or relay that has parked it, or has a history of it.
+// ConsumerEntry describes an event at a consumer or relay that has parked it, or has a history of
+// it.
 type ConsumerEntry struct {
 	Consumer    string
 	State       string // It is one of ParkedStates, or "" if the event is no longer parked.
@@ -19,8 +20,8 @@ type ConsumerEntry struct {
 	Fingerprint string
 }
 
-// ConsumerEntries returns the entries of an event, ordered by consumer. If consumer is not empty, it
-// returns only that consumer's entry.
+// ConsumerEntries returns the entries of an event, ordered by consumer. If consumer is not empty,
+// it returns only that consumer's entry.
 func Places(ctx context.Context, q store.Querier, eventID, consumer string) ([]ConsumerEntry, error) {
 	const query = `
 		SELECT p.consumer, coalesce(k.state, ''), coalesce(k.attempts, 0), coalesce(k.fingerprint, '')
@@ -117,8 +118,8 @@ func WaitsFor(
 	return &blocker, lastError, nil
 }
 
-// ParkedIDs searches the parked events of all consumers, and returns up to limit ids that begin with
-// prefix.
+// ParkedIDs searches the parked events of all consumers, and returns up to limit ids that begin
+// with prefix.
 func ParkedIDs(ctx context.Context, q store.Querier, prefix string, limit int) ([]string, error) {
 	// The tilde sorts after every character of an id.
 	const query = `
@@ -135,8 +136,8 @@ func ParkedIDs(ctx context.Context, q store.Querier, prefix string, limit int) (
 // lease.
 const EndsLease = "ended the worker's lease"
 
-// RevokedLeases finds a target's running events whose lease an operator has asked to end. It returns
-// the time of the latest such request by event id.
+// RevokedLeases finds a target's running events whose lease an operator has asked to end. It
+// returns the time of the latest such request by event id.
 func EndedLeases(ctx context.Context, q store.Querier, target string) (map[string]time.Time, error) {
 	const query = `
 		SELECT k.event_id, h.at

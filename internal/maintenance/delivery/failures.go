@@ -17,8 +17,8 @@ import (
 type Failures struct {
 	EventID, Fingerprint, Consumer string
 
-	// Condition is required. It is an SQL condition on the state: parked.IsDead, parked.AwaitsRetry,
-	// parked.IsPostponed, IsRerunningSQL, or several of them in parentheses.
+	// Condition is required. It is an SQL condition on the state: parked.IsDead,
+	// parked.AwaitsRetry, parked.IsPostponed, IsRerunningSQL, or several of them in parentheses.
 	Condition string
 	Filter    Filter
 	Aggregate outbox.Aggregate

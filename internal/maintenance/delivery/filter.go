@@ -19,8 +19,9 @@ type Filter struct {
 	LowestStatus, HighestStatus int
 }
 
-// matchesFilterSQL returns the condition that the event with the alias o matches a Filter. statusSQL
-// is the expression for its last response's status. Filter.args supplies the parameters ?5 to ?10.
+// matchesFilterSQL returns the condition that the event with the alias o matches a Filter.
+// statusSQL is the expression for its last response's status. Filter.args supplies the parameters
+// ?5 to ?10.
 func matchesFilterSQL(statusSQL string) string {
 	return `(?5 = '' OR o.type GLOB ?5)
 		AND o.created_at BETWEEN ?6 AND ?7

@@ -57,8 +57,9 @@ type Page struct {
 	Offset, Limit int
 }
 
-// The queries of a Page have these parameters: ?1 is the consumer, ?2 the fingerprint, ?3 the limit,
-// ?4 the offset, and ?5 to ?10 the Filter. They all return the columns that scanDelivery reads.
+// The queries of a Page have these parameters: ?1 is the consumer, ?2 the fingerprint, ?3 the
+// limit, ?4 the offset, and ?5 to ?10 the Filter. They all return the columns that scanDelivery
+// reads.
 const (
 	eventColumns = `o.event_id, o.position, o.type, o.aggregate_type, o.aggregate_id, o.aggregate_version,
 		o.created_at, o.headers`
@@ -102,8 +103,8 @@ func selectWaitingPage() string {
 	return strings.Join(parts, ` UNION ALL `) + orderByPosition + limitToPage
 }
 
-// pageQueries has the query for each state. No query reads more rows than its page needs, apart from
-// events of other types.
+// pageQueries has the query for each state. No query reads more rows than its page needs, apart
+// from events of other types.
 var pageQueries = map[State]string{
 	Dead:    selectParkedWhere(`k.state = 'dead'`) + ` ORDER BY k.position` + limitToPage,
 	Failing: selectParkedWhere(`k.failing_since > 0`) + ` ORDER BY k.failing_since` + limitToPage,
@@ -116,9 +117,9 @@ var pageQueries = map[State]string{
 		ORDER BY r.seq DESC` + limitToPage,
 }
 
-// selectDeliveredFromLog lists the delivered events of a consumer that does not store a response for
-// each success. That is so if it applies events in the database, if an earlier version ran it, or
-// if the log has many targets.
+// selectDeliveredFromLog lists the delivered events of a consumer that does not store a response
+// for each success. That is so if it applies events in the database, if an earlier version ran it,
+// or if the log has many targets.
 var selectDeliveredFromLog = `
 	WITH r AS MATERIALIZED (
 		SELECT position, attempt, status, duration_us, answer, max(at) AS at
@@ -186,8 +187,8 @@ func (p Page) read(ctx context.Context, db *store.DB) ([]Delivery, error) {
 	return deliveries, nil
 }
 
-// chooseQuery returns the page's query. Delivered events are listed from the stored responses if the
-// consumer stores one for each success, and otherwise from the log.
+// chooseQuery returns the page's query. Delivered events are listed from the stored responses if
+// the consumer stores one for each success, and otherwise from the log.
 func (p Page) chooseQuery(ctx context.Context, q store.Querier) (string, error) {
 	if p.State != Delivered {
 		return pageQueries[p.State], nil

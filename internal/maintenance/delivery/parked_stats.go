@@ -9,8 +9,8 @@ import (
 	"outlog/store"
 )
 
-// CountParked counts a consumer's parked events in a state, up to CountLimit+1. It also returns when
-// the oldest of the counted events was parked.
+// CountParked counts a consumer's parked events in a state, up to CountLimit+1. It also returns
+// when the oldest of the counted events was parked.
 func ParkedSince(
 	ctx context.Context, q store.Querier, consumer string, state parked.State,
 ) (n int64, since time.Time, err error) {
@@ -90,9 +90,9 @@ func FailedInOutage(ctx context.Context, q store.Querier, name string, failedAt 
 	return store.Found(q.QueryRowContext(ctx, query, name, failedAt.UnixMicro(), string(parked.Outage)), new(int))
 }
 
-// FirstFailureTimes finds the first two aggregates that began to fail after a time, and returns when
-// the first failed attempt of each started. It estimates that attempt's duration by the duration of
-// the event's last attempt. The duration matters when attempts time out.
+// FirstFailureTimes finds the first two aggregates that began to fail after a time, and returns
+// when the first failed attempt of each started. It estimates that attempt's duration by the
+// duration of the event's last attempt. The duration matters when attempts time out.
 func FirstFailureTimes(ctx context.Context, q store.Querier, name string, after time.Time) ([]time.Time, error) {
 	const query = `
 		SELECT min(failing_since - duration_us) AS at
@@ -139,6 +139,7 @@ func CountStuck(ctx context.Context, q store.Querier, name string, after time.Ti
 			SELECT 1 FROM outlog_parked INDEXED BY outlog_parked_failing
 			WHERE consumer = ?1 AND failing_since > 0 AND failing_since > ?2
 			LIMIT 100)`
+
 	const countDead = `
 		SELECT count(*)
 		FROM (
@@ -147,6 +148,7 @@ func CountStuck(ctx context.Context, q store.Querier, name string, after time.Ti
 			ORDER BY position DESC
 			LIMIT 100)
 		WHERE parked_at > ?2`
+
 	countBlocked := `
 		SELECT count(*)
 		FROM (

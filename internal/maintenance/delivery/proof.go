@@ -20,7 +20,8 @@ import (
 type Proof struct {
 	// Horizon is the lowest cursor of all consumers and relays, or -1 if the log has none.
 	Horizon int64
-	// HasControlTotals is false for the log of a Go program, and for a log that is not migrated yet.
+	// HasControlTotals is false for the log of a Go program, and for a log that is not migrated
+	// yet.
 	Tallied bool
 	// ParkedRows is the number of rows that were read. It is a measure of the proof's cost.
 	Parked int
@@ -72,7 +73,8 @@ func Prove(ctx context.Context, q store.Querier) (*Proof, error) {
 	}
 
 	for _, total := range totals {
-		if err := proof.addParkedRows(ctx, q, total, "the unfinished events of "+total.consumer, `consumer = ?1`); err != nil {
+		description := "the unfinished events of " + total.consumer
+		if err := proof.addParkedRows(ctx, q, total, description, `consumer = ?1`); err != nil {
 			return nil, err
 		}
 	}

@@ -1,6 +1,6 @@
-// Package delivery reads the state of deliveries. A delivery is one event for one consumer or relay.
-// The package finds a delivery's state, counts the deliveries in each state, and measures the age of
-// the oldest. It only reads; package parked has the actions.
+// Package delivery reads the state of deliveries. A delivery is one event for one consumer or
+// relay. The package finds a delivery's state, counts the deliveries in each state, and measures
+// the age of the oldest. It only reads; package parked has the actions.
 //
 // A cursor alone does not determine the state. An event at or below the cursor may be parked. An
 // event after it, up to outlog_consumers.ahead_through, may be delivered, skipped, parked or given
@@ -34,7 +34,8 @@ const (
 	Skipped   State = "skipped"   // It was filtered, superseded, or passed by a reset.
 	GivenUp   State = "given up"  // An operator has discarded it.
 
-	// NotSubscribed says that there is no delivery, because the event is not meant for the consumer.
+	// NotSubscribed says that there is no delivery, because the event is not meant for the
+	// consumer.
 	NotSubscribed State = "not subscribed"
 )
 
@@ -97,7 +98,9 @@ const (
 	// WasHandledSQL holds if a handler has succeeded for the event, and its inbox row still exists.
 	WasHandled = parked.InInbox + ` AND NOT ` + parked.IsDiscarded + ` AND NOT ` + isCancelledSQL
 	// IsDead holds if the event is dead.
-	IsDead = `EXISTS (SELECT 1 FROM outlog_parked WHERE consumer = ?1 AND event_id = o.event_id AND ` + parked.IsDead + `)`
+	IsDead = `EXISTS (
+		SELECT 1 FROM outlog_parked
+		WHERE consumer = ?1 AND event_id = o.event_id AND ` + parked.IsDead + `)`
 )
 
 // These conditions also need the consumer's row with the alias c, which fromLogWhere provides.
@@ -110,7 +113,8 @@ var (
 	// wasProcessedSQL holds for an event that was delivered, filtered or overtaken. An inbox row
 	// proves that wherever the event is. Without one, the cursor must have passed the event, and no
 	// skipped range may cover it.
-	wasProcessedSQL = `o.position > c.start_position AND o.position <= max(c.position, c.ahead_through) AND ` + isSubscribedSQL + `
+	wasProcessedSQL = `o.position > c.start_position AND o.position <= max(c.position, c.ahead_through)
+		AND ` + isSubscribedSQL + `
 		AND (` + WasHandled + ` OR o.position <= c.position AND NOT ` + parked.IsFinishedOrParked + `
 			AND NOT EXISTS (SELECT 1 FROM outlog_skips s WHERE s.consumer = ?1 AND ` + inSkippedRangeSQL + `))`
 )

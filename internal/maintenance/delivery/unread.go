@@ -51,8 +51,8 @@ func (r logReader) args(limit int64) []any {
 	return []any{r.name, r.cursor, r.aheadThrough, r.types, limit}
 }
 
-// scanLimit returns how many events after the cursor are examined. The events up to aheadThrough may
-// all be finished or parked, so they get an allowance in addition to CountLimit.
+// scanLimit returns how many events after the cursor are examined. The events up to aheadThrough
+// may all be finished or parked, so they get an allowance in addition to CountLimit.
 func (r logReader) scanLimit() int64 {
 	eventsAhead := max(r.aheadThrough-r.cursor, 0)
 	return CountLimit + 1 + min(eventsAhead, CountLimit)
@@ -91,8 +91,9 @@ func (r logReader) countAfterCursor(ctx context.Context, q store.Querier, limit 
 	return counts, err
 }
 
-// estimateLag counts the events up to scanLimit, and extrapolates the number of unread events to the
-// rest of the log. If it finds no unread event and allowFullScan is set, it counts the rest instead.
+// estimateLag counts the events up to scanLimit, and extrapolates the number of unread events to
+// the rest of the log. If it finds no unread event and allowFullScan is set, it counts the rest
+// instead.
 func (r logReader) estimateLag(ctx context.Context, q store.Querier, allowFullScan bool) (lagCounts, error) {
 	counts, err := r.countAfterCursor(ctx, q, r.scanLimit())
 	if err != nil {

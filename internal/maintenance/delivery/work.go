@@ -43,8 +43,8 @@ const selectBusy = `
 	WHERE name = ?1`
 
 // IsBusy reports whether a consumer has work left: an event in flight, or an operator's pending
-// request. Unless it is paused, it is also busy while its cursor is below through, or while a parked
-// event is due by dueBy.
+// request. Unless it is paused, it is also busy while its cursor is below through, or while a
+// parked event is due by dueBy.
 func IsBusy(ctx context.Context, q store.Querier, name string, through int64, dueBy time.Time) (busy bool, err error) {
 	err = q.QueryRowContext(ctx, selectBusy, name, through, dueBy.UnixMicro()).Scan(&busy)
 	return busy, err

@@ -6,9 +6,9 @@ import (
 	"outlog/internal/maintenance/health/rules"
 )
 
-// The catalogue lists every kind of problem, with its name, its symptom, and how the rules treat it.
-// kind.go explains the constructors and their options. The names in quotes must not change: they are
-// stored, and a service sends them to the commands.
+// The catalogue lists every kind of problem, with its name, its symptom, and how the rules treat
+// it. kind.go explains the constructors and their options. The names in quotes must not change:
+// they are stored, and a service sends them to the commands.
 
 // These kinds describe the causes that package rules derives for targets, consumers and relays.
 var (
@@ -27,9 +27,11 @@ var (
 
 // Faults of targets, consumers and the stream.
 var (
-	ReceiverGone       = fault("gone", Gone, Critical, flowTopic, needsSuccess)
-	ConsumerBlocked    = fault("blocked by the database", Busy, Critical, flowTopic, after(rules.Check))
-	HandlerHangs       = fault("hanging", SymptomHandlerHangs, Degraded, flowTopic, after(rules.Long), noteAtFirst, warningSeverity)
+	ReceiverGone    = fault("gone", Gone, Critical, flowTopic, needsSuccess)
+	ConsumerBlocked = fault("blocked by the database", Busy, Critical,
+		flowTopic, after(rules.Check))
+	HandlerHangs = fault("hanging", SymptomHandlerHangs, Degraded,
+		flowTopic, after(rules.Long), noteAtFirst, warningSeverity)
 	BrokerDown         = fault("down", SymptomNotPublished, Critical, flowTopic)
 	RelayBlocked       = fault("blocked", SymptomNotPublished, Critical, flowTopic, after(rules.Check))
 	StreamLossy        = fault("lossy", SymptomStreamLossy, Degraded)
@@ -45,30 +47,34 @@ var (
 
 // Faults of sources and captured tables.
 var (
-	FileUnread      = fault("unreadable", Unread, Critical, flowTopic)
-	FileAwaited     = fault("awaited", Unread, Critical, flowTopic, warningSeverity)
-	ImportHangs     = fault("import hangs", Unread, Critical, flowTopic, hung)
-	RowsUnstored    = fault("rows not stored", Unread, Critical, flowTopic, after(rules.Settle), noteAtFirst)
-	TenantsUnread   = fault("tenants not read", Unread, Critical, flowTopic, after(rules.Patience), noteAtFirst)
-	TenantUnsettled = fault("tenant not readable yet", Unread, Degraded, flowTopic, after(rules.Patience), noteAtFirst, warningSeverity)
+	FileUnread   = fault("unreadable", Unread, Critical, flowTopic)
+	FileAwaited  = fault("awaited", Unread, Critical, flowTopic, warningSeverity)
+	ImportHangs  = fault("import hangs", Unread, Critical, flowTopic, hung)
+	RowsUnstored = fault("rows not stored", Unread, Critical,
+		flowTopic, after(rules.Settle), noteAtFirst)
+	TenantsUnread = fault("tenants not read", Unread, Critical,
+		flowTopic, after(rules.Patience), noteAtFirst)
+	TenantUnsettled = fault("tenant not readable yet", Unread, Degraded,
+		flowTopic, after(rules.Patience), noteAtFirst, warningSeverity)
 	TenantMissing   = fault("tenant missing", Vanished, Degraded, warningSeverity)
 	TenantCopied    = fault("tenant copied", Duplicate, Degraded, warningSeverity)
 	TableUncaptured = fault("not captured", Uncaptured, Critical, flowTopic)
 	TableAbsent     = fault("absent", Uncaptured, Critical, flowTopic, after(rules.Patience), noteAtFirst)
 	TableUnsettled  = fault("in a migration", Uncaptured, Critical, flowTopic, after(rules.Patience))
-	ChangesUnstored = fault("changes not stored", Uncaptured, Critical, flowTopic, after(rules.Settle), noteAtFirst)
-	TableEmptied    = fault("emptied", Emptied, Critical)
-	ColumnsDropped  = fault("columns dropped", Partly, Degraded)
-	TablePartly     = note("partly captured", Partly)
-	CopyKept        = note("copy kept", Copy)
-	RowsUnlisted    = note("rows of an unlisted file", Rows)
-	RowsKept        = note("rows kept", Kept)
-	RowOdd          = note("odd row", SymptomRowWarning)
-	TableReread     = note("read again", SymptomTableReread)
-	DirectoryFresh  = note("new or restored", Fresh)
-	CaptureBegun    = note("first scan", Fresh, routine)
-	FileExpected    = note("file expected", Unread, routine)
-	TableExpected   = note("table expected", Uncaptured, routine)
+	ChangesUnstored = fault("changes not stored", Uncaptured, Critical,
+		flowTopic, after(rules.Settle), noteAtFirst)
+	TableEmptied   = fault("emptied", Emptied, Critical)
+	ColumnsDropped = fault("columns dropped", Partly, Degraded)
+	TablePartly    = note("partly captured", Partly)
+	CopyKept       = note("copy kept", Copy)
+	RowsUnlisted   = note("rows of an unlisted file", Rows)
+	RowsKept       = note("rows kept", Kept)
+	RowOdd         = note("odd row", SymptomRowWarning)
+	TableReread    = note("read again", SymptomTableReread)
+	DirectoryFresh = note("new or restored", Fresh)
+	CaptureBegun   = note("first scan", Fresh, routine)
+	FileExpected   = note("file expected", Unread, routine)
+	TableExpected  = note("table expected", Uncaptured, routine)
 )
 
 // Faults of the storage and the process.

@@ -20,8 +20,8 @@ type Cursors struct {
 	Consumers []Consumer `json:"consumers"` // They are sorted by name.
 }
 
-// Relay is the stored state of a relay. In the database of a mirror it describes the mirror instead,
-// which has no backlog.
+// Relay is the stored state of a relay. In the database of a mirror it describes the mirror
+// instead, which has no backlog.
 type Relay struct {
 	Mirror    bool   `json:"mirror,omitempty"`
 	Position  int64  `json:"position"`
@@ -31,8 +31,8 @@ type Relay struct {
 	delivery.Backlog
 }
 
-// Exists reports whether the relay or mirror is still in use. It is false once nothing publishes the
-// log any more.
+// Exists reports whether the relay or mirror is still in use. It is false once nothing publishes
+// the log any more.
 func (r *Relay) Exists() bool { return !r.isRetired }
 
 // Consumer is the stored state of a consumer, with the counts of its backlog.
@@ -66,7 +66,8 @@ type Consumer struct {
 	Skipped []Range `json:"skipped"`
 	// ResetPending is true if a reset was requested, and has not happened yet.
 	ResetPending bool `json:"reset_pending"`
-	// LastSuccess is when the consumer last delivered or applied an event, or nil if that is not known.
+	// LastSuccess is when the consumer last delivered or applied an event, or nil if that is not
+	// known.
 	LastSuccess *time.Time `json:"last_success,omitempty"`
 	// ThrottledRate is the requests per second to which the adaptive throttle has slowed the
 	// consumer, or 0 if it is not throttled.
@@ -105,8 +106,8 @@ type Range struct {
 	Type    string `json:"type,omitempty"`
 }
 
-// ReadCursors reads cursors, pauses and parked events. It leaves out lags and skipped ranges, so its
-// cost does not grow with the log. hasOwner says whether a live process owns the database.
+// ReadCursors reads cursors, pauses and parked events. It leaves out lags and skipped ranges, so
+// its cost does not grow with the log. hasOwner says whether a live process owns the database.
 func ReadCursors(ctx context.Context, q store.Querier, hasOwner bool) (Cursors, error) {
 	var cursors Cursors
 	if err := cursors.read(ctx, q, hasOwner); err != nil {
@@ -131,8 +132,8 @@ func (c *Cursors) read(ctx context.Context, q store.Querier, hasOwner bool) erro
 	return err
 }
 
-// readRelay reads the relay whose row meets a condition, or returns nil if there is none. It prefers
-// a mirror's row to the main relay's. queue is the name under which the relay parks events.
+// readRelay reads the relay whose row meets a condition, or returns nil if there is none. It
+// prefers a mirror's row to the main relay's. queue is the name under which the relay parks events.
 func readRelay(ctx context.Context, q store.Querier, condition, queue string) (*Relay, error) {
 	query := `
 		SELECT name = 'mirror' AS mirror, position, stream_seq, max(token, 0), token < 0

@@ -33,7 +33,8 @@ func damageReasons(damageErr error) []Reason {
 	marker, isMarker := errors.AsType[*damage.Marker](damageErr)
 	isConfirmed := !isMarker || marker.Confirmed
 	if isConfirmed {
-		return []Reason{LogDamaged.Of(DatabaseStage, "it is damaged, so nothing is deleted: "+description, AdviceDamaged)}
+		detail := "it is damaged, so nothing is deleted: " + description
+		return []Reason{LogDamaged.Of(DatabaseStage, detail, AdviceDamaged)}
 	}
 
 	detail := "it may be damaged, so nothing is deleted until the whole file has passed a check: " + description
@@ -42,8 +43,8 @@ func damageReasons(damageErr error) []Reason {
 	return []Reason{LogSuspect.Of(DatabaseStage, detail, advice)}
 }
 
-// CheckFile checks a whole log file for damage at full speed, and then runs extraCheck. It opens the
-// file again, so that cached pages cannot hide any damage.
+// CheckFile checks a whole log file for damage at full speed, and then runs extraCheck. It opens
+// the file again, so that cached pages cannot hide any damage.
 //
 // damageErr describes the damage, and is nil if there is none. err is set if the file could not be
 // checked.
@@ -68,7 +69,8 @@ func runFileChecks(ctx context.Context, dbPath string, extraCheck store.Check) e
 
 	err = CheckPages(ctx, reader, wholeFile)
 	if sqlcode.Of(err)&0xff == sqlite3.SQLITE_ERROR {
-		// Some table needs a collation or function that this program lacks, so check only the events.
+		// Some table needs a collation or function that this program lacks, so check only the
+		// events.
 		err = CheckPages(ctx, reader, "outbox")
 	}
 	if err != nil {
@@ -88,8 +90,8 @@ func runFileChecks(ctx context.Context, dbPath string, extraCheck store.Check) e
 }
 
 // AsDamage interprets an error from reading a file that is known to be a log. A damaged page can
-// cause almost any error. So the result matches sqlcode.ErrDamaged, unless err is nil or has a known
-// other cause. In those cases the result is nil.
+// cause almost any error. So the result matches sqlcode.ErrDamaged, unless err is nil or has a
+// known other cause. In those cases the result is nil.
 func AsDamage(err error) error {
 	switch {
 	case err == nil, isUnrelatedToDamage(err):
@@ -166,7 +168,8 @@ func FindDamage(ctx context.Context, db *sql.DB, extraCheck store.Check) error {
 }
 
 // scanEvents reads every event, and checks that the index of ids has it. It reads 500 events at a
-// time. A single integrity check could take hours, and the write-ahead log would grow all that time.
+// time. A single integrity check could take hours, and the write-ahead log would grow all that
+// time.
 func scanEvents(ctx context.Context, db *sql.DB) error {
 	// The third column is not used. It makes SQLite read every page of the payloads and headers.
 	const query = `

@@ -5,10 +5,10 @@
 //	                                       ├────► history.go, saved.go
 //	                                       └────► notifications.go
 //
-// A stage is a part of a node that can fail, such as a target or the disk. Code that finds a problem
-// creates a Reason from a Kind and a description. Only catalogue.go decides what a kind means: its
-// symptom, its level, how long it must last, and which incident it belongs to. No code parses a
-// description.
+// A stage is a part of a node that can fail, such as a target or the disk. Code that finds a
+// problem creates a Reason from a Kind and a description. Only catalogue.go decides what a kind
+// means: its symptom, its level, how long it must last, and which incident it belongs to. No code
+// parses a description.
 //
 // Start reading at Watch.Update, which a running node calls every five seconds.
 //

@@ -40,8 +40,8 @@ var (
 	systemLogTool = platform.BySystem("`dmesg`", "`log show --last 1h`", "`eventvwr`")
 )
 
-// ClassifyError returns the kind of a database error, and what to do about it. The kind is nil if the
-// error does not come from the database.
+// ClassifyError returns the kind of a database error, and what to do about it. The kind is nil if
+// the error does not come from the database.
 func OfError(err error) (kind *Kind, advice string) {
 	switch {
 	case errors.Is(err, store.ErrReplaced):

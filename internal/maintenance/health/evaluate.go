@@ -9,8 +9,9 @@ import (
 	"outlog/internal/maintenance/health/rules"
 )
 
-// Evaluate returns the reasons for the given facts and a saved state, worst first. It is for callers
-// other than the running node, such as commands. An empty result means that the log is healthy.
+// Evaluate returns the reasons for the given facts and a saved state, worst first. It is for
+// callers other than the running node, such as commands. An empty result means that the log is
+// healthy.
 func Evaluate(facts Facts, saved rules.State, otherReasons ...Reason) []Reason {
 	observed := facts.observe(otherReasons, saved)
 	observed.Complete = false // Only the running node knows all its stages.
@@ -70,9 +71,9 @@ func (o observation) isOpenOnlyForDeadEvents(key rules.Key, incident rules.Incid
 	return hasNewDeadEvents && !incident.HasUnfinishedWork && !incident.NeedsSuccess
 }
 
-// notRecoveredReason describes an open incident that has no visible cause. The reason needs attention
-// while the incident has unfinished work, or while the running node cannot check the stage.
-// Otherwise it is a note.
+// notRecoveredReason describes an open incident that has no visible cause. The reason needs
+// attention while the incident has unfinished work, or while the running node cannot check the
+// stage. Otherwise it is a note.
 func (o observation) notRecoveredReason(key rules.Key, incident rules.Incident, nodeFacts *Facts) Reason {
 	stageFacts := o.Stages[key.Stage]
 	subject, isConsumer := ConsumerOf(key.Stage)

@@ -7,8 +7,8 @@ import (
 	"outlog/store"
 )
 
-// Facts are what one health check has read about a log and the node that owns it. A zero field means
-// unknown or healthy.
+// Facts are what one health check has read about a log and the node that owns it. A zero field
+// means unknown or healthy.
 type Facts struct {
 	Now      time.Time
 	Head     int64 // It is the position of the newest event.
@@ -94,7 +94,8 @@ type RelayFacts struct {
 	Relay
 	Outage Spell
 
-	// Removed is true if the program no longer has this relay, but the log still keeps events for it.
+	// Removed is true if the program no longer has this relay, but the log still keeps events for
+	// it.
 	Gone bool
 	// NeedsOperator is true if the outage will not end without an operator's action.
 	NeedsPerson bool

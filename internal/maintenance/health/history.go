@@ -15,8 +15,8 @@ import (
 	"outlog/store"
 )
 
-// HistoryEntry records an operator's action, the start or stop of a process, or the beginning or end
-// of an incident.
+// HistoryEntry records an operator's action, the start or stop of a process, or the beginning or
+// end of an incident.
 type Happening struct {
 	ID int64     `json:"id"`
 	At time.Time `json:"at"`
@@ -43,9 +43,9 @@ const entryKindNotified = "notified"
 // HealthyHeadline is the summary of a log in which nothing needs attention.
 const Well = "Events are flowing."
 
-// lastMessageWasAlarm reports whether the last notification, if any, was about a problem. It compares
-// the summary with the two texts that an all-clear has had, because logs of earlier formats store
-// nothing else.
+// lastMessageWasAlarm reports whether the last notification, if any, was about a problem. It
+// compares the summary with the two texts that an all-clear has had, because logs of earlier
+// formats store nothing else.
 func lastMessageWasAlarm(ctx context.Context, q store.Querier) (wasAlarm bool, err error) {
 	const query = `
 		SELECT error NOT IN (?, 'Events move.')
@@ -79,8 +79,8 @@ func Note(ctx context.Context, tx outbox.Execer, at time.Time, kind, detail stri
 	return nil
 }
 
-// ReadHistory returns the newest limit entries with an id above afterID, oldest first. A bulk action
-// is one entry.
+// ReadHistory returns the newest limit entries with an id above afterID, oldest first. A bulk
+// action is one entry.
 func ReadHistory(ctx context.Context, db *store.DB, afterID int64, limit int) ([]Happening, error) {
 	// A reset stores its user among its arguments, which are JSON in the column error.
 	const query = `

@@ -9,8 +9,9 @@ import (
 	"outlog/internal/maintenance/health/rules"
 )
 
-// This file derives the history's view of incidents. The history has one entry, an Incident, for each
-// level to which a rules.Incident has risen. All those entries end when the rules.Incident ends.
+// This file derives the history's view of incidents. The history has one entry, an Incident, for
+// each level to which a rules.Incident has risen. All those entries end when the rules.Incident
+// ends.
 
 // These values of Key.Kind stand for any of a target's deliverySymptoms: IncidentStall at the level
 // Critical, and incidentLate below it.

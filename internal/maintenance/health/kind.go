@@ -33,8 +33,8 @@ func kindForCause(name, symptom string, cause rules.Cause, options ...func(*Kind
 	return k
 }
 
-// fault defines a kind that opens an incident. The incident's topic is the symptom, unless an option
-// sets another.
+// fault defines a kind that opens an incident. The incident's topic is the symptom, unless an
+// option sets another.
 func fault(name, symptom string, level Level, options ...func(*Kind)) *Kind {
 	cause := rules.Cause{Name: name, Topic: rules.Topic(symptom), Level: rules.Level(level)}
 	return kindForCause(name, symptom, cause, options...)
@@ -78,7 +78,8 @@ func after(d time.Duration) func(*Kind) {
 	return func(k *Kind) { k.cause.VisibleAfter = d }
 }
 
-// Reason returns a reason of this kind. Its Since will be the time of the first check that finds it.
+// Reason returns a reason of this kind. Its Since will be the time of the first check that finds
+// it.
 func (k *Kind) Of(component, detail, advice string) Reason {
 	return k.OfSince(component, time.Time{}, detail, advice)
 }
@@ -99,8 +100,8 @@ func (k *Kind) OfSince(component string, since time.Time, detail, advice string)
 // Is reports whether a reason has this kind.
 func (k *Kind) Is(r Reason) bool { return r.kind == k }
 
-// withLevel returns a copy of r at the given level. It sets the three fields from which Reason.Level
-// derives the level.
+// withLevel returns a copy of r at the given level. It sets the three fields from which
+// Reason.Level derives the level.
 func (r Reason) withLevel(level Level) Reason {
 	r.Severity = Problem
 	if level == OK || r.kind.hasWarningSeverity {
@@ -133,8 +134,8 @@ func (r Reason) incidentKey() rules.Key {
 	return rules.Key{Stage: r.Component, Name: string(r.cause().Topic)}
 }
 
-// KindNames returns the name of each reason's kind, or "" if it has none. A service sends these names
-// separately, because the JSON of a Reason does not include them.
+// KindNames returns the name of each reason's kind, or "" if it has none. A service sends these
+// names separately, because the JSON of a Reason does not include them.
 func KindNames(reasons []Reason) []string {
 	names := make([]string, len(reasons))
 	for i, r := range reasons {
@@ -145,8 +146,8 @@ func KindNames(reasons []Reason) []string {
 	return names
 }
 
-// SetKinds restores the kinds of reasons that were decoded from JSON, given the result of KindNames.
-// An older service sends no names, which leaves the kinds unset.
+// SetKinds restores the kinds of reasons that were decoded from JSON, given the result of
+// KindNames. An older service sends no names, which leaves the kinds unset.
 func SetKinds(reasons []Reason, names []string) {
 	for i := range min(len(reasons), len(names)) {
 		index := slices.IndexFunc(catalogue, func(k *Kind) bool { return k.name == names[i] })
@@ -156,8 +157,9 @@ func SetKinds(reasons []Reason, names []string) {
 	}
 }
 
-// LegacyReason returns a reason for a problem that a service of the first release has reported. That
-// service sends only a sentence for each critical problem, so the kind is guessed from the component.
+// LegacyReason returns a reason for a problem that a service of the first release has reported.
+// That service sends only a sentence for each critical problem, so the kind is guessed from the
+// component.
 func FromSentence(component, detail string) Reason {
 	kindByComponent := map[string]*Kind{
 		DatabaseStage: WritesFail,

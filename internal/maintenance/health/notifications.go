@@ -66,6 +66,7 @@ func (n Audience) Due(check Check) Message {
 		}
 	}
 
+	// A pause is only a note, so the loop above has left it out.
 	for _, r := range check.Reasons {
 		pauseTimer := rules.Key{Stage: r.Component, Name: rules.PausedWithBacklog.Name}
 		if TargetPaused.Is(r) && slices.Contains(message.fromRules.Paused, pauseTimer) {

@@ -26,7 +26,8 @@ func (r *Report) Flow(component string, facts rules.Facts) {
 	r.stageFacts[component] = facts
 }
 
-// MarkUnchecked reports that the health of a stage is not known yet. Its incidents stay as they are.
+// MarkUnchecked reports that the health of a stage is not known yet. Its incidents stay as they
+// are.
 func (r *Report) Untried(component string) {
 	r.uncheckedStages = append(r.uncheckedStages, component)
 }
@@ -143,8 +144,8 @@ func (f *Facts) canCheck(stage string, writesFail bool) bool {
 	return f.isComplete() && !writesFail && !isBlockedByBudget
 }
 
-// alwaysCheckedStages are the storage and the process. Their state is in memory, so it is known even
-// if the database cannot be read.
+// alwaysCheckedStages are the storage and the process. Their state is in memory, so it is known
+// even if the database cannot be read.
 var alwaysCheckedStages = []string{DatabaseStage, DiskStage, ProcessStage}
 
 // appendsEvents reports whether a stage brings events into the log.

@@ -13,8 +13,8 @@ import (
 	"outlog/store"
 )
 
-// PendingWork is what the log shows about a consumer's unfinished events. A time is zero if there is
-// no such event.
+// PendingWork is what the log shows about a consumer's unfinished events. A time is zero if there
+// is no such event.
 type PendingWork struct {
 	// UntriedSince is the earliest due time of an event that has not failed.
 	Untried time.Time
@@ -30,7 +30,8 @@ type PendingWork struct {
 	Stuck int64
 	// LongFailing counts the events that have each been failing for rules.LongFailureTime.
 	LongFailing int64
-	// Unread counts the waiting events that are not parked. It is read only if a reason may show it.
+	// Unread counts the waiting events that are not parked. It is read only if a reason may show
+	// it.
 	Unread int64
 
 	// Delay describes the oldest undelivered event.
@@ -152,7 +153,8 @@ func (c *ConsumerFacts) readFailures(ctx context.Context, q store.Querier, lastS
 }
 
 // failingFor returns how long the oldest failing event has been failing. That is unknown after the
-// clock was set back. It then returns the maximum duration, so that the rules rely on their own timer.
+// clock was set back. It then returns the maximum duration, so that the rules rely on their own
+// timer.
 func failingFor(backlog delivery.Backlog, now time.Time) time.Duration {
 	switch {
 	case backlog.Retried == nil:
@@ -181,8 +183,8 @@ func (c *ConsumerFacts) lastSuccessAt(now time.Time) (latest time.Time) {
 	return latest
 }
 
-// lastFailure returns the first line of the last finished attempt's error, or "" if that attempt did
-// not fail. Until this process has finished an attempt, it uses the stored result.
+// lastFailure returns the first line of the last finished attempt's error, or "" if that attempt
+// did not fail. Until this process has finished an attempt, it uses the stored result.
 func (c *ConsumerFacts) lastFailure() string {
 	switch {
 	case !c.Live.LastFailureAt.IsZero():

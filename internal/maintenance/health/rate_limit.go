@@ -20,16 +20,16 @@ const (
 	rateMargin = 0.9
 )
 
-// isWaitingForRetryAfter reports whether the receiver has asked the consumer to wait. That shows in a
-// next probe that is further away than the circuit breaker would ever schedule it.
+// isWaitingForRetryAfter reports whether the receiver has asked the consumer to wait. That shows in
+// a next probe that is further away than the circuit breaker would ever schedule it.
 func isWaitingForRetryAfter(progress parked.Progress, now time.Time) bool {
 	const maxProbeInterval = 10 * time.Second
 	return progress.NextProbeAt.Sub(now) > maxProbeInterval
 }
 
-// throttledRate returns the requests per second to which the adaptive throttle has slowed a consumer,
-// or 0. It prefers a recently measured limit, because the send interval also counts the requests
-// that the receiver rejects.
+// throttledRate returns the requests per second to which the adaptive throttle has slowed a
+// consumer, or 0. It prefers a recently measured limit, because the send interval also counts the
+// requests that the receiver rejects.
 func throttledRate(progress parked.Progress, now time.Time) float64 {
 	switch {
 	case progress.SendInterval <= 0 || isWaitingForRetryAfter(progress, now):

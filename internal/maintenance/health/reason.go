@@ -69,8 +69,8 @@ type reasonID struct{ component, symptom string }
 
 func (r Reason) id() reasonID { return reasonID{r.Component, r.Symptom} }
 
-// SortAndDeduplicate sorts reasons in place, with the worst level first. Of several reasons with the
-// same component and symptom, it keeps only the first.
+// SortAndDeduplicate sorts reasons in place, with the worst level first. Of several reasons with
+// the same component and symptom, it keeps only the first.
 func SortAndDeduplicate(reasons []Reason) []Reason {
 	slices.SortStableFunc(reasons, func(a, b Reason) int { return cmp.Compare(b.Level(), a.Level()) })
 

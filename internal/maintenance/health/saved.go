@@ -56,8 +56,8 @@ func (s *saveState) enqueueText(at time.Time, kind, detail string) {
 	})
 }
 
-// ReadSavedState returns the saved state of the rules. found is false if the log has no saved state,
-// or if that state cannot be decoded.
+// ReadSavedState returns the saved state of the rules. found is false if the log has no saved
+// state, or if that state cannot be decoded.
 func ReadSaved(ctx context.Context, q store.Querier) (state rules.State, found bool, err error) {
 	var text []byte
 	found, err = store.Found(q.QueryRowContext(ctx, `SELECT state FROM outlog_health`), &text)
@@ -171,9 +171,9 @@ func Save(ctx context.Context, db *store.DB, w *Watch) error {
 	return nil
 }
 
-// UpdateWithTimeout runs a transaction for the health checks, even if ctx has ended. It returns after
-// saveTimeout at the latest, also when another callback of the same group commit hangs. So the
-// transaction may still commit after an error.
+// UpdateWithTimeout runs a transaction for the health checks, even if ctx has ended. It returns
+// after saveTimeout at the latest, also when another callback of the same group commit hangs. So
+// the transaction may still commit after an error.
 func Write(ctx context.Context, db *store.DB, change func(context.Context, *store.Tx) error) error {
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), saveTimeout)
 	defer cancel()

@@ -13,8 +13,8 @@ import (
 	"outlog/store"
 )
 
-// readSilentSince returns when a target last had a new event, if that is longer ago than SilentAfter.
-// Otherwise it returns the zero time. c.Pending.Delay must have been read.
+// readSilentSince returns when a target last had a new event, if that is longer ago than
+// SilentAfter. Otherwise it returns the zero time. c.Pending.Delay must have been read.
 func (c *ConsumerFacts) readSilentSince(ctx context.Context, q store.Querier, now time.Time) (time.Time, error) {
 	if c.SilentAfter == 0 || now.Sub(c.lastSuccessAt(now)) <= c.SilentAfter {
 		return time.Time{}, nil

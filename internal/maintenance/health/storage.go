@@ -21,7 +21,8 @@ const (
 	pinnedWALAfter = time.Minute
 	pinnedWALBytes = 256 << 20
 
-	// With less free space than this, the disk is filling up or full. See also Disk.lowSpaceThreshold.
+	// With less free space than this, the disk is filling up or full. See also
+	// Disk.lowSpaceThreshold.
 	lowFreeSpaceBytes = 256 << 20
 	minFreeSpaceBytes = 64 << 10
 
@@ -148,8 +149,8 @@ func (d Disk) lowSpaceThreshold() int64 { return min(lowFreeSpaceBytes, d.Total/
 // unusualWALBytes is four times what the write-ahead log holds between two regular checkpoints.
 const unusualWALBytes = 16 << 20
 
-// explainLowSpace finds the root cause of a lack of space. cause is a clause to append to a reason's
-// detail, and may be empty. advice is empty too if pruning is all that is needed.
+// explainLowSpace finds the root cause of a lack of space. cause is a clause to append to a
+// reason's detail, and may be empty. advice is empty too if pruning is all that is needed.
 func (f *Facts) explainLowSpace() (cause, advice string) {
 	disk := f.Disk
 	threshold := disk.lowSpaceThreshold()
@@ -174,7 +175,8 @@ func (f *Facts) explainLowSpace() (cause, advice string) {
 		cause = "; old events cannot be deleted, because " + human.Printable(f.Unpruned.Why)
 		advice = f.UnprunedAdvice
 		if store.IsFull(f.Database.Unwritable) {
-			// Fixing the target is not enough: it cannot catch up while its results cannot be stored.
+			// Fixing the target is not enough: it cannot catch up while its results cannot be
+			// stored.
 			advice = "free space outside the data directory; or restart outlog once the receivers work, " +
 				"which frees its reserve so that deliveries can continue"
 		}
@@ -220,6 +222,7 @@ func (f *Facts) reportProcess(report *Report, state rules.State) {
 
 	if f.timedOut {
 		detail := "its health check did not end in time, so the other reasons are those of an earlier check"
-		report.Add(ChecksSlow.Of(ProcessStage, detail, "check the load of this machine's processors, memory and disk"))
+		advice := "check the load of this machine's processors, memory and disk"
+		report.Add(ChecksSlow.Of(ProcessStage, detail, advice))
 	}
 }

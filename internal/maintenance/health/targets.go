@@ -71,7 +71,8 @@ func (c *ConsumerFacts) addLiveFacts(facts *rules.Facts) {
 	}
 }
 
-// isFirstAttemptLate reports whether an event has waited longer than MaxDelay for its first attempt.
+// isFirstAttemptLate reports whether an event has waited longer than MaxDelay for its first
+// attempt.
 func (c *ConsumerFacts) isFirstAttemptLate(now time.Time) bool {
 	since := c.Waits.Delay.UnreadSince
 	return c.MaxDelay > 0 && !since.IsZero() && c.waitSinceResume(now.Sub(since), now) > c.MaxDelay
@@ -122,8 +123,8 @@ func (c *ConsumerFacts) addToReport(report *Report, nodeFacts *Facts, state rule
 	report.Add(failedEventReasons(stage, c.Name, backlog, c.Live != nil, nodeFacts.Now)...)
 }
 
-// liveFaults returns the problems that a running consumer reports itself: a handler that hangs, or a
-// database that blocks it.
+// liveFaults returns the problems that a running consumer reports itself: a handler that hangs, or
+// a database that blocks it.
 func (c *ConsumerFacts) liveFaults(now time.Time, writesFail bool) []Reason {
 	live := c.Live
 	if live == nil {

@@ -85,7 +85,8 @@ func (c *ConsumerFacts) describeFailures(lastError string, stalledSince, now tim
 	status, hasPrefix := strings.CutPrefix(lastError, "answered ")
 	isPlainStatus := hasPrefix && !strings.Contains(status, ";")
 	if isAlwaysSame && isPlainStatus {
-		return fmt.Sprintf("has answered %s to every request since %s", human.Printable(status), formatTime(sameSince, now))
+		return fmt.Sprintf("has answered %s to every request since %s",
+			human.Printable(status), formatTime(sameSince, now))
 	}
 
 	if typical := c.Typical; typical != nil && typical.Error != lastError {

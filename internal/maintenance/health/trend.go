@@ -50,8 +50,8 @@ func (t *trendTracker) add(sample backlogSample) Trend {
 // trendTrackers has a tracker for each consumer whose delay is near its MaxDelay, by name.
 type trendTrackers map[string]*trendTracker
 
-// update sets the Trend of each unpaused consumer that is near its MaxDelay. It returns the trackers
-// for the next check, without those of all other consumers.
+// update sets the Trend of each unpaused consumer that is near its MaxDelay. It returns the
+// trackers for the next check, without those of all other consumers.
 func (t trendTrackers) update(facts *Facts) trendTrackers {
 	next := trendTrackers{}
 	for i := range facts.Consumers {

@@ -11,8 +11,8 @@ import (
 	"outlog/internal/maintenance/health/rules"
 )
 
-// Watch keeps the state of a node's health checks. The zero value is ready to use, and it is safe for
-// concurrent use. Its exported methods are public API, because node.Node.Watch returns it.
+// Watch keeps the state of a node's health checks. The zero value is ready to use, and it is safe
+// for concurrent use. The public API exposes it through node.Node.Watch.
 type Watch struct {
 	mu        sync.Mutex
 	limits    func(name string) Limit
@@ -106,15 +106,16 @@ func (w *Watch) End() {
 	w.latest = Check{}
 }
 
-// MarkApplicationFailed records that the process is about to stop because its application has failed.
-// That stop then counts towards a crash loop, as a kill would.
+// MarkApplicationFailed records that the process is about to stop because its application has
+// failed. That stop then counts towards a crash loop, as a kill would.
 func EndsInFailure(w *Watch) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	w.applicationFailed = true
 }
 
-// IsCrashAlarmPending reports whether the process is in a crash loop for which no alarm was sent yet.
+// IsCrashAlarmPending reports whether the process is in a crash loop for which no alarm was sent
+// yet.
 func OwesCrashAlarm(w *Watch) bool {
 	w.mu.Lock()
 	defer w.mu.Unlock()
@@ -124,8 +125,8 @@ func OwesCrashAlarm(w *Watch) bool {
 	return w.state.IsCrashLooping() && !wasNotified
 }
 
-// DatedReasons returns the reasons to report for the facts and the reporters' reasons, each with the
-// time at which it began. It advances no timer, so it can be called at any time.
+// DatedReasons returns the reasons to report for the facts and the reporters' reasons, each with
+// the time at which it began. It advances no timer, so it can be called at any time.
 func (w *Watch) DatedReasons(facts Facts, otherReasons []Reason) []Reason {
 	w.mu.Lock()
 	defer w.mu.Unlock()
@@ -134,8 +135,8 @@ func (w *Watch) DatedReasons(facts Facts, otherReasons []Reason) []Reason {
 	return observed.reasonsToReport(w.state.Advance(observed.CheckResult), &facts)
 }
 
-// Update applies a regular check to the state of the rules. It returns the incidents that have begun
-// or ended, and queues them for the history. The caller must then call Publish.
+// Update applies a regular check to the state of the rules. It returns the incidents that have
+// begun or ended, and queues them for the history. The caller must then call Publish.
 func (w *Watch) Update(facts Facts, otherReasons []Reason) []Change {
 	w.mu.Lock()
 	defer w.mu.Unlock()
@@ -251,7 +252,9 @@ func (w *Watch) Hung(now time.Time) string {
 
 // Log logs each reason that is new or more urgent since the last call, and each that has ended.
 func (w *Watch) Log(log *slog.Logger, now time.Time, reasons []Reason) {
-	reasons = slices.DeleteFunc(slices.Clone(reasons), func(r Reason) bool { return r.kind != nil && r.kind.isRoutine })
+	reasons = slices.DeleteFunc(slices.Clone(reasons), func(r Reason) bool {
+		return r.kind != nil && r.kind.isRoutine
+	})
 	current := map[reasonID]Reason{}
 	for _, r := range reasons {
 		current[r.id()] = r

@@ -82,7 +82,8 @@ func (a *Archive) commitFile(tmp *os.File, file *ArchiveFile) error {
 		return err
 	}
 
-	file.Path = filepath.Join(a.path, fmt.Sprintf("outlog-%s-%019d-%019d.%s", a.logID, file.First, file.Last, a.extension))
+	name := fmt.Sprintf("outlog-%s-%019d-%019d.%s", a.logID, file.First, file.Last, a.extension)
+	file.Path = filepath.Join(a.path, name)
 	if err := platform.Rename(tmp.Name(), file.Path); err != nil {
 		return err
 	}

@@ -91,7 +91,10 @@ func (e *eraser) eraseBlock(ctx context.Context, header pages.Header, first, las
 	}
 
 	start := time.Now()
-	if err := updateRetryingIfFull(ctx, e.db, func(tx *store.Tx) error { return erasePages(ctx, tx, pagesWithRemains) }); err != nil {
+	err := updateRetryingIfFull(ctx, e.db, func(tx *store.Tx) error {
+		return erasePages(ctx, tx, pagesWithRemains)
+	})
+	if err != nil {
 		return err
 	}
 	return e.throttle.pause(ctx, time.Since(start))

@@ -58,7 +58,8 @@ func textTables(textCutoff time.Time) []recordTable {
 		keyColumns:     []string{"consumer"},
 		binaryIDColumn: "NULL",
 		isExpiredSQL: `last_answer <> '' AND (last_at` + isBeforeCutoff + `
-			OR NOT last_failed AND NOT EXISTS (SELECT 1 FROM outlog_responses WHERE consumer = r.consumer AND failed = 0))`,
+			OR NOT last_failed AND NOT EXISTS (
+				SELECT 1 FROM outlog_responses WHERE consumer = r.consumer AND failed = 0))`,
 		clearTextsSQL: `last_answer = ''`,
 	}, {
 		// If the column row has content, it keeps one zero byte. That tells the intake to release

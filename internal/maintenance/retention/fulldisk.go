@@ -28,7 +28,8 @@ func UseReserve(dbPath string, logger *slog.Logger) bool {
 	return deleted
 }
 
-// isDatabaseDiskFull reports whether err is a lack of space for the database, and not for an archive.
+// isDatabaseDiskFull reports whether err is a lack of space for the database, and not for an
+// archive.
 func isDatabaseDiskFull(err error) bool { return store.IsFull(err) && sqlcode.Of(err) != 0 }
 
 // updateRetryingIfFull calls UpdateLazy. On a full disk it makes a WAL checkpoint and tries once

@@ -107,13 +107,14 @@ func (l *Loop) Run(ctx context.Context) {
 	l.clock = clockJumpDetector{lastWall: l.db.Now(), lastMonotonic: time.Now()}
 	l.loadSchedule()
 
-	// If every process exited before its first regular round, the log would never be pruned.
+	// If the previous process exited before its first regular round, this one may do so too. It
+	// then prunes early, unless it is going to request a round before it exits.
 	requests := roundRequestsFrom(ctx)
 	var earlyRound <-chan time.Time
 	if l.ShortLived && requests == nil {
 		earlyRound = time.After(earlyRoundDelay)
 	}
-	l.ShortLived = true
+	l.ShortLived = true // The first regular round clears it.
 	l.saveSchedule()
 
 	interval := min(maxRoundInterval, cmp.Or(l.opts.OlderThan/6, maxRoundInterval))

@@ -35,7 +35,8 @@ const (
 	maxArchiveFileBytes = 64 << 20
 
 	// Once the expired payloads and headers reach archiveAtOnceBytes, they are archived regardless
-	// of MinArchiveEvents. A few large events could otherwise use up the disk budget while they wait.
+	// of MinArchiveEvents. A few large events could otherwise use up the disk budget while they
+	// wait.
 	archiveAtOnceBytes = 4 << 20
 )
 
@@ -126,6 +127,7 @@ func Prune(ctx context.Context, db *store.DB, log *outbox.Log, opts Options) (Re
 	return result, Erase(ctx, db)
 }
 
+// prune is one run without erasure. state lets a Loop continue where its last run ended.
 func prune(ctx context.Context, db *store.DB, log *outbox.Log, opts Options, state *pruneState) (Result, error) {
 	r := &pruneRun{
 		Options:       opts,
@@ -142,6 +144,7 @@ func prune(ctx context.Context, db *store.DB, log *outbox.Log, opts Options, sta
 	return r.result, nil
 }
 
+// execute first deletes the finished events below the horizon, and then the newly expired events.
 func (r *pruneRun) execute(ctx context.Context) error {
 	if err := r.validate(); err != nil {
 		return err
@@ -216,7 +219,8 @@ func isBatchOutdated(err error) bool {
 }
 
 // revisitKept examines the events that earlier runs kept below the horizon because of a parked
-// event, and deletes those that are finished by now. After the last one it rewinds for the next run.
+// event, and deletes those that are finished by now. Unless it stops at maxKeptPerRun, it resets
+// revisitAfter, so that the next run starts with the first kept event.
 func (r *pruneRun) revisitKept(ctx context.Context) error {
 	for r.maxKeptPerRun == 0 || r.result.Kept < r.maxKeptPerRun {
 		page, err := r.log.Extents(ctx, r.revisitAfter, maxChunkRows)
@@ -269,7 +273,9 @@ func (r *pruneRun) selectBatch(ctx context.Context) (events []outbox.Extent, err
 		events = append(events, page...)
 
 		isLastPage := len(page) < maxChunkRows
-		isBatchFull := r.Archive == nil || len(events) >= maxArchiveFileRows || contentBytes(events) >= maxArchiveFileBytes
+		isBatchFull := r.Archive == nil ||
+			len(events) >= maxArchiveFileRows ||
+			contentBytes(events) >= maxArchiveFileBytes
 		if isLastPage || isBatchFull {
 			return events, nil
 		}

@@ -13,7 +13,8 @@ import (
 // never before an earlier event of the log. A zero field is ignored.
 type Rule struct {
 	OlderThan time.Duration
-	// MaxBytes limits the size of the log: payloads, headers, and eventOverheadBytes for each event.
+	// MaxBytes limits the size of the log: payloads, headers, and eventOverheadBytes for each
+	// event.
 	MaxBytes int64
 	// Through is the last position to prune.
 	Through int64

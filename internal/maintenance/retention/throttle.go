@@ -14,8 +14,9 @@ const (
 	catchUpPauseFactor = 1
 )
 
-// slowRoundsUntilCatchUp is the number of slow rounds in a row after which the pauses are shortened.
-// One slow round may be a backlog. Two show that pruning barely keeps up with the log, if at all.
+// slowRoundsUntilCatchUp is the number of slow rounds in a row after which the pauses are
+// shortened. One slow round may be a backlog. Two show that pruning barely keeps up with the log,
+// if at all.
 const slowRoundsUntilCatchUp = 2
 
 // pruneThrottle pauses between transactions, so that pruning uses only 5 % of the writer's time. If

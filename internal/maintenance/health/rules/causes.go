@@ -130,7 +130,8 @@ type Facts struct {
 	// ReceiverDown is true if there is a backlog, and the receiver is unreachable or rate-limits
 	// all requests.
 	ReceiverDown bool
-	// NewlyFailingAggregates counts the failing aggregates that began to fail after the last success.
+	// NewlyFailingAggregates counts the failing aggregates that began to fail after the last
+	// success.
 	NewlyFailingAggregates int64
 	// Stuck counts the events that have failed, died or been blocked since the last success, and
 	// are still in such a state.
@@ -145,10 +146,12 @@ type Facts struct {
 	FailingFor time.Duration
 	// LongFailing counts the events that have each been failing for LongFailureTime.
 	LongFailing int64
-	// Late counts the unread events if the first of them is older than MaxDelay, and is otherwise 0.
+	// Late counts the unread events if the first of them is older than MaxDelay, and is otherwise
+	// 0.
 	Late int64
 
-	// OldestAge is the age of the backlog's oldest event, but at most the time since the last resume.
+	// OldestAge is the age of the backlog's oldest event, but at most the time since the last
+	// resume.
 	OldestAge time.Duration
 	// FirstUndelivered is the lowest position in the backlog, or 0 if the backlog is empty.
 	FirstUndelivered int64

@@ -26,7 +26,8 @@ func (r CheckResult) HasChecked(stage string) bool {
 
 // Advance returns the state after a health check.
 func (s State) Advance(result CheckResult) State {
-	// A longer gap means that the process was suspended, and has observed nothing meanwhile.
+	// A gap of more than two intervals means that the process was suspended, and has observed
+	// nothing meanwhile.
 	result.Elapsed = min(result.Elapsed, 2*Check)
 
 	next := s
@@ -36,7 +37,8 @@ func (s State) Advance(result CheckResult) State {
 	for key := range unionOfKeys(s.Incidents, s.Told, worst) {
 		incident := s.Incidents[key]
 		if result.HasChecked(key.Stage) {
-			incident = incident.advance(Topic(key.Name), worst[key], result.Stages[key.Stage], result.Elapsed, s.LastSerial+1)
+			facts := result.Stages[key.Stage]
+			incident = incident.advance(Topic(key.Name), worst[key], facts, result.Elapsed, s.LastSerial+1)
 		}
 
 		// An incident that has ended is kept until its end is reported, and while it may flap.
@@ -58,8 +60,8 @@ func (s State) Advance(result CheckResult) State {
 	return next
 }
 
-// advanceTimers returns a timer for each cause that holds. The timers of stages that were not checked
-// stay as they are.
+// advanceTimers returns a timer for each cause that holds. The timers of stages that were not
+// checked stay as they are.
 func (s State) advanceTimers(result CheckResult) map[Key]Timer {
 	timers := map[Key]Timer{}
 	for key, timer := range s.Timers {
@@ -115,8 +117,11 @@ func (t Timer) shouldRestart(facts *Facts) bool {
 		return true
 	}
 
-	// A stage can also advance without a success: a filter skips an event, or a worker postpones it.
-	hasAdvanced := facts.OldestWaitingID != t.OldestWaitingID && facts.NewlyFailingAggregates == 0 && !facts.ReceiverDown
+	// A stage can also advance without a success: a filter skips an event, or a worker postpones
+	// it.
+	hasAdvanced := facts.OldestWaitingID != t.OldestWaitingID &&
+		facts.NewlyFailingAggregates == 0 &&
+		!facts.ReceiverDown
 	return t.Cause == Stalled && hasAdvanced
 }
 

@@ -161,8 +161,8 @@ func (s State) newsKind(key Key) Kind {
 // is treated as 1.
 func hasMultiplied(count, previous int64) bool { return count >= Many*max(1, previous) }
 
-// WithLoweredCounts returns a copy of notified in which each Count has followed its incident's count
-// downwards. Growth is thus measured from the lowest count since the last message.
+// WithLoweredCounts returns a copy of notified in which each Count has followed its incident's
+// count downwards. Growth is thus measured from the lowest count since the last message.
 func (s State) WithLoweredCounts(notified map[Key]Incident) map[Key]Incident {
 	lowered := maps.Clone(notified)
 	for key, lastReport := range notified {

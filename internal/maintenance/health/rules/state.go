@@ -7,8 +7,8 @@ import (
 	"time"
 )
 
-// State is everything that the rules remember between checks. It is saved as JSON, so its keys are a
-// stored format. The zero value is a healthy log. No method modifies a State, so copies may share
+// State is everything that the rules remember between checks. It is saved as JSON, so its keys are
+// a stored format. The zero value is a healthy log. No method modifies a State, so copies may share
 // their maps.
 type State struct {
 	// Timers has a timer for each cause that holds, by stage and cause.
@@ -30,7 +30,8 @@ type State struct {
 	ShortRuns int `json:"short_lives,omitempty"`
 }
 
-// Key identifies a timer or an incident. Name is the name of a timer's cause, or an incident's topic.
+// Key identifies a timer or an incident. Name is the name of a timer's cause, or an incident's
+// topic.
 type Key struct{ Stage, Name string }
 
 // MarshalText returns the stored form of the key. The stage comes last, because it may contain "|".
@@ -101,7 +102,8 @@ type Incident struct {
 	// Serial identifies the latest rise of the level, so that a relapse differs from the rise that
 	// was already reported. It is 0 once the incident has fallen or ended.
 	Serial int64 `json:"serial,omitempty"`
-	// Occurrences counts the openings and relapses since the level was last steady for FlapResetTime.
+	// Occurrences counts the openings and relapses since the level was last steady for
+	// FlapResetTime.
 	Occurrences int `json:"rises,omitempty"`
 	// SteadyFor is the time since the incident last opened, ended or changed its level.
 	SteadyFor time.Duration `json:"steady,omitempty"`
