@@ -181,7 +181,7 @@ func TestRetryEndsNoIncident(t *testing.T) {
 		reasons, messages := b.after(150 * time.Second)
 		require.Empty(t, b.history("recovered"))
 		require.Equal(t, 1, messages)
-		require.Contains(t, reasons, "crm has not finished the events of the trouble")
+		require.Contains(t, reasons, "crm has not finished the events of the incident")
 
 		b.answers(0, nil)
 		reasons, _ = b.after(30 * time.Minute)
