@@ -11,11 +11,13 @@ import (
 const (
 	// MaxBatch is the highest value of Spec.Batch.
 	MaxBatch = 1000
-	// batchBytes bounds a request, unless it has only one event.
+
+	// maxBatchBytes limits the size of a request, unless the request has only one event.
 	batchBytes = 1 << 20
 )
 
-// batchOf returns the request for events: a JSON array, whose id depends only on theirs.
+// newBatchRequest combines events into a request whose body is a JSON array. The request's id
+// is a hash of the event ids, so the same batch has the same id at each attempt.
 func batchOf(events []kind.Event) (request kind.Event) {
 	ids, separator := sha256.New(), byte('[')
 	for _, e := range events {
@@ -23,12 +25,14 @@ func batchOf(events []kind.Event) (request kind.Event) {
 		request.Body = append(append(request.Body, separator), element(e)...)
 		separator = ','
 	}
+
 	request.ID = "batch_" + hex.EncodeToString(ids.Sum(nil)[:16])
 	request.Body = append(request.Body, ']')
 	return request
 }
 
-// element returns an event as an element of a JSON array. Text that is not JSON becomes a string.
+// arrayElement returns an event's body as an element of a JSON array. Text that is not JSON
+// becomes a string.
 func element(e kind.Event) []byte {
 	if e.IsText && !json.Valid(e.Body) {
 		quoted, _ := json.Marshal(string(e.Body)) // a string always encodes

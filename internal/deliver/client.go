@@ -21,30 +21,31 @@ import (
 	"outlog/outbox"
 )
 
-// client applies the rules that hold for every kind to the attempts of a sender: the
-// when and body expressions, the timeout, the masking of secrets, and the limit on what is kept of a response.
+// client wraps a sender with the rules that all kinds of target share: the `when` and `body`
+// expressions, the timeout, the masking of secrets, and the truncation of responses.
 type client struct {
 	spec  Spec
 	link  *link
 	mask  mask.Mask
 	shape shape
-	// batchBodyFailed says that a failure of batch_body for several events has been logged.
+
+	// batchBodyFailureLogged ensures that the warning about `batch_body` is logged only once.
 	batchBodyFailed atomic.Bool
 }
 
-// link is an opened sender. Clients share it across reloads that do not change the kind's
-// own settings.
+// sharedSender is an open sender that counts its attempts in flight. The old and the new client
+// share it after a reload that does not change Spec.To.
 type link struct {
 	kind.Sender
 	sending sync.WaitGroup
 }
 
-// keptBytes is how much is kept of the beginning of an answer, and of its end. An HTTP error
-// usually gives its reason first, and a traceback last.
+// excerptBytes is the number of bytes kept from each end of a long response. An HTTP error
+// usually gives its reason at the start, and a traceback at the end.
 const keptBytes = 1 << 10
 
-// newClient checks a target and opens it. It reuses the sender of previous, which may be
-// nil, if the kind's settings are the same.
+// newClient validates a target and opens it. If previous is not nil and has the same Spec.To,
+// its sender is reused.
 func newClient(spec Spec, env kind.Env, previous *client) (*client, error) {
 	c := &client{spec: spec.withDefaults()}
 	var err error
@@ -54,6 +55,7 @@ func newClient(spec Spec, env kind.Env, previous *client) (*client, error) {
 	if err := spec.To.Check(); err != nil {
 		return nil, err
 	}
+
 	if previous != nil && same(previous.spec.To, spec.To) {
 		c.link = previous.link
 	} else {
@@ -63,6 +65,7 @@ func newClient(spec Spec, env kind.Env, previous *client) (*client, error) {
 		}
 		c.link = &link{Sender: sender}
 	}
+
 	known := spec.Known
 	if s, ok := c.link.Sender.(kind.Confidential); ok {
 		known = slices.Concat(known, s.Secrets())
@@ -71,8 +74,10 @@ func newClient(spec Spec, env kind.Env, previous *client) (*client, error) {
 	return c, nil
 }
 
-// sendAll makes one attempt for the first events of a call. It stops before one that does not fit
-// into the request, takes another route or cannot be sent, unless that is the first.
+// sendBatch sends the leading events in one request, and sets Result.EventCount to the number
+// of events that it has sent or skipped. The batch ends before an event that does not fit, has
+// a different route, or cannot be prepared. If the first event cannot be prepared, its failure
+// is the result.
 func (c *client) sendAll(ctx context.Context, events []dispatch.Event) dispatch.Result {
 	var list []kind.Event
 	var left map[int]bool
@@ -100,6 +105,7 @@ func (c *client) sendAll(ctx context.Context, events []dispatch.Event) dispatch.
 		e.Attempts = events[taken].Attempts
 		list = append(list, e)
 	}
+
 	r := skipped
 	if len(list) > 0 {
 		r = c.attempt(ctx, list).Result
@@ -108,22 +114,27 @@ func (c *client) sendAll(ctx context.Context, events []dispatch.Event) dispatch.
 	return r
 }
 
-// prepare returns what is sent for an event, or else the result of a delivery that sends nothing.
+// prepare encodes and transforms an event. If the event is skipped or cannot be sent, it
+// returns the delivery's result instead.
 func (c *client) prepare(r outbox.Record) (kind.Event, *dispatch.Result) {
 	e, err := NewEvent(r)
 	if err != nil {
-		return e, &dispatch.Result{Verdict: dispatch.Dead, Status: "the event cannot be encoded", Response: err.Error()}
+		return e, &dispatch.Result{
+			Verdict:  dispatch.Dead,
+			Status:   "the event cannot be encoded",
+			Response: err.Error(),
+		}
 	}
 	return c.shape.apply(e)
 }
 
-// Sending is how an attempt has ended, and what it has sent.
+// SendResult is the result of an attempt, with the body that was sent.
 type Sending struct {
 	dispatch.Result
-	Sent []byte // the body of the request
+	Sent []byte // It is nil if no request could be made, and for a pull target.
 }
 
-// send makes one attempt for an event that is in no log.
+// sendUnlogged makes one attempt for an event that is not in the log, such as a test event.
 func (c *client) send(ctx context.Context, e kind.Event) Sending {
 	e, instead := c.shape.apply(e)
 	if instead != nil {
@@ -144,20 +155,27 @@ func (c *client) attempt(ctx context.Context, events []kind.Event) Sending {
 			e.Type = events[0].Type
 		}
 	}
+
+	// Targets that send the same body share one copy of it. Clearing events frees the other copies.
 	e.Body = dispatch.Intern(e.Body)
-	clear(events) // or they would keep their own copies
+	clear(events)
+
 	ctx, cancel := context.WithTimeoutCause(ctx, c.spec.Timeout, kind.ErrTimeout)
 	defer cancel()
+
+	// A worker's lease may last for hours, so a pull target must not keep the body in memory.
 	var sent []byte
-	if c.link.puller() == nil { // a lease may last for hours, and must not hold its event
+	if c.link.puller() == nil {
 		sent = e.Body
 	}
+
 	began := time.Now()
 	r := c.link.Send(ctx, e)
 	r.Duration = time.Since(began)
+
 	unanswered := r.Verdict == dispatch.Failed && r.Code == 0
 	if unanswered && errors.Is(context.Cause(ctx), kind.ErrTimeout) {
-		r.TooLarge = true
+		r.TooLarge = true // A smaller batch may finish in time.
 	}
 	if r.Verdict == dispatch.Dead && r.Code == 0 {
 		sent = nil
@@ -165,7 +183,8 @@ func (c *client) attempt(ctx context.Context, events []kind.Event) Sending {
 	return Sending{c.clean(r), sent}
 }
 
-// clean masks a result and then cuts it. In the other order, the cut could split a secret.
+// sanitize masks the secrets in a result, and then truncates its texts. Truncating first could
+// split a secret, which would then not be recognized.
 func (c *client) clean(r dispatch.Result) dispatch.Result {
 	r.Status, r.Response = c.mask.Apply(r.Status), excerpt(c.mask.Apply(r.Response))
 	r.Group, r.Request = excerpt(c.mask.Apply(r.Group)), strings.Replace(excerpt(c.mask.Apply(r.Request)), "\n[…]\n", "[…]", 1)
@@ -180,7 +199,7 @@ func excerpt(text string) string {
 	return strings.ToValidUTF8(text, "\uFFFD")
 }
 
-// puller returns the sender as a Puller, or nil if it is none.
+// puller returns the sender as a Puller, or nil if the target is not a pull target.
 func (l *link) puller() kind.Puller {
 	p, _ := l.Sender.(kind.Puller)
 	return p
@@ -192,14 +211,14 @@ func (l *link) sharesRoute(a, b string) bool {
 	return !ok || a == b || r.RouteOf(a) == r.RouteOf(b)
 }
 
-// dropCredentials makes the sender forget those that it has cached.
+// dropCredentials makes the sender discard its cached credentials, if it has any.
 func (l *link) dropCredentials() {
 	if c, ok := l.Sender.(kind.Caching); ok {
 		c.DropCredentials()
 	}
 }
 
-// release answers the waiting workers, if the target has any.
+// releaseWorkers ends the long polls of a pull target. It does nothing for other kinds.
 func (l *link) release() {
 	if p := l.puller(); p != nil {
 		p.Release()
@@ -217,11 +236,13 @@ func SendOnce(ctx context.Context, spec Spec, dir string, e kind.Event) (Sending
 	if spec.Describe().Pulled {
 		return Sending{}, errPulled(spec.Name)
 	}
+
 	c, err := newClient(spec, kind.Env{Name: spec.Name, Dir: dir}, nil)
 	if err != nil {
 		return Sending{}, err
 	}
 	defer c.link.close()
+
 	return c.send(ctx, e), nil
 }
 
@@ -232,24 +253,35 @@ func errPulled(name string) error {
 // TrialType is the type of a test event, unless the user chooses another.
 const TrialType = "OutlogTest"
 
-// Trial returns a test event, which is in no log. With a nil payload it has {"test":true}, and
-// is sent whatever the target's when says.
+// NewTestEvent returns a test event, which is not stored in the log. If payload is nil, the
+// event has the payload {"test":true} and bypasses the target's `when` expression.
 func Trial(eventType string, payload []byte) (kind.Event, error) {
 	return TrialOf("", eventType, payload)
 }
 
-// TrialOf is Trial for a tenant, or for none with "".
+// NewTenantTestEvent is like NewTestEvent, but the event belongs to a tenant unless tenant is "".
 func TrialOf(tenant, eventType string, payload []byte) (kind.Event, error) {
 	unconditional := payload == nil
 	if unconditional {
 		payload = []byte(`{"test":true}`)
 	}
+
 	id, now := ulid.Make(), time.Now().UTC().Truncate(time.Microsecond)
 	row := intake.OfTenant(outbox.Event{AggregateID: "test",
 		Headers: map[string]string{outbox.OccurredAt: now.Format(time.RFC3339Nano), outbox.SourceEventID: hex.EncodeToString(id[:]), outbox.SourceRow: "0"}}, tenant)
 	headers, _ := json.Marshal(row.Headers) // strings always encode
-	e, err := NewEvent(outbox.Record{EventID: id.String(), AggregateType: "outlog", AggregateID: row.AggregateID, AggregateVersion: 1, Type: eventType, SchemaVersion: 1,
-		ContentType: "application/json", CreatedAt: now, RawHeaders: string(headers), Payload: payload})
+	e, err := NewEvent(outbox.Record{
+		EventID:          id.String(),
+		AggregateType:    "outlog",
+		AggregateID:      row.AggregateID,
+		AggregateVersion: 1,
+		Type:             eventType,
+		SchemaVersion:    1,
+		ContentType:      "application/json",
+		CreatedAt:        now,
+		RawHeaders:       string(headers),
+		Payload:          payload,
+	})
 	e.Test, e.Unconditional = true, unconditional
 	return e, err
 }

@@ -6,8 +6,8 @@ import (
 	"outlog/outbox"
 )
 
-// NewEvent makes the document of an event: the one that `outlog events --json` shows. It fails for
-// an event whose headers another program has damaged.
+// NewEvent encodes a record as the JSON document that `outlog events --json` shows. It returns
+// an error if another program has damaged the record's headers.
 func NewEvent(r outbox.Record) (kind.Event, error) {
 	if _, err := r.NotBefore(); err != nil {
 		return kind.Event{}, err
@@ -16,5 +16,12 @@ func NewEvent(r outbox.Record) (kind.Event, error) {
 	if err != nil {
 		return kind.Event{}, err
 	}
-	return kind.Event{ID: r.EventID, Type: r.Type, AggregateType: r.AggregateType, AggregateID: r.AggregateID, Body: body}, nil
+
+	return kind.Event{
+		ID:            r.EventID,
+		Type:          r.Type,
+		AggregateType: r.AggregateType,
+		AggregateID:   r.AggregateID,
+		Body:          body,
+	}, nil
 }

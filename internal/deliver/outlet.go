@@ -20,32 +20,40 @@ import (
 	"outlog/store"
 )
 
-// outlet is one named target as its dispatcher sees it: its settings, and its sender. A reload swaps
-// both in place, and the calls in flight finish with the client that they began with.
+// targetRunner connects one target to its dispatcher, by implementing dispatch.Target and
+// dispatch.Sender. A reload replaces its settings and its client. Attempts in flight finish
+// with the client that they started with.
 type outlet struct {
 	set *Set
 	env kind.Env
 	log *slog.Logger
 
 	settings atomic.Pointer[dispatch.Settings]
-	changed  chan struct{} // capacity 1
-	stale    atomic.Bool   // an operator has resumed the target since its last call
-	skipped  atomic.Int64  // events that when has skipped
+	changed  chan struct{} // It holds at most one pending signal.
+	stale    atomic.Bool   // An operator has resumed the target since its last attempt.
+	skipped  atomic.Int64  // It counts the events that `when` has skipped.
 
-	refreshing sync.Mutex // keeps calls from starting with stale credentials
+	// refreshMu blocks new attempts while stale credentials are being replaced.
+	refreshing sync.Mutex
 
-	consuming bool // the node has its consumer; guarded by set.changing
+	// hasConsumer is true while the node runs a consumer for this target. set.changeMu guards it.
+	consuming bool
 
 	mu       sync.Mutex
 	client   *client
-	removed  bool // the target is no longer configured, and starts no call
+	removed  bool // The target is no longer configured, and starts no attempts.
 	calls    int
-	idle     *sync.Cond // of mu: calls has fallen to 0
+	idle     *sync.Cond // It is signalled when inFlight reaches 0, or the target is reconfigured.
 	rereadAt time.Time
 }
 
 func newOutlet(s *Set, env kind.Env) *outlet {
-	o := &outlet{set: s, env: env, log: s.log.With("target", env.Name), changed: make(chan struct{}, 1)}
+	o := &outlet{
+		set:     s,
+		env:     env,
+		log:     s.log.With("target", env.Name),
+		changed: make(chan struct{}, 1),
+	}
 	o.idle = sync.NewCond(&o.mu)
 	return o
 }
@@ -64,14 +72,28 @@ func (o *outlet) setSettings(s dispatch.Settings) {
 	}
 }
 
-// options returns the options of a consumer that begins with c, and follows the settings of t.
+// consumerOptions returns the options for the target's consumer. They come from c, but the
+// consumer follows later changes of target's settings.
 func (o *outlet) options(c *client, t dispatch.Target) consumer.Options {
 	s := c.spec
-	options := consumer.Options{Name: s.Name, Start: s.Start, Routes: []consumer.Route{consumer.Dispatched(t)}, DueBy: o.set.DueBy,
-		MaxAttempts: s.MaxAttempts, BackoffMin: s.BackoffMin, BackoffMax: s.BackoffMax, Concurrency: s.Concurrency, Rate: s.Rate.PerSecond,
-		NewTypes: consumer.FromNow, OutOfProcess: true,
-		HandlerTimeout: kind.LongestAttempt,                                          // each attempt has its own timeout
-		Clear:          func(context.Context, *store.Tx, int64) error { return nil }} // a replay sends again and undoes nothing
+	options := consumer.Options{
+		Name:         s.Name,
+		Start:        s.Start,
+		Routes:       []consumer.Route{consumer.Dispatched(t)},
+		DueBy:        o.set.DueBy,
+		MaxAttempts:  s.MaxAttempts,
+		BackoffMin:   s.BackoffMin,
+		BackoffMax:   s.BackoffMax,
+		Concurrency:  s.Concurrency,
+		Rate:         s.Rate.PerSecond,
+		NewTypes:     consumer.FromNow,
+		OutOfProcess: true,
+
+		// The client applies the target's own timeout to each attempt.
+		HandlerTimeout: kind.LongestAttempt,
+		// A replay sends the events again, and has nothing to undo first.
+		Clear: func(context.Context, *store.Tx, int64) error { return nil },
+	}
 	if s.SkipDead {
 		options.OnDead = consumer.Skip
 	}
@@ -87,6 +109,7 @@ func (o *outlet) Send(ctx context.Context, events []dispatch.Event) (r dispatch.
 		}
 	}
 	o.refreshing.Unlock()
+
 	c := o.enter()
 	if c == nil {
 		return dispatch.Result{Verdict: dispatch.Unsent}
@@ -94,9 +117,14 @@ func (o *outlet) Send(ctx context.Context, events []dispatch.Event) (r dispatch.
 	defer o.leave(c)
 	defer func() {
 		if p := recover(); p != nil {
-			r = c.clean(dispatch.Result{Status: "the sender panicked", Response: fmt.Sprint(p), Stack: string(debug.Stack())})
+			r = c.clean(dispatch.Result{
+				Status:   "the sender panicked",
+				Response: fmt.Sprint(p),
+				Stack:    string(debug.Stack()),
+			})
 		}
 	}()
+
 	r = c.sendAll(ctx, events)
 	if r.Unauthorized && o.reread(c) {
 		r.Verdict = dispatch.Requeued // the new credentials get their own attempt
@@ -114,6 +142,7 @@ func (o *outlet) Send(ctx context.Context, events []dispatch.Event) (r dispatch.
 		}
 		o.log.Debug("delivery", "event", e.EventID, "type", e.Type, "attempt", e.Attempts+1, "result", verdict.String(), "status", r.Status, "took", r.Duration.Round(time.Microsecond))
 	}
+
 	if r.Verdict == dispatch.Gone {
 		if err := o.pause(ctx, health.GoneReason); err != nil {
 			r.Status += "; the target could not be paused: " + err.Error()
@@ -122,16 +151,18 @@ func (o *outlet) Send(ctx context.Context, events []dispatch.Event) (r dispatch.
 	return r
 }
 
-// resumed is dispatch.Settings.Resumed.
+// markCredentialsStale is called by the dispatcher when an operator resumes the target.
 func (o *outlet) resumed() { o.stale.Store(true) }
 
-// enter returns the client for a call, or nil if the target was removed. The caller must call leave.
+// acquireClient registers an attempt and returns the client for it, or nil if the target was
+// removed. The caller must pass the client to releaseClient.
 func (o *outlet) enter() *client {
 	o.mu.Lock()
 	defer o.mu.Unlock()
 	if o.removed {
 		return nil
 	}
+
 	o.calls++
 	o.client.link.sending.Add(1)
 	return o.client
@@ -141,13 +172,15 @@ func (o *outlet) leave(c *client) {
 	c.link.sending.Done()
 	o.mu.Lock()
 	defer o.mu.Unlock()
+
 	o.calls--
 	if o.calls == 0 {
 		o.idle.Broadcast()
 	}
 }
 
-// awaitCalls returns when no call is in flight, or the target is configured again.
+// waitUntilDrained blocks until a removed target has no attempt in flight, or is configured
+// again.
 func (o *outlet) awaitCalls() {
 	o.mu.Lock()
 	defer o.mu.Unlock()
@@ -156,22 +189,26 @@ func (o *outlet) awaitCalls() {
 	}
 }
 
-// reread reads the target's secrets again after the receiver has refused those of c, at most
-// once a second. It reports whether the target now has other credentials.
+// rereadSecrets reads the target's secrets again, at most once a second. It reports whether the
+// target's credentials now differ from those that c uses.
 func (o *outlet) reread(c *client) bool {
 	o.mu.Lock()
 	defer o.mu.Unlock()
+
 	if o.client.link != c.link {
-		return true
+		return true // A reload or another attempt has already replaced the sender.
 	}
 	spec := o.client.spec
 	if spec.Reread == nil || o.removed || time.Since(o.rereadAt) < time.Second {
 		return false
 	}
-	if !o.set.changing.TryLock() { // a reload is reading the secrets, and may be about to reuse this sender
+
+	// If the lock is taken, a reload is reading the secrets, and may be about to reuse this sender.
+	if !o.set.changing.TryLock() {
 		return false
 	}
 	defer o.set.changing.Unlock()
+
 	o.rereadAt = time.Now()
 	fresh, err := spec.Reread()
 	if err == nil && same(fresh.To, spec.To) {
@@ -210,8 +247,8 @@ func (o *outlet) current() *client {
 	return o.client
 }
 
-// apply switches to a new client, and starts the target's consumer if it has none. The caller must
-// hold set.changing.
+// apply switches to a new client, and starts the target's consumer if it is not running. The
+// caller must hold set.changeMu.
 func (o *outlet) apply(c *client) error {
 	o.mu.Lock()
 	old := o.client
@@ -239,6 +276,7 @@ func (o *outlet) apply(c *client) error {
 		}
 		o.setSettings(s)
 	}
+
 	if o.consuming {
 		return nil
 	}
@@ -247,11 +285,12 @@ func (o *outlet) apply(c *client) error {
 	return err
 }
 
-// stopConsumer stops the consumer of a removed target. The caller must hold set.changing.
+// stopConsumer stops the consumer of a removed target. The caller must hold set.changeMu.
 func (o *outlet) stopConsumer() error {
 	if o.current() != nil || !o.consuming { // a later Apply has brought the target back
 		return nil
 	}
+
 	o.consuming = false
 	if err := o.set.node.StopConsumer(context.Background(), o.env.Name); err != nil {
 		return fmt.Errorf("stop target %s: %w", o.env.Name, err)
@@ -259,7 +298,7 @@ func (o *outlet) stopConsumer() error {
 	return nil
 }
 
-// remove starts no more calls, and reports whether some are in flight.
+// markRemoved prevents new attempts, and reports whether any attempts are still in flight.
 func (o *outlet) remove() (busy bool) {
 	o.mu.Lock()
 	defer o.mu.Unlock()
@@ -274,7 +313,8 @@ func (o *outlet) remove() (busy bool) {
 
 func same[T any](a, b T) bool { return reflect.DeepEqual(a, b) }
 
-// pause pauses the target. No call begins after it has returned.
+// pause pauses the target, and waits until the dispatcher has noticed, so that no attempt
+// starts after pause has returned.
 func (o *outlet) pause(ctx context.Context, reason string) error {
 	var changed bool
 	err := o.set.node.Store().Update(ctx, func(tx *store.Tx) (err error) {
@@ -284,6 +324,7 @@ func (o *outlet) pause(ctx context.Context, reason string) error {
 	if err != nil {
 		return err
 	}
+
 	if changed {
 		retry.Sleep(ctx, parked.PauseLatency)
 	}

@@ -10,13 +10,17 @@ import (
 	"outlog/internal/engine/dispatch"
 )
 
-// shape holds what a target reads from each event's document. Any expression may be nil.
+// transform filters and rewrites events with a target's jq expressions, and extracts the values
+// of its placeholders. Any of the expressions may be nil.
 type shape struct {
 	when, body, batchBody *jq.Expression
-	fields                typepattern.Table[[]string] // the placeholders in the payload
+
+	// fields lists, by event type, the placeholders whose values come from the document.
+	fields typepattern.Table[[]string]
 }
 
-// Check returns one *kind.SettingError for each wrong setting of a target, joined. It makes no connection.
+// Check validates a target without connecting to it. It returns one *kind.SettingError for each
+// invalid setting, joined.
 func (s Spec) Check() error {
 	if err := s.To.Check(); err != nil {
 		return err
@@ -28,6 +32,7 @@ func (s Spec) Check() error {
 	return err
 }
 
+// newTransform compiles a target's expressions, and rejects settings that contradict each other.
 func newShape(spec Spec) (s shape, err error) {
 	if s.when, err = jq.Compile(spec.When); err != nil {
 		return s, kind.Wrong("when", "%v", err)
@@ -38,6 +43,7 @@ func newShape(spec Spec) (s shape, err error) {
 	if s.batchBody, err = jq.Compile(spec.BatchBody); err != nil {
 		return s, kind.Wrong("batch_body", "%v", err)
 	}
+
 	var varying string
 	if to, ok := spec.To.(kind.Templated); ok {
 		var byType map[string][]string
@@ -47,6 +53,7 @@ func newShape(spec Spec) (s shape, err error) {
 		}
 		s.fields = typepattern.NewTable(byType)
 	}
+
 	switch {
 	case s.body != nil && spec.To.Describe(spec.Name).Pulled:
 		return s, kind.Wrong("body", "workers always get the document; remove this key")
@@ -60,20 +67,31 @@ func newShape(spec Spec) (s shape, err error) {
 
 var skipped = dispatch.Result{Verdict: dispatch.Skipped, Status: "skipped, because when does not accept it"}
 
-// failed returns the result for an expression that has failed. Its error may quote the payload, so it goes
-// into Answer, which is never logged.
+// expressionFailure returns the result for a failed expression. The error may quote the
+// payload, so it goes into Response, which is never logged.
 func failed(key string, err error) *dispatch.Result {
-	return &dispatch.Result{Verdict: dispatch.Dead, Status: "the " + key + " expression failed", Response: err.Error(), Expression: key}
+	return &dispatch.Result{
+		Verdict:    dispatch.Dead,
+		Status:     "the " + key + " expression failed",
+		Response:   err.Error(),
+		Expression: key,
+	}
 }
 
-// apply returns the event to send, or else the result of a delivery that sends nothing.
+// apply returns the transformed event. If the event is skipped or cannot be transformed, it
+// returns the delivery's result as notSent instead.
 func (s shape) apply(e kind.Event) (_ kind.Event, instead *dispatch.Result) {
 	fields, _ := s.fields.Lookup(e.Type)
 	if s.when == nil && s.body == nil && len(fields) == 0 {
 		return e, nil
 	}
+
 	if err := jq.Decoded(e.Body, func(document any) { instead = s.evaluate(&e, document, fields) }); err != nil {
-		instead = &dispatch.Result{Verdict: dispatch.Dead, Status: "the event cannot be decoded", Response: err.Error()}
+		instead = &dispatch.Result{
+			Verdict:  dispatch.Dead,
+			Status:   "the event cannot be decoded",
+			Response: err.Error(),
+		}
 	}
 	if instead != nil {
 		return kind.Event{}, instead
@@ -81,6 +99,8 @@ func (s shape) apply(e kind.Event) (_ kind.Event, instead *dispatch.Result) {
 	return e, nil
 }
 
+// evaluate runs `when` on the decoded document, and then sets the event's placeholder values
+// and body. It returns nil if the event should be sent, and otherwise the delivery's result.
 func (s shape) evaluate(e *kind.Event, document any, fields []string) (instead *dispatch.Result) {
 	if s.when != nil && !e.Unconditional {
 		if accepted, err := s.when.Accepts(document); err != nil {
@@ -89,12 +109,14 @@ func (s shape) evaluate(e *kind.Event, document any, fields []string) (instead *
 			return new(skipped)
 		}
 	}
+
 	var err error
 	if len(fields) > 0 {
 		if e.Fields, err = placeholder.Read(document, fields); err != nil {
 			return new(kind.Unfilled(err))
 		}
 	}
+
 	if s.body != nil {
 		if e.Body, e.IsText, err = s.body.Body(document); err != nil {
 			return failed("body", err)
@@ -103,12 +125,14 @@ func (s shape) evaluate(e *kind.Event, document any, fields []string) (instead *
 	return nil
 }
 
-// wrap returns the request for a batch, or else the result of an attempt that sends nothing.
+// applyToBatch combines events into one request, and runs `batch_body` on it. If the expression
+// fails, it returns the attempt's result as notSent instead.
 func (s shape) wrap(events []kind.Event) (request kind.Event, instead *dispatch.Result) {
 	request = batchOf(events)
 	if s.batchBody == nil {
 		return request, nil
 	}
+
 	var err error
 	if invalid := jq.Decoded(request.Body, func(array any) { request.Body, request.IsText, err = s.batchBody.Body(array) }); invalid != nil {
 		err = invalid
@@ -119,8 +143,9 @@ func (s shape) wrap(events []kind.Event) (request kind.Event, instead *dispatch.
 	return request, nil
 }
 
-// TryBatchBody returns what the target's batch_body yields for a batch that has an event so many times, or that
-// it fails. body is nil if the target would not send the event.
+// TryBatchBody runs the target's `batch_body` on a batch of count copies of an event. It
+// returns the resulting body, and whether the expression failed. The body is nil if the target
+// would not send the event.
 func (s Spec) TryBatchBody(e kind.Event, times int) (body []byte, fails bool) {
 	shape, err := newShape(s)
 	if err != nil {
@@ -130,6 +155,7 @@ func (s Spec) TryBatchBody(e kind.Event, times int) (body []byte, fails bool) {
 	if instead != nil {
 		return nil, false
 	}
+
 	e, instead = shape.wrap(slices.Repeat([]kind.Event{e}, times))
 	return e.Body, instead != nil
 }

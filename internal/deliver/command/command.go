@@ -22,9 +22,12 @@ import (
 
 // Command runs a program for each event, without a shell. The document is its standard input.
 type Command struct {
-	Args []string // the program and its arguments
-	Dir  string   // the working directory, where a relative program is found too
-	Env  []string // variables in addition to those of outlog, as NAME=value
+	// Args has the program and its arguments.
+	Args []string
+	// Dir is the working directory. A relative program path is resolved against it.
+	Dir string
+	// Env has variables of the form NAME=value, which are added to outlog's own environment.
+	Env []string
 }
 
 // exitLater is the exit status that reports an outage: EX_TEMPFAIL of sysexits.h.
@@ -99,7 +102,7 @@ func (c *Command) program() (string, error) {
 	return "", kind.Wrong("command", "%s: %v", name, err)
 }
 
-// program is the sender of a Command.
+// sender runs the program of a Command.
 type program struct {
 	path, dir string
 	args, env []string
@@ -117,6 +120,7 @@ func (p *program) Send(ctx context.Context, e kind.Event) dispatch.Result {
 	if parent := observe.Traceparent(ctx); parent != "" {
 		cmd.Env = append(cmd.Env, "TRACEPARENT="+parent)
 	}
+
 	if !e.IsText {
 		e.Body = slices.Concat(e.Body, []byte("\n"))
 	}
@@ -124,6 +128,7 @@ func (p *program) Send(ctx context.Context, e kind.Event) dispatch.Result {
 	cmd.Stdout = &output
 	cmd.Stderr = &output
 	cmd.WaitDelay = outputTime
+
 	stopped, err := runProcess(ctx, cmd)
 	r := dispatch.Result{Response: output.String()}
 	switch state := cmd.ProcessState; {
@@ -143,13 +148,15 @@ func (p *program) Send(ctx context.Context, e kind.Event) dispatch.Result {
 	return r
 }
 
-// headAndTail keeps the first and the last bytes that are written to it, ReadBytes in all.
+// headTailBuffer keeps the first and the last bytes that are written to it, up to a total of
+// kind.MaxResponseBytes.
 type headAndTail struct{ first, last []byte }
 
 func (b *headAndTail) Write(p []byte) (int, error) {
 	const half = kind.ReadBytes / 2
 	n := min(len(p), half-len(b.first))
 	b.first = append(b.first, p[:n]...)
+
 	b.last = append(b.last, p[n:]...)
 	if extra := len(b.last) - half; extra > 0 {
 		b.last = b.last[extra:]

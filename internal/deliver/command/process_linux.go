@@ -18,15 +18,17 @@ func processAttributes() *syscall.SysProcAttr {
 	return &syscall.SysProcAttr{Setpgid: true, Pdeathsig: syscall.SIGKILL}
 }
 
-// ReapOrphans collects the ended children of commands until ctx ends, if outlog is process 1.
+// ReapOrphans reaps the orphaned children of commands until ctx ends, if outlog is process 1.
 // In a container without an init process they would otherwise stay zombies.
 func ReapOrphans(ctx context.Context) {
 	if os.Getpid() != 1 {
 		return
 	}
+
 	ended := make(chan os.Signal, 1)
 	signal.Notify(ended, syscall.SIGCHLD)
 	defer signal.Stop(ended)
+
 	for retry.Sleep(ctx, 100*time.Millisecond) {
 		select {
 		case <-ended:
@@ -36,12 +38,13 @@ func ReapOrphans(ctx context.Context) {
 	}
 }
 
-// reap collects every ended child that no other code waits for. Children in outlog's own
-// process group were not started by a command, so they are left to the code that started them.
+// reap reaps every exited child that no other code waits for. Children in outlog's own process
+// group were not started by a command, so they are left to the code that started them.
 func reap() {
 	entries, _ := os.ReadDir("/proc") // without /proc there is nothing to find
 	starting.Lock()
 	defer starting.Unlock()
+
 	for _, entry := range entries {
 		pid, err := strconv.Atoi(entry.Name())
 		if _, waited := awaited.Load(pid); err != nil || waited {

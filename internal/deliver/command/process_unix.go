@@ -11,17 +11,19 @@ import (
 	"time"
 )
 
-// The reaper must not collect a process that runProcess waits for.
+// These variables keep ReapOrphans from reaping a process that runProcess waits for.
 var (
-	starting sync.RWMutex // read-locked from the start of a process until it is in awaited
-	awaited  sync.Map     // process ids
+	starting sync.RWMutex // It is read-locked from a process's start until it is in awaitedPIDs.
+	awaited  sync.Map
 )
 
 // runProcess runs a program in a process group of its own, and reports whether it had to stop
 // that group because ctx ended.
 func runProcess(ctx context.Context, cmd *exec.Cmd) (stopped bool, err error) {
-	runtime.LockOSThread() // Linux ties the program to the thread that started it
+	// Linux sends the parent-death signal when the thread that started the program exits.
+	runtime.LockOSThread()
 	defer runtime.UnlockOSThread()
+
 	cmd.SysProcAttr = processAttributes()
 	starting.RLock()
 	if err = cmd.Start(); err == nil {
@@ -32,6 +34,7 @@ func runProcess(ctx context.Context, cmd *exec.Cmd) (stopped bool, err error) {
 	if err != nil {
 		return false, err
 	}
+
 	gone := make(chan struct{})
 	keep := context.AfterFunc(ctx, func() {
 		defer close(gone)
@@ -45,9 +48,11 @@ func runProcess(ctx context.Context, cmd *exec.Cmd) (stopped bool, err error) {
 	return true, err
 }
 
-// stopGroup sends SIGTERM to a process group, and SIGKILL to what is left of it after stopTime.
+// stopGroup sends SIGTERM to a process group, and SIGKILL if any of its processes is still
+// running after killGracePeriod.
 func stopGroup(id int) {
 	_ = syscall.Kill(-id, syscall.SIGTERM) // it fails only if the group is gone
+
 	for deadline := time.Now().Add(stopTime); syscall.Kill(-id, 0) == nil; time.Sleep(10 * time.Millisecond) {
 		if time.Now().After(deadline) {
 			_ = syscall.Kill(-id, syscall.SIGKILL)

@@ -12,12 +12,14 @@ import (
 // runProcess runs a program in a job object of its own, which its children join too. It reports
 // whether it had to end that job because ctx ended.
 func runProcess(ctx context.Context, cmd *exec.Cmd) (stopped bool, err error) {
-	// Its own process group keeps Ctrl-C from the program, so that it can finish during a graceful stop.
+	// A separate process group shields the program from Ctrl-C, so that it can finish during a
+	// graceful stop.
 	job, err := platform.StartJob(cmd, windows.CREATE_NEW_PROCESS_GROUP)
 	if err != nil {
 		return false, err
 	}
 	defer job.Close()
+
 	ended := make(chan struct{})
 	keep := context.AfterFunc(ctx, func() {
 		defer close(ended)

@@ -10,8 +10,7 @@ import (
 	"outlog/outbox"
 )
 
-// Event is an event of the log as documents show it. A payload that is JSON is
-// shown as it is, any other as base64.
+// Event is the JSON representation of an event in the log.
 type Event struct {
 	Position         int64             `json:"position"`
 	EventID          string            `json:"event_id"`
@@ -26,8 +25,9 @@ type Event struct {
 	Body
 }
 
-// Body is a payload: JSON as it is, or anything else as base64. A payload of another content type
-// that happens to be valid JSON is in both fields, because only base64 keeps its exact bytes.
+// Body holds a JSON payload unchanged, and any other payload as base64. If a payload of another
+// content type happens to be valid JSON, both fields are set, because only base64 keeps its
+// exact bytes.
 type Body struct {
 	Payload       json.RawMessage `json:"payload,omitempty"`
 	PayloadBase64 []byte          `json:"payload_base64,omitempty"`
@@ -35,20 +35,28 @@ type Body struct {
 
 // NewBody returns a payload as JSON if it is valid JSON, and otherwise as base64.
 func NewBody(payload []byte) Body {
-	if utf8.Valid(payload) && json.Valid(payload) { // json.Valid takes any bytes in a string
+	// json.Valid alone would accept invalid UTF-8 inside a string.
+	if utf8.Valid(payload) && json.Valid(payload) {
 		return Body{Payload: payload}
 	}
 	return Body{PayloadBase64: payload}
 }
 
-// NewEvent returns the document of a record, with its payload or without.
+// NewEvent returns the document of a record.
 func NewEvent(r *outbox.Record, payload bool) Event {
 	e := Event{
-		Position: r.Position, EventID: r.EventID,
-		AggregateType: r.AggregateType, AggregateID: r.AggregateID, AggregateVersion: r.AggregateVersion,
-		Type: r.Type, SchemaVersion: r.SchemaVersion, ContentType: r.ContentType, CreatedAt: r.CreatedAt,
+		Position:         r.Position,
+		EventID:          r.EventID,
+		AggregateType:    r.AggregateType,
+		AggregateID:      r.AggregateID,
+		AggregateVersion: r.AggregateVersion,
+		Type:             r.Type,
+		SchemaVersion:    r.SchemaVersion,
+		ContentType:      r.ContentType,
+		CreatedAt:        r.CreatedAt,
 	}
 	e.Headers, _ = r.Headers() // damaged headers must not hide the event
+
 	if payload {
 		e.Body = NewBody(r.Payload)
 		if r.ContentType != "" && !mediatype.IsJSON(r.ContentType) {

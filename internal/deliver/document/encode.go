@@ -11,25 +11,28 @@ import (
 	"outlog/outbox"
 )
 
-// Encode returns the JSON of NewEvent with the payload. An ordinary event needs no reflection and no decoding
-// of its headers, which would be a twentieth of a delivery's work.
+// Encode returns a record's document, including its payload, as JSON. Most events take a fast
+// path without reflection or decoding of headers, which saves about 5 % of a delivery's work.
 func Encode(r *outbox.Record) ([]byte, error) {
 	if b := encodeOrdinary(r); b != nil {
 		return b, nil
 	}
+
 	if _, err := r.Headers(); err != nil {
 		return nil, err
 	}
 	return json.Marshal(NewEvent(r, true))
 }
 
-// encodeOrdinary returns nil for an event in which package json might escape, sort or leave out anything.
+// encodeFast builds the document by concatenation. It returns nil if the result might differ
+// from that of json.Marshal, which escapes characters, sorts keys and omits empty fields.
 func encodeOrdinary(r *outbox.Record) []byte {
 	plainNames := isPlain(r.EventID) && isPlain(r.AggregateType) && isPlain(r.AggregateID) && isPlain(r.Type)
 	plainPayload := utf8.Valid(r.Payload) && !bytes.ContainsAny(r.Payload, "<>&") && !bytes.Contains(r.Payload, []byte("\xe2\x80")) // U+2028 and U+2029 begin so
 	if r.ContentType != "application/json" || !plainNames || !plainPayload || !arePlainHeaders(r.RawHeaders) {
 		return nil
 	}
+
 	b := make([]byte, 0, 320+len(r.AggregateID)+len(r.RawHeaders)+len(r.Payload))
 	b = strconv.AppendInt(append(b, `{"position":`...), r.Position, 10)
 	b = append(append(b, `,"event_id":"`...), r.EventID...)
@@ -40,6 +43,7 @@ func encodeOrdinary(r *outbox.Record) []byte {
 	b = strconv.AppendInt(append(b, `","schema_version":`...), int64(r.SchemaVersion), 10)
 	b = append(append(b, `,"content_type":"application/json","headers":`...), r.RawHeaders...)
 	b = r.CreatedAt.AppendFormat(append(b, `,"created_at":"`...), time.RFC3339Nano)
+
 	out := bytes.NewBuffer(append(b, `","payload":`...))
 	if json.Compact(out, r.Payload) != nil {
 		return nil
@@ -47,17 +51,19 @@ func encodeOrdinary(r *outbox.Record) []byte {
 	return append(out.Bytes(), '}')
 }
 
-// isPlain reports whether a text stands in JSON as it is.
+// isPlain reports whether text is printable ASCII that json.Marshal would not escape.
 func isPlain(text string) bool {
 	return !strings.ContainsFunc(text, func(c rune) bool {
 		return c < ' ' || c > '~' || c == '"' || c == '\\' || c == '<' || c == '>' || c == '&'
 	})
 }
 
-// arePlainHeaders reports whether a text is a compact object of plain strings, with rising keys.
+// arePlainHeaders reports whether text is a compact JSON object with sorted keys, whose keys
+// and values are strings that need no escaping.
 func arePlainHeaders(text string) bool {
 	text, opens := strings.CutPrefix(text, `{"`)
 	text, closes := strings.CutSuffix(text, `"}`)
+
 	before := ""
 	for pair := range strings.SplitSeq(text, `","`) {
 		key, value, isPair := strings.Cut(pair, `":"`)

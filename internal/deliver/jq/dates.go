@@ -7,8 +7,9 @@ import (
 	"github.com/itchyny/gojq"
 )
 
-// dates replaces the functions that parse a time, because outlog writes a fraction of a second unless that
-// is zero. A text that the built-in function accepts keeps its result.
+// lenientDatesSource redefines jq's time parsers to accept a time with or without fractional
+// seconds, because outlog writes the fraction only if it is not zero. Input that the built-in
+// function accepts has the same result as before.
 const dates = `
 def _whole: sub("(?<s>:\\d\\d)\\.\\d+"; .s);
 def _fraction: sub("(?<s>:\\d\\d)Z$"; .s + ".0Z");
@@ -21,12 +22,14 @@ def fromdate: fromdateiso8601;
 
 var dateDefs = definitions(dates)
 
+// withLenientDates adds the definitions of lenientDatesSource to query.
 func withDates(query *gojq.Query) *gojq.Query {
 	query.FuncDefs = slices.Concat(dateDefs(), query.FuncDefs)
 	return query
 }
 
-// definitions returns a function that parses the functions of a constant text, once.
+// lazyDefinitions returns a function that parses the jq definitions in source at its first
+// call. source is a constant, so a syntax error is a bug and panics.
 func definitions(text string) func() []*gojq.FuncDef {
 	return sync.OnceValue(func() []*gojq.FuncDef {
 		query, err := gojq.Parse(text)

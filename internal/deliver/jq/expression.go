@@ -14,15 +14,15 @@ import (
 	"golang.org/x/sync/semaphore"
 )
 
-// Expression is a compiled jq expression. It has no access to
-// the environment, files or other inputs, because no option of the compiler gives it any.
+// Expression is a compiled jq expression. It has no access to the environment, files or other
+// inputs, because it is compiled without the gojq options that would provide them.
 type Expression struct {
 	code      *gojq.Code
 	timeLimit time.Duration
 }
 
-// Limits of one evaluation. The limit on steps is the one that ends a loop, because it does
-// not depend on how busy the machine is. The time limit covers steps that are slow by themselves.
+// Limits of one evaluation. Endless loops are stopped by the step limit, which does not depend
+// on how busy the machine is. The time limit is for individual steps that are slow.
 const (
 	maxSteps          = 10_000_000
 	maxExpressionTime = 10 * time.Second
@@ -34,11 +34,12 @@ var (
 	errTooLarge = errors.New("the result is larger than 8 MiB")
 )
 
-// Compile returns nil for an empty text.
+// Compile compiles a jq expression. It returns nil if text is empty.
 func Compile(text string) (*Expression, error) {
 	if text == "" {
 		return nil, nil
 	}
+
 	query, err := parse(text)
 	if syntax, ok := errors.AsType[*gojq.ParseError](err); ok {
 		err = fmt.Errorf("%w at byte %d", err, max(syntax.Offset-len(syntax.Token), 0)+1)
@@ -53,7 +54,7 @@ func Compile(text string) (*Expression, error) {
 	return &Expression{code, maxExpressionTime}, nil
 }
 
-// budget is a context that ends after maxSteps, or when too much memory is used. gojq calls Done once before each step.
+// limitContext is a context that ends after maxSteps, or when an evaluation uses too much memory.
 type budget struct {
 	context.Context
 	cancel context.CancelCauseFunc
@@ -61,6 +62,7 @@ type budget struct {
 	heap   heapWatch
 }
 
+// Done counts a step and enforces the limits. gojq calls it once before each step.
 func (b *budget) Done() <-chan struct{} {
 	b.steps++
 	if b.steps == maxSteps {
@@ -71,7 +73,7 @@ func (b *budget) Done() <-chan struct{} {
 	return b.Context.Done()
 }
 
-// each calls more with each result, until it returns false.
+// run evaluates the expression, and calls yield with each result until yield returns false.
 func (x *Expression) each(input any, more func(any) bool) error {
 	ctx, cancel := context.WithCancelCause(context.Background())
 	defer cancel(nil)
@@ -100,7 +102,8 @@ func (x *Expression) Accepts(input any) (accepted bool, err error) {
 	return accepted, err
 }
 
-// NotBoolean is the error of Confirms for a result of another type, such as "an array".
+// NotBooleanError is returned by AllTrue for a result that is not a boolean. Its value names
+// the result's type, such as "an array".
 type NotBoolean string
 
 func (t NotBoolean) Error() string {
@@ -111,8 +114,9 @@ func (t NotBoolean) Error() string {
 	return "yields " + string(t) + " instead of true or false; " + advice
 }
 
-// Confirms reports whether there is a result, and each is true. null counts as false, and any other
-// type is a NotBoolean, because values that jq calls true can mean no, such as [false], "false" and 0.
+// AllTrue reports whether the expression has at least one result, and all results are true.
+// null counts as false. Any other type is a NotBooleanError, because values that are truthy in
+// jq can mean no, such as [false], "false" and 0.
 func (x *Expression) Confirms(input any) (confirmed bool, err error) {
 	var wrong error
 	err = x.each(input, func(v any) bool {
@@ -129,7 +133,7 @@ func (x *Expression) Confirms(input any) (confirmed bool, err error) {
 	return confirmed && err == nil, err
 }
 
-// First returns the results, but no more than n.
+// First returns up to n results of the expression.
 func (x *Expression) First(n int, input any) (results []any, err error) {
 	err = x.each(input, func(v any) bool {
 		results = append(results, v)
@@ -138,7 +142,8 @@ func (x *Expression) First(n int, input any) (results []any, err error) {
 	return results, err
 }
 
-// Body returns the only result: a string as it is, and any other value as JSON.
+// Body evaluates an expression that must have exactly one result, and returns that result as a
+// request body. A string is returned unquoted, and any other value as JSON.
 func (x *Expression) Body(input any) (body []byte, isText bool, err error) {
 	results, err := x.First(2, input)
 	switch {
@@ -151,6 +156,7 @@ func (x *Expression) Body(input any) (body []byte, isText bool, err error) {
 	case remaining(results[0], maxBodyBytes) < 0:
 		return nil, false, errTooLarge
 	}
+
 	if text, ok := results[0].(string); ok {
 		return []byte(text), true, nil
 	}
@@ -160,8 +166,9 @@ func (x *Expression) Body(input any) (body []byte, isText bool, err error) {
 	return body, false, err
 }
 
-// remaining subtracts the least size that v can have as JSON from limit, and stops below zero.
-// A value that repeats its parts is small in memory, but may be too large to encode.
+// bytesLeftAfter subtracts a lower bound of v's size as JSON from limit. It returns early once
+// the result is negative. A value whose parts are shared is small in memory, but may be too
+// large to encode.
 func remaining(v any, limit int) int {
 	switch v := v.(type) {
 	case string:
@@ -181,7 +188,7 @@ func remaining(v any, limit int) int {
 	return limit
 }
 
-// decode returns the input of an expression.
+// decode parses JSON into a value that an expression can take as its input.
 func decode(text []byte) (input any, err error) {
 	decoder := json.NewDecoder(bytes.NewReader(text))
 	decoder.UseNumber() // large integers stay exact
@@ -189,18 +196,21 @@ func decode(text []byte) (input any, err error) {
 	return input, err
 }
 
-// decodedBytes bounds the documents that all expressions work on at once, unless that is one. A decoded
-// document takes up to 50 times its size.
+// maxDecodingBytes limits the total size of the JSON documents that are being evaluated at
+// once, because a decoded document needs up to 50 times its size in memory. A larger document
+// is evaluated alone.
 const decodedBytes = 1 << 20
 
 var decoding = semaphore.NewWeighted(decodedBytes)
 
-// Decoded calls use with a JSON text as the input of expressions. use must not keep it, and must not call
-// Decoded. The error is that of invalid JSON.
+// WithDecoded decodes JSON text and calls use with the value, waiting first if too many bytes
+// are already being evaluated. It returns an error if the JSON is invalid. use must not keep
+// the value, and must not call WithDecoded.
 func Decoded(text []byte, use func(input any)) error {
 	weight := min(int64(len(text)), decodedBytes)
 	_ = decoding.Acquire(context.Background(), weight) // it fails only when its context ends
 	defer decoding.Release(weight)
+
 	input, err := decode(text)
 	if err == nil {
 		use(input)

@@ -9,12 +9,14 @@ import (
 	"github.com/itchyny/gojq"
 )
 
-// gojq has no limit on memory, and Go ends the process when it runs out. So an evaluation watches the heap
-// between its steps, and the steps that can allocate much at once are preceded by a check of their operands.
+// gojq has no memory limit, and Go ends the process when it runs out of memory. So an
+// evaluation checks the heap between its steps. Operations that can allocate a lot in a single
+// step are guarded by a check of their operands.
 
 const (
 	maxExpressionBytes = 48 << 20
-	// heapEvery is the number of steps between two looks at the heap. A value cannot double in fewer.
+	// heapCheckSteps is the number of steps between two checks of the heap. A value cannot double
+	// in size in fewer steps.
 	heapEvery = 4
 	// maxIndex is the highest position in an array that an expression may assign to.
 	maxIndex = 1_000_000
@@ -22,7 +24,7 @@ const (
 
 var errMemory = errors.New("the expression needs more than 48 MiB of memory")
 
-// heapWatch notices that the heap has grown by maxExpressionBytes during an evaluation.
+// heapMonitor detects that the heap has grown by maxExpressionBytes during an evaluation.
 type heapWatch struct {
 	sample        [1]metrics.Sample
 	began, lookAt uint64
@@ -34,7 +36,7 @@ func (h *heapWatch) used() uint64 {
 	return h.sample[0].Value.Uint64()
 }
 
-// exceeded collects the garbage before it says so.
+// isOverLimit reports whether the heap has grown too much since the first call.
 func (h *heapWatch) exceeded() bool {
 	used := h.used()
 	if h.began == 0 {
@@ -43,13 +45,17 @@ func (h *heapWatch) exceeded() bool {
 	if used <= h.lookAt {
 		return false
 	}
+
+	// The growth may be garbage, so collect it and measure again. Raising the threshold avoids a
+	// collection at every check while the heap is near the limit.
 	runtime.GC()
 	used = h.used()
 	h.lookAt = max(h.lookAt, used+maxExpressionBytes/4)
 	return used > h.began+maxExpressionBytes
 }
 
-// guards replaces the built-in functions that expand a value whose parts are shared.
+// guardsSource redefines the built-in functions that can turn a small value into a huge one, so
+// that they check their input first.
 const guards = `
 def _sum: add; def add: _fits | _sum; def add(f): [f] | add;
 def _flatten: flatten; def flatten: _fits | _flatten;
@@ -70,13 +76,20 @@ def _scale(path; r): r as $r | path |= _times(.; $r);
 
 var guardDefs = definitions(guards)
 
-// guardFunctions each return their input, or errTooLarge.
+// guardFunctions are the checks that guardsSource calls. Each returns its input or errTooLarge.
 var guardFunctions = []gojq.CompilerOption{
-	gojq.WithFunction("_fits", 0, 0, func(v any, _ []any) any { return unless(remaining(v, maxBodyBytes) < 0, v) }),
+	// _fits checks the size that its input would have as JSON.
+	gojq.WithFunction("_fits", 0, 0, func(v any, _ []any) any {
+		return unless(remaining(v, maxBodyBytes) < 0, v)
+	}),
+
+	// _repeats(text; count) checks the size of text repeated count times.
 	gojq.WithFunction("_repeats", 2, 2, func(v any, args []any) any {
 		text, _ := args[0].(string)
 		return unless(text != "" && isAbove(args[1], maxBodyBytes/len(text)), v)
 	}),
+
+	// _indexes checks an array index, or all indexes in a path.
 	gojq.WithFunction("_indexes", 0, 0, func(v any, _ []any) any {
 		path, _ := v.([]any)
 		for _, index := range append(path[:len(path):len(path)], v) {
@@ -95,10 +108,12 @@ func unless(tooLarge bool, v any) any {
 	return v
 }
 
-// isAbove reports whether v is a number above a limit. In jq's order, texts follow all numbers.
+// isNumberAbove reports whether v is a number greater than limit. jq sorts strings directly
+// after numbers, so comparing with "" excludes all other types.
 func isAbove(v any, limit int) bool { return gojq.Compare(v, limit) > 0 && gojq.Compare(v, "") < 0 }
 
-// guarded returns a query with the same results, unless they would need too much memory.
+// withMemoryGuards rewrites query so that it fails instead of allocating too much memory in one
+// step. Its results are otherwise the same.
 func guarded(query *gojq.Query) *gojq.Query {
 	call := func(name string, args ...*gojq.Query) *gojq.Query {
 		return &gojq.Query{Term: &gojq.Term{Type: gojq.TermTypeFunc, Func: &gojq.Func{Name: name, Args: args}}}

@@ -18,7 +18,7 @@ var (
 	errChain   = errors.New("it has more than 10,000 operators or commas in a row; shorten it")
 )
 
-// parse returns the syntax tree of a user's expression, unless that is too deep.
+// parse returns the syntax tree of a user's expression. It rejects a tree that is too deep.
 func parse(text string) (*gojq.Query, error) {
 	query, err := gojq.Parse(text)
 	if err != nil {
@@ -30,7 +30,8 @@ func parse(text string) (*gojq.Query, error) {
 	return query, nil
 }
 
-// checkDepth checks a node that lies inside so many levels and operators.
+// checkDepth returns an error if the tree below node exceeds maxNesting or maxChain. levels and
+// operators are the counts on the path from the root to node.
 func checkDepth(node any, levels, operators int) (err error) {
 	switch node := node.(type) {
 	case *gojq.Term:

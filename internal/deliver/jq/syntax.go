@@ -10,32 +10,34 @@ import (
 
 // This file reads the syntax tree of a jq expression.
 
-// Assignment returns the first assignment operator of an expression, such as = or |=. It returns
-// "" if there is none, or if the expression is invalid.
+// FindAssignment returns the first assignment operator of an expression, such as = or |=. It
+// returns "" if there is none, or if the expression is invalid.
 func Assignment(text string) (operator string) {
 	return firstOperator(text, func(q *gojq.Query) bool { return q.Op >= gojq.OpAssign && q.Op <= gojq.OpUpdateAlt })
 }
 
-// ConstantOperand returns the first operator "and" or "or" that has a text or a number as an
-// operand. It returns "" if there is none, or if the expression is invalid.
+// FindConstantOperand returns the first "and" or "or" operator that has a string or number
+// literal as an operand. It returns "" if there is none, or if the expression is invalid.
 func ConstantOperand(text string) (operator string) {
 	return firstOperator(text, func(q *gojq.Query) bool {
 		return (q.Op == gojq.OpAnd || q.Op == gojq.OpOr) && (isLiteral(q.Left) || isLiteral(q.Right))
 	})
 }
 
-// IsConstant reports whether a whole expression is a text or a number.
+// IsConstant reports whether the whole expression is a string or number literal.
 func IsConstant(text string) bool {
 	query, err := parse(text)
 	return err == nil && isLiteral(query)
 }
 
-// Texts returns the constant parts of an expression's strings, or nil if the expression is invalid.
+// StringLiterals returns the constant parts of an expression's strings, or nil if the
+// expression is invalid.
 func Texts(expression string) (texts []string) {
 	query, err := parse(expression)
 	if err != nil {
 		return nil
 	}
+
 	var visit func(node any)
 	visit = func(node any) {
 		if s, ok := node.(*gojq.String); ok {
@@ -47,7 +49,7 @@ func Texts(expression string) (texts []string) {
 	return texts
 }
 
-// isLiteral reports whether a query is a text or a number, with or without parentheses.
+// isLiteral reports whether a query is a string or number literal, with or without parentheses.
 func isLiteral(q *gojq.Query) bool {
 	t := q.Term
 	if t == nil || len(t.SuffixList) > 0 {
@@ -56,12 +58,13 @@ func isLiteral(q *gojq.Query) bool {
 	return t.Type == gojq.TermTypeString || t.Type == gojq.TermTypeNumber || (t.Type == gojq.TermTypeQuery && isLiteral(t.Query))
 }
 
-// firstOperator returns the operator of the first part of an expression that matches, or "".
+// firstOperator returns the operator of the first subexpression that matches, or "".
 func firstOperator(text string, matches func(*gojq.Query) bool) (operator string) {
 	query, err := parse(text)
 	if err != nil {
 		return ""
 	}
+
 	var visit func(node any)
 	visit = func(node any) {
 		if q, ok := node.(*gojq.Query); ok && operator == "" && matches(q) {
@@ -73,7 +76,8 @@ func firstOperator(text string, matches func(*gojq.Query) bool) (operator string
 	return operator
 }
 
-// eachChild calls visit with the nodes directly below a node. Each is a pointer to a struct of gojq.
+// eachChild calls visit for each direct child of a syntax tree node. All nodes are pointers to
+// gojq's structs.
 func eachChild(node any, visit func(any)) {
 	for _, field := range reflect.ValueOf(node).Elem().Fields() {
 		switch {
@@ -87,22 +91,26 @@ func eachChild(node any, visit func(any)) {
 	}
 }
 
-// splitTerm returns a term as its head and the steps after it: .a.b[] is . followed by .a, .b and [].
+// splitTerm splits a term into its head and the path steps that follow. For example, `.a.b[]`
+// has the head `.` and the steps `.a`, `.b` and `[]`.
 func splitTerm(t *gojq.Term) (head *gojq.Term, steps []*gojq.Suffix) {
 	if t.Type == gojq.TermTypeIndex {
 		return &gojq.Term{Type: gojq.TermTypeIdentity}, append([]*gojq.Suffix{{Index: t.Index}}, t.SuffixList...)
 	}
+
 	head = new(*t)
 	head.SuffixList = nil
 	return head, t.SuffixList
 }
 
-// keyOf returns the key of a step such as .a, ."a" or ["a"].
+// constantKey returns the key of a step such as .a, ."a" or ["a"]. ok is false for other steps,
+// such as a slice or a computed key.
 func keyOf(step *gojq.Suffix) (key string, ok bool) {
 	index := step.Index
 	if index == nil || index.IsSlice {
 		return "", false
 	}
+
 	text := index.Str
 	if q := index.Start; q != nil && q.Term != nil && q.Term.Type == gojq.TermTypeString && len(q.Term.SuffixList) == 0 {
 		text = q.Term.Str
@@ -115,8 +123,8 @@ func keyOf(step *gojq.Suffix) (key string, ok bool) {
 
 var plainKey = regexp.MustCompile(`^[A-Za-z_]\w*$`)
 
-// pathText writes steps for a warning, such as .payload.items[].sku. It quotes only their keys,
-// because any other constant of an expression may be a secret.
+// formatPath formats steps for a warning, such as .payload.items[].sku. It includes only their
+// keys, because any other constant in an expression may be a secret.
 func pathText(steps []*gojq.Suffix) (text string) {
 	for _, step := range steps {
 		switch key, ok := keyOf(step); {
@@ -131,7 +139,7 @@ func pathText(steps []*gojq.Suffix) (text string) {
 	return text
 }
 
-// pathIn returns the first path of an operand, or "" if it has none.
+// firstPath returns the first path in node or below it, formatted for a warning, or "".
 func pathIn(node any) (text string) {
 	if t, ok := node.(*gojq.Term); ok {
 		_, steps := splitTerm(t)
@@ -152,5 +160,8 @@ func call(name string, args ...*gojq.Query) *gojq.Term {
 
 // piped returns the term (from | to).
 func piped(from, to *gojq.Term) *gojq.Term {
-	return &gojq.Term{Type: gojq.TermTypeQuery, Query: &gojq.Query{Left: &gojq.Query{Term: from}, Op: gojq.OpPipe, Right: &gojq.Query{Term: to}}}
+	return &gojq.Term{
+		Type:  gojq.TermTypeQuery,
+		Query: &gojq.Query{Left: &gojq.Query{Term: from}, Op: gojq.OpPipe, Right: &gojq.Query{Term: to}},
+	}
 }

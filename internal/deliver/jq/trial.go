@@ -15,39 +15,46 @@ import (
 	"outlog/internal/deliver/document"
 )
 
-// A trial evaluates a copy of a when in which each key that is read and each comparison reports
-// what it meets. It therefore sees only what the expression really evaluates, so a guard such as
-// select, has, tonumber or `.type == "A" and` needs no rule of its own.
+// A dry run finds two common mistakes in a `when` expression: a misspelled key, and a
+// comparison of a string with a number. It evaluates an instrumented copy of the expression on
+// real events, and records each key lookup and each comparison. It sees only what the
+// expression really evaluates, so guards such as select, has, tonumber or `.type == "A" and`
+// need no special rules.
 
-// WhenTrial is what a when does with some events.
+// DryRunResult summarizes how a `when` expression treats a sample of events.
 type WhenTrial struct {
 	Tried  int64 `json:"tried"`
 	Passed int64 `json:"passed"`
-	Failed int64 `json:"failed"` // the expression ended with an error, which makes a delivery dead
-	// Doubts say why the expression is probably not what was meant. They quote no value of an
-	// event or of the expression, and have no counts, so they stay the same as events arrive.
+	Failed int64 `json:"failed"` // The expression raised an error, which makes a delivery dead.
+
+	// Warnings describe likely mistakes in the expression. They contain no values and no counts, so
+	// they stay the same as events arrive.
 	Doubts []string `json:"-"`
 }
 
-// Limits of a trial.
+// Limits of a dry run.
 const (
 	maxTrialEvents = 1000
 	maxTrialBytes  = 32 << 20
-	// manyEvents is how many events must lack a path, or be skipped, before that is a doubt.
+
+	// minEventsForWarning is how many events must lack a path, or be skipped, to cause a warning.
 	manyEvents = 20
 )
 
-// TryWhen evaluates a when for up to 1,000 events or 32 MiB of them, and stops at the deadline.
+// DryRunWhen evaluates a `when` expression for up to 1,000 events or 32 MiB of events. It stops
+// early at the deadline.
 func TryWhen(when string, events iter.Seq[document.Event], deadline time.Time) (WhenTrial, error) {
 	query, err := parse(when)
 	if err != nil {
 		return WhenTrial{}, err
 	}
+
 	t := &trial{deadline: deadline}
 	t.instrument(query, false)
 	if t.code, err = gojq.Compile(withDates(query), t.functions...); err != nil {
 		return WhenTrial{}, err
 	}
+
 	size := 0
 	for e := range events {
 		text, err := json.Marshal(e)
@@ -60,11 +67,12 @@ func TryWhen(when string, events iter.Seq[document.Event], deadline time.Time) (
 			break
 		}
 	}
+
 	t.Doubts = t.findings()
 	return t.WhenTrial, nil
 }
 
-// trial is a running TryWhen.
+// dryRun is an instrumented expression, with the observations of its evaluations so far.
 type trial struct {
 	WhenTrial
 	deadline    time.Time
@@ -72,41 +80,54 @@ type trial struct {
 	functions   []gojq.CompilerOption
 	reads       []*keyRead
 	comparisons []*comparison
-	// assuming is true while an event is evaluated again with assumed results; see changesResult.
+
+	// forcingResults is true while canChangeResult evaluates an event again.
 	assuming bool
 }
 
-// keyRead is a place in the expression that reads a key of an object.
+// keyLookup holds the observations of one place in the expression that looks up a constant key.
 type keyRead struct {
-	path     string
-	keys     []string // of the path, if it has only keys
-	found    bool     // some event has it
-	missing  int64    // events that lack it
-	lastSeen int64    // the number of the last of those, from 1
+	path    string
+	keys    []string // It is nil unless the whole path consists of constant keys.
+	found   bool     // At least one event has the key.
+	missing int64
+
+	// lastMissingEvent is the number, from 1, of the last event that lacked the key. It ensures
+	// that each event is counted only once.
+	lastSeen int64
 }
 
-// comparison is a place in the expression that compares two values.
+// comparison holds the observations of one comparison operator in the expression.
 type comparison struct {
-	path      string // of an operand, or ""
-	op        gojq.Operator
-	now       operands // what it has met in the current event
+	path string // It is the first path in the operands, or "".
+	op   gojq.Operator
+
+	// currentTypes has the operand types that were seen for the current event.
+	now       operands
 	everAlike bool
-	assumed   bool // its result for text and a number while trial.assuming
-	// decided has the kinds of operands whose comparison has decided whether an event passes.
+
+	// forcedResult replaces the result for a string and a number while dryRun.forcingResults is set.
+	assumed bool
+	// decisiveTypes has the operand types with which the comparison has decided whether an event
+	// passes.
 	decided operands
 }
 
-// operands is a set of kinds of compared values.
+// operandTypes is a bit set of the combinations of types that a comparison has seen.
 type operands int
 
 const (
-	alike   operands = 1 << iota // two texts, or two numbers
-	mixed                        // text and a number, which the expression orders or which could be equal
-	unequal                      // a number and text that is no number, tested for equality
+	// sameType means two strings, or two numbers.
+	alike operands = 1 << iota
+	// mixedTypes means a string and a number, except in the case of neverEqual.
+	mixed
+	// neverEqual means a test for equality between a number and a string that is not numeric.
+	unequal
 )
 
-// instrument makes the reads and comparisons below a node report to the trial. optional says that
-// the expression expects keys to be missing there, with //, ? or try.
+// instrument rewrites the tree below node, so that its key lookups and comparisons are
+// recorded. optional is true where the expression expects missing keys, by using //, ? or try.
+// Lookups are not recorded there.
 func (t *trial) instrument(node any, optional bool) {
 	switch n := node.(type) {
 	case *gojq.Query:
@@ -132,14 +153,16 @@ func (t *trial) instrument(node any, optional bool) {
 	}
 }
 
-// function adds a function to the expression, and returns its call. No jq function can have its name.
+// addCallback registers f as a jq function, and returns a term that calls it. The function's
+// name contains a space, so it cannot collide with a name in the expression.
 func (t *trial) function(f func(input any, args []any) any, args ...*gojq.Query) *gojq.Term {
 	name := "trial " + strconv.Itoa(len(t.functions))
 	t.functions = append(t.functions, gojq.WithFunction(name, len(args), len(args), f))
 	return call(name, args...)
 }
 
-// withReads returns a term that reports the input of each step with a constant key.
+// instrumentLookups returns an equivalent term that calls recordLookup before each step with a
+// constant key.
 func (t *trial) withReads(whole *gojq.Term) *gojq.Term {
 	term, steps := splitTerm(whole)
 	var keys []string
@@ -160,7 +183,8 @@ func (t *trial) withReads(whole *gojq.Term) *gojq.Term {
 	return term
 }
 
-// read notes whether an object has a key. Below a missing or null value, no key counts as missing.
+// recordLookup records whether input has a key. The key counts as missing only if input is an
+// object, so the keys below a missing or null value cause no further warnings.
 func (t *trial) read(r *keyRead, input any, key string) {
 	object, ok := input.(map[string]any)
 	if _, has := object[key]; has {
@@ -171,7 +195,7 @@ func (t *trial) read(r *keyRead, input any, key string) {
 	}
 }
 
-// compare is a comparison operator of jq that notes the kinds of its operands.
+// compare evaluates a comparison as jq does, and records the types of its operands.
 func (t *trial) compare(c *comparison, left, right any) bool {
 	var met operands
 	switch kinds := gojq.TypeOf(left) + " " + gojq.TypeOf(right); kinds {
@@ -186,10 +210,12 @@ func (t *trial) compare(c *comparison, left, right any) bool {
 			met = unequal
 		}
 	}
+
 	if !t.assuming {
 		c.now = c.now | met
 		c.everAlike = c.everAlike || met == alike
 	}
+
 	order := gojq.Compare(left, right)
 	switch c.op {
 	case gojq.OpEq:
@@ -206,7 +232,7 @@ func (t *trial) compare(c *comparison, left, right any) bool {
 	return order <= 0
 }
 
-// isNumeral reports whether a value is text that spells a number.
+// isNumericString reports whether v is a string that can be parsed as a number.
 func isNumeral(v any) bool {
 	text, _ := v.(string)
 	_, err := strconv.ParseFloat(text, 64)
@@ -217,7 +243,8 @@ func (t *trial) accepts(document any) (bool, error) {
 	return (&Expression{t.code, time.Until(t.deadline)}).Accepts(document)
 }
 
-// try counts one event. It reports false, and counts nothing, if the deadline has passed.
+// tryEvent evaluates the expression for one event, and counts the result. It returns false, and
+// counts nothing, if the deadline has passed.
 func (t *trial) try(document any) bool {
 	for _, c := range t.comparisons {
 		c.now = 0
@@ -226,6 +253,7 @@ func (t *trial) try(document any) bool {
 	if !time.Now().Before(t.deadline) {
 		return false
 	}
+
 	t.Tried++
 	if err != nil {
 		t.Failed++
@@ -255,20 +283,22 @@ func hasPath(v any, keys []string) (has bool) {
 	return true
 }
 
-// testsBothKinds reports whether a test for equality has a twin for the other kind of value, as in
-// .id == 5 or .id == "5".
+// testsBothTypes reports whether the expression repeats the equality test c with a matching
+// type, as in `.id == 5 or .id == "5"`. The mismatch is then deliberate.
 func (t *trial) testsBothKinds(c *comparison) bool {
 	return (c.op == gojq.OpEq || c.op == gojq.OpNe) && slices.ContainsFunc(t.comparisons, func(twin *comparison) bool {
 		return twin.path == c.path && twin.op == c.op && twin.now&alike != 0
 	})
 }
 
-// changesResult reports whether other results of some comparisons of text with a number would change
-// whether an event passes. They do not if a later guard excludes the event anyway.
+// canChangeResult reports whether the given comparisons affect whether an event passes. They do
+// not if another condition excludes the event anyway. It evaluates the event again, forcing the
+// comparisons to each combination of true and false.
 func (t *trial) changesResult(suspects []*comparison, document any, passed bool) bool {
-	const most = 3 // further comparisons share the results of the first ones
+	const most = 3 // Further comparisons reuse the forced results of the first three.
 	t.assuming = true
 	defer func() { t.assuming = false }()
+
 	for results := range 1 << min(len(suspects), most) {
 		for i, c := range suspects {
 			c.assumed = results>>(i%most)&1 == 1
@@ -280,7 +310,8 @@ func (t *trial) changesResult(suspects []*comparison, document any, passed bool)
 	return false
 }
 
-// findings describes what the trial has found. It reports that no event passes only if it knows no cause.
+// warnings describes the likely mistakes. It falls back to reporting that no event passes only
+// if it has found no specific cause.
 func (t *trial) findings() (list []string) {
 	var missing, compared []string
 	for _, r := range t.reads {
@@ -310,13 +341,14 @@ func (t *trial) findings() (list []string) {
 	return list
 }
 
-// PathsRead evaluates a valid expression, and returns the paths of keys that it has looked up in an
-// object. For .a.b, those are [a] and [a b].
+// PathsRead evaluates an expression, and returns the key paths that it has looked up. For
+// `.a.b` it returns [a] and [a b]. It returns nil if the expression is invalid.
 func PathsRead(text string, input any) (paths [][]string) {
 	query, err := parse(text)
 	if err != nil {
 		return nil
 	}
+
 	t := &trial{deadline: time.Now().Add(maxExpressionTime)}
 	var visit func(node any)
 	visit = func(node any) {
@@ -329,6 +361,7 @@ func PathsRead(text string, input any) (paths [][]string) {
 	if t.code, err = gojq.Compile(withDates(query), t.functions...); err != nil {
 		return nil
 	}
+
 	_, _ = t.accepts(input) // the reads before an error count too
 	for _, r := range t.reads {
 		reached := r.found || r.missing > 0

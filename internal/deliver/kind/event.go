@@ -4,19 +4,22 @@ import "encoding/json"
 
 // Event is an event as it is passed to a target.
 type Event struct {
-	ID                         string // ULID, the same at each attempt
+	ID                         string // It is a ULID, and the same at each attempt.
 	Type                       string
 	AggregateType, AggregateID string
-	Body                       []byte // the document without a newline, or the result of the target's body expression
-	// IsText is true if Body is a string that the body expression has yielded.
+
+	// Body is the document without a trailing newline, or the result of the `body` expression.
+	Body []byte
+	// IsText is true if the `body` expression has yielded a string.
 	IsText bool
-	// Fields has the values of the target's placeholders in the payload, by their names.
+	// Fields has the values of the placeholders that were read from the document, by name.
 	Fields map[string]string
+
 	// Attempts is how many attempts of the event have failed so far.
 	Attempts int
-	// Test is true for an event that is in no log, and must leave no state at a broker.
+	// IsTest marks a test event, which must leave no state at a broker.
 	Test bool
-	// Unconditional is true for a test event, which is sent whatever the target's when says.
+	// BypassWhen sends the event without evaluating the target's `when` expression.
 	Unconditional bool
 }
 

@@ -17,7 +17,7 @@ import (
 type Target interface {
 	// Describe returns what logs and pages show about the target with this name.
 	Describe(name string) Description
-	// Check returns one *SettingError for each wrong setting, joined. It makes no connection.
+	// Check returns one *SettingError for each invalid setting, joined. It makes no connection.
 	Check() error
 	// Open returns a sender for a target that passed Check. It makes no connection either,
 	// because a receiver that is down must not prevent a start.
@@ -26,25 +26,30 @@ type Target interface {
 
 // Description identifies a target for people. It contains no secret.
 type Description struct {
-	Kind string // the key that selects the kind, such as "webhook"
-	Host string // the host, the program, or the route for workers
-	Text string // both in words, such as "webhook at https://crm.example"
-	// Pulled is true if the receiver asks for events. Its sender then implements Puller.
+	// Kind is the configuration key that selects the kind, such as "webhook".
+	Kind string
+	// Host is the receiver's host, the program's path, or the route for workers.
+	Host string
+	// Text combines Kind and Host, such as "webhook at https://crm.example".
+	Text string
+	// IsPull is true if workers poll for events. The sender then implements Puller.
 	Pulled bool
 }
 
-// Env is what a sender may use apart from its own settings.
+// Env is the environment in which a target is opened.
 type Env struct {
-	Name string // of the target
-	Dir  string // the data directory, for files that outlog keeps for the target
+	// Name is the target's name.
+	Name string
+	// Dir is the data directory, which holds the target's secret and lease files.
+	Dir string
 	// Backlog reports whether an event is due for the target, apart from those that are
 	// leased to workers. It may be nil.
 	Backlog func(ctx context.Context, leased int) bool
 	// EndedLeases returns when an operator last asked to end a worker's lease, by event id. It
 	// may be nil.
 	EndedLeases func() map[string]time.Time
-	// Secret returns the generated signing secret of the target with a name. If it is nil, the secret is
-	// read from Dir.
+	// Secret returns the generated signing secret of the named target. If Secret is nil, the secret
+	// is read from Dir.
 	Secret func(name string) (string, error)
 }
 
@@ -56,38 +61,40 @@ type Sender interface {
 	Close()
 }
 
-// Puller is a Sender whose receivers ask for events over HTTP.
+// Puller is a Sender whose receivers are workers that long-poll for events over HTTP.
 type Puller interface {
 	Sender
-	// ServeHTTP answers the requests below /pull/NAME; see pull.Routes.
+	// ServeHTTP handles the requests below /pull/NAME; see pull.Routes.
 	http.Handler
-	// Room returns how many events the receivers are waiting for.
+	// Capacity returns how many events the workers are waiting for.
 	Room() int
-	// RoomMade signals that Room has grown.
+	// CapacityFreed signals that Capacity has grown.
 	RoomMade() <-chan struct{}
-	// Leased returns the ids of the events that receivers got from an earlier process. Send then only
-	// waits for the answer.
+	// Leased returns the ids of the events that workers leased from an earlier process. For these
+	// events, Send only waits for the worker's ack or nack.
 	Leased() []string
-	// Release answers all waiting receivers and makes every Send return at once.
+	// Release ends all long polls and makes every Send return at once.
 	Release()
 }
 
-// Confidential is a Sender that has secrets which the configuration may not list in
-// Spec.Known, such as a generated signing secret.
+// SecretHolder is a Sender with secrets that Spec.KnownSecrets may not list, such as a
+// generated signing secret. They are masked too.
 type Confidential interface {
 	Secrets() []string
 }
 
-// Templated is a Target whose requests depend on more of an event than its body.
+// Templated is a Target whose URL, headers or topic may contain placeholders.
 type Templated interface {
-	// Placeholders returns the names of those that it uses, by the patterns of a typepattern.Table.
-	// varying describes a setting that has one, and is "" if none does.
+	// Placeholders returns the names of the target's placeholders, by event type pattern. If
+	// placeholders prevent batching, batchConflict describes them for an error message. Otherwise
+	// it is "".
 	Placeholders() (byType map[string][]string, varying string)
 }
 
-// Routed is a Sender whose requests depend on the event's type. A batch has events of one route, and the type of its first.
+// Router is a Sender whose URL or method depends on the event's type. All events of a batch
+// have the same route, and the batch gets the type of its first event.
 type Routed interface {
-	// RouteOf returns a text that is equal for the types that may share a request.
+	// RouteOf returns a key that is equal for all event types that may share a request.
 	RouteOf(eventType string) string
 }
 
@@ -98,16 +105,19 @@ func Unfilled(err error) dispatch.Result {
 
 // Caching is a Sender that keeps credentials between attempts, such as tokens or connections.
 type Caching interface {
-	// DropCredentials makes later attempts get new ones. It does not block, and running attempts continue.
+	// DropCredentials makes later attempts obtain new credentials. It does not block, and running
+	// attempts continue.
 	DropCredentials()
 }
 
-// RefusalsInRow is after how many refusals of its credentials a sender drops them by itself.
+// MaxAuthFailures is how often in a row the receiver may reject a sender's cached credentials
+// before the sender drops them.
 const RefusalsInRow = 3
 
-// SettingError reports a wrong setting of a target. Its text contains no secret.
+// SettingError reports an invalid setting of a target. Its text contains no secret.
 type SettingError struct {
-	Key  string // the key below the target in outlog.yaml, such as "allow" or "headers.Host"
+	// Key is the setting's key below the target in outlog.yaml, such as "allow" or "headers.Host".
+	Key  string
 	Text string
 }
 
@@ -118,7 +128,8 @@ func Wrong(key, format string, args ...any) error {
 	return &SettingError{key, fmt.Sprintf(format, args...)}
 }
 
-// SettingErrors lists the errors that a Check has joined.
+// SettingErrors flattens the joined errors of Target.Check into a list. An error of another
+// type becomes a SettingError without a key.
 func SettingErrors(err error) (list []*SettingError) {
 	if joined, ok := err.(interface{ Unwrap() []error }); ok {
 		for _, err := range joined.Unwrap() {
@@ -126,6 +137,7 @@ func SettingErrors(err error) (list []*SettingError) {
 		}
 		return list
 	}
+
 	if e, ok := errors.AsType[*SettingError](err); ok {
 		return []*SettingError{e}
 	}

@@ -22,12 +22,15 @@ const Masked = "[secret]"
 
 // Shorter texts are not masked, because they would match ordinary words and numbers.
 const (
-	shortestSecret = 6  // a whole secret value
-	shortestPart   = 8  // a word, path segment or query value inside a secret
-	ShortestToken  = 16 // a path segment or query value of a URL that is not declared secret
+	// minSecretLength applies to a whole secret value.
+	shortestSecret = 6
+	// minPartLength applies to a word, path segment or query value inside a secret.
+	shortestPart = 8
+	// MinTokenLength applies to a path segment or query value of a URL that is not declared secret.
+	ShortestToken = 16
 )
 
-// Mask holds the spellings of known secrets.
+// Mask has one pattern for each known secret, and for each sensitive part of a secret.
 type Mask []*regexp.Regexp
 
 // New returns a mask for secret values. Receivers often quote only a part of a value,
@@ -37,6 +40,7 @@ func New(secrets []string) (m Mask) {
 	for _, secret := range secrets {
 		parts = append(parts, partsOf(secret)...)
 	}
+
 	slices.Sort(parts)
 	for _, part := range slices.Compact(parts) {
 		m = append(m, spellings(part))
@@ -44,8 +48,9 @@ func New(secrets []string) (m Mask) {
 	return m
 }
 
-// spellings matches a text in which any character but a letter or digit may be escaped. Encoders differ
-// in which ones they escape.
+// escapeTolerantPattern returns a pattern that matches text even if its characters are escaped
+// for HTML, a URL or JSON. Encoders differ in what they escape, so the pattern allows every
+// form for each character other than an ASCII letter or digit.
 func spellings(text string) *regexp.Regexp {
 	var pattern strings.Builder
 	for _, r := range text {
@@ -53,6 +58,7 @@ func spellings(text string) *regexp.Regexp {
 			pattern.WriteRune(r)
 			continue
 		}
+
 		var percent, inJSON string
 		for _, b := range []byte(string(r)) {
 			percent += fmt.Sprintf("%%%02x", b)
@@ -61,20 +67,27 @@ func spellings(text string) *regexp.Regexp {
 			inJSON += fmt.Sprintf(`\\u%04x`, unit)
 		}
 		other := map[rune]string{' ': `|\+`, '\n': `|\\n`, '\r': `|\\r`, '\t': `|\\t`}[r]
-		fmt.Fprintf(&pattern, `(?:&#?\w+;|(?i:%s|%s)|\\?%s%s)`, percent, inJSON, regexp.QuoteMeta(string(r)), other)
+
+		// The alternatives are an HTML entity, %XX, \uXXXX, the character itself with an optional
+		// backslash, and its short escape.
+		fmt.Fprintf(&pattern, `(?:&#?\w+;|(?i:%s|%s)|\\?%s%s)`,
+			percent, inJSON, regexp.QuoteMeta(string(r)), other)
 	}
 	return regexp.MustCompile(pattern.String())
 }
 
-// partsOf returns a secret and those parts of it that are secret by themselves.
+// sensitiveParts returns the texts to mask for a secret: the secret itself, its words, and the
+// password inside Basic credentials. For a URL, it returns the path, the query and their parts.
 func partsOf(secret string) (parts []string) {
 	if u, err := url.Parse(secret); err == nil && u.Scheme != "" && u.Host != "" {
 		parts = URLTokens(u, shortestPart) // scheme and host are shown anyway
 		return append(parts, atLeast(shortestPart, []string{u.RequestURI(), u.EscapedPath()})...)
 	}
+
 	if len(secret) >= shortestSecret {
 		parts = append(parts, secret)
 	}
+
 	inner := strings.FieldsFunc(secret, func(r rune) bool { return strings.ContainsRune(" \t\r\n;=,", r) })
 	inner = append(inner, strings.TrimPrefix(secret, SigningPrefix))
 	if encoded, ok := strings.CutPrefix(secret, "Basic "); ok {
@@ -86,8 +99,8 @@ func partsOf(secret string) (parts []string) {
 	return append(parts, atLeast(shortestPart, inner)...)
 }
 
-// URLTokens returns the password, path segments and query values of a URL that have at
-// least n bytes.
+// URLTokens returns the password, path segments and query values of a URL that have at least
+// minLength bytes.
 func URLTokens(u *url.URL, n int) []string {
 	password, _ := u.User.Password()
 	tokens := append(strings.Split(u.Path, "/"), password)
@@ -118,6 +131,7 @@ func (m Mask) Apply(text string) string {
 	if spans == nil {
 		return text
 	}
+
 	slices.SortFunc(spans, func(a, b [2]int) int { return cmp.Compare(a[0], b[0]) })
 	var out strings.Builder
 	end := 0

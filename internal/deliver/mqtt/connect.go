@@ -19,10 +19,10 @@ import (
 	"outlog/internal/deliver/network"
 )
 
-// connectRefusal is how the broker refused a connection.
+// connectRefusedError is a CONNACK with which the broker has refused a connection.
 type connectRefusal struct {
 	code   byte
-	reason string // its own text
+	reason string // The broker has written this text.
 }
 
 func (c connectRefusal) Error() string {
@@ -32,9 +32,10 @@ func (c connectRefusal) Error() string {
 	return "the broker refused the connection with " + reasonText(c.code)
 }
 
-// unacceptableVersion is the code with which a broker of MQTT 3 answers MQTT 5.
+// unacceptableVersion is the code with which an MQTT 3 broker refuses an MQTT 5 client.
 const unacceptableVersion = 1
 
+// connect opens a connection to the broker, and performs the MQTT handshake.
 func (p *publisher) connect() (*session, error) {
 	ctx, cancel := context.WithTimeout(context.Background(), 2*network.ConnectTimeout)
 	defer cancel()
@@ -42,13 +43,27 @@ func (p *publisher) connect() (*session, error) {
 	if err != nil {
 		return nil, err
 	}
+
 	conn := &firstBytesConn{Conn: raw}
 	m, s := p.settings, &session{conn: conn, goodbye: make(chan *paho.Disconnect, 1)}
-	s.client = paho.NewClient(paho.ClientConfig{Conn: packets.NewThreadSafeConn(conn), PacketTimeout: kind.LongestAttempt, AuthHandler: noAuth{},
-		OnServerDisconnect: func(d *paho.Disconnect) { s.goodbye <- d }})
-	ack, err := s.client.Connect(ctx, &paho.Connect{ClientID: m.ClientID, CleanStart: true, KeepAlive: 30,
-		Username: m.Username, UsernameFlag: m.Username != "", Password: []byte(m.Password), PasswordFlag: m.Password != "",
-		Properties: &paho.ConnectProperties{ReceiveMaximum: new(uint16(1)), RequestProblemInfo: true}})
+	s.client = paho.NewClient(paho.ClientConfig{
+		Conn:               packets.NewThreadSafeConn(conn),
+		PacketTimeout:      kind.LongestAttempt,
+		AuthHandler:        noAuth{},
+		OnServerDisconnect: func(d *paho.Disconnect) { s.goodbye <- d },
+	})
+
+	ack, err := s.client.Connect(ctx, &paho.Connect{
+		ClientID:     m.ClientID,
+		CleanStart:   true,
+		KeepAlive:    30,
+		Username:     m.Username,
+		UsernameFlag: m.Username != "",
+		Password:     []byte(m.Password),
+		PasswordFlag: m.Password != "",
+		Properties:   &paho.ConnectProperties{ReceiveMaximum: new(uint16(1)), RequestProblemInfo: true},
+	})
+
 	switch {
 	case ack != nil && ack.ReasonCode >= 0x80:
 		return nil, connectRefusal{ack.ReasonCode, cmp.Or(ack.Properties, &paho.ConnackProperties{}).ReasonString}
@@ -82,8 +97,16 @@ func (p *publisher) dial(ctx context.Context) (conn net.Conn, err error) {
 func (p *publisher) dialWebSocket(ctx context.Context, config *tls.Config) (net.Conn, error) {
 	transport := p.route.Transport(config, false)
 	defer transport.CloseIdleConnections()
-	client := &http.Client{Transport: transport, CheckRedirect: func(*http.Request, []*http.Request) error { return http.ErrUseLastResponse }}
-	socket, resp, err := websocket.Dial(ctx, p.url.String(), &websocket.DialOptions{HTTPClient: client, Subprotocols: []string{"mqtt"}, HTTPHeader: http.Header{"User-Agent": {"outlog"}}})
+	client := &http.Client{
+		Transport:     transport,
+		CheckRedirect: func(*http.Request, []*http.Request) error { return http.ErrUseLastResponse },
+	}
+
+	socket, resp, err := websocket.Dial(ctx, p.url.String(), &websocket.DialOptions{
+		HTTPClient:   client,
+		Subprotocols: []string{"mqtt"},
+		HTTPHeader:   http.Header{"User-Agent": {"outlog"}},
+	})
 	if request, ok := errors.AsType[*url.Error](err); ok {
 		return nil, network.PlainError(request.Err)
 	} else if err != nil && resp != nil {
@@ -98,7 +121,8 @@ func (p *publisher) dialWebSocket(ctx context.Context, config *tls.Config) (net.
 	return webSocket{websocket.NetConn(context.Background(), socket, websocket.MessageBinary), socket}, nil
 }
 
-// webSocket closes without the handshake, which would wait for a broker that may be gone.
+// webSocketConn is a WebSocket whose Close skips the closing handshake, because the handshake
+// would wait for a broker that may be gone.
 type webSocket struct {
 	net.Conn
 	socket *websocket.Conn
@@ -106,14 +130,15 @@ type webSocket struct {
 
 func (w webSocket) Close() error {
 	err := w.socket.CloseNow()
-	_ = w.Conn.Close() // it stops the timers of the deadlines
+	_ = w.Conn.Close() // This stops the deadline timers.
 	return err
 }
 
-// firstBytesConn is a connection that remembers the first four bytes that it has read.
+// firstBytesConn is a connection that remembers the first four bytes that it has read, so that
+// connect can recognize mqtt3VersionRefusal.
 type firstBytesConn struct {
 	net.Conn
-	count int // of those bytes; only the reader uses it
+	count int // Only the reading goroutine uses it.
 	first atomic.Uint32
 }
 
@@ -126,7 +151,7 @@ func (g *firstBytesConn) Read(b []byte) (int, error) {
 	return n, err
 }
 
-// adviceAfterHangUp lists the reasons for which a broker closes a connection without a reason code.
+// adviceAfterHangUp says what to check if the broker closes a connection without a reason code.
 func (p *publisher) adviceAfterHangUp() string {
 	if p.plain {
 		return "check whether this port needs mqtts://, and that the broker supports MQTT 5"

@@ -28,7 +28,8 @@ import (
 // MQTT publishes each event to a broker, with MQTT 5 and QoS 1. Earlier versions are not
 // supported, because their brokers acknowledge even a message that they deny.
 type MQTT struct {
-	URL string // mqtt, mqtts, ws or wss
+	// URL has the scheme mqtt, mqtts, ws or wss.
+	URL string
 	// Proxy is the URL of an HTTP or SOCKS5 proxy, for wss.
 	Proxy string
 	// Retain makes the broker keep the last message of each topic for later subscribers.
@@ -77,7 +78,8 @@ func (m *MQTT) Open(kind.Env) (kind.Sender, error) {
 
 // Placeholders implements kind.Templated.
 func (m *MQTT) Placeholders() (byType map[string][]string, varying string) {
-	return map[string][]string{"*": placeholder.Parse(m.Topic).Names}, "" // a message has one event anyway
+	// An MQTT message always has one event, so there is no conflict with batching.
+	return map[string][]string{"*": placeholder.Parse(m.Topic).Names}, ""
 }
 
 // parse checks the URL, and returns a publisher for it.
@@ -97,6 +99,7 @@ func (m *MQTT) parse() (*publisher, error) {
 	case m.Proxy == "" && m.Guard(u.Hostname(), p.plain).Precheck() != nil:
 		return nil, kind.Wrong("mqtt", "plain mqtt is allowed only to this machine and private networks; use mqtts or wss, or, if the name belongs to a private network, list that network in allow")
 	}
+
 	if p.route, err = m.Route("mqtt", u.Hostname(), p.plain, m.Proxy); err != nil {
 		return p, err
 	}
@@ -110,6 +113,7 @@ func checkTopic(topic string) error {
 	if name := placeholder.Unknown(topic); name != "" {
 		return kind.Wrong("topic", "unknown placeholder %s; valid ones are %s", name, placeholder.Valid)
 	}
+
 	fixed := strings.Join(placeholder.Parse(topic).Texts, "x")
 	if fixed == "" || strings.ContainsFunc(fixed, func(r rune) bool { return !unicode.IsGraphic(r) || strings.ContainsRune("+#{}", r) }) {
 		return kind.Wrong("topic", "not a topic to publish to; write it like shop/{aggregate_type}/{type}, without + or #")
@@ -128,7 +132,7 @@ type publisher struct {
 	connecting       singleflight.Group
 
 	mu      sync.Mutex
-	current *session // nil before the first connection
+	current *session // It is nil before the first connection.
 	closed  bool
 }
 
@@ -136,13 +140,16 @@ type publisher struct {
 type session struct {
 	client    *paho.Client
 	conn      net.Conn
-	maxPacket int64 // 0 if the broker names no limit
+	maxPacket int64 // It is 0 if the broker states no limit.
 	dropped   atomic.Bool
+
 	// A stale connection is replaced when no publish is using it.
 	stale      atomic.Bool
 	publishing atomic.Int32
-	refusals   atomic.Int32          // in a row
-	goodbye    chan *paho.Disconnect // capacity 1
+	refusals   atomic.Int32 // It counts consecutive failures.
+
+	// serverDisconnect buffers the DISCONNECT packet that the broker may send.
+	goodbye chan *paho.Disconnect
 }
 
 // drop closes the connection, which ends all publishes that wait on it.
@@ -151,11 +158,12 @@ func (s *session) drop() {
 	_ = s.conn.Close() // it may be closed already
 }
 
-// end says goodbye to the broker.
+// disconnect closes the connection cleanly, by sending DISCONNECT to the broker.
 func (s *session) end() {
 	s.dropped.Store(true)
 	_ = s.conn.SetDeadline(time.Now().Add(time.Second))
-	_ = s.client.Disconnect(&paho.Disconnect{}) // it closes the connection even if the packet cannot be sent
+	// Disconnect closes the connection even if the packet cannot be sent.
+	_ = s.client.Disconnect(&paho.Disconnect{})
 }
 
 // Secrets implements kind.Confidential.
@@ -163,7 +171,8 @@ func (p *publisher) Secrets() []string {
 	return slices.Concat(mask.URLTokens(p.url, mask.ShortestToken), []string{p.settings.Password}, p.route.Secrets())
 }
 
-// DropCredentials implements kind.Caching. A broker checks them only when a connection begins.
+// DropCredentials implements kind.CredentialCache. It marks the connection for replacement,
+// because a broker checks credentials only when a client connects.
 func (p *publisher) DropCredentials() {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -178,6 +187,7 @@ func (p *publisher) Send(ctx context.Context, e kind.Event) dispatch.Result {
 	if topic == "" || len(topic) > 1<<16-1 {
 		return kind.Unfilled(errors.New("the topic would be empty, or longer than 65,535 bytes"))
 	}
+
 	s, r := p.session(ctx)
 	if s != nil {
 		s.publishing.Add(1)
@@ -192,13 +202,27 @@ func (p *publisher) Send(ctx context.Context, e kind.Event) dispatch.Result {
 	return r
 }
 
+// publish sends an event with QoS 1, and waits for the broker's acknowledgement.
 func (s *session) publish(ctx context.Context, topic string, retain bool, e kind.Event) dispatch.Result {
-	message := &paho.Publish{QoS: 1, Topic: topic, Retain: retain, Payload: e.Body,
-		Properties: &paho.PublishProperties{ContentType: e.ContentType(), User: paho.UserProperties{{Key: "event_id", Value: e.ID}}}}
+	message := &paho.Publish{
+		QoS:     1,
+		Topic:   topic,
+		Retain:  retain,
+		Payload: e.Body,
+		Properties: &paho.PublishProperties{
+			ContentType: e.ContentType(),
+			User:        paho.UserProperties{{Key: "event_id", Value: e.ID}},
+		},
+	}
+
 	const overhead = 32 // of a packet's fixed header, lengths and ids
 	if size := int64(len(e.Body) + len(message.Topic) + len(e.ContentType()) + len(e.ID) + overhead); s.maxPacket > 0 && size > s.maxPacket {
-		return dispatch.Result{Code: packets.DisconnectPacketTooLarge, Status: fmt.Sprintf("the message is larger than the broker's limit of %d bytes", s.maxPacket)}
+		return dispatch.Result{
+			Code:   packets.DisconnectPacketTooLarge,
+			Status: fmt.Sprintf("the message is larger than the broker's limit of %d bytes", s.maxPacket),
+		}
 	}
+
 	defer context.AfterFunc(ctx, s.drop)() // a connection that times out is replaced
 	ack, err := s.client.Publish(ctx, message)
 	switch {
@@ -208,20 +232,29 @@ func (s *session) publish(ctx context.Context, topic string, retain bool, e kind
 		s.drop()
 		return dispatch.Result{Status: fmt.Sprint("no acknowledgement: ", context.Cause(ctx))}
 	case errors.Is(err, paho.ErrInvalidArguments) && strings.Contains(err.Error(), "retain"):
-		return dispatch.Result{Verdict: dispatch.Outage, Status: "the broker does not support retained messages; remove retain"}
+		return dispatch.Result{
+			Verdict: dispatch.Outage,
+			Status:  "the broker does not support retained messages; remove retain",
+		}
 	case errors.Is(err, paho.ErrInvalidArguments):
 		return dispatch.Result{Verdict: dispatch.Outage, Status: "the broker does not support QoS 1"}
 	}
+
 	s.drop()
 	return s.lost()
 }
 
 // resultOf converts the broker's acknowledgement to a result.
 func resultOf(ack *paho.PublishResponse) dispatch.Result {
-	r := dispatch.Result{Code: int(ack.ReasonCode), Status: "answered " + reasonText(ack.ReasonCode), Unauthorized: ack.ReasonCode == packets.PubackNotAuthorized}
+	r := dispatch.Result{
+		Code:         int(ack.ReasonCode),
+		Status:       "answered " + reasonText(ack.ReasonCode),
+		Unauthorized: ack.ReasonCode == packets.PubackNotAuthorized,
+	}
 	if ack.Properties != nil {
 		r.Response = ack.Properties.ReasonString
 	}
+
 	switch {
 	case ack.ReasonCode < 0x80:
 		r.Verdict = dispatch.Delivered
@@ -231,8 +264,8 @@ func resultOf(ack *paho.PublishResponse) dispatch.Result {
 	return r
 }
 
-// lost returns the result of a publish whose connection has ended. Any of the messages in
-// flight may be the cause, so the dispatcher sends each again alone.
+// connectionLostResult returns the result of a publish whose connection has ended. Any message
+// in flight may be the cause, so the dispatcher then resends each of them alone.
 func (s *session) lost() dispatch.Result {
 	select {
 	case d := <-s.goodbye:
@@ -256,19 +289,46 @@ func (s *session) lost() dispatch.Result {
 	}
 }
 
-var reasonNames = map[byte]string{0x00: "Success", 0x10: "No matching subscribers", 0x80: "Unspecified error", 0x81: "Malformed packet", 0x82: "Protocol error",
-	0x83: "Implementation specific error", 0x84: "Unsupported protocol version", 0x85: "Client identifier not valid", 0x86: "Bad user name or password",
-	0x87: "Not authorized", 0x88: "Server unavailable", 0x89: "Server busy", 0x8A: "Banned", 0x8B: "Server shutting down", 0x8C: "Bad authentication method",
-	0x8D: "Keep alive timeout", 0x8E: "Session taken over", 0x90: "Topic name invalid", 0x91: "Packet identifier in use", 0x93: "Receive maximum exceeded",
-	0x95: "Packet too large", 0x96: "Message rate too high", 0x97: "Quota exceeded", 0x98: "Administrative action", 0x99: "Payload format invalid",
-	0x9A: "Retain not supported", 0x9B: "QoS not supported", 0x9C: "Use another server", 0x9D: "Server moved", 0x9F: "Connection rate exceeded", 0xA0: "Maximum connect time"}
+var reasonNames = map[byte]string{
+	0x00: "Success",
+	0x10: "No matching subscribers",
+	0x80: "Unspecified error",
+	0x81: "Malformed packet",
+	0x82: "Protocol error",
+	0x83: "Implementation specific error",
+	0x84: "Unsupported protocol version",
+	0x85: "Client identifier not valid",
+	0x86: "Bad user name or password",
+	0x87: "Not authorized",
+	0x88: "Server unavailable",
+	0x89: "Server busy",
+	0x8A: "Banned",
+	0x8B: "Server shutting down",
+	0x8C: "Bad authentication method",
+	0x8D: "Keep alive timeout",
+	0x8E: "Session taken over",
+	0x90: "Topic name invalid",
+	0x91: "Packet identifier in use",
+	0x93: "Receive maximum exceeded",
+	0x95: "Packet too large",
+	0x96: "Message rate too high",
+	0x97: "Quota exceeded",
+	0x98: "Administrative action",
+	0x99: "Payload format invalid",
+	0x9A: "Retain not supported",
+	0x9B: "QoS not supported",
+	0x9C: "Use another server",
+	0x9D: "Server moved",
+	0x9F: "Connection rate exceeded",
+	0xA0: "Maximum connect time",
+}
 
 func reasonText(code byte) string {
 	return strings.TrimSpace(fmt.Sprintf("0x%02X %s", code, reasonNames[code]))
 }
 
-// session returns an open connection, or else why there is none. Concurrent callers share one
-// attempt to connect.
+// getSession returns an open session. If it cannot connect, it returns nil and the attempt's
+// result. Concurrent callers share one attempt to connect.
 func (p *publisher) session(ctx context.Context) (*session, dispatch.Result) {
 	connected := p.connecting.DoChan("", func() (any, error) {
 		p.mu.Lock()

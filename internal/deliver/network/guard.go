@@ -12,30 +12,35 @@ import (
 	"outlog/internal/deliver/kind"
 )
 
-// The guard follows one rule: a destination that the operator typed is allowed, one
-// that is reached indirectly is not. The operator types a host. If that is an address,
-// or a name that only exists on this machine or network, local addresses are allowed.
-// A public name is controlled by the owner of its DNS, who could point it at the
-// operator's own network.
+// The guard prevents server-side request forgery (SSRF). It allows a destination that the
+// operator has configured, and refuses a local one that is reached indirectly. If the
+// configured host is an IP address, or a name that exists only on this machine or network, it
+// may be local. A public name must resolve to a public address, because the owner of its DNS
+// could otherwise point it at the operator's own network.
 
 // reach classifies an address by where it can be reached from.
 type reach int
 
 const (
-	public   reach = iota
-	loopback       // this machine
-	private        // this network
-	closed         // never a webhook receiver: link-local, metadata, multicast, reserved
+	public reach = iota
+	loopback
+	private
+	closed // Link-local, metadata, multicast and reserved addresses are never receivers.
 )
 
 var (
-	privateRanges = prefixes("10.0.0.0/8", "172.16.0.0/12", "192.168.0.0/16", "100.64.0.0/10", "198.18.0.0/15", "fc00::/7", "fec0::/10",
-		// Ranges for documentation, benchmarks and segment routing, which some networks use internally.
+	privateRanges = prefixes(
+		"10.0.0.0/8", "172.16.0.0/12", "192.168.0.0/16", "100.64.0.0/10", "198.18.0.0/15", "fc00::/7", "fec0::/10",
+		// Some networks use the ranges for documentation, benchmarks and segment routing internally.
 		"192.0.2.0/24", "198.51.100.0/24", "203.0.113.0/24", "2001:db8::/32", "3fff::/20", "5f00::/16")
-	closedRanges = prefixes("0.0.0.0/8", "169.254.0.0/16", "192.0.0.0/24", "192.88.99.0/24", "224.0.0.0/3",
-		"2001::/23", // protocol assignments, such as Teredo
-		// Metadata servers of clouds outside the link-local ranges.
+
+	closedRanges = prefixes(
+		"0.0.0.0/8", "169.254.0.0/16", "192.0.0.0/24", "192.88.99.0/24", "224.0.0.0/3",
+		// This range is for protocol assignments, such as Teredo.
+		"2001::/23",
+		// These cloud metadata servers lie outside the link-local ranges.
 		"100.100.100.200/32", "168.63.129.16/32", "fd00:ec2::254/128", "fd20:ce::254/128")
+
 	// globalUnicast holds all public IPv6 addresses. The rest is link-local, multicast, reserved,
 	// or translated by a local NAT64 to an IPv4 address that cannot be seen here.
 	globalUnicast = netip.MustParsePrefix("2000::/3")
@@ -67,7 +72,7 @@ func effectiveIP(ip netip.Addr) netip.Addr {
 	return ip
 }
 
-// reachOf judges a bare address.
+// scopeOf classifies an address that effectiveIP has returned.
 func reachOf(ip netip.Addr) reach {
 	switch {
 	case ip.IsLoopback():
@@ -82,8 +87,10 @@ func reachOf(ip netip.Addr) reach {
 	return public
 }
 
-// localSuffixes end names that no public DNS serves.
-var localSuffixes = []string{".localhost", ".local", ".internal", ".lan", ".home", ".home.arpa", ".corp", ".private", ".intranet", ".test"}
+// localSuffixes are the domains that no public DNS serves.
+var localSuffixes = []string{
+	".localhost", ".local", ".internal", ".lan", ".home", ".home.arpa", ".corp", ".private", ".intranet", ".test",
+}
 
 // isLocalName reports whether a host name only exists on this machine or network.
 func isLocalName(host string) bool {
@@ -93,9 +100,9 @@ func isLocalName(host string) bool {
 
 // Guard decides which addresses a target may connect to for one host.
 type Guard struct {
-	typed netip.Addr // the URL's host, if that is an address
-	local bool       // the URL's host is a local name
-	plain bool       // the connection has no TLS
+	typed netip.Addr // It is set only if the URL's host is an IP address.
+	local bool
+	plain bool // The connection has no TLS.
 	allow []netip.Prefix
 }
 
@@ -127,8 +134,8 @@ func (g Guard) check(ip netip.Addr) error {
 	return fmt.Errorf("%w; if %s is the right address, list it in this receiver's allow key in outlog.yaml", errAddress, ip)
 }
 
-// Precheck returns an error if the guard will refuse every connection, as far as that is
-// clear before the name is resolved.
+// Precheck returns an error if it is clear, without resolving the host, that the guard will
+// refuse every connection.
 func (g Guard) Precheck() error {
 	switch {
 	case g.typed.IsValid():
@@ -144,12 +151,13 @@ func (g Guard) Dialer() *net.Dialer {
 	return &net.Dialer{Timeout: ConnectTimeout, Control: g.control}
 }
 
-// parseAllow reads the addresses and networks of the key allow.
+// parseAllow parses the addresses and networks of the setting `allow`.
 func parseAllow(texts []string) (list []netip.Prefix, err error) {
 	var errs []error
 	for _, text := range texts {
 		prefix, err := netip.ParsePrefix(text)
 		if err != nil {
+			// A single address is a network that contains only itself.
 			var ip netip.Addr
 			ip, err = netip.ParseAddr(text)
 			ip = effectiveIP(ip)

@@ -1,5 +1,5 @@
-// Package network holds what the kinds of target with a server share: certificates, and the
-// guard that decides which addresses they may connect to.
+// Package network has the connection settings that webhook and MQTT targets share:
+// certificates, proxies, and the guard that decides which addresses a target may connect to.
 package network
 
 import (
@@ -24,7 +24,7 @@ import (
 	"outlog/internal/maintenance/health"
 )
 
-// Network holds the connection settings that all kinds with a server share.
+// Network holds the connection settings of a target that connects to a server.
 type Network struct {
 	// Allow lists the private addresses and networks that a public name may resolve to.
 	Allow []string
@@ -34,10 +34,11 @@ type Network struct {
 	Cert, Key string
 }
 
-// Connection returns n. Through it, the settings table reaches these fields in any kind.
+// Connection returns n. It gives the settings table access to these fields in any kind of
+// target that embeds Network.
 func (n *Network) Connection() *Network { return n }
 
-// maxPEMBytes limits what is read of a certificate file.
+// maxPEMBytes limits how much of a certificate file is read.
 const maxPEMBytes = 4 << 20
 
 // Check returns the errors in the settings and in the files that they name.
@@ -47,7 +48,8 @@ func (n *Network) Check() error {
 	return errors.Join(errAllow, errTLS)
 }
 
-// WithoutTLS returns an error for a certificate setting, which has no effect on a plain connection.
+// CheckWithoutTLS validates the settings for a connection without TLS. It returns an error if a
+// certificate is configured, because the certificate would have no effect.
 func (n *Network) WithoutTLS() error {
 	for _, file := range [][2]string{{"ca", n.CA}, {"cert", n.Cert}} {
 		if file[1] != "" {
@@ -57,13 +59,13 @@ func (n *Network) WithoutTLS() error {
 	return nil
 }
 
-// Guard returns the address rules for a host. plain says that the connection has no TLS.
+// Guard returns the guard for connections to a host. plaintext is true if they have no TLS.
 func (n *Network) Guard(host string, plain bool) Guard {
 	allow, _ := parseAllow(n.Allow) // Check reports the errors
 	return newGuard(host, plain, allow)
 }
 
-// FilesVersion returns a text that changes when a certificate file does.
+// FilesVersion returns a string that changes whenever a certificate or key file changes.
 func (n *Network) FilesVersion() (version string) {
 	for _, path := range []string{n.CA, n.Cert, n.Key} {
 		if path == "" {
@@ -76,17 +78,17 @@ func (n *Network) FilesVersion() (version string) {
 	return version
 }
 
-// expiryShown is how long before its end a certificate gets a warning.
+// expiryWarningPeriod is how long before a certificate expires outlog starts to warn about it.
 const expiryShown = 14 * 24 * time.Hour
 
 // Expiry is a warning about a certificate file.
 type Expiry struct {
 	kind.SettingError
-	Overdue bool // it should have been renewed by now
+	Overdue bool // The certificate should have been renewed by now.
 }
 
-// Expiring returns a warning for each file that has expired, or will within two weeks. A client
-// certificate expires with the first of its chain, and a list of authorities with its last.
+// ExpiringCertificates returns a warning for each certificate file that has expired, or will
+// expire within two weeks.
 func (n *Network) Expiring(now time.Time) (list []Expiry) {
 	byEnd := func(a, b *x509.Certificate) int { return a.NotAfter.Compare(b.NotAfter) }
 	for _, file := range [][2]string{{"ca", n.CA}, {"cert", n.Cert}} {
@@ -115,21 +117,24 @@ func (n *Network) Expiring(now time.Time) (list []Expiry) {
 	return list
 }
 
-// TLSConfig reads the certificate files.
+// TLSConfig reads the certificate files, and returns a TLS configuration that uses them.
 func (n *Network) TLSConfig() (*tls.Config, error) {
-	config := &tls.Config{Renegotiation: tls.RenegotiateFreelyAsClient} // a TLS 1.2 server may ask for the certificate only on some paths
+	// A TLS 1.2 server may renegotiate, to ask for the client certificate only on some paths.
+	config := &tls.Config{Renegotiation: tls.RenegotiateFreelyAsClient}
 	if n.CA != "" {
 		config.RootCAs = x509.NewCertPool()
 		if err := AddAuthorities(config.RootCAs, n.CA); err != nil {
 			return nil, err
 		}
 	}
+
 	switch {
 	case n.Cert == "" && n.Key == "":
 		return config, nil
 	case n.Cert == "":
 		return nil, kind.Wrong("key", "a private key needs its client certificate; add cert")
 	}
+
 	cert, errCert := readPEM("cert", n.Cert)
 	key, errKey := readPEM("key", cmp.Or(n.Key, n.Cert))
 	if err := errors.Join(errCert, errKey); err != nil {
@@ -148,7 +153,9 @@ func (n *Network) TLSConfig() (*tls.Config, error) {
 			return nil, kind.Wrong("cert", "%v", err)
 		}
 	}
-	// Without the function, Go sends no certificate whose issuer is not among those that the server names.
+
+	// Without GetClientCertificate, Go would send the certificate only if the server names its
+	// issuer.
 	config.Certificates = []tls.Certificate{pair}
 	config.GetClientCertificate = func(*tls.CertificateRequestInfo) (*tls.Certificate, error) { return &pair, nil }
 	return config, nil
@@ -163,6 +170,8 @@ func AddAuthorities(pool *x509.CertPool, path string) error {
 	if pool.AppendCertsFromPEM(text) {
 		return nil
 	}
+
+	// No certificate was added. Find out why, for the error message.
 	for block, rest := pem.Decode(text); block != nil; block, rest = pem.Decode(rest) {
 		if _, err := x509.ParseCertificate(block.Bytes); err != nil && block.Type == "CERTIFICATE" {
 			return kind.Wrong("ca", "outlog cannot use the certificate in %s (%v); have it issued again, or use a command target with curl", path, err)
@@ -192,8 +201,9 @@ func HasValidPort(u *url.URL) bool {
 	return u.Port() == "" || (err == nil && port > 0)
 }
 
-// PlainError removes the local port from a network error, so that equal failures have equal texts.
-// It also says what "EOF" means, and what to do where other programs can connect and outlog cannot.
+// ExplainError rewrites a network error for the operator. It adds advice for the cases in which
+// other programs can connect but outlog cannot. It also removes the local port, so that equal
+// failures have equal texts.
 func PlainError(err error) error {
 	if dns, ok := errors.AsType[*net.DNSError](err); ok && strings.HasSuffix(strings.ToLower(strings.TrimSuffix(dns.Name, ".")), ".local") {
 		return fmt.Errorf("lookup %s: not found, and outlog cannot use mDNS on Linux; write the address instead, or add the name to the hosts file", dns.Name)
@@ -201,10 +211,12 @@ func PlainError(err error) error {
 	if name, ok := errors.AsType[x509.HostnameError](err); ok && len(name.Certificate.DNSNames)+len(name.Certificate.IPAddresses) == 0 {
 		return fmt.Errorf("the server's certificate has no subjectAltName, and outlog does not read its Common Name; have it issued with one for %s, or use a command target with curl", name.Host)
 	}
+
 	if hasNothingInCommon(err) {
 		return fmt.Errorf("%w; the server may want a client certificate, or have only old TLS versions or ciphers (RSA key exchange, CBC with SHA-2); "+
 			"enable TLS 1.2 with ECDHE and AES-GCM there, or use a command target with curl", err)
 	}
+
 	if errors.Is(err, io.EOF) || errors.Is(err, io.ErrUnexpectedEOF) {
 		return fmt.Errorf("the server closed the connection (%w)", err)
 	}
@@ -214,8 +226,8 @@ func PlainError(err error) error {
 	return err
 }
 
-// hasNothingInCommon reports whether a server has sent one of the TLS alerts handshake_failure,
-// protocol_version and insufficient_security.
+// isTLSNegotiationFailure reports whether the server has sent a TLS alert that says that it
+// cannot agree on the parameters of the connection.
 func hasNothingInCommon(err error) bool {
 	op, ok := errors.AsType[*net.OpError](err)
 	if !ok {

@@ -14,16 +14,15 @@ import (
 	"outlog/internal/deliver/kind"
 )
 
-// Route is the way to an HTTP server. It uses no proxy from the environment, because that would
-// connect out of the guard's sight.
+// Route says how to connect to a server: directly or through a configured proxy. Proxies from
+// the environment are ignored, because they would bypass the guard.
 type Route struct {
-	Proxy  *url.URL // nil for direct connections
+	Proxy  *url.URL // It is nil for direct connections.
 	Dialer *net.Dialer
 }
 
-// Route returns the way to the host of the setting key. plain says that its URL has no TLS. The address
-// rules judge the proxy if there is one, because only the proxy resolves the server's name. Errors quote no
-// URL, which may be secret.
+// Route returns the route to host, which comes from the setting settingKey. plaintext is true
+// if the connection has no TLS. Errors never quote a URL, because it may be secret.
 func (n *Network) Route(key, host string, plain bool, proxy string) (r Route, err error) {
 	if proxy != "" {
 		p, err := url.Parse(proxy)
@@ -40,6 +39,7 @@ func (n *Network) Route(key, host string, plain bool, proxy string) (r Route, er
 		host = p.Hostname()
 		plain = p.Scheme != "https"
 	}
+
 	g := n.Guard(host, plain)
 	if err := g.Precheck(); err != nil {
 		return r, kind.Wrong(key, "%v", err)
@@ -48,25 +48,39 @@ func (n *Network) Route(key, host string, plain bool, proxy string) (r Route, er
 	return r, nil
 }
 
-// Transport returns an empty pool of connections. It uses HTTP/2 only if asked to.
+// Transport returns a new HTTP transport that connects along the route.
 func (r Route) Transport(config *tls.Config, http2 bool) *http.Transport {
-	t := &http.Transport{Proxy: http.ProxyURL(r.Proxy), DialContext: r.Dialer.DialContext, TLSClientConfig: config, TLSHandshakeTimeout: ConnectTimeout, ForceAttemptHTTP2: http2,
-		DisableCompression: true, MaxIdleConnsPerHost: kind.MaxConcurrency, IdleConnTimeout: time.Minute, MaxResponseHeaderBytes: kind.ReadBytes}
+	t := &http.Transport{
+		Proxy:                  http.ProxyURL(r.Proxy),
+		DialContext:            r.Dialer.DialContext,
+		TLSClientConfig:        config,
+		TLSHandshakeTimeout:    ConnectTimeout,
+		ForceAttemptHTTP2:      http2,
+		DisableCompression:     true,
+		MaxIdleConnsPerHost:    kind.MaxConcurrency,
+		IdleConnTimeout:        time.Minute,
+		MaxResponseHeaderBytes: kind.ReadBytes,
+	}
 	t.OnProxyConnectResponse = func(_ context.Context, _ *url.URL, _ *http.Request, resp *http.Response) error {
 		if resp.StatusCode == http.StatusOK {
 			return nil
 		}
 		return fmt.Errorf("the proxy answered %d %s", resp.StatusCode, http.StatusText(resp.StatusCode))
 	}
-	if r.Proxy != nil && r.Proxy.Scheme == "https" { // the transport would offer HTTP/2 to the proxy, and then send CONNECT in HTTP/1.1
+
+	// An HTTPS proxy needs its own TLS dialer. The transport would offer HTTP/2 to the proxy, and
+	// then send CONNECT in HTTP/1.1.
+	if r.Proxy != nil && r.Proxy.Scheme == "https" {
+		// The client certificate is meant for the receiver, so the proxy gets it only if it names the
+		// certificate's issuer.
 		forProxy := config.Clone()
-		forProxy.GetClientCertificate = nil // the certificate is the receiver's, unless the proxy names its issuer
+		forProxy.GetClientCertificate = nil
 		t.DialTLSContext = (&tls.Dialer{NetDialer: r.Dialer, Config: forProxy}).DialContext
 	}
 	return t
 }
 
-// Secrets returns the proxy's password, also as it is sent.
+// Secrets returns the proxy's password, both plain and encoded for Basic authentication.
 func (r Route) Secrets() []string {
 	if r.Proxy == nil || r.Proxy.User == nil {
 		return nil

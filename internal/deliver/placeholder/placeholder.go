@@ -1,5 +1,5 @@
-// Package placeholder fills the fields of an event into URLs, headers and topics. Each value is encoded
-// for its place, so an event cannot change the text around it.
+// Package placeholder substitutes the fields of an event into URLs, headers and topics. Each
+// value is escaped for its context, so an event cannot change the text around it.
 package placeholder
 
 import (
@@ -19,14 +19,17 @@ const Valid = "{type}, {aggregate_type}, {aggregate_id}, {event_id}, {headers.te
 
 var (
 	known = regexp.MustCompile(`\{(type|aggregate_type|aggregate_id|event_id|headers\.tenant|payload(\.[^{}./?&=#\s]+)+)\}`)
-	// similar matches what was probably meant as a placeholder.
+	// lookalikePattern matches text that was probably meant as a placeholder.
 	similar = regexp.MustCompile(`\{+ *[.$]?[\pL_][\pL\pN_.\[\]-]* *\}+|\{payload\.[^{}/?&=#]*\}?`)
 )
 
 // Template is a text with placeholders.
 type Template struct {
-	Texts []string // before, between and after the placeholders
-	Names []string // without their braces
+	// Literals are the texts before, between and after the placeholders, so there is always one
+	// more of them than of Names.
+	Texts []string
+	// Names are the placeholders without their braces.
+	Names []string
 }
 
 // Parse finds the placeholders in a text. All other braces stay as they are.
@@ -38,7 +41,8 @@ func Parse(text string) Template {
 	return t
 }
 
-// Unknown returns the first part of a text that looks like a placeholder and is none, or "".
+// FindUnknown returns the first part of text that looks like a placeholder but is not a valid
+// one. It returns "" if there is none.
 func Unknown(text string) string {
 	for _, found := range similar.FindAllString(text, -1) {
 		if known.FindString(found) != found {
@@ -48,7 +52,7 @@ func Unknown(text string) string {
 	return ""
 }
 
-// Fill returns the text for an event. Its Fields must come from Read.
+// Fill replaces the placeholders with the event's values. e.Fields must come from ReadFields.
 func (t Template) Fill(e kind.Event, place Place) string {
 	var text strings.Builder
 	for i, name := range t.Names {
@@ -57,7 +61,8 @@ func (t Template) Fill(e kind.Event, place Place) string {
 	return text.String() + t.Texts[len(t.Names)]
 }
 
-// InDocument reports whether a placeholder needs Read.
+// InDocument reports whether a placeholder's value must be read from the decoded document, with
+// ReadFields. The other values are fields of kind.Event.
 func InDocument(name string) bool { return strings.Contains(name, ".") }
 
 // Value returns the value of a placeholder.
@@ -75,10 +80,11 @@ func Value(e kind.Event, name string) string {
 	return e.Fields[name]
 }
 
-// maxValue is about what servers accept for a whole request line or header.
+// maxValueBytes is roughly the limit that servers put on a whole request line or header.
 const maxValue = 8 << 10
 
-// Read returns the values of some placeholders in an event's decoded document. The error quotes no value.
+// ReadFields returns the values of the named placeholders from an event's decoded document. Its
+// errors never quote a value.
 func Read(document any, names []string) (map[string]string, error) {
 	fields := map[string]string{}
 	for _, name := range names {
@@ -88,6 +94,7 @@ func Read(document any, names []string) (map[string]string, error) {
 				return nil, fmt.Errorf("the event has no %s", name)
 			}
 		}
+
 		switch v.(type) {
 		case nil:
 			return nil, fmt.Errorf("%s is null", name)
@@ -102,38 +109,41 @@ func Read(document any, names []string) (map[string]string, error) {
 	return fields, nil
 }
 
+// lookUp returns a member of a JSON object, or an element of a JSON array if key is an index.
 func member(v any, key string) (_ any, found bool) {
 	if list, ok := v.([]any); ok {
 		if i, err := strconv.ParseUint(key, 10, 31); err == nil && int(i) < len(list) {
 			return list[i], true
 		}
 	}
+
 	object, _ := v.(map[string]any)
 	v, found = object[key]
 	return v, found
 }
 
-// Place reports whether a character of a value may stay as it is. All others are percent-encoded. edge is
-// true for the value's first and last character.
+// Escaping reports whether a character of a value is safe in some context. All other characters
+// are percent-encoded. atEdge is true for the value's first and last character.
 type Place func(r rune, edge bool) bool
 
-// URL is the Place of a path segment or a query value.
+// URL is the Escaping for a path segment or a query value.
 func URL(r rune, _ bool) bool {
 	return r < utf8.RuneSelf && (unicode.IsLetter(r) || unicode.IsDigit(r) || strings.ContainsRune("-._~", r))
 }
 
-// Header is the Place of a header's value. A value can neither end a quoted string nor add an element to a
-// list, and keeps the spaces at its ends.
+// Header is the Escaping for a header's value. It prevents a value from ending a quoted string
+// or adding an element to a list. Leading and trailing spaces are encoded so that they survive.
 func Header(r rune, edge bool) bool {
 	plain := r > ' ' && r <= '~' && !strings.ContainsRune(`%"\,;`, r)
 	innerSpace := r == ' ' && !edge
 	return plain || innerSpace
 }
 
-// Topic is the Place of a level of an MQTT topic. A value can neither add a level or a wildcard, nor select
-// a system topic, nor make the broker disconnect.
+// Topic is the Escaping for a level of an MQTT topic. It prevents a value from adding a level
+// or a wildcard, selecting a system topic, or making the broker disconnect.
 func Topic(r rune, _ bool) bool { return unicode.IsGraphic(r) && !strings.ContainsRune("/+#$%", r) }
 
+// encode percent-encodes the unsafe characters and the invalid UTF-8 in value.
 func (keeps Place) encode(value string) string {
 	var text strings.Builder
 	for i := 0; i < len(value); {

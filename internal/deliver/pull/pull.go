@@ -1,4 +1,4 @@
-// Package pull is the kind of target whose workers ask for events over HTTP.
+// Package pull is the kind of target whose workers long-poll for events over HTTP.
 package pull
 
 import (
@@ -17,11 +17,11 @@ import (
 	"outlog/internal/engine/dispatch"
 )
 
-// Pull hands events to workers that ask for them over HTTP; see pull_http.go. Each event is
-// leased to one worker. If the lease ends without an answer, the event goes to the next.
+// Pull hands events to workers that poll for them over HTTP; see pull_http.go. Each event is
+// leased to one worker. If the lease expires without an ack, the event goes to the next worker.
 type Pull struct {
-	// FetchTime is how long a request waits at least while events are due. If zero, it is 2 s.
-	// Only tests set it.
+	// MinBacklogWait is the minimum time that a poll waits while events are due. If zero, it is 2
+	// s. Only tests set it.
 	FetchTime time.Duration
 }
 
@@ -37,20 +37,35 @@ func (*Pull) Check() error { return nil }
 // Open implements kind.Target. It restores the leases of the previous process, so that each event
 // stays with the worker that has it.
 func (p *Pull) Open(env kind.Env) (kind.Sender, error) {
-	q := &queue{backlog: env.Backlog, fetchTime: cmp.Or(p.FetchTime, 2*time.Second), made: make(chan struct{}, 1), released: make(chan struct{}),
-		leases: map[string]*lease{}, earlier: map[string]*lease{}, book: book{path: targetfile.Path(env.Dir, targetfile.Leases, env.Name)}}
+	q := &queue{
+		backlog:   env.Backlog,
+		fetchTime: cmp.Or(p.FetchTime, 2*time.Second),
+		made:      make(chan struct{}, 1),
+		released:  make(chan struct{}),
+		leases:    map[string]*lease{},
+		earlier:   map[string]*lease{},
+		book:      book{path: targetfile.Path(env.Dir, targetfile.Leases, env.Name)},
+	}
 	entries, err := q.book.open()
 	if err != nil {
 		return nil, fmt.Errorf("read the leases: %w", err)
 	}
+
 	q.mu.Lock()
 	defer q.mu.Unlock()
 	for _, e := range entries {
 		left := time.Until(e.Until)
-		l := &lease{eventID: e.EventID, receipt: e.Receipt, since: e.Since, lapsed: left <= 0, result: make(chan dispatch.Result, 1)}
+		l := &lease{
+			eventID: e.EventID,
+			receipt: e.Receipt,
+			since:   e.Since,
+			lapsed:  left <= 0,
+			result:  make(chan dispatch.Result, 1),
+		}
 		q.begin(l, max(left, restartGrace))
 		q.earlier[l.eventID] = l
 	}
+
 	if env.EndedLeases != nil {
 		go q.watchOperators(env.EndedLeases)
 	}
@@ -60,64 +75,70 @@ func (p *Pull) Open(env kind.Env) (kind.Sender, error) {
 // queue is the sender of a Pull.
 type queue struct {
 	backlog func(ctx context.Context, leased int) bool
-	// fetchTime is how long a request waits at least while events are due. The consumer reads
-	// them only when a worker asks, so even wait=0s must give it time.
+	// minBacklogWait is the minimum time that a poll waits while events are due. The dispatcher
+	// reads events only when a worker polls, so even a poll with wait=0s must give it time.
 	fetchTime time.Duration
-	made      chan struct{} // capacity 1: a request has arrived
-	released  chan struct{} // closed by Release
+	made      chan struct{} // It holds at most one pending signal.
+	released  chan struct{} // Release closes it.
 
 	mu     sync.Mutex
-	asking []*request        // in order of arrival
-	leases map[string]*lease // by receipt
-	// earlier holds the leases of the previous process by event id, until the dispatcher sends
-	// that event.
+	asking []*request        // The oldest poll comes first.
+	leases map[string]*lease // The key is the receipt.
+	// restoredLeases holds the leases of the previous process by event id, each until the
+	// dispatcher sends its event.
 	earlier map[string]*lease
 	book    book
 }
 
-// request is a worker that waits for events.
+// longPoll is a worker's pending request for events.
 type request struct {
-	id     string // chosen by the worker, or ""
+	id     string // The worker may choose an id, with which it can cancel the poll.
 	cancel context.CancelFunc
 	most   int
 	lease  time.Duration
+
 	offers []offer
-	bytes  int           // of the documents in offers
-	begun  chan struct{} // closed with the first event
-	full   chan struct{} // closed with the last one that fits
+	bytes  int
+	begun  chan struct{} // It is closed when the first offer is added.
+	full   chan struct{} // It is closed when no further offer fits.
 }
 
-// offer is an event on its way to a worker. Only the request holds the document, so a leased
-// event costs no memory here once the response is written.
+// offer is a leased event on its way to a worker. Only the poll holds the document, so a leased
+// event uses no memory here once the response is written.
 type offer struct {
 	receipt  string
-	attempt  int // from 1
+	attempt  int // The first attempt is 1.
 	document []byte
 }
 
-// lease is an event that a worker holds.
+// lease is a worker's temporary claim on an event.
 type lease struct {
 	eventID string
 	receipt string
 	since   time.Time
 	until   time.Time
-	lapsed  bool // its time ended while outlog was down, and its worker has not extended it since
-	timer   *time.Timer
-	result  chan dispatch.Result // capacity 1
+
+	// expiredDuringDowntime is true if the lease ran out while outlog was not running, and the
+	// worker has not extended it since.
+	lapsed bool
+
+	timer  *time.Timer
+	result chan dispatch.Result // It is buffered, and receives one result when the lease ends.
 }
 
 const (
-	// gather is how long a request that has an event waits for more, because events from one
+	// batchLinger is how long a poll waits for more events after its first. The events from one
 	// read of the log arrive together.
 	gather = 2 * time.Millisecond
-	// fetchPoll is how often a request whose wait is over checks whether events are still due.
+	// backlogCheckInterval is how often a poll that has timed out checks whether events are still
+	// due.
 	fetchPoll = 10 * time.Millisecond
-	// responseBytes is the size after which a response takes no further event.
+	// maxResponseBytes is the size at which no further event is added to a response.
 	responseBytes = 8 << 20
-	// restartGrace is how long a restored lease lasts at least. Its worker may still be busy with
+	// restartGrace is the minimum duration of a restored lease. Its worker may still be busy with
 	// the event, and could not extend the lease while outlog was down.
 	restartGrace = 5 * time.Second
-	// operatorPoll is how often a queue with leases checks whether an operator has ended one.
+	// revocationCheckInterval is how often the queue checks whether an operator has ended a lease.
 	operatorPoll = time.Second
 )
 
@@ -125,8 +146,12 @@ const (
 var NoWorker = dispatch.Result{Verdict: dispatch.Requeued, Status: "no worker has asked for it"}
 
 var (
-	stopping    = dispatch.Result{Verdict: dispatch.Requeued, Status: "outlog is stopping"}
-	leaseOver   = dispatch.Result{Verdict: dispatch.RetryAfter, Status: "the lease ended before the worker answered", TooLarge: true}
+	stopping  = dispatch.Result{Verdict: dispatch.Requeued, Status: "outlog is stopping"}
+	leaseOver = dispatch.Result{
+		Verdict:  dispatch.RetryAfter,
+		Status:   "the lease ended before the worker answered",
+		TooLarge: true,
+	}
 	leaseEnded  = dispatch.Result{Verdict: dispatch.Requeued, Status: "an operator ended the lease"}
 	leaseLapsed = dispatch.Result{Verdict: dispatch.Requeued, Status: "the lease ended while outlog was not running"}
 )
@@ -152,13 +177,14 @@ func (q *queue) Leased() []string {
 // RoomMade implements kind.Puller.
 func (q *queue) RoomMade() <-chan struct{} { return q.made }
 
-// Send implements kind.Sender. It gives the event to the worker that has waited longest, and
-// returns that worker's answer.
+// Send implements kind.Sender. It leases the event to the worker that has waited longest, and
+// blocks until the lease ends.
 func (q *queue) Send(ctx context.Context, e kind.Event) dispatch.Result {
 	l := q.leaseToWorker(e)
 	if l == nil {
 		return NoWorker
 	}
+
 	select {
 	case r := <-l.result:
 		return r
@@ -168,7 +194,7 @@ func (q *queue) Send(ctx context.Context, e kind.Event) dispatch.Result {
 	}
 }
 
-// begin activates a lease. The caller must hold mu.
+// startLease activates a lease and starts its expiry timer. The caller must hold mu.
 func (q *queue) begin(l *lease, d time.Duration) {
 	l.until = time.Now().Add(d)
 	l.timer = time.AfterFunc(d, func() { q.expire(l) })
@@ -179,11 +205,12 @@ func (l *lease) entry() entry {
 	return entry{Receipt: l.receipt, EventID: l.eventID, Since: l.since, Until: l.until}
 }
 
-// leaseToWorker leases an event to the oldest request, and returns nil if there is none. If a worker
-// has the event from before a restart, it returns that lease.
+// leaseToWorker leases an event to the oldest poll. It returns nil if no poll is waiting. If a
+// worker leased the event before a restart, it returns that lease instead.
 func (q *queue) leaseToWorker(e kind.Event) *lease {
 	q.mu.Lock()
 	defer q.mu.Unlock()
+
 	if l := q.earlier[e.ID]; l != nil {
 		delete(q.earlier, e.ID)
 		return l
@@ -191,12 +218,20 @@ func (q *queue) leaseToWorker(e kind.Event) *lease {
 	if len(q.asking) == 0 {
 		return nil
 	}
+
 	r := q.asking[0]
-	l := &lease{eventID: e.ID, receipt: rand.Text(), since: time.Now(), result: make(chan dispatch.Result, 1)}
+	l := &lease{
+		eventID: e.ID,
+		receipt: rand.Text(),
+		since:   time.Now(),
+		result:  make(chan dispatch.Result, 1),
+	}
 	q.begin(l, r.lease)
 	q.book.write(l.entry(), q.leases)
+
 	r.offers = append(r.offers, offer{l.receipt, e.Attempts + 1, e.Body})
 	r.bytes += len(e.Body)
+
 	if len(r.offers) == 1 {
 		close(r.begun)
 	}
@@ -207,8 +242,8 @@ func (q *queue) leaseToWorker(e kind.Event) *lease {
 	return l
 }
 
-// expire ends a lease whose time is over, unless it was extended meanwhile. That counts as an
-// attempt, because the event may be crashing its workers, unless outlog was down at that time.
+// expire ends a lease whose timer has fired. The expiry uses an attempt, because the event may
+// be crashing its workers. A lease that ran out while outlog was down uses none.
 func (q *queue) expire(l *lease) {
 	q.mu.Lock()
 	defer q.mu.Unlock()
@@ -223,7 +258,8 @@ func (q *queue) expire(l *lease) {
 	}
 }
 
-// watchOperators ends the leases that an operator has asked to end, until the queue is released.
+// watchRevocations periodically ends the leases that an operator has asked to end. It returns
+// when the queue is released.
 func (q *queue) watchOperators(requests func() map[string]time.Time) {
 	for tick := time.Tick(operatorPoll); ; {
 		select {
@@ -237,7 +273,8 @@ func (q *queue) watchOperators(requests func() map[string]time.Time) {
 	}
 }
 
-// endEarly ends each lease that began before the time given for its event.
+// revokeLeases ends the leases of the events in revokedAt, which has the time of the operator's
+// request by event id. A lease that started after the request is not affected.
 func (q *queue) endEarly(asked map[string]time.Time) {
 	q.mu.Lock()
 	defer q.mu.Unlock()
@@ -249,29 +286,31 @@ func (q *queue) endEarly(asked map[string]time.Time) {
 	}
 }
 
-// end ends an active lease. The caller must hold mu.
+// finishLease removes an active lease, and passes result to the Send that waits for it. It does
+// not write to the lease file. The caller must hold mu.
 func (q *queue) end(l *lease, r dispatch.Result) {
 	l.timer.Stop()
 	delete(q.leases, l.receipt)
 	l.result <- r
 }
 
-// endLease ends a lease with a result. action is the worker's "ack" or "nack", or "" if outlog
-// ends the lease. It reports whether the lease was active, or had ended with the same action:
-// a worker repeats a request whose response it has missed.
+// endLease ends the lease with a receipt, and reports whether the receipt was accepted. action
+// is the worker's "ack" or "nack", or "" if outlog ends the lease.
 func (q *queue) endLease(receipt, action string, r dispatch.Result) bool {
 	q.mu.Lock()
 	defer q.mu.Unlock()
 	l := q.leases[receipt]
 	if l == nil {
+		// A worker repeats its request if it has missed the response, so a duplicate is accepted.
 		return action != "" && q.book.answered[receipt] == action
 	}
+
 	q.book.write(entry{Receipt: receipt, Answer: action}, q.leases)
 	q.end(l, r)
 	return true
 }
 
-// extend makes a lease end d from now, and reports whether it was still active.
+// extend makes a lease expire after duration from now, and reports whether it was still active.
 func (q *queue) extend(receipt string, d time.Duration) bool {
 	q.mu.Lock()
 	defer q.mu.Unlock()
@@ -284,30 +323,41 @@ func (q *queue) extend(receipt string, d time.Duration) bool {
 	return l != nil
 }
 
-// ask waits for up to most events, and leases them for d. It returns none when wait is over,
-// ctx ends or the queue is released.
+// poll waits for up to maxEvents events, and leases them for leaseDuration. It returns no
+// events if none arrives before wait has passed, ctx ends or the queue is released.
 func (q *queue) ask(ctx context.Context, id string, most int, wait, d time.Duration) []offer {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 
-	r := &request{id: id, cancel: cancel, most: most, lease: d, begun: make(chan struct{}), full: make(chan struct{})}
+	r := &request{
+		id:     id,
+		cancel: cancel,
+		most:   most,
+		lease:  d,
+		begun:  make(chan struct{}),
+		full:   make(chan struct{}),
+	}
 	q.mu.Lock()
 	if !kind.IsClosed(q.released) {
 		q.asking = append(q.asking, r)
 	}
 	q.mu.Unlock()
+
+	// Wake the dispatcher, which sends events only while a poll is waiting.
 	select {
 	case q.made <- struct{}{}:
 	default:
 	}
+
 	q.await(ctx, r, wait)
+
 	q.mu.Lock()
 	defer q.mu.Unlock()
 	q.asking = slices.DeleteFunc(q.asking, func(other *request) bool { return other == r })
 	return r.offers
 }
 
-// cancel ends the wait of the requests with an id, and returns their number.
+// cancelPolls ends the waiting polls that have an id, and returns their number.
 func (q *queue) cancel(id string) (n int) {
 	q.mu.Lock()
 	defer q.mu.Unlock()
@@ -320,7 +370,8 @@ func (q *queue) cancel(id string) (n int) {
 	return n
 }
 
-// await returns when a request can be answered.
+// waitForOffers blocks until a poll has events, times out or is cancelled. While events are
+// due, it extends a short wait to minBacklogWait.
 func (q *queue) await(ctx context.Context, r *request, wait time.Duration) {
 	fetched := time.Now().Add(q.fetchTime)
 	for timer := time.NewTimer(wait); ; timer.Reset(fetchPoll) {
@@ -355,6 +406,7 @@ func (q *queue) Release() {
 	if kind.IsClosed(q.released) {
 		return
 	}
+
 	close(q.released)
 	q.asking, q.earlier = nil, nil
 	for _, l := range q.leases {

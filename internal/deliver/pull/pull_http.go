@@ -16,37 +16,44 @@ import (
 	"outlog/internal/engine/dispatch"
 )
 
-// Limits of the parameters of a request for events, and their defaults.
+// Limits and defaults of the workers' requests.
 const (
 	maxEvents    = 1000
 	defaultWait  = 30 * time.Second
 	maxWait      = 5 * time.Minute
 	defaultLease = time.Minute
 	maxLease     = kind.LongestAttempt
-	maxReceipts  = 64 << 10 // bytes of a request's body
+	maxReceipts  = 64 << 10
 	answerTime   = time.Minute
 )
 
 // ServeHTTP implements kind.Puller:
 //
-//   - POST /pull/NAME?max=1&wait=30s&lease=60s answers {"events":[…]}, each event
-//     with its receipt and the number of its attempt, as soon as there is one, or none after wait;
-//   - POST /pull/NAME/ack, /nack and /extend take {"receipts":[…]};
-//   - POST /pull/NAME/cancel?request=ID ends the wait of the request that has the same parameter.
+//   - POST /pull/NAME?max=1&wait=30s&lease=60s responds with {"events":[…]} as soon as there is
+//     an event, or with an empty list after wait. Each event has a receipt and an attempt number.
+//   - POST /pull/NAME/ack, /nack and /extend take {"receipts":[…]}.
+//   - POST /pull/NAME/cancel?request=ID ends the poll that was sent with the same parameter.
 func (q *queue) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	var err error
 	switch r.PathValue("action") {
 	case "/ack":
-		err = q.serveAnswer(w, r, func(receipt string, _ workerAnswer) bool { return q.endLease(receipt, "ack", acknowledged) })
+		err = q.serveAnswer(w, r, func(receipt string, _ workerAnswer) bool {
+			return q.endLease(receipt, "ack", acknowledged)
+		})
 	case "/nack":
-		err = q.serveAnswer(w, r, func(receipt string, a workerAnswer) bool { return q.endLease(receipt, "nack", a.refusal()) })
+		err = q.serveAnswer(w, r, func(receipt string, a workerAnswer) bool {
+			return q.endLease(receipt, "nack", a.refusal())
+		})
 	case "/extend":
-		err = q.serveAnswer(w, r, func(receipt string, a workerAnswer) bool { return q.extend(receipt, a.lease) })
+		err = q.serveAnswer(w, r, func(receipt string, a workerAnswer) bool {
+			return q.extend(receipt, a.lease)
+		})
 	case "/cancel":
 		err = q.serveCancel(w, r)
 	default:
 		err = q.serveEvents(w, r)
 	}
+
 	if refused, ok := errors.AsType[*web.InputError](err); ok {
 		web.WriteProblem(w, refused.Status, "", refused.Error(), refused.Field)
 	}
@@ -54,7 +61,7 @@ func (q *queue) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 
 var acknowledged = dispatch.Result{Verdict: dispatch.Delivered, Status: "the worker acknowledged it"}
 
-// serveEvents answers a request for events.
+// servePoll handles a worker's long poll for events.
 func (q *queue) serveEvents(w http.ResponseWriter, r *http.Request) error {
 	query := r.URL.Query()
 	most := 1
@@ -72,11 +79,14 @@ func (q *queue) serveEvents(w http.ResponseWriter, r *http.Request) error {
 	if err != nil {
 		return err
 	}
+
 	// The body is unused, but net/http notices a disconnect only after the body has been read.
 	if _, err := web.ReadBody(w, r, maxReceipts, "body"); err != nil {
 		return err
 	}
-	_ = http.NewResponseController(w).SetWriteDeadline(time.Now().Add(wait + answerTime)) // without it the answer is cut off early, but the lease remains
+	// If the deadline cannot be set, the response may be cut off early, but its leases remain.
+	_ = http.NewResponseController(w).SetWriteDeadline(time.Now().Add(wait + answerTime))
+
 	ctx, release := web.UntilStop(r.Context())
 	defer release()
 	offers := q.ask(ctx, query.Get("request"), most, wait, lease)
@@ -88,8 +98,8 @@ func (q *queue) serveEvents(w http.ResponseWriter, r *http.Request) error {
 	return nil
 }
 
-// serveCancel lets a worker stop at once. If it closed its connection instead, a response with an
-// event might be on its way, and that event would lose an attempt.
+// serveCancel ends a worker's poll, so that the worker can stop at once. If the worker closed
+// its connection instead, it might miss a response with an event, which would lose an attempt.
 func (q *queue) serveCancel(w http.ResponseWriter, r *http.Request) error {
 	id := r.URL.Query().Get("request")
 	if id == "" {
@@ -104,24 +114,27 @@ func writeOffers(w http.ResponseWriter, offers []offer) error {
 	w.Header().Set("Content-Type", "application/json")
 	w.Header().Set("X-Content-Type-Options", "nosniff")
 	w.Header().Set("Cache-Control", "no-store")
-	out := bufio.NewWriter(w) // it keeps the first error for Flush
+
+	out := bufio.NewWriter(w) // Flush returns the first error of any write.
 	_, _ = out.WriteString(`{"events":[`)
 	for i, o := range offers {
 		if i > 0 {
 			_ = out.WriteByte(',')
 		}
 		_, _ = out.WriteString(`{"receipt":"` + o.receipt + `","attempt":` + strconv.Itoa(o.attempt) + `,`)
-		_, _ = out.Write(o.document[1:]) // a document is an object with members
+		_, _ = out.Write(o.document[1:]) // Skip the opening brace, to continue the same object.
 	}
 	_, _ = out.WriteString("]}\n")
 	return out.Flush()
 }
 
+// durationParam parses a query parameter that must be a duration from low to high.
 func duration(q url.Values, name string, usual, low, high time.Duration) (time.Duration, error) {
 	text := q.Get(name)
 	if text == "" {
 		return usual, nil
 	}
+
 	d, err := time.ParseDuration(text)
 	if err != nil || d < low || d > high {
 		return 0, web.BadRequest(name, fmt.Sprintf("must be a duration from %s to %s, such as 30s", low, high))
@@ -129,43 +142,59 @@ func duration(q url.Values, name string, usual, low, high time.Duration) (time.D
 	return d, nil
 }
 
-// workerAnswer is the body of ack, nack and extend.
+// receiptsRequest is a request to ack, nack or extend leases.
 type workerAnswer struct {
 	Receipts []string `json:"receipts"`
-	Error    string   `json:"error"` // of nack: kept with the attempt
-	Stack    string   `json:"stack"` // of nack: a traceback, kept with the attempt
-	After    string   `json:"after"` // of nack: gives the event back without counting an attempt
-	Dead     bool     `json:"dead"`  // of nack: the event is not retried
 
+	// These fields apply only to a nack.
+	Error string `json:"error"` // It is stored with the attempt.
+	Stack string `json:"stack"` // It is a traceback, and is stored with the attempt.
+	After string `json:"after"` // It postpones the event without using an attempt.
+	Dead  bool   `json:"dead"`  // The event is not retried.
+
+	// These are the parsed values of After and of the query parameter lease.
 	after, lease time.Duration
 }
 
-// refusal returns the result that a nack stands for.
+// nackResult converts a nack to a result for the dispatcher.
 func (a *workerAnswer) refusal() dispatch.Result {
 	if a.After != "" {
-		return dispatch.Result{Verdict: dispatch.Later, After: a.after, Status: "the worker postponed it", Response: a.Error}
+		return dispatch.Result{
+			Verdict:  dispatch.Later,
+			After:    a.after,
+			Status:   "the worker postponed it",
+			Response: a.Error,
+		}
 	}
+
 	// Stored fingerprints depend on the text of Group.
-	r := dispatch.Result{Status: "the worker failed", Response: a.Error, Stack: a.Stack, Group: "the worker refused it: " + strings.TrimSpace(a.Error)}
+	r := dispatch.Result{
+		Status:   "the worker failed",
+		Response: a.Error,
+		Stack:    a.Stack,
+		Group:    "the worker refused it: " + strings.TrimSpace(a.Error),
+	}
 	if a.Dead {
 		r.Verdict = dispatch.Dead
 	}
 	return r
 }
 
-// serveAnswer applies an action to each receipt of a request. A receipt whose lease has ended
-// does not affect the others.
+// serveReceipts calls apply for each receipt of a request. apply returns false if the lease has
+// already ended, which does not affect the other receipts.
 func (q *queue) serveAnswer(w http.ResponseWriter, r *http.Request, apply func(receipt string, a workerAnswer) bool) error {
 	a, err := readAnswer(w, r)
 	if err != nil {
 		return err
 	}
+
 	over := 0
 	for _, receipt := range a.Receipts {
 		if !apply(receipt, a) {
 			over++
 		}
 	}
+
 	switch {
 	case over > 0 && kind.IsClosed(q.released): // the leases are still valid for the next process
 		w.Header().Set("Retry-After", "1")
@@ -186,9 +215,11 @@ func readAnswer(w http.ResponseWriter, r *http.Request) (a workerAnswer, err err
 	if json.Unmarshal(body, &a) != nil || len(a.Receipts) == 0 {
 		return a, web.BadRequest("body", `must be {"receipts":["…"]}, with the receipts of the events`)
 	}
+
 	if a.lease, err = duration(r.URL.Query(), "lease", defaultLease, time.Second, maxLease); err != nil {
 		return a, err
 	}
+
 	if a.After != "" && a.Dead {
 		return a, web.BadRequest("dead", "a dead event is not retried; remove either dead or after")
 	}
@@ -198,7 +229,7 @@ func readAnswer(w http.ResponseWriter, r *http.Request) (a workerAnswer, err err
 	return a, err
 }
 
-// Routes adds the routes below /pull/ to mux. find returns the target of a name, or nil.
+// Routes adds the routes below /pull/ to mux. find returns the named pull target, or nil.
 func Routes(mux *http.ServeMux, find func(name string) kind.Puller) {
 	for _, action := range []string{"", "/ack", "/nack", "/extend", "/cancel"} {
 		mux.HandleFunc("POST /pull/{name}"+action, func(w http.ResponseWriter, r *http.Request) {

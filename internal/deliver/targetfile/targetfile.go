@@ -1,5 +1,5 @@
-// Package targetfile names the files that outlog keeps for each target, and reads the file with
-// the leases of a pull target. Package deliver writes that file, and package admin shows it.
+// Package targetfile names the files that outlog keeps for each target, and reads the lease
+// file of a pull target. Package pull writes that file, and package admin shows it.
 package targetfile
 
 import (
@@ -21,29 +21,29 @@ const DirSuffix = ".targets"
 // The kinds of files.
 const (
 	Secret = "secret"
-	Signed = "signed" // the hash of the secret that the service signs with
+	Signed = "signed" // This file has the hash of the secret that the service signs with.
 	Leases = "leases"
 )
 
-// Path returns the path of a target's file. It has a hash of the target's name, which may not be
-// a valid file name.
+// Path returns the path of a target's file. The path contains a hash of the target's name,
+// because the name itself may not be valid in a file name.
 func Path(dir, kind, target string) string {
 	name := sha256.Sum256([]byte(target))
 	return filepath.Join(dir, kind+"-"+hex.EncodeToString(name[:8]))
 }
 
-// Lease is one line of the file of leases. It records a new or extended lease, or, without
-// Until, the end of a lease.
+// Lease is one line of the lease file. It records a new or extended lease. If Until is zero, it
+// records the end of a lease.
 type Lease struct {
 	Receipt string    `json:"receipt"`
 	EventID string    `json:"event_id"`
 	Since   time.Time `json:"since,omitzero"`
 	Until   time.Time `json:"until,omitzero"`
-	Answer  string    `json:"answer,omitempty"` // of a lease that a worker has ended
+	Answer  string    `json:"answer,omitempty"` // It is "ack" or "nack" if a worker ended the lease.
 }
 
-// ReadLeases returns the leases that have no recorded end, by their receipts. It also passes
-// each line to each, unless that is nil. A missing file has no leases.
+// ReadLeases returns the leases that have no recorded end, by receipt. If visit is not nil, it
+// is called for each line. A missing file has no leases.
 func ReadLeases(path string, each func(Lease)) (map[string]Lease, error) {
 	leases := map[string]Lease{}
 	f, err := os.Open(path)
@@ -54,14 +54,16 @@ func ReadLeases(path string, each func(Lease)) (map[string]Lease, error) {
 		return nil, err
 	}
 	defer f.Close()
+
 	for lines := bufio.NewScanner(f); lines.Scan(); {
 		var l Lease
-		if json.Unmarshal(lines.Bytes(), &l) != nil { // cut off when the process was killed
-			continue
+		if json.Unmarshal(lines.Bytes(), &l) != nil {
+			continue // The process was killed while it wrote this line.
 		}
 		if each != nil {
 			each(l)
 		}
+
 		leases[l.Receipt] = l
 		if l.Until.IsZero() {
 			delete(leases, l.Receipt)

@@ -15,11 +15,14 @@ import (
 
 // address is a URL whose path and query may have placeholders.
 type address struct {
-	text   string  // as it was configured
-	origin url.URL // without path and query
-	// The parts are escaped as they are sent. Each parameter has its name and its value.
+	text   string  // It is the URL as it was configured.
+	origin url.URL // It has no path and no query.
+
+	// The parts are already escaped. Each parameter includes its name, as in "id={event_id}".
 	segments, parameters []part
-	// secrets are the stretches of the path and of the query that have a hidden word. A response may quote them.
+
+	// secrets are the literal pieces of the path and the query that contain a secret word. They
+	// must be masked if a response quotes them.
 	secrets        []string
 	hasPlaceholder bool
 }
@@ -27,16 +30,18 @@ type address struct {
 // part is a segment of a path, or a parameter of a query.
 type part struct {
 	placeholder.Template
-	shown placeholder.Template // without the text that may be a secret
+	shown placeholder.Template // It is Template with possible secrets masked.
 }
 
-// parseAddress reads the URL of the setting key. It also returns the URL with a word in place of each placeholder,
-// for its other checks.
+// parseURLTemplate parses the URL of the setting settingKey. It also returns sampleURL, which
+// has an ordinary word in place of each placeholder, so that the caller can validate it as a
+// URL.
 func parseAddress(key, text string, hidden hiddenWords) (a address, plain string, err error) {
 	whole, mark := placeholder.Parse(text), "x"+rand.Text() // package url would escape the braces
 	plain = strings.Join(whole.Texts, mark)
 	origin := schemeAndHost.FindString(plain)
 	plain = origin + escapeInvalid(plain[len(origin):])
+
 	u, err := url.Parse(plain)
 	if err != nil {
 		return a, plain, nil // newHTTPClient reports it
@@ -44,6 +49,7 @@ func parseAddress(key, text string, hidden hiddenWords) (a address, plain string
 	if strings.Count(u.EscapedPath()+u.RawQuery, mark) != len(whole.Names) {
 		return a, plain, kind.Wrong(key, "a placeholder is allowed only in the path and the query")
 	}
+
 	a.origin = url.URL{Scheme: u.Scheme, Host: u.Host, ForceQuery: u.ForceQuery}
 	a.text = text
 	a.hasPlaceholder = len(whole.Names) > 0
@@ -52,17 +58,21 @@ func parseAddress(key, text string, hidden hiddenWords) (a address, plain string
 		t.Names, whole.Names = whole.Names[:len(t.Texts)-1], whole.Names[len(t.Texts)-1:]
 		return t
 	}
+
 	for segment := range strings.SplitSeq(u.EscapedPath(), "/") {
 		t := take(segment)
 		a.segments = append(a.segments, part{t, hidden.masked(t, false)})
 	}
+
 	for parameter := range strings.SplitSeq(u.RawQuery, "&") {
 		if name, _, _ := strings.Cut(parameter, "="); strings.Contains(name, mark) {
-			return a, plain, kind.Wrong(key, "a placeholder in the query must be a parameter's value, as in ?id={aggregate_id}")
+			return a, plain, kind.Wrong(key,
+				"a placeholder in the query must be a parameter's value, as in ?id={aggregate_id}")
 		}
 		t := take(parameter)
 		a.parameters = append(a.parameters, part{t, hidden.maskedParameter(t)})
 	}
+
 	for stretch := range strings.SplitSeq(u.EscapedPath()+mark+u.RawQuery, mark) {
 		if hidden.in(stretch) {
 			a.secrets = append(a.secrets, stretch)
@@ -71,11 +81,13 @@ func parseAddress(key, text string, hidden hiddenWords) (a address, plain string
 	return a, plain, nil
 }
 
-// escapeOrInvalid matches an escape, or a printable character that a path or a query must not have.
+// escapeOrInvalid matches a percent escape, or a printable character that is invalid in a path
+// or a query.
 var escapeOrInvalid = regexp.MustCompile(`%[[:xdigit:]]{2}|[% "<>\\^{|}\x60[:^ascii:]]`)
 
-// escapeInvalid encodes the characters that cannot be sent as typed, and keeps the escapes. Package url
-// would send them raw in a query, and would decode the other escapes of a path.
+// escapeInvalid percent-encodes the characters that are invalid in a URL, and keeps existing
+// escapes. Package url cannot be left to do this: it sends invalid characters raw in a query,
+// and it decodes the existing escapes of a path that has one.
 func escapeInvalid(text string) string {
 	return escapeOrInvalid.ReplaceAllStringFunc(text, func(found string) string {
 		if isEscape := found[0] == '%' && len(found) > 1; isEscape {
@@ -95,17 +107,20 @@ func (a address) mayGetSlash() bool {
 	return false
 }
 
-// fill returns the URL for an event, and the same URL as people may see it.
+// fill returns the URL for an event, and the same URL with secrets masked, for display. slashes
+// is the value of Webhook.Slashes.
 func (a address) fill(e kind.Event, slashes string) (u *url.URL, shown string, err error) {
 	for _, segment := range a.segments {
 		if err := segment.checkInPath(e, slashes); err != nil {
 			return nil, "", err
 		}
 	}
+
 	u = new(a.origin)
 	var path, query string
 	u.RawPath, path = join(a.segments, "/", e)
 	u.RawQuery, query = join(a.parameters, "&", e)
+
 	u.Path, err = url.PathUnescape(u.RawPath)
 	if err != nil {
 		return nil, "", errors.New("the path is not valid")
@@ -113,6 +128,8 @@ func (a address) fill(e kind.Event, slashes string) (u *url.URL, shown string, e
 	return u, u.Scheme + "://" + u.Host + path + strings.TrimSuffix("?"+query, "?"), nil
 }
 
+// fillAndJoin fills in the placeholders of parts and joins them, once for sending and once with
+// secrets masked.
 func join(parts []part, separator string, e kind.Event) (sent, shown string) {
 	for _, p := range parts {
 		sent = sent + separator + p.Fill(e, placeholder.URL)
@@ -121,26 +138,31 @@ func join(parts []part, separator string, e kind.Event) (sent, shown string) {
 	return sent[len(separator):], shown[len(separator):]
 }
 
-// separators are what a server may take for the end of a path segment, also when it is encoded.
+// pathSeparators are the characters that a server may treat as the end of a path segment, even
+// if they are percent-encoded.
 const separators = `/\`
 
-// checkInPath refuses the values that would lead to another resource, however they are encoded. Servers
-// such as nginx decode a slash before they resolve the dots, and merge it with one next to it.
+// checkPathValues rejects placeholder values that would make the path point to another
+// resource. Escaping is not enough, because servers such as nginx decode slashes before they
+// resolve ".." and merge adjacent slashes.
 func (p part) checkInPath(e kind.Event, slashes string) error {
 	if len(p.Names) == 0 {
 		return nil
 	}
+
 	for _, name := range p.Names {
 		value := placeholder.Value(e, name)
 		switch {
 		case strings.Trim(value, separators) == "":
 			return fmt.Errorf("%s is empty or only slashes, which would leave out a part of the path", name)
 		case strings.Trim(value, separators) != value:
-			return fmt.Errorf("%s begins or ends with a slash, so the receiver could take it for the value without that slash", name)
+			return fmt.Errorf(
+				"%s begins or ends with a slash, so the receiver could take it for the value without that slash", name)
 		case slashes == RefuseSlashes && strings.ContainsAny(value, separators):
 			return fmt.Errorf("%s contains a slash, which the setting slashes refuses", name)
 		}
 	}
+
 	segment, _ := url.PathUnescape(p.Fill(e, placeholder.URL)) // fill reports the error
 	for piece := range strings.FieldsFuncSeq(segment, func(r rune) bool { return strings.ContainsRune(separators, r) }) {
 		if piece, _, _ = strings.Cut(piece, ";"); piece == "." || piece == ".." {

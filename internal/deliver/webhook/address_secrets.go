@@ -10,17 +10,19 @@ import (
 	"outlog/internal/deliver/placeholder"
 )
 
-// hiddenWords are the path segments, parameter names and values that a URL has from variables and
-// secret files. They are secret at any length.
+// secretWords are the path segments, parameter names and parameter values of a URL that come
+// from environment variables or secret files. They are masked however short they are.
 type hiddenWords []string
 
 var (
-	// schemeAndHost matches the part of a URL that is shown anyway.
+	// schemeAndHost matches the start of a URL, which is never masked.
 	schemeAndHost = regexp.MustCompile(`^[A-Za-z]+://[^/?#]*`)
-	// secretParameter matches the name of a parameter whose value is a secret at any length.
+	// secretParameter matches the names of query parameters whose values are always masked.
 	secretParameter = regexp.MustCompile(`(?i)auth|code|key|pass|pw|secret|sig|token`)
 )
 
+// splitSecretWords splits secret values at a URL's delimiters. It leaves out the scheme, the
+// host and placeholders.
 func hiddenWordsOf(values []string) (words hiddenWords) {
 	isSeparator := func(r rune) bool { return strings.ContainsRune("/?&=#", r) }
 	for _, value := range values {
@@ -31,14 +33,14 @@ func hiddenWordsOf(values []string) (words hiddenWords) {
 	return words
 }
 
-// in reports whether an escaped part of the URL has one of the words.
+// occurIn reports whether an escaped part of a URL contains any of the words.
 func (h hiddenWords) in(escaped string) bool {
 	return slices.ContainsFunc(h, func(word string) bool {
 		return strings.Contains(escaped, word) || strings.Contains(unescaped(escaped), unescaped(word))
 	})
 }
 
-// unescaped decodes a part of a URL, or returns it as it is.
+// unescapeIfValid decodes a part of a URL. It returns text unchanged if an escape is invalid.
 func unescaped(text string) string {
 	if decoded, err := url.PathUnescape(text); err == nil {
 		return decoded
@@ -46,8 +48,8 @@ func unescaped(text string) string {
 	return text
 }
 
-// masked returns a path segment or a parameter's value without the texts that may be secrets. With
-// all, that is every text.
+// maskTemplate returns a copy of t in which the literals that may be secrets are masked. If
+// maskAll is true, every literal is masked.
 func (h hiddenWords) masked(t placeholder.Template, all bool) placeholder.Template {
 	t.Texts = slices.Clone(t.Texts)
 	for i, fixed := range t.Texts {
@@ -59,14 +61,17 @@ func (h hiddenWords) masked(t placeholder.Template, all bool) placeholder.Templa
 	return t
 }
 
-// maskedParameter is masked for a parameter with its name.
+// maskParameter is like maskTemplate, for a query parameter of the form name=value. It masks
+// the name and the value separately.
 func (h hiddenWords) maskedParameter(t placeholder.Template) placeholder.Template {
 	name, value, hasName := strings.Cut(t.Texts[0], "=")
 	if !hasName {
 		return h.masked(t, false)
 	}
+
 	t.Texts = append([]string{value}, t.Texts[1:]...)
 	t = h.masked(t, secretParameter.MatchString(name))
+
 	if h.in(name) {
 		name = mask.Masked
 	}

@@ -16,14 +16,15 @@ import (
 	"outlog/internal/engine/dispatch"
 )
 
-// doubts are warnings about settings.
+// linter collects warnings about a webhook's settings.
 type doubts []*kind.SettingError
 
 func (d *doubts) warn(key, format string, args ...any) {
 	*d = append(*d, &kind.SettingError{Key: key, Text: fmt.Sprintf(format, args...)})
 }
 
-// Doubts returns warnings about settings that are valid, but probably not what was meant. types are the target's.
+// Warnings returns warnings about settings that are valid, but are probably mistakes. types has
+// the patterns of the target's `types` setting.
 func (w *Webhook) Doubts(types []string) []*kind.SettingError {
 	var d doubts
 	d.ofURLs(w)
@@ -39,12 +40,15 @@ func (w *Webhook) Doubts(types []string) []*kind.SettingError {
 	return d
 }
 
+// checkPlaceholders warns about a misspelled placeholder. It ignores ${NAME}, which is a
+// variable.
 func (d *doubts) ofBraces(key, text string) {
 	if name := placeholder.Unknown(text); name != "" && !strings.Contains(text, "$"+name) {
 		d.warn(key, "%s is sent as typed; the placeholders are %s", name, placeholder.Valid)
 	}
 }
 
+// checkURLs warns about unknown placeholders, fragments, and a missing `slashes` setting.
 func (d *doubts) ofURLs(w *Webhook) {
 	urls := w.urls()
 	mayGetSlash := false
@@ -54,16 +58,19 @@ func (d *doubts) ofURLs(w *Webhook) {
 		if strings.Contains(urls[pattern], "#") {
 			d.warn(key, "the part of the URL from # on is not sent; remove it, or write %%23 for that character")
 		}
+
 		a, _, _ := parseAddress(key, urls[pattern], nil) // Check reports the errors
 		mayGetSlash = mayGetSlash || a.mayGetSlash()
 	}
+
 	if mayGetSlash && w.Slashes == "" {
 		d.warn("webhook", "a slash in a placeholder's value is sent as %%2F, which Django and nginx decode, so an id such as alice/keys reaches another route; "+
 			"set `slashes: refuse`, or `slashes: encode` if your ids have slashes and the receiver expects them")
 	}
 }
 
-// ofUnusedEntries warns of the entries of a setting by type that the target's types leave out.
+// checkUnusedEntries warns about the entries of a per-type setting, such as `method`, that
+// match none of the target's event types.
 func (d *doubts) ofUnusedEntries(key string, entries map[string]string, types []string) {
 	takes := typepattern.Matcher(types...)
 	for _, name := range slices.Sorted(maps.Keys(entries)) {
@@ -75,13 +82,14 @@ func (d *doubts) ofUnusedEntries(key string, entries map[string]string, types []
 	}
 }
 
-// ofTypesWithoutURL warns of the target's types that no entry of webhook covers. An entry covers a
-// pattern if it matches the pattern's text, because only its own * can match a * there.
+// checkTypesWithoutURL warns about event types that the target receives, but has no URL for.
 func (d *doubts) ofTypesWithoutURL(w *Webhook, types []string) {
 	urls := typepattern.NewTable(w.urls())
 	if _, found := urls.Lookup(AnyType); !found && len(types) == 0 {
 		d.warn("webhook", `an event whose type has no entry becomes dead; add the entry "*", or list the entries in types`)
 	}
+
+	// A pattern can be looked up like a type, because only a * in an entry matches its *.
 	for _, pattern := range types {
 		if _, found := urls.Lookup(pattern); !found {
 			d.warn("webhook", `no entry covers %q of the target's types, and an event without a URL becomes dead; add an entry, or narrow types`, pattern)
@@ -89,7 +97,8 @@ func (d *doubts) ofTypesWithoutURL(w *Webhook, types []string) {
 	}
 }
 
-// ordinaryStatuses are those with which receivers accept a request. Forms answer with a redirect.
+// commonSuccessStatuses are the statuses with which receivers usually accept a request. Form
+// handlers respond with a redirect.
 var ordinaryStatuses = []int{200, 201, 202, 204, 207, 302, 303}
 
 // emptyExchange returns a response without headers and body.
@@ -97,31 +106,37 @@ func emptyExchange(method string, status int) exchange {
 	return exchange{response: response{Response: &http.Response{StatusCode: status}}, method: method}
 }
 
-// ofResponses tries success or outcome on empty responses.
+// checkResponseRules tries the setting `success` or `outcome` on sample responses, and warns if
+// it would lose events or never deliver any.
 func (d *doubts) ofResponses(w *Webhook) {
 	j, err := w.parseJudge()
 	if err != nil {
 		return // Check reports it
 	}
+
 	key := "outcome"
 	advice := "accept only the statuses that mean success"
 	if j.success != nil {
 		key = "success"
 		advice = "begin it with `.status < 300 and`"
 	}
+
 	failure := j.decide(emptyExchange(http.MethodPost, http.StatusInternalServerError))
 	if failure.outcome == dispatch.Delivered {
 		d.warn(key, "it accepts an empty 500, so events are lost when the receiver fails; %s", advice)
 	}
+
 	limited := j.decide(emptyExchange(http.MethodPost, http.StatusTooManyRequests))
 	if limited.outcome == dispatch.Dead {
 		d.warn(key, "a 429 makes its event dead, so a limit of the receiver ends a whole backlog; map 429 to limit")
 	} else if limited.outcome == dispatch.Delivered && failure.outcome != dispatch.Delivered {
 		d.warn(key, "it accepts an empty 429, so events are lost at a limit of the receiver; %s", advice)
 	}
+
 	if failure.outcome != dispatch.Delivered && acceptsProxy404(j) {
 		d.warn(key, "it accepts the 404 that a proxy sends while its server restarts, so those events are lost; also test .body for the API's own error")
 	}
+
 	for status := http.StatusOK; status <= http.StatusGatewayTimeout; status++ {
 		if errors.Is(j.decide(emptyExchange(http.MethodPost, status)).err, errNoWord) {
 			d.warn(key, "for status %d, %v", status, errNoWord)
@@ -131,7 +146,7 @@ func (d *doubts) ofResponses(w *Webhook) {
 	d.ofAcceptingNothing(w, j, key)
 }
 
-// acceptsProxy404 reports whether a 404 that only a proxy has seen counts as delivered.
+// acceptsProxy404 reports whether a reverse proxy's own 404 page would count as delivered.
 func acceptsProxy404(j judge) bool {
 	return slices.ContainsFunc([]string{http.MethodPost, http.MethodDelete}, func(method string) bool {
 		x := emptyExchange(method, http.StatusNotFound)
@@ -140,8 +155,7 @@ func acceptsProxy404(j judge) bool {
 	})
 }
 
-// ofAcceptingNothing warns if no ordinary response is delivered. If an expression has looked at the
-// body or the headers, a real response may do better than an empty one.
+// checkAcceptsSuccess warns if none of the common success responses would count as delivered.
 func (d *doubts) ofAcceptingNothing(w *Webhook, j judge, key string) {
 	methods := append(slices.Collect(maps.Values(w.Methods)), http.MethodPost)
 	var paths [][]string
@@ -150,19 +164,26 @@ func (d *doubts) ofAcceptingNothing(w *Webhook, j judge, key string) {
 		for _, status := range ordinaryStatuses {
 			x := emptyExchange(strings.ToUpper(method), status)
 			mayAccept = mayAccept || j.decide(x).outcome == dispatch.Delivered
-			x.asInput(func(input any) { paths = append(paths, jq.PathsRead(cmp.Or(w.Success, w.Outcome), input)...) })
+			x.asInput(func(input any) {
+				paths = append(paths, jq.PathsRead(cmp.Or(w.Success, w.Outcome), input)...)
+			})
 		}
 	}
+
 	for _, path := range paths {
 		if path[0] == "headers" && len(path) > 1 && path[1] != strings.ToLower(path[1]) {
 			d.warn(key, "the names of headers are in lower case here; write .headers[%q]", strings.ToLower(path[1]))
 			return
 		}
+
+		// The samples are empty, so an expression that reads more than the status may still accept a
+		// real response.
 		mayAccept = mayAccept || path[0] == "headers" || path[0] == "body"
 	}
 	if mayAccept {
 		return
 	}
+
 	const text = "it accepts no ordinary response, such as 200, 201 or 204, so no event counts as delivered; "
 	if j.readsBody() {
 		d.warn(key, text+"its input has only .method, .status (a number), .headers and .body")

@@ -22,34 +22,35 @@ import (
 	"outlog/internal/deliver/network"
 )
 
-// httpClient makes requests to one server. It follows no redirect, because that would connect out of the
-// guard's sight.
+// httpClient makes requests to one server. It does not follow redirects, because they would
+// bypass the guard.
 //
-// It keeps its connections in a pool, and replaces the whole pool when a request gets no response, several
-// fail in a row, a certificate file changes, or the pool is old. The next request then resolves the name
-// again, which finds the new server after a failover.
+// It replaces its whole connection pool when a request gets no response, several requests fail
+// in a row, a certificate file changes, or the pool is five minutes old. The next request then
+// resolves the name again, which finds the new server after a failover.
 type httpClient struct {
 	network.Route
 	url          *url.URL
 	tls          func() (*tls.Config, error)
 	filesVersion func() string
-	maxBody      int64 // how much of a response is read
-	// hangUpWithin is how long a new connection must stay open to show that a server is behind it.
+	maxBody      int64
+
+	// probeWait is how long probeEarlyClose waits for the server to close a new connection.
 	hangUpWithin time.Duration
-	onlyHTTP1    atomic.Bool // the server has demanded it
+	onlyHTTP1    atomic.Bool // The server has demanded HTTP/1.1.
 
 	mu   sync.Mutex
-	pool *pool // nil until the next request
+	pool *pool // If it is nil, the next request creates a pool.
 }
 
 // pool is one generation of connections. The client's mu guards its counters.
 type pool struct {
 	*http.Transport
 	created  time.Time
-	version  string      // of the certificate files
-	unasked  atomic.Bool // see response
-	users    int         // running requests
-	failures int         // responses other than 2xx in a row
+	version  string      // It identifies the contents of the certificate files.
+	unasked  atomic.Bool // There is a client certificate, but no handshake has asked for it.
+	users    int
+	failures int // It counts consecutive requests without a 2xx response.
 }
 
 const (
@@ -57,7 +58,8 @@ const (
 	// so that a receiver that refuses everything is not flooded with handshakes too.
 	failuresPerPool = 3
 	shortestPool    = time.Second
-	// longestPool ends connections that are never idle, so that they follow a change of the name's address.
+
+	// maxPoolAge makes even connections that are never idle follow a DNS change.
 	longestPool = 5 * time.Minute
 )
 
@@ -66,8 +68,8 @@ type unreachable struct{ error }
 
 func (u *unreachable) Error() string { return "no connection: " + u.error.Error() }
 
-// newHTTPClient checks the URL of the setting key, and returns a client for it. Its errors
-// do not quote a URL, which may be secret.
+// newHTTPClient validates the URL of the setting settingKey, and returns a client for it. Its
+// errors never quote a URL, because it may be secret.
 func newHTTPClient(key, address, proxy string, n network.Network) (*httpClient, error) {
 	u, err := url.Parse(address)
 	switch {
@@ -80,24 +82,34 @@ func newHTTPClient(key, address, proxy string, n network.Network) (*httpClient, 
 	case u.User != nil:
 		return nil, kind.Wrong(key, "user and password are not allowed in the URL; remove them, write headers: {Authorization: env:NAME}, and set that variable to \"Basic \" and the output of `printf %%s USER:PASSWORD | base64`")
 	}
+
 	route, err := n.Route(key, u.Hostname(), u.Scheme != "https", proxy)
 	if err != nil {
 		return nil, err
 	}
-	return &httpClient{Route: route, url: u, tls: n.TLSConfig, filesVersion: n.FilesVersion, maxBody: kind.ReadBytes, hangUpWithin: 500 * time.Millisecond}, nil
+	return &httpClient{
+		Route:        route,
+		url:          u,
+		tls:          n.TLSConfig,
+		filesVersion: n.FilesVersion,
+		maxBody:      kind.ReadBytes,
+		hangUpWithin: 500 * time.Millisecond,
+	}, nil
 }
 
 // response is a response with the beginning of its body.
 type response struct {
 	*http.Response
 	body []byte
-	// broken is the error that has cut the body off. The status counts all the same.
+
+	// bodyErr is the error that interrupted reading the body. The status is still valid.
 	broken error
-	// unasked says that there is a client certificate, for which the server has not asked in a TLS 1.3 handshake.
+	// clientCertUnused is true if there is a client certificate, but the server did not ask for it
+	// in a TLS 1.3 handshake.
 	unasked bool
 }
 
-// do sends a request.
+// do sends the request that newRequest builds.
 //
 // It sends the request a second time only if a connection from the pool turns out to be closed, which
 // happens whenever a server drops an idle one, or if the server demands HTTP/1.1. The second request
@@ -118,11 +130,8 @@ func (c *httpClient) do(ctx context.Context, build func() *http.Request) (respon
 // errNotRepeated stops the transport from repeating a request whose connection was closed.
 var errNotRepeated = errors.New("the server closed the connection")
 
-// once lets the server process at most one request.
-//
-// The transport repeats requests by itself. With HTTP/2 it repeats those that the server has turned away
-// unprocessed, as with GOAWAY, which is wanted. With HTTP/1 it repeats one that has an idempotency key on
-// each idle connection, which once prevents.
+// doOnce sends a request so that the server processes it at most once. shouldRetry is true if
+// the request failed on a reused connection, or because the server demands HTTP/1.1.
 func (c *httpClient) once(ctx context.Context, build func() *http.Request) (resp response, repeat bool, err error) {
 	var connected, old, http2 atomic.Bool
 	trace := &httptrace.ClientTrace{
@@ -134,6 +143,7 @@ func (c *httpClient) once(ctx context.Context, build func() *http.Request) (resp
 			http2.Store(ok && secure.ConnectionState().NegotiatedProtocol == "h2")
 		},
 	}
+
 	r := build()
 	r.GetBody = func() (io.ReadCloser, error) {
 		if !http2.Load() {
@@ -144,6 +154,7 @@ func (c *httpClient) once(ctx context.Context, build func() *http.Request) (resp
 	if r.ContentLength == 0 { // the transport needs no GetBody to repeat it
 		hideIdempotencyKey(r.Header)
 	}
+
 	p, err := c.acquire()
 	if err != nil {
 		return resp, false, &unreachable{err}
@@ -165,6 +176,7 @@ func (c *httpClient) once(ctx context.Context, build func() *http.Request) (resp
 		}
 		return resp, old.Load() || demanded, err
 	}
+
 	resp.body, resp.broken = io.ReadAll(io.LimitReader(resp.Body, c.maxBody))
 	_ = resp.Body.Close()
 	resp.unasked = p.unasked.Load() && resp.TLS != nil && resp.TLS.Version >= tls.VersionTLS13
@@ -175,7 +187,8 @@ func (c *httpClient) once(ctx context.Context, build func() *http.Request) (resp
 // largeRequest is the size above which a server may refuse a body before it has read it.
 const largeRequest = 64 << 10
 
-// hideIdempotencyKey writes the names of such headers in lower case, in which the transport does not find them.
+// hideIdempotencyKey changes the names of idempotency headers to lower case. They are still
+// sent, but http.Transport no longer finds them, and so does not retry the request.
 func hideIdempotencyKey(header http.Header) {
 	for _, name := range []string{"Idempotency-Key", "X-Idempotency-Key"} {
 		if values, ok := header[name]; ok {
@@ -185,7 +198,8 @@ func hideIdempotencyKey(header http.Header) {
 	}
 }
 
-// acquire returns the current pool. The caller must release it.
+// acquirePool returns the current pool, after replacing it if it is too old or a certificate
+// file has changed. The caller must call releasePool.
 func (c *httpClient) acquire() (*pool, error) {
 	version := c.filesVersion()
 	c.mu.Lock()
@@ -198,10 +212,13 @@ func (c *httpClient) acquire() (*pool, error) {
 			return nil, err
 		}
 	}
+
 	c.pool.users++
 	return c.pool, nil
 }
 
+// newPool returns an empty pool, which records whether the server asks for the client
+// certificate.
 func (c *httpClient) newPool(config *tls.Config, version string) *pool {
 	p := &pool{created: time.Now(), version: version}
 	if certificate := config.GetClientCertificate; certificate != nil {
@@ -215,9 +232,10 @@ func (c *httpClient) newPool(config *tls.Config, version string) *pool {
 	return p
 }
 
-// retire gives the next request a new pool. The caller holds mu.
+// discardPool makes the next request create a new pool. The caller must hold mu.
 func (c *httpClient) retire() {
-	if c.pool != nil && c.pool.users == 0 { // otherwise its last request closes it
+	// A pool that is in use is closed by its last request.
+	if c.pool != nil && c.pool.users == 0 {
 		go c.pool.CloseIdleConnections()
 	}
 	c.pool = nil
@@ -230,7 +248,8 @@ func (c *httpClient) reconnect() {
 	c.retire()
 }
 
-// release records how a request ended. It closes a replaced pool after its last request.
+// releasePool records how a request ended, and discards the pool if its connection broke or
+// requests keep failing. It closes a discarded pool after its last request.
 func (c *httpClient) release(p *pool, broken, succeeded bool) {
 	c.mu.Lock()
 	p.users--
@@ -242,13 +261,14 @@ func (c *httpClient) release(p *pool, broken, succeeded bool) {
 		c.pool = nil
 	}
 	unused := c.pool != p && p.users == 0
+
 	c.mu.Unlock()
 	if unused {
 		p.CloseIdleConnections()
 	}
 }
 
-// close closes the connections. No request is running.
+// close closes the connections. The caller must ensure that no request is running.
 func (c *httpClient) close() {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -270,9 +290,10 @@ func (c *httpClient) probeEarlyClose(ctx context.Context) error {
 		return errHangsUp
 	}
 	if err != nil {
-		return nil // the server accepted the request and is gone now, perhaps because of the event
+		return nil // The server accepted the request and is gone now, so the event may have crashed it.
 	}
 	defer conn.Close()
+
 	_ = conn.SetDeadline(time.Now().Add(c.hangUpWithin)) // if this fails, so does the read
 	if c.url.Scheme == "https" {
 		config, err := c.tls()
@@ -287,6 +308,7 @@ func (c *httpClient) probeEarlyClose(ctx context.Context) error {
 		conn = secure
 		_ = conn.SetDeadline(time.Now().Add(c.hangUpWithin))
 	}
+
 	_, err = conn.Read(make([]byte, 1))
 	if err == nil || errors.Is(err, os.ErrDeadlineExceeded) {
 		return nil

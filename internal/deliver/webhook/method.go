@@ -15,7 +15,7 @@ import (
 // AnyType is the pattern that matches every event type.
 const AnyType = "*"
 
-// parseMethods reads methods by type pattern.
+// parseMethods validates the setting `method`, which maps event type patterns to HTTP methods.
 func parseMethods(given map[string]string) (typepattern.Table[string], error) {
 	methods := map[string]string{}
 	var errs []error

@@ -38,62 +38,84 @@ type OAuth2 struct {
 	Audience               string
 }
 
-// tokens gets access tokens, and keeps the latest until it expires or is refused.
+// tokenSource fetches OAuth2 access tokens, and caches each until it expires or the receiver
+// rejects it. Providers limit token requests, so it also rate-limits them. README.md has the
+// rules.
 type tokens struct {
 	config   *clientcredentials.Config
 	client   *httpClient
 	fetching singleflight.Group
-	verbatim atomic.Bool // the provider has accepted credentials that were not form-encoded
-	ownType  atomic.Bool // the receiver has accepted the token's type as the scheme, after it refused Bearer
 
-	mu       sync.Mutex
-	current  *token
-	refusals int       // in a row, for current
-	untried  bool      // one of those was for an event that had not failed before
-	early    budget    // for tokens that replace a refused one
-	failure  error     // of the last request, if the provider has answered it
-	failures budget    // for requests after one
-	retryAt  time.Time // from the Retry-After of failure
+	// useRawCredentials is true if the provider has accepted credentials that were not form-encoded.
+	verbatim atomic.Bool
+	// useTokenType is true if the receiver has rejected the scheme Bearer, and accepted the token's
+	// own type instead.
+	ownType atomic.Bool
+
+	mu      sync.Mutex
+	current *token
+
+	// rejections counts how often in a row the receiver has rejected the current token.
+	refusals int
+	// firstAttemptRejected is true if one of these rejections was for an event's first attempt.
+	untried bool
+	// replacementLimiter limits how often a token is replaced before it expires.
+	early budget
+
+	// fetchErr is the error of the last token request, if the provider has responded to it.
+	failure error
+	// fetchRetryLimiter limits the token requests that follow such an error.
+	failures budget
+	// retryAt is the time that the Retry-After header of fetchErr asks for.
+	retryAt time.Time
 }
 
+// accessToken is a cached token, with a record of how the receiver has responded to it.
 type token struct {
 	*oauth2.Token
-	issued   time.Time
-	mask     mask.Mask
-	worked   atomic.Bool // the receiver has accepted it
-	failures int         // responses in a row that were no success and no refusal of the token; guarded by tokens.mu
+	issued time.Time
+	mask   mask.Mask
+	worked atomic.Bool
+
+	// otherFailures counts consecutive failed responses that did not reject the token.
+	// tokenSource.mu guards it.
+	failures int
 }
 
-// isFresh reports whether more of the token's life is left than 10 s, or than half.
+// isFresh reports whether the token is not about to expire. The margin is 10 s, or half of the
+// token's lifetime if that is shorter.
 func (t *token) isFresh() bool {
 	return t.Expiry.IsZero() || time.Until(t.Expiry) > min(10*time.Second, t.Expiry.Sub(t.issued)/2)
 }
 
-// hasRunOut reports whether a provider that counts down the lifetime of t, which may be nil, has reached 0.
-// For a new token, 0 is taken as an unknown lifetime, because other providers mean "never expires" by it.
+// hasCountedDownToZero reports whether the provider has returned the cached token t again, now
+// with `expires_in: 0`, which means that it has expired. For a new token, 0 counts as an
+// unknown lifetime instead, because other providers use it for "never expires". t may be nil.
 func (t *token) hasRunOut(again *oauth2.Token) bool {
 	return t != nil && t.AccessToken == again.AccessToken && !t.Expiry.IsZero() && again.Expiry.IsZero()
 }
 
-// budget allows a few things at once, and then one for each cost that passes. Only time refills it.
+// leakyBucket is a rate limiter that allows a burst of requests, and then one for each
+// interval. The caller passes both limits with each call. Only time drains the bucket.
 type budget struct{ paidAt time.Time }
 
 const budgetBurst = 8
 
-// What a token request costs. Providers limit them, some to 1,000 a month. A token without a stated
-// lifetime can only be replaced after a refusal, so that must be cheaper.
+// These are the intervals between token requests once the burst is used up. Some providers
+// allow only 1,000 requests a month. A token without a stated lifetime can only be replaced
+// after a rejection, so its interval must be shorter.
 const (
 	earlyCost   = time.Hour
 	undatedCost = 5 * time.Minute
 	failureCost = time.Minute
 )
 
-// next returns when the budget allows one more thing, within a burst.
+// nextAllowedAt returns the earliest time at which the bucket allows another request.
 func (b *budget) next(cost time.Duration, burst int) time.Time {
 	return b.paidAt.Add(-time.Duration(burst-1) * cost)
 }
 
-// spend takes one thing from the budget, and reports whether the budget has allowed it.
+// allow reports whether a request is allowed now, and if so, counts it.
 func (b *budget) spend(cost time.Duration, burst int, now time.Time) bool {
 	if now.Before(b.next(cost, burst)) {
 		return false
@@ -102,13 +124,15 @@ func (b *budget) spend(cost time.Duration, burst int, now time.Time) bool {
 	return true
 }
 
-// noTokenUntil returns the end of a status that says why outlog waits to request a token.
+// noTokenUntil returns a suffix for an attempt's status, which explains why no token is
+// requested.
 func noTokenUntil(at time.Time, cause string) string {
 	return "; outlog requests no token until " + at.UTC().Format(time.DateTime) + " UTC, because " + cause
 }
 
-// open checks the settings, and returns nil if there are none. The token endpoint is reached
-// under the same address rules, proxy and client certificate as the receiver.
+// newTokenSource validates the settings. It returns nil if OAuth2 is not configured. Requests
+// to the token endpoint use the same guard, proxy and client certificate as those to the
+// receiver.
 func (o OAuth2) open(proxy string, n network.Network) (*tokens, error) {
 	switch {
 	case reflect.DeepEqual(o, OAuth2{}):
@@ -116,6 +140,7 @@ func (o OAuth2) open(proxy string, n network.Network) (*tokens, error) {
 	case o.TokenURL == "" || o.ClientID == "" || o.ClientSecret == "":
 		return nil, kind.Wrong("token_url", "OAuth2 needs all of token_url, client_id and client_secret")
 	}
+
 	client, err := newHTTPClient("token_url", o.TokenURL, proxy, n)
 	if err != nil {
 		return nil, err
@@ -127,15 +152,21 @@ func (o OAuth2) open(proxy string, n network.Network) (*tokens, error) {
 		}
 		return config, err
 	}
-	config := &clientcredentials.Config{TokenURL: o.TokenURL, ClientID: o.ClientID, ClientSecret: o.ClientSecret, Scopes: o.Scopes}
+
+	config := &clientcredentials.Config{
+		TokenURL:     o.TokenURL,
+		ClientID:     o.ClientID,
+		ClientSecret: o.ClientSecret,
+		Scopes:       o.Scopes,
+	}
 	if o.Audience != "" {
 		config.EndpointParams = url.Values{"audience": {o.Audience}}
 	}
 	return &tokens{config: config, client: client}, nil
 }
 
-// authorized calls send with the value of the Authorization header. untried says that the event has
-// not failed before.
+// sendWithToken gets a token and sends an event with it. If the result suggests that the token
+// is no longer valid, it drops the token, so that the next attempt fetches a new one.
 func (t *tokens) authorized(ctx context.Context, untried bool, send func(authorization string) dispatch.Result) dispatch.Result {
 	current, err := t.get(ctx)
 	if err != nil {
@@ -151,6 +182,7 @@ func (t *tokens) authorized(ctx context.Context, untried bool, send func(authori
 			t.ownType.Store(own != r.OK())
 		}
 	}
+
 	if r.Response != "" {
 		r.Response = current.mask.Apply(r.Response)
 	}
@@ -167,10 +199,13 @@ func (t *tokens) authorized(ctx context.Context, untried bool, send func(authori
 	return r
 }
 
-// note drops a token after one 401 or a run of 403, unless the budget is used up. A single refusal may be
-// about its event, and so may a run of retries, so those leave half of the budget to the other runs.
-// rationedUntil is zero unless the budget keeps a run from getting a new token.
-func (t *tokens) note(used *token, r dispatch.Result, untried bool, now time.Time) (replaced bool, rationedUntil time.Time) {
+// dropIfRejected drops the token after one 401, or three 403 in a row, if the rate limit
+// allows. replaced is true if the token was rejected and the next attempt will use another one.
+// limitedUntil is set if the token keeps being rejected, but cannot be replaced before that
+// time.
+func (t *tokens) note(
+	used *token, r dispatch.Result, untried bool, now time.Time,
+) (replaced bool, rationedUntil time.Time) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	if t.current != used {
@@ -184,6 +219,7 @@ func (t *tokens) note(used *token, r dispatch.Result, untried bool, now time.Tim
 	if !r.Unauthorized || (r.Code == http.StatusForbidden && t.refusals < kind.RefusalsInRow) {
 		return false, time.Time{}
 	}
+
 	cost := earlyCost
 	if used.Expiry.IsZero() && used.worked.Load() {
 		cost = undatedCost
@@ -200,8 +236,9 @@ func (t *tokens) note(used *token, r dispatch.Result, untried bool, now time.Tim
 	return replaced, rationedUntil
 }
 
-// noteFailure drops a token of unknown lifetime after a run of other failures, because some receivers
-// report an expiry inside a 200. It leaves half of the budget to note.
+// dropIfSilentlyExpired drops a token of unknown lifetime after three failed responses in a
+// row, because some receivers report an expired token in the body of a 200. It uses only half
+// of the burst, and leaves the rest to dropIfRejected.
 func (t *tokens) noteFailure(used *token, r dispatch.Result, now time.Time) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -212,14 +249,15 @@ func (t *tokens) noteFailure(used *token, r dispatch.Result, now time.Time) {
 		used.failures = 0
 		return
 	}
+
 	used.failures++
 	if used.failures >= kind.RefusalsInRow && t.early.spend(undatedCost, budgetBurst/2, now) {
 		t.current = nil
 	}
 }
 
-// reset forgets the token and the last failure, at an operator's request. That takes nothing from the
-// budgets, and refills neither.
+// reset discards the cached token and the last error, at an operator's request. It does not
+// change the rate limiters.
 func (t *tokens) reset() {
 	t.client.reconnect()
 	t.mu.Lock()
@@ -268,10 +306,11 @@ func (t *tokens) get(ctx context.Context) (*token, error) {
 	}
 }
 
-var errUnfitToken = errors.New("token_url gave a token that cannot be sent in a header, because it is blank or has a control character")
+var errUnfitToken = errors.New(
+	"token_url gave a token that cannot be sent in a header, because it is blank or has a control character")
 
-// fitForHeader trims a token and its type, and returns an error if the token still cannot be sent.
-// A type that cannot be sent is dropped, which leaves Bearer.
+// sanitizeToken trims a token and its type, and returns an error if the token is still invalid
+// in a header. An invalid type is cleared, so that Bearer is used.
 func fitForHeader(t *oauth2.Token) error {
 	t.AccessToken, t.TokenType = strings.TrimSpace(t.AccessToken), strings.TrimSpace(t.TokenType)
 	if strings.ContainsFunc(t.TokenType, unicode.IsControl) {
@@ -292,7 +331,8 @@ func retryTime(failure error, now time.Time) time.Time {
 	return now.Add(wait)
 }
 
-// cached returns the valid token, or the last failure if the provider must not be asked again yet, or neither.
+// cached returns the cached token if it is fresh. It returns the last error if it is too early
+// to ask the provider again. If both results are nil, the caller should fetch a token.
 func (t *tokens) cached() (*token, error) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -305,7 +345,8 @@ func (t *tokens) cached() (*token, error) {
 	return nil, nil
 }
 
-// waiting returns why and until when the provider is not asked again after a failure, or "" if it may be asked.
+// describeBackoff returns a suffix for an attempt's status, which says why and until when no
+// token is requested after an error. It returns "" if a request is allowed now.
 func (t *tokens) waiting(now time.Time) string {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -328,11 +369,13 @@ func (t *tokens) RoundTrip(r *http.Request) (*http.Response, error) {
 	if err = errors.Join(err, r.Body.Close()); err != nil {
 		return nil, err
 	}
+
 	id, secret, basic := r.BasicAuth()
 	sameWhenEncoded := id == t.config.ClientID && secret == t.config.ClientSecret
 	if !basic || sameWhenEncoded {
 		return t.post(r, form)
 	}
+
 	if !t.verbatim.Load() {
 		resp, err := t.post(r, form)
 		if err != nil {
@@ -342,6 +385,7 @@ func (t *tokens) RoundTrip(r *http.Request) (*http.Response, error) {
 			return resp, nil
 		}
 	}
+
 	r = r.Clone(r.Context())
 	r.SetBasicAuth(t.config.ClientID, t.config.ClientSecret)
 	resp, err := t.post(r, form)
@@ -351,12 +395,13 @@ func (t *tokens) RoundTrip(r *http.Request) (*http.Response, error) {
 	return resp, err
 }
 
-// refusesClient reports whether a provider uses the status for wrong credentials.
+// isInvalidClientStatus reports whether providers use status to reject client credentials.
 func refusesClient(status int) bool {
 	return status == http.StatusUnauthorized || status == http.StatusBadRequest
 }
 
-// post sends one request for a token, whose body is form.
+// post sends one token request with form as its body. It repairs the responses of providers
+// that the library would not understand.
 func (t *tokens) post(r *http.Request, form []byte) (*http.Response, error) {
 	resp, err := t.client.do(r.Context(), func() *http.Request {
 		again := r.Clone(r.Context())
@@ -374,7 +419,8 @@ func (t *tokens) post(r *http.Request, form []byte) (*http.Response, error) {
 
 var oddLifetime = regexp.MustCompile(`"expires_in"\s*:\s*(?:""|"?(\d+)\.\d+"?)`)
 
-// withWholeLifetime corrects an expires_in that is empty or has a fraction, which the library refuses.
+// normalizeExpiresIn turns an empty or fractional expires_in into an integer, because the
+// library rejects anything else.
 func withWholeLifetime(body []byte) []byte {
 	return oddLifetime.ReplaceAllFunc(body, func(found []byte) []byte {
 		return []byte(`"expires_in":` + cmp.Or(string(oddLifetime.FindSubmatch(found)[1]), "0"))
@@ -391,7 +437,7 @@ func tokenFailure(err error) dispatch.Result {
 	} else if errors.Is(err, kind.ErrTimeout) {
 		r.Status += "token_url did not respond within the timeout"
 	} else if request, ok := errors.AsType[*url.Error](err); ok {
-		r.Status += request.Err.Error() // without the URL
+		r.Status += request.Err.Error() // Leave out the URL, which may be secret.
 	} else if errors.Is(err, errUnfitToken) {
 		r.Status += err.Error()
 	} else {

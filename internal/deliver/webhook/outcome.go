@@ -10,10 +10,12 @@ import (
 	"outlog/internal/engine/dispatch"
 )
 
-// outcomes are the verdicts that the setting outcome may give.
-var outcomes = []dispatch.Verdict{dispatch.Delivered, dispatch.Failed, dispatch.Dead, dispatch.Later, dispatch.RateLimited, dispatch.Outage}
+// outcomes are the verdicts that the setting `outcome` may give.
+var outcomes = []dispatch.Verdict{
+	dispatch.Delivered, dispatch.Failed, dispatch.Dead, dispatch.Later, dispatch.RateLimited, dispatch.Outage,
+}
 
-// outcomeOf returns the verdict for a word of that setting.
+// parseOutcome returns the verdict for a value of the setting `outcome`, such as "later".
 func outcomeOf(word string) (v dispatch.Verdict, known bool) {
 	i := slices.IndexFunc(outcomes, func(v dispatch.Verdict) bool { return v.String() == word })
 	if i < 0 {
@@ -26,19 +28,29 @@ const wordList = "delivered, failed, dead, later, limit or outage"
 
 // defaultRule gives the outcome of responses that the target's settings do not decide.
 type defaultRule struct {
-	statuses []string // such as 410 or 4xx; none means any
-	// The rule applies only if the URL has a placeholder, or a Retry-After counts.
+	// statuses has statuses or classes, such as 410 or 4xx. If it is nil, any status matches.
+	statuses []string
+	// These restrict the rule to URLs with a placeholder, or to responses whose Retry-After is
+	// honoured.
 	withPlaceholder, withRetryAfter bool
 
 	outcome dispatch.Verdict
-	advice  string // for the attempt's status
+	advice  string // It is appended to the attempt's status.
 }
 
 // defaults are tried in order. The table in docs/reference/webhooks.md is generated from them.
 var defaults = []defaultRule{
-	{statuses: []string{"207"}, outcome: dispatch.Failed, advice: "a part of the request may have failed, so set `outcome` or `success` to say what this response means"},
+	{
+		statuses: []string{"207"},
+		outcome:  dispatch.Failed,
+		advice:   "a part of the request may have failed, so set `outcome` or `success` to say what this response means",
+	},
 	{statuses: []string{"2xx"}, outcome: dispatch.Delivered},
-	{statuses: []string{"3xx"}, outcome: dispatch.Failed, advice: "redirects are not followed, so the target needs the new URL"},
+	{
+		statuses: []string{"3xx"},
+		outcome:  dispatch.Failed,
+		advice:   "redirects are not followed, so the target needs the new URL",
+	},
 	{statuses: []string{"410"}, withPlaceholder: true, outcome: dispatch.Failed},
 	{statuses: []string{"410"}, outcome: dispatch.Gone},
 	{statuses: []string{"429", "502", "503", "504"}, outcome: dispatch.Overloaded},
@@ -46,24 +58,26 @@ var defaults = []defaultRule{
 	{outcome: dispatch.Failed},
 }
 
-// exchange is a response, with what is known of its request.
+// exchange is a response, with the facts about its request that are needed to classify it.
 type exchange struct {
 	response
 	method         string
-	hasPlaceholder bool // in the URL
-	routine        bool // the target's last success had Retry-After too
+	hasPlaceholder bool
+
+	// alwaysSendsRetryAfter is true if even the last successful response had a Retry-After header.
+	routine bool
 }
 
-// status returns the status as the tables spell it, such as 410.
+// status returns the status code as a key for the rules, such as "410".
 func (x exchange) status() string { return strconv.Itoa(x.StatusCode) }
 
 // class returns the class of the status, such as 4xx.
 func (x exchange) class() string { return strconv.Itoa(x.StatusCode/100) + "xx" }
 
-// askedWait returns the delay that Retry-After asks for, or 0 without that header.
+// requestedDelay returns the delay that Retry-After asks for, or 0 without that header.
 //
-// Some rate limiters put the header on every response, where it only says when their window ends. A 503
-// or a 403 of such a receiver may have any cause, so its header does not count.
+// Some rate limiters put the header on every response, where it only says when their window
+// ends. A 503 or a 403 from such a receiver may have any cause, so its header is ignored.
 func (x exchange) askedWait() time.Duration {
 	ambiguous := x.StatusCode == http.StatusServiceUnavailable || x.StatusCode == http.StatusForbidden
 	if ambiguous && x.routine {
@@ -73,7 +87,8 @@ func (x exchange) askedWait() time.Duration {
 	return after
 }
 
-// wait is askedWait for a response that the setting outcome does not decide.
+// defaultDelay returns requestedDelay if the default rules honour Retry-After for the status,
+// and otherwise 0.
 func (x exchange) wait() time.Duration {
 	if !mayAskToWait(x.StatusCode) {
 		return 0
@@ -81,9 +96,11 @@ func (x exchange) wait() time.Duration {
 	return x.askedWait()
 }
 
-// mayAskToWait reports whether Retry-After counts with a status by default.
+// honoursRetryAfter reports whether the default rules honour Retry-After for a status.
 func mayAskToWait(status int) bool {
-	return status == http.StatusTooManyRequests || status == http.StatusServiceUnavailable || status == http.StatusForbidden
+	return status == http.StatusTooManyRequests ||
+		status == http.StatusServiceUnavailable ||
+		status == http.StatusForbidden
 }
 
 func (r defaultRule) matches(x exchange) bool {
@@ -96,14 +113,17 @@ func (r defaultRule) matches(x exchange) bool {
 	return r.statuses == nil || slices.Contains(r.statuses, x.status()) || slices.Contains(r.statuses, x.class())
 }
 
-// meaning is an outcome with its reason.
+// classification is the outcome of a response, with an explanation.
 type meaning struct {
 	outcome dispatch.Verdict
-	remark  string // continues the attempt's status, so it never quotes the response
-	err     error  // of an expression, which may quote the response
+	// statusSuffix is appended to the attempt's status, which is logged. So it must never quote the
+	// response.
+	remark string
+	// err is the error of a failed expression. It may quote the response.
+	err error
 }
 
-// byDefault returns the meaning that the defaults give to a response.
+// classifyByDefault classifies a response by the first default rule that matches.
 func byDefault(x exchange) meaning {
 	i := slices.IndexFunc(defaults, func(r defaultRule) bool { return r.matches(x) })
 	m := meaning{outcome: defaults[i].outcome}
@@ -113,9 +133,15 @@ func byDefault(x exchange) meaning {
 	return m
 }
 
-// result converts a response with this meaning for the dispatcher.
+// toResult converts a classified response to a result for the dispatcher.
 func (m meaning) result(x exchange) dispatch.Result {
-	r := dispatch.Result{Verdict: m.outcome, Code: x.StatusCode, Status: statusText(x.StatusCode) + m.remark, Response: string(x.body)}
+	r := dispatch.Result{
+		Verdict:  m.outcome,
+		Code:     x.StatusCode,
+		Status:   statusText(x.StatusCode) + m.remark,
+		Response: string(x.body),
+	}
+
 	switch r.Verdict {
 	case dispatch.Delivered:
 		return r
@@ -137,6 +163,7 @@ func (m meaning) result(x exchange) dispatch.Result {
 		r.Status += "; the server did not ask for the client certificate in the TLS 1.3 handshake, and outlog cannot send it later; " +
 			"have the server ask on all paths or use TLS 1.2, or use a command target with curl"
 	}
+
 	if to := x.Header.Get("Location"); to != "" && x.class() == "3xx" {
 		r.Response = strings.TrimSpace("Location: " + to + "\n" + r.Response)
 	}

@@ -7,8 +7,9 @@ import (
 	"syscall"
 )
 
-// giveAway calls chown with the owner of model if the process runs as root. The service
-// runs as that user, and must be able to read what `sudo outlog secret` creates.
+// copyOwnerIfRoot calls chown with the owner of referencePath if the process runs as root. The
+// service runs as that owner, and must be able to read the files that `sudo outlog secret`
+// creates.
 func giveAway(model string, chown func(uid, gid int) error) {
 	if info, err := os.Stat(model); err == nil && os.Geteuid() == 0 {
 		owner := info.Sys().(*syscall.Stat_t)

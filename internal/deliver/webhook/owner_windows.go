@@ -1,4 +1,4 @@
 package webhook
 
-// giveAway does nothing: files inherit their rights from the folder.
+// copyOwnerIfRoot does nothing, because files inherit their permissions from the folder.
 func giveAway(string, func(uid, gid int) error) {}

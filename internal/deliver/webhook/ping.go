@@ -31,6 +31,7 @@ func (p pinger) Send(ctx context.Context, e kind.Event) dispatch.Result {
 	if err != nil {
 		return kind.Unfilled(err)
 	}
+
 	return p.call(ctx, http.MethodGet, to, func() *http.Request {
 		r := &http.Request{Method: http.MethodGet, URL: u, Header: http.Header{}}
 		p.setHeaders(r, e)

@@ -20,9 +20,10 @@ import (
 	"outlog/internal/engine/dispatch"
 )
 
-// judge decides what responses mean. At most one of its fields is set, and the defaults decide the rest.
+// classifier decides the outcome of a response from the setting `outcome` or `success`. At most
+// one of its fields is set. Responses that the setting does not cover follow defaultRules.
 type judge struct {
-	byStatus map[string]dispatch.Verdict // by status or class
+	byStatus map[string]dispatch.Verdict // The key is a status or a class, such as 409 or 4xx.
 	outcome  *jq.Expression
 	success  *jq.Expression
 }
@@ -30,7 +31,7 @@ type judge struct {
 // maxJudgedBody is the size up to which a response is parsed for an expression.
 const maxJudgedBody = 1 << 20
 
-// parseJudge reads the settings outcome and success.
+// newClassifier parses the settings `outcome` and `success`.
 func (w *Webhook) parseJudge() (j judge, err error) {
 	hasOutcome := w.Outcome != "" || len(w.Outcomes) > 0
 	switch {
@@ -49,25 +50,31 @@ func (w *Webhook) parseJudge() (j judge, err error) {
 	return j, err
 }
 
-// Judge returns the result of an attempt that has got this response.
+// ClassifyResponse returns the result that an attempt would have if it got this response.
 func (w *Webhook) Judge(method string, status int, header http.Header, body []byte) (dispatch.Result, error) {
 	j, err := w.parseJudge()
 	if err != nil {
 		return dispatch.Result{}, err
 	}
-	x := exchange{response: response{Response: &http.Response{StatusCode: status, Header: header}, body: body}, method: method}
+
+	x := exchange{
+		response: response{Response: &http.Response{StatusCode: status, Header: header}, body: body},
+		method:   method,
+	}
 	return j.decide(x).result(x), nil
 }
 
 var statusOrClass = regexp.MustCompile(`^[2-5](\d\d|xx)$`)
 
+// parseOutcomes parses the form of the setting `outcome` that maps statuses to outcomes.
 func parseOutcomes(given map[string]string) (map[string]dispatch.Verdict, error) {
 	byStatus := map[string]dispatch.Verdict{}
 	var errs []error
 	for _, status := range slices.Sorted(maps.Keys(given)) {
 		verdict, known := outcomeOf(given[status])
 		if !statusOrClass.MatchString(status) {
-			errs = append(errs, kind.Wrong("outcome."+status, "not a status from 200 to 599 or a class; write it like 409 or 4xx"))
+			errs = append(errs, kind.Wrong("outcome."+status,
+				"not a status from 200 to 599 or a class; write it like 409 or 4xx"))
 		} else if !known {
 			errs = append(errs, kind.Wrong("outcome."+status, "must be %s", wordList))
 		}
@@ -76,7 +83,8 @@ func parseOutcomes(given map[string]string) (map[string]dispatch.Verdict, error)
 	return byStatus, errors.Join(errs...)
 }
 
-// parseSuccess returns nil for an empty text. It refuses the mistakes with which every response is a success, or none.
+// parseSuccess compiles the setting `success`, or returns nil if text is empty. It rejects
+// common mistakes that would make every response a success, or every response a failure.
 func parseSuccess(text string) (*jq.Expression, error) {
 	x, err := jq.Compile(text)
 	switch {
@@ -91,6 +99,7 @@ func parseSuccess(text string) (*jq.Expression, error) {
 	case strings.TrimSpace(text) != "true" && acceptsFailure(x, nil) && acceptsFailure(x, "<h1>Error</h1>") && acceptsFailure(x, map[string]any{"error": "failed"}):
 		return nil, kind.Wrong("success", "it accepts a 500 with any body; its input has only .method, .status (a number), .headers and .body")
 	}
+
 	_, err = x.Confirms(failureWith(nil))
 	if wrong, ok := errors.AsType[jq.NotBoolean](err); ok {
 		return nil, kind.Wrong("success", "it %v", wrong)
@@ -98,9 +107,14 @@ func parseSuccess(text string) (*jq.Expression, error) {
 	return x, nil
 }
 
-// failureWith returns the input of the success expression for a 500 with a body.
+// sample500 returns the input that an expression gets for a 500 response with the given body.
 func failureWith(body any) map[string]any {
-	return map[string]any{"method": http.MethodPost, "status": http.StatusInternalServerError, "headers": map[string]any{}, "body": body}
+	return map[string]any{
+		"method":  http.MethodPost,
+		"status":  http.StatusInternalServerError,
+		"headers": map[string]any{},
+		"body":    body,
+	}
 }
 
 // acceptsFailure reports whether an expression accepts a 500 with a body. In jq, null is below every number,
@@ -110,10 +124,10 @@ func acceptsFailure(x *jq.Expression, body any) bool {
 	return accepted
 }
 
-// readsBody reports whether the meaning of a response may depend on its body.
+// readsBody reports whether the outcome of a response may depend on its body.
 func (j judge) readsBody() bool { return j.outcome != nil || j.success != nil }
 
-// decide returns what a response means.
+// classify returns the outcome of a response.
 func (j judge) decide(x exchange) meaning {
 	switch {
 	case j.readsBody() && x.broken != nil:
@@ -123,6 +137,7 @@ func (j judge) decide(x exchange) meaning {
 	case j.outcome != nil:
 		return j.byExpression(x)
 	}
+
 	for _, key := range []string{x.status(), x.class()} {
 		if verdict, given := j.byStatus[key]; given {
 			return stated(verdict)
@@ -131,7 +146,8 @@ func (j judge) decide(x exchange) meaning {
 	return byDefault(x)
 }
 
-// stated returns the meaning of a verdict that the setting outcome has given.
+// configuredOutcome returns the classification for a verdict that the setting `outcome` has
+// given.
 func stated(v dispatch.Verdict) meaning {
 	if v == dispatch.Delivered {
 		return meaning{outcome: v}
@@ -139,7 +155,8 @@ func stated(v dispatch.Verdict) meaning {
 	return meaning{outcome: v, remark: ", for which outcome says " + v.String()}
 }
 
-// notAccepted returns a failure for a 2xx, and the default for any other status.
+// classifyAsFailure classifies a response that must not count as delivered. A 2xx becomes a
+// failed attempt, and any other status follows the default rules.
 func notAccepted(x exchange, remark string, err error) meaning {
 	if x.class() != "2xx" {
 		return byDefault(x)
@@ -147,10 +164,12 @@ func notAccepted(x exchange, remark string, err error) meaning {
 	return meaning{outcome: dispatch.Failed, remark: remark, err: err}
 }
 
+// classifyBySuccess classifies a response with the `success` expression.
 func (j judge) bySuccess(x exchange) meaning {
 	var accepted bool
 	var err error
 	x.asInput(func(input any) { accepted, err = j.success.Confirms(input) })
+
 	wrong, mistyped := errors.AsType[jq.NotBoolean](err)
 	switch {
 	case accepted:
@@ -163,9 +182,12 @@ func (j judge) bySuccess(x exchange) meaning {
 	return notAccepted(x, ", which the success expression does not accept", nil)
 }
 
-// errNoWord is the error of an outcome expression whose result is no outcome.
+// errInvalidOutcome means that the `outcome` expression has yielded something other than an
+// outcome.
 var errNoWord = errors.New("it must yield null, or one of " + wordList + "; an `if` needs `else null`")
 
+// classifyByOutcome classifies a response with the `outcome` expression. If the expression
+// yields null or nothing, the default rules apply.
 func (j judge) byExpression(x exchange) meaning {
 	var results []any
 	var err error
@@ -176,6 +198,7 @@ func (j judge) byExpression(x exchange) meaning {
 	if len(results) == 0 {
 		return byDefault(x)
 	}
+
 	word, _ := results[0].(string)
 	verdict, known := outcomeOf(word)
 	switch {
@@ -184,10 +207,15 @@ func (j judge) byExpression(x exchange) meaning {
 	case len(results) == 1 && known:
 		return stated(verdict)
 	}
-	return meaning{outcome: dispatch.Failed, remark: ", but the outcome expression did not yield one outcome", err: errNoWord}
+	return meaning{
+		outcome: dispatch.Failed,
+		remark:  ", but the outcome expression did not yield one outcome",
+		err:     errNoWord,
+	}
 }
 
-// asInput calls use with the response as the input of an expression.
+// withJQInput calls use with the response as the input of an expression. The body is decoded if
+// it is JSON, null if it is empty, and otherwise a string.
 func (x exchange) asInput(use func(input any)) {
 	headers := map[string]any{}
 	for name, values := range x.Header {
@@ -196,7 +224,8 @@ func (x exchange) asInput(use func(input any)) {
 	useBody := func(body any) {
 		use(map[string]any{"method": x.method, "status": x.StatusCode, "headers": headers, "body": body})
 	}
-	text := bytes.TrimPrefix(x.body, []byte("\uFEFF"))
+
+	text := bytes.TrimPrefix(x.body, []byte("\uFEFF")) // Remove a byte order mark.
 	switch {
 	case len(text) == 0:
 		useBody(nil)

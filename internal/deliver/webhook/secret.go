@@ -25,11 +25,14 @@ const (
 type Secret struct{ key []byte }
 
 // SecretAdvice says how to make a signing secret.
-var SecretAdvice = platform.ByShell("`echo whsec_$(openssl rand -base64 32)`",
-	"`'whsec_' + [Convert]::ToBase64String((New-Guid).ToByteArray() + (New-Guid).ToByteArray())` in PowerShell") + " makes one"
+var SecretAdvice = platform.ByShell(
+	"`echo whsec_$(openssl rand -base64 32)`",
+	"`'whsec_' + [Convert]::ToBase64String((New-Guid).ToByteArray() + (New-Guid).ToByteArray())` in PowerShell",
+) + " makes one"
 
-// errSecret never shows the secret.
-var errSecret = errors.New("not a signing secret, which is whsec_ and the base64 of 24 to 64 random bytes; " + SecretAdvice)
+// errInvalidSecret deliberately does not quote the secret.
+var errSecret = errors.New(
+	"not a signing secret, which is whsec_ and the base64 of 24 to 64 random bytes; " + SecretAdvice)
 
 // ParseSecret reads a secret, with or without its prefix, as the receivers' libraries do.
 func ParseSecret(text string) (Secret, error) {
@@ -47,7 +50,7 @@ func NewSecret() Secret {
 	return Secret{key}
 }
 
-// Reveal returns the secret as receivers are given it.
+// Reveal returns the secret in the form that receivers are configured with: whsec_ and base64.
 func (s Secret) Reveal() string { return mask.SigningPrefix + base64.StdEncoding.EncodeToString(s.key) }
 
 // String keeps the secret out of messages.

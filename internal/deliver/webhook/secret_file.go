@@ -14,8 +14,8 @@ import (
 	"outlog/internal/source/appfile"
 )
 
-// MadeSecret returns the signing secret that outlog keeps for a target without secrets
-// of its own. The first call generates it and stores it in the data directory.
+// GeneratedSecret returns the signing secret for a target that has no configured secrets. The
+// first call generates it and stores it in the data directory.
 func MadeSecret(dir, target string) (Secret, error) {
 	path := targetfile.Path(dir, targetfile.Secret, target)
 	text, err := os.ReadFile(path)
@@ -27,6 +27,7 @@ func MadeSecret(dir, target string) (Secret, error) {
 	if err != nil {
 		return Secret{}, fmt.Errorf("signing secret of %s: %w", target, err)
 	}
+
 	s, err := ParseSecret(string(text))
 	if err != nil {
 		return s, fmt.Errorf("%s: %w", path, err)
@@ -58,16 +59,20 @@ func keepSecret(dir, path string, s Secret) error {
 	} else if !errors.Is(err, fs.ErrExist) {
 		return err
 	}
-	f, err := os.CreateTemp(dir, ".secret-*") // mode 0600
+
+	f, err := os.CreateTemp(dir, ".secret-*") // The file has mode 0600.
 	if err != nil {
 		return err
 	}
 	defer os.Remove(f.Name())
+
 	giveAway(dir, f.Chown)
 	_, err = f.WriteString(s.Reveal() + "\n")
 	if err = errors.Join(err, f.Sync(), f.Close()); err != nil {
 		return err
 	}
+
+	// Unlike a rename, a link never replaces an existing file.
 	if err = os.Link(f.Name(), path); err != nil && !errors.Is(err, fs.ErrExist) {
 		return err
 	}

@@ -29,24 +29,27 @@ import (
 
 // Webhook sends each event to a URL, signed as Standard Webhooks specifies.
 type Webhook struct {
-	URL string // http or https; its path and query may have placeholders
-	// URLs replaces URL by one for each pattern of event types. They have the same origin.
+	// URL has the scheme http or https. Its path and query may have placeholders.
+	URL string
+	// URLs maps event type patterns to URLs, and overrides URL. All must have the same origin.
 	URLs map[string]string
-	// Hidden has the values that the URLs have from variables and secret files.
+	// URLSecrets has the parts of the URLs that come from environment variables and secret files.
 	Hidden []string
-	// Slashes says what happens to a slash inside a value in the path. If it is empty, the slash is
-	// encoded, and Doubts warns of that.
+	// Slashes says what happens to a slash in a placeholder's value in the path. If it is empty,
+	// the slash is encoded, and Warnings asks the user to choose.
 	Slashes string
 	// Methods maps patterns of event types to methods. An event that matches none is sent with POST.
 	Methods map[string]string
+
 	// Success is a jq expression over a response, which says whether the event is delivered.
 	Success string
-	// Outcomes maps statuses, and classes such as 4xx, to what they mean. Outcome is a jq expression
-	// that yields the same words. A target has at most one of Success, Outcomes and Outcome.
+	// Outcomes maps statuses, and classes such as 4xx, to outcomes such as "later". Outcome is a jq
+	// expression that yields an outcome. A target has at most one of Success, Outcomes and Outcome.
 	Outcomes map[string]string
 	Outcome  string
-	// Secrets sign each request, all of them. Without any, outlog generates one and keeps it
-	// in the data directory.
+
+	// Secrets are the signing secrets. Each request is signed with all of them. If there are none,
+	// outlog generates one and keeps it in the data directory.
 	Secrets []string
 	// Headers are sent with each request. Their values may have placeholders.
 	Headers map[string]string
@@ -119,6 +122,8 @@ func (w *Webhook) Placeholders() (byType map[string][]string, varying string) {
 			varying = "the placeholders from the URL"
 		}
 	}
+
+	// Headers are sent with events of every type.
 	for _, name := range slices.Sorted(maps.Keys(w.Headers)) {
 		found := placeholder.Parse(w.Headers[name]).Names
 		if found != nil {
@@ -131,24 +136,26 @@ func (w *Webhook) Placeholders() (byType map[string][]string, varying string) {
 	return byType, varying
 }
 
-// hook is the sender of a Webhook.
+// sender sends the requests of a Webhook.
 type hook struct {
 	addresses  typepattern.Table[address]
 	urlSecrets []string
 	slashes    string
 	methods    typepattern.Table[string]
-	headers    map[string]placeholder.Template // by canonical name
+	headers    map[string]placeholder.Template // The key is the canonical header name.
 	judge      judge
 	keys       []Secret
 	client     *httpClient
-	tokens     *tokens // nil without OAuth2
+	tokens     *tokens // It is nil without OAuth2.
 
-	routine atomic.Bool // the last success had Retry-After
+	routine atomic.Bool
 }
 
-// parse checks the settings and converts them.
+// newSender validates the settings and returns a sender for them. It joins the errors of all
+// invalid settings.
 func (w *Webhook) parse() (*hook, error) {
 	h := &hook{slashes: w.Slashes}
+
 	errClient := h.parseURLs(w)
 	var errMethods, errHeaders, errJudge, errTokens error
 	h.methods, errMethods = parseMethods(w.Methods)
@@ -158,13 +165,16 @@ func (w *Webhook) parse() (*hook, error) {
 	if h.judge.readsBody() && errClient == nil {
 		h.client.maxBody = maxJudgedBody + 1
 	}
+
 	errs := []error{w.Network.Check(), errClient, errMethods, errHeaders, errJudge, errTokens}
 	if _, given := h.headers["Authorization"]; given && h.tokens != nil {
-		errs = append(errs, kind.Wrong("headers.Authorization", "OAuth2 sets this header; remove it, or remove token_url"))
+		errs = append(errs, kind.Wrong("headers.Authorization",
+			"OAuth2 sets this header; remove it, or remove token_url"))
 	}
 	if errClient == nil && h.client.url.Scheme == "http" && w.Proxy == "" && h.tokens == nil {
 		errs = append(errs, w.Network.WithoutTLS())
 	}
+
 	for i, text := range w.Secrets {
 		key, err := ParseSecret(text)
 		if err != nil {
@@ -175,7 +185,7 @@ func (w *Webhook) parse() (*hook, error) {
 	return h, errors.Join(errs...)
 }
 
-// parseURLs sets the addresses, and the one client that serves them all.
+// parseURLs sets the sender's URL templates, and creates the HTTP client that all of them share.
 func (h *hook) parseURLs(w *Webhook) error {
 	urls := w.urls()
 	addresses := map[string]address{}
@@ -189,12 +199,14 @@ func (h *hook) parseURLs(w *Webhook) error {
 		if err != nil {
 			return err
 		}
+
 		if h.client == nil {
 			h.client = client
 		}
 		if client.url.Scheme != h.client.url.Scheme || !strings.EqualFold(client.url.Host, h.client.url.Host) {
 			return kind.Wrong(key, "all URLs of a target must have the same scheme, host and port; add a target for another server")
 		}
+
 		addresses[pattern] = a
 		h.urlSecrets = slices.Concat(h.urlSecrets, mask.URLTokens(client.url, mask.ShortestToken), a.secrets)
 	}
@@ -204,7 +216,10 @@ func (h *hook) parseURLs(w *Webhook) error {
 
 // reservedHeaders are set by outlog or by the HTTP protocol, so a configured value would
 // have no effect or would break the request.
-var reservedHeaders = []string{"Webhook-Id", "Webhook-Timestamp", "Webhook-Signature", "Content-Length", "Transfer-Encoding", "Trailer", "Connection", "Proxy-Connection", "Keep-Alive", "Upgrade"}
+var reservedHeaders = []string{
+	"Webhook-Id", "Webhook-Timestamp", "Webhook-Signature",
+	"Content-Length", "Transfer-Encoding", "Trailer", "Connection", "Proxy-Connection", "Keep-Alive", "Upgrade",
+}
 
 var (
 	headerName = regexp.MustCompile(`^[A-Za-z0-9_-]+$`)
@@ -229,6 +244,7 @@ func parseHeaders(given map[string]string) (map[string]placeholder.Template, err
 		}
 		header[key] = placeholder.Parse(value)
 	}
+
 	if header["User-Agent"].Texts == nil {
 		header["User-Agent"] = placeholder.Parse("outlog")
 	}
@@ -250,8 +266,10 @@ func (h *hook) Secrets() []string {
 	for _, key := range h.keys {
 		list = append(list, key.Reveal())
 	}
+
+	// In a header with placeholders, only the parts that come from variables are secret.
 	for name, value := range h.headers {
-		if IsSecretHeader(name) && value.Names == nil { // in the others, only variables are secret
+		if IsSecretHeader(name) && value.Names == nil {
 			list = append(list, value.Texts[0])
 		}
 	}
@@ -284,18 +302,25 @@ func (h *hook) RouteOf(eventType string) string {
 func (h *hook) Send(ctx context.Context, e kind.Event) (r dispatch.Result) {
 	to, found := h.addresses.Lookup(e.Type)
 	if !found {
-		return dispatch.Result{Verdict: dispatch.Dead, Status: "webhook has no URL for the event's type; add an entry for it, or leave it out of types"}
+		return dispatch.Result{
+			Verdict: dispatch.Dead,
+			Status:  "webhook has no URL for the event's type; add an entry for it, or leave it out of types",
+		}
 	}
 	u, shown, err := to.fill(e, h.slashes)
 	if err != nil {
 		return kind.Unfilled(err)
 	}
+
 	method := h.methodOf(e.Type)
 	if method == http.MethodDelete && string(e.Body) == "null" {
 		e.Body = nil
 	}
+
 	send := func(authorization string) dispatch.Result {
-		r := h.call(ctx, method, to, func() *http.Request { return h.request(ctx, method, u, e, authorization) })
+		r := h.call(ctx, method, to, func() *http.Request {
+			return h.request(ctx, method, u, e, authorization)
+		})
 		r.Request = method + " " + shown
 		return r
 	}
@@ -305,8 +330,10 @@ func (h *hook) Send(ctx context.Context, e kind.Event) (r dispatch.Result) {
 	return h.tokens.authorized(ctx, e.Attempts == 0, send)
 }
 
-// call sends a request to an address, and returns what its response means.
-func (h *hook) call(ctx context.Context, method string, to address, build func() *http.Request) dispatch.Result {
+// roundTrip sends the request that newRequest builds, and classifies the response.
+func (h *hook) call(
+	ctx context.Context, method string, to address, build func() *http.Request,
+) dispatch.Result {
 	resp, err := h.client.do(ctx, build)
 	if down, ok := errors.AsType[*unreachable](err); ok {
 		return dispatch.Result{Verdict: dispatch.Outage, Status: down.Error()}
@@ -314,7 +341,13 @@ func (h *hook) call(ctx context.Context, method string, to address, build func()
 	if err != nil {
 		return dispatch.Result{Status: "no answer: " + err.Error()}
 	}
-	x := exchange{response: resp, method: method, hasPlaceholder: to.hasPlaceholder, routine: h.routine.Load()}
+
+	x := exchange{
+		response:       resp,
+		method:         method,
+		hasPlaceholder: to.hasPlaceholder,
+		routine:        h.routine.Load(),
+	}
 	m := h.judge.decide(x)
 	if m.outcome == dispatch.Delivered {
 		_, has := retryAfter(x.Header, time.Now())
@@ -323,24 +356,35 @@ func (h *hook) call(ctx context.Context, method string, to address, build func()
 	return m.result(x)
 }
 
-// request returns the signed request for an event. authorization replaces the header of that name, unless
-// it is empty.
-func (h *hook) request(ctx context.Context, method string, u *url.URL, e kind.Event, authorization string) *http.Request {
-	r := &http.Request{Method: method, URL: u, Header: http.Header{}, Body: io.NopCloser(bytes.NewReader(e.Body)), ContentLength: int64(len(e.Body))}
+// newSignedRequest returns the request for an event. If authorization is not empty, it becomes
+// the Authorization header.
+func (h *hook) request(
+	ctx context.Context, method string, u *url.URL, e kind.Event, authorization string,
+) *http.Request {
+	r := &http.Request{
+		Method:        method,
+		URL:           u,
+		Header:        http.Header{},
+		Body:          io.NopCloser(bytes.NewReader(e.Body)),
+		ContentLength: int64(len(e.Body)),
+	}
 	if len(e.Body) == 0 {
 		r.Body = http.NoBody
 	}
 	if len(e.Body) > 0 || method != http.MethodDelete {
 		r.Header.Set("Content-Type", e.ContentType())
 	}
+
 	h.setHeaders(r, e)
 	if authorization != "" {
 		r.Header.Set("Authorization", authorization)
 	}
+
 	now := time.Now()
 	r.Header.Set("Webhook-Id", e.ID)
 	r.Header.Set("Webhook-Timestamp", strconv.FormatInt(now.Unix(), 10))
 	r.Header.Set("Webhook-Signature", sign(h.keys, e.ID, now, e.Body))
+
 	if parent := observe.Traceparent(ctx); parent != "" && r.Header.Get(observe.TraceHeader) == "" {
 		r.Header.Set(observe.TraceHeader, parent)
 	}
