@@ -19,10 +19,12 @@ const (
 // newBatchRequest combines events into a request whose body is a JSON array. The request's id
 // is a hash of the event ids, so the same batch has the same id at each attempt.
 func batchOf(events []kind.Event) (request kind.Event) {
-	ids, separator := sha256.New(), byte('[')
+	ids := sha256.New()
+	separator := byte('[')
 	for _, e := range events {
 		ids.Write([]byte(e.ID))
-		request.Body = append(append(request.Body, separator), element(e)...)
+		request.Body = append(request.Body, separator)
+		request.Body = append(request.Body, element(e)...)
 		separator = ','
 	}
 

@@ -44,6 +44,9 @@ type link struct {
 // usually gives its reason at the start, and a traceback at the end.
 const keptBytes = 1 << 10
 
+// omissionMark replaces the middle of a long text.
+const omissionMark = "[…]"
+
 // newClient validates a target and opens it. If previous is not nil and has the same Spec.To,
 // its sender is reused.
 func newClient(spec Spec, env kind.Env, previous *client) (*client, error) {
@@ -82,9 +85,12 @@ func (c *client) sendAll(ctx context.Context, events []dispatch.Event) dispatch.
 	var list []kind.Event
 	var left map[int]bool
 	taken, size := 0, 0
-	for ; taken < min(len(events), max(c.spec.Batch, 1)); taken++ {
+	maxEvents := min(len(events), max(c.spec.Batch, 1))
+
+	for ; taken < maxEvents; taken++ {
 		e, instead := c.prepare(events[taken].Record)
-		events[taken].Payload = nil
+		events[taken].Payload = nil // Only the encoded document is needed from here on.
+
 		if instead != nil && instead.Verdict == dispatch.Skipped {
 			if left == nil {
 				left = map[int]bool{}
@@ -96,10 +102,19 @@ func (c *client) sendAll(ctx context.Context, events []dispatch.Event) dispatch.
 			instead.EventCount = 1
 			return c.clean(*instead)
 		}
-		// A failure is blamed on the call's first event, so that one must be in the request.
+		if instead != nil {
+			break
+		}
+
+		// The dispatcher blames a failure on events[0], so no request may be sent without it.
+		firstWasSkipped := taken > 0 && len(list) == 0
+		if firstWasSkipped {
+			break
+		}
+
 		size += len(e.Body)
-		complete := taken > 0 && (size > batchBytes || len(list) == 0 || !c.link.sharesRoute(list[0].Type, e.Type))
-		if instead != nil || complete {
+		canJoinBatch := taken == 0 || (size <= batchBytes && c.link.sharesRoute(list[0].Type, e.Type))
+		if !canJoinBatch {
 			break
 		}
 		e.Attempts = events[taken].Attempts
@@ -177,24 +192,31 @@ func (c *client) attempt(ctx context.Context, events []kind.Event) Sending {
 	if unanswered && errors.Is(context.Cause(ctx), kind.ErrTimeout) {
 		r.TooLarge = true // A smaller batch may finish in time.
 	}
-	if r.Verdict == dispatch.Dead && r.Code == 0 {
+
+	failedBeforeSending := r.Verdict == dispatch.Dead && r.Code == 0
+	if failedBeforeSending {
 		sent = nil
 	}
-	return Sending{c.clean(r), sent}
+	return Sending{Result: c.clean(r), Sent: sent}
 }
 
 // sanitize masks the secrets in a result, and then truncates its texts. Truncating first could
 // split a secret, which would then not be recognized.
 func (c *client) clean(r dispatch.Result) dispatch.Result {
-	r.Status, r.Response = c.mask.Apply(r.Status), excerpt(c.mask.Apply(r.Response))
-	r.Group, r.Request = excerpt(c.mask.Apply(r.Group)), strings.Replace(excerpt(c.mask.Apply(r.Request)), "\n[…]\n", "[…]", 1)
+	r.Status = c.mask.Apply(r.Status)
+	r.Response = excerpt(c.mask.Apply(r.Response))
+	r.Group = excerpt(c.mask.Apply(r.Group))
+
+	// The request stays on one line.
+	request := excerpt(c.mask.Apply(r.Request))
+	r.Request = strings.Replace(request, "\n"+omissionMark+"\n", omissionMark, 1)
 	return r
 }
 
 // excerpt returns the beginning and the end of a long text, as valid UTF-8.
 func excerpt(text string) string {
 	if len(text) > 2*keptBytes {
-		text = text[:keptBytes] + "\n[…]\n" + text[len(text)-keptBytes:]
+		text = text[:keptBytes] + "\n" + omissionMark + "\n" + text[len(text)-keptBytes:]
 	}
 	return strings.ToValidUTF8(text, "\uFFFD")
 }
@@ -266,10 +288,18 @@ func TrialOf(tenant, eventType string, payload []byte) (kind.Event, error) {
 		payload = []byte(`{"test":true}`)
 	}
 
-	id, now := ulid.Make(), time.Now().UTC().Truncate(time.Microsecond)
-	row := intake.OfTenant(outbox.Event{AggregateID: "test",
-		Headers: map[string]string{outbox.OccurredAt: now.Format(time.RFC3339Nano), outbox.SourceEventID: hex.EncodeToString(id[:]), outbox.SourceRow: "0"}}, tenant)
-	headers, _ := json.Marshal(row.Headers) // strings always encode
+	id := ulid.Make()
+	now := time.Now().UTC().Truncate(time.Microsecond)
+	row := intake.OfTenant(outbox.Event{
+		AggregateID: "test",
+		Headers: map[string]string{
+			outbox.OccurredAt:    now.Format(time.RFC3339Nano),
+			outbox.SourceEventID: hex.EncodeToString(id[:]),
+			outbox.SourceRow:     "0",
+		},
+	}, tenant)
+	headers, _ := json.Marshal(row.Headers) // Strings always encode.
+
 	e, err := NewEvent(outbox.Record{
 		EventID:          id.String(),
 		AggregateType:    "outlog",

@@ -102,13 +102,7 @@ func (o *outlet) options(c *client, t dispatch.Target) consumer.Options {
 
 // Send implements dispatch.Sender.
 func (o *outlet) Send(ctx context.Context, events []dispatch.Event) (r dispatch.Result) {
-	o.refreshing.Lock()
-	if o.stale.Swap(false) {
-		if c := o.current(); c != nil && !o.reread(c) {
-			c.link.dropCredentials()
-		}
-	}
-	o.refreshing.Unlock()
+	o.refreshStaleCredentials()
 
 	c := o.enter()
 	if c == nil {
@@ -127,21 +121,19 @@ func (o *outlet) Send(ctx context.Context, events []dispatch.Event) (r dispatch.
 
 	r = c.sendAll(ctx, events)
 	if r.Unauthorized && o.reread(c) {
-		r.Verdict = dispatch.Requeued // the new credentials get their own attempt
-	}
-	if r.Expression == "batch_body" && r.EventCount > 1 && !c.batchBodyFailed.Swap(true) {
-		o.log.Warn("batch_body failed for a batch, whose events are sent in smaller ones; it must yield one value for any number of events, and `outlog check` tries that", "events", r.EventCount)
+		r.Verdict = dispatch.Requeued // Retry with the new credentials, without using an attempt.
 	}
 	if r.OK() {
 		o.skipped.Add(int64(len(r.SkippedAt)))
 	}
-	for i := 0; i < r.EventCount && r.Status != pull.NoWorker.Status && o.log.Enabled(ctx, slog.LevelDebug); i++ {
-		e, verdict := &events[i], r.Verdict
-		if r.SkippedAt[i] {
-			verdict = dispatch.Skipped
-		}
-		o.log.Debug("delivery", "event", e.EventID, "type", e.Type, "attempt", e.Attempts+1, "result", verdict.String(), "status", r.Status, "took", r.Duration.Round(time.Microsecond))
+
+	batchBodyFailed := r.Expression == "batch_body" && r.EventCount > 1
+	if batchBodyFailed && !c.batchBodyFailed.Swap(true) {
+		o.log.Warn("batch_body failed for a batch, so its events are sent in smaller batches; "+
+			"make it yield one value for any number of events, and test it with `outlog check`",
+			"events", r.EventCount)
 	}
+	o.logDeliveries(ctx, events, r)
 
 	if r.Verdict == dispatch.Gone {
 		if err := o.pause(ctx, health.GoneReason); err != nil {
@@ -149,6 +141,42 @@ func (o *outlet) Send(ctx context.Context, events []dispatch.Event) (r dispatch.
 		}
 	}
 	return r
+}
+
+// refreshStaleCredentials rereads the target's secrets if an operator has resumed the target.
+// If the secrets are unchanged, it drops the sender's cached tokens and connections instead.
+func (o *outlet) refreshStaleCredentials() {
+	o.refreshing.Lock()
+	defer o.refreshing.Unlock()
+
+	if !o.stale.Swap(false) {
+		return
+	}
+	c := o.current()
+	if c == nil {
+		return
+	}
+	if changed := o.reread(c); !changed {
+		c.link.dropCredentials()
+	}
+}
+
+// logDeliveries writes a debug line for each event that result covers.
+func (o *outlet) logDeliveries(ctx context.Context, events []dispatch.Event, result dispatch.Result) {
+	if result.Status == pull.NoWorker.Status || !o.log.Enabled(ctx, slog.LevelDebug) {
+		return
+	}
+
+	for i := range result.EventCount {
+		event := &events[i]
+		verdict := result.Verdict
+		if result.SkippedAt[i] {
+			verdict = dispatch.Skipped
+		}
+		o.log.Debug("delivery",
+			"event", event.EventID, "type", event.Type, "attempt", event.Attempts+1,
+			"result", verdict.String(), "status", result.Status, "took", result.Duration.Round(time.Microsecond))
+	}
 }
 
 // markCredentialsStale is called by the dispatcher when an operator resumes the target.
@@ -210,22 +238,33 @@ func (o *outlet) reread(c *client) bool {
 	defer o.set.changing.Unlock()
 
 	o.rereadAt = time.Now()
-	fresh, err := spec.Reread()
-	if err == nil && same(fresh.To, spec.To) {
-		return false
-	}
-	var next *client
-	if err == nil {
-		spec.To, spec.Known = fresh.To, fresh.Known
-		next, err = newClient(spec, o.env, nil)
-	}
+	next, err := o.openWithNewSecrets(spec)
 	if err != nil {
 		o.log.Warn("could not read the target's secrets again", "error", err)
 		return false
 	}
+	if next == nil {
+		return false
+	}
+
 	o.log.Info("the target's secrets have changed")
 	o.use(next)
 	return true
+}
+
+// openWithNewSecrets rereads the secrets of spec, and returns a client that uses them. It
+// returns nil if they have not changed.
+func (o *outlet) openWithNewSecrets(spec Spec) (*client, error) {
+	fresh, err := spec.Reread()
+	if err != nil {
+		return nil, err
+	}
+	if same(fresh.To, spec.To) {
+		return nil, nil
+	}
+
+	spec.To, spec.Known = fresh.To, fresh.Known
+	return newClient(spec, o.env, nil)
 }
 
 // use makes c the client for new attempts. The previous sender is closed when its attempts
@@ -252,29 +291,17 @@ func (o *outlet) current() *client {
 func (o *outlet) apply(c *client) error {
 	o.mu.Lock()
 	old := o.client
-	keep := old != nil && !o.removed && old.link == c.link && same(old.spec.settings(), c.spec.settings())
-	if old != nil && old.link == c.link {
+	reusesSender := old != nil && old.link == c.link
+	keep := reusesSender && !o.removed && same(old.spec.settings(), c.spec.settings())
+	if reusesSender {
 		c.link.dropCredentials()
 	}
 	o.use(c)
 	o.idle.Broadcast()
 	o.mu.Unlock()
+
 	if !keep {
-		s := c.spec.settings()
-		s.Sender = o
-		s.Receiver = c.link
-		s.Resumed = o.resumed
-		if o.set.Observe != nil {
-			s.Observe = func(a dispatch.Attempt) { o.set.Observe(o.env.Name, a) }
-		}
-		if c.link.puller() != nil {
-			p := c.link.puller()
-			s.Capacity = p.Room
-			s.CapacityFreed = p.RoomMade()
-			s.Leased = p.Leased
-			s.MaxBytes = 0 // a leased event costs no memory
-		}
-		o.setSettings(s)
+		o.setSettings(o.dispatchSettings(c))
 	}
 
 	if o.consuming {
@@ -285,9 +312,29 @@ func (o *outlet) apply(c *client) error {
 	return err
 }
 
+// dispatchSettings returns the settings with which the dispatcher sends through c.
+func (o *outlet) dispatchSettings(c *client) dispatch.Settings {
+	settings := c.spec.settings()
+	settings.Sender = o
+	settings.Receiver = c.link
+	settings.Resumed = o.resumed
+	if o.set.Observe != nil {
+		settings.Observe = func(a dispatch.Attempt) { o.set.Observe(o.env.Name, a) }
+	}
+
+	if puller := c.link.puller(); puller != nil {
+		settings.Capacity = puller.Room
+		settings.CapacityFreed = puller.RoomMade()
+		settings.Leased = puller.Leased
+		settings.MaxBytes = 0 // A leased event uses no memory, so no limit is needed.
+	}
+	return settings
+}
+
 // stopConsumer stops the consumer of a removed target. The caller must hold set.changeMu.
 func (o *outlet) stopConsumer() error {
-	if o.current() != nil || !o.consuming { // a later Apply has brought the target back
+	isConfiguredAgain := o.current() != nil
+	if isConfiguredAgain || !o.consuming {
 		return nil
 	}
 
@@ -303,8 +350,9 @@ func (o *outlet) remove() (busy bool) {
 	o.mu.Lock()
 	defer o.mu.Unlock()
 	if !o.removed {
+		o.removed = true
 		s := *o.Settings()
-		s.Stopped, o.removed = true, true
+		s.Stopped = true
 		o.setSettings(s)
 		o.set.dispose(o.client.link)
 	}
@@ -328,5 +376,5 @@ func (o *outlet) pause(ctx context.Context, reason string) error {
 	if changed {
 		retry.Sleep(ctx, parked.PauseLatency)
 	}
-	return err
+	return nil
 }

@@ -60,7 +60,8 @@ func newShape(spec Spec) (s shape, err error) {
 	case s.batchBody != nil && spec.Batch == 0:
 		return s, kind.Wrong("batch_body", "it has no effect without batch; add batch, or use body")
 	case varying != "" && spec.Batch > 0:
-		return s, kind.Wrong("batch", "a request with several events cannot follow each of them; remove batch, or remove %s", varying)
+		return s, kind.Wrong("batch",
+			"the events of a batch share one request, so placeholders cannot be filled in; remove batch, or remove %s", varying)
 	}
 	return s, nil
 }
@@ -86,7 +87,10 @@ func (s shape) apply(e kind.Event) (_ kind.Event, instead *dispatch.Result) {
 		return e, nil
 	}
 
-	if err := jq.Decoded(e.Body, func(document any) { instead = s.evaluate(&e, document, fields) }); err != nil {
+	err := jq.Decoded(e.Body, func(document any) {
+		instead = s.evaluate(&e, document, fields)
+	})
+	if err != nil {
 		instead = &dispatch.Result{
 			Verdict:  dispatch.Dead,
 			Status:   "the event cannot be decoded",
@@ -103,9 +107,11 @@ func (s shape) apply(e kind.Event) (_ kind.Event, instead *dispatch.Result) {
 // and body. It returns nil if the event should be sent, and otherwise the delivery's result.
 func (s shape) evaluate(e *kind.Event, document any, fields []string) (instead *dispatch.Result) {
 	if s.when != nil && !e.Unconditional {
-		if accepted, err := s.when.Accepts(document); err != nil {
+		accepted, err := s.when.Accepts(document)
+		if err != nil {
 			return failed("when", err)
-		} else if !accepted {
+		}
+		if !accepted {
 			return new(skipped)
 		}
 	}
@@ -134,8 +140,11 @@ func (s shape) wrap(events []kind.Event) (request kind.Event, instead *dispatch.
 	}
 
 	var err error
-	if invalid := jq.Decoded(request.Body, func(array any) { request.Body, request.IsText, err = s.batchBody.Body(array) }); invalid != nil {
-		err = invalid
+	decodeErr := jq.Decoded(request.Body, func(array any) {
+		request.Body, request.IsText, err = s.batchBody.Body(array)
+	})
+	if decodeErr != nil {
+		return kind.Event{}, failed("batch_body", decodeErr)
 	}
 	if err != nil {
 		return kind.Event{}, failed("batch_body", err)

@@ -71,35 +71,51 @@ func (c *Command) program() (string, error) {
 	if len(c.Args) == 0 || c.Args[0] == "" {
 		return "", kind.Wrong("command", "the program is missing")
 	}
+
 	name := c.Args[0]
-	local, bare := name, filepath.Base(name) == name
+	localPath := name
 	if !filepath.IsAbs(name) {
-		local = platform.Absolute(platform.FromDir(c.Dir, name))
+		localPath = platform.Absolute(platform.FromDir(c.Dir, name))
 	}
-	if !bare {
-		name = local
+	searchesPATH := filepath.Base(name) == name
+	if !searchesPATH {
+		name = localPath
 	}
+
 	path, err := exec.LookPath(name)
-	if err == nil || errors.Is(err, exec.ErrDot) {
-		if runtime.GOOS == "windows" && !slices.Contains([]string{".exe", ".com", ".cmd", ".bat"}, strings.ToLower(filepath.Ext(path))) {
-			return "", kind.Wrong("command", "Windows cannot start %s; put its interpreter first, as in [python, script.py]", path)
-		}
-		return filepath.Abs(path)
+	if err != nil && !errors.Is(err, exec.ErrDot) {
+		return "", explainLookupError(err, name, localPath, searchesPATH)
 	}
-	if lookup, ok := errors.AsType[*exec.Error](err); ok {
-		err = lookup.Err
+	if runtime.GOOS == "windows" && !isWindowsExecutable(path) {
+		return "", kind.Wrong("command",
+			"Windows cannot start %s; put its interpreter first, as in [python, script.py]", path)
 	}
-	info, missing := os.Stat(local)
+	return filepath.Abs(path)
+}
+
+func isWindowsExecutable(path string) bool {
+	return slices.Contains([]string{".exe", ".com", ".cmd", ".bat"}, strings.ToLower(filepath.Ext(path)))
+}
+
+// explainLookupError turns an error of exec.LookPath into advice for the likely mistake.
+// localPath is the program's name resolved against the working directory.
+func explainLookupError(err error, name, localPath string, searchedPATH bool) error {
+	if lookupErr, ok := errors.AsType[*exec.Error](err); ok {
+		err = lookupErr.Err
+	}
+
+	info, statErr := os.Stat(localPath)
+	existsLocally := statErr == nil
 	switch {
-	case missing == nil && bare:
-		return "", kind.Wrong("command", "%s is not in PATH; write ./%[1]s for the file next to the configuration", name)
-	case missing == nil && !info.IsDir():
-		return "", kind.Wrong("command", "%s may not be executed: %s", name,
+	case existsLocally && searchedPATH:
+		return kind.Wrong("command", "%s is not in PATH; write ./%[1]s for the file next to the configuration", name)
+	case existsLocally && !info.IsDir():
+		return kind.Wrong("command", "%s may not be executed: %s", name,
 			platform.ByShell("`chmod +x` it", "put its interpreter first, as in [python, script.py]"))
 	case strings.Contains(filepath.Base(name), " "):
-		return "", kind.Wrong("command", "%s: %v; separate program and arguments with commas", name, err)
+		return kind.Wrong("command", "%s: %v; separate program and arguments with commas", name, err)
 	}
-	return "", kind.Wrong("command", "%s: %v", name, err)
+	return kind.Wrong("command", "%s: %v", name, err)
 }
 
 // sender runs the program of a Command.
@@ -116,7 +132,8 @@ func (*program) Close() {}
 func (p *program) Send(ctx context.Context, e kind.Event) dispatch.Result {
 	var output headAndTail
 	cmd := exec.Command(p.path, p.args...)
-	cmd.Dir, cmd.Env = p.dir, slices.Concat(p.env, []string{"EVENT_ID=" + e.ID, "EVENT_TYPE=" + e.Type})
+	cmd.Dir = p.dir
+	cmd.Env = slices.Concat(p.env, []string{"EVENT_ID=" + e.ID, "EVENT_TYPE=" + e.Type})
 	if parent := observe.Traceparent(ctx); parent != "" {
 		cmd.Env = append(cmd.Env, "TRACEPARENT="+parent)
 	}
@@ -143,7 +160,8 @@ func (p *program) Send(ctx context.Context, e kind.Event) dispatch.Result {
 		r.Code = exitLater
 		r.Status = state.String() + ": try later"
 	default:
-		r.Code, r.Status = max(state.ExitCode(), 0), state.String()
+		r.Code = max(state.ExitCode(), 0) // ExitCode is -1 after a signal.
+		r.Status = state.String()
 	}
 	return r
 }

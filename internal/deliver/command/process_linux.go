@@ -47,11 +47,19 @@ func reap() {
 
 	for _, entry := range entries {
 		pid, err := strconv.Atoi(entry.Name())
-		if _, waited := awaited.Load(pid); err != nil || waited {
+		if err != nil {
+			continue // The entry is not a process.
+		}
+		if _, isAwaited := awaited.Load(pid); isAwaited {
 			continue
 		}
-		if group, err := syscall.Getpgid(pid); err == nil && group != syscall.Getpgrp() {
-			_, _ = syscall.Wait4(pid, nil, syscall.WNOHANG, nil) // it fails for a process that is not a child
+
+		group, err := syscall.Getpgid(pid)
+		if err != nil {
+			continue
+		}
+		if group != syscall.Getpgrp() {
+			_, _ = syscall.Wait4(pid, nil, syscall.WNOHANG, nil) // It fails if pid is not a child.
 		}
 	}
 }

@@ -26,14 +26,13 @@ func runProcess(ctx context.Context, cmd *exec.Cmd) (stopped bool, err error) {
 
 	cmd.SysProcAttr = processAttributes()
 	starting.RLock()
-	if err = cmd.Start(); err == nil {
-		awaited.Store(cmd.Process.Pid, cmd)
-		defer awaited.CompareAndDelete(cmd.Process.Pid, cmd)
-	}
-	starting.RUnlock()
-	if err != nil {
+	if err := cmd.Start(); err != nil {
+		starting.RUnlock()
 		return false, err
 	}
+	awaited.Store(cmd.Process.Pid, cmd)
+	defer awaited.CompareAndDelete(cmd.Process.Pid, cmd)
+	starting.RUnlock()
 
 	gone := make(chan struct{})
 	keep := context.AfterFunc(ctx, func() {
@@ -41,7 +40,7 @@ func runProcess(ctx context.Context, cmd *exec.Cmd) (stopped bool, err error) {
 		stopGroup(cmd.Process.Pid)
 	})
 	err = cmd.Wait()
-	if keep() {
+	if exitedByItself := keep(); exitedByItself {
 		return false, err
 	}
 	<-gone
@@ -53,10 +52,12 @@ func runProcess(ctx context.Context, cmd *exec.Cmd) (stopped bool, err error) {
 func stopGroup(id int) {
 	_ = syscall.Kill(-id, syscall.SIGTERM) // it fails only if the group is gone
 
-	for deadline := time.Now().Add(stopTime); syscall.Kill(-id, 0) == nil; time.Sleep(10 * time.Millisecond) {
+	deadline := time.Now().Add(stopTime)
+	for syscall.Kill(-id, 0) == nil { // Signal 0 only tests whether the group exists.
 		if time.Now().After(deadline) {
 			_ = syscall.Kill(-id, syscall.SIGKILL)
 			return
 		}
+		time.Sleep(10 * time.Millisecond)
 	}
 }

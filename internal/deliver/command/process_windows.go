@@ -20,17 +20,17 @@ func runProcess(ctx context.Context, cmd *exec.Cmd) (stopped bool, err error) {
 	}
 	defer job.Close()
 
-	ended := make(chan struct{})
-	keep := context.AfterFunc(ctx, func() {
-		defer close(ended)
+	jobKilled := make(chan struct{})
+	cancelKill := context.AfterFunc(ctx, func() {
+		defer close(jobKilled)
 		job.Kill()
 	})
 	err = cmd.Wait()
-	if keep() {
-		job.Detach() // as on Unix, a program that ends by itself may leave children behind
+	if exitedByItself := cancelKill(); exitedByItself {
+		job.Detach() // As on Unix, such a program may leave children behind.
 		return false, err
 	}
-	<-ended
+	<-jobKilled
 	return true, err
 }
 

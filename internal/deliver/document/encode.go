@@ -27,13 +27,17 @@ func Encode(r *outbox.Record) ([]byte, error) {
 // encodeFast builds the document by concatenation. It returns nil if the result might differ
 // from that of json.Marshal, which escapes characters, sorts keys and omits empty fields.
 func encodeOrdinary(r *outbox.Record) []byte {
+	const lineSeparatorPrefix = "\xe2\x80" // U+2028 and U+2029 start with these bytes.
 	plainNames := isPlain(r.EventID) && isPlain(r.AggregateType) && isPlain(r.AggregateID) && isPlain(r.Type)
-	plainPayload := utf8.Valid(r.Payload) && !bytes.ContainsAny(r.Payload, "<>&") && !bytes.Contains(r.Payload, []byte("\xe2\x80")) // U+2028 and U+2029 begin so
+	plainPayload := utf8.Valid(r.Payload) &&
+		!bytes.ContainsAny(r.Payload, "<>&") &&
+		!bytes.Contains(r.Payload, []byte(lineSeparatorPrefix))
 	if r.ContentType != "application/json" || !plainNames || !plainPayload || !arePlainHeaders(r.RawHeaders) {
 		return nil
 	}
 
-	b := make([]byte, 0, 320+len(r.AggregateID)+len(r.RawHeaders)+len(r.Payload))
+	const otherFieldsBytes = 320 // This estimate covers the keys and the short values.
+	b := make([]byte, 0, otherFieldsBytes+len(r.AggregateID)+len(r.RawHeaders)+len(r.Payload))
 	b = strconv.AppendInt(append(b, `{"position":`...), r.Position, 10)
 	b = append(append(b, `,"event_id":"`...), r.EventID...)
 	b = append(append(b, `","aggregate_type":"`...), r.AggregateType...)

@@ -44,14 +44,15 @@ func Compile(text string) (*Expression, error) {
 	if syntax, ok := errors.AsType[*gojq.ParseError](err); ok {
 		err = fmt.Errorf("%w at byte %d", err, max(syntax.Offset-len(syntax.Token), 0)+1)
 	}
-	var code *gojq.Code
-	if err == nil {
-		code, err = gojq.Compile(withDates(guarded(query)), guardFunctions...)
-	}
 	if err != nil {
 		return nil, fmt.Errorf("invalid jq expression: %w", err)
 	}
-	return &Expression{code, maxExpressionTime}, nil
+
+	code, err := gojq.Compile(withDates(guarded(query)), guardFunctions...)
+	if err != nil {
+		return nil, fmt.Errorf("invalid jq expression: %w", err)
+	}
+	return &Expression{code: code, timeLimit: maxExpressionTime}, nil
 }
 
 // limitContext is a context that ends after maxSteps, or when an evaluation uses too much memory.
@@ -77,7 +78,11 @@ func (b *budget) Done() <-chan struct{} {
 func (x *Expression) each(input any, more func(any) bool) error {
 	ctx, cancel := context.WithCancelCause(context.Background())
 	defer cancel(nil)
-	defer time.AfterFunc(x.timeLimit, func() { cancel(fmt.Errorf("the expression takes longer than %s", x.timeLimit)) }).Stop()
+	timeout := time.AfterFunc(x.timeLimit, func() {
+		cancel(fmt.Errorf("the expression takes longer than %s", x.timeLimit))
+	})
+	defer timeout.Stop()
+
 	results := x.code.RunWithContext(&budget{Context: ctx, cancel: cancel}, input)
 	for {
 		v, ok := results.Next()
@@ -129,8 +134,10 @@ func (x *Expression) Confirms(input any) (confirmed bool, err error) {
 		confirmed = v == true
 		return confirmed
 	})
-	err = errors.Join(err, wrong)
-	return confirmed && err == nil, err
+	if err := errors.Join(err, wrong); err != nil {
+		return false, err
+	}
+	return confirmed, nil
 }
 
 // First returns up to n results of the expression.
@@ -160,7 +167,8 @@ func (x *Expression) Body(input any) (body []byte, isText bool, err error) {
 	if text, ok := results[0].(string); ok {
 		return []byte(text), true, nil
 	}
-	if body, err = gojq.Marshal(results[0]); len(body) > maxBodyBytes {
+	body, err = gojq.Marshal(results[0])
+	if len(body) > maxBodyBytes {
 		return nil, false, errTooLarge
 	}
 	return body, false, err
@@ -212,8 +220,9 @@ func Decoded(text []byte, use func(input any)) error {
 	defer decoding.Release(weight)
 
 	input, err := decode(text)
-	if err == nil {
-		use(input)
+	if err != nil {
+		return err
 	}
-	return err
+	use(input)
+	return nil
 }

@@ -26,8 +26,9 @@ var errMemory = errors.New("the expression needs more than 48 MiB of memory")
 
 // heapMonitor detects that the heap has grown by maxExpressionBytes during an evaluation.
 type heapWatch struct {
-	sample        [1]metrics.Sample
-	began, lookAt uint64
+	sample [1]metrics.Sample
+	began  uint64 // It is the size of the heap at the first check.
+	lookAt uint64 // A larger heap triggers a garbage collection.
 }
 
 func (h *heapWatch) used() uint64 {
@@ -92,7 +93,7 @@ var guardFunctions = []gojq.CompilerOption{
 	// _indexes checks an array index, or all indexes in a path.
 	gojq.WithFunction("_indexes", 0, 0, func(v any, _ []any) any {
 		path, _ := v.([]any)
-		for _, index := range append(path[:len(path):len(path)], v) {
+		for _, index := range append(slices.Clip(path), v) {
 			if isAbove(index, maxIndex) {
 				return errTooLarge
 			}
@@ -115,25 +116,34 @@ func isAbove(v any, limit int) bool { return gojq.Compare(v, limit) > 0 && gojq.
 // withMemoryGuards rewrites query so that it fails instead of allocating too much memory in one
 // step. Its results are otherwise the same.
 func guarded(query *gojq.Query) *gojq.Query {
-	call := func(name string, args ...*gojq.Query) *gojq.Query {
-		return &gojq.Query{Term: &gojq.Term{Type: gojq.TermTypeFunc, Func: &gojq.Func{Name: name, Args: args}}}
-	}
-	var visit func(node any, assigned bool)
-	visit = func(node any, assigned bool) {
-		q, _ := node.(*gojq.Query)
-		eachChild(node, func(child any) {
-			isAssigned := q != nil && q.Op >= gojq.OpAssign && q.Op <= gojq.OpUpdateAlt && child == any(q.Left)
-			visit(child, assigned || isAssigned)
-		})
-		if index, ok := node.(*gojq.Index); ok && assigned && index.Start != nil && !index.IsSlice {
-			index.Start = &gojq.Query{Left: index.Start, Op: gojq.OpPipe, Right: call("_indexes")}
-		}
-		if q != nil && (q.Op == gojq.OpMul || q.Op == gojq.OpUpdateMul) {
-			name := map[gojq.Operator]string{gojq.OpMul: "_times", gojq.OpUpdateMul: "_scale"}[q.Op]
-			*q = gojq.Query{FuncDefs: q.FuncDefs, Term: call(name, q.Left, q.Right).Term}
-		}
-	}
-	visit(query, false)
+	guardOperators(query, false)
 	query.FuncDefs = slices.Concat(guardDefs(), query.FuncDefs)
 	return query
+}
+
+// guardOperators adds size checks to the operators in node and below it. inAssignmentTarget is
+// true on the left side of an assignment.
+func guardOperators(node any, inAssignmentTarget bool) {
+	query, isQuery := node.(*gojq.Query)
+	eachChild(node, func(child any) {
+		isTarget := isQuery && isAssignment(query) && child == any(query.Left)
+		guardOperators(child, inAssignmentTarget || isTarget)
+	})
+
+	// Assigning to .[n] grows an array to n elements.
+	index, isIndex := node.(*gojq.Index)
+	selectsElement := isIndex && index.Start != nil && !index.IsSlice
+	if selectsElement && inAssignmentTarget {
+		index.Start = &gojq.Query{Left: index.Start, Op: gojq.OpPipe, Right: &gojq.Query{Term: call("_indexes")}}
+	}
+
+	// Multiplying a string repeats it.
+	if isQuery {
+		switch query.Op {
+		case gojq.OpMul:
+			*query = gojq.Query{FuncDefs: query.FuncDefs, Term: call("_times", query.Left, query.Right)}
+		case gojq.OpUpdateMul:
+			*query = gojq.Query{FuncDefs: query.FuncDefs, Term: call("_scale", query.Left, query.Right)}
+		}
+	}
 }

@@ -13,8 +13,12 @@ import (
 // FindAssignment returns the first assignment operator of an expression, such as = or |=. It
 // returns "" if there is none, or if the expression is invalid.
 func Assignment(text string) (operator string) {
-	return firstOperator(text, func(q *gojq.Query) bool { return q.Op >= gojq.OpAssign && q.Op <= gojq.OpUpdateAlt })
+	return firstOperator(text, isAssignment)
 }
+
+func isAssignment(q *gojq.Query) bool { return q.Op >= gojq.OpAssign && q.Op <= gojq.OpUpdateAlt }
+
+func isComparison(q *gojq.Query) bool { return q.Op >= gojq.OpEq && q.Op <= gojq.OpLe }
 
 // FindConstantOperand returns the first "and" or "or" operator that has a string or number
 // literal as an operand. It returns "" if there is none, or if the expression is invalid.
@@ -27,7 +31,10 @@ func ConstantOperand(text string) (operator string) {
 // IsConstant reports whether the whole expression is a string or number literal.
 func IsConstant(text string) bool {
 	query, err := parse(text)
-	return err == nil && isLiteral(query)
+	if err != nil {
+		return false
+	}
+	return isLiteral(query)
 }
 
 // StringLiterals returns the constant parts of an expression's strings, or nil if the
@@ -55,7 +62,10 @@ func isLiteral(q *gojq.Query) bool {
 	if t == nil || len(t.SuffixList) > 0 {
 		return false
 	}
-	return t.Type == gojq.TermTypeString || t.Type == gojq.TermTypeNumber || (t.Type == gojq.TermTypeQuery && isLiteral(t.Query))
+	if t.Type == gojq.TermTypeQuery {
+		return isLiteral(t.Query)
+	}
+	return t.Type == gojq.TermTypeString || t.Type == gojq.TermTypeNumber
 }
 
 // firstOperator returns the operator of the first subexpression that matches, or "".
@@ -112,11 +122,16 @@ func keyOf(step *gojq.Suffix) (key string, ok bool) {
 	}
 
 	text := index.Str
-	if q := index.Start; q != nil && q.Term != nil && q.Term.Type == gojq.TermTypeString && len(q.Term.SuffixList) == 0 {
-		text = q.Term.Str
+	if index.Start != nil {
+		term := index.Start.Term
+		isStringInBrackets := term != nil && term.Type == gojq.TermTypeString && len(term.SuffixList) == 0
+		if isStringInBrackets {
+			text = term.Str
+		}
 	}
 	if text != nil {
-		return text.Str, len(text.Queries) == 0
+		isInterpolated := len(text.Queries) > 0
+		return text.Str, !isInterpolated
 	}
 	return index.Name, index.Name != ""
 }

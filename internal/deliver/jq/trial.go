@@ -57,19 +57,30 @@ func TryWhen(when string, events iter.Seq[document.Event], deadline time.Time) (
 
 	size := 0
 	for e := range events {
-		text, err := json.Marshal(e)
-		var document any
-		if err == nil {
-			document, err = decode(text)
+		document, documentSize, err := toInput(e)
+		size += documentSize
+		if err == nil { // An event that cannot be encoded is left out.
+			if inTime := t.try(document); !inTime {
+				break
+			}
 		}
-		size += len(text)
-		if (err == nil && !t.try(document)) || t.Tried == maxTrialEvents || size >= maxTrialBytes {
+		if t.Tried == maxTrialEvents || size >= maxTrialBytes {
 			break
 		}
 	}
 
 	t.Doubts = t.findings()
 	return t.WhenTrial, nil
+}
+
+// toInput converts an event to the input of an expression. It also returns its size as JSON.
+func toInput(event document.Event) (input any, size int, err error) {
+	text, err := json.Marshal(event)
+	if err != nil {
+		return nil, 0, err
+	}
+	input, err = decode(text)
+	return input, len(text), err
 }
 
 // dryRun is an instrumented expression, with the observations of its evaluations so far.
@@ -125,32 +136,59 @@ const (
 	unequal
 )
 
+func (c *comparison) isEqualityTest() bool { return c.op == gojq.OpEq || c.op == gojq.OpNe }
+
+// isLikelyMistake reports whether comparing a string with a number has decided an event's
+// result. A test for equality with a non-numeric string counts only if the types have never
+// matched.
+func (c *comparison) isLikelyMistake() bool {
+	if c.decided&mixed != 0 {
+		return true
+	}
+	return c.decided&unequal != 0 && !c.everAlike
+}
+
 // instrument rewrites the tree below node, so that its key lookups and comparisons are
 // recorded. optional is true where the expression expects missing keys, by using //, ? or try.
 // Lookups are not recorded there.
 func (t *trial) instrument(node any, optional bool) {
+	instrumentChild := func(child any) { t.instrument(child, optional) }
+
 	switch n := node.(type) {
 	case *gojq.Query:
-		if n.Op >= gojq.OpEq && n.Op <= gojq.OpLe {
-			c := &comparison{path: cmp.Or(pathIn(n.Left), pathIn(n.Right)), op: n.Op}
-			t.comparisons = append(t.comparisons, c)
-			n.Term = t.function(func(_ any, args []any) any { return t.compare(c, args[0], args[1]) }, n.Left, n.Right)
-			n.Left = nil
-			n.Right = nil
-			n.Op = 0
-			eachChild(n.Term, func(child any) { t.instrument(child, optional) })
+		if isComparison(n) {
+			t.instrumentComparison(n)
+			eachChild(n.Term, instrumentChild)
 			return
 		}
-		eachChild(n, func(child any) { t.instrument(child, optional || (n.Op == gojq.OpAlt && child == any(n.Left))) })
+		eachChild(n, func(child any) {
+			hasFallback := n.Op == gojq.OpAlt && child == any(n.Left)
+			t.instrument(child, optional || hasFallback)
+		})
+
 	case *gojq.Term:
-		optional = optional || n.Type == gojq.TermTypeTry || slices.ContainsFunc(n.SuffixList, func(s *gojq.Suffix) bool { return s.Optional })
-		eachChild(n, func(child any) { t.instrument(child, optional) })
-		if !optional {
+		hasQuestionMark := slices.ContainsFunc(n.SuffixList, func(s *gojq.Suffix) bool { return s.Optional })
+		isOptionalTerm := optional || hasQuestionMark || n.Type == gojq.TermTypeTry
+		eachChild(n, func(child any) { t.instrument(child, isOptionalTerm) })
+		if !isOptionalTerm {
 			*n = *t.withReads(n)
 		}
+
 	default:
-		eachChild(n, func(child any) { t.instrument(child, optional) })
+		eachChild(n, instrumentChild)
 	}
+}
+
+// instrumentComparison replaces a comparison operator with a call of compare.
+func (t *trial) instrumentComparison(query *gojq.Query) {
+	c := &comparison{path: cmp.Or(pathIn(query.Left), pathIn(query.Right)), op: query.Op}
+	t.comparisons = append(t.comparisons, c)
+
+	compare := func(_ any, args []any) any { return t.compare(c, args[0], args[1]) }
+	query.Term = t.function(compare, query.Left, query.Right)
+	query.Left = nil
+	query.Right = nil
+	query.Op = 0
 }
 
 // addCallback registers f as a jq function, and returns a term that calls it. The function's
@@ -169,10 +207,13 @@ func (t *trial) withReads(whole *gojq.Term) *gojq.Term {
 	for i, step := range steps {
 		if key, ok := keyOf(step); ok {
 			r := &keyRead{path: pathText(steps[:i+1])}
-			if keys = append(keys, key); len(keys) == i+1 {
+			keys = append(keys, key)
+			hasOnlyConstantKeys := len(keys) == i+1
+			if hasOnlyConstantKeys {
 				r.keys = keys
 			}
 			t.reads = append(t.reads, r)
+
 			term = piped(term, t.function(func(input any, _ []any) any {
 				t.read(r, input, key)
 				return input
@@ -189,9 +230,13 @@ func (t *trial) read(r *keyRead, input any, key string) {
 	object, ok := input.(map[string]any)
 	if _, has := object[key]; has {
 		r.found = true
-	} else if ok && !t.assuming && r.lastSeen <= t.Tried {
+		return
+	}
+
+	currentEvent := t.Tried + 1
+	if ok && !t.assuming && r.lastSeen < currentEvent {
 		r.missing++
-		r.lastSeen = t.Tried + 1
+		r.lastSeen = currentEvent
 	}
 }
 
@@ -206,13 +251,13 @@ func (t *trial) compare(c *comparison, left, right any) bool {
 			return c.assumed
 		}
 		met = mixed
-		if (c.op == gojq.OpEq || c.op == gojq.OpNe) && !isNumeral(left) && !isNumeral(right) {
+		if c.isEqualityTest() && !isNumeral(left) && !isNumeral(right) {
 			met = unequal
 		}
 	}
 
 	if !t.assuming {
-		c.now = c.now | met
+		c.now |= met
 		c.everAlike = c.everAlike || met == alike
 	}
 
@@ -240,7 +285,8 @@ func isNumeral(v any) bool {
 }
 
 func (t *trial) accepts(document any) (bool, error) {
-	return (&Expression{t.code, time.Until(t.deadline)}).Accepts(document)
+	expression := &Expression{code: t.code, timeLimit: time.Until(t.deadline)}
+	return expression.Accepts(document)
 }
 
 // tryEvent evaluates the expression for one event, and counts the result. It returns false, and
@@ -260,17 +306,42 @@ func (t *trial) try(document any) bool {
 	} else if passed {
 		t.Passed++
 	}
-	for _, r := range t.reads { // the evaluation may have ended before it came to the path
-		r.found = r.found || (r.keys != nil && hasPath(document, r.keys))
+
+	// The event may have a path that the evaluation never reached.
+	for _, r := range t.reads {
+		if r.keys != nil && hasPath(document, r.keys) {
+			r.found = true
+		}
 	}
-	suspects := slices.DeleteFunc(slices.Clone(t.comparisons), func(c *comparison) bool { return c.now&^alike == 0 })
-	news := slices.DeleteFunc(slices.Clone(suspects), func(c *comparison) bool { return c.now&^alike&^c.decided == 0 || t.testsBothKinds(c) })
-	if err == nil && len(news) > 0 && t.changesResult(suspects, document, passed) {
-		for _, c := range news {
+
+	if err == nil {
+		t.markDecisiveComparisons(document, passed)
+	}
+	return true
+}
+
+// markDecisiveComparisons finds the comparisons of a string with a number in the evaluation
+// that has just ended. It marks them as decisive if the event's result depends on them.
+func (t *trial) markDecisiveComparisons(document any, passed bool) {
+	var mismatched, toMark []*comparison
+	for _, c := range t.comparisons {
+		mismatches := c.now &^ alike
+		if mismatches == 0 {
+			continue
+		}
+		mismatched = append(mismatched, c)
+
+		isAlreadyMarked := mismatches&^c.decided == 0
+		if !isAlreadyMarked && !t.testsBothKinds(c) {
+			toMark = append(toMark, c)
+		}
+	}
+
+	if len(toMark) > 0 && t.changesResult(mismatched, document, passed) {
+		for _, c := range toMark {
 			c.decided |= c.now
 		}
 	}
-	return true
 }
 
 func hasPath(v any, keys []string) (has bool) {
@@ -286,7 +357,7 @@ func hasPath(v any, keys []string) (has bool) {
 // testsBothTypes reports whether the expression repeats the equality test c with a matching
 // type, as in `.id == 5 or .id == "5"`. The mismatch is then deliberate.
 func (t *trial) testsBothKinds(c *comparison) bool {
-	return (c.op == gojq.OpEq || c.op == gojq.OpNe) && slices.ContainsFunc(t.comparisons, func(twin *comparison) bool {
+	return c.isEqualityTest() && slices.ContainsFunc(t.comparisons, func(twin *comparison) bool {
 		return twin.path == c.path && twin.op == c.op && twin.now&alike != 0
 	})
 }
@@ -303,7 +374,11 @@ func (t *trial) changesResult(suspects []*comparison, document any, passed bool)
 		for i, c := range suspects {
 			c.assumed = results>>(i%most)&1 == 1
 		}
-		if would, err := t.accepts(document); err == nil && would != passed {
+		wouldPass, err := t.accepts(document)
+		if err != nil {
+			continue
+		}
+		if wouldPass != passed {
 			return true
 		}
 	}
@@ -313,32 +388,54 @@ func (t *trial) changesResult(suspects []*comparison, document any, passed bool)
 // warnings describes the likely mistakes. It falls back to reporting that no event passes only
 // if it has found no specific cause.
 func (t *trial) findings() (list []string) {
-	var missing, compared []string
-	for _, r := range t.reads {
-		if r.missing >= manyEvents && !slices.ContainsFunc(t.reads, func(same *keyRead) bool { return same.path == r.path && same.found }) && !slices.Contains(missing, r.path) {
-			missing = append(missing, r.path)
-		}
+	if paths := t.missingPaths(); len(paths) > 0 {
+		list = append(list, fmt.Sprintf("it reads %s, which no recent event has; "+
+			"check the spelling, or write ? after a path that is optional", strings.Join(paths, " and ")))
 	}
-	for _, c := range t.comparisons {
-		if path := cmp.Or(c.path, "."); (c.decided&mixed != 0 || (c.decided&unequal != 0 && !c.everAlike)) && !slices.Contains(compared, path) {
-			compared = append(compared, path)
-		}
+	if paths := t.mismatchedPaths(); len(paths) > 0 {
+		list = append(list, fmt.Sprintf(
+			"it compares text with a number at %s, and jq sorts all text above all numbers; "+
+				"convert the text with tonumber, or write a number without quotes", strings.Join(paths, " and ")))
 	}
-	if len(missing) > 0 {
-		list = append(list, fmt.Sprintf("it reads %s, which no recent event has; check the spelling, or write ? after a path that is optional", strings.Join(missing, " and ")))
-	}
-	if len(compared) > 0 {
-		list = append(list, fmt.Sprintf("it compares text with a number at %s, and jq sorts all text above all numbers; convert the text with tonumber, or write a number without quotes", strings.Join(compared, " and ")))
-	}
-	if len(list) > 0 || t.Passed > 0 || t.Tried < manyEvents {
+
+	rejectsAllEvents := t.Passed == 0 && t.Tried >= manyEvents
+	if len(list) > 0 || !rejectsAllEvents {
 		return list
 	}
 	if t.Failed > 0 {
-		list = append(list, "it passes none of the recent events, and fails for some or all of them; `outlog send-test NAME --payload JSON` shows the error")
-	} else {
-		list = append(list, "it passes none of the recent events; compare it with one of them, which `outlog events --json --payload` shows")
+		return []string{"it passes none of the recent events, and fails for some or all of them; " +
+			"`outlog send-test NAME --payload JSON` shows the error"}
 	}
-	return list
+	return []string{"it passes none of the recent events; " +
+		"compare it with one of them, which `outlog events --json --payload` shows"}
+}
+
+// missingPaths returns the paths that were looked up in many events, and found in none.
+func (t *trial) missingPaths() (paths []string) {
+	for _, lookup := range t.reads {
+		if lookup.missing < manyEvents || slices.Contains(paths, lookup.path) {
+			continue
+		}
+
+		wasFound := slices.ContainsFunc(t.reads, func(other *keyRead) bool {
+			return other.path == lookup.path && other.found
+		})
+		if !wasFound {
+			paths = append(paths, lookup.path)
+		}
+	}
+	return paths
+}
+
+// mismatchedPaths returns the paths at which a string is compared with a number by mistake.
+func (t *trial) mismatchedPaths() (paths []string) {
+	for _, c := range t.comparisons {
+		path := cmp.Or(c.path, ".")
+		if c.isLikelyMistake() && !slices.Contains(paths, path) {
+			paths = append(paths, path)
+		}
+	}
+	return paths
 }
 
 // PathsRead evaluates an expression, and returns the key paths that it has looked up. For

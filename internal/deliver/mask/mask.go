@@ -79,8 +79,10 @@ func spellings(text string) *regexp.Regexp {
 // sensitiveParts returns the texts to mask for a secret: the secret itself, its words, and the
 // password inside Basic credentials. For a URL, it returns the path, the query and their parts.
 func partsOf(secret string) (parts []string) {
-	if u, err := url.Parse(secret); err == nil && u.Scheme != "" && u.Host != "" {
-		parts = URLTokens(u, shortestPart) // scheme and host are shown anyway
+	u, err := url.Parse(secret)
+	isURL := err == nil && u.Scheme != "" && u.Host != ""
+	if isURL {
+		parts = URLTokens(u, shortestPart) // The scheme and the host are shown anyway.
 		return append(parts, atLeast(shortestPart, []string{u.RequestURI(), u.EscapedPath()})...)
 	}
 
@@ -117,29 +119,41 @@ func atLeast(n int, texts []string) []string {
 // Apply replaces every secret in text. Secrets that overlap are replaced together, so that
 // no part of either remains.
 func (m Mask) Apply(text string) string {
-	var spans [][2]int
-	for _, secret := range m {
-		for from := 0; ; from++ {
-			found := secret.FindStringIndex(text[from:])
-			if found == nil {
-				break
-			}
-			spans = append(spans, [2]int{from + found[0], from + found[1]})
-			from += found[0]
-		}
-	}
-	if spans == nil {
+	matches := m.findAll(text)
+	if matches == nil {
 		return text
 	}
 
-	slices.SortFunc(spans, func(a, b [2]int) int { return cmp.Compare(a[0], b[0]) })
 	var out strings.Builder
 	end := 0
-	for _, span := range spans {
-		if span[0] >= end {
-			out.WriteString(text[end:span[0]] + Masked)
+	for _, match := range matches {
+		if match.start >= end {
+			out.WriteString(text[end:match.start] + Masked)
 		}
-		end = max(end, span[1])
+		end = max(end, match.end)
 	}
 	return out.String() + text[end:]
+}
+
+// span is a range of bytes in a text.
+type span struct{ start, end int }
+
+// findAll returns all occurrences of secrets in text, including overlapping ones, sorted by
+// start.
+func (m Mask) findAll(text string) []span {
+	var matches []span
+	for _, pattern := range m {
+		offset := 0
+		for {
+			match := pattern.FindStringIndex(text[offset:])
+			if match == nil {
+				break
+			}
+			matches = append(matches, span{start: offset + match[0], end: offset + match[1]})
+			offset += match[0] + 1
+		}
+	}
+
+	slices.SortFunc(matches, func(a, b span) int { return cmp.Compare(a.start, b.start) })
+	return matches
 }

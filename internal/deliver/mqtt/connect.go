@@ -27,13 +27,20 @@ type connectRefusal struct {
 
 func (c connectRefusal) Error() string {
 	if c.code == unacceptableVersion {
-		return "the broker refused the connection with 0x01 Unacceptable protocol version; it speaks only MQTT 3, and outlog needs MQTT 5"
+		return "the broker refused the connection with 0x01 Unacceptable protocol version; " +
+			"it speaks only MQTT 3, and outlog needs MQTT 5"
 	}
 	return "the broker refused the connection with " + reasonText(c.code)
 }
 
 // unacceptableVersion is the code with which an MQTT 3 broker refuses an MQTT 5 client.
 const unacceptableVersion = 1
+
+// mqtt3VersionRefusal is the whole four-byte CONNACK with that code. The library cannot parse it.
+const mqtt3VersionRefusal = 0x20_02_00_00 | unacceptableVersion
+
+// minFailureCode is the lowest MQTT 5 reason code that means a failure.
+const minFailureCode = 0x80
 
 // connect opens a connection to the broker, and performs the MQTT handshake.
 func (p *publisher) connect() (*session, error) {
@@ -45,7 +52,8 @@ func (p *publisher) connect() (*session, error) {
 	}
 
 	conn := &firstBytesConn{Conn: raw}
-	m, s := p.settings, &session{conn: conn, goodbye: make(chan *paho.Disconnect, 1)}
+	m := p.settings
+	s := &session{conn: conn, goodbye: make(chan *paho.Disconnect, 1)}
 	s.client = paho.NewClient(paho.ClientConfig{
 		Conn:               packets.NewThreadSafeConn(conn),
 		PacketTimeout:      kind.LongestAttempt,
@@ -65,14 +73,17 @@ func (p *publisher) connect() (*session, error) {
 	})
 
 	switch {
-	case ack != nil && ack.ReasonCode >= 0x80:
-		return nil, connectRefusal{ack.ReasonCode, cmp.Or(ack.Properties, &paho.ConnackProperties{}).ReasonString}
-	case conn.first.Load() == 0x20_02_00_00|unacceptableVersion: // a CONNACK of MQTT 3, which the library cannot parse
+	case ack != nil && ack.ReasonCode >= minFailureCode:
+		properties := cmp.Or(ack.Properties, &paho.ConnackProperties{})
+		return nil, connectRefusal{code: ack.ReasonCode, reason: properties.ReasonString}
+	case conn.first.Load() == mqtt3VersionRefusal:
 		s.drop()
 		return nil, connectRefusal{code: unacceptableVersion}
 	case err != nil:
 		return nil, fmt.Errorf("%w; %s", network.PlainError(err), p.adviceAfterHangUp())
-	case ack.Properties != nil && ack.Properties.MaximumPacketSize != nil:
+	}
+
+	if ack.Properties != nil && ack.Properties.MaximumPacketSize != nil {
 		s.maxPacket = int64(*ack.Properties.MaximumPacketSize)
 	}
 	return s, nil
@@ -81,15 +92,19 @@ func (p *publisher) connect() (*session, error) {
 // dial reads the certificate files, and opens a connection. Its errors quote no URL.
 func (p *publisher) dial(ctx context.Context) (conn net.Conn, err error) {
 	config, err := p.settings.TLSConfig()
-	switch {
-	case err != nil:
-		return conn, network.PlainError(err)
-	case p.webSocket:
+	if err != nil {
+		return nil, network.PlainError(err)
+	}
+	if p.webSocket {
 		return p.dialWebSocket(ctx, config)
-	case p.plain:
-		conn, err = p.route.Dialer.DialContext(ctx, "tcp", net.JoinHostPort(p.url.Hostname(), cmp.Or(p.url.Port(), "1883")))
-	default:
-		conn, err = (&tls.Dialer{NetDialer: p.route.Dialer, Config: config}).DialContext(ctx, "tcp", net.JoinHostPort(p.url.Hostname(), cmp.Or(p.url.Port(), "8883")))
+	}
+
+	host, port := p.url.Hostname(), p.url.Port()
+	if p.plain {
+		conn, err = p.route.Dialer.DialContext(ctx, "tcp", net.JoinHostPort(host, cmp.Or(port, "1883")))
+	} else {
+		dialer := &tls.Dialer{NetDialer: p.route.Dialer, Config: config}
+		conn, err = dialer.DialContext(ctx, "tcp", net.JoinHostPort(host, cmp.Or(port, "8883")))
 	}
 	return conn, network.PlainError(err)
 }
@@ -107,18 +122,31 @@ func (p *publisher) dialWebSocket(ctx context.Context, config *tls.Config) (net.
 		Subprotocols: []string{"mqtt"},
 		HTTPHeader:   http.Header{"User-Agent": {"outlog"}},
 	})
-	if request, ok := errors.AsType[*url.Error](err); ok {
-		return nil, network.PlainError(request.Err)
-	} else if err != nil && resp != nil {
-		err = fmt.Errorf("the server answered %d %s instead of opening a WebSocket for MQTT", resp.StatusCode, http.StatusText(resp.StatusCode))
-		if resp.StatusCode < http.StatusBadRequest || resp.StatusCode == http.StatusNotFound {
-			err = fmt.Errorf("%w; check the URL's path, which is often /mqtt", err)
-		}
-		return nil, err
-	} else if err != nil {
-		return nil, err
+	if err != nil {
+		return nil, explainWebSocketError(err, resp)
 	}
-	return webSocket{websocket.NetConn(context.Background(), socket, websocket.MessageBinary), socket}, nil
+
+	conn := websocket.NetConn(context.Background(), socket, websocket.MessageBinary)
+	return webSocket{Conn: conn, socket: socket}, nil
+}
+
+// explainWebSocketError rewrites an error of websocket.Dial for the operator. resp is the
+// server's response, or nil.
+func explainWebSocketError(err error, resp *http.Response) error {
+	if urlErr, ok := errors.AsType[*url.Error](err); ok {
+		return network.PlainError(urlErr.Err) // Leave out the URL, which may be secret.
+	}
+	if resp == nil {
+		return err
+	}
+
+	err = fmt.Errorf("the server answered %d %s instead of opening a WebSocket for MQTT",
+		resp.StatusCode, http.StatusText(resp.StatusCode))
+	mayBeWrongPath := resp.StatusCode < http.StatusBadRequest || resp.StatusCode == http.StatusNotFound
+	if mayBeWrongPath {
+		return fmt.Errorf("%w; check the URL's path, which is often /mqtt", err)
+	}
+	return err
 }
 
 // webSocketConn is a WebSocket whose Close skips the closing handshake, because the handshake

@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"math"
 	"net"
 	"net/url"
 	"slices"
@@ -59,9 +60,16 @@ func (m *MQTT) Describe(string) kind.Description {
 func (m *MQTT) Check() error {
 	_, errURL := m.parse()
 	errs := []error{errURL, m.Network.Check(), checkTopic(m.Topic)}
-	for _, field := range [][2]string{{"topic", m.Topic}, {"username", m.Username}, {"password", m.Password}, {"client_id", m.ClientID}} {
-		if len(field[1]) > maxMQTTText {
-			errs = append(errs, kind.Wrong(field[0], "longer than 16 KiB"))
+
+	fields := []struct{ key, value string }{
+		{"topic", m.Topic},
+		{"username", m.Username},
+		{"password", m.Password},
+		{"client_id", m.ClientID},
+	}
+	for _, field := range fields {
+		if len(field.value) > maxMQTTText {
+			errs = append(errs, kind.Wrong(field.key, "longer than 16 KiB"))
 		}
 	}
 	return errors.Join(errs...)
@@ -85,19 +93,31 @@ func (m *MQTT) Placeholders() (byType map[string][]string, varying string) {
 // parse checks the URL, and returns a publisher for it.
 func (m *MQTT) parse() (*publisher, error) {
 	u, err := url.Parse(m.URL)
-	if err != nil || !slices.Contains([]string{"mqtt", "mqtts", "ws", "wss"}, u.Scheme) || u.Hostname() == "" || !network.HasValidPort(u) {
-		return nil, kind.Wrong("mqtt", "not an MQTT URL; write it like mqtts://broker.example or wss://broker.example/mqtt, or mqtt://localhost:1883 without TLS")
+	isMQTTURL := err == nil && network.IsServerURL(u, "mqtt", "mqtts", "ws", "wss")
+	if !isMQTTURL {
+		return nil, kind.Wrong("mqtt", "not an MQTT URL; "+
+			"write it like mqtts://broker.example or wss://broker.example/mqtt, or mqtt://localhost:1883 without TLS")
 	}
-	p := &publisher{settings: m, url: u, topic: placeholder.Parse(m.Topic), plain: !strings.HasSuffix(u.Scheme, "s") || u.Scheme == "ws", webSocket: u.Scheme[0] == 'w'}
+
+	p := &publisher{
+		settings:  m,
+		url:       u,
+		topic:     placeholder.Parse(m.Topic),
+		plain:     u.Scheme == "mqtt" || u.Scheme == "ws",
+		webSocket: u.Scheme == "ws" || u.Scheme == "wss",
+	}
+
+	hasPathOrQuery := strings.Trim(u.Path, "/") != "" || u.RawQuery != ""
 	switch {
 	case u.User != nil:
 		return nil, kind.Wrong("mqtt", "remove the credentials from the URL; use username and password")
-	case !p.webSocket && (strings.Trim(u.Path, "/") != "" || u.RawQuery != ""):
+	case hasPathOrQuery && !p.webSocket:
 		return nil, kind.Wrong("mqtt", "remove the path from the URL; use topic")
 	case u.Scheme != "wss" && m.Proxy != "":
 		return nil, kind.Wrong("proxy", "only a WebSocket with TLS can use a proxy; write the broker's wss:// URL")
 	case m.Proxy == "" && m.Guard(u.Hostname(), p.plain).Precheck() != nil:
-		return nil, kind.Wrong("mqtt", "plain mqtt is allowed only to this machine and private networks; use mqtts or wss, or, if the name belongs to a private network, list that network in allow")
+		return nil, kind.Wrong("mqtt", "plain mqtt is allowed only to this machine and private networks; "+
+			"use mqtts or wss, or, if the name belongs to a private network, list that network in allow")
 	}
 
 	if p.route, err = m.Route("mqtt", u.Hostname(), p.plain, m.Proxy); err != nil {
@@ -115,8 +135,10 @@ func checkTopic(topic string) error {
 	}
 
 	fixed := strings.Join(placeholder.Parse(topic).Texts, "x")
-	if fixed == "" || strings.ContainsFunc(fixed, func(r rune) bool { return !unicode.IsGraphic(r) || strings.ContainsRune("+#{}", r) }) {
-		return kind.Wrong("topic", "not a topic to publish to; write it like shop/{aggregate_type}/{type}, without + or #")
+	isForbidden := func(r rune) bool { return !unicode.IsGraphic(r) || strings.ContainsRune("+#{}", r) }
+	if fixed == "" || strings.ContainsFunc(fixed, isForbidden) {
+		return kind.Wrong("topic",
+			"not a topic to publish to; write it like shop/{aggregate_type}/{type}, without + or #")
 	}
 	return nil
 }
@@ -184,7 +206,7 @@ func (p *publisher) DropCredentials() {
 // Send implements kind.Sender.
 func (p *publisher) Send(ctx context.Context, e kind.Event) dispatch.Result {
 	topic := p.topic.Fill(e, placeholder.Topic)
-	if topic == "" || len(topic) > 1<<16-1 {
+	if topic == "" || len(topic) > math.MaxUint16 {
 		return kind.Unfilled(errors.New("the topic would be empty, or longer than 65,535 bytes"))
 	}
 
@@ -192,14 +214,22 @@ func (p *publisher) Send(ctx context.Context, e kind.Event) dispatch.Result {
 	if s != nil {
 		s.publishing.Add(1)
 		defer s.publishing.Add(-1)
-		if r = s.publish(ctx, topic, p.settings.Retain && !e.Test, e); !r.Unauthorized {
-			s.refusals.Store(0)
-		} else if s.refusals.Add(1) >= kind.RefusalsInRow {
-			s.stale.Store(true)
-		}
+		r = s.publish(ctx, topic, p.settings.Retain && !e.Test, e)
+		s.countAuthFailures(r)
 	}
 	r.Request = "PUBLISH " + topic
 	return r
+}
+
+// countAuthFailures marks the session as stale after several unauthorized publishes in a row.
+func (s *session) countAuthFailures(result dispatch.Result) {
+	if !result.Unauthorized {
+		s.refusals.Store(0)
+		return
+	}
+	if s.refusals.Add(1) >= kind.RefusalsInRow {
+		s.stale.Store(true)
+	}
 }
 
 // publish sends an event with QoS 1, and waits for the broker's acknowledgement.
@@ -215,15 +245,19 @@ func (s *session) publish(ctx context.Context, topic string, retain bool, e kind
 		},
 	}
 
-	const overhead = 32 // of a packet's fixed header, lengths and ids
-	if size := int64(len(e.Body) + len(message.Topic) + len(e.ContentType()) + len(e.ID) + overhead); s.maxPacket > 0 && size > s.maxPacket {
+	const overhead = 32 // This covers a packet's fixed header, lengths and ids.
+	size := int64(len(e.Body) + len(message.Topic) + len(e.ContentType()) + len(e.ID) + overhead)
+	if s.maxPacket > 0 && size > s.maxPacket {
 		return dispatch.Result{
 			Code:   packets.DisconnectPacketTooLarge,
 			Status: fmt.Sprintf("the message is larger than the broker's limit of %d bytes", s.maxPacket),
 		}
 	}
 
-	defer context.AfterFunc(ctx, s.drop)() // a connection that times out is replaced
+	// If the publish times out, the connection is dropped so that the next attempt reconnects.
+	cancelDrop := context.AfterFunc(ctx, s.drop)
+	defer cancelDrop()
+
 	ack, err := s.client.Publish(ctx, message)
 	switch {
 	case ack != nil:
@@ -256,7 +290,7 @@ func resultOf(ack *paho.PublishResponse) dispatch.Result {
 	}
 
 	switch {
-	case ack.ReasonCode < 0x80:
+	case ack.ReasonCode < minFailureCode:
 		r.Verdict = dispatch.Delivered
 	case ack.ReasonCode == packets.PubackQuotaExceeded:
 		r.Verdict, r.After = dispatch.Throttled, kind.MinRetryAfter
@@ -267,26 +301,46 @@ func resultOf(ack *paho.PublishResponse) dispatch.Result {
 // connectionLostResult returns the result of a publish whose connection has ended. Any message
 // in flight may be the cause, so the dispatcher then resends each of them alone.
 func (s *session) lost() dispatch.Result {
+	// The library reports the broker's reason only after it has ended the publishes.
+	const disconnectWait = 100 * time.Millisecond
+
 	select {
-	case d := <-s.goodbye:
-		s.goodbye <- d // for the other publishes
-		r := dispatch.Result{Verdict: dispatch.Outage, ConnectionLost: true, Code: int(d.ReasonCode), Status: "the broker disconnected with " + reasonText(d.ReasonCode)}
-		if d.Properties != nil {
-			r.Response = d.Properties.ReasonString
+	case packet := <-s.goodbye:
+		s.goodbye <- packet // Put it back for the other publishes.
+		return disconnectResult(packet)
+	case <-time.After(disconnectWait):
+		return dispatch.Result{
+			Verdict:        dispatch.Outage,
+			ConnectionLost: true,
+			Status:         "no connection: the connection to the broker was lost",
 		}
-		if slices.Contains([]byte{0x81, 0x82, 0x87, 0x90, 0x95, 0x99}, d.ReasonCode) {
-			r.Verdict = dispatch.Failed
-		} else if d.ReasonCode == packets.DisconnectQuotaExceeded || d.ReasonCode == packets.DisconnectMessageRateTooHigh {
-			r.Verdict = dispatch.Throttled
-			r.ConnectionLost = false
-			r.After = kind.MinRetryAfter
-		} else if d.ReasonCode == packets.DisconnectServerShuttingDown || d.ReasonCode == packets.DisconnectSessionTakenOver {
-			r.ConnectionLost = false // no message has caused it
-		}
-		return r
-	case <-time.After(100 * time.Millisecond): // the library reports the reason after it has ended the publishes
-		return dispatch.Result{Verdict: dispatch.Outage, ConnectionLost: true, Status: "no connection: the connection to the broker was lost"}
 	}
+}
+
+// disconnectResult converts the broker's DISCONNECT packet to a result.
+func disconnectResult(packet *paho.Disconnect) dispatch.Result {
+	result := dispatch.Result{
+		Verdict:        dispatch.Outage,
+		ConnectionLost: true,
+		Code:           int(packet.ReasonCode),
+		Status:         "the broker disconnected with " + reasonText(packet.ReasonCode),
+	}
+	if packet.Properties != nil {
+		result.Response = packet.Properties.ReasonString
+	}
+
+	switch packet.ReasonCode {
+	case packets.DisconnectMalformedPacket, packets.DisconnectProtocolError, packets.DisconnectNotAuthorized,
+		packets.DisconnectTopicNameInvalid, packets.DisconnectPacketTooLarge, packets.DisconnectPayloadFormatInvalid:
+		result.Verdict = dispatch.Failed
+	case packets.DisconnectQuotaExceeded, packets.DisconnectMessageRateTooHigh:
+		result.Verdict = dispatch.Throttled
+		result.ConnectionLost = false
+		result.After = kind.MinRetryAfter
+	case packets.DisconnectServerShuttingDown, packets.DisconnectSessionTakenOver:
+		result.ConnectionLost = false // No message has caused the disconnect.
+	}
+	return result
 }
 
 var reasonNames = map[byte]string{
@@ -330,42 +384,64 @@ func reasonText(code byte) string {
 // getSession returns an open session. If it cannot connect, it returns nil and the attempt's
 // result. Concurrent callers share one attempt to connect.
 func (p *publisher) session(ctx context.Context) (*session, dispatch.Result) {
-	connected := p.connecting.DoChan("", func() (any, error) {
-		p.mu.Lock()
-		s := p.current
-		p.mu.Unlock()
-		if s != nil && s.stale.Load() && s.publishing.Load() == 0 {
-			s.end()
-		}
-		if s != nil && !s.dropped.Load() && !kind.IsClosed(s.client.Done()) {
-			return s, nil
-		}
-		s, err := p.connect()
-		if err != nil {
-			return nil, err
-		}
-		p.mu.Lock()
-		defer p.mu.Unlock()
-		p.current = s
-		if p.closed {
-			s.drop()
-		}
-		return s, nil
-	})
-	var err error
+	connected := p.connecting.DoChan("", func() (any, error) { return p.reuseOrConnect() })
+
 	select {
 	case r := <-connected:
-		if err = r.Err; err == nil {
-			return r.Val.(*session), dispatch.Result{}
+		if r.Err != nil {
+			return nil, connectFailureResult(r.Err)
 		}
+		return r.Val.(*session), dispatch.Result{}
 	case <-ctx.Done():
-		err = context.Cause(ctx)
+		return nil, connectFailureResult(context.Cause(ctx))
 	}
-	if refusal, ok := errors.AsType[connectRefusal](err); ok {
-		return nil, dispatch.Result{Verdict: dispatch.Outage, Code: int(refusal.code), Status: refusal.Error(), Response: refusal.reason,
-			Unauthorized: refusal.code == packets.ConnackBadUsernameOrPassword || refusal.code == packets.ConnackNotAuthorized}
+}
+
+// reuseOrConnect returns the current session if it is still usable, and otherwise replaces it.
+func (p *publisher) reuseOrConnect() (*session, error) {
+	p.mu.Lock()
+	current := p.current
+	p.mu.Unlock()
+
+	if current != nil {
+		if current.stale.Load() && current.publishing.Load() == 0 {
+			current.end()
+		}
+		isOpen := !current.dropped.Load() && !kind.IsClosed(current.client.Done())
+		if isOpen {
+			return current, nil
+		}
 	}
-	return nil, dispatch.Result{Verdict: dispatch.Outage, Status: "no connection: " + err.Error()}
+
+	next, err := p.connect()
+	if err != nil {
+		return nil, err
+	}
+
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	p.current = next
+	if p.closed {
+		next.drop()
+	}
+	return next, nil
+}
+
+// connectFailureResult converts a failure to connect to a result, which is always an outage.
+func connectFailureResult(err error) dispatch.Result {
+	refusal, ok := errors.AsType[connectRefusal](err)
+	if !ok {
+		return dispatch.Result{Verdict: dispatch.Outage, Status: "no connection: " + err.Error()}
+	}
+
+	return dispatch.Result{
+		Verdict:  dispatch.Outage,
+		Code:     int(refusal.code),
+		Status:   refusal.Error(),
+		Response: refusal.reason,
+		Unauthorized: refusal.code == packets.ConnackBadUsernameOrPassword ||
+			refusal.code == packets.ConnackNotAuthorized,
+	}
 }
 
 // Close implements kind.Sender.

@@ -64,9 +64,11 @@ func within(list []netip.Prefix, ip netip.Addr) bool {
 // IPv4 address that is embedded in an IPv6 one.
 func effectiveIP(ip netip.Addr) netip.Addr {
 	ip = ip.Unmap().WithZone("")
-	if b := ip.As16(); nat64.Contains(ip) {
+	b := ip.As16()
+	switch {
+	case nat64.Contains(ip):
 		return netip.AddrFrom4([4]byte(b[12:16]))
-	} else if sixTo4.Contains(ip) {
+	case sixTo4.Contains(ip):
 		return netip.AddrFrom4([4]byte(b[2:6]))
 	}
 	return ip
@@ -95,7 +97,10 @@ var localSuffixes = []string{
 // isLocalName reports whether a host name only exists on this machine or network.
 func isLocalName(host string) bool {
 	host = strings.ToLower(strings.TrimSuffix(host, "."))
-	return !strings.Contains(host, ".") || slices.ContainsFunc(localSuffixes, func(s string) bool { return strings.HasSuffix(host, s) })
+	if !strings.Contains(host, ".") {
+		return true
+	}
+	return slices.ContainsFunc(localSuffixes, func(suffix string) bool { return strings.HasSuffix(host, suffix) })
 }
 
 // Guard decides which addresses a target may connect to for one host.
@@ -125,13 +130,20 @@ var (
 func (g Guard) check(ip netip.Addr) error {
 	ip = effectiveIP(ip)
 	r := reachOf(ip)
-	switch {
-	case r == public && g.plain:
-		return errPlain
-	case r == public, ip == g.typed, within(g.allow, ip), g.local && r != closed:
+	if r == public {
+		if g.plain {
+			return errPlain
+		}
 		return nil
 	}
-	return fmt.Errorf("%w; if %s is the right address, list it in this receiver's allow key in outlog.yaml", errAddress, ip)
+
+	isConfigured := ip == g.typed || within(g.allow, ip)
+	fitsLocalName := g.local && r != closed
+	if isConfigured || fitsLocalName {
+		return nil
+	}
+	return fmt.Errorf("%w; if %s is the right address, list it in this receiver's allow key in outlog.yaml",
+		errAddress, ip)
 }
 
 // Precheck returns an error if it is clear, without resolving the host, that the guard will
@@ -141,7 +153,8 @@ func (g Guard) Precheck() error {
 	case g.typed.IsValid():
 		return g.check(g.typed)
 	case g.plain && !g.local && len(g.allow) == 0:
-		return fmt.Errorf("%w, or, if the name belongs to a private network, list that network in this receiver's allow key in outlog.yaml, such as allow: [10.0.0.0/8]", errPlain)
+		return fmt.Errorf("%w, or, if the name belongs to a private network, "+
+			"list that network in this receiver's allow key in outlog.yaml, such as allow: [10.0.0.0/8]", errPlain)
 	}
 	return nil
 }

@@ -48,12 +48,20 @@ func (n *Network) Check() error {
 	return errors.Join(errAllow, errTLS)
 }
 
+// certificateFile is a configured PEM file. Its path is "" if the setting is absent.
+type certificateFile struct{ settingKey, path string }
+
+func (n *Network) certificateFiles() []certificateFile {
+	return []certificateFile{{"ca", n.CA}, {"cert", n.Cert}}
+}
+
 // CheckWithoutTLS validates the settings for a connection without TLS. It returns an error if a
 // certificate is configured, because the certificate would have no effect.
 func (n *Network) WithoutTLS() error {
-	for _, file := range [][2]string{{"ca", n.CA}, {"cert", n.Cert}} {
-		if file[1] != "" {
-			return kind.Wrong(file[0], "the URL does not use TLS, so this has no effect; remove it, or change the URL")
+	for _, file := range n.certificateFiles() {
+		if file.path != "" {
+			return kind.Wrong(file.settingKey,
+				"the URL does not use TLS, so this has no effect; remove it, or change the URL")
 		}
 	}
 	return nil
@@ -90,31 +98,45 @@ type Expiry struct {
 // ExpiringCertificates returns a warning for each certificate file that has expired, or will
 // expire within two weeks.
 func (n *Network) Expiring(now time.Time) (list []Expiry) {
-	byEnd := func(a, b *x509.Certificate) int { return a.NotAfter.Compare(b.NotAfter) }
-	for _, file := range [][2]string{{"ca", n.CA}, {"cert", n.Cert}} {
-		var all []*x509.Certificate
-		text, _ := readPEM(file[0], file[1]) // Check reports the errors
-		for block, rest := pem.Decode(text); block != nil; block, rest = pem.Decode(rest) {
-			if c, err := x509.ParseCertificate(block.Bytes); err == nil {
-				all = append(all, c)
-			}
-		}
-		if len(all) == 0 {
+	for _, file := range n.certificateFiles() {
+		cert := file.limitingCertificate()
+		if cert == nil || cert.NotAfter.Sub(now) >= expiryShown {
 			continue
 		}
-		c, verb := slices.MinFunc(all, byEnd), "expires"
-		if file[0] == "ca" {
-			c = slices.MaxFunc(all, byEnd)
-		}
-		if c.NotAfter.Before(now) {
+
+		verb := "expires"
+		if cert.NotAfter.Before(now) {
 			verb = "expired"
 		}
-		if c.NotAfter.Sub(now) < expiryShown {
-			text := fmt.Sprintf("the certificate in %s %s at %s", file[1], verb, c.NotAfter.UTC().Format(time.RFC3339))
-			list = append(list, Expiry{kind.SettingError{Key: file[0], Text: text}, health.RenewalOverdue(c.NotBefore, c.NotAfter, now)})
-		}
+		text := fmt.Sprintf("the certificate in %s %s at %s", file.path, verb, cert.NotAfter.UTC().Format(time.RFC3339))
+		list = append(list, Expiry{
+			SettingError: kind.SettingError{Key: file.settingKey, Text: text},
+			Overdue:      health.RenewalOverdue(cert.NotBefore, cert.NotAfter, now),
+		})
 	}
 	return list
+}
+
+// limitingCertificate returns the certificate whose expiry makes the file useless, or nil if
+// the file has no certificate. That is the first to expire in a client's chain, and the last to
+// expire in a list of authorities.
+func (f certificateFile) limitingCertificate() *x509.Certificate {
+	var certs []*x509.Certificate
+	text, _ := readPEM(f.settingKey, f.path) // Check reports the errors.
+	for block, rest := pem.Decode(text); block != nil; block, rest = pem.Decode(rest) {
+		if cert, err := x509.ParseCertificate(block.Bytes); err == nil {
+			certs = append(certs, cert)
+		}
+	}
+	if len(certs) == 0 {
+		return nil
+	}
+
+	byExpiry := func(a, b *x509.Certificate) int { return a.NotAfter.Compare(b.NotAfter) }
+	if f.settingKey == "ca" {
+		return slices.MaxFunc(certs, byExpiry)
+	}
+	return slices.MinFunc(certs, byExpiry)
 }
 
 // TLSConfig reads the certificate files, and returns a TLS configuration that uses them.
@@ -142,16 +164,7 @@ func (n *Network) TLSConfig() (*tls.Config, error) {
 	}
 	pair, err := tls.X509KeyPair(cert, key)
 	if err != nil {
-		switch {
-		case bytes.Contains(key, []byte("ENCRYPTED")):
-			return nil, kind.Wrong("key", "the private key has a passphrase; write it without one with `openssl pkey -in OLD -out NEW`, and let only outlog's user read that file")
-		case !bytes.Contains(cert, []byte("-----BEGIN")):
-			return nil, kind.Wrong("cert", "the file is not in PEM format; convert it with `openssl pkcs12 -in FILE.p12 -nodes -out cert.pem`, or `openssl x509 -in FILE.der -out cert.pem`")
-		case n.Key == "" && !bytes.Contains(key, []byte("PRIVATE KEY")):
-			return nil, kind.Wrong("cert", "a client certificate needs its private key; add key")
-		default:
-			return nil, kind.Wrong("cert", "%v", err)
-		}
+		return nil, n.explainKeyPairError(err, cert, key)
 	}
 
 	// Without GetClientCertificate, Go would send the certificate only if the server names its
@@ -159,6 +172,21 @@ func (n *Network) TLSConfig() (*tls.Config, error) {
 	config.Certificates = []tls.Certificate{pair}
 	config.GetClientCertificate = func(*tls.CertificateRequestInfo) (*tls.Certificate, error) { return &pair, nil }
 	return config, nil
+}
+
+// explainKeyPairError turns an error of tls.X509KeyPair into advice for the likely mistake.
+func (n *Network) explainKeyPairError(err error, cert, key []byte) error {
+	switch {
+	case bytes.Contains(key, []byte("ENCRYPTED")):
+		return kind.Wrong("key", "the private key has a passphrase; "+
+			"remove it with `openssl pkey -in OLD -out NEW`, and let only outlog's user read the new file")
+	case !bytes.Contains(cert, []byte("-----BEGIN")):
+		return kind.Wrong("cert", "the file is not in PEM format; convert it with "+
+			"`openssl pkcs12 -in FILE.p12 -nodes -out cert.pem`, or `openssl x509 -in FILE.der -out cert.pem`")
+	case n.Key == "" && !bytes.Contains(key, []byte("PRIVATE KEY")):
+		return kind.Wrong("cert", "a client certificate needs its private key; add key")
+	}
+	return kind.Wrong("cert", "%v", err)
 }
 
 // AddAuthorities adds the certificates of a PEM file to a pool.
@@ -173,8 +201,12 @@ func AddAuthorities(pool *x509.CertPool, path string) error {
 
 	// No certificate was added. Find out why, for the error message.
 	for block, rest := pem.Decode(text); block != nil; block, rest = pem.Decode(rest) {
-		if _, err := x509.ParseCertificate(block.Bytes); err != nil && block.Type == "CERTIFICATE" {
-			return kind.Wrong("ca", "outlog cannot use the certificate in %s (%v); have it issued again, or use a command target with curl", path, err)
+		if block.Type != "CERTIFICATE" {
+			continue
+		}
+		if _, err := x509.ParseCertificate(block.Bytes); err != nil {
+			return kind.Wrong("ca", "outlog cannot use the certificate in %s (%v); "+
+				"have it issued again, or use a command target with curl", path, err)
 		}
 	}
 	return kind.Wrong("ca", "%s contains no certificate in PEM format", path)
@@ -182,10 +214,12 @@ func AddAuthorities(pool *x509.CertPool, path string) error {
 
 func readPEM(key, path string) (text []byte, err error) {
 	f, err := os.Open(path)
-	if err == nil {
-		defer f.Close()
-		text, err = io.ReadAll(io.LimitReader(f, maxPEMBytes))
+	if err != nil {
+		return nil, kind.Wrong(key, "%v", err)
 	}
+	defer f.Close()
+
+	text, err = io.ReadAll(io.LimitReader(f, maxPEMBytes))
 	if err != nil {
 		return nil, kind.Wrong(key, "%v", err)
 	}
@@ -197,23 +231,31 @@ const ConnectTimeout = 10 * time.Second
 
 // HasValidPort reports whether a URL has no port, or one from 1 to 65535.
 func HasValidPort(u *url.URL) bool {
+	if u.Port() == "" {
+		return true
+	}
 	port, err := strconv.ParseUint(u.Port(), 10, 16)
-	return u.Port() == "" || (err == nil && port > 0)
+	if err != nil {
+		return false
+	}
+	return port > 0
 }
 
 // ExplainError rewrites a network error for the operator. It adds advice for the cases in which
 // other programs can connect but outlog cannot. It also removes the local port, so that equal
 // failures have equal texts.
 func PlainError(err error) error {
-	if dns, ok := errors.AsType[*net.DNSError](err); ok && strings.HasSuffix(strings.ToLower(strings.TrimSuffix(dns.Name, ".")), ".local") {
-		return fmt.Errorf("lookup %s: not found, and outlog cannot use mDNS on Linux; write the address instead, or add the name to the hosts file", dns.Name)
+	if dnsErr, ok := errors.AsType[*net.DNSError](err); ok && isMDNSName(dnsErr.Name) {
+		return fmt.Errorf("lookup %s: not found, and outlog cannot use mDNS on Linux; "+
+			"write the address instead, or add the name to the hosts file", dnsErr.Name)
 	}
-	if name, ok := errors.AsType[x509.HostnameError](err); ok && len(name.Certificate.DNSNames)+len(name.Certificate.IPAddresses) == 0 {
-		return fmt.Errorf("the server's certificate has no subjectAltName, and outlog does not read its Common Name; have it issued with one for %s, or use a command target with curl", name.Host)
+	if hostErr, ok := errors.AsType[x509.HostnameError](err); ok && !hasSubjectAltName(hostErr.Certificate) {
+		return fmt.Errorf("the server's certificate has no subjectAltName, and outlog does not read its Common Name; "+
+			"have it issued with one for %s, or use a command target with curl", hostErr.Host)
 	}
-
 	if hasNothingInCommon(err) {
-		return fmt.Errorf("%w; the server may want a client certificate, or have only old TLS versions or ciphers (RSA key exchange, CBC with SHA-2); "+
+		return fmt.Errorf("%w; the server may want a client certificate, "+
+			"or have only old TLS versions or ciphers (RSA key exchange, CBC with SHA-2); "+
 			"enable TLS 1.2 with ECDHE and AES-GCM there, or use a command target with curl", err)
 	}
 
@@ -226,13 +268,28 @@ func PlainError(err error) error {
 	return err
 }
 
+func isMDNSName(host string) bool {
+	return strings.HasSuffix(strings.ToLower(strings.TrimSuffix(host, ".")), ".local")
+}
+
+func hasSubjectAltName(cert *x509.Certificate) bool {
+	return len(cert.DNSNames) > 0 || len(cert.IPAddresses) > 0
+}
+
 // isTLSNegotiationFailure reports whether the server has sent a TLS alert that says that it
 // cannot agree on the parameters of the connection.
 func hasNothingInCommon(err error) bool {
+	const (
+		handshakeFailure     = 40
+		protocolVersion      = 70
+		insufficientSecurity = 71
+	)
 	op, ok := errors.AsType[*net.OpError](err)
-	if !ok {
+	if !ok || op.Op != "remote error" {
 		return false
 	}
-	alert := reflect.ValueOf(op.Err) // package tls does not export its type
-	return op.Op == "remote error" && alert.CanUint() && slices.Contains([]uint64{40, 70, 71}, alert.Uint())
+
+	alert := reflect.ValueOf(op.Err) // Package tls does not export the alert's type.
+	return alert.CanUint() &&
+		slices.Contains([]uint64{handshakeFailure, protocolVersion, insufficientSecurity}, alert.Uint())
 }

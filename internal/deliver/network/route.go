@@ -25,19 +25,15 @@ type Route struct {
 // if the connection has no TLS. Errors never quote a URL, because it may be secret.
 func (n *Network) Route(key, host string, plain bool, proxy string) (r Route, err error) {
 	if proxy != "" {
-		p, err := url.Parse(proxy)
+		r.Proxy, err = parseProxy(proxy)
+		if err != nil {
+			return r, err
+		}
+
+		// Only the proxy resolves the server's name, so the guard checks the proxy instead.
 		key = "proxy"
-		if err != nil || !slices.Contains([]string{"http", "https", "socks5"}, p.Scheme) || p.Hostname() == "" || !HasValidPort(p) {
-			return r, kind.Wrong(key, "not a proxy URL; write it like http://proxy.corp:3128, or begin it with https:// or socks5://")
-		}
-		// After a bare / ? or # in the password, a part of the credentials is read as the host.
-		hasPath := p.Path != "" && p.Path != "/"
-		if hasPath || p.RawQuery != "" || p.Fragment != "" {
-			return r, kind.Wrong(key, "a proxy URL ends after the port; percent-encode special characters in the password, such as %%2F for /")
-		}
-		r.Proxy = p
-		host = p.Hostname()
-		plain = p.Scheme != "https"
+		host = r.Proxy.Hostname()
+		plain = r.Proxy.Scheme != "https"
 	}
 
 	g := n.Guard(host, plain)
@@ -46,6 +42,28 @@ func (n *Network) Route(key, host string, plain bool, proxy string) (r Route, er
 	}
 	r.Dialer = g.Dialer()
 	return r, nil
+}
+
+func parseProxy(text string) (*url.URL, error) {
+	proxy, err := url.Parse(text)
+	isProxyURL := err == nil && IsServerURL(proxy, "http", "https", "socks5")
+	if !isProxyURL {
+		return nil, kind.Wrong("proxy",
+			"not a proxy URL; write it like http://proxy.corp:3128, or begin it with https:// or socks5://")
+	}
+
+	// If the password has an unescaped /, ? or #, a part of the credentials is read as the host.
+	hasPath := proxy.Path != "" && proxy.Path != "/"
+	if hasPath || proxy.RawQuery != "" || proxy.Fragment != "" {
+		return nil, kind.Wrong("proxy",
+			"a proxy URL ends after the port; percent-encode special characters in the password, such as %%2F for /")
+	}
+	return proxy, nil
+}
+
+// IsServerURL reports whether u has one of the schemes, a host, and a valid port or none.
+func IsServerURL(u *url.URL, schemes ...string) bool {
+	return slices.Contains(schemes, u.Scheme) && u.Hostname() != "" && HasValidPort(u)
 }
 
 // Transport returns a new HTTP transport that connects along the route.

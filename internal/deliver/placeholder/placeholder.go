@@ -99,7 +99,8 @@ func Read(document any, names []string) (map[string]string, error) {
 		case nil:
 			return nil, fmt.Errorf("%s is null", name)
 		case string, json.Number, bool:
-			if fields[name] = fmt.Sprint(v); len(fields[name]) > maxValue {
+			fields[name] = fmt.Sprint(v)
+			if len(fields[name]) > maxValue {
 				return nil, fmt.Errorf("%s is longer than 8 KiB", name)
 			}
 		default:
@@ -112,9 +113,14 @@ func Read(document any, names []string) (map[string]string, error) {
 // lookUp returns a member of a JSON object, or an element of a JSON array if key is an index.
 func member(v any, key string) (_ any, found bool) {
 	if list, ok := v.([]any); ok {
-		if i, err := strconv.ParseUint(key, 10, 31); err == nil && int(i) < len(list) {
-			return list[i], true
+		i, err := strconv.ParseUint(key, 10, 31)
+		if err != nil {
+			return nil, false
 		}
+		if int(i) >= len(list) {
+			return nil, false
+		}
+		return list[i], true
 	}
 
 	object, _ := v.(map[string]any)
@@ -148,7 +154,9 @@ func (keeps Place) encode(value string) string {
 	var text strings.Builder
 	for i := 0; i < len(value); {
 		r, size := utf8.DecodeRuneInString(value[i:])
-		if (r != utf8.RuneError || size > 1) && keeps(r, i == 0 || i+size == len(value)) {
+		isValidUTF8 := r != utf8.RuneError || size > 1
+		atEdge := i == 0 || i+size == len(value)
+		if isValidUTF8 && keeps(r, atEdge) {
 			text.WriteRune(r)
 		} else {
 			for _, b := range []byte(value[i : i+size]) {

@@ -189,7 +189,8 @@ func (q *queue) Send(ctx context.Context, e kind.Event) dispatch.Result {
 	case r := <-l.result:
 		return r
 	case <-ctx.Done():
-		q.endLease(l.receipt, "", dispatch.Result{Status: fmt.Sprint("the worker did not answer: ", context.Cause(ctx))})
+		status := fmt.Sprint("the worker did not answer: ", context.Cause(ctx))
+		q.endLease(l.receipt, "", dispatch.Result{Status: status})
 		return <-l.result
 	}
 }
@@ -229,7 +230,7 @@ func (q *queue) leaseToWorker(e kind.Event) *lease {
 	q.begin(l, r.lease)
 	q.book.write(l.entry(), q.leases)
 
-	r.offers = append(r.offers, offer{l.receipt, e.Attempts + 1, e.Body})
+	r.offers = append(r.offers, offer{receipt: l.receipt, attempt: e.Attempts + 1, document: e.Body})
 	r.bytes += len(e.Body)
 
 	if len(r.offers) == 1 {
@@ -247,21 +248,29 @@ func (q *queue) leaseToWorker(e kind.Event) *lease {
 func (q *queue) expire(l *lease) {
 	q.mu.Lock()
 	defer q.mu.Unlock()
-	if q.leases[l.receipt] == l && !time.Now().Before(l.until) {
-		q.book.write(entry{Receipt: l.receipt}, q.leases)
-		if l.lapsed {
-			q.end(l, leaseLapsed)
-		} else {
-			q.end(l, leaseOver)
-		}
-		delete(q.earlier, l.eventID) // if the consumer sends it now, it goes to the next worker
+
+	hasEnded := q.leases[l.receipt] != l
+	wasExtended := time.Now().Before(l.until)
+	if hasEnded || wasExtended {
+		return
 	}
+
+	q.book.write(entry{Receipt: l.receipt}, q.leases)
+	if l.lapsed {
+		q.end(l, leaseLapsed)
+	} else {
+		q.end(l, leaseOver)
+	}
+
+	// If the dispatcher sends the event now, it must go to the next worker.
+	delete(q.earlier, l.eventID)
 }
 
 // watchRevocations periodically ends the leases that an operator has asked to end. It returns
 // when the queue is released.
 func (q *queue) watchOperators(requests func() map[string]time.Time) {
-	for tick := time.Tick(operatorPoll); ; {
+	tick := time.Tick(operatorPoll)
+	for {
 		select {
 		case <-q.released:
 			return
@@ -315,12 +324,15 @@ func (q *queue) extend(receipt string, d time.Duration) bool {
 	q.mu.Lock()
 	defer q.mu.Unlock()
 	l := q.leases[receipt]
-	if l != nil {
-		l.until, l.lapsed = time.Now().Add(d), false
-		l.timer.Reset(d)
-		q.book.write(l.entry(), q.leases)
+	if l == nil {
+		return false
 	}
-	return l != nil
+
+	l.until = time.Now().Add(d)
+	l.lapsed = false
+	l.timer.Reset(d)
+	q.book.write(l.entry(), q.leases)
+	return true
 }
 
 // poll waits for up to maxEvents events, and leases them for leaseDuration. It returns no
@@ -374,22 +386,34 @@ func (q *queue) cancel(id string) (n int) {
 // due, it extends a short wait to minBacklogWait.
 func (q *queue) await(ctx context.Context, r *request, wait time.Duration) {
 	fetched := time.Now().Add(q.fetchTime)
-	for timer := time.NewTimer(wait); ; timer.Reset(fetchPoll) {
+	timer := time.NewTimer(wait)
+
+	for {
 		select {
 		case <-r.begun:
-			select {
-			case <-r.full:
-			case <-time.After(gather):
-			case <-ctx.Done():
-			}
-		case <-timer.C:
-			if q.backlog != nil && time.Now().Before(fetched) && q.backlog(ctx, q.leased()) {
-				continue
-			}
+			r.lingerForMore(ctx)
+			return
 		case <-q.released:
+			return
 		case <-ctx.Done():
+			return
+		case <-timer.C:
 		}
-		return
+
+		expectsEvents := q.backlog != nil && time.Now().Before(fetched) && q.backlog(ctx, q.leased())
+		if !expectsEvents {
+			return
+		}
+		timer.Reset(fetchPoll)
+	}
+}
+
+// lingerForMore waits up to batchLinger for the poll to fill up.
+func (p *request) lingerForMore(ctx context.Context) {
+	select {
+	case <-p.full:
+	case <-time.After(gather):
+	case <-ctx.Done():
 	}
 }
 

@@ -64,12 +64,9 @@ var acknowledged = dispatch.Result{Verdict: dispatch.Delivered, Status: "the wor
 // servePoll handles a worker's long poll for events.
 func (q *queue) serveEvents(w http.ResponseWriter, r *http.Request) error {
 	query := r.URL.Query()
-	most := 1
-	if text := query.Get("max"); text != "" {
-		var err error
-		if most, err = strconv.Atoi(text); err != nil || most < 1 || most > maxEvents {
-			return web.BadRequest("max", fmt.Sprintf("must be a number from 1 to %d", maxEvents))
-		}
+	most, err := maxEventsParam(query)
+	if err != nil {
+		return err
 	}
 	wait, err := duration(query, "wait", defaultWait, 0, maxWait)
 	if err != nil {
@@ -90,12 +87,20 @@ func (q *queue) serveEvents(w http.ResponseWriter, r *http.Request) error {
 	ctx, release := web.UntilStop(r.Context())
 	defer release()
 	offers := q.ask(ctx, query.Get("request"), most, wait, lease)
-	if r.Context().Err() != nil || writeOffers(w, offers) != nil { // the worker has disconnected
-		for _, o := range offers {
-			q.endLease(o.receipt, "", NoWorker)
-		}
+
+	if r.Context().Err() != nil {
+		q.requeue(offers)
+	} else if err := writeOffers(w, offers); err != nil {
+		q.requeue(offers)
 	}
 	return nil
+}
+
+// requeue ends the leases of offers whose worker has disconnected, without using an attempt.
+func (q *queue) requeue(offers []offer) {
+	for _, o := range offers {
+		q.endLease(o.receipt, "", NoWorker)
+	}
 }
 
 // serveCancel ends a worker's poll, so that the worker can stop at once. If the worker closed
@@ -103,7 +108,7 @@ func (q *queue) serveEvents(w http.ResponseWriter, r *http.Request) error {
 func (q *queue) serveCancel(w http.ResponseWriter, r *http.Request) error {
 	id := r.URL.Query().Get("request")
 	if id == "" {
-		return web.BadRequest("request", "must be the value that the request for events has")
+		return web.BadRequest("request", "must be the id that was sent with the request for events")
 	}
 	web.WriteJSON(w, http.StatusOK, map[string]int{"requests": q.cancel(id)})
 	return nil
@@ -128,6 +133,21 @@ func writeOffers(w http.ResponseWriter, offers []offer) error {
 	return out.Flush()
 }
 
+// maxEventsParam parses the query parameter max, whose default is 1.
+func maxEventsParam(query url.Values) (int, error) {
+	text := query.Get("max")
+	if text == "" {
+		return 1, nil
+	}
+
+	n, err := strconv.Atoi(text)
+	isValid := err == nil && n >= 1 && n <= maxEvents
+	if !isValid {
+		return 0, web.BadRequest("max", fmt.Sprintf("must be a number from 1 to %d", maxEvents))
+	}
+	return n, nil
+}
+
 // durationParam parses a query parameter that must be a duration from low to high.
 func duration(q url.Values, name string, usual, low, high time.Duration) (time.Duration, error) {
 	text := q.Get(name)
@@ -136,7 +156,8 @@ func duration(q url.Values, name string, usual, low, high time.Duration) (time.D
 	}
 
 	d, err := time.ParseDuration(text)
-	if err != nil || d < low || d > high {
+	isValid := err == nil && d >= low && d <= high
+	if !isValid {
 		return 0, web.BadRequest(name, fmt.Sprintf("must be a duration from %s to %s, such as 30s", low, high))
 	}
 	return d, nil
@@ -200,7 +221,9 @@ func (q *queue) serveAnswer(w http.ResponseWriter, r *http.Request, apply func(r
 		w.Header().Set("Retry-After", "1")
 		web.WriteProblem(w, http.StatusServiceUnavailable, "", "outlog is stopping; repeat the request", "")
 	case over > 0:
-		web.WriteProblem(w, http.StatusConflict, "Lease over", fmt.Sprintf("the lease of %d of %d receipts is over, and events that were not acknowledged go to the next worker; the other receipts were accepted", over, len(a.Receipts)), "receipts")
+		detail := fmt.Sprintf("the lease of %d of %d receipts is over, and events that were not acknowledged "+
+			"go to the next worker; the other receipts were accepted", over, len(a.Receipts))
+		web.WriteProblem(w, http.StatusConflict, "Lease over", detail, "receipts")
 	default:
 		web.WriteJSON(w, http.StatusOK, map[string]int{"receipts": len(a.Receipts)})
 	}
@@ -212,7 +235,8 @@ func readAnswer(w http.ResponseWriter, r *http.Request) (a workerAnswer, err err
 	if err != nil {
 		return a, err
 	}
-	if json.Unmarshal(body, &a) != nil || len(a.Receipts) == 0 {
+	hasReceipts := json.Unmarshal(body, &a) == nil && len(a.Receipts) > 0
+	if !hasReceipts {
 		return a, web.BadRequest("body", `must be {"receipts":["…"]}, with the receipts of the events`)
 	}
 

@@ -37,7 +37,9 @@ type part struct {
 // has an ordinary word in place of each placeholder, so that the caller can validate it as a
 // URL.
 func parseAddress(key, text string, hidden hiddenWords) (a address, plain string, err error) {
-	whole, mark := placeholder.Parse(text), "x"+rand.Text() // package url would escape the braces
+	// Package url would escape braces, so a random marker stands in for each placeholder.
+	whole := placeholder.Parse(text)
+	mark := "x" + rand.Text()
 	plain = strings.Join(whole.Texts, mark)
 	origin := schemeAndHost.FindString(plain)
 	plain = origin + escapeInvalid(plain[len(origin):])
@@ -53,10 +55,14 @@ func parseAddress(key, text string, hidden hiddenWords) (a address, plain string
 	a.origin = url.URL{Scheme: u.Scheme, Host: u.Host, ForceQuery: u.ForceQuery}
 	a.text = text
 	a.hasPlaceholder = len(whole.Names) > 0
-	take := func(text string) (t placeholder.Template) {
-		t.Texts = strings.Split(text, mark)
-		t.Names, whole.Names = whole.Names[:len(t.Texts)-1], whole.Names[len(t.Texts)-1:]
-		return t
+
+	// nextTemplate turns the markers in the next part of the URL back into placeholders.
+	remainingNames := whole.Names
+	take := func(text string) placeholder.Template {
+		literals := strings.Split(text, mark)
+		names := remainingNames[:len(literals)-1]
+		remainingNames = remainingNames[len(names):]
+		return placeholder.Template{Texts: literals, Names: names}
 	}
 
 	for segment := range strings.SplitSeq(u.EscapedPath(), "/") {
@@ -132,8 +138,8 @@ func (a address) fill(e kind.Event, slashes string) (u *url.URL, shown string, e
 // secrets masked.
 func join(parts []part, separator string, e kind.Event) (sent, shown string) {
 	for _, p := range parts {
-		sent = sent + separator + p.Fill(e, placeholder.URL)
-		shown = shown + separator + p.shown.Fill(e, placeholder.URL)
+		sent += separator + p.Fill(e, placeholder.URL)
+		shown += separator + p.shown.Fill(e, placeholder.URL)
 	}
 	return sent[len(separator):], shown[len(separator):]
 }
@@ -164,8 +170,10 @@ func (p part) checkInPath(e kind.Event, slashes string) error {
 	}
 
 	segment, _ := url.PathUnescape(p.Fill(e, placeholder.URL)) // fill reports the error
-	for piece := range strings.FieldsFuncSeq(segment, func(r rune) bool { return strings.ContainsRune(separators, r) }) {
-		if piece, _, _ = strings.Cut(piece, ";"); piece == "." || piece == ".." {
+	isSeparator := func(r rune) bool { return strings.ContainsRune(separators, r) }
+	for piece := range strings.FieldsFuncSeq(segment, isSeparator) {
+		piece, _, _ = strings.Cut(piece, ";") // A server may ignore path parameters, as in "..;x".
+		if piece == "." || piece == ".." {
 			return fmt.Errorf("%s has . or .. as a segment, which would change the path", p.Names[0])
 		}
 	}

@@ -64,7 +64,8 @@ func (d *doubts) ofURLs(w *Webhook) {
 	}
 
 	if mayGetSlash && w.Slashes == "" {
-		d.warn("webhook", "a slash in a placeholder's value is sent as %%2F, which Django and nginx decode, so an id such as alice/keys reaches another route; "+
+		d.warn("webhook", "a slash in a placeholder's value is sent as %%2F, which Django and nginx decode, "+
+			"so an id such as alice/keys reaches another route; "+
 			"set `slashes: refuse`, or `slashes: encode` if your ids have slashes and the receiver expects them")
 	}
 }
@@ -75,7 +76,8 @@ func (d *doubts) ofUnusedEntries(key string, entries map[string]string, types []
 	takes := typepattern.Matcher(types...)
 	for _, name := range slices.Sorted(maps.Keys(entries)) {
 		if strings.EqualFold(name, "default") && !slices.Contains(types, name) {
-			d.warn(key, `the entry %s applies only to events of the type %q; for all other types, write "*" with its quotes`, name, name)
+			d.warn(key, `the entry %s applies only to events of the type %q; `+
+				`for all other types, write "*" with its quotes`, name, name)
 		} else if !strings.Contains(name, "*") && !takes(name) {
 			d.warn(key, "the target's types leave out %q, so that entry has no effect; check its spelling", name)
 		}
@@ -92,7 +94,8 @@ func (d *doubts) ofTypesWithoutURL(w *Webhook, types []string) {
 	// A pattern can be looked up like a type, because only a * in an entry matches its *.
 	for _, pattern := range types {
 		if _, found := urls.Lookup(pattern); !found {
-			d.warn("webhook", `no entry covers %q of the target's types, and an event without a URL becomes dead; add an entry, or narrow types`, pattern)
+			d.warn("webhook", `no entry covers %q of the target's types, and an event without a URL becomes dead; `+
+				`add an entry, or narrow types`, pattern)
 		}
 	}
 }
@@ -128,13 +131,14 @@ func (d *doubts) ofResponses(w *Webhook) {
 
 	limited := j.decide(emptyExchange(http.MethodPost, http.StatusTooManyRequests))
 	if limited.outcome == dispatch.Dead {
-		d.warn(key, "a 429 makes its event dead, so a limit of the receiver ends a whole backlog; map 429 to limit")
+		d.warn(key, "a 429 makes its event dead, so a rate limit would dead-letter a whole backlog; map 429 to limit")
 	} else if limited.outcome == dispatch.Delivered && failure.outcome != dispatch.Delivered {
-		d.warn(key, "it accepts an empty 429, so events are lost at a limit of the receiver; %s", advice)
+		d.warn(key, "it accepts an empty 429, so events are lost at the receiver's rate limit; %s", advice)
 	}
 
 	if failure.outcome != dispatch.Delivered && acceptsProxy404(j) {
-		d.warn(key, "it accepts the 404 that a proxy sends while its server restarts, so those events are lost; also test .body for the API's own error")
+		d.warn(key, "it accepts the 404 that a proxy sends while its server restarts, so those events are lost; "+
+			"also test .body for the API's own error")
 	}
 
 	for status := http.StatusOK; status <= http.StatusGatewayTimeout; status++ {
@@ -171,7 +175,8 @@ func (d *doubts) ofAcceptingNothing(w *Webhook, j judge, key string) {
 	}
 
 	for _, path := range paths {
-		if path[0] == "headers" && len(path) > 1 && path[1] != strings.ToLower(path[1]) {
+		readsUpperCaseHeader := path[0] == "headers" && len(path) > 1 && path[1] != strings.ToLower(path[1])
+		if readsUpperCaseHeader {
 			d.warn(key, "the names of headers are in lower case here; write .headers[%q]", strings.ToLower(path[1]))
 			return
 		}

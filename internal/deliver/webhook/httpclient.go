@@ -80,7 +80,9 @@ func newHTTPClient(key, address, proxy string, n network.Network) (*httpClient, 
 	case !network.HasValidPort(u):
 		return nil, kind.Wrong(key, "the port must be 1 to 65535")
 	case u.User != nil:
-		return nil, kind.Wrong(key, "user and password are not allowed in the URL; remove them, write headers: {Authorization: env:NAME}, and set that variable to \"Basic \" and the output of `printf %%s USER:PASSWORD | base64`")
+		return nil, kind.Wrong(key, "user and password are not allowed in the URL; remove them, "+
+			"write headers: {Authorization: env:NAME}, "+
+			"and set that variable to \"Basic \" and the output of `printf %%s USER:PASSWORD | base64`")
 	}
 
 	route, err := n.Route(key, u.Hostname(), u.Scheme != "https", proxy)
@@ -116,12 +118,18 @@ type response struct {
 // uses a new pool.
 func (c *httpClient) do(ctx context.Context, build func() *http.Request) (response, error) {
 	resp, repeat, err := c.once(ctx, build)
-	if err != nil && repeat && ctx.Err() == nil {
+	if repeat && ctx.Err() == nil {
 		resp, _, err = c.once(ctx, build)
 	}
-	if _, down := errors.AsType[*unreachable](err); err != nil && !down && ctx.Err() == nil && c.Proxy == nil {
+	if err == nil {
+		return resp, nil
+	}
+
+	_, isUnreachable := errors.AsType[*unreachable](err)
+	shouldProbe := !isUnreachable && ctx.Err() == nil && c.Proxy == nil
+	if shouldProbe {
 		if cause := c.probeEarlyClose(ctx); cause != nil {
-			err = &unreachable{cause}
+			return resp, &unreachable{cause}
 		}
 	}
 	return resp, err
@@ -133,48 +141,25 @@ var errNotRepeated = errors.New("the server closed the connection")
 // doOnce sends a request so that the server processes it at most once. shouldRetry is true if
 // the request failed on a reused connection, or because the server demands HTTP/1.1.
 func (c *httpClient) once(ctx context.Context, build func() *http.Request) (resp response, repeat bool, err error) {
-	var connected, old, http2 atomic.Bool
-	trace := &httptrace.ClientTrace{
-		GetConn: func(string) { connected.Store(false); old.Store(false) },
-		GotConn: func(info httptrace.GotConnInfo) {
-			connected.Store(true)
-			old.Store(info.Reused)
-			secure, ok := info.Conn.(*tls.Conn)
-			http2.Store(ok && secure.ConnectionState().NegotiatedProtocol == "h2")
-		},
-	}
-
-	r := build()
-	r.GetBody = func() (io.ReadCloser, error) {
-		if !http2.Load() {
-			return nil, errNotRepeated
-		}
-		return build().Body, nil
-	}
-	if r.ContentLength == 0 { // the transport needs no GetBody to repeat it
-		hideIdempotencyKey(r.Header)
-	}
+	var conn connectionTrace
+	req := build()
+	limitTransportRetries(req, &conn, build)
 
 	p, err := c.acquire()
 	if err != nil {
 		return resp, false, &unreachable{err}
 	}
-	resp.Response, err = p.RoundTrip(r.WithContext(httptrace.WithClientTrace(ctx, trace)))
+
+	resp.Response, err = p.RoundTrip(req.WithContext(conn.attachTo(ctx)))
 	if err != nil {
-		// HTTP/2 has no renegotiation, with which a server asks for a certificate after it has seen the path.
-		demanded := strings.Contains(err.Error(), "HTTP_1_1_REQUIRED")
-		if demanded {
+		// A server that asks for a client certificate only on some paths needs TLS renegotiation, which
+		// HTTP/2 does not allow.
+		requiresHTTP1 := strings.Contains(err.Error(), "HTTP_1_1_REQUIRED")
+		if requiresHTTP1 {
 			c.onlyHTTP1.Store(true)
 		}
 		c.release(p, true, false)
-		alerted := alertOf(err) != nil // the handshake may come after the request
-		err = network.PlainError(cmp.Or(context.Cause(ctx), err))
-		if !connected.Load() || alerted {
-			err = &unreachable{err}
-		} else if ctx.Err() == nil && r.ContentLength > largeRequest {
-			err = fmt.Errorf("%w; the request may be too large, because a server that answers 413 early also closes the connection", err)
-		}
-		return resp, old.Load() || demanded, err
+		return resp, conn.reused.Load() || requiresHTTP1, explainRoundTripError(ctx, err, req, &conn)
 	}
 
 	resp.body, resp.broken = io.ReadAll(io.LimitReader(resp.Body, c.maxBody))
@@ -182,6 +167,63 @@ func (c *httpClient) once(ctx context.Context, build func() *http.Request) (resp
 	resp.unasked = p.unasked.Load() && resp.TLS != nil && resp.TLS.Version >= tls.VersionTLS13
 	c.release(p, resp.broken != nil, resp.StatusCode/100 == 2)
 	return resp, false, nil
+}
+
+// connectionTrace records which kind of connection the transport has used for a request.
+type connectionTrace struct {
+	connected, reused, isHTTP2 atomic.Bool
+}
+
+// attachTo returns a context whose request is recorded in t.
+func (t *connectionTrace) attachTo(ctx context.Context) context.Context {
+	return httptrace.WithClientTrace(ctx, &httptrace.ClientTrace{
+		GetConn: func(string) {
+			t.connected.Store(false)
+			t.reused.Store(false)
+		},
+		GotConn: func(info httptrace.GotConnInfo) {
+			t.connected.Store(true)
+			t.reused.Store(info.Reused)
+			tlsConn, ok := info.Conn.(*tls.Conn)
+			t.isHTTP2.Store(ok && tlsConn.ConnectionState().NegotiatedProtocol == "h2")
+		},
+	})
+}
+
+// limitTransportRetries allows the automatic retries of http.Transport only for HTTP/2.
+//
+// With HTTP/2 the transport retries requests that the server has not processed, as after
+// GOAWAY, which is safe. With HTTP/1 it would retry a request that has an idempotency key on
+// every idle connection.
+func limitTransportRetries(req *http.Request, conn *connectionTrace, newRequest func() *http.Request) {
+	req.GetBody = func() (io.ReadCloser, error) {
+		if !conn.isHTTP2.Load() {
+			return nil, errNotRepeated
+		}
+		return newRequest().Body, nil
+	}
+
+	// The transport does not call GetBody to retry a request without a body.
+	if req.ContentLength == 0 {
+		hideIdempotencyKey(req.Header)
+	}
+}
+
+// explainRoundTripError rewrites the error of a request for the operator. It returns an
+// *unreachableError if the server cannot have seen the request.
+func explainRoundTripError(ctx context.Context, err error, req *http.Request, conn *connectionTrace) error {
+	// The server may reject the TLS handshake only after the request has been written.
+	handshakeFailed := alertOf(err) != nil
+	err = network.PlainError(cmp.Or(context.Cause(ctx), err))
+	if !conn.connected.Load() || handshakeFailed {
+		return &unreachable{err}
+	}
+
+	if ctx.Err() == nil && req.ContentLength > largeRequest {
+		return fmt.Errorf("%w; the request may be too large, "+
+			"because a server that answers 413 early also closes the connection", err)
+	}
+	return err
 }
 
 // largeRequest is the size above which a server may refuse a body before it has read it.
@@ -204,11 +246,16 @@ func (c *httpClient) acquire() (*pool, error) {
 	version := c.filesVersion()
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if c.pool == nil || c.pool.version != version || time.Since(c.pool.created) >= longestPool {
-		if config, err := c.tls(); err == nil {
+
+	needsNewPool := c.pool == nil || c.pool.version != version || time.Since(c.pool.created) >= longestPool
+	if needsNewPool {
+		// After an error the old pool stays in use, if there is one, because a certificate renewal may
+		// have written only some of the files so far.
+		config, err := c.tls()
+		if err == nil {
 			c.retire()
 			c.pool = c.newPool(config, version)
-		} else if c.pool == nil { // otherwise a renewal may have written only some of the files so far
+		} else if c.pool == nil {
 			return nil, err
 		}
 	}
@@ -257,7 +304,9 @@ func (c *httpClient) release(p *pool, broken, succeeded bool) {
 	if succeeded {
 		p.failures = 0
 	}
-	if c.pool == p && (broken || (p.failures >= failuresPerPool && time.Since(p.created) >= shortestPool)) {
+
+	keepsFailing := p.failures >= failuresPerPool && time.Since(p.created) >= shortestPool
+	if c.pool == p && (broken || keepsFailing) {
 		c.pool = nil
 	}
 	unused := c.pool != p && p.users == 0
@@ -310,7 +359,8 @@ func (c *httpClient) probeEarlyClose(ctx context.Context) error {
 	}
 
 	_, err = conn.Read(make([]byte, 1))
-	if err == nil || errors.Is(err, os.ErrDeadlineExceeded) {
+	staysOpen := err == nil || errors.Is(err, os.ErrDeadlineExceeded)
+	if staysOpen {
 		return nil
 	}
 	return cmp.Or(alertOf(err), errHangsUp)

@@ -85,14 +85,19 @@ type token struct {
 // isFresh reports whether the token is not about to expire. The margin is 10 s, or half of the
 // token's lifetime if that is shorter.
 func (t *token) isFresh() bool {
-	return t.Expiry.IsZero() || time.Until(t.Expiry) > min(10*time.Second, t.Expiry.Sub(t.issued)/2)
+	if t.Expiry.IsZero() {
+		return true
+	}
+	margin := min(10*time.Second, t.Expiry.Sub(t.issued)/2)
+	return time.Until(t.Expiry) > margin
 }
 
 // hasCountedDownToZero reports whether the provider has returned the cached token t again, now
 // with `expires_in: 0`, which means that it has expired. For a new token, 0 counts as an
 // unknown lifetime instead, because other providers use it for "never expires". t may be nil.
 func (t *token) hasRunOut(again *oauth2.Token) bool {
-	return t != nil && t.AccessToken == again.AccessToken && !t.Expiry.IsZero() && again.Expiry.IsZero()
+	isSameToken := t != nil && t.AccessToken == again.AccessToken
+	return isSameToken && !t.Expiry.IsZero() && again.Expiry.IsZero()
 }
 
 // leakyBucket is a rate limiter that allows a burst of requests, and then one for each
@@ -145,13 +150,7 @@ func (o OAuth2) open(proxy string, n network.Network) (*tokens, error) {
 	if err != nil {
 		return nil, err
 	}
-	client.tls = func() (*tls.Config, error) { // a receiver with a private CA often uses a public identity provider
-		config, err := n.TLSConfig()
-		if system, unknown := x509.SystemCertPool(); err == nil && unknown == nil && n.CA != "" {
-			config.RootCAs, err = system, network.AddAuthorities(system, n.CA)
-		}
-		return config, err
-	}
+	client.tls = func() (*tls.Config, error) { return providerTLSConfig(n) }
 
 	config := &clientcredentials.Config{
 		TokenURL:     o.TokenURL,
@@ -165,23 +164,40 @@ func (o OAuth2) open(proxy string, n network.Network) (*tokens, error) {
 	return &tokens{config: config, client: client}, nil
 }
 
+// providerTLSConfig returns the TLS configuration for the token endpoint. It trusts the
+// system's authorities in addition to the target's, because a receiver with a private CA often
+// uses a public identity provider.
+func providerTLSConfig(n network.Network) (*tls.Config, error) {
+	config, err := n.TLSConfig()
+	if err != nil {
+		return nil, err
+	}
+	if n.CA == "" {
+		return config, nil
+	}
+
+	systemRoots, err := x509.SystemCertPool()
+	if err != nil {
+		return config, nil // The target's own authorities may be enough.
+	}
+	config.RootCAs = systemRoots
+	return config, network.AddAuthorities(systemRoots, n.CA)
+}
+
+// sendFunc sends an event with the given value of the Authorization header.
+type sendFunc func(authorization string) dispatch.Result
+
 // sendWithToken gets a token and sends an event with it. If the result suggests that the token
 // is no longer valid, it drops the token, so that the next attempt fetches a new one.
-func (t *tokens) authorized(ctx context.Context, untried bool, send func(authorization string) dispatch.Result) dispatch.Result {
+func (t *tokens) authorized(ctx context.Context, untried bool, send sendFunc) dispatch.Result {
 	current, err := t.get(ctx)
 	if err != nil {
 		r := tokenFailure(err)
 		r.Status += t.waiting(time.Now())
 		return r
 	}
-	schemes, own := map[bool]string{false: "Bearer", true: current.Type()}, t.ownType.Load()
-	r := send(schemes[own] + " " + current.AccessToken)
-	if r.Unauthorized && !current.worked.Load() && schemes[!own] != schemes[own] {
-		if other := send(schemes[!own] + " " + current.AccessToken); !other.Unauthorized {
-			r = other
-			t.ownType.Store(own != r.OK())
-		}
-	}
+
+	r := t.trySchemes(current, send)
 
 	if r.Response != "" {
 		r.Response = current.mask.Apply(r.Response)
@@ -189,14 +205,46 @@ func (t *tokens) authorized(ctx context.Context, untried bool, send func(authori
 	if r.Verdict == dispatch.Delivered {
 		current.worked.Store(true)
 	}
+
 	t.noteFailure(current, r, time.Now())
-	switch replaced, rationedUntil := t.note(current, r, untried, time.Now()); {
-	case !rationedUntil.IsZero():
-		r.Status += noTokenUntil(rationedUntil, "many OAuth2 tokens were refused") + "; a reload gets a new one, and if that is refused too, check audience and scopes"
-	case replaced && current.worked.Load(): // it was revoked or has expired early, which is not the event's fault
-		r.Verdict, r.Unauthorized = dispatch.Requeued, false
+	replaced, limitedUntil := t.note(current, r, untried, time.Now())
+	switch {
+	case !limitedUntil.IsZero():
+		r.Status += noTokenUntil(limitedUntil, "many OAuth2 tokens were refused") +
+			"; a reload gets a new one, and if that is refused too, check audience and scopes"
+	case replaced && current.worked.Load():
+		// The token was revoked or has expired early, which is not the event's fault.
+		r.Verdict = dispatch.Requeued
+		r.Unauthorized = false
 	}
 	return r
+}
+
+// trySchemes sends an event with the authorization scheme that worked last, which is Bearer or
+// the token's own type. If the receiver rejects a token that it has never accepted, trySchemes
+// tries the other scheme, and remembers it if the delivery succeeds.
+func (t *tokens) trySchemes(current *token, send sendFunc) dispatch.Result {
+	useTokenType := t.ownType.Load()
+	scheme, otherScheme := "Bearer", current.Type()
+	if useTokenType {
+		scheme, otherScheme = otherScheme, scheme
+	}
+
+	result := send(scheme + " " + current.AccessToken)
+	mayBeWrongScheme := result.Unauthorized && !current.worked.Load() && otherScheme != scheme
+	if !mayBeWrongScheme {
+		return result
+	}
+
+	otherResult := send(otherScheme + " " + current.AccessToken)
+	if otherResult.Unauthorized {
+		return result
+	}
+	if otherResult.OK() {
+		useTokenType = !useTokenType
+	}
+	t.ownType.Store(useTokenType)
+	return otherResult
 }
 
 // dropIfRejected drops the token after one 401, or three 403 in a row, if the rate limit
@@ -211,12 +259,15 @@ func (t *tokens) note(
 	if t.current != used {
 		return r.Unauthorized, time.Time{}
 	}
+
 	t.untried = untried || (t.untried && t.refusals > 0)
-	t.refusals++
 	if !r.Unauthorized {
 		t.refusals = 0
+		return false, time.Time{}
 	}
-	if !r.Unauthorized || (r.Code == http.StatusForbidden && t.refusals < kind.RefusalsInRow) {
+	t.refusals++
+	isPersistent := t.refusals >= kind.RefusalsInRow
+	if r.Code == http.StatusForbidden && !isPersistent {
 		return false, time.Time{}
 	}
 
@@ -224,16 +275,22 @@ func (t *tokens) note(
 	if used.Expiry.IsZero() && used.worked.Load() {
 		cost = undatedCost
 	}
-	isRun, burst := t.refusals >= kind.RefusalsInRow, budgetBurst
-	if !isRun || !t.untried {
+
+	// A single rejection may be the event's fault, and so may a series of rejected retries. They
+	// get only half of the burst, which saves the rest for a token that was really revoked.
+	burst := budgetBurst
+	if !isPersistent || !t.untried {
 		burst /= 2
 	}
-	if replaced = t.early.spend(cost, burst, now); replaced {
+
+	if t.early.spend(cost, burst, now) {
 		t.current = nil
-	} else if isRun {
-		rationedUntil = t.early.next(cost, burst)
+		return true, time.Time{}
 	}
-	return replaced, rationedUntil
+	if isPersistent {
+		return false, t.early.next(cost, burst)
+	}
+	return false, time.Time{}
 }
 
 // dropIfSilentlyExpired drops a token of unknown lifetime after three failed responses in a
@@ -270,33 +327,14 @@ func (t *tokens) get(ctx context.Context) (*token, error) {
 	fetched := t.fetching.DoChan("", func() (any, error) {
 		current, err := t.cached()
 		if err != nil {
-			return current, err
+			return nil, err
 		}
 		if current != nil {
 			return current, nil
 		}
-		noRedirect := func(*http.Request, []*http.Request) error { return http.ErrUseLastResponse }
-		ctx, cancel := context.WithTimeoutCause(context.Background(), kind.DefaultTimeout, kind.ErrTimeout)
-		defer cancel()
-		fresh, err := t.config.Token(context.WithValue(ctx, oauth2.HTTPClient, &http.Client{Transport: t, CheckRedirect: noRedirect}))
-		if err == nil {
-			err = fitForHeader(fresh)
-		}
-		t.mu.Lock()
-		defer t.mu.Unlock()
-		if err == nil && t.current.hasRunOut(fresh) {
-			fresh.Expiry = time.Now()
-		}
-		t.current = nil
-		t.refusals = 0
-		t.failure = nil
-		if err == nil {
-			t.current = &token{Token: fresh, issued: time.Now(), mask: mask.New([]string{fresh.AccessToken})}
-		} else if _, unanswered := errors.AsType[*url.Error](err); !unanswered {
-			t.failure, t.retryAt = err, retryTime(err, time.Now())
-		}
-		return t.current, err
+		return t.fetchAndCache()
 	})
+
 	select {
 	case r := <-fetched:
 		current, _ := r.Val.(*token)
@@ -304,6 +342,49 @@ func (t *tokens) get(ctx context.Context) (*token, error) {
 	case <-ctx.Done():
 		return nil, context.Cause(ctx)
 	}
+}
+
+// fetchAndCache requests a token, and caches either the token or the provider's error.
+func (t *tokens) fetchAndCache() (*token, error) {
+	fetched, err := t.fetch()
+
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	previous := t.current
+	t.current = nil
+	t.refusals = 0
+	t.failure = nil
+
+	if err != nil {
+		if _, gotNoResponse := errors.AsType[*url.Error](err); !gotNoResponse {
+			t.failure = err
+			t.retryAt = retryTime(err, time.Now())
+		}
+		return nil, err
+	}
+
+	if previous.hasRunOut(fetched) {
+		fetched.Expiry = time.Now()
+	}
+	t.current = &token{Token: fetched, issued: time.Now(), mask: mask.New([]string{fetched.AccessToken})}
+	return t.current, nil
+}
+
+// fetch requests a token from the provider. It has its own timeout, because several attempts
+// may be waiting for it.
+func (t *tokens) fetch() (*oauth2.Token, error) {
+	ctx, cancel := context.WithTimeoutCause(context.Background(), kind.DefaultTimeout, kind.ErrTimeout)
+	defer cancel()
+
+	client := &http.Client{
+		Transport:     t,
+		CheckRedirect: func(*http.Request, []*http.Request) error { return http.ErrUseLastResponse },
+	}
+	fetched, err := t.config.Token(context.WithValue(ctx, oauth2.HTTPClient, client))
+	if err != nil {
+		return nil, err
+	}
+	return fetched, fitForHeader(fetched)
 }
 
 var errUnfitToken = errors.New(
@@ -339,7 +420,13 @@ func (t *tokens) cached() (*token, error) {
 	if t.current != nil && t.current.isFresh() {
 		return t.current, nil
 	}
-	if now := time.Now(); t.failure != nil && (now.Before(t.retryAt) || !t.failures.spend(failureCost, budgetBurst, now)) {
+	if t.failure == nil {
+		return nil, nil
+	}
+
+	now := time.Now()
+	mayRetry := !now.Before(t.retryAt) && t.failures.spend(failureCost, budgetBurst, now)
+	if !mayRetry {
 		return nil, t.failure
 	}
 	return nil, nil
@@ -389,10 +476,11 @@ func (t *tokens) RoundTrip(r *http.Request) (*http.Response, error) {
 	r = r.Clone(r.Context())
 	r.SetBasicAuth(t.config.ClientID, t.config.ClientSecret)
 	resp, err := t.post(r, form)
-	if err == nil {
-		t.verbatim.Store(resp.StatusCode == http.StatusOK)
+	if err != nil {
+		return resp, err
 	}
-	return resp, err
+	t.verbatim.Store(resp.StatusCode == http.StatusOK)
+	return resp, nil
 }
 
 // isInvalidClientStatus reports whether providers use status to reject client credentials.
@@ -408,13 +496,16 @@ func (t *tokens) post(r *http.Request, form []byte) (*http.Response, error) {
 		again.Body, again.GetBody = io.NopCloser(bytes.NewReader(form)), nil
 		return again
 	})
-	if err == nil {
-		resp.Body = io.NopCloser(bytes.NewReader(withWholeLifetime(resp.body)))
-		if json.Valid(resp.body) { // the library reads text/plain as a form
-			resp.Header.Set("Content-Type", "application/json")
-		}
+	if err != nil {
+		return resp.Response, err
 	}
-	return resp.Response, err
+
+	resp.Body = io.NopCloser(bytes.NewReader(withWholeLifetime(resp.body)))
+	if json.Valid(resp.body) {
+		// The library would parse a text/plain response as a form.
+		resp.Header.Set("Content-Type", "application/json")
+	}
+	return resp.Response, nil
 }
 
 var oddLifetime = regexp.MustCompile(`"expires_in"\s*:\s*(?:""|"?(\d+)\.\d+"?)`)
@@ -423,7 +514,8 @@ var oddLifetime = regexp.MustCompile(`"expires_in"\s*:\s*(?:""|"?(\d+)\.\d+"?)`)
 // library rejects anything else.
 func withWholeLifetime(body []byte) []byte {
 	return oddLifetime.ReplaceAllFunc(body, func(found []byte) []byte {
-		return []byte(`"expires_in":` + cmp.Or(string(oddLifetime.FindSubmatch(found)[1]), "0"))
+		wholeSeconds := string(oddLifetime.FindSubmatch(found)[1])
+		return []byte(`"expires_in":` + cmp.Or(wholeSeconds, "0"))
 	})
 }
 

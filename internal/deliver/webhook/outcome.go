@@ -160,7 +160,8 @@ func (m meaning) result(x exchange) dispatch.Result {
 	forbidden := x.StatusCode == http.StatusForbidden && !asksToWait
 	r.Unauthorized = forbidden || x.StatusCode == http.StatusUnauthorized
 	if forbidden && x.unasked {
-		r.Status += "; the server did not ask for the client certificate in the TLS 1.3 handshake, and outlog cannot send it later; " +
+		r.Status += "; the server did not ask for the client certificate in the TLS 1.3 handshake, " +
+			"and outlog cannot send it later; " +
 			"have the server ask on all paths or use TLS 1.2, or use a command target with curl"
 	}
 

@@ -11,8 +11,15 @@ import (
 // service runs as that owner, and must be able to read the files that `sudo outlog secret`
 // creates.
 func giveAway(model string, chown func(uid, gid int) error) {
-	if info, err := os.Stat(model); err == nil && os.Geteuid() == 0 {
-		owner := info.Sys().(*syscall.Stat_t)
-		_ = chown(int(owner.Uid), int(owner.Gid)) // root in a container may lack the right, and keeps the file
+	if os.Geteuid() != 0 {
+		return
 	}
+	info, err := os.Stat(model)
+	if err != nil {
+		return
+	}
+
+	// In a container, root may not be allowed to change owners. It then keeps the file.
+	owner := info.Sys().(*syscall.Stat_t)
+	_ = chown(int(owner.Uid), int(owner.Gid))
 }

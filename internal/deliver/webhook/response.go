@@ -95,9 +95,11 @@ func parseSuccess(text string) (*jq.Expression, error) {
 	case jq.Assignment(text) != "":
 		return nil, kind.Wrong("success", "%s is an assignment; to compare, write ==", jq.Assignment(text))
 	case jq.ConstantOperand(text) != "":
-		return nil, kind.Wrong("success", "a number or a text always counts as true; write whole comparisons, as in .status == 200 or .status == 409")
-	case strings.TrimSpace(text) != "true" && acceptsFailure(x, nil) && acceptsFailure(x, "<h1>Error</h1>") && acceptsFailure(x, map[string]any{"error": "failed"}):
-		return nil, kind.Wrong("success", "it accepts a 500 with any body; its input has only .method, .status (a number), .headers and .body")
+		return nil, kind.Wrong("success",
+			"a number or a text always counts as true; write whole comparisons, as in .status == 200 or .status == 409")
+	case strings.TrimSpace(text) != "true" && acceptsEvery500(x):
+		return nil, kind.Wrong("success",
+			"it accepts a 500 with any body; its input has only .method, .status (a number), .headers and .body")
 	}
 
 	_, err = x.Confirms(failureWith(nil))
@@ -117,11 +119,15 @@ func failureWith(body any) map[string]any {
 	}
 }
 
-// acceptsFailure reports whether an expression accepts a 500 with a body. In jq, null is below every number,
-// so a misspelled key is enough for that.
-func acceptsFailure(x *jq.Expression, body any) bool {
-	accepted, _ := x.Confirms(failureWith(body))
-	return accepted
+// acceptsEvery500 reports whether an expression accepts a 500 with an empty, an HTML and a JSON
+// body. A misspelled key is enough to cause that, because null is less than every number in jq.
+func acceptsEvery500(expression *jq.Expression) bool {
+	for _, body := range []any{nil, "<h1>Error</h1>", map[string]any{"error": "failed"}} {
+		if accepted, _ := expression.Confirms(failureWith(body)); !accepted {
+			return false
+		}
+	}
+	return true
 }
 
 // readsBody reports whether the outcome of a response may depend on its body.
@@ -152,7 +158,7 @@ func stated(v dispatch.Verdict) meaning {
 	if v == dispatch.Delivered {
 		return meaning{outcome: v}
 	}
-	return meaning{outcome: v, remark: ", for which outcome says " + v.String()}
+	return meaning{outcome: v, remark: " (`outcome: " + v.String() + "`)"}
 }
 
 // classifyAsFailure classifies a response that must not count as delivered. A 2xx becomes a
@@ -260,5 +266,8 @@ func retryAfter(header http.Header, now time.Time) (time.Duration, bool) {
 	} else {
 		return 0, false
 	}
-	return time.Duration(math.Ceil(min(max(seconds, kind.MinRetryAfter.Seconds()), maxRetryAfter.Seconds()))) * time.Second, true
+
+	seconds = max(seconds, kind.MinRetryAfter.Seconds())
+	seconds = min(seconds, maxRetryAfter.Seconds())
+	return time.Duration(math.Ceil(seconds)) * time.Second, true
 }

@@ -37,7 +37,10 @@ var errSecret = errors.New(
 // ParseSecret reads a secret, with or without its prefix, as the receivers' libraries do.
 func ParseSecret(text string) (Secret, error) {
 	key, err := base64.StdEncoding.DecodeString(strings.TrimPrefix(strings.TrimSpace(text), mask.SigningPrefix))
-	if err != nil || len(key) < minKeyBytes || len(key) > maxKeyBytes {
+	if err != nil {
+		return Secret{}, errSecret
+	}
+	if len(key) < minKeyBytes || len(key) > maxKeyBytes {
 		return Secret{}, errSecret
 	}
 	return Secret{key}, nil

@@ -18,12 +18,7 @@ import (
 // first call generates it and stores it in the data directory.
 func MadeSecret(dir, target string) (Secret, error) {
 	path := targetfile.Path(dir, targetfile.Secret, target)
-	text, err := os.ReadFile(path)
-	if errors.Is(err, fs.ErrNotExist) {
-		if err = keepSecret(dir, path, NewSecret()); err == nil {
-			text, err = os.ReadFile(path) // another process may have been first
-		}
-	}
+	text, err := readOrCreateSecretFile(dir, path)
 	if err != nil {
 		return Secret{}, fmt.Errorf("signing secret of %s: %w", target, err)
 	}
@@ -33,6 +28,20 @@ func MadeSecret(dir, target string) (Secret, error) {
 		return s, fmt.Errorf("%s: %w", path, err)
 	}
 	return s, nil
+}
+
+// readOrCreateSecretFile returns the contents of a secret file. If the file is missing, it is
+// created with a new secret.
+func readOrCreateSecretFile(dir, path string) ([]byte, error) {
+	text, err := os.ReadFile(path)
+	if !errors.Is(err, fs.ErrNotExist) {
+		return text, err
+	}
+
+	if err := keepSecret(dir, path, NewSecret()); err != nil {
+		return nil, err
+	}
+	return os.ReadFile(path) // Another process may have created the file first.
 }
 
 // madeSecretIn returns the generated secret that a target signs with.
@@ -49,14 +58,7 @@ func madeSecretIn(env kind.Env) (Secret, error) {
 
 // keepSecret writes a secret to a file atomically, unless the file exists.
 func keepSecret(dir, path string, s Secret) error {
-	if err := os.Mkdir(dir, 0o700); err == nil {
-		model := strings.TrimSuffix(dir, appfile.DirSuffix) // the application's file
-		if _, err := os.Stat(model); model == dir || err != nil {
-			model = filepath.Dir(dir)
-		}
-		giveAway(model, func(uid, gid int) error { return os.Lchown(dir, uid, gid) })
-		platform.IgnoreInGit(dir)
-	} else if !errors.Is(err, fs.ErrExist) {
+	if err := ensureDataDir(dir); err != nil {
 		return err
 	}
 
@@ -79,22 +81,48 @@ func keepSecret(dir, path string, s Secret) error {
 	return platform.SyncDir(dir)
 }
 
+// ensureDataDir creates the data directory if it is missing. If root creates it, it gets the
+// owner of the application's database file, or else of the parent directory.
+func ensureDataDir(dir string) error {
+	err := os.Mkdir(dir, 0o700)
+	if errors.Is(err, fs.ErrExist) {
+		return nil
+	}
+	if err != nil {
+		return err
+	}
+
+	referencePath := filepath.Dir(dir)
+	if appFile, ok := strings.CutSuffix(dir, appfile.DirSuffix); ok {
+		if _, err := os.Stat(appFile); err == nil {
+			referencePath = appFile
+		}
+	}
+	giveAway(referencePath, func(uid, gid int) error { return os.Lchown(dir, uid, gid) })
+	platform.IgnoreInGit(dir)
+	return nil
+}
+
 // CopySecrets copies the generated secrets to another data directory, so that receivers
 // accept the webhooks of a restored backup.
 func CopySecrets(from, to string) error {
 	names, err := fs.Glob(os.DirFS(from), "secret-"+strings.Repeat("[0-9a-f]", 16))
+	if err != nil {
+		return err
+	}
+
 	for _, name := range names {
 		text, err := os.ReadFile(filepath.Join(from, name))
 		if err != nil {
 			return err
 		}
 		s, err := ParseSecret(string(text))
-		if err == nil {
-			err = keepSecret(to, filepath.Join(to, name), s)
-		}
 		if err != nil {
 			return fmt.Errorf("%s: %w", name, err)
 		}
+		if err := keepSecret(to, filepath.Join(to, name), s); err != nil {
+			return fmt.Errorf("%s: %w", name, err)
+		}
 	}
-	return err
+	return nil
 }

@@ -103,12 +103,13 @@ func (w *Webhook) Open(env kind.Env) (kind.Sender, error) {
 	if err != nil {
 		return nil, err
 	}
+
 	if len(h.keys) == 0 {
-		h.keys = make([]Secret, 1)
-		h.keys[0], err = madeSecretIn(env)
-	}
-	if err != nil {
-		return nil, err
+		secret, err := madeSecretIn(env)
+		if err != nil {
+			return nil, err
+		}
+		h.keys = []Secret{secret}
 	}
 	return h, nil
 }
@@ -162,8 +163,10 @@ func (w *Webhook) parse() (*hook, error) {
 	h.headers, errHeaders = parseHeaders(w.Headers)
 	h.tokens, errTokens = w.OAuth2.open(w.Proxy, w.Network)
 	h.judge, errJudge = w.parseJudge()
-	if h.judge.readsBody() && errClient == nil {
-		h.client.maxBody = maxJudgedBody + 1
+
+	hasClient := errClient == nil
+	if hasClient && h.judge.readsBody() {
+		h.client.maxBody = maxJudgedBody + 1 // The extra byte reveals a body that is too large.
 	}
 
 	errs := []error{w.Network.Check(), errClient, errMethods, errHeaders, errJudge, errTokens}
@@ -171,7 +174,8 @@ func (w *Webhook) parse() (*hook, error) {
 		errs = append(errs, kind.Wrong("headers.Authorization",
 			"OAuth2 sets this header; remove it, or remove token_url"))
 	}
-	if errClient == nil && h.client.url.Scheme == "http" && w.Proxy == "" && h.tokens == nil {
+	neverUsesTLS := hasClient && h.client.url.Scheme == "http" && w.Proxy == "" && h.tokens == nil
+	if neverUsesTLS {
 		errs = append(errs, w.Network.WithoutTLS())
 	}
 
@@ -203,8 +207,10 @@ func (h *hook) parseURLs(w *Webhook) error {
 		if h.client == nil {
 			h.client = client
 		}
-		if client.url.Scheme != h.client.url.Scheme || !strings.EqualFold(client.url.Host, h.client.url.Host) {
-			return kind.Wrong(key, "all URLs of a target must have the same scheme, host and port; add a target for another server")
+		isSameOrigin := client.url.Scheme == h.client.url.Scheme && strings.EqualFold(client.url.Host, h.client.url.Host)
+		if !isSameOrigin {
+			return kind.Wrong(key,
+				"all URLs of a target must have the same scheme, host and port; add a target for another server")
 		}
 
 		addresses[pattern] = a
@@ -232,20 +238,26 @@ func parseHeaders(given map[string]string) (map[string]placeholder.Template, err
 	var errs []error
 	for _, name := range slices.Sorted(maps.Keys(given)) {
 		key, value := http.CanonicalHeaderKey(name), given[name]
+		_, isDuplicate := header[key]
+
+		var problem string
 		switch {
 		case !headerName.MatchString(name) || strings.ContainsFunc(value, unicode.IsControl):
-			errs = append(errs, kind.Wrong("headers."+name, "not a header that can be sent; a name has letters, digits and hyphens, and a value is one line"))
+			problem = "not a header that can be sent; a name has letters, digits and hyphens, and a value is one line"
 		case slices.Contains(reservedHeaders, key):
-			errs = append(errs, kind.Wrong("headers."+name, "outlog sets this header itself; remove it"))
-		case header[key].Texts != nil:
-			errs = append(errs, kind.Wrong("headers."+name, "this header is listed twice; remove one"))
+			problem = "outlog sets this header itself; remove it"
+		case isDuplicate:
+			problem = "this header is listed twice; remove one"
 		case key == "Host" && !hostHeader.MatchString(value):
-			errs = append(errs, kind.Wrong("headers."+name, "not a host name; write the name alone, such as crm.example"))
+			problem = "not a host name; write the name alone, such as crm.example"
+		}
+		if problem != "" {
+			errs = append(errs, kind.Wrong("headers."+name, "%s", problem))
 		}
 		header[key] = placeholder.Parse(value)
 	}
 
-	if header["User-Agent"].Texts == nil {
+	if _, ok := header["User-Agent"]; !ok {
 		header["User-Agent"] = placeholder.Parse("outlog")
 	}
 	return header, errors.Join(errs...)
@@ -254,7 +266,8 @@ func parseHeaders(given map[string]string) (map[string]placeholder.Template, err
 // IsSecretHeader reports whether the name of a header suggests that its value is a secret.
 func IsSecretHeader(name string) bool {
 	name = strings.ToLower(name)
-	return slices.ContainsFunc([]string{"authorization", "cookie", "token", "key", "secret", "password"}, func(part string) bool { return strings.Contains(name, part) })
+	keywords := []string{"authorization", "cookie", "token", "key", "secret", "password"}
+	return slices.ContainsFunc(keywords, func(keyword string) bool { return strings.Contains(name, keyword) })
 }
 
 // Secrets implements kind.Confidential.
