@@ -99,7 +99,7 @@ func TestBatchesAreFilled(t *testing.T) {
 			defer w.mu.Unlock()
 			require.LessOrEqual(t, len(w.sizes), tc.requests)
 			require.LessOrEqual(t, slices.Max(w.sizes), 50)
-			require.Less(t, w.largest, batchBytes+100)
+			require.Less(t, w.largest, maxBatchBytes+100)
 		})
 	}
 }

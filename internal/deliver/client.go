@@ -24,25 +24,25 @@ import (
 // client wraps a sender with the rules that all kinds of target share: the `when` and `body`
 // expressions, the timeout, the masking of secrets, and the truncation of responses.
 type client struct {
-	spec  Spec
-	link  *link
-	mask  mask.Mask
-	shape shape
+	spec      Spec
+	sender    *sharedSender
+	mask      mask.Mask
+	transform transform
 
 	// batchBodyFailureLogged ensures that the warning about `batch_body` is logged only once.
-	batchBodyFailed atomic.Bool
+	batchBodyFailureLogged atomic.Bool
 }
 
 // sharedSender is an open sender that counts its attempts in flight. The old and the new client
 // share it after a reload that does not change Spec.To.
-type link struct {
+type sharedSender struct {
 	kind.Sender
-	sending sync.WaitGroup
+	inFlight sync.WaitGroup
 }
 
 // excerptBytes is the number of bytes kept from each end of a long response. An HTTP error
 // usually gives its reason at the start, and a traceback at the end.
-const keptBytes = 1 << 10
+const excerptBytes = 1 << 10
 
 // omissionMark replaces the middle of a long text.
 const omissionMark = "[…]"
@@ -52,28 +52,28 @@ const omissionMark = "[…]"
 func newClient(spec Spec, env kind.Env, previous *client) (*client, error) {
 	c := &client{spec: spec.withDefaults()}
 	var err error
-	if c.shape, err = newShape(spec); err != nil {
+	if c.transform, err = newTransform(spec); err != nil {
 		return nil, err
 	}
 	if err := spec.To.Check(); err != nil {
 		return nil, err
 	}
 
-	if previous != nil && same(previous.spec.To, spec.To) {
-		c.link = previous.link
+	if previous != nil && deepEqual(previous.spec.To, spec.To) {
+		c.sender = previous.sender
 	} else {
 		sender, err := spec.To.Open(env)
 		if err != nil {
 			return nil, err
 		}
-		c.link = &link{Sender: sender}
+		c.sender = &sharedSender{Sender: sender}
 	}
 
-	known := spec.Known
-	if s, ok := c.link.Sender.(kind.Confidential); ok {
-		known = slices.Concat(known, s.Secrets())
+	secrets := spec.Known
+	if holder, ok := c.sender.Sender.(kind.SecretHolder); ok {
+		secrets = slices.Concat(secrets, holder.Secrets())
 	}
-	c.mask = mask.New(known)
+	c.mask = mask.New(secrets)
 	return c, nil
 }
 
@@ -81,58 +81,58 @@ func newClient(spec Spec, env kind.Env, previous *client) (*client, error) {
 // of events that it has sent or skipped. The batch ends before an event that does not fit, has
 // a different route, or cannot be prepared. If the first event cannot be prepared, its failure
 // is the result.
-func (c *client) sendAll(ctx context.Context, events []dispatch.Event) dispatch.Result {
-	var list []kind.Event
-	var left map[int]bool
-	taken, size := 0, 0
+func (c *client) sendBatch(ctx context.Context, events []dispatch.Event) dispatch.Result {
+	var batch []kind.Event
+	var skippedAt map[int]bool
+	count, size := 0, 0
 	maxEvents := min(len(events), max(c.spec.Batch, 1))
 
-	for ; taken < maxEvents; taken++ {
-		e, instead := c.prepare(events[taken].Record)
-		events[taken].Payload = nil // Only the encoded document is needed from here on.
+	for ; count < maxEvents; count++ {
+		event, notSent := c.prepare(events[count].Record)
+		events[count].Payload = nil // Only the encoded document is needed from here on.
 
-		if instead != nil && instead.Verdict == dispatch.Skipped {
-			if left == nil {
-				left = map[int]bool{}
+		if notSent != nil && notSent.Verdict == dispatch.Skipped {
+			if skippedAt == nil {
+				skippedAt = map[int]bool{}
 			}
-			left[taken] = true
+			skippedAt[count] = true
 			continue
 		}
-		if instead != nil && taken == 0 {
-			instead.EventCount = 1
-			return c.clean(*instead)
+		if notSent != nil && count == 0 {
+			notSent.EventCount = 1
+			return c.sanitize(*notSent)
 		}
-		if instead != nil {
+		if notSent != nil {
 			break
 		}
 
 		// The dispatcher blames a failure on events[0], so no request may be sent without it.
-		firstWasSkipped := taken > 0 && len(list) == 0
+		firstWasSkipped := count > 0 && len(batch) == 0
 		if firstWasSkipped {
 			break
 		}
 
-		size += len(e.Body)
-		canJoinBatch := taken == 0 || (size <= batchBytes && c.link.sharesRoute(list[0].Type, e.Type))
+		size += len(event.Body)
+		canJoinBatch := count == 0 || (size <= maxBatchBytes && c.sender.sharesRoute(batch[0].Type, event.Type))
 		if !canJoinBatch {
 			break
 		}
-		e.Attempts = events[taken].Attempts
-		list = append(list, e)
+		event.Attempts = events[count].Attempts
+		batch = append(batch, event)
 	}
 
-	r := skipped
-	if len(list) > 0 {
-		r = c.attempt(ctx, list).Result
+	result := skippedResult
+	if len(batch) > 0 {
+		result = c.attempt(ctx, batch).Result
 	}
-	r.EventCount, r.SkippedAt = taken, left
-	return r
+	result.EventCount, result.SkippedAt = count, skippedAt
+	return result
 }
 
 // prepare encodes and transforms an event. If the event is skipped or cannot be sent, it
 // returns the delivery's result instead.
-func (c *client) prepare(r outbox.Record) (kind.Event, *dispatch.Result) {
-	e, err := NewEvent(r)
+func (c *client) prepare(record outbox.Record) (kind.Event, *dispatch.Result) {
+	e, err := NewEvent(record)
 	if err != nil {
 		return e, &dispatch.Result{
 			Verdict:  dispatch.Dead,
@@ -140,7 +140,7 @@ func (c *client) prepare(r outbox.Record) (kind.Event, *dispatch.Result) {
 			Response: err.Error(),
 		}
 	}
-	return c.shape.apply(e)
+	return c.transform.apply(e)
 }
 
 // SendResult is the result of an attempt, with the body that was sent.
@@ -150,125 +150,125 @@ type Sending struct {
 }
 
 // sendUnlogged makes one attempt for an event that is not in the log, such as a test event.
-func (c *client) send(ctx context.Context, e kind.Event) Sending {
-	e, instead := c.shape.apply(e)
-	if instead != nil {
-		return Sending{Result: c.clean(*instead)}
+func (c *client) sendUnlogged(ctx context.Context, e kind.Event) Sending {
+	e, notSent := c.transform.apply(e)
+	if notSent != nil {
+		return Sending{Result: c.sanitize(*notSent)}
 	}
 	return c.attempt(ctx, []kind.Event{e})
 }
 
 // attempt sends one request for prepared events.
 func (c *client) attempt(ctx context.Context, events []kind.Event) Sending {
-	e := events[0]
+	request := events[0]
 	if c.spec.Batch > 0 {
-		var instead *dispatch.Result
-		if e, instead = c.shape.wrap(events); instead != nil {
-			return Sending{Result: c.clean(*instead)}
+		var notSent *dispatch.Result
+		if request, notSent = c.transform.applyToBatch(events); notSent != nil {
+			return Sending{Result: c.sanitize(*notSent)}
 		}
-		if _, ok := c.link.Sender.(kind.Routed); ok {
-			e.Type = events[0].Type
+		if _, ok := c.sender.Sender.(kind.Router); ok {
+			request.Type = events[0].Type
 		}
 	}
 
 	// Targets that send the same body share one copy of it. Clearing events frees the other copies.
-	e.Body = dispatch.Intern(e.Body)
+	request.Body = dispatch.Intern(request.Body)
 	clear(events)
 
 	ctx, cancel := context.WithTimeoutCause(ctx, c.spec.Timeout, kind.ErrTimeout)
 	defer cancel()
 
 	// A worker's lease may last for hours, so a pull target must not keep the body in memory.
-	var sent []byte
-	if c.link.puller() == nil {
-		sent = e.Body
+	var sentBody []byte
+	if c.sender.puller() == nil {
+		sentBody = request.Body
 	}
 
-	began := time.Now()
-	r := c.link.Send(ctx, e)
-	r.Duration = time.Since(began)
+	startedAt := time.Now()
+	result := c.sender.Send(ctx, request)
+	result.Duration = time.Since(startedAt)
 
-	unanswered := r.Verdict == dispatch.Failed && r.Code == 0
-	if unanswered && errors.Is(context.Cause(ctx), kind.ErrTimeout) {
-		r.TooLarge = true // A smaller batch may finish in time.
+	gotNoResponse := result.Verdict == dispatch.Failed && result.Code == 0
+	if gotNoResponse && errors.Is(context.Cause(ctx), kind.ErrTimeout) {
+		result.TooLarge = true // A smaller batch may finish in time.
 	}
 
-	failedBeforeSending := r.Verdict == dispatch.Dead && r.Code == 0
+	failedBeforeSending := result.Verdict == dispatch.Dead && result.Code == 0
 	if failedBeforeSending {
-		sent = nil
+		sentBody = nil
 	}
-	return Sending{Result: c.clean(r), Sent: sent}
+	return Sending{Result: c.sanitize(result), Sent: sentBody}
 }
 
 // sanitize masks the secrets in a result, and then truncates its texts. Truncating first could
 // split a secret, which would then not be recognized.
-func (c *client) clean(r dispatch.Result) dispatch.Result {
-	r.Status = c.mask.Apply(r.Status)
-	r.Response = excerpt(c.mask.Apply(r.Response))
-	r.Group = excerpt(c.mask.Apply(r.Group))
+func (c *client) sanitize(result dispatch.Result) dispatch.Result {
+	result.Status = c.mask.Apply(result.Status)
+	result.Response = excerpt(c.mask.Apply(result.Response))
+	result.Group = excerpt(c.mask.Apply(result.Group))
 
 	// The request stays on one line.
-	request := excerpt(c.mask.Apply(r.Request))
-	r.Request = strings.Replace(request, "\n"+omissionMark+"\n", omissionMark, 1)
-	return r
+	request := excerpt(c.mask.Apply(result.Request))
+	result.Request = strings.Replace(request, "\n"+omissionMark+"\n", omissionMark, 1)
+	return result
 }
 
 // excerpt returns the beginning and the end of a long text, as valid UTF-8.
 func excerpt(text string) string {
-	if len(text) > 2*keptBytes {
-		text = text[:keptBytes] + "\n" + omissionMark + "\n" + text[len(text)-keptBytes:]
+	if len(text) > 2*excerptBytes {
+		text = text[:excerptBytes] + "\n" + omissionMark + "\n" + text[len(text)-excerptBytes:]
 	}
 	return strings.ToValidUTF8(text, "\uFFFD")
 }
 
 // puller returns the sender as a Puller, or nil if the target is not a pull target.
-func (l *link) puller() kind.Puller {
-	p, _ := l.Sender.(kind.Puller)
+func (s *sharedSender) puller() kind.Puller {
+	p, _ := s.Sender.(kind.Puller)
 	return p
 }
 
 // sharesRoute reports whether events of two types can be sent in one request.
-func (l *link) sharesRoute(a, b string) bool {
-	r, ok := l.Sender.(kind.Routed)
-	return !ok || a == b || r.RouteOf(a) == r.RouteOf(b)
+func (s *sharedSender) sharesRoute(typeA, typeB string) bool {
+	router, ok := s.Sender.(kind.Router)
+	return !ok || typeA == typeB || router.RouteOf(typeA) == router.RouteOf(typeB)
 }
 
 // dropCredentials makes the sender discard its cached credentials, if it has any.
-func (l *link) dropCredentials() {
-	if c, ok := l.Sender.(kind.Caching); ok {
+func (s *sharedSender) dropCredentials() {
+	if c, ok := s.Sender.(kind.CredentialCache); ok {
 		c.DropCredentials()
 	}
 }
 
 // releaseWorkers ends the long polls of a pull target. It does nothing for other kinds.
-func (l *link) release() {
-	if p := l.puller(); p != nil {
+func (s *sharedSender) releaseWorkers() {
+	if p := s.puller(); p != nil {
 		p.Release()
 	}
 }
 
 // close waits for the running attempts, and closes the sender.
-func (l *link) close() {
-	l.sending.Wait()
-	l.Close()
+func (s *sharedSender) close() {
+	s.inFlight.Wait()
+	s.Close()
 }
 
 // SendOnce opens a target, makes one attempt and closes it. dir is the data directory.
 func SendOnce(ctx context.Context, spec Spec, dir string, e kind.Event) (Sending, error) {
 	if spec.Describe().Pulled {
-		return Sending{}, errPulled(spec.Name)
+		return Sending{}, errPullTarget(spec.Name)
 	}
 
 	c, err := newClient(spec, kind.Env{Name: spec.Name, Dir: dir}, nil)
 	if err != nil {
 		return Sending{}, err
 	}
-	defer c.link.close()
+	defer c.sender.close()
 
-	return c.send(ctx, e), nil
+	return c.sendUnlogged(ctx, e), nil
 }
 
-func errPulled(name string) error {
+func errPullTarget(name string) error {
 	return fmt.Errorf("%s is a pull target, so outlog cannot send to it; its workers ask for events", name)
 }
 
@@ -283,8 +283,8 @@ func Trial(eventType string, payload []byte) (kind.Event, error) {
 
 // NewTenantTestEvent is like NewTestEvent, but the event belongs to a tenant unless tenant is "".
 func TrialOf(tenant, eventType string, payload []byte) (kind.Event, error) {
-	unconditional := payload == nil
-	if unconditional {
+	bypassWhen := payload == nil
+	if bypassWhen {
 		payload = []byte(`{"test":true}`)
 	}
 
@@ -312,6 +312,6 @@ func TrialOf(tenant, eventType string, payload []byte) (kind.Event, error) {
 		RawHeaders:       string(headers),
 		Payload:          payload,
 	})
-	e.Test, e.Unconditional = true, unconditional
+	e.IsTest, e.Unconditional = true, bypassWhen
 	return e, err
 }

@@ -23,7 +23,7 @@ func TestCommandExitStatus(t *testing.T) {
 		{script: "kill -9 $$", first: "signal: killed"},
 		{script: "head -c 500000 /dev/zero | tr '\\0' x; printf end; exit 1", first: "exit status 1", kept: strings.Repeat("x", 1024) + "\n[…]\n" + strings.Repeat("x", 1021) + "end"},
 	} {
-		err := shell(t, c.script).send(t.Context(), event).Err()
+		err := shell(t, c.script).sendUnlogged(t.Context(), event).Err()
 		if c.first == "" {
 			require.NoError(t, err, c.script)
 			continue

@@ -8,20 +8,20 @@ import (
 
 // NewEvent encodes a record as the JSON document that `outlog events --json` shows. It returns
 // an error if another program has damaged the record's headers.
-func NewEvent(r outbox.Record) (kind.Event, error) {
-	if _, err := r.NotBefore(); err != nil {
+func NewEvent(record outbox.Record) (kind.Event, error) {
+	if _, err := record.NotBefore(); err != nil {
 		return kind.Event{}, err
 	}
-	body, err := document.Encode(&r)
+	body, err := document.Encode(&record)
 	if err != nil {
 		return kind.Event{}, err
 	}
 
 	return kind.Event{
-		ID:            r.EventID,
-		Type:          r.Type,
-		AggregateType: r.AggregateType,
-		AggregateID:   r.AggregateID,
+		ID:            record.EventID,
+		Type:          record.Type,
+		AggregateType: record.AggregateType,
+		AggregateID:   record.AggregateID,
 		Body:          body,
 	}, nil
 }

@@ -24,7 +24,7 @@ func TestNoPartOfASecretIsKept(t *testing.T) {
 	srv := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) { http.Error(w, <-answers, http.StatusNotFound) }))
 	defer srv.Close()
 	c := open(t, Spec{To: &webhook.Webhook{URL: srv.URL + "/" + inPath, Headers: map[string]string{"X-Api-Key": inHeader}}, Known: []string{configured}})
-	known := c.link.Sender.(kind.Confidential).Secrets()
+	known := c.sender.Sender.(kind.SecretHolder).Secrets()
 	generated := known[slices.IndexFunc(known, func(s string) bool { return strings.HasPrefix(s, mask.SigningPrefix) })]
 	secrets := []string{configured, inPath, inHeader, generated}
 	random := rand.New(rand.NewPCG(1, 2))
@@ -34,7 +34,7 @@ func TestNoPartOfASecretIsKept(t *testing.T) {
 			fmt.Fprint(&answer, strings.Repeat("x", random.IntN(40)), secrets[random.IntN(len(secrets))])
 		}
 		answers <- answer.String()
-		r := c.send(t.Context(), event)
+		r := c.sendUnlogged(t.Context(), event)
 		require.Contains(t, r.Response, "[secret]")
 		require.NotRegexp(t, "[A-Z]", r.Response)
 	}

@@ -108,22 +108,22 @@ func TestMQTT(t *testing.T) {
 	e := event
 	e.AggregateType, e.AggregateID = "order", "a/+#\x00é"
 	c := open(t, Spec{To: m.target("shop/{aggregate_type}/{aggregate_id}/{type}")})
-	require.NoError(t, c.send(t.Context(), e).Err(), "a message without subscribers is delivered")
+	require.NoError(t, c.sendUnlogged(t.Context(), e).Err(), "a message without subscribers is delivered")
 	got := m.subscribe()
-	require.NoError(t, c.send(t.Context(), e).Err())
+	require.NoError(t, c.sendUnlogged(t.Context(), e).Err())
 	message := testkit.Receive(t, got)
 	require.Equal(t, []any{"shop/order/a%2F%2B%23%00é/OrderPlaced", e.Body, e.ID, byte(1)}, []any{message.Topic, message.Payload, message.Properties.User.Get("event_id"), message.QoS})
 
 	e.Body = make([]byte, 2000)
-	r := c.send(t.Context(), e)
+	r := c.sendUnlogged(t.Context(), e)
 	require.Equal(t, []any{dispatch.Failed, "the message is larger than the broker's limit of 2000 bytes"}, []any{r.Verdict, r.Status})
 
-	r = open(t, Spec{To: m.target("denied/{type}")}).send(t.Context(), event)
+	r = open(t, Spec{To: m.target("denied/{type}")}).sendUnlogged(t.Context(), event)
 	require.Equal(t, []any{dispatch.Failed, "answered 0x87 Not authorized"}, []any{r.Verdict, r.Status})
 
 	stranger := m.target("shop/x")
 	stranger.Password = "wrong"
-	r = open(t, Spec{To: stranger}).send(t.Context(), event)
+	r = open(t, Spec{To: stranger}).sendUnlogged(t.Context(), event)
 	require.Equal(t, []any{dispatch.Outage, true}, []any{r.Verdict, r.Unauthorized}, r.Status)
 }
 
@@ -136,7 +136,7 @@ func TestMQTTOverTLS(t *testing.T) {
 		for _, network := range n {
 			to := m.target("shop/x")
 			to.URL, to.Network = "mqtts://"+m.address, network
-			r := open(t, Spec{To: to}).send(t.Context(), event)
+			r := open(t, Spec{To: to}).sendUnlogged(t.Context(), event)
 			require.Equal(t, want, r.Verdict, r.Status)
 		}
 	}
@@ -207,10 +207,10 @@ func TestMQTTOverWebSocket(t *testing.T) {
 		to.URL, to.CA, to.Proxy, to.Retain = "wss://"+address+"/mqtt", cert, through, true
 		c := open(t, Spec{To: to})
 		for range 2 {
-			r := c.send(t.Context(), withPayload(`{"sku":"a/1","pad":"`+strings.Repeat("x", 100_000)+`"}`))
+			r := c.sendUnlogged(t.Context(), withPayload(`{"sku":"a/1","pad":"`+strings.Repeat("x", 100_000)+`"}`))
 			require.NoError(t, r.Err())
 			require.Equal(t, "PUBLISH shop/"+name+"/a%2F1", r.Request)
-			c.link.dropCredentials()
+			c.sender.dropCredentials()
 		}
 	}
 	require.Len(t, tunnels, 2, "the second message had a new connection")
@@ -240,7 +240,7 @@ func TestMQTTRefusalsAreExplained(t *testing.T) {
 				_, _ = io.Copy(io.Discard, conn)
 			}
 		}()
-		require.ErrorContains(t, open(t, Spec{To: &mqtt.MQTT{URL: "mqtt://" + ln.Addr().String(), Topic: "a", Retain: true}}).send(t.Context(), event).Err(), want)
+		require.ErrorContains(t, open(t, Spec{To: &mqtt.MQTT{URL: "mqtt://" + ln.Addr().String(), Topic: "a", Retain: true}}).sendUnlogged(t.Context(), event).Err(), want)
 	}
 }
 

@@ -46,7 +46,7 @@ func TestOAuth2(t *testing.T) {
 	var delivered atomic.Int32
 	for range 8 {
 		senders.Go(func() {
-			if c.send(t.Context(), event).Verdict == dispatch.Delivered {
+			if c.sendUnlogged(t.Context(), event).Verdict == dispatch.Delivered {
 				delivered.Add(1)
 			}
 		})
@@ -55,15 +55,15 @@ func TestOAuth2(t *testing.T) {
 	require.Equal(t, []int32{8, 1}, []int32{delivered.Load(), issued.Load()})
 
 	valid.Store(3)
-	require.Equal(t, dispatch.Requeued, c.send(t.Context(), event).Verdict, "a revoked token costs no attempt")
-	r := c.send(t.Context(), event)
+	require.Equal(t, dispatch.Requeued, c.sendUnlogged(t.Context(), event).Verdict, "a revoked token costs no attempt")
+	r := c.sendUnlogged(t.Context(), event)
 	require.Equal(t, []any{dispatch.Failed, "refused Bearer [secret]\n"}, []any{r.Verdict, r.Response}, "a token that never worked does")
-	require.Equal(t, dispatch.Delivered, c.send(t.Context(), event).Verdict)
+	require.Equal(t, dispatch.Delivered, c.sendUnlogged(t.Context(), event).Verdict)
 
-	r = with("/token", "battery-staple").send(t.Context(), event)
+	r = with("/token", "battery-staple").sendUnlogged(t.Context(), event)
 	require.Equal(t, []any{dispatch.Outage, true}, []any{r.Verdict, r.Unauthorized})
 	require.EqualError(t, r.Err(), "no OAuth2 token: token_url answered 401 Unauthorized\nwrong secret [secret]\n")
-	require.Contains(t, with("/moved", "correct-horse").send(t.Context(), event).Status, "answered 307")
+	require.Contains(t, with("/moved", "correct-horse").sendUnlogged(t.Context(), event).Status, "answered 307")
 }
 
 // TestReloadAndResumeDropTheToken, although the receiver's status does not blame it.
@@ -90,6 +90,6 @@ func TestReloadAndResumeDropTheToken(t *testing.T) {
 	require.Equal(t, []string{"Bearer 2", "Bearer 2"}, []string{next(), next()})
 	_, _, err := admin.Wake(t.Context(), r.node.Store(), "erp", "")
 	require.NoError(t, err)
-	require.Eventually(t, r.outlet("erp").stale.Load, testkit.Limit, time.Millisecond)
+	require.Eventually(t, r.runner("erp").credentialsStale.Load, testkit.Limit, time.Millisecond)
 	require.Equal(t, []string{"Bearer 3", "Bearer 3"}, []string{next(), next()})
 }

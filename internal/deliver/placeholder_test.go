@@ -72,7 +72,7 @@ func TestPlaceholdersKeepTheirPlace(t *testing.T) {
 			require.False(t, strings.ContainsAny(topic, "+#$") || strings.ContainsFunc(topic, unicode.IsControl), topic)
 
 			e.Fields = nil
-			r := c.send(t.Context(), e)
+			r := c.sendUnlogged(t.Context(), e)
 			if value == "" || strings.ContainsAny(value[:1]+value[len(value)-1:], `/\`) {
 				require.Equal(t, dispatch.Dead, r.Verdict, "%q", value)
 				continue
@@ -108,7 +108,7 @@ func TestSlashesInAPath(t *testing.T) {
 		for id, allowed := range map[string]bool{"bob": true, "a/keys": setting != "refuse", `a\keys`: setting != "refuse", "/bob": false, "bob/": false} {
 			e := withPayload(`{}`)
 			e.AggregateID, e.Type = id, "/in/a/query/"
-			r := c.send(t.Context(), e)
+			r := c.sendUnlogged(t.Context(), e)
 			if !allowed {
 				require.Equal(t, dispatch.Dead, r.Verdict, "%q with %q", id, setting)
 				continue
@@ -140,7 +140,7 @@ func TestHiddenPartsOfAURL(t *testing.T) {
 		from := random.IntN(len(pieces))
 		hidden := strings.Join(pieces[from:from+1+random.IntN(len(pieces)-from)], "")
 		hook := &webhook.Webhook{URL: strings.Join(pieces, ""), Hidden: []string{hidden}}
-		r := open(t, Spec{To: hook, Known: hook.Hidden}).send(t.Context(), withPayload(`{}`))
+		r := open(t, Spec{To: hook, Known: hook.Hidden}).sendUnlogged(t.Context(), withPayload(`{}`))
 		require.NoError(t, r.Err())
 		shown := strings.TrimPrefix(r.Request, "POST ")
 		for _, letter := range []string{"Q", "R", "S", "T", "U"} {
@@ -157,7 +157,7 @@ func TestValuesOfPlaceholders(t *testing.T) {
 	origin, got := recording(t)
 	c := open(t, Spec{When: `.payload != {skip: true}`, To: &webhook.Webhook{URL: origin + "/{payload.v}?also={payload.list.1}"}})
 	for v, want := range map[string]string{`12345678901234567891`: "/12345678901234567891?also=", `1.50`: "/1.50?also=", `false`: "/false?also="} {
-		require.NoError(t, c.send(t.Context(), withPayload(`{"v":`+v+`,"list":[1,""]}`)).Err())
+		require.NoError(t, c.sendUnlogged(t.Context(), withPayload(`{"v":`+v+`,"list":[1,""]}`)).Err())
 		require.Equal(t, want, testkit.Receive(t, got).RequestURI)
 	}
 	for payload, want := range map[string]string{
@@ -165,11 +165,11 @@ func TestValuesOfPlaceholders(t *testing.T) {
 		`{"v":null}`: "payload.v is null", `{"v":[1]}`: "payload.v is an object or a list", `{"v":"` + strings.Repeat("x", 9000) + `"}`: "longer than 8 KiB",
 		`{"v":"","list":[1,2]}`: "payload.v is empty", `{"v":"..","list":[1,2]}`: "would change the path",
 	} {
-		r := c.send(t.Context(), withPayload(payload))
+		r := c.sendUnlogged(t.Context(), withPayload(payload))
 		require.Equal(t, dispatch.Dead, r.Verdict)
 		require.Contains(t, r.Status, want)
 	}
-	require.Equal(t, dispatch.Skipped, c.send(t.Context(), withPayload(`{"skip":true}`)).Verdict, "an event that is not sent needs no value")
+	require.Equal(t, dispatch.Skipped, c.sendUnlogged(t.Context(), withPayload(`{"skip":true}`)).Verdict, "an event that is not sent needs no value")
 	require.Empty(t, got)
 }
 
@@ -199,7 +199,7 @@ func TestMostSpecificMethodWins(t *testing.T) {
 	for eventType, want := range map[string]string{"user.deleted": "DELETE ", "user.created": "PUT null", "user.changed": "PATCH null", "userXcreated": "POST null"} {
 		e := withPayload("null")
 		e.Type = eventType
-		require.NoError(t, c.send(t.Context(), e).Err())
+		require.NoError(t, c.sendUnlogged(t.Context(), e).Err())
 		r := testkit.Receive(t, got)
 		require.Equal(t, want, r.Method+" "+r.Pattern)
 	}

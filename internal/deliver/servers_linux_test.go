@@ -127,7 +127,7 @@ func TestLikeCurl(t *testing.T) {
 			}
 			to := open(t, Spec{To: &webhook.Webhook{URL: address + "/hook", Network: n}})
 			for range 3 {
-				if r := to.send(t.Context(), event); server == late {
+				if r := to.sendUnlogged(t.Context(), event); server == late {
 					require.Contains(t, r.Status, "did not ask for the client certificate in the TLS 1.3 handshake")
 				} else {
 					require.Equal(t, curl, r.OK(), "%s, %s: %s", server, client, r.Text())

@@ -279,11 +279,11 @@ func TestRefusedReloadChangesNothing(t *testing.T) {
 func TestWorkersAcrossReloads(t *testing.T) {
 	t.Parallel()
 	r := start(t, Spec{Name: "reports", To: &pull.Pull{}})
-	q := r.client("reports").link.puller()
+	q := r.client("reports").sender.puller()
 	waiting := func() <-chan []string {
 		answered := make(chan []string, 1)
 		go func() { got, _ := r.pull(t, "?wait=5m&lease=1h"); answered <- got }()
-		require.Eventually(t, func() bool { return q.Room() == 1 }, time.Minute, time.Millisecond)
+		require.Eventually(t, func() bool { return q.Capacity() == 1 }, time.Minute, time.Millisecond)
 		return answered
 	}
 	ack := func(got []string) {
@@ -307,7 +307,7 @@ func TestWorkersAcrossReloads(t *testing.T) {
 // TestPullWithoutWaiting: wait=0s returns the events that are due, and at once if there are none.
 func TestPullWithoutWaiting(t *testing.T) {
 	t.Parallel()
-	r := start(t, Spec{Name: "reports", To: &pull.Pull{FetchTime: time.Hour}}) // longer than a busy machine needs, and than the test may take
+	r := start(t, Spec{Name: "reports", To: &pull.Pull{MinBacklogWait: time.Hour}}) // longer than a busy machine needs, and than the test may take
 	for i := range 5 {
 		r.emit(strconv.Itoa(i), i)
 	}
@@ -353,7 +353,7 @@ func TestBackoffAndRateReachTheConsumer(t *testing.T) {
 
 // TestFailuresAreGroupedByAnswer, and each has its status. The log has one line for each
 // delivery, without the answer or the payload.
-func TestFailuresAreGroupedByAnswer(t *testing.T) {
+func TestFailuresAreGroupedByResponse(t *testing.T) {
 	t.Parallel()
 	s := script()
 	r := start(t, Spec{Name: "mail", To: s, Schedule: dispatch.Schedule{MaxAttempts: 1}}, Spec{Name: "reports", To: &pull.Pull{}, Schedule: dispatch.Schedule{MaxAttempts: 1}})

@@ -44,7 +44,7 @@ func TestRateOfRequestsReachesTheDispatcher(t *testing.T) {
 	to := script()
 	r := start(t, Spec{Name: "crm", To: to, Schedule: dispatch.Schedule{Rate: dispatch.Rate{PerSecond: 2}}})
 	r.apply(Spec{Name: "crm", To: to, Schedule: dispatch.Schedule{Rate: dispatch.Rate{PerSecond: 2, CountsRequests: true, Burst: 20}}})
-	reloaded := r.outlet("crm").Settings()
+	reloaded := r.runner("crm").Settings()
 	require.True(t, reloaded.Rate.CountsRequests)
 	require.Equal(t, 20, reloaded.Rate.Burst)
 }

@@ -26,7 +26,7 @@ func open(t *testing.T, spec Spec) *client {
 	t.Helper()
 	c, err := newClient(spec, kind.Env{Name: "crm", Dir: t.TempDir()}, nil)
 	require.NoError(t, err)
-	t.Cleanup(c.link.close)
+	t.Cleanup(c.sender.close)
 	return c
 }
 
@@ -62,7 +62,7 @@ func TestDocument(t *testing.T) {
 }
 
 // TestWebhookAnswers: what an answer leads to, and what is kept of it.
-func TestWebhookAnswers(t *testing.T) {
+func TestWebhookResponses(t *testing.T) {
 	long := strings.Repeat("x", 3000)
 	for _, c := range []struct {
 		name, header, body string
@@ -79,7 +79,7 @@ func TestWebhookAnswers(t *testing.T) {
 		{name: "busy", status: 429, header: "Retry-After: 7", first: "answered 429 Too Many Requests"},
 	} {
 		t.Run(c.name, func(t *testing.T) {
-			err := serving(t, responding(c.status, c.header, c.body)).send(t.Context(), event).Err()
+			err := serving(t, responding(c.status, c.header, c.body)).sendUnlogged(t.Context(), event).Err()
 			if c.first == "" {
 				require.NoError(t, err)
 				return
@@ -89,7 +89,7 @@ func TestWebhookAnswers(t *testing.T) {
 			require.Equal(t, c.kept, kept)
 		})
 	}
-	require.Equal(t, dispatch.Gone, serving(t, responding(410, "", "bye")).send(t.Context(), event).Verdict)
+	require.Equal(t, dispatch.Gone, serving(t, responding(410, "", "bye")).sendUnlogged(t.Context(), event).Verdict)
 }
 
 // TestRedirectIsNotFollowed: it could lead anywhere, with the event.
@@ -98,7 +98,7 @@ func TestRedirectIsNotFollowed(t *testing.T) {
 	elsewhere := httptest.NewServer(http.HandlerFunc(func(http.ResponseWriter, *http.Request) { followed.Store(true) }))
 	defer elsewhere.Close()
 	for _, status := range []int{301, 302, 303, 307, 308} {
-		require.Error(t, serving(t, responding(status, "Location: "+elsewhere.URL, "")).send(t.Context(), event).Err())
+		require.Error(t, serving(t, responding(status, "Location: "+elsewhere.URL, "")).sendUnlogged(t.Context(), event).Err())
 	}
 	require.False(t, followed.Load())
 }

@@ -30,20 +30,20 @@ type Command struct {
 	Env []string
 }
 
-// exitLater is the exit status that reports an outage: EX_TEMPFAIL of sysexits.h.
-const exitLater = 75
+// exitTempFail is the exit status that reports an outage: EX_TEMPFAIL of sysexits.h.
+const exitTempFail = 75
 
 const (
-	// outputTime limits the wait for output after the program has ended, because one of its
+	// outputTimeout limits the wait for output after the program has ended, because one of its
 	// children may keep the pipe open.
-	outputTime = time.Second
-	// stopTime is how long a command has between SIGTERM and SIGKILL.
-	stopTime = 3 * time.Second
+	outputTimeout = time.Second
+	// killGracePeriod is how long a command has between SIGTERM and SIGKILL.
+	killGracePeriod = 3 * time.Second
 )
 
 // Describe implements kind.Target. It leaves out the arguments, which may hold secrets.
 func (c *Command) Describe(string) kind.Description {
-	path, err := c.program()
+	path, err := c.findProgram()
 	if err != nil && len(c.Args) > 0 {
 		path = c.Args[0]
 	}
@@ -52,24 +52,24 @@ func (c *Command) Describe(string) kind.Description {
 
 // Check implements kind.Target.
 func (c *Command) Check() error {
-	_, err := c.program()
+	_, err := c.findProgram()
 	return err
 }
 
 // Open implements kind.Target.
 func (c *Command) Open(kind.Env) (kind.Sender, error) {
-	path, err := c.program()
+	path, err := c.findProgram()
 	if err != nil {
 		return nil, err
 	}
-	return &program{path: path, args: c.Args[1:], dir: c.Dir, env: append(os.Environ(), c.Env...)}, nil
+	return &sender{path: path, args: c.Args[1:], dir: c.Dir, env: append(os.Environ(), c.Env...)}, nil
 }
 
-// program returns the absolute path of the program. A name with a slash is relative to Dir,
+// findProgram returns the absolute path of the program. A name with a slash is relative to Dir,
 // and any other name is looked up in PATH.
-func (c *Command) program() (string, error) {
+func (c *Command) findProgram() (string, error) {
 	if len(c.Args) == 0 || c.Args[0] == "" {
-		return "", kind.Wrong("command", "the program is missing")
+		return "", kind.SettingErrorf("command", "the program is missing")
 	}
 
 	name := c.Args[0]
@@ -87,7 +87,7 @@ func (c *Command) program() (string, error) {
 		return "", explainLookupError(err, name, localPath, searchesPATH)
 	}
 	if runtime.GOOS == "windows" && !isWindowsExecutable(path) {
-		return "", kind.Wrong("command",
+		return "", kind.SettingErrorf("command",
 			"Windows cannot start %s; put its interpreter first, as in [python, script.py]", path)
 	}
 	return filepath.Abs(path)
@@ -108,32 +108,32 @@ func explainLookupError(err error, name, localPath string, searchedPATH bool) er
 	existsLocally := statErr == nil
 	switch {
 	case existsLocally && searchedPATH:
-		return kind.Wrong("command", "%s is not in PATH; write ./%[1]s for the file next to the configuration", name)
+		return kind.SettingErrorf("command", "%s is not in PATH; write ./%[1]s for the file next to the configuration", name)
 	case existsLocally && !info.IsDir():
-		return kind.Wrong("command", "%s may not be executed: %s", name,
+		return kind.SettingErrorf("command", "%s may not be executed: %s", name,
 			platform.ByShell("`chmod +x` it", "put its interpreter first, as in [python, script.py]"))
 	case strings.Contains(filepath.Base(name), " "):
-		return kind.Wrong("command", "%s: %v; separate program and arguments with commas", name, err)
+		return kind.SettingErrorf("command", "%s: %v; separate program and arguments with commas", name, err)
 	}
-	return kind.Wrong("command", "%s: %v", name, err)
+	return kind.SettingErrorf("command", "%s: %v", name, err)
 }
 
 // sender runs the program of a Command.
-type program struct {
+type sender struct {
 	path, dir string
 	args, env []string
 }
 
 // Close implements kind.Sender.
-func (*program) Close() {}
+func (*sender) Close() {}
 
 // Send implements kind.Sender. When ctx ends, the program and its children are stopped, and the
 // attempt fails whatever the exit status: a script's trap may exit with 0.
-func (p *program) Send(ctx context.Context, e kind.Event) dispatch.Result {
-	var output headAndTail
-	cmd := exec.Command(p.path, p.args...)
-	cmd.Dir = p.dir
-	cmd.Env = slices.Concat(p.env, []string{"EVENT_ID=" + e.ID, "EVENT_TYPE=" + e.Type})
+func (s *sender) Send(ctx context.Context, e kind.Event) dispatch.Result {
+	var output headTailBuffer
+	cmd := exec.Command(s.path, s.args...)
+	cmd.Dir = s.dir
+	cmd.Env = slices.Concat(s.env, []string{"EVENT_ID=" + e.ID, "EVENT_TYPE=" + e.Type})
 	if parent := observe.Traceparent(ctx); parent != "" {
 		cmd.Env = append(cmd.Env, "TRACEPARENT="+parent)
 	}
@@ -144,42 +144,42 @@ func (p *program) Send(ctx context.Context, e kind.Event) dispatch.Result {
 	cmd.Stdin = bytes.NewReader(e.Body)
 	cmd.Stdout = &output
 	cmd.Stderr = &output
-	cmd.WaitDelay = outputTime
+	cmd.WaitDelay = outputTimeout
 
 	stopped, err := runProcess(ctx, cmd)
-	r := dispatch.Result{Response: output.String()}
+	result := dispatch.Result{Response: output.String()}
 	switch state := cmd.ProcessState; {
 	case state == nil:
-		r.Verdict, r.Status = dispatch.Outage, fmt.Sprint("cannot start: ", err)
+		result.Verdict, result.Status = dispatch.Outage, fmt.Sprint("cannot start: ", err)
 	case stopped:
-		r.Status = fmt.Sprint("stopped by outlog: ", context.Cause(ctx))
+		result.Status = fmt.Sprint("stopped by outlog: ", context.Cause(ctx))
 	case state.Success():
-		r.Verdict, r.Status = dispatch.Delivered, state.String()
-	case state.ExitCode() == exitLater:
-		r.Verdict = dispatch.Outage
-		r.Code = exitLater
-		r.Status = state.String() + ": try later"
+		result.Verdict, result.Status = dispatch.Delivered, state.String()
+	case state.ExitCode() == exitTempFail:
+		result.Verdict = dispatch.Outage
+		result.Code = exitTempFail
+		result.Status = state.String() + ": try later"
 	default:
-		r.Code = max(state.ExitCode(), 0) // ExitCode is -1 after a signal.
-		r.Status = state.String()
+		result.Code = max(state.ExitCode(), 0) // ExitCode is -1 after a signal.
+		result.Status = state.String()
 	}
-	return r
+	return result
 }
 
 // headTailBuffer keeps the first and the last bytes that are written to it, up to a total of
 // kind.MaxResponseBytes.
-type headAndTail struct{ first, last []byte }
+type headTailBuffer struct{ head, tail []byte }
 
-func (b *headAndTail) Write(p []byte) (int, error) {
-	const half = kind.ReadBytes / 2
-	n := min(len(p), half-len(b.first))
-	b.first = append(b.first, p[:n]...)
+func (b *headTailBuffer) Write(p []byte) (int, error) {
+	const half = kind.MaxResponseBytes / 2
+	n := min(len(p), half-len(b.head))
+	b.head = append(b.head, p[:n]...)
 
-	b.last = append(b.last, p[n:]...)
-	if extra := len(b.last) - half; extra > 0 {
-		b.last = b.last[extra:]
+	b.tail = append(b.tail, p[n:]...)
+	if extra := len(b.tail) - half; extra > 0 {
+		b.tail = b.tail[extra:]
 	}
 	return len(p), nil
 }
 
-func (b *headAndTail) String() string { return string(b.first) + string(b.last) }
+func (b *headTailBuffer) String() string { return string(b.head) + string(b.tail) }

@@ -29,7 +29,7 @@ func shell(t *testing.T, script string, args ...string) kind.Sender {
 }
 
 func TestMissingProgramIsAnOutage(t *testing.T) {
-	r := (&program{path: "/no/such/program"}).Send(t.Context(), event)
+	r := (&sender{path: "/no/such/program"}).Send(t.Context(), event)
 	require.Equal(t, dispatch.Outage, r.Verdict)
 	require.Contains(t, r.Status, "cannot start: ")
 }
@@ -46,7 +46,7 @@ func TestCommandGetsTheEvent(t *testing.T) {
 
 // TestCommandEndsWithItsTime: a time-out kills the command and the processes that
 // it has started, even those that ignore SIGTERM.
-func TestCommandEndsWithItsTime(t *testing.T) {
+func TestCommandIsStoppedAtItsTimeout(t *testing.T) {
 	t.Parallel()
 	fifo := filepath.Join(t.TempDir(), "alive")
 	require.NoError(t, syscall.Mkfifo(fifo, 0o600))
@@ -80,7 +80,7 @@ func requireEnds(t *testing.T, alive *os.File) {
 // TestCommandDiesWithThisProcess, also when that is killed.
 func TestCommandDiesWithThisProcess(t *testing.T) {
 	if os.Getenv("OUTLOG_TEST_SLEEPS") != "" {
-		_ = (&program{path: "/bin/sleep", args: []string{"60"}}).Send(t.Context(), event)
+		_ = (&sender{path: "/bin/sleep", args: []string{"60"}}).Send(t.Context(), event)
 		return
 	}
 	cmd := exec.CommandContext(t.Context(), os.Args[0], "-test.run", "^TestCommandDiesWithThisProcess$")

@@ -25,13 +25,13 @@ func ReapOrphans(ctx context.Context) {
 		return
 	}
 
-	ended := make(chan os.Signal, 1)
-	signal.Notify(ended, syscall.SIGCHLD)
-	defer signal.Stop(ended)
+	childExited := make(chan os.Signal, 1)
+	signal.Notify(childExited, syscall.SIGCHLD)
+	defer signal.Stop(childExited)
 
 	for retry.Sleep(ctx, 100*time.Millisecond) {
 		select {
-		case <-ended:
+		case <-childExited:
 			reap()
 		case <-ctx.Done():
 		}
@@ -42,15 +42,15 @@ func ReapOrphans(ctx context.Context) {
 // group were not started by a command, so they are left to the code that started them.
 func reap() {
 	entries, _ := os.ReadDir("/proc") // without /proc there is nothing to find
-	starting.Lock()
-	defer starting.Unlock()
+	startMu.Lock()
+	defer startMu.Unlock()
 
 	for _, entry := range entries {
 		pid, err := strconv.Atoi(entry.Name())
 		if err != nil {
 			continue // The entry is not a process.
 		}
-		if _, isAwaited := awaited.Load(pid); isAwaited {
+		if _, isAwaited := awaitedPIDs.Load(pid); isAwaited {
 			continue
 		}
 

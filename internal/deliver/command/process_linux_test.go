@@ -30,8 +30,8 @@ func TestOrphansAreReaped(t *testing.T) {
 	command.SysProcAttr = processAttributes()
 	require.NoError(t, command.Start())
 	require.NoError(t, other.Start())
-	awaited.Store(command.Process.Pid, command)
-	defer awaited.Delete(command.Process.Pid)
+	awaitedPIDs.Store(command.Process.Pid, command)
+	defer awaitedPIDs.Delete(command.Process.Pid)
 	for _, pid := range []string{orphan, strconv.Itoa(command.Process.Pid), strconv.Itoa(other.Process.Pid)} {
 		require.Eventually(t, zombie(pid), time.Minute, time.Millisecond)
 	}

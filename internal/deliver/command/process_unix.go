@@ -13,8 +13,8 @@ import (
 
 // These variables keep ReapOrphans from reaping a process that runProcess waits for.
 var (
-	starting sync.RWMutex // It is read-locked from a process's start until it is in awaitedPIDs.
-	awaited  sync.Map
+	startMu     sync.RWMutex // It is read-locked from a process's start until it is in awaitedPIDs.
+	awaitedPIDs sync.Map
 )
 
 // runProcess runs a program in a process group of its own, and reports whether it had to stop
@@ -25,37 +25,37 @@ func runProcess(ctx context.Context, cmd *exec.Cmd) (stopped bool, err error) {
 	defer runtime.UnlockOSThread()
 
 	cmd.SysProcAttr = processAttributes()
-	starting.RLock()
+	startMu.RLock()
 	if err := cmd.Start(); err != nil {
-		starting.RUnlock()
+		startMu.RUnlock()
 		return false, err
 	}
-	awaited.Store(cmd.Process.Pid, cmd)
-	defer awaited.CompareAndDelete(cmd.Process.Pid, cmd)
-	starting.RUnlock()
+	awaitedPIDs.Store(cmd.Process.Pid, cmd)
+	defer awaitedPIDs.CompareAndDelete(cmd.Process.Pid, cmd)
+	startMu.RUnlock()
 
-	gone := make(chan struct{})
-	keep := context.AfterFunc(ctx, func() {
-		defer close(gone)
+	groupStopped := make(chan struct{})
+	cancelStop := context.AfterFunc(ctx, func() {
+		defer close(groupStopped)
 		stopGroup(cmd.Process.Pid)
 	})
 	err = cmd.Wait()
-	if exitedByItself := keep(); exitedByItself {
+	if exitedByItself := cancelStop(); exitedByItself {
 		return false, err
 	}
-	<-gone
+	<-groupStopped
 	return true, err
 }
 
 // stopGroup sends SIGTERM to a process group, and SIGKILL if any of its processes is still
 // running after killGracePeriod.
-func stopGroup(id int) {
-	_ = syscall.Kill(-id, syscall.SIGTERM) // it fails only if the group is gone
+func stopGroup(groupID int) {
+	_ = syscall.Kill(-groupID, syscall.SIGTERM) // it fails only if the group is gone
 
-	deadline := time.Now().Add(stopTime)
-	for syscall.Kill(-id, 0) == nil { // Signal 0 only tests whether the group exists.
+	deadline := time.Now().Add(killGracePeriod)
+	for syscall.Kill(-groupID, 0) == nil { // Signal 0 only tests whether the group exists.
 		if time.Now().After(deadline) {
-			_ = syscall.Kill(-id, syscall.SIGKILL)
+			_ = syscall.Kill(-groupID, syscall.SIGKILL)
 			return
 		}
 		time.Sleep(10 * time.Millisecond)

@@ -28,7 +28,7 @@ func TestCmdGetsItsQuotes(t *testing.T) {
 func TestProgramWithoutItsDrive(t *testing.T) {
 	want := filepath.Join(t.TempDir(), "tool.cmd")
 	require.NoError(t, os.WriteFile(want, nil, 0o600))
-	got, err := (&Command{Args: []string{want[len(filepath.VolumeName(want)):]}, Dir: t.TempDir()}).program()
+	got, err := (&Command{Args: []string{want[len(filepath.VolumeName(want)):]}, Dir: t.TempDir()}).findProgram()
 	require.NoError(t, err)
 	require.Equal(t, want, got)
 }

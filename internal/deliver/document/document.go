@@ -43,7 +43,7 @@ func NewBody(payload []byte) Body {
 }
 
 // NewEvent returns the document of a record.
-func NewEvent(r *outbox.Record, payload bool) Event {
+func NewEvent(r *outbox.Record, includePayload bool) Event {
 	e := Event{
 		Position:         r.Position,
 		EventID:          r.EventID,
@@ -57,7 +57,7 @@ func NewEvent(r *outbox.Record, payload bool) Event {
 	}
 	e.Headers, _ = r.Headers() // damaged headers must not hide the event
 
-	if payload {
+	if includePayload {
 		e.Body = NewBody(r.Payload)
 		if r.ContentType != "" && !mediatype.IsJSON(r.ContentType) {
 			e.PayloadBase64 = r.Payload

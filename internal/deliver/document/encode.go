@@ -14,7 +14,7 @@ import (
 // Encode returns a record's document, including its payload, as JSON. Most events take a fast
 // path without reflection or decoding of headers, which saves about 5 % of a delivery's work.
 func Encode(r *outbox.Record) ([]byte, error) {
-	if b := encodeOrdinary(r); b != nil {
+	if b := encodeFast(r); b != nil {
 		return b, nil
 	}
 
@@ -26,7 +26,7 @@ func Encode(r *outbox.Record) ([]byte, error) {
 
 // encodeFast builds the document by concatenation. It returns nil if the result might differ
 // from that of json.Marshal, which escapes characters, sorts keys and omits empty fields.
-func encodeOrdinary(r *outbox.Record) []byte {
+func encodeFast(r *outbox.Record) []byte {
 	const lineSeparatorPrefix = "\xe2\x80" // U+2028 and U+2029 start with these bytes.
 	plainNames := isPlain(r.EventID) && isPlain(r.AggregateType) && isPlain(r.AggregateID) && isPlain(r.Type)
 	plainPayload := utf8.Valid(r.Payload) &&
@@ -65,16 +65,16 @@ func isPlain(text string) bool {
 // arePlainHeaders reports whether text is a compact JSON object with sorted keys, whose keys
 // and values are strings that need no escaping.
 func arePlainHeaders(text string) bool {
-	text, opens := strings.CutPrefix(text, `{"`)
-	text, closes := strings.CutSuffix(text, `"}`)
+	text, hasOpeningBrace := strings.CutPrefix(text, `{"`)
+	text, hasClosingBrace := strings.CutSuffix(text, `"}`)
 
-	before := ""
+	previousKey := ""
 	for pair := range strings.SplitSeq(text, `","`) {
 		key, value, isPair := strings.Cut(pair, `":"`)
-		if !isPair || key <= before || !isPlain(key) || !isPlain(value) {
+		if !isPair || key <= previousKey || !isPlain(key) || !isPlain(value) {
 			return false
 		}
-		before = key
+		previousKey = key
 	}
-	return opens && closes
+	return hasOpeningBrace && hasClosingBrace
 }

@@ -36,7 +36,7 @@ func TestRandomEventsEncodeAsTheirStruct(t *testing.T) {
 		}
 		want, _ := json.Marshal(NewEvent(r, true))
 		require.Equal(t, string(want), string(got))
-		if encodeOrdinary(r) != nil {
+		if encodeFast(r) != nil {
 			short++
 		}
 	}

@@ -30,8 +30,8 @@ const (
 )
 
 var (
-	errSteps    = errors.New("the expression needs more than 10 million steps")
-	errTooLarge = errors.New("the result is larger than 8 MiB")
+	errTooManySteps = errors.New("the expression needs more than 10 million steps")
+	errTooLarge     = errors.New("the result is larger than 8 MiB")
 )
 
 // Compile compiles a jq expression. It returns nil if text is empty.
@@ -41,14 +41,14 @@ func Compile(text string) (*Expression, error) {
 	}
 
 	query, err := parse(text)
-	if syntax, ok := errors.AsType[*gojq.ParseError](err); ok {
-		err = fmt.Errorf("%w at byte %d", err, max(syntax.Offset-len(syntax.Token), 0)+1)
+	if syntaxErr, ok := errors.AsType[*gojq.ParseError](err); ok {
+		err = fmt.Errorf("%w at byte %d", err, max(syntaxErr.Offset-len(syntaxErr.Token), 0)+1)
 	}
 	if err != nil {
 		return nil, fmt.Errorf("invalid jq expression: %w", err)
 	}
 
-	code, err := gojq.Compile(withDates(guarded(query)), guardFunctions...)
+	code, err := gojq.Compile(withLenientDates(withMemoryGuards(query)), guardFunctions...)
 	if err != nil {
 		return nil, fmt.Errorf("invalid jq expression: %w", err)
 	}
@@ -56,26 +56,26 @@ func Compile(text string) (*Expression, error) {
 }
 
 // limitContext is a context that ends after maxSteps, or when an evaluation uses too much memory.
-type budget struct {
+type limitContext struct {
 	context.Context
 	cancel context.CancelCauseFunc
 	steps  int
-	heap   heapWatch
+	heap   heapMonitor
 }
 
 // Done counts a step and enforces the limits. gojq calls it once before each step.
-func (b *budget) Done() <-chan struct{} {
-	b.steps++
-	if b.steps == maxSteps {
-		b.cancel(errSteps)
-	} else if b.steps%heapEvery == 0 && b.heap.exceeded() {
-		b.cancel(errMemory)
+func (c *limitContext) Done() <-chan struct{} {
+	c.steps++
+	if c.steps == maxSteps {
+		c.cancel(errTooManySteps)
+	} else if c.steps%heapCheckSteps == 0 && c.heap.isOverLimit() {
+		c.cancel(errTooMuchMemory)
 	}
-	return b.Context.Done()
+	return c.Context.Done()
 }
 
 // run evaluates the expression, and calls yield with each result until yield returns false.
-func (x *Expression) each(input any, more func(any) bool) error {
+func (x *Expression) run(input any, yield func(any) bool) error {
 	ctx, cancel := context.WithCancelCause(context.Background())
 	defer cancel(nil)
 	timeout := time.AfterFunc(x.timeLimit, func() {
@@ -83,7 +83,7 @@ func (x *Expression) each(input any, more func(any) bool) error {
 	})
 	defer timeout.Stop()
 
-	results := x.code.RunWithContext(&budget{Context: ctx, cancel: cancel}, input)
+	results := x.code.RunWithContext(&limitContext{Context: ctx, cancel: cancel}, input)
 	for {
 		v, ok := results.Next()
 		if err, failed := v.(error); failed {
@@ -92,7 +92,7 @@ func (x *Expression) each(input any, more func(any) bool) error {
 			}
 			return err
 		}
-		if !ok || !more(v) {
+		if !ok || !yield(v) {
 			return nil
 		}
 	}
@@ -100,7 +100,7 @@ func (x *Expression) each(input any, more func(any) bool) error {
 
 // Accepts reports whether any result is neither false nor null.
 func (x *Expression) Accepts(input any) (accepted bool, err error) {
-	err = x.each(input, func(v any) bool {
+	err = x.run(input, func(v any) bool {
 		accepted = v != nil && v != false
 		return !accepted
 	})
@@ -109,40 +109,40 @@ func (x *Expression) Accepts(input any) (accepted bool, err error) {
 
 // NotBooleanError is returned by AllTrue for a result that is not a boolean. Its value names
 // the result's type, such as "an array".
-type NotBoolean string
+type NotBooleanError string
 
-func (t NotBoolean) Error() string {
+func (e NotBooleanError) Error() string {
 	advice := "write a comparison"
-	if t == "an array" {
+	if e == "an array" {
 		advice = "end it with `| all`"
 	}
-	return "yields " + string(t) + " instead of true or false; " + advice
+	return "yields " + string(e) + " instead of true or false; " + advice
 }
 
 // AllTrue reports whether the expression has at least one result, and all results are true.
 // null counts as false. Any other type is a NotBooleanError, because values that are truthy in
 // jq can mean no, such as [false], "false" and 0.
-func (x *Expression) Confirms(input any) (confirmed bool, err error) {
-	var wrong error
-	err = x.each(input, func(v any) bool {
+func (x *Expression) AllTrue(input any) (allTrue bool, err error) {
+	var typeErr error
+	err = x.run(input, func(v any) bool {
 		switch name := gojq.TypeOf(v); name {
 		case "array", "object":
-			wrong = NotBoolean("an " + name)
+			typeErr = NotBooleanError("an " + name)
 		case "number", "string":
-			wrong = NotBoolean("a " + name)
+			typeErr = NotBooleanError("a " + name)
 		}
-		confirmed = v == true
-		return confirmed
+		allTrue = v == true
+		return allTrue
 	})
-	if err := errors.Join(err, wrong); err != nil {
+	if err := errors.Join(err, typeErr); err != nil {
 		return false, err
 	}
-	return confirmed, nil
+	return allTrue, nil
 }
 
 // First returns up to n results of the expression.
 func (x *Expression) First(n int, input any) (results []any, err error) {
-	err = x.each(input, func(v any) bool {
+	err = x.run(input, func(v any) bool {
 		results = append(results, v)
 		return len(results) < n
 	})
@@ -160,7 +160,7 @@ func (x *Expression) Body(input any) (body []byte, isText bool, err error) {
 		return nil, false, errors.New("it must yield one value, but yields none; use when to skip events")
 	case len(results) > 1:
 		return nil, false, errors.New("it must yield one value, but yields several; put [ ] around it to send a list")
-	case remaining(results[0], maxBodyBytes) < 0:
+	case bytesLeftAfter(results[0], maxBodyBytes) < 0:
 		return nil, false, errTooLarge
 	}
 
@@ -177,20 +177,20 @@ func (x *Expression) Body(input any) (body []byte, isText bool, err error) {
 // bytesLeftAfter subtracts a lower bound of v's size as JSON from limit. It returns early once
 // the result is negative. A value whose parts are shared is small in memory, but may be too
 // large to encode.
-func remaining(v any, limit int) int {
+func bytesLeftAfter(v any, limit int) int {
 	switch v := v.(type) {
 	case string:
 		return limit - len(v)
 	case []any:
 		for i := 0; i < len(v) && limit >= 0; i++ {
-			limit = remaining(v[i], limit-1)
+			limit = bytesLeftAfter(v[i], limit-1)
 		}
 	case map[string]any:
 		for key, member := range v {
 			if limit < 0 {
 				break
 			}
-			limit = remaining(member, limit-len(key)-1)
+			limit = bytesLeftAfter(member, limit-len(key)-1)
 		}
 	}
 	return limit
@@ -207,17 +207,17 @@ func decode(text []byte) (input any, err error) {
 // maxDecodingBytes limits the total size of the JSON documents that are being evaluated at
 // once, because a decoded document needs up to 50 times its size in memory. A larger document
 // is evaluated alone.
-const decodedBytes = 1 << 20
+const maxDecodingBytes = 1 << 20
 
-var decoding = semaphore.NewWeighted(decodedBytes)
+var decodingSemaphore = semaphore.NewWeighted(maxDecodingBytes)
 
 // WithDecoded decodes JSON text and calls use with the value, waiting first if too many bytes
 // are already being evaluated. It returns an error if the JSON is invalid. use must not keep
 // the value, and must not call WithDecoded.
-func Decoded(text []byte, use func(input any)) error {
-	weight := min(int64(len(text)), decodedBytes)
-	_ = decoding.Acquire(context.Background(), weight) // it fails only when its context ends
-	defer decoding.Release(weight)
+func WithDecoded(text []byte, use func(input any)) error {
+	weight := min(int64(len(text)), maxDecodingBytes)
+	_ = decodingSemaphore.Acquire(context.Background(), weight) // it fails only when its context ends
+	defer decodingSemaphore.Release(weight)
 
 	input, err := decode(text)
 	if err != nil {

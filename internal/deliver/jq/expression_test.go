@@ -16,7 +16,7 @@ func evaluate(t *testing.T, text string, document []byte) (result string, err er
 	x, err := Compile(text)
 	require.NoError(t, err)
 	x.timeLimit = time.Hour // on a busy machine too, the steps end a loop
-	require.NoError(t, Decoded(document, func(input any) {
+	require.NoError(t, WithDecoded(document, func(input any) {
 		var body []byte
 		body, _, err = x.Body(input)
 		result = string(body)
@@ -27,7 +27,7 @@ func evaluate(t *testing.T, text string, document []byte) (result string, err er
 func TestLoopsEnd(t *testing.T) {
 	testkit.OnlyWhole(t)
 	_, err := evaluate(t, `until(false; .)`, order)
-	require.ErrorIs(t, err, errSteps)
+	require.ErrorIs(t, err, errTooManySteps)
 	x, err := Compile(`until(false; "x" * 1000000 | length)`)
 	require.NoError(t, err)
 	x.timeLimit = time.Millisecond

@@ -17,47 +17,47 @@ const (
 	maxExpressionBytes = 48 << 20
 	// heapCheckSteps is the number of steps between two checks of the heap. A value cannot double
 	// in size in fewer steps.
-	heapEvery = 4
+	heapCheckSteps = 4
 	// maxIndex is the highest position in an array that an expression may assign to.
 	maxIndex = 1_000_000
 )
 
-var errMemory = errors.New("the expression needs more than 48 MiB of memory")
+var errTooMuchMemory = errors.New("the expression needs more than 48 MiB of memory")
 
 // heapMonitor detects that the heap has grown by maxExpressionBytes during an evaluation.
-type heapWatch struct {
-	sample [1]metrics.Sample
-	began  uint64 // It is the size of the heap at the first check.
-	lookAt uint64 // A larger heap triggers a garbage collection.
+type heapMonitor struct {
+	sample      [1]metrics.Sample
+	baseline    uint64 // It is the size of the heap at the first check.
+	gcThreshold uint64 // A larger heap triggers a garbage collection.
 }
 
-func (h *heapWatch) used() uint64 {
+func (h *heapMonitor) heapBytes() uint64 {
 	h.sample[0].Name = "/memory/classes/heap/objects:bytes"
 	metrics.Read(h.sample[:])
 	return h.sample[0].Value.Uint64()
 }
 
 // isOverLimit reports whether the heap has grown too much since the first call.
-func (h *heapWatch) exceeded() bool {
-	used := h.used()
-	if h.began == 0 {
-		h.began, h.lookAt = used, used+maxExpressionBytes
+func (h *heapMonitor) isOverLimit() bool {
+	size := h.heapBytes()
+	if h.baseline == 0 {
+		h.baseline, h.gcThreshold = size, size+maxExpressionBytes
 	}
-	if used <= h.lookAt {
+	if size <= h.gcThreshold {
 		return false
 	}
 
 	// The growth may be garbage, so collect it and measure again. Raising the threshold avoids a
 	// collection at every check while the heap is near the limit.
 	runtime.GC()
-	used = h.used()
-	h.lookAt = max(h.lookAt, used+maxExpressionBytes/4)
-	return used > h.began+maxExpressionBytes
+	size = h.heapBytes()
+	h.gcThreshold = max(h.gcThreshold, size+maxExpressionBytes/4)
+	return size > h.baseline+maxExpressionBytes
 }
 
 // guardsSource redefines the built-in functions that can turn a small value into a huge one, so
 // that they check their input first.
-const guards = `
+const guardsSource = `
 def _sum: add; def add: _fits | _sum; def add(f): [f] | add;
 def _flatten: flatten; def flatten: _fits | _flatten;
 def _flatten($depth): flatten($depth); def flatten($depth): _fits | _flatten($depth);
@@ -75,26 +75,26 @@ def _times(l; r): r as $r | l as $l | _repeats($l; $r) | _repeats($r; $l) | $l *
 def _scale(path; r): r as $r | path |= _times(.; $r);
 .`
 
-var guardDefs = definitions(guards)
+var guardDefs = lazyDefinitions(guardsSource)
 
 // guardFunctions are the checks that guardsSource calls. Each returns its input or errTooLarge.
 var guardFunctions = []gojq.CompilerOption{
 	// _fits checks the size that its input would have as JSON.
 	gojq.WithFunction("_fits", 0, 0, func(v any, _ []any) any {
-		return unless(remaining(v, maxBodyBytes) < 0, v)
+		return failIf(bytesLeftAfter(v, maxBodyBytes) < 0, v)
 	}),
 
 	// _repeats(text; count) checks the size of text repeated count times.
 	gojq.WithFunction("_repeats", 2, 2, func(v any, args []any) any {
 		text, _ := args[0].(string)
-		return unless(text != "" && isAbove(args[1], maxBodyBytes/len(text)), v)
+		return failIf(text != "" && isNumberAbove(args[1], maxBodyBytes/len(text)), v)
 	}),
 
 	// _indexes checks an array index, or all indexes in a path.
 	gojq.WithFunction("_indexes", 0, 0, func(v any, _ []any) any {
 		path, _ := v.([]any)
 		for _, index := range append(slices.Clip(path), v) {
-			if isAbove(index, maxIndex) {
+			if isNumberAbove(index, maxIndex) {
 				return errTooLarge
 			}
 		}
@@ -102,7 +102,7 @@ var guardFunctions = []gojq.CompilerOption{
 	}),
 }
 
-func unless(tooLarge bool, v any) any {
+func failIf(tooLarge bool, v any) any {
 	if tooLarge {
 		return errTooLarge
 	}
@@ -111,11 +111,13 @@ func unless(tooLarge bool, v any) any {
 
 // isNumberAbove reports whether v is a number greater than limit. jq sorts strings directly
 // after numbers, so comparing with "" excludes all other types.
-func isAbove(v any, limit int) bool { return gojq.Compare(v, limit) > 0 && gojq.Compare(v, "") < 0 }
+func isNumberAbove(v any, limit int) bool {
+	return gojq.Compare(v, limit) > 0 && gojq.Compare(v, "") < 0
+}
 
 // withMemoryGuards rewrites query so that it fails instead of allocating too much memory in one
 // step. Its results are otherwise the same.
-func guarded(query *gojq.Query) *gojq.Query {
+func withMemoryGuards(query *gojq.Query) *gojq.Query {
 	guardOperators(query, false)
 	query.FuncDefs = slices.Concat(guardDefs(), query.FuncDefs)
 	return query
@@ -134,16 +136,16 @@ func guardOperators(node any, inAssignmentTarget bool) {
 	index, isIndex := node.(*gojq.Index)
 	selectsElement := isIndex && index.Start != nil && !index.IsSlice
 	if selectsElement && inAssignmentTarget {
-		index.Start = &gojq.Query{Left: index.Start, Op: gojq.OpPipe, Right: &gojq.Query{Term: call("_indexes")}}
+		index.Start = &gojq.Query{Left: index.Start, Op: gojq.OpPipe, Right: &gojq.Query{Term: callTerm("_indexes")}}
 	}
 
 	// Multiplying a string repeats it.
 	if isQuery {
 		switch query.Op {
 		case gojq.OpMul:
-			*query = gojq.Query{FuncDefs: query.FuncDefs, Term: call("_times", query.Left, query.Right)}
+			*query = gojq.Query{FuncDefs: query.FuncDefs, Term: callTerm("_times", query.Left, query.Right)}
 		case gojq.OpUpdateMul:
-			*query = gojq.Query{FuncDefs: query.FuncDefs, Term: call("_scale", query.Left, query.Right)}
+			*query = gojq.Query{FuncDefs: query.FuncDefs, Term: callTerm("_scale", query.Left, query.Right)}
 		}
 	}
 }

@@ -38,7 +38,7 @@ func TestGuardsChangeNoResult(t *testing.T) {
 		for i, code := range []*gojq.Code{plain, x.code} {
 			input, err := decode(order)
 			require.NoError(t, err)
-			err = (&Expression{code, maxExpressionTime}).each(input, func(v any) bool { results[i] = append(results[i], v); return true })
+			err = (&Expression{code, maxExpressionTime}).run(input, func(v any) bool { results[i] = append(results[i], v); return true })
 			results[i] = append(results[i], err)
 		}
 		require.Equal(t, results[0], results[1], text)

@@ -115,23 +115,23 @@ func splitTerm(t *gojq.Term) (head *gojq.Term, steps []*gojq.Suffix) {
 
 // constantKey returns the key of a step such as .a, ."a" or ["a"]. ok is false for other steps,
 // such as a slice or a computed key.
-func keyOf(step *gojq.Suffix) (key string, ok bool) {
+func constantKey(step *gojq.Suffix) (key string, ok bool) {
 	index := step.Index
 	if index == nil || index.IsSlice {
 		return "", false
 	}
 
-	text := index.Str
+	literal := index.Str
 	if index.Start != nil {
 		term := index.Start.Term
 		isStringInBrackets := term != nil && term.Type == gojq.TermTypeString && len(term.SuffixList) == 0
 		if isStringInBrackets {
-			text = term.Str
+			literal = term.Str
 		}
 	}
-	if text != nil {
-		isInterpolated := len(text.Queries) > 0
-		return text.Str, !isInterpolated
+	if literal != nil {
+		isInterpolated := len(literal.Queries) > 0
+		return literal.Str, !isInterpolated
 	}
 	return index.Name, index.Name != ""
 }
@@ -140,9 +140,9 @@ var plainKey = regexp.MustCompile(`^[A-Za-z_]\w*$`)
 
 // formatPath formats steps for a warning, such as .payload.items[].sku. It includes only their
 // keys, because any other constant in an expression may be a secret.
-func pathText(steps []*gojq.Suffix) (text string) {
+func formatPath(steps []*gojq.Suffix) (text string) {
 	for _, step := range steps {
-		switch key, ok := keyOf(step); {
+		switch key, ok := constantKey(step); {
 		case ok && plainKey.MatchString(key):
 			text += "." + key
 		case ok:
@@ -155,26 +155,26 @@ func pathText(steps []*gojq.Suffix) (text string) {
 }
 
 // firstPath returns the first path in node or below it, formatted for a warning, or "".
-func pathIn(node any) (text string) {
+func firstPath(node any) (text string) {
 	if t, ok := node.(*gojq.Term); ok {
 		_, steps := splitTerm(t)
-		text = pathText(steps)
+		text = formatPath(steps)
 	}
 	eachChild(node, func(child any) {
 		if text == "" {
-			text = pathIn(child)
+			text = firstPath(child)
 		}
 	})
 	return text
 }
 
-// call returns the term that calls a function.
-func call(name string, args ...*gojq.Query) *gojq.Term {
+// callTerm returns the term that calls a function.
+func callTerm(name string, args ...*gojq.Query) *gojq.Term {
 	return &gojq.Term{Type: gojq.TermTypeFunc, Func: &gojq.Func{Name: name, Args: args}}
 }
 
-// piped returns the term (from | to).
-func piped(from, to *gojq.Term) *gojq.Term {
+// pipeTerm returns the term (from | to).
+func pipeTerm(from, to *gojq.Term) *gojq.Term {
 	return &gojq.Term{
 		Type:  gojq.TermTypeQuery,
 		Query: &gojq.Query{Left: &gojq.Query{Term: from}, Op: gojq.OpPipe, Right: &gojq.Query{Term: to}},

@@ -18,7 +18,7 @@ type Event struct {
 	// Attempts is how many attempts of the event have failed so far.
 	Attempts int
 	// IsTest marks a test event, which must leave no state at a broker.
-	Test bool
+	IsTest bool
 	// BypassWhen sends the event without evaluating the target's `when` expression.
 	Unconditional bool
 }

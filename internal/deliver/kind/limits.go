@@ -7,14 +7,14 @@ import (
 
 // Limits that hold for every kind.
 const (
-	MaxConcurrency = 1024
-	DefaultTimeout = 30 * time.Second // It applies to each attempt.
-	LongestAttempt = 24 * time.Hour   // It limits both timeouts and leases.
-	MinRetryAfter  = time.Second      // A receiver cannot ask for a shorter delay.
+	MaxConcurrency     = 1024
+	DefaultTimeout     = 30 * time.Second // It applies to each attempt.
+	MaxAttemptDuration = 24 * time.Hour   // It limits both timeouts and leases.
+	MinRetryAfter      = time.Second      // A receiver cannot ask for a shorter delay.
 )
 
 // MaxResponseBytes limits how much of a response a sender holds in memory.
-const ReadBytes = 64 << 10
+const MaxResponseBytes = 64 << 10
 
 // ErrTimeout is the cause of a context that ended with the target's timeout.
 var ErrTimeout = errors.New("timed out")

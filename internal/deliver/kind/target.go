@@ -42,9 +42,9 @@ type Env struct {
 	Name string
 	// Dir is the data directory, which holds the target's secret and lease files.
 	Dir string
-	// Backlog reports whether an event is due for the target, apart from those that are
+	// HasBacklog reports whether an event is due for the target, apart from those that are
 	// leased to workers. It may be nil.
-	Backlog func(ctx context.Context, leased int) bool
+	HasBacklog func(ctx context.Context, leased int) bool
 	// EndedLeases returns when an operator last asked to end a worker's lease, by event id. It
 	// may be nil.
 	EndedLeases func() map[string]time.Time
@@ -67,9 +67,9 @@ type Puller interface {
 	// ServeHTTP handles the requests below /pull/NAME; see pull.Routes.
 	http.Handler
 	// Capacity returns how many events the workers are waiting for.
-	Room() int
+	Capacity() int
 	// CapacityFreed signals that Capacity has grown.
-	RoomMade() <-chan struct{}
+	CapacityFreed() <-chan struct{}
 	// Leased returns the ids of the events that workers leased from an earlier process. For these
 	// events, Send only waits for the worker's ack or nack.
 	Leased() []string
@@ -79,7 +79,7 @@ type Puller interface {
 
 // SecretHolder is a Sender with secrets that Spec.KnownSecrets may not list, such as a
 // generated signing secret. They are masked too.
-type Confidential interface {
+type SecretHolder interface {
 	Secrets() []string
 }
 
@@ -88,23 +88,23 @@ type Templated interface {
 	// Placeholders returns the names of the target's placeholders, by event type pattern. If
 	// placeholders prevent batching, batchConflict describes them for an error message. Otherwise
 	// it is "".
-	Placeholders() (byType map[string][]string, varying string)
+	Placeholders() (byType map[string][]string, batchConflict string)
 }
 
 // Router is a Sender whose URL or method depends on the event's type. All events of a batch
 // have the same route, and the batch gets the type of its first event.
-type Routed interface {
+type Router interface {
 	// RouteOf returns a key that is equal for all event types that may share a request.
 	RouteOf(eventType string) string
 }
 
-// Unfilled returns the result for an event that lacks a usable value for a placeholder.
-func Unfilled(err error) dispatch.Result {
+// PlaceholderFailure returns the result for an event that lacks a usable value for a placeholder.
+func PlaceholderFailure(err error) dispatch.Result {
 	return dispatch.Result{Verdict: dispatch.Dead, Status: "a placeholder cannot be filled in: " + err.Error()}
 }
 
-// Caching is a Sender that keeps credentials between attempts, such as tokens or connections.
-type Caching interface {
+// CredentialCache is a Sender that keeps credentials between attempts, such as tokens or connections.
+type CredentialCache interface {
 	// DropCredentials makes later attempts obtain new credentials. It does not block, and running
 	// attempts continue.
 	DropCredentials()
@@ -112,7 +112,7 @@ type Caching interface {
 
 // MaxAuthFailures is how often in a row the receiver may reject a sender's cached credentials
 // before the sender drops them.
-const RefusalsInRow = 3
+const MaxAuthFailures = 3
 
 // SettingError reports an invalid setting of a target. Its text contains no secret.
 type SettingError struct {
@@ -123,8 +123,8 @@ type SettingError struct {
 
 func (e *SettingError) Error() string { return e.Key + ": " + e.Text }
 
-// Wrong returns a *SettingError for a key.
-func Wrong(key, format string, args ...any) error {
+// SettingErrorf returns a *SettingError for a key.
+func SettingErrorf(key, format string, args ...any) error {
 	return &SettingError{key, fmt.Sprintf(format, args...)}
 }
 

@@ -23,11 +23,11 @@ const Masked = "[secret]"
 // Shorter texts are not masked, because they would match ordinary words and numbers.
 const (
 	// minSecretLength applies to a whole secret value.
-	shortestSecret = 6
+	minSecretLength = 6
 	// minPartLength applies to a word, path segment or query value inside a secret.
-	shortestPart = 8
+	minPartLength = 8
 	// MinTokenLength applies to a path segment or query value of a URL that is not declared secret.
-	ShortestToken = 16
+	MinTokenLength = 16
 )
 
 // Mask has one pattern for each known secret, and for each sensitive part of a secret.
@@ -38,12 +38,12 @@ type Mask []*regexp.Regexp
 func New(secrets []string) (m Mask) {
 	var parts []string
 	for _, secret := range secrets {
-		parts = append(parts, partsOf(secret)...)
+		parts = append(parts, sensitiveParts(secret)...)
 	}
 
 	slices.Sort(parts)
 	for _, part := range slices.Compact(parts) {
-		m = append(m, spellings(part))
+		m = append(m, escapeTolerantPattern(part))
 	}
 	return m
 }
@@ -51,7 +51,7 @@ func New(secrets []string) (m Mask) {
 // escapeTolerantPattern returns a pattern that matches text even if its characters are escaped
 // for HTML, a URL or JSON. Encoders differ in what they escape, so the pattern allows every
 // form for each character other than an ASCII letter or digit.
-func spellings(text string) *regexp.Regexp {
+func escapeTolerantPattern(text string) *regexp.Regexp {
 	var pattern strings.Builder
 	for _, r := range text {
 		if r < utf8.RuneSelf && (unicode.IsLetter(r) || unicode.IsDigit(r)) {
@@ -59,61 +59,61 @@ func spellings(text string) *regexp.Regexp {
 			continue
 		}
 
-		var percent, inJSON string
+		var urlEscape, jsonEscape string
 		for _, b := range []byte(string(r)) {
-			percent += fmt.Sprintf("%%%02x", b)
+			urlEscape += fmt.Sprintf("%%%02x", b)
 		}
 		for _, unit := range utf16.AppendRune(nil, r) {
-			inJSON += fmt.Sprintf(`\\u%04x`, unit)
+			jsonEscape += fmt.Sprintf(`\\u%04x`, unit)
 		}
-		other := map[rune]string{' ': `|\+`, '\n': `|\\n`, '\r': `|\\r`, '\t': `|\\t`}[r]
+		shortEscape := map[rune]string{' ': `|\+`, '\n': `|\\n`, '\r': `|\\r`, '\t': `|\\t`}[r]
 
 		// The alternatives are an HTML entity, %XX, \uXXXX, the character itself with an optional
 		// backslash, and its short escape.
 		fmt.Fprintf(&pattern, `(?:&#?\w+;|(?i:%s|%s)|\\?%s%s)`,
-			percent, inJSON, regexp.QuoteMeta(string(r)), other)
+			urlEscape, jsonEscape, regexp.QuoteMeta(string(r)), shortEscape)
 	}
 	return regexp.MustCompile(pattern.String())
 }
 
 // sensitiveParts returns the texts to mask for a secret: the secret itself, its words, and the
 // password inside Basic credentials. For a URL, it returns the path, the query and their parts.
-func partsOf(secret string) (parts []string) {
+func sensitiveParts(secret string) (parts []string) {
 	u, err := url.Parse(secret)
 	isURL := err == nil && u.Scheme != "" && u.Host != ""
 	if isURL {
-		parts = URLTokens(u, shortestPart) // The scheme and the host are shown anyway.
-		return append(parts, atLeast(shortestPart, []string{u.RequestURI(), u.EscapedPath()})...)
+		parts = URLTokens(u, minPartLength) // The scheme and the host are shown anyway.
+		return append(parts, dropShorterThan(minPartLength, []string{u.RequestURI(), u.EscapedPath()})...)
 	}
 
-	if len(secret) >= shortestSecret {
+	if len(secret) >= minSecretLength {
 		parts = append(parts, secret)
 	}
 
-	inner := strings.FieldsFunc(secret, func(r rune) bool { return strings.ContainsRune(" \t\r\n;=,", r) })
-	inner = append(inner, strings.TrimPrefix(secret, SigningPrefix))
+	words := strings.FieldsFunc(secret, func(r rune) bool { return strings.ContainsRune(" \t\r\n;=,", r) })
+	words = append(words, strings.TrimPrefix(secret, SigningPrefix))
 	if encoded, ok := strings.CutPrefix(secret, "Basic "); ok {
 		if pair, err := base64.StdEncoding.DecodeString(encoded); err == nil {
 			_, password, _ := strings.Cut(string(pair), ":")
-			inner = append(inner, password)
+			words = append(words, password)
 		}
 	}
-	return append(parts, atLeast(shortestPart, inner)...)
+	return append(parts, dropShorterThan(minPartLength, words)...)
 }
 
 // URLTokens returns the password, path segments and query values of a URL that have at least
 // minLength bytes.
-func URLTokens(u *url.URL, n int) []string {
+func URLTokens(u *url.URL, minLength int) []string {
 	password, _ := u.User.Password()
 	tokens := append(strings.Split(u.Path, "/"), password)
 	for _, values := range u.Query() {
 		tokens = append(tokens, values...)
 	}
-	return atLeast(n, tokens)
+	return dropShorterThan(minLength, tokens)
 }
 
-func atLeast(n int, texts []string) []string {
-	return slices.DeleteFunc(texts, func(s string) bool { return len(s) < n })
+func dropShorterThan(minLength int, texts []string) []string {
+	return slices.DeleteFunc(texts, func(s string) bool { return len(s) < minLength })
 }
 
 // Apply replaces every secret in text. Secrets that overlap are replaced together, so that

@@ -30,7 +30,7 @@ func TestMask(t *testing.T) {
 	}
 }
 
-func TestEachEncoderIsKnown(t *testing.T) {
+func TestEscapedSecretsAreMasked(t *testing.T) {
 	m := New([]string{"AbCd/EfGh+IjKl0123==", `Passwört"'&😀-2026`})
 	for _, echoed := range []string{
 		`AbCd/EfGh%2BIjKl0123%3D%3D`, `AbCd%2fEfGh%2bIjKl0123==`, `AbCd\/EfGh\u002BIjKl0123==`,

@@ -20,17 +20,17 @@ import (
 )
 
 // connectRefusedError is a CONNACK with which the broker has refused a connection.
-type connectRefusal struct {
+type connectRefusedError struct {
 	code   byte
 	reason string // The broker has written this text.
 }
 
-func (c connectRefusal) Error() string {
-	if c.code == unacceptableVersion {
+func (e connectRefusedError) Error() string {
+	if e.code == unacceptableVersion {
 		return "the broker refused the connection with 0x01 Unacceptable protocol version; " +
 			"it speaks only MQTT 3, and outlog needs MQTT 5"
 	}
-	return "the broker refused the connection with " + reasonText(c.code)
+	return "the broker refused the connection with " + reasonText(e.code)
 }
 
 // unacceptableVersion is the code with which an MQTT 3 broker refuses an MQTT 5 client.
@@ -52,39 +52,39 @@ func (p *publisher) connect() (*session, error) {
 	}
 
 	conn := &firstBytesConn{Conn: raw}
-	m := p.settings
-	s := &session{conn: conn, goodbye: make(chan *paho.Disconnect, 1)}
+	settings := p.settings
+	s := &session{conn: conn, serverDisconnect: make(chan *paho.Disconnect, 1)}
 	s.client = paho.NewClient(paho.ClientConfig{
 		Conn:               packets.NewThreadSafeConn(conn),
-		PacketTimeout:      kind.LongestAttempt,
+		PacketTimeout:      kind.MaxAttemptDuration,
 		AuthHandler:        noAuth{},
-		OnServerDisconnect: func(d *paho.Disconnect) { s.goodbye <- d },
+		OnServerDisconnect: func(d *paho.Disconnect) { s.serverDisconnect <- d },
 	})
 
 	ack, err := s.client.Connect(ctx, &paho.Connect{
-		ClientID:     m.ClientID,
+		ClientID:     settings.ClientID,
 		CleanStart:   true,
 		KeepAlive:    30,
-		Username:     m.Username,
-		UsernameFlag: m.Username != "",
-		Password:     []byte(m.Password),
-		PasswordFlag: m.Password != "",
+		Username:     settings.Username,
+		UsernameFlag: settings.Username != "",
+		Password:     []byte(settings.Password),
+		PasswordFlag: settings.Password != "",
 		Properties:   &paho.ConnectProperties{ReceiveMaximum: new(uint16(1)), RequestProblemInfo: true},
 	})
 
 	switch {
 	case ack != nil && ack.ReasonCode >= minFailureCode:
 		properties := cmp.Or(ack.Properties, &paho.ConnackProperties{})
-		return nil, connectRefusal{code: ack.ReasonCode, reason: properties.ReasonString}
-	case conn.first.Load() == mqtt3VersionRefusal:
+		return nil, connectRefusedError{code: ack.ReasonCode, reason: properties.ReasonString}
+	case conn.firstBytes.Load() == mqtt3VersionRefusal:
 		s.drop()
-		return nil, connectRefusal{code: unacceptableVersion}
+		return nil, connectRefusedError{code: unacceptableVersion}
 	case err != nil:
-		return nil, fmt.Errorf("%w; %s", network.PlainError(err), p.adviceAfterHangUp())
+		return nil, fmt.Errorf("%w; %s", network.ExplainError(err), p.adviceAfterHangUp())
 	}
 
 	if ack.Properties != nil && ack.Properties.MaximumPacketSize != nil {
-		s.maxPacket = int64(*ack.Properties.MaximumPacketSize)
+		s.maxPacketBytes = int64(*ack.Properties.MaximumPacketSize)
 	}
 	return s, nil
 }
@@ -93,20 +93,20 @@ func (p *publisher) connect() (*session, error) {
 func (p *publisher) dial(ctx context.Context) (conn net.Conn, err error) {
 	config, err := p.settings.TLSConfig()
 	if err != nil {
-		return nil, network.PlainError(err)
+		return nil, network.ExplainError(err)
 	}
-	if p.webSocket {
+	if p.usesWebSocket {
 		return p.dialWebSocket(ctx, config)
 	}
 
 	host, port := p.url.Hostname(), p.url.Port()
-	if p.plain {
+	if p.plaintext {
 		conn, err = p.route.Dialer.DialContext(ctx, "tcp", net.JoinHostPort(host, cmp.Or(port, "1883")))
 	} else {
 		dialer := &tls.Dialer{NetDialer: p.route.Dialer, Config: config}
 		conn, err = dialer.DialContext(ctx, "tcp", net.JoinHostPort(host, cmp.Or(port, "8883")))
 	}
-	return conn, network.PlainError(err)
+	return conn, network.ExplainError(err)
 }
 
 func (p *publisher) dialWebSocket(ctx context.Context, config *tls.Config) (net.Conn, error) {
@@ -127,14 +127,14 @@ func (p *publisher) dialWebSocket(ctx context.Context, config *tls.Config) (net.
 	}
 
 	conn := websocket.NetConn(context.Background(), socket, websocket.MessageBinary)
-	return webSocket{Conn: conn, socket: socket}, nil
+	return webSocketConn{Conn: conn, socket: socket}, nil
 }
 
 // explainWebSocketError rewrites an error of websocket.Dial for the operator. resp is the
 // server's response, or nil.
 func explainWebSocketError(err error, resp *http.Response) error {
 	if urlErr, ok := errors.AsType[*url.Error](err); ok {
-		return network.PlainError(urlErr.Err) // Leave out the URL, which may be secret.
+		return network.ExplainError(urlErr.Err) // Leave out the URL, which may be secret.
 	}
 	if resp == nil {
 		return err
@@ -151,12 +151,12 @@ func explainWebSocketError(err error, resp *http.Response) error {
 
 // webSocketConn is a WebSocket whose Close skips the closing handshake, because the handshake
 // would wait for a broker that may be gone.
-type webSocket struct {
+type webSocketConn struct {
 	net.Conn
 	socket *websocket.Conn
 }
 
-func (w webSocket) Close() error {
+func (w webSocketConn) Close() error {
 	err := w.socket.CloseNow()
 	_ = w.Conn.Close() // This stops the deadline timers.
 	return err
@@ -166,22 +166,22 @@ func (w webSocket) Close() error {
 // connect can recognize mqtt3VersionRefusal.
 type firstBytesConn struct {
 	net.Conn
-	count int // Only the reading goroutine uses it.
-	first atomic.Uint32
+	bytesRecorded int // Only the reading goroutine uses it.
+	firstBytes    atomic.Uint32
 }
 
-func (g *firstBytesConn) Read(b []byte) (int, error) {
-	n, err := g.Conn.Read(b)
-	for i := 0; i < n && g.count < 4; i++ {
-		g.count++
-		g.first.Store(g.first.Load()<<8 | uint32(b[i]))
+func (c *firstBytesConn) Read(b []byte) (int, error) {
+	n, err := c.Conn.Read(b)
+	for i := 0; i < n && c.bytesRecorded < 4; i++ {
+		c.bytesRecorded++
+		c.firstBytes.Store(c.firstBytes.Load()<<8 | uint32(b[i]))
 	}
 	return n, err
 }
 
 // adviceAfterHangUp says what to check if the broker closes a connection without a reason code.
 func (p *publisher) adviceAfterHangUp() string {
-	if p.plain {
+	if p.plaintext {
 		return "check whether this port needs mqtts://, and that the broker supports MQTT 5"
 	}
 	return "check whether the broker needs a client certificate (cert and key), and that it supports MQTT 5"

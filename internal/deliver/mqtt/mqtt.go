@@ -43,9 +43,9 @@ type MQTT struct {
 	network.Network
 }
 
-// maxMQTTText limits the topic and the credentials. The protocol allows 65,535 bytes, and the
+// maxSettingBytes limits the topic and the credentials. The protocol allows 65,535 bytes, and the
 // escaped fields of an event must fit too.
-const maxMQTTText = 16 << 10
+const maxSettingBytes = 16 << 10
 
 // Describe implements kind.Target.
 func (m *MQTT) Describe(string) kind.Description {
@@ -58,7 +58,7 @@ func (m *MQTT) Describe(string) kind.Description {
 
 // Check implements kind.Target.
 func (m *MQTT) Check() error {
-	_, errURL := m.parse()
+	_, errURL := m.newPublisher()
 	errs := []error{errURL, m.Network.Check(), checkTopic(m.Topic)}
 
 	fields := []struct{ key, value string }{
@@ -68,8 +68,8 @@ func (m *MQTT) Check() error {
 		{"client_id", m.ClientID},
 	}
 	for _, field := range fields {
-		if len(field.value) > maxMQTTText {
-			errs = append(errs, kind.Wrong(field.key, "longer than 16 KiB"))
+		if len(field.value) > maxSettingBytes {
+			errs = append(errs, kind.SettingErrorf(field.key, "longer than 16 KiB"))
 		}
 	}
 	return errors.Join(errs...)
@@ -77,7 +77,7 @@ func (m *MQTT) Check() error {
 
 // Open implements kind.Target.
 func (m *MQTT) Open(kind.Env) (kind.Sender, error) {
-	p, err := m.parse()
+	p, err := m.newPublisher()
 	if err != nil {
 		return nil, err
 	}
@@ -85,59 +85,59 @@ func (m *MQTT) Open(kind.Env) (kind.Sender, error) {
 }
 
 // Placeholders implements kind.Templated.
-func (m *MQTT) Placeholders() (byType map[string][]string, varying string) {
+func (m *MQTT) Placeholders() (byType map[string][]string, batchConflict string) {
 	// An MQTT message always has one event, so there is no conflict with batching.
 	return map[string][]string{"*": placeholder.Parse(m.Topic).Names}, ""
 }
 
-// parse checks the URL, and returns a publisher for it.
-func (m *MQTT) parse() (*publisher, error) {
+// newPublisher checks the URL, and returns a publisher for it.
+func (m *MQTT) newPublisher() (*publisher, error) {
 	u, err := url.Parse(m.URL)
 	isMQTTURL := err == nil && network.IsServerURL(u, "mqtt", "mqtts", "ws", "wss")
 	if !isMQTTURL {
-		return nil, kind.Wrong("mqtt", "not an MQTT URL; "+
+		return nil, kind.SettingErrorf("mqtt", "not an MQTT URL; "+
 			"write it like mqtts://broker.example or wss://broker.example/mqtt, or mqtt://localhost:1883 without TLS")
 	}
 
 	p := &publisher{
-		settings:  m,
-		url:       u,
-		topic:     placeholder.Parse(m.Topic),
-		plain:     u.Scheme == "mqtt" || u.Scheme == "ws",
-		webSocket: u.Scheme == "ws" || u.Scheme == "wss",
+		settings:      m,
+		url:           u,
+		topic:         placeholder.Parse(m.Topic),
+		plaintext:     u.Scheme == "mqtt" || u.Scheme == "ws",
+		usesWebSocket: u.Scheme == "ws" || u.Scheme == "wss",
 	}
 
 	hasPathOrQuery := strings.Trim(u.Path, "/") != "" || u.RawQuery != ""
 	switch {
 	case u.User != nil:
-		return nil, kind.Wrong("mqtt", "remove the credentials from the URL; use username and password")
-	case hasPathOrQuery && !p.webSocket:
-		return nil, kind.Wrong("mqtt", "remove the path from the URL; use topic")
+		return nil, kind.SettingErrorf("mqtt", "remove the credentials from the URL; use username and password")
+	case hasPathOrQuery && !p.usesWebSocket:
+		return nil, kind.SettingErrorf("mqtt", "remove the path from the URL; use topic")
 	case u.Scheme != "wss" && m.Proxy != "":
-		return nil, kind.Wrong("proxy", "only a WebSocket with TLS can use a proxy; write the broker's wss:// URL")
-	case m.Proxy == "" && m.Guard(u.Hostname(), p.plain).Precheck() != nil:
-		return nil, kind.Wrong("mqtt", "plain mqtt is allowed only to this machine and private networks; "+
+		return nil, kind.SettingErrorf("proxy", "only a WebSocket with TLS can use a proxy; write the broker's wss:// URL")
+	case m.Proxy == "" && m.Guard(u.Hostname(), p.plaintext).Precheck() != nil:
+		return nil, kind.SettingErrorf("mqtt", "plain mqtt is allowed only to this machine and private networks; "+
 			"use mqtts or wss, or, if the name belongs to a private network, list that network in allow")
 	}
 
-	if p.route, err = m.Route("mqtt", u.Hostname(), p.plain, m.Proxy); err != nil {
+	if p.route, err = m.Route("mqtt", u.Hostname(), p.plaintext, m.Proxy); err != nil {
 		return p, err
 	}
-	if p.plain && m.Proxy == "" {
-		err = m.WithoutTLS()
+	if p.plaintext && m.Proxy == "" {
+		err = m.CheckWithoutTLS()
 	}
 	return p, err
 }
 
 func checkTopic(topic string) error {
 	if name := placeholder.Unknown(topic); name != "" {
-		return kind.Wrong("topic", "unknown placeholder %s; valid ones are %s", name, placeholder.Valid)
+		return kind.SettingErrorf("topic", "unknown placeholder %s; valid ones are %s", name, placeholder.ValidNames)
 	}
 
-	fixed := strings.Join(placeholder.Parse(topic).Texts, "x")
+	sample := strings.Join(placeholder.Parse(topic).Literals, "x")
 	isForbidden := func(r rune) bool { return !unicode.IsGraphic(r) || strings.ContainsRune("+#{}", r) }
-	if fixed == "" || strings.ContainsFunc(fixed, isForbidden) {
-		return kind.Wrong("topic",
+	if sample == "" || strings.ContainsFunc(sample, isForbidden) {
+		return kind.SettingErrorf("topic",
 			"not a topic to publish to; write it like shop/{aggregate_type}/{type}, without + or #")
 	}
 	return nil
@@ -146,12 +146,12 @@ func checkTopic(topic string) error {
 // publisher is the sender of an MQTT target. It keeps no session at the broker: outlog's log is
 // the store, and an unacknowledged event is published again on the next connection.
 type publisher struct {
-	settings         *MQTT
-	url              *url.URL
-	topic            placeholder.Template
-	plain, webSocket bool
-	route            network.Route
-	connecting       singleflight.Group
+	settings                 *MQTT
+	url                      *url.URL
+	topic                    placeholder.Template
+	plaintext, usesWebSocket bool
+	route                    network.Route
+	connectGroup             singleflight.Group
 
 	mu      sync.Mutex
 	current *session // It is nil before the first connection.
@@ -160,18 +160,18 @@ type publisher struct {
 
 // session is one connection to the broker.
 type session struct {
-	client    *paho.Client
-	conn      net.Conn
-	maxPacket int64 // It is 0 if the broker states no limit.
-	dropped   atomic.Bool
+	client         *paho.Client
+	conn           net.Conn
+	maxPacketBytes int64 // It is 0 if the broker states no limit.
+	dropped        atomic.Bool
 
 	// A stale connection is replaced when no publish is using it.
-	stale      atomic.Bool
-	publishing atomic.Int32
-	refusals   atomic.Int32 // It counts consecutive failures.
+	stale        atomic.Bool
+	inFlight     atomic.Int32
+	authFailures atomic.Int32 // It counts consecutive failures.
 
 	// serverDisconnect buffers the DISCONNECT packet that the broker may send.
-	goodbye chan *paho.Disconnect
+	serverDisconnect chan *paho.Disconnect
 }
 
 // drop closes the connection, which ends all publishes that wait on it.
@@ -181,7 +181,7 @@ func (s *session) drop() {
 }
 
 // disconnect closes the connection cleanly, by sending DISCONNECT to the broker.
-func (s *session) end() {
+func (s *session) disconnect() {
 	s.dropped.Store(true)
 	_ = s.conn.SetDeadline(time.Now().Add(time.Second))
 	// Disconnect closes the connection even if the packet cannot be sent.
@@ -190,7 +190,7 @@ func (s *session) end() {
 
 // Secrets implements kind.Confidential.
 func (p *publisher) Secrets() []string {
-	return slices.Concat(mask.URLTokens(p.url, mask.ShortestToken), []string{p.settings.Password}, p.route.Secrets())
+	return slices.Concat(mask.URLTokens(p.url, mask.MinTokenLength), []string{p.settings.Password}, p.route.Secrets())
 }
 
 // DropCredentials implements kind.CredentialCache. It marks the connection for replacement,
@@ -207,27 +207,27 @@ func (p *publisher) DropCredentials() {
 func (p *publisher) Send(ctx context.Context, e kind.Event) dispatch.Result {
 	topic := p.topic.Fill(e, placeholder.Topic)
 	if topic == "" || len(topic) > math.MaxUint16 {
-		return kind.Unfilled(errors.New("the topic would be empty, or longer than 65,535 bytes"))
+		return kind.PlaceholderFailure(errors.New("the topic would be empty, or longer than 65,535 bytes"))
 	}
 
-	s, r := p.session(ctx)
+	s, result := p.getSession(ctx)
 	if s != nil {
-		s.publishing.Add(1)
-		defer s.publishing.Add(-1)
-		r = s.publish(ctx, topic, p.settings.Retain && !e.Test, e)
-		s.countAuthFailures(r)
+		s.inFlight.Add(1)
+		defer s.inFlight.Add(-1)
+		result = s.publish(ctx, topic, p.settings.Retain && !e.IsTest, e)
+		s.countAuthFailures(result)
 	}
-	r.Request = "PUBLISH " + topic
-	return r
+	result.Request = "PUBLISH " + topic
+	return result
 }
 
 // countAuthFailures marks the session as stale after several unauthorized publishes in a row.
 func (s *session) countAuthFailures(result dispatch.Result) {
 	if !result.Unauthorized {
-		s.refusals.Store(0)
+		s.authFailures.Store(0)
 		return
 	}
-	if s.refusals.Add(1) >= kind.RefusalsInRow {
+	if s.authFailures.Add(1) >= kind.MaxAuthFailures {
 		s.stale.Store(true)
 	}
 }
@@ -247,10 +247,10 @@ func (s *session) publish(ctx context.Context, topic string, retain bool, e kind
 
 	const overhead = 32 // This covers a packet's fixed header, lengths and ids.
 	size := int64(len(e.Body) + len(message.Topic) + len(e.ContentType()) + len(e.ID) + overhead)
-	if s.maxPacket > 0 && size > s.maxPacket {
+	if s.maxPacketBytes > 0 && size > s.maxPacketBytes {
 		return dispatch.Result{
 			Code:   packets.DisconnectPacketTooLarge,
-			Status: fmt.Sprintf("the message is larger than the broker's limit of %d bytes", s.maxPacket),
+			Status: fmt.Sprintf("the message is larger than the broker's limit of %d bytes", s.maxPacketBytes),
 		}
 	}
 
@@ -261,7 +261,7 @@ func (s *session) publish(ctx context.Context, topic string, retain bool, e kind
 	ack, err := s.client.Publish(ctx, message)
 	switch {
 	case ack != nil:
-		return resultOf(ack)
+		return ackResult(ack)
 	case ctx.Err() != nil:
 		s.drop()
 		return dispatch.Result{Status: fmt.Sprint("no acknowledgement: ", context.Cause(ctx))}
@@ -275,38 +275,38 @@ func (s *session) publish(ctx context.Context, topic string, retain bool, e kind
 	}
 
 	s.drop()
-	return s.lost()
+	return s.connectionLostResult()
 }
 
-// resultOf converts the broker's acknowledgement to a result.
-func resultOf(ack *paho.PublishResponse) dispatch.Result {
-	r := dispatch.Result{
+// ackResult converts the broker's acknowledgement to a result.
+func ackResult(ack *paho.PublishResponse) dispatch.Result {
+	result := dispatch.Result{
 		Code:         int(ack.ReasonCode),
 		Status:       "answered " + reasonText(ack.ReasonCode),
 		Unauthorized: ack.ReasonCode == packets.PubackNotAuthorized,
 	}
 	if ack.Properties != nil {
-		r.Response = ack.Properties.ReasonString
+		result.Response = ack.Properties.ReasonString
 	}
 
 	switch {
 	case ack.ReasonCode < minFailureCode:
-		r.Verdict = dispatch.Delivered
+		result.Verdict = dispatch.Delivered
 	case ack.ReasonCode == packets.PubackQuotaExceeded:
-		r.Verdict, r.After = dispatch.Throttled, kind.MinRetryAfter
+		result.Verdict, result.After = dispatch.Throttled, kind.MinRetryAfter
 	}
-	return r
+	return result
 }
 
 // connectionLostResult returns the result of a publish whose connection has ended. Any message
 // in flight may be the cause, so the dispatcher then resends each of them alone.
-func (s *session) lost() dispatch.Result {
+func (s *session) connectionLostResult() dispatch.Result {
 	// The library reports the broker's reason only after it has ended the publishes.
 	const disconnectWait = 100 * time.Millisecond
 
 	select {
-	case packet := <-s.goodbye:
-		s.goodbye <- packet // Put it back for the other publishes.
+	case packet := <-s.serverDisconnect:
+		s.serverDisconnect <- packet // Put it back for the other publishes.
 		return disconnectResult(packet)
 	case <-time.After(disconnectWait):
 		return dispatch.Result{
@@ -383,8 +383,8 @@ func reasonText(code byte) string {
 
 // getSession returns an open session. If it cannot connect, it returns nil and the attempt's
 // result. Concurrent callers share one attempt to connect.
-func (p *publisher) session(ctx context.Context) (*session, dispatch.Result) {
-	connected := p.connecting.DoChan("", func() (any, error) { return p.reuseOrConnect() })
+func (p *publisher) getSession(ctx context.Context) (*session, dispatch.Result) {
+	connected := p.connectGroup.DoChan("", func() (any, error) { return p.reuseOrConnect() })
 
 	select {
 	case r := <-connected:
@@ -404,8 +404,8 @@ func (p *publisher) reuseOrConnect() (*session, error) {
 	p.mu.Unlock()
 
 	if current != nil {
-		if current.stale.Load() && current.publishing.Load() == 0 {
-			current.end()
+		if current.stale.Load() && current.inFlight.Load() == 0 {
+			current.disconnect()
 		}
 		isOpen := !current.dropped.Load() && !kind.IsClosed(current.client.Done())
 		if isOpen {
@@ -429,7 +429,7 @@ func (p *publisher) reuseOrConnect() (*session, error) {
 
 // connectFailureResult converts a failure to connect to a result, which is always an outage.
 func connectFailureResult(err error) dispatch.Result {
-	refusal, ok := errors.AsType[connectRefusal](err)
+	refusal, ok := errors.AsType[connectRefusedError](err)
 	if !ok {
 		return dispatch.Result{Verdict: dispatch.Outage, Status: "no connection: " + err.Error()}
 	}
@@ -450,6 +450,6 @@ func (p *publisher) Close() {
 	defer p.mu.Unlock()
 	p.closed = true
 	if p.current != nil {
-		p.current.end()
+		p.current.disconnect()
 	}
 }

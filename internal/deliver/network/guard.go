@@ -18,23 +18,23 @@ import (
 // may be local. A public name must resolve to a public address, because the owner of its DNS
 // could otherwise point it at the operator's own network.
 
-// reach classifies an address by where it can be reached from.
-type reach int
+// addressScope classifies an address by where it can be reached from.
+type addressScope int
 
 const (
-	public reach = iota
-	loopback
-	private
-	closed // Link-local, metadata, multicast and reserved addresses are never receivers.
+	scopePublic addressScope = iota
+	scopeLoopback
+	scopePrivate
+	scopeReserved // Link-local, metadata, multicast and reserved addresses are never receivers.
 )
 
 var (
-	privateRanges = prefixes(
+	privateRanges = mustParsePrefixes(
 		"10.0.0.0/8", "172.16.0.0/12", "192.168.0.0/16", "100.64.0.0/10", "198.18.0.0/15", "fc00::/7", "fec0::/10",
 		// Some networks use the ranges for documentation, benchmarks and segment routing internally.
 		"192.0.2.0/24", "198.51.100.0/24", "203.0.113.0/24", "2001:db8::/32", "3fff::/20", "5f00::/16")
 
-	closedRanges = prefixes(
+	reservedRanges = mustParsePrefixes(
 		"0.0.0.0/8", "169.254.0.0/16", "192.0.0.0/24", "192.88.99.0/24", "224.0.0.0/3",
 		// This range is for protocol assignments, such as Teredo.
 		"2001::/23",
@@ -48,7 +48,7 @@ var (
 	sixTo4        = netip.MustParsePrefix("2002::/16")
 )
 
-func prefixes(texts ...string) []netip.Prefix {
+func mustParsePrefixes(texts ...string) []netip.Prefix {
 	list := make([]netip.Prefix, len(texts))
 	for i, t := range texts {
 		list[i] = netip.MustParsePrefix(t)
@@ -56,7 +56,7 @@ func prefixes(texts ...string) []netip.Prefix {
 	return list
 }
 
-func within(list []netip.Prefix, ip netip.Addr) bool {
+func anyContains(list []netip.Prefix, ip netip.Addr) bool {
 	return slices.ContainsFunc(list, func(p netip.Prefix) bool { return p.Contains(ip) })
 }
 
@@ -75,18 +75,18 @@ func effectiveIP(ip netip.Addr) netip.Addr {
 }
 
 // scopeOf classifies an address that effectiveIP has returned.
-func reachOf(ip netip.Addr) reach {
+func scopeOf(ip netip.Addr) addressScope {
 	switch {
 	case ip.IsLoopback():
-		return loopback
-	case within(closedRanges, ip):
-		return closed
-	case within(privateRanges, ip):
-		return private
+		return scopeLoopback
+	case anyContains(reservedRanges, ip):
+		return scopeReserved
+	case anyContains(privateRanges, ip):
+		return scopePrivate
 	case ip.Is6() && !globalUnicast.Contains(ip):
-		return closed
+		return scopeReserved
 	}
-	return public
+	return scopePublic
 }
 
 // localSuffixes are the domains that no public DNS serves.
@@ -105,56 +105,56 @@ func isLocalName(host string) bool {
 
 // Guard decides which addresses a target may connect to for one host.
 type Guard struct {
-	typed netip.Addr // It is set only if the URL's host is an IP address.
-	local bool
-	plain bool // The connection has no TLS.
-	allow []netip.Prefix
+	hostIP          netip.Addr // It is set only if the URL's host is an IP address.
+	hostIsLocalName bool
+	plaintext       bool // The connection has no TLS.
+	allow           []netip.Prefix
 }
 
-func newGuard(host string, plain bool, allow []netip.Prefix) Guard {
-	g := Guard{plain: plain, allow: allow}
+func newGuard(host string, plaintext bool, allow []netip.Prefix) Guard {
+	g := Guard{plaintext: plaintext, allow: allow}
 	if ip, err := netip.ParseAddr(host); err == nil {
-		g.typed = effectiveIP(ip)
+		g.hostIP = effectiveIP(ip)
 	} else {
-		g.local = isLocalName(host)
+		g.hostIsLocalName = isLocalName(host)
 	}
 	return g
 }
 
 var (
-	errPlain   = errors.New("plain http is allowed only to this machine and private networks; use https")
-	errAddress = errors.New("a public name may not resolve to this machine or a private network")
+	errPlaintext      = errors.New("plain http is allowed only to this machine and private networks; use https")
+	errPrivateAddress = errors.New("a public name may not resolve to this machine or a private network")
 )
 
 // check returns an error for an address that must not be connected to.
 func (g Guard) check(ip netip.Addr) error {
 	ip = effectiveIP(ip)
-	r := reachOf(ip)
-	if r == public {
-		if g.plain {
-			return errPlain
+	scope := scopeOf(ip)
+	if scope == scopePublic {
+		if g.plaintext {
+			return errPlaintext
 		}
 		return nil
 	}
 
-	isConfigured := ip == g.typed || within(g.allow, ip)
-	fitsLocalName := g.local && r != closed
+	isConfigured := ip == g.hostIP || anyContains(g.allow, ip)
+	fitsLocalName := g.hostIsLocalName && scope != scopeReserved
 	if isConfigured || fitsLocalName {
 		return nil
 	}
 	return fmt.Errorf("%w; if %s is the right address, list it in this receiver's allow key in outlog.yaml",
-		errAddress, ip)
+		errPrivateAddress, ip)
 }
 
 // Precheck returns an error if it is clear, without resolving the host, that the guard will
 // refuse every connection.
 func (g Guard) Precheck() error {
 	switch {
-	case g.typed.IsValid():
-		return g.check(g.typed)
-	case g.plain && !g.local && len(g.allow) == 0:
+	case g.hostIP.IsValid():
+		return g.check(g.hostIP)
+	case g.plaintext && !g.hostIsLocalName && len(g.allow) == 0:
 		return fmt.Errorf("%w, or, if the name belongs to a private network, "+
-			"list that network in this receiver's allow key in outlog.yaml, such as allow: [10.0.0.0/8]", errPlain)
+			"list that network in this receiver's allow key in outlog.yaml, such as allow: [10.0.0.0/8]", errPlaintext)
 	}
 	return nil
 }
@@ -177,7 +177,7 @@ func parseAllow(texts []string) (list []netip.Prefix, err error) {
 			prefix = netip.PrefixFrom(ip, ip.BitLen())
 		}
 		if err != nil {
-			errs = append(errs, kind.Wrong("allow", "%q is not an address, such as 10.0.0.5 or 10.0.0.0/8", text))
+			errs = append(errs, kind.SettingErrorf("allow", "%q is not an address, such as 10.0.0.5 or 10.0.0.0/8", text))
 		}
 		list = append(list, prefix)
 	}

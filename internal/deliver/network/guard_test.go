@@ -10,9 +10,9 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// TestGuard judges addresses by the function that the dialer calls, and connects to
+// TestGuardAllowsOnlyChosenAddresses judges addresses by the function that the dialer calls, and connects to
 // none of them.
-func TestGuard(t *testing.T) {
+func TestGuardAllowsOnlyChosenAddresses(t *testing.T) {
 	local := []string{"127.0.0.1", "127.9.9.9", "::1", "::ffff:127.0.0.1", "10.1.2.3", "172.31.0.1", "192.168.1.5", "100.64.0.1", "fd12::1", "64:ff9b::10.0.0.1", "2002:c0a8:101::1",
 		"192.0.2.1", "198.51.100.1", "203.0.113.1", "2001:db8::1", "3fff::1", "5f00::1"}
 	never := []string{"0.0.0.0", "169.254.169.254", "::ffff:169.254.169.254", "fe80::1%eth0", "100.100.100.200", "168.63.129.16", "fd00:ec2::254", "224.0.0.1", "255.255.255.255", "::", "ff02::1", "64:ff9b::169.254.169.254",
@@ -36,7 +36,7 @@ func TestGuard(t *testing.T) {
 		require.NoError(t, err)
 		var allow []netip.Prefix
 		if c.allow != "" {
-			allow = prefixes(strings.Fields(c.allow)...)
+			allow = mustParsePrefixes(strings.Fields(c.allow)...)
 		}
 		require.NoError(t, (&Network{Allow: strings.Fields(c.allow)}).Check())
 		g := newGuard(u.Hostname(), u.Scheme == "http", allow)

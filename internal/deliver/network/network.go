@@ -57,10 +57,10 @@ func (n *Network) certificateFiles() []certificateFile {
 
 // CheckWithoutTLS validates the settings for a connection without TLS. It returns an error if a
 // certificate is configured, because the certificate would have no effect.
-func (n *Network) WithoutTLS() error {
+func (n *Network) CheckWithoutTLS() error {
 	for _, file := range n.certificateFiles() {
 		if file.path != "" {
-			return kind.Wrong(file.settingKey,
+			return kind.SettingErrorf(file.settingKey,
 				"the URL does not use TLS, so this has no effect; remove it, or change the URL")
 		}
 	}
@@ -68,9 +68,9 @@ func (n *Network) WithoutTLS() error {
 }
 
 // Guard returns the guard for connections to a host. plaintext is true if they have no TLS.
-func (n *Network) Guard(host string, plain bool) Guard {
+func (n *Network) Guard(host string, plaintext bool) Guard {
 	allow, _ := parseAllow(n.Allow) // Check reports the errors
-	return newGuard(host, plain, allow)
+	return newGuard(host, plaintext, allow)
 }
 
 // FilesVersion returns a string that changes whenever a certificate or key file changes.
@@ -87,7 +87,7 @@ func (n *Network) FilesVersion() (version string) {
 }
 
 // expiryWarningPeriod is how long before a certificate expires outlog starts to warn about it.
-const expiryShown = 14 * 24 * time.Hour
+const expiryWarningPeriod = 14 * 24 * time.Hour
 
 // Expiry is a warning about a certificate file.
 type Expiry struct {
@@ -97,10 +97,10 @@ type Expiry struct {
 
 // ExpiringCertificates returns a warning for each certificate file that has expired, or will
 // expire within two weeks.
-func (n *Network) Expiring(now time.Time) (list []Expiry) {
+func (n *Network) ExpiringCertificates(now time.Time) (list []Expiry) {
 	for _, file := range n.certificateFiles() {
 		cert := file.limitingCertificate()
-		if cert == nil || cert.NotAfter.Sub(now) >= expiryShown {
+		if cert == nil || cert.NotAfter.Sub(now) >= expiryWarningPeriod {
 			continue
 		}
 
@@ -154,7 +154,7 @@ func (n *Network) TLSConfig() (*tls.Config, error) {
 	case n.Cert == "" && n.Key == "":
 		return config, nil
 	case n.Cert == "":
-		return nil, kind.Wrong("key", "a private key needs its client certificate; add cert")
+		return nil, kind.SettingErrorf("key", "a private key needs its client certificate; add cert")
 	}
 
 	cert, errCert := readPEM("cert", n.Cert)
@@ -178,15 +178,15 @@ func (n *Network) TLSConfig() (*tls.Config, error) {
 func (n *Network) explainKeyPairError(err error, cert, key []byte) error {
 	switch {
 	case bytes.Contains(key, []byte("ENCRYPTED")):
-		return kind.Wrong("key", "the private key has a passphrase; "+
+		return kind.SettingErrorf("key", "the private key has a passphrase; "+
 			"remove it with `openssl pkey -in OLD -out NEW`, and let only outlog's user read the new file")
 	case !bytes.Contains(cert, []byte("-----BEGIN")):
-		return kind.Wrong("cert", "the file is not in PEM format; convert it with "+
+		return kind.SettingErrorf("cert", "the file is not in PEM format; convert it with "+
 			"`openssl pkcs12 -in FILE.p12 -nodes -out cert.pem`, or `openssl x509 -in FILE.der -out cert.pem`")
 	case n.Key == "" && !bytes.Contains(key, []byte("PRIVATE KEY")):
-		return kind.Wrong("cert", "a client certificate needs its private key; add key")
+		return kind.SettingErrorf("cert", "a client certificate needs its private key; add key")
 	}
-	return kind.Wrong("cert", "%v", err)
+	return kind.SettingErrorf("cert", "%v", err)
 }
 
 // AddAuthorities adds the certificates of a PEM file to a pool.
@@ -205,23 +205,23 @@ func AddAuthorities(pool *x509.CertPool, path string) error {
 			continue
 		}
 		if _, err := x509.ParseCertificate(block.Bytes); err != nil {
-			return kind.Wrong("ca", "outlog cannot use the certificate in %s (%v); "+
+			return kind.SettingErrorf("ca", "outlog cannot use the certificate in %s (%v); "+
 				"have it issued again, or use a command target with curl", path, err)
 		}
 	}
-	return kind.Wrong("ca", "%s contains no certificate in PEM format", path)
+	return kind.SettingErrorf("ca", "%s contains no certificate in PEM format", path)
 }
 
-func readPEM(key, path string) (text []byte, err error) {
+func readPEM(settingKey, path string) (text []byte, err error) {
 	f, err := os.Open(path)
 	if err != nil {
-		return nil, kind.Wrong(key, "%v", err)
+		return nil, kind.SettingErrorf(settingKey, "%v", err)
 	}
 	defer f.Close()
 
 	text, err = io.ReadAll(io.LimitReader(f, maxPEMBytes))
 	if err != nil {
-		return nil, kind.Wrong(key, "%v", err)
+		return nil, kind.SettingErrorf(settingKey, "%v", err)
 	}
 	return text, nil
 }
@@ -244,7 +244,7 @@ func HasValidPort(u *url.URL) bool {
 // ExplainError rewrites a network error for the operator. It adds advice for the cases in which
 // other programs can connect but outlog cannot. It also removes the local port, so that equal
 // failures have equal texts.
-func PlainError(err error) error {
+func ExplainError(err error) error {
 	if dnsErr, ok := errors.AsType[*net.DNSError](err); ok && isMDNSName(dnsErr.Name) {
 		return fmt.Errorf("lookup %s: not found, and outlog cannot use mDNS on Linux; "+
 			"write the address instead, or add the name to the hosts file", dnsErr.Name)
@@ -253,7 +253,7 @@ func PlainError(err error) error {
 		return fmt.Errorf("the server's certificate has no subjectAltName, and outlog does not read its Common Name; "+
 			"have it issued with one for %s, or use a command target with curl", hostErr.Host)
 	}
-	if hasNothingInCommon(err) {
+	if isTLSNegotiationFailure(err) {
 		return fmt.Errorf("%w; the server may want a client certificate, "+
 			"or have only old TLS versions or ciphers (RSA key exchange, CBC with SHA-2); "+
 			"enable TLS 1.2 with ECDHE and AES-GCM there, or use a command target with curl", err)
@@ -278,7 +278,7 @@ func hasSubjectAltName(cert *x509.Certificate) bool {
 
 // isTLSNegotiationFailure reports whether the server has sent a TLS alert that says that it
 // cannot agree on the parameters of the connection.
-func hasNothingInCommon(err error) bool {
+func isTLSNegotiationFailure(err error) bool {
 	const (
 		handshakeFailure     = 40
 		protocolVersion      = 70

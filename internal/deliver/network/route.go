@@ -23,39 +23,39 @@ type Route struct {
 
 // Route returns the route to host, which comes from the setting settingKey. plaintext is true
 // if the connection has no TLS. Errors never quote a URL, because it may be secret.
-func (n *Network) Route(key, host string, plain bool, proxy string) (r Route, err error) {
+func (n *Network) Route(settingKey, host string, plaintext bool, proxy string) (route Route, err error) {
 	if proxy != "" {
-		r.Proxy, err = parseProxy(proxy)
+		route.Proxy, err = parseProxy(proxy)
 		if err != nil {
-			return r, err
+			return route, err
 		}
 
 		// Only the proxy resolves the server's name, so the guard checks the proxy instead.
-		key = "proxy"
-		host = r.Proxy.Hostname()
-		plain = r.Proxy.Scheme != "https"
+		settingKey = "proxy"
+		host = route.Proxy.Hostname()
+		plaintext = route.Proxy.Scheme != "https"
 	}
 
-	g := n.Guard(host, plain)
-	if err := g.Precheck(); err != nil {
-		return r, kind.Wrong(key, "%v", err)
+	guard := n.Guard(host, plaintext)
+	if err := guard.Precheck(); err != nil {
+		return route, kind.SettingErrorf(settingKey, "%v", err)
 	}
-	r.Dialer = g.Dialer()
-	return r, nil
+	route.Dialer = guard.Dialer()
+	return route, nil
 }
 
 func parseProxy(text string) (*url.URL, error) {
 	proxy, err := url.Parse(text)
 	isProxyURL := err == nil && IsServerURL(proxy, "http", "https", "socks5")
 	if !isProxyURL {
-		return nil, kind.Wrong("proxy",
+		return nil, kind.SettingErrorf("proxy",
 			"not a proxy URL; write it like http://proxy.corp:3128, or begin it with https:// or socks5://")
 	}
 
 	// If the password has an unescaped /, ? or #, a part of the credentials is read as the host.
 	hasPath := proxy.Path != "" && proxy.Path != "/"
 	if hasPath || proxy.RawQuery != "" || proxy.Fragment != "" {
-		return nil, kind.Wrong("proxy",
+		return nil, kind.SettingErrorf("proxy",
 			"a proxy URL ends after the port; percent-encode special characters in the password, such as %%2F for /")
 	}
 	return proxy, nil
@@ -67,19 +67,19 @@ func IsServerURL(u *url.URL, schemes ...string) bool {
 }
 
 // Transport returns a new HTTP transport that connects along the route.
-func (r Route) Transport(config *tls.Config, http2 bool) *http.Transport {
-	t := &http.Transport{
+func (r Route) Transport(config *tls.Config, allowHTTP2 bool) *http.Transport {
+	transport := &http.Transport{
 		Proxy:                  http.ProxyURL(r.Proxy),
 		DialContext:            r.Dialer.DialContext,
 		TLSClientConfig:        config,
 		TLSHandshakeTimeout:    ConnectTimeout,
-		ForceAttemptHTTP2:      http2,
+		ForceAttemptHTTP2:      allowHTTP2,
 		DisableCompression:     true,
 		MaxIdleConnsPerHost:    kind.MaxConcurrency,
 		IdleConnTimeout:        time.Minute,
-		MaxResponseHeaderBytes: kind.ReadBytes,
+		MaxResponseHeaderBytes: kind.MaxResponseBytes,
 	}
-	t.OnProxyConnectResponse = func(_ context.Context, _ *url.URL, _ *http.Request, resp *http.Response) error {
+	transport.OnProxyConnectResponse = func(_ context.Context, _ *url.URL, _ *http.Request, resp *http.Response) error {
 		if resp.StatusCode == http.StatusOK {
 			return nil
 		}
@@ -91,11 +91,11 @@ func (r Route) Transport(config *tls.Config, http2 bool) *http.Transport {
 	if r.Proxy != nil && r.Proxy.Scheme == "https" {
 		// The client certificate is meant for the receiver, so the proxy gets it only if it names the
 		// certificate's issuer.
-		forProxy := config.Clone()
-		forProxy.GetClientCertificate = nil
-		t.DialTLSContext = (&tls.Dialer{NetDialer: r.Dialer, Config: forProxy}).DialContext
+		proxyConfig := config.Clone()
+		proxyConfig.GetClientCertificate = nil
+		transport.DialTLSContext = (&tls.Dialer{NetDialer: r.Dialer, Config: proxyConfig}).DialContext
 	}
-	return t
+	return transport
 }
 
 // Secrets returns the proxy's password, both plain and encoded for Basic authentication.

@@ -14,29 +14,29 @@ import (
 	"outlog/internal/deliver/kind"
 )
 
-// Valid lists the placeholders, for messages.
-const Valid = "{type}, {aggregate_type}, {aggregate_id}, {event_id}, {headers.tenant} and {payload.FIELD}"
+// ValidNames lists the placeholders, for messages.
+const ValidNames = "{type}, {aggregate_type}, {aggregate_id}, {event_id}, {headers.tenant} and {payload.FIELD}"
 
 var (
-	known = regexp.MustCompile(`\{(type|aggregate_type|aggregate_id|event_id|headers\.tenant|payload(\.[^{}./?&=#\s]+)+)\}`)
+	placeholderPattern = regexp.MustCompile(`\{(type|aggregate_type|aggregate_id|event_id|headers\.tenant|payload(\.[^{}./?&=#\s]+)+)\}`)
 	// lookalikePattern matches text that was probably meant as a placeholder.
-	similar = regexp.MustCompile(`\{+ *[.$]?[\pL_][\pL\pN_.\[\]-]* *\}+|\{payload\.[^{}/?&=#]*\}?`)
+	lookalikePattern = regexp.MustCompile(`\{+ *[.$]?[\pL_][\pL\pN_.\[\]-]* *\}+|\{payload\.[^{}/?&=#]*\}?`)
 )
 
 // Template is a text with placeholders.
 type Template struct {
 	// Literals are the texts before, between and after the placeholders, so there is always one
 	// more of them than of Names.
-	Texts []string
+	Literals []string
 	// Names are the placeholders without their braces.
 	Names []string
 }
 
 // Parse finds the placeholders in a text. All other braces stay as they are.
 func Parse(text string) Template {
-	t := Template{Texts: known.Split(text, -1)}
-	for _, found := range known.FindAllStringSubmatch(text, -1) {
-		t.Names = append(t.Names, found[1])
+	t := Template{Literals: placeholderPattern.Split(text, -1)}
+	for _, match := range placeholderPattern.FindAllStringSubmatch(text, -1) {
+		t.Names = append(t.Names, match[1])
 	}
 	return t
 }
@@ -44,21 +44,21 @@ func Parse(text string) Template {
 // FindUnknown returns the first part of text that looks like a placeholder but is not a valid
 // one. It returns "" if there is none.
 func Unknown(text string) string {
-	for _, found := range similar.FindAllString(text, -1) {
-		if known.FindString(found) != found {
-			return found
+	for _, match := range lookalikePattern.FindAllString(text, -1) {
+		if placeholderPattern.FindString(match) != match {
+			return match
 		}
 	}
 	return ""
 }
 
 // Fill replaces the placeholders with the event's values. e.Fields must come from ReadFields.
-func (t Template) Fill(e kind.Event, place Place) string {
+func (t Template) Fill(e kind.Event, escaping Escaping) string {
 	var text strings.Builder
 	for i, name := range t.Names {
-		text.WriteString(t.Texts[i] + place.encode(Value(e, name)))
+		text.WriteString(t.Literals[i] + escaping.encode(Value(e, name)))
 	}
-	return text.String() + t.Texts[len(t.Names)]
+	return text.String() + t.Literals[len(t.Names)]
 }
 
 // InDocument reports whether a placeholder's value must be read from the decoded document, with
@@ -81,26 +81,26 @@ func Value(e kind.Event, name string) string {
 }
 
 // maxValueBytes is roughly the limit that servers put on a whole request line or header.
-const maxValue = 8 << 10
+const maxValueBytes = 8 << 10
 
 // ReadFields returns the values of the named placeholders from an event's decoded document. Its
 // errors never quote a value.
-func Read(document any, names []string) (map[string]string, error) {
+func ReadFields(document any, names []string) (map[string]string, error) {
 	fields := map[string]string{}
 	for _, name := range names {
-		v, found := document, true
+		value, found := document, true
 		for key := range strings.SplitSeq(name, ".") {
-			if v, found = member(v, key); !found {
+			if value, found = lookUp(value, key); !found {
 				return nil, fmt.Errorf("the event has no %s", name)
 			}
 		}
 
-		switch v.(type) {
+		switch value.(type) {
 		case nil:
 			return nil, fmt.Errorf("%s is null", name)
 		case string, json.Number, bool:
-			fields[name] = fmt.Sprint(v)
-			if len(fields[name]) > maxValue {
+			fields[name] = fmt.Sprint(value)
+			if len(fields[name]) > maxValueBytes {
 				return nil, fmt.Errorf("%s is longer than 8 KiB", name)
 			}
 		default:
@@ -111,7 +111,7 @@ func Read(document any, names []string) (map[string]string, error) {
 }
 
 // lookUp returns a member of a JSON object, or an element of a JSON array if key is an index.
-func member(v any, key string) (_ any, found bool) {
+func lookUp(v any, key string) (_ any, found bool) {
 	if list, ok := v.([]any); ok {
 		i, err := strconv.ParseUint(key, 10, 31)
 		if err != nil {
@@ -130,7 +130,7 @@ func member(v any, key string) (_ any, found bool) {
 
 // Escaping reports whether a character of a value is safe in some context. All other characters
 // are percent-encoded. atEdge is true for the value's first and last character.
-type Place func(r rune, edge bool) bool
+type Escaping func(r rune, atEdge bool) bool
 
 // URL is the Escaping for a path segment or a query value.
 func URL(r rune, _ bool) bool {
@@ -139,9 +139,9 @@ func URL(r rune, _ bool) bool {
 
 // Header is the Escaping for a header's value. It prevents a value from ending a quoted string
 // or adding an element to a list. Leading and trailing spaces are encoded so that they survive.
-func Header(r rune, edge bool) bool {
+func Header(r rune, atEdge bool) bool {
 	plain := r > ' ' && r <= '~' && !strings.ContainsRune(`%"\,;`, r)
-	innerSpace := r == ' ' && !edge
+	innerSpace := r == ' ' && !atEdge
 	return plain || innerSpace
 }
 
@@ -150,13 +150,13 @@ func Header(r rune, edge bool) bool {
 func Topic(r rune, _ bool) bool { return unicode.IsGraphic(r) && !strings.ContainsRune("/+#$%", r) }
 
 // encode percent-encodes the unsafe characters and the invalid UTF-8 in value.
-func (keeps Place) encode(value string) string {
+func (isSafe Escaping) encode(value string) string {
 	var text strings.Builder
 	for i := 0; i < len(value); {
 		r, size := utf8.DecodeRuneInString(value[i:])
 		isValidUTF8 := r != utf8.RuneError || size > 1
 		atEdge := i == 0 || i+size == len(value)
-		if isValidUTF8 && keeps(r, atEdge) {
+		if isValidUTF8 && isSafe(r, atEdge) {
 			text.WriteRune(r)
 		} else {
 			for _, b := range []byte(value[i : i+size]) {

@@ -22,7 +22,7 @@ import (
 type Pull struct {
 	// MinBacklogWait is the minimum time that a poll waits while events are due. If zero, it is 2
 	// s. Only tests set it.
-	FetchTime time.Duration
+	MinBacklogWait time.Duration
 }
 
 // Describe implements kind.Target.
@@ -38,69 +38,69 @@ func (*Pull) Check() error { return nil }
 // stays with the worker that has it.
 func (p *Pull) Open(env kind.Env) (kind.Sender, error) {
 	q := &queue{
-		backlog:   env.Backlog,
-		fetchTime: cmp.Or(p.FetchTime, 2*time.Second),
-		made:      make(chan struct{}, 1),
-		released:  make(chan struct{}),
-		leases:    map[string]*lease{},
-		earlier:   map[string]*lease{},
-		book:      book{path: targetfile.Path(env.Dir, targetfile.Leases, env.Name)},
+		hasBacklog:     env.HasBacklog,
+		minBacklogWait: cmp.Or(p.MinBacklogWait, 2*time.Second),
+		pollArrived:    make(chan struct{}, 1),
+		released:       make(chan struct{}),
+		leases:         map[string]*lease{},
+		restoredLeases: map[string]*lease{},
+		leaseFile:      leaseFile{path: targetfile.Path(env.Dir, targetfile.Leases, env.Name)},
 	}
-	entries, err := q.book.open()
+	records, err := q.leaseFile.load()
 	if err != nil {
 		return nil, fmt.Errorf("read the leases: %w", err)
 	}
 
 	q.mu.Lock()
 	defer q.mu.Unlock()
-	for _, e := range entries {
-		left := time.Until(e.Until)
+	for _, record := range records {
+		timeLeft := time.Until(record.Until)
 		l := &lease{
-			eventID: e.EventID,
-			receipt: e.Receipt,
-			since:   e.Since,
-			lapsed:  left <= 0,
-			result:  make(chan dispatch.Result, 1),
+			eventID:               record.EventID,
+			receipt:               record.Receipt,
+			startedAt:             record.Since,
+			expiredDuringDowntime: timeLeft <= 0,
+			result:                make(chan dispatch.Result, 1),
 		}
-		q.begin(l, max(left, restartGrace))
-		q.earlier[l.eventID] = l
+		q.startLease(l, max(timeLeft, restartGrace))
+		q.restoredLeases[l.eventID] = l
 	}
 
 	if env.EndedLeases != nil {
-		go q.watchOperators(env.EndedLeases)
+		go q.watchRevocations(env.EndedLeases)
 	}
 	return q, nil
 }
 
 // queue is the sender of a Pull.
 type queue struct {
-	backlog func(ctx context.Context, leased int) bool
+	hasBacklog func(ctx context.Context, leaseCount int) bool
 	// minBacklogWait is the minimum time that a poll waits while events are due. The dispatcher
 	// reads events only when a worker polls, so even a poll with wait=0s must give it time.
-	fetchTime time.Duration
-	made      chan struct{} // It holds at most one pending signal.
-	released  chan struct{} // Release closes it.
+	minBacklogWait time.Duration
+	pollArrived    chan struct{} // It holds at most one pending signal.
+	released       chan struct{} // Release closes it.
 
 	mu     sync.Mutex
-	asking []*request        // The oldest poll comes first.
+	polls  []*longPoll       // The oldest poll comes first.
 	leases map[string]*lease // The key is the receipt.
 	// restoredLeases holds the leases of the previous process by event id, each until the
 	// dispatcher sends its event.
-	earlier map[string]*lease
-	book    book
+	restoredLeases map[string]*lease
+	leaseFile      leaseFile
 }
 
 // longPoll is a worker's pending request for events.
-type request struct {
-	id     string // The worker may choose an id, with which it can cancel the poll.
-	cancel context.CancelFunc
-	most   int
-	lease  time.Duration
+type longPoll struct {
+	id            string // The worker may choose an id, with which it can cancel the poll.
+	cancel        context.CancelFunc
+	maxEvents     int
+	leaseDuration time.Duration
 
-	offers []offer
-	bytes  int
-	begun  chan struct{} // It is closed when the first offer is added.
-	full   chan struct{} // It is closed when no further offer fits.
+	offers     []offer
+	offerBytes int
+	hasOffer   chan struct{} // It is closed when the first offer is added.
+	full       chan struct{} // It is closed when no further offer fits.
 }
 
 // offer is a leased event on its way to a worker. Only the poll holds the document, so a leased
@@ -113,14 +113,14 @@ type offer struct {
 
 // lease is a worker's temporary claim on an event.
 type lease struct {
-	eventID string
-	receipt string
-	since   time.Time
-	until   time.Time
+	eventID   string
+	receipt   string
+	startedAt time.Time
+	expiresAt time.Time
 
 	// expiredDuringDowntime is true if the lease ran out while outlog was not running, and the
 	// worker has not extended it since.
-	lapsed bool
+	expiredDuringDowntime bool
 
 	timer  *time.Timer
 	result chan dispatch.Result // It is buffered, and receives one result when the lease ends.
@@ -129,40 +129,40 @@ type lease struct {
 const (
 	// batchLinger is how long a poll waits for more events after its first. The events from one
 	// read of the log arrive together.
-	gather = 2 * time.Millisecond
+	batchLinger = 2 * time.Millisecond
 	// backlogCheckInterval is how often a poll that has timed out checks whether events are still
 	// due.
-	fetchPoll = 10 * time.Millisecond
+	backlogCheckInterval = 10 * time.Millisecond
 	// maxResponseBytes is the size at which no further event is added to a response.
-	responseBytes = 8 << 20
+	maxResponseBytes = 8 << 20
 	// restartGrace is the minimum duration of a restored lease. Its worker may still be busy with
 	// the event, and could not extend the lease while outlog was down.
 	restartGrace = 5 * time.Second
 	// revocationCheckInterval is how often the queue checks whether an operator has ended a lease.
-	operatorPoll = time.Second
+	revocationCheckInterval = time.Second
 )
 
 // NoWorker is the result of a Send for which no worker is waiting.
 var NoWorker = dispatch.Result{Verdict: dispatch.Requeued, Status: "no worker has asked for it"}
 
 var (
-	stopping  = dispatch.Result{Verdict: dispatch.Requeued, Status: "outlog is stopping"}
-	leaseOver = dispatch.Result{
+	resultStopping     = dispatch.Result{Verdict: dispatch.Requeued, Status: "outlog is stopping"}
+	resultLeaseExpired = dispatch.Result{
 		Verdict:  dispatch.RetryAfter,
 		Status:   "the lease ended before the worker answered",
 		TooLarge: true,
 	}
-	leaseEnded  = dispatch.Result{Verdict: dispatch.Requeued, Status: "an operator ended the lease"}
-	leaseLapsed = dispatch.Result{Verdict: dispatch.Requeued, Status: "the lease ended while outlog was not running"}
+	resultLeaseRevoked          = dispatch.Result{Verdict: dispatch.Requeued, Status: "an operator ended the lease"}
+	resultExpiredDuringDowntime = dispatch.Result{Verdict: dispatch.Requeued, Status: "the lease ended while outlog was not running"}
 )
 
-// Room implements kind.Puller.
-func (q *queue) Room() int {
+// Capacity implements kind.Puller.
+func (q *queue) Capacity() int {
 	q.mu.Lock()
 	defer q.mu.Unlock()
 	n := 0
-	for _, r := range q.asking {
-		n += r.most - len(r.offers)
+	for _, poll := range q.polls {
+		n += poll.maxEvents - len(poll.offers)
 	}
 	return n
 }
@@ -171,11 +171,11 @@ func (q *queue) Room() int {
 func (q *queue) Leased() []string {
 	q.mu.Lock()
 	defer q.mu.Unlock()
-	return slices.Collect(maps.Keys(q.earlier))
+	return slices.Collect(maps.Keys(q.restoredLeases))
 }
 
-// RoomMade implements kind.Puller.
-func (q *queue) RoomMade() <-chan struct{} { return q.made }
+// CapacityFreed implements kind.Puller.
+func (q *queue) CapacityFreed() <-chan struct{} { return q.pollArrived }
 
 // Send implements kind.Sender. It leases the event to the worker that has waited longest, and
 // blocks until the lease ends.
@@ -196,14 +196,14 @@ func (q *queue) Send(ctx context.Context, e kind.Event) dispatch.Result {
 }
 
 // startLease activates a lease and starts its expiry timer. The caller must hold mu.
-func (q *queue) begin(l *lease, d time.Duration) {
-	l.until = time.Now().Add(d)
-	l.timer = time.AfterFunc(d, func() { q.expire(l) })
+func (q *queue) startLease(l *lease, duration time.Duration) {
+	l.expiresAt = time.Now().Add(duration)
+	l.timer = time.AfterFunc(duration, func() { q.expire(l) })
 	q.leases[l.receipt] = l
 }
 
-func (l *lease) entry() entry {
-	return entry{Receipt: l.receipt, EventID: l.eventID, Since: l.since, Until: l.until}
+func (l *lease) record() leaseRecord {
+	return leaseRecord{Receipt: l.receipt, EventID: l.eventID, Since: l.startedAt, Until: l.expiresAt}
 }
 
 // leaseToWorker leases an event to the oldest poll. It returns nil if no poll is waiting. If a
@@ -212,33 +212,33 @@ func (q *queue) leaseToWorker(e kind.Event) *lease {
 	q.mu.Lock()
 	defer q.mu.Unlock()
 
-	if l := q.earlier[e.ID]; l != nil {
-		delete(q.earlier, e.ID)
+	if l := q.restoredLeases[e.ID]; l != nil {
+		delete(q.restoredLeases, e.ID)
 		return l
 	}
-	if len(q.asking) == 0 {
+	if len(q.polls) == 0 {
 		return nil
 	}
 
-	r := q.asking[0]
+	poll := q.polls[0]
 	l := &lease{
-		eventID: e.ID,
-		receipt: rand.Text(),
-		since:   time.Now(),
-		result:  make(chan dispatch.Result, 1),
+		eventID:   e.ID,
+		receipt:   rand.Text(),
+		startedAt: time.Now(),
+		result:    make(chan dispatch.Result, 1),
 	}
-	q.begin(l, r.lease)
-	q.book.write(l.entry(), q.leases)
+	q.startLease(l, poll.leaseDuration)
+	q.leaseFile.write(l.record(), q.leases)
 
-	r.offers = append(r.offers, offer{receipt: l.receipt, attempt: e.Attempts + 1, document: e.Body})
-	r.bytes += len(e.Body)
+	poll.offers = append(poll.offers, offer{receipt: l.receipt, attempt: e.Attempts + 1, document: e.Body})
+	poll.offerBytes += len(e.Body)
 
-	if len(r.offers) == 1 {
-		close(r.begun)
+	if len(poll.offers) == 1 {
+		close(poll.hasOffer)
 	}
-	if len(r.offers) == r.most || r.bytes >= responseBytes {
-		close(r.full)
-		q.asking = slices.Delete(q.asking, 0, 1)
+	if len(poll.offers) == poll.maxEvents || poll.offerBytes >= maxResponseBytes {
+		close(poll.full)
+		q.polls = slices.Delete(q.polls, 0, 1)
 	}
 	return l
 }
@@ -250,77 +250,77 @@ func (q *queue) expire(l *lease) {
 	defer q.mu.Unlock()
 
 	hasEnded := q.leases[l.receipt] != l
-	wasExtended := time.Now().Before(l.until)
+	wasExtended := time.Now().Before(l.expiresAt)
 	if hasEnded || wasExtended {
 		return
 	}
 
-	q.book.write(entry{Receipt: l.receipt}, q.leases)
-	if l.lapsed {
-		q.end(l, leaseLapsed)
+	q.leaseFile.write(leaseRecord{Receipt: l.receipt}, q.leases)
+	if l.expiredDuringDowntime {
+		q.finishLease(l, resultExpiredDuringDowntime)
 	} else {
-		q.end(l, leaseOver)
+		q.finishLease(l, resultLeaseExpired)
 	}
 
 	// If the dispatcher sends the event now, it must go to the next worker.
-	delete(q.earlier, l.eventID)
+	delete(q.restoredLeases, l.eventID)
 }
 
 // watchRevocations periodically ends the leases that an operator has asked to end. It returns
 // when the queue is released.
-func (q *queue) watchOperators(requests func() map[string]time.Time) {
-	tick := time.Tick(operatorPoll)
+func (q *queue) watchRevocations(readRevocations func() map[string]time.Time) {
+	tick := time.Tick(revocationCheckInterval)
 	for {
 		select {
 		case <-q.released:
 			return
 		case <-tick:
 		}
-		if q.leased() > 0 {
-			q.endEarly(requests())
+		if q.leaseCount() > 0 {
+			q.revokeLeases(readRevocations())
 		}
 	}
 }
 
 // revokeLeases ends the leases of the events in revokedAt, which has the time of the operator's
 // request by event id. A lease that started after the request is not affected.
-func (q *queue) endEarly(asked map[string]time.Time) {
+func (q *queue) revokeLeases(revokedAt map[string]time.Time) {
 	q.mu.Lock()
 	defer q.mu.Unlock()
 	for _, l := range q.leases {
-		if asked[l.eventID].After(l.since) {
-			q.book.write(entry{Receipt: l.receipt}, q.leases)
-			q.end(l, leaseEnded)
+		if revokedAt[l.eventID].After(l.startedAt) {
+			q.leaseFile.write(leaseRecord{Receipt: l.receipt}, q.leases)
+			q.finishLease(l, resultLeaseRevoked)
 		}
 	}
 }
 
 // finishLease removes an active lease, and passes result to the Send that waits for it. It does
 // not write to the lease file. The caller must hold mu.
-func (q *queue) end(l *lease, r dispatch.Result) {
+func (q *queue) finishLease(l *lease, result dispatch.Result) {
 	l.timer.Stop()
 	delete(q.leases, l.receipt)
-	l.result <- r
+	l.result <- result
 }
 
 // endLease ends the lease with a receipt, and reports whether the receipt was accepted. action
 // is the worker's "ack" or "nack", or "" if outlog ends the lease.
-func (q *queue) endLease(receipt, action string, r dispatch.Result) bool {
+func (q *queue) endLease(receipt, action string, result dispatch.Result) bool {
 	q.mu.Lock()
 	defer q.mu.Unlock()
 	l := q.leases[receipt]
 	if l == nil {
 		// A worker repeats its request if it has missed the response, so a duplicate is accepted.
-		return action != "" && q.book.answered[receipt] == action
+		return action != "" && q.leaseFile.recentActions[receipt] == action
 	}
 
-	q.book.write(entry{Receipt: receipt, Answer: action}, q.leases)
-	q.end(l, r)
+	q.leaseFile.write(leaseRecord{Receipt: receipt, Answer: action}, q.leases)
+	q.finishLease(l, result)
 	return true
 }
 
 // extend makes a lease expire after duration from now, and reports whether it was still active.
-func (q *queue) extend(receipt string, d time.Duration) bool {
+func (q *queue) extend(receipt string, duration time.Duration) bool {
 	q.mu.Lock()
 	defer q.mu.Unlock()
 	l := q.leases[receipt]
@@ -328,54 +328,54 @@ func (q *queue) extend(receipt string, d time.Duration) bool {
 		return false
 	}
 
-	l.until = time.Now().Add(d)
-	l.lapsed = false
-	l.timer.Reset(d)
-	q.book.write(l.entry(), q.leases)
+	l.expiresAt = time.Now().Add(duration)
+	l.expiredDuringDowntime = false
+	l.timer.Reset(duration)
+	q.leaseFile.write(l.record(), q.leases)
 	return true
 }
 
 // poll waits for up to maxEvents events, and leases them for leaseDuration. It returns no
 // events if none arrives before wait has passed, ctx ends or the queue is released.
-func (q *queue) ask(ctx context.Context, id string, most int, wait, d time.Duration) []offer {
+func (q *queue) poll(ctx context.Context, id string, maxEvents int, wait, leaseDuration time.Duration) []offer {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 
-	r := &request{
-		id:     id,
-		cancel: cancel,
-		most:   most,
-		lease:  d,
-		begun:  make(chan struct{}),
-		full:   make(chan struct{}),
+	poll := &longPoll{
+		id:            id,
+		cancel:        cancel,
+		maxEvents:     maxEvents,
+		leaseDuration: leaseDuration,
+		hasOffer:      make(chan struct{}),
+		full:          make(chan struct{}),
 	}
 	q.mu.Lock()
 	if !kind.IsClosed(q.released) {
-		q.asking = append(q.asking, r)
+		q.polls = append(q.polls, poll)
 	}
 	q.mu.Unlock()
 
 	// Wake the dispatcher, which sends events only while a poll is waiting.
 	select {
-	case q.made <- struct{}{}:
+	case q.pollArrived <- struct{}{}:
 	default:
 	}
 
-	q.await(ctx, r, wait)
+	q.waitForOffers(ctx, poll, wait)
 
 	q.mu.Lock()
 	defer q.mu.Unlock()
-	q.asking = slices.DeleteFunc(q.asking, func(other *request) bool { return other == r })
-	return r.offers
+	q.polls = slices.DeleteFunc(q.polls, func(other *longPoll) bool { return other == poll })
+	return poll.offers
 }
 
 // cancelPolls ends the waiting polls that have an id, and returns their number.
-func (q *queue) cancel(id string) (n int) {
+func (q *queue) cancelPolls(id string) (n int) {
 	q.mu.Lock()
 	defer q.mu.Unlock()
-	for _, r := range q.asking {
-		if r.id == id {
-			r.cancel()
+	for _, poll := range q.polls {
+		if poll.id == id {
+			poll.cancel()
 			n++
 		}
 	}
@@ -384,14 +384,14 @@ func (q *queue) cancel(id string) (n int) {
 
 // waitForOffers blocks until a poll has events, times out or is cancelled. While events are
 // due, it extends a short wait to minBacklogWait.
-func (q *queue) await(ctx context.Context, r *request, wait time.Duration) {
-	fetched := time.Now().Add(q.fetchTime)
+func (q *queue) waitForOffers(ctx context.Context, poll *longPoll, wait time.Duration) {
+	backlogDeadline := time.Now().Add(q.minBacklogWait)
 	timer := time.NewTimer(wait)
 
 	for {
 		select {
-		case <-r.begun:
-			r.lingerForMore(ctx)
+		case <-poll.hasOffer:
+			poll.lingerForMore(ctx)
 			return
 		case <-q.released:
 			return
@@ -400,24 +400,24 @@ func (q *queue) await(ctx context.Context, r *request, wait time.Duration) {
 		case <-timer.C:
 		}
 
-		expectsEvents := q.backlog != nil && time.Now().Before(fetched) && q.backlog(ctx, q.leased())
+		expectsEvents := q.hasBacklog != nil && time.Now().Before(backlogDeadline) && q.hasBacklog(ctx, q.leaseCount())
 		if !expectsEvents {
 			return
 		}
-		timer.Reset(fetchPoll)
+		timer.Reset(backlogCheckInterval)
 	}
 }
 
 // lingerForMore waits up to batchLinger for the poll to fill up.
-func (p *request) lingerForMore(ctx context.Context) {
+func (p *longPoll) lingerForMore(ctx context.Context) {
 	select {
 	case <-p.full:
-	case <-time.After(gather):
+	case <-time.After(batchLinger):
 	case <-ctx.Done():
 	}
 }
 
-func (q *queue) leased() int {
+func (q *queue) leaseCount() int {
 	q.mu.Lock()
 	defer q.mu.Unlock()
 	return len(q.leases)
@@ -432,11 +432,11 @@ func (q *queue) Release() {
 	}
 
 	close(q.released)
-	q.asking, q.earlier = nil, nil
+	q.polls, q.restoredLeases = nil, nil
 	for _, l := range q.leases {
-		q.end(l, stopping)
+		q.finishLease(l, resultStopping)
 	}
-	q.book.close()
+	q.leaseFile.close()
 }
 
 // Close implements kind.Sender.

@@ -18,13 +18,13 @@ import (
 
 // Limits and defaults of the workers' requests.
 const (
-	maxEvents    = 1000
-	defaultWait  = 30 * time.Second
-	maxWait      = 5 * time.Minute
-	defaultLease = time.Minute
-	maxLease     = kind.LongestAttempt
-	maxReceipts  = 64 << 10
-	answerTime   = time.Minute
+	maxEventsPerPoll = 1000
+	defaultWait      = 30 * time.Second
+	maxWait          = 5 * time.Minute
+	defaultLease     = time.Minute
+	maxLease         = kind.MaxAttemptDuration
+	maxRequestBytes  = 64 << 10
+	writeTimeout     = time.Minute
 )
 
 // ServeHTTP implements kind.Puller:
@@ -37,56 +37,56 @@ func (q *queue) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	var err error
 	switch r.PathValue("action") {
 	case "/ack":
-		err = q.serveAnswer(w, r, func(receipt string, _ workerAnswer) bool {
-			return q.endLease(receipt, "ack", acknowledged)
+		err = q.serveReceipts(w, r, func(receipt string, _ receiptsRequest) bool {
+			return q.endLease(receipt, "ack", resultAcknowledged)
 		})
 	case "/nack":
-		err = q.serveAnswer(w, r, func(receipt string, a workerAnswer) bool {
-			return q.endLease(receipt, "nack", a.refusal())
+		err = q.serveReceipts(w, r, func(receipt string, req receiptsRequest) bool {
+			return q.endLease(receipt, "nack", req.nackResult())
 		})
 	case "/extend":
-		err = q.serveAnswer(w, r, func(receipt string, a workerAnswer) bool {
-			return q.extend(receipt, a.lease)
+		err = q.serveReceipts(w, r, func(receipt string, req receiptsRequest) bool {
+			return q.extend(receipt, req.leaseDuration)
 		})
 	case "/cancel":
 		err = q.serveCancel(w, r)
 	default:
-		err = q.serveEvents(w, r)
+		err = q.servePoll(w, r)
 	}
 
-	if refused, ok := errors.AsType[*web.InputError](err); ok {
-		web.WriteProblem(w, refused.Status, "", refused.Error(), refused.Field)
+	if inputErr, ok := errors.AsType[*web.InputError](err); ok {
+		web.WriteProblem(w, inputErr.Status, "", inputErr.Error(), inputErr.Field)
 	}
 }
 
-var acknowledged = dispatch.Result{Verdict: dispatch.Delivered, Status: "the worker acknowledged it"}
+var resultAcknowledged = dispatch.Result{Verdict: dispatch.Delivered, Status: "the worker acknowledged it"}
 
 // servePoll handles a worker's long poll for events.
-func (q *queue) serveEvents(w http.ResponseWriter, r *http.Request) error {
+func (q *queue) servePoll(w http.ResponseWriter, r *http.Request) error {
 	query := r.URL.Query()
-	most, err := maxEventsParam(query)
+	maxEvents, err := maxEventsParam(query)
 	if err != nil {
 		return err
 	}
-	wait, err := duration(query, "wait", defaultWait, 0, maxWait)
+	wait, err := durationParam(query, "wait", defaultWait, 0, maxWait)
 	if err != nil {
 		return err
 	}
-	lease, err := duration(query, "lease", defaultLease, time.Second, maxLease)
+	leaseDuration, err := durationParam(query, "lease", defaultLease, time.Second, maxLease)
 	if err != nil {
 		return err
 	}
 
 	// The body is unused, but net/http notices a disconnect only after the body has been read.
-	if _, err := web.ReadBody(w, r, maxReceipts, "body"); err != nil {
+	if _, err := web.ReadBody(w, r, maxRequestBytes, "body"); err != nil {
 		return err
 	}
 	// If the deadline cannot be set, the response may be cut off early, but its leases remain.
-	_ = http.NewResponseController(w).SetWriteDeadline(time.Now().Add(wait + answerTime))
+	_ = http.NewResponseController(w).SetWriteDeadline(time.Now().Add(wait + writeTimeout))
 
 	ctx, release := web.UntilStop(r.Context())
 	defer release()
-	offers := q.ask(ctx, query.Get("request"), most, wait, lease)
+	offers := q.poll(ctx, query.Get("request"), maxEvents, wait, leaseDuration)
 
 	if r.Context().Err() != nil {
 		q.requeue(offers)
@@ -110,7 +110,7 @@ func (q *queue) serveCancel(w http.ResponseWriter, r *http.Request) error {
 	if id == "" {
 		return web.BadRequest("request", "must be the id that was sent with the request for events")
 	}
-	web.WriteJSON(w, http.StatusOK, map[string]int{"requests": q.cancel(id)})
+	web.WriteJSON(w, http.StatusOK, map[string]int{"requests": q.cancelPolls(id)})
 	return nil
 }
 
@@ -141,18 +141,18 @@ func maxEventsParam(query url.Values) (int, error) {
 	}
 
 	n, err := strconv.Atoi(text)
-	isValid := err == nil && n >= 1 && n <= maxEvents
+	isValid := err == nil && n >= 1 && n <= maxEventsPerPoll
 	if !isValid {
-		return 0, web.BadRequest("max", fmt.Sprintf("must be a number from 1 to %d", maxEvents))
+		return 0, web.BadRequest("max", fmt.Sprintf("must be a number from 1 to %d", maxEventsPerPoll))
 	}
 	return n, nil
 }
 
 // durationParam parses a query parameter that must be a duration from low to high.
-func duration(q url.Values, name string, usual, low, high time.Duration) (time.Duration, error) {
-	text := q.Get(name)
+func durationParam(query url.Values, name string, defaultValue, low, high time.Duration) (time.Duration, error) {
+	text := query.Get(name)
 	if text == "" {
-		return usual, nil
+		return defaultValue, nil
 	}
 
 	d, err := time.ParseDuration(text)
@@ -164,7 +164,7 @@ func duration(q url.Values, name string, usual, low, high time.Duration) (time.D
 }
 
 // receiptsRequest is a request to ack, nack or extend leases.
-type workerAnswer struct {
+type receiptsRequest struct {
 	Receipts []string `json:"receipts"`
 
 	// These fields apply only to a nack.
@@ -174,83 +174,83 @@ type workerAnswer struct {
 	Dead  bool   `json:"dead"`  // The event is not retried.
 
 	// These are the parsed values of After and of the query parameter lease.
-	after, lease time.Duration
+	delay, leaseDuration time.Duration
 }
 
 // nackResult converts a nack to a result for the dispatcher.
-func (a *workerAnswer) refusal() dispatch.Result {
-	if a.After != "" {
+func (req *receiptsRequest) nackResult() dispatch.Result {
+	if req.After != "" {
 		return dispatch.Result{
 			Verdict:  dispatch.Later,
-			After:    a.after,
+			After:    req.delay,
 			Status:   "the worker postponed it",
-			Response: a.Error,
+			Response: req.Error,
 		}
 	}
 
 	// Stored fingerprints depend on the text of Group.
-	r := dispatch.Result{
+	result := dispatch.Result{
 		Status:   "the worker failed",
-		Response: a.Error,
-		Stack:    a.Stack,
-		Group:    "the worker refused it: " + strings.TrimSpace(a.Error),
+		Response: req.Error,
+		Stack:    req.Stack,
+		Group:    "the worker refused it: " + strings.TrimSpace(req.Error),
 	}
-	if a.Dead {
-		r.Verdict = dispatch.Dead
+	if req.Dead {
+		result.Verdict = dispatch.Dead
 	}
-	return r
+	return result
 }
 
 // serveReceipts calls apply for each receipt of a request. apply returns false if the lease has
 // already ended, which does not affect the other receipts.
-func (q *queue) serveAnswer(w http.ResponseWriter, r *http.Request, apply func(receipt string, a workerAnswer) bool) error {
-	a, err := readAnswer(w, r)
+func (q *queue) serveReceipts(w http.ResponseWriter, r *http.Request, apply func(receipt string, req receiptsRequest) bool) error {
+	req, err := readReceiptsRequest(w, r)
 	if err != nil {
 		return err
 	}
 
-	over := 0
-	for _, receipt := range a.Receipts {
-		if !apply(receipt, a) {
-			over++
+	endedCount := 0
+	for _, receipt := range req.Receipts {
+		if !apply(receipt, req) {
+			endedCount++
 		}
 	}
 
 	switch {
-	case over > 0 && kind.IsClosed(q.released): // the leases are still valid for the next process
+	case endedCount > 0 && kind.IsClosed(q.released): // the leases are still valid for the next process
 		w.Header().Set("Retry-After", "1")
 		web.WriteProblem(w, http.StatusServiceUnavailable, "", "outlog is stopping; repeat the request", "")
-	case over > 0:
+	case endedCount > 0:
 		detail := fmt.Sprintf("the lease of %d of %d receipts is over, and events that were not acknowledged "+
-			"go to the next worker; the other receipts were accepted", over, len(a.Receipts))
+			"go to the next worker; the other receipts were accepted", endedCount, len(req.Receipts))
 		web.WriteProblem(w, http.StatusConflict, "Lease over", detail, "receipts")
 	default:
-		web.WriteJSON(w, http.StatusOK, map[string]int{"receipts": len(a.Receipts)})
+		web.WriteJSON(w, http.StatusOK, map[string]int{"receipts": len(req.Receipts)})
 	}
 	return nil
 }
 
-func readAnswer(w http.ResponseWriter, r *http.Request) (a workerAnswer, err error) {
-	body, err := web.ReadBody(w, r, maxReceipts, "body")
+func readReceiptsRequest(w http.ResponseWriter, r *http.Request) (req receiptsRequest, err error) {
+	body, err := web.ReadBody(w, r, maxRequestBytes, "body")
 	if err != nil {
-		return a, err
+		return req, err
 	}
-	hasReceipts := json.Unmarshal(body, &a) == nil && len(a.Receipts) > 0
+	hasReceipts := json.Unmarshal(body, &req) == nil && len(req.Receipts) > 0
 	if !hasReceipts {
-		return a, web.BadRequest("body", `must be {"receipts":["…"]}, with the receipts of the events`)
+		return req, web.BadRequest("body", `must be {"receipts":["…"]}, with the receipts of the events`)
 	}
 
-	if a.lease, err = duration(r.URL.Query(), "lease", defaultLease, time.Second, maxLease); err != nil {
-		return a, err
+	if req.leaseDuration, err = durationParam(r.URL.Query(), "lease", defaultLease, time.Second, maxLease); err != nil {
+		return req, err
 	}
 
-	if a.After != "" && a.Dead {
-		return a, web.BadRequest("dead", "a dead event is not retried; remove either dead or after")
+	if req.After != "" && req.Dead {
+		return req, web.BadRequest("dead", "a dead event is not retried; remove either dead or after")
 	}
-	if a.After != "" {
-		a.after, err = duration(url.Values{"after": {a.After}}, "after", 0, 0, maxLease)
+	if req.After != "" {
+		req.delay, err = durationParam(url.Values{"after": {req.After}}, "after", 0, 0, maxLease)
 	}
-	return a, err
+	return req, err
 }
 
 // Routes adds the routes below /pull/ to mux. find returns the named pull target, or nil.

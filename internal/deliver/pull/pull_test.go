@@ -81,8 +81,8 @@ func (d *desk) pull(t *testing.T, query string) (receipts, ids []string) {
 func (d *desk) send(t *testing.T, id string) <-chan error {
 	result := make(chan error, 1)
 	go func() {
-		for d.Room() == 0 {
-			<-d.RoomMade()
+		for d.Capacity() == 0 {
+			<-d.CapacityFreed()
 		}
 		result <- d.Send(t.Context(), kind.Event{ID: id, Type: "OrderPlaced", Body: []byte(`{"type":"OrderPlaced","id":"` + id + `"}`)}).Err()
 	}()
@@ -103,7 +103,7 @@ func TestPullAcknowledges(t *testing.T) {
 		status, text := d.post(t, "/pull/reports/ack", receipts(got...))
 		require.Equal(t, 200, status, text)
 		require.NoError(t, <-a)
-		require.Zero(t, d.Room(), "no worker asks any more")
+		require.Zero(t, d.Capacity(), "no worker asks any more")
 
 		status, text = d.post(t, "/pull/reports/ack", receipts(got...))
 		require.Equal(t, 200, status, "a repeated ack is harmless: %s", text)
@@ -115,7 +115,7 @@ func TestPullAcknowledges(t *testing.T) {
 }
 
 // TestPullGathers: a request takes as many events as it wants and no more.
-func TestPullGathers(t *testing.T) {
+func TestPollReturnsSeveralEvents(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		d := newDesk(t)
 		results := []<-chan error{d.send(t, "a"), d.send(t, "b")}
@@ -150,7 +150,7 @@ func TestPullLeaseEnds(t *testing.T) {
 		time.Sleep(19 * time.Second)
 		require.Empty(t, a)
 		time.Sleep(2 * time.Second)
-		require.EqualError(t, <-a, leaseOver.Status)
+		require.EqualError(t, <-a, resultLeaseExpired.Status)
 		for _, path := range []string{"ack", "nack", "extend"} {
 			status, text = d.post(t, "/pull/reports/"+path, receipts(got...))
 			require.Equal(t, 409, status, text)
@@ -159,7 +159,7 @@ func TestPullLeaseEnds(t *testing.T) {
 }
 
 // TestPullRefuses: what a worker says is kept below the first line.
-func TestPullRefuses(t *testing.T) {
+func TestPullNack(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		d := newDesk(t)
 		a := d.send(t, "a")
@@ -181,11 +181,11 @@ func TestPullNoticesDisconnect(t *testing.T) {
 	require.NoError(t, err)
 	_, err = io.WriteString(conn, "POST /pull/reports?wait=5m HTTP/1.1\r\nHost: localhost\r\nContent-Length: 2\r\n\r\n{}")
 	require.NoError(t, err)
-	require.Eventually(t, func() bool { return d.Room() == 1 }, 30*time.Second, time.Millisecond)
+	require.Eventually(t, func() bool { return d.Capacity() == 1 }, 30*time.Second, time.Millisecond)
 	require.NoError(t, conn.Close())
-	require.Eventually(t, func() bool { return d.Room() == 0 }, 30*time.Second, time.Millisecond)
+	require.Eventually(t, func() bool { return d.Capacity() == 0 }, 30*time.Second, time.Millisecond)
 
-	status, text := d.post(t, "/pull/reports?wait=0s", strings.Repeat(" ", maxReceipts+1))
+	status, text := d.post(t, "/pull/reports?wait=0s", strings.Repeat(" ", maxRequestBytes+1))
 	require.Equal(t, 413, status, text)
 }
 
@@ -203,7 +203,7 @@ func TestPullWaits(t *testing.T) {
 		_, ids := d.pull(t, "")
 		require.Len(t, ids, 1)
 		d.Close()
-		require.EqualError(t, <-a, stopping.Status)
+		require.EqualError(t, <-a, resultStopping.Status)
 		began = time.Now()
 		got, _ = d.pull(t, "?wait=7s")
 		require.Empty(t, got)
@@ -217,8 +217,8 @@ func TestLeasesOutlastARestart(t *testing.T) {
 	kill := func(d *desk) { // its file is closed, and it writes no more
 		d.mu.Lock()
 		defer d.mu.Unlock()
-		d.book.close()
-		d.book.path = filepath.Join(d.book.path, "unreachable")
+		d.leaseFile.close()
+		d.leaseFile.path = filepath.Join(d.leaseFile.path, "unreachable")
 	}
 	for name, stop := range map[string]func(*desk){"stopped": func(d *desk) { d.Close() }, "killed": kill} {
 		t.Run(name, func(t *testing.T) {
@@ -250,7 +250,7 @@ func TestLeasesOutlastARestart(t *testing.T) {
 				status, text = d.post(t, "/pull/reports/ack", receipts(receipt["d"]))
 				require.Equal(t, 200, status, "the ack is repeated after the restart: %s", text)
 				time.Sleep(10 * time.Second)
-				require.EqualError(t, <-b, leaseOver.Status)
+				require.EqualError(t, <-b, resultLeaseExpired.Status)
 				c := d.send(t, "c")
 				got, _ := d.pull(t, "")
 				require.Len(t, got, 1, "the lease ended before the consumer had sent it")
@@ -267,23 +267,23 @@ func TestLeasesOutlastARestart(t *testing.T) {
 }
 
 // TestBookStaysShort: the lease file stays small although many leases have ended.
-func TestBookStaysShort(t *testing.T) {
-	b := book{path: filepath.Join(t.TempDir(), "leases")}
-	live := &lease{eventID: "live", receipt: "r", until: time.Now().Add(time.Hour)}
+func TestLeaseFileIsCompacted(t *testing.T) {
+	b := leaseFile{path: filepath.Join(t.TempDir(), "leases")}
+	live := &lease{eventID: "live", receipt: "r", expiresAt: time.Now().Add(time.Hour)}
 	for range 30_000 {
-		b.write(entry{Receipt: rand.Text(), Answer: "ack"}, map[string]*lease{"r": live})
+		b.write(leaseRecord{Receipt: rand.Text(), Answer: "ack"}, map[string]*lease{"r": live})
 	}
 	b.close()
 	info, err := os.Stat(b.path)
 	require.NoError(t, err)
-	require.Less(t, info.Size(), int64(bookSize+1000))
-	leases, err := b.open()
+	require.Less(t, info.Size(), int64(compactionThreshold+1000))
+	leases, err := b.load()
 	require.NoError(t, err)
 	require.Len(t, leases, 1)
-	require.Len(t, b.answered, keptAnswers)
+	require.Len(t, b.recentActions, maxRecentActions)
 }
 
-func TestPullRefusesNonsense(t *testing.T) {
+func TestPullRejectsInvalidRequests(t *testing.T) {
 	d := newDesk(t)
 	for path, want := range map[string]int{
 		"/pull/other": 404, "/pull/reports?max=0": 400, "/pull/reports?max=x": 400, "/pull/reports?wait=30": 400, "/pull/reports?wait=1h": 400,
@@ -340,14 +340,14 @@ func TestLeasedEventsCostNoMemory(t *testing.T) {
 		go func() { got, _ := d.pull(t, "?max=100"); answered <- got }()
 		var documents []weak.Pointer[byte]
 		for i := 0; i < 100; i++ {
-			if synctest.Wait(); d.Room() == 0 {
+			if synctest.Wait(); d.Capacity() == 0 {
 				break
 			}
 			body := []byte(`{"type":"OrderPlaced","id":"` + strings.Repeat("x", 1<<20) + `"}`)
 			documents = append(documents, weak.Make(&body[0]))
 			go d.Send(t.Context(), kind.Event{ID: strconv.Itoa(i), Body: body})
 		}
-		require.Len(t, <-answered, responseBytes>>20)
+		require.Len(t, <-answered, maxResponseBytes>>20)
 		runtime.GC()
 		for _, document := range documents {
 			require.True(t, document.Value() == nil)
@@ -379,7 +379,7 @@ func TestLeaseOutlastsALongDowntime(t *testing.T) {
 		began := time.Now()
 		require.Equal(t, dispatch.Requeued, (<-gone.result).Verdict)
 		require.Equal(t, time.Second, time.Since(began))
-		require.Equal(t, leaseOver, <-busy.result)
+		require.Equal(t, resultLeaseExpired, <-busy.result)
 		require.Equal(t, time.Minute, time.Since(began))
 	})
 }

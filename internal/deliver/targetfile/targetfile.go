@@ -28,8 +28,8 @@ const (
 // Path returns the path of a target's file. The path contains a hash of the target's name,
 // because the name itself may not be valid in a file name.
 func Path(dir, kind, target string) string {
-	name := sha256.Sum256([]byte(target))
-	return filepath.Join(dir, kind+"-"+hex.EncodeToString(name[:8]))
+	hash := sha256.Sum256([]byte(target))
+	return filepath.Join(dir, kind+"-"+hex.EncodeToString(hash[:8]))
 }
 
 // Lease is one line of the lease file. It records a new or extended lease. If Until is zero, it
@@ -44,7 +44,7 @@ type Lease struct {
 
 // ReadLeases returns the leases that have no recorded end, by receipt. If visit is not nil, it
 // is called for each line. A missing file has no leases.
-func ReadLeases(path string, each func(Lease)) (map[string]Lease, error) {
+func ReadLeases(path string, visit func(Lease)) (map[string]Lease, error) {
 	leases := map[string]Lease{}
 	f, err := os.Open(path)
 	if errors.Is(err, fs.ErrNotExist) {
@@ -56,17 +56,17 @@ func ReadLeases(path string, each func(Lease)) (map[string]Lease, error) {
 	defer f.Close()
 
 	for lines := bufio.NewScanner(f); lines.Scan(); {
-		var l Lease
-		if json.Unmarshal(lines.Bytes(), &l) != nil {
+		var lease Lease
+		if json.Unmarshal(lines.Bytes(), &lease) != nil {
 			continue // The process was killed while it wrote this line.
 		}
-		if each != nil {
-			each(l)
+		if visit != nil {
+			visit(lease)
 		}
 
-		leases[l.Receipt] = l
-		if l.Until.IsZero() {
-			delete(leases, l.Receipt)
+		leases[lease.Receipt] = lease
+		if lease.Until.IsZero() {
+			delete(leases, lease.Receipt)
 		}
 	}
 	return leases, nil

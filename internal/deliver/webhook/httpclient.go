@@ -31,71 +31,71 @@ import (
 type httpClient struct {
 	network.Route
 	url          *url.URL
-	tls          func() (*tls.Config, error)
+	tlsConfig    func() (*tls.Config, error)
 	filesVersion func() string
-	maxBody      int64
+	maxBodyBytes int64
 
 	// probeWait is how long probeEarlyClose waits for the server to close a new connection.
-	hangUpWithin time.Duration
-	onlyHTTP1    atomic.Bool // The server has demanded HTTP/1.1.
+	probeWait time.Duration
+	onlyHTTP1 atomic.Bool // The server has demanded HTTP/1.1.
 
 	mu   sync.Mutex
-	pool *pool // If it is nil, the next request creates a pool.
+	pool *connectionPool // If it is nil, the next request creates a pool.
 }
 
-// pool is one generation of connections. The client's mu guards its counters.
-type pool struct {
+// connectionPool is one generation of connections. The client's mu guards its counters.
+type connectionPool struct {
 	*http.Transport
-	created  time.Time
-	version  string      // It identifies the contents of the certificate files.
-	unasked  atomic.Bool // There is a client certificate, but no handshake has asked for it.
-	users    int
-	failures int // It counts consecutive requests without a 2xx response.
+	createdAt        time.Time
+	filesVersion     string      // It identifies the contents of the certificate files.
+	clientCertUnused atomic.Bool // There is a client certificate, but no handshake has asked for it.
+	inFlight         int
+	failures         int // It counts consecutive requests without a 2xx response.
 }
 
 const (
 	// A pool is replaced after this many failures in a row, but only once it is a second old,
 	// so that a receiver that refuses everything is not flooded with handshakes too.
-	failuresPerPool = 3
-	shortestPool    = time.Second
+	maxPoolFailures = 3
+	minPoolAge      = time.Second
 
 	// maxPoolAge makes even connections that are never idle follow a DNS change.
-	longestPool = 5 * time.Minute
+	maxPoolAge = 5 * time.Minute
 )
 
-// unreachable is the error of a request that no server has seen.
-type unreachable struct{ error }
+// unreachableError is the error of a request that no server has seen.
+type unreachableError struct{ error }
 
-func (u *unreachable) Error() string { return "no connection: " + u.error.Error() }
+func (u *unreachableError) Error() string { return "no connection: " + u.error.Error() }
 
 // newHTTPClient validates the URL of the setting settingKey, and returns a client for it. Its
 // errors never quote a URL, because it may be secret.
-func newHTTPClient(key, address, proxy string, n network.Network) (*httpClient, error) {
-	u, err := url.Parse(address)
+func newHTTPClient(settingKey, rawURL, proxy string, n network.Network) (*httpClient, error) {
+	u, err := url.Parse(rawURL)
 	switch {
 	case err != nil:
-		return nil, kind.Wrong(key, "not a URL; write it like https://crm.example/hook or http://127.0.0.1:3000/hook")
+		return nil, kind.SettingErrorf(settingKey, "not a URL; write it like https://crm.example/hook or http://127.0.0.1:3000/hook")
 	case u.Scheme != "http" && u.Scheme != "https", u.Hostname() == "":
-		return nil, kind.Wrong(key, "not an http or https URL; begin it with https://, or http:// on this machine")
+		return nil, kind.SettingErrorf(settingKey, "not an http or https URL; begin it with https://, or http:// on this machine")
 	case !network.HasValidPort(u):
-		return nil, kind.Wrong(key, "the port must be 1 to 65535")
+		return nil, kind.SettingErrorf(settingKey, "the port must be 1 to 65535")
 	case u.User != nil:
-		return nil, kind.Wrong(key, "user and password are not allowed in the URL; remove them, "+
+		return nil, kind.SettingErrorf(settingKey, "user and password are not allowed in the URL; remove them, "+
 			"write headers: {Authorization: env:NAME}, "+
 			"and set that variable to \"Basic \" and the output of `printf %%s USER:PASSWORD | base64`")
 	}
 
-	route, err := n.Route(key, u.Hostname(), u.Scheme != "https", proxy)
+	route, err := n.Route(settingKey, u.Hostname(), u.Scheme != "https", proxy)
 	if err != nil {
 		return nil, err
 	}
 	return &httpClient{
 		Route:        route,
 		url:          u,
-		tls:          n.TLSConfig,
+		tlsConfig:    n.TLSConfig,
 		filesVersion: n.FilesVersion,
-		maxBody:      kind.ReadBytes,
-		hangUpWithin: 500 * time.Millisecond,
+		maxBodyBytes: kind.MaxResponseBytes,
+		probeWait:    500 * time.Millisecond,
 	}, nil
 }
 
@@ -105,10 +105,10 @@ type response struct {
 	body []byte
 
 	// bodyErr is the error that interrupted reading the body. The status is still valid.
-	broken error
+	bodyErr error
 	// clientCertUnused is true if there is a client certificate, but the server did not ask for it
 	// in a TLS 1.3 handshake.
-	unasked bool
+	clientCertUnused bool
 }
 
 // do sends the request that newRequest builds.
@@ -116,41 +116,41 @@ type response struct {
 // It sends the request a second time only if a connection from the pool turns out to be closed, which
 // happens whenever a server drops an idle one, or if the server demands HTTP/1.1. The second request
 // uses a new pool.
-func (c *httpClient) do(ctx context.Context, build func() *http.Request) (response, error) {
-	resp, repeat, err := c.once(ctx, build)
-	if repeat && ctx.Err() == nil {
-		resp, _, err = c.once(ctx, build)
+func (c *httpClient) do(ctx context.Context, newRequest func() *http.Request) (response, error) {
+	resp, shouldRetry, err := c.doOnce(ctx, newRequest)
+	if shouldRetry && ctx.Err() == nil {
+		resp, _, err = c.doOnce(ctx, newRequest)
 	}
 	if err == nil {
 		return resp, nil
 	}
 
-	_, isUnreachable := errors.AsType[*unreachable](err)
+	_, isUnreachable := errors.AsType[*unreachableError](err)
 	shouldProbe := !isUnreachable && ctx.Err() == nil && c.Proxy == nil
 	if shouldProbe {
 		if cause := c.probeEarlyClose(ctx); cause != nil {
-			return resp, &unreachable{cause}
+			return resp, &unreachableError{cause}
 		}
 	}
 	return resp, err
 }
 
-// errNotRepeated stops the transport from repeating a request whose connection was closed.
-var errNotRepeated = errors.New("the server closed the connection")
+// errNoTransportRetry stops the transport from repeating a request whose connection was closed.
+var errNoTransportRetry = errors.New("the server closed the connection")
 
 // doOnce sends a request so that the server processes it at most once. shouldRetry is true if
 // the request failed on a reused connection, or because the server demands HTTP/1.1.
-func (c *httpClient) once(ctx context.Context, build func() *http.Request) (resp response, repeat bool, err error) {
+func (c *httpClient) doOnce(ctx context.Context, newRequest func() *http.Request) (resp response, shouldRetry bool, err error) {
 	var conn connectionTrace
-	req := build()
-	limitTransportRetries(req, &conn, build)
+	req := newRequest()
+	limitTransportRetries(req, &conn, newRequest)
 
-	p, err := c.acquire()
+	pool, err := c.acquirePool()
 	if err != nil {
-		return resp, false, &unreachable{err}
+		return resp, false, &unreachableError{err}
 	}
 
-	resp.Response, err = p.RoundTrip(req.WithContext(conn.attachTo(ctx)))
+	resp.Response, err = pool.RoundTrip(req.WithContext(conn.attachTo(ctx)))
 	if err != nil {
 		// A server that asks for a client certificate only on some paths needs TLS renegotiation, which
 		// HTTP/2 does not allow.
@@ -158,14 +158,14 @@ func (c *httpClient) once(ctx context.Context, build func() *http.Request) (resp
 		if requiresHTTP1 {
 			c.onlyHTTP1.Store(true)
 		}
-		c.release(p, true, false)
+		c.releasePool(pool, true, false)
 		return resp, conn.reused.Load() || requiresHTTP1, explainRoundTripError(ctx, err, req, &conn)
 	}
 
-	resp.body, resp.broken = io.ReadAll(io.LimitReader(resp.Body, c.maxBody))
+	resp.body, resp.bodyErr = io.ReadAll(io.LimitReader(resp.Body, c.maxBodyBytes))
 	_ = resp.Body.Close()
-	resp.unasked = p.unasked.Load() && resp.TLS != nil && resp.TLS.Version >= tls.VersionTLS13
-	c.release(p, resp.broken != nil, resp.StatusCode/100 == 2)
+	resp.clientCertUnused = pool.clientCertUnused.Load() && resp.TLS != nil && resp.TLS.Version >= tls.VersionTLS13
+	c.releasePool(pool, resp.bodyErr != nil, resp.StatusCode/100 == 2)
 	return resp, false, nil
 }
 
@@ -198,7 +198,7 @@ func (t *connectionTrace) attachTo(ctx context.Context) context.Context {
 func limitTransportRetries(req *http.Request, conn *connectionTrace, newRequest func() *http.Request) {
 	req.GetBody = func() (io.ReadCloser, error) {
 		if !conn.isHTTP2.Load() {
-			return nil, errNotRepeated
+			return nil, errNoTransportRetry
 		}
 		return newRequest().Body, nil
 	}
@@ -213,21 +213,21 @@ func limitTransportRetries(req *http.Request, conn *connectionTrace, newRequest 
 // *unreachableError if the server cannot have seen the request.
 func explainRoundTripError(ctx context.Context, err error, req *http.Request, conn *connectionTrace) error {
 	// The server may reject the TLS handshake only after the request has been written.
-	handshakeFailed := alertOf(err) != nil
-	err = network.PlainError(cmp.Or(context.Cause(ctx), err))
+	handshakeFailed := tlsAlertOf(err) != nil
+	err = network.ExplainError(cmp.Or(context.Cause(ctx), err))
 	if !conn.connected.Load() || handshakeFailed {
-		return &unreachable{err}
+		return &unreachableError{err}
 	}
 
-	if ctx.Err() == nil && req.ContentLength > largeRequest {
+	if ctx.Err() == nil && req.ContentLength > largeRequestBytes {
 		return fmt.Errorf("%w; the request may be too large, "+
 			"because a server that answers 413 early also closes the connection", err)
 	}
 	return err
 }
 
-// largeRequest is the size above which a server may refuse a body before it has read it.
-const largeRequest = 64 << 10
+// largeRequestBytes is the size above which a server may refuse a body before it has read it.
+const largeRequestBytes = 64 << 10
 
 // hideIdempotencyKey changes the names of idempotency headers to lower case. They are still
 // sent, but http.Transport no longer finds them, and so does not retry the request.
@@ -242,47 +242,47 @@ func hideIdempotencyKey(header http.Header) {
 
 // acquirePool returns the current pool, after replacing it if it is too old or a certificate
 // file has changed. The caller must call releasePool.
-func (c *httpClient) acquire() (*pool, error) {
+func (c *httpClient) acquirePool() (*connectionPool, error) {
 	version := c.filesVersion()
 	c.mu.Lock()
 	defer c.mu.Unlock()
 
-	needsNewPool := c.pool == nil || c.pool.version != version || time.Since(c.pool.created) >= longestPool
+	needsNewPool := c.pool == nil || c.pool.filesVersion != version || time.Since(c.pool.createdAt) >= maxPoolAge
 	if needsNewPool {
 		// After an error the old pool stays in use, if there is one, because a certificate renewal may
 		// have written only some of the files so far.
-		config, err := c.tls()
+		config, err := c.tlsConfig()
 		if err == nil {
-			c.retire()
+			c.discardPool()
 			c.pool = c.newPool(config, version)
 		} else if c.pool == nil {
 			return nil, err
 		}
 	}
 
-	c.pool.users++
+	c.pool.inFlight++
 	return c.pool, nil
 }
 
 // newPool returns an empty pool, which records whether the server asks for the client
 // certificate.
-func (c *httpClient) newPool(config *tls.Config, version string) *pool {
-	p := &pool{created: time.Now(), version: version}
-	if certificate := config.GetClientCertificate; certificate != nil {
-		p.unasked.Store(true)
+func (c *httpClient) newPool(config *tls.Config, version string) *connectionPool {
+	pool := &connectionPool{createdAt: time.Now(), filesVersion: version}
+	if getCertificate := config.GetClientCertificate; getCertificate != nil {
+		pool.clientCertUnused.Store(true)
 		config.GetClientCertificate = func(request *tls.CertificateRequestInfo) (*tls.Certificate, error) {
-			p.unasked.Store(false)
-			return certificate(request)
+			pool.clientCertUnused.Store(false)
+			return getCertificate(request)
 		}
 	}
-	p.Transport = c.Transport(config, !c.onlyHTTP1.Load())
-	return p
+	pool.Transport = c.Transport(config, !c.onlyHTTP1.Load())
+	return pool
 }
 
 // discardPool makes the next request create a new pool. The caller must hold mu.
-func (c *httpClient) retire() {
+func (c *httpClient) discardPool() {
 	// A pool that is in use is closed by its last request.
-	if c.pool != nil && c.pool.users == 0 {
+	if c.pool != nil && c.pool.inFlight == 0 {
 		go c.pool.CloseIdleConnections()
 	}
 	c.pool = nil
@@ -292,28 +292,28 @@ func (c *httpClient) retire() {
 func (c *httpClient) reconnect() {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	c.retire()
+	c.discardPool()
 }
 
 // releasePool records how a request ended, and discards the pool if its connection broke or
 // requests keep failing. It closes a discarded pool after its last request.
-func (c *httpClient) release(p *pool, broken, succeeded bool) {
+func (c *httpClient) releasePool(pool *connectionPool, connectionBroke, succeeded bool) {
 	c.mu.Lock()
-	p.users--
-	p.failures++
+	pool.inFlight--
+	pool.failures++
 	if succeeded {
-		p.failures = 0
+		pool.failures = 0
 	}
 
-	keepsFailing := p.failures >= failuresPerPool && time.Since(p.created) >= shortestPool
-	if c.pool == p && (broken || keepsFailing) {
+	keepsFailing := pool.failures >= maxPoolFailures && time.Since(pool.createdAt) >= minPoolAge
+	if c.pool == pool && (connectionBroke || keepsFailing) {
 		c.pool = nil
 	}
-	unused := c.pool != p && p.users == 0
+	shouldClose := c.pool != pool && pool.inFlight == 0
 
 	c.mu.Unlock()
-	if unused {
-		p.CloseIdleConnections()
+	if shouldClose {
+		pool.CloseIdleConnections()
 	}
 }
 
@@ -333,29 +333,29 @@ func (c *httpClient) close() {
 // forwarder without a back end does, or a TLS 1.3 server that wants a client certificate.
 // That is an outage. A connection that sends nothing tells the two apart.
 func (c *httpClient) probeEarlyClose(ctx context.Context) error {
-	port := map[string]string{"http": "80", "https": "443"}[c.url.Scheme]
-	conn, err := c.Dialer.DialContext(ctx, "tcp", net.JoinHostPort(c.url.Hostname(), cmp.Or(c.url.Port(), port)))
+	defaultPort := map[string]string{"http": "80", "https": "443"}[c.url.Scheme]
+	conn, err := c.Dialer.DialContext(ctx, "tcp", net.JoinHostPort(c.url.Hostname(), cmp.Or(c.url.Port(), defaultPort)))
 	if errors.Is(err, syscall.ECONNRESET) {
-		return errHangsUp
+		return errClosesEarly
 	}
 	if err != nil {
 		return nil // The server accepted the request and is gone now, so the event may have crashed it.
 	}
 	defer conn.Close()
 
-	_ = conn.SetDeadline(time.Now().Add(c.hangUpWithin)) // if this fails, so does the read
+	_ = conn.SetDeadline(time.Now().Add(c.probeWait)) // if this fails, so does the read
 	if c.url.Scheme == "https" {
-		config, err := c.tls()
+		config, err := c.tlsConfig()
 		if err != nil {
 			return err
 		}
 		config.ServerName = c.url.Hostname()
-		secure := tls.Client(conn, config)
-		if secure.HandshakeContext(ctx) != nil {
+		tlsConn := tls.Client(conn, config)
+		if tlsConn.HandshakeContext(ctx) != nil {
 			return nil // the next request will report this as an outage
 		}
-		conn = secure
-		_ = conn.SetDeadline(time.Now().Add(c.hangUpWithin))
+		conn = tlsConn
+		_ = conn.SetDeadline(time.Now().Add(c.probeWait))
 	}
 
 	_, err = conn.Read(make([]byte, 1))
@@ -363,15 +363,15 @@ func (c *httpClient) probeEarlyClose(ctx context.Context) error {
 	if staysOpen {
 		return nil
 	}
-	return cmp.Or(alertOf(err), errHangsUp)
+	return cmp.Or(tlsAlertOf(err), errClosesEarly)
 }
 
-// alertOf returns the TLS alert that the server has sent, or nil.
-func alertOf(err error) error {
+// tlsAlertOf returns the TLS alert that the server has sent, or nil.
+func tlsAlertOf(err error) error {
 	if op, ok := errors.AsType[*net.OpError](err); ok && op.Op == "remote error" {
 		return op.Err
 	}
 	return nil
 }
 
-var errHangsUp = errors.New("the server closes every connection before it reads a request")
+var errClosesEarly = errors.New("the server closes every connection before it reads a request")

@@ -23,7 +23,7 @@ import (
 )
 
 // secure starts an HTTPS server and returns a client that trusts it.
-func secure(t *testing.T, srv *httptest.Server) *hook {
+func secure(t *testing.T, srv *httptest.Server) *sender {
 	srv.Config.ErrorLog = log.New(io.Discard, "", 0)
 	srv.StartTLS()
 	t.Cleanup(srv.Close)
@@ -65,11 +65,11 @@ func TestFailingConnectionIsReplaced(t *testing.T) {
 	}
 	first := peer()
 	pool := c.client.pool
-	pool.created = time.Now().Add(time.Hour)
-	for range 2 * failuresPerPool {
+	pool.createdAt = time.Now().Add(time.Hour)
+	for range 2 * maxPoolFailures {
 		require.Equal(t, first, peer(), "a young connection stays")
 	}
-	pool.created = time.Now().Add(-shortestPool)
+	pool.createdAt = time.Now().Add(-minPoolAge)
 	require.Equal(t, first, peer())
 	require.NotEqual(t, first, peer())
 }
@@ -140,7 +140,7 @@ func TestBusyConnectionIsReplaced(t *testing.T) {
 	c := serving(t, func(w http.ResponseWriter, r *http.Request) { _, _ = io.WriteString(w, r.RemoteAddr) })
 	first := c.Send(t.Context(), event).Response
 	require.Equal(t, first, c.Send(t.Context(), event).Response)
-	c.client.pool.created = time.Now().Add(-longestPool)
+	c.client.pool.createdAt = time.Now().Add(-maxPoolAge)
 	require.NotEqual(t, first, c.Send(t.Context(), event).Response)
 }
 
@@ -165,9 +165,9 @@ func TestClosedIdleConnectionIsNoFailure(t *testing.T) {
 
 // TestServerThatDropsEveryConnectionIsAnOutage, so it uses up no attempts.
 func TestServerThatDropsEveryConnectionIsAnOutage(t *testing.T) {
-	requireOutage := func(c *hook, cause string) {
+	requireOutage := func(c *sender, cause string) {
 		t.Helper()
-		c.client.hangUpWithin = time.Minute // a busy machine may be slow to hang up
+		c.client.probeWait = time.Minute // a busy machine may be slow to hang up
 		r := c.Send(t.Context(), event)
 		require.Equal(t, dispatch.Outage, r.Verdict, r.Status)
 		require.Contains(t, r.Status, cause)

@@ -16,13 +16,13 @@ import (
 const AnyType = "*"
 
 // parseMethods validates the setting `method`, which maps event type patterns to HTTP methods.
-func parseMethods(given map[string]string) (typepattern.Table[string], error) {
+func parseMethods(configured map[string]string) (typepattern.Table[string], error) {
 	methods := map[string]string{}
 	var errs []error
-	for _, pattern := range slices.Sorted(maps.Keys(given)) {
-		method := strings.ToUpper(given[pattern])
+	for _, pattern := range slices.Sorted(maps.Keys(configured)) {
+		method := strings.ToUpper(configured[pattern])
 		if !slices.Contains([]string{http.MethodPost, http.MethodPut, http.MethodPatch, http.MethodDelete}, method) {
-			errs = append(errs, kind.Wrong("method", "%q is not POST, PUT, PATCH or DELETE", given[pattern]))
+			errs = append(errs, kind.SettingErrorf("method", "%q is not POST, PUT, PATCH or DELETE", configured[pattern]))
 		}
 		methods[pattern] = method
 	}
@@ -30,7 +30,7 @@ func parseMethods(given map[string]string) (typepattern.Table[string], error) {
 }
 
 // methodOf returns the method for an event type.
-func (h *hook) methodOf(eventType string) string {
-	method, _ := h.methods.Lookup(eventType)
+func (s *sender) methodOf(eventType string) string {
+	method, _ := s.methods.Lookup(eventType)
 	return cmp.Or(method, http.MethodPost)
 }

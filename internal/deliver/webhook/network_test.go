@@ -217,14 +217,14 @@ func TestRenewedCertificateIsUsedAtOnce(t *testing.T) {
 func TestExpiringCertificates(t *testing.T) {
 	cert, key := testkit.SelfSigned(t, "for an hour")
 	n := network.Network{CA: cert, Cert: cert, Key: key}
-	require.Empty(t, n.Expiring(time.Now().Add(-14*24*time.Hour)))
-	require.Regexp(t, `^ca: the certificate in .* expires at`, n.Expiring(time.Now().Add(-13 * 24 * time.Hour))[0].Error())
-	require.Regexp(t, `^cert: the certificate in .* expired at`, n.Expiring(time.Now().Add(2 * time.Hour))[1].Error())
+	require.Empty(t, n.ExpiringCertificates(time.Now().Add(-14*24*time.Hour)))
+	require.Regexp(t, `^ca: the certificate in .* expires at`, n.ExpiringCertificates(time.Now().Add(-13 * 24 * time.Hour))[0].Error())
+	require.Regexp(t, `^cert: the certificate in .* expired at`, n.ExpiringCertificates(time.Now().Add(2 * time.Hour))[1].Error())
 }
 
 func TestNameThatNeedsMDNS(t *testing.T) {
 	for name, want := range map[string]bool{"homeassistant.local": true, "HUB.LOCAL.": true, "crm.example": false} {
-		err := network.PlainError(&net.OpError{Op: "dial", Err: &net.DNSError{Name: name, Err: "no such host"}})
+		err := network.ExplainError(&net.OpError{Op: "dial", Err: &net.DNSError{Name: name, Err: "no such host"}})
 		require.Equal(t, want, strings.Contains(err.Error(), "mDNS"), name)
 	}
 }

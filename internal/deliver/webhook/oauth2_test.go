@@ -61,7 +61,7 @@ func TestOAuth2SecretWithSpecialCharacters(t *testing.T) {
 }
 
 // provider issues numbered tokens with further JSON members, and has a receiver that answers as told.
-func provider(t *testing.T, members string, answer func(authorization string) int) (h *hook, issued *atomic.Int32) {
+func provider(t *testing.T, members string, answer func(authorization string) int) (h *sender, issued *atomic.Int32) {
 	issued = new(atomic.Int32)
 	srv := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		if r.URL.Path != "/token" {
@@ -76,7 +76,7 @@ func provider(t *testing.T, members string, answer func(authorization string) in
 }
 
 // TestTokensHaveABudget: whatever mix of successes and refusals a receiver gives, few tokens are issued.
-func TestTokensHaveABudget(t *testing.T) {
+func TestTokenReplacementIsRateLimited(t *testing.T) {
 	random := rand.New(rand.NewPCG(testkit.Seed(t), 0))
 	for _, statuses := range [][]int{{401}, {403}, {200, 401}, {200, 401, 403, 500}} {
 		var status atomic.Int32
@@ -88,34 +88,34 @@ func TestTokensHaveABudget(t *testing.T) {
 				returned++
 			}
 		}
-		require.EqualValues(t, 1+budgetBurst, issued.Load(), statuses)
-		require.LessOrEqual(t, returned, budgetBurst)
+		require.EqualValues(t, 1+tokenRequestBurst, issued.Load(), statuses)
+		require.LessOrEqual(t, returned, tokenRequestBurst)
 		h.DropCredentials()
 		status.Store(401)
-		for range kind.RefusalsInRow - 1 {
+		for range kind.MaxAuthFailures - 1 {
 			h.Send(t.Context(), event)
 		}
 		require.Contains(t, h.Send(t.Context(), event).Status, "many OAuth2 tokens were refused")
-		require.EqualValues(t, 2+budgetBurst, issued.Load(), "an operator gets one more")
+		require.EqualValues(t, 2+tokenRequestBurst, issued.Load(), "an operator gets one more")
 	}
 }
 
 func TestMonthOfRefusals(t *testing.T) {
-	for cost, token := range map[time.Duration]*token{earlyCost: {Token: &oauth2.Token{Expiry: time.Now()}}, undatedCost: {Token: &oauth2.Token{}}} {
-		token.worked.Store(true)
-		var all tokens
+	for cost, token := range map[time.Duration]*accessToken{replacementInterval: {Token: &oauth2.Token{Expiry: time.Now()}}, unknownLifetimeInterval: {Token: &oauth2.Token{}}} {
+		token.wasAccepted.Store(true)
+		var all tokenSource
 		issued, start := 0, time.Now()
 		for at := time.Duration(0); at < 31*24*time.Hour; at += 10 * time.Second {
 			all.current = token
-			if replaced, _ := all.note(token, dispatch.Result{Code: 401, Unauthorized: true}, true, start.Add(at)); replaced {
+			if replaced, _ := all.dropIfRejected(token, dispatch.Result{Code: 401, Unauthorized: true}, true, start.Add(at)); replaced {
 				issued++
 			}
 		}
-		require.InDelta(t, int(31*24*time.Hour/cost), issued, budgetBurst)
+		require.InDelta(t, int(31*24*time.Hour/cost), issued, tokenRequestBurst)
 	}
 }
 
-func TestRefusedTokenRequestsHaveABudget(t *testing.T) {
+func TestFailedTokenRequestsAreRateLimited(t *testing.T) {
 	var requests atomic.Int32
 	srv := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) { requests.Add(1); w.WriteHeader(http.StatusUnauthorized) }))
 	defer srv.Close()
@@ -123,7 +123,7 @@ func TestRefusedTokenRequestsHaveABudget(t *testing.T) {
 	for range 100 {
 		require.Contains(t, h.Send(t.Context(), event).Status, "token_url answered 401")
 	}
-	require.EqualValues(t, 2*(1+budgetBurst), requests.Load(), "each tries two forms of the credentials")
+	require.EqualValues(t, 2*(1+tokenRequestBurst), requests.Load(), "each tries two forms of the credentials")
 }
 
 // TestWaitForTokenIsInTheStatus, which is what `outlog status` and the target's page show of a failure.
@@ -140,7 +140,7 @@ func TestWaitForTokenIsInTheStatus(t *testing.T) {
 		w.WriteHeader(http.StatusTooManyRequests)
 	}))
 	defer srv.Close()
-	refused := func(after string) *hook {
+	refused := func(after string) *sender {
 		return open(t, &Webhook{URL: srv.URL, OAuth2: OAuth2{TokenURL: srv.URL + "?after=" + after, ClientID: "shop", ClientSecret: "s"}})
 	}
 	h := refused("7200")
@@ -149,16 +149,16 @@ func TestWaitForTokenIsInTheStatus(t *testing.T) {
 	require.Equal(t, first, h.Send(t.Context(), event).Status)
 
 	h = refused("")
-	for range budgetBurst {
+	for range tokenRequestBurst {
 		require.NotContains(t, h.Send(t.Context(), event).Status, "until")
 	}
-	requireWait(h.Send(t.Context(), event).Status, "many token requests have failed", failureCost)
+	requireWait(h.Send(t.Context(), event).Status, "many token requests have failed", fetchRetryInterval)
 
 	h, _ = provider(t, `,"expires_in":86400`, func(string) int { return http.StatusUnauthorized })
-	for range budgetBurst * kind.RefusalsInRow {
+	for range tokenRequestBurst * kind.MaxAuthFailures {
 		h.Send(t.Context(), event)
 	}
-	requireWait(h.Send(t.Context(), event).Status, "many OAuth2 tokens were refused", earlyCost)
+	requireWait(h.Send(t.Context(), event).Status, "many OAuth2 tokens were refused", replacementInterval)
 }
 
 func TestRunOf403ReplacesTheToken(t *testing.T) {
@@ -199,7 +199,7 @@ func TestSingleRefusalsLeaveTokensForARevocation(t *testing.T) {
 		h.Send(t.Context(), event)
 	}
 	revoked.Store(fmt.Sprint("Bearer token-", issued.Load()))
-	for range kind.RefusalsInRow {
+	for range kind.MaxAuthFailures {
 		require.Error(t, h.Send(t.Context(), event).Err())
 	}
 	require.NoError(t, h.Send(t.Context(), event).Err())
@@ -221,7 +221,7 @@ func TestRetriesLeaveTokensForARevocation(t *testing.T) {
 	require.NoError(t, h.Send(t.Context(), event).Err())
 }
 
-func TestOddLifetimes(t *testing.T) {
+func TestNonIntegerExpiresIn(t *testing.T) {
 	for _, lifetime := range []string{`3600.0`, `"3599.5"`, `""`, `"1799"`, `10`} {
 		h, issued := provider(t, `,"expires_in": `+lifetime, func(string) int { return 200 })
 		for range 3 {
@@ -273,7 +273,7 @@ func TestTokenMustFitIntoAHeader(t *testing.T) {
 			require.NotContains(t, r.Status+r.Response, "private")
 		}
 		require.Greater(t, issued.Load(), int32(1), "the token is not kept")
-		require.LessOrEqual(t, issued.Load(), int32(1+budgetBurst))
+		require.LessOrEqual(t, issued.Load(), int32(1+tokenRequestBurst))
 	}
 
 	h, _ = provider(t, `,"token_type":"a\nb"`, func(string) int { return http.StatusUnauthorized })
@@ -314,7 +314,7 @@ func TestLifetimeThatCountsDownToZero(t *testing.T) {
 	srv := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) { fmt.Fprint(w, <-issue) }))
 	defer srv.Close()
 	h := open(t, &Webhook{URL: srv.URL, OAuth2: OAuth2{TokenURL: srv.URL, ClientID: "shop", ClientSecret: "s"}})
-	h.tokens.current = &token{Token: &oauth2.Token{AccessToken: "old", Expiry: time.Now()}, issued: time.Now().Add(-time.Hour)}
+	h.tokens.current = &accessToken{Token: &oauth2.Token{AccessToken: "old", Expiry: time.Now()}, issuedAt: time.Now().Add(-time.Hour)}
 	for _, name := range []string{"old", "new"} {
 		issue <- fmt.Sprintf(`{"access_token":%q,"expires_in":0}`, name)
 		got, err := h.tokens.get(t.Context())
@@ -325,7 +325,7 @@ func TestLifetimeThatCountsDownToZero(t *testing.T) {
 }
 
 func TestFailuresDropATokenOfUnknownLifetime(t *testing.T) {
-	for members, want := range map[string]int{`,"expires_in":0`: 1 + budgetBurst/2, `,"expires_in":3600`: 1} {
+	for members, want := range map[string]int{`,"expires_in":0`: 1 + tokenRequestBurst/2, `,"expires_in":3600`: 1} {
 		h, issued := provider(t, members, func(string) int { return http.StatusBadRequest })
 		for range 50 {
 			require.Equal(t, dispatch.Failed, h.Send(t.Context(), event).Verdict)

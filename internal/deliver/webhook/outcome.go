@@ -16,7 +16,7 @@ var outcomes = []dispatch.Verdict{
 }
 
 // parseOutcome returns the verdict for a value of the setting `outcome`, such as "later".
-func outcomeOf(word string) (v dispatch.Verdict, known bool) {
+func parseOutcome(word string) (v dispatch.Verdict, ok bool) {
 	i := slices.IndexFunc(outcomes, func(v dispatch.Verdict) bool { return v.String() == word })
 	if i < 0 {
 		return v, false
@@ -24,7 +24,7 @@ func outcomeOf(word string) (v dispatch.Verdict, known bool) {
 	return outcomes[i], true
 }
 
-const wordList = "delivered, failed, dead, later, limit or outage"
+const validOutcomes = "delivered, failed, dead, later, limit or outage"
 
 // defaultRule gives the outcome of responses that the target's settings do not decide.
 type defaultRule struct {
@@ -38,8 +38,8 @@ type defaultRule struct {
 	advice  string // It is appended to the attempt's status.
 }
 
-// defaults are tried in order. The table in docs/reference/webhooks.md is generated from them.
-var defaults = []defaultRule{
+// defaultRules are tried in order. The table in docs/reference/webhooks.md is generated from them.
+var defaultRules = []defaultRule{
 	{
 		statuses: []string{"207"},
 		outcome:  dispatch.Failed,
@@ -61,11 +61,11 @@ var defaults = []defaultRule{
 // exchange is a response, with the facts about its request that are needed to classify it.
 type exchange struct {
 	response
-	method         string
-	hasPlaceholder bool
+	method            string
+	urlHasPlaceholder bool
 
 	// alwaysSendsRetryAfter is true if even the last successful response had a Retry-After header.
-	routine bool
+	alwaysSendsRetryAfter bool
 }
 
 // status returns the status code as a key for the rules, such as "410".
@@ -78,98 +78,98 @@ func (x exchange) class() string { return strconv.Itoa(x.StatusCode/100) + "xx" 
 //
 // Some rate limiters put the header on every response, where it only says when their window
 // ends. A 503 or a 403 from such a receiver may have any cause, so its header is ignored.
-func (x exchange) askedWait() time.Duration {
+func (x exchange) requestedDelay() time.Duration {
 	ambiguous := x.StatusCode == http.StatusServiceUnavailable || x.StatusCode == http.StatusForbidden
-	if ambiguous && x.routine {
+	if ambiguous && x.alwaysSendsRetryAfter {
 		return 0
 	}
-	after, _ := retryAfter(x.Header, time.Now())
+	after, _ := parseRetryAfter(x.Header, time.Now())
 	return after
 }
 
 // defaultDelay returns requestedDelay if the default rules honour Retry-After for the status,
 // and otherwise 0.
-func (x exchange) wait() time.Duration {
-	if !mayAskToWait(x.StatusCode) {
+func (x exchange) defaultDelay() time.Duration {
+	if !honoursRetryAfter(x.StatusCode) {
 		return 0
 	}
-	return x.askedWait()
+	return x.requestedDelay()
 }
 
 // honoursRetryAfter reports whether the default rules honour Retry-After for a status.
-func mayAskToWait(status int) bool {
+func honoursRetryAfter(status int) bool {
 	return status == http.StatusTooManyRequests ||
 		status == http.StatusServiceUnavailable ||
 		status == http.StatusForbidden
 }
 
 func (r defaultRule) matches(x exchange) bool {
-	if r.withPlaceholder && !x.hasPlaceholder {
+	if r.withPlaceholder && !x.urlHasPlaceholder {
 		return false
 	}
-	if r.withRetryAfter && x.wait() == 0 {
+	if r.withRetryAfter && x.defaultDelay() == 0 {
 		return false
 	}
 	return r.statuses == nil || slices.Contains(r.statuses, x.status()) || slices.Contains(r.statuses, x.class())
 }
 
 // classification is the outcome of a response, with an explanation.
-type meaning struct {
+type classification struct {
 	outcome dispatch.Verdict
 	// statusSuffix is appended to the attempt's status, which is logged. So it must never quote the
 	// response.
-	remark string
+	statusSuffix string
 	// err is the error of a failed expression. It may quote the response.
 	err error
 }
 
 // classifyByDefault classifies a response by the first default rule that matches.
-func byDefault(x exchange) meaning {
-	i := slices.IndexFunc(defaults, func(r defaultRule) bool { return r.matches(x) })
-	m := meaning{outcome: defaults[i].outcome}
-	if advice := defaults[i].advice; advice != "" {
-		m.remark = "; " + advice
+func classifyByDefault(x exchange) classification {
+	i := slices.IndexFunc(defaultRules, func(r defaultRule) bool { return r.matches(x) })
+	c := classification{outcome: defaultRules[i].outcome}
+	if advice := defaultRules[i].advice; advice != "" {
+		c.statusSuffix = "; " + advice
 	}
-	return m
+	return c
 }
 
 // toResult converts a classified response to a result for the dispatcher.
-func (m meaning) result(x exchange) dispatch.Result {
-	r := dispatch.Result{
-		Verdict:  m.outcome,
+func (c classification) toResult(x exchange) dispatch.Result {
+	result := dispatch.Result{
+		Verdict:  c.outcome,
 		Code:     x.StatusCode,
-		Status:   statusText(x.StatusCode) + m.remark,
+		Status:   statusText(x.StatusCode) + c.statusSuffix,
 		Response: string(x.body),
 	}
 
-	switch r.Verdict {
+	switch result.Verdict {
 	case dispatch.Delivered:
-		return r
+		return result
 	case dispatch.Later, dispatch.RateLimited:
-		r.After = x.askedWait()
+		result.After = x.requestedDelay()
 	case dispatch.Overloaded:
-		r.After = x.wait()
-		if r.After > 0 {
-			r.Verdict = dispatch.Throttled
+		result.After = x.defaultDelay()
+		if result.After > 0 {
+			result.Verdict = dispatch.Throttled
 		}
 	}
-	r.TooLarge = x.StatusCode == http.StatusRequestEntityTooLarge
+	result.TooLarge = x.StatusCode == http.StatusRequestEntityTooLarge
 
 	// A 403 that asks outlog to wait is about a quota, for which new credentials do nothing.
-	asksToWait := r.Verdict == dispatch.Throttled || r.Verdict == dispatch.RateLimited || r.Verdict == dispatch.Later
+	asksToWait := result.Verdict == dispatch.Throttled || result.Verdict == dispatch.RateLimited || result.Verdict == dispatch.Later
 	forbidden := x.StatusCode == http.StatusForbidden && !asksToWait
-	r.Unauthorized = forbidden || x.StatusCode == http.StatusUnauthorized
-	if forbidden && x.unasked {
-		r.Status += "; the server did not ask for the client certificate in the TLS 1.3 handshake, " +
+	result.Unauthorized = forbidden || x.StatusCode == http.StatusUnauthorized
+	if forbidden && x.clientCertUnused {
+		result.Status += "; the server did not ask for the client certificate in the TLS 1.3 handshake, " +
 			"and outlog cannot send it later; " +
 			"have the server ask on all paths or use TLS 1.2, or use a command target with curl"
 	}
 
-	if to := x.Header.Get("Location"); to != "" && x.class() == "3xx" {
-		r.Response = strings.TrimSpace("Location: " + to + "\n" + r.Response)
+	if location := x.Header.Get("Location"); location != "" && x.class() == "3xx" {
+		result.Response = strings.TrimSpace("Location: " + location + "\n" + result.Response)
 	}
-	if m.err != nil {
-		r.Response = m.err.Error() + "\n" + r.Response
+	if c.err != nil {
+		result.Response = c.err.Error() + "\n" + result.Response
 	}
-	return r
+	return result
 }

@@ -26,7 +26,7 @@ var update = flag.Bool("update", false, "rewrite the table of defaults in docs/r
 func TestDefaultsInManual(t *testing.T) {
 	const page = "../../../docs/reference/webhooks.md"
 	table := "| status | condition | outcome |\n|---|---|---|\n"
-	for _, r := range defaults {
+	for _, r := range defaultRules {
 		var conditions []string
 		if r.withPlaceholder {
 			conditions = append(conditions, "the URL has a placeholder")
@@ -71,33 +71,33 @@ func TestOutcomes(t *testing.T) {
 	type result = dispatch.Result
 	const wait = 7 * time.Second
 	var (
-		plain    = Webhook{}
-		resource = Webhook{URL: "/{event_id}"}
-		mapped   = Webhook{Outcomes: map[string]string{"207": "delivered", "403": "limit", "404": "later", "429": "failed", "4xx": "dead", "500": "outage"}}
-		computed = Webhook{Outcome: ".body.next"}
+		sampleURL = Webhook{}
+		resource  = Webhook{URL: "/{event_id}"}
+		mapped    = Webhook{Outcomes: map[string]string{"207": "delivered", "403": "limit", "404": "later", "429": "failed", "4xx": "dead", "500": "outage"}}
+		computed  = Webhook{Outcome: ".body.next"}
 	)
 	for i, c := range []struct {
-		to     Webhook
-		reply  reply
-		want   result
-		remark string
+		to           Webhook
+		reply        reply
+		want         result
+		statusSuffix string
 	}{
-		{plain, reply{200, "7", ""}, result{Verdict: dispatch.Delivered}, ""},
-		{plain, reply{207, "", ""}, result{}, "set `outcome` or `success`"},
-		{plain, reply{301, "7", ""}, result{}, "redirects are not followed"},
-		{plain, reply{401, "7", ""}, result{Unauthorized: true}, ""},
-		{plain, reply{403, "", ""}, result{Unauthorized: true}, ""},
-		{plain, reply{403, "7", ""}, result{Verdict: dispatch.Throttled, After: wait}, ""},
-		{plain, reply{410, "7", ""}, result{Verdict: dispatch.Gone}, ""},
+		{sampleURL, reply{200, "7", ""}, result{Verdict: dispatch.Delivered}, ""},
+		{sampleURL, reply{207, "", ""}, result{}, "set `outcome` or `success`"},
+		{sampleURL, reply{301, "7", ""}, result{}, "redirects are not followed"},
+		{sampleURL, reply{401, "7", ""}, result{Unauthorized: true}, ""},
+		{sampleURL, reply{403, "", ""}, result{Unauthorized: true}, ""},
+		{sampleURL, reply{403, "7", ""}, result{Verdict: dispatch.Throttled, After: wait}, ""},
+		{sampleURL, reply{410, "7", ""}, result{Verdict: dispatch.Gone}, ""},
 		{resource, reply{410, "7", ""}, result{}, ""},
-		{plain, reply{413, "", ""}, result{TooLarge: true}, ""},
-		{plain, reply{429, "", ""}, result{Verdict: dispatch.Overloaded}, ""},
-		{plain, reply{500, "", ""}, result{}, ""},
-		{plain, reply{422, "7", ""}, result{}, ""},
-		{plain, reply{429, "7", ""}, result{Verdict: dispatch.Throttled, After: wait}, ""},
-		{plain, reply{500, "7", ""}, result{}, ""},
-		{plain, reply{502, "7", ""}, result{Verdict: dispatch.Overloaded}, ""},
-		{plain, reply{503, "7", ""}, result{Verdict: dispatch.Throttled, After: wait}, ""},
+		{sampleURL, reply{413, "", ""}, result{TooLarge: true}, ""},
+		{sampleURL, reply{429, "", ""}, result{Verdict: dispatch.Overloaded}, ""},
+		{sampleURL, reply{500, "", ""}, result{}, ""},
+		{sampleURL, reply{422, "7", ""}, result{}, ""},
+		{sampleURL, reply{429, "7", ""}, result{Verdict: dispatch.Throttled, After: wait}, ""},
+		{sampleURL, reply{500, "7", ""}, result{}, ""},
+		{sampleURL, reply{502, "7", ""}, result{Verdict: dispatch.Overloaded}, ""},
+		{sampleURL, reply{503, "7", ""}, result{Verdict: dispatch.Throttled, After: wait}, ""},
 
 		{mapped, reply{207, "", ""}, result{Verdict: dispatch.Delivered}, ""},
 		{mapped, reply{403, "", ""}, result{Verdict: dispatch.RateLimited}, "outcome says limit"},
@@ -123,7 +123,7 @@ func TestOutcomes(t *testing.T) {
 		r := resultFor(t, c.to, c.reply)
 		got := result{Verdict: r.Verdict, After: r.After, TooLarge: r.TooLarge, Unauthorized: r.Unauthorized}
 		require.Equal(t, c.want, got, "case %d: %s", i, r.Status)
-		require.Contains(t, r.Status, c.remark, "case %d", i)
+		require.Contains(t, r.Status, c.statusSuffix, "case %d", i)
 	}
 }
 
@@ -173,7 +173,7 @@ func TestOutcomeIsChecked(t *testing.T) {
 	}
 }
 
-func TestDoubtsOfResponses(t *testing.T) {
+func TestWarningsAboutResponseRules(t *testing.T) {
 	const nothing = "accepts no ordinary response"
 	for _, c := range []struct {
 		w    Webhook

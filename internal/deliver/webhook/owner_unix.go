@@ -10,11 +10,11 @@ import (
 // copyOwnerIfRoot calls chown with the owner of referencePath if the process runs as root. The
 // service runs as that owner, and must be able to read the files that `sudo outlog secret`
 // creates.
-func giveAway(model string, chown func(uid, gid int) error) {
+func copyOwnerIfRoot(referencePath string, chown func(uid, gid int) error) {
 	if os.Geteuid() != 0 {
 		return
 	}
-	info, err := os.Stat(model)
+	info, err := os.Stat(referencePath)
 	if err != nil {
 		return
 	}

@@ -1,4 +1,4 @@
 package webhook
 
 // copyOwnerIfRoot does nothing, because files inherit their permissions from the folder.
-func giveAway(string, func(uid, gid int) error) {}
+func copyOwnerIfRoot(string, func(uid, gid int) error) {}

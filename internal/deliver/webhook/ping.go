@@ -14,25 +14,25 @@ type Ping struct{ *Webhook }
 
 // Open implements kind.Target.
 func (p Ping) Open(kind.Env) (kind.Sender, error) {
-	h, err := p.parse()
+	s, err := p.newSender()
 	if err != nil {
 		return nil, err
 	}
-	return pinger{h}, nil
+	return pinger{s}, nil
 }
 
 // pinger is the sender of a Ping.
-type pinger struct{ *hook }
+type pinger struct{ *sender }
 
 // Send implements kind.Sender. The event only fills in placeholders.
 func (p pinger) Send(ctx context.Context, e kind.Event) dispatch.Result {
-	to, _ := p.addresses.Lookup(e.Type) // a Ping has one URL for all types
-	u, _, err := to.fill(e, p.slashes)
+	template, _ := p.urls.Lookup(e.Type) // a Ping has one URL for all types
+	u, _, err := template.fill(e, p.slashes)
 	if err != nil {
-		return kind.Unfilled(err)
+		return kind.PlaceholderFailure(err)
 	}
 
-	return p.call(ctx, http.MethodGet, to, func() *http.Request {
+	return p.roundTrip(ctx, http.MethodGet, template, func() *http.Request {
 		r := &http.Request{Method: http.MethodGet, URL: u, Header: http.Header{}}
 		p.setHeaders(r, e)
 		return r

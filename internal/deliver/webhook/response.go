@@ -22,37 +22,37 @@ import (
 
 // classifier decides the outcome of a response from the setting `outcome` or `success`. At most
 // one of its fields is set. Responses that the setting does not cover follow defaultRules.
-type judge struct {
+type classifier struct {
 	byStatus map[string]dispatch.Verdict // The key is a status or a class, such as 409 or 4xx.
 	outcome  *jq.Expression
 	success  *jq.Expression
 }
 
-// maxJudgedBody is the size up to which a response is parsed for an expression.
-const maxJudgedBody = 1 << 20
+// maxParsedBodyBytes is the size up to which a response is parsed for an expression.
+const maxParsedBodyBytes = 1 << 20
 
 // newClassifier parses the settings `outcome` and `success`.
-func (w *Webhook) parseJudge() (j judge, err error) {
+func (w *Webhook) newClassifier() (c classifier, err error) {
 	hasOutcome := w.Outcome != "" || len(w.Outcomes) > 0
 	switch {
 	case hasOutcome && w.Success != "":
-		err = kind.Wrong("outcome", "success is a short form of this key; remove one of them")
+		err = kind.SettingErrorf("outcome", "success is a short form of this key; remove one of them")
 	case w.Outcome != "":
-		j.outcome, err = jq.Compile(w.Outcome)
+		c.outcome, err = jq.Compile(w.Outcome)
 		if err != nil {
-			err = kind.Wrong("outcome", "%v", err)
+			err = kind.SettingErrorf("outcome", "%v", err)
 		}
 	case hasOutcome:
-		j.byStatus, err = parseOutcomes(w.Outcomes)
+		c.byStatus, err = parseOutcomes(w.Outcomes)
 	default:
-		j.success, err = parseSuccess(w.Success)
+		c.success, err = parseSuccess(w.Success)
 	}
-	return j, err
+	return c, err
 }
 
 // ClassifyResponse returns the result that an attempt would have if it got this response.
 func (w *Webhook) Judge(method string, status int, header http.Header, body []byte) (dispatch.Result, error) {
-	j, err := w.parseJudge()
+	c, err := w.newClassifier()
 	if err != nil {
 		return dispatch.Result{}, err
 	}
@@ -61,22 +61,22 @@ func (w *Webhook) Judge(method string, status int, header http.Header, body []by
 		response: response{Response: &http.Response{StatusCode: status, Header: header}, body: body},
 		method:   method,
 	}
-	return j.decide(x).result(x), nil
+	return c.classify(x).toResult(x), nil
 }
 
 var statusOrClass = regexp.MustCompile(`^[2-5](\d\d|xx)$`)
 
 // parseOutcomes parses the form of the setting `outcome` that maps statuses to outcomes.
-func parseOutcomes(given map[string]string) (map[string]dispatch.Verdict, error) {
+func parseOutcomes(configured map[string]string) (map[string]dispatch.Verdict, error) {
 	byStatus := map[string]dispatch.Verdict{}
 	var errs []error
-	for _, status := range slices.Sorted(maps.Keys(given)) {
-		verdict, known := outcomeOf(given[status])
+	for _, status := range slices.Sorted(maps.Keys(configured)) {
+		verdict, isOutcome := parseOutcome(configured[status])
 		if !statusOrClass.MatchString(status) {
-			errs = append(errs, kind.Wrong("outcome."+status,
+			errs = append(errs, kind.SettingErrorf("outcome."+status,
 				"not a status from 200 to 599 or a class; write it like 409 or 4xx"))
-		} else if !known {
-			errs = append(errs, kind.Wrong("outcome."+status, "must be %s", wordList))
+		} else if !isOutcome {
+			errs = append(errs, kind.SettingErrorf("outcome."+status, "must be %s", validOutcomes))
 		}
 		byStatus[status] = verdict
 	}
@@ -86,31 +86,31 @@ func parseOutcomes(given map[string]string) (map[string]dispatch.Verdict, error)
 // parseSuccess compiles the setting `success`, or returns nil if text is empty. It rejects
 // common mistakes that would make every response a success, or every response a failure.
 func parseSuccess(text string) (*jq.Expression, error) {
-	x, err := jq.Compile(text)
+	expression, err := jq.Compile(text)
 	switch {
 	case err != nil:
-		return nil, kind.Wrong("success", "%v", err)
-	case x == nil:
+		return nil, kind.SettingErrorf("success", "%v", err)
+	case expression == nil:
 		return nil, nil
 	case jq.Assignment(text) != "":
-		return nil, kind.Wrong("success", "%s is an assignment; to compare, write ==", jq.Assignment(text))
+		return nil, kind.SettingErrorf("success", "%s is an assignment; to compare, write ==", jq.Assignment(text))
 	case jq.ConstantOperand(text) != "":
-		return nil, kind.Wrong("success",
+		return nil, kind.SettingErrorf("success",
 			"a number or a text always counts as true; write whole comparisons, as in .status == 200 or .status == 409")
-	case strings.TrimSpace(text) != "true" && acceptsEvery500(x):
-		return nil, kind.Wrong("success",
+	case strings.TrimSpace(text) != "true" && acceptsEvery500(expression):
+		return nil, kind.SettingErrorf("success",
 			"it accepts a 500 with any body; its input has only .method, .status (a number), .headers and .body")
 	}
 
-	_, err = x.Confirms(failureWith(nil))
-	if wrong, ok := errors.AsType[jq.NotBoolean](err); ok {
-		return nil, kind.Wrong("success", "it %v", wrong)
+	_, err = expression.AllTrue(sample500(nil))
+	if typeErr, ok := errors.AsType[jq.NotBooleanError](err); ok {
+		return nil, kind.SettingErrorf("success", "it %v", typeErr)
 	}
-	return x, nil
+	return expression, nil
 }
 
 // sample500 returns the input that an expression gets for a 500 response with the given body.
-func failureWith(body any) map[string]any {
+func sample500(body any) map[string]any {
 	return map[string]any{
 		"method":  http.MethodPost,
 		"status":  http.StatusInternalServerError,
@@ -123,7 +123,7 @@ func failureWith(body any) map[string]any {
 // body. A misspelled key is enough to cause that, because null is less than every number in jq.
 func acceptsEvery500(expression *jq.Expression) bool {
 	for _, body := range []any{nil, "<h1>Error</h1>", map[string]any{"error": "failed"}} {
-		if accepted, _ := expression.Confirms(failureWith(body)); !accepted {
+		if accepted, _ := expression.AllTrue(sample500(body)); !accepted {
 			return false
 		}
 	}
@@ -131,98 +131,98 @@ func acceptsEvery500(expression *jq.Expression) bool {
 }
 
 // readsBody reports whether the outcome of a response may depend on its body.
-func (j judge) readsBody() bool { return j.outcome != nil || j.success != nil }
+func (c classifier) readsBody() bool { return c.outcome != nil || c.success != nil }
 
 // classify returns the outcome of a response.
-func (j judge) decide(x exchange) meaning {
+func (c classifier) classify(x exchange) classification {
 	switch {
-	case j.readsBody() && x.broken != nil:
-		return notAccepted(x, ", but its body was cut off: "+network.PlainError(x.broken).Error(), nil)
-	case j.success != nil:
-		return j.bySuccess(x)
-	case j.outcome != nil:
-		return j.byExpression(x)
+	case c.readsBody() && x.bodyErr != nil:
+		return classifyAsFailure(x, ", but its body was cut off: "+network.ExplainError(x.bodyErr).Error(), nil)
+	case c.success != nil:
+		return c.classifyBySuccess(x)
+	case c.outcome != nil:
+		return c.classifyByOutcome(x)
 	}
 
 	for _, key := range []string{x.status(), x.class()} {
-		if verdict, given := j.byStatus[key]; given {
-			return stated(verdict)
+		if verdict, ok := c.byStatus[key]; ok {
+			return configuredOutcome(verdict)
 		}
 	}
-	return byDefault(x)
+	return classifyByDefault(x)
 }
 
 // configuredOutcome returns the classification for a verdict that the setting `outcome` has
 // given.
-func stated(v dispatch.Verdict) meaning {
+func configuredOutcome(v dispatch.Verdict) classification {
 	if v == dispatch.Delivered {
-		return meaning{outcome: v}
+		return classification{outcome: v}
 	}
-	return meaning{outcome: v, remark: " (`outcome: " + v.String() + "`)"}
+	return classification{outcome: v, statusSuffix: " (`outcome: " + v.String() + "`)"}
 }
 
 // classifyAsFailure classifies a response that must not count as delivered. A 2xx becomes a
 // failed attempt, and any other status follows the default rules.
-func notAccepted(x exchange, remark string, err error) meaning {
+func classifyAsFailure(x exchange, statusSuffix string, err error) classification {
 	if x.class() != "2xx" {
-		return byDefault(x)
+		return classifyByDefault(x)
 	}
-	return meaning{outcome: dispatch.Failed, remark: remark, err: err}
+	return classification{outcome: dispatch.Failed, statusSuffix: statusSuffix, err: err}
 }
 
 // classifyBySuccess classifies a response with the `success` expression.
-func (j judge) bySuccess(x exchange) meaning {
+func (c classifier) classifyBySuccess(x exchange) classification {
 	var accepted bool
 	var err error
-	x.asInput(func(input any) { accepted, err = j.success.Confirms(input) })
+	x.withJQInput(func(input any) { accepted, err = c.success.AllTrue(input) })
 
-	wrong, mistyped := errors.AsType[jq.NotBoolean](err)
+	typeErr, isTypeErr := errors.AsType[jq.NotBooleanError](err)
 	switch {
 	case accepted:
-		return meaning{outcome: dispatch.Delivered}
-	case mistyped:
-		return notAccepted(x, ", but the success expression "+wrong.Error(), nil)
+		return classification{outcome: dispatch.Delivered}
+	case isTypeErr:
+		return classifyAsFailure(x, ", but the success expression "+typeErr.Error(), nil)
 	case err != nil:
-		return notAccepted(x, ", but the success expression failed", err)
+		return classifyAsFailure(x, ", but the success expression failed", err)
 	}
-	return notAccepted(x, ", which the success expression does not accept", nil)
+	return classifyAsFailure(x, ", which the success expression does not accept", nil)
 }
 
 // errInvalidOutcome means that the `outcome` expression has yielded something other than an
 // outcome.
-var errNoWord = errors.New("it must yield null, or one of " + wordList + "; an `if` needs `else null`")
+var errInvalidOutcome = errors.New("it must yield null, or one of " + validOutcomes + "; an `if` needs `else null`")
 
 // classifyByOutcome classifies a response with the `outcome` expression. If the expression
 // yields null or nothing, the default rules apply.
-func (j judge) byExpression(x exchange) meaning {
+func (c classifier) classifyByOutcome(x exchange) classification {
 	var results []any
 	var err error
-	x.asInput(func(input any) { results, err = j.outcome.First(2, input) })
+	x.withJQInput(func(input any) { results, err = c.outcome.First(2, input) })
 	if err != nil {
-		return meaning{outcome: dispatch.Failed, remark: ", but the outcome expression failed", err: err}
+		return classification{outcome: dispatch.Failed, statusSuffix: ", but the outcome expression failed", err: err}
 	}
 	if len(results) == 0 {
-		return byDefault(x)
+		return classifyByDefault(x)
 	}
 
 	word, _ := results[0].(string)
-	verdict, known := outcomeOf(word)
+	verdict, isOutcome := parseOutcome(word)
 	switch {
 	case len(results) == 1 && results[0] == nil:
-		return byDefault(x)
-	case len(results) == 1 && known:
-		return stated(verdict)
+		return classifyByDefault(x)
+	case len(results) == 1 && isOutcome:
+		return configuredOutcome(verdict)
 	}
-	return meaning{
-		outcome: dispatch.Failed,
-		remark:  ", but the outcome expression did not yield one outcome",
-		err:     errNoWord,
+	return classification{
+		outcome:      dispatch.Failed,
+		statusSuffix: ", but the outcome expression did not yield one outcome",
+		err:          errInvalidOutcome,
 	}
 }
 
 // withJQInput calls use with the response as the input of an expression. The body is decoded if
 // it is JSON, null if it is empty, and otherwise a string.
-func (x exchange) asInput(use func(input any)) {
+func (x exchange) withJQInput(use func(input any)) {
 	headers := map[string]any{}
 	for name, values := range x.Header {
 		headers[strings.ToLower(name)] = strings.Join(values, ", ")
@@ -235,8 +235,8 @@ func (x exchange) asInput(use func(input any)) {
 	switch {
 	case len(text) == 0:
 		useBody(nil)
-	case len(x.body) <= maxJudgedBody && json.Valid(text):
-		_ = jq.Decoded(text, useBody) // valid JSON always decodes
+	case len(x.body) <= maxParsedBodyBytes && json.Valid(text):
+		_ = jq.WithDecoded(text, useBody) // valid JSON always decodes
 	default:
 		useBody(string(text))
 	}
@@ -249,14 +249,14 @@ func statusText(code int) string {
 // maxRetryAfter limits the delay that Retry-After can ask for.
 const maxRetryAfter = 24 * time.Hour
 
-var decimal = regexp.MustCompile(`^\d+(\.\d+)?$`)
+var decimalPattern = regexp.MustCompile(`^\d+(\.\d+)?$`)
 
-// retryAfter reads the Retry-After header, which holds seconds or a date. A date is compared
+// parseRetryAfter reads the Retry-After header, which holds seconds or a date. A date is compared
 // with the response's own Date, because the two clocks may differ.
-func retryAfter(header http.Header, now time.Time) (time.Duration, bool) {
+func parseRetryAfter(header http.Header, now time.Time) (time.Duration, bool) {
 	value := strings.TrimSpace(header.Get("Retry-After"))
 	var seconds float64
-	if decimal.MatchString(value) {
+	if decimalPattern.MatchString(value) {
 		seconds, _ = strconv.ParseFloat(value, 64) // a number that is too large becomes infinity
 	} else if at, err := http.ParseTime(value); err == nil {
 		if date, err := http.ParseTime(header.Get("Date")); err == nil {

@@ -12,7 +12,7 @@ import (
 	"outlog/internal/engine/dispatch"
 )
 
-func TestSuccess(t *testing.T) {
+func TestSuccessExpression(t *testing.T) {
 	large := `{"pad":"` + strings.Repeat("x", 900<<10) + `","ok":true}`
 	for _, c := range []struct {
 		success string

@@ -31,17 +31,17 @@ var SecretAdvice = platform.ByShell(
 ) + " makes one"
 
 // errInvalidSecret deliberately does not quote the secret.
-var errSecret = errors.New(
+var errInvalidSecret = errors.New(
 	"not a signing secret, which is whsec_ and the base64 of 24 to 64 random bytes; " + SecretAdvice)
 
 // ParseSecret reads a secret, with or without its prefix, as the receivers' libraries do.
 func ParseSecret(text string) (Secret, error) {
 	key, err := base64.StdEncoding.DecodeString(strings.TrimPrefix(strings.TrimSpace(text), mask.SigningPrefix))
 	if err != nil {
-		return Secret{}, errSecret
+		return Secret{}, errInvalidSecret
 	}
 	if len(key) < minKeyBytes || len(key) > maxKeyBytes {
-		return Secret{}, errSecret
+		return Secret{}, errInvalidSecret
 	}
 	return Secret{key}, nil
 }

@@ -38,14 +38,14 @@ func readOrCreateSecretFile(dir, path string) ([]byte, error) {
 		return text, err
 	}
 
-	if err := keepSecret(dir, path, NewSecret()); err != nil {
+	if err := createSecretFile(dir, path, NewSecret()); err != nil {
 		return nil, err
 	}
 	return os.ReadFile(path) // Another process may have created the file first.
 }
 
-// madeSecretIn returns the generated secret that a target signs with.
-func madeSecretIn(env kind.Env) (Secret, error) {
+// generatedSecretFor returns the generated secret that a target signs with.
+func generatedSecretFor(env kind.Env) (Secret, error) {
 	if env.Secret == nil {
 		return MadeSecret(env.Dir, env.Name)
 	}
@@ -56,8 +56,8 @@ func madeSecretIn(env kind.Env) (Secret, error) {
 	return ParseSecret(text)
 }
 
-// keepSecret writes a secret to a file atomically, unless the file exists.
-func keepSecret(dir, path string, s Secret) error {
+// createSecretFile writes a secret to a file atomically, unless the file exists.
+func createSecretFile(dir, path string, s Secret) error {
 	if err := ensureDataDir(dir); err != nil {
 		return err
 	}
@@ -68,7 +68,7 @@ func keepSecret(dir, path string, s Secret) error {
 	}
 	defer os.Remove(f.Name())
 
-	giveAway(dir, f.Chown)
+	copyOwnerIfRoot(dir, f.Chown)
 	_, err = f.WriteString(s.Reveal() + "\n")
 	if err = errors.Join(err, f.Sync(), f.Close()); err != nil {
 		return err
@@ -98,7 +98,7 @@ func ensureDataDir(dir string) error {
 			referencePath = appFile
 		}
 	}
-	giveAway(referencePath, func(uid, gid int) error { return os.Lchown(dir, uid, gid) })
+	copyOwnerIfRoot(referencePath, func(uid, gid int) error { return os.Lchown(dir, uid, gid) })
 	platform.IgnoreInGit(dir)
 	return nil
 }
@@ -120,7 +120,7 @@ func CopySecrets(from, to string) error {
 		if err != nil {
 			return fmt.Errorf("%s: %w", name, err)
 		}
-		if err := keepSecret(to, filepath.Join(to, name), s); err != nil {
+		if err := createSecretFile(to, filepath.Join(to, name), s); err != nil {
 			return fmt.Errorf("%s: %w", name, err)
 		}
 	}

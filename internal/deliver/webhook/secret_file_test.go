@@ -9,7 +9,7 @@ import (
 )
 
 // TestMadeSecret: a secret is made once and stays.
-func TestMadeSecret(t *testing.T) {
+func TestGeneratedSecret(t *testing.T) {
 	dir := filepath.Join(t.TempDir(), "app.db.outlog")
 	first, err := MadeSecret(dir, "Müller & Söhne/..")
 	require.NoError(t, err)

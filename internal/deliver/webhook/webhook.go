@@ -93,130 +93,130 @@ func (w *Webhook) Describe(string) kind.Description {
 
 // Check implements kind.Target.
 func (w *Webhook) Check() error {
-	_, err := w.parse()
+	_, err := w.newSender()
 	return err
 }
 
 // Open implements kind.Target.
 func (w *Webhook) Open(env kind.Env) (kind.Sender, error) {
-	h, err := w.parse()
+	s, err := w.newSender()
 	if err != nil {
 		return nil, err
 	}
 
-	if len(h.keys) == 0 {
-		secret, err := madeSecretIn(env)
+	if len(s.signingKeys) == 0 {
+		secret, err := generatedSecretFor(env)
 		if err != nil {
 			return nil, err
 		}
-		h.keys = []Secret{secret}
+		s.signingKeys = []Secret{secret}
 	}
-	return h, nil
+	return s, nil
 }
 
 // Placeholders implements kind.Templated.
-func (w *Webhook) Placeholders() (byType map[string][]string, varying string) {
+func (w *Webhook) Placeholders() (byType map[string][]string, batchConflict string) {
 	byType = map[string][]string{}
 	for pattern, text := range w.urls() {
 		byType[pattern] = placeholder.Parse(text).Names
 		if byType[pattern] != nil {
-			varying = "the placeholders from the URL"
+			batchConflict = "the placeholders from the URL"
 		}
 	}
 
 	// Headers are sent with events of every type.
 	for _, name := range slices.Sorted(maps.Keys(w.Headers)) {
-		found := placeholder.Parse(w.Headers[name]).Names
-		if found != nil {
-			varying = "the placeholders from the header " + name
+		names := placeholder.Parse(w.Headers[name]).Names
+		if names != nil {
+			batchConflict = "the placeholders from the header " + name
 		}
 		for pattern := range byType {
-			byType[pattern] = append(byType[pattern], found...)
+			byType[pattern] = append(byType[pattern], names...)
 		}
 	}
-	return byType, varying
+	return byType, batchConflict
 }
 
 // sender sends the requests of a Webhook.
-type hook struct {
-	addresses  typepattern.Table[address]
-	urlSecrets []string
-	slashes    string
-	methods    typepattern.Table[string]
-	headers    map[string]placeholder.Template // The key is the canonical header name.
-	judge      judge
-	keys       []Secret
-	client     *httpClient
-	tokens     *tokens // It is nil without OAuth2.
+type sender struct {
+	urls        typepattern.Table[urlTemplate]
+	urlSecrets  []string
+	slashes     string
+	methods     typepattern.Table[string]
+	headers     map[string]placeholder.Template // The key is the canonical header name.
+	classifier  classifier
+	signingKeys []Secret
+	client      *httpClient
+	tokens      *tokenSource // It is nil without OAuth2.
 
-	routine atomic.Bool
+	lastSuccessHadRetryAfter atomic.Bool
 }
 
 // newSender validates the settings and returns a sender for them. It joins the errors of all
 // invalid settings.
-func (w *Webhook) parse() (*hook, error) {
-	h := &hook{slashes: w.Slashes}
+func (w *Webhook) newSender() (*sender, error) {
+	s := &sender{slashes: w.Slashes}
 
-	errClient := h.parseURLs(w)
-	var errMethods, errHeaders, errJudge, errTokens error
-	h.methods, errMethods = parseMethods(w.Methods)
-	h.headers, errHeaders = parseHeaders(w.Headers)
-	h.tokens, errTokens = w.OAuth2.open(w.Proxy, w.Network)
-	h.judge, errJudge = w.parseJudge()
+	errClient := s.parseURLs(w)
+	var errMethods, errHeaders, errClassifier, errTokens error
+	s.methods, errMethods = parseMethods(w.Methods)
+	s.headers, errHeaders = parseHeaders(w.Headers)
+	s.tokens, errTokens = w.OAuth2.newTokenSource(w.Proxy, w.Network)
+	s.classifier, errClassifier = w.newClassifier()
 
 	hasClient := errClient == nil
-	if hasClient && h.judge.readsBody() {
-		h.client.maxBody = maxJudgedBody + 1 // The extra byte reveals a body that is too large.
+	if hasClient && s.classifier.readsBody() {
+		s.client.maxBodyBytes = maxParsedBodyBytes + 1 // The extra byte reveals a body that is too large.
 	}
 
-	errs := []error{w.Network.Check(), errClient, errMethods, errHeaders, errJudge, errTokens}
-	if _, given := h.headers["Authorization"]; given && h.tokens != nil {
-		errs = append(errs, kind.Wrong("headers.Authorization",
+	errs := []error{w.Network.Check(), errClient, errMethods, errHeaders, errClassifier, errTokens}
+	if _, ok := s.headers["Authorization"]; ok && s.tokens != nil {
+		errs = append(errs, kind.SettingErrorf("headers.Authorization",
 			"OAuth2 sets this header; remove it, or remove token_url"))
 	}
-	neverUsesTLS := hasClient && h.client.url.Scheme == "http" && w.Proxy == "" && h.tokens == nil
+	neverUsesTLS := hasClient && s.client.url.Scheme == "http" && w.Proxy == "" && s.tokens == nil
 	if neverUsesTLS {
-		errs = append(errs, w.Network.WithoutTLS())
+		errs = append(errs, w.Network.CheckWithoutTLS())
 	}
 
 	for i, text := range w.Secrets {
 		key, err := ParseSecret(text)
 		if err != nil {
-			errs = append(errs, kind.Wrong("secrets", "secret %d is %v", i+1, err))
+			errs = append(errs, kind.SettingErrorf("secrets", "secret %d is %v", i+1, err))
 		}
-		h.keys = append(h.keys, key)
+		s.signingKeys = append(s.signingKeys, key)
 	}
-	return h, errors.Join(errs...)
+	return s, errors.Join(errs...)
 }
 
 // parseURLs sets the sender's URL templates, and creates the HTTP client that all of them share.
-func (h *hook) parseURLs(w *Webhook) error {
+func (s *sender) parseURLs(w *Webhook) error {
 	urls := w.urls()
-	addresses := map[string]address{}
+	templates := map[string]urlTemplate{}
 	for _, pattern := range slices.Sorted(maps.Keys(urls)) {
 		key := w.urlKey(pattern)
-		a, plain, err := parseAddress(key, urls[pattern], hiddenWordsOf(w.Hidden))
+		template, sampleURL, err := parseURLTemplate(key, urls[pattern], splitSecretWords(w.Hidden))
 		if err != nil {
 			return err
 		}
-		client, err := newHTTPClient(key, plain, w.Proxy, w.Network)
+		client, err := newHTTPClient(key, sampleURL, w.Proxy, w.Network)
 		if err != nil {
 			return err
 		}
 
-		if h.client == nil {
-			h.client = client
+		if s.client == nil {
+			s.client = client
 		}
-		isSameOrigin := client.url.Scheme == h.client.url.Scheme && strings.EqualFold(client.url.Host, h.client.url.Host)
+		isSameOrigin := client.url.Scheme == s.client.url.Scheme && strings.EqualFold(client.url.Host, s.client.url.Host)
 		if !isSameOrigin {
-			return kind.Wrong(key,
+			return kind.SettingErrorf(key,
 				"all URLs of a target must have the same scheme, host and port; add a target for another server")
 		}
 
-		addresses[pattern] = a
-		h.urlSecrets = slices.Concat(h.urlSecrets, mask.URLTokens(client.url, mask.ShortestToken), a.secrets)
+		templates[pattern] = template
+		s.urlSecrets = slices.Concat(s.urlSecrets, mask.URLTokens(client.url, mask.MinTokenLength), template.secrets)
 	}
-	h.addresses = typepattern.NewTable(addresses)
+	s.urls = typepattern.NewTable(templates)
 	return nil
 }
 
@@ -233,12 +233,12 @@ var (
 )
 
 // parseHeaders returns the configured headers, and a default User-Agent.
-func parseHeaders(given map[string]string) (map[string]placeholder.Template, error) {
-	header := map[string]placeholder.Template{}
+func parseHeaders(configured map[string]string) (map[string]placeholder.Template, error) {
+	headers := map[string]placeholder.Template{}
 	var errs []error
-	for _, name := range slices.Sorted(maps.Keys(given)) {
-		key, value := http.CanonicalHeaderKey(name), given[name]
-		_, isDuplicate := header[key]
+	for _, name := range slices.Sorted(maps.Keys(configured)) {
+		key, value := http.CanonicalHeaderKey(name), configured[name]
+		_, isDuplicate := headers[key]
 
 		var problem string
 		switch {
@@ -252,15 +252,15 @@ func parseHeaders(given map[string]string) (map[string]placeholder.Template, err
 			problem = "not a host name; write the name alone, such as crm.example"
 		}
 		if problem != "" {
-			errs = append(errs, kind.Wrong("headers."+name, "%s", problem))
+			errs = append(errs, kind.SettingErrorf("headers."+name, "%s", problem))
 		}
-		header[key] = placeholder.Parse(value)
+		headers[key] = placeholder.Parse(value)
 	}
 
-	if _, ok := header["User-Agent"]; !ok {
-		header["User-Agent"] = placeholder.Parse("outlog")
+	if _, ok := headers["User-Agent"]; !ok {
+		headers["User-Agent"] = placeholder.Parse("outlog")
 	}
-	return header, errors.Join(errs...)
+	return headers, errors.Join(errs...)
 }
 
 // IsSecretHeader reports whether the name of a header suggests that its value is a secret.
@@ -271,110 +271,110 @@ func IsSecretHeader(name string) bool {
 }
 
 // Secrets implements kind.Confidential.
-func (h *hook) Secrets() []string {
-	list := slices.Concat(h.urlSecrets, h.client.Secrets())
-	if h.tokens != nil {
-		list = append(list, h.tokens.config.ClientSecret)
+func (s *sender) Secrets() []string {
+	list := slices.Concat(s.urlSecrets, s.client.Secrets())
+	if s.tokens != nil {
+		list = append(list, s.tokens.config.ClientSecret)
 	}
-	for _, key := range h.keys {
+	for _, key := range s.signingKeys {
 		list = append(list, key.Reveal())
 	}
 
 	// In a header with placeholders, only the parts that come from variables are secret.
-	for name, value := range h.headers {
+	for name, value := range s.headers {
 		if IsSecretHeader(name) && value.Names == nil {
-			list = append(list, value.Texts[0])
+			list = append(list, value.Literals[0])
 		}
 	}
 	return list
 }
 
 // Close implements kind.Sender.
-func (h *hook) Close() {
-	h.client.close()
-	if h.tokens != nil {
-		h.tokens.client.close()
+func (s *sender) Close() {
+	s.client.close()
+	if s.tokens != nil {
+		s.tokens.client.close()
 	}
 }
 
 // DropCredentials implements kind.Caching.
-func (h *hook) DropCredentials() {
-	h.client.reconnect()
-	if h.tokens != nil {
-		h.tokens.reset()
+func (s *sender) DropCredentials() {
+	s.client.reconnect()
+	if s.tokens != nil {
+		s.tokens.reset()
 	}
 }
 
 // RouteOf implements kind.Routed.
-func (h *hook) RouteOf(eventType string) string {
-	to, _ := h.addresses.Lookup(eventType)
-	return h.methodOf(eventType) + " " + to.text
+func (s *sender) RouteOf(eventType string) string {
+	template, _ := s.urls.Lookup(eventType)
+	return s.methodOf(eventType) + " " + template.text
 }
 
 // Send implements kind.Sender.
-func (h *hook) Send(ctx context.Context, e kind.Event) (r dispatch.Result) {
-	to, found := h.addresses.Lookup(e.Type)
+func (s *sender) Send(ctx context.Context, e kind.Event) (result dispatch.Result) {
+	template, found := s.urls.Lookup(e.Type)
 	if !found {
 		return dispatch.Result{
 			Verdict: dispatch.Dead,
 			Status:  "webhook has no URL for the event's type; add an entry for it, or leave it out of types",
 		}
 	}
-	u, shown, err := to.fill(e, h.slashes)
+	u, maskedURL, err := template.fill(e, s.slashes)
 	if err != nil {
-		return kind.Unfilled(err)
+		return kind.PlaceholderFailure(err)
 	}
 
-	method := h.methodOf(e.Type)
+	method := s.methodOf(e.Type)
 	if method == http.MethodDelete && string(e.Body) == "null" {
 		e.Body = nil
 	}
 
 	send := func(authorization string) dispatch.Result {
-		r := h.call(ctx, method, to, func() *http.Request {
-			return h.request(ctx, method, u, e, authorization)
+		result := s.roundTrip(ctx, method, template, func() *http.Request {
+			return s.newSignedRequest(ctx, method, u, e, authorization)
 		})
-		r.Request = method + " " + shown
-		return r
+		result.Request = method + " " + maskedURL
+		return result
 	}
-	if h.tokens == nil {
+	if s.tokens == nil {
 		return send("")
 	}
-	return h.tokens.authorized(ctx, e.Attempts == 0, send)
+	return s.tokens.sendWithToken(ctx, e.Attempts == 0, send)
 }
 
 // roundTrip sends the request that newRequest builds, and classifies the response.
-func (h *hook) call(
-	ctx context.Context, method string, to address, build func() *http.Request,
+func (s *sender) roundTrip(
+	ctx context.Context, method string, template urlTemplate, newRequest func() *http.Request,
 ) dispatch.Result {
-	resp, err := h.client.do(ctx, build)
-	if down, ok := errors.AsType[*unreachable](err); ok {
-		return dispatch.Result{Verdict: dispatch.Outage, Status: down.Error()}
+	resp, err := s.client.do(ctx, newRequest)
+	if unreachable, ok := errors.AsType[*unreachableError](err); ok {
+		return dispatch.Result{Verdict: dispatch.Outage, Status: unreachable.Error()}
 	}
 	if err != nil {
 		return dispatch.Result{Status: "no answer: " + err.Error()}
 	}
 
 	x := exchange{
-		response:       resp,
-		method:         method,
-		hasPlaceholder: to.hasPlaceholder,
-		routine:        h.routine.Load(),
+		response:              resp,
+		method:                method,
+		urlHasPlaceholder:     template.hasPlaceholder,
+		alwaysSendsRetryAfter: s.lastSuccessHadRetryAfter.Load(),
 	}
-	m := h.judge.decide(x)
-	if m.outcome == dispatch.Delivered {
-		_, has := retryAfter(x.Header, time.Now())
-		h.routine.Store(has)
+	class := s.classifier.classify(x)
+	if class.outcome == dispatch.Delivered {
+		_, hasRetryAfter := parseRetryAfter(x.Header, time.Now())
+		s.lastSuccessHadRetryAfter.Store(hasRetryAfter)
 	}
-	return m.result(x)
+	return class.toResult(x)
 }
 
 // newSignedRequest returns the request for an event. If authorization is not empty, it becomes
 // the Authorization header.
-func (h *hook) request(
+func (s *sender) newSignedRequest(
 	ctx context.Context, method string, u *url.URL, e kind.Event, authorization string,
 ) *http.Request {
-	r := &http.Request{
+	req := &http.Request{
 		Method:        method,
 		URL:           u,
 		Header:        http.Header{},
@@ -382,31 +382,31 @@ func (h *hook) request(
 		ContentLength: int64(len(e.Body)),
 	}
 	if len(e.Body) == 0 {
-		r.Body = http.NoBody
+		req.Body = http.NoBody
 	}
 	if len(e.Body) > 0 || method != http.MethodDelete {
-		r.Header.Set("Content-Type", e.ContentType())
+		req.Header.Set("Content-Type", e.ContentType())
 	}
 
-	h.setHeaders(r, e)
+	s.setHeaders(req, e)
 	if authorization != "" {
-		r.Header.Set("Authorization", authorization)
+		req.Header.Set("Authorization", authorization)
 	}
 
 	now := time.Now()
-	r.Header.Set("Webhook-Id", e.ID)
-	r.Header.Set("Webhook-Timestamp", strconv.FormatInt(now.Unix(), 10))
-	r.Header.Set("Webhook-Signature", sign(h.keys, e.ID, now, e.Body))
+	req.Header.Set("Webhook-Id", e.ID)
+	req.Header.Set("Webhook-Timestamp", strconv.FormatInt(now.Unix(), 10))
+	req.Header.Set("Webhook-Signature", sign(s.signingKeys, e.ID, now, e.Body))
 
-	if parent := observe.Traceparent(ctx); parent != "" && r.Header.Get(observe.TraceHeader) == "" {
-		r.Header.Set(observe.TraceHeader, parent)
+	if parent := observe.Traceparent(ctx); parent != "" && req.Header.Get(observe.TraceHeader) == "" {
+		req.Header.Set(observe.TraceHeader, parent)
 	}
-	return r
+	return req
 }
 
 // setHeaders adds the configured headers to a request.
-func (h *hook) setHeaders(r *http.Request, e kind.Event) {
-	for name, value := range h.headers {
+func (s *sender) setHeaders(r *http.Request, e kind.Event) {
+	for name, value := range s.headers {
 		r.Header[name] = []string{value.Fill(e, placeholder.Header)}
 	}
 	r.Host = cmp.Or(r.Header.Get("Host"), r.URL.Host)

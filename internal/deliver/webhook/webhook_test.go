@@ -21,24 +21,24 @@ import (
 var event = kind.Event{ID: "01M8QSARB7T4FP4EPNWNG0Z3R8", Type: "OrderPlaced", Body: []byte(`{"type":"OrderPlaced","payload":{"qty":2}}`)}
 
 // open returns the sender of a target.
-func open(t *testing.T, to *Webhook) *hook {
+func open(t *testing.T, to *Webhook) *sender {
 	t.Helper()
 	require.NoError(t, to.Check())
-	sender, err := to.Open(kind.Env{Name: "crm", Dir: t.TempDir()})
+	opened, err := to.Open(kind.Env{Name: "crm", Dir: t.TempDir()})
 	require.NoError(t, err)
-	t.Cleanup(sender.Close)
-	return sender.(*hook)
+	t.Cleanup(opened.Close)
+	return opened.(*sender)
 }
 
 // serving returns the sender of a webhook at a server with handler.
-func serving(t *testing.T, handler http.HandlerFunc, secrets ...Secret) *hook {
+func serving(t *testing.T, handler http.HandlerFunc, secrets ...Secret) *sender {
 	t.Helper()
 	srv := httptest.NewServer(handler)
 	t.Cleanup(srv.Close)
 	return hookTo(t, srv.URL, secrets...)
 }
 
-func hookTo(t *testing.T, address string, secrets ...Secret) *hook {
+func hookTo(t *testing.T, address string, secrets ...Secret) *sender {
 	t.Helper()
 	w := &Webhook{URL: address, Headers: map[string]string{"Authorization": "Bearer t"}}
 	for _, s := range secrets {
@@ -89,7 +89,7 @@ func TestSecret(t *testing.T) {
 	}
 	for _, text := range []string{"", "whsec_", "whsec_c2hvcnQ=", "correct horse battery staple", "whsec_" + strings.Repeat("AAAA", 22)} {
 		_, err := ParseSecret(text)
-		require.ErrorIs(t, err, errSecret)
+		require.ErrorIs(t, err, errInvalidSecret)
 		require.NotContains(t, err.Error(), "horse")
 	}
 }
@@ -98,15 +98,15 @@ func TestRetryAfter(t *testing.T) {
 	now := time.Date(2026, 12, 1, 3, 10, 0, 0, time.UTC)
 	for value, want := range map[string]time.Duration{"0": time.Second, " 1.5 ": 2 * time.Second, "99999999999999999999": maxRetryAfter, "7": 7 * time.Second, "Tue, 01 Dec 2026 03:10:30 GMT": 30 * time.Second,
 		"Tue, 01 Dec 2026 03:09:00 GMT": time.Second, "999999999": maxRetryAfter, "Fri, 01 Dec 2028 03:10:30 GMT": maxRetryAfter} {
-		d, ok := retryAfter(http.Header{"Retry-After": {value}}, now)
+		d, ok := parseRetryAfter(http.Header{"Retry-After": {value}}, now)
 		require.True(t, ok, value)
 		require.Equal(t, want, d, value)
 	}
 	for _, value := range []string{"", "soon", "-1", "NaN", "1e3", "0x10"} {
-		_, ok := retryAfter(http.Header{"Retry-After": {value}}, now)
+		_, ok := parseRetryAfter(http.Header{"Retry-After": {value}}, now)
 		require.False(t, ok, value)
 	}
-	d, _ := retryAfter(http.Header{"Retry-After": {"Tue, 01 Dec 2026 02:00:30 GMT"}, "Date": {"Tue, 01 Dec 2026 02:00:00 GMT"}}, now)
+	d, _ := parseRetryAfter(http.Header{"Retry-After": {"Tue, 01 Dec 2026 02:00:30 GMT"}, "Date": {"Tue, 01 Dec 2026 02:00:00 GMT"}}, now)
 	require.Equal(t, 30*time.Second, d, "the receiver's clock is behind")
 }
 
@@ -132,7 +132,7 @@ func TestNoConnectionIsAnOutage(t *testing.T) {
 }
 
 // TestGuardJudgesWhenConnecting: the dialer of a webhook asks the guard.
-func TestGuardJudgesWhenConnecting(t *testing.T) {
+func TestGuardChecksWhenConnecting(t *testing.T) {
 	var reached atomic.Bool
 	c := serving(t, func(http.ResponseWriter, *http.Request) { reached.Store(true) })
 	require.NoError(t, c.Send(t.Context(), event).Err())

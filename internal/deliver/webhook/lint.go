@@ -17,54 +17,54 @@ import (
 )
 
 // linter collects warnings about a webhook's settings.
-type doubts []*kind.SettingError
+type linter []*kind.SettingError
 
-func (d *doubts) warn(key, format string, args ...any) {
-	*d = append(*d, &kind.SettingError{Key: key, Text: fmt.Sprintf(format, args...)})
+func (l *linter) warn(key, format string, args ...any) {
+	*l = append(*l, &kind.SettingError{Key: key, Text: fmt.Sprintf(format, args...)})
 }
 
 // Warnings returns warnings about settings that are valid, but are probably mistakes. types has
 // the patterns of the target's `types` setting.
 func (w *Webhook) Doubts(types []string) []*kind.SettingError {
-	var d doubts
-	d.ofURLs(w)
+	var l linter
+	l.checkURLs(w)
 	for _, name := range slices.Sorted(maps.Keys(w.Headers)) {
 		if !IsSecretHeader(name) {
-			d.ofBraces("headers."+name, w.Headers[name])
+			l.checkPlaceholders("headers."+name, w.Headers[name])
 		}
 	}
-	d.ofUnusedEntries("webhook", w.URLs, types)
-	d.ofUnusedEntries("method", w.Methods, types)
-	d.ofTypesWithoutURL(w, types)
-	d.ofResponses(w)
-	return d
+	l.checkUnusedEntries("webhook", w.URLs, types)
+	l.checkUnusedEntries("method", w.Methods, types)
+	l.checkTypesWithoutURL(w, types)
+	l.checkResponseRules(w)
+	return l
 }
 
 // checkPlaceholders warns about a misspelled placeholder. It ignores ${NAME}, which is a
 // variable.
-func (d *doubts) ofBraces(key, text string) {
+func (l *linter) checkPlaceholders(key, text string) {
 	if name := placeholder.Unknown(text); name != "" && !strings.Contains(text, "$"+name) {
-		d.warn(key, "%s is sent as typed; the placeholders are %s", name, placeholder.Valid)
+		l.warn(key, "%s is sent as typed; the placeholders are %s", name, placeholder.ValidNames)
 	}
 }
 
 // checkURLs warns about unknown placeholders, fragments, and a missing `slashes` setting.
-func (d *doubts) ofURLs(w *Webhook) {
+func (l *linter) checkURLs(w *Webhook) {
 	urls := w.urls()
-	mayGetSlash := false
+	canHaveSlash := false
 	for _, pattern := range slices.Sorted(maps.Keys(urls)) {
 		key := w.urlKey(pattern)
-		d.ofBraces(key, urls[pattern])
+		l.checkPlaceholders(key, urls[pattern])
 		if strings.Contains(urls[pattern], "#") {
-			d.warn(key, "the part of the URL from # on is not sent; remove it, or write %%23 for that character")
+			l.warn(key, "the part of the URL from # on is not sent; remove it, or write %%23 for that character")
 		}
 
-		a, _, _ := parseAddress(key, urls[pattern], nil) // Check reports the errors
-		mayGetSlash = mayGetSlash || a.mayGetSlash()
+		template, _, _ := parseURLTemplate(key, urls[pattern], nil) // Check reports the errors
+		canHaveSlash = canHaveSlash || template.canHaveSlashInValue()
 	}
 
-	if mayGetSlash && w.Slashes == "" {
-		d.warn("webhook", "a slash in a placeholder's value is sent as %%2F, which Django and nginx decode, "+
+	if canHaveSlash && w.Slashes == "" {
+		l.warn("webhook", "a slash in a placeholder's value is sent as %%2F, which Django and nginx decode, "+
 			"so an id such as alice/keys reaches another route; "+
 			"set `slashes: refuse`, or `slashes: encode` if your ids have slashes and the receiver expects them")
 	}
@@ -72,29 +72,29 @@ func (d *doubts) ofURLs(w *Webhook) {
 
 // checkUnusedEntries warns about the entries of a per-type setting, such as `method`, that
 // match none of the target's event types.
-func (d *doubts) ofUnusedEntries(key string, entries map[string]string, types []string) {
-	takes := typepattern.Matcher(types...)
+func (l *linter) checkUnusedEntries(key string, entries map[string]string, types []string) {
+	receivesType := typepattern.Matcher(types...)
 	for _, name := range slices.Sorted(maps.Keys(entries)) {
 		if strings.EqualFold(name, "default") && !slices.Contains(types, name) {
-			d.warn(key, `the entry %s applies only to events of the type %q; `+
+			l.warn(key, `the entry %s applies only to events of the type %q; `+
 				`for all other types, write "*" with its quotes`, name, name)
-		} else if !strings.Contains(name, "*") && !takes(name) {
-			d.warn(key, "the target's types leave out %q, so that entry has no effect; check its spelling", name)
+		} else if !strings.Contains(name, "*") && !receivesType(name) {
+			l.warn(key, "the target's types leave out %q, so that entry has no effect; check its spelling", name)
 		}
 	}
 }
 
 // checkTypesWithoutURL warns about event types that the target receives, but has no URL for.
-func (d *doubts) ofTypesWithoutURL(w *Webhook, types []string) {
+func (l *linter) checkTypesWithoutURL(w *Webhook, types []string) {
 	urls := typepattern.NewTable(w.urls())
 	if _, found := urls.Lookup(AnyType); !found && len(types) == 0 {
-		d.warn("webhook", `an event whose type has no entry becomes dead; add the entry "*", or list the entries in types`)
+		l.warn("webhook", `an event whose type has no entry becomes dead; add the entry "*", or list the entries in types`)
 	}
 
 	// A pattern can be looked up like a type, because only a * in an entry matches its *.
 	for _, pattern := range types {
 		if _, found := urls.Lookup(pattern); !found {
-			d.warn("webhook", `no entry covers %q of the target's types, and an event without a URL becomes dead; `+
+			l.warn("webhook", `no entry covers %q of the target's types, and an event without a URL becomes dead; `+
 				`add an entry, or narrow types`, pattern)
 		}
 	}
@@ -102,7 +102,7 @@ func (d *doubts) ofTypesWithoutURL(w *Webhook, types []string) {
 
 // commonSuccessStatuses are the statuses with which receivers usually accept a request. Form
 // handlers respond with a redirect.
-var ordinaryStatuses = []int{200, 201, 202, 204, 207, 302, 303}
+var commonSuccessStatuses = []int{200, 201, 202, 204, 207, 302, 303}
 
 // emptyExchange returns a response without headers and body.
 func emptyExchange(method string, status int) exchange {
@@ -111,64 +111,64 @@ func emptyExchange(method string, status int) exchange {
 
 // checkResponseRules tries the setting `success` or `outcome` on sample responses, and warns if
 // it would lose events or never deliver any.
-func (d *doubts) ofResponses(w *Webhook) {
-	j, err := w.parseJudge()
+func (l *linter) checkResponseRules(w *Webhook) {
+	rules, err := w.newClassifier()
 	if err != nil {
 		return // Check reports it
 	}
 
 	key := "outcome"
 	advice := "accept only the statuses that mean success"
-	if j.success != nil {
+	if rules.success != nil {
 		key = "success"
 		advice = "begin it with `.status < 300 and`"
 	}
 
-	failure := j.decide(emptyExchange(http.MethodPost, http.StatusInternalServerError))
-	if failure.outcome == dispatch.Delivered {
-		d.warn(key, "it accepts an empty 500, so events are lost when the receiver fails; %s", advice)
+	on500 := rules.classify(emptyExchange(http.MethodPost, http.StatusInternalServerError))
+	if on500.outcome == dispatch.Delivered {
+		l.warn(key, "it accepts an empty 500, so events are lost when the receiver fails; %s", advice)
 	}
 
-	limited := j.decide(emptyExchange(http.MethodPost, http.StatusTooManyRequests))
-	if limited.outcome == dispatch.Dead {
-		d.warn(key, "a 429 makes its event dead, so a rate limit would dead-letter a whole backlog; map 429 to limit")
-	} else if limited.outcome == dispatch.Delivered && failure.outcome != dispatch.Delivered {
-		d.warn(key, "it accepts an empty 429, so events are lost at the receiver's rate limit; %s", advice)
+	on429 := rules.classify(emptyExchange(http.MethodPost, http.StatusTooManyRequests))
+	if on429.outcome == dispatch.Dead {
+		l.warn(key, "a 429 makes its event dead, so a rate limit would dead-letter a whole backlog; map 429 to limit")
+	} else if on429.outcome == dispatch.Delivered && on500.outcome != dispatch.Delivered {
+		l.warn(key, "it accepts an empty 429, so events are lost at the receiver's rate limit; %s", advice)
 	}
 
-	if failure.outcome != dispatch.Delivered && acceptsProxy404(j) {
-		d.warn(key, "it accepts the 404 that a proxy sends while its server restarts, so those events are lost; "+
+	if on500.outcome != dispatch.Delivered && acceptsProxy404(rules) {
+		l.warn(key, "it accepts the 404 that a proxy sends while its server restarts, so those events are lost; "+
 			"also test .body for the API's own error")
 	}
 
 	for status := http.StatusOK; status <= http.StatusGatewayTimeout; status++ {
-		if errors.Is(j.decide(emptyExchange(http.MethodPost, status)).err, errNoWord) {
-			d.warn(key, "for status %d, %v", status, errNoWord)
+		if errors.Is(rules.classify(emptyExchange(http.MethodPost, status)).err, errInvalidOutcome) {
+			l.warn(key, "for status %d, %v", status, errInvalidOutcome)
 			return
 		}
 	}
-	d.ofAcceptingNothing(w, j, key)
+	l.checkAcceptsSuccess(w, rules, key)
 }
 
 // acceptsProxy404 reports whether a reverse proxy's own 404 page would count as delivered.
-func acceptsProxy404(j judge) bool {
+func acceptsProxy404(rules classifier) bool {
 	return slices.ContainsFunc([]string{http.MethodPost, http.MethodDelete}, func(method string) bool {
 		x := emptyExchange(method, http.StatusNotFound)
 		x.body = []byte("404 page not found")
-		return j.decide(x).outcome == dispatch.Delivered
+		return rules.classify(x).outcome == dispatch.Delivered
 	})
 }
 
 // checkAcceptsSuccess warns if none of the common success responses would count as delivered.
-func (d *doubts) ofAcceptingNothing(w *Webhook, j judge, key string) {
+func (l *linter) checkAcceptsSuccess(w *Webhook, rules classifier, key string) {
 	methods := append(slices.Collect(maps.Values(w.Methods)), http.MethodPost)
 	var paths [][]string
 	mayAccept := false
 	for _, method := range methods {
-		for _, status := range ordinaryStatuses {
+		for _, status := range commonSuccessStatuses {
 			x := emptyExchange(strings.ToUpper(method), status)
-			mayAccept = mayAccept || j.decide(x).outcome == dispatch.Delivered
-			x.asInput(func(input any) {
+			mayAccept = mayAccept || rules.classify(x).outcome == dispatch.Delivered
+			x.withJQInput(func(input any) {
 				paths = append(paths, jq.PathsRead(cmp.Or(w.Success, w.Outcome), input)...)
 			})
 		}
@@ -177,7 +177,7 @@ func (d *doubts) ofAcceptingNothing(w *Webhook, j judge, key string) {
 	for _, path := range paths {
 		readsUpperCaseHeader := path[0] == "headers" && len(path) > 1 && path[1] != strings.ToLower(path[1])
 		if readsUpperCaseHeader {
-			d.warn(key, "the names of headers are in lower case here; write .headers[%q]", strings.ToLower(path[1]))
+			l.warn(key, "the names of headers are in lower case here; write .headers[%q]", strings.ToLower(path[1]))
 			return
 		}
 
@@ -190,9 +190,9 @@ func (d *doubts) ofAcceptingNothing(w *Webhook, j judge, key string) {
 	}
 
 	const text = "it accepts no ordinary response, such as 200, 201 or 204, so no event counts as delivered; "
-	if j.readsBody() {
-		d.warn(key, text+"its input has only .method, .status (a number), .headers and .body")
+	if rules.readsBody() {
+		l.warn(key, text+"its input has only .method, .status (a number), .headers and .body")
 	} else {
-		d.warn(key, text+"map the receiver's status for success to delivered")
+		l.warn(key, text+"map the receiver's status for success to delivered")
 	}
 }

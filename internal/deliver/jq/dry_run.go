@@ -34,11 +34,11 @@ type WhenTrial struct {
 
 // Limits of a dry run.
 const (
-	maxTrialEvents = 1000
-	maxTrialBytes  = 32 << 20
+	maxDryRunEvents = 1000
+	maxDryRunBytes  = 32 << 20
 
 	// minEventsForWarning is how many events must lack a path, or be skipped, to cause a warning.
-	manyEvents = 20
+	minEventsForWarning = 20
 )
 
 // DryRunWhen evaluates a `when` expression for up to 1,000 events or 32 MiB of events. It stops
@@ -49,9 +49,9 @@ func TryWhen(when string, events iter.Seq[document.Event], deadline time.Time) (
 		return WhenTrial{}, err
 	}
 
-	t := &trial{deadline: deadline}
-	t.instrument(query, false)
-	if t.code, err = gojq.Compile(withDates(query), t.functions...); err != nil {
+	run := &dryRun{deadline: deadline}
+	run.instrument(query, false)
+	if run.code, err = gojq.Compile(withLenientDates(query), run.functions...); err != nil {
 		return WhenTrial{}, err
 	}
 
@@ -60,17 +60,17 @@ func TryWhen(when string, events iter.Seq[document.Event], deadline time.Time) (
 		document, documentSize, err := toInput(e)
 		size += documentSize
 		if err == nil { // An event that cannot be encoded is left out.
-			if inTime := t.try(document); !inTime {
+			if inTime := run.tryEvent(document); !inTime {
 				break
 			}
 		}
-		if t.Tried == maxTrialEvents || size >= maxTrialBytes {
+		if run.Tried == maxDryRunEvents || size >= maxDryRunBytes {
 			break
 		}
 	}
 
-	t.Doubts = t.findings()
-	return t.WhenTrial, nil
+	run.Doubts = run.warnings()
+	return run.WhenTrial, nil
 }
 
 // toInput converts an event to the input of an expression. It also returns its size as JSON.
@@ -84,28 +84,28 @@ func toInput(event document.Event) (input any, size int, err error) {
 }
 
 // dryRun is an instrumented expression, with the observations of its evaluations so far.
-type trial struct {
+type dryRun struct {
 	WhenTrial
 	deadline    time.Time
 	code        *gojq.Code
 	functions   []gojq.CompilerOption
-	reads       []*keyRead
+	lookups     []*keyLookup
 	comparisons []*comparison
 
 	// forcingResults is true while canChangeResult evaluates an event again.
-	assuming bool
+	forcingResults bool
 }
 
 // keyLookup holds the observations of one place in the expression that looks up a constant key.
-type keyRead struct {
-	path    string
-	keys    []string // It is nil unless the whole path consists of constant keys.
-	found   bool     // At least one event has the key.
-	missing int64
+type keyLookup struct {
+	path         string
+	keys         []string // It is nil unless the whole path consists of constant keys.
+	found        bool     // At least one event has the key.
+	missingCount int64
 
 	// lastMissingEvent is the number, from 1, of the last event that lacked the key. It ensures
 	// that each event is counted only once.
-	lastSeen int64
+	lastMissingEvent int64
 }
 
 // comparison holds the observations of one comparison operator in the expression.
@@ -114,26 +114,26 @@ type comparison struct {
 	op   gojq.Operator
 
 	// currentTypes has the operand types that were seen for the current event.
-	now       operands
-	everAlike bool
+	currentTypes    operandTypes
+	hasSeenSameType bool
 
 	// forcedResult replaces the result for a string and a number while dryRun.forcingResults is set.
-	assumed bool
+	forcedResult bool
 	// decisiveTypes has the operand types with which the comparison has decided whether an event
 	// passes.
-	decided operands
+	decisiveTypes operandTypes
 }
 
 // operandTypes is a bit set of the combinations of types that a comparison has seen.
-type operands int
+type operandTypes int
 
 const (
 	// sameType means two strings, or two numbers.
-	alike operands = 1 << iota
+	sameType operandTypes = 1 << iota
 	// mixedTypes means a string and a number, except in the case of neverEqual.
-	mixed
+	mixedTypes
 	// neverEqual means a test for equality between a number and a string that is not numeric.
-	unequal
+	neverEqual
 )
 
 func (c *comparison) isEqualityTest() bool { return c.op == gojq.OpEq || c.op == gojq.OpNe }
@@ -142,36 +142,36 @@ func (c *comparison) isEqualityTest() bool { return c.op == gojq.OpEq || c.op ==
 // result. A test for equality with a non-numeric string counts only if the types have never
 // matched.
 func (c *comparison) isLikelyMistake() bool {
-	if c.decided&mixed != 0 {
+	if c.decisiveTypes&mixedTypes != 0 {
 		return true
 	}
-	return c.decided&unequal != 0 && !c.everAlike
+	return c.decisiveTypes&neverEqual != 0 && !c.hasSeenSameType
 }
 
 // instrument rewrites the tree below node, so that its key lookups and comparisons are
 // recorded. optional is true where the expression expects missing keys, by using //, ? or try.
 // Lookups are not recorded there.
-func (t *trial) instrument(node any, optional bool) {
-	instrumentChild := func(child any) { t.instrument(child, optional) }
+func (d *dryRun) instrument(node any, optional bool) {
+	instrumentChild := func(child any) { d.instrument(child, optional) }
 
 	switch n := node.(type) {
 	case *gojq.Query:
 		if isComparison(n) {
-			t.instrumentComparison(n)
+			d.instrumentComparison(n)
 			eachChild(n.Term, instrumentChild)
 			return
 		}
 		eachChild(n, func(child any) {
 			hasFallback := n.Op == gojq.OpAlt && child == any(n.Left)
-			t.instrument(child, optional || hasFallback)
+			d.instrument(child, optional || hasFallback)
 		})
 
 	case *gojq.Term:
 		hasQuestionMark := slices.ContainsFunc(n.SuffixList, func(s *gojq.Suffix) bool { return s.Optional })
 		isOptionalTerm := optional || hasQuestionMark || n.Type == gojq.TermTypeTry
-		eachChild(n, func(child any) { t.instrument(child, isOptionalTerm) })
+		eachChild(n, func(child any) { d.instrument(child, isOptionalTerm) })
 		if !isOptionalTerm {
-			*n = *t.withReads(n)
+			*n = *d.instrumentLookups(n)
 		}
 
 	default:
@@ -180,12 +180,12 @@ func (t *trial) instrument(node any, optional bool) {
 }
 
 // instrumentComparison replaces a comparison operator with a call of compare.
-func (t *trial) instrumentComparison(query *gojq.Query) {
-	c := &comparison{path: cmp.Or(pathIn(query.Left), pathIn(query.Right)), op: query.Op}
-	t.comparisons = append(t.comparisons, c)
+func (d *dryRun) instrumentComparison(query *gojq.Query) {
+	c := &comparison{path: cmp.Or(firstPath(query.Left), firstPath(query.Right)), op: query.Op}
+	d.comparisons = append(d.comparisons, c)
 
-	compare := func(_ any, args []any) any { return t.compare(c, args[0], args[1]) }
-	query.Term = t.function(compare, query.Left, query.Right)
+	compare := func(_ any, args []any) any { return d.compare(c, args[0], args[1]) }
+	query.Term = d.addCallback(compare, query.Left, query.Right)
 	query.Left = nil
 	query.Right = nil
 	query.Op = 0
@@ -193,29 +193,29 @@ func (t *trial) instrumentComparison(query *gojq.Query) {
 
 // addCallback registers f as a jq function, and returns a term that calls it. The function's
 // name contains a space, so it cannot collide with a name in the expression.
-func (t *trial) function(f func(input any, args []any) any, args ...*gojq.Query) *gojq.Term {
-	name := "trial " + strconv.Itoa(len(t.functions))
-	t.functions = append(t.functions, gojq.WithFunction(name, len(args), len(args), f))
-	return call(name, args...)
+func (d *dryRun) addCallback(f func(input any, args []any) any, args ...*gojq.Query) *gojq.Term {
+	name := "trial " + strconv.Itoa(len(d.functions))
+	d.functions = append(d.functions, gojq.WithFunction(name, len(args), len(args), f))
+	return callTerm(name, args...)
 }
 
 // instrumentLookups returns an equivalent term that calls recordLookup before each step with a
 // constant key.
-func (t *trial) withReads(whole *gojq.Term) *gojq.Term {
-	term, steps := splitTerm(whole)
+func (d *dryRun) instrumentLookups(original *gojq.Term) *gojq.Term {
+	term, steps := splitTerm(original)
 	var keys []string
 	for i, step := range steps {
-		if key, ok := keyOf(step); ok {
-			r := &keyRead{path: pathText(steps[:i+1])}
+		if key, ok := constantKey(step); ok {
+			lookup := &keyLookup{path: formatPath(steps[:i+1])}
 			keys = append(keys, key)
 			hasOnlyConstantKeys := len(keys) == i+1
 			if hasOnlyConstantKeys {
-				r.keys = keys
+				lookup.keys = keys
 			}
-			t.reads = append(t.reads, r)
+			d.lookups = append(d.lookups, lookup)
 
-			term = piped(term, t.function(func(input any, _ []any) any {
-				t.read(r, input, key)
+			term = pipeTerm(term, d.addCallback(func(input any, _ []any) any {
+				d.recordLookup(lookup, input, key)
 				return input
 			}))
 		}
@@ -226,39 +226,39 @@ func (t *trial) withReads(whole *gojq.Term) *gojq.Term {
 
 // recordLookup records whether input has a key. The key counts as missing only if input is an
 // object, so the keys below a missing or null value cause no further warnings.
-func (t *trial) read(r *keyRead, input any, key string) {
-	object, ok := input.(map[string]any)
+func (d *dryRun) recordLookup(lookup *keyLookup, input any, key string) {
+	object, isObject := input.(map[string]any)
 	if _, has := object[key]; has {
-		r.found = true
+		lookup.found = true
 		return
 	}
 
-	currentEvent := t.Tried + 1
-	if ok && !t.assuming && r.lastSeen < currentEvent {
-		r.missing++
-		r.lastSeen = currentEvent
+	currentEvent := d.Tried + 1
+	if isObject && !d.forcingResults && lookup.lastMissingEvent < currentEvent {
+		lookup.missingCount++
+		lookup.lastMissingEvent = currentEvent
 	}
 }
 
 // compare evaluates a comparison as jq does, and records the types of its operands.
-func (t *trial) compare(c *comparison, left, right any) bool {
-	var met operands
-	switch kinds := gojq.TypeOf(left) + " " + gojq.TypeOf(right); kinds {
+func (d *dryRun) compare(c *comparison, left, right any) bool {
+	var types operandTypes
+	switch typeNames := gojq.TypeOf(left) + " " + gojq.TypeOf(right); typeNames {
 	case "string string", "number number":
-		met = alike
+		types = sameType
 	case "string number", "number string":
-		if t.assuming {
-			return c.assumed
+		if d.forcingResults {
+			return c.forcedResult
 		}
-		met = mixed
-		if c.isEqualityTest() && !isNumeral(left) && !isNumeral(right) {
-			met = unequal
+		types = mixedTypes
+		if c.isEqualityTest() && !isNumericString(left) && !isNumericString(right) {
+			types = neverEqual
 		}
 	}
 
-	if !t.assuming {
-		c.now |= met
-		c.everAlike = c.everAlike || met == alike
+	if !d.forcingResults {
+		c.currentTypes |= types
+		c.hasSeenSameType = c.hasSeenSameType || types == sameType
 	}
 
 	order := gojq.Compare(left, right)
@@ -278,68 +278,68 @@ func (t *trial) compare(c *comparison, left, right any) bool {
 }
 
 // isNumericString reports whether v is a string that can be parsed as a number.
-func isNumeral(v any) bool {
+func isNumericString(v any) bool {
 	text, _ := v.(string)
 	_, err := strconv.ParseFloat(text, 64)
 	return err == nil
 }
 
-func (t *trial) accepts(document any) (bool, error) {
-	expression := &Expression{code: t.code, timeLimit: time.Until(t.deadline)}
+func (d *dryRun) accepts(document any) (bool, error) {
+	expression := &Expression{code: d.code, timeLimit: time.Until(d.deadline)}
 	return expression.Accepts(document)
 }
 
 // tryEvent evaluates the expression for one event, and counts the result. It returns false, and
 // counts nothing, if the deadline has passed.
-func (t *trial) try(document any) bool {
-	for _, c := range t.comparisons {
-		c.now = 0
+func (d *dryRun) tryEvent(document any) bool {
+	for _, c := range d.comparisons {
+		c.currentTypes = 0
 	}
-	passed, err := t.accepts(document)
-	if !time.Now().Before(t.deadline) {
+	passed, err := d.accepts(document)
+	if !time.Now().Before(d.deadline) {
 		return false
 	}
 
-	t.Tried++
+	d.Tried++
 	if err != nil {
-		t.Failed++
+		d.Failed++
 	} else if passed {
-		t.Passed++
+		d.Passed++
 	}
 
 	// The event may have a path that the evaluation never reached.
-	for _, r := range t.reads {
-		if r.keys != nil && hasPath(document, r.keys) {
-			r.found = true
+	for _, lookup := range d.lookups {
+		if lookup.keys != nil && hasPath(document, lookup.keys) {
+			lookup.found = true
 		}
 	}
 
 	if err == nil {
-		t.markDecisiveComparisons(document, passed)
+		d.markDecisiveComparisons(document, passed)
 	}
 	return true
 }
 
 // markDecisiveComparisons finds the comparisons of a string with a number in the evaluation
 // that has just ended. It marks them as decisive if the event's result depends on them.
-func (t *trial) markDecisiveComparisons(document any, passed bool) {
+func (d *dryRun) markDecisiveComparisons(document any, passed bool) {
 	var mismatched, toMark []*comparison
-	for _, c := range t.comparisons {
-		mismatches := c.now &^ alike
+	for _, c := range d.comparisons {
+		mismatches := c.currentTypes &^ sameType
 		if mismatches == 0 {
 			continue
 		}
 		mismatched = append(mismatched, c)
 
-		isAlreadyMarked := mismatches&^c.decided == 0
-		if !isAlreadyMarked && !t.testsBothKinds(c) {
+		isAlreadyMarked := mismatches&^c.decisiveTypes == 0
+		if !isAlreadyMarked && !d.testsBothTypes(c) {
 			toMark = append(toMark, c)
 		}
 	}
 
-	if len(toMark) > 0 && t.changesResult(mismatched, document, passed) {
+	if len(toMark) > 0 && d.canChangeResult(mismatched, document, passed) {
 		for _, c := range toMark {
-			c.decided |= c.now
+			c.decisiveTypes |= c.currentTypes
 		}
 	}
 }
@@ -356,25 +356,25 @@ func hasPath(v any, keys []string) (has bool) {
 
 // testsBothTypes reports whether the expression repeats the equality test c with a matching
 // type, as in `.id == 5 or .id == "5"`. The mismatch is then deliberate.
-func (t *trial) testsBothKinds(c *comparison) bool {
-	return c.isEqualityTest() && slices.ContainsFunc(t.comparisons, func(twin *comparison) bool {
-		return twin.path == c.path && twin.op == c.op && twin.now&alike != 0
+func (d *dryRun) testsBothTypes(c *comparison) bool {
+	return c.isEqualityTest() && slices.ContainsFunc(d.comparisons, func(other *comparison) bool {
+		return other.path == c.path && other.op == c.op && other.currentTypes&sameType != 0
 	})
 }
 
 // canChangeResult reports whether the given comparisons affect whether an event passes. They do
 // not if another condition excludes the event anyway. It evaluates the event again, forcing the
 // comparisons to each combination of true and false.
-func (t *trial) changesResult(suspects []*comparison, document any, passed bool) bool {
-	const most = 3 // Further comparisons reuse the forced results of the first three.
-	t.assuming = true
-	defer func() { t.assuming = false }()
+func (d *dryRun) canChangeResult(comparisons []*comparison, document any, passed bool) bool {
+	const maxIndependent = 3 // Further comparisons reuse the forced results of the first three.
+	d.forcingResults = true
+	defer func() { d.forcingResults = false }()
 
-	for results := range 1 << min(len(suspects), most) {
-		for i, c := range suspects {
-			c.assumed = results>>(i%most)&1 == 1
+	for resultBits := range 1 << min(len(comparisons), maxIndependent) {
+		for i, c := range comparisons {
+			c.forcedResult = resultBits>>(i%maxIndependent)&1 == 1
 		}
-		wouldPass, err := t.accepts(document)
+		wouldPass, err := d.accepts(document)
 		if err != nil {
 			continue
 		}
@@ -387,22 +387,22 @@ func (t *trial) changesResult(suspects []*comparison, document any, passed bool)
 
 // warnings describes the likely mistakes. It falls back to reporting that no event passes only
 // if it has found no specific cause.
-func (t *trial) findings() (list []string) {
-	if paths := t.missingPaths(); len(paths) > 0 {
+func (d *dryRun) warnings() (list []string) {
+	if paths := d.missingPaths(); len(paths) > 0 {
 		list = append(list, fmt.Sprintf("it reads %s, which no recent event has; "+
 			"check the spelling, or write ? after a path that is optional", strings.Join(paths, " and ")))
 	}
-	if paths := t.mismatchedPaths(); len(paths) > 0 {
+	if paths := d.mismatchedPaths(); len(paths) > 0 {
 		list = append(list, fmt.Sprintf(
 			"it compares text with a number at %s, and jq sorts all text above all numbers; "+
 				"convert the text with tonumber, or write a number without quotes", strings.Join(paths, " and ")))
 	}
 
-	rejectsAllEvents := t.Passed == 0 && t.Tried >= manyEvents
+	rejectsAllEvents := d.Passed == 0 && d.Tried >= minEventsForWarning
 	if len(list) > 0 || !rejectsAllEvents {
 		return list
 	}
-	if t.Failed > 0 {
+	if d.Failed > 0 {
 		return []string{"it passes none of the recent events, and fails for some or all of them; " +
 			"`outlog send-test NAME --payload JSON` shows the error"}
 	}
@@ -411,13 +411,13 @@ func (t *trial) findings() (list []string) {
 }
 
 // missingPaths returns the paths that were looked up in many events, and found in none.
-func (t *trial) missingPaths() (paths []string) {
-	for _, lookup := range t.reads {
-		if lookup.missing < manyEvents || slices.Contains(paths, lookup.path) {
+func (d *dryRun) missingPaths() (paths []string) {
+	for _, lookup := range d.lookups {
+		if lookup.missingCount < minEventsForWarning || slices.Contains(paths, lookup.path) {
 			continue
 		}
 
-		wasFound := slices.ContainsFunc(t.reads, func(other *keyRead) bool {
+		wasFound := slices.ContainsFunc(d.lookups, func(other *keyLookup) bool {
 			return other.path == lookup.path && other.found
 		})
 		if !wasFound {
@@ -428,8 +428,8 @@ func (t *trial) missingPaths() (paths []string) {
 }
 
 // mismatchedPaths returns the paths at which a string is compared with a number by mistake.
-func (t *trial) mismatchedPaths() (paths []string) {
-	for _, c := range t.comparisons {
+func (d *dryRun) mismatchedPaths() (paths []string) {
+	for _, c := range d.comparisons {
 		path := cmp.Or(c.path, ".")
 		if c.isLikelyMistake() && !slices.Contains(paths, path) {
 			paths = append(paths, path)
@@ -446,24 +446,24 @@ func PathsRead(text string, input any) (paths [][]string) {
 		return nil
 	}
 
-	t := &trial{deadline: time.Now().Add(maxExpressionTime)}
+	run := &dryRun{deadline: time.Now().Add(maxExpressionTime)}
 	var visit func(node any)
 	visit = func(node any) {
 		eachChild(node, visit)
 		if term, ok := node.(*gojq.Term); ok {
-			*term = *t.withReads(term)
+			*term = *run.instrumentLookups(term)
 		}
 	}
 	visit(query)
-	if t.code, err = gojq.Compile(withDates(query), t.functions...); err != nil {
+	if run.code, err = gojq.Compile(withLenientDates(query), run.functions...); err != nil {
 		return nil
 	}
 
-	_, _ = t.accepts(input) // the reads before an error count too
-	for _, r := range t.reads {
-		reached := r.found || r.missing > 0
-		if reached && r.keys != nil {
-			paths = append(paths, r.keys)
+	_, _ = run.accepts(input) // the reads before an error count too
+	for _, lookup := range run.lookups {
+		reached := lookup.found || lookup.missingCount > 0
+		if reached && lookup.keys != nil {
+			paths = append(paths, lookup.keys)
 		}
 	}
 	return paths

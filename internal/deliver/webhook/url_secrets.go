@@ -12,7 +12,7 @@ import (
 
 // secretWords are the path segments, parameter names and parameter values of a URL that come
 // from environment variables or secret files. They are masked however short they are.
-type hiddenWords []string
+type secretWords []string
 
 var (
 	// schemeAndHost matches the start of a URL, which is never masked.
@@ -23,25 +23,25 @@ var (
 
 // splitSecretWords splits secret values at a URL's delimiters. It leaves out the scheme, the
 // host and placeholders.
-func hiddenWordsOf(values []string) (words hiddenWords) {
+func splitSecretWords(values []string) (words secretWords) {
 	isSeparator := func(r rune) bool { return strings.ContainsRune("/?&=#", r) }
 	for _, value := range values {
-		for _, fixed := range placeholder.Parse(schemeAndHost.ReplaceAllString(value, "")).Texts {
-			words = append(words, strings.FieldsFunc(escapeInvalid(fixed), isSeparator)...)
+		for _, literal := range placeholder.Parse(schemeAndHost.ReplaceAllString(value, "")).Literals {
+			words = append(words, strings.FieldsFunc(escapeInvalid(literal), isSeparator)...)
 		}
 	}
 	return words
 }
 
 // occurIn reports whether an escaped part of a URL contains any of the words.
-func (h hiddenWords) in(escaped string) bool {
-	return slices.ContainsFunc(h, func(word string) bool {
-		return strings.Contains(escaped, word) || strings.Contains(unescaped(escaped), unescaped(word))
+func (w secretWords) occurIn(escaped string) bool {
+	return slices.ContainsFunc(w, func(word string) bool {
+		return strings.Contains(escaped, word) || strings.Contains(unescapeIfValid(escaped), unescapeIfValid(word))
 	})
 }
 
 // unescapeIfValid decodes a part of a URL. It returns text unchanged if an escape is invalid.
-func unescaped(text string) string {
+func unescapeIfValid(text string) string {
 	if decoded, err := url.PathUnescape(text); err == nil {
 		return decoded
 	}
@@ -50,12 +50,12 @@ func unescaped(text string) string {
 
 // maskTemplate returns a copy of t in which the literals that may be secrets are masked. If
 // maskAll is true, every literal is masked.
-func (h hiddenWords) masked(t placeholder.Template, all bool) placeholder.Template {
-	t.Texts = slices.Clone(t.Texts)
-	for i, fixed := range t.Texts {
-		isSecret := all || h.in(fixed) || len(fixed) >= mask.ShortestToken
-		if fixed != "" && isSecret {
-			t.Texts[i] = mask.Masked
+func (w secretWords) maskTemplate(t placeholder.Template, maskAll bool) placeholder.Template {
+	t.Literals = slices.Clone(t.Literals)
+	for i, literal := range t.Literals {
+		isSecret := maskAll || w.occurIn(literal) || len(literal) >= mask.MinTokenLength
+		if literal != "" && isSecret {
+			t.Literals[i] = mask.Masked
 		}
 	}
 	return t
@@ -63,18 +63,18 @@ func (h hiddenWords) masked(t placeholder.Template, all bool) placeholder.Templa
 
 // maskParameter is like maskTemplate, for a query parameter of the form name=value. It masks
 // the name and the value separately.
-func (h hiddenWords) maskedParameter(t placeholder.Template) placeholder.Template {
-	name, value, hasName := strings.Cut(t.Texts[0], "=")
+func (w secretWords) maskParameter(t placeholder.Template) placeholder.Template {
+	name, value, hasName := strings.Cut(t.Literals[0], "=")
 	if !hasName {
-		return h.masked(t, false)
+		return w.maskTemplate(t, false)
 	}
 
-	t.Texts = append([]string{value}, t.Texts[1:]...)
-	t = h.masked(t, secretParameter.MatchString(name))
+	t.Literals = append([]string{value}, t.Literals[1:]...)
+	t = w.maskTemplate(t, secretParameter.MatchString(name))
 
-	if h.in(name) {
+	if w.occurIn(name) {
 		name = mask.Masked
 	}
-	t.Texts[0] = name + "=" + t.Texts[0]
+	t.Literals[0] = name + "=" + t.Literals[0]
 	return t
 }

@@ -11,66 +11,66 @@ import (
 // leaseFile is an append-only log of leases, which lets a worker ack an event after outlog has
 // restarted. It is not synced, because a power cut ends the workers too. Write errors are
 // ignored: the lease then ends with this process, and its event is handed out again.
-type book struct {
+type leaseFile struct {
 	path string
 	file *os.File
 	size int
 
 	// recentActions maps the receipts of recently ended leases to "ack" or "nack", so that a worker
 	// can repeat its request. recentReceipts lists the same receipts, oldest first.
-	answered map[string]string
-	order    []string
+	recentActions  map[string]string
+	recentReceipts []string
 }
 
 // maxRecentActions is the number of acks and nacks that a leaseFile remembers.
-const keptAnswers = 4096
+const maxRecentActions = 4096
 
 // compactionThreshold is the file size above which the ended leases are removed from the file.
-const bookSize = 1 << 20
+const compactionThreshold = 1 << 20
 
 // leaseRecord is one line of a leaseFile.
-type entry = targetfile.Lease
+type leaseRecord = targetfile.Lease
 
 // rememberAction adds the record's ack or nack, if it has one, to recentActions. It evicts the
 // oldest entry if there are too many.
-func (b *book) remember(e entry) {
-	if e.Answer == "" {
+func (f *leaseFile) rememberAction(record leaseRecord) {
+	if record.Answer == "" {
 		return
 	}
 
-	if b.answered == nil {
-		b.answered = map[string]string{}
+	if f.recentActions == nil {
+		f.recentActions = map[string]string{}
 	}
-	b.answered[e.Receipt] = e.Answer
-	b.order = append(b.order, e.Receipt)
+	f.recentActions[record.Receipt] = record.Answer
+	f.recentReceipts = append(f.recentReceipts, record.Receipt)
 
-	if len(b.order) > keptAnswers {
-		delete(b.answered, b.order[0])
-		b.order = b.order[1:]
+	if len(f.recentReceipts) > maxRecentActions {
+		delete(f.recentActions, f.recentReceipts[0])
+		f.recentReceipts = f.recentReceipts[1:]
 	}
 }
 
 // load reads the file, and returns the leases that earlier processes left active, by receipt.
-func (b *book) open() (map[string]entry, error) {
-	return targetfile.ReadLeases(b.path, b.remember)
+func (f *leaseFile) load() (map[string]leaseRecord, error) {
+	return targetfile.ReadLeases(f.path, f.rememberAction)
 }
 
 // write appends a record. If the file is not open yet or has grown too large, write first
 // compacts it to the active leases.
-func (b *book) write(e entry, all map[string]*lease) {
-	if b.file == nil || b.size > bookSize {
-		b.rewrite(all)
+func (f *leaseFile) write(record leaseRecord, active map[string]*lease) {
+	if f.file == nil || f.size > compactionThreshold {
+		f.compact(active)
 	}
 
-	b.remember(e)
-	if b.file != nil {
-		n, _ := b.file.Write(appendLine(nil, e))
-		b.size += n
+	f.rememberAction(record)
+	if f.file != nil {
+		n, _ := f.file.Write(appendLine(nil, record))
+		f.size += n
 	}
 }
 
-func appendLine(text []byte, e entry) []byte {
-	line, err := json.Marshal(e)
+func appendLine(text []byte, record leaseRecord) []byte {
+	line, err := json.Marshal(record)
 	if err != nil {
 		return text
 	}
@@ -79,30 +79,30 @@ func appendLine(text []byte, e entry) []byte {
 
 // compact rewrites the file with only the recent acks and nacks and the active leases. It
 // closes the file first, because Windows cannot rename an open file.
-func (b *book) rewrite(all map[string]*lease) {
-	b.close()
+func (f *leaseFile) compact(active map[string]*lease) {
+	f.close()
 
 	var text []byte
-	for _, receipt := range b.order {
-		text = appendLine(text, entry{Receipt: receipt, Answer: b.answered[receipt]})
+	for _, receipt := range f.recentReceipts {
+		text = appendLine(text, leaseRecord{Receipt: receipt, Answer: f.recentActions[receipt]})
 	}
-	for _, l := range all {
-		text = appendLine(text, l.entry())
+	for _, l := range active {
+		text = appendLine(text, l.record())
 	}
 
-	err := platform.ReplaceFile(b.path, text)
+	replaceErr := platform.ReplaceFile(f.path, text)
 	// If the file cannot be opened, the next write tries again.
-	b.file, _ = os.OpenFile(b.path, os.O_CREATE|os.O_WRONLY|os.O_APPEND, 0o600)
-	b.size = len(text)
-	if err != nil {
+	f.file, _ = os.OpenFile(f.path, os.O_CREATE|os.O_WRONLY|os.O_APPEND, 0o600)
+	f.size = len(text)
+	if replaceErr != nil {
 		// Append to the old file instead. A kill may have left its last line unfinished.
-		_, _ = b.file.Write(append([]byte("\n"), text...))
+		_, _ = f.file.Write(append([]byte("\n"), text...))
 	}
 }
 
-func (b *book) close() {
-	if b.file != nil {
-		_ = b.file.Close()
-		b.file = nil
+func (f *leaseFile) close() {
+	if f.file != nil {
+		_ = f.file.Close()
+		f.file = nil
 	}
 }

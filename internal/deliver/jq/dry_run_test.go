@@ -40,7 +40,7 @@ var shopEvents = []string{
 
 // TestDoubts: a mistake gets one doubt, and a correct filter none. The trial passes the same events
 // as a delivery.
-func TestDoubts(t *testing.T) {
+func TestDryRunWarnings(t *testing.T) {
 	const missing, compared, none = "it reads ", "it compares text with a number at ", "it passes none of the recent events"
 	for when, want := range map[string]string{
 		`.payload.staus == "hunter2"`:                    missing + ".payload.staus,",
@@ -127,18 +127,18 @@ func TestDoubts(t *testing.T) {
 }
 
 // TestFewEventsProveLittle, except that one is enough to show text where a number is expected.
-func TestFewEventsProveLittle(t *testing.T) {
+func TestWarningsNeedEnoughEvents(t *testing.T) {
 	for _, when := range []string{`.payload.staus == "paid"`, `.payload.status == "Paid"`, `any(.payload.items[]; .skew)`} {
-		require.Empty(t, tryWhen(t, when, cycle(manyEvents-1, shopEvents[1])).Doubts, when)
-		require.Len(t, tryWhen(t, when, cycle(manyEvents, shopEvents[1])).Doubts, 1, when)
+		require.Empty(t, tryWhen(t, when, cycle(minEventsForWarning-1, shopEvents[1])).Doubts, when)
+		require.Len(t, tryWhen(t, when, cycle(minEventsForWarning, shopEvents[1])).Doubts, 1, when)
 	}
 	require.Len(t, tryWhen(t, `.payload.price > 500`, cycle(1, shopEvents...)).Doubts, 1)
 }
 
-func TestTrialIsBounded(t *testing.T) {
-	require.EqualValues(t, maxTrialEvents, tryWhen(t, `true`, cycle(2*maxTrialEvents, `A {}`)).Tried)
+func TestDryRunIsBounded(t *testing.T) {
+	require.EqualValues(t, maxDryRunEvents, tryWhen(t, `true`, cycle(2*maxDryRunEvents, `A {}`)).Tried)
 	require.EqualValues(t, 32, tryWhen(t, `true`, cycle(40, `A "`+strings.Repeat("x", 1<<20)+`"`)).Tried)
-	trial, err := TryWhen(`last(repeat(1))`, cycle(manyEvents, `A {}`), time.Now().Add(time.Millisecond))
+	trial, err := TryWhen(`last(repeat(1))`, cycle(minEventsForWarning, `A {}`), time.Now().Add(time.Millisecond))
 	require.NoError(t, err)
 	require.Zero(t, trial, "an evaluation that the deadline ends is no failure")
 }

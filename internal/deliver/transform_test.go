@@ -20,12 +20,12 @@ var order = kind.Event{ID: event.ID, Body: []byte(`{"type":"OrderPlaced","payloa
 
 func shaped(t *testing.T, s Spec) (kind.Event, *dispatch.Result) {
 	s.To = script()
-	shape, err := newShape(s)
+	shape, err := newTransform(s)
 	require.NoError(t, err)
 	return shape.apply(order)
 }
 
-func TestWhen(t *testing.T) {
+func TestWhenSelectsEvents(t *testing.T) {
 	for when, want := range map[string]bool{
 		`.type == "OrderPlaced" and .payload.total > 500`: true, `.payload.total > 501`: false, `.payload.missing`: false, `.payload`: true, `0`: true,
 		`select(.type == "OrderPaid")`: false, `.payload.lines[] > 100`: true, `.payload.lines[] > 200`: false,
@@ -41,7 +41,7 @@ func TestWhen(t *testing.T) {
 	}
 }
 
-func TestBody(t *testing.T) {
+func TestBodyReplacesTheDocument(t *testing.T) {
 	t.Setenv("OUTLOG_TEST_SECRET", "hunter2")
 	for body, want := range map[string]string{
 		`{id: .payload.id, next: (.payload.id + 1)}`: `{"id":12345678901234567891,"next":12345678901234567892}`,
@@ -75,7 +75,7 @@ func TestFailingExpressionMakesTheDeliveryDead(t *testing.T) {
 }
 
 func TestWorkersGetTheDocument(t *testing.T) {
-	_, err := newShape(Spec{To: &pull.Pull{}, Body: "."})
+	_, err := newTransform(Spec{To: &pull.Pull{}, Body: "."})
 	require.ErrorContains(t, err, "body: workers always get the document")
 }
 
@@ -93,7 +93,7 @@ func TestBodyIsSigned(t *testing.T) {
 	}))
 	defer srv.Close()
 	send := func(body string, headers map[string]string) string {
-		require.NoError(t, open(t, Spec{To: &webhook.Webhook{URL: srv.URL, Secrets: []string{secret}, Headers: headers}, Body: body}).send(t.Context(), order).Err())
+		require.NoError(t, open(t, Spec{To: &webhook.Webhook{URL: srv.URL, Secrets: []string{secret}, Headers: headers}, Body: body}).sendUnlogged(t.Context(), order).Err())
 		return testkit.Receive(t, got)
 	}
 	require.Equal(t, `application/json {"text":"OrderPlaced"}`, send(`{text: .type}`, nil))
