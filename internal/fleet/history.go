@@ -10,18 +10,20 @@ import (
 	"outlog/store"
 )
 
-// exchangeState is what a site remembers of its exchanges with headquarters. It is stored as JSON in
-// mark_before of the relay's row, and is zero in a log that an older version wrote.
+// contactState records a site's last contact with headquarters. It is stored as JSON in the
+// column mark_before of the relay's row. Older versions did not write it.
 type exchangeState struct {
-	Peer string `json:"peer,omitempty"` // the PeerOf under which headquarters last responded
-	// The log that headquarters confirmed last, with Question.Seq and Question.Prev of its Begin.
+	// Peer is the PeerID under which headquarters last responded.
+	Peer string `json:"peer,omitempty"`
+
+	// These describe the last site log whose VerbBegin headquarters has confirmed.
 	Name  string `json:"name,omitempty"`
 	First uint64 `json:"first,omitempty"`
 	After int64  `json:"after,omitempty"`
 }
 
-// PeerOf identifies a site's name together with its way to headquarters. It is a hash, because
-// a URL may contain a password.
+// PeerID identifies the combination of a site's name and headquarters' URL. It is a hash,
+// because the URL may contain a password.
 func PeerOf(site, url string) string {
 	sum := sha256.Sum256([]byte(site + " " + url))
 	return hex.EncodeToString(sum[:8])
@@ -48,10 +50,11 @@ func readStored(ctx context.Context, q store.Querier) (s stored, err error) {
 	return s, err
 }
 
-// isCopy returns Question.Copy.
+// isCopy reports whether the database file has been copied or restored since both ends last
+// agreed.
 func (u *Upstream) isCopy(s stored) bool { return s.file != "" && s.file != u.file }
 
-// remember stores the name under which the site sends, its file and its contact.
+// saveState stores the name of the site log, the database's file id and the last contact.
 func (u *Upstream) remember(ctx context.Context, name, file string, c exchangeState) error {
 	text, _ := json.Marshal(c) // none of its values can fail
 	return u.db.Update(ctx, func(tx *store.Tx) error {
@@ -60,28 +63,35 @@ func (u *Upstream) remember(ctx context.Context, name, file string, c exchangeSt
 	})
 }
 
-// HasConnected reports whether headquarters has ever responded to the site of a log, under
-// this PeerOf. An empty peer stands for any.
+// HasConnected reports whether headquarters has ever responded to this database's site under
+// the given PeerID. An empty peer matches any.
 func HasConnected(ctx context.Context, q store.Querier, peer string) (bool, error) {
 	s, err := readStored(ctx, q)
 	return s.name != "" && (peer == "" || s.contact.Peer == "" || s.contact.Peer == peer), err
 }
 
-// from describes the log in which the site has sent so far, for a new one that begins after a
-// position. It returns nil if there was none.
+// describePreviousLog describes the site log that the node has used so far, assuming that a new
+// site log will send the events after startPosition. It returns nil if the node has not used
+// any.
 func (u *Upstream) from(ctx context.Context, s stored, after int64) (*From, error) {
 	c := s.contact
 	if c.Name == "" {
 		return nil, nil
 	}
-	f := &From{Name: c.Name, Seq: s.seq, First: c.First, After: c.After}
+	f := &From{
+		Name:  c.Name,
+		Seq:   s.seq,
+		First: c.First,
+		After: c.After,
+	}
 	has, position := max(c.First, 1)-1, int64(0)
 	if u.looked.Exists && u.name == c.Name {
 		has, position = u.looked.LastSeq, u.looked.Position
 	}
-	// Rows are counted, because a backup and retention both leave gaps in positions. An event
-	// that was parked has a publication of its own, with the number under which it was sent. The
-	// relay sends it again even if pruning has passed it.
+
+	// Count the events beyond that end that will be sent again. Positions cannot be subtracted,
+	// because backups and retention leave gaps in them. An event that was parked has a publication
+	// of its own, and the relay sends it again even if pruning has passed its position.
 	err := private.Reader(u.db).QueryRowContext(ctx, `SELECT count(*) FROM outlog_upstream_publications p
 		JOIN outbox o ON o.position BETWEEN p.first_position AND p.last_position
 		WHERE p.last_stream_seq > ?1
@@ -90,9 +100,8 @@ func (u *Upstream) from(ctx context.Context, s stored, after int64) (*From, erro
 	return f, err
 }
 
-// needsNewLog reports whether the site must leave the log that the last Look has described, so
-// that headquarters counts what is lost. That is so if the site lacks the newest event that it
-// has reported, or has pruned events that headquarters no longer has, or if both ends were restored.
+// needsNewLog reports whether lastTail shows that events may have been lost. The node must then
+// begin a new site log, because headquarters counts losses only when a site log begins.
 func (u *Upstream) needsNewLog(ctx context.Context, s stored) (must bool, err error) {
 	switch a := u.looked; {
 	case a.Unheard:
@@ -108,7 +117,8 @@ func (u *Upstream) needsNewLog(ctx context.Context, s stored) (must bool, err er
 	return must, err
 }
 
-// isIntact returns From.Intact for the log that the last Look has described.
+// isIntact reports whether the node has lost nothing of the site log that lastTail describes.
+// See PreviousLog.Intact.
 func (u *Upstream) isIntact(ctx context.Context, s stored) (bool, error) {
 	if !u.looked.Exists || u.name != s.contact.Name {
 		return false, nil

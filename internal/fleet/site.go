@@ -5,13 +5,14 @@ import (
 	"regexp"
 )
 
-// SiteForm is what a site may be called: its name is a token of a subject, and begins the
-// ids of its aggregates.
+// SitePattern matches a valid site name. The name is used as a token of a NATS subject, and as
+// a prefix of the site's aggregate ids.
 var SiteForm = regexp.MustCompile(`^[A-Za-z0-9_-]{1,64}$`)
 
-// ErrSite is returned for another name; the caller should choose one of 1 to 64 letters,
-// digits, '-' and '_'.
+// ErrSite is returned for a name that does not match SitePattern; the caller should choose
+// another name.
 var ErrSite = errors.New("a site's name has 1 to 64 letters, digits, '-' and '_'")
 
-// SubjectForm is what headquarters may listen to: the last token is a site's name, or * for any.
+// SubjectPattern matches the subjects that headquarters may subscribe to. The last token is a
+// site's name, or * for any site.
 var SubjectForm = regexp.MustCompile(`^([^\s.>]+\.)+(\*|[A-Za-z0-9_-]{1,64})$`)

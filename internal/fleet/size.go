@@ -12,20 +12,23 @@ import (
 )
 
 const (
-	// largestRequest crosses a link of 64 kbit/s in 6 s, and passes a max_payload of 64 KB.
+	// A request of maxRequestBytes takes 6 s at 64 kbit/s, and fits a NATS max_payload of 64 KB.
 	largestRequest  = 48 << 10
 	smallestRequest = 2 << 10
-	// regrowAfter is how long the limit stays down after a failure before it doubles.
+
+	// limitDoublingInterval is the time after which a lowered limit doubles again.
 	regrowAfter = 5 * time.Minute
 )
 
-// size decides how large a site's requests are. A site cannot know the narrowest point on the
-// way: a leaf server hides the max_payload of its hub, and a link may be slow or break after
-// some kilobytes. So each request that gets lost halves the limit. The zero value is ready.
+// requestSizer adapts the size of a site's requests to the link. A site cannot know the real
+// limit: a leaf server hides the max_payload of its hub, and a link may be slow or break after
+// a few kilobytes. So each lost request halves the limit. The zero value is ready to use.
 type size struct {
-	lowered   int // the limit since loweredAt, 0: largestRequest
+	lowered   int // It is 0 if the limit has never been lowered.
 	loweredAt time.Time
-	pace      int // bytes of events in the next request, unless its first event has more
+
+	// batchBytes limits the uncompressed events in the next request, which has at least one event.
+	pace int
 }
 
 // limit returns how many bytes a request may have on the wire.
@@ -36,15 +39,15 @@ func (s *size) limit() int {
 	return min(s.lowered<<min(time.Since(s.loweredAt)/regrowAfter, 5), largestRequest)
 }
 
-// failed records that a request with this many bytes did not arrive.
+// recordLostRequest lowers the limit to half the size of a request that did not arrive.
 func (s *size) failed(bytes int) {
 	if bytes > smallestRequest {
 		s.lowered, s.loweredAt = max(min(bytes/2, s.limit()), smallestRequest), time.Now()
 	}
 }
 
-// paced records whether events were stored. After a failure the next request has one event, and
-// the following ones more and more, so that a headquarters without room costs little traffic.
+// recordBatchResult implements slow start. After a failure the next request has one event, and
+// batches grow again with each success. That wastes little traffic while headquarters is busy.
 func (s *size) paced(ok bool) {
 	s.pace = min(64*max(s.pace, 1), s.limit()*4/3)
 	if !ok { // most events compress
@@ -64,8 +67,9 @@ func (s *size) batch(msgs []relay.Message) int {
 	return len(msgs)
 }
 
-// takeInPieces uploads the payload of q's only event, and then sends q without it. Headquarters
-// keeps the pieces in memory, so an upload continues where a broken connection left it.
+// sendInPieces uploads the payload of the request's only event in pieces, and then sends the
+// request without the payload. Headquarters keeps the pieces in memory, so an upload resumes
+// after a broken connection.
 func (u *Upstream) takeInPieces(ctx context.Context, q Question, cursor int64) (Answer, error) {
 	payload := q.Items[0].Payload
 	if sum := sha256.Sum256(payload); !bytes.Equal(sum[:], u.upload.Sum) {
@@ -87,9 +91,13 @@ func (u *Upstream) takeInPieces(ctx context.Context, q Question, cursor int64) (
 			u.upload.Offset, progress = a.Have, true
 		}
 	}
+
 	q.Do = TakeParts
 	q.Upload = u.upload
 	q.Items[0].Payload = nil
-	u.upload = Upload{} // after a failure, the response to the first piece says how much is there
+
+	// If this request fails, the upload starts over. The response to its first piece then says how
+	// much of the payload headquarters still has.
+	u.upload = Upload{}
 	return u.ask(ctx, q, cursor)
 }

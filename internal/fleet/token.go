@@ -11,17 +11,21 @@ import (
 	"strings"
 )
 
-// Token is all that a site needs to reach a headquarters that runs its own hub.
+// Token is a join token. It has everything that a site needs to connect to headquarters' own hub.
 type Token struct {
 	Site   string `json:"site"`
 	URL    string `json:"url"`
 	Secret string `json:"secret"`
-	Pin    string `json:"pin,omitempty"` // of the hub's key; empty: a certificate authority vouches for the server
+
+	// Pin identifies the hub's TLS key. If it is empty, a certificate authority vouches for the
+	// server.
+	Pin string `json:"pin,omitempty"`
 }
 
 const tokenPrefix = "outlog1."
 
-// ErrToken is returned by ParseToken for any other text; the caller should copy the token again.
+// ErrToken is returned by ParseToken for an invalid token; the caller should copy the token
+// again.
 var ErrToken = errors.New("not a complete join token; copy the whole line that `outlog sites add` printed")
 
 // ErrURL is returned by CheckURL; the caller should give the hub's public address.
@@ -36,7 +40,7 @@ func (t Token) Reveal() string {
 // String describes the token without its secret.
 func (t Token) String() string { return "token of " + t.Site + " for " + t.URL }
 
-// Way describes where the site connects, and how it verifies the server there.
+// DescribeConnection says where the site connects, and how it verifies the server.
 func (t Token) Way() string {
 	if t.Pin == "" {
 		return t.URL + ", without a pin"
@@ -44,7 +48,8 @@ func (t Token) Way() string {
 	return t.URL + ", pinned to the hub's key"
 }
 
-// revealed matches what Reveal returns, also if it is cut short. Its JSON always begins with {".
+// tokenPattern matches an encoded token, even a truncated one. The token's JSON always begins
+// with {" and a letter, which is eyJ in base64.
 var revealed = regexp.MustCompile(regexp.QuoteMeta(tokenPrefix) + `eyJ[\w-]*`)
 
 // HideTokens replaces each token in a text. Errors quote names, paths and arguments, and a user

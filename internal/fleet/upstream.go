@@ -20,32 +20,41 @@ import (
 	"outlog/store"
 )
 
-// Upstream is headquarters as a node's relay sees it: a stream that holds only its last
-// message. Recreate begins a new one there and deletes nothing.
+// Upstream is the relay.Publisher that sends a site's events to headquarters. To the relay, the
+// site log looks like a stream that retains only its last message. Recreate begins a new site
+// log, and deletes nothing at headquarters.
 type Upstream struct {
 	db      *store.DB
 	subject string
 	logID   string
 	host    string
-	file    string // platform.FileID of db
+	file    string // It is the platform.FileID of db.
 
+	// These fields are shared with other goroutines.
 	way       atomic.Pointer[peerConn]
-	connected atomic.Pointer[string] // the peer under which headquarters has responded since the start
-	answers   atomic.Int64           // of headquarters, since the start
+	connected atomic.Pointer[string] // It is the PeerID of the last response in this process.
+	answers   atomic.Int64
 	reporter  reporter
 
-	used      *peerConn // by the last request
-	responded bool      // headquarters has responded to it
-	name      string    // of the log at headquarters, "" before the first request
-	looked    Answer    // the response to the last Look
-	pieces    bool      // headquarters accepts a payload in pieces
-	captures  bool      // the site captures tables
-	backlog   delivery.SiteBacklog
-	size      size
-	upload    Upload // the last one, with the offset of its next piece
+	// The remaining fields belong to the relay's goroutine.
+
+	// activeConn is the connection of the last request. The next request switches to configuredConn.
+	used *peerConn
+	// probeDone is false if the next VerbTail request must be a probe; see Request.IsProbe.
+	responded bool
+	// logName is the name of the site log. It is "" before the first request.
+	name string
+	// lastTail is the response to the last VerbTail request.
+	looked Answer
+
+	pieces   bool
+	captures bool
+	backlog  delivery.SiteBacklog
+	size     size
+	upload   Upload // Its Offset is that of the next piece to send.
 }
 
-// peerConn is a connection to headquarters, and its PeerOf.
+// peerConn is a connection to headquarters, with its PeerID.
 type peerConn struct {
 	line *broker.Line
 	peer string
@@ -53,70 +62,96 @@ type peerConn struct {
 
 var _ relay.Publisher = (*Upstream)(nil)
 
-// Subject begins the subject that a site publishes to; its name follows.
+// Subject is the first token of the subject that a site publishes to. The second is the site's
+// name.
 const Subject = "up"
 
-// NewUpstream returns headquarters for the log of db, as this site. It does not connect. Call Use next.
+// NewUpstream returns a publisher for the log in db. It does not connect. The caller must call
+// SetConnection next.
 func NewUpstream(db *store.DB, logID, site string) *Upstream {
 	host, _ := os.Hostname()
-	return &Upstream{db: db, subject: Subject + "." + site, logID: logID, host: cmp.Or(host, "?") + ":" + db.Path(), file: platform.FileID(db.Path())}
+	return &Upstream{
+		db:      db,
+		subject: Subject + "." + site,
+		logID:   logID,
+		host:    cmp.Or(host, "?") + ":" + db.Path(),
+		file:    platform.FileID(db.Path()),
+	}
 }
 
-// Use makes the following requests go over line, whose PeerOf is peer. Safe from any goroutine.
+// SetConnection makes later requests use conn, whose PeerID is peer. It is safe for concurrent
+// use.
 func (u *Upstream) Use(line *broker.Line, peer string) {
 	line.OnSecondResponse(u.reporter.respondedTwice)
 	u.way.Store(&peerConn{line, peer})
 }
 
-// Line returns the line of the last Use. Safe from any goroutine.
+// Connection returns the connection that was set last. It is safe for concurrent use.
 func (u *Upstream) Line() *broker.Line { return u.way.Load().line }
 
-// Close ends the connection. No request may be under way.
+// Close closes the connection. No request may be in flight.
 func (u *Upstream) Close() {
 	if u.used != nil {
 		u.used.line.Close()
 	}
 }
 
-// Connected reports whether headquarters has ever responded to this site at its present
-// address. Safe from any goroutine.
+// Connected reports whether headquarters has ever responded to this site at its current URL. It
+// is safe for concurrent use.
 func (u *Upstream) Connected(ctx context.Context) bool {
 	peer := u.way.Load().peer
 	if last := u.connected.Load(); last != nil && *last == peer {
 		return true
 	}
+
 	has, err := HasConnected(ctx, private.Reader(u.db), peer)
 	return has || err != nil // the node itself reports an unreadable log
 }
 
-// Answers counts the responses of headquarters since the start. Safe from any goroutine.
+// ResponseCount returns how often headquarters has responded to this process. It is safe for
+// concurrent use.
 func (u *Upstream) Answers() int64 { return u.answers.Load() }
 
-// Tail is relay.Publisher.
+// Tail implements relay.Publisher.
 func (u *Upstream) Tail(ctx context.Context) (relay.Tail, error) {
 	s, err := readStored(ctx, private.Reader(u.db))
 	if err != nil {
 		return relay.Tail{}, err
 	}
+
 	u.name = cmp.Or(u.name, s.name)
 	leave, err := u.askForTail(ctx, s)
 	if err != nil {
 		return relay.Tail{}, err
 	}
+
 	a := u.looked
 	if leave {
+		// Reporting that the stream does not exist makes the relay call Recreate.
 		return relay.Tail{Kept: a.Kept}, nil
 	}
-	t := relay.Tail{Exists: a.Exists, FirstSeq: a.FirstSeq, LastSeq: a.LastSeq, Kept: a.Kept}
+	t := relay.Tail{
+		Exists:   a.Exists,
+		FirstSeq: a.FirstSeq,
+		LastSeq:  a.LastSeq,
+		Kept:     a.Kept,
+	}
 	if a.EventID != "" {
 		t.FirstSeq, t.Msgs = a.LastSeq, 1
 	}
 	return t, nil
 }
 
-// askForTail asks where the log ends at headquarters. leave says that the site must begin another one.
+// fetchTail asks headquarters where the site log ends, and stores the response in lastTail. It
+// reports whether the node must begin a new site log.
 func (u *Upstream) askForTail(ctx context.Context, s stored) (leave bool, err error) {
-	q := Question{Do: Look, Seq: s.seq, Last: s.last, Probe: !u.responded, Copy: u.isCopy(s)}
+	q := Question{
+		Do:    Look,
+		Seq:   s.seq,
+		Last:  s.last,
+		Probe: !u.responded,
+		Copy:  u.isCopy(s),
+	}
 	if q.Probe {
 		tables, err := capturestate.List(ctx, private.Reader(u.db))
 		if err != nil {
@@ -124,6 +159,7 @@ func (u *Upstream) askForTail(ctx context.Context, s stored) (leave bool, err er
 		}
 		u.captures = slices.ContainsFunc(tables, func(t capturestate.Table) bool { return t.Listed })
 	}
+
 	if u.looked, err = u.ask(ctx, q, s.position); err != nil {
 		return false, err
 	}
@@ -145,15 +181,19 @@ func (u *Upstream) askForTail(ctx context.Context, s stored) (leave bool, err er
 	return leave, err
 }
 
-// Get is relay.Publisher. It returns the message that the last Tail ended with.
+// Get implements relay.Publisher. It can return only the last message that Tail has reported.
 func (u *Upstream) Get(_ context.Context, seq uint64) (relay.Message, error) {
 	if seq != u.looked.LastSeq || u.looked.EventID == "" {
 		return relay.Message{}, relay.ErrNoMessage
 	}
-	return relay.Message{LogID: u.logID, Record: outbox.Record{EventID: u.looked.EventID, Position: u.looked.Position}}, nil
+	return relay.Message{
+		LogID:  u.logID,
+		Record: outbox.Record{EventID: u.looked.EventID, Position: u.looked.Position},
+	}, nil
 }
 
-// Append is relay.Publisher. It sends as many requests as the size of the messages requires.
+// Append implements relay.Publisher. It splits the messages into as many requests as their size
+// requires.
 func (u *Upstream) Append(ctx context.Context, base uint64, msgs []relay.Message) (stored int, err error) {
 	for stored < len(msgs) {
 		before := u.size.limit()
@@ -174,15 +214,25 @@ func (u *Upstream) Append(ctx context.Context, base uint64, msgs []relay.Message
 	return stored, nil
 }
 
-// take sends the leading messages that fit into one request. If not even the first fits, it
-// sends that one's payload in pieces.
+// sendBatch sends as many of the leading messages as fit into one request. If not even the
+// first message fits, its payload is sent in pieces.
 func (u *Upstream) take(ctx context.Context, seq uint64, msgs []relay.Message) (Answer, error) {
 	for n := u.size.batch(msgs); ; n /= 2 {
 		q, cursor := Question{Do: Take, Seq: seq, Prev: msgs[0].Prev, Items: make([]Event, n)}, int64(0)
 		for i := range q.Items {
 			r := &msgs[i].Record
-			q.Items[i] = Event{Position: r.Position, ID: r.EventID, AggregateType: r.AggregateType, AggregateID: r.AggregateID, Type: r.Type,
-				SchemaVersion: r.SchemaVersion, ContentType: r.ContentType, Headers: r.RawHeaders, CreatedAt: r.CreatedAt.UnixMicro(), Payload: r.Payload}
+			q.Items[i] = Event{
+				Position:      r.Position,
+				ID:            r.EventID,
+				AggregateType: r.AggregateType,
+				AggregateID:   r.AggregateID,
+				Type:          r.Type,
+				SchemaVersion: r.SchemaVersion,
+				ContentType:   r.ContentType,
+				Headers:       r.RawHeaders,
+				CreatedAt:     r.CreatedAt.UnixMicro(),
+				Payload:       r.Payload,
+			}
 			cursor = max(cursor, r.Position)
 		}
 		data, err := u.encode(ctx, &q, cursor)
@@ -197,13 +247,15 @@ func (u *Upstream) take(ctx context.Context, seq uint64, msgs []relay.Message) (
 	}
 }
 
-// Recreate is relay.Publisher. The name is stored first, so a crash leaves at most an empty
-// log at headquarters, which users do not see.
+// Recreate implements relay.Publisher. It begins a new site log at headquarters.
 func (u *Upstream) Recreate(ctx context.Context, firstSeq uint64) error {
 	s, err := readStored(ctx, private.Reader(u.db))
 	if err != nil {
 		return err
 	}
+
+	// The new site log starts with the node's oldest event, unless headquarters already has
+	// everything up to the cursor.
 	q := Question{Do: Begin, Seq: firstSeq, Prev: s.pruned, Copy: u.isCopy(s)}
 	if u.looked.Kept {
 		q.Prev, q.Last = s.position, s.last
@@ -216,19 +268,28 @@ func (u *Upstream) Recreate(ctx context.Context, firstSeq uint64) error {
 			return err
 		}
 	}
+
+	// The name is saved before it is used. A crash then leaves at most an empty site log at
+	// headquarters, which users do not see.
 	name := rand.Text()[:10]
 	if err := u.remember(ctx, name, s.file, s.contact); err != nil {
 		return fmt.Errorf("store the log's name at headquarters: %w", err)
 	}
 	u.name = name
+
 	if _, err = u.ask(ctx, q, q.Prev); err != nil {
 		return err
 	}
-	return u.remember(ctx, name, u.file, exchangeState{Peer: u.used.peer, Name: name, First: firstSeq, After: q.Prev})
+	return u.remember(ctx, name, u.file, exchangeState{
+		Peer:  u.used.peer,
+		Name:  name,
+		First: firstSeq,
+		After: q.Prev,
+	})
 }
 
-// ask sends a request and returns the response. cursor is the last position that headquarters
-// has after it.
+// roundTrip encodes and sends a request, and returns the response. cursor is the last position
+// that headquarters will have once it has handled the request.
 func (u *Upstream) ask(ctx context.Context, q Question, cursor int64) (Answer, error) {
 	data, err := u.encode(ctx, &q, cursor)
 	if err != nil {
@@ -237,7 +298,7 @@ func (u *Upstream) ask(ctx context.Context, q Question, cursor int64) (Answer, e
 	return u.send(ctx, &q, data)
 }
 
-// encode completes a request with the site's identity and report.
+// encode adds the site's identity and report to a request, and encodes it.
 func (u *Upstream) encode(ctx context.Context, q *Question, cursor int64) ([]byte, error) {
 	q.Name = u.name
 	q.LogID = u.logID
@@ -248,12 +309,14 @@ func (u *Upstream) encode(ctx context.Context, q *Question, cursor int64) ([]byt
 	return q.Encode()
 }
 
-// send sends data, which is q encoded.
+// send sends data, which is the encoding of req. CodeConflict and CodeRefused are left in the
+// response for the caller to handle. Any other error code is returned as an error.
 func (u *Upstream) send(ctx context.Context, q *Question, data []byte) (a Answer, err error) {
 	if way := u.way.Load(); way != u.used {
 		u.Close()
 		u.used = way
 	}
+
 	u.responded = false
 	reply, err := u.used.line.Ask(ctx, u.subject, data)
 	if err != nil {
@@ -262,11 +325,13 @@ func (u *Upstream) send(ctx context.Context, q *Question, data []byte) (a Answer
 		}
 		return a, err
 	}
-	// These errors are not relay.ErrOutage: after several of those the relay suspects the
-	// event, and parks it.
+
+	// The errors below must not wrap relay.ErrOutage. After several such errors, the relay would
+	// suspect the event and park it.
 	if a, err = q.answer(reply); err != nil {
 		return a, fmt.Errorf("%w; make sure that no stream and no other program listens on %s", err, u.subject)
 	}
+
 	u.pieces, u.responded = a.By != "", !q.Probe
 	u.connected.Store(&u.used.peer)
 	u.answers.Add(1)

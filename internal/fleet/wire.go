@@ -11,51 +11,69 @@ import (
 	"github.com/oklog/ulid/v2"
 )
 
-// A request is a sequence of parts, each preceded by its length, compressed as a whole: the
-// Question as JSON, and for each event its description as JSON and its payload. A response is
-// JSON.
+// A request is a sequence of length-prefixed frames, compressed as a whole with zstd. The first
+// frame is the Request as JSON. Each event adds two frames: the Event as JSON, and its payload.
+// A response is plain JSON.
 //
 // Both ends ignore fields that they do not know. A feature that an older headquarters must not
 // ignore gets a verb of its own.
 
 // The verbs of a request.
 const (
-	Look      = "look"       // where does the log end at headquarters?
-	Begin     = "begin"      // start another log
-	Take      = "take"       // store these events
-	Part      = "part"       // keep this piece of a payload, which is the payload of the only item
-	TakeParts = "take-parts" // like Take, for one event whose payload was sent in pieces
+	// VerbTail asks where the site log ends at headquarters.
+	Look = "look"
+	// VerbBegin starts a new site log.
+	Begin = "begin"
+	// VerbImport stores the request's events.
+	Take = "take"
+	// VerbUploadPiece uploads a piece of a large payload, as the payload of the request's only event.
+	Part = "part"
+	// VerbImportUpload is like VerbImport, for one event whose payload was uploaded in pieces.
+	TakeParts = "take-parts"
 )
 
 // Question is a site's request to headquarters.
 type Question struct {
-	Do     string `json:"do"`
-	Name   string `json:"name"`            // of the log at headquarters, random
-	LogID  string `json:"log_id"`          // of the node's log
-	Host   string `json:"host"`            // where the node runs
-	Head   int64  `json:"head"`            // highest position of the node's log
-	Parked int64  `json:"held,omitempty"`  // how many events the node has parked because sending some of them failed
-	Waits  int64  `json:"waits,omitempty"` // age in ms of the oldest event that is neither at headquarters nor in this request
-	// Seq is, for Begin, the number of the first event to come; else that of the last event
-	// that the node knows headquarters to have.
+	Do string `json:"do"`
+
+	// LogName is the name of the site log, which the node has chosen at random.
+	Name string `json:"name"`
+	// LogID identifies the node's own log. A copy of the database has the same id.
+	LogID string `json:"log_id"`
+	// Host is the node's host name and database path.
+	Host string `json:"host"`
+
+	// Head is the highest position in the node's log.
+	Head int64 `json:"head"`
+	// Parked is the number of events that the node has parked because it could not send some of them.
+	Parked int64 `json:"held,omitempty"`
+	// LagMillis is the age of the oldest event that is neither at headquarters nor in this request.
+	Waits int64 `json:"waits,omitempty"`
+
+	// Seq is the sequence number at which the node expects the site log to end. For VerbBegin, it
+	// is the number that the new log's first event will get.
 	Seq uint64 `json:"seq,omitempty"`
-	// Prev is the position of the event before the first one of this request, or of this log.
+	// PrevPosition is the position that precedes the first event of this request. For VerbBegin, it
+	// precedes the first event of the new log.
 	Prev int64 `json:"prev,omitempty"`
-	// Last is, for Look and Begin, the last event that headquarters has confirmed to the node.
+	// LastConfirmed is the last event that headquarters has confirmed to the node. It is set for
+	// VerbTail and VerbBegin.
 	Last Last `json:"last,omitzero"`
-	// Probe marks a Look after a start, or after a request without a response. Its Backlog has no
-	// ids, and headquarters may respond with Answer.Reported.
+
+	// IsProbe marks the first VerbTail after a start or after a lost response. A probe's Backlog
+	// has no ids, and headquarters may respond with Response.ReportedHead.
 	Probe bool `json:"probe,omitempty"`
-	// Copy says, for Look and Begin, that the node runs on a backup or a copy of its directory, and
-	// has not agreed with headquarters on a log since.
+	// IsCopy is true if the node runs on a backup or a copy of its directory, and has not agreed
+	// with headquarters on a site log since. It is set for VerbTail and VerbBegin.
 	Copy bool `json:"copy,omitempty"`
-	// From is, for Begin, the log in which the node has sent so far. It is nil for a node's first
-	// log, and in the requests of older sites.
+	// PreviousLog is the site log that a VerbBegin replaces. It is nil for a node's first site log,
+	// and in requests from older versions.
 	From *From `json:"from,omitempty"`
-	// Upload is, for Part and TakeParts, the payload that is sent in pieces.
+	// Upload describes the payload of VerbUploadPiece and VerbImportUpload.
 	Upload Upload `json:"upload,omitzero"`
-	// Report is nil in the requests of older sites, which also lack Last, Seq in Look, and
-	// Prev in Begin.
+
+	// Report is nil in requests from older versions. Those also lack LastConfirmed, Seq in
+	// VerbTail, and PrevPosition in VerbBegin.
 	Report *Report `json:"report,omitempty"`
 	Items  []Event `json:"-"`
 }
@@ -63,32 +81,38 @@ type Question struct {
 // Last identifies an event of a site's log.
 type Last struct {
 	ID        string `json:"id"`
-	CreatedAt int64  `json:"at,omitempty"` // µs; 0 if the event was pruned
+	CreatedAt int64  `json:"at,omitempty"` // It is in Unix microseconds, or 0 if the event was pruned.
 }
 
-// From describes the log that a node leaves, so that headquarters can count what it lacks of it.
+// PreviousLog describes the site log that a node leaves, so that headquarters can count which
+// of its events are lost.
 type From struct {
 	Name string `json:"name"`
-	Seq  uint64 `json:"seq"` // of the last event that headquarters has confirmed
-	// Resent is how many of the confirmed events that headquarters may lack will come again.
+	// LastSeq is the sequence number of the last event that headquarters has confirmed.
+	Seq uint64 `json:"seq"`
+	// ResendCount is how many of the confirmed events that headquarters may lack will be sent again.
 	Resent uint64 `json:"resent,omitempty"`
-	// First and After are Seq and Prev of the log's Begin. First is 0 if an older version began it.
+	// FirstSeq and StartPosition are the Seq and PrevPosition of the log's VerbBegin. FirstSeq is 0
+	// if an older version began the log.
 	First uint64 `json:"first,omitempty"`
 	After int64  `json:"after,omitempty"`
-	// Intact says that the node still has the last event that it sent in this log, and the last one
-	// that it reported. It leaves the log only because it cannot tell which parked events arrived.
+	// Intact is true if the node still has the last event that it sent in this log, and the last
+	// event that it reported. It leaves the log only because it cannot tell which parked events
+	// have arrived.
 	Intact bool `json:"intact,omitempty"`
 }
 
-// Lost returns how many confirmed events will not come again to a headquarters at which the log
-// ends with this number.
-func (f *From) Lost(end uint64) int64 { return max(0, int64(f.Seq)-int64(end)-int64(f.Resent)) }
+// LostEvents returns how many confirmed events are lost if the log now ends at endSeq at
+// headquarters. These are the later events that will not be sent again.
+func (f *From) Lost(end uint64) int64 {
+	return max(0, int64(f.Seq)-int64(end)-int64(f.Resent))
+}
 
 // Upload describes a payload that is sent in pieces.
 type Upload struct {
-	Sum    []byte `json:"sum"` // SHA-256 of the whole payload
+	Sum    []byte `json:"sum"` // It is the SHA-256 of the whole payload.
 	Size   int    `json:"size"`
-	Offset int    `json:"offset,omitempty"` // of this piece
+	Offset int    `json:"offset,omitempty"` // It is where this request's piece starts.
 }
 
 // Report is a site's summary of its own health.
@@ -96,9 +120,9 @@ type Report struct {
 	// Unsent has the ids of the first event after the cursor and of the log's last event, separated
 	// by a space.
 	Unsent string `json:"unsent,omitempty"`
-	// Backlog is nil in the reports of older sites, which also lack Captures.
+	// Backlog is nil in reports from older versions, which also lack CapturesTables.
 	Backlog *Backlog `json:"backlog,omitempty"`
-	// Captures says that the site captures tables, so it loses changes together with its log.
+	// CapturesTables is true if the site captures tables. If it loses its log, it loses changes too.
 	Captures bool `json:"captures,omitempty"`
 	// FailedID is the oldest event that the site could not send, and Failure is the reason.
 	FailedID string    `json:"failed_id,omitempty"`
@@ -108,18 +132,18 @@ type Report struct {
 	Rivals []string `json:"rivals,omitempty"`
 }
 
-// Backlog is what a site still has to send after a request, apart from delayed events. If the
-// site loses its log, headquarters counts which of these events arrive another way.
+// Backlog describes the events that a site still has to send after a request, apart from
+// delayed events. If the site loses its log, headquarters uses it to count the missing events.
 type Backlog struct {
 	Events int64 `json:"events"`
-	// IDs are separated by spaces. Of a long backlog they are those at both ends.
+	// IDs are separated by spaces. For a long backlog, only the first and the last ids are listed.
 	IDs string `json:"ids,omitempty"`
 }
 
 // Problem is one of the reasons in a site's health.
 type Problem struct {
 	Text string `json:"text"`
-	// StopsEvents says that events may not be reaching the site's log, and so headquarters.
+	// StopsEvents is true if the problem may keep events from reaching the site's log.
 	StopsEvents bool `json:"stops_events,omitempty"`
 }
 
@@ -133,65 +157,80 @@ type Event struct {
 	SchemaVersion int    `json:"schema_version"`
 	ContentType   string `json:"content_type"`
 	Headers       string `json:"headers"`
-	CreatedAt     int64  `json:"created_at"` // µs
+	CreatedAt     int64  `json:"created_at"` // It is in Unix microseconds.
 	Payload       []byte `json:"-"`
 }
 
-// Answer is headquarters' response: where the log ends there, and how many events of the
-// request are stored.
+// Response is headquarters' response to a Request.
 type Answer struct {
-	Error    string `json:"error,omitempty"`  // one of the constants below
-	Reason   string `json:"reason,omitempty"` // in words
-	Stored   int    `json:"stored,omitempty"` // number of leading items that are stored
-	Exists   bool   `json:"exists"`           // headquarters knows the log
+	// Error is one of the Code constants, or "". Reason explains it to people.
+	Error  string `json:"error,omitempty"`
+	Reason string `json:"reason,omitempty"`
+	// Stored is how many of the request's events, from the first, are stored.
+	Stored int `json:"stored,omitempty"`
+
+	// Exists is true if headquarters knows the site log. The next fields then give the log's range
+	// of sequence numbers, and its last event.
+	Exists   bool   `json:"exists"`
 	FirstSeq uint64 `json:"first_seq"`
 	LastSeq  uint64 `json:"last_seq"`
-	EventID  string `json:"event_id"` // of the last event
-	Position int64  `json:"position"` // of the last event
-	// By names the process that responds. An older headquarters leaves it empty, and knows
-	// neither Part nor TakeParts.
-	By   string `json:"by,omitempty"`
-	Kept bool   `json:"kept,omitempty"` // Look: the log ends elsewhere, but headquarters has Question.Last
-	Have int    `json:"have,omitempty"` // Part: how many bytes of the payload headquarters has
-	// Unheard is set in the response to a Look with Copy if headquarters has not heard from that log
-	// since its own restore. Both ends may then lack the same events, so the node begins another log.
+	EventID  string `json:"event_id"`
+	Position int64  `json:"position"`
+
+	// Responder names the headquarters process. Older versions leave it empty, and do not support
+	// uploads in pieces.
+	By string `json:"by,omitempty"`
+	// HasLastConfirmed is set for VerbTail if headquarters has the event Request.LastConfirmed,
+	// although the site log may end elsewhere.
+	Kept bool `json:"kept,omitempty"`
+	// ReceivedBytes is how much of the payload headquarters has after a VerbUploadPiece.
+	Have int `json:"have,omitempty"`
+
+	// BothRestored is set for a VerbTail with IsCopy if headquarters has not heard from the site
+	// log since its own restore. Both ends may then lack the same events, so the node begins a new
+	// site log.
 	Unheard bool `json:"unheard,omitempty"`
-	// Reported is set in the response to a Probe if the node has or had a backlog. Headquarters
-	// has not stored the report then: the node first checks that it still has that event, and
-	// then asks again.
+	// ReportedHead is set for a probe if the node has or had a backlog. Headquarters has then not
+	// stored the probe's report. The node checks that it still has the event, and asks again.
 	Reported *Reported `json:"reported,omitempty"`
 }
 
-// Reported is the last event of the backlog that headquarters knows of, and zero if there is none.
+// ReportedHead is the newest event of the backlog that a node last reported. It is zero if the
+// node reported no backlog.
 type Reported struct {
 	ID       string `json:"id,omitempty"`
 	Position int64  `json:"position,omitempty"`
 }
 
-// The errors in a response.
+// The values of Response.Error.
 const (
-	Conflict    = "conflict"    // the log does not end where the request says
-	Refused     = "refused"     // the event after the stored ones cannot be imported
-	Unavailable = "unavailable" // headquarters has trouble of its own
-	Invalid     = "invalid"     // the request cannot be read
+	Conflict    = "conflict"    // The site log does not end at Request.Seq.
+	Refused     = "refused"     // The event after the stored ones cannot be imported.
+	Unavailable = "unavailable" // Headquarters is busy, or has failed.
+	Invalid     = "invalid"     // The request cannot be read.
 )
 
 // Limits of a request. The largest event has 768 KiB with its headers.
 const (
-	MaxBytes = 4 << 20 // unpacked, and of an Upload
+	// MaxBytes limits a decompressed request, and the payload of an Upload.
+	MaxBytes = 4 << 20
 	maxItems = 10_000
 
-	maxNamed    = 128 // ids at each end of a Backlog, and of its parked events
+	// maxBacklogIDs limits each of the three groups of ids in a Backlog: the parked events, the
+	// first events, and the last events.
+	maxNamed    = 128
 	maxProblems = 5
-	maxText     = 400 // bytes of each text in a Report
+	maxText     = 400
 )
 
 var (
-	packer, _   = zstd.NewWriter(nil, zstd.WithEncoderConcurrency(2), zstd.WithLowerEncoderMem(true), zstd.WithWindowSize(1<<20))
-	unpacker, _ = zstd.NewReader(nil, zstd.WithDecoderConcurrency(2), zstd.WithDecoderMaxMemory(MaxBytes), zstd.WithDecoderLowmem(true))
+	packer, _ = zstd.NewWriter(nil,
+		zstd.WithEncoderConcurrency(2), zstd.WithLowerEncoderMem(true), zstd.WithWindowSize(1<<20))
+	unpacker, _ = zstd.NewReader(nil,
+		zstd.WithDecoderConcurrency(2), zstd.WithDecoderMaxMemory(MaxBytes), zstd.WithDecoderLowmem(true))
 )
 
-// Encode returns the request as it is sent.
+// Encode returns the request in its wire format.
 func (q *Question) Encode() ([]byte, error) {
 	var b []byte
 	add := func(v any) error {
@@ -207,7 +246,8 @@ func (q *Question) Encode() ([]byte, error) {
 	return packer.EncodeAll(b, nil), err
 }
 
-// Decode reads a request, and cuts its Report to the limits. Any client with credentials may have sent it.
+// DecodeRequest parses a request, and truncates its Report to the limits. The data is
+// untrusted, because any client with credentials may have sent it.
 func Decode(data []byte) (*Question, error) {
 	b, err := unpacker.DecodeAll(data, nil)
 	if err != nil {
@@ -250,21 +290,23 @@ func Decode(data []byte) (*Question, error) {
 	return q, nil
 }
 
-// parseAnswer reads a response. Any subscriber of the subject may have sent it: a stream, for
-// example, acknowledges each message with JSON of its own.
+// parseResponse parses a response, and reports whether it comes from a headquarters. Any
+// subscriber of the subject may have sent it. A stream, for example, acknowledges each message
+// with JSON of its own.
 func parseAnswer(data []byte) (_ Answer, ok bool) {
 	var a struct {
 		Answer
-		Exists *bool `json:"exists"` // every response of headquarters has it
+		Exists *bool `json:"exists"` // Every response from headquarters has this key.
 	}
 	if json.Unmarshal(data, &a) != nil || a.Exists == nil {
 		return Answer{}, false
 	}
+
 	a.Answer.Exists = *a.Exists
 	return a.Answer, true
 }
 
-// answer reads the response to q, and checks that it fits q.
+// decodeResponse parses the response to this request, and checks that its counts are plausible.
 func (q *Question) answer(data []byte) (Answer, error) {
 	a, ok := parseAnswer(data)
 	unexplained := a.Error == "" && a.Stored < len(q.Items)
@@ -274,7 +316,7 @@ func (q *Question) answer(data []byte) (Answer, error) {
 	return a, nil
 }
 
-// shorten cuts the report to the limits of a request.
+// truncate shortens the report's lists and texts to the limits of a request.
 func (r *Report) shorten() {
 	cut := func(s *string) { *s = strings.ToValidUTF8((*s)[:min(len(*s), maxText)], "") }
 	r.Problems, r.Rivals = r.Problems[:min(len(r.Problems), maxProblems)], r.Rivals[:min(len(r.Rivals), 2)]

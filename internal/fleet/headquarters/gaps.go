@@ -14,14 +14,14 @@ import (
 	"outlog/store"
 )
 
-// Events get lost only where one log of a site ends and another begins. A node that lacks events
-// which it has reported, or which headquarters needs again, therefore always begins another log.
-// Headquarters then records three things:
+// Headquarters counts lost events only where one log of a site ends and another begins. So a
+// node always begins a new log if it lacks events that it has reported, or that headquarters
+// needs again. Headquarters then records three things:
 //
-//   - How many events the node has pruned that headquarters no longer has (countPruned).
-//   - How many events of the old log's backlog arrive after all, because `outlog run` imports the
-//     rows that are left in the application's table (backlog). The others are missing.
-//   - Whether more events may be missing, whose number is unknown (noteGap).
+//   - How many events the node has pruned that headquarters does not have (recordPrunedEvents).
+//   - How many events of the old log's backlog are recovered. They arrive in the new log, because
+//     `outlog run` imports the rows that are left in the application's table. The rest is missing.
+//   - Whether there is a gap, which is an unknown number of further missing events (recordGap).
 
 // The kinds of Log.Gap.
 const (
@@ -29,36 +29,41 @@ const (
 	CaptureGap = "capture"
 	// RestoreGap says that the log's node was gone before a restored headquarters heard from it.
 	RestoreGap = "restore"
-	// EarlierGap says that events may be missing before the log's beginning, and not after its end
-	// as with the others. Only Dismiss ends it.
+	// EarlierGap says that events may be missing before the log's start. The other kinds are about
+	// events after its end. Only Dismiss clears an EarlierGap.
 	EarlierGap = "earlier"
 )
 
-// unheard is true for a row of fleet_logs whose node has sent nothing since headquarters' restore.
+// unseenSinceRestoreSQL is true for a row of fleet_logs whose node has sent nothing since
+// headquarters was restored.
 const unheard = `seen_at < (SELECT restored_at FROM fleet_state)`
 
-// backlog is what a log's node last had to send.
+// backlog describes the unsent events that a log's node last reported.
 type backlog struct {
-	log     int64 // its number
-	events  int64
-	ids     []string // of some or all of them
-	counted bool     // false for an older node, whose events are a difference of positions
-	// brought is how many rows later logs have brought, up to the last of ids among them. Posted and captured
-	// events do not count, because new ones arrive among the old rows.
+	log    int64
+	events int64
+	// ids is sorted. For a long backlog, it has only the first and the last events.
+	ids []string
+	// isExact is false for a node of an older version, for which events is a difference of positions.
+	counted bool
+	// laterRows is how many outbox rows later logs have imported, up to the last row that is in
+	// ids. Posted and captured events are not counted, because new ones arrive among the old rows.
 	brought int64
 }
 
-// backlogEvents is backlog.events for a row of fleet_logs.
+// backlogEventsSQL computes backlog.events from a row of fleet_logs. The column backlog is
+// negative for a node of an older version.
 const backlogEvents = `CASE WHEN backlog >= 0 THEN backlog WHEN waits_since = 0 THEN held ELSE max(held, head - through) END`
 
-// backlogIDs is backlog.ids for a row of fleet_logs.
+// backlogIDsSQL computes backlog.ids, separated by spaces, from a row of fleet_logs.
 const backlogIDs = `iif(backlog >= 0, backlog_ids, unsent || ' ' || iif(held > 0, refused_id, ''))`
 
 func sortedIDs(text string) []string {
 	return slices.Compact(slices.Sorted(strings.FieldsSeq(text)))
 }
 
-// arrived counts the ids that some log of the site has brought.
+// countArrivedIDs returns how many of the backlog's ids have been imported from any log of the
+// site.
 func (b *backlog) arrived(ctx context.Context, q store.Querier, site string) (n int64, err error) {
 	for _, id := range b.ids {
 		has, err := hasArrived(ctx, q, site, id)
@@ -72,14 +77,16 @@ func (b *backlog) arrived(ctx context.Context, q store.Querier, site string) (n 
 	return n, nil
 }
 
-// returned counts the events that have arrived. Those with an id are looked up. The others lie
-// between them, so they are among the rows that were brought before the last id.
+// estimateRecovered estimates how many events of the backlog have arrived, given how many of
+// its listed ids have. The unlisted events lie between the listed ones, so laterRows includes
+// them.
 func (b *backlog) returned(arrived int64) int64 {
 	absent := int64(len(b.ids)) - arrived
 	return max(0, min(max(arrived, b.brought), b.events-absent))
 }
 
-// store records how many events have arrived.
+// saveRecovered stores how many events of the backlog have arrived. It never lowers the stored
+// count.
 func (b *backlog) store(ctx context.Context, tx *store.Tx, site string) error {
 	arrived, err := b.arrived(ctx, tx, site)
 	if err == nil {
@@ -88,8 +95,8 @@ func (b *backlog) store(ctx context.Context, tx *store.Tx, site string) error {
 	return err
 }
 
-// awaited returns the backlogs of the site's other logs that have not arrived in full. Their
-// brought does not include the events of l yet.
+// outstandingBacklogs returns the backlogs of the site's other logs that have not arrived in
+// full. Their laterRows does not include the rows of l.
 func (l *siteLog) awaited(ctx context.Context, tx *store.Tx) ([]backlog, error) {
 	return store.All(ctx, tx, func(rows *sql.Rows, b *backlog) error {
 		var ids string
@@ -107,13 +114,15 @@ func isRow(e *fleet.Event) bool {
 	return json.Unmarshal([]byte(e.Headers), &headers) == nil && headers[outbox.SourceRow] != ""
 }
 
-// countReturned updates the backlogs to which some of the events of a request belong. taken has
-// l.takenRows after each event that was stored.
+// recordRecoveredEvents updates the outstanding backlogs of other logs that list any of the
+// events that l has just stored. rowCounts has the value of l.importedRows after each stored
+// event.
 func (l *siteLog) countReturned(ctx context.Context, tx *store.Tx, events []fleet.Event, taken []int64) error {
 	awaited, err := l.awaited(ctx, tx)
 	if err != nil {
 		return err
 	}
+
 	for i := range awaited {
 		b := &awaited[i]
 		for last := len(taken) - 1; last >= 0; last-- {
@@ -129,15 +138,15 @@ func (l *siteLog) countReturned(ctx context.Context, tx *store.Tx, events []flee
 	return nil
 }
 
-// previousLog is the log that the node of a Begin leaves, as headquarters has it.
+// previousLog is headquarters' record of the log that a node leaves with VerbBegin.
 type previousLog struct {
-	number  int64 // 0 if headquarters does not have it
+	number  int64 // It is 0 if headquarters does not have the log.
 	lastSeq uint64
 	head    int64
 }
 
-// continuesIn reports whether the node that begins a log with q has kept the backlog of f. Events
-// that it has pruned are counted separately.
+// backlogSurvives reports whether the node that sends the VerbBegin request still has this
+// log's backlog, and so will send it in the new log. Pruned events are counted separately.
 func (f previousLog) continuesIn(q *fleet.Question) bool {
 	if f.number == 0 || q.Copy {
 		return false
@@ -147,7 +156,8 @@ func (f previousLog) continuesIn(q *fleet.Question) bool {
 	return isAhead || isIntact
 }
 
-// takeOver records what is missing between the site's earlier logs and the new log l.
+// recordLosses records which events are missing between the site's earlier logs and its new log
+// l.
 func (l *siteLog) takeOver(ctx context.Context, tx *store.Tx, q *fleet.Question) error {
 	var f previousLog
 	if q.From != nil { // it is another site's if the node is a copy with a token of its own
@@ -156,13 +166,19 @@ func (l *siteLog) takeOver(ctx context.Context, tx *store.Tx, q *fleet.Question)
 			return err
 		}
 	}
+
 	if err := l.countPruned(ctx, tx, q, f); err != nil {
 		return err
 	}
+
 	if f.continuesIn(q) {
-		_, err := tx.ExecContext(ctx, `UPDATE fleet_logs SET returned = `+backlogEvents+` WHERE number = ? AND site = ?`, f.number, l.site)
+		// Count the whole backlog as recovered.
+		_, err := tx.ExecContext(ctx, `UPDATE fleet_logs SET returned = `+backlogEvents+` WHERE number = ? AND site = ?`,
+			f.number, l.site)
 		return err
 	}
+
+	// Count the events of earlier backlogs that are already here, by their ids alone.
 	awaited, err := l.awaited(ctx, tx)
 	if err != nil {
 		return err
@@ -176,8 +192,8 @@ func (l *siteLog) takeOver(ctx context.Context, tx *store.Tx, q *fleet.Question)
 	return l.noteGap(ctx, tx, q, f)
 }
 
-// countPruned records that l brings no event up to position q.Prev, and how many of those
-// headquarters lacks. A difference of positions is no count, because a backup leaves a gap in them.
+// recordPrunedEvents records that the new log l starts after req.PrevPosition, and how many of
+// the events up to that position headquarters will never receive.
 func (l *siteLog) countPruned(ctx context.Context, tx *store.Tx, q *fleet.Question, f previousLog) error {
 	continues, err := kept(ctx, tx, q)
 	if err != nil {
@@ -224,9 +240,9 @@ func (l *siteLog) countPruned(ctx context.Context, tx *store.Tx, q *fleet.Questi
 	return err
 }
 
-// noteGap marks the log that the site used before l, if its node may have had events that it
-// never reported. The node's next request removes the mark, because l is then a copy. If
-// headquarters has no such log although the node had one, it marks l itself.
+// recordGap sets a gap on the log that the site used before the new log l, if the old log's
+// node may have had events that it never reported. If that node sends another request, the gap
+// is cleared, because l then comes from a copy and nothing was lost.
 func (l *siteLog) noteGap(ctx context.Context, tx *store.Tx, q *fleet.Question, f previousLog) error {
 	var before int64
 	var sameDirectory, captures, isUnheard bool
@@ -251,11 +267,12 @@ func (l *siteLog) noteGap(ctx context.Context, tx *store.Tx, q *fleet.Question, 
 	return err
 }
 
-// counts reports whether a request is from a version that counts its events.
+// reportsBacklog reports whether a request has an exact count of its node's backlog. Requests
+// from older versions do not.
 func counts(q *fleet.Question) bool { return q.Report != nil && q.Report.Backlog != nil }
 
-// findGaps sets MissingEvents in each of the site's logs. It then drops the logs that a failed
-// start has left, which have neither events nor a gap nor a running node.
+// computeLosses sets MissingEvents and Gap in each of the site's logs. It also removes the
+// empty logs that failed starts have left behind from s.Logs.
 func (s *Site) findGaps(ctx context.Context, q store.Querier, now time.Time) error {
 	var shown []Log
 	for i := range s.Logs {
@@ -292,7 +309,7 @@ func (s *Site) findGaps(ctx context.Context, q store.Querier, now time.Time) err
 	return nil
 }
 
-// returned counts the events of a log's backlog that other logs have brought.
+// countRecovered returns how many events of a log's backlog have arrived in other logs.
 func (s *Site) returned(ctx context.Context, q store.Querier, l *Log) (int64, error) {
 	b := l.backlog
 	if l.returned >= 0 {
@@ -309,11 +326,11 @@ func (s *Site) returned(ctx context.Context, q store.Querier, l *Log) (int64, er
 	return b.returned(arrived), err
 }
 
-// Dismiss accepts the loss of the events that a site misses or may miss, and returns the number of
-// those that were counted. It also clears the warnings about renamed events and rejected tokens;
-// a later login with such a token counts as a stranger's. A later loss is reported again.
+// Dismiss accepts a site's missing events and gaps, and returns the number of missing events.
+// It also clears the warnings about renamed events and rejected tokens. A later login with such
+// a token is no longer attributed to the site. A later loss is reported again.
 //
-// Errors: ErrUnknown, ErrOld.
+// Errors: ErrUnknownSite, ErrOldSchema.
 func Dismiss(ctx context.Context, db *store.DB, site string) (events int64, err error) {
 	err = change(ctx, db, func(tx *store.Tx, version int) error {
 		sites, err := Sites(ctx, tx, site, tx.Now())

@@ -24,20 +24,20 @@ import (
 //go:embed migrations
 var files embed.FS
 
-// Migrations makes headquarters' tables in its log's database.
+// Migrations creates headquarters' tables in its log's database.
 var Migrations = store.Migrations{Table: "fleet_migrations", FS: files, Dir: "migrations"}
 
 // Options configures Headquarters. The zero value of each field is its default.
 type Options struct {
-	// Subjects are where sites publish to on external servers: the last token of each is the
-	// site's name, or * for any. Empty: up.*
+	// Subjects are the subjects to subscribe to on external servers. The last token of each is a
+	// site's name, or * for any site. The default is up.*.
 	Subjects []string
-	// KeepIDs leaves aggregate ids as the sites have them, for ids that are unique
-	// among all sites. Default: SITE/ID.
+	// KeepIDs leaves aggregate ids unchanged, which suits ids that are unique among all sites. By
+	// default they are stored as SITE/ID.
 	KeepIDs bool
-	// Name identifies this headquarters to sites. Empty: the machine and the process id.
+	// Name identifies this headquarters to sites. The default is the host name and the process id.
 	Name string
-	// Logger receives messages. nil: none; warnings and errors go to slog.Default().
+	// Logger receives log messages. If it is nil, only warnings and errors go to slog.Default().
 	Logger *slog.Logger
 }
 
@@ -47,7 +47,7 @@ type Headquarters struct {
 	log   *outbox.Log
 	opts  Options
 	links []*link
-	hub   *broker.Hub // nil unless StartHub was called
+	hub   *broker.Hub // It is nil unless StartHub was called.
 
 	turns   *turns
 	uploads uploads
@@ -56,22 +56,25 @@ type Headquarters struct {
 	rejections rejections
 	tendEvery  time.Duration
 
-	full retry.Outage // events cannot be stored
+	full retry.Outage
 
-	mu    sync.Mutex
-	seen  map[int64]sighting // by log, since it was last stored
-	tried time.Time          // when events were last to be stored
+	mu sync.Mutex
+	// pendingStatus has the statuses that are not stored yet, by log number.
+	seen map[int64]sighting
+	// lastImportAt is when headquarters last stored events, or its database failed to.
+	tried time.Time
 }
 
-// link is one way by which sites reach headquarters: external servers, or its own hub.
+// link is a connection over which sites reach headquarters: to external servers, or to its own
+// hub.
 type link struct {
-	name     string // for messages
+	name     string // It describes the link in messages.
 	line     *broker.Line
 	subjects []string
 	down     retry.Outage
 }
 
-// Outage is why headquarters imports no events.
+// Outage says since when and why headquarters cannot import events.
 type Outage struct {
 	Since time.Time
 	Err   error
@@ -79,8 +82,9 @@ type Outage struct {
 
 var allSites = []string{fleet.Subject + ".*"}
 
-// New returns a headquarters that fills log, which is db's. It does no I/O. db must have been
-// opened with Migrations. line leads to external NATS servers, and is nil if there are none.
+// New returns a headquarters that imports into log. It does no I/O. db must be the log's
+// database, opened with Migrations. conn leads to external NATS servers, and is nil if there
+// are none.
 func New(db *store.DB, log *outbox.Log, line *broker.Line, o Options) *Headquarters {
 	if len(o.Subjects) == 0 {
 		o.Subjects = allSites
@@ -88,25 +92,35 @@ func New(db *store.DB, log *outbox.Log, line *broker.Line, o Options) *Headquart
 	host, _ := os.Hostname()
 	o.Name = cmp.Or(o.Name, fmt.Sprintf("%s (pid %d)", cmp.Or(host, "?"), os.Getpid()))
 	o.Logger = platform.LoggerOrDefault(o.Logger)
-	h := &Headquarters{db: db, log: log, opts: o, turns: newTurns(db), tendEvery: tendEvery, seen: map[int64]sighting{}}
+
+	h := &Headquarters{
+		db:        db,
+		log:       log,
+		opts:      o,
+		turns:     newTurns(db),
+		tendEvery: tendEvery,
+		seen:      map[int64]sighting{},
+	}
 	if line != nil {
 		h.links = []*link{{name: "the external NATS servers", line: line, subjects: o.Subjects}}
 	}
 	return h
 }
 
-// room limits the bytes of requests in flight, and with that memory: some 40,000 events,
-// compressed, or 4,000 requests with one. A site that finds no room is refused at once, so its
-// backoff grows fast, and with less room headquarters would later wait for it with nothing to do.
+// maxBytesInFlight limits the total size of the requests being handled, and so the memory use.
+// It holds about 40,000 compressed events, or 4,000 requests of one event. A request beyond the
+// limit is refused at once, so its site's backoff grows fast. With a lower limit, headquarters
+// would later sit idle while the sites back off.
 const room = 1 << 20
 
-// tendEvery is how often headquarters stores when it saw sites, and disconnects revoked ones.
+// housekeepingInterval is how often headquarters stores the sites' status, and disconnects
+// revoked sites.
 const tendEvery = time.Second
 
-// clockRounds is after how many of those rounds it checks for times in the future.
+// clockCheckRounds is the number of housekeeping rounds between two checks for future timestamps.
 const clockRounds = 5
 
-// aliveRounds is after how many it records that it is running.
+// heartbeatRounds is the number of housekeeping rounds between two heartbeats.
 const aliveRounds = 60
 
 // Run imports events until ctx ends. An unreachable server is not an error: Outage reports it.
@@ -131,17 +145,21 @@ func (h *Headquarters) Run(ctx context.Context) {
 		h.uploads.expire(time.Now())
 		revision = h.expel(ctx, revision)
 	}
+
 	parts.Wait()
 	h.storeSightings(context.WithoutCancel(ctx))
-	_ = h.noteAlive(context.WithoutCancel(ctx)) // a failure adds at most a minute to the downtime
+	// If this fails, the next start overestimates the downtime by at most a minute.
+	_ = h.noteAlive(context.WithoutCancel(ctx))
 }
 
 // serve responds to the requests on a link until ctx ends, and connects again when needed.
 func (h *Headquarters) serve(ctx context.Context, l *link) {
 	defer l.line.Close()
 	tell := func(err error) {
-		l.down.Report(ctx, h.opts.Logger, err, "sites cannot reach headquarters this way", "sites reach headquarters again", "way", l.name)
+		l.down.Report(ctx, h.opts.Logger, err,
+			"sites cannot reach headquarters this way", "sites reach headquarters again", "way", l.name)
 	}
+
 	for ctx.Err() == nil {
 		err := h.listen(ctx, l, func() { tell(nil) })
 		if err == nil {
@@ -152,36 +170,47 @@ func (h *Headquarters) serve(ctx context.Context, l *link) {
 	}
 }
 
-// steadyAfter is how long a connection must last to end an outage. The connection may
-// report a refused subscription just after it has reported that it listens.
+// stableAfter is how long a connection must last to end an outage. The server may refuse a
+// subscription just after the connection has reported that it is ready.
 const steadyAfter = time.Second
 
-// listen responds to requests until ctx or the connection ends. It calls steady once the
-// connection has lasted for steadyAfter, and never after it has returned.
+// listen responds to requests until ctx or the connection ends. It calls onStable once the
+// connection has lasted for stableAfter, but never after listen has returned.
 func (h *Headquarters) listen(ctx context.Context, l *link, steady func()) error {
 	var waiting sync.WaitGroup
 	defer waiting.Wait()
 	connected, cancel := context.WithCancel(ctx)
 	defer cancel()
-	busy, _ := json.Marshal(fleet.Answer{Error: fleet.Unavailable, Reason: errBusy.Error(), By: h.opts.Name})
-	return l.line.Answer(ctx, l.subjects, broker.Answers{Answer: h.answer, Room: room, Busy: busy, Ready: func() {
-		waiting.Go(func() {
-			if retry.Sleep(connected, steadyAfter) {
-				steady()
-			}
-		})
-	}})
+
+	busy, _ := json.Marshal(fleet.Answer{
+		Error:  fleet.Unavailable,
+		Reason: errBusy.Error(),
+		By:     h.opts.Name,
+	})
+	return l.line.Answer(ctx, l.subjects, broker.Answers{
+		Answer: h.answer,
+		Room:   room,
+		Busy:   busy,
+		Ready: func() {
+			waiting.Go(func() {
+				if retry.Sleep(connected, steadyAfter) {
+					steady()
+				}
+			})
+		},
+	})
 }
 
-// Outage returns why headquarters imports no events, nil if it does. Only its own database counts,
-// and its connections if all of them are down: nothing that a site sends is an outage. Safe from
-// any goroutine.
+// Outage returns why headquarters cannot import events, or nil if it can. Only two things are
+// an outage: all links are down, or the database fails. Nothing that a site sends can cause
+// one. It is safe for concurrent use.
 func (h *Headquarters) Outage() *Outage {
 	if len(h.links) > 0 && !slices.ContainsFunc(h.links, func(l *link) bool { return !l.down.IsActive() }) {
 		if since, err := h.links[0].down.Last(); err != nil {
 			return &Outage{since, fmt.Errorf("no site can reach it: %w", err)}
 		}
 	}
+
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	// The site that would show that it is over may be offline.
@@ -191,10 +220,11 @@ func (h *Headquarters) Outage() *Outage {
 	return nil
 }
 
-// stored records whether the database accepted a site's events.
+// recordStorageResult starts a storage outage if err is not nil, and otherwise ends it.
 func (h *Headquarters) stored(ctx context.Context, site string, err error) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	h.tried = time.Now()
-	h.full.Report(ctx, h.opts.Logger, err, "events of sites cannot be stored; they wait there", "events of sites are stored again", "site", site)
+	h.full.Report(ctx, h.opts.Logger, err,
+		"events of sites cannot be stored; they wait there", "events of sites are stored again", "site", site)
 }

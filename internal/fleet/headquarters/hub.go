@@ -22,12 +22,12 @@ import (
 
 // HubAddress is where headquarters' own hub listens.
 type HubAddress struct {
-	Host  string // empty: every interface
-	Port  int    // 0: a free one
-	Plain bool   // without TLS, for a reverse proxy that ends it
+	Host  string // If it is empty, the hub listens on every interface.
+	Port  int    // If it is 0, the hub picks a free port.
+	Plain bool   // The hub has no TLS, because a reverse proxy terminates it.
 }
 
-// ParseHub reads host:port, which means TLS, or ws://host:port, which means none.
+// ParseHub parses a listen address: host:port for TLS, or ws://host:port for plaintext.
 func ParseHub(text string) (a HubAddress, err error) {
 	address, plain := strings.CutPrefix(strings.TrimPrefix(text, "wss://"), "ws://")
 	host, port, err := net.SplitHostPort(address)
@@ -41,7 +41,15 @@ func ParseHub(text string) (a HubAddress, err error) {
 // StartHub starts a hub for sites with tokens, and returns the address on which it listens.
 // Call it before Run, and call Close when Run has returned.
 func (h *Headquarters) StartHub(ctx context.Context, a HubAddress) (address string, err error) {
-	o := broker.HubOptions{Host: a.Host, Port: a.Port, Subject: fleet.Subject, Hash: h.hashOf, Login: h.login, Logger: h.opts.Logger}
+	o := broker.HubOptions{
+		Host:    a.Host,
+		Port:    a.Port,
+		Subject: fleet.Subject,
+		Hash:    h.hashOf,
+		Login:   h.login,
+		Logger:  h.opts.Logger,
+	}
+
 	err = h.db.Update(ctx, func(tx *store.Tx) error {
 		hub, err := readHub(ctx, tx)
 		if err != nil {
@@ -51,16 +59,19 @@ func (h *Headquarters) StartHub(ctx context.Context, a HubAddress) (address stri
 			o.Key = hub.key
 		}
 		return execAll(ctx, tx, []any{a.Plain, tx.Now().UnixMicro()},
-			`UPDATE fleet_hub SET plain = ?1 WHERE plain <> ?1`, `UPDATE fleet_state SET opened_at = ?2 WHERE opened_at IS NULL`)
+			`UPDATE fleet_hub SET plain = ?1 WHERE plain <> ?1`,
+			`UPDATE fleet_state SET opened_at = ?2 WHERE opened_at IS NULL`)
 	})
 	if err != nil {
 		return "", err
 	}
+
 	if h.hub, err = broker.StartHub(o); err != nil {
 		return "", err
 	}
 	h.links = append(h.links, &link{name: "the hub", line: h.hub.Line(), subjects: allSites})
 	h.opts.Logger.Info("the hub listens for sites", "address", h.hub.Address(), "tls", !a.Plain)
+
 	if ip, _ := netip.ParseAddr(a.Host); a.Plain && !ip.IsLoopback() && a.Host != "localhost" {
 		h.opts.Logger.Warn("the hub has no TLS and is reachable from the network; let only the reverse proxy connect to it", "address", h.hub.Address())
 	}
@@ -74,25 +85,28 @@ func (h *Headquarters) Close() {
 	}
 }
 
-// hashOf is broker.HubOptions.Hash. It reads the database each time, so a token that another
-// process has made or revoked counts from that commit on.
+// tokenHash returns the hash of a site's secret for the hub, or nil if the site has no valid
+// token. It reads the database each time, so that a change by another process takes effect at
+// once.
 func (h *Headquarters) hashOf(ctx context.Context, site string) (hash []byte, err error) {
 	_, err = store.Found(private.Reader(h.db).QueryRowContext(ctx, `SELECT hash FROM fleet_tokens WHERE site = ?`, site), &hash)
 	return hash, err
 }
 
-// expel disconnects the idle sites whose tokens were revoked or replaced after a revision, and
-// returns the latest revision.
+// disconnectRevokedSites disconnects the idle sites whose tokens were revoked or replaced after
+// afterRevision. It returns the revision to pass to the next call.
 func (h *Headquarters) expel(ctx context.Context, after int64) (latest int64) {
 	if h.hub == nil {
 		return after
 	}
+
 	latest = after
 	sites, err := store.All(ctx, private.Reader(h.db), func(rows *sql.Rows, site *string) error { return rows.Scan(site, &latest) },
 		`SELECT site, revision FROM fleet_tokens WHERE revision > ? ORDER BY revision`, after)
 	if err != nil {
 		return after
 	}
+
 	for _, site := range sites {
 		h.hub.Expel(ctx, site)
 	}
@@ -106,7 +120,7 @@ type storedHub struct {
 	plain bool
 }
 
-// readHub returns the hub's row. The first call makes the key.
+// readOrCreateHub returns the hub's row. The first call creates it, with a new key.
 func readHub(ctx context.Context, tx *store.Tx) (s storedHub, err error) {
 	var der []byte
 	found, err := store.Found(tx.QueryRowContext(ctx, `SELECT private_key, url, plain FROM fleet_hub`), &der, &s.url, &s.plain)
@@ -119,6 +133,7 @@ func readHub(ctx context.Context, tx *store.Tx) (s storedHub, err error) {
 	if err != nil {
 		return s, fmt.Errorf("read the hub's key: %w", err)
 	}
+
 	key, _ := x509.ParsePKCS8PrivateKey(der)
 	if s.key, found = key.(*ecdsa.PrivateKey); !found {
 		return s, errors.New("the hub's key in the database is damaged; restore a backup")
@@ -126,6 +141,7 @@ func readHub(ctx context.Context, tx *store.Tx) (s storedHub, err error) {
 	return s, nil
 }
 
+// createHubKey generates and stores the hub's TLS key, and returns it in PKCS #8 form.
 func makeKey(ctx context.Context, tx *store.Tx) (der []byte, err error) {
 	key, err := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
 	if err == nil {

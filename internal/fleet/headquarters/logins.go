@@ -13,22 +13,24 @@ import (
 )
 
 const (
-	// rejectedShown is how long a login with an old token marks its site. A site that is locked
-	// out tries again within 12 minutes.
+	// rejectedStatePeriod is how long a site is shown as Rejected after a login with an old token.
+	// A site that is locked out tries again within 12 minutes.
 	rejectedShown = time.Hour
-	// rejectedStored limits how often such logins are written, since the token may be stolen.
+	// rejectionWriteInterval limits how often such logins are stored, because the token may be
+	// stolen.
 	rejectedStored = 10 * time.Second
-	// maxRejections limits the list of other rejected logins, which any stranger can fill.
+	// maxRejections limits the list of other rejected logins, because any client can add to it.
 	maxRejections = 50
-	maxName       = 64 // bytes of a name in that list
+	maxName       = 64
 )
 
-// Rejection describes the rejected logins that gave one name and no token of that site.
+// Rejection summarizes the rejected logins under one name whose secret never belonged to that
+// site.
 type Rejection struct {
-	// Name is what the client gave, and proves nothing. It is empty if the client gave none, or
-	// refused the hub's key as a site does whose token is from another headquarters.
+	// Name is the unverified name that the client sent. It is empty if the client sent none, or
+	// refused the hub's key, as a site does if its token is from another headquarters.
 	Name     string    `json:"name"`
-	Address  string    `json:"address"` // of the last attempt
+	Address  string    `json:"address"` // It is the client's address at the last attempt.
 	Attempts int64     `json:"attempts"`
 	LastAt   time.Time `json:"last_at"`
 }
@@ -39,9 +41,11 @@ type rejections struct {
 	byName map[string]Rejection
 }
 
+// add counts a rejected login. If the buffer is full, logins under new names are dropped.
 func (r *rejections) add(name, address string, now time.Time) {
 	name = fleet.HideTokens(name)
 	name = strings.Clone(strings.ToValidUTF8(name[:min(len(name), maxName)], "?"))
+
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	if r.byName == nil {
@@ -58,6 +62,7 @@ func (r *rejections) forget(name string) {
 	delete(r.byName, name)
 }
 
+// drain empties the buffer, and returns its contents.
 func (r *rejections) take() map[string]Rejection {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -66,8 +71,8 @@ func (r *rejections) take() map[string]Rejection {
 	return all
 }
 
-// login is broker.HubOptions.Login. It activates a site's next token, and records what the hub is
-// about to reject. Only a secret that the site once had changes its state.
+// onLogin is called by the hub before it accepts or rejects a login. hash is the hash of the
+// secret that the client has sent.
 func (h *Headquarters) login(ctx context.Context, name string, hash []byte, from string) {
 	var valid, next, listed bool
 	var rejectedAt sql.NullInt64 // of an old token
@@ -95,7 +100,8 @@ func (h *Headquarters) login(ctx context.Context, name string, hash []byte, from
 	}
 }
 
-// loggedIn ends a site's overlap if hash is its next token, and forgets its rejected logins.
+// recordValidLogin clears a site's rejected logins. If hash belongs to the site's next token,
+// that token replaces the current one.
 func loggedIn(ctx context.Context, tx *store.Tx, site string, hash []byte) error {
 	return execAll(ctx, tx, []any{site, hash},
 		`INSERT OR IGNORE INTO fleet_old_tokens (site, hash) SELECT site, hash FROM fleet_tokens WHERE site = ?1 AND next_hash = ?2`,
@@ -104,12 +110,14 @@ func loggedIn(ctx context.Context, tx *store.Tx, site string, hash []byte) error
 		`DELETE FROM fleet_rejections WHERE name = ?1`)
 }
 
-// storeRejections stores the Rejections since the last call, in one transaction without a sync.
+// flushRejections stores the buffered rejections in one transaction without a sync. The table
+// keeps only the latest maxRejections.
 func (h *Headquarters) storeRejections(ctx context.Context) error {
 	all := h.rejections.take()
 	if len(all) == 0 {
 		return nil
 	}
+
 	return h.db.UpdateLazy(ctx, func(tx *store.Tx) error {
 		for _, r := range all {
 			_, err := tx.ExecContext(ctx, `INSERT INTO fleet_rejections (name, address, attempts, rejected_at) VALUES (?1, ?2, ?3, ?4)
@@ -123,7 +131,7 @@ func (h *Headquarters) storeRejections(ctx context.Context) error {
 	})
 }
 
-// Access is what an operator should know about the hub beyond its sites.
+// Access describes the hub's login problems that belong to no particular site.
 type Access struct {
 	// Rejections are the rejected logins that belong to no site, the latest first.
 	Rejections []Rejection `json:"rejected_logins,omitempty"`
@@ -131,11 +139,13 @@ type Access struct {
 	// outdated. It is zero once an operator has called Confirm.
 	RestoredAt time.Time `json:"restored_at,omitzero"`
 
-	// renewedAt is the last restore or first start, after which real sites may be locked out.
+	// tokensResetAt is the time of the last restore or of the hub's first start. Either may have
+	// locked out real sites.
 	renewedAt time.Time
 }
 
-// ReadAccess returns the zero value for a log without a hub.
+// ReadAccess reads the hub's rejected logins and restore state. It returns the zero value if
+// the database has no hub.
 func ReadAccess(ctx context.Context, q store.Querier) (a Access, err error) {
 	v, err := version(ctx, q)
 	if err != nil {
@@ -144,6 +154,7 @@ func ReadAccess(ctx context.Context, q store.Querier) (a Access, err error) {
 	if v != migrated {
 		return a, nil
 	}
+
 	var opened, restored int64
 	var confirmed bool
 	if found, err := store.Found(q.QueryRowContext(ctx, `SELECT coalesce(opened_at, 0), restored_at, confirmed FROM fleet_state, fleet_hub`), &opened, &restored, &confirmed); !found {
@@ -153,6 +164,7 @@ func ReadAccess(ctx context.Context, q store.Querier) (a Access, err error) {
 	if !confirmed {
 		a.RestoredAt = micros(restored)
 	}
+
 	a.Rejections, err = store.All(ctx, q, func(rows *sql.Rows, r *Rejection) error {
 		var at int64
 		err := rows.Scan(&r.Name, &r.Address, &r.Attempts, &at)

@@ -8,8 +8,8 @@ import (
 	"outlog/internal/base/human"
 )
 
-// Notes returns what an operator should know about a site beyond its state, one sentence each.
-// The command and the console both show them. Parts of them come from the site, unescaped.
+// Notes returns sentences that explain a site's state to an operator, for the command line and
+// the console. They may contain unescaped text from the site.
 func (s *Site) Notes() []string { return append(s.Losses(), s.Remarks()...) }
 
 // Losses returns the Notes about events that are missing, or may be.
@@ -26,7 +26,7 @@ func (s *Site) Losses() (notes []string) {
 	return notes
 }
 
-// Remarks returns the other Notes.
+// Remarks returns the Notes that are not about missing events.
 func (s *Site) Remarks() (notes []string) {
 	if !s.RejectedAt.IsZero() {
 		notes = append(notes, s.rejectedNote()+", last at "+s.RejectedAt.Format(time.RFC3339))
@@ -36,6 +36,7 @@ func (s *Site) Remarks() (notes []string) {
 	} else if s.Overlap {
 		notes = append(notes, "its new token has not been used yet, so the old one still works")
 	}
+
 	for i := range s.Logs {
 		l := &s.Logs[i]
 		if l.RefusedID != "" && l.MissingEvents == 0 && (s.copied || i == len(s.Logs)-1) {
@@ -45,6 +46,7 @@ func (s *Site) Remarks() (notes []string) {
 			notes = append(notes, fmt.Sprintf("%s of log %s had the id of a different event, and got a new id", human.Count(l.Renamed, "event", "events"), l.Name))
 		}
 	}
+
 	if s.copied {
 		notes = append(notes, "two nodes run under this name; headquarters imports the events of both")
 	}
@@ -68,7 +70,8 @@ func (l *Log) gapNote() string {
 	case CaptureGap:
 		return "changes of captured tables may be missing, because log " + l.Name + " was lost or restored"
 	}
-	return "events may be missing, because headquarters was restored and log " + l.Name + " no longer runs to send them again"
+	return "events may be missing, because headquarters was restored and log " + l.Name +
+		" no longer runs to send them again"
 }
 
 // Dismissible reports whether Dismiss would clear a warning about the site.

@@ -10,11 +10,11 @@ import (
 	"outlog/store"
 )
 
-// This file notices when headquarters' own past cannot be trusted: its database is a backup, it
-// was down, or its clock was wrong.
+// This file handles three cases in which headquarters' stored state would mislead: the database
+// was restored from a backup, headquarters was down, or its clock was wrong.
 
-// NoteStart records a restore if the database is a backup that has not been used yet, or is
-// another file than at the last start. It also records the downtime. Call it before Run and StartHub.
+// RecordStart records whether headquarters was restored, and how long it was down. isBackup is
+// true if the database is a backup that has not been used yet. Call it before Run and StartHub.
 func (h *Headquarters) NoteStart(ctx context.Context, isBackup bool) error {
 	var last string
 	file := platform.FileID(h.db.Path())
@@ -38,11 +38,12 @@ func (h *Headquarters) NoteStart(ctx context.Context, isBackup bool) error {
 	return nil
 }
 
-// longestRetry is the longest delay between a site's tries while headquarters is down.
+// maxSiteBackoff is the longest delay between a site's retries while headquarters is down.
 const longestRetry = 2 * time.Minute
 
-// excuseDowntime takes the time since headquarters last ran out of each log's silence. It adds the
-// time that a site may need for its next try, which grows with the downtime.
+// discountDowntime keeps headquarters' own downtime from counting as silence of the sites. It
+// moves the start of each log's silence forward by the downtime, and by the site's backoff.
+// That backoff is assumed to be as long as the downtime, up to maxSiteBackoff.
 func (h *Headquarters) excuseDowntime(ctx context.Context) error {
 	return h.db.UpdateLazy(ctx, func(tx *store.Tx) error {
 		const down = `(?1 - max(seen_at, (SELECT alive_at FROM fleet_state)))`
@@ -53,12 +54,16 @@ func (h *Headquarters) excuseDowntime(ctx context.Context) error {
 
 const alive = `UPDATE fleet_state SET alive_at = ?1 WHERE EXISTS (SELECT 1 FROM fleet_logs)`
 
-// noteAlive records that headquarters is running.
+// recordHeartbeat records that headquarters is running, so that the next start can measure the
+// downtime.
 func (h *Headquarters) noteAlive(ctx context.Context) error {
-	return h.db.UpdateLazy(ctx, func(tx *store.Tx) error { return execAll(ctx, tx, []any{tx.Now().UnixMicro()}, alive) })
+	return h.db.UpdateLazy(ctx, func(tx *store.Tx) error {
+		return execAll(ctx, tx, []any{tx.Now().UnixMicro()}, alive)
+	})
 }
 
-// quietSince returns from when the silence of a site that has a log counts.
+// silentSince returns when the site's silence began, not counting headquarters' own downtime.
+// The site must have a log.
 func (s *Site) quietSince(now time.Time) time.Time {
 	from := s.Logs[len(s.Logs)-1].quietFrom
 	if from.Before(s.LastSeen) || from.After(now.Add(longestRetry+clockSlack)) { // the clock was wrong
@@ -67,8 +72,10 @@ func (s *Site) quietSince(now time.Time) time.Time {
 	return from
 }
 
-// noteBehind records a restore, because the node of l has sent events that headquarters once
-// confirmed and no longer has. That finds a snapshot of the disk, which is still the same file.
+// recordRestore is called when a node is ahead of its log, which proves that headquarters has
+// lost events that it had confirmed. This detects a restored disk snapshot, whose file id is
+// unchanged. It does nothing if a restore has already been recorded since the log was last
+// seen.
 func (h *Headquarters) noteBehind(ctx context.Context, l *siteLog) error {
 	return h.db.Update(ctx, func(tx *store.Tx) error {
 		_, err := tx.ExecContext(ctx, `UPDATE fleet_state SET restored_at = ?, confirmed = 0
@@ -77,12 +84,14 @@ func (h *Headquarters) noteBehind(ctx context.Context, l *siteLog) error {
 	})
 }
 
-// clockSlack is how far a stored time may lie ahead before it counts as wrong.
+// clockTolerance is how far a stored time may lie in the future before it counts as wrong.
 const clockSlack = 10 * time.Second
 
-// forgetFuture moves times that lie ahead of the clock into the past, since they would otherwise
-// stay recent until the clock reaches them. It is not known when such a site was really seen, so
-// it is silent until its next request. Its log stays the latest of the site.
+// fixFutureTimestamps moves stored times that lie in the future into the past. They would
+// otherwise look recent until the clock reaches them.
+//
+// It is unknown when a site with such a time was really seen, so the site is shown as silent
+// until its next request. Its log still sorts after the site's other logs.
 func (h *Headquarters) forgetFuture(ctx context.Context) error {
 	var ahead bool
 	err := private.Reader(h.db).QueryRowContext(ctx, `SELECT max(coalesce(opened_at, 0), restored_at) > ?1 OR EXISTS (SELECT 1 FROM fleet_logs WHERE seen_at > ?1)
@@ -94,6 +103,7 @@ func (h *Headquarters) forgetFuture(ctx context.Context) error {
 	if !ahead {
 		return nil
 	}
+
 	return h.db.UpdateLazy(ctx, func(tx *store.Tx) error {
 		return execAll(ctx, tx, []any{tx.Now().UnixMicro(), tx.Now().Add(-SilentAfter - time.Second).UnixMicro()},
 			`UPDATE fleet_logs AS l SET seen_at = max(?2, (SELECT coalesce(max(seen_at) + 1, 0) FROM fleet_logs WHERE site = l.site AND seen_at <= ?1)) WHERE seen_at > ?1`,

@@ -26,14 +26,15 @@ var (
 	ErrFile = errors.New("not a whole file of `outlog sites export`")
 )
 
-// Split turns one of a site's logs into a separate site. Its later events have the new name.
-// Its node may keep using the old one.
+// Split turns one of a site's logs into a separate site named newSite. The log's later events
+// are imported under the new name, even if its node keeps sending under the old name.
 //
 // Errors: fleet.ErrSite, ErrUnknown, ErrTaken.
 func Split(ctx context.Context, db *store.DB, site, log, as string) error {
 	if !fleet.SiteForm.MatchString(as) {
 		return fmt.Errorf("%w: %q", fleet.ErrSite, as)
 	}
+
 	return db.Update(ctx, func(tx *store.Tx) error {
 		var taken bool
 		if err := tx.QueryRowContext(ctx, `SELECT EXISTS (SELECT 1 FROM fleet_logs WHERE site = ?)`, as).Scan(&taken); err != nil {
@@ -42,6 +43,7 @@ func Split(ctx context.Context, db *store.DB, site, log, as string) error {
 		if taken {
 			return fmt.Errorf("%w: %s", ErrTaken, as)
 		}
+
 		n, err := store.Affected(tx.ExecContext(ctx, `UPDATE fleet_logs SET site = ?, via = CASE via WHEN '' THEN site ELSE via END, parted = 0 WHERE site = ? AND name = ?`, as, site, log))
 		if err != nil {
 			return err
@@ -53,27 +55,36 @@ func Split(ctx context.Context, db *store.DB, site, log, as string) error {
 	})
 }
 
-// placeColumns are those of fleet_logs that go to another headquarters.
-var placeColumns = []string{"site", "name", "log_id", "host", "first_seq", "last_seq", "event_id", "position", "through", "taken", "known",
-	"missing_after", "missing_through", "before_event_id", "parted", "refused_id", "refused", "held", "head", "waits_since", "began_at", "seen_at", "via"}
-
-// A file of Export has a line for each log, lines of event ids, and an end.
-type line struct {
-	Log json.RawMessage `json:"log,omitempty"` // a row of fleet_logs
-	Of  int             `json:"of,omitempty"`  // number of the log, in the order of the file, that brought these:
-	IDs [][]byte        `json:"ids,omitempty"`
-	// Contents has content and appended_at of fleet_known for each of IDs. An older version's
-	// file lacks it.
-	Contents [][2]int64 `json:"contents,omitempty"`
-	End      bool       `json:"end,omitempty"`
+// exportedColumns are the columns of fleet_logs that every version exports. See also
+// addedColumns.
+var placeColumns = []string{
+	"site", "name", "log_id", "host", "first_seq", "last_seq", "event_id", "position", "through", "taken", "known",
+	"missing_after", "missing_through", "before_event_id", "parted", "refused_id", "refused", "held", "head",
+	"waits_since", "began_at", "seen_at", "via",
 }
 
-// idsInLine is how many event ids a line has at most. Import stores each line by itself.
+// exportLine is one line of an export file. The file has a line for each log, then lines of
+// event ids, and then a line with End.
+type line struct {
+	// Log is a row of fleet_logs.
+	Log json.RawMessage `json:"log,omitempty"`
+
+	// LogIndex says which log of the file the events in IDs came from. The first log is 1.
+	Of  int      `json:"of,omitempty"`
+	IDs [][]byte `json:"ids,omitempty"`
+	// Contents has the columns content and appended_at of fleet_known for each id. Files from older
+	// versions lack it.
+	Contents [][2]int64 `json:"contents,omitempty"`
+
+	End bool `json:"end,omitempty"`
+}
+
+// maxIDsPerLine limits the size of Import's transactions, each of which stores one line.
 const idsInLine = 5000
 
-// Export writes where headquarters is in the logs of sites, and which of their events it
-// knows. From then on it accepts nothing from them, until Import resumes from the file,
-// here or at another headquarters. Cost: one read of each event ever received.
+// Export writes the cursors of the sites' logs, and the ids of their imported events. From then
+// on, headquarters ignores these sites until the file is imported, here or at another
+// headquarters. Export reads one row for each event that was ever received.
 //
 // Errors: ErrUnknown, and those of w.
 func Export(ctx context.Context, db *store.DB, w io.Writer, sites ...string) error {
@@ -97,6 +108,7 @@ func Export(ctx context.Context, db *store.DB, w io.Writer, sites ...string) err
 	if err != nil {
 		return err
 	}
+
 	v, err := version(ctx, private.Reader(db))
 	if err != nil {
 		return err
@@ -157,6 +169,7 @@ func exportIDs(out *json.Encoder, known *sql.Rows, order map[int64]int) error {
 		if err := known.Scan(&log, &id, &content[0], &content[1]); err != nil {
 			return err
 		}
+
 		l := line{Of: order[log], IDs: append(lines[log].IDs, id), Contents: append(lines[log].Contents, content)}
 		lines[log] = l
 		if len(l.IDs) == idsInLine {
@@ -166,6 +179,7 @@ func exportIDs(out *json.Encoder, known *sql.Rows, order map[int64]int) error {
 			delete(lines, log)
 		}
 	}
+
 	for _, rest := range lines {
 		if err := out.Encode(rest); err != nil {
 			return err
@@ -174,9 +188,9 @@ func exportIDs(out *json.Encoder, known *sql.Rows, order map[int64]int) error {
 	return known.Err()
 }
 
-// Import resumes the logs of sites from a file that Export wrote, and returns the number of
-// logs. A log that this headquarters takes events from already stays as it is, so a file
-// can be imported again after a failure.
+// Import reads a file that Export wrote, so that this headquarters continues the sites' logs.
+// It returns the number of logs in the file. A log that is already active here is not changed,
+// so the same file can be imported again after a failure.
 //
 // Errors: ErrFile, ErrOld.
 func Import(ctx context.Context, db *store.DB, r io.Reader) (logs int, err error) {
@@ -187,6 +201,7 @@ func Import(ctx context.Context, db *store.DB, r io.Reader) (logs int, err error
 		if err := in.Decode(&l); err != nil {
 			return 0, fmt.Errorf("%w: %w", ErrFile, err)
 		}
+
 		err := change(ctx, db, func(tx *store.Tx, version int) error {
 			switch {
 			case l.End:
@@ -228,8 +243,9 @@ func Import(ctx context.Context, db *store.DB, r io.Reader) (logs int, err error
 	}
 }
 
-// importLog stores a row of fleet_logs from which nothing is taken yet, and returns its
-// number.
+// importLog stores an exported row of fleet_logs, and returns its number. The row stays marked
+// as moved until the whole file is imported. An existing row is replaced only if it is marked
+// as moved.
 func importLog(ctx context.Context, tx *store.Tx, version int, log string) (number int64, err error) {
 	columns := slices.Clone(placeColumns)
 	var values, updates []string
@@ -242,9 +258,11 @@ func importLog(ctx context.Context, tx *store.Tx, version int, log string) (numb
 			values = append(values, "coalesce(?1 ->> '"+c.name+"', "+c.otherwise+")")
 		}
 	}
+
 	for _, c := range columns {
 		updates = append(updates, c+" = excluded."+c)
 	}
+
 	_, err = tx.ExecContext(ctx, `INSERT INTO fleet_logs (`+strings.Join(columns, ", ")+`, moved) SELECT `+strings.Join(values, ", ")+`, 1 WHERE true
 		ON CONFLICT (site, name) DO UPDATE SET `+strings.Join(updates, ", ")+` WHERE moved = 1`, log)
 	if err == nil {

@@ -18,8 +18,9 @@ import (
 // renamedShown is how long a warning reports that an event got a new id.
 const renamedShown = 7 * 24 * time.Hour
 
-// Report adds headquarters' trouble, with one reason for all sites that have the same, except for
-// losses. A silent site is no trouble, because shops close at night; see Watchful.
+// Report adds headquarters' problems to a health report. Sites with the same problem share one
+// reason, except for lost events. A silent site is not reported, because shops close at night;
+// see InactiveSitesReporter.
 func (h *Headquarters) Report(ctx context.Context, r *health.Report) error {
 	h.reportLinks(r)
 	if sites, d := h.doubts.current(&h.doubts.rivals, 1); len(sites) > 0 {
@@ -30,6 +31,7 @@ func (h *Headquarters) Report(ctx context.Context, r *health.Report) error {
 			fmt.Sprintf("the requests of site %s%s keep failing: %s", sites[0], andMore(len(sites)), human.Printable(d.err.Error())),
 			"run `outlog status` at the site; if it runs an older version, check that no other process collects the same subject"))
 	}
+
 	now := h.db.Now()
 	sites, err := Sites(ctx, private.Reader(h.db), "", now)
 	if err != nil {
@@ -47,6 +49,7 @@ func (h *Headquarters) Report(ctx context.Context, r *health.Report) error {
 			r.Add(n.kind.Of(fleet.Component, "site "+with[0].Name+andMore(len(with))+": "+n.detail(with[0]), fmt.Sprintf(n.advice, with[0].Name)))
 		}
 	}
+
 	access, err := ReadAccess(ctx, private.Reader(h.db))
 	if err != nil {
 		return err
@@ -55,12 +58,14 @@ func (h *Headquarters) Report(ctx context.Context, r *health.Report) error {
 	return nil
 }
 
-// reportLinks adds the trouble of the ways by which sites reach headquarters.
+// reportLinks reports an outage, links that are down, and expiring credentials.
 func (h *Headquarters) reportLinks(r *health.Report) {
 	outage := h.Outage()
 	if outage != nil {
-		r.Add(health.CollectingFails.OfSince(fleet.Component, outage.Since, outage.Err.Error(), "events wait in the sites' logs, and are sent once the cause ends"))
+		r.Add(health.CollectingFails.OfSince(fleet.Component, outage.Since, outage.Err.Error(),
+			"events wait in the sites' logs, and are sent once the cause ends"))
 	}
+
 	for _, l := range h.links {
 		if since, err := l.down.Last(); err != nil && outage == nil {
 			r.Add(health.CollectLinkDown.OfSince("collect", since, "sites cannot reach headquarters through "+l.name+": "+err.Error(),
@@ -73,12 +78,16 @@ func (h *Headquarters) reportLinks(r *health.Report) {
 // lockedOutShown is how long after a restore or a first start any rejected login is a warning.
 const lockedOutShown = 24 * time.Hour
 
+// reasons warns about an unconfirmed restore, and about rejected logins that may be real sites.
 func (a *Access) reasons(now time.Time) (list []health.Reason) {
 	if !a.RestoredAt.IsZero() {
 		list = append(list, health.HubRestored.OfSince("hub", a.RestoredAt, RestoredNote,
 			"revoke and replace those tokens again, add the sites that `outlog sites` lacks, and then run `outlog sites confirm`"))
 	}
-	recent := slices.DeleteFunc(slices.Clone(a.Rejections), func(r Rejection) bool { return r.LastAt.Before(a.renewedAt) })
+
+	recent := slices.DeleteFunc(slices.Clone(a.Rejections), func(r Rejection) bool {
+		return r.LastAt.Before(a.renewedAt)
+	})
 	if len(recent) > 0 && now.Sub(a.renewedAt) < lockedOutShown {
 		list = append(list, health.LoginRejected.Of("hub",
 			fmt.Sprintf("the login of %s%s was rejected; headquarters is new or restored, so a real site may be locked out", recent[0].Who(), andMore(len(recent))),
@@ -98,9 +107,10 @@ func (r Rejection) Who() string {
 	return strconv.Quote(r.Name)
 }
 
-// Watchful returns a reporter for a headquarters that expects its sites to be at work. It reports each
-// site that has sent no request for longer than limit, not counting the time for which headquarters
-// was down, and each other site that says that it produces no events.
+// InactiveSitesReporter returns a health reporter for a fleet whose sites should always be
+// active. It reports the sites that have sent no request for longer than maxSilence, not
+// counting headquarters' own downtime. It also reports the sites that have a problem that stops
+// their events.
 func Watchful(db *store.DB, limit time.Duration) health.Reporter {
 	return func(ctx context.Context, r *health.Report) error {
 		now := db.Now()
@@ -129,13 +139,14 @@ func (s *Site) silenceAdvice() string {
 	if !s.RejectedAt.IsZero() {
 		advice = "install its new token, because the hub rejects the old one"
 	}
-	return advice + "; if it has closed for good, run `outlog sites revoke " + s.Name + "`, or `outlog sites export " + s.Name + "` for a site of external servers"
+	return advice + "; if it has closed for good, run `outlog sites revoke " + s.Name +
+		"`, or `outlog sites export " + s.Name + "` for a site of external servers"
 }
 
 const stoppedAdvice = "`outlog sites show %s` shows what the site reports; `outlog status` at the site says what to do"
 
-// losses returns a reason for each site whose events are missing, or may be. It needs attention,
-// because only a person ends it.
+// lossReasons returns a reason for each site whose events are missing, or may be. These reasons
+// need attention, because only an operator can clear them.
 func losses(sites []Site) []health.Reason {
 	sites = slices.DeleteFunc(slices.Clone(sites), func(s Site) bool { return s.State == Moved || len(s.Losses()) == 0 })
 	return perSite(health.SiteIncomplete, sites, "incomplete", func(s *Site) (time.Time, string, string) {
@@ -146,27 +157,33 @@ func losses(sites []Site) []health.Reason {
 		if l := s.uncounted(); l != nil {
 			parts = append(parts, human.Printable(l.gapNote()))
 		}
+
 		return time.Time{}, strings.Join(parts, "; "),
 			"compare the site's data with headquarters' copy of it, restore what you can at the site, and accept the rest with `outlog sites dismiss " + s.Name + "`"
 	})
 }
 
-// maxPerSite is how many sites with the same trouble get a reason of their own.
+// maxSiteReasons is how many sites with the same problem get a reason of their own.
 const maxPerSite = 10
 
-// perSite returns a reason for each of the first sites, and one for the rest. Each has its own
-// component, so that it is an incident of its own and is notified.
-func perSite(kind *health.Kind, sites []Site, state string, describe func(*Site) (since time.Time, detail, advice string)) (list []health.Reason) {
+// perSiteReasons returns a reason for each of the first maxSiteReasons sites, and one that
+// counts the rest as being in state. Each site has its own component, so that it becomes a
+// separate incident with its own notification.
+func perSite(
+	kind *health.Kind, sites []Site, state string, describe func(*Site) (since time.Time, detail, advice string),
+) (list []health.Reason) {
 	for i := range sites[:min(len(sites), maxPerSite)] {
 		since, detail, advice := describe(&sites[i])
 		list = append(list, kind.OfSince(health.Stage(health.SiteStage, sites[i].Name), since, detail, advice))
 	}
+
 	if more := len(sites) - maxPerSite; more > 0 {
 		list = append(list, kind.Of(fleet.Component, human.Count(int64(more), "more site is", "more sites are")+" "+state, "`outlog sites` lists them"))
 	}
 	return list
 }
 
+// andMore returns the suffix for a message that names only the first of several sites.
 func andMore(sites int) string {
 	if sites == 1 {
 		return ""
@@ -174,12 +191,12 @@ func andMore(sites int) string {
 	return fmt.Sprintf(" (and %d more)", sites-1)
 }
 
-// siteNotes are the troubles of a site that headquarters mentions. A site may have several.
+// siteWarnings are the problems of a site that headquarters warns about. A site may have several.
 var siteNotes = []struct {
 	kind    *health.Kind
 	applies func(s *Site, now time.Time) bool
 	detail  func(s *Site) string
-	advice  string // with the site's name
+	advice  string // It is a format whose argument is the site's name.
 }{
 	{health.LoginRejected, func(s *Site, _ time.Time) bool { return !s.RejectedAt.IsZero() },
 		func(s *Site) string { return s.rejectedNote() },
@@ -203,7 +220,8 @@ var siteNotes = []struct {
 		"give events unique ids at the site; `outlog sites dismiss %s` clears this warning"},
 }
 
-// WithoutHub returns a reporter for a node that runs no hub. It reports the sites that have valid tokens.
+// MissingHubReporter returns a health reporter for a node that runs no hub. It warns if any
+// sites have valid tokens, because they cannot connect.
 func WithoutHub(db *store.DB) health.Reporter {
 	return func(ctx context.Context, r *health.Report) error {
 		var sites int
@@ -217,7 +235,7 @@ func WithoutHub(db *store.DB) health.Reporter {
 	}
 }
 
-// HasTokens reports whether a log has the table of the sites' tokens.
+// HasTokenTable reports whether the database has the table fleet_tokens.
 func HasTokens(ctx context.Context, q store.Querier) (bool, error) {
 	v, err := version(ctx, q)
 	return v >= withTokens, err

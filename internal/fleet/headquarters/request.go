@@ -13,13 +13,15 @@ import (
 	"outlog/store"
 )
 
-// moved is the error for a request that another headquarters responds to: this one stays silent.
+// codeMoved is the internal Response.Error for a site that has moved to another headquarters.
+// Such a response is never sent, because the other headquarters responds.
 const moved = "moved"
 
-// errBusy is the reason given to a request that finds no room, or gets no turn in time.
+// errBusy is returned for a request that exceeds a memory limit, or waits too long for the
+// writer.
 var errBusy = errors.New("it is busy with other sites; this site tries again soon")
 
-// answer responds to one request, unless that is another headquarters' job.
+// handleMessage returns the encoded response to a site's message, or nil if the site has moved.
 func (h *Headquarters) answer(ctx context.Context, subject string, data []byte) []byte {
 	site := subject[strings.LastIndexByte(subject, '.')+1:]
 	q, err := fleet.Decode(data)
@@ -35,15 +37,18 @@ func (h *Headquarters) answer(ctx context.Context, subject string, data []byte) 
 	if a.Error == moved {
 		return nil
 	}
+
 	a.By = h.opts.Name
 	text, _ := json.Marshal(a) // none of its values can fail
 	return text
 }
 
+// handleRequest passes a valid request to the handler for its verb.
 func (h *Headquarters) reply(ctx context.Context, site string, q *fleet.Question) (a fleet.Answer, err error) {
 	if q.Report != nil {
 		h.doubts.noteRivals(site, q.Report.Rivals)
 	}
+
 	switch q.Do {
 	case fleet.Look:
 		return h.reportTail(ctx, site, q)
@@ -54,8 +59,12 @@ func (h *Headquarters) reply(ctx context.Context, site string, q *fleet.Question
 	case fleet.Take, fleet.TakeParts:
 		a, err = h.takeInTurn(ctx, site, q)
 	default:
-		return fleet.Answer{Error: fleet.Invalid, Reason: fmt.Sprintf("headquarters does not know the request %.40q; it may need a newer version", q.Do)}, nil
+		return fleet.Answer{
+			Error:  fleet.Invalid,
+			Reason: fmt.Sprintf("headquarters does not know the request %.40q; it may need a newer version", q.Do),
+		}, nil
 	}
+
 	if ctx.Err() != nil || errors.Is(err, errBusy) {
 		return a, err
 	}
@@ -71,32 +80,37 @@ func (h *Headquarters) reply(ctx context.Context, site string, q *fleet.Question
 	return a, err
 }
 
-// isOwnTrouble reports whether an error of a write is the database's fault and not the request's.
+// isDatabaseFailure reports whether a write has failed because of the database, and not because
+// of the request.
 func isOwnTrouble(db *store.DB, err error) bool {
 	_, unwritable := db.Trouble()
 	return err != nil && (store.IsUnavailable(err) || unwritable != nil)
 }
 
-// takeInTurn runs take when the request's turn at the writer has come.
+// handleImport handles VerbImport and VerbImportUpload. It waits until the scheduler gives the
+// request access to the database's writer.
 func (h *Headquarters) takeInTurn(ctx context.Context, site string, q *fleet.Question) (a fleet.Answer, err error) {
 	if q.Do == fleet.TakeParts {
 		if q.Items[0].Payload, err = h.uploads.whole(site, q.Upload); err != nil {
 			return a, err
 		}
 	}
+
 	if !h.turns.do(ctx, len(q.Items), func() { a, err = h.take(ctx, site, q) }) {
 		return a, errBusy
 	}
 	if err != nil {
 		return a, err
 	}
+
 	if q.Do == fleet.TakeParts {
 		h.uploads.remove(site, q.Upload)
 	}
 	return a, err
 }
 
-// reportTail says where a site's log ends here.
+// handleTail tells a node where its log ends at headquarters. If both ends agree on that, it
+// also records the node's status.
 func (h *Headquarters) reportTail(ctx context.Context, site string, q *fleet.Question) (a fleet.Answer, err error) {
 	r := private.Reader(h.db)
 	l, found, err := find(ctx, r, site, q.Name)
@@ -110,15 +124,20 @@ func (h *Headquarters) reportTail(ctx context.Context, site string, q *fleet.Que
 		if a.Error != "" {
 			return a, nil
 		}
+
 	case q.Report != nil && (q.Seq != l.lastSeq || q.Last.ID != l.eventID), q.Copy && l.unheard:
-		// The node may be a copy, whose report says nothing about this log; it asks again once it agrees.
+		// The status is not recorded, because the node may be a copy whose report is not about this
+		// log. The node asks again once both ends agree.
 		a = l.answer()
 		if q.Seq > l.lastSeq && !l.moved {
-			_ = h.noteBehind(ctx, &l) // the node itself reports a log that cannot be written
+			_ = h.noteBehind(ctx, &l) // The node reports an unwritable database itself.
 			l.unheard = true
 		}
 		a.Unheard = q.Copy && l.unheard
+
 	default:
+		// After a probe, the node must first check that it still has the backlog that it reported
+		// earlier. Until then, the earlier status must not be overwritten.
 		a = l.answer()
 		if q.Probe && counts(q) {
 			a.Reported = h.reported(&l, q)
@@ -127,11 +146,12 @@ func (h *Headquarters) reportTail(ctx context.Context, site string, q *fleet.Que
 			return a, h.noteSighting(ctx, &l, q)
 		}
 	}
+
 	a.Kept, err = kept(ctx, r, q)
 	return a, err
 }
 
-// part keeps a piece of a large payload.
+// handleUploadPiece adds a piece of a large payload to the site's upload in memory.
 func (h *Headquarters) part(ctx context.Context, site string, q *fleet.Question) (a fleet.Answer, err error) {
 	l, found, err := find(ctx, private.Reader(h.db), site, q.Name)
 	a = l.answer()
@@ -149,6 +169,7 @@ func (h *Headquarters) part(ctx context.Context, site string, q *fleet.Question)
 		a.Error, a.Reason = fleet.Refused, fmt.Sprintf("its payload has %d bytes, more than an event may have", q.Upload.Size)
 		return a, nil
 	}
+
 	if a.Have, err = h.uploads.add(site, q.Upload, q.Items[0].Payload); err != nil {
 		return a, err
 	}
@@ -156,7 +177,7 @@ func (h *Headquarters) part(ctx context.Context, site string, q *fleet.Question)
 	return a, h.noteSighting(ctx, &l, q)
 }
 
-// check refuses a request that no real node would send.
+// validateRequest rejects a request that no real node would send.
 func check(q *fleet.Question, site string) error {
 	switch inPieces := q.Do == fleet.Part || q.Do == fleet.TakeParts; {
 	case !fleet.SiteForm.MatchString(site):

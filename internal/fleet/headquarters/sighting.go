@@ -12,7 +12,8 @@ import (
 	"outlog/store"
 )
 
-// sighting is what a request says about the state of its site.
+// nodeStatus is the backlog and health that a node has reported with a request. Its times are
+// in Unix microseconds.
 type sighting struct {
 	seq                          uint64 // where the log ended then; a sighting is outdated once the log has moved
 	at, parked, head, waitsSince int64
@@ -28,20 +29,30 @@ type sighting struct {
 	failedID, failure string
 }
 
-// sightingOf returns what a request says about the log l.
+// newNodeStatus extracts the status of a log's node from a request.
 func sightingOf(ctx context.Context, r store.Querier, l *siteLog, q *fleet.Question, now time.Time) (s sighting, err error) {
-	s = sighting{seq: l.lastSeq, at: now.UnixMicro(), parked: q.Parked, head: q.Head, backlog: -1, lost: l.lost, lostIDs: l.lostIDs}
+	s = sighting{
+		seq:     l.lastSeq,
+		at:      now.UnixMicro(),
+		parked:  q.Parked,
+		head:    q.Head,
+		backlog: -1,
+		lost:    l.lost,
+		lostIDs: l.lostIDs,
+	}
 	if q.Waits > 0 {
 		s.waitsSince = now.Add(-time.Duration(q.Waits) * time.Millisecond).UnixMicro()
 	}
 	if q.Report == nil {
 		return s, nil
 	}
+
 	problems, _ := json.Marshal(append([]fleet.Problem{}, q.Report.Problems...)) // strings cannot fail
 	s.unsent, s.problems = q.Report.Unsent, string(problems)
 	s.namesFailure = true
 	s.failedID = q.Report.FailedID
 	s.failure = q.Report.Failure
+
 	if counts(q) {
 		s.backlog = q.Report.Backlog.Events
 		s.backlogIDs = q.Report.Backlog.IDs
@@ -57,6 +68,9 @@ func sightingOf(ctx context.Context, r store.Querier, l *siteLog, q *fleet.Quest
 	return s, err
 }
 
+// save writes the status to the log's row, unless the log has advanced meanwhile. The status
+// shows that the node is running, so save also resets the count of recovered events, the
+// silence, and any gap after the log's end.
 func (s *sighting) store(ctx context.Context, tx *store.Tx, log int64) error {
 	_, err := tx.ExecContext(ctx, `UPDATE fleet_logs SET seen_at = ?, held = ?, head = ?, waits_since = ?, unsent = ?, problems = ?, lost = ?, lost_ids = ?,
 			refused_id = iif(?9, ?10, refused_id), refused = iif(?9, ?11, refused),
@@ -66,11 +80,15 @@ func (s *sighting) store(ctx context.Context, tx *store.Tx, log int64) error {
 	return err
 }
 
-// reported returns Answer.Reported for a probe of the log l.
+// reportedHead returns the newest unsent event that a log's node has reported before this
+// probe. It returns a zero value if the node has a backlog only now, and nil if it has none at
+// all.
 func (h *Headquarters) reported(l *siteLog, q *fleet.Question) *fleet.Reported {
 	h.mu.Lock()
 	s, ok := h.seen[l.number]
 	h.mu.Unlock()
+
+	// A buffered status is newer than the log's row.
 	waiting := l.waiting
 	unsent := l.unsent
 	head := l.head
@@ -79,6 +97,7 @@ func (h *Headquarters) reported(l *siteLog, q *fleet.Question) *fleet.Reported {
 		unsent = s.unsent
 		head = s.head
 	}
+
 	switch {
 	case waiting && unsent != "":
 		return &fleet.Reported{ID: unsent[strings.LastIndexByte(unsent, ' ')+1:], Position: head}
@@ -88,7 +107,8 @@ func (h *Headquarters) reported(l *siteLog, q *fleet.Question) *fleet.Reported {
 	return nil
 }
 
-// noteSighting remembers a request that stores nothing itself.
+// bufferStatus keeps a node's status in memory until the next flushStatuses. It is for requests
+// that have no transaction of their own.
 func (h *Headquarters) noteSighting(ctx context.Context, l *siteLog, q *fleet.Question) error {
 	s, err := sightingOf(ctx, private.Reader(h.db), l, q, h.db.Now())
 	if err == nil {
@@ -99,27 +119,31 @@ func (h *Headquarters) noteSighting(ctx context.Context, l *siteLog, q *fleet.Qu
 	return err
 }
 
-// storeSighting stores what a request says in that request's own transaction.
+// saveStatus stores a node's status in the request's own transaction. If headquarters has just
+// refused an event of the request, refusedID and refusal say which and why.
 func (h *Headquarters) storeSighting(ctx context.Context, tx *store.Tx, l *siteLog, q *fleet.Question, refusedID, reason string) error {
 	s, err := sightingOf(ctx, tx, l, q, tx.Now())
 	if err != nil {
 		return err
 	}
-	if refusedID != "" && s.failedID == "" { // as the node is about to find out
+
+	// The node will park the refused event when it gets the response. Record that already.
+	if refusedID != "" && s.failedID == "" {
 		s.parked = max(s.parked, 1)
 		s.namesFailure = true
 		s.failedID = refusedID
 		s.failure = reason
 		s.waitsSince = cmp.Or(s.waitsSince, s.at)
 	}
+
 	h.mu.Lock()
 	delete(h.seen, l.number)
 	h.mu.Unlock()
 	return s.store(ctx, tx, l.number)
 }
 
-// storeSightings stores what see has remembered, in one transaction for all idle sites. Losing
-// it in a power cut does no harm.
+// flushStatuses stores all buffered statuses in one transaction. It does not sync, because
+// losing them in a power cut does no harm.
 func (h *Headquarters) storeSightings(ctx context.Context) {
 	h.mu.Lock()
 	idle := len(h.seen) == 0
@@ -127,13 +151,17 @@ func (h *Headquarters) storeSightings(ctx context.Context) {
 	if idle {
 		return
 	}
+
 	var seen map[int64]sighting
 	err := h.db.UpdateLazy(ctx, func(tx *store.Tx) error {
-		if seen == nil { // only now, so that no take comes between this and the writes
+		// The buffer is taken inside the transaction, so that no import can store a newer status before
+		// these writes.
+		if seen == nil {
 			h.mu.Lock()
 			seen, h.seen = h.seen, map[int64]sighting{}
 			h.mu.Unlock()
 		}
+
 		for log, s := range seen {
 			if err := s.store(ctx, tx, log); err != nil {
 				return err

@@ -16,82 +16,113 @@ import (
 
 // The states of a site. If several apply, the first one here is shown.
 const (
-	Moved      = "moved"      // it was exported for another headquarters
-	Revoked    = "revoked"    // its token was revoked
-	Rejected   = "rejected"   // a node tries to log in with a token that the site had before
-	Invited    = "invited"    // it has a token, and has never connected
-	Blocked    = "held"       // one of its events is refused or cannot be sent; the others continue
-	Copied     = "copied"     // two nodes run under its name
-	Incomplete = "incomplete" // it has lost events that headquarters does not have, or may have
-	Unhealthy  = "unhealthy"  // it reports a problem that keeps events from reaching its log
-	Silent     = "silent"     // it has not been heard from for SilentAfter, or not since a restore or the end of its token
-	Behind     = "behind"     // events are on their way
-	Current    = "current"    // none of the above, as of its last request
+	// Moved means that the site was exported for another headquarters.
+	Moved = "moved"
+	// Revoked means that the site's token was revoked.
+	Revoked = "revoked"
+	// Rejected means that a node tries to log in with an old token of the site.
+	Rejected = "rejected"
+	// Invited means that the site has a token, but has never connected.
+	Invited = "invited"
+	// Blocked means that an event is refused or cannot be sent. Other aggregates continue.
+	Blocked = "held"
+	// Copied means that two nodes run under the site's name.
+	Copied = "copied"
+	// Incomplete means that the site has lost events that headquarters lacks, or may have lost some.
+	Incomplete = "incomplete"
+	// Unhealthy means that the site reports a problem that keeps events from reaching its log.
+	Unhealthy = "unhealthy"
+	// Silent means that the site has sent no request for SilentAfter, or none since headquarters
+	// was restored or the site's token was replaced.
+	Silent = "silent"
+	// Behind means that the site has events that it has not sent yet.
+	Behind = "behind"
+	// Current means that headquarters had all of the site's events at its last request.
+	Current = "current"
 )
 
-// SilentAfter is how long a site may stay silent: an idle one sends a request every minute.
+// SilentAfter is the time without a request after which a site counts as silent. An idle site
+// sends a request every minute.
 const SilentAfter = 3 * time.Minute
 
 // Site is a site as headquarters knows it.
 type Site struct {
-	Name         string    `json:"site"`
-	LastSeen     time.Time `json:"last_seen,omitzero"` // zero if it has never connected
-	Events       int64     `json:"events"`             // imported from it
-	LagEvents    int64     `json:"lag_events"`         // events of its log that were not here when it was last seen
-	LagSeconds   float64   `json:"lag_seconds"`        // age of the oldest event that was not here then, 0: there was none
-	State        string    `json:"state"`
-	BlockedSince time.Time `json:"held_since,omitzero"` // in state Blocked: since when the oldest such event has waited
-	Logs         []Log     `json:"logs"`                // the one in use comes last
-	// MissingEvents is the sum of its logs' MissingEvents, less those that were dismissed.
+	Name string `json:"site"`
+	// LastSeen is zero if the site has never connected.
+	LastSeen time.Time `json:"last_seen,omitzero"`
+	// Events is the number of events that were imported from the site.
+	Events int64 `json:"events"`
+	// LagEvents is the number of events that the site had not sent when it was last seen.
+	LagEvents int64 `json:"lag_events"`
+	// LagSeconds is the age of the oldest of these events, or 0 if there are none.
+	LagSeconds float64 `json:"lag_seconds"`
+
+	State string `json:"state"`
+	// BlockedSince is set in the state Blocked. It is when the oldest unsent event began to wait.
+	BlockedSince time.Time `json:"held_since,omitzero"`
+	// Logs are sorted by LastSeen, so the log in use comes last.
+	Logs []Log `json:"logs"`
+	// MissingEvents is the sum of the logs' MissingEvents, minus the dismissed events.
 	MissingEvents int64 `json:"missing_events,omitempty"`
 	// Problems are from the site's own health, as of its last request.
 	Problems []fleet.Problem `json:"problems,omitempty"`
+
 	// Token is "valid" or "revoked" for a site of headquarters' own hub.
 	Token string `json:"token,omitempty"`
-	// URL is the address in its latest token, if that is known.
+	// URL is the address in the site's latest token, if it is known.
 	URL string `json:"url,omitempty"`
-	// NoPin says that its tokens have no pin.
+	// NoPin is true if the site's tokens do not pin the hub's key.
 	NoPin bool `json:"-"`
-	// Overlap says that it has a second token, which ends the first when it is used.
+	// Overlap is true if the site has a next token, whose first use will revoke the current one.
 	Overlap bool `json:"overlap,omitempty"`
 	// RejectedAt is when a node last tried a replaced or revoked token of the site, and
-	// RejectedFrom is its address. Both are zero after a valid login, or after an hour.
+	// RejectedFrom is that node's address. Both are zero after a valid login, or after an hour.
 	RejectedAt   time.Time `json:"rejected_at,omitzero"`
 	RejectedFrom string    `json:"rejected_from,omitempty"`
 
-	blocked     bool
-	copied      bool
-	swappedWith string    // the site whose data directory now runs under this name, and the reverse
-	tokenAt     time.Time // when its token was made, replaced at once, or revoked
+	blocked bool
+	copied  bool
+	// swappedWith names the site with which this site seems to have swapped tokens.
+	swappedWith string
+	// tokenChangedAt is when the token was created, revoked, or replaced without an overlap.
+	tokenAt time.Time
 }
 
 // Log is one log of a site: a second one appears when a site's directory was copied, restored
 // or replaced.
 type Log struct {
-	Name      string    `json:"name"`   // the header site_log of its events
-	LogID     string    `json:"log_id"` // the same in a copy
-	Host      string    `json:"host"`   // machine and file, as the node says
-	BeganAt   time.Time `json:"began_at"`
-	LastSeen  time.Time `json:"last_seen"`
-	Events    int64     `json:"events"`     // that it brought first
-	Position  int64     `json:"position"`   // how far headquarters is in it
-	LagEvents int64     `json:"lag_events"` // events after that, and refused events with those they block
-	// Parted: it and the log before it each have events that the other one lacks.
+	// Name is the value of the header site_log in the log's events.
+	Name string `json:"name"`
+	// LogID identifies the node's data directory. A copy of the directory has the same id.
+	LogID string `json:"log_id"`
+	// Host is the host name and database path that the node has reported.
+	Host     string    `json:"host"`
+	BeganAt  time.Time `json:"began_at"`
+	LastSeen time.Time `json:"last_seen"`
+
+	// Events is the number of events that were imported from this log, without duplicates.
+	Events int64 `json:"events"`
+	// Position is the highest position that headquarters has reached in the node's log.
+	Position int64 `json:"position"`
+	// LagEvents counts the events after Position, the refused events, and the events that they block.
+	LagEvents int64 `json:"lag_events"`
+	// Diverged is true if this log and the previous log each have events that the other lacks.
 	Parted bool `json:"parted"`
-	// The site's events after MissingAfter, up to MissingThrough, were pruned there before
-	// headquarters had them. Both 0: none.
-	MissingAfter   int64  `json:"missing_after,omitempty"`
-	MissingThrough int64  `json:"missing_through,omitempty"`
-	RefusedID      string `json:"refused_id,omitempty"` // an event that is refused, or cannot be sent
-	Refused        string `json:"refused,omitempty"`    // why
-	// MissingEvents is how many of its events headquarters lacks and no node is going to send:
-	// see gaps.go.
+
+	// The site pruned its events after MissingAfter, up to MissingThrough, before headquarters had
+	// them. Both are 0 if there are no such events.
+	MissingAfter   int64 `json:"missing_after,omitempty"`
+	MissingThrough int64 `json:"missing_through,omitempty"`
+	// RefusedID is an event that is refused or cannot be sent, and Refused is the reason.
+	RefusedID string `json:"refused_id,omitempty"`
+	Refused   string `json:"refused,omitempty"`
+	// MissingEvents is how many of the log's events headquarters lacks and no node will send.
 	MissingEvents int64 `json:"missing_events,omitempty"`
-	// Gap is one of the kinds in gaps.go if an unknown number of its events may be missing too.
+	// Gap is one of the kinds in gaps.go if an unknown number of further events may be missing.
 	Gap string `json:"gap,omitempty"`
 	// Renamed is how many of its events got a new id, because another event had theirs.
 	Renamed int64 `json:"renamed,omitempty"`
-	// Reports is false for a node of an older version, which does not report its health.
+	// ReportsHealth is false for a node of an older version.
 	Reports bool `json:"reports_health"`
 
 	number, firstSeq, head, lost, dismissed int64
@@ -103,7 +134,7 @@ type Log struct {
 	moved, empty                            bool
 }
 
-// Expected reports whether headquarters waits for requests from the site.
+// IsActive reports whether headquarters expects requests from the site.
 func (s *Site) Expected() bool { return s.State != Moved && s.State != Revoked && len(s.Logs) > 0 }
 
 // tokenUnused reports whether the site has sent nothing since its token was replaced.
@@ -119,7 +150,8 @@ func (s *Site) uncounted() *Log {
 	return nil
 }
 
-// stopped returns the first problem that keeps events from the site's log, "" if there is none.
+// stoppingProblem returns the text of the first problem that keeps events from reaching the
+// site's log, or "" if there is none.
 func (s *Site) stopped() string {
 	if i := slices.IndexFunc(s.Problems, func(p fleet.Problem) bool { return p.StopsEvents }); i >= 0 {
 		return s.Problems[i].Text
@@ -130,19 +162,31 @@ func (s *Site) stopped() string {
 // The versions of headquarters' tables. A command may meet those of an older program.
 const absent, withLogs, withTokens, migrated = 0, 1, 2, 3
 
-// laterColumns are the columns that fleet_logs has gained since withLogs. Each has the value that
-// stands in for it in older tables, and in an older version's file of Export.
+// addedColumns are the columns that were added to fleet_logs after schemaWithLogs. Each has a
+// default in SQL, which stands in for it in older databases and export files.
 var laterColumns = []struct {
 	version         int
 	name, otherwise string
 }{
-	{withTokens, "unsent", "''"}, {withTokens, "problems", "''"}, {withTokens, "lost", "0"}, {withTokens, "lost_ids", "''"},
-	{withTokens, "dismissed", "0"}, {withTokens, "renamed", "0"}, {withTokens, "renamed_at", "0"},
-	{migrated, "backlog", "-1"}, {migrated, "backlog_ids", "''"}, {migrated, "returned", "-1"}, {migrated, "pruned", "-1"},
-	{migrated, "captures", "0"}, {migrated, "gap", "''"}, {migrated, "taken_rows", "0"}, {migrated, "quiet_from", "0"},
+	{withTokens, "unsent", "''"},
+	{withTokens, "problems", "''"},
+	{withTokens, "lost", "0"},
+	{withTokens, "lost_ids", "''"},
+	{withTokens, "dismissed", "0"},
+	{withTokens, "renamed", "0"},
+	{withTokens, "renamed_at", "0"},
+	{migrated, "backlog", "-1"},
+	{migrated, "backlog_ids", "''"},
+	{migrated, "returned", "-1"},
+	{migrated, "pruned", "-1"},
+	{migrated, "captures", "0"},
+	{migrated, "gap", "''"},
+	{migrated, "taken_rows", "0"},
+	{migrated, "quiet_from", "0"},
 }
 
-// logsOf returns fleet_logs of a version as a table with today's columns.
+// logsTableSQL returns a subquery that gives fleet_logs all current columns, in any schema
+// version.
 func logsOf(version int) string {
 	columns := "*"
 	for _, c := range laterColumns {
@@ -153,16 +197,20 @@ func logsOf(version int) string {
 	return "(SELECT " + columns + " FROM fleet_logs)"
 }
 
+// schemaVersion returns the version of headquarters' schema. Each version has added one of the
+// tables that it counts.
 func version(ctx context.Context, q store.Querier) (v int, err error) {
 	err = q.QueryRowContext(ctx, `SELECT count(*) FROM sqlite_schema WHERE name IN ('fleet_logs', 'fleet_tokens', 'fleet_state')`).Scan(&v)
 	return v, err
 }
 
-// ErrOld is returned for a change that needs newer tables than the database has.
-var ErrOld = errors.New("an older version of outlog has written this headquarters; start `outlog run` of this version there first")
+// ErrOldSchema is returned for a change that needs newer tables than the database has.
+var ErrOld = errors.New(
+	"an older version of outlog has written this headquarters; start `outlog run` of this version there first")
 
-// change runs a write that needs at least the tables of withTokens. Commands must work between
-// the upgrade of the program and the restart of headquarters, so fn gets the version.
+// updateWithVersion runs fn in a write transaction, and passes it the schema version. Commands
+// must work after the program was upgraded, but before headquarters has restarted and migrated.
+// It returns ErrOldSchema for a version before schemaWithTokens.
 func change(ctx context.Context, db *store.DB, fn func(tx *store.Tx, version int) error) error {
 	return db.Update(ctx, func(tx *store.Tx) error {
 		v, err := version(ctx, tx)
@@ -186,14 +234,14 @@ func execAll(ctx context.Context, tx *store.Tx, args []any, queries ...string) e
 	return nil
 }
 
-// Collects reports whether a log is headquarters'.
+// IsHeadquarters reports whether the database has headquarters' tables.
 func Collects(ctx context.Context, q store.Querier) (is bool, err error) {
 	v, err := version(ctx, q)
 	return v != absent, err
 }
 
-// Sites returns all sites by name, or the one with a name. A log that is not headquarters'
-// has none. Cost: a row for each log and each token.
+// Sites returns the named site, or all sites sorted by name if name is "". A database that is
+// not a headquarters has no sites. Sites reads one row for each log and each token.
 func Sites(ctx context.Context, q store.Querier, name string, now time.Time) (sites []Site, err error) {
 	v, err := version(ctx, q)
 	if err != nil {
@@ -225,7 +273,7 @@ func Sites(ctx context.Context, q store.Querier, name string, now time.Time) (si
 
 func micros(us int64) time.Time { return time.UnixMicro(us).UTC() }
 
-// readLogs returns the sites that have logs, by name, with only Name and Logs set.
+// readLogs returns the sites that have logs, sorted by name, with only Name and Logs set.
 func readLogs(ctx context.Context, q store.Querier, name string, version int) (sites []Site, err error) {
 	_, err = store.All(ctx, q, func(rows *sql.Rows, _ *struct{}) error {
 		var l Log
@@ -259,7 +307,8 @@ func readLogs(ctx context.Context, q store.Querier, name string, version int) (s
 	return sites, err
 }
 
-// addTokens adds the state of each site's token, and the sites that have only a token.
+// addTokens adds the state of each site's token to sites, which must be sorted by name. It also
+// inserts the sites that have a token but no log yet.
 func addTokens(ctx context.Context, q store.Querier, name string, version int, sites []Site, now time.Time) ([]Site, error) {
 	byName, known := func(s Site, name string) int { return strings.Compare(s.Name, name) }, len(sites)
 	later := `'', 0, 0, 0, '' FROM fleet_tokens t`
@@ -294,7 +343,8 @@ func addTokens(ctx context.Context, q store.Querier, name string, version int, s
 	return sites, err
 }
 
-// deriveState fills in what the logs say together. restored is when headquarters last was.
+// deriveState computes the site's totals and its state from its logs and its token. restoredAt
+// is when headquarters was last restored.
 func (s *Site) deriveState(now, restored time.Time) {
 	last := &Log{}
 	for i := range s.Logs {
@@ -302,6 +352,7 @@ func (s *Site) deriveState(now, restored time.Time) {
 		s.Events += last.Events
 		s.MissingEvents += max(0, last.MissingEvents-last.dismissed)
 	}
+
 	s.LastSeen = last.LastSeen
 	s.LagEvents = last.LagEvents
 	s.Problems = last.problems
@@ -349,12 +400,11 @@ func runConcurrently(a, b *Log, now time.Time) bool {
 // Origin says where an event of headquarters' log is from.
 type Origin struct {
 	Site     string `json:"site"`
-	Position string `json:"position"` // in the site's log
-	Log      string `json:"log"`      // which of the site's logs
+	Position string `json:"position"` // It is the event's position at the site.
+	Log      string `json:"log"`      // It is the name of the site log.
 }
 
-// OriginOf returns where an event with these headers is from; ok is false for one that no
-// site has sent.
+// OriginOf reads an event's origin from its headers. ok is false if the event is not from a site.
 func OriginOf(headers map[string]string) (o Origin, ok bool) {
 	o = Origin{headers[SiteHeader], headers[PositionHeader], headers[LogHeader]}
 	return o, o.Site != ""

@@ -8,15 +8,18 @@ import (
 	"outlog/store"
 )
 
-// swapShown is how long headquarters reports that two sites have exchanged their names. The
-// report ends by itself, because the exchange may be intended.
+// swapWarningPeriod is how long headquarters warns that two sites have swapped their tokens.
+// The warning expires, because the swap may be intended.
 const swapShown = 7 * 24 * time.Hour
 
-// findSwaps sets swappedWith for each site if it and another run on a data directory that
-// headquarters first saw under the other's name. One direction alone proves nothing: shops that
-// start from one disk image share a directory's id.
+// findSwaps detects pairs of sites that have swapped their tokens, and sets their swappedWith.
+// Each site of such a pair runs on a data directory that headquarters first saw under the
+// other's name. One direction alone proves nothing, because shops that start from the same disk
+// image share a directory's id.
 func findSwaps(ctx context.Context, q store.Querier, sites []Site, now time.Time) (err error) {
-	var firstSite, lastLog map[string]string // by the id of a directory, and by site
+	// These maps are loaded only if a site has recently changed its directory.
+	var firstSite, lastLog map[string]string
+
 	for i := range sites {
 		s := &sites[i]
 		if len(s.Logs) < 2 {
@@ -26,6 +29,7 @@ func findSwaps(ctx context.Context, q store.Querier, sites []Site, now time.Time
 		if last.LogID == s.Logs[0].LogID || now.Sub(last.BeganAt) > swapShown {
 			continue
 		}
+
 		if firstSite == nil {
 			if firstSite, err = readPairs(ctx, q, `SELECT log_id, site FROM fleet_logs ORDER BY number DESC`); err != nil {
 				return err
@@ -41,7 +45,8 @@ func findSwaps(ctx context.Context, q store.Querier, sites []Site, now time.Time
 	return nil
 }
 
-// readPairs returns the second column of a query by the first. Of several rows, the last counts.
+// queryMap returns a map from the first column of a query to its second column. If several rows
+// have the same key, the last row wins.
 func readPairs(ctx context.Context, q store.Querier, query string) (map[string]string, error) {
 	pairs := map[string]string{}
 	_, err := store.All(ctx, q, func(rows *sql.Rows, _ *struct{}) error {
@@ -54,5 +59,6 @@ func readPairs(ctx context.Context, q store.Querier, query string) (map[string]s
 }
 
 func (s *Site) swapNote() string {
-	return "its token seems to be swapped with that of " + s.swappedWith + ", so the new events of each are imported under the other's name"
+	return "its token seems to be swapped with that of " + s.swappedWith +
+		", so the new events of each are imported under the other's name"
 }

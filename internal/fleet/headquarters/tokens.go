@@ -26,29 +26,30 @@ var (
 	ErrNoURL = errors.New("the first token needs the address at which sites reach the hub")
 )
 
-// Invitation describes the token that Add makes.
+// Invitation describes the token that Add creates.
 type Invitation struct {
 	Site string
-	// URL is where the site reaches the hub. Empty: the address and the NoPin of the site's latest
-	// token, or for a new site those of the latest token that was given an address.
+	// URL is where the site reaches the hub. If it is empty, URL and NoPin are copied from the
+	// site's latest token. A new site copies them from the latest invitation that had a URL.
 	URL string
-	// NoPin leaves out the pin, for a proxy that ends TLS with a certificate of its own. A hub
-	// that listens without TLS implies it.
+	// NoPin leaves out the pin of the hub's key, for a proxy that terminates TLS with its own
+	// certificate. It is implied if the hub listens without TLS.
 	NoPin bool
-	// Replace ends the site's current token at once.
+	// Replace revokes the site's current token at once.
 	Replace bool
-	// Overlap ends the site's current token when the new one is first used.
+	// Overlap revokes the site's current token when the new token is first used.
 	Overlap bool
 }
 
-// Add makes a token with which a site logs in at headquarters' own hub, at once. Only a hash of
-// the secret is stored, so the token cannot be shown again.
+// Add creates a token with which a site can log in at headquarters' own hub. The token is valid
+// at once. Only a hash of its secret is stored, so it cannot be shown again.
 //
 // Errors: fleet.ErrSite, fleet.ErrURL, ErrNoURL, ErrHasToken, ErrOld.
 func Add(ctx context.Context, db *store.DB, in Invitation) (t fleet.Token, err error) {
 	if !fleet.SiteForm.MatchString(in.Site) {
 		return t, fmt.Errorf("%w: %q", fleet.ErrSite, in.Site)
 	}
+
 	err = change(ctx, db, func(tx *store.Tx, version int) (err error) {
 		t, err = add(ctx, tx, version, in)
 		return err
@@ -59,11 +60,13 @@ func Add(ctx context.Context, db *store.DB, in Invitation) (t fleet.Token, err e
 	return t, nil
 }
 
+// createToken fills in the invitation's defaults, validates its URL, and stores a new token.
 func add(ctx context.Context, tx *store.Tx, version int, in Invitation) (t fleet.Token, err error) {
 	hub, err := readHub(ctx, tx)
 	if err != nil {
 		return t, err
 	}
+
 	t = fleet.Token{Site: in.Site, URL: cmp.Or(in.URL, hub.url), Secret: rand.Text()}
 	if in.URL == "" && version == migrated {
 		var noPin bool
@@ -74,6 +77,7 @@ func add(ctx context.Context, tx *store.Tx, version int, in Invitation) (t fleet
 			return t, err
 		}
 	}
+
 	if t.URL == "" {
 		return t, ErrNoURL
 	}
@@ -85,6 +89,7 @@ func add(ctx context.Context, tx *store.Tx, version int, in Invitation) (t fleet
 			return t, fmt.Errorf("%w %q; write a port from 1 to 65535", fleet.ErrURL, t.URL)
 		}
 	}
+
 	if !in.NoPin && !hub.plain && strings.HasPrefix(strings.ToLower(t.URL), "wss:") {
 		if t.Pin, err = broker.Pin(hub.key); err != nil {
 			return t, err
@@ -93,12 +98,15 @@ func add(ctx context.Context, tx *store.Tx, version int, in Invitation) (t fleet
 	return t, storeToken(ctx, tx, version, in, t)
 }
 
+// storeToken stores the hash of a new token. With an overlap, it becomes the site's next token.
+// Otherwise it becomes the current token.
 func storeToken(ctx context.Context, tx *store.Tx, version int, in Invitation, t fleet.Token) error {
 	var current []byte
 	var since int64
 	if _, err := store.Found(tx.QueryRowContext(ctx, `SELECT hash, changed_at FROM fleet_tokens WHERE site = ?`, in.Site), &current, &since); err != nil {
 		return err
 	}
+
 	sum := sha256.Sum256([]byte(t.Secret))
 	hash, changed := sum[:], tx.Now().UnixMicro()
 	if current != nil {
@@ -111,6 +119,7 @@ func storeToken(ctx context.Context, tx *store.Tx, version int, in Invitation, t
 			return fmt.Errorf("%s: %w", in.Site, ErrHasToken)
 		}
 	}
+
 	queries := []string{
 		`REPLACE INTO fleet_tokens (site, hash, changed_at, revision) VALUES (?1, ?2, ?3, ` + nextRevision + `)`,
 		`UPDATE fleet_hub SET url = ?4 WHERE ?5`}
@@ -122,14 +131,16 @@ func storeToken(ctx context.Context, tx *store.Tx, version int, in Invitation, t
 	return execAll(ctx, tx, []any{in.Site, hash, changed, t.URL, in.URL != "", in.NoPin, sum[:]}, queries...)
 }
 
-// retire records the tokens of the site ?1 as old ones, except for the one whose hash is ?2.
+// retireTokensSQL copies the current and the next token of the site ?1 to fleet_old_tokens,
+// except for the token whose hash is ?2.
 const retire = `INSERT OR IGNORE INTO fleet_old_tokens (site, hash) SELECT ?1, hash
 	FROM (SELECT hash FROM fleet_tokens WHERE site = ?1 UNION SELECT next_hash FROM fleet_tokens WHERE site = ?1) WHERE hash IS NOT NULL AND hash IS NOT ?2`
 
+// nextRevisionSQL numbers a change of fleet_tokens, so that a running hub can find it.
 const nextRevision = `(SELECT coalesce(max(revision), 0) + 1 FROM fleet_tokens)`
 
-// Revoke ends a site's tokens. The hub accepts no request of the site after Revoke has returned,
-// and closes its connections within a second. The events that the site has sent stay.
+// Revoke revokes a site's tokens. The hub accepts no request from the site after Revoke has
+// returned, and closes its connections within a second. The site's imported events are kept.
 //
 // Errors: ErrNoToken, ErrOld.
 func Revoke(ctx context.Context, db *store.DB, site string) error {
@@ -139,7 +150,10 @@ func Revoke(ctx context.Context, db *store.DB, site string) error {
 				return err
 			}
 		}
-		n, err := store.Affected(tx.ExecContext(ctx, `UPDATE fleet_tokens SET hash = NULL, changed_at = ?, revision = `+nextRevision+` WHERE site = ?`, tx.Now().UnixMicro(), site))
+
+		n, err := store.Affected(tx.ExecContext(ctx,
+			`UPDATE fleet_tokens SET hash = NULL, changed_at = ?, revision = `+nextRevision+` WHERE site = ?`,
+			tx.Now().UnixMicro(), site))
 		if err != nil {
 			return err
 		}
@@ -160,6 +174,7 @@ func NextInvitation(ctx context.Context, q store.Querier) (in Invitation, err er
 	if v != migrated {
 		return in, nil
 	}
+
 	_, err = store.Found(q.QueryRowContext(ctx, `SELECT url, no_pin FROM fleet_hub`), &in.URL, &in.NoPin)
 	return in, err
 }

@@ -9,15 +9,18 @@ import (
 	"outlog/store"
 )
 
-// turns shares the database's writer between the sites and the rest of the node.
+// writeScheduler shares the database's writer fairly between the sites and the rest of the node.
 //
-// The writer serves its callers in order. Hundreds of sites that catch up are hundreds of
-// callers with long transactions, and a consumer is one caller with short ones: in the same
-// queue it would hardly move. So requests wait here and enter the writer in rounds. After a
-// round the other callers keep the writer for as long as they use it, up to a limit.
+// The writer serves its callers in order of arrival. If hundreds of sites are catching up,
+// their long transactions would starve a consumer with its short ones. So requests wait here,
+// and are admitted to the writer in rounds. After each round, the scheduler yields the writer
+// to other callers for a limited time.
 type turns struct {
-	db            *store.DB
-	live, backlog chan turn // unbuffered: blocked senders are the queue
+	db *store.DB
+
+	// These channels are unbuffered, so their blocked senders form two queues. Small requests use
+	// live, so that they do not wait behind the sites that are catching up.
+	live, backlog chan turn
 }
 
 // turn is a request that waits for the writer.
@@ -27,23 +30,28 @@ type turn struct {
 }
 
 const (
-	roundEvents = 256 // a round takes no more requests from a queue above this
-	liveEvents  = 8   // a request with at most this many events does not wait for backlogs
+	// A round admits requests from each queue until they have maxRoundEvents events.
+	roundEvents = 256
+	// maxLiveEvents is the size of the largest request that uses the live queue.
+	liveEvents = 8
 
-	// longestWait is less than 3 s, the shortest time that a site waits for a response.
+	// maxQueueWait is less than 3 s, the shortest time that a site waits for a response.
 	longestWait = 2 * time.Second
 
-	othersShare = 3                      // after a round, others get up to this multiple of its time,
-	othersMost  = 500 * time.Millisecond // but no more than this,
-	othersIdle  = 2 * time.Millisecond   // and only until they have not written for this long
+	// After a round, other callers get the writer for yieldFactor times the round's duration, up to
+	// maxYield. The next round starts early once they have been idle for yieldIdleTime.
+	othersShare = 3
+	othersMost  = 500 * time.Millisecond
+	othersIdle  = 2 * time.Millisecond
 )
 
 func newTurns(db *store.DB) *turns {
 	return &turns{db: db, live: make(chan turn), backlog: make(chan turn)}
 }
 
-// do runs write, which stores a number of events, in its turn. It returns false without
-// running it if the turn does not come within longestWait, or ctx ends before.
+// submit queues write, which stores the given number of events, and waits until it has run. It
+// returns false, without running write, if no round admits it within maxQueueWait or ctx ends
+// first.
 func (t *turns) do(ctx context.Context, events int, write func()) bool {
 	queue, done := t.backlog, make(chan struct{})
 	if events <= liveEvents {
@@ -78,13 +86,15 @@ func (t *turns) run(ctx context.Context) {
 			round.Go(q.write)
 		}
 		round.Wait()
+
 		if events > liveEvents {
 			t.yield(ctx, min(othersShare*time.Since(began), othersMost))
 		}
 	}
 }
 
-// fill adds waiting requests to a round, up to roundEvents.
+// fillRound adds waiting requests from queue to round, until the round has maxRoundEvents
+// events or the queue is empty.
 func fill(round []turn, queue <-chan turn) []turn {
 	for i, events := 0, 0; events < roundEvents; i++ {
 		if i == len(round) {
@@ -100,11 +110,12 @@ func fill(round []turn, queue <-chan turn) []turn {
 	return round
 }
 
-// yield waits while other callers use the writer, at most for limit. It does not look at
-// their lag: a consumer that waits for a slow webhook must not slow down the sites.
+// yield waits while other callers use the writer, for at most limit. It ignores the consumers'
+// lag, because a consumer that waits for a slow webhook must not slow down the sites.
 func (t *turns) yield(ctx context.Context, limit time.Duration) {
 	end := time.Now().Add(limit)
 	before := t.db.Stats()
+
 	for time.Now().Before(end) && retry.Sleep(ctx, othersIdle) {
 		_, _, writing := t.db.Holder()
 		now := t.db.Stats()

@@ -12,8 +12,11 @@ import (
 )
 
 const (
-	uploadRoom     = 64 << 20 // bytes of all unfinished payloads together
-	uploadsPerSite = 2        // one more replaces the site's oldest; a copy of the site needs the second
+	// maxUploadBytes limits the total size of all unfinished payloads.
+	uploadRoom = 64 << 20
+	// maxUploadsPerSite allows one upload for a site, and one for a copy that runs under its name.
+	// A further upload evicts the oldest.
+	uploadsPerSite = 2
 	uploadsKept    = 10 * time.Minute
 )
 
@@ -23,7 +26,7 @@ var errIncomplete = errors.New("pieces of a large event are missing; the site se
 // a restart a site sends its pieces again. The zero value is empty.
 type uploads struct {
 	mu     sync.Mutex
-	bySite map[string][]*upload // the oldest first
+	bySite map[string][]*upload // Each site's oldest upload comes first.
 }
 
 type upload struct {
@@ -35,7 +38,8 @@ type upload struct {
 
 func (u *upload) is(d fleet.Upload) bool { return u.size == d.Size && bytes.Equal(u.sum, d.Sum) }
 
-// add appends a piece if it continues its payload, and returns how many bytes of that are there.
+// addPiece adds a piece to its payload, and returns how many bytes of the payload have arrived.
+// It ignores a piece that would leave a hole, or exceed the payload's size.
 func (s *uploads) add(site string, d fleet.Upload, piece []byte) (have int, err error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -59,7 +63,8 @@ func (s *uploads) add(site string, d fleet.Upload, piece []byte) (have int, err 
 	return len(u.data), nil
 }
 
-// whole returns a complete payload. It discards one that does not match its hash.
+// completePayload returns an uploaded payload, or errIncomplete if pieces are missing. It
+// discards a payload that does not match its hash.
 func (s *uploads) whole(site string, d fleet.Upload) ([]byte, error) {
 	s.mu.Lock()
 	var data []byte
@@ -67,6 +72,7 @@ func (s *uploads) whole(site string, d fleet.Upload) ([]byte, error) {
 		data = u.data
 	}
 	s.mu.Unlock()
+
 	if len(data) < d.Size {
 		return nil, errIncomplete
 	}
@@ -83,7 +89,7 @@ func (s *uploads) remove(site string, d fleet.Upload) {
 	s.drop(site, func(u *upload) bool { return u.is(d) })
 }
 
-// expire removes the payloads that have got no piece for uploadsKept.
+// expire removes the uploads that have received no piece for uploadTimeout.
 func (s *uploads) expire(now time.Time) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -92,6 +98,7 @@ func (s *uploads) expire(now time.Time) {
 	}
 }
 
+// removeMatching removes the site's uploads for which match is true. The caller must hold mu.
 func (s *uploads) drop(site string, match func(*upload) bool) {
 	if rest := slices.DeleteFunc(s.bySite[site], match); len(rest) > 0 {
 		s.bySite[site] = rest
@@ -109,6 +116,7 @@ func (s *uploads) find(site string, d fleet.Upload) *upload {
 	return nil
 }
 
+// reservedBytes returns the total size that all uploads will have. The caller must hold mu.
 func (s *uploads) reserved() (bytes int) {
 	for _, list := range s.bySite {
 		for _, u := range list {
