@@ -29,25 +29,36 @@ func PeerOf(site, url string) string {
 	return hex.EncodeToString(sum[:8])
 }
 
-// stored is the relay's cursor as the database has it.
+// savedCursor is the upstream relay's state as the database has it.
 type stored struct {
-	name             string
-	file             string // platform.FileID when both ends last agreed, "" if it is unknown
-	position, pruned int64
-	seq              uint64
-	last             Last
-	contact          exchangeState
+	name string
+	// fileID is the database's platform.FileID when both ends last agreed, or "" if it is unknown.
+	file     string
+	position int64
+	pruned   int64
+	seq      uint64
+	last     Last
+	contact  exchangeState
 }
 
+// readSavedCursor returns the zero value if the node has never been a site.
 func readStored(ctx context.Context, q store.Querier) (s stored, err error) {
-	var text []byte
-	_, err = store.Found(q.QueryRowContext(ctx, `SELECT r.mark, r.file, r.mark_before, r.position, m.pruned_through, r.stream_seq, r.event_id,
+	var contactJSON []byte
+	row := q.QueryRowContext(ctx, `
+		SELECT r.mark, r.file, r.mark_before, r.position, m.pruned_through, r.stream_seq, r.event_id,
 			coalesce((SELECT created_at FROM outbox WHERE event_id = r.event_id), 0)
-		FROM outlog_relay r, outlog_meta m WHERE r.name = 'upstream'`), &s.name, &s.file, &text, &s.position, &s.pruned, &s.seq, &s.last.ID, &s.last.CreatedAt)
-	if json.Unmarshal(text, &s.contact) != nil {
-		s.contact = exchangeState{Name: s.name}
+		FROM outlog_relay r, outlog_meta m
+		WHERE r.name = 'upstream'`)
+	_, err = store.Found(row, &s.name, &s.file, &contactJSON, &s.position, &s.pruned,
+		&s.seq, &s.last.ID, &s.last.CreatedAt)
+	if err != nil {
+		return s, err
 	}
-	return s, err
+
+	if json.Unmarshal(contactJSON, &s.contact) != nil {
+		s.contact = exchangeState{Name: s.name} // An older version has written the row.
+	}
+	return s, nil
 }
 
 // isCopy reports whether the database file has been copied or restored since both ends last
@@ -58,7 +69,9 @@ func (u *Upstream) isCopy(s stored) bool { return s.file != "" && s.file != u.fi
 func (u *Upstream) remember(ctx context.Context, name, file string, c exchangeState) error {
 	text, _ := json.Marshal(c) // none of its values can fail
 	return u.db.Update(ctx, func(tx *store.Tx) error {
-		_, err := tx.ExecContext(ctx, `UPDATE outlog_relay SET mark = ?, file = ?, mark_before = ? WHERE name = 'upstream'`, name, file, string(text))
+		_, err := tx.ExecContext(ctx,
+			`UPDATE outlog_relay SET mark = ?, file = ?, mark_before = ? WHERE name = 'upstream'`,
+			name, file, string(text))
 		return err
 	})
 }
@@ -67,7 +80,12 @@ func (u *Upstream) remember(ctx context.Context, name, file string, c exchangeSt
 // the given PeerID. An empty peer matches any.
 func HasConnected(ctx context.Context, q store.Querier, peer string) (bool, error) {
 	s, err := readStored(ctx, q)
-	return s.name != "" && (peer == "" || s.contact.Peer == "" || s.contact.Peer == peer), err
+	if err != nil {
+		return false, err
+	}
+
+	isSamePeer := peer == "" || s.contact.Peer == "" || s.contact.Peer == peer
+	return s.name != "" && isSamePeer, nil
 }
 
 // describePreviousLog describes the site log that the node has used so far, assuming that a new
@@ -84,7 +102,10 @@ func (u *Upstream) from(ctx context.Context, s stored, after int64) (*From, erro
 		First: c.First,
 		After: c.After,
 	}
-	has, position := max(c.First, 1)-1, int64(0)
+
+	// Find out where that log ends at headquarters. If headquarters does not know it, it is empty.
+	has := max(c.First, 1) - 1
+	var position int64
 	if u.looked.Exists && u.name == c.Name {
 		has, position = u.looked.LastSeq, u.looked.Position
 	}
@@ -92,29 +113,40 @@ func (u *Upstream) from(ctx context.Context, s stored, after int64) (*From, erro
 	// Count the events beyond that end that will be sent again. Positions cannot be subtracted,
 	// because backups and retention leave gaps in them. An event that was parked has a publication
 	// of its own, and the relay sends it again even if pruning has passed its position.
-	err := private.Reader(u.db).QueryRowContext(ctx, `SELECT count(*) FROM outlog_upstream_publications p
+	err := private.Reader(u.db).QueryRowContext(ctx, `
+		SELECT count(*)
+		FROM outlog_upstream_publications p
 		JOIN outbox o ON o.position BETWEEN p.first_position AND p.last_position
 		WHERE p.last_stream_seq > ?1
-			AND (o.position > max(?2, iif(p.first_stream_seq <= ?1, ?3, 0)) OR p.last_position <= ?4 AND NOT ?5)`,
+			AND (o.position > max(?2, iif(p.first_stream_seq <= ?1, ?3, 0))
+				OR (p.last_position <= ?4 AND NOT ?5))`,
 		int64(has), after, position, s.pruned, u.looked.Kept).Scan(&f.Resent)
 	return f, err
 }
 
 // needsNewLog reports whether lastTail shows that events may have been lost. The node must then
 // begin a new site log, because headquarters counts losses only when a site log begins.
-func (u *Upstream) needsNewLog(ctx context.Context, s stored) (must bool, err error) {
-	switch a := u.looked; {
-	case a.Unheard:
-		must = true
-	case a.Reported != nil && a.Reported.Position > s.position:
-		hasReported, err := u.hasEvent(ctx, a.Reported.Position, a.Reported.ID)
+func (u *Upstream) needsNewLog(ctx context.Context, s stored) (bool, error) {
+	tail := u.looked
+	switch {
+	case tail.Unheard:
+		// Both ends were restored, so both may lack the same events.
+		return true, nil
+
+	case tail.Reported != nil && tail.Reported.Position > s.position:
+		// The node has reported a backlog. It may have lost that backlog in a restore.
+		hasReported, err := u.hasEvent(ctx, tail.Reported.Position, tail.Reported.ID)
 		return !hasReported, err
-	case a.Exists && a.LastSeq < s.seq:
-		var f *From
-		f, err = u.from(ctx, s, s.pruned)
-		must = f != nil && f.Lost(a.LastSeq) > 0
+
+	case tail.Exists && tail.LastSeq < s.seq:
+		// Headquarters was restored. The node may have pruned the events that it needs again.
+		previous, err := u.from(ctx, s, s.pruned)
+		if err != nil {
+			return false, err
+		}
+		return previous != nil && previous.Lost(tail.LastSeq) > 0, nil
 	}
-	return must, err
+	return false, nil
 }
 
 // isIntact reports whether the node has lost nothing of the site log that lastTail describes.

@@ -30,7 +30,8 @@ func Expiry(line *broker.Line, now time.Time) []health.Reason {
 		kind = health.Expires
 	}
 
-	return []health.Reason{kind.Of(Credentials, fmt.Sprintf("the credentials for the NATS servers %s at %s", verb, end.Format(time.RFC3339)),
+	detail := fmt.Sprintf("the credentials for the NATS servers %s at %s", verb, end.Format(time.RFC3339))
+	return []health.Reason{kind.Of(Credentials, detail,
 		"replace the .creds file; the next connection reads it, without a restart")}
 }
 
@@ -47,6 +48,9 @@ func NotConnected(cause string) health.Reason {
 // TwoHeadquartersReason returns the health reason for a site that gets responses from both of
 // the named headquarters.
 func Rivalry(site string, names []string) health.Reason {
-	return health.TwoHeadquarters.Of(Component, fmt.Sprintf("two headquarters respond to site %s: %s", site, human.Printable(strings.Join(names, " and "))),
-		"stop one of them, or give each its own `collect.subject`; until then events may be delivered twice, or reach only one")
+	both := human.Printable(strings.Join(names, " and "))
+	return health.TwoHeadquarters.Of(Component,
+		fmt.Sprintf("two headquarters respond to site %s: %s", site, both),
+		"stop one of them, or give each its own `collect.subject`; "+
+			"until then events may be delivered twice, or reach only one")
 }

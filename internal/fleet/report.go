@@ -44,18 +44,17 @@ func (u *Upstream) Notice(ctx context.Context, reasons []health.Reason) (changed
 		}
 		state += fmt.Sprint(r.Component, r.Symptom, r.Severity, r.NotReady)
 		if stopsEvents(r) {
-			stopping = append(stopping, Problem{r.String(), true})
+			stopping = append(stopping, Problem{Text: r.String(), StopsEvents: true})
 		} else {
 			others = append(others, Problem{Text: r.String()})
 		}
 	}
 
-	r := &u.reporter
-	r.mu.Lock()
-	defer r.mu.Unlock()
-	changed = state != r.noticed
-	r.noticed = state
-	r.problems = append(stopping, others...)
+	u.reporter.mu.Lock()
+	defer u.reporter.mu.Unlock()
+	changed = state != u.reporter.noticed
+	u.reporter.noticed = state
+	u.reporter.problems = append(stopping, others...) // A report has only the first few.
 	return changed
 }
 

@@ -18,6 +18,11 @@ const (
 
 	// limitDoublingInterval is the time after which a lowered limit doubles again.
 	regrowAfter = 5 * time.Minute
+	// maxLimitDoublings is enough to get from minRequestBytes back to maxRequestBytes.
+	maxLimitDoublings = 5
+
+	// batchGrowthFactor is how much the batch size grows with each successful request.
+	batchGrowthFactor = 64
 )
 
 // requestSizer adapts the size of a site's requests to the link. A site cannot know the real
@@ -36,23 +41,28 @@ func (s *size) limit() int {
 	if s.lowered == 0 {
 		return largestRequest
 	}
-	return min(s.lowered<<min(time.Since(s.loweredAt)/regrowAfter, 5), largestRequest)
+	doublings := min(time.Since(s.loweredAt)/regrowAfter, maxLimitDoublings)
+	return min(s.lowered<<doublings, largestRequest)
 }
 
 // recordLostRequest lowers the limit to half the size of a request that did not arrive.
 func (s *size) failed(bytes int) {
 	if bytes > smallestRequest {
-		s.lowered, s.loweredAt = max(min(bytes/2, s.limit()), smallestRequest), time.Now()
+		s.lowered = max(min(bytes/2, s.limit()), smallestRequest)
+		s.loweredAt = time.Now()
 	}
 }
 
 // recordBatchResult implements slow start. After a failure the next request has one event, and
 // batches grow again with each success. That wastes little traffic while headquarters is busy.
 func (s *size) paced(ok bool) {
-	s.pace = min(64*max(s.pace, 1), s.limit()*4/3)
-	if !ok { // most events compress
+	if !ok {
 		s.pace = 0
+		return
 	}
+
+	maxBatchBytes := s.limit() * 4 / 3 // Most events compress.
+	s.pace = min(batchGrowthFactor*max(s.pace, 1), maxBatchBytes)
 }
 
 // batch returns how many of the leading messages to try in one request, at least one.
@@ -75,21 +85,36 @@ func (u *Upstream) takeInPieces(ctx context.Context, q Question, cursor int64) (
 	if sum := sha256.Sum256(payload); !bytes.Equal(sum[:], u.upload.Sum) {
 		u.upload = Upload{Sum: sum[:], Size: len(payload)}
 	}
-	for progress := false; u.upload.Offset < len(payload); {
+
+	madeProgress := false
+	for u.upload.Offset < len(payload) {
+		maxPieceBytes := u.size.limit() * 7 / 8 // The rest is for the request's other fields.
 		piece := payload[u.upload.Offset:]
-		piece = piece[:min(len(piece), u.size.limit()*7/8)] // the rest is for the Question
-		a, err := u.ask(ctx, Question{Do: Part, Seq: q.Seq, Upload: u.upload, Items: []Event{{Payload: piece}}}, cursor-1)
-		switch {
-		case progress && ctx.Err() == nil && errors.Is(err, broker.ErrNoResponse):
-			progress = false // the relay would count a failure against an event that is getting through
-		case err != nil || a.Error != "":
-			a.Stored = 0
-			return a, err
-		case a.Have == u.upload.Offset:
-			return Answer{}, errors.New("headquarters did not keep a piece of a large event")
-		default:
-			u.upload.Offset, progress = a.Have, true
+		piece = piece[:min(len(piece), maxPieceBytes)]
+
+		pieceReq := Question{Do: Part, Seq: q.Seq, Upload: u.upload, Items: []Event{{Payload: piece}}}
+		a, err := u.ask(ctx, pieceReq, cursor-1)
+		a.Stored = 0 // A stored piece is not a stored event.
+
+		// Retry here while the upload advances. Otherwise the relay would count a failure against an
+		// event that is getting through.
+		timedOut := errors.Is(err, broker.ErrNoResponse) && ctx.Err() == nil
+		if timedOut && madeProgress {
+			madeProgress = false
+			continue
 		}
+		if err != nil {
+			return a, err
+		}
+		if a.Error != "" {
+			return a, nil
+		}
+		if a.Have == u.upload.Offset {
+			return Answer{}, errors.New("headquarters did not keep a piece of a large event")
+		}
+
+		u.upload.Offset = a.Have
+		madeProgress = true
 	}
 
 	q.Do = TakeParts

@@ -58,9 +58,22 @@ func HideTokens(text string) string { return revealed.ReplaceAllString(text, "[a
 
 // ParseToken reads a token. Its error never quotes the text.
 func ParseToken(text string) (t Token, err error) {
-	encoded, ok := strings.CutPrefix(strings.Join(strings.Fields(text), ""), tokenPrefix) // mail wraps long lines
+	text = strings.Join(strings.Fields(text), "") // Mail programs wrap long lines.
+	encoded, ok := strings.CutPrefix(text, tokenPrefix)
+	if !ok {
+		return Token{}, ErrToken
+	}
+
 	data, err := base64.RawURLEncoding.DecodeString(encoded)
-	if !ok || err != nil || json.Unmarshal(data, &t) != nil || !SiteForm.MatchString(t.Site) || t.Secret == "" || CheckURL(t.URL) != nil {
+	if err != nil {
+		return Token{}, ErrToken
+	}
+	if err := json.Unmarshal(data, &t); err != nil {
+		return Token{}, ErrToken
+	}
+
+	isValid := SiteForm.MatchString(t.Site) && t.Secret != "" && CheckURL(t.URL) == nil
+	if !isValid {
 		return Token{}, ErrToken
 	}
 	return t, nil
@@ -70,14 +83,21 @@ func ParseToken(text string) (t Token, err error) {
 // on loopback.
 func CheckURL(address string) error {
 	u, err := url.Parse(address)
-	if err != nil || strings.Contains(address, "@") { // the address may contain a password
+	isSafeToQuote := err == nil && !strings.Contains(address, "@") // Otherwise it may have a password.
+	if !isSafeToQuote {
 		return fmt.Errorf("%w; write wss://host:port, without credentials", ErrURL)
 	}
+
 	ip, _ := netip.ParseAddr(u.Hostname())
-	switch local := ip.IsLoopback() || u.Hostname() == "localhost"; {
-	case u.Hostname() == "", ip.IsUnspecified(), strings.Contains(address, ","), u.Scheme != "wss" && u.Scheme != "ws":
-		return fmt.Errorf("%w %q; write the address at which sites reach the hub, such as wss://hq.example:8443", ErrURL, address)
-	case u.Scheme == "ws" && !local:
+	namesOneHost := u.Hostname() != "" && !ip.IsUnspecified() && !strings.Contains(address, ",")
+	isWebSocket := u.Scheme == "wss" || u.Scheme == "ws"
+	if !namesOneHost || !isWebSocket {
+		return fmt.Errorf("%w %q; write the address at which sites reach the hub, such as wss://hq.example:8443",
+			ErrURL, address)
+	}
+
+	isLoopback := ip.IsLoopback() || u.Hostname() == "localhost"
+	if u.Scheme == "ws" && !isLoopback {
 		return fmt.Errorf("%w %q: ws:// would send the site's secret unencrypted; write wss://", ErrURL, address)
 	}
 	return nil

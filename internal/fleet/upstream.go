@@ -105,7 +105,10 @@ func (u *Upstream) Connected(ctx context.Context) bool {
 	}
 
 	has, err := HasConnected(ctx, private.Reader(u.db), peer)
-	return has || err != nil // the node itself reports an unreadable log
+	if err != nil {
+		return true // The node reports an unreadable log itself.
+	}
+	return has
 }
 
 // ResponseCount returns how often headquarters has responded to this process. It is safe for
@@ -164,21 +167,29 @@ func (u *Upstream) askForTail(ctx context.Context, s stored) (leave bool, err er
 		return false, err
 	}
 	leave, err = u.needsNewLog(ctx, s)
-	file := u.file
-	if a := u.looked; leave || err != nil || !a.Exists || a.LastSeq != s.seq {
-		file = s.file
-		u.responded = !q.Probe // the backlog that headquarters knows of is checked once both ends agree
-	} else if a.Reported != nil && q.Probe {
-		return u.askForTail(ctx, s)
-	}
 	if err != nil {
-		return leave, err
+		u.responded = !q.Probe
+		return false, err
 	}
-	if s.contact.Peer != u.used.peer || s.file != file {
-		s.contact.Peer = u.used.peer
-		err = u.remember(ctx, u.name, file, s.contact)
+
+	fileID := s.file
+	inSync := !leave && u.looked.Exists && u.looked.LastSeq == s.seq
+	switch {
+	case !inSync:
+		// A probe can check the reported backlog only once both ends agree, so it must be repeated.
+		u.responded = !q.Probe
+	case q.Probe && u.looked.Reported != nil:
+		// Headquarters did not store the probe's report, so send it again in an ordinary request.
+		return u.askForTail(ctx, s)
+	default:
+		fileID = u.file // From now on, this file no longer counts as a copy.
 	}
-	return leave, err
+
+	if s.contact.Peer == u.used.peer && s.file == fileID {
+		return leave, nil
+	}
+	s.contact.Peer = u.used.peer
+	return leave, u.remember(ctx, u.name, fileID, s.contact)
 }
 
 // Get implements relay.Publisher. It can return only the last message that Tail has reported.
@@ -200,11 +211,17 @@ func (u *Upstream) Append(ctx context.Context, base uint64, msgs []relay.Message
 		a, err := u.take(ctx, base+uint64(stored), msgs[stored:])
 		u.size.paced(err == nil)
 		stored += a.Stored
-		switch tooLarge := errors.Is(err, broker.ErrTooLarge); {
+
+		tooLarge := errors.Is(err, broker.ErrTooLarge)
+		switch {
 		case tooLarge && u.size.limit() < before:
-			continue // with smaller requests
+			continue // Try again with the lower limit.
 		case tooLarge, a.Error == Refused:
-			return stored, &relay.RefusedError{Position: msgs[min(stored, len(msgs)-1)].Record.Position, Reason: cmp.Or(a.Reason, fmt.Sprint(err))}
+			refused := &msgs[min(stored, len(msgs)-1)]
+			return stored, &relay.RefusedError{
+				Position: refused.Record.Position,
+				Reason:   cmp.Or(a.Reason, fmt.Sprint(err)),
+			}
 		case err != nil:
 			return stored, err
 		case a.Error == Conflict:
@@ -217,34 +234,48 @@ func (u *Upstream) Append(ctx context.Context, base uint64, msgs []relay.Message
 // sendBatch sends as many of the leading messages as fit into one request. If not even the
 // first message fits, its payload is sent in pieces.
 func (u *Upstream) take(ctx context.Context, seq uint64, msgs []relay.Message) (Answer, error) {
-	for n := u.size.batch(msgs); ; n /= 2 {
-		q, cursor := Question{Do: Take, Seq: seq, Prev: msgs[0].Prev, Items: make([]Event, n)}, int64(0)
-		for i := range q.Items {
-			r := &msgs[i].Record
-			q.Items[i] = Event{
-				Position:      r.Position,
-				ID:            r.EventID,
-				AggregateType: r.AggregateType,
-				AggregateID:   r.AggregateID,
-				Type:          r.Type,
-				SchemaVersion: r.SchemaVersion,
-				ContentType:   r.ContentType,
-				Headers:       r.RawHeaders,
-				CreatedAt:     r.CreatedAt.UnixMicro(),
-				Payload:       r.Payload,
-			}
-			cursor = max(cursor, r.Position)
-		}
+	// The compressed size is known only after encoding, so halve the batch until it fits.
+	for count := u.size.batch(msgs); ; count /= 2 {
+		q, cursor := newImportRequest(seq, msgs[:count])
 		data, err := u.encode(ctx, &q, cursor)
-		switch fits := len(data) <= u.size.limit(); {
-		case err != nil:
+		if err != nil {
 			return Answer{}, err
-		case fits, n == 1 && (!u.pieces || len(q.Items[0].Payload) == 0):
+		}
+		if len(data) <= u.size.limit() {
 			return u.send(ctx, &q, data)
-		case n == 1:
+		}
+		if count > 1 {
+			continue
+		}
+
+		canSplitPayload := u.pieces && len(q.Items[0].Payload) > 0
+		if canSplitPayload {
 			return u.takeInPieces(ctx, q, cursor)
 		}
+		return u.send(ctx, &q, data) // The limit is only an estimate, so this may still arrive.
 	}
+}
+
+// newImportRequest returns the request that appends msgs after seq, and their highest position.
+func newImportRequest(seq uint64, msgs []relay.Message) (req Question, maxPosition int64) {
+	req = Question{Do: Take, Seq: seq, Prev: msgs[0].Prev, Items: make([]Event, len(msgs))}
+	for i := range msgs {
+		record := &msgs[i].Record
+		req.Items[i] = Event{
+			Position:      record.Position,
+			ID:            record.EventID,
+			AggregateType: record.AggregateType,
+			AggregateID:   record.AggregateID,
+			Type:          record.Type,
+			SchemaVersion: record.SchemaVersion,
+			ContentType:   record.ContentType,
+			Headers:       record.RawHeaders,
+			CreatedAt:     record.CreatedAt.UnixMicro(),
+			Payload:       record.Payload,
+		}
+		maxPosition = max(maxPosition, record.Position)
+	}
+	return req, maxPosition
 }
 
 // Recreate implements relay.Publisher. It begins a new site log at headquarters.
@@ -320,7 +351,8 @@ func (u *Upstream) send(ctx context.Context, q *Question, data []byte) (a Answer
 	u.responded = false
 	reply, err := u.used.line.Ask(ctx, u.subject, data)
 	if err != nil {
-		if ctx.Err() == nil && (errors.Is(err, broker.ErrTooLarge) || errors.Is(err, broker.ErrNoResponse)) {
+		mayBeTooLarge := errors.Is(err, broker.ErrTooLarge) || errors.Is(err, broker.ErrNoResponse)
+		if mayBeTooLarge && ctx.Err() == nil {
 			u.size.failed(len(data))
 		}
 		return a, err
@@ -332,10 +364,13 @@ func (u *Upstream) send(ctx context.Context, q *Question, data []byte) (a Answer
 		return a, fmt.Errorf("%w; make sure that no stream and no other program listens on %s", err, u.subject)
 	}
 
-	u.pieces, u.responded = a.By != "", !q.Probe
+	u.pieces = a.By != ""
 	u.connected.Store(&u.used.peer)
 	u.answers.Add(1)
-	if a.Error != "" && a.Error != Conflict && a.Error != Refused {
+
+	wasHandled := a.Error == "" || a.Error == Conflict || a.Error == Refused
+	if !wasHandled {
+		u.responded = !q.Probe // A probe that was not handled must be repeated.
 		return a, fmt.Errorf("headquarters: %s", cmp.Or(a.Reason, a.Error))
 	}
 	u.responded = true

@@ -232,18 +232,27 @@ var (
 
 // Encode returns the request in its wire format.
 func (q *Question) Encode() ([]byte, error) {
-	var b []byte
-	add := func(v any) error {
-		text, err := json.Marshal(v)
-		b = append(binary.AppendUvarint(b, uint64(len(text))), text...)
-		return err
+	header, err := json.Marshal(q)
+	if err != nil {
+		return nil, err
 	}
-	err := add(q)
+	frames := appendFrame(nil, header)
+
 	for i := range q.Items {
-		err = errors.Join(err, add(&q.Items[i]))
-		b = append(binary.AppendUvarint(b, uint64(len(q.Items[i].Payload))), q.Items[i].Payload...)
+		event := &q.Items[i]
+		metadata, err := json.Marshal(event)
+		if err != nil {
+			return nil, err
+		}
+		frames = appendFrame(frames, metadata)
+		frames = appendFrame(frames, event.Payload)
 	}
-	return packer.EncodeAll(b, nil), err
+	return packer.EncodeAll(frames, nil), nil
+}
+
+func appendFrame(frames, data []byte) []byte {
+	frames = binary.AppendUvarint(frames, uint64(len(data)))
+	return append(frames, data...)
 }
 
 // DecodeRequest parses a request, and truncates its Report to the limits. The data is
@@ -253,41 +262,54 @@ func Decode(data []byte) (*Question, error) {
 	if err != nil {
 		return nil, fmt.Errorf("unpack: %w", err)
 	}
-	next := func() (part []byte, err error) {
-		n, length := binary.Uvarint(b)
-		if length <= 0 || n > uint64(len(b)-length) {
-			return nil, errors.New("it is cut short")
-		}
-		part, b = b[length:length+int(n)], b[length+int(n):]
-		return part, nil
-	}
+	frames := frameReader{rest: b}
+
 	q := &Question{}
-	part, err := next()
-	if err == nil {
-		err = json.Unmarshal(part, q)
+	if err := frames.nextJSON(q); err != nil {
+		return nil, err
 	}
 	if q.Report != nil {
 		q.Report.shorten()
 	}
-	if err != nil {
-		return q, err
-	}
-	for len(b) > 0 {
-		var e Event
-		if part, err = next(); err == nil {
-			err = json.Unmarshal(part, &e)
-		}
-		if err == nil {
-			e.Payload, err = next()
-		}
-		if q.Items = append(q.Items, e); len(q.Items) > maxItems {
+
+	for len(frames.rest) > 0 {
+		if len(q.Items) == maxItems {
 			return nil, fmt.Errorf("it has more than %d events", maxItems)
 		}
-		if err != nil {
-			return q, err
+
+		var event Event
+		if err := frames.nextJSON(&event); err != nil {
+			return nil, err
 		}
+		if event.Payload, err = frames.next(); err != nil {
+			return nil, err
+		}
+		q.Items = append(q.Items, event)
 	}
 	return q, nil
+}
+
+// frameReader splits a decompressed request into its frames, without copying them.
+type frameReader struct{ rest []byte }
+
+func (r *frameReader) next() ([]byte, error) {
+	size, prefixSize := binary.Uvarint(r.rest)
+	if prefixSize <= 0 || size > uint64(len(r.rest)-prefixSize) {
+		return nil, errors.New("it is cut short")
+	}
+
+	end := prefixSize + int(size)
+	frame := r.rest[prefixSize:end]
+	r.rest = r.rest[end:]
+	return frame, nil
+}
+
+func (r *frameReader) nextJSON(v any) error {
+	frame, err := r.next()
+	if err != nil {
+		return err
+	}
+	return json.Unmarshal(frame, v)
 }
 
 // parseResponse parses a response, and reports whether it comes from a headquarters. Any
@@ -298,7 +320,10 @@ func parseAnswer(data []byte) (_ Answer, ok bool) {
 		Answer
 		Exists *bool `json:"exists"` // Every response from headquarters has this key.
 	}
-	if json.Unmarshal(data, &a) != nil || a.Exists == nil {
+	if err := json.Unmarshal(data, &a); err != nil {
+		return Answer{}, false
+	}
+	if a.Exists == nil {
 		return Answer{}, false
 	}
 
@@ -309,8 +334,10 @@ func parseAnswer(data []byte) (_ Answer, ok bool) {
 // decodeResponse parses the response to this request, and checks that its counts are plausible.
 func (q *Question) answer(data []byte) (Answer, error) {
 	a, ok := parseAnswer(data)
-	unexplained := a.Error == "" && a.Stored < len(q.Items)
-	if !ok || a.Stored < 0 || a.Stored > len(q.Items) || unexplained || a.Have < 0 || a.Have > q.Upload.Size {
+	isStoredInRange := a.Stored >= 0 && a.Stored <= len(q.Items)
+	isReceivedInRange := a.Have >= 0 && a.Have <= q.Upload.Size
+	accountsForAllEvents := a.Stored == len(q.Items) || a.Error != ""
+	if !ok || !isStoredInRange || !isReceivedInRange || !accountsForAllEvents {
 		return Answer{}, fmt.Errorf("the response %.100q is not from headquarters", data)
 	}
 	return a, nil
@@ -318,18 +345,27 @@ func (q *Question) answer(data []byte) (Answer, error) {
 
 // truncate shortens the report's lists and texts to the limits of a request.
 func (r *Report) shorten() {
-	cut := func(s *string) { *s = strings.ToValidUTF8((*s)[:min(len(*s), maxText)], "") }
-	r.Problems, r.Rivals = r.Problems[:min(len(r.Problems), maxProblems)], r.Rivals[:min(len(r.Rivals), 2)]
-	if b := r.Backlog; b != nil {
-		b.IDs = strings.ToValidUTF8(b.IDs[:min(len(b.IDs), 3*maxNamed*(ulid.EncodedSize+1))], "")
+	r.Unsent = truncateText(r.Unsent, maxText)
+	r.FailedID = truncateText(r.FailedID, maxText)
+	r.Failure = truncateText(r.Failure, maxText)
+
+	if r.Backlog != nil {
+		const bytesPerID = ulid.EncodedSize + len(" ")
+		r.Backlog.IDs = truncateText(r.Backlog.IDs, 3*maxNamed*bytesPerID)
 	}
-	cut(&r.Unsent)
-	cut(&r.FailedID)
-	cut(&r.Failure)
+
+	r.Problems = r.Problems[:min(len(r.Problems), maxProblems)]
 	for i := range r.Problems {
-		cut(&r.Problems[i].Text)
+		r.Problems[i].Text = truncateText(r.Problems[i].Text, maxText)
 	}
+
+	r.Rivals = r.Rivals[:min(len(r.Rivals), 2)]
 	for i := range r.Rivals {
-		cut(&r.Rivals[i])
+		r.Rivals[i] = truncateText(r.Rivals[i], maxText)
 	}
+}
+
+// truncateText returns at most maxBytes of text, as valid UTF-8.
+func truncateText(text string, maxBytes int) string {
+	return strings.ToValidUTF8(text[:min(len(text), maxBytes)], "")
 }

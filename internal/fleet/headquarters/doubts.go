@@ -12,7 +12,7 @@ import (
 // node reconciles after each conflict, so a healthy node stays below this number.
 const failuresShown = 3
 
-var errOutOfStep = errors.New("its events do not continue where its log ends here")
+var errOutOfStep = errors.New("its events do not follow the last event that headquarters has from it")
 
 // problemTracker remembers the recent problems of individual sites. Any site can cause them, so
 // they lead to a warning but never to an outage. An entry expires after SilentAfter. The zero

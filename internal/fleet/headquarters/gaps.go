@@ -53,7 +53,10 @@ type backlog struct {
 
 // backlogEventsSQL computes backlog.events from a row of fleet_logs. The column backlog is
 // negative for a node of an older version.
-const backlogEvents = `CASE WHEN backlog >= 0 THEN backlog WHEN waits_since = 0 THEN held ELSE max(held, head - through) END`
+const backlogEvents = `CASE
+	WHEN backlog >= 0 THEN backlog
+	WHEN waits_since = 0 THEN held
+	ELSE max(held, head - through) END`
 
 // backlogIDsSQL computes backlog.ids, separated by spaces, from a row of fleet_logs.
 const backlogIDs = `iif(backlog >= 0, backlog_ids, unsent || ' ' || iif(held > 0, refused_id, ''))`
@@ -81,37 +84,50 @@ func (b *backlog) arrived(ctx context.Context, q store.Querier, site string) (n 
 // its listed ids have. The unlisted events lie between the listed ones, so laterRows includes
 // them.
 func (b *backlog) returned(arrived int64) int64 {
-	absent := int64(len(b.ids)) - arrived
-	return max(0, min(max(arrived, b.brought), b.events-absent))
+	missingIDs := int64(len(b.ids)) - arrived
+	estimate := max(arrived, b.brought)
+	upperBound := b.events - missingIDs
+	return max(0, min(estimate, upperBound))
 }
 
 // saveRecovered stores how many events of the backlog have arrived. It never lowers the stored
 // count.
 func (b *backlog) store(ctx context.Context, tx *store.Tx, site string) error {
 	arrived, err := b.arrived(ctx, tx, site)
-	if err == nil {
-		_, err = tx.ExecContext(ctx, `UPDATE fleet_logs SET returned = max(returned, ?) WHERE number = ?`, b.returned(arrived), b.log)
+	if err != nil {
+		return err
 	}
+
+	_, err = tx.ExecContext(ctx, `UPDATE fleet_logs SET returned = max(returned, ?) WHERE number = ?`,
+		b.returned(arrived), b.log)
 	return err
 }
 
 // outstandingBacklogs returns the backlogs of the site's other logs that have not arrived in
 // full. Their laterRows does not include the rows of l.
 func (l *siteLog) awaited(ctx context.Context, tx *store.Tx) ([]backlog, error) {
-	return store.All(ctx, tx, func(rows *sql.Rows, b *backlog) error {
+	scan := func(rows *sql.Rows, b *backlog) error {
 		var ids string
 		err := rows.Scan(&b.log, &b.events, &ids, &b.brought)
 		b.ids = sortedIDs(ids)
 		return err
-	}, `SELECT number, `+backlogEvents+` AS events, `+backlogIDs+` AS ids,
+	}
+
+	return store.All(ctx, tx, scan, `
+		SELECT number, `+backlogEvents+` AS events, `+backlogIDs+` AS ids,
 			(SELECT coalesce(sum(taken_rows), 0) FROM fleet_logs WHERE site = ?1 AND number > l.number AND number < ?2)
-		FROM fleet_logs l WHERE site = ?1 AND number <> ?2 AND events > max(returned, 0) AND trim(ids) <> ''`, l.site, l.number)
+		FROM fleet_logs l
+		WHERE site = ?1 AND number <> ?2 AND events > max(returned, 0) AND trim(ids) <> ''`,
+		l.site, l.number)
 }
 
 // isRow reports whether an event was imported from a row of an application's outbox.
 func isRow(e *fleet.Event) bool {
 	var headers map[string]string
-	return json.Unmarshal([]byte(e.Headers), &headers) == nil && headers[outbox.SourceRow] != ""
+	if err := json.Unmarshal([]byte(e.Headers), &headers); err != nil {
+		return false
+	}
+	return headers[outbox.SourceRow] != ""
 }
 
 // recordRecoveredEvents updates the outstanding backlogs of other logs that list any of the
@@ -125,17 +141,27 @@ func (l *siteLog) countReturned(ctx context.Context, tx *store.Tx, events []flee
 
 	for i := range awaited {
 		b := &awaited[i]
-		for last := len(taken) - 1; last >= 0; last-- {
-			if _, named := slices.BinarySearch(b.ids, events[last].ID); named {
-				b.brought += taken[last]
-				if err := b.store(ctx, tx, l.site); err != nil {
-					return err
-				}
-				break
-			}
+		last := b.indexOfLastListed(events[:len(taken)])
+		if last < 0 {
+			continue
+		}
+
+		b.brought += taken[last]
+		if err := b.store(ctx, tx, l.site); err != nil {
+			return err
 		}
 	}
 	return nil
+}
+
+// indexOfLastListed returns the index of the last event whose id is in b.ids, or -1.
+func (b *backlog) indexOfLastListed(events []fleet.Event) int {
+	for i := len(events) - 1; i >= 0; i-- {
+		if _, isListed := slices.BinarySearch(b.ids, events[i].ID); isListed {
+			return i
+		}
+	}
+	return -1
 }
 
 // previousLog is headquarters' record of the log that a node leaves with VerbBegin.
@@ -160,9 +186,11 @@ func (f previousLog) continuesIn(q *fleet.Question) bool {
 // l.
 func (l *siteLog) takeOver(ctx context.Context, tx *store.Tx, q *fleet.Question) error {
 	var f previousLog
-	if q.From != nil { // it is another site's if the node is a copy with a token of its own
-		_, err := store.Found(tx.QueryRowContext(ctx, `SELECT number, last_seq, head FROM fleet_logs WHERE name = ? AND log_id = ?`, q.From.Name, l.logID), &f.number, &f.lastSeq, &f.head)
-		if err != nil {
+	if q.From != nil {
+		// The previous log belongs to another site if the node is a copy with a token of its own.
+		row := tx.QueryRowContext(ctx, `SELECT number, last_seq, head FROM fleet_logs WHERE name = ? AND log_id = ?`,
+			q.From.Name, l.logID)
+		if _, err := store.Found(row, &f.number, &f.lastSeq, &f.head); err != nil {
 			return err
 		}
 	}
@@ -199,71 +227,140 @@ func (l *siteLog) countPruned(ctx context.Context, tx *store.Tx, q *fleet.Questi
 	if err != nil {
 		return err
 	}
-	var has int64    // the highest position of this directory
-	var counted bool // by a Begin whose response was lost
-	var logs int     // of this directory, with l
-	err = tx.QueryRowContext(ctx, `SELECT coalesce(max(through), 0), coalesce(max(missing_through = ?3 AND pruned > 0), 0), count(*) FROM fleet_logs
-		WHERE site = ?1 AND log_id = ?2`, l.site, l.logID, q.Prev).Scan(&has, &counted, &logs)
+
+	var history directoryHistory
+	err = tx.QueryRowContext(ctx, `
+		SELECT coalesce(max(through), 0), coalesce(max(missing_through = ?3 AND pruned > 0), 0), count(*)
+		FROM fleet_logs
+		WHERE site = ?1 AND log_id = ?2`,
+		l.site, l.logID, q.Prev).Scan(&history.maxPosition, &history.lossRecorded, &history.logCount)
 	if err != nil {
 		return err
 	}
-	var pruned int64
-	var gap string
-	switch from := q.From; {
-	case continues || counted:
-		pruned = 0 // nothing lies in between, or it is recorded already
-	case f.number != 0:
-		pruned = from.Lost(f.lastSeq)
-	case from != nil && from.First > 0: // that log began after headquarters' backup
-		has = min(has, from.After)
-		pruned = from.Lost(from.First - 1)
-		if from.First > 1 && min(from.After, q.Prev) > has {
-			gap = EarlierGap
-		}
-	case counts(q) && (q.Seq > 1 || logs > 1): // it has been a site before, and does not know what it sent then
-		if q.Prev > has {
-			gap = EarlierGap
-		}
-	default: // a node that becomes a site, or an older one, which gives only positions
-		pruned = max(0, q.Prev-has)
+
+	var loss prunedLoss
+	if !continues && !history.lossRecorded {
+		loss = estimatePrunedLoss(q, f, history)
 	}
-	var after, through int64
-	if pruned > 0 || gap != "" {
-		after, through = max(0, min(has, q.Prev-pruned)), q.Prev
-	}
+
+	// Stop expecting the previous log's last event if the node may have pruned it, or resumes
+	// directly after it.
 	if q.Prev > 0 && (!continues || l.before == q.Last.ID) {
-		l.before = "" // this log has it, or it may be among the pruned ones
+		l.before = ""
 	}
 	l.through = q.Prev
-	_, err = tx.ExecContext(ctx, `UPDATE fleet_logs SET through = ?, before_event_id = ?, pruned = ?, missing_after = ?, missing_through = ?, gap = ? WHERE number = ?`,
-		q.Prev, l.before, pruned, after, through, gap, l.number)
+
+	_, err = tx.ExecContext(ctx, `
+		UPDATE fleet_logs
+		SET through = ?, before_event_id = ?, pruned = ?, missing_after = ?, missing_through = ?, gap = ?
+		WHERE number = ?`,
+		q.Prev, l.before, loss.events, loss.after, loss.through, loss.gap, l.number)
 	return err
+}
+
+// directoryHistory summarizes the logs that a site has sent from one data directory.
+type directoryHistory struct {
+	maxPosition int64
+	logCount    int // It includes the new log.
+
+	// lossRecorded is true if an earlier VerbBegin, whose response was lost, has recorded the same
+	// loss.
+	lossRecorded bool
+}
+
+// prunedLoss describes the events that a node has pruned and headquarters does not have.
+type prunedLoss struct {
+	events         int64
+	gap            string // It is EarlierGap if an unknown number of further events may be missing.
+	after, through int64  // The missing events lie in this range of positions.
+}
+
+// estimatePrunedLoss works out which events are missing before the log that req begins. It uses
+// sequence numbers where it can, because a backup leaves gaps in the positions.
+func estimatePrunedLoss(req *fleet.Question, previous previousLog, history directoryHistory) prunedLoss {
+	var loss prunedLoss
+	receivedThrough := history.maxPosition
+	reported := req.From
+	wasSiteBefore := req.Seq > 1 || history.logCount > 1
+
+	switch {
+	case previous.number != 0:
+		// Both ends know the previous log.
+		loss.events = reported.Lost(previous.lastSeq)
+
+	case reported != nil && reported.First > 0:
+		// The previous log began after headquarters' backup, so headquarters has none of its events. It
+		// may lack events of even earlier logs too.
+		receivedThrough = min(receivedThrough, reported.After)
+		loss.events = reported.Lost(reported.First - 1)
+		if reported.First > 1 && min(reported.After, req.Prev) > receivedThrough {
+			loss.gap = EarlierGap
+		}
+
+	case counts(req) && wasSiteBefore:
+		// The node no longer knows which events it has sent.
+		if req.Prev > receivedThrough {
+			loss.gap = EarlierGap
+		}
+
+	default:
+		// The node is a new site, or runs an older version that reports only positions.
+		loss.events = max(0, req.Prev-receivedThrough)
+	}
+
+	if loss.events > 0 || loss.gap != "" {
+		loss.after = max(0, min(receivedThrough, req.Prev-loss.events))
+		loss.through = req.Prev
+	}
+	return loss
 }
 
 // recordGap sets a gap on the log that the site used before the new log l, if the old log's
 // node may have had events that it never reported. If that node sends another request, the gap
 // is cleared, because l then comes from a copy and nothing was lost.
 func (l *siteLog) noteGap(ctx context.Context, tx *store.Tx, q *fleet.Question, f previousLog) error {
-	var before int64
-	var sameDirectory, captures, isUnheard bool
-	found, err := store.Found(tx.QueryRowContext(ctx, `SELECT number, log_id = ?3, iif(backlog < 0, ?4, captures), `+unheard+`
-		FROM fleet_logs WHERE site = ?1 AND number <> ?2 AND NOT (log_id = ?3 AND last_seq < first_seq) ORDER BY seen_at DESC, number DESC LIMIT 1`,
-		l.site, l.number, l.logID, q.Report != nil && q.Report.Captures), &before, &sameDirectory, &captures, &isUnheard)
-	forgotten := q.Seq > 1 && f.number == 0 // the node has sent in a log that headquarters does not have
-	var gap string
-	switch {
-	case err == nil && !found && f.number == 0 && (q.Copy || (q.From != nil && q.From.First > 1)):
-		before, gap = l.number, EarlierGap
-	case !found, sameDirectory && !counts(q): // an older node does not say whether it is ahead
+	// Find the log that was seen last, ignoring the empty logs of this directory. A node of an
+	// older version did not say whether it captures tables, so the new node's report stands in.
+	var oldLogNumber int64
+	var isSameDirectory, capturesTables, unseenSinceRestore bool
+	row := tx.QueryRowContext(ctx, `
+		SELECT number, log_id = ?3, iif(backlog < 0, ?4, captures), `+unheard+`
+		FROM fleet_logs
+		WHERE site = ?1 AND number <> ?2 AND NOT (log_id = ?3 AND last_seq < first_seq)
+		ORDER BY seen_at DESC, number DESC
+		LIMIT 1`,
+		l.site, l.number, l.logID, q.Report != nil && q.Report.Captures)
+	found, err := store.Found(row, &oldLogNumber, &isSameDirectory, &capturesTables, &unseenSinceRestore)
+	if err != nil {
 		return err
-	case isUnheard || forgotten:
-		gap = RestoreGap
-	case captures:
-		gap = CaptureGap
-	default:
+	}
+
+	lacksPreviousLog := f.number == 0
+	if !found {
+		// There is no old log to mark. If the node had one, the gap goes on the new log.
+		nodeHasHistory := q.Copy || (q.From != nil && q.From.First > 1)
+		if nodeHasHistory && lacksPreviousLog {
+			return setGap(ctx, tx, l.number, EarlierGap)
+		}
 		return nil
 	}
-	_, err = tx.ExecContext(ctx, `UPDATE fleet_logs SET gap = ? WHERE number = ? AND gap <> ?`, gap, before, EarlierGap)
+
+	sentInUnknownLog := q.Seq > 1 && lacksPreviousLog
+	switch {
+	case isSameDirectory && !counts(q):
+		return nil // A node of an older version does not say whether it is ahead of headquarters.
+	case unseenSinceRestore || sentInUnknownLog:
+		return setGap(ctx, tx, oldLogNumber, RestoreGap)
+	case capturesTables:
+		return setGap(ctx, tx, oldLogNumber, CaptureGap)
+	}
+	return nil
+}
+
+// setGap stores a log's kind of gap. It never overwrites an EarlierGap.
+func setGap(ctx context.Context, tx *store.Tx, logNumber int64, gap string) error {
+	_, err := tx.ExecContext(ctx, `UPDATE fleet_logs SET gap = ? WHERE number = ? AND gap <> ?`,
+		gap, logNumber, EarlierGap)
 	return err
 }
 
@@ -276,54 +373,94 @@ func counts(q *fleet.Question) bool { return q.Report != nil && q.Report.Backlog
 func (s *Site) findGaps(ctx context.Context, q store.Querier, now time.Time) error {
 	var shown []Log
 	for i := range s.Logs {
-		l, last := &s.Logs[i], &s.Logs[len(s.Logs)-1]
-		rejoined := slices.ContainsFunc(s.Logs, func(o Log) bool { return o.LogID == l.LogID && o.number < l.number })
-		if l.firstSeq > 1 || rejoined { // else they were pruned before the node first became a site
-			l.MissingEvents = l.pruned
+		l := &s.Logs[i]
+		latest := &s.Logs[len(s.Logs)-1]
+		isAbandoned := l != latest && !runConcurrently(l, latest, now)
+
+		missing, err := s.countMissingEvents(ctx, q, l, isAbandoned)
+		if err != nil {
+			return err
 		}
-		if l.lost > 0 {
-			arrived, err := hasArrived(ctx, q, s.Name, l.lostIDs)
-			if err != nil {
-				return err
-			}
-			if !arrived {
-				l.MissingEvents += l.lost
-			}
-		}
-		abandoned := l != last && !runConcurrently(l, last, now)
-		if !abandoned && l.Gap != EarlierGap {
+		l.MissingEvents = missing
+
+		// Nothing is missing after the end of a log whose node is still sending.
+		if !isAbandoned && l.Gap != EarlierGap {
 			l.Gap = ""
 		}
-		if abandoned && l.backlog.events > 0 {
-			returned, err := s.returned(ctx, q, l)
-			if err != nil {
-				return err
-			}
-			l.MissingEvents += max(0, l.backlog.events-returned)
-		}
-		if !abandoned || !l.empty || l.MissingEvents > 0 || l.Gap != "" {
+
+		isLeftover := isAbandoned && l.empty && l.MissingEvents <= 0 && l.Gap == ""
+		if !isLeftover {
 			shown = append(shown, *l)
 		}
 	}
+
 	s.Logs = append(s.Logs[:0], shown...)
 	return nil
 }
 
+// countMissingEvents returns how many events of a log headquarters lacks and no node will send.
+// isAbandoned is true if a later log has replaced the log.
+func (s *Site) countMissingEvents(ctx context.Context, q store.Querier, l *Log, isAbandoned bool) (int64, error) {
+	var missing int64
+
+	// Events that were pruned before the node first became a site are not a loss.
+	hasEarlierLog := slices.ContainsFunc(s.Logs, func(other Log) bool {
+		return other.LogID == l.LogID && other.number < l.number
+	})
+	if l.firstSeq > 1 || hasEarlierLog {
+		missing = l.pruned
+	}
+
+	// Add the events that vanished when a node of an older version was restored.
+	if l.lost > 0 {
+		arrived, err := hasArrived(ctx, q, s.Name, l.lostIDs)
+		if err != nil {
+			return 0, err
+		}
+		if !arrived {
+			missing += l.lost
+		}
+	}
+
+	// Add the part of the last backlog that no other log has delivered.
+	if isAbandoned && l.backlog.events > 0 {
+		recovered, err := s.returned(ctx, q, l)
+		if err != nil {
+			return 0, err
+		}
+		missing += max(0, l.backlog.events-recovered)
+	}
+	return missing, nil
+}
+
 // countRecovered returns how many events of a log's backlog have arrived in other logs.
 func (s *Site) returned(ctx context.Context, q store.Querier, l *Log) (int64, error) {
-	b := l.backlog
 	if l.returned >= 0 {
 		return l.returned, nil
 	}
-	// The node outlived the start of the next log, or an older headquarters saw that start.
+
+	// No count is stored. Either the node kept running after the next log began, or an older
+	// version of headquarters handled that VerbBegin.
+	b := l.backlog
 	b.ids = sortedIDs(l.backlogIDs)
 	arrived, err := b.arrived(ctx, q, s.Name)
-	// The oldest nodes name no event, so only a copy of the same log can be compared, by position.
-	passed := l.unsent != "" || slices.ContainsFunc(s.Logs, func(o Log) bool { return o.LogID == l.LogID && o.Position >= l.head })
-	if !b.counted && passed && arrived == int64(len(b.ids)) {
-		b.brought = b.events
+	if err != nil {
+		return 0, err
 	}
-	return b.returned(arrived), err
+
+	// A node of an older version lists only the two ends of its backlog. If both have arrived, so
+	// has the rest. The oldest versions list no ids, so for them a copy of the same log must have
+	// reached the backlog's last position.
+	if !b.counted && arrived == int64(len(b.ids)) {
+		listsIDs := l.unsent != ""
+		copyHasCaughtUp := slices.ContainsFunc(s.Logs, func(other Log) bool {
+			return other.LogID == l.LogID && other.Position >= l.head
+		})
+		if listsIDs || copyHasCaughtUp {
+			b.brought = b.events
+		}
+	}
+	return b.returned(arrived), nil
 }
 
 // Dismiss accepts a site's missing events and gaps, and returns the number of missing events.
@@ -340,16 +477,22 @@ func Dismiss(ctx context.Context, db *store.DB, site string) (events int64, err 
 		if site == "" || len(sites) == 0 {
 			return fmt.Errorf("%w: %s", ErrUnknown, site)
 		}
+
 		events = sites[0].MissingEvents
 		for _, l := range sites[0].Logs {
-			if _, err := tx.ExecContext(ctx, `UPDATE fleet_logs SET dismissed = ?, renamed_at = 0 WHERE number = ?`, l.MissingEvents, l.number); err != nil {
+			_, err := tx.ExecContext(ctx, `UPDATE fleet_logs SET dismissed = ?, renamed_at = 0 WHERE number = ?`,
+				l.MissingEvents, l.number)
+			if err != nil {
 				return err
 			}
 		}
+
 		if version != migrated {
 			return nil
 		}
-		return execAll(ctx, tx, []any{site}, `UPDATE fleet_logs SET gap = '' WHERE site = ?`, `DELETE FROM fleet_old_tokens WHERE site = ? AND rejected_at > 0`)
+		return execAll(ctx, tx, []any{site},
+			`UPDATE fleet_logs SET gap = '' WHERE site = ?`,
+			`DELETE FROM fleet_old_tokens WHERE site = ? AND rejected_at > 0`)
 	})
 	return events, err
 }

@@ -130,26 +130,35 @@ func (h *Headquarters) Run(ctx context.Context) {
 	for _, l := range h.links {
 		parts.Go(func() { h.serve(ctx, l) })
 	}
-	for round, revision := 0, int64(0); retry.Sleep(ctx, h.tendEvery); round++ {
-		h.storeSightings(ctx)
-		err := h.storeRejections(ctx)
-		if round%clockRounds == 0 {
-			err = errors.Join(err, h.forgetFuture(ctx))
-		}
-		if round%aliveRounds == aliveRounds-1 {
-			err = errors.Join(err, h.noteAlive(ctx))
-		}
-		if err != nil { // the node itself reports a log that cannot be written
-			h.opts.Logger.Debug("could not update the state of the sites", "error", err)
-		}
-		h.uploads.expire(time.Now())
-		revision = h.expel(ctx, revision)
+
+	var tokenRevision int64
+	for round := 0; retry.Sleep(ctx, h.tendEvery); round++ {
+		h.doHousekeeping(ctx, round)
+		tokenRevision = h.expel(ctx, tokenRevision)
 	}
 
 	parts.Wait()
 	h.storeSightings(context.WithoutCancel(ctx))
 	// If this fails, the next start overestimates the downtime by at most a minute.
 	_ = h.noteAlive(context.WithoutCancel(ctx))
+}
+
+// doHousekeeping stores the state that is buffered in memory, and discards stale uploads.
+func (h *Headquarters) doHousekeeping(ctx context.Context, round int) {
+	h.storeSightings(ctx)
+	err := h.storeRejections(ctx)
+	if round%clockRounds == 0 {
+		err = errors.Join(err, h.forgetFuture(ctx))
+	}
+	if round%aliveRounds == aliveRounds-1 {
+		err = errors.Join(err, h.noteAlive(ctx))
+	}
+	if err != nil {
+		// The debug level is enough, because the node reports an unwritable database itself.
+		h.opts.Logger.Debug("could not update the state of the sites", "error", err)
+	}
+
+	h.uploads.expire(time.Now())
 }
 
 // serve responds to the requests on a link until ctx ends, and connects again when needed.
@@ -205,7 +214,8 @@ func (h *Headquarters) listen(ctx context.Context, l *link, steady func()) error
 // an outage: all links are down, or the database fails. Nothing that a site sends can cause
 // one. It is safe for concurrent use.
 func (h *Headquarters) Outage() *Outage {
-	if len(h.links) > 0 && !slices.ContainsFunc(h.links, func(l *link) bool { return !l.down.IsActive() }) {
+	hasWorkingLink := slices.ContainsFunc(h.links, func(l *link) bool { return !l.down.IsActive() })
+	if len(h.links) > 0 && !hasWorkingLink {
 		if since, err := h.links[0].down.Last(); err != nil {
 			return &Outage{since, fmt.Errorf("no site can reach it: %w", err)}
 		}
@@ -213,8 +223,13 @@ func (h *Headquarters) Outage() *Outage {
 
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	// The site that would show that it is over may be offline.
-	if since, err := h.full.Last(); err != nil && time.Since(h.tried) <= SilentAfter {
+
+	// An old storage error expires, because the site whose next request would clear it may be
+	// offline.
+	if time.Since(h.tried) > SilentAfter {
+		return nil
+	}
+	if since, err := h.full.Last(); err != nil {
 		return &Outage{since, fmt.Errorf("events of sites cannot be stored: %w", err)}
 	}
 	return nil

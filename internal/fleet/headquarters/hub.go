@@ -27,15 +27,25 @@ type HubAddress struct {
 	Plain bool   // The hub has no TLS, because a reverse proxy terminates it.
 }
 
+var errInvalidHubAddress = errors.New("not an address to listen on; " +
+	"write :8443 or host:port, or ws://127.0.0.1:8080 behind a proxy that ends TLS")
+
 // ParseHub parses a listen address: host:port for TLS, or ws://host:port for plaintext.
 func ParseHub(text string) (a HubAddress, err error) {
 	address, plain := strings.CutPrefix(strings.TrimPrefix(text, "wss://"), "ws://")
 	host, port, err := net.SplitHostPort(address)
-	number, invalid := strconv.ParseUint(port, 10, 16)
-	if err != nil || invalid != nil || strings.ContainsAny(host, "/@ ") {
-		return a, errors.New("not an address to listen on; write :8443 or host:port, or ws://127.0.0.1:8080 behind a proxy that ends TLS")
+	if err != nil {
+		return a, errInvalidHubAddress
 	}
-	return HubAddress{host, int(number), plain}, nil
+	if strings.ContainsAny(host, "/@ ") {
+		return a, errInvalidHubAddress
+	}
+
+	portNumber, err := strconv.ParseUint(port, 10, 16)
+	if err != nil {
+		return a, errInvalidHubAddress
+	}
+	return HubAddress{Host: host, Port: int(portNumber), Plain: plain}, nil
 }
 
 // StartHub starts a hub for sites with tokens, and returns the address on which it listens.
@@ -72,8 +82,12 @@ func (h *Headquarters) StartHub(ctx context.Context, a HubAddress) (address stri
 	h.links = append(h.links, &link{name: "the hub", line: h.hub.Line(), subjects: allSites})
 	h.opts.Logger.Info("the hub listens for sites", "address", h.hub.Address(), "tls", !a.Plain)
 
-	if ip, _ := netip.ParseAddr(a.Host); a.Plain && !ip.IsLoopback() && a.Host != "localhost" {
-		h.opts.Logger.Warn("the hub has no TLS and is reachable from the network; let only the reverse proxy connect to it", "address", h.hub.Address())
+	ip, _ := netip.ParseAddr(a.Host)
+	isLoopback := ip.IsLoopback() || a.Host == "localhost"
+	if a.Plain && !isLoopback {
+		h.opts.Logger.Warn(
+			"the hub has no TLS and is reachable from the network; let only the reverse proxy connect to it",
+			"address", h.hub.Address())
 	}
 	return h.hub.Address(), nil
 }
@@ -89,7 +103,8 @@ func (h *Headquarters) Close() {
 // token. It reads the database each time, so that a change by another process takes effect at
 // once.
 func (h *Headquarters) hashOf(ctx context.Context, site string) (hash []byte, err error) {
-	_, err = store.Found(private.Reader(h.db).QueryRowContext(ctx, `SELECT hash FROM fleet_tokens WHERE site = ?`, site), &hash)
+	row := private.Reader(h.db).QueryRowContext(ctx, `SELECT hash FROM fleet_tokens WHERE site = ?`, site)
+	_, err = store.Found(row, &hash)
 	return hash, err
 }
 
@@ -101,7 +116,8 @@ func (h *Headquarters) expel(ctx context.Context, after int64) (latest int64) {
 	}
 
 	latest = after
-	sites, err := store.All(ctx, private.Reader(h.db), func(rows *sql.Rows, site *string) error { return rows.Scan(site, &latest) },
+	scan := func(rows *sql.Rows, site *string) error { return rows.Scan(site, &latest) }
+	sites, err := store.All(ctx, private.Reader(h.db), scan,
 		`SELECT site, revision FROM fleet_tokens WHERE revision > ? ORDER BY revision`, after)
 	if err != nil {
 		return after
@@ -123,32 +139,37 @@ type storedHub struct {
 // readOrCreateHub returns the hub's row. The first call creates it, with a new key.
 func readHub(ctx context.Context, tx *store.Tx) (s storedHub, err error) {
 	var der []byte
-	found, err := store.Found(tx.QueryRowContext(ctx, `SELECT private_key, url, plain FROM fleet_hub`), &der, &s.url, &s.plain)
+	row := tx.QueryRowContext(ctx, `SELECT private_key, url, plain FROM fleet_hub`)
+	found, err := store.Found(row, &der, &s.url, &s.plain)
 	if err != nil {
 		return s, fmt.Errorf("read the hub's key: %w", err)
 	}
 	if !found {
-		der, err = makeKey(ctx, tx)
-	}
-	if err != nil {
-		return s, fmt.Errorf("read the hub's key: %w", err)
+		if der, err = makeKey(ctx, tx); err != nil {
+			return s, fmt.Errorf("read the hub's key: %w", err)
+		}
 	}
 
-	key, _ := x509.ParsePKCS8PrivateKey(der)
-	if s.key, found = key.(*ecdsa.PrivateKey); !found {
+	parsed, _ := x509.ParsePKCS8PrivateKey(der) // After an error, the type assertion fails.
+	key, ok := parsed.(*ecdsa.PrivateKey)
+	if !ok {
 		return s, errors.New("the hub's key in the database is damaged; restore a backup")
 	}
+	s.key = key
 	return s, nil
 }
 
 // createHubKey generates and stores the hub's TLS key, and returns it in PKCS #8 form.
 func makeKey(ctx context.Context, tx *store.Tx) (der []byte, err error) {
 	key, err := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
-	if err == nil {
-		der, err = x509.MarshalPKCS8PrivateKey(key)
+	if err != nil {
+		return nil, err
 	}
-	if err == nil {
-		_, err = tx.ExecContext(ctx, `INSERT INTO fleet_hub (id, private_key) VALUES (1, ?)`, der)
+	der, err = x509.MarshalPKCS8PrivateKey(key)
+	if err != nil {
+		return nil, err
 	}
+
+	_, err = tx.ExecContext(ctx, `INSERT INTO fleet_hub (id, private_key) VALUES (1, ?)`, der)
 	return der, err
 }

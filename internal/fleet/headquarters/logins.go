@@ -52,7 +52,7 @@ func (r *rejections) add(name, address string, now time.Time) {
 		r.byName = map[string]Rejection{}
 	}
 	if before, ok := r.byName[name]; ok || len(r.byName) < maxRejections {
-		r.byName[name] = Rejection{name, address, before.Attempts + 1, now}
+		r.byName[name] = Rejection{Name: name, Address: address, Attempts: before.Attempts + 1, LastAt: now}
 	}
 }
 
@@ -74,38 +74,63 @@ func (r *rejections) take() map[string]Rejection {
 // onLogin is called by the hub before it accepts or rejects a login. hash is the hash of the
 // secret that the client has sent.
 func (h *Headquarters) login(ctx context.Context, name string, hash []byte, from string) {
-	var valid, next, listed bool
-	var rejectedAt sql.NullInt64 // of an old token
-	_, err := store.Found(private.Reader(h.db).QueryRowContext(ctx, `SELECT coalesce(hash = ?2, 0), coalesce(next_hash = ?2, 0),
-			EXISTS (SELECT 1 FROM fleet_rejections WHERE name = ?1) OR EXISTS (SELECT 1 FROM fleet_old_tokens WHERE site = ?1 AND rejected_at > 0),
-			(SELECT rejected_at FROM fleet_old_tokens WHERE site = ?1 AND hash = ?2)
-		FROM fleet_tokens WHERE site = ?1`, name, hash), &valid, &next, &listed, &rejectedAt)
-	switch now := h.db.Now(); {
-	case err != nil: // logged below
-	case valid || next:
-		h.rejections.forget(name)
-		if next || listed {
-			err = h.db.Update(ctx, func(tx *store.Tx) error { return loggedIn(ctx, tx, name, hash) })
-		}
-	case !rejectedAt.Valid:
-		h.rejections.add(name, from, now)
-	case now.Sub(micros(rejectedAt.Int64)).Abs() > rejectedStored:
-		err = h.db.UpdateLazy(ctx, func(tx *store.Tx) error {
-			_, err := tx.ExecContext(ctx, `UPDATE fleet_old_tokens SET rejected_at = ?, address = ? WHERE site = ? AND hash = ?`, now.UnixMicro(), from, name, hash)
-			return err
-		})
-	}
-	if err != nil {
+	if err := h.recordLogin(ctx, name, hash, from); err != nil {
 		h.opts.Logger.Debug("could not record a login", "error", err)
 	}
+}
+
+// recordLogin activates a site's next token at its first use, and records the logins that the
+// hub will reject. Only a current or former secret of a site can change that site's state.
+func (h *Headquarters) recordLogin(ctx context.Context, name string, hash []byte, address string) error {
+	var isCurrentToken, isNextToken, hasRejections bool
+	var lastRejectedAt sql.NullInt64
+	row := private.Reader(h.db).QueryRowContext(ctx, `
+		SELECT coalesce(hash = ?2, 0),
+			coalesce(next_hash = ?2, 0),
+			EXISTS (SELECT 1 FROM fleet_rejections WHERE name = ?1)
+				OR EXISTS (SELECT 1 FROM fleet_old_tokens WHERE site = ?1 AND rejected_at > 0),
+			(SELECT rejected_at FROM fleet_old_tokens WHERE site = ?1 AND hash = ?2)
+		FROM fleet_tokens
+		WHERE site = ?1`,
+		name, hash)
+	if _, err := store.Found(row, &isCurrentToken, &isNextToken, &hasRejections, &lastRejectedAt); err != nil {
+		return err
+	}
+
+	if isCurrentToken || isNextToken {
+		h.rejections.forget(name)
+		if !isNextToken && !hasRejections {
+			return nil
+		}
+		return h.db.Update(ctx, func(tx *store.Tx) error { return loggedIn(ctx, tx, name, hash) })
+	}
+
+	now := h.db.Now()
+	isOldToken := lastRejectedAt.Valid
+	if !isOldToken {
+		h.rejections.add(name, address, now)
+		return nil
+	}
+
+	if now.Sub(micros(lastRejectedAt.Int64)).Abs() <= rejectedStored {
+		return nil
+	}
+	return h.db.UpdateLazy(ctx, func(tx *store.Tx) error {
+		_, err := tx.ExecContext(ctx,
+			`UPDATE fleet_old_tokens SET rejected_at = ?, address = ? WHERE site = ? AND hash = ?`,
+			now.UnixMicro(), address, name, hash)
+		return err
+	})
 }
 
 // recordValidLogin clears a site's rejected logins. If hash belongs to the site's next token,
 // that token replaces the current one.
 func loggedIn(ctx context.Context, tx *store.Tx, site string, hash []byte) error {
 	return execAll(ctx, tx, []any{site, hash},
-		`INSERT OR IGNORE INTO fleet_old_tokens (site, hash) SELECT site, hash FROM fleet_tokens WHERE site = ?1 AND next_hash = ?2`,
-		`UPDATE fleet_tokens SET hash = next_hash, next_hash = NULL, revision = `+nextRevision+` WHERE site = ?1 AND next_hash = ?2`,
+		`INSERT OR IGNORE INTO fleet_old_tokens (site, hash)
+			SELECT site, hash FROM fleet_tokens WHERE site = ?1 AND next_hash = ?2`,
+		`UPDATE fleet_tokens SET hash = next_hash, next_hash = NULL, revision = `+nextRevision+`
+			WHERE site = ?1 AND next_hash = ?2`,
 		`UPDATE fleet_old_tokens SET rejected_at = 0 WHERE site = ?1`,
 		`DELETE FROM fleet_rejections WHERE name = ?1`)
 }
@@ -120,13 +145,20 @@ func (h *Headquarters) storeRejections(ctx context.Context) error {
 
 	return h.db.UpdateLazy(ctx, func(tx *store.Tx) error {
 		for _, r := range all {
-			_, err := tx.ExecContext(ctx, `INSERT INTO fleet_rejections (name, address, attempts, rejected_at) VALUES (?1, ?2, ?3, ?4)
-				ON CONFLICT DO UPDATE SET address = ?2, attempts = attempts + ?3, rejected_at = ?4`, r.Name, r.Address, r.Attempts, r.LastAt.UnixMicro())
+			_, err := tx.ExecContext(ctx, `
+				INSERT INTO fleet_rejections (name, address, attempts, rejected_at)
+				VALUES (?1, ?2, ?3, ?4)
+				ON CONFLICT DO UPDATE SET address = ?2, attempts = attempts + ?3, rejected_at = ?4`,
+				r.Name, r.Address, r.Attempts, r.LastAt.UnixMicro())
 			if err != nil {
 				return err
 			}
 		}
-		_, err := tx.ExecContext(ctx, `DELETE FROM fleet_rejections WHERE name IN (SELECT name FROM fleet_rejections ORDER BY rejected_at DESC LIMIT -1 OFFSET ?)`, maxRejections)
+
+		_, err := tx.ExecContext(ctx, `
+			DELETE FROM fleet_rejections
+			WHERE name IN (SELECT name FROM fleet_rejections ORDER BY rejected_at DESC LIMIT -1 OFFSET ?)`,
+			maxRejections)
 		return err
 	})
 }
@@ -157,8 +189,13 @@ func ReadAccess(ctx context.Context, q store.Querier) (a Access, err error) {
 
 	var opened, restored int64
 	var confirmed bool
-	if found, err := store.Found(q.QueryRowContext(ctx, `SELECT coalesce(opened_at, 0), restored_at, confirmed FROM fleet_state, fleet_hub`), &opened, &restored, &confirmed); !found {
+	row := q.QueryRowContext(ctx, `SELECT coalesce(opened_at, 0), restored_at, confirmed FROM fleet_state, fleet_hub`)
+	found, err := store.Found(row, &opened, &restored, &confirmed)
+	if err != nil {
 		return a, err
+	}
+	if !found {
+		return a, nil
 	}
 	a.renewedAt = micros(max(opened, restored))
 	if !confirmed {

@@ -17,7 +17,8 @@ func (s *Site) Losses() (notes []string) {
 	for i := range s.Logs {
 		l := &s.Logs[i]
 		if l.MissingEvents > l.dismissed {
-			notes = append(notes, fmt.Sprintf("headquarters lacks up to %s of log %s", human.Count(l.MissingEvents-l.dismissed, "event", "events"), l.Name))
+			events := human.Count(l.MissingEvents-l.dismissed, "event", "events")
+			notes = append(notes, fmt.Sprintf("headquarters lacks up to %s of log %s", events, l.Name))
 		}
 		if l.Gap != "" {
 			notes = append(notes, l.gapNote())
@@ -39,11 +40,14 @@ func (s *Site) Remarks() (notes []string) {
 
 	for i := range s.Logs {
 		l := &s.Logs[i]
-		if l.RefusedID != "" && l.MissingEvents == 0 && (s.copied || i == len(s.Logs)-1) {
-			notes = append(notes, fmt.Sprintf("event %s is refused or cannot be sent, and its aggregate waits: %s", l.RefusedID, l.Refused))
+		isInUse := s.copied || i == len(s.Logs)-1
+		if isInUse && l.RefusedID != "" && l.MissingEvents == 0 {
+			notes = append(notes, fmt.Sprintf("event %s is refused or cannot be sent, and its aggregate waits: %s",
+				l.RefusedID, l.Refused))
 		}
-		if l.renamedAt.Unix() > 0 {
-			notes = append(notes, fmt.Sprintf("%s of log %s had the id of a different event, and got a new id", human.Count(l.Renamed, "event", "events"), l.Name))
+		if l.hasRenameWarning() {
+			notes = append(notes, fmt.Sprintf("%s of log %s had the id of a different event, and got a new id",
+				human.Count(l.Renamed, "event", "events"), l.Name))
 		}
 	}
 
@@ -63,6 +67,9 @@ func (s *Site) rejectedNote() string {
 	return "a node at " + s.RejectedFrom + " was rejected, because its token was replaced or revoked"
 }
 
+// hasRenameWarning reports whether an event of the log has got a new id since the last Dismiss.
+func (l *Log) hasRenameWarning() bool { return l.renamedAt.Unix() > 0 }
+
 func (l *Log) gapNote() string {
 	switch l.Gap {
 	case EarlierGap:
@@ -77,5 +84,5 @@ func (l *Log) gapNote() string {
 // Dismissible reports whether Dismiss would clear a warning about the site.
 func (s *Site) Dismissible() bool {
 	return s.MissingEvents > 0 || s.uncounted() != nil || !s.RejectedAt.IsZero() ||
-		slices.ContainsFunc(s.Logs, func(l Log) bool { return l.renamedAt.Unix() > 0 })
+		slices.ContainsFunc(s.Logs, func(l Log) bool { return l.hasRenameWarning() })
 }

@@ -16,26 +16,39 @@ import (
 // RecordStart records whether headquarters was restored, and how long it was down. isBackup is
 // true if the database is a backup that has not been used yet. Call it before Run and StartHub.
 func (h *Headquarters) NoteStart(ctx context.Context, isBackup bool) error {
-	var last string
-	file := platform.FileID(h.db.Path())
-	err := private.Reader(h.db).QueryRowContext(ctx, `SELECT file FROM fleet_state`).Scan(&last)
-	if err != nil {
+	if err := h.detectRestore(ctx, isBackup); err != nil {
 		return fmt.Errorf("check whether headquarters was restored: %w", err)
 	}
-	if isBackup || file != last {
-		err = h.db.Update(ctx, func(tx *store.Tx) error {
-			_, err := tx.ExecContext(ctx, `UPDATE fleet_state SET file = ?1, restored_at = iif(?2, ?3, restored_at), confirmed = confirmed AND NOT ?2`,
-				file, isBackup || (last != "" && file != ""), tx.Now().UnixMicro())
-			return err
-		})
-	}
-	if err != nil {
-		return fmt.Errorf("check whether headquarters was restored: %w", err)
-	}
-	if err := h.excuseDowntime(ctx); err != nil { // the node itself reports a log that cannot be written
+
+	if err := h.excuseDowntime(ctx); err != nil {
+		// The debug level is enough, because the node reports an unwritable database itself.
 		h.opts.Logger.Debug("could not record the downtime", "error", err)
 	}
 	return nil
+}
+
+// detectRestore stores the database's file id. It records a restore if the database is a
+// backup, or is a different file than at the last start.
+func (h *Headquarters) detectRestore(ctx context.Context, isBackup bool) error {
+	var lastFileID string
+	fileID := platform.FileID(h.db.Path())
+	err := private.Reader(h.db).QueryRowContext(ctx, `SELECT file FROM fleet_state`).Scan(&lastFileID)
+	if err != nil {
+		return err
+	}
+	if !isBackup && fileID == lastFileID {
+		return nil
+	}
+
+	areBothIDsKnown := lastFileID != "" && fileID != ""
+	isRestored := isBackup || areBothIDsKnown
+	return h.db.Update(ctx, func(tx *store.Tx) error {
+		_, err := tx.ExecContext(ctx, `
+			UPDATE fleet_state
+			SET file = ?1, restored_at = iif(?2, ?3, restored_at), confirmed = confirmed AND NOT ?2`,
+			fileID, isRestored, tx.Now().UnixMicro())
+		return err
+	})
 }
 
 // maxSiteBackoff is the longest delay between a site's retries while headquarters is down.
@@ -48,7 +61,10 @@ func (h *Headquarters) excuseDowntime(ctx context.Context) error {
 	return h.db.UpdateLazy(ctx, func(tx *store.Tx) error {
 		const down = `(?1 - max(seen_at, (SELECT alive_at FROM fleet_state)))`
 		return execAll(ctx, tx, []any{tx.Now().UnixMicro(), longestRetry.Microseconds()},
-			`UPDATE fleet_logs SET quiet_from = min(?1 + ?2, max(quiet_from, seen_at) + `+down+` + min(?2, `+down+`)) WHERE `+down+` > 0`, alive)
+			`UPDATE fleet_logs
+				SET quiet_from = min(?1 + ?2, max(quiet_from, seen_at) + `+down+` + min(?2, `+down+`))
+				WHERE `+down+` > 0`,
+			alive)
 	})
 }
 
@@ -66,7 +82,8 @@ func (h *Headquarters) noteAlive(ctx context.Context) error {
 // The site must have a log.
 func (s *Site) quietSince(now time.Time) time.Time {
 	from := s.Logs[len(s.Logs)-1].quietFrom
-	if from.Before(s.LastSeen) || from.After(now.Add(longestRetry+clockSlack)) { // the clock was wrong
+	clockWasWrong := from.After(now.Add(longestRetry + clockSlack))
+	if from.Before(s.LastSeen) || clockWasWrong {
 		return s.LastSeen
 	}
 	return from
@@ -78,8 +95,11 @@ func (s *Site) quietSince(now time.Time) time.Time {
 // seen.
 func (h *Headquarters) noteBehind(ctx context.Context, l *siteLog) error {
 	return h.db.Update(ctx, func(tx *store.Tx) error {
-		_, err := tx.ExecContext(ctx, `UPDATE fleet_state SET restored_at = ?, confirmed = 0
-			WHERE restored_at <= (SELECT seen_at FROM fleet_logs WHERE number = ?)`, tx.Now().UnixMicro(), l.number)
+		_, err := tx.ExecContext(ctx, `
+			UPDATE fleet_state
+			SET restored_at = ?, confirmed = 0
+			WHERE restored_at <= (SELECT seen_at FROM fleet_logs WHERE number = ?)`,
+			tx.Now().UnixMicro(), l.number)
 		return err
 	})
 }
@@ -94,8 +114,12 @@ const clockSlack = 10 * time.Second
 // until its next request. Its log still sorts after the site's other logs.
 func (h *Headquarters) forgetFuture(ctx context.Context) error {
 	var ahead bool
-	err := private.Reader(h.db).QueryRowContext(ctx, `SELECT max(coalesce(opened_at, 0), restored_at) > ?1 OR EXISTS (SELECT 1 FROM fleet_logs WHERE seen_at > ?1)
-		OR EXISTS (SELECT 1 FROM fleet_old_tokens WHERE rejected_at > ?1) OR EXISTS (SELECT 1 FROM fleet_rejections WHERE rejected_at > ?1) FROM fleet_state`,
+	err := private.Reader(h.db).QueryRowContext(ctx, `
+		SELECT max(coalesce(opened_at, 0), restored_at) > ?1
+			OR EXISTS (SELECT 1 FROM fleet_logs WHERE seen_at > ?1)
+			OR EXISTS (SELECT 1 FROM fleet_old_tokens WHERE rejected_at > ?1)
+			OR EXISTS (SELECT 1 FROM fleet_rejections WHERE rejected_at > ?1)
+		FROM fleet_state`,
 		h.db.Now().Add(clockSlack).UnixMicro()).Scan(&ahead)
 	if err != nil {
 		return err
@@ -105,9 +129,17 @@ func (h *Headquarters) forgetFuture(ctx context.Context) error {
 	}
 
 	return h.db.UpdateLazy(ctx, func(tx *store.Tx) error {
-		return execAll(ctx, tx, []any{tx.Now().UnixMicro(), tx.Now().Add(-SilentAfter - time.Second).UnixMicro()},
-			`UPDATE fleet_logs AS l SET seen_at = max(?2, (SELECT coalesce(max(seen_at) + 1, 0) FROM fleet_logs WHERE site = l.site AND seen_at <= ?1)) WHERE seen_at > ?1`,
-			`UPDATE fleet_logs SET began_at = iif(began_at > ?1, seen_at, began_at), waits_since = min(waits_since, ?1), renamed_at = min(renamed_at, ?1)`,
+		now := tx.Now()
+		silentSince := now.Add(-SilentAfter - time.Second)
+		return execAll(ctx, tx, []any{now.UnixMicro(), silentSince.UnixMicro()},
+			`UPDATE fleet_logs AS l
+				SET seen_at = max(?2,
+					(SELECT coalesce(max(seen_at) + 1, 0) FROM fleet_logs WHERE site = l.site AND seen_at <= ?1))
+				WHERE seen_at > ?1`,
+			`UPDATE fleet_logs
+				SET began_at = iif(began_at > ?1, seen_at, began_at),
+					waits_since = min(waits_since, ?1),
+					renamed_at = min(renamed_at, ?1)`,
 			`UPDATE fleet_tokens SET changed_at = ?1 WHERE changed_at > ?1`,
 			`UPDATE fleet_old_tokens SET rejected_at = ?1 WHERE rejected_at > ?1`,
 			`UPDATE fleet_rejections SET rejected_at = ?1 WHERE rejected_at > ?1`,

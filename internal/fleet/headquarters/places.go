@@ -3,7 +3,6 @@ package headquarters
 import (
 	"bufio"
 	"context"
-	"database/sql"
 	"encoding/json"
 	"errors"
 	"fmt"
@@ -37,14 +36,20 @@ func Split(ctx context.Context, db *store.DB, site, log, as string) error {
 
 	return db.Update(ctx, func(tx *store.Tx) error {
 		var taken bool
-		if err := tx.QueryRowContext(ctx, `SELECT EXISTS (SELECT 1 FROM fleet_logs WHERE site = ?)`, as).Scan(&taken); err != nil {
+		row := tx.QueryRowContext(ctx, `SELECT EXISTS (SELECT 1 FROM fleet_logs WHERE site = ?)`, as)
+		if err := row.Scan(&taken); err != nil {
 			return err
 		}
 		if taken {
 			return fmt.Errorf("%w: %s", ErrTaken, as)
 		}
 
-		n, err := store.Affected(tx.ExecContext(ctx, `UPDATE fleet_logs SET site = ?, via = CASE via WHEN '' THEN site ELSE via END, parted = 0 WHERE site = ? AND name = ?`, as, site, log))
+		// The column via keeps the name under which the node sends.
+		n, err := store.Affected(tx.ExecContext(ctx, `
+			UPDATE fleet_logs
+			SET site = ?, via = CASE via WHEN '' THEN site ELSE via END, parted = 0
+			WHERE site = ? AND name = ?`,
+			as, site, log))
 		if err != nil {
 			return err
 		}
@@ -92,8 +97,31 @@ func Export(ctx context.Context, db *store.DB, w io.Writer, sites ...string) err
 	if err != nil {
 		return err
 	}
-	const chosen = ` FROM fleet_logs l WHERE l.site IN (SELECT value FROM json_each(?))`
-	err = db.Update(ctx, func(tx *store.Tx) error {
+	if err := markMoved(ctx, db, sites); err != nil {
+		return err
+	}
+
+	reader := private.Reader(db)
+	v, err := version(ctx, reader)
+	if err != nil {
+		return err
+	}
+
+	buffer := bufio.NewWriter(w)
+	e := exporter{db: reader, version: v, sitesJSON: string(names), out: json.NewEncoder(buffer)}
+	logIndexes, err := e.writeLogs(ctx)
+	if err != nil {
+		return err
+	}
+	if err := e.writeKnownIDs(ctx, logIndexes); err != nil {
+		return err
+	}
+	return errors.Join(e.out.Encode(line{End: true}), buffer.Flush())
+}
+
+// markMoved makes headquarters stop responding to the sites.
+func markMoved(ctx context.Context, db *store.DB, sites []string) error {
+	return db.Update(ctx, func(tx *store.Tx) error {
 		for _, site := range sites {
 			n, err := store.Affected(tx.ExecContext(ctx, `UPDATE fleet_logs SET moved = 1 WHERE site = ?`, site))
 			if err != nil {
@@ -105,87 +133,101 @@ func Export(ctx context.Context, db *store.DB, w io.Writer, sites ...string) err
 		}
 		return nil
 	})
-	if err != nil {
-		return err
-	}
+}
 
-	v, err := version(ctx, private.Reader(db))
-	if err != nil {
-		return err
-	}
-	buffer := bufio.NewWriter(w)
-	out := json.NewEncoder(buffer)
+// exporter writes the lines of an export file.
+type exporter struct {
+	db        store.Querier
+	version   int
+	sitesJSON string // It is a JSON array of the sites' names.
+	out       *json.Encoder
+}
+
+// writeLogs writes a line for each log of the sites. It returns each log's index in the file,
+// by log number.
+func (e exporter) writeLogs(ctx context.Context) (map[int64]int, error) {
 	var fields []string
-	for _, c := range placeColumns {
-		fields = append(fields, "'"+c+"', l."+c)
+	for _, column := range placeColumns {
+		fields = append(fields, "'"+column+"', l."+column)
 	}
-	contents := "0, 0"
-	if v >= withTokens {
-		contents = "k.content, k.appended_at"
-	}
-	for _, c := range laterColumns {
-		if v >= c.version {
-			fields = append(fields, "'"+c.name+"', l."+c.name)
+	for _, column := range laterColumns {
+		if e.version >= column.version {
+			fields = append(fields, "'"+column.name+"', l."+column.name)
 		}
 	}
-	rows, err := private.Reader(db).QueryContext(ctx, `SELECT l.number, json_object(`+strings.Join(fields, ", ")+`)`+chosen+` ORDER BY l.number`, string(names))
+
+	rows, err := e.db.QueryContext(ctx, `
+		SELECT l.number, json_object(`+strings.Join(fields, ", ")+`)
+		FROM fleet_logs l
+		WHERE l.site IN (SELECT value FROM json_each(?))
+		ORDER BY l.number`,
+		e.sitesJSON)
+	if err != nil {
+		return nil, err
+	}
+	defer rows.Close()
+
+	logIndexes := map[int64]int{}
+	for rows.Next() {
+		var number int64
+		var logJSON string
+		if err := rows.Scan(&number, &logJSON); err != nil {
+			return nil, err
+		}
+		logIndexes[number] = len(logIndexes) + 1
+		if err := e.out.Encode(line{Log: json.RawMessage(logJSON)}); err != nil {
+			return nil, err
+		}
+	}
+	return logIndexes, rows.Err()
+}
+
+// writeKnownIDs writes the ids of the events that were imported from the sites, grouped by log.
+func (e exporter) writeKnownIDs(ctx context.Context, logIndexes map[int64]int) error {
+	contentColumns := "0, 0"
+	if e.version >= withTokens {
+		contentColumns = "k.content, k.appended_at"
+	}
+	rows, err := e.db.QueryContext(ctx, `
+		SELECT k.log, k.event_id, `+contentColumns+`
+		FROM fleet_known k
+		WHERE k.log IN (SELECT l.number FROM fleet_logs l WHERE l.site IN (SELECT value FROM json_each(?)))`,
+		e.sitesJSON)
 	if err != nil {
 		return err
 	}
 	defer rows.Close()
-	place := map[int64]int{}
-	for rows.Next() {
-		var number int64
-		var log string
-		if err := rows.Scan(&number, &log); err != nil {
-			return err
-		}
-		place[number] = len(place) + 1
-		if err := out.Encode(line{Log: json.RawMessage(log)}); err != nil {
-			return err
-		}
-	}
-	if err := rows.Err(); err != nil {
-		return err
-	}
-	known, err := private.Reader(db).QueryContext(ctx, `SELECT k.log, k.event_id, `+contents+` FROM fleet_known k WHERE k.log IN (SELECT l.number`+chosen+`)`, string(names))
-	if err != nil {
-		return err
-	}
-	defer known.Close()
-	if err := exportIDs(out, known, place); err != nil {
-		return err
-	}
-	return errors.Join(out.Encode(line{End: true}), buffer.Flush())
-}
 
-// exportIDs writes rows of fleet_known. order maps each log to its number in the file.
-func exportIDs(out *json.Encoder, known *sql.Rows, order map[int64]int) error {
-	lines := map[int64]line{}
-	for known.Next() {
-		var log int64
+	// The rows of different logs are interleaved, so each log has its own unfinished line.
+	unfinished := map[int64]line{}
+	for rows.Next() {
+		var logNumber int64
 		var id []byte
 		var content [2]int64
-		if err := known.Scan(&log, &id, &content[0], &content[1]); err != nil {
+		if err := rows.Scan(&logNumber, &id, &content[0], &content[1]); err != nil {
 			return err
 		}
 
-		l := line{Of: order[log], IDs: append(lines[log].IDs, id), Contents: append(lines[log].Contents, content)}
-		lines[log] = l
+		l := unfinished[logNumber]
+		l.Of = logIndexes[logNumber]
+		l.IDs = append(l.IDs, id)
+		l.Contents = append(l.Contents, content)
+		unfinished[logNumber] = l
+
 		if len(l.IDs) == idsInLine {
-			if err := out.Encode(l); err != nil {
+			if err := e.out.Encode(l); err != nil {
 				return err
 			}
-			delete(lines, log)
+			delete(unfinished, logNumber)
 		}
 	}
 
-	for _, rest := range lines {
-		if err := out.Encode(rest); err != nil {
+	for _, l := range unfinished {
+		if err := e.out.Encode(l); err != nil {
 			return err
 		}
 	}
-	return known.Err()
+	return rows.Err()
 }
 
 // Import reads a file that Export wrote, so that this headquarters continues the sites' logs.
@@ -205,12 +247,7 @@ func Import(ctx context.Context, db *store.DB, r io.Reader) (logs int, err error
 		err := change(ctx, db, func(tx *store.Tx, version int) error {
 			switch {
 			case l.End:
-				for _, n := range numbers {
-					if _, err := tx.ExecContext(ctx, `UPDATE fleet_logs SET moved = 0 WHERE number = ?`, n); err != nil {
-						return err
-					}
-				}
-				return nil
+				return activateLogs(ctx, tx, numbers)
 			case l.Log != nil:
 				number, err := importLog(ctx, tx, version, string(l.Log))
 				numbers = append(numbers, number)
@@ -218,21 +255,7 @@ func Import(ctx context.Context, db *store.DB, r io.Reader) (logs int, err error
 			case l.Of < 1 || l.Of > len(numbers):
 				return fmt.Errorf("%w: event ids of log %d", ErrFile, l.Of)
 			}
-			for i, id := range l.IDs {
-				if len(id) != 16 {
-					return fmt.Errorf("%w: an event id has %d bytes", ErrFile, len(id))
-				}
-				var content [2]int64
-				if i < len(l.Contents) {
-					content = l.Contents[i]
-				}
-				_, err := tx.ExecContext(ctx, `INSERT INTO fleet_known (event_id, log, content, appended_at) VALUES (?, ?, ?, ?) ON CONFLICT DO NOTHING`,
-					id, numbers[l.Of-1], content[0], content[1])
-				if err != nil {
-					return err
-				}
-			}
-			return nil
+			return importKnownIDs(ctx, tx, numbers[l.Of-1], l)
 		})
 		if err != nil {
 			return len(numbers), err
@@ -241,6 +264,35 @@ func Import(ctx context.Context, db *store.DB, r io.Reader) (logs int, err error
 			return len(numbers), nil
 		}
 	}
+}
+
+// importKnownIDs adds the event ids of a line to the dedup table.
+func importKnownIDs(ctx context.Context, tx *store.Tx, logNumber int64, l line) error {
+	const ulidBytes = 16
+	for i, id := range l.IDs {
+		if len(id) != ulidBytes {
+			return fmt.Errorf("%w: an event id has %d bytes", ErrFile, len(id))
+		}
+
+		var hash, appendedAt int64
+		if i < len(l.Contents) {
+			hash, appendedAt = l.Contents[i][0], l.Contents[i][1]
+		}
+		if _, err := tx.ExecContext(ctx, insertKnownIDSQL, id, logNumber, hash, appendedAt); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// activateLogs makes headquarters accept events for imported logs.
+func activateLogs(ctx context.Context, tx *store.Tx, logNumbers []int64) error {
+	for _, number := range logNumbers {
+		if _, err := tx.ExecContext(ctx, `UPDATE fleet_logs SET moved = 0 WHERE number = ?`, number); err != nil {
+			return err
+		}
+	}
+	return nil
 }
 
 // importLog stores an exported row of fleet_logs, and returns its number. The row stays marked
@@ -263,13 +315,27 @@ func importLog(ctx context.Context, tx *store.Tx, version int, log string) (numb
 		updates = append(updates, c+" = excluded."+c)
 	}
 
-	_, err = tx.ExecContext(ctx, `INSERT INTO fleet_logs (`+strings.Join(columns, ", ")+`, moved) SELECT `+strings.Join(values, ", ")+`, 1 WHERE true
-		ON CONFLICT (site, name) DO UPDATE SET `+strings.Join(updates, ", ")+` WHERE moved = 1`, log)
-	if err == nil {
-		err = tx.QueryRowContext(ctx, `SELECT number FROM fleet_logs WHERE site = ?1 ->> 'site' AND name = ?1 ->> 'name'`, log).Scan(&number)
+	_, err = tx.ExecContext(ctx, `
+		INSERT INTO fleet_logs (`+strings.Join(columns, ", ")+`, moved)
+		SELECT `+strings.Join(values, ", ")+`, 1 WHERE true
+		ON CONFLICT (site, name) DO UPDATE SET `+strings.Join(updates, ", ")+` WHERE moved = 1`,
+		log)
+	if err != nil {
+		return 0, wrapImportError(err)
 	}
-	if err != nil && !store.IsUnavailable(err) {
-		err = fmt.Errorf("%w: %w", ErrFile, err)
+
+	err = tx.QueryRowContext(ctx, `SELECT number FROM fleet_logs WHERE site = ?1 ->> 'site' AND name = ?1 ->> 'name'`,
+		log).Scan(&number)
+	if err != nil {
+		return 0, wrapImportError(err)
 	}
-	return number, err
+	return number, nil
+}
+
+// wrapImportError attributes an SQL error to the file, unless the database is unavailable.
+func wrapImportError(err error) error {
+	if store.IsUnavailable(err) {
+		return err
+	}
+	return fmt.Errorf("%w: %w", ErrFile, err)
 }

@@ -23,14 +23,7 @@ const renamedShown = 7 * 24 * time.Hour
 // see InactiveSitesReporter.
 func (h *Headquarters) Report(ctx context.Context, r *health.Report) error {
 	h.reportLinks(r)
-	if sites, d := h.doubts.current(&h.doubts.rivals, 1); len(sites) > 0 {
-		r.Add(fleet.Rivalry(sites[0]+andMore(len(sites)), d.names))
-	}
-	if sites, d := h.doubts.current(&h.doubts.failures, failuresShown); len(sites) > 0 {
-		r.Add(health.SiteHeldUp.OfSince(fleet.Component, d.since,
-			fmt.Sprintf("the requests of site %s%s keep failing: %s", sites[0], andMore(len(sites)), human.Printable(d.err.Error())),
-			"run `outlog status` at the site; if it runs an older version, check that no other process collects the same subject"))
-	}
+	h.reportRequestProblems(r)
 
 	now := h.db.Now()
 	sites, err := Sites(ctx, private.Reader(h.db), "", now)
@@ -38,17 +31,7 @@ func (h *Headquarters) Report(ctx context.Context, r *health.Report) error {
 		return err
 	}
 	r.Add(losses(sites)...)
-	for _, n := range siteNotes {
-		var with []*Site
-		for i := range sites {
-			if s := &sites[i]; (s.Expected() || n.kind == health.LoginRejected) && n.applies(s, now) {
-				with = append(with, s)
-			}
-		}
-		if len(with) > 0 {
-			r.Add(n.kind.Of(fleet.Component, "site "+with[0].Name+andMore(len(with))+": "+n.detail(with[0]), fmt.Sprintf(n.advice, with[0].Name)))
-		}
-	}
+	r.Add(siteWarningReasons(sites, now)...)
 
 	access, err := ReadAccess(ctx, private.Reader(h.db))
 	if err != nil {
@@ -56,6 +39,47 @@ func (h *Headquarters) Report(ctx context.Context, r *health.Report) error {
 	}
 	r.Add(access.reasons(now)...)
 	return nil
+}
+
+// reportRequestProblems reports the sites that reach two headquarters, or whose requests keep
+// failing.
+func (h *Headquarters) reportRequestProblems(r *health.Report) {
+	sites, problem := h.doubts.current(&h.doubts.rivals, 1)
+	if len(sites) > 0 {
+		r.Add(fleet.Rivalry(sites[0]+andMore(len(sites)), problem.names))
+	}
+
+	sites, problem = h.doubts.current(&h.doubts.failures, failuresShown)
+	if len(sites) > 0 {
+		detail := fmt.Sprintf("the requests of site %s%s keep failing: %s",
+			sites[0], andMore(len(sites)), human.Printable(problem.err.Error()))
+		advice := "run `outlog status` at the site; " +
+			"if it runs an older version, check that no other process collects the same subject"
+		r.Add(health.SiteHeldUp.OfSince(fleet.Component, problem.since, detail, advice))
+	}
+}
+
+// siteWarningReasons returns one reason for each of siteWarnings that applies to any site. The
+// reason names the first such site, and counts the others.
+func siteWarningReasons(sites []Site, now time.Time) (reasons []health.Reason) {
+	for _, warning := range siteNotes {
+		var affected []*Site
+		for i := range sites {
+			site := &sites[i]
+			isRelevant := site.Expected() || warning.kind == health.LoginRejected
+			if isRelevant && warning.applies(site, now) {
+				affected = append(affected, site)
+			}
+		}
+		if len(affected) == 0 {
+			continue
+		}
+
+		first := affected[0]
+		detail := "site " + first.Name + andMore(len(affected)) + ": " + warning.detail(first)
+		reasons = append(reasons, warning.kind.Of(fleet.Component, detail, fmt.Sprintf(warning.advice, first.Name)))
+	}
+	return reasons
 }
 
 // reportLinks reports an outage, links that are down, and expiring credentials.
@@ -67,9 +91,13 @@ func (h *Headquarters) reportLinks(r *health.Report) {
 	}
 
 	for _, l := range h.links {
-		if since, err := l.down.Last(); err != nil && outage == nil {
-			r.Add(health.CollectLinkDown.OfSince("collect", since, "sites cannot reach headquarters through "+l.name+": "+err.Error(),
-				"the events of those sites wait in their logs, and other sites keep sending; remove the setting if no site uses it any more"))
+		since, cause := l.down.Last()
+		isDown := cause != nil
+		if isDown && outage == nil {
+			r.Add(health.CollectLinkDown.OfSince("collect", since,
+				"sites cannot reach headquarters through "+l.name+": "+cause.Error(),
+				"the events of those sites wait in their logs, and other sites keep sending; "+
+					"remove the setting if no site uses it any more"))
 		}
 		r.Add(fleet.Expiry(l.line, time.Now())...)
 	}
@@ -82,22 +110,26 @@ const lockedOutShown = 24 * time.Hour
 func (a *Access) reasons(now time.Time) (list []health.Reason) {
 	if !a.RestoredAt.IsZero() {
 		list = append(list, health.HubRestored.OfSince("hub", a.RestoredAt, RestoredNote,
-			"revoke and replace those tokens again, add the sites that `outlog sites` lacks, and then run `outlog sites confirm`"))
+			"revoke and replace those tokens again, add the sites that `outlog sites` lacks, "+
+				"and then run `outlog sites confirm`"))
 	}
 
 	recent := slices.DeleteFunc(slices.Clone(a.Rejections), func(r Rejection) bool {
 		return r.LastAt.Before(a.renewedAt)
 	})
 	if len(recent) > 0 && now.Sub(a.renewedAt) < lockedOutShown {
-		list = append(list, health.LoginRejected.Of("hub",
-			fmt.Sprintf("the login of %s%s was rejected; headquarters is new or restored, so a real site may be locked out", recent[0].Who(), andMore(len(recent))),
+		detail := fmt.Sprintf(
+			"the login of %s%s was rejected; headquarters is new or restored, so a real site may be locked out",
+			recent[0].Who(), andMore(len(recent)))
+		list = append(list, health.LoginRejected.Of("hub", detail,
 			"`outlog sites` lists the logins; give each real site a new token with `outlog sites add NAME --replace`"))
 	}
 	return list
 }
 
 // RestoredNote says what Access.RestoredAt means.
-const RestoredNote = "headquarters runs on a backup or a copy, so its tokens are as old as that: those that were revoked or replaced since then work again, and newer ones do not"
+const RestoredNote = "headquarters runs on a backup or a copy, so its tokens may be outdated: " +
+	"tokens that were revoked or replaced since then work again, and newer tokens do not"
 
 // Who returns the name of the client in quotes, with its special characters escaped.
 func (r Rejection) Who() string {
@@ -115,22 +147,35 @@ func Watchful(db *store.DB, limit time.Duration) health.Reporter {
 	return func(ctx context.Context, r *health.Report) error {
 		now := db.Now()
 		sites, err := Sites(ctx, private.Reader(db), "", now)
+		if err != nil {
+			return err
+		}
+
 		var silent, stopped []Site
-		for _, s := range sites {
-			if s.Expected() && now.Sub(s.quietSince(now)) > limit {
-				silent = append(silent, s)
-			} else if s.Expected() && s.stopped() != "" {
-				stopped = append(stopped, s)
+		for _, site := range sites {
+			if !site.Expected() {
+				continue
+			}
+			if now.Sub(site.quietSince(now)) > limit {
+				silent = append(silent, site)
+			} else if site.stopped() != "" {
+				stopped = append(stopped, site)
 			}
 		}
 		slices.SortStableFunc(silent, func(a, b Site) int { return a.LastSeen.Compare(b.LastSeen) })
-		r.Add(perSite(health.SiteSilent, silent, "silent", func(s *Site) (time.Time, string, string) {
-			return s.quietSince(now).Add(limit), s.Name + " has sent nothing since " + s.LastSeen.Format(time.RFC3339), s.silenceAdvice()
-		})...)
-		r.Add(perSite(health.SiteStopped, stopped, "held up", func(s *Site) (time.Time, string, string) {
-			return time.Time{}, s.Name + " reports: " + human.Printable(s.stopped()), fmt.Sprintf(stoppedAdvice, s.Name)
-		})...)
-		return err
+
+		describeSilent := func(s *Site) (since time.Time, detail, advice string) {
+			detail = s.Name + " has sent nothing since " + s.LastSeen.Format(time.RFC3339)
+			return s.quietSince(now).Add(limit), detail, s.silenceAdvice()
+		}
+		r.Add(perSite(health.SiteSilent, silent, "silent", describeSilent)...)
+
+		describeStopped := func(s *Site) (since time.Time, detail, advice string) {
+			detail = s.Name + " reports: " + human.Printable(s.stopped())
+			return time.Time{}, detail, fmt.Sprintf(stoppedAdvice, s.Name)
+		}
+		r.Add(perSite(health.SiteStopped, stopped, "blocked", describeStopped)...)
+		return nil
 	}
 }
 
@@ -158,8 +203,9 @@ func losses(sites []Site) []health.Reason {
 			parts = append(parts, human.Printable(l.gapNote()))
 		}
 
-		return time.Time{}, strings.Join(parts, "; "),
-			"compare the site's data with headquarters' copy of it, restore what you can at the site, and accept the rest with `outlog sites dismiss " + s.Name + "`"
+		advice := "compare the site's data with headquarters' copy of it, restore what you can at the site, " +
+			"and accept the rest with `outlog sites dismiss " + s.Name + "`"
+		return time.Time{}, strings.Join(parts, "; "), advice
 	})
 }
 
@@ -178,7 +224,8 @@ func perSite(
 	}
 
 	if more := len(sites) - maxPerSite; more > 0 {
-		list = append(list, kind.Of(fleet.Component, human.Count(int64(more), "more site is", "more sites are")+" "+state, "`outlog sites` lists them"))
+		detail := human.Count(int64(more), "more site is", "more sites are") + " " + state
+		list = append(list, kind.Of(fleet.Component, detail, "`outlog sites` lists them"))
 	}
 	return list
 }
@@ -198,26 +245,46 @@ var siteNotes = []struct {
 	detail  func(s *Site) string
 	advice  string // It is a format whose argument is the site's name.
 }{
-	{health.LoginRejected, func(s *Site, _ time.Time) bool { return !s.RejectedAt.IsZero() },
-		func(s *Site) string { return s.rejectedNote() },
-		"install the site's new token, or make one with `outlog sites add %s --replace`; if that node should stay out, run `outlog sites dismiss %[1]s`"},
-	{health.SiteHeldUp, func(s *Site, _ time.Time) bool { return s.blocked },
-		func(*Site) string { return "an event is refused, or cannot be sent" },
-		"`outlog sites show %s` shows the event and the reason"},
-	{health.SiteHeldUp, func(s *Site, _ time.Time) bool { return s.stopped() != "" },
-		func(s *Site) string { return human.Printable(s.stopped()) },
-		stoppedAdvice},
-	{health.SiteCopied, func(s *Site, _ time.Time) bool { return s.copied },
-		func(*Site) string { return "two nodes run under this name" },
-		"`outlog sites show %s` shows both; stop one, or give it a name of its own"},
-	{health.SiteCopied, func(s *Site, _ time.Time) bool { return s.swappedWith != "" },
-		func(s *Site) string { return s.swapNote() },
-		"swap the tokens back and restart both sites; `outlog events --site %s` lists what was imported under this name"},
-	{health.IDReused, func(s *Site, now time.Time) bool {
-		return slices.ContainsFunc(s.Logs, func(l Log) bool { return now.Sub(l.renamedAt) < renamedShown })
+	{
+		kind:    health.LoginRejected,
+		applies: func(s *Site, _ time.Time) bool { return !s.RejectedAt.IsZero() },
+		detail:  func(s *Site) string { return s.rejectedNote() },
+		advice: "install the site's new token, or make one with `outlog sites add %s --replace`; " +
+			"if that node should stay out, run `outlog sites dismiss %[1]s`",
 	},
-		func(*Site) string { return "an event had the id of a different event, and was imported under a new id" },
-		"give events unique ids at the site; `outlog sites dismiss %s` clears this warning"},
+	{
+		kind:    health.SiteHeldUp,
+		applies: func(s *Site, _ time.Time) bool { return s.blocked },
+		detail:  func(*Site) string { return "an event is refused, or cannot be sent" },
+		advice:  "`outlog sites show %s` shows the event and the reason",
+	},
+	{
+		kind:    health.SiteHeldUp,
+		applies: func(s *Site, _ time.Time) bool { return s.stopped() != "" },
+		detail:  func(s *Site) string { return human.Printable(s.stopped()) },
+		advice:  stoppedAdvice,
+	},
+	{
+		kind:    health.SiteCopied,
+		applies: func(s *Site, _ time.Time) bool { return s.copied },
+		detail:  func(*Site) string { return "two nodes run under this name" },
+		advice:  "`outlog sites show %s` shows both; stop one, or give it a name of its own",
+	},
+	{
+		kind:    health.SiteCopied,
+		applies: func(s *Site, _ time.Time) bool { return s.swappedWith != "" },
+		detail:  func(s *Site) string { return s.swapNote() },
+		advice: "swap the tokens back and restart both sites; " +
+			"`outlog events --site %s` lists what was imported under this name",
+	},
+	{
+		kind: health.IDReused,
+		applies: func(s *Site, now time.Time) bool {
+			return slices.ContainsFunc(s.Logs, func(l Log) bool { return now.Sub(l.renamedAt) < renamedShown })
+		},
+		detail: func(*Site) string { return "an event had the id of a different event, and was imported under a new id" },
+		advice: "give events unique ids at the site; `outlog sites dismiss %s` clears this warning",
+	},
 }
 
 // MissingHubReporter returns a health reporter for a node that runs no hub. It warns if any
@@ -226,12 +293,21 @@ func WithoutHub(db *store.DB) health.Reporter {
 	return func(ctx context.Context, r *health.Report) error {
 		var sites int
 		var first string
-		err := private.Reader(db).QueryRowContext(ctx, `SELECT count(*), coalesce(min(site), '') FROM fleet_tokens WHERE hash IS NOT NULL`).Scan(&sites, &first)
-		if sites > 0 {
-			r.Add(health.SiteHeldUp.Of(fleet.Component, "site "+first+andMore(sites)+" has a token, but the hub is not running, so its events wait at the site",
-				"restart with --hub and its address, such as --hub :8443; or, if the site no longer uses the hub, run `outlog sites revoke "+first+"`"))
+		err := private.Reader(db).QueryRowContext(ctx,
+			`SELECT count(*), coalesce(min(site), '') FROM fleet_tokens WHERE hash IS NOT NULL`).Scan(&sites, &first)
+		if err != nil {
+			return err
 		}
-		return err
+		if sites == 0 {
+			return nil
+		}
+
+		detail := "site " + first + andMore(sites) +
+			" has a token, but the hub is not running, so its events wait at the site"
+		advice := "restart with --hub and its address, such as --hub :8443; " +
+			"or, if the site no longer uses the hub, run `outlog sites revoke " + first + "`"
+		r.Add(health.SiteHeldUp.Of(fleet.Component, detail, advice))
+		return nil
 	}
 }
 

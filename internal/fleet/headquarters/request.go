@@ -24,16 +24,7 @@ var errBusy = errors.New("it is busy with other sites; this site tries again soo
 // handleMessage returns the encoded response to a site's message, or nil if the site has moved.
 func (h *Headquarters) answer(ctx context.Context, subject string, data []byte) []byte {
 	site := subject[strings.LastIndexByte(subject, '.')+1:]
-	q, err := fleet.Decode(data)
-	if err == nil {
-		err = check(q, site)
-	}
-	var a fleet.Answer
-	if err != nil {
-		a = fleet.Answer{Error: fleet.Invalid, Reason: "the request cannot be read: " + err.Error()}
-	} else if a, err = h.reply(ctx, site, q); err != nil {
-		a = fleet.Answer{Error: fleet.Unavailable, Reason: err.Error()}
-	}
+	a := h.respondTo(ctx, site, data)
 	if a.Error == moved {
 		return nil
 	}
@@ -41,6 +32,27 @@ func (h *Headquarters) answer(ctx context.Context, subject string, data []byte) 
 	a.By = h.opts.Name
 	text, _ := json.Marshal(a) // none of its values can fail
 	return text
+}
+
+// respondTo decodes, validates and handles a request. It converts any error to a response.
+func (h *Headquarters) respondTo(ctx context.Context, site string, data []byte) fleet.Answer {
+	q, err := fleet.Decode(data)
+	if err != nil {
+		return invalidRequestResponse(err)
+	}
+	if err := check(q, site); err != nil {
+		return invalidRequestResponse(err)
+	}
+
+	a, err := h.reply(ctx, site, q)
+	if err != nil {
+		return fleet.Answer{Error: fleet.Unavailable, Reason: err.Error()}
+	}
+	return a
+}
+
+func invalidRequestResponse(err error) fleet.Answer {
+	return fleet.Answer{Error: fleet.Invalid, Reason: "the request cannot be read: " + err.Error()}
 }
 
 // handleRequest passes a valid request to the handler for its verb.
@@ -65,11 +77,19 @@ func (h *Headquarters) reply(ctx context.Context, site string, q *fleet.Question
 		}, nil
 	}
 
-	if ctx.Err() != nil || errors.Is(err, errBusy) {
-		return a, err
+	wasTurnedAway := ctx.Err() != nil || errors.Is(err, errBusy)
+	if !wasTurnedAway {
+		h.recordWriteResult(ctx, site, a, err)
 	}
+	return a, err
+}
+
+// recordWriteResult updates the health after a request that writes. A database failure counts
+// against headquarters, and any other failure against the site.
+func (h *Headquarters) recordWriteResult(ctx context.Context, site string, a fleet.Answer, err error) {
+	storedEvents := err == nil && a.Stored > 0
 	switch {
-	case isOwnTrouble(h.db, err), err == nil && a.Stored > 0:
+	case storedEvents || isOwnTrouble(h.db, err):
 		h.stored(ctx, site, err)
 		h.doubts.noteFailure(site, nil)
 	case a.Error == fleet.Conflict:
@@ -77,14 +97,17 @@ func (h *Headquarters) reply(ctx context.Context, site string, q *fleet.Question
 	case err != nil:
 		h.doubts.noteFailure(site, err)
 	}
-	return a, err
 }
 
 // isDatabaseFailure reports whether a write has failed because of the database, and not because
 // of the request.
 func isOwnTrouble(db *store.DB, err error) bool {
-	_, unwritable := db.Trouble()
-	return err != nil && (store.IsUnavailable(err) || unwritable != nil)
+	if err == nil {
+		return false
+	}
+	_, writeErr := db.Trouble()
+	isUnwritable := writeErr != nil
+	return isUnwritable || store.IsUnavailable(err)
 }
 
 // handleImport handles VerbImport and VerbImportUpload. It waits until the scheduler gives the
@@ -96,7 +119,8 @@ func (h *Headquarters) takeInTurn(ctx context.Context, site string, q *fleet.Que
 		}
 	}
 
-	if !h.turns.do(ctx, len(q.Items), func() { a, err = h.take(ctx, site, q) }) {
+	ran := h.turns.do(ctx, len(q.Items), func() { a, err = h.take(ctx, site, q) })
+	if !ran {
 		return a, errBusy
 	}
 	if err != nil {
@@ -106,7 +130,7 @@ func (h *Headquarters) takeInTurn(ctx context.Context, site string, q *fleet.Que
 	if q.Do == fleet.TakeParts {
 		h.uploads.remove(site, q.Upload)
 	}
-	return a, err
+	return a, nil
 }
 
 // handleTail tells a node where its log ends at headquarters. If both ends agree on that, it
@@ -114,9 +138,15 @@ func (h *Headquarters) takeInTurn(ctx context.Context, site string, q *fleet.Que
 func (h *Headquarters) reportTail(ctx context.Context, site string, q *fleet.Question) (a fleet.Answer, err error) {
 	r := private.Reader(h.db)
 	l, found, err := find(ctx, r, site, q.Name)
+	if err != nil {
+		// This must not be reported as an unknown log, or the node would begin a new one.
+		return a, err
+	}
+
+	// Requests from older versions have no report, and do not say where the node expects the log to
+	// end.
+	endsElsewhere := q.Report != nil && (q.Seq != l.lastSeq || q.Last.ID != l.eventID)
 	switch {
-	case err != nil:
-		return a, err // a node that hears that its log is unknown would begin another one
 	case !found:
 		if a, err = unknown(ctx, r, site, a); err != nil {
 			return a, err
@@ -125,7 +155,7 @@ func (h *Headquarters) reportTail(ctx context.Context, site string, q *fleet.Que
 			return a, nil
 		}
 
-	case q.Report != nil && (q.Seq != l.lastSeq || q.Last.ID != l.eventID), q.Copy && l.unheard:
+	case endsElsewhere, q.Copy && l.unheard:
 		// The status is not recorded, because the node may be a copy whose report is not about this
 		// log. The node asks again once both ends agree.
 		a = l.answer()
@@ -154,10 +184,12 @@ func (h *Headquarters) reportTail(ctx context.Context, site string, q *fleet.Que
 // handleUploadPiece adds a piece of a large payload to the site's upload in memory.
 func (h *Headquarters) part(ctx context.Context, site string, q *fleet.Question) (a fleet.Answer, err error) {
 	l, found, err := find(ctx, private.Reader(h.db), site, q.Name)
+	if err != nil {
+		return a, err
+	}
+
 	a = l.answer()
 	switch {
-	case err != nil:
-		return a, err
 	case l.moved:
 		return a, nil
 	case !found:
@@ -166,7 +198,8 @@ func (h *Headquarters) part(ctx context.Context, site string, q *fleet.Question)
 		a.Error = fleet.Conflict
 		return a, nil
 	case q.Upload.Size > fleet.MaxBytes:
-		a.Error, a.Reason = fleet.Refused, fmt.Sprintf("its payload has %d bytes, more than an event may have", q.Upload.Size)
+		a.Error = fleet.Refused
+		a.Reason = fmt.Sprintf("its payload has %d bytes, more than an event may have", q.Upload.Size)
 		return a, nil
 	}
 
@@ -177,22 +210,60 @@ func (h *Headquarters) part(ctx context.Context, site string, q *fleet.Question)
 	return a, h.noteSighting(ctx, &l, q)
 }
 
+// These limits are far beyond the values that a real node sends.
+const (
+	maxLogNameBytes = 64
+	maxHostBytes    = 4096
+	numberLimit     = 1 << 62
+	countLimit      = 1 << 50
+	maxLagMillis    = 1 << 50
+)
+
 // validateRequest rejects a request that no real node would send.
 func check(q *fleet.Question, site string) error {
-	switch inPieces := q.Do == fleet.Part || q.Do == fleet.TakeParts; {
+	lacksLogName := q.Name == "" && q.Do != fleet.Look
+	isUpload := q.Do == fleet.Part || q.Do == fleet.TakeParts
+
+	switch {
 	case !fleet.SiteForm.MatchString(site):
 		return fleet.ErrSite
-	case len(q.Name) > 64, q.Name == "" && q.Do != fleet.Look:
+	case lacksLogName || len(q.Name) > maxLogNameBytes:
 		return errors.New("the log has no name")
-	case len(q.LogID) > 64 || len(q.Host) > 4096:
+	case len(q.LogID) > maxLogNameBytes || len(q.Host) > maxHostBytes:
 		return errors.New("a name is too long")
-	case q.Seq >= 1<<62 || q.Waits < 0 || q.Waits > 1<<50 || min(q.Prev, q.Parked, q.Head) < 0 || max(q.Prev, q.Parked, q.Head) >= 1<<62:
+	case !hasValidNumbers(q):
 		return errors.New("a number is out of range")
-	case counts(q) && (q.Report.Backlog.Events < 0 || q.Report.Backlog.Events >= 1<<50),
-		q.From != nil && (max(q.From.Seq, q.From.Resent, q.From.First) >= 1<<50 || q.From.After < 0):
+	case !hasValidCounts(q):
 		return errors.New("a count is out of range")
-	case inPieces && (len(q.Items) != 1 || len(q.Upload.Sum) != sha256.Size || q.Upload.Size <= 0 || q.Upload.Offset < 0):
+	case isUpload && !hasValidUpload(q):
 		return errors.New("it does not describe one payload in pieces")
 	}
 	return nil
+}
+
+func hasValidNumbers(req *fleet.Question) bool {
+	for _, number := range []int64{req.Prev, req.Parked, req.Head} {
+		if number < 0 || number >= numberLimit {
+			return false
+		}
+	}
+	return req.Seq < numberLimit && req.Waits >= 0 && req.Waits <= maxLagMillis
+}
+
+func hasValidCounts(req *fleet.Question) bool {
+	if counts(req) {
+		if events := req.Report.Backlog.Events; events < 0 || events >= countLimit {
+			return false
+		}
+	}
+
+	previous := req.From
+	if previous == nil {
+		return true
+	}
+	return max(previous.Seq, previous.Resent, previous.First) < countLimit && previous.After >= 0
+}
+
+func hasValidUpload(req *fleet.Question) bool {
+	return len(req.Items) == 1 && len(req.Upload.Sum) == sha256.Size && req.Upload.Size > 0 && req.Upload.Offset >= 0
 }

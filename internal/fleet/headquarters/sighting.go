@@ -15,16 +15,27 @@ import (
 // nodeStatus is the backlog and health that a node has reported with a request. Its times are
 // in Unix microseconds.
 type sighting struct {
-	seq                          uint64 // where the log ended then; a sighting is outdated once the log has moved
-	at, parked, head, waitsSince int64
-	unsent, problems             string
-	backlog                      int64 // -1 for an older site
-	backlogIDs                   string
-	captures                     bool
-	lost                         int64 // only of an older site, which keeps its log when it is restored
-	lostIDs                      string
-	// The event that the site cannot send. An older site does not name it, and headquarters
-	// then keeps the last one that it refused itself.
+	// seq is where the log ended at the time. The status is outdated once the log has advanced.
+	seq uint64
+	at  int64
+
+	parked     int64
+	head       int64
+	waitsSince int64 // It is 0 if no event is waiting.
+	unsent     string
+	problems   string
+	backlog    int64 // It is -1 for a node of an older version.
+	backlogIDs string
+	captures   bool
+
+	// These describe the unsent events that vanished when the node was restored. They are set only
+	// for older versions, which do not begin a new log after a restore.
+	lost    int64
+	lostIDs string
+
+	// failedID is the event that the node cannot send, and failure is the reason. Older versions do
+	// not report them. Then reportsFailure is false, and headquarters keeps the last event that it
+	// has refused itself.
 	namesFailure      bool
 	failedID, failure string
 }
@@ -57,25 +68,43 @@ func sightingOf(ctx context.Context, r store.Querier, l *siteLog, q *fleet.Quest
 		s.backlog = q.Report.Backlog.Events
 		s.backlogIDs = q.Report.Backlog.IDs
 		s.captures = q.Report.Captures
-	} else if vanished := l.head - max(q.Head, l.through); vanished > 0 && l.unsent != "" { // the node runs on an older backup
-		var arrived bool
-		if arrived, err = hasArrived(ctx, r, l.site, l.lostIDs); arrived {
-			s.lost = 0
-		}
-		s.lost += vanished
-		s.lostIDs = l.unsent
+		return s, nil
 	}
-	return s, err
+
+	// The node runs an older version. If its head has moved back, it was restored from a backup.
+	vanished := l.head - max(q.Head, l.through)
+	if vanished <= 0 || l.unsent == "" {
+		return s, nil
+	}
+
+	earlierLossRecovered, err := hasArrived(ctx, r, l.site, l.lostIDs)
+	if err != nil {
+		return s, err
+	}
+	if earlierLossRecovered {
+		s.lost = 0
+	}
+	s.lost += vanished
+	s.lostIDs = l.unsent
+	return s, nil
 }
 
 // save writes the status to the log's row, unless the log has advanced meanwhile. The status
 // shows that the node is running, so save also resets the count of recovered events, the
 // silence, and any gap after the log's end.
 func (s *sighting) store(ctx context.Context, tx *store.Tx, log int64) error {
-	_, err := tx.ExecContext(ctx, `UPDATE fleet_logs SET seen_at = ?, held = ?, head = ?, waits_since = ?, unsent = ?, problems = ?, lost = ?, lost_ids = ?,
+	_, err := tx.ExecContext(ctx, `
+		UPDATE fleet_logs
+		SET seen_at = ?1, held = ?2, head = ?3, waits_since = ?4, unsent = ?5, problems = ?6,
+			lost = ?7, lost_ids = ?8,
 			refused_id = iif(?9, ?10, refused_id), refused = iif(?9, ?11, refused),
-			backlog = ?14, backlog_ids = ?15, captures = ?16, returned = -1, gap = iif(gap = ?17, gap, ''), quiet_from = 0 WHERE number = ?12 AND last_seq = ?13`,
-		s.at, s.parked, s.head, s.waitsSince, s.unsent, s.problems, s.lost, s.lostIDs, s.namesFailure, s.failedID, s.failure, log, int64(s.seq),
+			backlog = ?14, backlog_ids = ?15, captures = ?16,
+			returned = -1, gap = iif(gap = ?17, gap, ''), quiet_from = 0
+		WHERE number = ?12 AND last_seq = ?13`,
+		s.at, s.parked, s.head, s.waitsSince, s.unsent, s.problems,
+		s.lost, s.lostIDs,
+		s.namesFailure, s.failedID, s.failure,
+		log, int64(s.seq),
 		s.backlog, s.backlogIDs, s.captures, EarlierGap)
 	return err
 }
@@ -100,7 +129,8 @@ func (h *Headquarters) reported(l *siteLog, q *fleet.Question) *fleet.Reported {
 
 	switch {
 	case waiting && unsent != "":
-		return &fleet.Reported{ID: unsent[strings.LastIndexByte(unsent, ' ')+1:], Position: head}
+		lastID := unsent[strings.LastIndexByte(unsent, ' ')+1:]
+		return &fleet.Reported{ID: lastID, Position: head}
 	case q.Report.Backlog.Events > 0:
 		return &fleet.Reported{}
 	}
@@ -111,12 +141,14 @@ func (h *Headquarters) reported(l *siteLog, q *fleet.Question) *fleet.Reported {
 // that have no transaction of their own.
 func (h *Headquarters) noteSighting(ctx context.Context, l *siteLog, q *fleet.Question) error {
 	s, err := sightingOf(ctx, private.Reader(h.db), l, q, h.db.Now())
-	if err == nil {
-		h.mu.Lock()
-		h.seen[l.number] = s
-		h.mu.Unlock()
+	if err != nil {
+		return err
 	}
-	return err
+
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	h.seen[l.number] = s
+	return nil
 }
 
 // saveStatus stores a node's status in the request's own transaction. If headquarters has just

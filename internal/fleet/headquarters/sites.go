@@ -125,13 +125,26 @@ type Log struct {
 	// ReportsHealth is false for a node of an older version.
 	Reports bool `json:"reports_health"`
 
-	number, firstSeq, head, lost, dismissed int64
-	pruned, returned                        int64
-	backlog                                 backlog // without its ids
-	unsent, lostIDs, backlogIDs             string
-	waits, renamedAt, quietFrom             time.Time
-	problems                                []fleet.Problem
-	moved, empty                            bool
+	number   int64
+	firstSeq int64
+	moved    bool
+	empty    bool
+
+	// These come from the node's last status; see nodeStatus.
+	head       int64
+	backlog    backlog // Its ids are parsed from backlogIDs only when they are needed.
+	backlogIDs string
+	unsent     string
+	waits      time.Time
+	problems   []fleet.Problem
+	lost       int64
+	lostIDs    string
+
+	pruned    int64
+	returned  int64 // It is negative if the events have not been counted.
+	dismissed int64
+	renamedAt time.Time
+	quietFrom time.Time // See discountDowntime.
 }
 
 // IsActive reports whether headquarters expects requests from the site.
@@ -159,8 +172,14 @@ func (s *Site) stopped() string {
 	return ""
 }
 
-// The versions of headquarters' tables. A command may meet those of an older program.
-const absent, withLogs, withTokens, migrated = 0, 1, 2, 3
+// The versions of headquarters' schema. A command may open a database that an older program
+// wrote.
+const (
+	absent     = 0
+	withLogs   = 1
+	withTokens = 2
+	migrated   = 3
+)
 
 // addedColumns are the columns that were added to fleet_logs after schemaWithLogs. Each has a
 // default in SQL, which stands in for it in older databases and export files.
@@ -200,7 +219,9 @@ func logsOf(version int) string {
 // schemaVersion returns the version of headquarters' schema. Each version has added one of the
 // tables that it counts.
 func version(ctx context.Context, q store.Querier) (v int, err error) {
-	err = q.QueryRowContext(ctx, `SELECT count(*) FROM sqlite_schema WHERE name IN ('fleet_logs', 'fleet_tokens', 'fleet_state')`).Scan(&v)
+	err = q.QueryRowContext(ctx, `
+		SELECT count(*) FROM sqlite_schema
+		WHERE name IN ('fleet_logs', 'fleet_tokens', 'fleet_state')`).Scan(&v)
 	return v, err
 }
 
@@ -250,23 +271,41 @@ func Sites(ctx context.Context, q store.Querier, name string, now time.Time) (si
 	if v == absent {
 		return nil, nil
 	}
-	if sites, err = readLogs(ctx, q, name, v); err == nil && v >= withTokens {
-		sites, err = addTokens(ctx, q, name, v, sites, now)
-	}
-	var restored int64
-	if err == nil && v == migrated {
-		err = q.QueryRowContext(ctx, `SELECT restored_at FROM fleet_state`).Scan(&restored)
-	}
-	for i := 0; err == nil && i < len(sites); i++ {
-		if err = sites[i].findGaps(ctx, q, now); err == nil {
-			sites[i].deriveState(now, micros(restored))
-		}
-	}
-	if err == nil {
-		err = findSwaps(ctx, q, sites, now)
-	}
+
+	sites, err = readSites(ctx, q, name, v, now)
 	if err != nil {
 		return nil, fmt.Errorf("read the sites: %w", err)
+	}
+	return sites, nil
+}
+
+// readSites reads the sites' logs and tokens, and derives their losses and states.
+func readSites(ctx context.Context, q store.Querier, name string, version int, now time.Time) ([]Site, error) {
+	sites, err := readLogs(ctx, q, name, version)
+	if err != nil {
+		return nil, err
+	}
+	if version >= withTokens {
+		if sites, err = addTokens(ctx, q, name, version, sites, now); err != nil {
+			return nil, err
+		}
+	}
+
+	var restoredAt int64
+	if version == migrated {
+		if err := q.QueryRowContext(ctx, `SELECT restored_at FROM fleet_state`).Scan(&restoredAt); err != nil {
+			return nil, err
+		}
+	}
+
+	for i := range sites {
+		if err := sites[i].findGaps(ctx, q, now); err != nil {
+			return nil, err
+		}
+		sites[i].deriveState(now, micros(restoredAt))
+	}
+	if err := findSwaps(ctx, q, sites, now); err != nil {
+		return nil, err
 	}
 	return sites, nil
 }
@@ -275,72 +314,145 @@ func micros(us int64) time.Time { return time.UnixMicro(us).UTC() }
 
 // readLogs returns the sites that have logs, sorted by name, with only Name and Logs set.
 func readLogs(ctx context.Context, q store.Querier, name string, version int) (sites []Site, err error) {
-	_, err = store.All(ctx, q, func(rows *sql.Rows, _ *struct{}) error {
-		var l Log
-		var site, problems string
-		var began, seen, waits, renamed, quiet int64
-		err := rows.Scan(&site, &l.number, &l.Name, &l.LogID, &l.Host, &began, &seen, &l.Events, &l.Position, &l.LagEvents, &l.Parted,
-			&l.MissingAfter, &l.MissingThrough, &l.RefusedID, &l.Refused, &waits, &l.moved, &l.firstSeq, &l.empty, &l.head,
-			&l.unsent, &problems, &l.lost, &l.lostIDs, &l.dismissed, &l.Renamed, &renamed,
-			&l.pruned, &l.returned, &l.backlog.events, &l.backlog.counted, &l.backlogIDs, &l.Gap, &quiet)
-		l.quietFrom = micros(quiet)
-		l.BeganAt = micros(began)
-		l.LastSeen = micros(seen)
-		l.renamedAt = micros(renamed)
-		l.Reports = problems != ""
-		if waits != 0 && l.LagEvents > 0 {
-			l.waits = micros(waits)
+	rows, err := store.All(ctx, q, scanLogRow, `
+		SELECT site, number, name, log_id, host, began_at, seen_at,
+			taken, through, iif(waits_since = 0, held, max(held, `+backlogEvents+`)), parted,
+			missing_after, missing_through, iif(held > 0, refused_id, ''), iif(held > 0, refused, ''),
+			waits_since, moved, first_seq, last_seq < first_seq, head,
+			unsent, problems, lost, lost_ids, dismissed, renamed, renamed_at,
+			iif(pruned < 0, missing_through - missing_after, pruned), returned,
+			`+backlogEvents+`, backlog >= 0, iif(returned < 0, `+backlogIDs+`, ''), gap, quiet_from
+		FROM `+logsOf(version)+`
+		WHERE ?1 IN ('', site)
+		ORDER BY site, seen_at, number`,
+		name)
+	if err != nil {
+		return nil, err
+	}
+
+	for _, row := range rows {
+		startsNewSite := len(sites) == 0 || sites[len(sites)-1].Name != row.site
+		if startsNewSite {
+			sites = append(sites, Site{Name: row.site})
 		}
-		if len(problems) > len("[]") && json.Unmarshal([]byte(problems), &l.problems) != nil {
-			l.Reports = false // an imported file may hold anything
-		}
-		if len(sites) == 0 || sites[len(sites)-1].Name != site {
-			sites = append(sites, Site{Name: site})
-		}
-		sites[len(sites)-1].Logs = append(sites[len(sites)-1].Logs, l)
+		site := &sites[len(sites)-1]
+		site.Logs = append(site.Logs, row.log)
+	}
+	return sites, nil
+}
+
+// logRow is a row of the query in readLogs.
+type logRow struct {
+	site string
+	log  Log
+}
+
+func scanLogRow(rows *sql.Rows, row *logRow) error {
+	l := &row.log
+	var problemsJSON string
+	var beganAt, seenAt, waitingSince, renamedAt, silenceStart int64
+	err := rows.Scan(
+		&row.site, &l.number, &l.Name, &l.LogID, &l.Host, &beganAt, &seenAt,
+		&l.Events, &l.Position, &l.LagEvents, &l.Parted,
+		&l.MissingAfter, &l.MissingThrough, &l.RefusedID, &l.Refused,
+		&waitingSince, &l.moved, &l.firstSeq, &l.empty, &l.head,
+		&l.unsent, &problemsJSON, &l.lost, &l.lostIDs, &l.dismissed, &l.Renamed, &renamedAt,
+		&l.pruned, &l.returned,
+		&l.backlog.events, &l.backlog.counted, &l.backlogIDs, &l.Gap, &silenceStart)
+	if err != nil {
 		return err
-	}, `SELECT site, number, name, log_id, host, began_at, seen_at, taken, through, iif(waits_since = 0, held, max(held, `+backlogEvents+`)),
-			parted, missing_after, missing_through, iif(held > 0, refused_id, ''), iif(held > 0, refused, ''), waits_since, moved,
-			first_seq, last_seq < first_seq, head, unsent, problems, lost, lost_ids, dismissed, renamed, renamed_at,
-			iif(pruned < 0, missing_through - missing_after, pruned), returned, `+backlogEvents+`, backlog >= 0, iif(returned < 0, `+backlogIDs+`, ''), gap, quiet_from
-		FROM `+logsOf(version)+` WHERE ?1 IN ('', site) ORDER BY site, seen_at, number`, name)
-	return sites, err
+	}
+
+	l.quietFrom = micros(silenceStart)
+	l.BeganAt = micros(beganAt)
+	l.LastSeen = micros(seenAt)
+	l.renamedAt = micros(renamedAt)
+	if waitingSince != 0 && l.LagEvents > 0 {
+		l.waits = micros(waitingSince)
+	}
+
+	l.Reports = problemsJSON != ""
+	if len(problemsJSON) > len("[]") {
+		if err := json.Unmarshal([]byte(problemsJSON), &l.problems); err != nil {
+			l.Reports = false // The row may come from an export file, which can contain anything.
+		}
+	}
+	return nil
 }
 
 // addTokens adds the state of each site's token to sites, which must be sorted by name. It also
 // inserts the sites that have a token but no log yet.
 func addTokens(ctx context.Context, q store.Querier, name string, version int, sites []Site, now time.Time) ([]Site, error) {
-	byName, known := func(s Site, name string) int { return strings.Compare(s.Name, name) }, len(sites)
-	later := `'', 0, 0, 0, '' FROM fleet_tokens t`
-	if version == migrated {
-		later = `url, no_pin, next_hash IS NOT NULL, coalesce(max(o.rejected_at), 0), coalesce(o.address, '') FROM fleet_tokens t LEFT JOIN fleet_old_tokens o USING (site)`
+	tokens, err := readTokens(ctx, q, name, version)
+	if err != nil {
+		return nil, err
 	}
-	_, err := store.All(ctx, q, func(rows *sql.Rows, _ *struct{}) error {
-		var site, url, from string
-		var valid, noPin, overlap bool
-		var changed, rejected int64
-		err := rows.Scan(&site, &valid, &changed, &url, &noPin, &overlap, &rejected, &from)
-		i, found := slices.BinarySearchFunc(sites[:known], site, byName)
+
+	compareName := func(s Site, name string) int { return strings.Compare(s.Name, name) }
+	sortedCount := len(sites)
+	for _, token := range tokens {
+		i, found := slices.BinarySearchFunc(sites[:sortedCount], token.site, compareName)
 		if !found {
 			i = len(sites)
-			sites = append(sites, Site{Name: site, Logs: []Log{}})
+			sites = append(sites, Site{Name: token.site, Logs: []Log{}})
 		}
-		s := &sites[i]
-		s.URL = url
-		s.NoPin = noPin
-		s.Overlap = overlap
-		s.tokenAt = micros(changed)
-		s.Token = "valid"
-		if !valid {
-			s.Token = Revoked
-		}
-		if rejected > 0 && now.Sub(micros(rejected)) < rejectedShown {
-			s.RejectedAt, s.RejectedFrom = micros(rejected), from
-		}
-		return err
-	}, `SELECT site, t.hash IS NOT NULL, changed_at, `+later+` WHERE ?1 IN ('', site) GROUP BY site`, name)
-	slices.SortFunc(sites, func(a, b Site) int { return byName(a, b.Name) })
-	return sites, err
+		sites[i].setToken(token, now)
+	}
+
+	slices.SortFunc(sites, func(a, b Site) int { return compareName(a, b.Name) })
+	return sites, nil
+}
+
+// tokenRow is a row of fleet_tokens, with the latest rejected login that used an old token.
+type tokenRow struct {
+	site         string
+	isValid      bool
+	changedAt    int64
+	url          string
+	noPin        bool
+	hasNextToken bool
+	rejectedAt   int64
+	rejectedFrom string
+}
+
+// readTokens returns the token of the named site, or those of all sites if name is "".
+func readTokens(ctx context.Context, q store.Querier, name string, version int) ([]tokenRow, error) {
+	query := `
+		SELECT site, t.hash IS NOT NULL, changed_at, url, no_pin, next_hash IS NOT NULL,
+			coalesce(max(o.rejected_at), 0), coalesce(o.address, '')
+		FROM fleet_tokens t
+		LEFT JOIN fleet_old_tokens o USING (site)
+		WHERE ?1 IN ('', site)
+		GROUP BY site`
+	if version != migrated {
+		query = `
+			SELECT site, hash IS NOT NULL, changed_at, '', 0, 0, 0, ''
+			FROM fleet_tokens
+			WHERE ?1 IN ('', site)`
+	}
+
+	scan := func(rows *sql.Rows, t *tokenRow) error {
+		return rows.Scan(&t.site, &t.isValid, &t.changedAt, &t.url, &t.noPin, &t.hasNextToken,
+			&t.rejectedAt, &t.rejectedFrom)
+	}
+	return store.All(ctx, q, scan, query, name)
+}
+
+func (s *Site) setToken(token tokenRow, now time.Time) {
+	s.URL = token.url
+	s.NoPin = token.noPin
+	s.Overlap = token.hasNextToken
+	s.tokenAt = micros(token.changedAt)
+	s.Token = "valid"
+	if !token.isValid {
+		s.Token = Revoked
+	}
+
+	rejectedAt := micros(token.rejectedAt)
+	if token.rejectedAt > 0 && now.Sub(rejectedAt) < rejectedShown {
+		s.RejectedAt = rejectedAt
+		s.RejectedFrom = token.rejectedFrom
+	}
 }
 
 // deriveState computes the site's totals and its state from its logs and its token. restoredAt
@@ -361,10 +473,18 @@ func (s *Site) deriveState(now, restored time.Time) {
 	}
 	s.blocked = last.RefusedID != ""
 	s.copied = len(s.Logs) > 1 && runConcurrently(last, &s.Logs[len(s.Logs)-2], now)
+
+	// A site that keeps sending after its token was revoked has switched to external servers.
+	isRevoked := s.Token == Revoked && last.LastSeen.Before(s.tokenAt.Add(time.Minute))
+	isSilent := now.Sub(last.LastSeen) > SilentAfter ||
+		last.LastSeen.After(now.Add(clockSlack)) ||
+		last.LastSeen.Before(restored) ||
+		s.tokenUnused()
+
 	switch {
 	case last.moved:
 		s.State = Moved
-	case s.Token == Revoked && last.LastSeen.Before(s.tokenAt.Add(time.Minute)): // else it now comes over external servers
+	case isRevoked:
 		s.State = Revoked
 	case !s.RejectedAt.IsZero():
 		s.State = Rejected
@@ -378,7 +498,7 @@ func (s *Site) deriveState(now, restored time.Time) {
 		s.State = Incomplete
 	case s.stopped() != "":
 		s.State = Unhealthy
-	case now.Sub(last.LastSeen) > SilentAfter, last.LastSeen.After(now.Add(clockSlack)), last.LastSeen.Before(restored), s.tokenUnused():
+	case isSilent:
 		s.State = Silent
 	case s.LagEvents > 0:
 		s.State = Behind
@@ -390,7 +510,9 @@ func (s *Site) deriveState(now, restored time.Time) {
 // runConcurrently reports whether the nodes of two logs run at the same time.
 func runConcurrently(a, b *Log, now time.Time) bool {
 	for _, l := range []*Log{a, b} {
-		if now.Sub(l.LastSeen) > SilentAfter || !l.LastSeen.After(a.BeganAt) || !l.LastSeen.After(b.BeganAt) {
+		seenRecently := now.Sub(l.LastSeen) <= SilentAfter
+		seenSinceBothBegan := l.LastSeen.After(a.BeganAt) && l.LastSeen.After(b.BeganAt)
+		if !seenRecently || !seenSinceBothBegan {
 			return false
 		}
 	}

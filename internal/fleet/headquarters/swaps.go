@@ -31,14 +31,19 @@ func findSwaps(ctx context.Context, q store.Querier, sites []Site, now time.Time
 		}
 
 		if firstSite == nil {
-			if firstSite, err = readPairs(ctx, q, `SELECT log_id, site FROM fleet_logs ORDER BY number DESC`); err != nil {
+			firstSite, err = readPairs(ctx, q, `SELECT log_id, site FROM fleet_logs ORDER BY number DESC`)
+			if err != nil {
 				return err
 			}
-			if lastLog, err = readPairs(ctx, q, `SELECT site, log_id FROM fleet_logs ORDER BY seen_at, number`); err != nil {
+			lastLog, err = readPairs(ctx, q, `SELECT site, log_id FROM fleet_logs ORDER BY seen_at, number`)
+			if err != nil {
 				return err
 			}
 		}
-		if other := firstSite[last.LogID]; other != s.Name && firstSite[lastLog[other]] == s.Name {
+
+		other := firstSite[last.LogID]
+		otherUsesOurDirectory := firstSite[lastLog[other]] == s.Name
+		if other != s.Name && otherUsesOurDirectory {
 			s.swappedWith = other
 		}
 	}

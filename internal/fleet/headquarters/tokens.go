@@ -8,7 +8,6 @@ import (
 	"errors"
 	"fmt"
 	"net/url"
-	"slices"
 	"strconv"
 	"strings"
 
@@ -70,12 +69,15 @@ func add(ctx context.Context, tx *store.Tx, version int, in Invitation) (t fleet
 	t = fleet.Token{Site: in.Site, URL: cmp.Or(in.URL, hub.url), Secret: rand.Text()}
 	if in.URL == "" && version == migrated {
 		var noPin bool
-		err := tx.QueryRowContext(ctx, `SELECT coalesce(t.url, h.url), coalesce(t.no_pin, h.no_pin) FROM fleet_hub h
-			LEFT JOIN fleet_tokens t ON t.site = ? AND t.url <> ''`, in.Site).Scan(&t.URL, &noPin)
-		in.NoPin = in.NoPin || noPin
+		err := tx.QueryRowContext(ctx, `
+			SELECT coalesce(t.url, h.url), coalesce(t.no_pin, h.no_pin)
+			FROM fleet_hub h
+			LEFT JOIN fleet_tokens t ON t.site = ? AND t.url <> ''`,
+			in.Site).Scan(&t.URL, &noPin)
 		if err != nil {
 			return t, err
 		}
+		in.NoPin = in.NoPin || noPin
 	}
 
 	if t.URL == "" {
@@ -84,13 +86,18 @@ func add(ctx context.Context, tx *store.Tx, version int, in Invitation) (t fleet
 	if err := fleet.CheckURL(t.URL); err != nil {
 		return t, err
 	}
-	if u, _ := url.Parse(t.URL); u.Port() != "" { // not in CheckURL, so that existing tokens stay readable
-		if port, err := strconv.ParseUint(u.Port(), 10, 16); err != nil || port == 0 {
+
+	// CheckURL does not check the port, so that existing tokens stay readable.
+	if u, _ := url.Parse(t.URL); u.Port() != "" {
+		port, err := strconv.ParseUint(u.Port(), 10, 16)
+		isValidPort := err == nil && port > 0
+		if !isValidPort {
 			return t, fmt.Errorf("%w %q; write a port from 1 to 65535", fleet.ErrURL, t.URL)
 		}
 	}
 
-	if !in.NoPin && !hub.plain && strings.HasPrefix(strings.ToLower(t.URL), "wss:") {
+	hubServesTLS := !hub.plain && strings.HasPrefix(strings.ToLower(t.URL), "wss:")
+	if hubServesTLS && !in.NoPin {
 		if t.Pin, err = broker.Pin(hub.key); err != nil {
 			return t, err
 		}
@@ -103,7 +110,8 @@ func add(ctx context.Context, tx *store.Tx, version int, in Invitation) (t fleet
 func storeToken(ctx context.Context, tx *store.Tx, version int, in Invitation, t fleet.Token) error {
 	var current []byte
 	var since int64
-	if _, err := store.Found(tx.QueryRowContext(ctx, `SELECT hash, changed_at FROM fleet_tokens WHERE site = ?`, in.Site), &current, &since); err != nil {
+	row := tx.QueryRowContext(ctx, `SELECT hash, changed_at FROM fleet_tokens WHERE site = ?`, in.Site)
+	if _, err := store.Found(row, &current, &since); err != nil {
 		return err
 	}
 
@@ -120,21 +128,29 @@ func storeToken(ctx context.Context, tx *store.Tx, version int, in Invitation, t
 		}
 	}
 
-	queries := []string{
-		`REPLACE INTO fleet_tokens (site, hash, changed_at, revision) VALUES (?1, ?2, ?3, ` + nextRevision + `)`,
-		`UPDATE fleet_hub SET url = ?4 WHERE ?5`}
-	if version == migrated {
-		queries = slices.Concat([]string{retire}, queries, []string{
-			`UPDATE fleet_tokens SET url = ?4, no_pin = ?6, next_hash = nullif(?7, hash) WHERE site = ?1`,
-			`UPDATE fleet_hub SET no_pin = ?6 WHERE ?5`})
+	// An explicit URL also becomes the default for new sites.
+	hasExplicitURL := in.URL != ""
+	args := []any{in.Site, hash, changed, t.URL, hasExplicitURL, in.NoPin, sum[:]}
+	const (
+		replaceToken = `REPLACE INTO fleet_tokens (site, hash, changed_at, revision)
+			VALUES (?1, ?2, ?3, ` + nextRevision + `)`
+		setDefaultURL = `UPDATE fleet_hub SET url = ?4 WHERE ?5`
+	)
+	if version != migrated {
+		return execAll(ctx, tx, args, replaceToken, setDefaultURL)
 	}
-	return execAll(ctx, tx, []any{in.Site, hash, changed, t.URL, in.URL != "", in.NoPin, sum[:]}, queries...)
+	return execAll(ctx, tx, args, retire, replaceToken, setDefaultURL,
+		`UPDATE fleet_tokens SET url = ?4, no_pin = ?6, next_hash = nullif(?7, hash) WHERE site = ?1`,
+		`UPDATE fleet_hub SET no_pin = ?6 WHERE ?5`)
 }
 
 // retireTokensSQL copies the current and the next token of the site ?1 to fleet_old_tokens,
 // except for the token whose hash is ?2.
-const retire = `INSERT OR IGNORE INTO fleet_old_tokens (site, hash) SELECT ?1, hash
-	FROM (SELECT hash FROM fleet_tokens WHERE site = ?1 UNION SELECT next_hash FROM fleet_tokens WHERE site = ?1) WHERE hash IS NOT NULL AND hash IS NOT ?2`
+const retire = `
+	INSERT OR IGNORE INTO fleet_old_tokens (site, hash)
+	SELECT ?1, hash
+	FROM (SELECT hash FROM fleet_tokens WHERE site = ?1 UNION SELECT next_hash FROM fleet_tokens WHERE site = ?1)
+	WHERE hash IS NOT NULL AND hash IS NOT ?2`
 
 // nextRevisionSQL numbers a change of fleet_tokens, so that a running hub can find it.
 const nextRevision = `(SELECT coalesce(max(revision), 0) + 1 FROM fleet_tokens)`
@@ -146,7 +162,9 @@ const nextRevision = `(SELECT coalesce(max(revision), 0) + 1 FROM fleet_tokens)`
 func Revoke(ctx context.Context, db *store.DB, site string) error {
 	return change(ctx, db, func(tx *store.Tx, version int) error {
 		if version == migrated {
-			if err := execAll(ctx, tx, []any{site, nil}, retire, `UPDATE fleet_tokens SET next_hash = NULL WHERE site = ?1`); err != nil {
+			err := execAll(ctx, tx, []any{site, nil}, retire,
+				`UPDATE fleet_tokens SET next_hash = NULL WHERE site = ?1`)
+			if err != nil {
 				return err
 			}
 		}

@@ -53,18 +53,29 @@ func newTurns(db *store.DB) *turns {
 // returns false, without running write, if no round admits it within maxQueueWait or ctx ends
 // first.
 func (t *turns) do(ctx context.Context, events int, write func()) bool {
-	queue, done := t.backlog, make(chan struct{})
+	queue := t.backlog
 	if events <= liveEvents {
 		queue = t.live
 	}
+
+	done := make(chan struct{})
+	pending := turn{
+		events: max(events, 1),
+		write: func() {
+			defer close(done)
+			write()
+		},
+	}
+
 	select {
-	case queue <- turn{max(events, 1), func() { defer close(done); write() }}:
+	case queue <- pending:
 		<-done
 		return true
 	case <-time.After(longestWait):
+		return false
 	case <-ctx.Done():
+		return false
 	}
-	return false
 }
 
 // run serves the queues until ctx ends.
@@ -79,9 +90,15 @@ func (t *turns) run(ctx context.Context) {
 		case first := <-t.backlog:
 			backlog = append(backlog, first)
 		}
-		var round sync.WaitGroup // at the same time, so that they share syncs
-		began, events := time.Now(), 0
-		for _, q := range append(fill(live, t.live), fill(backlog, t.backlog)...) {
+
+		began := time.Now()
+		live = fill(live, t.live)
+		backlog = fill(backlog, t.backlog)
+
+		// The writes of a round run concurrently, so that they share a group commit.
+		var round sync.WaitGroup
+		events := 0
+		for _, q := range append(live, backlog...) {
 			events += q.events
 			round.Go(q.write)
 		}
@@ -96,16 +113,19 @@ func (t *turns) run(ctx context.Context) {
 // fillRound adds waiting requests from queue to round, until the round has maxRoundEvents
 // events or the queue is empty.
 func fill(round []turn, queue <-chan turn) []turn {
-	for i, events := 0, 0; events < roundEvents; i++ {
-		if i == len(round) {
-			select {
-			case q := <-queue:
-				round = append(round, q)
-			default:
-				return round
-			}
+	events := 0
+	for _, pending := range round {
+		events += pending.events
+	}
+
+	for events < roundEvents {
+		select {
+		case pending := <-queue:
+			round = append(round, pending)
+			events += pending.events
+		default:
+			return round
 		}
-		events += round[i].events
 	}
 	return round
 }

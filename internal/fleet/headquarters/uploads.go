@@ -43,24 +43,40 @@ func (u *upload) is(d fleet.Upload) bool { return u.size == d.Size && bytes.Equa
 func (s *uploads) add(site string, d fleet.Upload, piece []byte) (have int, err error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
+
 	u := s.find(site, d)
 	if u == nil {
-		others := s.bySite[site]
-		others = others[max(0, len(others)-uploadsPerSite+1):]
 		if s.reserved()+d.Size > uploadRoom {
 			return 0, errBusy
 		}
-		u = (&upload{sum: d.Sum, size: d.Size})
-		if s.bySite == nil {
-			s.bySite = map[string][]*upload{}
-		}
-		s.bySite[site] = append(slices.Clone(others), u)
+		u = s.start(site, d)
 	}
-	if known := len(u.data) - d.Offset; known >= 0 && known < len(piece) && len(piece) <= u.size-d.Offset {
-		u.data = append(u.data, piece[known:]...)
+
+	// A piece that is sent again may overlap the bytes that have already arrived.
+	overlap := len(u.data) - d.Offset
+	extendsPayload := overlap >= 0 && overlap < len(piece)
+	fitsPayload := len(piece) <= u.size-d.Offset
+	if extendsPayload && fitsPayload {
+		u.data = append(u.data, piece[overlap:]...)
 	}
 	u.touched = time.Now()
 	return len(u.data), nil
+}
+
+// start adds an empty upload, and evicts the site's oldest if it has too many. The caller must
+// hold mu.
+func (s *uploads) start(site string, d fleet.Upload) *upload {
+	if s.bySite == nil {
+		s.bySite = map[string][]*upload{}
+	}
+
+	others := s.bySite[site]
+	if len(others) >= uploadsPerSite {
+		others = others[1:]
+	}
+	u := &upload{sum: d.Sum, size: d.Size}
+	s.bySite[site] = append(slices.Clone(others), u)
+	return u
 }
 
 // completePayload returns an uploaded payload, or errIncomplete if pieces are missing. It
