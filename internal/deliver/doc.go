@@ -13,7 +13,7 @@
 //  3. A target connects only to addresses that the operator chose: the address
 //     is checked when connecting (TestGuardAllowsOnlyChosenAddresses).
 //  4. The receiver's response is kept with the attempt, but never reaches the
-//     first line of an error, which is logged (TestWebhookAnswers).
+//     first line of an error, which is logged (TestWebhookResponses).
 //  5. Known secrets are masked before a response leaves this package
 //     (TestNoPartOfASecretIsKept).
 //  6. An event changes nothing in a URL, a header or a topic but its own placeholders

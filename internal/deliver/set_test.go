@@ -351,7 +351,7 @@ func TestBackoffAndRateReachTheConsumer(t *testing.T) {
 	r.await("dead", `SELECT state FROM outlog_parked`)
 }
 
-// TestFailuresAreGroupedByAnswer, and each has its status. The log has one line for each
+// TestFailuresAreGroupedByResponse, and each has its status. The log has one line for each
 // delivery, without the answer or the payload.
 func TestFailuresAreGroupedByResponse(t *testing.T) {
 	t.Parallel()

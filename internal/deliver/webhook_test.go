@@ -61,7 +61,7 @@ func TestDocument(t *testing.T) {
 	}
 }
 
-// TestWebhookAnswers: what an answer leads to, and what is kept of it.
+// TestWebhookResponses: what an answer leads to, and what is kept of it.
 func TestWebhookResponses(t *testing.T) {
 	long := strings.Repeat("x", 3000)
 	for _, c := range []struct {

@@ -11,26 +11,26 @@ import (
 )
 
 // expiryWarningPeriod is how long before credentials expire outlog starts to warn about them.
-const expiryShown = 30 * 24 * time.Hour
+const expiryWarningPeriod = 30 * 24 * time.Hour
 
 // ExpiryReasons returns a warning if the credentials of a connection expire soon, or have
 // expired.
-func Expiry(line *broker.Line, now time.Time) []health.Reason {
-	end := line.Expires()
-	if end.IsZero() || end.Sub(now) > expiryShown {
+func Expiry(conn *broker.Line, now time.Time) []health.Reason {
+	expiresAt := conn.Expires()
+	if expiresAt.IsZero() || expiresAt.Sub(now) > expiryWarningPeriod {
 		return nil
 	}
 
 	verb := "expire"
-	if end.Before(now) {
+	if expiresAt.Before(now) {
 		verb = "expired"
 	}
 	kind := health.CredentialsOld
-	if health.RenewalOverdue(time.Time{}, end, now) {
+	if health.RenewalOverdue(time.Time{}, expiresAt, now) {
 		kind = health.Expires
 	}
 
-	detail := fmt.Sprintf("the credentials for the NATS servers %s at %s", verb, end.Format(time.RFC3339))
+	detail := fmt.Sprintf("the credentials for the NATS servers %s at %s", verb, expiresAt.Format(time.RFC3339))
 	return []health.Reason{kind.Of(Credentials, detail,
 		"replace the .creds file; the next connection reads it, without a restart")}
 }

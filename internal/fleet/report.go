@@ -16,45 +16,45 @@ import (
 
 // rivalsWarningPeriod is how long a site keeps reporting that two headquarters have responded
 // to it. It is longer than the minute between two requests of an idle site.
-const rivalsShown = 90 * time.Second
+const rivalsWarningPeriod = 90 * time.Second
 
-// reporter holds the parts of a Report that other goroutines supply.
-type reporter struct {
-	mu       sync.Mutex
-	problems []Problem
-	rivals   []string
-	rivalsAt time.Time
+// reportState holds the parts of a Report that other goroutines supply.
+type reportState struct {
+	mu           sync.Mutex
+	problems     []Problem
+	rivals       []string
+	rivalsSeenAt time.Time
 
 	// fingerprint summarizes the health at the last UpdateHealth. It leaves out the texts, some of
 	// which change every second.
-	noticed string
+	fingerprint string
 }
 
 // UpdateHealth sets the health that later requests report to headquarters. It returns true if
 // the health or the parked events have changed since the last call. The caller should then make
 // the relay send a request. It is safe for concurrent use.
 func (u *Upstream) Notice(ctx context.Context, reasons []health.Reason) (changed bool) {
-	b, err := delivery.ReadUnsent(ctx, private.Reader(u.db), 0)
-	state := fmt.Sprint(b.Parked, b.FailedID, err != nil, u.Rivals())
+	unsent, err := delivery.ReadUnsent(ctx, private.Reader(u.db), 0)
+	fingerprint := fmt.Sprint(unsent.Parked, unsent.FailedID, err != nil, u.Rivals())
 
 	var stopping, others []Problem
-	for _, r := range reasons {
-		if r.Component == Component {
+	for _, reason := range reasons {
+		if reason.Component == Component {
 			continue // Headquarters knows the state of the link itself.
 		}
-		state += fmt.Sprint(r.Component, r.Symptom, r.Severity, r.NotReady)
-		if stopsEvents(r) {
-			stopping = append(stopping, Problem{Text: r.String(), StopsEvents: true})
+		fingerprint += fmt.Sprint(reason.Component, reason.Symptom, reason.Severity, reason.NotReady)
+		if stopsEvents(reason) {
+			stopping = append(stopping, Problem{Text: reason.String(), StopsEvents: true})
 		} else {
-			others = append(others, Problem{Text: r.String()})
+			others = append(others, Problem{Text: reason.String()})
 		}
 	}
 
-	u.reporter.mu.Lock()
-	defer u.reporter.mu.Unlock()
-	changed = state != u.reporter.noticed
-	u.reporter.noticed = state
-	u.reporter.problems = append(stopping, others...) // A report has only the first few.
+	u.reportState.mu.Lock()
+	defer u.reportState.mu.Unlock()
+	changed = fingerprint != u.reportState.fingerprint
+	u.reportState.fingerprint = fingerprint
+	u.reportState.problems = append(stopping, others...) // A report has only the first few.
 	return changed
 }
 
@@ -64,7 +64,7 @@ const Component = health.LinkStage
 // harmlessStages are the kinds of stage whose problems do not keep events out of a site's log.
 // Most of them only read or prune the log. SiteStage occurs at a site that is also a
 // headquarters.
-var readers = []string{
+var harmlessStages = []string{
 	health.ConsumerStage,
 	health.BrokerStage,
 	health.StreamStage,
@@ -80,17 +80,17 @@ var readers = []string{
 // assumes so for an unknown stage, so that a site is never shown as current by mistake.
 func stopsEvents(r health.Reason) bool {
 	kind, _ := health.SplitStage(r.Component)
-	harmless := slices.Contains(readers, kind) || health.Expires.Is(r) || health.ChecksSlow.Is(r)
+	harmless := slices.Contains(harmlessStages, kind) || health.Expires.Is(r) || health.ChecksSlow.Is(r)
 	return (r.NotReady || r.Severity == health.Problem) && !harmless
 }
 
 // Rivals returns the names of two headquarters that have recently responded to the same
 // request, or nil if only one responds. It is safe for concurrent use.
 func (u *Upstream) Rivals() []string {
-	r := &u.reporter
+	r := &u.reportState
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	if time.Since(r.rivalsAt) > rivalsShown {
+	if time.Since(r.rivalsSeenAt) > rivalsWarningPeriod {
 		return nil
 	}
 	return slices.Clone(r.rivals)
@@ -98,15 +98,15 @@ func (u *Upstream) Rivals() []string {
 
 // recordSecondResponse is called when a request gets two responses. It records the responders
 // as rivals if they are different headquarters.
-func (r *reporter) respondedTwice(first, second []byte) {
+func (r *reportState) recordSecondResponse(first, second []byte) {
 	var names []string
 	for _, data := range [][]byte{first, second} {
-		a, ok := parseAnswer(data)
+		resp, ok := parseResponse(data)
 		// A busy headquarters responds even to sites that have moved away, so that proves nothing.
-		if !ok || a.Error == Unavailable {
+		if !ok || resp.Error == CodeUnavailable {
 			return
 		}
-		names = append(names, cmp.Or(a.By, "one with an older version"))
+		names = append(names, cmp.Or(resp.Responder, "one with an older version"))
 	}
 
 	slices.Sort(names)
@@ -116,62 +116,62 @@ func (r *reporter) respondedTwice(first, second []byte) {
 
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	r.rivals, r.rivalsAt = names, time.Now()
+	r.rivals, r.rivalsSeenAt = names, time.Now()
 }
 
 // addReport adds the site's backlog and health to a request. cursor is the last position that
 // headquarters will have once it has handled the request.
-func (u *Upstream) report(ctx context.Context, q *Question, cursor int64) error {
+func (u *Upstream) addReport(ctx context.Context, req *Request, cursor int64) error {
 	tx, err := private.Reader(u.db).BeginTx(ctx, nil)
 	if err != nil {
 		return err
 	}
 	defer tx.Rollback()
 
-	s, err := readStored(ctx, tx)
+	saved, err := readSavedCursor(ctx, tx)
 	if err != nil {
 		return err
 	}
-	if len(q.Items) > 0 {
+	if len(req.Events) > 0 {
 		// The request may contain only parked events, which lie before the saved cursor.
-		cursor = max(cursor, s.position)
+		cursor = max(cursor, saved.position)
 	}
-	b, err := delivery.ReadUnsent(ctx, tx, cursor)
+	unsent, err := delivery.ReadUnsent(ctx, tx, cursor)
 	if err != nil {
 		return err
 	}
 
-	q.Head = b.Head
-	q.Parked = b.Parked
-	q.Waits = 0
-	if b.Oldest != 0 {
-		q.Waits = max(1, (u.db.Now().UnixMicro()-b.Oldest)/1000)
+	req.Head = unsent.Head
+	req.Parked = unsent.Parked
+	req.LagMillis = 0
+	if unsent.Oldest != 0 {
+		req.LagMillis = max(1, (u.db.Now().UnixMicro()-unsent.Oldest)/1000)
 	}
-	q.Report = &Report{
-		FailedID: b.FailedID,
-		Failure:  b.Failure,
-		Captures: u.captures,
-		Rivals:   u.Rivals(),
+	req.Report = &Report{
+		FailedID:       unsent.FailedID,
+		Failure:        unsent.Failure,
+		CapturesTables: u.capturesTables,
+		Rivals:         u.Rivals(),
 	}
 
 	// The list of ids shrinks with the size limit. A probe has none, because a site that is cut off
 	// repeats it, and pays for the traffic each time.
-	named := maxNamed * u.size.limit() / largestRequest
-	if q.Probe {
-		named = 0
+	maxIDs := maxBacklogIDs * u.sizer.limit() / maxRequestBytes
+	if req.IsProbe {
+		maxIDs = 0
 	}
-	events, ids, err := u.backlog.Read(ctx, tx, s.position, cursor, named)
+	events, ids, err := u.backlog.Read(ctx, tx, saved.position, cursor, maxIDs)
 	if err != nil {
 		return err
 	}
-	q.Report.Backlog = &Backlog{Events: events, IDs: ids}
-	if q.Report.Backlog.Events > 0 || q.Do != Look {
-		q.Report.Unsent = strings.TrimSpace(b.NextID + " " + b.HeadID)
+	req.Report.Backlog = &Backlog{Events: events, IDs: ids}
+	if req.Report.Backlog.Events > 0 || req.Verb != VerbTail {
+		req.Report.UnsentIDs = strings.TrimSpace(unsent.NextID + " " + unsent.HeadID)
 	}
 
-	u.reporter.mu.Lock()
-	q.Report.Problems = slices.Clone(u.reporter.problems)
-	u.reporter.mu.Unlock()
-	q.Report.shorten()
+	u.reportState.mu.Lock()
+	req.Report.Problems = slices.Clone(u.reportState.problems)
+	u.reportState.mu.Unlock()
+	req.Report.truncate()
 	return nil
 }

@@ -50,11 +50,11 @@ func (t Token) Way() string {
 
 // tokenPattern matches an encoded token, even a truncated one. The token's JSON always begins
 // with {" and a letter, which is eyJ in base64.
-var revealed = regexp.MustCompile(regexp.QuoteMeta(tokenPrefix) + `eyJ[\w-]*`)
+var tokenPattern = regexp.MustCompile(regexp.QuoteMeta(tokenPrefix) + `eyJ[\w-]*`)
 
 // HideTokens replaces each token in a text. Errors quote names, paths and arguments, and a user
 // may have pasted a token in place of any of them.
-func HideTokens(text string) string { return revealed.ReplaceAllString(text, "[a join token]") }
+func HideTokens(text string) string { return tokenPattern.ReplaceAllString(text, "[a join token]") }
 
 // ParseToken reads a token. Its error never quotes the text.
 func ParseToken(text string) (t Token, err error) {

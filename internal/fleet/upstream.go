@@ -28,35 +28,35 @@ type Upstream struct {
 	subject string
 	logID   string
 	host    string
-	file    string // It is the platform.FileID of db.
+	fileID  string // It is the platform.FileID of db.
 
 	// These fields are shared with other goroutines.
-	way       atomic.Pointer[peerConn]
-	connected atomic.Pointer[string] // It is the PeerID of the last response in this process.
-	answers   atomic.Int64
-	reporter  reporter
+	configuredConn atomic.Pointer[peerConn]
+	connectedPeer  atomic.Pointer[string] // It is the PeerID of the last response in this process.
+	responseCount  atomic.Int64
+	reportState    reportState
 
 	// The remaining fields belong to the relay's goroutine.
 
 	// activeConn is the connection of the last request. The next request switches to configuredConn.
-	used *peerConn
+	activeConn *peerConn
 	// probeDone is false if the next VerbTail request must be a probe; see Request.IsProbe.
-	responded bool
+	probeDone bool
 	// logName is the name of the site log. It is "" before the first request.
-	name string
+	logName string
 	// lastTail is the response to the last VerbTail request.
-	looked Answer
+	lastTail Response
 
-	pieces   bool
-	captures bool
-	backlog  delivery.SiteBacklog
-	size     size
-	upload   Upload // Its Offset is that of the next piece to send.
+	supportsPieces bool
+	capturesTables bool
+	backlog        delivery.SiteBacklog
+	sizer          requestSizer
+	upload         Upload // Its Offset is that of the next piece to send.
 }
 
 // peerConn is a connection to headquarters, with its PeerID.
 type peerConn struct {
-	line *broker.Line
+	conn *broker.Line
 	peer string
 }
 
@@ -75,131 +75,131 @@ func NewUpstream(db *store.DB, logID, site string) *Upstream {
 		subject: Subject + "." + site,
 		logID:   logID,
 		host:    cmp.Or(host, "?") + ":" + db.Path(),
-		file:    platform.FileID(db.Path()),
+		fileID:  platform.FileID(db.Path()),
 	}
 }
 
 // SetConnection makes later requests use conn, whose PeerID is peer. It is safe for concurrent
 // use.
-func (u *Upstream) Use(line *broker.Line, peer string) {
-	line.OnSecondResponse(u.reporter.respondedTwice)
-	u.way.Store(&peerConn{line, peer})
+func (u *Upstream) Use(conn *broker.Line, peer string) {
+	conn.OnSecondResponse(u.reportState.recordSecondResponse)
+	u.configuredConn.Store(&peerConn{conn, peer})
 }
 
 // Connection returns the connection that was set last. It is safe for concurrent use.
-func (u *Upstream) Line() *broker.Line { return u.way.Load().line }
+func (u *Upstream) Line() *broker.Line { return u.configuredConn.Load().conn }
 
 // Close closes the connection. No request may be in flight.
 func (u *Upstream) Close() {
-	if u.used != nil {
-		u.used.line.Close()
+	if u.activeConn != nil {
+		u.activeConn.conn.Close()
 	}
 }
 
 // Connected reports whether headquarters has ever responded to this site at its current URL. It
 // is safe for concurrent use.
 func (u *Upstream) Connected(ctx context.Context) bool {
-	peer := u.way.Load().peer
-	if last := u.connected.Load(); last != nil && *last == peer {
+	peer := u.configuredConn.Load().peer
+	if last := u.connectedPeer.Load(); last != nil && *last == peer {
 		return true
 	}
 
-	has, err := HasConnected(ctx, private.Reader(u.db), peer)
+	hasConnected, err := HasConnected(ctx, private.Reader(u.db), peer)
 	if err != nil {
 		return true // The node reports an unreadable log itself.
 	}
-	return has
+	return hasConnected
 }
 
 // ResponseCount returns how often headquarters has responded to this process. It is safe for
 // concurrent use.
-func (u *Upstream) Answers() int64 { return u.answers.Load() }
+func (u *Upstream) Answers() int64 { return u.responseCount.Load() }
 
 // Tail implements relay.Publisher.
 func (u *Upstream) Tail(ctx context.Context) (relay.Tail, error) {
-	s, err := readStored(ctx, private.Reader(u.db))
+	saved, err := readSavedCursor(ctx, private.Reader(u.db))
 	if err != nil {
 		return relay.Tail{}, err
 	}
 
-	u.name = cmp.Or(u.name, s.name)
-	leave, err := u.askForTail(ctx, s)
+	u.logName = cmp.Or(u.logName, saved.logName)
+	needsNewLog, err := u.fetchTail(ctx, saved)
 	if err != nil {
 		return relay.Tail{}, err
 	}
 
-	a := u.looked
-	if leave {
+	resp := u.lastTail
+	if needsNewLog {
 		// Reporting that the stream does not exist makes the relay call Recreate.
-		return relay.Tail{Kept: a.Kept}, nil
+		return relay.Tail{Kept: resp.HasLastConfirmed}, nil
 	}
-	t := relay.Tail{
-		Exists:   a.Exists,
-		FirstSeq: a.FirstSeq,
-		LastSeq:  a.LastSeq,
-		Kept:     a.Kept,
+	tail := relay.Tail{
+		Exists:   resp.Exists,
+		FirstSeq: resp.FirstSeq,
+		LastSeq:  resp.LastSeq,
+		Kept:     resp.HasLastConfirmed,
 	}
-	if a.EventID != "" {
-		t.FirstSeq, t.Msgs = a.LastSeq, 1
+	if resp.EventID != "" {
+		tail.FirstSeq, tail.Msgs = resp.LastSeq, 1
 	}
-	return t, nil
+	return tail, nil
 }
 
 // fetchTail asks headquarters where the site log ends, and stores the response in lastTail. It
 // reports whether the node must begin a new site log.
-func (u *Upstream) askForTail(ctx context.Context, s stored) (leave bool, err error) {
-	q := Question{
-		Do:    Look,
-		Seq:   s.seq,
-		Last:  s.last,
-		Probe: !u.responded,
-		Copy:  u.isCopy(s),
+func (u *Upstream) fetchTail(ctx context.Context, saved savedCursor) (needsNewLog bool, err error) {
+	req := Request{
+		Verb:          VerbTail,
+		Seq:           saved.seq,
+		LastConfirmed: saved.lastConfirmed,
+		IsProbe:       !u.probeDone,
+		IsCopy:        u.isCopy(saved),
 	}
-	if q.Probe {
+	if req.IsProbe {
 		tables, err := capturestate.List(ctx, private.Reader(u.db))
 		if err != nil {
 			return false, err
 		}
-		u.captures = slices.ContainsFunc(tables, func(t capturestate.Table) bool { return t.Listed })
+		u.capturesTables = slices.ContainsFunc(tables, func(t capturestate.Table) bool { return t.Listed })
 	}
 
-	if u.looked, err = u.ask(ctx, q, s.position); err != nil {
+	if u.lastTail, err = u.roundTrip(ctx, req, saved.position); err != nil {
 		return false, err
 	}
-	leave, err = u.needsNewLog(ctx, s)
+	needsNewLog, err = u.needsNewLog(ctx, saved)
 	if err != nil {
-		u.responded = !q.Probe
+		u.probeDone = !req.IsProbe
 		return false, err
 	}
 
-	fileID := s.file
-	inSync := !leave && u.looked.Exists && u.looked.LastSeq == s.seq
+	fileID := saved.fileID
+	inSync := !needsNewLog && u.lastTail.Exists && u.lastTail.LastSeq == saved.seq
 	switch {
 	case !inSync:
 		// A probe can check the reported backlog only once both ends agree, so it must be repeated.
-		u.responded = !q.Probe
-	case q.Probe && u.looked.Reported != nil:
+		u.probeDone = !req.IsProbe
+	case req.IsProbe && u.lastTail.ReportedHead != nil:
 		// Headquarters did not store the probe's report, so send it again in an ordinary request.
-		return u.askForTail(ctx, s)
+		return u.fetchTail(ctx, saved)
 	default:
-		fileID = u.file // From now on, this file no longer counts as a copy.
+		fileID = u.fileID // From now on, this file no longer counts as a copy.
 	}
 
-	if s.contact.Peer == u.used.peer && s.file == fileID {
-		return leave, nil
+	if saved.contact.Peer == u.activeConn.peer && saved.fileID == fileID {
+		return needsNewLog, nil
 	}
-	s.contact.Peer = u.used.peer
-	return leave, u.remember(ctx, u.name, fileID, s.contact)
+	saved.contact.Peer = u.activeConn.peer
+	return needsNewLog, u.saveState(ctx, u.logName, fileID, saved.contact)
 }
 
 // Get implements relay.Publisher. It can return only the last message that Tail has reported.
 func (u *Upstream) Get(_ context.Context, seq uint64) (relay.Message, error) {
-	if seq != u.looked.LastSeq || u.looked.EventID == "" {
+	if seq != u.lastTail.LastSeq || u.lastTail.EventID == "" {
 		return relay.Message{}, relay.ErrNoMessage
 	}
 	return relay.Message{
 		LogID:  u.logID,
-		Record: outbox.Record{EventID: u.looked.EventID, Position: u.looked.Position},
+		Record: outbox.Record{EventID: u.lastTail.EventID, Position: u.lastTail.Position},
 	}, nil
 }
 
@@ -207,24 +207,24 @@ func (u *Upstream) Get(_ context.Context, seq uint64) (relay.Message, error) {
 // requires.
 func (u *Upstream) Append(ctx context.Context, base uint64, msgs []relay.Message) (stored int, err error) {
 	for stored < len(msgs) {
-		before := u.size.limit()
-		a, err := u.take(ctx, base+uint64(stored), msgs[stored:])
-		u.size.paced(err == nil)
-		stored += a.Stored
+		limitBefore := u.sizer.limit()
+		resp, err := u.sendBatch(ctx, base+uint64(stored), msgs[stored:])
+		u.sizer.recordBatchResult(err == nil)
+		stored += resp.Stored
 
 		tooLarge := errors.Is(err, broker.ErrTooLarge)
 		switch {
-		case tooLarge && u.size.limit() < before:
+		case tooLarge && u.sizer.limit() < limitBefore:
 			continue // Try again with the lower limit.
-		case tooLarge, a.Error == Refused:
+		case tooLarge, resp.Error == CodeRefused:
 			refused := &msgs[min(stored, len(msgs)-1)]
 			return stored, &relay.RefusedError{
 				Position: refused.Record.Position,
-				Reason:   cmp.Or(a.Reason, fmt.Sprint(err)),
+				Reason:   cmp.Or(resp.Reason, fmt.Sprint(err)),
 			}
 		case err != nil:
 			return stored, err
-		case a.Error == Conflict:
+		case resp.Error == CodeConflict:
 			return stored, fmt.Errorf("headquarters: %w", relay.ErrConflict)
 		}
 	}
@@ -233,35 +233,35 @@ func (u *Upstream) Append(ctx context.Context, base uint64, msgs []relay.Message
 
 // sendBatch sends as many of the leading messages as fit into one request. If not even the
 // first message fits, its payload is sent in pieces.
-func (u *Upstream) take(ctx context.Context, seq uint64, msgs []relay.Message) (Answer, error) {
+func (u *Upstream) sendBatch(ctx context.Context, seq uint64, msgs []relay.Message) (Response, error) {
 	// The compressed size is known only after encoding, so halve the batch until it fits.
-	for count := u.size.batch(msgs); ; count /= 2 {
-		q, cursor := newImportRequest(seq, msgs[:count])
-		data, err := u.encode(ctx, &q, cursor)
+	for count := u.sizer.batchLen(msgs); ; count /= 2 {
+		req, cursor := newImportRequest(seq, msgs[:count])
+		data, err := u.encode(ctx, &req, cursor)
 		if err != nil {
-			return Answer{}, err
+			return Response{}, err
 		}
-		if len(data) <= u.size.limit() {
-			return u.send(ctx, &q, data)
+		if len(data) <= u.sizer.limit() {
+			return u.send(ctx, &req, data)
 		}
 		if count > 1 {
 			continue
 		}
 
-		canSplitPayload := u.pieces && len(q.Items[0].Payload) > 0
+		canSplitPayload := u.supportsPieces && len(req.Events[0].Payload) > 0
 		if canSplitPayload {
-			return u.takeInPieces(ctx, q, cursor)
+			return u.sendInPieces(ctx, req, cursor)
 		}
-		return u.send(ctx, &q, data) // The limit is only an estimate, so this may still arrive.
+		return u.send(ctx, &req, data) // The limit is only an estimate, so this may still arrive.
 	}
 }
 
 // newImportRequest returns the request that appends msgs after seq, and their highest position.
-func newImportRequest(seq uint64, msgs []relay.Message) (req Question, maxPosition int64) {
-	req = Question{Do: Take, Seq: seq, Prev: msgs[0].Prev, Items: make([]Event, len(msgs))}
+func newImportRequest(seq uint64, msgs []relay.Message) (req Request, maxPosition int64) {
+	req = Request{Verb: VerbImport, Seq: seq, PrevPosition: msgs[0].Prev, Events: make([]Event, len(msgs))}
 	for i := range msgs {
 		record := &msgs[i].Record
-		req.Items[i] = Event{
+		req.Events[i] = Event{
 			Position:      record.Position,
 			ID:            record.EventID,
 			AggregateType: record.AggregateType,
@@ -280,22 +280,22 @@ func newImportRequest(seq uint64, msgs []relay.Message) (req Question, maxPositi
 
 // Recreate implements relay.Publisher. It begins a new site log at headquarters.
 func (u *Upstream) Recreate(ctx context.Context, firstSeq uint64) error {
-	s, err := readStored(ctx, private.Reader(u.db))
+	saved, err := readSavedCursor(ctx, private.Reader(u.db))
 	if err != nil {
 		return err
 	}
 
 	// The new site log starts with the node's oldest event, unless headquarters already has
 	// everything up to the cursor.
-	q := Question{Do: Begin, Seq: firstSeq, Prev: s.pruned, Copy: u.isCopy(s)}
-	if u.looked.Kept {
-		q.Prev, q.Last = s.position, s.last
+	req := Request{Verb: VerbBegin, Seq: firstSeq, PrevPosition: saved.prunedThrough, IsCopy: u.isCopy(saved)}
+	if u.lastTail.HasLastConfirmed {
+		req.PrevPosition, req.LastConfirmed = saved.position, saved.lastConfirmed
 	}
-	if q.From, err = u.from(ctx, s, q.Prev); err != nil {
+	if req.PreviousLog, err = u.describePreviousLog(ctx, saved, req.PrevPosition); err != nil {
 		return err
 	}
-	if q.From != nil {
-		if q.From.Intact, err = u.isIntact(ctx, s); err != nil {
+	if req.PreviousLog != nil {
+		if req.PreviousLog.Intact, err = u.isIntact(ctx, saved); err != nil {
 			return err
 		}
 	}
@@ -303,76 +303,76 @@ func (u *Upstream) Recreate(ctx context.Context, firstSeq uint64) error {
 	// The name is saved before it is used. A crash then leaves at most an empty site log at
 	// headquarters, which users do not see.
 	name := rand.Text()[:10]
-	if err := u.remember(ctx, name, s.file, s.contact); err != nil {
+	if err := u.saveState(ctx, name, saved.fileID, saved.contact); err != nil {
 		return fmt.Errorf("store the log's name at headquarters: %w", err)
 	}
-	u.name = name
+	u.logName = name
 
-	if _, err = u.ask(ctx, q, q.Prev); err != nil {
+	if _, err = u.roundTrip(ctx, req, req.PrevPosition); err != nil {
 		return err
 	}
-	return u.remember(ctx, name, u.file, exchangeState{
-		Peer:  u.used.peer,
-		Name:  name,
-		First: firstSeq,
-		After: q.Prev,
+	return u.saveState(ctx, name, u.fileID, contactState{
+		Peer:          u.activeConn.peer,
+		LogName:       name,
+		FirstSeq:      firstSeq,
+		StartPosition: req.PrevPosition,
 	})
 }
 
 // roundTrip encodes and sends a request, and returns the response. cursor is the last position
 // that headquarters will have once it has handled the request.
-func (u *Upstream) ask(ctx context.Context, q Question, cursor int64) (Answer, error) {
-	data, err := u.encode(ctx, &q, cursor)
+func (u *Upstream) roundTrip(ctx context.Context, req Request, cursor int64) (Response, error) {
+	data, err := u.encode(ctx, &req, cursor)
 	if err != nil {
-		return Answer{}, err
+		return Response{}, err
 	}
-	return u.send(ctx, &q, data)
+	return u.send(ctx, &req, data)
 }
 
 // encode adds the site's identity and report to a request, and encodes it.
-func (u *Upstream) encode(ctx context.Context, q *Question, cursor int64) ([]byte, error) {
-	q.Name = u.name
-	q.LogID = u.logID
-	q.Host = u.host
-	if err := u.report(ctx, q, cursor); err != nil {
+func (u *Upstream) encode(ctx context.Context, req *Request, cursor int64) ([]byte, error) {
+	req.LogName = u.logName
+	req.LogID = u.logID
+	req.Host = u.host
+	if err := u.addReport(ctx, req, cursor); err != nil {
 		return nil, err
 	}
-	return q.Encode()
+	return req.Encode()
 }
 
 // send sends data, which is the encoding of req. CodeConflict and CodeRefused are left in the
 // response for the caller to handle. Any other error code is returned as an error.
-func (u *Upstream) send(ctx context.Context, q *Question, data []byte) (a Answer, err error) {
-	if way := u.way.Load(); way != u.used {
+func (u *Upstream) send(ctx context.Context, req *Request, data []byte) (resp Response, err error) {
+	if configured := u.configuredConn.Load(); configured != u.activeConn {
 		u.Close()
-		u.used = way
+		u.activeConn = configured
 	}
 
-	u.responded = false
-	reply, err := u.used.line.Ask(ctx, u.subject, data)
+	u.probeDone = false
+	reply, err := u.activeConn.conn.Ask(ctx, u.subject, data)
 	if err != nil {
 		mayBeTooLarge := errors.Is(err, broker.ErrTooLarge) || errors.Is(err, broker.ErrNoResponse)
 		if mayBeTooLarge && ctx.Err() == nil {
-			u.size.failed(len(data))
+			u.sizer.recordLostRequest(len(data))
 		}
-		return a, err
+		return resp, err
 	}
 
 	// The errors below must not wrap relay.ErrOutage. After several such errors, the relay would
 	// suspect the event and park it.
-	if a, err = q.answer(reply); err != nil {
-		return a, fmt.Errorf("%w; make sure that no stream and no other program listens on %s", err, u.subject)
+	if resp, err = req.decodeResponse(reply); err != nil {
+		return resp, fmt.Errorf("%w; make sure that no stream and no other program listens on %s", err, u.subject)
 	}
 
-	u.pieces = a.By != ""
-	u.connected.Store(&u.used.peer)
-	u.answers.Add(1)
+	u.supportsPieces = resp.Responder != ""
+	u.connectedPeer.Store(&u.activeConn.peer)
+	u.responseCount.Add(1)
 
-	wasHandled := a.Error == "" || a.Error == Conflict || a.Error == Refused
+	wasHandled := resp.Error == "" || resp.Error == CodeConflict || resp.Error == CodeRefused
 	if !wasHandled {
-		u.responded = !q.Probe // A probe that was not handled must be repeated.
-		return a, fmt.Errorf("headquarters: %s", cmp.Or(a.Reason, a.Error))
+		u.probeDone = !req.IsProbe // A probe that was not handled must be repeated.
+		return resp, fmt.Errorf("headquarters: %s", cmp.Or(resp.Reason, resp.Error))
 	}
-	u.responded = true
-	return a, nil
+	u.probeDone = true
+	return resp, nil
 }

@@ -21,23 +21,23 @@ import (
 // The verbs of a request.
 const (
 	// VerbTail asks where the site log ends at headquarters.
-	Look = "look"
+	VerbTail = "look"
 	// VerbBegin starts a new site log.
-	Begin = "begin"
+	VerbBegin = "begin"
 	// VerbImport stores the request's events.
-	Take = "take"
+	VerbImport = "take"
 	// VerbUploadPiece uploads a piece of a large payload, as the payload of the request's only event.
-	Part = "part"
+	VerbUploadPiece = "part"
 	// VerbImportUpload is like VerbImport, for one event whose payload was uploaded in pieces.
-	TakeParts = "take-parts"
+	VerbImportUpload = "take-parts"
 )
 
-// Question is a site's request to headquarters.
-type Question struct {
-	Do string `json:"do"`
+// Request is a site's request to headquarters.
+type Request struct {
+	Verb string `json:"do"`
 
 	// LogName is the name of the site log, which the node has chosen at random.
-	Name string `json:"name"`
+	LogName string `json:"name"`
 	// LogID identifies the node's own log. A copy of the database has the same id.
 	LogID string `json:"log_id"`
 	// Host is the node's host name and database path.
@@ -48,54 +48,54 @@ type Question struct {
 	// Parked is the number of events that the node has parked because it could not send some of them.
 	Parked int64 `json:"held,omitempty"`
 	// LagMillis is the age of the oldest event that is neither at headquarters nor in this request.
-	Waits int64 `json:"waits,omitempty"`
+	LagMillis int64 `json:"waits,omitempty"`
 
 	// Seq is the sequence number at which the node expects the site log to end. For VerbBegin, it
 	// is the number that the new log's first event will get.
 	Seq uint64 `json:"seq,omitempty"`
 	// PrevPosition is the position that precedes the first event of this request. For VerbBegin, it
 	// precedes the first event of the new log.
-	Prev int64 `json:"prev,omitempty"`
+	PrevPosition int64 `json:"prev,omitempty"`
 	// LastConfirmed is the last event that headquarters has confirmed to the node. It is set for
 	// VerbTail and VerbBegin.
-	Last Last `json:"last,omitzero"`
+	LastConfirmed EventRef `json:"last,omitzero"`
 
 	// IsProbe marks the first VerbTail after a start or after a lost response. A probe's Backlog
 	// has no ids, and headquarters may respond with Response.ReportedHead.
-	Probe bool `json:"probe,omitempty"`
+	IsProbe bool `json:"probe,omitempty"`
 	// IsCopy is true if the node runs on a backup or a copy of its directory, and has not agreed
 	// with headquarters on a site log since. It is set for VerbTail and VerbBegin.
-	Copy bool `json:"copy,omitempty"`
+	IsCopy bool `json:"copy,omitempty"`
 	// PreviousLog is the site log that a VerbBegin replaces. It is nil for a node's first site log,
 	// and in requests from older versions.
-	From *From `json:"from,omitempty"`
+	PreviousLog *PreviousLog `json:"from,omitempty"`
 	// Upload describes the payload of VerbUploadPiece and VerbImportUpload.
 	Upload Upload `json:"upload,omitzero"`
 
 	// Report is nil in requests from older versions. Those also lack LastConfirmed, Seq in
 	// VerbTail, and PrevPosition in VerbBegin.
 	Report *Report `json:"report,omitempty"`
-	Items  []Event `json:"-"`
+	Events []Event `json:"-"`
 }
 
-// Last identifies an event of a site's log.
-type Last struct {
+// EventRef identifies an event of a site's log.
+type EventRef struct {
 	ID        string `json:"id"`
 	CreatedAt int64  `json:"at,omitempty"` // It is in Unix microseconds, or 0 if the event was pruned.
 }
 
 // PreviousLog describes the site log that a node leaves, so that headquarters can count which
 // of its events are lost.
-type From struct {
+type PreviousLog struct {
 	Name string `json:"name"`
 	// LastSeq is the sequence number of the last event that headquarters has confirmed.
-	Seq uint64 `json:"seq"`
+	LastSeq uint64 `json:"seq"`
 	// ResendCount is how many of the confirmed events that headquarters may lack will be sent again.
-	Resent uint64 `json:"resent,omitempty"`
+	ResendCount uint64 `json:"resent,omitempty"`
 	// FirstSeq and StartPosition are the Seq and PrevPosition of the log's VerbBegin. FirstSeq is 0
 	// if an older version began the log.
-	First uint64 `json:"first,omitempty"`
-	After int64  `json:"after,omitempty"`
+	FirstSeq      uint64 `json:"first,omitempty"`
+	StartPosition int64  `json:"after,omitempty"`
 	// Intact is true if the node still has the last event that it sent in this log, and the last
 	// event that it reported. It leaves the log only because it cannot tell which parked events
 	// have arrived.
@@ -104,8 +104,8 @@ type From struct {
 
 // LostEvents returns how many confirmed events are lost if the log now ends at endSeq at
 // headquarters. These are the later events that will not be sent again.
-func (f *From) Lost(end uint64) int64 {
-	return max(0, int64(f.Seq)-int64(end)-int64(f.Resent))
+func (p *PreviousLog) LostEvents(endSeq uint64) int64 {
+	return max(0, int64(p.LastSeq)-int64(endSeq)-int64(p.ResendCount))
 }
 
 // Upload describes a payload that is sent in pieces.
@@ -117,13 +117,13 @@ type Upload struct {
 
 // Report is a site's summary of its own health.
 type Report struct {
-	// Unsent has the ids of the first event after the cursor and of the log's last event, separated
+	// UnsentIDs has the ids of the first event after the cursor and of the log's last event, separated
 	// by a space.
-	Unsent string `json:"unsent,omitempty"`
+	UnsentIDs string `json:"unsent,omitempty"`
 	// Backlog is nil in reports from older versions, which also lack CapturesTables.
 	Backlog *Backlog `json:"backlog,omitempty"`
 	// CapturesTables is true if the site captures tables. If it loses its log, it loses changes too.
-	Captures bool `json:"captures,omitempty"`
+	CapturesTables bool `json:"captures,omitempty"`
 	// FailedID is the oldest event that the site could not send, and Failure is the reason.
 	FailedID string    `json:"failed_id,omitempty"`
 	Failure  string    `json:"failure,omitempty"`
@@ -162,7 +162,7 @@ type Event struct {
 }
 
 // Response is headquarters' response to a Request.
-type Answer struct {
+type Response struct {
 	// Error is one of the Code constants, or "". Reason explains it to people.
 	Error  string `json:"error,omitempty"`
 	Reason string `json:"reason,omitempty"`
@@ -179,67 +179,67 @@ type Answer struct {
 
 	// Responder names the headquarters process. Older versions leave it empty, and do not support
 	// uploads in pieces.
-	By string `json:"by,omitempty"`
+	Responder string `json:"by,omitempty"`
 	// HasLastConfirmed is set for VerbTail if headquarters has the event Request.LastConfirmed,
 	// although the site log may end elsewhere.
-	Kept bool `json:"kept,omitempty"`
+	HasLastConfirmed bool `json:"kept,omitempty"`
 	// ReceivedBytes is how much of the payload headquarters has after a VerbUploadPiece.
-	Have int `json:"have,omitempty"`
+	ReceivedBytes int `json:"have,omitempty"`
 
 	// BothRestored is set for a VerbTail with IsCopy if headquarters has not heard from the site
 	// log since its own restore. Both ends may then lack the same events, so the node begins a new
 	// site log.
-	Unheard bool `json:"unheard,omitempty"`
+	BothRestored bool `json:"unheard,omitempty"`
 	// ReportedHead is set for a probe if the node has or had a backlog. Headquarters has then not
 	// stored the probe's report. The node checks that it still has the event, and asks again.
-	Reported *Reported `json:"reported,omitempty"`
+	ReportedHead *ReportedHead `json:"reported,omitempty"`
 }
 
 // ReportedHead is the newest event of the backlog that a node last reported. It is zero if the
 // node reported no backlog.
-type Reported struct {
+type ReportedHead struct {
 	ID       string `json:"id,omitempty"`
 	Position int64  `json:"position,omitempty"`
 }
 
 // The values of Response.Error.
 const (
-	Conflict    = "conflict"    // The site log does not end at Request.Seq.
-	Refused     = "refused"     // The event after the stored ones cannot be imported.
-	Unavailable = "unavailable" // Headquarters is busy, or has failed.
-	Invalid     = "invalid"     // The request cannot be read.
+	CodeConflict    = "conflict"    // The site log does not end at Request.Seq.
+	CodeRefused     = "refused"     // The event after the stored ones cannot be imported.
+	CodeUnavailable = "unavailable" // Headquarters is busy, or has failed.
+	CodeInvalid     = "invalid"     // The request cannot be read.
 )
 
 // Limits of a request. The largest event has 768 KiB with its headers.
 const (
 	// MaxBytes limits a decompressed request, and the payload of an Upload.
-	MaxBytes = 4 << 20
-	maxItems = 10_000
+	MaxBytes  = 4 << 20
+	maxEvents = 10_000
 
 	// maxBacklogIDs limits each of the three groups of ids in a Backlog: the parked events, the
 	// first events, and the last events.
-	maxNamed    = 128
-	maxProblems = 5
-	maxText     = 400
+	maxBacklogIDs = 128
+	maxProblems   = 5
+	maxTextBytes  = 400
 )
 
 var (
-	packer, _ = zstd.NewWriter(nil,
+	compressor, _ = zstd.NewWriter(nil,
 		zstd.WithEncoderConcurrency(2), zstd.WithLowerEncoderMem(true), zstd.WithWindowSize(1<<20))
-	unpacker, _ = zstd.NewReader(nil,
+	decompressor, _ = zstd.NewReader(nil,
 		zstd.WithDecoderConcurrency(2), zstd.WithDecoderMaxMemory(MaxBytes), zstd.WithDecoderLowmem(true))
 )
 
 // Encode returns the request in its wire format.
-func (q *Question) Encode() ([]byte, error) {
-	header, err := json.Marshal(q)
+func (r *Request) Encode() ([]byte, error) {
+	header, err := json.Marshal(r)
 	if err != nil {
 		return nil, err
 	}
 	frames := appendFrame(nil, header)
 
-	for i := range q.Items {
-		event := &q.Items[i]
+	for i := range r.Events {
+		event := &r.Events[i]
 		metadata, err := json.Marshal(event)
 		if err != nil {
 			return nil, err
@@ -247,7 +247,7 @@ func (q *Question) Encode() ([]byte, error) {
 		frames = appendFrame(frames, metadata)
 		frames = appendFrame(frames, event.Payload)
 	}
-	return packer.EncodeAll(frames, nil), nil
+	return compressor.EncodeAll(frames, nil), nil
 }
 
 func appendFrame(frames, data []byte) []byte {
@@ -257,24 +257,24 @@ func appendFrame(frames, data []byte) []byte {
 
 // DecodeRequest parses a request, and truncates its Report to the limits. The data is
 // untrusted, because any client with credentials may have sent it.
-func Decode(data []byte) (*Question, error) {
-	b, err := unpacker.DecodeAll(data, nil)
+func DecodeRequest(data []byte) (*Request, error) {
+	decompressed, err := decompressor.DecodeAll(data, nil)
 	if err != nil {
 		return nil, fmt.Errorf("unpack: %w", err)
 	}
-	frames := frameReader{rest: b}
+	frames := frameReader{rest: decompressed}
 
-	q := &Question{}
-	if err := frames.nextJSON(q); err != nil {
+	req := &Request{}
+	if err := frames.nextJSON(req); err != nil {
 		return nil, err
 	}
-	if q.Report != nil {
-		q.Report.shorten()
+	if req.Report != nil {
+		req.Report.truncate()
 	}
 
 	for len(frames.rest) > 0 {
-		if len(q.Items) == maxItems {
-			return nil, fmt.Errorf("it has more than %d events", maxItems)
+		if len(req.Events) == maxEvents {
+			return nil, fmt.Errorf("it has more than %d events", maxEvents)
 		}
 
 		var event Event
@@ -284,9 +284,9 @@ func Decode(data []byte) (*Question, error) {
 		if event.Payload, err = frames.next(); err != nil {
 			return nil, err
 		}
-		q.Items = append(q.Items, event)
+		req.Events = append(req.Events, event)
 	}
-	return q, nil
+	return req, nil
 }
 
 // frameReader splits a decompressed request into its frames, without copying them.
@@ -315,53 +315,53 @@ func (r *frameReader) nextJSON(v any) error {
 // parseResponse parses a response, and reports whether it comes from a headquarters. Any
 // subscriber of the subject may have sent it. A stream, for example, acknowledges each message
 // with JSON of its own.
-func parseAnswer(data []byte) (_ Answer, ok bool) {
-	var a struct {
-		Answer
+func parseResponse(data []byte) (_ Response, ok bool) {
+	var resp struct {
+		Response
 		Exists *bool `json:"exists"` // Every response from headquarters has this key.
 	}
-	if err := json.Unmarshal(data, &a); err != nil {
-		return Answer{}, false
+	if err := json.Unmarshal(data, &resp); err != nil {
+		return Response{}, false
 	}
-	if a.Exists == nil {
-		return Answer{}, false
+	if resp.Exists == nil {
+		return Response{}, false
 	}
 
-	a.Answer.Exists = *a.Exists
-	return a.Answer, true
+	resp.Response.Exists = *resp.Exists
+	return resp.Response, true
 }
 
 // decodeResponse parses the response to this request, and checks that its counts are plausible.
-func (q *Question) answer(data []byte) (Answer, error) {
-	a, ok := parseAnswer(data)
-	isStoredInRange := a.Stored >= 0 && a.Stored <= len(q.Items)
-	isReceivedInRange := a.Have >= 0 && a.Have <= q.Upload.Size
-	accountsForAllEvents := a.Stored == len(q.Items) || a.Error != ""
+func (r *Request) decodeResponse(data []byte) (Response, error) {
+	resp, ok := parseResponse(data)
+	isStoredInRange := resp.Stored >= 0 && resp.Stored <= len(r.Events)
+	isReceivedInRange := resp.ReceivedBytes >= 0 && resp.ReceivedBytes <= r.Upload.Size
+	accountsForAllEvents := resp.Stored == len(r.Events) || resp.Error != ""
 	if !ok || !isStoredInRange || !isReceivedInRange || !accountsForAllEvents {
-		return Answer{}, fmt.Errorf("the response %.100q is not from headquarters", data)
+		return Response{}, fmt.Errorf("the response %.100q is not from headquarters", data)
 	}
-	return a, nil
+	return resp, nil
 }
 
 // truncate shortens the report's lists and texts to the limits of a request.
-func (r *Report) shorten() {
-	r.Unsent = truncateText(r.Unsent, maxText)
-	r.FailedID = truncateText(r.FailedID, maxText)
-	r.Failure = truncateText(r.Failure, maxText)
+func (r *Report) truncate() {
+	r.UnsentIDs = truncateText(r.UnsentIDs, maxTextBytes)
+	r.FailedID = truncateText(r.FailedID, maxTextBytes)
+	r.Failure = truncateText(r.Failure, maxTextBytes)
 
 	if r.Backlog != nil {
 		const bytesPerID = ulid.EncodedSize + len(" ")
-		r.Backlog.IDs = truncateText(r.Backlog.IDs, 3*maxNamed*bytesPerID)
+		r.Backlog.IDs = truncateText(r.Backlog.IDs, 3*maxBacklogIDs*bytesPerID)
 	}
 
 	r.Problems = r.Problems[:min(len(r.Problems), maxProblems)]
 	for i := range r.Problems {
-		r.Problems[i].Text = truncateText(r.Problems[i].Text, maxText)
+		r.Problems[i].Text = truncateText(r.Problems[i].Text, maxTextBytes)
 	}
 
 	r.Rivals = r.Rivals[:min(len(r.Rivals), 2)]
 	for i := range r.Rivals {
-		r.Rivals[i] = truncateText(r.Rivals[i], maxText)
+		r.Rivals[i] = truncateText(r.Rivals[i], maxTextBytes)
 	}
 }
 

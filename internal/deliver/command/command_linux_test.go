@@ -44,7 +44,7 @@ func TestCommandGetsTheEvent(t *testing.T) {
 	require.Equal(t, string(event.Body)+"\n"+event.ID+"\nOrderPlaced\n$(id); rm\n", string(got))
 }
 
-// TestCommandEndsWithItsTime: a time-out kills the command and the processes that
+// TestCommandIsStoppedAtItsTimeout: a time-out kills the command and the processes that
 // it has started, even those that ignore SIGTERM.
 func TestCommandIsStoppedAtItsTimeout(t *testing.T) {
 	t.Parallel()

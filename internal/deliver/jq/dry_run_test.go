@@ -38,7 +38,7 @@ var shopEvents = []string{
 	`Invoice {"status":"open","total":"hunter2","price":"1","id":"7","code":200,"items":[]}`,
 }
 
-// TestDoubts: a mistake gets one doubt, and a correct filter none. The trial passes the same events
+// TestDryRunWarnings: a mistake gets one doubt, and a correct filter none. The trial passes the same events
 // as a delivery.
 func TestDryRunWarnings(t *testing.T) {
 	const missing, compared, none = "it reads ", "it compares text with a number at ", "it passes none of the recent events"
@@ -126,7 +126,7 @@ func TestDryRunWarnings(t *testing.T) {
 	}
 }
 
-// TestFewEventsProveLittle, except that one is enough to show text where a number is expected.
+// TestWarningsNeedEnoughEvents, except that one is enough to show text where a number is expected.
 func TestWarningsNeedEnoughEvents(t *testing.T) {
 	for _, when := range []string{`.payload.staus == "paid"`, `.payload.status == "Paid"`, `any(.payload.items[]; .skew)`} {
 		require.Empty(t, tryWhen(t, when, cycle(minEventsForWarning-1, shopEvents[1])).Doubts, when)

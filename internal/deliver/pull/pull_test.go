@@ -114,7 +114,7 @@ func TestPullAcknowledges(t *testing.T) {
 	})
 }
 
-// TestPullGathers: a request takes as many events as it wants and no more.
+// TestPollReturnsSeveralEvents: a request takes as many events as it wants and no more.
 func TestPollReturnsSeveralEvents(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		d := newDesk(t)
@@ -158,7 +158,7 @@ func TestPullLeaseEnds(t *testing.T) {
 	})
 }
 
-// TestPullRefuses: what a worker says is kept below the first line.
+// TestPullNack: what a worker says is kept below the first line.
 func TestPullNack(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		d := newDesk(t)
@@ -266,7 +266,7 @@ func TestLeasesOutlastARestart(t *testing.T) {
 	}
 }
 
-// TestBookStaysShort: the lease file stays small although many leases have ended.
+// TestLeaseFileIsCompacted: the lease file stays small although many leases have ended.
 func TestLeaseFileIsCompacted(t *testing.T) {
 	b := leaseFile{path: filepath.Join(t.TempDir(), "leases")}
 	live := &lease{eventID: "live", receipt: "r", expiresAt: time.Now().Add(time.Hour)}

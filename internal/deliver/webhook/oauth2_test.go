@@ -75,7 +75,7 @@ func provider(t *testing.T, members string, answer func(authorization string) in
 	return open(t, &Webhook{URL: srv.URL, OAuth2: OAuth2{TokenURL: srv.URL + "/token", ClientID: "shop", ClientSecret: "s"}}), issued
 }
 
-// TestTokensHaveABudget: whatever mix of successes and refusals a receiver gives, few tokens are issued.
+// TestTokenReplacementIsRateLimited: whatever mix of successes and refusals a receiver gives, few tokens are issued.
 func TestTokenReplacementIsRateLimited(t *testing.T) {
 	random := rand.New(rand.NewPCG(testkit.Seed(t), 0))
 	for _, statuses := range [][]int{{401}, {403}, {200, 401}, {200, 401, 403, 500}} {

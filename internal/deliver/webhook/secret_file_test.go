@@ -8,7 +8,7 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// TestMadeSecret: a secret is made once and stays.
+// TestGeneratedSecret: a secret is made once and stays.
 func TestGeneratedSecret(t *testing.T) {
 	dir := filepath.Join(t.TempDir(), "app.db.outlog")
 	first, err := MadeSecret(dir, "Müller & Söhne/..")

@@ -131,7 +131,7 @@ func TestNoConnectionIsAnOutage(t *testing.T) {
 	require.ErrorContains(t, err, "no answer: ")
 }
 
-// TestGuardJudgesWhenConnecting: the dialer of a webhook asks the guard.
+// TestGuardChecksWhenConnecting: the dialer of a webhook asks the guard.
 func TestGuardChecksWhenConnecting(t *testing.T) {
 	var reached atomic.Bool
 	c := serving(t, func(http.ResponseWriter, *http.Request) { reached.Store(true) })

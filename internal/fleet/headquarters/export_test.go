@@ -17,14 +17,14 @@ import (
 )
 
 // Hurry makes headquarters store at once what it would store within a second. Call it before Run.
-func (h *Headquarters) Hurry() { h.tendEvery = 50 * time.Millisecond }
+func (h *Headquarters) Hurry() { h.housekeepingInterval = 50 * time.Millisecond }
 
 // Simulate sends events of a site without a node: batches questions with size events each.
 // It returns how many bytes the questions had. size 0: one question as an idle site asks it.
 func Simulate(ctx context.Context, line *broker.Line, site string, batches, size int) (bytes int, err error) {
 	id := fmt.Sprintf("%x", sha256.Sum256([]byte(site))) // logs are looked up by name
-	ask := func(q fleet.Question) (a fleet.Answer, err error) {
-		q.Name, q.LogID, q.Host = id[:10], id[:16], site+":/var/lib/shop/outlog.db"
+	ask := func(q fleet.Request) (a fleet.Response, err error) {
+		q.LogName, q.LogID, q.Host = id[:10], id[:16], site+":/var/lib/shop/outlog.db"
 		data, err := q.Encode()
 		if err != nil {
 			return a, err
@@ -40,11 +40,11 @@ func Simulate(ctx context.Context, line *broker.Line, site string, batches, size
 		return a, err
 	}
 	// until asks as the relay does: after a failure it waits, and looks before it sends again.
-	until := func(q fleet.Question) error {
+	until := func(q fleet.Request) error {
 		_, err := ask(q)
 		for failed := 1; err != nil && retry.Sleep(ctx, retry.FullJitter(20*time.Millisecond, 30*time.Second, failed)); failed++ {
-			var a fleet.Answer
-			if a, err = ask(fleet.Question{Do: "look"}); err != nil || a.Exists && a.LastSeq >= q.Seq+uint64(len(q.Items)) {
+			var a fleet.Response
+			if a, err = ask(fleet.Request{Verb: "look"}); err != nil || a.Exists && a.LastSeq >= q.Seq+uint64(len(q.Events)) {
 				continue
 			}
 			_, err = ask(q)
@@ -52,16 +52,16 @@ func Simulate(ctx context.Context, line *broker.Line, site string, batches, size
 		return err
 	}
 	if size == 0 {
-		return bytes, until(fleet.Question{Do: "look"})
+		return bytes, until(fleet.Request{Verb: "look"})
 	}
-	if err := until(fleet.Question{Do: "begin", Seq: 1}); err != nil {
+	if err := until(fleet.Request{Verb: "begin", Seq: 1}); err != nil {
 		return bytes, err
 	}
 	for b := range batches {
-		q := fleet.Question{Do: "take", Seq: uint64(b * size)}
+		q := fleet.Request{Verb: "take", Seq: uint64(b * size)}
 		for i := range size {
 			n := b*size + i + 1
-			q.Items = append(q.Items, fleet.Event{Position: int64(n), ID: ulid.Make().String(), AggregateType: "order", AggregateID: fmt.Sprint(n / 3), Type: "OrderPlaced",
+			q.Events = append(q.Events, fleet.Event{Position: int64(n), ID: ulid.Make().String(), AggregateType: "order", AggregateID: fmt.Sprint(n / 3), Type: "OrderPlaced",
 				SchemaVersion: 1, ContentType: "application/json", Headers: "{}", CreatedAt: time.Now().UnixMicro(),
 				Payload: fmt.Appendf(nil, `{"order":%d,"customer":"c-%d","lines":[{"sku":"tea-%d","qty":%d,"price_cents":%d}],"note":"leave it at the door, please"}`, n, n*7919%1000, n%50, n%9+1, n*31%5000)})
 		}

@@ -23,8 +23,8 @@ import (
 	"outlog/store"
 )
 
-// TestUnion cuts the line, and stops headquarters and a node, while shops sell.
-func TestUnion(t *testing.T) {
+// TestEventsOfAllSitesAreMerged cuts the line, and stops headquarters and a node, while shops sell.
+func TestEventsOfAllSitesAreMerged(t *testing.T) {
 	t.Parallel() // it mostly waits
 	hub := newHub(t, server.Options{})
 	dir := t.TempDir()
@@ -330,8 +330,8 @@ func TestRefusedEvent(t *testing.T) {
 	require.Contains(t, h.site("shop-1").Logs[0].Refused, "AggregateID")
 }
 
-// TestNoRoom fills headquarters' disk up to its budget: events wait at the sites.
-func TestNoRoom(t *testing.T) {
+// TestHeadquartersWithoutFreeSpace fills headquarters' disk up to its budget: events wait at the sites.
+func TestHeadquartersWithoutFreeSpace(t *testing.T) {
 	t.Parallel()
 	hub := newHub(t, server.Options{})
 	h := collect(t, t.TempDir(), hub.nats(), headquarters.Options{})
@@ -361,8 +361,8 @@ func TestNoRoom(t *testing.T) {
 	require.Nil(t, h.hq.Outage())
 }
 
-// TestRights gives each shop two permissions, and one shop one too few at first.
-func TestRights(t *testing.T) {
+// TestSitePermissions gives each shop two permissions, and one shop one too few at first.
+func TestSitePermissions(t *testing.T) {
 	t.Parallel()
 	user := func(name string, publish, subscribe string) *server.User {
 		return &server.User{Username: name, Password: "secret-" + name, Permissions: &server.Permissions{

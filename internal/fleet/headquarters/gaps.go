@@ -2,15 +2,11 @@ package headquarters
 
 import (
 	"context"
-	"database/sql"
-	"encoding/json"
 	"fmt"
 	"slices"
-	"strings"
 	"time"
 
 	"outlog/internal/fleet"
-	"outlog/outbox"
 	"outlog/store"
 )
 
@@ -36,133 +32,7 @@ const (
 
 // unseenSinceRestoreSQL is true for a row of fleet_logs whose node has sent nothing since
 // headquarters was restored.
-const unheard = `seen_at < (SELECT restored_at FROM fleet_state)`
-
-// backlog describes the unsent events that a log's node last reported.
-type backlog struct {
-	log    int64
-	events int64
-	// ids is sorted. For a long backlog, it has only the first and the last events.
-	ids []string
-	// isExact is false for a node of an older version, for which events is a difference of positions.
-	counted bool
-	// laterRows is how many outbox rows later logs have imported, up to the last row that is in
-	// ids. Posted and captured events are not counted, because new ones arrive among the old rows.
-	brought int64
-}
-
-// backlogEventsSQL computes backlog.events from a row of fleet_logs. The column backlog is
-// negative for a node of an older version.
-const backlogEvents = `CASE
-	WHEN backlog >= 0 THEN backlog
-	WHEN waits_since = 0 THEN held
-	ELSE max(held, head - through) END`
-
-// backlogIDsSQL computes backlog.ids, separated by spaces, from a row of fleet_logs.
-const backlogIDs = `iif(backlog >= 0, backlog_ids, unsent || ' ' || iif(held > 0, refused_id, ''))`
-
-func sortedIDs(text string) []string {
-	return slices.Compact(slices.Sorted(strings.FieldsSeq(text)))
-}
-
-// countArrivedIDs returns how many of the backlog's ids have been imported from any log of the
-// site.
-func (b *backlog) arrived(ctx context.Context, q store.Querier, site string) (n int64, err error) {
-	for _, id := range b.ids {
-		has, err := hasArrived(ctx, q, site, id)
-		if err != nil {
-			return 0, err
-		}
-		if has {
-			n++
-		}
-	}
-	return n, nil
-}
-
-// estimateRecovered estimates how many events of the backlog have arrived, given how many of
-// its listed ids have. The unlisted events lie between the listed ones, so laterRows includes
-// them.
-func (b *backlog) returned(arrived int64) int64 {
-	missingIDs := int64(len(b.ids)) - arrived
-	estimate := max(arrived, b.brought)
-	upperBound := b.events - missingIDs
-	return max(0, min(estimate, upperBound))
-}
-
-// saveRecovered stores how many events of the backlog have arrived. It never lowers the stored
-// count.
-func (b *backlog) store(ctx context.Context, tx *store.Tx, site string) error {
-	arrived, err := b.arrived(ctx, tx, site)
-	if err != nil {
-		return err
-	}
-
-	_, err = tx.ExecContext(ctx, `UPDATE fleet_logs SET returned = max(returned, ?) WHERE number = ?`,
-		b.returned(arrived), b.log)
-	return err
-}
-
-// outstandingBacklogs returns the backlogs of the site's other logs that have not arrived in
-// full. Their laterRows does not include the rows of l.
-func (l *siteLog) awaited(ctx context.Context, tx *store.Tx) ([]backlog, error) {
-	scan := func(rows *sql.Rows, b *backlog) error {
-		var ids string
-		err := rows.Scan(&b.log, &b.events, &ids, &b.brought)
-		b.ids = sortedIDs(ids)
-		return err
-	}
-
-	return store.All(ctx, tx, scan, `
-		SELECT number, `+backlogEvents+` AS events, `+backlogIDs+` AS ids,
-			(SELECT coalesce(sum(taken_rows), 0) FROM fleet_logs WHERE site = ?1 AND number > l.number AND number < ?2)
-		FROM fleet_logs l
-		WHERE site = ?1 AND number <> ?2 AND events > max(returned, 0) AND trim(ids) <> ''`,
-		l.site, l.number)
-}
-
-// isRow reports whether an event was imported from a row of an application's outbox.
-func isRow(e *fleet.Event) bool {
-	var headers map[string]string
-	if err := json.Unmarshal([]byte(e.Headers), &headers); err != nil {
-		return false
-	}
-	return headers[outbox.SourceRow] != ""
-}
-
-// recordRecoveredEvents updates the outstanding backlogs of other logs that list any of the
-// events that l has just stored. rowCounts has the value of l.importedRows after each stored
-// event.
-func (l *siteLog) countReturned(ctx context.Context, tx *store.Tx, events []fleet.Event, taken []int64) error {
-	awaited, err := l.awaited(ctx, tx)
-	if err != nil {
-		return err
-	}
-
-	for i := range awaited {
-		b := &awaited[i]
-		last := b.indexOfLastListed(events[:len(taken)])
-		if last < 0 {
-			continue
-		}
-
-		b.brought += taken[last]
-		if err := b.store(ctx, tx, l.site); err != nil {
-			return err
-		}
-	}
-	return nil
-}
-
-// indexOfLastListed returns the index of the last event whose id is in b.ids, or -1.
-func (b *backlog) indexOfLastListed(events []fleet.Event) int {
-	for i := len(events) - 1; i >= 0; i-- {
-		if _, isListed := slices.BinarySearch(b.ids, events[i].ID); isListed {
-			return i
-		}
-	}
-	return -1
-}
+const unseenSinceRestoreSQL = `seen_at < (SELECT restored_at FROM fleet_state)`
 
 // previousLog is headquarters' record of the log that a node leaves with VerbBegin.
 type previousLog struct {
@@ -173,57 +43,57 @@ type previousLog struct {
 
 // backlogSurvives reports whether the node that sends the VerbBegin request still has this
 // log's backlog, and so will send it in the new log. Pruned events are counted separately.
-func (f previousLog) continuesIn(q *fleet.Question) bool {
-	if f.number == 0 || q.Copy {
+func (p previousLog) backlogSurvives(req *fleet.Request) bool {
+	if p.number == 0 || req.IsCopy {
 		return false
 	}
-	isAhead := q.From.Seq > f.lastSeq
-	isIntact := q.From.Intact && q.Head >= f.head
+	isAhead := req.PreviousLog.LastSeq > p.lastSeq
+	isIntact := req.PreviousLog.Intact && req.Head >= p.head
 	return isAhead || isIntact
 }
 
 // recordLosses records which events are missing between the site's earlier logs and its new log
 // l.
-func (l *siteLog) takeOver(ctx context.Context, tx *store.Tx, q *fleet.Question) error {
-	var f previousLog
-	if q.From != nil {
+func (l *siteLog) recordLosses(ctx context.Context, tx *store.Tx, req *fleet.Request) error {
+	var previous previousLog
+	if req.PreviousLog != nil {
 		// The previous log belongs to another site if the node is a copy with a token of its own.
 		row := tx.QueryRowContext(ctx, `SELECT number, last_seq, head FROM fleet_logs WHERE name = ? AND log_id = ?`,
-			q.From.Name, l.logID)
-		if _, err := store.Found(row, &f.number, &f.lastSeq, &f.head); err != nil {
+			req.PreviousLog.Name, l.logID)
+		if _, err := store.Found(row, &previous.number, &previous.lastSeq, &previous.head); err != nil {
 			return err
 		}
 	}
 
-	if err := l.countPruned(ctx, tx, q, f); err != nil {
+	if err := l.recordPrunedEvents(ctx, tx, req, previous); err != nil {
 		return err
 	}
 
-	if f.continuesIn(q) {
+	if previous.backlogSurvives(req) {
 		// Count the whole backlog as recovered.
-		_, err := tx.ExecContext(ctx, `UPDATE fleet_logs SET returned = `+backlogEvents+` WHERE number = ? AND site = ?`,
-			f.number, l.site)
+		_, err := tx.ExecContext(ctx, `UPDATE fleet_logs SET returned = `+backlogEventsSQL+` WHERE number = ? AND site = ?`,
+			previous.number, l.site)
 		return err
 	}
 
 	// Count the events of earlier backlogs that are already here, by their ids alone.
-	awaited, err := l.awaited(ctx, tx)
+	backlogs, err := l.outstandingBacklogs(ctx, tx)
 	if err != nil {
 		return err
 	}
-	for i := range awaited {
-		awaited[i].brought = 0
-		if err = awaited[i].store(ctx, tx, l.site); err != nil {
+	for i := range backlogs {
+		backlogs[i].laterRows = 0
+		if err = backlogs[i].saveRecovered(ctx, tx, l.site); err != nil {
 			return err
 		}
 	}
-	return l.noteGap(ctx, tx, q, f)
+	return l.recordGap(ctx, tx, req, previous)
 }
 
 // recordPrunedEvents records that the new log l starts after req.PrevPosition, and how many of
 // the events up to that position headquarters will never receive.
-func (l *siteLog) countPruned(ctx context.Context, tx *store.Tx, q *fleet.Question, f previousLog) error {
-	continues, err := kept(ctx, tx, q)
+func (l *siteLog) recordPrunedEvents(ctx context.Context, tx *store.Tx, req *fleet.Request, previous previousLog) error {
+	resumesAtCursor, err := hasLastConfirmed(ctx, tx, req)
 	if err != nil {
 		return err
 	}
@@ -233,28 +103,28 @@ func (l *siteLog) countPruned(ctx context.Context, tx *store.Tx, q *fleet.Questi
 		SELECT coalesce(max(through), 0), coalesce(max(missing_through = ?3 AND pruned > 0), 0), count(*)
 		FROM fleet_logs
 		WHERE site = ?1 AND log_id = ?2`,
-		l.site, l.logID, q.Prev).Scan(&history.maxPosition, &history.lossRecorded, &history.logCount)
+		l.site, l.logID, req.PrevPosition).Scan(&history.maxPosition, &history.lossRecorded, &history.logCount)
 	if err != nil {
 		return err
 	}
 
 	var loss prunedLoss
-	if !continues && !history.lossRecorded {
-		loss = estimatePrunedLoss(q, f, history)
+	if !resumesAtCursor && !history.lossRecorded {
+		loss = estimatePrunedLoss(req, previous, history)
 	}
 
 	// Stop expecting the previous log's last event if the node may have pruned it, or resumes
 	// directly after it.
-	if q.Prev > 0 && (!continues || l.before == q.Last.ID) {
-		l.before = ""
+	if req.PrevPosition > 0 && (!resumesAtCursor || l.previousLastEventID == req.LastConfirmed.ID) {
+		l.previousLastEventID = ""
 	}
-	l.through = q.Prev
+	l.maxPosition = req.PrevPosition
 
 	_, err = tx.ExecContext(ctx, `
 		UPDATE fleet_logs
 		SET through = ?, before_event_id = ?, pruned = ?, missing_after = ?, missing_through = ?, gap = ?
 		WHERE number = ?`,
-		q.Prev, l.before, loss.events, loss.after, loss.through, loss.gap, l.number)
+		req.PrevPosition, l.previousLastEventID, loss.events, loss.after, loss.through, loss.gap, l.number)
 	return err
 }
 
@@ -277,40 +147,40 @@ type prunedLoss struct {
 
 // estimatePrunedLoss works out which events are missing before the log that req begins. It uses
 // sequence numbers where it can, because a backup leaves gaps in the positions.
-func estimatePrunedLoss(req *fleet.Question, previous previousLog, history directoryHistory) prunedLoss {
+func estimatePrunedLoss(req *fleet.Request, previous previousLog, history directoryHistory) prunedLoss {
 	var loss prunedLoss
 	receivedThrough := history.maxPosition
-	reported := req.From
+	reported := req.PreviousLog
 	wasSiteBefore := req.Seq > 1 || history.logCount > 1
 
 	switch {
 	case previous.number != 0:
 		// Both ends know the previous log.
-		loss.events = reported.Lost(previous.lastSeq)
+		loss.events = reported.LostEvents(previous.lastSeq)
 
-	case reported != nil && reported.First > 0:
+	case reported != nil && reported.FirstSeq > 0:
 		// The previous log began after headquarters' backup, so headquarters has none of its events. It
 		// may lack events of even earlier logs too.
-		receivedThrough = min(receivedThrough, reported.After)
-		loss.events = reported.Lost(reported.First - 1)
-		if reported.First > 1 && min(reported.After, req.Prev) > receivedThrough {
+		receivedThrough = min(receivedThrough, reported.StartPosition)
+		loss.events = reported.LostEvents(reported.FirstSeq - 1)
+		if reported.FirstSeq > 1 && min(reported.StartPosition, req.PrevPosition) > receivedThrough {
 			loss.gap = EarlierGap
 		}
 
-	case counts(req) && wasSiteBefore:
+	case reportsBacklog(req) && wasSiteBefore:
 		// The node no longer knows which events it has sent.
-		if req.Prev > receivedThrough {
+		if req.PrevPosition > receivedThrough {
 			loss.gap = EarlierGap
 		}
 
 	default:
 		// The node is a new site, or runs an older version that reports only positions.
-		loss.events = max(0, req.Prev-receivedThrough)
+		loss.events = max(0, req.PrevPosition-receivedThrough)
 	}
 
 	if loss.events > 0 || loss.gap != "" {
-		loss.after = max(0, min(receivedThrough, req.Prev-loss.events))
-		loss.through = req.Prev
+		loss.after = max(0, min(receivedThrough, req.PrevPosition-loss.events))
+		loss.through = req.PrevPosition
 	}
 	return loss
 }
@@ -318,36 +188,36 @@ func estimatePrunedLoss(req *fleet.Question, previous previousLog, history direc
 // recordGap sets a gap on the log that the site used before the new log l, if the old log's
 // node may have had events that it never reported. If that node sends another request, the gap
 // is cleared, because l then comes from a copy and nothing was lost.
-func (l *siteLog) noteGap(ctx context.Context, tx *store.Tx, q *fleet.Question, f previousLog) error {
+func (l *siteLog) recordGap(ctx context.Context, tx *store.Tx, req *fleet.Request, previous previousLog) error {
 	// Find the log that was seen last, ignoring the empty logs of this directory. A node of an
 	// older version did not say whether it captures tables, so the new node's report stands in.
 	var oldLogNumber int64
 	var isSameDirectory, capturesTables, unseenSinceRestore bool
 	row := tx.QueryRowContext(ctx, `
-		SELECT number, log_id = ?3, iif(backlog < 0, ?4, captures), `+unheard+`
+		SELECT number, log_id = ?3, iif(backlog < 0, ?4, captures), `+unseenSinceRestoreSQL+`
 		FROM fleet_logs
 		WHERE site = ?1 AND number <> ?2 AND NOT (log_id = ?3 AND last_seq < first_seq)
 		ORDER BY seen_at DESC, number DESC
 		LIMIT 1`,
-		l.site, l.number, l.logID, q.Report != nil && q.Report.Captures)
+		l.site, l.number, l.logID, req.Report != nil && req.Report.CapturesTables)
 	found, err := store.Found(row, &oldLogNumber, &isSameDirectory, &capturesTables, &unseenSinceRestore)
 	if err != nil {
 		return err
 	}
 
-	lacksPreviousLog := f.number == 0
+	lacksPreviousLog := previous.number == 0
 	if !found {
 		// There is no old log to mark. If the node had one, the gap goes on the new log.
-		nodeHasHistory := q.Copy || (q.From != nil && q.From.First > 1)
+		nodeHasHistory := req.IsCopy || (req.PreviousLog != nil && req.PreviousLog.FirstSeq > 1)
 		if nodeHasHistory && lacksPreviousLog {
 			return setGap(ctx, tx, l.number, EarlierGap)
 		}
 		return nil
 	}
 
-	sentInUnknownLog := q.Seq > 1 && lacksPreviousLog
+	sentInUnknownLog := req.Seq > 1 && lacksPreviousLog
 	switch {
-	case isSameDirectory && !counts(q):
+	case isSameDirectory && !reportsBacklog(req):
 		return nil // A node of an older version does not say whether it is ahead of headquarters.
 	case unseenSinceRestore || sentInUnknownLog:
 		return setGap(ctx, tx, oldLogNumber, RestoreGap)
@@ -366,84 +236,84 @@ func setGap(ctx context.Context, tx *store.Tx, logNumber int64, gap string) erro
 
 // reportsBacklog reports whether a request has an exact count of its node's backlog. Requests
 // from older versions do not.
-func counts(q *fleet.Question) bool { return q.Report != nil && q.Report.Backlog != nil }
+func reportsBacklog(req *fleet.Request) bool { return req.Report != nil && req.Report.Backlog != nil }
 
 // computeLosses sets MissingEvents and Gap in each of the site's logs. It also removes the
 // empty logs that failed starts have left behind from s.Logs.
-func (s *Site) findGaps(ctx context.Context, q store.Querier, now time.Time) error {
-	var shown []Log
+func (s *Site) computeLosses(ctx context.Context, q store.Querier, now time.Time) error {
+	var visibleLogs []Log
 	for i := range s.Logs {
-		l := &s.Logs[i]
+		log := &s.Logs[i]
 		latest := &s.Logs[len(s.Logs)-1]
-		isAbandoned := l != latest && !runConcurrently(l, latest, now)
+		isAbandoned := log != latest && !runConcurrently(log, latest, now)
 
-		missing, err := s.countMissingEvents(ctx, q, l, isAbandoned)
+		missing, err := s.countMissingEvents(ctx, q, log, isAbandoned)
 		if err != nil {
 			return err
 		}
-		l.MissingEvents = missing
+		log.MissingEvents = missing
 
 		// Nothing is missing after the end of a log whose node is still sending.
-		if !isAbandoned && l.Gap != EarlierGap {
-			l.Gap = ""
+		if !isAbandoned && log.Gap != EarlierGap {
+			log.Gap = ""
 		}
 
-		isLeftover := isAbandoned && l.empty && l.MissingEvents <= 0 && l.Gap == ""
+		isLeftover := isAbandoned && log.isEmpty && log.MissingEvents <= 0 && log.Gap == ""
 		if !isLeftover {
-			shown = append(shown, *l)
+			visibleLogs = append(visibleLogs, *log)
 		}
 	}
 
-	s.Logs = append(s.Logs[:0], shown...)
+	s.Logs = append(s.Logs[:0], visibleLogs...)
 	return nil
 }
 
 // countMissingEvents returns how many events of a log headquarters lacks and no node will send.
 // isAbandoned is true if a later log has replaced the log.
-func (s *Site) countMissingEvents(ctx context.Context, q store.Querier, l *Log, isAbandoned bool) (int64, error) {
+func (s *Site) countMissingEvents(ctx context.Context, q store.Querier, log *Log, isAbandoned bool) (int64, error) {
 	var missing int64
 
 	// Events that were pruned before the node first became a site are not a loss.
 	hasEarlierLog := slices.ContainsFunc(s.Logs, func(other Log) bool {
-		return other.LogID == l.LogID && other.number < l.number
+		return other.LogID == log.LogID && other.number < log.number
 	})
-	if l.firstSeq > 1 || hasEarlierLog {
-		missing = l.pruned
+	if log.firstSeq > 1 || hasEarlierLog {
+		missing = log.prunedEvents
 	}
 
 	// Add the events that vanished when a node of an older version was restored.
-	if l.lost > 0 {
-		arrived, err := hasArrived(ctx, q, s.Name, l.lostIDs)
+	if log.lostEvents > 0 {
+		arrived, err := allImported(ctx, q, s.Name, log.lostIDs)
 		if err != nil {
 			return 0, err
 		}
 		if !arrived {
-			missing += l.lost
+			missing += log.lostEvents
 		}
 	}
 
 	// Add the part of the last backlog that no other log has delivered.
-	if isAbandoned && l.backlog.events > 0 {
-		recovered, err := s.returned(ctx, q, l)
+	if isAbandoned && log.backlog.events > 0 {
+		recovered, err := s.countRecovered(ctx, q, log)
 		if err != nil {
 			return 0, err
 		}
-		missing += max(0, l.backlog.events-recovered)
+		missing += max(0, log.backlog.events-recovered)
 	}
 	return missing, nil
 }
 
 // countRecovered returns how many events of a log's backlog have arrived in other logs.
-func (s *Site) returned(ctx context.Context, q store.Querier, l *Log) (int64, error) {
-	if l.returned >= 0 {
-		return l.returned, nil
+func (s *Site) countRecovered(ctx context.Context, q store.Querier, log *Log) (int64, error) {
+	if log.recoveredEvents >= 0 {
+		return log.recoveredEvents, nil
 	}
 
 	// No count is stored. Either the node kept running after the next log began, or an older
 	// version of headquarters handled that VerbBegin.
-	b := l.backlog
-	b.ids = sortedIDs(l.backlogIDs)
-	arrived, err := b.arrived(ctx, q, s.Name)
+	b := log.backlog
+	b.ids = sortedIDs(log.backlogIDs)
+	arrivedIDs, err := b.countArrivedIDs(ctx, q, s.Name)
 	if err != nil {
 		return 0, err
 	}
@@ -451,16 +321,16 @@ func (s *Site) returned(ctx context.Context, q store.Querier, l *Log) (int64, er
 	// A node of an older version lists only the two ends of its backlog. If both have arrived, so
 	// has the rest. The oldest versions list no ids, so for them a copy of the same log must have
 	// reached the backlog's last position.
-	if !b.counted && arrived == int64(len(b.ids)) {
-		listsIDs := l.unsent != ""
+	if !b.isExact && arrivedIDs == int64(len(b.ids)) {
+		listsIDs := log.unsentIDs != ""
 		copyHasCaughtUp := slices.ContainsFunc(s.Logs, func(other Log) bool {
-			return other.LogID == l.LogID && other.Position >= l.head
+			return other.LogID == log.LogID && other.Position >= log.head
 		})
 		if listsIDs || copyHasCaughtUp {
-			b.brought = b.events
+			b.laterRows = b.events
 		}
 	}
-	return b.returned(arrived), nil
+	return b.estimateRecovered(arrivedIDs), nil
 }
 
 // Dismiss accepts a site's missing events and gaps, and returns the number of missing events.
@@ -469,7 +339,7 @@ func (s *Site) returned(ctx context.Context, q store.Querier, l *Log) (int64, er
 //
 // Errors: ErrUnknownSite, ErrOldSchema.
 func Dismiss(ctx context.Context, db *store.DB, site string) (events int64, err error) {
-	err = change(ctx, db, func(tx *store.Tx, version int) error {
+	err = updateWithVersion(ctx, db, func(tx *store.Tx, version int) error {
 		sites, err := Sites(ctx, tx, site, tx.Now())
 		if err != nil {
 			return err
@@ -487,7 +357,7 @@ func Dismiss(ctx context.Context, db *store.DB, site string) (events int64, err 
 			}
 		}
 
-		if version != migrated {
+		if version != schemaCurrent {
 			return nil
 		}
 		return execAll(ctx, tx, []any{site},

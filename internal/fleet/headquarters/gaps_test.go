@@ -20,16 +20,16 @@ func TestBacklogOfAnOlderSite(t *testing.T) {
 	event := func(n int64) fleet.Event { return sold(n, ulid.MustNew(uint64(n), nil).String()) }
 	for missing, back := range [][]int64{{1, 2, 3, 4, 5, 6}, {2, 3, 4, 5}, {1, 3, 5, 6, 7}, {1, 5}} {
 		ask, h := asked(t)
-		send := func(name string, q fleet.Question) {
-			q.Name, q.LogID = name, name
+		send := func(name string, q fleet.Request) {
+			q.LogName, q.LogID = name, name
 			data, err := q.Encode()
 			require.NoError(t, err)
 			require.Empty(t, ask(t, "shop", data).Error)
 		}
-		send("old", fleet.Question{Do: fleet.Begin, Seq: 1, Head: 5, Waits: 1, Report: &fleet.Report{Unsent: event(1).ID + " " + event(5).ID}})
-		send("new", fleet.Question{Do: fleet.Begin, Seq: 1, Report: &fleet.Report{}})
+		send("old", fleet.Request{Verb: fleet.VerbBegin, Seq: 1, Head: 5, LagMillis: 1, Report: &fleet.Report{UnsentIDs: event(1).ID + " " + event(5).ID}})
+		send("new", fleet.Request{Verb: fleet.VerbBegin, Seq: 1, Report: &fleet.Report{}})
 		for i, n := range back {
-			send("new", fleet.Question{Do: fleet.Take, Seq: uint64(i), Items: []fleet.Event{event(n)}, Report: &fleet.Report{}})
+			send("new", fleet.Request{Verb: fleet.VerbImport, Seq: uint64(i), Events: []fleet.Event{event(n)}, Report: &fleet.Report{}})
 		}
 		sites, err := Sites(t.Context(), h.db.Reader(), "shop", h.db.Now())
 		require.NoError(t, err)
@@ -38,9 +38,9 @@ func TestBacklogOfAnOlderSite(t *testing.T) {
 }
 
 // begun returns a headquarters at which the sites shop-0, shop-1 and so on have each begun a log with q.
-func begun(t *testing.T, sites int, q fleet.Question) (h *Headquarters, exec func(query string, args ...any)) {
+func begun(t *testing.T, sites int, q fleet.Request) (h *Headquarters, exec func(query string, args ...any)) {
 	ask, h := asked(t)
-	q.Do, q.Report = fleet.Begin, &fleet.Report{Backlog: &fleet.Backlog{}}
+	q.Verb, q.Report = fleet.VerbBegin, &fleet.Report{Backlog: &fleet.Backlog{}}
 	for i := range sites {
 		require.Empty(t, ask(t, fmt.Sprint("shop-", i), encoded(t, q)).Error)
 	}
@@ -52,13 +52,13 @@ func begun(t *testing.T, sites int, q fleet.Question) (h *Headquarters, exec fun
 // TestFirstLogAtHeadquarters covers the sites of which headquarters has no earlier log.
 func TestFirstLogAtHeadquarters(t *testing.T) {
 	for name, c := range map[string]struct {
-		q    fleet.Question
+		q    fleet.Request
 		lost bool
 	}{
-		"pruned before it became a site": {fleet.Question{Seq: 1, Prev: 9}, false},
-		"sends everything again":         {fleet.Question{Seq: 99, From: &fleet.From{Name: "old", Seq: 5, Resent: 5, First: 1}}, false},
-		"runs on a backup":               {fleet.Question{Seq: 99, Copy: true, From: &fleet.From{Name: "old", Seq: 5, Resent: 5, First: 1}}, true},
-		"pruned across a backup's gap":   {fleet.Question{Seq: 99, Prev: 500_010, From: &fleet.From{Name: "old", Seq: 49, First: 50, After: 500_010}}, true},
+		"pruned before it became a site": {fleet.Request{Seq: 1, PrevPosition: 9}, false},
+		"sends everything again":         {fleet.Request{Seq: 99, PreviousLog: &fleet.PreviousLog{Name: "old", LastSeq: 5, ResendCount: 5, FirstSeq: 1}}, false},
+		"runs on a backup":               {fleet.Request{Seq: 99, IsCopy: true, PreviousLog: &fleet.PreviousLog{Name: "old", LastSeq: 5, ResendCount: 5, FirstSeq: 1}}, true},
+		"pruned across a backup's gap":   {fleet.Request{Seq: 99, PrevPosition: 500_010, PreviousLog: &fleet.PreviousLog{Name: "old", LastSeq: 49, FirstSeq: 50, StartPosition: 500_010}}, true},
 	} {
 		h, _ := begun(t, 1, c.q)
 		sites, err := Sites(t.Context(), h.db.Reader(), "", h.db.Now())
@@ -71,7 +71,7 @@ func TestFirstLogAtHeadquarters(t *testing.T) {
 
 // TestSilence: each silent site is an incident, and only headquarters' running time counts.
 func TestSilence(t *testing.T) {
-	h, exec := begun(t, maxPerSite+3, fleet.Question{Seq: 1})
+	h, exec := begun(t, maxSiteReasons+3, fleet.Request{Seq: 1})
 	ago := func(d time.Duration) int64 { return h.db.Now().Add(-d).UnixMicro() }
 	exec(`UPDATE fleet_logs SET seen_at = ?`, ago(10*time.Hour))
 	exec(`UPDATE fleet_state SET alive_at = ?`, ago(7*time.Hour))
@@ -82,14 +82,14 @@ func TestSilence(t *testing.T) {
 		for _, r := range list {
 			keys[r.Key()] = true
 		}
-		require.Len(t, keys, maxPerSite+1)
-		require.Equal(t, "3 more sites are silent", list[maxPerSite].Detail)
+		require.Len(t, keys, maxSiteReasons+1)
+		require.Equal(t, "3 more sites are silent", list[maxSiteReasons].Detail)
 	}
 }
 
 // TestUnusedToken: a site is not current while it cannot log in.
 func TestUnusedToken(t *testing.T) {
-	h, exec := begun(t, 1, fleet.Question{Seq: 1})
+	h, exec := begun(t, 1, fleet.Request{Seq: 1})
 	add := func(in Invitation) *Site {
 		in.Site, in.URL = "shop-0", "wss://hq.example"
 		_, err := Add(t.Context(), h.db, in)
@@ -107,12 +107,12 @@ func TestUnusedToken(t *testing.T) {
 	require.Equal(t, []string{"its new token has not been used yet, and the old one no longer works"}, s.Notes())
 }
 
-// TestOneWayDown: headquarters is ready until all ways to it are down.
-func TestOneWayDown(t *testing.T) {
+// TestOneLinkDown: headquarters is ready until all ways to it are down.
+func TestOneLinkDown(t *testing.T) {
 	_, h := asked(t)
-	h.links = append(h.links, &link{name: "the hub", line: h.links[0].line})
+	h.links = append(h.links, &link{name: "the hub", conn: h.links[0].conn})
 	for i, want := range []health.Level{health.Degraded, health.Critical} {
-		synctest.Test(t, func(*testing.T) { h.links[i].down.Fail(errors.New("refused")) }) // in the year 2000
+		synctest.Test(t, func(*testing.T) { h.links[i].outage.Fail(errors.New("refused")) }) // in the year 2000
 		reasons := h.Reasons(t.Context())
 		require.Len(t, reasons, 1)
 		require.Equal(t, want, reasons[0].Level())
@@ -122,12 +122,12 @@ func TestOneWayDown(t *testing.T) {
 
 func TestLossOutlastsRevocation(t *testing.T) {
 	logs := []Log{{Gap: CaptureGap}}
-	require.Len(t, losses([]Site{{Name: "a", State: Revoked, Logs: logs}}), 1)
-	require.Empty(t, losses([]Site{{Name: "a", State: Moved, Logs: logs}}))
+	require.Len(t, lossReasons([]Site{{Name: "a", State: Revoked, Logs: logs}}), 1)
+	require.Empty(t, lossReasons([]Site{{Name: "a", State: Moved, Logs: logs}}))
 }
 
 func TestSilenceOfARejectedSite(t *testing.T) {
-	h, exec := begun(t, 1, fleet.Question{Seq: 1})
+	h, exec := begun(t, 1, fleet.Request{Seq: 1})
 	for range 2 {
 		_, err := Add(t.Context(), h.db, Invitation{Site: "shop-0", URL: "wss://hq.example", Replace: true})
 		require.NoError(t, err)
@@ -141,7 +141,7 @@ func TestStoppedSiteNeedsAttention(t *testing.T) {
 	ask, h := asked(t)
 	for site, stops := range map[string]bool{"broken": true, "paused": false} {
 		report := &fleet.Report{Backlog: &fleet.Backlog{}, Problems: []fleet.Problem{{Text: "source app.db: it is gone", StopsEvents: stops}}}
-		require.Empty(t, ask(t, site, encoded(t, fleet.Question{Do: fleet.Begin, Seq: 1, Report: report})).Error)
+		require.Empty(t, ask(t, site, encoded(t, fleet.Request{Verb: fleet.VerbBegin, Seq: 1, Report: report})).Error)
 	}
 	require.Equal(t, health.OK, health.LevelOf(h.Reasons(t.Context())))
 	list := reported(t.Context(), Watchful(h.db, time.Hour))

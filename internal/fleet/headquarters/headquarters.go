@@ -22,10 +22,10 @@ import (
 )
 
 //go:embed migrations
-var files embed.FS
+var migrationFiles embed.FS
 
 // Migrations creates headquarters' tables in its log's database.
-var Migrations = store.Migrations{Table: "fleet_migrations", FS: files, Dir: "migrations"}
+var Migrations = store.Migrations{Table: "fleet_migrations", FS: migrationFiles, Dir: "migrations"}
 
 // Options configures Headquarters. The zero value of each field is its default.
 type Options struct {
@@ -49,29 +49,29 @@ type Headquarters struct {
 	links []*link
 	hub   *broker.Hub // It is nil unless StartHub was called.
 
-	turns   *turns
-	uploads uploads
-	doubts  suspicions
+	scheduler *writeScheduler
+	uploads   uploadStore
+	problems  problemTracker
 
-	rejections rejections
-	tendEvery  time.Duration
+	rejections           rejectionBuffer
+	housekeepingInterval time.Duration
 
-	full retry.Outage
+	storageOutage retry.Outage
 
 	mu sync.Mutex
 	// pendingStatus has the statuses that are not stored yet, by log number.
-	seen map[int64]sighting
+	pendingStatus map[int64]nodeStatus
 	// lastImportAt is when headquarters last stored events, or its database failed to.
-	tried time.Time
+	lastImportAt time.Time
 }
 
 // link is a connection over which sites reach headquarters: to external servers, or to its own
 // hub.
 type link struct {
 	name     string // It describes the link in messages.
-	line     *broker.Line
+	conn     *broker.Line
 	subjects []string
-	down     retry.Outage
+	outage   retry.Outage
 }
 
 // Outage says since when and why headquarters cannot import events.
@@ -85,24 +85,24 @@ var allSites = []string{fleet.Subject + ".*"}
 // New returns a headquarters that imports into log. It does no I/O. db must be the log's
 // database, opened with Migrations. conn leads to external NATS servers, and is nil if there
 // are none.
-func New(db *store.DB, log *outbox.Log, line *broker.Line, o Options) *Headquarters {
-	if len(o.Subjects) == 0 {
-		o.Subjects = allSites
+func New(db *store.DB, log *outbox.Log, conn *broker.Line, opts Options) *Headquarters {
+	if len(opts.Subjects) == 0 {
+		opts.Subjects = allSites
 	}
 	host, _ := os.Hostname()
-	o.Name = cmp.Or(o.Name, fmt.Sprintf("%s (pid %d)", cmp.Or(host, "?"), os.Getpid()))
-	o.Logger = platform.LoggerOrDefault(o.Logger)
+	opts.Name = cmp.Or(opts.Name, fmt.Sprintf("%s (pid %d)", cmp.Or(host, "?"), os.Getpid()))
+	opts.Logger = platform.LoggerOrDefault(opts.Logger)
 
 	h := &Headquarters{
-		db:        db,
-		log:       log,
-		opts:      o,
-		turns:     newTurns(db),
-		tendEvery: tendEvery,
-		seen:      map[int64]sighting{},
+		db:                   db,
+		log:                  log,
+		opts:                 opts,
+		scheduler:            newWriteScheduler(db),
+		housekeepingInterval: housekeepingInterval,
+		pendingStatus:        map[int64]nodeStatus{},
 	}
-	if line != nil {
-		h.links = []*link{{name: "the external NATS servers", line: line, subjects: o.Subjects}}
+	if conn != nil {
+		h.links = []*link{{name: "the external NATS servers", conn: conn, subjects: opts.Subjects}}
 	}
 	return h
 }
@@ -111,47 +111,47 @@ func New(db *store.DB, log *outbox.Log, line *broker.Line, o Options) *Headquart
 // It holds about 40,000 compressed events, or 4,000 requests of one event. A request beyond the
 // limit is refused at once, so its site's backoff grows fast. With a lower limit, headquarters
 // would later sit idle while the sites back off.
-const room = 1 << 20
+const maxBytesInFlight = 1 << 20
 
 // housekeepingInterval is how often headquarters stores the sites' status, and disconnects
 // revoked sites.
-const tendEvery = time.Second
+const housekeepingInterval = time.Second
 
 // clockCheckRounds is the number of housekeeping rounds between two checks for future timestamps.
-const clockRounds = 5
+const clockCheckRounds = 5
 
 // heartbeatRounds is the number of housekeeping rounds between two heartbeats.
-const aliveRounds = 60
+const heartbeatRounds = 60
 
 // Run imports events until ctx ends. An unreachable server is not an error: Outage reports it.
 func (h *Headquarters) Run(ctx context.Context) {
-	var parts sync.WaitGroup
-	parts.Go(func() { h.turns.run(ctx) })
+	var workers sync.WaitGroup
+	workers.Go(func() { h.scheduler.run(ctx) })
 	for _, l := range h.links {
-		parts.Go(func() { h.serve(ctx, l) })
+		workers.Go(func() { h.serve(ctx, l) })
 	}
 
 	var tokenRevision int64
-	for round := 0; retry.Sleep(ctx, h.tendEvery); round++ {
+	for round := 0; retry.Sleep(ctx, h.housekeepingInterval); round++ {
 		h.doHousekeeping(ctx, round)
-		tokenRevision = h.expel(ctx, tokenRevision)
+		tokenRevision = h.disconnectRevokedSites(ctx, tokenRevision)
 	}
 
-	parts.Wait()
-	h.storeSightings(context.WithoutCancel(ctx))
+	workers.Wait()
+	h.flushStatuses(context.WithoutCancel(ctx))
 	// If this fails, the next start overestimates the downtime by at most a minute.
-	_ = h.noteAlive(context.WithoutCancel(ctx))
+	_ = h.recordHeartbeat(context.WithoutCancel(ctx))
 }
 
 // doHousekeeping stores the state that is buffered in memory, and discards stale uploads.
 func (h *Headquarters) doHousekeeping(ctx context.Context, round int) {
-	h.storeSightings(ctx)
-	err := h.storeRejections(ctx)
-	if round%clockRounds == 0 {
-		err = errors.Join(err, h.forgetFuture(ctx))
+	h.flushStatuses(ctx)
+	err := h.flushRejections(ctx)
+	if round%clockCheckRounds == 0 {
+		err = errors.Join(err, h.fixFutureTimestamps(ctx))
 	}
-	if round%aliveRounds == aliveRounds-1 {
-		err = errors.Join(err, h.noteAlive(ctx))
+	if round%heartbeatRounds == heartbeatRounds-1 {
+		err = errors.Join(err, h.recordHeartbeat(ctx))
 	}
 	if err != nil {
 		// The debug level is enough, because the node reports an unwritable database itself.
@@ -163,47 +163,47 @@ func (h *Headquarters) doHousekeeping(ctx context.Context, round int) {
 
 // serve responds to the requests on a link until ctx ends, and connects again when needed.
 func (h *Headquarters) serve(ctx context.Context, l *link) {
-	defer l.line.Close()
-	tell := func(err error) {
-		l.down.Report(ctx, h.opts.Logger, err,
+	defer l.conn.Close()
+	reportOutage := func(err error) {
+		l.outage.Report(ctx, h.opts.Logger, err,
 			"sites cannot reach headquarters this way", "sites reach headquarters again", "way", l.name)
 	}
 
 	for ctx.Err() == nil {
-		err := h.listen(ctx, l, func() { tell(nil) })
+		err := h.listen(ctx, l, func() { reportOutage(nil) })
 		if err == nil {
 			return
 		}
-		tell(err)
-		retry.Sleep(ctx, l.down.Delay(50*time.Millisecond, 10*time.Second))
+		reportOutage(err)
+		retry.Sleep(ctx, l.outage.Delay(50*time.Millisecond, 10*time.Second))
 	}
 }
 
 // stableAfter is how long a connection must last to end an outage. The server may refuse a
 // subscription just after the connection has reported that it is ready.
-const steadyAfter = time.Second
+const stableAfter = time.Second
 
 // listen responds to requests until ctx or the connection ends. It calls onStable once the
 // connection has lasted for stableAfter, but never after listen has returned.
-func (h *Headquarters) listen(ctx context.Context, l *link, steady func()) error {
-	var waiting sync.WaitGroup
-	defer waiting.Wait()
-	connected, cancel := context.WithCancel(ctx)
+func (h *Headquarters) listen(ctx context.Context, l *link, onStable func()) error {
+	var timers sync.WaitGroup
+	defer timers.Wait()
+	connCtx, cancel := context.WithCancel(ctx)
 	defer cancel()
 
-	busy, _ := json.Marshal(fleet.Answer{
-		Error:  fleet.Unavailable,
-		Reason: errBusy.Error(),
-		By:     h.opts.Name,
+	busyResponse, _ := json.Marshal(fleet.Response{
+		Error:     fleet.CodeUnavailable,
+		Reason:    errBusy.Error(),
+		Responder: h.opts.Name,
 	})
-	return l.line.Answer(ctx, l.subjects, broker.Answers{
-		Answer: h.answer,
-		Room:   room,
-		Busy:   busy,
+	return l.conn.Answer(ctx, l.subjects, broker.Answers{
+		Answer: h.handleMessage,
+		Room:   maxBytesInFlight,
+		Busy:   busyResponse,
 		Ready: func() {
-			waiting.Go(func() {
-				if retry.Sleep(connected, steadyAfter) {
-					steady()
+			timers.Go(func() {
+				if retry.Sleep(connCtx, stableAfter) {
+					onStable()
 				}
 			})
 		},
@@ -214,9 +214,9 @@ func (h *Headquarters) listen(ctx context.Context, l *link, steady func()) error
 // an outage: all links are down, or the database fails. Nothing that a site sends can cause
 // one. It is safe for concurrent use.
 func (h *Headquarters) Outage() *Outage {
-	hasWorkingLink := slices.ContainsFunc(h.links, func(l *link) bool { return !l.down.IsActive() })
+	hasWorkingLink := slices.ContainsFunc(h.links, func(l *link) bool { return !l.outage.IsActive() })
 	if len(h.links) > 0 && !hasWorkingLink {
-		if since, err := h.links[0].down.Last(); err != nil {
+		if since, err := h.links[0].outage.Last(); err != nil {
 			return &Outage{since, fmt.Errorf("no site can reach it: %w", err)}
 		}
 	}
@@ -226,20 +226,20 @@ func (h *Headquarters) Outage() *Outage {
 
 	// An old storage error expires, because the site whose next request would clear it may be
 	// offline.
-	if time.Since(h.tried) > SilentAfter {
+	if time.Since(h.lastImportAt) > SilentAfter {
 		return nil
 	}
-	if since, err := h.full.Last(); err != nil {
+	if since, err := h.storageOutage.Last(); err != nil {
 		return &Outage{since, fmt.Errorf("events of sites cannot be stored: %w", err)}
 	}
 	return nil
 }
 
 // recordStorageResult starts a storage outage if err is not nil, and otherwise ends it.
-func (h *Headquarters) stored(ctx context.Context, site string, err error) {
+func (h *Headquarters) recordStorageResult(ctx context.Context, site string, err error) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	h.tried = time.Now()
-	h.full.Report(ctx, h.opts.Logger, err,
+	h.lastImportAt = time.Now()
+	h.storageOutage.Report(ctx, h.opts.Logger, err,
 		"events of sites cannot be stored; they wait there", "events of sites are stored again", "site", site)
 }

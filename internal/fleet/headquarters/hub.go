@@ -50,25 +50,25 @@ func ParseHub(text string) (a HubAddress, err error) {
 
 // StartHub starts a hub for sites with tokens, and returns the address on which it listens.
 // Call it before Run, and call Close when Run has returned.
-func (h *Headquarters) StartHub(ctx context.Context, a HubAddress) (address string, err error) {
-	o := broker.HubOptions{
-		Host:    a.Host,
-		Port:    a.Port,
+func (h *Headquarters) StartHub(ctx context.Context, listen HubAddress) (address string, err error) {
+	opts := broker.HubOptions{
+		Host:    listen.Host,
+		Port:    listen.Port,
 		Subject: fleet.Subject,
-		Hash:    h.hashOf,
-		Login:   h.login,
+		Hash:    h.tokenHash,
+		Login:   h.onLogin,
 		Logger:  h.opts.Logger,
 	}
 
 	err = h.db.Update(ctx, func(tx *store.Tx) error {
-		hub, err := readHub(ctx, tx)
+		hub, err := readOrCreateHub(ctx, tx)
 		if err != nil {
 			return err
 		}
-		if !a.Plain {
-			o.Key = hub.key
+		if !listen.Plain {
+			opts.Key = hub.key
 		}
-		return execAll(ctx, tx, []any{a.Plain, tx.Now().UnixMicro()},
+		return execAll(ctx, tx, []any{listen.Plain, tx.Now().UnixMicro()},
 			`UPDATE fleet_hub SET plain = ?1 WHERE plain <> ?1`,
 			`UPDATE fleet_state SET opened_at = ?2 WHERE opened_at IS NULL`)
 	})
@@ -76,15 +76,15 @@ func (h *Headquarters) StartHub(ctx context.Context, a HubAddress) (address stri
 		return "", err
 	}
 
-	if h.hub, err = broker.StartHub(o); err != nil {
+	if h.hub, err = broker.StartHub(opts); err != nil {
 		return "", err
 	}
-	h.links = append(h.links, &link{name: "the hub", line: h.hub.Line(), subjects: allSites})
-	h.opts.Logger.Info("the hub listens for sites", "address", h.hub.Address(), "tls", !a.Plain)
+	h.links = append(h.links, &link{name: "the hub", conn: h.hub.Line(), subjects: allSites})
+	h.opts.Logger.Info("the hub listens for sites", "address", h.hub.Address(), "tls", !listen.Plain)
 
-	ip, _ := netip.ParseAddr(a.Host)
-	isLoopback := ip.IsLoopback() || a.Host == "localhost"
-	if a.Plain && !isLoopback {
+	ip, _ := netip.ParseAddr(listen.Host)
+	isLoopback := ip.IsLoopback() || listen.Host == "localhost"
+	if listen.Plain && !isLoopback {
 		h.opts.Logger.Warn(
 			"the hub has no TLS and is reachable from the network; let only the reverse proxy connect to it",
 			"address", h.hub.Address())
@@ -102,7 +102,7 @@ func (h *Headquarters) Close() {
 // tokenHash returns the hash of a site's secret for the hub, or nil if the site has no valid
 // token. It reads the database each time, so that a change by another process takes effect at
 // once.
-func (h *Headquarters) hashOf(ctx context.Context, site string) (hash []byte, err error) {
+func (h *Headquarters) tokenHash(ctx context.Context, site string) (hash []byte, err error) {
 	row := private.Reader(h.db).QueryRowContext(ctx, `SELECT hash FROM fleet_tokens WHERE site = ?`, site)
 	_, err = store.Found(row, &hash)
 	return hash, err
@@ -110,57 +110,57 @@ func (h *Headquarters) hashOf(ctx context.Context, site string) (hash []byte, er
 
 // disconnectRevokedSites disconnects the idle sites whose tokens were revoked or replaced after
 // afterRevision. It returns the revision to pass to the next call.
-func (h *Headquarters) expel(ctx context.Context, after int64) (latest int64) {
+func (h *Headquarters) disconnectRevokedSites(ctx context.Context, afterRevision int64) (latestRevision int64) {
 	if h.hub == nil {
-		return after
+		return afterRevision
 	}
 
-	latest = after
-	scan := func(rows *sql.Rows, site *string) error { return rows.Scan(site, &latest) }
+	latestRevision = afterRevision
+	scan := func(rows *sql.Rows, site *string) error { return rows.Scan(site, &latestRevision) }
 	sites, err := store.All(ctx, private.Reader(h.db), scan,
-		`SELECT site, revision FROM fleet_tokens WHERE revision > ? ORDER BY revision`, after)
+		`SELECT site, revision FROM fleet_tokens WHERE revision > ? ORDER BY revision`, afterRevision)
 	if err != nil {
-		return after
+		return afterRevision
 	}
 
 	for _, site := range sites {
 		h.hub.Expel(ctx, site)
 	}
-	return latest
+	return latestRevision
 }
 
-// storedHub is the row of fleet_hub.
-type storedHub struct {
-	key   *ecdsa.PrivateKey
-	url   string
-	plain bool
+// hubRow is the row of fleet_hub.
+type hubRow struct {
+	key       *ecdsa.PrivateKey
+	url       string
+	plaintext bool
 }
 
 // readOrCreateHub returns the hub's row. The first call creates it, with a new key.
-func readHub(ctx context.Context, tx *store.Tx) (s storedHub, err error) {
+func readOrCreateHub(ctx context.Context, tx *store.Tx) (hub hubRow, err error) {
 	var der []byte
 	row := tx.QueryRowContext(ctx, `SELECT private_key, url, plain FROM fleet_hub`)
-	found, err := store.Found(row, &der, &s.url, &s.plain)
+	found, err := store.Found(row, &der, &hub.url, &hub.plaintext)
 	if err != nil {
-		return s, fmt.Errorf("read the hub's key: %w", err)
+		return hub, fmt.Errorf("read the hub's key: %w", err)
 	}
 	if !found {
-		if der, err = makeKey(ctx, tx); err != nil {
-			return s, fmt.Errorf("read the hub's key: %w", err)
+		if der, err = createHubKey(ctx, tx); err != nil {
+			return hub, fmt.Errorf("read the hub's key: %w", err)
 		}
 	}
 
 	parsed, _ := x509.ParsePKCS8PrivateKey(der) // After an error, the type assertion fails.
 	key, ok := parsed.(*ecdsa.PrivateKey)
 	if !ok {
-		return s, errors.New("the hub's key in the database is damaged; restore a backup")
+		return hub, errors.New("the hub's key in the database is damaged; restore a backup")
 	}
-	s.key = key
-	return s, nil
+	hub.key = key
+	return hub, nil
 }
 
 // createHubKey generates and stores the hub's TLS key, and returns it in PKCS #8 form.
-func makeKey(ctx context.Context, tx *store.Tx) (der []byte, err error) {
+func createHubKey(ctx context.Context, tx *store.Tx) (der []byte, err error) {
 	key, err := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
 	if err != nil {
 		return nil, err

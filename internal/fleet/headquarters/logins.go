@@ -15,13 +15,13 @@ import (
 const (
 	// rejectedStatePeriod is how long a site is shown as Rejected after a login with an old token.
 	// A site that is locked out tries again within 12 minutes.
-	rejectedShown = time.Hour
+	rejectedStatePeriod = time.Hour
 	// rejectionWriteInterval limits how often such logins are stored, because the token may be
 	// stolen.
-	rejectedStored = 10 * time.Second
+	rejectionWriteInterval = 10 * time.Second
 	// maxRejections limits the list of other rejected logins, because any client can add to it.
-	maxRejections = 50
-	maxName       = 64
+	maxRejections        = 50
+	maxRejectedNameBytes = 64
 )
 
 // Rejection summarizes the rejected logins under one name whose secret never belonged to that
@@ -35,46 +35,46 @@ type Rejection struct {
 	LastAt   time.Time `json:"last_at"`
 }
 
-// rejections holds the Rejections that are not stored yet. The zero value is empty.
-type rejections struct {
+// rejectionBuffer holds the Rejections that are not stored yet. The zero value is empty.
+type rejectionBuffer struct {
 	mu     sync.Mutex
 	byName map[string]Rejection
 }
 
 // add counts a rejected login. If the buffer is full, logins under new names are dropped.
-func (r *rejections) add(name, address string, now time.Time) {
+func (b *rejectionBuffer) add(name, address string, now time.Time) {
 	name = fleet.HideTokens(name)
-	name = strings.Clone(strings.ToValidUTF8(name[:min(len(name), maxName)], "?"))
+	name = strings.Clone(strings.ToValidUTF8(name[:min(len(name), maxRejectedNameBytes)], "?"))
 
-	r.mu.Lock()
-	defer r.mu.Unlock()
-	if r.byName == nil {
-		r.byName = map[string]Rejection{}
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	if b.byName == nil {
+		b.byName = map[string]Rejection{}
 	}
-	if before, ok := r.byName[name]; ok || len(r.byName) < maxRejections {
-		r.byName[name] = Rejection{Name: name, Address: address, Attempts: before.Attempts + 1, LastAt: now}
+	if previous, ok := b.byName[name]; ok || len(b.byName) < maxRejections {
+		b.byName[name] = Rejection{Name: name, Address: address, Attempts: previous.Attempts + 1, LastAt: now}
 	}
 }
 
-func (r *rejections) forget(name string) {
-	r.mu.Lock()
-	defer r.mu.Unlock()
-	delete(r.byName, name)
+func (b *rejectionBuffer) forget(name string) {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	delete(b.byName, name)
 }
 
 // drain empties the buffer, and returns its contents.
-func (r *rejections) take() map[string]Rejection {
-	r.mu.Lock()
-	defer r.mu.Unlock()
-	all := r.byName
-	r.byName = nil
+func (b *rejectionBuffer) drain() map[string]Rejection {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	all := b.byName
+	b.byName = nil
 	return all
 }
 
 // onLogin is called by the hub before it accepts or rejects a login. hash is the hash of the
 // secret that the client has sent.
-func (h *Headquarters) login(ctx context.Context, name string, hash []byte, from string) {
-	if err := h.recordLogin(ctx, name, hash, from); err != nil {
+func (h *Headquarters) onLogin(ctx context.Context, name string, hash []byte, address string) {
+	if err := h.recordLogin(ctx, name, hash, address); err != nil {
 		h.opts.Logger.Debug("could not record a login", "error", err)
 	}
 }
@@ -102,7 +102,7 @@ func (h *Headquarters) recordLogin(ctx context.Context, name string, hash []byte
 		if !isNextToken && !hasRejections {
 			return nil
 		}
-		return h.db.Update(ctx, func(tx *store.Tx) error { return loggedIn(ctx, tx, name, hash) })
+		return h.db.Update(ctx, func(tx *store.Tx) error { return recordValidLogin(ctx, tx, name, hash) })
 	}
 
 	now := h.db.Now()
@@ -112,7 +112,7 @@ func (h *Headquarters) recordLogin(ctx context.Context, name string, hash []byte
 		return nil
 	}
 
-	if now.Sub(micros(lastRejectedAt.Int64)).Abs() <= rejectedStored {
+	if now.Sub(fromMicros(lastRejectedAt.Int64)).Abs() <= rejectionWriteInterval {
 		return nil
 	}
 	return h.db.UpdateLazy(ctx, func(tx *store.Tx) error {
@@ -125,11 +125,11 @@ func (h *Headquarters) recordLogin(ctx context.Context, name string, hash []byte
 
 // recordValidLogin clears a site's rejected logins. If hash belongs to the site's next token,
 // that token replaces the current one.
-func loggedIn(ctx context.Context, tx *store.Tx, site string, hash []byte) error {
+func recordValidLogin(ctx context.Context, tx *store.Tx, site string, hash []byte) error {
 	return execAll(ctx, tx, []any{site, hash},
 		`INSERT OR IGNORE INTO fleet_old_tokens (site, hash)
 			SELECT site, hash FROM fleet_tokens WHERE site = ?1 AND next_hash = ?2`,
-		`UPDATE fleet_tokens SET hash = next_hash, next_hash = NULL, revision = `+nextRevision+`
+		`UPDATE fleet_tokens SET hash = next_hash, next_hash = NULL, revision = `+nextRevisionSQL+`
 			WHERE site = ?1 AND next_hash = ?2`,
 		`UPDATE fleet_old_tokens SET rejected_at = 0 WHERE site = ?1`,
 		`DELETE FROM fleet_rejections WHERE name = ?1`)
@@ -137,14 +137,14 @@ func loggedIn(ctx context.Context, tx *store.Tx, site string, hash []byte) error
 
 // flushRejections stores the buffered rejections in one transaction without a sync. The table
 // keeps only the latest maxRejections.
-func (h *Headquarters) storeRejections(ctx context.Context) error {
-	all := h.rejections.take()
-	if len(all) == 0 {
+func (h *Headquarters) flushRejections(ctx context.Context) error {
+	rejections := h.rejections.drain()
+	if len(rejections) == 0 {
 		return nil
 	}
 
 	return h.db.UpdateLazy(ctx, func(tx *store.Tx) error {
-		for _, r := range all {
+		for _, r := range rejections {
 			_, err := tx.ExecContext(ctx, `
 				INSERT INTO fleet_rejections (name, address, attempts, rejected_at)
 				VALUES (?1, ?2, ?3, ?4)
@@ -173,42 +173,42 @@ type Access struct {
 
 	// tokensResetAt is the time of the last restore or of the hub's first start. Either may have
 	// locked out real sites.
-	renewedAt time.Time
+	tokensResetAt time.Time
 }
 
 // ReadAccess reads the hub's rejected logins and restore state. It returns the zero value if
 // the database has no hub.
-func ReadAccess(ctx context.Context, q store.Querier) (a Access, err error) {
-	v, err := version(ctx, q)
+func ReadAccess(ctx context.Context, q store.Querier) (access Access, err error) {
+	version, err := schemaVersion(ctx, q)
 	if err != nil {
-		return a, err
+		return access, err
 	}
-	if v != migrated {
-		return a, nil
+	if version != schemaCurrent {
+		return access, nil
 	}
 
-	var opened, restored int64
+	var openedAt, restoredAt int64
 	var confirmed bool
 	row := q.QueryRowContext(ctx, `SELECT coalesce(opened_at, 0), restored_at, confirmed FROM fleet_state, fleet_hub`)
-	found, err := store.Found(row, &opened, &restored, &confirmed)
+	found, err := store.Found(row, &openedAt, &restoredAt, &confirmed)
 	if err != nil {
-		return a, err
+		return access, err
 	}
 	if !found {
-		return a, nil
+		return access, nil
 	}
-	a.renewedAt = micros(max(opened, restored))
+	access.tokensResetAt = fromMicros(max(openedAt, restoredAt))
 	if !confirmed {
-		a.RestoredAt = micros(restored)
+		access.RestoredAt = fromMicros(restoredAt)
 	}
 
-	a.Rejections, err = store.All(ctx, q, func(rows *sql.Rows, r *Rejection) error {
+	access.Rejections, err = store.All(ctx, q, func(rows *sql.Rows, r *Rejection) error {
 		var at int64
 		err := rows.Scan(&r.Name, &r.Address, &r.Attempts, &at)
-		r.LastAt = micros(at)
+		r.LastAt = fromMicros(at)
 		return err
 	}, `SELECT name, address, attempts, rejected_at FROM fleet_rejections ORDER BY rejected_at DESC, name`)
-	return a, err
+	return access, err
 }
 
 // Confirm records that an operator has checked the tokens since the last restore, and empties the
@@ -216,8 +216,8 @@ func ReadAccess(ctx context.Context, q store.Querier) (a Access, err error) {
 //
 // Errors: ErrOld.
 func Confirm(ctx context.Context, db *store.DB) error {
-	return change(ctx, db, func(tx *store.Tx, version int) error {
-		if version != migrated {
+	return updateWithVersion(ctx, db, func(tx *store.Tx, version int) error {
+		if version != schemaCurrent {
 			return ErrOld
 		}
 		return execAll(ctx, tx, nil, `UPDATE fleet_state SET confirmed = 1`, `DELETE FROM fleet_rejections`)

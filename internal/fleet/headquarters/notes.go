@@ -15,13 +15,13 @@ func (s *Site) Notes() []string { return append(s.Losses(), s.Remarks()...) }
 // Losses returns the Notes about events that are missing, or may be.
 func (s *Site) Losses() (notes []string) {
 	for i := range s.Logs {
-		l := &s.Logs[i]
-		if l.MissingEvents > l.dismissed {
-			events := human.Count(l.MissingEvents-l.dismissed, "event", "events")
-			notes = append(notes, fmt.Sprintf("headquarters lacks up to %s of log %s", events, l.Name))
+		log := &s.Logs[i]
+		if log.MissingEvents > log.dismissedEvents {
+			events := human.Count(log.MissingEvents-log.dismissedEvents, "event", "events")
+			notes = append(notes, fmt.Sprintf("headquarters lacks up to %s of log %s", events, log.Name))
 		}
-		if l.Gap != "" {
-			notes = append(notes, l.gapNote())
+		if log.Gap != "" {
+			notes = append(notes, log.gapNote())
 		}
 	}
 	return notes
@@ -32,26 +32,26 @@ func (s *Site) Remarks() (notes []string) {
 	if !s.RejectedAt.IsZero() {
 		notes = append(notes, s.rejectedNote()+", last at "+s.RejectedAt.Format(time.RFC3339))
 	}
-	if s.tokenUnused() {
+	if s.hasUnusedToken() {
 		notes = append(notes, "its new token has not been used yet, and the old one no longer works")
 	} else if s.Overlap {
 		notes = append(notes, "its new token has not been used yet, so the old one still works")
 	}
 
 	for i := range s.Logs {
-		l := &s.Logs[i]
-		isInUse := s.copied || i == len(s.Logs)-1
-		if isInUse && l.RefusedID != "" && l.MissingEvents == 0 {
+		log := &s.Logs[i]
+		isInUse := s.isCopied || i == len(s.Logs)-1
+		if isInUse && log.RefusedID != "" && log.MissingEvents == 0 {
 			notes = append(notes, fmt.Sprintf("event %s is refused or cannot be sent, and its aggregate waits: %s",
-				l.RefusedID, l.Refused))
+				log.RefusedID, log.Refused))
 		}
-		if l.hasRenameWarning() {
+		if log.hasRenameWarning() {
 			notes = append(notes, fmt.Sprintf("%s of log %s had the id of a different event, and got a new id",
-				human.Count(l.Renamed, "event", "events"), l.Name))
+				human.Count(log.Renamed, "event", "events"), log.Name))
 		}
 	}
 
-	if s.copied {
+	if s.isCopied {
 		notes = append(notes, "two nodes run under this name; headquarters imports the events of both")
 	}
 	if s.swappedWith != "" {
@@ -83,6 +83,6 @@ func (l *Log) gapNote() string {
 
 // Dismissible reports whether Dismiss would clear a warning about the site.
 func (s *Site) Dismissible() bool {
-	return s.MissingEvents > 0 || s.uncounted() != nil || !s.RejectedAt.IsZero() ||
-		slices.ContainsFunc(s.Logs, func(l Log) bool { return l.hasRenameWarning() })
+	return s.MissingEvents > 0 || s.firstLogWithGap() != nil || !s.RejectedAt.IsZero() ||
+		slices.ContainsFunc(s.Logs, func(log Log) bool { return log.hasRenameWarning() })
 }

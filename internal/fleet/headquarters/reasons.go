@@ -15,8 +15,8 @@ import (
 	"outlog/store"
 )
 
-// renamedShown is how long a warning reports that an event got a new id.
-const renamedShown = 7 * 24 * time.Hour
+// renameWarningPeriod is how long a warning reports that an event got a new id.
+const renameWarningPeriod = 7 * 24 * time.Hour
 
 // Report adds headquarters' problems to a health report. Sites with the same problem share one
 // reason, except for lost events. A silent site is not reported, because shops close at night;
@@ -30,7 +30,7 @@ func (h *Headquarters) Report(ctx context.Context, r *health.Report) error {
 	if err != nil {
 		return err
 	}
-	r.Add(losses(sites)...)
+	r.Add(lossReasons(sites)...)
 	r.Add(siteWarningReasons(sites, now)...)
 
 	access, err := ReadAccess(ctx, private.Reader(h.db))
@@ -44,15 +44,15 @@ func (h *Headquarters) Report(ctx context.Context, r *health.Report) error {
 // reportRequestProblems reports the sites that reach two headquarters, or whose requests keep
 // failing.
 func (h *Headquarters) reportRequestProblems(r *health.Report) {
-	sites, problem := h.doubts.current(&h.doubts.rivals, 1)
+	sites, problem := h.problems.affectedSites(&h.problems.rivals, 1)
 	if len(sites) > 0 {
-		r.Add(fleet.Rivalry(sites[0]+andMore(len(sites)), problem.names))
+		r.Add(fleet.Rivalry(sites[0]+andMore(len(sites)), problem.rivalNames))
 	}
 
-	sites, problem = h.doubts.current(&h.doubts.failures, failuresShown)
+	sites, problem = h.problems.affectedSites(&h.problems.failures, failuresBeforeWarning)
 	if len(sites) > 0 {
 		detail := fmt.Sprintf("the requests of site %s%s keep failing: %s",
-			sites[0], andMore(len(sites)), human.Printable(problem.err.Error()))
+			sites[0], andMore(len(sites)), human.Printable(problem.lastErr.Error()))
 		advice := "run `outlog status` at the site; " +
 			"if it runs an older version, check that no other process collects the same subject"
 		r.Add(health.SiteHeldUp.OfSince(fleet.Component, problem.since, detail, advice))
@@ -62,7 +62,7 @@ func (h *Headquarters) reportRequestProblems(r *health.Report) {
 // siteWarningReasons returns one reason for each of siteWarnings that applies to any site. The
 // reason names the first such site, and counts the others.
 func siteWarningReasons(sites []Site, now time.Time) (reasons []health.Reason) {
-	for _, warning := range siteNotes {
+	for _, warning := range siteWarnings {
 		var affected []*Site
 		for i := range sites {
 			site := &sites[i]
@@ -91,7 +91,7 @@ func (h *Headquarters) reportLinks(r *health.Report) {
 	}
 
 	for _, l := range h.links {
-		since, cause := l.down.Last()
+		since, cause := l.outage.Last()
 		isDown := cause != nil
 		if isDown && outage == nil {
 			r.Add(health.CollectLinkDown.OfSince("collect", since,
@@ -99,12 +99,12 @@ func (h *Headquarters) reportLinks(r *health.Report) {
 				"the events of those sites wait in their logs, and other sites keep sending; "+
 					"remove the setting if no site uses it any more"))
 		}
-		r.Add(fleet.Expiry(l.line, time.Now())...)
+		r.Add(fleet.Expiry(l.conn, time.Now())...)
 	}
 }
 
-// lockedOutShown is how long after a restore or a first start any rejected login is a warning.
-const lockedOutShown = 24 * time.Hour
+// lockoutWarningPeriod is how long after a restore or a first start any rejected login is a warning.
+const lockoutWarningPeriod = 24 * time.Hour
 
 // reasons warns about an unconfirmed restore, and about rejected logins that may be real sites.
 func (a *Access) reasons(now time.Time) (list []health.Reason) {
@@ -115,9 +115,9 @@ func (a *Access) reasons(now time.Time) (list []health.Reason) {
 	}
 
 	recent := slices.DeleteFunc(slices.Clone(a.Rejections), func(r Rejection) bool {
-		return r.LastAt.Before(a.renewedAt)
+		return r.LastAt.Before(a.tokensResetAt)
 	})
-	if len(recent) > 0 && now.Sub(a.renewedAt) < lockedOutShown {
+	if len(recent) > 0 && now.Sub(a.tokensResetAt) < lockoutWarningPeriod {
 		detail := fmt.Sprintf(
 			"the login of %s%s was rejected; headquarters is new or restored, so a real site may be locked out",
 			recent[0].Who(), andMore(len(recent)))
@@ -143,7 +143,7 @@ func (r Rejection) Who() string {
 // active. It reports the sites that have sent no request for longer than maxSilence, not
 // counting headquarters' own downtime. It also reports the sites that have a problem that stops
 // their events.
-func Watchful(db *store.DB, limit time.Duration) health.Reporter {
+func Watchful(db *store.DB, maxSilence time.Duration) health.Reporter {
 	return func(ctx context.Context, r *health.Report) error {
 		now := db.Now()
 		sites, err := Sites(ctx, private.Reader(db), "", now)
@@ -156,9 +156,9 @@ func Watchful(db *store.DB, limit time.Duration) health.Reporter {
 			if !site.Expected() {
 				continue
 			}
-			if now.Sub(site.quietSince(now)) > limit {
+			if now.Sub(site.silentSince(now)) > maxSilence {
 				silent = append(silent, site)
-			} else if site.stopped() != "" {
+			} else if site.stoppingProblem() != "" {
 				stopped = append(stopped, site)
 			}
 		}
@@ -166,15 +166,15 @@ func Watchful(db *store.DB, limit time.Duration) health.Reporter {
 
 		describeSilent := func(s *Site) (since time.Time, detail, advice string) {
 			detail = s.Name + " has sent nothing since " + s.LastSeen.Format(time.RFC3339)
-			return s.quietSince(now).Add(limit), detail, s.silenceAdvice()
+			return s.silentSince(now).Add(maxSilence), detail, s.silenceAdvice()
 		}
-		r.Add(perSite(health.SiteSilent, silent, "silent", describeSilent)...)
+		r.Add(perSiteReasons(health.SiteSilent, silent, "silent", describeSilent)...)
 
 		describeStopped := func(s *Site) (since time.Time, detail, advice string) {
-			detail = s.Name + " reports: " + human.Printable(s.stopped())
+			detail = s.Name + " reports: " + human.Printable(s.stoppingProblem())
 			return time.Time{}, detail, fmt.Sprintf(stoppedAdvice, s.Name)
 		}
-		r.Add(perSite(health.SiteStopped, stopped, "blocked", describeStopped)...)
+		r.Add(perSiteReasons(health.SiteStopped, stopped, "blocked", describeStopped)...)
 		return nil
 	}
 }
@@ -192,14 +192,14 @@ const stoppedAdvice = "`outlog sites show %s` shows what the site reports; `outl
 
 // lossReasons returns a reason for each site whose events are missing, or may be. These reasons
 // need attention, because only an operator can clear them.
-func losses(sites []Site) []health.Reason {
+func lossReasons(sites []Site) []health.Reason {
 	sites = slices.DeleteFunc(slices.Clone(sites), func(s Site) bool { return s.State == Moved || len(s.Losses()) == 0 })
-	return perSite(health.SiteIncomplete, sites, "incomplete", func(s *Site) (time.Time, string, string) {
+	return perSiteReasons(health.SiteIncomplete, sites, "incomplete", func(s *Site) (time.Time, string, string) {
 		var parts []string
 		if s.MissingEvents > 0 {
 			parts = append(parts, "headquarters lacks up to "+human.Count(s.MissingEvents, "event", "events")+" of "+s.Name)
 		}
-		if l := s.uncounted(); l != nil {
+		if l := s.firstLogWithGap(); l != nil {
 			parts = append(parts, human.Printable(l.gapNote()))
 		}
 
@@ -210,20 +210,20 @@ func losses(sites []Site) []health.Reason {
 }
 
 // maxSiteReasons is how many sites with the same problem get a reason of their own.
-const maxPerSite = 10
+const maxSiteReasons = 10
 
 // perSiteReasons returns a reason for each of the first maxSiteReasons sites, and one that
 // counts the rest as being in state. Each site has its own component, so that it becomes a
 // separate incident with its own notification.
-func perSite(
+func perSiteReasons(
 	kind *health.Kind, sites []Site, state string, describe func(*Site) (since time.Time, detail, advice string),
 ) (list []health.Reason) {
-	for i := range sites[:min(len(sites), maxPerSite)] {
+	for i := range sites[:min(len(sites), maxSiteReasons)] {
 		since, detail, advice := describe(&sites[i])
 		list = append(list, kind.OfSince(health.Stage(health.SiteStage, sites[i].Name), since, detail, advice))
 	}
 
-	if more := len(sites) - maxPerSite; more > 0 {
+	if more := len(sites) - maxSiteReasons; more > 0 {
 		detail := human.Count(int64(more), "more site is", "more sites are") + " " + state
 		list = append(list, kind.Of(fleet.Component, detail, "`outlog sites` lists them"))
 	}
@@ -239,7 +239,7 @@ func andMore(sites int) string {
 }
 
 // siteWarnings are the problems of a site that headquarters warns about. A site may have several.
-var siteNotes = []struct {
+var siteWarnings = []struct {
 	kind    *health.Kind
 	applies func(s *Site, now time.Time) bool
 	detail  func(s *Site) string
@@ -254,19 +254,19 @@ var siteNotes = []struct {
 	},
 	{
 		kind:    health.SiteHeldUp,
-		applies: func(s *Site, _ time.Time) bool { return s.blocked },
+		applies: func(s *Site, _ time.Time) bool { return s.isBlocked },
 		detail:  func(*Site) string { return "an event is refused, or cannot be sent" },
 		advice:  "`outlog sites show %s` shows the event and the reason",
 	},
 	{
 		kind:    health.SiteHeldUp,
-		applies: func(s *Site, _ time.Time) bool { return s.stopped() != "" },
-		detail:  func(s *Site) string { return human.Printable(s.stopped()) },
+		applies: func(s *Site, _ time.Time) bool { return s.stoppingProblem() != "" },
+		detail:  func(s *Site) string { return human.Printable(s.stoppingProblem()) },
 		advice:  stoppedAdvice,
 	},
 	{
 		kind:    health.SiteCopied,
-		applies: func(s *Site, _ time.Time) bool { return s.copied },
+		applies: func(s *Site, _ time.Time) bool { return s.isCopied },
 		detail:  func(*Site) string { return "two nodes run under this name" },
 		advice:  "`outlog sites show %s` shows both; stop one, or give it a name of its own",
 	},
@@ -280,7 +280,7 @@ var siteNotes = []struct {
 	{
 		kind: health.IDReused,
 		applies: func(s *Site, now time.Time) bool {
-			return slices.ContainsFunc(s.Logs, func(l Log) bool { return now.Sub(l.renamedAt) < renamedShown })
+			return slices.ContainsFunc(s.Logs, func(l Log) bool { return now.Sub(l.renamedAt) < renameWarningPeriod })
 		},
 		detail: func(*Site) string { return "an event had the id of a different event, and was imported under a new id" },
 		advice: "give events unique ids at the site; `outlog sites dismiss %s` clears this warning",
@@ -313,6 +313,6 @@ func WithoutHub(db *store.DB) health.Reporter {
 
 // HasTokenTable reports whether the database has the table fleet_tokens.
 func HasTokens(ctx context.Context, q store.Querier) (bool, error) {
-	v, err := version(ctx, q)
-	return v >= withTokens, err
+	version, err := schemaVersion(ctx, q)
+	return version >= schemaWithTokens, err
 }

@@ -39,9 +39,9 @@ func TestRefusedSubscription(t *testing.T) {
 	eventually(t, "the outage ends", func() bool { return h.hq.Outage() == nil })
 }
 
-// TestAnotherProgramAnswers: a stream whose subjects include the site's acknowledges each
+// TestAnotherProgramResponds: a stream whose subjects include the site's acknowledges each
 // question. The site reports that, and does not take it for an answer of headquarters.
-func TestAnotherProgramAnswers(t *testing.T) {
+func TestAnotherProgramResponds(t *testing.T) {
 	t.Parallel()
 	hub := newHub(t, server.Options{JetStream: true, StoreDir: t.TempDir()})
 	h := collect(t, t.TempDir(), hub.nats(), headquarters.Options{})

@@ -15,93 +15,93 @@ import (
 
 // codeMoved is the internal Response.Error for a site that has moved to another headquarters.
 // Such a response is never sent, because the other headquarters responds.
-const moved = "moved"
+const codeMoved = "moved"
 
 // errBusy is returned for a request that exceeds a memory limit, or waits too long for the
 // writer.
 var errBusy = errors.New("it is busy with other sites; this site tries again soon")
 
 // handleMessage returns the encoded response to a site's message, or nil if the site has moved.
-func (h *Headquarters) answer(ctx context.Context, subject string, data []byte) []byte {
+func (h *Headquarters) handleMessage(ctx context.Context, subject string, data []byte) []byte {
 	site := subject[strings.LastIndexByte(subject, '.')+1:]
-	a := h.respondTo(ctx, site, data)
-	if a.Error == moved {
+	resp := h.respondTo(ctx, site, data)
+	if resp.Error == codeMoved {
 		return nil
 	}
 
-	a.By = h.opts.Name
-	text, _ := json.Marshal(a) // none of its values can fail
+	resp.Responder = h.opts.Name
+	text, _ := json.Marshal(resp) // none of its values can fail
 	return text
 }
 
 // respondTo decodes, validates and handles a request. It converts any error to a response.
-func (h *Headquarters) respondTo(ctx context.Context, site string, data []byte) fleet.Answer {
-	q, err := fleet.Decode(data)
+func (h *Headquarters) respondTo(ctx context.Context, site string, data []byte) fleet.Response {
+	req, err := fleet.DecodeRequest(data)
 	if err != nil {
 		return invalidRequestResponse(err)
 	}
-	if err := check(q, site); err != nil {
+	if err := validateRequest(req, site); err != nil {
 		return invalidRequestResponse(err)
 	}
 
-	a, err := h.reply(ctx, site, q)
+	resp, err := h.handleRequest(ctx, site, req)
 	if err != nil {
-		return fleet.Answer{Error: fleet.Unavailable, Reason: err.Error()}
+		return fleet.Response{Error: fleet.CodeUnavailable, Reason: err.Error()}
 	}
-	return a
+	return resp
 }
 
-func invalidRequestResponse(err error) fleet.Answer {
-	return fleet.Answer{Error: fleet.Invalid, Reason: "the request cannot be read: " + err.Error()}
+func invalidRequestResponse(err error) fleet.Response {
+	return fleet.Response{Error: fleet.CodeInvalid, Reason: "the request cannot be read: " + err.Error()}
 }
 
 // handleRequest passes a valid request to the handler for its verb.
-func (h *Headquarters) reply(ctx context.Context, site string, q *fleet.Question) (a fleet.Answer, err error) {
-	if q.Report != nil {
-		h.doubts.noteRivals(site, q.Report.Rivals)
+func (h *Headquarters) handleRequest(ctx context.Context, site string, req *fleet.Request) (resp fleet.Response, err error) {
+	if req.Report != nil {
+		h.problems.recordRivals(site, req.Report.Rivals)
 	}
 
-	switch q.Do {
-	case fleet.Look:
-		return h.reportTail(ctx, site, q)
-	case fleet.Part:
-		return h.part(ctx, site, q)
-	case fleet.Begin:
-		a, err = h.begin(ctx, site, q)
-	case fleet.Take, fleet.TakeParts:
-		a, err = h.takeInTurn(ctx, site, q)
+	switch req.Verb {
+	case fleet.VerbTail:
+		return h.handleTail(ctx, site, req)
+	case fleet.VerbUploadPiece:
+		return h.handleUploadPiece(ctx, site, req)
+	case fleet.VerbBegin:
+		resp, err = h.handleBegin(ctx, site, req)
+	case fleet.VerbImport, fleet.VerbImportUpload:
+		resp, err = h.handleImport(ctx, site, req)
 	default:
-		return fleet.Answer{
-			Error:  fleet.Invalid,
-			Reason: fmt.Sprintf("headquarters does not know the request %.40q; it may need a newer version", q.Do),
+		return fleet.Response{
+			Error:  fleet.CodeInvalid,
+			Reason: fmt.Sprintf("headquarters does not know the request %.40q; it may need a newer version", req.Verb),
 		}, nil
 	}
 
 	wasTurnedAway := ctx.Err() != nil || errors.Is(err, errBusy)
 	if !wasTurnedAway {
-		h.recordWriteResult(ctx, site, a, err)
+		h.recordWriteResult(ctx, site, resp, err)
 	}
-	return a, err
+	return resp, err
 }
 
 // recordWriteResult updates the health after a request that writes. A database failure counts
 // against headquarters, and any other failure against the site.
-func (h *Headquarters) recordWriteResult(ctx context.Context, site string, a fleet.Answer, err error) {
-	storedEvents := err == nil && a.Stored > 0
+func (h *Headquarters) recordWriteResult(ctx context.Context, site string, resp fleet.Response, err error) {
+	storedEvents := err == nil && resp.Stored > 0
 	switch {
-	case storedEvents || isOwnTrouble(h.db, err):
-		h.stored(ctx, site, err)
-		h.doubts.noteFailure(site, nil)
-	case a.Error == fleet.Conflict:
-		h.doubts.noteFailure(site, errOutOfStep)
+	case storedEvents || isDatabaseFailure(h.db, err):
+		h.recordStorageResult(ctx, site, err)
+		h.problems.recordFailure(site, nil)
+	case resp.Error == fleet.CodeConflict:
+		h.problems.recordFailure(site, errSequenceConflict)
 	case err != nil:
-		h.doubts.noteFailure(site, err)
+		h.problems.recordFailure(site, err)
 	}
 }
 
 // isDatabaseFailure reports whether a write has failed because of the database, and not because
 // of the request.
-func isOwnTrouble(db *store.DB, err error) bool {
+func isDatabaseFailure(db *store.DB, err error) bool {
 	if err == nil {
 		return false
 	}
@@ -112,102 +112,102 @@ func isOwnTrouble(db *store.DB, err error) bool {
 
 // handleImport handles VerbImport and VerbImportUpload. It waits until the scheduler gives the
 // request access to the database's writer.
-func (h *Headquarters) takeInTurn(ctx context.Context, site string, q *fleet.Question) (a fleet.Answer, err error) {
-	if q.Do == fleet.TakeParts {
-		if q.Items[0].Payload, err = h.uploads.whole(site, q.Upload); err != nil {
-			return a, err
+func (h *Headquarters) handleImport(ctx context.Context, site string, req *fleet.Request) (resp fleet.Response, err error) {
+	if req.Verb == fleet.VerbImportUpload {
+		if req.Events[0].Payload, err = h.uploads.completePayload(site, req.Upload); err != nil {
+			return resp, err
 		}
 	}
 
-	ran := h.turns.do(ctx, len(q.Items), func() { a, err = h.take(ctx, site, q) })
+	ran := h.scheduler.submit(ctx, len(req.Events), func() { resp, err = h.importBatch(ctx, site, req) })
 	if !ran {
-		return a, errBusy
+		return resp, errBusy
 	}
 	if err != nil {
-		return a, err
+		return resp, err
 	}
 
-	if q.Do == fleet.TakeParts {
-		h.uploads.remove(site, q.Upload)
+	if req.Verb == fleet.VerbImportUpload {
+		h.uploads.remove(site, req.Upload)
 	}
-	return a, nil
+	return resp, nil
 }
 
 // handleTail tells a node where its log ends at headquarters. If both ends agree on that, it
 // also records the node's status.
-func (h *Headquarters) reportTail(ctx context.Context, site string, q *fleet.Question) (a fleet.Answer, err error) {
-	r := private.Reader(h.db)
-	l, found, err := find(ctx, r, site, q.Name)
+func (h *Headquarters) handleTail(ctx context.Context, site string, req *fleet.Request) (resp fleet.Response, err error) {
+	reader := private.Reader(h.db)
+	log, found, err := findLog(ctx, reader, site, req.LogName)
 	if err != nil {
 		// This must not be reported as an unknown log, or the node would begin a new one.
-		return a, err
+		return resp, err
 	}
 
 	// Requests from older versions have no report, and do not say where the node expects the log to
 	// end.
-	endsElsewhere := q.Report != nil && (q.Seq != l.lastSeq || q.Last.ID != l.eventID)
+	endsElsewhere := req.Report != nil && (req.Seq != log.lastSeq || req.LastConfirmed.ID != log.lastEventID)
 	switch {
 	case !found:
-		if a, err = unknown(ctx, r, site, a); err != nil {
-			return a, err
+		if resp, err = unknownLogResponse(ctx, reader, site, resp); err != nil {
+			return resp, err
 		}
-		if a.Error != "" {
-			return a, nil
+		if resp.Error != "" {
+			return resp, nil
 		}
 
-	case endsElsewhere, q.Copy && l.unheard:
+	case endsElsewhere, req.IsCopy && log.unseenSinceRestore:
 		// The status is not recorded, because the node may be a copy whose report is not about this
 		// log. The node asks again once both ends agree.
-		a = l.answer()
-		if q.Seq > l.lastSeq && !l.moved {
-			_ = h.noteBehind(ctx, &l) // The node reports an unwritable database itself.
-			l.unheard = true
+		resp = log.tailResponse()
+		if req.Seq > log.lastSeq && !log.hasMoved {
+			_ = h.recordRestore(ctx, &log) // The node reports an unwritable database itself.
+			log.unseenSinceRestore = true
 		}
-		a.Unheard = q.Copy && l.unheard
+		resp.BothRestored = req.IsCopy && log.unseenSinceRestore
 
 	default:
 		// After a probe, the node must first check that it still has the backlog that it reported
 		// earlier. Until then, the earlier status must not be overwritten.
-		a = l.answer()
-		if q.Probe && counts(q) {
-			a.Reported = h.reported(&l, q)
+		resp = log.tailResponse()
+		if req.IsProbe && reportsBacklog(req) {
+			resp.ReportedHead = h.reportedHead(&log, req)
 		}
-		if a.Reported == nil {
-			return a, h.noteSighting(ctx, &l, q)
+		if resp.ReportedHead == nil {
+			return resp, h.bufferStatus(ctx, &log, req)
 		}
 	}
 
-	a.Kept, err = kept(ctx, r, q)
-	return a, err
+	resp.HasLastConfirmed, err = hasLastConfirmed(ctx, reader, req)
+	return resp, err
 }
 
 // handleUploadPiece adds a piece of a large payload to the site's upload in memory.
-func (h *Headquarters) part(ctx context.Context, site string, q *fleet.Question) (a fleet.Answer, err error) {
-	l, found, err := find(ctx, private.Reader(h.db), site, q.Name)
+func (h *Headquarters) handleUploadPiece(ctx context.Context, site string, req *fleet.Request) (resp fleet.Response, err error) {
+	log, found, err := findLog(ctx, private.Reader(h.db), site, req.LogName)
 	if err != nil {
-		return a, err
+		return resp, err
 	}
 
-	a = l.answer()
+	resp = log.tailResponse()
 	switch {
-	case l.moved:
-		return a, nil
+	case log.hasMoved:
+		return resp, nil
 	case !found:
-		return unknown(ctx, private.Reader(h.db), site, fleet.Answer{Error: fleet.Conflict})
-	case q.Seq != l.lastSeq:
-		a.Error = fleet.Conflict
-		return a, nil
-	case q.Upload.Size > fleet.MaxBytes:
-		a.Error = fleet.Refused
-		a.Reason = fmt.Sprintf("its payload has %d bytes, more than an event may have", q.Upload.Size)
-		return a, nil
+		return unknownLogResponse(ctx, private.Reader(h.db), site, fleet.Response{Error: fleet.CodeConflict})
+	case req.Seq != log.lastSeq:
+		resp.Error = fleet.CodeConflict
+		return resp, nil
+	case req.Upload.Size > fleet.MaxBytes:
+		resp.Error = fleet.CodeRefused
+		resp.Reason = fmt.Sprintf("its payload has %d bytes, more than an event may have", req.Upload.Size)
+		return resp, nil
 	}
 
-	if a.Have, err = h.uploads.add(site, q.Upload, q.Items[0].Payload); err != nil {
-		return a, err
+	if resp.ReceivedBytes, err = h.uploads.addPiece(site, req.Upload, req.Events[0].Payload); err != nil {
+		return resp, err
 	}
-	a.Stored = 1
-	return a, h.noteSighting(ctx, &l, q)
+	resp.Stored = 1
+	return resp, h.bufferStatus(ctx, &log, req)
 }
 
 // These limits are far beyond the values that a real node sends.
@@ -220,50 +220,50 @@ const (
 )
 
 // validateRequest rejects a request that no real node would send.
-func check(q *fleet.Question, site string) error {
-	lacksLogName := q.Name == "" && q.Do != fleet.Look
-	isUpload := q.Do == fleet.Part || q.Do == fleet.TakeParts
+func validateRequest(req *fleet.Request, site string) error {
+	lacksLogName := req.LogName == "" && req.Verb != fleet.VerbTail
+	isUpload := req.Verb == fleet.VerbUploadPiece || req.Verb == fleet.VerbImportUpload
 
 	switch {
 	case !fleet.SiteForm.MatchString(site):
 		return fleet.ErrSite
-	case lacksLogName || len(q.Name) > maxLogNameBytes:
+	case lacksLogName || len(req.LogName) > maxLogNameBytes:
 		return errors.New("the log has no name")
-	case len(q.LogID) > maxLogNameBytes || len(q.Host) > maxHostBytes:
+	case len(req.LogID) > maxLogNameBytes || len(req.Host) > maxHostBytes:
 		return errors.New("a name is too long")
-	case !hasValidNumbers(q):
+	case !hasValidNumbers(req):
 		return errors.New("a number is out of range")
-	case !hasValidCounts(q):
+	case !hasValidCounts(req):
 		return errors.New("a count is out of range")
-	case isUpload && !hasValidUpload(q):
+	case isUpload && !hasValidUpload(req):
 		return errors.New("it does not describe one payload in pieces")
 	}
 	return nil
 }
 
-func hasValidNumbers(req *fleet.Question) bool {
-	for _, number := range []int64{req.Prev, req.Parked, req.Head} {
+func hasValidNumbers(req *fleet.Request) bool {
+	for _, number := range []int64{req.PrevPosition, req.Parked, req.Head} {
 		if number < 0 || number >= numberLimit {
 			return false
 		}
 	}
-	return req.Seq < numberLimit && req.Waits >= 0 && req.Waits <= maxLagMillis
+	return req.Seq < numberLimit && req.LagMillis >= 0 && req.LagMillis <= maxLagMillis
 }
 
-func hasValidCounts(req *fleet.Question) bool {
-	if counts(req) {
+func hasValidCounts(req *fleet.Request) bool {
+	if reportsBacklog(req) {
 		if events := req.Report.Backlog.Events; events < 0 || events >= countLimit {
 			return false
 		}
 	}
 
-	previous := req.From
+	previous := req.PreviousLog
 	if previous == nil {
 		return true
 	}
-	return max(previous.Seq, previous.Resent, previous.First) < countLimit && previous.After >= 0
+	return max(previous.LastSeq, previous.ResendCount, previous.FirstSeq) < countLimit && previous.StartPosition >= 0
 }
 
-func hasValidUpload(req *fleet.Question) bool {
-	return len(req.Items) == 1 && len(req.Upload.Sum) == sha256.Size && req.Upload.Size > 0 && req.Upload.Offset >= 0
+func hasValidUpload(req *fleet.Request) bool {
+	return len(req.Events) == 1 && len(req.Upload.Sum) == sha256.Size && req.Upload.Size > 0 && req.Upload.Offset >= 0
 }

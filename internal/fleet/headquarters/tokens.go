@@ -44,125 +44,125 @@ type Invitation struct {
 // at once. Only a hash of its secret is stored, so it cannot be shown again.
 //
 // Errors: fleet.ErrSite, fleet.ErrURL, ErrNoURL, ErrHasToken, ErrOld.
-func Add(ctx context.Context, db *store.DB, in Invitation) (t fleet.Token, err error) {
-	if !fleet.SiteForm.MatchString(in.Site) {
-		return t, fmt.Errorf("%w: %q", fleet.ErrSite, in.Site)
+func Add(ctx context.Context, db *store.DB, invitation Invitation) (token fleet.Token, err error) {
+	if !fleet.SiteForm.MatchString(invitation.Site) {
+		return token, fmt.Errorf("%w: %q", fleet.ErrSite, invitation.Site)
 	}
 
-	err = change(ctx, db, func(tx *store.Tx, version int) (err error) {
-		t, err = add(ctx, tx, version, in)
+	err = updateWithVersion(ctx, db, func(tx *store.Tx, version int) (err error) {
+		token, err = createToken(ctx, tx, version, invitation)
 		return err
 	})
 	if err != nil {
 		return fleet.Token{}, err
 	}
-	return t, nil
+	return token, nil
 }
 
 // createToken fills in the invitation's defaults, validates its URL, and stores a new token.
-func add(ctx context.Context, tx *store.Tx, version int, in Invitation) (t fleet.Token, err error) {
-	hub, err := readHub(ctx, tx)
+func createToken(ctx context.Context, tx *store.Tx, version int, invitation Invitation) (token fleet.Token, err error) {
+	hub, err := readOrCreateHub(ctx, tx)
 	if err != nil {
-		return t, err
+		return token, err
 	}
 
-	t = fleet.Token{Site: in.Site, URL: cmp.Or(in.URL, hub.url), Secret: rand.Text()}
-	if in.URL == "" && version == migrated {
+	token = fleet.Token{Site: invitation.Site, URL: cmp.Or(invitation.URL, hub.url), Secret: rand.Text()}
+	if invitation.URL == "" && version == schemaCurrent {
 		var noPin bool
 		err := tx.QueryRowContext(ctx, `
 			SELECT coalesce(t.url, h.url), coalesce(t.no_pin, h.no_pin)
 			FROM fleet_hub h
 			LEFT JOIN fleet_tokens t ON t.site = ? AND t.url <> ''`,
-			in.Site).Scan(&t.URL, &noPin)
+			invitation.Site).Scan(&token.URL, &noPin)
 		if err != nil {
-			return t, err
+			return token, err
 		}
-		in.NoPin = in.NoPin || noPin
+		invitation.NoPin = invitation.NoPin || noPin
 	}
 
-	if t.URL == "" {
-		return t, ErrNoURL
+	if token.URL == "" {
+		return token, ErrNoURL
 	}
-	if err := fleet.CheckURL(t.URL); err != nil {
-		return t, err
+	if err := fleet.CheckURL(token.URL); err != nil {
+		return token, err
 	}
 
 	// CheckURL does not check the port, so that existing tokens stay readable.
-	if u, _ := url.Parse(t.URL); u.Port() != "" {
+	if u, _ := url.Parse(token.URL); u.Port() != "" {
 		port, err := strconv.ParseUint(u.Port(), 10, 16)
 		isValidPort := err == nil && port > 0
 		if !isValidPort {
-			return t, fmt.Errorf("%w %q; write a port from 1 to 65535", fleet.ErrURL, t.URL)
+			return token, fmt.Errorf("%w %q; write a port from 1 to 65535", fleet.ErrURL, token.URL)
 		}
 	}
 
-	hubServesTLS := !hub.plain && strings.HasPrefix(strings.ToLower(t.URL), "wss:")
-	if hubServesTLS && !in.NoPin {
-		if t.Pin, err = broker.Pin(hub.key); err != nil {
-			return t, err
+	hubServesTLS := !hub.plaintext && strings.HasPrefix(strings.ToLower(token.URL), "wss:")
+	if hubServesTLS && !invitation.NoPin {
+		if token.Pin, err = broker.Pin(hub.key); err != nil {
+			return token, err
 		}
 	}
-	return t, storeToken(ctx, tx, version, in, t)
+	return token, storeToken(ctx, tx, version, invitation, token)
 }
 
 // storeToken stores the hash of a new token. With an overlap, it becomes the site's next token.
 // Otherwise it becomes the current token.
-func storeToken(ctx context.Context, tx *store.Tx, version int, in Invitation, t fleet.Token) error {
-	var current []byte
-	var since int64
-	row := tx.QueryRowContext(ctx, `SELECT hash, changed_at FROM fleet_tokens WHERE site = ?`, in.Site)
-	if _, err := store.Found(row, &current, &since); err != nil {
+func storeToken(ctx context.Context, tx *store.Tx, version int, invitation Invitation, token fleet.Token) error {
+	var currentHash []byte
+	var currentChangedAt int64
+	row := tx.QueryRowContext(ctx, `SELECT hash, changed_at FROM fleet_tokens WHERE site = ?`, invitation.Site)
+	if _, err := store.Found(row, &currentHash, &currentChangedAt); err != nil {
 		return err
 	}
 
-	sum := sha256.Sum256([]byte(t.Secret))
-	hash, changed := sum[:], tx.Now().UnixMicro()
-	if current != nil {
+	newHash := sha256.Sum256([]byte(token.Secret))
+	activeHash, changedAt := newHash[:], tx.Now().UnixMicro()
+	if currentHash != nil {
 		switch {
-		case in.Overlap && version != migrated:
+		case invitation.Overlap && version != schemaCurrent:
 			return ErrOld
-		case in.Overlap:
-			hash, changed = current, since
-		case !in.Replace:
-			return fmt.Errorf("%s: %w", in.Site, ErrHasToken)
+		case invitation.Overlap:
+			activeHash, changedAt = currentHash, currentChangedAt
+		case !invitation.Replace:
+			return fmt.Errorf("%s: %w", invitation.Site, ErrHasToken)
 		}
 	}
 
 	// An explicit URL also becomes the default for new sites.
-	hasExplicitURL := in.URL != ""
-	args := []any{in.Site, hash, changed, t.URL, hasExplicitURL, in.NoPin, sum[:]}
+	hasExplicitURL := invitation.URL != ""
+	args := []any{invitation.Site, activeHash, changedAt, token.URL, hasExplicitURL, invitation.NoPin, newHash[:]}
 	const (
 		replaceToken = `REPLACE INTO fleet_tokens (site, hash, changed_at, revision)
-			VALUES (?1, ?2, ?3, ` + nextRevision + `)`
+			VALUES (?1, ?2, ?3, ` + nextRevisionSQL + `)`
 		setDefaultURL = `UPDATE fleet_hub SET url = ?4 WHERE ?5`
 	)
-	if version != migrated {
+	if version != schemaCurrent {
 		return execAll(ctx, tx, args, replaceToken, setDefaultURL)
 	}
-	return execAll(ctx, tx, args, retire, replaceToken, setDefaultURL,
+	return execAll(ctx, tx, args, retireTokensSQL, replaceToken, setDefaultURL,
 		`UPDATE fleet_tokens SET url = ?4, no_pin = ?6, next_hash = nullif(?7, hash) WHERE site = ?1`,
 		`UPDATE fleet_hub SET no_pin = ?6 WHERE ?5`)
 }
 
 // retireTokensSQL copies the current and the next token of the site ?1 to fleet_old_tokens,
 // except for the token whose hash is ?2.
-const retire = `
+const retireTokensSQL = `
 	INSERT OR IGNORE INTO fleet_old_tokens (site, hash)
 	SELECT ?1, hash
 	FROM (SELECT hash FROM fleet_tokens WHERE site = ?1 UNION SELECT next_hash FROM fleet_tokens WHERE site = ?1)
 	WHERE hash IS NOT NULL AND hash IS NOT ?2`
 
 // nextRevisionSQL numbers a change of fleet_tokens, so that a running hub can find it.
-const nextRevision = `(SELECT coalesce(max(revision), 0) + 1 FROM fleet_tokens)`
+const nextRevisionSQL = `(SELECT coalesce(max(revision), 0) + 1 FROM fleet_tokens)`
 
 // Revoke revokes a site's tokens. The hub accepts no request from the site after Revoke has
 // returned, and closes its connections within a second. The site's imported events are kept.
 //
 // Errors: ErrNoToken, ErrOld.
 func Revoke(ctx context.Context, db *store.DB, site string) error {
-	return change(ctx, db, func(tx *store.Tx, version int) error {
-		if version == migrated {
-			err := execAll(ctx, tx, []any{site, nil}, retire,
+	return updateWithVersion(ctx, db, func(tx *store.Tx, version int) error {
+		if version == schemaCurrent {
+			err := execAll(ctx, tx, []any{site, nil}, retireTokensSQL,
 				`UPDATE fleet_tokens SET next_hash = NULL WHERE site = ?1`)
 			if err != nil {
 				return err
@@ -170,7 +170,7 @@ func Revoke(ctx context.Context, db *store.DB, site string) error {
 		}
 
 		n, err := store.Affected(tx.ExecContext(ctx,
-			`UPDATE fleet_tokens SET hash = NULL, changed_at = ?, revision = `+nextRevision+` WHERE site = ?`,
+			`UPDATE fleet_tokens SET hash = NULL, changed_at = ?, revision = `+nextRevisionSQL+` WHERE site = ?`,
 			tx.Now().UnixMicro(), site))
 		if err != nil {
 			return err
@@ -184,15 +184,15 @@ func Revoke(ctx context.Context, db *store.DB, site string) error {
 
 // NextInvitation returns the URL and the NoPin that a new site gets by default. The URL is empty
 // before the first token.
-func NextInvitation(ctx context.Context, q store.Querier) (in Invitation, err error) {
-	v, err := version(ctx, q)
+func NextInvitation(ctx context.Context, q store.Querier) (invitation Invitation, err error) {
+	version, err := schemaVersion(ctx, q)
 	if err != nil {
-		return in, err
+		return invitation, err
 	}
-	if v != migrated {
-		return in, nil
+	if version != schemaCurrent {
+		return invitation, nil
 	}
 
-	_, err = store.Found(q.QueryRowContext(ctx, `SELECT url, no_pin FROM fleet_hub`), &in.URL, &in.NoPin)
-	return in, err
+	_, err = store.Found(q.QueryRowContext(ctx, `SELECT url, no_pin FROM fleet_hub`), &invitation.URL, &invitation.NoPin)
+	return invitation, err
 }

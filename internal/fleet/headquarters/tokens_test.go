@@ -93,8 +93,8 @@ func TestTokenOfALostHeadquarters(t *testing.T) {
 	eventually(t, "the new headquarters warns", func() bool { return strings.Contains(h.reasons(), "another hub's token was rejected") })
 }
 
-// TestStrangers fills the list of rejected logins, which is a warning only on the first day.
-func TestStrangers(t *testing.T) {
+// TestUnknownClientsAreRejected fills the list of rejected logins, which is a warning only on the first day.
+func TestUnknownClientsAreRejected(t *testing.T) {
 	t.Parallel()
 	now, ahead := clock()
 	h := collectAt(t, now, t.TempDir(), ownHub, headquarters.Options{})

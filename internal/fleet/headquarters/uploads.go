@@ -13,109 +13,111 @@ import (
 
 const (
 	// maxUploadBytes limits the total size of all unfinished payloads.
-	uploadRoom = 64 << 20
+	maxUploadBytes = 64 << 20
 	// maxUploadsPerSite allows one upload for a site, and one for a copy that runs under its name.
 	// A further upload evicts the oldest.
-	uploadsPerSite = 2
-	uploadsKept    = 10 * time.Minute
+	maxUploadsPerSite = 2
+	uploadTimeout     = 10 * time.Minute
 )
 
 var errIncomplete = errors.New("pieces of a large event are missing; the site sends them again")
 
-// uploads holds the payloads that sites are sending in pieces. They are only in memory: after
+// uploadStore holds the payloads that sites are sending in pieces. They are only in memory: after
 // a restart a site sends its pieces again. The zero value is empty.
-type uploads struct {
+type uploadStore struct {
 	mu     sync.Mutex
 	bySite map[string][]*upload // Each site's oldest upload comes first.
 }
 
 type upload struct {
-	sum     []byte
-	size    int
-	data    []byte
-	touched time.Time
+	sum         []byte
+	size        int
+	data        []byte
+	lastPieceAt time.Time
 }
 
-func (u *upload) is(d fleet.Upload) bool { return u.size == d.Size && bytes.Equal(u.sum, d.Sum) }
+func (u *upload) matches(info fleet.Upload) bool {
+	return u.size == info.Size && bytes.Equal(u.sum, info.Sum)
+}
 
 // addPiece adds a piece to its payload, and returns how many bytes of the payload have arrived.
 // It ignores a piece that would leave a hole, or exceed the payload's size.
-func (s *uploads) add(site string, d fleet.Upload, piece []byte) (have int, err error) {
+func (s *uploadStore) addPiece(site string, info fleet.Upload, piece []byte) (receivedBytes int, err error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 
-	u := s.find(site, d)
+	u := s.find(site, info)
 	if u == nil {
-		if s.reserved()+d.Size > uploadRoom {
+		if s.reservedBytes()+info.Size > maxUploadBytes {
 			return 0, errBusy
 		}
-		u = s.start(site, d)
+		u = s.start(site, info)
 	}
 
 	// A piece that is sent again may overlap the bytes that have already arrived.
-	overlap := len(u.data) - d.Offset
+	overlap := len(u.data) - info.Offset
 	extendsPayload := overlap >= 0 && overlap < len(piece)
-	fitsPayload := len(piece) <= u.size-d.Offset
+	fitsPayload := len(piece) <= u.size-info.Offset
 	if extendsPayload && fitsPayload {
 		u.data = append(u.data, piece[overlap:]...)
 	}
-	u.touched = time.Now()
+	u.lastPieceAt = time.Now()
 	return len(u.data), nil
 }
 
 // start adds an empty upload, and evicts the site's oldest if it has too many. The caller must
 // hold mu.
-func (s *uploads) start(site string, d fleet.Upload) *upload {
+func (s *uploadStore) start(site string, info fleet.Upload) *upload {
 	if s.bySite == nil {
 		s.bySite = map[string][]*upload{}
 	}
 
 	others := s.bySite[site]
-	if len(others) >= uploadsPerSite {
+	if len(others) >= maxUploadsPerSite {
 		others = others[1:]
 	}
-	u := &upload{sum: d.Sum, size: d.Size}
+	u := &upload{sum: info.Sum, size: info.Size}
 	s.bySite[site] = append(slices.Clone(others), u)
 	return u
 }
 
 // completePayload returns an uploaded payload, or errIncomplete if pieces are missing. It
 // discards a payload that does not match its hash.
-func (s *uploads) whole(site string, d fleet.Upload) ([]byte, error) {
+func (s *uploadStore) completePayload(site string, info fleet.Upload) ([]byte, error) {
 	s.mu.Lock()
 	var data []byte
-	if u := s.find(site, d); u != nil {
+	if u := s.find(site, info); u != nil {
 		data = u.data
 	}
 	s.mu.Unlock()
 
-	if len(data) < d.Size {
+	if len(data) < info.Size {
 		return nil, errIncomplete
 	}
-	if sum := sha256.Sum256(data); !bytes.Equal(sum[:], d.Sum) {
-		s.remove(site, d)
+	if sum := sha256.Sum256(data); !bytes.Equal(sum[:], info.Sum) {
+		s.remove(site, info)
 		return nil, errIncomplete
 	}
 	return data, nil
 }
 
-func (s *uploads) remove(site string, d fleet.Upload) {
+func (s *uploadStore) remove(site string, info fleet.Upload) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	s.drop(site, func(u *upload) bool { return u.is(d) })
+	s.removeMatching(site, func(u *upload) bool { return u.matches(info) })
 }
 
 // expire removes the uploads that have received no piece for uploadTimeout.
-func (s *uploads) expire(now time.Time) {
+func (s *uploadStore) expire(now time.Time) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	for site := range s.bySite {
-		s.drop(site, func(u *upload) bool { return now.Sub(u.touched) > uploadsKept })
+		s.removeMatching(site, func(u *upload) bool { return now.Sub(u.lastPieceAt) > uploadTimeout })
 	}
 }
 
 // removeMatching removes the site's uploads for which match is true. The caller must hold mu.
-func (s *uploads) drop(site string, match func(*upload) bool) {
+func (s *uploadStore) removeMatching(site string, match func(*upload) bool) {
 	if rest := slices.DeleteFunc(s.bySite[site], match); len(rest) > 0 {
 		s.bySite[site] = rest
 	} else {
@@ -123,9 +125,9 @@ func (s *uploads) drop(site string, match func(*upload) bool) {
 	}
 }
 
-func (s *uploads) find(site string, d fleet.Upload) *upload {
+func (s *uploadStore) find(site string, info fleet.Upload) *upload {
 	for _, u := range s.bySite[site] {
-		if u.is(d) {
+		if u.matches(info) {
 			return u
 		}
 	}
@@ -133,7 +135,7 @@ func (s *uploads) find(site string, d fleet.Upload) *upload {
 }
 
 // reservedBytes returns the total size that all uploads will have. The caller must hold mu.
-func (s *uploads) reserved() (bytes int) {
+func (s *uploadStore) reservedBytes() (bytes int) {
 	for _, list := range s.bySite {
 		for _, u := range list {
 			bytes += u.size

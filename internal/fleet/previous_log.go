@@ -12,14 +12,14 @@ import (
 
 // contactState records a site's last contact with headquarters. It is stored as JSON in the
 // column mark_before of the relay's row. Older versions did not write it.
-type exchangeState struct {
+type contactState struct {
 	// Peer is the PeerID under which headquarters last responded.
 	Peer string `json:"peer,omitempty"`
 
 	// These describe the last site log whose VerbBegin headquarters has confirmed.
-	Name  string `json:"name,omitempty"`
-	First uint64 `json:"first,omitempty"`
-	After int64  `json:"after,omitempty"`
+	LogName       string `json:"name,omitempty"`
+	FirstSeq      uint64 `json:"first,omitempty"`
+	StartPosition int64  `json:"after,omitempty"`
 }
 
 // PeerID identifies the combination of a site's name and headquarters' URL. It is a hash,
@@ -30,48 +30,50 @@ func PeerOf(site, url string) string {
 }
 
 // savedCursor is the upstream relay's state as the database has it.
-type stored struct {
-	name string
+type savedCursor struct {
+	logName string
 	// fileID is the database's platform.FileID when both ends last agreed, or "" if it is unknown.
-	file     string
-	position int64
-	pruned   int64
-	seq      uint64
-	last     Last
-	contact  exchangeState
+	fileID        string
+	position      int64
+	prunedThrough int64
+	seq           uint64
+	lastConfirmed EventRef
+	contact       contactState
 }
 
 // readSavedCursor returns the zero value if the node has never been a site.
-func readStored(ctx context.Context, q store.Querier) (s stored, err error) {
+func readSavedCursor(ctx context.Context, q store.Querier) (saved savedCursor, err error) {
 	var contactJSON []byte
 	row := q.QueryRowContext(ctx, `
 		SELECT r.mark, r.file, r.mark_before, r.position, m.pruned_through, r.stream_seq, r.event_id,
 			coalesce((SELECT created_at FROM outbox WHERE event_id = r.event_id), 0)
 		FROM outlog_relay r, outlog_meta m
 		WHERE r.name = 'upstream'`)
-	_, err = store.Found(row, &s.name, &s.file, &contactJSON, &s.position, &s.pruned,
-		&s.seq, &s.last.ID, &s.last.CreatedAt)
+	_, err = store.Found(row, &saved.logName, &saved.fileID, &contactJSON, &saved.position, &saved.prunedThrough,
+		&saved.seq, &saved.lastConfirmed.ID, &saved.lastConfirmed.CreatedAt)
 	if err != nil {
-		return s, err
+		return saved, err
 	}
 
-	if json.Unmarshal(contactJSON, &s.contact) != nil {
-		s.contact = exchangeState{Name: s.name} // An older version has written the row.
+	if json.Unmarshal(contactJSON, &saved.contact) != nil {
+		saved.contact = contactState{LogName: saved.logName} // An older version has written the row.
 	}
-	return s, nil
+	return saved, nil
 }
 
 // isCopy reports whether the database file has been copied or restored since both ends last
 // agreed.
-func (u *Upstream) isCopy(s stored) bool { return s.file != "" && s.file != u.file }
+func (u *Upstream) isCopy(saved savedCursor) bool {
+	return saved.fileID != "" && saved.fileID != u.fileID
+}
 
 // saveState stores the name of the site log, the database's file id and the last contact.
-func (u *Upstream) remember(ctx context.Context, name, file string, c exchangeState) error {
-	text, _ := json.Marshal(c) // none of its values can fail
+func (u *Upstream) saveState(ctx context.Context, logName, fileID string, contact contactState) error {
+	text, _ := json.Marshal(contact) // none of its values can fail
 	return u.db.Update(ctx, func(tx *store.Tx) error {
 		_, err := tx.ExecContext(ctx,
 			`UPDATE outlog_relay SET mark = ?, file = ?, mark_before = ? WHERE name = 'upstream'`,
-			name, file, string(text))
+			logName, fileID, string(text))
 		return err
 	})
 }
@@ -79,35 +81,35 @@ func (u *Upstream) remember(ctx context.Context, name, file string, c exchangeSt
 // HasConnected reports whether headquarters has ever responded to this database's site under
 // the given PeerID. An empty peer matches any.
 func HasConnected(ctx context.Context, q store.Querier, peer string) (bool, error) {
-	s, err := readStored(ctx, q)
+	saved, err := readSavedCursor(ctx, q)
 	if err != nil {
 		return false, err
 	}
 
-	isSamePeer := peer == "" || s.contact.Peer == "" || s.contact.Peer == peer
-	return s.name != "" && isSamePeer, nil
+	isSamePeer := peer == "" || saved.contact.Peer == "" || saved.contact.Peer == peer
+	return saved.logName != "" && isSamePeer, nil
 }
 
 // describePreviousLog describes the site log that the node has used so far, assuming that a new
 // site log will send the events after startPosition. It returns nil if the node has not used
 // any.
-func (u *Upstream) from(ctx context.Context, s stored, after int64) (*From, error) {
-	c := s.contact
-	if c.Name == "" {
+func (u *Upstream) describePreviousLog(ctx context.Context, saved savedCursor, startPosition int64) (*PreviousLog, error) {
+	contact := saved.contact
+	if contact.LogName == "" {
 		return nil, nil
 	}
-	f := &From{
-		Name:  c.Name,
-		Seq:   s.seq,
-		First: c.First,
-		After: c.After,
+	previous := &PreviousLog{
+		Name:          contact.LogName,
+		LastSeq:       saved.seq,
+		FirstSeq:      contact.FirstSeq,
+		StartPosition: contact.StartPosition,
 	}
 
 	// Find out where that log ends at headquarters. If headquarters does not know it, it is empty.
-	has := max(c.First, 1) - 1
-	var position int64
-	if u.looked.Exists && u.name == c.Name {
-		has, position = u.looked.LastSeq, u.looked.Position
+	endSeq := max(contact.FirstSeq, 1) - 1
+	var endPosition int64
+	if u.lastTail.Exists && u.logName == contact.LogName {
+		endSeq, endPosition = u.lastTail.LastSeq, u.lastTail.Position
 	}
 
 	// Count the events beyond that end that will be sent again. Positions cannot be subtracted,
@@ -120,43 +122,43 @@ func (u *Upstream) from(ctx context.Context, s stored, after int64) (*From, erro
 		WHERE p.last_stream_seq > ?1
 			AND (o.position > max(?2, iif(p.first_stream_seq <= ?1, ?3, 0))
 				OR (p.last_position <= ?4 AND NOT ?5))`,
-		int64(has), after, position, s.pruned, u.looked.Kept).Scan(&f.Resent)
-	return f, err
+		int64(endSeq), startPosition, endPosition, saved.prunedThrough, u.lastTail.HasLastConfirmed).Scan(&previous.ResendCount)
+	return previous, err
 }
 
 // needsNewLog reports whether lastTail shows that events may have been lost. The node must then
 // begin a new site log, because headquarters counts losses only when a site log begins.
-func (u *Upstream) needsNewLog(ctx context.Context, s stored) (bool, error) {
-	tail := u.looked
+func (u *Upstream) needsNewLog(ctx context.Context, saved savedCursor) (bool, error) {
+	tail := u.lastTail
 	switch {
-	case tail.Unheard:
+	case tail.BothRestored:
 		// Both ends were restored, so both may lack the same events.
 		return true, nil
 
-	case tail.Reported != nil && tail.Reported.Position > s.position:
+	case tail.ReportedHead != nil && tail.ReportedHead.Position > saved.position:
 		// The node has reported a backlog. It may have lost that backlog in a restore.
-		hasReported, err := u.hasEvent(ctx, tail.Reported.Position, tail.Reported.ID)
+		hasReported, err := u.hasEvent(ctx, tail.ReportedHead.Position, tail.ReportedHead.ID)
 		return !hasReported, err
 
-	case tail.Exists && tail.LastSeq < s.seq:
+	case tail.Exists && tail.LastSeq < saved.seq:
 		// Headquarters was restored. The node may have pruned the events that it needs again.
-		previous, err := u.from(ctx, s, s.pruned)
+		previous, err := u.describePreviousLog(ctx, saved, saved.prunedThrough)
 		if err != nil {
 			return false, err
 		}
-		return previous != nil && previous.Lost(tail.LastSeq) > 0, nil
+		return previous != nil && previous.LostEvents(tail.LastSeq) > 0, nil
 	}
 	return false, nil
 }
 
 // isIntact reports whether the node has lost nothing of the site log that lastTail describes.
 // See PreviousLog.Intact.
-func (u *Upstream) isIntact(ctx context.Context, s stored) (bool, error) {
-	if !u.looked.Exists || u.name != s.contact.Name {
+func (u *Upstream) isIntact(ctx context.Context, saved savedCursor) (bool, error) {
+	if !u.lastTail.Exists || u.logName != saved.contact.LogName {
 		return false, nil
 	}
 
-	hasLostEvents, err := u.needsNewLog(ctx, s)
+	hasLostEvents, err := u.needsNewLog(ctx, saved)
 	if err != nil {
 		return false, err
 	}
@@ -164,10 +166,10 @@ func (u *Upstream) isIntact(ctx context.Context, s stored) (bool, error) {
 		return false, nil
 	}
 
-	if u.looked.EventID == "" {
+	if u.lastTail.EventID == "" {
 		return true, nil
 	}
-	return u.hasEvent(ctx, u.looked.Position, u.looked.EventID)
+	return u.hasEvent(ctx, u.lastTail.Position, u.lastTail.EventID)
 }
 
 func (u *Upstream) hasEvent(ctx context.Context, position int64, eventID string) (bool, error) {

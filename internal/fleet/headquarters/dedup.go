@@ -21,7 +21,7 @@ import (
 
 // volatileHeaders may differ when the same event is appended a second time. That happens when a
 // site has lost its data directory and imports its rows again.
-var incidental = []string{
+var volatileHeaders = []string{
 	outbox.OccurredAt,
 	outbox.NotBefore,
 	private.SupersedesHeader,
@@ -34,11 +34,11 @@ var incidental = []string{
 // contentHash returns a hash of an event's content, which is never 0. It leaves out the
 // position, the aggregate version and the time. The hash is stored, so its definition must not
 // change.
-func contentOf(e *fleet.Event, headers map[string]string) int64 {
+func contentHash(e *fleet.Event, headers map[string]string) int64 {
 	hash := sha256.New()
 	fmt.Fprintf(hash, "%q %q %q %d %q", e.AggregateType, e.AggregateID, e.Type, e.SchemaVersion, e.ContentType)
 	for _, name := range slices.Sorted(maps.Keys(headers)) {
-		if !slices.Contains(incidental, name) {
+		if !slices.Contains(volatileHeaders, name) {
 			fmt.Fprintf(hash, " %q %q", name, headers[name])
 		}
 	}
@@ -53,21 +53,21 @@ func contentOf(e *fleet.Event, headers map[string]string) int64 {
 // If the id already belongs to a different event, the event is renamed and tried again. The new
 // id is derived from the old id and the site, so a duplicate of a renamed event is recognized
 // too.
-func (h *Headquarters) receive(
-	ctx context.Context, tx *store.Tx, l *siteLog, e *fleet.Event, id ulid.ULID,
-) (isNew bool, reason string, err error) {
-	r := h.received(l, e)
-	content := contentOf(e, r.Headers)
+func (h *Headquarters) appendUnlessDuplicate(
+	ctx context.Context, tx *store.Tx, log *siteLog, event *fleet.Event, id ulid.ULID,
+) (isNew bool, refusal string, err error) {
+	received := h.toReceived(log, event)
+	hash := contentHash(event, received.Headers)
 
 	for isRenamed := false; ; isRenamed = true {
-		inserted, err := store.Affected(tx.ExecContext(ctx, insertKnownIDSQL, id[:], l.number, content, e.CreatedAt))
+		inserted, err := store.Affected(tx.ExecContext(ctx, insertKnownIDSQL, id[:], log.number, hash, event.CreatedAt))
 		if err != nil {
 			return false, "", err
 		}
 
 		if inserted == 0 {
 			// A site has sent this id before.
-			isDuplicate, err := l.isRepeat(ctx, tx, e, id, content)
+			isDuplicate, err := log.isDuplicate(ctx, tx, event, id, hash)
 			if err != nil {
 				return false, "", err
 			}
@@ -76,8 +76,8 @@ func (h *Headquarters) receive(
 			}
 		} else {
 			// No site has sent this id, but headquarters' own log may still have it.
-			r.ID = id.String()
-			receipt, err := h.log.Receive(ctx, tx, r)
+			received.ID = id.String()
+			receipt, err := h.log.Receive(ctx, tx, received)
 			if errors.Is(err, outbox.ErrInvalidEvent) || errors.Is(err, outbox.ErrUnknownVersion) {
 				_, deleteErr := tx.ExecContext(ctx, `DELETE FROM fleet_known WHERE event_id = ?`, id[:])
 				return false, err.Error(), deleteErr
@@ -87,16 +87,16 @@ func (h *Headquarters) receive(
 			}
 			if !receipt.Differs {
 				if isRenamed {
-					l.renamed++
-					l.renamedAt = tx.Now().UnixMicro()
+					log.renamedEvents++
+					log.renamedAt = tx.Now().UnixMicro()
 				}
 				return !receipt.Known, "", nil
 			}
 		}
 
 		// The id belongs to a different event.
-		r.Origin[IDHeader] = e.ID
-		id = renamedID(l.site, id)
+		received.Origin[IDHeader] = event.ID
+		id = renamedID(log.site, id)
 	}
 }
 
@@ -110,8 +110,8 @@ const insertKnownIDSQL = `
 // content must match, and the event must either come from the same site or have been appended
 // in the same microsecond. The time distinguishes the shared history of a cloned directory from
 // two shops that happen to make the same sale.
-func (l *siteLog) isRepeat(
-	ctx context.Context, tx *store.Tx, e *fleet.Event, id ulid.ULID, content int64,
+func (l *siteLog) isDuplicate(
+	ctx context.Context, tx *store.Tx, event *fleet.Event, id ulid.ULID, hash int64,
 ) (bool, error) {
 	var knownHash, appendedAt int64
 	var site, logID string
@@ -125,12 +125,12 @@ func (l *siteLog) isRepeat(
 		return false, err
 	}
 	if knownHash != 0 {
-		return knownHash == content && (site == l.site || appendedAt == e.CreatedAt), nil
+		return knownHash == hash && (site == l.site || appendedAt == event.CreatedAt), nil
 	}
 
 	// An older version stored no hash, so compare with the stored event itself.
 	var sameContent, sameTime bool
-	occurredAt := time.UnixMicro(e.CreatedAt).UTC().Format(time.RFC3339Nano)
+	occurredAt := time.UnixMicro(event.CreatedAt).UTC().Format(time.RFC3339Nano)
 	row := tx.QueryRowContext(ctx, `
 		SELECT aggregate_type = ?2
 				AND aggregate_id IN (?3, (headers ->> '$.site') || '/' || ?3)
@@ -139,7 +139,7 @@ func (l *siteLog) isRepeat(
 			headers ->> '$.occurred_at' IS ?6
 		FROM outbox
 		WHERE event_id = ?1`,
-		id.String(), e.AggregateType, e.AggregateID, e.Type, e.Payload, occurredAt)
+		id.String(), event.AggregateType, event.AggregateID, event.Type, event.Payload, occurredAt)
 	found, err := store.Found(row, &sameContent, &sameTime)
 	if err != nil {
 		return false, err
@@ -155,45 +155,45 @@ func (l *siteLog) isRepeat(
 // hasLastConfirmed reports whether headquarters still has the event req.LastConfirmed. If so,
 // it also has all events that the node sent earlier, although under another site's name if the
 // node is a copy.
-func kept(ctx context.Context, r store.Querier, q *fleet.Question) (has bool, err error) {
-	id, invalid := ulid.ParseStrict(q.Last.ID)
-	if invalid != nil {
+func hasLastConfirmed(ctx context.Context, q store.Querier, req *fleet.Request) (found bool, err error) {
+	id, parseErr := ulid.ParseStrict(req.LastConfirmed.ID)
+	if parseErr != nil {
 		return false, nil
 	}
 
-	err = r.QueryRowContext(ctx, `
+	err = q.QueryRowContext(ctx, `
 		SELECT EXISTS (
 			SELECT 1 FROM fleet_known k
 			JOIN fleet_logs l ON l.number = k.log
 			WHERE k.event_id = ?1 AND l.log_id = ?2 AND (k.content = 0 OR k.appended_at = ?3))`,
-		id[:], q.LogID, q.Last.CreatedAt).Scan(&has)
-	return has, err
+		id[:], req.LogID, req.LastConfirmed.CreatedAt).Scan(&found)
+	return found, err
 }
 
 // allImported reports whether all the given events have been imported from the site, through
 // any of its logs. ids are separated by spaces. It returns false for an empty list.
-func hasArrived(ctx context.Context, r store.Querier, site, ids string) (has bool, err error) {
+func allImported(ctx context.Context, q store.Querier, site, ids string) (found bool, err error) {
 	for text := range strings.FieldsSeq(ids) {
-		id, invalid := ulid.ParseStrict(text)
-		if invalid != nil {
+		id, parseErr := ulid.ParseStrict(text)
+		if parseErr != nil {
 			return false, nil
 		}
 
 		renamed := renamedID(site, id)
-		err = r.QueryRowContext(ctx, `
+		err = q.QueryRowContext(ctx, `
 			SELECT EXISTS (
 				SELECT 1 FROM fleet_known k
 				JOIN fleet_logs l ON l.number = k.log
 				WHERE k.event_id IN (?1, ?2) AND ?3 IN (l.site, l.via))`,
-			id[:], renamed[:], site).Scan(&has)
+			id[:], renamed[:], site).Scan(&found)
 		if err != nil {
 			return false, err
 		}
-		if !has {
+		if !found {
 			return false, nil
 		}
 	}
-	return has, nil
+	return found, nil
 }
 
 // renamedID returns the id for a site's event whose own id belongs to another event.

@@ -15,51 +15,51 @@ import (
 // their long transactions would starve a consumer with its short ones. So requests wait here,
 // and are admitted to the writer in rounds. After each round, the scheduler yields the writer
 // to other callers for a limited time.
-type turns struct {
+type writeScheduler struct {
 	db *store.DB
 
 	// These channels are unbuffered, so their blocked senders form two queues. Small requests use
 	// live, so that they do not wait behind the sites that are catching up.
-	live, backlog chan turn
+	live, backlog chan pendingWrite
 }
 
-// turn is a request that waits for the writer.
-type turn struct {
+// pendingWrite is a request that waits for the writer.
+type pendingWrite struct {
 	events int
 	write  func()
 }
 
 const (
 	// A round admits requests from each queue until they have maxRoundEvents events.
-	roundEvents = 256
+	maxRoundEvents = 256
 	// maxLiveEvents is the size of the largest request that uses the live queue.
-	liveEvents = 8
+	maxLiveEvents = 8
 
 	// maxQueueWait is less than 3 s, the shortest time that a site waits for a response.
-	longestWait = 2 * time.Second
+	maxQueueWait = 2 * time.Second
 
 	// After a round, other callers get the writer for yieldFactor times the round's duration, up to
 	// maxYield. The next round starts early once they have been idle for yieldIdleTime.
-	othersShare = 3
-	othersMost  = 500 * time.Millisecond
-	othersIdle  = 2 * time.Millisecond
+	yieldFactor   = 3
+	maxYield      = 500 * time.Millisecond
+	yieldIdleTime = 2 * time.Millisecond
 )
 
-func newTurns(db *store.DB) *turns {
-	return &turns{db: db, live: make(chan turn), backlog: make(chan turn)}
+func newWriteScheduler(db *store.DB) *writeScheduler {
+	return &writeScheduler{db: db, live: make(chan pendingWrite), backlog: make(chan pendingWrite)}
 }
 
 // submit queues write, which stores the given number of events, and waits until it has run. It
 // returns false, without running write, if no round admits it within maxQueueWait or ctx ends
 // first.
-func (t *turns) do(ctx context.Context, events int, write func()) bool {
-	queue := t.backlog
-	if events <= liveEvents {
-		queue = t.live
+func (s *writeScheduler) submit(ctx context.Context, events int, write func()) bool {
+	queue := s.backlog
+	if events <= maxLiveEvents {
+		queue = s.live
 	}
 
 	done := make(chan struct{})
-	pending := turn{
+	pending := pendingWrite{
 		events: max(events, 1),
 		write: func() {
 			defer close(done)
@@ -71,7 +71,7 @@ func (t *turns) do(ctx context.Context, events int, write func()) bool {
 	case queue <- pending:
 		<-done
 		return true
-	case <-time.After(longestWait):
+	case <-time.After(maxQueueWait):
 		return false
 	case <-ctx.Done():
 		return false
@@ -79,46 +79,46 @@ func (t *turns) do(ctx context.Context, events int, write func()) bool {
 }
 
 // run serves the queues until ctx ends.
-func (t *turns) run(ctx context.Context) {
+func (s *writeScheduler) run(ctx context.Context) {
 	for {
-		var live, backlog []turn
+		var live, backlog []pendingWrite
 		select {
 		case <-ctx.Done():
 			return
-		case first := <-t.live:
+		case first := <-s.live:
 			live = append(live, first)
-		case first := <-t.backlog:
+		case first := <-s.backlog:
 			backlog = append(backlog, first)
 		}
 
-		began := time.Now()
-		live = fill(live, t.live)
-		backlog = fill(backlog, t.backlog)
+		startedAt := time.Now()
+		live = fillRound(live, s.live)
+		backlog = fillRound(backlog, s.backlog)
 
 		// The writes of a round run concurrently, so that they share a group commit.
 		var round sync.WaitGroup
 		events := 0
-		for _, q := range append(live, backlog...) {
-			events += q.events
-			round.Go(q.write)
+		for _, pending := range append(live, backlog...) {
+			events += pending.events
+			round.Go(pending.write)
 		}
 		round.Wait()
 
-		if events > liveEvents {
-			t.yield(ctx, min(othersShare*time.Since(began), othersMost))
+		if events > maxLiveEvents {
+			s.yield(ctx, min(yieldFactor*time.Since(startedAt), maxYield))
 		}
 	}
 }
 
 // fillRound adds waiting requests from queue to round, until the round has maxRoundEvents
 // events or the queue is empty.
-func fill(round []turn, queue <-chan turn) []turn {
+func fillRound(round []pendingWrite, queue <-chan pendingWrite) []pendingWrite {
 	events := 0
 	for _, pending := range round {
 		events += pending.events
 	}
 
-	for events < roundEvents {
+	for events < maxRoundEvents {
 		select {
 		case pending := <-queue:
 			round = append(round, pending)
@@ -132,18 +132,18 @@ func fill(round []turn, queue <-chan turn) []turn {
 
 // yield waits while other callers use the writer, for at most limit. It ignores the consumers'
 // lag, because a consumer that waits for a slow webhook must not slow down the sites.
-func (t *turns) yield(ctx context.Context, limit time.Duration) {
-	end := time.Now().Add(limit)
-	before := t.db.Stats()
+func (s *writeScheduler) yield(ctx context.Context, limit time.Duration) {
+	deadline := time.Now().Add(limit)
+	before := s.db.Stats()
 
-	for time.Now().Before(end) && retry.Sleep(ctx, othersIdle) {
-		_, _, writing := t.db.Holder()
-		now := t.db.Stats()
-		waited := before.Waiting > 0 || now.Waiting > 0
-		wrote := now.Holds.Count != before.Holds.Count || now.Commits.Count != before.Commits.Count
-		if !writing && !waited && !wrote {
+	for time.Now().Before(deadline) && retry.Sleep(ctx, yieldIdleTime) {
+		_, _, isWriting := s.db.Holder()
+		after := s.db.Stats()
+		hasWaiters := before.Waiting > 0 || after.Waiting > 0
+		hasWritten := after.Holds.Count != before.Holds.Count || after.Commits.Count != before.Commits.Count
+		if !isWriting && !hasWaiters && !hasWritten {
 			return
 		}
-		before = now
+		before = after
 	}
 }

@@ -19,29 +19,29 @@ var (
 	// ErrUnknown is returned for a site, or a log of it, that headquarters does not have.
 	// The caller should list the sites.
 	ErrUnknown = errors.New("no such site or log")
-	// ErrTaken is returned by Split for a name that another site has.
-	ErrTaken = errors.New("there is a site of that name")
-	// ErrFile is returned by Import for a file that is incomplete or not from Export.
-	ErrFile = errors.New("not a whole file of `outlog sites export`")
+	// ErrSiteExists is returned by Split for a name that another site has.
+	ErrSiteExists = errors.New("there is a site of that name")
+	// ErrInvalidExport is returned by Import for a file that is incomplete or not from Export.
+	ErrInvalidExport = errors.New("not a whole file of `outlog sites export`")
 )
 
 // Split turns one of a site's logs into a separate site named newSite. The log's later events
 // are imported under the new name, even if its node keeps sending under the old name.
 //
 // Errors: fleet.ErrSite, ErrUnknown, ErrTaken.
-func Split(ctx context.Context, db *store.DB, site, log, as string) error {
-	if !fleet.SiteForm.MatchString(as) {
-		return fmt.Errorf("%w: %q", fleet.ErrSite, as)
+func Split(ctx context.Context, db *store.DB, site, logName, newSite string) error {
+	if !fleet.SiteForm.MatchString(newSite) {
+		return fmt.Errorf("%w: %q", fleet.ErrSite, newSite)
 	}
 
 	return db.Update(ctx, func(tx *store.Tx) error {
-		var taken bool
-		row := tx.QueryRowContext(ctx, `SELECT EXISTS (SELECT 1 FROM fleet_logs WHERE site = ?)`, as)
-		if err := row.Scan(&taken); err != nil {
+		var exists bool
+		row := tx.QueryRowContext(ctx, `SELECT EXISTS (SELECT 1 FROM fleet_logs WHERE site = ?)`, newSite)
+		if err := row.Scan(&exists); err != nil {
 			return err
 		}
-		if taken {
-			return fmt.Errorf("%w: %s", ErrTaken, as)
+		if exists {
+			return fmt.Errorf("%w: %s", ErrSiteExists, newSite)
 		}
 
 		// The column via keeps the name under which the node sends.
@@ -49,12 +49,12 @@ func Split(ctx context.Context, db *store.DB, site, log, as string) error {
 			UPDATE fleet_logs
 			SET site = ?, via = CASE via WHEN '' THEN site ELSE via END, parted = 0
 			WHERE site = ? AND name = ?`,
-			as, site, log))
+			newSite, site, logName))
 		if err != nil {
 			return err
 		}
 		if n == 0 {
-			return fmt.Errorf("%w: log %s of %s", ErrUnknown, log, site)
+			return fmt.Errorf("%w: log %s of %s", ErrUnknown, logName, site)
 		}
 		return nil
 	})
@@ -62,7 +62,7 @@ func Split(ctx context.Context, db *store.DB, site, log, as string) error {
 
 // exportedColumns are the columns of fleet_logs that every version exports. See also
 // addedColumns.
-var placeColumns = []string{
+var exportedColumns = []string{
 	"site", "name", "log_id", "host", "first_seq", "last_seq", "event_id", "position", "through", "taken", "known",
 	"missing_after", "missing_through", "before_event_id", "parted", "refused_id", "refused", "held", "head",
 	"waits_since", "began_at", "seen_at", "via",
@@ -70,13 +70,13 @@ var placeColumns = []string{
 
 // exportLine is one line of an export file. The file has a line for each log, then lines of
 // event ids, and then a line with End.
-type line struct {
+type exportLine struct {
 	// Log is a row of fleet_logs.
 	Log json.RawMessage `json:"log,omitempty"`
 
 	// LogIndex says which log of the file the events in IDs came from. The first log is 1.
-	Of  int      `json:"of,omitempty"`
-	IDs [][]byte `json:"ids,omitempty"`
+	LogIndex int      `json:"of,omitempty"`
+	IDs      [][]byte `json:"ids,omitempty"`
 	// Contents has the columns content and appended_at of fleet_known for each id. Files from older
 	// versions lack it.
 	Contents [][2]int64 `json:"contents,omitempty"`
@@ -85,7 +85,7 @@ type line struct {
 }
 
 // maxIDsPerLine limits the size of Import's transactions, each of which stores one line.
-const idsInLine = 5000
+const maxIDsPerLine = 5000
 
 // Export writes the cursors of the sites' logs, and the ids of their imported events. From then
 // on, headquarters ignores these sites until the file is imported, here or at another
@@ -102,13 +102,13 @@ func Export(ctx context.Context, db *store.DB, w io.Writer, sites ...string) err
 	}
 
 	reader := private.Reader(db)
-	v, err := version(ctx, reader)
+	version, err := schemaVersion(ctx, reader)
 	if err != nil {
 		return err
 	}
 
 	buffer := bufio.NewWriter(w)
-	e := exporter{db: reader, version: v, sitesJSON: string(names), out: json.NewEncoder(buffer)}
+	e := exporter{db: reader, version: version, sitesJSON: string(names), out: json.NewEncoder(buffer)}
 	logIndexes, err := e.writeLogs(ctx)
 	if err != nil {
 		return err
@@ -116,7 +116,7 @@ func Export(ctx context.Context, db *store.DB, w io.Writer, sites ...string) err
 	if err := e.writeKnownIDs(ctx, logIndexes); err != nil {
 		return err
 	}
-	return errors.Join(e.out.Encode(line{End: true}), buffer.Flush())
+	return errors.Join(e.out.Encode(exportLine{End: true}), buffer.Flush())
 }
 
 // markMoved makes headquarters stop responding to the sites.
@@ -147,11 +147,11 @@ type exporter struct {
 // by log number.
 func (e exporter) writeLogs(ctx context.Context) (map[int64]int, error) {
 	var fields []string
-	for _, column := range placeColumns {
+	for _, column := range exportedColumns {
 		fields = append(fields, "'"+column+"', l."+column)
 	}
-	for _, column := range laterColumns {
-		if e.version >= column.version {
+	for _, column := range addedColumns {
+		if e.version >= column.schemaVersion {
 			fields = append(fields, "'"+column.name+"', l."+column.name)
 		}
 	}
@@ -175,7 +175,7 @@ func (e exporter) writeLogs(ctx context.Context) (map[int64]int, error) {
 			return nil, err
 		}
 		logIndexes[number] = len(logIndexes) + 1
-		if err := e.out.Encode(line{Log: json.RawMessage(logJSON)}); err != nil {
+		if err := e.out.Encode(exportLine{Log: json.RawMessage(logJSON)}); err != nil {
 			return nil, err
 		}
 	}
@@ -185,7 +185,7 @@ func (e exporter) writeLogs(ctx context.Context) (map[int64]int, error) {
 // writeKnownIDs writes the ids of the events that were imported from the sites, grouped by log.
 func (e exporter) writeKnownIDs(ctx context.Context, logIndexes map[int64]int) error {
 	contentColumns := "0, 0"
-	if e.version >= withTokens {
+	if e.version >= schemaWithTokens {
 		contentColumns = "k.content, k.appended_at"
 	}
 	rows, err := e.db.QueryContext(ctx, `
@@ -199,7 +199,7 @@ func (e exporter) writeKnownIDs(ctx context.Context, logIndexes map[int64]int) e
 	defer rows.Close()
 
 	// The rows of different logs are interleaved, so each log has its own unfinished line.
-	unfinished := map[int64]line{}
+	unfinished := map[int64]exportLine{}
 	for rows.Next() {
 		var logNumber int64
 		var id []byte
@@ -208,22 +208,22 @@ func (e exporter) writeKnownIDs(ctx context.Context, logIndexes map[int64]int) e
 			return err
 		}
 
-		l := unfinished[logNumber]
-		l.Of = logIndexes[logNumber]
-		l.IDs = append(l.IDs, id)
-		l.Contents = append(l.Contents, content)
-		unfinished[logNumber] = l
+		line := unfinished[logNumber]
+		line.LogIndex = logIndexes[logNumber]
+		line.IDs = append(line.IDs, id)
+		line.Contents = append(line.Contents, content)
+		unfinished[logNumber] = line
 
-		if len(l.IDs) == idsInLine {
-			if err := e.out.Encode(l); err != nil {
+		if len(line.IDs) == maxIDsPerLine {
+			if err := e.out.Encode(line); err != nil {
 				return err
 			}
 			delete(unfinished, logNumber)
 		}
 	}
 
-	for _, l := range unfinished {
-		if err := e.out.Encode(l); err != nil {
+	for _, line := range unfinished {
+		if err := e.out.Encode(line); err != nil {
 			return err
 		}
 	}
@@ -236,47 +236,47 @@ func (e exporter) writeKnownIDs(ctx context.Context, logIndexes map[int64]int) e
 //
 // Errors: ErrFile, ErrOld.
 func Import(ctx context.Context, db *store.DB, r io.Reader) (logs int, err error) {
-	in := json.NewDecoder(r)
-	var numbers []int64
+	decoder := json.NewDecoder(r)
+	var logNumbers []int64
 	for {
-		var l line
-		if err := in.Decode(&l); err != nil {
-			return 0, fmt.Errorf("%w: %w", ErrFile, err)
+		var line exportLine
+		if err := decoder.Decode(&line); err != nil {
+			return 0, fmt.Errorf("%w: %w", ErrInvalidExport, err)
 		}
 
-		err := change(ctx, db, func(tx *store.Tx, version int) error {
+		err := updateWithVersion(ctx, db, func(tx *store.Tx, version int) error {
 			switch {
-			case l.End:
-				return activateLogs(ctx, tx, numbers)
-			case l.Log != nil:
-				number, err := importLog(ctx, tx, version, string(l.Log))
-				numbers = append(numbers, number)
+			case line.End:
+				return activateLogs(ctx, tx, logNumbers)
+			case line.Log != nil:
+				number, err := importLog(ctx, tx, version, string(line.Log))
+				logNumbers = append(logNumbers, number)
 				return err
-			case l.Of < 1 || l.Of > len(numbers):
-				return fmt.Errorf("%w: event ids of log %d", ErrFile, l.Of)
+			case line.LogIndex < 1 || line.LogIndex > len(logNumbers):
+				return fmt.Errorf("%w: event ids of log %d", ErrInvalidExport, line.LogIndex)
 			}
-			return importKnownIDs(ctx, tx, numbers[l.Of-1], l)
+			return importKnownIDs(ctx, tx, logNumbers[line.LogIndex-1], line)
 		})
 		if err != nil {
-			return len(numbers), err
+			return len(logNumbers), err
 		}
-		if l.End {
-			return len(numbers), nil
+		if line.End {
+			return len(logNumbers), nil
 		}
 	}
 }
 
 // importKnownIDs adds the event ids of a line to the dedup table.
-func importKnownIDs(ctx context.Context, tx *store.Tx, logNumber int64, l line) error {
+func importKnownIDs(ctx context.Context, tx *store.Tx, logNumber int64, line exportLine) error {
 	const ulidBytes = 16
-	for i, id := range l.IDs {
+	for i, id := range line.IDs {
 		if len(id) != ulidBytes {
-			return fmt.Errorf("%w: an event id has %d bytes", ErrFile, len(id))
+			return fmt.Errorf("%w: an event id has %d bytes", ErrInvalidExport, len(id))
 		}
 
 		var hash, appendedAt int64
-		if i < len(l.Contents) {
-			hash, appendedAt = l.Contents[i][0], l.Contents[i][1]
+		if i < len(line.Contents) {
+			hash, appendedAt = line.Contents[i][0], line.Contents[i][1]
 		}
 		if _, err := tx.ExecContext(ctx, insertKnownIDSQL, id, logNumber, hash, appendedAt); err != nil {
 			return err
@@ -298,34 +298,34 @@ func activateLogs(ctx context.Context, tx *store.Tx, logNumbers []int64) error {
 // importLog stores an exported row of fleet_logs, and returns its number. The row stays marked
 // as moved until the whole file is imported. An existing row is replaced only if it is marked
 // as moved.
-func importLog(ctx context.Context, tx *store.Tx, version int, log string) (number int64, err error) {
-	columns := slices.Clone(placeColumns)
+func importLog(ctx context.Context, tx *store.Tx, version int, logJSON string) (number int64, err error) {
+	columns := slices.Clone(exportedColumns)
 	var values, updates []string
-	for _, c := range columns {
-		values = append(values, "?1 ->> '"+c+"'")
+	for _, column := range columns {
+		values = append(values, "?1 ->> '"+column+"'")
 	}
-	for _, c := range laterColumns {
-		if version >= c.version {
-			columns = append(columns, c.name)
-			values = append(values, "coalesce(?1 ->> '"+c.name+"', "+c.otherwise+")")
+	for _, column := range addedColumns {
+		if version >= column.schemaVersion {
+			columns = append(columns, column.name)
+			values = append(values, "coalesce(?1 ->> '"+column.name+"', "+column.defaultSQL+")")
 		}
 	}
 
-	for _, c := range columns {
-		updates = append(updates, c+" = excluded."+c)
+	for _, column := range columns {
+		updates = append(updates, column+" = excluded."+column)
 	}
 
 	_, err = tx.ExecContext(ctx, `
 		INSERT INTO fleet_logs (`+strings.Join(columns, ", ")+`, moved)
 		SELECT `+strings.Join(values, ", ")+`, 1 WHERE true
 		ON CONFLICT (site, name) DO UPDATE SET `+strings.Join(updates, ", ")+` WHERE moved = 1`,
-		log)
+		logJSON)
 	if err != nil {
 		return 0, wrapImportError(err)
 	}
 
 	err = tx.QueryRowContext(ctx, `SELECT number FROM fleet_logs WHERE site = ?1 ->> 'site' AND name = ?1 ->> 'name'`,
-		log).Scan(&number)
+		logJSON).Scan(&number)
 	if err != nil {
 		return 0, wrapImportError(err)
 	}
@@ -337,5 +337,5 @@ func wrapImportError(err error) error {
 	if store.IsUnavailable(err) {
 		return err
 	}
-	return fmt.Errorf("%w: %w", ErrFile, err)
+	return fmt.Errorf("%w: %w", ErrInvalidExport, err)
 }

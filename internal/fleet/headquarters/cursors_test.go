@@ -33,7 +33,7 @@ func TestSplit(t *testing.T) {
 	}
 	split := func(site, log, as string) error { return headquarters.Split(t.Context(), h.db, site, log, as) }
 	require.ErrorIs(t, split("shop-1", "nothing", "shop-2"), headquarters.ErrUnknown)
-	require.ErrorIs(t, split("shop-1", of(twin), "shop-1"), headquarters.ErrTaken)
+	require.ErrorIs(t, split("shop-1", of(twin), "shop-1"), headquarters.ErrSiteExists)
 	require.ErrorIs(t, split("shop-1", of(twin), "shop.2"), fleet.ErrSite)
 	require.NoError(t, split("shop-1", of(twin), "shop-2"))
 	original.sell(1)
@@ -85,7 +85,7 @@ func TestMove(t *testing.T) {
 	require.Equal(t, headquarters.Moved, first.site("shop-2").State)
 
 	_, err := headquarters.Import(t.Context(), second.db, bytes.NewReader(file.Bytes()[:file.Len()/2]))
-	require.ErrorIs(t, err, headquarters.ErrFile)
+	require.ErrorIs(t, err, headquarters.ErrInvalidExport)
 	for range 2 {
 		logs, err := headquarters.Import(t.Context(), second.db, bytes.NewReader(file.Bytes()))
 		require.NoError(t, err)

@@ -20,28 +20,28 @@ import (
 	"outlog/store"
 )
 
-// TestTurns queues more backlogs than can be stored in time, and then a single event.
-func TestTurns(t *testing.T) {
+// TestWriteScheduler queues more backlogs than can be stored in time, and then a single event.
+func TestWriteScheduler(t *testing.T) {
 	_, h := asked(t)
 	synctest.Test(t, func(t *testing.T) {
 		const round = 100 * time.Millisecond
-		turns, began := newTurns(h.db), time.Now()
+		turns, began := newWriteScheduler(h.db), time.Now()
 		go turns.run(t.Context())
 		var sites sync.WaitGroup
 		var written, refused atomic.Int64
 		for range 50 {
 			sites.Go(func() {
-				if !turns.do(t.Context(), roundEvents, func() { written.Add(1); time.Sleep(round) }) {
+				if !turns.submit(t.Context(), maxRoundEvents, func() { written.Add(1); time.Sleep(round) }) {
 					refused.Add(1)
 				}
 			})
 		}
 		synctest.Wait()
-		require.True(t, turns.do(t.Context(), 1, func() {}))
+		require.True(t, turns.submit(t.Context(), 1, func() {}))
 		require.Less(t, time.Since(began), 2*round, "a live event does not wait for backlogs")
 		sites.Wait()
-		require.LessOrEqual(t, time.Since(began), longestWait+round, "each site has its answer in time")
-		require.EqualValues(t, longestWait/round, written.Load(), "without other callers the sites have the writer")
+		require.LessOrEqual(t, time.Since(began), maxQueueWait+round, "each site has its answer in time")
+		require.EqualValues(t, maxQueueWait/round, written.Load(), "without other callers the sites have the writer")
 		require.EqualValues(t, 50, written.Load()+refused.Load())
 	})
 }
@@ -101,11 +101,11 @@ func (c contest) shareOfSites(t *testing.T) (share float64) {
 			return nil
 		}
 		var callers sync.WaitGroup
-		turns := newTurns(h.db)
+		turns := newWriteScheduler(h.db)
 		for range c.sites {
 			callers.Go(func() {
 				for ctx.Err() == nil {
-					turns.do(ctx, roundEvents/c.perRound, func() { assert.NoError(t, h.db.Update(t.Context(), take)) })
+					turns.submit(ctx, maxRoundEvents/c.perRound, func() { assert.NoError(t, h.db.Update(t.Context(), take)) })
 				}
 			})
 		}
@@ -130,10 +130,10 @@ func TestBacklogsWaitOutsideTheWriter(t *testing.T) {
 		ask, h := asked(t)
 		var backlogs [sites][]byte
 		for i := range backlogs {
-			require.True(t, ask(t, fmt.Sprint("shop-", i), encoded(t, fleet.Question{Do: "begin", Seq: 1})).Exists)
-			q := fleet.Question{Do: "take"}
-			for position := range int64(roundEvents / perRound) {
-				q.Items = append(q.Items, sold(position+1, ulid.Make().String()))
+			require.True(t, ask(t, fmt.Sprint("shop-", i), encoded(t, fleet.Request{Verb: "begin", Seq: 1})).Exists)
+			q := fleet.Request{Verb: "take"}
+			for position := range int64(maxRoundEvents / perRound) {
+				q.Events = append(q.Events, sold(position+1, ulid.Make().String()))
 			}
 			backlogs[i] = encoded(t, q)
 		}
@@ -141,7 +141,7 @@ func TestBacklogsWaitOutsideTheWriter(t *testing.T) {
 		var ahead int
 		require.NoError(t, h.db.Update(t.Context(), func(*store.Tx) error {
 			for i, backlog := range backlogs {
-				requests.Go(func() { assert.Equal(t, roundEvents/perRound, ask(t, fmt.Sprint("shop-", i), backlog).Stored) })
+				requests.Go(func() { assert.Equal(t, maxRoundEvents/perRound, ask(t, fmt.Sprint("shop-", i), backlog).Stored) })
 			}
 			synctest.Wait()
 			ahead = h.db.Stats().Waiting

@@ -20,7 +20,7 @@ func (h *Headquarters) NoteStart(ctx context.Context, isBackup bool) error {
 		return fmt.Errorf("check whether headquarters was restored: %w", err)
 	}
 
-	if err := h.excuseDowntime(ctx); err != nil {
+	if err := h.discountDowntime(ctx); err != nil {
 		// The debug level is enough, because the node reports an unwritable database itself.
 		h.opts.Logger.Debug("could not record the downtime", "error", err)
 	}
@@ -52,79 +52,79 @@ func (h *Headquarters) detectRestore(ctx context.Context, isBackup bool) error {
 }
 
 // maxSiteBackoff is the longest delay between a site's retries while headquarters is down.
-const longestRetry = 2 * time.Minute
+const maxSiteBackoff = 2 * time.Minute
 
 // discountDowntime keeps headquarters' own downtime from counting as silence of the sites. It
 // moves the start of each log's silence forward by the downtime, and by the site's backoff.
 // That backoff is assumed to be as long as the downtime, up to maxSiteBackoff.
-func (h *Headquarters) excuseDowntime(ctx context.Context) error {
+func (h *Headquarters) discountDowntime(ctx context.Context) error {
 	return h.db.UpdateLazy(ctx, func(tx *store.Tx) error {
-		const down = `(?1 - max(seen_at, (SELECT alive_at FROM fleet_state)))`
-		return execAll(ctx, tx, []any{tx.Now().UnixMicro(), longestRetry.Microseconds()},
+		const downtime = `(?1 - max(seen_at, (SELECT alive_at FROM fleet_state)))`
+		return execAll(ctx, tx, []any{tx.Now().UnixMicro(), maxSiteBackoff.Microseconds()},
 			`UPDATE fleet_logs
-				SET quiet_from = min(?1 + ?2, max(quiet_from, seen_at) + `+down+` + min(?2, `+down+`))
-				WHERE `+down+` > 0`,
-			alive)
+				SET quiet_from = min(?1 + ?2, max(quiet_from, seen_at) + `+downtime+` + min(?2, `+downtime+`))
+				WHERE `+downtime+` > 0`,
+			heartbeatSQL)
 	})
 }
 
-const alive = `UPDATE fleet_state SET alive_at = ?1 WHERE EXISTS (SELECT 1 FROM fleet_logs)`
+const heartbeatSQL = `UPDATE fleet_state SET alive_at = ?1 WHERE EXISTS (SELECT 1 FROM fleet_logs)`
 
 // recordHeartbeat records that headquarters is running, so that the next start can measure the
 // downtime.
-func (h *Headquarters) noteAlive(ctx context.Context) error {
+func (h *Headquarters) recordHeartbeat(ctx context.Context) error {
 	return h.db.UpdateLazy(ctx, func(tx *store.Tx) error {
-		return execAll(ctx, tx, []any{tx.Now().UnixMicro()}, alive)
+		return execAll(ctx, tx, []any{tx.Now().UnixMicro()}, heartbeatSQL)
 	})
 }
 
 // silentSince returns when the site's silence began, not counting headquarters' own downtime.
 // The site must have a log.
-func (s *Site) quietSince(now time.Time) time.Time {
-	from := s.Logs[len(s.Logs)-1].quietFrom
-	clockWasWrong := from.After(now.Add(longestRetry + clockSlack))
-	if from.Before(s.LastSeen) || clockWasWrong {
+func (s *Site) silentSince(now time.Time) time.Time {
+	start := s.Logs[len(s.Logs)-1].silenceStart
+	clockWasWrong := start.After(now.Add(maxSiteBackoff + clockTolerance))
+	if start.Before(s.LastSeen) || clockWasWrong {
 		return s.LastSeen
 	}
-	return from
+	return start
 }
 
 // recordRestore is called when a node is ahead of its log, which proves that headquarters has
 // lost events that it had confirmed. This detects a restored disk snapshot, whose file id is
 // unchanged. It does nothing if a restore has already been recorded since the log was last
 // seen.
-func (h *Headquarters) noteBehind(ctx context.Context, l *siteLog) error {
+func (h *Headquarters) recordRestore(ctx context.Context, log *siteLog) error {
 	return h.db.Update(ctx, func(tx *store.Tx) error {
 		_, err := tx.ExecContext(ctx, `
 			UPDATE fleet_state
 			SET restored_at = ?, confirmed = 0
 			WHERE restored_at <= (SELECT seen_at FROM fleet_logs WHERE number = ?)`,
-			tx.Now().UnixMicro(), l.number)
+			tx.Now().UnixMicro(), log.number)
 		return err
 	})
 }
 
 // clockTolerance is how far a stored time may lie in the future before it counts as wrong.
-const clockSlack = 10 * time.Second
+const clockTolerance = 10 * time.Second
 
 // fixFutureTimestamps moves stored times that lie in the future into the past. They would
 // otherwise look recent until the clock reaches them.
 //
 // It is unknown when a site with such a time was really seen, so the site is shown as silent
 // until its next request. Its log still sorts after the site's other logs.
-func (h *Headquarters) forgetFuture(ctx context.Context) error {
-	var ahead bool
+func (h *Headquarters) fixFutureTimestamps(ctx context.Context) error {
+	var hasFutureTimes bool
 	err := private.Reader(h.db).QueryRowContext(ctx, `
 		SELECT max(coalesce(opened_at, 0), restored_at) > ?1
 			OR EXISTS (SELECT 1 FROM fleet_logs WHERE seen_at > ?1)
 			OR EXISTS (SELECT 1 FROM fleet_old_tokens WHERE rejected_at > ?1)
 			OR EXISTS (SELECT 1 FROM fleet_rejections WHERE rejected_at > ?1)
 		FROM fleet_state`,
-		h.db.Now().Add(clockSlack).UnixMicro()).Scan(&ahead)
+		h.db.Now().Add(clockTolerance).UnixMicro()).Scan(&hasFutureTimes)
 	if err != nil {
 		return err
 	}
-	if !ahead {
+	if !hasFutureTimes {
 		return nil
 	}
 

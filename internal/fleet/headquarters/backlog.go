@@ -1,0 +1,139 @@
+package headquarters
+
+import (
+	"context"
+	"database/sql"
+	"encoding/json"
+	"slices"
+	"strings"
+
+	"outlog/internal/fleet"
+	"outlog/outbox"
+	"outlog/store"
+)
+
+// backlog describes the unsent events that a log's node last reported.
+type backlog struct {
+	logNumber int64
+	events    int64
+	// ids is sorted. For a long backlog, it has only the first and the last events.
+	ids []string
+	// isExact is false for a node of an older version, for which events is a difference of positions.
+	isExact bool
+	// laterRows is how many outbox rows later logs have imported, up to the last row that is in
+	// ids. Posted and captured events are not counted, because new ones arrive among the old rows.
+	laterRows int64
+}
+
+// backlogEventsSQL computes backlog.events from a row of fleet_logs. The column backlog is
+// negative for a node of an older version.
+const backlogEventsSQL = `CASE
+	WHEN backlog >= 0 THEN backlog
+	WHEN waits_since = 0 THEN held
+	ELSE max(held, head - through) END`
+
+// backlogIDsSQL computes backlog.ids, separated by spaces, from a row of fleet_logs.
+const backlogIDsSQL = `iif(backlog >= 0, backlog_ids, unsent || ' ' || iif(held > 0, refused_id, ''))`
+
+func sortedIDs(text string) []string {
+	return slices.Compact(slices.Sorted(strings.FieldsSeq(text)))
+}
+
+// countArrivedIDs returns how many of the backlog's ids have been imported from any log of the
+// site.
+func (b *backlog) countArrivedIDs(ctx context.Context, q store.Querier, site string) (n int64, err error) {
+	for _, id := range b.ids {
+		isImported, err := allImported(ctx, q, site, id)
+		if err != nil {
+			return 0, err
+		}
+		if isImported {
+			n++
+		}
+	}
+	return n, nil
+}
+
+// estimateRecovered estimates how many events of the backlog have arrived, given how many of
+// its listed ids have. The unlisted events lie between the listed ones, so laterRows includes
+// them.
+func (b *backlog) estimateRecovered(arrivedIDs int64) int64 {
+	missingIDs := int64(len(b.ids)) - arrivedIDs
+	estimate := max(arrivedIDs, b.laterRows)
+	upperBound := b.events - missingIDs
+	return max(0, min(estimate, upperBound))
+}
+
+// saveRecovered stores how many events of the backlog have arrived. It never lowers the stored
+// count.
+func (b *backlog) saveRecovered(ctx context.Context, tx *store.Tx, site string) error {
+	arrivedIDs, err := b.countArrivedIDs(ctx, tx, site)
+	if err != nil {
+		return err
+	}
+
+	_, err = tx.ExecContext(ctx, `UPDATE fleet_logs SET returned = max(returned, ?) WHERE number = ?`,
+		b.estimateRecovered(arrivedIDs), b.logNumber)
+	return err
+}
+
+// outstandingBacklogs returns the backlogs of the site's other logs that have not arrived in
+// full. Their laterRows does not include the rows of l.
+func (l *siteLog) outstandingBacklogs(ctx context.Context, tx *store.Tx) ([]backlog, error) {
+	scan := func(rows *sql.Rows, b *backlog) error {
+		var ids string
+		err := rows.Scan(&b.logNumber, &b.events, &ids, &b.laterRows)
+		b.ids = sortedIDs(ids)
+		return err
+	}
+
+	return store.All(ctx, tx, scan, `
+		SELECT number, `+backlogEventsSQL+` AS events, `+backlogIDsSQL+` AS ids,
+			(SELECT coalesce(sum(taken_rows), 0) FROM fleet_logs WHERE site = ?1 AND number > l.number AND number < ?2)
+		FROM fleet_logs l
+		WHERE site = ?1 AND number <> ?2 AND events > max(returned, 0) AND trim(ids) <> ''`,
+		l.site, l.number)
+}
+
+// isFromOutboxRow reports whether an event was imported from a row of an application's outbox.
+func isFromOutboxRow(e *fleet.Event) bool {
+	var headers map[string]string
+	if err := json.Unmarshal([]byte(e.Headers), &headers); err != nil {
+		return false
+	}
+	return headers[outbox.SourceRow] != ""
+}
+
+// recordRecoveredEvents updates the outstanding backlogs of other logs that list any of the
+// events that l has just stored. rowCounts has the value of l.importedRows after each stored
+// event.
+func (l *siteLog) recordRecoveredEvents(ctx context.Context, tx *store.Tx, events []fleet.Event, rowCounts []int64) error {
+	backlogs, err := l.outstandingBacklogs(ctx, tx)
+	if err != nil {
+		return err
+	}
+
+	for i := range backlogs {
+		b := &backlogs[i]
+		last := b.indexOfLastListed(events[:len(rowCounts)])
+		if last < 0 {
+			continue
+		}
+
+		b.laterRows += rowCounts[last]
+		if err := b.saveRecovered(ctx, tx, l.site); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// indexOfLastListed returns the index of the last event whose id is in b.ids, or -1.
+func (b *backlog) indexOfLastListed(events []fleet.Event) int {
+	for i := len(events) - 1; i >= 0; i-- {
+		if _, isListed := slices.BinarySearch(b.ids, events[i].ID); isListed {
+			return i
+		}
+	}
+	return -1
+}

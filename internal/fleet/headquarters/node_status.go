@@ -1,0 +1,207 @@
+package headquarters
+
+import (
+	"cmp"
+	"context"
+	"encoding/json"
+	"strings"
+	"time"
+
+	"outlog/internal/base/private"
+	"outlog/internal/fleet"
+	"outlog/store"
+)
+
+// nodeStatus is the backlog and health that a node has reported with a request. Its times are
+// in Unix microseconds.
+type nodeStatus struct {
+	// seq is where the log ended at the time. The status is outdated once the log has advanced.
+	seq    uint64
+	seenAt int64
+
+	parked         int64
+	head           int64
+	waitingSince   int64 // It is 0 if no event is waiting.
+	unsentIDs      string
+	problemsJSON   string
+	backlogEvents  int64 // It is -1 for a node of an older version.
+	backlogIDs     string
+	capturesTables bool
+
+	// These describe the unsent events that vanished when the node was restored. They are set only
+	// for older versions, which do not begin a new log after a restore.
+	lostEvents int64
+	lostIDs    string
+
+	// failedID is the event that the node cannot send, and failure is the reason. Older versions do
+	// not report them. Then reportsFailure is false, and headquarters keeps the last event that it
+	// has refused itself.
+	reportsFailure    bool
+	failedID, failure string
+}
+
+// newNodeStatus extracts the status of a log's node from a request.
+func newNodeStatus(ctx context.Context, q store.Querier, log *siteLog, req *fleet.Request, now time.Time) (status nodeStatus, err error) {
+	status = nodeStatus{
+		seq:           log.lastSeq,
+		seenAt:        now.UnixMicro(),
+		parked:        req.Parked,
+		head:          req.Head,
+		backlogEvents: -1,
+		lostEvents:    log.lostEvents,
+		lostIDs:       log.lostIDs,
+	}
+	if req.LagMillis > 0 {
+		status.waitingSince = now.Add(-time.Duration(req.LagMillis) * time.Millisecond).UnixMicro()
+	}
+	if req.Report == nil {
+		return status, nil
+	}
+
+	problems, _ := json.Marshal(append([]fleet.Problem{}, req.Report.Problems...)) // strings cannot fail
+	status.unsentIDs, status.problemsJSON = req.Report.UnsentIDs, string(problems)
+	status.reportsFailure = true
+	status.failedID = req.Report.FailedID
+	status.failure = req.Report.Failure
+
+	if reportsBacklog(req) {
+		status.backlogEvents = req.Report.Backlog.Events
+		status.backlogIDs = req.Report.Backlog.IDs
+		status.capturesTables = req.Report.CapturesTables
+		return status, nil
+	}
+
+	// The node runs an older version. If its head has moved back, it was restored from a backup.
+	vanished := log.head - max(req.Head, log.maxPosition)
+	if vanished <= 0 || log.unsentIDs == "" {
+		return status, nil
+	}
+
+	earlierLossRecovered, err := allImported(ctx, q, log.site, log.lostIDs)
+	if err != nil {
+		return status, err
+	}
+	if earlierLossRecovered {
+		status.lostEvents = 0
+	}
+	status.lostEvents += vanished
+	status.lostIDs = log.unsentIDs
+	return status, nil
+}
+
+// save writes the status to the log's row, unless the log has advanced meanwhile. The status
+// shows that the node is running, so save also resets the count of recovered events, the
+// silence, and any gap after the log's end.
+func (s *nodeStatus) save(ctx context.Context, tx *store.Tx, logNumber int64) error {
+	_, err := tx.ExecContext(ctx, `
+		UPDATE fleet_logs
+		SET seen_at = ?1, held = ?2, head = ?3, waits_since = ?4, unsent = ?5, problems = ?6,
+			lost = ?7, lost_ids = ?8,
+			refused_id = iif(?9, ?10, refused_id), refused = iif(?9, ?11, refused),
+			backlog = ?14, backlog_ids = ?15, captures = ?16,
+			returned = -1, gap = iif(gap = ?17, gap, ''), quiet_from = 0
+		WHERE number = ?12 AND last_seq = ?13`,
+		s.seenAt, s.parked, s.head, s.waitingSince, s.unsentIDs, s.problemsJSON,
+		s.lostEvents, s.lostIDs,
+		s.reportsFailure, s.failedID, s.failure,
+		logNumber, int64(s.seq),
+		s.backlogEvents, s.backlogIDs, s.capturesTables, EarlierGap)
+	return err
+}
+
+// reportedHead returns the newest unsent event that a log's node has reported before this
+// probe. It returns a zero value if the node has a backlog only now, and nil if it has none at
+// all.
+func (h *Headquarters) reportedHead(log *siteLog, req *fleet.Request) *fleet.ReportedHead {
+	h.mu.Lock()
+	status, ok := h.pendingStatus[log.number]
+	h.mu.Unlock()
+
+	// A buffered status is newer than the log's row.
+	hadBacklog := log.hadBacklog
+	unsentIDs := log.unsentIDs
+	head := log.head
+	if ok && status.seq == log.lastSeq {
+		hadBacklog = status.backlogEvents > 0 || status.waitingSince > 0
+		unsentIDs = status.unsentIDs
+		head = status.head
+	}
+
+	switch {
+	case hadBacklog && unsentIDs != "":
+		lastID := unsentIDs[strings.LastIndexByte(unsentIDs, ' ')+1:]
+		return &fleet.ReportedHead{ID: lastID, Position: head}
+	case req.Report.Backlog.Events > 0:
+		return &fleet.ReportedHead{}
+	}
+	return nil
+}
+
+// bufferStatus keeps a node's status in memory until the next flushStatuses. It is for requests
+// that have no transaction of their own.
+func (h *Headquarters) bufferStatus(ctx context.Context, log *siteLog, req *fleet.Request) error {
+	status, err := newNodeStatus(ctx, private.Reader(h.db), log, req, h.db.Now())
+	if err != nil {
+		return err
+	}
+
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	h.pendingStatus[log.number] = status
+	return nil
+}
+
+// saveStatus stores a node's status in the request's own transaction. If headquarters has just
+// refused an event of the request, refusedID and refusal say which and why.
+func (h *Headquarters) saveStatus(ctx context.Context, tx *store.Tx, log *siteLog, req *fleet.Request, refusedID, refusal string) error {
+	status, err := newNodeStatus(ctx, tx, log, req, tx.Now())
+	if err != nil {
+		return err
+	}
+
+	// The node will park the refused event when it gets the response. Record that already.
+	if refusedID != "" && status.failedID == "" {
+		status.parked = max(status.parked, 1)
+		status.reportsFailure = true
+		status.failedID = refusedID
+		status.failure = refusal
+		status.waitingSince = cmp.Or(status.waitingSince, status.seenAt)
+	}
+
+	h.mu.Lock()
+	delete(h.pendingStatus, log.number)
+	h.mu.Unlock()
+	return status.save(ctx, tx, log.number)
+}
+
+// flushStatuses stores all buffered statuses in one transaction. It does not sync, because
+// losing them in a power cut does no harm.
+func (h *Headquarters) flushStatuses(ctx context.Context) {
+	h.mu.Lock()
+	isEmpty := len(h.pendingStatus) == 0
+	h.mu.Unlock()
+	if isEmpty {
+		return
+	}
+
+	var statuses map[int64]nodeStatus
+	err := h.db.UpdateLazy(ctx, func(tx *store.Tx) error {
+		// The buffer is taken inside the transaction, so that no import can store a newer status before
+		// these writes.
+		if statuses == nil {
+			h.mu.Lock()
+			statuses, h.pendingStatus = h.pendingStatus, map[int64]nodeStatus{}
+			h.mu.Unlock()
+		}
+
+		for logNumber, status := range statuses {
+			if err := status.save(ctx, tx, logNumber); err != nil {
+				return err
+			}
+		}
+		return nil
+	})
+	if err != nil {
+		h.opts.Logger.Debug("could not store when sites were seen", "error", err)
+	}
+}

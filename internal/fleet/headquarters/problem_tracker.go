@@ -1,0 +1,81 @@
+package headquarters
+
+import (
+	"errors"
+	"maps"
+	"slices"
+	"sync"
+	"time"
+)
+
+// failuresBeforeWarning is how many requests of a site must fail in a row to cause a warning. A
+// node reconciles after each conflict, so a healthy node stays below this number.
+const failuresBeforeWarning = 3
+
+var errSequenceConflict = errors.New("its events do not follow the last event that headquarters has from it")
+
+// problemTracker remembers the recent problems of individual sites. Any site can cause them, so
+// they lead to a warning but never to an outage. An entry expires after SilentAfter. The zero
+// value is ready to use.
+type problemTracker struct {
+	mu       sync.Mutex
+	rivals   map[string]siteProblem // These sites get responses from two headquarters.
+	failures map[string]siteProblem // The latest requests of these sites have failed.
+}
+
+// siteProblem is a problem that consecutive requests of a site have shown.
+type siteProblem struct {
+	since, lastSeenAt time.Time
+	count             int
+	rivalNames        []string
+	lastErr           error
+}
+
+// recordRivals records the two headquarters that respond to a site. An empty list clears the
+// problem.
+func (t *problemTracker) recordRivals(site string, names []string) {
+	t.record(&t.rivals, site, len(names) > 0, siteProblem{rivalNames: names})
+}
+
+// recordFailure records why a site's events were not stored. A nil error clears the problem.
+func (t *problemTracker) recordFailure(site string, err error) {
+	t.record(&t.failures, site, err != nil, siteProblem{lastErr: err})
+}
+
+// record counts another occurrence of a site's problem in bySite, which is one of the tracker's
+// maps. If isPresent is false, it removes the site's entry instead.
+func (t *problemTracker) record(bySite *map[string]siteProblem, site string, isPresent bool, problem siteProblem) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+
+	if !isPresent {
+		delete(*bySite, site)
+		return
+	}
+	if *bySite == nil {
+		*bySite = map[string]siteProblem{}
+	}
+
+	problem.lastSeenAt, problem.since = time.Now(), time.Now()
+	if previous, ok := (*bySite)[site]; ok {
+		problem.since, problem.count = previous.since, previous.count
+	}
+	problem.count++
+	(*bySite)[site] = problem
+}
+
+// affectedSites returns the sorted names of the sites whose problem has occurred at least
+// minCount times in a row, and the problem of the first site. It also removes expired entries.
+func (t *problemTracker) affectedSites(bySite *map[string]siteProblem, minCount int) (sites []string, first siteProblem) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+
+	maps.DeleteFunc(*bySite, func(_ string, p siteProblem) bool { return time.Since(p.lastSeenAt) > SilentAfter })
+	sites = slices.DeleteFunc(slices.Sorted(maps.Keys(*bySite)), func(site string) bool {
+		return (*bySite)[site].count < minCount
+	})
+	if len(sites) > 0 {
+		first = (*bySite)[sites[0]]
+	}
+	return sites, first
+}

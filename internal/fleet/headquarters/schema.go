@@ -1,0 +1,97 @@
+package headquarters
+
+import (
+	"context"
+	"errors"
+
+	"outlog/store"
+)
+
+// The versions of headquarters' schema. A command may open a database that an older program
+// wrote.
+const (
+	schemaAbsent     = 0
+	schemaWithLogs   = 1
+	schemaWithTokens = 2
+	schemaCurrent    = 3
+)
+
+// addedColumns are the columns that were added to fleet_logs after schemaWithLogs. Each has a
+// default in SQL, which stands in for it in older databases and export files.
+var addedColumns = []struct {
+	schemaVersion    int
+	name, defaultSQL string
+}{
+	{schemaWithTokens, "unsent", "''"},
+	{schemaWithTokens, "problems", "''"},
+	{schemaWithTokens, "lost", "0"},
+	{schemaWithTokens, "lost_ids", "''"},
+	{schemaWithTokens, "dismissed", "0"},
+	{schemaWithTokens, "renamed", "0"},
+	{schemaWithTokens, "renamed_at", "0"},
+	{schemaCurrent, "backlog", "-1"},
+	{schemaCurrent, "backlog_ids", "''"},
+	{schemaCurrent, "returned", "-1"},
+	{schemaCurrent, "pruned", "-1"},
+	{schemaCurrent, "captures", "0"},
+	{schemaCurrent, "gap", "''"},
+	{schemaCurrent, "taken_rows", "0"},
+	{schemaCurrent, "quiet_from", "0"},
+}
+
+// logsTableSQL returns a subquery that gives fleet_logs all current columns, in any schema
+// version.
+func logsTableSQL(version int) string {
+	columns := "*"
+	for _, c := range addedColumns {
+		if version < c.schemaVersion {
+			columns += ", " + c.defaultSQL + " AS " + c.name
+		}
+	}
+	return "(SELECT " + columns + " FROM fleet_logs)"
+}
+
+// schemaVersion returns the version of headquarters' schema. Each version has added one of the
+// tables that it counts.
+func schemaVersion(ctx context.Context, q store.Querier) (version int, err error) {
+	err = q.QueryRowContext(ctx, `
+		SELECT count(*) FROM sqlite_schema
+		WHERE name IN ('fleet_logs', 'fleet_tokens', 'fleet_state')`).Scan(&version)
+	return version, err
+}
+
+// ErrOldSchema is returned for a change that needs newer tables than the database has.
+var ErrOld = errors.New(
+	"an older version of outlog has written this headquarters; start `outlog run` of this version there first")
+
+// updateWithVersion runs fn in a write transaction, and passes it the schema version. Commands
+// must work after the program was upgraded, but before headquarters has restarted and migrated.
+// It returns ErrOldSchema for a version before schemaWithTokens.
+func updateWithVersion(ctx context.Context, db *store.DB, fn func(tx *store.Tx, version int) error) error {
+	return db.Update(ctx, func(tx *store.Tx) error {
+		version, err := schemaVersion(ctx, tx)
+		if err != nil {
+			return err
+		}
+		if version < schemaWithTokens {
+			return ErrOld
+		}
+		return fn(tx, version)
+	})
+}
+
+// execAll runs several statements with the same arguments.
+func execAll(ctx context.Context, tx *store.Tx, args []any, queries ...string) error {
+	for _, query := range queries {
+		if _, err := tx.ExecContext(ctx, query, args...); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// IsHeadquarters reports whether the database has headquarters' tables.
+func Collects(ctx context.Context, q store.Querier) (ok bool, err error) {
+	version, err := schemaVersion(ctx, q)
+	return version != schemaAbsent, err
+}
