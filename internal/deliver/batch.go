@@ -37,7 +37,7 @@ func newBatchRequest(events []kind.Event) (request kind.Event) {
 // becomes a string.
 func arrayElement(e kind.Event) []byte {
 	if e.IsText && !json.Valid(e.Body) {
-		quoted, _ := json.Marshal(string(e.Body)) // a string always encodes
+		quoted, _ := json.Marshal(string(e.Body)) // A string always encodes.
 		return quoted
 	}
 	return e.Body

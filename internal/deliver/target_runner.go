@@ -72,8 +72,8 @@ func (t *targetRunner) setSettings(s dispatch.Settings) {
 	}
 }
 
-// consumerOptions returns the options for the target's consumer. They come from c, but the
-// consumer follows later changes of target's settings.
+// consumerOptions returns the options for the target's consumer. They have the initial settings
+// from c. The consumer reads later changes from the argument target.
 func (t *targetRunner) consumerOptions(c *client, target dispatch.Target) consumer.Options {
 	spec := c.spec
 	options := consumer.Options{
@@ -207,8 +207,7 @@ func (t *targetRunner) releaseClient(c *client) {
 	}
 }
 
-// waitUntilDrained blocks until a removed target has no attempt in flight, or is configured
-// again.
+// waitUntilDrained blocks until a removed target has no attempt in flight, or is configured again.
 func (t *targetRunner) waitUntilDrained() {
 	t.mu.Lock()
 	defer t.mu.Unlock()

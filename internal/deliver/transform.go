@@ -61,7 +61,8 @@ func newTransform(spec Spec) (t transform, err error) {
 		return t, kind.SettingErrorf("batch_body", "it has no effect without batch; add batch, or use body")
 	case batchConflict != "" && spec.Batch > 0:
 		return t, kind.SettingErrorf("batch",
-			"the events of a batch share one request, so placeholders cannot be filled in; remove batch, or remove %s", batchConflict)
+			"the events of a batch share one request, so placeholders cannot be filled in; remove batch, or remove %s",
+			batchConflict)
 	}
 	return t, nil
 }

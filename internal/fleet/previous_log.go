@@ -61,15 +61,14 @@ func readSavedCursor(ctx context.Context, q store.Querier) (saved savedCursor, e
 	return saved, nil
 }
 
-// isCopy reports whether the database file has been copied or restored since both ends last
-// agreed.
+// isCopy reports whether the database file has been copied or restored since both ends last agreed.
 func (u *Upstream) isCopy(saved savedCursor) bool {
 	return saved.fileID != "" && saved.fileID != u.fileID
 }
 
 // saveState stores the name of the site log, the database's file id and the last contact.
 func (u *Upstream) saveState(ctx context.Context, logName, fileID string, contact contactState) error {
-	text, _ := json.Marshal(contact) // none of its values can fail
+	text, _ := json.Marshal(contact) // This type always encodes.
 	return u.db.Update(ctx, func(tx *store.Tx) error {
 		_, err := tx.ExecContext(ctx,
 			`UPDATE outlog_relay SET mark = ?, file = ?, mark_before = ? WHERE name = 'upstream'`,
@@ -91,9 +90,10 @@ func HasConnected(ctx context.Context, q store.Querier, peer string) (bool, erro
 }
 
 // describePreviousLog describes the site log that the node has used so far, assuming that a new
-// site log will send the events after startPosition. It returns nil if the node has not used
-// any.
-func (u *Upstream) describePreviousLog(ctx context.Context, saved savedCursor, startPosition int64) (*PreviousLog, error) {
+// site log will send the events after startPosition. It returns nil if the node has not used any.
+func (u *Upstream) describePreviousLog(
+	ctx context.Context, saved savedCursor, startPosition int64,
+) (*PreviousLog, error) {
 	contact := saved.contact
 	if contact.LogName == "" {
 		return nil, nil
@@ -122,7 +122,8 @@ func (u *Upstream) describePreviousLog(ctx context.Context, saved savedCursor, s
 		WHERE p.last_stream_seq > ?1
 			AND (o.position > max(?2, iif(p.first_stream_seq <= ?1, ?3, 0))
 				OR (p.last_position <= ?4 AND NOT ?5))`,
-		int64(endSeq), startPosition, endPosition, saved.prunedThrough, u.lastTail.HasLastConfirmed).Scan(&previous.ResendCount)
+		int64(endSeq), startPosition, endPosition, saved.prunedThrough, u.lastTail.HasLastConfirmed,
+	).Scan(&previous.ResendCount)
 	return previous, err
 }
 

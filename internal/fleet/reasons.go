@@ -13,8 +13,7 @@ import (
 // expiryWarningPeriod is how long before credentials expire outlog starts to warn about them.
 const expiryWarningPeriod = 30 * 24 * time.Hour
 
-// ExpiryReasons returns a warning if the credentials of a connection expire soon, or have
-// expired.
+// ExpiryReasons returns a warning if the credentials of a connection expire soon, or have expired.
 func Expiry(conn *broker.Line, now time.Time) []health.Reason {
 	expiresAt := conn.Expires()
 	if expiresAt.IsZero() || expiresAt.Sub(now) > expiryWarningPeriod {

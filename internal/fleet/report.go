@@ -61,9 +61,8 @@ func (u *Upstream) Notice(ctx context.Context, reasons []health.Reason) (changed
 // Component is the health component for the link between a site and headquarters.
 const Component = health.LinkStage
 
-// harmlessStages are the kinds of stage whose problems do not keep events out of a site's log.
-// Most of them only read or prune the log. SiteStage occurs at a site that is also a
-// headquarters.
+// harmlessStages are the kinds of stage whose problems do not keep events out of a site's log. Most
+// of them only read or prune the log. SiteStage occurs at a site that is also a headquarters.
 var harmlessStages = []string{
 	health.ConsumerStage,
 	health.BrokerStage,

@@ -54,7 +54,8 @@ func (s *requestSizer) recordLostRequest(bytes int) {
 }
 
 // recordBatchResult implements slow start. After a failure the next request has one event, and
-// batches grow again with each success. That wastes little traffic while headquarters is busy.
+// batches grow again with each success. That wastes little traffic while headquarters is busy or
+// its disk is full.
 func (s *requestSizer) recordBatchResult(succeeded bool) {
 	if !succeeded {
 		s.batchBytes = 0
@@ -96,8 +97,8 @@ func (u *Upstream) sendInPieces(ctx context.Context, req Request, cursor int64) 
 		resp, err := u.roundTrip(ctx, pieceReq, cursor-1)
 		resp.Stored = 0 // A stored piece is not a stored event.
 
-		// Retry here while the upload advances. Otherwise the relay would count a failure against an
-		// event that is getting through.
+		// Retry here while the upload advances. Otherwise the relay would count a failure against
+		// an event that is getting through.
 		timedOut := errors.Is(err, broker.ErrNoResponse) && ctx.Err() == nil
 		if timedOut && madeProgress {
 			madeProgress = false

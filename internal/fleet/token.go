@@ -24,8 +24,7 @@ type Token struct {
 
 const tokenPrefix = "outlog1."
 
-// ErrToken is returned by ParseToken for an invalid token; the caller should copy the token
-// again.
+// ErrToken is returned by ParseToken for an invalid token; the caller should copy the token again.
 var ErrToken = errors.New("not a complete join token; copy the whole line that `outlog sites add` printed")
 
 // ErrURL is returned by CheckURL; the caller should give the hub's public address.
@@ -33,7 +32,7 @@ var ErrURL = errors.New("invalid hub URL")
 
 // Reveal returns the token as the text that ParseToken reads. The text contains the secret.
 func (t Token) Reveal() string {
-	text, _ := json.Marshal(t) // strings cannot fail
+	text, _ := json.Marshal(t) // Strings always encode.
 	return tokenPrefix + base64.RawURLEncoding.EncodeToString(text)
 }
 

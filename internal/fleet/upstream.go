@@ -38,7 +38,8 @@ type Upstream struct {
 
 	// The remaining fields belong to the relay's goroutine.
 
-	// activeConn is the connection of the last request. The next request switches to configuredConn.
+	// activeConn is the connection of the last request. The next request switches to
+	// configuredConn.
 	activeConn *peerConn
 	// probeDone is false if the next VerbTail request must be a probe; see Request.IsProbe.
 	probeDone bool
@@ -79,8 +80,7 @@ func NewUpstream(db *store.DB, logID, site string) *Upstream {
 	}
 }
 
-// SetConnection makes later requests use conn, whose PeerID is peer. It is safe for concurrent
-// use.
+// SetConnection makes later requests use conn, whose PeerID is peer. It is safe for concurrent use.
 func (u *Upstream) Use(conn *broker.Line, peer string) {
 	conn.OnSecondResponse(u.reportState.recordSecondResponse)
 	u.configuredConn.Store(&peerConn{conn, peer})

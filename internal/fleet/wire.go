@@ -26,7 +26,8 @@ const (
 	VerbBegin = "begin"
 	// VerbImport stores the request's events.
 	VerbImport = "take"
-	// VerbUploadPiece uploads a piece of a large payload, as the payload of the request's only event.
+	// VerbUploadPiece uploads a piece of a large payload, as the payload of the request's only
+	// event.
 	VerbUploadPiece = "part"
 	// VerbImportUpload is like VerbImport, for one event whose payload was uploaded in pieces.
 	VerbImportUpload = "take-parts"
@@ -45,7 +46,8 @@ type Request struct {
 
 	// Head is the highest position in the node's log.
 	Head int64 `json:"head"`
-	// Parked is the number of events that the node has parked because it could not send some of them.
+	// Parked is the number of events that the node has parked because it could not send some of
+	// them.
 	Parked int64 `json:"held,omitempty"`
 	// LagMillis is the age of the oldest event that is neither at headquarters nor in this request.
 	LagMillis int64 `json:"waits,omitempty"`
@@ -90,7 +92,8 @@ type PreviousLog struct {
 	Name string `json:"name"`
 	// LastSeq is the sequence number of the last event that headquarters has confirmed.
 	LastSeq uint64 `json:"seq"`
-	// ResendCount is how many of the confirmed events that headquarters may lack will be sent again.
+	// ResendCount is how many of the confirmed events that headquarters may lack will be sent
+	// again.
 	ResendCount uint64 `json:"resent,omitempty"`
 	// FirstSeq and StartPosition are the Seq and PrevPosition of the log's VerbBegin. FirstSeq is 0
 	// if an older version began the log.
@@ -117,12 +120,13 @@ type Upload struct {
 
 // Report is a site's summary of its own health.
 type Report struct {
-	// UnsentIDs has the ids of the first event after the cursor and of the log's last event, separated
-	// by a space.
+	// UnsentIDs has the ids of the first event after the cursor and of the log's last event,
+	// separated by a space.
 	UnsentIDs string `json:"unsent,omitempty"`
 	// Backlog is nil in reports from older versions, which also lack CapturesTables.
 	Backlog *Backlog `json:"backlog,omitempty"`
-	// CapturesTables is true if the site captures tables. If it loses its log, it loses changes too.
+	// CapturesTables is true if the site captures tables. If it loses its log, it loses changes
+	// too.
 	CapturesTables bool `json:"captures,omitempty"`
 	// FailedID is the oldest event that the site could not send, and Failure is the reason.
 	FailedID string    `json:"failed_id,omitempty"`

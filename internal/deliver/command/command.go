@@ -108,7 +108,8 @@ func explainLookupError(err error, name, localPath string, searchedPATH bool) er
 	existsLocally := statErr == nil
 	switch {
 	case existsLocally && searchedPATH:
-		return kind.SettingErrorf("command", "%s is not in PATH; write ./%[1]s for the file next to the configuration", name)
+		return kind.SettingErrorf("command",
+			"%s is not in PATH; write ./%[1]s for the file next to the configuration", name)
 	case existsLocally && !info.IsDir():
 		return kind.SettingErrorf("command", "%s may not be executed: %s", name,
 			platform.ByShell("`chmod +x` it", "put its interpreter first, as in [python, script.py]"))

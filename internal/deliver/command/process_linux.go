@@ -41,7 +41,7 @@ func ReapOrphans(ctx context.Context) {
 // reap reaps every exited child that no other code waits for. Children in outlog's own process
 // group were not started by a command, so they are left to the code that started them.
 func reap() {
-	entries, _ := os.ReadDir("/proc") // without /proc there is nothing to find
+	entries, _ := os.ReadDir("/proc") // Without /proc there is nothing to find.
 	startMu.Lock()
 	defer startMu.Unlock()
 

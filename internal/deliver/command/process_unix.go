@@ -50,7 +50,7 @@ func runProcess(ctx context.Context, cmd *exec.Cmd) (stopped bool, err error) {
 // stopGroup sends SIGTERM to a process group, and SIGKILL if any of its processes is still
 // running after killGracePeriod.
 func stopGroup(groupID int) {
-	_ = syscall.Kill(-groupID, syscall.SIGTERM) // it fails only if the group is gone
+	_ = syscall.Kill(-groupID, syscall.SIGTERM) // It fails only if the group is gone.
 
 	deadline := time.Now().Add(killGracePeriod)
 	for syscall.Kill(-groupID, 0) == nil { // Signal 0 only tests whether the group exists.

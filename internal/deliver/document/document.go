@@ -55,7 +55,7 @@ func NewEvent(r *outbox.Record, includePayload bool) Event {
 		ContentType:      r.ContentType,
 		CreatedAt:        r.CreatedAt,
 	}
-	e.Headers, _ = r.Headers() // damaged headers must not hide the event
+	e.Headers, _ = r.Headers() // Damaged headers must not hide the event.
 
 	if includePayload {
 		e.Body = NewBody(r.Payload)

@@ -15,11 +15,10 @@ import (
 	"outlog/internal/deliver/document"
 )
 
-// A dry run finds two common mistakes in a `when` expression: a misspelled key, and a
-// comparison of a string with a number. It evaluates an instrumented copy of the expression on
-// real events, and records each key lookup and each comparison. It sees only what the
-// expression really evaluates, so guards such as select, has, tonumber or `.type == "A" and`
-// need no special rules.
+// A dry run finds two common mistakes in a `when` expression: a misspelled key, and a comparison of
+// a string with a number. It evaluates an instrumented copy of the expression on real events, and
+// records each key lookup and each comparison. It sees only what the expression really evaluates,
+// so guards such as select, has, tonumber or `.type == "A" and` need no special rules.
 
 // DryRunResult summarizes how a `when` expression treats a sample of events.
 type WhenTrial struct {
@@ -117,7 +116,8 @@ type comparison struct {
 	currentTypes    operandTypes
 	hasSeenSameType bool
 
-	// forcedResult replaces the result for a string and a number while dryRun.forcingResults is set.
+	// forcedResult replaces the result for a string and a number while dryRun.forcingResults is
+	// set.
 	forcedResult bool
 	// decisiveTypes has the operand types with which the comparison has decided whether an event
 	// passes.
@@ -138,9 +138,8 @@ const (
 
 func (c *comparison) isEqualityTest() bool { return c.op == gojq.OpEq || c.op == gojq.OpNe }
 
-// isLikelyMistake reports whether comparing a string with a number has decided an event's
-// result. A test for equality with a non-numeric string counts only if the types have never
-// matched.
+// isLikelyMistake reports whether comparing a string with a number has decided an event's result. A
+// test for equality with a non-numeric string counts only if the types have never matched.
 func (c *comparison) isLikelyMistake() bool {
 	if c.decisiveTypes&mixedTypes != 0 {
 		return true
@@ -459,7 +458,7 @@ func PathsRead(text string, input any) (paths [][]string) {
 		return nil
 	}
 
-	_, _ = run.accepts(input) // the reads before an error count too
+	_, _ = run.accepts(input) // The reads before an error count too.
 	for _, lookup := range run.lookups {
 		reached := lookup.found || lookup.missingCount > 0
 		if reached && lookup.keys != nil {

@@ -1,5 +1,5 @@
-// Package jq evaluates the jq expressions that users write, within limits of steps, time and memory. It also
-// finds likely mistakes in them.
+// Package jq evaluates the jq expressions that users write, within limits of steps, time and
+// memory. It also finds likely mistakes in them.
 package jq
 
 import (
@@ -199,7 +199,7 @@ func bytesLeftAfter(v any, limit int) int {
 // decode parses JSON into a value that an expression can take as its input.
 func decode(text []byte) (input any, err error) {
 	decoder := json.NewDecoder(bytes.NewReader(text))
-	decoder.UseNumber() // large integers stay exact
+	decoder.UseNumber() // Large integers stay exact.
 	err = decoder.Decode(&input)
 	return input, err
 }
@@ -216,7 +216,7 @@ var decodingSemaphore = semaphore.NewWeighted(maxDecodingBytes)
 // the value, and must not call WithDecoded.
 func WithDecoded(text []byte, use func(input any)) error {
 	weight := min(int64(len(text)), maxDecodingBytes)
-	_ = decodingSemaphore.Acquire(context.Background(), weight) // it fails only when its context ends
+	_ = decodingSemaphore.Acquire(context.Background(), weight) // It fails only when its context ends.
 	defer decodingSemaphore.Release(weight)
 
 	input, err := decode(text)

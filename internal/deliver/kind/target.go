@@ -103,7 +103,8 @@ func PlaceholderFailure(err error) dispatch.Result {
 	return dispatch.Result{Verdict: dispatch.Dead, Status: "a placeholder cannot be filled in: " + err.Error()}
 }
 
-// CredentialCache is a Sender that keeps credentials between attempts, such as tokens or connections.
+// CredentialCache is a Sender that keeps credentials between attempts, such as tokens or
+// connections.
 type CredentialCache interface {
 	// DropCredentials makes later attempts obtain new credentials. It does not block, and running
 	// attempts continue.

@@ -138,8 +138,7 @@ func (m Mask) Apply(text string) string {
 // span is a range of bytes in a text.
 type span struct{ start, end int }
 
-// findAll returns all occurrences of secrets in text, including overlapping ones, sorted by
-// start.
+// findAll returns all occurrences of secrets in text, including overlapping ones, sorted by start.
 func (m Mask) findAll(text string) []span {
 	var matches []span
 	for _, pattern := range m {

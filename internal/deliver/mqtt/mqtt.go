@@ -114,7 +114,8 @@ func (m *MQTT) newPublisher() (*publisher, error) {
 	case hasPathOrQuery && !p.usesWebSocket:
 		return nil, kind.SettingErrorf("mqtt", "remove the path from the URL; use topic")
 	case u.Scheme != "wss" && m.Proxy != "":
-		return nil, kind.SettingErrorf("proxy", "only a WebSocket with TLS can use a proxy; write the broker's wss:// URL")
+		return nil, kind.SettingErrorf("proxy",
+			"only a WebSocket with TLS can use a proxy; write the broker's wss:// URL")
 	case m.Proxy == "" && m.Guard(u.Hostname(), p.plaintext).Precheck() != nil:
 		return nil, kind.SettingErrorf("mqtt", "plain mqtt is allowed only to this machine and private networks; "+
 			"use mqtts or wss, or, if the name belongs to a private network, list that network in allow")
@@ -177,7 +178,7 @@ type session struct {
 // drop closes the connection, which ends all publishes that wait on it.
 func (s *session) drop() {
 	s.dropped.Store(true)
-	_ = s.conn.Close() // it may be closed already
+	_ = s.conn.Close() // It may be closed already.
 }
 
 // disconnect closes the connection cleanly, by sending DISCONNECT to the broker.
@@ -188,7 +189,7 @@ func (s *session) disconnect() {
 	_ = s.client.Disconnect(&paho.Disconnect{})
 }
 
-// Secrets implements kind.Confidential.
+// Secrets implements kind.SecretHolder.
 func (p *publisher) Secrets() []string {
 	return slices.Concat(mask.URLTokens(p.url, mask.MinTokenLength), []string{p.settings.Password}, p.route.Secrets())
 }

@@ -31,7 +31,8 @@ const (
 var (
 	privateRanges = mustParsePrefixes(
 		"10.0.0.0/8", "172.16.0.0/12", "192.168.0.0/16", "100.64.0.0/10", "198.18.0.0/15", "fc00::/7", "fec0::/10",
-		// Some networks use the ranges for documentation, benchmarks and segment routing internally.
+		// Some networks use the ranges for documentation, benchmarks and segment routing
+		// internally.
 		"192.0.2.0/24", "198.51.100.0/24", "203.0.113.0/24", "2001:db8::/32", "3fff::/20", "5f00::/16")
 
 	reservedRanges = mustParsePrefixes(

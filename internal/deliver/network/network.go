@@ -69,7 +69,7 @@ func (n *Network) CheckWithoutTLS() error {
 
 // Guard returns the guard for connections to a host. plaintext is true if they have no TLS.
 func (n *Network) Guard(host string, plaintext bool) Guard {
-	allow, _ := parseAllow(n.Allow) // Check reports the errors
+	allow, _ := parseAllow(n.Allow) // Check reports the errors.
 	return newGuard(host, plaintext, allow)
 }
 

@@ -89,8 +89,8 @@ func (r Route) Transport(config *tls.Config, allowHTTP2 bool) *http.Transport {
 	// An HTTPS proxy needs its own TLS dialer. The transport would offer HTTP/2 to the proxy, and
 	// then send CONNECT in HTTP/1.1.
 	if r.Proxy != nil && r.Proxy.Scheme == "https" {
-		// The client certificate is meant for the receiver, so the proxy gets it only if it names the
-		// certificate's issuer.
+		// The client certificate is meant for the receiver, so the proxy gets it only if it names
+		// the certificate's issuer.
 		proxyConfig := config.Clone()
 		proxyConfig.GetClientCertificate = nil
 		transport.DialTLSContext = (&tls.Dialer{NetDialer: r.Dialer, Config: proxyConfig}).DialContext

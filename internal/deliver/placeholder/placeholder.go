@@ -18,7 +18,8 @@ import (
 const ValidNames = "{type}, {aggregate_type}, {aggregate_id}, {event_id}, {headers.tenant} and {payload.FIELD}"
 
 var (
-	placeholderPattern = regexp.MustCompile(`\{(type|aggregate_type|aggregate_id|event_id|headers\.tenant|payload(\.[^{}./?&=#\s]+)+)\}`)
+	placeholderPattern = regexp.MustCompile(
+		`\{(type|aggregate_type|aggregate_id|event_id|headers\.tenant|payload(\.[^{}./?&=#\s]+)+)\}`)
 	// lookalikePattern matches text that was probably meant as a placeholder.
 	lookalikePattern = regexp.MustCompile(`\{+ *[.$]?[\pL_][\pL\pN_.\[\]-]* *\}+|\{payload\.[^{}/?&=#]*\}?`)
 )

@@ -20,8 +20,8 @@ import (
 // Pull hands events to workers that poll for them over HTTP; see pull_http.go. Each event is
 // leased to one worker. If the lease expires without an ack, the event goes to the next worker.
 type Pull struct {
-	// MinBacklogWait is the minimum time that a poll waits while events are due. If zero, it is 2
-	// s. Only tests set it.
+	// MinBacklogWait is the minimum time that a poll waits while events are due. If zero, it is
+	// 2 s. Only tests set it.
 	MinBacklogWait time.Duration
 }
 
@@ -72,7 +72,7 @@ func (p *Pull) Open(env kind.Env) (kind.Sender, error) {
 	return q, nil
 }
 
-// queue is the sender of a Pull.
+// queue is the sender of a Pull. It matches the dispatcher's events with the workers' long polls.
 type queue struct {
 	hasBacklog func(ctx context.Context, leaseCount int) bool
 	// minBacklogWait is the minimum time that a poll waits while events are due. The dispatcher
@@ -153,7 +153,10 @@ var (
 		TooLarge: true,
 	}
 	resultLeaseRevoked          = dispatch.Result{Verdict: dispatch.Requeued, Status: "an operator ended the lease"}
-	resultExpiredDuringDowntime = dispatch.Result{Verdict: dispatch.Requeued, Status: "the lease ended while outlog was not running"}
+	resultExpiredDuringDowntime = dispatch.Result{
+		Verdict: dispatch.Requeued,
+		Status:  "the lease ended while outlog was not running",
+	}
 )
 
 // Capacity implements kind.Puller.
@@ -303,8 +306,8 @@ func (q *queue) finishLease(l *lease, result dispatch.Result) {
 	l.result <- result
 }
 
-// endLease ends the lease with a receipt, and reports whether the receipt was accepted. action
-// is the worker's "ack" or "nack", or "" if outlog ends the lease.
+// endLease ends the lease with the given receipt, and reports whether the receipt was accepted.
+// action is the worker's "ack" or "nack", or "" if outlog ends the lease.
 func (q *queue) endLease(receipt, action string, result dispatch.Result) bool {
 	q.mu.Lock()
 	defer q.mu.Unlock()
@@ -369,7 +372,7 @@ func (q *queue) poll(ctx context.Context, id string, maxEvents int, wait, leaseD
 	return poll.offers
 }
 
-// cancelPolls ends the waiting polls that have an id, and returns their number.
+// cancelPolls ends the waiting polls with the given id, and returns their number.
 func (q *queue) cancelPolls(id string) (n int) {
 	q.mu.Lock()
 	defer q.mu.Unlock()

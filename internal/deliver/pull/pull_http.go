@@ -203,7 +203,9 @@ func (req *receiptsRequest) nackResult() dispatch.Result {
 
 // serveReceipts calls apply for each receipt of a request. apply returns false if the lease has
 // already ended, which does not affect the other receipts.
-func (q *queue) serveReceipts(w http.ResponseWriter, r *http.Request, apply func(receipt string, req receiptsRequest) bool) error {
+func (q *queue) serveReceipts(
+	w http.ResponseWriter, r *http.Request, apply func(receipt string, req receiptsRequest) bool,
+) error {
 	req, err := readReceiptsRequest(w, r)
 	if err != nil {
 		return err
@@ -217,7 +219,7 @@ func (q *queue) serveReceipts(w http.ResponseWriter, r *http.Request, apply func
 	}
 
 	switch {
-	case endedCount > 0 && kind.IsClosed(q.released): // the leases are still valid for the next process
+	case endedCount > 0 && kind.IsClosed(q.released): // The leases are still valid for the next process.
 		w.Header().Set("Retry-After", "1")
 		web.WriteProblem(w, http.StatusServiceUnavailable, "", "outlog is stopping; repeat the request", "")
 	case endedCount > 0:

@@ -239,7 +239,7 @@ func TestLeasesOutlastARestart(t *testing.T) {
 				d = openDesk(t, path)
 				status, text = d.post(t, "/pull/reports/ack", receipts(receipt["a"]))
 				require.Equal(t, 200, status, text)
-				again := func(id string) <-chan error { // one at a time: RoomMade wakes one sender
+				again := func(id string) <-chan error { // one at a time: CapacityFreed wakes one sender
 					result := d.send(t, id)
 					got, _ := d.pull(t, "?wait=1s")
 					require.Empty(t, got, "no other worker gets it")

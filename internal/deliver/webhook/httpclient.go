@@ -74,9 +74,11 @@ func newHTTPClient(settingKey, rawURL, proxy string, n network.Network) (*httpCl
 	u, err := url.Parse(rawURL)
 	switch {
 	case err != nil:
-		return nil, kind.SettingErrorf(settingKey, "not a URL; write it like https://crm.example/hook or http://127.0.0.1:3000/hook")
+		return nil, kind.SettingErrorf(settingKey,
+			"not a URL; write it like https://crm.example/hook or http://127.0.0.1:3000/hook")
 	case u.Scheme != "http" && u.Scheme != "https", u.Hostname() == "":
-		return nil, kind.SettingErrorf(settingKey, "not an http or https URL; begin it with https://, or http:// on this machine")
+		return nil, kind.SettingErrorf(settingKey,
+			"not an http or https URL; begin it with https://, or http:// on this machine")
 	case !network.HasValidPort(u):
 		return nil, kind.SettingErrorf(settingKey, "the port must be 1 to 65535")
 	case u.User != nil:
@@ -113,9 +115,9 @@ type response struct {
 
 // do sends the request that newRequest builds.
 //
-// It sends the request a second time only if a connection from the pool turns out to be closed, which
-// happens whenever a server drops an idle one, or if the server demands HTTP/1.1. The second request
-// uses a new pool.
+// It sends the request a second time only if a connection from the pool turns out to be closed,
+// which happens whenever a server drops an idle one, or if the server demands HTTP/1.1. The second
+// request uses a new pool.
 func (c *httpClient) do(ctx context.Context, newRequest func() *http.Request) (response, error) {
 	resp, shouldRetry, err := c.doOnce(ctx, newRequest)
 	if shouldRetry && ctx.Err() == nil {
@@ -140,7 +142,9 @@ var errNoTransportRetry = errors.New("the server closed the connection")
 
 // doOnce sends a request so that the server processes it at most once. shouldRetry is true if
 // the request failed on a reused connection, or because the server demands HTTP/1.1.
-func (c *httpClient) doOnce(ctx context.Context, newRequest func() *http.Request) (resp response, shouldRetry bool, err error) {
+func (c *httpClient) doOnce(
+	ctx context.Context, newRequest func() *http.Request,
+) (resp response, shouldRetry bool, err error) {
 	var conn connectionTrace
 	req := newRequest()
 	limitTransportRetries(req, &conn, newRequest)
@@ -152,8 +156,8 @@ func (c *httpClient) doOnce(ctx context.Context, newRequest func() *http.Request
 
 	resp.Response, err = pool.RoundTrip(req.WithContext(conn.attachTo(ctx)))
 	if err != nil {
-		// A server that asks for a client certificate only on some paths needs TLS renegotiation, which
-		// HTTP/2 does not allow.
+		// A server that asks for a client certificate only on some paths needs TLS renegotiation,
+		// which HTTP/2 does not allow.
 		requiresHTTP1 := strings.Contains(err.Error(), "HTTP_1_1_REQUIRED")
 		if requiresHTTP1 {
 			c.onlyHTTP1.Store(true)
@@ -249,8 +253,8 @@ func (c *httpClient) acquirePool() (*connectionPool, error) {
 
 	needsNewPool := c.pool == nil || c.pool.filesVersion != version || time.Since(c.pool.createdAt) >= maxPoolAge
 	if needsNewPool {
-		// After an error the old pool stays in use, if there is one, because a certificate renewal may
-		// have written only some of the files so far.
+		// After an error the old pool stays in use, if there is one, because a certificate renewal
+		// may have written only some of the files so far.
 		config, err := c.tlsConfig()
 		if err == nil {
 			c.discardPool()
@@ -264,8 +268,7 @@ func (c *httpClient) acquirePool() (*connectionPool, error) {
 	return c.pool, nil
 }
 
-// newPool returns an empty pool, which records whether the server asks for the client
-// certificate.
+// newPool returns an empty pool, which records whether the server asks for the client certificate.
 func (c *httpClient) newPool(config *tls.Config, version string) *connectionPool {
 	pool := &connectionPool{createdAt: time.Now(), filesVersion: version}
 	if getCertificate := config.GetClientCertificate; getCertificate != nil {
@@ -326,7 +329,8 @@ func (c *httpClient) close() {
 	}
 }
 
-// probeEarlyClose returns an error if the server closes a new connection before it has received a request.
+// probeEarlyClose returns an error if the server closes a new connection before it has received a
+// request.
 //
 // A request that ends without a response has two possible causes. The event may crash the
 // receiver, which must count as an attempt. Or the server drops every connection, as a port
@@ -343,7 +347,7 @@ func (c *httpClient) probeEarlyClose(ctx context.Context) error {
 	}
 	defer conn.Close()
 
-	_ = conn.SetDeadline(time.Now().Add(c.probeWait)) // if this fails, so does the read
+	_ = conn.SetDeadline(time.Now().Add(c.probeWait)) // If this fails, so does the read.
 	if c.url.Scheme == "https" {
 		config, err := c.tlsConfig()
 		if err != nil {
@@ -352,7 +356,7 @@ func (c *httpClient) probeEarlyClose(ctx context.Context) error {
 		config.ServerName = c.url.Hostname()
 		tlsConn := tls.Client(conn, config)
 		if tlsConn.HandshakeContext(ctx) != nil {
-			return nil // the next request will report this as an outage
+			return nil // The next request will report this as an outage.
 		}
 		conn = tlsConn
 		_ = conn.SetDeadline(time.Now().Add(c.probeWait))

@@ -40,8 +40,7 @@ func (w *Webhook) Doubts(types []string) []*kind.SettingError {
 	return l
 }
 
-// checkPlaceholders warns about a misspelled placeholder. It ignores ${NAME}, which is a
-// variable.
+// checkPlaceholders warns about a misspelled placeholder. It ignores ${NAME}, which is a variable.
 func (l *linter) checkPlaceholders(key, text string) {
 	if name := placeholder.Unknown(text); name != "" && !strings.Contains(text, "$"+name) {
 		l.warn(key, "%s is sent as typed; the placeholders are %s", name, placeholder.ValidNames)
@@ -59,7 +58,7 @@ func (l *linter) checkURLs(w *Webhook) {
 			l.warn(key, "the part of the URL from # on is not sent; remove it, or write %%23 for that character")
 		}
 
-		template, _, _ := parseURLTemplate(key, urls[pattern], nil) // Check reports the errors
+		template, _, _ := parseURLTemplate(key, urls[pattern], nil) // Check reports the errors.
 		canHaveSlash = canHaveSlash || template.canHaveSlashInValue()
 	}
 
@@ -91,7 +90,8 @@ func (l *linter) checkTypesWithoutURL(w *Webhook, types []string) {
 		l.warn("webhook", `an event whose type has no entry becomes dead; add the entry "*", or list the entries in types`)
 	}
 
-	// A pattern can be looked up like a type, because only a * in an entry matches its *.
+	// A pattern such as Order* can be looked up as if it were a type. An entry matches that text
+	// only if the entry has a wildcard that covers the whole pattern.
 	for _, pattern := range types {
 		if _, found := urls.Lookup(pattern); !found {
 			l.warn("webhook", `no entry covers %q of the target's types, and an event without a URL becomes dead; `+
@@ -114,7 +114,7 @@ func emptyExchange(method string, status int) exchange {
 func (l *linter) checkResponseRules(w *Webhook) {
 	rules, err := w.newClassifier()
 	if err != nil {
-		return // Check reports it
+		return // Check reports the error.
 	}
 
 	key := "outcome"
@@ -181,8 +181,8 @@ func (l *linter) checkAcceptsSuccess(w *Webhook, rules classifier, key string) {
 			return
 		}
 
-		// The samples are empty, so an expression that reads more than the status may still accept a
-		// real response.
+		// The samples are empty, so an expression that reads more than the status may still accept
+		// a real response.
 		mayAccept = mayAccept || path[0] == "headers" || path[0] == "body"
 	}
 	if mayAccept {

@@ -31,14 +31,14 @@ type OAuth2 struct {
 }
 
 // tokenSource fetches OAuth2 access tokens, and caches each until it expires or the receiver
-// rejects it. Providers limit token requests, so it also rate-limits them. README.md has the
-// rules.
+// rejects it. Providers limit token requests, so it also rate-limits them. README.md has the rules.
 type tokenSource struct {
 	config     *clientcredentials.Config
 	client     *httpClient
 	fetchGroup singleflight.Group
 
-	// useRawCredentials is true if the provider has accepted credentials that were not form-encoded.
+	// useRawCredentials is true if the provider has accepted credentials that were not
+	// form-encoded.
 	useRawCredentials atomic.Bool
 	// useTokenType is true if the receiver has rejected the scheme Bearer, and accepted the token's
 	// own type instead.
@@ -121,15 +121,13 @@ func (b *leakyBucket) allow(interval time.Duration, burst int, now time.Time) bo
 	return true
 }
 
-// noTokenUntil returns a suffix for an attempt's status, which explains why no token is
-// requested.
+// noTokenUntil returns a suffix for an attempt's status, which explains why no token is requested.
 func noTokenUntil(at time.Time, cause string) string {
 	return "; outlog requests no token until " + at.UTC().Format(time.DateTime) + " UTC, because " + cause
 }
 
-// newTokenSource validates the settings. It returns nil if OAuth2 is not configured. Requests
-// to the token endpoint use the same guard, proxy and client certificate as those to the
-// receiver.
+// newTokenSource validates the settings. It returns nil if OAuth2 is not configured. Requests to
+// the token endpoint use the same guard, proxy and client certificate as those to the receiver.
 func (o OAuth2) newTokenSource(proxy string, n network.Network) (*tokenSource, error) {
 	switch {
 	case reflect.DeepEqual(o, OAuth2{}):
@@ -239,10 +237,9 @@ func (s *tokenSource) trySchemes(token *accessToken, send sendFunc) dispatch.Res
 	return otherResult
 }
 
-// dropIfRejected drops the token after one 401, or three 403 in a row, if the rate limit
-// allows. replaced is true if the token was rejected and the next attempt will use another one.
-// limitedUntil is set if the token keeps being rejected, but cannot be replaced before that
-// time.
+// dropIfRejected drops the token after one 401, or three 403 in a row, if the rate limit allows.
+// replaced is true if the token was rejected and the next attempt will use another one.
+// limitedUntil is set if the token keeps being rejected, but cannot be replaced before that time.
 func (s *tokenSource) dropIfRejected(
 	token *accessToken, result dispatch.Result, isFirstAttempt bool, now time.Time,
 ) (replaced bool, limitedUntil time.Time) {

@@ -218,7 +218,8 @@ func normalizeExpiresIn(body []byte) []byte {
 	})
 }
 
-// tokenFailure describes a failed request for a token. It is an outage, because no event can be sent.
+// tokenFailure describes a failed request for a token. It is an outage, because no event can be
+// sent.
 func tokenFailure(err error) dispatch.Result {
 	result := dispatch.Result{Verdict: dispatch.Outage, Status: "no OAuth2 token: "}
 	if providerErr, ok := errors.AsType[*oauth2.RetrieveError](err); ok {

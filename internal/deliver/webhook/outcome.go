@@ -156,7 +156,9 @@ func (c classification) toResult(x exchange) dispatch.Result {
 	result.TooLarge = x.StatusCode == http.StatusRequestEntityTooLarge
 
 	// A 403 that asks outlog to wait is about a quota, for which new credentials do nothing.
-	asksToWait := result.Verdict == dispatch.Throttled || result.Verdict == dispatch.RateLimited || result.Verdict == dispatch.Later
+	asksToWait := result.Verdict == dispatch.Throttled ||
+		result.Verdict == dispatch.RateLimited ||
+		result.Verdict == dispatch.Later
 	forbidden := x.StatusCode == http.StatusForbidden && !asksToWait
 	result.Unauthorized = forbidden || x.StatusCode == http.StatusUnauthorized
 	if forbidden && x.clientCertUnused {

@@ -8,8 +8,7 @@ import (
 )
 
 // copyOwnerIfRoot calls chown with the owner of referencePath if the process runs as root. The
-// service runs as that owner, and must be able to read the files that `sudo outlog secret`
-// creates.
+// service runs as that owner, and must be able to read the files that `sudo outlog secret` creates.
 func copyOwnerIfRoot(referencePath string, chown func(uid, gid int) error) {
 	if os.Geteuid() != 0 {
 		return

@@ -8,8 +8,8 @@ import (
 	"outlog/internal/engine/dispatch"
 )
 
-// Ping is a target that requests a Webhook's URL with GET, without a body or a signature. It uses the
-// Webhook's headers, proxy, certificates and address rules.
+// Ping is a target that requests a Webhook's URL with GET, without a body or a signature. It uses
+// the Webhook's headers, proxy, certificates and address rules.
 type Ping struct{ *Webhook }
 
 // Open implements kind.Target.
@@ -26,7 +26,7 @@ type pinger struct{ *sender }
 
 // Send implements kind.Sender. The event only fills in placeholders.
 func (p pinger) Send(ctx context.Context, e kind.Event) dispatch.Result {
-	template, _ := p.urls.Lookup(e.Type) // a Ping has one URL for all types
+	template, _ := p.urls.Lookup(e.Type) // A Ping has one URL for all types.
 	u, _, err := template.fill(e, p.slashes)
 	if err != nil {
 		return kind.PlaceholderFailure(err)

@@ -152,8 +152,7 @@ func (c classifier) classify(x exchange) classification {
 	return classifyByDefault(x)
 }
 
-// configuredOutcome returns the classification for a verdict that the setting `outcome` has
-// given.
+// configuredOutcome returns the classification for a verdict that the setting `outcome` has given.
 func configuredOutcome(v dispatch.Verdict) classification {
 	if v == dispatch.Delivered {
 		return classification{outcome: v}
@@ -236,7 +235,7 @@ func (x exchange) withJQInput(use func(input any)) {
 	case len(text) == 0:
 		useBody(nil)
 	case len(x.body) <= maxParsedBodyBytes && json.Valid(text):
-		_ = jq.WithDecoded(text, useBody) // valid JSON always decodes
+		_ = jq.WithDecoded(text, useBody) // Valid JSON always decodes.
 	default:
 		useBody(string(text))
 	}
@@ -257,7 +256,7 @@ func parseRetryAfter(header http.Header, now time.Time) (time.Duration, bool) {
 	value := strings.TrimSpace(header.Get("Retry-After"))
 	var seconds float64
 	if decimalPattern.MatchString(value) {
-		seconds, _ = strconv.ParseFloat(value, 64) // a number that is too large becomes infinity
+		seconds, _ = strconv.ParseFloat(value, 64) // A number that is too large becomes infinity.
 	} else if at, err := http.ParseTime(value); err == nil {
 		if date, err := http.ParseTime(header.Get("Date")); err == nil {
 			now = date

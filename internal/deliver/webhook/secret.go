@@ -49,7 +49,7 @@ func ParseSecret(text string) (Secret, error) {
 // NewSecret returns a random secret.
 func NewSecret() Secret {
 	key := make([]byte, newKeyBytes)
-	_, _ = rand.Read(key) // it never fails
+	_, _ = rand.Read(key) // It never fails.
 	return Secret{key}
 }
 

@@ -81,7 +81,7 @@ func createSecretFile(dir, path string, s Secret) error {
 	return platform.SyncDir(dir)
 }
 
-// ensureDataDir creates the data directory if it is missing. If root creates it, it gets the
+// ensureDataDir creates the data directory if it is missing. A directory that root creates gets the
 // owner of the application's database file, or else of the parent directory.
 func ensureDataDir(dir string) error {
 	err := os.Mkdir(dir, 0o700)

@@ -33,9 +33,8 @@ type urlPart struct {
 	masked placeholder.Template // It is Template with possible secrets masked.
 }
 
-// parseURLTemplate parses the URL of the setting settingKey. It also returns sampleURL, which
-// has an ordinary word in place of each placeholder, so that the caller can validate it as a
-// URL.
+// parseURLTemplate parses the URL of the setting settingKey. It also returns sampleURL, which has
+// an ordinary word in place of each placeholder, so that the caller can validate it as a URL.
 func parseURLTemplate(settingKey, text string, secrets secretWords) (template urlTemplate, sampleURL string, err error) {
 	// Package url would escape braces, so a random marker stands in for each placeholder.
 	parsed := placeholder.Parse(text)
@@ -46,10 +45,11 @@ func parseURLTemplate(settingKey, text string, secrets secretWords) (template ur
 
 	u, err := url.Parse(sampleURL)
 	if err != nil {
-		return template, sampleURL, nil // newHTTPClient reports it
+		return template, sampleURL, nil // newHTTPClient reports the error.
 	}
 	if strings.Count(u.EscapedPath()+u.RawQuery, marker) != len(parsed.Names) {
-		return template, sampleURL, kind.SettingErrorf(settingKey, "a placeholder is allowed only in the path and the query")
+		return template, sampleURL, kind.SettingErrorf(settingKey,
+			"a placeholder is allowed only in the path and the query")
 	}
 
 	template.origin = url.URL{Scheme: u.Scheme, Host: u.Host, ForceQuery: u.ForceQuery}
@@ -93,7 +93,7 @@ var escapeOrInvalid = regexp.MustCompile(`%[[:xdigit:]]{2}|[% "<>\\^{|}\x60[:^as
 
 // escapeInvalid percent-encodes the characters that are invalid in a URL, and keeps existing
 // escapes. Package url cannot be left to do this: it sends invalid characters raw in a query,
-// and it decodes the existing escapes of a path that has one.
+// and it decodes the existing escapes of a path that has an invalid character.
 func escapeInvalid(text string) string {
 	return escapeOrInvalid.ReplaceAllStringFunc(text, func(match string) string {
 		if isEscape := match[0] == '%' && len(match) > 1; isEscape {
@@ -169,7 +169,7 @@ func (p urlPart) checkPathValues(e kind.Event, slashes string) error {
 		}
 	}
 
-	segment, _ := url.PathUnescape(p.Fill(e, placeholder.URL)) // fill reports the error
+	segment, _ := url.PathUnescape(p.Fill(e, placeholder.URL)) // fill reports the error.
 	isSeparator := func(r rune) bool { return strings.ContainsRune(pathSeparators, r) }
 	for piece := range strings.FieldsFuncSeq(segment, isSeparator) {
 		piece, _, _ = strings.Cut(piece, ";") // A server may ignore path parameters, as in "..;x".

@@ -38,7 +38,8 @@ type Webhook struct {
 	// Slashes says what happens to a slash in a placeholder's value in the path. If it is empty,
 	// the slash is encoded, and Warnings asks the user to choose.
 	Slashes string
-	// Methods maps patterns of event types to methods. An event that matches none is sent with POST.
+	// Methods maps patterns of event types to methods. An event that matches none is sent with
+	// POST.
 	Methods map[string]string
 
 	// Success is a jq expression over a response, which says whether the event is delivered.
@@ -270,7 +271,7 @@ func IsSecretHeader(name string) bool {
 	return slices.ContainsFunc(keywords, func(keyword string) bool { return strings.Contains(name, keyword) })
 }
 
-// Secrets implements kind.Confidential.
+// Secrets implements kind.SecretHolder.
 func (s *sender) Secrets() []string {
 	list := slices.Concat(s.urlSecrets, s.client.Secrets())
 	if s.tokens != nil {
@@ -297,7 +298,7 @@ func (s *sender) Close() {
 	}
 }
 
-// DropCredentials implements kind.Caching.
+// DropCredentials implements kind.CredentialCache.
 func (s *sender) DropCredentials() {
 	s.client.reconnect()
 	if s.tokens != nil {
@@ -305,7 +306,7 @@ func (s *sender) DropCredentials() {
 	}
 }
 
-// RouteOf implements kind.Routed.
+// RouteOf implements kind.Router.
 func (s *sender) RouteOf(eventType string) string {
 	template, _ := s.urls.Lookup(eventType)
 	return s.methodOf(eventType) + " " + template.text

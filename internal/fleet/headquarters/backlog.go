@@ -18,7 +18,8 @@ type backlog struct {
 	events    int64
 	// ids is sorted. For a long backlog, it has only the first and the last events.
 	ids []string
-	// isExact is false for a node of an older version, for which events is a difference of positions.
+	// isExact is false for a node of an older version, for which events is a difference of
+	// positions.
 	isExact bool
 	// laterRows is how many outbox rows later logs have imported, up to the last row that is in
 	// ids. Posted and captured events are not counted, because new ones arrive among the old rows.
@@ -54,9 +55,8 @@ func (b *backlog) countArrivedIDs(ctx context.Context, q store.Querier, site str
 	return n, nil
 }
 
-// estimateRecovered estimates how many events of the backlog have arrived, given how many of
-// its listed ids have. The unlisted events lie between the listed ones, so laterRows includes
-// them.
+// estimateRecovered estimates how many events of the backlog have arrived, given how many of its
+// listed ids have. The unlisted events lie between the listed ones, so laterRows includes them.
 func (b *backlog) estimateRecovered(arrivedIDs int64) int64 {
 	missingIDs := int64(len(b.ids)) - arrivedIDs
 	estimate := max(arrivedIDs, b.laterRows)
@@ -104,10 +104,11 @@ func isFromOutboxRow(e *fleet.Event) bool {
 	return headers[outbox.SourceRow] != ""
 }
 
-// recordRecoveredEvents updates the outstanding backlogs of other logs that list any of the
-// events that l has just stored. rowCounts has the value of l.importedRows after each stored
-// event.
-func (l *siteLog) recordRecoveredEvents(ctx context.Context, tx *store.Tx, events []fleet.Event, rowCounts []int64) error {
+// recordRecoveredEvents updates the outstanding backlogs of other logs that list any of the events
+// that l has just stored. rowCounts has the value of l.importedRows after each stored event.
+func (l *siteLog) recordRecoveredEvents(
+	ctx context.Context, tx *store.Tx, events []fleet.Event, rowCounts []int64,
+) error {
 	backlogs, err := l.outstandingBacklogs(ctx, tx)
 	if err != nil {
 		return err

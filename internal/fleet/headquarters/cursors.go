@@ -16,7 +16,7 @@ import (
 )
 
 var (
-	// ErrUnknown is returned for a site, or a log of it, that headquarters does not have.
+	// ErrUnknownSite is returned for a site, or a log of it, that headquarters does not have.
 	// The caller should list the sites.
 	ErrUnknown = errors.New("no such site or log")
 	// ErrSiteExists is returned by Split for a name that another site has.
@@ -28,7 +28,7 @@ var (
 // Split turns one of a site's logs into a separate site named newSite. The log's later events
 // are imported under the new name, even if its node keeps sending under the old name.
 //
-// Errors: fleet.ErrSite, ErrUnknown, ErrTaken.
+// Errors: fleet.ErrSite, ErrUnknownSite, ErrSiteExists.
 func Split(ctx context.Context, db *store.DB, site, logName, newSite string) error {
 	if !fleet.SiteForm.MatchString(newSite) {
 		return fmt.Errorf("%w: %q", fleet.ErrSite, newSite)
@@ -60,8 +60,7 @@ func Split(ctx context.Context, db *store.DB, site, logName, newSite string) err
 	})
 }
 
-// exportedColumns are the columns of fleet_logs that every version exports. See also
-// addedColumns.
+// exportedColumns are the columns of fleet_logs that every version exports. See also addedColumns.
 var exportedColumns = []string{
 	"site", "name", "log_id", "host", "first_seq", "last_seq", "event_id", "position", "through", "taken", "known",
 	"missing_after", "missing_through", "before_event_id", "parted", "refused_id", "refused", "held", "head",
@@ -91,7 +90,7 @@ const maxIDsPerLine = 5000
 // on, headquarters ignores these sites until the file is imported, here or at another
 // headquarters. Export reads one row for each event that was ever received.
 //
-// Errors: ErrUnknown, and those of w.
+// Errors: ErrUnknownSite, and those of w.
 func Export(ctx context.Context, db *store.DB, w io.Writer, sites ...string) error {
 	names, err := json.Marshal(sites)
 	if err != nil {
@@ -234,7 +233,7 @@ func (e exporter) writeKnownIDs(ctx context.Context, logIndexes map[int64]int) e
 // It returns the number of logs in the file. A log that is already active here is not changed,
 // so the same file can be imported again after a failure.
 //
-// Errors: ErrFile, ErrOld.
+// Errors: ErrInvalidExport, ErrOldSchema.
 func Import(ctx context.Context, db *store.DB, r io.Reader) (logs int, err error) {
 	decoder := json.NewDecoder(r)
 	var logNumbers []int64

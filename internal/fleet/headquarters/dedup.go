@@ -31,9 +31,8 @@ var volatileHeaders = []string{
 	"tracestate",
 }
 
-// contentHash returns a hash of an event's content, which is never 0. It leaves out the
-// position, the aggregate version and the time. The hash is stored, so its definition must not
-// change.
+// contentHash returns a hash of an event's content, which is never 0. It leaves out the position,
+// the aggregate version and the time. The hash is stored, so its definition must not change.
 func contentHash(e *fleet.Event, headers map[string]string) int64 {
 	hash := sha256.New()
 	fmt.Fprintf(hash, "%q %q %q %d %q", e.AggregateType, e.AggregateID, e.Type, e.SchemaVersion, e.ContentType)
@@ -50,9 +49,8 @@ func contentHash(e *fleet.Event, headers map[string]string) int64 {
 // appendUnlessDuplicate appends an event to headquarters' own log, unless it was imported
 // before. If the event is invalid, refusal says why.
 //
-// If the id already belongs to a different event, the event is renamed and tried again. The new
-// id is derived from the old id and the site, so a duplicate of a renamed event is recognized
-// too.
+// If the id already belongs to a different event, the event is renamed and tried again. The new id
+// is derived from the old id and the site, so a duplicate of a renamed event is recognized too.
 func (h *Headquarters) appendUnlessDuplicate(
 	ctx context.Context, tx *store.Tx, log *siteLog, event *fleet.Event, id ulid.ULID,
 ) (isNew bool, refusal string, err error) {

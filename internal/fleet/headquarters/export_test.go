@@ -75,7 +75,7 @@ func Simulate(ctx context.Context, line *broker.Line, site string, batches, size
 // Reasons returns what headquarters reports, before the rules have judged it.
 func (h *Headquarters) Reasons(ctx context.Context) []health.Reason { return reported(ctx, h.Report) }
 
-// Silence returns what Watchful reports about silent sites.
+// Silence returns what InactiveSitesReporter reports about silent sites.
 func Silence(ctx context.Context, db *store.DB, limit time.Duration) (silent []health.Reason) {
 	for _, r := range reported(ctx, Watchful(db, limit)) {
 		if health.SiteSilent.Is(r) {

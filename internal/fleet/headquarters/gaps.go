@@ -52,8 +52,7 @@ func (p previousLog) backlogSurvives(req *fleet.Request) bool {
 	return isAhead || isIntact
 }
 
-// recordLosses records which events are missing between the site's earlier logs and its new log
-// l.
+// recordLosses records which events are missing between the site's earlier logs and its new log l.
 func (l *siteLog) recordLosses(ctx context.Context, tx *store.Tx, req *fleet.Request) error {
 	var previous previousLog
 	if req.PreviousLog != nil {
@@ -159,8 +158,8 @@ func estimatePrunedLoss(req *fleet.Request, previous previousLog, history direct
 		loss.events = reported.LostEvents(previous.lastSeq)
 
 	case reported != nil && reported.FirstSeq > 0:
-		// The previous log began after headquarters' backup, so headquarters has none of its events. It
-		// may lack events of even earlier logs too.
+		// The previous log began after headquarters' backup, so headquarters has none of its
+		// events. It may lack events of even earlier logs too.
 		receivedThrough = min(receivedThrough, reported.StartPosition)
 		loss.events = reported.LostEvents(reported.FirstSeq - 1)
 		if reported.FirstSeq > 1 && min(reported.StartPosition, req.PrevPosition) > receivedThrough {
@@ -207,7 +206,7 @@ func (l *siteLog) recordGap(ctx context.Context, tx *store.Tx, req *fleet.Reques
 
 	lacksPreviousLog := previous.number == 0
 	if !found {
-		// There is no old log to mark. If the node had one, the gap goes on the new log.
+		// There is no old log to mark. If the node had one, mark the new log instead.
 		nodeHasHistory := req.IsCopy || (req.PreviousLog != nil && req.PreviousLog.FirstSeq > 1)
 		if nodeHasHistory && lacksPreviousLog {
 			return setGap(ctx, tx, l.number, EarlierGap)

@@ -65,8 +65,7 @@ type Headquarters struct {
 	lastImportAt time.Time
 }
 
-// link is a connection over which sites reach headquarters: to external servers, or to its own
-// hub.
+// link is a connection over which sites reach headquarters: to external servers, or to its own hub.
 type link struct {
 	name     string // It describes the link in messages.
 	conn     *broker.Line
@@ -82,9 +81,8 @@ type Outage struct {
 
 var allSites = []string{fleet.Subject + ".*"}
 
-// New returns a headquarters that imports into log. It does no I/O. db must be the log's
-// database, opened with Migrations. conn leads to external NATS servers, and is nil if there
-// are none.
+// New returns a headquarters that imports into log. It does no I/O. db must be the log's database,
+// opened with Migrations. conn leads to external NATS servers, and is nil if there are none.
 func New(db *store.DB, log *outbox.Log, conn *broker.Line, opts Options) *Headquarters {
 	if len(opts.Subjects) == 0 {
 		opts.Subjects = allSites

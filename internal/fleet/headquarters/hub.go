@@ -99,9 +99,8 @@ func (h *Headquarters) Close() {
 	}
 }
 
-// tokenHash returns the hash of a site's secret for the hub, or nil if the site has no valid
-// token. It reads the database each time, so that a change by another process takes effect at
-// once.
+// tokenHash returns the hash of a site's secret for the hub, or nil if the site has no valid token.
+// It reads the database each time, so that a change by another process takes effect at once.
 func (h *Headquarters) tokenHash(ctx context.Context, site string) (hash []byte, err error) {
 	row := private.Reader(h.db).QueryRowContext(ctx, `SELECT hash FROM fleet_tokens WHERE site = ?`, site)
 	_, err = store.Found(row, &hash)

@@ -86,7 +86,9 @@ func findLog(ctx context.Context, q store.Querier, site, name string) (l siteLog
 
 // unknownLogResponse returns the response for a log that headquarters does not have. That is
 // codeMoved if the site has moved, and otherwise fallback.
-func unknownLogResponse(ctx context.Context, q store.Querier, site string, fallback fleet.Response) (fleet.Response, error) {
+func unknownLogResponse(
+	ctx context.Context, q store.Querier, site string, fallback fleet.Response,
+) (fleet.Response, error) {
 	var hasMoved bool
 	row := q.QueryRowContext(ctx, `SELECT EXISTS (SELECT 1 FROM fleet_logs WHERE site = ? AND moved = 1)`, site)
 	if err := row.Scan(&hasMoved); err != nil {
@@ -113,7 +115,9 @@ func (l *siteLog) tailResponse() fleet.Response {
 }
 
 // handleBegin creates a new log for a site, and records which events were lost before it.
-func (h *Headquarters) handleBegin(ctx context.Context, site string, req *fleet.Request) (resp fleet.Response, err error) {
+func (h *Headquarters) handleBegin(
+	ctx context.Context, site string, req *fleet.Request,
+) (resp fleet.Response, err error) {
 	// Losses are counted from the previous log's last status, which may still be buffered.
 	h.flushStatuses(ctx)
 
@@ -131,7 +135,7 @@ func (h *Headquarters) handleBegin(ctx context.Context, site string, req *fleet.
 			return err
 		}
 		if resp.Error != "" {
-			return nil
+			return nil // The site has moved.
 		}
 
 		if err := insertLog(ctx, tx, site, req); err != nil {
@@ -176,7 +180,9 @@ func insertLog(ctx context.Context, tx *store.Tx, site string, req *fleet.Reques
 
 // importBatch imports a request's events if the site log ends where the node expects. One
 // transaction stores the events and the cursor, and it is on disk when importBatch returns.
-func (h *Headquarters) importBatch(ctx context.Context, site string, req *fleet.Request) (resp fleet.Response, err error) {
+func (h *Headquarters) importBatch(
+	ctx context.Context, site string, req *fleet.Request,
+) (resp fleet.Response, err error) {
 	err = h.db.Update(ctx, func(tx *store.Tx) error {
 		log, found, err := findLog(ctx, tx, site, req.LogName)
 		if err != nil {
@@ -201,7 +207,9 @@ func (h *Headquarters) importBatch(ctx context.Context, site string, req *fleet.
 
 // importEvents imports a request's events up to the first one that is refused. It then saves
 // the log's cursor and the node's status.
-func (h *Headquarters) importEvents(ctx context.Context, tx *store.Tx, site string, log *siteLog, req *fleet.Request) (resp fleet.Response, err error) {
+func (h *Headquarters) importEvents(
+	ctx context.Context, tx *store.Tx, site string, log *siteLog, req *fleet.Request,
+) (resp fleet.Response, err error) {
 	// A node of an older version says where its log starts only with its first events.
 	isFirstBatch := log.lastEventID == "" && log.maxPosition == 0
 	if isFirstBatch && req.Report == nil && req.PrevPosition > 0 {
@@ -267,7 +275,9 @@ func (l *siteLog) saveCursor(ctx context.Context, tx *store.Tx, host string) err
 
 // importEvent imports an event unless it is a duplicate, and advances the log's cursor in
 // memory. If the event is invalid, refusal says why, and the cursor does not move.
-func (h *Headquarters) importEvent(ctx context.Context, tx *store.Tx, log *siteLog, event *fleet.Event) (refusal string, err error) {
+func (h *Headquarters) importEvent(
+	ctx context.Context, tx *store.Tx, log *siteLog, event *fleet.Event,
+) (refusal string, err error) {
 	id, err := ulid.ParseStrict(event.ID)
 	if err != nil {
 		return "its id is not a ULID", nil

@@ -24,8 +24,7 @@ const (
 	maxRejectedNameBytes = 64
 )
 
-// Rejection summarizes the rejected logins under one name whose secret never belonged to that
-// site.
+// Rejection summarizes the rejected logins under one name whose secret never belonged to that site.
 type Rejection struct {
 	// Name is the unverified name that the client sent. It is empty if the client sent none, or
 	// refused the hub's key, as a site does if its token is from another headquarters.
@@ -214,7 +213,7 @@ func ReadAccess(ctx context.Context, q store.Querier) (access Access, err error)
 // Confirm records that an operator has checked the tokens since the last restore, and empties the
 // list of Rejections.
 //
-// Errors: ErrOld.
+// Errors: ErrOldSchema.
 func Confirm(ctx context.Context, db *store.DB) error {
 	return updateWithVersion(ctx, db, func(tx *store.Tx, version int) error {
 		if version != schemaCurrent {

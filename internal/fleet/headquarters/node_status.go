@@ -41,7 +41,9 @@ type nodeStatus struct {
 }
 
 // newNodeStatus extracts the status of a log's node from a request.
-func newNodeStatus(ctx context.Context, q store.Querier, log *siteLog, req *fleet.Request, now time.Time) (status nodeStatus, err error) {
+func newNodeStatus(
+	ctx context.Context, q store.Querier, log *siteLog, req *fleet.Request, now time.Time,
+) (status nodeStatus, err error) {
 	status = nodeStatus{
 		seq:           log.lastSeq,
 		seenAt:        now.UnixMicro(),
@@ -58,7 +60,8 @@ func newNodeStatus(ctx context.Context, q store.Querier, log *siteLog, req *flee
 		return status, nil
 	}
 
-	problems, _ := json.Marshal(append([]fleet.Problem{}, req.Report.Problems...)) // strings cannot fail
+	// An empty list is stored as [] instead of null. Strings always encode.
+	problems, _ := json.Marshal(append([]fleet.Problem{}, req.Report.Problems...))
 	status.unsentIDs, status.problemsJSON = req.Report.UnsentIDs, string(problems)
 	status.reportsFailure = true
 	status.failedID = req.Report.FailedID
@@ -109,9 +112,9 @@ func (s *nodeStatus) save(ctx context.Context, tx *store.Tx, logNumber int64) er
 	return err
 }
 
-// reportedHead returns the newest unsent event that a log's node has reported before this
-// probe. It returns a zero value if the node has a backlog only now, and nil if it has none at
-// all.
+// reportedHead returns the newest unsent event that a log's node has reported before this probe. If
+// there is no such event, it returns a zero value if the probe itself reports a backlog, and
+// otherwise nil.
 func (h *Headquarters) reportedHead(log *siteLog, req *fleet.Request) *fleet.ReportedHead {
 	h.mu.Lock()
 	status, ok := h.pendingStatus[log.number]
@@ -153,7 +156,9 @@ func (h *Headquarters) bufferStatus(ctx context.Context, log *siteLog, req *flee
 
 // saveStatus stores a node's status in the request's own transaction. If headquarters has just
 // refused an event of the request, refusedID and refusal say which and why.
-func (h *Headquarters) saveStatus(ctx context.Context, tx *store.Tx, log *siteLog, req *fleet.Request, refusedID, refusal string) error {
+func (h *Headquarters) saveStatus(
+	ctx context.Context, tx *store.Tx, log *siteLog, req *fleet.Request, refusedID, refusal string,
+) error {
 	status, err := newNodeStatus(ctx, tx, log, req, tx.Now())
 	if err != nil {
 		return err
@@ -186,8 +191,8 @@ func (h *Headquarters) flushStatuses(ctx context.Context) {
 
 	var statuses map[int64]nodeStatus
 	err := h.db.UpdateLazy(ctx, func(tx *store.Tx) error {
-		// The buffer is taken inside the transaction, so that no import can store a newer status before
-		// these writes.
+		// The buffer is taken inside the transaction, so that no import can store a newer status
+		// before these writes.
 		if statuses == nil {
 			h.mu.Lock()
 			statuses, h.pendingStatus = h.pendingStatus, map[int64]nodeStatus{}

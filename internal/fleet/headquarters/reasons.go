@@ -103,7 +103,8 @@ func (h *Headquarters) reportLinks(r *health.Report) {
 	}
 }
 
-// lockoutWarningPeriod is how long after a restore or a first start any rejected login is a warning.
+// lockoutWarningPeriod is how long after a restore or a first start any rejected login is a
+// warning.
 const lockoutWarningPeriod = 24 * time.Hour
 
 // reasons warns about an unconfirmed restore, and about rejected logins that may be real sites.

@@ -17,8 +17,7 @@ import (
 // Such a response is never sent, because the other headquarters responds.
 const codeMoved = "moved"
 
-// errBusy is returned for a request that exceeds a memory limit, or waits too long for the
-// writer.
+// errBusy is returned for a request that exceeds a memory limit, or waits too long for the writer.
 var errBusy = errors.New("it is busy with other sites; this site tries again soon")
 
 // handleMessage returns the encoded response to a site's message, or nil if the site has moved.
@@ -30,7 +29,7 @@ func (h *Headquarters) handleMessage(ctx context.Context, subject string, data [
 	}
 
 	resp.Responder = h.opts.Name
-	text, _ := json.Marshal(resp) // none of its values can fail
+	text, _ := json.Marshal(resp) // This type always encodes.
 	return text
 }
 
@@ -56,7 +55,9 @@ func invalidRequestResponse(err error) fleet.Response {
 }
 
 // handleRequest passes a valid request to the handler for its verb.
-func (h *Headquarters) handleRequest(ctx context.Context, site string, req *fleet.Request) (resp fleet.Response, err error) {
+func (h *Headquarters) handleRequest(
+	ctx context.Context, site string, req *fleet.Request,
+) (resp fleet.Response, err error) {
 	if req.Report != nil {
 		h.problems.recordRivals(site, req.Report.Rivals)
 	}
@@ -112,7 +113,9 @@ func isDatabaseFailure(db *store.DB, err error) bool {
 
 // handleImport handles VerbImport and VerbImportUpload. It waits until the scheduler gives the
 // request access to the database's writer.
-func (h *Headquarters) handleImport(ctx context.Context, site string, req *fleet.Request) (resp fleet.Response, err error) {
+func (h *Headquarters) handleImport(
+	ctx context.Context, site string, req *fleet.Request,
+) (resp fleet.Response, err error) {
 	if req.Verb == fleet.VerbImportUpload {
 		if req.Events[0].Payload, err = h.uploads.completePayload(site, req.Upload); err != nil {
 			return resp, err
@@ -152,7 +155,7 @@ func (h *Headquarters) handleTail(ctx context.Context, site string, req *fleet.R
 			return resp, err
 		}
 		if resp.Error != "" {
-			return resp, nil
+			return resp, nil // The site has moved.
 		}
 
 	case endsElsewhere, req.IsCopy && log.unseenSinceRestore:
@@ -182,7 +185,9 @@ func (h *Headquarters) handleTail(ctx context.Context, site string, req *fleet.R
 }
 
 // handleUploadPiece adds a piece of a large payload to the site's upload in memory.
-func (h *Headquarters) handleUploadPiece(ctx context.Context, site string, req *fleet.Request) (resp fleet.Response, err error) {
+func (h *Headquarters) handleUploadPiece(
+	ctx context.Context, site string, req *fleet.Request,
+) (resp fleet.Response, err error) {
 	log, found, err := findLog(ctx, private.Reader(h.db), site, req.LogName)
 	if err != nil {
 		return resp, err

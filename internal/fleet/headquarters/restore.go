@@ -89,10 +89,9 @@ func (s *Site) silentSince(now time.Time) time.Time {
 	return start
 }
 
-// recordRestore is called when a node is ahead of its log, which proves that headquarters has
-// lost events that it had confirmed. This detects a restored disk snapshot, whose file id is
-// unchanged. It does nothing if a restore has already been recorded since the log was last
-// seen.
+// recordRestore is called when a node is ahead of its log, which proves that headquarters has lost
+// events that it had confirmed. This detects a restored disk snapshot, whose file id is unchanged.
+// It does nothing if a restore has already been recorded since the log was last seen.
 func (h *Headquarters) recordRestore(ctx context.Context, log *siteLog) error {
 	return h.db.Update(ctx, func(tx *store.Tx) error {
 		_, err := tx.ExecContext(ctx, `

@@ -7,8 +7,7 @@ import (
 	"outlog/store"
 )
 
-// The versions of headquarters' schema. A command may open a database that an older program
-// wrote.
+// The versions of headquarters' schema. A command may open a database that an older program wrote.
 const (
 	schemaAbsent     = 0
 	schemaWithLogs   = 1
@@ -39,8 +38,7 @@ var addedColumns = []struct {
 	{schemaCurrent, "quiet_from", "0"},
 }
 
-// logsTableSQL returns a subquery that gives fleet_logs all current columns, in any schema
-// version.
+// logsTableSQL returns a subquery that gives fleet_logs all current columns, in any schema version.
 func logsTableSQL(version int) string {
 	columns := "*"
 	for _, c := range addedColumns {

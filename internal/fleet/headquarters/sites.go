@@ -21,7 +21,8 @@ const (
 	Blocked = "held"
 	// Copied means that two nodes run under the site's name.
 	Copied = "copied"
-	// Incomplete means that the site has lost events that headquarters lacks, or may have lost some.
+	// Incomplete means that the site has lost events that headquarters lacks, or may have lost
+	// some.
 	Incomplete = "incomplete"
 	// Unhealthy means that the site reports a problem that keeps events from reaching its log.
 	Unhealthy = "unhealthy"
@@ -97,7 +98,8 @@ type Log struct {
 	Events int64 `json:"events"`
 	// Position is the highest position that headquarters has reached in the node's log.
 	Position int64 `json:"position"`
-	// LagEvents counts the events after Position, the refused events, and the events that they block.
+	// LagEvents counts the events after Position, the refused events, and the events that they
+	// block.
 	LagEvents int64 `json:"lag_events"`
 	// Diverged is true if this log and the previous log each have events that the other lacks.
 	Parted bool `json:"parted"`

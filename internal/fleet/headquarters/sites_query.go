@@ -133,7 +133,9 @@ func scanLogRow(rows *sql.Rows, row *logRow) error {
 
 // addTokens adds the state of each site's token to sites, which must be sorted by name. It also
 // inserts the sites that have a token but no log yet.
-func addTokens(ctx context.Context, q store.Querier, name string, version int, sites []Site, now time.Time) ([]Site, error) {
+func addTokens(
+	ctx context.Context, q store.Querier, name string, version int, sites []Site, now time.Time,
+) ([]Site, error) {
 	tokens, err := readTokens(ctx, q, name, version)
 	if err != nil {
 		return nil, err

@@ -17,7 +17,8 @@ import (
 )
 
 var (
-	// ErrHasToken is returned by Add for a site whose token is valid; the caller may set Replace or Overlap.
+	// ErrHasToken is returned by Add for a site whose token is valid; the caller may set Replace or
+	// Overlap.
 	ErrHasToken = errors.New("this site already has a token")
 	// ErrNoToken is returned by Revoke for a site that never had a token.
 	ErrNoToken = errors.New("no such site with a token")
@@ -43,7 +44,7 @@ type Invitation struct {
 // Add creates a token with which a site can log in at headquarters' own hub. The token is valid
 // at once. Only a hash of its secret is stored, so it cannot be shown again.
 //
-// Errors: fleet.ErrSite, fleet.ErrURL, ErrNoURL, ErrHasToken, ErrOld.
+// Errors: fleet.ErrSite, fleet.ErrURL, ErrNoURL, ErrHasToken, ErrOldSchema.
 func Add(ctx context.Context, db *store.DB, invitation Invitation) (token fleet.Token, err error) {
 	if !fleet.SiteForm.MatchString(invitation.Site) {
 		return token, fmt.Errorf("%w: %q", fleet.ErrSite, invitation.Site)
@@ -130,7 +131,16 @@ func storeToken(ctx context.Context, tx *store.Tx, version int, invitation Invit
 
 	// An explicit URL also becomes the default for new sites.
 	hasExplicitURL := invitation.URL != ""
-	args := []any{invitation.Site, activeHash, changedAt, token.URL, hasExplicitURL, invitation.NoPin, newHash[:]}
+	args := []any{
+		invitation.Site,  // ?1
+		activeHash,       // ?2
+		changedAt,        // ?3
+		token.URL,        // ?4
+		hasExplicitURL,   // ?5
+		invitation.NoPin, // ?6
+		newHash[:],       // ?7
+	}
+
 	const (
 		replaceToken = `REPLACE INTO fleet_tokens (site, hash, changed_at, revision)
 			VALUES (?1, ?2, ?3, ` + nextRevisionSQL + `)`
@@ -158,7 +168,7 @@ const nextRevisionSQL = `(SELECT coalesce(max(revision), 0) + 1 FROM fleet_token
 // Revoke revokes a site's tokens. The hub accepts no request from the site after Revoke has
 // returned, and closes its connections within a second. The site's imported events are kept.
 //
-// Errors: ErrNoToken, ErrOld.
+// Errors: ErrNoToken, ErrOldSchema.
 func Revoke(ctx context.Context, db *store.DB, site string) error {
 	return updateWithVersion(ctx, db, func(tx *store.Tx, version int) error {
 		if version == schemaCurrent {
