@@ -269,8 +269,9 @@ func (t *targetRunner) openWithNewSecrets(spec Spec) (*client, error) {
 // setClient makes c the client for new attempts. The previous sender is closed when its attempts
 // have ended. The caller must hold mu.
 func (t *targetRunner) setClient(c *client) {
-	if old := t.client; old != nil && old.sender != c.sender && !t.removed {
-		t.set.closeWhenIdle(old.sender)
+	hasOpenSender := t.client != nil && !t.removed
+	if hasOpenSender && t.client.sender != c.sender {
+		t.set.closeWhenIdle(t.client.sender)
 	}
 	t.client, t.removed = c, false
 }
@@ -306,9 +307,11 @@ func (t *targetRunner) apply(c *client) error {
 	if t.hasConsumer {
 		return nil
 	}
-	err := t.set.node.Handle(t.consumerOptions(c, t))
-	t.hasConsumer = err == nil
-	return err
+	if err := t.set.node.Handle(t.consumerOptions(c, t)); err != nil {
+		return err
+	}
+	t.hasConsumer = true
+	return nil
 }
 
 // dispatchSettings returns the settings with which the dispatcher sends through c.

@@ -43,9 +43,12 @@ const (
 
 // Describe implements kind.Target. It leaves out the arguments, which may hold secrets.
 func (c *Command) Describe(string) kind.Description {
-	path, err := c.findProgram()
-	if err != nil && len(c.Args) > 0 {
+	var path string
+	if len(c.Args) > 0 {
 		path = c.Args[0]
+	}
+	if absolutePath, err := c.findProgram(); err == nil {
+		path = absolutePath
 	}
 	return kind.Description{Kind: "command", Host: path, Text: "command " + path}
 }

@@ -249,7 +249,13 @@ func (s *tokenSource) dropIfRejected(
 		return result.Unauthorized, time.Time{}
 	}
 
-	s.firstAttemptRejected = isFirstAttempt || (s.firstAttemptRejected && s.rejections > 0)
+	if s.rejections == 0 {
+		s.firstAttemptRejected = false // A new series of rejections may start here.
+	}
+	if isFirstAttempt {
+		s.firstAttemptRejected = true
+	}
+
 	if !result.Unauthorized {
 		s.rejections = 0
 		return false, time.Time{}
@@ -297,7 +303,8 @@ func (s *tokenSource) dropIfSilentlyExpired(token *accessToken, result dispatch.
 	}
 
 	token.otherFailures++
-	if token.otherFailures >= kind.MaxAuthFailures && s.replacementLimiter.allow(unknownLifetimeInterval, tokenRequestBurst/2, now) {
+	keepsFailing := token.otherFailures >= kind.MaxAuthFailures
+	if keepsFailing && s.replacementLimiter.allow(unknownLifetimeInterval, tokenRequestBurst/2, now) {
 		s.current = nil
 	}
 }

@@ -105,7 +105,8 @@ func sanitizeToken(t *oauth2.Token) error {
 // retryTime returns when the provider may be asked again after a failure.
 func retryTime(failure error, now time.Time) time.Time {
 	var wait time.Duration
-	if providerErr, ok := errors.AsType[*oauth2.RetrieveError](failure); ok && honoursRetryAfter(providerErr.Response.StatusCode) {
+	providerErr, ok := errors.AsType[*oauth2.RetrieveError](failure)
+	if ok && honoursRetryAfter(providerErr.Response.StatusCode) {
 		wait, _ = parseRetryAfter(providerErr.Response.Header, now)
 	}
 	return now.Add(wait)

@@ -86,7 +86,11 @@ func (w *Webhook) urlKey(pattern string) string {
 func (w *Webhook) Describe(string) kind.Description {
 	d := kind.Description{Kind: "webhook", Text: "webhook"}
 	anyURL := slices.Min(slices.Collect(maps.Values(w.urls())))
-	if u, err := url.Parse(schemeAndHost.FindString(anyURL)); err == nil && u.Host != "" {
+	u, err := url.Parse(schemeAndHost.FindString(anyURL))
+	if err != nil {
+		return d
+	}
+	if u.Host != "" {
 		d.Host, d.Text = u.Host, "webhook at "+u.Scheme+"://"+u.Host
 	}
 	return d
