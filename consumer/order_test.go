@@ -153,7 +153,7 @@ func TestRandomWiderTypes(t *testing.T) {
 			counted, _, err := delivery.CountOvertaken(t.Context(), r.db.Reader(), "c", 0)
 			require.NoError(t, err)
 			require.Equal(t, leftOut, counted)
-			passedOver, _, err := delivery.CountPassedOver(t.Context(), r.db.Reader(), "c", `["Shipped"]`)
+			passedOver, _, err := delivery.CountSkippedOfNewTypes(t.Context(), r.db.Reader(), "c", `["Shipped"]`)
 			require.NoError(t, err)
 			require.EqualValues(t, len(events)-len(s.positions()), passedOver+counted, "history %d: each event is sent or counted", n)
 			leftOutInAll += leftOut

@@ -28,7 +28,7 @@ func (n *Node) gatherFacts(ctx context.Context, now time.Time) health.Facts {
 	n.addPruningFacts(&facts)
 
 	cursors, err := n.addStoredFacts(ctx, &facts, status.Consumers)
-	facts.Database.Unreadable = err
+	facts.Database.ReadError = err
 	facts.Relay.Relay = cursors.Relay
 	if cursors.Upstream != nil {
 		facts.Upstream.Relay = *cursors.Upstream
@@ -36,7 +36,7 @@ func (n *Node) gatherFacts(ctx context.Context, now time.Time) health.Facts {
 	}
 
 	// The number of recent crashes is only informational, so an error is ignored.
-	facts.Deaths, _ = health.Deaths(ctx, n.db, n.db.Now().Add(-time.Hour), true)
+	facts.Crashes, _ = health.CountCrashes(ctx, n.db, n.db.Now().Add(-time.Hour), true)
 
 	n.addStreamFacts(ctx, &facts, status)
 	return facts
@@ -45,39 +45,39 @@ func (n *Node) gatherFacts(ctx context.Context, now time.Time) health.Facts {
 // addDatabaseFacts adds whether the database is writable, who holds the writer, and whether the
 // file may be damaged.
 func (n *Node) addDatabaseFacts(ctx context.Context, facts *health.Facts, consumers []consumer.Status) {
-	facts.Database.Since, facts.Database.Unwritable = n.db.Trouble()
-	if facts.Database.Unwritable != nil {
-		facts.Database.Unwritable = withWriteFailureCause(facts.Database.Unwritable, filepath.Dir(n.db.Path()))
+	facts.Database.FailingSince, facts.Database.WriteError = n.db.Trouble()
+	if facts.Database.WriteError != nil {
+		facts.Database.WriteError = withWriteFailureCause(facts.Database.WriteError, filepath.Dir(n.db.Path()))
 	}
 
 	// An Apply handler runs inside one of outlog's own transactions. If the handler is overdue,
 	// the program's code is what holds the writer.
 	hasOverdueHandler := slices.ContainsFunc(consumers, func(c consumer.Status) bool { return c.Overdue })
-	facts.Database.Holder, facts.Database.HolderSince, _ = n.db.Holder()
-	facts.Database.OwnHolder = n.db.HolderIsOwn() && !hasOverdueHandler
+	facts.Database.WriterHolder, facts.Database.HolderSince, _ = n.db.Holder()
+	facts.Database.HolderIsOwn = n.db.HolderIsOwn() && !hasOverdueHandler
 
 	facts.Database.WAL, _ = n.db.WAL(ctx)
-	facts.Database.Damaged = n.suspectedDamage().Err()
+	facts.Database.Damage = n.suspectedDamage().Err()
 	facts.Database.Risks = slices.DeleteFunc(n.db.Risks(), sqlcode.IsDamaged)
 }
 
 // addDiskFacts adds the size of the log, the state of the disk budget, and the free space.
 func (n *Node) addDiskFacts(ctx context.Context, facts *health.Facts) {
 	if file, err := os.Stat(n.db.Path()); err == nil {
-		facts.Disk.Log = file.Size()
+		facts.Disk.LogBytes = file.Size()
 	}
 
 	state := n.budget.currentState(ctx)
-	facts.Disk.Records = state.recordBytes
-	facts.Disk.IsLimit = state.diskIsLimit
+	facts.Disk.RecordBytes = state.recordBytes
+	facts.Disk.LimitedByFreeSpace = state.diskIsLimit
 	switch state.level {
 	case budgetExhausted:
-		facts.Disk.Spent = state.description
+		facts.Disk.BudgetExhausted = state.description
 	case budgetLow:
-		facts.Disk.Narrow = state.description
+		facts.Disk.BudgetLow = state.description
 	}
 	if state.level != budgetOK && n.budget.streamDir != "" {
-		facts.Disk.Stream, _ = platform.DiskUsage(n.budget.streamDir) // It only improves the advice.
+		facts.Disk.StreamBytes, _ = platform.DiskUsage(n.budget.streamDir) // It only improves the advice.
 	}
 
 	if space, err := platform.SpaceOf(filepath.Dir(n.db.Path())); err == nil {
@@ -88,60 +88,60 @@ func (n *Node) addDiskFacts(ctx context.Context, facts *health.Facts) {
 // addPruningFacts adds whether pruning is blocked or failing.
 func (n *Node) addPruningFacts(facts *health.Facts) {
 	if blocker := n.pruner.Blocker(); blocker != nil {
-		facts.Unpruned.Since = blocker.Since
-		facts.Unpruned.Why, facts.UnprunedAdvice = blocker.Explain()
+		facts.PruningBlocker.Since = blocker.Since
+		facts.PruningBlocker.Cause, facts.PruningBlockerAdvice = blocker.Explain()
 	}
 
-	facts.Pruning.Since, facts.Pruning.Why = n.pruner.Trouble()
-	facts.PruningUntried = !n.pruner.HasRun()
+	facts.PruningOutage.Since, facts.PruningOutage.Cause = n.pruner.Outage()
+	facts.PruningNotRunYet = !n.pruner.HasRun()
 }
 
 // addUpstreamFacts adds the state of the connection to headquarters. It is called if the database
 // has a cursor for headquarters.
 func (n *Node) addUpstreamFacts(ctx context.Context, facts *health.Facts, status Status) {
 	if n.upstreamRelay == nil {
-		facts.Upstream.Gone = true // The node is no longer configured as a site.
+		facts.Upstream.Removed = true // The node is no longer configured as a site.
 		return
 	}
 	if !n.upstream.Connected(ctx) {
 		return // upstreamReasons reports a site that has never connected.
 	}
 
-	facts.Upstream.Outage = health.Spell{Since: status.Upstream.OutageSince, Why: status.Upstream.LastError}
-	facts.Upstream.NeedsPerson = n.upstream.Line().TokenRejected()
-	facts.Upstream.Answers = n.upstream.Answers()
+	facts.Upstream.Outage = health.Outage{Since: status.Upstream.OutageSince, Cause: status.Upstream.LastError}
+	facts.Upstream.NeedsOperator = n.upstream.Connection().TokenRejected()
+	facts.Upstream.Responses = n.upstream.ResponseCount()
 }
 
 // addStreamFacts adds the state of the broker, and of the relay or the mirror.
 func (n *Node) addStreamFacts(ctx context.Context, facts *health.Facts, status Status) {
 	if n.broker != nil && !status.BrokerUp {
-		facts.Broker = cmp.Or(status.BrokerReason, "it is down")
+		facts.BrokerError = cmp.Or(status.BrokerReason, "it is down")
 	}
 
 	switch {
 	case n.relay != nil:
 		n.addRelayFacts(ctx, facts, status)
 	case n.mirror != nil:
-		facts.Relay.Outage = health.Spell{Since: status.Mirror.OutageSince, Why: status.Mirror.LastError}
+		facts.Relay.Outage = health.Outage{Since: status.Mirror.OutageSince, Cause: status.Mirror.LastError}
 	}
 }
 
 // addRelayFacts adds the relay's progress, and whether consumers can read the relay's stream.
 func (n *Node) addRelayFacts(ctx context.Context, facts *health.Facts, status Status) {
-	facts.Relay.Outage = health.Spell{Since: status.Relay.OutageSince, Why: status.Relay.LastError}
-	facts.Relay.NeedsPerson = status.Relay.NeedsPerson
-	facts.Relay.Risk = status.Relay.Risk
+	facts.Relay.Outage = health.Outage{Since: status.Relay.OutageSince, Cause: status.Relay.LastError}
+	facts.Relay.NeedsOperator = status.Relay.NeedsPerson
+	facts.Relay.LossRisk = status.Relay.Risk
 
 	if hasRun := !status.Relay.MovedAt.IsZero(); hasRun {
 		facts.Relay.Position = status.Relay.Position
-		facts.Relay.Still = facts.Now.Sub(status.Relay.MovedAt)
-		facts.Relay.Waits = health.OldestPending(ctx, private.Reader(n.db), status.Relay.Position, n.db.Now())
+		facts.Relay.StalledFor = facts.Now.Sub(status.Relay.MovedAt)
+		facts.Relay.OldestAge = health.OldestPendingAge(ctx, private.Reader(n.db), status.Relay.Position, n.db.Now())
 	}
 
 	// The consumers share one source, so the first failure stands for all.
 	for _, c := range status.Consumers {
-		if c.SourceDown && facts.Source.Since.IsZero() {
-			facts.Source = health.Spell{Since: c.SourceSince, Why: c.SourceError}
+		if c.SourceDown && facts.StreamReadOutage.Since.IsZero() {
+			facts.StreamReadOutage = health.Outage{Since: c.SourceSince, Cause: c.SourceError}
 		}
 	}
 }
@@ -199,8 +199,8 @@ func (n *Node) addStoredFacts(
 	for i := range facts.Consumers {
 		c := &facts.Consumers[i]
 		c.Limit = n.watch.Limit(c.Name)
-		c.Interval = n.rateInterval(c.Name)
-		if err := c.ReadWaits(ctx, tx, facts.Now); err != nil {
+		c.RateInterval = n.rateInterval(c.Name)
+		if err := c.ReadPending(ctx, tx, facts.Now); err != nil {
 			return cursors, err
 		}
 	}

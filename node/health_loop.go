@@ -16,7 +16,7 @@ import (
 const (
 	// regularCheckTimeout is longer than healthTimeout, because no caller waits for a regular
 	// check.
-	regularCheckTimeout = 2 * rules.Check
+	regularCheckTimeout = 2 * rules.CheckInterval
 
 	// maxActionsPerCheck limits the entries of the history that one check reads and logs.
 	maxActionsPerCheck = 100
@@ -47,7 +47,7 @@ func (n *Node) monitorHealth(ctx context.Context) {
 	integrityMonitor.Go(func() { n.monitorIntegrity(ctx, wasDamaged) })
 
 	var lastDelayMinute time.Time
-	for checkCount := 0; retry.Sleep(ctx, rules.Check); checkCount++ {
+	for checkCount := 0; retry.Sleep(ctx, rules.CheckInterval); checkCount++ {
 		if err := platform.EnsureReserve(n.db.Path()); err != nil {
 			log.Debug("no reserve for a full disk", "error", err)
 		}
@@ -61,7 +61,7 @@ func (n *Node) monitorHealth(ctx context.Context) {
 
 		reasons := n.watch.DatedReasons(facts, otherReasons)
 		if checkCount%checksPerSample == 0 {
-			n.recordSample(ctx, health.LevelOf(reasons) == health.Critical)
+			n.recordSample(ctx, health.WorstLevel(reasons) == health.Critical)
 		}
 		n.watch.Log(log, facts.Now, withDirFlag(reasons, n.adviceDir()))
 
@@ -87,8 +87,8 @@ const minChartedDelay = 10 * time.Second
 func (n *Node) recordDelays(consumers []health.ConsumerFacts) bool {
 	delays := map[string]time.Duration{}
 	for _, c := range consumers {
-		if c.Waits.Delay.Age >= minChartedDelay {
-			delays[c.Name] = c.Waits.Delay.Age
+		if c.Pending.Delay.Age >= minChartedDelay {
+			delays[c.Name] = c.Pending.Delay.Age
 		}
 	}
 
@@ -118,12 +118,12 @@ func (n *Node) logOperatorActions(ctx context.Context, log *slog.Logger, lastID 
 
 	for _, entry := range entries {
 		lastID = entry.ID
-		switch entry.What {
+		switch entry.Kind {
 		case "started", "stopped", "trouble", "recovered", "notified":
 			continue // This process wrote the entry, and has logged it already.
 		}
 		log.Info("operator action by command",
-			"what", entry.What, "consumer", entry.Consumer, "event", entry.EventID, "detail", entry.Detail)
+			"what", entry.Kind, "consumer", entry.Consumer, "event", entry.EventID, "detail", entry.Detail)
 	}
 	return lastID
 }

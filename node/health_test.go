@@ -65,7 +65,7 @@ func TestReadinessNamesAnOutage(t *testing.T) {
 		appendOne(t, n, "1", "Placed", 3)
 		time.Sleep(29 * time.Second)
 		require.Empty(t, n.NotReady(t.Context()))
-		time.Sleep(2*time.Second + rules.Check)
+		time.Sleep(2*time.Second + rules.CheckInterval)
 		require.Equal(t, []string{"a has failed every attempt since 00:00 UTC (warehouse does not answer); 1 event is waiting"}, n.NotReady(t.Context()))
 		down.Store(false)
 		require.NoError(t, n.Drain(t.Context()))
@@ -92,7 +92,7 @@ func TestConsumerWithOnlyDeadEventsIsAllFailing(t *testing.T) {
 		require.Equal(t, "a has 20 dead events, the first of order/0: poison", list[0].String())
 		require.False(t, list[0].NotReady)
 
-		time.Sleep(rules.Long)
+		time.Sleep(rules.LongFailureTime)
 		require.Equal(t, []string{"a has accepted none of its last 10 events or more (the last attempt: poison)"}, n.NotReady(t.Context()))
 	})
 }

@@ -31,7 +31,7 @@ type PartSample struct {
 
 const (
 	checksPerSample = 3
-	maxSamples      = int(time.Hour/(checksPerSample*rules.Check)) + 1
+	maxSamples      = int(time.Hour/(checksPerSample*rules.CheckInterval)) + 1
 )
 
 // sampleHistory keeps the samples of the last hour in memory.
@@ -57,7 +57,7 @@ func (n *Node) recordSample(ctx context.Context, isStalled bool) {
 		sample.Parts = append(sample.Parts, PartSample{
 			Name:     name,
 			Position: position,
-			Waits:    health.OldestPending(ctx, private.Reader(n.db), position, n.db.Now()),
+			Waits:    health.OldestPendingAge(ctx, private.Reader(n.db), position, n.db.Now()),
 		})
 	}
 

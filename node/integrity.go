@@ -74,7 +74,7 @@ func (n *Node) lastCorruptionError() error {
 // hasDamageIncident reports whether the previous process left an open incident about damage. That
 // is the only trace from earlier releases, which wrote no damage marker.
 func (n *Node) hasDamageIncident(openIncidents []health.Incident) bool {
-	return slices.ContainsFunc(openIncidents, func(i health.Incident) bool { return i.Kind == health.Damaged })
+	return slices.ContainsFunc(openIncidents, func(i health.Incident) bool { return i.Kind == health.SymptomDamaged })
 }
 
 // monitorIntegrity scans the log for damage, and checks each suspicion, until ctx ends.
@@ -112,7 +112,7 @@ func (n *Node) monitorIntegrity(ctx context.Context, wasDamaged bool) {
 // confirmOrDismissDamage checks the whole file. If the check cannot run, the suspicion remains.
 func (n *Node) confirmOrDismissDamage(ctx context.Context) {
 	corruptionErr := n.lastCorruptionError()
-	finding, err := health.Examine(ctx, n.db.Path(), intake.Check)
+	finding, err := health.CheckFile(ctx, n.db.Path(), intake.Check)
 
 	log := n.opts.logger("health")
 	switch {
@@ -148,14 +148,14 @@ func (n *Node) setDamageMarker(marker *damage.Marker) {
 func (n *Node) scanForDamage(ctx context.Context) {
 	n.recordScanResult(ctx, checkParkedEvents(ctx, n.db))
 	for wait := firstScanDelay; retry.Sleep(ctx, wait); wait = scanInterval {
-		n.recordScanResult(ctx, health.FindDamage(ctx, private.Reader(n.db).DB, intake.Check))
+		n.recordScanResult(ctx, health.ScanForDamage(ctx, private.Reader(n.db).DB, intake.Check))
 	}
 }
 
 // checkParkedEvents compares the parked events with their control totals, and then with their
 // indexes. An index that has lost a write would hide events that are due.
 func checkParkedEvents(ctx context.Context, db *store.DB) error {
-	hasControlTotals, err := delivery.HasTallies(ctx, private.Reader(db))
+	hasControlTotals, err := delivery.HasControlTotals(ctx, private.Reader(db))
 	if err != nil {
 		return err
 	}

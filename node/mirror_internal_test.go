@@ -32,5 +32,5 @@ func TestMirrorReportsNoMissingSource(t *testing.T) {
 	require.NoError(t, n.Start(t.Context()))
 
 	require.Eventually(t, func() bool { return n.Status().Consumers[0].SourceDown }, testkit.Limit, time.Millisecond)
-	require.Zero(t, n.gatherFacts(t.Context(), time.Now()).Source)
+	require.Zero(t, n.gatherFacts(t.Context(), time.Now()).StreamReadOutage)
 }

@@ -30,7 +30,7 @@ var otherSQLites = sync.OnceValue(func() []string {
 // reportMismatches is the health.Reporter for all warnings in this file.
 func (n *Node) reportMismatches(ctx context.Context, report *health.Report) error {
 	if libraries := otherSQLites(); len(libraries) > 0 {
-		report.Add(health.SettingOdd.Of(health.DatabaseStage,
+		report.Add(health.SettingSuspicious.Reason(health.DatabaseStage,
 			fmt.Sprintf("the program contains a second SQLite library, %s; "+
 				"if that opens this file as well, the file will be damaged", strings.Join(libraries, ", ")),
 			"open the file only through Store().OpenSQL() or the driver modernc.org/sqlite; see docs/go/appending.md"))
@@ -105,7 +105,7 @@ func unroutedReason(name string, groups []consumerstate.Unrouted) Reason {
 	}
 
 	text := human.Printable(name) + " " + strings.Join(findings, ", and ")
-	return health.TypeUntaken.Of(health.Component(name), text, strings.Join(advice, "; "))
+	return health.TypeUnrouted.Reason(health.ConsumerComponent(name), text, strings.Join(advice, "; "))
 }
 
 // unroutedTargetReason is unroutedReason for a target, which sets aside only delayed events.
@@ -118,7 +118,7 @@ func unroutedTargetReason(name string, groups []consumerstate.Unrouted) Reason {
 	}
 
 	text := human.Printable(name) + " has set aside " + strings.Join(events, " and ") + ", which it no longer takes"
-	return health.TypeUntaken.Of(health.Component(name), text, strings.Join(advice, "; "))
+	return health.TypeUnrouted.Reason(health.ConsumerComponent(name), text, strings.Join(advice, "; "))
 }
 
 // wildcardReasons warns about Apply and Do routes whose event type contains a *, which is not a
@@ -135,7 +135,7 @@ func (n *Node) wildcardReasons(ctx context.Context, c *managedConsumer) (reasons
 		}
 
 		if !hasSuchEvent {
-			reasons = append(reasons, health.SettingOdd.Of(health.Component(c.Name()),
+			reasons = append(reasons, health.SettingSuspicious.Reason(health.ConsumerComponent(c.Name()),
 				fmt.Sprintf("the route for %q matches no event, because Apply and Do take a * literally", eventType),
 				"add a route for each type, or use consumer.DoAny, which has wildcards"))
 		}
@@ -185,7 +185,7 @@ func renameReason(oldName string, successors []string) Reason {
 	advice := fmt.Sprintf("if it was renamed, remove the new consumer, and set Formerly: %q, "+
 		"which repeats what the new one has handled; if it is retired, run `outlog targets remove %s`",
 		oldName, human.ShellQuote(oldName))
-	return health.SettingOdd.Of(health.Component(oldName), text, advice)
+	return health.SettingSuspicious.Reason(health.ConsumerComponent(oldName), text, advice)
 }
 
 // logWildcardWarnings logs a consumer's wildcardReasons without waiting for the next health check.

@@ -54,7 +54,7 @@ func TestSavingHealthDoesNotWaitForItsGroupCommit(t *testing.T) {
 		synctest.Wait()
 		time.AfterFunc(time.Millisecond, func() { hold(time.Hour) })
 		began := time.Now()
-		require.ErrorIs(t, health.Write(t.Context(), n.db, func(context.Context, *store.Tx) error { return nil }), context.DeadlineExceeded)
+		require.ErrorIs(t, health.UpdateWithTimeout(t.Context(), n.db, func(context.Context, *store.Tx) error { return nil }), context.DeadlineExceeded)
 		require.Equal(t, time.Second, time.Since(began))
 	})
 }

@@ -116,7 +116,7 @@ func (l *receiverLedger) look(now time.Time) {
 	if holds || (l.last == "retry-after" && failing > 0) {
 		l.heldAt = now
 	}
-	if l.paused || now.Sub(l.heldAt) > rules.Check {
+	if l.paused || now.Sub(l.heldAt) > rules.CheckInterval {
 		l.possibly = now
 	}
 }
@@ -135,8 +135,8 @@ func (l *receiverLedger) expect(now time.Time) (must, may bool, failing time.Tim
 		}
 	}
 	since := func(times ...time.Time) time.Duration { return now.Sub(slices.MaxFunc(times, time.Time.Compare)) }
-	must = since(l.surely, l.success, l.active) > rules.Patience+2*rules.Check
-	may = since(l.possibly, l.success) >= rules.Patience
+	must = since(l.surely, l.success, l.active) > rules.StallTimeout+2*rules.CheckInterval
+	may = since(l.possibly, l.success) >= rules.StallTimeout
 	return must, may, failing
 }
 
@@ -236,18 +236,18 @@ func stallHistory(t *testing.T, random *rand.Rand, seen map[string]int) {
 				synctest.Wait()
 				l.look(time.Now())
 			}
-			now, v := time.Now(), health.Of(n.Health(ctx), "crm")
+			now, v := time.Now(), health.ConsumerVerdict(n.Health(ctx), "crm")
 			must, may, failing := l.expect(now)
 			about := fmt.Sprintf("at %s after %q: %v", now.UTC().Format("15:04:05"), story, v)
 			stalled := v.Level == health.Critical
-			shutOut := slices.ContainsFunc(v.Reasons, health.TargetShutOut.Is)
-			require.False(t, shutOut && l.unfinished() < rules.Many, "too few events are shut out %s", about)
+			shutOut := slices.ContainsFunc(v.Reasons, health.TargetAllFailing.Is)
+			require.False(t, shutOut && l.unfinished() < rules.ManyFailures, "too few events are shut out %s", about)
 			require.False(t, must && !stalled, "a stall is not reported %s", about)
 			require.False(t, stalled && !may && !shutOut, "a stall is invented %s", about)
 			if !stalled {
-				warned := slices.ContainsFunc(v.Reasons, func(r node.Reason) bool { return r.Symptom == health.Retried })
+				warned := slices.ContainsFunc(v.Reasons, func(r node.Reason) bool { return r.Symptom == health.SymptomFailingEvent })
 				require.Equal(t, !failing.IsZero(), warned, "warning about failing events %s", about)
-				if warned && now.Sub(failing) > rules.Long+2*rules.Check && now.Sub(l.active) > rules.Long+2*rules.Check && l.running == 0 {
+				if warned && now.Sub(failing) > rules.LongFailureTime+2*rules.CheckInterval && now.Sub(l.active) > rules.LongFailureTime+2*rules.CheckInterval && l.running == 0 {
 					require.Equal(t, health.Degraded, v.Level, about)
 					seen["failing for long"]++
 				}
@@ -279,7 +279,7 @@ func TestStallNamesTheCause(t *testing.T) {
 			appendOne(t, n, "4", "Other", 1)
 		}
 		require.Empty(t, n.NotReady(t.Context()))
-		time.Sleep(2*time.Second + rules.Check)
+		time.Sleep(2*time.Second + rules.CheckInterval)
 		require.Equal(t, []string{"crm has answered 401 Unauthorized to every request since 00:00 UTC; 3 events are failing"}, n.NotReady(t.Context()))
 
 		stop()

@@ -48,20 +48,20 @@ func (n *Node) connectUpstream(opts Options) error {
 		return err
 	}
 
-	n.upstream.Use(conn, fleet.PeerOf(opts.Site, opts.Upstream.URL))
+	n.upstream.SetConnection(conn, fleet.PeerID(opts.Site, opts.Upstream.URL))
 	return nil
 }
 
 // upstreamReasons reports the connection problems that the relay cannot see: credentials that
 // expire, two headquarters that both respond, and a site that has never connected.
 func (n *Node) upstreamReasons(ctx context.Context) []Reason {
-	reasons := fleet.Expiry(n.upstream.Line(), time.Now())
+	reasons := fleet.ExpiryReasons(n.upstream.Connection(), time.Now())
 	if names := n.upstream.Rivals(); names != nil {
-		reasons = append(reasons, fleet.Rivalry(n.opts.Site, names))
+		reasons = append(reasons, fleet.TwoHeadquartersReason(n.opts.Site, names))
 	}
 	if !n.upstream.Connected(ctx) {
 		cause := cmp.Or(n.upstreamRelay.Status().LastError, "the first request has no response so far")
-		reasons = append(reasons, fleet.NotConnected(cause))
+		reasons = append(reasons, fleet.NotConnectedReason(cause))
 	}
 	return reasons
 }
@@ -139,7 +139,7 @@ func (n *Node) runUpstream(ctx context.Context) error {
 	reporterCtx, stop := context.WithCancel(ctx)
 	defer stop()
 
-	n.upstream.Notice(ctx, n.Health(ctx))
+	n.upstream.UpdateHealth(ctx, n.Health(ctx))
 	reporter.Go(func() { n.reportHealthUpstream(reporterCtx) })
 	return n.upstreamRelay.Run(ctx)
 }
@@ -149,7 +149,7 @@ func (n *Node) runUpstream(ctx context.Context) error {
 func (n *Node) reportHealthUpstream(ctx context.Context) {
 	interval := healthReportPolls * cmp.Or(n.opts.Relay.Poll, time.Second)
 	for retry.Sleep(ctx, interval) {
-		if n.upstream.Line().TokenRejected() {
+		if n.upstream.Connection().TokenRejected() {
 			n.reloadToken()
 		}
 
@@ -157,7 +157,7 @@ func (n *Node) reportHealthUpstream(ctx context.Context) {
 		if ctx.Err() != nil {
 			return
 		}
-		if hasChanged := n.upstream.Notice(ctx, reasons); hasChanged {
+		if hasChanged := n.upstream.UpdateHealth(ctx, reasons); hasChanged {
 			n.upstreamRelay.Recheck()
 		}
 	}
@@ -226,14 +226,14 @@ func (e *OptionsError) checkUpstream(o Options) {
 		return
 	}
 
-	e.refuseIf(!fleet.SiteForm.MatchString(o.Site),
+	e.refuseIf(!fleet.SitePattern.MatchString(o.Site),
 		"Site", o.Site, "must be 1 to 64 letters, digits, '-' and '_'")
 	e.refuseIf(o.isMirror(),
 		"Site", o.Site, "must be empty in a mirror, which has no events of its own")
 	e.refuseIf(o.Upstream.URL == "",
 		"Upstream.URL", "", "must be given with Site: it is where headquarters is reached")
 
-	if o.Upstream.URL != "" && fleet.SiteForm.MatchString(o.Site) {
+	if o.Upstream.URL != "" && fleet.SitePattern.MatchString(o.Site) {
 		_, err := o.newUpstreamConn()
 		e.addComponentError("Upstream", err)
 	}

@@ -34,7 +34,9 @@ func TestOperatorActionsAndCrashesAreRecorded(t *testing.T) {
 		require.Equal(t, 1, lines.With(`msg="operator action by command" component=health what=paused consumer=a event="" detail=stocktaking`))
 		require.Equal(t, 1, lines.With(`reason="a was paused by a person: stocktaking"`))
 		for pid := range 3 { // the state that killed processes leave
-			require.NoError(t, n.Update(t.Context(), func(tx *store.Tx) error { return health.Note(t.Context(), tx, tx.Now(), "started", fmt.Sprint(pid)) }))
+			require.NoError(t, n.Update(t.Context(), func(tx *store.Tx) error {
+				return health.AppendHistory(t.Context(), tx, tx.Now(), "started", fmt.Sprint(pid))
+			}))
 		}
 		require.True(t, slices.ContainsFunc(n.Health(t.Context()), func(r node.Reason) bool { return r.Component == "node" }))
 		stop()
@@ -68,9 +70,11 @@ func TestOnlyTheHangingConsumerIsNamed(t *testing.T) {
 		time.Sleep(10 * time.Second)
 		past, err := health.ReadHistory(t.Context(), n.Store(), 0, 100)
 		require.NoError(t, err)
-		i := slices.IndexFunc(past, func(h health.Happening) bool { return h.What == "trouble" && strings.HasPrefix(h.Detail, "database: ") })
+		i := slices.IndexFunc(past, func(h health.HistoryEntry) bool {
+			return h.Kind == "trouble" && strings.HasPrefix(h.Detail, "database: ")
+		})
 		require.Positive(t, i)
-		end := slices.IndexFunc(past, func(h health.Happening) bool { return h.What == "recovered" && *h.Incident == *past[i].Incident })
+		end := slices.IndexFunc(past, func(h health.HistoryEntry) bool { return h.Kind == "recovered" && *h.Incident == *past[i].Incident })
 		require.Greater(t, end, i)
 		require.Greater(t, past[end].At.Sub(past[i].At), 50*time.Second)
 	})

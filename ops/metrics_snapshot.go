@@ -103,7 +103,7 @@ func (s *snapshot) readDatabase(ctx context.Context, db *store.DB) (err error) {
 
 	s.now = db.Now()
 	sites, err := headquarters.Sites(ctx, private.Reader(db), "", s.now)
-	s.sites = slices.DeleteFunc(sites, func(site headquarters.Site) bool { return !site.Expected() })
+	s.sites = slices.DeleteFunc(sites, func(site headquarters.Site) bool { return !site.IsActive() })
 	if err != nil {
 		return err
 	}
@@ -146,7 +146,7 @@ func (s *snapshot) readProgress(ctx context.Context, db *store.DB) error {
 		if err := consumer.ReadLag(ctx, tx, consumer.Name, consumer.Position, now, false); err != nil {
 			return err
 		}
-		lag := health.OldestPending(ctx, tx, consumer.Position, now)
+		lag := health.OldestPendingAge(ctx, tx, consumer.Position, now)
 		s.cursors = append(s.cursors, consumerCursor{Consumer: consumer, lagSeconds: lag.Seconds()})
 
 		if consumer.Parked+consumer.Dead > 0 {
@@ -195,7 +195,7 @@ func (s *snapshot) readLogState(ctx context.Context, tx *sql.Tx, now time.Time) 
 func (s *snapshot) readParkedCounts(ctx context.Context, tx *sql.Tx, names []string, now time.Time) error {
 	for _, name := range names {
 		for _, state := range delivery.ParkedStates {
-			count, oldestAt, err := delivery.ParkedSince(ctx, tx, name, state)
+			count, oldestAt, err := delivery.CountParked(ctx, tx, name, state)
 			if err != nil {
 				return err
 			}

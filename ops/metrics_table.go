@@ -144,7 +144,7 @@ var allMetrics = []metric{
 		func(*snapshot) float64 { return float64(processStartedAt.UnixMilli()) / 1000 }),
 	gauge("outlog_not_ready_reasons",
 		"Number of reasons for which GET /readyz answers 503; 0 when it answers 200.",
-		func(s *snapshot) float64 { return float64(len(health.Sentences(s.health))) }),
+		func(s *snapshot) float64 { return float64(len(health.NotReadyMessages(s.health))) }),
 	{
 		name:   "outlog_health",
 		kind:   "gauge",
@@ -262,7 +262,7 @@ var allMetrics = []metric{
 			"an event has waited for 30 s and none was delivered meanwhile.",
 		collect: func(s *snapshot, emit emitFunc) {
 			for _, c := range s.node.Consumers {
-				emit(boolToFloat(health.Of(s.health, c.Name).Level == health.Critical), c.Name)
+				emit(boolToFloat(health.ConsumerVerdict(s.health, c.Name).Level == health.Critical), c.Name)
 			}
 		},
 	},
@@ -291,7 +291,9 @@ var allMetrics = []metric{
 	perCursorGauge("outlog_consumer_lag_events",
 		"Positions between the cursor and the newest event, of any type. "+
 			"Finished and parked events are not included.",
-		func(s *snapshot, c consumerCursor) float64 { return float64(s.log.head - c.Position - c.Passed) }),
+		func(s *snapshot, c consumerCursor) float64 {
+			return float64(s.log.head - c.Position - c.FinishedOrParkedAhead)
+		}),
 	perCursorGauge("outlog_consumer_lag_seconds",
 		"Age of the oldest event after the cursor; 0 if there is none. Parked events are not included.",
 		func(_ *snapshot, c consumerCursor) float64 { return c.lagSeconds }),

@@ -200,7 +200,7 @@ func TestRules(t *testing.T) {
 			require.Contains(t, r.Expr, "outlog_health_level", "only outlog's own judgement may page: %s", r.Alert)
 		}
 		if strings.Contains(r.Expr, "symptom") {
-			require.Contains(t, r.Expr, `="`+health.Behind+`"`, r.Alert)
+			require.Contains(t, r.Expr, `="`+health.SymptomBehind+`"`, r.Alert)
 		}
 	}
 }

@@ -17,7 +17,7 @@ import (
 // Aggregate is an aggregate that an action is for. As a filter, nil passes everything.
 type Aggregate struct{ outbox.Aggregate }
 
-func (a *Aggregate) hasRow(h intake.Held) bool {
+func (a *Aggregate) hasRow(h intake.HeldRow) bool {
 	return a == nil || (h.AggregateType == a.Type && h.AggregateID == a.ID)
 }
 
@@ -35,7 +35,7 @@ func FindAggregate(ctx context.Context, db *store.DB, text string) (*Aggregate, 
 		return nil, nil
 	}
 	rows, err := InvalidRows(ctx, db)
-	namesRow := slices.ContainsFunc(rows, func(h intake.Held) bool { return strings.EqualFold(h.EventID, text) })
+	namesRow := slices.ContainsFunc(rows, func(h intake.HeldRow) bool { return strings.EqualFold(h.EventID, text) })
 	if err != nil {
 		return nil, err
 	}

@@ -45,7 +45,7 @@ func ListFailed(ctx context.Context, db *store.DB, consumer string, states State
 }
 
 // rowsAndFailures returns the selected invalid rows as dead letters, and the selection of events.
-func (s Selector) rowsAndFailures(ctx context.Context, db *store.DB) (list []DeadLetter, failures delivery.Failures, err error) {
+func (s Selector) rowsAndFailures(ctx context.Context, db *store.DB) (list []DeadLetter, failures delivery.FailureSelector, err error) {
 	if err := checkPlace(ctx, private.Reader(db), s.Consumer); err != nil {
 		return nil, failures, err
 	}
@@ -105,7 +105,7 @@ func (s Selector) Groups(ctx context.Context, db *store.DB) ([]DeadGroup, error)
 		g.Last = r.FailedAt
 		g.SampleEventID = r.EventID
 		g.SampleError = r.Error
-		g.Answer = r.Error
+		g.FullError = r.Error
 	}
 	return list, nil
 }
@@ -147,7 +147,7 @@ type Attempt struct {
 }
 
 // Blocked is an event that waits for an earlier one of its aggregate.
-type Blocked = delivery.Blocked
+type Blocked = delivery.BlockedEvent
 
 // ShowParked returns an event that is or was parked, with its history at each
 // consumer, or at one. Errors: outbox.ErrNotFound, ErrNotFound.
@@ -171,7 +171,7 @@ func ShowParked(ctx context.Context, db *store.DB, eventID, consumer string) (p 
 }
 
 func places(ctx context.Context, q store.Querier, r *outbox.Record, consumer string) ([]Place, error) {
-	found, err := delivery.Places(ctx, q, r.EventID, consumer)
+	found, err := delivery.ConsumerEntries(ctx, q, r.EventID, consumer)
 	if err != nil {
 		return nil, err
 	}

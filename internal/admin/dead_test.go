@@ -54,8 +54,8 @@ func TestListAndShow(t *testing.T) {
 	groups, err := admin.GroupFailed(t.Context(), r.op, "", admin.Dead)
 	require.NoError(t, err)
 	require.Equal(t, []admin.DeadGroup{
-		{Consumer: "mail", Fingerprint: "f00", Label: "no such host *: second line", Count: 2, First: time.UnixMicro(1).UTC(), Last: time.UnixMicro(3).UTC(), SampleEventID: r.id("b/1"), SampleError: "no such host 3", Answer: "no such host 3\nsecond line"},
-		{Consumer: "relay", Fingerprint: "f00", Label: "no such host 3: second line", Count: 1, First: time.UnixMicro(3).UTC(), Last: time.UnixMicro(3).UTC(), SampleEventID: r.id("b/1"), SampleError: "no such host 3", Answer: "no such host 3\nsecond line"},
+		{Consumer: "mail", Fingerprint: "f00", Label: "no such host *: second line", Count: 2, First: time.UnixMicro(1).UTC(), Last: time.UnixMicro(3).UTC(), SampleEventID: r.id("b/1"), SampleError: "no such host 3", FullError: "no such host 3\nsecond line"},
+		{Consumer: "relay", Fingerprint: "f00", Label: "no such host 3: second line", Count: 1, First: time.UnixMicro(3).UTC(), Last: time.UnixMicro(3).UTC(), SampleEventID: r.id("b/1"), SampleError: "no such host 3", FullError: "no such host 3\nsecond line"},
 	}, groups)
 
 	p, err := admin.ShowParked(t.Context(), r.op, r.id("a/1"), "")

@@ -15,7 +15,7 @@ import (
 // ListDeliveries returns a page of deliveries. Without a consumer it has those of all, and without
 // a state the dead ones, followed by the failing ones.
 //
-// Errors: consumer.ErrUnknown, delivery.ErrState, or the store's.
+// Errors: consumer.ErrUnknown, delivery.ErrUnknownState, or the store's.
 func ListDeliveries(ctx context.Context, db *store.DB, page delivery.Page) ([]delivery.Delivery, error) {
 	if err := checkPlace(ctx, private.Reader(db), page.Consumer); err != nil {
 		return nil, err
@@ -32,7 +32,7 @@ func ListDeliveries(ctx context.Context, db *store.DB, page delivery.Page) ([]de
 		names = append(all, parked.Relay, parked.Upstream)
 	}
 
-	list, err := page.Across(ctx, db, names, states)
+	list, err := page.ListAcross(ctx, db, names, states)
 	if err != nil {
 		return nil, err
 	}

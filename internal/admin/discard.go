@@ -164,7 +164,7 @@ func discardEvents(ctx context.Context, db *store.DB, s Selector, events []selec
 
 // askBack returns those of one consumer's events whose retry is claimed, and asks the dispatcher for them.
 func askBack(ctx context.Context, tx *store.Tx, q parked.Queue, events []selected) ([]selected, error) {
-	running, err := delivery.Failures{Consumer: q.Consumer, Condition: delivery.IsRerunning}.Keys(ctx, tx)
+	running, err := delivery.FailureSelector{Consumer: q.Consumer, Condition: delivery.IsRerunningSQL}.Keys(ctx, tx)
 	if err != nil {
 		return nil, err
 	}

@@ -56,7 +56,7 @@ func TestExplain(t *testing.T) {
 		{At: *at(2), Attempt: 1, Outcome: "redriven"},
 		{At: *at(3), Attempt: 1, Outcome: "failed", Error: "no such host 2"},
 	}, mail.History)
-	require.Equal(t, delivery.Standing{Is: delivery.NotSubscribed, Why: delivery.OtherType}, x.Consumers[1].Account.Standing)
+	require.Equal(t, delivery.Status{State: delivery.NotSubscribed, Reason: delivery.OutsideSubscription}, x.Consumers[1].Account.Status)
 	require.Equal(t, admin.Fate{Outcome: consumer.Outcome{Name: "other", State: "passed_over"}, Account: x.Consumers[1].Account, Position: 7,
 		Trouble: admin.Trouble{History: []admin.Attempt{}}}, x.Consumers[1])
 
@@ -73,7 +73,7 @@ func TestExplain(t *testing.T) {
 	require.Equal(t, &consumer.Parked{State: "retrying", Attempts: 10, LastError: "no such host 4", NextAttemptAt: at(0)}, x.Consumers[0].Parked)
 
 	x = r.explain("order/c")
-	require.Equal(t, delivery.Standing{Is: delivery.Delivered}, x.Consumers[0].Account.Standing)
+	require.Equal(t, delivery.Status{State: delivery.Delivered}, x.Consumers[0].Account.Status)
 	require.Equal(t, admin.Fate{Outcome: consumer.Outcome{Name: "mail", State: "applied", AppliedAt: at(7000000)}, Account: x.Consumers[0].Account, Attempts: 2, Position: 5, Paused: true,
 		Trouble: admin.Trouble{History: []admin.Attempt{{At: *at(4), Attempt: 1, Outcome: "failed", Error: "late"}}}}, x.Consumers[0])
 

@@ -37,7 +37,7 @@ func ReadGrowth(ctx context.Context, db *store.DB) (Growth, error) {
 	if err == nil && first == pruned+1 { // the week may have begun among the pruned events
 		var through int64
 		var at time.Time
-		if through, at, err = retention.PrunedSince(ctx, private.Reader(db), now.Add(-growthSpan)); through > 0 {
+		if through, at, err = retention.FirstAgeMarkSince(ctx, private.Reader(db), now.Add(-growthSpan)); through > 0 {
 			first, created = through+1, at.UnixMicro()
 		}
 	}

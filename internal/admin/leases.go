@@ -35,7 +35,7 @@ func endLease(ctx context.Context, db *store.DB, s Selector, reason string) (n i
 	if s.EventID == "" || s.Consumer == "" || s.States&Retrying == 0 || leaseEnds(db, s.Consumer)[s.EventID].IsZero() {
 		return 0, nil
 	}
-	note := parked.HistoryEntry{Reason: strings.TrimSuffix(delivery.EndsLease+": "+reason, ": ")}
+	note := parked.HistoryEntry{Reason: strings.TrimSuffix(delivery.LeaseRevokedPrefix+": "+reason, ": ")}
 	b := bulk{change: func(tx *store.Tx, q parked.Queue, _ parked.HistoryEntry, _ []selected) (int, error) {
 		return q.RecordRetryRequest(ctx, tx, note, s.EventID)
 	}}

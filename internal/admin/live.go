@@ -43,7 +43,7 @@ func AddLiveState(ctx context.Context, db *store.DB, list []delivery.Delivery) e
 	states := map[string]liveState{}
 	for i := range list {
 		d := &list[i]
-		if !d.Is.IsOpen() {
+		if !d.State.IsOpen() {
 			continue
 		}
 
@@ -55,7 +55,7 @@ func AddLiveState(ctx context.Context, db *store.DB, list []delivery.Delivery) e
 			states[d.Consumer] = state
 		}
 		states[d.Consumer].addTo(&d.Facts, d.EventID)
-		d.Standing = d.Facts.At(db.Now())
+		d.Status = d.Facts.StatusAt(db.Now())
 	}
 	return nil
 }

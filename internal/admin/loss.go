@@ -48,7 +48,7 @@ func CountLoss(ctx context.Context, db *store.DB) (Loss, error) {
 		return l, err
 	}
 	for _, count := range held {
-		l.InvalidRows += count.Dead + count.Retried
+		l.InvalidRows += count.Dead + count.Retrying
 	}
 	tables, err := capturestate.RecordsIfAny(ctx, private.Reader(db))
 	if err != nil {

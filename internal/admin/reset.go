@@ -48,7 +48,7 @@ func RequestReset(ctx context.Context, db *store.DB, name string, q consumer.Res
 // one whose effect was previewed.
 func RequestResetAsOf(ctx context.Context, db *store.DB, name string, q consumer.ResetRequest, head int64) (*PendingReset, error) {
 	defer platform.RequestInterrupt(db.Path())()
-	leftOut, err := delivery.CountLeftOut(ctx, private.Reader(db), name)
+	leftOut, err := delivery.CountInSkippedRanges(ctx, private.Reader(db), name)
 	if err != nil {
 		return nil, fmt.Errorf("request reset: %w", err)
 	}
@@ -97,7 +97,7 @@ func (p *PendingReset) Wait(ctx context.Context) (ResetResult, error) {
 			Scan(&r.To, &r.Generation)
 	}
 	if err == nil {
-		r.Skipped, err = delivery.CountLeftOut(late, private.Reader(p.db), p.name)
+		r.Skipped, err = delivery.CountInSkippedRanges(late, private.Reader(p.db), p.name)
 		r.Skipped = max(r.Skipped-p.leftOut, 0)
 	}
 	if err != nil {

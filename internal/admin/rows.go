@@ -9,8 +9,8 @@ import (
 )
 
 // InvalidRows returns the application's rows that cannot become events, oldest first.
-func InvalidRows(ctx context.Context, db *store.DB) ([]intake.Held, error) {
-	if is, err := intake.IsIn(ctx, private.Reader(db)); !is {
+func InvalidRows(ctx context.Context, db *store.DB) ([]intake.HeldRow, error) {
+	if is, err := intake.Exists(ctx, private.Reader(db)); !is {
 		return nil, err
 	}
 	return intake.ListHeld(ctx, db, 0)
@@ -18,8 +18,8 @@ func InvalidRows(ctx context.Context, db *store.DB) ([]intake.Held, error) {
 
 // FindRow returns the first row with an event id or aggregate id that is not in the log,
 // because it is invalid or waits for an invalid one.
-func FindRow(ctx context.Context, db *store.DB, id string) (h intake.Held, found bool, err error) {
-	if is, err := intake.IsIn(ctx, private.Reader(db)); !is {
+func FindRow(ctx context.Context, db *store.DB, id string) (h intake.HeldRow, found bool, err error) {
+	if is, err := intake.Exists(ctx, private.Reader(db)); !is {
 		return h, false, err
 	}
 	return intake.FindHeld(ctx, db, id)

@@ -27,7 +27,7 @@ func TablesWith(tables []capturestate.Table, reasons []health.Reason) []captures
 	for i := range tables {
 		t := &tables[i]
 		for _, r := range reasons {
-			if health.ChangesUnstored.Is(r) && r.Component == capturestate.Component(t.Name) {
+			if health.ChangesNotStored.Is(r) && r.Component == capturestate.Component(t.Name) {
 				t.State, t.Reason = capturestate.Failing, r.Detail
 			}
 		}
@@ -36,12 +36,12 @@ func TablesWith(tables []capturestate.Table, reasons []health.Reason) []captures
 }
 
 // Level returns the level of the whole node.
-func (s Snapshot) Level() health.Level { return health.LevelOf(s.Health) }
+func (s Snapshot) Level() health.Level { return health.WorstLevel(s.Health) }
 
 // Headline is health.Headline, but does not claim that events flow while `outlog run` has nowhere to send them.
 func (s Snapshot) Headline() string {
 	headline := health.Headline(s.Health)
-	if headline == health.Well && s.Run && len(s.Rows()) == 0 {
+	if headline == health.HealthyHeadline && s.Run && len(s.Rows()) == 0 {
 		return "There is no target, so events are only kept."
 	}
 	return headline
@@ -60,7 +60,7 @@ func (r Row) IsRelay() bool { return parked.IsRelay(r.Name) }
 func (s Snapshot) Rows() (rows []Row) {
 	relay := func(queue string, r *health.Relay, stages ...string) {
 		c := health.Consumer{Name: queue, Position: r.Position, Backlog: r.Backlog, Running: true}
-		rows = append(rows, Row{c, health.OfStages(s.Health, stages...)})
+		rows = append(rows, Row{c, health.StagesVerdict(s.Health, stages...)})
 	}
 	if s.Relay.Exists() || s.Relay.Dead > 0 {
 		relay(parked.Relay, &s.Relay, health.RelayStage, health.MirrorStage, health.BrokerStage, health.StreamStage)
@@ -69,7 +69,7 @@ func (s Snapshot) Rows() (rows []Row) {
 		relay(parked.Upstream, s.Upstream, health.LinkStage)
 	}
 	for _, c := range s.Consumers {
-		rows = append(rows, Row{c, health.Of(s.Health, c.Name)})
+		rows = append(rows, Row{c, health.ConsumerVerdict(s.Health, c.Name)})
 	}
 	return rows
 }

@@ -57,10 +57,10 @@ func statusFrom(ctx context.Context, q store.Querier, now time.Time, owned bool)
 		Scan(&s.LogID, &s.PrunedThrough, &s.Head); err != nil {
 		return s, err
 	}
-	if s.Run, err = intake.IsIn(ctx, q); err != nil {
+	if s.Run, err = intake.Exists(ctx, q); err != nil {
 		return s, err
 	}
-	passes, err := retention.PassesParked(ctx, q)
+	passes, err := retention.CanPrunePastParked(ctx, q)
 	if err != nil {
 		return s, err
 	}
@@ -101,7 +101,7 @@ func statusFrom(ctx context.Context, q store.Querier, now time.Time, owned bool)
 func (s *Status) AddRecent(ctx context.Context, q store.Querier) (err error) {
 	for i := 0; s.Run && i < len(s.Consumers); i++ {
 		c := &s.Consumers[i]
-		if c.Recent, err = delivery.ReadRecent(ctx, q, c.Name, c.Position); err != nil {
+		if c.Recent, err = delivery.CountRecent(ctx, q, c.Name, c.Position); err != nil {
 			return err
 		}
 	}
@@ -127,7 +127,7 @@ func readBacklog(ctx context.Context, q store.Querier, b *delivery.Backlog, name
 	if err := b.ReadLag(ctx, q, name, cursor, now, true); err != nil {
 		return err
 	}
-	return b.ReadBehindLater(ctx, q, name)
+	return b.ReadBlockedByDelay(ctx, q, name)
 }
 
 // readProgress reads how far the consumer lags, and the ranges that it skipped.

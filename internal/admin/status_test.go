@@ -58,8 +58,8 @@ func TestReadStatus(t *testing.T) {
 
 	s, err = admin.ReadStatus(ctx, db)
 	require.NoError(t, err)
-	failed := func(id string, position int64, state string, attempts int, since int64) *delivery.Failed {
-		return &delivery.Failed{EventID: id, Position: position, AggregateType: "thing", AggregateID: "1", State: state, Attempts: attempts, Since: time.Unix(since, 0).UTC()}
+	failed := func(id string, position int64, state string, attempts int, since int64) *delivery.FailedEvent {
+		return &delivery.FailedEvent{EventID: id, Position: position, AggregateType: "thing", AggregateID: "1", State: state, Attempts: attempts, Since: time.Unix(since, 0).UTC()}
 	}
 	later, relays := time.Unix(5, 0).UTC(), failed("a", 1, "retrying", 1, 2)
 	require.Equal(t, admin.Status{
@@ -69,20 +69,20 @@ func TestReadStatus(t *testing.T) {
 		HeldBy:     &outbox.Holder{Kind: "parked", Name: "relay", Position: 0},
 		Cursors: health.Cursors{
 			Relay: health.Relay{Position: 3, StreamSeq: 3, Token: 7,
-				Backlog: delivery.Backlog{LagEvents: 2, LagSeconds: 2, DelaySeconds: 5, Parked: 1, Due: 3, Waiting: 2, Failing: 1, Oldest: relays, Retried: relays, Typical: relays}},
+				Backlog: delivery.Backlog{LagEvents: 2, LagSeconds: 2, DelaySeconds: 5, Parked: 1, Due: 3, Waiting: 2, Failing: 1, OldestFailure: relays, LongestFailing: relays, TypicalFailing: relays}},
 			Consumers: []health.Consumer{
-				{Name: "all", Position: 5, Generation: 1, Backlog: delivery.Backlog{DelaySeconds: 5, Parked: 2, Due: 2, Waiting: 2, Dead: 1, Oldest: failed("b", 2, "dead", 0, 9), TypicalDead: failed("b", 2, "dead", 0, 9)},
+				{Name: "all", Position: 5, Generation: 1, Backlog: delivery.Backlog{DelaySeconds: 5, Parked: 2, Due: 2, Waiting: 2, Dead: 1, OldestFailure: failed("b", 2, "dead", 0, 9), TypicalDead: failed("b", 2, "dead", 0, 9)},
 					OnDead: "block", Executing: 1, Blocked: 1, Skipped: []health.Range{}},
-				{Name: "renames", Position: 2, Generation: 1, Paused: true, Backlog: delivery.Backlog{LagEvents: 2, LagSeconds: 3, DelaySeconds: 5, Parked: 1, Due: 2, Waiting: 3, Later: 1, LaterFrom: &later},
+				{Name: "renames", Position: 2, Generation: 1, Paused: true, Backlog: delivery.Backlog{LagEvents: 2, LagSeconds: 3, DelaySeconds: 5, Parked: 1, Due: 2, Waiting: 3, AwaitingNotBefore: 1, EarliestNotBefore: &later},
 					OnDead: "block", Delayed: 1, Skipped: []health.Range{}},
 			},
 		},
 	}, s)
 	parked, err := health.ReadCursors(ctx, db.Reader(), false)
 	require.NoError(t, err)
-	require.Equal(t, relays, parked.Relay.Retried)
-	require.Equal(t, s.Consumers[0].Oldest, parked.Consumers[0].Oldest)
-	require.Equal(t, int64(1), parked.Consumers[1].Later)
+	require.Equal(t, relays, parked.Relay.LongestFailing)
+	require.Equal(t, s.Consumers[0].OldestFailure, parked.Consumers[0].OldestFailure)
+	require.Equal(t, int64(1), parked.Consumers[1].AwaitingNotBefore)
 
 	clock = clock.Add(57 * time.Second) // they are 58 to 62 s old
 	s, err = admin.ReadStatus(ctx, db)
@@ -99,9 +99,9 @@ func TestRecentCountsOnlyFinishedEvents(t *testing.T) {
 	r.append("waiting")
 	r.exec(`UPDATE outlog_inbox SET applied_at = 1 WHERE event_id IN (?, ?)`, r.id("sent/1"), r.id("discarded/1"))
 	r.exec(`INSERT INTO outlog_attempts (consumer, event_id, position, outcome, at) VALUES ('crm', ?, 5, 'discarded', 1)`, r.id("discarded/1"))
-	recent, err := delivery.ReadRecent(t.Context(), r.op.Reader(), "crm", 5)
+	recent, err := delivery.CountRecent(t.Context(), r.op.Reader(), "crm", 5)
 	require.NoError(t, err)
-	require.Equal(t, &delivery.Recent{Delivered: 1, Skipped: 2}, recent)
+	require.Equal(t, &delivery.RecentCounts{Delivered: 1, Skipped: 2}, recent)
 }
 
 func TestSearchFindsTypeInAnyCase(t *testing.T) {

@@ -144,7 +144,7 @@ func TestActionOnWhatWasShown(t *testing.T) {
 	list, err := health.ReadHistory(t.Context(), r.op, 0, 100)
 	require.NoError(t, err)
 	require.Len(t, list, 1)
-	require.Equal(t, health.Happening{ID: list[0].ID, At: list[0].At, What: "discarded", Consumer: "mail", Detail: "load test", User: "ada", Events: shown}, list[0])
+	require.Equal(t, health.HistoryEntry{ID: list[0].ID, At: list[0].At, Kind: "discarded", Consumer: "mail", Detail: "load test", User: "ada", Events: shown}, list[0])
 	require.Equal(t, "discarded 0", r.history("mail", "100/1"), "each event keeps its own proof")
 }
 

@@ -21,7 +21,7 @@ type Tenant struct {
 func TenantsWith(stored []intake.Tenant, reasons []health.Reason, redact func(string) string) []Tenant {
 	unread := map[string]string{}
 	for _, r := range reasons {
-		if r.Symptom == health.Unread {
+		if r.Symptom == health.SymptomFileNotRead {
 			unread[r.Component] = r.Detail
 		}
 	}

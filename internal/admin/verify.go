@@ -29,7 +29,7 @@ func Verify(ctx context.Context, db *store.DB, application ...store.Check) ([]st
 // the records of deliveries is none, and neither is a changed event that every target has finished.
 func NeedsRecovery(ctx context.Context, db *store.DB, failed store.Result) bool {
 	if failed.Name == damage.ChecksumCheck {
-		changed, err := delivery.FindChanged(ctx, db)
+		changed, err := delivery.FindDamagedEvents(ctx, db)
 		if err != nil {
 			return true
 		}

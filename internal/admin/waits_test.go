@@ -60,7 +60,7 @@ func TestOperatorEndsADelay(t *testing.T) {
 	for _, name := range []string{"apply", "do", parked.Relay} {
 		r.eventually("4", `SELECT count(*) FROM outlog_parked WHERE consumer = ?`, name)
 	}
-	behind := r.consumers()[0].BehindLater
+	behind := r.consumers()[0].BlockedByDelay
 	require.Equal(t, []any{int64(3), until, r.id("a/1")}, []any{behind.Events, behind.Until, behind.EventID})
 
 	for _, s := range []admin.Selector{{All: true}, {Consumer: "do"}, {Consumer: parked.Relay}} {
@@ -93,7 +93,7 @@ func TestOperatorEndsADelay(t *testing.T) {
 		require.Equal(t, "a/1 a/3 a/4", r.effects(name))
 	}
 	r.eventually("published skipped published published", `SELECT group_concat(state, ' ' ORDER BY position) FROM outbox_status`)
-	require.Nil(t, r.consumers()[0].BehindLater)
+	require.Nil(t, r.consumers()[0].BlockedByDelay)
 }
 
 // TestDiscardTakesQueuedRetries: of the failing events, only those stay whose retry is in flight, and the

@@ -16,11 +16,11 @@ import (
 )
 
 func TestEveryReasonHasWords(t *testing.T) {
-	for why := delivery.Turn; why < delivery.Reasons; why++ {
-		a := admin.Account{Standing: delivery.Standing{Is: delivery.Failing, Why: why}, Target: "crm", Resendable: true}
+	for why := delivery.Queued; why < delivery.ReasonCount; why++ {
+		a := admin.Account{Status: delivery.Status{State: delivery.Failing, Reason: why}, Target: "crm", Resendable: true}
 		require.NotEmpty(t, a.Text(time.Now()), "reason %d", why)
 		require.NotContains(t, a.Text(time.Now())+a.Advice(), "{", "reason %d", why)
-		require.Equal(t, why < delivery.Person, a.Short() != "", "reason %d", why)
+		require.Equal(t, why < delivery.NeedsOperator, a.Short() != "", "reason %d", why)
 	}
 }
 
@@ -68,7 +68,7 @@ func TestRandomBlame(t *testing.T) {
 				require.Equal(t, behind[event], f.Waiting, "%s of %v", event, events)
 				continue
 			}
-			require.Equal(t, delivery.EarlierEvent, f.Account.Why)
+			require.Equal(t, delivery.BehindEarlierEvent, f.Account.Reason)
 			require.Equal(t, r.id(ahead[event]), f.WaitsFor.EventID, "%s of %v", event, events)
 		}
 	}
@@ -95,7 +95,7 @@ func TestDelayedEventsOfAnAggregateAreCancelled(t *testing.T) {
 		require.Equal(t, want, gone.Count)
 	}
 	for event, want := range map[string]delivery.State{"a/1": delivery.Dead, "a/2": delivery.GivenUp, "a/3": delivery.GivenUp, "a/4": delivery.Waiting, "b/1": delivery.Waiting} {
-		require.Equal(t, want, r.explain(r.id(event)).Consumers[0].Account.Is, event)
+		require.Equal(t, want, r.explain(r.id(event)).Consumers[0].Account.State, event)
 	}
 }
 

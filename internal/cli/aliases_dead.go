@@ -177,7 +177,7 @@ func (c *deadShowCmd) Run(ctx context.Context, out output, service *runner.Confi
 	return c.write(out.Out, p, func(w io.Writer) error { return printParked(w, &p) })
 }
 
-func printRow(w io.Writer, h *intake.Held, service *runner.Config) error {
+func printRow(w io.Writer, h *intake.HeldRow, service *runner.Config) error {
 	t := newTable(w)
 	fmt.Fprintf(t, "row\t%d of %s, %s\n", h.Number, human.Printable(hideVariables(service, h.Source)), h.State)
 	fmt.Fprintf(t, "type\t%s\n", human.Printable(h.Type))

@@ -46,7 +46,7 @@ func (c *replacing) moreThanEvents(ctx context.Context) (string, error) {
 	if !prog.HasTargets || prog.MayRun(c.Dir) != nil {
 		return holdsOwnData, nil
 	}
-	collects, err := headquarters.Collects(ctx, private.Reader(db))
+	collects, err := headquarters.IsHeadquarters(ctx, private.Reader(db))
 	if collects {
 		return holdsSites, nil
 	}

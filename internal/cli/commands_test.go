@@ -230,7 +230,7 @@ var settledDatabase = sync.OnceValues(func() ([]byte, error) {
 		return nil, err
 	}
 	err = n.Update(ctx, func(tx *store.Tx) error {
-		if err := health.Note(ctx, tx, tx.Now(), "stopped", ""); err != nil {
+		if err := health.AppendHistory(ctx, tx, tx.Now(), "stopped", ""); err != nil {
 			return err
 		}
 		for i, id := range []string{sampleID, "", ""} {
@@ -385,7 +385,7 @@ func TestCommandsOnUnfitDirectories(t *testing.T) {
 				for _, line := range s.lines(command, forms) {
 					switch {
 					case s.finds && name == "truncated":
-						finds(t, line, health.Damaged)
+						finds(t, line, health.SymptomDamaged)
 					case s.needs == settled || s.needs == makes && !u.makes:
 						refused(t, exitFailed, line, u.hint)
 						if name == "missing" {
@@ -404,8 +404,8 @@ func TestCommandsOnUnfitDirectories(t *testing.T) {
 // the owner's answer fail, and none disturbs it.
 func TestCommandsBesideAnOwner(t *testing.T) {
 	for address, o := range map[string]struct{ hint, symptom string }{
-		"":            {`pid \d+.*; (end|stop) it`, health.Locked},
-		"127.0.0.1:1": {`does not answer: .*; look at its log|pid \d+(, http://127.0.0.1:1|\) would keep the old id).*; stop it`, health.Silent},
+		"":            {`pid \d+.*; (end|stop) it`, health.SymptomDirectoryLocked},
+		"127.0.0.1:1": {`does not answer: .*; look at its log|pid \d+(, http://127.0.0.1:1|\) would keep the old id).*; stop it`, health.SymptomNotResponding},
 	} {
 		for command, s := range testkit.SampleOf(samples) {
 			if s.needs != settled && s.needs != makes || s.live {

@@ -57,7 +57,7 @@ func (d doctorDocument) print(w io.Writer) error {
 	fmt.Fprintf(t, "disk\t%s\n", doctor.ForecastText(d.Forecast))
 	for _, f := range d.Findings {
 		text := d.Words.Finding(f)
-		fmt.Fprintf(t, "\n%s\t%s\n\t%s\n\tsee docs/reference/troubleshooting.md: %s\n", health.Word(f.Level()), human.Printable(text), f.Advice, d.Words.Term(f.Symptom))
+		fmt.Fprintf(t, "\n%s\t%s\n\t%s\n\tsee docs/reference/troubleshooting.md: %s\n", health.LevelLabel(f.Level()), human.Printable(text), f.Advice, d.Words.Term(f.Symptom))
 	}
 	if len(d.Findings) == 0 {
 		fmt.Fprint(t, "\nhealthy\tnothing to do\n")

@@ -165,7 +165,7 @@ func printExplanation(w io.Writer, x *admin.Explanation, dir string, words progr
 func withTarget(a admin.Account, service *runner.Config) admin.Account {
 	if service != nil {
 		if t, err := service.Target(a.Target); err == nil {
-			return a.WithTarget(t.Rate, t.Describe().Pulled)
+			return a.WithTarget(t.Rate, t.Describe().IsPull)
 		}
 	}
 	return a
@@ -173,7 +173,7 @@ func withTarget(a admin.Account, service *runner.Config) admin.Account {
 
 // fateText says what has become of an event at a consumer.
 func fateText(x *admin.Explanation, c *admin.Fate, words program.Words) string {
-	if c.Account.Is != delivery.Delivered {
+	if c.Account.State != delivery.Delivered {
 		return accountText(c.Account)
 	}
 	text := words.Finished
@@ -197,7 +197,7 @@ func publicationText(p *admin.Publication, unparked string) string {
 // accountText returns the state of a delivery with its reason, and with advice if it is unfinished.
 func accountText(a admin.Account) string {
 	text := a.Describe(time.Now())
-	if advice := a.Advice(); advice != "" && (a.Is.IsOpen() || a.Is == delivery.Dead) {
+	if advice := a.Advice(); advice != "" && (a.State.IsOpen() || a.State == delivery.Dead) {
 		text += "; " + advice
 	}
 	return text

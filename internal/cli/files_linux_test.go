@@ -93,7 +93,7 @@ func TestReadOnlyDirectory(t *testing.T) {
 		require.Contains(t, refusal.String(), health.AdviceReadOnly)
 		var examined bytes.Buffer
 		require.Equal(t, exitFailed, run(t.Context(), []string{"doctor", "--dir", dir}, output{&examined, t.Output()}))
-		require.Contains(t, examined.String(), health.ReadOnly)
+		require.Contains(t, examined.String(), health.SymptomReadOnly)
 		require.Regexp(t, `file system +tmpfs`, examined.String())
 		_, owned, err := platform.OwnerOf(filepath.Join(dir, "outlog.db"))
 		require.NoError(t, err)

@@ -108,7 +108,7 @@ func (c *sitesShowCmd) Run(ctx context.Context, out output) error {
 			fmt.Fprintln(w, human.Printable(note))
 		}
 		for i := range s.Logs {
-			if err := printSiteLog(w, &s.Logs[i], len(s.Logs) > 1 && slices.ContainsFunc(s.Logs, func(l headquarters.Log) bool { return l.Parted && l.LogID == s.Logs[i].LogID })); err != nil {
+			if err := printSiteLog(w, &s.Logs[i], len(s.Logs) > 1 && slices.ContainsFunc(s.Logs, func(l headquarters.Log) bool { return l.Diverged && l.LogID == s.Logs[i].LogID })); err != nil {
 				return err
 			}
 		}
@@ -137,7 +137,7 @@ func printSiteLog(w io.Writer, l *headquarters.Log, diverged bool) error {
 	if l.Renamed > 0 {
 		fmt.Fprintf(t, "  new ids\t%s; the header %s has the id that the site gave\n", human.Count(l.Renamed, "event", "events"), headquarters.IDHeader)
 	}
-	if !l.Reports {
+	if !l.ReportsHealth {
 		fmt.Fprint(t, "  health\tunknown: the node runs an older version, which does not report it\n")
 	}
 	return t.Flush()
@@ -157,7 +157,7 @@ func (c *sitesDismissCmd) Run(ctx context.Context, out output) error {
 	}
 	defer db.Close()
 	events, err := headquarters.Dismiss(ctx, db, c.Name)
-	if errors.Is(err, headquarters.ErrUnknown) {
+	if errors.Is(err, headquarters.ErrUnknownSite) {
 		err = fmt.Errorf("%w; `outlog sites list` shows them", err)
 	}
 	if err != nil {
@@ -186,7 +186,7 @@ func (c *sitesSplitCmd) Run(ctx context.Context, out output) error {
 	}
 	defer db.Close()
 	err = headquarters.Split(ctx, db, c.Name, c.Log, c.As)
-	if errors.Is(err, headquarters.ErrUnknown) {
+	if errors.Is(err, headquarters.ErrUnknownSite) {
 		err = fmt.Errorf("%w; `outlog sites show %s` lists the logs", err, human.ShellQuote(c.Name))
 	}
 	if err != nil {
@@ -209,7 +209,7 @@ func (c *sitesExportCmd) Run(ctx context.Context, out output) error {
 	}
 	defer db.Close()
 	err = headquarters.Export(ctx, db, out.Out, c.Names...)
-	if errors.Is(err, headquarters.ErrUnknown) {
+	if errors.Is(err, headquarters.ErrUnknownSite) {
 		err = fmt.Errorf("%w; `outlog sites list` shows them", err)
 	}
 	return err
@@ -265,7 +265,7 @@ func (d dataDir) collects(ctx context.Context) bool {
 		return false
 	}
 	defer db.Close()
-	is, _ := headquarters.Collects(ctx, private.Reader(db))
+	is, _ := headquarters.IsHeadquarters(ctx, private.Reader(db))
 	return is
 }
 
@@ -276,7 +276,7 @@ func (d dataDir) openHeadquarters(ctx context.Context) (*store.DB, error) {
 	if err != nil {
 		return nil, err
 	}
-	collects, err := headquarters.Collects(ctx, private.Reader(db))
+	collects, err := headquarters.IsHeadquarters(ctx, private.Reader(db))
 	if err == nil && !collects {
 		err = fmt.Errorf("%s is not a headquarters: `outlog run --collect` has never run there; name its directory with --dir", d.Dir)
 	}

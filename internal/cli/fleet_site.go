@@ -18,9 +18,9 @@ func addLinkTrouble(ctx context.Context, config *runner.Config, report *check.Re
 		return
 	}
 	for _, r := range serviceclient.Reasons(ctx, owner, config.Access.Token) {
-		if r.Symptom == health.Unconnected && report.NotConnected != "" {
+		if r.Symptom == health.SymptomSiteNotConnected && report.NotConnected != "" {
 			report.NotConnected = r.Detail
-		} else if r.Symptom == health.Apart || r.Component == fleet.Credentials {
+		} else if r.Symptom == health.SymptomNotUploaded || r.Component == fleet.CredentialsComponent {
 			report.Warnings = append(report.Warnings, r.String()+"; "+r.Advice)
 		}
 	}

@@ -50,7 +50,7 @@ func (c *sitesAddCmd) Run(ctx context.Context, out output) error {
 	case err != nil:
 		return err
 	}
-	fmt.Fprintf(out.Err, "outlog: the token of %s is for %s\n", t.Site, human.Printable(t.Way()))
+	fmt.Fprintf(out.Err, "outlog: the token of %s is for %s\n", t.Site, human.Printable(t.DescribeConnection()))
 	if len(before) == 1 && before[0].Overlap {
 		fmt.Fprintln(out.Err, "outlog: the unused token of the last --overlap no longer works")
 	}

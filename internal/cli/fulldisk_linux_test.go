@@ -112,7 +112,7 @@ func TestStoppedOnFullDisk(t *testing.T) {
 	settle(t, "data")
 	fill(t, "data/filler")
 	require.Contains(t, call(t, t.Context(), "status --dir data").errs, "free space outside the data directory")
-	require.Contains(t, call(t, t.Context(), "doctor --dir data").stdout, health.Full+"\n")
+	require.Contains(t, call(t, t.Context(), "doctor --dir data").stdout, health.SymptomDiskFull+"\n")
 }
 
 func mountSmall(t *testing.T, dir, size string) {

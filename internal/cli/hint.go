@@ -55,7 +55,7 @@ func errorLine(ctx context.Context, err error) string {
 			return fmt.Sprintf("%s; %s", line, h.hint)
 		}
 	}
-	if _, advice := health.OfError(err); advice != "" {
+	if _, advice := health.ClassifyError(err); advice != "" {
 		return fmt.Sprintf("%s; %s", line, advice)
 	}
 	return line

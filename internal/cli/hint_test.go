@@ -36,8 +36,8 @@ func TestErrorLine(t *testing.T) {
 	atWork(t, func(dir string) { settle(t, dir) })
 	require.NoError(t, os.Mkdir("data/outlog.db-wal", 0o700)) // SQLite cannot open that, even as root
 	refused(t, exitFailed, "status --dir data", "unable to open.*; `ls -la` of the directory")
-	finds(t, "doctor --dir data", health.ReadOnly)
-	require.NotContains(t, call(t, t.Context(), "doctor --dir data").stdout, health.Busy)
+	finds(t, "doctor --dir data", health.SymptomReadOnly)
+	require.NotContains(t, call(t, t.Context(), "doctor --dir data").stdout, health.SymptomDatabaseLocked)
 	ctx, cancel := context.WithCancel(t.Context())
 	cancel()
 	require.Equal(t, "interrupted", errorLine(ctx, wrap(context.Canceled)))

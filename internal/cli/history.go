@@ -46,19 +46,19 @@ func (c *historyCmd) Run(ctx context.Context, out output) error {
 	return show(out.Out, c.JSON, list, printHistory)
 }
 
-func printHistory(w io.Writer, list []health.Happening) error {
+func printHistory(w io.Writer, list []health.HistoryEntry) error {
 	t := newList(w)
 	fmt.Fprintln(t, "AT\tWHAT\tTARGET\tUSER\tDETAIL\tEVENT")
 	for _, h := range list {
-		h.What = todaysWord(h.What)
-		if h.What == "trouble" || h.What == "recovered" {
+		h.Kind = todaysWord(h.Kind)
+		if h.Kind == "trouble" || h.Kind == "recovered" {
 			part, _, _ := strings.Cut(h.Detail, ": ") // entries of earlier formats have no incident
-			h.Detail = health.ByName(cmp.Or(h.Incident, &health.Key{Component: part}).Component, h.Detail)
+			h.Detail = health.ShortenConsumerPrefix(cmp.Or(h.Incident, &health.Key{Component: part}).Component, h.Detail)
 		}
 		if h.Events > 0 {
-			h.What += fmt.Sprint(" ", h.Events)
+			h.Kind += fmt.Sprint(" ", h.Events)
 		}
-		fmt.Fprintf(t, "%s\t%s\t%s\t%s\t%s\t%s\n", second(h.At), h.What, cmp.Or(human.Printable(h.Consumer), "-"), cmp.Or(human.Printable(h.User), "-"), cmp.Or(brief(w, h.Detail), "-"), cmp.Or(human.Printable(h.EventID), "-"))
+		fmt.Fprintf(t, "%s\t%s\t%s\t%s\t%s\t%s\n", second(h.At), h.Kind, cmp.Or(human.Printable(h.Consumer), "-"), cmp.Or(human.Printable(h.User), "-"), cmp.Or(brief(w, h.Detail), "-"), cmp.Or(human.Printable(h.EventID), "-"))
 	}
 	return t.Flush()
 }

@@ -32,8 +32,8 @@ func (c *intakeListCmd) Run(ctx context.Context, out output, service *runner.Con
 		return err
 	}
 	defer db.Close()
-	held := []intake.Held{}
-	if takes, err := intake.IsIn(ctx, private.Reader(db)); err != nil {
+	held := []intake.HeldRow{}
+	if takes, err := intake.Exists(ctx, private.Reader(db)); err != nil {
 		return err
 	} else if takes {
 		if held, err = intake.ListHeld(ctx, db, 0); err != nil {
@@ -52,7 +52,7 @@ func (c *intakeListCmd) Run(ctx context.Context, out output, service *runner.Con
 
 // heldDocument is the output of list --json.
 type heldDocument struct {
-	Held []intake.Held `json:"held"`
+	Held []intake.HeldRow `json:"held"`
 }
 
 // oneOrAll says which rows are meant.
@@ -97,7 +97,7 @@ func (d dataDir) decide(ctx context.Context, out output, f jsonFlag, eventID, ve
 		return err
 	}
 	defer db.Close()
-	takes, err := intake.IsIn(ctx, private.Reader(db))
+	takes, err := intake.Exists(ctx, private.Reader(db))
 	var n int64
 	if takes {
 		n, err = do(db)

@@ -172,8 +172,8 @@ func pruneBlockerText(h outbox.Holder, dir string, prog program.Program) string 
 	switch h.Kind {
 	case "consumer":
 		text += "; " + prog.IdleAdvice(h.Name)
-	case retention.KindUnoffered:
-		text += "; " + retention.UnofferedAdvice
+	case retention.KindNoTarget:
+		text += "; " + retention.NoTargetAdvice
 	case "parked":
 		text += "; if it is dead, `outlog deliveries --target " + name + "` shows it"
 	}

@@ -258,7 +258,7 @@ func printRows(ctx context.Context, w io.Writer, service *runner.Config) {
 			continue
 		}
 		rows := human.Count(int64(len(first.Rows)), "row", "rows")
-		if first.More() {
+		if first.HasMore() {
 			rows = "up to " + human.Count(first.Last-first.Rows[0].Number+1, "row", "rows")
 		}
 		fmt.Fprintf(w, "  %s of %s\n", rows, human.Printable(service.Redact(path)))

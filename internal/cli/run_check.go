@@ -134,7 +134,7 @@ func printReport(w io.Writer, r check.Report) error {
 }
 
 // trialText says what a target's when does with recent events.
-func trialText(t jq.WhenTrial) string {
+func trialText(t jq.DryRunResult) string {
 	if t.Tried == 0 {
 		return "`when` was not tried on any event; `outlog send-test NAME --payload JSON` tries it on one"
 	}

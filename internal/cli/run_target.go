@@ -60,7 +60,7 @@ func warnOfOtherSecret(out output, dir, name string) {
 func (c *secretCmd) find(out output) (s webhook.Secret, err error) {
 	made := func(dir string) (webhook.Secret, error) {
 		warnOfOtherSecret(out, dir, c.Target)
-		return webhook.MadeSecret(dir, c.Target)
+		return webhook.GeneratedSecret(dir, c.Target)
 	}
 	var dir string
 	if c.DB != "" {
@@ -137,7 +137,7 @@ func (c *sendTestCmd) Run(ctx context.Context, out output) error {
 	if err != nil {
 		return err
 	}
-	d := sendTestDocument{Target: c.Target, OK: true, Took: r.Duration.Round(time.Millisecond).String(), Request: r.Request, Sent: string(r.Sent), Status: r.Status, Answer: r.Response}
+	d := sendTestDocument{Target: c.Target, OK: true, Took: r.Duration.Round(time.Millisecond).String(), Request: r.Request, Sent: string(r.RequestBody), Status: r.Status, Answer: r.Response}
 	if err := r.Err(); err != nil {
 		d.OK, d.Error = false, err.Error()
 	}
@@ -192,7 +192,7 @@ func (c *sendTestCmd) testsSetting(config *runner.Config) bool {
 }
 
 // send makes the attempt. Its error says why none could be made.
-func (c *sendTestCmd) send(ctx context.Context, out output, config *runner.Config) (r deliver.Sending, err error) {
+func (c *sendTestCmd) send(ctx context.Context, out output, config *runner.Config) (r deliver.SendResult, err error) {
 	t, err := config.Target(c.Target)
 	isSetting := c.testsSetting(config)
 	switch {
@@ -204,7 +204,7 @@ func (c *sendTestCmd) send(ctx context.Context, out output, config *runner.Confi
 		return sendTestHeartbeat(ctx, config)
 	case err != nil:
 		return r, err
-	case t.Describe().Pulled:
+	case t.Describe().IsPull:
 		return r, fmt.Errorf("%s is a pull target, so its workers ask for events; with outlog running, try `%s -X POST http://%s/pull/%s`, with the workers' token if they need one", t.Name, platform.ByShell("curl", "curl.exe"), config.Access.Addr, url.PathEscape(t.Name))
 	}
 	var payload []byte
@@ -218,7 +218,7 @@ func (c *sendTestCmd) send(ctx context.Context, out output, config *runner.Confi
 	if config.Pattern != nil {
 		tenant = "test"
 	}
-	e, err := deliver.TrialOf(tenant, c.Type, payload)
+	e, err := deliver.NewTenantTestEvent(tenant, c.Type, payload)
 	if err != nil {
 		return r, err
 	}
@@ -228,7 +228,7 @@ func (c *sendTestCmd) send(ctx context.Context, out output, config *runner.Confi
 	return deliver.SendOnce(ctx, *t, config.Dir, e)
 }
 
-func sendTestNotification(ctx context.Context, out output, config *runner.Config) (r deliver.Sending, err error) {
+func sendTestNotification(ctx context.Context, out output, config *runner.Config) (r deliver.SendResult, err error) {
 	if config.Notify == nil {
 		return r, errors.New("no recipient of notifications is set; set the key notify, or use --notify")
 	}
@@ -248,7 +248,7 @@ func sendTestNotification(ctx context.Context, out output, config *runner.Config
 	return r, nil
 }
 
-func sendTestHeartbeat(ctx context.Context, config *runner.Config) (r deliver.Sending, err error) {
+func sendTestHeartbeat(ctx context.Context, config *runner.Config) (r deliver.SendResult, err error) {
 	monitor := notify.NewMonitor(config.Config)
 	if monitor == nil {
 		return r, errors.New("no heartbeat is set; set the key heartbeat, or use --heartbeat")
@@ -259,7 +259,7 @@ func sendTestHeartbeat(ctx context.Context, config *runner.Config) (r deliver.Se
 }
 
 // sendingOf describes a notification or a heartbeat. It leaves out the request, whose URL is a secret.
-func sendingOf(err error, took time.Duration) (r deliver.Sending) {
+func sendingOf(err error, took time.Duration) (r deliver.SendResult) {
 	r.Duration = took
 	if err == nil {
 		r.Verdict = dispatch.Delivered

@@ -108,7 +108,7 @@ func TestPruningNeedsOnlyTheReserve(t *testing.T) {
 		afterStart()
 
 		ctx, stop := context.WithCancel(t.Context())
-		ctx, runRound := retention.WithRequests(ctx)
+		ctx, runRound := retention.WithRoundRequests(ctx)
 		done := make(chan error)
 		go func() {
 			err := n.Run(ctx)

@@ -70,7 +70,7 @@ func pluginError(ctx context.Context, w io.Writer, err error) error {
 // pluginResult prints the line, and returns the exit status as an error unless it is exitOK.
 func pluginResult(w io.Writer, status int, text string) error {
 	text = strings.ReplaceAll(human.Printable(text), "|", "/") // a bar would begin performance data
-	if _, err := fmt.Fprintf(w, "%s - %s\n", [...]string{"OK", health.Word(health.Degraded), health.Word(health.Critical), "UNKNOWN"}[status], text); err != nil || status == exitOK {
+	if _, err := fmt.Fprintf(w, "%s - %s\n", [...]string{"OK", health.LevelLabel(health.Degraded), health.LevelLabel(health.Critical), "UNKNOWN"}[status], text); err != nil || status == exitOK {
 		return err
 	}
 	return exitError(status)

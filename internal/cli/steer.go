@@ -45,7 +45,7 @@ func noteWhyUnchanged(ctx context.Context, db *store.DB, out output, dir string,
 	}
 	for _, f := range x.Consumers {
 		named := s.Consumer == f.Name
-		concerned := named || (s.Consumer == "" && f.Account.Is != delivery.NotSubscribed)
+		concerned := named || (s.Consumer == "" && f.Account.State != delivery.NotSubscribed)
 		if advice := f.Account.Advice(); concerned && advice != "" {
 			out.note(dir, advice)
 		}

@@ -38,7 +38,7 @@ func (c *testResponseCmd) Run(out output) error {
 	for name, value := range r.Headers {
 		header.Set(name, value)
 	}
-	result, err := testWebhook(config).Judge(r.Method, r.Status, header, r.Body)
+	result, err := testWebhook(config).ClassifyResponse(r.Method, r.Status, header, r.Body)
 	if err != nil {
 		return err
 	}

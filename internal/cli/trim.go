@@ -43,7 +43,7 @@ func (c *trimCmd) Run(ctx context.Context, out output, service *runner.Config) e
 	var failed []error // one file does not keep the others from being trimmed
 	for _, k := range files {
 		if service != nil && service.RemoveRows != nil {
-			k.Keep = !*service.RemoveRows
+			k.KeepsRows = !*service.RemoveRows
 		}
 		n, skipped, err := c.trim(ctx, db, k, proof, service != nil && service.AllowNetworkFS)
 		switch {
@@ -100,15 +100,15 @@ type trimmedFile struct {
 }
 
 // knownFiles lists the files whose rows a log has imported.
-func knownFiles(ctx context.Context, db *store.DB, out output) ([]intake.Known, error) {
-	current, err := intake.Current(ctx, db)
+func knownFiles(ctx context.Context, db *store.DB, out output) ([]intake.KnownSource, error) {
+	current, err := intake.IsMigrated(ctx, db)
 	if err != nil {
 		return nil, err
 	}
 	if current {
 		return intake.KnownSources(ctx, db)
 	}
-	old, err := intake.IsIn(ctx, private.Reader(db))
+	old, err := intake.Exists(ctx, private.Reader(db))
 	if old {
 		fmt.Fprintln(out.Err, "an earlier version wrote this data directory, and did not record which rows are delivered; start `outlog run` once, then trim again")
 	}
@@ -116,9 +116,9 @@ func knownFiles(ctx context.Context, db *store.DB, out output) ([]intake.Known, 
 }
 
 // trim deletes the finished rows of one file, or says why it leaves the file alone.
-func (c *trimCmd) trim(ctx context.Context, db *store.DB, k intake.Known, proof *delivery.Proof, allowNetworkFS bool) (n int64, skipped string, err error) {
+func (c *trimCmd) trim(ctx context.Context, db *store.DB, k intake.KnownSource, proof *delivery.Proof, allowNetworkFS bool) (n int64, skipped string, err error) {
 	switch {
-	case k.Keep:
+	case k.KeepsRows:
 		return 0, "remove_rows is false", nil
 	case k.Foreign:
 		return 0, "this data directory is a copy, and the file belongs to the original; if the copy replaces it, start `outlog run` once", nil

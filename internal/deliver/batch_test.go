@@ -158,13 +158,13 @@ func TestRandomBatches(t *testing.T) {
 func TestTestEventIsABatch(t *testing.T) {
 	server := httptest.NewServer(http.HandlerFunc(func(http.ResponseWriter, *http.Request) {}))
 	defer server.Close()
-	e, err := Trial(TrialType, nil)
+	e, err := NewTestEvent(TestEventType, nil)
 	require.NoError(t, err)
 	r, err := SendOnce(t.Context(), Spec{Name: "wms", To: &webhook.Webhook{URL: server.URL}, Body: `"an \(.type)"`,
 		Schedule: dispatch.Schedule{Batch: 10}}, t.TempDir(), e)
 	require.NoError(t, err)
 	require.Equal(t, dispatch.Delivered, r.Verdict)
-	require.Equal(t, `["an OutlogTest"]`, string(r.Sent))
+	require.Equal(t, `["an OutlogTest"]`, string(r.RequestBody))
 }
 
 func TestFailureThatHalvingHidesIsLogged(t *testing.T) {

@@ -69,7 +69,7 @@ func newClient(spec Spec, env kind.Env, previous *client) (*client, error) {
 		c.sender = &sharedSender{Sender: sender}
 	}
 
-	secrets := spec.Known
+	secrets := spec.KnownSecrets
 	if holder, ok := c.sender.Sender.(kind.SecretHolder); ok {
 		secrets = slices.Concat(secrets, holder.Secrets())
 	}
@@ -144,27 +144,27 @@ func (c *client) prepare(record outbox.Record) (kind.Event, *dispatch.Result) {
 }
 
 // SendResult is the result of an attempt, with the body that was sent.
-type Sending struct {
+type SendResult struct {
 	dispatch.Result
-	Sent []byte // It is nil if no request could be made, and for a pull target.
+	RequestBody []byte // It is nil if no request could be made, and for a pull target.
 }
 
 // sendUnlogged makes one attempt for an event that is not in the log, such as a test event.
-func (c *client) sendUnlogged(ctx context.Context, e kind.Event) Sending {
+func (c *client) sendUnlogged(ctx context.Context, e kind.Event) SendResult {
 	e, notSent := c.transform.apply(e)
 	if notSent != nil {
-		return Sending{Result: c.sanitize(*notSent)}
+		return SendResult{Result: c.sanitize(*notSent)}
 	}
 	return c.attempt(ctx, []kind.Event{e})
 }
 
 // attempt sends one request for prepared events.
-func (c *client) attempt(ctx context.Context, events []kind.Event) Sending {
+func (c *client) attempt(ctx context.Context, events []kind.Event) SendResult {
 	request := events[0]
 	if c.spec.Batch > 0 {
 		var notSent *dispatch.Result
 		if request, notSent = c.transform.applyToBatch(events); notSent != nil {
-			return Sending{Result: c.sanitize(*notSent)}
+			return SendResult{Result: c.sanitize(*notSent)}
 		}
 		if _, ok := c.sender.Sender.(kind.Router); ok {
 			request.Type = events[0].Type
@@ -197,7 +197,7 @@ func (c *client) attempt(ctx context.Context, events []kind.Event) Sending {
 	if failedBeforeSending {
 		sentBody = nil
 	}
-	return Sending{Result: c.sanitize(result), Sent: sentBody}
+	return SendResult{Result: c.sanitize(result), RequestBody: sentBody}
 }
 
 // sanitize masks the secrets in a result, and then truncates its texts. Truncating first could
@@ -254,14 +254,14 @@ func (s *sharedSender) close() {
 }
 
 // SendOnce opens a target, makes one attempt and closes it. dir is the data directory.
-func SendOnce(ctx context.Context, spec Spec, dir string, e kind.Event) (Sending, error) {
-	if spec.Describe().Pulled {
-		return Sending{}, errPullTarget(spec.Name)
+func SendOnce(ctx context.Context, spec Spec, dir string, e kind.Event) (SendResult, error) {
+	if spec.Describe().IsPull {
+		return SendResult{}, errPullTarget(spec.Name)
 	}
 
 	c, err := newClient(spec, kind.Env{Name: spec.Name, Dir: dir}, nil)
 	if err != nil {
-		return Sending{}, err
+		return SendResult{}, err
 	}
 	defer c.sender.close()
 
@@ -272,17 +272,17 @@ func errPullTarget(name string) error {
 	return fmt.Errorf("%s is a pull target, so outlog cannot send to it; its workers ask for events", name)
 }
 
-// TrialType is the type of a test event, unless the user chooses another.
-const TrialType = "OutlogTest"
+// TestEventType is the type of a test event, unless the user chooses another.
+const TestEventType = "OutlogTest"
 
 // NewTestEvent returns a test event, which is not stored in the log. If payload is nil, the
 // event has the payload {"test":true} and bypasses the target's `when` expression.
-func Trial(eventType string, payload []byte) (kind.Event, error) {
-	return TrialOf("", eventType, payload)
+func NewTestEvent(eventType string, payload []byte) (kind.Event, error) {
+	return NewTenantTestEvent("", eventType, payload)
 }
 
 // NewTenantTestEvent is like NewTestEvent, but the event belongs to a tenant unless tenant is "".
-func TrialOf(tenant, eventType string, payload []byte) (kind.Event, error) {
+func NewTenantTestEvent(tenant, eventType string, payload []byte) (kind.Event, error) {
 	bypassWhen := payload == nil
 	if bypassWhen {
 		payload = []byte(`{"test":true}`)
@@ -290,7 +290,7 @@ func TrialOf(tenant, eventType string, payload []byte) (kind.Event, error) {
 
 	id := ulid.Make()
 	now := time.Now().UTC().Truncate(time.Microsecond)
-	row := intake.OfTenant(outbox.Event{
+	row := intake.WithTenant(outbox.Event{
 		AggregateID: "test",
 		Headers: map[string]string{
 			outbox.OccurredAt:    now.Format(time.RFC3339Nano),
@@ -312,6 +312,6 @@ func TrialOf(tenant, eventType string, payload []byte) (kind.Event, error) {
 		RawHeaders:       string(headers),
 		Payload:          payload,
 	})
-	e.IsTest, e.Unconditional = true, bypassWhen
+	e.IsTest, e.BypassWhen = true, bypassWhen
 	return e, err
 }

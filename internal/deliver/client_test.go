@@ -14,11 +14,11 @@ import (
 )
 
 // sendTo sends a test event to a webhook whose receiver is handler.
-func sendTo(t *testing.T, to webhook.Webhook, timeout time.Duration, handler http.HandlerFunc) Sending {
+func sendTo(t *testing.T, to webhook.Webhook, timeout time.Duration, handler http.HandlerFunc) SendResult {
 	srv := httptest.NewServer(handler)
 	defer srv.Close()
 	to.URL = srv.URL
-	e, err := Trial(TrialType, nil)
+	e, err := NewTestEvent(TestEventType, nil)
 	require.NoError(t, err)
 	r, err := SendOnce(t.Context(), Spec{Name: "crm", To: &to, Timeout: timeout}, t.TempDir(), e)
 	require.NoError(t, err)
@@ -39,19 +39,19 @@ func TestTimeoutMayBeDueToSize(t *testing.T) {
 func TestDeadResponseShowsWhatWasSent(t *testing.T) {
 	r := sendTo(t, webhook.Webhook{Outcomes: map[string]string{"404": "dead"}}, time.Minute, http.NotFound)
 	require.Equal(t, dispatch.Dead, r.Verdict)
-	require.Contains(t, string(r.Sent), TrialType)
+	require.Contains(t, string(r.RequestBody), TestEventType)
 }
 
 func TestURLsByType(t *testing.T) {
 	srv := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) { _, _ = io.WriteString(w, r.RequestURI) }))
 	defer srv.Close()
-	to := &webhook.Webhook{Hidden: []string{"k3y"}, URLs: map[string]string{
+	to := &webhook.Webhook{URLSecrets: []string{"k3y"}, URLs: map[string]string{
 		"user.created": srv.URL + "/teams/{payload.team}",
 		"user.*":       srv.URL + "/users/{aggregate_id}",
 		"user.locked":  srv.URL + "/locks/k3y",
 	}}
-	send := func(eventType, payload string) Sending {
-		e, err := Trial(eventType, []byte(payload))
+	send := func(eventType, payload string) SendResult {
+		e, err := NewTestEvent(eventType, []byte(payload))
 		require.NoError(t, err)
 		r, err := SendOnce(t.Context(), Spec{Name: "users", To: to}, t.TempDir(), e)
 		require.NoError(t, err)

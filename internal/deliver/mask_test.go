@@ -23,7 +23,7 @@ func TestNoPartOfASecretIsKept(t *testing.T) {
 	answers := make(chan string, 1)
 	srv := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) { http.Error(w, <-answers, http.StatusNotFound) }))
 	defer srv.Close()
-	c := open(t, Spec{To: &webhook.Webhook{URL: srv.URL + "/" + inPath, Headers: map[string]string{"X-Api-Key": inHeader}}, Known: []string{configured}})
+	c := open(t, Spec{To: &webhook.Webhook{URL: srv.URL + "/" + inPath, Headers: map[string]string{"X-Api-Key": inHeader}}, KnownSecrets: []string{configured}})
 	known := c.sender.Sender.(kind.SecretHolder).Secrets()
 	generated := known[slices.IndexFunc(known, func(s string) bool { return strings.HasPrefix(s, mask.SigningPrefix) })]
 	secrets := []string{configured, inPath, inHeader, generated}

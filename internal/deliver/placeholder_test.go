@@ -103,7 +103,7 @@ func TestSlashesInAPath(t *testing.T) {
 	origin, got := recording(t)
 	for _, setting := range []string{"", webhook.EncodeSlashes, webhook.RefuseSlashes} {
 		hook := &webhook.Webhook{URL: origin + "/users/{aggregate_id}?next={type}", Slashes: setting}
-		require.Equal(t, setting == "", len(hook.Doubts(nil)) > 0)
+		require.Equal(t, setting == "", len(hook.Warnings(nil)) > 0)
 		c := open(t, Spec{To: hook})
 		for id, allowed := range map[string]bool{"bob": true, "a/keys": setting != "refuse", `a\keys`: setting != "refuse", "/bob": false, "bob/": false} {
 			e := withPayload(`{}`)
@@ -118,7 +118,7 @@ func TestSlashesInAPath(t *testing.T) {
 		}
 	}
 	require.Empty(t, got)
-	require.Empty(t, (&webhook.Webhook{URL: origin + "/{event_id}?id={aggregate_id}"}).Doubts(nil))
+	require.Empty(t, (&webhook.Webhook{URL: origin + "/{event_id}?id={aggregate_id}"}).Warnings(nil))
 }
 
 // TestHiddenPartsOfAURL cuts random URLs into a part from the file and a part from a variable. No word
@@ -139,8 +139,8 @@ func TestHiddenPartsOfAURL(t *testing.T) {
 		}
 		from := random.IntN(len(pieces))
 		hidden := strings.Join(pieces[from:from+1+random.IntN(len(pieces)-from)], "")
-		hook := &webhook.Webhook{URL: strings.Join(pieces, ""), Hidden: []string{hidden}}
-		r := open(t, Spec{To: hook, Known: hook.Hidden}).sendUnlogged(t.Context(), withPayload(`{}`))
+		hook := &webhook.Webhook{URL: strings.Join(pieces, ""), URLSecrets: []string{hidden}}
+		r := open(t, Spec{To: hook, KnownSecrets: hook.URLSecrets}).sendUnlogged(t.Context(), withPayload(`{}`))
 		require.NoError(t, r.Err())
 		shown := strings.TrimPrefix(r.Request, "POST ")
 		for _, letter := range []string{"Q", "R", "S", "T", "U"} {
@@ -212,7 +212,7 @@ func TestAttemptsKeepTheirRequest(t *testing.T) {
 	statuses <- 200
 	srv := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) { w.WriteHeader(<-statuses) }))
 	defer srv.Close()
-	r := start(t, Spec{Name: "crm", Known: []string{"hunter2"}, To: &webhook.Webhook{Methods: map[string]string{"*": "PUT"},
+	r := start(t, Spec{Name: "crm", KnownSecrets: []string{"hunter2"}, To: &webhook.Webhook{Methods: map[string]string{"*": "PUT"},
 		URL: srv.URL + "/hunter2/0123456789abcdef%2f/{aggregate_id}?api_key=abc&n={payload.n}&v=2"},
 		Schedule: dispatch.Schedule{BackoffMin: 1e6}})
 	r.emit("a b", map[string]int{"n": 7})

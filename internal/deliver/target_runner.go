@@ -262,7 +262,7 @@ func (t *targetRunner) openWithNewSecrets(spec Spec) (*client, error) {
 		return nil, nil
 	}
 
-	spec.To, spec.Known = fresh.To, fresh.Known
+	spec.To, spec.KnownSecrets = fresh.To, fresh.KnownSecrets
 	return newClient(spec, t.env, nil)
 }
 

@@ -55,7 +55,7 @@ func newTransform(spec Spec) (t transform, err error) {
 	}
 
 	switch {
-	case t.body != nil && spec.To.Describe(spec.Name).Pulled:
+	case t.body != nil && spec.To.Describe(spec.Name).IsPull:
 		return t, kind.SettingErrorf("body", "workers always get the document; remove this key")
 	case t.batchBody != nil && spec.Batch == 0:
 		return t, kind.SettingErrorf("batch_body", "it has no effect without batch; add batch, or use body")
@@ -107,7 +107,7 @@ func (t transform) apply(event kind.Event) (_ kind.Event, notSent *dispatch.Resu
 // evaluate runs `when` on the decoded document, and then sets the event's placeholder values
 // and body. It returns nil if the event should be sent, and otherwise the delivery's result.
 func (t transform) evaluate(event *kind.Event, document any, fields []string) (notSent *dispatch.Result) {
-	if t.when != nil && !event.Unconditional {
+	if t.when != nil && !event.BypassWhen {
 		accepted, err := t.when.Accepts(document)
 		if err != nil {
 			return expressionFailure("when", err)

@@ -24,7 +24,7 @@ type contactState struct {
 
 // PeerID identifies the combination of a site's name and headquarters' URL. It is a hash,
 // because the URL may contain a password.
-func PeerOf(site, url string) string {
+func PeerID(site, url string) string {
 	sum := sha256.Sum256([]byte(site + " " + url))
 	return hex.EncodeToString(sum[:8])
 }

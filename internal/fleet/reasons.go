@@ -14,7 +14,7 @@ import (
 const expiryWarningPeriod = 30 * 24 * time.Hour
 
 // ExpiryReasons returns a warning if the credentials of a connection expire soon, or have expired.
-func Expiry(conn *broker.Line, now time.Time) []health.Reason {
+func ExpiryReasons(conn *broker.Line, now time.Time) []health.Reason {
 	expiresAt := conn.Expires()
 	if expiresAt.IsZero() || expiresAt.Sub(now) > expiryWarningPeriod {
 		return nil
@@ -25,30 +25,30 @@ func Expiry(conn *broker.Line, now time.Time) []health.Reason {
 		verb = "expired"
 	}
 	kind := health.CredentialsOld
-	if health.RenewalOverdue(time.Time{}, expiresAt, now) {
-		kind = health.Expires
+	if health.IsRenewalOverdue(time.Time{}, expiresAt, now) {
+		kind = health.ExpiresSoon
 	}
 
 	detail := fmt.Sprintf("the credentials for the NATS servers %s at %s", verb, expiresAt.Format(time.RFC3339))
-	return []health.Reason{kind.Of(Credentials, detail,
+	return []health.Reason{kind.Reason(CredentialsComponent, detail,
 		"replace the .creds file; the next connection reads it, without a restart")}
 }
 
 // CredentialsComponent is the health component of the warnings from ExpiryReasons.
-const Credentials = "credentials"
+const CredentialsComponent = "credentials"
 
 // NotConnectedReason returns the health reason for a site to which headquarters has never
 // responded.
-func NotConnected(cause string) health.Reason {
-	return health.SiteUnconnected.Of(Component, "not connected yet: "+cause,
+func NotConnectedReason(cause string) health.Reason {
+	return health.SiteUnconnected.Reason(Component, "not connected yet: "+cause,
 		"check the address, the token or credentials, and that headquarters is running; events wait in the log meanwhile")
 }
 
 // TwoHeadquartersReason returns the health reason for a site that gets responses from both of
 // the named headquarters.
-func Rivalry(site string, names []string) health.Reason {
+func TwoHeadquartersReason(site string, names []string) health.Reason {
 	both := human.Printable(strings.Join(names, " and "))
-	return health.TwoHeadquarters.Of(Component,
+	return health.TwoHeadquarters.Reason(Component,
 		fmt.Sprintf("two headquarters respond to site %s: %s", site, both),
 		"stop one of them, or give each its own `collect.subject`; "+
 			"until then events may be delivered twice, or reach only one")

@@ -33,7 +33,7 @@ type reportState struct {
 // UpdateHealth sets the health that later requests report to headquarters. It returns true if
 // the health or the parked events have changed since the last call. The caller should then make
 // the relay send a request. It is safe for concurrent use.
-func (u *Upstream) Notice(ctx context.Context, reasons []health.Reason) (changed bool) {
+func (u *Upstream) UpdateHealth(ctx context.Context, reasons []health.Reason) (changed bool) {
 	unsent, err := delivery.ReadUnsent(ctx, private.Reader(u.db), 0)
 	fingerprint := fmt.Sprint(unsent.Parked, unsent.FailedID, err != nil, u.Rivals())
 
@@ -72,14 +72,14 @@ var harmlessStages = []string{
 	health.NotifyStage,
 	health.SettingsStage,
 	health.SiteStage,
-	Credentials,
+	CredentialsComponent,
 }
 
 // stopsEvents reports whether a health reason may keep events from reaching a site's log. It
 // assumes so for an unknown stage, so that a site is never shown as current by mistake.
 func stopsEvents(r health.Reason) bool {
 	kind, _ := health.SplitStage(r.Component)
-	harmless := slices.Contains(harmlessStages, kind) || health.Expires.Is(r) || health.ChecksSlow.Is(r)
+	harmless := slices.Contains(harmlessStages, kind) || health.ExpiresSoon.Is(r) || health.ChecksSlow.Is(r)
 	return (r.NotReady || r.Severity == health.Problem) && !harmless
 }
 
@@ -143,8 +143,8 @@ func (u *Upstream) addReport(ctx context.Context, req *Request, cursor int64) er
 	req.Head = unsent.Head
 	req.Parked = unsent.Parked
 	req.LagMillis = 0
-	if unsent.Oldest != 0 {
-		req.LagMillis = max(1, (u.db.Now().UnixMicro()-unsent.Oldest)/1000)
+	if unsent.OldestAt != 0 {
+		req.LagMillis = max(1, (u.db.Now().UnixMicro()-unsent.OldestAt)/1000)
 	}
 	req.Report = &Report{
 		FailedID:       unsent.FailedID,

@@ -40,7 +40,7 @@ func (t Token) Reveal() string {
 func (t Token) String() string { return "token of " + t.Site + " for " + t.URL }
 
 // DescribeConnection says where the site connects, and how it verifies the server.
-func (t Token) Way() string {
+func (t Token) DescribeConnection() string {
 	if t.Pin == "" {
 		return t.URL + ", without a pin"
 	}
@@ -71,7 +71,7 @@ func ParseToken(text string) (t Token, err error) {
 		return Token{}, ErrToken
 	}
 
-	isValid := SiteForm.MatchString(t.Site) && t.Secret != "" && CheckURL(t.URL) == nil
+	isValid := SitePattern.MatchString(t.Site) && t.Secret != "" && CheckURL(t.URL) == nil
 	if !isValid {
 		return Token{}, ErrToken
 	}

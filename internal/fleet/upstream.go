@@ -81,13 +81,13 @@ func NewUpstream(db *store.DB, logID, site string) *Upstream {
 }
 
 // SetConnection makes later requests use conn, whose PeerID is peer. It is safe for concurrent use.
-func (u *Upstream) Use(conn *broker.Line, peer string) {
+func (u *Upstream) SetConnection(conn *broker.Line, peer string) {
 	conn.OnSecondResponse(u.reportState.recordSecondResponse)
 	u.configuredConn.Store(&peerConn{conn, peer})
 }
 
 // Connection returns the connection that was set last. It is safe for concurrent use.
-func (u *Upstream) Line() *broker.Line { return u.configuredConn.Load().conn }
+func (u *Upstream) Connection() *broker.Line { return u.configuredConn.Load().conn }
 
 // Close closes the connection. No request may be in flight.
 func (u *Upstream) Close() {
@@ -113,7 +113,7 @@ func (u *Upstream) Connected(ctx context.Context) bool {
 
 // ResponseCount returns how often headquarters has responded to this process. It is safe for
 // concurrent use.
-func (u *Upstream) Answers() int64 { return u.responseCount.Load() }
+func (u *Upstream) ResponseCount() int64 { return u.responseCount.Load() }
 
 // Tail implements relay.Publisher.
 func (u *Upstream) Tail(ctx context.Context) (relay.Tail, error) {

@@ -168,7 +168,7 @@ func (f frame) Buttons(a admin.Account, pairs ...any) frame {
 // show renders a page. name is a template in pages/.
 func (c *console) show(w http.ResponseWriter, r *http.Request, status int, name, title string, data any) {
 	f := frame{Name: name, Root: root(r), Title: title, Now: c.node.Store().Now().UTC(), MayAct: web.MayAct(r), Who: web.CallerName(r), LoggedIn: web.LoggedIn(r), Kind: kindOf(r.Context()), Page: data}
-	f.Sites, _ = headquarters.Collects(r.Context(), private.Reader(c.node.Store())) // without an answer there is no link
+	f.Sites, _ = headquarters.IsHeadquarters(r.Context(), private.Reader(c.node.Store())) // without an answer there is no link
 	f.Done, _ = c.results.get(r.URL.Query().Get("done"))
 	var body bytes.Buffer
 	if err := pages().ExecuteTemplate(&body, name, f); err != nil {
@@ -202,7 +202,7 @@ func (c *console) fail(w http.ResponseWriter, r *http.Request, err error) {
 	switch {
 	case errors.Is(err, outbox.ErrNotFound), errors.Is(err, admin.ErrNotFound), errors.Is(err, consumer.ErrUnknown), errors.Is(err, capturestate.ErrUnknownTable):
 		status = http.StatusNotFound
-	case errors.As(err, &input), errors.Is(err, admin.ErrSelector), errors.Is(err, delivery.ErrState), errors.Is(err, admin.ErrResend):
+	case errors.As(err, &input), errors.Is(err, admin.ErrSelector), errors.Is(err, delivery.ErrUnknownState), errors.Is(err, admin.ErrResend):
 		status = http.StatusBadRequest
 	}
 	c.show(w, r, status, "failed", "That did not work", err.Error())

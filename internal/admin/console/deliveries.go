@@ -46,7 +46,7 @@ func (deliveriesPage) States() []delivery.State {
 
 // Failed reports whether the list has failing or dead deliveries.
 func (p deliveriesPage) Failed() bool {
-	return len(p.List) > 0 && (p.List[0].Is == delivery.Failing || p.List[0].Is == delivery.Dead)
+	return len(p.List) > 0 && (p.List[0].State == delivery.Failing || p.List[0].State == delivery.Dead)
 }
 
 func (c *console) deliveries(w http.ResponseWriter, r *http.Request) {

@@ -24,12 +24,12 @@ import (
 // finding is the page that searches for events.
 type finding struct {
 	Query  url.Values
-	Events []listed     // the newest first
-	Named  bool         // they are those that q names, not those that contain it
-	Row    *intake.Held // a row with the id that is not in the log
-	Cut    []string     // for each named aggregate that is not listed whole, the command that does so
-	Next   template.URL // the query for the next page, "" at the end
-	Wrong  string       // why the search failed
+	Events []listed        // the newest first
+	Named  bool            // they are those that q names, not those that contain it
+	Row    *intake.HeldRow // a row with the id that is not in the log
+	Cut    []string        // for each named aggregate that is not listed whole, the command that does so
+	Next   template.URL    // the query for the next page, "" at the end
+	Wrong  string          // why the search failed
 }
 
 func (f *finding) get(name string) string { return strings.TrimSpace(f.Query.Get(name)) }

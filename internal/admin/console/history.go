@@ -20,7 +20,7 @@ const entries = 2000
 // past returns the history, the latest entry first.
 type past struct {
 	Troubles []trouble
-	Actions  []health.Happening
+	Actions  []health.HistoryEntry
 }
 
 // trouble is an incident. To is zero while it lasts, and when a process of an earlier version ended before it was over.
@@ -48,12 +48,12 @@ func (c *console) readHistory(ctx context.Context) (past, error) {
 }
 
 // sortHistory pairs the beginning and the end of each trouble.
-func sortHistory(list []health.Happening) (p past) {
+func sortHistory(list []health.HistoryEntry) (p past) {
 	open := map[health.Key]int{} // the index of each trouble that is not over
 	for _, h := range list {
 		part, _, _ := strings.Cut(h.Detail, ": ")
 		key := *cmp.Or(h.Incident, &health.Key{Component: part, Level: health.Critical})
-		switch h.What {
+		switch h.Kind {
 		case "trouble":
 			open[key] = len(p.Troubles)
 			p.Troubles = append(p.Troubles, trouble{From: h.At, Why: h.Detail, Degraded: key.Level == health.Degraded, part: key.Component})
@@ -68,7 +68,7 @@ func sortHistory(list []health.Happening) (p past) {
 			maps.DeleteFunc(open, func(k health.Key, _ int) bool { return k.Kind == "" })
 		case "paused":
 			for k, i := range open {
-				if k.Component == health.Component(h.Consumer) && h.Detail != health.GoneReason {
+				if k.Component == health.ConsumerComponent(h.Consumer) && h.Detail != health.GoneReason {
 					p.Troubles[i].Acknowledged = true
 				}
 			}
@@ -85,13 +85,13 @@ func sortHistory(list []health.Happening) (p past) {
 }
 
 // detail returns the text shown for a history entry.
-func detail(h health.Happening) string {
+func detail(h health.HistoryEntry) string {
 	var q consumer.ResetRequest
-	if h.What != "reset" || json.Unmarshal([]byte(h.Detail), &q) != nil {
+	if h.Kind != "reset" || json.Unmarshal([]byte(h.Detail), &q) != nil {
 		return h.Detail
 	}
 	return strings.TrimSuffix("to "+q.To+", "+q.Reason, ", ")
 }
 
 // Cause returns the text of the trouble. That of a target or consumer already has its name.
-func (t trouble) Cause() string { return health.ByName(t.part, t.Why) }
+func (t trouble) Cause() string { return health.ShortenConsumerPrefix(t.part, t.Why) }

@@ -13,13 +13,13 @@ import (
 // overlap. A trouble that ended with its process has no end time.
 func TestSortPast(t *testing.T) {
 	at := func(minute int) time.Time { return time.Date(2026, 12, 1, 2, minute, 0, 0, time.UTC) }
-	p := sortHistory([]health.Happening{
-		{At: at(1), What: "trouble", Detail: "relay: held up for 5s: no server"},
-		{At: at(2), What: "trouble", Detail: "consumer a: held up"},
-		{At: at(3), What: "recovered", Detail: "relay: held up for 2m: no server"},
-		{At: at(4), What: "started", Detail: "pid 1"},
-		{At: at(5), What: "recovered", Detail: "consumer a: of another process"},
-		{At: at(6), What: "reset", Consumer: "a", Detail: `{"to":"now","position":7,"reason":"Ann: new stock"}`},
+	p := sortHistory([]health.HistoryEntry{
+		{At: at(1), Kind: "trouble", Detail: "relay: held up for 5s: no server"},
+		{At: at(2), Kind: "trouble", Detail: "consumer a: held up"},
+		{At: at(3), Kind: "recovered", Detail: "relay: held up for 2m: no server"},
+		{At: at(4), Kind: "started", Detail: "pid 1"},
+		{At: at(5), Kind: "recovered", Detail: "consumer a: of another process"},
+		{At: at(6), Kind: "reset", Consumer: "a", Detail: `{"to":"now","position":7,"reason":"Ann: new stock"}`},
 	})
 	require.Equal(t, []trouble{{From: at(2), Why: "consumer a: held up", part: "consumer a"}, {From: at(1), To: at(3), Why: "relay: held up for 5s: no server", part: "relay"}}, p.Troubles)
 	require.Equal(t, []string{"to now, Ann: new stock", "pid 1"}, []string{p.Actions[0].Detail, p.Actions[1].Detail})

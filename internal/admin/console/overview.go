@@ -40,7 +40,7 @@ var marks = map[string]string{"bad": "✗ ", "warn": "! ", "good": "✓ "}
 // Mood returns the colour of the headline.
 func (o overview) Mood() string {
 	level := o.Level()
-	if health.Headline(o.Health) != health.Well { // a paused target is not green
+	if health.Headline(o.Health) != health.HealthyHeadline { // a paused target is not green
 		level = max(level, health.Degraded)
 	}
 	return colourOf(level)
@@ -51,7 +51,7 @@ func colourOf(l health.Level) string {
 }
 
 // Reasons returns those that need attention and are not about one target or consumer.
-func (o overview) Reasons() []node.Reason { return health.Urgent(o.general()) }
+func (o overview) Reasons() []node.Reason { return health.NeedingAttention(o.general()) }
 
 // Notices returns the other such reasons. They follow the targets, so that they hide no outage.
 func (o overview) Notices() []node.Reason {
@@ -60,13 +60,13 @@ func (o overview) Notices() []node.Reason {
 
 func (o overview) general() []node.Reason {
 	return slices.DeleteFunc(slices.Clone(o.Health), func(r node.Reason) bool {
-		return slices.ContainsFunc(o.Consumers, func(c health.Consumer) bool { return r.Component == health.Component(c.Name) })
+		return slices.ContainsFunc(o.Consumers, func(c health.Consumer) bool { return r.Component == health.ConsumerComponent(c.Name) })
 	})
 }
 
 // Stalled reports whether a target is the worst problem. The targets then come first.
 func (o overview) Stalled() bool {
-	return len(o.Readers) > 0 && o.Readers[0].Verdict.Level > health.LevelOf(o.general())
+	return len(o.Readers) > 0 && o.Readers[0].Verdict.Level > health.WorstLevel(o.general())
 }
 
 func (c *console) overview(w http.ResponseWriter, r *http.Request) {

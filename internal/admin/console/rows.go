@@ -9,7 +9,7 @@ import (
 
 // rowsPage lists the application's rows that cannot become events.
 type rowsPage struct {
-	Rows  []intake.Held
+	Rows  []intake.HeldRow
 	Total int
 }
 

@@ -29,7 +29,7 @@ func (t Target) addTo(a admin.Account) admin.Account { return a.WithTarget(t.Rat
 // addTargets completes the reasons in a list of deliveries.
 func addTargets(ctx context.Context, list []delivery.Delivery) {
 	for i, d := range list {
-		list[i].Standing = targetOf(ctx, d.Consumer).addTo(admin.AccountOf(d, false)).Standing
+		list[i].Status = targetOf(ctx, d.Consumer).addTo(admin.AccountOf(d, false)).Status
 	}
 }
 

@@ -96,7 +96,7 @@ func (c *console) actOnSite(w http.ResponseWriter, r *http.Request) {
 		t, err = headquarters.Add(ctx, db, headquarters.Invitation{Site: p.Site, URL: p.URL, NoPin: p.NoPin, Replace: do == "replace",
 			Overlap: do == "replace" && r.PostFormValue("overlap") != ""})
 		if err == nil {
-			p.Token, p.Way = t.Reveal(), t.Way()
+			p.Token, p.Way = t.Reveal(), t.DescribeConnection()
 		}
 	case "revoke":
 		p.Done, err = "The token of "+p.Site+" is revoked.", headquarters.Revoke(ctx, db, p.Site)
@@ -111,7 +111,7 @@ func (c *console) actOnSite(w http.ResponseWriter, r *http.Request) {
 		return
 	}
 	c.log.Info("an operator changed a site", "action", do, "site", p.Site, "who", web.CallerName(r), "from", r.RemoteAddr, "error", err)
-	for _, input := range []error{fleet.ErrSite, fleet.ErrURL, headquarters.ErrNoURL, headquarters.ErrHasToken, headquarters.ErrNoToken, headquarters.ErrUnknown, headquarters.ErrOld} {
+	for _, input := range []error{fleet.ErrSite, fleet.ErrURL, headquarters.ErrNoURL, headquarters.ErrHasToken, headquarters.ErrNoToken, headquarters.ErrUnknownSite, headquarters.ErrOldSchema} {
 		if errors.Is(err, input) {
 			p.Done, p.Wrong = "", err.Error()
 			c.showSites(w, r, http.StatusUnprocessableEntity, p)

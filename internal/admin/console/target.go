@@ -135,7 +135,7 @@ func (c *console) readTarget(r *http.Request) (*targetPage, error) {
 		return nil, err
 	}
 	if s.Run {
-		if p.Recent, err = delivery.ReadRecent(ctx, private.Reader(db), name, p.Position); err != nil {
+		if p.Recent, err = delivery.CountRecent(ctx, private.Reader(db), name, p.Position); err != nil {
 			return nil, err
 		}
 	}
@@ -150,7 +150,7 @@ func (c *console) readTarget(r *http.Request) (*targetPage, error) {
 	}
 	offset, _ := strconv.Atoi(query.Get("skip"))
 	p.List = delivery.Page{Consumer: name, State: cmp.Or(delivery.State(query.Get("state")), p.firstTab()), Fingerprint: query.Get("error"), Offset: min(max(offset, 0), 1<<30), Limit: deliveriesPerPage + 1}
-	p.Tabs = []tab{{delivery.Waiting, p.waitingCount()}, {delivery.Failing, health.Number(p.Failing)}, {delivery.Dead, health.Number(p.Dead)}, {delivery.Delivered, ""}}
+	p.Tabs = []tab{{delivery.Waiting, p.waitingCount()}, {delivery.Failing, health.FormatCount(p.Failing)}, {delivery.Dead, health.FormatCount(p.Dead)}, {delivery.Delivered, ""}}
 	if p.IsRelay() {
 		p.Tabs = p.Tabs[1:3]
 	}
@@ -170,9 +170,9 @@ func (c *console) readTarget(r *http.Request) (*targetPage, error) {
 // waitingCount returns the count on the tab waiting, whose list includes the delayed events.
 func (p *targetPage) waitingCount() string {
 	if p.Scheduled == 0 {
-		return health.Number(p.Waiting)
+		return health.FormatCount(p.Waiting)
 	}
-	return health.Number(p.WaitingNow()) + " + " + health.Number(p.Scheduled) + " delayed"
+	return health.FormatCount(p.WaitingNow()) + " + " + health.FormatCount(p.Scheduled) + " delayed"
 }
 
 // firstTab returns the state that most needs attention.

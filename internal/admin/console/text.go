@@ -35,7 +35,7 @@ var functions = template.FuncMap{
 	"tookMs":         func(ms float64) string { return human.Duration(time.Duration(ms * float64(time.Millisecond))) },
 	"number":         func(n any) string { return human.Number(integer(n)) },
 	"tableMood":      tableMood,
-	"atLeast":        health.Number,
+	"atLeast":        health.FormatCount,
 	"count":          func(n any, one, many string) string { return human.Count(integer(n), one, many) },
 	"percent":        func(v float64) string { return strconv.FormatFloat(v, 'f', 2, 64) + "%" },
 	"bytes":          func(n int64) string { return strings.ReplaceAll(human.Size(n), " ", "\u00a0") },
@@ -54,8 +54,8 @@ var functions = template.FuncMap{
 	"sentence":       sentence,
 	"reasonMood":     func(r health.Reason) string { return colourOf(max(r.Level(), health.Degraded)) },
 	"hasButton":      func(r health.Reason) bool { return slices.Contains(solvedByButtons, r.Symptom) },
-	"aboutRows":      func(r health.Reason) bool { return r.Symptom == health.Rows },
-	"aboutDeletions": func(r health.Reason) bool { return r.Symptom == health.Emptied },
+	"aboutRows":      func(r health.Reason) bool { return r.Symptom == health.SymptomInvalidRows },
+	"aboutDeletions": func(r health.Reason) bool { return r.Symptom == health.SymptomTableEmptied },
 	"did":            func(what string) string { return cmp.Or(verbs[what], what) },
 	"style":          func() template.CSS { return template.CSS(style) },
 	"icon":           icon,
@@ -63,7 +63,7 @@ var functions = template.FuncMap{
 }
 
 // solvedByButtons are the symptoms whose advice the pages replace with buttons.
-var solvedByButtons = []string{health.Still, health.Gone, health.Retried, health.Dead, health.Rows}
+var solvedByButtons = []string{health.SymptomNoProgress, health.SymptomReceiverGone, health.SymptomFailingEvent, health.SymptomDeadEvent, health.SymptomInvalidRows}
 
 // moods has the colour of each state of a delivery, and of each outcome of an attempt.
 var moods = map[string]string{

@@ -51,7 +51,7 @@ type Paused struct {
 func StatusOf(ctx context.Context, n *node.Node) Status {
 	text, _ := n.Guarantee()
 	reasons := n.Health(ctx)
-	s := Status{Guarantee: text, Stream: streamOf(ctx, n), HeldUp: append([]string{}, health.Sentences(reasons)...), Health: reasons,
+	s := Status{Guarantee: text, Stream: streamOf(ctx, n), HeldUp: append([]string{}, health.NotReadyMessages(reasons)...), Health: reasons,
 		Kinds: health.KindNames(reasons), Paused: []Paused{}}
 	for _, c := range n.Status().Consumers {
 		if !c.PausedSince.IsZero() {
@@ -73,7 +73,7 @@ func (s *Status) received() {
 	}
 	for _, sentence := range s.HeldUp { // the first release sends nothing else
 		component, detail, _ := strings.Cut(sentence, ": ")
-		s.Health = append(s.Health, health.FromSentence(component, detail))
+		s.Health = append(s.Health, health.LegacyReason(component, detail))
 	}
 }
 

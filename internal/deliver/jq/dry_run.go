@@ -21,14 +21,14 @@ import (
 // so guards such as select, has, tonumber or `.type == "A" and` need no special rules.
 
 // DryRunResult summarizes how a `when` expression treats a sample of events.
-type WhenTrial struct {
+type DryRunResult struct {
 	Tried  int64 `json:"tried"`
 	Passed int64 `json:"passed"`
 	Failed int64 `json:"failed"` // The expression raised an error, which makes a delivery dead.
 
 	// Warnings describe likely mistakes in the expression. They contain no values and no counts, so
 	// they stay the same as events arrive.
-	Doubts []string `json:"-"`
+	Warnings []string `json:"-"`
 }
 
 // Limits of a dry run.
@@ -42,16 +42,16 @@ const (
 
 // DryRunWhen evaluates a `when` expression for up to 1,000 events or 32 MiB of events. It stops
 // early at the deadline.
-func TryWhen(when string, events iter.Seq[document.Event], deadline time.Time) (WhenTrial, error) {
+func DryRunWhen(when string, events iter.Seq[document.Event], deadline time.Time) (DryRunResult, error) {
 	query, err := parse(when)
 	if err != nil {
-		return WhenTrial{}, err
+		return DryRunResult{}, err
 	}
 
 	run := &dryRun{deadline: deadline}
 	run.instrument(query, false)
 	if run.code, err = gojq.Compile(withLenientDates(query), run.functions...); err != nil {
-		return WhenTrial{}, err
+		return DryRunResult{}, err
 	}
 
 	size := 0
@@ -68,8 +68,8 @@ func TryWhen(when string, events iter.Seq[document.Event], deadline time.Time) (
 		}
 	}
 
-	run.Doubts = run.warnings()
-	return run.WhenTrial, nil
+	run.Warnings = run.warnings()
+	return run.DryRunResult, nil
 }
 
 // toInput converts an event to the input of an expression. It also returns its size as JSON.
@@ -84,7 +84,7 @@ func toInput(event document.Event) (input any, size int, err error) {
 
 // dryRun is an instrumented expression, with the observations of its evaluations so far.
 type dryRun struct {
-	WhenTrial
+	DryRunResult
 	deadline    time.Time
 	code        *gojq.Code
 	functions   []gojq.CompilerOption

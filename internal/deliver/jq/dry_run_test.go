@@ -25,9 +25,9 @@ func cycle(n int, events ...string) iter.Seq[document.Event] {
 	}
 }
 
-func tryWhen(t *testing.T, when string, events iter.Seq[document.Event]) WhenTrial {
+func tryWhen(t *testing.T, when string, events iter.Seq[document.Event]) DryRunResult {
 	t.Helper()
-	trial, err := TryWhen(when, events, time.Now().Add(testkit.Limit))
+	trial, err := DryRunWhen(when, events, time.Now().Add(testkit.Limit))
 	require.NoError(t, err, when)
 	return trial
 }
@@ -101,15 +101,15 @@ func TestDryRunWarnings(t *testing.T) {
 	} {
 		trial := tryWhen(t, when, cycle(90, shopEvents...))
 		if want == "" {
-			require.Empty(t, trial.Doubts, when)
+			require.Empty(t, trial.Warnings, when)
 		} else {
-			require.Len(t, trial.Doubts, 1, when)
-			require.Contains(t, trial.Doubts[0], want, when)
-			require.NotContains(t, trial.Doubts[0], "hunter2", when)
+			require.Len(t, trial.Warnings, 1, when)
+			require.Contains(t, trial.Warnings[0], want, when)
+			require.NotContains(t, trial.Warnings[0], "hunter2", when)
 		}
 		plain, err := Compile(when)
 		require.NoError(t, err)
-		delivery := WhenTrial{Doubts: trial.Doubts}
+		delivery := DryRunResult{Warnings: trial.Warnings}
 		for e := range cycle(90, shopEvents...) {
 			body, err := json.Marshal(e)
 			require.NoError(t, err)
@@ -129,16 +129,16 @@ func TestDryRunWarnings(t *testing.T) {
 // TestWarningsNeedEnoughEvents, except that one is enough to show text where a number is expected.
 func TestWarningsNeedEnoughEvents(t *testing.T) {
 	for _, when := range []string{`.payload.staus == "paid"`, `.payload.status == "Paid"`, `any(.payload.items[]; .skew)`} {
-		require.Empty(t, tryWhen(t, when, cycle(minEventsForWarning-1, shopEvents[1])).Doubts, when)
-		require.Len(t, tryWhen(t, when, cycle(minEventsForWarning, shopEvents[1])).Doubts, 1, when)
+		require.Empty(t, tryWhen(t, when, cycle(minEventsForWarning-1, shopEvents[1])).Warnings, when)
+		require.Len(t, tryWhen(t, when, cycle(minEventsForWarning, shopEvents[1])).Warnings, 1, when)
 	}
-	require.Len(t, tryWhen(t, `.payload.price > 500`, cycle(1, shopEvents...)).Doubts, 1)
+	require.Len(t, tryWhen(t, `.payload.price > 500`, cycle(1, shopEvents...)).Warnings, 1)
 }
 
 func TestDryRunIsBounded(t *testing.T) {
 	require.EqualValues(t, maxDryRunEvents, tryWhen(t, `true`, cycle(2*maxDryRunEvents, `A {}`)).Tried)
 	require.EqualValues(t, 32, tryWhen(t, `true`, cycle(40, `A "`+strings.Repeat("x", 1<<20)+`"`)).Tried)
-	trial, err := TryWhen(`last(repeat(1))`, cycle(minEventsForWarning, `A {}`), time.Now().Add(time.Millisecond))
+	trial, err := DryRunWhen(`last(repeat(1))`, cycle(minEventsForWarning, `A {}`), time.Now().Add(time.Millisecond))
 	require.NoError(t, err)
 	require.Zero(t, trial, "an evaluation that the deadline ends is no failure")
 }
@@ -147,10 +147,10 @@ func TestAssignment(t *testing.T) {
 	for _, operator := range []string{"=", "|=", "+=", "-=", "*=", "/=", "%=", "//="} {
 		for _, form := range []string{`.a OP 1`, `.b == 1 and (.a OP 1)`, `any(.items[]; .a OP 1)`, `def f: .a OP 1; f`, `if .b then 1 elif .a OP 1 then 2 end`, `"\(.a OP 1)"`} {
 			when := strings.Replace(form, "OP", operator, 1)
-			require.Equal(t, operator, Assignment(when), when)
+			require.Equal(t, operator, FindAssignment(when), when)
 		}
 	}
 	for _, when := range []string{``, `.a == 1`, `.a != 1 and .b >= 2 or .c <= 3`, `.a == "b = c"`, `.a // 1 # .a = 1`, `.a as $a | $a`, `.a = `} {
-		require.Empty(t, Assignment(when), when)
+		require.Empty(t, FindAssignment(when), when)
 	}
 }

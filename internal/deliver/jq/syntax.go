@@ -12,7 +12,7 @@ import (
 
 // FindAssignment returns the first assignment operator of an expression, such as = or |=. It
 // returns "" if there is none, or if the expression is invalid.
-func Assignment(text string) (operator string) {
+func FindAssignment(text string) (operator string) {
 	return firstOperator(text, isAssignment)
 }
 
@@ -22,7 +22,7 @@ func isComparison(q *gojq.Query) bool { return q.Op >= gojq.OpEq && q.Op <= gojq
 
 // FindConstantOperand returns the first "and" or "or" operator that has a string or number
 // literal as an operand. It returns "" if there is none, or if the expression is invalid.
-func ConstantOperand(text string) (operator string) {
+func FindConstantOperand(text string) (operator string) {
 	return firstOperator(text, func(q *gojq.Query) bool {
 		return (q.Op == gojq.OpAnd || q.Op == gojq.OpOr) && (isLiteral(q.Left) || isLiteral(q.Right))
 	})
@@ -39,7 +39,7 @@ func IsConstant(text string) bool {
 
 // StringLiterals returns the constant parts of an expression's strings, or nil if the
 // expression is invalid.
-func Texts(expression string) (texts []string) {
+func StringLiterals(expression string) (texts []string) {
 	query, err := parse(expression)
 	if err != nil {
 		return nil

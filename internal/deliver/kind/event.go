@@ -20,7 +20,7 @@ type Event struct {
 	// IsTest marks a test event, which must leave no state at a broker.
 	IsTest bool
 	// BypassWhen sends the event without evaluating the target's `when` expression.
-	Unconditional bool
+	BypassWhen bool
 }
 
 // ContentType returns the media type of Body.

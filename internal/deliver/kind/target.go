@@ -33,7 +33,7 @@ type Description struct {
 	// Text combines Kind and Host, such as "webhook at https://crm.example".
 	Text string
 	// IsPull is true if workers poll for events. The sender then implements Puller.
-	Pulled bool
+	IsPull bool
 }
 
 // Env is the environment in which a target is opened.

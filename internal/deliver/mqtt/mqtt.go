@@ -131,7 +131,7 @@ func (m *MQTT) newPublisher() (*publisher, error) {
 }
 
 func checkTopic(topic string) error {
-	if name := placeholder.Unknown(topic); name != "" {
+	if name := placeholder.FindUnknown(topic); name != "" {
 		return kind.SettingErrorf("topic", "unknown placeholder %s; valid ones are %s", name, placeholder.ValidNames)
 	}
 

@@ -111,7 +111,7 @@ func (n *Network) ExpiringCertificates(now time.Time) (list []Expiry) {
 		text := fmt.Sprintf("the certificate in %s %s at %s", file.path, verb, cert.NotAfter.UTC().Format(time.RFC3339))
 		list = append(list, Expiry{
 			SettingError: kind.SettingError{Key: file.settingKey, Text: text},
-			Overdue:      health.RenewalOverdue(cert.NotBefore, cert.NotAfter, now),
+			Overdue:      health.IsRenewalOverdue(cert.NotBefore, cert.NotAfter, now),
 		})
 	}
 	return list

@@ -44,7 +44,7 @@ func Parse(text string) Template {
 
 // FindUnknown returns the first part of text that looks like a placeholder but is not a valid
 // one. It returns "" if there is none.
-func Unknown(text string) string {
+func FindUnknown(text string) string {
 	for _, match := range lookalikePattern.FindAllString(text, -1) {
 		if placeholderPattern.FindString(match) != match {
 			return match

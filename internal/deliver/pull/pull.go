@@ -28,7 +28,7 @@ type Pull struct {
 // Describe implements kind.Target.
 func (*Pull) Describe(name string) kind.Description {
 	route := "/pull/" + url.PathEscape(name)
-	return kind.Description{Kind: "pull", Host: route, Text: "workers at " + route, Pulled: true}
+	return kind.Description{Kind: "pull", Host: route, Text: "workers at " + route, IsPull: true}
 }
 
 // Check implements kind.Target.

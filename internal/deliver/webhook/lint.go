@@ -25,7 +25,7 @@ func (l *linter) warn(key, format string, args ...any) {
 
 // Warnings returns warnings about settings that are valid, but are probably mistakes. types has
 // the patterns of the target's `types` setting.
-func (w *Webhook) Doubts(types []string) []*kind.SettingError {
+func (w *Webhook) Warnings(types []string) []*kind.SettingError {
 	var l linter
 	l.checkURLs(w)
 	for _, name := range slices.Sorted(maps.Keys(w.Headers)) {
@@ -42,7 +42,7 @@ func (w *Webhook) Doubts(types []string) []*kind.SettingError {
 
 // checkPlaceholders warns about a misspelled placeholder. It ignores ${NAME}, which is a variable.
 func (l *linter) checkPlaceholders(key, text string) {
-	if name := placeholder.Unknown(text); name != "" && !strings.Contains(text, "$"+name) {
+	if name := placeholder.FindUnknown(text); name != "" && !strings.Contains(text, "$"+name) {
 		l.warn(key, "%s is sent as typed; the placeholders are %s", name, placeholder.ValidNames)
 	}
 }

@@ -200,7 +200,7 @@ func TestWarningsAboutResponseRules(t *testing.T) {
 	} {
 		c.w.URL = "https://api.example"
 		require.NoError(t, c.w.Check())
-		doubts := c.w.Doubts(nil)
+		doubts := c.w.Warnings(nil)
 		require.Equal(t, c.want == "", len(doubts) == 0, "%+v: %v", c.w, doubts)
 		require.Contains(t, fmt.Sprint(doubts), c.want)
 	}

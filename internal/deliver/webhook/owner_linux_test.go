@@ -23,7 +23,7 @@ func TestSecretMadeByRoot(t *testing.T) {
 	require.NoError(t, os.Chown(folder, 4712, 4712))
 	for name, owner := range map[string]uint32{"app.db.outlog": 4711, "later.db.outlog": 4712} {
 		dir := filepath.Join(folder, name)
-		_, err := MadeSecret(dir, "crm")
+		_, err := GeneratedSecret(dir, "crm")
 		require.NoError(t, err)
 		for _, path := range []string{dir, targetfile.Path(dir, targetfile.Secret, "crm")} {
 			info, err := os.Stat(path)

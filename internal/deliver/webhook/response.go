@@ -51,7 +51,7 @@ func (w *Webhook) newClassifier() (c classifier, err error) {
 }
 
 // ClassifyResponse returns the result that an attempt would have if it got this response.
-func (w *Webhook) Judge(method string, status int, header http.Header, body []byte) (dispatch.Result, error) {
+func (w *Webhook) ClassifyResponse(method string, status int, header http.Header, body []byte) (dispatch.Result, error) {
 	c, err := w.newClassifier()
 	if err != nil {
 		return dispatch.Result{}, err
@@ -92,9 +92,9 @@ func parseSuccess(text string) (*jq.Expression, error) {
 		return nil, kind.SettingErrorf("success", "%v", err)
 	case expression == nil:
 		return nil, nil
-	case jq.Assignment(text) != "":
-		return nil, kind.SettingErrorf("success", "%s is an assignment; to compare, write ==", jq.Assignment(text))
-	case jq.ConstantOperand(text) != "":
+	case jq.FindAssignment(text) != "":
+		return nil, kind.SettingErrorf("success", "%s is an assignment; to compare, write ==", jq.FindAssignment(text))
+	case jq.FindConstantOperand(text) != "":
 		return nil, kind.SettingErrorf("success",
 			"a number or a text always counts as true; write whole comparisons, as in .status == 200 or .status == 409")
 	case strings.TrimSpace(text) != "true" && acceptsEvery500(expression):

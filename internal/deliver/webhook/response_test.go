@@ -82,7 +82,7 @@ func TestExpressionsThatAcceptAFailure(t *testing.T) {
 	for success, warns := range map[string]bool{`.body.code < 400`: true, `.body.error == null`: true, `true`: true, `.body.ok`: false, `.status < 300 and .body.error == null`: false} {
 		w := &Webhook{URL: "https://api.example", Success: success, Methods: map[string]string{"users.deleted": "DELETE", "*": "PUT"}}
 		require.NoError(t, w.Check(), success)
-		require.Equal(t, warns, len(w.Doubts([]string{"users.*"})) > 0, success)
-		require.Contains(t, w.Doubts([]string{"user.*"})[0].Text, `leave out "users.deleted"`)
+		require.Equal(t, warns, len(w.Warnings([]string{"users.*"})) > 0, success)
+		require.Contains(t, w.Warnings([]string{"user.*"})[0].Text, `leave out "users.deleted"`)
 	}
 }

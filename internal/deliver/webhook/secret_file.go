@@ -16,7 +16,7 @@ import (
 
 // GeneratedSecret returns the signing secret for a target that has no configured secrets. The
 // first call generates it and stores it in the data directory.
-func MadeSecret(dir, target string) (Secret, error) {
+func GeneratedSecret(dir, target string) (Secret, error) {
 	path := targetfile.Path(dir, targetfile.Secret, target)
 	text, err := readOrCreateSecretFile(dir, path)
 	if err != nil {
@@ -47,7 +47,7 @@ func readOrCreateSecretFile(dir, path string) ([]byte, error) {
 // generatedSecretFor returns the generated secret that a target signs with.
 func generatedSecretFor(env kind.Env) (Secret, error) {
 	if env.Secret == nil {
-		return MadeSecret(env.Dir, env.Name)
+		return GeneratedSecret(env.Dir, env.Name)
 	}
 	text, err := env.Secret(env.Name)
 	if err != nil {

@@ -11,12 +11,12 @@ import (
 // TestGeneratedSecret: a secret is made once and stays.
 func TestGeneratedSecret(t *testing.T) {
 	dir := filepath.Join(t.TempDir(), "app.db.outlog")
-	first, err := MadeSecret(dir, "Müller & Söhne/..")
+	first, err := GeneratedSecret(dir, "Müller & Söhne/..")
 	require.NoError(t, err)
-	again, err := MadeSecret(dir, "Müller & Söhne/..")
+	again, err := GeneratedSecret(dir, "Müller & Söhne/..")
 	require.NoError(t, err)
 	require.Equal(t, first, again)
-	other, err := MadeSecret(dir, "crm")
+	other, err := GeneratedSecret(dir, "crm")
 	require.NoError(t, err)
 	require.NotEqual(t, first, other)
 	files, err := os.ReadDir(dir)

@@ -34,7 +34,7 @@ type Webhook struct {
 	// URLs maps event type patterns to URLs, and overrides URL. All must have the same origin.
 	URLs map[string]string
 	// URLSecrets has the parts of the URLs that come from environment variables and secret files.
-	Hidden []string
+	URLSecrets []string
 	// Slashes says what happens to a slash in a placeholder's value in the path. If it is empty,
 	// the slash is encoded, and Warnings asks the user to choose.
 	Slashes string
@@ -200,7 +200,7 @@ func (s *sender) parseURLs(w *Webhook) error {
 	templates := map[string]urlTemplate{}
 	for _, pattern := range slices.Sorted(maps.Keys(urls)) {
 		key := w.urlKey(pattern)
-		template, sampleURL, err := parseURLTemplate(key, urls[pattern], splitSecretWords(w.Hidden))
+		template, sampleURL, err := parseURLTemplate(key, urls[pattern], splitSecretWords(w.URLSecrets))
 		if err != nil {
 			return err
 		}

@@ -199,7 +199,7 @@ func TestManyTargetsShareTheirWrites(t *testing.T) {
 			require.NoError(t, err)
 			require.Len(t, listed, backlog+events, "each delivery is listed, whether or not its response was kept")
 			require.NotZero(t, listed[0].Attempts)
-			require.NotNil(t, listed[1].At)
+			require.NotNil(t, listed[1].LastAttemptAt)
 		})
 		return written
 	}

@@ -141,7 +141,7 @@ func TestAdvisedRateAvoidsRefusals(t *testing.T) {
 			require.NoError(t, err)
 			stop()
 			target := status.Consumers[0]
-			require.LessOrEqual(t, target.Pace, 1.05*c.limit, name)
+			require.LessOrEqual(t, target.ThrottledRate, 1.05*c.limit, name)
 
 			notes := health.RateAdvice(target, 0, time.Now())
 			require.Len(t, notes, 1, name)

@@ -167,7 +167,7 @@ func TestQueryPlans(t *testing.T) {
 	db := migrated(t)
 	t.Run("the oldest pending event is the first row after the cursor", func(t *testing.T) {
 		p := &planned{t: t, db: db.Reader()}
-		require.Zero(t, health.OldestPending(t.Context(), p, 10, db.Now()))
+		require.Zero(t, health.OldestPendingAge(t.Context(), p, 10, db.Now()))
 		require.Equal(t, []string{"SEARCH outbox USING INTEGER PRIMARY KEY (rowid>?)"}, p.plan)
 	})
 	t.Run("a history is one look-up by primary key per event", func(t *testing.T) {

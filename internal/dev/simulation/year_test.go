@@ -150,7 +150,7 @@ func (y *aYear) receive(w http.ResponseWriter, r *http.Request) {
 	case r.URL.Path == "/beat":
 		y.beats.Add(1)
 	case r.URL.Path == "/alarm" && json.NewDecoder(r.Body).Decode(&message) == nil:
-		if message.Alarm && health.LevelOf(message.Health) == health.Critical {
+		if message.Alarm && health.WorstLevel(message.Health) == health.Critical {
 			y.alarms = append(y.alarms, time.Now())
 		}
 		if strings.Contains(message.Text, "Ended: crm") && slices.Contains(y.arrived[:y.owed+1], false) {
@@ -194,7 +194,7 @@ func (y *aYear) run(d time.Duration) {
 func (y *aYear) outage(kill, pause bool) {
 	began := time.Now()
 	y.down.Store(true)
-	for y.run(rules.Patience); !y.isReported(began); y.run(time.Second) {
+	for y.run(rules.StallTimeout); !y.isReported(began); y.run(time.Second) {
 		require.Less(y.t, time.Since(began), 2*time.Minute, "there was no alarm")
 	}
 	if kill {
@@ -218,7 +218,7 @@ func (y *aYear) outage(kill, pause bool) {
 // isReported reports whether the history has an outage that began at a time, and its alarm if it gets one.
 func (y *aYear) isReported(began time.Time) (is bool) {
 	what := "notified"
-	if len(y.outages) >= rules.Flaps {
+	if len(y.outages) >= rules.FlapThreshold {
 		what = "trouble"
 	}
 	y.read(fmt.Sprintf(`SELECT EXISTS (SELECT 1 FROM outlog_attempts WHERE outcome = '%s' AND at >= %d AND (error LIKE '%%stalled%%' OR consumer = 'crm'))`,
@@ -243,9 +243,9 @@ func (y *aYear) checkIncidents() {
 	defer db.Close()
 	history, err := health.ReadHistory(y.t.Context(), db, 0, 10_000)
 	require.NoError(y.t, err)
-	history = slices.DeleteFunc(history, func(h health.Happening) bool { return h.Incident == nil || h.Consumer != "crm" })
+	history = slices.DeleteFunc(history, func(h health.HistoryEntry) bool { return h.Incident == nil || h.Consumer != "crm" })
 	require.Len(y.t, history, 2*len(y.outages), "%+v", history)
-	require.Len(y.t, y.alarms, min(len(y.outages), rules.Flaps))
+	require.Len(y.t, y.alarms, min(len(y.outages), rules.FlapThreshold))
 	require.Empty(y.t, y.early)
 	for i, outage := range y.outages {
 		require.WithinDuration(y.t, outage[0], history[2*i].At, 5*time.Second)

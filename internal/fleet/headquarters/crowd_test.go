@@ -118,7 +118,7 @@ func crowd(t *testing.T, hub broker.NATS, sites, backlog int) (logs [][]outbox.R
 		require.NoError(t, err)
 		t.Cleanup(line.Close)
 		upstream := fleet.NewUpstream(db, log.ID(), name)
-		upstream.Use(line, "hub")
+		upstream.SetConnection(line, "hub")
 		r, err := relay.New(db, log, upstream,
 			relay.Options{Stream: "headquarters", Upstream: true, BackoffMax: sized(time.Second, 10*time.Second), DrainTimeout: 100 * time.Millisecond, Logger: silent})
 		require.NoError(t, err)

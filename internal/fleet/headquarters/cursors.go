@@ -18,7 +18,7 @@ import (
 var (
 	// ErrUnknownSite is returned for a site, or a log of it, that headquarters does not have.
 	// The caller should list the sites.
-	ErrUnknown = errors.New("no such site or log")
+	ErrUnknownSite = errors.New("no such site or log")
 	// ErrSiteExists is returned by Split for a name that another site has.
 	ErrSiteExists = errors.New("there is a site of that name")
 	// ErrInvalidExport is returned by Import for a file that is incomplete or not from Export.
@@ -30,7 +30,7 @@ var (
 //
 // Errors: fleet.ErrSite, ErrUnknownSite, ErrSiteExists.
 func Split(ctx context.Context, db *store.DB, site, logName, newSite string) error {
-	if !fleet.SiteForm.MatchString(newSite) {
+	if !fleet.SitePattern.MatchString(newSite) {
 		return fmt.Errorf("%w: %q", fleet.ErrSite, newSite)
 	}
 
@@ -54,7 +54,7 @@ func Split(ctx context.Context, db *store.DB, site, logName, newSite string) err
 			return err
 		}
 		if n == 0 {
-			return fmt.Errorf("%w: log %s of %s", ErrUnknown, logName, site)
+			return fmt.Errorf("%w: log %s of %s", ErrUnknownSite, logName, site)
 		}
 		return nil
 	})
@@ -127,7 +127,7 @@ func markMoved(ctx context.Context, db *store.DB, sites []string) error {
 				return err
 			}
 			if n == 0 {
-				return fmt.Errorf("%w: %s", ErrUnknown, site)
+				return fmt.Errorf("%w: %s", ErrUnknownSite, site)
 			}
 		}
 		return nil

@@ -32,7 +32,7 @@ func TestSplit(t *testing.T) {
 		return name
 	}
 	split := func(site, log, as string) error { return headquarters.Split(t.Context(), h.db, site, log, as) }
-	require.ErrorIs(t, split("shop-1", "nothing", "shop-2"), headquarters.ErrUnknown)
+	require.ErrorIs(t, split("shop-1", "nothing", "shop-2"), headquarters.ErrUnknownSite)
 	require.ErrorIs(t, split("shop-1", of(twin), "shop-1"), headquarters.ErrSiteExists)
 	require.ErrorIs(t, split("shop-1", of(twin), "shop.2"), fleet.ErrSite)
 	require.NoError(t, split("shop-1", of(twin), "shop-2"))
@@ -77,7 +77,7 @@ func TestMove(t *testing.T) {
 	first.waitFor(15)
 
 	var file bytes.Buffer
-	require.ErrorIs(t, headquarters.Export(t.Context(), first.db, &file, "shop-2", "shop-3"), headquarters.ErrUnknown)
+	require.ErrorIs(t, headquarters.Export(t.Context(), first.db, &file, "shop-2", "shop-3"), headquarters.ErrUnknownSite)
 	require.NoError(t, headquarters.Export(t.Context(), first.db, &file, "shop-2"))
 	goes.sell(5)
 	stays.sell(1)

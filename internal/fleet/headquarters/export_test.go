@@ -77,7 +77,7 @@ func (h *Headquarters) Reasons(ctx context.Context) []health.Reason { return rep
 
 // Silence returns what InactiveSitesReporter reports about silent sites.
 func Silence(ctx context.Context, db *store.DB, limit time.Duration) (silent []health.Reason) {
-	for _, r := range reported(ctx, Watchful(db, limit)) {
+	for _, r := range reported(ctx, InactiveSitesReporter(db, limit)) {
 		if health.SiteSilent.Is(r) {
 			silent = append(silent, r)
 		}

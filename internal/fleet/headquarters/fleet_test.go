@@ -92,7 +92,7 @@ func TestCopiedNode(t *testing.T) {
 	require.Equal(t, s.Logs[0].LogID, s.Logs[1].LogID)
 	require.NotEqual(t, s.Logs[0].Host, s.Logs[1].Host)
 	require.EqualValues(t, 35, s.Events)
-	require.True(t, s.Logs[0].Parted != s.Logs[1].Parted, "the later one has parted from the first")
+	require.True(t, s.Logs[0].Diverged != s.Logs[1].Diverged, "the later one has parted from the first")
 }
 
 // TestRestoredNode runs a shop on yesterday's backup.
@@ -109,7 +109,7 @@ func TestRestoredNode(t *testing.T) {
 	s = open(t, "shop-1", all, node.Options{Dir: backup})
 	s.sell(7)
 	requireUnion(t, h, lost, s.events())
-	require.True(t, h.site("shop-1").Logs[1].Parted)
+	require.True(t, h.site("shop-1").Logs[1].Diverged)
 }
 
 // TestRestoredHeadquarters runs headquarters on yesterday's backup: the nodes send what it
@@ -133,7 +133,7 @@ func TestRestoredHeadquarters(t *testing.T) {
 	first.sell(1)
 	requireUnion(t, h, first.events(), second.events())
 	require.Len(t, h.site("shop-1").Logs, 1)
-	require.False(t, h.site("shop-1").Logs[0].Parted)
+	require.False(t, h.site("shop-1").Logs[0].Diverged)
 }
 
 // TestOldEventHidesNoLoss restores headquarters to just before an event that the site has kept,

@@ -344,7 +344,7 @@ func Dismiss(ctx context.Context, db *store.DB, site string) (events int64, err 
 			return err
 		}
 		if site == "" || len(sites) == 0 {
-			return fmt.Errorf("%w: %s", ErrUnknown, site)
+			return fmt.Errorf("%w: %s", ErrUnknownSite, site)
 		}
 
 		events = sites[0].MissingEvents

@@ -65,7 +65,7 @@ func TestFirstLogAtHeadquarters(t *testing.T) {
 		require.NoError(t, err)
 		require.Equal(t, c.lost, sites[0].State == Incomplete, name)
 		require.Zero(t, sites[0].MissingEvents, name)
-		require.Equal(t, c.lost, health.LevelOf(h.Reasons(t.Context())) == health.Degraded, name)
+		require.Equal(t, c.lost, health.WorstLevel(h.Reasons(t.Context())) == health.Degraded, name)
 	}
 }
 
@@ -76,7 +76,7 @@ func TestSilence(t *testing.T) {
 	exec(`UPDATE fleet_logs SET seen_at = ?`, ago(10*time.Hour))
 	exec(`UPDATE fleet_state SET alive_at = ?`, ago(7*time.Hour))
 	for range 2 { // a restart does not reset the silence
-		require.NoError(t, h.NoteStart(t.Context(), false))
+		require.NoError(t, h.RecordStart(t.Context(), false))
 		require.Empty(t, Silence(t.Context(), h.db, 3*time.Hour))
 		list, keys := Silence(t.Context(), h.db, 2*time.Hour), map[health.Key]bool{}
 		for _, r := range list {
@@ -143,8 +143,8 @@ func TestStoppedSiteNeedsAttention(t *testing.T) {
 		report := &fleet.Report{Backlog: &fleet.Backlog{}, Problems: []fleet.Problem{{Text: "source app.db: it is gone", StopsEvents: stops}}}
 		require.Empty(t, ask(t, site, encoded(t, fleet.Request{Verb: fleet.VerbBegin, Seq: 1, Report: report})).Error)
 	}
-	require.Equal(t, health.OK, health.LevelOf(h.Reasons(t.Context())))
-	list := reported(t.Context(), Watchful(h.db, time.Hour))
+	require.Equal(t, health.OK, health.WorstLevel(h.Reasons(t.Context())))
+	list := reported(t.Context(), InactiveSitesReporter(h.db, time.Hour))
 	require.Len(t, list, 1)
 	require.Equal(t, "site broken: broken reports: source app.db: it is gone", list[0].String())
 	require.Equal(t, health.Degraded, list[0].Level())

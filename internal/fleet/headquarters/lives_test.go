@@ -340,10 +340,10 @@ func (l *life) sendLargeEvent(b *business) {
 
 // breakSource gives the site a problem that stops events, and then one that does not.
 func (l *life) breakSource(b *business) {
-	b.broken.Store(&node.Reason{Component: "source app.db", Symptom: health.Rows, Severity: health.Problem, Detail: "1 row is invalid"})
+	b.broken.Store(&node.Reason{Component: "source app.db", Symptom: health.SymptomInvalidRows, Severity: health.Problem, Detail: "1 row is invalid"})
 	eventually(l.t, "the problem is a warning at headquarters", func() bool { return strings.Contains(l.h.reasons(), b.name+": source app.db: 1 row is invalid") })
 	require.NotEqual(l.t, headquarters.Current, l.h.site(b.name).State)
-	b.broken.Store(&node.Reason{Component: "consumer printer", Symptom: health.Dead, Severity: health.Problem, Detail: "1 event is dead"})
+	b.broken.Store(&node.Reason{Component: "consumer printer", Symptom: health.SymptomDeadEvent, Severity: health.Problem, Detail: "1 event is dead"})
 	eventually(l.t, "the other problem is shown", func() bool {
 		s := l.h.site(b.name)
 		return slices.Contains(s.Notes(), "the site reports: consumer printer: 1 event is dead")
@@ -539,7 +539,7 @@ func (l *life) wrongClock(b *business) {
 	l.agree()
 	eventually(l.t, "only this site raises the alarm", func() bool {
 		alarms := headquarters.Silence(l.t.Context(), l.h.db, limit)
-		return health.LevelOf(alarms) == health.Degraded && len(alarms) == 1 && strings.HasPrefix(alarms[0].Detail, b.name+" has sent nothing")
+		return health.WorstLevel(alarms) == health.Degraded && len(alarms) == 1 && strings.HasPrefix(alarms[0].Detail, b.name+" has sent nothing")
 	})
 	b.apart = ""
 	l.start(b, b.dir)

@@ -217,7 +217,7 @@ func ReadAccess(ctx context.Context, q store.Querier) (access Access, err error)
 func Confirm(ctx context.Context, db *store.DB) error {
 	return updateWithVersion(ctx, db, func(tx *store.Tx, version int) error {
 		if version != schemaCurrent {
-			return ErrOld
+			return ErrOldSchema
 		}
 		return execAll(ctx, tx, nil, `UPDATE fleet_state SET confirmed = 1`, `DELETE FROM fleet_rejections`)
 	})

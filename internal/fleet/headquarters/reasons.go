@@ -46,7 +46,7 @@ func (h *Headquarters) Report(ctx context.Context, r *health.Report) error {
 func (h *Headquarters) reportRequestProblems(r *health.Report) {
 	sites, problem := h.problems.affectedSites(&h.problems.rivals, 1)
 	if len(sites) > 0 {
-		r.Add(fleet.Rivalry(sites[0]+andMore(len(sites)), problem.rivalNames))
+		r.Add(fleet.TwoHeadquartersReason(sites[0]+andMore(len(sites)), problem.rivalNames))
 	}
 
 	sites, problem = h.problems.affectedSites(&h.problems.failures, failuresBeforeWarning)
@@ -55,7 +55,7 @@ func (h *Headquarters) reportRequestProblems(r *health.Report) {
 			sites[0], andMore(len(sites)), human.Printable(problem.lastErr.Error()))
 		advice := "run `outlog status` at the site; " +
 			"if it runs an older version, check that no other process collects the same subject"
-		r.Add(health.SiteHeldUp.OfSince(fleet.Component, problem.since, detail, advice))
+		r.Add(health.SiteBlocked.ReasonSince(fleet.Component, problem.since, detail, advice))
 	}
 }
 
@@ -66,7 +66,7 @@ func siteWarningReasons(sites []Site, now time.Time) (reasons []health.Reason) {
 		var affected []*Site
 		for i := range sites {
 			site := &sites[i]
-			isRelevant := site.Expected() || warning.kind == health.LoginRejected
+			isRelevant := site.IsActive() || warning.kind == health.LoginRejected
 			if isRelevant && warning.applies(site, now) {
 				affected = append(affected, site)
 			}
@@ -77,7 +77,7 @@ func siteWarningReasons(sites []Site, now time.Time) (reasons []health.Reason) {
 
 		first := affected[0]
 		detail := "site " + first.Name + andMore(len(affected)) + ": " + warning.detail(first)
-		reasons = append(reasons, warning.kind.Of(fleet.Component, detail, fmt.Sprintf(warning.advice, first.Name)))
+		reasons = append(reasons, warning.kind.Reason(fleet.Component, detail, fmt.Sprintf(warning.advice, first.Name)))
 	}
 	return reasons
 }
@@ -86,7 +86,7 @@ func siteWarningReasons(sites []Site, now time.Time) (reasons []health.Reason) {
 func (h *Headquarters) reportLinks(r *health.Report) {
 	outage := h.Outage()
 	if outage != nil {
-		r.Add(health.CollectingFails.OfSince(fleet.Component, outage.Since, outage.Err.Error(),
+		r.Add(health.CollectingFails.ReasonSince(fleet.Component, outage.Since, outage.Err.Error(),
 			"events wait in the sites' logs, and are sent once the cause ends"))
 	}
 
@@ -94,12 +94,12 @@ func (h *Headquarters) reportLinks(r *health.Report) {
 		since, cause := l.outage.Last()
 		isDown := cause != nil
 		if isDown && outage == nil {
-			r.Add(health.CollectLinkDown.OfSince("collect", since,
+			r.Add(health.CollectLinkDown.ReasonSince("collect", since,
 				"sites cannot reach headquarters through "+l.name+": "+cause.Error(),
 				"the events of those sites wait in their logs, and other sites keep sending; "+
 					"remove the setting if no site uses it any more"))
 		}
-		r.Add(fleet.Expiry(l.conn, time.Now())...)
+		r.Add(fleet.ExpiryReasons(l.conn, time.Now())...)
 	}
 }
 
@@ -110,7 +110,7 @@ const lockoutWarningPeriod = 24 * time.Hour
 // reasons warns about an unconfirmed restore, and about rejected logins that may be real sites.
 func (a *Access) reasons(now time.Time) (list []health.Reason) {
 	if !a.RestoredAt.IsZero() {
-		list = append(list, health.HubRestored.OfSince("hub", a.RestoredAt, RestoredNote,
+		list = append(list, health.HubRestored.ReasonSince("hub", a.RestoredAt, RestoredNote,
 			"revoke and replace those tokens again, add the sites that `outlog sites` lacks, "+
 				"and then run `outlog sites confirm`"))
 	}
@@ -122,7 +122,7 @@ func (a *Access) reasons(now time.Time) (list []health.Reason) {
 		detail := fmt.Sprintf(
 			"the login of %s%s was rejected; headquarters is new or restored, so a real site may be locked out",
 			recent[0].Who(), andMore(len(recent)))
-		list = append(list, health.LoginRejected.Of("hub", detail,
+		list = append(list, health.LoginRejected.Reason("hub", detail,
 			"`outlog sites` lists the logins; give each real site a new token with `outlog sites add NAME --replace`"))
 	}
 	return list
@@ -144,7 +144,7 @@ func (r Rejection) Who() string {
 // active. It reports the sites that have sent no request for longer than maxSilence, not
 // counting headquarters' own downtime. It also reports the sites that have a problem that stops
 // their events.
-func Watchful(db *store.DB, maxSilence time.Duration) health.Reporter {
+func InactiveSitesReporter(db *store.DB, maxSilence time.Duration) health.Reporter {
 	return func(ctx context.Context, r *health.Report) error {
 		now := db.Now()
 		sites, err := Sites(ctx, private.Reader(db), "", now)
@@ -154,7 +154,7 @@ func Watchful(db *store.DB, maxSilence time.Duration) health.Reporter {
 
 		var silent, stopped []Site
 		for _, site := range sites {
-			if !site.Expected() {
+			if !site.IsActive() {
 				continue
 			}
 			if now.Sub(site.silentSince(now)) > maxSilence {
@@ -221,12 +221,12 @@ func perSiteReasons(
 ) (list []health.Reason) {
 	for i := range sites[:min(len(sites), maxSiteReasons)] {
 		since, detail, advice := describe(&sites[i])
-		list = append(list, kind.OfSince(health.Stage(health.SiteStage, sites[i].Name), since, detail, advice))
+		list = append(list, kind.ReasonSince(health.Stage(health.SiteStage, sites[i].Name), since, detail, advice))
 	}
 
 	if more := len(sites) - maxSiteReasons; more > 0 {
 		detail := human.Count(int64(more), "more site is", "more sites are") + " " + state
-		list = append(list, kind.Of(fleet.Component, detail, "`outlog sites` lists them"))
+		list = append(list, kind.Reason(fleet.Component, detail, "`outlog sites` lists them"))
 	}
 	return list
 }
@@ -254,13 +254,13 @@ var siteWarnings = []struct {
 			"if that node should stay out, run `outlog sites dismiss %[1]s`",
 	},
 	{
-		kind:    health.SiteHeldUp,
+		kind:    health.SiteBlocked,
 		applies: func(s *Site, _ time.Time) bool { return s.isBlocked },
 		detail:  func(*Site) string { return "an event is refused, or cannot be sent" },
 		advice:  "`outlog sites show %s` shows the event and the reason",
 	},
 	{
-		kind:    health.SiteHeldUp,
+		kind:    health.SiteBlocked,
 		applies: func(s *Site, _ time.Time) bool { return s.stoppingProblem() != "" },
 		detail:  func(s *Site) string { return human.Printable(s.stoppingProblem()) },
 		advice:  stoppedAdvice,
@@ -290,7 +290,7 @@ var siteWarnings = []struct {
 
 // MissingHubReporter returns a health reporter for a node that runs no hub. It warns if any
 // sites have valid tokens, because they cannot connect.
-func WithoutHub(db *store.DB) health.Reporter {
+func MissingHubReporter(db *store.DB) health.Reporter {
 	return func(ctx context.Context, r *health.Report) error {
 		var sites int
 		var first string
@@ -307,13 +307,13 @@ func WithoutHub(db *store.DB) health.Reporter {
 			" has a token, but the hub is not running, so its events wait at the site"
 		advice := "restart with --hub and its address, such as --hub :8443; " +
 			"or, if the site no longer uses the hub, run `outlog sites revoke " + first + "`"
-		r.Add(health.SiteHeldUp.Of(fleet.Component, detail, advice))
+		r.Add(health.SiteBlocked.Reason(fleet.Component, detail, advice))
 		return nil
 	}
 }
 
 // HasTokenTable reports whether the database has the table fleet_tokens.
-func HasTokens(ctx context.Context, q store.Querier) (bool, error) {
+func HasTokenTable(ctx context.Context, q store.Querier) (bool, error) {
 	version, err := schemaVersion(ctx, q)
 	return version >= schemaWithTokens, err
 }

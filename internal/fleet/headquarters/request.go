@@ -230,7 +230,7 @@ func validateRequest(req *fleet.Request, site string) error {
 	isUpload := req.Verb == fleet.VerbUploadPiece || req.Verb == fleet.VerbImportUpload
 
 	switch {
-	case !fleet.SiteForm.MatchString(site):
+	case !fleet.SitePattern.MatchString(site):
 		return fleet.ErrSite
 	case lacksLogName || len(req.LogName) > maxLogNameBytes:
 		return errors.New("the log has no name")

@@ -15,7 +15,7 @@ import (
 
 // RecordStart records whether headquarters was restored, and how long it was down. isBackup is
 // true if the database is a backup that has not been used yet. Call it before Run and StartHub.
-func (h *Headquarters) NoteStart(ctx context.Context, isBackup bool) error {
+func (h *Headquarters) RecordStart(ctx context.Context, isBackup bool) error {
 	if err := h.detectRestore(ctx, isBackup); err != nil {
 		return fmt.Errorf("check whether headquarters was restored: %w", err)
 	}

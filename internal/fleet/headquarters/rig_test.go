@@ -108,7 +108,7 @@ func collectAt(t *testing.T, now func() time.Time, dir string, n broker.NATS, o 
 		require.NoError(t, err)
 	}
 	h := &collector{t: t, dir: dir, db: db, log: log, hq: headquarters.New(db, log, line, o)}
-	require.NoError(t, h.hq.NoteStart(t.Context(), false))
+	require.NoError(t, h.hq.RecordStart(t.Context(), false))
 	for _, f := range prepare {
 		f(h)
 	}

@@ -59,7 +59,7 @@ func schemaVersion(ctx context.Context, q store.Querier) (version int, err error
 }
 
 // ErrOldSchema is returned for a change that needs newer tables than the database has.
-var ErrOld = errors.New(
+var ErrOldSchema = errors.New(
 	"an older version of outlog has written this headquarters; start `outlog run` of this version there first")
 
 // updateWithVersion runs fn in a write transaction, and passes it the schema version. Commands
@@ -72,7 +72,7 @@ func updateWithVersion(ctx context.Context, db *store.DB, fn func(tx *store.Tx, 
 			return err
 		}
 		if version < schemaWithTokens {
-			return ErrOld
+			return ErrOldSchema
 		}
 		return fn(tx, version)
 	})
@@ -89,7 +89,7 @@ func execAll(ctx context.Context, tx *store.Tx, args []any, queries ...string) e
 }
 
 // IsHeadquarters reports whether the database has headquarters' tables.
-func Collects(ctx context.Context, q store.Querier) (ok bool, err error) {
+func IsHeadquarters(ctx context.Context, q store.Querier) (ok bool, err error) {
 	version, err := schemaVersion(ctx, q)
 	return version != schemaAbsent, err
 }

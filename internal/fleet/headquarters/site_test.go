@@ -68,7 +68,7 @@ func TestNoLongerASite(t *testing.T) {
 		require.NoError(t, err)
 		defer n.Close()
 		require.Empty(t, n.NotReady(t.Context()))
-		return slices.ContainsFunc(n.Health(t.Context()), func(r node.Reason) bool { return r.Symptom == health.Apart })
+		return slices.ContainsFunc(n.Health(t.Context()), func(r node.Reason) bool { return r.Symptom == health.SymptomNotUploaded })
 	}
 	require.True(t, apart())
 	db, err := store.Open(t.Context(), store.Options{Path: node.DatabasePath(dir), NoMigrate: true})

@@ -102,7 +102,7 @@ type Log struct {
 	// block.
 	LagEvents int64 `json:"lag_events"`
 	// Diverged is true if this log and the previous log each have events that the other lacks.
-	Parted bool `json:"parted"`
+	Diverged bool `json:"parted"`
 
 	// The site pruned its events after MissingAfter, up to MissingThrough, before headquarters had
 	// them. Both are 0 if there are no such events.
@@ -118,7 +118,7 @@ type Log struct {
 	// Renamed is how many of its events got a new id, because another event had theirs.
 	Renamed int64 `json:"renamed,omitempty"`
 	// ReportsHealth is false for a node of an older version.
-	Reports bool `json:"reports_health"`
+	ReportsHealth bool `json:"reports_health"`
 
 	number   int64
 	firstSeq int64
@@ -143,7 +143,7 @@ type Log struct {
 }
 
 // IsActive reports whether headquarters expects requests from the site.
-func (s *Site) Expected() bool { return s.State != Moved && s.State != Revoked && len(s.Logs) > 0 }
+func (s *Site) IsActive() bool { return s.State != Moved && s.State != Revoked && len(s.Logs) > 0 }
 
 // hasUnusedToken reports whether the site has sent nothing since its token was replaced.
 func (s *Site) hasUnusedToken() bool {

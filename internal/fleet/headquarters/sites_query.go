@@ -104,7 +104,7 @@ func scanLogRow(rows *sql.Rows, row *logRow) error {
 	var beganAt, seenAt, waitingSince, renamedAt, silenceStart int64
 	err := rows.Scan(
 		&row.site, &l.number, &l.Name, &l.LogID, &l.Host, &beganAt, &seenAt,
-		&l.Events, &l.Position, &l.LagEvents, &l.Parted,
+		&l.Events, &l.Position, &l.LagEvents, &l.Diverged,
 		&l.MissingAfter, &l.MissingThrough, &l.RefusedID, &l.Refused,
 		&waitingSince, &l.hasMoved, &l.firstSeq, &l.isEmpty, &l.head,
 		&l.unsentIDs, &problemsJSON, &l.lostEvents, &l.lostIDs, &l.dismissedEvents, &l.Renamed, &renamedAt,
@@ -122,10 +122,10 @@ func scanLogRow(rows *sql.Rows, row *logRow) error {
 		l.waitingSince = fromMicros(waitingSince)
 	}
 
-	l.Reports = problemsJSON != ""
+	l.ReportsHealth = problemsJSON != ""
 	if len(problemsJSON) > len("[]") {
 		if err := json.Unmarshal([]byte(problemsJSON), &l.problems); err != nil {
-			l.Reports = false // The row may come from an export file, which can contain anything.
+			l.ReportsHealth = false // The row may come from an export file, which can contain anything.
 		}
 	}
 	return nil

@@ -46,7 +46,7 @@ type Invitation struct {
 //
 // Errors: fleet.ErrSite, fleet.ErrURL, ErrNoURL, ErrHasToken, ErrOldSchema.
 func Add(ctx context.Context, db *store.DB, invitation Invitation) (token fleet.Token, err error) {
-	if !fleet.SiteForm.MatchString(invitation.Site) {
+	if !fleet.SitePattern.MatchString(invitation.Site) {
 		return token, fmt.Errorf("%w: %q", fleet.ErrSite, invitation.Site)
 	}
 
@@ -121,7 +121,7 @@ func storeToken(ctx context.Context, tx *store.Tx, version int, invitation Invit
 	if currentHash != nil {
 		switch {
 		case invitation.Overlap && version != schemaCurrent:
-			return ErrOld
+			return ErrOldSchema
 		case invitation.Overlap:
 			activeHash, changedAt = currentHash, currentChangedAt
 		case !invitation.Replace:

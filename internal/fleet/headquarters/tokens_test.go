@@ -137,7 +137,7 @@ func TestEachSiteKeepsItsAddress(t *testing.T) {
 	} {
 		token, err := headquarters.Add(t.Context(), h.db, step.in)
 		require.NoError(t, err)
-		require.Equal(t, step.want, token.Way(), "%+v", step.in)
+		require.Equal(t, step.want, token.DescribeConnection(), "%+v", step.in)
 	}
 }
 
@@ -172,7 +172,7 @@ func TestRestoreInPlace(t *testing.T) {
 			t.Cleanup(func() { require.NoError(t, hq.Close()) })
 			background(t, hq.Run)
 			eventually(t, "headquarters warns", func() bool {
-				return slices.ContainsFunc(hq.Health(t.Context()), func(r health.Reason) bool { return r.Symptom == health.Restored })
+				return slices.ContainsFunc(hq.Health(t.Context()), func(r health.Reason) bool { return r.Symptom == health.SymptomHubRestored })
 			})
 		})
 	}
@@ -185,7 +185,7 @@ func TestNotConnectedYet(t *testing.T) {
 	token, elsewhere := h.invite("shop", h.hub), "wss://"+h.hub+"/moved/"
 	why := func(s *shop) string {
 		for _, r := range s.node.Health(t.Context()) {
-			if r.Symptom == health.Unconnected && r.Level() == health.Degraded {
+			if r.Symptom == health.SymptomSiteNotConnected && r.Level() == health.Degraded {
 				return r.Detail
 			}
 		}

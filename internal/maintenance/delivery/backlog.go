@@ -41,26 +41,26 @@ type Backlog struct {
 
 	// OldestFailure is the event that an operator should fix first: the first dead event in the
 	// log, or else LongestFailing.
-	Oldest *Failed `json:"oldest"`
+	OldestFailure *FailedEvent `json:"oldest"`
 
 	// AwaitingNotBefore counts the events that are parked only because of their not_before, and
 	// EarliestNotBefore is the first of those times.
-	Later     int64      `json:"later,omitempty"`
-	LaterFrom *time.Time `json:"later_from,omitempty"`
+	AwaitingNotBefore int64      `json:"later,omitempty"`
+	EarliestNotBefore *time.Time `json:"later_from,omitempty"`
 	// Scheduled counts the events in AwaitingNotBefore that are not due yet. ReadLag sets it.
 	Scheduled int64 `json:"-"`
 	// BlockedByDelay describes the events that wait behind those in AwaitingNotBefore, or is nil
 	// if there are none. ReadBlockedByDelay sets it.
-	BehindLater *BlockedByDelay `json:"behind_later,omitempty"`
+	BlockedByDelay *BlockedByDelay `json:"behind_later,omitempty"`
 
 	// LongestFailing is the event that has been failing the longest, or nil.
-	Retried *Failed `json:"-"`
+	LongestFailing *FailedEvent `json:"-"`
 	// TypicalFailing and TypicalDead are a failing and a dead event with the most common error, or
 	// nil. They point to LongestFailing and OldestFailure if those events have that error.
-	Typical, TypicalDead *Failed `json:"-"`
+	TypicalFailing, TypicalDead *FailedEvent `json:"-"`
 
 	// FinishedOrParkedAhead counts such events after the cursor. ReadLag sets it.
-	Passed int64 `json:"-"`
+	FinishedOrParkedAhead int64 `json:"-"`
 }
 
 // WaitingNow counts the waiting events, except those whose not_before is still ahead.
@@ -72,7 +72,7 @@ func (b *Backlog) countScheduled(ctx context.Context, q store.Querier, consumer 
 		FROM (SELECT next_attempt_at, state, cause ` + fromParkedInState + `)
 		WHERE ` + parked.AwaitsNotBefore + ` AND next_attempt_at > ?4`
 
-	if b.Later == 0 {
+	if b.AwaitingNotBefore == 0 {
 		return nil
 	}
 	return q.QueryRowContext(ctx, query, consumer, parked.Delayed, CountLimit+1, now.UnixMicro()).Scan(&b.Scheduled)
@@ -90,8 +90,8 @@ type BlockedByDelay struct {
 
 // ReadBlockedByDelay sets b.BlockedByDelay. Call ReadParked first. It costs a look-up for each
 // delayed event.
-func (b *Backlog) ReadBehindLater(ctx context.Context, q store.Querier, consumer string) error {
-	mayHaveBlockedEvents := b.Later != 0 && b.Later != b.Parked
+func (b *Backlog) ReadBlockedByDelay(ctx context.Context, q store.Querier, consumer string) error {
+	mayHaveBlockedEvents := b.AwaitingNotBefore != 0 && b.AwaitingNotBefore != b.Parked
 	if !mayHaveBlockedEvents {
 		return nil
 	}
@@ -116,13 +116,13 @@ func (b *Backlog) ReadBehindLater(ctx context.Context, q store.Querier, consumer
 
 	if found {
 		blocked.Until = fromMicros(until)
-		b.BehindLater = &blocked
+		b.BlockedByDelay = &blocked
 	}
 	return nil
 }
 
 // FailedEvent is a failing or dead event.
-type Failed struct {
+type FailedEvent struct {
 	EventID       string `json:"event_id"`
 	Position      int64  `json:"position"`
 	AggregateType string `json:"aggregate_type"`
@@ -175,7 +175,7 @@ func (b *Backlog) ReadParked(ctx context.Context, q store.Querier, consumer stri
 		}
 	}
 
-	b.Oldest = b.Retried
+	b.OldestFailure = b.LongestFailing
 	b.Dead = counts[parked.Dead]
 	if b.Dead > 0 {
 		if err := b.readDead(ctx, q, consumer); err != nil {
@@ -192,11 +192,11 @@ func (b *Backlog) countAwaitingNotBefore(ctx context.Context, q store.Querier, c
 		WHERE ` + parked.AwaitsNotBefore
 
 	var earliest sql.Null[int64]
-	err := q.QueryRowContext(ctx, query, consumer, parked.Delayed, CountLimit+1).Scan(&b.Later, &earliest)
+	err := q.QueryRowContext(ctx, query, consumer, parked.Delayed, CountLimit+1).Scan(&b.AwaitingNotBefore, &earliest)
 	if err != nil {
 		return err
 	}
-	b.LaterFrom = fromNullMicros(earliest)
+	b.EarliestNotBefore = fromNullMicros(earliest)
 	return nil
 }
 
@@ -204,11 +204,11 @@ func (b *Backlog) countAwaitingNotBefore(ctx context.Context, q store.Querier, c
 func (b *Backlog) readDead(ctx context.Context, q store.Querier, consumer string) (err error) {
 	const fromDead = ` FROM outlog_parked WHERE consumer = ?1 AND state = 'dead'`
 
-	b.Oldest, err = readFailedEvent(ctx, q, "failed_at", fromDead+` ORDER BY position`, consumer)
+	b.OldestFailure, err = readFailedEvent(ctx, q, "failed_at", fromDead+` ORDER BY position`, consumer)
 	if err != nil {
 		return err
 	}
-	b.TypicalDead, err = readTypicalFailure(ctx, q, b.Oldest, fromDead+` ORDER BY position DESC`, consumer)
+	b.TypicalDead, err = readTypicalFailure(ctx, q, b.OldestFailure, fromDead+` ORDER BY position DESC`, consumer)
 	return err
 }
 
@@ -237,13 +237,13 @@ func (b *Backlog) readFailing(ctx context.Context, q store.Querier, consumer str
 		return nil
 	}
 
-	b.Retried, err = readFailedEvent(ctx, q, "failing_since", fromFailing+` ORDER BY failing_since`, consumer)
+	b.LongestFailing, err = readFailedEvent(ctx, q, "failing_since", fromFailing+` ORDER BY failing_since`, consumer)
 	if err != nil {
 		return err
 	}
 
 	const fromNewest = fromFailing + ` ORDER BY failing_since DESC`
-	b.Typical, err = readTypicalFailure(ctx, q, b.Retried, fromNewest, consumer)
+	b.TypicalFailing, err = readTypicalFailure(ctx, q, b.LongestFailing, fromNewest, consumer)
 	return err
 }
 
@@ -251,8 +251,8 @@ func (b *Backlog) readFailing(ctx context.Context, q store.Querier, consumer str
 // failures. It returns oldest itself if that event has this error. fromNewest selects the failures,
 // with the clauses from FROM to ORDER BY.
 func readTypicalFailure(
-	ctx context.Context, q store.Querier, oldest *Failed, fromNewest, consumer string,
-) (*Failed, error) {
+	ctx context.Context, q store.Querier, oldest *FailedEvent, fromNewest, consumer string,
+) (*FailedEvent, error) {
 	if oldest == nil {
 		return nil, nil
 	}
@@ -301,13 +301,13 @@ func (b *Backlog) countWaiting(ctx context.Context, q store.Querier, consumer st
 // The value of sinceColumn becomes the event's Since.
 func readFailedEvent(
 	ctx context.Context, q store.Querier, sinceColumn, fromClauses string, args ...any,
-) (*Failed, error) {
+) (*FailedEvent, error) {
 	query := `
 		SELECT event_id, position, aggregate_type, aggregate_id, state, attempts, last_error, fingerprint,
 			` + parked.IsUnrouted + `, ` + sinceColumn + fromClauses + `
 		LIMIT 1`
 
-	var event Failed
+	var event FailedEvent
 	var since int64
 	found, err := store.Found(q.QueryRowContext(ctx, query, args...),
 		&event.EventID, &event.Position, &event.AggregateType, &event.AggregateID, &event.State,

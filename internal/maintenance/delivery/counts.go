@@ -11,7 +11,7 @@ import (
 )
 
 // UndeliveredCount counts a consumer's undelivered events of one type.
-type Undelivered struct {
+type UndeliveredCount struct {
 	Type string
 	Open int64 // These events are waiting or failing.
 	Dead int64
@@ -21,7 +21,7 @@ type Undelivered struct {
 
 // CountUndelivered counts a consumer's waiting, failing and dead events by type. The counts are
 // exact, so it reads all those events.
-func CountUndelivered(ctx context.Context, q store.Querier, name string) ([]Undelivered, error) {
+func CountUndelivered(ctx context.Context, q store.Querier, name string) ([]UndeliveredCount, error) {
 	query := `
 		SELECT type, sum(NOT dead), sum(dead), sum(delayed AND NOT dead)
 		FROM (
@@ -34,7 +34,7 @@ func CountUndelivered(ctx context.Context, q store.Querier, name string) ([]Unde
 			WHERE k.consumer = ?1)
 		GROUP BY type`
 
-	scan := func(rows *sql.Rows, u *Undelivered) error {
+	scan := func(rows *sql.Rows, u *UndeliveredCount) error {
 		return rows.Scan(&u.Type, &u.Open, &u.Dead, &u.Delayed)
 	}
 	return store.All(ctx, q, scan, query, name)
@@ -42,7 +42,7 @@ func CountUndelivered(ctx context.Context, q store.Querier, name string) ([]Unde
 
 // CountInSkippedRanges counts the events that a consumer has skipped for the reason InSkippedRange.
 // It reads all events of those ranges.
-func CountLeftOut(ctx context.Context, q store.Querier, name string) (n int64, err error) {
+func CountInSkippedRanges(ctx context.Context, q store.Querier, name string) (n int64, err error) {
 	query := `
 		SELECT count(DISTINCT o.position)
 		FROM outlog_consumers c
@@ -60,7 +60,7 @@ func CountLeftOut(ctx context.Context, q store.Querier, name string) (n int64, e
 // CountSkippedOfNewTypes counts the events that a consumer skipped before it subscribed to their
 // type, and returns the position of the first. previousTypes is the JSON array of the consumer's
 // earlier type patterns.
-func CountPassedOver(
+func CountSkippedOfNewTypes(
 	ctx context.Context, q store.Querier, name, previousTypes string,
 ) (n, firstPosition int64, err error) {
 	query := `
@@ -94,7 +94,7 @@ func CountOvertaken(
 
 // PreviewReset returns how many events a reset of the consumer's cursor to a position would skip,
 // and how many it would repeat.
-func CountReset(ctx context.Context, q store.Querier, name string, to int64) (skipped, repeated int64, err error) {
+func PreviewReset(ctx context.Context, q store.Querier, name string, to int64) (skipped, repeated int64, err error) {
 	countSkippedUnread := `SELECT count(*)` + fromLogWhere + `o.position <= ?2 AND ` + isUnreadSQL
 
 	// A resendable consumer also skips parked events, if it is reset forward or to the log's head.

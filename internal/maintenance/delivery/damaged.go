@@ -15,7 +15,7 @@ type DamagedEvents struct {
 }
 
 // FindDamagedEvents reads the whole log, and returns the events that do not match their checksums.
-func FindChanged(ctx context.Context, db *store.DB) (damaged DamagedEvents, err error) {
+func FindDamagedEvents(ctx context.Context, db *store.DB) (damaged DamagedEvents, err error) {
 	_, positions, err := damage.CheckEvents(ctx, private.Reader(db))
 	if err != nil {
 		return damaged, err

@@ -22,7 +22,7 @@ type ConsumerEntry struct {
 
 // ConsumerEntries returns the entries of an event, ordered by consumer. If consumer is not empty,
 // it returns only that consumer's entry.
-func Places(ctx context.Context, q store.Querier, eventID, consumer string) ([]ConsumerEntry, error) {
+func ConsumerEntries(ctx context.Context, q store.Querier, eventID, consumer string) ([]ConsumerEntry, error) {
 	const query = `
 		SELECT p.consumer, coalesce(k.state, ''), coalesce(k.attempts, 0), coalesce(k.fingerprint, '')
 		FROM (
@@ -42,7 +42,7 @@ func Places(ctx context.Context, q store.Querier, eventID, consumer string) ([]C
 }
 
 // ReadParkedEvent returns an event's parked row at a consumer or relay, or nil if it is not parked.
-func ParkedAt(ctx context.Context, q store.Querier, name, eventID string) (*consumer.Parked, error) {
+func ReadParkedEvent(ctx context.Context, q store.Querier, name, eventID string) (*consumer.Parked, error) {
 	const query = `
 		SELECT state, attempts, last_error, CASE WHEN state IN ('retrying', 'delayed') THEN next_attempt_at END
 		FROM outlog_parked
@@ -63,8 +63,8 @@ func ParkedAt(ctx context.Context, q store.Querier, name, eventID string) (*cons
 	return &event, nil
 }
 
-// Blocked is an event that waits for an earlier one of its aggregate.
-type Blocked struct {
+// BlockedEvent is an event that waits for an earlier one of its aggregate.
+type BlockedEvent struct {
 	EventID          string `json:"event_id"`
 	Type             string `json:"type"`
 	AggregateVersion int64  `json:"aggregate_version"`
@@ -74,7 +74,7 @@ type Blocked struct {
 // BlockedBy returns how many events wait behind the given event, and the first limit of them.
 func BlockedBy(
 	ctx context.Context, q store.Querier, consumer string, event *outbox.Record, limit int,
-) (total int64, list []Blocked, err error) {
+) (total int64, list []BlockedEvent, err error) {
 	fromBlocked := `
 		FROM outlog_parked k
 		CROSS JOIN outlog_parked b INDEXED BY outlog_parked_aggregate ON ` + parked.Blocks("k", "b") + `
@@ -88,7 +88,7 @@ func BlockedBy(
 		FROM (SELECT b.event_id, b.position` + fromBlocked + ` ORDER BY b.position LIMIT ?3) b
 		LEFT JOIN outbox o ON o.position = b.position
 		ORDER BY b.position`
-	scan := func(rows *sql.Rows, b *Blocked) error {
+	scan := func(rows *sql.Rows, b *BlockedEvent) error {
 		return rows.Scan(&b.EventID, &b.Type, &b.AggregateVersion, &b.Position)
 	}
 	list, err = store.All(ctx, q, scan, query, consumer, event.EventID, limit)
@@ -97,16 +97,16 @@ func BlockedBy(
 
 // FirstBlocker returns the id, the position and the last error of the first event that blocks the
 // given event. It returns nil if the event is not blocked.
-func WaitsFor(
+func FirstBlocker(
 	ctx context.Context, q store.Querier, consumer string, event *outbox.Record,
-) (_ *Link, lastError string, err error) {
+) (_ *EventRef, lastError string, err error) {
 	query := `
 		SELECT h.event_id, h.position, h.last_error
 		FROM outlog_parked b
 		CROSS JOIN outlog_parked h ON h.consumer = ?1 AND h.event_id = ` + parked.FirstBlocker("b") + `
 		WHERE b.consumer = ?1 AND b.event_id = ?2`
 
-	var blocker Link
+	var blocker EventRef
 	result := q.QueryRowContext(ctx, query, consumer, event.EventID)
 	found, err := store.Found(result, &blocker.EventID, &blocker.Position, &lastError)
 	if err != nil {
@@ -134,11 +134,11 @@ func ParkedIDs(ctx context.Context, q store.Querier, prefix string, limit int) (
 
 // LeaseRevokedPrefix begins the text of the history entry with which an operator ends a worker's
 // lease.
-const EndsLease = "ended the worker's lease"
+const LeaseRevokedPrefix = "ended the worker's lease"
 
 // RevokedLeases finds a target's running events whose lease an operator has asked to end. It
 // returns the time of the latest such request by event id.
-func EndedLeases(ctx context.Context, q store.Querier, target string) (map[string]time.Time, error) {
+func RevokedLeases(ctx context.Context, q store.Querier, target string) (map[string]time.Time, error) {
 	const query = `
 		SELECT k.event_id, h.at
 		FROM outlog_parked k
@@ -153,7 +153,7 @@ func EndedLeases(ctx context.Context, q store.Querier, target string) (map[strin
 		revokedAt[*eventID] = fromMicros(micros)
 		return err
 	}
-	_, err := store.All(ctx, q, collect, query, target, EndsLease)
+	_, err := store.All(ctx, q, collect, query, target, LeaseRevokedPrefix)
 	return revokedAt, err
 }
 
@@ -174,7 +174,7 @@ func IsUntried(ctx context.Context, q store.Querier, name string, position int64
 
 // IsUnreadByRelay reports whether a relay is in use, and has yet to read the event at a position.
 // The cursor alone does not show that, because a relay parks an event before its cursor passes it.
-func IsUnreached(ctx context.Context, q store.Querier, relay string, position int64) (bool, error) {
+func IsUnreadByRelay(ctx context.Context, q store.Querier, relay string, position int64) (bool, error) {
 	inUse := `r.name = 'main' AND r.position > 0`
 	if relay == parked.Upstream {
 		inUse = `r.name = 'upstream'`

@@ -14,7 +14,7 @@ import (
 
 // FailureSelector selects parked events. An empty field matches all events. Fingerprint must be
 // empty if EventID is set.
-type Failures struct {
+type FailureSelector struct {
 	EventID, Fingerprint, Consumer string
 
 	// Condition is required. It is an SQL condition on the state: parked.IsDead,
@@ -30,14 +30,14 @@ type Failures struct {
 
 // IsRerunningSQL selects failed events that need no further request to run again: failing events
 // that are in flight or blocked, and dead events that an operator has retried.
-const IsRerunning = `(failing_since > 0 AND +state IN ('running', 'blocked') OR ` + isRedrivenSQL + `)`
+const IsRerunningSQL = `(failing_since > 0 AND +state IN ('running', 'blocked') OR ` + isRedrivenSQL + `)`
 
 // isRedrivenSQL selects the formerly dead events that have not failed again since their retry. A
 // failed event has an empty cause only if it has been dead.
 const isRedrivenSQL = `(failed_at > 0 AND cause = '' AND +state IN ('retrying', 'running', 'blocked'))`
 
 // fromClause returns the FROM and WHERE clauses. argsWithLimit lists their parameters.
-func (s Failures) fromClause() string {
+func (s FailureSelector) fromClause() string {
 	switch {
 	case s.Aggregate != (outbox.Aggregate{}):
 		return `FROM outlog_parked INDEXED BY outlog_parked_aggregate
@@ -50,7 +50,7 @@ func (s Failures) fromClause() string {
 
 // whereCondition returns the condition for all fields except Aggregate. Each variant mentions the
 // parameters ?1 to ?3, and only tests that an unused one is empty.
-func (s Failures) whereCondition() string {
+func (s FailureSelector) whereCondition() string {
 	where := `consumer IN (SELECT name FROM outlog_consumers UNION ALL VALUES ('relay'), ('relay:upstream')) AND ?3 = ''`
 	if s.Consumer != "" {
 		where = `consumer = ?3`
@@ -69,10 +69,10 @@ func (s Failures) whereCondition() string {
 	return where + ` AND ?1 = '' AND (?2 = '' OR fingerprint = ?2)`
 }
 
-func (s Failures) args() []any { return s.argsWithLimit(0) }
+func (s FailureSelector) args() []any { return s.argsWithLimit(0) }
 
 // argsWithLimit returns the arguments for fromClause, with limit as ?4.
-func (s Failures) argsWithLimit(limit int) []any {
+func (s FailureSelector) argsWithLimit(limit int) []any {
 	return slices.Concat(
 		[]any{s.EventID, s.Fingerprint, s.Consumer, limit}, // ?1 to ?4
 		s.Filter.args(),                         // ?5 to ?10
@@ -88,7 +88,7 @@ type Key struct {
 }
 
 // Keys returns the keys of the selected events, ordered by consumer and position.
-func (s Failures) Keys(ctx context.Context, q store.Querier) ([]Key, error) {
+func (s FailureSelector) Keys(ctx context.Context, q store.Querier) ([]Key, error) {
 	query := `SELECT consumer, event_id, position, state = 'dead' ` + s.fromClause() + ` ORDER BY consumer, position`
 	scan := func(rows *sql.Rows, k *Key) error {
 		return rows.Scan(&k.Consumer, &k.EventID, &k.Position, &k.Dead)
@@ -97,7 +97,7 @@ func (s Failures) Keys(ctx context.Context, q store.Querier) ([]Key, error) {
 }
 
 // Consumers returns the sorted names of the consumers at which the selected events are parked.
-func (s Failures) Consumers(ctx context.Context, q store.Querier) ([]string, error) {
+func (s FailureSelector) Consumers(ctx context.Context, q store.Querier) ([]string, error) {
 	query := `SELECT DISTINCT consumer ` + s.fromClause() + ` ORDER BY consumer`
 	return store.All(ctx, q, scanOne[string], query, s.args()...)
 }
@@ -127,7 +127,7 @@ type DeadLetter struct {
 var countBlockedSQL = `(SELECT count(*) FROM outlog_parked b WHERE ` + parked.Blocks("k", "b") + `)`
 
 // List returns up to limit of the selected events, ordered by consumer and position.
-func (s Failures) List(ctx context.Context, q store.Querier, limit int) ([]DeadLetter, error) {
+func (s FailureSelector) List(ctx context.Context, q store.Querier, limit int) ([]DeadLetter, error) {
 	query := `
 		SELECT k.consumer, k.event_id, coalesce(o.type, ''), k.aggregate_type, k.aggregate_id,
 			coalesce(o.aggregate_version, 0), k.position, k.attempts, k.last_error, k.fingerprint,
@@ -162,13 +162,13 @@ type DeadGroup struct {
 	// The other fields describe the event that died last.
 	SampleEventID string `json:"sample_event_id"`
 	SampleError   string `json:"sample_error"` // It is the first line of FullError.
-	Answer        string `json:"-"`
+	FullError     string `json:"-"`
 	Status        int    `json:"-"` // It is the HTTP or exit status, or 0 if there is none.
 }
 
 // Groups groups the selected events by their error. The result is ordered by consumer, and then has
 // the largest group first.
-func (s Failures) Groups(ctx context.Context, q store.Querier) ([]DeadGroup, error) {
+func (s FailureSelector) Groups(ctx context.Context, q store.Querier) ([]DeadGroup, error) {
 	groups, err := s.readGroups(ctx, q)
 	if err != nil {
 		return nil, err
@@ -184,7 +184,7 @@ func (s Failures) Groups(ctx context.Context, q store.Querier) ([]DeadGroup, err
 const maxErrorsCompared = 1000
 
 // labelGroups sets the label of each group to the text that its errors have in common.
-func (s Failures) labelGroups(ctx context.Context, q store.Querier, groups []DeadGroup) error {
+func (s FailureSelector) labelGroups(ctx context.Context, q store.Querier, groups []DeadGroup) error {
 	type key struct{ consumer, fingerprint string }
 	errorsByGroup := map[key][]string{}
 	collect := func(rows *sql.Rows, k *key) error {
@@ -202,7 +202,7 @@ func (s Failures) labelGroups(ctx context.Context, q store.Querier, groups []Dea
 
 	for i, group := range groups {
 		var label parked.Label
-		label.Add(group.Answer)
+		label.Add(group.FullError)
 		errorTexts := errorsByGroup[key{group.Consumer, group.Fingerprint}]
 		for _, text := range errorTexts {
 			label.Add(text)
@@ -211,7 +211,7 @@ func (s Failures) labelGroups(ctx context.Context, q store.Querier, groups []Dea
 		// If some errors were not read, the label may show only what the fingerprint guarantees.
 		hasUnreadErrors := group.Count > max(int64(len(errorTexts)), 1)
 		if hasUnreadErrors {
-			label.AddSimilar(group.Answer, group.Status, group.Fingerprint)
+			label.AddSimilar(group.FullError, group.Status, group.Fingerprint)
 		}
 		groups[i].Label = label.String()
 	}
@@ -219,7 +219,7 @@ func (s Failures) labelGroups(ctx context.Context, q store.Querier, groups []Dea
 }
 
 // readGroups returns the groups without their labels.
-func (s Failures) readGroups(ctx context.Context, q store.Querier) ([]DeadGroup, error) {
+func (s FailureSelector) readGroups(ctx context.Context, q store.Querier) ([]DeadGroup, error) {
 	// The column newest finds a group's latest event: it is the time of the failure, followed by
 	// the 26 characters of the event id.
 	query := `
@@ -234,17 +234,17 @@ func (s Failures) readGroups(ctx context.Context, q store.Querier) ([]DeadGroup,
 
 	scan := func(rows *sql.Rows, g *DeadGroup) error {
 		var first, last int64
-		err := rows.Scan(&g.Consumer, &g.Fingerprint, &g.Count, &first, &last, &g.SampleEventID, &g.Answer, &g.Status)
+		err := rows.Scan(&g.Consumer, &g.Fingerprint, &g.Count, &first, &last, &g.SampleEventID, &g.FullError, &g.Status)
 		g.First = fromMicros(first)
 		g.Last = fromMicros(last)
-		g.SampleError = retry.FirstLine(g.Answer)
+		g.SampleError = retry.FirstLine(g.FullError)
 		return err
 	}
 	return store.All(ctx, q, scan, query, s.args()...)
 }
 
 // CountBlocked counts the events that wait behind the selected events.
-func (s Failures) CountBlocked(ctx context.Context, q store.Querier) (n int64, err error) {
+func (s FailureSelector) CountBlocked(ctx context.Context, q store.Querier) (n int64, err error) {
 	// Only the first blocker of each aggregate is used, so that no event is counted twice.
 	query := `
 		SELECT coalesce(sum(` + countBlockedSQL + `), 0)

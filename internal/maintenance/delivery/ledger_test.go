@@ -160,7 +160,7 @@ func (h *history) skipAll() {
 	if len(open) == 0 {
 		return
 	}
-	announced, repeated, err := delivery.CountReset(ctx, q, "crm", head)
+	announced, repeated, err := delivery.PreviewReset(ctx, q, "crm", head)
 	require.NoError(h.t, err)
 	require.Equal(h.t, []int64{int64(len(open)), 0}, []int64{announced, repeated})
 	h.do(func(ctx context.Context, tx *store.Tx) error {
@@ -184,7 +184,7 @@ func (h *history) check() {
 	require.NoError(t, err)
 	c := s.Consumers[0]
 	require.Equal(t, []int64{waiting, failing, dead, waiting + failing, int64(len(unread))}, []int64{c.Waiting, c.Failing, c.Dead, c.Due, c.LagEvents}, "status")
-	require.Equal(t, h.count(func(e *entry) bool { return e.read && e.Position > h.cursor }), c.Passed, "passed")
+	require.Equal(t, h.count(func(e *entry) bool { return e.read && e.Position > h.cursor }), c.FinishedOrParkedAhead, "passed")
 	if len(unread) > 0 {
 		var b delivery.Backlog
 		require.NoError(t, b.ReadLag(ctx, q, "crm", h.cursor, h.ledger[unread[0]-1].CreatedAt.Add(time.Hour), false))
@@ -194,8 +194,8 @@ func (h *history) check() {
 	cursors, err := health.ReadCursors(ctx, q, true)
 	require.NoError(t, err)
 	facts := health.ConsumerFacts{Consumer: cursors.Consumers[0], Live: &consumer.Status{}}
-	require.NoError(t, facts.ReadWaits(ctx, q, h.db.Now()))
-	require.Equal(t, waiting, facts.Waits.Unread+facts.Waiting, "health")
+	require.NoError(t, facts.ReadPending(ctx, q, h.db.Now()))
+	require.Equal(t, waiting, facts.Pending.Unread+facts.Waiting, "health")
 
 	for _, state := range []delivery.State{delivery.Waiting, delivery.Failing, delivery.Dead, delivery.Delivered} {
 		page, err := delivery.Page{Consumer: "crm", State: state, Limit: len(h.ledger)}.List(ctx, h.db)
@@ -207,15 +207,15 @@ func (h *history) check() {
 		require.ElementsMatch(t, h.where(in(state)), listed, "the list of %s events", state)
 	}
 
-	recent, err := delivery.ReadRecent(ctx, q, "crm", h.cursor)
+	recent, err := delivery.CountRecent(ctx, q, "crm", h.cursor)
 	require.NoError(t, err)
-	require.Equal(t, delivery.Recent{Delivered: h.count(in(delivery.Delivered)), Skipped: filtered}, *recent)
+	require.Equal(t, delivery.RecentCounts{Delivered: h.count(in(delivery.Delivered)), Skipped: filtered}, *recent)
 
 	replay, err := admin.Replay{Consumer: "crm", Since: time.Unix(1, 0)}.Preview(ctx, h.db)
 	require.NoError(t, err)
 	require.Equal(t, []int64{h.count(isOffered), filtered}, []int64{int64(replay.Len()), int64(replay.Skipped)}, "replay")
 
-	leftOut, err := delivery.CountLeftOut(ctx, q, "crm")
+	leftOut, err := delivery.CountInSkippedRanges(ctx, q, "crm")
 	require.NoError(t, err)
 	require.Equal(t, h.count(in(delivery.Skipped))-filtered, leftOut, "skipped by resets")
 
@@ -225,8 +225,8 @@ func (h *history) check() {
 		}
 		outcomes, err := delivery.Outcomes(ctx, q, e.EventID, e.Position, e.Type)
 		require.NoError(t, err)
-		got := outcomes[0].At(h.db.Now())
-		require.Equal(t, []any{cmp.Or(e.state, delivery.NotSubscribed), e.filtered}, []any{got.Is, got.Why == delivery.Filtered}, "the event at position %d", e.Position)
+		got := outcomes[0].StatusAt(h.db.Now())
+		require.Equal(t, []any{cmp.Or(e.state, delivery.NotSubscribed), e.filtered}, []any{got.State, got.Reason == delivery.Filtered}, "the event at position %d", e.Position)
 	}
 }
 

@@ -16,24 +16,24 @@ import (
 	"outlog/store"
 )
 
-// ErrState is returned for a state that cannot be listed.
-var ErrState = errors.New("unknown state")
+// ErrUnknownState is returned for a state that cannot be listed.
+var ErrUnknownState = errors.New("unknown state")
 
 // Delivery is one event for one consumer.
 type Delivery struct {
-	Link
+	EventRef
 	Consumer string
-	Standing
+	Status
 	Facts    Facts // Status is derived from these.
 	Attempts int
 
 	// StatusCode is the HTTP or exit status of the last response, or 0 if there is none.
-	Status   int
-	Duration time.Duration
+	StatusCode int
+	Duration   time.Duration
 	// Response is the last response or error, or the reason why the event waits.
-	Answer string
-	At     *time.Time
-	NextAt *time.Time // It is nil unless an attempt is scheduled.
+	Response      string
+	LastAttemptAt *time.Time
+	NextAttemptAt *time.Time // It is nil unless an attempt is scheduled.
 
 	sortKey int64 // It orders deliveries of the same state across consumers.
 	headers string
@@ -41,11 +41,11 @@ type Delivery struct {
 
 // Summary returns Response as one line.
 func (d Delivery) Summary() string {
-	if d.Is == Delivered {
+	if d.State == Delivered {
 		// parked.Summary expects outlog's own description in the first line. A success has none.
-		return parked.Summary("\n" + d.Answer)
+		return parked.Summary("\n" + d.Response)
 	}
-	return parked.Summary(d.Answer)
+	return parked.Summary(d.Response)
 }
 
 // Page selects a page of one consumer's deliveries.
@@ -145,7 +145,7 @@ var selectDeliveredFromLog = `
 // List returns the page: delivered events newest first, all others oldest first.
 func (p Page) List(ctx context.Context, db *store.DB) ([]Delivery, error) {
 	if _, ok := pageQueries[p.State]; !ok {
-		return nil, fmt.Errorf("%w %q; use waiting, failing, dead or delivered", ErrState, p.State)
+		return nil, fmt.Errorf("%w %q; use waiting, failing, dead or delivered", ErrUnknownState, p.State)
 	}
 
 	deliveries, err := p.read(ctx, db)
@@ -216,20 +216,20 @@ func scanDelivery(rows *sql.Rows, d *Delivery, now time.Time) error {
 		&d.EventID, &d.Position, &d.Type, &d.AggregateType, &d.AggregateID, &d.AggregateVersion,
 		&createdAt, &d.headers,
 	}
-	attemptFields := []any{&d.Attempts, &d.Status, &durationMicros, &d.Answer, &lastAttemptAt, &d.sortKey}
+	attemptFields := []any{&d.Attempts, &d.StatusCode, &durationMicros, &d.Response, &lastAttemptAt, &d.sortKey}
 	if err := rows.Scan(slices.Concat(eventFields, d.Facts.row.scanTargets(), attemptFields)...); err != nil {
 		return err
 	}
 
 	d.CreatedAt = fromMicros(createdAt)
 	d.Duration = time.Duration(durationMicros) * time.Microsecond
-	d.At = fromNullMicros(lastAttemptAt)
-	d.NextAt = fromNullMicros(d.Facts.row.nextAttemptAt)
-	d.Standing = d.Facts.At(now)
+	d.LastAttemptAt = fromNullMicros(lastAttemptAt)
+	d.NextAttemptAt = fromNullMicros(d.Facts.row.nextAttemptAt)
+	d.Status = d.Facts.StatusAt(now)
 
 	// A parked row keeps this text after the event has been unblocked.
-	if d.Answer == parked.BlockedReason && d.Why != EarlierEvent {
-		d.Answer = ""
+	if d.Response == parked.BlockedReason && d.Reason != BehindEarlierEvent {
+		d.Response = ""
 	}
 	return nil
 }
@@ -246,14 +246,14 @@ func (d *Delivery) applyNotBefore(ctx context.Context, db *store.DB) error {
 		return err
 	}
 
-	d.Standing = d.Facts.At(db.Now())
+	d.Status = d.Facts.StatusAt(db.Now())
 	return nil
 }
 
 // ListAcross is like List for several consumers and states, and ignores p.Consumer and p.State. The
 // result is grouped by state, in the given order. It reads up to Offset+Limit deliveries for each
 // combination, because the offset applies to the merged list.
-func (p Page) Across(ctx context.Context, db *store.DB, consumers []string, states []State) ([]Delivery, error) {
+func (p Page) ListAcross(ctx context.Context, db *store.DB, consumers []string, states []State) ([]Delivery, error) {
 	end := p.Offset + p.Limit
 	part := p
 	part.Offset = 0
@@ -288,7 +288,7 @@ type ProcessedEvent struct {
 // ListProcessed returns a consumer's processed events with start <= position < end that were
 // appended between since and until, in Unix microseconds. It leaves out superseded events, because
 // they are never sent again.
-func ListOffered(
+func ListProcessed(
 	ctx context.Context, q store.Querier, name string, start, end, since, until int64,
 ) ([]ProcessedEvent, error) {
 	query := `

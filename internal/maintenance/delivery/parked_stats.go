@@ -11,7 +11,7 @@ import (
 
 // CountParked counts a consumer's parked events in a state, up to CountLimit+1. It also returns
 // when the oldest of the counted events was parked.
-func ParkedSince(
+func CountParked(
 	ctx context.Context, q store.Querier, consumer string, state parked.State,
 ) (n int64, since time.Time, err error) {
 	const query = `SELECT count(*), coalesce(min(parked_at), 0) FROM (SELECT parked_at ` + fromParkedInState + `)`

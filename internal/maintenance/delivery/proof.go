@@ -22,9 +22,9 @@ type Proof struct {
 	Horizon int64
 	// HasControlTotals is false for the log of a Go program, and for a log that is not migrated
 	// yet.
-	Tallied bool
+	HasControlTotals bool
 	// ParkedRows is the number of rows that were read. It is a measure of the proof's cost.
-	Parked int
+	ParkedRows int
 
 	parkedPositions map[int64]uint64 // It is a sparse bitmap with one bit for each position.
 }
@@ -43,7 +43,7 @@ func (p *Proof) markParked(position int64) {
 func Prove(ctx context.Context, q store.Querier) (*Proof, error) {
 	proof := &Proof{parkedPositions: map[int64]uint64{}}
 	var err error
-	if proof.Tallied, err = HasTallies(ctx, q); err != nil {
+	if proof.HasControlTotals, err = HasControlTotals(ctx, q); err != nil {
 		return nil, err
 	}
 
@@ -51,7 +51,7 @@ func Prove(ctx context.Context, q store.Querier) (*Proof, error) {
 	// the consumers' weights leaves the total for the relays.
 	const selectHorizonAndRelayTotal = `
 		SELECT
-			coalesce((` + Horizon + `), -1),
+			coalesce((` + SelectHorizon + `), -1),
 			coalesce(tally, 0)
 				- (SELECT coalesce(sum(created_at % 1000000007 + 2 * generation + paused), 0) FROM outlog_consumers)
 		FROM outlog_meta`
@@ -85,7 +85,7 @@ func Prove(ctx context.Context, q store.Querier) (*Proof, error) {
 }
 
 // HasControlTotals reports whether a log has the triggers that maintain control totals.
-func HasTallies(ctx context.Context, q store.Querier) (bool, error) {
+func HasControlTotals(ctx context.Context, q store.Querier) (bool, error) {
 	return parked.HasTable(ctx, q, "intake_tally_parked")
 }
 
@@ -118,13 +118,13 @@ func (p *Proof) addParkedRows(
 		}
 		sum += weight
 		p.markParked(max(position, 0)) // A damaged row may have a negative position.
-		p.Parked++
+		p.ParkedRows++
 	}
 	if err := rows.Err(); err != nil {
 		return err
 	}
 
-	if p.Tallied && sum != total.sum {
+	if p.HasControlTotals && sum != total.sum {
 		return damage.Errorf("the list of %s does not match its control total", description)
 	}
 	return nil

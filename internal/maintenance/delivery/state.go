@@ -42,8 +42,8 @@ const (
 // IsOpen reports whether an attempt is planned or running.
 func (s State) IsOpen() bool { return s == Waiting || s == Failing }
 
-// Link identifies an event.
-type Link struct {
+// EventRef identifies an event.
+type EventRef struct {
 	EventID          string    `json:"event_id"`
 	Position         int64     `json:"position"`
 	Type             string    `json:"type"`
@@ -96,9 +96,9 @@ const (
 		AND o.position > s.after_position AND o.position <= s.through_position`
 
 	// WasHandledSQL holds if a handler has succeeded for the event, and its inbox row still exists.
-	WasHandled = parked.InInbox + ` AND NOT ` + parked.IsDiscarded + ` AND NOT ` + isCancelledSQL
-	// IsDead holds if the event is dead.
-	IsDead = `EXISTS (
+	WasHandledSQL = parked.InInbox + ` AND NOT ` + parked.IsDiscarded + ` AND NOT ` + isCancelledSQL
+	// IsDeadSQL holds if the event is dead.
+	IsDeadSQL = `EXISTS (
 		SELECT 1 FROM outlog_parked
 		WHERE consumer = ?1 AND event_id = o.event_id AND ` + parked.IsDead + `)`
 )
@@ -115,7 +115,7 @@ var (
 	// skipped range may cover it.
 	wasProcessedSQL = `o.position > c.start_position AND o.position <= max(c.position, c.ahead_through)
 		AND ` + isSubscribedSQL + `
-		AND (` + WasHandled + ` OR o.position <= c.position AND NOT ` + parked.IsFinishedOrParked + `
+		AND (` + WasHandledSQL + ` OR o.position <= c.position AND NOT ` + parked.IsFinishedOrParked + `
 			AND NOT EXISTS (SELECT 1 FROM outlog_skips s WHERE s.consumer = ?1 AND ` + inSkippedRangeSQL + `))`
 )
 

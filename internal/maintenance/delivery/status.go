@@ -12,52 +12,52 @@ import (
 
 // Reason says what a delivery waits for, or why it was not made. Package admin has the text and the
 // operator's actions for each reason.
-type Why int
+type Reason int
 
 // The reasons.
 const (
-	NoReason Why = iota // The event is delivered or given up.
+	NoReason Reason = iota // The event is delivered or given up.
 
 	// A waiting or failing delivery has one of these reasons.
 
-	Turn         // The event is due, and waits to be sent.
-	EarlierEvent // An earlier event of its aggregate is unfinished.
-	ItsTime      // Its not_before is still ahead.
-	Backoff      // It has failed, and waits for its retry.
-	Postponed    // The receiver has postponed it, or the relay tries other events first.
-	Probe        // The consumer's circuit breaker has tripped.
-	Paused       // The consumer is paused.
-	Attempt      // An attempt is running or about to begin.
-	Lease        // A worker holds the event.
-	Interrupted  // The process ended during the attempt.
-	NewProgram   // It waits for a program that knows its schema version.
-	NotRunning   // It is due, but no process owns the log.
-	Removed      // The process that owns the log does not run the consumer.
-	Worker       // It is due at a pull target.
+	Queued               // The event is due, and waits to be sent.
+	BehindEarlierEvent   // An earlier event of its aggregate is unfinished.
+	Scheduled            // Its not_before is still ahead.
+	Backoff              // It has failed, and waits for its retry.
+	Postponed            // The receiver has postponed it, or the relay tries other events first.
+	AwaitingProbe        // The consumer's circuit breaker has tripped.
+	Paused               // The consumer is paused.
+	InFlight             // An attempt is running or about to begin.
+	Leased               // A worker holds the event.
+	Interrupted          // The process ended during the attempt.
+	UnknownSchemaVersion // It waits for a program that knows its schema version.
+	NotRunning           // It is due, but no process owns the log.
+	ConsumerRemoved      // The process that owns the log does not run the consumer.
+	AwaitingWorker       // It is due at a pull target.
 
 	// A dead delivery has one of these reasons.
 
-	Person    // No further attempt is planned.
-	Route     // A release has removed the route for its type.
-	Missed    // It was appended while the program had no route for its type.
-	Successor // A new tenant has taken the name of the event's tenant.
+	NeedsOperator        // No further attempt is planned.
+	RouteRemoved         // A release has removed the route for its type.
+	AppendedWithoutRoute // It was appended while the program had no route for its type.
+	TenantReplaced       // A new tenant has taken the name of the event's tenant.
 
 	// These reasons explain why an event was not sent at all.
 
-	Filtered   // The target's `when` or a handler has skipped it.
-	Superseded // A later event of its aggregate has replaced or cancelled it.
-	Overtaken  // Its type was added after a newer event of its aggregate had been sent.
-	LeftOut    // A reset passed it, or the consumer subscribed to its type only later.
-	OtherType  // The consumer does not subscribe to its type, or started after it.
+	Filtered            // The target's `when` or a handler has skipped it.
+	Superseded          // A later event of its aggregate has replaced or cancelled it.
+	Overtaken           // Its type was added after a newer event of its aggregate had been sent.
+	InSkippedRange      // A reset passed it, or the consumer subscribed to its type only later.
+	OutsideSubscription // The consumer does not subscribe to its type, or started after it.
 
 	// ReasonCount is the number of reasons.
-	Reasons
+	ReasonCount
 )
 
-// Standing is the state of a delivery with its reason.
-type Standing struct {
-	Is  State
-	Why Why
+// Status is the state of a delivery with its reason.
+type Status struct {
+	State  State
+	Reason Reason
 
 	// Until is the end of the wait, for Scheduled, Backoff, Postponed, AwaitingProbe and Leased.
 	Until time.Time
@@ -68,24 +68,24 @@ type Standing struct {
 }
 
 // IsRunning reports whether a worker, a receiver or a handler has the event, or is about to get it.
-func (s Standing) IsRunning() bool { return s.Why == Attempt || s.Why == Lease }
+func (s Status) IsRunning() bool { return s.Reason == InFlight || s.Reason == Leased }
 
 // Label returns the state for display. Unlike State, it distinguishes running and delayed
 // deliveries from other waiting ones.
-func (s Standing) Label() string {
+func (s Status) Label() string {
 	switch {
-	case s.Is == Waiting && s.IsRunning():
+	case s.State == Waiting && s.IsRunning():
 		return "running"
-	case s.Is == Waiting && s.Why == ItsTime:
+	case s.State == Waiting && s.Reason == Scheduled:
 		return "delayed"
 	}
-	return string(s.Is)
+	return string(s.State)
 }
 
 // Facts are the inputs from which the Status of a delivery is derived.
 type Facts struct {
 	stateIfNotParked State
-	skipReason       Why // It is set if stateIfNotParked is Skipped.
+	skipReason       Reason // It is set if stateIfNotParked is Skipped.
 	row              parkedRow
 
 	supersededBy string
@@ -164,7 +164,7 @@ func ReadFacts(
 		const query = `
 			SELECT CASE WHEN ` + isFilteredSQL + ` THEN ?3 WHEN ` + isOvertakenSQL + ` THEN ?4 ELSE ?5 END
 			FROM (SELECT ?2 AS event_id) o`
-		err = q.QueryRowContext(ctx, query, name, eventID, Filtered, Overtaken, LeftOut).Scan(&facts.skipReason)
+		err = q.QueryRowContext(ctx, query, name, eventID, Filtered, Overtaken, InSkippedRange).Scan(&facts.skipReason)
 		return facts, err
 	}
 
@@ -201,8 +201,8 @@ func readConsumerFacts(ctx context.Context, q store.Querier, name string) (facts
 	return facts, err
 }
 
-// Is returns the state of the delivery.
-func (f Facts) Is() State {
+// DeliveryState returns the state of the delivery.
+func (f Facts) DeliveryState() State {
 	switch {
 	case f.row.state == "":
 		return f.stateIfNotParked
@@ -215,62 +215,62 @@ func (f Facts) Is() State {
 }
 
 // StatusAt returns the state of the delivery and the reason for it, at the time now.
-func (f Facts) At(now time.Time) Standing {
-	status := Standing{Is: f.Is()}
-	isUnsent := status.Is == Skipped || (status.Is == Waiting && f.row.state != parked.Running)
+func (f Facts) StatusAt(now time.Time) Status {
+	status := Status{State: f.DeliveryState()}
+	isUnsent := status.State == Skipped || (status.State == Waiting && f.row.state != parked.Running)
 
 	switch {
 	case f.supersededBy != "" && isUnsent:
-		status = Standing{Is: Skipped, Why: Superseded, SupersededBy: f.supersededBy}
-	case status.Is.IsOpen():
-		status.Why, status.Until = f.waitReason(now)
+		status = Status{State: Skipped, Reason: Superseded, SupersededBy: f.supersededBy}
+	case status.State.IsOpen():
+		status.Reason, status.Until = f.waitReason(now)
 		if status.IsRunning() && f.row.startedAt != 0 {
 			status.Since = fromMicros(f.row.startedAt)
 		}
-	case status.Is == Dead && f.row.isUnrouted:
-		status.Why = Route
-	case status.Is == Dead && f.row.isMissed:
-		status.Why = Missed
-	case status.Is == Dead && f.row.isOfPredecessor:
-		status.Why = Successor
-	case status.Is == Dead:
-		status.Why = Person
-	case status.Is == Skipped:
-		status.Why = f.skipReason
-	case status.Is == NotSubscribed:
-		status.Why = OtherType
+	case status.State == Dead && f.row.isUnrouted:
+		status.Reason = RouteRemoved
+	case status.State == Dead && f.row.isMissed:
+		status.Reason = AppendedWithoutRoute
+	case status.State == Dead && f.row.isOfPredecessor:
+		status.Reason = TenantReplaced
+	case status.State == Dead:
+		status.Reason = NeedsOperator
+	case status.State == Skipped:
+		status.Reason = f.skipReason
+	case status.State == NotSubscribed:
+		status.Reason = OutsideSubscription
 	}
 	return status
 }
 
 // waitReason returns what a waiting or failing delivery waits for, and until when if that is known.
 // If several reasons apply, it prefers the event's own reasons to those of its whole consumer.
-func (f Facts) waitReason(now time.Time) (Why, time.Time) {
+func (f Facts) waitReason(now time.Time) (Reason, time.Time) {
 	var noTime time.Time
 	row := f.row
 	nextAttemptAt := fromMicros(row.nextAttemptAt.V)
 
 	switch {
 	case f.LeasedUntil.After(now):
-		return Lease, f.LeasedUntil
+		return Leased, f.LeasedUntil
 	case f.Removed:
-		return Removed, noTime
+		return ConsumerRemoved, noTime
 	case f.NotBefore.After(now):
-		return ItsTime, f.NotBefore
+		return Scheduled, f.NotBefore
 	case row.awaitsNotBefore && nextAttemptAt.After(now):
-		return ItsTime, nextAttemptAt
+		return Scheduled, nextAttemptAt
 	case row.state == parked.Blocked:
-		return EarlierEvent, noTime
+		return BehindEarlierEvent, noTime
 	case row.state == parked.Running && f.Stopped:
 		return Interrupted, noTime
 	case row.state == parked.Running:
-		return Attempt, noTime
+		return InFlight, noTime
 	case row.state == parked.Delayed && !row.nextAttemptAt.Valid:
-		return NewProgram, noTime
+		return UnknownSchemaVersion, noTime
 	case f.Paused:
 		return Paused, noTime
 	case f.NextProbe.After(now) && f.NextProbe.After(nextAttemptAt):
-		return Probe, f.NextProbe
+		return AwaitingProbe, f.NextProbe
 	case nextAttemptAt.After(now) && row.isFailing:
 		return Backoff, nextAttemptAt
 	case nextAttemptAt.After(now):
@@ -278,5 +278,5 @@ func (f Facts) waitReason(now time.Time) (Why, time.Time) {
 	case f.Stopped:
 		return NotRunning, noTime
 	}
-	return Turn, noTime
+	return Queued, noTime
 }

@@ -129,9 +129,9 @@ func (b *Backlog) ReadLag(
 	}
 
 	b.LagEvents = counts.unread
-	b.Passed = counts.finishedOrParked
+	b.FinishedOrParkedAhead = counts.finishedOrParked
 	b.Waiting += counts.unread
-	b.Due = counts.unread + b.Parked - b.Later
+	b.Due = counts.unread + b.Parked - b.AwaitingNotBefore
 	if counts.firstUnreadCreatedAt.Valid {
 		age := now.Sub(fromMicros(counts.firstUnreadCreatedAt.V))
 		b.LagSeconds = max(0, age.Seconds()) // The writer's clock may have been ahead.
@@ -174,15 +174,15 @@ func readFirstUnread(ctx context.Context, q store.Querier, name string, cursor i
 	return store.All(ctx, q, scan, query, args...)
 }
 
-// Recent counts the finished events near a target's cursor.
-type Recent struct {
+// RecentCounts counts the finished events near a target's cursor.
+type RecentCounts struct {
 	Delivered int64 `json:"delivered"`
 	Skipped   int64 `json:"skipped"` // The target's `when` has filtered these out.
 }
 
 // CountRecent counts the events that a target has delivered or filtered out, among the CountLimit
 // events on each side of its cursor. Each event costs up to three look-ups.
-func ReadRecent(ctx context.Context, q store.Querier, name string, cursor int64) (*Recent, error) {
+func CountRecent(ctx context.Context, q store.Querier, name string, cursor int64) (*RecentCounts, error) {
 	const query = `
 		SELECT
 			count(*) FILTER (WHERE i.applied_at NOT IN (0, ` + parked.Overtaken + `)),
@@ -201,7 +201,7 @@ func ReadRecent(ctx context.Context, q store.Querier, name string, cursor int64)
 		return nil, fmt.Errorf("count the recent deliveries of %s: %w", name, err)
 	}
 
-	var counts Recent
+	var counts RecentCounts
 	result := q.QueryRowContext(ctx, query, name, cursor, reader.aheadThrough, CountLimit)
 	err = result.Scan(&counts.Delivered, &counts.Skipped)
 	if err != nil {

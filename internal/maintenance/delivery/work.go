@@ -11,7 +11,7 @@ import (
 
 // SelectHorizon selects the position up to which all consumers and relays have finished or parked
 // every event. The result is NULL if the log has neither.
-const Horizon = `
+const SelectHorizon = `
 	SELECT min(position)
 	FROM (
 		SELECT position FROM outlog_consumers
@@ -19,14 +19,14 @@ const Horizon = `
 
 // SelectUnfinished selects the positions of the events that a consumer or relay has yet to finish.
 // The result may have duplicates.
-const Unfinished = `
-	SELECT position FROM outbox WHERE position > (` + Horizon + `)
+const SelectUnfinished = `
+	SELECT position FROM outbox WHERE position > (` + SelectHorizon + `)
 	UNION ALL SELECT position FROM outlog_parked`
 
 // AnyUnfinished reports whether a consumer or relay has yet to finish an event up to a position.
 func AnyUnfinished(ctx context.Context, q store.Querier, through int64) (found bool, err error) {
 	const query = `
-		SELECT coalesce((` + Horizon + `), ?1) < ?1
+		SELECT coalesce((` + SelectHorizon + `), ?1) < ?1
 			OR EXISTS (SELECT 1 FROM outlog_parked WHERE position <= ?1)`
 
 	err = q.QueryRowContext(ctx, query, through).Scan(&found)
@@ -109,7 +109,7 @@ const selectPendingWork = `
 // DescribePendingWork returns the head of the log, and a description of the work that the named
 // consumers and relays have left. The description is empty if they have none. A parked event counts
 // if it is running, or due by dueByMicros.
-func Moving(
+func DescribePendingWork(
 	ctx context.Context, q store.Querier, names []string, dueByMicros int64,
 ) (head int64, work string, err error) {
 	namesJSON, err := json.Marshal(names)
@@ -127,7 +127,7 @@ type UnsentEvents struct {
 	// unless one of them has failed.
 	Head, Parked int64
 	// OldestAt is when the oldest unsent event was appended, in Unix microseconds, or 0.
-	Oldest int64
+	OldestAt int64
 	// NextID and HeadID identify the first event after the cursor, and the last event of the log.
 	NextID, HeadID string
 	// FailedID and Failure are the id and the last error of the first event that has failed.
@@ -165,6 +165,6 @@ func ReadUnsent(ctx context.Context, q store.Querier, cursor int64) (unsent Unse
 
 	err = q.QueryRowContext(ctx, query, cursor, parked.Upstream).Scan(
 		&unsent.Head, &unsent.NextID, &unsent.HeadID, &unsent.FailedID, &unsent.Failure,
-		&unsent.Parked, &unsent.Oldest)
+		&unsent.Parked, &unsent.OldestAt)
 	return unsent, err
 }

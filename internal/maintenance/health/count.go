@@ -6,7 +6,7 @@ import (
 )
 
 // FormatCount formats a count that is capped just above delivery.CountLimit: "9,999" or "10,000+".
-func Number(n int64) string {
+func FormatCount(n int64) string {
 	if n > delivery.CountLimit {
 		return human.Number(delivery.CountLimit) + "+"
 	}

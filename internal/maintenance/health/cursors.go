@@ -71,9 +71,9 @@ type Consumer struct {
 	LastSuccess *time.Time `json:"last_success,omitempty"`
 	// ThrottledRate is the requests per second to which the adaptive throttle has slowed the
 	// consumer, or 0 if it is not throttled.
-	Pace float64 `json:"pace_per_second,omitempty"`
+	ThrottledRate float64 `json:"pace_per_second,omitempty"`
 	// Recent is nil unless the consumer is a target, and a command has counted its recent events.
-	Recent *delivery.Recent `json:"recent,omitempty"`
+	Recent *delivery.RecentCounts `json:"recent,omitempty"`
 
 	successes int64
 	rates     parked.Rates
@@ -203,7 +203,7 @@ func (c *Consumer) readBacklogAndProgress(ctx context.Context, q store.Querier) 
 	c.successes = progress.Done
 	c.rates = progress.Rates
 	if c.Running {
-		c.Pace = throttledRate(progress, time.Now())
+		c.ThrottledRate = throttledRate(progress, time.Now())
 	}
 	return nil
 }

@@ -34,13 +34,13 @@ func damageReasons(damageErr error) []Reason {
 	isConfirmed := !isMarker || marker.Confirmed
 	if isConfirmed {
 		detail := "it is damaged, so nothing is deleted: " + description
-		return []Reason{LogDamaged.Of(DatabaseStage, detail, AdviceDamaged)}
+		return []Reason{LogDamaged.Reason(DatabaseStage, detail, AdviceDamaged)}
 	}
 
 	detail := "it may be damaged, so nothing is deleted until the whole file has passed a check: " + description
 	advice := "a running service checks it within seconds, and otherwise `outlog recover` does; " +
 		systemLogTool + " shows disk errors"
-	return []Reason{LogSuspect.Of(DatabaseStage, detail, advice)}
+	return []Reason{LogSuspect.Reason(DatabaseStage, detail, advice)}
 }
 
 // CheckFile checks a whole log file for damage at full speed, and then runs extraCheck. It opens
@@ -48,7 +48,7 @@ func damageReasons(damageErr error) []Reason {
 //
 // damageErr describes the damage, and is nil if there is none. err is set if the file could not be
 // checked.
-func Examine(ctx context.Context, dbPath string, extraCheck store.Check) (damageErr, err error) {
+func CheckFile(ctx context.Context, dbPath string, extraCheck store.Check) (damageErr, err error) {
 	err = runFileChecks(ctx, dbPath, extraCheck)
 	if ctx.Err() != nil {
 		return nil, ctx.Err()
@@ -141,7 +141,7 @@ func runInSnapshot(ctx context.Context, db *sql.DB, check store.Check) error {
 // ScanForDamage checks all of outlog's tables in the background of a running node, and then runs
 // extraCheck. It pauses between reads, so that it is busy for at most 5 % of the time. It stops at
 // the first damage, with an error that satisfies sqlcode.IsDamaged.
-func FindDamage(ctx context.Context, db *sql.DB, extraCheck store.Check) error {
+func ScanForDamage(ctx context.Context, db *sql.DB, extraCheck store.Check) error {
 	// The last condition excludes names that would need quoting.
 	const selectTables = `
 		SELECT name

@@ -31,18 +31,18 @@ var (
 			"run outlog as that user, or change the owner with `chown -R`",
 		"`icacls` of the directory shows who may use its files: "+
 			"run outlog as such a user, or grant access with `icacls /grant`")
-	AdviceBusy = OpenedBy + " lists the programs that have the database file open: " +
+	AdviceBusy = OpenFilesTool + " lists the programs that have the database file open: " +
 		"end the one that is in a transaction"
 	AdviceDisk = "try again; if it persists, check the service's log, and " + systemLogTool + " for disk errors"
 
-	// OpenedBy is the tool that shows which programs have a file open.
-	OpenedBy      = platform.BySystem("`fuser`", "`lsof`", "`resmon`, under Associated Handles,")
+	// OpenFilesTool is the tool that shows which programs have a file open.
+	OpenFilesTool = platform.BySystem("`fuser`", "`lsof`", "`resmon`, under Associated Handles,")
 	systemLogTool = platform.BySystem("`dmesg`", "`log show --last 1h`", "`eventvwr`")
 )
 
 // ClassifyError returns the kind of a database error, and what to do about it. The kind is nil if
 // the error does not come from the database.
-func OfError(err error) (kind *Kind, advice string) {
+func ClassifyError(err error) (kind *Kind, advice string) {
 	switch {
 	case errors.Is(err, store.ErrReplaced):
 		return LogReplaced, AdviceReplaced

@@ -67,7 +67,7 @@ func (o observation) visibleReasons(state rules.State) []Reason {
 // The reason EventsDead already reports those.
 func (o observation) isOpenOnlyForDeadEvents(key rules.Key, incident rules.Incident) bool {
 	stageFacts := o.Stages[key.Stage]
-	hasNewDeadEvents := stageFacts != nil && stageFacts.Stuck > 0 && stageFacts.Aside > 0
+	hasNewDeadEvents := stageFacts != nil && stageFacts.Stuck > 0 && stageFacts.Dead > 0
 	return hasNewDeadEvents && !incident.HasUnfinishedWork && !incident.NeedsSuccess
 }
 
@@ -76,7 +76,7 @@ func (o observation) isOpenOnlyForDeadEvents(key rules.Key, incident rules.Incid
 // stage. Otherwise it is a note.
 func (o observation) notRecoveredReason(key rules.Key, incident rules.Incident, nodeFacts *Facts) Reason {
 	stageFacts := o.Stages[key.Stage]
-	subject, isConsumer := ConsumerOf(key.Stage)
+	subject, isConsumer := ConsumerName(key.Stage)
 	if !isConsumer {
 		subject = "it"
 	}
@@ -102,7 +102,7 @@ func (o observation) notRecoveredReason(key rules.Key, incident rules.Incident, 
 		advice = "the incident ends when they are delivered or discarded"
 	}
 
-	reason := NotRecovered.OfSince(key.Stage, incident.Since, detail, advice)
+	reason := NotRecovered.ReasonSince(key.Stage, incident.Since, detail, advice)
 	mayStillFail := stageFacts == nil && !nodeFacts.Stopped && incident.Level > rules.OK
 	if mayStillFail || incident.IsUnrecovered() {
 		return reason

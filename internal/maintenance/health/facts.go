@@ -17,9 +17,9 @@ type Facts struct {
 	Disk     Disk
 
 	// BrokerError says why the stream's server is down.
-	Broker string
+	BrokerError string
 	// StreamReadOutage is set while consumers cannot read from the stream.
-	Source Spell
+	StreamReadOutage Outage
 	// Relay describes the relay, or the mirror.
 	Relay RelayFacts
 	// Upstream describes the relay to headquarters. Its Token is zero if there is no such relay.
@@ -27,15 +27,15 @@ type Facts struct {
 	Consumers []ConsumerFacts
 
 	// PruningOutage is set while pruning fails with an error.
-	Pruning Spell
+	PruningOutage Outage
 	// PruningNotRunYet is true until this process has finished a round of pruning.
-	PruningUntried bool
+	PruningNotRunYet bool
 	// PruningBlocker is set while a holder keeps expired events in the log.
-	Unpruned       Spell
-	UnprunedAdvice string
+	PruningBlocker       Outage
+	PruningBlockerAdvice string
 
 	// Crashes counts the processes that ended without a clean stop in the last hour.
-	Deaths int
+	Crashes int
 
 	// Gather sets the remaining fields.
 	gathered Report // It comes from the registered reporters.
@@ -44,28 +44,28 @@ type Facts struct {
 }
 
 // Outage is a problem that is still going on. Since is zero if there is none.
-type Spell struct {
+type Outage struct {
 	Since time.Time
-	Why   string
+	Cause string
 }
 
 // Database is the state of the database as its owner sees it.
 type Database struct {
-	Unreadable error
-	Unwritable error
-	Since      time.Time
+	ReadError    error
+	WriteError   error
+	FailingSince time.Time
 
 	// WriterHolder names the Update callback that is running, and so blocks all other writers.
-	Holder string
+	WriterHolder string
 	// HolderIsOwn is true if that callback is outlog's own. Only a slow machine can then delay it.
-	OwnHolder   bool
+	HolderIsOwn bool
 	HolderSince time.Time
 
 	WAL store.WAL
 	// Risks says why the file's location is unsafe.
 	Risks []error
 	// Damage is the damage that a query or a check has found. A *damage.Marker may be unconfirmed.
-	Damaged error
+	Damage error
 }
 
 // Disk describes the free space and the disk budget of the database.
@@ -75,36 +75,36 @@ type Disk struct {
 
 	// BudgetExhausted describes the disk budget if it refuses appends, and BudgetLow if it soon
 	// will. Otherwise they are empty.
-	Spent  string
-	Narrow string
+	BudgetExhausted string
+	BudgetLow       string
 	// LimitedByFreeSpace is true if the free space limits the budget, and not Options.MaxDisk.
-	IsLimit bool
+	LimitedByFreeSpace bool
 
 	// LogBytes is the size of the database file.
-	Log int64
+	LogBytes int64
 	// StreamBytes is the size of the embedded stream. It is only measured once the budget is low.
-	Stream int64
+	StreamBytes int64
 	// RecordBytes is the size of the records that only the setting `forget` deletes. It is zero
 	// unless they use a large part of MaxDisk.
-	Records int64
+	RecordBytes int64
 }
 
 // RelayFacts is the stored and the live state of a relay.
 type RelayFacts struct {
 	Relay
-	Outage Spell
+	Outage Outage
 
 	// Removed is true if the program no longer has this relay, but the log still keeps events for
 	// it.
-	Gone bool
+	Removed bool
 	// NeedsOperator is true if the outage will not end without an operator's action.
-	NeedsPerson bool
+	NeedsOperator bool
 	// LossRisk says why other readers of the stream may miss messages.
-	Risk string
+	LossRisk string
 	// Responses counts the responses from headquarters since the process started.
-	Answers int64
+	Responses int64
 
-	Stands
+	RelayLag
 }
 
 // ConsumerFacts is the stored and the live state of a consumer. Either part may be missing.
@@ -113,10 +113,10 @@ type ConsumerFacts struct {
 	// Live is nil if no running program has the consumer.
 	Live *consumer.Status
 	// Pending is set by ReadPending.
-	Waits PendingWork
+	Pending PendingWork
 	Limit
 	// RateInterval is the time between two attempts that the configured rate requires.
-	Interval time.Duration
+	RateInterval time.Duration
 	// Trend is set by the Watch.
 	Trend Trend
 }
@@ -137,8 +137,8 @@ type Limit struct {
 // DefaultMaxDelay is how old a target's oldest undelivered event may be, unless max_delay is set.
 const DefaultMaxDelay = 15 * time.Minute
 
-// Stands describes a relay that has events to publish.
-type Stands struct {
-	Still time.Duration // The cursor has not moved for this long.
-	Waits time.Duration // The oldest unpublished event has waited for this long.
+// RelayLag describes a relay that has events to publish.
+type RelayLag struct {
+	StalledFor time.Duration // The cursor has not moved for this long.
+	OldestAge  time.Duration // The oldest unpublished event has waited for this long.
 }

@@ -12,11 +12,11 @@ func summarizeProblems(reasons []Reason) string {
 	var stalled, unreadable, refused, uncaptured, failing, behind, unrecovered, dead, silent []string
 	var otherSentences []string
 
-	for _, r := range Urgent(reasons) {
+	for _, r := range NeedingAttention(reasons) {
 		stageKind, name := SplitStage(r.Component)
 		isConsumer := stageKind == ConsumerStage
 		isStorage := stageKind == DatabaseStage || stageKind == DiskStage
-		blocksWrites := isStorage && r.NotReady && r.Symptom != WAL && r.Symptom != Damaged
+		blocksWrites := isStorage && r.NotReady && r.Symptom != SymptomWALGrows && r.Symptom != SymptomDamaged
 
 		switch {
 		case r.Symptom == SymptomDatabaseGone:
@@ -25,25 +25,25 @@ func summarizeProblems(reasons []Reason) string {
 			return "New events cannot be stored. Stored events are safe."
 		case isConsumer && r.NotReady:
 			stalled = append(stalled, name)
-		case RowsShutOut.Is(r):
+		case RowsAllInvalid.Is(r):
 			refused = append(refused, name)
 		case stageKind == SourceStage && r.NotReady:
 			unreadable = append(unreadable, name)
-		case stageKind == TableStage && r.Symptom == Uncaptured:
+		case stageKind == TableStage && r.Symptom == SymptomNotCaptured:
 			uncaptured = append(uncaptured, name)
-		case isConsumer && r.Symptom == Retried:
+		case isConsumer && r.Symptom == SymptomFailingEvent:
 			failing = append(failing, name)
-		case isConsumer && r.Symptom == Behind:
+		case isConsumer && r.Symptom == SymptomBehind:
 			behind = append(behind, name)
 		case isConsumer && r.Symptom == SymptomNotRecovered:
 			unrecovered = append(unrecovered, name)
-		case isConsumer && r.Symptom == Dead:
+		case isConsumer && r.Symptom == SymptomDeadEvent:
 			dead = append(dead, name)
 		case isConsumer && r.Symptom == TargetSilent.symptom:
 			silent = append(silent, name)
 		case r.Symptom == SymptomNotRecovered:
 			otherSentences = append(otherSentences, notRecoveredYet)
-		case r.Symptom == Apart && r.Lasting:
+		case r.Symptom == SymptomNotUploaded && r.Lasting:
 			// Events were lost in the past. The symptom would wrongly say that none arrive now.
 			otherSentences = append(otherSentences, "Events of a site may be missing at headquarters.")
 		default:
@@ -71,22 +71,22 @@ const notRecoveredYet = "Earlier trouble may not be over."
 // important notes, such as a paused target or an offline site. Without such notes it returns
 // HealthyHeadline.
 func Headline(reasons []Reason) string {
-	if LevelOf(reasons) != OK {
+	if WorstLevel(reasons) != OK {
 		return summarizeProblems(reasons)
 	}
 
 	var paused, failing, unrecovered, unconfigured []string
 	var offlineSentence, otherSentence string
 	for _, r := range reasons {
-		name, isConsumer := ConsumerOf(r.Component)
+		name, isConsumer := ConsumerName(r.Component)
 		switch {
-		case isConsumer && Of(reasons, name).State == Paused:
+		case isConsumer && ConsumerVerdict(reasons, name).State == Paused:
 			paused = append(paused, name)
 		case isConsumer && r.Symptom == SymptomNotRecovered:
 			unrecovered = append(unrecovered, name)
-		case isConsumer && r.Symptom == Retried:
+		case isConsumer && r.Symptom == SymptomFailingEvent:
 			failing = append(failing, name)
-		case isConsumer && r.Symptom == Pruning:
+		case isConsumer && r.Symptom == SymptomPruningBlocked:
 			unconfigured = append(unconfigured, name)
 		case r.Symptom == SymptomNotRecovered:
 			otherSentence = notRecoveredYet
@@ -110,7 +110,7 @@ func Headline(reasons []Reason) string {
 func joinHeadline(parts ...string) string {
 	parts = slices.DeleteFunc(parts, func(s string) bool { return s == "" })
 	if len(parts) == 0 {
-		return Well
+		return HealthyHeadline
 	}
 	return strings.Join(parts, " ")
 }
@@ -134,8 +134,8 @@ func sentenceAbout(prefix string, names []string, suffix string) string {
 // ShortenConsumerPrefix shortens a text that begins with the component of a target or consumer, so
 // that only the name remains, and only once. "consumer crm: crm is paused" becomes "crm is paused".
 // Any other text is returned unchanged.
-func ByName(component, text string) string {
-	name, isConsumer := ConsumerOf(component)
+func ShortenConsumerPrefix(component, text string) string {
+	name, isConsumer := ConsumerName(component)
 	detail, hasPrefix := strings.CutPrefix(text, component+": ")
 	switch {
 	case !isConsumer || !hasPrefix:

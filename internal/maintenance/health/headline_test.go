@@ -10,25 +10,25 @@ import (
 // TestSummary: the sentence says what needs attention, and is the same for
 // the same trouble.
 func TestSummary(t *testing.T) {
-	mail := Reason{Component: "consumer mail", Symptom: Still, Severity: Problem, NotReady: true, Detail: "for 31s"}
+	mail := Reason{Component: "consumer mail", Symptom: SymptomNoProgress, Severity: Problem, NotReady: true, Detail: "for 31s"}
 	stock := Reason{Component: "consumer stock", Symptom: SymptomHandlerHangs, Severity: Problem, NotReady: true}
 	relay := Reason{Component: "relay", Symptom: SymptomNotPublished, Severity: Problem, NotReady: true}
-	dead := Reason{Component: "consumer mail", Symptom: Dead, Severity: Problem}
+	dead := Reason{Component: "consumer mail", Symptom: SymptomDeadEvent, Severity: Problem}
 	for want, list := range map[string][]Reason{
-		Well:                              {{Component: "consumer mail", Symptom: Still, Severity: Warning}, {Component: "consumer mail", Symptom: Retried, Severity: Warning}},
-		"There are dead events for mail.": {dead, dead},
-		"Deliveries to mail and stock are stalled.":                                                    {stock, mail, mail},
+		HealthyHeadline:                             {{Component: "consumer mail", Symptom: SymptomNoProgress, Severity: Warning}, {Component: "consumer mail", Symptom: SymptomFailingEvent, Severity: Warning}},
+		"There are dead events for mail.":           {dead, dead},
+		"Deliveries to mail and stock are stalled.": {stock, mail, mail},
 		"Deliveries to mail are stalled. There are dead events for mail. " + SymptomNotPublished + ".": {dead, relay, mail},
-		"Events cannot be read from app.db.":                                                           {{Component: "source app.db", Symptom: Unread, Severity: Warning, NotReady: true}},
-		"Some deliveries to mail keep failing.":                                                        {{Component: "consumer mail", Symptom: Retried, Severity: Warning, Lasting: true}},
-		"Deliveries to mail have not recovered yet.":                                                   {{Component: "consumer mail", Symptom: SymptomNotRecovered, Severity: Warning, Lasting: true}},
-		"New events cannot be stored. Stored events are safe.":                                         {mail, {Component: "disk", Symptom: Full, Severity: Problem, NotReady: true}},
-		WAL + ".":     {{Component: "database", Symptom: WAL, Severity: Problem, NotReady: true}},
-		Pruning + ".": {{Component: "pruning", Symptom: Pruning, Severity: Problem}},
+		"Events cannot be read from app.db.":                   {{Component: "source app.db", Symptom: SymptomFileNotRead, Severity: Warning, NotReady: true}},
+		"Some deliveries to mail keep failing.":                {{Component: "consumer mail", Symptom: SymptomFailingEvent, Severity: Warning, Lasting: true}},
+		"Deliveries to mail have not recovered yet.":           {{Component: "consumer mail", Symptom: SymptomNotRecovered, Severity: Warning, Lasting: true}},
+		"New events cannot be stored. Stored events are safe.": {mail, {Component: "disk", Symptom: SymptomDiskFull, Severity: Problem, NotReady: true}},
+		SymptomWALGrows + ".":                                  {{Component: "database", Symptom: SymptomWALGrows, Severity: Problem, NotReady: true}},
+		SymptomPruningBlocked + ".":                            {{Component: "pruning", Symptom: SymptomPruningBlocked, Severity: Problem}},
 	} {
 		require.Equal(t, want, summarizeProblems(list))
 	}
-	require.Equal(t, Well, summarizeProblems(nil))
+	require.Equal(t, HealthyHeadline, summarizeProblems(nil))
 	later := mail
 	since := time.Now()
 	later.Detail, later.Since = "for 2m", &since
@@ -39,24 +39,24 @@ func TestSummary(t *testing.T) {
 // reports whichever reason. Notifications depend on the summary, and monitoring on the level.
 func TestSummaryAgreesWithLevel(t *testing.T) {
 	for _, component := range []string{"consumer a", "source a", "database", "disk", "relay", "notify", "site a", "something new"} {
-		for _, symptom := range []string{Still, Retried, Dead, WAL, Unread, "Something new"} {
+		for _, symptom := range []string{SymptomNoProgress, SymptomFailingEvent, SymptomDeadEvent, SymptomWALGrows, SymptomFileNotRead, "Something new"} {
 			for bits := range 8 {
 				list := []Reason{{Component: component, Symptom: symptom, Severity: []string{Warning, Problem}[bits&1], NotReady: bits&2 > 0, Lasting: bits&4 > 0}}
-				require.Equal(t, bits == 0, summarizeProblems(list) == Well, "%+v", list)
-				require.Equal(t, bits == 0, LevelOf(list) == OK, "%+v", list)
+				require.Equal(t, bits == 0, summarizeProblems(list) == HealthyHeadline, "%+v", list)
+				require.Equal(t, bits == 0, WorstLevel(list) == OK, "%+v", list)
 			}
 		}
 	}
 }
 
 func TestHeadlinesOfAFleet(t *testing.T) {
-	offline := lasted(time.Minute, Facts{Upstream: RelayFacts{Relay: Relay{Token: 1}, Outage: Spell{Since: now.Add(-time.Hour), Why: "refused"}}})
-	loss := []Reason{{Component: "site a", Symptom: Apart, Severity: Warning, Lasting: true}}
+	offline := lasted(time.Minute, Facts{Upstream: RelayFacts{Relay: Relay{Token: 1}, Outage: Outage{Since: now.Add(-time.Hour), Cause: "refused"}}})
+	loss := []Reason{{Component: "site a", Symptom: SymptomNotUploaded, Severity: Warning, Lasting: true}}
 	require.Equal(t, []string{"This site is offline, so events for headquarters wait in its log.", "Events of a site may be missing at headquarters."},
 		[]string{Headline(offline), Headline(loss)})
 }
 
 func TestHeadlineOfARecentFailure(t *testing.T) {
-	list := []Reason{{Component: Component("crm"), Symptom: Retried, Severity: Warning}}
+	list := []Reason{{Component: ConsumerComponent("crm"), Symptom: SymptomFailingEvent, Severity: Warning}}
 	require.Equal(t, "Some deliveries to crm have failed.", Headline(list))
 }

@@ -17,12 +17,12 @@ import (
 
 // HistoryEntry records an operator's action, the start or stop of a process, or the beginning or
 // end of an incident.
-type Happening struct {
+type HistoryEntry struct {
 	ID int64     `json:"id"`
 	At time.Time `json:"at"`
 	// Kind is started, stopped, trouble, recovered, notified, paused, resumed, reset, removed,
 	// redriven, retried, resent or discarded.
-	What string `json:"what"`
+	Kind string `json:"what"`
 
 	// Consumer and EventID are empty if the entry is not about a consumer or a single event.
 	Consumer string `json:"consumer"`
@@ -41,7 +41,7 @@ type Happening struct {
 const entryKindNotified = "notified"
 
 // HealthyHeadline is the summary of a log in which nothing needs attention.
-const Well = "Events are flowing."
+const HealthyHeadline = "Events are flowing."
 
 // lastMessageWasAlarm reports whether the last notification, if any, was about a problem. It
 // compares the summary with the two texts that an all-clear has had, because logs of earlier
@@ -54,7 +54,7 @@ func lastMessageWasAlarm(ctx context.Context, q store.Querier) (wasAlarm bool, e
 		ORDER BY id DESC
 		LIMIT 1`
 
-	_, err = store.Found(q.QueryRowContext(ctx, query, Well), &wasAlarm)
+	_, err = store.Found(q.QueryRowContext(ctx, query, HealthyHeadline), &wasAlarm)
 	return wasAlarm, err
 }
 
@@ -64,7 +64,7 @@ const isHistorySQL = `outcome <> 'failed' AND (outcome <> 'reset' OR event_id = 
 
 // AppendHistory adds an entry to the history. It does nothing if the same entry is among the last
 // 1,000 rows, so a write with an unknown result can be repeated.
-func Note(ctx context.Context, tx outbox.Execer, at time.Time, kind, detail string) error {
+func AppendHistory(ctx context.Context, tx outbox.Execer, at time.Time, kind, detail string) error {
 	const insert = `
 		INSERT INTO outlog_attempts (at, outcome, error)
 		SELECT ?1, ?2, ?3
@@ -81,7 +81,7 @@ func Note(ctx context.Context, tx outbox.Execer, at time.Time, kind, detail stri
 
 // ReadHistory returns the newest limit entries with an id above afterID, oldest first. A bulk
 // action is one entry.
-func ReadHistory(ctx context.Context, db *store.DB, afterID int64, limit int) ([]Happening, error) {
+func ReadHistory(ctx context.Context, db *store.DB, afterID int64, limit int) ([]HistoryEntry, error) {
 	// A reset stores its user among its arguments, which are JSON in the column error.
 	const query = `
 		SELECT * FROM (
@@ -101,10 +101,10 @@ func ReadHistory(ctx context.Context, db *store.DB, afterID int64, limit int) ([
 	return entries, nil
 }
 
-func scanHistoryEntry(rows *sql.Rows, e *Happening) error {
+func scanHistoryEntry(rows *sql.Rows, e *HistoryEntry) error {
 	var at int64
 	var incidentJSON string
-	err := rows.Scan(&e.ID, &at, &e.What, &e.Consumer, &e.EventID, &e.Detail, &e.User, &e.Events, &incidentJSON)
+	err := rows.Scan(&e.ID, &at, &e.Kind, &e.Consumer, &e.EventID, &e.Detail, &e.User, &e.Events, &incidentJSON)
 	if err != nil {
 		return err
 	}
@@ -193,7 +193,7 @@ func scanOpenIncident(rows *sql.Rows, incident *Incident) error {
 // CountCrashes counts the processes that have started since a time, and have ended without a clean
 // stop. hasOwner says whether the latest process is still running. Only the last 100 history
 // entries are examined.
-func Deaths(ctx context.Context, db *store.DB, since time.Time, hasOwner bool) (crashes int, err error) {
+func CountCrashes(ctx context.Context, db *store.DB, since time.Time, hasOwner bool) (crashes int, err error) {
 	entries, err := ReadHistory(ctx, db, 0, 100)
 	if err != nil {
 		return 0, err
@@ -206,7 +206,7 @@ func Deaths(ctx context.Context, db *store.DB, since time.Time, hasOwner bool) (
 			break
 		}
 
-		switch entry.What {
+		switch entry.Kind {
 		case "stopped":
 			isRunningOrStopped = true
 		case "started":

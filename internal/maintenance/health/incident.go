@@ -21,12 +21,12 @@ const (
 )
 
 var deliverySymptoms = []string{
-	Still,
-	Gone,
+	SymptomNoProgress,
+	SymptomReceiverGone,
 	SymptomNoWorker,
 	SymptomHandlerHangs,
-	Retried,
-	Behind,
+	SymptomFailingEvent,
+	SymptomBehind,
 }
 
 // Key identifies an incident in the history. At most one incident with each key is open.
@@ -51,7 +51,7 @@ func (r Reason) Key() Key {
 }
 
 // Consumer returns the name of the key's target or consumer. ok is false for any other stage.
-func (k Key) Consumer() (name string, ok bool) { return ConsumerOf(k.Component) }
+func (k Key) Consumer() (name string, ok bool) { return ConsumerName(k.Component) }
 
 // Incident is an incident that is open in the history.
 type Incident struct {
@@ -117,7 +117,7 @@ func (w *Watch) updateOpenEntries(reasons []Reason, now time.Time) (changes []Ch
 			continue
 		}
 
-		_, entry.Notified = w.state.Told[key]
+		_, entry.Notified = w.state.Notified[key]
 		entry.Present = incident.CausePresent
 		entry.Acknowledged = incident.Level == rules.OK
 		entry.Restored = entry.Restored && !incident.CausePresent
@@ -155,7 +155,7 @@ func (w *Watch) updateOpenEntries(reasons []Reason, now time.Time) (changes []Ch
 func stateFromHistory(openEntries []Incident) rules.State {
 	state := rules.State{
 		Incidents: map[rules.Key]rules.Incident{},
-		Told:      map[rules.Key]rules.Incident{},
+		Notified:  map[rules.Key]rules.Incident{},
 	}
 	for _, entry := range openEntries {
 		key := entry.incidentKey()
@@ -177,7 +177,7 @@ func stateFromHistory(openEntries []Incident) rules.State {
 		}
 		state.Incidents[key] = incident
 		if entry.Notified {
-			state.Told[key] = incident
+			state.Notified[key] = incident
 		}
 	}
 	return state

@@ -80,12 +80,12 @@ func after(d time.Duration) func(*Kind) {
 
 // Reason returns a reason of this kind. Its Since will be the time of the first check that finds
 // it.
-func (k *Kind) Of(component, detail, advice string) Reason {
-	return k.OfSince(component, time.Time{}, detail, advice)
+func (k *Kind) Reason(component, detail, advice string) Reason {
+	return k.ReasonSince(component, time.Time{}, detail, advice)
 }
 
 // ReasonSince returns a reason of this kind for a problem whose beginning is known.
-func (k *Kind) OfSince(component string, since time.Time, detail, advice string) Reason {
+func (k *Kind) ReasonSince(component string, since time.Time, detail, advice string) Reason {
 	r := Reason{
 		Component: component,
 		Symptom:   k.symptom,
@@ -160,7 +160,7 @@ func SetKinds(reasons []Reason, names []string) {
 // LegacyReason returns a reason for a problem that a service of the first release has reported.
 // That service sends only a sentence for each critical problem, so the kind is guessed from the
 // component.
-func FromSentence(component, detail string) Reason {
+func LegacyReason(component, detail string) Reason {
 	kindByComponent := map[string]*Kind{
 		DatabaseStage: WritesFail,
 		DiskStage:     BudgetExhausted,
@@ -175,12 +175,12 @@ func FromSentence(component, detail string) Reason {
 	if !ok {
 		kind = ReceiverFails
 	}
-	return kind.Of(component, detail, "look at the service's log")
+	return kind.Reason(component, detail, "look at the service's log")
 }
 
 // IsRenewalOverdue reports whether a certificate or credential expires within a week, or within a
 // tenth of its lifetime if that is shorter. validFrom is zero if it is not known.
-func RenewalOverdue(validFrom, expiresAt, now time.Time) bool {
+func IsRenewalOverdue(validFrom, expiresAt, now time.Time) bool {
 	const week = 7 * 24 * time.Hour
 	lifetime := expiresAt.Sub(validFrom)
 	return expiresAt.Sub(now) < min(week, lifetime/10)

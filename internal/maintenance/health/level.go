@@ -27,8 +27,8 @@ func (r Reason) Level() Level {
 	return OK
 }
 
-// LevelOf returns the worst level in a list.
-func LevelOf(reasons []Reason) Level {
+// WorstLevel returns the worst level in a list.
+func WorstLevel(reasons []Reason) Level {
 	worst := OK
 	for _, r := range reasons {
 		worst = max(worst, r.Level())
@@ -37,12 +37,12 @@ func LevelOf(reasons []Reason) Level {
 }
 
 // NeedingAttention returns the reasons whose level is not OK.
-func Urgent(reasons []Reason) []Reason {
+func NeedingAttention(reasons []Reason) []Reason {
 	return slices.DeleteFunc(slices.Clone(reasons), func(r Reason) bool { return r.Level() == OK })
 }
 
 // LevelLabel returns the label that is printed before a reason. WARNING and CRITICAL are the words
 // that Nagios uses.
-func Word(l Level) string {
+func LevelLabel(l Level) string {
 	return [...]string{OK: "NOTE", Degraded: "WARNING", Critical: "CRITICAL"}[l]
 }

@@ -10,10 +10,10 @@ import (
 
 // NotificationState tracks which incidents have been reported to the recipient of a node's
 // notifications. It is a view of a Watch, which holds the data.
-type Audience struct{ watch *Watch }
+type NotificationState struct{ watch *Watch }
 
 // NotificationStateOf returns the notification state of a watch. A node has at most one recipient.
-func AudienceOf(w *Watch) Audience { return Audience{w} }
+func NotificationStateOf(w *Watch) NotificationState { return NotificationState{w} }
 
 // earlierAlarmKey is a placeholder for an alarm that was sent, but of which the log has no record.
 // It has no incident, so it counts as ended and leads to an all-clear.
@@ -21,24 +21,24 @@ var earlierAlarmKey = rules.Key{Name: "earlier"}
 
 // RequestAllClear makes an all-clear follow once the node is healthy. A restored log needs that,
 // because it has no record of the alarm that led to the restore. Call it after a health check.
-func (n Audience) OweAllClear() {
+func (n NotificationState) RequestAllClear() {
 	n.watch.mu.Lock()
 	defer n.watch.mu.Unlock()
 
 	notified := map[rules.Key]rules.Incident{earlierAlarmKey: {}}
-	maps.Copy(notified, n.watch.state.Told)
-	n.watch.state.Told = notified
+	maps.Copy(notified, n.watch.state.Notified)
+	n.watch.state.Notified = notified
 	n.watch.save.notified = notified
 }
 
 // Message is the content of a notification.
 type Message struct {
 	// Kind is empty if no message is due.
-	Kind rules.Kind
+	Kind rules.MessageKind
 	// News has the reasons of the incidents that have opened or become worse, or the pauses that a
 	// reminder is about. Ongoing has all other reasons that need attention.
-	News, Rest []Reason
-	Better     []Improvement
+	News, Ongoing []Reason
+	Improvements  []Improvement
 
 	fromRules rules.Message
 }
@@ -50,19 +50,19 @@ type Improvement struct {
 	Ended     bool
 }
 
-// Due returns the message that should be sent after a check.
-func (n Audience) Due(check Check) Message {
+// DueMessage returns the message that should be sent after a check.
+func (n NotificationState) DueMessage(check Check) Message {
 	n.watch.mu.Lock()
 	state := n.watch.state
 	n.watch.mu.Unlock()
 
 	message := Message{fromRules: state.DueMessage()}
 	message.Kind = message.fromRules.Kind
-	for _, r := range Urgent(check.Reasons) {
+	for _, r := range NeedingAttention(check.Reasons) {
 		if slices.Contains(message.fromRules.News, r.incidentKey()) {
 			message.News = append(message.News, r)
 		} else {
-			message.Rest = append(message.Rest, r)
+			message.Ongoing = append(message.Ongoing, r)
 		}
 	}
 
@@ -76,9 +76,9 @@ func (n Audience) Due(check Check) Message {
 
 	for _, k := range message.fromRules.Improved {
 		if k != earlierAlarmKey {
-			message.Better = append(message.Better, Improvement{
+			message.Improvements = append(message.Improvements, Improvement{
 				Component: k.Stage,
-				Cause:     state.Told[k].Cause,
+				Cause:     state.Notified[k].Cause,
 				Ended:     !state.Incidents[k].Open,
 			})
 		}
@@ -87,18 +87,18 @@ func (n Audience) Due(check Check) Message {
 }
 
 // MarkSent records that a message was sent. The next Save adds its summary to the history.
-func (n Audience) Sent(message Message, at time.Time, summary string) {
+func (n NotificationState) MarkSent(message Message, at time.Time, summary string) {
 	n.watch.mu.Lock()
 	defer n.watch.mu.Unlock()
 
 	n.watch.state = n.watch.state.AfterMessage(message.fromRules)
-	n.watch.save.notified = n.watch.state.Told
+	n.watch.save.notified = n.watch.state.Notified
 	n.watch.save.enqueueText(at, entryKindNotified, summary)
 }
 
 // MarkSkipped records that the recipient does not want a message. That is not saved, so the next
 // process offers the message again.
-func (n Audience) Skipped(message Message) {
+func (n NotificationState) MarkSkipped(message Message) {
 	n.watch.mu.Lock()
 	defer n.watch.mu.Unlock()
 	n.watch.state = n.watch.state.AfterMessage(message.fromRules)

@@ -19,7 +19,7 @@ func (r *Report) Add(reasons ...Reason) { r.reasons = append(r.reasons, reasons.
 
 // SetFacts reports the progress and the backlog of a stage. The caller must also add a reason for
 // each cause that follows from these facts.
-func (r *Report) Flow(component string, facts rules.Facts) {
+func (r *Report) SetFacts(component string, facts rules.Facts) {
 	if r.stageFacts == nil {
 		r.stageFacts = map[string]rules.Facts{}
 	}
@@ -28,7 +28,7 @@ func (r *Report) Flow(component string, facts rules.Facts) {
 
 // MarkUnchecked reports that the health of a stage is not known yet. Its incidents stay as they
 // are.
-func (r *Report) Untried(component string) {
+func (r *Report) MarkUnchecked(component string) {
 	r.uncheckedStages = append(r.uncheckedStages, component)
 }
 
@@ -52,22 +52,22 @@ func Gather(ctx context.Context, w *Watch, facts *Facts) []Reason {
 	w.mu.Unlock()
 
 	for _, reporter := range reporters {
-		if facts.Database.Unreadable != nil {
+		if facts.Database.ReadError != nil {
 			break
 		}
-		facts.Database.Unreadable = reporter(ctx, &facts.gathered)
+		facts.Database.ReadError = reporter(ctx, &facts.gathered)
 	}
 
 	// After a timeout, a failed read is not the database's fault.
 	if ctx.Err() != nil {
 		facts.timedOut = true
-		facts.Database.Unreadable = nil
+		facts.Database.ReadError = nil
 	}
 	return facts.gathered.reasons
 }
 
 // isComplete reports whether the check has read everything.
-func (f *Facts) isComplete() bool { return !f.timedOut && f.Database.Unreadable == nil }
+func (f *Facts) isComplete() bool { return !f.timedOut && f.Database.ReadError == nil }
 
 // observation is the input for the rules, together with the reasons that describe it to people.
 type observation struct {
@@ -140,7 +140,7 @@ func (f *Facts) canCheck(stage string, writesFail bool) bool {
 		return true
 	}
 
-	isBlockedByBudget := f.Disk.Spent != "" && appendsEvents(stage)
+	isBlockedByBudget := f.Disk.BudgetExhausted != "" && appendsEvents(stage)
 	return f.isComplete() && !writesFail && !isBlockedByBudget
 }
 

@@ -17,7 +17,7 @@ import (
 // is no such event.
 type PendingWork struct {
 	// UntriedSince is the earliest due time of an event that has not failed.
-	Untried time.Time
+	UntriedSince time.Time
 	// RetryOverdueSince is the earliest due time of a retry, if that is at least one
 	// rules.CheckInterval ago.
 	RetryOverdueSince time.Time
@@ -53,11 +53,11 @@ type PendingWork struct {
 
 // clockTolerance is how far in the future a stored time may be before the clock counts as set back.
 // It allows for writes between the start of a health check and its reads.
-const clockTolerance = 2 * rules.Check
+const clockTolerance = 2 * rules.CheckInterval
 
 // ReadPending sets c.Pending. Every query has a limit, so the cost does not grow with the backlog.
-func (c *ConsumerFacts) ReadWaits(ctx context.Context, q store.Querier, now time.Time) (err error) {
-	pending := &c.Waits
+func (c *ConsumerFacts) ReadPending(ctx context.Context, q store.Querier, now time.Time) (err error) {
+	pending := &c.Pending
 	if pending.Delay, err = delivery.ReadDelay(ctx, q, c.Name, c.Position, now); err != nil {
 		return err
 	}
@@ -77,9 +77,9 @@ func (c *ConsumerFacts) ReadWaits(ctx context.Context, q store.Querier, now time
 		return nil
 	}
 
-	pending.Untried = pending.Delay.UnreadSince
+	pending.UntriedSince = pending.Delay.UnreadSince
 	lastSuccess := c.lastSuccessAt(now)
-	needsBacklogSize := c.Paused || c.isNearMaxDelay() || now.Sub(lastSuccess) >= rules.Patience
+	needsBacklogSize := c.Paused || c.isNearMaxDelay() || now.Sub(lastSuccess) >= rules.StallTimeout
 	if needsBacklogSize {
 		backlog := c.Backlog
 		const allowFullScan = false
@@ -101,7 +101,7 @@ func (c *ConsumerFacts) ReadWaits(ctx context.Context, q store.Querier, now time
 
 // readDueTimes updates UntriedSince and RetryOverdueSince with the parked events that are due.
 func (c *ConsumerFacts) readDueTimes(ctx context.Context, q store.Querier, now time.Time) error {
-	pending := &c.Waits
+	pending := &c.Pending
 	countByState := map[parked.State]int64{
 		parked.Retrying: c.Retrying,
 		parked.Delayed:  c.Delayed,
@@ -117,8 +117,8 @@ func (c *ConsumerFacts) readDueTimes(ctx context.Context, q store.Querier, now t
 			return err
 		}
 
-		pending.Untried = earlierOf(pending.Untried, untriedDueAt)
-		if state != parked.Running && now.Sub(retryDueAt) >= rules.Check {
+		pending.UntriedSince = earlierOf(pending.UntriedSince, untriedDueAt)
+		if state != parked.Running && now.Sub(retryDueAt) >= rules.CheckInterval {
 			pending.RetryOverdueSince = earlierOf(pending.RetryOverdueSince, retryDueAt)
 		}
 	}
@@ -130,7 +130,7 @@ func (c *ConsumerFacts) readFailures(ctx context.Context, q store.Querier, lastS
 	if c.Failing+c.Dead == 0 {
 		return nil
 	}
-	pending := &c.Waits
+	pending := &c.Pending
 
 	if c.failedBeforeStart() {
 		pending.WasDownBeforeStart, err = delivery.FailedInOutage(ctx, q, c.Name, pending.Progress.Last.At)
@@ -138,8 +138,8 @@ func (c *ConsumerFacts) readFailures(ctx context.Context, q store.Querier, lastS
 			return err
 		}
 	}
-	if failingFor(c.Backlog, now) >= rules.Long {
-		pending.LongFailing, err = delivery.CountLongFailing(ctx, q, c.Name, now.Add(-rules.Long))
+	if failingFor(c.Backlog, now) >= rules.LongFailureTime {
+		pending.LongFailing, err = delivery.CountLongFailing(ctx, q, c.Name, now.Add(-rules.LongFailureTime))
 		if err != nil {
 			return err
 		}
@@ -157,12 +157,12 @@ func (c *ConsumerFacts) readFailures(ctx context.Context, q store.Querier, lastS
 // timer.
 func failingFor(backlog delivery.Backlog, now time.Time) time.Duration {
 	switch {
-	case backlog.Retried == nil:
+	case backlog.LongestFailing == nil:
 		return 0
-	case backlog.Retried.Since.After(now.Add(clockTolerance)):
+	case backlog.LongestFailing.Since.After(now.Add(clockTolerance)):
 		return math.MaxInt64
 	}
-	return max(0, now.Sub(backlog.Retried.Since))
+	return max(0, now.Sub(backlog.LongestFailing.Since))
 }
 
 // lastSuccessAt returns when the consumer last delivered an event, or the zero time. It ignores a
@@ -190,7 +190,7 @@ func (c *ConsumerFacts) lastFailure() string {
 	case !c.Live.LastFailureAt.IsZero():
 		return cmp.Or(retry.FirstLine(c.Live.LastFailure), "no reason given")
 	case c.failedBeforeStart():
-		return cmp.Or(retry.FirstLine(c.Waits.Progress.Last.Answer), "no reason given")
+		return cmp.Or(retry.FirstLine(c.Pending.Progress.Last.Answer), "no reason given")
 	}
 	return ""
 }
@@ -198,7 +198,7 @@ func (c *ConsumerFacts) lastFailure() string {
 // failedBeforeStart reports whether the last finished attempt is a failure that an earlier process
 // has stored.
 func (c *ConsumerFacts) failedBeforeStart() bool {
-	last := c.Waits.Progress.Last
+	last := c.Pending.Progress.Last
 	isLatestResult := c.Live.LastFailureAt.IsZero() && last.At.After(c.Live.LastSuccessAt)
 	return last.Failed && isLatestResult && last.At.Before(c.Live.ActiveSince)
 }

@@ -64,19 +64,19 @@ func TestCostIsBounded(t *testing.T) {
 	cursors, err := ReadCursors(ctx, q, true)
 	require.NoError(t, err)
 	c := ConsumerFacts{Consumer: cursors.Consumers[0], Live: &consumer.Status{ActiveSince: now}, Limit: Limit{MaxDelay: time.Minute, SilentAfter: time.Minute}}
-	require.NoError(t, c.ReadWaits(ctx, q, now))
+	require.NoError(t, c.ReadPending(ctx, q, now))
 	require.Equal(t, []int64{delivery.CountLimit + 1, delivery.CountLimit + 1, 2}, []int64{c.Retrying, c.Failing, c.Dead})
-	require.Equal(t, "3", c.Retried.EventID)
-	require.Contains(t, Sentences(lasted(time.Minute, Facts{Consumers: []ConsumerFacts{c}}))[0], "; 10,000+ events are failing")
+	require.Equal(t, "3", c.LongestFailing.EventID)
+	require.Contains(t, NotReadyMessages(lasted(time.Minute, Facts{Consumers: []ConsumerFacts{c}}))[0], "; 10,000+ events are failing")
 }
 
 func TestFormatCount(t *testing.T) {
-	require.Equal(t, []string{"0", "999", "1,000", "10,000", "10,000+"}, []string{Number(0), Number(999), Number(1000), Number(10_000), Number(10_001)})
+	require.Equal(t, []string{"0", "999", "1,000", "10,000", "10,000+"}, []string{FormatCount(0), FormatCount(999), FormatCount(1000), FormatCount(10_000), FormatCount(10_001)})
 }
 
 func TestThrottledRateText(t *testing.T) {
 	for pace, want := range map[float64]string{0: "", 0.1: "one request every 10 s", 0.4: "one request every 2.5 s", 1: "one request per second",
 		2.5: "2.5 requests per second", 1250: "1,250 requests per second"} {
-		require.Equal(t, want, Consumer{Pace: pace}.PaceText())
+		require.Equal(t, want, Consumer{ThrottledRate: pace}.ThrottledRateText())
 	}
 }

@@ -41,11 +41,11 @@ func throttledRate(progress parked.Progress, now time.Time) float64 {
 }
 
 // ThrottledRateText returns ThrottledRate in words, or "" if the consumer is not throttled.
-func (c Consumer) PaceText() string {
-	if c.Pace == 0 {
+func (c Consumer) ThrottledRateText() string {
+	if c.ThrottledRate == 0 {
 		return ""
 	}
-	return describeRate(c.Pace)
+	return describeRate(c.ThrottledRate)
 }
 
 func describeRate(perSecond float64) string {
@@ -74,7 +74,7 @@ func RateAdvice(c Consumer, configuredRate float64, now time.Time) []Reason {
 		human.Printable(c.Name), human.Duration(max(age, time.Second)), describeRate(limit))
 	advice := "to avoid refusals, give the target `rate: " + formatRateSetting(rateMargin*limit) + "`, " +
 		"or a little less than the receiver's documented limit; a `burst` must be within that too"
-	return []Reason{RateLimitHit.Of(Component(c.Name), detail, advice)}
+	return []Reason{RateLimitHit.Reason(ConsumerComponent(c.Name), detail, advice)}
 }
 
 // formatRateSetting formats a value for the setting `rate`, rounded down to a whole number. It uses

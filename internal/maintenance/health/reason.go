@@ -47,14 +47,14 @@ func ResponseOf(r Reason) string { return r.response }
 // String returns the reason as a sentence. The component comes first, unless the detail begins
 // with the name of its target or consumer.
 func (r Reason) String() string {
-	if name, ok := ConsumerOf(r.Component); ok && strings.HasPrefix(r.Detail, name+" ") {
+	if name, ok := ConsumerName(r.Component); ok && strings.HasPrefix(r.Detail, name+" ") {
 		return r.Detail
 	}
 	return r.Component + ": " + r.Detail
 }
 
 // NotReadyMessages returns a sentence for each reason that makes the node not ready.
-func Sentences(reasons []Reason) []string {
+func NotReadyMessages(reasons []Reason) []string {
 	var messages []string
 	for _, r := range reasons {
 		if r.NotReady {

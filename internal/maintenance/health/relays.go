@@ -17,19 +17,19 @@ func (f *Facts) reportRelays(report *Report) {
 		stage = MirrorStage
 	}
 
-	if f.Broker != "" {
-		report.Add(BrokerDown.Of(BrokerStage, f.Broker,
+	if f.BrokerError != "" {
+		report.Add(BrokerDown.Reason(BrokerStage, f.BrokerError,
 			"local deliveries continue; search the service's log for errors of the NATS server"))
-		report.Untried(stage)
-		report.Untried(StreamStage)
+		report.MarkUnchecked(stage)
+		report.MarkUnchecked(StreamStage)
 	} else {
 		f.reportPublishing(report, stage)
 	}
 
-	if risk := f.Relay.Risk; risk != "" {
+	if risk := f.Relay.LossRisk; risk != "" {
 		advice := "outlog keeps publishing; unless this is intended, " +
 			"correct the setting or permission on the NATS server, and restart outlog"
-		report.Add(StreamLossy.Of(StreamStage, risk, advice))
+		report.Add(StreamLossy.Reason(StreamStage, risk, advice))
 	}
 	report.Add(failedEventReasons(stage, parked.Relay, f.Relay.Backlog, !f.Stopped, f.Now)...)
 
@@ -41,12 +41,12 @@ func (f *Facts) reportRelays(report *Report) {
 // ruleFacts returns the input for the rules that is the same for all kinds of relay.
 func (r RelayFacts) ruleFacts(head int64, now time.Time) rules.Facts {
 	facts := rules.Facts{
-		Done:       r.Position,
+		Successes:  r.Position,
 		Head:       head,
 		Failing:    r.Failing,
 		FailingFor: failingFor(r.Backlog, now),
-		Aside:      r.Dead,
-		Removed:    r.Gone,
+		Dead:       r.Dead,
+		Removed:    r.Removed,
 	}
 
 	hasUnreadEvents := r.Exists() && !r.Mirror && head > r.Position
@@ -54,8 +54,8 @@ func (r RelayFacts) ruleFacts(head int64, now time.Time) rules.Facts {
 		facts.FirstUndelivered = r.Position + 1
 		facts.FirstUnread = r.Position + 1
 	}
-	if r.Retried != nil {
-		facts.FirstUndelivered = r.Retried.Position
+	if r.LongestFailing != nil {
+		facts.FirstUndelivered = r.LongestFailing.Position
 	}
 	return facts
 }
@@ -67,25 +67,25 @@ func (f *Facts) reportPublishing(report *Report, stage string) {
 
 	if since := relay.Outage.Since; !since.IsZero() {
 		advice := "it resumes by itself when the cause ends"
-		if relay.NeedsPerson {
+		if relay.NeedsOperator {
 			advice = "this needs your decision: `outlog reconcile --dry-run` shows how stream and log differ"
 		}
-		detail := fmt.Sprintf("blocked for %s: %s", human.Duration(f.Now.Sub(since)), relay.Outage.Why)
-		report.Add(RelayBlocked.OfSince(stage, since, detail, advice))
-	} else if relay.Waits > 0 {
+		detail := fmt.Sprintf("blocked for %s: %s", human.Duration(f.Now.Sub(since)), relay.Outage.Cause)
+		report.Add(RelayBlocked.ReasonSince(stage, since, detail, advice))
+	} else if relay.OldestAge > 0 {
 		// The rules hide this reason until the cursor has not moved for rules.StallTimeout.
 		facts.OldestWaitingID = relay.Position + 1
 		detail := fmt.Sprintf("nothing was published for %s, and the oldest event has waited for %s",
-			human.Duration(relay.Still), human.Duration(relay.Waits))
-		report.Add(RelayStalled.Of(stage, detail, adviceRestart))
+			human.Duration(relay.StalledFor), human.Duration(relay.OldestAge))
+		report.Add(RelayStalled.Reason(stage, detail, adviceRestart))
 	}
-	report.Flow(stage, facts)
+	report.SetFacts(stage, facts)
 
-	if outage := f.Source; !outage.Since.IsZero() {
-		detail := "events are read from the log without it: " + outage.Why
+	if outage := f.StreamReadOutage; !outage.Since.IsZero() {
+		detail := "events are read from the log without it: " + outage.Cause
 		advice := "deliveries continue, more slowly; check with `" + platform.ByShell("ls -lR", "icacls /t") +
 			"` whether files in jetstream/ belong to another user"
-		report.Add(StreamUnreadable.OfSince(StreamStage, outage.Since, detail, advice))
+		report.Add(StreamUnreadable.ReasonSince(StreamStage, outage.Since, detail, advice))
 	}
 }
 
@@ -94,27 +94,27 @@ func (f *Facts) reportPublishing(report *Report, stage string) {
 func (f *Facts) reportUpstream(report *Report) {
 	upstream := f.Upstream
 	facts := upstream.ruleFacts(f.Head, f.Now)
-	facts.Done = upstream.Answers
+	facts.Successes = upstream.Responses
 	facts.MayStall = true
-	report.Flow(LinkStage, facts)
+	report.SetFacts(LinkStage, facts)
 
 	since := upstream.Outage.Since
 	hasOutage := !since.IsZero()
 	switch {
-	case upstream.Gone:
+	case upstream.Removed:
 		detail := "this node is no longer a site, and events stay in the log for headquarters"
 		advice := "start it with its join or upstream settings again; or stop it, and " +
 			"`outlog targets remove " + human.ShellQuote(parked.Upstream) + "` forgets headquarters"
-		report.Add(NoLongerASite.Of(LinkStage, detail, advice))
-	case hasOutage && upstream.NeedsPerson:
+		report.Add(NoLongerASite.Reason(LinkStage, detail, advice))
+	case hasOutage && upstream.NeedsOperator:
 		advice := "events wait in the log; put the new token into the site's token file, or restart the site with it"
-		report.Add(SiteLockedOut.OfSince(LinkStage, since, upstream.Outage.Why, advice))
+		report.Add(SiteLockedOut.ReasonSince(LinkStage, since, upstream.Outage.Cause, advice))
 	case hasOutage:
-		detail := fmt.Sprintf("not reached for %s: %s", human.Duration(f.Now.Sub(since)), upstream.Outage.Why)
+		detail := fmt.Sprintf("not reached for %s: %s", human.Duration(f.Now.Sub(since)), upstream.Outage.Cause)
 		advice := "events wait in the log, and are sent automatically once the cause ends"
-		report.Add(SiteOffline.OfSince(LinkStage, since, detail, advice))
+		report.Add(SiteOffline.ReasonSince(LinkStage, since, detail, advice))
 	}
 
-	isRunning := !upstream.Gone && !f.Stopped
+	isRunning := !upstream.Removed && !f.Stopped
 	report.Add(failedEventReasons(LinkStage, parked.Upstream, upstream.Backlog, isRunning, f.Now)...)
 }

@@ -52,13 +52,13 @@ func (s *saveState) enqueue(entry entryWriter) {
 // enqueueText queues a history entry that belongs to no incident.
 func (s *saveState) enqueueText(at time.Time, kind, detail string) {
 	s.enqueue(func(ctx context.Context, tx outbox.Execer) error {
-		return Note(ctx, tx, at, kind, detail)
+		return AppendHistory(ctx, tx, at, kind, detail)
 	})
 }
 
 // ReadSavedState returns the saved state of the rules. found is false if the log has no saved
 // state, or if that state cannot be decoded.
-func ReadSaved(ctx context.Context, q store.Querier) (state rules.State, found bool, err error) {
+func ReadSavedState(ctx context.Context, q store.Querier) (state rules.State, found bool, err error) {
 	var text []byte
 	found, err = store.Found(q.QueryRowContext(ctx, `SELECT state FROM outlog_health`), &text)
 	if err != nil {
@@ -84,7 +84,7 @@ func Start(ctx context.Context, db *store.DB, w *Watch) ([]Incident, error) {
 	w.mu.Lock()
 	w.state = state
 	w.save.lastSaved = state
-	w.save.notified = state.Told
+	w.save.notified = state.Notified
 	w.save.enqueueText(db.Now(), "started", fmt.Sprintf("pid %d", os.Getpid()))
 	w.mu.Unlock()
 
@@ -99,7 +99,7 @@ func readInitialState(ctx context.Context, q store.Querier) (rules.State, []Inci
 	if err != nil {
 		return rules.State{}, nil, err
 	}
-	state, found, err := ReadSaved(ctx, q)
+	state, found, err := ReadSavedState(ctx, q)
 	if err != nil {
 		return state, openIncidents, err
 	}
@@ -112,8 +112,8 @@ func readInitialState(ctx context.Context, q store.Querier) (rules.State, []Inci
 	if err != nil {
 		return state, openIncidents, err
 	}
-	if wasAlarm && len(state.Told) == 0 {
-		state.Told[earlierAlarmKey] = rules.Incident{} // The recipient still waits for an all-clear.
+	if wasAlarm && len(state.Notified) == 0 {
+		state.Notified[earlierAlarmKey] = rules.Incident{} // The recipient still waits for an all-clear.
 	}
 	return state, openIncidents, nil
 }
@@ -139,7 +139,7 @@ func Save(ctx context.Context, db *store.DB, w *Watch) error {
 	entries := save.pendingEntries
 	uptime := w.uptime
 	state := w.state
-	state.Told = save.notified
+	state.Notified = save.notified
 	needsSaving := len(entries) > 0 || state.NeedsSaving(save.lastSaved, uptime-save.uptimeAtSave, uptime)
 	w.mu.Unlock()
 	if !needsSaving {
@@ -150,7 +150,7 @@ func Save(ctx context.Context, db *store.DB, w *Watch) error {
 	if err != nil {
 		return err
 	}
-	err = Write(ctx, db, func(ctx context.Context, tx *store.Tx) error {
+	err = UpdateWithTimeout(ctx, db, func(ctx context.Context, tx *store.Tx) error {
 		for _, write := range entries {
 			if err := write(ctx, tx); err != nil {
 				return err
@@ -174,7 +174,7 @@ func Save(ctx context.Context, db *store.DB, w *Watch) error {
 // UpdateWithTimeout runs a transaction for the health checks, even if ctx has ended. It returns
 // after saveTimeout at the latest, also when another callback of the same group commit hangs. So
 // the transaction may still commit after an error.
-func Write(ctx context.Context, db *store.DB, change func(context.Context, *store.Tx) error) error {
+func UpdateWithTimeout(ctx context.Context, db *store.DB, change func(context.Context, *store.Tx) error) error {
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), saveTimeout)
 	defer cancel()
 

@@ -23,7 +23,7 @@ func (c *ConsumerFacts) readSilentSince(ctx context.Context, q store.Querier, no
 	// A waiting event ends the silence. But it must have waited for ConfirmTime, because an event
 	// that the target's `when` filters out also waits for a moment.
 	cutoff := now.Add(-rules.ConfirmTime)
-	unreadSince := c.Waits.Delay.UnreadSince
+	unreadSince := c.Pending.Delay.UnreadSince
 	if !unreadSince.IsZero() && !unreadSince.After(cutoff) {
 		return time.Time{}, nil
 	}
@@ -73,9 +73,9 @@ func (c *ConsumerFacts) readLastActivity(
 // silentReason describes a target that has had no new event for longer than SilentAfter.
 func (c *ConsumerFacts) silentReason(now time.Time) Reason {
 	detail := fmt.Sprintf("%s has had no new event since %s",
-		human.Printable(c.Name), formatTime(c.Waits.SilentSince, now))
+		human.Printable(c.Name), formatTime(c.Pending.SilentSince, now))
 	advice := "check that the application still writes its events, " +
 		"and compare the target's types and when with `outlog events`; " +
 		"if " + human.Duration(c.SilentAfter) + " without an event is normal, raise the target's silent_after"
-	return TargetSilent.Of(Component(c.Name), detail, advice)
+	return TargetSilent.Reason(ConsumerComponent(c.Name), detail, advice)
 }

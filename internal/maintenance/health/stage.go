@@ -37,11 +37,11 @@ func SplitStage(component string) (kind, name string) {
 	return kind, name
 }
 
-// Component returns the component of a target or consumer.
-func Component(name string) string { return Stage(ConsumerStage, name) }
+// ConsumerComponent returns the component of a target or consumer.
+func ConsumerComponent(name string) string { return Stage(ConsumerStage, name) }
 
 // ConsumerName returns the name in the component of a target or consumer. ok is false for any other
 // stage.
-func ConsumerOf(component string) (name string, ok bool) {
+func ConsumerName(component string) (name string, ok bool) {
 	return strings.CutPrefix(component, ConsumerStage+" ")
 }

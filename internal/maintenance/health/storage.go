@@ -38,13 +38,13 @@ func (f *Facts) reportStorage(report *Report) (writesFail bool) {
 	blockingReasons := append(f.databaseErrorReasons(), f.slowCallbackReasons()...)
 	report.Add(blockingReasons...)
 	report.Add(f.pinnedWALReasons()...)
-	report.Add(damageReasons(f.Database.Damaged)...)
+	report.Add(damageReasons(f.Database.Damage)...)
 	report.Add(f.diskSpaceReasons()...)
 
 	for _, risk := range f.Database.Risks {
 		const advice = "move the database to a directory of its own on a local disk: " +
 			"`outlog backup` makes a copy that outlog can start from"
-		report.Add(LogAtRisk.Of(DatabaseStage, risk.Error(), advice))
+		report.Add(LogAtRisk.Reason(DatabaseStage, risk.Error(), advice))
 	}
 	return len(blockingReasons) > 0
 }
@@ -60,53 +60,53 @@ func (f *Facts) pinnedWALReasons() []Reason {
 
 	detail := fmt.Sprintf("its write-ahead log has %s, pinned by a read that has run for %s: %s",
 		human.Size(wal.Bytes), human.Duration(f.Now.Sub(read.Since)), human.Printable(read.Query))
-	return []Reason{WALPinned.OfSince(DatabaseStage, read.Since, detail, "end that read, or restart the program")}
+	return []Reason{WALPinned.ReasonSince(DatabaseStage, read.Since, detail, "end that read, or restart the program")}
 }
 
 // databaseErrorReasons describes the error with which writes or reads fail, if there is one.
 func (f *Facts) databaseErrorReasons() []Reason {
-	problem, err := "writes fail", f.Database.Unwritable
+	problem, err := "writes fail", f.Database.WriteError
 	if err == nil {
-		problem, err = "it cannot be read", f.Database.Unreadable
+		problem, err = "it cannot be read", f.Database.ReadError
 	}
 	if err == nil {
 		return nil
 	}
 
-	kind, advice := OfError(err)
+	kind, advice := ClassifyError(err)
 	if kind == nil {
 		kind, advice = WritesFail, AdviceDisk
 	}
 
 	detail := problem + ": " + err.Error()
 	if kind != DiskFull {
-		return []Reason{kind.OfSince(DatabaseStage, f.Database.Since, detail, advice)}
+		return []Reason{kind.ReasonSince(DatabaseStage, f.Database.FailingSince, detail, advice)}
 	}
 
 	cause, specificAdvice := f.explainLowSpace()
-	return []Reason{kind.OfSince(DiskStage, f.Database.Since, detail+cause, cmp.Or(specificAdvice, advice))}
+	return []Reason{kind.ReasonSince(DiskStage, f.Database.FailingSince, detail+cause, cmp.Or(specificAdvice, advice))}
 }
 
 // slowCallbackReasons describes an Update callback that has blocked the other writers for too long,
 // if there is one.
 func (f *Facts) slowCallbackReasons() []Reason {
 	db := f.Database
-	if db.Holder == "" {
+	if db.WriterHolder == "" {
 		return nil
 	}
 
 	duration := f.Now.Sub(db.HolderSince)
 	switch {
-	case db.OwnHolder && duration > slowOwnCallbackAfter:
+	case db.HolderIsOwn && duration > slowOwnCallbackAfter:
 		detail := fmt.Sprintf("a write has been running for %s, and all others wait for it", human.Duration(duration))
 		advice := "check the load of this machine's processors and disk; restarting loses nothing that was committed"
-		return []Reason{WriteHangs.OfSince(DatabaseStage, db.HolderSince, detail, advice)}
-	case !db.OwnHolder && duration > slowCallbackAfter:
+		return []Reason{WriteHangs.ReasonSince(DatabaseStage, db.HolderSince, detail, advice)}
+	case !db.HolderIsOwn && duration > slowCallbackAfter:
 		detail := fmt.Sprintf("the Update callback %s has blocked all writers for %s",
-			db.Holder, human.Duration(duration))
+			db.WriterHolder, human.Duration(duration))
 		advice := "find out what that function waits for; " +
 			"restarting the program ends it, and loses nothing that was committed"
-		return []Reason{CallbackHoldsWriter.OfSince(DatabaseStage, db.HolderSince, detail, advice)}
+		return []Reason{CallbackHoldsWriter.ReasonSince(DatabaseStage, db.HolderSince, detail, advice)}
 	}
 	return nil
 }
@@ -115,7 +115,7 @@ func (f *Facts) slowCallbackReasons() []Reason {
 func (f *Facts) diskSpaceReasons() []Reason {
 	disk := f.Disk
 	orRaiseLimit := "; or raise max_disk (--max-disk) and restart"
-	if disk.IsLimit {
+	if disk.LimitedByFreeSpace {
 		orRaiseLimit = "; or enlarge the disk"
 	}
 
@@ -123,22 +123,22 @@ func (f *Facts) diskSpaceReasons() []Reason {
 	advice = cmp.Or(advice, "`outlog prune --help` shows how to remove old events")
 
 	switch {
-	case disk.Spent != "":
-		detail := "no new events are accepted: " + disk.Spent + cause
-		return []Reason{BudgetExhausted.Of(DiskStage, detail, advice+orRaiseLimit)}
+	case disk.BudgetExhausted != "":
+		detail := "no new events are accepted: " + disk.BudgetExhausted + cause
+		return []Reason{BudgetExhausted.Reason(DiskStage, detail, advice+orRaiseLimit)}
 	case disk.Total > 0 && disk.Free < minFreeSpaceBytes:
 		detail := human.Size(disk.Free) + " are free, so the next writes will fail" + cause
-		return []Reason{DiskFull.Of(DiskStage, detail, advice)}
+		return []Reason{DiskFull.Reason(DiskStage, detail, advice)}
 	case disk.Total > 0 && disk.Free < disk.lowSpaceThreshold():
 		detail := human.Size(disk.Free) + " are free" + cause
-		return []Reason{DiskSpaceLow.Of(DiskStage, detail, advice)}
-	case disk.Narrow != "":
-		detail := "new events will soon be refused: " + disk.Narrow + cause
-		return []Reason{BudgetLow.Of(DiskStage, detail, advice+orRaiseLimit)}
-	case disk.Records > 0:
+		return []Reason{DiskSpaceLow.Reason(DiskStage, detail, advice)}
+	case disk.BudgetLow != "":
+		detail := "new events will soon be refused: " + disk.BudgetLow + cause
+		return []Reason{BudgetLow.Reason(DiskStage, detail, advice+orRaiseLimit)}
+	case disk.RecordBytes > 0:
 		detail := fmt.Sprintf("the records of rows and aggregates take %s, and grow until max_disk stops the import",
-			human.Size(disk.Records))
-		return []Reason{BudgetLow.Of(DiskStage, detail, advice+orRaiseLimit)}
+			human.Size(disk.RecordBytes))
+		return []Reason{BudgetLow.Reason(DiskStage, detail, advice+orRaiseLimit)}
 	}
 	return nil
 }
@@ -154,27 +154,27 @@ const unusualWALBytes = 16 << 20
 func (f *Facts) explainLowSpace() (cause, advice string) {
 	disk := f.Disk
 	threshold := disk.lowSpaceThreshold()
-	isWithinMaxDisk := disk.IsLimit || (disk.Spent == "" && disk.Narrow == "")
-	isWALLarge := f.Database.WAL.Pending > max(disk.Log, threshold, unusualWALBytes)
-	isStreamLarge := disk.Stream > max(disk.Log, threshold)
-	isLogSmall := disk.Log > 0 && disk.Log < threshold
+	isWithinMaxDisk := disk.LimitedByFreeSpace || (disk.BudgetExhausted == "" && disk.BudgetLow == "")
+	isWALLarge := f.Database.WAL.Pending > max(disk.LogBytes, threshold, unusualWALBytes)
+	isStreamLarge := disk.StreamBytes > max(disk.LogBytes, threshold)
+	isLogSmall := disk.LogBytes > 0 && disk.LogBytes < threshold
 
 	switch {
-	case disk.Records > 0:
+	case disk.RecordBytes > 0:
 		advice = "set `forget`, such as 90d, and restart: pruning does not delete the records of rows and aggregates"
 	case isWALLarge:
 		cause = "; the write-ahead log takes " + human.Size(f.Database.WAL.Bytes)
 		advice = "end any long read of the database; " +
 			"with external_checkpoint, make sure that the other tool makes checkpoints"
-	case disk.IsLimit && isStreamLarge:
-		cause = "; the NATS stream takes " + human.Size(disk.Stream)
+	case disk.LimitedByFreeSpace && isStreamLarge:
+		cause = "; the NATS stream takes " + human.Size(disk.StreamBytes)
 		advice = "set a max_disk that fits the disk, and restart: the stream then gets a quarter of it"
 	case isWithinMaxDisk && isLogSmall:
-		advice = "free space outside the data directory: outlog's log takes only " + human.Size(disk.Log)
-	case f.Unpruned.Why != "":
-		cause = "; old events cannot be deleted, because " + human.Printable(f.Unpruned.Why)
-		advice = f.UnprunedAdvice
-		if store.IsFull(f.Database.Unwritable) {
+		advice = "free space outside the data directory: outlog's log takes only " + human.Size(disk.LogBytes)
+	case f.PruningBlocker.Cause != "":
+		cause = "; old events cannot be deleted, because " + human.Printable(f.PruningBlocker.Cause)
+		advice = f.PruningBlockerAdvice
+		if store.IsFull(f.Database.WriteError) {
 			// Fixing the target is not enough: it cannot catch up while its results cannot be
 			// stored.
 			advice = "free space outside the data directory; or restart outlog once the receivers work, " +
@@ -185,26 +185,26 @@ func (f *Facts) explainLowSpace() (cause, advice string) {
 }
 
 func (f *Facts) reportPruning(report *Report) {
-	if f.PruningUntried {
-		report.Untried(PruningStage)
+	if f.PruningNotRunYet {
+		report.MarkUnchecked(PruningStage)
 	}
 
-	if outage := f.Pruning; !outage.Since.IsZero() {
-		detail := "old events cannot be deleted: " + outage.Why
+	if outage := f.PruningOutage; !outage.Since.IsZero() {
+		detail := "old events cannot be deleted: " + outage.Cause
 		advice := "make sure that the archive and the database are writable; no event is lost"
-		report.Add(PruningFails.OfSince(PruningStage, outage.Since, detail, advice))
+		report.Add(PruningFails.ReasonSince(PruningStage, outage.Since, detail, advice))
 	}
 
-	if blocker := f.Unpruned; !blocker.Since.IsZero() {
-		detail := "retention cannot delete expired events, because " + human.Printable(blocker.Why)
-		report.Add(PruningHeld.OfSince(PruningStage, blocker.Since, detail, f.UnprunedAdvice))
+	if blocker := f.PruningBlocker; !blocker.Since.IsZero() {
+		detail := "retention cannot delete expired events, because " + human.Printable(blocker.Cause)
+		report.Add(PruningBlocked.ReasonSince(PruningStage, blocker.Since, detail, f.PruningBlockerAdvice))
 	}
 }
 
 func (f *Facts) reportProcess(report *Report, state rules.State) {
 	if f.runError != nil {
 		detail := "the node has stopped: " + human.Printable(f.runError.Error())
-		report.Add(RunFailed.Of(ProcessStage, detail, "correct the cause, and restart the program"))
+		report.Add(RunFailed.Reason(ProcessStage, detail, "correct the cause, and restart the program"))
 	}
 
 	crashAdvice := "`outlog history` shows when; " +
@@ -213,16 +213,16 @@ func (f *Facts) reportProcess(report *Report, state rules.State) {
 		crashes := state.ShortRuns - 1 // The count includes this process.
 		detail := fmt.Sprintf("the process was killed %d times in a row, each time within a minute of its start, "+
 			"or it ended because its application failed", crashes)
-		report.Add(CrashLoop.Of(ProcessStage, detail, crashAdvice))
+		report.Add(CrashLoop.Reason(ProcessStage, detail, crashAdvice))
 	}
-	if f.Deaths >= frequentCrashesPerHour {
-		detail := fmt.Sprintf("the process ended %d times in the last hour without a clean stop", f.Deaths)
-		report.Add(OftenKilled.Of(ProcessStage, detail, crashAdvice))
+	if f.Crashes >= frequentCrashesPerHour {
+		detail := fmt.Sprintf("the process ended %d times in the last hour without a clean stop", f.Crashes)
+		report.Add(OftenKilled.Reason(ProcessStage, detail, crashAdvice))
 	}
 
 	if f.timedOut {
 		detail := "its health check did not end in time, so the other reasons are those of an earlier check"
 		advice := "check the load of this machine's processors, memory and disk"
-		report.Add(ChecksSlow.Of(ProcessStage, detail, advice))
+		report.Add(ChecksSlow.Reason(ProcessStage, detail, advice))
 	}
 }

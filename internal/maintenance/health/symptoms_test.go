@@ -26,6 +26,6 @@ func symptoms(t *testing.T) (list []string) {
 	for _, m := range regexp.MustCompile(`(?m)^\t\w+ += "(.*)"$`).FindAllSubmatch(code, -1) {
 		list = append(list, string(m[1]))
 	}
-	require.Contains(t, list, Dead)
+	require.Contains(t, list, SymptomDeadEvent)
 	return list
 }

@@ -10,21 +10,21 @@ import (
 
 // ruleFacts returns the input for the rules about a target or consumer.
 func (c *ConsumerFacts) ruleFacts(head int64, now time.Time) rules.Facts {
-	pending := c.Waits
+	pending := c.Pending
 	facts := rules.Facts{
-		Done:                   c.successes,
+		Successes:              c.successes,
 		NewlyFailingAggregates: int64(len(pending.NewFailureTimes)),
 		Stuck:                  pending.Stuck,
 		Failing:                c.Failing,
 		FailingFor:             failingFor(c.Backlog, now),
 		LongFailing:            pending.LongFailing,
-		Aside:                  c.Dead,
+		Dead:                   c.Dead,
 		Redriving:              pending.Delay.Redriven,
 		OldestAge:              c.waitSinceResume(pending.Delay.Age, now),
 		FirstUndelivered:       pending.Delay.FirstUndelivered,
 		FirstUnread:            pending.Delay.FirstUnread,
 		Head:                   head,
-		Grace:                  c.Interval,
+		Grace:                  c.RateInterval,
 		MaxDelay:               c.MaxDelay,
 		Paused:                 c.Paused,
 		Removed:                c.Live == nil,
@@ -47,54 +47,54 @@ func (c *ConsumerFacts) addLiveFacts(facts *rules.Facts) {
 	// Successes are stored with a delay, and with a precision of microseconds.
 	hasUnsavedSuccess := live.LastSuccessAt.Truncate(time.Microsecond).After(timeOrZero(c.LastSuccess))
 	if hasUnsavedSuccess {
-		facts.Done++
+		facts.Successes++
 	}
 
 	// An overdue retry counts as waiting if nothing explains why it has not begun.
-	waitingSince := c.Waits.Untried
+	waitingSince := c.Pending.UntriedSince
 	isBackingOff := !live.PausedSince.IsZero()
 	isIdle := live.Running == 0 && !live.Throttled && !isBackingOff
-	if isIdle && !c.Waits.RetryOverdueSince.IsZero() {
-		waitingSince = earlierOf(waitingSince, c.Waits.RetryOverdueSince)
+	if isIdle && !c.Pending.RetryOverdueSince.IsZero() {
+		waitingSince = earlierOf(waitingSince, c.Pending.RetryOverdueSince)
 	}
 	if !waitingSince.IsZero() {
 		facts.OldestWaitingID = max(1, waitingSince.UnixMicro()) // Zero would mean that no event waits.
 	}
 
-	facts.ReceiverDown = (live.Down || c.Waits.WasDownBeforeStart) && c.Failing > 0
+	facts.ReceiverDown = (live.Down || c.Pending.WasDownBeforeStart) && c.Failing > 0
 	facts.LastAttemptFailed = c.lastFailure() != "" || live.Overdue
 
 	// Unless attempts fail, waiting for a rate limit or for a running attempt is no stall.
 	if !facts.LastAttemptFailed {
-		batchInterval := c.Interval * time.Duration(c.Batch)
-		facts.Grace = max(facts.Grace, batchInterval, c.Waits.Progress.SendInterval, live.HandlingFor)
+		batchInterval := c.RateInterval * time.Duration(c.Batch)
+		facts.Grace = max(facts.Grace, batchInterval, c.Pending.Progress.SendInterval, live.HandlingFor)
 	}
 }
 
 // isFirstAttemptLate reports whether an event has waited longer than MaxDelay for its first
 // attempt.
 func (c *ConsumerFacts) isFirstAttemptLate(now time.Time) bool {
-	since := c.Waits.Delay.UnreadSince
+	since := c.Pending.Delay.UnreadSince
 	return c.MaxDelay > 0 && !since.IsZero() && c.waitSinceResume(now.Sub(since), now) > c.MaxDelay
 }
 
 // waitSinceResume returns the part of a wait that has passed since the last resume. It ignores a
 // resume that is dated in the future, because the clock has been set back since.
 func (c *ConsumerFacts) waitSinceResume(wait time.Duration, now time.Time) time.Duration {
-	if c.Waits.ResumedAt.After(now.Add(clockTolerance)) {
+	if c.Pending.ResumedAt.After(now.Add(clockTolerance)) {
 		return wait
 	}
-	return min(wait, now.Sub(c.Waits.ResumedAt))
+	return min(wait, now.Sub(c.Pending.ResumedAt))
 }
 
 // addToReport adds the facts and the reasons of a target or consumer.
 func (c *ConsumerFacts) addToReport(report *Report, nodeFacts *Facts, state rules.State, writesFail bool) {
-	stage := Component(c.Name)
+	stage := ConsumerComponent(c.Name)
 	facts := c.ruleFacts(nodeFacts.Head, nodeFacts.Now)
-	report.Flow(stage, facts)
+	report.SetFacts(stage, facts)
 	isStarting := c.Live != nil && c.Live.ActiveSince.IsZero()
 	if isStarting {
-		report.Untried(stage)
+		report.MarkUnchecked(stage)
 	}
 
 	report.Add(c.liveFaults(nodeFacts.Now, writesFail)...)
@@ -105,20 +105,20 @@ func (c *ConsumerFacts) addToReport(report *Report, nodeFacts *Facts, state rule
 		}
 		report.Add(c.stalledReason(since, nodeFacts.Now))
 	}
-	if facts.Has(rules.ShutOut) {
+	if facts.Has(rules.AllFailing) {
 		report.Add(c.allFailingReason())
 	}
 	if facts.Has(rules.Late) {
 		report.Add(c.lateReason(nodeFacts.Now))
 	}
-	if !c.Waits.SilentSince.IsZero() {
+	if !c.Pending.SilentSince.IsZero() {
 		report.Add(c.silentReason(nodeFacts.Now))
 	}
 
 	backlog := c.Backlog
 	if c.Paused {
 		report.Add(c.reasonForPause(nodeFacts.Now))
-		backlog.Retried = nil // A paused consumer makes no attempts, so failing events are not reported.
+		backlog.LongestFailing = nil // A paused consumer makes no attempts, so failing events are not reported.
 	}
 	report.Add(failedEventReasons(stage, c.Name, backlog, c.Live != nil, nodeFacts.Now)...)
 }
@@ -130,14 +130,14 @@ func (c *ConsumerFacts) liveFaults(now time.Time, writesFail bool) []Reason {
 	if live == nil {
 		return nil
 	}
-	stage := Component(c.Name)
+	stage := ConsumerComponent(c.Name)
 
 	if live.Overdue {
 		kind := HandlerHangs
 		if writesFail {
 			kind = HandlerHoldsWriter
 		}
-		return []Reason{kind.OfSince(stage, now.Add(-live.HandlingFor), c.hangingDetail(), adviceHanging)}
+		return []Reason{kind.ReasonSince(stage, now.Add(-live.HandlingFor), c.hangingDetail(), adviceHanging)}
 	}
 
 	// If all writes fail, the database already has a reason for that.
@@ -145,7 +145,7 @@ func (c *ConsumerFacts) liveFaults(now time.Time, writesFail bool) []Reason {
 		detail := fmt.Sprintf("%s has been blocked by the database for %s: %s",
 			human.Printable(c.Name), human.Duration(now.Sub(live.TroubleSince)), live.LastError)
 		advice := "it resumes by itself when the database accepts writes again"
-		return []Reason{ConsumerBlocked.OfSince(stage, live.TroubleSince, detail, advice)}
+		return []Reason{ConsumerBlocked.ReasonSince(stage, live.TroubleSince, detail, advice)}
 	}
 	return nil
 }

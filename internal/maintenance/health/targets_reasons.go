@@ -35,18 +35,18 @@ func (c *ConsumerFacts) stalledReason(since, now time.Time) Reason {
 	failure := c.lastFailure()
 
 	// If the failures began just before that check, their start is the more accurate time.
-	failingSince := c.Waits.Progress.FailingSince
-	beganJustBefore := failingSince.Before(since) && since.Sub(failingSince) <= 2*rules.Check
+	failingSince := c.Pending.Progress.FailingSince
+	beganJustBefore := failingSince.Before(since) && since.Sub(failingSince) <= 2*rules.CheckInterval
 	if failure != "" && beganJustBefore {
 		since = failingSince
 	}
 
 	reason := func(kind *Kind, detail, advice string) Reason {
-		return kind.OfSince(Component(c.Name), since, detail+c.backlogSuffix(), advice)
+		return kind.ReasonSince(ConsumerComponent(c.Name), since, detail+c.backlogSuffix(), advice)
 	}
 	nothingReceived := fmt.Sprintf("%s has received nothing since %s", name, formatTime(since, now))
-	isHanging := live.Overdue && (failure == "" || live.HandlingFor > 2*rules.Patience)
-	hasFailedRecently := now.Sub(live.LastFailureAt) < rules.Patience
+	isHanging := live.Overdue && (failure == "" || live.HandlingFor > 2*rules.StallTimeout)
+	hasFailedRecently := now.Sub(live.LastFailureAt) < rules.StallTimeout
 
 	switch {
 	case isHanging:
@@ -57,8 +57,8 @@ func (c *ConsumerFacts) stalledReason(since, now time.Time) Reason {
 		return reason(WorkerMissing, detail, advice)
 	case failure != "":
 		return reason(ReceiverFails, name+" "+c.describeFailures(failure, since, now), c.stalledAdvice(now))
-	case c.Retried != nil && len(c.Waits.NewFailureTimes) > 0:
-		example := cmp.Or(c.Typical, c.Retried)
+	case c.LongestFailing != nil && len(c.Pending.NewFailureTimes) > 0:
+		example := cmp.Or(c.TypicalFailing, c.LongestFailing)
 		return reason(ReceiverFails, nothingReceived+" ("+human.Printable(example.Error)+")", c.stalledAdvice(now))
 	case live.Running > 0:
 		return reason(ReceiverFails, nothingReceived, "an attempt is running; check that the receiver is working")
@@ -72,7 +72,7 @@ func (c *ConsumerFacts) hasNoWorker() bool { return c.Live.NoRoom && c.Live.Runn
 // describeFailures describes the attempts since the last success, in a phrase that follows the
 // consumer's name.
 func (c *ConsumerFacts) describeFailures(lastError string, stalledSince, now time.Time) string {
-	since := c.Waits.Progress.FailingSince
+	since := c.Pending.Progress.FailingSince
 	sameSince := c.Live.SameFailureSince
 	if since.IsZero() || since.Before(c.lastSuccessAt(now)) {
 		since = cmp.Or(sameSince, stalledSince)
@@ -80,7 +80,7 @@ func (c *ConsumerFacts) describeFailures(lastError string, stalledSince, now tim
 
 	// "Every request" is only true if the error has been the same from about the first failure on.
 	// After a restart, that is known only for the time since the start.
-	isAlwaysSame := !sameSince.IsZero() && sameSince.Sub(since) < rules.Patience
+	isAlwaysSame := !sameSince.IsZero() && sameSince.Sub(since) < rules.StallTimeout
 	// The error is parsed only to see whether it fits into the sentence.
 	status, hasPrefix := strings.CutPrefix(lastError, "answered ")
 	isPlainStatus := hasPrefix && !strings.Contains(status, ";")
@@ -89,7 +89,7 @@ func (c *ConsumerFacts) describeFailures(lastError string, stalledSince, now tim
 			human.Printable(status), formatTime(sameSince, now))
 	}
 
-	if typical := c.Typical; typical != nil && typical.Error != lastError {
+	if typical := c.TypicalFailing; typical != nil && typical.Error != lastError {
 		lastError += "; the commonest error of its failing events: " + typical.Error
 	}
 	return fmt.Sprintf("has failed every attempt since %s (%s)", formatTime(since, now), human.Printable(lastError))
@@ -98,20 +98,20 @@ func (c *ConsumerFacts) describeFailures(lastError string, stalledSince, now tim
 // allFailingReason describes a consumer whose recent events have all failed, died or been blocked.
 func (c *ConsumerFacts) allFailingReason() Reason {
 	detail := fmt.Sprintf("%s has accepted none of its last %d events or more",
-		human.Printable(c.Name), rules.Many)
-	if last := c.Waits.Progress.Last; last.Failed {
+		human.Printable(c.Name), rules.ManyFailures)
+	if last := c.Pending.Progress.Last; last.Failed {
 		detail += " (the last attempt: " + human.Printable(retry.FirstLine(last.Answer)) + ")"
 	}
 
 	quotedName := human.ShellQuote(c.Name)
 	advice := "`outlog deliveries --target " + quotedName + " --group` shows the errors; " +
 		"fix the cause, then use `outlog retry --target " + quotedName + "`"
-	return TargetShutOut.Of(Component(c.Name), detail+c.backlogSuffix(), advice)
+	return TargetAllFailing.Reason(ConsumerComponent(c.Name), detail+c.backlogSuffix(), advice)
 }
 
 // stalledAdvice says what to do about a receiver that accepts nothing.
 func (c *ConsumerFacts) stalledAdvice(now time.Time) string {
-	if progress := c.Waits.Progress; isWaitingForRetryAfter(progress, now) {
+	if progress := c.Pending.Progress; isWaitingForRetryAfter(progress, now) {
 		return fmt.Sprintf("the receiver has asked outlog to wait until %s; `outlog resume %s` ends that; %s",
 			formatTime(progress.NextProbeAt, now), human.ShellQuote(c.Name), adviceOutcome)
 	}
@@ -122,13 +122,13 @@ func (c *ConsumerFacts) stalledAdvice(now time.Time) string {
 func (c *ConsumerFacts) failingAdvice() string {
 	advice := "fix the cause, then `outlog retry --target " + human.ShellQuote(c.Name) +
 		"` sends the failing events at once"
-	if example := cmp.Or(c.Typical, c.Retried); example != nil {
+	if example := cmp.Or(c.TypicalFailing, c.LongestFailing); example != nil {
 		advice += "; `outlog explain " + human.ShellQuote(example.EventID) + "` shows a whole response"
 	}
 	if c.hasNoWorker() {
 		advice = "if no worker is running, start one; " + advice
 	}
-	if c.Waits.Progress.Last.Status == http.StatusTooManyRequests {
+	if c.Pending.Progress.Last.Status == http.StatusTooManyRequests {
 		advice += "; " + adviceOutcome
 	}
 	return advice
@@ -141,13 +141,13 @@ func (c *ConsumerFacts) backlogSuffix() string {
 		if n == 1 {
 			return "1 event is " + string(state)
 		}
-		return Number(n) + " events are " + string(state)
+		return FormatCount(n) + " events are " + string(state)
 	}
 
-	waiting := c.Waits.Unread + c.Waiting
+	waiting := c.Pending.Unread + c.Waiting
 	switch {
 	case waiting > 0 && c.Failing > 0:
-		return "; " + describe(waiting, delivery.Waiting) + " and " + Number(c.Failing) + " failing"
+		return "; " + describe(waiting, delivery.Waiting) + " and " + FormatCount(c.Failing) + " failing"
 	case waiting > 0:
 		return "; " + describe(waiting, delivery.Waiting)
 	case c.Failing > 0:
@@ -168,19 +168,19 @@ func (c *ConsumerFacts) lateReason(now time.Time) Reason {
 
 	cause, advice := c.explainDelay(now)
 	detail := fmt.Sprintf("%s is %s behind%s: %s%s",
-		human.Printable(c.Name), human.Duration(c.Waits.Delay.Age), trend, cause, c.backlogSuffix())
+		human.Printable(c.Name), human.Duration(c.Pending.Delay.Age), trend, cause, c.backlogSuffix())
 	advice += "; if a delay above " + human.Duration(c.MaxDelay) + " is acceptable, raise the target's max_delay"
-	return TargetLate.Of(Component(c.Name), detail, advice)
+	return TargetLate.Reason(ConsumerComponent(c.Name), detail, advice)
 }
 
 // explainDelay returns the cause of a delay, and what to do about it.
 func (c *ConsumerFacts) explainDelay(now time.Time) (cause, advice string) {
-	delay := c.Waits.Delay
-	lastAttempt := c.Waits.Progress.Last
+	delay := c.Pending.Delay
+	lastAttempt := c.Pending.Progress.Last
 
 	switch {
-	case c.Pace > 0:
-		cause = "a limit of its receiver slows it to " + c.PaceText()
+	case c.ThrottledRate > 0:
+		cause = "a limit of its receiver slows it to " + c.ThrottledRateText()
 		advice = "raise the receiver's limit, or send fewer requests with batch, types or when; " + adviceOutcome
 	case c.Live.Throttled:
 		cause = "its rate holds events back"
@@ -214,12 +214,12 @@ func (c *ConsumerFacts) reasonForPause(now time.Time) Reason {
 	if c.PausedReason != "" {
 		detail += ": " + human.Printable(c.PausedReason)
 	}
-	if age := c.Waits.Delay.Age; age >= rules.PausedWithBacklog.VisibleAfter {
+	if age := c.Pending.Delay.Age; age >= rules.PausedWithBacklog.VisibleAfter {
 		detail += "; its oldest event has waited for " + human.Duration(age)
 	}
 
 	advice := "`outlog resume " + human.ShellQuote(c.Name) + "`"
-	return TargetPaused.OfSince(Component(c.Name), timeOrZero(c.PausedSince), detail, advice)
+	return TargetPaused.ReasonSince(ConsumerComponent(c.Name), timeOrZero(c.PausedSince), detail, advice)
 }
 
 // receiverGoneReason describes a target that outlog has paused, because its receiver answered 410.
@@ -229,12 +229,12 @@ func (c *ConsumerFacts) receiverGoneReason(now time.Time) Reason {
 		human.Printable(c.Name), GoneReason, formatTime(cmp.Or(since, now), now), c.backlogSuffix())
 
 	advice := "correct the URL or the receiver, then `outlog resume " + human.ShellQuote(c.Name) + "`"
-	if event := c.Retried; event != nil && event.Error == GoneReason {
+	if event := c.LongestFailing; event != nil && event.Error == GoneReason {
 		advice += fmt.Sprintf("; if the receiver refuses only that one event, "+
 			"first give it up with `outlog discard %s --target %s --reason TEXT`",
 			human.ShellQuote(event.EventID), human.ShellQuote(c.Name))
 	}
-	return ReceiverGone.OfSince(Component(c.Name), since, detail, advice)
+	return ReceiverGone.ReasonSince(ConsumerComponent(c.Name), since, detail, advice)
 }
 
 // typicalErrorPhrase introduces an event with the most common error, if the oldest has another.
@@ -244,27 +244,27 @@ const typicalErrorPhrase = "most often with the error"
 // name under which it parks events.
 func failedEventReasons(stage, queue string, backlog delivery.Backlog, isRunning bool, now time.Time) []Reason {
 	var reasons []Reason
-	if backlog.Retried != nil {
+	if backlog.LongestFailing != nil {
 		reasons = append(reasons, failingEventsReason(stage, backlog, isRunning, now))
 	}
-	if backlog.Dead > 0 && backlog.Oldest != nil {
+	if backlog.Dead > 0 && backlog.OldestFailure != nil {
 		reasons = append(reasons, deadEventsReason(stage, queue, backlog))
 	}
 	return reasons
 }
 
 func failingEventsReason(stage string, backlog delivery.Backlog, isRunning bool, now time.Time) Reason {
-	oldest := backlog.Retried
-	example := cmp.Or(backlog.Typical, oldest)
+	oldest := backlog.LongestFailing
+	example := cmp.Or(backlog.TypicalFailing, oldest)
 
 	var intro string
 	switch {
 	case example != oldest:
-		intro = Number(backlog.Failing) + " failing events, " + typicalErrorPhrase
+		intro = FormatCount(backlog.Failing) + " failing events, " + typicalErrorPhrase
 	case backlog.Failing <= 1:
 		intro = "1 failing event,"
 	default:
-		intro = Number(backlog.Failing) + " failing events, the oldest"
+		intro = FormatCount(backlog.Failing) + " failing events, the oldest"
 	}
 
 	advice := "`outlog explain " + human.ShellQuote(example.EventID) + "` shows the error"
@@ -275,24 +275,24 @@ func failingEventsReason(stage string, backlog delivery.Backlog, isRunning bool,
 	// A stage that is not running has no timer for its failures, so their age decides the level.
 	advice += "; no attempt is made while it is not running"
 	reason := reasonWithExample(FailingNotRunning, stage, intro, oldest.Since, example, advice)
-	if now.Sub(oldest.Since) < rules.Long {
+	if now.Sub(oldest.Since) < rules.LongFailureTime {
 		return reason.withLevel(OK)
 	}
 	return reason
 }
 
 func deadEventsReason(stage, queue string, backlog delivery.Backlog) Reason {
-	first := backlog.Oldest
+	first := backlog.OldestFailure
 	example := cmp.Or(backlog.TypicalDead, first)
 
 	var intro string
 	switch {
 	case example != first:
-		intro = Number(backlog.Dead) + " dead events, " + typicalErrorPhrase
+		intro = FormatCount(backlog.Dead) + " dead events, " + typicalErrorPhrase
 	case backlog.Dead == 1:
 		intro = "1 dead event,"
 	default:
-		intro = Number(backlog.Dead) + " dead events, the first"
+		intro = FormatCount(backlog.Dead) + " dead events, the first"
 	}
 
 	advice := fmt.Sprintf("`outlog explain %s` shows why, and whether a retry helps; "+
@@ -309,15 +309,15 @@ func deadEventsReason(stage, queue string, backlog delivery.Backlog) Reason {
 // reasonWithExample returns a reason whose detail is intro, followed by the aggregate and the error
 // of one event: "crm has 3 dead events, the first of order/17: answered 422".
 func reasonWithExample(
-	kind *Kind, stage, intro string, since time.Time, example *delivery.Failed, advice string,
+	kind *Kind, stage, intro string, since time.Time, example *delivery.FailedEvent, advice string,
 ) Reason {
-	if name, isConsumer := ConsumerOf(stage); isConsumer {
+	if name, isConsumer := ConsumerName(stage); isConsumer {
 		intro = name + " has " + intro
 	}
 	aggregate := human.Printable(example.AggregateType + "/" + example.AggregateID)
 	cause := human.Printable(example.Error)
 
-	reason := kind.OfSince(stage, since, fmt.Sprintf("%s of %s: %s", intro, aggregate, cause), advice)
+	reason := kind.ReasonSince(stage, since, fmt.Sprintf("%s of %s: %s", intro, aggregate, cause), advice)
 	reason.redactedDetail = strings.TrimSuffix(intro, ",") + ": " + cause
 	if example.Summary != example.Error {
 		reason.response = example.Summary

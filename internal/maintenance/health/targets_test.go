@@ -16,12 +16,12 @@ import (
 // facts have been the same for a minute. node.TestStallRuleRandom tests them on a running node.
 func TestFactsOfATarget(t *testing.T) {
 	minute := ago(time.Minute)
-	untried := func(c *ConsumerFacts) { c.Waits.Untried, c.Waits.Unread = minute, 312 }
+	untried := func(c *ConsumerFacts) { c.Pending.UntriedSince, c.Pending.Unread = minute, 312 }
 	failing := func(c *ConsumerFacts, since time.Time, recent int) {
-		c.Retried, c.Failing, c.Parked = &delivery.Failed{EventID: "E", AggregateType: "order", AggregateID: "7", Error: "answered 401", Since: since}, 2, 2
-		c.Live.LastFailureAt, c.Live.LastFailure, c.Live.SameFailureSince, c.Waits.Progress.FailingSince = now, "answered 401\nthe body", since, since
+		c.LongestFailing, c.Failing, c.Parked = &delivery.FailedEvent{EventID: "E", AggregateType: "order", AggregateID: "7", Error: "answered 401", Since: since}, 2, 2
+		c.Live.LastFailureAt, c.Live.LastFailure, c.Live.SameFailureSince, c.Pending.Progress.FailingSince = now, "answered 401\nthe body", since, since
 		for range recent {
-			c.Waits.NewFailureTimes = append(c.Waits.NewFailureTimes, since)
+			c.Pending.NewFailureTimes = append(c.Pending.NewFailureTimes, since)
 		}
 	}
 	const (
@@ -37,8 +37,8 @@ func TestFactsOfATarget(t *testing.T) {
 		"idle":                   {func(*ConsumerFacts) {}, OK, ""},
 		"an event waits":         {untried, Critical, silent},
 		"the clock was set back": {func(c *ConsumerFacts) { untried(c); c.LastSuccess = new(now.Add(time.Hour)) }, Critical, silent},
-		"waiting for the rate":   {func(c *ConsumerFacts) { untried(c); c.Interval = time.Minute }, OK, ""},
-		"waiting for the pace":   {func(c *ConsumerFacts) { untried(c); c.Waits.Progress.SendInterval = time.Minute }, OK, ""},
+		"waiting for the rate":   {func(c *ConsumerFacts) { untried(c); c.RateInterval = time.Minute }, OK, ""},
+		"waiting for the pace":   {func(c *ConsumerFacts) { untried(c); c.Pending.Progress.SendInterval = time.Minute }, OK, ""},
 		"workers come rarely":    {func(c *ConsumerFacts) { untried(c); c.Patient = true }, OK, ""},
 		"not started yet":        {func(c *ConsumerFacts) { untried(c); c.Live.ActiveSince = time.Time{} }, OK, ""},
 		"an attempt is running":  {func(c *ConsumerFacts) { untried(c); c.Live.Running, c.Live.HandlingFor = 1, time.Minute }, OK, ""},
@@ -51,7 +51,7 @@ func TestFactsOfATarget(t *testing.T) {
 			"crm has had no worker asking for events since 03:03 UTC; 312 events are waiting"},
 		"no worker for a retry": {func(c *ConsumerFacts) {
 			failing(c, minute, 1)
-			c.Waits.RetryOverdueSince, c.Live.NoRoom = minute, true
+			c.Pending.RetryOverdueSince, c.Live.NoRoom = minute, true
 			c.Live.LastFailureAt = minute
 		}, Critical,
 			"crm has had no worker asking for events since 03:03 UTC; 2 events are failing"},
@@ -72,7 +72,7 @@ func TestFactsOfATarget(t *testing.T) {
 	} {
 		facts := ConsumerFacts{Consumer: Consumer{Name: "crm"}, Live: &consumer.Status{ActiveSince: ago(48 * time.Hour)}}
 		c.change(&facts)
-		v, text := Of(lasted(time.Minute, Facts{Consumers: []ConsumerFacts{facts}}), "crm"), ""
+		v, text := ConsumerVerdict(lasted(time.Minute, Facts{Consumers: []ConsumerFacts{facts}}), "crm"), ""
 		if len(v.Reasons) > 0 {
 			text = v.Reasons[0].String()
 		}
@@ -91,7 +91,7 @@ func target(change func(*ConsumerFacts)) Facts {
 // TestAdviceForADeadWorker, whose leases have just ended as failures.
 func TestAdviceForADeadWorker(t *testing.T) {
 	list := lasted(time.Minute, target(func(f *ConsumerFacts) {
-		f.Waits.Untried = ago(time.Minute)
+		f.Pending.UntriedSince = ago(time.Minute)
 		f.Live.NoRoom = true
 		f.Live.LastFailureAt, f.Live.LastFailure = now.Add(time.Minute), "the lease ended"
 	}))
@@ -103,23 +103,23 @@ func TestAdviceForADeadWorker(t *testing.T) {
 func TestBatchWaitsForItsRate(t *testing.T) {
 	for failure, want := range map[string]Level{"": OK, "answered 500": Critical} {
 		list := lasted(80*time.Second, target(func(f *ConsumerFacts) {
-			f.Interval, f.Batch = 600*time.Millisecond, 100
-			f.Waits.Untried = ago(time.Minute)
+			f.RateInterval, f.Batch = 600*time.Millisecond, 100
+			f.Pending.UntriedSince = ago(time.Minute)
 			if failure != "" {
 				f.Live.LastFailureAt, f.Live.LastFailure = now.Add(time.Minute), failure
 			}
 		}))
-		require.Equal(t, want, LevelOf(list), list)
+		require.Equal(t, want, WorstLevel(list), list)
 	}
 }
 
 // TestStallNamesTheCommonestError too, if the last attempt was that of an old event with another.
 func TestStallNamesTheCommonestError(t *testing.T) {
 	list := lasted(time.Minute, target(func(f *ConsumerFacts) {
-		f.Waits.Untried = ago(time.Minute)
+		f.Pending.UntriedSince = ago(time.Minute)
 		f.Failing = 40
-		f.Retried = &delivery.Failed{EventID: "OLD", Error: "answered 422"}
-		f.Typical = &delivery.Failed{EventID: "NEW", Error: "answered 500"}
+		f.LongestFailing = &delivery.FailedEvent{EventID: "OLD", Error: "answered 422"}
+		f.TypicalFailing = &delivery.FailedEvent{EventID: "NEW", Error: "answered 500"}
 		f.Live.LastFailureAt, f.Live.LastFailure = now, "answered 422"
 	}))
 	require.Contains(t, list[0].Detail, "(answered 422; the commonest error of its failing events: answered 500)")
@@ -131,16 +131,16 @@ func TestOneEventMustKeepFailing(t *testing.T) {
 	for age, want := range map[time.Duration]Level{10 * time.Second: OK, time.Hour: Degraded, -time.Hour: Degraded} {
 		c := checkerAt(now)
 		failing := func() Level {
-			return LevelOf(c.check(rules.Check, target(func(f *ConsumerFacts) {
-				f.Failing, f.Retried = 1, &delivery.Failed{Since: c.at.Add(-age)}
+			return WorstLevel(c.check(rules.CheckInterval, target(func(f *ConsumerFacts) {
+				f.Failing, f.LongestFailing = 1, &delivery.FailedEvent{Since: c.at.Add(-age)}
 				f.successes = c.at.Unix()
 			})))
 		}
-		for range rules.Long / rules.Check {
+		for range rules.LongFailureTime / rules.CheckInterval {
 			require.Equal(t, OK, failing())
 		}
 		require.Equal(t, want, failing())
-		c.check(rules.Check, target(func(*ConsumerFacts) {}))
+		c.check(rules.CheckInterval, target(func(*ConsumerFacts) {}))
 		require.Equal(t, OK, failing())
 	}
 }
@@ -150,16 +150,16 @@ func TestOneEventMustKeepFailing(t *testing.T) {
 func TestIncidentOutlastsConfiguration(t *testing.T) {
 	for paused, level := range map[bool]Level{false: Degraded, true: OK} {
 		c := checkerAt(now)
-		c.check(time.Minute, target(func(f *ConsumerFacts) { f.Waits.Untried, f.Waits.Delay.FirstUndelivered = now, 3 }))
+		c.check(time.Minute, target(func(f *ConsumerFacts) { f.Pending.UntriedSince, f.Pending.Delay.FirstUndelivered = now, 3 }))
 		list := c.check(time.Hour, target(func(f *ConsumerFacts) {
 			f.Live, f.Paused = nil, paused
-			f.Waits.Delay.FirstUndelivered = 3
+			f.Pending.Delay.FirstUndelivered = 3
 		}))
-		require.Equal(t, level, LevelOf(list))
+		require.Equal(t, level, WorstLevel(list))
 		require.True(t, slices.ContainsFunc(list, NotRecovered.Is))
 		require.Equal(t, paused, c.latest.Incidents[0].Acknowledged)
 		require.Equal(t, []string{"+consumer crm: stall"}, c.history())
-		require.Empty(t, c.check(rules.Check, Facts{Head: 9}), "`targets remove` ends it")
+		require.Empty(t, c.check(rules.CheckInterval, Facts{Head: 9}), "`targets remove` ends it")
 		require.Len(t, c.history(), 2)
 	}
 }

@@ -64,7 +64,7 @@ func (t trendTrackers) update(facts *Facts) trendTrackers {
 		if tracker == nil {
 			tracker = &trendTracker{}
 		}
-		c.Trend = tracker.add(backlogSample{at: facts.Now, size: c.Waits.Due})
+		c.Trend = tracker.add(backlogSample{at: facts.Now, size: c.Pending.Due})
 		next[c.Name] = tracker
 	}
 	return next
@@ -72,5 +72,5 @@ func (t trendTrackers) update(facts *Facts) trendTrackers {
 
 // isNearMaxDelay reports whether the target's delay is at least half of its MaxDelay.
 func (c *ConsumerFacts) isNearMaxDelay() bool {
-	return c.MaxDelay > 0 && c.Waits.Delay.Age >= c.MaxDelay/2
+	return c.MaxDelay > 0 && c.Pending.Delay.Age >= c.MaxDelay/2
 }

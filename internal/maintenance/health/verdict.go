@@ -21,23 +21,23 @@ const (
 
 // stateBySymptom gives the state of a stage that is not critical. The first matching row wins.
 var stateBySymptom = []struct{ symptom, state string }{
-	{Unconnected, NotConnected},
-	{Apart, Offline},
-	{Still, Paused}, // Below the level Critical, only a pause has this symptom.
-	{Dead, "dead events"},
-	{Retried, Failing},
-	{Behind, "behind"},
+	{SymptomSiteNotConnected, NotConnected},
+	{SymptomNotUploaded, Offline},
+	{SymptomNoProgress, Paused}, // Below the level Critical, only a pause has this symptom.
+	{SymptomDeadEvent, "dead events"},
+	{SymptomFailingEvent, Failing},
+	{SymptomBehind, "behind"},
 	{SymptomNotRecovered, "not recovered"},
 	{TargetSilent.symptom, "silent"},
 }
 
 // ConsumerVerdict returns the health of a target or consumer, given all reasons of its node.
-func Of(reasons []Reason, name string) Verdict {
-	return OfStages(reasons, Component(name))
+func ConsumerVerdict(reasons []Reason, name string) Verdict {
+	return StagesVerdict(reasons, ConsumerComponent(name))
 }
 
 // StagesVerdict returns the combined health of the given stages.
-func OfStages(reasons []Reason, components ...string) Verdict {
+func StagesVerdict(reasons []Reason, components ...string) Verdict {
 	verdict := Verdict{State: Healthy}
 	for _, r := range reasons {
 		if slices.Contains(components, r.Component) {
@@ -45,7 +45,7 @@ func OfStages(reasons []Reason, components ...string) Verdict {
 		}
 	}
 	verdict.Reasons = SortAndDeduplicate(verdict.Reasons)
-	verdict.Level = LevelOf(verdict.Reasons)
+	verdict.Level = WorstLevel(verdict.Reasons)
 
 	if verdict.Level == Critical {
 		verdict.State = Stalled

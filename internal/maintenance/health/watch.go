@@ -56,9 +56,9 @@ type Check struct {
 
 // AllowsHeartbeat reports whether a heartbeat may be sent after a check. The heartbeat also stops
 // while notifications fail, because its absence is then the only way to alert an operator.
-func Beats(c Check) bool {
+func AllowsHeartbeat(c Check) bool {
 	return c.state.AllowsHeartbeat() &&
-		LevelOf(c.Reasons) < Critical &&
+		WorstLevel(c.Reasons) < Critical &&
 		!slices.ContainsFunc(c.Reasons, NotifyFails.Is)
 }
 
@@ -108,7 +108,7 @@ func (w *Watch) End() {
 
 // MarkApplicationFailed records that the process is about to stop because its application has
 // failed. That stop then counts towards a crash loop, as a kill would.
-func EndsInFailure(w *Watch) {
+func MarkApplicationFailed(w *Watch) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	w.applicationFailed = true
@@ -116,12 +116,12 @@ func EndsInFailure(w *Watch) {
 
 // IsCrashAlarmPending reports whether the process is in a crash loop for which no alarm was sent
 // yet.
-func OwesCrashAlarm(w *Watch) bool {
+func IsCrashAlarmPending(w *Watch) bool {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 
 	crashIncident := rules.Key{Stage: ProcessStage, Name: string(CrashLoop.cause.Topic)}
-	_, wasNotified := w.state.Told[crashIncident]
+	_, wasNotified := w.state.Notified[crashIncident]
 	return w.state.IsCrashLooping() && !wasNotified
 }
 
@@ -144,7 +144,7 @@ func (w *Watch) Update(facts Facts, otherReasons []Reason) []Change {
 	elapsed := facts.Now.Sub(w.checkedAt)
 	w.checkedAt = facts.Now
 	w.uptime += elapsed
-	if w.uptime >= rules.Settle {
+	if w.uptime >= rules.SettleTime {
 		w.state = w.state.AfterStableRun()
 	}
 
@@ -163,7 +163,7 @@ func (w *Watch) Update(facts Facts, otherReasons []Reason) []Change {
 // observe calls Facts.observe, and adds what earlier checks have found: the trends of backlogs, and
 // the reasons that an incomplete check could not read. The caller holds w.mu.
 func (w *Watch) observe(facts *Facts, otherReasons []Reason) observation {
-	facts.Upstream.Answers += w.earlierResponses
+	facts.Upstream.Responses += w.earlierResponses
 	if !facts.isComplete() {
 		observed := facts.observe(otherReasons, w.state)
 		observed.reasons = append(observed.reasons, w.lastCompleteReasons...)
@@ -216,8 +216,8 @@ func (w *Watch) Next(ctx context.Context) (Check, bool) {
 	return w.latest, !w.latest.At.IsZero()
 }
 
-// Fail records the error with which the node has stopped. Only a restart helps then.
-func Fail(w *Watch, err error) {
+// SetRunError records the error with which the node has stopped. Only a restart helps then.
+func SetRunError(w *Watch, err error) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	w.runError = err
@@ -286,7 +286,7 @@ func (w *Watch) Log(log *slog.Logger, now time.Time, reasons []Reason) {
 }
 
 func logReasonFound(log *slog.Logger, r Reason) {
-	attrs := []any{"reason", ByName(r.Component, r.String()), "advice", r.Advice, "not_ready", r.NotReady}
+	attrs := []any{"reason", ShortenConsumerPrefix(r.Component, r.String()), "advice", r.Advice, "not_ready", r.NotReady}
 	if r.Severity == Problem {
 		log.Error("trouble found", attrs...)
 	} else {
@@ -295,7 +295,7 @@ func logReasonFound(log *slog.Logger, r Reason) {
 }
 
 func logReasonEnded(log *slog.Logger, r Reason, now time.Time) {
-	attrs := []any{"reason", ByName(r.Component, r.String())}
+	attrs := []any{"reason", ShortenConsumerPrefix(r.Component, r.String())}
 	if r.Since != nil {
 		attrs = append(attrs, "after", now.Sub(*r.Since).Round(time.Second))
 	}

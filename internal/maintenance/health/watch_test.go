@@ -31,15 +31,15 @@ type checker struct {
 
 // checkerAt returns one whose first check is at a time.
 func checkerAt(at time.Time) *checker {
-	c := &checker{at: at.Add(-rules.Check)}
+	c := &checker{at: at.Add(-rules.CheckInterval)}
 	c.Begin(c.at, nil)
 	return c
 }
 
 // check finds the same for a while, and returns the reasons of the last check.
 func (c *checker) check(d time.Duration, f Facts, others ...Reason) (list []Reason) {
-	for range d / rules.Check {
-		c.at = c.at.Add(rules.Check)
+	for range d / rules.CheckInterval {
+		c.at = c.at.Add(rules.CheckInterval)
 		f.Now = c.at
 		c.changes = append(c.changes, c.Update(f, others)...)
 		list = c.DatedReasons(f, others)
@@ -61,14 +61,16 @@ func (c *checker) history() (lines []string) {
 }
 
 // lasted returns the reasons now, for facts that have been the same for a while.
-func lasted(d time.Duration, f Facts) []Reason { return checkerAt(ago(d)).check(d+rules.Check, f) }
+func lasted(d time.Duration, f Facts) []Reason {
+	return checkerAt(ago(d)).check(d+rules.CheckInterval, f)
+}
 
 // named are consumers a, b, …, each with this state.
 func named(n int, live consumer.Status, w PendingWork) (list []ConsumerFacts) {
 	for i := range n {
 		c := live
 		c.Name, c.ActiveSince = string(rune('a'+i)), ago(time.Hour)
-		list = append(list, ConsumerFacts{Consumer: Consumer{Name: c.Name}, Live: &c, Waits: w})
+		list = append(list, ConsumerFacts{Consumer: Consumer{Name: c.Name}, Live: &c, Pending: w})
 	}
 	return list
 }
@@ -76,48 +78,48 @@ func named(n int, live consumer.Status, w PendingWork) (list []ConsumerFacts) {
 // TestEachProblemIsReported after a minute, as what it is, and only at the stage that causes it. The symptoms
 // and components are released.
 func TestEachProblemIsReported(t *testing.T) {
-	event := &delivery.Failed{EventID: "E", AggregateType: "order", AggregateID: "1", Error: "no such host", Since: ago(time.Hour)}
-	stands := Stands{Still: time.Minute, Waits: time.Minute}
-	waits := PendingWork{Untried: ago(time.Minute)}
+	event := &delivery.FailedEvent{EventID: "E", AggregateType: "order", AggregateID: "1", Error: "no such host", Since: ago(time.Hour)}
+	stands := RelayLag{StalledFor: time.Minute, OldestAge: time.Minute}
+	waits := PendingWork{UntriedSince: ago(time.Minute)}
 	for name, c := range map[string]struct {
 		facts Facts
 		want  []string // component, not_ready, symptom
 	}{
 		"healthy": {Facts{Consumers: named(3, consumer.Status{}, PendingWork{})}, nil},
-		"writes fail, and so all wait": {Facts{Database: Database{Unwritable: errors.New("disk I/O error"), Since: ago(time.Second)},
-			Relay: RelayFacts{Stands: stands, Outage: Spell{ago(time.Minute), "x"}}, Consumers: named(3, consumer.Status{TroubleSince: ago(time.Minute)}, waits)},
+		"writes fail, and so all wait": {Facts{Database: Database{WriteError: errors.New("disk I/O error"), FailingSince: ago(time.Second)},
+			Relay: RelayFacts{RelayLag: stands, Outage: Outage{ago(time.Minute), "x"}}, Consumers: named(3, consumer.Status{TroubleSince: ago(time.Minute)}, waits)},
 			[]string{"database true " + SymptomWritesFail}},
-		"a callback holds the writer, and so all wait": {Facts{Database: Database{Holder: "f", HolderSince: ago(time.Minute)}, Relay: RelayFacts{Stands: stands}, Consumers: named(9, consumer.Status{}, waits)},
-			[]string{"database true " + Holding}},
-		"an own write on a busy machine": {Facts{Database: Database{Holder: "f", OwnHolder: true, HolderSince: ago(slowOwnCallbackAfter)}}, nil},
-		"an own write hangs":             {Facts{Database: Database{Holder: "f", OwnHolder: true, HolderSince: ago(time.Minute)}}, []string{"database true " + SymptomWritesFail}},
-		"a short callback":               {Facts{Database: Database{Holder: "f", HolderSince: ago(time.Second / 2)}}, nil},
-		"the file is gone":               {Facts{Database: Database{Unwritable: fmt.Errorf("look: %w", store.ErrReplaced)}}, []string{"database true " + SymptomDatabaseGone}},
-		"another program writes":         {Facts{Database: Database{Unwritable: store.ErrLocked}}, []string{"database true " + Busy}},
-		"a read keeps the WAL":           {Facts{Database: Database{WAL: store.WAL{Bytes: pinnedWALBytes, Oldest: &store.Reading{Since: ago(pinnedWALAfter)}}}}, []string{"database true " + WAL}},
-		"the broker is down":             {Facts{Broker: "no room", Source: Spell{ago(time.Minute), "x"}, Relay: RelayFacts{Outage: Spell{ago(time.Minute), "x"}, Stands: stands}}, []string{"broker true " + SymptomNotPublished}},
-		"the relay is held up":           {Facts{Relay: RelayFacts{Outage: Spell{ago(time.Minute), "x"}, Stands: stands}}, []string{"relay true " + SymptomNotPublished}},
-		"the relay stands still":         {Facts{Relay: RelayFacts{Stands: stands}}, []string{"relay true " + SymptomNotPublished}},
-		"the mirror is held up":          {Facts{Relay: RelayFacts{Relay: Relay{Mirror: true}, Outage: Spell{ago(time.Minute), "x"}}}, []string{"mirror true " + SymptomNotPublished}},
-		"consumers without the stream":   {Facts{Source: Spell{ago(time.Minute), "permission denied"}}, []string{"stream false " + SymptomStreamUnreadable}},
-		"a handler holds the writer": {Facts{Database: Database{Holder: "f", HolderSince: ago(time.Minute)}, Consumers: named(1, consumer.Status{Overdue: true}, PendingWork{})},
-			[]string{"database true " + Holding, "consumer a true " + SymptomHandlerHangs}},
-		"a consumer is stalled": {Facts{Consumers: named(1, consumer.Status{}, waits)}, []string{"consumer a true " + Still}},
-		"dead":                  {Facts{Consumers: []ConsumerFacts{{Consumer: Consumer{Name: "a", Backlog: delivery.Backlog{Dead: 2, Oldest: event}}}}}, []string{"consumer a false " + Dead}},
-		"tried again": {Facts{Consumers: []ConsumerFacts{{Consumer: Consumer{Name: "a", Backlog: delivery.Backlog{Parked: 1, Retried: event}}, Live: &consumer.Status{ActiveSince: now}}}},
-			[]string{"consumer a false " + Retried}},
-		"refused by the broker":         {Facts{Relay: RelayFacts{Relay: Relay{Backlog: delivery.Backlog{Dead: 1, Oldest: event}}}}, []string{"relay false " + Dead}},
-		"effects under way, and later":  {Facts{Consumers: []ConsumerFacts{{Consumer: Consumer{Backlog: delivery.Backlog{Parked: 5, Later: 2}}, Live: &consumer.Status{}}}}, nil},
-		"pruning fails":                 {Facts{Pruning: Spell{ago(time.Minute), "no such directory"}}, []string{"pruning false " + Pruning}},
-		"appends are refused":           {Facts{Disk: Disk{Spent: "63 of 64 MiB are used"}}, []string{"disk true " + Filling}},
-		"appends will be refused":       {Facts{Disk: Disk{Narrow: "58 of 64 MiB are used"}}, []string{"disk false " + Filling}},
-		"little room on a large disk":   {Facts{Disk: Disk{Free: lowFreeSpaceBytes - 1, Total: 1 << 40}}, []string{"disk false " + Filling}},
+		"a callback holds the writer, and so all wait": {Facts{Database: Database{WriterHolder: "f", HolderSince: ago(time.Minute)}, Relay: RelayFacts{RelayLag: stands}, Consumers: named(9, consumer.Status{}, waits)},
+			[]string{"database true " + SymptomSlowCallback}},
+		"an own write on a busy machine": {Facts{Database: Database{WriterHolder: "f", HolderIsOwn: true, HolderSince: ago(slowOwnCallbackAfter)}}, nil},
+		"an own write hangs":             {Facts{Database: Database{WriterHolder: "f", HolderIsOwn: true, HolderSince: ago(time.Minute)}}, []string{"database true " + SymptomWritesFail}},
+		"a short callback":               {Facts{Database: Database{WriterHolder: "f", HolderSince: ago(time.Second / 2)}}, nil},
+		"the file is gone":               {Facts{Database: Database{WriteError: fmt.Errorf("look: %w", store.ErrReplaced)}}, []string{"database true " + SymptomDatabaseGone}},
+		"another program writes":         {Facts{Database: Database{WriteError: store.ErrLocked}}, []string{"database true " + SymptomDatabaseLocked}},
+		"a read keeps the WAL":           {Facts{Database: Database{WAL: store.WAL{Bytes: pinnedWALBytes, Oldest: &store.Reading{Since: ago(pinnedWALAfter)}}}}, []string{"database true " + SymptomWALGrows}},
+		"the broker is down":             {Facts{BrokerError: "no room", StreamReadOutage: Outage{ago(time.Minute), "x"}, Relay: RelayFacts{Outage: Outage{ago(time.Minute), "x"}, RelayLag: stands}}, []string{"broker true " + SymptomNotPublished}},
+		"the relay is held up":           {Facts{Relay: RelayFacts{Outage: Outage{ago(time.Minute), "x"}, RelayLag: stands}}, []string{"relay true " + SymptomNotPublished}},
+		"the relay stands still":         {Facts{Relay: RelayFacts{RelayLag: stands}}, []string{"relay true " + SymptomNotPublished}},
+		"the mirror is held up":          {Facts{Relay: RelayFacts{Relay: Relay{Mirror: true}, Outage: Outage{ago(time.Minute), "x"}}}, []string{"mirror true " + SymptomNotPublished}},
+		"consumers without the stream":   {Facts{StreamReadOutage: Outage{ago(time.Minute), "permission denied"}}, []string{"stream false " + SymptomStreamUnreadable}},
+		"a handler holds the writer": {Facts{Database: Database{WriterHolder: "f", HolderSince: ago(time.Minute)}, Consumers: named(1, consumer.Status{Overdue: true}, PendingWork{})},
+			[]string{"database true " + SymptomSlowCallback, "consumer a true " + SymptomHandlerHangs}},
+		"a consumer is stalled": {Facts{Consumers: named(1, consumer.Status{}, waits)}, []string{"consumer a true " + SymptomNoProgress}},
+		"dead":                  {Facts{Consumers: []ConsumerFacts{{Consumer: Consumer{Name: "a", Backlog: delivery.Backlog{Dead: 2, OldestFailure: event}}}}}, []string{"consumer a false " + SymptomDeadEvent}},
+		"tried again": {Facts{Consumers: []ConsumerFacts{{Consumer: Consumer{Name: "a", Backlog: delivery.Backlog{Parked: 1, LongestFailing: event}}, Live: &consumer.Status{ActiveSince: now}}}},
+			[]string{"consumer a false " + SymptomFailingEvent}},
+		"refused by the broker":         {Facts{Relay: RelayFacts{Relay: Relay{Backlog: delivery.Backlog{Dead: 1, OldestFailure: event}}}}, []string{"relay false " + SymptomDeadEvent}},
+		"effects under way, and later":  {Facts{Consumers: []ConsumerFacts{{Consumer: Consumer{Backlog: delivery.Backlog{Parked: 5, AwaitingNotBefore: 2}}, Live: &consumer.Status{}}}}, nil},
+		"pruning fails":                 {Facts{PruningOutage: Outage{ago(time.Minute), "no such directory"}}, []string{"pruning false " + SymptomPruningBlocked}},
+		"appends are refused":           {Facts{Disk: Disk{BudgetExhausted: "63 of 64 MiB are used"}}, []string{"disk true " + SymptomDiskFilling}},
+		"appends will be refused":       {Facts{Disk: Disk{BudgetLow: "58 of 64 MiB are used"}}, []string{"disk false " + SymptomDiskFilling}},
+		"little room on a large disk":   {Facts{Disk: Disk{Free: lowFreeSpaceBytes - 1, Total: 1 << 40}}, []string{"disk false " + SymptomDiskFilling}},
 		"the same room on a small disk": {Facts{Disk: Disk{Free: lowFreeSpaceBytes - 1, Total: 1 << 30}}, nil},
-		"a site without a line":         {Facts{Upstream: RelayFacts{Relay: Relay{Token: 1}, Outage: Spell{ago(time.Minute), "x"}}}, []string{"headquarters false " + Apart}},
-		"no longer a site":              {Facts{Upstream: RelayFacts{Relay: Relay{Token: 1}, Gone: true}}, []string{"headquarters false " + Apart}},
-		"the stream loses messages":     {Facts{Relay: RelayFacts{Risk: "work-queue"}}, []string{"stream false " + SymptomStreamLossy}},
+		"a site without a line":         {Facts{Upstream: RelayFacts{Relay: Relay{Token: 1}, Outage: Outage{ago(time.Minute), "x"}}}, []string{"headquarters false " + SymptomNotUploaded}},
+		"no longer a site":              {Facts{Upstream: RelayFacts{Relay: Relay{Token: 1}, Removed: true}}, []string{"headquarters false " + SymptomNotUploaded}},
+		"the stream loses messages":     {Facts{Relay: RelayFacts{LossRisk: "work-queue"}}, []string{"stream false " + SymptomStreamLossy}},
 		"the file is on a network":      {Facts{Database: Database{Risks: []error{store.ErrNetworkFS}}}, []string{"database false " + SymptomUnsafeLocation}},
-		"killed again and again":        {Facts{Deaths: frequentCrashesPerHour}, []string{"node false " + SymptomKilled}},
+		"killed again and again":        {Facts{Crashes: frequentCrashesPerHour}, []string{"node false " + SymptomKilled}},
 	} {
 		var got []string
 		for _, r := range lasted(time.Minute, c.facts) {
@@ -133,8 +135,8 @@ func TestEachProblemIsReported(t *testing.T) {
 
 // TestBriefProblemsAreNotReported until its cause has lasted.
 func TestBriefProblemsAreNotReported(t *testing.T) {
-	require.Empty(t, lasted(0, Facts{Relay: RelayFacts{Outage: Spell{now, "x"}}}))
-	require.Empty(t, lasted(30*time.Second, Facts{Upstream: RelayFacts{Relay: Relay{Token: 1}, Outage: Spell{now, "x"}}}))
+	require.Empty(t, lasted(0, Facts{Relay: RelayFacts{Outage: Outage{now, "x"}}}))
+	require.Empty(t, lasted(30*time.Second, Facts{Upstream: RelayFacts{Relay: Relay{Token: 1}, Outage: Outage{now, "x"}}}))
 }
 
 // TestWatchLogsStartAndEndOnce for each reason, however often it is seen, and dates it by the first check.
@@ -142,93 +144,93 @@ func TestWatchLogsStartAndEndOnce(t *testing.T) {
 	c := checkerAt(now)
 	var log testkit.Lines
 	look := func(f Facts) []Reason {
-		list := c.check(rules.Check, f)
+		list := c.check(rules.CheckInterval, f)
 		c.Log(log.Logger(), c.at, list)
 		return list
 	}
-	look(Facts{Broker: "no room"})
-	require.Equal(t, now, *look(Facts{Broker: "still no room"})[0].Since)
+	look(Facts{BrokerError: "no room"})
+	require.Equal(t, now, *look(Facts{BrokerError: "still no room"})[0].Since)
 	require.Equal(t, 1, log.With("level=ERROR msg=\"trouble found\" reason=\"broker: no room\""))
 	look(Facts{})
 	look(Facts{})
 	require.Equal(t, 1, log.With("level=INFO msg=\"trouble ended\""))
 	require.Equal(t, 1, log.With("trouble found"))
-	look(Facts{Broker: "no room"})
+	look(Facts{BrokerError: "no room"})
 	require.Equal(t, 2, log.With("trouble found"))
 }
 
-var waitingTarget = Facts{Consumers: named(1, consumer.Status{}, PendingWork{Untried: ago(time.Minute)})}
+var waitingTarget = Facts{Consumers: named(1, consumer.Status{}, PendingWork{UntriedSince: ago(time.Minute)})}
 
 // TestQueriesAdvanceNoTimer, however often and for however long.
 func TestQueriesAdvanceNoTimer(t *testing.T) {
 	c := checkerAt(now)
-	c.check(rules.Check, waitingTarget)
+	c.check(rules.CheckInterval, waitingTarget)
 	f := waitingTarget
 	for f.Now = now; f.Now.Before(now.Add(time.Hour)); f.Now = f.Now.Add(time.Minute) {
 		require.Empty(t, c.DatedReasons(f, nil))
 	}
-	require.Equal(t, Critical, LevelOf(c.check(rules.Patience, waitingTarget)))
+	require.Equal(t, Critical, WorstLevel(c.check(rules.StallTimeout, waitingTarget)))
 }
 
 // TestSlowCheckKeepsThePreviousReasons: it neither blames the storage nor forgets trouble, and is trouble itself if it lasts.
 func TestSlowCheckKeepsThePreviousReasons(t *testing.T) {
-	c, invalid := checkerAt(now), RowsInvalid.Of("source app.db", "1 row cannot become an event", "correct it")
+	c, invalid := checkerAt(now), RowsInvalid.Reason("source app.db", "1 row cannot become an event", "correct it")
 	before := c.check(time.Minute, waitingTarget, invalid)
 	expired, cancel := context.WithTimeout(t.Context(), 0)
 	defer cancel()
-	slow := Facts{Database: Database{Unreadable: expired.Err()}}
+	slow := Facts{Database: Database{ReadError: expired.Err()}}
 	require.Empty(t, Gather(expired, &c.Watch, &slow))
 
 	during := c.check(45*time.Second, slow)
 	require.Equal(t, before, during[:2])
 	require.Len(t, during, 3)
 	require.Equal(t, []any{SymptomSlowChecks, OK}, []any{during[2].Symptom, during[2].Level()})
-	require.Equal(t, []string{"+source app.db: " + Rows, "+consumer a: stall"}, c.history())
+	require.Equal(t, []string{"+source app.db: " + SymptomInvalidRows, "+consumer a: stall"}, c.history())
 
 	c.check(time.Minute, slow)
-	require.Equal(t, before, c.check(rules.Check, waitingTarget, invalid))
+	require.Equal(t, before, c.check(rules.CheckInterval, waitingTarget, invalid))
 	require.Equal(t, []string{"+node: " + SymptomSlowChecks, "-node: " + SymptomSlowChecks}, c.history()[2:])
 }
 
 // TestUnreadableStageEndsNothing: an error of a reporter is the database's.
 func TestUnreadableStageEndsNothing(t *testing.T) {
 	c := checkerAt(now)
-	c.check(time.Minute, Facts{}, RowsInvalid.Of("source app.db", "1 row cannot become an event", "correct it"))
+	c.check(time.Minute, Facts{}, RowsInvalid.Reason("source app.db", "1 row cannot become an event", "correct it"))
 	Register(&c.Watch, func(context.Context, *Report) error { return errors.New("disk I/O error") })
 	var f Facts
 	require.Empty(t, Gather(t.Context(), &c.Watch, &f))
 	require.Len(t, c.check(time.Minute, f), 2)
-	require.Equal(t, []string{"+source app.db: " + Rows, "+database: " + SymptomWritesFail}, c.history())
+	require.Equal(t, []string{"+source app.db: " + SymptomInvalidRows, "+database: " + SymptomWritesFail}, c.history())
 }
 
 // TestOnlyStorageAlarms while it blocks other stages. The error that a source still has afterwards is no
 // incident either, unless it stays.
 func TestOnlyStorageAlarms(t *testing.T) {
-	unstored := RowsUnstored.Of("source app.db", "the disk is full", "make room")
+	unstored := RowsNotStored.Reason("source app.db", "the disk is full", "make room")
 	failing := waitingTarget
-	failing.Database.Unwritable = errors.New("disk I/O error")
-	for symptom, f := range map[string]Facts{"database: " + SymptomWritesFail: failing, "disk: " + Filling: {Disk: Disk{Spent: "64 MiB are used"}}} {
+	failing.Database.WriteError = errors.New("disk I/O error")
+	for symptom, f := range map[string]Facts{"database: " + SymptomWritesFail: failing, "disk: " + SymptomDiskFilling: {Disk: Disk{BudgetExhausted: "64 MiB are used"}}} {
 		c := checkerAt(now)
 		c.check(time.Hour, f, unstored)
-		c.check(rules.Settle, Facts{}, unstored)
+		c.check(rules.SettleTime, Facts{}, unstored)
 		require.Equal(t, []string{"+" + symptom, "-" + symptom}, c.history())
-		c.check(rules.Check, Facts{}, unstored)
-		require.Equal(t, []string{"+source app.db: " + Unread}, c.history()[2:])
+		c.check(rules.CheckInterval, Facts{}, unstored)
+		require.Equal(t, []string{"+source app.db: " + SymptomFileNotRead}, c.history()[2:])
 	}
 }
 
 // TestFullBudgetHidesNoStall, because targets can still work.
 func TestFullBudgetHidesNoStall(t *testing.T) {
 	c, f := checkerAt(now), waitingTarget
-	f.Disk.Spent = "64 MiB are used"
+	f.Disk.BudgetExhausted = "64 MiB are used"
 	c.check(time.Minute, f)
 	require.Contains(t, c.history(), "+consumer a: stall")
 }
 
 // TestFullDiskNamesItsRootCause, although that is only a note by itself.
 func TestFullDiskNamesItsRootCause(t *testing.T) {
-	for _, disk := range []Disk{{Narrow: "58 MiB are used"}, {Spent: "64 MiB are used"}, {Free: 1 << 20, Total: 1 << 30, Log: 1 << 29}} {
-		r := lasted(0, Facts{Disk: disk, Unpruned: Spell{now, "legacy has not received them"}, UnprunedAdvice: "resume legacy"})[0]
+	for _, disk := range []Disk{{BudgetLow: "58 MiB are used"}, {BudgetExhausted: "64 MiB are used"}, {Free: 1 << 20, Total: 1 << 30, LogBytes: 1 << 29}} {
+		r := lasted(0, Facts{Disk: disk, PruningBlocker: Outage{now, "legacy has not received them"}, PruningBlockerAdvice: "resume legacy"})[0]
 		require.Greater(t, r.Level(), OK)
 		require.Contains(t, r.Detail, "because legacy has not received them")
 		require.Contains(t, r.Advice, "resume legacy")
@@ -238,22 +240,22 @@ func TestFullDiskNamesItsRootCause(t *testing.T) {
 // TestUncheckedStageKeepsItsIncident after a restart, and says so.
 func TestUncheckedStageKeepsItsIncident(t *testing.T) {
 	c := checkerAt(now)
-	c.check(3*time.Minute, Facts{Pruning: Spell{now, "no such directory"}})
+	c.check(3*time.Minute, Facts{PruningOutage: Outage{now, "no such directory"}})
 	c.Begin(c.at, c.openEntries)
-	list := c.check(time.Minute, Facts{PruningUntried: true})
+	list := c.check(time.Minute, Facts{PruningNotRunYet: true})
 	require.Len(t, list, 1)
 	require.Equal(t, []any{SymptomNotRecovered, Degraded}, []any{list[0].Symptom, list[0].Level()})
 	require.Len(t, c.history(), 1)
-	require.Empty(t, c.check(rules.Check, Facts{}))
+	require.Empty(t, c.check(rules.CheckInterval, Facts{}))
 	require.Len(t, c.history(), 2)
 }
 
 // TestLockedOutSiteNeedsAResponse of headquarters, whose count begins again at each start.
 func TestLockedOutSiteNeedsAResponse(t *testing.T) {
 	link := func(answers int64, outage string) Facts {
-		u := RelayFacts{Relay: Relay{Token: 1}, Answers: answers, NeedsPerson: outage == "rejected"}
+		u := RelayFacts{Relay: Relay{Token: 1}, Responses: answers, NeedsOperator: outage == "rejected"}
 		if outage != "" {
-			u.Outage = Spell{now, outage}
+			u.Outage = Outage{now, outage}
 		}
 		return Facts{Upstream: u}
 	}
@@ -261,8 +263,8 @@ func TestLockedOutSiteNeedsAResponse(t *testing.T) {
 	c.check(time.Minute, link(1, "rejected"))
 	c.Begin(c.at, c.openEntries)
 	c.check(time.Hour, link(0, "no route"))
-	require.Equal(t, []string{"+headquarters: " + Apart}, c.history())
-	c.check(rules.Check, link(1, ""))
+	require.Equal(t, []string{"+headquarters: " + SymptomNotUploaded}, c.history())
+	c.check(rules.CheckInterval, link(1, ""))
 	require.Len(t, c.history(), 2)
 }
 
@@ -270,24 +272,24 @@ func TestLockedOutSiteNeedsAResponse(t *testing.T) {
 func TestStateIsRebuiltFromHistory(t *testing.T) {
 	open := []Incident{
 		{Key: Key{"consumer a", IncidentStall, Critical}, Notified: true},
-		{Key: Key{"source app.db", Rows, Degraded}, Notified: true},
-		{Key: Key{"disk", Filling, Degraded}, Notified: true},
+		{Key: Key{"source app.db", SymptomInvalidRows, Degraded}, Notified: true},
+		{Key: Key{"disk", SymptomDiskFilling, Degraded}, Notified: true},
 	}
 	c := checkerAt(now)
 	c.state = stateFromHistory(open)
 	c.Begin(c.at, open)
 	f := waitingTarget
-	f.Disk.Narrow = "58 MiB are used"
-	f.gathered.Flow("source app.db", rules.Facts{Aside: 30})
+	f.Disk.BudgetLow = "58 MiB are used"
+	f.gathered.SetFacts("source app.db", rules.Facts{Dead: 30})
 	for range 20 {
-		c.check(rules.Check, f, RowsInvalid.Of("source app.db", "30 rows", "correct them"))
+		c.check(rules.CheckInterval, f, RowsInvalid.Reason("source app.db", "30 rows", "correct them"))
 		require.Empty(t, c.state.DueMessage().Kind)
 	}
 	require.Empty(t, c.history())
 
 	delivered := Facts{Consumers: named(1, consumer.Status{}, PendingWork{})}
 	delivered.Consumers[0].successes = 1
-	require.Empty(t, c.check(rules.Settle+rules.Check, delivered))
+	require.Empty(t, c.check(rules.SettleTime+rules.CheckInterval, delivered))
 	require.Len(t, c.history(), 3)
 	require.Equal(t, rules.AllClear, c.state.DueMessage().Kind)
 }
@@ -297,7 +299,7 @@ func TestKindsSurviveJSON(t *testing.T) {
 	var sent, received []Reason
 	for _, k := range catalogue {
 		require.Contains(t, symptoms(t), k.symptom)
-		sent = append(sent, k.Of("stage", "detail", "advice"))
+		sent = append(sent, k.Reason("stage", "detail", "advice"))
 	}
 	text, err := json.Marshal(sent)
 	require.NoError(t, err)
@@ -311,33 +313,33 @@ func TestKindsSurviveJSON(t *testing.T) {
 
 func TestRenewalOverdue(t *testing.T) {
 	const day = 24 * time.Hour
-	overdue := func(life, left time.Duration) bool { return RenewalOverdue(now.Add(left-life), now.Add(left), now) }
+	overdue := func(life, left time.Duration) bool { return IsRenewalOverdue(now.Add(left-life), now.Add(left), now) }
 	require.Equal(t, []bool{false, true, false, true, true}, []bool{overdue(365*day, 8*day), overdue(365*day, 6*day), overdue(day, 3*time.Hour), overdue(day, 2*time.Hour), overdue(day, -day)})
-	require.True(t, RenewalOverdue(time.Time{}, now.Add(6*day), now))
+	require.True(t, IsRenewalOverdue(time.Time{}, now.Add(6*day), now))
 }
 
 func TestStoppedTargetHasNoNextAttempt(t *testing.T) {
-	c := ConsumerFacts{Consumer: Consumer{Name: "crm", Backlog: delivery.Backlog{Failing: 1, Retried: &delivery.Failed{Since: now}}}}
+	c := ConsumerFacts{Consumer: Consumer{Name: "crm", Backlog: delivery.Backlog{Failing: 1, LongestFailing: &delivery.FailedEvent{Since: now}}}}
 	require.Contains(t, Evaluate(Facts{Now: now, Consumers: []ConsumerFacts{c}}, rules.State{})[0].Advice, "no attempt is made")
 }
 
 func TestTargetIsNotTheRemedyWhileNothingCanBeStored(t *testing.T) {
-	f := Facts{Unpruned: Spell{now, "crm has not received them"}, UnprunedAdvice: "remove crm"}
+	f := Facts{PruningBlocker: Outage{now, "crm has not received them"}, PruningBlockerAdvice: "remove crm"}
 	db, err := sql.Open("sqlite", ":memory:")
 	require.NoError(t, err)
 	defer db.Close()
-	_, f.Database.Unwritable = db.Exec(`PRAGMA max_page_count = 1; CREATE TABLE t (x)`)
+	_, f.Database.WriteError = db.Exec(`PRAGMA max_page_count = 1; CREATE TABLE t (x)`)
 
 	require.Contains(t, lasted(time.Minute, f)[0].Advice, "free space")
 }
 
 func TestFullDiskNamesALargeStream(t *testing.T) {
-	disk := Disk{Spent: "6 MiB are left", IsLimit: true, Total: 96 << 20, Free: 6 << 20, Log: 4 << 20, Stream: 64 << 20}
+	disk := Disk{BudgetExhausted: "6 MiB are left", LimitedByFreeSpace: true, Total: 96 << 20, Free: 6 << 20, LogBytes: 4 << 20, StreamBytes: 64 << 20}
 	require.Contains(t, lasted(0, Facts{Disk: disk})[0].Advice, "set a max_disk")
 }
 
 func TestFullDiskNamesALargeWriteAheadLog(t *testing.T) {
-	f := Facts{Disk: Disk{Spent: "6 MiB are left", IsLimit: true, Total: 96 << 20, Free: 6 << 20, Log: 100 << 10}}
+	f := Facts{Disk: Disk{BudgetExhausted: "6 MiB are left", LimitedByFreeSpace: true, Total: 96 << 20, Free: 6 << 20, LogBytes: 100 << 10}}
 	f.Database.WAL = store.WAL{Bytes: 77 << 20, Pending: 77 << 20}
 	require.Contains(t, lasted(0, f)[0].Advice, "external_checkpoint")
 }

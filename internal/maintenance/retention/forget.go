@@ -71,7 +71,7 @@ func lastMarkBefore(ctx context.Context, q store.Querier, t time.Time) (mark age
 // FirstAgeMarkSince returns the position and the time of the first age mark at or after t. It shows
 // how far the log had grown by then, although those events are pruned. The position is 0 if there
 // is no such mark.
-func PrunedSince(ctx context.Context, q store.Querier, t time.Time) (through int64, at time.Time, err error) {
+func FirstAgeMarkSince(ctx context.Context, q store.Querier, t time.Time) (through int64, at time.Time, err error) {
 	const query = `
 		SELECT through, newest_at
 		FROM outlog_pruned_times
@@ -86,7 +86,7 @@ func PrunedSince(ctx context.Context, q store.Querier, t time.Time) (through int
 
 // NewestPrunedAt returns when the newest pruned event was appended, or the zero time if nothing was
 // pruned. For a log that was pruned without age marks, it uses the timestamp in the event's id.
-func NewestPruned(ctx context.Context, q store.Querier) (time.Time, error) {
+func NewestPrunedAt(ctx context.Context, q store.Querier) (time.Time, error) {
 	const query = `
 		SELECT max(pruned_created_at, coalesce((SELECT max(newest_at) FROM outlog_pruned_times), 0))
 		FROM outlog_meta`

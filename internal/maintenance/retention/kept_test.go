@@ -127,8 +127,8 @@ func TestForget(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		r := newRig(t)
 		r.consumer("crm", 0)
-		_, pass := r.loop(retention.LoopOptions{Options: older(10 * time.Minute), Forget: time.Hour, InboxWindow: -1, HistoryAge: -1,
-			Narrow: func(context.Context) bool { return r.column(`SELECT count(*) FROM outlog_aggregates`)[0] > 50 }})
+		_, pass := r.loop(retention.LoopOptions{Options: older(10 * time.Minute), ForgetAfter: time.Hour, InboxWindow: -1, HistoryAge: -1,
+			IsBudgetLow: func(context.Context) bool { return r.column(`SELECT count(*) FROM outlog_aggregates`)[0] > 50 }})
 		r.place("old", 0)
 		r.kill(r.place("dead", 0).Position)
 		pass(30 * time.Minute)

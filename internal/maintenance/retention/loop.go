@@ -56,11 +56,11 @@ type LoopOptions struct {
 
 	// ForgetAfter is the age at which the records of pruned events are deleted. If it is zero,
 	// they are kept for ever.
-	Forget time.Duration
+	ForgetAfter time.Duration
 
 	// IsBudgetLow reports whether the disk budget is nearly used up. Records are then forgotten
 	// before they reach ForgetAfter.
-	Narrow func(context.Context) bool
+	IsBudgetLow func(context.Context) bool
 
 	Logger *slog.Logger
 }
@@ -166,7 +166,7 @@ func (l *Loop) HasRun() bool { return l.hasRun.Load() }
 // prunes nor forgets, because that file mostly holds the program's own tables, and keeps all its
 // events anyway.
 func (l *Loop) erase(ctx context.Context, budgetBytes int64) error {
-	keepsEverything := l.opts.Rule == (Rule{}) && l.opts.Forget == 0
+	keepsEverything := l.opts.Rule == (Rule{}) && l.opts.ForgetAfter == 0
 	if keepsEverything {
 		importsRows, err := parked.HasTable(ctx, private.Reader(l.db), "intake_sources")
 		if err != nil {
@@ -192,7 +192,7 @@ func (l *Loop) erase(ctx context.Context, budgetBytes int64) error {
 
 // Outage returns since when pruning has been failing, and why. The time is zero while it works. A
 // holder that keeps expired events is not a failure; see Blocker. It is safe for concurrent use.
-func (l *Loop) Trouble() (since time.Time, reason string) { return l.outage.Status() }
+func (l *Loop) Outage() (since time.Time, reason string) { return l.outage.Status() }
 
 // pruneEvents archives and deletes the expired events. On a full disk it frees the reserve file and
 // tries once more.
@@ -244,8 +244,8 @@ func (b *Blocker) Explain() (cause, advice string) {
 		return b.Name + " has not received them", advice
 	case "parked":
 		return b.String(), "`outlog deliveries` shows why it has failed"
-	case KindUnoffered:
-		return b.String(), UnofferedAdvice
+	case KindNoTarget:
+		return b.String(), NoTargetAdvice
 	}
 	return b.String(), "they are deleted once the relay has published them"
 }
@@ -280,7 +280,7 @@ const sweepsPerForgetPeriod = 16
 // forgetOldRecords forgets the expired records if a sweep is due. While the disk budget is low, it
 // then forgets younger and younger records, dividing the age by four each time.
 func (l *Loop) forgetOldRecords(ctx context.Context) error {
-	age, now := l.opts.Forget, l.db.Now()
+	age, now := l.opts.ForgetAfter, l.db.Now()
 	if age == 0 || l.clock.hasJumpedRecently() {
 		return nil
 	}
@@ -293,7 +293,7 @@ func (l *Loop) forgetOldRecords(ctx context.Context) error {
 		l.ForgotAt = now
 	}
 
-	for age >= time.Second && l.opts.Narrow != nil && l.opts.Narrow(ctx) {
+	for age >= time.Second && l.opts.IsBudgetLow != nil && l.opts.IsBudgetLow(ctx) {
 		age /= 4
 		if err := l.forgetOlderThan(ctx, now, age); err != nil {
 			return err
@@ -309,13 +309,13 @@ func (l *Loop) forgetOlderThan(ctx context.Context, now time.Time, age time.Dura
 	if err != nil {
 		return err
 	}
-	isEarly := age < l.opts.Forget
+	isEarly := age < l.opts.ForgetAfter
 	if isEarly && mark.through <= l.lastForgottenMark.through {
 		return nil
 	}
 
 	// The count is logged even after an error, because those records are gone.
-	count, err := forgetRecords(ctx, l.db, mark, now.Add(-l.opts.Forget), &l.state.pruneThrottle)
+	count, err := forgetRecords(ctx, l.db, mark, now.Add(-l.opts.ForgetAfter), &l.state.pruneThrottle)
 	switch {
 	case count > 0 && isEarly:
 		l.opts.Logger.Warn("records forgotten early, because the disk budget is nearly used up",

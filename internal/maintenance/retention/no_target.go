@@ -10,10 +10,10 @@ import (
 )
 
 // KindNoTarget is the kind of the holder that NoTargetHolder returns.
-const KindUnoffered = "unoffered"
+const KindNoTarget = "unoffered"
 
 // NoTargetAdvice tells an operator how to release the events of that holder.
-const UnofferedAdvice = "add a target to deliver them, or use an archive, which lets outlog prune them"
+const NoTargetAdvice = "add a target to deliver them, or use an archive, which lets outlog prune them"
 
 // selectUnoffered finds the position before the first event that was never offered to any target or
 // stream, including removed ones. That is either the horizon or the end of an offered range. There
@@ -36,7 +36,7 @@ const selectUnoffered = `
 
 // NoTargetHolder returns a holder for the events that wait for a log's first target, or nil. It
 // applies to a log that imports an application's rows and has no target, stream or headquarters.
-func Unoffered(ctx context.Context, q store.Querier) (*outbox.Holder, error) {
+func NoTargetHolder(ctx context.Context, q store.Querier) (*outbox.Holder, error) {
 	hasIntake, err := parked.HasTable(ctx, q, "intake_offered")
 	if err != nil {
 		return nil, fmt.Errorf("find the events that no target has had: %w", err)
@@ -45,7 +45,7 @@ func Unoffered(ctx context.Context, q store.Querier) (*outbox.Holder, error) {
 		return nil, nil
 	}
 
-	holder := outbox.Holder{Kind: KindUnoffered}
+	holder := outbox.Holder{Kind: KindNoTarget}
 	found, err := store.Found(q.QueryRowContext(ctx, selectUnoffered), &holder.Position)
 	if err != nil {
 		return nil, fmt.Errorf("find the events that no target has had: %w", err)

@@ -154,7 +154,7 @@ func (r *pruneRun) execute(ctx context.Context) error {
 	}
 
 	var err error
-	if r.Needs.PassParked, err = PassesParked(ctx, private.Reader(r.db)); err != nil {
+	if r.Needs.PassParked, err = CanPrunePastParked(ctx, private.Reader(r.db)); err != nil {
 		return err
 	}
 	err = r.readHorizonAndSize(ctx)
@@ -207,7 +207,7 @@ func (r *pruneRun) prepareBatch(ctx context.Context) ([]outbox.Extent, error) {
 // CanPrunePastParked reports whether pruning may keep a parked event and continue after it. It may
 // not in a log of format 4 or older: that log's service expects no event below the horizon, and
 // there is no table for age marks.
-func PassesParked(ctx context.Context, q store.Querier) (bool, error) {
+func CanPrunePastParked(ctx context.Context, q store.Querier) (bool, error) {
 	return parked.HasTable(ctx, q, "outlog_pruned_times")
 }
 
@@ -321,7 +321,7 @@ func (r *pruneRun) cutAtFirstHolder(ctx context.Context, after int64, events []o
 
 	// Events that wait for the log's first target may only be pruned into an archive.
 	if r.Archive == nil && !r.WouldArchive {
-		holder, err := Unoffered(ctx, private.Reader(r.db))
+		holder, err := NoTargetHolder(ctx, private.Reader(r.db))
 		if err != nil {
 			return events, err
 		}

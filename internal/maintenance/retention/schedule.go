@@ -82,7 +82,7 @@ type roundRequest chan struct{}
 // WithRoundRequests lets a process prune just before it exits. Run the node with the returned
 // context. runRound then makes the node's Loop do a round, and waits for it. That round uses short
 // pauses, and erases as much as all the rounds that were missed since the last one.
-func WithRequests(ctx context.Context) (_ context.Context, runRound func()) {
+func WithRoundRequests(ctx context.Context) (_ context.Context, runRound func()) {
 	requests := make(chan roundRequest)
 	runRound = func() {
 		done := make(roundRequest)

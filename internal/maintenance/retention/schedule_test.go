@@ -27,7 +27,7 @@ func (r *rig) live(o retention.LoopOptions, d time.Duration) {
 func (r *rig) once(o retention.LoopOptions) {
 	o.Logger = slog.New(slog.DiscardHandler)
 	ctx, cancel := context.WithCancel(r.t.Context())
-	ctx, round := retention.WithRequests(ctx)
+	ctx, round := retention.WithRoundRequests(ctx)
 	var loop sync.WaitGroup
 	loop.Go(func() { retention.NewLoop(r.db, r.log, o).Run(ctx) })
 	round()
@@ -132,7 +132,7 @@ func TestErasureContinuesAfterARestart(t *testing.T) {
 func TestForgetKeepsWhatIsReadAgain(t *testing.T) {
 	r := newRig(t)
 	r.exec(`INSERT INTO outlog_attempts (outcome, error, at) VALUES ('reset', '{}', 1), ('notified', 'well', 1), ('paused', 'why', 1), ('resumed', '', 1)`)
-	r.once(retention.LoopOptions{Forget: day, HistoryAge: -1})
+	r.once(retention.LoopOptions{ForgetAfter: day, HistoryAge: -1})
 	var texts string
 	require.NoError(t, r.db.Reader().QueryRow(`SELECT group_concat(error ORDER BY id) FROM outlog_attempts`).Scan(&texts))
 	require.Equal(t, "{},well,[forgotten],", texts)

@@ -28,7 +28,7 @@ func tryBatchBodies(targets []deliver.Spec, samples ...sample) (warnings []strin
 func tryBatchBody(t deliver.Spec, samples []sample) (doubt string) {
 	e, isReal := firstEvent(t, samples)
 	if !isReal {
-		e, _ = deliver.Trial(deliver.TrialType, nil) // the default payload always encodes
+		e, _ = deliver.NewTestEvent(deliver.TestEventType, nil) // the default payload always encodes
 	}
 	one, failsAlone := t.TryBatchBody(e, 1)
 	two, fails := t.TryBatchBody(e, 2)

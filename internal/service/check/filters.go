@@ -20,7 +20,7 @@ func SuspectFilters(ctx context.Context, db *store.DB, targets []deliver.Spec) (
 
 // checkFilters is SuspectFilters, and also returns the trial of each when. If the log has no event
 // for a target, its when is tried on the other samples. db is nil before the first start.
-func checkFilters(ctx context.Context, db *store.DB, targets []deliver.Spec, samples ...sample) (trials map[string]*jq.WhenTrial, warnings []string, err error) {
+func checkFilters(ctx context.Context, db *store.DB, targets []deliver.Spec, samples ...sample) (trials map[string]*jq.DryRunResult, warnings []string, err error) {
 	if db != nil {
 		unmatched, err := FindUnmatched(ctx, db, targets)
 		if err != nil {

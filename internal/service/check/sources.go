@@ -47,7 +47,7 @@ func checkSource(ctx context.Context, c *settings.Config, path string) (SourceRe
 	case err == nil:
 		batch, err = FirstRows(ctx, c, path)
 		rows := human.Count(int64(len(batch.Rows)), "row", "rows")
-		if batch.More() {
+		if batch.HasMore() {
 			rows = "more than " + rows
 		}
 		s.State = "can be read; " + rows + " in the outbox table"
@@ -90,7 +90,7 @@ func firstStart(c *settings.Config, oldest intake.Batch) string {
 		return ""
 	case c.From == intake.Now:
 		return "the first start skips these rows, because of --from now"
-	case c.From == "" && oldest.IsMany():
+	case c.From == "" && oldest.HasManyRows():
 		return "the first start needs --from beginning to deliver these rows, or --from now to skip them"
 	}
 	return ""

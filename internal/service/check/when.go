@@ -33,19 +33,19 @@ type sample func(takes func(string) bool) iter.Seq[document.Event]
 
 // tryWhens tries each target's when on the first of the samples that has events for it. It returns
 // the trials by the target's name, and their warnings.
-func tryWhens(targets []deliver.Spec, samples ...sample) (trials map[string]*jq.WhenTrial, warnings []string, err error) {
-	trials = map[string]*jq.WhenTrial{}
+func tryWhens(targets []deliver.Spec, samples ...sample) (trials map[string]*jq.DryRunResult, warnings []string, err error) {
+	trials = map[string]*jq.DryRunResult{}
 	filtered := slices.DeleteFunc(slices.Clone(targets), func(t deliver.Spec) bool { return t.When == "" })
 	for _, t := range filtered {
-		var trial jq.WhenTrial
+		var trial jq.DryRunResult
 		deadline := time.Now().Add(trialTime / time.Duration(len(filtered)))
 		for i := 0; i < len(samples) && trial.Tried == 0; i++ {
-			if trial, err = jq.TryWhen(t.When, samples[i](typepattern.Matcher(t.Types...)), deadline); err != nil {
+			if trial, err = jq.DryRunWhen(t.When, samples[i](typepattern.Matcher(t.Types...)), deadline); err != nil {
 				return nil, nil, fmt.Errorf("deliver.%s.when: %w", t.Name, err)
 			}
 		}
 		trials[t.Name] = &trial
-		for _, doubt := range trial.Doubts {
+		for _, doubt := range trial.Warnings {
 			warnings = append(warnings, fmt.Sprintf("deliver.%s.when: %s", t.Name, doubt))
 		}
 	}
@@ -85,7 +85,7 @@ func waitingRows(ctx context.Context, c *settings.Config) sample {
 			for _, path := range paths {
 				batch, _ := FirstRows(ctx, c, path) // checkSource reports a file that cannot be read
 				for _, row := range batch.Rows {
-					row.Event = intake.OfTenant(row.Event, tenantOf[path])
+					row.Event = intake.WithTenant(row.Event, tenantOf[path])
 					e, valid := eventOf(row)
 					aggregate := outbox.Aggregate{Type: e.AggregateType, ID: e.AggregateID}
 					versions[aggregate]++

@@ -36,13 +36,13 @@ func diagnoseProcess(s *status.Document, start string) []health.Reason {
 	case s.IsWaiting(): // s.Health has the reason.
 		return nil
 	case s.Owner == nil:
-		return []health.Reason{health.NotRunning.Of(health.ProcessStage, "outlog is not running, so nothing is delivered; stored events are safe", start)}
+		return []health.Reason{health.NotRunning.Reason(health.ProcessStage, "outlog is not running, so nothing is delivered; stored events are safe", start)}
 	case s.Owner.Address == "":
 		command := fmt.Sprintf(platform.ByShell("`ps -p %d`", "`tasklist /fi \"pid eq %d\"`"), s.Owner.PID)
-		return []health.Reason{health.ServesNoHTTP.Of(health.ProcessStage, fmt.Sprintf("process %d owns the directory, and serves no HTTP", s.Owner.PID),
+		return []health.Reason{health.ServesNoHTTP.Reason(health.ProcessStage, fmt.Sprintf("process %d owns the directory, and serves no HTTP", s.Owner.PID),
 			command+" shows the process; a program of your own answers with ops.Serve, see docs/go/embedding.md")}
 	case s.Running == nil:
-		return []health.Reason{health.NotAnswering.Of(health.ProcessStage, s.RunningError, "if the service has a token, set OUTLOG_TOKEN; otherwise check its log")}
+		return []health.Reason{health.NotAnswering.Reason(health.ProcessStage, s.RunningError, "if the service has a token, set OUTLOG_TOKEN; otherwise check its log")}
 	}
 	return nil
 }
@@ -52,7 +52,7 @@ func diagnoseProcess(s *status.Document, start string) []health.Reason {
 func abandoned(consumers []health.Consumer) (list []health.Reason) {
 	for _, c := range consumers {
 		if !c.Running && c.LagEvents > 0 {
-			list = append(list, health.TargetLeftOver.Of(health.Component(c.Name),
+			list = append(list, health.TargetUnconfigured.Reason(health.ConsumerComponent(c.Name),
 				fmt.Sprintf("the running program does not have it, and events after position %d are kept for it", c.Position),
 				"`outlog targets remove "+human.ShellQuote(c.Name)+"`, unless a program will have it again"))
 		}
@@ -63,7 +63,7 @@ func abandoned(consumers []health.Consumer) (list []health.Reason) {
 // diagnoseDisk reports what the files say, whether a node runs or not.
 func diagnoseDisk(s *status.Document, f admin.Forecast) (list []health.Reason) {
 	add := func(kind *health.Kind, detail, advice string) {
-		list = append(list, kind.Of(health.DiskStage, detail, advice))
+		list = append(list, kind.Reason(health.DiskStage, detail, advice))
 	}
 	log := locate.Log(s.Dir)
 	if s.Bytes.WAL > largeWAL {
@@ -71,7 +71,7 @@ func diagnoseDisk(s *status.Document, f admin.Forecast) (list []health.Reason) {
 		if r := s.WAL.Oldest; r != nil {
 			detail += ", kept for a read since " + r.Since.UTC().Format(time.RFC3339) + ": " + r.Query
 		}
-		add(health.WALLarge, detail, health.OpenedBy+" shows the programs that have "+human.ShellQuote(log.Database())+" open")
+		add(health.WALLarge, detail, health.OpenFilesTool+" shows the programs that have "+human.ShellQuote(log.Database())+" open")
 	}
 	room := fmt.Sprintf("%s free; %s", human.Size(s.Bytes.Free), ForecastText(f))
 	switch {
@@ -81,7 +81,7 @@ func diagnoseDisk(s *status.Document, f admin.Forecast) (list []health.Reason) {
 		add(health.FullLater, room, "set retention and forget; see docs/reference/retention.md")
 	}
 	if bad := log.Stream() + ".bad"; s.Bytes.Quarantine > 0 {
-		add(health.StoreSetAside, human.Size(s.Bytes.Quarantine)+" in "+filepath.Base(bad),
+		add(health.StoreQuarantined, human.Size(s.Bytes.Quarantine)+" in "+filepath.Base(bad),
 			"`"+platform.ByShell("rm -r ", "cmd /c rmdir /s ")+human.ShellQuote(bad)+"` after you have examined it")
 	}
 	return list

@@ -53,7 +53,7 @@ func Examine(ctx context.Context, r Request) (Report, error) {
 	d := Report{Findings: r.examineSettings(), Words: program.Embedding().Words}
 	d.Guarantee, _ = r.Config.Guarantee()
 	if r.isUnstartedSite() {
-		unstarted := fleet.NotConnected("the site has not been started")
+		unstarted := fleet.NotConnectedReason("the site has not been started")
 		unstarted.Advice = "start it with outlog run"
 		d.Findings = append(d.Findings, unstarted)
 		d.Words = program.Run().Words
@@ -66,7 +66,7 @@ func Examine(ctx context.Context, r Request) (Report, error) {
 	}
 	d.Places = placesOf(r.Config)
 	d.Findings = append(d.Findings, diagnosePlaces(d.Places)...)
-	d.Healthy = health.LevelOf(d.Findings) == health.OK
+	d.Healthy = health.WorstLevel(d.Findings) == health.OK
 	return d, nil
 }
 
@@ -75,8 +75,8 @@ func (r Request) explainUnreadable(err error) (list []health.Reason) {
 	if waiting := run.WhyWaiting(r.Config.Dir); waiting != nil && waiting.Level() == health.Critical {
 		list = append(list, *waiting)
 	}
-	if kind, advice := health.OfError(err); kind != nil {
-		list = append(list, kind.Of(health.DatabaseStage, err.Error(), advice))
+	if kind, advice := health.ClassifyError(err); kind != nil {
+		list = append(list, kind.Reason(health.DatabaseStage, err.Error(), advice))
 	}
 	return list
 }
@@ -98,13 +98,13 @@ func (r Request) examineSettings() []health.Reason {
 		errs := settings.Errors(r.Invalid)
 		onlyUnavailable := len(errs) > 0 && !slices.ContainsFunc(errs, func(e *settings.Error) bool { return !e.Unavailable })
 		if running && onlyUnavailable {
-			kind, advice = health.SettingOdd, "ignore this if the service has its own variables, working directory or user; otherwise its next start fails"
+			kind, advice = health.SettingSuspicious, "ignore this if the service has its own variables, working directory or user; otherwise its next start fails"
 		}
-		list = append(list, kind.Of(health.SettingsStage, oneLine(r.Invalid), advice))
+		list = append(list, kind.Reason(health.SettingsStage, oneLine(r.Invalid), advice))
 	}
 	list = append(list, suspectSettings(r.Config.Warnings)...)
 	if r.Ignored != nil {
-		list = append(list, health.VariableIgnored.Of(health.SettingsStage, oneLine(r.Ignored), "if it is meant for other programs, leave it; else see docs/reference/metrics.md, Tracing"))
+		list = append(list, health.VariableIgnored.Reason(health.SettingsStage, oneLine(r.Ignored), "if it is meant for other programs, leave it; else see docs/reference/metrics.md, Tracing"))
 	}
 	return list
 }
@@ -117,7 +117,7 @@ func (r Request) examinePattern() []health.Reason {
 	}
 	if err := c.Pattern.CheckFolder(); err != nil {
 		stage := health.Stage(health.SourceStage, c.Redact(c.Pattern.String()))
-		return []health.Reason{health.FileUnread.Of(stage, c.Redact(err.Error()), "create it, or correct database in the configuration")}
+		return []health.Reason{health.FileUnreadable.Reason(stage, c.Redact(err.Error()), "create it, or correct database in the configuration")}
 	}
 	return nil
 }
@@ -126,7 +126,7 @@ func oneLine(err error) string { return strings.ReplaceAll(err.Error(), "\n", ";
 
 func suspectSettings(warnings []string) (list []health.Reason) {
 	for _, warning := range warnings {
-		list = append(list, health.SettingOdd.Of(health.SettingsStage, warning, "change the setting if this is not what you meant"))
+		list = append(list, health.SettingSuspicious.Reason(health.SettingsStage, warning, "change the setting if this is not what you meant"))
 	}
 	return list
 }
@@ -191,7 +191,7 @@ func (r Request) forecast(ctx context.Context, db *store.DB, s *status.Document,
 	}
 	if s.AwaitsTarget() && (u.Retention > 0 || u.RetentionBytes > 0) {
 		u.Retention, u.RetentionBytes = 0, 0
-		d.Findings = append(d.Findings, health.PruningHeld.Of(health.PruningStage, s.HeldBy.String()+", so retention keeps them", retention.UnofferedAdvice))
+		d.Findings = append(d.Findings, health.PruningBlocked.Reason(health.PruningStage, s.HeldBy.String()+", so retention keeps them", retention.NoTargetAdvice))
 	}
 	d.Forecast = growth.Forecast(u)
 	return nil

@@ -30,19 +30,19 @@ func TestDiagnose(t *testing.T) {
 			s.Relay.Backlog = late
 			s.Consumers = []health.Consumer{{Backlog: late, Running: true}}
 		}, 0, want{}},
-		"a consumer of the past": {func(s *status.Document) { s.Consumers = []health.Consumer{{Backlog: late}, {}} }, 0, want{health.Pruning: health.Warning}},
-		"stopped":                {func(s *status.Document) { stopped(s); s.Relay.Backlog = late }, 0, want{health.Stopped: health.Warning}},
-		"not serving":            {func(s *status.Document) { s.Owner.Address, s.Running = "", nil }, 0, want{health.Locked: health.Warning}},
-		"silent":                 {silent, 0, want{health.Silent: health.Problem}},
+		"a consumer of the past": {func(s *status.Document) { s.Consumers = []health.Consumer{{Backlog: late}, {}} }, 0, want{health.SymptomPruningBlocked: health.Warning}},
+		"stopped":                {func(s *status.Document) { stopped(s); s.Relay.Backlog = late }, 0, want{health.SymptomNotRunning: health.Warning}},
+		"not serving":            {func(s *status.Document) { s.Owner.Address, s.Running = "", nil }, 0, want{health.SymptomDirectoryLocked: health.Warning}},
+		"silent":                 {silent, 0, want{health.SymptomNotResponding: health.Problem}},
 		"the node gives a reason": {func(s *status.Document) {
-			s.Health = []health.Reason{{Symptom: health.Holding, Severity: health.Problem, Advice: "wait"}}
-		}, 0, want{health.Holding: health.Problem}},
-		"large WAL":       {func(s *status.Document) { s.Bytes.WAL = largeWAL + 1 }, 0, want{health.WAL: health.Warning}},
+			s.Health = []health.Reason{{Symptom: health.SymptomSlowCallback, Severity: health.Problem, Advice: "wait"}}
+		}, 0, want{health.SymptomSlowCallback: health.Problem}},
+		"large WAL":       {func(s *status.Document) { s.Bytes.WAL = largeWAL + 1 }, 0, want{health.SymptomWALGrows: health.Warning}},
 		"room not known":  {func(s *status.Document) { s.Bytes.Free = -1 }, 0, want{}},
-		"full in a week":  {func(*status.Document) {}, fullSoon - 1, want{health.Filling: health.Problem}},
-		"full in a month": {func(*status.Document) {}, fullLater - 1, want{health.Filling: health.Warning}},
+		"full in a week":  {func(*status.Document) {}, fullSoon - 1, want{health.SymptomDiskFilling: health.Problem}},
+		"full in a month": {func(*status.Document) {}, fullLater - 1, want{health.SymptomDiskFilling: health.Warning}},
 		"full some day":   {func(*status.Document) {}, fullLater, want{}},
-		"set aside":       {func(s *status.Document) { s.Bytes.Quarantine = 1 }, 0, want{health.Quarantine: health.Warning}},
+		"set aside":       {func(s *status.Document) { s.Bytes.Quarantine = 1 }, 0, want{health.SymptomStoreQuarantined: health.Warning}},
 	} {
 		s := status.Document{Dir: "data", Owner: &platform.Owner{PID: 1, Address: "127.0.0.1:1"},
 			Running: &serviceclient.Status{Stream: serviceclient.Stream{Name: "S", Up: true}}}
@@ -65,8 +65,8 @@ func TestDiagnosePlaces(t *testing.T) {
 	found := diagnosePlaces([]Place{on(platform.FileSystem{Name: "tmpfs", Memory: true}), {Dir: "data/jetstream", Refused: "read-only file system"},
 		{Dir: "archive", Refused: "no space left on device", full: true}})
 	require.Equal(t, []health.Reason{
-		health.DirectoryInRAM.Of("directory", "data is on tmpfs", "move the data directory to a disk"),
-		health.NotWritable.Of("directory", "read-only file system", "`ls -ld data/jetstream` shows whose it is, `findmnt -T data/jetstream` how it is mounted"),
-		health.DiskFull.Of("directory", "no space left on device", health.AdviceFull),
+		health.DirectoryInRAM.Reason("directory", "data is on tmpfs", "move the data directory to a disk"),
+		health.NotWritable.Reason("directory", "read-only file system", "`ls -ld data/jetstream` shows whose it is, `findmnt -T data/jetstream` how it is mounted"),
+		health.DiskFull.Reason("directory", "no space left on device", health.AdviceFull),
 	}, found)
 }

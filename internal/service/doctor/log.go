@@ -32,7 +32,7 @@ type log struct {
 
 // unofferedRows reports the rows that stay in the application's tables because no target was offered their events.
 func (l log) unofferedRows(ctx context.Context) (list []health.Reason, err error) {
-	current, err := intake.Current(ctx, l.db)
+	current, err := intake.IsMigrated(ctx, l.db)
 	if err != nil {
 		return nil, err
 	}
@@ -45,8 +45,8 @@ func (l log) unofferedRows(ctx context.Context) (list []health.Reason, err error
 	}
 	for i := range files {
 		var n int64
-		if _, n, err = files[i].Remaining(ctx, l.db); n > 0 && !files[i].Keep {
-			list = append(list, health.RowsKept.Of(health.Stage(health.SourceStage, files[i].Path),
+		if _, n, err = files[i].Remaining(ctx, l.db); n > 0 && !files[i].KeepsRows {
+			list = append(list, health.RowsKept.Reason(health.Stage(health.SourceStage, files[i].Path),
 				human.Count(n, "row stays", "rows stay")+", because no target was offered the events",
 				"a new target with `from: beginning` gets those that are still in the log; delete the rows yourself if no target needs them"))
 		}
@@ -70,12 +70,12 @@ func (l log) pages(ctx context.Context) ([]health.Reason, error) {
 	if first == "ok" {
 		return nil, nil
 	}
-	return []health.Reason{health.LogDamaged.Of(health.DatabaseStage, first, health.AdviceDamaged)}, nil
+	return []health.Reason{health.LogDamaged.Reason(health.DatabaseStage, first, health.AdviceDamaged)}, nil
 }
 
 // changedEvents reports the events that do not match their checksums. It reads the whole log.
 func (l log) changedEvents(ctx context.Context) (list []health.Reason, err error) {
-	changed, err := delivery.FindChanged(ctx, l.db)
+	changed, err := delivery.FindDamagedEvents(ctx, l.db)
 	if err != nil {
 		return nil, err
 	}
@@ -84,7 +84,7 @@ func (l log) changedEvents(ctx context.Context) (list []health.Reason, err error
 		if len(positions) > 0 {
 			events := human.Count(int64(len(positions)), state+" event has", state+" events have")
 			detail := fmt.Sprintf("%s changed on the disk, the first at position %d", events, positions[0])
-			list = append(list, health.EventsChanged.Of(health.DatabaseStage, detail, "check the disk; "+advice))
+			list = append(list, health.EventsDamaged.Reason(health.DatabaseStage, detail, "check the disk; "+advice))
 		}
 	}
 	add(changed.Finished, "delivered", "no delivery is affected, but verify and backup fail until such events are pruned")
@@ -105,7 +105,7 @@ func (l log) types(ctx context.Context) ([]health.Reason, error) {
 	if types == "" {
 		return nil, nil
 	}
-	return []health.Reason{health.TypeUntaken.Of("consumers", l.words.Untaken+" "+types, l.words.UntakenAdvice)}, nil
+	return []health.Reason{health.TypeUnrouted.Reason("consumers", l.words.Untaken+" "+types, l.words.UntakenAdvice)}, nil
 }
 
 // clock compares the clock with the last event's time.
@@ -120,7 +120,7 @@ func (l log) clock(ctx context.Context) ([]health.Reason, error) {
 	}
 	detail := fmt.Sprintf("the last event was committed %s in the future", human.Duration(time.Duration(ahead)*time.Microsecond))
 	tool := platform.BySystem("`timedatectl status`", "`sntp time.apple.com`", "`w32tm /query /status`")
-	return []health.Reason{health.ClockBehind.Of("clock", detail, tool+" shows whether the clock is synchronised")}, nil
+	return []health.Reason{health.ClockBehind.Reason("clock", detail, tool+" shows whether the clock is synchronised")}, nil
 }
 
 // modes reports a directory that other users may enter.
@@ -133,7 +133,7 @@ func (l log) modes(context.Context) ([]health.Reason, error) {
 		return nil, nil
 	}
 	detail := fmt.Sprintf("%s has mode %#o", l.folder, info.Mode().Perm())
-	return []health.Reason{health.DirectoryOpen.Of(directory, detail, "`chmod 700 "+human.ShellQuote(l.folder)+"`")}, nil
+	return []health.Reason{health.DirectoryExposed.Reason(directory, detail, "`chmod 700 "+human.ShellQuote(l.folder)+"`")}, nil
 }
 
 // upgradeCopies lists the copies of the log that upgrades have left, with their sizes.
@@ -151,7 +151,7 @@ func (l log) upgradeCopies(context.Context) (list []health.Reason, err error) {
 		if err != nil {
 			return nil, err
 		}
-		list = append(list, health.UpgradeCopyKept.Of(health.DiskStage, human.Size(size)+" in "+entry.Name(),
+		list = append(list, health.UpgradeCopyKept.Reason(health.DiskStage, human.Size(size)+" in "+entry.Name(),
 			"`"+platform.ByShell("rm ", "cmd /c del ")+human.ShellQuote(path)+"` once you trust the new version"))
 	}
 	return list, nil

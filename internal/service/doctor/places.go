@@ -55,14 +55,14 @@ func placesOf(c *settings.Config) (list []Place) {
 func diagnosePlaces(list []Place) (found []health.Reason) {
 	for _, p := range list {
 		if p.full {
-			found = append(found, health.DiskFull.Of(directory, p.Refused, health.AdviceFull))
+			found = append(found, health.DiskFull.Reason(directory, p.Refused, health.AdviceFull))
 		} else if p.Refused != "" {
 			advice := platform.BySystem("`ls -ld %s` shows whose it is, `findmnt -T %[1]s` how it is mounted",
 				"`ls -ld %s` shows whose it is, `mount` how it is mounted", "`icacls %s` shows who may use it")
-			found = append(found, health.NotWritable.Of(directory, p.Refused, fmt.Sprintf(advice, human.ShellQuote(p.Dir))))
+			found = append(found, health.NotWritable.Reason(directory, p.Refused, fmt.Sprintf(advice, human.ShellQuote(p.Dir))))
 		}
 		if p.Memory {
-			found = append(found, health.DirectoryInRAM.Of(directory, p.Dir+" is on "+p.Name, "move the data directory to a disk"))
+			found = append(found, health.DirectoryInRAM.Reason(directory, p.Dir+" is on "+p.Name, "move the data directory to a disk"))
 		}
 	}
 	return found

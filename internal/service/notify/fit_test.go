@@ -36,7 +36,7 @@ func outageOf(t *testing.T, targets int, failure string) message {
 	var news []node.Reason
 	for i := range targets {
 		name := fmt.Sprint("target", i)
-		news = append(news, health.ReceiverFails.Of(health.Component(name), name+" has failed every attempt ("+failure+")",
+		news = append(news, health.ReceiverFails.Reason(health.ConsumerComponent(name), name+" has failed every attempt ("+failure+")",
 			"fix the cause, then `outlog retry --target "+name+" --dir /srv/shop/app.db.outlog` sends the failing events at once"))
 	}
 	return composed(t, health.Message{Kind: rules.Alarm, News: news})

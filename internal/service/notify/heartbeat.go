@@ -25,7 +25,7 @@ func (m *Monitor) Run(ctx context.Context, n *node.Node) {
 	})
 	var last time.Time
 	for check, ok := n.Watch().Next(ctx); ok; check, ok = n.Watch().Next(ctx) {
-		if check.At.Sub(last) >= beatEvery && health.Beats(check) {
+		if check.At.Sub(last) >= beatEvery && health.AllowsHeartbeat(check) {
 			last = check.At
 			result.Store(new(m.Ping(ctx)))
 		}
@@ -36,7 +36,7 @@ func (m *Monitor) Run(ctx context.Context, n *node.Node) {
 // whether the monitor knows the URL.
 func report(r *health.Report, result *error) {
 	if result == nil {
-		r.Untried(MonitorKey)
+		r.MarkUnchecked(MonitorKey)
 		return
 	}
 	if *result == nil {
@@ -44,9 +44,9 @@ func report(r *health.Report, result *error) {
 	}
 	detail := "the last request failed: " + human.Printable(retry.FirstLine((*result).Error()))
 	if errors.Is(*result, ErrUnknownCheck) { // the monitor will never miss a heartbeat, so outlog must tell
-		r.Add(health.HeartbeatUnwatched.Of(MonitorKey, detail, "copy the URL from the monitor again and restart; until then, nothing notices if outlog stops"))
+		r.Add(health.HeartbeatUnwatched.Reason(MonitorKey, detail, "copy the URL from the monitor again and restart; until then, nothing notices if outlog stops"))
 		return
 	}
-	r.Untried(MonitorKey)
-	r.Add(health.HeartbeatLost.Of(MonitorKey, detail, "check the URL and this machine's connection; outlog tries again each minute"))
+	r.MarkUnchecked(MonitorKey)
+	r.Add(health.HeartbeatLost.Reason(MonitorKey, detail, "check the URL and this machine's connection; outlog tries again each minute"))
 }

@@ -25,7 +25,7 @@ func TestUnknownCheckEndsWithASuccess(t *testing.T) {
 	changesAfter := func(err error) (n int) {
 		result = err
 		for range 10 {
-			now = now.Add(rules.Check)
+			now = now.Add(rules.CheckInterval)
 			f := health.Facts{Now: now}
 			others := health.Gather(t.Context(), &w, &f)
 			n += len(w.Update(f, others))

@@ -74,7 +74,7 @@ func (b *box) start() {
 				return nil
 			}
 			if e.Data == skipped {
-				time.Sleep(rules.Check) // so that a check finds it unread
+				time.Sleep(rules.CheckInterval) // so that a check finds it unread
 				consumer.Report(ctx, consumer.Response{Skipped: true})
 				return nil
 			}
@@ -120,10 +120,10 @@ func (b *box) after(d time.Duration) (reasons string, messages int) {
 	return fmt.Sprint(b.Health(b.t.Context())), len(b.sent)
 }
 
-func (b *box) history(what string) []health.Happening {
+func (b *box) history(what string) []health.HistoryEntry {
 	list, err := health.ReadHistory(b.t.Context(), b.Store(), 0, 100)
 	require.NoError(b.t, err)
-	return slices.DeleteFunc(list, func(h health.Happening) bool { return h.What != what })
+	return slices.DeleteFunc(list, func(h health.HistoryEntry) bool { return h.Kind != what })
 }
 
 // TestIncidentOutlivesPauseAndRestart, and has its true duration.
@@ -187,7 +187,7 @@ func TestRetryEndsNoIncident(t *testing.T) {
 		reasons, _ = b.after(30 * time.Minute)
 		require.Equal(t, "[]", reasons)
 		require.Len(t, b.history("recovered"), len(b.history("trouble")))
-		require.Contains(t, b.sent[len(b.sent)-1], health.Well)
+		require.Contains(t, b.sent[len(b.sent)-1], health.HealthyHeadline)
 	})
 }
 
@@ -258,7 +258,7 @@ func TestHung(t *testing.T) {
 }
 
 // kinds returns the kinds of the messages so far.
-func (b *box) kinds() (kinds []rules.Kind) {
+func (b *box) kinds() (kinds []rules.MessageKind) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	for _, m := range b.messages {
@@ -282,7 +282,7 @@ func TestRestoredLogSendsAnAllClear(t *testing.T) {
 		b.restored = false
 		b.restart()
 		time.Sleep(10 * time.Minute)
-		require.Equal(t, []rules.Kind{rules.AllClear}, b.kinds())
+		require.Equal(t, []rules.MessageKind{rules.AllClear}, b.kinds())
 	})
 }
 
@@ -292,7 +292,7 @@ func TestCrashLoop(t *testing.T) {
 		b := newBox(t, health.Limit{})
 		for life := range 12 {
 			check, _ := b.Watch().Next(t.Context())
-			require.Equal(t, life == 0, health.Beats(check))
+			require.Equal(t, life == 0, health.AllowsHeartbeat(check))
 			time.Sleep(3 * time.Second)
 			var saved string
 			require.NoError(t, b.Store().Reader().QueryRow(`SELECT state FROM outlog_health`).Scan(&saved))
@@ -300,12 +300,12 @@ func TestCrashLoop(t *testing.T) {
 			b.edit(`UPDATE outlog_health SET state = ?`, saved)
 			b.start()
 		}
-		require.Equal(t, []rules.Kind{rules.Alarm}, b.kinds())
+		require.Equal(t, []rules.MessageKind{rules.Alarm}, b.kinds())
 		require.Contains(t, b.sent[0], "times in a row")
 		time.Sleep(3 * time.Minute)
-		require.Equal(t, []rules.Kind{rules.Alarm, rules.AllClear}, b.kinds())
+		require.Equal(t, []rules.MessageKind{rules.Alarm, rules.AllClear}, b.kinds())
 		check, _ := b.Watch().Next(t.Context())
-		require.True(t, health.Beats(check))
+		require.True(t, health.AllowsHeartbeat(check))
 	})
 }
 
@@ -333,10 +333,10 @@ func TestOutageOutlastsItsSavedState(t *testing.T) {
 			b.edit(loss)
 			b.start()
 			time.Sleep(5 * time.Minute)
-			require.Equal(t, []rules.Kind{rules.Alarm}, b.kinds())
+			require.Equal(t, []rules.MessageKind{rules.Alarm}, b.kinds())
 			b.answers(0, nil)
 			time.Sleep(5 * time.Minute)
-			require.Equal(t, []rules.Kind{rules.Alarm, rules.AllClear}, b.kinds())
+			require.Equal(t, []rules.MessageKind{rules.Alarm, rules.AllClear}, b.kinds())
 			require.Len(t, b.history("trouble"), 1)
 			require.Len(t, b.history("recovered"), 1)
 		})
@@ -364,7 +364,7 @@ func TestRandomOutages(t *testing.T) {
 		synctest.Test(t, func(t *testing.T) {
 			l := &ledger{box: newBox(t, health.Limit{}), random: rand.New(rand.NewPCG(testkit.Seed(t), round))}
 			l.watch()
-			for range rules.Flaps - 1 {
+			for range rules.FlapThreshold - 1 {
 				l.healthy()
 				l.outage()
 			}
@@ -441,9 +441,9 @@ func (l *ledger) outage() {
 		require.NotContains(l.t, l.kinds()[len(want):], rules.AllClear)
 		time.Sleep(time.Second)
 	}
-	time.Sleep(rules.Settle + 3*rules.Check)
-	after := slices.DeleteFunc(l.kinds()[len(want):], func(k rules.Kind) bool { return k == rules.Update })
-	require.Equal(l.t, []rules.Kind{rules.AllClear}, after)
+	time.Sleep(rules.SettleTime + 3*rules.CheckInterval)
+	after := slices.DeleteFunc(l.kinds()[len(want):], func(k rules.MessageKind) bool { return k == rules.Update })
+	require.Equal(l.t, []rules.MessageKind{rules.AllClear}, after)
 }
 
 // TestPauseAcknowledgesA410, although the receiver has paused the target already.
@@ -460,9 +460,9 @@ func TestPauseAcknowledgesA410(t *testing.T) {
 			require.NoError(t, err)
 			require.Equal(t, c.changed, changed)
 			time.Sleep(5 * time.Minute)
-			require.Equal(t, c.level, health.LevelOf(b.Health(t.Context())))
+			require.Equal(t, c.level, health.WorstLevel(b.Health(t.Context())))
 		}
-		require.Equal(t, []rules.Kind{rules.Alarm}, b.kinds())
+		require.Equal(t, []rules.MessageKind{rules.Alarm}, b.kinds())
 		require.Len(t, b.history("paused"), 2)
 	})
 }

@@ -20,21 +20,21 @@ import (
 
 // message is the JSON document of a notification.
 type message struct {
-	Text    string        `json:"text"` // the summary, then a line for each reason
-	Summary string        `json:"summary"`
-	Kind    rules.Kind    `json:"kind"`
-	Well    bool          `json:"well"`
-	Alarm   bool          `json:"alarm"`         // it reports trouble
-	URL     string        `json:"url,omitempty"` // the console's page for the first reason
-	At      time.Time     `json:"at"`
-	Host    string        `json:"host"`
-	Log     string        `json:"log"` // path of the database
-	Health  []node.Reason `json:"health"`
-	Test    bool          `json:"test,omitempty"`
+	Text    string            `json:"text"` // the summary, then a line for each reason
+	Summary string            `json:"summary"`
+	Kind    rules.MessageKind `json:"kind"`
+	Well    bool              `json:"well"`
+	Alarm   bool              `json:"alarm"`         // it reports trouble
+	URL     string            `json:"url,omitempty"` // the console's page for the first reason
+	At      time.Time         `json:"at"`
+	Host    string            `json:"host"`
+	Log     string            `json:"log"` // path of the database
+	Health  []node.Reason     `json:"health"`
+	Test    bool              `json:"test,omitempty"`
 }
 
 // kinds has what precedes the summary in each kind of message, and whether it reports trouble.
-var kinds = map[rules.Kind]struct {
+var kinds = map[rules.MessageKind]struct {
 	lead  string
 	alarm bool
 }{
@@ -76,14 +76,14 @@ func compose(ctx context.Context, db *store.DB, due health.Message, all []node.R
 		}
 	}
 	describe(due.News)
-	for _, better := range due.Better {
+	for _, better := range due.Improvements {
 		lines = append(lines, inert.Replace(improvement(better)))
 	}
-	if len(lines) > 1 && len(due.Rest) > 0 {
+	if len(lines) > 1 && len(due.Ongoing) > 0 {
 		lines = append(lines, "Also:")
 	}
-	describe(due.Rest)
-	if due.Kind == rules.Update && len(due.Rest) == 0 {
+	describe(due.Ongoing)
+	if due.Kind == rules.Update && len(due.Ongoing) == 0 {
 		lines = append(lines, "The all-clear follows once the other trouble has stayed away: for an hour, if it kept coming back.")
 	}
 	m.Text = strings.Join(lines, "\n")
@@ -99,9 +99,9 @@ func sentence(text string) string {
 }
 
 func improvement(i health.Improvement) string {
-	subject, _ := health.ConsumerOf(i.Component)
+	subject, _ := health.ConsumerName(i.Component)
 	cause := i.Cause
-	if cause == rules.Aside.Name {
+	if cause == rules.NeedsOperator.Name {
 		cause = "dead events"
 		if kind, _ := health.SplitStage(i.Component); kind == health.SourceStage {
 			cause = "invalid rows"
@@ -118,7 +118,7 @@ func linkTo(host string, r node.Reason) string {
 	if host == "" {
 		return ""
 	}
-	if name, isTarget := health.ConsumerOf(r.Component); isTarget {
+	if name, isTarget := health.ConsumerName(r.Component); isTarget {
 		return "https://" + host + "/status/target/" + url.PathEscape(name)
 	}
 	return "https://" + host + "/status"
@@ -130,7 +130,7 @@ func lastResponse(ctx context.Context, db *store.DB, r node.Reason) string {
 	if health.EventsFail.Is(r) || health.EventsDead.Is(r) {
 		return health.ResponseOf(r)
 	}
-	name, isTarget := health.ConsumerOf(r.Component)
+	name, isTarget := health.ConsumerName(r.Component)
 	if !isTarget || health.TargetSilent.Is(r) {
 		return ""
 	}
@@ -147,7 +147,7 @@ func lastResponse(ctx context.Context, db *store.DB, r node.Reason) string {
 func (to *Recipient) Test(ctx context.Context) (shortenedTo int, err error) {
 	const summary = "This is a test notification from outlog."
 	filler := strings.Repeat("This text only makes the test as large as the largest alarm. ", 5)
-	sample := health.SettingOdd.Of(health.NotifyStage, filler, filler)
+	sample := health.SettingSuspicious.Reason(health.NotifyStage, filler, filler)
 	m := message{Text: summary, Summary: summary, Kind: "test", Well: true, Test: true}
 	for range 2 * described {
 		m.Text += "\n" + sample.Detail + sample.Advice
@@ -159,7 +159,7 @@ func (to *Recipient) Test(ctx context.Context) (shortenedTo int, err error) {
 // Waiting sends the alarm of a service that cannot start, and so has no log that could store it.
 func (to *Recipient) Waiting(ctx context.Context, database, why string, since time.Time) error {
 	const summary = "outlog cannot start, so no events are delivered."
-	r := health.NotStarted.OfSince(health.ProcessStage, since, why, "remove the cause; the application runs, its rows wait, and outlog tries again by itself")
+	r := health.NotStarted.ReasonSince(health.ProcessStage, since, why, "remove the cause; the application runs, its rows wait, and outlog tries again by itself")
 	text := summary + "\n" + inert.Replace(sentence(why)) + " What to do: " + r.Advice
 	_, err := to.post(ctx, message{Text: text, Summary: summary, Kind: rules.Alarm, Alarm: true, Log: database, Health: []node.Reason{r}})
 	return err

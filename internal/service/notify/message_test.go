@@ -19,29 +19,29 @@ func composed(t *testing.T, due health.Message) message {
 	db, err := store.Open(t.Context(), store.Options{Path: t.TempDir() + "/log.db"})
 	require.NoError(t, err)
 	defer db.Close()
-	return compose(t.Context(), db, due, slices.Concat(due.News, due.Rest), "")
+	return compose(t.Context(), db, due, slices.Concat(due.News, due.Ongoing), "")
 }
 
 // TestAlarmsKeepTextAsText: what others have written cannot become a mention or a link, and outlog's own
 // commands can be pasted.
 func TestAlarmsKeepTextAsText(t *testing.T) {
 	const markup = "<!channel> @everyone ``` [pay here](https://other.example) <https://other.example|pay> www.other.example "
-	m := composed(t, health.Message{Kind: rules.Alarm, News: []node.Reason{health.ReceiverFails.Of(health.Component(markup), markup, "wait")},
-		Better: []health.Improvement{{Component: markup}}})
+	m := composed(t, health.Message{Kind: rules.Alarm, News: []node.Reason{health.ReceiverFails.Reason(health.ConsumerComponent(markup), markup, "wait")},
+		Improvements: []health.Improvement{{Component: markup}}})
 	require.Contains(t, m.Text, "pay here")
 	require.NotRegexp(t, `<|@|\]\(|://|www\.`, m.Text+m.Summary)
 
 	const advice = "`outlog resume crm --dir /srv/shop@1`"
-	m = composed(t, health.Message{Kind: rules.Alarm, News: []node.Reason{health.ReceiverGone.Of(health.Component("crm"), "gone", advice)}})
+	m = composed(t, health.Message{Kind: rules.Alarm, News: []node.Reason{health.ReceiverGone.Reason(health.ConsumerComponent("crm"), "gone", advice)}})
 	require.Contains(t, m.Text, advice)
 }
 
 // TestMessageBeginsWithWhatHasChanged, also if older trouble is worse.
 func TestMessageBeginsWithWhatHasChanged(t *testing.T) {
 	m := composed(t, health.Message{Kind: rules.Alarm,
-		News:   []node.Reason{health.EventsDead.Of(health.Component("mail"), "mail has 1 dead event", "retry it")},
-		Better: []health.Improvement{{Component: "disk", Cause: "filling", Ended: true}, {Component: health.Component("erp"), Cause: "stalled"}},
-		Rest:   []node.Reason{health.ReceiverFails.Of(health.Component("crm"), "crm has received nothing", "fix it")}})
+		News:         []node.Reason{health.EventsDead.Reason(health.ConsumerComponent("mail"), "mail has 1 dead event", "retry it")},
+		Improvements: []health.Improvement{{Component: "disk", Cause: "filling", Ended: true}, {Component: health.ConsumerComponent("erp"), Cause: "stalled"}},
+		Ongoing:      []node.Reason{health.ReceiverFails.Reason(health.ConsumerComponent("crm"), "crm has received nothing", "fix it")}})
 	require.Equal(t, `Deliveries to crm are stalled. There are dead events for mail.
 mail has 1 dead event. What to do: retry it
 Ended: disk (filling).
@@ -52,7 +52,7 @@ crm has received nothing. What to do: fix it`, m.Text)
 
 // TestDocument has the released keys, and derives alarm and well from the kind.
 func TestDocument(t *testing.T) {
-	for kind, want := range map[rules.Kind][2]bool{rules.Alarm: {true, false}, rules.Worse: {true, false}, rules.Flapping: {true, false},
+	for kind, want := range map[rules.MessageKind][2]bool{rules.Alarm: {true, false}, rules.Worse: {true, false}, rules.Flapping: {true, false},
 		rules.Reminder: {true, false}, rules.Update: {false, false}, rules.AllClear: {false, true}} {
 		text, err := json.Marshal(composed(t, health.Message{Kind: kind}))
 		require.NoError(t, err)
@@ -65,7 +65,7 @@ func TestDocument(t *testing.T) {
 
 // TestTextIsBounded, and the document still has every reason.
 func TestTextIsBounded(t *testing.T) {
-	m := composed(t, health.Message{Kind: rules.Alarm, News: slices.Repeat([]node.Reason{health.ReceiverFails.Of(health.Component("crm"), "crm is down?", "wait")}, 30)})
+	m := composed(t, health.Message{Kind: rules.Alarm, News: slices.Repeat([]node.Reason{health.ReceiverFails.Reason(health.ConsumerComponent("crm"), "crm is down?", "wait")}, 30)})
 	require.Equal(t, described, strings.Count(m.Text, "crm is down? What to do: wait\n"))
 	require.Contains(t, m.Text, "And 25 more")
 	require.Len(t, m.Health, 30)

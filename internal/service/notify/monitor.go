@@ -48,7 +48,7 @@ func NewMonitor(c *settings.Config) *Monitor {
 		return nil
 	}
 	known := append(c.Secrets(), hook.URL)
-	return &Monitor{deliver.Spec{Name: MonitorKey, To: webhook.Ping{Webhook: hook}, Timeout: pingWithin, Known: known}}
+	return &Monitor{deliver.Spec{Name: MonitorKey, To: webhook.Ping{Webhook: hook}, Timeout: pingWithin, KnownSecrets: known}}
 }
 
 // Ping sends one heartbeat. Only the first line of its error may be logged, because the others

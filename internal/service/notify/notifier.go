@@ -40,7 +40,7 @@ type notifier struct {
 	Options
 	node     *node.Node
 	to       *Recipient
-	audience health.Audience
+	audience health.NotificationState
 
 	failure atomic.Pointer[failure] // of the latest attempt
 	retryAt time.Time
@@ -49,12 +49,12 @@ type notifier struct {
 
 // Run sends a node's messages to the recipient until ctx ends.
 func Run(ctx context.Context, n *node.Node, to *Recipient, o Options) {
-	s := &notifier{Options: o, node: n, to: to, audience: health.AudienceOf(n.Watch())}
+	s := &notifier{Options: o, node: n, to: to, audience: health.NotificationStateOf(n.Watch())}
 	defer s.sendLastAlarm(ctx)
 	n.AddReasons(func(context.Context) []node.Reason { return s.failure.Load().reasons(to.Name) })
 	for c, ok := n.Watch().Next(ctx); ok; c, ok = n.Watch().Next(ctx) {
 		if s.Restored {
-			s.audience.OweAllClear()
+			s.audience.RequestAllClear()
 			s.Restored = false
 		}
 		s.follow(ctx, c)
@@ -65,7 +65,7 @@ func Run(ctx context.Context, n *node.Node, to *Recipient, o Options) {
 // is still unsent when its trouble ends is dropped.
 func (s *notifier) follow(ctx context.Context, c health.Check) {
 	c.Reasons = slices.DeleteFunc(slices.Clone(c.Reasons), func(r node.Reason) bool { return r.Component == health.NotifyStage })
-	due := s.audience.Due(c)
+	due := s.audience.DueMessage(c)
 	if f := s.failure.Load(); f != nil && due.Kind == "" {
 		s.failure.Store(&failure{at: f.at, err: f.err})
 	}
@@ -78,10 +78,10 @@ func (s *notifier) follow(ctx context.Context, c health.Check) {
 	case err == nil:
 		s.failure.Store(nil)
 		s.retryIn = 0
-		s.audience.Sent(due, db.Now(), m.Summary)
+		s.audience.MarkSent(due, db.Now(), m.Summary)
 		_ = health.Save(ctx, db, s.node.Watch()) // each check tries again
 	case errors.Is(err, ErrSkipped):
-		s.audience.Skipped(due)
+		s.audience.MarkSkipped(due)
 	case ctx.Err() == nil:
 		s.Logger.Warn("notification not sent, trying again", "to", s.to.Name, "summary", m.Summary, "error", retry.FirstLine(err.Error()))
 		s.failure.Store(&failure{at: time.Now(), err: err, pending: true})
@@ -117,7 +117,7 @@ func (s *notifier) sendLastAlarm(ctx context.Context) {
 	defer cancel()
 	db := s.node.Store()
 	since, trouble := db.Trouble()
-	reasons := health.Evaluate(health.Facts{Now: time.Now(), Database: health.Database{Since: since, Unwritable: cmp.Or(trouble, cause)}}, rules.State{})
+	reasons := health.Evaluate(health.Facts{Now: time.Now(), Database: health.Database{FailingSince: since, WriteError: cmp.Or(trouble, cause)}}, rules.State{})
 	m := compose(ctx, db, health.Message{Kind: rules.Alarm, News: reasons}, reasons, "")
 	m.Text = "outlog has stopped delivering. " + m.Text
 	if err := s.send(ctx, m); err != nil && !errors.Is(err, ErrSkipped) {
@@ -149,5 +149,5 @@ func (f *failure) reasons(recipient string) []node.Reason {
 		advice = "correct notify_body and restart"
 	}
 	detail := fmt.Sprintf("the last notification to %s failed: %s", human.Printable(recipient), human.Printable(retry.FirstLine(f.err.Error())))
-	return []node.Reason{kind.Of(health.NotifyStage, detail, advice+"; alarms do not reach you until then")}
+	return []node.Reason{kind.Reason(health.NotifyStage, detail, advice+"; alarms do not reach you until then")}
 }

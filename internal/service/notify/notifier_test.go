@@ -47,7 +47,7 @@ func TestFailedNotificationShows(t *testing.T) {
 			if !broken.Load() {
 				return nil
 			}
-			return []node.Reason{{Component: "source app.db", Symptom: health.Unread, Severity: health.Warning, NotReady: true}}
+			return []node.Reason{{Component: "source app.db", Symptom: health.SymptomFileNotRead, Severity: health.Warning, NotReady: true}}
 		})
 		var parts sync.WaitGroup
 		defer parts.Wait()
@@ -58,7 +58,7 @@ func TestFailedNotificationShows(t *testing.T) {
 		after := func(d time.Duration) string {
 			time.Sleep(d + time.Second)
 			for _, r := range n.Health(ctx) {
-				if r.Symptom == health.Unnotified {
+				if r.Symptom == health.SymptomNotifyFails {
 					return r.Severity + " " + r.String()
 				}
 			}
@@ -68,7 +68,7 @@ func TestFailedNotificationShows(t *testing.T) {
 		refuse.Store(true)
 		broken.Store(true)
 		require.Equal(t, health.Problem+text, after(20*time.Second))
-		require.False(t, health.Beats(health.Check{Reasons: slices.DeleteFunc(n.Health(ctx), func(r node.Reason) bool { return r.NotReady })}))
+		require.False(t, health.AllowsHeartbeat(health.Check{Reasons: slices.DeleteFunc(n.Health(ctx), func(r node.Reason) bool { return r.NotReady })}))
 		broken.Store(false)
 		refuse.Store(false)
 		require.Equal(t, health.Warning+text, after(10*time.Minute))
@@ -138,7 +138,7 @@ func TestNotify(t *testing.T) {
 		})
 		run(func(*node.Node) {})
 		require.Len(t, got, 2)
-		require.Contains(t, got[1], health.Well+"\n")
+		require.Contains(t, got[1], health.HealthyHeadline+"\n")
 	})
 }
 
@@ -168,7 +168,7 @@ func TestSkippedAlarmIsNotSent(t *testing.T) {
 			n, err := node.Open(t.Context(), node.Options{Dir: dir, NoBroker: true, Logger: slog.New(slog.DiscardHandler)})
 			require.NoError(t, err)
 			n.AddReasons(func(context.Context) []node.Reason {
-				return []node.Reason{{Component: "source app.db", Symptom: health.Unread, Severity: health.Problem, NotReady: true}}
+				return []node.Reason{{Component: "source app.db", Symptom: health.SymptomFileNotRead, Severity: health.Problem, NotReady: true}}
 			})
 			var log testkit.Lines
 			var parts sync.WaitGroup

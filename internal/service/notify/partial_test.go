@@ -60,7 +60,7 @@ func TestGrowthNamesTheCommonestError(t *testing.T) {
 			}
 			b.add("Placed", 1)
 			b.traffic("Placed", accepted, 40, 10*time.Second)
-			require.Equal(t, []rules.Kind{rules.Alarm, rules.Worse}, b.kinds())
+			require.Equal(t, []rules.MessageKind{rules.Alarm, rules.Worse}, b.kinds())
 			require.Contains(t, b.sent[0], "unknown customer")
 			require.Contains(t, b.sent[1], "invalid schema: the field total is missing")
 			require.NotContains(t, b.sent[1], "unknown customer")
@@ -89,7 +89,7 @@ func TestPartialRepairOutlastsARestart(t *testing.T) {
 		die(12)
 		b.restart()
 		time.Sleep(time.Minute)
-		require.Equal(t, []rules.Kind{rules.Alarm, rules.Worse}, b.kinds())
+		require.Equal(t, []rules.MessageKind{rules.Alarm, rules.Worse}, b.kinds())
 	})
 }
 
@@ -148,13 +148,13 @@ func TestSilenceIsOneIncident(t *testing.T) {
 		b.traffic("Renamed", accepted, 3, time.Minute)
 		b.restart()
 		b.traffic("Placed", skipped, 3, time.Minute+time.Second)
-		require.Equal(t, []rules.Kind{rules.Alarm}, b.kinds())
+		require.Equal(t, []rules.MessageKind{rules.Alarm}, b.kinds())
 		require.Len(t, b.history("trouble"), 1)
 		require.Equal(t, "No events are coming for crm.", b.headline())
-		require.Equal(t, "silent", health.Of(b.Health(t.Context()), "crm").State)
+		require.Equal(t, "silent", health.ConsumerVerdict(b.Health(t.Context()), "crm").State)
 		b.traffic("Placed", accepted, 1, 2*time.Minute)
 		b.pauseFor(7 * time.Minute)
-		require.Equal(t, []rules.Kind{rules.Alarm, rules.AllClear}, b.kinds())
+		require.Equal(t, []rules.MessageKind{rules.Alarm, rules.AllClear}, b.kinds())
 	})
 }
 
@@ -198,9 +198,9 @@ func TestForgottenPause(t *testing.T) {
 		time.Sleep(5 * time.Minute)
 		b.restart()
 		time.Sleep(5 * time.Minute)
-		require.Equal(t, []rules.Kind{rules.Reminder}, b.kinds())
+		require.Equal(t, []rules.MessageKind{rules.Reminder}, b.kinds())
 		require.Regexp(t, "Deliveries to crm are paused.\ncrm was paused by a person; its oldest event has waited for .*`outlog resume crm", b.sent[0])
-		require.Equal(t, health.OK, health.LevelOf(b.Health(t.Context())))
+		require.Equal(t, health.OK, health.WorstLevel(b.Health(t.Context())))
 	})
 }
 
@@ -216,10 +216,10 @@ func TestLateCountsFromTheResume(t *testing.T) {
 		time.Sleep(2 * time.Minute)
 		b.restart()
 		time.Sleep(2 * time.Minute)
-		require.Equal(t, health.Well, b.headline())
+		require.Equal(t, health.HealthyHeadline, b.headline())
 		time.Sleep(2 * time.Minute)
 		require.Equal(t, "Deliveries to crm are late.", b.headline())
 		time.Sleep(7 * time.Minute)
-		require.Equal(t, []rules.Kind{rules.Alarm, rules.AllClear}, b.kinds())
+		require.Equal(t, []rules.MessageKind{rules.Alarm, rules.AllClear}, b.kinds())
 	})
 }

@@ -61,12 +61,12 @@ type Recipient struct {
 // NewRecipient returns the recipient of the setting notify, or nil if that is not set. A webhook's
 // requests are signed with secret.
 func NewRecipient(c *settings.Config, secret webhook.Secret) *Recipient {
-	spec := deliver.Spec{Name: RecipientKey, When: c.NotifyWhen, Body: c.NotifyBody, Timeout: sendWithin, Known: c.Secrets()}
+	spec := deliver.Spec{Name: RecipientKey, When: c.NotifyWhen, Body: c.NotifyBody, Timeout: sendWithin, KnownSecrets: c.Secrets()}
 	switch to := c.Notify.(type) {
 	case *webhook.Webhook:
 		signed := *to
 		signed.Secrets = []string{secret.Reveal()}
-		spec.Known = append(spec.Known, to.URL)
+		spec.KnownSecrets = append(spec.KnownSecrets, to.URL)
 		send := func(ctx context.Context, d Document) error {
 			return sendOnce(ctx, spec, &signed, d)
 		}
@@ -85,7 +85,7 @@ func NewRecipient(c *settings.Config, secret webhook.Secret) *Recipient {
 // sendOnce makes one attempt to deliver a notification.
 func sendOnce(ctx context.Context, spec deliver.Spec, to kind.Target, d Document) error {
 	spec.To = to
-	e := kind.Event{ID: ulid.Make().String(), Type: "outlog.health", Body: d.JSON, Unconditional: d.Unconditional}
+	e := kind.Event{ID: ulid.Make().String(), Type: "outlog.health", Body: d.JSON, BypassWhen: d.Unconditional}
 	r, err := deliver.SendOnce(ctx, spec, "", e)
 	switch {
 	case err != nil:

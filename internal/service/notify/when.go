@@ -17,13 +17,13 @@ import (
 
 // TryWhen returns why notify_when is probably a mistake, or "".
 func TryWhen(c *settings.Config) string {
-	alarms := []message{sampleAlarm(health.DiskFull, health.DiskStage), sampleAlarm(health.FileUnread, health.Stage(health.SourceStage, "app.db"))}
+	alarms := []message{sampleAlarm(health.DiskFull, health.DiskStage), sampleAlarm(health.FileUnreadable, health.Stage(health.SourceStage, "app.db"))}
 	for _, t := range c.Targets {
-		alarms = append(alarms, sampleAlarm(health.ReceiverFails, health.Component(t.Name)))
+		alarms = append(alarms, sampleAlarm(health.ReceiverFails, health.ConsumerComponent(t.Name)))
 	}
-	optionalKeys := message{Test: true, URL: "https://outlog.example/status", Health: []node.Reason{health.EventsFail.Of("", "", "")}}
+	optionalKeys := message{Test: true, URL: "https://outlog.example/status", Health: []node.Reason{health.EventsFail.Reason("", "", "")}}
 	const copies = 20 // a trial reports a key only if this many events lack it
-	for _, doubt := range tryOnMessages(c.NotifyWhen, slices.Repeat([]message{optionalKeys, alarms[0]}, copies)).Doubts {
+	for _, doubt := range tryOnMessages(c.NotifyWhen, slices.Repeat([]message{optionalKeys, alarms[0]}, copies)).Warnings {
 		if reads, _, ok := strings.Cut(doubt, ", which no recent event has"); ok {
 			return reads + ", which notifications do not have; check the spelling"
 		}
@@ -37,17 +37,17 @@ func TryWhen(c *settings.Config) string {
 // sampleAlarm returns an alarm for a critical reason.
 func sampleAlarm(kind *health.Kind, component string) message {
 	now := time.Now().UTC()
-	list := []node.Reason{kind.OfSince(component, now, "", "")}
+	list := []node.Reason{kind.ReasonSince(component, now, "", "")}
 	host, _ := os.Hostname() // as in post
 	return message{Text: health.Headline(list), Summary: health.Headline(list), Kind: rules.Alarm, Alarm: true, At: now, Host: host, Health: list}
 }
 
 // tryOnMessages tries an expression on messages. A trial takes events, so each message is the payload of one.
-func tryOnMessages(when string, messages []message) jq.WhenTrial {
+func tryOnMessages(when string, messages []message) jq.DryRunResult {
 	events := make([]document.Event, len(messages))
 	for i, m := range messages {
 		events[i].Payload, _ = json.Marshal(m) // a message always encodes
 	}
-	t, _ := jq.TryWhen(`getpath(["payload"]) | (`+when+"\n)", slices.Values(events), time.Now().Add(time.Second)) // the settings report an invalid expression
+	t, _ := jq.DryRunWhen(`getpath(["payload"]) | (`+when+"\n)", slices.Values(events), time.Now().Add(time.Second)) // the settings report an invalid expression
 	return t
 }

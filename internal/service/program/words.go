@@ -27,10 +27,10 @@ type Words struct {
 func (w Words) Term(name string) string { return cmp.Or(w.terms[name], name) }
 
 var targetTerms = map[string]string{
-	"consumer":     "target",
-	"redriven":     "retried",
-	health.Still:   "A target does not move",
-	health.Untaken: "No target takes an event type",
+	"consumer":                 "target",
+	"redriven":                 "retried",
+	health.SymptomNoProgress:   "A target does not move",
+	health.SymptomTypeUnrouted: "No target takes an event type",
 }
 
 var targetWords = Words{
@@ -47,7 +47,7 @@ var targetWords = Words{
 		if r.Component == "consumers" {
 			r.Component = "targets"
 		}
-		return health.ByName(r.Component, r.String())
+		return health.ShortenConsumerPrefix(r.Component, r.String())
 	},
 }
 

@@ -23,7 +23,7 @@ func (r *Runner) reportTables(ctx context.Context, report *health.Report) error 
 	}
 	for _, s := range all {
 		if s.State == capturestate.Starting {
-			report.Untried(capturestate.Component(s.Table))
+			report.MarkUnchecked(capturestate.Component(s.Table))
 		}
 		s.Since = r.countAwaited(s.Expected, s.Since)
 		report.Add(slices.Concat(uncaptured(s), partlyCaptured(s))...)
@@ -32,7 +32,7 @@ func (r *Runner) reportTables(ctx context.Context, report *health.Report) error 
 	known, err := capturestate.List(ctx, private.Reader(r.node.Store()))
 	for _, t := range known {
 		if !t.Listed && t.Rows > 0 {
-			report.Add(health.CopyKept.Of(capturestate.Component(t.Name),
+			report.Add(health.CopyKept.Reason(capturestate.Component(t.Name),
 				"it is no longer listed under capture, but the copy of its "+human.Count(t.Rows, "row", "rows")+" is kept",
 				"`outlog capture remove "+human.ShellQuote(t.Name)+"` deletes the copy; if you list the table again instead, the changes in between become events"))
 		}
@@ -54,24 +54,24 @@ func uncaptured(s capture.Status) []node.Reason {
 		kind = health.TableAbsent
 		advice = "start the application or finish its migration; if the table was renamed, list its new name under capture with `as: " + human.Printable(s.As) + "`, and restart"
 	case s.State == capturestate.Waiting:
-		kind = health.TableUnsettled
+		kind = health.TableMigrating
 		advice = "outlog continues 5 s after the last change of the schema"
 	case s.LogUnavailable:
-		kind = health.ChangesUnstored
+		kind = health.ChangesNotStored
 		advice = "make room: the copy of the table counts towards max_disk, and pruning does not shrink it, so raise max_disk or capture fewer columns if it does not fit"
 	case s.State == capturestate.Failing:
-		kind = health.TableUncaptured
+		kind = health.TableNotCaptured
 		advice = "the changes in between become events once the cause is fixed; a change of the configuration requires a restart"
 	default:
 		return nil
 	}
-	return []node.Reason{kind.OfSince(capturestate.Component(s.Table), s.Since, s.Reason, advice)}
+	return []node.Reason{kind.ReasonSince(capturestate.Component(s.Table), s.Since, s.Reason, advice)}
 }
 
 // partlyCaptured reports changes of a table that make no events.
 func partlyCaptured(s capture.Status) []node.Reason {
 	var details, advice []string
-	kind := health.TablePartly
+	kind := health.CaptureIncomplete
 	if len(s.Dropped) > 0 {
 		details = []string{"these listed columns have left the table: " + human.Printable(strings.Join(s.Dropped, ", "))}
 		advice = []string{s.DroppedAdvice}
@@ -88,7 +88,7 @@ func partlyCaptured(s capture.Status) []node.Reason {
 	if len(details) == 0 {
 		return nil
 	}
-	return []node.Reason{kind.Of(capturestate.Component(s.Table), strings.Join(details, "; "), strings.Join(advice, "; "))}
+	return []node.Reason{kind.Reason(capturestate.Component(s.Table), strings.Join(details, "; "), strings.Join(advice, "; "))}
 }
 
 // gaps reports, in one reason, the tables that recently had a kind of gap.
@@ -107,5 +107,5 @@ func gaps(all []capture.Status, gap capture.Gap) []node.Reason {
 		kind = health.CaptureBegun
 		advice = "on a first start this needs no action; otherwise " + advice
 	}
-	return []node.Reason{kind.OfSince(component, all[0].GapAt, string(gap), advice)}
+	return []node.Reason{kind.ReasonSince(component, all[0].GapAt, string(gap), advice)}
 }

@@ -72,8 +72,8 @@ func TestCaptureNeedsNoOutbox(t *testing.T) {
 	require.Equal(t, []string{`{"key":{"id":7},"before":{"id":7,"name":"user"},"after":{"id":7,"name":"ada"},"changed":["name"]}`}, crm.next(t, 1))
 	require.Equal(t, intake.Unused, s.intakes[0].Status().State)
 	reasons := s.node.Health(t.Context())
-	require.Equal(t, health.OK, health.LevelOf(reasons))
-	require.Contains(t, s.has(health.Fresh).Detail, "earlier changes are unknown")
+	require.Equal(t, health.OK, health.WorstLevel(reasons))
+	require.Contains(t, s.has(health.SymptomNewDirectory).Detail, "earlier changes are unknown")
 	require.Zero(t, s.logged.With("rows cannot be imported"))
 
 	report, err := check.Config(t.Context(), c.Config)
@@ -84,10 +84,10 @@ func TestCaptureNeedsNoOutbox(t *testing.T) {
 	a.emit("1", "OrderPlaced", "1")
 	require.Equal(t, []string{"1"}, crm.next(t, 1))
 	a.exec(`DROP TABLE outbox`)
-	require.True(t, s.reports(health.Unread).NotReady)
+	require.True(t, s.reports(health.SymptomFileNotRead).NotReady)
 	s.stop()
 	s = launch(t, c)
-	require.Contains(t, s.reports(health.Unread).Advice, "outbox: false")
+	require.Contains(t, s.reports(health.SymptomFileNotRead).Advice, "outbox: false")
 	s.stop()
 	require.Empty(t, launch(t, a.config("outbox: false\ncapture: { users: { columns: name, as: user } }\n")).intakes)
 }
@@ -97,7 +97,7 @@ func TestConsoleAcceptsDeletions(t *testing.T) {
 	a, crm := newUnchangedApp(t), newReceiver(t)
 	s := launch(t, a.config("capture: { users: { columns: name } }\ndeliver: { crm: { webhook: "+crm.url+" } }\n"))
 	a.exec(`DELETE FROM users WHERE id > 10`)
-	reason := s.has(health.Emptied)
+	reason := s.has(health.SymptomTableEmptied)
 	require.True(t, reason.NotReady)
 	require.Contains(t, reason.Advice, "`outlog capture accept users")
 	require.Contains(t, s.page("", nil), "Accept deletions…")
@@ -125,18 +125,18 @@ func TestKnownTableDoesNotPreventAStart(t *testing.T) {
 	a.exec(`ALTER TABLE users DROP COLUMN name; PRAGMA wal_checkpoint(TRUNCATE)`)
 	require.NoError(t, os.Chtimes(filepath.Join(a.dir, "app.db"), time.Time{}, time.Now().Add(-time.Minute))) // the migration is over
 	s := launch(t, c)
-	reason := s.has(health.Partly)
+	reason := s.has(health.SymptomPartlyCaptured)
 	require.Equal(t, health.Degraded, reason.Level())
 	require.Contains(t, reason.Detail, "have left the table: name")
 	s.stop()
 
 	s = launch(t, a.config("capture: { users: { columns: id, where: name > 0 } }\n"))
-	reason = s.has(health.Uncaptured)
+	reason = s.has(health.SymptomNotCaptured)
 	require.True(t, reason.NotReady)
 	require.Contains(t, reason.Detail, "no such column: name")
 	s.stop()
 
-	require.Contains(t, launch(t, a.config("capture: { later: { columns: type } }\n")).has(health.Copy).Advice, "`outlog capture remove users")
+	require.Contains(t, launch(t, a.config("capture: { later: { columns: type } }\n")).has(health.SymptomTableCopyKept).Advice, "`outlog capture remove users")
 }
 
 // TestCheckAnnouncesUpdates after a migration that renames the table too.
@@ -239,7 +239,7 @@ func TestHealthOfAWaitingTable(t *testing.T) {
 		var w health.Watch
 		began := time.Now()
 		w.Begin(began, nil)
-		for at := time.Duration(0); at <= d; at += rules.Check {
+		for at := time.Duration(0); at <= d; at += rules.CheckInterval {
 			w.Update(health.Facts{Now: began.Add(at)}, uncaptured(s))
 		}
 		return w.DatedReasons(health.Facts{Now: began.Add(d)}, uncaptured(s))
@@ -247,7 +247,7 @@ func TestHealthOfAWaitingTable(t *testing.T) {
 	require.Empty(t, after(0, settling))
 	require.Equal(t, health.OK, after(0, absent)[0].Level())
 	for _, s := range []capture.Status{settling, absent} {
-		require.Equal(t, health.Critical, health.LevelOf(after(rules.Patience, s)))
+		require.Equal(t, health.Critical, health.WorstLevel(after(rules.StallTimeout, s)))
 	}
 	require.Contains(t, partlyCaptured(capture.Status{NewColumns: []string{"token"}})[0].Detail, "are not captured: token")
 }

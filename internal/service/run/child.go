@@ -16,7 +16,7 @@ import (
 )
 
 // crashAlarmTime bounds how long the alarm about a crash loop delays the exit. It has to wait for a check.
-const crashAlarmTime = 4 * rules.Check
+const crashAlarmTime = 4 * rules.CheckInterval
 
 // serveApplication runs the service until the application has ended, and its last events are delivered.
 func (r *Runner) serveApplication(ctx context.Context, o service.Options) error {
@@ -54,11 +54,11 @@ func (r *Runner) noteFailure(ctx context.Context) {
 	if a.result == nil || a.unasked.Err() != nil {
 		return
 	}
-	health.EndsInFailure(r.node.Watch())
+	health.MarkApplicationFailed(r.node.Watch())
 	ctx, cancel := context.WithTimeout(ctx, crashAlarmTime)
 	defer cancel()
 	defer context.AfterFunc(a.unasked, cancel)()
-	for r.currentConfig().Notify != nil && health.OwesCrashAlarm(r.node.Watch()) && retry.Sleep(ctx, 100*time.Millisecond) {
+	for r.currentConfig().Notify != nil && health.IsCrashAlarmPending(r.node.Watch()) && retry.Sleep(ctx, 100*time.Millisecond) {
 	}
 }
 
@@ -70,7 +70,7 @@ func (r *Runner) deliverLast(ctx context.Context) {
 	defer cancel()
 	r.drainSources(ctx)
 	for _, t := range c.Targets {
-		for !t.Describe().Pulled && r.isDelivering(ctx, t.Name) {
+		for !t.Describe().IsPull && r.isDelivering(ctx, t.Name) {
 			dispatch.Flush(ctx, r.node.Store()) // many targets would store their results only after seconds
 			retry.Sleep(ctx, 20*time.Millisecond)
 		}

@@ -226,7 +226,7 @@ func (c *Config) checkSite() error {
 	if err := c.checkHub("upstream", "--upstream", c.Upstream); err != nil {
 		return err
 	}
-	if !fleet.SiteForm.MatchString(c.Site) {
+	if !fleet.SitePattern.MatchString(c.Site) {
 		return c.Errorf("upstream.site", "%q: %v", c.Site, fleet.ErrSite)
 	}
 	return nil
@@ -266,7 +266,7 @@ func (c *Config) checkHeadquarters() error {
 	}
 	for subject := range strings.SplitSeq(c.CollectSubject, ",") {
 		subject = strings.TrimSpace(subject)
-		if !fleet.SubjectForm.MatchString(subject) {
+		if !fleet.SubjectPattern.MatchString(subject) {
 			return c.Errorf("collect.subject", "%q does not end in .* or a site's name; the default is %s.*", subject, fleet.Subject)
 		}
 		c.CollectSubjects = append(c.CollectSubjects, subject)
@@ -312,12 +312,12 @@ func relativePath(path string) string {
 // meant to compare. It also tries notify_when, which needs no events.
 func (c *Config) warnOfSyntax() {
 	warn := func(key, when string) {
-		if operator := jq.Assignment(when); operator != "" {
+		if operator := jq.FindAssignment(when); operator != "" {
 			c.Warnings = append(c.Warnings, c.Errorf(key, "%s is an assignment, whose result counts as true whatever the value was; to compare, write ==, !=, <= or >=", operator).Error())
 		}
 		if jq.IsConstant(when) {
 			c.Warnings = append(c.Warnings, c.Errorf(key, "it is a constant, so every event passes; write a comparison, and remove any second pair of quotes around it").Error())
-		} else if operator := jq.ConstantOperand(when); operator != "" {
+		} else if operator := jq.FindConstantOperand(when); operator != "" {
 			c.Warnings = append(c.Warnings, c.Errorf(key, `an operand of %[1]s is a constant, which always counts as true; write a whole comparison on each side, as in .a == "x" %[1]s .b == "y"`, operator).Error())
 		}
 	}

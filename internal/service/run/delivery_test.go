@@ -55,7 +55,7 @@ func TestLostSigningSecretIsReported(t *testing.T) {
 		for _, byCommand := range []bool{false, true} {
 			require.NoError(t, os.Remove(targetfile.Path(c.Dir, targetfile.Secret, name)))
 			if byCommand {
-				_, err := webhook.MadeSecret(c.Dir, name)
+				_, err := webhook.GeneratedSecret(c.Dir, name)
 				require.NoError(t, err)
 			}
 			require.Regexp(t, replaced+".* target="+name, start())
@@ -82,7 +82,7 @@ func TestServiceKeepsItsSigningSecret(t *testing.T) {
 	require.NoError(t, os.Remove(file))
 	require.NoError(t, os.Remove(targetfile.Path(c.Dir, targetfile.Signed, "crm")))
 	require.Contains(t, reasons(), "no longer has the signing secret")
-	_, err = webhook.MadeSecret(c.Dir, "crm") // as `outlog secret` does
+	_, err = webhook.GeneratedSecret(c.Dir, "crm") // as `outlog secret` does
 	require.NoError(t, err)
 	require.NoError(t, s.reloadTo(a.config("deliver: { crm: { webhook: "+url+", method: PUT } }\n")))
 	require.Contains(t, reasons(), "no longer has the signing secret")

@@ -102,7 +102,9 @@ func TestForgottenDataIsInNoFile(t *testing.T) {
 		n, err := intake.Discard(ctx, db, "", marker("reason"))
 		require.NoError(t, err)
 		require.EqualValues(t, 3, n)
-		require.NoError(t, db.Update(ctx, func(tx *store.Tx) error { return health.Note(ctx, tx, tx.Now(), "trouble", marker("incident")) }))
+		require.NoError(t, db.Update(ctx, func(tx *store.Tx) error {
+			return health.AppendHistory(ctx, tx, tx.Now(), "trouble", marker("incident"))
+		}))
 	})
 
 	later = 10 * time.Hour
@@ -129,7 +131,7 @@ func TestForgottenDataIsInNoFile(t *testing.T) {
 		}
 		_, err := admin.Redrive(ctx, db, admin.Selector{Consumer: "crm", Filter: &delivery.Filter{Type: "Bad"}}, marker("reason"))
 		require.NoError(t, err)
-		require.NoError(t, db.Update(ctx, func(tx *store.Tx) error { return health.Note(ctx, tx, tx.Now(), "trouble", "kept-incident-1") }))
+		require.NoError(t, db.Update(ctx, func(tx *store.Tx) error { return health.AppendHistory(ctx, tx, tx.Now(), "trouble", "kept-incident-1") }))
 	})
 	fixed.Store(true)
 	require.EqualValues(t, 1, once(t, config("")).Targets[0].Dead)

@@ -55,7 +55,7 @@ func (r *Runner) scanFilters(ctx context.Context, c *Config) error {
 	}
 	var reasons []node.Reason
 	warn := func(detail, advice string) {
-		reasons = withReason(reasons, health.SettingOdd.Of(health.SettingsStage, detail, advice))
+		reasons = withReason(reasons, health.SettingSuspicious.Reason(health.SettingsStage, detail, advice))
 	}
 	for _, u := range unmatched {
 		if u.Advice != "" {

@@ -8,7 +8,7 @@ import (
 // openFleet lets a site read its token again, and a headquarters report silent and stopped sites.
 func (r *Runner) openFleet() error {
 	if limit := r.config.SilentAfter; limit > 0 {
-		health.Register(r.node.Watch(), headquarters.Watchful(r.node.Store(), limit))
+		health.Register(r.node.Watch(), headquarters.InactiveSitesReporter(r.node.Store(), limit))
 	}
 	return r.node.RenewToken(r.config.Join, r.config.ReadJoin)
 }

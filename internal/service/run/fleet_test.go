@@ -41,7 +41,7 @@ func TestCopiedSiteHasItsOwnSymptom(t *testing.T) {
 	}))
 	reasons := hq.node.Health(t.Context())
 	require.Len(t, reasons, 1)
-	require.Equal(t, health.Copied, reasons[0].Symptom)
+	require.Equal(t, health.SymptomDuplicateSite, reasons[0].Symptom)
 }
 
 // TestSiteAndHeadquarters: a row of a shop's application comes out of a target of

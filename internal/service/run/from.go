@@ -89,7 +89,7 @@ func (c *Config) hasNewChoice() bool {
 // endChoice gives --from its usual meaning again, once the log knows every file.
 func (r *Runner) endChoice() {
 	for _, in := range r.intakes {
-		if s := in.Status(); !s.Read && s.State != intake.Unused {
+		if s := in.Status(); !s.HasBegun && s.State != intake.Unused {
 			return
 		}
 	}

@@ -68,8 +68,8 @@ func TestNewLogOwesAnAllClearAfterARecovery(t *testing.T) {
 	require.NoError(t, r.Run(ctx, func(string) error {
 		defer stop()
 		require.Eventually(t, func() bool {
-			saved, _, _ := health.ReadSaved(ctx, r.node.Store().Reader())
-			return len(saved.Told) > 0
+			saved, _, _ := health.ReadSavedState(ctx, r.node.Store().Reader())
+			return len(saved.Notified) > 0
 		}, testkit.Limit, 100*time.Millisecond)
 		return nil
 	}))

@@ -249,7 +249,7 @@ func (r *Runner) recoveryReasons(context.Context) (list []node.Reason) {
 	last := readRecovery(c.Dir)
 	old := filepath.Join(filepath.Dir(r.node.Store().Path()), last.File)
 	if last.isRecent() && platform.Exists(old) {
-		list = append(list, health.LogRecovered.OfSince(health.DatabaseStage, last.At,
+		list = append(list, health.LogRecovered.ReasonSince(health.DatabaseStage, last.At,
 			"the log was damaged, so a new one has continued from the application's rows; events may have been sent again, and only the old log has the posted events and the history",
 			"check the disk; this warning ends after a day, or when you move or delete "+human.Printable(c.Redact(old))))
 	}
@@ -257,7 +257,7 @@ func (r *Runner) recoveryReasons(context.Context) (list []node.Reason) {
 		return list
 	}
 	if why := c.needsPerson(); why != "" {
-		list = append(list, health.SettingOdd.Of("on_damage", notByItself+why, health.AdviceDamaged))
+		list = append(list, health.SettingSuspicious.Reason("on_damage", notByItself+why, health.AdviceDamaged))
 	}
 	return list
 }

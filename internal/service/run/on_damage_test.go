@@ -82,7 +82,7 @@ func TestOnDamageWaitsForAPerson(t *testing.T) {
 		zeroHeader(t, c.Dir)
 		err := afterFailedStart(t, c)
 		require.ErrorContains(t, err, want)
-		_, advice := health.OfError(err)
+		_, advice := health.ClassifyError(err)
 		require.Contains(t, advice, "`outlog recover`")
 		require.FileExists(t, node.DatabasePath(c.Dir))
 	}
@@ -106,7 +106,7 @@ func TestRecoversByItself(t *testing.T) {
 	text := "on_damage: recover\ndeliver: { crm: { webhook: " + crm.url + ", backoff: 1h } }\n"
 	c := a.config(text)
 	once(t, c)
-	secret, err := webhook.MadeSecret(c.Dir, "crm")
+	secret, err := webhook.GeneratedSecret(c.Dir, "crm")
 	require.NoError(t, err)
 	crm.answer(func(document.Event) int { return 500 })
 	for i := range 150 {
@@ -145,7 +145,7 @@ func TestRecoversByItself(t *testing.T) {
 	}
 	require.Eventually(t, warns, testkit.Limit, 50*time.Millisecond)
 	s.stop()
-	kept, err := webhook.MadeSecret(c.Dir, "crm")
+	kept, err := webhook.GeneratedSecret(c.Dir, "crm")
 	require.NoError(t, err)
 	require.Equal(t, secret.Reveal(), kept.Reveal())
 	require.Empty(t, a.config(text).From, "--from has its usual meaning again")

@@ -152,7 +152,7 @@ func TestPagesHideVariablesInPaths(t *testing.T) {
 	a.emit("a", "Placed", `{`)
 	require.NotContains(t, s.shows("rows", "${STATE}"), filepath.Base(filepath.Dir(a.dir)))
 	s.node.AddReasons(func(context.Context) []node.Reason {
-		return []node.Reason{{Component: "disk", Symptom: health.Filling, Severity: health.Warning, Advice: "run `outlog prune`"}}
+		return []node.Reason{{Component: "disk", Symptom: health.SymptomDiskFilling, Severity: health.Warning, Advice: "run `outlog prune`"}}
 	})
 	require.NotContains(t, s.shows("", "outlog prune --dir ${STATE}"), filepath.Base(filepath.Dir(a.dir)))
 }

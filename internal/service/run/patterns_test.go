@@ -40,10 +40,10 @@ func TestPatternsCountLikeExactTypes(t *testing.T) {
 			require.Positive(t, status.Consumers[0].LagSeconds)
 
 			facts := health.ConsumerFacts{Consumer: status.Consumers[0], Live: new(s.live("jobs"))}
-			later := time.Now().Add(2 * rules.Patience)
-			require.NoError(t, facts.ReadWaits(ctx, db.Reader(), later))
-			require.NotZero(t, facts.Waits.Untried, "health")
-			require.EqualValues(t, 3, facts.Waits.Unread, "health")
+			later := time.Now().Add(2 * rules.StallTimeout)
+			require.NoError(t, facts.ReadPending(ctx, db.Reader(), later))
+			require.NotZero(t, facts.Pending.UntriedSince, "health")
+			require.EqualValues(t, 3, facts.Pending.Unread, "health")
 
 			s.shows("target/jobs?state=waiting", "waiting <b>3</b>")
 			waiting, err := delivery.Page{Consumer: "jobs", State: delivery.Waiting, Limit: 10}.List(ctx, db)

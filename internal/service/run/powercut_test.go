@@ -242,7 +242,7 @@ func readPowerRecord(t *testing.T, r *testkit.Recording, dir string) powerRecord
 			p.seen = append(p.seen, seen{s.At, position, m[2], m[3]})
 		}
 	}
-	secret, err := webhook.MadeSecret(filepath.Join(dir, "data"), "crm")
+	secret, err := webhook.GeneratedSecret(filepath.Join(dir, "data"), "crm")
 	require.NoError(t, err)
 	p.secret = secret.Reveal()
 	for _, prefix := range []string{"order-0", "order-1", "tenant-0", "tenant-1", "item-0"} {
@@ -329,7 +329,7 @@ func (p powerRecord) check(t *testing.T, dir string, moment int) {
 		require.True(t, wasAccepted(name) || slices.Contains(rows, name), "the row of %s is deleted, and it was not delivered", name)
 	}
 	if p.signed <= moment {
-		secret, err := webhook.MadeSecret(data, "crm")
+		secret, err := webhook.GeneratedSecret(data, "crm")
 		require.NoError(t, err)
 		require.Equal(t, p.secret, secret.Reveal())
 		require.NoError(t, CheckSecret(data, "crm"))

@@ -50,15 +50,15 @@ func (r *Runner) fileReasons() (list []node.Reason) {
 	c := r.currentConfig()
 	checkFiles := func(section string, t deliver.Spec) {
 		add := func(what *health.Kind, e kind.SettingError, advice string) {
-			list = withReason(list, what.Of(human.Printable(section+"."+e.Key), human.Printable(e.Text), advice))
+			list = withReason(list, what.Reason(human.Printable(section+"."+e.Key), human.Printable(e.Text), advice))
 		}
 		for _, e := range kind.SettingErrors(t.To.Check()) {
-			add(health.SettingOdd, *e, "put the file back; outlog may still work with what it has read, but its next start fails")
+			add(health.SettingSuspicious, *e, "put the file back; outlog may still work with what it has read, but its next start fails")
 		}
-		for _, e := range t.Expiring(time.Now()) {
-			what := health.SettingOdd
+		for _, e := range t.ExpiringCertificates(time.Now()) {
+			what := health.SettingSuspicious
 			if e.Overdue {
-				what = health.Expires
+				what = health.ExpiresSoon
 			}
 			add(what, e.SettingError, deliver.RenewalAdvice)
 		}
@@ -91,7 +91,7 @@ func (r *Runner) reportLeftovers(ctx context.Context, report *health.Report) err
 	names, err := consumerstate.Names(ctx, private.Reader(r.node.Store()))
 	for _, name := range names {
 		if !r.targets.Has(name) {
-			report.Add(health.TargetLeftOver.Of(health.Component(name),
+			report.Add(health.TargetUnconfigured.Reason(health.ConsumerComponent(name),
 				human.Printable(name)+" is no longer a configured target, but events are still kept for it, and so are their rows in the application's table",
 				"`outlog targets remove "+human.ShellQuote(name)+"` forgets it; if you configure it again instead, it resumes where it stopped"))
 		}

@@ -62,7 +62,7 @@ func TestExamplesOfExpressions(t *testing.T) {
 	defer mock.Close()
 	list := examples(t, "expressions.md", mock.URL)
 	require.Len(t, list, 2)
-	e, err := deliver.Trial("OrderPlaced", []byte(`{"total":"700"}`))
+	e, err := deliver.NewTestEvent("OrderPlaced", []byte(`{"total":"700"}`))
 	require.NoError(t, err)
 	_, err = deliver.SendOnce(t.Context(), list[0].Targets[0], list[0].Dir, e)
 	require.NoError(t, err)

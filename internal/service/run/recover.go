@@ -96,14 +96,14 @@ func (r *Runner) reportRecovery(ctx context.Context) {
 	if last.File != "" {
 		detail = "a new log has replaced the one in " + last.File
 	}
-	err := r.node.Store().Update(ctx, func(tx *store.Tx) error { return health.Note(ctx, tx, last.At, "recovered", detail) })
+	err := r.node.Store().Update(ctx, func(tx *store.Tx) error { return health.AppendHistory(ctx, tx, last.At, "recovered", detail) })
 	if err != nil {
 		r.log.Warn("could not add the recovery to the history", "error", err)
 		return
 	}
 
 	last.Unreported = false
-	_ = writeJSON(recoveryPath(dir), last) // health.Note ignores a repeat.
+	_ = writeJSON(recoveryPath(dir), last) // health.AppendHistory ignores a repeat.
 }
 
 // HasRunIn reports whether a directory is one of `outlog run`, without reading its log.
@@ -154,10 +154,10 @@ func isEmptied(dir string) bool {
 	return err == nil && info.Size() == 0
 }
 
-// examine is health.Examine for the log in a directory of `outlog run`.
+// examine is health.CheckFile for the log in a directory of `outlog run`.
 func examine(ctx context.Context, dir string) (found, err error) {
 	if isEmptied(dir) {
 		return errEmptied, nil
 	}
-	return health.Examine(ctx, node.DatabasePath(dir), intake.Check)
+	return health.CheckFile(ctx, node.DatabasePath(dir), intake.Check)
 }

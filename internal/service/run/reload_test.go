@@ -23,7 +23,7 @@ func TestRefusedReloadShows(t *testing.T) {
 	s := launch(t, a.config(crm))
 	refusal := func() string {
 		list := s.node.Health(t.Context())
-		if i := slices.IndexFunc(list, func(r node.Reason) bool { return r.Symptom == health.Reload }); i >= 0 {
+		if i := slices.IndexFunc(list, func(r node.Reason) bool { return r.Symptom == health.SymptomReloadRefused }); i >= 0 {
 			return list[i].Detail
 		}
 		return ""

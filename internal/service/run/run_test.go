@@ -371,7 +371,7 @@ func TestCommandGetsEachEvent(t *testing.T) {
 	signed := make(chan error, 1)
 	c := a.config("deliver: { mail: { command: [./keep] } }\n")
 	srv := httptest.NewServer(http.HandlerFunc(func(_ http.ResponseWriter, r *http.Request) {
-		secret, err := webhook.MadeSecret(c.Dir, "crm")
+		secret, err := webhook.GeneratedSecret(c.Dir, "crm")
 		if err == nil {
 			var receiver *standardwebhooks.Webhook
 			receiver, err = standardwebhooks.NewWebhook(secret.Reveal())
@@ -533,7 +533,7 @@ func TestRefusedRowIsNamed(t *testing.T) {
 	}
 	a.emit("1", "OrderPlaced", "{qty:4}")
 	first := says("1 row cannot become an event")
-	require.Equal(t, health.Rows, first.Symptom)
+	require.Equal(t, health.SymptomInvalidRows, first.Symptom)
 	require.False(t, first.Since.Before(before))
 	a.emit("1", "OrderPaid", "{}")
 	a.emit("2", "OrderPlaced", "{}")

@@ -64,7 +64,7 @@ func (k *keyring) secret(name string) (webhook.Secret, error) {
 	}
 	isNew := !platform.Exists(targetfile.Path(k.dir, targetfile.Secret, name))
 	lost := isNew && admin.CheckKnown(context.Background(), private.Reader(k.node.Store()), name) == nil // the record may be lost too
-	s, err := webhook.MadeSecret(k.dir, name)
+	s, err := webhook.GeneratedSecret(k.dir, name)
 	if err != nil {
 		return s, err
 	}
@@ -96,7 +96,7 @@ func (k *keyring) record(name string) {
 func (k *keyring) reasons(key, name string) []node.Reason {
 	k.record(name)
 	if err := CheckSecret(k.dir, name); err != nil {
-		return []node.Reason{health.SettingOdd.Of(human.Printable(key+".secrets"), human.Printable(err.Error()), SecretAdvice)}
+		return []node.Reason{health.SettingSuspicious.Reason(human.Printable(key+".secrets"), human.Printable(err.Error()), SecretAdvice)}
 	}
 	return nil
 }

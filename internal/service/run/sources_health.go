@@ -40,20 +40,20 @@ func (r *Runner) reportSources(ctx context.Context, report *health.Report) error
 		return err
 	}
 	for _, in := range r.allIntakes() {
-		s := source{Status: in.Status(), busySince: in.BusySince()}
+		s := source{Status: in.Status(), busySince: in.StepStartedAt()}
 		s.Since = r.countAwaited(s.Expected, s.Since)
 		s.stage = c.sourceStage(s.Source)
 		s.invalid = invalid[s.Source]
 		s.progress = progress[s.Source]
-		report.Flow(s.stage, s.facts())
+		report.SetFacts(s.stage, s.facts())
 		if s.State == intake.Starting && !s.hangs() {
-			report.Untried(s.stage)
+			report.MarkUnchecked(s.stage)
 		}
 		report.Add(c.redacted(slices.Concat(s.unread(), s.invalidRows(), s.notices(), s.keptRows()))...)
 		delete(invalid, s.Source)
 	}
 	for path, held := range invalid {
-		report.Add(health.RowsUnlisted.OfSince(c.sourceStage(path), held.Since,
+		report.Add(health.RowsUnlisted.ReasonSince(c.sourceStage(path), held.Since,
 			"it has rows that were never imported, but is gone or no longer listed under database",
 			"put it back, or list it again and restart, so that its rows can be corrected and delivered; `outlog intake list` shows them"))
 	}
@@ -76,7 +76,7 @@ type source struct {
 
 // facts counts a row that is being tried again as set aside, because that takes only a moment.
 func (s source) facts() rules.Facts {
-	return rules.Facts{Done: s.progress.Done, Stuck: min(s.progress.Stuck, s.Held), Aside: s.invalid.Dead + s.invalid.Retried}
+	return rules.Facts{Successes: s.progress.Imported, Stuck: min(s.progress.HeldSinceImport, s.Held), Dead: s.invalid.Dead + s.invalid.Retrying}
 }
 
 // hangs reports whether a step of the import does not end.
@@ -84,79 +84,79 @@ func (s source) hangs() bool { return s.busySince != nil && time.Since(*s.busySi
 
 // unread reports a source from which nothing is imported.
 func (s source) unread() []node.Reason {
-	kind, detail := health.FileUnread, s.Reason
+	kind, detail := health.FileUnreadable, s.Reason
 	advice := "rows wait in the table until the cause is fixed; a change of the configuration requires a restart"
 	switch {
 	case s.Tenant != "" && s.State == intake.Waiting:
-		kind, advice = health.TenantUnsettled, "put the file or the table back; outlog continues as soon as it is there"
-	case s.Tenant != "" && s.State == intake.Failing && !s.Full && !s.WasRead:
-		kind, advice = health.TenantUnsettled, "if the file is not just being copied, repair it or move it out of the pattern"
+		kind, advice = health.TenantNotReady, "put the file or the table back; outlog continues as soon as it is there"
+	case s.Tenant != "" && s.State == intake.Failing && !s.LogUnavailable && !s.WasRead:
+		kind, advice = health.TenantNotReady, "if the file is not just being copied, repair it or move it out of the pattern"
 	case s.Expected && time.Since(s.Since) < migrationTime:
 		kind, advice = health.FileExpected, expectedAdvice
-	case s.State == intake.Waiting && (s.Read || s.Optional):
+	case s.State == intake.Waiting && (s.HasBegun || s.Optional):
 		advice = "put the file or the table back, or correct database in the configuration; outlog continues as soon as it is there"
 		if s.Optional {
 			advice += ". " + settings.OnlyCapture + " and restart"
 		}
 	case s.State == intake.Waiting:
 		detail, advice = "waiting for the application: "+s.Reason, "start the application or run its migrations; or correct database and table in the configuration, and restart"
-		if time.Since(s.Since) < rules.Patience {
+		if time.Since(s.Since) < rules.StallTimeout {
 			kind = health.FileAwaited
 		}
-	case s.Full:
-		kind = health.RowsUnstored
+	case s.LogUnavailable:
+		kind = health.RowsNotStored
 	case s.State != intake.Failing && s.hangs():
-		return []node.Reason{health.ImportHangs.OfSince(s.stage, *s.busySince, "one step of the import has been running for "+human.Duration(time.Since(*s.busySince)),
+		return []node.Reason{health.ImportHangs.ReasonSince(s.stage, *s.busySince, "one step of the import has been running for "+human.Duration(time.Since(*s.busySince)),
 			"check the disk that the file is on; restarting loses nothing")}
 	case s.State != intake.Failing:
 		return nil
 	}
-	return []node.Reason{kind.OfSince(s.stage, s.Since, detail, advice)}
+	return []node.Reason{kind.ReasonSince(s.stage, s.Since, detail, advice)}
 }
 
 // invalidRows reports rows that cannot become events.
 func (s source) invalidRows() []node.Reason {
 	facts := s.facts()
-	if facts.Aside == 0 {
+	if facts.Dead == 0 {
 		return nil
 	}
 	advice := "`outlog intake list` shows the reasons; correct the rows in the table, then `outlog retry ID`"
-	if facts.Aside > 1 {
+	if facts.Dead > 1 {
 		advice += ", or `outlog retry --target " + parked.InvalidRows + "` for all"
 	}
-	detail := human.Count(facts.Aside, "row cannot become an event", "rows cannot become events")
-	if later := s.Held - facts.Aside; later > 0 {
+	detail := human.Count(facts.Dead, "row cannot become an event", "rows cannot become events")
+	if later := s.Held - facts.Dead; later > 0 {
 		detail += ", and " + human.Count(later, "later row of the same aggregate waits", "later rows of the same aggregates wait")
 	}
-	list := []node.Reason{health.RowsInvalid.OfSince(s.stage, s.invalid.Since, detail, advice)}
-	if facts.Has(rules.ShutOut) {
-		list = append(list, health.RowsShutOut.Of(s.stage, "none of its last "+human.Number(facts.Stuck)+" rows has become an event; "+detail, advice))
+	list := []node.Reason{health.RowsInvalid.ReasonSince(s.stage, s.invalid.Since, detail, advice)}
+	if facts.Has(rules.AllFailing) {
+		list = append(list, health.RowsAllInvalid.Reason(s.stage, "none of its last "+human.Number(facts.Stuck)+" rows has become an event; "+detail, advice))
 	}
 	return list
 }
 
 // noticeTexts has the kind and the advice for each kind of notice.
-var noticeTexts = map[intake.Kind]struct {
+var noticeTexts = map[intake.NoticeKind]struct {
 	kind   *health.Kind
 	advice string
 }{
-	intake.Fresh:    {health.DirectoryFresh, "receivers must skip each event_id that they know; if they now refuse the signature, give them the secret that `outlog secret NAME` prints"},
-	intake.Reread:   {health.TableReread, "check that this was intended; rows that were imported before are skipped, and all others are delivered; if you have reset a development database, `outlog clear` resets the log too"},
-	intake.Reused:   {health.RowOdd, "give each row an event_id of its own, or leave the column to its default"},
-	intake.Repeated: {health.RowOdd, "if it was meant as another event, insert it with an event_id of its own"},
-	intake.Late:     {health.RowOdd, "leave the column id to SQLite, and do not change a row after its commit"},
-	intake.Unclear:  {health.RowOdd, "correct what the application writes"},
+	intake.NoticeNewDataDir:    {health.DirectoryFresh, "receivers must skip each event_id that they know; if they now refuse the signature, give them the secret that `outlog secret NAME` prints"},
+	intake.NoticeReread:        {health.TableReread, "check that this was intended; rows that were imported before are skipped, and all others are delivered; if you have reset a development database, `outlog clear` resets the log too"},
+	intake.NoticeReusedKey:     {health.RowWarning, "give each row an event_id of its own, or leave the column to its default"},
+	intake.NoticeDuplicate:     {health.RowWarning, "if it was meant as another event, insert it with an event_id of its own"},
+	intake.NoticeLateRow:       {health.RowWarning, "leave the column id to SQLite, and do not change a row after its commit"},
+	intake.NoticeUnparsedValue: {health.RowWarning, "correct what the application writes"},
 }
 
 // notices reports recent notices. Those with one symptom become one reason.
 func (s source) notices() (list []node.Reason) {
 	for _, n := range s.Notices {
 		if text := noticeTexts[n.Kind]; time.Since(n.At) < noticeShown {
-			list = withReason(list, text.kind.OfSince(s.stage, n.At, n.Text, text.advice))
+			list = withReason(list, text.kind.ReasonSince(s.stage, n.At, n.Text, text.advice))
 		}
 	}
-	if s.Unprotected && !slices.ContainsFunc(list, health.DirectoryFresh.Is) {
-		list = append(list, health.DirectoryFresh.Of(s.stage,
+	if s.HasLegacyBacklog && !slices.ContainsFunc(list, health.DirectoryFresh.Is) {
+		list = append(list, health.DirectoryFresh.Reason(s.stage,
 			"events from before the upgrade are not delivered yet, and the earlier version may have deleted their rows",
 			"do not delete or restore the data directory until they are delivered or discarded"))
 	}
@@ -166,16 +166,16 @@ func (s source) notices() (list []node.Reason) {
 // keptRows reports why delivered rows stay in a table although the settings do not keep them.
 func (s source) keptRows() []node.Reason {
 	switch {
-	case s.Shared != "" && s.Shared != appfile.SharedBySettings:
-		return []node.Reason{health.RowsKept.Of(s.stage, "delivered rows are not deleted, because "+human.Printable(s.Shared),
+	case s.SharedReason != "" && s.SharedReason != appfile.SharedBySettings:
+		return []node.Reason{health.RowsKept.Reason(s.stage, "delivered rows are not deleted, because "+human.Printable(s.SharedReason),
 			"if no other program needs the rows, set `remove_rows: true` and restart; `remove_rows: false` keeps them without this note")}
-	case s.Stuck != nil && s.Stuck.Unshared:
-		return []node.Reason{health.RowsKept.OfSince(s.stage, s.Stuck.Since, "delivered rows cannot be deleted: "+s.Stuck.Reason,
+	case s.BlockedRemoval != nil && s.BlockedRemoval.LocksNotShared:
+		return []node.Reason{health.RowsKept.ReasonSince(s.stage, s.BlockedRemoval.Since, "delivered rows cannot be deleted: "+s.BlockedRemoval.Reason,
 			"run outlog on the same side of a virtual machine as the application; otherwise stop the application before you run `outlog trim`, or set `remove_rows: false`")}
-	case s.Stuck == nil || s.Stuck.Rows < stuckRows || time.Since(s.Stuck.Since) < stuckPatience:
+	case s.BlockedRemoval == nil || s.BlockedRemoval.Rows < stuckRows || time.Since(s.BlockedRemoval.Since) < stuckPatience:
 		return nil
 	}
-	return []node.Reason{health.RowsKept.OfSince(s.stage, s.Stuck.Since, fmt.Sprintf("at least %d delivered rows cannot be deleted: %s", s.Stuck.Rows, s.Stuck.Reason),
+	return []node.Reason{health.RowsKept.ReasonSince(s.stage, s.BlockedRemoval.Since, fmt.Sprintf("at least %d delivered rows cannot be deleted: %s", s.BlockedRemoval.Rows, s.BlockedRemoval.Reason),
 		trimAdvice+"; `remove_rows: false` keeps them without this note")}
 }
 

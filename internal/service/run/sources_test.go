@@ -67,7 +67,7 @@ func TestRowsOfAnExistingTableStay(t *testing.T) {
 			}
 			r.next(t, 3)
 			require.NoError(t, s.node.WaitApplied(t.Context(), "crm", 3))
-			require.False(t, s.intakes[0].Status().Removes)
+			require.False(t, s.intakes[0].Status().RemovesRows)
 			require.Empty(t, s.sourceReasons(t.Context()))
 			s.stop()
 
@@ -91,7 +91,7 @@ func TestMigrationThatKeepsRowsIsReported(t *testing.T) {
 		s := launch(t, a.config(target))
 		a.exec(migration)
 		a.emit("1", "OrderPlaced", "{}")
-		reason := s.reports(health.Kept)
+		reason := s.reports(health.SymptomRowsKept)
 		require.Contains(t, reason.Detail, cause)
 		require.Contains(t, reason.Advice, "remove_rows: true")
 		s.stop()
@@ -125,13 +125,13 @@ func TestDataDirectoryIsNewOrRestored(t *testing.T) {
 	require.NoError(t, err)
 	require.NoError(t, os.WriteFile(node.DatabasePath(s.config.Dir), saved, 0o600)) // the same file, with other content
 	s = launch(t, a.config(yaml))
-	require.Contains(t, s.reports(health.Fresh).Detail, "restored")
+	require.Contains(t, s.reports(health.SymptomNewDirectory).Detail, "restored")
 	require.Equal(t, []string{"3"}, r.next(t, 1))
 	s.stop()
 
 	require.NoError(t, os.RemoveAll(s.config.Dir))
 	s = launch(t, a.config(yaml))
-	require.Contains(t, s.reports(health.Fresh).Detail, "versions start again")
+	require.Contains(t, s.reports(health.SymptomNewDirectory).Detail, "versions start again")
 }
 
 // TestWhyRowsStay: a removed target is named at once, and a lasting obstacle after a while.
@@ -147,10 +147,10 @@ func TestWhyRowsStay(t *testing.T) {
 	require.Contains(t, reported(t.Context(), s.reportLeftovers)[0].Detail, "their rows in the application's table")
 	require.Equal(t, 2, a.rows())
 
-	stuck := intake.Stuck{Since: time.Now(), Rows: stuckRows, Reason: "Litestream"}
-	require.Empty(t, source{Status: intake.Status{Stuck: &stuck}}.keptRows())
+	stuck := intake.BlockedRemoval{Since: time.Now(), Rows: stuckRows, Reason: "Litestream"}
+	require.Empty(t, source{Status: intake.Status{BlockedRemoval: &stuck}}.keptRows())
 	stuck.Since = stuck.Since.Add(-stuckPatience)
-	reason := source{Status: intake.Status{Stuck: &stuck}}.keptRows()[0]
+	reason := source{Status: intake.Status{BlockedRemoval: &stuck}}.keptRows()[0]
 	require.Contains(t, reason.Detail, "Litestream")
 	require.Contains(t, reason.Advice, "outlog trim")
 }
@@ -215,11 +215,11 @@ func TestSourceIsShutOut(t *testing.T) {
 		defer r.Close()
 		_, err = r.Once(t.Context())
 		require.NoError(t, err)
-		return slices.ContainsFunc(reported(t.Context(), r.reportSources), health.RowsShutOut.Is)
+		return slices.ContainsFunc(reported(t.Context(), r.reportSources), health.RowsAllInvalid.Is)
 	}
 	emit(5, "{oops")
 	emit(1, "1")
-	emit(rules.Many-1, "{oops")
+	emit(rules.ManyFailures-1, "{oops")
 	require.False(t, shutOut())
 	emit(1, "{oops")
 	require.True(t, shutOut())

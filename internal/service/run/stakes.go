@@ -52,9 +52,9 @@ func storeStakes(ctx context.Context, db *store.DB, before *Stakes, kept bool) e
 	var errs [5]error
 	s.Targets, errs[0] = consumerstate.Names(ctx, private.Reader(db))
 	s.Paused, errs[1] = store.All(ctx, private.Reader(db), scanText, `SELECT name FROM outlog_consumers WHERE paused ORDER BY name`)
-	s.Skipped, errs[2] = intake.AnySkipped(ctx, private.Reader(db))
-	s.Headquarters, errs[3] = headquarters.Collects(ctx, private.Reader(db))
-	s.Rowless, errs[4] = intake.AnyRowless(ctx, private.Reader(db))
+	s.Skipped, errs[2] = intake.HasSkippedRows(ctx, private.Reader(db))
+	s.Headquarters, errs[3] = headquarters.IsHeadquarters(ctx, private.Reader(db))
+	s.Rowless, errs[4] = intake.HasEventsWithoutRows(ctx, private.Reader(db))
 	if err := errors.Join(errs[:]...); err != nil {
 		return err
 	}
@@ -105,14 +105,14 @@ func (r *Runner) anyKeepsRows(before bool) bool {
 // keepsRows reports whether a table keeps its delivered rows. If this run cannot tell yet, that is as before.
 func keepsRows(s intake.Status, before bool) bool {
 	switch {
-	case s.Last == 0:
+	case s.LastRow == 0:
 		return before && s.State != intake.Following
-	case !s.Removes:
+	case !s.RemovesRows:
 		return true
-	case s.Stuck != nil:
-		return before || s.Stuck.Unshared || (s.Stuck.Rows >= stuckRows && time.Since(s.Stuck.Since) >= stuckPatience)
+	case s.BlockedRemoval != nil:
+		return before || s.BlockedRemoval.LocksNotShared || (s.BlockedRemoval.Rows >= stuckRows && time.Since(s.BlockedRemoval.Since) >= stuckPatience)
 	}
-	return before && !s.Swept
+	return before && !s.HasSwept
 }
 
 // watchStakes keeps the stakes up to date until ctx ends.

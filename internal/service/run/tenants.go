@@ -37,7 +37,7 @@ func (c *Config) findPattern() error {
 		}
 	}
 	for i := range c.Targets {
-		c.Targets[i].Tenants = c.Pattern != nil
+		c.Targets[i].MultiTenant = c.Pattern != nil
 	}
 	return nil
 }
@@ -61,7 +61,7 @@ func (f tenantFolder) Open(path string) (intake.Source, error) { return f.config
 func (f tenantFolder) Capacity() int {
 	connections := 0
 	for _, t := range f.config.Targets {
-		if !t.Describe().Pulled {
+		if !t.Describe().IsPull {
 			connections += cmp.Or(t.Concurrency, deliver.DefaultConcurrency)
 		}
 	}
@@ -94,7 +94,7 @@ func (r *Runner) reportTenants(ctx context.Context, report *health.Report) error
 	c := r.currentConfig()
 	scanned, _ := r.tenants.LastScan()
 	if scanned && len(reasons) == 0 && len(r.tenants.Intakes()) == 0 {
-		report.Add(health.FileExpected.Of(c.sourceStage(c.Pattern.String()), "no file matches the pattern yet",
+		report.Add(health.FileExpected.Reason(c.sourceStage(c.Pattern.String()), "no file matches the pattern yet",
 			"files are read as soon as they appear; if there are some already, correct database in the configuration, and restart"))
 	}
 	if err != nil {
@@ -103,10 +103,10 @@ func (r *Runner) reportTenants(ctx context.Context, report *health.Report) error
 	if scanned {
 		return nil
 	}
-	report.Untried(c.sourceStage(c.Pattern.String()))
+	report.MarkUnchecked(c.sourceStage(c.Pattern.String()))
 	known, err := intake.ListTenants(ctx, r.node.Store())
 	for _, t := range known {
-		report.Untried(c.sourceStage(t.File))
+		report.MarkUnchecked(c.sourceStage(t.File))
 	}
 	return err
 }
@@ -114,30 +114,30 @@ func (r *Runner) reportTenants(ctx context.Context, report *health.Report) error
 func (r *Runner) tenantReasons(ctx context.Context) (list []node.Reason, err error) {
 	c := r.currentConfig()
 	if _, trouble := r.tenants.LastScan(); trouble != nil {
-		list = append(list, health.TenantsUnread.Of(c.sourceStage(c.Pattern.String()), trouble.Error(), "rows wait in their files until the cause is fixed"))
+		list = append(list, health.TenantsNotRead.Reason(c.sourceStage(c.Pattern.String()), trouble.Error(), "rows wait in their files until the cause is fixed"))
 	}
 	if err := c.Pattern.CheckFolder(); err != nil { // reported like a listed file that is missing
 		folder := intake.Status{State: intake.Waiting, Reason: err.Error(), Since: r.tenants.LastMatch(), Expected: r.o.Application != nil}
 		folder.Since = r.countAwaited(folder.Expected, folder.Since)
 		list = append(list, source{Status: folder, stage: c.sourceStage(c.Pattern.String())}.unread()...)
 	}
-	troubled, err := intake.TroubledTenants(ctx, r.node.Store())
+	troubled, err := intake.TenantsNeedingOperator(ctx, r.node.Store())
 	for _, t := range troubled {
 		stage, name := c.sourceStage(t.File), human.ShellQuote(t.Name)
 		if strings.HasPrefix(t.Name, "-") {
 			name = "-- " + name
 		}
 		if t.State == intake.Copy && t.MovedAside {
-			list = append(list, health.TenantCopied.Of(stage, human.Printable(t.Note()),
+			list = append(list, health.TenantCopied.Reason(stage, human.Printable(t.Note()),
 				"move it out of the pattern, or give its name a leading dot; if the tenant was renamed, `outlog tenants accept "+name+"` continues with it"))
 			continue
 		}
 		if t.State == intake.Missing {
-			list = append(list, health.TenantMissing.OfSince(stage, t.MissingSince, t.Note(),
+			list = append(list, health.TenantMissing.ReasonSince(stage, t.MissingSince, t.Note(),
 				"put the file or the pattern back, or confirm that the tenant has left with `outlog tenants remove "+name+"`"))
 			continue
 		}
-		list = append(list, health.TenantCopied.Of(stage, human.Printable(t.Note()),
+		list = append(list, health.TenantCopied.Reason(stage, human.Printable(t.Note()),
 			"move a backup out of the pattern, and undo a mistaken rename or overwrite; for a real tenant, delete the rows that the other file has had from its outbox table; "+
 				"`outlog tenants accept "+name+"` sends those again with new ids, unless the other file is missing"))
 	}

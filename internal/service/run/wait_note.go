@@ -137,10 +137,10 @@ func WhyWaiting(dir string) *health.Reason {
 
 	note := notes[0]
 	if isServed(dir) {
-		return new(health.SuccessorWaits.OfSince(health.ProcessStage, note.Since, "a second outlog is waiting: "+note.Reason,
+		return new(health.SuccessorWaits.ReasonSince(health.ProcessStage, note.Since, "a second outlog is waiting: "+note.Reason,
 			"this is normal during a deployment; otherwise stop one of the two"))
 	}
-	return new(health.NotStarted.OfSince(health.ProcessStage, note.Since, "outlog is waiting, so nothing is delivered: "+note.Reason,
+	return new(health.NotStarted.ReasonSince(health.ProcessStage, note.Since, "outlog is waiting, so nothing is delivered: "+note.Reason,
 		"remove the cause; the application runs, its rows wait, and outlog tries again by itself"))
 }
 

@@ -97,7 +97,7 @@ func (d *reader) destinationText(r *Row, v *value) (kind.Target, error) {
 		}
 		return to, nil
 	}
-	hook := &webhook.Webhook{URL: text, Hidden: d.secretsAfter(earlier)}
+	hook := &webhook.Webhook{URL: text, URLSecrets: d.secretsAfter(earlier)}
 	var errs []error
 	for _, e := range kind.SettingErrors(hook.Check()) {
 		errs = append(errs, d.errorf(r.Key, "%s", e.Text))

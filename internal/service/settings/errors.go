@@ -153,7 +153,7 @@ func Distance(a, b string) int {
 // hideBraces masks the parts of secrets that a message may quote as unknown placeholders.
 func (c *Config) hideBraces(text string) string {
 	for _, secret := range c.secrets {
-		if part := placeholder.Unknown(secret); part != "" {
+		if part := placeholder.FindUnknown(secret); part != "" {
 			text = strings.ReplaceAll(text, part, "{…} from a variable or a file")
 		}
 	}

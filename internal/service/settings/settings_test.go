@@ -222,7 +222,7 @@ func TestSpellings(t *testing.T) {
 
 func comparableTargets(c *Config) (list []deliver.Spec) {
 	for _, t := range c.Targets {
-		t.Known, t.Reread, t.Redact = nil, nil, nil
+		t.KnownSecrets, t.Reread, t.Redact = nil, nil, nil
 		if dir := reflect.ValueOf(t.To).Elem().FieldByName("Dir"); dir.IsValid() {
 			dir.SetString("")
 		}
@@ -249,7 +249,7 @@ deliver:
 		require.Contains(t, string(shown), want)
 	}
 	require.Equal(t, "Bearer hunter2", webhookOf(&c.Targets[0]).Headers["Authorization"])
-	require.Contains(t, c.Targets[0].Known, "hunter2")
+	require.Contains(t, c.Targets[0].KnownSecrets, "hunter2")
 
 	t.Setenv("SHORT", "pin7")
 	for _, text := range []string{"retention: ${PRIVATE}", "standby: ${SHORT}", "nats: { ca: '/${PRIVATE}' }", "deliver: { a: { pull: true, rate: '${SHORT}' } }"} {

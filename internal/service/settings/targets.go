@@ -86,7 +86,7 @@ func (c *Config) readTargets(entries []pair) error {
 	}
 	c.warnOfSharedClientIDs()
 	for i := range c.Targets { // a command inherits the environment, so it may print any secret
-		c.Targets[i].Known, c.Targets[i].Redact = c.secrets, c.Redact
+		c.Targets[i].KnownSecrets, c.Targets[i].Redact = c.secrets, c.Redact
 	}
 	return errors.Join(errs...)
 }
@@ -143,7 +143,7 @@ func (c *Config) readTarget(name string) (deliver.Spec, error) {
 	if !parked.IsConsumerName(name) {
 		err = errors.Join(c.errorf(section, "a target's name has 1 to 64 printable characters, and is not relay"), err)
 	}
-	t.Known = slices.Clone(c.secrets)
+	t.KnownSecrets = slices.Clone(c.secrets)
 	t.Reread = func() (deliver.Spec, error) { // on a copy: other goroutines read c
 		again := &Config{origins: c.origins}
 		again.given = maps.Clone(c.given)
@@ -176,7 +176,7 @@ func (c *Config) readKeys(t *deliver.Spec, section string, valid []string) error
 		}
 		errs = append(errs, d.read(r, key, field))
 		if r.Key == "webhook" {
-			webhookOf(t).Hidden = c.secretsAfter(earlier)
+			webhookOf(t).URLSecrets = c.secretsAfter(earlier)
 		}
 	}
 	for _, r := range targetTable {
@@ -227,11 +227,11 @@ func (c *Config) warnOfTypes(t deliver.Spec) {
 // warnOfRequests warns of a webhook's likely mistakes, and of certificates that expire.
 func (c *Config) warnOfRequests(section string, t deliver.Spec) {
 	if hook, ok := t.To.(*webhook.Webhook); ok {
-		for _, e := range hook.Doubts(t.Types) {
+		for _, e := range hook.Warnings(t.Types) {
 			c.warnf(keyBelow(section, e.Key), "%s", e.Text)
 		}
 	}
-	for _, e := range t.Expiring(time.Now()) {
+	for _, e := range t.ExpiringCertificates(time.Now()) {
 		c.warnf(keyBelow(section, e.Key), "%s; %s", e.Text, deliver.RenewalAdvice)
 	}
 }
@@ -269,7 +269,7 @@ func (c *Config) warnOfPlaceholders(section string) {
 			texts = append(texts, item.text)
 		}
 		if r.Type == Expression { // outside a string, {type} is an object
-			texts = jq.Texts(g.value.text)
+			texts = jq.StringLiterals(g.value.text)
 		}
 		text := bracedVariable.ReplaceAllString(strings.Join(texts, " "), "")
 		names := placeholder.Parse(text).Names

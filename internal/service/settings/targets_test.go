@@ -22,7 +22,7 @@ func TestConnectionKeys(t *testing.T) {
   iot: { mqtt: "mqtt://broker.example", topic: "shop/{type}", username: me, password: env:SECRET, client_id: env:ID, allow: 10.0.0.0/8 }
 `)
 	network := network.Network{Allow: []string{"10.0.0.0/8"}}
-	require.Equal(t, &webhook.Webhook{URL: "https://erp.example", Hidden: []string{"erp.example"}, Proxy: "http://me:hunter2@proxy.corp:3128", Network: network,
+	require.Equal(t, &webhook.Webhook{URL: "https://erp.example", URLSecrets: []string{"erp.example"}, Proxy: "http://me:hunter2@proxy.corp:3128", Network: network,
 		OAuth2: webhook.OAuth2{TokenURL: "https://id.example/token", ClientID: "shop", ClientSecret: "correct-horse", Scopes: []string{"a", "b"}, Audience: "erp"}}, c.Targets[0].To)
 	require.Equal(t, &mqtt.MQTT{URL: "mqtt://broker.example", Topic: "shop/{type}", Username: "me", Password: "correct-horse", ClientID: "shop", Network: network}, c.Targets[1].To)
 	require.Equal(t, "webhook at https://${ERP_HOST}", c.Targets[0].Describe().Text)
@@ -54,7 +54,7 @@ func TestURLsByType(t *testing.T) {
 	const hook = "deliver: { a: { webhook: { Made: env:ADDRESS, 'user.*': 'https://a.example/hunter2' }, "
 	c := mustLoad(t, hook+"types: [Made, 'user.d*'] } }")
 	require.Empty(t, c.Warnings)
-	require.Equal(t, &webhook.Webhook{Hidden: []string{"https://a.example/k3y"},
+	require.Equal(t, &webhook.Webhook{URLSecrets: []string{"https://a.example/k3y"},
 		URLs: map[string]string{"Made": "https://a.example/k3y", "user.*": "https://a.example/hunter2"}}, c.Targets[0].To)
 	require.Equal(t, "webhook at https://a.example", c.Targets[0].Describe().Text)
 	require.NotRegexp(t, "k3y|hunter2", fmt.Sprint(c.Settings()))

@@ -19,18 +19,18 @@ import (
 // node's saved timers to what the log shows now. owner is nil if no node runs.
 func savedReasons(ctx context.Context, db *store.DB, s admin.Status, owner *platform.Owner, config *run.Config) ([]health.Reason, error) {
 	q := private.Reader(db)
-	saved, _, err := health.ReadSaved(ctx, q)
+	saved, _, err := health.ReadSavedState(ctx, q)
 	if err != nil {
 		return nil, err
 	}
 	f := health.Facts{Now: db.Now(), Head: s.Head, Stopped: owner == nil, Relay: health.RelayFacts{Relay: s.Relay}}
-	f.Database.Damaged = damage.ReadMarker(db.Path()).Err()
-	if f.Deaths, err = health.Deaths(ctx, db, f.Now.Add(-time.Hour), owner != nil); err != nil {
+	f.Database.Damage = damage.ReadMarker(db.Path()).Err()
+	if f.Crashes, err = health.CountCrashes(ctx, db, f.Now.Add(-time.Hour), owner != nil); err != nil {
 		return nil, err
 	}
 	if owner != nil {
 		waits := time.Duration(s.Relay.LagSeconds * float64(time.Second))
-		f.Relay.Stands = health.Stands{Still: min(waits, f.Now.Sub(owner.StartedAt)), Waits: waits}
+		f.Relay.RelayLag = health.RelayLag{StalledFor: min(waits, f.Now.Sub(owner.StartedAt)), OldestAge: waits}
 	}
 	for _, stored := range s.Consumers {
 		c := health.ConsumerFacts{Consumer: stored}
@@ -38,7 +38,7 @@ func savedReasons(ctx context.Context, db *store.DB, s admin.Status, owner *plat
 			c.Live = &consumer.Status{ActiveSince: owner.StartedAt, Running: int(c.Executing)}
 			c.Limit = config.Limit(c.Name)
 		}
-		if err := c.ReadWaits(ctx, q, f.Now); err != nil {
+		if err := c.ReadPending(ctx, q, f.Now); err != nil {
 			return nil, err
 		}
 		f.Consumers = append(f.Consumers, c)
@@ -50,7 +50,7 @@ func savedReasons(ctx context.Context, db *store.DB, s admin.Status, owner *plat
 			return nil, err
 		}
 		if !connected {
-			others = append(others, fleet.NotConnected("the site's log has the cause"))
+			others = append(others, fleet.NotConnectedReason("the site's log has the cause"))
 		}
 	}
 	return health.Evaluate(f, saved, others...), nil

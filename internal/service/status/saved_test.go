@@ -45,7 +45,7 @@ func TestSavedHealth(t *testing.T) {
 					require.NoError(t, err)
 				}
 				time.Sleep(time.Minute)
-				require.Equal(t, c.running, health.Of(n.Health(t.Context()), "mail").State)
+				require.Equal(t, c.running, health.ConsumerVerdict(n.Health(t.Context()), "mail").State)
 				require.Equal(t, c.running, stateOf(t, log))
 				stop()
 				require.Equal(t, c.stopped, stateOf(t, log))
@@ -86,5 +86,5 @@ func stateOf(t *testing.T, log locate.Log) string {
 	defer db.Close()
 	d, err := Read(t.Context(), db, Request{Log: log})
 	require.NoError(t, err)
-	return health.Of(d.Health, "mail").State
+	return health.ConsumerVerdict(d.Health, "mail").State
 }

@@ -134,7 +134,7 @@ func readStored(ctx context.Context, db *store.DB, log locate.Log) (admin.Status
 	if !s.Run || run.Archived(log.Folder()) {
 		return s, nil
 	}
-	h, err := retention.Unoffered(ctx, private.Reader(db))
+	h, err := retention.NoTargetHolder(ctx, private.Reader(db))
 	if h != nil && h.Position < s.PrunableThrough {
 		s.HeldBy, s.PrunableThrough = h, h.Position
 	}
@@ -146,7 +146,7 @@ func (d *Document) IsWaiting() bool { return d.Waiting != nil && d.Waiting.Level
 
 // AwaitsTarget reports whether events cannot be pruned because no target has had them.
 func (d *Document) AwaitsTarget() bool {
-	return d.HeldBy != nil && d.HeldBy.Kind == retention.KindUnoffered
+	return d.HeldBy != nil && d.HeldBy.Kind == retention.KindNoTarget
 }
 
 // ask completes the document with what the running node says.

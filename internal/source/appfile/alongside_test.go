@@ -110,9 +110,9 @@ func TestOldSQLite(t *testing.T) {
 	old(ddl + insert)
 	in := r.intake(intake.Options{})
 	r.run(in)
-	r.eventually(func() bool { return in.Status().Taken == 1 }, "the first row is imported")
+	r.eventually(func() bool { return in.Status().Imported == 1 }, "the first row is imported")
 	old(insert)
 	r.eventually(func() bool { return in.Status().Removed == 1 }, "the older row is removed")
 	require.Equal(t, "ok\n", old(insert+"PRAGMA integrity_check;"))
-	r.eventually(func() bool { return in.Status().Taken == 3 }, "the next row is taken")
+	r.eventually(func() bool { return in.Status().Imported == 3 }, "the next row is taken")
 }

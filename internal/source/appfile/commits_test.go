@@ -32,7 +32,7 @@ func TestEveryCommitIsRead(t *testing.T) {
 				}
 				r.order(i, `{}`)
 				committed := time.Now()
-				r.eventually(func() bool { return in.Status().Taken == i+1 }, "the commit is read")
+				r.eventually(func() bool { return in.Status().Imported == i+1 }, "the commit is read")
 				lags = append(lags, time.Since(committed))
 			}
 			slices.Sort(lags)
@@ -53,7 +53,7 @@ func TestReadIsSynced(t *testing.T) {
 			synced := appfile.RecordSyncs(t)
 			in := r.intake(intake.Options{Remove: new(false)})
 			stop := r.run(in)
-			r.eventually(func() bool { return in.Status().Taken == 1 }, "the row is imported")
+			r.eventually(func() bool { return in.Status().Imported == 1 }, "the row is imported")
 			stop()
 			var names []string
 			for _, name := range synced() {

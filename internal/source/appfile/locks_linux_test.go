@@ -146,7 +146,7 @@ func TestUnreadableFileIsReported(t *testing.T) {
 		app.exec(`PRAGMA locking_mode = exclusive`, insertOf("1"))
 		r.eventually(func() bool { return strings.Contains(in.Status().Reason, "locking_mode") }, "the lock is reported")
 		app.kill()
-		r.eventually(func() bool { return in.Status().Taken == 1 && in.Status().State == intake.Following }, "the row is imported")
+		r.eventually(func() bool { return in.Status().Imported == 1 && in.Status().State == intake.Following }, "the row is imported")
 	})
 	t.Run("crashed", func(t *testing.T) {
 		t.Parallel()
@@ -249,7 +249,7 @@ func TestPathIsFollowed(t *testing.T) {
 		deploy()
 		r.connect()
 		r.order(1, `{}`)
-		r.eventually(func() bool { return in.Status().Taken == int64(i+1) && appfile.Watches(filepath.Dir(r.path)) }, "the row is imported, and its folder watched")
+		r.eventually(func() bool { return in.Status().Imported == int64(i+1) && appfile.Watches(filepath.Dir(r.path)) }, "the row is imported, and its folder watched")
 	}
 	require.Contains(t, in.Status().Notices[0].Text, "now leads to")
 }

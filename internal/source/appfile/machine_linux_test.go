@@ -84,7 +84,10 @@ func TestRequestsInAVirtualMachine(t *testing.T) {
 	guest, in := r.guest(), r.intake(intake.Options{})
 	r.run(in)
 	guest.requests(150)
-	r.eventually(func() bool { s := in.Status(); return s.Taken == 150 && s.Stuck != nil && s.Stuck.Rows == 149 }, "the rows are reported")
+	r.eventually(func() bool {
+		s := in.Status()
+		return s.Imported == 150 && s.BlockedRemoval != nil && s.BlockedRemoval.Rows == 149
+	}, "the rows are reported")
 	require.Zero(t, in.Status().Removed)
 	require.Equal(t, "[(150,)]", r.start("").exec(`SELECT count(*) FROM outbox`))
 }
@@ -117,7 +120,7 @@ func TestRequestsOnThisMachine(t *testing.T) {
 	r.run(in)
 	r.requests(150)
 	r.eventually(func() bool { return in.Status().Removed == 149 && !exists(r.path+"-wal") }, "the rows and the -wal are gone")
-	require.Nil(t, in.Status().Stuck)
+	require.Nil(t, in.Status().BlockedRemoval)
 }
 
 // TestLockProofSurvivesAMissedLockBriefly: a change whose lock outlog has missed counts only shortly after one that it saw.

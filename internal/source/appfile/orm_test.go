@@ -63,7 +63,7 @@ func TestTablesOfTools(t *testing.T) {
 			in := r.intake(intake.Options{})
 			require.NoError(t, in.Check(t.Context()))
 			r.run(in)
-			r.eventually(func() bool { return in.Status().Taken == 2 }, "both rows are taken")
+			r.eventually(func() bool { return in.Status().Imported == 2 }, "both rows are taken")
 			require.Equal(t, []string{`{"n": 1}`, `{"n": 2}`}, r.payloads())
 		})
 	}

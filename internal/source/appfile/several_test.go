@@ -48,6 +48,6 @@ func TestSeveralFiles(t *testing.T) {
 		next[i]++
 	}
 	first.eventually(func() bool { // a status follows its commit
-		return want == intakes[0].Status().Taken+intakes[1].Status().Taken+intakes[2].Status().Taken
+		return want == intakes[0].Status().Imported+intakes[1].Status().Imported+intakes[2].Status().Imported
 	}, "each row is counted once")
 }

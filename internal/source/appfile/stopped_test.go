@@ -23,7 +23,7 @@ func TestBackupOverStoppedFile(t *testing.T) {
 	for range 50 {
 		r.order(2, `{}`)
 	}
-	r.eventually(func() bool { return in.Status().Taken == 51 }, "all rows are taken")
+	r.eventually(func() bool { return in.Status().Imported == 51 }, "all rows are taken")
 	r.disconnect()
 	r.eventually(func() bool { return !exists(r.path+"-wal") && !exists(r.path+"-shm") }, "no program has the file open any more")
 
@@ -39,7 +39,7 @@ func TestBackupOverStoppedFile(t *testing.T) {
 	require.Equal(t, "ok", sound)
 
 	r.order(3, `{"n":3}`) // under a number that was taken before
-	r.eventually(func() bool { return in.Status().Taken == 52 }, "the new row is taken")
+	r.eventually(func() bool { return in.Status().Imported == 52 }, "the new row is taken")
 	require.Contains(t, in.Status().Notices[0].Text, "was restored")
 	require.Equal(t, `{"n":3}`, r.payloads()[51])
 }
@@ -50,7 +50,7 @@ func TestFileIsLeftAlone(t *testing.T) {
 	in := r.intake(intake.Options{})
 	r.run(in)
 	r.order(1, `{}`)
-	r.eventually(func() bool { return in.Status().Taken == 1 }, "the row is taken")
+	r.eventually(func() bool { return in.Status().Imported == 1 }, "the row is taken")
 	r.exec(`PRAGMA wal_checkpoint(TRUNCATE)`)
 	r.eventually(func() bool { // which no other program may have open for this
 		_, err := r.app.Exec(`PRAGMA journal_mode = delete`)
@@ -71,7 +71,7 @@ func TestIdleFolderIsNotWritten(t *testing.T) {
 	r.disconnect()
 	r.eventually(func() bool {
 		info, err := os.Stat(filepath.Dir(r.path))
-		return err == nil && in.Status().Taken == 3 && !exists(r.path+"-shm") && time.Since(info.ModTime()) > 2*time.Second
+		return err == nil && in.Status().Imported == 3 && !exists(r.path+"-shm") && time.Since(info.ModTime()) > 2*time.Second
 	}, "the folder has not changed for a while")
 	require.Equal(t, int64(2), in.Status().Removed, "all but the newest row")
 }
@@ -89,7 +89,7 @@ func TestTrimAlongsideTheService(t *testing.T) {
 			for range 700 {
 				r.order(1, `{}`)
 			}
-			r.eventually(func() bool { return in.Status().Taken == 700 }, "all rows are taken")
+			r.eventually(func() bool { return in.Status().Imported == 700 }, "all rows are taken")
 			known, err := intake.KnownSources(t.Context(), r.db)
 			require.NoError(t, err)
 			file := r.file(appfile.Options{Trim: true})
@@ -100,7 +100,7 @@ func TestTrimAlongsideTheService(t *testing.T) {
 			require.NoError(t, err)
 			require.Equal(t, int64(699), n)
 			r.order(1, `{}`)
-			r.eventually(func() bool { return in.Status().Taken == 701 }, "the run goes on")
+			r.eventually(func() bool { return in.Status().Imported == 701 }, "the run goes on")
 			require.Empty(t, in.Status().Notices, "it has found its place")
 		})
 	}

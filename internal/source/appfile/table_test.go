@@ -54,7 +54,7 @@ func TestCustomTableAndColumnNames(t *testing.T) {
 	require.NoError(t, err)
 	r.run(in)
 	r.exec(`INSERT INTO "domain events" ("order", kind, name, body, uuid, meta) VALUES (42, 'order', 'OrderPlaced', x'7b7d', 'u-1', '{"correlation_id":"c","n":9007199254740993}')`)
-	r.eventually(func() bool { return in.Status().Taken == 1 }, "the row is taken")
+	r.eventually(func() bool { return in.Status().Imported == 1 }, "the row is taken")
 	var id, headers string
 	require.NoError(t, r.db.Reader().QueryRow(`SELECT aggregate_id, headers FROM outbox`).Scan(&id, &headers))
 	require.Equal(t, "42", id)
@@ -83,7 +83,7 @@ func TestWaitsForTheFile(t *testing.T) {
 	r.eventually(func() bool { return strings.Contains(in.Status().Reason, "outlog init") }, "it says what is missing")
 	r.exec(ddl)
 	r.order(1, `{}`)
-	r.eventually(func() bool { return in.Status().Taken == 1 }, "all rows of a file that came later are new")
+	r.eventually(func() bool { return in.Status().Imported == 1 }, "all rows of a file that came later are new")
 	r.eventually(func() bool { return in.Status().State == intake.Following }, "it no longer waits")
 }
 
@@ -94,7 +94,7 @@ func TestOneReaderPerFile(t *testing.T) {
 	in := r.intake(intake.Options{})
 	stop := r.run(in)
 	r.order(1, `{}`)
-	r.eventually(func() bool { return in.Status().Taken == 1 }, "the first reads")
+	r.eventually(func() bool { return in.Status().Imported == 1 }, "the first reads")
 	other := filepath.Join(t.TempDir(), "hard link.db")
 	require.NoError(t, os.Link(r.path, other))
 	f, err := appfile.New(appfile.Options{Path: other})

@@ -234,7 +234,7 @@ func (c *Capture) pollChanges(ctx context.Context) {
 	}
 
 	var state fileState
-	c.pollErr = intake.WhileBusy(ctx, func() error {
+	c.pollErr = intake.RetryWhileBusy(ctx, func() error {
 		return c.file.Follow(ctx, func(ctx context.Context, snap appfile.Snapshot) error {
 			c.warnIfNoWAL(snap)
 			files, err := snap.Files()

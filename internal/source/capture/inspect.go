@@ -385,7 +385,7 @@ func (c *Candidate) inspect(ctx context.Context, file *appfile.Reader) error {
 	reader := newTableReader(file, Spec{Table: c.Name, All: true}, capturestate.Record{})
 
 	// If there are several unique indexes and no primary key, suggest the first index.
-	err := intake.WhileBusy(ctx, func() error {
+	err := intake.RetryWhileBusy(ctx, func() error {
 		return file.Read(ctx, func(ctx context.Context, snap appfile.Snapshot) error {
 			keys, _ := uniqueKeys(ctx, snap, c.Name) // The next read reports any error.
 			c.NeedsKeySetting = len(keys) > 1 && !keys[0].isPrimary
@@ -423,7 +423,7 @@ func TableNames(ctx context.Context, file *appfile.Reader) (names []string, err 
 	const selectTables = `SELECT name FROM sqlite_schema WHERE type = 'table' AND name NOT LIKE 'sqlite\_%' ESCAPE '\'`
 
 	var virtualTables []string
-	err = intake.WhileBusy(ctx, func() error {
+	err = intake.RetryWhileBusy(ctx, func() error {
 		return file.Read(ctx, func(ctx context.Context, snap appfile.Snapshot) (err error) {
 			names, err = store.All(ctx, snap, scanText, selectTables+` ORDER BY name`)
 			if err != nil {

@@ -79,7 +79,7 @@ func (r *tableReader) read(
 
 	var updated tableReader // This working copy replaces r only if the transaction succeeds.
 	var notReady error
-	err := intake.WhileBusy(ctx, func() error {
+	err := intake.RetryWhileBusy(ctx, func() error {
 		return r.file.Read(ctx, func(ctx context.Context, snap appfile.Snapshot) (err error) {
 			updated = *r
 			notReady, err = updated.refreshSchema(ctx, snap)

@@ -22,7 +22,7 @@ func (t *importTx) findKeyHistory(
 	// Duplicates are expected in an audit and after a rewind, and are not reported then.
 	isNewRow := t.side == afterCursor && row.Number > t.rereadThrough
 	if history.isDuplicate && isNewRow {
-		t.addNotice(Repeated, "row %d has the event_id and the content of an earlier row, "+
+		t.addNotice(NoticeDuplicate, "row %d has the event_id and the content of an earlier row, "+
 			"so it is not delivered again", row.Number)
 	}
 
@@ -65,17 +65,17 @@ func (t *importTx) resolveIDConflict(
 func (t *importTx) addRowNotices(row *Row, history keyHistory, preferredID, eventID string) {
 	switch {
 	case row.isRecurrence:
-		t.addNotice(Reused, "row %d has the event_id and the content of an earlier row but another created_at, "+
+		t.addNotice(NoticeReusedKey, "row %d has the event_id and the content of an earlier row but another created_at, "+
 			"so it became an event of its own, %s", row.Number, eventID)
 	case history.isKeyReused && row.Key != "", eventID != preferredID:
-		t.addNotice(Reused, "row %d has the event_id of an earlier row but other content, "+
+		t.addNotice(NoticeReusedKey, "row %d has the event_id of an earlier row but other content, "+
 			"so it became an event of its own, %s", row.Number, eventID)
 	case t.side == upToCursor:
-		t.addNotice(Late, "row %d appeared or changed after later rows were imported, "+
+		t.addNotice(NoticeLateRow, "row %d appeared or changed after later rows were imported, "+
 			"so its event %s is delivered after theirs", row.Number, eventID)
 	}
 
 	if row.Remark != "" {
-		t.addNotice(Unclear, "row %d: %s", row.Number, row.Remark)
+		t.addNotice(NoticeUnparsedValue, "row %d: %s", row.Number, row.Remark)
 	}
 }

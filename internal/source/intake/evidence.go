@@ -61,7 +61,7 @@ func Prove(ctx context.Context, db *store.DB) (*delivery.Proof, error) {
 var Check = store.Check{Name: "rows and their events", Run: checkLedger}
 
 func checkLedger(ctx context.Context, q store.Querier) (string, error) {
-	hasControlTotals, err := delivery.HasTallies(ctx, q)
+	hasControlTotals, err := delivery.HasControlTotals(ctx, q)
 	if err != nil {
 		return "", err
 	}
@@ -170,7 +170,7 @@ func (a *proofAttempt) run(ctx context.Context, db *store.DB) {
 		return
 	}
 
-	cost := min(time.Since(startedAt), time.Duration(a.proof.Parked)*maxCostPerParkedEvent)
+	cost := min(time.Since(startedAt), time.Duration(a.proof.ParkedRows)*maxCostPerParkedEvent)
 	a.cooldownEnd = time.Now().Add(cooldownFactor * cost)
 }
 

@@ -14,7 +14,7 @@ import (
 )
 
 // HeldRow is a row that is not imported, because it or an earlier row of its aggregate is invalid.
-type Held struct {
+type HeldRow struct {
 	EventID       string    `json:"event_id"`
 	Source        string    `json:"source"`
 	Number        int64     `json:"number"` // The row's number in its source.
@@ -30,7 +30,7 @@ type Held struct {
 
 // ListHeld returns up to limit dead or retrying rows, in the order in which they were read. A limit
 // of 0 returns all of them.
-func ListHeld(ctx context.Context, db *store.DB, limit int) ([]Held, error) {
+func ListHeld(ctx context.Context, db *store.DB, limit int) ([]HeldRow, error) {
 	if limit <= 0 {
 		limit = -1 // For SQLite, this means no limit.
 	}
@@ -39,7 +39,7 @@ func ListHeld(ctx context.Context, db *store.DB, limit int) ([]Held, error) {
 
 // FindHeld returns the first held row that matches id. That may be an event id, the application's
 // own event_id, or an aggregate id, alone or as TYPE/ID.
-func FindHeld(ctx context.Context, db *store.DB, id string) (h Held, found bool, err error) {
+func FindHeld(ctx context.Context, db *store.DB, id string) (h HeldRow, found bool, err error) {
 	const where = `state <> 'discarded'
 		AND (event_id = upper(?1) OR ?1 IN (nullif(key, ''), aggregate_id, aggregate_type || '/' || aggregate_id))
 		ORDER BY id
@@ -47,15 +47,15 @@ func FindHeld(ctx context.Context, db *store.DB, id string) (h Held, found bool,
 
 	list, err := readHeld(ctx, db, where, id)
 	if err != nil {
-		return Held{}, false, err
+		return HeldRow{}, false, err
 	}
 	if len(list) == 0 {
-		return Held{}, false, nil
+		return HeldRow{}, false, nil
 	}
 	return list[0], true, nil
 }
 
-func readHeld(ctx context.Context, db *store.DB, where string, arg any) ([]Held, error) {
+func readHeld(ctx context.Context, db *store.DB, where string, arg any) ([]HeldRow, error) {
 	// The redundant test for 'discarded' lets SQLite use the partial index intake_held_aggregate.
 	const query = `
 		SELECT event_id, source, number, aggregate_type, aggregate_id, type, state, reason, held_at, row,
@@ -73,7 +73,7 @@ func readHeld(ctx context.Context, db *store.DB, where string, arg any) ([]Held,
 	return list, nil
 }
 
-func scanHeld(rows *sql.Rows, held *Held) error {
+func scanHeld(rows *sql.Rows, held *HeldRow) error {
 	var heldAt int64
 	var copyJSON sql.RawBytes
 	err := rows.Scan(&held.EventID, &held.Source, &held.Number, &held.AggregateType, &held.AggregateID, &held.Type,
@@ -92,9 +92,9 @@ func scanHeld(rows *sql.Rows, held *Held) error {
 
 // HeldCount counts the held rows of a source, without those that are only blocked.
 type HeldCount struct {
-	Dead    int64
-	Retried int64
-	Since   time.Time // When the oldest of the rows was read.
+	Dead     int64
+	Retrying int64
+	Since    time.Time // When the oldest of the rows was read.
 }
 
 // CountHeld returns a count for each source that has held rows, by its path.
@@ -109,7 +109,7 @@ func CountHeld(ctx context.Context, db *store.DB) (map[string]HeldCount, error) 
 	_, err := store.All(ctx, private.Reader(db), func(rows *sql.Rows, count *HeldCount) error {
 		var source string
 		var heldAt int64
-		err := rows.Scan(&source, &count.Dead, &count.Retried, &heldAt)
+		err := rows.Scan(&source, &count.Dead, &count.Retrying, &heldAt)
 		count.Since = time.UnixMicro(heldAt).UTC()
 		counts[source] = *count
 		return err
@@ -119,8 +119,8 @@ func CountHeld(ctx context.Context, db *store.DB) (map[string]HeldCount, error) 
 
 // Progress shows whether the rows of a source become events, or are all being held.
 type Progress struct {
-	Done  int64 // The rows that have become events.
-	Stuck int64 // The rows that were held since the last import of an event.
+	Imported        int64 // The rows that have become events.
+	HeldSinceImport int64 // The rows that were held since the last import of an event.
 }
 
 // ReadProgress returns the progress of each source that has made any, by its path. It requires the
@@ -129,7 +129,7 @@ func ReadProgress(ctx context.Context, db *store.DB) (map[string]Progress, error
 	byPath := map[string]Progress{}
 	_, err := store.All(ctx, private.Reader(db), func(rows *sql.Rows, p *Progress) error {
 		var source string
-		err := rows.Scan(&source, &p.Done, &p.Stuck)
+		err := rows.Scan(&source, &p.Imported, &p.HeldSinceImport)
 		byPath[source] = *p
 		return err
 	}, `SELECT name, done, stuck FROM intake_sources WHERE listed AND done + stuck > 0`)

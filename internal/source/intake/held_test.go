@@ -44,7 +44,7 @@ func TestHeldCopiesStayWithinQuota(t *testing.T) {
 	t.Parallel()
 	const room = 1 << 20
 	r := newRig(t, store.Options{})
-	r.begin(intake.Options{Room: room})
+	r.begin(intake.Options{MaxHeldBytes: room})
 	r.insert("a", `{`)
 	for i := range 20 {
 		r.insert("a", fmt.Sprintf(`["%s",%d]`, strings.Repeat("x", 100_000), i))

@@ -201,12 +201,12 @@ func EventIDs(ctx context.Context, db *store.DB, key string) ([]string, error) {
 	return ids, nil
 }
 
-// Current reports whether the log has an intake that this version has migrated.
-func Current(ctx context.Context, db *store.DB) (bool, error) {
+// IsMigrated reports whether the log has an intake that this version has migrated.
+func IsMigrated(ctx context.Context, db *store.DB) (bool, error) {
 	return parked.HasTable(ctx, private.Reader(db), "intake_offered")
 }
 
-// IsIn reports whether a log has an intake, of any format.
-func IsIn(ctx context.Context, q store.Querier) (bool, error) {
+// Exists reports whether a log has an intake, of any format.
+func Exists(ctx context.Context, q store.Querier) (bool, error) {
 	return parked.HasTable(ctx, q, "intake_sources")
 }

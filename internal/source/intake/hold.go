@@ -60,12 +60,12 @@ func (imp *importer) recountHeldRows(ctx context.Context) error {
 }
 
 // heldQuota returns the source's share of Options.MaxHeldBytes.
-func (t *importTx) heldQuota() int64 { return t.opts.Room / t.opts.Group.sourceCount() }
+func (t *importTx) heldQuota() int64 { return t.opts.MaxHeldBytes / t.opts.Group.sourceCount() }
 
 // hasSpaceForCopy reports whether a full copy fits. Full copies may fill only half of the quota, so
 // that further rows can still be held with a partial copy.
 func (t *importTx) hasSpaceForCopy(bytes int) bool {
-	return t.opts.Room == 0 || t.held.bytes+int64(bytes) <= t.heldQuota()/2
+	return t.opts.MaxHeldBytes == 0 || t.held.bytes+int64(bytes) <= t.heldQuota()/2
 }
 
 // encodeCopy returns the JSON to store for a held row. It is a full copy if the quota allows.
@@ -95,7 +95,7 @@ func (t *importTx) hold(ctx context.Context, row *Row, id string, state heldStat
 		VALUES (?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?)
 		ON CONFLICT (event_id) DO NOTHING`
 
-	if t.opts.Room > 0 && t.held.bytes > t.heldQuota() {
+	if t.opts.MaxHeldBytes > 0 && t.held.bytes > t.heldQuota() {
 		return "", fmt.Errorf("%d rows are invalid or wait for one that is, and max_disk has no room for more; "+
 			"`outlog intake list` shows which rows to correct or discard", t.held.rows)
 	}

@@ -72,11 +72,11 @@ func TestReusedKeys(t *testing.T) {
 			r.keyed(key, `1`)
 			r.keyed(key, `2`)
 			r.follow()
-			require.Equal(t, []intake.Kind{intake.Reused}, r.noticed(), key)
+			require.Equal(t, []intake.NoticeKind{intake.NoticeReusedKey}, r.noticed(), key)
 			r.keyed(key, `2`)
 			r.follow()
 			require.Equal(t, []string{`1`, `2`}, r.events(), key)
-			require.Equal(t, []intake.Kind{intake.Reused, intake.Repeated}, r.noticed(), key)
+			require.Equal(t, []intake.NoticeKind{intake.NoticeReusedKey, intake.NoticeDuplicate}, r.noticed(), key)
 			ids[i] = r.ids()
 		}
 		require.Equal(t, ids[0], ids[1], key)
@@ -190,10 +190,10 @@ func TestBacklogOfFormatOne(t *testing.T) {
 	r.exec(`DELETE FROM outbox WHERE id = 1`)
 	r.finish("crm", 0)
 	r.follow()
-	require.True(t, r.in.Status().Unprotected)
+	require.True(t, r.in.Status().HasLegacyBacklog)
 	r.finish("crm", 2)
 	r.follow()
-	require.False(t, r.in.Status().Unprotected)
+	require.False(t, r.in.Status().HasLegacyBacklog)
 }
 
 // TestMovedFile: cursor, ids and invalid rows follow a file that is moved or renamed, and the start

@@ -83,7 +83,7 @@ func (imp *importer) importNewRows(ctx context.Context) error {
 	// An operator's acceptance of a copy covers only this batch, and another read is needed to end
 	// it.
 	mustEndAcceptance := imp.record.current().isAccepted && len(batch.Rows) > 0
-	imp.needsRead = batch.More() || mustEndAcceptance
+	imp.needsRead = batch.HasMore() || mustEndAcceptance
 
 	rows, isCursorValid, err := imp.skipCursorRow(ctx, batch.Rows)
 	if err != nil {
@@ -302,7 +302,7 @@ const maxKeyBytes = 1024
 // toEvent returns a row's event, without an id.
 func (r *Row) toEvent(tenant string) outbox.Received {
 	event := outbox.Received{
-		Event:     OfTenant(r.Event, tenant),
+		Event:     WithTenant(r.Event, tenant),
 		CreatedAt: r.CreatedAt,
 		Origin:    map[string]string{outbox.SourceRow: strconv.FormatInt(r.Number, 10)},
 	}
@@ -327,7 +327,7 @@ func (t *importTx) saveProgress(ctx context.Context) error {
 }
 
 // addNotice queues a notice for after the commit, unless a notice of that kind is queued already.
-func (t *importTx) addNotice(kind Kind, format string, args ...any) {
+func (t *importTx) addNotice(kind NoticeKind, format string, args ...any) {
 	for _, n := range t.notices {
 		if n.Kind == kind {
 			return

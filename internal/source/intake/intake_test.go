@@ -36,7 +36,7 @@ func TestCursorCommitsWithEvents(t *testing.T) {
 	r.begin(intake.Options{}) // a new process
 	r.follow()
 	require.Equal(t, []string{`{"n":1}`, `{"n":2}`}, r.events())
-	require.Equal(t, int64(1), r.in.Status().Taken)
+	require.Equal(t, int64(1), r.in.Status().Imported)
 }
 
 // TestInvalidRowHoldsItsAggregate: a row that cannot be an event keeps later ones of its
@@ -133,7 +133,7 @@ func TestFirstStart(t *testing.T) {
 			r.exec(`UPDATE outbox SET id = id + 5000`) // the table is read again
 			r.follow()
 			require.Len(t, r.events(), want)
-			require.Contains(t, r.noticed(), intake.Reread)
+			require.Contains(t, r.noticed(), intake.NoticeReread)
 
 			r.finish("crm", everything)
 			r.trim()

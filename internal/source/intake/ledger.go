@@ -111,8 +111,8 @@ func (r *sourceRecord) deleteFromLedger(ctx context.Context, db *store.DB, numbe
 	})
 }
 
-// AnySkipped reports whether a table has rows that Options.From has skipped.
-func AnySkipped(ctx context.Context, q store.Querier) (exists bool, err error) {
+// HasSkippedRows reports whether a table has rows that Options.From has skipped.
+func HasSkippedRows(ctx context.Context, q store.Querier) (exists bool, err error) {
 	const query = `SELECT EXISTS (SELECT 1 FROM intake_rows WHERE event_id = '' AND position IS NULL)`
 	err = q.QueryRowContext(ctx, query).Scan(&exists)
 	return exists, err
@@ -120,11 +120,11 @@ func AnySkipped(ctx context.Context, q store.Querier) (exists bool, err error) {
 
 // HasEventsWithoutRows reports whether the row of any unfinished event has left its table, as
 // happens when the application's file is restored.
-func AnyRowless(ctx context.Context, q store.Querier) (exists bool, err error) {
+func HasEventsWithoutRows(ctx context.Context, q store.Querier) (exists bool, err error) {
 	const query = `
 		SELECT EXISTS (
 			SELECT 1
-			FROM (` + delivery.Unfinished + ` EXCEPT SELECT position FROM intake_rows) u
+			FROM (` + delivery.SelectUnfinished + ` EXCEPT SELECT position FROM intake_rows) u
 				CROSS JOIN outbox o USING (position)
 			WHERE iif(json_valid(o.headers), o.headers ->> ?, NULL) IS NOT NULL)`
 	err = q.QueryRowContext(ctx, query, outbox.SourceRow).Scan(&exists)

@@ -30,7 +30,7 @@ func (m sourceMark) ref() RowRef {
 // Add records the source's last row, unless the source is unreadable. It does not close the source.
 func (m *Marks) Add(ctx context.Context, source Source) {
 	var mark sourceMark
-	err := WhileBusy(ctx, func() (err error) {
+	err := RetryWhileBusy(ctx, func() (err error) {
 		mark, err = readMark(ctx, source)
 		return err
 	})
@@ -66,7 +66,7 @@ func readMark(ctx context.Context, source Source) (sourceMark, error) {
 
 	ref := last[0].Ref()
 	return sourceMark{
-		Many:    batch.IsMany(),
+		Many:    batch.HasManyRows(),
 		Number:  ref.Number,
 		Key:     ref.keyHash,
 		Content: ref.contentHash,

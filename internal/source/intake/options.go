@@ -20,7 +20,7 @@ type Options struct {
 	Group *Group
 	// MaxHeldBytes limits the space that held rows take in the log. Each source of the group gets
 	// an equal share. 0 means no limit.
-	Room int64
+	MaxHeldBytes int64
 	// Restored says that the log's database is a backup that has not been used yet.
 	Restored bool
 	// Expected says that the application is about to create the source, unless it has ever been

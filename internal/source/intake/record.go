@@ -260,12 +260,12 @@ func relativeToDataDir(db *store.DB, path string) string {
 	return relative
 }
 
-// Known is an application's file as a log remembers it.
-type Known struct {
+// KnownSource is an application's file as a log remembers it.
+type KnownSource struct {
 	// Path is where the file is if it has kept its path relative to the data directory.
-	Path   string
-	Layout Layout
-	Keep   bool // The file's rows must never be deleted.
+	Path      string
+	Layout    Layout
+	KeepsRows bool // The file's rows must never be deleted.
 	// Foreign says that the data directory is a copy, and Path leads to the original's file.
 	Foreign bool
 
@@ -273,7 +273,7 @@ type Known struct {
 }
 
 // KnownSources returns the files whose rows a log has imported, sorted by path.
-func KnownSources(ctx context.Context, db *store.DB) (sources []Known, err error) {
+func KnownSources(ctx context.Context, db *store.DB) (sources []KnownSource, err error) {
 	records, err := readRecords(ctx, private.Reader(db), `true`)
 	if err != nil {
 		return nil, err
@@ -294,22 +294,22 @@ func KnownSources(ctx context.Context, db *store.DB) (sources []Known, err error
 
 		path := record.expectedPath(db)
 		isLogCopied := record.logFileID != platform.FileID(db.Path())
-		sources = append(sources, Known{
-			Path:    path,
-			Layout:  record.layout,
-			Keep:    record.keepsRows,
-			Foreign: isLogCopied && path == platform.Resolve(record.path),
-			record:  record,
+		sources = append(sources, KnownSource{
+			Path:      path,
+			Layout:    record.layout,
+			KeepsRows: record.keepsRows,
+			Foreign:   isLogCopied && path == platform.Resolve(record.path),
+			record:    record,
 		})
 	}
 
-	slices.SortFunc(sources, func(a, b Known) int { return strings.Compare(a.Path, b.Path) })
+	slices.SortFunc(sources, func(a, b KnownSource) int { return strings.Compare(a.Path, b.Path) })
 	return sources, nil
 }
 
 // WasRead reports whether a log has read the outbox table of a file, and still expects it.
 func WasRead(ctx context.Context, db *store.DB, path string) (bool, error) {
-	isMigrated, err := Current(ctx, db)
+	isMigrated, err := IsMigrated(ctx, db)
 	if err != nil {
 		return false, err
 	}

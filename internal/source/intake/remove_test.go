@@ -69,7 +69,7 @@ func TestRemovalWaitsForTheDisk(t *testing.T) {
 	fail = errors.New("the disk has failed")
 	r.follow()
 	require.Equal(t, []string{`1`, `2`}, r.rows())
-	require.Contains(t, r.in.Status().Stuck.Reason, fail.Error())
+	require.Contains(t, r.in.Status().BlockedRemoval.Reason, fail.Error())
 }
 
 // TestOnlyImportedRowsAreRemoved: an invalid row, the rows behind it, and a row that has taken the
@@ -87,7 +87,7 @@ func TestOnlyImportedRowsAreRemoved(t *testing.T) {
 	require.Equal(t, []string{`8`, `7`, `{`, `4`, `6`}, r.rows())
 	r.follow()
 	require.Equal(t, []string{`1`, `2`, `5`, `6`, `8`, `7`}, r.events())
-	require.Equal(t, []intake.Kind{intake.Late}, r.noticed())
+	require.Equal(t, []intake.NoticeKind{intake.NoticeLateRow}, r.noticed())
 
 	_, err := intake.Discard(t.Context(), r.db, "", "a test")
 	require.NoError(t, err)

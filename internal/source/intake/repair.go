@@ -56,7 +56,7 @@ func Repair(ctx context.Context, db *store.DB, intakes []*Intake, position int64
 // so it uses only the intake's dependencies.
 func (in *Intake) repair(ctx context.Context, stored []driver.Value, number int64) error {
 	var found []*Row
-	err := WhileBusy(ctx, func() (err error) {
+	err := RetryWhileBusy(ctx, func() (err error) {
 		found, err = in.source.Find(ctx, []int64{number})
 		return err
 	})

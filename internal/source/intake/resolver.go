@@ -122,7 +122,7 @@ func (r *resolver) register(ctx context.Context) error {
 // reportNewDataDir reports a new or restored data directory, once for all tenants.
 func (r *resolver) reportNewDataDir(text string) {
 	if r.opts.tenant == "" || r.opts.Group.shouldReportNewDataDir() {
-		r.status.reportNotice(Fresh, text)
+		r.status.reportNotice(NoticeNewDataDir, text)
 	}
 }
 

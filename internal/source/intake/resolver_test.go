@@ -28,7 +28,7 @@ func TestAddedFile(t *testing.T) {
 	}
 	used()
 	r.follow()
-	require.Equal(t, []intake.Kind{intake.Fresh}, r.noticed())
+	require.Equal(t, []intake.NoticeKind{intake.NoticeNewDataDir}, r.noticed())
 
 	first := r.path
 	require.NoError(t, r.app.Close())
@@ -122,7 +122,7 @@ func TestRowsThatNoTargetWasOffered(t *testing.T) {
 	target("old", 2, 4)
 	_, err := consumer.Remove(t.Context(), r.db, "old")
 	require.NoError(t, err)
-	after, none, err := intake.Unoffered(t.Context(), r.db)
+	after, none, err := intake.FirstTargetStart(t.Context(), r.db)
 	require.NoError(t, err)
 	require.True(t, none)
 	require.EqualValues(t, 4, after)
@@ -208,6 +208,6 @@ func TestChangedTableIsNotReportedAsRestore(t *testing.T) {
 	r.exec(fmt.Sprintf(table, "events", ""))
 	r.reopen(appfile.Options{Table: "events"}, intake.Options{})
 	r.follow()
-	require.Equal(t, []intake.Kind{intake.Reread}, r.noticed())
+	require.Equal(t, []intake.NoticeKind{intake.NoticeReread}, r.noticed())
 	require.Contains(t, r.in.Status().Notices[0].Text, "table has changed from outbox to events")
 }

@@ -28,7 +28,7 @@ func (imp *importer) recordSourceInfo(ctx context.Context, batch Batch) error {
 	}
 
 	if imp.lastRead.resolvedPath != "" && imp.lastRead.resolvedPath != batch.File {
-		imp.status.reportNotice(Reread, fmt.Sprintf(
+		imp.status.reportNotice(NoticeReread, fmt.Sprintf(
 			"the path now leads to %s; rows that are still written to %s are not read",
 			batch.File, imp.lastRead.resolvedPath))
 	}
@@ -69,6 +69,6 @@ func (imp *importer) rewind(ctx context.Context, rereadThrough int64) error {
 	imp.needsRead = true
 	imp.rereadThrough = rereadThrough
 	imp.audit.restart()
-	imp.status.reportNotice(Reread, imp.record.current().rewindReason(oldCursor))
+	imp.status.reportNotice(NoticeReread, imp.record.current().rewindReason(oldCursor))
 	return nil
 }

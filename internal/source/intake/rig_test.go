@@ -148,7 +148,7 @@ func (r *rig) ids() []string {
 }
 
 // noticed are the kinds of the intake's notices.
-func (r *rig) noticed() (kinds []intake.Kind) {
+func (r *rig) noticed() (kinds []intake.NoticeKind) {
 	for _, n := range r.in.Status().Notices {
 		kinds = append(kinds, n.Kind)
 	}

@@ -71,8 +71,8 @@ type Batch struct {
 	Shared string
 }
 
-// More reports whether the source has rows after those of the batch.
-func (b Batch) More() bool { return len(b.Rows) > 0 && b.Rows[len(b.Rows)-1].Number < b.Last }
+// HasMore reports whether the source has rows after those of the batch.
+func (b Batch) HasMore() bool { return len(b.Rows) > 0 && b.Rows[len(b.Rows)-1].Number < b.Last }
 
 // Layout says where the parts of an event are in a source.
 type Layout struct {

@@ -13,8 +13,8 @@ const maxRowsWithoutAsking = 100
 
 // HasManyRows reports whether a table has so many rows that a first start asks the operator where
 // to begin. b must be the table's first batch.
-func (b Batch) IsMany() bool {
-	return len(b.Rows) > maxRowsWithoutAsking || (b.More() && b.Last-b.Rows[0].Number > maxRowsWithoutAsking)
+func (b Batch) HasManyRows() bool {
+	return len(b.Rows) > maxRowsWithoutAsking || (b.HasMore() && b.Last-b.Rows[0].Number > maxRowsWithoutAsking)
 }
 
 // chooseStart decides which of a new source's existing rows are skipped. It returns the last row to
@@ -102,7 +102,7 @@ func (r *resolver) hasWaited() bool { return r.record.current().id != 0 }
 
 // askIfManyRows returns a *FromError if the table has too many rows to import them without asking.
 func (r *resolver) askIfManyRows(batch Batch) error {
-	if !batch.IsMany() {
+	if !batch.HasManyRows() {
 		return nil
 	}
 	return &FromError{Source: r.source.Name(), Rows: len(batch.Rows)}

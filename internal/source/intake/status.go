@@ -22,63 +22,63 @@ const (
 
 // Status is the state of an intake.
 type Status struct {
-	Source   string
-	Tenant   string // It is "" for a listed file.
-	State    State
-	Since    time.Time // When State last changed.
-	Reason   string    // Why the intake is Waiting or Failing, and what to do.
-	Full     bool      // The intake fails because the log is full, or cannot be written for another reason.
-	Read     bool      // This run has read the source.
-	WasRead  bool      // This run or an earlier run has read the source.
-	Optional bool      // See Options.Optional.
-	Expected bool      // The intake is Waiting, and Options.Expected applies.
-	Number   int64     // The number of the last imported row.
-	Last     int64     // The highest number in the source at the last read.
+	Source         string
+	Tenant         string // It is "" for a listed file.
+	State          State
+	Since          time.Time // When State last changed.
+	Reason         string    // Why the intake is Waiting or Failing, and what to do.
+	LogUnavailable bool      // The intake fails because the log is full, or cannot be written for another reason.
+	HasBegun       bool      // This run has read the source.
+	WasRead        bool      // This run or an earlier run has read the source.
+	Optional       bool      // See Options.Optional.
+	Expected       bool      // The intake is Waiting, and Options.Expected applies.
+	Cursor         int64     // The number of the last imported row.
+	LastRow        int64     // The highest number in the source at the last read.
 
-	Taken   int64 // Rows that have become events in this run.
-	Known   int64 // Rows that this run has skipped, or found to be imported already.
-	Held    int64 // Rows that are invalid, or are blocked by an invalid row.
-	Removed int64 // Rows that this run has deleted from the source.
+	Imported   int64 // Rows that have become events in this run.
+	Duplicates int64 // Rows that this run has skipped, or found to be imported already.
+	Held       int64 // Rows that are invalid, or are blocked by an invalid row.
+	Removed    int64 // Rows that this run has deleted from the source.
 
-	Removes bool     // The intake deletes finished rows.
-	Swept   bool     // At least one pass of this run has deleted all finished rows.
-	Shared  string   // Batch.Shared, if Options.Remove leaves the decision to the source.
-	Notices []Notice // The latest notice of each kind.
-	Stuck   *Stuck   // It is nil unless finished rows cannot be deleted.
+	RemovesRows    bool            // The intake deletes finished rows.
+	HasSwept       bool            // At least one pass of this run has deleted all finished rows.
+	SharedReason   string          // Batch.Shared, if Options.Remove leaves the decision to the source.
+	Notices        []Notice        // The latest notice of each kind.
+	BlockedRemoval *BlockedRemoval // It is nil unless finished rows cannot be deleted.
 
 	// HasLegacyBacklog is true if an earlier version may have deleted the rows of unfinished
 	// events.
-	Unprotected bool
+	HasLegacyBacklog bool
 }
 
-// Stuck says why finished rows stay in the source.
-type Stuck struct {
+// BlockedRemoval says why finished rows stay in the source.
+type BlockedRemoval struct {
 	Since  time.Time
 	Rows   int // At least this many rows are affected.
 	Reason string
 	// LocksNotShared is true if the cause is ErrLocksNotShared.
-	Unshared bool
+	LocksNotShared bool
 }
 
 // Notice is something that the intake has dealt with, and that an operator should know.
 type Notice struct {
-	Kind Kind
+	Kind NoticeKind
 	At   time.Time
 	Text string // It never quotes a payload.
 }
 
-// Kind is what a notice is about.
-type Kind int
+// NoticeKind is what a notice is about.
+type NoticeKind int
 
 // The kinds of notices.
 const (
-	Fresh            Kind = iota // The data directory is new or restored.
-	Reread                       // The source was replaced, or is read from its beginning.
-	Reused                       // A key came again with other content.
-	Repeated                     // A key came again with the same content.
-	Late                         // A row appeared below the cursor.
-	Unclear                      // A value was not understood.
-	noticeInvalidRow             // A row was held. This is only logged, because held rows have their own list.
+	NoticeNewDataDir    NoticeKind = iota // The data directory is new or restored.
+	NoticeReread                          // The source was replaced, or is read from its beginning.
+	NoticeReusedKey                       // A key came again with other content.
+	NoticeDuplicate                       // A key came again with the same content.
+	NoticeLateRow                         // A row appeared below the cursor.
+	NoticeUnparsedValue                   // A value was not understood.
+	noticeInvalidRow                      // A row was held. This is only logged, because held rows have their own list.
 )
 
 // Status returns the intake's current status. It is safe for concurrent use.
@@ -86,7 +86,7 @@ func (in *Intake) Status() Status { return in.status.get() }
 
 // StepStartedAt returns when Run began its current step, or nil between steps. It is safe for
 // concurrent use.
-func (in *Intake) BusySince() *time.Time { return in.stepStartedAt.Load() }
+func (in *Intake) StepStartedAt() *time.Time { return in.stepStartedAt.Load() }
 
 // recordResult reports the result of a step in the status and the log. It returns false, and
 // reports nothing, if the source has been busy for less than busyGracePeriod.

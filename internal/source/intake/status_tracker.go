@@ -15,11 +15,11 @@ import (
 type statusTracker struct {
 	status       atomic.Pointer[Status]
 	logger       *slog.Logger
-	lastLoggedAt map[Kind]time.Time
+	lastLoggedAt map[NoticeKind]time.Time
 }
 
 func newStatusTracker(source string, opts Options) *statusTracker {
-	t := &statusTracker{logger: opts.Logger, lastLoggedAt: map[Kind]time.Time{}}
+	t := &statusTracker{logger: opts.Logger, lastLoggedAt: map[NoticeKind]time.Time{}}
 	t.status.Store(&Status{
 		Source:   source,
 		Tenant:   opts.tenant,
@@ -47,7 +47,7 @@ func (t *statusTracker) setState(state State, err error, isExpected, wasRead boo
 			s.State, s.Since = state, time.Now()
 		}
 		s.Reason = errorText(err)
-		s.Full = errors.Is(err, store.ErrUnavailable)
+		s.LogUnavailable = errors.Is(err, store.ErrUnavailable)
 		s.Expected = isExpected
 		s.WasRead = wasRead
 	})
@@ -55,26 +55,26 @@ func (t *statusTracker) setState(state State, err error, isExpected, wasRead boo
 
 func (t *statusTracker) recordBegin(cursor int64) {
 	t.update(func(s *Status) {
-		s.Read = true
-		s.Number = cursor
+		s.HasBegun = true
+		s.Cursor = cursor
 	})
 }
 
 // recordRead records the source's last row, and whether finished rows are deleted from the source.
 func (t *statusTracker) recordRead(batch Batch, opts Options) {
 	t.update(func(s *Status) {
-		s.Last = batch.Last
-		s.Removes = opts.allowsRemoval(batch.Shared)
+		s.LastRow = batch.Last
+		s.RemovesRows = opts.allowsRemoval(batch.Shared)
 		if opts.Remove == nil {
-			s.Shared = batch.Shared
+			s.SharedReason = batch.Shared
 		}
 	})
 }
 
 func (t *statusTracker) recordImport(events, duplicates, totalHeld int64) {
 	t.update(func(s *Status) {
-		s.Taken += events
-		s.Known += duplicates
+		s.Imported += events
+		s.Duplicates += duplicates
 		s.Held = totalHeld
 	})
 }
@@ -85,9 +85,9 @@ func (t *statusTracker) recordImport(events, duplicates, totalHeld int64) {
 func (t *statusTracker) recordRemoval(deleted int64, isPassDone bool) {
 	t.update(func(s *Status) {
 		s.Removed += deleted
-		s.Swept = s.Swept || isPassDone
+		s.HasSwept = s.HasSwept || isPassDone
 		if deleted > 0 || isPassDone {
-			s.Stuck = nil
+			s.BlockedRemoval = nil
 		}
 	})
 }
@@ -98,29 +98,29 @@ func (t *statusTracker) recordFailedRemoval(finished int, deleted int64, err err
 	t.update(func(s *Status) {
 		s.Removed += deleted
 		if deleted > 0 {
-			s.Stuck = nil
+			s.BlockedRemoval = nil
 			return
 		}
 
 		since := time.Now()
-		if s.Stuck != nil {
-			since = s.Stuck.Since
+		if s.BlockedRemoval != nil {
+			since = s.BlockedRemoval.Since
 		}
-		s.Stuck = &Stuck{
-			Since:    since,
-			Rows:     finished,
-			Reason:   err.Error(),
-			Unshared: errors.Is(err, ErrLocksNotShared),
+		s.BlockedRemoval = &BlockedRemoval{
+			Since:          since,
+			Rows:           finished,
+			Reason:         err.Error(),
+			LocksNotShared: errors.Is(err, ErrLocksNotShared),
 		}
 	})
 }
 
 func (t *statusTracker) clearBlockedRemoval() {
-	t.update(func(s *Status) { s.Stuck = nil })
+	t.update(func(s *Status) { s.BlockedRemoval = nil })
 }
 
 func (t *statusTracker) setCursor(cursor int64) {
-	t.update(func(s *Status) { s.Number = cursor })
+	t.update(func(s *Status) { s.Cursor = cursor })
 }
 
 func (t *statusTracker) setHeld(rows int64) {
@@ -128,11 +128,11 @@ func (t *statusTracker) setHeld(rows int64) {
 }
 
 func (t *statusTracker) setSwept(isSwept bool) {
-	t.update(func(s *Status) { s.Swept = isSwept })
+	t.update(func(s *Status) { s.HasSwept = isSwept })
 }
 
 func (t *statusTracker) setLegacyBacklog(hasBacklog bool) {
-	t.update(func(s *Status) { s.Unprotected = hasBacklog })
+	t.update(func(s *Status) { s.HasLegacyBacklog = hasBacklog })
 }
 
 // noticeLogInterval limits how often each kind of notice is logged, because every row may cause
@@ -140,7 +140,7 @@ func (t *statusTracker) setLegacyBacklog(hasBacklog bool) {
 const noticeLogInterval = time.Minute
 
 // reportNotice replaces the status's notice of the same kind, and logs the new notice.
-func (t *statusTracker) reportNotice(kind Kind, text string) {
+func (t *statusTracker) reportNotice(kind NoticeKind, text string) {
 	now := time.Now()
 	if kind != noticeInvalidRow {
 		t.update(func(s *Status) {
@@ -156,9 +156,9 @@ func (t *statusTracker) reportNotice(kind Kind, text string) {
 
 	log := t.logger
 	switch kind {
-	case Fresh:
+	case NoticeNewDataDir:
 		log.Warn("the data directory is new or restored", "reason", text)
-	case Reread:
+	case NoticeReread:
 		log.Warn("the application's table is read again; rows that were imported before are skipped", "reason", text)
 	case noticeInvalidRow:
 		log.Warn("a row is invalid, and later rows of its aggregate wait; `outlog intake list` says why", "first", text)

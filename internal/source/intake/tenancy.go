@@ -20,7 +20,7 @@ const TenantHeader = "tenant"
 
 // WithTenant returns the event with the tenant's name in TenantHeader, replacing any value from the
 // row, and in front of the aggregate id, unless that is empty. It changes nothing if tenant is "".
-func OfTenant(event outbox.Event, tenant string) outbox.Event {
+func WithTenant(event outbox.Event, tenant string) outbox.Event {
 	if tenant == "" {
 		return event
 	}

@@ -43,7 +43,7 @@ func (t Tenant) Note() string {
 	case t.State == Waiting:
 		return "it has no readable outbox table yet"
 	case t.State == Missing && HasStrayWAL(t.File):
-		return "its file is gone, so its last events may be missing. " + StrayWAL
+		return "its file is gone, so its last events may be missing. " + StrayWALWarning
 	case t.State == Missing:
 		return "its file is gone or no longer matches the pattern; " +
 			"the events that were imported are still delivered, but the last ones may be missing"
@@ -60,8 +60,8 @@ func (t Tenant) Note() string {
 	return ""
 }
 
-// StrayWAL is the warning for HasStrayWAL.
-const StrayWAL = "Its -wal is still there: move or delete that too, " +
+// StrayWALWarning is the warning for HasStrayWAL.
+const StrayWALWarning = "Its -wal is still there: move or delete that too, " +
 	"or SQLite applies it to the next file of that name"
 
 // HasStrayWAL reports whether a file is gone, but has left commits in its -wal.
@@ -92,8 +92,8 @@ func ListTenants(ctx context.Context, db *store.DB) ([]Tenant, error) {
 	return readTenants(ctx, private.Reader(db), `true`)
 }
 
-// TroubledTenants returns the tenants that wait for an operator. It requires the current format.
-func TroubledTenants(ctx context.Context, db *store.DB) ([]Tenant, error) {
+// TenantsNeedingOperator returns the tenants that wait for an operator. It requires the current format.
+func TenantsNeedingOperator(ctx context.Context, db *store.DB) ([]Tenant, error) {
 	return readTenants(ctx, private.Reader(db), `missing_since <> 0 OR copied_row <> 0 AND NOT accepted`)
 }
 

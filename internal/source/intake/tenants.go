@@ -321,7 +321,7 @@ func (t *Tenants) removeStaleMembers(
 ) error {
 	for name, member := range t.members {
 		status := member.Status()
-		wasRemoved := status.Read && storedTenants[name].id == 0
+		wasRemoved := status.HasBegun && storedTenants[name].id == 0
 		wasAccepted := status.State == Copy && storedTenants[name].isAccepted
 		if files[name] == "" || wasRemoved || wasAccepted {
 			t.removeMember(name)

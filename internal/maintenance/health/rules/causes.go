@@ -28,27 +28,27 @@ import (
 
 const (
 	// CheckInterval is the time between two regular health checks.
-	Check = 5 * time.Second
+	CheckInterval = 5 * time.Second
 
 	// ConfirmTime is how long any cause must hold to open an incident, so that blips are ignored.
 	ConfirmTime = 10 * time.Second
 
 	// StallTimeout is how long a stage may make no progress. It outlasts a receiver's deployment.
-	Patience = 30 * time.Second
+	StallTimeout = 30 * time.Second
 
 	// SettleTime is how long an improvement must last before it is reported.
-	Settle = time.Minute
+	SettleTime = time.Minute
 
 	// LongFailureTime is how long failures may continue before they need attention. It allows for
 	// about five retries.
-	Long = 5 * time.Minute
+	LongFailureTime = 5 * time.Minute
 
 	// ManyFailures is a number of failed events that is more than bad luck. It is also the factor
 	// by which an incident must grow to cause another message.
-	Many = 10
+	ManyFailures = 10
 
 	// FlapThreshold is how often an incident must occur to count as flapping. Twice may be chance.
-	Flaps = 3
+	FlapThreshold = 3
 
 	// FlapResetTime is how long an incident must keep its level to stop counting as flapping.
 	FlapResetTime = time.Hour
@@ -97,19 +97,19 @@ var (
 		Name:         "stalled",
 		Topic:        FlowTopic,
 		Level:        Critical,
-		VisibleAfter: Patience,
+		VisibleAfter: StallTimeout,
 		NeedsSuccess: true,
 	}
-	ShutOut = Cause{
+	AllFailing = Cause{
 		Name:         "shut out",
 		Topic:        FlowTopic,
 		Level:        Critical,
-		VisibleAfter: Long,
+		VisibleAfter: LongFailureTime,
 		NeedsSuccess: true,
 	}
-	Failing = Cause{Name: "failing", Topic: FlowTopic, Level: Degraded, VisibleAfter: Long}
-	Late    = Cause{Name: "late", Topic: FlowTopic, Level: Degraded}
-	Aside   = Cause{Name: "aside", Topic: OperatorTopic, Level: Degraded}
+	Failing       = Cause{Name: "failing", Topic: FlowTopic, Level: Degraded, VisibleAfter: LongFailureTime}
+	Late          = Cause{Name: "late", Topic: FlowTopic, Level: Degraded}
+	NeedsOperator = Cause{Name: "aside", Topic: OperatorTopic, Level: Degraded}
 
 	// PausedWithBacklog opens no incident. When it becomes visible, a reminder is sent and its
 	// timer restarts.
@@ -122,7 +122,7 @@ var (
 // due, and the events that those block. For a source, the counts are of rows instead of events.
 type Facts struct {
 	// Successes counts all successes of the stage. The rules only test whether it has changed.
-	Done int64
+	Successes int64
 
 	// OldestWaitingID identifies the oldest event that is due or running and has not failed, or is
 	// 0 if there is none. It may be any number that changes when another event becomes the oldest.
@@ -141,7 +141,7 @@ type Facts struct {
 	Redriving bool
 
 	// Failing counts the events that will be retried, and Dead those that wait for an operator.
-	Failing, Aside int64
+	Failing, Dead int64
 	// FailingFor is the longest time for which any one event has been failing.
 	FailingFor time.Duration
 	// LongFailing counts the events that have each been failing for LongFailureTime.
@@ -187,10 +187,10 @@ func (f Facts) Causes() []Cause {
 		holds bool
 	}{
 		{Stalled, mustMakeProgress && expectsSuccess},
-		{ShutOut, mustMakeProgress && f.Stuck >= Many},
+		{AllFailing, mustMakeProgress && f.Stuck >= ManyFailures},
 		{Failing, isActive && f.Failing > 0},
 		{Late, isActive && f.MaxDelay > 0 && f.OldestAge > f.MaxDelay},
-		{Aside, f.Aside > 0},
+		{NeedsOperator, f.Dead > 0},
 		{PausedWithBacklog, f.Paused && !f.Removed && f.FirstUndelivered != 0},
 	}
 

@@ -68,7 +68,7 @@ func newTarget(s *sim, name string) *target {
 	q.batch = pick(s, 1, 1, 20)
 	switch pick(s, "plain", "plain", "rate", "worker") {
 	case "rate": // too low for the traffic, or well above it
-		q.interval = time.Duration(pick(s, 1.2, 0.5, 0.1) * float64(Check) / q.perCheck)
+		q.interval = time.Duration(pick(s, 1.2, 0.5, 0.1) * float64(CheckInterval) / q.perCheck)
 	case "worker":
 		q.worker = true
 		q.patient = pick(s, false, true)
@@ -157,7 +157,7 @@ func (q *target) calls() int {
 		return 0
 	}
 	if q.job > 0 && (q.running > 0 || q.truth.hasDue) {
-		q.running += Check
+		q.running += CheckInterval
 	}
 	if q.running < q.job {
 		return 0
@@ -166,12 +166,12 @@ func (q *target) calls() int {
 	calls := 100
 	if q.receiver == "slow" { // half as fast as the events come, but a call at least every 20 s
 		calls = int(q.perCheck*(1-q.filtered)/2/float64(q.batch) + q.s.random.Float64())
-		if q.s.now/Check%4 == 0 || q.job > 0 {
+		if q.s.now/CheckInterval%4 == 0 || q.job > 0 {
 			calls = max(calls, 1)
 		}
 	}
 	if q.interval > 0 {
-		gained := float64(Check) / float64(q.interval)
+		gained := float64(CheckInterval) / float64(q.interval)
 		q.allowance = min(q.allowance+gained, 1+gained)
 		calls = min(calls, int(q.allowance))
 	}
@@ -263,7 +263,7 @@ type truth struct {
 
 // measure sets the truth, and derives the facts as health.ConsumerFacts.flow does.
 func (q *target) measure() {
-	f := Facts{Done: q.done, Head: q.head, MaxDelay: q.maxDelay, Paused: q.paused, MayStall: q.patient, Grace: q.interval}
+	f := Facts{Successes: q.done, Head: q.head, MaxDelay: q.maxDelay, Paused: q.paused, MayStall: q.patient, Grace: q.interval}
 	var t truth
 	var overdue int64
 	now := q.s.now
@@ -314,7 +314,7 @@ func (q *target) measure() {
 	t.hasDue = t.firstInTurn != 0 || overdue != 0
 	f.OldestAge = t.longest
 	f.Failing, f.LongFailing = t.failing, t.lasting
-	f.Aside, f.Redriving = t.dead, t.retrying
+	f.Dead, f.Redriving = t.dead, t.retrying
 	f.NewlyFailingAggregates = min(t.freshAggregates, 2)
 	f.ReceiverDown = q.last == "down" && t.failing > 0
 	f.LastAttemptFailed = q.last != "ok" && q.last != ""

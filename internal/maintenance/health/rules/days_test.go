@@ -29,7 +29,7 @@ func TestRandomDaysOfAUser(t *testing.T) {
 	if *oneDay != 0 {
 		first, last = *oneDay, *oneDay
 	}
-	broken, messages := map[string][]int{}, map[Kind]int{}
+	broken, messages := map[string][]int{}, map[MessageKind]int{}
 	for n := first; n <= last; n++ {
 		s := newSim(rand.New(rand.NewPCG(seed, uint64(n))))
 		s.play()
@@ -141,8 +141,8 @@ func (s *sim) setDisk(level Level) {
 }
 
 func (s *sim) run(d time.Duration) {
-	for range d / Check {
-		s.now += Check
+	for range d / CheckInterval {
+		s.now += CheckInterval
 		if (s.now-s.started)%time.Minute == 0 {
 			s.pruningFails = s.disk == Critical
 			s.state = s.state.AfterStableRun()
@@ -168,7 +168,7 @@ func (s *sim) run(d time.Duration) {
 
 // look follows health.Facts.observe and the catalogue.
 func (s *sim) look() CheckResult {
-	l := CheckResult{Stages: map[string]*Facts{"disk": {}}, Complete: s.disk < Critical, Elapsed: Check}
+	l := CheckResult{Stages: map[string]*Facts{"disk": {}}, Complete: s.disk < Critical, Elapsed: CheckInterval}
 	l.Stages["disk"].fault("filling", s.disk == Degraded)
 	l.Stages["disk"].fault("full", s.disk == Critical)
 	if !l.Complete {

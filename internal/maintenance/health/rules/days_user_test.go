@@ -29,7 +29,7 @@ var theDisk = Key{"disk", string(DiskSpaceTopic)}
 type user struct {
 	broken map[string]bool
 	since  map[Key]time.Duration // when each condition began to hold, by target and name
-	kinds  []Kind
+	kinds  []MessageKind
 
 	sentAt map[Key][]time.Duration
 	heard  map[Key]Level
@@ -127,7 +127,7 @@ func (q *target) watch() {
 	if q.done != q.seenDone || len(q.events) == 0 {
 		q.still = 0
 	} else if q.isActive() {
-		q.still += Check
+		q.still += CheckInterval
 	}
 	q.seenDone = q.done
 	if !q.isActive() {

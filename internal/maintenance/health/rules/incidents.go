@@ -28,13 +28,13 @@ func (r CheckResult) HasChecked(stage string) bool {
 func (s State) Advance(result CheckResult) State {
 	// A gap of more than two intervals means that the process was suspended, and has observed
 	// nothing meanwhile.
-	result.Elapsed = min(result.Elapsed, 2*Check)
+	result.Elapsed = min(result.Elapsed, 2*CheckInterval)
 
 	next := s
 	next.Timers = s.advanceTimers(result)
 	next.Incidents = map[Key]Incident{}
 	worst := s.worstCauses(next.Timers)
-	for key := range unionOfKeys(s.Incidents, s.Told, worst) {
+	for key := range unionOfKeys(s.Incidents, s.Notified, worst) {
 		incident := s.Incidents[key]
 		if result.HasChecked(key.Stage) {
 			facts := result.Stages[key.Stage]
@@ -42,16 +42,16 @@ func (s State) Advance(result CheckResult) State {
 		}
 
 		// An incident that has ended is kept until its end is reported, and while it may flap.
-		_, wasNotified := s.Told[key]
+		_, wasNotified := s.Notified[key]
 		if incident.Open || wasNotified || incident.Occurrences > 0 {
 			next.Incidents[key] = incident
 			next.LastSerial = max(next.LastSerial, incident.Serial)
 		}
 	}
 
-	next.Told = next.WithLoweredCounts(s.Told)
+	next.Notified = next.WithLoweredCounts(s.Notified)
 	next.SinceLastMessage, next.NewsPendingFor = 0, 0
-	if len(s.Told) > 0 {
+	if len(s.Notified) > 0 {
 		next.SinceLastMessage = s.SinceLastMessage + result.Elapsed
 	}
 	if len(s.news()) > 0 {
@@ -92,7 +92,7 @@ func (s State) advanceTimers(result CheckResult) map[Key]Timer {
 // recordFacts updates the timer of a cause with the latest facts of its stage.
 func (t *Timer) recordFacts(cause Cause, facts *Facts) {
 	t.Cause = cause
-	t.Successes = facts.Done
+	t.Successes = facts.Successes
 	t.OldestWaitingID = facts.OldestWaitingID
 
 	// One event must keep failing. Brief failures of one event after another do not add up.
@@ -112,7 +112,7 @@ func (t *Timer) recordFacts(cause Cause, facts *Facts) {
 
 // shouldRestart reports whether the stage has made progress that contradicts the timer's cause.
 func (t Timer) shouldRestart(facts *Facts) bool {
-	hasSucceeded := facts.Done != t.Successes
+	hasSucceeded := facts.Successes != t.Successes
 	if t.Cause.NeedsSuccess && hasSucceeded {
 		return true
 	}
@@ -193,7 +193,7 @@ func (i Incident) advance(topic Topic, worst *Timer, facts *Facts, elapsed time.
 	case facts.Paused:
 		// A pause acknowledges the incident. It stays open, even at the level OK.
 		i.Level = causeLevel
-	case facts.Removed, i.ImprovedFor >= Settle:
+	case facts.Removed, i.ImprovedFor >= SettleTime:
 		// A critical incident falls to Degraded, unless its cause is still critical.
 		i.Level = max(causeLevel, min(previous.Level, Degraded))
 	}
@@ -213,7 +213,7 @@ func (i *Incident) recordCause(cause Cause, facts *Facts) {
 	}
 	if cause.NeedsSuccess {
 		i.NeedsSuccess = true
-		i.Successes = facts.Done
+		i.Successes = facts.Successes
 	}
 }
 
@@ -234,8 +234,8 @@ func (i *Incident) updateCounts(topic Topic, facts *Facts, isRising bool) {
 	switch topic {
 	case OperatorTopic:
 		// The count does not fall during a redrive, because the events may die again.
-		if !facts.Redriving || facts.Aside > i.Count {
-			i.Count = facts.Aside
+		if !facts.Redriving || facts.Dead > i.Count {
+			i.Count = facts.Dead
 		}
 	case FlowTopic:
 		i.Late = facts.Late
@@ -255,14 +255,14 @@ func (i Incident) hasCaughtUp(facts *Facts) bool {
 		return true
 	}
 
-	hasSucceeded := facts.Done != i.Successes
+	hasSucceeded := facts.Successes != i.Successes
 	hasTriedAll := facts.FirstUnread == 0 || facts.FirstUnread > i.AffectedThrough
 	return hasSucceeded && hasTriedAll
 }
 
 // hasRecovered reports whether an incident that no longer has a cause can end.
 func (i Incident) hasRecovered(topic Topic, facts *Facts) bool {
-	awaitsSuccess := i.NeedsSuccess && facts.Done == i.Successes
+	awaitsSuccess := i.NeedsSuccess && facts.Successes == i.Successes
 	// Events that die leave the backlog, but that is no recovery.
 	hasStuckEvents := topic == FlowTopic && facts.Stuck > 0
 	return !i.HasUnfinishedWork && !awaitsSuccess && !hasStuckEvents

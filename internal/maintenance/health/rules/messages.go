@@ -8,16 +8,16 @@ import (
 )
 
 // MessageKind says why a message is sent. It is the value of the key `kind` in a notification.
-type Kind string
+type MessageKind string
 
 // The kinds of messages.
 const (
-	Alarm    Kind = "alarm"     // An incident has opened, or has come back.
-	Flapping Kind = "flapping"  // An incident keeps coming back.
-	Worse    Kind = "worse"     // An incident's level has risen, or it affects ten times as many events.
-	Reminder Kind = "reminder"  // An incident continues, or a pause holds events back.
-	Update   Kind = "update"    // An incident has ended or fallen, and others remain.
-	AllClear Kind = "all-clear" // All incidents have ended.
+	Alarm    MessageKind = "alarm"     // An incident has opened, or has come back.
+	Flapping MessageKind = "flapping"  // An incident keeps coming back.
+	Worse    MessageKind = "worse"     // An incident's level has risen, or it affects ten times as many events.
+	Reminder MessageKind = "reminder"  // An incident continues, or a pause holds events back.
+	Update   MessageKind = "update"    // An incident has ended or fallen, and others remain.
+	AllClear MessageKind = "all-clear" // All incidents have ended.
 )
 
 // remindAfter is how long an incident of each level may continue without a message.
@@ -26,7 +26,7 @@ var remindAfter = map[Level]time.Duration{Degraded: 24 * time.Hour, Critical: 4 
 // Message describes how the incidents have changed since they were last reported.
 type Message struct {
 	// Kind is empty if no message is due.
-	Kind Kind
+	Kind MessageKind
 	// News has the incidents that have opened or become worse.
 	News []Key
 	// Improved has the incidents that have ended or fallen to a lower level.
@@ -49,7 +49,7 @@ func (s State) DueMessage() Message {
 	message.notified = s.notifiedAfter(slices.Concat(message.News, message.Improved))
 
 	// An entry with the level OK is a placeholder that asks only for an all-clear.
-	wasRealIncident := func(key Key) bool { return s.Told[key].Level > OK }
+	wasRealIncident := func(key Key) bool { return s.Notified[key].Level > OK }
 
 	switch {
 	case len(news) > 0:
@@ -70,7 +70,7 @@ func (s State) DueMessage() Message {
 // notifiedAfter returns s.Notified as it will be after a message about the given incidents.
 func (s State) notifiedAfter(reported []Key) map[Key]Incident {
 	notified := map[Key]Incident{}
-	maps.Copy(notified, s.Told)
+	maps.Copy(notified, s.Notified)
 
 	for _, key := range reported {
 		if incident := s.Incidents[key]; incident.Open {
@@ -95,7 +95,7 @@ func (s State) pauseReminder() Message {
 	if len(longPauses) == 0 {
 		return Message{}
 	}
-	return Message{Kind: Reminder, Paused: SortedKeys(longPauses), notified: s.Told}
+	return Message{Kind: Reminder, Paused: SortedKeys(longPauses), notified: s.Notified}
 }
 
 // isFlowCritical reports whether a stage's flow incident is critical. That suppresses the messages
@@ -106,7 +106,7 @@ func (s State) isFlowCritical(stage string) bool {
 
 // AfterMessage returns the state once a message has been sent.
 func (s State) AfterMessage(message Message) State {
-	s.Told = message.notified
+	s.Notified = message.notified
 
 	// The timers of the reported pauses restart, so that the next reminder follows a day later.
 	s.Timers = maps.Clone(s.Timers)
@@ -120,8 +120,8 @@ func (s State) AfterMessage(message Message) State {
 
 // news returns the incidents that have opened or become worse since they were last reported, each
 // with the kind of message that it needs.
-func (s State) news() map[Key]Kind {
-	news := map[Key]Kind{}
+func (s State) news() map[Key]MessageKind {
+	news := map[Key]MessageKind{}
 	for key := range s.Incidents {
 		if kind := s.newsKind(key); kind != "" {
 			news[key] = kind
@@ -131,14 +131,14 @@ func (s State) news() map[Key]Kind {
 }
 
 // newsKind returns the kind of message that an incident needs, or "" if it has no bad news.
-func (s State) newsKind(key Key) Kind {
+func (s State) newsKind(key Key) MessageKind {
 	incident := s.Incidents[key]
 	isSuppressed := Topic(key.Name) != FlowTopic && s.isFlowCritical(key.Stage)
 	if !incident.CausePresent || isSuppressed {
 		return ""
 	}
 
-	lastReport, wasNotified := s.Told[key]
+	lastReport, wasNotified := s.Notified[key]
 	hasMoreEvents := lastReport.Level == Degraded &&
 		(hasMultiplied(incident.Count, lastReport.Count) || hasMultiplied(incident.Late, lastReport.Late))
 	isWorse := incident.Level > lastReport.Level || hasMoreEvents
@@ -159,7 +159,7 @@ func (s State) newsKind(key Key) Kind {
 
 // hasMultiplied reports whether a count has grown by the factor ManyFailures. A previous count of 0
 // is treated as 1.
-func hasMultiplied(count, previous int64) bool { return count >= Many*max(1, previous) }
+func hasMultiplied(count, previous int64) bool { return count >= ManyFailures*max(1, previous) }
 
 // WithLoweredCounts returns a copy of notified in which each Count has followed its incident's
 // count downwards. Growth is thus measured from the lowest count since the last message.
@@ -191,8 +191,8 @@ func (s State) hasRelapseLasted(key Key) bool {
 // have stayed that way for long enough.
 func (s State) improvedIncidents() []Key {
 	improved := map[Key]bool{}
-	for key, lastReport := range s.Told {
-		minSteadyTime := Settle
+	for key, lastReport := range s.Notified {
+		minSteadyTime := SettleTime
 		if lastReport.isFlapping() {
 			minSteadyTime = FlapResetTime
 		}

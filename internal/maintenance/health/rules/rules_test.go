@@ -71,7 +71,7 @@ func TestScenarios(t *testing.T) {
 			w.down("fail", 10*minute).shows(Critical, silent)
 		}, []string{failing, "worse: crm shut out"}},
 		{"low rate, one blip", crm(queue{idle: true, rate: 345 * second}), func(w *world) {
-			w.is("down").add(1).run(Check).is("ok").run(200*second).shows(OK, beating).run(10 * minute)
+			w.is("down").add(1).run(CheckInterval).is("ok").run(200*second).shows(OK, beating).run(10 * minute)
 		}, nil},
 		{"low rate, receiver down", crm(queue{idle: true, rate: 345 * second}), func(w *world) { w.is("down").add(1).run(hour) }, []string{stall}},
 		{"rate too low", crm(queue{every: 30 * second, rate: minute}), func(w *world) { w.run(2*hour).shows(Degraded, beating) }, []string{"alarm: crm late"}},
@@ -112,11 +112,11 @@ func TestScenarios(t *testing.T) {
 			w.is("down").add(1).run(minute).pause(true).run(day+hour).shows(OK, beating).is("ok").pause(false).run(5 * minute)
 		}, []string{stall, remind, allClear}},
 		{"dead events, retried in vain", crm(queue{idle: true}), func(w *world) {
-			w.is("dead").add(9).run(minute).is("ok").add(1).run(Check).is("dead").add(9).run(Check).is("ok").add(1).run(minute)
+			w.is("dead").add(9).run(minute).is("ok").add(1).run(CheckInterval).is("dead").add(9).run(CheckInterval).is("ok").add(1).run(minute)
 			w.do(func() { w.q.speed = 1 }).is("dead").retry().run(3 * minute)
 		}, []string{dead}},
 		{"a failing event dies, and blocks all others", crm(queue{idle: true, aggregates: 1}), func(w *world) {
-			w.is("fail").add(1).run(6 * minute).is("dead").retry().run(5 * minute).add(Many).run(10 * minute)
+			w.is("fail").add(1).run(6 * minute).is("dead").retry().run(5 * minute).add(ManyFailures).run(10 * minute)
 		}, []string{failing, dead, "worse: crm shut out"}},
 		{"410 for a day has only its own reminders", crm(queue{every: hour}), func(w *world) {
 			w.has("gone").pause(true).run(day + 2*hour)
@@ -156,10 +156,10 @@ func TestScenarios(t *testing.T) {
 			w.down("dead", 10*minute).is("ok").run(5*minute).shows(Degraded, beating).retry().run(90 * second)
 		}, []string{"alarm: rows aside", "worse: rows aside", "alarm: rows shut out", update, allClear}},
 		{"two troubles 5 s apart", stages{"rows": {idle: true}, "crm": {idle: true}}, func(w *world) {
-			w.on("rows").is("dead").add(1).run(Check).on("crm").is("dead").add(1).run(5 * minute)
+			w.on("rows").is("dead").add(1).run(CheckInterval).on("crm").is("dead").add(1).run(5 * minute)
 		}, []string{"alarm: crm aside, rows aside"}},
 		{"three receivers go down within 10 s", stages{"a": {}, "b": {}, "c": {}}, func(w *world) {
-			w.on("a").is("down").run(Check).on("b").is("down").run(Check).on("c").is("down").run(minute)
+			w.on("a").is("down").run(CheckInterval).on("b").is("down").run(CheckInterval).on("c").is("down").run(minute)
 		}, []string{"alarm: a stalled, b stalled, c stalled"}},
 		{"events die during an outage", crm(queue{}), func(w *world) {
 			w.down("fail", minute).is("dead").run(2 * minute).is("ok").retry().run(90 * second)
@@ -169,9 +169,9 @@ func TestScenarios(t *testing.T) {
 			w.on("crm").is("ok").run(90 * second).on("rows").is("ok").run(90 * second)
 		}, []string{stall, "alarm: rows unreadable", update, allClear}},
 		{"crash loop", crm(queue{}), func(w *world) {
-			w.repeat(40, func() { w.run(Check).kill() }).run(Check).shows(Degraded, silent).run(3*minute).shows(OK, beating)
+			w.repeat(40, func() { w.run(CheckInterval).kill() }).run(CheckInterval).shows(Degraded, silent).run(3*minute).shows(OK, beating)
 		}, []string{"alarm: process crashing", allClear}},
-		{"crash loop that does not end", crm(queue{}), func(w *world) { w.repeat(40, func() { w.run(Check).kill() }) }, []string{"alarm: process crashing"}},
+		{"crash loop that does not end", crm(queue{}), func(w *world) { w.repeat(40, func() { w.run(CheckInterval).kill() }) }, []string{"alarm: process crashing"}},
 		{"clean restarts every 10 s, receiver down", crm(queue{}), func(w *world) {
 			w.is("down").repeat(20, func() { w.run(10 * second).restart() })
 		}, []string{stall}},
@@ -179,7 +179,7 @@ func TestScenarios(t *testing.T) {
 			w.down("down", 2*minute).restart().clock(-day).is("ok").run(15*second).shows(OK, beating).is("fail").run(minute)
 		}, []string{stall, stall}},
 		{"slow checks for 45 s", crm(queue{answer: only("dead", at(1))}), func(w *world) {
-			w.run(minute).repeat(9, func() { w.busy(true).run(45*second).shows(Degraded, beating).busy(false).run(Check) })
+			w.run(minute).repeat(9, func() { w.busy(true).run(45*second).shows(Degraded, beating).busy(false).run(CheckInterval) })
 		}, []string{dead}},
 		{"slow checks for ten minutes", crm(queue{}), func(w *world) {
 			w.busy(true).run(10 * minute).busy(false).run(90 * second)
@@ -207,19 +207,19 @@ func TestScenarios(t *testing.T) {
 			w.has("expiring").run(day + minute).is("down").run(2 * minute).is("ok").has("").run(90 * second)
 		}, []string{"alarm: crm expiring", remind, stall, allClear}},
 		{"a worse fault for a moment", crm(queue{idle: true}), func(w *world) {
-			w.has("filling").run(minute).has("full").run(Check).has("filling").run(minute)
+			w.has("filling").run(minute).has("full").run(CheckInterval).has("filling").run(minute)
 		}, []string{"alarm: crm filling"}},
 		{"one fault follows another of its topic", crm(queue{idle: true}), func(w *world) {
-			w.has("full").run(minute).has("filling").run(Check).has("full").run(minute).has("").run(90 * second)
+			w.has("full").run(minute).has("filling").run(CheckInterval).has("full").run(minute).has("").run(90 * second)
 		}, []string{"alarm: crm full", allClear}},
 		{"restored while an event fails", crm(queue{answer: poison}), func(w *world) {
-			w.do(func() { w.state.Told = map[Key]Incident{{Name: "earlier"}: {}} }).run(hour).is("ok").retry().run(90 * second)
+			w.do(func() { w.state.Notified = map[Key]Incident{{Name: "earlier"}: {}} }).run(hour).is("ok").retry().run(90 * second)
 		}, []string{failing, allClear}},
 		{"restored during an outage", crm(queue{}), func(w *world) {
-			w.do(func() { w.state.Told = map[Key]Incident{{Name: "earlier"}: {}} }).is("down").run(hour)
+			w.do(func() { w.state.Notified = map[Key]Incident{{Name: "earlier"}: {}} }).is("down").run(hour)
 		}, []string{stall}},
 		{"good news after a pause lasts too", crm(queue{}), func(w *world) {
-			w.down("down", 2*minute).pause(true).run(5 * minute).is("ok").pause(false).run(Settle - Check)
+			w.down("down", 2*minute).pause(true).run(5 * minute).is("ok").pause(false).run(SettleTime - CheckInterval)
 		}, []string{stall}},
 		{"pager down for the alarm and the all-clear", crm(queue{}), func(w *world) {
 			w.pager(false).is("down").run(5 * minute).kill().pager(true).run(minute)
@@ -245,7 +245,7 @@ func TestScenarios(t *testing.T) {
 func TestUncheckedStageKeepsItsState(t *testing.T) {
 	w := newWorld(t, crm(queue{answer: only("dead", at(1))})).down("down", 2*minute)
 	require.Len(t, w.state.Incidents, 2)
-	for _, l := range []CheckResult{{Elapsed: Check}, {Elapsed: Check, Complete: true, Stages: map[string]*Facts{"crm": nil}}} {
+	for _, l := range []CheckResult{{Elapsed: CheckInterval}, {Elapsed: CheckInterval, Complete: true, Stages: map[string]*Facts{"crm": nil}}} {
 		after := w.state.Advance(l)
 		require.Equal(t, w.state.Timers, after.Timers)
 		require.Equal(t, w.state.Incidents, after.Incidents)
@@ -256,10 +256,10 @@ func TestUncheckedStageKeepsItsState(t *testing.T) {
 func TestGraceOutlastsItsAttempt(t *testing.T) {
 	var s State
 	look := func(f Facts) CheckResult {
-		return CheckResult{Stages: map[string]*Facts{"crm": &f}, Complete: true, Elapsed: Check}
+		return CheckResult{Stages: map[string]*Facts{"crm": &f}, Complete: true, Elapsed: CheckInterval}
 	}
-	for running := range 10 * minute / Check {
-		s = s.Advance(look(Facts{OldestWaitingID: 1, Grace: running * Check}))
+	for running := range 10 * minute / CheckInterval {
+		s = s.Advance(look(Facts{OldestWaitingID: 1, Grace: running * CheckInterval}))
 	}
 	require.Equal(t, OK, s.Advance(look(Facts{OldestWaitingID: 1})).Level())
 	require.Equal(t, Critical, s.Advance(look(Facts{OldestWaitingID: 1, LastAttemptFailed: true})).Level())
@@ -268,14 +268,14 @@ func TestGraceOutlastsItsAttempt(t *testing.T) {
 // judged returns the state after some checks of one stage.
 func judged(s State, checks int, facts func(check int64) Facts) State {
 	for i := range int64(checks) {
-		s = s.Advance(CheckResult{Stages: map[string]*Facts{"crm": new(facts(i))}, Elapsed: Check})
+		s = s.Advance(CheckResult{Stages: map[string]*Facts{"crm": new(facts(i))}, Elapsed: CheckInterval})
 	}
 	return s
 }
 
 // TestSuccessBetweenRefusalsIsNoStall: a receiver at its limit may refuse the last call before every check.
 func TestSuccessBetweenRefusalsIsNoStall(t *testing.T) {
-	s := judged(State{}, 100, func(i int64) Facts { return Facts{Done: i, ReceiverDown: true} })
+	s := judged(State{}, 100, func(i int64) Facts { return Facts{Successes: i, ReceiverDown: true} })
 	require.Empty(t, s.Incidents)
 }
 
@@ -284,14 +284,14 @@ func TestRestoredLogIgnoresLostPositions(t *testing.T) {
 	flow := Key{"crm", string(FlowTopic)}
 	s := judged(State{}, 10, func(int64) Facts { return Facts{ReceiverDown: true, FirstUndelivered: 900, Head: 1000} })
 	require.True(t, s.Incidents[flow].Open)
-	s = judged(s, 3, func(i int64) Facts { return Facts{Done: 1 + i, FirstUndelivered: 10 + i, Head: 10 + i} })
+	s = judged(s, 3, func(i int64) Facts { return Facts{Successes: 1 + i, FirstUndelivered: 10 + i, Head: 10 + i} })
 	require.False(t, s.Incidents[flow].Open)
 }
 
 // TestPassingFailuresDelayNoAllClear: at a busy receiver, some event is always waiting for its first retry.
 func TestPassingFailuresDelayNoAllClear(t *testing.T) {
 	s := judged(State{}, 10, func(int64) Facts { return Facts{ReceiverDown: true} })
-	s = judged(s.AfterMessage(s.DueMessage()), 15, func(i int64) Facts { return Facts{Done: 1 + i, Failing: 3, FailingFor: 8 * second} })
+	s = judged(s.AfterMessage(s.DueMessage()), 15, func(i int64) Facts { return Facts{Successes: 1 + i, Failing: 3, FailingFor: 8 * second} })
 	require.Equal(t, AllClear, s.DueMessage().Kind)
 }
 
@@ -300,12 +300,12 @@ func TestEarlierStateContinues(t *testing.T) {
 	for _, c := range []struct {
 		file  string
 		facts Facts
-		want  Kind
+		want  MessageKind
 	}{
-		{"failing", Facts{Done: 5, Failing: 1, LongFailing: 1, FailingFor: hour, FirstUndelivered: 3, Head: 9}, ""},
-		{"failing", Facts{Done: 5, Failing: Many, LongFailing: Many, FailingFor: hour, FirstUndelivered: 3, Head: 20}, Worse},
-		{"stalled", Facts{Done: 5, ReceiverDown: true, Failing: 80, LongFailing: 80, FailingFor: hour, FirstUndelivered: 3, FirstUnread: 83, Head: 602}, ""},
-		{"stalled", Facts{Done: 605, Head: 602}, AllClear},
+		{"failing", Facts{Successes: 5, Failing: 1, LongFailing: 1, FailingFor: hour, FirstUndelivered: 3, Head: 9}, ""},
+		{"failing", Facts{Successes: 5, Failing: ManyFailures, LongFailing: ManyFailures, FailingFor: hour, FirstUndelivered: 3, Head: 20}, Worse},
+		{"stalled", Facts{Successes: 5, ReceiverDown: true, Failing: 80, LongFailing: 80, FailingFor: hour, FirstUndelivered: 3, FirstUnread: 83, Head: 602}, ""},
+		{"stalled", Facts{Successes: 605, Head: 602}, AllClear},
 	} {
 		text, err := os.ReadFile("testdata/" + c.file + ".json")
 		require.NoError(t, err)
@@ -330,7 +330,7 @@ func TestRandomDays(t *testing.T) {
 			d.outage(d.about(scale / 2))
 			d.live(d.about(scale))
 		}
-		require.LessOrEqual(t, len(d.messages), 2*Flaps*int(d.now/FlapResetTime))
+		require.LessOrEqual(t, len(d.messages), 2*FlapThreshold*int(d.now/FlapResetTime))
 		d.retry().busy(false).run(2*hour+10*minute).shows(OK, beating)
 		require.Equal(t, allClear, d.messages[len(d.messages)-1].text)
 		d.writes = 0
@@ -350,7 +350,7 @@ func (d *randomDay) about(mean time.Duration) time.Duration {
 
 // live runs with accidents, and checks that no all-clear comes while an outage's work is unfinished.
 func (d *randomDay) live(length time.Duration) {
-	for range length / Check {
+	for range length / CheckInterval {
 		roll, before := d.random.Float64(), len(d.messages)
 		d.busy(roll < 0.02)
 		if roll > 0.998 {
@@ -380,13 +380,13 @@ func (d *randomDay) outage(length time.Duration) {
 	}
 	alarms := 0
 	for _, m := range d.messages[before:] {
-		if strings.Contains(m.text, Stalled.Name) || strings.Contains(m.text, ShutOut.Name) {
+		if strings.Contains(m.text, Stalled.Name) || strings.Contains(m.text, AllFailing.Name) {
 			alarms++
 		}
 	}
 	require.LessOrEqual(d.t, alarms, 1, "%v", d.messages[before:])
 	mustAlarmAfter := lasting
-	if flow.Occurrences >= Flaps {
+	if flow.Occurrences >= FlapThreshold {
 		mustAlarmAfter += RelapseAlarmDelay
 	}
 	if !flow.Open && length >= mustAlarmAfter {

@@ -16,7 +16,7 @@ type State struct {
 	// Incidents has the open and the recently ended incidents, by stage and topic.
 	Incidents map[Key]Incident `json:"incidents,omitempty"`
 	// Notified has each incident as it was last reported to the recipient of notifications.
-	Told map[Key]Incident `json:"told,omitempty"`
+	Notified map[Key]Incident `json:"told,omitempty"`
 
 	// LastSerial is the highest Incident.Serial so far.
 	LastSerial int64 `json:"serial,omitempty"`
@@ -114,7 +114,7 @@ type Incident struct {
 // IsUnrecovered reports whether the incident needs attention because its work is unfinished.
 func (i Incident) IsUnrecovered() bool { return i.HasUnfinishedWork && i.Level > OK }
 
-func (i Incident) isFlapping() bool { return i.Occurrences >= Flaps }
+func (i Incident) isFlapping() bool { return i.Occurrences >= FlapThreshold }
 
 // Level returns the level of the whole node.
 func (s State) Level() Level {
@@ -169,7 +169,7 @@ func (s State) AfterStableRun() State {
 
 // IsCrashLooping reports whether the previous FlapThreshold processes were all killed within
 // SettleTime of their start.
-func (s State) IsCrashLooping() bool { return s.ShortRuns > Flaps }
+func (s State) IsCrashLooping() bool { return s.ShortRuns > FlapThreshold }
 
 // maxSaveInterval is the longest time between two saves while there is a problem.
 const maxSaveInterval = 10 * time.Minute
@@ -182,7 +182,7 @@ const maxSaveInterval = 10 * time.Minute
 func (s State) NeedsSaving(saved State, sinceSave, uptime time.Duration) bool {
 	sameLevel := func(a, b Incident) bool { return a.Open == b.Open && a.Level == b.Level }
 	hasChanged := s.ShortRuns != saved.ShortRuns ||
-		!maps.Equal(s.Told, saved.Told) ||
+		!maps.Equal(s.Notified, saved.Notified) ||
 		!maps.EqualFunc(s.Incidents, saved.Incidents, sameLevel)
 	if hasChanged {
 		return true
@@ -192,7 +192,7 @@ func (s State) NeedsSaving(saved State, sinceSave, uptime time.Duration) bool {
 	if s.isSteady() && saved.isSteady() {
 		interval = min(uptime/2, maxSaveInterval)
 	}
-	isDue := uptime <= Settle || sinceSave >= interval
+	isDue := uptime <= SettleTime || sinceSave >= interval
 	return isDue && (s.hasTimersToSave() || saved.hasTimersToSave())
 }
 

@@ -32,7 +32,7 @@ var faults = map[string]Cause{
 	"expiring":     {Topic: "expiring", Level: Degraded},
 	"site stopped": {Topic: "site", Level: Degraded},
 	"crashing":     {Topic: "crashing", Level: Degraded},
-	"slow":         {Topic: "slow", Level: Degraded, VisibleAfter: Settle},
+	"slow":         {Topic: "slow", Level: Degraded, VisibleAfter: SettleTime},
 }
 
 func (f *Facts) fault(name string, holds bool) {
@@ -106,7 +106,7 @@ func (q *queue) add(n int, wall time.Duration) {
 
 func (q *queue) work(now time.Duration) {
 	if len(q.items) > 0 && q.running < q.takes {
-		q.running += Check
+		q.running += CheckInterval
 		return
 	}
 	q.running = 0
@@ -161,12 +161,12 @@ func (q *queue) attempt(e *item, now time.Duration) (how string) {
 }
 
 func (q *queue) facts(now, wall time.Duration) *Facts {
-	f := &Facts{Done: q.done, Head: q.head, Grace: q.rate, MaxDelay: cmp.Or(q.maxDelay, 15*minute), Paused: q.paused, Removed: q.removed, MayStall: q.patient}
+	f := &Facts{Successes: q.done, Head: q.head, Grace: q.rate, MaxDelay: cmp.Or(q.maxDelay, 15*minute), Paused: q.paused, Removed: q.removed, MayStall: q.patient}
 	dead, troubled := map[int64]bool{}, map[int64]bool{}
 	for _, e := range q.items {
 		if e.dead {
 			dead[e.aggregate] = true
-			f.Aside++
+			f.Dead++
 		}
 		if e.tries > 0 {
 			troubled[e.aggregate] = true
@@ -180,7 +180,7 @@ func (q *queue) facts(now, wall time.Duration) *Facts {
 		if e.tries > 0 {
 			f.Failing++
 			f.FailingFor = max(f.FailingFor, now-e.failedAt)
-			if now-e.failedAt >= Long {
+			if now-e.failedAt >= LongFailureTime {
 				f.LongFailing++
 			}
 		}
@@ -265,12 +265,12 @@ func (w *world) look() CheckResult {
 	storage.fault("filling", used > 0.84)
 	process.fault("slow", w.slow)
 	process.fault("crashing", w.state.IsCrashLooping())
-	l := CheckResult{Stages: map[string]*Facts{"storage": storage, "process": process}, Complete: !w.slow && !w.unwritable, Elapsed: Check}
+	l := CheckResult{Stages: map[string]*Facts{"storage": storage, "process": process}, Complete: !w.slow && !w.unwritable, Elapsed: CheckInterval}
 	for name, q := range w.queues {
 		if w.unwritable {
 			continue
 		}
-		if !q.idle && used < 1 && w.now%cmp.Or(q.every, Check) == 0 {
+		if !q.idle && used < 1 && w.now%cmp.Or(q.every, CheckInterval) == 0 {
 			q.add(1, wall)
 		}
 		q.work(w.now)
@@ -282,9 +282,9 @@ func (w *world) look() CheckResult {
 }
 
 func (w *world) step() {
-	w.now += Check
-	w.life += Check
-	if w.life >= Settle {
+	w.now += CheckInterval
+	w.life += CheckInterval
+	if w.life >= SettleTime {
 		w.state = w.state.AfterStableRun()
 	}
 	w.state = w.state.Advance(w.look())
@@ -308,7 +308,7 @@ func (w *world) step() {
 }
 
 func (w *world) run(d time.Duration) *world {
-	for range d / Check {
+	for range d / CheckInterval {
 		w.step()
 	}
 	return w
