@@ -22,6 +22,7 @@ import (
 //   - text: find these lines in the output of a program that is running;
 //   - sh, go: nothing. These install outlog, which the tests of internal/dev/release and
 //     repo.TestInstallAsGuideSays do, or they need Docker;
+//   - none: nothing. This is a diagram, or output that TestReadmeShowsTheDemo checks;
 //   - any other: save it in the file that its first line names.
 func TestGuide(t *testing.T) {
 	for _, program := range []string{"sqlite3", "python3", "curl", "openssl"} {
@@ -50,8 +51,25 @@ func TestGuide(t *testing.T) {
 			r := &reader{shell: newShell(t, parent), found: map[string]int{}}
 			r.env = append(r.env, "OUTLOG_HTTP=127.0.0.1:"+console, "PYTHONPATH="+client, "PYTHONDONTWRITEBYTECODE=1")
 			r.follow(ports.Replace(string(text)))
+			if filepath.Base(page) == "README.md" {
+				r.do("outlog check", "…") // The README shows its outlog.yaml without running it.
+			}
 		})
 	}
+}
+
+// TestReadmeShowsTheDemo: the demo prints the lines that follow the README's first commands.
+func TestReadmeShowsTheDemo(t *testing.T) {
+	testkit.OnlyWhole(t)
+	readme, err := os.ReadFile(root + "/README.md")
+	require.NoError(t, err)
+	excerpt := block.FindAllStringSubmatch(string(readme), 2)[1][2]
+
+	got, err := newShell(t, t.TempDir()).run("outlog demo")
+	require.NoError(t, err, got)
+
+	withGaps := "…\n" + strings.ReplaceAll(excerpt, "\n", "\n…\n")
+	require.True(t, matches(withGaps, got), "the README shows:\n%s\nbut the demo prints:\n%s", excerpt, got)
 }
 
 var (
@@ -73,7 +91,7 @@ type reader struct {
 func (r *reader) follow(page string) {
 	for _, b := range block.FindAllStringSubmatch(page, -1) {
 		switch language, body := b[1], b[2]; language {
-		case "sh", "go":
+		case "sh", "go", "":
 		case "console":
 			for _, step := range strings.Split("\n"+body, "\n$ ")[1:] {
 				line, want, _ := strings.Cut(step, "\n")
