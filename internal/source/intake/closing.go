@@ -61,15 +61,21 @@ func (t *Tenants) hasPendingCloseRequest(ctx context.Context) bool {
 }
 
 // excludeClosed deletes the closed tenants from files. If a closed file has changed or is gone, it
-// deletes the close request instead, so that a file of that name is read again.
-func (t *Tenants) excludeClosed(ctx context.Context, files map[string]string) error {
+// deletes the close request instead, so that a file of that name is read again. A file that an
+// incomplete listing lacks may still exist, so it stays closed.
+func (t *Tenants) excludeClosed(ctx context.Context, files map[string]string, isListIncomplete bool) error {
 	completed, err := readCloseRequests(ctx, private.Reader(t.db), `file <> ''`)
 	if err != nil {
 		return err
 	}
 
 	for _, request := range completed {
-		if fileVersion(files[request.tenant]) == request.fileVersion {
+		path, isListed := files[request.tenant]
+		if !isListed && isListIncomplete {
+			continue
+		}
+
+		if fileVersion(path) == request.fileVersion {
 			delete(files, request.tenant)
 		} else if err := deleteCloseRequest(ctx, t.db, request); err != nil {
 			return err

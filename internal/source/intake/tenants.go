@@ -148,9 +148,9 @@ func (t *Tenants) Check(ctx context.Context) error {
 		return err
 	}
 
-	files, _ := t.folder.Files() // Begin reports this error.
+	files, listErr := t.folder.Files() // Begin reports this error.
 	if !isFirst {
-		closedErr := t.excludeClosed(ctx, files)
+		closedErr := t.excludeClosed(ctx, files, listErr != nil)
 		successionErr := t.recordSuccessions(ctx, files)
 		return cmp.Or(closedErr, successionErr)
 	}
@@ -267,10 +267,10 @@ func (t *Tenants) scan(ctx context.Context, from string) {
 	requests, requestsErr := readPendingCloseRequests(ctx, t.db)
 	files, listErr := t.folder.Files()
 	tenants, tenantsErr := readTenants(ctx, private.Reader(t.db), `true`)
-	closedErr := t.excludeClosed(ctx, files)
+	isListIncomplete := listErr != nil
+	closedErr := t.excludeClosed(ctx, files, isListIncomplete)
 
 	// If the listing is incomplete, a tenant keeps its file unless that is certainly gone.
-	isListIncomplete := listErr != nil
 	storedTenants := make(map[string]Tenant, len(tenants))
 	for _, tenant := range tenants {
 		storedTenants[tenant.Name] = tenant

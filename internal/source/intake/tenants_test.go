@@ -25,6 +25,7 @@ type house struct {
 	*rig
 	folder   string
 	capacity int
+	listErr  error
 	tenants  *intake.Tenants // nil while outlog is stopped
 }
 
@@ -38,6 +39,9 @@ func (h *house) pathOf(name string) string { return filepath.Join(h.folder, name
 func (h *house) Capacity() int             { return h.capacity }
 
 func (h *house) Files() (map[string]string, error) {
+	if h.listErr != nil {
+		return map[string]string{}, h.listErr
+	}
 	return appfile.ParsePattern(h.pathOf("*")).Files(nil)
 }
 
@@ -412,4 +416,26 @@ func TestMoreTenantsThanDescriptors(t *testing.T) {
 	require.ErrorContains(t, trouble, "1 of 2 files are not read")
 	h.delete("a")
 	require.Equal(t, intake.Following, h.settle()["b"])
+}
+
+// TestClosedTenantStaysClosedAfterAFailedListing: the operator was told that the file can be deleted.
+func TestClosedTenantStaysClosedAfterAFailedListing(t *testing.T) {
+	h := newHouse(t)
+	h.create("acme")
+	h.write("acme", 1, 1)
+	require.Equal(t, states{"acme": intake.Following}, h.settle())
+
+	closed := make(chan error, 1)
+	go func() { closed <- intake.CloseTenants(t.Context(), h.db, []string{"acme"}, "has left") }()
+	for len(closed) == 0 {
+		h.tenants.Scan(t.Context())
+	}
+	require.NoError(t, <-closed)
+
+	h.listErr = os.ErrPermission
+	h.settle()
+	require.NoError(t, h.start(""))
+
+	h.listErr = nil
+	require.Empty(t, h.settle())
 }
