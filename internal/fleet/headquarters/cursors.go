@@ -243,7 +243,10 @@ func Import(ctx context.Context, db *store.DB, r io.Reader) (logs int, err error
 			return 0, fmt.Errorf("%w: %w", ErrInvalidExport, err)
 		}
 
+		earlierLogs := len(logNumbers)
 		err := updateWithVersion(ctx, db, func(tx *store.Tx, version int) error {
+			logNumbers = logNumbers[:earlierLogs] // The transaction may be repeated.
+
 			switch {
 			case line.End:
 				return activateLogs(ctx, tx, logNumbers)

@@ -232,9 +232,9 @@ func validateRequest(req *fleet.Request, site string) error {
 	switch {
 	case !fleet.SitePattern.MatchString(site):
 		return fleet.ErrSite
-	case lacksLogName || len(req.LogName) > maxLogNameBytes:
+	case lacksLogName:
 		return errors.New("the log has no name")
-	case len(req.LogID) > maxLogNameBytes || len(req.Host) > maxHostBytes:
+	case max(len(req.LogName), len(req.LogID)) > maxLogNameBytes || len(req.Host) > maxHostBytes:
 		return errors.New("a name is too long")
 	case !hasValidNumbers(req):
 		return errors.New("a number is out of range")
