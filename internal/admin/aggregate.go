@@ -14,19 +14,22 @@ import (
 	"outlog/store"
 )
 
-// Aggregate is an aggregate that an action is for. As a filter, nil passes everything.
+// Aggregate limits an action to the events and rows of one aggregate.
 type Aggregate struct{ outbox.Aggregate }
 
+// matchesRow reports whether a held row belongs to the aggregate. A nil Aggregate matches all
+// rows.
 func (a *Aggregate) hasRow(h intake.HeldRow) bool {
 	return a == nil || (h.AggregateType == a.Type && h.AggregateID == a.ID)
 }
 
-// FindAggregate returns the aggregate that a text names by its id or as TYPE/ID. It returns nil if
-// there is none, or if the text names an event. A text that fits several aggregates is an error.
+// FindAggregate looks up an aggregate by its id or by TYPE/ID. It returns nil if none matches,
+// or if text is the id of an event or of an invalid row. It fails if several aggregates match.
 func FindAggregate(ctx context.Context, db *store.DB, text string) (*Aggregate, error) {
 	if text == "" {
 		return nil, nil
 	}
+
 	ids, err := EventIDs(ctx, db, text)
 	if err != nil {
 		return nil, err
@@ -34,6 +37,7 @@ func FindAggregate(ctx context.Context, db *store.DB, text string) (*Aggregate, 
 	if len(ids) > 0 {
 		return nil, nil
 	}
+
 	rows, err := InvalidRows(ctx, db)
 	namesRow := slices.ContainsFunc(rows, func(h intake.HeldRow) bool { return strings.EqualFold(h.EventID, text) })
 	if err != nil {
@@ -42,10 +46,12 @@ func FindAggregate(ctx context.Context, db *store.DB, text string) (*Aggregate, 
 	if namesRow {
 		return nil, nil
 	}
+
 	candidates, err := aggregates(ctx, private.Reader(db), text)
 	if err != nil {
 		return nil, err
 	}
+
 	var found *Aggregate
 	for _, candidate := range candidates {
 		inLog, err := hasEvents(ctx, private.Reader(db), candidate)
@@ -56,6 +62,7 @@ func FindAggregate(ctx context.Context, db *store.DB, text string) (*Aggregate, 
 		if !inLog && !slices.ContainsFunc(rows, a.hasRow) {
 			continue
 		}
+
 		if found != nil {
 			return nil, fmt.Errorf("%s matches several aggregates, such as %s and %s; give one as TYPE/ID",
 				human.Printable(text), human.Printable(found.Type+"/"+found.ID), human.Printable(a.Type+"/"+a.ID))
@@ -65,8 +72,8 @@ func FindAggregate(ctx context.Context, db *store.DB, text string) (*Aggregate, 
 	return found, nil
 }
 
-// ResolveAggregate corrects the result of ParseAggregate if the type contains a slash. It returns
-// the first reading of TYPE/ID that has events, or parsed if none has.
+// ResolveAggregate corrects the result of ParseAggregate if the type contains a slash. It tries
+// each slash as the separator, and returns the first aggregate that has events, or else parsed.
 func ResolveAggregate(ctx context.Context, q store.Querier, parsed outbox.Aggregate) (outbox.Aggregate, error) {
 	for _, candidate := range splitAtEachSlash(parsed.Type + "/" + parsed.ID) {
 		inLog, err := hasEvents(ctx, q, candidate)
@@ -80,7 +87,7 @@ func ResolveAggregate(ctx context.Context, q store.Querier, parsed outbox.Aggreg
 	return parsed, nil
 }
 
-// splitAtEachSlash returns all readings of a text as TYPE/ID, because both parts may contain slashes.
+// splitAtEachSlash returns every way to split text into TYPE/ID. Both parts may contain slashes.
 func splitAtEachSlash(text string) (readings []outbox.Aggregate) {
 	for i := 1; i < len(text)-1 && i <= outbox.MaxNameBytes; i++ {
 		if text[i] == '/' {
@@ -98,7 +105,7 @@ func hasEvents(ctx context.Context, q store.Querier, a outbox.Aggregate) (bool, 
 		WHERE a.aggregate_type = ? AND a.aggregate_id = ?`, a.Type, a.ID), new(int))
 }
 
-// positions returns the positions of all its events, in log order.
+// positions returns the positions of all the aggregate's events, in log order.
 func (a *Aggregate) positions(ctx context.Context, q store.Querier) (positions []int64, err error) {
 	for event, err := range NewestFirst(ctx, q, a.Aggregate) {
 		if err != nil {
@@ -106,17 +113,19 @@ func (a *Aggregate) positions(ctx context.Context, q store.Querier) (positions [
 		}
 		positions = append(positions, event.Position)
 	}
+
 	slices.Reverse(positions)
 	return positions, nil
 }
 
-// delayedIDs returns the ids of its events whose time is still ahead, in log order. It does not
-// read the history that all consumers and relays have finished.
+// delayedIDs returns the ids of the aggregate's events whose not_before time is in the future,
+// in log order. It does not read the older events that all consumers and relays have finished.
 func (a *Aggregate) delayedIDs(ctx context.Context, db *store.DB) (ids []string, err error) {
 	finished, err := delivery.FinishedThrough(ctx, private.Reader(db), a.Aggregate)
 	if err != nil {
 		return nil, err
 	}
+
 	for event, err := range NewestFirst(ctx, private.Reader(db), a.Aggregate) {
 		if err != nil {
 			return nil, err
@@ -128,6 +137,7 @@ func (a *Aggregate) delayedIDs(ctx context.Context, db *store.DB) (ids []string,
 			ids = append(ids, event.EventID)
 		}
 	}
+
 	slices.Reverse(ids)
 	return ids, nil
 }

@@ -12,41 +12,49 @@ import (
 	"outlog/store"
 )
 
-// chunk is how many events one transaction changes, so that an action on a hundred thousand
-// does not block the writer for long.
+// maxEventsPerTx keeps an action on very many events from blocking the writer for long.
 const chunk = 500
 
-// bulk is an action on events, with one entry in the history.
+// bulkAction applies an operator's action to any number of events, in short transactions. The
+// history shows the whole action as one entry.
 type bulk struct {
-	outcome string
+	outcome string // the action's name in the history, such as "discarded"
 	note    parked.HistoryEntry
-	// change acts on events of one consumer, and returns how many it changed.
+
+	// apply acts on a batch of one consumer's events, and returns how many it changed.
 	change func(*store.Tx, parked.Queue, parked.HistoryEntry, []selected) (int, error)
 
-	whole   parked.Queue // of the history entry: it names the consumer if there is only one
-	several bool         // the action is about more than one event
-	done    int          // how many events it has changed
+	// historyQueue records the history entry. Its Consumer is empty if the action spans several.
+	whole   parked.Queue
+	several bool
+	done    int
 }
 
-// run changes events, which are sorted by consumer, and returns how many it has changed, also
-// after an error. A further call with some of these events continues the action.
+// run applies the action to events, which must be grouped by consumer. It returns the number of
+// events changed so far, even after an error. Calling it again with some of the same events
+// continues the same action.
 func (b *bulk) run(ctx context.Context, db *store.DB, events []selected) (int, error) {
 	if len(events) == 0 {
 		return b.done, nil
 	}
 	defer platform.RequestInterrupt(db.Path())()
+
 	if b.done == 0 {
 		first := events[0]
 		if first.consumer == events[len(events)-1].consumer {
 			b.whole.Consumer = first.consumer
 		}
-		b.several = slices.ContainsFunc(events, func(e selected) bool { return e.eventID != first.eventID || e.position != first.position })
+		b.several = slices.ContainsFunc(events, func(e selected) bool {
+			return e.eventID != first.eventID || e.position != first.position
+		})
 	}
+
 	for len(events) > 0 {
 		part := events[:min(chunk, len(events))]
 		if other := slices.IndexFunc(part, func(e selected) bool { return e.consumer != part[0].consumer }); other > 0 {
 			part = part[:other]
 		}
+
 		began := time.Now()
 		if err := b.commit(ctx, db, part); err != nil {
 			return b.done, err
@@ -61,7 +69,7 @@ func (b *bulk) run(ctx context.Context, db *store.DB, events []selected) (int, e
 	return b.done, nil
 }
 
-// commit changes events of one consumer in one transaction.
+// commitBatch applies the action to a batch of one consumer's events, in one transaction.
 func (b *bulk) commit(ctx context.Context, db *store.DB, part []selected) error {
 	var n int
 	var note parked.HistoryEntry
@@ -85,6 +93,7 @@ func (b *bulk) commit(ctx context.Context, db *store.DB, part []selected) error 
 	if err != nil {
 		return err
 	}
+
 	if n > 0 {
 		b.note = note
 		b.done += n
@@ -104,4 +113,5 @@ func idsOf(events []selected, match func(selected) bool) (ids []string) {
 
 func isDead(e selected) bool { return e.dead }
 
+// hasFailed reports whether a delivery was selected as a failure, and not as a delayed event.
 func hasFailed(e selected) bool { return e.delayed == nil }

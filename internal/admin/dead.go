@@ -19,20 +19,22 @@ import (
 // DeadLetter is a delivery that is dead or waits for a retry, or an invalid row.
 type DeadLetter = delivery.DeadLetter
 
-// ListDead returns the dead letters of a consumer ("" for those of all, and invalid rows), by
-// consumer and position, at most limit of them (0: all). Errors:
-// consumer.ErrUnknown, or the store's.
+// ListDead returns up to limit dead letters of a consumer, sorted by consumer and position. An
+// empty consumer selects all consumers and the invalid rows. A limit of 0 means no limit.
+//
+// Errors: consumer.ErrUnknown, or the store's.
 func ListDead(ctx context.Context, db *store.DB, consumer string, limit int) ([]DeadLetter, error) {
 	return ListFailed(ctx, db, consumer, Dead, limit)
 }
 
-// ListFailed is ListDead for the deliveries in some states.
+// ListFailed is like ListDead, but returns the deliveries in the given states.
 func ListFailed(ctx context.Context, db *store.DB, consumer string, states States, limit int) ([]DeadLetter, error) {
 	s := Selector{Consumer: consumer, States: states}
 	list, failures, err := s.rowsAndFailures(ctx, db)
 	if err != nil {
 		return nil, err
 	}
+
 	if limit <= 0 {
 		limit = math.MaxInt32
 	}
@@ -40,30 +42,42 @@ func ListFailed(ctx context.Context, db *store.DB, consumer string, states State
 	if err != nil {
 		return nil, fmt.Errorf("list dead letters: %w", err)
 	}
+
 	list = append(events, list...)
 	return list[:min(limit, len(list))], nil
 }
 
-// rowsAndFailures returns the selected invalid rows as dead letters, and the selection of events.
+// rowsAsDeadLetters returns the selected invalid rows. It fails if the consumer is unknown.
 func (s Selector) rowsAndFailures(ctx context.Context, db *store.DB) (list []DeadLetter, failures delivery.FailureSelector, err error) {
 	if err := checkPlace(ctx, private.Reader(db), s.Consumer); err != nil {
 		return nil, failures, err
 	}
+
 	if s.States&Dead != 0 {
 		rows, err := s.invalidRows(ctx, db)
 		if err != nil {
 			return nil, failures, err
 		}
 		for _, h := range rows {
-			list = append(list, DeadLetter{Consumer: parked.InvalidRows, EventID: h.EventID, Type: h.Type, AggregateType: h.AggregateType, AggregateID: h.AggregateID,
-				Error: retry.FirstLine(h.Reason), Fingerprint: retry.Fingerprint(0, h.Reason), FailedAt: h.HeldAt, Waiting: h.Waiting})
+			list = append(list, DeadLetter{
+				Consumer:      parked.InvalidRows,
+				EventID:       h.EventID,
+				Type:          h.Type,
+				AggregateType: h.AggregateType,
+				AggregateID:   h.AggregateID,
+				Error:         retry.FirstLine(h.Reason),
+				Fingerprint:   retry.Fingerprint(0, h.Reason),
+				FailedAt:      h.HeldAt,
+				Waiting:       h.Waiting,
+			})
 		}
 	}
 	return list, s.failures(), nil
 }
 
-// checkPlace returns an error for an unknown consumer; "" means all. An empty list for a
-// misspelt name would look like success.
+// checkConsumerFilter returns an error unless name is empty, or names a known consumer, a relay
+// or the invalid rows. Without this check, the empty list for a misspelt name would look like
+// success.
 func checkPlace(ctx context.Context, q store.Querier, name string) error {
 	if name == "" || parked.IsRelay(name) || name == parked.InvalidRows {
 		return nil
@@ -74,13 +88,14 @@ func checkPlace(ctx context.Context, q store.Querier, name string) error {
 // DeadGroup holds the dead letters of one consumer that have the same error.
 type DeadGroup = delivery.DeadGroup
 
-// GroupFailed returns the groups of a consumer's deliveries in some states ("" for those of all, and
-// invalid rows), by consumer, the largest first. Errors: as ListDead.
+// GroupFailed groups a consumer's deliveries in the given states by their error. The groups are
+// sorted by consumer, and then by size, largest first. For an empty consumer and for the errors,
+// see ListDead.
 func GroupFailed(ctx context.Context, db *store.DB, consumer string, states States) ([]DeadGroup, error) {
 	return Selector{Consumer: consumer, States: states}.Groups(ctx, db)
 }
 
-// Groups is GroupFailed for a selection.
+// Groups is like GroupFailed, but groups the selected deliveries and rows.
 func (s Selector) Groups(ctx context.Context, db *store.DB) ([]DeadGroup, error) {
 	rows, failures, err := s.rowsAndFailures(ctx, db)
 	if err != nil {
@@ -90,7 +105,9 @@ func (s Selector) Groups(ctx context.Context, db *store.DB) ([]DeadGroup, error)
 	if err != nil {
 		return nil, fmt.Errorf("group dead letters: %w", err)
 	}
-	at := map[string]int{} // fingerprint of a row → its group
+
+	// Group the invalid rows by fingerprint too.
+	at := map[string]int{}
 	labels := map[string]*parked.Label{}
 	for _, r := range rows {
 		if _, known := at[r.Fingerprint]; !known {
@@ -98,6 +115,7 @@ func (s Selector) Groups(ctx context.Context, db *store.DB) ([]DeadGroup, error)
 			labels[r.Fingerprint] = &parked.Label{}
 			list = append(list, DeadGroup{Consumer: r.Consumer, Fingerprint: r.Fingerprint, First: r.FailedAt})
 		}
+
 		g := &list[at[r.Fingerprint]]
 		labels[r.Fingerprint].Add(r.Error)
 		g.Label = labels[r.Fingerprint].String()
@@ -110,53 +128,72 @@ func (s Selector) Groups(ctx context.Context, db *store.DB) ([]DeadGroup, error)
 	return list, nil
 }
 
-// Parked is one event and everything that happened to it where it failed.
+// ParkedEvent is an event that is or was parked, with its history at each consumer where it
+// failed.
 type Parked struct {
 	document.Event
-	Places []Place `json:"places"` // by consumer
+	Places []Place `json:"places"` // sorted by consumer
 }
 
-// Place is a consumer, or the relay, at which an event failed.
+// ConsumerEntry is the state and history of an event at one consumer or relay where it failed.
 type Place struct {
-	Consumer    string    `json:"consumer"`
-	State       string    `json:"state"`    // dead, retrying, blocked, running; "" when it is no longer parked
-	Attempts    int       `json:"attempts"` // since it was parked or last redriven
+	Consumer string `json:"consumer"`
+
+	// State is dead, retrying, blocked or running. It is empty if the event is no longer parked.
+	State string `json:"state"`
+
+	// Attempts counts the attempts since the event was parked or last redriven.
+	Attempts    int       `json:"attempts"`
 	Fingerprint string    `json:"fingerprint,omitempty"`
-	History     []Attempt `json:"history"` // the oldest first
-	Waiting     int64     `json:"waiting"` // how many events it blocks
-	Blocked     []Blocked `json:"behind"`  // the first MaxBlocked of them, in order
+	History     []Attempt `json:"history"` // oldest first
+
+	// Waiting counts the events that this event blocks. Blocked lists the first MaxBlocked.
+	Waiting int64     `json:"waiting"`
+	Blocked []Blocked `json:"behind"`
 }
 
-// MaxBlocked is how many waiting events ShowParked names.
+// MaxBlocked limits the blocked events that ShowParked lists for each consumer.
 const MaxBlocked = 100
 
-// Attempt is one entry of an event's history at a place.
+// Attempt is one entry in the history of a delivery: an attempt, or an operator's action.
 type Attempt struct {
-	At           time.Time `json:"at"`
-	Attempt      int       `json:"attempt"`           // from 1; for outcomes other than failed, the number of attempts so far
-	Outcome      string    `json:"outcome"`           // failed, redriven, retried, resent, discarded, reset; in Fate.Responses delivered, postponed
-	Error        string    `json:"error,omitempty"`   // or the response, or the operator's reason
-	Request      string    `json:"request,omitempty"` // method and URL, with secrets masked
-	Status       int       `json:"status,omitempty"`  // HTTP or exit status
-	Milliseconds float64   `json:"duration_ms,omitempty"`
-	User         string    `json:"user,omitempty"` // the operator
-	Stack        string    `json:"stack,omitempty"`
-	// Corrected is the payload that the consumer got from then on, null if a redrive did
-	// not correct it.
+	At time.Time `json:"at"`
+
+	// Attempt is the 1-based number of a failed attempt. For other outcomes it is the number of
+	// attempts so far.
+	Attempt int `json:"attempt"`
+
+	// Outcome is failed, redriven, retried, resent, discarded or reset. In DeliveryDetail.Responses
+	// it is delivered or postponed.
+	Outcome string `json:"outcome"`
+
+	// Error holds the error, the response or the operator's reason, depending on Outcome.
+	Error        string  `json:"error,omitempty"`
+	Request      string  `json:"request,omitempty"` // method and URL, with secrets masked
+	Status       int     `json:"status,omitempty"`  // HTTP or exit status
+	Milliseconds float64 `json:"duration_ms,omitempty"`
+	User         string  `json:"user,omitempty"` // the operator
+	Stack        string  `json:"stack,omitempty"`
+
+	// Corrected is the payload that the consumer got from then on. It is nil unless this entry is a
+	// redrive that corrected the payload.
 	Corrected *document.Body `json:"corrected,omitempty"`
 }
 
-// Blocked is an event that waits for an earlier one of its aggregate.
+// BlockedEvent is an event that waits for an earlier event of its aggregate.
 type Blocked = delivery.BlockedEvent
 
-// ShowParked returns an event that is or was parked, with its history at each
-// consumer, or at one. Errors: outbox.ErrNotFound, ErrNotFound.
+// ShowParked returns an event that is or was parked, with its history at the given consumer, or
+// at all consumers if consumer is empty.
+//
+// Errors: outbox.ErrNotFound, ErrNotFound.
 func ShowParked(ctx context.Context, db *store.DB, eventID, consumer string) (p Parked, err error) {
 	err = inSnapshot(ctx, db, func(q store.Querier) error {
 		r, err := outbox.GetFrom(ctx, q, eventID)
 		if err != nil {
 			return err
 		}
+
 		p.Event = document.NewEvent(&r, true)
 		p.Places, err = places(ctx, q, &r, consumer)
 		if err != nil {
@@ -175,13 +212,20 @@ func places(ctx context.Context, q store.Querier, r *outbox.Record, consumer str
 	if err != nil {
 		return nil, err
 	}
+
 	list := make([]Place, len(found))
 	for i, at := range found {
-		list[i] = Place{Consumer: at.Consumer, State: at.State, Attempts: at.Attempts, Fingerprint: at.Fingerprint}
+		list[i] = Place{
+			Consumer:    at.Consumer,
+			State:       at.State,
+			Attempts:    at.Attempts,
+			Fingerprint: at.Fingerprint,
+		}
 		p := &list[i]
 		if p.History, err = history(ctx, q, p.Consumer, r.EventID); err != nil {
 			return nil, err
 		}
+
 		if p.State == "" {
 			p.Blocked = []Blocked{}
 			continue
@@ -201,7 +245,9 @@ func history(ctx context.Context, q store.Querier, consumer, eventID string) ([]
 		var at int64
 		var corrected bool
 		var payload []byte
-		err := rows.Scan(&at, &a.Attempt, &a.Outcome, &a.Error, &a.Stack, &payload, &corrected, &a.Status, &a.Milliseconds, &a.User, &a.Request)
+		err := rows.Scan(&at, &a.Attempt, &a.Outcome, &a.Error, &a.Stack, &payload, &corrected,
+			&a.Status, &a.Milliseconds, &a.User, &a.Request)
+
 		a.At = instant(at)
 		if corrected {
 			body := document.NewBody(payload)

@@ -12,14 +12,15 @@ import (
 	"outlog/store"
 )
 
-// ListDeliveries returns a page of deliveries. Without a consumer it has those of all, and without
-// a state the dead ones, followed by the failing ones.
+// ListDeliveries returns a page of deliveries. An empty page.Consumer selects all consumers and
+// relays. An empty page.State selects the dead deliveries, followed by the failing ones.
 //
 // Errors: consumer.ErrUnknown, delivery.ErrUnknownState, or the store's.
 func ListDeliveries(ctx context.Context, db *store.DB, page delivery.Page) ([]delivery.Delivery, error) {
 	if err := checkPlace(ctx, private.Reader(db), page.Consumer); err != nil {
 		return nil, err
 	}
+
 	names, states := []string{page.Consumer}, []delivery.State{page.State}
 	if page.State == "" {
 		states = []delivery.State{delivery.Dead, delivery.Failing}
@@ -39,7 +40,8 @@ func ListDeliveries(ctx context.Context, db *store.DB, page delivery.Page) ([]de
 	return list, AddLiveState(ctx, db, list)
 }
 
-// WithStatus puts a response's status before its text, unless the text has it or it is 0.
+// WithStatus prefixes a response's text with its status code, unless the code is 0 or the text
+// already contains it.
 func WithStatus(status int, text string) string {
 	if code := strconv.Itoa(status); status != 0 && !strings.Contains(text, code) {
 		return strings.TrimSpace(code + " " + text)

@@ -18,7 +18,7 @@ import (
 	"outlog/store"
 )
 
-// MaxReasonBytes bounds the reason of an action.
+// MaxReasonBytes limits the reason that an operator gives for an action.
 const MaxReasonBytes = 1000
 
 // awaitAttempt is how long a discard waits for retries that are claimed. While a target is probed, one
@@ -27,8 +27,11 @@ const awaitAttempt, awaitStep = 3 * time.Second, 30 * time.Millisecond
 
 // Discarded is the result of Discard.
 type Discarded struct {
-	Count int `json:"discarded"` // of deliveries and rows, each counted once
-	// InFlight lists the selected deliveries that were not given up, because their attempt did not end in time.
+	// Count is the number of deliveries and rows that were discarded.
+	Count int `json:"discarded"`
+
+	// InFlight lists the selected deliveries that were not discarded, because their attempt did not
+	// end in time.
 	InFlight []Attempted `json:"in_flight,omitempty"`
 }
 
@@ -42,6 +45,7 @@ func (d Discarded) InFlightText() string {
 	if more := len(d.InFlight) - most; more > 0 {
 		names = append(names, fmt.Sprint(more, " more"))
 	}
+
 	return fmt.Sprintf("%s in flight and not given up: %s. Pause the target, and try again when its attempts have ended.",
 		human.Count(int64(len(d.InFlight)), "event was", "events were"), strings.Join(names, ", "))
 }
@@ -56,18 +60,20 @@ type Attempted struct {
 // reason stays in its history, and the next event of its aggregate continues. Resend or a
 // reset brings an event back.
 //
-// By default it selects dead events; All and an Aggregate alone do not include invalid rows. An event that is named by its
-// id is also taken while it waits for a retry or for its time, unless it is dead at another selected
-// consumer: giving up there must not cost a delivery that may still succeed. It waits up to 3 s for
-// retries that are in flight.
+// By default it selects dead events. If EventID names an event that is not dead at any selected
+// consumer, it selects the event's retrying and delayed deliveries instead. It does not select
+// both, so that giving up a dead delivery never loses another delivery that may still succeed.
+// All, and an Aggregate without a Consumer, do not select invalid rows.
 //
-// Errors: ErrNoReason, ErrSelector, ErrNotFound, consumer.ErrUnknown, or the
-// store's.
+// It waits up to 3 s for retries that are in flight.
+//
+// Errors: ErrNoReason, ErrSelector, ErrNotFound, consumer.ErrUnknown, or the store's.
 func Discard(ctx context.Context, db *store.DB, s Selector, reason string) (d Discarded, err error) {
 	reason = strings.TrimSpace(reason)
 	if reason == "" || len(reason) > MaxReasonBytes {
 		return d, ErrNoReason
 	}
+
 	s, found, err := selectForDiscard(ctx, db, s)
 	if err == nil {
 		d, err = discardEvents(ctx, db, s, found.events, reason)
@@ -86,13 +92,17 @@ func Discard(ctx context.Context, db *store.DB, s Selector, reason string) (d Di
 	return d, nil
 }
 
-// selectForDiscard returns the selector with the states that Discard takes, and what it matches.
+// selectForDiscard applies the selection rules that Discard describes. It returns the selector
+// with its effective states, and the deliveries and rows that it matches.
 func selectForDiscard(ctx context.Context, db *store.DB, s Selector) (Selector, selection, error) {
 	byID := s.States == 0 && s.EventID != ""
 	s.States = cmp.Or(s.States, Dead)
 	if s.States&Retrying != 0 {
 		s.States |= Rerunning
 	}
+
+	// A failing tenant only gets probes, so most of its events are never tried. After the tenant's
+	// removal, those events are discarded together with the failing ones.
 	left, err := s.namesRemovedTenant(ctx, db)
 	if err != nil {
 		return s, selection{}, err
@@ -100,6 +110,7 @@ func selectForDiscard(ctx context.Context, db *store.DB, s Selector) (Selector, 
 	if left && s.States&Retrying != 0 { // a failing tenant gets only probes, so most of its events are never tried
 		s.States |= untried
 	}
+
 	if s, err = s.forAction(ctx, db); err != nil {
 		return s, selection{}, err
 	}
@@ -118,9 +129,12 @@ func selectForDiscard(ctx context.Context, db *store.DB, s Selector) (Selector, 
 	return s, found, err
 }
 
-// discardEvents gives up the events that are still in a selected state. A row that says running belongs
-// to the dispatcher, which releases it on request unless its call is in flight.
-func discardEvents(ctx context.Context, db *store.DB, s Selector, events []selected, reason string) (d Discarded, err error) {
+// discardEvents discards the events that are still in a selected state. An event that the
+// dispatcher has claimed cannot be discarded. So discardEvents asks the dispatcher to release
+// such events, and tries them again until inFlightTimeout has passed.
+func discardEvents(
+	ctx context.Context, db *store.DB, s Selector, events []selected, reason string,
+) (d Discarded, err error) {
 	var claimed []selected
 	b := bulk{outcome: "discarded", note: parked.HistoryEntry{Reason: reason}}
 	b.change = func(tx *store.Tx, q parked.Queue, note parked.HistoryEntry, part []selected) (int, error) {
@@ -162,12 +176,14 @@ func discardEvents(ctx context.Context, db *store.DB, s Selector, events []selec
 	return d, nil
 }
 
-// askBack returns those of one consumer's events whose retry is claimed, and asks the dispatcher for them.
+// requestRelease asks the dispatcher to release the given events that it has claimed for a
+// retry, and returns those events. The dispatcher keeps an event whose request is in flight.
 func askBack(ctx context.Context, tx *store.Tx, q parked.Queue, events []selected) ([]selected, error) {
 	running, err := delivery.FailureSelector{Consumer: q.Consumer, Condition: delivery.IsRerunningSQL}.Keys(ctx, tx)
 	if err != nil {
 		return nil, err
 	}
+
 	claimed := slices.DeleteFunc(slices.Clone(events), func(e selected) bool {
 		return !slices.ContainsFunc(running, func(k delivery.Key) bool { return k.EventID == e.eventID })
 	})

@@ -9,18 +9,23 @@ var (
 	// ErrNotFound is returned for an event that has never failed; the caller
 	// should look at the list of deliveries.
 	ErrNotFound = errors.New("no such failed event")
+
 	// ErrSelector is returned for an empty or ambiguous selector; the caller should give
 	// exactly one of an event, a fingerprint, a consumer and all.
 	ErrSelector = errors.New("select one event, one fingerprint, one consumer, or all")
+
 	// ErrNoReason is returned for a discard without a reason, and for any reason
 	// that is too long.
 	ErrNoReason = fmt.Errorf("a reason of 1 to %d bytes is required", MaxReasonBytes)
+
 	// ErrCorrect is returned for a corrected payload that is not for exactly one consumer.
 	ErrCorrect = errors.New("a corrected payload is for one event at one consumer")
+
 	// ErrResend is returned for a consumer that cannot get an event twice; the caller should
 	// reset it instead.
 	ErrResend = errors.New("events cannot be sent again")
-	// ErrInUse is returned for the removal of a consumer that its owner runs;
-	// the caller should stop that program first, or take the consumer out of it.
+
+	// ErrInUse is returned for an attempt to remove a running consumer; the caller should stop the
+	// program first, or remove the consumer from the program.
 	ErrInUse = errors.New("consumer is in use")
 )

@@ -14,14 +14,21 @@ import (
 	"outlog/store"
 )
 
-// Named returns the events that match a name, as for Explain: an event id, an aggregate id or
-// a position. The events may lack their payloads.
+// Lookup returns the events that text identifies, possibly without their payloads. It tries text
+// as an event id, as an aggregate (ID or TYPE/ID), as a position, and last as in EventIDs.
+//
+// truncated lists the aggregates that have more than MaxEvents events. For these, Lookup only
+// returns the newest events, and any older event that blocks them.
+//
 // Errors: outbox.ErrNotFound.
-func Named(ctx context.Context, db *store.DB, what string) (list []outbox.Record, cut []outbox.Aggregate, err error) {
+func Named(
+	ctx context.Context, db *store.DB, what string,
+) (list []outbox.Record, cut []outbox.Aggregate, err error) {
 	ids, err := EventIDs(ctx, db, what)
 	if err != nil {
 		return nil, nil, err
 	}
+
 	err = inSnapshot(ctx, db, func(q store.Querier) (err error) {
 		list, cut, err = find(ctx, q, what, ids)
 		return err
@@ -29,30 +36,41 @@ func Named(ctx context.Context, db *store.DB, what string) (list []outbox.Record
 	return list, cut, err
 }
 
-// Search looks for events, the newest first. Its zero value finds all.
+// Search finds events, newest first. The zero value matches all events.
 type Search struct {
-	Type         string    // of the event; * matches any text
-	Text         string    // in the aggregate, the type, the payload or the headers, in any letter case and JSON escaping
-	Since, Until time.Time // when it was appended, by the writer's clock
-	Before       int64     // only at lower positions. 0: from the end
+	// Type is a pattern for the event type, in which * matches any text.
+	Type string
+
+	// Text must occur in the aggregate, the type, the payload or the headers. Letter case and JSON
+	// escaping are ignored.
+	Text string
+
+	// Since and Until limit the time at which the event was appended, by the writer's clock.
+	Since, Until time.Time
+
+	// Before limits the search to lower positions. If it is 0, the search begins at the log's head.
+	Before int64
 }
 
 // Found is the result of one call of Find.
 type Found struct {
 	Events []document.Event // without payload
-	// Through is the lowest position that was searched. Next is where to continue, 0
-	// when the search is complete.
+
+	// Through is the lowest position that was searched. Next is the value of Search.Before that
+	// continues the search, or 0 if the search is complete.
 	Through, Next int64
 }
 
 const (
-	searchRows   = 50                     // most events per call of Find
-	searchWithin = 250 * time.Millisecond // longest call of Find
-	searchChunk  = 2000                   // positions per statement
+	// Each call of Find returns when it reaches one of these limits.
+	searchRows   = 50
+	searchWithin = 250 * time.Millisecond
+
+	searchChunk = 2000
 )
 
-// Find searches for at most a quarter of a second, so that a long log does not hold up
-// other readers and writers. The caller continues with Before = Next.
+// Find searches for at most 250 ms, so that a long log does not delay other readers and writers.
+// To continue, the caller sets Before to the result's Next and calls Find again.
 func (s Search) Find(ctx context.Context, db *store.DB) (f Found, err error) {
 	q := private.Reader(db)
 	lowest, before, err := s.span(ctx, q)
@@ -67,6 +85,7 @@ func (s Search) Find(ctx context.Context, db *store.DB) (f Found, err error) {
 			return f, err
 		}
 	}
+
 	f.Through = before
 	if before > lowest {
 		f.Next = before
@@ -74,9 +93,12 @@ func (s Search) Find(ctx context.Context, db *store.DB) (f Found, err error) {
 	return f, nil
 }
 
-// scan adds the events at the positions below before, down to from, and returns the lowest position
-// that it has searched. It stops early when f is full, or at a deadline.
-func (s Search) scan(ctx context.Context, db *store.DB, from, before int64, deadline time.Time, f *Found) (through int64, err error) {
+// scan adds the matching events at the positions [from, before) to result, newest first. It
+// returns the lowest position that it has searched. It stops early if result is full, or if a
+// text search reaches the deadline.
+func (s Search) scan(
+	ctx context.Context, db *store.DB, from, before int64, deadline time.Time, f *Found,
+) (through int64, err error) {
 	through, wanted := from, fold([]byte(s.Text))
 	err = private.Reader(db).Scan(ctx, `SELECT position, event_id, aggregate_type, aggregate_id, aggregate_version, type, created_at, iif(?4, payload, NULL), iif(?4, headers, NULL) FROM outbox
 		WHERE position >= ?1 AND position < ?2 AND (?3 = '' OR type GLOB ?3) ORDER BY position DESC`, []any{from, before, typepattern.Glob(s.Type), s.Text != ""}, func(v []driver.Value) bool {
@@ -96,12 +118,13 @@ func (s Search) scan(ctx context.Context, db *store.DB, from, before int64, dead
 	return through, err
 }
 
-// span returns the first position of the search's period, and the position after its last.
+// positionRange returns the positions [start, end) of the events between Since and Until.
 func (s Search) span(ctx context.Context, q store.Querier) (lowest, beyond int64, err error) {
 	err = q.QueryRowContext(ctx, `SELECT coalesce((SELECT min(position) FROM outbox), 1), coalesce((SELECT max(position) FROM outbox), 0) + 1`).Scan(&lowest, &beyond)
 	if err != nil {
 		return lowest, beyond, err
 	}
+
 	if !s.Until.IsZero() {
 		beyond, err = firstAfter(ctx, q, s.Until.UnixMicro(), lowest, beyond)
 	}
@@ -114,10 +137,9 @@ func (s Search) span(ctx context.Context, q store.Querier) (lowest, beyond int64
 	return lowest, beyond, err
 }
 
-// firstAfter returns the first position whose event was appended after a time, from
-// lowest on; beyond if there is none. It uses binary search, which assumes that the
-// clock only moved forward: around a step back, the result may be off by the events
-// of that period.
+// firstPositionAfter returns the first position in [start, end) whose event was appended after
+// the Unix time micros, or end if there is none. Its binary search assumes that the clock only
+// moved forward. If the clock was set back, the result may be off by the events of that period.
 func firstAfter(ctx context.Context, q store.Querier, micros, lowest, beyond int64) (int64, error) {
 	for lowest < beyond {
 		middle := lowest + (beyond-lowest)/2

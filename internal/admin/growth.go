@@ -11,19 +11,20 @@ import (
 	"outlog/store"
 )
 
-// Growth is how many events were appended within a span up to now.
+// Growth says how many events were appended recently.
 type Growth struct {
-	Events int64
-	Span   time.Duration // a week, or less if the log is younger
-	Kept   int64         // all events in the log, also the older ones
+	Events int64         // events appended during Span
+	Span   time.Duration // the last week, or less if the log is younger
+	Kept   int64         // all events in the log, including those older than Span
 }
 
 // growthSpan is the period over which growth is measured. It is long enough to
 // average out a burst.
 const growthSpan = 7 * 24 * time.Hour
 
-// ReadGrowth reads the growth of the last week. It trusts the times of the events.
-// Cost: one scan of the index of event ids. Positions cannot be subtracted, because a restore skips many.
+// ReadGrowth measures the log's growth in the last week, according to the events' timestamps. It
+// scans the index of event ids once. Subtracting positions would be cheaper, but a restore skips
+// many positions.
 func ReadGrowth(ctx context.Context, db *store.DB) (Growth, error) {
 	now := db.Now()
 	var pruned, head int64
@@ -54,35 +55,44 @@ func ReadGrowth(ctx context.Context, db *store.DB) (Growth, error) {
 	return g, nil
 }
 
-// Forecast says when there is no more room if the log keeps growing as it did.
+// Forecast says when the log runs out of space if it keeps growing at the measured rate.
 type Forecast struct {
 	BytesPerHour int64 `json:"bytes_per_hour"`
-	// Full is Estimate if the measured span is long enough to rely on it, and otherwise 0.
+
+	// ReliableEstimate equals Estimate if the measured span is long enough, and is 0 otherwise.
 	Full time.Duration `json:"full_ns"`
-	// Estimate is the time that is left. It is 0 if there is room for ten years, or too little data.
+
+	// Estimate is the time until the space runs out. It is 0 if the space lasts ten years, or if
+	// there is too little data for a forecast.
 	Estimate time.Duration `json:"estimate_ns,omitempty"`
-	// MaxDisk says that max_disk leaves less room than the disk does.
+
+	// LimitedByMaxDisk is true if max_disk leaves less free space than the disk does.
 	MaxDisk bool `json:"max_disk,omitempty"`
 }
 
-// Usage is what a log takes, and what limits it. A limit of 0 means none.
+// Usage is the disk space that a log uses, and the settings that limit it.
 type Usage struct {
-	Used, Events int64 // bytes of database and stream, and the events in them
-	Free         int64 // on the disk, -1 if that is not known
-	// Records is the part of Used that only forgetting frees. It describes so many events, pruned or not.
-	Records, Recorded       int64
+	// UsedBytes is the size of the database and the stream. Events counts the events in them.
+	Used, Events int64
+	Free         int64 // free space on the disk, or -1 if it is unknown
+
+	// RecordBytes is the part of UsedBytes in records that outlive pruning, and that only `forget`
+	// deletes. RecordedEvents counts the events that these records describe, pruned or not.
+	Records, Recorded int64
+
+	// A setting of 0 means no limit.
 	Retention, Forget       time.Duration
 	RetentionBytes, MaxDisk int64
 }
 
 const (
-	leastGrowth = 100 // minimum number of events for a forecast
-	farsighted  = 7   // a forecast is reliable for seven times the measured span
+	leastGrowth = 100
+	farsighted  = 7 // A forecast is reliable for this many times the measured span.
 	tenYears    = 10 * 365 * 24
 )
 
-// Forecast extrapolates. The events grow until retention levels them off, and their records until
-// forget does.
+// Forecast extrapolates the growth. It models the log as two parts that grow linearly: the
+// events until retention caps them, and their records until `forget` caps them.
 func (g Growth) Forecast(u Usage) (f Forecast) {
 	if g.Events < leastGrowth || max(u.Events, u.Recorded) < leastGrowth || u.Free < 0 {
 		return f
@@ -100,6 +110,7 @@ func (g Growth) Forecast(u Usage) (f Forecast) {
 	if u.Forget > 0 && (u.Retention > 0 || u.RetentionBytes > 0) {
 		records = grows(rate, u.Records, u.Recorded, max(u.Forget, u.Retention))
 	}
+
 	f.BytesPerHour = int64(events.perHour + records.perHour)
 	if events.left == 0 && records.left > 0 {
 		f.BytesPerHour = int64(records.perHour)
@@ -110,6 +121,7 @@ func (g Growth) Forecast(u Usage) (f Forecast) {
 	if fits || !(hours < tenYears) {
 		return f
 	}
+
 	f.Estimate = max(1, time.Duration(hours*float64(time.Hour)))
 	if hours <= farsighted*g.Span.Hours() {
 		f.Full = f.Estimate
@@ -117,13 +129,16 @@ func (g Growth) Forecast(u Usage) (f Forecast) {
 	return f
 }
 
-// growing is a part of the log that grows at a constant rate, by so many more bytes at most.
+// linearGrowth models a part of the log that grows at a constant rate until it reaches a cap.
 type growing struct{ perHour, left float64 }
 
+// newLinearGrowth models a part that now uses the given bytes for the given number of events,
+// and keeps each event for keepFor. If keepFor is 0, the part has no cap.
 func grows(eventsPerHour float64, bytes, events int64, kept time.Duration) growing {
-	if events < leastGrowth { // the empty tables would dominate
+	if events < leastGrowth { // The size of the empty tables would distort the size per event.
 		return growing{}
 	}
+
 	g := growing{eventsPerHour * float64(bytes) / float64(events), math.Inf(1)}
 	if kept > 0 {
 		g.left = max(0, g.perHour*kept.Hours()-float64(bytes))
@@ -131,7 +146,7 @@ func grows(eventsPerHour float64, bytes, events int64, kept time.Duration) growi
 	return g
 }
 
-// until returns the hours in which the part alone grows by some bytes.
+// hoursToGrow returns how long the part takes to grow by the given bytes, ignoring its cap.
 func (g growing) until(bytes float64) float64 {
 	if bytes <= 0 {
 		return 0

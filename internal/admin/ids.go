@@ -13,13 +13,15 @@ import (
 	"outlog/store"
 )
 
-// idPrefix matches the beginning of an event id that is long enough to mean one, as a narrow
-// terminal may cut it.
+// idPrefix matches a truncated event id of at least 8 characters, as a narrow terminal shows it.
 var idPrefix = regexp.MustCompile(`^[0-7][0-9A-HJKMNP-TV-Z]{7,24}$`)
 
-// EventIDs returns the ids of the events that a text names: the event with that id, else those
-// made from rows with that id of the application's, else up to two whose id begins with it. Of
-// several with that beginning it prefers those that are parked.
+// EventIDs resolves an id that an operator has typed. It returns the first of these that exists:
+//
+//  1. the event whose id is text;
+//  2. the events that were imported from rows with text as the application's own id;
+//  3. up to two parked events whose ids begin with text;
+//  4. up to two other events whose ids begin with text.
 func EventIDs(ctx context.Context, db *store.DB, text string) ([]string, error) {
 	read := func(query string, args ...any) ([]string, error) {
 		return store.All(ctx, private.Reader(db), func(rows *sql.Rows, id *string) error { return rows.Scan(id) }, query, args...)
@@ -49,12 +51,13 @@ func EventIDs(ctx context.Context, db *store.DB, text string) ([]string, error) 
 	return ids, err
 }
 
-// OneEventID is EventIDs for an action, which needs exactly one. If the text names no event in
-// the log, it returns the text in upper case, which may be the id of an invalid row.
+// OneEventID is like EventIDs, but fails if several events match. If no event matches, it
+// returns text in upper case, which may be the id of an invalid row.
 func OneEventID(ctx context.Context, db *store.DB, text string) (string, error) {
 	if text == "" {
 		return "", nil
 	}
+
 	ids, err := EventIDs(ctx, db, text)
 	switch {
 	case err != nil:
@@ -62,7 +65,8 @@ func OneEventID(ctx context.Context, db *store.DB, text string) (string, error) 
 	case len(ids) == 0:
 		return strings.ToUpper(text), nil
 	case len(ids) > 1:
-		return "", fmt.Errorf("%s matches several events, such as %s and %s; give the whole id of one", text, ids[0], ids[1])
+		return "", fmt.Errorf("%s matches several events, such as %s and %s; give the whole id of one",
+			text, ids[0], ids[1])
 	}
 	return ids[0], nil
 }

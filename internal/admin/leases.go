@@ -12,10 +12,11 @@ import (
 	"outlog/store"
 )
 
-// outlog cannot see that a worker has died, so an operator can end its lease. The request is an
-// entry in the event's history, which the process that runs the target reads.
+// outlog cannot detect that a worker has died, so an operator can revoke the worker's lease. The
+// request is an entry in the event's history, which the process that runs the target reads.
 
-// leaseEnds returns when the workers' leases end, by event id. It is empty if the leases cannot be read.
+// readLeaseExpiries returns the expiry time of each active lease of a target, by event id. The
+// map is empty if the leases cannot be read.
 func leaseEnds(db *store.DB, target string) map[string]time.Time {
 	ends := map[string]time.Time{}
 	for _, dir := range []string{filepath.Dir(db.Path()), db.Path() + targetfile.DirSuffix} {
@@ -29,12 +30,14 @@ func leaseEnds(db *store.DB, target string) map[string]time.Time {
 	return ends
 }
 
-// endLease asks for the end of a worker's lease, and returns 1 if there is one. It acts only if
-// the selector names both the event and the target, because other workers may be healthy.
+// revokeLease requests the end of a worker's lease on the selected event. It returns 1 if the
+// event is leased, and 0 otherwise. The selector must name both the event and the target,
+// because other workers may be healthy.
 func endLease(ctx context.Context, db *store.DB, s Selector, reason string) (n int, err error) {
 	if s.EventID == "" || s.Consumer == "" || s.States&Retrying == 0 || leaseEnds(db, s.Consumer)[s.EventID].IsZero() {
 		return 0, nil
 	}
+
 	note := parked.HistoryEntry{Reason: strings.TrimSuffix(delivery.LeaseRevokedPrefix+": "+reason, ": ")}
 	b := bulk{change: func(tx *store.Tx, q parked.Queue, _ parked.HistoryEntry, _ []selected) (int, error) {
 		return q.RecordRetryRequest(ctx, tx, note, s.EventID)

@@ -11,7 +11,7 @@ import (
 	"outlog/store"
 )
 
-// liveState is what other processes are doing for a consumer or relay.
+// liveState says whether a process runs a consumer or relay, and which events workers have leased.
 type liveState struct {
 	hasOwner, runs bool
 	leaseEnds      map[string]time.Time // by event id
@@ -37,8 +37,8 @@ func (s liveState) addTo(facts *delivery.Facts, eventID string) {
 	facts.LeasedUntil = s.leaseEnds[eventID]
 }
 
-// AddLiveState updates the open deliveries of a list with the workers' leases, and with whether their
-// consumers are running.
+// AddLiveState updates the status of each unfinished delivery in list, according to whether its
+// consumer is running and whether a worker has leased the event.
 func AddLiveState(ctx context.Context, db *store.DB, list []delivery.Delivery) error {
 	states := map[string]liveState{}
 	for i := range list {

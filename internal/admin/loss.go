@@ -10,25 +10,29 @@ import (
 	"outlog/store"
 )
 
-// Loss is what deleting a log of `outlog run` would cost.
+// Loss counts the data that would be lost if a log of `outlog run` were deleted.
 type Loss struct {
-	Events int64 `json:"events"` // in the log
+	Events int64 `json:"events"` // all events in the log
+
 	// Undelivered counts the waiting, failing and dead events of each target.
 	Undelivered map[string]int64 `json:"undelivered"`
+
 	// Unconfirmed is how many events headquarters has yet to get from this site.
 	Unconfirmed int64 `json:"unconfirmed,omitempty"`
 	InvalidRows int64 `json:"invalid_rows,omitempty"`
-	// Copies is the number of captured tables.
+
+	// CapturedTables counts the tables whose copies are stored in the log's database.
 	Copies int64 `json:"-"`
 }
 
-// CountLoss reads every undelivered event.
+// CountLoss counts the data that deleting the log would lose. It reads every undelivered event.
 func CountLoss(ctx context.Context, db *store.DB) (Loss, error) {
 	l := Loss{Undelivered: map[string]int64{}}
 	s, err := ReadStatus(ctx, db)
 	if err != nil {
 		return l, err
 	}
+
 	for _, c := range s.Consumers {
 		types, err := delivery.CountUndelivered(ctx, private.Reader(db), c.Name)
 		if err != nil {
@@ -40,9 +44,11 @@ func CountLoss(ctx context.Context, db *store.DB) (Loss, error) {
 		}
 		l.Undelivered[c.Name] = n
 	}
+
 	if up := s.Upstream; up != nil {
 		l.Unconfirmed = up.LagEvents + up.Parked + up.Dead
 	}
+
 	held, err := intake.CountHeld(ctx, db)
 	if err != nil {
 		return l, err
@@ -50,11 +56,13 @@ func CountLoss(ctx context.Context, db *store.DB) (Loss, error) {
 	for _, count := range held {
 		l.InvalidRows += count.Dead + count.Retrying
 	}
+
 	tables, err := capturestate.RecordsIfAny(ctx, private.Reader(db))
 	if err != nil {
 		return l, err
 	}
 	l.Copies = int64(len(tables))
+
 	err = private.Reader(db).QueryRowContext(ctx, `SELECT count(*) FROM outbox`).Scan(&l.Events)
 	return l, err
 }

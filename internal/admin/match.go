@@ -10,13 +10,14 @@ import (
 	"unicode/utf8"
 )
 
-// fold returns one spelling for all letter cases of a text.
+// foldCase normalizes text for a case-insensitive comparison.
 func fold(text []byte) []byte { return bytes.ToLower(bytes.ToUpper(text)) }
 
-// escapes matches JSON's escapes. Those that follow each other are one match, so that a surrogate pair stays whole.
+// jsonEscapes matches a run of JSON escape sequences, so that a surrogate pair is never split.
 var escapes = regexp.MustCompile(`(?:\\u[0-9a-fA-F]{4}|\\["\\/bfnrt])+`)
 
-// holds reports whether a text contains a folded one, as it is written or as JSON would decode it.
+// containsFolded reports whether text contains needle, either literally or after JSON escapes
+// are decoded. It ignores letter case; needle must be a result of foldCase.
 func holds(text, folded []byte) bool {
 	if bytes.Contains(fold(text), folded) {
 		return true
@@ -24,8 +25,9 @@ func holds(text, folded []byte) bool {
 	return bytes.IndexByte(text, '\\') >= 0 && bytes.Contains(fold(Unescaped(text, true)), folded)
 }
 
-// Unescaped replaces the escapes in JSON text by their characters. Unless all is set, it keeps those of
-// quotes, backslashes and characters that cannot be shown, so that the result is the same JSON.
+// UnescapeJSON replaces the escape sequences in JSON text by their characters. Unless all is
+// set, quotes, backslashes and unprintable characters stay escaped, so that the result is
+// equivalent JSON.
 func Unescaped(text []byte, all bool) []byte {
 	return escapes.ReplaceAllFunc(text, func(escaped []byte) []byte {
 		var decoded string

@@ -11,13 +11,13 @@ import (
 	"outlog/store"
 )
 
-// selectSummary selects the columns that lists show of an event, which do not include the payload.
+// selectSummary selects the columns that a list of events shows. It omits the payload.
 const selectSummary = `
 	SELECT position, event_id, aggregate_type, aggregate_id, aggregate_version, type, headers, created_at`
 
-// NewestFirst yields the events of an aggregate without their payloads, or those of the whole log
-// for the zero Aggregate. It reads only as many as the caller takes. It holds a connection
-// meanwhile, so the loop's body must not run queries.
+// NewestFirst yields the events of an aggregate without their payloads. For the zero Aggregate
+// it yields the whole log. It reads lazily and holds a connection meanwhile, so the loop's body
+// must not run queries.
 func NewestFirst(ctx context.Context, q store.Querier, a outbox.Aggregate) iter.Seq2[outbox.Record, error] {
 	if a == (outbox.Aggregate{}) {
 		return readSummaries(ctx, q, selectSummary+`
@@ -26,7 +26,8 @@ func NewestFirst(ctx context.Context, q store.Querier, a outbox.Aggregate) iter.
 			ORDER BY position DESC`)
 	}
 
-	// The rows come in the order of the chain. With ORDER BY, SQLite would first read all of it.
+	// The recursion yields the newest event first. ORDER BY would make SQLite read the whole chain
+	// before it returns a row.
 	return readSummaries(ctx, q, `
 		WITH RECURSIVE chain (at) AS (
 			SELECT last_position FROM outlog_aggregates WHERE aggregate_type = ? AND aggregate_id = ?
@@ -50,7 +51,8 @@ func readSummaries(ctx context.Context, q store.Querier, query string, args ...a
 		for rows.Next() {
 			var r outbox.Record
 			var createdAt int64
-			err := rows.Scan(&r.Position, &r.EventID, &r.AggregateType, &r.AggregateID, &r.AggregateVersion, &r.Type, &r.RawHeaders, &createdAt)
+			err := rows.Scan(&r.Position, &r.EventID, &r.AggregateType, &r.AggregateID,
+				&r.AggregateVersion, &r.Type, &r.RawHeaders, &createdAt)
 			r.CreatedAt = instant(createdAt)
 			if !yield(r, err) {
 				return
@@ -62,9 +64,11 @@ func readSummaries(ctx context.Context, q store.Querier, query string, args ...a
 	}
 }
 
-// listAggregate returns the newest MaxEvents of an aggregate and the older events that block it, in
-// log order. isCut reports that the aggregate has more than MaxEvents.
-func listAggregate(ctx context.Context, q store.Querier, a outbox.Aggregate) (events []outbox.Record, isCut bool, err error) {
+// listAggregate returns the newest MaxEvents events of an aggregate, and the older events that
+// block them, in log order. isTruncated is true if the aggregate has more than MaxEvents events.
+func listAggregate(
+	ctx context.Context, q store.Querier, a outbox.Aggregate,
+) (events []outbox.Record, isCut bool, err error) {
 	for event, err := range NewestFirst(ctx, q, a) {
 		if err != nil {
 			return nil, false, err

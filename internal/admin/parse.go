@@ -11,8 +11,7 @@ import (
 	"outlog/outbox"
 )
 
-// ParseAggregate reads TYPE/ID. It splits at the first slash: an id may contain
-// more.
+// ParseAggregate parses TYPE/ID. It splits at the first slash, so the id may contain slashes.
 func ParseAggregate(text string) (a outbox.Aggregate, err error) {
 	var ok bool
 	if a.Type, a.ID, ok = strings.Cut(text, "/"); !ok || a.Type == "" || a.ID == "" {
@@ -21,17 +20,24 @@ func ParseAggregate(text string) (a outbox.Aggregate, err error) {
 	return a, nil
 }
 
-// timeLayouts are the forms of a time that ParseSince accepts. Those without a zone are UTC,
-// as all times are that outlog prints.
-var timeLayouts = []string{time.RFC3339, "2006-01-02T15:04Z07:00", "2006-01-02T15:04:05", "2006-01-02T15:04", time.DateOnly}
+// timeLayouts are the formats that ParseSince accepts. A time without a zone is in UTC, like all
+// times that outlog prints.
+var timeLayouts = []string{
+	time.RFC3339,
+	"2006-01-02T15:04Z07:00",
+	"2006-01-02T15:04:05",
+	"2006-01-02T15:04",
+	time.DateOnly,
+}
 
-// ParseSince reads a time in any form that outlog prints, a date, a time of day within the
-// last 24 hours, or a duration before now.
+// ParseSince parses a duration before now, a date, a time in any format that outlog prints, or a
+// time of day within the last 24 hours.
 func ParseSince(text string, now time.Time) (time.Time, error) {
 	plain := strings.TrimSuffix(strings.TrimSuffix(strings.TrimSpace(text), " UTC"), " ago")
 	if d, err := units.ParseDuration(plain); err == nil && d >= 0 {
 		return now.Add(-d), nil
 	}
+
 	for _, layout := range timeLayouts {
 		if t, err := time.Parse(layout, strings.Replace(plain, " ", "T", 1)); err == nil {
 			return t, nil
@@ -44,10 +50,11 @@ func ParseSince(text string, now time.Time) (time.Time, error) {
 			return t, nil
 		}
 	}
+
 	return time.Time{}, fmt.Errorf("invalid time %q; write 2026-12-01, 2026-12-01 03:10 (UTC), or a duration such as 10m", text)
 }
 
-// ParseStatus reads a response's status such as 422, or a class such as 5xx, as a closed range.
+// ParseStatus parses a status code such as 422, or a class such as 5xx, into an inclusive range.
 func ParseStatus(text string) (lowest, highest int, err error) {
 	text = strings.ToLower(strings.TrimSpace(text))
 	lowest, errLowest := strconv.Atoi(strings.ReplaceAll(text, "x", "0"))

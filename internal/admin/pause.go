@@ -11,17 +11,20 @@ import (
 	"outlog/store"
 )
 
-// Pause stops a consumer after its current batch, until Resume is called. It stores the reason if
-// there is one, and interrupts a handler that runs for several seconds. No batch or external effect
-// begins after Pause has returned.
-// If the consumer was already paused, changed is false and the old reason is kept. But a pause that its
-// receiver has caused becomes the person's, which acknowledges that incident.
+// Pause stops a consumer after its current batch, until Resume is called. It interrupts a
+// handler that runs for several seconds. No batch or external effect begins after Pause has
+// returned.
 //
-// Errors: ErrNoReason for one that is too long, consumer.ErrUnknown, or the store's.
+// If the consumer is already paused, changed is false and the old reason is kept. The exception
+// is a target that paused itself because its receiver is gone: Pause then stores the operator's
+// reason, which acknowledges the incident.
+//
+// Errors: ErrNoReason if the optional reason is too long, consumer.ErrUnknown, or the store's.
 func Pause(ctx context.Context, db *store.DB, name, reason string) (changed bool, err error) {
 	if len(reason) > MaxReasonBytes {
 		return false, ErrNoReason
 	}
+
 	changed, err = setPaused(ctx, db, name, true, reason)
 	if changed {
 		retry.Sleep(ctx, parked.PauseLatency)
@@ -37,12 +40,13 @@ func Resume(ctx context.Context, db *store.DB, name, reason string) (changed boo
 	return setPaused(ctx, db, name, false, reason)
 }
 
-// Wake resumes a consumer if it is paused, ends its back-off, and sends the events that wait
-// for a retry now. It returns how many those are. Errors: as Resume.
+// ResumeAndRetry resumes a consumer if it is paused, ends its backoff, and makes its pending
+// retries due now. retried is the number of these retries. The errors are the same as for Pause.
 func Wake(ctx context.Context, db *store.DB, name, reason string) (resumed bool, retried int, err error) {
 	if err := CheckKnown(ctx, private.Reader(db), name); err != nil {
 		return false, 0, err
 	}
+
 	// Resuming comes last, so that the oldest events are due when the consumer starts.
 	if retried, err = Redrive(ctx, db, Selector{Consumer: name, States: Retrying}, reason); err != nil {
 		return false, retried, err
@@ -53,6 +57,7 @@ func Wake(ctx context.Context, db *store.DB, name, reason string) (resumed bool,
 
 func setPaused(ctx context.Context, db *store.DB, name string, paused bool, reason string) (changed bool, err error) {
 	defer platform.RequestInterrupt(db.Path())()
+
 	err = db.Update(ctx, func(tx *store.Tx) (err error) {
 		q := parked.Queue{Consumer: name}
 		changed, err = q.SetPaused(ctx, tx, paused, reason)

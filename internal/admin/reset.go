@@ -18,45 +18,54 @@ import (
 // ResetResult describes a completed reset.
 type ResetResult struct {
 	Consumer   string `json:"consumer"`
-	From       int64  `json:"from"`       // the cursor before
-	To         int64  `json:"to"`         // and after
-	Generation int64  `json:"generation"` // of the consumer now
-	Skipped    int64  `json:"skipped"`    // events that were waiting or failing, and are left out now
+	From       int64  `json:"from"`       // the cursor before the reset
+	To         int64  `json:"to"`         // the cursor after the reset
+	Generation int64  `json:"generation"` // the consumer's new generation
+	Skipped    int64  `json:"skipped"`    // waiting or failing events that the reset skipped
+
 	// Reached is the highest position that the consumer had worked on, which may be after From.
 	Reached int64 `json:"-"`
 }
 
-// PendingReset is a reset that was asked for.
+// PendingReset is a reset that has been requested, but may not have run yet.
 type PendingReset struct {
-	ID      int64 // of the request
-	db      *store.DB
-	name    string
+	ID   int64 // the request's id in outlog_requests
+	db   *store.DB
+	name string
+
+	// These fields hold the consumer's state before the reset; see ResetResult.
 	from    int64
 	reached int64
-	leftOut int64 // events that it had skipped before
+	leftOut int64
 }
 
-// RequestReset asks the program that handles a consumer to reset it. A running
-// program does so within consumer.Options.Poll, any other at its next start.
+// RequestReset asks the program that runs a consumer to reset it. A running program does so
+// within consumer.Options.Poll, and a stopped program at its next start.
 //
 // Errors: consumer.ErrUnknown, or the store's.
 func RequestReset(ctx context.Context, db *store.DB, name string, q consumer.ResetRequest) (*PendingReset, error) {
 	return RequestResetAsOf(ctx, db, name, q, math.MaxInt64)
 }
 
-// RequestResetAsOf is RequestReset for a request that was made when the log ended at head, such as
-// one whose effect was previewed.
-func RequestResetAsOf(ctx context.Context, db *store.DB, name string, q consumer.ResetRequest, head int64) (*PendingReset, error) {
+// RequestResetAsOf is like RequestReset, but treats head as the end of the log. The caller
+// passes the head that a preview used, so that the reset skips no events that were appended
+// since.
+func RequestResetAsOf(
+	ctx context.Context, db *store.DB, name string, q consumer.ResetRequest, head int64,
+) (*PendingReset, error) {
 	defer platform.RequestInterrupt(db.Path())()
+
 	leftOut, err := delivery.CountInSkippedRanges(ctx, private.Reader(db), name)
 	if err != nil {
 		return nil, fmt.Errorf("request reset: %w", err)
 	}
+
 	p := &PendingReset{db: db, name: name, leftOut: leftOut}
 	_, err = store.Found(private.Reader(db).QueryRowContext(ctx, `SELECT position, max(position, ahead_through) FROM outlog_consumers WHERE name = ?`, name), &p.from, &p.reached)
 	if err != nil {
 		return nil, fmt.Errorf("request reset: %w", err)
 	}
+
 	err = db.Update(ctx, func(tx *store.Tx) (err error) {
 		if err := CheckKnown(ctx, tx, name); err != nil {
 			return err
@@ -78,11 +87,10 @@ func RequestResetAsOf(ctx context.Context, db *store.DB, name string, q consumer
 	return p, nil
 }
 
-// Wait returns when the reset is done or refused. When ctx ends first the
-// request is withdrawn, so that it takes no effect later.
+// Wait blocks until the reset is done or refused. If ctx ends first, Wait withdraws the request,
+// so that it cannot take effect later.
 //
-// Errors: *consumer.RefusedError with the reason, ctx's (nothing was changed),
-// or the store's.
+// Errors: *consumer.RefusedError, ctx's error if the request was withdrawn, or the store's.
 func (p *PendingReset) Wait(ctx context.Context) (ResetResult, error) {
 	err := consumer.AwaitReset(ctx, private.Reader(p.db).DB, p.ID)
 	late := context.WithoutCancel(ctx) // the request must not stay pending
@@ -119,7 +127,7 @@ func (p *PendingReset) withdraw(ctx context.Context, why error) error {
 	return errors.Join(why, err)
 }
 
-// Reset is RequestReset and Wait.
+// Reset requests a reset and waits for its result.
 func Reset(ctx context.Context, db *store.DB, name string, q consumer.ResetRequest) (ResetResult, error) {
 	p, err := RequestReset(ctx, db, name, q)
 	if err != nil {

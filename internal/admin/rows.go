@@ -16,8 +16,8 @@ func InvalidRows(ctx context.Context, db *store.DB) ([]intake.HeldRow, error) {
 	return intake.ListHeld(ctx, db, 0)
 }
 
-// FindRow returns the first row with an event id or aggregate id that is not in the log,
-// because it is invalid or waits for an invalid one.
+// FindRow returns the first held row with the given event id or aggregate id. A held row is not
+// in the log, because it is invalid or waits for an invalid row.
 func FindRow(ctx context.Context, db *store.DB, id string) (h intake.HeldRow, found bool, err error) {
 	if is, err := intake.Exists(ctx, private.Reader(db)); !is {
 		return h, false, err

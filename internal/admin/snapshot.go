@@ -8,20 +8,23 @@ import (
 	"outlog/internal/source/capturestate"
 )
 
-// Snapshot is a status together with its health. Commands, pages and metrics only show it, and judge nothing.
+// Snapshot is a status together with the node's health. Commands, pages and metrics display it,
+// and do not evaluate health themselves.
 type Snapshot struct {
 	Status
-	// Health lists all reasons, the worst first. It is left out when there is none.
+
+	// Health lists all problems and warnings, worst first.
 	Health []health.Reason `json:"health,omitempty"`
 }
 
-// With returns the snapshot of a status and the reasons of its node.
+// WithHealth combines the status with the result of the node's health check.
 func (s Status) With(reasons []health.Reason) Snapshot {
 	s.Capture = TablesWith(s.Capture, reasons)
 	return Snapshot{s, reasons}
 }
 
-// TablesWith returns captured tables with the state that a service cannot store, because its log takes no writes.
+// TablesWithHealth returns a copy of tables in which a table is marked as failing if its changes
+// cannot be stored. The service cannot store that state either, so only its health reports it.
 func TablesWith(tables []capturestate.Table, reasons []health.Reason) []capturestate.Table {
 	tables = slices.Clone(tables)
 	for i := range tables {
@@ -35,10 +38,11 @@ func TablesWith(tables []capturestate.Table, reasons []health.Reason) []captures
 	return tables
 }
 
-// Level returns the level of the whole node.
+// Level returns the health level of the whole node.
 func (s Snapshot) Level() health.Level { return health.WorstLevel(s.Health) }
 
-// Headline is health.Headline, but does not claim that events flow while `outlog run` has nowhere to send them.
+// Headline summarizes the node's health in one sentence. Unlike health.Headline, it does not
+// claim that events flow if `outlog run` has nowhere to send them.
 func (s Snapshot) Headline() string {
 	headline := health.Headline(s.Health)
 	if headline == health.HealthyHeadline && s.Run && len(s.Rows()) == 0 {
@@ -47,13 +51,15 @@ func (s Snapshot) Headline() string {
 	return headline
 }
 
-// Row is a target, a consumer or a relay, with the verdict on it. A relay has the name of its queue.
+// Row is a line of the status table: a target, a consumer or a relay, with its health verdict. A
+// relay's name is parked.Relay or parked.Upstream.
 type Row struct {
 	health.Consumer
 	Verdict health.Verdict
 }
 
-// IsRelay reports whether the row is that of the stream's relay or mirror, or of the link to headquarters.
+// IsRelay reports whether the row describes the stream's relay, the mirror, or the link to
+// headquarters.
 func (r Row) IsRelay() bool { return parked.IsRelay(r.Name) }
 
 // Rows returns the relays that exist, and then the consumers.
@@ -62,12 +68,14 @@ func (s Snapshot) Rows() (rows []Row) {
 		c := health.Consumer{Name: queue, Position: r.Position, Backlog: r.Backlog, Running: true}
 		rows = append(rows, Row{c, health.StagesVerdict(s.Health, stages...)})
 	}
+
 	if s.Relay.Exists() || s.Relay.Dead > 0 {
 		relay(parked.Relay, &s.Relay, health.RelayStage, health.MirrorStage, health.BrokerStage, health.StreamStage)
 	}
 	if s.Upstream != nil {
 		relay(parked.Upstream, s.Upstream, health.LinkStage)
 	}
+
 	for _, c := range s.Consumers {
 		rows = append(rows, Row{c, health.ConsumerVerdict(s.Health, c.Name)})
 	}

@@ -17,21 +17,26 @@ import (
 	"outlog/store"
 )
 
-// Status is how far relay and consumers are in the log.
+// Status says how far the relays and consumers have progressed through the log.
 type Status struct {
 	LogID         string `json:"log_id"`
-	Head          int64  `json:"head"`           // position of the last event, 0: there was never one
-	PrunedThrough int64  `json:"pruned_through"` // events up to here may be gone
-	// AppendRate is events per second, of the last minute.
+	Head          int64  `json:"head"`           // the last position, or 0 before the first event
+	PrunedThrough int64  `json:"pruned_through"` // Events up to this position may have been deleted.
+
+	// AppendRate is the number of events per second in the last minute.
 	AppendRate float64 `json:"append_rate"`
-	// PrunableThrough is how far the log could be pruned now, and HeldBy the holder of the
-	// next event, null if it has none.
+
+	// PrunableThrough is the position through which the log could be pruned now. HeldBy says what
+	// keeps the next event from being pruned, and is nil if nothing does.
 	PrunableThrough int64          `json:"prunable_through"`
 	HeldBy          *outbox.Holder `json:"held_by"`
+
 	health.Cursors
+
 	// Capture lists the tables that are compared with a copy.
 	Capture []capturestate.Table `json:"capture,omitempty"`
-	// Run says that the log belongs to `outlog run`, whose consumers are called targets.
+
+	// IsRunLog is true if the log belongs to `outlog run`, whose consumers are called targets.
 	Run bool `json:"-"`
 }
 
@@ -60,6 +65,7 @@ func statusFrom(ctx context.Context, q store.Querier, now time.Time, owned bool)
 	if s.Run, err = intake.Exists(ctx, q); err != nil {
 		return s, err
 	}
+
 	passes, err := retention.CanPrunePastParked(ctx, q)
 	if err != nil {
 		return s, err
@@ -72,6 +78,7 @@ func statusFrom(ctx context.Context, q store.Querier, now time.Time, owned bool)
 	if len(holders) > 0 {
 		s.HeldBy, s.PrunableThrough = &holders[0], max(holders[0].Position, s.PrunedThrough)
 	}
+
 	if s.Cursors, err = health.ReadCursors(ctx, q, owned); err != nil {
 		return s, err
 	}
@@ -85,11 +92,13 @@ func statusFrom(ctx context.Context, q store.Querier, now time.Time, owned bool)
 			return s, err
 		}
 	}
+
 	for i := range s.Consumers {
 		if err := readProgress(ctx, q, &s.Consumers[i], now); err != nil {
 			return s, fmt.Errorf("consumer %s: %w", s.Consumers[i].Name, err)
 		}
 	}
+
 	if s.Capture, err = capturestate.List(ctx, q); err != nil {
 		return s, err
 	}
@@ -97,7 +106,8 @@ func statusFrom(ctx context.Context, q store.Querier, now time.Time, owned bool)
 	return s, err
 }
 
-// AddRecent sets Recent for each target of `outlog run`. ReadStatus leaves it out because of its cost.
+// AddRecent counts the recent deliveries of each target of `outlog run`, and sets its Recent
+// field. ReadStatus omits these counts because they are expensive.
 func (s *Status) AddRecent(ctx context.Context, q store.Querier) (err error) {
 	for i := 0; s.Run && i < len(s.Consumers); i++ {
 		c := &s.Consumers[i]
@@ -108,13 +118,14 @@ func (s *Status) AddRecent(ctx context.Context, q store.Querier) (err error) {
 	return nil
 }
 
-// appendRate measures the last minute, or the last 10,000 events if they span less.
-// It trusts the times of the events.
+// appendRate returns the events per second in the last minute, according to their timestamps. If
+// that minute has more than 10,000 events, it only measures the newest 10,000.
 func appendRate(ctx context.Context, q store.Querier, now time.Time) (float64, error) {
 	const sample = 10_000
 	var n, first int64
 	err := q.QueryRowContext(ctx, `SELECT count(*), coalesce(min(created_at), 0) FROM (SELECT created_at FROM outbox ORDER BY position DESC LIMIT ?2)
 		WHERE created_at > ?1`, now.Add(-time.Minute).UnixMicro(), sample).Scan(&n, &first)
+
 	span := time.Minute
 	if n == sample {
 		span = max(100*time.Millisecond, now.Sub(time.UnixMicro(first)))
@@ -122,8 +133,11 @@ func appendRate(ctx context.Context, q store.Querier, now time.Time) (float64, e
 	return float64(n) / span.Seconds(), err
 }
 
-// readBacklog completes the backlog of a consumer or relay, whose parked events are counted.
-func readBacklog(ctx context.Context, q store.Querier, b *delivery.Backlog, name string, cursor int64, now time.Time) error {
+// readBacklog adds the lag, and the events that a delayed event blocks, to the backlog of a
+// consumer or relay. The backlog must already hold the counts of the parked events.
+func readBacklog(
+	ctx context.Context, q store.Querier, b *delivery.Backlog, name string, cursor int64, now time.Time,
+) error {
 	if err := b.ReadLag(ctx, q, name, cursor, now, true); err != nil {
 		return err
 	}
@@ -135,6 +149,7 @@ func readProgress(ctx context.Context, q store.Querier, c *health.Consumer, now 
 	if err := readBacklog(ctx, q, &c.Backlog, c.Name, c.Position, now); err != nil {
 		return err
 	}
+
 	c.Skipped, err = store.All(ctx, q, func(rows *sql.Rows, r *health.Range) error { return rows.Scan(&r.After, &r.Through, &r.Type) },
 		`SELECT after_position, through_position, type FROM outlog_skips WHERE consumer = ? ORDER BY after_position, type`, c.Name)
 	return err

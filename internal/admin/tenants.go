@@ -16,8 +16,8 @@ type Tenant struct {
 	Reason string `json:"reason,omitempty"` // why its file is not read
 }
 
-// TenantsWith completes the stored state of tenants with what only the running service knows: which
-// files it cannot read. redact hides variables in a path, as the service does.
+// TenantsWithHealth marks the tenants whose files the running service cannot read as failing.
+// redact must hide variables in a path as the service does, so that the paths match the reasons.
 func TenantsWith(stored []intake.Tenant, reasons []health.Reason, redact func(string) string) []Tenant {
 	unread := map[string]string{}
 	for _, r := range reasons {
@@ -25,6 +25,7 @@ func TenantsWith(stored []intake.Tenant, reasons []health.Reason, redact func(st
 			unread[r.Component] = r.Detail
 		}
 	}
+
 	tenants := make([]Tenant, len(stored))
 	for i, t := range stored {
 		t.File = redact(t.File)
@@ -40,7 +41,11 @@ func TenantsWith(stored []intake.Tenant, reasons []health.Reason, redact func(st
 func CountUnfinished(ctx context.Context, db *store.DB, tenant string) (int64, error) {
 	events := map[string]bool{}
 	for _, state := range []delivery.State{delivery.Waiting, delivery.Failing, delivery.Dead} {
-		found, err := ListDeliveries(ctx, db, delivery.Page{State: state, Filter: delivery.Filter{Tenant: tenant}, Limit: math.MaxInt32})
+		found, err := ListDeliveries(ctx, db, delivery.Page{
+			State:  state,
+			Filter: delivery.Filter{Tenant: tenant},
+			Limit:  math.MaxInt32,
+		})
 		if err != nil {
 			return 0, err
 		}
@@ -51,7 +56,8 @@ func CountUnfinished(ctx context.Context, db *store.DB, tenant string) (int64, e
 	return int64(len(events)), nil
 }
 
-// namesRemovedTenant reports whether the selection is limited to a tenant that has been removed, and has no successor.
+// namesRemovedTenant reports whether the selection is limited to a removed tenant whose name no
+// new tenant uses.
 func (s Selector) namesRemovedTenant(ctx context.Context, db *store.DB) (bool, error) {
 	if s.Filter == nil || s.Filter.Tenant == "" {
 		return false, nil

@@ -12,21 +12,23 @@ import (
 	"outlog/store"
 )
 
-// Verify runs the checks of store, log, relay and consumers, then those of the
-// application, on one snapshot. A check that fails is a result; an error means
-// that they could not be run.
+// Verify runs the consistency checks of the store, the log, the relay, the consumers and the
+// application on one snapshot. A failed check is part of the result. An error means that the
+// checks could not run.
 func Verify(ctx context.Context, db *store.DB, application ...store.Check) ([]store.Result, error) {
 	if _, err := outbox.OpenReader(ctx, db); err != nil {
 		return nil, err
 	}
+
 	db.Register(relay.Checks...)
 	db.Register(consumer.Checks...)
 	db.Register(application...)
 	return db.Verify(ctx)
 }
 
-// NeedsRecovery reports whether a failed check of Verify is a reason to replace the log. A disagreement in
-// the records of deliveries is none, and neither is a changed event that every target has finished.
+// NeedsRecovery reports whether a failed check of Verify means that the log should be replaced.
+// Inconsistent delivery records do not require that, and neither does a damaged event that every
+// target has finished.
 func NeedsRecovery(ctx context.Context, db *store.DB, failed store.Result) bool {
 	if failed.Name == damage.ChecksumCheck {
 		changed, err := delivery.FindDamagedEvents(ctx, db)

@@ -26,35 +26,59 @@ import (
 	"outlog/store"
 )
 
-// action is a change that an operator requests. A request without confirm shows what the action
-// would do. The buttons of harmless actions set confirm at once.
+// action is a change that an operator requests with a form. If the form's field "confirm" is
+// empty, the console only shows what the action would do. The buttons of harmless actions set
+// that field themselves.
 type action struct {
-	Do           string         // a key of buttons
-	Consumer     string         // or a captured table
-	Event        string         // this event
-	Group        string         // or all with this fingerprint; neither: all of the consumer
-	State        delivery.State // "dead" or "failing"; "": the action's default
-	To           string         // reset: beginning, now or a position; accept: the number of deletions
-	Head         string         // reset: the log's head when the effect was shown
-	Since, Until string         // replay
-	// Filters is the query of the list of all deliveries, if the action comes from there. Without
-	// Consumer, it is then for all consumers.
+	Do       string // a key of buttonLabels
+	Consumer string // the name of a consumer or of a captured table
+
+	// EventID selects one event, and Fingerprint the events with one error. If both are empty, the
+	// action applies to all of the consumer's events.
+	Event string
+	Group string
+
+	// State is dead or failing. If it is empty, the action's default applies.
+	State delivery.State
+
+	// To is the destination of a reset: "beginning", "now" or a position. For the action accept, it
+	// is the number of deletions that the operator saw.
+	To           string
+	Head         string // the log's head at the time when a reset was previewed
+	Since, Until string // the period of a replay
+
+	// Filters is the query string of the deliveries page, if the action comes from there. An empty
+	// Consumer then means all consumers.
 	Filters string
-	Payload string // correct
+	Payload string // the corrected payload
 	Reason  string
-	Back    string // "overview" or "list": the page to return to, if not that of the event
+
+	// ReturnTo is "overview" or "list". If it is empty, ReturnURL chooses the page.
+	Back string
 
 	question
-	Ticket string // the key of shown
-	Wrong  string // why it failed, shown for another try
+	Ticket string // the key of previewed in console.previews
+	Wrong  string // why the action failed; the confirmation page shows it
+
 	shown  *admin.Shown
-	filter *delivery.Filter // of Filters
+	filter *delivery.Filter // parsed from Filters
 	kind   string           // "target" or "consumer"
 }
 
 // buttons maps each action to the label of the button that confirms it.
-var buttons = map[string]string{"redrive": "Retry now", "correct": "Retry with this payload", "discard": "Give up", "pause": "Pause", "resume": "Resume",
-	"reset": "Reset", "resend": "Resend", "replay": "Resend a period", "test": "Send test", "accept": "Accept deletions", "snapshot": "Send snapshot"}
+var buttons = map[string]string{
+	"redrive":  "Retry now",
+	"correct":  "Retry with this payload",
+	"discard":  "Give up",
+	"pause":    "Pause",
+	"resume":   "Resume",
+	"reset":    "Reset",
+	"resend":   "Resend",
+	"replay":   "Resend a period",
+	"test":     "Send test",
+	"accept":   "Accept deletions",
+	"snapshot": "Send snapshot",
+}
 
 // Button returns the label of the action's button.
 func (a action) Button() string { return buttons[a.Do] }
@@ -62,7 +86,8 @@ func (a action) Button() string { return buttons[a.Do] }
 // NeedsReason reports whether a reason is required.
 func (a action) NeedsReason() bool { return a.Do == "discard" }
 
-// Page returns the address of the page that the action came from, ready for another parameter.
+// ReturnURL returns the relative URL of the page that the action came from. It ends in ? or &,
+// so that the caller can append a parameter.
 func (a action) Page() string {
 	switch filters, _ := url.ParseQuery(a.Filters); {
 	case a.Filters != "":
@@ -79,22 +104,25 @@ func (a action) Page() string {
 	return a.kind + "/" + url.PathEscape(a.Consumer) + "?"
 }
 
-// result is what an action has done.
+// flashMessage reports an action's result at the top of the next page.
 type result struct {
 	Text string
-	Mood string // good, warn or bad
+	Mood string
 }
 
 func done(format string, args ...any) result { return result{fmt.Sprintf(format, args...), "good"} }
 
-// maxForm allows for a payload in which every byte is encoded as three.
+// maxFormBytes allows for the largest payload, even if every byte of it is percent-encoded.
 const maxForm = 3*outbox.MaxEventBytes + 16<<10
 
+// handleAction runs a confirmed action, and redirects to the page that it came from. For an
+// unconfirmed action it shows the confirmation page.
 func (c *console) act(w http.ResponseWriter, r *http.Request) {
 	if !web.MayAct(r) {
 		c.show(w, r, http.StatusForbidden, "failed", "Not allowed", "This token is read-only.")
 		return
 	}
+
 	r.Body = http.MaxBytesReader(w, r.Body, maxForm)
 	field := func(name string) string { return strings.ReplaceAll(r.PostFormValue(name), "\r\n", "\n") } // browsers send these
 	a := action{Do: field("do"), Consumer: field("consumer"), Event: field("event"), Group: field("group"), State: delivery.State(field("state")), To: field("to"), Head: field("head"), Since: field("since"), Until: field("until"), Filters: field("filters"),
@@ -113,10 +141,15 @@ func (c *console) act(w http.ResponseWriter, r *http.Request) {
 		c.confirm(w, r, a)
 		return
 	}
+
+	// The action must not stop halfway if the browser loses its connection.
 	web.ExtendWriteDeadline(w)
-	res, err := a.run(context.WithoutCancel(ctx), db) // a phone that loses its connection must not leave half of it undone
-	c.log.Info("operator action", "action", a.Do, "consumer", a.Consumer, "event", a.Event, "group", a.Group, "to", a.To, "since", a.Since, "reason", a.Reason,
+	res, err := a.run(context.WithoutCancel(ctx), db)
+	c.log.Info("operator action",
+		"action", a.Do, "consumer", a.Consumer, "event", a.Event, "group", a.Group,
+		"to", a.To, "since", a.Since, "reason", a.Reason,
 		"user", user, "from", r.RemoteAddr, "result", res.Text, "error", err)
+
 	switch {
 	case errors.Is(err, admin.ErrNoReason), errors.Is(err, outbox.ErrInvalidEvent), errors.As(err, new(*consumer.RefusedError)), errors.Is(err, context.DeadlineExceeded):
 		a.Wrong = err.Error()
@@ -128,7 +161,7 @@ func (c *console) act(w http.ResponseWriter, r *http.Request) {
 	}
 }
 
-// check refuses an unknown action or consumer, and reads the filters.
+// validate parses Filters, and returns an error if the action, consumer or table is unknown.
 func (a *action) check(ctx context.Context, db *store.DB) error {
 	if a.Filters != "" && a.Event == "" {
 		fields, err := url.ParseQuery(a.Filters)
@@ -153,15 +186,25 @@ func (a *action) check(ctx context.Context, db *store.DB) error {
 	return admin.CheckKnown(ctx, private.Reader(db), a.Consumer)
 }
 
-// selector returns the deliveries that redrive or discard are for.
+// selector selects the deliveries that a redrive or a discard applies to.
 func (a action) selector() admin.Selector {
-	s := admin.Selector{EventID: a.Event, Fingerprint: a.Group, Consumer: a.Consumer, States: admin.Dead | admin.Retrying, Shown: a.shown,
-		Filter: a.filter, All: a.filter != nil && a.Consumer == ""}
+	s := admin.Selector{
+		EventID:     a.Event,
+		Fingerprint: a.Group,
+		Consumer:    a.Consumer,
+		States:      admin.Dead | admin.Retrying,
+		Shown:       a.shown,
+		Filter:      a.filter,
+		All:         a.filter != nil && a.Consumer == "",
+	}
+
+	// A failing delivery that the operator saw may have died since, and should still be selected.
 	anyState := a.filter != nil && a.State == ""
-	mayHaveDied := a.Event != "" || (a.State == delivery.Failing && a.shown != nil) // since it was shown
+	mayHaveDied := a.Event != "" || (a.State == delivery.Failing && a.shown != nil)
 	if anyState || mayHaveDied {
 		return s
 	}
+
 	switch {
 	case a.State == delivery.Failing:
 		s.States = admin.Retrying
@@ -238,7 +281,9 @@ func oneIf(ok bool) int {
 	return 0
 }
 
-// changed describes an action that has changed n events, or says why it has changed none.
+// describeResult returns the message for an action that changed count events and returned err.
+// The %s in format stands for a phrase such as "3 events". If nothing changed, the message says
+// why.
 func (a action) changed(ctx context.Context, db *store.DB, n int, format string, err error) (result, error) {
 	switch {
 	case err != nil:
@@ -249,6 +294,7 @@ func (a action) changed(ctx context.Context, db *store.DB, n int, format string,
 	case n == 0:
 		return result{"Nothing changed: the selected events have been delivered or given up, or an attempt is running.", "warn"}, nil
 	}
+
 	res := done(format, a.things(int64(n)))
 	if a.shown != nil && n < a.shown.Len() {
 		res = result{fmt.Sprintf("%s %s had changed in the meantime, or an attempt was running.", res.Text, a.things(int64(a.shown.Len()-n))), "warn"}
@@ -256,7 +302,7 @@ func (a action) changed(ctx context.Context, db *store.DB, n int, format string,
 	return res, nil
 }
 
-// things counts events, or rows.
+// formatCount returns n with the noun for what the action changes, such as "3 rows".
 func (a action) things(n int64) string {
 	if a.Consumer == parked.InvalidRows {
 		return human.Count(n, "row", "rows")
@@ -272,6 +318,7 @@ func (a action) sendTest(ctx context.Context) (result, error) {
 	if s == nil {
 		return result{}, web.BadRequest("do", "is only for a target")
 	}
+
 	answer, err := s.SendTest(ctx, a.Consumer)
 	if err != nil {
 		return result{"The test event failed: " + err.Error(), "bad"}, nil
@@ -279,21 +326,23 @@ func (a action) sendTest(ctx context.Context) (result, error) {
 	return done("The test event was delivered: %s", answer), nil
 }
 
-// resetWithin is how long a page waits for the program that has the consumer to begin a
-// reset.
+// resetTimeout is how long the console waits for the consumer's program to begin a reset.
 const resetWithin = 20 * time.Second
 
 func (a action) reset(ctx context.Context, db *store.DB) (result, error) {
 	ctx, cancel := context.WithTimeout(ctx, resetWithin)
 	defer cancel()
+
 	head, err := strconv.ParseInt(a.Head, 10, 64)
-	if err != nil { // nothing was shown
+	if err != nil { // The reset was not previewed.
 		head = math.MaxInt64
 	}
+
 	p, err := admin.RequestResetAsOf(ctx, db, a.Consumer, consumer.ResetRequest{To: a.To, Reason: a.Reason}, head)
 	if err != nil {
 		return result{}, err
 	}
+
 	r, err := p.Wait(ctx)
 	if errors.Is(err, context.DeadlineExceeded) {
 		err = fmt.Errorf("nothing changed: no running program has %s, or it is busy: %w", a.Consumer, err)
@@ -301,7 +350,7 @@ func (a action) reset(ctx context.Context, db *store.DB) (result, error) {
 	return done("%s continues after position %s.", a.Consumer, human.Number(r.To)), err
 }
 
-// compact undoes the layout that the form gave to JSON.
+// compactJSON removes the indentation that the form added. It returns other payloads unchanged.
 func compact(payload string) []byte {
 	var b bytes.Buffer
 	if json.Compact(&b, []byte(payload)) != nil {

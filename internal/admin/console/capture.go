@@ -13,7 +13,7 @@ import (
 	"outlog/store"
 )
 
-// tableMood returns the colour of a captured table.
+// tableStatusClass returns the CSS class for the state of a captured table.
 func tableMood(t capturestate.Table) string {
 	switch {
 	case t.Listed && (t.State == capturestate.NeedsAccept || t.State == capturestate.Failing):
@@ -27,7 +27,9 @@ func tableMood(t capturestate.Table) string {
 // isAboutTable reports whether the action is on a captured table, whose name is then in Consumer.
 func (a action) isAboutTable() bool { return a.Do == "accept" || a.Do == "snapshot" }
 
-// askAboutTable sets the question. An acceptance keeps the number that it has shown in To.
+// prepareTableConfirmation fills in the confirmation page for a snapshot or for accepting
+// deletions. It stores the number of deletions in To, so that no more are accepted than were
+// shown.
 func (a *action) askAboutTable(ctx context.Context, db *store.DB) error {
 	t, err := capturestate.Find(ctx, private.Reader(db), a.Consumer)
 	switch {
@@ -45,14 +47,17 @@ func (a *action) askAboutTable(ctx context.Context, db *store.DB) error {
 	return err
 }
 
+// runOnTable requests a snapshot of a captured table, or accepts its held deletions.
 func (a action) runOnTable(ctx context.Context, db *store.DB) (result, error) {
 	if a.Do == "snapshot" {
 		return done("Sending a snapshot of %s with its next scan.", a.Consumer), capturestate.Resend(ctx, db, a.Consumer, a.Reason)
 	}
+
 	shown, err := strconv.ParseInt(a.To, 10, 64)
 	if err != nil {
 		return result{}, web.BadRequest("to", "must be the number of deletions")
 	}
+
 	n, err := capturestate.Accept(ctx, db, a.Consumer, shown, a.Reason)
 	if errors.Is(err, capturestate.ErrNothingToAccept) {
 		return result{"Nothing changed: no deletions are waiting in " + a.Consumer + ".", "warn"}, nil

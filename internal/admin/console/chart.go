@@ -25,7 +25,7 @@ var periods = []period{
 	{"7d", 3 * time.Hour, 48 * time.Hour, 56, "Jan 2"},
 }
 
-// periodOf returns the period of a name, or the last hour.
+// periodByName returns the period with the given name. The default is the last hour.
 func periodOf(name string) period {
 	for _, p := range periods {
 		if p.Name == name {
@@ -41,12 +41,15 @@ type chart struct {
 	Period            string
 	Bars              []bar
 	Ticks             []tick
-	Width             float64 // of a bar
-	Top               int64   // the count at the upper edge
-	Delivered, Failed int64   // in the whole period
-	// Delays are the pieces of the line that shows the age of the oldest undelivered event.
-	Delays            []piece
-	Longest, TopDelay time.Duration // in the period, and at the upper edge
+	Width             float64
+	Top               int64 // the count at the upper edge
+	Delivered, Failed int64 // totals for the whole period
+
+	// DelayLine shows the age of the oldest undelivered event.
+	Delays []piece
+
+	// MaxDelay is the longest delay in the period, and TopDelay is the delay at the upper edge.
+	Longest, TopDelay time.Duration
 }
 
 type piece struct {
@@ -65,7 +68,7 @@ type tick struct {
 	Label string
 }
 
-// Half returns the count at the middle line.
+// MiddleCount returns the count at the middle grid line.
 func (c chart) Half() int64 { return c.Top / 2 }
 
 func readChart(ctx context.Context, db *store.DB, name string, p period) (chart, error) {
@@ -74,6 +77,7 @@ func readChart(ctx context.Context, db *store.DB, name string, p period) (chart,
 	return drawChart(minutes, from, p), err
 }
 
+// drawChart lays out the per-minute statistics of the period that begins at from.
 func drawChart(minutes []parked.Minute, from time.Time, p period) chart {
 	step := 100 / float64(p.bars)
 	c := chart{Period: p.Name, Width: .8 * step}
@@ -109,7 +113,8 @@ func drawChart(minutes []parked.Minute, from time.Time, p period) chart {
 	return c
 }
 
-// drawDelays connects the bars' delays, except where both are 0.
+// drawDelays scales the delay axis, and connects the delays of adjacent buckets with a line. It
+// leaves a gap where both delays are 0.
 func (c *chart) drawDelays(sums []parked.Minute, from time.Time, p period) {
 	unit := time.Minute
 	if c.Longest > 2*24*time.Hour {
@@ -128,7 +133,7 @@ func (c *chart) drawDelays(sums []parked.Minute, from time.Time, p period) {
 	}
 }
 
-// roundUp returns a round, even number that is at least n.
+// roundUp returns the first number of the series 2, 4, 6, 10, 20, 40… that is at least n.
 func roundUp(n int64) int64 {
 	for scale := int64(1); ; scale *= 10 {
 		for _, top := range []int64{2 * scale, 4 * scale, 6 * scale, 10 * scale} {

@@ -51,7 +51,7 @@ var files embed.FS
 //go:embed pages/style.css
 var style string
 
-// pages are parsed when the first is shown, so that a program that shows none starts sooner.
+// templates are parsed on first use, so that a program that shows no page starts sooner.
 var pages = sync.OnceValue(func() *template.Template {
 	return template.Must(template.New("").Funcs(functions).ParseFS(files, "pages/*.html"))
 })
@@ -60,15 +60,24 @@ var pages = sync.OnceValue(func() *template.Template {
 type console struct {
 	node *node.Node
 	log  *slog.Logger
-	// shown has the events that each open confirmation has counted, results what the latest actions did.
-	shown   memos[*admin.Shown]
+
+	// previews holds the events that each open confirmation page has counted.
+	shown memos[*admin.Shown]
+
+	// flashes holds the results of recent actions, for the page that follows the redirect.
 	results memos[result]
 }
 
 // Handler returns the pages of a node. Mount it with http.StripPrefix. log gets a
 // line for each action.
 func Handler(n *node.Node, log *slog.Logger) http.Handler {
-	c := &console{node: n, log: log, shown: memos[*admin.Shown]{age: time.Hour, budget: 1_000_000}, results: memos[result]{age: time.Minute, budget: 100}}
+	c := &console{
+		node:    n,
+		log:     log,
+		shown:   memos[*admin.Shown]{age: time.Hour, budget: 1_000_000},
+		results: memos[result]{age: time.Minute, budget: 100},
+	}
+
 	mux := http.NewServeMux()
 	mux.HandleFunc("GET /{$}", c.overview)
 	mux.HandleFunc("GET /find", c.find)
@@ -81,13 +90,19 @@ func Handler(n *node.Node, log *slog.Logger) http.Handler {
 	mux.HandleFunc("GET /sites", c.sites)
 	mux.HandleFunc("POST /sites", c.actOnSite)
 	mux.HandleFunc("POST /act", c.act)
-	mux.HandleFunc("GET /act", func(w http.ResponseWriter, _ *http.Request) { web.SeeOther(w, "./") }) // after a login on the way to an action
+	mux.HandleFunc("GET /act", func(w http.ResponseWriter, _ *http.Request) {
+		// A browser gets here if it had to log in on the way to an action.
+		web.SeeOther(w, "./")
+	})
 	mux.HandleFunc("GET /refresh.js", func(w http.ResponseWriter, r *http.Request) {
 		http.ServeFileFS(w, r, files, "pages/refresh.js")
 	})
-	guarded := http.NewCrossOriginProtection().Handler(mux) // a program that mounts this may have no guard
+
+	// The program that mounts this handler may have no CSRF protection of its own.
+	guarded := http.NewCrossOriginProtection().Handler(mux)
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		if r.URL.Path == "" { // mounted at /status, asked for without a slash
+		// The path is empty if the request names the mount point without a trailing slash.
+		if r.URL.Path == "" {
 			r = r.Clone(r.Context())
 			r.URL.Path = "/"
 		}
@@ -95,8 +110,8 @@ func Handler(n *node.Node, log *slog.Logger) http.Handler {
 	})
 }
 
-// flushed has the latest results stored before a page shows them. The overview does without, because
-// it may be open day and night.
+// withFlush makes the dispatchers store their latest results before the page is rendered. The
+// overview does not use it, because that page may be open and refreshing day and night.
 func (c *console) flushed(page http.HandlerFunc) http.HandlerFunc {
 	return func(w http.ResponseWriter, r *http.Request) {
 		dispatch.Flush(r.Context(), c.node.Store())
@@ -104,18 +119,18 @@ func (c *console) flushed(page http.HandlerFunc) http.HandlerFunc {
 	}
 }
 
-// frame holds the data that all pages share.
+// view is the data of a template: the fields that all pages share, and the page's own data.
 type frame struct {
-	Name     string // of its template
-	Root     string // relative path of the first page's folder
+	Name     string // the name of the page's template
+	Root     string // the relative URL of the overview, with a trailing slash
 	Title    string
 	Now      time.Time
 	MayAct   bool
-	Who      string // the user who asks, "" if unknown
+	Who      string // empty if the user is unknown
 	LoggedIn bool
-	Sites    bool   // there is a page for them
-	Kind     string // target or consumer
-	Done     result // what the last action did
+	Sites    bool
+	Kind     string // "target" or "consumer"
+	Done     result
 	Page     any
 }
 
@@ -124,7 +139,7 @@ func (f frame) Live() bool {
 	return f.Name != "confirm" && f.Name != "failed" && f.Name != "find" && f.Name != "deliveries"
 }
 
-// Link returns the address of the page of a target or consumer.
+// ConsumerURL returns the relative URL of the page of a target or consumer.
 func (f frame) Link(name string) string {
 	if name == parked.InvalidRows {
 		return f.Root + "rows"
@@ -132,14 +147,14 @@ func (f frame) Link(name string) string {
 	return f.Root + f.Kind + "/" + url.PathEscape(name)
 }
 
-// With returns the frame for a part of the page that has its own template.
+// With returns a copy of the view with other page data, for a nested template.
 func (f frame) With(part any) frame {
 	f.Page = part
 	return f
 }
 
-// Form returns the frame for the template "form": an action for a consumer, with pairs of
-// further field names and values.
+// Form returns the view for the template "form", which posts an action on a consumer. pairs
+// holds the names and values of further hidden fields, alternating.
 func (f frame) Form(consumer string, pairs ...any) frame {
 	fields := map[string]string{"consumer": consumer}
 	for i := 0; i+1 < len(pairs); i += 2 {
@@ -165,16 +180,29 @@ func (f frame) Buttons(a admin.Account, pairs ...any) frame {
 	return f.With(list)
 }
 
-// show renders a page. name is a template in pages/.
+// render responds with a page. name is a template in pages/.
 func (c *console) show(w http.ResponseWriter, r *http.Request, status int, name, title string, data any) {
-	f := frame{Name: name, Root: root(r), Title: title, Now: c.node.Store().Now().UTC(), MayAct: web.MayAct(r), Who: web.CallerName(r), LoggedIn: web.LoggedIn(r), Kind: kindOf(r.Context()), Page: data}
-	f.Sites, _ = headquarters.IsHeadquarters(r.Context(), private.Reader(c.node.Store())) // without an answer there is no link
+	f := frame{
+		Name:     name,
+		Root:     root(r),
+		Title:    title,
+		Now:      c.node.Store().Now().UTC(),
+		MayAct:   web.MayAct(r),
+		Who:      web.CallerName(r),
+		LoggedIn: web.LoggedIn(r),
+		Kind:     kindOf(r.Context()),
+		Page:     data,
+	}
+	// If this query fails, the page only lacks the link to the sites.
+	f.Sites, _ = headquarters.IsHeadquarters(r.Context(), private.Reader(c.node.Store()))
 	f.Done, _ = c.results.get(r.URL.Query().Get("done"))
+
 	var body bytes.Buffer
 	if err := pages().ExecuteTemplate(&body, name, f); err != nil {
 		web.WriteProblem(w, http.StatusInternalServerError, "", err.Error(), "")
 		return
 	}
+
 	h := w.Header()
 	h.Set("Content-Type", "text/html; charset=utf-8")
 	h.Set("Content-Security-Policy", policy)
@@ -185,17 +213,20 @@ func (c *console) show(w http.ResponseWriter, r *http.Request, status int, name,
 	_, _ = io.WriteString(w, revealDirection(redactCommands(r.Context(), body.String()))) // a client that has disconnected needs no response
 }
 
-// root returns the relative path from the requested page to the first page's folder.
+// relativeRoot returns the URL of the overview, relative to the requested page.
 func root(r *http.Request) string {
 	below := strings.TrimPrefix(r.URL.EscapedPath(), "/")
 	asked, _, _ := strings.Cut(r.RequestURI, "?")
+
+	// If the request is for the mount point without a slash, such as /status, the browser resolves
+	// links against the parent folder.
 	if below == "" && !strings.HasSuffix(asked, "/") {
 		return path.Base(asked) + "/"
 	}
 	return "./" + strings.Repeat("../", strings.Count(below, "/"))
 }
 
-// fail answers with a page that says what went wrong.
+// renderError responds with a page that shows err, and with a matching HTTP status.
 func (c *console) fail(w http.ResponseWriter, r *http.Request, err error) {
 	status := http.StatusServiceUnavailable
 	var input *web.InputError

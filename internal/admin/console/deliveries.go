@@ -20,17 +20,17 @@ type deliveriesPage struct {
 	Query   url.Values
 	Targets []string
 	List    []delivery.Delivery
-	Next    template.URL // the query for the next page, "" at the end
+	Next    template.URL // the query string of the next page, or "" on the last page
 	Wrong   string       // why a filter is invalid
 }
 
 // filterFields are the fields of the page's form.
 var filterFields = []string{"state", "target", "type", "status", "since", "until"}
 
-// mostSkipped bounds how far the list can be paged.
+// maxDeliveriesOffset limits how far the list can be paged.
 const mostSkipped = 10_000
 
-// Filters returns the page's filters as a query.
+// Filters returns the page's filters as a query string.
 func (p deliveriesPage) Filters() string {
 	q := url.Values{}
 	for _, field := range filterFields {
@@ -58,18 +58,26 @@ func (c *console) deliveries(w http.ResponseWriter, r *http.Request) {
 		c.fail(w, r, err)
 		return
 	}
+
 	skip, _ := strconv.Atoi(p.Query.Get("skip"))
-	page := delivery.Page{Consumer: p.Query.Get("target"), State: delivery.State(p.Query.Get("state")), Offset: min(max(skip, 0), mostSkipped), Limit: 2*deliveriesPerPage + 1}
+	page := delivery.Page{
+		Consumer: p.Query.Get("target"),
+		State:    delivery.State(p.Query.Get("state")),
+		Offset:   min(max(skip, 0), mostSkipped),
+		Limit:    2*deliveriesPerPage + 1, // The extra row shows whether there is a next page.
+	}
 	if page.Filter, err = filterIn(p.Query, db.Now()); err != nil {
 		p.Wrong = err.Error()
 		c.show(w, r, http.StatusBadRequest, "deliveries", "Deliveries – outlog", p)
 		return
 	}
+
 	if p.List, err = admin.ListDeliveries(ctx, db, page); err != nil {
 		c.fail(w, r, err)
 		return
 	}
 	addTargets(ctx, p.List)
+
 	if len(p.List) == page.Limit {
 		p.List = p.List[:page.Limit-1]
 		if page.Offset < mostSkipped {
@@ -79,7 +87,7 @@ func (c *console) deliveries(w http.ResponseWriter, r *http.Request) {
 	c.show(w, r, http.StatusOK, "deliveries", "Deliveries – outlog", p)
 }
 
-// filterIn reads the fields type, status, since and until.
+// parseFilter parses the form fields type, status, since and until.
 func filterIn(fields url.Values, now time.Time) (f delivery.Filter, err error) {
 	f.Type = strings.TrimSpace(fields.Get("type"))
 	if status := strings.TrimSpace(fields.Get("status")); status != "" {
@@ -87,6 +95,7 @@ func filterIn(fields url.Values, now time.Time) (f delivery.Filter, err error) {
 			return f, web.BadRequest("status:", err.Error())
 		}
 	}
+
 	f.Since, f.Until, err = periodIn(fields, now)
 	return f, err
 }

@@ -24,17 +24,24 @@ import (
 // finding is the page that searches for events.
 type finding struct {
 	Query  url.Values
-	Events []listed        // the newest first
-	Named  bool            // they are those that q names, not those that contain it
-	Row    *intake.HeldRow // a row with the id that is not in the log
-	Cut    []string        // for each named aggregate that is not listed whole, the command that does so
-	Next   template.URL    // the query for the next page, "" at the end
-	Wrong  string          // why the search failed
+	Events []listed // newest first
+
+	// IsLookup is true if the field q identified the events, and false after a search.
+	Named bool
+
+	// Row is a held row that has q as its id, or nil.
+	Row *intake.HeldRow
+
+	// ListCommands has, for each aggregate whose list is truncated, the command that lists it all.
+	Cut []string
+
+	Next  template.URL // the query string of the next page, or "" on the last page
+	Wrong string       // why the search failed
 }
 
 func (f *finding) get(name string) string { return strings.TrimSpace(f.Query.Get(name)) }
 
-// Text returns what is searched for.
+// SearchText returns the content of the search box.
 func (f *finding) Text() string { return cmp.Or(f.get("q"), f.Query.Get("text")) }
 
 func (c *console) find(w http.ResponseWriter, r *http.Request) {
@@ -105,13 +112,15 @@ func (f *finding) named(ctx context.Context, db *store.DB) (events []document.Ev
 	return events, err
 }
 
-// search returns the events that the form's fields select.
+// search returns the events that match the form's fields. It sets NextQuery if older events
+// remain to be searched.
 func (f *finding) search(ctx context.Context, db *store.DB) (events []document.Event, err error) {
 	s := admin.Search{Type: f.get("type"), Text: f.Text()}
 	s.Before, _ = strconv.ParseInt(f.get("before"), 10, 64)
 	if s.Since, s.Until, err = periodIn(f.Query, db.Now()); err != nil {
 		return nil, err
 	}
+
 	found, err := s.Find(ctx, db)
 	if found.Next > 0 {
 		next := url.Values{"before": {strconv.FormatInt(found.Next, 10)}}
@@ -124,7 +133,7 @@ func (f *finding) search(ctx context.Context, db *store.DB) (events []document.E
 	return found.Events, err
 }
 
-// periodIn reads the fields since and until. A time is zero if its field is empty.
+// parsePeriod parses the form fields since and until. A time is zero if its field is empty.
 func periodIn(fields url.Values, now time.Time) (since, until time.Time, err error) {
 	for field, at := range map[string]*time.Time{"since": &since, "until": &until} {
 		if text := strings.TrimSpace(fields.Get(field)); text != "" {
@@ -133,7 +142,9 @@ func periodIn(fields url.Values, now time.Time) (since, until time.Time, err err
 			}
 		}
 	}
-	if !until.IsZero() && until.Nanosecond() == 0 { // the lists show whole seconds
+
+	// The lists show whole seconds, so until includes all of its second.
+	if !until.IsZero() && until.Nanosecond() == 0 {
 		until = until.Add(time.Second - time.Microsecond)
 	}
 	return since, until, nil

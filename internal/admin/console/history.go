@@ -14,22 +14,23 @@ import (
 	"outlog/internal/maintenance/health"
 )
 
-// entries is how much of the history is read for the page.
+// maxHistoryEntries limits the entries that are read for a page.
 const entries = 2000
 
-// past returns the history, the latest entry first.
+// historyPage lists the incidents and the other history entries, each newest first.
 type past struct {
 	Troubles []trouble
 	Actions  []health.HistoryEntry
 }
 
-// trouble is an incident. To is zero while it lasts, and when a process of an earlier version ended before it was over.
+// incident is a problem in the node's history.
 type trouble struct {
+	// To is zero if the incident is ongoing, or if an older version of outlog stopped during it.
 	From, To     time.Time
 	Why          string
 	Ongoing      bool
-	Degraded     bool // it was not critical
-	Acknowledged bool // its target was paused meanwhile
+	Degraded     bool // The level was degraded, and not critical.
+	Acknowledged bool // An operator paused the target during the incident.
 	part         string
 }
 
@@ -47,16 +48,24 @@ func (c *console) readHistory(ctx context.Context) (past, error) {
 	return sortHistory(list), err
 }
 
-// sortHistory pairs the beginning and the end of each trouble.
+// newHistoryPage pairs each "trouble" entry with its "recovered" entry to form an incident. All
+// other entries become actions. The entries must be sorted oldest first.
 func sortHistory(list []health.HistoryEntry) (p past) {
-	open := map[health.Key]int{} // the index of each trouble that is not over
+	open := map[health.Key]int{} // The values are indexes into page.Incidents.
 	for _, h := range list {
+		// Older versions stored no key. Their detail begins with the component.
 		part, _, _ := strings.Cut(h.Detail, ": ")
 		key := *cmp.Or(h.Incident, &health.Key{Component: part, Level: health.Critical})
+
 		switch h.Kind {
 		case "trouble":
 			open[key] = len(p.Troubles)
-			p.Troubles = append(p.Troubles, trouble{From: h.At, Why: h.Detail, Degraded: key.Level == health.Degraded, part: key.Component})
+			p.Troubles = append(p.Troubles, trouble{
+				From:     h.At,
+				Why:      h.Detail,
+				Degraded: key.Level == health.Degraded,
+				part:     key.Component,
+			})
 			continue
 		case "recovered":
 			if i, ok := open[key]; ok {
@@ -64,7 +73,8 @@ func sortHistory(list []health.HistoryEntry) (p past) {
 				delete(open, key)
 			}
 			continue
-		case "started", "stopped": // a trouble of an earlier version ended with its process
+		case "started", "stopped":
+			// In older versions, an incident ended with its process. Its key has no Kind.
 			maps.DeleteFunc(open, func(k health.Key, _ int) bool { return k.Kind == "" })
 		case "paused":
 			for k, i := range open {
@@ -73,9 +83,11 @@ func sortHistory(list []health.HistoryEntry) (p past) {
 				}
 			}
 		}
+
 		h.Detail = detail(h)
 		p.Actions = append(p.Actions, h)
 	}
+
 	for _, i := range open {
 		p.Troubles[i].Ongoing = true
 	}
@@ -84,7 +96,7 @@ func sortHistory(list []health.HistoryEntry) (p past) {
 	return p
 }
 
-// detail returns the text shown for a history entry.
+// formatDetail returns the text for a history entry. A reset's detail is stored as JSON.
 func detail(h health.HistoryEntry) string {
 	var q consumer.ResetRequest
 	if h.Kind != "reset" || json.Unmarshal([]byte(h.Detail), &q) != nil {
@@ -93,5 +105,5 @@ func detail(h health.HistoryEntry) string {
 	return strings.TrimSuffix("to "+q.To+", "+q.Reason, ", ")
 }
 
-// Cause returns the text of the trouble. That of a target or consumer already has its name.
+// Cause returns the incident's text, without a prefix that would repeat a consumer's name.
 func (t trouble) Cause() string { return health.ShortenConsumerPrefix(t.part, t.Why) }

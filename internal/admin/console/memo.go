@@ -7,14 +7,14 @@ import (
 	"time"
 )
 
-// memos keeps values between two requests under random keys, so that a link or a form can refer
-// to a value but cannot make one up. It is safe for concurrent use.
+// expiringCache keeps values between two requests. Its keys are random, so a link or a form can
+// refer to a value, but cannot forge one. It is safe for concurrent use.
 type memos[T any] struct {
-	age    time.Duration // how long a value is kept
-	budget int           // the oldest values are dropped while the sizes add up to more
+	age    time.Duration
+	budget int // The oldest values are evicted while the total size exceeds this limit.
 
 	mu   sync.Mutex
-	list []memo[T] // the oldest first
+	list []memo[T] // oldest first
 }
 
 type memo[T any] struct {
@@ -24,10 +24,11 @@ type memo[T any] struct {
 	ends  time.Time
 }
 
-// put keeps a value and returns its key.
+// put stores a value and returns its key. It first evicts expired and excess values.
 func (m *memos[T]) put(value T, size int) string {
 	m.mu.Lock()
 	defer m.mu.Unlock()
+
 	total := size
 	for _, e := range m.list {
 		total += e.size
@@ -36,15 +37,17 @@ func (m *memos[T]) put(value T, size int) string {
 		total -= m.list[0].size
 		m.list = slices.Delete(m.list, 0, 1)
 	}
+
 	key := rand.Text()
 	m.list = append(m.list, memo[T]{key, value, size, time.Now().Add(m.age)})
 	return key
 }
 
-// get returns the value of a key, unless it was dropped.
+// get returns the value for a key, unless it has expired or was evicted.
 func (m *memos[T]) get(key string) (value T, ok bool) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
+
 	for _, e := range m.list {
 		if e.key == key && time.Now().Before(e.ends) {
 			return e.value, true

@@ -15,32 +15,33 @@ import (
 	"outlog/store"
 )
 
-// overview is the first page.
+// overviewPage is the console's start page.
 type overview struct {
 	admin.Snapshot
 	Node     serviceclient.Status
-	Readers  []reader  // those in trouble first
-	Latest   []listed  // the newest first
-	Troubles []trouble // the latest first
+	Readers  []reader  // least healthy first
+	Latest   []listed  // newest first
+	Troubles []trouble // newest first
 	Disk     sizes
 }
 
-// sizes are bytes, -1 if they are not known.
+// diskSizes holds sizes in bytes. An unknown size is -1.
 type sizes struct{ Free, Database, WAL int64 }
 
-// How many of each the first page lists.
+// These constants limit the lists on the overview.
 const (
 	latestEvents   = 10
 	latestTroubles = 3
 )
 
-// marks begin the title of a page, so that its tab shows its mood.
+// titlePrefixes maps a status class to the symbol that shows it in the browser's tab.
 var marks = map[string]string{"bad": "✗ ", "warn": "! ", "good": "✓ "}
 
-// Mood returns the colour of the headline.
+// StatusClass returns the CSS class of the headline.
 func (o overview) Mood() string {
 	level := o.Level()
-	if health.Headline(o.Health) != health.HealthyHeadline { // a paused target is not green
+	if health.Headline(o.Health) != health.HealthyHeadline {
+		// For example, a paused target has the level OK, but the headline should not be green.
 		level = max(level, health.Degraded)
 	}
 	return colourOf(level)
@@ -50,21 +51,25 @@ func colourOf(l health.Level) string {
 	return map[health.Level]string{health.OK: "good", health.Degraded: "warn", health.Critical: "bad"}[l]
 }
 
-// Reasons returns those that need attention and are not about one target or consumer.
+// Problems returns the node-wide health reasons that need attention.
 func (o overview) Reasons() []node.Reason { return health.NeedingAttention(o.general()) }
 
-// Notices returns the other such reasons. They follow the targets, so that they hide no outage.
+// Notices returns the node-wide health reasons that need no attention. The page shows them below
+// the targets, so that they do not hide an outage.
 func (o overview) Notices() []node.Reason {
 	return slices.DeleteFunc(o.general(), func(r node.Reason) bool { return r.Level() != health.OK })
 }
 
+// nodeReasons returns the health reasons that are not about a single target or consumer.
 func (o overview) general() []node.Reason {
 	return slices.DeleteFunc(slices.Clone(o.Health), func(r node.Reason) bool {
-		return slices.ContainsFunc(o.Consumers, func(c health.Consumer) bool { return r.Component == health.ConsumerComponent(c.Name) })
+		return slices.ContainsFunc(o.Consumers, func(c health.Consumer) bool {
+			return r.Component == health.ConsumerComponent(c.Name)
+		})
 	})
 }
 
-// Stalled reports whether a target is the worst problem. The targets then come first.
+// ShowTargetsFirst reports whether a target has a worse problem than any node-wide problem.
 func (o overview) Stalled() bool {
 	return len(o.Readers) > 0 && o.Readers[0].Verdict.Level > health.WorstLevel(o.general())
 }
@@ -86,6 +91,7 @@ func (c *console) readOverview(ctx context.Context) (o overview, err error) {
 		return o, err
 	}
 	o.Snapshot = s.With(o.Node.Health)
+
 	o.Readers = readers(ctx, o.Snapshot, o.Node.Stream.Name != "")
 	rank := map[string]int{"bad": 0, "warn": 1, "good": 2}
 	slices.SortStableFunc(o.Readers, func(a, b reader) int { return rank[a.Mood()] - rank[b.Mood()] })
@@ -94,12 +100,15 @@ func (c *console) readOverview(ctx context.Context) (o overview, err error) {
 			return o, err
 		}
 	}
+
 	p, err := c.readHistory(ctx)
 	if err != nil {
 		return o, err
 	}
-	over := slices.DeleteFunc(p.Troubles, func(t trouble) bool { return t.Ongoing }) // those are shown at the top
+	// The top of the page already shows the ongoing incidents.
+	over := slices.DeleteFunc(p.Troubles, func(t trouble) bool { return t.Ongoing })
 	o.Troubles = over[:min(latestTroubles, len(over))]
+
 	found, err := admin.Search{}.Find(ctx, db)
 	if err == nil {
 		o.Latest, err = withStates(ctx, db, found.Events[:min(latestEvents, len(found.Events))])

@@ -22,6 +22,7 @@ func (c *console) rows(w http.ResponseWriter, r *http.Request) {
 		c.fail(w, r, err)
 		return
 	}
+
 	page := rowsPage{rows[:min(len(rows), rowsPerPage)], len(rows)}
 	for i := range page.Rows {
 		page.Rows[i].Source = redact(r.Context(), page.Rows[i].Source)

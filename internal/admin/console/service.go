@@ -19,14 +19,16 @@ type Target struct {
 	To       string   // the host or the program
 	Types    []string // the event types that it receives
 	Rate     dispatch.Rate
-	Testable bool  // SendTest works for it
-	Skipped  int64 // events that its when has skipped in this process
+	Testable bool  // Service.SendTest supports the target.
+	Skipped  int64 // events that the target's `when` has skipped since the process started
 }
 
-// addTo completes the account of a delivery to the target.
-func (t Target) addTo(a admin.Account) admin.Account { return a.WithTarget(t.Rate, t.Kind == "pull") }
+// refine adds the target's settings to the explanation of one of its deliveries.
+func (t Target) addTo(a admin.Account) admin.Account {
+	return a.WithTarget(t.Rate, t.Kind == "pull")
+}
 
-// addTargets completes the reasons in a list of deliveries.
+// refineStatuses updates the status of each delivery according to its target's settings.
 func addTargets(ctx context.Context, list []delivery.Delivery) {
 	for i, d := range list {
 		list[i].Status = targetOf(ctx, d.Consumer).addTo(admin.AccountOf(d, false)).Status
@@ -37,16 +39,19 @@ func addTargets(ctx context.Context, list []delivery.Delivery) {
 type Service interface {
 	// Targets returns the targets that are configured now.
 	Targets() []Target
+
 	// SendTest sends a test event to a target and describes the response. Known secrets
 	// are masked in both results.
 	SendTest(ctx context.Context, name string) (answer string, err error)
+
 	// Redact replaces the value of each ${NAME} of the configuration by ${NAME}.
 	Redact(text string) string
 }
 
 type serviceKey struct{}
 
-// WithService makes the console pages that next serves those of `outlog run`.
+// WithService adds s to the context of each request, so that a console behind next shows the
+// targets of `outlog run`.
 func WithService(next http.Handler, s Service) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		next.ServeHTTP(w, r.WithContext(context.WithValue(r.Context(), serviceKey{}, s)))
@@ -59,7 +64,7 @@ func ServiceOf(ctx context.Context) Service {
 	return s
 }
 
-// redact hides the values of variables in a path, or in a text that names one.
+// redact hides the values of the configuration's variables in text, such as a path.
 func redact(ctx context.Context, text string) string {
 	if service := ServiceOf(ctx); service != nil {
 		return service.Redact(text)
@@ -67,7 +72,7 @@ func redact(ctx context.Context, text string) string {
 	return text
 }
 
-// advisedCommand matches a command line on a page.
+// commandWithDir matches a suggested command with a --dir flag in a page's HTML.
 var advisedCommand = regexp.MustCompile(`<code>outlog [^<]* --dir [^<]*`)
 
 // redactCommands hides the values of variables in the --dir of the commands on a page.
@@ -89,7 +94,8 @@ func targetOf(ctx context.Context, name string) Target {
 	return Target{}
 }
 
-// kindOf returns what the pages call a reader of the log. It is also the folder of their pages.
+// consumerKind returns the word that the pages use in texts and URLs: "target" in `outlog run`,
+// and otherwise "consumer".
 func kindOf(ctx context.Context) string {
 	if ServiceOf(ctx) != nil {
 		return "target"

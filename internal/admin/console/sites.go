@@ -16,12 +16,16 @@ import (
 type sitesPage struct {
 	headquarters.Access
 	Sites []headquarters.Site
-	Hub   bool   // headquarters runs a hub, so sites can be added
-	URL   string // for the next token
-	NoPin bool   // the same
-	Site  string // the action was about
-	Way   string // of Token
-	Token string // that was just made; it is shown only this once
+	Hub   bool // Sites can only be added if headquarters runs a hub.
+
+	// URL and NoPin prefill the form that adds a site.
+	URL   string
+	NoPin bool
+
+	// The remaining fields describe the action that has just run.
+	Site  string
+	Way   string // how the site connects with Token
+	Token string // A new token is only shown this once.
 	Done  string
 	Wrong string
 }
@@ -29,7 +33,7 @@ type sitesPage struct {
 // siteAction is an action that waits for confirmation.
 type siteAction struct {
 	Do, Site, Button, Means string
-	NoPin, Overlap          bool // of the site
+	NoPin, Overlap          bool // copied from headquarters.Site
 }
 
 // siteActions are the actions that cannot be undone, and so need a confirmation.
@@ -58,6 +62,7 @@ func (c *console) showSites(w http.ResponseWriter, r *http.Request, status int, 
 		c.fail(w, r, err)
 		return
 	}
+
 	p.Hub = c.node.HubAddress() != ""
 	if p.URL == "" {
 		p.URL, p.NoPin = last.URL, last.NoPin
@@ -71,6 +76,7 @@ func (c *console) actOnSite(w http.ResponseWriter, r *http.Request) {
 		c.show(w, r, http.StatusForbidden, "failed", "Not allowed", "This token is read-only.")
 		return
 	}
+
 	r.Body = http.MaxBytesReader(w, r.Body, 16<<10)
 	do := r.PostFormValue("do")
 	ctx := r.Context()

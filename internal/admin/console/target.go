@@ -18,7 +18,7 @@ import (
 	"outlog/store"
 )
 
-// reader is a target, a consumer or a relay, as the overview and its own page show it.
+// consumerCard is a target, a consumer or a relay, as the overview and its own page show it.
 type reader struct {
 	admin.Row
 	Target   Target // zero unless it is a configured target
@@ -26,7 +26,7 @@ type reader struct {
 	Chart    chart
 }
 
-// Mood returns the colour of its state.
+// StatusClass returns the CSS class for the consumer's health.
 func (p reader) Mood() string {
 	switch {
 	case p.Verdict.Level == health.Critical:
@@ -37,7 +37,7 @@ func (p reader) Mood() string {
 	return "good"
 }
 
-// Label returns its state in a word or two.
+// Label returns the consumer's state in a word or two.
 func (p reader) Label() string {
 	if p.Verdict.State == health.Healthy && !p.Running {
 		return "not running"
@@ -45,7 +45,7 @@ func (p reader) Label() string {
 	return p.Verdict.State
 }
 
-// readers returns the consumers of a snapshot, and then its relays. stream says that the node has one.
+// consumerCards returns a card for each consumer of a snapshot, followed by those for its relays.
 func readers(ctx context.Context, s admin.Snapshot, stream bool) []reader {
 	var consumers, relays []reader
 	for _, r := range s.Rows() {
@@ -59,13 +59,14 @@ func readers(ctx context.Context, s admin.Snapshot, stream bool) []reader {
 			relays = append(relays, reader{Row: r, Target: Target{Kind: "publishes to the stream"}})
 		}
 	}
+
 	for i := range relays {
-		relays[i].Verdict.Reasons = nil // the top of the overview has them
+		relays[i].Verdict.Reasons = nil // The top of the overview already shows them.
 	}
 	return append(consumers, relays...)
 }
 
-// readRecords reads its last results and its chart.
+// readStats reads the consumer's latest results, and its chart for the given period.
 func (p *reader) readRecords(ctx context.Context, db *store.DB, over period) (err error) {
 	if p.Progress, err = parked.ReadProgress(ctx, private.Reader(db), p.Name); err == nil {
 		p.Chart, err = readChart(ctx, db, p.Name, over)
@@ -73,7 +74,7 @@ func (p *reader) readRecords(ctx context.Context, db *store.DB, over period) (er
 	return err
 }
 
-// targetPage is the page of one reader.
+// targetPage is the page of one target, consumer or relay.
 type targetPage struct {
 	reader
 	Resendable  bool
@@ -84,16 +85,16 @@ type targetPage struct {
 	Periods     []period
 	List        delivery.Page
 	Deliveries  []delivery.Delivery
-	Next        int // the offset of the next page, 0 at the end
+	Next        int // 0 on the last page
 }
 
-// errorGroup is the failing or the dead events that have the same error.
+// errorGroup counts the events that have the same error and the same state, failing or dead.
 type errorGroup struct {
 	admin.DeadGroup
 	State delivery.State
 }
 
-// tab is a filter of the list of deliveries.
+// tab filters the list of deliveries by state.
 type tab struct {
 	State delivery.State
 	Count string // "" if it is not counted
@@ -101,7 +102,7 @@ type tab struct {
 
 const (
 	deliveriesPerPage = 25
-	errorGroups       = 8 // listed for each state
+	errorGroups       = 8
 )
 
 func (c *console) target(w http.ResponseWriter, r *http.Request) {
@@ -118,6 +119,7 @@ func (c *console) readTarget(r *http.Request) (*targetPage, error) {
 	db := c.node.Store()
 	name := r.PathValue("name")
 	query := r.URL.Query()
+
 	s, err := admin.ReadStatus(ctx, db)
 	if err != nil {
 		return nil, err
@@ -127,6 +129,7 @@ func (c *console) readTarget(r *http.Request) (*targetPage, error) {
 	if i < 0 {
 		return nil, fmt.Errorf("%w: %s", consumer.ErrUnknown, name)
 	}
+
 	p := &targetPage{reader: all[i], Periods: periods}
 	if err := p.readRecords(ctx, db, periodOf(query.Get("period"))); err != nil {
 		return nil, err
@@ -139,12 +142,14 @@ func (c *console) readTarget(r *http.Request) (*targetPage, error) {
 			return nil, err
 		}
 	}
+
 	if p.NextAttempt, err = delivery.NextAttempt(ctx, private.Reader(db), name); err != nil {
 		return nil, err
 	}
 	if probe := p.Progress.NextProbeAt; probe.After(db.Now()) {
 		p.NextAttempt = probe
 	}
+
 	if err := p.readErrors(ctx, db); err != nil {
 		return nil, err
 	}
@@ -167,7 +172,7 @@ func (c *console) readTarget(r *http.Request) (*targetPage, error) {
 	return p, nil
 }
 
-// waitingCount returns the count on the tab waiting, whose list includes the delayed events.
+// waitingCount returns the count for the "waiting" tab, which also lists the delayed events.
 func (p *targetPage) waitingCount() string {
 	if p.Scheduled == 0 {
 		return health.FormatCount(p.Waiting)
@@ -188,6 +193,7 @@ func (p *targetPage) firstTab() delivery.State {
 	return delivery.Delivered
 }
 
+// readErrors reads the most frequent errors of the failing deliveries, and of the dead deliveries.
 func (p *targetPage) readErrors(ctx context.Context, db *store.DB) error {
 	for i, states := range []admin.States{admin.Retrying | admin.Rerunning, admin.Dead} {
 		groups, err := admin.GroupFailed(ctx, db, p.Name, states)

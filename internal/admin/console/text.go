@@ -23,7 +23,7 @@ import (
 	"outlog/internal/maintenance/health"
 )
 
-// functions format values in the templates.
+// templateFuncs are the functions that the templates can call.
 var functions = template.FuncMap{
 	"age":            func(seconds float64) string { return human.Duration(time.Duration(seconds * float64(time.Second))) },
 	"span":           human.Duration,
@@ -63,17 +63,34 @@ var functions = template.FuncMap{
 }
 
 // solvedByButtons are the symptoms whose advice the pages replace with buttons.
-var solvedByButtons = []string{health.SymptomNoProgress, health.SymptomReceiverGone, health.SymptomFailingEvent, health.SymptomDeadEvent, health.SymptomInvalidRows}
-
-// moods has the colour of each state of a delivery, and of each outcome of an attempt.
-var moods = map[string]string{
-	string(delivery.Delivered): "good", "published": "good", string(delivery.Failing): "warn", "parked": "warn", "postponed": "warn", string(delivery.Dead): "bad", "failed": "bad",
+var solvedByButtons = []string{
+	health.SymptomNoProgress,
+	health.SymptomReceiverGone,
+	health.SymptomFailingEvent,
+	health.SymptomDeadEvent,
+	health.SymptomInvalidRows,
 }
 
-// verbs has the pages' word for an entry of the history, where it differs from the stored one.
-var verbs = map[string]string{"redriven": "retried", "discarded": "gave up", "postponed": "failed, not counted"}
+// stateClasses maps the state of a delivery, or the outcome of an attempt, to its status class.
+var moods = map[string]string{
+	string(delivery.Delivered): "good",
+	"published":                "good",
+	string(delivery.Failing):   "warn",
+	"parked":                   "warn",
+	"postponed":                "warn",
+	string(delivery.Dead):      "bad",
+	"failed":                   "bad",
+}
 
-// sentence makes a sentence of a clause. It leaves a name at its beginning as it is.
+// historyLabels maps the stored kind of a history entry to its label, where the two differ.
+var verbs = map[string]string{
+	"redriven":  "retried",
+	"discarded": "gave up",
+	"postponed": "failed, not counted",
+}
+
+// sentence capitalizes a clause and adds a full stop. If the clause begins with name, the name
+// keeps its spelling.
 func sentence(clause, name string) string {
 	if clause == "" {
 		return ""
@@ -84,7 +101,7 @@ func sentence(clause, name string) string {
 	return strings.ToUpper(clause[:1]) + clause[1:] + "."
 }
 
-// response returns the first line of a response, with its status unless the line has it.
+// formatResponse returns the first line of a response, together with its status code.
 func response(status int, answer string) string {
 	return admin.WithStatus(status, retry.FirstLine(answer))
 }
@@ -103,18 +120,21 @@ func when(now, t time.Time) template.HTML {
 	case d > -time.Second:
 		text = "just now"
 	}
-	return template.HTML(fmt.Sprintf(`<time datetime="%s" title="%s UTC">%s</time>`, t.UTC().Format(time.RFC3339), utc(t), text))
+	return template.HTML(fmt.Sprintf(`<time datetime="%s" title="%s UTC">%s</time>`,
+		t.UTC().Format(time.RFC3339), utc(t), text))
 }
 
-// revealDirection replaces the characters that change the direction of text by their escapes,
-// in all visible text of a page. An id could otherwise reverse the words after it. Tags and
-// text areas stay as they are, because forms send them back.
+// escapeBidiControls replaces Unicode's bidirectional control characters in a page's visible
+// text by \u escapes. An id could otherwise reverse the words that follow it. Tags and text
+// areas stay unchanged, because forms send their content back.
 func revealDirection(page string) string {
 	if !strings.ContainsFunc(page, func(r rune) bool { return unicode.Is(unicode.Bidi_Control, r) }) {
 		return page
 	}
+
+	// The templates escape < and > in all data, so these characters always delimit a tag.
 	var b strings.Builder
-	var inTag, inField bool // the templates escape every < and > of the data
+	var inTag, inField bool
 	for i, r := range page {
 		switch {
 		case r == '<':
@@ -130,7 +150,7 @@ func revealDirection(page string) string {
 	return b.String()
 }
 
-// clock is a time of the last day without its date.
+// formatShortTime formats t in UTC. It omits the date unless t is at least a day in the past.
 func clock(now, t time.Time) string {
 	if now.Sub(t) < 24*time.Hour {
 		return t.UTC().Format("15:04:05")
@@ -151,7 +171,8 @@ func prose(text string) template.HTML {
 	return template.HTML(b.String())
 }
 
-// icon is a dot for the browser's tab, in the colour of the page's mood.
+// favicon returns a green, red or yellow dot, according to the symbol that begins the page's
+// title.
 func icon(f frame) template.URL {
 	colour := "%2317693a"
 	if strings.HasPrefix(f.Title, marks["bad"]) {
@@ -159,10 +180,11 @@ func icon(f frame) template.URL {
 	} else if strings.HasPrefix(f.Title, marks["warn"]) {
 		colour = "%23d98e04"
 	}
+
 	return template.URL("data:image/svg+xml,<svg xmlns='http://www.w3.org/2000/svg' viewBox='0 0 8 8'><circle cx='4' cy='4' r='4' fill='" + colour + "'/></svg>")
 }
 
-// policy lets a page use its own style sheet and script, and nothing else, whatever an
+// contentSecurityPolicy only allows the console's own style sheet and script, whatever an
 // event's text contains.
 var policy = func() string {
 	sum := sha256.Sum256([]byte(style))

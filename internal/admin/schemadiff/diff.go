@@ -1,14 +1,15 @@
 // Package schemadiff finds the breaking changes between two versions of a JSON Schema.
 //
-// A change is breaking when the new schema may reject a payload that the old one
-// accepted, or when it removes a field that readers may use. A difference that the
-// comparison does not understand is also reported as breaking, and a person
-// decides. A field that the old schema does not describe is assumed to be absent
-// from old payloads; otherwise no field could ever be added. Such a change is marked as a
-// warning if the old schema allowed other fields.
+// A change is breaking if the new schema may reject a payload that the old schema accepted, or
+// if it removes a field that readers may use. A difference that the comparison does not
+// understand is also reported as breaking, so that a person reviews it.
 //
-// TestValidatorAgrees checks this: no payload of a random schema is refused by a changed
-// one that Compare calls compatible. schema_resolve.go expands references.
+// A field that the old schema does not describe is assumed to be absent from old payloads.
+// Otherwise no field could ever be added. If the old schema allowed undescribed fields, adding a
+// field gets a warning.
+//
+// TestValidatorAgrees checks with random schemas that a compatible change never rejects an old
+// payload. resolve.go expands references, and diff.go compares the results.
 package schemadiff
 
 import (
@@ -24,33 +25,43 @@ import (
 
 // Change is one difference between two schemas.
 type Change struct {
-	Path     string `json:"path"` // of the field in a payload: a JSON Pointer with * for each element; "" is all of it
+	// Path locates the field in a payload. It is a JSON Pointer in which * stands for any element.
+	// The empty path is the whole payload.
+	Path     string `json:"path"`
 	Breaking bool   `json:"breaking"`
-	Warning  bool   `json:"warning,omitempty"` // compatible only if old payloads have no undescribed field here
-	Text     string `json:"text"`
+
+	// Warning is true if the change is only compatible if no old payload has a field at Path.
+	Warning bool   `json:"warning,omitempty"`
+	Text    string `json:"text"`
 }
 
-// Compare returns the differences, sorted by path, in words.
+// Compare returns the differences between two schemas, sorted by path.
 func Compare(old, new Schema) []Change {
 	d := &diff{}
 	if reflect.DeepEqual(old, new) {
 		return d.changes
 	}
+
 	switch {
 	case old.dialect != new.dialect:
-		d.breaking("", "$schema is %s now, it was %s: the same keywords may mean something else", new.dialect, old.dialect)
+		d.breaking("", "$schema is %s now, it was %s: the same keywords may mean something else",
+			new.dialect, old.dialect)
 	case old.unclear != "" || new.unclear != "":
 		d.breaking("", "%s: what has changed cannot be told, so this counts as breaking", cmp.Or(old.unclear, new.unclear))
 	default:
 		d.schema("", old.root, new.root)
 	}
+
 	slices.SortStableFunc(d.changes, func(a, b Change) int { return strings.Compare(a.Path, b.Path) })
 	return d.changes
 }
 
+// differ walks two schemas side by side, and collects their differences.
 type diff struct {
 	changes []Change
-	within  []string // references whose targets, old and new, are being compared
+
+	// activeRefs is the stack of recursive references whose targets are being compared.
+	within []string
 }
 
 func (d *diff) breaking(path, format string, args ...any) {
@@ -61,7 +72,8 @@ func (d *diff) harmless(path, format string, args ...any) {
 	d.changes = append(d.changes, Change{Path: path, Text: fmt.Sprintf(format, args...)})
 }
 
-// schema compares two schemas of the same place.
+// compareSchemas compares the old and the new schema for one path. A schema is a map of
+// keywords, true (which accepts everything) or false (which accepts nothing).
 func (d *diff) schema(path string, old, new any) {
 	switch {
 	case same(old, new) || old == false:
@@ -70,15 +82,19 @@ func (d *diff) schema(path string, old, new any) {
 		d.breaking(path, "nothing is allowed here any more")
 		return
 	}
+
 	o, n := object(old), object(new)
 	if n["unevaluatedProperties"] != nil || n["unevaluatedItems"] != nil {
 		d.breaking(path, "something differs beside unevaluatedProperties or unevaluatedItems, which depend on all of it, so this counts as breaking")
 		return
 	}
+
+	// If both are the target of the same recursive reference, this call covers its nested uses too.
 	if from, _ := o[cycle].(string); from != "" && from == n[cycle] {
 		d.within = append(d.within, from)
 		defer func() { d.within = d.within[:len(d.within)-1] }()
 	}
+
 	d.types(path, o, n)
 	d.values(path, o, n)
 	d.fields(path, o, n)
@@ -91,18 +107,19 @@ func (d *diff) schema(path string, old, new any) {
 	d.rest(path, o, n)
 }
 
-// object is a schema as a map: true has no rules.
+// asObject returns the keywords of a schema, or nil for a boolean schema.
 func object(schema any) map[string]any {
 	m, _ := schema.(map[string]any)
 	return m
 }
 
-// tuple reports whether items are described one by one, as up to draft 2019-09.
+// hasTupleItems reports whether "items" is a list of schemas, as drafts up to 2019-09 allow.
 func tuple(schema map[string]any) bool {
 	_, list := schema["items"].([]any)
 	return list
 }
 
+// orTrue replaces a missing schema by true, which accepts everything.
 func orTrue(schema any) any {
 	if schema == nil {
 		return true
@@ -139,17 +156,21 @@ func (d *diff) types(path string, o, n map[string]any) {
 	before, after := typesOf(o), typesOf(n)
 	lost := slices.DeleteFunc(slices.Clone(before), func(t string) bool { return takes(after, t) })
 	won := slices.DeleteFunc(slices.Clone(after), func(t string) bool { return takes(before, t) })
+
 	if len(lost) > 0 {
-		d.breaking(path, "type is narrowed: %s is not allowed any more, %s is", strings.Join(lost, " or "), strings.Join(after, " or "))
+		d.breaking(path, "type is narrowed: %s is not allowed any more, %s is",
+			strings.Join(lost, " or "), strings.Join(after, " or "))
 	} else if len(won) > 0 {
-		d.harmless(path, "type is widened by %s: programs that know only the old schema may not expect it", strings.Join(won, " and "))
+		d.harmless(path, "type is widened by %s: programs that know only the old schema may not expect it",
+			strings.Join(won, " and "))
 	}
 }
 
-// values compares enum, and const, which is an enum of one.
+// compareValues compares the values that "enum" and "const" allow.
 func (d *diff) values(path string, o, n map[string]any) {
 	before, limited := valuesOf(o)
 	after, limits := valuesOf(n)
+
 	switch {
 	case limits && !limited:
 		d.breaking(path, "only certain values are allowed now: %s", strings.Join(after, ", "))
@@ -169,18 +190,21 @@ func (d *diff) values(path string, o, n map[string]any) {
 	}
 }
 
+// allowedValues returns the JSON of each value that "enum" and "const" allow. isRestricted is
+// false if the schema has neither keyword.
 func valuesOf(schema map[string]any) (values []string, limited bool) {
 	list, limited := schema["enum"].([]any)
 	for _, v := range list {
 		b, _ := json.Marshal(v)
 		values = append(values, string(b))
 	}
+
 	if v, ok := schema["const"]; ok {
 		b, _ := json.Marshal(v)
 		if !limited || slices.Contains(values, string(b)) {
 			return []string{string(b)}, true
 		}
-		return nil, true // both must hold, so no value is allowed
+		return nil, true // The constant is not in the enum, so no value satisfies both.
 	}
 	return values, limited
 }
@@ -244,19 +268,23 @@ func (d *diff) others(path string, old, new any) {
 	}
 }
 
-// bounds are the keywords that limit a number: sign is 1 where a higher one
-// allows more.
+// numericBound is a keyword that sets a minimum or a maximum.
 type limit struct {
 	keyword string
-	sign    int
+	sign    int // 1 for a maximum, -1 for a minimum
 }
 
-var bounds = []limit{{"minimum", -1}, {"exclusiveMinimum", -1}, {"minLength", -1}, {"minItems", -1}, {"minProperties", -1},
+var bounds = []limit{{
+	"minimum",
+	-1,
+}, {"exclusiveMinimum", -1}, {"minLength", -1}, {"minItems", -1}, {"minProperties", -1},
 	{"maximum", 1}, {"exclusiveMaximum", 1}, {"maxLength", 1}, {"maxItems", 1}, {"maxProperties", 1}}
 
+// compareBound reports a new or tighter bound as breaking, and a looser one as compatible.
 func (d *diff) bound(path string, b limit, o, n map[string]any) {
 	before, had := numberOf(o[b.keyword])
 	after, has := numberOf(n[b.keyword])
+
 	switch {
 	case has && !had:
 		d.breaking(path, "%s is %v now, there was none", b.keyword, n[b.keyword])
@@ -275,23 +303,32 @@ func numberOf(value any) (*big.Rat, bool) {
 	return new(big.Rat).SetString(string(n))
 }
 
-// understood are the keywords that are compared above.
-var understood = append([]string{"type", "enum", "const", "properties", "required", "additionalProperties", "items"}, silent...)
+// handledKeywords have a comparison of their own, or need none.
+var understood = append([]string{
+	"type", "enum", "const", "properties", "required", "additionalProperties", "items",
+}, silent...)
 
-// silent are those that say nothing about a payload.
-var silent = []string{"$schema", "$id", "id", "$defs", "definitions", "$anchor", "$comment", "title", "description", "default", "examples",
-	"deprecated", "readOnly", "writeOnly", cycle}
+// annotationKeywords do not restrict a payload.
+var silent = []string{
+	"$schema", "$id", "id", "$defs", "definitions", "$anchor", "$comment", "title", "description",
+	"default", "examples", "deprecated", "readOnly", "writeOnly", cycle,
+}
 
-// only lists the keywords that can only reject: removing one allows more.
-var only = []string{"pattern", "format", "multipleOf", "uniqueItems", "not", "allOf", "anyOf", "oneOf", "dependentRequired", "propertyNames"}
+// restrictingKeywords can only reject payloads, so removing one is always compatible.
+var only = []string{
+	"pattern", "format", "multipleOf", "uniqueItems", "not", "allOf", "anyOf", "oneOf",
+	"dependentRequired", "propertyNames",
+}
 
-// rest reports every other keyword that differs.
+// compareOtherKeywords reports each changed keyword that has no comparison of its own. Such a
+// change counts as breaking, unless it only removes a restriction.
 func (d *diff) rest(path string, o, n map[string]any) {
 	keys := maps.Clone(o)
 	if keys == nil {
 		keys = map[string]any{}
 	}
 	maps.Copy(keys, n)
+
 	for _, key := range slices.Sorted(maps.Keys(keys)) {
 		bound := slices.ContainsFunc(bounds, func(b limit) bool {
 			_, number := keys[key].(json.Number) // of draft 4, exclusiveMinimum is not

@@ -16,17 +16,20 @@ import (
 // Schema is a JSON Schema with its references expanded.
 type Schema struct {
 	root    any
-	dialect string // its $schema
-	unclear string // a keyword that changes where references lead, if there is one
+	dialect string // the value of $schema
+
+	// unsupportedReason is set if the schema has a keyword that changes how references resolve.
+	unclear string
 }
 
-// Parse reads a JSON Schema. It returns an error when it is not one, or refers
-// to something outside it.
+// Parse parses a JSON Schema. It fails if the schema is invalid, or refers to another document.
 func Parse(document []byte) (Schema, error) {
 	doc, err := jsonschema.UnmarshalJSON(bytes.NewReader(document))
 	if err != nil {
 		return Schema{}, err
 	}
+
+	// Compile the schema only to validate it. The empty loader refuses external references.
 	c := jsonschema.NewCompiler()
 	c.UseLoader(jsonschema.SchemeURLLoader{})
 	if err = c.AddResource("outlog:schema", doc); err == nil {
@@ -35,23 +38,30 @@ func Parse(document []byte) (Schema, error) {
 	if err != nil {
 		return Schema{}, err
 	}
+
 	s := Schema{dialect: "https://json-schema.org/draft/2020-12/schema"}
 	if d, ok := object(doc)["$schema"].(string); ok {
 		s.dialect = strings.TrimSuffix(d, "#")
 	}
-	e := expansion{root: plain(doc), cycles: map[string]bool{}, moves: []string{"$id", "$schema", "$dynamicRef", "$recursiveRef"}}
+
+	e := expansion{
+		root:   plain(doc),
+		cycles: map[string]bool{},
+		moves:  []string{"$id", "$schema", "$dynamicRef", "$recursiveRef"},
+	}
 	if strings.Contains(s.dialect, "draft-04") {
 		e.moves = append(e.moves, "id")
 	}
 	for _, old := range []string{"draft-04", "draft-06", "draft-07"} {
 		e.refAlone = e.refAlone || strings.Contains(s.dialect, old)
 	}
+
 	s.root, err = e.expand(e.root, nil)
 	s.unclear = e.unclear
 	return s, err
 }
 
-// plain writes every number in one way, so that equal ones are the same text.
+// normalizeNumbers returns a copy of a JSON value in which equal numbers have the same spelling.
 func plain(value any) any {
 	switch v := value.(type) {
 	case json.Number:
@@ -75,33 +85,42 @@ func plain(value any) any {
 	return value
 }
 
-// Keywords that hold schemas: one, a list of them, or one for each name. Other
+// The value of these keywords is a schema, a list of schemas, or a map of schemas. Other
 // keywords hold data, in which "$ref" is not a reference.
 var (
-	holdOne = []string{"items", "additionalItems", "additionalProperties", "contains", "propertyNames", "not", "if", "then", "else",
-		"unevaluatedItems", "unevaluatedProperties"}
+	holdOne = []string{
+		"items", "additionalItems", "additionalProperties", "contains", "propertyNames",
+		"not", "if", "then", "else", "unevaluatedItems", "unevaluatedProperties",
+	}
 	holdList = []string{"items", "prefixItems", "allOf", "anyOf", "oneOf"}
 	holdMap  = []string{"properties", "patternProperties", "dependentSchemas", "dependencies"}
 )
 
-// cycle marks the target of a recursive reference. It holds that reference, which
-// stays unexpanded.
+// recursionMarker is a made-up keyword that marks the target of a recursive reference. Its value
+// is the reference, which stays unexpanded.
 const cycle = "(target of)"
 
 // maxNodes bounds an expanded schema: types that refer to each other make it grow
 // faster than exponentially.
 const maxNodes = 300_000
 
+// refExpander replaces the references in one schema document by their targets.
 type expansion struct {
-	root     any
-	nodes    int
-	refAlone bool            // draft 7 or older: keywords beside a $ref mean nothing, but the validator heeds some
-	moves    []string        // keywords that make references lead elsewhere
-	cycles   map[string]bool // references that were left in
-	unclear  string
+	root  any
+	nodes int
+
+	// ignoresRefSiblings is true up to draft 7, where the keywords next to a $ref have no meaning.
+	refAlone bool
+
+	// scopeKeywords change how references resolve, which the expander does not support.
+	moves   []string
+	cycles  map[string]bool
+	unclear string
 }
 
-// expand replaces references with their targets. A recursive reference stays.
+// expand returns a copy of schema in which references are replaced by their targets. refStack
+// holds the references that are being expanded. Another use of one of them is recursive, and
+// stays.
 func (e *expansion) expand(schema any, through []string) (any, error) {
 	e.nodes++
 	if e.nodes > maxNodes {
@@ -173,7 +192,8 @@ func (e *expansion) named(schemas map[string]any, through []string) (_ map[strin
 	return out, nil
 }
 
-// follow expands a schema with a reference: both the target and the sibling keywords apply.
+// expandRef expands a schema that has a $ref. Both the target and the sibling keywords apply, so
+// it merges them if that is safe, and otherwise adds the target to "allOf".
 func (e *expansion) follow(ref string, schema map[string]any, through []string) (any, error) {
 	found, err := lookUp(e.root, ref)
 	if err != nil {
@@ -183,19 +203,22 @@ func (e *expansion) follow(ref string, schema map[string]any, through []string) 
 	if err != nil {
 		return nil, err
 	}
+
 	delete(schema, "$ref")
 	expanded, err := e.expand(schema, through)
 	if err != nil {
 		return nil, err
 	}
 	beside := object(expanded)
+
 	t, ok := target.(map[string]any)
-	if !ok { // true or false
+	if !ok { // The target is true or false.
 		if target == true && len(beside) > 0 {
 			return beside, nil
 		}
 		return target, nil
 	}
+
 	if e.cycles[ref] {
 		t = maps.Clone(t)
 		t[cycle] = ref
@@ -205,13 +228,18 @@ func (e *expansion) follow(ref string, schema map[string]any, through []string) 
 		maps.Copy(joined, beside)
 		return joined, nil
 	}
+
 	all, _ := beside["allOf"].([]any)
 	beside["allOf"] = append(slices.Clone(all), t)
 	return beside, nil
 }
 
-// together are keywords that depend on each other in one schema.
-var together = [][]string{{"properties", "patternProperties", "additionalProperties"}, {"items", "prefixItems", "additionalItems"},
+// dependentKeywords lists the groups of keywords that affect each other within one schema.
+var together = [][]string{{
+	"properties",
+	"patternProperties",
+	"additionalProperties",
+}, {"items", "prefixItems", "additionalItems"},
 	{"if", "then", "else"}, {"contains", "minContains", "maxContains"}}
 
 // apart reports whether the keywords of two schemas keep their meaning when merged into one.
@@ -230,12 +258,13 @@ func apart(a, b map[string]any) bool {
 	return (!has(a)("unevaluatedProperties") && !has(a)("unevaluatedItems")) || len(b) == 0
 }
 
-// lookUp returns what a reference of the form #/a/b leads to.
+// resolvePointer returns the target of a reference of the form #/a/b.
 func lookUp(root any, ref string) (any, error) {
 	path, ok := strings.CutPrefix(ref, "#")
 	if !ok || (path != "" && path[0] != '/') {
 		return nil, fmt.Errorf("reference %q: only those of the form #/$defs/name are understood", ref)
 	}
+
 	node := root
 	for _, token := range strings.Split(path, "/")[1:] {
 		token = strings.NewReplacer("~1", "/", "~0", "~").Replace(token)
@@ -248,12 +277,12 @@ func lookUp(root any, ref string) (any, error) {
 	return node, nil
 }
 
-// same reports whether two parts of schemas are equal, and refer to nothing around them
-// that may differ.
+// isUnchanged reports whether two subschemas are equal and self-contained. Equality alone is not
+// enough, because the target of a recursive reference may have changed.
 func same(a, b any) bool { return reflect.DeepEqual(a, b) && !refersOut(a, nil) }
 
-// refersOut reports whether a part of a schema has an unexpanded reference to a target
-// outside that part.
+// hasOuterRef reports whether node contains an unexpanded reference to a target outside node.
+// innerRefs lists the references whose targets the walk has entered.
 func refersOut(node any, within []string) bool {
 	switch n := node.(type) {
 	case []any:

@@ -15,8 +15,8 @@ import (
 	"outlog/relay"
 )
 
-// The HTTP protocol between the outlog command and a running node: PeerRoutes is
-// the node's side, Peer the command's.
+// This file has the HTTP protocol between a command and a running node. PeerRoutes is the
+// server, and Peer is the client.
 
 const (
 	statusPath    = "/internal/status"
@@ -25,7 +25,8 @@ const (
 	reconcilePath = "/internal/reconcile" // GET is a dry run
 )
 
-// PeerRoutes adds the answers of n to mux. They are for clients that may change its data.
+// PeerRoutes registers the node's endpoints on mux. The caller must restrict them to clients
+// that may change the node's data.
 func PeerRoutes(mux *http.ServeMux, n *node.Node) {
 	mux.HandleFunc("GET "+statusPath, func(w http.ResponseWriter, r *http.Request) {
 		web.WriteJSON(w, http.StatusOK, StatusOf(r.Context(), n))
@@ -34,7 +35,10 @@ func PeerRoutes(mux *http.ServeMux, n *node.Node) {
 		dispatch.Flush(r.Context(), n.Store())
 		web.WriteJSON(w, http.StatusOK, struct{}{})
 	})
-	mux.HandleFunc("GET "+verifyPath, verify(func(ctx context.Context) (node.StreamResult, error) { return VerifyStream(ctx, n) }))
+	mux.HandleFunc("GET "+verifyPath, verify(func(ctx context.Context) (node.StreamResult, error) {
+		return VerifyStream(ctx, n)
+	}))
+
 	reconcile := func(w http.ResponseWriter, r *http.Request) {
 		web.ExtendWriteDeadline(w)
 		p, err := Reconcile(r.Context(), n, r.Method == http.MethodGet)
@@ -48,17 +52,19 @@ func PeerRoutes(mux *http.ServeMux, n *node.Node) {
 	mux.HandleFunc("POST "+reconcilePath, reconcile)
 }
 
-// verify answers with what look returns. It serves one client at a time and refuses others
-// meanwhile: several that read the whole stream would hold up the relay.
+// verifyHandler responds with the result of verify. It serves one client at a time and refuses
+// the others, because several scans of the whole stream would slow down the relay.
 func verify(look func(context.Context) (node.StreamResult, error)) http.HandlerFunc {
 	looking := make(chan struct{}, 1)
 	return func(w http.ResponseWriter, r *http.Request) {
 		select {
 		case looking <- struct{}{}:
 		default:
-			web.WriteProblem(w, http.StatusServiceUnavailable, "", "the stream is being verified for another client; try again later", "")
+			web.WriteProblem(w, http.StatusServiceUnavailable, "",
+				"the stream is being verified for another client; try again later", "")
 			return
 		}
+
 		web.ExtendWriteDeadline(w)
 		result, err := func() (node.StreamResult, error) {
 			defer func() { <-looking }()
@@ -70,8 +76,8 @@ func verify(look func(context.Context) (node.StreamResult, error)) http.HandlerF
 	}
 }
 
-// VerifyStream compares the stream with the log. A stream that cannot be read
-// fails the check.
+// VerifyStream compares the stream with the log. If the stream cannot be read, the result is a
+// failed check. It only returns an error if ctx has ended.
 func VerifyStream(ctx context.Context, n *node.Node) (node.StreamResult, error) {
 	awaitBroker(n)
 	r, err := n.VerifyStream(ctx)
@@ -83,48 +89,51 @@ func VerifyStream(ctx context.Context, n *node.Node) (node.StreamResult, error) 
 	return r, err
 }
 
-// awaitBroker keeps a command from failing just after a start: a service is ready before its
-// broker is up.
+// awaitBroker waits up to 5 s for the broker to start. A service is ready before its broker is
+// up, so a command could otherwise fail just after a start.
 func awaitBroker(n *node.Node) {
 	if b := n.Broker(); b != nil {
 		b.AwaitStart(5 * time.Second)
 	}
 }
 
-// Reconcile makes a plan and, unless this is a dry run, carries it out. If a person
-// must decide, the plan says so.
+// Reconcile plans the repair of the stream and carries it out. It only returns the plan if this
+// is a dry run, or if the plan is refused because an operator must decide.
 func Reconcile(ctx context.Context, n *node.Node, dryRun bool) (p relay.Plan, err error) {
 	awaitBroker(n)
 	if p, err = n.Plan(ctx); err != nil {
 		return p, err
 	}
+
 	if dryRun || p.Refused {
 		return p, nil
 	}
 	return n.Reconcile(ctx)
 }
 
-// Peer is a running node.
+// Peer is an HTTP client for a running node.
 type Peer struct {
 	Address string // host:port
 	Token   string
 }
 
-// askWithin is how long a node may take to report its status. Slow requests go only to a node
-// that has answered: status must work when the node is stuck.
+// statusTimeout limits a status request, so that `outlog status` works even if the node hangs.
+// Slow requests have no timeout, and are only sent after the node has responded to a status
+// request.
 const askWithin = 3 * time.Second
 
 // Status requests the node's status.
 func (p Peer) Status(ctx context.Context) (s Status, err error) {
 	ctx, cancel := context.WithTimeout(ctx, askWithin)
 	defer cancel()
+
 	err = p.ask(ctx, http.MethodGet, statusPath, &s)
 	s.received()
 	return s, err
 }
 
-// Reasons returns the health that a log's owner reports. It returns none if owner is nil, serves no
-// HTTP or does not respond; then what the log has stored has to do.
+// HealthReasons asks a log's owner for its health. It returns nil if owner is nil, serves no
+// HTTP or does not respond. The caller then has to rely on the state that is stored in the log.
 func Reasons(ctx context.Context, owner *platform.Owner, token string) []node.Reason {
 	if owner == nil || owner.Address == "" {
 		return nil
@@ -133,13 +142,14 @@ func Reasons(ctx context.Context, owner *platform.Owner, token string) []node.Re
 	return live.Health
 }
 
-// Flush asks a log's owner to store the results and statistics that it has only in memory. If there is
-// none, or it does not respond within a second, the tables are a little older.
+// Flush asks a log's owner to store the results and statistics that it only has in memory. It
+// waits up to 1 s and ignores failures, which only leave the tables slightly out of date.
 func Flush(ctx context.Context, database string, token func() string) {
 	owner, err := Owner(database)
 	if err != nil || owner == nil || owner.Address == "" {
 		return
 	}
+
 	ctx, cancel := context.WithTimeout(ctx, time.Second)
 	defer cancel()
 	_ = Peer{Address: owner.Address, Token: token()}.ask(ctx, http.MethodGet, flushPath, &struct{}{})
@@ -162,10 +172,10 @@ func (p Peer) Reconcile(ctx context.Context, dryRun bool) (plan relay.Plan, err 
 	return plan, err
 }
 
-// client sends the token to the node, and to no proxy that the environment names.
+// directClient ignores the environment's proxy settings, so that the token only goes to the node.
 var client = &http.Client{Transport: &http.Transport{}}
 
-// ask sends a request without a body, and reads the answer's JSON.
+// roundTrip sends a request without a body, and decodes the JSON response into result.
 func (p Peer) ask(ctx context.Context, method, path string, into any) error {
 	req, err := http.NewRequestWithContext(ctx, method, "http://"+p.Address+path, nil)
 	if err != nil {
@@ -174,15 +184,18 @@ func (p Peer) ask(ctx context.Context, method, path string, into any) error {
 	if p.Token != "" {
 		req.Header.Set("Authorization", "Bearer "+p.Token)
 	}
+
 	resp, err := client.Do(req)
 	if err != nil {
 		return fmt.Errorf("the node does not answer: %w; look at its log", err)
 	}
 	defer resp.Body.Close()
+
 	body, err := io.ReadAll(io.LimitReader(resp.Body, 1<<20))
 	if err != nil {
 		return err
 	}
+
 	switch resp.StatusCode {
 	case http.StatusOK:
 	case http.StatusUnauthorized:

@@ -11,7 +11,7 @@ func Owner(database string) (*platform.Owner, error) {
 	return &owner, err
 }
 
-// Running reports whether a process is known to hold the lock. It is false if the lock cannot be read.
+// IsRunning reports whether a process holds the lock. It returns false if the lock cannot be read.
 func Running(database string) bool {
 	owner, _ := Owner(database)
 	return owner != nil

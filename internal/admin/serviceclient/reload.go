@@ -26,9 +26,10 @@ import (
 const requestName, resultName = "reload.request", "reload.json"
 
 const (
-	requestPoll = time.Second           // of the service
-	resultPoll  = 25 * time.Millisecond // of the command
-	// acceptTime is how long the command waits for the service to begin the reload.
+	requestPoll = time.Second           // The service polls for a request.
+	resultPoll  = 25 * time.Millisecond // The command polls for the result.
+
+	// acceptTimeout is how long the command waits for the service to begin the reload.
 	acceptTime = 10 * time.Second
 )
 
@@ -54,20 +55,24 @@ func WatchReloads(ctx context.Context, dir string, reloads chan<- os.Signal) {
 		if requested(dir) {
 			select {
 			case reloads <- syscall.SIGHUP:
-			default: // a reload is due already
+			default: // A reload is already pending.
 			}
 		}
 	}
 }
 
-// AcceptReload takes the request before a reload, and reports whether a command waits for AnswerReload.
+// AcceptReload removes a pending request and the previous result. The service calls it before
+// each reload. If it returns true, a command is waiting, and the service must call
+// WriteReloadResult.
 func AcceptReload(dir string) bool {
-	return requested(dir) && gone(filepath.Join(dir, resultName)) && gone(filepath.Join(dir, requestName))
+	return requested(dir) &&
+		gone(filepath.Join(dir, resultName)) &&
+		gone(filepath.Join(dir, requestName))
 }
 
 // AnswerReload writes the result of an accepted request.
 func AnswerReload(dir string, result Reloaded) error {
-	text, _ := json.Marshal(result) // it holds only strings
+	text, _ := json.Marshal(result) // Encoding strings cannot fail.
 	return platform.ReplaceFile(filepath.Join(dir, resultName), text)
 }
 
@@ -89,6 +94,8 @@ func RequestReload(ctx context.Context, dir string) (result Reloaded, err error)
 	if owner == nil {
 		return result, fmt.Errorf("outlog is not running on %s; it reads the configuration when you start it", dir)
 	}
+
+	// If the file already exists, two commands share one reload.
 	request := filepath.Join(dir, requestName)
 	if err := platform.CreateFile(request); err != nil && !errors.Is(err, fs.ErrExist) { // then two commands share one reload
 		return result, fmt.Errorf("ask for a reload: %w", err)

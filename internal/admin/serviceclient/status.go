@@ -13,46 +13,58 @@ import (
 
 // Status is the part of a status that only the running node knows.
 type Status struct {
-	Guarantee string   `json:"guarantee"`
-	Stream    Stream   `json:"stream"`
-	HeldUp    []string `json:"held_up"` // why writes fail or events stand still
-	// Health lists all problems and warnings; HeldUp has the sentences of those that stop
-	// events. An older node sends only those.
+	Guarantee string `json:"guarantee"`
+	Stream    Stream `json:"stream"`
+
+	// NotReady says why writes fail or events are stalled. An older node sends it without Health.
+	HeldUp []string `json:"held_up"`
+
+	// Health lists all problems and warnings.
 	Health []node.Reason `json:"health,omitempty"`
-	// Kinds has the names of health.KindNames, on the way to a command only.
+
+	// Kinds carries the kind of each reason in Health to the client, which then clears the field.
 	Kinds []string `json:"kinds,omitempty"`
-	// Consumers that pause by themselves.
+
+	// Paused lists the consumers that have paused themselves.
 	Paused []Paused `json:"paused"`
-	// OldestReading is null if it reads nothing now.
+
+	// OldestReading is the node's oldest open read of the database, or nil if there is none.
 	OldestReading *store.Reading `json:"oldest_reading"`
 }
 
 // Stream is the state of the stream.
 type Stream struct {
 	Name     string `json:"name"`
-	Server   string `json:"server"` // embedded, or its addresses
+	Server   string `json:"server"` // "embedded", or the external server's addresses
 	Up       bool   `json:"up"`
-	Reason   string `json:"reason,omitempty"` // why it is not
+	Reason   string `json:"reason,omitempty"` // why the stream is down or does not respond
 	Exists   bool   `json:"exists"`
 	Messages uint64 `json:"messages"`
 	FirstSeq uint64 `json:"first_seq"`
 	LastSeq  uint64 `json:"last_seq"`
-	Restarts int    `json:"restarts"` // of the embedded server, or connections to another
+	Restarts int    `json:"restarts"` // For an external server, it counts reconnections.
 }
 
-// Paused is a consumer that pauses because going on would do harm.
+// PausedConsumer is a consumer that has paused itself, because continuing would do harm.
 type Paused struct {
 	Consumer string    `json:"consumer"`
 	Since    time.Time `json:"since"`
 	Reason   string    `json:"reason"`
 }
 
-// StatusOf asks a node of this process.
+// StatusOf returns the status of a node that runs in this process.
 func StatusOf(ctx context.Context, n *node.Node) Status {
 	text, _ := n.Guarantee()
 	reasons := n.Health(ctx)
-	s := Status{Guarantee: text, Stream: streamOf(ctx, n), HeldUp: append([]string{}, health.NotReadyMessages(reasons)...), Health: reasons,
-		Kinds: health.KindNames(reasons), Paused: []Paused{}}
+	s := Status{
+		Guarantee: text,
+		Stream:    streamOf(ctx, n),
+		HeldUp:    append([]string{}, health.NotReadyMessages(reasons)...),
+		Health:    reasons,
+		Kinds:     health.KindNames(reasons),
+		Paused:    []Paused{},
+	}
+
 	for _, c := range n.Status().Consumers {
 		if !c.PausedSince.IsZero() {
 			s.Paused = append(s.Paused, Paused{c.Name, c.PausedSince.UTC(), c.PausedReason})
@@ -64,14 +76,16 @@ func StatusOf(ctx context.Context, n *node.Node) Status {
 	return s
 }
 
-// received completes a status that was read from JSON.
+// restoreHealth completes Health after the status was decoded from JSON.
 func (s *Status) received() {
 	health.SetKinds(s.Health, s.Kinds)
 	s.Kinds = nil
 	if len(s.Health) > 0 {
 		return
 	}
-	for _, sentence := range s.HeldUp { // the first release sends nothing else
+
+	// The first release only sends NotReady.
+	for _, sentence := range s.HeldUp {
 		component, detail, _ := strings.Cut(sentence, ": ")
 		s.Health = append(s.Health, health.LegacyReason(component, detail))
 	}
@@ -82,11 +96,19 @@ func streamOf(ctx context.Context, n *node.Node) Stream {
 	if b == nil {
 		return Stream{}
 	}
+
 	state := b.State()
-	s := Stream{Name: b.StreamName(), Server: b.Server(), Up: state.Up, Reason: state.Reason, Restarts: state.Restarts}
+	s := Stream{
+		Name:     b.StreamName(),
+		Server:   b.Server(),
+		Up:       state.Up,
+		Reason:   state.Reason,
+		Restarts: state.Restarts,
+	}
 	if !s.Up {
 		return s
 	}
+
 	ctx, cancel := context.WithTimeout(ctx, time.Second)
 	defer cancel()
 	tail, err := b.Tail(ctx)
@@ -94,6 +116,7 @@ func streamOf(ctx context.Context, n *node.Node) Stream {
 		s.Reason = err.Error()
 		return s
 	}
+
 	s.Exists = tail.Exists
 	s.Messages = tail.Msgs
 	s.FirstSeq = tail.FirstSeq

@@ -12,29 +12,37 @@ import (
 	"outlog/store"
 )
 
-// databaseWait is how long a command waits for the database: longer than the service takes to
-// interrupt a handler that hangs (platform.RequestInterrupt).
+// busyTimeout is how long a command waits for the write lock. It is longer than the service
+// takes to interrupt a handler that hangs; see platform.RequestInterrupt.
 const databaseWait = 15 * time.Second
 
-// OpenTables opens a log's database for a command's changes, whether or not a service is running. It first
-// stores the successes that a killed service has left in its tail files.
+// OpenTables opens a log's database for writing, whether or not a service is running. It first
+// stores the successes that a killed service has left in its ack logs.
 func OpenTables(ctx context.Context, database string) (*store.DB, error) {
-	db, err := store.Open(ctx, store.Options{Path: database, NoMigrate: true, Readers: 2, CacheMiB: 8,
-		ExternalCheckpoint: mayHaveExternalCheckpointer(database), BusyTimeout: databaseWait})
+	db, err := store.Open(ctx, store.Options{
+		Path:               database,
+		NoMigrate:          true,
+		Readers:            2,
+		CacheMiB:           8,
+		ExternalCheckpoint: mayHaveExternalCheckpointer(database),
+		BusyTimeout:        databaseWait,
+	})
 	if err != nil {
 		return nil, err
 	}
-	names, _ := consumerstate.Names(ctx, private.Reader(db)) // the command itself reports a log that cannot be read
+
+	// If the log cannot be read, the command itself reports that.
+	names, _ := consumerstate.Names(ctx, private.Reader(db))
 	err = dispatch.RecoverStopped(ctx, db, names, func() bool { return platform.MayBeOwned(database) })
-	if err != nil && !store.IsFull(err) { // prune must still be able to make room
+	if err != nil && !store.IsFull(err) { // `outlog prune` must still work on a full disk.
 		return nil, errors.Join(err, db.Close())
 	}
 	return db, nil
 }
 
-// mayHaveExternalCheckpointer reports whether a running service leaves checkpoints to a program such
-// as Litestream, or has not said whether it does. Otherwise a command makes its own checkpoints,
-// because the service makes none until it writes or the log is idle.
+// mayHaveExternalCheckpointer reports whether a running service leaves WAL checkpoints to a
+// program such as Litestream, or whether that is unknown. Otherwise a command makes its own WAL
+// checkpoints, because the service makes none until it writes or the log is idle.
 func mayHaveExternalCheckpointer(database string) bool {
 	owner, err := Owner(database)
 	if err != nil {
