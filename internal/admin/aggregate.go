@@ -39,11 +39,11 @@ func FindAggregate(ctx context.Context, db *store.DB, text string) (*Aggregate, 
 	}
 
 	rows, err := InvalidRows(ctx, db)
-	namesRow := slices.ContainsFunc(rows, func(h intake.HeldRow) bool { return strings.EqualFold(h.EventID, text) })
 	if err != nil {
 		return nil, err
 	}
-	if namesRow {
+	isRowID := slices.ContainsFunc(rows, func(row intake.HeldRow) bool { return strings.EqualFold(row.EventID, text) })
+	if isRowID {
 		return nil, nil
 	}
 

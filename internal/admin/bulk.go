@@ -50,11 +50,7 @@ func (b *bulk) run(ctx context.Context, db *store.DB, events []selected) (int, e
 	}
 
 	for len(events) > 0 {
-		part := events[:min(chunk, len(events))]
-		if other := slices.IndexFunc(part, func(e selected) bool { return e.consumer != part[0].consumer }); other > 0 {
-			part = part[:other]
-		}
-
+		part := nextBatch(events)
 		began := time.Now()
 		if err := b.commit(ctx, db, part); err != nil {
 			return b.done, err
@@ -69,6 +65,17 @@ func (b *bulk) run(ctx context.Context, db *store.DB, events []selected) (int, e
 	return b.done, nil
 }
 
+// nextBatch returns the leading events that belong to the same consumer, up to maxEventsPerTx.
+func nextBatch(events []selected) []selected {
+	batch := events[:min(chunk, len(events))]
+	for i, event := range batch {
+		if event.consumer != batch[0].consumer {
+			return batch[:i]
+		}
+	}
+	return batch
+}
+
 // commitBatch applies the action to a batch of one consumer's events, in one transaction.
 func (b *bulk) commit(ctx context.Context, db *store.DB, part []selected) error {
 	var n int
@@ -79,12 +86,15 @@ func (b *bulk) commit(ctx context.Context, db *store.DB, part []selected) error 
 		if err != nil {
 			return fmt.Errorf("at %s: %w", q.Consumer, err)
 		}
+
 		if b.several && b.done == 0 {
 			note.PartOf, err = b.whole.RecordBulkAction(ctx, tx, b.outcome, note.Reason, 0)
+			if err != nil {
+				return fmt.Errorf("at %s: %w", q.Consumer, err)
+			}
 		}
-		if err == nil {
-			n, err = b.change(tx, q, note, part)
-		}
+
+		n, err = b.change(tx, q, note, part)
 		if err != nil {
 			return fmt.Errorf("at %s: %w", q.Consumer, err)
 		}
@@ -98,7 +108,7 @@ func (b *bulk) commit(ctx context.Context, db *store.DB, part []selected) error 
 		b.note = note
 		b.done += n
 	}
-	return err
+	return nil
 }
 
 // idsOf returns the ids of the events that match.

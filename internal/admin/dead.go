@@ -30,7 +30,7 @@ func ListDead(ctx context.Context, db *store.DB, consumer string, limit int) ([]
 // ListFailed is like ListDead, but returns the deliveries in the given states.
 func ListFailed(ctx context.Context, db *store.DB, consumer string, states States, limit int) ([]DeadLetter, error) {
 	s := Selector{Consumer: consumer, States: states}
-	list, failures, err := s.rowsAndFailures(ctx, db)
+	list, err := s.rowsAndFailures(ctx, db)
 	if err != nil {
 		return nil, err
 	}
@@ -38,7 +38,7 @@ func ListFailed(ctx context.Context, db *store.DB, consumer string, states State
 	if limit <= 0 {
 		limit = math.MaxInt32
 	}
-	events, err := failures.List(ctx, private.Reader(db), limit)
+	events, err := s.failures().List(ctx, private.Reader(db), limit)
 	if err != nil {
 		return nil, fmt.Errorf("list dead letters: %w", err)
 	}
@@ -48,31 +48,34 @@ func ListFailed(ctx context.Context, db *store.DB, consumer string, states State
 }
 
 // rowsAsDeadLetters returns the selected invalid rows. It fails if the consumer is unknown.
-func (s Selector) rowsAndFailures(ctx context.Context, db *store.DB) (list []DeadLetter, failures delivery.FailureSelector, err error) {
+func (s Selector) rowsAndFailures(ctx context.Context, db *store.DB) ([]DeadLetter, error) {
 	if err := checkPlace(ctx, private.Reader(db), s.Consumer); err != nil {
-		return nil, failures, err
+		return nil, err
+	}
+	if !s.States.hasAny(Dead) {
+		return nil, nil
 	}
 
-	if s.States&Dead != 0 {
-		rows, err := s.invalidRows(ctx, db)
-		if err != nil {
-			return nil, failures, err
-		}
-		for _, h := range rows {
-			list = append(list, DeadLetter{
-				Consumer:      parked.InvalidRows,
-				EventID:       h.EventID,
-				Type:          h.Type,
-				AggregateType: h.AggregateType,
-				AggregateID:   h.AggregateID,
-				Error:         retry.FirstLine(h.Reason),
-				Fingerprint:   retry.Fingerprint(0, h.Reason),
-				FailedAt:      h.HeldAt,
-				Waiting:       h.Waiting,
-			})
-		}
+	rows, err := s.invalidRows(ctx, db)
+	if err != nil {
+		return nil, err
 	}
-	return list, s.failures(), nil
+
+	var letters []DeadLetter
+	for _, row := range rows {
+		letters = append(letters, DeadLetter{
+			Consumer:      parked.InvalidRows,
+			EventID:       row.EventID,
+			Type:          row.Type,
+			AggregateType: row.AggregateType,
+			AggregateID:   row.AggregateID,
+			Error:         retry.FirstLine(row.Reason),
+			Fingerprint:   retry.Fingerprint(0, row.Reason),
+			FailedAt:      row.HeldAt,
+			Waiting:       row.Waiting,
+		})
+	}
+	return letters, nil
 }
 
 // checkConsumerFilter returns an error unless name is empty, or names a known consumer, a relay
@@ -97,11 +100,11 @@ func GroupFailed(ctx context.Context, db *store.DB, consumer string, states Stat
 
 // Groups is like GroupFailed, but groups the selected deliveries and rows.
 func (s Selector) Groups(ctx context.Context, db *store.DB) ([]DeadGroup, error) {
-	rows, failures, err := s.rowsAndFailures(ctx, db)
+	rows, err := s.rowsAndFailures(ctx, db)
 	if err != nil {
 		return nil, err
 	}
-	list, err := failures.Groups(ctx, private.Reader(db))
+	list, err := s.failures().Groups(ctx, private.Reader(db))
 	if err != nil {
 		return nil, fmt.Errorf("group dead letters: %w", err)
 	}
@@ -230,15 +233,20 @@ func places(ctx context.Context, q store.Querier, r *outbox.Record, consumer str
 			p.Blocked = []Blocked{}
 			continue
 		}
-		if p.Waiting, p.Blocked, err = delivery.BlockedBy(ctx, q, p.Consumer, r, MaxBlocked); err != nil {
+		p.Waiting, p.Blocked, err = delivery.BlockedBy(ctx, q, p.Consumer, r, MaxBlocked)
+		if err != nil {
 			return nil, err
 		}
 	}
 	return list, nil
 }
 
-const selectHistory = `SELECT at, attempt, outcome, error, stack, payload, payload IS NOT NULL, status, duration_us / 1000.0, actor, request
-	FROM outlog_attempts WHERE consumer = ? AND event_id = ? ORDER BY id`
+const selectHistory = `
+	SELECT at, attempt, outcome, error, stack, payload, payload IS NOT NULL,
+		status, duration_us / 1000.0, actor, request
+	FROM outlog_attempts
+	WHERE consumer = ? AND event_id = ?
+	ORDER BY id`
 
 func history(ctx context.Context, q store.Querier, consumer, eventID string) ([]Attempt, error) {
 	return store.All(ctx, q, func(rows *sql.Rows, a *Attempt) error {

@@ -21,10 +21,12 @@ func ListDeliveries(ctx context.Context, db *store.DB, page delivery.Page) ([]de
 		return nil, err
 	}
 
-	names, states := []string{page.Consumer}, []delivery.State{page.State}
+	states := []delivery.State{page.State}
 	if page.State == "" {
 		states = []delivery.State{delivery.Dead, delivery.Failing}
 	}
+
+	names := []string{page.Consumer}
 	if page.Consumer == "" {
 		all, err := consumerstate.Names(ctx, private.Reader(db))
 		if err != nil {

@@ -21,9 +21,12 @@ import (
 // MaxReasonBytes limits the reason that an operator gives for an action.
 const MaxReasonBytes = 1000
 
-// awaitAttempt is how long a discard waits for retries that are claimed. While a target is probed, one
-// of its events is in flight at almost any time.
-const awaitAttempt, awaitStep = 3 * time.Second, 30 * time.Millisecond
+const (
+	// inFlightTimeout is how long Discard waits for retries that the dispatcher has claimed. While a
+	// circuit breaker probes a target, one of the target's events is almost always in flight.
+	awaitAttempt = 3 * time.Second
+	awaitStep    = 30 * time.Millisecond
+)
 
 // Discarded is the result of Discard.
 type Discarded struct {
@@ -46,7 +49,8 @@ func (d Discarded) InFlightText() string {
 		names = append(names, fmt.Sprint(more, " more"))
 	}
 
-	return fmt.Sprintf("%s in flight and not given up: %s. Pause the target, and try again when its attempts have ended.",
+	return fmt.Sprintf("%s in flight and not given up: %s. "+
+		"Pause the target, and try again when its attempts have ended.",
 		human.Count(int64(len(d.InFlight)), "event was", "events were"), strings.Join(names, ", "))
 }
 
@@ -75,19 +79,20 @@ func Discard(ctx context.Context, db *store.DB, s Selector, reason string) (d Di
 	}
 
 	s, found, err := selectForDiscard(ctx, db, s)
-	if err == nil {
-		d, err = discardEvents(ctx, db, s, found.events, reason)
-	}
 	if err != nil {
 		return d, fmt.Errorf("discard: %w", err)
 	}
+	d, err = discardEvents(ctx, db, s, found.events, reason)
+	if err != nil {
+		return d, fmt.Errorf("discard: %w", err)
+	}
+
 	if len(found.rows) > 0 {
-		var rows int64
-		rows, err = intake.DiscardRows(ctx, db, found.rows, reason)
-		d.Count += int(rows)
-	}
-	if err != nil {
-		return d, fmt.Errorf("discard: %w", err)
+		rowCount, err := intake.DiscardRows(ctx, db, found.rows, reason)
+		d.Count += int(rowCount)
+		if err != nil {
+			return d, fmt.Errorf("discard: %w", err)
+		}
 	}
 	return d, nil
 }
@@ -97,7 +102,7 @@ func Discard(ctx context.Context, db *store.DB, s Selector, reason string) (d Di
 func selectForDiscard(ctx context.Context, db *store.DB, s Selector) (Selector, selection, error) {
 	byID := s.States == 0 && s.EventID != ""
 	s.States = cmp.Or(s.States, Dead)
-	if s.States&Retrying != 0 {
+	if s.States.hasAny(Retrying) {
 		s.States |= Rerunning
 	}
 
@@ -107,7 +112,7 @@ func selectForDiscard(ctx context.Context, db *store.DB, s Selector) (Selector, 
 	if err != nil {
 		return s, selection{}, err
 	}
-	if left && s.States&Retrying != 0 { // a failing tenant gets only probes, so most of its events are never tried
+	if left && s.States.hasAny(Retrying) {
 		s.States |= untried
 	}
 
@@ -115,14 +120,18 @@ func selectForDiscard(ctx context.Context, db *store.DB, s Selector) (Selector, 
 		return s, selection{}, err
 	}
 	found, err := s.read(ctx, db)
+	if err != nil && !errors.Is(err, ErrNotFound) {
+		return s, selection{}, err
+	}
+
+	// A discarded row cannot be brought back, so the operator must select rows explicitly.
 	wholeAggregate := s.Aggregate != nil && s.Consumer == ""
-	if s.All || wholeAggregate { // a row that is given up cannot be brought back, so it must be asked for by name
+	if s.All || wholeAggregate {
 		found.rows = nil
 	}
-	if err != nil && !errors.Is(err, ErrNotFound) {
-		return s, found, err
-	}
-	if byID && len(found.events)+len(found.rows) == 0 {
+
+	// If the event is not dead anywhere, select its retrying and delayed deliveries.
+	if byID && found.isEmpty() {
 		s.States = Dead | Retrying
 		return selectForDiscard(ctx, db, s)
 	}
@@ -138,42 +147,66 @@ func discardEvents(
 	var claimed []selected
 	b := bulk{outcome: "discarded", note: parked.HistoryEntry{Reason: reason}}
 	b.change = func(tx *store.Tx, q parked.Queue, note parked.HistoryEntry, part []selected) (int, error) {
-		runs, err := isRunning(ctx, db, tx, q.Consumer)
+		discarded, err := discardUnclaimed(ctx, db, tx, q, s.condition(), note, part)
 		if err != nil {
-			return 0, err
+			return discarded, err
 		}
-		condition := s.condition()
-		if runs {
-			condition += ` AND state <> '` + string(parked.Running) + `'`
+		mayHaveClaimed := s.States.hasAny(Rerunning) && discarded < len(part)
+		if !mayHaveClaimed {
+			return discarded, nil
 		}
-		failed, err := q.Discard(ctx, tx, condition, note, idsOf(part, hasFailed)...)
-		if err != nil {
-			return 0, err
-		}
-		delayed, err := changeDelayed(ctx, tx, part, func(r *outbox.Record) (bool, error) { return true, q.Cancel(ctx, tx, note, r) })
-		if err != nil {
-			return failed + delayed, err
-		}
-		if s.States&Rerunning != 0 && failed+delayed < len(part) {
-			var busy []selected
-			busy, err = askBack(ctx, tx, q, part)
-			claimed = append(claimed, busy...)
-		}
-		return failed + delayed, err
+
+		claimedInBatch, err := askBack(ctx, tx, q, part)
+		claimed = append(claimed, claimedInBatch...)
+		return discarded, err
 	}
-	for end := time.Now().Add(awaitAttempt); ; {
+
+	deadline := time.Now().Add(awaitAttempt)
+	for {
 		if d.Count, err = b.run(ctx, db, events); err != nil {
 			return d, err
 		}
-		events, claimed = slices.Compact(claimed), nil // a transaction may have run twice
-		if len(events) == 0 || time.Now().After(end) || !retry.Sleep(ctx, awaitStep) {
+
+		events = slices.Compact(claimed) // A transaction may have run twice.
+		claimed = nil
+		if len(events) == 0 || time.Now().After(deadline) {
+			break
+		}
+		if !retry.Sleep(ctx, awaitStep) {
 			break
 		}
 	}
+
 	for _, e := range events {
 		d.InFlight = append(d.InFlight, Attempted{Target: e.consumer, EventID: e.eventID})
 	}
 	return d, nil
+}
+
+// discardUnclaimed discards the failed events of a batch that match the SQL condition, cancels
+// the delayed events, and returns the total. It skips events that a running dispatcher has
+// claimed.
+func discardUnclaimed(
+	ctx context.Context, db *store.DB, tx *store.Tx,
+	queue parked.Queue, condition string, entry parked.HistoryEntry, batch []selected,
+) (int, error) {
+	running, err := isRunning(ctx, db, tx, queue.Consumer)
+	if err != nil {
+		return 0, err
+	}
+	if running {
+		condition += ` AND state <> '` + string(parked.Running) + `'`
+	}
+
+	discarded, err := queue.Discard(ctx, tx, condition, entry, idsOf(batch, hasFailed)...)
+	if err != nil {
+		return 0, err
+	}
+
+	cancelled, err := changeDelayed(ctx, tx, batch, func(event *outbox.Record) (bool, error) {
+		return true, queue.Cancel(ctx, tx, entry, event)
+	})
+	return discarded + cancelled, err
 }
 
 // requestRelease asks the dispatcher to release the given events that it has claimed for a

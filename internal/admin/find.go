@@ -80,8 +80,11 @@ func (s Search) Find(ctx context.Context, db *store.DB) (f Found, err error) {
 	if s.Before > 0 {
 		before = min(before, s.Before)
 	}
-	for began := time.Now(); before > lowest && len(f.Events) < searchRows && time.Since(began) < searchWithin; {
-		if before, err = s.scan(ctx, db, max(lowest, before-searchChunk), before, began.Add(searchWithin), &f); err != nil {
+
+	deadline := time.Now().Add(searchWithin)
+	for before > lowest && len(f.Events) < searchRows && time.Now().Before(deadline) {
+		from := max(lowest, before-searchChunk)
+		if before, err = s.scan(ctx, db, from, before, deadline, &f); err != nil {
 			return f, err
 		}
 	}
@@ -99,37 +102,67 @@ func (s Search) Find(ctx context.Context, db *store.DB) (f Found, err error) {
 func (s Search) scan(
 	ctx context.Context, db *store.DB, from, before int64, deadline time.Time, f *Found,
 ) (through int64, err error) {
-	through, wanted := from, fold([]byte(s.Text))
-	err = private.Reader(db).Scan(ctx, `SELECT position, event_id, aggregate_type, aggregate_id, aggregate_version, type, created_at, iif(?4, payload, NULL), iif(?4, headers, NULL) FROM outbox
-		WHERE position >= ?1 AND position < ?2 AND (?3 = '' OR type GLOB ?3) ORDER BY position DESC`, []any{from, before, typepattern.Glob(s.Type), s.Text != ""}, func(v []driver.Value) bool {
-		text := func(i int) string { t, _ := v[i].(string); return t }
-		number := func(i int) int64 { n, _ := v[i].(int64); return n }
-		payload, _ := v[7].([]byte)
-		if holds([]byte(text(2)+"/"+text(3)), wanted) || holds([]byte(text(5)), wanted) || holds(payload, wanted) || holds([]byte(text(8)), wanted) {
-			f.Events = append(f.Events, document.Event{Position: number(0), EventID: text(1), AggregateType: text(2), AggregateID: text(3),
-				AggregateVersion: number(4), Type: text(5), CreatedAt: instant(number(6))})
+	const query = `
+		SELECT position, event_id, aggregate_type, aggregate_id, aggregate_version, type, created_at,
+			iif(?4, payload, NULL), iif(?4, headers, NULL)
+		FROM outbox
+		WHERE position >= ?1 AND position < ?2 AND (?3 = '' OR type GLOB ?3)
+		ORDER BY position DESC`
+	isTextSearch := s.Text != ""
+	args := []any{from, before, typepattern.Glob(s.Type), isTextSearch}
+	needle := fold([]byte(s.Text))
+
+	through = from
+	err = private.Reader(db).Scan(ctx, query, args, func(columns []driver.Value) bool {
+		event, payload, headers := decodeSearchRow(columns)
+		matches := holds([]byte(event.AggregateType+"/"+event.AggregateID), needle) ||
+			holds([]byte(event.Type), needle) ||
+			holds(payload, needle) ||
+			holds([]byte(headers), needle)
+		if matches {
+			f.Events = append(f.Events, event)
 		}
-		if len(f.Events) < searchRows && (s.Text == "" || time.Now().Before(deadline)) {
-			return true
+
+		timedOut := isTextSearch && !time.Now().Before(deadline)
+		if len(f.Events) >= searchRows || timedOut {
+			through = event.Position
+			return false
 		}
-		through = number(0)
-		return false
+		return true
 	})
 	return through, err
 }
 
+// decodeSearchRow converts a row of the query in Search.scan. A NULL becomes the zero value.
+func decodeSearchRow(columns []driver.Value) (event document.Event, payload []byte, headers string) {
+	event.Position, _ = columns[0].(int64)
+	event.EventID, _ = columns[1].(string)
+	event.AggregateType, _ = columns[2].(string)
+	event.AggregateID, _ = columns[3].(string)
+	event.AggregateVersion, _ = columns[4].(int64)
+	event.Type, _ = columns[5].(string)
+	createdAt, _ := columns[6].(int64)
+	event.CreatedAt = instant(createdAt)
+
+	payload, _ = columns[7].([]byte)
+	headers, _ = columns[8].(string)
+	return event, payload, headers
+}
+
 // positionRange returns the positions [start, end) of the events between Since and Until.
 func (s Search) span(ctx context.Context, q store.Querier) (lowest, beyond int64, err error) {
-	err = q.QueryRowContext(ctx, `SELECT coalesce((SELECT min(position) FROM outbox), 1), coalesce((SELECT max(position) FROM outbox), 0) + 1`).Scan(&lowest, &beyond)
+	err = q.QueryRowContext(ctx, `
+		SELECT coalesce((SELECT min(position) FROM outbox), 1),
+			coalesce((SELECT max(position) FROM outbox), 0) + 1`).Scan(&lowest, &beyond)
 	if err != nil {
 		return lowest, beyond, err
 	}
 
 	if !s.Until.IsZero() {
 		beyond, err = firstAfter(ctx, q, s.Until.UnixMicro(), lowest, beyond)
-	}
-	if err != nil {
-		return lowest, beyond, err
+		if err != nil {
+			return lowest, beyond, err
+		}
 	}
 	if !s.Since.IsZero() {
 		lowest, err = firstAfter(ctx, q, s.Since.UnixMicro()-1, lowest, beyond)
@@ -144,7 +177,13 @@ func firstAfter(ctx context.Context, q store.Querier, micros, lowest, beyond int
 	for lowest < beyond {
 		middle := lowest + (beyond-lowest)/2
 		var position, at int64
-		err := q.QueryRowContext(ctx, `SELECT position, created_at FROM outbox WHERE position >= ? ORDER BY position LIMIT 1`, middle).Scan(&position, &at)
+		err := q.QueryRowContext(ctx, `
+			SELECT position, created_at
+			FROM outbox
+			WHERE position >= ?
+			ORDER BY position
+			LIMIT 1`, middle).Scan(&position, &at)
+
 		switch {
 		case errors.Is(err, sql.ErrNoRows):
 			beyond = middle

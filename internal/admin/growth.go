@@ -26,32 +26,52 @@ const growthSpan = 7 * 24 * time.Hour
 // scans the index of event ids once. Subtracting positions would be cheaper, but a restore skips
 // many positions.
 func ReadGrowth(ctx context.Context, db *store.DB) (Growth, error) {
+	q := private.Reader(db)
 	now := db.Now()
-	var pruned, head int64
-	var created int64 // when the log, or its oldest event, was made
-	err := private.Reader(db).QueryRowContext(ctx, `SELECT pruned_through, max(pruned_through, coalesce((SELECT max(position) FROM outbox), 0)),
-			coalesce((SELECT created_at FROM outbox WHERE position > pruned_through ORDER BY position LIMIT 1), created_at) FROM outlog_meta`).Scan(&pruned, &head, &created)
-	var first int64
-	if err == nil {
-		first, err = firstAfter(ctx, private.Reader(db), now.Add(-growthSpan).UnixMicro()-1, pruned+1, head+1)
-	}
-	if err == nil && first == pruned+1 { // the week may have begun among the pruned events
-		var through int64
-		var at time.Time
-		if through, at, err = retention.FirstAgeMarkSince(ctx, private.Reader(db), now.Add(-growthSpan)); through > 0 {
-			first, created = through+1, at.UnixMicro()
-		}
-	}
-	var g Growth
-	if err == nil {
-		err = private.Reader(db).QueryRowContext(ctx, `SELECT count(*) FILTER (WHERE position > ?), count(*) FILTER (WHERE position >= ?) FROM outbox`,
-			pruned, max(first, pruned+1)).Scan(&g.Kept, &g.Events)
-	}
+	weekStart := now.Add(-growthSpan)
+
+	// oldestAt is the time of the oldest event, or the log's creation time if it has no events.
+	var prunedThrough, head, oldestAt int64
+	err := q.QueryRowContext(ctx, `
+		SELECT pruned_through,
+			max(pruned_through, coalesce((SELECT max(position) FROM outbox), 0)),
+			coalesce(
+				(SELECT created_at FROM outbox WHERE position > pruned_through ORDER BY position LIMIT 1),
+				created_at)
+		FROM outlog_meta`).Scan(&prunedThrough, &head, &oldestAt)
 	if err != nil {
 		return Growth{}, fmt.Errorf("read growth: %w", err)
 	}
-	g.Events += max(0, pruned+1-first) // those that are pruned already
-	g.Span = min(growthSpan, max(time.Second, now.Sub(time.UnixMicro(created))))
+
+	firstKept := prunedThrough + 1
+	firstOfWeek, err := firstAfter(ctx, q, weekStart.UnixMicro()-1, firstKept, head+1)
+	if err != nil {
+		return Growth{}, fmt.Errorf("read growth: %w", err)
+	}
+
+	// The week may have begun among the pruned events, of which only the age marks remain.
+	if firstOfWeek == firstKept {
+		markPosition, markTime, err := retention.FirstAgeMarkSince(ctx, q, weekStart)
+		if err != nil {
+			return Growth{}, fmt.Errorf("read growth: %w", err)
+		}
+		if markPosition > 0 {
+			firstOfWeek = markPosition + 1
+			oldestAt = markTime.UnixMicro()
+		}
+	}
+
+	var g Growth
+	err = q.QueryRowContext(ctx, `
+		SELECT count(*) FILTER (WHERE position > ?), count(*) FILTER (WHERE position >= ?)
+		FROM outbox`, prunedThrough, max(firstOfWeek, firstKept)).Scan(&g.Kept, &g.Events)
+	if err != nil {
+		return Growth{}, fmt.Errorf("read growth: %w", err)
+	}
+
+	prunedOfWeek := max(0, firstKept-firstOfWeek)
+	g.Events += prunedOfWeek
+	g.Span = min(growthSpan, max(time.Second, now.Sub(time.UnixMicro(oldestAt))))
 	return g, nil
 }
 
@@ -94,31 +114,37 @@ const (
 // Forecast extrapolates the growth. It models the log as two parts that grow linearly: the
 // events until retention caps them, and their records until `forget` caps them.
 func (g Growth) Forecast(u Usage) (f Forecast) {
-	if g.Events < leastGrowth || max(u.Events, u.Recorded) < leastGrowth || u.Free < 0 {
+	hasEnoughEvents := g.Events >= leastGrowth && max(u.Events, u.Recorded) >= leastGrowth
+	if !hasEnoughEvents || u.Free < 0 {
 		return f
 	}
-	room := float64(u.Free)
-	if left := float64(u.MaxDisk - u.MaxDisk/16 - u.Used); u.MaxDisk > 0 && left < room {
-		room, f.MaxDisk = max(left, 0), true
-	}
-	rate := float64(g.Events) / g.Span.Hours()
-	events := grows(rate, u.Used-u.Records, u.Events, u.Retention)
-	if u.RetentionBytes > 0 {
-		events.left = min(events.left, max(0, float64(u.RetentionBytes-u.Used+u.Records)))
-	}
-	records := grows(rate, u.Records, u.Recorded, 0)
-	if u.Forget > 0 && (u.Retention > 0 || u.RetentionBytes > 0) {
-		records = grows(rate, u.Records, u.Recorded, max(u.Forget, u.Retention))
+
+	freeBytes := float64(u.Free)
+	reserve := u.MaxDisk / 16
+	freeInBudget := float64(u.MaxDisk - reserve - u.Used)
+	if u.MaxDisk > 0 && freeInBudget < freeBytes {
+		freeBytes = max(freeInBudget, 0)
+		f.MaxDisk = true
 	}
 
+	eventsPerHour := float64(g.Events) / g.Span.Hours()
+	events := u.eventGrowth(eventsPerHour)
+	records := u.recordGrowth(eventsPerHour)
 	f.BytesPerHour = int64(events.perHour + records.perHour)
-	if events.left == 0 && records.left > 0 {
+	onlyRecordsGrow := events.left == 0 && records.left > 0
+	if onlyRecordsGrow {
 		f.BytesPerHour = int64(records.perHour)
 	}
-	// The sum of two parts that level off reaches the room when the slowest of these three does.
-	hours := max(room/(events.perHour+records.perHour), records.until(room-events.left), events.until(room-records.left))
-	fits := events.left+records.left <= room && room > 0
-	if fits || !(hours < tenYears) {
+
+	// When the space runs out, either both parts are still growing, or one has reached its cap. A
+	// cap can only postpone that moment, so the longest of the three times is the right one.
+	hours := max(
+		freeBytes/(events.perHour+records.perHour),
+		records.until(freeBytes-events.left),
+		events.until(freeBytes-records.left),
+	)
+	neverFull := events.left+records.left <= freeBytes && freeBytes > 0
+	if neverFull || hours >= tenYears || math.IsNaN(hours) {
 		return f
 	}
 
@@ -127,6 +153,26 @@ func (g Growth) Forecast(u Usage) (f Forecast) {
 		f.Full = f.Estimate
 	}
 	return f
+}
+
+// eventGrowth models the events, which retention caps by age or by size.
+func (u Usage) eventGrowth(eventsPerHour float64) growing {
+	eventBytes := u.Used - u.Records
+	growth := grows(eventsPerHour, eventBytes, u.Events, u.Retention)
+	if u.RetentionBytes > 0 {
+		growth.left = min(growth.left, max(0, float64(u.RetentionBytes-eventBytes)))
+	}
+	return growth
+}
+
+// recordGrowth models the records. They are only capped if events are both pruned and forgotten.
+func (u Usage) recordGrowth(eventsPerHour float64) growing {
+	var keepFor time.Duration
+	prunesEvents := u.Retention > 0 || u.RetentionBytes > 0
+	if prunesEvents && u.Forget > 0 {
+		keepFor = max(u.Forget, u.Retention)
+	}
+	return grows(eventsPerHour, u.Records, u.Recorded, keepFor)
 }
 
 // linearGrowth models a part of the log that grows at a constant rate until it reaches a cap.
@@ -139,7 +185,10 @@ func grows(eventsPerHour float64, bytes, events int64, kept time.Duration) growi
 		return growing{}
 	}
 
-	g := growing{eventsPerHour * float64(bytes) / float64(events), math.Inf(1)}
+	g := growing{
+		perHour: eventsPerHour * float64(bytes) / float64(events),
+		left:    math.Inf(1),
+	}
 	if kept > 0 {
 		g.left = max(0, g.perHour*kept.Hours()-float64(bytes))
 	}

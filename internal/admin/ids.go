@@ -23,32 +23,37 @@ var idPrefix = regexp.MustCompile(`^[0-7][0-9A-HJKMNP-TV-Z]{7,24}$`)
 //  3. up to two parked events whose ids begin with text;
 //  4. up to two other events whose ids begin with text.
 func EventIDs(ctx context.Context, db *store.DB, text string) ([]string, error) {
-	read := func(query string, args ...any) ([]string, error) {
-		return store.All(ctx, private.Reader(db), func(rows *sql.Rows, id *string) error { return rows.Scan(id) }, query, args...)
-	}
-	ids, err := read(`SELECT event_id FROM outbox WHERE event_id = ?`, strings.ToUpper(text))
+	q := private.Reader(db)
+	ids, err := queryIDs(ctx, q, `SELECT event_id FROM outbox WHERE event_id = ?`, strings.ToUpper(text))
 	if err != nil {
 		return nil, err
 	}
 	if len(ids) > 0 {
 		return ids, nil
 	}
+
 	ids, err = intake.EventIDs(ctx, db, text)
-	prefix := strings.ToUpper(strings.TrimSuffix(text, "…"))
 	if err != nil {
 		return ids, err
 	}
+	prefix := strings.ToUpper(strings.TrimSuffix(text, "…"))
 	if len(ids) > 0 || !idPrefix.MatchString(prefix) {
 		return ids, nil
 	}
-	ids, err = delivery.ParkedIDs(ctx, private.Reader(db), prefix, 2)
+
+	// Two matches are enough to show that the prefix is ambiguous.
+	ids, err = delivery.ParkedIDs(ctx, q, prefix, 2)
 	if err != nil {
 		return ids, err
 	}
-	if len(ids) == 0 {
-		ids, err = read(`SELECT event_id FROM outbox WHERE event_id > ?1 AND event_id < ?1 || '~' LIMIT 2`, prefix)
+	if len(ids) > 0 {
+		return ids, nil
 	}
-	return ids, err
+	return queryIDs(ctx, q, `SELECT event_id FROM outbox WHERE event_id > ?1 AND event_id < ?1 || '~' LIMIT 2`, prefix)
+}
+
+func queryIDs(ctx context.Context, q store.Querier, query string, args ...any) ([]string, error) {
+	return store.All(ctx, q, func(rows *sql.Rows, id *string) error { return rows.Scan(id) }, query, args...)
 }
 
 // OneEventID is like EventIDs, but fails if several events match. If no event matches, it

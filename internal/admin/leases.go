@@ -34,7 +34,11 @@ func leaseEnds(db *store.DB, target string) map[string]time.Time {
 // event is leased, and 0 otherwise. The selector must name both the event and the target,
 // because other workers may be healthy.
 func endLease(ctx context.Context, db *store.DB, s Selector, reason string) (n int, err error) {
-	if s.EventID == "" || s.Consumer == "" || s.States&Retrying == 0 || leaseEnds(db, s.Consumer)[s.EventID].IsZero() {
+	namesOneDelivery := s.EventID != "" && s.Consumer != ""
+	if !namesOneDelivery || !s.States.hasAny(Retrying) {
+		return 0, nil
+	}
+	if _, isLeased := leaseEnds(db, s.Consumer)[s.EventID]; !isLeased {
 		return 0, nil
 	}
 

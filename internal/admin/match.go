@@ -31,11 +31,16 @@ func holds(text, folded []byte) bool {
 func Unescaped(text []byte, all bool) []byte {
 	return escapes.ReplaceAllFunc(text, func(escaped []byte) []byte {
 		var decoded string
-		err := json.Unmarshal(slices.Concat([]byte{'"'}, escaped, []byte{'"'}), &decoded)
-		needsEscape := func(r rune) bool { return r == '"' || r == '\\' || r == utf8.RuneError || !unicode.IsGraphic(r) }
-		if err != nil || (!all && strings.ContainsFunc(decoded, needsEscape)) {
+		if err := json.Unmarshal(slices.Concat([]byte{'"'}, escaped, []byte{'"'}), &decoded); err != nil {
+			return escaped
+		}
+		if !all && strings.ContainsFunc(decoded, needsEscape) {
 			return escaped
 		}
 		return []byte(decoded)
 	})
+}
+
+func needsEscape(r rune) bool {
+	return r == '"' || r == '\\' || r == utf8.RuneError || !unicode.IsGraphic(r)
 }

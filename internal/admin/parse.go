@@ -34,8 +34,10 @@ var timeLayouts = []string{
 // time of day within the last 24 hours.
 func ParseSince(text string, now time.Time) (time.Time, error) {
 	plain := strings.TrimSuffix(strings.TrimSuffix(strings.TrimSpace(text), " UTC"), " ago")
-	if d, err := units.ParseDuration(plain); err == nil && d >= 0 {
-		return now.Add(-d), nil
+	if ago, err := units.ParseDuration(plain); err == nil {
+		if ago >= 0 {
+			return now.Add(-ago), nil
+		}
 	}
 
 	for _, layout := range timeLayouts {
@@ -43,15 +45,21 @@ func ParseSince(text string, now time.Time) (time.Time, error) {
 			return t, nil
 		}
 	}
+
+	today := now.UTC().Format(time.DateOnly)
 	for _, layout := range []string{time.TimeOnly, "15:04"} {
-		if t, err := time.Parse(time.DateOnly+layout, now.UTC().Format(time.DateOnly)+plain); err == nil && t.After(now) {
-			return t.AddDate(0, 0, -1), nil
-		} else if err == nil {
-			return t, nil
+		t, err := time.Parse(time.DateOnly+layout, today+plain)
+		if err != nil {
+			continue
 		}
+		if t.After(now) {
+			t = t.AddDate(0, 0, -1) // The user means yesterday.
+		}
+		return t, nil
 	}
 
-	return time.Time{}, fmt.Errorf("invalid time %q; write 2026-12-01, 2026-12-01 03:10 (UTC), or a duration such as 10m", text)
+	return time.Time{}, fmt.Errorf(
+		"invalid time %q; write 2026-12-01, 2026-12-01 03:10 (UTC), or a duration such as 10m", text)
 }
 
 // ParseStatus parses a status code such as 422, or a class such as 5xx, into an inclusive range.

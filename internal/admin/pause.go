@@ -64,18 +64,23 @@ func setPaused(ctx context.Context, db *store.DB, name string, paused bool, reas
 		if err != nil {
 			return err
 		}
+
 		if paused && !changed {
+			// Turn an automatic pause into the operator's pause.
 			changed, err = q.ChangePauseReason(ctx, tx, health.GoneReason, reason)
-		}
-		if err != nil {
-			return err
+			if err != nil {
+				return err
+			}
 		}
 		if changed {
 			return nil
 		}
 		return CheckKnown(ctx, tx, name)
 	})
-	return changed && err == nil, err
+	if err != nil {
+		return false, err
+	}
+	return changed, nil
 }
 
 // CheckKnown returns consumer.ErrUnknown for a consumer that has never run here.
@@ -88,5 +93,5 @@ func CheckKnown(ctx context.Context, q store.Querier, name string) error {
 	if !ok {
 		return unknown(name)
 	}
-	return err
+	return nil
 }

@@ -61,7 +61,10 @@ func RequestResetAsOf(
 	}
 
 	p := &PendingReset{db: db, name: name, leftOut: leftOut}
-	_, err = store.Found(private.Reader(db).QueryRowContext(ctx, `SELECT position, max(position, ahead_through) FROM outlog_consumers WHERE name = ?`, name), &p.from, &p.reached)
+	_, err = store.Found(private.Reader(db).QueryRowContext(ctx, `
+		SELECT position, max(position, ahead_through)
+		FROM outlog_consumers
+		WHERE name = ?`, name), &p.from, &p.reached)
 	if err != nil {
 		return nil, fmt.Errorf("request reset: %w", err)
 	}
@@ -73,11 +76,21 @@ func RequestResetAsOf(
 		if p.ID, err = consumer.RequestReset(ctx, tx, name, q, tx.Now()); err != nil {
 			return err
 		}
-		if _, err := tx.ExecContext(ctx, `UPDATE outlog_requests SET argument = json_set(argument, '$.head', min(argument ->> 'head', ?)) WHERE id = ?`, head, p.ID); err != nil {
+
+		_, err = tx.ExecContext(ctx, `
+			UPDATE outlog_requests
+			SET argument = json_set(argument, '$.head', min(argument ->> 'head', ?))
+			WHERE id = ?`, head, p.ID)
+		if err != nil {
 			return err
 		}
-		if user := parked.Actor(ctx); user != "" { // the history gets the argument when the reset is done
-			_, err = tx.ExecContext(ctx, `UPDATE outlog_requests SET argument = json_set(argument, '$.user', ?) WHERE id = ?`, user, p.ID)
+
+		// The argument is copied into the history after the reset, so it has to name the operator.
+		if user := parked.Actor(ctx); user != "" {
+			_, err = tx.ExecContext(ctx, `
+				UPDATE outlog_requests
+				SET argument = json_set(argument, '$.user', ?)
+				WHERE id = ?`, user, p.ID)
 		}
 		return err
 	})
@@ -92,39 +105,63 @@ func RequestResetAsOf(
 //
 // Errors: *consumer.RefusedError, ctx's error if the request was withdrawn, or the store's.
 func (p *PendingReset) Wait(ctx context.Context) (ResetResult, error) {
-	err := consumer.AwaitReset(ctx, private.Reader(p.db).DB, p.ID)
-	late := context.WithoutCancel(ctx) // the request must not stay pending
-	if _, refused := errors.AsType[*consumer.RefusedError](err); err != nil && !refused {
-		if err = p.withdraw(late, err); err == nil {
-			err = consumer.AwaitReset(late, private.Reader(p.db).DB, p.ID)
-		}
+	if err := p.awaitOrWithdraw(ctx); err != nil {
+		return ResetResult{}, fmt.Errorf("reset %s: %w", p.name, err)
 	}
-	r := ResetResult{Consumer: p.name, From: p.from, Reached: p.reached}
-	if err == nil {
-		err = private.Reader(p.db).QueryRowContext(late, `SELECT q.argument ->> 'position', c.generation FROM outlog_requests q JOIN outlog_consumers c ON c.name = q.consumer WHERE q.id = ?`, p.ID).
-			Scan(&r.To, &r.Generation)
-	}
-	if err == nil {
-		r.Skipped, err = delivery.CountInSkippedRanges(late, private.Reader(p.db), p.name)
-		r.Skipped = max(r.Skipped-p.leftOut, 0)
-	}
+
+	result, err := p.readResult(context.WithoutCancel(ctx))
 	if err != nil {
 		return ResetResult{}, fmt.Errorf("reset %s: %w", p.name, err)
 	}
-	return r, nil
+	return result, nil
 }
 
-// withdraw takes the request back and returns why, or nil when it was too late.
-func (p *PendingReset) withdraw(ctx context.Context, why error) error {
-	var ok bool
-	err := p.db.Update(ctx, func(tx *store.Tx) (err error) {
-		ok, err = consumerstate.WithdrawReset(ctx, tx, p.ID, tx.Now())
-		return err
-	})
-	if err == nil && !ok {
+// awaitOrWithdraw returns nil once the reset is done. If waiting fails, it withdraws the request.
+func (p *PendingReset) awaitOrWithdraw(ctx context.Context) error {
+	waitErr := consumer.AwaitReset(ctx, private.Reader(p.db).DB, p.ID)
+	if waitErr == nil {
 		return nil
 	}
-	return errors.Join(why, err)
+	if _, isRefused := errors.AsType[*consumer.RefusedError](waitErr); isRefused {
+		return waitErr
+	}
+
+	// The request must not stay pending, even though ctx may have ended.
+	ctx = context.WithoutCancel(ctx)
+	var isWithdrawn bool
+	err := p.db.Update(ctx, func(tx *store.Tx) (err error) {
+		isWithdrawn, err = consumerstate.WithdrawReset(ctx, tx, p.ID, tx.Now())
+		return err
+	})
+	if err != nil {
+		return errors.Join(waitErr, err)
+	}
+	if isWithdrawn {
+		return waitErr
+	}
+
+	// It was too late to withdraw the request, so wait for its outcome.
+	return consumer.AwaitReset(ctx, private.Reader(p.db).DB, p.ID)
+}
+
+// readResult describes the completed reset.
+func (p *PendingReset) readResult(ctx context.Context) (ResetResult, error) {
+	result := ResetResult{Consumer: p.name, From: p.from, Reached: p.reached}
+	err := private.Reader(p.db).QueryRowContext(ctx, `
+		SELECT q.argument ->> 'position', c.generation
+		FROM outlog_requests q
+		JOIN outlog_consumers c ON c.name = q.consumer
+		WHERE q.id = ?`, p.ID).Scan(&result.To, &result.Generation)
+	if err != nil {
+		return ResetResult{}, err
+	}
+
+	skippedNow, err := delivery.CountInSkippedRanges(ctx, private.Reader(p.db), p.name)
+	if err != nil {
+		return ResetResult{}, err
+	}
+	result.Skipped = max(skippedNow-p.leftOut, 0)
+	return result, nil
 }
 
 // Reset requests a reset and waits for its result.

@@ -10,8 +10,12 @@ import (
 
 // InvalidRows returns the application's rows that cannot become events, oldest first.
 func InvalidRows(ctx context.Context, db *store.DB) ([]intake.HeldRow, error) {
-	if is, err := intake.Exists(ctx, private.Reader(db)); !is {
+	hasIntake, err := intake.Exists(ctx, private.Reader(db))
+	if err != nil {
 		return nil, err
+	}
+	if !hasIntake {
+		return nil, nil
 	}
 	return intake.ListHeld(ctx, db, 0)
 }
@@ -19,8 +23,12 @@ func InvalidRows(ctx context.Context, db *store.DB) ([]intake.HeldRow, error) {
 // FindRow returns the first held row with the given event id or aggregate id. A held row is not
 // in the log, because it is invalid or waits for an invalid row.
 func FindRow(ctx context.Context, db *store.DB, id string) (h intake.HeldRow, found bool, err error) {
-	if is, err := intake.Exists(ctx, private.Reader(db)); !is {
+	hasIntake, err := intake.Exists(ctx, private.Reader(db))
+	if err != nil {
 		return h, false, err
+	}
+	if !hasIntake {
+		return h, false, nil
 	}
 	return intake.FindHeld(ctx, db, id)
 }

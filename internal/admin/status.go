@@ -44,12 +44,14 @@ type Status struct {
 // cursor, and extrapolates beyond that.
 func ReadStatus(ctx context.Context, db *store.DB) (s Status, err error) {
 	_, owned, err := platform.OwnerOf(db.Path())
-	if err == nil {
-		err = inSnapshot(ctx, db, func(q store.Querier) (err error) {
-			s, err = statusFrom(ctx, q, db.Now(), owned)
-			return err
-		})
+	if err != nil {
+		return Status{}, fmt.Errorf("read status: %w", err)
 	}
+
+	err = inSnapshot(ctx, db, func(q store.Querier) (err error) {
+		s, err = statusFrom(ctx, q, db.Now(), owned)
+		return err
+	})
 	if err != nil {
 		return Status{}, fmt.Errorf("read status: %w", err)
 	}
@@ -57,9 +59,10 @@ func ReadStatus(ctx context.Context, db *store.DB) (s Status, err error) {
 }
 
 func statusFrom(ctx context.Context, q store.Querier, now time.Time, owned bool) (s Status, err error) {
-	if err := q.QueryRowContext(ctx, `SELECT log_id, pruned_through,
-			max(pruned_through, coalesce((SELECT max(position) FROM outbox), 0)) FROM outlog_meta`).
-		Scan(&s.LogID, &s.PrunedThrough, &s.Head); err != nil {
+	err = q.QueryRowContext(ctx, `
+		SELECT log_id, pruned_through, max(pruned_through, coalesce((SELECT max(position) FROM outbox), 0))
+		FROM outlog_meta`).Scan(&s.LogID, &s.PrunedThrough, &s.Head)
+	if err != nil {
 		return s, err
 	}
 	if s.Run, err = intake.Exists(ctx, q); err != nil {
@@ -76,7 +79,8 @@ func statusFrom(ctx context.Context, q store.Querier, now time.Time, owned bool)
 	}
 	s.PrunableThrough = s.Head
 	if len(holders) > 0 {
-		s.HeldBy, s.PrunableThrough = &holders[0], max(holders[0].Position, s.PrunedThrough)
+		s.HeldBy = &holders[0]
+		s.PrunableThrough = max(holders[0].Position, s.PrunedThrough)
 	}
 
 	if s.Cursors, err = health.ReadCursors(ctx, q, owned); err != nil {
@@ -109,7 +113,11 @@ func statusFrom(ctx context.Context, q store.Querier, now time.Time, owned bool)
 // AddRecent counts the recent deliveries of each target of `outlog run`, and sets its Recent
 // field. ReadStatus omits these counts because they are expensive.
 func (s *Status) AddRecent(ctx context.Context, q store.Querier) (err error) {
-	for i := 0; s.Run && i < len(s.Consumers); i++ {
+	if !s.Run {
+		return nil
+	}
+
+	for i := range s.Consumers {
 		c := &s.Consumers[i]
 		if c.Recent, err = delivery.CountRecent(ctx, q, c.Name, c.Position); err != nil {
 			return err
@@ -123,7 +131,9 @@ func (s *Status) AddRecent(ctx context.Context, q store.Querier) (err error) {
 func appendRate(ctx context.Context, q store.Querier, now time.Time) (float64, error) {
 	const sample = 10_000
 	var n, first int64
-	err := q.QueryRowContext(ctx, `SELECT count(*), coalesce(min(created_at), 0) FROM (SELECT created_at FROM outbox ORDER BY position DESC LIMIT ?2)
+	err := q.QueryRowContext(ctx, `
+		SELECT count(*), coalesce(min(created_at), 0)
+		FROM (SELECT created_at FROM outbox ORDER BY position DESC LIMIT ?2)
 		WHERE created_at > ?1`, now.Add(-time.Minute).UnixMicro(), sample).Scan(&n, &first)
 
 	span := time.Minute
@@ -150,7 +160,11 @@ func readProgress(ctx context.Context, q store.Querier, c *health.Consumer, now 
 		return err
 	}
 
-	c.Skipped, err = store.All(ctx, q, func(rows *sql.Rows, r *health.Range) error { return rows.Scan(&r.After, &r.Through, &r.Type) },
-		`SELECT after_position, through_position, type FROM outlog_skips WHERE consumer = ? ORDER BY after_position, type`, c.Name)
+	scan := func(rows *sql.Rows, r *health.Range) error { return rows.Scan(&r.After, &r.Through, &r.Type) }
+	c.Skipped, err = store.All(ctx, q, scan, `
+		SELECT after_position, through_position, type
+		FROM outlog_skips
+		WHERE consumer = ?
+		ORDER BY after_position, type`, c.Name)
 	return err
 }

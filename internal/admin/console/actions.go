@@ -89,8 +89,9 @@ func (a action) NeedsReason() bool { return a.Do == "discard" }
 // ReturnURL returns the relative URL of the page that the action came from. It ends in ? or &,
 // so that the caller can append a parameter.
 func (a action) Page() string {
-	switch filters, _ := url.ParseQuery(a.Filters); {
+	switch {
 	case a.Filters != "":
+		filters, _ := url.ParseQuery(a.Filters)
 		return "deliveries?" + filters.Encode() + "&"
 	case a.Back == "overview" || a.isAboutTable():
 		return "?"
@@ -110,7 +111,11 @@ type result struct {
 	Mood string
 }
 
-func done(format string, args ...any) result { return result{fmt.Sprintf(format, args...), "good"} }
+func done(format string, args ...any) result {
+	return result{Text: fmt.Sprintf(format, args...), Mood: classGood}
+}
+
+func warningMessage(text string) result { return result{Text: text, Mood: classWarn} }
 
 // maxFormBytes allows for the largest payload, even if every byte of it is percent-encoded.
 const maxForm = 3*outbox.MaxEventBytes + 16<<10
@@ -124,20 +129,21 @@ func (c *console) act(w http.ResponseWriter, r *http.Request) {
 	}
 
 	r.Body = http.MaxBytesReader(w, r.Body, maxForm)
-	field := func(name string) string { return strings.ReplaceAll(r.PostFormValue(name), "\r\n", "\n") } // browsers send these
-	a := action{Do: field("do"), Consumer: field("consumer"), Event: field("event"), Group: field("group"), State: delivery.State(field("state")), To: field("to"), Head: field("head"), Since: field("since"), Until: field("until"), Filters: field("filters"),
-		Payload: field("payload"), Reason: strings.TrimSpace(field("reason")), Back: field("back"), Ticket: field("shown"), kind: kindOf(r.Context())}
+	a := parseAction(r)
 	user := cmp.Or(web.CallerName(r), "console")
-	ctx, db := parked.WithActor(r.Context(), user), c.node.Store()
+	ctx := parked.WithActor(r.Context(), user)
+	db := c.node.Store()
 	if err := a.check(ctx, db); err != nil {
 		c.fail(w, r, err)
 		return
 	}
-	var known bool
-	if a.shown, known = c.shown.get(a.Ticket); a.Ticket != "" && !known {
+
+	var isCached bool
+	a.shown, isCached = c.shown.get(a.Ticket)
+	if a.Ticket != "" && !isCached {
 		a.Wrong = "This confirmation has expired, so nothing changed. Check the numbers and confirm again."
 	}
-	if field("confirm") == "" || a.Wrong != "" {
+	if r.PostFormValue("confirm") == "" || a.Wrong != "" {
 		c.confirm(w, r, a)
 		return
 	}
@@ -151,7 +157,7 @@ func (c *console) act(w http.ResponseWriter, r *http.Request) {
 		"user", user, "from", r.RemoteAddr, "result", res.Text, "error", err)
 
 	switch {
-	case errors.Is(err, admin.ErrNoReason), errors.Is(err, outbox.ErrInvalidEvent), errors.As(err, new(*consumer.RefusedError)), errors.Is(err, context.DeadlineExceeded):
+	case canTryAgain(err):
 		a.Wrong = err.Error()
 		c.confirm(w, r, a)
 	case err != nil:
@@ -159,6 +165,37 @@ func (c *console) act(w http.ResponseWriter, r *http.Request) {
 	default:
 		web.SeeOther(w, "./"+a.Page()+"done="+c.results.put(res, 1))
 	}
+}
+
+// parseAction reads an action from the request's form.
+func parseAction(r *http.Request) action {
+	// Browsers send each line break in a form as CRLF.
+	field := func(name string) string { return strings.ReplaceAll(r.PostFormValue(name), "\r\n", "\n") }
+
+	return action{
+		Do:       field("do"),
+		Consumer: field("consumer"),
+		Event:    field("event"),
+		Group:    field("group"),
+		State:    delivery.State(field("state")),
+		To:       field("to"),
+		Head:     field("head"),
+		Since:    field("since"),
+		Until:    field("until"),
+		Filters:  field("filters"),
+		Payload:  field("payload"),
+		Reason:   strings.TrimSpace(field("reason")),
+		Back:     field("back"),
+		Ticket:   field("shown"),
+		kind:     kindOf(r.Context()),
+	}
+}
+
+// canTryAgain reports whether to show an action's error on the confirmation page, where the
+// operator can correct the form and submit it again.
+func canTryAgain(err error) bool {
+	_, isRefused := errors.AsType[*consumer.RefusedError](err)
+	return isRefused || isAnyOf(err, admin.ErrNoReason, outbox.ErrInvalidEvent, context.DeadlineExceeded)
 }
 
 // validate parses Filters, and returns an error if the action, consumer or table is unknown.
@@ -169,18 +206,25 @@ func (a *action) check(ctx context.Context, db *store.DB) error {
 			return web.BadRequest("filters", "is not a query")
 		}
 		filter, err := filterIn(fields, db.Now())
-		a.filter = &filter
 		if err != nil {
 			return err
 		}
+		a.filter = &filter
 	}
-	switch {
-	case a.Button() == "":
+
+	if a.Button() == "" {
 		return web.BadRequest("do", "is not a known action")
-	case a.isAboutTable():
+	}
+	if a.isAboutTable() {
 		_, err := capturestate.Find(ctx, private.Reader(db), a.Consumer)
 		return err
-	case (a.Do == "redrive" || a.Do == "discard") && (parked.IsRelay(a.Consumer) || a.Consumer == parked.InvalidRows || (a.Consumer == "" && a.filter != nil)):
+	}
+
+	// Redrive and discard also work on the relays, the invalid rows, and all consumers at once.
+	usesSelector := a.Do == "redrive" || a.Do == "discard"
+	isBuiltInQueue := parked.IsRelay(a.Consumer) || a.Consumer == parked.InvalidRows
+	isForAllConsumers := a.Consumer == "" && a.filter != nil
+	if usesSelector && (isBuiltInQueue || isForAllConsumers) {
 		return nil
 	}
 	return admin.CheckKnown(ctx, private.Reader(db), a.Consumer)
@@ -217,12 +261,12 @@ func (a action) selector() admin.Selector {
 func (a action) replay(now time.Time) (admin.Replay, error) {
 	since, until, err := periodIn(url.Values{"since": {a.Since}, "until": {a.Until}}, now)
 	if err != nil {
-		return admin.Replay{Consumer: a.Consumer, Since: since, Until: until, Shown: a.shown}, err
+		return admin.Replay{}, err
 	}
 	if since.IsZero() {
-		err = web.BadRequest("since:", "is missing")
+		return admin.Replay{}, web.BadRequest("since:", "is missing")
 	}
-	return admin.Replay{Consumer: a.Consumer, Since: since, Until: until, Shown: a.shown}, err
+	return admin.Replay{Consumer: a.Consumer, Since: since, Until: until, Shown: a.shown}, nil
 }
 
 // run carries out the action.
@@ -249,13 +293,13 @@ func (a action) run(ctx context.Context, db *store.DB) (result, error) {
 	case "pause":
 		changed, err := admin.Pause(ctx, db, a.Consumer, a.Reason)
 		if !changed {
-			return result{"Nothing changed: " + a.Consumer + " was already paused.", "warn"}, err
+			return warningMessage("Nothing changed: " + a.Consumer + " was already paused."), err
 		}
 		return done("Paused %s.", a.Consumer), err
 	case "resume":
 		changed, retried, err := admin.Wake(ctx, db, a.Consumer, a.Reason)
 		if !changed && retried == 0 {
-			return result{"Nothing changed: " + a.Consumer + " was not paused.", "warn"}, err
+			return warningMessage("Nothing changed: " + a.Consumer + " was not paused."), err
 		}
 		return done("Resumed %s.", a.Consumer), err
 	case "test":
@@ -268,10 +312,13 @@ func (a action) run(ctx context.Context, db *store.DB) (result, error) {
 
 func (a action) discard(ctx context.Context, db *store.DB) (result, error) {
 	d, err := admin.Discard(ctx, db, a.selector(), a.Reason)
-	if err != nil || len(d.InFlight) == 0 {
-		return a.changed(ctx, db, d.Count, "Gave up %s.", err)
+	if err != nil {
+		return result{}, err
 	}
-	return result{fmt.Sprintf("Gave up %s. %s", a.things(int64(d.Count)), d.InFlightText()), "warn"}, nil
+	if len(d.InFlight) > 0 {
+		return warningMessage(fmt.Sprintf("Gave up %s. %s", a.things(int64(d.Count)), d.InFlightText())), nil
+	}
+	return a.changed(ctx, db, d.Count, "Gave up %s.", nil)
 }
 
 func oneIf(ok bool) int {
@@ -290,14 +337,16 @@ func (a action) changed(ctx context.Context, db *store.DB, n int, format string,
 		return result{}, err
 	case n == 0 && a.Event != "":
 		why, err := admin.WhyUnchanged(ctx, db, a.selector())
-		return result{"Nothing changed. " + why + ".", "warn"}, err
+		return warningMessage("Nothing changed. " + why + "."), err
 	case n == 0:
-		return result{"Nothing changed: the selected events have been delivered or given up, or an attempt is running.", "warn"}, nil
+		return warningMessage("Nothing changed: the selected events have been delivered or given up, " +
+			"or an attempt is running."), nil
 	}
 
 	res := done(format, a.things(int64(n)))
 	if a.shown != nil && n < a.shown.Len() {
-		res = result{fmt.Sprintf("%s %s had changed in the meantime, or an attempt was running.", res.Text, a.things(int64(a.shown.Len()-n))), "warn"}
+		missed := a.things(int64(a.shown.Len() - n))
+		res = warningMessage(res.Text + " " + missed + " had changed in the meantime, or an attempt was running.")
 	}
 	return res, nil
 }
@@ -321,7 +370,7 @@ func (a action) sendTest(ctx context.Context) (result, error) {
 
 	answer, err := s.SendTest(ctx, a.Consumer)
 	if err != nil {
-		return result{"The test event failed: " + err.Error(), "bad"}, nil
+		return result{Text: "The test event failed: " + err.Error(), Mood: classBad}, nil
 	}
 	return done("The test event was delivered: %s", answer), nil
 }

@@ -17,11 +17,11 @@ import (
 func tableMood(t capturestate.Table) string {
 	switch {
 	case t.Listed && (t.State == capturestate.NeedsAccept || t.State == capturestate.Failing):
-		return "bad"
+		return classBad
 	case !t.Listed || t.State == capturestate.Waiting:
-		return "warn"
+		return classWarn
 	}
-	return "good"
+	return classGood
 }
 
 // isAboutTable reports whether the action is on a captured table, whose name is then in Consumer.
@@ -32,6 +32,10 @@ func (a action) isAboutTable() bool { return a.Do == "accept" || a.Do == "snapsh
 // shown.
 func (a *action) askAboutTable(ctx context.Context, db *store.DB) error {
 	t, err := capturestate.Find(ctx, private.Reader(db), a.Consumer)
+	if err != nil {
+		return err
+	}
+
 	switch {
 	case a.Do == "snapshot":
 		a.Question = fmt.Sprintf("Send %s of %s?", human.Count(t.Rows, "row", "rows"), t.Name)
@@ -41,16 +45,20 @@ func (a *action) askAboutTable(ctx context.Context, db *store.DB) error {
 		a.Means = "No deletions are waiting in " + t.Name + "."
 		a.Nothing = true
 	default:
-		a.Question, a.To = fmt.Sprintf("Accept the deletion of %s of %s?", human.Count(t.HeldDeletions, "row", "rows"), t.Name), strconv.FormatInt(t.HeldDeletions, 10)
-		a.Means = "Each row becomes an event " + t.As + ".deleted. This cannot be undone. If the rows should still be there, cancel, and put them or the file back."
+		a.To = strconv.FormatInt(t.HeldDeletions, 10)
+		a.Question = fmt.Sprintf("Accept the deletion of %s of %s?",
+			human.Count(t.HeldDeletions, "row", "rows"), t.Name)
+		a.Means = "Each row becomes an event " + t.As + ".deleted. This cannot be undone. " +
+			"If the rows should still be there, cancel, and put them or the file back."
 	}
-	return err
+	return nil
 }
 
 // runOnTable requests a snapshot of a captured table, or accepts its held deletions.
 func (a action) runOnTable(ctx context.Context, db *store.DB) (result, error) {
 	if a.Do == "snapshot" {
-		return done("Sending a snapshot of %s with its next scan.", a.Consumer), capturestate.Resend(ctx, db, a.Consumer, a.Reason)
+		err := capturestate.Resend(ctx, db, a.Consumer, a.Reason)
+		return done("Sending a snapshot of %s with its next scan.", a.Consumer), err
 	}
 
 	shown, err := strconv.ParseInt(a.To, 10, 64)
@@ -60,9 +68,11 @@ func (a action) runOnTable(ctx context.Context, db *store.DB) (result, error) {
 
 	n, err := capturestate.Accept(ctx, db, a.Consumer, shown, a.Reason)
 	if errors.Is(err, capturestate.ErrNothingToAccept) {
-		return result{"Nothing changed: no deletions are waiting in " + a.Consumer + ".", "warn"}, nil
-	} else if errors.Is(err, capturestate.ErrMoreDeletions) {
-		return result{"Nothing changed: more rows of " + a.Consumer + " are gone by now. Check the number and accept again.", "warn"}, nil
+		return warningMessage("Nothing changed: no deletions are waiting in " + a.Consumer + "."), nil
+	}
+	if errors.Is(err, capturestate.ErrMoreDeletions) {
+		return warningMessage("Nothing changed: more rows of " + a.Consumer + " are gone by now. " +
+			"Check the number and accept again."), nil
 	}
 	return done("Accepted the deletion of %s.", human.Count(n, "row", "rows")), err
 }

@@ -20,9 +20,9 @@ type period struct {
 }
 
 var periods = []period{
-	{"1h", time.Minute, 15 * time.Minute, 60, "15:04"},
-	{"24h", 30 * time.Minute, 6 * time.Hour, 48, "15:04"},
-	{"7d", 3 * time.Hour, 48 * time.Hour, 56, "Jan 2"},
+	{Name: "1h", bar: time.Minute, bars: 60, tick: 15 * time.Minute, tickLayout: "15:04"},
+	{Name: "24h", bar: 30 * time.Minute, bars: 48, tick: 6 * time.Hour, tickLayout: "15:04"},
+	{Name: "7d", bar: 3 * time.Hour, bars: 56, tick: 48 * time.Hour, tickLayout: "Jan 2"},
 }
 
 // periodByName returns the period with the given name. The default is the last hour.
@@ -79,38 +79,68 @@ func readChart(ctx context.Context, db *store.DB, name string, p period) (chart,
 
 // drawChart lays out the per-minute statistics of the period that begins at from.
 func drawChart(minutes []parked.Minute, from time.Time, p period) chart {
-	step := 100 / float64(p.bars)
-	c := chart{Period: p.Name, Width: .8 * step}
-	sums, highest := make([]parked.Minute, p.bars), int64(0)
-	for _, m := range minutes {
-		s := &sums[min(max(int(m.Start.Sub(from)/p.bar), 0), p.bars-1)]
-		s.Delivered += m.Delivered
-		s.Failed += m.Failed
-		s.Delay, c.Longest = max(s.Delay, m.Delay), max(c.Longest, m.Delay)
-		c.Delivered += m.Delivered
-		c.Failed += m.Failed
-		highest = max(highest, s.Delivered+s.Failed)
+	c := chart{Period: p.Name}
+
+	// Add up the minutes in one bucket for each bar.
+	buckets := make([]parked.Minute, p.bars)
+	var maxCount int64
+	for _, minute := range minutes {
+		index := int(minute.Start.Sub(from) / p.bar)
+		bucket := &buckets[min(max(index, 0), p.bars-1)]
+		bucket.Delivered += minute.Delivered
+		bucket.Failed += minute.Failed
+		bucket.Delay = max(bucket.Delay, minute.Delay)
+		maxCount = max(maxCount, bucket.Delivered+bucket.Failed)
+
+		c.Delivered += minute.Delivered
+		c.Failed += minute.Failed
+		c.Longest = max(c.Longest, minute.Delay)
 	}
-	c.Top = roundUp(highest)
-	c.drawDelays(sums, from, p)
-	height := func(n int64) float64 {
-		if n == 0 {
-			return 0
-		}
-		return max(100*float64(n)/float64(c.Top), 2) // one failure among thousands stays visible
-	}
-	for i, s := range sums {
-		start := from.Add(time.Duration(i) * p.bar)
-		if x := float64(i) * step; start.Equal(start.Truncate(p.tick)) && x > 2 && x < 98 {
-			c.Ticks = append(c.Ticks, tick{x, start.Format(p.tickLayout)})
-		}
-		if s.Delivered+s.Failed > 0 {
-			ok, failed := height(s.Delivered), height(s.Failed)
-			c.Bars = append(c.Bars, bar{(float64(i) + .1) * step, 100 - ok, ok, 100 - ok - failed, failed,
-				fmt.Sprintf("%s UTC: %s delivered, %s failed", start.Format("Jan 2 15:04"), human.Number(s.Delivered), human.Number(s.Failed))})
-		}
-	}
+	c.Top = roundUp(maxCount)
+
+	c.drawDelays(buckets, from, p)
+	c.drawBars(buckets, from, p)
 	return c
+}
+
+// drawBars adds a bar for each bucket that has any attempts, and the ticks of the time axis.
+func (c *chart) drawBars(buckets []parked.Minute, from time.Time, p period) {
+	// A bar fills the middle 80% of its slot.
+	slotWidth := 100 / float64(p.bars)
+	c.Width = .8 * slotWidth
+
+	for i, bucket := range buckets {
+		start := from.Add(time.Duration(i) * p.bar)
+		x := float64(i) * slotWidth
+		isTickTime := start.Equal(start.Truncate(p.tick))
+		isAtEdge := x <= 2 || x >= 98
+		if isTickTime && !isAtEdge {
+			c.Ticks = append(c.Ticks, tick{X: x, Label: start.Format(p.tickLayout)})
+		}
+
+		if bucket.Delivered+bucket.Failed > 0 {
+			deliveredHeight := c.barHeight(bucket.Delivered)
+			failedHeight := c.barHeight(bucket.Failed)
+			c.Bars = append(c.Bars, bar{
+				X:               (float64(i) + .1) * slotWidth,
+				DeliveredY:      100 - deliveredHeight,
+				DeliveredHeight: deliveredHeight,
+				FailedY:         100 - deliveredHeight - failedHeight,
+				FailedHeight:    failedHeight,
+				Label: fmt.Sprintf("%s UTC: %s delivered, %s failed",
+					start.Format("Jan 2 15:04"), human.Number(bucket.Delivered), human.Number(bucket.Failed)),
+			})
+		}
+	}
+}
+
+// barHeight returns the height for a count, in percent.
+func (c *chart) barHeight(count int64) float64 {
+	const minHeight = 2 // One failure among thousands of deliveries must stay visible.
+	if count == 0 {
+		return 0
+	}
+	return max(100*float64(count)/float64(c.Top), minHeight)
 }
 
 // drawDelays scales the delay axis, and connects the delays of adjacent buckets with a line. It
@@ -122,13 +152,24 @@ func (c *chart) drawDelays(sums []parked.Minute, from time.Time, p period) {
 	} else if c.Longest > time.Hour {
 		unit = time.Hour
 	}
-	c.TopDelay = time.Duration(roundUp(int64((c.Longest+unit-1)/unit))) * unit
+	wholeUnits := int64((c.Longest + unit - 1) / unit)
+	c.TopDelay = time.Duration(roundUp(wholeUnits)) * unit
+
 	x := func(i int) float64 { return (float64(i) + .5) * 100 / float64(p.bars) }
 	y := func(i int) float64 { return 100 - 100*float64(sums[i].Delay)/float64(c.TopDelay) }
 	for i := 1; i < len(sums); i++ {
-		if sums[i].Delay > 0 || (sums[i-1].Delay > 0 && i < len(sums)-1) { // the current bar may not be measured yet
-			c.Delays = append(c.Delays, piece{x(i - 1), y(i - 1), x(i), y(i),
-				fmt.Sprintf("%s UTC: a delay of %s", from.Add(time.Duration(i)*p.bar).Format("Jan 2 15:04"), human.Duration(sums[i].Delay))})
+		// The current bucket may not have been measured yet, so the line does not drop to 0 there.
+		isCurrent := i == len(sums)-1
+		continuesLine := sums[i-1].Delay > 0 && !isCurrent
+		if sums[i].Delay > 0 || continuesLine {
+			start := from.Add(time.Duration(i) * p.bar).Format("Jan 2 15:04")
+			c.Delays = append(c.Delays, piece{
+				X1:    x(i - 1),
+				Y1:    y(i - 1),
+				X2:    x(i),
+				Y2:    y(i),
+				Label: fmt.Sprintf("%s UTC: a delay of %s", start, human.Duration(sums[i].Delay)),
+			})
 		}
 	}
 }

@@ -163,19 +163,22 @@ func (f frame) Form(consumer string, pairs ...any) frame {
 	return f.With(fields)
 }
 
-// Buttons returns the frame for the template "buttons": the actions on a delivery, with pairs as for Form.
+// actionButton is a button together with the view for its form.
+type actionButton struct {
+	admin.Action
+	Form frame
+}
+
+// Buttons returns the view for the template "buttons", which offers the actions on a delivery.
+// pairs is passed on to Form.
 func (f frame) Buttons(a admin.Account, pairs ...any) frame {
-	type button struct {
-		admin.Action
-		Form frame
-	}
-	var list []button
+	var list []actionButton
 	for _, x := range a.Buttons() {
 		fields := pairs
 		if x.AtOnce {
 			fields = slices.Concat(pairs, []any{"confirm", "yes"})
 		}
-		list = append(list, button{x, f.Form(a.Target, fields...)})
+		list = append(list, actionButton{Action: x, Form: f.Form(a.Target, fields...)})
 	}
 	return f.With(list)
 }
@@ -210,7 +213,9 @@ func (c *console) show(w http.ResponseWriter, r *http.Request, status int, name,
 	h.Set("Referrer-Policy", "same-origin")
 	h.Set("X-Content-Type-Options", "nosniff")
 	w.WriteHeader(status)
-	_, _ = io.WriteString(w, revealDirection(redactCommands(r.Context(), body.String()))) // a client that has disconnected needs no response
+
+	page := revealDirection(redactCommands(r.Context(), body.String()))
+	_, _ = io.WriteString(w, page) // A client that has disconnected needs no response.
 }
 
 // relativeRoot returns the URL of the overview, relative to the requested page.
@@ -229,12 +234,17 @@ func root(r *http.Request) string {
 // renderError responds with a page that shows err, and with a matching HTTP status.
 func (c *console) fail(w http.ResponseWriter, r *http.Request, err error) {
 	status := http.StatusServiceUnavailable
-	var input *web.InputError
+	_, isInputError := errors.AsType[*web.InputError](err)
 	switch {
-	case errors.Is(err, outbox.ErrNotFound), errors.Is(err, admin.ErrNotFound), errors.Is(err, consumer.ErrUnknown), errors.Is(err, capturestate.ErrUnknownTable):
+	case isAnyOf(err, outbox.ErrNotFound, admin.ErrNotFound, consumer.ErrUnknown, capturestate.ErrUnknownTable):
 		status = http.StatusNotFound
-	case errors.As(err, &input), errors.Is(err, admin.ErrSelector), errors.Is(err, delivery.ErrUnknownState), errors.Is(err, admin.ErrResend):
+	case isInputError, isAnyOf(err, admin.ErrSelector, delivery.ErrUnknownState, admin.ErrResend):
 		status = http.StatusBadRequest
 	}
 	c.show(w, r, status, "failed", "That did not work", err.Error())
+}
+
+// isAnyOf is like errors.Is with several targets.
+func isAnyOf(err error, targets ...error) bool {
+	return slices.ContainsFunc(targets, func(target error) bool { return errors.Is(err, target) })
 }

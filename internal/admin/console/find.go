@@ -48,68 +48,99 @@ func (c *console) find(w http.ResponseWriter, r *http.Request) {
 	f := &finding{Query: r.URL.Query()}
 	ctx := r.Context()
 	db := c.node.Store()
+
 	search := f.search
-	if f.get("q") != "" && f.get("type")+f.get("since")+f.get("until") == "" {
+	hasFilters := f.get("type") != "" || f.get("since") != "" || f.get("until") != ""
+	if f.get("q") != "" && !hasFilters {
 		search = f.named
 	}
 	events, err := search(ctx, db)
-	if err == nil && f.Named && len(events) == 1 && f.Row == nil {
-		web.SeeOther(w, "event/"+url.PathEscape(events[0].EventID))
-		return
-	}
+
 	status := http.StatusOK
+	_, isInputError := errors.AsType[*web.InputError](err)
 	switch {
-	case err == nil:
-		f.Events, err = withStates(ctx, db, events)
 	case errors.Is(err, outbox.ErrNotFound):
 		status = http.StatusNotFound
 		f.Wrong = err.Error()
-		err = nil
-	case errors.As(err, new(*web.InputError)):
+	case isInputError:
 		status = http.StatusBadRequest
 		f.Wrong = err.Error()
-		err = nil
-	}
-	if err != nil {
+	case err != nil:
 		c.fail(w, r, err)
 		return
+	default:
+		identifiesOneEvent := f.Named && len(events) == 1 && f.Row == nil
+		if identifiesOneEvent {
+			web.SeeOther(w, "event/"+url.PathEscape(events[0].EventID))
+			return
+		}
+		if f.Events, err = withStates(ctx, db, events); err != nil {
+			c.fail(w, r, err)
+			return
+		}
 	}
+
 	c.show(w, r, status, "find", cmp.Or(f.get("q"), "Events")+" – outlog", f)
 }
 
-// named returns the events that q names. If there are none, it tries q as an event type, and then as text.
+// lookup returns the events that the field q identifies, newest first, and sets Row. If q
+// identifies neither an event nor a held row, lookup falls back to a search.
 func (f *finding) named(ctx context.Context, db *store.DB) (events []document.Event, err error) {
-	what := f.get("q")
-	if row, found, err := admin.FindRow(ctx, db, what); err != nil {
+	term := f.get("q")
+	row, hasRow, err := admin.FindRow(ctx, db, term)
+	if err != nil {
 		return nil, err
-	} else if found {
+	}
+	if hasRow {
 		f.Row = &row
 	}
-	found, cut, err := admin.Named(ctx, db, what)
-	switch {
-	case !errors.Is(err, outbox.ErrNotFound):
-		f.Named = true
-	case f.Row != nil:
-		return nil, nil
-	default:
-		f.Query = url.Values{"type": {what}}
-		if events, typeErr := f.search(ctx, db); len(events) > 0 || typeErr != nil {
-			return events, typeErr
+
+	records, truncated, err := admin.Named(ctx, db, term)
+	if errors.Is(err, outbox.ErrNotFound) {
+		if hasRow {
+			return nil, nil
 		}
-		f.Query, f.Next = url.Values{"q": {what}}, ""
-		if events, textErr := f.search(ctx, db); len(events) > 0 || f.Next != "" || textErr != nil {
-			return events, textErr
-		}
-		err = fmt.Errorf("%w, and no event contains it", err)
+		return f.searchTypeThenText(ctx, db, term, err)
 	}
-	slices.SortFunc(found, func(a, b outbox.Record) int { return cmp.Compare(b.Position, a.Position) })
-	for i := range found {
-		events = append(events, document.NewEvent(&found[i], false))
+	if err != nil {
+		return nil, err
 	}
-	for _, a := range cut {
-		f.Cut = append(f.Cut, admin.ListCommand(a))
+
+	f.Named = true
+	slices.SortFunc(records, func(a, b outbox.Record) int { return cmp.Compare(b.Position, a.Position) })
+	for i := range records {
+		events = append(events, document.NewEvent(&records[i], false))
 	}
-	return events, err
+	for _, aggregate := range truncated {
+		f.Cut = append(f.Cut, admin.ListCommand(aggregate))
+	}
+	return events, nil
+}
+
+// searchTypeThenText searches for term as an event type, and then as text. It sets Query to the
+// search that ran last. If the whole log has no match, it returns an error that wraps lookupErr.
+func (f *finding) searchTypeThenText(
+	ctx context.Context, db *store.DB, term string, lookupErr error,
+) ([]document.Event, error) {
+	f.Query = url.Values{"type": {term}}
+	events, err := f.search(ctx, db)
+	if err != nil {
+		return nil, err
+	}
+	if len(events) > 0 {
+		return events, nil
+	}
+
+	f.Query = url.Values{"q": {term}}
+	f.Next = ""
+	events, err = f.search(ctx, db)
+	if err != nil {
+		return nil, err
+	}
+	if len(events) == 0 && f.Next == "" {
+		return nil, fmt.Errorf("%w, and no event contains it", lookupErr)
+	}
+	return events, nil
 }
 
 // search returns the events that match the form's fields. It sets NextQuery if older events

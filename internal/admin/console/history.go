@@ -77,8 +77,9 @@ func sortHistory(list []health.HistoryEntry) (p past) {
 			// In older versions, an incident ended with its process. Its key has no Kind.
 			maps.DeleteFunc(open, func(k health.Key, _ int) bool { return k.Kind == "" })
 		case "paused":
+			isByOperator := h.Detail != health.GoneReason
 			for k, i := range open {
-				if k.Component == health.ConsumerComponent(h.Consumer) && h.Detail != health.GoneReason {
+				if isByOperator && k.Component == health.ConsumerComponent(h.Consumer) {
 					p.Troubles[i].Acknowledged = true
 				}
 			}
@@ -98,8 +99,12 @@ func sortHistory(list []health.HistoryEntry) (p past) {
 
 // formatDetail returns the text for a history entry. A reset's detail is stored as JSON.
 func detail(h health.HistoryEntry) string {
+	if h.Kind != "reset" {
+		return h.Detail
+	}
+
 	var q consumer.ResetRequest
-	if h.Kind != "reset" || json.Unmarshal([]byte(h.Detail), &q) != nil {
+	if err := json.Unmarshal([]byte(h.Detail), &q); err != nil {
 		return h.Detail
 	}
 	return strings.TrimSuffix("to "+q.To+", "+q.Reason, ", ")

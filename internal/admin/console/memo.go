@@ -33,13 +33,18 @@ func (m *memos[T]) put(value T, size int) string {
 	for _, e := range m.list {
 		total += e.size
 	}
-	for len(m.list) > 0 && (total > m.budget || time.Now().After(m.list[0].ends)) {
-		total -= m.list[0].size
+	for len(m.list) > 0 {
+		oldest := m.list[0]
+		shouldEvict := total > m.budget || time.Now().After(oldest.ends)
+		if !shouldEvict {
+			break
+		}
+		total -= oldest.size
 		m.list = slices.Delete(m.list, 0, 1)
 	}
 
 	key := rand.Text()
-	m.list = append(m.list, memo[T]{key, value, size, time.Now().Add(m.age)})
+	m.list = append(m.list, memo[T]{key: key, value: value, size: size, ends: time.Now().Add(m.age)})
 	return key
 }
 

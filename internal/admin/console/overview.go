@@ -35,7 +35,7 @@ const (
 )
 
 // titlePrefixes maps a status class to the symbol that shows it in the browser's tab.
-var marks = map[string]string{"bad": "✗ ", "warn": "! ", "good": "✓ "}
+var marks = map[string]string{classBad: "✗ ", classWarn: "! ", classGood: "✓ "}
 
 // StatusClass returns the CSS class of the headline.
 func (o overview) Mood() string {
@@ -44,11 +44,14 @@ func (o overview) Mood() string {
 		// For example, a paused target has the level OK, but the headline should not be green.
 		level = max(level, health.Degraded)
 	}
-	return colourOf(level)
+	return levelClasses[level]
 }
 
-func colourOf(l health.Level) string {
-	return map[health.Level]string{health.OK: "good", health.Degraded: "warn", health.Critical: "bad"}[l]
+// levelClasses maps a health level to its status class.
+var levelClasses = map[health.Level]string{
+	health.OK:       classGood,
+	health.Degraded: classWarn,
+	health.Critical: classBad,
 }
 
 // Problems returns the node-wide health reasons that need attention.
@@ -85,7 +88,9 @@ func (c *console) overview(w http.ResponseWriter, r *http.Request) {
 
 func (c *console) readOverview(ctx context.Context) (o overview, err error) {
 	db := c.node.Store()
-	o.Node, o.Disk = serviceclient.StatusOf(ctx, c.node), sizesOf(ctx, db)
+	o.Node = serviceclient.StatusOf(ctx, c.node)
+	o.Disk = sizesOf(ctx, db)
+
 	s, err := admin.ReadStatus(ctx, db)
 	if err != nil {
 		return o, err
@@ -93,7 +98,7 @@ func (c *console) readOverview(ctx context.Context) (o overview, err error) {
 	o.Snapshot = s.With(o.Node.Health)
 
 	o.Readers = readers(ctx, o.Snapshot, o.Node.Stream.Name != "")
-	rank := map[string]int{"bad": 0, "warn": 1, "good": 2}
+	rank := map[string]int{classBad: 0, classWarn: 1, classGood: 2}
 	slices.SortStableFunc(o.Readers, func(a, b reader) int { return rank[a.Mood()] - rank[b.Mood()] })
 	for i := range o.Readers {
 		if err := o.Readers[i].readRecords(ctx, db, periods[0]); err != nil {
@@ -110,14 +115,15 @@ func (c *console) readOverview(ctx context.Context) (o overview, err error) {
 	o.Troubles = over[:min(latestTroubles, len(over))]
 
 	found, err := admin.Search{}.Find(ctx, db)
-	if err == nil {
-		o.Latest, err = withStates(ctx, db, found.Events[:min(latestEvents, len(found.Events))])
+	if err != nil {
+		return o, err
 	}
+	o.Latest, err = withStates(ctx, db, found.Events[:min(latestEvents, len(found.Events))])
 	return o, err
 }
 
 func sizesOf(ctx context.Context, db *store.DB) sizes {
-	s := sizes{-1, -1, -1}
+	s := sizes{Free: -1, Database: -1, WAL: -1}
 	if room, err := platform.SpaceOf(filepath.Dir(db.Path())); err == nil {
 		s.Free = room.Free
 	}

@@ -23,7 +23,7 @@ func (c *console) rows(w http.ResponseWriter, r *http.Request) {
 		return
 	}
 
-	page := rowsPage{rows[:min(len(rows), rowsPerPage)], len(rows)}
+	page := rowsPage{Rows: rows[:min(len(rows), rowsPerPage)], Total: len(rows)}
 	for i := range page.Rows {
 		page.Rows[i].Source = redact(r.Context(), page.Rows[i].Source)
 	}

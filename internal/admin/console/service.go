@@ -78,7 +78,8 @@ var advisedCommand = regexp.MustCompile(`<code>outlog [^<]* --dir [^<]*`)
 // redactCommands hides the values of variables in the --dir of the commands on a page.
 func redactCommands(ctx context.Context, page string) string {
 	return advisedCommand.ReplaceAllStringFunc(page, func(found string) string {
-		return "<code>" + html.EscapeString(redact(ctx, html.UnescapeString(strings.TrimPrefix(found, "<code>"))))
+		command := html.UnescapeString(strings.TrimPrefix(found, "<code>"))
+		return "<code>" + html.EscapeString(redact(ctx, command))
 	})
 }
 

@@ -1,7 +1,7 @@
 package console
 
 import (
-	"errors"
+	"context"
 	"fmt"
 	"net/http"
 	"strings"
@@ -10,6 +10,7 @@ import (
 	"outlog/internal/base/web"
 	"outlog/internal/fleet"
 	"outlog/internal/fleet/headquarters"
+	"outlog/store"
 )
 
 // sitesPage is the list of sites, with the outcome of an action if there was one.
@@ -38,10 +39,25 @@ type siteAction struct {
 
 // siteActions are the actions that cannot be undone, and so need a confirmation.
 var siteActions = map[string]siteAction{
-	"revoke":  {Button: "Revoke token", Means: "The site is disconnected and cannot log in again. Its new events wait there until it gets a new token. The events that it has sent stay."},
-	"replace": {Button: "Make a new token", Means: "The site's current token stops working at once, unless you keep it below. Its events wait there until it has the new token."},
-	"dismiss": {Button: "Dismiss warnings", Means: "Headquarters stops warning about the events that this site has lost so far, about its duplicate ids, and about its rejected tokens. The events stay missing."},
-	"confirm": {Button: "Confirm tokens", Means: "Headquarters stops warning that its tokens are as old as its backup, and empties the list of rejected logins."},
+	"revoke": {
+		Button: "Revoke token",
+		Means: "The site is disconnected and cannot log in again. " +
+			"Its new events wait there until it gets a new token. The events that it has sent stay.",
+	},
+	"replace": {
+		Button: "Make a new token",
+		Means: "The site's current token stops working at once, unless you keep it below. " +
+			"Its events wait there until it has the new token.",
+	},
+	"dismiss": {
+		Button: "Dismiss warnings",
+		Means: "Headquarters stops warning about the events that this site has lost so far, " +
+			"about its duplicate ids, and about its rejected tokens. The events stay missing.",
+	},
+	"confirm": {
+		Button: "Confirm tokens",
+		Means:  "Headquarters stops warning that its tokens may be outdated, and empties the list of rejected logins.",
+	},
 }
 
 // sites shows the sites of a headquarters, with their logs.
@@ -50,24 +66,46 @@ func (c *console) sites(w http.ResponseWriter, r *http.Request) {
 }
 
 func (c *console) showSites(w http.ResponseWriter, r *http.Request, status int, p sitesPage) {
-	db := c.node.Store()
-	last, err := headquarters.NextInvitation(r.Context(), private.Reader(db))
-	if err == nil {
-		p.Access, err = headquarters.ReadAccess(r.Context(), private.Reader(db))
-	}
-	if err == nil {
-		p.Sites, err = headquarters.Sites(r.Context(), private.Reader(db), "", db.Now())
-	}
-	if err != nil && p.Token == "" { // a new token must not get lost
-		c.fail(w, r, err)
-		return
-	}
-
 	p.Hub = c.node.HubAddress() != ""
-	if p.URL == "" {
-		p.URL, p.NoPin = last.URL, last.NoPin
+	if err := p.read(r.Context(), c.node.Store()); err != nil {
+		// A new token cannot be shown later, so its page is rendered even if it is incomplete.
+		if p.Token == "" {
+			c.fail(w, r, err)
+			return
+		}
 	}
 	c.show(w, r, status, "sites", "Sites – outlog", p)
+}
+
+// read sets Access and Sites, and the defaults of the form that adds a site.
+func (p *sitesPage) read(ctx context.Context, db *store.DB) error {
+	defaults, err := headquarters.NextInvitation(ctx, private.Reader(db))
+	if p.URL == "" {
+		p.URL = defaults.URL
+		p.NoPin = defaults.NoPin
+	}
+	if err != nil {
+		return err
+	}
+
+	if p.Access, err = headquarters.ReadAccess(ctx, private.Reader(db)); err != nil {
+		return err
+	}
+	p.Sites, err = headquarters.Sites(ctx, private.Reader(db), "", db.Now())
+	return err
+}
+
+const maxSiteFormBytes = 16 << 10
+
+// siteInputErrors are the errors that the sites page shows above its form.
+var siteInputErrors = []error{
+	fleet.ErrSite,
+	fleet.ErrURL,
+	headquarters.ErrNoURL,
+	headquarters.ErrHasToken,
+	headquarters.ErrNoToken,
+	headquarters.ErrUnknownSite,
+	headquarters.ErrOldSchema,
 }
 
 // actOnSite adds a site, or runs one of siteActions.
@@ -77,56 +115,94 @@ func (c *console) actOnSite(w http.ResponseWriter, r *http.Request) {
 		return
 	}
 
-	r.Body = http.MaxBytesReader(w, r.Body, 16<<10)
-	do := r.PostFormValue("do")
-	ctx := r.Context()
-	db := c.node.Store()
-	p := sitesPage{Site: strings.TrimSpace(r.PostFormValue("site")), URL: strings.TrimSpace(r.PostFormValue("url")), NoPin: r.PostFormValue("no_pin") != ""}
-	if a, ok := siteActions[do]; ok && r.PostFormValue("confirm") == "" {
-		sites, err := headquarters.Sites(ctx, private.Reader(db), p.Site, db.Now())
-		if err != nil {
-			c.fail(w, r, err)
-			return
-		}
-		a.Do, a.Site = do, p.Site
-		if len(sites) == 1 {
-			a.NoPin, a.Overlap = sites[0].NoPin, sites[0].Overlap
-		}
-		c.show(w, r, http.StatusOK, "confirm-site", a.Button+"? – outlog", a)
+	r.Body = http.MaxBytesReader(w, r.Body, maxSiteFormBytes)
+	name := r.PostFormValue("do")
+	page := sitesPage{
+		Site:  strings.TrimSpace(r.PostFormValue("site")),
+		URL:   strings.TrimSpace(r.PostFormValue("url")),
+		NoPin: r.PostFormValue("no_pin") != "",
+	}
+
+	_, needsConfirmation := siteActions[name]
+	if !needsConfirmation && name != "add" {
+		c.fail(w, r, web.BadRequest("do", "must be add, replace, revoke, dismiss or confirm"))
 		return
 	}
-	var err error
-	switch do {
-	case "add", "replace":
-		var t fleet.Token
-		t, err = headquarters.Add(ctx, db, headquarters.Invitation{Site: p.Site, URL: p.URL, NoPin: p.NoPin, Replace: do == "replace",
-			Overlap: do == "replace" && r.PostFormValue("overlap") != ""})
-		if err == nil {
-			p.Token, p.Way = t.Reveal(), t.DescribeConnection()
-		}
-	case "revoke":
-		p.Done, err = "The token of "+p.Site+" is revoked.", headquarters.Revoke(ctx, db, p.Site)
-	case "dismiss":
-		var events int64
-		events, err = headquarters.Dismiss(ctx, db, p.Site)
-		p.Done = fmt.Sprintf("The warnings about %s are dismissed. Missing events: %d.", p.Site, events)
-	case "confirm":
-		p.Done, err = "The tokens are confirmed.", headquarters.Confirm(ctx, db)
+	if needsConfirmation && r.PostFormValue("confirm") == "" {
+		c.showSiteConfirmation(w, r, name, page.Site)
+		return
+	}
+
+	keepOldToken := r.PostFormValue("overlap") != ""
+	err := page.runAction(r.Context(), c.node.Store(), name, keepOldToken)
+	c.log.Info("an operator changed a site",
+		"action", name, "site", page.Site, "who", web.CallerName(r), "from", r.RemoteAddr, "error", err)
+
+	switch {
+	case isAnyOf(err, siteInputErrors...):
+		page.Wrong = err.Error()
+		c.showSites(w, r, http.StatusUnprocessableEntity, page)
+	case err != nil:
+		c.fail(w, r, err)
 	default:
-		c.fail(w, r, web.BadRequest("do", "is none of add, replace, revoke, dismiss and confirm"))
-		return
+		c.showSites(w, r, http.StatusOK, page)
 	}
-	c.log.Info("an operator changed a site", "action", do, "site", p.Site, "who", web.CallerName(r), "from", r.RemoteAddr, "error", err)
-	for _, input := range []error{fleet.ErrSite, fleet.ErrURL, headquarters.ErrNoURL, headquarters.ErrHasToken, headquarters.ErrNoToken, headquarters.ErrUnknownSite, headquarters.ErrOldSchema} {
-		if errors.Is(err, input) {
-			p.Done, p.Wrong = "", err.Error()
-			c.showSites(w, r, http.StatusUnprocessableEntity, p)
-			return
-		}
-	}
+}
+
+// showSiteConfirmation asks the operator to confirm one of siteActions.
+func (c *console) showSiteConfirmation(w http.ResponseWriter, r *http.Request, actionName, site string) {
+	db := c.node.Store()
+	sites, err := headquarters.Sites(r.Context(), private.Reader(db), site, db.Now())
 	if err != nil {
 		c.fail(w, r, err)
 		return
 	}
-	c.showSites(w, r, http.StatusOK, p)
+
+	action := siteActions[actionName]
+	action.Do = actionName
+	action.Site = site
+	if len(sites) == 1 {
+		action.NoPin = sites[0].NoPin
+		action.Overlap = sites[0].Overlap
+	}
+	c.show(w, r, http.StatusOK, "confirm-site", action.Button+"? – outlog", action)
+}
+
+// runAction runs the named action on p.Site, and stores the new token or a success message in p.
+func (p *sitesPage) runAction(ctx context.Context, db *store.DB, name string, keepOldToken bool) error {
+	switch name {
+	case "add", "replace":
+		token, err := headquarters.Add(ctx, db, headquarters.Invitation{
+			Site:    p.Site,
+			URL:     p.URL,
+			NoPin:   p.NoPin,
+			Replace: name == "replace",
+			Overlap: name == "replace" && keepOldToken,
+		})
+		if err != nil {
+			return err
+		}
+		p.Token = token.Reveal()
+		p.Way = token.DescribeConnection()
+
+	case "revoke":
+		if err := headquarters.Revoke(ctx, db, p.Site); err != nil {
+			return err
+		}
+		p.Done = "The token of " + p.Site + " is revoked."
+
+	case "dismiss":
+		missingEvents, err := headquarters.Dismiss(ctx, db, p.Site)
+		if err != nil {
+			return err
+		}
+		p.Done = fmt.Sprintf("The warnings about %s are dismissed. Missing events: %d.", p.Site, missingEvents)
+
+	case "confirm":
+		if err := headquarters.Confirm(ctx, db); err != nil {
+			return err
+		}
+		p.Done = "The tokens are confirmed."
+	}
+	return nil
 }

@@ -5,6 +5,7 @@ import (
 	"context"
 	"fmt"
 	"net/http"
+	"net/url"
 	"slices"
 	"strconv"
 	"time"
@@ -30,11 +31,11 @@ type reader struct {
 func (p reader) Mood() string {
 	switch {
 	case p.Verdict.Level == health.Critical:
-		return "bad"
+		return classBad
 	case p.Verdict.Level != health.OK, p.Label() != health.Healthy:
-		return "warn"
+		return classWarn
 	}
-	return "good"
+	return classGood
 }
 
 // Label returns the consumer's state in a word or two.
@@ -68,9 +69,10 @@ func readers(ctx context.Context, s admin.Snapshot, stream bool) []reader {
 
 // readStats reads the consumer's latest results, and its chart for the given period.
 func (p *reader) readRecords(ctx context.Context, db *store.DB, over period) (err error) {
-	if p.Progress, err = parked.ReadProgress(ctx, private.Reader(db), p.Name); err == nil {
-		p.Chart, err = readChart(ctx, db, p.Name, over)
+	if p.Progress, err = parked.ReadProgress(ctx, private.Reader(db), p.Name); err != nil {
+		return err
 	}
+	p.Chart, err = readChart(ctx, db, p.Name, over)
 	return err
 }
 
@@ -153,23 +155,49 @@ func (c *console) readTarget(r *http.Request) (*targetPage, error) {
 	if err := p.readErrors(ctx, db); err != nil {
 		return nil, err
 	}
-	offset, _ := strconv.Atoi(query.Get("skip"))
-	p.List = delivery.Page{Consumer: name, State: cmp.Or(delivery.State(query.Get("state")), p.firstTab()), Fingerprint: query.Get("error"), Offset: min(max(offset, 0), 1<<30), Limit: deliveriesPerPage + 1}
-	p.Tabs = []tab{{delivery.Waiting, p.waitingCount()}, {delivery.Failing, health.FormatCount(p.Failing)}, {delivery.Dead, health.FormatCount(p.Dead)}, {delivery.Delivered, ""}}
-	if p.IsRelay() {
-		p.Tabs = p.Tabs[1:3]
-	}
-	if p.Deliveries, err = p.List.List(ctx, db); err != nil {
+	p.Tabs = p.newTabs()
+	if err := p.readDeliveries(ctx, db, query); err != nil {
 		return nil, err
-	}
-	if err := admin.AddLiveState(ctx, db, p.Deliveries); err != nil {
-		return nil, err
-	}
-	addTargets(ctx, p.Deliveries)
-	if len(p.Deliveries) > deliveriesPerPage {
-		p.Deliveries, p.Next = p.Deliveries[:deliveriesPerPage], p.List.Offset+deliveriesPerPage
 	}
 	return p, nil
+}
+
+// readDeliveries reads the page of deliveries that the query parameters select.
+func (p *targetPage) readDeliveries(ctx context.Context, db *store.DB, query url.Values) (err error) {
+	const maxOffset = 1 << 30
+	offset, _ := strconv.Atoi(query.Get("skip"))
+	p.List = delivery.Page{
+		Consumer:    p.Name,
+		State:       cmp.Or(delivery.State(query.Get("state")), p.firstTab()),
+		Fingerprint: query.Get("error"),
+		Offset:      min(max(offset, 0), maxOffset),
+		Limit:       deliveriesPerPage + 1, // The extra row shows whether there is a next page.
+	}
+
+	if p.Deliveries, err = p.List.List(ctx, db); err != nil {
+		return err
+	}
+	if err := admin.AddLiveState(ctx, db, p.Deliveries); err != nil {
+		return err
+	}
+	addTargets(ctx, p.Deliveries)
+
+	if len(p.Deliveries) > deliveriesPerPage {
+		p.Deliveries = p.Deliveries[:deliveriesPerPage]
+		p.Next = p.List.Offset + deliveriesPerPage
+	}
+	return nil
+}
+
+func (p *targetPage) newTabs() []tab {
+	failing := tab{State: delivery.Failing, Count: health.FormatCount(p.Failing)}
+	dead := tab{State: delivery.Dead, Count: health.FormatCount(p.Dead)}
+	if p.IsRelay() {
+		return []tab{failing, dead}
+	}
+
+	waiting := tab{State: delivery.Waiting, Count: p.waitingCount()}
+	return []tab{waiting, failing, dead, {State: delivery.Delivered}}
 }
 
 // waitingCount returns the count for the "waiting" tab, which also lists the delayed events.
@@ -187,7 +215,7 @@ func (p *targetPage) firstTab() delivery.State {
 		return delivery.Failing
 	case p.Dead > 0 || p.IsRelay():
 		return delivery.Dead
-	case p.Mood() != "good" && p.Waiting > 0:
+	case p.Mood() != classGood && p.Waiting > 0:
 		return delivery.Waiting
 	}
 	return delivery.Delivered
@@ -195,14 +223,22 @@ func (p *targetPage) firstTab() delivery.State {
 
 // readErrors reads the most frequent errors of the failing deliveries, and of the dead deliveries.
 func (p *targetPage) readErrors(ctx context.Context, db *store.DB) error {
-	for i, states := range []admin.States{admin.Retrying | admin.Rerunning, admin.Dead} {
-		groups, err := admin.GroupFailed(ctx, db, p.Name, states)
+	sections := []struct {
+		state   delivery.State
+		selects admin.States
+	}{
+		{delivery.Failing, admin.Retrying | admin.Rerunning},
+		{delivery.Dead, admin.Dead},
+	}
+
+	for _, section := range sections {
+		groups, err := admin.GroupFailed(ctx, db, p.Name, section.selects)
 		if err != nil {
 			return err
 		}
 		p.MoreErrors += max(len(groups)-errorGroups, 0)
 		for _, g := range groups[:min(len(groups), errorGroups)] {
-			p.Errors = append(p.Errors, errorGroup{g, []delivery.State{delivery.Failing, delivery.Dead}[i]})
+			p.Errors = append(p.Errors, errorGroup{DeadGroup: g, State: section.state})
 		}
 	}
 	return nil

@@ -6,7 +6,6 @@ import (
 	"encoding/base64"
 	"fmt"
 	"html/template"
-	"net/url"
 	"reflect"
 	"slices"
 	"strconv"
@@ -25,42 +24,55 @@ import (
 
 // templateFuncs are the functions that the templates can call.
 var functions = template.FuncMap{
-	"age":            func(seconds float64) string { return human.Duration(time.Duration(seconds * float64(time.Second))) },
-	"span":           human.Duration,
-	"since":          func(now, t time.Time) string { return human.Duration(now.Sub(t)) },
-	"when":           when,
-	"utc":            utc,
-	"clock":          clock,
-	"took":           human.Duration,
-	"tookMs":         func(ms float64) string { return human.Duration(time.Duration(ms * float64(time.Millisecond))) },
-	"number":         func(n any) string { return human.Number(integer(n)) },
-	"tableMood":      tableMood,
-	"atLeast":        health.FormatCount,
-	"count":          func(n any, one, many string) string { return human.Count(integer(n), one, many) },
-	"percent":        func(v float64) string { return strconv.FormatFloat(v, 'f', 2, 64) + "%" },
-	"bytes":          func(n int64) string { return strings.ReplaceAll(human.Size(n), " ", "\u00a0") },
-	"path":           url.PathEscape,
-	"prose":          prose,
+	// Times and durations.
+	"duration":     human.Duration,
+	"seconds":      func(s float64) string { return human.Duration(time.Duration(s * float64(time.Second))) },
+	"milliseconds": func(ms float64) string { return human.Duration(time.Duration(ms * float64(time.Millisecond))) },
+	"since":        func(now, t time.Time) string { return human.Duration(now.Sub(t)) },
+	"relativeTime": when,
+	"shortTime":    clock,
+	"utc":          utc,
+
+	// Numbers.
+	"number":      func(n any) string { return human.Number(integer(n)) },
+	"cappedCount": health.FormatCount,
+	"count":       func(n any, singular, plural string) string { return human.Count(integer(n), singular, plural) },
+	"percent":     func(v float64) string { return strconv.FormatFloat(v, 'f', 2, 64) + "%" },
+	"bytes":       func(n int64) string { return strings.ReplaceAll(human.Size(n), " ", "\u00a0") },
+
+	// Texts.
+	"inlineCode":     prose,
 	"join":           strings.Join,
-	"firstLine":      retry.FirstLine,
-	"rest":           func(text string) string { return strings.TrimSpace(strings.TrimPrefix(text, retry.FirstLine(text))) },
+	"sentence":       sentence,
+	"afterFirstLine": afterFirstLine,
 	"response":       response,
 	"summary":        parked.Summary,
-	"responseOf":     health.ResponseOf,
-	"timeline":       timelineOf,
-	"body":           func(b *document.Body) string { return text(*b) },
-	"mood":           func(word any) string { return moods[fmt.Sprint(word)] },
-	"account":        admin.AccountOf,
-	"sentence":       sentence,
-	"reasonMood":     func(r health.Reason) string { return colourOf(max(r.Level(), health.Degraded)) },
-	"hasButton":      func(r health.Reason) bool { return slices.Contains(solvedByButtons, r.Symptom) },
-	"aboutRows":      func(r health.Reason) bool { return r.Symptom == health.SymptomInvalidRows },
-	"aboutDeletions": func(r health.Reason) bool { return r.Symptom == health.SymptomTableEmptied },
-	"did":            func(what string) string { return cmp.Or(verbs[what], what) },
-	"style":          func() template.CSS { return template.CSS(style) },
-	"icon":           icon,
-	"invalidRows":    func() string { return parked.InvalidRows },
+	"payload":        func(body *document.Body) string { return text(*body) },
+	"historyLabel":   func(kind string) string { return cmp.Or(verbs[kind], kind) },
+
+	// Deliveries and health reasons.
+	"timeline":         timelineOf,
+	"explain":          admin.AccountOf,
+	"invalidRows":      func() string { return parked.InvalidRows },
+	"responseOf":       health.ResponseOf,
+	"hasButton":        func(r health.Reason) bool { return slices.Contains(solvedByButtons, r.Symptom) },
+	"isAboutRows":      func(r health.Reason) bool { return r.Symptom == health.SymptomInvalidRows },
+	"isAboutDeletions": func(r health.Reason) bool { return r.Symptom == health.SymptomTableEmptied },
+
+	// Appearance.
+	"stateClass":  func(state any) string { return moods[fmt.Sprint(state)] },
+	"reasonClass": func(r health.Reason) string { return levelClasses[max(r.Level(), health.Degraded)] },
+	"tableClass":  tableMood,
+	"style":       func() template.CSS { return template.CSS(style) },
+	"favicon":     icon,
 }
+
+// A status class is the CSS class that colours an element green, yellow or red.
+const (
+	classGood = "good"
+	classWarn = "warn"
+	classBad  = "bad"
+)
 
 // solvedByButtons are the symptoms whose advice the pages replace with buttons.
 var solvedByButtons = []string{
@@ -73,13 +85,13 @@ var solvedByButtons = []string{
 
 // stateClasses maps the state of a delivery, or the outcome of an attempt, to its status class.
 var moods = map[string]string{
-	string(delivery.Delivered): "good",
-	"published":                "good",
-	string(delivery.Failing):   "warn",
-	"parked":                   "warn",
-	"postponed":                "warn",
-	string(delivery.Dead):      "bad",
-	"failed":                   "bad",
+	string(delivery.Delivered): classGood,
+	"published":                classGood,
+	string(delivery.Failing):   classWarn,
+	"parked":                   classWarn,
+	"postponed":                classWarn,
+	string(delivery.Dead):      classBad,
+	"failed":                   classBad,
 }
 
 // historyLabels maps the stored kind of a history entry to its label, where the two differ.
@@ -104,6 +116,10 @@ func sentence(clause, name string) string {
 // formatResponse returns the first line of a response, together with its status code.
 func response(status int, answer string) string {
 	return admin.WithStatus(status, retry.FirstLine(answer))
+}
+
+func afterFirstLine(text string) string {
+	return strings.TrimSpace(strings.TrimPrefix(text, retry.FirstLine(text)))
 }
 
 // integer converts a template's number of any integer type.
@@ -138,7 +154,8 @@ func revealDirection(page string) string {
 	for i, r := range page {
 		switch {
 		case r == '<':
-			inTag, inField = true, strings.HasPrefix(page[i:], "<textarea")
+			inTag = true
+			inField = strings.HasPrefix(page[i:], "<textarea")
 		case r == '>':
 			inTag = false
 		case !inTag && !inField && unicode.Is(unicode.Bidi_Control, r):
@@ -175,13 +192,14 @@ func prose(text string) template.HTML {
 // title.
 func icon(f frame) template.URL {
 	colour := "%2317693a"
-	if strings.HasPrefix(f.Title, marks["bad"]) {
+	if strings.HasPrefix(f.Title, marks[classBad]) {
 		colour = "%23b3261e"
-	} else if strings.HasPrefix(f.Title, marks["warn"]) {
+	} else if strings.HasPrefix(f.Title, marks[classWarn]) {
 		colour = "%23d98e04"
 	}
 
-	return template.URL("data:image/svg+xml,<svg xmlns='http://www.w3.org/2000/svg' viewBox='0 0 8 8'><circle cx='4' cy='4' r='4' fill='" + colour + "'/></svg>")
+	return template.URL("data:image/svg+xml,<svg xmlns='http://www.w3.org/2000/svg' viewBox='0 0 8 8'>" +
+		"<circle cx='4' cy='4' r='4' fill='" + colour + "'/></svg>")
 }
 
 // contentSecurityPolicy only allows the console's own style sheet and script, whatever an
@@ -189,5 +207,6 @@ func icon(f frame) template.URL {
 var policy = func() string {
 	sum := sha256.Sum256([]byte(style))
 	return "default-src 'none'; style-src 'sha256-" + base64.StdEncoding.EncodeToString(sum[:]) +
-		"'; script-src 'self'; connect-src 'self'; img-src data:; base-uri 'none'; form-action 'self'; frame-ancestors 'none'"
+		"'; script-src 'self'; connect-src 'self'; img-src data:; " +
+		"base-uri 'none'; form-action 'self'; frame-ancestors 'none'"
 }()

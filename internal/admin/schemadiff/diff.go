@@ -47,7 +47,8 @@ func Compare(old, new Schema) []Change {
 		d.breaking("", "$schema is %s now, it was %s: the same keywords may mean something else",
 			new.dialect, old.dialect)
 	case old.unclear != "" || new.unclear != "":
-		d.breaking("", "%s: what has changed cannot be told, so this counts as breaking", cmp.Or(old.unclear, new.unclear))
+		d.breaking("", "%s: cannot compare the two schemas, so the change is treated as breaking",
+			cmp.Or(old.unclear, new.unclear))
 	default:
 		d.schema("", old.root, new.root)
 	}
@@ -85,7 +86,8 @@ func (d *diff) schema(path string, old, new any) {
 
 	o, n := object(old), object(new)
 	if n["unevaluatedProperties"] != nil || n["unevaluatedItems"] != nil {
-		d.breaking(path, "something differs beside unevaluatedProperties or unevaluatedItems, which depend on all of it, so this counts as breaking")
+		d.breaking(path, "cannot compare schemas with unevaluatedProperties or unevaluatedItems, "+
+			"so the change is treated as breaking")
 		return
 	}
 
@@ -101,7 +103,9 @@ func (d *diff) schema(path string, old, new any) {
 	for _, b := range bounds {
 		d.bound(path, b, o, n)
 	}
-	if (o["items"] != nil || n["items"] != nil) && !tuple(o) && !tuple(n) {
+
+	hasItems := o["items"] != nil || n["items"] != nil
+	if hasItems && !tuple(o) && !tuple(n) {
 		d.schema(path+"/*", orTrue(o["items"]), orTrue(n["items"]))
 	}
 	d.rest(path, o, n)
@@ -211,49 +215,84 @@ func valuesOf(schema map[string]any) (values []string, limited bool) {
 
 // fields compares the fields of an object.
 func (d *diff) fields(path string, o, n map[string]any) {
-	before, after := object(o["properties"]), object(n["properties"])
-	needed, needs := texts(o["required"]), texts(n["required"])
-	at := func(field string) string {
-		return path + "/" + strings.NewReplacer("~", "~0", "/", "~1").Replace(field)
-	}
-	for _, f := range slices.Sorted(maps.Keys(before)) {
-		if new, ok := after[f]; ok {
-			d.schema(at(f), before[f], new)
+	oldFields := object(o["properties"])
+	newFields := object(n["properties"])
+
+	for _, field := range slices.Sorted(maps.Keys(oldFields)) {
+		if newField, isKept := newFields[field]; isKept {
+			d.schema(fieldPath(path, field), oldFields[field], newField)
 		} else {
-			d.breaking(at(f), "field is removed: readers may use it")
+			d.breaking(fieldPath(path, field), "field is removed: readers may use it")
 		}
 	}
-	for _, f := range slices.Sorted(maps.Keys(after)) {
-		if _, ok := before[f]; ok {
-			continue
-		}
-		if o["patternProperties"] != nil {
-			d.breaking(at(f), "field is added: patternProperties may have allowed something else there")
-		}
-		if others := object(o["additionalProperties"]); len(others) > 0 {
-			d.schema(at(f), others, after[f])
-		}
-		if !slices.Contains(needs, f) {
-			d.harmless(at(f), "optional field is added")
-			isOpen := len(object(o["additionalProperties"])) == 0 && o["additionalProperties"] != false
-			d.changes[len(d.changes)-1].Warning = isOpen && (len(object(after[f])) > 0 || after[f] == false)
+
+	required := texts(n["required"])
+	for _, field := range slices.Sorted(maps.Keys(newFields)) {
+		if !hasKey(oldFields, field) {
+			d.checkAddedField(fieldPath(path, field), o, newFields[field], slices.Contains(required, field))
 		}
 	}
-	for _, f := range needs {
-		if _, known := before[f]; slices.Contains(needed, f) {
-			continue
-		} else if known {
-			d.breaking(at(f), "field is required now: old events may not have it")
-		} else {
-			d.breaking(at(f), "required field is added: old events do not have it")
-		}
-	}
-	for _, f := range needed {
-		if _, ok := after[f]; ok && !slices.Contains(needs, f) {
-			d.harmless(at(f), "field is optional now: programs that know only the old schema may rely on it")
-		}
-	}
+
+	d.compareRequired(path, o, n)
 	d.others(path, orTrue(o["additionalProperties"]), orTrue(n["additionalProperties"]))
+}
+
+// checkAddedField compares a new field's schema with the rules that the old object had for
+// undescribed fields.
+func (d *diff) checkAddedField(path string, oldObject map[string]any, fieldSchema any, isRequired bool) {
+	if oldObject["patternProperties"] != nil {
+		d.breaking(path, "field is added: patternProperties may have allowed something else there")
+	}
+	additional := oldObject["additionalProperties"]
+	if len(object(additional)) > 0 {
+		d.schema(path, additional, fieldSchema)
+	}
+	if isRequired {
+		return // compareRequired reports the field.
+	}
+
+	d.changes = append(d.changes, Change{
+		Path:    path,
+		Warning: acceptsEverything(additional) && !acceptsEverything(fieldSchema),
+		Text:    "optional field is added",
+	})
+}
+
+// acceptsEverything reports whether a schema is missing, true or empty.
+func acceptsEverything(schema any) bool { return len(object(schema)) == 0 && schema != false }
+
+// compareRequired reports the fields that have become required or optional.
+func (d *diff) compareRequired(path string, old, new map[string]any) {
+	oldRequired := texts(old["required"])
+	newRequired := texts(new["required"])
+
+	for _, field := range newRequired {
+		if slices.Contains(oldRequired, field) {
+			continue
+		}
+		if hasKey(object(old["properties"]), field) {
+			d.breaking(fieldPath(path, field), "field is required now: old events may not have it")
+		} else {
+			d.breaking(fieldPath(path, field), "required field is added: old events do not have it")
+		}
+	}
+
+	for _, field := range oldRequired {
+		if hasKey(object(new["properties"]), field) && !slices.Contains(newRequired, field) {
+			d.harmless(fieldPath(path, field),
+				"field is optional now: programs that know only the old schema may rely on it")
+		}
+	}
+}
+
+// fieldPath appends a field to a JSON Pointer.
+func fieldPath(path, field string) string {
+	return path + "/" + strings.NewReplacer("~", "~0", "/", "~1").Replace(field)
+}
+
+func hasKey(object map[string]any, key string) bool {
+	_, ok := object[key]
+	return ok
 }
 
 // others compares the rules for fields that the schema does not name.
@@ -323,28 +362,29 @@ var only = []string{
 // compareOtherKeywords reports each changed keyword that has no comparison of its own. Such a
 // change counts as breaking, unless it only removes a restriction.
 func (d *diff) rest(path string, o, n map[string]any) {
-	keys := maps.Clone(o)
-	if keys == nil {
-		keys = map[string]any{}
-	}
+	keys := map[string]any{}
+	maps.Copy(keys, o)
 	maps.Copy(keys, n)
 
 	for _, key := range slices.Sorted(maps.Keys(keys)) {
-		bound := slices.ContainsFunc(bounds, func(b limit) bool {
-			_, number := keys[key].(json.Number) // of draft 4, exclusiveMinimum is not
-			return b.keyword == key && number
-		})
+		_, isNumber := keys[key].(json.Number) // In draft 4, exclusiveMinimum is a boolean.
+		isBound := isNumber && slices.ContainsFunc(bounds, func(b limit) bool { return b.keyword == key })
 		isTuple := key == "items" && (tuple(o) || tuple(n))
-		if bound || (slices.Contains(understood, key) && !isTuple) || same(o[key], n[key]) {
+		isHandled := isBound || (slices.Contains(understood, key) && !isTuple)
+		if isHandled || same(o[key], n[key]) {
 			continue
 		}
-		if key == "$ref" && o[key] == n[key] && slices.Contains(d.within, n[key].(string)) {
-			continue // compared already, further up
+
+		isSameRef := key == "$ref" && o[key] == n[key]
+		if isSameRef && slices.Contains(d.within, n[key].(string)) {
+			continue // An enclosing call is comparing the reference's targets.
 		}
-		if _, kept := n[key]; !kept && slices.Contains(only, key) {
+
+		if !hasKey(n, key) && slices.Contains(only, key) {
 			d.harmless(path, "%s is gone: more is allowed now", key)
 		} else {
-			d.breaking(path, "%s differs: whether old events still match cannot be told, so this counts as breaking", key)
+			d.breaking(path, "%s differs: cannot tell whether old events still match, "+
+				"so the change is treated as breaking", key)
 		}
 	}
 }

@@ -32,10 +32,10 @@ func Parse(document []byte) (Schema, error) {
 	// Compile the schema only to validate it. The empty loader refuses external references.
 	c := jsonschema.NewCompiler()
 	c.UseLoader(jsonschema.SchemeURLLoader{})
-	if err = c.AddResource("outlog:schema", doc); err == nil {
-		_, err = c.Compile("outlog:schema")
+	if err := c.AddResource("outlog:schema", doc); err != nil {
+		return Schema{}, err
 	}
-	if err != nil {
+	if _, err := c.Compile("outlog:schema"); err != nil {
 		return Schema{}, err
 	}
 
@@ -124,33 +124,26 @@ type expansion struct {
 func (e *expansion) expand(schema any, through []string) (any, error) {
 	e.nodes++
 	if e.nodes > maxNodes {
-		return nil, fmt.Errorf("its types refer to each other in too many ways: more than %d parts with the references put in", maxNodes)
+		return nil, fmt.Errorf("its types refer to each other in too many ways: "+
+			"expanding the references gives more than %d parts", maxNodes)
 	}
 	in, ok := schema.(map[string]any)
 	if !ok {
-		return schema, nil // true or false
+		return schema, nil // The schema is true or false.
 	}
-	for _, key := range e.moves {
-		inner := reflect.ValueOf(in).Pointer() != reflect.ValueOf(e.root).Pointer()
-		if _, has := in[key].(string); has && (inner || strings.HasSuffix(key, "Ref")) {
-			e.unclear = "it has " + key + " inside"
-		}
-	}
+	e.detectUnsupported(in)
+
 	n := maps.Clone(in)
 	if ref, ok := n["$ref"].(string); ok {
 		if e.refAlone {
-			beside := n
-			maps.DeleteFunc(beside, func(key string, _ any) bool { return key == "$ref" || slices.Contains(silent, key) })
-			n = map[string]any{"$ref": ref}
-			if len(beside) > 0 {
-				n["what stands beside $ref"] = beside
-			}
+			n = isolateRef(ref, n)
 		}
 		if !slices.Contains(through, ref) {
 			return e.follow(ref, n, through)
 		}
 		e.cycles[ref] = true
 	}
+
 	for key, value := range n {
 		var err error
 		switch v := value.(type) {
@@ -170,6 +163,35 @@ func (e *expansion) expand(schema any, through []string) (any, error) {
 		}
 	}
 	return n, nil
+}
+
+// detectUnsupported sets unsupportedReason if schema has a dynamic reference, or if it is a
+// subschema with its own id or dialect.
+func (e *expansion) detectUnsupported(schema map[string]any) {
+	isRoot := reflect.ValueOf(schema).Pointer() == reflect.ValueOf(e.root).Pointer()
+	for _, keyword := range e.moves {
+		_, isPresent := schema[keyword].(string)
+		isDynamicRef := strings.HasSuffix(keyword, "Ref")
+		if isPresent && (isDynamicRef || !isRoot) {
+			e.unclear = "it has " + keyword + " inside"
+		}
+	}
+}
+
+// isolateRef moves the siblings of a $ref below a made-up keyword, so that any change to them
+// counts as breaking. Old drafts ignore such siblings, but the validator applies some of them
+// anyway.
+func isolateRef(ref string, schema map[string]any) map[string]any {
+	siblings := maps.Clone(schema)
+	maps.DeleteFunc(siblings, func(key string, _ any) bool {
+		return key == "$ref" || slices.Contains(silent, key)
+	})
+
+	isolated := map[string]any{"$ref": ref}
+	if len(siblings) > 0 {
+		isolated["a keyword next to $ref"] = siblings
+	}
+	return isolated
 }
 
 func (e *expansion) list(schemas []any, through []string) (_ []any, err error) {
@@ -244,24 +266,32 @@ var together = [][]string{{
 
 // apart reports whether the keywords of two schemas keep their meaning when merged into one.
 func apart(a, b map[string]any) bool {
-	has := func(m map[string]any) func(string) bool { return func(key string) bool { _, ok := m[key]; return ok } }
 	for key := range b {
-		if strings.HasPrefix(key, "unevaluated") || (has(a)(key) && !slices.Contains(silent, key)) {
+		isDuplicate := hasKey(a, key) && !slices.Contains(silent, key)
+		if isDuplicate || strings.HasPrefix(key, "unevaluated") {
 			return false
 		}
 	}
-	for _, keys := range together {
-		if slices.ContainsFunc(keys, has(a)) && slices.ContainsFunc(keys, has(b)) {
+
+	for _, group := range together {
+		if hasAnyKey(a, group...) && hasAnyKey(b, group...) {
 			return false
 		}
 	}
-	return (!has(a)("unevaluatedProperties") && !has(a)("unevaluatedItems")) || len(b) == 0
+
+	// These two keywords depend on all the others in their schema.
+	return len(b) == 0 || !hasAnyKey(a, "unevaluatedProperties", "unevaluatedItems")
+}
+
+func hasAnyKey(object map[string]any, keys ...string) bool {
+	return slices.ContainsFunc(keys, func(key string) bool { return hasKey(object, key) })
 }
 
 // resolvePointer returns the target of a reference of the form #/a/b.
 func lookUp(root any, ref string) (any, error) {
-	path, ok := strings.CutPrefix(ref, "#")
-	if !ok || (path != "" && path[0] != '/') {
+	path, isLocal := strings.CutPrefix(ref, "#")
+	isPointer := path == "" || path[0] == '/'
+	if !isLocal || !isPointer {
 		return nil, fmt.Errorf("reference %q: only those of the form #/$defs/name are understood", ref)
 	}
 

@@ -70,9 +70,10 @@ func verify(look func(context.Context) (node.StreamResult, error)) http.HandlerF
 			defer func() { <-looking }()
 			return look(r.Context())
 		}()
-		if err == nil { // else the client is gone
-			web.WriteJSON(w, http.StatusOK, result)
+		if err != nil {
+			return // verify only returns an error if the client has disconnected.
 		}
+		web.WriteJSON(w, http.StatusOK, result)
 	}
 }
 
@@ -81,12 +82,14 @@ func verify(look func(context.Context) (node.StreamResult, error)) http.HandlerF
 func VerifyStream(ctx context.Context, n *node.Node) (node.StreamResult, error) {
 	awaitBroker(n)
 	r, err := n.VerifyStream(ctx)
-	if err != nil && ctx.Err() == nil {
+	if err != nil {
+		if ctx.Err() != nil {
+			return r, err
+		}
 		r.OK = false
 		r.Detail = err.Error()
-		err = nil
 	}
-	return r, err
+	return r, nil
 }
 
 // awaitBroker waits up to 5 s for the broker to start. A service is ready before its broker is
@@ -146,7 +149,10 @@ func Reasons(ctx context.Context, owner *platform.Owner, token string) []node.Re
 // waits up to 1 s and ignores failures, which only leave the tables slightly out of date.
 func Flush(ctx context.Context, database string, token func() string) {
 	owner, err := Owner(database)
-	if err != nil || owner == nil || owner.Address == "" {
+	if err != nil {
+		return
+	}
+	if owner == nil || owner.Address == "" {
 		return
 	}
 
@@ -157,23 +163,31 @@ func Flush(ctx context.Context, database string, token func() string) {
 
 // VerifyStream asks the node to run VerifyStream.
 func (p Peer) VerifyStream(ctx context.Context) (r node.StreamResult, err error) {
-	if _, err = p.Status(ctx); err == nil {
-		err = p.ask(ctx, http.MethodGet, verifyPath, &r)
+	if _, err := p.Status(ctx); err != nil { // See statusTimeout.
+		return r, err
 	}
+	err = p.ask(ctx, http.MethodGet, verifyPath, &r)
 	return r, err
 }
 
 // Reconcile asks the node to run Reconcile.
 func (p Peer) Reconcile(ctx context.Context, dryRun bool) (plan relay.Plan, err error) {
-	method := map[bool]string{true: http.MethodGet, false: http.MethodPost}[dryRun]
-	if _, err = p.Status(ctx); err == nil {
-		err = p.ask(ctx, method, reconcilePath, &plan)
+	if _, err := p.Status(ctx); err != nil { // See statusTimeout.
+		return plan, err
 	}
+
+	method := http.MethodPost
+	if dryRun {
+		method = http.MethodGet
+	}
+	err = p.ask(ctx, method, reconcilePath, &plan)
 	return plan, err
 }
 
 // directClient ignores the environment's proxy settings, so that the token only goes to the node.
 var client = &http.Client{Transport: &http.Transport{}}
+
+const maxResponseBytes = 1 << 20
 
 // roundTrip sends a request without a body, and decodes the JSON response into result.
 func (p Peer) ask(ctx context.Context, method, path string, into any) error {
@@ -191,13 +205,17 @@ func (p Peer) ask(ctx context.Context, method, path string, into any) error {
 	}
 	defer resp.Body.Close()
 
-	body, err := io.ReadAll(io.LimitReader(resp.Body, 1<<20))
+	body, err := io.ReadAll(io.LimitReader(resp.Body, maxResponseBytes))
 	if err != nil {
 		return err
 	}
 
 	switch resp.StatusCode {
 	case http.StatusOK:
+		if err := json.Unmarshal(body, into); err != nil {
+			return fmt.Errorf("decode the response of the node at %s: %w", p.Address, err)
+		}
+		return nil
 	case http.StatusUnauthorized:
 		return fmt.Errorf("the node at %s answers %s; --token or OUTLOG_TOKEN gives its token", p.Address, resp.Status)
 	case http.StatusNotFound:
@@ -205,8 +223,4 @@ func (p Peer) ask(ctx context.Context, method, path string, into any) error {
 	default:
 		return fmt.Errorf("the node at %s answers %s: %s", p.Address, resp.Status, web.ProblemDetail(body))
 	}
-	if err := json.Unmarshal(body, into); err != nil {
-		return fmt.Errorf("answer of the node at %s: %w", p.Address, err)
-	}
-	return nil
 }

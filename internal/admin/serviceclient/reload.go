@@ -97,32 +97,50 @@ func RequestReload(ctx context.Context, dir string) (result Reloaded, err error)
 
 	// If the file already exists, two commands share one reload.
 	request := filepath.Join(dir, requestName)
-	if err := platform.CreateFile(request); err != nil && !errors.Is(err, fs.ErrExist) { // then two commands share one reload
+	if err := platform.CreateFile(request); err != nil && !errors.Is(err, fs.ErrExist) {
 		return result, fmt.Errorf("ask for a reload: %w", err)
 	}
-	for began, accepted := time.Now(), false; ; {
-		if accepted = accepted || !platform.Exists(request); accepted {
+	return awaitReloadResult(ctx, dir, owner.PID)
+}
+
+// awaitReloadResult polls until the service has accepted the request and written the result.
+func awaitReloadResult(ctx context.Context, dir string, pid int) (result Reloaded, err error) {
+	requestPath := filepath.Join(dir, requestName)
+	isAccepted := false
+	defer func() {
+		// A reload that was reported as failed must not happen later.
+		if !isAccepted {
+			_ = os.Remove(requestPath)
+		}
+	}()
+
+	start := time.Now()
+	for {
+		isAccepted = isAccepted || !platform.Exists(requestPath)
+		if isAccepted {
 			if text, err := os.ReadFile(filepath.Join(dir, resultName)); err == nil {
 				err = json.Unmarshal(text, &result)
 				return result, err
 			}
 		}
-		running := Running(node.DatabasePath(dir))
-		switch waited := time.Since(began); {
-		case !running:
-			err = errors.New("outlog stopped before the reload was finished; it reads the configuration when you start it")
-		case !accepted && waited > acceptTime:
-			err = fmt.Errorf("process %d did not begin a reload within %s; if it is still starting, try again; if it is an older version of outlog, restart it", owner.PID, human.Duration(acceptTime))
-		case waited > resultTime:
-			err = fmt.Errorf("the reload has begun, but there is no result after %s; check the service's log", human.Duration(resultTime))
-		case !retry.Sleep(ctx, resultPoll):
-			err = ctx.Err()
+
+		if !Running(node.DatabasePath(dir)) {
+			return result, errors.New("outlog stopped before the reload was finished; " +
+				"it reads the configuration when you start it")
 		}
-		if err != nil {
-			if !accepted {
-				_ = os.Remove(request) // a reload that was reported as failed must not happen later
-			}
-			return result, err
+		elapsed := time.Since(start)
+		if !isAccepted && elapsed > acceptTime {
+			return result, fmt.Errorf("process %d did not begin a reload within %s; "+
+				"if it is still starting, try again; if it is an older version of outlog, restart it",
+				pid, human.Duration(acceptTime))
+		}
+		if elapsed > resultTime {
+			return result, fmt.Errorf("the reload has begun, but there is no result after %s; check the service's log",
+				human.Duration(resultTime))
+		}
+
+		if !retry.Sleep(ctx, resultPoll) {
+			return result, ctx.Err()
 		}
 	}
 }

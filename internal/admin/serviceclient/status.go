@@ -67,7 +67,11 @@ func StatusOf(ctx context.Context, n *node.Node) Status {
 
 	for _, c := range n.Status().Consumers {
 		if !c.PausedSince.IsZero() {
-			s.Paused = append(s.Paused, Paused{c.Name, c.PausedSince.UTC(), c.PausedReason})
+			s.Paused = append(s.Paused, Paused{
+				Consumer: c.Name,
+				Since:    c.PausedSince.UTC(),
+				Reason:   c.PausedReason,
+			})
 		}
 	}
 	if wal, err := n.Store().WAL(ctx); err == nil {
