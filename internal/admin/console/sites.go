@@ -31,6 +31,9 @@ type sitesPage struct {
 	Wrong string
 }
 
+// RestoreWarning says what a restore of headquarters means for the tokens.
+func (sitesPage) RestoreWarning() string { return sentence(headquarters.RestoredNote, "") }
+
 // siteAction is an action that waits for confirmation.
 type siteAction struct {
 	Do, Site, Button, Means string
