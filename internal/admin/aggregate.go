@@ -19,8 +19,8 @@ type Aggregate struct{ outbox.Aggregate }
 
 // matchesRow reports whether a held row belongs to the aggregate. A nil Aggregate matches all
 // rows.
-func (a *Aggregate) hasRow(h intake.HeldRow) bool {
-	return a == nil || (h.AggregateType == a.Type && h.AggregateID == a.ID)
+func (a *Aggregate) matchesRow(row intake.HeldRow) bool {
+	return a == nil || (row.AggregateType == a.Type && row.AggregateID == a.ID)
 }
 
 // FindAggregate looks up an aggregate by its id or by TYPE/ID. It returns nil if none matches,
@@ -47,29 +47,29 @@ func FindAggregate(ctx context.Context, db *store.DB, text string) (*Aggregate, 
 		return nil, nil
 	}
 
-	candidates, err := aggregates(ctx, private.Reader(db), text)
+	candidates, err := candidateAggregates(ctx, private.Reader(db), text)
 	if err != nil {
 		return nil, err
 	}
 
-	var found *Aggregate
+	var match *Aggregate
 	for _, candidate := range candidates {
 		inLog, err := hasEvents(ctx, private.Reader(db), candidate)
 		if err != nil {
 			return nil, err
 		}
 		a := &Aggregate{Aggregate: candidate}
-		if !inLog && !slices.ContainsFunc(rows, a.hasRow) {
+		if !inLog && !slices.ContainsFunc(rows, a.matchesRow) {
 			continue
 		}
 
-		if found != nil {
+		if match != nil {
 			return nil, fmt.Errorf("%s matches several aggregates, such as %s and %s; give one as TYPE/ID",
-				human.Printable(text), human.Printable(found.Type+"/"+found.ID), human.Printable(a.Type+"/"+a.ID))
+				human.Printable(text), human.Printable(match.Type+"/"+match.ID), human.Printable(a.Type+"/"+a.ID))
 		}
-		found = a
+		match = a
 	}
-	return found, nil
+	return match, nil
 }
 
 // ResolveAggregate corrects the result of ParseAggregate if the type contains a slash. It tries
@@ -88,13 +88,13 @@ func ResolveAggregate(ctx context.Context, q store.Querier, parsed outbox.Aggreg
 }
 
 // splitAtEachSlash returns every way to split text into TYPE/ID. Both parts may contain slashes.
-func splitAtEachSlash(text string) (readings []outbox.Aggregate) {
+func splitAtEachSlash(text string) (splits []outbox.Aggregate) {
 	for i := 1; i < len(text)-1 && i <= outbox.MaxNameBytes; i++ {
 		if text[i] == '/' {
-			readings = append(readings, outbox.Aggregate{Type: text[:i], ID: text[i+1:]})
+			splits = append(splits, outbox.Aggregate{Type: text[:i], ID: text[i+1:]})
 		}
 	}
-	return readings
+	return splits
 }
 
 func hasEvents(ctx context.Context, q store.Querier, a outbox.Aggregate) (bool, error) {
@@ -121,7 +121,7 @@ func (a *Aggregate) positions(ctx context.Context, q store.Querier) (positions [
 // delayedIDs returns the ids of the aggregate's events whose not_before time is in the future,
 // in log order. It does not read the older events that all consumers and relays have finished.
 func (a *Aggregate) delayedIDs(ctx context.Context, db *store.DB) (ids []string, err error) {
-	finished, err := delivery.FinishedThrough(ctx, private.Reader(db), a.Aggregate)
+	finishedThrough, err := delivery.FinishedThrough(ctx, private.Reader(db), a.Aggregate)
 	if err != nil {
 		return nil, err
 	}
@@ -130,7 +130,7 @@ func (a *Aggregate) delayedIDs(ctx context.Context, db *store.DB) (ids []string,
 		if err != nil {
 			return nil, err
 		}
-		if event.Position <= finished {
+		if event.Position <= finishedThrough {
 			break
 		}
 		if event.Wait(db.Now()) > 0 {

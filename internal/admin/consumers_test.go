@@ -52,9 +52,9 @@ func TestConsumers(t *testing.T) {
 	require.NoError(t, l.Release())
 }
 
-// TestPauseBesideABusyConsumer pauses and resumes again and again while events
+// TestPauseOfABusyConsumer pauses and resumes again and again while events
 // flow: no batch and no pause undoes the other.
-func TestPauseBesideABusyConsumer(t *testing.T) {
+func TestPauseOfABusyConsumer(t *testing.T) {
 	t.Parallel()
 	r := newRig(t)
 	o := r.options("mail")
@@ -227,9 +227,9 @@ func TestResetWithoutAnOwner(t *testing.T) {
 	require.Equal(t, "1", r.ask(`SELECT generation FROM outlog_consumers`))
 }
 
-// TestResetBesideAConstantStream: a stream that is never silent does not keep a
+// TestResetDuringConstantAppends: a stream that is never silent does not keep a
 // request waiting.
-func TestResetBesideAConstantStream(t *testing.T) {
+func TestResetDuringConstantAppends(t *testing.T) {
 	r := newRig(t)
 	o := r.options("mail")
 	o.Poll = 500 * time.Millisecond
@@ -333,7 +333,7 @@ func TestRemove(t *testing.T) {
 
 	got, err := admin.Remove(t.Context(), r.op, "mail")
 	require.NoError(t, err)
-	require.Equal(t, admin.Removed{Undelivered: 2, Removed: consumer.Removed{Consumer: "mail", Inbox: 2, Parked: 2}}, got)
+	require.Equal(t, admin.RemoveResult{Undelivered: 2, Removed: consumer.Removed{Consumer: "mail", Inbox: 2, Parked: 2}}, got)
 	require.Equal(t, "other 2 2", r.ask(`SELECT group_concat(name) || ' ' || (SELECT count(*) FROM outlog_inbox) || ' ' || (SELECT count(*) FROM outlog_parked) FROM outlog_consumers`))
 	require.Equal(t, "failed 1, reset 1", r.history("mail", "a/1"))
 	require.Equal(t, "failed 1, reset 1", r.history("mail", "c/1"))
@@ -358,7 +358,7 @@ func TestRemoveInSteps(t *testing.T) {
 		INSERT INTO outlog_inbox (consumer, event_id, position, applied_at) SELECT 'mail', 'pruned ' || i, 0, 0 FROM n`, events)
 	got, err := admin.Remove(t.Context(), r.op, "mail")
 	require.NoError(t, err)
-	require.Equal(t, admin.Removed{Undelivered: 1, Removed: consumer.Removed{Consumer: "mail", Inbox: events, Parked: 1}}, got)
+	require.Equal(t, admin.RemoveResult{Undelivered: 1, Removed: consumer.Removed{Consumer: "mail", Inbox: events, Parked: 1}}, got)
 	require.Equal(t, "0 0 0", r.ask(`SELECT (SELECT count(*) FROM outlog_inbox) || ' ' || (SELECT count(*) FROM outlog_parked) || ' ' || (SELECT count(*) FROM outlog_consumers)`))
 }
 

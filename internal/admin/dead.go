@@ -30,7 +30,7 @@ func ListDead(ctx context.Context, db *store.DB, consumer string, limit int) ([]
 // ListFailed is like ListDead, but returns the deliveries in the given states.
 func ListFailed(ctx context.Context, db *store.DB, consumer string, states States, limit int) ([]DeadLetter, error) {
 	s := Selector{Consumer: consumer, States: states}
-	list, err := s.rowsAndFailures(ctx, db)
+	list, err := s.rowsAsDeadLetters(ctx, db)
 	if err != nil {
 		return nil, err
 	}
@@ -38,7 +38,7 @@ func ListFailed(ctx context.Context, db *store.DB, consumer string, states State
 	if limit <= 0 {
 		limit = math.MaxInt32
 	}
-	events, err := s.failures().List(ctx, private.Reader(db), limit)
+	events, err := s.failureSelector().List(ctx, private.Reader(db), limit)
 	if err != nil {
 		return nil, fmt.Errorf("list dead letters: %w", err)
 	}
@@ -48,8 +48,8 @@ func ListFailed(ctx context.Context, db *store.DB, consumer string, states State
 }
 
 // rowsAsDeadLetters returns the selected invalid rows. It fails if the consumer is unknown.
-func (s Selector) rowsAndFailures(ctx context.Context, db *store.DB) ([]DeadLetter, error) {
-	if err := checkPlace(ctx, private.Reader(db), s.Consumer); err != nil {
+func (s Selector) rowsAsDeadLetters(ctx context.Context, db *store.DB) ([]DeadLetter, error) {
+	if err := checkConsumerFilter(ctx, private.Reader(db), s.Consumer); err != nil {
 		return nil, err
 	}
 	if !s.States.hasAny(Dead) {
@@ -81,7 +81,7 @@ func (s Selector) rowsAndFailures(ctx context.Context, db *store.DB) ([]DeadLett
 // checkConsumerFilter returns an error unless name is empty, or names a known consumer, a relay
 // or the invalid rows. Without this check, the empty list for a misspelt name would look like
 // success.
-func checkPlace(ctx context.Context, q store.Querier, name string) error {
+func checkConsumerFilter(ctx context.Context, q store.Querier, name string) error {
 	if name == "" || parked.IsRelay(name) || name == parked.InvalidRows {
 		return nil
 	}
@@ -100,35 +100,35 @@ func GroupFailed(ctx context.Context, db *store.DB, consumer string, states Stat
 
 // Groups is like GroupFailed, but groups the selected deliveries and rows.
 func (s Selector) Groups(ctx context.Context, db *store.DB) ([]DeadGroup, error) {
-	rows, err := s.rowsAndFailures(ctx, db)
+	rows, err := s.rowsAsDeadLetters(ctx, db)
 	if err != nil {
 		return nil, err
 	}
-	list, err := s.failures().Groups(ctx, private.Reader(db))
+	groups, err := s.failureSelector().Groups(ctx, private.Reader(db))
 	if err != nil {
 		return nil, fmt.Errorf("group dead letters: %w", err)
 	}
 
 	// Group the invalid rows by fingerprint too.
-	at := map[string]int{}
+	groupIndex := map[string]int{}
 	labels := map[string]*parked.Label{}
-	for _, r := range rows {
-		if _, known := at[r.Fingerprint]; !known {
-			at[r.Fingerprint] = len(list)
-			labels[r.Fingerprint] = &parked.Label{}
-			list = append(list, DeadGroup{Consumer: r.Consumer, Fingerprint: r.Fingerprint, First: r.FailedAt})
+	for _, row := range rows {
+		if _, hasGroup := groupIndex[row.Fingerprint]; !hasGroup {
+			groupIndex[row.Fingerprint] = len(groups)
+			labels[row.Fingerprint] = &parked.Label{}
+			groups = append(groups, DeadGroup{Consumer: row.Consumer, Fingerprint: row.Fingerprint, First: row.FailedAt})
 		}
 
-		g := &list[at[r.Fingerprint]]
-		labels[r.Fingerprint].Add(r.Error)
-		g.Label = labels[r.Fingerprint].String()
-		g.Count++
-		g.Last = r.FailedAt
-		g.SampleEventID = r.EventID
-		g.SampleError = r.Error
-		g.FullError = r.Error
+		group := &groups[groupIndex[row.Fingerprint]]
+		labels[row.Fingerprint].Add(row.Error)
+		group.Label = labels[row.Fingerprint].String()
+		group.Count++
+		group.Last = row.FailedAt
+		group.SampleEventID = row.EventID
+		group.SampleError = row.Error
+		group.FullError = row.Error
 	}
-	return list, nil
+	return groups, nil
 }
 
 // ParkedEvent is an event that is or was parked, with its history at each consumer where it
@@ -151,8 +151,8 @@ type Place struct {
 	History     []Attempt `json:"history"` // oldest first
 
 	// Waiting counts the events that this event blocks. Blocked lists the first MaxBlocked.
-	Waiting int64     `json:"waiting"`
-	Blocked []Blocked `json:"behind"`
+	Waiting int64          `json:"waiting"`
+	Blocked []BlockedEvent `json:"behind"`
 }
 
 // MaxBlocked limits the blocked events that ShowParked lists for each consumer.
@@ -184,61 +184,61 @@ type Attempt struct {
 }
 
 // BlockedEvent is an event that waits for an earlier event of its aggregate.
-type Blocked = delivery.BlockedEvent
+type BlockedEvent = delivery.BlockedEvent
 
 // ShowParked returns an event that is or was parked, with its history at the given consumer, or
 // at all consumers if consumer is empty.
 //
 // Errors: outbox.ErrNotFound, ErrNotFound.
-func ShowParked(ctx context.Context, db *store.DB, eventID, consumer string) (p Parked, err error) {
+func ShowParked(ctx context.Context, db *store.DB, eventID, consumer string) (result Parked, err error) {
 	err = inSnapshot(ctx, db, func(q store.Querier) error {
-		r, err := outbox.GetFrom(ctx, q, eventID)
+		event, err := outbox.GetFrom(ctx, q, eventID)
 		if err != nil {
 			return err
 		}
 
-		p.Event = document.NewEvent(&r, true)
-		p.Places, err = places(ctx, q, &r, consumer)
+		result.Event = document.NewEvent(&event, true)
+		result.Places, err = readConsumerEntries(ctx, q, &event, consumer)
 		if err != nil {
 			return err
 		}
-		if len(p.Places) == 0 {
+		if len(result.Places) == 0 {
 			return fmt.Errorf("%w: %s has never failed; `outlog deliveries` lists those that have", ErrNotFound, eventID)
 		}
 		return nil
 	})
-	return p, err
+	return result, err
 }
 
-func places(ctx context.Context, q store.Querier, r *outbox.Record, consumer string) ([]Place, error) {
-	found, err := delivery.ConsumerEntries(ctx, q, r.EventID, consumer)
+func readConsumerEntries(ctx context.Context, q store.Querier, event *outbox.Record, consumer string) ([]Place, error) {
+	rows, err := delivery.ConsumerEntries(ctx, q, event.EventID, consumer)
 	if err != nil {
 		return nil, err
 	}
 
-	list := make([]Place, len(found))
-	for i, at := range found {
-		list[i] = Place{
-			Consumer:    at.Consumer,
-			State:       at.State,
-			Attempts:    at.Attempts,
-			Fingerprint: at.Fingerprint,
+	entries := make([]Place, len(rows))
+	for i, row := range rows {
+		entries[i] = Place{
+			Consumer:    row.Consumer,
+			State:       row.State,
+			Attempts:    row.Attempts,
+			Fingerprint: row.Fingerprint,
 		}
-		p := &list[i]
-		if p.History, err = history(ctx, q, p.Consumer, r.EventID); err != nil {
+		entry := &entries[i]
+		if entry.History, err = readAttempts(ctx, q, entry.Consumer, event.EventID); err != nil {
 			return nil, err
 		}
 
-		if p.State == "" {
-			p.Blocked = []Blocked{}
+		if entry.State == "" {
+			entry.Blocked = []BlockedEvent{}
 			continue
 		}
-		p.Waiting, p.Blocked, err = delivery.BlockedBy(ctx, q, p.Consumer, r, MaxBlocked)
+		entry.Waiting, entry.Blocked, err = delivery.BlockedBy(ctx, q, entry.Consumer, event, MaxBlocked)
 		if err != nil {
 			return nil, err
 		}
 	}
-	return list, nil
+	return entries, nil
 }
 
 const selectHistory = `
@@ -248,16 +248,16 @@ const selectHistory = `
 	WHERE consumer = ? AND event_id = ?
 	ORDER BY id`
 
-func history(ctx context.Context, q store.Querier, consumer, eventID string) ([]Attempt, error) {
+func readAttempts(ctx context.Context, q store.Querier, consumer, eventID string) ([]Attempt, error) {
 	return store.All(ctx, q, func(rows *sql.Rows, a *Attempt) error {
 		var at int64
-		var corrected bool
+		var isCorrected bool
 		var payload []byte
-		err := rows.Scan(&at, &a.Attempt, &a.Outcome, &a.Error, &a.Stack, &payload, &corrected,
+		err := rows.Scan(&at, &a.Attempt, &a.Outcome, &a.Error, &a.Stack, &payload, &isCorrected,
 			&a.Status, &a.Milliseconds, &a.User, &a.Request)
 
-		a.At = instant(at)
-		if corrected {
+		a.At = fromMicros(at)
+		if isCorrected {
 			body := document.NewBody(payload)
 			a.Corrected = &body
 		}
@@ -265,4 +265,4 @@ func history(ctx context.Context, q store.Querier, consumer, eventID string) ([]
 	}, selectHistory, consumer, eventID)
 }
 
-func instant(micros int64) time.Time { return time.UnixMicro(micros).UTC() }
+func fromMicros(micros int64) time.Time { return time.UnixMicro(micros).UTC() }

@@ -62,7 +62,7 @@ func TestListAndShow(t *testing.T) {
 	require.NoError(t, err)
 	require.JSONEq(t, `"a"`, string(p.Payload))
 	require.Equal(t, []admin.Place{{Consumer: "mail", State: "dead", Attempts: 10, Fingerprint: "f00", History: []admin.Attempt{}, Waiting: 2,
-		Blocked: []admin.Blocked{{EventID: r.id("a/2"), Type: "Placed", AggregateVersion: 2, Position: 2}, {EventID: r.id("a/3"), Type: "Placed", AggregateVersion: 3, Position: 4}}}}, p.Places)
+		Blocked: []admin.BlockedEvent{{EventID: r.id("a/2"), Type: "Placed", AggregateVersion: 2, Position: 2}, {EventID: r.id("a/3"), Type: "Placed", AggregateVersion: 3, Position: 4}}}}, p.Places)
 	p, err = admin.ShowParked(t.Context(), r.op, r.id("b/1"), "relay")
 	require.NoError(t, err)
 	require.Len(t, p.Places, 1)
@@ -121,9 +121,9 @@ func TestSelectors(t *testing.T) {
 	}
 }
 
-// TestRedriveBesideANode: the consumer takes up what a command redrives while it
+// TestRedriveWhileANodeRuns: the consumer takes up what a command redrives while it
 // runs, in order, and the history stays.
-func TestRedriveBesideANode(t *testing.T) {
+func TestRedriveWhileANodeRuns(t *testing.T) {
 	r := newRig(t)
 	r.poison.Store("a/1", "smtp 4711 down")
 	o := r.options("mail")

@@ -17,7 +17,7 @@ import (
 //
 // Errors: consumer.ErrUnknown, delivery.ErrUnknownState, or the store's.
 func ListDeliveries(ctx context.Context, db *store.DB, page delivery.Page) ([]delivery.Delivery, error) {
-	if err := checkPlace(ctx, private.Reader(db), page.Consumer); err != nil {
+	if err := checkConsumerFilter(ctx, private.Reader(db), page.Consumer); err != nil {
 		return nil, err
 	}
 
@@ -28,11 +28,11 @@ func ListDeliveries(ctx context.Context, db *store.DB, page delivery.Page) ([]de
 
 	names := []string{page.Consumer}
 	if page.Consumer == "" {
-		all, err := consumerstate.Names(ctx, private.Reader(db))
+		consumers, err := consumerstate.Names(ctx, private.Reader(db))
 		if err != nil {
 			return nil, err
 		}
-		names = append(all, parked.Relay, parked.Upstream)
+		names = append(consumers, parked.Relay, parked.Upstream)
 	}
 
 	list, err := page.ListAcross(ctx, db, names, states)

@@ -24,8 +24,8 @@ const MaxReasonBytes = 1000
 const (
 	// inFlightTimeout is how long Discard waits for retries that the dispatcher has claimed. While a
 	// circuit breaker probes a target, one of the target's events is almost always in flight.
-	awaitAttempt = 3 * time.Second
-	awaitStep    = 30 * time.Millisecond
+	inFlightTimeout      = 3 * time.Second
+	inFlightPollInterval = 30 * time.Millisecond
 )
 
 // Discarded is the result of Discard.
@@ -35,18 +35,18 @@ type Discarded struct {
 
 	// InFlight lists the selected deliveries that were not discarded, because their attempt did not
 	// end in time.
-	InFlight []Attempted `json:"in_flight,omitempty"`
+	InFlight []InFlightDelivery `json:"in_flight,omitempty"`
 }
 
 // InFlightText says which deliveries were in flight, and what to do about them.
 func (d Discarded) InFlightText() string {
-	const most = 10
+	const maxListed = 10
 	var names []string
-	for _, e := range d.InFlight[:min(len(d.InFlight), most)] {
+	for _, e := range d.InFlight[:min(len(d.InFlight), maxListed)] {
 		names = append(names, e.EventID+" at "+e.Target)
 	}
-	if more := len(d.InFlight) - most; more > 0 {
-		names = append(names, fmt.Sprint(more, " more"))
+	if unlisted := len(d.InFlight) - maxListed; unlisted > 0 {
+		names = append(names, fmt.Sprint(unlisted, " more"))
 	}
 
 	return fmt.Sprintf("%s in flight and not given up: %s. "+
@@ -54,8 +54,8 @@ func (d Discarded) InFlightText() string {
 		human.Count(int64(len(d.InFlight)), "event was", "events were"), strings.Join(names, ", "))
 }
 
-// Attempted is an event that is being sent to a target.
-type Attempted struct {
+// InFlightDelivery is an event that is being sent to a target.
+type InFlightDelivery struct {
 	Target  string `json:"target"`
 	EventID string `json:"event_id"`
 }
@@ -72,35 +72,35 @@ type Attempted struct {
 // It waits up to 3 s for retries that are in flight.
 //
 // Errors: ErrNoReason, ErrSelector, ErrNotFound, consumer.ErrUnknown, or the store's.
-func Discard(ctx context.Context, db *store.DB, s Selector, reason string) (d Discarded, err error) {
+func Discard(ctx context.Context, db *store.DB, s Selector, reason string) (result Discarded, err error) {
 	reason = strings.TrimSpace(reason)
 	if reason == "" || len(reason) > MaxReasonBytes {
-		return d, ErrNoReason
+		return result, ErrNoReason
 	}
 
 	s, found, err := selectForDiscard(ctx, db, s)
 	if err != nil {
-		return d, fmt.Errorf("discard: %w", err)
+		return result, fmt.Errorf("discard: %w", err)
 	}
-	d, err = discardEvents(ctx, db, s, found.events, reason)
+	result, err = discardEvents(ctx, db, s, found.events, reason)
 	if err != nil {
-		return d, fmt.Errorf("discard: %w", err)
+		return result, fmt.Errorf("discard: %w", err)
 	}
 
 	if len(found.rows) > 0 {
 		rowCount, err := intake.DiscardRows(ctx, db, found.rows, reason)
-		d.Count += int(rowCount)
+		result.Count += int(rowCount)
 		if err != nil {
-			return d, fmt.Errorf("discard: %w", err)
+			return result, fmt.Errorf("discard: %w", err)
 		}
 	}
-	return d, nil
+	return result, nil
 }
 
 // selectForDiscard applies the selection rules that Discard describes. It returns the selector
 // with its effective states, and the deliveries and rows that it matches.
 func selectForDiscard(ctx context.Context, db *store.DB, s Selector) (Selector, selection, error) {
-	byID := s.States == 0 && s.EventID != ""
+	onlyIDGiven := s.States == 0 && s.EventID != ""
 	s.States = cmp.Or(s.States, Dead)
 	if s.States.hasAny(Retrying) {
 		s.States |= Rerunning
@@ -108,15 +108,15 @@ func selectForDiscard(ctx context.Context, db *store.DB, s Selector) (Selector, 
 
 	// A failing tenant only gets probes, so most of its events are never tried. After the tenant's
 	// removal, those events are discarded together with the failing ones.
-	left, err := s.namesRemovedTenant(ctx, db)
+	isRemovedTenant, err := s.namesRemovedTenant(ctx, db)
 	if err != nil {
 		return s, selection{}, err
 	}
-	if left && s.States.hasAny(Retrying) {
+	if isRemovedTenant && s.States.hasAny(Retrying) {
 		s.States |= untried
 	}
 
-	if s, err = s.forAction(ctx, db); err != nil {
+	if s, err = s.restrictForLegacyLog(ctx, db); err != nil {
 		return s, selection{}, err
 	}
 	found, err := s.read(ctx, db)
@@ -131,7 +131,7 @@ func selectForDiscard(ctx context.Context, db *store.DB, s Selector) (Selector, 
 	}
 
 	// If the event is not dead anywhere, select its retrying and delayed deliveries.
-	if byID && found.isEmpty() {
+	if onlyIDGiven && found.isEmpty() {
 		s.States = Dead | Retrying
 		return selectForDiscard(ctx, db, s)
 	}
@@ -142,29 +142,29 @@ func selectForDiscard(ctx context.Context, db *store.DB, s Selector) (Selector, 
 // dispatcher has claimed cannot be discarded. So discardEvents asks the dispatcher to release
 // such events, and tries them again until inFlightTimeout has passed.
 func discardEvents(
-	ctx context.Context, db *store.DB, s Selector, events []selected, reason string,
-) (d Discarded, err error) {
-	var claimed []selected
-	b := bulk{outcome: "discarded", note: parked.HistoryEntry{Reason: reason}}
-	b.change = func(tx *store.Tx, q parked.Queue, note parked.HistoryEntry, part []selected) (int, error) {
-		discarded, err := discardUnclaimed(ctx, db, tx, q, s.condition(), note, part)
+	ctx context.Context, db *store.DB, s Selector, events []selectedDelivery, reason string,
+) (result Discarded, err error) {
+	var claimed []selectedDelivery
+	action := bulkAction{outcome: "discarded", entry: parked.HistoryEntry{Reason: reason}}
+	action.apply = func(tx *store.Tx, queue parked.Queue, entry parked.HistoryEntry, batch []selectedDelivery) (int, error) {
+		discarded, err := discardUnclaimed(ctx, db, tx, queue, s.sqlCondition(), entry, batch)
 		if err != nil {
 			return discarded, err
 		}
-		mayHaveClaimed := s.States.hasAny(Rerunning) && discarded < len(part)
+		mayHaveClaimed := s.States.hasAny(Rerunning) && discarded < len(batch)
 		if !mayHaveClaimed {
 			return discarded, nil
 		}
 
-		claimedInBatch, err := askBack(ctx, tx, q, part)
+		claimedInBatch, err := requestRelease(ctx, tx, queue, batch)
 		claimed = append(claimed, claimedInBatch...)
 		return discarded, err
 	}
 
-	deadline := time.Now().Add(awaitAttempt)
+	deadline := time.Now().Add(inFlightTimeout)
 	for {
-		if d.Count, err = b.run(ctx, db, events); err != nil {
-			return d, err
+		if result.Count, err = action.run(ctx, db, events); err != nil {
+			return result, err
 		}
 
 		events = slices.Compact(claimed) // A transaction may have run twice.
@@ -172,15 +172,15 @@ func discardEvents(
 		if len(events) == 0 || time.Now().After(deadline) {
 			break
 		}
-		if !retry.Sleep(ctx, awaitStep) {
+		if !retry.Sleep(ctx, inFlightPollInterval) {
 			break
 		}
 	}
 
 	for _, e := range events {
-		d.InFlight = append(d.InFlight, Attempted{Target: e.consumer, EventID: e.eventID})
+		result.InFlight = append(result.InFlight, InFlightDelivery{Target: e.consumer, EventID: e.eventID})
 	}
-	return d, nil
+	return result, nil
 }
 
 // discardUnclaimed discards the failed events of a batch that match the SQL condition, cancels
@@ -188,9 +188,9 @@ func discardEvents(
 // claimed.
 func discardUnclaimed(
 	ctx context.Context, db *store.DB, tx *store.Tx,
-	queue parked.Queue, condition string, entry parked.HistoryEntry, batch []selected,
+	queue parked.Queue, condition string, entry parked.HistoryEntry, batch []selectedDelivery,
 ) (int, error) {
-	running, err := isRunning(ctx, db, tx, queue.Consumer)
+	running, err := isConsumerRunning(ctx, db, tx, queue.Consumer)
 	if err != nil {
 		return 0, err
 	}
@@ -211,14 +211,14 @@ func discardUnclaimed(
 
 // requestRelease asks the dispatcher to release the given events that it has claimed for a
 // retry, and returns those events. The dispatcher keeps an event whose request is in flight.
-func askBack(ctx context.Context, tx *store.Tx, q parked.Queue, events []selected) ([]selected, error) {
-	running, err := delivery.FailureSelector{Consumer: q.Consumer, Condition: delivery.IsRerunningSQL}.Keys(ctx, tx)
+func requestRelease(ctx context.Context, tx *store.Tx, queue parked.Queue, events []selectedDelivery) ([]selectedDelivery, error) {
+	running, err := delivery.FailureSelector{Consumer: queue.Consumer, Condition: delivery.IsRerunningSQL}.Keys(ctx, tx)
 	if err != nil {
 		return nil, err
 	}
 
-	claimed := slices.DeleteFunc(slices.Clone(events), func(e selected) bool {
+	claimed := slices.DeleteFunc(slices.Clone(events), func(e selectedDelivery) bool {
 		return !slices.ContainsFunc(running, func(k delivery.Key) bool { return k.EventID == e.eventID })
 	})
-	return claimed, q.RequestRelease(ctx, tx, awaitAttempt, idsOf(claimed, hasFailed)...)
+	return claimed, queue.RequestRelease(ctx, tx, inFlightTimeout, idsOf(claimed, hasFailed)...)
 }

@@ -44,7 +44,7 @@ func ReadGrowth(ctx context.Context, db *store.DB) (Growth, error) {
 	}
 
 	firstKept := prunedThrough + 1
-	firstOfWeek, err := firstAfter(ctx, q, weekStart.UnixMicro()-1, firstKept, head+1)
+	firstOfWeek, err := firstPositionAfter(ctx, q, weekStart.UnixMicro()-1, firstKept, head+1)
 	if err != nil {
 		return Growth{}, fmt.Errorf("read growth: %w", err)
 	}
@@ -106,99 +106,99 @@ type Usage struct {
 }
 
 const (
-	leastGrowth = 100
-	farsighted  = 7 // A forecast is reliable for this many times the measured span.
-	tenYears    = 10 * 365 * 24
+	minForecastEvents = 100
+	reliableSpans     = 7 // A forecast is reliable for this many times the measured span.
+	tenYearsInHours   = 10 * 365 * 24
 )
 
 // Forecast extrapolates the growth. It models the log as two parts that grow linearly: the
 // events until retention caps them, and their records until `forget` caps them.
-func (g Growth) Forecast(u Usage) (f Forecast) {
-	hasEnoughEvents := g.Events >= leastGrowth && max(u.Events, u.Recorded) >= leastGrowth
-	if !hasEnoughEvents || u.Free < 0 {
-		return f
+func (g Growth) Forecast(usage Usage) (forecast Forecast) {
+	hasEnoughEvents := g.Events >= minForecastEvents && max(usage.Events, usage.Recorded) >= minForecastEvents
+	if !hasEnoughEvents || usage.Free < 0 {
+		return forecast
 	}
 
-	freeBytes := float64(u.Free)
-	reserve := u.MaxDisk / 16
-	freeInBudget := float64(u.MaxDisk - reserve - u.Used)
-	if u.MaxDisk > 0 && freeInBudget < freeBytes {
+	freeBytes := float64(usage.Free)
+	reserve := usage.MaxDisk / 16
+	freeInBudget := float64(usage.MaxDisk - reserve - usage.Used)
+	if usage.MaxDisk > 0 && freeInBudget < freeBytes {
 		freeBytes = max(freeInBudget, 0)
-		f.MaxDisk = true
+		forecast.MaxDisk = true
 	}
 
 	eventsPerHour := float64(g.Events) / g.Span.Hours()
-	events := u.eventGrowth(eventsPerHour)
-	records := u.recordGrowth(eventsPerHour)
-	f.BytesPerHour = int64(events.perHour + records.perHour)
-	onlyRecordsGrow := events.left == 0 && records.left > 0
+	events := usage.eventGrowth(eventsPerHour)
+	records := usage.recordGrowth(eventsPerHour)
+	forecast.BytesPerHour = int64(events.bytesPerHour + records.bytesPerHour)
+	onlyRecordsGrow := events.bytesUntilCap == 0 && records.bytesUntilCap > 0
 	if onlyRecordsGrow {
-		f.BytesPerHour = int64(records.perHour)
+		forecast.BytesPerHour = int64(records.bytesPerHour)
 	}
 
 	// When the space runs out, either both parts are still growing, or one has reached its cap. A
 	// cap can only postpone that moment, so the longest of the three times is the right one.
 	hours := max(
-		freeBytes/(events.perHour+records.perHour),
-		records.until(freeBytes-events.left),
-		events.until(freeBytes-records.left),
+		freeBytes/(events.bytesPerHour+records.bytesPerHour),
+		records.hoursToGrow(freeBytes-events.bytesUntilCap),
+		events.hoursToGrow(freeBytes-records.bytesUntilCap),
 	)
-	neverFull := events.left+records.left <= freeBytes && freeBytes > 0
-	if neverFull || hours >= tenYears || math.IsNaN(hours) {
-		return f
+	neverFull := events.bytesUntilCap+records.bytesUntilCap <= freeBytes && freeBytes > 0
+	if neverFull || hours >= tenYearsInHours || math.IsNaN(hours) {
+		return forecast
 	}
 
-	f.Estimate = max(1, time.Duration(hours*float64(time.Hour)))
-	if hours <= farsighted*g.Span.Hours() {
-		f.Full = f.Estimate
+	forecast.Estimate = max(1, time.Duration(hours*float64(time.Hour)))
+	if hours <= reliableSpans*g.Span.Hours() {
+		forecast.Full = forecast.Estimate
 	}
-	return f
+	return forecast
 }
 
 // eventGrowth models the events, which retention caps by age or by size.
-func (u Usage) eventGrowth(eventsPerHour float64) growing {
+func (u Usage) eventGrowth(eventsPerHour float64) linearGrowth {
 	eventBytes := u.Used - u.Records
-	growth := grows(eventsPerHour, eventBytes, u.Events, u.Retention)
+	growth := newLinearGrowth(eventsPerHour, eventBytes, u.Events, u.Retention)
 	if u.RetentionBytes > 0 {
-		growth.left = min(growth.left, max(0, float64(u.RetentionBytes-eventBytes)))
+		growth.bytesUntilCap = min(growth.bytesUntilCap, max(0, float64(u.RetentionBytes-eventBytes)))
 	}
 	return growth
 }
 
 // recordGrowth models the records. They are only capped if events are both pruned and forgotten.
-func (u Usage) recordGrowth(eventsPerHour float64) growing {
+func (u Usage) recordGrowth(eventsPerHour float64) linearGrowth {
 	var keepFor time.Duration
 	prunesEvents := u.Retention > 0 || u.RetentionBytes > 0
 	if prunesEvents && u.Forget > 0 {
 		keepFor = max(u.Forget, u.Retention)
 	}
-	return grows(eventsPerHour, u.Records, u.Recorded, keepFor)
+	return newLinearGrowth(eventsPerHour, u.Records, u.Recorded, keepFor)
 }
 
 // linearGrowth models a part of the log that grows at a constant rate until it reaches a cap.
-type growing struct{ perHour, left float64 }
+type linearGrowth struct{ bytesPerHour, bytesUntilCap float64 }
 
 // newLinearGrowth models a part that now uses the given bytes for the given number of events,
 // and keeps each event for keepFor. If keepFor is 0, the part has no cap.
-func grows(eventsPerHour float64, bytes, events int64, kept time.Duration) growing {
-	if events < leastGrowth { // The size of the empty tables would distort the size per event.
-		return growing{}
+func newLinearGrowth(eventsPerHour float64, bytes, events int64, keepFor time.Duration) linearGrowth {
+	if events < minForecastEvents { // The size of the empty tables would distort the size per event.
+		return linearGrowth{}
 	}
 
-	g := growing{
-		perHour: eventsPerHour * float64(bytes) / float64(events),
-		left:    math.Inf(1),
+	g := linearGrowth{
+		bytesPerHour:  eventsPerHour * float64(bytes) / float64(events),
+		bytesUntilCap: math.Inf(1),
 	}
-	if kept > 0 {
-		g.left = max(0, g.perHour*kept.Hours()-float64(bytes))
+	if keepFor > 0 {
+		g.bytesUntilCap = max(0, g.bytesPerHour*keepFor.Hours()-float64(bytes))
 	}
 	return g
 }
 
 // hoursToGrow returns how long the part takes to grow by the given bytes, ignoring its cap.
-func (g growing) until(bytes float64) float64 {
+func (g linearGrowth) hoursToGrow(bytes float64) float64 {
 	if bytes <= 0 {
 		return 0
 	}
-	return bytes / g.perHour
+	return bytes / g.bytesPerHour
 }

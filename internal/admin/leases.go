@@ -17,34 +17,34 @@ import (
 
 // readLeaseExpiries returns the expiry time of each active lease of a target, by event id. The
 // map is empty if the leases cannot be read.
-func leaseEnds(db *store.DB, target string) map[string]time.Time {
-	ends := map[string]time.Time{}
+func readLeaseExpiries(db *store.DB, target string) map[string]time.Time {
+	expiries := map[string]time.Time{}
 	for _, dir := range []string{filepath.Dir(db.Path()), db.Path() + targetfile.DirSuffix} {
 		leases, _ := targetfile.ReadLeases(targetfile.Path(dir, targetfile.Leases, target), nil)
-		for _, l := range leases {
-			if l.Until.After(time.Now()) {
-				ends[l.EventID] = l.Until.UTC()
+		for _, lease := range leases {
+			if lease.Until.After(time.Now()) {
+				expiries[lease.EventID] = lease.Until.UTC()
 			}
 		}
 	}
-	return ends
+	return expiries
 }
 
 // revokeLease requests the end of a worker's lease on the selected event. It returns 1 if the
 // event is leased, and 0 otherwise. The selector must name both the event and the target,
 // because other workers may be healthy.
-func endLease(ctx context.Context, db *store.DB, s Selector, reason string) (n int, err error) {
+func revokeLease(ctx context.Context, db *store.DB, s Selector, reason string) (n int, err error) {
 	namesOneDelivery := s.EventID != "" && s.Consumer != ""
 	if !namesOneDelivery || !s.States.hasAny(Retrying) {
 		return 0, nil
 	}
-	if _, isLeased := leaseEnds(db, s.Consumer)[s.EventID]; !isLeased {
+	if _, isLeased := readLeaseExpiries(db, s.Consumer)[s.EventID]; !isLeased {
 		return 0, nil
 	}
 
-	note := parked.HistoryEntry{Reason: strings.TrimSuffix(delivery.LeaseRevokedPrefix+": "+reason, ": ")}
-	b := bulk{change: func(tx *store.Tx, q parked.Queue, _ parked.HistoryEntry, _ []selected) (int, error) {
-		return q.RecordRetryRequest(ctx, tx, note, s.EventID)
+	entry := parked.HistoryEntry{Reason: strings.TrimSuffix(delivery.LeaseRevokedPrefix+": "+reason, ": ")}
+	action := bulkAction{apply: func(tx *store.Tx, queue parked.Queue, _ parked.HistoryEntry, _ []selectedDelivery) (int, error) {
+		return queue.RecordRetryRequest(ctx, tx, entry, s.EventID)
 	}}
-	return b.run(ctx, db, []selected{{consumer: s.Consumer, eventID: s.EventID}})
+	return action.run(ctx, db, []selectedDelivery{{consumer: s.Consumer, eventID: s.EventID}})
 }

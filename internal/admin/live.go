@@ -13,8 +13,8 @@ import (
 
 // liveState says whether a process runs a consumer or relay, and which events workers have leased.
 type liveState struct {
-	hasOwner, runs bool
-	leaseEnds      map[string]time.Time // by event id
+	hasOwner, isRunning bool
+	leaseExpiries       map[string]time.Time // by event id
 }
 
 func readLiveState(ctx context.Context, db *store.DB, q store.Querier, name string) (s liveState, err error) {
@@ -22,19 +22,19 @@ func readLiveState(ctx context.Context, db *store.DB, q store.Querier, name stri
 		return s, err
 	}
 	if parked.IsRelay(name) {
-		s.runs = s.hasOwner
+		s.isRunning = s.hasOwner
 		return s, nil
 	}
 
-	s.leaseEnds = leaseEnds(db, name)
-	s.runs, err = isRunning(ctx, db, q, name)
+	s.leaseExpiries = readLeaseExpiries(db, name)
+	s.isRunning, err = isConsumerRunning(ctx, db, q, name)
 	return s, err
 }
 
 func (s liveState) addTo(facts *delivery.Facts, eventID string) {
-	facts.Stopped = !s.runs
-	facts.Removed = !s.runs && s.hasOwner
-	facts.LeasedUntil = s.leaseEnds[eventID]
+	facts.Stopped = !s.isRunning
+	facts.Removed = !s.isRunning && s.hasOwner
+	facts.LeasedUntil = s.leaseExpiries[eventID]
 }
 
 // AddLiveState updates the status of each unfinished delivery in list, according to whether its
@@ -47,7 +47,7 @@ func AddLiveState(ctx context.Context, db *store.DB, list []delivery.Delivery) e
 			continue
 		}
 
-		if _, known := states[d.Consumer]; !known {
+		if _, isCached := states[d.Consumer]; !isCached {
 			state, err := readLiveState(ctx, db, private.Reader(db), d.Consumer)
 			if err != nil {
 				return err

@@ -27,42 +27,42 @@ type Loss struct {
 
 // CountLoss counts the data that deleting the log would lose. It reads every undelivered event.
 func CountLoss(ctx context.Context, db *store.DB) (Loss, error) {
-	l := Loss{Undelivered: map[string]int64{}}
-	s, err := ReadStatus(ctx, db)
+	loss := Loss{Undelivered: map[string]int64{}}
+	status, err := ReadStatus(ctx, db)
 	if err != nil {
-		return l, err
+		return loss, err
 	}
 
-	for _, c := range s.Consumers {
-		types, err := delivery.CountUndelivered(ctx, private.Reader(db), c.Name)
+	for _, c := range status.Consumers {
+		countsByType, err := delivery.CountUndelivered(ctx, private.Reader(db), c.Name)
 		if err != nil {
-			return l, err
+			return loss, err
 		}
-		var n int64
-		for _, t := range types {
-			n += t.Open + t.Dead
+		var total int64
+		for _, count := range countsByType {
+			total += count.Open + count.Dead
 		}
-		l.Undelivered[c.Name] = n
+		loss.Undelivered[c.Name] = total
 	}
 
-	if up := s.Upstream; up != nil {
-		l.Unconfirmed = up.LagEvents + up.Parked + up.Dead
+	if upstream := status.Upstream; upstream != nil {
+		loss.Unconfirmed = upstream.LagEvents + upstream.Parked + upstream.Dead
 	}
 
 	held, err := intake.CountHeld(ctx, db)
 	if err != nil {
-		return l, err
+		return loss, err
 	}
 	for _, count := range held {
-		l.InvalidRows += count.Dead + count.Retrying
+		loss.InvalidRows += count.Dead + count.Retrying
 	}
 
 	tables, err := capturestate.RecordsIfAny(ctx, private.Reader(db))
 	if err != nil {
-		return l, err
+		return loss, err
 	}
-	l.Copies = int64(len(tables))
+	loss.Copies = int64(len(tables))
 
-	err = private.Reader(db).QueryRowContext(ctx, `SELECT count(*) FROM outbox`).Scan(&l.Events)
-	return l, err
+	err = private.Reader(db).QueryRowContext(ctx, `SELECT count(*) FROM outbox`).Scan(&loss.Events)
+	return loss, err
 }

@@ -11,25 +11,25 @@ import (
 )
 
 // foldCase normalizes text for a case-insensitive comparison.
-func fold(text []byte) []byte { return bytes.ToLower(bytes.ToUpper(text)) }
+func foldCase(text []byte) []byte { return bytes.ToLower(bytes.ToUpper(text)) }
 
 // jsonEscapes matches a run of JSON escape sequences, so that a surrogate pair is never split.
-var escapes = regexp.MustCompile(`(?:\\u[0-9a-fA-F]{4}|\\["\\/bfnrt])+`)
+var jsonEscapes = regexp.MustCompile(`(?:\\u[0-9a-fA-F]{4}|\\["\\/bfnrt])+`)
 
 // containsFolded reports whether text contains needle, either literally or after JSON escapes
 // are decoded. It ignores letter case; needle must be a result of foldCase.
-func holds(text, folded []byte) bool {
-	if bytes.Contains(fold(text), folded) {
+func containsFolded(text, needle []byte) bool {
+	if bytes.Contains(foldCase(text), needle) {
 		return true
 	}
-	return bytes.IndexByte(text, '\\') >= 0 && bytes.Contains(fold(Unescaped(text, true)), folded)
+	return bytes.IndexByte(text, '\\') >= 0 && bytes.Contains(foldCase(UnescapeJSON(text, true)), needle)
 }
 
 // UnescapeJSON replaces the escape sequences in JSON text by their characters. Unless all is
 // set, quotes, backslashes and unprintable characters stay escaped, so that the result is
 // equivalent JSON.
-func Unescaped(text []byte, all bool) []byte {
-	return escapes.ReplaceAllFunc(text, func(escaped []byte) []byte {
+func UnescapeJSON(text []byte, all bool) []byte {
+	return jsonEscapes.ReplaceAllFunc(text, func(escaped []byte) []byte {
 		var decoded string
 		if err := json.Unmarshal(slices.Concat([]byte{'"'}, escaped, []byte{'"'}), &decoded); err != nil {
 			return escaped

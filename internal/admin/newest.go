@@ -53,7 +53,7 @@ func readSummaries(ctx context.Context, q store.Querier, query string, args ...a
 			var createdAt int64
 			err := rows.Scan(&r.Position, &r.EventID, &r.AggregateType, &r.AggregateID,
 				&r.AggregateVersion, &r.Type, &r.RawHeaders, &createdAt)
-			r.CreatedAt = instant(createdAt)
+			r.CreatedAt = fromMicros(createdAt)
 			if !yield(r, err) {
 				return
 			}
@@ -68,19 +68,19 @@ func readSummaries(ctx context.Context, q store.Querier, query string, args ...a
 // block them, in log order. isTruncated is true if the aggregate has more than MaxEvents events.
 func listAggregate(
 	ctx context.Context, q store.Querier, a outbox.Aggregate,
-) (events []outbox.Record, isCut bool, err error) {
+) (events []outbox.Record, isTruncated bool, err error) {
 	for event, err := range NewestFirst(ctx, q, a) {
 		if err != nil {
 			return nil, false, err
 		}
 		if len(events) == MaxEvents {
-			isCut = true
+			isTruncated = true
 			break
 		}
 		events = append(events, event)
 	}
 	slices.Reverse(events)
-	if !isCut {
+	if !isTruncated {
 		return events, false, nil
 	}
 
@@ -88,7 +88,7 @@ func listAggregate(
 	if err != nil {
 		return nil, false, err
 	}
-	blockers, err := eventsOf(ctx, q, ids)
+	blockers, err := readEvents(ctx, q, ids)
 	if err != nil {
 		return nil, false, err
 	}

@@ -33,22 +33,22 @@ var timeLayouts = []string{
 // ParseSince parses a duration before now, a date, a time in any format that outlog prints, or a
 // time of day within the last 24 hours.
 func ParseSince(text string, now time.Time) (time.Time, error) {
-	plain := strings.TrimSuffix(strings.TrimSuffix(strings.TrimSpace(text), " UTC"), " ago")
-	if ago, err := units.ParseDuration(plain); err == nil {
+	trimmed := strings.TrimSuffix(strings.TrimSuffix(strings.TrimSpace(text), " UTC"), " ago")
+	if ago, err := units.ParseDuration(trimmed); err == nil {
 		if ago >= 0 {
 			return now.Add(-ago), nil
 		}
 	}
 
 	for _, layout := range timeLayouts {
-		if t, err := time.Parse(layout, strings.Replace(plain, " ", "T", 1)); err == nil {
+		if t, err := time.Parse(layout, strings.Replace(trimmed, " ", "T", 1)); err == nil {
 			return t, nil
 		}
 	}
 
 	today := now.UTC().Format(time.DateOnly)
 	for _, layout := range []string{time.TimeOnly, "15:04"} {
-		t, err := time.Parse(time.DateOnly+layout, today+plain)
+		t, err := time.Parse(time.DateOnly+layout, today+trimmed)
 		if err != nil {
 			continue
 		}

@@ -59,15 +59,15 @@ func setPaused(ctx context.Context, db *store.DB, name string, paused bool, reas
 	defer platform.RequestInterrupt(db.Path())()
 
 	err = db.Update(ctx, func(tx *store.Tx) (err error) {
-		q := parked.Queue{Consumer: name}
-		changed, err = q.SetPaused(ctx, tx, paused, reason)
+		queue := parked.Queue{Consumer: name}
+		changed, err = queue.SetPaused(ctx, tx, paused, reason)
 		if err != nil {
 			return err
 		}
 
 		if paused && !changed {
 			// Turn an automatic pause into the operator's pause.
-			changed, err = q.ChangePauseReason(ctx, tx, health.GoneReason, reason)
+			changed, err = queue.ChangePauseReason(ctx, tx, health.GoneReason, reason)
 			if err != nil {
 				return err
 			}
@@ -85,13 +85,13 @@ func setPaused(ctx context.Context, db *store.DB, name string, paused bool, reas
 
 // CheckKnown returns consumer.ErrUnknown for a consumer that has never run here.
 func CheckKnown(ctx context.Context, q store.Querier, name string) error {
-	var ok bool
-	err := q.QueryRowContext(ctx, `SELECT EXISTS (SELECT 1 FROM outlog_consumers WHERE name = ?)`, name).Scan(&ok)
+	var exists bool
+	err := q.QueryRowContext(ctx, `SELECT EXISTS (SELECT 1 FROM outlog_consumers WHERE name = ?)`, name).Scan(&exists)
 	if err != nil {
 		return err
 	}
-	if !ok {
-		return unknown(name)
+	if !exists {
+		return unknownConsumerError(name)
 	}
 	return nil
 }

@@ -34,37 +34,37 @@ type PendingReset struct {
 	name string
 
 	// These fields hold the consumer's state before the reset; see ResetResult.
-	from    int64
-	reached int64
-	leftOut int64
+	from          int64
+	reached       int64
+	skippedBefore int64
 }
 
 // RequestReset asks the program that runs a consumer to reset it. A running program does so
 // within consumer.Options.Poll, and a stopped program at its next start.
 //
 // Errors: consumer.ErrUnknown, or the store's.
-func RequestReset(ctx context.Context, db *store.DB, name string, q consumer.ResetRequest) (*PendingReset, error) {
-	return RequestResetAsOf(ctx, db, name, q, math.MaxInt64)
+func RequestReset(ctx context.Context, db *store.DB, name string, request consumer.ResetRequest) (*PendingReset, error) {
+	return RequestResetAsOf(ctx, db, name, request, math.MaxInt64)
 }
 
 // RequestResetAsOf is like RequestReset, but treats head as the end of the log. The caller
 // passes the head that a preview used, so that the reset skips no events that were appended
 // since.
 func RequestResetAsOf(
-	ctx context.Context, db *store.DB, name string, q consumer.ResetRequest, head int64,
+	ctx context.Context, db *store.DB, name string, request consumer.ResetRequest, head int64,
 ) (*PendingReset, error) {
 	defer platform.RequestInterrupt(db.Path())()
 
-	leftOut, err := delivery.CountInSkippedRanges(ctx, private.Reader(db), name)
+	skippedBefore, err := delivery.CountInSkippedRanges(ctx, private.Reader(db), name)
 	if err != nil {
 		return nil, fmt.Errorf("request reset: %w", err)
 	}
 
-	p := &PendingReset{db: db, name: name, leftOut: leftOut}
+	pending := &PendingReset{db: db, name: name, skippedBefore: skippedBefore}
 	_, err = store.Found(private.Reader(db).QueryRowContext(ctx, `
 		SELECT position, max(position, ahead_through)
 		FROM outlog_consumers
-		WHERE name = ?`, name), &p.from, &p.reached)
+		WHERE name = ?`, name), &pending.from, &pending.reached)
 	if err != nil {
 		return nil, fmt.Errorf("request reset: %w", err)
 	}
@@ -73,14 +73,14 @@ func RequestResetAsOf(
 		if err := CheckKnown(ctx, tx, name); err != nil {
 			return err
 		}
-		if p.ID, err = consumer.RequestReset(ctx, tx, name, q, tx.Now()); err != nil {
+		if pending.ID, err = consumer.RequestReset(ctx, tx, name, request, tx.Now()); err != nil {
 			return err
 		}
 
 		_, err = tx.ExecContext(ctx, `
 			UPDATE outlog_requests
 			SET argument = json_set(argument, '$.head', min(argument ->> 'head', ?))
-			WHERE id = ?`, head, p.ID)
+			WHERE id = ?`, head, pending.ID)
 		if err != nil {
 			return err
 		}
@@ -90,14 +90,14 @@ func RequestResetAsOf(
 			_, err = tx.ExecContext(ctx, `
 				UPDATE outlog_requests
 				SET argument = json_set(argument, '$.user', ?)
-				WHERE id = ?`, user, p.ID)
+				WHERE id = ?`, user, pending.ID)
 		}
 		return err
 	})
 	if err != nil {
 		return nil, fmt.Errorf("request reset: %w", err)
 	}
-	return p, nil
+	return pending, nil
 }
 
 // Wait blocks until the reset is done or refused. If ctx ends first, Wait withdraws the request,
@@ -160,15 +160,15 @@ func (p *PendingReset) readResult(ctx context.Context) (ResetResult, error) {
 	if err != nil {
 		return ResetResult{}, err
 	}
-	result.Skipped = max(skippedNow-p.leftOut, 0)
+	result.Skipped = max(skippedNow-p.skippedBefore, 0)
 	return result, nil
 }
 
 // Reset requests a reset and waits for its result.
-func Reset(ctx context.Context, db *store.DB, name string, q consumer.ResetRequest) (ResetResult, error) {
-	p, err := RequestReset(ctx, db, name, q)
+func Reset(ctx context.Context, db *store.DB, name string, request consumer.ResetRequest) (ResetResult, error) {
+	pending, err := RequestReset(ctx, db, name, request)
 	if err != nil {
 		return ResetResult{}, err
 	}
-	return p.Wait(ctx)
+	return pending.Wait(ctx)
 }

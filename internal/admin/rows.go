@@ -22,13 +22,13 @@ func InvalidRows(ctx context.Context, db *store.DB) ([]intake.HeldRow, error) {
 
 // FindRow returns the first held row with the given event id or aggregate id. A held row is not
 // in the log, because it is invalid or waits for an invalid row.
-func FindRow(ctx context.Context, db *store.DB, id string) (h intake.HeldRow, found bool, err error) {
+func FindRow(ctx context.Context, db *store.DB, id string) (row intake.HeldRow, found bool, err error) {
 	hasIntake, err := intake.Exists(ctx, private.Reader(db))
 	if err != nil {
-		return h, false, err
+		return row, false, err
 	}
 	if !hasIntake {
-		return h, false, nil
+		return row, false, nil
 	}
 	return intake.FindHeld(ctx, db, id)
 }

@@ -28,10 +28,10 @@ func (s Status) With(reasons []health.Reason) Snapshot {
 func TablesWith(tables []capturestate.Table, reasons []health.Reason) []capturestate.Table {
 	tables = slices.Clone(tables)
 	for i := range tables {
-		t := &tables[i]
-		for _, r := range reasons {
-			if health.ChangesNotStored.Is(r) && r.Component == capturestate.Component(t.Name) {
-				t.State, t.Reason = capturestate.Failing, r.Detail
+		table := &tables[i]
+		for _, reason := range reasons {
+			if health.ChangesNotStored.Is(reason) && reason.Component == capturestate.Component(table.Name) {
+				table.State, table.Reason = capturestate.Failing, reason.Detail
 			}
 		}
 	}
@@ -64,16 +64,16 @@ func (r Row) IsRelay() bool { return parked.IsRelay(r.Name) }
 
 // Rows returns the relays that exist, and then the consumers.
 func (s Snapshot) Rows() (rows []Row) {
-	relay := func(queue string, r *health.Relay, stages ...string) {
+	addRelay := func(queue string, r *health.Relay, stages ...string) {
 		c := health.Consumer{Name: queue, Position: r.Position, Backlog: r.Backlog, Running: true}
 		rows = append(rows, Row{c, health.StagesVerdict(s.Health, stages...)})
 	}
 
 	if s.Relay.Exists() || s.Relay.Dead > 0 {
-		relay(parked.Relay, &s.Relay, health.RelayStage, health.MirrorStage, health.BrokerStage, health.StreamStage)
+		addRelay(parked.Relay, &s.Relay, health.RelayStage, health.MirrorStage, health.BrokerStage, health.StreamStage)
 	}
 	if s.Upstream != nil {
-		relay(parked.Upstream, s.Upstream, health.LinkStage)
+		addRelay(parked.Upstream, s.Upstream, health.LinkStage)
 	}
 
 	for _, c := range s.Consumers {

@@ -43,13 +43,13 @@ type Status struct {
 // ReadStatus reads the status in one snapshot. It counts up to 10,000 events after each
 // cursor, and extrapolates beyond that.
 func ReadStatus(ctx context.Context, db *store.DB) (s Status, err error) {
-	_, owned, err := platform.OwnerOf(db.Path())
+	_, hasOwner, err := platform.OwnerOf(db.Path())
 	if err != nil {
 		return Status{}, fmt.Errorf("read status: %w", err)
 	}
 
 	err = inSnapshot(ctx, db, func(q store.Querier) (err error) {
-		s, err = statusFrom(ctx, q, db.Now(), owned)
+		s, err = readStatusFrom(ctx, q, db.Now(), hasOwner)
 		return err
 	})
 	if err != nil {
@@ -58,7 +58,7 @@ func ReadStatus(ctx context.Context, db *store.DB) (s Status, err error) {
 	return s, nil
 }
 
-func statusFrom(ctx context.Context, q store.Querier, now time.Time, owned bool) (s Status, err error) {
+func readStatusFrom(ctx context.Context, q store.Querier, now time.Time, hasOwner bool) (s Status, err error) {
 	err = q.QueryRowContext(ctx, `
 		SELECT log_id, pruned_through, max(pruned_through, coalesce((SELECT max(position) FROM outbox), 0))
 		FROM outlog_meta`).Scan(&s.LogID, &s.PrunedThrough, &s.Head)
@@ -69,11 +69,11 @@ func statusFrom(ctx context.Context, q store.Querier, now time.Time, owned bool)
 		return s, err
 	}
 
-	passes, err := retention.CanPrunePastParked(ctx, q)
+	prunesPastParked, err := retention.CanPrunePastParked(ctx, q)
 	if err != nil {
 		return s, err
 	}
-	holders, err := outbox.Holders(ctx, q, s.PrunedThrough, s.Head, now, outbox.Needs{PassParked: passes})
+	holders, err := outbox.Holders(ctx, q, s.PrunedThrough, s.Head, now, outbox.Needs{PassParked: prunesPastParked})
 	if err != nil {
 		return s, err
 	}
@@ -83,7 +83,7 @@ func statusFrom(ctx context.Context, q store.Querier, now time.Time, owned bool)
 		s.PrunableThrough = max(holders[0].Position, s.PrunedThrough)
 	}
 
-	if s.Cursors, err = health.ReadCursors(ctx, q, owned); err != nil {
+	if s.Cursors, err = health.ReadCursors(ctx, q, hasOwner); err != nil {
 		return s, err
 	}
 	if s.Relay.Exists() {
@@ -129,29 +129,29 @@ func (s *Status) AddRecent(ctx context.Context, q store.Querier) (err error) {
 // appendRate returns the events per second in the last minute, according to their timestamps. If
 // that minute has more than 10,000 events, it only measures the newest 10,000.
 func appendRate(ctx context.Context, q store.Querier, now time.Time) (float64, error) {
-	const sample = 10_000
-	var n, first int64
+	const maxSample = 10_000
+	var count, oldestAt int64
 	err := q.QueryRowContext(ctx, `
 		SELECT count(*), coalesce(min(created_at), 0)
 		FROM (SELECT created_at FROM outbox ORDER BY position DESC LIMIT ?2)
-		WHERE created_at > ?1`, now.Add(-time.Minute).UnixMicro(), sample).Scan(&n, &first)
+		WHERE created_at > ?1`, now.Add(-time.Minute).UnixMicro(), maxSample).Scan(&count, &oldestAt)
 
 	span := time.Minute
-	if n == sample {
-		span = max(100*time.Millisecond, now.Sub(time.UnixMicro(first)))
+	if count == maxSample {
+		span = max(100*time.Millisecond, now.Sub(time.UnixMicro(oldestAt)))
 	}
-	return float64(n) / span.Seconds(), err
+	return float64(count) / span.Seconds(), err
 }
 
 // readBacklog adds the lag, and the events that a delayed event blocks, to the backlog of a
 // consumer or relay. The backlog must already hold the counts of the parked events.
 func readBacklog(
-	ctx context.Context, q store.Querier, b *delivery.Backlog, name string, cursor int64, now time.Time,
+	ctx context.Context, q store.Querier, backlog *delivery.Backlog, name string, cursor int64, now time.Time,
 ) error {
-	if err := b.ReadLag(ctx, q, name, cursor, now, true); err != nil {
+	if err := backlog.ReadLag(ctx, q, name, cursor, now, true); err != nil {
 		return err
 	}
-	return b.ReadBlockedByDelay(ctx, q, name)
+	return backlog.ReadBlockedByDelay(ctx, q, name)
 }
 
 // readProgress reads how far the consumer lags, and the ranges that it skipped.

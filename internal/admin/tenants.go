@@ -19,18 +19,18 @@ type Tenant struct {
 // TenantsWithHealth marks the tenants whose files the running service cannot read as failing.
 // redact must hide variables in a path as the service does, so that the paths match the reasons.
 func TenantsWith(stored []intake.Tenant, reasons []health.Reason, redact func(string) string) []Tenant {
-	unread := map[string]string{}
+	readErrors := map[string]string{}
 	for _, r := range reasons {
 		if r.Symptom == health.SymptomFileNotRead {
-			unread[r.Component] = r.Detail
+			readErrors[r.Component] = r.Detail
 		}
 	}
 
 	tenants := make([]Tenant, len(stored))
-	for i, t := range stored {
-		t.File = redact(t.File)
-		tenants[i] = Tenant{Tenant: t, Reason: t.Note()}
-		if detail, ok := unread[health.Stage(health.SourceStage, t.File)]; ok {
+	for i, tenant := range stored {
+		tenant.File = redact(tenant.File)
+		tenants[i] = Tenant{Tenant: tenant, Reason: tenant.Note()}
+		if detail, ok := readErrors[health.Stage(health.SourceStage, tenant.File)]; ok {
 			tenants[i].State, tenants[i].Reason = intake.Failing, detail
 		}
 	}
@@ -39,9 +39,9 @@ func TenantsWith(stored []intake.Tenant, reasons []health.Reason, redact func(st
 
 // CountUnfinished returns how many of a tenant's events some target has yet to deliver or give up.
 func CountUnfinished(ctx context.Context, db *store.DB, tenant string) (int64, error) {
-	events := map[string]bool{}
+	eventIDs := map[string]bool{}
 	for _, state := range []delivery.State{delivery.Waiting, delivery.Failing, delivery.Dead} {
-		found, err := ListDeliveries(ctx, db, delivery.Page{
+		deliveries, err := ListDeliveries(ctx, db, delivery.Page{
 			State:  state,
 			Filter: delivery.Filter{Tenant: tenant},
 			Limit:  math.MaxInt32,
@@ -49,11 +49,11 @@ func CountUnfinished(ctx context.Context, db *store.DB, tenant string) (int64, e
 		if err != nil {
 			return 0, err
 		}
-		for _, d := range found {
-			events[d.EventID] = true
+		for _, d := range deliveries {
+			eventIDs[d.EventID] = true
 		}
 	}
-	return int64(len(events)), nil
+	return int64(len(eventIDs)), nil
 }
 
 // namesRemovedTenant reports whether the selection is limited to a removed tenant whose name no

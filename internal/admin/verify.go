@@ -31,13 +31,13 @@ func Verify(ctx context.Context, db *store.DB, application ...store.Check) ([]st
 // target has finished.
 func NeedsRecovery(ctx context.Context, db *store.DB, failed store.Result) bool {
 	if failed.Name == damage.ChecksumCheck {
-		changed, err := delivery.FindDamagedEvents(ctx, db)
+		damaged, err := delivery.FindDamagedEvents(ctx, db)
 		if err != nil {
 			return true
 		}
-		return len(changed.Unfinished) > 0
+		return len(damaged.Unfinished) > 0
 	}
 
-	ofDeliveries := slices.Concat(consumer.Checks, relay.Checks)
-	return !slices.ContainsFunc(ofDeliveries, func(c store.Check) bool { return c.Name == failed.Name })
+	deliveryChecks := slices.Concat(consumer.Checks, relay.Checks)
+	return !slices.ContainsFunc(deliveryChecks, func(c store.Check) bool { return c.Name == failed.Name })
 }

@@ -30,13 +30,13 @@ import (
 // empty, the console only shows what the action would do. The buttons of harmless actions set
 // that field themselves.
 type action struct {
-	Do       string // a key of buttonLabels
+	Name     string // a key of buttonLabels
 	Consumer string // the name of a consumer or of a captured table
 
 	// EventID selects one event, and Fingerprint the events with one error. If both are empty, the
 	// action applies to all of the consumer's events.
-	Event string
-	Group string
+	EventID     string
+	Fingerprint string
 
 	// State is dead or failing. If it is empty, the action's default applies.
 	State delivery.State
@@ -54,19 +54,19 @@ type action struct {
 	Reason  string
 
 	// ReturnTo is "overview" or "list". If it is empty, ReturnURL chooses the page.
-	Back string
+	ReturnTo string
 
-	question
-	Ticket string // the key of previewed in console.previews
-	Wrong  string // why the action failed; the confirmation page shows it
+	confirmation
+	PreviewKey string // the key of previewed in console.previews
+	Error      string // why the action failed; the confirmation page shows it
 
-	shown  *admin.Shown
-	filter *delivery.Filter // parsed from Filters
-	kind   string           // "target" or "consumer"
+	previewed *admin.PreviewSet
+	filter    *delivery.Filter // parsed from Filters
+	kind      string           // "target" or "consumer"
 }
 
-// buttons maps each action to the label of the button that confirms it.
-var buttons = map[string]string{
+// buttonLabels maps each action to the label of the button that confirms it.
+var buttonLabels = map[string]string{
 	"redrive":  "Retry now",
 	"correct":  "Retry with this payload",
 	"discard":  "Give up",
@@ -81,89 +81,91 @@ var buttons = map[string]string{
 }
 
 // Button returns the label of the action's button.
-func (a action) Button() string { return buttons[a.Do] }
+func (a action) Button() string { return buttonLabels[a.Name] }
 
 // NeedsReason reports whether a reason is required.
-func (a action) NeedsReason() bool { return a.Do == "discard" }
+func (a action) NeedsReason() bool { return a.Name == "discard" }
 
 // ReturnURL returns the relative URL of the page that the action came from. It ends in ? or &,
 // so that the caller can append a parameter.
-func (a action) Page() string {
+func (a action) ReturnURL() string {
 	switch {
 	case a.Filters != "":
 		filters, _ := url.ParseQuery(a.Filters)
 		return "deliveries?" + filters.Encode() + "&"
-	case a.Back == "overview" || a.isAboutTable():
+	case a.ReturnTo == "overview" || a.isAboutTable():
 		return "?"
 	case a.Consumer == parked.InvalidRows:
 		return "rows?"
-	case a.Event != "" && a.Back != "list":
-		return "event/" + url.PathEscape(a.Event) + "?"
-	case a.Back == "list":
+	case a.EventID != "" && a.ReturnTo != "list":
+		return "event/" + url.PathEscape(a.EventID) + "?"
+	case a.ReturnTo == "list":
 		return a.kind + "/" + url.PathEscape(a.Consumer) + "?state=" + url.QueryEscape(string(a.State)) + "&"
 	}
 	return a.kind + "/" + url.PathEscape(a.Consumer) + "?"
 }
 
 // flashMessage reports an action's result at the top of the next page.
-type result struct {
-	Text string
-	Mood string
+type flashMessage struct {
+	Text        string
+	StatusClass string
 }
 
-func done(format string, args ...any) result {
-	return result{Text: fmt.Sprintf(format, args...), Mood: classGood}
+func successMessage(format string, args ...any) flashMessage {
+	return flashMessage{Text: fmt.Sprintf(format, args...), StatusClass: classGood}
 }
 
-func warningMessage(text string) result { return result{Text: text, Mood: classWarn} }
+func warningMessage(text string) flashMessage {
+	return flashMessage{Text: text, StatusClass: classWarn}
+}
 
 // maxFormBytes allows for the largest payload, even if every byte of it is percent-encoded.
-const maxForm = 3*outbox.MaxEventBytes + 16<<10
+const maxFormBytes = 3*outbox.MaxEventBytes + 16<<10
 
 // handleAction runs a confirmed action, and redirects to the page that it came from. For an
 // unconfirmed action it shows the confirmation page.
-func (c *console) act(w http.ResponseWriter, r *http.Request) {
+func (c *console) handleAction(w http.ResponseWriter, r *http.Request) {
 	if !web.MayAct(r) {
-		c.show(w, r, http.StatusForbidden, "failed", "Not allowed", "This token is read-only.")
+		c.render(w, r, http.StatusForbidden, "failed", "Not allowed", "This token is read-only.")
 		return
 	}
 
-	r.Body = http.MaxBytesReader(w, r.Body, maxForm)
+	r.Body = http.MaxBytesReader(w, r.Body, maxFormBytes)
 	a := parseAction(r)
 	user := cmp.Or(web.CallerName(r), "console")
 	ctx := parked.WithActor(r.Context(), user)
 	db := c.node.Store()
-	if err := a.check(ctx, db); err != nil {
-		c.fail(w, r, err)
+	if err := a.validate(ctx, db); err != nil {
+		c.renderError(w, r, err)
 		return
 	}
 
 	var isCached bool
-	a.shown, isCached = c.shown.get(a.Ticket)
-	if a.Ticket != "" && !isCached {
-		a.Wrong = "This confirmation has expired, so nothing changed. Check the numbers and confirm again."
+	a.previewed, isCached = c.previews.get(a.PreviewKey)
+	if a.PreviewKey != "" && !isCached {
+		a.Error = "This confirmation has expired, so nothing changed. Check the numbers and confirm again."
 	}
-	if r.PostFormValue("confirm") == "" || a.Wrong != "" {
-		c.confirm(w, r, a)
+	if r.PostFormValue("confirm") == "" || a.Error != "" {
+		c.showConfirmation(w, r, a)
 		return
 	}
 
 	// The action must not stop halfway if the browser loses its connection.
 	web.ExtendWriteDeadline(w)
-	res, err := a.run(context.WithoutCancel(ctx), db)
+	message, err := a.run(context.WithoutCancel(ctx), db)
 	c.log.Info("operator action",
-		"action", a.Do, "consumer", a.Consumer, "event", a.Event, "group", a.Group,
+		"action", a.Name, "consumer", a.Consumer, "event", a.EventID, "group", a.Fingerprint,
 		"to", a.To, "since", a.Since, "reason", a.Reason,
-		"user", user, "from", r.RemoteAddr, "result", res.Text, "error", err)
+		"user", user, "from", r.RemoteAddr, "result", message.Text, "error", err)
 
 	switch {
 	case canTryAgain(err):
-		a.Wrong = err.Error()
-		c.confirm(w, r, a)
+		a.Error = err.Error()
+		c.showConfirmation(w, r, a)
 	case err != nil:
-		c.fail(w, r, err)
+		c.renderError(w, r, err)
 	default:
-		web.SeeOther(w, "./"+a.Page()+"done="+c.results.put(res, 1))
+		web.SeeOther(w, "./"+a.ReturnURL()+"done="+c.flashes.put(message, 1))
 	}
 }
 
@@ -173,21 +175,21 @@ func parseAction(r *http.Request) action {
 	field := func(name string) string { return strings.ReplaceAll(r.PostFormValue(name), "\r\n", "\n") }
 
 	return action{
-		Do:       field("do"),
-		Consumer: field("consumer"),
-		Event:    field("event"),
-		Group:    field("group"),
-		State:    delivery.State(field("state")),
-		To:       field("to"),
-		Head:     field("head"),
-		Since:    field("since"),
-		Until:    field("until"),
-		Filters:  field("filters"),
-		Payload:  field("payload"),
-		Reason:   strings.TrimSpace(field("reason")),
-		Back:     field("back"),
-		Ticket:   field("shown"),
-		kind:     kindOf(r.Context()),
+		Name:        field("do"),
+		Consumer:    field("consumer"),
+		EventID:     field("event"),
+		Fingerprint: field("group"),
+		State:       delivery.State(field("state")),
+		To:          field("to"),
+		Head:        field("head"),
+		Since:       field("since"),
+		Until:       field("until"),
+		Filters:     field("filters"),
+		Payload:     field("payload"),
+		Reason:      strings.TrimSpace(field("reason")),
+		ReturnTo:    field("back"),
+		PreviewKey:  field("shown"),
+		kind:        consumerKind(r.Context()),
 	}
 }
 
@@ -199,13 +201,13 @@ func canTryAgain(err error) bool {
 }
 
 // validate parses Filters, and returns an error if the action, consumer or table is unknown.
-func (a *action) check(ctx context.Context, db *store.DB) error {
-	if a.Filters != "" && a.Event == "" {
+func (a *action) validate(ctx context.Context, db *store.DB) error {
+	if a.Filters != "" && a.EventID == "" {
 		fields, err := url.ParseQuery(a.Filters)
 		if err != nil {
 			return web.BadRequest("filters", "is not a query")
 		}
-		filter, err := filterIn(fields, db.Now())
+		filter, err := parseFilter(fields, db.Now())
 		if err != nil {
 			return err
 		}
@@ -221,7 +223,7 @@ func (a *action) check(ctx context.Context, db *store.DB) error {
 	}
 
 	// Redrive and discard also work on the relays, the invalid rows, and all consumers at once.
-	usesSelector := a.Do == "redrive" || a.Do == "discard"
+	usesSelector := a.Name == "redrive" || a.Name == "discard"
 	isBuiltInQueue := parked.IsRelay(a.Consumer) || a.Consumer == parked.InvalidRows
 	isForAllConsumers := a.Consumer == "" && a.filter != nil
 	if usesSelector && (isBuiltInQueue || isForAllConsumers) {
@@ -233,18 +235,18 @@ func (a *action) check(ctx context.Context, db *store.DB) error {
 // selector selects the deliveries that a redrive or a discard applies to.
 func (a action) selector() admin.Selector {
 	s := admin.Selector{
-		EventID:     a.Event,
-		Fingerprint: a.Group,
+		EventID:     a.EventID,
+		Fingerprint: a.Fingerprint,
 		Consumer:    a.Consumer,
 		States:      admin.Dead | admin.Retrying,
-		Shown:       a.shown,
+		Previewed:   a.previewed,
 		Filter:      a.filter,
 		All:         a.filter != nil && a.Consumer == "",
 	}
 
 	// A failing delivery that the operator saw may have died since, and should still be selected.
 	anyState := a.filter != nil && a.State == ""
-	mayHaveDied := a.Event != "" || (a.State == delivery.Failing && a.shown != nil)
+	mayHaveDied := a.EventID != "" || (a.State == delivery.Failing && a.previewed != nil)
 	if anyState || mayHaveDied {
 		return s
 	}
@@ -252,56 +254,56 @@ func (a action) selector() admin.Selector {
 	switch {
 	case a.State == delivery.Failing:
 		s.States = admin.Retrying
-	case a.State == delivery.Dead || a.Do == "discard":
+	case a.State == delivery.Dead || a.Name == "discard":
 		s.States = admin.Dead
 	}
 	return s
 }
 
-func (a action) replay(now time.Time) (admin.Replay, error) {
-	since, until, err := periodIn(url.Values{"since": {a.Since}, "until": {a.Until}}, now)
+func (a action) parseReplay(now time.Time) (admin.Replay, error) {
+	since, until, err := parsePeriod(url.Values{"since": {a.Since}, "until": {a.Until}}, now)
 	if err != nil {
 		return admin.Replay{}, err
 	}
 	if since.IsZero() {
 		return admin.Replay{}, web.BadRequest("since:", "is missing")
 	}
-	return admin.Replay{Consumer: a.Consumer, Since: since, Until: until, Shown: a.shown}, nil
+	return admin.Replay{Consumer: a.Consumer, Since: since, Until: until, Shown: a.previewed}, nil
 }
 
 // run carries out the action.
-func (a action) run(ctx context.Context, db *store.DB) (result, error) {
-	switch a.Do {
+func (a action) run(ctx context.Context, db *store.DB) (flashMessage, error) {
+	switch a.Name {
 	case "redrive":
 		n, err := admin.Redrive(ctx, db, a.selector(), a.Reason)
-		return a.changed(ctx, db, n, "Retrying %s now.", err)
+		return a.describeResult(ctx, db, n, "Retrying %s now.", err)
 	case "discard":
 		return a.discard(ctx, db)
 	case "correct":
-		ok, err := admin.Correct(ctx, db, a.Event, a.Consumer, compact(a.Payload), a.Reason)
-		return a.changed(ctx, db, oneIf(ok), "Retrying %s with the corrected payload.", err)
+		ok, err := admin.Correct(ctx, db, a.EventID, a.Consumer, compactJSON(a.Payload), a.Reason)
+		return a.describeResult(ctx, db, boolToInt(ok), "Retrying %s with the corrected payload.", err)
 	case "resend":
-		ok, err := admin.Resend(ctx, db, a.Consumer, a.Event, a.Reason)
-		return a.changed(ctx, db, oneIf(ok), "Sending %s again.", err)
+		ok, err := admin.Resend(ctx, db, a.Consumer, a.EventID, a.Reason)
+		return a.describeResult(ctx, db, boolToInt(ok), "Sending %s again.", err)
 	case "replay":
-		replay, err := a.replay(db.Now())
+		replay, err := a.parseReplay(db.Now())
 		if err != nil {
-			return result{}, err
+			return flashMessage{}, err
 		}
 		n, err := replay.Run(ctx, db, a.Reason)
-		return a.changed(ctx, db, n, "Sending %s again.", err)
+		return a.describeResult(ctx, db, n, "Sending %s again.", err)
 	case "pause":
 		changed, err := admin.Pause(ctx, db, a.Consumer, a.Reason)
 		if !changed {
 			return warningMessage("Nothing changed: " + a.Consumer + " was already paused."), err
 		}
-		return done("Paused %s.", a.Consumer), err
+		return successMessage("Paused %s.", a.Consumer), err
 	case "resume":
 		changed, retried, err := admin.Wake(ctx, db, a.Consumer, a.Reason)
 		if !changed && retried == 0 {
 			return warningMessage("Nothing changed: " + a.Consumer + " was not paused."), err
 		}
-		return done("Resumed %s.", a.Consumer), err
+		return successMessage("Resumed %s.", a.Consumer), err
 	case "test":
 		return a.sendTest(ctx)
 	case "accept", "snapshot":
@@ -310,18 +312,18 @@ func (a action) run(ctx context.Context, db *store.DB) (result, error) {
 	return a.reset(ctx, db)
 }
 
-func (a action) discard(ctx context.Context, db *store.DB) (result, error) {
-	d, err := admin.Discard(ctx, db, a.selector(), a.Reason)
+func (a action) discard(ctx context.Context, db *store.DB) (flashMessage, error) {
+	result, err := admin.Discard(ctx, db, a.selector(), a.Reason)
 	if err != nil {
-		return result{}, err
+		return flashMessage{}, err
 	}
-	if len(d.InFlight) > 0 {
-		return warningMessage(fmt.Sprintf("Gave up %s. %s", a.things(int64(d.Count)), d.InFlightText())), nil
+	if len(result.InFlight) > 0 {
+		return warningMessage(fmt.Sprintf("Gave up %s. %s", a.formatCount(int64(result.Count)), result.InFlightText())), nil
 	}
-	return a.changed(ctx, db, d.Count, "Gave up %s.", nil)
+	return a.describeResult(ctx, db, result.Count, "Gave up %s.", nil)
 }
 
-func oneIf(ok bool) int {
+func boolToInt(ok bool) int {
 	if ok {
 		return 1
 	}
@@ -331,28 +333,28 @@ func oneIf(ok bool) int {
 // describeResult returns the message for an action that changed count events and returned err.
 // The %s in format stands for a phrase such as "3 events". If nothing changed, the message says
 // why.
-func (a action) changed(ctx context.Context, db *store.DB, n int, format string, err error) (result, error) {
+func (a action) describeResult(ctx context.Context, db *store.DB, count int, format string, err error) (flashMessage, error) {
 	switch {
 	case err != nil:
-		return result{}, err
-	case n == 0 && a.Event != "":
-		why, err := admin.WhyUnchanged(ctx, db, a.selector())
-		return warningMessage("Nothing changed. " + why + "."), err
-	case n == 0:
+		return flashMessage{}, err
+	case count == 0 && a.EventID != "":
+		explanation, err := admin.WhyUnchanged(ctx, db, a.selector())
+		return warningMessage("Nothing changed. " + explanation + "."), err
+	case count == 0:
 		return warningMessage("Nothing changed: the selected events have been delivered or given up, " +
 			"or an attempt is running."), nil
 	}
 
-	res := done(format, a.things(int64(n)))
-	if a.shown != nil && n < a.shown.Len() {
-		missed := a.things(int64(a.shown.Len() - n))
-		res = warningMessage(res.Text + " " + missed + " had changed in the meantime, or an attempt was running.")
+	message := successMessage(format, a.formatCount(int64(count)))
+	if a.previewed != nil && count < a.previewed.Len() {
+		missed := a.formatCount(int64(a.previewed.Len() - count))
+		message = warningMessage(message.Text + " " + missed + " had changed in the meantime, or an attempt was running.")
 	}
-	return res, nil
+	return message, nil
 }
 
 // formatCount returns n with the noun for what the action changes, such as "3 rows".
-func (a action) things(n int64) string {
+func (a action) formatCount(n int64) string {
 	if a.Consumer == parked.InvalidRows {
 		return human.Count(n, "row", "rows")
 	}
@@ -362,24 +364,24 @@ func (a action) things(n int64) string {
 	return human.Count(n, "event", "events")
 }
 
-func (a action) sendTest(ctx context.Context) (result, error) {
-	s := ServiceOf(ctx)
-	if s == nil {
-		return result{}, web.BadRequest("do", "is only for a target")
+func (a action) sendTest(ctx context.Context) (flashMessage, error) {
+	service := ServiceOf(ctx)
+	if service == nil {
+		return flashMessage{}, web.BadRequest("do", "is only for a target")
 	}
 
-	answer, err := s.SendTest(ctx, a.Consumer)
+	response, err := service.SendTest(ctx, a.Consumer)
 	if err != nil {
-		return result{Text: "The test event failed: " + err.Error(), Mood: classBad}, nil
+		return flashMessage{Text: "The test event failed: " + err.Error(), StatusClass: classBad}, nil
 	}
-	return done("The test event was delivered: %s", answer), nil
+	return successMessage("The test event was delivered: %s", response), nil
 }
 
 // resetTimeout is how long the console waits for the consumer's program to begin a reset.
-const resetWithin = 20 * time.Second
+const resetTimeout = 20 * time.Second
 
-func (a action) reset(ctx context.Context, db *store.DB) (result, error) {
-	ctx, cancel := context.WithTimeout(ctx, resetWithin)
+func (a action) reset(ctx context.Context, db *store.DB) (flashMessage, error) {
+	ctx, cancel := context.WithTimeout(ctx, resetTimeout)
 	defer cancel()
 
 	head, err := strconv.ParseInt(a.Head, 10, 64)
@@ -387,20 +389,20 @@ func (a action) reset(ctx context.Context, db *store.DB) (result, error) {
 		head = math.MaxInt64
 	}
 
-	p, err := admin.RequestResetAsOf(ctx, db, a.Consumer, consumer.ResetRequest{To: a.To, Reason: a.Reason}, head)
+	pending, err := admin.RequestResetAsOf(ctx, db, a.Consumer, consumer.ResetRequest{To: a.To, Reason: a.Reason}, head)
 	if err != nil {
-		return result{}, err
+		return flashMessage{}, err
 	}
 
-	r, err := p.Wait(ctx)
+	result, err := pending.Wait(ctx)
 	if errors.Is(err, context.DeadlineExceeded) {
 		err = fmt.Errorf("nothing changed: no running program has %s, or it is busy: %w", a.Consumer, err)
 	}
-	return done("%s continues after position %s.", a.Consumer, human.Number(r.To)), err
+	return successMessage("%s continues after position %s.", a.Consumer, human.Number(result.To)), err
 }
 
 // compactJSON removes the indentation that the form added. It returns other payloads unchanged.
-func compact(payload string) []byte {
+func compactJSON(payload string) []byte {
 	var b bytes.Buffer
 	if json.Compact(&b, []byte(payload)) != nil {
 		return []byte(payload)

@@ -14,7 +14,7 @@ import (
 )
 
 // tableStatusClass returns the CSS class for the state of a captured table.
-func tableMood(t capturestate.Table) string {
+func tableStatusClass(t capturestate.Table) string {
 	switch {
 	case t.Listed && (t.State == capturestate.NeedsAccept || t.State == capturestate.Failing):
 		return classBad
@@ -25,48 +25,48 @@ func tableMood(t capturestate.Table) string {
 }
 
 // isAboutTable reports whether the action is on a captured table, whose name is then in Consumer.
-func (a action) isAboutTable() bool { return a.Do == "accept" || a.Do == "snapshot" }
+func (a action) isAboutTable() bool { return a.Name == "accept" || a.Name == "snapshot" }
 
 // prepareTableConfirmation fills in the confirmation page for a snapshot or for accepting
 // deletions. It stores the number of deletions in To, so that no more are accepted than were
 // shown.
-func (a *action) askAboutTable(ctx context.Context, db *store.DB) error {
-	t, err := capturestate.Find(ctx, private.Reader(db), a.Consumer)
+func (a *action) prepareTableConfirmation(ctx context.Context, db *store.DB) error {
+	table, err := capturestate.Find(ctx, private.Reader(db), a.Consumer)
 	if err != nil {
 		return err
 	}
 
 	switch {
-	case a.Do == "snapshot":
-		a.Question = fmt.Sprintf("Send %s of %s?", human.Count(t.Rows, "row", "rows"), t.Name)
-		a.Means = "Each row becomes a new event " + t.As + ".snapshot, for every target that takes this type."
-	case t.HeldDeletions == 0:
+	case a.Name == "snapshot":
+		a.Question = fmt.Sprintf("Send %s of %s?", human.Count(table.Rows, "row", "rows"), table.Name)
+		a.Effect = "Each row becomes a new event " + table.As + ".snapshot, for every target that takes this type."
+	case table.HeldDeletions == 0:
 		a.Question = "Nothing to do"
-		a.Means = "No deletions are waiting in " + t.Name + "."
-		a.Nothing = true
+		a.Effect = "No deletions are waiting in " + table.Name + "."
+		a.NothingToDo = true
 	default:
-		a.To = strconv.FormatInt(t.HeldDeletions, 10)
+		a.To = strconv.FormatInt(table.HeldDeletions, 10)
 		a.Question = fmt.Sprintf("Accept the deletion of %s of %s?",
-			human.Count(t.HeldDeletions, "row", "rows"), t.Name)
-		a.Means = "Each row becomes an event " + t.As + ".deleted. This cannot be undone. " +
+			human.Count(table.HeldDeletions, "row", "rows"), table.Name)
+		a.Effect = "Each row becomes an event " + table.As + ".deleted. This cannot be undone. " +
 			"If the rows should still be there, cancel, and put them or the file back."
 	}
 	return nil
 }
 
 // runOnTable requests a snapshot of a captured table, or accepts its held deletions.
-func (a action) runOnTable(ctx context.Context, db *store.DB) (result, error) {
-	if a.Do == "snapshot" {
+func (a action) runOnTable(ctx context.Context, db *store.DB) (flashMessage, error) {
+	if a.Name == "snapshot" {
 		err := capturestate.Resend(ctx, db, a.Consumer, a.Reason)
-		return done("Sending a snapshot of %s with its next scan.", a.Consumer), err
+		return successMessage("Sending a snapshot of %s with its next scan.", a.Consumer), err
 	}
 
-	shown, err := strconv.ParseInt(a.To, 10, 64)
+	shownCount, err := strconv.ParseInt(a.To, 10, 64)
 	if err != nil {
-		return result{}, web.BadRequest("to", "must be the number of deletions")
+		return flashMessage{}, web.BadRequest("to", "must be the number of deletions")
 	}
 
-	n, err := capturestate.Accept(ctx, db, a.Consumer, shown, a.Reason)
+	accepted, err := capturestate.Accept(ctx, db, a.Consumer, shownCount, a.Reason)
 	if errors.Is(err, capturestate.ErrNothingToAccept) {
 		return warningMessage("Nothing changed: no deletions are waiting in " + a.Consumer + "."), nil
 	}
@@ -74,5 +74,5 @@ func (a action) runOnTable(ctx context.Context, db *store.DB) (result, error) {
 		return warningMessage("Nothing changed: more rows of " + a.Consumer + " are gone by now. " +
 			"Check the number and accept again."), nil
 	}
-	return done("Accepted the deletion of %s.", human.Count(n, "row", "rows")), err
+	return successMessage("Accepted the deletion of %s.", human.Count(accepted, "row", "rows")), err
 }

@@ -11,28 +11,28 @@ import (
 	"outlog/store"
 )
 
-// period is a span of time that a chart can show.
-type period struct {
-	Name       string
-	bar, tick  time.Duration
-	bars       int
-	tickLayout string
+// chartPeriod is a span of time that a chart can show.
+type chartPeriod struct {
+	Name                      string
+	barDuration, tickInterval time.Duration
+	barCount                  int
+	tickLayout                string
 }
 
-var periods = []period{
-	{Name: "1h", bar: time.Minute, bars: 60, tick: 15 * time.Minute, tickLayout: "15:04"},
-	{Name: "24h", bar: 30 * time.Minute, bars: 48, tick: 6 * time.Hour, tickLayout: "15:04"},
-	{Name: "7d", bar: 3 * time.Hour, bars: 56, tick: 48 * time.Hour, tickLayout: "Jan 2"},
+var chartPeriods = []chartPeriod{
+	{Name: "1h", barDuration: time.Minute, barCount: 60, tickInterval: 15 * time.Minute, tickLayout: "15:04"},
+	{Name: "24h", barDuration: 30 * time.Minute, barCount: 48, tickInterval: 6 * time.Hour, tickLayout: "15:04"},
+	{Name: "7d", barDuration: 3 * time.Hour, barCount: 56, tickInterval: 48 * time.Hour, tickLayout: "Jan 2"},
 }
 
 // periodByName returns the period with the given name. The default is the last hour.
-func periodOf(name string) period {
-	for _, p := range periods {
+func periodByName(name string) chartPeriod {
+	for _, p := range chartPeriods {
 		if p.Name == name {
 			return p
 		}
 	}
-	return periods[0]
+	return chartPeriods[0]
 }
 
 // chart is one consumer's deliveries and failed attempts over time. Coordinates are percentages
@@ -41,18 +41,18 @@ type chart struct {
 	Period            string
 	Bars              []bar
 	Ticks             []tick
-	Width             float64
-	Top               int64 // the count at the upper edge
+	BarWidth          float64
+	TopCount          int64 // the count at the upper edge
 	Delivered, Failed int64 // totals for the whole period
 
 	// DelayLine shows the age of the oldest undelivered event.
-	Delays []piece
+	DelayLine []lineSegment
 
 	// MaxDelay is the longest delay in the period, and TopDelay is the delay at the upper edge.
-	Longest, TopDelay time.Duration
+	MaxDelay, TopDelay time.Duration
 }
 
-type piece struct {
+type lineSegment struct {
 	X1, Y1, X2, Y2 float64
 	Label          string
 }
@@ -69,24 +69,24 @@ type tick struct {
 }
 
 // MiddleCount returns the count at the middle grid line.
-func (c chart) Half() int64 { return c.Top / 2 }
+func (c chart) MiddleCount() int64 { return c.TopCount / 2 }
 
-func readChart(ctx context.Context, db *store.DB, name string, p period) (chart, error) {
-	from := db.Now().UTC().Truncate(p.bar).Add(-time.Duration(p.bars-1) * p.bar)
+func readChart(ctx context.Context, db *store.DB, name string, period chartPeriod) (chart, error) {
+	from := db.Now().UTC().Truncate(period.barDuration).Add(-time.Duration(period.barCount-1) * period.barDuration)
 	minutes, err := parked.ReadMinutes(ctx, private.Reader(db), name, from, db.Now())
-	return drawChart(minutes, from, p), err
+	return drawChart(minutes, from, period), err
 }
 
 // drawChart lays out the per-minute statistics of the period that begins at from.
-func drawChart(minutes []parked.Minute, from time.Time, p period) chart {
-	c := chart{Period: p.Name}
+func drawChart(minutes []parked.Minute, from time.Time, period chartPeriod) chart {
+	c := chart{Period: period.Name}
 
 	// Add up the minutes in one bucket for each bar.
-	buckets := make([]parked.Minute, p.bars)
+	buckets := make([]parked.Minute, period.barCount)
 	var maxCount int64
 	for _, minute := range minutes {
-		index := int(minute.Start.Sub(from) / p.bar)
-		bucket := &buckets[min(max(index, 0), p.bars-1)]
+		index := int(minute.Start.Sub(from) / period.barDuration)
+		bucket := &buckets[min(max(index, 0), period.barCount-1)]
 		bucket.Delivered += minute.Delivered
 		bucket.Failed += minute.Failed
 		bucket.Delay = max(bucket.Delay, minute.Delay)
@@ -94,28 +94,28 @@ func drawChart(minutes []parked.Minute, from time.Time, p period) chart {
 
 		c.Delivered += minute.Delivered
 		c.Failed += minute.Failed
-		c.Longest = max(c.Longest, minute.Delay)
+		c.MaxDelay = max(c.MaxDelay, minute.Delay)
 	}
-	c.Top = roundUp(maxCount)
+	c.TopCount = roundUp(maxCount)
 
-	c.drawDelays(buckets, from, p)
-	c.drawBars(buckets, from, p)
+	c.drawDelays(buckets, from, period)
+	c.drawBars(buckets, from, period)
 	return c
 }
 
 // drawBars adds a bar for each bucket that has any attempts, and the ticks of the time axis.
-func (c *chart) drawBars(buckets []parked.Minute, from time.Time, p period) {
+func (c *chart) drawBars(buckets []parked.Minute, from time.Time, period chartPeriod) {
 	// A bar fills the middle 80% of its slot.
-	slotWidth := 100 / float64(p.bars)
-	c.Width = .8 * slotWidth
+	slotWidth := 100 / float64(period.barCount)
+	c.BarWidth = .8 * slotWidth
 
 	for i, bucket := range buckets {
-		start := from.Add(time.Duration(i) * p.bar)
+		start := from.Add(time.Duration(i) * period.barDuration)
 		x := float64(i) * slotWidth
-		isTickTime := start.Equal(start.Truncate(p.tick))
+		isTickTime := start.Equal(start.Truncate(period.tickInterval))
 		isAtEdge := x <= 2 || x >= 98
 		if isTickTime && !isAtEdge {
-			c.Ticks = append(c.Ticks, tick{X: x, Label: start.Format(p.tickLayout)})
+			c.Ticks = append(c.Ticks, tick{X: x, Label: start.Format(period.tickLayout)})
 		}
 
 		if bucket.Delivered+bucket.Failed > 0 {
@@ -140,35 +140,35 @@ func (c *chart) barHeight(count int64) float64 {
 	if count == 0 {
 		return 0
 	}
-	return max(100*float64(count)/float64(c.Top), minHeight)
+	return max(100*float64(count)/float64(c.TopCount), minHeight)
 }
 
 // drawDelays scales the delay axis, and connects the delays of adjacent buckets with a line. It
 // leaves a gap where both delays are 0.
-func (c *chart) drawDelays(sums []parked.Minute, from time.Time, p period) {
+func (c *chart) drawDelays(buckets []parked.Minute, from time.Time, period chartPeriod) {
 	unit := time.Minute
-	if c.Longest > 2*24*time.Hour {
+	if c.MaxDelay > 2*24*time.Hour {
 		unit = 24 * time.Hour
-	} else if c.Longest > time.Hour {
+	} else if c.MaxDelay > time.Hour {
 		unit = time.Hour
 	}
-	wholeUnits := int64((c.Longest + unit - 1) / unit)
+	wholeUnits := int64((c.MaxDelay + unit - 1) / unit)
 	c.TopDelay = time.Duration(roundUp(wholeUnits)) * unit
 
-	x := func(i int) float64 { return (float64(i) + .5) * 100 / float64(p.bars) }
-	y := func(i int) float64 { return 100 - 100*float64(sums[i].Delay)/float64(c.TopDelay) }
-	for i := 1; i < len(sums); i++ {
+	x := func(i int) float64 { return (float64(i) + .5) * 100 / float64(period.barCount) }
+	y := func(i int) float64 { return 100 - 100*float64(buckets[i].Delay)/float64(c.TopDelay) }
+	for i := 1; i < len(buckets); i++ {
 		// The current bucket may not have been measured yet, so the line does not drop to 0 there.
-		isCurrent := i == len(sums)-1
-		continuesLine := sums[i-1].Delay > 0 && !isCurrent
-		if sums[i].Delay > 0 || continuesLine {
-			start := from.Add(time.Duration(i) * p.bar).Format("Jan 2 15:04")
-			c.Delays = append(c.Delays, piece{
+		isCurrent := i == len(buckets)-1
+		continuesLine := buckets[i-1].Delay > 0 && !isCurrent
+		if buckets[i].Delay > 0 || continuesLine {
+			start := from.Add(time.Duration(i) * period.barDuration).Format("Jan 2 15:04")
+			c.DelayLine = append(c.DelayLine, lineSegment{
 				X1:    x(i - 1),
 				Y1:    y(i - 1),
 				X2:    x(i),
 				Y2:    y(i),
-				Label: fmt.Sprintf("%s UTC: a delay of %s", start, human.Duration(sums[i].Delay)),
+				Label: fmt.Sprintf("%s UTC: a delay of %s", start, human.Duration(buckets[i].Delay)),
 			})
 		}
 	}

@@ -13,8 +13,8 @@ import (
 // and the axis has round times.
 func TestChart(t *testing.T) {
 	from := time.Date(2026, 12, 1, 3, 20, 0, 0, time.UTC)
-	c := drawChart([]parked.Minute{{Start: from, Delivered: 500, Failed: 1}, {Start: from.Add(30 * time.Minute), Failed: 300}}, from, periodOf("1h"))
-	require.Equal(t, []int64{600, 500, 301}, []int64{c.Top, c.Delivered, c.Failed})
+	c := drawChart([]parked.Minute{{Start: from, Delivered: 500, Failed: 1}, {Start: from.Add(30 * time.Minute), Failed: 300}}, from, periodByName("1h"))
+	require.Equal(t, []int64{600, 500, 301}, []int64{c.TopCount, c.Delivered, c.Failed})
 	require.Len(t, c.Bars, 2)
 	require.InDelta(t, 83.3, c.Bars[0].DeliveredHeight, .1)
 	require.InDelta(t, 2, c.Bars[0].FailedHeight, .01)
@@ -27,5 +27,5 @@ func TestChart(t *testing.T) {
 		labels = append(labels, tick.Label)
 	}
 	require.Equal(t, []string{"03:30", "03:45", "04:00", "04:15"}, labels)
-	require.Empty(t, drawChart(nil, from, periodOf("7d")).Bars)
+	require.Empty(t, drawChart(nil, from, periodByName("7d")).Bars)
 }

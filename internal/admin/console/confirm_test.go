@@ -77,7 +77,7 @@ func TestPagesShowOnlyTheirOwnWords(t *testing.T) {
 		require.NotContains(t, body, "\u202e", path)
 	}
 	const form = "<input value=\"\u2066\"><textarea>\u202e</textarea>"
-	require.Equal(t, form+`\u202e`, revealDirection(form+"\u202e"), "what a form sends back stays")
+	require.Equal(t, form+`\u202e`, escapeBidiControls(form+"\u202e"), "what a form sends back stays")
 	require.NotContains(t, body, "Stream")
 
 	answer, body := get(t, pages, "/status/find?since=soon&type=Placed")
@@ -85,15 +85,15 @@ func TestPagesShowOnlyTheirOwnWords(t *testing.T) {
 	require.Contains(t, body, `value="Placed"`, "the form stays")
 }
 
-// TestMemosAreBounded in size and age.
-func TestMemosAreBounded(t *testing.T) {
-	m := memos[string]{age: time.Hour, budget: 10}
+// TestCacheIsBounded in size and age.
+func TestCacheIsBounded(t *testing.T) {
+	m := expiringCache[string]{ttl: time.Hour, maxSize: 10}
 	keys := []string{m.put("a", 4), m.put("b", 4), m.put("c", 4)}
 	for i, want := range []string{"", "b", "c"} {
 		got, _ := m.get(keys[i])
 		require.Equal(t, want, got)
 	}
-	m.age = -time.Second
+	m.ttl = -time.Second
 	_, ok := m.get(m.put("d", 1))
 	require.False(t, ok)
 }

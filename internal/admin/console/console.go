@@ -46,14 +46,14 @@ import (
 )
 
 //go:embed pages/*.html pages/refresh.js
-var files embed.FS
+var pageFiles embed.FS
 
 //go:embed pages/style.css
-var style string
+var styleSheet string
 
 // templates are parsed on first use, so that a program that shows no page starts sooner.
-var pages = sync.OnceValue(func() *template.Template {
-	return template.Must(template.New("").Funcs(functions).ParseFS(files, "pages/*.html"))
+var templates = sync.OnceValue(func() *template.Template {
+	return template.Must(template.New("").Funcs(templateFuncs).ParseFS(pageFiles, "pages/*.html"))
 })
 
 // console serves the pages of a node.
@@ -62,40 +62,40 @@ type console struct {
 	log  *slog.Logger
 
 	// previews holds the events that each open confirmation page has counted.
-	shown memos[*admin.Shown]
+	previews expiringCache[*admin.PreviewSet]
 
 	// flashes holds the results of recent actions, for the page that follows the redirect.
-	results memos[result]
+	flashes expiringCache[flashMessage]
 }
 
 // Handler returns the pages of a node. Mount it with http.StripPrefix. log gets a
 // line for each action.
 func Handler(n *node.Node, log *slog.Logger) http.Handler {
 	c := &console{
-		node:    n,
-		log:     log,
-		shown:   memos[*admin.Shown]{age: time.Hour, budget: 1_000_000},
-		results: memos[result]{age: time.Minute, budget: 100},
+		node:     n,
+		log:      log,
+		previews: expiringCache[*admin.PreviewSet]{ttl: time.Hour, maxSize: 1_000_000},
+		flashes:  expiringCache[flashMessage]{ttl: time.Minute, maxSize: 100},
 	}
 
 	mux := http.NewServeMux()
-	mux.HandleFunc("GET /{$}", c.overview)
-	mux.HandleFunc("GET /find", c.find)
-	mux.HandleFunc("GET /deliveries", c.flushed(c.deliveries))
-	mux.HandleFunc("GET /event/{id}", c.flushed(c.event))
-	mux.HandleFunc("GET /consumer/{name}", c.flushed(c.target))
-	mux.HandleFunc("GET /target/{name}", c.flushed(c.target))
-	mux.HandleFunc("GET /rows", c.rows)
-	mux.HandleFunc("GET /history", c.history)
-	mux.HandleFunc("GET /sites", c.sites)
-	mux.HandleFunc("POST /sites", c.actOnSite)
-	mux.HandleFunc("POST /act", c.act)
+	mux.HandleFunc("GET /{$}", c.handleOverview)
+	mux.HandleFunc("GET /find", c.handleFind)
+	mux.HandleFunc("GET /deliveries", c.withFlush(c.handleDeliveries))
+	mux.HandleFunc("GET /event/{id}", c.withFlush(c.handleEvent))
+	mux.HandleFunc("GET /consumer/{name}", c.withFlush(c.handleTarget))
+	mux.HandleFunc("GET /target/{name}", c.withFlush(c.handleTarget))
+	mux.HandleFunc("GET /rows", c.handleRows)
+	mux.HandleFunc("GET /history", c.handleHistory)
+	mux.HandleFunc("GET /sites", c.handleSites)
+	mux.HandleFunc("POST /sites", c.handleSiteAction)
+	mux.HandleFunc("POST /act", c.handleAction)
 	mux.HandleFunc("GET /act", func(w http.ResponseWriter, _ *http.Request) {
 		// A browser gets here if it had to log in on the way to an action.
 		web.SeeOther(w, "./")
 	})
 	mux.HandleFunc("GET /refresh.js", func(w http.ResponseWriter, r *http.Request) {
-		http.ServeFileFS(w, r, files, "pages/refresh.js")
+		http.ServeFileFS(w, r, pageFiles, "pages/refresh.js")
 	})
 
 	// The program that mounts this handler may have no CSRF protection of its own.
@@ -112,7 +112,7 @@ func Handler(n *node.Node, log *slog.Logger) http.Handler {
 
 // withFlush makes the dispatchers store their latest results before the page is rendered. The
 // overview does not use it, because that page may be open and refreshing day and night.
-func (c *console) flushed(page http.HandlerFunc) http.HandlerFunc {
+func (c *console) withFlush(page http.HandlerFunc) http.HandlerFunc {
 	return func(w http.ResponseWriter, r *http.Request) {
 		dispatch.Flush(r.Context(), c.node.Store())
 		page(w, r)
@@ -120,119 +120,119 @@ func (c *console) flushed(page http.HandlerFunc) http.HandlerFunc {
 }
 
 // view is the data of a template: the fields that all pages share, and the page's own data.
-type frame struct {
-	Name     string // the name of the page's template
-	Root     string // the relative URL of the overview, with a trailing slash
-	Title    string
-	Now      time.Time
-	MayAct   bool
-	Who      string // empty if the user is unknown
-	LoggedIn bool
-	Sites    bool
-	Kind     string // "target" or "consumer"
-	Done     result
-	Page     any
+type view struct {
+	Name         string // the name of the page's template
+	Root         string // the relative URL of the overview, with a trailing slash
+	Title        string
+	Now          time.Time
+	MayAct       bool
+	User         string // empty if the user is unknown
+	LoggedIn     bool
+	HasSitesPage bool
+	Kind         string // "target" or "consumer"
+	Flash        flashMessage
+	Page         any
 }
 
-// Live reports whether the page refreshes itself.
-func (f frame) Live() bool {
-	return f.Name != "confirm" && f.Name != "failed" && f.Name != "find" && f.Name != "deliveries"
+// AutoRefreshes reports whether the page refreshes itself.
+func (v view) AutoRefreshes() bool {
+	return v.Name != "confirm" && v.Name != "failed" && v.Name != "find" && v.Name != "deliveries"
 }
 
 // ConsumerURL returns the relative URL of the page of a target or consumer.
-func (f frame) Link(name string) string {
+func (v view) ConsumerURL(name string) string {
 	if name == parked.InvalidRows {
-		return f.Root + "rows"
+		return v.Root + "rows"
 	}
-	return f.Root + f.Kind + "/" + url.PathEscape(name)
+	return v.Root + v.Kind + "/" + url.PathEscape(name)
 }
 
 // With returns a copy of the view with other page data, for a nested template.
-func (f frame) With(part any) frame {
-	f.Page = part
-	return f
+func (v view) With(data any) view {
+	v.Page = data
+	return v
 }
 
 // Form returns the view for the template "form", which posts an action on a consumer. pairs
 // holds the names and values of further hidden fields, alternating.
-func (f frame) Form(consumer string, pairs ...any) frame {
+func (v view) Form(consumer string, pairs ...any) view {
 	fields := map[string]string{"consumer": consumer}
 	for i := 0; i+1 < len(pairs); i += 2 {
 		fields[fmt.Sprint(pairs[i])] = fmt.Sprint(pairs[i+1])
 	}
-	return f.With(fields)
+	return v.With(fields)
 }
 
 // actionButton is a button together with the view for its form.
 type actionButton struct {
 	admin.Action
-	Form frame
+	Form view
 }
 
 // Buttons returns the view for the template "buttons", which offers the actions on a delivery.
 // pairs is passed on to Form.
-func (f frame) Buttons(a admin.Account, pairs ...any) frame {
-	var list []actionButton
-	for _, x := range a.Buttons() {
+func (v view) Buttons(explanation admin.Account, pairs ...any) view {
+	var buttons []actionButton
+	for _, action := range explanation.Buttons() {
 		fields := pairs
-		if x.AtOnce {
+		if action.SkipsConfirmation {
 			fields = slices.Concat(pairs, []any{"confirm", "yes"})
 		}
-		list = append(list, actionButton{Action: x, Form: f.Form(a.Target, fields...)})
+		buttons = append(buttons, actionButton{Action: action, Form: v.Form(explanation.Target, fields...)})
 	}
-	return f.With(list)
+	return v.With(buttons)
 }
 
 // render responds with a page. name is a template in pages/.
-func (c *console) show(w http.ResponseWriter, r *http.Request, status int, name, title string, data any) {
-	f := frame{
+func (c *console) render(w http.ResponseWriter, r *http.Request, status int, name, title string, data any) {
+	v := view{
 		Name:     name,
-		Root:     root(r),
+		Root:     relativeRoot(r),
 		Title:    title,
 		Now:      c.node.Store().Now().UTC(),
 		MayAct:   web.MayAct(r),
-		Who:      web.CallerName(r),
+		User:     web.CallerName(r),
 		LoggedIn: web.LoggedIn(r),
-		Kind:     kindOf(r.Context()),
+		Kind:     consumerKind(r.Context()),
 		Page:     data,
 	}
 	// If this query fails, the page only lacks the link to the sites.
-	f.Sites, _ = headquarters.IsHeadquarters(r.Context(), private.Reader(c.node.Store()))
-	f.Done, _ = c.results.get(r.URL.Query().Get("done"))
+	v.HasSitesPage, _ = headquarters.IsHeadquarters(r.Context(), private.Reader(c.node.Store()))
+	v.Flash, _ = c.flashes.get(r.URL.Query().Get("done"))
 
 	var body bytes.Buffer
-	if err := pages().ExecuteTemplate(&body, name, f); err != nil {
+	if err := templates().ExecuteTemplate(&body, name, v); err != nil {
 		web.WriteProblem(w, http.StatusInternalServerError, "", err.Error(), "")
 		return
 	}
 
-	h := w.Header()
-	h.Set("Content-Type", "text/html; charset=utf-8")
-	h.Set("Content-Security-Policy", policy)
-	h.Set("Cache-Control", "no-store")
-	h.Set("Referrer-Policy", "same-origin")
-	h.Set("X-Content-Type-Options", "nosniff")
+	header := w.Header()
+	header.Set("Content-Type", "text/html; charset=utf-8")
+	header.Set("Content-Security-Policy", contentSecurityPolicy)
+	header.Set("Cache-Control", "no-store")
+	header.Set("Referrer-Policy", "same-origin")
+	header.Set("X-Content-Type-Options", "nosniff")
 	w.WriteHeader(status)
 
-	page := revealDirection(redactCommands(r.Context(), body.String()))
+	page := escapeBidiControls(redactCommands(r.Context(), body.String()))
 	_, _ = io.WriteString(w, page) // A client that has disconnected needs no response.
 }
 
 // relativeRoot returns the URL of the overview, relative to the requested page.
-func root(r *http.Request) string {
-	below := strings.TrimPrefix(r.URL.EscapedPath(), "/")
-	asked, _, _ := strings.Cut(r.RequestURI, "?")
+func relativeRoot(r *http.Request) string {
+	subpath := strings.TrimPrefix(r.URL.EscapedPath(), "/")
+	requestPath, _, _ := strings.Cut(r.RequestURI, "?")
 
 	// If the request is for the mount point without a slash, such as /status, the browser resolves
 	// links against the parent folder.
-	if below == "" && !strings.HasSuffix(asked, "/") {
-		return path.Base(asked) + "/"
+	if subpath == "" && !strings.HasSuffix(requestPath, "/") {
+		return path.Base(requestPath) + "/"
 	}
-	return "./" + strings.Repeat("../", strings.Count(below, "/"))
+	return "./" + strings.Repeat("../", strings.Count(subpath, "/"))
 }
 
 // renderError responds with a page that shows err, and with a matching HTTP status.
-func (c *console) fail(w http.ResponseWriter, r *http.Request, err error) {
+func (c *console) renderError(w http.ResponseWriter, r *http.Request, err error) {
 	status := http.StatusServiceUnavailable
 	_, isInputError := errors.AsType[*web.InputError](err)
 	switch {
@@ -241,7 +241,7 @@ func (c *console) fail(w http.ResponseWriter, r *http.Request, err error) {
 	case isInputError, isAnyOf(err, admin.ErrSelector, delivery.ErrUnknownState, admin.ErrResend):
 		status = http.StatusBadRequest
 	}
-	c.show(w, r, status, "failed", "That did not work", err.Error())
+	c.render(w, r, status, "failed", "That did not work", err.Error())
 }
 
 // isAnyOf is like errors.Is with several targets.

@@ -17,18 +17,18 @@ import (
 
 // deliveriesPage lists the deliveries of all targets.
 type deliveriesPage struct {
-	Query   url.Values
-	Targets []string
-	List    []delivery.Delivery
-	Next    template.URL // the query string of the next page, or "" on the last page
-	Wrong   string       // why a filter is invalid
+	Query      url.Values
+	Targets    []string
+	Deliveries []delivery.Delivery
+	NextQuery  template.URL // the query string of the next page, or "" on the last page
+	Error      string       // why a filter is invalid
 }
 
 // filterFields are the fields of the page's form.
 var filterFields = []string{"state", "target", "type", "status", "since", "until"}
 
 // maxDeliveriesOffset limits how far the list can be paged.
-const mostSkipped = 10_000
+const maxDeliveriesOffset = 10_000
 
 // Filters returns the page's filters as a query string.
 func (p deliveriesPage) Filters() string {
@@ -44,58 +44,58 @@ func (deliveriesPage) States() []delivery.State {
 	return []delivery.State{delivery.Failing, delivery.Dead, delivery.Waiting, delivery.Delivered}
 }
 
-// Failed reports whether the list has failing or dead deliveries.
-func (p deliveriesPage) Failed() bool {
-	return len(p.List) > 0 && (p.List[0].State == delivery.Failing || p.List[0].State == delivery.Dead)
+// ListsFailures reports whether the list has failing or dead deliveries.
+func (p deliveriesPage) ListsFailures() bool {
+	return len(p.Deliveries) > 0 && (p.Deliveries[0].State == delivery.Failing || p.Deliveries[0].State == delivery.Dead)
 }
 
-func (c *console) deliveries(w http.ResponseWriter, r *http.Request) {
+func (c *console) handleDeliveries(w http.ResponseWriter, r *http.Request) {
 	ctx := r.Context()
 	db := c.node.Store()
-	p := deliveriesPage{Query: r.URL.Query()}
+	page := deliveriesPage{Query: r.URL.Query()}
 	var err error
-	if p.Targets, err = consumerstate.Names(ctx, private.Reader(db)); err != nil {
-		c.fail(w, r, err)
+	if page.Targets, err = consumerstate.Names(ctx, private.Reader(db)); err != nil {
+		c.renderError(w, r, err)
 		return
 	}
 
-	skip, _ := strconv.Atoi(p.Query.Get("skip"))
-	page := delivery.Page{
-		Consumer: p.Query.Get("target"),
-		State:    delivery.State(p.Query.Get("state")),
-		Offset:   min(max(skip, 0), mostSkipped),
+	skip, _ := strconv.Atoi(page.Query.Get("skip"))
+	listQuery := delivery.Page{
+		Consumer: page.Query.Get("target"),
+		State:    delivery.State(page.Query.Get("state")),
+		Offset:   min(max(skip, 0), maxDeliveriesOffset),
 		Limit:    2*deliveriesPerPage + 1, // The extra row shows whether there is a next page.
 	}
-	if page.Filter, err = filterIn(p.Query, db.Now()); err != nil {
-		p.Wrong = err.Error()
-		c.show(w, r, http.StatusBadRequest, "deliveries", "Deliveries – outlog", p)
+	if listQuery.Filter, err = parseFilter(page.Query, db.Now()); err != nil {
+		page.Error = err.Error()
+		c.render(w, r, http.StatusBadRequest, "deliveries", "Deliveries – outlog", page)
 		return
 	}
 
-	if p.List, err = admin.ListDeliveries(ctx, db, page); err != nil {
-		c.fail(w, r, err)
+	if page.Deliveries, err = admin.ListDeliveries(ctx, db, listQuery); err != nil {
+		c.renderError(w, r, err)
 		return
 	}
-	addTargets(ctx, p.List)
+	refineStatuses(ctx, page.Deliveries)
 
-	if len(p.List) == page.Limit {
-		p.List = p.List[:page.Limit-1]
-		if page.Offset < mostSkipped {
-			p.Next = template.URL(p.Filters() + "&skip=" + strconv.Itoa(page.Offset+len(p.List)))
+	if len(page.Deliveries) == listQuery.Limit {
+		page.Deliveries = page.Deliveries[:listQuery.Limit-1]
+		if listQuery.Offset < maxDeliveriesOffset {
+			page.NextQuery = template.URL(page.Filters() + "&skip=" + strconv.Itoa(listQuery.Offset+len(page.Deliveries)))
 		}
 	}
-	c.show(w, r, http.StatusOK, "deliveries", "Deliveries – outlog", p)
+	c.render(w, r, http.StatusOK, "deliveries", "Deliveries – outlog", page)
 }
 
 // parseFilter parses the form fields type, status, since and until.
-func filterIn(fields url.Values, now time.Time) (f delivery.Filter, err error) {
-	f.Type = strings.TrimSpace(fields.Get("type"))
+func parseFilter(fields url.Values, now time.Time) (filter delivery.Filter, err error) {
+	filter.Type = strings.TrimSpace(fields.Get("type"))
 	if status := strings.TrimSpace(fields.Get("status")); status != "" {
-		if f.LowestStatus, f.HighestStatus, err = admin.ParseStatus(status); err != nil {
-			return f, web.BadRequest("status:", err.Error())
+		if filter.LowestStatus, filter.HighestStatus, err = admin.ParseStatus(status); err != nil {
+			return filter, web.BadRequest("status:", err.Error())
 		}
 	}
 
-	f.Since, f.Until, err = periodIn(fields, now)
-	return f, err
+	filter.Since, filter.Until, err = parsePeriod(fields, now)
+	return filter, err
 }

@@ -11,8 +11,8 @@ import (
 
 func TestDeepPayloadIsNotIndented(t *testing.T) {
 	deepestIndented := strings.Repeat("[", maxIndentedDepth) + `"[[", 1e999` + strings.Repeat("]", maxIndentedDepth)
-	require.Contains(t, readable(document.Body{Payload: []byte(deepestIndented)}), "\n")
+	require.Contains(t, formatUnescapedPayload(document.Body{Payload: []byte(deepestIndented)}), "\n")
 
 	deeper := `{"n":1e999,"a":` + deepestIndented + `}`
-	require.Equal(t, deeper, readable(document.Body{Payload: []byte(deeper)}))
+	require.Equal(t, deeper, formatUnescapedPayload(document.Body{Payload: []byte(deeper)}))
 }

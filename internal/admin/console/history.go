@@ -15,100 +15,100 @@ import (
 )
 
 // maxHistoryEntries limits the entries that are read for a page.
-const entries = 2000
+const maxHistoryEntries = 2000
 
 // historyPage lists the incidents and the other history entries, each newest first.
-type past struct {
-	Troubles []trouble
-	Actions  []health.HistoryEntry
+type historyPage struct {
+	Incidents []incident
+	Actions   []health.HistoryEntry
 }
 
 // incident is a problem in the node's history.
-type trouble struct {
+type incident struct {
 	// To is zero if the incident is ongoing, or if an older version of outlog stopped during it.
 	From, To     time.Time
-	Why          string
+	Detail       string
 	Ongoing      bool
 	Degraded     bool // The level was degraded, and not critical.
 	Acknowledged bool // An operator paused the target during the incident.
-	part         string
+	component    string
 }
 
-func (c *console) history(w http.ResponseWriter, r *http.Request) {
-	p, err := c.readHistory(r.Context())
+func (c *console) handleHistory(w http.ResponseWriter, r *http.Request) {
+	page, err := c.readHistory(r.Context())
 	if err != nil {
-		c.fail(w, r, err)
+		c.renderError(w, r, err)
 		return
 	}
-	c.show(w, r, http.StatusOK, "history", "History – outlog", p)
+	c.render(w, r, http.StatusOK, "history", "History – outlog", page)
 }
 
-func (c *console) readHistory(ctx context.Context) (past, error) {
-	list, err := health.ReadHistory(ctx, c.node.Store(), 0, entries)
-	return sortHistory(list), err
+func (c *console) readHistory(ctx context.Context) (historyPage, error) {
+	entries, err := health.ReadHistory(ctx, c.node.Store(), 0, maxHistoryEntries)
+	return newHistoryPage(entries), err
 }
 
 // newHistoryPage pairs each "trouble" entry with its "recovered" entry to form an incident. All
 // other entries become actions. The entries must be sorted oldest first.
-func sortHistory(list []health.HistoryEntry) (p past) {
-	open := map[health.Key]int{} // The values are indexes into page.Incidents.
-	for _, h := range list {
+func newHistoryPage(entries []health.HistoryEntry) (page historyPage) {
+	ongoing := map[health.Key]int{} // The values are indexes into page.Incidents.
+	for _, entry := range entries {
 		// Older versions stored no key. Their detail begins with the component.
-		part, _, _ := strings.Cut(h.Detail, ": ")
-		key := *cmp.Or(h.Incident, &health.Key{Component: part, Level: health.Critical})
+		component, _, _ := strings.Cut(entry.Detail, ": ")
+		key := *cmp.Or(entry.Incident, &health.Key{Component: component, Level: health.Critical})
 
-		switch h.Kind {
+		switch entry.Kind {
 		case "trouble":
-			open[key] = len(p.Troubles)
-			p.Troubles = append(p.Troubles, trouble{
-				From:     h.At,
-				Why:      h.Detail,
-				Degraded: key.Level == health.Degraded,
-				part:     key.Component,
+			ongoing[key] = len(page.Incidents)
+			page.Incidents = append(page.Incidents, incident{
+				From:      entry.At,
+				Detail:    entry.Detail,
+				Degraded:  key.Level == health.Degraded,
+				component: key.Component,
 			})
 			continue
 		case "recovered":
-			if i, ok := open[key]; ok {
-				p.Troubles[i].To = h.At
-				delete(open, key)
+			if i, ok := ongoing[key]; ok {
+				page.Incidents[i].To = entry.At
+				delete(ongoing, key)
 			}
 			continue
 		case "started", "stopped":
 			// In older versions, an incident ended with its process. Its key has no Kind.
-			maps.DeleteFunc(open, func(k health.Key, _ int) bool { return k.Kind == "" })
+			maps.DeleteFunc(ongoing, func(k health.Key, _ int) bool { return k.Kind == "" })
 		case "paused":
-			isByOperator := h.Detail != health.GoneReason
-			for k, i := range open {
-				if isByOperator && k.Component == health.ConsumerComponent(h.Consumer) {
-					p.Troubles[i].Acknowledged = true
+			isByOperator := entry.Detail != health.GoneReason
+			for k, i := range ongoing {
+				if isByOperator && k.Component == health.ConsumerComponent(entry.Consumer) {
+					page.Incidents[i].Acknowledged = true
 				}
 			}
 		}
 
-		h.Detail = detail(h)
-		p.Actions = append(p.Actions, h)
+		entry.Detail = formatDetail(entry)
+		page.Actions = append(page.Actions, entry)
 	}
 
-	for _, i := range open {
-		p.Troubles[i].Ongoing = true
+	for _, i := range ongoing {
+		page.Incidents[i].Ongoing = true
 	}
-	slices.SortStableFunc(p.Troubles, func(a, b trouble) int { return b.From.Compare(a.From) })
-	slices.Reverse(p.Actions)
-	return p
+	slices.SortStableFunc(page.Incidents, func(a, b incident) int { return b.From.Compare(a.From) })
+	slices.Reverse(page.Actions)
+	return page
 }
 
 // formatDetail returns the text for a history entry. A reset's detail is stored as JSON.
-func detail(h health.HistoryEntry) string {
-	if h.Kind != "reset" {
-		return h.Detail
+func formatDetail(entry health.HistoryEntry) string {
+	if entry.Kind != "reset" {
+		return entry.Detail
 	}
 
-	var q consumer.ResetRequest
-	if err := json.Unmarshal([]byte(h.Detail), &q); err != nil {
-		return h.Detail
+	var request consumer.ResetRequest
+	if err := json.Unmarshal([]byte(entry.Detail), &request); err != nil {
+		return entry.Detail
 	}
-	return strings.TrimSuffix("to "+q.To+", "+q.Reason, ", ")
+	return strings.TrimSuffix("to "+request.To+", "+request.Reason, ", ")
 }
 
 // Cause returns the incident's text, without a prefix that would repeat a consumer's name.
-func (t trouble) Cause() string { return health.ShortenConsumerPrefix(t.part, t.Why) }
+func (i incident) Cause() string { return health.ShortenConsumerPrefix(i.component, i.Detail) }

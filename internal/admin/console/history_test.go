@@ -9,11 +9,11 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// TestSortPast: the beginning of a trouble and its end are one line, also when troubles
+// TestHistoryPairsIncidents: the beginning of a trouble and its end are one line, also when troubles
 // overlap. A trouble that ended with its process has no end time.
-func TestSortPast(t *testing.T) {
+func TestHistoryPairsIncidents(t *testing.T) {
 	at := func(minute int) time.Time { return time.Date(2026, 12, 1, 2, minute, 0, 0, time.UTC) }
-	p := sortHistory([]health.HistoryEntry{
+	p := newHistoryPage([]health.HistoryEntry{
 		{At: at(1), Kind: "trouble", Detail: "relay: held up for 5s: no server"},
 		{At: at(2), Kind: "trouble", Detail: "consumer a: held up"},
 		{At: at(3), Kind: "recovered", Detail: "relay: held up for 2m: no server"},
@@ -21,13 +21,13 @@ func TestSortPast(t *testing.T) {
 		{At: at(5), Kind: "recovered", Detail: "consumer a: of another process"},
 		{At: at(6), Kind: "reset", Consumer: "a", Detail: `{"to":"now","position":7,"reason":"Ann: new stock"}`},
 	})
-	require.Equal(t, []trouble{{From: at(2), Why: "consumer a: held up", part: "consumer a"}, {From: at(1), To: at(3), Why: "relay: held up for 5s: no server", part: "relay"}}, p.Troubles)
+	require.Equal(t, []incident{{From: at(2), Detail: "consumer a: held up", component: "consumer a"}, {From: at(1), To: at(3), Detail: "relay: held up for 5s: no server", component: "relay"}}, p.Incidents)
 	require.Equal(t, []string{"to now, Ann: new stock", "pid 1"}, []string{p.Actions[0].Detail, p.Actions[1].Detail})
 }
 
 // TestSizes: numbers are written as people read them.
 func TestSizes(t *testing.T) {
-	number, size := functions["number"].(func(any) string), functions["bytes"].(func(int64) string)
+	number, size := templateFuncs["number"].(func(any) string), templateFuncs["bytes"].(func(int64) string)
 	require.Equal(t, []string{"0", "999", "1,000", "-12,345", "1,234,567"}, []string{number(0), number(999), number(int64(1000)), number(-12345), number(uint64(1234567))})
 	require.Equal(t, []string{"unknown", "0\u00a0B", "1.5\u00a0KiB", "150\u00a0MiB", "2.0\u00a0TiB"}, []string{size(-1), size(0), size(1536), size(150 << 20), size(2 << 40)})
 }

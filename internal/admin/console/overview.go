@@ -16,31 +16,31 @@ import (
 )
 
 // overviewPage is the console's start page.
-type overview struct {
+type overviewPage struct {
 	admin.Snapshot
-	Node     serviceclient.Status
-	Readers  []reader  // least healthy first
-	Latest   []listed  // newest first
-	Troubles []trouble // newest first
-	Disk     sizes
+	Node         serviceclient.Status
+	Cards        []consumerCard  // least healthy first
+	LatestEvents []eventListItem // newest first
+	Incidents    []incident      // newest first
+	Disk         diskSizes
 }
 
 // diskSizes holds sizes in bytes. An unknown size is -1.
-type sizes struct{ Free, Database, WAL int64 }
+type diskSizes struct{ Free, Database, WAL int64 }
 
 // These constants limit the lists on the overview.
 const (
-	latestEvents   = 10
-	latestTroubles = 3
+	maxOverviewEvents    = 10
+	maxOverviewIncidents = 3
 )
 
 // titlePrefixes maps a status class to the symbol that shows it in the browser's tab.
-var marks = map[string]string{classBad: "✗ ", classWarn: "! ", classGood: "✓ "}
+var titlePrefixes = map[string]string{classBad: "✗ ", classWarn: "! ", classGood: "✓ "}
 
 // StatusClass returns the CSS class of the headline.
-func (o overview) Mood() string {
-	level := o.Level()
-	if health.Headline(o.Health) != health.HealthyHeadline {
+func (p overviewPage) StatusClass() string {
+	level := p.Level()
+	if health.Headline(p.Health) != health.HealthyHeadline {
 		// For example, a paused target has the level OK, but the headline should not be green.
 		level = max(level, health.Degraded)
 	}
@@ -55,83 +55,83 @@ var levelClasses = map[health.Level]string{
 }
 
 // Problems returns the node-wide health reasons that need attention.
-func (o overview) Reasons() []node.Reason { return health.NeedingAttention(o.general()) }
+func (p overviewPage) Problems() []node.Reason { return health.NeedingAttention(p.nodeReasons()) }
 
 // Notices returns the node-wide health reasons that need no attention. The page shows them below
 // the targets, so that they do not hide an outage.
-func (o overview) Notices() []node.Reason {
-	return slices.DeleteFunc(o.general(), func(r node.Reason) bool { return r.Level() != health.OK })
+func (p overviewPage) Notices() []node.Reason {
+	return slices.DeleteFunc(p.nodeReasons(), func(r node.Reason) bool { return r.Level() != health.OK })
 }
 
 // nodeReasons returns the health reasons that are not about a single target or consumer.
-func (o overview) general() []node.Reason {
-	return slices.DeleteFunc(slices.Clone(o.Health), func(r node.Reason) bool {
-		return slices.ContainsFunc(o.Consumers, func(c health.Consumer) bool {
+func (p overviewPage) nodeReasons() []node.Reason {
+	return slices.DeleteFunc(slices.Clone(p.Health), func(r node.Reason) bool {
+		return slices.ContainsFunc(p.Consumers, func(c health.Consumer) bool {
 			return r.Component == health.ConsumerComponent(c.Name)
 		})
 	})
 }
 
 // ShowTargetsFirst reports whether a target has a worse problem than any node-wide problem.
-func (o overview) Stalled() bool {
-	return len(o.Readers) > 0 && o.Readers[0].Verdict.Level > health.WorstLevel(o.general())
+func (p overviewPage) ShowTargetsFirst() bool {
+	return len(p.Cards) > 0 && p.Cards[0].Verdict.Level > health.WorstLevel(p.nodeReasons())
 }
 
-func (c *console) overview(w http.ResponseWriter, r *http.Request) {
-	o, err := c.readOverview(r.Context())
+func (c *console) handleOverview(w http.ResponseWriter, r *http.Request) {
+	page, err := c.readOverview(r.Context())
 	if err != nil {
-		c.fail(w, r, err)
+		c.renderError(w, r, err)
 		return
 	}
-	c.show(w, r, http.StatusOK, "overview", marks[o.Mood()]+o.Headline()+" – outlog", o)
+	c.render(w, r, http.StatusOK, "overview", titlePrefixes[page.StatusClass()]+page.Headline()+" – outlog", page)
 }
 
-func (c *console) readOverview(ctx context.Context) (o overview, err error) {
+func (c *console) readOverview(ctx context.Context) (page overviewPage, err error) {
 	db := c.node.Store()
-	o.Node = serviceclient.StatusOf(ctx, c.node)
-	o.Disk = sizesOf(ctx, db)
+	page.Node = serviceclient.StatusOf(ctx, c.node)
+	page.Disk = readDiskSizes(ctx, db)
 
-	s, err := admin.ReadStatus(ctx, db)
+	status, err := admin.ReadStatus(ctx, db)
 	if err != nil {
-		return o, err
+		return page, err
 	}
-	o.Snapshot = s.With(o.Node.Health)
+	page.Snapshot = status.With(page.Node.Health)
 
-	o.Readers = readers(ctx, o.Snapshot, o.Node.Stream.Name != "")
+	page.Cards = consumerCards(ctx, page.Snapshot, page.Node.Stream.Name != "")
 	rank := map[string]int{classBad: 0, classWarn: 1, classGood: 2}
-	slices.SortStableFunc(o.Readers, func(a, b reader) int { return rank[a.Mood()] - rank[b.Mood()] })
-	for i := range o.Readers {
-		if err := o.Readers[i].readRecords(ctx, db, periods[0]); err != nil {
-			return o, err
+	slices.SortStableFunc(page.Cards, func(a, b consumerCard) int { return rank[a.StatusClass()] - rank[b.StatusClass()] })
+	for i := range page.Cards {
+		if err := page.Cards[i].readStats(ctx, db, chartPeriods[0]); err != nil {
+			return page, err
 		}
 	}
 
-	p, err := c.readHistory(ctx)
+	history, err := c.readHistory(ctx)
 	if err != nil {
-		return o, err
+		return page, err
 	}
 	// The top of the page already shows the ongoing incidents.
-	over := slices.DeleteFunc(p.Troubles, func(t trouble) bool { return t.Ongoing })
-	o.Troubles = over[:min(latestTroubles, len(over))]
+	resolved := slices.DeleteFunc(history.Incidents, func(t incident) bool { return t.Ongoing })
+	page.Incidents = resolved[:min(maxOverviewIncidents, len(resolved))]
 
-	found, err := admin.Search{}.Find(ctx, db)
+	latest, err := admin.Search{}.Find(ctx, db)
 	if err != nil {
-		return o, err
+		return page, err
 	}
-	o.Latest, err = withStates(ctx, db, found.Events[:min(latestEvents, len(found.Events))])
-	return o, err
+	page.LatestEvents, err = readEventStates(ctx, db, latest.Events[:min(maxOverviewEvents, len(latest.Events))])
+	return page, err
 }
 
-func sizesOf(ctx context.Context, db *store.DB) sizes {
-	s := sizes{Free: -1, Database: -1, WAL: -1}
-	if room, err := platform.SpaceOf(filepath.Dir(db.Path())); err == nil {
-		s.Free = room.Free
+func readDiskSizes(ctx context.Context, db *store.DB) diskSizes {
+	sizes := diskSizes{Free: -1, Database: -1, WAL: -1}
+	if space, err := platform.SpaceOf(filepath.Dir(db.Path())); err == nil {
+		sizes.Free = space.Free
 	}
-	if f, err := os.Stat(db.Path()); err == nil {
-		s.Database = f.Size()
+	if info, err := os.Stat(db.Path()); err == nil {
+		sizes.Database = info.Size()
 	}
 	if wal, err := db.WAL(ctx); err == nil {
-		s.WAL = wal.Bytes
+		sizes.WAL = wal.Bytes
 	}
-	return s
+	return sizes
 }

@@ -16,10 +16,10 @@ type rowsPage struct {
 // rowsPerPage is how many invalid rows are listed.
 const rowsPerPage = 100
 
-func (c *console) rows(w http.ResponseWriter, r *http.Request) {
+func (c *console) handleRows(w http.ResponseWriter, r *http.Request) {
 	rows, err := admin.InvalidRows(r.Context(), c.node.Store())
 	if err != nil {
-		c.fail(w, r, err)
+		c.renderError(w, r, err)
 		return
 	}
 
@@ -27,5 +27,5 @@ func (c *console) rows(w http.ResponseWriter, r *http.Request) {
 	for i := range page.Rows {
 		page.Rows[i].Source = redact(r.Context(), page.Rows[i].Source)
 	}
-	c.show(w, r, http.StatusOK, "rows", "Invalid rows – outlog", page)
+	c.render(w, r, http.StatusOK, "rows", "Invalid rows – outlog", page)
 }

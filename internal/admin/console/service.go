@@ -24,14 +24,14 @@ type Target struct {
 }
 
 // refine adds the target's settings to the explanation of one of its deliveries.
-func (t Target) addTo(a admin.Account) admin.Account {
-	return a.WithTarget(t.Rate, t.Kind == "pull")
+func (t Target) refine(explanation admin.Account) admin.Account {
+	return explanation.WithTarget(t.Rate, t.Kind == "pull")
 }
 
 // refineStatuses updates the status of each delivery according to its target's settings.
-func addTargets(ctx context.Context, list []delivery.Delivery) {
+func refineStatuses(ctx context.Context, list []delivery.Delivery) {
 	for i, d := range list {
-		list[i].Status = targetOf(ctx, d.Consumer).addTo(admin.AccountOf(d, false)).Status
+		list[i].Status = findTarget(ctx, d.Consumer).refine(admin.AccountOf(d, false)).Status
 	}
 }
 
@@ -42,7 +42,7 @@ type Service interface {
 
 	// SendTest sends a test event to a target and describes the response. Known secrets
 	// are masked in both results.
-	SendTest(ctx context.Context, name string) (answer string, err error)
+	SendTest(ctx context.Context, name string) (response string, err error)
 
 	// Redact replaces the value of each ${NAME} of the configuration by ${NAME}.
 	Redact(text string) string
@@ -73,18 +73,18 @@ func redact(ctx context.Context, text string) string {
 }
 
 // commandWithDir matches a suggested command with a --dir flag in a page's HTML.
-var advisedCommand = regexp.MustCompile(`<code>outlog [^<]* --dir [^<]*`)
+var commandWithDir = regexp.MustCompile(`<code>outlog [^<]* --dir [^<]*`)
 
 // redactCommands hides the values of variables in the --dir of the commands on a page.
 func redactCommands(ctx context.Context, page string) string {
-	return advisedCommand.ReplaceAllStringFunc(page, func(found string) string {
-		command := html.UnescapeString(strings.TrimPrefix(found, "<code>"))
+	return commandWithDir.ReplaceAllStringFunc(page, func(match string) string {
+		command := html.UnescapeString(strings.TrimPrefix(match, "<code>"))
 		return "<code>" + html.EscapeString(redact(ctx, command))
 	})
 }
 
-// targetOf returns a configured target, or the zero value.
-func targetOf(ctx context.Context, name string) Target {
+// findTarget returns a configured target, or the zero value.
+func findTarget(ctx context.Context, name string) Target {
 	if service := ServiceOf(ctx); service != nil {
 		for _, t := range service.Targets() {
 			if t.Name == name {
@@ -97,7 +97,7 @@ func targetOf(ctx context.Context, name string) Target {
 
 // consumerKind returns the word that the pages use in texts and URLs: "target" in `outlog run`,
 // and otherwise "consumer".
-func kindOf(ctx context.Context) string {
+func consumerKind(ctx context.Context) string {
 	if ServiceOf(ctx) != nil {
 		return "target"
 	}

@@ -16,19 +16,19 @@ import (
 // sitesPage is the list of sites, with the outcome of an action if there was one.
 type sitesPage struct {
 	headquarters.Access
-	Sites []headquarters.Site
-	Hub   bool // Sites can only be added if headquarters runs a hub.
+	Sites  []headquarters.Site
+	HasHub bool // Sites can only be added if headquarters runs a hub.
 
 	// URL and NoPin prefill the form that adds a site.
 	URL   string
 	NoPin bool
 
 	// The remaining fields describe the action that has just run.
-	Site  string
-	Way   string // how the site connects with Token
-	Token string // A new token is only shown this once.
-	Done  string
-	Wrong string
+	Site       string
+	Connection string // how the site connects with Token
+	Token      string // A new token is only shown this once.
+	Success    string
+	Error      string
 }
 
 // RestoreWarning says what a restore of headquarters means for the tokens.
@@ -36,48 +36,48 @@ func (sitesPage) RestoreWarning() string { return sentence(headquarters.Restored
 
 // siteAction is an action that waits for confirmation.
 type siteAction struct {
-	Do, Site, Button, Means string
-	NoPin, Overlap          bool // copied from headquarters.Site
+	Name, Site, Button, Effect string
+	NoPin, Overlap             bool // copied from headquarters.Site
 }
 
 // siteActions are the actions that cannot be undone, and so need a confirmation.
 var siteActions = map[string]siteAction{
 	"revoke": {
 		Button: "Revoke token",
-		Means: "The site is disconnected and cannot log in again. " +
+		Effect: "The site is disconnected and cannot log in again. " +
 			"Its new events wait there until it gets a new token. The events that it has sent stay.",
 	},
 	"replace": {
 		Button: "Make a new token",
-		Means: "The site's current token stops working at once, unless you keep it below. " +
+		Effect: "The site's current token stops working at once, unless you keep it below. " +
 			"Its events wait there until it has the new token.",
 	},
 	"dismiss": {
 		Button: "Dismiss warnings",
-		Means: "Headquarters stops warning about the events that this site has lost so far, " +
+		Effect: "Headquarters stops warning about the events that this site has lost so far, " +
 			"about its duplicate ids, and about its rejected tokens. The events stay missing.",
 	},
 	"confirm": {
 		Button: "Confirm tokens",
-		Means:  "Headquarters stops warning that its tokens may be outdated, and empties the list of rejected logins.",
+		Effect: "Headquarters stops warning that its tokens may be outdated, and empties the list of rejected logins.",
 	},
 }
 
-// sites shows the sites of a headquarters, with their logs.
-func (c *console) sites(w http.ResponseWriter, r *http.Request) {
+// handleSites shows the sites of a headquarters, with their logs.
+func (c *console) handleSites(w http.ResponseWriter, r *http.Request) {
 	c.showSites(w, r, http.StatusOK, sitesPage{})
 }
 
-func (c *console) showSites(w http.ResponseWriter, r *http.Request, status int, p sitesPage) {
-	p.Hub = c.node.HubAddress() != ""
-	if err := p.read(r.Context(), c.node.Store()); err != nil {
+func (c *console) showSites(w http.ResponseWriter, r *http.Request, status int, page sitesPage) {
+	page.HasHub = c.node.HubAddress() != ""
+	if err := page.read(r.Context(), c.node.Store()); err != nil {
 		// A new token cannot be shown later, so its page is rendered even if it is incomplete.
-		if p.Token == "" {
-			c.fail(w, r, err)
+		if page.Token == "" {
+			c.renderError(w, r, err)
 			return
 		}
 	}
-	c.show(w, r, status, "sites", "Sites – outlog", p)
+	c.render(w, r, status, "sites", "Sites – outlog", page)
 }
 
 // read sets Access and Sites, and the defaults of the form that adds a site.
@@ -111,10 +111,10 @@ var siteInputErrors = []error{
 	headquarters.ErrOldSchema,
 }
 
-// actOnSite adds a site, or runs one of siteActions.
-func (c *console) actOnSite(w http.ResponseWriter, r *http.Request) {
+// handleSiteAction adds a site, or runs one of siteActions.
+func (c *console) handleSiteAction(w http.ResponseWriter, r *http.Request) {
 	if !web.MayAct(r) {
-		c.show(w, r, http.StatusForbidden, "failed", "Not allowed", "This token is read-only.")
+		c.render(w, r, http.StatusForbidden, "failed", "Not allowed", "This token is read-only.")
 		return
 	}
 
@@ -128,7 +128,7 @@ func (c *console) actOnSite(w http.ResponseWriter, r *http.Request) {
 
 	_, needsConfirmation := siteActions[name]
 	if !needsConfirmation && name != "add" {
-		c.fail(w, r, web.BadRequest("do", "must be add, replace, revoke, dismiss or confirm"))
+		c.renderError(w, r, web.BadRequest("do", "must be add, replace, revoke, dismiss or confirm"))
 		return
 	}
 	if needsConfirmation && r.PostFormValue("confirm") == "" {
@@ -143,10 +143,10 @@ func (c *console) actOnSite(w http.ResponseWriter, r *http.Request) {
 
 	switch {
 	case isAnyOf(err, siteInputErrors...):
-		page.Wrong = err.Error()
+		page.Error = err.Error()
 		c.showSites(w, r, http.StatusUnprocessableEntity, page)
 	case err != nil:
-		c.fail(w, r, err)
+		c.renderError(w, r, err)
 	default:
 		c.showSites(w, r, http.StatusOK, page)
 	}
@@ -157,18 +157,18 @@ func (c *console) showSiteConfirmation(w http.ResponseWriter, r *http.Request, a
 	db := c.node.Store()
 	sites, err := headquarters.Sites(r.Context(), private.Reader(db), site, db.Now())
 	if err != nil {
-		c.fail(w, r, err)
+		c.renderError(w, r, err)
 		return
 	}
 
 	action := siteActions[actionName]
-	action.Do = actionName
+	action.Name = actionName
 	action.Site = site
 	if len(sites) == 1 {
 		action.NoPin = sites[0].NoPin
 		action.Overlap = sites[0].Overlap
 	}
-	c.show(w, r, http.StatusOK, "confirm-site", action.Button+"? – outlog", action)
+	c.render(w, r, http.StatusOK, "confirm-site", action.Button+"? – outlog", action)
 }
 
 // runAction runs the named action on p.Site, and stores the new token or a success message in p.
@@ -186,26 +186,26 @@ func (p *sitesPage) runAction(ctx context.Context, db *store.DB, name string, ke
 			return err
 		}
 		p.Token = token.Reveal()
-		p.Way = token.DescribeConnection()
+		p.Connection = token.DescribeConnection()
 
 	case "revoke":
 		if err := headquarters.Revoke(ctx, db, p.Site); err != nil {
 			return err
 		}
-		p.Done = "The token of " + p.Site + " is revoked."
+		p.Success = "The token of " + p.Site + " is revoked."
 
 	case "dismiss":
 		missingEvents, err := headquarters.Dismiss(ctx, db, p.Site)
 		if err != nil {
 			return err
 		}
-		p.Done = fmt.Sprintf("The warnings about %s are dismissed. Missing events: %d.", p.Site, missingEvents)
+		p.Success = fmt.Sprintf("The warnings about %s are dismissed. Missing events: %d.", p.Site, missingEvents)
 
 	case "confirm":
 		if err := headquarters.Confirm(ctx, db); err != nil {
 			return err
 		}
-		p.Done = "The tokens are confirmed."
+		p.Success = "The tokens are confirmed."
 	}
 	return nil
 }

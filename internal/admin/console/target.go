@@ -20,7 +20,7 @@ import (
 )
 
 // consumerCard is a target, a consumer or a relay, as the overview and its own page show it.
-type reader struct {
+type consumerCard struct {
 	admin.Row
 	Target   Target // zero unless it is a configured target
 	Progress parked.Progress
@@ -28,36 +28,36 @@ type reader struct {
 }
 
 // StatusClass returns the CSS class for the consumer's health.
-func (p reader) Mood() string {
+func (c consumerCard) StatusClass() string {
 	switch {
-	case p.Verdict.Level == health.Critical:
+	case c.Verdict.Level == health.Critical:
 		return classBad
-	case p.Verdict.Level != health.OK, p.Label() != health.Healthy:
+	case c.Verdict.Level != health.OK, c.Label() != health.Healthy:
 		return classWarn
 	}
 	return classGood
 }
 
 // Label returns the consumer's state in a word or two.
-func (p reader) Label() string {
-	if p.Verdict.State == health.Healthy && !p.Running {
+func (c consumerCard) Label() string {
+	if c.Verdict.State == health.Healthy && !c.Running {
 		return "not running"
 	}
-	return p.Verdict.State
+	return c.Verdict.State
 }
 
 // consumerCards returns a card for each consumer of a snapshot, followed by those for its relays.
-func readers(ctx context.Context, s admin.Snapshot, stream bool) []reader {
-	var consumers, relays []reader
-	for _, r := range s.Rows() {
-		publishes := stream && !s.Relay.Mirror
+func consumerCards(ctx context.Context, snapshot admin.Snapshot, hasStream bool) []consumerCard {
+	var consumers, relays []consumerCard
+	for _, row := range snapshot.Rows() {
+		publishes := hasStream && !snapshot.Relay.Mirror
 		switch {
-		case !r.IsRelay():
-			consumers = append(consumers, reader{Row: r, Target: targetOf(ctx, r.Name)})
-		case r.Name == parked.Upstream:
-			relays = append(relays, reader{Row: r, Target: Target{Kind: "sends to headquarters"}})
-		case publishes || r.Dead > 0:
-			relays = append(relays, reader{Row: r, Target: Target{Kind: "publishes to the stream"}})
+		case !row.IsRelay():
+			consumers = append(consumers, consumerCard{Row: row, Target: findTarget(ctx, row.Name)})
+		case row.Name == parked.Upstream:
+			relays = append(relays, consumerCard{Row: row, Target: Target{Kind: "sends to headquarters"}})
+		case publishes || row.Dead > 0:
+			relays = append(relays, consumerCard{Row: row, Target: Target{Kind: "publishes to the stream"}})
 		}
 	}
 
@@ -68,26 +68,26 @@ func readers(ctx context.Context, s admin.Snapshot, stream bool) []reader {
 }
 
 // readStats reads the consumer's latest results, and its chart for the given period.
-func (p *reader) readRecords(ctx context.Context, db *store.DB, over period) (err error) {
-	if p.Progress, err = parked.ReadProgress(ctx, private.Reader(db), p.Name); err != nil {
+func (c *consumerCard) readStats(ctx context.Context, db *store.DB, period chartPeriod) (err error) {
+	if c.Progress, err = parked.ReadProgress(ctx, private.Reader(db), c.Name); err != nil {
 		return err
 	}
-	p.Chart, err = readChart(ctx, db, p.Name, over)
+	c.Chart, err = readChart(ctx, db, c.Name, period)
 	return err
 }
 
 // targetPage is the page of one target, consumer or relay.
 type targetPage struct {
-	reader
-	Resendable  bool
-	NextAttempt time.Time
-	Errors      []errorGroup
-	MoreErrors  int
-	Tabs        []tab
-	Periods     []period
-	List        delivery.Page
-	Deliveries  []delivery.Delivery
-	Next        int // 0 on the last page
+	consumerCard
+	Resendable     bool
+	NextAttempt    time.Time
+	Errors         []errorGroup
+	UnlistedErrors int
+	Tabs           []tab
+	Periods        []chartPeriod
+	ListQuery      delivery.Page
+	Deliveries     []delivery.Delivery
+	NextOffset     int // 0 on the last page
 }
 
 // errorGroup counts the events that have the same error and the same state, failing or dead.
@@ -103,17 +103,17 @@ type tab struct {
 }
 
 const (
-	deliveriesPerPage = 25
-	errorGroups       = 8
+	deliveriesPerPage      = 25
+	maxErrorGroupsPerState = 8
 )
 
-func (c *console) target(w http.ResponseWriter, r *http.Request) {
-	p, err := c.readTarget(r)
+func (c *console) handleTarget(w http.ResponseWriter, r *http.Request) {
+	page, err := c.readTarget(r)
 	if err != nil {
-		c.fail(w, r, err)
+		c.renderError(w, r, err)
 		return
 	}
-	c.show(w, r, http.StatusOK, "target", marks[p.Mood()]+p.Name+": "+p.Label()+" – outlog", p)
+	c.render(w, r, http.StatusOK, "target", titlePrefixes[page.StatusClass()]+page.Name+": "+page.Label()+" – outlog", page)
 }
 
 func (c *console) readTarget(r *http.Request) (*targetPage, error) {
@@ -122,24 +122,24 @@ func (c *console) readTarget(r *http.Request) (*targetPage, error) {
 	name := r.PathValue("name")
 	query := r.URL.Query()
 
-	s, err := admin.ReadStatus(ctx, db)
+	status, err := admin.ReadStatus(ctx, db)
 	if err != nil {
 		return nil, err
 	}
-	all := readers(ctx, s.With(c.node.Health(ctx)), c.node.Broker() != nil)
-	i := slices.IndexFunc(all, func(p reader) bool { return p.Name == name })
+	cards := consumerCards(ctx, status.With(c.node.Health(ctx)), c.node.Broker() != nil)
+	i := slices.IndexFunc(cards, func(p consumerCard) bool { return p.Name == name })
 	if i < 0 {
 		return nil, fmt.Errorf("%w: %s", consumer.ErrUnknown, name)
 	}
 
-	p := &targetPage{reader: all[i], Periods: periods}
-	if err := p.readRecords(ctx, db, periodOf(query.Get("period"))); err != nil {
+	p := &targetPage{consumerCard: cards[i], Periods: chartPeriods}
+	if err := p.readStats(ctx, db, periodByName(query.Get("period"))); err != nil {
 		return nil, err
 	}
-	if p.Resendable, err = admin.Resendable(ctx, private.Reader(db), name); err != nil {
+	if p.Resendable, err = admin.IsResendable(ctx, private.Reader(db), name); err != nil {
 		return nil, err
 	}
-	if s.Run {
+	if status.Run {
 		if p.Recent, err = delivery.CountRecent(ctx, private.Reader(db), name, p.Position); err != nil {
 			return nil, err
 		}
@@ -166,25 +166,25 @@ func (c *console) readTarget(r *http.Request) (*targetPage, error) {
 func (p *targetPage) readDeliveries(ctx context.Context, db *store.DB, query url.Values) (err error) {
 	const maxOffset = 1 << 30
 	offset, _ := strconv.Atoi(query.Get("skip"))
-	p.List = delivery.Page{
+	p.ListQuery = delivery.Page{
 		Consumer:    p.Name,
-		State:       cmp.Or(delivery.State(query.Get("state")), p.firstTab()),
+		State:       cmp.Or(delivery.State(query.Get("state")), p.defaultTab()),
 		Fingerprint: query.Get("error"),
 		Offset:      min(max(offset, 0), maxOffset),
 		Limit:       deliveriesPerPage + 1, // The extra row shows whether there is a next page.
 	}
 
-	if p.Deliveries, err = p.List.List(ctx, db); err != nil {
+	if p.Deliveries, err = p.ListQuery.List(ctx, db); err != nil {
 		return err
 	}
 	if err := admin.AddLiveState(ctx, db, p.Deliveries); err != nil {
 		return err
 	}
-	addTargets(ctx, p.Deliveries)
+	refineStatuses(ctx, p.Deliveries)
 
 	if len(p.Deliveries) > deliveriesPerPage {
 		p.Deliveries = p.Deliveries[:deliveriesPerPage]
-		p.Next = p.List.Offset + deliveriesPerPage
+		p.NextOffset = p.ListQuery.Offset + deliveriesPerPage
 	}
 	return nil
 }
@@ -208,14 +208,14 @@ func (p *targetPage) waitingCount() string {
 	return health.FormatCount(p.WaitingNow()) + " + " + health.FormatCount(p.Scheduled) + " delayed"
 }
 
-// firstTab returns the state that most needs attention.
-func (p *targetPage) firstTab() delivery.State {
+// defaultTab returns the state that most needs attention.
+func (p *targetPage) defaultTab() delivery.State {
 	switch {
 	case p.Failing > 0:
 		return delivery.Failing
 	case p.Dead > 0 || p.IsRelay():
 		return delivery.Dead
-	case p.Mood() != classGood && p.Waiting > 0:
+	case p.StatusClass() != classGood && p.Waiting > 0:
 		return delivery.Waiting
 	}
 	return delivery.Delivered
@@ -236,8 +236,8 @@ func (p *targetPage) readErrors(ctx context.Context, db *store.DB) error {
 		if err != nil {
 			return err
 		}
-		p.MoreErrors += max(len(groups)-errorGroups, 0)
-		for _, g := range groups[:min(len(groups), errorGroups)] {
+		p.UnlistedErrors += max(len(groups)-maxErrorGroupsPerState, 0)
+		for _, g := range groups[:min(len(groups), maxErrorGroupsPerState)] {
 			p.Errors = append(p.Errors, errorGroup{DeadGroup: g, State: section.state})
 		}
 	}

@@ -16,13 +16,13 @@ import (
 // branches, so that renaming a field in another package cannot break a rarely seen page.
 func TestTemplatesMatchTheirGoTypes(t *testing.T) {
 	pageData := map[string]any{
-		"overview":     overview{},
-		"find":         &finding{},
+		"overview":     overviewPage{},
+		"find":         &findPage{},
 		"deliveries":   deliveriesPage{},
-		"event":        event{},
+		"event":        eventPage{},
 		"target":       &targetPage{},
 		"rows":         rowsPage{},
-		"history":      past{},
+		"history":      historyPage{},
 		"sites":        sitesPage{},
 		"confirm":      action{},
 		"confirm-site": siteAction{},
@@ -31,7 +31,7 @@ func TestTemplatesMatchTheirGoTypes(t *testing.T) {
 
 	c := &templateChecker{t: t, trees: parseTemplates(t), checked: map[string]bool{}}
 	for name, data := range pageData {
-		c.checkTemplate(name, operand{typ: reflect.TypeFor[frame](), page: reflect.TypeOf(data)})
+		c.checkTemplate(name, operand{typ: reflect.TypeFor[view](), page: reflect.TypeOf(data)})
 	}
 	for name := range c.trees {
 		require.True(t, c.checked[name] || strings.HasSuffix(name, ".html"), "no page uses the template %s", name)
@@ -40,12 +40,12 @@ func TestTemplatesMatchTheirGoTypes(t *testing.T) {
 
 // parseTemplates parses the files again, because html/template rewrites the trees that it runs.
 func parseTemplates(t *testing.T) map[string]*parse.Tree {
-	names, err := fs.Glob(files, "pages/*.html")
+	names, err := fs.Glob(pageFiles, "pages/*.html")
 	require.NoError(t, err)
 
 	trees := map[string]*parse.Tree{}
 	for _, name := range names {
-		source, err := files.ReadFile(name)
+		source, err := pageFiles.ReadFile(name)
 		require.NoError(t, err)
 		tree := parse.New(name)
 		tree.Mode = parse.SkipFuncCheck
@@ -170,7 +170,7 @@ func (c *templateChecker) selectPath(value operand, names []string, args []opera
 	}
 	selected := c.selectName(value, names[last], args)
 
-	if selected.typ == reflect.TypeFor[frame]() {
+	if selected.typ == reflect.TypeFor[view]() {
 		switch names[last] {
 		case "With":
 			selected.page = args[0].typ
@@ -216,8 +216,8 @@ func (c *templateChecker) callFunction(name string, args []operand) operand {
 	case "index":
 		return operand{typ: args[0].typ.Elem()}
 	}
-	c.require(functions[name] != nil, "there is no function %s", name)
-	return c.call(name, reflect.TypeOf(functions[name]), args)
+	c.require(templateFuncs[name] != nil, "there is no function %s", name)
+	return c.call(name, reflect.TypeOf(templateFuncs[name]), args)
 }
 
 func (c *templateChecker) call(name string, signature reflect.Type, args []operand) operand {

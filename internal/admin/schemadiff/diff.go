@@ -37,20 +37,20 @@ type Change struct {
 
 // Compare returns the differences between two schemas, sorted by path.
 func Compare(old, new Schema) []Change {
-	d := &diff{}
+	d := &differ{}
 	if reflect.DeepEqual(old, new) {
 		return d.changes
 	}
 
 	switch {
 	case old.dialect != new.dialect:
-		d.breaking("", "$schema is %s now, it was %s: the same keywords may mean something else",
+		d.addBreaking("", "$schema is %s now, it was %s: the same keywords may mean something else",
 			new.dialect, old.dialect)
-	case old.unclear != "" || new.unclear != "":
-		d.breaking("", "%s: cannot compare the two schemas, so the change is treated as breaking",
-			cmp.Or(old.unclear, new.unclear))
+	case old.unsupportedReason != "" || new.unsupportedReason != "":
+		d.addBreaking("", "%s: cannot compare the two schemas, so the change is treated as breaking",
+			cmp.Or(old.unsupportedReason, new.unsupportedReason))
 	default:
-		d.schema("", old.root, new.root)
+		d.compareSchemas("", old.root, new.root)
 	}
 
 	slices.SortStableFunc(d.changes, func(a, b Change) int { return strings.Compare(a.Path, b.Path) })
@@ -58,69 +58,69 @@ func Compare(old, new Schema) []Change {
 }
 
 // differ walks two schemas side by side, and collects their differences.
-type diff struct {
+type differ struct {
 	changes []Change
 
 	// activeRefs is the stack of recursive references whose targets are being compared.
-	within []string
+	activeRefs []string
 }
 
-func (d *diff) breaking(path, format string, args ...any) {
+func (d *differ) addBreaking(path, format string, args ...any) {
 	d.changes = append(d.changes, Change{Path: path, Breaking: true, Text: fmt.Sprintf(format, args...)})
 }
 
-func (d *diff) harmless(path, format string, args ...any) {
+func (d *differ) addCompatible(path, format string, args ...any) {
 	d.changes = append(d.changes, Change{Path: path, Text: fmt.Sprintf(format, args...)})
 }
 
 // compareSchemas compares the old and the new schema for one path. A schema is a map of
 // keywords, true (which accepts everything) or false (which accepts nothing).
-func (d *diff) schema(path string, old, new any) {
+func (d *differ) compareSchemas(path string, oldSchema, newSchema any) {
 	switch {
-	case same(old, new) || old == false:
+	case isUnchanged(oldSchema, newSchema) || oldSchema == false:
 		return
-	case new == false:
-		d.breaking(path, "nothing is allowed here any more")
+	case newSchema == false:
+		d.addBreaking(path, "nothing is allowed here any more")
 		return
 	}
 
-	o, n := object(old), object(new)
-	if n["unevaluatedProperties"] != nil || n["unevaluatedItems"] != nil {
-		d.breaking(path, "cannot compare schemas with unevaluatedProperties or unevaluatedItems, "+
+	old, new := asObject(oldSchema), asObject(newSchema)
+	if new["unevaluatedProperties"] != nil || new["unevaluatedItems"] != nil {
+		d.addBreaking(path, "cannot compare schemas with unevaluatedProperties or unevaluatedItems, "+
 			"so the change is treated as breaking")
 		return
 	}
 
 	// If both are the target of the same recursive reference, this call covers its nested uses too.
-	if from, _ := o[cycle].(string); from != "" && from == n[cycle] {
-		d.within = append(d.within, from)
-		defer func() { d.within = d.within[:len(d.within)-1] }()
+	if ref, _ := old[recursionMarker].(string); ref != "" && ref == new[recursionMarker] {
+		d.activeRefs = append(d.activeRefs, ref)
+		defer func() { d.activeRefs = d.activeRefs[:len(d.activeRefs)-1] }()
 	}
 
-	d.types(path, o, n)
-	d.values(path, o, n)
-	d.fields(path, o, n)
-	for _, b := range bounds {
-		d.bound(path, b, o, n)
+	d.compareTypes(path, old, new)
+	d.compareValues(path, old, new)
+	d.compareFields(path, old, new)
+	for _, bound := range numericBounds {
+		d.compareBound(path, bound, old, new)
 	}
 
-	hasItems := o["items"] != nil || n["items"] != nil
-	if hasItems && !tuple(o) && !tuple(n) {
-		d.schema(path+"/*", orTrue(o["items"]), orTrue(n["items"]))
+	hasItems := old["items"] != nil || new["items"] != nil
+	if hasItems && !hasTupleItems(old) && !hasTupleItems(new) {
+		d.compareSchemas(path+"/*", orTrue(old["items"]), orTrue(new["items"]))
 	}
-	d.rest(path, o, n)
+	d.compareOtherKeywords(path, old, new)
 }
 
 // asObject returns the keywords of a schema, or nil for a boolean schema.
-func object(schema any) map[string]any {
+func asObject(schema any) map[string]any {
 	m, _ := schema.(map[string]any)
 	return m
 }
 
 // hasTupleItems reports whether "items" is a list of schemas, as drafts up to 2019-09 allow.
-func tuple(schema map[string]any) bool {
-	_, list := schema["items"].([]any)
-	return list
+func hasTupleItems(schema map[string]any) bool {
+	_, isList := schema["items"].([]any)
+	return isList
 }
 
 // orTrue replaces a missing schema by true, which accepts everything.
@@ -133,62 +133,62 @@ func orTrue(schema any) any {
 
 var allTypes = []string{"null", "boolean", "number", "string", "array", "object"}
 
-func typesOf(schema map[string]any) []string {
+func allowedTypes(schema map[string]any) []string {
 	switch t := schema["type"].(type) {
 	case string:
 		return []string{t}
 	case []any:
-		return texts(t)
+		return asStrings(t)
 	}
 	return allTypes
 }
 
-func texts(list any) (out []string) {
-	l, _ := list.([]any)
-	for _, v := range l {
+func asStrings(list any) (out []string) {
+	values, _ := list.([]any)
+	for _, v := range values {
 		s, _ := v.(string)
 		out = append(out, s)
 	}
 	return out
 }
 
-func takes(types []string, t string) bool {
+func allowsType(types []string, t string) bool {
 	return slices.Contains(types, t) || (t == "integer" && slices.Contains(types, "number"))
 }
 
-func (d *diff) types(path string, o, n map[string]any) {
-	before, after := typesOf(o), typesOf(n)
-	lost := slices.DeleteFunc(slices.Clone(before), func(t string) bool { return takes(after, t) })
-	won := slices.DeleteFunc(slices.Clone(after), func(t string) bool { return takes(before, t) })
+func (d *differ) compareTypes(path string, old, new map[string]any) {
+	oldTypes, newTypes := allowedTypes(old), allowedTypes(new)
+	removed := slices.DeleteFunc(slices.Clone(oldTypes), func(t string) bool { return allowsType(newTypes, t) })
+	added := slices.DeleteFunc(slices.Clone(newTypes), func(t string) bool { return allowsType(oldTypes, t) })
 
-	if len(lost) > 0 {
-		d.breaking(path, "type is narrowed: %s is not allowed any more, %s is",
-			strings.Join(lost, " or "), strings.Join(after, " or "))
-	} else if len(won) > 0 {
-		d.harmless(path, "type is widened by %s: programs that know only the old schema may not expect it",
-			strings.Join(won, " and "))
+	if len(removed) > 0 {
+		d.addBreaking(path, "type is narrowed: %s is not allowed any more, %s is",
+			strings.Join(removed, " or "), strings.Join(newTypes, " or "))
+	} else if len(added) > 0 {
+		d.addCompatible(path, "type is widened by %s: programs that know only the old schema may not expect it",
+			strings.Join(added, " and "))
 	}
 }
 
 // compareValues compares the values that "enum" and "const" allow.
-func (d *diff) values(path string, o, n map[string]any) {
-	before, limited := valuesOf(o)
-	after, limits := valuesOf(n)
+func (d *differ) compareValues(path string, old, new map[string]any) {
+	oldValues, wasRestricted := allowedValues(old)
+	newValues, isRestricted := allowedValues(new)
 
 	switch {
-	case limits && !limited:
-		d.breaking(path, "only certain values are allowed now: %s", strings.Join(after, ", "))
-	case limited && !limits:
-		d.harmless(path, "any value is allowed now")
+	case isRestricted && !wasRestricted:
+		d.addBreaking(path, "only certain values are allowed now: %s", strings.Join(newValues, ", "))
+	case wasRestricted && !isRestricted:
+		d.addCompatible(path, "any value is allowed now")
 	default:
-		for _, v := range before {
-			if !slices.Contains(after, v) {
-				d.breaking(path, "the value %s is not allowed any more", v)
+		for _, v := range oldValues {
+			if !slices.Contains(newValues, v) {
+				d.addBreaking(path, "the value %s is not allowed any more", v)
 			}
 		}
-		for _, v := range after {
-			if !slices.Contains(before, v) {
-				d.harmless(path, "the value %s is new: programs that know only the old schema may not expect it", v)
+		for _, v := range newValues {
+			if !slices.Contains(oldValues, v) {
+				d.addCompatible(path, "the value %s is new: programs that know only the old schema may not expect it", v)
 			}
 		}
 	}
@@ -196,56 +196,56 @@ func (d *diff) values(path string, o, n map[string]any) {
 
 // allowedValues returns the JSON of each value that "enum" and "const" allow. isRestricted is
 // false if the schema has neither keyword.
-func valuesOf(schema map[string]any) (values []string, limited bool) {
-	list, limited := schema["enum"].([]any)
+func allowedValues(schema map[string]any) (values []string, isRestricted bool) {
+	list, isRestricted := schema["enum"].([]any)
 	for _, v := range list {
-		b, _ := json.Marshal(v)
-		values = append(values, string(b))
+		encoded, _ := json.Marshal(v)
+		values = append(values, string(encoded))
 	}
 
 	if v, ok := schema["const"]; ok {
-		b, _ := json.Marshal(v)
-		if !limited || slices.Contains(values, string(b)) {
-			return []string{string(b)}, true
+		encoded, _ := json.Marshal(v)
+		if !isRestricted || slices.Contains(values, string(encoded)) {
+			return []string{string(encoded)}, true
 		}
 		return nil, true // The constant is not in the enum, so no value satisfies both.
 	}
-	return values, limited
+	return values, isRestricted
 }
 
-// fields compares the fields of an object.
-func (d *diff) fields(path string, o, n map[string]any) {
-	oldFields := object(o["properties"])
-	newFields := object(n["properties"])
+// compareFields compares the fields of an object.
+func (d *differ) compareFields(path string, old, new map[string]any) {
+	oldFields := asObject(old["properties"])
+	newFields := asObject(new["properties"])
 
 	for _, field := range slices.Sorted(maps.Keys(oldFields)) {
 		if newField, isKept := newFields[field]; isKept {
-			d.schema(fieldPath(path, field), oldFields[field], newField)
+			d.compareSchemas(fieldPath(path, field), oldFields[field], newField)
 		} else {
-			d.breaking(fieldPath(path, field), "field is removed: readers may use it")
+			d.addBreaking(fieldPath(path, field), "field is removed: readers may use it")
 		}
 	}
 
-	required := texts(n["required"])
+	required := asStrings(new["required"])
 	for _, field := range slices.Sorted(maps.Keys(newFields)) {
 		if !hasKey(oldFields, field) {
-			d.checkAddedField(fieldPath(path, field), o, newFields[field], slices.Contains(required, field))
+			d.checkAddedField(fieldPath(path, field), old, newFields[field], slices.Contains(required, field))
 		}
 	}
 
-	d.compareRequired(path, o, n)
-	d.others(path, orTrue(o["additionalProperties"]), orTrue(n["additionalProperties"]))
+	d.compareRequired(path, old, new)
+	d.compareAdditionalProperties(path, orTrue(old["additionalProperties"]), orTrue(new["additionalProperties"]))
 }
 
 // checkAddedField compares a new field's schema with the rules that the old object had for
 // undescribed fields.
-func (d *diff) checkAddedField(path string, oldObject map[string]any, fieldSchema any, isRequired bool) {
+func (d *differ) checkAddedField(path string, oldObject map[string]any, fieldSchema any, isRequired bool) {
 	if oldObject["patternProperties"] != nil {
-		d.breaking(path, "field is added: patternProperties may have allowed something else there")
+		d.addBreaking(path, "field is added: patternProperties may have allowed something else there")
 	}
 	additional := oldObject["additionalProperties"]
-	if len(object(additional)) > 0 {
-		d.schema(path, additional, fieldSchema)
+	if len(asObject(additional)) > 0 {
+		d.compareSchemas(path, additional, fieldSchema)
 	}
 	if isRequired {
 		return // compareRequired reports the field.
@@ -259,27 +259,27 @@ func (d *diff) checkAddedField(path string, oldObject map[string]any, fieldSchem
 }
 
 // acceptsEverything reports whether a schema is missing, true or empty.
-func acceptsEverything(schema any) bool { return len(object(schema)) == 0 && schema != false }
+func acceptsEverything(schema any) bool { return len(asObject(schema)) == 0 && schema != false }
 
 // compareRequired reports the fields that have become required or optional.
-func (d *diff) compareRequired(path string, old, new map[string]any) {
-	oldRequired := texts(old["required"])
-	newRequired := texts(new["required"])
+func (d *differ) compareRequired(path string, old, new map[string]any) {
+	oldRequired := asStrings(old["required"])
+	newRequired := asStrings(new["required"])
 
 	for _, field := range newRequired {
 		if slices.Contains(oldRequired, field) {
 			continue
 		}
-		if hasKey(object(old["properties"]), field) {
-			d.breaking(fieldPath(path, field), "field is required now: old events may not have it")
+		if hasKey(asObject(old["properties"]), field) {
+			d.addBreaking(fieldPath(path, field), "field is required now: old events may not have it")
 		} else {
-			d.breaking(fieldPath(path, field), "required field is added: old events do not have it")
+			d.addBreaking(fieldPath(path, field), "required field is added: old events do not have it")
 		}
 	}
 
 	for _, field := range oldRequired {
-		if hasKey(object(new["properties"]), field) && !slices.Contains(newRequired, field) {
-			d.harmless(fieldPath(path, field),
+		if hasKey(asObject(new["properties"]), field) && !slices.Contains(newRequired, field) {
+			d.addCompatible(fieldPath(path, field),
 				"field is optional now: programs that know only the old schema may rely on it")
 		}
 	}
@@ -295,46 +295,46 @@ func hasKey(object map[string]any, key string) bool {
 	return ok
 }
 
-// others compares the rules for fields that the schema does not name.
-func (d *diff) others(path string, old, new any) {
+// compareAdditionalProperties compares the rules for fields that the schema does not name.
+func (d *differ) compareAdditionalProperties(path string, old, new any) {
 	switch {
 	case old != false && new == false:
-		d.breaking(path, "additionalProperties: fields that the schema does not name are not allowed any more")
+		d.addBreaking(path, "additionalProperties: fields that the schema does not name are not allowed any more")
 	case old == false && new != false:
-		d.harmless(path, "additionalProperties: other fields are allowed now")
+		d.addCompatible(path, "additionalProperties: other fields are allowed now")
 	default:
-		d.schema(path+"/*", old, new)
+		d.compareSchemas(path+"/*", old, new)
 	}
 }
 
 // numericBound is a keyword that sets a minimum or a maximum.
-type limit struct {
+type numericBound struct {
 	keyword string
 	sign    int // 1 for a maximum, -1 for a minimum
 }
 
-var bounds = []limit{{
+var numericBounds = []numericBound{{
 	"minimum",
 	-1,
 }, {"exclusiveMinimum", -1}, {"minLength", -1}, {"minItems", -1}, {"minProperties", -1},
 	{"maximum", 1}, {"exclusiveMaximum", 1}, {"maxLength", 1}, {"maxItems", 1}, {"maxProperties", 1}}
 
 // compareBound reports a new or tighter bound as breaking, and a looser one as compatible.
-func (d *diff) bound(path string, b limit, o, n map[string]any) {
-	before, had := numberOf(o[b.keyword])
-	after, has := numberOf(n[b.keyword])
+func (d *differ) compareBound(path string, bound numericBound, old, new map[string]any) {
+	oldLimit, hadLimit := asNumber(old[bound.keyword])
+	newLimit, hasLimit := asNumber(new[bound.keyword])
 
 	switch {
-	case has && !had:
-		d.breaking(path, "%s is %v now, there was none", b.keyword, n[b.keyword])
-	case has && after.Cmp(before)*b.sign < 0:
-		d.breaking(path, "%s is %v now, it was %v", b.keyword, n[b.keyword], o[b.keyword])
-	case had && (!has || after.Cmp(before) != 0):
-		d.harmless(path, "%s allows more now", b.keyword)
+	case hasLimit && !hadLimit:
+		d.addBreaking(path, "%s is %v now, there was none", bound.keyword, new[bound.keyword])
+	case hasLimit && newLimit.Cmp(oldLimit)*bound.sign < 0:
+		d.addBreaking(path, "%s is %v now, it was %v", bound.keyword, new[bound.keyword], old[bound.keyword])
+	case hadLimit && (!hasLimit || newLimit.Cmp(oldLimit) != 0):
+		d.addCompatible(path, "%s allows more now", bound.keyword)
 	}
 }
 
-func numberOf(value any) (*big.Rat, bool) {
+func asNumber(value any) (*big.Rat, bool) {
 	n, ok := value.(json.Number)
 	if !ok {
 		return nil, false
@@ -343,47 +343,47 @@ func numberOf(value any) (*big.Rat, bool) {
 }
 
 // handledKeywords have a comparison of their own, or need none.
-var understood = append([]string{
+var handledKeywords = append([]string{
 	"type", "enum", "const", "properties", "required", "additionalProperties", "items",
-}, silent...)
+}, annotationKeywords...)
 
 // annotationKeywords do not restrict a payload.
-var silent = []string{
+var annotationKeywords = []string{
 	"$schema", "$id", "id", "$defs", "definitions", "$anchor", "$comment", "title", "description",
-	"default", "examples", "deprecated", "readOnly", "writeOnly", cycle,
+	"default", "examples", "deprecated", "readOnly", "writeOnly", recursionMarker,
 }
 
 // restrictingKeywords can only reject payloads, so removing one is always compatible.
-var only = []string{
+var restrictingKeywords = []string{
 	"pattern", "format", "multipleOf", "uniqueItems", "not", "allOf", "anyOf", "oneOf",
 	"dependentRequired", "propertyNames",
 }
 
 // compareOtherKeywords reports each changed keyword that has no comparison of its own. Such a
 // change counts as breaking, unless it only removes a restriction.
-func (d *diff) rest(path string, o, n map[string]any) {
-	keys := map[string]any{}
-	maps.Copy(keys, o)
-	maps.Copy(keys, n)
+func (d *differ) compareOtherKeywords(path string, old, new map[string]any) {
+	keywords := map[string]any{}
+	maps.Copy(keywords, old)
+	maps.Copy(keywords, new)
 
-	for _, key := range slices.Sorted(maps.Keys(keys)) {
-		_, isNumber := keys[key].(json.Number) // In draft 4, exclusiveMinimum is a boolean.
-		isBound := isNumber && slices.ContainsFunc(bounds, func(b limit) bool { return b.keyword == key })
-		isTuple := key == "items" && (tuple(o) || tuple(n))
-		isHandled := isBound || (slices.Contains(understood, key) && !isTuple)
-		if isHandled || same(o[key], n[key]) {
+	for _, key := range slices.Sorted(maps.Keys(keywords)) {
+		_, isNumber := keywords[key].(json.Number) // In draft 4, exclusiveMinimum is a boolean.
+		isBound := isNumber && slices.ContainsFunc(numericBounds, func(bound numericBound) bool { return bound.keyword == key })
+		isTuple := key == "items" && (hasTupleItems(old) || hasTupleItems(new))
+		isHandled := isBound || (slices.Contains(handledKeywords, key) && !isTuple)
+		if isHandled || isUnchanged(old[key], new[key]) {
 			continue
 		}
 
-		isSameRef := key == "$ref" && o[key] == n[key]
-		if isSameRef && slices.Contains(d.within, n[key].(string)) {
+		isSameRef := key == "$ref" && old[key] == new[key]
+		if isSameRef && slices.Contains(d.activeRefs, new[key].(string)) {
 			continue // An enclosing call is comparing the reference's targets.
 		}
 
-		if !hasKey(n, key) && slices.Contains(only, key) {
-			d.harmless(path, "%s is gone: more is allowed now", key)
+		if !hasKey(new, key) && slices.Contains(restrictingKeywords, key) {
+			d.addCompatible(path, "%s is gone: more is allowed now", key)
 		} else {
-			d.breaking(path, "%s differs: cannot tell whether old events still match, "+
+			d.addBreaking(path, "%s differs: cannot tell whether old events still match, "+
 				"so the change is treated as breaking", key)
 		}
 	}

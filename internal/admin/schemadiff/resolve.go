@@ -19,7 +19,7 @@ type Schema struct {
 	dialect string // the value of $schema
 
 	// unsupportedReason is set if the schema has a keyword that changes how references resolve.
-	unclear string
+	unsupportedReason string
 }
 
 // Parse parses a JSON Schema. It fails if the schema is invalid, or refers to another document.
@@ -30,39 +30,39 @@ func Parse(document []byte) (Schema, error) {
 	}
 
 	// Compile the schema only to validate it. The empty loader refuses external references.
-	c := jsonschema.NewCompiler()
-	c.UseLoader(jsonschema.SchemeURLLoader{})
-	if err := c.AddResource("outlog:schema", doc); err != nil {
+	compiler := jsonschema.NewCompiler()
+	compiler.UseLoader(jsonschema.SchemeURLLoader{})
+	if err := compiler.AddResource("outlog:schema", doc); err != nil {
 		return Schema{}, err
 	}
-	if _, err := c.Compile("outlog:schema"); err != nil {
+	if _, err := compiler.Compile("outlog:schema"); err != nil {
 		return Schema{}, err
 	}
 
-	s := Schema{dialect: "https://json-schema.org/draft/2020-12/schema"}
-	if d, ok := object(doc)["$schema"].(string); ok {
-		s.dialect = strings.TrimSuffix(d, "#")
+	schema := Schema{dialect: "https://json-schema.org/draft/2020-12/schema"}
+	if dialect, ok := asObject(doc)["$schema"].(string); ok {
+		schema.dialect = strings.TrimSuffix(dialect, "#")
 	}
 
-	e := expansion{
-		root:   plain(doc),
-		cycles: map[string]bool{},
-		moves:  []string{"$id", "$schema", "$dynamicRef", "$recursiveRef"},
+	expander := refExpander{
+		root:          normalizeNumbers(doc),
+		recursiveRefs: map[string]bool{},
+		scopeKeywords: []string{"$id", "$schema", "$dynamicRef", "$recursiveRef"},
 	}
-	if strings.Contains(s.dialect, "draft-04") {
-		e.moves = append(e.moves, "id")
+	if strings.Contains(schema.dialect, "draft-04") {
+		expander.scopeKeywords = append(expander.scopeKeywords, "id")
 	}
-	for _, old := range []string{"draft-04", "draft-06", "draft-07"} {
-		e.refAlone = e.refAlone || strings.Contains(s.dialect, old)
+	for _, draft := range []string{"draft-04", "draft-06", "draft-07"} {
+		expander.ignoresRefSiblings = expander.ignoresRefSiblings || strings.Contains(schema.dialect, draft)
 	}
 
-	s.root, err = e.expand(e.root, nil)
-	s.unclear = e.unclear
-	return s, err
+	schema.root, err = expander.expand(expander.root, nil)
+	schema.unsupportedReason = expander.unsupportedReason
+	return schema, err
 }
 
 // normalizeNumbers returns a copy of a JSON value in which equal numbers have the same spelling.
-func plain(value any) any {
+func normalizeNumbers(value any) any {
 	switch v := value.(type) {
 	case json.Number:
 		if r, ok := new(big.Rat).SetString(string(v)); ok {
@@ -72,13 +72,13 @@ func plain(value any) any {
 	case []any:
 		out := make([]any, len(v))
 		for i := range v {
-			out[i] = plain(v[i])
+			out[i] = normalizeNumbers(v[i])
 		}
 		return out
 	case map[string]any:
 		out := make(map[string]any, len(v))
 		for k := range v {
-			out[k] = plain(v[k])
+			out[k] = normalizeNumbers(v[k])
 		}
 		return out
 	}
@@ -88,92 +88,92 @@ func plain(value any) any {
 // The value of these keywords is a schema, a list of schemas, or a map of schemas. Other
 // keywords hold data, in which "$ref" is not a reference.
 var (
-	holdOne = []string{
+	schemaKeywords = []string{
 		"items", "additionalItems", "additionalProperties", "contains", "propertyNames",
 		"not", "if", "then", "else", "unevaluatedItems", "unevaluatedProperties",
 	}
-	holdList = []string{"items", "prefixItems", "allOf", "anyOf", "oneOf"}
-	holdMap  = []string{"properties", "patternProperties", "dependentSchemas", "dependencies"}
+	schemaListKeywords = []string{"items", "prefixItems", "allOf", "anyOf", "oneOf"}
+	schemaMapKeywords  = []string{"properties", "patternProperties", "dependentSchemas", "dependencies"}
 )
 
 // recursionMarker is a made-up keyword that marks the target of a recursive reference. Its value
 // is the reference, which stays unexpanded.
-const cycle = "(target of)"
+const recursionMarker = "(target of)"
 
 // maxNodes bounds an expanded schema: types that refer to each other make it grow
 // faster than exponentially.
 const maxNodes = 300_000
 
 // refExpander replaces the references in one schema document by their targets.
-type expansion struct {
-	root  any
-	nodes int
+type refExpander struct {
+	root      any
+	nodeCount int
 
 	// ignoresRefSiblings is true up to draft 7, where the keywords next to a $ref have no meaning.
-	refAlone bool
+	ignoresRefSiblings bool
 
 	// scopeKeywords change how references resolve, which the expander does not support.
-	moves   []string
-	cycles  map[string]bool
-	unclear string
+	scopeKeywords     []string
+	recursiveRefs     map[string]bool
+	unsupportedReason string
 }
 
 // expand returns a copy of schema in which references are replaced by their targets. refStack
 // holds the references that are being expanded. Another use of one of them is recursive, and
 // stays.
-func (e *expansion) expand(schema any, through []string) (any, error) {
-	e.nodes++
-	if e.nodes > maxNodes {
+func (e *refExpander) expand(schema any, refStack []string) (any, error) {
+	e.nodeCount++
+	if e.nodeCount > maxNodes {
 		return nil, fmt.Errorf("its types refer to each other in too many ways: "+
 			"expanding the references gives more than %d parts", maxNodes)
 	}
-	in, ok := schema.(map[string]any)
+	original, ok := schema.(map[string]any)
 	if !ok {
 		return schema, nil // The schema is true or false.
 	}
-	e.detectUnsupported(in)
+	e.detectUnsupported(original)
 
-	n := maps.Clone(in)
-	if ref, ok := n["$ref"].(string); ok {
-		if e.refAlone {
-			n = isolateRef(ref, n)
+	result := maps.Clone(original)
+	if ref, ok := result["$ref"].(string); ok {
+		if e.ignoresRefSiblings {
+			result = isolateRef(ref, result)
 		}
-		if !slices.Contains(through, ref) {
-			return e.follow(ref, n, through)
+		if !slices.Contains(refStack, ref) {
+			return e.expandRef(ref, result, refStack)
 		}
-		e.cycles[ref] = true
+		e.recursiveRefs[ref] = true
 	}
 
-	for key, value := range n {
+	for key, value := range result {
 		var err error
 		switch v := value.(type) {
 		case []any:
-			if slices.Contains(holdList, key) {
-				n[key], err = e.list(v, through)
+			if slices.Contains(schemaListKeywords, key) {
+				result[key], err = e.expandList(v, refStack)
 			}
 		case map[string]any:
-			if slices.Contains(holdMap, key) {
-				n[key], err = e.named(v, through)
-			} else if slices.Contains(holdOne, key) {
-				n[key], err = e.expand(v, through)
+			if slices.Contains(schemaMapKeywords, key) {
+				result[key], err = e.expandMap(v, refStack)
+			} else if slices.Contains(schemaKeywords, key) {
+				result[key], err = e.expand(v, refStack)
 			}
 		}
 		if err != nil {
 			return nil, err
 		}
 	}
-	return n, nil
+	return result, nil
 }
 
 // detectUnsupported sets unsupportedReason if schema has a dynamic reference, or if it is a
 // subschema with its own id or dialect.
-func (e *expansion) detectUnsupported(schema map[string]any) {
+func (e *refExpander) detectUnsupported(schema map[string]any) {
 	isRoot := reflect.ValueOf(schema).Pointer() == reflect.ValueOf(e.root).Pointer()
-	for _, keyword := range e.moves {
+	for _, keyword := range e.scopeKeywords {
 		_, isPresent := schema[keyword].(string)
 		isDynamicRef := strings.HasSuffix(keyword, "Ref")
 		if isPresent && (isDynamicRef || !isRoot) {
-			e.unclear = "it has " + keyword + " inside"
+			e.unsupportedReason = "it has " + keyword + " inside"
 		}
 	}
 }
@@ -184,7 +184,7 @@ func (e *expansion) detectUnsupported(schema map[string]any) {
 func isolateRef(ref string, schema map[string]any) map[string]any {
 	siblings := maps.Clone(schema)
 	maps.DeleteFunc(siblings, func(key string, _ any) bool {
-		return key == "$ref" || slices.Contains(silent, key)
+		return key == "$ref" || slices.Contains(annotationKeywords, key)
 	})
 
 	isolated := map[string]any{"$ref": ref}
@@ -194,20 +194,20 @@ func isolateRef(ref string, schema map[string]any) map[string]any {
 	return isolated
 }
 
-func (e *expansion) list(schemas []any, through []string) (_ []any, err error) {
+func (e *refExpander) expandList(schemas []any, refStack []string) (_ []any, err error) {
 	out := make([]any, len(schemas))
 	for i := range schemas {
-		if out[i], err = e.expand(schemas[i], through); err != nil {
+		if out[i], err = e.expand(schemas[i], refStack); err != nil {
 			return nil, err
 		}
 	}
 	return out, nil
 }
 
-func (e *expansion) named(schemas map[string]any, through []string) (_ map[string]any, err error) {
+func (e *refExpander) expandMap(schemas map[string]any, refStack []string) (_ map[string]any, err error) {
 	out := make(map[string]any, len(schemas))
 	for name := range schemas {
-		if out[name], err = e.expand(schemas[name], through); err != nil {
+		if out[name], err = e.expand(schemas[name], refStack); err != nil {
 			return nil, err
 		}
 	}
@@ -216,64 +216,64 @@ func (e *expansion) named(schemas map[string]any, through []string) (_ map[strin
 
 // expandRef expands a schema that has a $ref. Both the target and the sibling keywords apply, so
 // it merges them if that is safe, and otherwise adds the target to "allOf".
-func (e *expansion) follow(ref string, schema map[string]any, through []string) (any, error) {
-	found, err := lookUp(e.root, ref)
+func (e *refExpander) expandRef(ref string, schema map[string]any, refStack []string) (any, error) {
+	rawTarget, err := resolvePointer(e.root, ref)
 	if err != nil {
 		return nil, err
 	}
-	target, err := e.expand(found, append(slices.Clone(through), ref))
+	target, err := e.expand(rawTarget, append(slices.Clone(refStack), ref))
 	if err != nil {
 		return nil, err
 	}
 
 	delete(schema, "$ref")
-	expanded, err := e.expand(schema, through)
+	expanded, err := e.expand(schema, refStack)
 	if err != nil {
 		return nil, err
 	}
-	beside := object(expanded)
+	siblings := asObject(expanded)
 
-	t, ok := target.(map[string]any)
+	targetObject, ok := target.(map[string]any)
 	if !ok { // The target is true or false.
-		if target == true && len(beside) > 0 {
-			return beside, nil
+		if target == true && len(siblings) > 0 {
+			return siblings, nil
 		}
 		return target, nil
 	}
 
-	if e.cycles[ref] {
-		t = maps.Clone(t)
-		t[cycle] = ref
+	if e.recursiveRefs[ref] {
+		targetObject = maps.Clone(targetObject)
+		targetObject[recursionMarker] = ref
 	}
-	if apart(t, beside) {
-		joined := maps.Clone(t)
-		maps.Copy(joined, beside)
-		return joined, nil
+	if canMerge(targetObject, siblings) {
+		merged := maps.Clone(targetObject)
+		maps.Copy(merged, siblings)
+		return merged, nil
 	}
 
-	all, _ := beside["allOf"].([]any)
-	beside["allOf"] = append(slices.Clone(all), t)
-	return beside, nil
+	allOf, _ := siblings["allOf"].([]any)
+	siblings["allOf"] = append(slices.Clone(allOf), targetObject)
+	return siblings, nil
 }
 
 // dependentKeywords lists the groups of keywords that affect each other within one schema.
-var together = [][]string{{
+var dependentKeywords = [][]string{{
 	"properties",
 	"patternProperties",
 	"additionalProperties",
 }, {"items", "prefixItems", "additionalItems"},
 	{"if", "then", "else"}, {"contains", "minContains", "maxContains"}}
 
-// apart reports whether the keywords of two schemas keep their meaning when merged into one.
-func apart(a, b map[string]any) bool {
+// canMerge reports whether the keywords of two schemas keep their meaning when merged into one.
+func canMerge(a, b map[string]any) bool {
 	for key := range b {
-		isDuplicate := hasKey(a, key) && !slices.Contains(silent, key)
+		isDuplicate := hasKey(a, key) && !slices.Contains(annotationKeywords, key)
 		if isDuplicate || strings.HasPrefix(key, "unevaluated") {
 			return false
 		}
 	}
 
-	for _, group := range together {
+	for _, group := range dependentKeywords {
 		if hasAnyKey(a, group...) && hasAnyKey(b, group...) {
 			return false
 		}
@@ -288,7 +288,7 @@ func hasAnyKey(object map[string]any, keys ...string) bool {
 }
 
 // resolvePointer returns the target of a reference of the form #/a/b.
-func lookUp(root any, ref string) (any, error) {
+func resolvePointer(root any, ref string) (any, error) {
 	path, isLocal := strings.CutPrefix(ref, "#")
 	isPointer := path == "" || path[0] == '/'
 	if !isLocal || !isPointer {
@@ -309,23 +309,23 @@ func lookUp(root any, ref string) (any, error) {
 
 // isUnchanged reports whether two subschemas are equal and self-contained. Equality alone is not
 // enough, because the target of a recursive reference may have changed.
-func same(a, b any) bool { return reflect.DeepEqual(a, b) && !refersOut(a, nil) }
+func isUnchanged(a, b any) bool { return reflect.DeepEqual(a, b) && !hasOuterRef(a, nil) }
 
 // hasOuterRef reports whether node contains an unexpanded reference to a target outside node.
 // innerRefs lists the references whose targets the walk has entered.
-func refersOut(node any, within []string) bool {
+func hasOuterRef(node any, innerRefs []string) bool {
 	switch n := node.(type) {
 	case []any:
-		return slices.ContainsFunc(n, func(e any) bool { return refersOut(e, within) })
+		return slices.ContainsFunc(n, func(child any) bool { return hasOuterRef(child, innerRefs) })
 	case map[string]any:
-		if ref, ok := n[cycle].(string); ok {
-			within = append(slices.Clone(within), ref)
+		if ref, ok := n[recursionMarker].(string); ok {
+			innerRefs = append(slices.Clone(innerRefs), ref)
 		}
-		if ref, ok := n["$ref"].(string); ok && !slices.Contains(within, ref) {
+		if ref, ok := n["$ref"].(string); ok && !slices.Contains(innerRefs, ref) {
 			return true
 		}
-		for _, e := range n {
-			if refersOut(e, within) {
+		for _, child := range n {
+			if hasOuterRef(child, innerRefs) {
 				return true
 			}
 		}

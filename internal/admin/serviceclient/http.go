@@ -35,18 +35,18 @@ func PeerRoutes(mux *http.ServeMux, n *node.Node) {
 		dispatch.Flush(r.Context(), n.Store())
 		web.WriteJSON(w, http.StatusOK, struct{}{})
 	})
-	mux.HandleFunc("GET "+verifyPath, verify(func(ctx context.Context) (node.StreamResult, error) {
+	mux.HandleFunc("GET "+verifyPath, verifyHandler(func(ctx context.Context) (node.StreamResult, error) {
 		return VerifyStream(ctx, n)
 	}))
 
 	reconcile := func(w http.ResponseWriter, r *http.Request) {
 		web.ExtendWriteDeadline(w)
-		p, err := Reconcile(r.Context(), n, r.Method == http.MethodGet)
+		plan, err := Reconcile(r.Context(), n, r.Method == http.MethodGet)
 		if err != nil {
 			web.WriteProblem(w, http.StatusServiceUnavailable, "The stream cannot be read", err.Error(), "")
 			return
 		}
-		web.WriteJSON(w, http.StatusOK, p)
+		web.WriteJSON(w, http.StatusOK, plan)
 	}
 	mux.HandleFunc("GET "+reconcilePath, reconcile)
 	mux.HandleFunc("POST "+reconcilePath, reconcile)
@@ -54,11 +54,11 @@ func PeerRoutes(mux *http.ServeMux, n *node.Node) {
 
 // verifyHandler responds with the result of verify. It serves one client at a time and refuses
 // the others, because several scans of the whole stream would slow down the relay.
-func verify(look func(context.Context) (node.StreamResult, error)) http.HandlerFunc {
-	looking := make(chan struct{}, 1)
+func verifyHandler(verify func(context.Context) (node.StreamResult, error)) http.HandlerFunc {
+	semaphore := make(chan struct{}, 1)
 	return func(w http.ResponseWriter, r *http.Request) {
 		select {
-		case looking <- struct{}{}:
+		case semaphore <- struct{}{}:
 		default:
 			web.WriteProblem(w, http.StatusServiceUnavailable, "",
 				"the stream is being verified for another client; try again later", "")
@@ -67,8 +67,8 @@ func verify(look func(context.Context) (node.StreamResult, error)) http.HandlerF
 
 		web.ExtendWriteDeadline(w)
 		result, err := func() (node.StreamResult, error) {
-			defer func() { <-looking }()
-			return look(r.Context())
+			defer func() { <-semaphore }()
+			return verify(r.Context())
 		}()
 		if err != nil {
 			return // verify only returns an error if the client has disconnected.
@@ -81,15 +81,15 @@ func verify(look func(context.Context) (node.StreamResult, error)) http.HandlerF
 // failed check. It only returns an error if ctx has ended.
 func VerifyStream(ctx context.Context, n *node.Node) (node.StreamResult, error) {
 	awaitBroker(n)
-	r, err := n.VerifyStream(ctx)
+	result, err := n.VerifyStream(ctx)
 	if err != nil {
 		if ctx.Err() != nil {
-			return r, err
+			return result, err
 		}
-		r.OK = false
-		r.Detail = err.Error()
+		result.OK = false
+		result.Detail = err.Error()
 	}
-	return r, nil
+	return result, nil
 }
 
 // awaitBroker waits up to 5 s for the broker to start. A service is ready before its broker is
@@ -102,14 +102,14 @@ func awaitBroker(n *node.Node) {
 
 // Reconcile plans the repair of the stream and carries it out. It only returns the plan if this
 // is a dry run, or if the plan is refused because an operator must decide.
-func Reconcile(ctx context.Context, n *node.Node, dryRun bool) (p relay.Plan, err error) {
+func Reconcile(ctx context.Context, n *node.Node, dryRun bool) (plan relay.Plan, err error) {
 	awaitBroker(n)
-	if p, err = n.Plan(ctx); err != nil {
-		return p, err
+	if plan, err = n.Plan(ctx); err != nil {
+		return plan, err
 	}
 
-	if dryRun || p.Refused {
-		return p, nil
+	if dryRun || plan.Refused {
+		return plan, nil
 	}
 	return n.Reconcile(ctx)
 }
@@ -123,15 +123,15 @@ type Peer struct {
 // statusTimeout limits a status request, so that `outlog status` works even if the node hangs.
 // Slow requests have no timeout, and are only sent after the node has responded to a status
 // request.
-const askWithin = 3 * time.Second
+const statusTimeout = 3 * time.Second
 
 // Status requests the node's status.
 func (p Peer) Status(ctx context.Context) (s Status, err error) {
-	ctx, cancel := context.WithTimeout(ctx, askWithin)
+	ctx, cancel := context.WithTimeout(ctx, statusTimeout)
 	defer cancel()
 
-	err = p.ask(ctx, http.MethodGet, statusPath, &s)
-	s.received()
+	err = p.roundTrip(ctx, http.MethodGet, statusPath, &s)
+	s.restoreHealth()
 	return s, err
 }
 
@@ -141,8 +141,8 @@ func Reasons(ctx context.Context, owner *platform.Owner, token string) []node.Re
 	if owner == nil || owner.Address == "" {
 		return nil
 	}
-	live, _ := Peer{Address: owner.Address, Token: token}.Status(ctx)
-	return live.Health
+	status, _ := Peer{Address: owner.Address, Token: token}.Status(ctx)
+	return status.Health
 }
 
 // Flush asks a log's owner to store the results and statistics that it only has in memory. It
@@ -158,7 +158,7 @@ func Flush(ctx context.Context, database string, token func() string) {
 
 	ctx, cancel := context.WithTimeout(ctx, time.Second)
 	defer cancel()
-	_ = Peer{Address: owner.Address, Token: token()}.ask(ctx, http.MethodGet, flushPath, &struct{}{})
+	_ = Peer{Address: owner.Address, Token: token()}.roundTrip(ctx, http.MethodGet, flushPath, &struct{}{})
 }
 
 // VerifyStream asks the node to run VerifyStream.
@@ -166,7 +166,7 @@ func (p Peer) VerifyStream(ctx context.Context) (r node.StreamResult, err error)
 	if _, err := p.Status(ctx); err != nil { // See statusTimeout.
 		return r, err
 	}
-	err = p.ask(ctx, http.MethodGet, verifyPath, &r)
+	err = p.roundTrip(ctx, http.MethodGet, verifyPath, &r)
 	return r, err
 }
 
@@ -180,17 +180,17 @@ func (p Peer) Reconcile(ctx context.Context, dryRun bool) (plan relay.Plan, err 
 	if dryRun {
 		method = http.MethodGet
 	}
-	err = p.ask(ctx, method, reconcilePath, &plan)
+	err = p.roundTrip(ctx, method, reconcilePath, &plan)
 	return plan, err
 }
 
 // directClient ignores the environment's proxy settings, so that the token only goes to the node.
-var client = &http.Client{Transport: &http.Transport{}}
+var directClient = &http.Client{Transport: &http.Transport{}}
 
 const maxResponseBytes = 1 << 20
 
 // roundTrip sends a request without a body, and decodes the JSON response into result.
-func (p Peer) ask(ctx context.Context, method, path string, into any) error {
+func (p Peer) roundTrip(ctx context.Context, method, path string, result any) error {
 	req, err := http.NewRequestWithContext(ctx, method, "http://"+p.Address+path, nil)
 	if err != nil {
 		return err
@@ -199,7 +199,7 @@ func (p Peer) ask(ctx context.Context, method, path string, into any) error {
 		req.Header.Set("Authorization", "Bearer "+p.Token)
 	}
 
-	resp, err := client.Do(req)
+	resp, err := directClient.Do(req)
 	if err != nil {
 		return fmt.Errorf("the node does not answer: %w; look at its log", err)
 	}
@@ -212,7 +212,7 @@ func (p Peer) ask(ctx context.Context, method, path string, into any) error {
 
 	switch resp.StatusCode {
 	case http.StatusOK:
-		if err := json.Unmarshal(body, into); err != nil {
+		if err := json.Unmarshal(body, result); err != nil {
 			return fmt.Errorf("decode the response of the node at %s: %w", p.Address, err)
 		}
 		return nil

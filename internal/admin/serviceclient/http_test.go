@@ -17,7 +17,7 @@ import (
 // TestVerifyOneAtATime: a concurrent request is refused.
 func TestVerifyOneAtATime(t *testing.T) {
 	looking, release := make(chan struct{}), make(chan struct{})
-	handler := verify(func(context.Context) (node.StreamResult, error) {
+	handler := verifyHandler(func(context.Context) (node.StreamResult, error) {
 		looking <- struct{}{}
 		<-release
 		return node.StreamResult{}, nil
@@ -37,8 +37,8 @@ func TestVerifyOneAtATime(t *testing.T) {
 	}
 }
 
-// TestStreamInWords: each state of the stream is described correctly.
-func TestStreamInWords(t *testing.T) {
+// TestStreamString: each state of the stream is described correctly.
+func TestStreamString(t *testing.T) {
 	for want, s := range map[string]Stream{
 		"there is none: the node runs without a broker": {},
 		"S is down: disk full":                          {Name: "S", Reason: "disk full"},

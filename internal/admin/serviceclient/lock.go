@@ -4,8 +4,8 @@ import "outlog/internal/base/platform"
 
 // Owner returns the process that holds the lock of a log's database, or nil if none does.
 func Owner(database string) (*platform.Owner, error) {
-	owner, owned, err := platform.OwnerOf(database)
-	if !owned {
+	owner, hasOwner, err := platform.OwnerOf(database)
+	if !hasOwner {
 		return nil, err
 	}
 	return &owner, err

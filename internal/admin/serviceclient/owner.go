@@ -13,44 +13,44 @@ import (
 // RunLocalOrRemote calls remote if a service owns the log's database. Otherwise it calls local,
 // which must take the lock itself. If a service starts in between and gets the lock first, it
 // falls back to remote.
-func OwnOrAsk(database string, own func() error, ask func(platform.Owner) error) error {
+func OwnOrAsk(database string, local func() error, remote func(platform.Owner) error) error {
 	owner, err := Owner(database)
 	if err != nil {
 		return err
 	}
 	if owner != nil {
-		return ask(*owner)
+		return remote(*owner)
 	}
 
-	err = own()
-	if taken, ok := errors.AsType[*platform.OwnedError](err); ok {
-		return ask(taken.Owner)
+	err = local()
+	if ownedErr, ok := errors.AsType[*platform.OwnedError](err); ok {
+		return remote(ownedErr.Owner)
 	}
 	return err
 }
 
-const brokerStart = 30 * time.Second
+const brokerStartTimeout = 30 * time.Second
 
 // WithTemporaryNode opens a node in this process, calls fn, and closes the node. Commands use it
 // if no service is running. Only the broker is started, so the relay and the consumers do not
 // advance. The directory must have a database.
-func AsOwner(ctx context.Context, o node.Options, fn func(*node.Node) error) (err error) {
-	n, err := node.Open(ctx, o)
+func AsOwner(ctx context.Context, opts node.Options, fn func(*node.Node) error) (err error) {
+	n, err := node.Open(ctx, opts)
 	if err != nil {
 		return err
 	}
 
-	running, stop := context.WithCancel(ctx)
-	ended := make(chan error, 1)
-	go func() { ended <- n.Broker().Run(running) }()
+	brokerCtx, stopBroker := context.WithCancel(ctx)
+	brokerDone := make(chan error, 1)
+	go func() { brokerDone <- n.Broker().Run(brokerCtx) }()
 	defer func() {
-		stop()
-		err = errors.Join(err, <-ended, n.Close())
+		stopBroker()
+		err = errors.Join(err, <-brokerDone, n.Close())
 	}()
 
-	starting, cancel := context.WithTimeout(ctx, brokerStart)
+	startCtx, cancel := context.WithTimeout(ctx, brokerStartTimeout)
 	defer cancel()
-	if err := n.Broker().WaitUp(starting); err != nil {
+	if err := n.Broker().WaitUp(startCtx); err != nil {
 		return fmt.Errorf("start the broker: %w", err)
 	}
 	return fn(n)

@@ -23,14 +23,14 @@ import (
 // The command creates the request. The service removes the previous result, then the request, then
 // reloads, and writes the result. So any result that exists after the request has gone belongs to a
 // reload that began after the request was made.
-const requestName, resultName = "reload.request", "reload.json"
+const requestFile, resultFile = "reload.request", "reload.json"
 
 const (
-	requestPoll = time.Second           // The service polls for a request.
-	resultPoll  = 25 * time.Millisecond // The command polls for the result.
+	requestPollInterval = time.Second           // The service polls for a request.
+	resultPollInterval  = 25 * time.Millisecond // The command polls for the result.
 
 	// acceptTimeout is how long the command waits for the service to begin the reload.
-	acceptTime = 10 * time.Second
+	acceptTimeout = 10 * time.Second
 )
 
 // Reloaded is the result of a reload. The first four lists name targets.
@@ -43,16 +43,16 @@ type Reloaded struct {
 	Error     string   `json:"error,omitempty"` // why the configuration was refused
 }
 
-// requested reports whether the service's own user or root has asked for a reload.
-func requested(dir string) bool {
-	path := filepath.Join(dir, requestName)
+// isReloadRequested reports whether the service's own user or root has asked for a reload.
+func isReloadRequested(dir string) bool {
+	path := filepath.Join(dir, requestFile)
 	return platform.Exists(path) && platform.IsTrusted(path)
 }
 
 // WatchReloads treats each request like a SIGHUP, until ctx ends.
 func WatchReloads(ctx context.Context, dir string, reloads chan<- os.Signal) {
-	for retry.Sleep(ctx, requestPoll) {
-		if requested(dir) {
+	for retry.Sleep(ctx, requestPollInterval) {
+		if isReloadRequested(dir) {
 			select {
 			case reloads <- syscall.SIGHUP:
 			default: // A reload is already pending.
@@ -65,25 +65,25 @@ func WatchReloads(ctx context.Context, dir string, reloads chan<- os.Signal) {
 // each reload. If it returns true, a command is waiting, and the service must call
 // WriteReloadResult.
 func AcceptReload(dir string) bool {
-	return requested(dir) &&
-		gone(filepath.Join(dir, resultName)) &&
-		gone(filepath.Join(dir, requestName))
+	return isReloadRequested(dir) &&
+		ensureRemoved(filepath.Join(dir, resultFile)) &&
+		ensureRemoved(filepath.Join(dir, requestFile))
 }
 
 // AnswerReload writes the result of an accepted request.
 func AnswerReload(dir string, result Reloaded) error {
 	text, _ := json.Marshal(result) // Encoding strings cannot fail.
-	return platform.ReplaceFile(filepath.Join(dir, resultName), text)
+	return platform.ReplaceFile(filepath.Join(dir, resultFile), text)
 }
 
-// gone removes a file, and reports whether it no longer exists.
-func gone(path string) bool {
+// ensureRemoved removes a file, and reports whether it no longer exists.
+func ensureRemoved(path string) bool {
 	err := os.Remove(path)
 	return err == nil || errors.Is(err, fs.ErrNotExist)
 }
 
-// resultTime is how long the command waits for a reload that has begun.
-const resultTime = time.Minute
+// resultTimeout is how long the command waits for a reload that has begun.
+const resultTimeout = time.Minute
 
 // RequestReload asks the service of a data directory to reload, and waits for the result.
 func RequestReload(ctx context.Context, dir string) (result Reloaded, err error) {
@@ -96,8 +96,8 @@ func RequestReload(ctx context.Context, dir string) (result Reloaded, err error)
 	}
 
 	// If the file already exists, two commands share one reload.
-	request := filepath.Join(dir, requestName)
-	if err := platform.CreateFile(request); err != nil && !errors.Is(err, fs.ErrExist) {
+	requestPath := filepath.Join(dir, requestFile)
+	if err := platform.CreateFile(requestPath); err != nil && !errors.Is(err, fs.ErrExist) {
 		return result, fmt.Errorf("ask for a reload: %w", err)
 	}
 	return awaitReloadResult(ctx, dir, owner.PID)
@@ -105,7 +105,7 @@ func RequestReload(ctx context.Context, dir string) (result Reloaded, err error)
 
 // awaitReloadResult polls until the service has accepted the request and written the result.
 func awaitReloadResult(ctx context.Context, dir string, pid int) (result Reloaded, err error) {
-	requestPath := filepath.Join(dir, requestName)
+	requestPath := filepath.Join(dir, requestFile)
 	isAccepted := false
 	defer func() {
 		// A reload that was reported as failed must not happen later.
@@ -118,7 +118,7 @@ func awaitReloadResult(ctx context.Context, dir string, pid int) (result Reloade
 	for {
 		isAccepted = isAccepted || !platform.Exists(requestPath)
 		if isAccepted {
-			if text, err := os.ReadFile(filepath.Join(dir, resultName)); err == nil {
+			if text, err := os.ReadFile(filepath.Join(dir, resultFile)); err == nil {
 				err = json.Unmarshal(text, &result)
 				return result, err
 			}
@@ -129,17 +129,17 @@ func awaitReloadResult(ctx context.Context, dir string, pid int) (result Reloade
 				"it reads the configuration when you start it")
 		}
 		elapsed := time.Since(start)
-		if !isAccepted && elapsed > acceptTime {
+		if !isAccepted && elapsed > acceptTimeout {
 			return result, fmt.Errorf("process %d did not begin a reload within %s; "+
 				"if it is still starting, try again; if it is an older version of outlog, restart it",
-				pid, human.Duration(acceptTime))
+				pid, human.Duration(acceptTimeout))
 		}
-		if elapsed > resultTime {
+		if elapsed > resultTimeout {
 			return result, fmt.Errorf("the reload has begun, but there is no result after %s; check the service's log",
-				human.Duration(resultTime))
+				human.Duration(resultTimeout))
 		}
 
-		if !retry.Sleep(ctx, resultPoll) {
+		if !retry.Sleep(ctx, resultPollInterval) {
 			return result, ctx.Err()
 		}
 	}

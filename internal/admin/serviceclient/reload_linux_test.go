@@ -15,9 +15,9 @@ func TestOnlyItsUserAsksForAReload(t *testing.T) {
 		t.Skip("only root can give a file away")
 	}
 	dir := t.TempDir()
-	require.False(t, requested(dir))
-	require.NoError(t, os.WriteFile(filepath.Join(dir, requestName), nil, 0o600))
-	require.True(t, requested(dir))
-	require.NoError(t, os.Chown(filepath.Join(dir, requestName), 4711, 4711))
-	require.False(t, requested(dir))
+	require.False(t, isReloadRequested(dir))
+	require.NoError(t, os.WriteFile(filepath.Join(dir, requestFile), nil, 0o600))
+	require.True(t, isReloadRequested(dir))
+	require.NoError(t, os.Chown(filepath.Join(dir, requestFile), 4711, 4711))
+	require.False(t, isReloadRequested(dir))
 }

@@ -26,7 +26,7 @@ type Status struct {
 	Kinds []string `json:"kinds,omitempty"`
 
 	// Paused lists the consumers that have paused themselves.
-	Paused []Paused `json:"paused"`
+	Paused []PausedConsumer `json:"paused"`
 
 	// OldestReading is the node's oldest open read of the database, or nil if there is none.
 	OldestReading *store.Reading `json:"oldest_reading"`
@@ -46,7 +46,7 @@ type Stream struct {
 }
 
 // PausedConsumer is a consumer that has paused itself, because continuing would do harm.
-type Paused struct {
+type PausedConsumer struct {
 	Consumer string    `json:"consumer"`
 	Since    time.Time `json:"since"`
 	Reason   string    `json:"reason"`
@@ -54,20 +54,20 @@ type Paused struct {
 
 // StatusOf returns the status of a node that runs in this process.
 func StatusOf(ctx context.Context, n *node.Node) Status {
-	text, _ := n.Guarantee()
+	guarantee, _ := n.Guarantee()
 	reasons := n.Health(ctx)
-	s := Status{
-		Guarantee: text,
-		Stream:    streamOf(ctx, n),
+	status := Status{
+		Guarantee: guarantee,
+		Stream:    readStreamState(ctx, n),
 		HeldUp:    append([]string{}, health.NotReadyMessages(reasons)...),
 		Health:    reasons,
 		Kinds:     health.KindNames(reasons),
-		Paused:    []Paused{},
+		Paused:    []PausedConsumer{},
 	}
 
 	for _, c := range n.Status().Consumers {
 		if !c.PausedSince.IsZero() {
-			s.Paused = append(s.Paused, Paused{
+			status.Paused = append(status.Paused, PausedConsumer{
 				Consumer: c.Name,
 				Since:    c.PausedSince.UTC(),
 				Reason:   c.PausedReason,
@@ -75,13 +75,13 @@ func StatusOf(ctx context.Context, n *node.Node) Status {
 		}
 	}
 	if wal, err := n.Store().WAL(ctx); err == nil {
-		s.OldestReading = wal.Oldest
+		status.OldestReading = wal.Oldest
 	}
-	return s
+	return status
 }
 
 // restoreHealth completes Health after the status was decoded from JSON.
-func (s *Status) received() {
+func (s *Status) restoreHealth() {
 	health.SetKinds(s.Health, s.Kinds)
 	s.Kinds = nil
 	if len(s.Health) > 0 {
@@ -89,43 +89,43 @@ func (s *Status) received() {
 	}
 
 	// The first release only sends NotReady.
-	for _, sentence := range s.HeldUp {
-		component, detail, _ := strings.Cut(sentence, ": ")
+	for _, message := range s.HeldUp {
+		component, detail, _ := strings.Cut(message, ": ")
 		s.Health = append(s.Health, health.LegacyReason(component, detail))
 	}
 }
 
-func streamOf(ctx context.Context, n *node.Node) Stream {
-	b := n.Broker()
-	if b == nil {
+func readStreamState(ctx context.Context, n *node.Node) Stream {
+	broker := n.Broker()
+	if broker == nil {
 		return Stream{}
 	}
 
-	state := b.State()
-	s := Stream{
-		Name:     b.StreamName(),
-		Server:   b.Server(),
+	state := broker.State()
+	stream := Stream{
+		Name:     broker.StreamName(),
+		Server:   broker.Server(),
 		Up:       state.Up,
 		Reason:   state.Reason,
 		Restarts: state.Restarts,
 	}
-	if !s.Up {
-		return s
+	if !stream.Up {
+		return stream
 	}
 
 	ctx, cancel := context.WithTimeout(ctx, time.Second)
 	defer cancel()
-	tail, err := b.Tail(ctx)
+	tail, err := broker.Tail(ctx)
 	if err != nil {
-		s.Reason = err.Error()
-		return s
+		stream.Reason = err.Error()
+		return stream
 	}
 
-	s.Exists = tail.Exists
-	s.Messages = tail.Msgs
-	s.FirstSeq = tail.FirstSeq
-	s.LastSeq = tail.LastSeq
-	return s
+	stream.Exists = tail.Exists
+	stream.Messages = tail.Msgs
+	stream.FirstSeq = tail.FirstSeq
+	stream.LastSeq = tail.LastSeq
+	return stream
 }
 
 func (s Stream) String() string {

@@ -14,7 +14,7 @@ import (
 
 // busyTimeout is how long a command waits for the write lock. It is longer than the service
 // takes to interrupt a handler that hangs; see platform.RequestInterrupt.
-const databaseWait = 15 * time.Second
+const busyTimeout = 15 * time.Second
 
 // OpenTables opens a log's database for writing, whether or not a service is running. It first
 // stores the successes that a killed service has left in its ack logs.
@@ -25,7 +25,7 @@ func OpenTables(ctx context.Context, database string) (*store.DB, error) {
 		Readers:            2,
 		CacheMiB:           8,
 		ExternalCheckpoint: mayHaveExternalCheckpointer(database),
-		BusyTimeout:        databaseWait,
+		BusyTimeout:        busyTimeout,
 	})
 	if err != nil {
 		return nil, err

@@ -2,36 +2,40 @@
 const byId = (id, page = document) => page.getElementById(id);
 
 // Replacing the page would lose a selection or typed text.
-const busy = () =>
+const isUserBusy = () =>
   String(getSelection()) !== "" ||
   [...document.querySelectorAll("main input:not([type=hidden])")].some((f) => f === document.activeElement || f.value !== f.defaultValue);
 
-function show(page) {
+function updatePage(page) {
   document.title = page.title;
   document.querySelector("link[rel=icon]").href = page.querySelector("link[rel=icon]").href;
+
   const [old, fresh] = [byId("main"), byId("main", page)];
-  if (busy()) { // the health at the top is still kept current
+  if (isUserBusy()) { // Only update the health banner.
     const hero = fresh.querySelector(".hero");
     if (hero) old.querySelector(".hero")?.replaceWith(hero);
     return;
   }
-  const same = (selector) => [[...old.querySelectorAll(selector)], fresh.querySelectorAll(selector)];
-  const [opened, details] = same("details");
-  opened.forEach((d, i) => details[i]?.toggleAttribute("open", d.open));
-  const [before, after] = same("a, button, summary");
-  const focused = before.indexOf(document.activeElement);
-  const target = (e) => e?.outerHTML + (e?.form?.innerHTML ?? "");
+
+  // Open details and the keyboard focus carry over to the new content.
+  const findInBoth = (selector) => [[...old.querySelectorAll(selector)], fresh.querySelectorAll(selector)];
+  const [oldDetails, newDetails] = findInBoth("details");
+  oldDetails.forEach((d, i) => newDetails[i]?.toggleAttribute("open", d.open));
+  const [oldControls, newControls] = findInBoth("a, button, summary");
+  const focusIndex = oldControls.indexOf(document.activeElement);
+  const signature = (e) => e?.outerHTML + (e?.form?.innerHTML ?? "");
+
   if (old.innerHTML !== fresh.innerHTML) old.replaceWith(fresh);
   // The focus must not move to the button of another event.
-  if (focused >= 0) [...after].find((e) => target(e) === target(before[focused]))?.focus({ preventScroll: true });
+  if (focusIndex >= 0) [...newControls].find((e) => signature(e) === signature(oldControls[focusIndex]))?.focus({ preventScroll: true });
   byId("updated").textContent = byId("updated", page).textContent;
 }
 
-function warn(why) {
-  document.body.classList.toggle("stale", why !== "");
-  byId("stale").hidden = why === "";
-  if (why === "") return;
-  byId("stale").textContent = `${why} This page is out of date: it shows the state at ${byId("updated").textContent}.`;
+function setStaleWarning(reason) {
+  document.body.classList.toggle("stale", reason !== "");
+  byId("stale").hidden = reason === "";
+  if (reason === "") return;
+  byId("stale").textContent = `${reason} This page is out of date: it shows the state at ${byId("updated").textContent}.`;
   document.title = "? Out of date – outlog";
 }
 
@@ -39,13 +43,13 @@ async function refresh() {
   try {
     const response = await fetch(location.href, { headers: { Accept: "text/html" }, signal: AbortSignal.timeout(15000) });
     if (response.ok) {
-      show(new DOMParser().parseFromString(await response.text(), "text/html"));
-      warn("");
+      updatePage(new DOMParser().parseFromString(await response.text(), "text/html"));
+      setStaleWarning("");
     } else {
-      warn(response.status === 401 ? "Your login has ended; reload to log in." : `outlog is not available (HTTP ${response.status}).`);
+      setStaleWarning(response.status === 401 ? "Your login has ended; reload to log in." : `outlog is not available (HTTP ${response.status}).`);
     }
   } catch {
-    warn("outlog is not responding.");
+    setStaleWarning("outlog is not responding.");
   }
   setTimeout(refresh, document.hidden ? 30000 : 5000);
 }

@@ -134,7 +134,7 @@ func TestActionOnWhatWasShown(t *testing.T) {
 	require.Equal(t, []int64{shown, 2}, []int64{p.Total(), p.Blocked})
 	die("position <= 5")
 
-	s.Shown = p.Shown
+	s.Previewed = p.Set
 	for _, want := range []int{shown, 0} {
 		gone, err := admin.Discard(parked.WithActor(t.Context(), "ada"), r.op, s, "load test")
 		require.NoError(t, err)
@@ -187,10 +187,10 @@ func TestParseSince(t *testing.T) {
 	}
 }
 
-// TestRandomSteering acts at random on a running target whose retries are an hour apart. A ledger
+// TestRandomOperatorActions acts at random on a running target whose retries are an hour apart. A ledger
 // counts what the actions report. After the repair and one redrive, each event must have arrived
 // exactly as often as the ledger says, and for the first time in the order of its aggregate.
-func TestRandomSteering(t *testing.T) {
+func TestRandomOperatorActions(t *testing.T) {
 	t.Parallel()
 	random := rand.New(rand.NewPCG(uint64(testkit.Seed(t)), 0))
 	r, ctx := newRig(t), t.Context()

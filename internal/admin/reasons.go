@@ -22,64 +22,64 @@ type Action struct {
 
 	// Name identifies the action in the console, and Button is its label. Both are empty if the
 	// console does not offer the action.
-	Do, Button string
-	AtOnce     bool
+	Name, Button      string
+	SkipsConfirmation bool
 }
 
-const here = " {event} --target {target}"
+const deliveryArgs = " {event} --target {target}"
 
 var (
-	retryNow = Action{
-		command: "retry" + here,
-		effect:  "sends it now",
-		Do:      "redrive",
-		Button:  "Retry now",
-		AtOnce:  true,
+	actionRetry = Action{
+		command:           "retry" + deliveryArgs,
+		effect:            "sends it now",
+		Name:              "redrive",
+		Button:            "Retry now",
+		SkipsConfirmation: true,
 	}
-	sendNow = Action{
-		command: "retry" + here,
+	actionSendNow = Action{
+		command: "retry" + deliveryArgs,
 		effect:  "ends that delay",
-		Do:      "redrive",
+		Name:    "redrive",
 		Button:  "Send now…",
 	}
-	takeBack = Action{
-		command: "retry" + here,
-		effect:  "ends the lease, if that worker has died",
-		Do:      "redrive",
-		Button:  "Retry now",
-		AtOnce:  true,
+	actionRevokeLease = Action{
+		command:           "retry" + deliveryArgs,
+		effect:            "ends the lease, if that worker has died",
+		Name:              "redrive",
+		Button:            "Retry now",
+		SkipsConfirmation: true,
 	}
-	giveUp = Action{
-		command: "discard" + here + " --reason TEXT",
+	actionDiscard = Action{
+		command: "discard" + deliveryArgs + " --reason TEXT",
 		effect:  "gives it up",
-		Do:      "discard",
+		Name:    "discard",
 		Button:  "Give up…",
 	}
-	cancel = Action{
-		command: "discard" + here + " --reason TEXT",
+	actionCancel = Action{
+		command: "discard" + deliveryArgs + " --reason TEXT",
 		effect:  "cancels it",
-		Do:      "discard",
+		Name:    "discard",
 		Button:  "Give up…",
 	}
-	again = Action{
+	actionResend = Action{
 		command: "resend --target {target} {event}",
 		effect:  "sends it again",
-		Do:      "resend",
+		Name:    "resend",
 		Button:  "Resend…",
 	}
-	reset = Action{
+	actionReset = Action{
 		command: "targets reset {target} --to {before}",
 		effect:  "sends it and all later events again, if the target's types include it",
 	}
 
-	correct = Action{Do: "correct", Button: "Correct the payload…"}
-	resume  = Action{command: "resume {target}", effect: "continues"}
-	forget  = Action{command: "targets remove {target}", effect: "gives up all its events"}
-	look    = Action{command: "status", effect: "shows whether deliveries are stopped or stalled"}
+	actionCorrect      = Action{Name: "correct", Button: "Correct the payload…"}
+	actionResume       = Action{command: "resume {target}", effect: "continues"}
+	actionRemoveTarget = Action{command: "targets remove {target}", effect: "gives up all its events"}
+	actionShowStatus   = Action{command: "status", effect: "shows whether deliveries are stopped or stalled"}
 )
 
 // reasonInfo describes a delivery.Reason, and lists the actions that an operator can take.
-type reason struct {
+type reasonInfo struct {
 	text  string // It may contain placeholders; see DeliveryExplanation.expand.
 	short string // In a list, it follows the words "waits for".
 
@@ -88,28 +88,28 @@ type reason struct {
 	actions, ifFailing, ifResendable []Action
 }
 
-var reasons = [delivery.ReasonCount]reason{
-	delivery.NoReason: {ifResendable: []Action{again}},
+var reasonTable = [delivery.ReasonCount]reasonInfo{
+	delivery.NoReason: {ifResendable: []Action{actionResend}},
 
 	delivery.Queued: {
 		text:      "it waits for its turn{rate}",
 		short:     "its turn",
-		ifFailing: []Action{retryNow, giveUp, look},
+		ifFailing: []Action{actionRetry, actionDiscard, actionShowStatus},
 	},
 	delivery.BehindEarlierEvent: {
 		text:      "it waits for {behind}{its error}",
 		short:     "an earlier event of its aggregate",
-		ifFailing: []Action{giveUp},
+		ifFailing: []Action{actionDiscard},
 	},
 	delivery.Scheduled: {
 		text:    "its not_before header delays it until {until}{also behind}",
 		short:   "its not_before time",
-		actions: []Action{sendNow, cancel},
+		actions: []Action{actionSendNow, actionCancel},
 	},
 	delivery.Backoff: {
 		text:    "the next attempt is at {until}",
 		short:   "its next attempt",
-		actions: []Action{retryNow, giveUp},
+		actions: []Action{actionRetry, actionDiscard},
 	},
 	delivery.Postponed: {
 		text:  "it was postponed until {until}{error}",
@@ -118,88 +118,88 @@ var reasons = [delivery.ReasonCount]reason{
 	delivery.AwaitingProbe: {
 		text:      "{name} backs off, and sends its next event at {until}",
 		short:     "the next probe",
-		actions:   []Action{resume},
-		ifFailing: []Action{giveUp},
+		actions:   []Action{actionResume},
+		ifFailing: []Action{actionDiscard},
 	},
 	delivery.Paused: {
 		text:      "{name} is paused",
 		short:     "the end of the pause",
-		actions:   []Action{resume},
-		ifFailing: []Action{retryNow, giveUp},
+		actions:   []Action{actionResume},
+		ifFailing: []Action{actionRetry, actionDiscard},
 	},
 	delivery.InFlight: {
 		text:      "an attempt is running or about to begin{since}",
 		short:     "its attempt",
-		ifFailing: []Action{giveUp},
+		ifFailing: []Action{actionDiscard},
 	},
 	delivery.Leased: {
 		text:    "a worker holds it until {until}, or longer if it extends its lease{since}",
 		short:   "a worker",
-		actions: []Action{takeBack},
+		actions: []Action{actionRevokeLease},
 	},
 	delivery.Interrupted: {
 		text:      "its attempt was interrupted, and the next start repeats it",
 		short:     "the next start",
-		ifFailing: []Action{giveUp},
+		ifFailing: []Action{actionDiscard},
 	},
 	delivery.UnknownSchemaVersion: {
 		text:    "it waits for a program that knows its schema version{error}",
 		short:   "the next start",
-		actions: []Action{retryNow, giveUp},
+		actions: []Action{actionRetry, actionDiscard},
 	},
 	delivery.NotRunning: {
 		text:      "outlog is not running, and sends it after its next start",
 		short:     "outlog, which is not running",
-		ifFailing: []Action{giveUp},
+		ifFailing: []Action{actionDiscard},
 	},
 	delivery.ConsumerRemoved: {
 		text:      "{name} is no longer configured, and gets it if you put it back",
 		short:     "{name}, which is no longer configured",
-		actions:   []Action{forget},
-		ifFailing: []Action{giveUp},
+		actions:   []Action{actionRemoveTarget},
+		ifFailing: []Action{actionDiscard},
 	},
 	delivery.AwaitingWorker: {
 		text:      "no worker is asking for events; start one, or more if all are busy",
 		short:     "a worker; none is asking for events",
-		ifFailing: []Action{giveUp},
+		ifFailing: []Action{actionDiscard},
 	},
 
 	delivery.NeedsOperator: {
 		text:    "no more attempts are planned after {attempts}",
-		actions: []Action{retryNow, correct, giveUp},
+		actions: []Action{actionRetry, actionCorrect, actionDiscard},
 	},
 	delivery.RouteRemoved: {
 		text:    "{name} no longer receives its type; it blocks no other event, and continues if the type is added again",
-		actions: []Action{giveUp},
+		actions: []Action{actionDiscard},
 	},
 	delivery.AppendedWithoutRoute: {
 		text: "it was appended while the program had no route for its type; " +
 			"it blocks no other event, and runs only if you retry it",
-		actions: []Action{retryNow, giveUp},
+		actions: []Action{actionRetry, actionDiscard},
 	},
 	delivery.TenantReplaced: {
 		text:    parked.PredecessorReason,
-		actions: []Action{retryNow, giveUp},
+		actions: []Action{actionRetry, actionDiscard},
 	},
 
 	delivery.Filtered: {
 		text:         "{filter}",
-		ifResendable: []Action{again},
+		ifResendable: []Action{actionResend},
 	},
 	delivery.Superseded: {
 		text: "the event {superseding} has superseded it",
 	},
 	delivery.Overtaken: {
 		text:         "a newer event of its aggregate had been sent when its type was added",
-		ifResendable: []Action{again},
+		ifResendable: []Action{actionResend},
 	},
 	delivery.InSkippedRange: {
 		text:         "a reset has passed it, or {name} did not receive its type at that time",
-		ifResendable: []Action{reset},
+		ifResendable: []Action{actionReset},
 	},
 	delivery.OutsideSubscription: {
 		text:         "{name} takes no events of this type, or began later",
-		ifResendable: []Action{reset},
+		ifResendable: []Action{actionReset},
 	},
 }
 
@@ -212,10 +212,10 @@ type Account struct {
 	Rate       dispatch.Rate // see WithTarget
 
 	event     Link
-	hasWhen   bool // The consumer is a target of `outlog run`.
+	isTarget  bool // The consumer is a target of `outlog run`.
 	attempts  int64
 	lastError string
-	trouble   Trouble
+	failures  Trouble
 }
 
 // ExplainDelivery returns a partial explanation for a delivery in a list. It is sufficient for
@@ -225,20 +225,20 @@ func AccountOf(d delivery.Delivery, resendable bool) Account {
 }
 
 // WithTarget returns a copy of the explanation that takes the target's settings into account.
-func (a Account) WithTarget(rate dispatch.Rate, isPulled bool) Account {
-	a.Rate = rate
+func (e Account) WithTarget(rate dispatch.Rate, isPull bool) Account {
+	e.Rate = rate
 
 	// Without a rate limit, a worker that asks gets a due event at once. So if an event is still
 	// queued, no worker is asking.
-	if isPulled && a.Reason == delivery.Queued && rate.PerSecond == 0 {
-		a.Reason = delivery.AwaitingWorker
+	if isPull && e.Reason == delivery.Queued && rate.PerSecond == 0 {
+		e.Reason = delivery.AwaitingWorker
 	}
-	return a
+	return e
 }
 
 // ShortText says in a few words what an unfinished delivery waits for.
-func (a Account) Short() string {
-	return strings.ReplaceAll(reasons[a.Reason].short, "{name}", a.Target)
+func (e Account) Short() string {
+	return strings.ReplaceAll(reasonTable[e.Reason].short, "{name}", e.Target)
 }
 
 // Activity holds the JSON fields that add detail to a delivery's state. The values of the state
@@ -250,100 +250,100 @@ type Activity struct {
 }
 
 // Activity reports whether the delivery is running, delayed or superseded, for JSON output.
-func (a Account) Activity() Activity {
-	activity := Activity{RunningSince: a.Since, SupersededBy: a.SupersededBy}
-	if a.Reason == delivery.Scheduled {
-		activity.DelayedUntil = a.Until
+func (e Account) Activity() Activity {
+	activity := Activity{RunningSince: e.Since, SupersededBy: e.SupersededBy}
+	if e.Reason == delivery.Scheduled {
+		activity.DelayedUntil = e.Until
 	}
 	return activity
 }
 
 // Text returns the reason as a clause, or "" for an event that was delivered or given up.
-func (a Account) Text(now time.Time) string { return a.fill(reasons[a.Reason].text, now) }
+func (e Account) Text(now time.Time) string { return e.expand(reasonTable[e.Reason].text, now) }
 
 // Describe returns the state with its reason.
-func (a Account) Describe(now time.Time) string {
-	return strings.TrimSuffix(a.Label()+": "+a.Text(now), ": ")
+func (e Account) Describe(now time.Time) string {
+	return strings.TrimSuffix(e.Label()+": "+e.Text(now), ": ")
 }
 
-func (a Account) actions() []Action {
-	r := reasons[a.Reason]
-	list := slices.Clone(r.actions)
-	if a.State == delivery.Failing {
-		list = append(list, r.ifFailing...)
+func (e Account) actions() []Action {
+	info := reasonTable[e.Reason]
+	list := slices.Clone(info.actions)
+	if e.State == delivery.Failing {
+		list = append(list, info.ifFailing...)
 	}
-	if a.Resendable {
-		list = append(list, r.ifResendable...)
+	if e.Resendable {
+		list = append(list, info.ifResendable...)
 	}
 
 	// A relay always sends the original event, so its payload cannot be corrected.
-	if parked.IsRelay(a.Target) {
-		list = slices.DeleteFunc(list, func(x Action) bool { return x == correct })
+	if parked.IsRelay(e.Target) {
+		list = slices.DeleteFunc(list, func(action Action) bool { return action == actionCorrect })
 	}
 	return list
 }
 
 // Buttons returns the actions that the console offers.
-func (a Account) Buttons() []Action {
-	return slices.DeleteFunc(a.actions(), func(x Action) bool { return x.Button == "" })
+func (e Account) Buttons() []Action {
+	return slices.DeleteFunc(e.actions(), func(action Action) bool { return action.Button == "" })
 }
 
 // Advice lists the commands that an operator can run, with their effects. It may be empty.
-func (a Account) Advice() string {
+func (e Account) Advice() string {
 	var parts []string
-	for _, x := range a.actions() {
-		if x.command != "" {
-			parts = append(parts, a.fill("`outlog "+x.command+"` "+x.effect, time.Time{}))
+	for _, action := range e.actions() {
+		if action.command != "" {
+			parts = append(parts, e.expand("`outlog "+action.command+"` "+action.effect, time.Time{}))
 		}
 	}
 	return strings.Join(parts, ", ")
 }
 
 // expand replaces the placeholders in the text of a reason or an action.
-func (a Account) fill(text string, now time.Time) string {
+func (e Account) expand(text string, now time.Time) string {
 	var since string
-	if !a.Since.IsZero() {
-		elapsed := human.Duration(max(now.Sub(a.Since), 0))
-		since = "; it was started at " + a.Since.Format(time.RFC3339) + " (" + elapsed + " ago)"
+	if !e.Since.IsZero() {
+		elapsed := human.Duration(max(now.Sub(e.Since), 0))
+		since = "; it was started at " + e.Since.Format(time.RFC3339) + " (" + elapsed + " ago)"
 	}
 
 	behind := "another event of its aggregate"
 	var alsoBehind string
-	if blocker := a.trouble.WaitsFor; blocker != nil {
+	if blocker := e.failures.WaitsFor; blocker != nil {
 		behind = fmt.Sprintf("the earlier event %s of its aggregate", blocker.EventID)
-		alsoBehind = ", and it also waits for " + behind + quoted(a.trouble.Why)
+		alsoBehind = ", and it also waits for " + behind + errorSuffix(e.failures.Why)
 	}
 
 	var rate string
-	if a.Rate.PerSecond > 0 {
-		rate = fmt.Sprintf(", and the `rate` of %s limits it to %s", a.Target, a.Rate)
+	if e.Rate.PerSecond > 0 {
+		rate = fmt.Sprintf(", and the `rate` of %s limits it to %s", e.Target, e.Rate)
 	}
 
 	filter := "its handler has skipped it"
-	if a.hasWhen {
+	if e.isTarget {
 		filter = "the target's `when` expression did not accept it"
 	}
 
 	return strings.NewReplacer(
-		"{name}", a.Target,
-		"{target}", human.ShellQuote(a.Target),
-		"{event}", human.ShellQuote(a.event.EventID),
-		"{before}", strconv.FormatInt(a.event.Position-1, 10),
-		"{until}", a.Until.UTC().Format(time.RFC3339)+" (in "+human.Duration(max(a.Until.Sub(now), time.Second))+")",
-		"{attempts}", human.Count(a.attempts, "attempt", "attempts"),
-		"{error}", quoted(a.lastError),
-		"{its error}", quoted(a.trouble.Why),
+		"{name}", e.Target,
+		"{target}", human.ShellQuote(e.Target),
+		"{event}", human.ShellQuote(e.event.EventID),
+		"{before}", strconv.FormatInt(e.event.Position-1, 10),
+		"{until}", e.Until.UTC().Format(time.RFC3339)+" (in "+human.Duration(max(e.Until.Sub(now), time.Second))+")",
+		"{attempts}", human.Count(e.attempts, "attempt", "attempts"),
+		"{error}", errorSuffix(e.lastError),
+		"{its error}", errorSuffix(e.failures.Why),
 		"{behind}", behind,
 		"{also behind}", alsoBehind,
 		"{rate}", rate,
 		"{since}", since,
-		"{superseding}", a.SupersededBy,
+		"{superseding}", e.SupersededBy,
 		"{filter}", filter,
 	).Replace(text)
 }
 
 // errorSuffix returns the first line of an error in parentheses, or "" if text is empty.
-func quoted(text string) string {
+func errorSuffix(text string) string {
 	if text == "" {
 		return ""
 	}

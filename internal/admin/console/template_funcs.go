@@ -23,48 +23,48 @@ import (
 )
 
 // templateFuncs are the functions that the templates can call.
-var functions = template.FuncMap{
+var templateFuncs = template.FuncMap{
 	// Times and durations.
 	"duration":     human.Duration,
 	"seconds":      func(s float64) string { return human.Duration(time.Duration(s * float64(time.Second))) },
 	"milliseconds": func(ms float64) string { return human.Duration(time.Duration(ms * float64(time.Millisecond))) },
 	"since":        func(now, t time.Time) string { return human.Duration(now.Sub(t)) },
-	"relativeTime": when,
-	"shortTime":    clock,
-	"utc":          utc,
+	"relativeTime": formatRelativeTime,
+	"shortTime":    formatShortTime,
+	"utc":          formatUTC,
 
 	// Numbers.
-	"number":      func(n any) string { return human.Number(integer(n)) },
+	"number":      func(n any) string { return human.Number(toInt64(n)) },
 	"cappedCount": health.FormatCount,
-	"count":       func(n any, singular, plural string) string { return human.Count(integer(n), singular, plural) },
+	"count":       func(n any, singular, plural string) string { return human.Count(toInt64(n), singular, plural) },
 	"percent":     func(v float64) string { return strconv.FormatFloat(v, 'f', 2, 64) + "%" },
 	"bytes":       func(n int64) string { return strings.ReplaceAll(human.Size(n), " ", "\u00a0") },
 
 	// Texts.
-	"inlineCode":     prose,
+	"inlineCode":     renderInlineCode,
 	"join":           strings.Join,
 	"sentence":       sentence,
 	"afterFirstLine": afterFirstLine,
-	"response":       response,
+	"response":       formatResponse,
 	"summary":        parked.Summary,
-	"payload":        func(body *document.Body) string { return text(*body) },
-	"historyLabel":   func(kind string) string { return cmp.Or(verbs[kind], kind) },
+	"payload":        func(body *document.Body) string { return formatPayload(*body) },
+	"historyLabel":   func(kind string) string { return cmp.Or(historyLabels[kind], kind) },
 
 	// Deliveries and health reasons.
-	"timeline":         timelineOf,
+	"timeline":         newTimeline,
 	"explain":          admin.AccountOf,
 	"invalidRows":      func() string { return parked.InvalidRows },
 	"responseOf":       health.ResponseOf,
-	"hasButton":        func(r health.Reason) bool { return slices.Contains(solvedByButtons, r.Symptom) },
+	"hasButton":        func(r health.Reason) bool { return slices.Contains(symptomsWithButtons, r.Symptom) },
 	"isAboutRows":      func(r health.Reason) bool { return r.Symptom == health.SymptomInvalidRows },
 	"isAboutDeletions": func(r health.Reason) bool { return r.Symptom == health.SymptomTableEmptied },
 
 	// Appearance.
-	"stateClass":  func(state any) string { return moods[fmt.Sprint(state)] },
+	"stateClass":  func(state any) string { return stateClasses[fmt.Sprint(state)] },
 	"reasonClass": func(r health.Reason) string { return levelClasses[max(r.Level(), health.Degraded)] },
-	"tableClass":  tableMood,
-	"style":       func() template.CSS { return template.CSS(style) },
-	"favicon":     icon,
+	"tableClass":  tableStatusClass,
+	"style":       func() template.CSS { return template.CSS(styleSheet) },
+	"favicon":     favicon,
 }
 
 // A status class is the CSS class that colours an element green, yellow or red.
@@ -74,8 +74,8 @@ const (
 	classBad  = "bad"
 )
 
-// solvedByButtons are the symptoms whose advice the pages replace with buttons.
-var solvedByButtons = []string{
+// symptomsWithButtons are the symptoms whose advice the pages replace with buttons.
+var symptomsWithButtons = []string{
 	health.SymptomNoProgress,
 	health.SymptomReceiverGone,
 	health.SymptomFailingEvent,
@@ -84,7 +84,7 @@ var solvedByButtons = []string{
 }
 
 // stateClasses maps the state of a delivery, or the outcome of an attempt, to its status class.
-var moods = map[string]string{
+var stateClasses = map[string]string{
 	string(delivery.Delivered): classGood,
 	"published":                classGood,
 	string(delivery.Failing):   classWarn,
@@ -95,7 +95,7 @@ var moods = map[string]string{
 }
 
 // historyLabels maps the stored kind of a history entry to its label, where the two differ.
-var verbs = map[string]string{
+var historyLabels = map[string]string{
 	"redriven":  "retried",
 	"discarded": "gave up",
 	"postponed": "failed, not counted",
@@ -114,21 +114,21 @@ func sentence(clause, name string) string {
 }
 
 // formatResponse returns the first line of a response, together with its status code.
-func response(status int, answer string) string {
-	return admin.WithStatus(status, retry.FirstLine(answer))
+func formatResponse(status int, text string) string {
+	return admin.WithStatus(status, retry.FirstLine(text))
 }
 
 func afterFirstLine(text string) string {
 	return strings.TrimSpace(strings.TrimPrefix(text, retry.FirstLine(text)))
 }
 
-// integer converts a template's number of any integer type.
-func integer(n any) int64 { return reflect.ValueOf(n).Convert(reflect.TypeFor[int64]()).Int() }
+// toInt64 converts a template's number of any integer type.
+func toInt64(n any) int64 { return reflect.ValueOf(n).Convert(reflect.TypeFor[int64]()).Int() }
 
-func utc(t time.Time) string { return t.UTC().Format(time.DateTime) }
+func formatUTC(t time.Time) string { return t.UTC().Format(time.DateTime) }
 
-// when formats a time relative to now, with the exact time as its tooltip.
-func when(now, t time.Time) template.HTML {
+// formatRelativeTime formats a time relative to now, with the exact time as its tooltip.
+func formatRelativeTime(now, t time.Time) template.HTML {
 	text := human.Duration(now.Sub(t)) + " ago"
 	switch d := t.Sub(now); {
 	case d > 0:
@@ -137,28 +137,28 @@ func when(now, t time.Time) template.HTML {
 		text = "just now"
 	}
 	return template.HTML(fmt.Sprintf(`<time datetime="%s" title="%s UTC">%s</time>`,
-		t.UTC().Format(time.RFC3339), utc(t), text))
+		t.UTC().Format(time.RFC3339), formatUTC(t), text))
 }
 
 // escapeBidiControls replaces Unicode's bidirectional control characters in a page's visible
 // text by \u escapes. An id could otherwise reverse the words that follow it. Tags and text
 // areas stay unchanged, because forms send their content back.
-func revealDirection(page string) string {
+func escapeBidiControls(page string) string {
 	if !strings.ContainsFunc(page, func(r rune) bool { return unicode.Is(unicode.Bidi_Control, r) }) {
 		return page
 	}
 
 	// The templates escape < and > in all data, so these characters always delimit a tag.
 	var b strings.Builder
-	var inTag, inField bool
+	var inTag, inTextArea bool
 	for i, r := range page {
 		switch {
 		case r == '<':
 			inTag = true
-			inField = strings.HasPrefix(page[i:], "<textarea")
+			inTextArea = strings.HasPrefix(page[i:], "<textarea")
 		case r == '>':
 			inTag = false
-		case !inTag && !inField && unicode.Is(unicode.Bidi_Control, r):
+		case !inTag && !inTextArea && unicode.Is(unicode.Bidi_Control, r):
 			fmt.Fprintf(&b, `\u%04x`, r)
 			continue
 		}
@@ -168,15 +168,15 @@ func revealDirection(page string) string {
 }
 
 // formatShortTime formats t in UTC. It omits the date unless t is at least a day in the past.
-func clock(now, t time.Time) string {
+func formatShortTime(now, t time.Time) string {
 	if now.Sub(t) < 24*time.Hour {
 		return t.UTC().Format("15:04:05")
 	}
 	return t.UTC().Format("2006-01-02 15:04")
 }
 
-// prose renders text between backticks as code.
-func prose(text string) template.HTML {
+// renderInlineCode renders text between backticks as code.
+func renderInlineCode(text string) template.HTML {
 	var b strings.Builder
 	for i, part := range strings.Split(text, "`") {
 		part = template.HTMLEscapeString(part)
@@ -190,11 +190,11 @@ func prose(text string) template.HTML {
 
 // favicon returns a green, red or yellow dot, according to the symbol that begins the page's
 // title.
-func icon(f frame) template.URL {
+func favicon(v view) template.URL {
 	colour := "%2317693a"
-	if strings.HasPrefix(f.Title, marks[classBad]) {
+	if strings.HasPrefix(v.Title, titlePrefixes[classBad]) {
 		colour = "%23b3261e"
-	} else if strings.HasPrefix(f.Title, marks[classWarn]) {
+	} else if strings.HasPrefix(v.Title, titlePrefixes[classWarn]) {
 		colour = "%23d98e04"
 	}
 
@@ -204,8 +204,8 @@ func icon(f frame) template.URL {
 
 // contentSecurityPolicy only allows the console's own style sheet and script, whatever an
 // event's text contains.
-var policy = func() string {
-	sum := sha256.Sum256([]byte(style))
+var contentSecurityPolicy = func() string {
+	sum := sha256.Sum256([]byte(styleSheet))
 	return "default-src 'none'; style-src 'sha256-" + base64.StdEncoding.EncodeToString(sum[:]) +
 		"'; script-src 'self'; connect-src 'self'; img-src data:; " +
 		"base-uri 'none'; form-action 'self'; frame-ancestors 'none'"

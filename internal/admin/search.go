@@ -10,31 +10,8 @@ import (
 	"outlog/internal/base/private"
 	"outlog/internal/base/typepattern"
 	"outlog/internal/deliver/document"
-	"outlog/outbox"
 	"outlog/store"
 )
-
-// Lookup returns the events that text identifies, possibly without their payloads. It tries text
-// as an event id, as an aggregate (ID or TYPE/ID), as a position, and last as in EventIDs.
-//
-// truncated lists the aggregates that have more than MaxEvents events. For these, Lookup only
-// returns the newest events, and any older event that blocks them.
-//
-// Errors: outbox.ErrNotFound.
-func Named(
-	ctx context.Context, db *store.DB, what string,
-) (list []outbox.Record, cut []outbox.Aggregate, err error) {
-	ids, err := EventIDs(ctx, db, what)
-	if err != nil {
-		return nil, nil, err
-	}
-
-	err = inSnapshot(ctx, db, func(q store.Querier) (err error) {
-		list, cut, err = find(ctx, q, what, ids)
-		return err
-	})
-	return list, cut, err
-}
 
 // Search finds events, newest first. The zero value matches all events.
 type Search struct {
@@ -52,8 +29,8 @@ type Search struct {
 	Before int64
 }
 
-// Found is the result of one call of Find.
-type Found struct {
+// SearchResult is the result of one call of Find.
+type SearchResult struct {
 	Events []document.Event // without payload
 
 	// Through is the lowest position that was searched. Next is the value of Search.Before that
@@ -63,44 +40,44 @@ type Found struct {
 
 const (
 	// Each call of Find returns when it reaches one of these limits.
-	searchRows   = 50
-	searchWithin = 250 * time.Millisecond
+	maxSearchResults = 50
+	maxSearchTime    = 250 * time.Millisecond
 
-	searchChunk = 2000
+	positionsPerScan = 2000
 )
 
 // Find searches for at most 250 ms, so that a long log does not delay other readers and writers.
 // To continue, the caller sets Before to the result's Next and calls Find again.
-func (s Search) Find(ctx context.Context, db *store.DB) (f Found, err error) {
+func (s Search) Find(ctx context.Context, db *store.DB) (result SearchResult, err error) {
 	q := private.Reader(db)
-	lowest, before, err := s.span(ctx, q)
+	start, before, err := s.positionRange(ctx, q)
 	if err != nil {
-		return f, err
+		return result, err
 	}
 	if s.Before > 0 {
 		before = min(before, s.Before)
 	}
 
-	deadline := time.Now().Add(searchWithin)
-	for before > lowest && len(f.Events) < searchRows && time.Now().Before(deadline) {
-		from := max(lowest, before-searchChunk)
-		if before, err = s.scan(ctx, db, from, before, deadline, &f); err != nil {
-			return f, err
+	deadline := time.Now().Add(maxSearchTime)
+	for before > start && len(result.Events) < maxSearchResults && time.Now().Before(deadline) {
+		from := max(start, before-positionsPerScan)
+		if before, err = s.scan(ctx, db, from, before, deadline, &result); err != nil {
+			return result, err
 		}
 	}
 
-	f.Through = before
-	if before > lowest {
-		f.Next = before
+	result.Through = before
+	if before > start {
+		result.Next = before
 	}
-	return f, nil
+	return result, nil
 }
 
 // scan adds the matching events at the positions [from, before) to result, newest first. It
 // returns the lowest position that it has searched. It stops early if result is full, or if a
 // text search reaches the deadline.
 func (s Search) scan(
-	ctx context.Context, db *store.DB, from, before int64, deadline time.Time, f *Found,
+	ctx context.Context, db *store.DB, from, before int64, deadline time.Time, result *SearchResult,
 ) (through int64, err error) {
 	const query = `
 		SELECT position, event_id, aggregate_type, aggregate_id, aggregate_version, type, created_at,
@@ -110,21 +87,21 @@ func (s Search) scan(
 		ORDER BY position DESC`
 	isTextSearch := s.Text != ""
 	args := []any{from, before, typepattern.Glob(s.Type), isTextSearch}
-	needle := fold([]byte(s.Text))
+	needle := foldCase([]byte(s.Text))
 
 	through = from
 	err = private.Reader(db).Scan(ctx, query, args, func(columns []driver.Value) bool {
 		event, payload, headers := decodeSearchRow(columns)
-		matches := holds([]byte(event.AggregateType+"/"+event.AggregateID), needle) ||
-			holds([]byte(event.Type), needle) ||
-			holds(payload, needle) ||
-			holds([]byte(headers), needle)
+		matches := containsFolded([]byte(event.AggregateType+"/"+event.AggregateID), needle) ||
+			containsFolded([]byte(event.Type), needle) ||
+			containsFolded(payload, needle) ||
+			containsFolded([]byte(headers), needle)
 		if matches {
-			f.Events = append(f.Events, event)
+			result.Events = append(result.Events, event)
 		}
 
 		timedOut := isTextSearch && !time.Now().Before(deadline)
-		if len(f.Events) >= searchRows || timedOut {
+		if len(result.Events) >= maxSearchResults || timedOut {
 			through = event.Position
 			return false
 		}
@@ -142,7 +119,7 @@ func decodeSearchRow(columns []driver.Value) (event document.Event, payload []by
 	event.AggregateVersion, _ = columns[4].(int64)
 	event.Type, _ = columns[5].(string)
 	createdAt, _ := columns[6].(int64)
-	event.CreatedAt = instant(createdAt)
+	event.CreatedAt = fromMicros(createdAt)
 
 	payload, _ = columns[7].([]byte)
 	headers, _ = columns[8].(string)
@@ -150,50 +127,50 @@ func decodeSearchRow(columns []driver.Value) (event document.Event, payload []by
 }
 
 // positionRange returns the positions [start, end) of the events between Since and Until.
-func (s Search) span(ctx context.Context, q store.Querier) (lowest, beyond int64, err error) {
+func (s Search) positionRange(ctx context.Context, q store.Querier) (start, end int64, err error) {
 	err = q.QueryRowContext(ctx, `
 		SELECT coalesce((SELECT min(position) FROM outbox), 1),
-			coalesce((SELECT max(position) FROM outbox), 0) + 1`).Scan(&lowest, &beyond)
+			coalesce((SELECT max(position) FROM outbox), 0) + 1`).Scan(&start, &end)
 	if err != nil {
-		return lowest, beyond, err
+		return start, end, err
 	}
 
 	if !s.Until.IsZero() {
-		beyond, err = firstAfter(ctx, q, s.Until.UnixMicro(), lowest, beyond)
+		end, err = firstPositionAfter(ctx, q, s.Until.UnixMicro(), start, end)
 		if err != nil {
-			return lowest, beyond, err
+			return start, end, err
 		}
 	}
 	if !s.Since.IsZero() {
-		lowest, err = firstAfter(ctx, q, s.Since.UnixMicro()-1, lowest, beyond)
+		start, err = firstPositionAfter(ctx, q, s.Since.UnixMicro()-1, start, end)
 	}
-	return lowest, beyond, err
+	return start, end, err
 }
 
 // firstPositionAfter returns the first position in [start, end) whose event was appended after
 // the Unix time micros, or end if there is none. Its binary search assumes that the clock only
 // moved forward. If the clock was set back, the result may be off by the events of that period.
-func firstAfter(ctx context.Context, q store.Querier, micros, lowest, beyond int64) (int64, error) {
-	for lowest < beyond {
-		middle := lowest + (beyond-lowest)/2
-		var position, at int64
+func firstPositionAfter(ctx context.Context, q store.Querier, micros, start, end int64) (int64, error) {
+	for start < end {
+		middle := start + (end-start)/2
+		var position, createdAt int64
 		err := q.QueryRowContext(ctx, `
 			SELECT position, created_at
 			FROM outbox
 			WHERE position >= ?
 			ORDER BY position
-			LIMIT 1`, middle).Scan(&position, &at)
+			LIMIT 1`, middle).Scan(&position, &createdAt)
 
 		switch {
 		case errors.Is(err, sql.ErrNoRows):
-			beyond = middle
+			end = middle
 		case err != nil:
 			return 0, err
-		case at > micros || position >= beyond:
-			beyond = middle
+		case createdAt > micros || position >= end:
+			end = middle
 		default:
-			lowest = position + 1
+			start = position + 1
 		}
 	}
-	return beyond, nil
+	return end, nil
 }

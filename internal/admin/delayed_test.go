@@ -96,13 +96,13 @@ func TestOperatorEndsADelay(t *testing.T) {
 	require.Nil(t, r.consumers()[0].BlockedByDelay)
 }
 
-// TestDiscardTakesQueuedRetries: of the failing events, only those stay whose retry is in flight, and the
+// TestDiscardIncludesQueuedRetries: of the failing events, only those stay whose retry is in flight, and the
 // result names them.
-func TestDiscardTakesQueuedRetries(t *testing.T) {
+func TestDiscardIncludesQueuedRetries(t *testing.T) {
 	r := newRig(t)
 	var failures atomic.Int64
 	var mu sync.Mutex
-	var inFlight []admin.Attempted
+	var inFlight []admin.InFlightDelivery
 	hanging, free := make(chan struct{}, 15), make(chan struct{})
 	o := r.options("crm")
 	o.Concurrency, o.BackoffMin, o.BackoffMax = 4, time.Hour, time.Hour
@@ -111,7 +111,7 @@ func TestDiscardTakesQueuedRetries(t *testing.T) {
 			return errors.New("500")
 		}
 		mu.Lock()
-		inFlight = append(inFlight, admin.Attempted{Target: "crm", EventID: e.ID})
+		inFlight = append(inFlight, admin.InFlightDelivery{Target: "crm", EventID: e.ID})
 		mu.Unlock()
 		hanging <- struct{}{}
 		<-free

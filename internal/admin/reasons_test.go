@@ -15,7 +15,7 @@ import (
 	"outlog/store"
 )
 
-func TestEveryReasonHasWords(t *testing.T) {
+func TestEveryReasonHasAText(t *testing.T) {
 	for why := delivery.Queued; why < delivery.ReasonCount; why++ {
 		a := admin.Account{Status: delivery.Status{State: delivery.Failing, Reason: why}, Target: "crm", Resendable: true}
 		require.NotEmpty(t, a.Text(time.Now()), "reason %d", why)
@@ -24,8 +24,8 @@ func TestEveryReasonHasWords(t *testing.T) {
 	}
 }
 
-// TestRandomBlame: every command blames the event that a user must deal with first, and counts the same events behind it.
-func TestRandomBlame(t *testing.T) {
+// TestRandomBlockerExplanations: every command blames the event that a user must deal with first, and counts the same events behind it.
+func TestRandomBlockerExplanations(t *testing.T) {
 	t.Parallel()
 	random := rand.New(rand.NewPCG(testkit.Seed(t), 0))
 	for round := range 12 {

@@ -38,107 +38,107 @@ type Fate struct {
 	Trouble
 }
 
-func fates(ctx context.Context, db *store.DB, q store.Querier, r *outbox.Record) ([]Fate, error) {
-	outcomes, err := delivery.Outcomes(ctx, q, r.EventID, r.Position, r.Type)
+func readDeliveryDetails(ctx context.Context, db *store.DB, q store.Querier, event *outbox.Record) ([]Fate, error) {
+	outcomes, err := delivery.Outcomes(ctx, q, event.EventID, event.Position, event.Type)
 	if err != nil {
 		return nil, err
 	}
 
-	list := make([]Fate, len(outcomes))
-	for i, o := range outcomes {
-		f := &list[i]
-		f.Outcome = o.Outcome
-		if err := f.readHistory(ctx, q, r); err != nil {
+	details := make([]Fate, len(outcomes))
+	for i, outcome := range outcomes {
+		detail := &details[i]
+		detail.Outcome = outcome.Outcome
+		if err := detail.readHistory(ctx, q, event); err != nil {
 			return nil, err
 		}
-		if err := f.readAccount(ctx, db, q, r, o.Facts); err != nil {
+		if err := detail.readExplanation(ctx, db, q, event, outcome.Facts); err != nil {
 			return nil, err
 		}
 	}
-	return list, nil
+	return details, nil
 }
 
 // readHistory sets Position, FailureHistory, Responses and Attempts.
-func (f *Fate) readHistory(ctx context.Context, q store.Querier, r *outbox.Record) (err error) {
-	err = q.QueryRowContext(ctx, `SELECT position FROM outlog_consumers WHERE name = ?`, f.Name).Scan(&f.Position)
+func (d *Fate) readHistory(ctx context.Context, q store.Querier, event *outbox.Record) (err error) {
+	err = q.QueryRowContext(ctx, `SELECT position FROM outlog_consumers WHERE name = ?`, d.Name).Scan(&d.Position)
 	if err != nil {
 		return err
 	}
 
-	if f.Trouble, err = trouble(ctx, q, f.Name, r); err != nil {
+	if d.Trouble, err = readFailureHistory(ctx, q, d.Name, event); err != nil {
 		return err
 	}
-	for _, a := range f.History {
+	for _, a := range d.History {
 		if a.Outcome == "failed" {
-			f.Attempts++
+			d.Attempts++
 		}
 	}
 
-	return f.readResponses(ctx, q, r.EventID)
+	return d.readResponses(ctx, q, event.EventID)
 }
 
 // readExplanation sets Explanation, and the JSON fields that are derived from it.
-func (f *Fate) readAccount(
-	ctx context.Context, db *store.DB, q store.Querier, r *outbox.Record, facts delivery.Facts,
+func (d *Fate) readExplanation(
+	ctx context.Context, db *store.DB, q store.Querier, event *outbox.Record, facts delivery.Facts,
 ) (err error) {
 	if facts.DeliveryState().IsOpen() {
-		if err := f.addLiveFacts(ctx, db, q, r, &facts); err != nil {
+		if err := d.addLiveFacts(ctx, db, q, event, &facts); err != nil {
 			return err
 		}
 	}
 
-	a := Account{
-		Status:  facts.StatusAt(db.Now()),
-		Target:  f.Name,
-		event:   link(r),
-		trouble: f.Trouble,
+	explanation := Account{
+		Status:   facts.StatusAt(db.Now()),
+		Target:   d.Name,
+		event:    newEventRef(event),
+		failures: d.Trouble,
 	}
-	if f.Parked != nil {
-		a.attempts, a.lastError = f.Parked.Attempts, f.Parked.LastError
+	if d.Parked != nil {
+		explanation.attempts, explanation.lastError = d.Parked.Attempts, d.Parked.LastError
 	}
-	if a.Resendable, err = Resendable(ctx, q, f.Name); err != nil {
+	if explanation.Resendable, err = IsResendable(ctx, q, d.Name); err != nil {
 		return err
 	}
-	if a.hasWhen, err = intake.Exists(ctx, q); err != nil {
+	if explanation.isTarget, err = intake.Exists(ctx, q); err != nil {
 		return err
 	}
 
-	f.Account = a
-	f.Activity = a.Activity()
-	f.Paused = facts.Paused
-	f.Failing = a.State == delivery.Failing
-	f.Filtered = a.Reason == delivery.Filtered
-	if a.Reason == delivery.Leased {
-		f.LeasedUntil = &a.Until
+	d.Account = explanation
+	d.Activity = explanation.Activity()
+	d.Paused = facts.Paused
+	d.Failing = explanation.State == delivery.Failing
+	d.Filtered = explanation.Reason == delivery.Filtered
+	if explanation.Reason == delivery.Leased {
+		d.LeasedUntil = &explanation.Until
 	}
-	if a.State == delivery.Delivered {
-		f.Attempts++
+	if explanation.State == delivery.Delivered {
+		d.Attempts++
 	}
 	return nil
 }
 
 // addLiveFacts adds the facts about an unfinished delivery that depend on the current time or on
 // other processes.
-func (f *Fate) addLiveFacts(
-	ctx context.Context, db *store.DB, q store.Querier, r *outbox.Record, facts *delivery.Facts,
+func (d *Fate) addLiveFacts(
+	ctx context.Context, db *store.DB, q store.Querier, event *outbox.Record, facts *delivery.Facts,
 ) error {
-	live, err := readLiveState(ctx, db, q, f.Name)
+	live, err := readLiveState(ctx, db, q, d.Name)
 	if err != nil {
 		return err
 	}
-	live.addTo(facts, r.EventID)
-	return facts.AddDelay(ctx, q, f.Name, r, db.Now())
+	live.addTo(facts, event.EventID)
+	return facts.AddDelay(ctx, q, d.Name, event, db.Now())
 }
 
 // maxResponses is how many of an event's responses are read for each consumer.
 const maxResponses = 20
 
 // readResponses sets Responses.
-func (f *Fate) readResponses(ctx context.Context, q store.Querier, eventID string) error {
+func (d *Fate) readResponses(ctx context.Context, q store.Querier, eventID string) error {
 	scan := func(rows *sql.Rows, a *Attempt) error {
 		var at int64
 		err := rows.Scan(&at, &a.Attempt, &a.Outcome, &a.Error, &a.Status, &a.Milliseconds, &a.Request)
-		a.At = instant(at)
+		a.At = fromMicros(at)
 		return err
 	}
 	responses, err := store.All(ctx, q, scan, `
@@ -146,25 +146,25 @@ func (f *Fate) readResponses(ctx context.Context, q store.Querier, eventID strin
 		FROM outlog_responses
 		WHERE consumer = ? AND event_id = ?
 		ORDER BY at DESC
-		LIMIT ?`, f.Name, eventID, maxResponses)
+		LIMIT ?`, d.Name, eventID, maxResponses)
 
 	for _, a := range slices.Backward(responses) {
-		f.Responses = append(f.Responses, a)
+		d.Responses = append(d.Responses, a)
 	}
 	return err
 }
 
 // Timeline returns History and Responses together, oldest first.
-func (f *Fate) Timeline() []Attempt {
-	all := slices.Concat(f.History, f.Responses)
+func (d *Fate) Timeline() []Attempt {
+	all := slices.Concat(d.History, d.Responses)
 	slices.SortStableFunc(all, func(a, b Attempt) int { return a.At.Compare(b.At) })
 	return all
 }
 
 // IsFinished reports whether the event was delivered, given up, skipped by `when`, or overtaken
 // by a newer event of its aggregate.
-func (f *Fate) Finished() bool {
-	switch f.Account.Reason {
+func (d *Fate) Finished() bool {
+	switch d.Account.Reason {
 	case delivery.NoReason, delivery.Filtered, delivery.Overtaken:
 		return true
 	}

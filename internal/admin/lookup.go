@@ -1,0 +1,144 @@
+package admin
+
+import (
+	"context"
+	"database/sql"
+	"errors"
+	"fmt"
+	"strconv"
+	"strings"
+
+	"outlog/outbox"
+	"outlog/store"
+)
+
+// Lookup returns the events that text identifies, possibly without their payloads. It tries text
+// as an event id, as an aggregate (ID or TYPE/ID), as a position, and last as in EventIDs.
+//
+// truncated lists the aggregates that have more than MaxEvents events. For these, Lookup only
+// returns the newest events, and any older event that blocks them.
+//
+// Errors: outbox.ErrNotFound.
+func Lookup(
+	ctx context.Context, db *store.DB, text string,
+) (events []outbox.Record, truncated []outbox.Aggregate, err error) {
+	ids, err := EventIDs(ctx, db, text)
+	if err != nil {
+		return nil, nil, err
+	}
+
+	err = inSnapshot(ctx, db, func(q store.Querier) (err error) {
+		events, truncated, err = lookup(ctx, q, text, ids)
+		return err
+	})
+	return events, truncated, err
+}
+
+// lookup implements Lookup. ids is the result of EventIDs for text.
+func lookup(
+	ctx context.Context, q store.Querier, text string, ids []string,
+) (found []outbox.Record, truncated []outbox.Aggregate, err error) {
+	isEventID := len(ids) == 1 && ids[0] == strings.ToUpper(text)
+	if isEventID {
+		if found, err = readEvents(ctx, q, ids); err != nil {
+			return nil, nil, err
+		}
+		if len(found) > 0 {
+			return found, nil, nil
+		}
+	}
+
+	if found, truncated, err = lookupByAggregate(ctx, q, text); err != nil {
+		return nil, nil, err
+	}
+	if len(found) > 0 {
+		return found, truncated, nil
+	}
+
+	if position, err := strconv.ParseInt(text, 10, 64); err == nil {
+		event, err := outbox.AtFrom(ctx, q, position)
+		if !errors.Is(err, outbox.ErrNotFound) {
+			return []outbox.Record{event}, nil, err
+		}
+	}
+
+	// The application's ids come last, so that its id 42 hides neither aggregate 42 nor position 42.
+	if found, err = readEvents(ctx, q, ids); err != nil {
+		return nil, nil, err
+	}
+	if len(found) > 0 {
+		return found, nil, nil
+	}
+
+	return nil, nil, notFoundError(ctx, q, text)
+}
+
+// lookupByAggregate returns the events of each aggregate that has text as its id or its TYPE/ID.
+func lookupByAggregate(
+	ctx context.Context, q store.Querier, text string,
+) (found []outbox.Record, truncated []outbox.Aggregate, err error) {
+	candidates, err := candidateAggregates(ctx, q, text)
+	if err != nil {
+		return nil, nil, err
+	}
+
+	for _, aggregate := range candidates {
+		events, isTruncated, err := listAggregate(ctx, q, aggregate)
+		if err != nil {
+			return nil, nil, err
+		}
+		found = append(found, events...)
+		if isTruncated {
+			truncated = append(truncated, aggregate)
+		}
+	}
+	return found, truncated, nil
+}
+
+// notFoundError returns the error for a lookup without a result. It mentions pruned events.
+func notFoundError(ctx context.Context, q store.Querier, text string) error {
+	var prunedThrough int64
+	if err := q.QueryRowContext(ctx, `SELECT pruned_through FROM outlog_meta`).Scan(&prunedThrough); err != nil {
+		return err
+	}
+
+	hint := ""
+	if prunedThrough > 0 {
+		hint = fmt.Sprintf("; events through position %d were pruned", prunedThrough)
+	}
+	return fmt.Errorf("%w: %s is not an event id, an aggregate id or a position%s", outbox.ErrNotFound, text, hint)
+}
+
+// readEvents returns the events with the given ids. It skips ids that are not in the log,
+// because the event was pruned or its row is invalid.
+func readEvents(ctx context.Context, q store.Querier, ids []string) (events []outbox.Record, err error) {
+	for _, id := range ids {
+		event, err := outbox.GetFrom(ctx, q, id)
+		if errors.Is(err, outbox.ErrNotFound) {
+			continue
+		}
+		if err != nil {
+			return nil, err
+		}
+		events = append(events, event)
+	}
+	return events, nil
+}
+
+// candidateAggregates returns the aggregates whose id is text, followed by every way to split
+// text into TYPE/ID. The query does one index lookup for each aggregate type.
+func candidateAggregates(ctx context.Context, q store.Querier, text string) ([]outbox.Aggregate, error) {
+	scan := func(rows *sql.Rows, a *outbox.Aggregate) error { return rows.Scan(&a.Type, &a.ID) }
+	list, err := store.All(ctx, q, scan, `
+		WITH RECURSIVE types (type) AS (
+			SELECT min(aggregate_type) FROM outlog_aggregates
+			UNION ALL
+			SELECT (SELECT min(aggregate_type) FROM outlog_aggregates WHERE aggregate_type > type)
+			FROM types
+			WHERE type IS NOT NULL
+		)
+		SELECT aggregate_type, aggregate_id
+		FROM types
+		JOIN outlog_aggregates ON aggregate_type = type AND aggregate_id = ?`, text)
+	return append(list, splitAtEachSlash(text)...), err
+}
