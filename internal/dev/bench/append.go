@@ -11,10 +11,10 @@ import (
 	"outlog/store"
 )
 
-// callers is how many append at once.
+// concurrentCallers is the number of goroutines that append at the same time.
 const callers = 64
 
-// append measures orders committed by many callers, at FULL.
+// benchAppend measures how fast concurrent callers commit orders, with synchronous = FULL.
 func (b *Bench) append(ctx context.Context) error {
 	n := b.size.appends
 	update := func(place func(context.Context, *node.Node, int) error) func(context.Context, string) (sample, error) {
@@ -48,6 +48,7 @@ func (b *Bench) append(ctx context.Context) error {
 	alone := side{"one transaction each", "orders/s", func(_ context.Context, dir string) (sample, error) {
 		return commitEach(dir, callers, max(1, n/4/callers), 0)
 	}}
+
 	all, err := b.compare(ctx, b.size.rounds, outlog, unchecked, orderOnly, withRow, byHand, alone)
 	if err != nil {
 		return err
@@ -58,13 +59,14 @@ func (b *Bench) append(ctx context.Context) error {
 	return nil
 }
 
-// dropChecks makes a log whose triggers refuse nothing, and only note each aggregate's version:
-// the least that a log with unique ids and versions must do.
+// dropChecks creates a log whose triggers validate nothing, and only record each aggregate's
+// version. That is the minimum for a log with unique ids and versions.
 func dropChecks(dir string) error {
 	db, err := openBare(dir, "FULL")
 	if err != nil {
 		return err
 	}
+
 	_, err = db.exec(`DROP TRIGGER outbox_before_insert; DROP TRIGGER outbox_after_insert;
 		CREATE TRIGGER outbox_after_insert AFTER INSERT ON outbox BEGIN
 			REPLACE INTO outlog_aggregates VALUES (NEW.aggregate_type, NEW.aggregate_id, NEW.aggregate_version, NEW.position);
@@ -72,15 +74,17 @@ func dropChecks(dir string) error {
 	return errors.Join(err, db.close())
 }
 
-// groupCommit appends with a hand-written loop.
+// timeGroupCommit times n appends through a hand-written group commit, without outlog.
 func groupCommit(dir string, n int) (s sample, err error) {
 	db, err := openBare(dir, "FULL")
 	if err != nil {
 		return s, err
 	}
+
 	orders := make(chan *order, callers)
 	var wg sync.WaitGroup
 	wg.Go(func() { db.group(orders) })
+
 	s, err = timed(func() (int, error) {
 		return n, each(callers, n, func(i int) error {
 			o := newBareOrder(i)
@@ -88,18 +92,20 @@ func groupCommit(dir string, n int) (s sample, err error) {
 			return <-o.done
 		})
 	})
+
 	close(orders)
 	wg.Wait()
 	return s, errors.Join(err, db.close())
 }
 
-// commitEach gives each of so many callers a transaction of its own for each order. A sync
-// takes slower longer than the disk does.
+// timeSingleCommits times appends without outlog, with one transaction for each order. To
+// simulate a slow disk, it holds the lock for syncDelay after each commit.
 func commitEach(dir string, callers, perCaller int, slower time.Duration) (s sample, err error) {
 	db, err := openBare(dir, "FULL")
 	if err != nil {
 		return s, err
 	}
+
 	n := callers * perCaller
 	s, err = timed(func() (int, error) {
 		return n, each(callers, n, func(i int) error {

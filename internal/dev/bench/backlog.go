@@ -7,8 +7,8 @@ import (
 	"outlog/node"
 )
 
-// backlog measures a node that starts with a full log, until all is published
-// and both consumers have applied it.
+// benchBacklog measures how fast a node drains a backlog: from its start until all events are
+// published, and both consumers have applied them.
 func (b *Bench) backlog(ctx context.Context) error {
 	n := b.size.log
 	dir, err := b.newLog(ctx, n)
@@ -16,6 +16,7 @@ func (b *Bench) backlog(ctx context.Context) error {
 		return err
 	}
 	defer os.RemoveAll(dir)
+
 	outlog := side{"drain by relay and two consumers", "events/s", func(ctx context.Context, to string) (s sample, err error) {
 		if err := copyLog(dir, to); err != nil {
 			return s, err
@@ -24,6 +25,7 @@ func (b *Bench) backlog(ctx context.Context) error {
 		if err != nil {
 			return s, err
 		}
+
 		return s, running(ctx, nd, func(ctx context.Context) error {
 			s, err = timed(func() (int, error) {
 				if err := applied(ctx, nd, int64(n)); err != nil {
@@ -34,6 +36,7 @@ func (b *Bench) backlog(ctx context.Context) error {
 			return err
 		})
 	}}
+
 	all, err := b.compare(ctx, b.size.rounds, outlog)
 	if err != nil {
 		return err

@@ -14,8 +14,8 @@ import (
 	"outlog/node"
 )
 
-// bare is SQLite without outlog: one connection that is held, statements
-// prepared once, the settings that the store uses, no contexts that can end.
+// bareDB is SQLite without outlog. It holds one connection with the store's settings, prepares
+// each statement once, and uses no cancellable contexts.
 type bare struct {
 	db    *sql.DB
 	conn  *sql.Conn
@@ -23,8 +23,8 @@ type bare struct {
 	sync.Mutex
 }
 
-// openBare opens the database that the shop's node has made in dir. synchronous
-// is FULL or NORMAL.
+// openBareDB lets a node create the shop's database in dir, and then opens it directly.
+// synchronous is FULL or NORMAL.
 func openBare(dir, synchronous string) (*bare, error) {
 	n, err := openNode(context.Background(), dir, node.Options{})
 	if err != nil {
@@ -33,6 +33,7 @@ func openBare(dir, synchronous string) (*bare, error) {
 	if err := n.Close(); err != nil {
 		return nil, err
 	}
+
 	ctx := context.Background()
 	b := &bare{stmts: map[string]*sql.Stmt{}}
 	if b.db, err = sql.Open("sqlite", "file:"+(&url.URL{Path: node.DatabasePath(dir)}).EscapedPath()); err != nil {
@@ -70,7 +71,7 @@ func (b *bare) stmt(query string) (s *sql.Stmt, err error) {
 	return s, nil
 }
 
-// transaction commits what fn did, or undoes it.
+// transaction runs fn in a write transaction, and rolls back if fn fails.
 func (b *bare) transaction(fn func() error) error {
 	if _, err := b.exec("BEGIN IMMEDIATE"); err != nil {
 		return err
@@ -83,16 +84,20 @@ func (b *bare) transaction(fn func() error) error {
 	return err
 }
 
-// order is an order on its way into the database.
+// pendingOrder is an order that waits to be committed.
 type order struct {
 	orderPlaced
 	eventID string
 	payload []byte
-	done    chan error // of the group's commit
+	done    chan error // It receives the result of the group commit.
 }
 
 func newBareOrder(seq int) *order {
-	o := &order{orderPlaced: newOrder(ulid.Make().String(), seq), eventID: ulid.Make().String(), done: make(chan error, 1)}
+	o := &order{
+		orderPlaced: newOrder(ulid.Make().String(), seq),
+		eventID:     ulid.Make().String(),
+		done:        make(chan error, 1),
+	}
 	o.payload = o.orderPlaced.payload()
 	return o
 }
@@ -100,14 +105,16 @@ func newBareOrder(seq int) *order {
 const insertEvent = `INSERT INTO outbox (event_id, aggregate_type, aggregate_id, aggregate_version, previous_position,
 	type, schema_version, content_type, payload, headers, created_at) VALUES (?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?)`
 
-// write is what an order costs at least: the same statements as those of Append,
-// and the same triggers.
+// write inserts an order and its event with the same statements and triggers as Append. This is
+// the minimum cost of an order.
 func (b *bare) write(o *order) error {
 	now := time.Now().UnixMicro()
 	if _, err := b.exec(insertOrder, o.OrderID, o.Customer, o.TotalCents, now); err != nil {
 		return err
 	}
-	r, err := b.exec(insertEvent, o.eventID, aggregateType, o.OrderID, 1, 0, eventType, 1, "application/json", o.payload, "{}", now)
+
+	r, err := b.exec(insertEvent,
+		o.eventID, aggregateType, o.OrderID, 1, 0, eventType, 1, "application/json", o.payload, "{}", now)
 	if err != nil {
 		return err
 	}
@@ -115,8 +122,8 @@ func (b *bare) write(o *order) error {
 	return err
 }
 
-// group commits what callers send, as many at once as are there: the loop that
-// one would write by hand.
+// commitGroups is a hand-written group commit. Each transaction includes all orders that are
+// waiting, up to 256. It returns when orders is closed.
 func (b *bare) group(orders <-chan *order) {
 	const most = 256
 	for first := range orders {
@@ -141,6 +148,7 @@ func (b *bare) group(orders <-chan *order) {
 			}
 			return nil
 		})
+
 		for _, o := range members {
 			o.done <- err
 		}

@@ -8,53 +8,92 @@ import (
 	"time"
 )
 
-// Options say what to measure, and how long.
+// Options select the scenarios and their size.
 type Options struct {
-	// Dir is an empty directory for all that is written. Required.
+	// Dir is an empty directory for all files. It is required.
 	Dir string
-	// Size is how much is done. Required: one of Smoke, Quick, Full.
+
+	// Size is Smoke, Quick or Full. It is required.
 	Size Size
-	// Service is what the scenarios idle and pending start.
+
+	// Service is the process that the scenarios idle, pending and large start.
 	Service Service
-	// Beside starts what the scenarios run, deliveries, quiet, capture and growth measure: `outlog run` with the
-	// outlog.yaml in a directory, from the beginning of its database. It returns when that is ready.
+
+	// StartRun starts `outlog run` with the outlog.yaml in dir, from the beginning of its database,
+	// and returns when it is ready. The scenarios run, deliveries, quiet, capture and growth use it.
 	Beside func(ctx context.Context, dir string) (Process, error)
-	// Only are the scenarios to run. Empty: those of the size.
+
+	// Only lists the scenarios to run. If it is empty, Size selects them.
 	Only []string
 }
 
-// Size is how much the scenarios do.
+// Size sets the amount of work in each scenario.
 type Size struct {
-	rounds    int           // of each comparison
+	rounds    int           // repetitions of each comparison
 	appends   int           // orders per round
-	log       int           // events in a log that is drained
-	load      time.Duration // of the pipeline, per round
-	latency   time.Duration // of the open loop
-	idle      time.Duration // that an idle service is watched
-	quiet     int           // events that are measured at one a second
-	pending   int           // events when the service starts
-	large     int           // events in a long log
-	captured  []int         // rows of each captured table
-	steady    int           // seconds of each measurement of growth
-	many      []int         // numbers of targets, and of captured tables
-	files     []int         // numbers of files
-	scenarios []string      // to run
+	log       int           // events in a backlog
+	load      time.Duration // per round
+	latency   time.Duration
+	idle      time.Duration
+	quiet     int      // events that are measured at one per second
+	pending   int      // events that are waiting when the service starts
+	large     int      // events in a large log
+	captured  []int    // table sizes for the scenario capture
+	steady    int      // the length of each phase of the scenario growth
+	many      []int    // numbers of targets, and of captured tables
+	files     []int    // numbers of application files
+	scenarios []string // the default for Options.Only
 }
 
-// What can be measured.
+// These are the available sizes.
 var (
-	// Smoke is what a build can afford: the ratios that show a clear drop.
-	Smoke = Size{rounds: 3, appends: 6000, log: 20_000, load: 2 * time.Second, scenarios: []string{"append", "relay", "consume", "pipeline"}}
+	// Smoke is short enough for CI. It only measures the ratios that reveal a clear regression.
+	Smoke = Size{
+		rounds:    3,
+		appends:   6000,
+		log:       20_000,
+		load:      2 * time.Second,
+		scenarios: []string{"append", "relay", "consume", "pipeline"},
+	}
+
 	// Quick takes minutes instead of half an hour.
-	Quick = Size{rounds: 3, appends: 20_000, log: 50_000, load: 5 * time.Second, latency: 10 * time.Second, idle: 10 * time.Second, quiet: 20, pending: 100_000, large: 300_000,
-		captured: []int{10_000, 100_000}, steady: 12, many: []int{1, 10, 100}, files: []int{10, 100}, scenarios: Scenarios()}
-	// Full is what the documented figures come from.
-	Full = Size{rounds: 5, appends: 50_000, log: 100_000, load: 60 * time.Second,
-		latency: 30 * time.Second, idle: 60 * time.Second, quiet: 120, pending: 1_000_000, large: 10_000_000,
-		captured: []int{10_000, 100_000, 1_000_000}, steady: 60, many: []int{1, 10, 100}, files: []int{10, 100, 1000}, scenarios: Scenarios()}
+	Quick = Size{
+		rounds:    3,
+		appends:   20_000,
+		log:       50_000,
+		load:      5 * time.Second,
+		latency:   10 * time.Second,
+		idle:      10 * time.Second,
+		quiet:     20,
+		pending:   100_000,
+		large:     300_000,
+		captured:  []int{10_000, 100_000},
+		steady:    12,
+		many:      []int{1, 10, 100},
+		files:     []int{10, 100},
+		scenarios: Scenarios(),
+	}
+
+	// Full produces the figures in the manual.
+	Full = Size{
+		rounds:    5,
+		appends:   50_000,
+		log:       100_000,
+		load:      60 * time.Second,
+		latency:   30 * time.Second,
+		idle:      60 * time.Second,
+		quiet:     120,
+		pending:   1_000_000,
+		large:     10_000_000,
+		captured:  []int{10_000, 100_000, 1_000_000},
+		steady:    60,
+		many:      []int{1, 10, 100},
+		files:     []int{10, 100, 1000},
+		scenarios: Scenarios(),
+	}
 )
 
-// Bench is a run.
+// Bench is one run of the selected scenarios.
 type Bench struct {
 	opts      Options
 	size      Size
@@ -63,14 +102,13 @@ type Bench struct {
 	step      func()
 }
 
-// scenario is one question.
+// scenario is one benchmark.
 type scenario struct {
 	name  string
-	steps int // of the progress bar
+	steps int // how often run advances the progress bar
 	run   func(ctx context.Context) error
 }
 
-// all are the scenarios there are.
 func (b *Bench) all() []scenario {
 	n := b.size.rounds
 	return []scenario{
@@ -95,7 +133,7 @@ func (b *Bench) all() []scenario {
 	}
 }
 
-// Scenarios are the names for Options.Only.
+// Scenarios returns the names that Options.Only accepts.
 func Scenarios() (names []string) {
 	for _, s := range (&Bench{}).all() {
 		names = append(names, s.name)
@@ -110,11 +148,13 @@ func New(o Options) (*Bench, error) {
 	if len(names) == 0 {
 		names = o.Size.scenarios
 	}
+
 	for _, s := range b.all() {
 		if slices.Contains(names, s.name) {
 			b.scenarios = append(b.scenarios, s)
 		}
 	}
+
 	for _, name := range names {
 		if !slices.Contains(Scenarios(), name) {
 			return nil, fmt.Errorf("no scenario %q; there are %s", name, strings.Join(Scenarios(), ", "))
@@ -123,7 +163,7 @@ func New(o Options) (*Bench, error) {
 	return b, nil
 }
 
-// Steps is how often Run calls step.
+// Steps returns how often Run will call step.
 func (b *Bench) Steps() (n int) {
 	for _, s := range b.scenarios {
 		n += s.steps
@@ -139,6 +179,7 @@ func (b *Bench) Run(ctx context.Context, step func()) (Report, error) {
 	if b.report.Machine, err = machine(b.opts.Dir); err != nil {
 		return b.report, err
 	}
+
 	for _, s := range b.scenarios {
 		if err := s.run(ctx); err != nil {
 			return b.report, fmt.Errorf("%s: %w", s.name, err)
@@ -147,7 +188,7 @@ func (b *Bench) Run(ctx context.Context, step func()) (Report, error) {
 	return b.report, ctx.Err()
 }
 
-// found adds figures to the report.
+// addFigures adds a scenario's figures to the report.
 func (b *Bench) found(scenario string, figures ...Figure) {
 	for _, f := range figures {
 		f.Scenario = scenario

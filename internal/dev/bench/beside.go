@@ -24,12 +24,11 @@ import (
 	"outlog/outbox"
 )
 
-// eventsPerSecond is how many events the application beside `outlog run` commits when
-// latency is measured.
+// eventsPerSecond is the application's commit rate while the latency of `outlog run` is measured.
 const eventsPerSecond = 200
 
-// beside measures `outlog run`: from the commit of an application to its webhook, from a
-// backlog, and with nothing to do.
+// benchRun measures `outlog run`: the latency from an application's commit to the webhook, the
+// cost while idle, and the throughput from a backlog.
 func (b *Bench) beside(ctx context.Context) error {
 	var latency *hdrhistogram.Histogram
 	var idle idleCost
@@ -46,6 +45,7 @@ func (b *Bench) beside(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
+
 	b.found("run", percentiles("committed to webhook", latency, 5, 25, 0)...)
 	b.found("run", idle.figures("idle: ", 0.5)...)
 	return b.webhookBacklog(ctx)
@@ -65,8 +65,11 @@ func newApplication(ctx context.Context, dir, webhook string) (*application, err
 	return openApplication(ctx, dir, webhook, "", 5*time.Second, table)
 }
 
-// openApplication writes an outlog.yaml that ends with settings, and creates the file from schema.
-func openApplication(ctx context.Context, dir, webhook, settings string, busyTimeout time.Duration, schema string) (*application, error) {
+// openApplication creates an application's file from schema. It also writes an outlog.yaml with
+// one webhook, followed by settings.
+func openApplication(
+	ctx context.Context, dir, webhook, settings string, busyTimeout time.Duration, schema string,
+) (*application, error) {
 	config := fmt.Sprintf("database: app.db\ndeliver: { crm: { webhook: %q, concurrency: %d } }\n", webhook, webhooks)
 	if err := writeSettings(dir, config+settings); err != nil {
 		return nil, err
@@ -85,6 +88,7 @@ func openFile(ctx context.Context, path string, busyTimeout time.Duration, schem
 	if err != nil {
 		return nil, err
 	}
+
 	if _, err := db.ExecContext(ctx, schema); err != nil {
 		return nil, errors.Join(err, db.Close())
 	}
@@ -110,13 +114,14 @@ func reaches(ctx context.Context, log *sql.DB, query string) error {
 	}
 }
 
-// commit writes events from one number up to another, in one transaction.
+// commit inserts the events with the sequence numbers [from, to) in one transaction.
 func (a *application) commit(ctx context.Context, from, to int) error {
 	tx, err := a.db.BeginTx(ctx, nil)
 	if err != nil {
 		return err
 	}
-	defer tx.Rollback() // does nothing after Commit
+	defer tx.Rollback()
+
 	for n := from; n < to; n++ {
 		_, err := tx.ExecContext(ctx, `INSERT INTO outbox (aggregate_type, aggregate_id, type, payload) VALUES ('order', ?, 'OrderPlaced', ?)`, n%aggregates, fmt.Sprintf(`{"seq":%d}`, n))
 		if err != nil {
@@ -126,12 +131,12 @@ func (a *application) commit(ctx context.Context, from, to int) error {
 	return tx.Commit()
 }
 
-// arrivals notes when the webhooks of n events first come.
+// arrivalRecorder is a webhook handler that records when each event first arrives.
 type arrivals struct {
 	mu   sync.Mutex
-	at   []time.Time
+	at   []time.Time // by sequence number
 	left int
-	all  chan struct{}
+	all  chan struct{} // It is closed when all events have arrived.
 }
 
 func newArrivals(n int) *arrivals {
@@ -146,6 +151,7 @@ func (a *arrivals) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 		w.WriteHeader(http.StatusBadRequest)
 		return
 	}
+
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	if a.at[e.Payload.Seq].IsZero() {
@@ -166,8 +172,11 @@ func (a *arrivals) wait(ctx context.Context) error {
 	}
 }
 
-// webhookLatency commits events at their times, and calls after once all have arrived.
-func (b *Bench) webhookLatency(ctx context.Context, dir string, after func(Process) error) (h *hdrhistogram.Histogram, err error) {
+// webhookLatency commits events at a steady rate, and returns the latencies from commit to
+// webhook. It calls beforeStop when all events have arrived, while outlog is still running.
+func (b *Bench) webhookLatency(
+	ctx context.Context, dir string, after func(Process) error,
+) (h *hdrhistogram.Histogram, err error) {
 	n := int(b.size.latency/time.Second) * eventsPerSecond
 	got := newArrivals(n)
 	t, err := newTarget(got)
@@ -175,16 +184,19 @@ func (b *Bench) webhookLatency(ctx context.Context, dir string, after func(Proce
 		return nil, err
 	}
 	defer t.close()
+
 	app, err := newApplication(ctx, dir, t.url)
 	if err != nil {
 		return nil, err
 	}
 	defer app.db.Close()
+
 	p, err := b.opts.Beside(ctx, dir)
 	if err != nil {
 		return nil, err
 	}
 	defer func() { err = errors.Join(err, p.Stop(ctx)) }()
+
 	committed := make([]time.Time, n)
 	begin := time.Now()
 	for i := range n {
@@ -197,6 +209,7 @@ func (b *Bench) webhookLatency(ctx context.Context, dir string, after func(Proce
 	if err := got.wait(ctx); err != nil {
 		return nil, err
 	}
+
 	h = hdrhistogram.New(1, 60_000_000, 3)
 	for i := range n {
 		_ = h.RecordValue(max(1, got.at[i].Sub(committed[i]).Microseconds()))
@@ -204,8 +217,8 @@ func (b *Bench) webhookLatency(ctx context.Context, dir string, after func(Proce
 	return h, after(p)
 }
 
-// webhookBacklog starts outlog beside an application that has committed much before, in turn
-// with the same number of POSTs.
+// webhookBacklog measures how fast outlog starts and delivers a backlog, compared with sending
+// the same requests directly.
 func (b *Bench) webhookBacklog(ctx context.Context) error {
 	n := max(b.size.log/5, 1)
 	outlog := side{"outlog run from a backlog", "events/s", func(ctx context.Context, dir string) (s sample, err error) {
@@ -215,6 +228,7 @@ func (b *Bench) webhookBacklog(ctx context.Context) error {
 			return s, err
 		}
 		defer t.close()
+
 		app, err := newApplication(ctx, dir, t.url)
 		if err == nil {
 			err = errors.Join(app.commit(ctx, 0, n), app.db.Close())
@@ -222,6 +236,7 @@ func (b *Bench) webhookBacklog(ctx context.Context) error {
 		if err != nil {
 			return s, err
 		}
+
 		var p Process
 		s, err = timed(func() (int, error) {
 			if p, err = b.opts.Beside(ctx, dir); err != nil {
@@ -235,6 +250,7 @@ func (b *Bench) webhookBacklog(ctx context.Context) error {
 		return s, err
 	}}
 	posts := sameRequests(n)
+
 	all, err := b.compare(ctx, b.size.rounds, outlog, posts)
 	if err != nil {
 		return err
@@ -243,7 +259,8 @@ func (b *Bench) webhookBacklog(ctx context.Context) error {
 	return nil
 }
 
-// sameRequests sends n requests as `outlog run` does, with its client, to the same receiver.
+// directWebhookVariant returns a variant that sends n requests with outlog's webhook client, but
+// without a log or a dispatcher.
 func sameRequests(n int) side {
 	return side{"the same requests without outlog", "requests/s", func(ctx context.Context, _ string) (s sample, err error) {
 		t, err := newTarget(newArrivals(n))
@@ -251,15 +268,28 @@ func sameRequests(n int) side {
 			return s, err
 		}
 		defer t.close()
+
 		hook, err := (&webhook.Webhook{URL: t.url, Secrets: []string{webhook.NewSecret().Reveal()}}).Open(kind.Env{})
 		if err != nil {
 			return s, err
 		}
 		defer hook.Close()
+
 		return timed(func() (int, error) {
 			return n, each(webhooks, n, func(i int) error {
-				e, err := deliver.NewEvent(outbox.Record{EventID: ulid.Make().String(), Position: int64(i), AggregateType: "order", AggregateID: fmt.Sprint(i % aggregates),
-					AggregateVersion: 1, Type: "OrderPlaced", SchemaVersion: 1, ContentType: "application/json", CreatedAt: time.Now(), RawHeaders: "{}", Payload: fmt.Appendf(nil, `{"seq":%d}`, i-1)})
+				e, err := deliver.NewEvent(outbox.Record{
+					EventID:          ulid.Make().String(),
+					Position:         int64(i),
+					AggregateType:    "order",
+					AggregateID:      fmt.Sprint(i % aggregates),
+					AggregateVersion: 1,
+					Type:             "OrderPlaced",
+					SchemaVersion:    1,
+					ContentType:      "application/json",
+					CreatedAt:        time.Now(),
+					RawHeaders:       "{}",
+					Payload:          fmt.Appendf(nil, `{"seq":%d}`, i-1),
+				})
 				if err != nil {
 					return err
 				}

@@ -22,14 +22,16 @@ import (
 const (
 	// commitEvery is the time between two commits to a busy file.
 	commitEvery = 50 * time.Millisecond
-	// The aims for the median delay from commit to webhook on a busy file, in milliseconds.
+
+	// These are the goals for the median latency from commit to webhook on a busy file, in ms.
 	aimWithWAL, aimWithoutWAL = 100, 1000
+
 	// captureLimit ends the measurement of a table whose events do not arrive.
 	captureLimit = 20 * time.Minute
 )
 
-// capture measures `outlog run` while it compares a table with its copy, for each size of table,
-// with and without a write-ahead log.
+// benchCapture measures how `outlog run` captures a table, for each table size, with and without
+// a write-ahead log.
 func (b *Bench) capture(ctx context.Context) error {
 	for _, rows := range b.size.captured {
 		for _, wal := range []bool{true, false} {
@@ -49,12 +51,15 @@ func (b *Bench) capture(ctx context.Context) error {
 	return nil
 }
 
-// captured is an application whose table is captured, and the receiver of its webhooks.
+// captureFixture is an application whose table is captured, and also the handler of its webhooks.
 type captured struct {
 	app, log *sql.DB
 	pid      int
-	unused   []int // rows in random order; each changes only once, so each commit has its own event
-	arrived  chan change
+
+	// unchangedRows holds row ids in random order. Each row is only changed once, so that each
+	// commit gets its own event.
+	unused  []int
+	arrived chan change
 
 	transactions, failed int
 }
@@ -73,6 +78,7 @@ func (c *captured) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 		w.WriteHeader(http.StatusBadRequest)
 		return
 	}
+
 	select {
 	case c.arrived <- change{e.Payload.Key.ID, time.Now()}:
 	case <-r.Context().Done():
@@ -81,12 +87,16 @@ func (c *captured) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 
 // captureTable fills a table, starts outlog, and measures it.
 func (b *Bench) captureTable(ctx context.Context, dir string, rows int, wal bool) (figures []Figure, err error) {
-	c := &captured{unused: rand.New(rand.NewPCG(1, 1)).Perm(rows), arrived: make(chan change, b.size.latency/commitEvery)}
+	c := &captured{
+		unused:  rand.New(rand.NewPCG(1, 1)).Perm(rows),
+		arrived: make(chan change, b.size.latency/commitEvery),
+	}
 	t, err := newTarget(c)
 	if err != nil {
 		return nil, err
 	}
 	defer t.close()
+
 	app, err := openApplication(ctx, dir, t.url, "capture: { orders: { columns: all } }\n", 0, fmt.Sprintf(`
 		CREATE TABLE visits (at);
 		CREATE TABLE orders (id INTEGER PRIMARY KEY, name, email, state, total, note);
@@ -96,11 +106,12 @@ func (b *Bench) captureTable(ctx context.Context, dir string, rows int, wal bool
 		return nil, err
 	}
 	defer app.db.Close()
-	if !wal { // such an application needs a busy timeout
+	if !wal { // Without a WAL, the application needs a busy timeout.
 		if _, err := app.db.ExecContext(ctx, `PRAGMA journal_mode = delete; PRAGMA busy_timeout = 5000`); err != nil {
 			return nil, err
 		}
 	}
+
 	begin := time.Now()
 	p, err := b.opts.Beside(ctx, dir)
 	if err != nil {
@@ -111,6 +122,7 @@ func (b *Bench) captureTable(ctx context.Context, dir string, rows int, wal bool
 		return nil, errors.Join(err, p.Stop(ctx))
 	}
 	defer func() { err = errors.Join(err, c.log.Close(), p.Stop(ctx)) }()
+
 	if err := reaches(ctx, c.log, `SELECT first_scan = 'done' FROM capture_tables`); err != nil {
 		return nil, err
 	}
@@ -119,12 +131,14 @@ func (b *Bench) captureTable(ctx context.Context, dir string, rows int, wal bool
 	if err != nil {
 		return nil, err
 	}
+
 	memory := watchMemory(c.pid)
 	figures, err = b.captureCommits(ctx, c, map[bool]float64{true: aimWithWAL, false: aimWithoutWAL}[wal])
 	if own, peak := memory(); own > 0 {
 		figures = append(figures, one("most resident without files, after the first scan", "MiB", float64(own)/mib).atMost(64),
 			one("most resident, with the first scan", "MiB", float64(peak)/mib))
 	}
+
 	figures = append(figures, one("start to end of the first scan", "ms", ms(first)), one("size of the copy / the table", ratio, size))
 	if wal {
 		figures = append(figures, one("committed without a busy timeout", "transactions", float64(c.transactions-c.failed)),
@@ -142,14 +156,22 @@ func (b *Bench) captureCommits(ctx context.Context, c *captured, aim float64) ([
 			return nil, err
 		}
 		idle = append(idle, delay...)
-		retry.Sleep(ctx, time.Duration(10*delay[0])*time.Millisecond) // outlog earns back what the scan has cost
+
+		// Wait until outlog's processor budget has recovered from the scan.
+		retry.Sleep(ctx, time.Duration(10*delay[0])*time.Millisecond)
 	}
+
 	busy, err := c.delays(ctx, int(b.size.latency/commitEvery))
 	if err != nil {
 		return nil, err
 	}
-	figures := []Figure{figure("idle file: committed to webhook", "ms", idle), figure("busy file: committed to webhook", "ms", busy).atMost(aim),
-		one("busy file: committed to webhook, longest", "ms", slices.Max(busy))}
+
+	figures := []Figure{
+		figure("idle file: committed to webhook", "ms", idle),
+		figure("busy file: committed to webhook", "ms", busy).atMost(aim),
+		one("busy file: committed to webhook, longest", "ms", slices.Max(busy)),
+	}
+
 	share, err := c.share(ctx, b.size.latency)
 	if share > 0 {
 		figures = append(figures, one("busy file: processor, without deliveries", "%", share).atMost(10))
@@ -157,7 +179,8 @@ func (b *Bench) captureCommits(ctx context.Context, c *captured, aim float64) ([
 	return figures, err
 }
 
-// commit runs a statement as a transaction. It counts a locked file as a failure, not as an error.
+// commit runs a statement in its own transaction. If the file is locked, it counts a failure and
+// returns false without an error.
 func (c *captured) commit(ctx context.Context, statement string, arg any) (ok bool, err error) {
 	c.transactions++
 	_, err = c.app.ExecContext(ctx, statement, arg)
@@ -182,6 +205,7 @@ func (c *captured) delays(ctx context.Context, n int) (delays []float64, err err
 			committed[c.unused[0]], c.unused = time.Now(), c.unused[1:]
 		}
 	}
+
 	for len(committed) > 0 {
 		select {
 		case got := <-c.arrived:
@@ -196,9 +220,10 @@ func (c *captured) delays(ctx context.Context, n int) (delays []float64, err err
 	return delays, nil
 }
 
-// share returns the percentage of a processor that outlog uses while the application commits to a
-// table that is not captured, or 0 if the system does not say. It measures for at least d, from
-// the end of a scan to the end of a later scan, so that each scan is counted with its rest.
+// measureCPUPercent returns outlog's processor usage while the application commits to a table
+// that is not captured, or 0 if the system does not report it. It measures for at least
+// minDuration, from the end of one scan to the end of another, so that each scan is counted
+// together with its pause.
 func (c *captured) share(ctx context.Context, d time.Duration) (float64, error) {
 	var first mark
 	for last := time.Now().UnixMicro(); retry.Sleep(ctx, commitEvery); {
@@ -214,6 +239,7 @@ func (c *captured) share(ctx context.Context, d time.Duration) (float64, error) 
 			continue
 		}
 		last = scanned
+
 		f, _ := platform.FootprintOf(c.pid)
 		if first.at.IsZero() {
 			first = mark{time.Now(), f.CPU}
@@ -224,7 +250,8 @@ func (c *captured) share(ctx context.Context, d time.Duration) (float64, error) 
 	return 0, ctx.Err()
 }
 
-// sizeOfCopy returns the bytes of the copy, with its index, divided by those of the table.
+// copySizeRatio returns the size of outlog's copy, including its index, divided by the table's
+// size.
 func (c *captured) sizeOfCopy(ctx context.Context) (float64, error) {
 	const query = `SELECT sum(pgsize) FROM dbstat WHERE name IN (SELECT name FROM sqlite_schema WHERE tbl_name = ?)`
 	var copied, table float64
@@ -233,8 +260,9 @@ func (c *captured) sizeOfCopy(ctx context.Context) (float64, error) {
 	return copied / table, err
 }
 
-// watchMemory samples the memory of a process until stop is called. stop returns the largest sample
-// of its own memory, and the most that was ever resident. Both are 0 if the system does not say.
+// watchMemory samples a process's memory until stop is called. stop returns the largest sample
+// without mapped files, and the peak resident size. Both are 0 if the system does not report
+// them.
 func watchMemory(pid int) (stop func() (own, peak int64)) {
 	ctx, cancel := context.WithCancel(context.Background())
 	var wg sync.WaitGroup
@@ -245,6 +273,7 @@ func watchMemory(pid int) (stop func() (own, peak int64)) {
 			own, peak = max(own, f.Own), max(peak, f.Peak)
 		}
 	})
+
 	return func() (int64, int64) {
 		cancel()
 		wg.Wait()

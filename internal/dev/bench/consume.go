@@ -20,6 +20,7 @@ func (b *Bench) consume(ctx context.Context) error {
 		return err
 	}
 	defer os.RemoveAll(dir)
+
 	outlog := side{"outlog", "events/s", func(ctx context.Context, to string) (sample, error) { return applyAll(ctx, dir, to, n) }}
 	inserts := side{"bare inserts", "events/s", func(_ context.Context, to string) (sample, error) { return insertAll(to, rows) }}
 	fetch := side{"bare Fetch and Ack", "events/s", func(ctx context.Context, to string) (sample, error) {
@@ -33,6 +34,7 @@ func (b *Bench) consume(ctx context.Context) error {
 		defer j.close()
 		return timed(func() (int, error) { return n, j.fetchAll(ctx, n, func(jetstream.Msg) {}) })
 	}}
+
 	all, err := b.compare(ctx, b.size.rounds, outlog, inserts, fetch)
 	if err != nil {
 		return err
@@ -42,13 +44,14 @@ func (b *Bench) consume(ctx context.Context) error {
 	return nil
 }
 
-// publishedLog returns a directory whose log of n events is on its stream, and the log.
+// newPublishedLog creates a data directory with n published events, and also returns the events.
 func (b *Bench) publishedLog(ctx context.Context, n int) (dir string, rows []outbox.Record, err error) {
 	log, err := b.newLog(ctx, n)
 	if err != nil {
 		return "", nil, err
 	}
 	defer os.RemoveAll(log)
+
 	if dir, err = os.MkdirTemp(b.opts.Dir, "published-"); err != nil {
 		return "", nil, err
 	}
@@ -61,7 +64,8 @@ func (b *Bench) publishedLog(ctx context.Context, n int) (dir string, rows []out
 	return dir, rows, nil
 }
 
-// applyAll runs one consumer over the published log of from, in a copy at to.
+// timeApply copies the data directory source to runDir, and times one consumer that applies the
+// log's n events there.
 func applyAll(ctx context.Context, from, to string, n int) (s sample, err error) {
 	if err := copyLog(from, to); err != nil {
 		return s, err
@@ -73,6 +77,7 @@ func applyAll(ctx context.Context, from, to string, n int) (s sample, err error)
 	if err := nd.Handle(consumerOf(reserver, reserve)); err != nil {
 		return s, errors.Join(err, nd.Close())
 	}
+
 	return s, running(ctx, nd, func(ctx context.Context) error {
 		s, err = timed(func() (int, error) { return n, nd.WaitApplied(ctx, reserver, int64(n)) })
 		return err
@@ -89,14 +94,15 @@ func readLog(ctx context.Context, dir string) ([]outbox.Record, error) {
 	return rows, errors.Join(err, nd.Close())
 }
 
-// insertAll writes the inbox and effect row of each event, 256 per transaction,
-// without an fsync, as consumers commit.
+// timeBareInserts times a consumer's inserts without outlog: an inbox row and an effect for each
+// event. Like a consumer, it commits 256 events at a time, without an fsync.
 func insertAll(dir string, rows []outbox.Record) (s sample, err error) {
 	const perCommit = 256
 	db, err := openBare(dir, "NORMAL")
 	if err != nil {
 		return s, err
 	}
+
 	s, err = timed(func() (int, error) {
 		for left := rows; len(left) > 0; {
 			batch := left[:min(perCommit, len(left))]

@@ -13,17 +13,20 @@ import (
 	"outlog/internal/base/platform"
 )
 
-// delivery is one backlog that the scenario deliveries measures.
+// deliveryCase describes one backlog of the scenario deliveries.
 type delivery struct {
-	name       string
-	events     int // deliveries that are timed
-	rows       int // that the application commits; if there are more than events, their import is timed too
+	name   string
+	events int // how many deliveries are timed
+
+	// rows is how many rows the application commits. If it exceeds events, the deliveries are timed
+	// while the import is still running.
+	rows       int
 	aggregates int
-	aim        float64 // for the ratio to a bare client
+	aim        float64 // for outlog's rate divided by a bare client's
 }
 
-// deliveries measures the webhooks of `outlog run` from three backlogs. Each is compared with a
-// bare Go client that has as many requests in flight.
+// benchDeliveries measures the webhook throughput of `outlog run` for three backlogs. It
+// compares each with a bare Go client that has the same number of requests in flight.
 func (b *Bench) deliveries(ctx context.Context) error {
 	n := max(b.size.log/5, 4)
 	for _, d := range []delivery{
@@ -33,6 +36,7 @@ func (b *Bench) deliveries(ctx context.Context) error {
 	} {
 		outlog := side{d.name, "events/s", func(ctx context.Context, dir string) (sample, error) { return b.deliver(ctx, dir, d) }}
 		bare := side{"bare client, " + d.name, "requests/s", func(ctx context.Context, _ string) (sample, error) { return d.bare(ctx) }}
+
 		all, err := b.compare(ctx, b.size.rounds, outlog, bare)
 		if err != nil {
 			return err
@@ -42,28 +46,31 @@ func (b *Bench) deliveries(ctx context.Context) error {
 	return nil
 }
 
-// bare sends as many requests without outlog. Their body has the size of an event's document.
+// timeBareClient times the same number of requests without outlog. Each body has the size of an
+// event's document.
 func (d delivery) bare(ctx context.Context) (sample, error) {
 	t, err := newTarget(accept{})
 	if err != nil {
 		return sample{}, err
 	}
 	defer t.close()
+
 	body := make([]byte, 300)
 	return timed(func() (int, error) {
 		return d.events, each(min(webhooks, d.aggregates), d.events, func(int) error { return t.post(ctx, body) })
 	})
 }
 
-// stopwatch is a receiver that measures the time, and the processor time of a process, from its
-// first request to its nth.
+// stopwatch is a webhook handler that measures the elapsed time, and the processor time of the
+// process pid, from the first request to the nth.
 type stopwatch struct {
 	n        int64
 	pid      atomic.Int64
 	requests atomic.Int64
-	marks    chan mark // capacity 2
+	marks    chan mark // It must have a capacity of 2.
 }
 
+// cpuReading is the processor time that a process had used at a point in time.
 type mark struct {
 	at  time.Time
 	cpu time.Duration
@@ -77,7 +84,7 @@ func (w *stopwatch) ServeHTTP(_ http.ResponseWriter, r *http.Request) {
 	}
 }
 
-// wait returns the sample when the nth request has come.
+// wait blocks until the nth request has arrived, and returns the measurement.
 func (w *stopwatch) wait(ctx context.Context) (sample, error) {
 	var marks [2]mark
 	for i := range marks {
@@ -98,26 +105,31 @@ func (b *Bench) deliver(ctx context.Context, dir string, d delivery) (s sample, 
 		return s, err
 	}
 	defer t.close()
+
 	app, err := newApplication(ctx, dir, t.url)
 	if err != nil {
 		return s, err
 	}
 	defer app.db.Close()
+
 	p, err := b.opts.Beside(ctx, dir)
 	if err != nil {
 		return s, err
 	}
 	w.pid.Store(int64(p.PID()))
+
 	commit := func() error {
 		_, err := app.db.ExecContext(ctx, `WITH RECURSIVE seq (n) AS (SELECT 0 UNION ALL SELECT n + 1 FROM seq WHERE n + 1 < ?1)
 			INSERT INTO outbox (aggregate_type, aggregate_id, type, payload) SELECT 'order', n % ?2, 'OrderPlaced', json_object('seq', n) FROM seq`, d.rows, d.aggregates)
 		return err
 	}
+
 	log, err := openLog(dir)
 	if err != nil {
 		return s, errors.Join(err, p.Stop(ctx))
 	}
 	defer func() { err = errors.Join(err, p.Stop(ctx), log.Close()) }()
+
 	if d.rows > d.events {
 		err = commit()
 	} else {
@@ -137,12 +149,14 @@ func importPaused(ctx context.Context, log *sql.DB, n int, commit func() error) 
 	if _, err := log.ExecContext(ctx, `UPDATE outlog_consumers SET paused = 1`); err != nil {
 		return err
 	}
+
 	if err := commit(); err != nil {
 		return err
 	}
 	if err := reaches(ctx, log, fmt.Sprint(`SELECT max(position) >= `, n, ` FROM outbox`)); err != nil {
 		return err
 	}
+
 	_, err := log.ExecContext(ctx, `UPDATE outlog_consumers SET paused = 0`)
 	return err
 }

@@ -13,8 +13,8 @@ import (
 // slowSync is how long an SD card takes for a sync.
 const slowSync = 10 * time.Millisecond
 
-// slowDisk measures orders on a disk whose syncs are slow, which a pause after each sync
-// models on both sides.
+// benchSlowDisk measures appends on a slow disk. Both variants simulate the disk by sleeping
+// after each sync.
 func (b *Bench) slowDisk(ctx context.Context) error {
 	perCaller := max(1, b.size.appends/200)
 	for _, callers := range []int{1, 8, 64} {
@@ -24,15 +24,18 @@ func (b *Bench) slowDisk(ctx context.Context) error {
 			if err != nil {
 				return s, err
 			}
+
 			n := perCaller * callers
 			s, err = timed(func() (int, error) {
 				return n, each(callers, n, func(i int) error { _, err := place(ctx, nd, i); return err })
 			})
 			return s, errors.Join(err, nd.Close())
 		}}
+
 		alone := side{"one transaction each", "orders/s", func(_ context.Context, dir string) (sample, error) {
 			return commitEach(dir, callers, max(1, perCaller/callers), slowSync)
 		}}
+
 		all, err := b.compare(ctx, b.size.rounds, outlog, alone)
 		if err != nil {
 			return err

@@ -17,12 +17,12 @@ import (
 )
 
 const (
-	webhooks   = 64   // requests at once
-	aggregates = 5000 // at most, whose events take turns in the log
+	webhooks   = 64
+	aggregates = 5000 // Events are assigned to this many aggregates, round-robin.
 )
 
-// effects measures external effects from a backlog: one POST for each event, beside the
-// same client's POSTs alone.
+// benchEffects measures a Do handler that sends one POST for each event of a backlog, compared
+// with the same POSTs without outlog.
 func (b *Bench) effects(ctx context.Context) error {
 	n := max(b.size.log/5, 1)
 	log, err := os.MkdirTemp(b.opts.Dir, "log-")
@@ -33,6 +33,7 @@ func (b *Bench) effects(ctx context.Context) error {
 	if err := fillInTurns(ctx, log, n); err != nil {
 		return err
 	}
+
 	outlog := side{"outlog", "events/s", func(ctx context.Context, to string) (sample, error) {
 		if err := copyLog(log, to); err != nil {
 			return sample{}, err
@@ -40,6 +41,7 @@ func (b *Bench) effects(ctx context.Context) error {
 		return postAll(ctx, to, n)
 	}}
 	posts := barePosts(n)
+
 	all, err := b.compare(ctx, b.size.rounds, outlog, posts)
 	if err != nil {
 		return err
@@ -48,7 +50,7 @@ func (b *Bench) effects(ctx context.Context) error {
 	return nil
 }
 
-// barePosts sends n requests without outlog.
+// barePostVariant returns a variant that sends n requests without outlog.
 func barePosts(n int) side {
 	return side{"bare POSTs", "requests/s", func(ctx context.Context, _ string) (s sample, err error) {
 		t, err := newTarget(accept{})
@@ -56,6 +58,7 @@ func barePosts(n int) side {
 			return s, err
 		}
 		defer t.close()
+
 		body := newOrder("order", 1).payload()
 		return timed(func() (int, error) {
 			return n, each(webhooks, n, func(int) error { return t.post(ctx, body) })
@@ -63,12 +66,13 @@ func barePosts(n int) side {
 	}}
 }
 
-// fillInTurns makes a log of n events in which the aggregates take turns.
+// fillRoundRobin creates a log of n events, which it assigns to the aggregates round-robin.
 func fillInTurns(ctx context.Context, dir string, n int) error {
 	nd, err := openNode(ctx, dir, node.Options{Synchronous: "NORMAL"})
 	if err != nil {
 		return err
 	}
+
 	placed := func(_ string, seq int) outbox.Event {
 		e := newOrder(fmt.Sprint("order-", seq%aggregates), seq).event()
 		e.Version = int64(seq/aggregates + 1)
@@ -77,13 +81,15 @@ func fillInTurns(ctx context.Context, dir string, n int) error {
 	return errors.Join(fillWith(ctx, nd, n, placed), nd.Close())
 }
 
-// postAll posts the n events of the log in dir, until all results are stored.
+// timePosts times a consumer that posts the n events of the log in dir, until all results are
+// stored.
 func postAll(ctx context.Context, dir string, n int) (s sample, err error) {
 	t, err := newTarget(accept{})
 	if err != nil {
 		return s, err
 	}
 	defer t.close()
+
 	nd, err := openNode(ctx, dir, node.Options{NoBroker: true})
 	if err != nil {
 		return s, err
@@ -93,6 +99,7 @@ func postAll(ctx context.Context, dir string, n int) (s sample, err error) {
 	if err != nil {
 		return s, errors.Join(err, nd.Close())
 	}
+
 	return s, running(ctx, nd, func(ctx context.Context) error {
 		s, err = timed(func() (int, error) {
 			return n, until(ctx, func() bool { return nd.Status().Consumers[0].Applied >= int64(n) })
@@ -104,12 +111,12 @@ func postAll(ctx context.Context, dir string, n int) (s sample, err error) {
 	})
 }
 
-// accept answers all requests.
+// okHandler responds to every request with 200.
 type accept struct{}
 
 func (accept) ServeHTTP(_ http.ResponseWriter, r *http.Request) { _, _ = io.Copy(io.Discard, r.Body) }
 
-// target is a server on the loopback interface, and its client.
+// receiver is an HTTP server on the loopback interface, together with a client for it.
 type target struct {
 	server *http.Server
 	client *http.Client
@@ -122,7 +129,11 @@ func newTarget(h http.Handler) (*target, error) {
 	if err != nil {
 		return nil, err
 	}
-	t := &target{url: "http://" + l.Addr().String(), client: &http.Client{Transport: &http.Transport{MaxIdleConnsPerHost: webhooks}}}
+
+	t := &target{
+		url:    "http://" + l.Addr().String(),
+		client: &http.Client{Transport: &http.Transport{MaxIdleConnsPerHost: webhooks}},
+	}
 	t.server = &http.Server{Handler: http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		t.got.Add(1)
 		h.ServeHTTP(w, r)
@@ -145,6 +156,7 @@ func (t *target) post(ctx context.Context, body []byte) error {
 	if err != nil {
 		return err
 	}
+
 	_, err = io.Copy(io.Discard, answer.Body)
 	return errors.Join(err, answer.Body.Close())
 }

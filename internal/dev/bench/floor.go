@@ -8,8 +8,8 @@ import (
 	"slices"
 )
 
-// Floors are the least that figures may be, by their keys. They are for ratios:
-// absolute figures say more about the machine.
+// Floors maps a figure's Key to its lowest acceptable value. Floors are meant for ratios,
+// because absolute figures depend mostly on the machine.
 type Floors map[string]float64
 
 // ReadFloors reads a file of floors.
@@ -18,6 +18,7 @@ func ReadFloors(file string) (f Floors, err error) {
 	if err != nil {
 		return nil, err
 	}
+
 	if err := json.Unmarshal(text, &f); err != nil {
 		return nil, fmt.Errorf("%s: %w", file, err)
 	}
@@ -27,8 +28,8 @@ func ReadFloors(file string) (f Floors, err error) {
 	return f, nil
 }
 
-// Below returns the figures under their floor. A floor without its figure is an
-// error: a drop would go unnoticed.
+// Below returns the figures that are below their floor. It fails if a floor's figure was not
+// measured, because a regression would otherwise go unnoticed.
 func (f Floors) Below(r Report) (dropped []Figure, err error) {
 	for _, key := range slices.Sorted(maps.Keys(f)) {
 		i := slices.IndexFunc(r.Figures, func(x Figure) bool { return x.Key() == key })
@@ -42,7 +43,7 @@ func (f Floors) Below(r Report) (dropped []Figure, err error) {
 	return dropped, nil
 }
 
-// Of returns the floors of the figures given.
+// Subset returns the floors for the given figures only.
 func (f Floors) Of(figures []Figure) Floors {
 	some := Floors{}
 	for _, x := range figures {

@@ -18,16 +18,16 @@ import (
 // growthLimit ends a measurement whose events do not arrive.
 const growthLimit = 10 * time.Minute
 
-// dimension is something of which a service can have many, with the figures of each number.
+// dimension is a quantity that the scenario growth scales up, such as the number of targets.
 type dimension struct {
 	name    string
 	counts  []int
 	measure func(ctx context.Context, in *installation, n int) ([]Figure, error)
-	figures [][]Figure
+	figures [][]Figure // the results for each element of counts
 }
 
 // growth measures how the costs of `outlog run` grow with its targets, captured tables and files.
-// It reports nothing on a system that does not say what a process costs.
+// It reports nothing on a system that does not expose a process's resource usage.
 func (b *Bench) growth(ctx context.Context) error {
 	if _, known := platform.FootprintOf(os.Getpid()); !known {
 		for range 2 + len(b.size.files) {
@@ -35,15 +35,18 @@ func (b *Bench) growth(ctx context.Context) error {
 		}
 		return nil
 	}
+
 	if _, err := b.once(ctx, side{run: b.ownCommit}); err != nil {
 		return err
 	}
+
 	targets := &dimension{name: "targets", counts: b.size.many, measure: b.manyTargets}
 	tables := &dimension{name: "captured tables", counts: b.size.many, measure: b.manyTables}
 	if err := b.measureTogether(ctx, targets, tables); err != nil {
 		return err
 	}
 	b.step()
+
 	files := &dimension{name: "files", counts: b.size.files, measure: b.manyFiles}
 	for _, n := range files.counts {
 		figures, err := b.measureWith(ctx, files, n)
@@ -53,6 +56,7 @@ func (b *Bench) growth(ctx context.Context) error {
 		files.figures = append(files.figures, figures)
 		b.step()
 	}
+
 	for _, d := range []*dimension{targets, tables, files} {
 		b.found("growth with "+d.name, d.compare()...)
 	}
@@ -63,6 +67,7 @@ func (b *Bench) growth(ctx context.Context) error {
 func (b *Bench) measureTogether(ctx context.Context, dimensions ...*dimension) error {
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
+
 	var running sync.WaitGroup
 	for _, d := range dimensions {
 		d.figures = make([][]Figure, len(d.counts))
@@ -79,10 +84,11 @@ func (b *Bench) measureTogether(ctx context.Context, dimensions ...*dimension) e
 	return context.Cause(ctx)
 }
 
-// measureWith makes one measurement in a new installation.
+// measureWith measures a dimension at the count n, in a new installation.
 func (b *Bench) measureWith(ctx context.Context, d *dimension, n int) (figures []Figure, err error) {
 	ctx, cancel := context.WithTimeout(ctx, growthLimit)
 	defer cancel()
+
 	in := &installation{}
 	if in.dir, err = os.MkdirTemp(b.opts.Dir, "run-"); err != nil {
 		return nil, err
@@ -92,6 +98,7 @@ func (b *Bench) measureWith(ctx context.Context, d *dimension, n int) (figures [
 		return nil, err
 	}
 	defer in.receiver.close()
+
 	figures, err = d.measure(ctx, in, n)
 	if err = errors.Join(err, in.stop(ctx)); err != nil {
 		return nil, fmt.Errorf("%d %s: %w", n, d.name, err)
@@ -99,7 +106,8 @@ func (b *Bench) measureWith(ctx context.Context, d *dimension, n int) (figures [
 	return figures, nil
 }
 
-// compare lists each figure for each number, and then the last divided by the first.
+// compare lists each figure for each count, followed by its ratio between the last and first
+// count.
 func (d *dimension) compare() (list []Figure) {
 	last := len(d.counts) - 1
 	for i, first := range d.figures[0] {
@@ -118,10 +126,10 @@ func (d *dimension) compare() (list []Figure) {
 type installation struct {
 	dir      string
 	receiver *target
-	process  Process // nil while it is stopped
+	process  Process // nil while outlog is stopped
 
 	delivered atomic.Int64
-	received  atomic.Int64 // bytes of the present process's requests
+	received  atomic.Int64 // It counts the current process's requests only.
 }
 
 func (in *installation) ServeHTTP(w http.ResponseWriter, r *http.Request) {
@@ -138,13 +146,14 @@ func (in *installation) stop(ctx context.Context) error {
 	if in.process == nil {
 		return nil
 	}
+
 	err := in.process.Stop(ctx)
 	in.process = nil
 	in.received.Store(0)
 	return err
 }
 
-// await returns once the receiver has accepted n requests in all.
+// awaitDelivered waits until the receiver has accepted a total of n requests.
 func (in *installation) await(ctx context.Context, n int) error {
 	for in.delivered.Load() < int64(n) {
 		if !retry.Sleep(ctx, 5*time.Millisecond) {
@@ -154,20 +163,25 @@ func (in *installation) await(ctx context.Context, n int) error {
 	return nil
 }
 
-// costSince returns what the process has used since an earlier result, or since its start. The
-// system counts requests as written bytes too, so those are subtracted.
+// costSince returns the resources that the process has used since an earlier reading, or since
+// its start if earlier is zero. The system counts HTTP requests as written bytes, so they are
+// subtracted.
 func (in *installation) costSince(earlier platform.Footprint) (platform.Footprint, error) {
 	f, _ := platform.FootprintOf(in.process.PID())
 	if f.RSS == 0 {
 		return f, errors.New("outlog run has ended")
 	}
+
 	f.CPU -= earlier.CPU
 	f.Written = max(0, f.Written-in.received.Load()-earlier.Written)
 	return f, nil
 }
 
-// eachSecond calls do once a second, and returns the cost of the n calls that follow a warm-up.
-func (in *installation) eachSecond(ctx context.Context, warmUp, n int, do func(i int) error) (cost platform.Footprint, err error) {
+// eachSecond calls fn once per second, warmUp + n times. It returns outlog's resource usage
+// during the last n seconds.
+func (in *installation) eachSecond(
+	ctx context.Context, warmUp, n int, do func(i int) error,
+) (cost platform.Footprint, err error) {
 	begin := time.Now()
 	for i := range warmUp + n {
 		if i == warmUp {

@@ -15,7 +15,6 @@ import (
 
 // This file has the measurements of the scenario growth.
 
-// patience is the busy timeout of their applications.
 const patience = 5 * time.Second
 
 // newOutboxFile creates a file with an outbox table.
@@ -27,7 +26,7 @@ func newOutboxFile(ctx context.Context, path string) (*application, error) {
 	return openFile(ctx, path, patience, table)
 }
 
-// numbered repeats a format for the numbers from 0 to n-1.
+// repeatNumbered formats each number from 0 to n-1 with format, and concatenates the results.
 func numbered(format string, n int) string {
 	var text strings.Builder
 	for i := range n {
@@ -41,7 +40,7 @@ func (in *installation) targets(n int) string {
 	return "deliver:\n" + numbered("  hook%[1]d: { webhook: '"+in.receiver.url+"/%[1]d' }\n", n)
 }
 
-// per divides a cost among n pieces of work.
+// perUnitFigures returns the processor time and the written bytes for each of n units of work.
 func per(what string, n int, cost platform.Footprint) []Figure {
 	return []Figure{
 		one("processor time per "+what, "ms", ms(cost.CPU)/float64(n)),
@@ -53,7 +52,8 @@ func mostResident(cost platform.Footprint) Figure {
 	return one("most resident", "MiB", float64(cost.Peak)/mib)
 }
 
-// ownCommit measures what an application writes for an event, with its checkpoints and without outlog.
+// measureAppCommit measures the bytes that an application writes for one event without outlog,
+// including its WAL checkpoints.
 func (b *Bench) ownCommit(ctx context.Context, dir string) (s sample, err error) {
 	const commits = 2000
 	app, err := newOutboxFile(ctx, filepath.Join(dir, "app.db"))
@@ -61,6 +61,7 @@ func (b *Bench) ownCommit(ctx context.Context, dir string) (s sample, err error)
 		return s, err
 	}
 	defer app.db.Close()
+
 	before, _ := platform.FootprintOf(os.Getpid())
 	for i := range commits {
 		if err := app.commit(ctx, i, i+1); err != nil {
@@ -72,19 +73,22 @@ func (b *Bench) ownCommit(ctx context.Context, dir string) (s sample, err error)
 	return s, nil
 }
 
-// manyTargets measures one event a second, and then one event that waits while the receiver's port is closed.
+// manyTargets measures the cost of n targets: first at one event per second, and then during an
+// outage in which one event is waiting.
 func (b *Bench) manyTargets(ctx context.Context, in *installation, n int) ([]Figure, error) {
 	app, err := newOutboxFile(ctx, filepath.Join(in.dir, "app.db"))
 	if err != nil {
 		return nil, err
 	}
 	defer app.db.Close()
+
 	if err := writeSettings(in.dir, "database: app.db\n"+in.targets(n)); err != nil {
 		return nil, err
 	}
 	if in.process, err = b.opts.Beside(ctx, in.dir); err != nil {
 		return nil, err
 	}
+
 	seconds := b.size.steady
 	steady, err := in.eachSecond(ctx, seconds/2, seconds, func(i int) error {
 		if err := app.commit(ctx, i, i+1); err != nil {
@@ -95,13 +99,15 @@ func (b *Bench) manyTargets(ctx context.Context, in *installation, n int) ([]Fig
 	if err != nil {
 		return nil, err
 	}
+
 	in.receiver.close()
 	if err := app.commit(ctx, 0, 1); err != nil {
 		return nil, err
 	}
-	// An outage takes about 75 s to settle, so a shorter warm-up overstates a day. The statistics that
-	// are stored every 10 minutes fall outside the measurement.
+	// The cost of an outage takes about 75 s to settle, so a shorter warm-up overstates the daily
+	// cost. The measurement misses the statistics that are stored every 10 minutes.
 	waiting, err := in.eachSecond(ctx, seconds*3/2, seconds, func(int) error { return nil })
+
 	perDay := (24 * time.Hour).Seconds() / float64(seconds)
 	return append(per("event", seconds, steady),
 		one("processor time per day of outage", "s", waiting.CPU.Seconds()*perDay),
@@ -109,7 +115,8 @@ func (b *Bench) manyTargets(ctx context.Context, in *installation, n int) ([]Fig
 		mostResident(waiting)), err
 }
 
-// manyTables measures one commit a second to one of the captured tables, and then to another table.
+// manyTables measures the cost of n captured tables: first at one commit per second to a
+// captured table, and then to a table that is not captured.
 func (b *Bench) manyTables(ctx context.Context, in *installation, n int) ([]Figure, error) {
 	app, err := openFile(ctx, filepath.Join(in.dir, "app.db"), patience, `CREATE TABLE visits (at);`+numbered(`
 		CREATE TABLE table%[1]d (id INTEGER PRIMARY KEY, name, total);
@@ -125,6 +132,7 @@ func (b *Bench) manyTables(ctx context.Context, in *installation, n int) ([]Figu
 	if in.process, err = b.opts.Beside(ctx, in.dir); err != nil {
 		return nil, err
 	}
+
 	seconds := b.size.steady
 	steady, err := in.eachSecond(ctx, seconds/2, seconds, func(i int) error {
 		if _, err := app.db.ExecContext(ctx, `UPDATE table0 SET total = total + 1 WHERE id = 1`); err != nil {
@@ -135,15 +143,18 @@ func (b *Bench) manyTables(ctx context.Context, in *installation, n int) ([]Figu
 	if err != nil {
 		return nil, err
 	}
+
 	uncaptured, err := in.eachSecond(ctx, seconds, seconds, func(i int) error {
 		_, err := app.db.ExecContext(ctx, `INSERT INTO visits VALUES (?)`, i)
 		return err
 	})
+
 	figures := append(per("event", seconds, steady), per("uncaptured commit", seconds, uncaptured)...)
 	return append(figures, mostResident(uncaptured)), err
 }
 
-// manyFiles measures two starts with a list of files, each until a new event of every file has arrived.
+// manyFiles measures the first start and a restart with n application files. Each measurement
+// lasts until a new event from every file has arrived.
 func (b *Bench) manyFiles(ctx context.Context, in *installation, n int) (figures []Figure, err error) {
 	if err := writeSettings(in.dir, "dir: data\ndatabase:\n"+numbered("  - app%d.db\n", n)+in.targets(1)); err != nil {
 		return nil, err
@@ -152,6 +163,7 @@ func (b *Bench) manyFiles(ctx context.Context, in *installation, n int) (figures
 	if err != nil {
 		return nil, err
 	}
+
 	for round, name := range []string{"first start", "restart"} {
 		for i := range n {
 			app, err := openFile(ctx, filepath.Join(in.dir, fmt.Sprintf("app%d.db", i)), patience, `PRAGMA synchronous = off;`+schema)
@@ -163,7 +175,8 @@ func (b *Bench) manyFiles(ctx context.Context, in *installation, n int) (figures
 				return nil, err
 			}
 		}
-		schema = ""
+		schema = "" // The tables exist now.
+
 		start, err := b.startUntil(ctx, in, n)
 		if err != nil {
 			return nil, err
@@ -176,7 +189,8 @@ func (b *Bench) manyFiles(ctx context.Context, in *installation, n int) (figures
 	return figures, nil
 }
 
-// startUntil measures the service from its start until some events have arrived, and stops it.
+// measureStart starts the service, measures it until the given number of events have arrived,
+// and stops it.
 func (b *Bench) startUntil(ctx context.Context, in *installation, events int) (figures []Figure, err error) {
 	in.delivered.Store(0)
 	begin := time.Now()
@@ -186,6 +200,7 @@ func (b *Bench) startUntil(ctx context.Context, in *installation, events int) (f
 	if err := in.await(ctx, events); err != nil {
 		return nil, err
 	}
+
 	took := time.Since(begin)
 	cost, err := in.costSince(platform.Footprint{})
 	return []Figure{

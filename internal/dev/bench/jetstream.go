@@ -11,8 +11,8 @@ import (
 	"github.com/nats-io/nats.go/jetstream"
 )
 
-// jet is JetStream without outlog: a server in this process, with the settings
-// of outlog's, and one connection.
+// bareJetStream is JetStream without outlog: an in-process server with the same settings as
+// outlog's embedded server, and one connection.
 type jet struct {
 	server *server.Server
 	conn   *nats.Conn
@@ -22,16 +22,26 @@ type jet struct {
 var errServer = errors.New("the NATS server does not start")
 
 func openJet(dir string) (*jet, error) {
-	s, err := server.NewServer(&server.Options{DontListen: true, NoSigs: true, NoLog: true, JetStream: true, StoreDir: dir,
-		SyncInterval: time.Second, MaxPayload: 2 << 20, MaxPending: 64 << 20})
+	s, err := server.NewServer(&server.Options{
+		DontListen:   true,
+		NoSigs:       true,
+		NoLog:        true,
+		JetStream:    true,
+		StoreDir:     dir,
+		SyncInterval: time.Second,
+		MaxPayload:   2 << 20,
+		MaxPending:   64 << 20,
+	})
 	if err != nil {
 		return nil, err
 	}
+
 	s.Start()
 	if !s.ReadyForConnections(10 * time.Second) {
 		s.Shutdown()
 		return nil, errServer
 	}
+
 	j := &jet{server: s}
 	if j.conn, err = nats.Connect("", nats.InProcessServer(s)); err == nil {
 		j.js, err = jetstream.New(j.conn, jetstream.WithPublishAsyncMaxPending(inFlight))
@@ -43,7 +53,7 @@ func openJet(dir string) (*jet, error) {
 	return j, nil
 }
 
-// inFlight is how many publishes wait for their acknowledgement, at most.
+// maxPendingPublishes limits the publishes that wait for their acknowledgement.
 const inFlight = 512
 
 func (j *jet) close() {
@@ -63,16 +73,22 @@ func (j *jet) stream(ctx context.Context) (jetstream.Stream, error) {
 	return nil, errors.Join(jetstream.ErrStreamNotFound, names.Err())
 }
 
-// fetchAll takes n messages from the beginning of the stream, acknowledging each.
+// fetchAll fetches the first n messages of the stream. It calls handle for each, and
+// acknowledges it.
 func (j *jet) fetchAll(ctx context.Context, n int, each func(jetstream.Msg)) error {
 	s, err := j.stream(ctx)
 	if err != nil {
 		return err
 	}
-	c, err := s.CreateConsumer(ctx, jetstream.ConsumerConfig{Durable: "bench", AckPolicy: jetstream.AckExplicitPolicy, MaxAckPending: 2 * fetchSize})
+	c, err := s.CreateConsumer(ctx, jetstream.ConsumerConfig{
+		Durable:       "bench",
+		AckPolicy:     jetstream.AckExplicitPolicy,
+		MaxAckPending: 2 * fetchSize,
+	})
 	if err != nil {
 		return err
 	}
+
 	for got := 0; got < n; {
 		batch, err := c.Fetch(min(fetchSize, n-got))
 		if err != nil {
@@ -100,18 +116,22 @@ const fetchSize = 512
 // streamDir is where a node keeps its stream.
 func streamDir(dir string) string { return filepath.Join(dir, "jetstream") }
 
-// published is what a relay has put on the stream in dir: the first n messages
-// as they are, and the stream's configuration.
-func published(ctx context.Context, dir string, n int) (msgs []*nats.Msg, c jetstream.StreamConfig, err error) {
+// readPublished returns the first n messages that a relay has published in dir, and the stream's
+// configuration. It removes their expected sequence, so that they can be published repeatedly.
+func published(
+	ctx context.Context, dir string, n int,
+) (msgs []*nats.Msg, c jetstream.StreamConfig, err error) {
 	j, err := openJet(streamDir(dir))
 	if err != nil {
 		return nil, c, err
 	}
 	defer j.close()
+
 	s, err := j.stream(ctx)
 	if err != nil {
 		return nil, c, err
 	}
+
 	err = j.fetchAll(ctx, n, func(m jetstream.Msg) {
 		header := m.Headers()
 		header.Del("Nats-Expected-Last-Sequence")
@@ -120,8 +140,8 @@ func published(ctx context.Context, dir string, n int) (msgs []*nats.Msg, c jets
 	return msgs, s.CachedInfo().Config, err
 }
 
-// publishAll publishes n messages, the given ones over and over, without waiting
-// in between, and waits for all acknowledgements.
+// publishAll publishes n messages asynchronously, cycling through msgs, and then waits for all
+// acknowledgements.
 func (j *jet) publishAll(ctx context.Context, msgs []*nats.Msg, n int) error {
 	futures := make([]jetstream.PubAckFuture, 0, n)
 	for i := range n {
@@ -131,6 +151,7 @@ func (j *jet) publishAll(ctx context.Context, msgs []*nats.Msg, n int) error {
 		}
 		futures = append(futures, f)
 	}
+
 	for _, f := range futures {
 		select {
 		case <-f.Ok():

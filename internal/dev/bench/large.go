@@ -13,10 +13,9 @@ import (
 	"outlog/store"
 )
 
-// large measures what the length of a log costs: appending at its end, and
-// relay and consumer on it beside the same on a short one. Aggregate
-// ids that rise, like ULIDs, are appended at the end of their table; random
-// ones anywhere in it.
+// benchLarge measures whether a large log slows down appends, the relay or a consumer. It runs
+// with ordered aggregate ids such as ULIDs, which are inserted at the end of their table, and
+// with random ids, which are inserted anywhere.
 func (b *Bench) large(ctx context.Context) error {
 	n, part := b.size.large, b.size.log
 	for _, ids := range []struct {
@@ -31,6 +30,7 @@ func (b *Bench) large(ctx context.Context) error {
 		if err != nil {
 			return err
 		}
+
 		over := fmt.Sprintf(" / on a log of %d", part)
 		scenario := fmt.Sprintf("log of %d, %s", n, ids.name)
 		b.found(scenario, one("appended at its end / at its beginning", ratio, l.slope),
@@ -42,14 +42,15 @@ func (b *Bench) large(ctx context.Context) error {
 	return nil
 }
 
-// onLog is what was measured on a long log.
+// largeLogResult holds the measurements of one large log.
 type onLog struct {
-	slope           float64 // of appending
+	slope           float64 // the append rate at the log's end, divided by that at its beginning
 	relay, consumer besideShort
 	service         drain
 }
 
-// besideShort are rates, and what they are of those on a short log.
+// rateComparison holds each round's rate on the large log, and its ratio to the rate on a short
+// log.
 type besideShort struct{ rates, ratios []float64 }
 
 func (r *besideShort) add(long, short sample) {
@@ -57,9 +58,9 @@ func (r *besideShort) add(long, short sample) {
 	r.ratios = append(r.ratios, long.rate()/short.rate())
 }
 
-// measureLog makes a long log and measures relay and consumer alone on one part of
-// it after the other, each in turn with the same on a short log; and then the
-// service's start.
+// measureLargeLog creates a large and a short log. In each round, the relay and a consumer each
+// process a fresh copy of the short log, and the same number of further events of the large log.
+// Finally it measures the service's start with the large log.
 func (b *Bench) measureLog(ctx context.Context, dir string, id idMaker) (l onLog, err error) {
 	part := b.size.log
 	short, long := filepath.Join(dir, "short"), filepath.Join(dir, "long")
@@ -69,6 +70,7 @@ func (b *Bench) measureLog(ctx context.Context, dir string, id idMaker) (l onLog
 	if l.slope, err = b.fillService(ctx, long, b.size.large, id); err != nil {
 		return l, err
 	}
+
 	for round := range b.size.rounds {
 		again := filepath.Join(dir, fmt.Sprint("short-", round))
 		if err := copyLog(short, again); err != nil {
@@ -89,21 +91,29 @@ func (b *Bench) measureLog(ctx context.Context, dir string, id idMaker) (l onLog
 			m.to.add(onLong, onShort)
 		}
 	}
+
 	l.service, err = b.drain(ctx, long, part)
 	return l, err
 }
 
-// openServiceLog opens the service's database with the shop's tables beside its
-// own. A relay stops without publishing the rest; a consumer ends its batch.
+// openServiceLog opens the service's database, and adds the benchmark's tables.
 func (b *Bench) openServiceLog(ctx context.Context, dir string, noBroker bool) (*node.Node, error) {
+	// At shutdown, a relay must not publish the rest of the log, but a consumer finishes its batch.
 	drain := time.Millisecond
 	if noBroker {
 		drain = 5 * time.Second
 	}
-	return node.Open(ctx, node.Options{Dir: dir, NoBroker: noBroker, DrainTimeout: drain, Logger: slog.New(slog.DiscardHandler),
-		Migrations: []store.Migrations{b.opts.Service.Migrations, shopMigrations()}})
+
+	return node.Open(ctx, node.Options{
+		Dir:          dir,
+		NoBroker:     noBroker,
+		DrainTimeout: drain,
+		Logger:       slog.New(slog.DiscardHandler),
+		Migrations:   []store.Migrations{b.opts.Service.Migrations, shopMigrations()},
+	})
 }
 
+// timeRelayStep times the relay while it publishes the next count events of the log in dir.
 func (b *Bench) relayPart(ctx context.Context, dir string, part int) (s sample, err error) {
 	nd, err := b.openServiceLog(ctx, dir, false)
 	if err != nil {
@@ -112,6 +122,7 @@ func (b *Bench) relayPart(ctx context.Context, dir string, part int) (s sample, 
 	return advance(ctx, nd, part, `SELECT position FROM outlog_relay WHERE name = 'main'`, func() int64 { return nd.Status().Relay.Position })
 }
 
+// timeConsumerStep times a consumer while it applies the next count events of the log in dir.
 func (b *Bench) consumePart(ctx context.Context, dir string, part int) (s sample, err error) {
 	nd, err := b.openServiceLog(ctx, dir, true)
 	if err != nil {
@@ -128,17 +139,21 @@ func (b *Bench) consumePart(ctx context.Context, dir string, part int) (s sample
 	return advance(ctx, nd, part, `SELECT coalesce(max(position), 0) FROM outlog_consumers`, func() int64 { return nd.Status().Consumers[0].Position })
 }
 
-// advance runs a node and measures how fast a cursor moves until it is part further
-// than the database says, from when it has begun to.
-func advance(ctx context.Context, nd *node.Node, part int, stored string, cursor func() int64) (s sample, err error) {
+// timeCursor runs a node until cursor is count events past the stored position, which the query
+// selectCursor returns. The timing begins when the cursor first moves.
+func advance(
+	ctx context.Context, nd *node.Node, part int, stored string, cursor func() int64,
+) (s sample, err error) {
 	var from int64
 	if err := nd.Store().Reader().QueryRowContext(ctx, stored).Scan(&from); err != nil {
 		return s, errors.Join(err, nd.Close())
 	}
+
 	return s, running(ctx, nd, func(ctx context.Context) error {
 		if err := until(ctx, func() bool { return cursor() > from }); err != nil {
 			return err
 		}
+
 		begin := cursor()
 		s, err = timed(func() (int, error) {
 			err := until(ctx, func() bool { return cursor() >= from+int64(part) })

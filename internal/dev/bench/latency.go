@@ -14,11 +14,11 @@ import (
 	"outlog/store"
 )
 
-// perSecond is how many orders come in a second when latency is measured.
+// ordersPerSecond is the load while latency is measured.
 const perSecond = 1000
 
-// latency measures an open loop: orders come at their own times, however the
-// earlier ones fare, and each is measured from the time it was due.
+// benchLatency measures latency in an open loop. Orders start on a fixed schedule, even if
+// earlier orders are slow, and each is measured from its scheduled time.
 func (b *Bench) latency(ctx context.Context) error {
 	type targets struct{ p50, p99, p999 float64 }
 	for _, m := range []struct {
@@ -33,6 +33,7 @@ func (b *Bench) latency(ctx context.Context) error {
 		if err != nil {
 			return err
 		}
+
 		scenario := "latency at " + m.synchronous
 		b.found(scenario, percentiles("due to committed", h.commit, 0, 0, 0)...)
 		b.found(scenario, one("due to committed, p99.9 / p99", ratio, float64(h.commit.ValueAtQuantile(99.9))/float64(h.commit.ValueAtQuantile(99))).atMost(5))
@@ -41,7 +42,8 @@ func (b *Bench) latency(ctx context.Context) error {
 	return nil
 }
 
-// percentiles are figures of a histogram in µs, with their targets in ms.
+// percentiles returns the figures p50, p99 and p99.9 of a latency histogram, in ms. goals has
+// the goal for each of the three, or 0 for none.
 func percentiles(name string, h *hdrhistogram.Histogram, targets ...float64) (out []Figure) {
 	for i, q := range []float64{50, 99, 99.9} {
 		f := figure(fmt.Sprintf("%s, p%v", name, q), "ms", []float64{float64(h.ValueAtQuantile(q)) / 1000})
@@ -50,27 +52,29 @@ func percentiles(name string, h *hdrhistogram.Histogram, targets ...float64) (ou
 	return out
 }
 
-// histograms are in µs.
+// latencyHistograms hold microseconds.
 type histograms struct {
-	commit  *hdrhistogram.Histogram // from when the order was due until Update returned
-	effects *hdrhistogram.Histogram // from there until the later consumer has committed
+	commit  *hdrhistogram.Histogram // from the order's scheduled time until Update returns
+	effects *hdrhistogram.Histogram // from Update's return until both consumers have committed
 }
 
-// clock notes when the consumers have committed what.
+// effectTracker records when the consumers have committed the effects of each order.
 type clock struct {
 	mu      sync.Mutex
-	applied []time.Time // by order, the later of both
-	left    int         // effects to come
+	applied []time.Time // the later consumer's commit, by the order's sequence number
+	left    int         // effects that are not committed yet
 	done    chan struct{}
 }
 
-// consumer is a consumer whose handler and hook after commits tell the clock.
+// trackedConsumer returns a consumer that runs handle, and reports each commit to the tracker.
+// It uses a failpoint as the hook that runs after a commit.
 func (c *clock) consumer(name string, h handler) consumer.Options {
 	var batch []int
 	o := consumerOf(name, func(ctx context.Context, tx *store.Tx, e consumer.Event[orderPlaced]) error {
 		batch = append(batch, e.Data.Seq)
 		return h(ctx, tx, e)
 	})
+
 	o.Failpoint = func(point string) error {
 		if point == "consumer.after-commit" {
 			c.committed(batch)
@@ -85,6 +89,7 @@ func (c *clock) committed(batch []int) {
 	now := time.Now()
 	c.mu.Lock()
 	defer c.mu.Unlock()
+
 	for _, i := range batch {
 		c.applied[i] = now
 	}
@@ -96,16 +101,18 @@ func (c *clock) committed(batch []int) {
 	}
 }
 
-// openLoop places n orders at their times.
+// runOpenLoop places n orders on schedule, waits for their effects, and returns the latencies.
 func openLoop(ctx context.Context, dir, synchronous string, n int) (h histograms, err error) {
 	nd, err := openNode(ctx, dir, node.Options{Synchronous: synchronous})
 	if err != nil {
 		return h, err
 	}
+
 	c := &clock{applied: make([]time.Time, n), left: 2 * n, done: make(chan struct{})}
 	if err := errors.Join(nd.Handle(c.consumer(reserver, reserve)), nd.Handle(c.consumer(notifier, notify))); err != nil {
 		return h, errors.Join(err, nd.Close())
 	}
+
 	return h, running(ctx, nd, func(ctx context.Context) error {
 		if err := nd.Broker().WaitUp(ctx); err != nil {
 			return err
@@ -119,6 +126,7 @@ func openLoop(ctx context.Context, dir, synchronous string, n int) (h histograms
 		case <-ctx.Done():
 			return ctx.Err()
 		}
+
 		h = histograms{hdrhistogram.New(1, 60_000_000, 3), hdrhistogram.New(1, 60_000_000, 3)}
 		for i := range n {
 			_ = h.commit.RecordValue(max(1, committed[i].Sub(due[i]).Microseconds()))
@@ -128,10 +136,12 @@ func openLoop(ctx context.Context, dir, synchronous string, n int) (h histograms
 	})
 }
 
-// placeAtTimes returns when each order was due and when it was committed.
+// placeOnSchedule places n orders at ordersPerSecond, each in its own goroutine. It returns when
+// each order was due, and when it was committed.
 func placeAtTimes(ctx context.Context, nd *node.Node, n int) (due, committed []time.Time, err error) {
 	due, committed = make([]time.Time, n), make([]time.Time, n)
 	errs := make([]error, n)
+
 	var wg sync.WaitGroup
 	begin := time.Now().Add(100 * time.Millisecond)
 	for i := range n {

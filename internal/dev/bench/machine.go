@@ -12,24 +12,31 @@ import (
 	"outlog/broker"
 )
 
-// Machine says where the figures come from.
+// Machine describes the system on which the figures were measured.
 type Machine struct {
 	OS         string  `json:"os"`
-	Processors int     `json:"processors"` // that Go may use
+	Processors int     `json:"processors"` // GOMAXPROCS
 	Go         string  `json:"go"`
 	SQLite     string  `json:"sqlite"`
 	NATS       string  `json:"nats_server"`
-	SyncMS     float64 `json:"sync_ms"` // median of writing 4 KiB and syncing it
+	SyncMS     float64 `json:"sync_ms"` // see medianSyncTime
 }
 
 func machine(dir string) (Machine, error) {
-	m := Machine{OS: runtime.GOOS + "/" + runtime.GOARCH, Processors: runtime.GOMAXPROCS(0), Go: runtime.Version(), SQLite: sqlite3.SQLITE_VERSION, NATS: broker.ServerVersion}
+	m := Machine{
+		OS:         runtime.GOOS + "/" + runtime.GOARCH,
+		Processors: runtime.GOMAXPROCS(0),
+		Go:         runtime.Version(),
+		SQLite:     sqlite3.SQLITE_VERSION,
+		NATS:       broker.ServerVersion,
+	}
+
 	took, err := syncTime(filepath.Join(dir, "sync"))
 	m.SyncMS = ms(took)
 	return m, err
 }
 
-// syncTime is what it takes to get a page to the disk.
+// medianSyncTime measures how long it takes to append 4 KiB to a file and sync it.
 func syncTime(path string) (time.Duration, error) {
 	f, err := os.Create(path)
 	if err != nil {
@@ -37,6 +44,7 @@ func syncTime(path string) (time.Duration, error) {
 	}
 	defer os.Remove(path)
 	defer f.Close()
+
 	took := make([]time.Duration, 101)
 	for i := range took {
 		begin := time.Now()
@@ -48,6 +56,7 @@ func syncTime(path string) (time.Duration, error) {
 		}
 		took[i] = time.Since(begin)
 	}
+
 	slices.Sort(took)
 	return took[len(took)/2], nil
 }

@@ -10,7 +10,7 @@ import (
 	"outlog/store"
 )
 
-// parked measures what aggregates that wait for a dead event cost the others.
+// benchParked measures whether aggregates with a dead event slow down the other aggregates.
 func (b *Bench) parked(ctx context.Context) error {
 	n := b.size.log
 	var sides []side
@@ -26,6 +26,7 @@ func (b *Bench) parked(ctx context.Context) error {
 		if err := parkSome(ctx, dir, s.fail, n); err != nil {
 			return err
 		}
+
 		sides = append(sides, side{s.name, "events/s", func(ctx context.Context, to string) (sample, error) {
 			if err := copyLog(dir, to); err != nil {
 				return sample{}, err
@@ -33,6 +34,7 @@ func (b *Bench) parked(ctx context.Context) error {
 			return pass(ctx, to, reserve, n, mixed+n)
 		}})
 	}
+
 	all, err := b.compare(ctx, b.size.rounds, sides...)
 	if err != nil {
 		return err
@@ -41,14 +43,14 @@ func (b *Bench) parked(ctx context.Context) error {
 	return nil
 }
 
-// mixed is how many events come first. Every other one fails, or none: a consumer
-// for which everything fails would pause.
+// setupEvents is the number of events that are handled before the measurement. Only every second
+// one may fail, because a consumer pauses if all its events fail.
 const mixed = 2000
 
 var errPoison = errors.New("this order cannot be reserved")
 
-// parkSome makes a log whose first events are handled already, and n that are
-// not.
+// prepareParkedLog creates a log with setupEvents handled events, followed by n unhandled
+// events. If fail is true, half of the handled events are dead.
 func parkSome(ctx context.Context, dir string, fail bool, n int) error {
 	if err := fill(ctx, dir, mixed); err != nil {
 		return err
@@ -62,8 +64,8 @@ func parkSome(ctx context.Context, dir string, fail bool, n int) error {
 	return errors.Join(err, fill(ctx, dir, n))
 }
 
-// pass runs a consumer without broker until its cursor is at through, over n
-// events.
+// timeConsumer times a consumer, without a broker, until its cursor reaches the position
+// through. n is the number of events that it handles on the way.
 func pass(ctx context.Context, dir string, h handler, n, through int) (s sample, err error) {
 	nd, err := openNode(ctx, dir, node.Options{NoBroker: true})
 	if err != nil {
@@ -72,6 +74,7 @@ func pass(ctx context.Context, dir string, h handler, n, through int) (s sample,
 	if err := nd.Handle(consumerOf(reserver, h)); err != nil {
 		return s, errors.Join(err, nd.Close())
 	}
+
 	return s, running(ctx, nd, func(ctx context.Context) error {
 		s, err = timed(func() (int, error) {
 			return n, until(ctx, func() bool { return nd.Status().Consumers[0].Position >= int64(through) })

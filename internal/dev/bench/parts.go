@@ -8,8 +8,9 @@ import (
 	"outlog/node"
 )
 
-// parts measures the processor time that an order takes from its caller to both effects,
-// beside the sum of what its parts take by hand: the commit, the publish, two inserts.
+// benchParts measures the processor time for an order, from its commit to both effects. It
+// compares that with the sum of the same steps without outlog: one commit, one publish and two
+// inserts.
 func (b *Bench) parts(ctx context.Context) error {
 	n := b.size.log
 	dir, rows, err := b.publishedLog(ctx, n)
@@ -21,6 +22,7 @@ func (b *Bench) parts(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
+
 	outlog := side{"outlog", "orders/s", func(ctx context.Context, dir string) (s sample, err error) {
 		nd, err := openShop(ctx, dir, node.Options{})
 		if err != nil {
@@ -34,13 +36,16 @@ func (b *Bench) parts(ctx context.Context) error {
 			return err
 		})
 	}}
+
 	commit := side{"group commit by hand", "orders/s", func(_ context.Context, dir string) (sample, error) { return groupCommit(dir, n) }}
 	publish := rawPublish(msgs, config, n)
 	inserts := side{"bare inserts", "events/s", func(_ context.Context, to string) (sample, error) { return insertAll(to, rows) }}
+
 	all, err := b.compare(ctx, b.size.rounds, outlog, commit, publish, inserts)
 	if err != nil {
 		return err
 	}
+
 	var ratios []float64
 	for i, whole := range all[outlog.name] {
 		byHand := all[commit.name][i].cpu + all[publish.name][i].cpu + 2*all[inserts.name][i].cpu

@@ -17,6 +17,7 @@ func openShop(ctx context.Context, dir string, o node.Options) (*node.Node, erro
 	if err != nil {
 		return nil, err
 	}
+
 	err = errors.Join(nd.Handle(consumerOf(reserver, reserve)), nd.Handle(consumerOf(notifier, notify)))
 	if err != nil {
 		return nil, errors.Join(err, nd.Close())
@@ -29,19 +30,21 @@ func applied(ctx context.Context, nd *node.Node, position int64) error {
 	return errors.Join(nd.WaitApplied(ctx, reserver, position), nd.WaitApplied(ctx, notifier, position))
 }
 
-// crowd is how many place orders in the pipeline, as many as a transaction takes:
-// 64 would all be waiting for the disk a fifth of the time.
+// pipelineCallers is the number of goroutines that place orders, and equals the size of a full
+// commit group. With only 64, all of them would be waiting for the disk a fifth of the time.
 const crowd = 256
 
-// placeFor places orders from a crowd for a time. It returns how many, and
-// the position of the last event, which head holds meanwhile.
+// placeFor places orders concurrently for the given duration, and returns their number. It keeps
+// head at the highest position so far.
 func placeFor(ctx context.Context, nd *node.Node, d time.Duration, head *atomic.Int64) (int, error) {
 	deadline := time.Now().Add(d)
 	var placed atomic.Int64
 	err := each(crowd, math.MaxInt, func(i int) error {
-		if placed.Load() > 0 && time.Now().After(deadline) { // a rate of 0 would make no ratio
+		// Place at least one order, because a ratio needs a rate above 0.
+		if placed.Load() > 0 && time.Now().After(deadline) {
 			return errOver
 		}
+
 		position, err := place(ctx, nd, i)
 		placed.Add(1)
 		for was := head.Load(); position > was && !head.CompareAndSwap(was, position); was = head.Load() {
@@ -51,8 +54,8 @@ func placeFor(ctx context.Context, nd *node.Node, d time.Duration, head *atomic.
 	return int(placed.Load()), err
 }
 
-// pipeline measures orders that callers place for a time, until both consumers
-// have applied them all; relay and broker run beside.
+// benchPipeline measures the throughput of a whole node, with relay and broker. Callers place
+// orders for a fixed time, and the measurement ends when both consumers have applied them all.
 func (b *Bench) pipeline(ctx context.Context) error {
 	var lags []float64
 	outlog := side{"outlog", "orders/s", func(ctx context.Context, dir string) (s sample, err error) {
@@ -60,6 +63,7 @@ func (b *Bench) pipeline(ctx context.Context) error {
 		if err != nil {
 			return s, err
 		}
+
 		return s, running(ctx, nd, func(ctx context.Context) error {
 			var head atomic.Int64
 			stop := watchLag(nd, &head, &lags)
@@ -71,6 +75,7 @@ func (b *Bench) pipeline(ctx context.Context) error {
 			return err
 		})
 	}}
+
 	appending := side{"append alone", "orders/s", func(ctx context.Context, dir string) (s sample, err error) {
 		nd, err := openNode(ctx, dir, node.Options{})
 		if err != nil {
@@ -81,6 +86,7 @@ func (b *Bench) pipeline(ctx context.Context) error {
 		})
 		return s, errors.Join(err, nd.Close())
 	}}
+
 	all, err := b.compare(ctx, b.size.rounds, outlog, appending)
 	if err != nil {
 		return err
@@ -90,8 +96,7 @@ func (b *Bench) pipeline(ctx context.Context) error {
 	return nil
 }
 
-// watchLag looks how far the slower consumer lags, until stop adds the most
-// to lags.
+// watchLag samples the consumers' lag every 50 ms. Calling stop appends the largest lag to lags.
 func watchLag(nd *node.Node, head *atomic.Int64, lags *[]float64) (stop func()) {
 	over := make(chan struct{})
 	var wg sync.WaitGroup
@@ -104,6 +109,7 @@ func watchLag(nd *node.Node, head *atomic.Int64, lags *[]float64) (stop func()) 
 				return
 			case <-time.After(50 * time.Millisecond):
 			}
+
 			at := head.Load()
 			for _, c := range nd.Status().Consumers {
 				most = max(most, at-c.Position)

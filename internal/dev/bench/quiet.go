@@ -14,12 +14,14 @@ func (b *Bench) quiet(ctx context.Context) error {
 	n := b.size.quiet
 	var before, after platform.Footprint
 	_, err := b.once(ctx, side{run: func(ctx context.Context, dir string) (s sample, err error) {
-		before, after, err = b.trickle(ctx, dir, n/3, n) // the first seconds still have work of the start
+		// The warm-up skips the first seconds, in which outlog is still busy with its start.
+		before, after, err = b.trickle(ctx, dir, n/3, n)
 		return s, err
 	}})
 	if err != nil {
 		return err
 	}
+
 	if after.RSS != 0 { // otherwise the system does not say
 		b.found("quiet", one("processor time per event at one a second", "ms", ms(after.CPU-before.CPU)/float64(n)),
 			one("written per event at one a second", "KB", float64(after.Written-before.Written)/1000/float64(n)).atMost(45))
@@ -27,8 +29,8 @@ func (b *Bench) quiet(ctx context.Context) error {
 	return err
 }
 
-// trickle commits one event a second. It returns the footprint of outlog after the events of the
-// warm-up, and after n more.
+// trickle commits one event per second. It returns outlog's resource usage after warmUp events,
+// and again after n more.
 func (b *Bench) trickle(ctx context.Context, dir string, warmUp, n int) (before, after platform.Footprint, err error) {
 	got := newArrivals(warmUp + n)
 	t, err := newTarget(got)
@@ -36,16 +38,19 @@ func (b *Bench) trickle(ctx context.Context, dir string, warmUp, n int) (before,
 		return before, after, err
 	}
 	defer t.close()
+
 	app, err := newApplication(ctx, dir, t.url)
 	if err != nil {
 		return before, after, err
 	}
 	defer app.db.Close()
+
 	p, err := b.opts.Beside(ctx, dir)
 	if err != nil {
 		return before, after, err
 	}
 	defer func() { err = errors.Join(err, p.Stop(ctx)) }()
+
 	for i := range warmUp + n {
 		if i == warmUp {
 			before, _ = platform.FootprintOf(p.PID())
@@ -55,6 +60,7 @@ func (b *Bench) trickle(ctx context.Context, dir string, warmUp, n int) (before,
 		}
 		retry.Sleep(ctx, time.Second)
 	}
+
 	err = got.wait(ctx)
 	after, _ = platform.FootprintOf(p.PID())
 	return before, after, err

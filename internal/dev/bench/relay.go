@@ -11,7 +11,7 @@ import (
 	"outlog/node"
 )
 
-// newLog fills a log in a directory of its own.
+// newLog creates a data directory whose log has n events.
 func (b *Bench) newLog(ctx context.Context, n int) (dir string, err error) {
 	dir = filepath.Join(b.opts.Dir, "log")
 	if err := os.RemoveAll(dir); err != nil {
@@ -20,7 +20,7 @@ func (b *Bench) newLog(ctx context.Context, n int) (dir string, err error) {
 	return dir, fill(ctx, dir, n)
 }
 
-// relay measures how fast a log goes to the stream.
+// benchRelay measures how fast the relay publishes a backlog, compared with bare JetStream.
 func (b *Bench) relay(ctx context.Context) error {
 	n := b.size.log
 	dir, err := b.newLog(ctx, n)
@@ -28,6 +28,8 @@ func (b *Bench) relay(ctx context.Context) error {
 		return err
 	}
 	defer os.RemoveAll(dir)
+
+	// Run the relay once, so that the bare variant can publish the same kind of messages.
 	sampleDir, err := os.MkdirTemp(b.opts.Dir, "sample-")
 	if err != nil {
 		return err
@@ -40,8 +42,10 @@ func (b *Bench) relay(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
+
 	outlog := side{"outlog", "events/s", func(ctx context.Context, to string) (sample, error) { return relayAll(ctx, dir, to, n) }}
 	raw := rawPublish(msgs, config, n)
+
 	all, err := b.compare(ctx, b.size.rounds, outlog, raw)
 	if err != nil {
 		return err
@@ -50,7 +54,7 @@ func (b *Bench) relay(ctx context.Context) error {
 	return nil
 }
 
-// rawPublish publishes n messages without outlog.
+// rawPublishVariant returns a variant that publishes n messages without outlog.
 func rawPublish(msgs []*nats.Msg, config jetstream.StreamConfig, n int) side {
 	return side{"raw PublishAsync", "events/s", func(ctx context.Context, to string) (sample, error) {
 		j, err := openJet(to)
@@ -58,6 +62,7 @@ func rawPublish(msgs []*nats.Msg, config jetstream.StreamConfig, n int) side {
 			return sample{}, err
 		}
 		defer j.close()
+
 		if _, err := j.js.CreateStream(ctx, config); err != nil {
 			return sample{}, err
 		}
@@ -65,8 +70,8 @@ func rawPublish(msgs []*nats.Msg, config jetstream.StreamConfig, n int) side {
 	}}
 }
 
-// relayAll publishes the log of from, in a copy at to. It is measured from the
-// moment when the broker is up.
+// timeRelay copies the data directory source to runDir, and times the relay while it publishes
+// the log's n events there. The timing begins when the broker is up.
 func relayAll(ctx context.Context, from, to string, n int) (s sample, err error) {
 	if err := copyLog(from, to); err != nil {
 		return s, err
@@ -75,6 +80,7 @@ func relayAll(ctx context.Context, from, to string, n int) (s sample, err error)
 	if err != nil {
 		return s, err
 	}
+
 	err = running(ctx, nd, func(ctx context.Context) error {
 		if err := nd.Broker().WaitUp(ctx); err != nil {
 			return err

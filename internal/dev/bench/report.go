@@ -5,22 +5,23 @@ import (
 	"time"
 )
 
-// Report is what a run found out.
+// Report is the result of a run.
 type Report struct {
 	Machine Machine  `json:"machine"`
 	Figures []Figure `json:"figures"`
 }
 
-// Figure is one measurement: the median of its rounds. Target and AtMost are a reference value
-// for programs that read the JSON; only Floors decide whether a run fails.
+// Figure is one measurement. Value is the median of its rounds, and Low and High are the
+// extremes. Target and AtMost give a goal for programs that read the JSON; only Floors can fail
+// a run.
 type Figure struct {
 	Scenario string  `json:"scenario"`
 	Name     string  `json:"name"`
 	Unit     string  `json:"unit"` // "x" for a ratio
 	Value    float64 `json:"value"`
-	Low      float64 `json:"low"` // of the rounds
+	Low      float64 `json:"low"`
 	High     float64 `json:"high"`
-	Target   float64 `json:"target,omitempty"` // 0: none
+	Target   float64 `json:"target,omitempty"` // 0 if there is no goal
 	AtMost   bool    `json:"at_most,omitempty"`
 }
 
@@ -36,18 +37,18 @@ func figure(name, unit string, values []float64) Figure {
 	return Figure{Name: name, Unit: unit, Value: median(v), Low: v[0], High: v[len(v)-1]}
 }
 
-// atLeast and atMost give a figure its target.
+// atLeast returns the figure with a minimum as its goal.
 func (f Figure) atLeast(target float64) Figure {
 	f.Target = target
 	return f
 }
 
+// atMost returns the figure with a maximum as its goal.
 func (f Figure) atMost(target float64) Figure {
 	f.Target, f.AtMost = target, true
 	return f
 }
 
-// median of sorted values.
 func median(v []float64) float64 {
 	if n := len(v); n%2 == 0 {
 		return (v[n/2-1] + v[n/2]) / 2
@@ -55,5 +56,4 @@ func median(v []float64) float64 {
 	return v[len(v)/2]
 }
 
-// ms is a duration in milliseconds.
 func ms(d time.Duration) float64 { return float64(d.Microseconds()) / 1000 }

@@ -11,43 +11,43 @@ import (
 	"outlog/internal/base/platform"
 )
 
-// side is one way to do the work of a scenario.
+// variant is one way to do the work of a scenario, such as with or without outlog.
 type side struct {
 	name string
-	unit string // of its rate
-	// run does the work once in an empty directory. It prepares whatever it needs
-	// first and measures the work alone.
+	unit string // the unit of the variant's rate
+
+	// run does the work once, in the empty directory dir. It does not time its own setup.
 	run func(ctx context.Context, dir string) (sample, error)
 }
 
-// sample is one run of a side.
+// sample is the result of one run of a variant.
 type sample struct {
-	n    int // how much was done
+	n    int // the number of operations
 	took time.Duration
-	cpu  time.Duration // of this process; 0 where the system does not say
+	cpu  time.Duration // 0 if the system does not report processor time
 }
 
 func (s sample) rate() float64 { return float64(s.n) / s.took.Seconds() }
 
-// timed measures fn, which returns how much it did.
+// timed measures the elapsed time and processor time of fn, which returns its number of
+// operations.
 func timed(fn func() (n int, err error)) (sample, error) {
-	runtime.GC() // what was prepared is not fn's garbage
+	runtime.GC() // fn should not pay for the garbage of the setup.
 	cpu, begin := processorTime(), time.Now()
 	n, err := fn()
 	return sample{n, time.Since(begin), processorTime() - cpu}, err
 }
 
-// processorTime is what this process has used of the processors.
+// processorTime returns the processor time that this process has used so far.
 func processorTime() time.Duration {
 	f, _ := platform.FootprintOf(os.Getpid())
 	return f.CPU
 }
 
-// samples are the rounds of each side, by its name.
+// samples maps a variant's name to its sample from each round.
 type samples map[string][]sample
 
-// compare runs the sides in turn, so often, each in a directory of its own. Each
-// round begins with another side.
+// compare runs each variant once per round. Each round begins with a different variant.
 func (b *Bench) compare(ctx context.Context, rounds int, sides ...side) (samples, error) {
 	all := samples{}
 	for r := range rounds {
@@ -63,6 +63,7 @@ func (b *Bench) compare(ctx context.Context, rounds int, sides ...side) (samples
 	return all, nil
 }
 
+// runOnce runs a variant in a new temporary directory, and advances the progress bar.
 func (b *Bench) once(ctx context.Context, s side) (sample, error) {
 	defer b.step()
 	dir, err := os.MkdirTemp(b.opts.Dir, "run-")
@@ -70,12 +71,13 @@ func (b *Bench) once(ctx context.Context, s side) (sample, error) {
 		return sample{}, err
 	}
 	defer os.RemoveAll(dir)
+
 	var one sample
 	pprof.Do(ctx, pprof.Labels("side", s.name), func(ctx context.Context) { one, err = s.run(ctx, dir) })
 	return one, err
 }
 
-// rates are a side's figures.
+// rates returns the figure for a variant's operations per second.
 func (all samples) rates(s side) Figure {
 	var v []float64
 	for _, one := range all[s.name] {
@@ -84,7 +86,8 @@ func (all samples) rates(s side) Figure {
 	return figure(s.name, s.unit, v)
 }
 
-// ratio is a side's rate divided by another's, round by round.
+// ratio returns the figure for one variant's rate divided by the baseline's rate in the same
+// round.
 func (all samples) ratio(of, over side) Figure {
 	var v []float64
 	for i, one := range all[of.name] {
@@ -93,7 +96,7 @@ func (all samples) ratio(of, over side) Figure {
 	return figure(of.name+" / "+over.name, ratio, v)
 }
 
-// cpu is the processor time per piece of work, in microseconds.
+// cpu returns the figure for a variant's processor time per operation, in microseconds.
 func (all samples) cpu(s side, what string) Figure {
 	var v []float64
 	for _, one := range all[s.name] {

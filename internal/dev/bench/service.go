@@ -19,12 +19,14 @@ import (
 	"outlog/store"
 )
 
-// Service is the order service as a process of its own, the way it is run.
+// Service describes the order service, which runs as a separate process, as it does in production.
 type Service struct {
 	Migrations store.Migrations
-	// Placed makes the event of an order.
+
+	// NewOrderEvent returns the event for a new order.
 	Placed func(id string, seq int) outbox.Event
-	// Start returns when the service is ready on the data in dir.
+
+	// Start starts the service with the data directory dir, and returns when it is ready.
 	Start func(ctx context.Context, dir string) (Process, error)
 }
 
@@ -36,8 +38,8 @@ type Process interface {
 
 const mib = 1 << 20
 
-// idle measures a service that has nothing to do: after its first seconds, with
-// the write-ahead log emptied, for a time.
+// benchIdle measures the service's start time, its resource usage while idle, and the binary's
+// size.
 func (b *Bench) idle(ctx context.Context) error {
 	_, err := b.once(ctx, side{run: func(ctx context.Context, dir string) (s sample, err error) {
 		begin := time.Now()
@@ -46,6 +48,7 @@ func (b *Bench) idle(ctx context.Context) error {
 			return s, err
 		}
 		b.found("idle", one("start to ready", "ms", ms(time.Since(begin))).atMost(150))
+
 		took, err := watchIdle(ctx, p.PID(), node.DatabasePath(dir), b.size.idle)
 		b.found("idle", append(took.figures("", 0.3), one("changes of the database files", "", took.changes))...)
 		return s, errors.Join(err, p.Stop(ctx))
@@ -59,14 +62,14 @@ func (b *Bench) idle(ctx context.Context) error {
 	return nil
 }
 
-// idleAfter is how long a service may still have something to do after its work: it empties
-// the write-ahead log after five seconds, and gives memory back within ten.
+// idleSettleTime is how long a service may stay busy after its last work. It empties the
+// write-ahead log after five seconds, and releases memory within ten.
 const idleAfter = 11 * time.Second
 
-// idleCost is what a process took while it had nothing to do.
+// idleCost is the resource usage of an idle process.
 type idleCost struct {
-	platform.Footprint         // at the end; zero if the system does not say
-	processor          float64 // percent of one
+	platform.Footprint         // the final reading, or zero if the system reports none
+	processor          float64 // 100 is one whole processor.
 	changes            float64 // how many of the database's files changed
 }
 
@@ -74,21 +77,26 @@ func (c idleCost) figures(prefix string, mostProcessor float64) []Figure {
 	if c.RSS == 0 {
 		return nil
 	}
-	return []Figure{one(prefix+"processor", "%", c.processor).atMost(mostProcessor),
+	return []Figure{
+		one(prefix+"processor", "%", c.processor).atMost(mostProcessor),
 		one(prefix+"resident", "MiB", float64(c.RSS)/mib),
-		one(prefix+"resident without the program's file", "MiB", float64(c.Own)/mib)}
+		one(prefix+"resident without the program's file", "MiB", float64(c.Own)/mib),
+	}
 }
 
+// watchIdle waits for a process to settle, and then measures it for the given duration.
 func watchIdle(ctx context.Context, pid int, database string, d time.Duration) (c idleCost, err error) {
 	if !retry.Sleep(ctx, idleAfter) {
 		return c, ctx.Err()
 	}
+
 	before, _ := platform.FootprintOf(pid)
 	files := fileTimes(database)
 	begin := time.Now()
 	if !retry.Sleep(ctx, d) {
 		return c, ctx.Err()
 	}
+
 	c.Footprint, _ = platform.FootprintOf(pid)
 	c.processor = 100 * (c.CPU - before.CPU).Seconds() / time.Since(begin).Seconds()
 	for i, at := range fileTimes(database) {
@@ -99,8 +107,7 @@ func watchIdle(ctx context.Context, pid int, database string, d time.Duration) (
 	return c, nil
 }
 
-// fileTimes says when the database, and its write-ahead log, were last written,
-// and how long they are.
+// fileStamps returns the modification time and size of the database, and of its write-ahead log.
 func fileTimes(database string) (out [2]string) {
 	for i, name := range []string{database, database + "-wal"} {
 		if st, err := os.Stat(name); err == nil {
@@ -130,8 +137,8 @@ func stripped() bool {
 	})
 }
 
-// pending measures a service that starts with a full log: how soon it is ready,
-// how soon it publishes, and what it takes until all is published and applied.
+// benchPending measures a service that starts with a backlog: how soon it is ready, how soon it
+// publishes, and its throughput and memory until all events are published and applied.
 func (b *Bench) pending(ctx context.Context) error {
 	n := b.size.pending
 	var d drain
@@ -145,6 +152,7 @@ func (b *Bench) pending(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
+
 	scenario := fmt.Sprintf("start with %d pending", n)
 	b.found(scenario, one("start to ready", "ms", ms(d.ready)), one("start to first publish", "ms", ms(d.first)).atMost(2000),
 		one("published and applied by both", "events/s", d.rate))
@@ -152,13 +160,14 @@ func (b *Bench) pending(ctx context.Context) error {
 	return nil
 }
 
+// singleFigure returns a figure that was measured only once.
 func one(name, unit string, v float64) Figure { return figure(name, unit, []float64{v}) }
 
-// drain is a service that starts with a full log.
+// drainResult holds the measurements of a service that starts with a backlog.
 type drain struct {
-	ready, first time.Duration // from the start
-	rate         float64       // events per second, published and applied by every consumer
-	peak         int64         // most resident bytes, 0 if the system does not say
+	ready, first time.Duration // measured from the start of the process
+	rate         float64       // events per second that were published, and applied by every consumer
+	peak         int64         // in bytes, or 0 if the system does not report it
 }
 
 func (d drain) resident() []Figure {
@@ -168,8 +177,7 @@ func (d drain) resident() []Figure {
 	return []Figure{one("most resident", "MiB", float64(d.peak)/mib).atMost(150)}
 }
 
-// drain starts the service in dir, until the first n events of its log are
-// published and applied.
+// measureDrain runs the service in dir until the first n events are published and applied.
 func (b *Bench) drain(ctx context.Context, dir string, n int) (d drain, err error) {
 	begin := time.Now()
 	p, err := b.opts.Service.Start(ctx, dir)
@@ -177,6 +185,7 @@ func (b *Bench) drain(ctx context.Context, dir string, n int) (d drain, err erro
 		return d, err
 	}
 	d.ready = time.Since(begin)
+
 	first, all, err := watchDrain(ctx, dir, n, begin)
 	if f, ok := platform.FootprintOf(p.PID()); ok {
 		d.peak = f.Peak
@@ -185,13 +194,18 @@ func (b *Bench) drain(ctx context.Context, dir string, n int) (d drain, err erro
 	return d, errors.Join(err, p.Stop(ctx))
 }
 
-// fillService gives the service in dir a log of n orders placed. It returns the
-// rate of the last tenth divided by that of the first.
+// fillServiceLog creates the service's log in dir with n orders. It returns the append rate of
+// the last tenth, divided by the rate of the first tenth.
 func (b *Bench) fillService(ctx context.Context, dir string, n int, id idMaker) (slope float64, err error) {
-	nd, err := node.Open(ctx, node.Options{Dir: dir, Synchronous: "NORMAL", Migrations: []store.Migrations{b.opts.Service.Migrations}})
+	nd, err := node.Open(ctx, node.Options{
+		Dir:         dir,
+		Synchronous: "NORMAL",
+		Migrations:  []store.Migrations{b.opts.Service.Migrations},
+	})
 	if err != nil {
 		return 0, err
 	}
+
 	part := max(1, n/10)
 	var first, last sample
 	for done := 0; done < n && err == nil; done += part {
@@ -211,19 +225,22 @@ type idMaker func(nd *node.Node, seq int) string
 
 func orderedID(nd *node.Node, _ int) string { return nd.Store().NewID() }
 
-// randomID spreads the aggregates over the whole of their table.
+// randomID returns a hash of seq, which spreads the aggregates over their whole table.
 func randomID(_ *node.Node, seq int) string {
 	return fmt.Sprintf("%x", sha256.Sum256([]byte(strconv.Itoa(seq))))[:26]
 }
 
-// watchDrain looks from outside when the first event is published, and when the
-// first n are published and applied by every consumer.
-func watchDrain(ctx context.Context, dir string, n int, begin time.Time) (first, all time.Duration, err error) {
+// watchDrain polls the service's database. It returns the time from start until the first event
+// is published, and until the first n events are published and applied by every consumer.
+func watchDrain(
+	ctx context.Context, dir string, n int, begin time.Time,
+) (first, all time.Duration, err error) {
 	db, err := store.OpenReader(ctx, node.DatabasePath(dir))
 	if err != nil {
 		return 0, 0, err
 	}
 	defer db.Close()
+
 	var relay, consumers int64
 	look := func() error {
 		return db.Reader().QueryRowContext(ctx, `SELECT (SELECT coalesce(max(last_position), 0) FROM outlog_publications WHERE published_at >= ?),

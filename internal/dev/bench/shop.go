@@ -20,9 +20,8 @@ import (
 	"outlog/store"
 )
 
-// The work is that of a small shop: an order is a row and an event, and two
-// consumers write a row each for every event. All sides of a scenario write the
-// same rows into the same tables.
+// The workload is a small shop. An order is one row and one event, and two consumers each write
+// one row for every event. All variants of a scenario write the same rows into the same tables.
 
 const shopTables = `-- +goose Up
 CREATE TABLE bench_orders (
@@ -41,7 +40,10 @@ CREATE TABLE bench_notified (event_id TEXT NOT NULL PRIMARY KEY, order_id TEXT N
 `
 
 func shopMigrations() store.Migrations {
-	return store.Migrations{Table: "bench_migrations", FS: fstest.MapFS{"00001_shop.sql": &fstest.MapFile{Data: []byte(shopTables), Mode: fs.ModePerm}}}
+	return store.Migrations{
+		Table: "bench_migrations",
+		FS:    fstest.MapFS{"00001_shop.sql": &fstest.MapFile{Data: []byte(shopTables), Mode: fs.ModePerm}},
+	}
 }
 
 const (
@@ -68,22 +70,35 @@ const (
 )
 
 func newOrder(id string, seq int) orderPlaced {
-	return orderPlaced{OrderID: id, Customer: fmt.Sprintf("customer-%d", seq%500), Seq: seq, TotalCents: int64(100 + seq%9900), Note: note}
+	return orderPlaced{
+		OrderID:    id,
+		Customer:   fmt.Sprintf("customer-%d", seq%500),
+		Seq:        seq,
+		TotalCents: int64(100 + seq%9900),
+		Note:       note,
+	}
 }
 
 func (o orderPlaced) payload() []byte {
-	b, _ := json.Marshal(o) // strings and numbers
+	b, _ := json.Marshal(o) // Encoding strings and integers cannot fail.
 	return b
 }
 
 func (o orderPlaced) event() outbox.Event {
-	return outbox.Event{AggregateType: aggregateType, AggregateID: o.OrderID, Version: 1, Type: eventType, Payload: o.payload()}
+	return outbox.Event{
+		AggregateType: aggregateType,
+		AggregateID:   o.OrderID,
+		Version:       1,
+		Type:          eventType,
+		Payload:       o.payload(),
+	}
 }
 
-// openNode opens a node in dir that knows the shop's tables.
+// openNode opens a node in dir, with the shop's tables.
 func openNode(ctx context.Context, dir string, o node.Options) (*node.Node, error) {
 	o.Dir, o.Migrations = dir, []store.Migrations{shopMigrations()}
-	o.Logger = slog.New(slog.DiscardHandler) // scenarios make dead events and hurried stops on purpose
+	// Some scenarios cause dead events and abrupt stops on purpose, which should not be logged.
+	o.Logger = slog.New(slog.DiscardHandler)
 	return node.Open(ctx, o)
 }
 
@@ -99,7 +114,7 @@ func place(ctx context.Context, n *node.Node, seq int) (position int64, err erro
 	return position, err
 }
 
-// placeWith commits one order together with what also does with its event.
+// placeOrderWith commits one order, and calls storeEvent for its event in the same transaction.
 func placeWith(ctx context.Context, n *node.Node, seq int, also func(*store.Tx, outbox.Event) error) error {
 	o := newOrder(n.Store().NewID(), seq)
 	e := o.event()
@@ -111,18 +126,18 @@ func placeWith(ctx context.Context, n *node.Node, seq int, also func(*store.Tx, 
 	})
 }
 
-// keepNothing is for an order without an event.
+// skipEvent stores nothing, to measure an order without an event.
 func keepNothing(*store.Tx, outbox.Event) error { return nil }
 
-// keepRow writes what an event has into a table without an index, a check or a
-// trigger: no event can cost less.
+// storeAsPlainRow inserts an event into a table without indexes, checks or triggers. This is the
+// lower bound for the cost of an event.
 func keepRow(tx *store.Tx, e outbox.Event) error {
 	_, err := tx.ExecContext(context.Background(), insertRow, e.AggregateID, e.AggregateType, e.AggregateID, 1, 0,
 		e.Type, 1, "application/json", e.Payload, "{}", tx.Now().UnixMicro())
 	return err
 }
 
-// The two consumers.
+// These are the names of the shop's consumers.
 const (
 	reserver = "reserve"
 	notifier = "notify"
@@ -142,12 +157,16 @@ func body(customer string) string { return "Dear " + customer + ", your order wa
 
 type handler func(context.Context, *store.Tx, consumer.Event[orderPlaced]) error
 
-// consumerOf applies a handler to every order.
+// consumerOptions describes a consumer that applies handle to every order.
 func consumerOf(name string, h handler) consumer.Options {
-	return consumer.Options{Name: name, Start: consumer.Beginning, Routes: []consumer.Route{consumer.Apply(eventType, h)}}
+	return consumer.Options{
+		Name:   name,
+		Start:  consumer.Beginning,
+		Routes: []consumer.Route{consumer.Apply(eventType, h)},
+	}
 }
 
-// fill makes the database of dir with n events in its log.
+// fillLog appends n orders to the log in dir, and creates the log if necessary.
 func fill(ctx context.Context, dir string, n int) error {
 	nd, err := openNode(ctx, dir, node.Options{Synchronous: "NORMAL"})
 	if err != nil {
@@ -157,14 +176,15 @@ func fill(ctx context.Context, dir string, n int) error {
 	return errors.Join(fillWith(ctx, nd, n, placed), nd.Close())
 }
 
-// fillWith appends the events of n orders, as fast as it can.
+// appendEvents appends n events in large transactions.
 func fillWith(ctx context.Context, nd *node.Node, n int, placed func(id string, seq int) outbox.Event) error {
-	const perCommit = 250 // more would be a slow callback on a slow machine
+	const perCommit = 250 // On a slow machine, more would be reported as a slow callback.
 	for done := 0; done < n; done += perCommit {
 		events := make([]outbox.Event, min(perCommit, n-done))
 		for i := range events {
 			events[i] = placed(nd.Store().NewID(), done+i)
 		}
+
 		err := nd.Update(ctx, func(tx *store.Tx) error {
 			_, err := nd.Append(ctx, tx, events...)
 			return err
@@ -176,23 +196,26 @@ func fillWith(ctx context.Context, nd *node.Node, n int, placed func(id string, 
 	return ctx.Err()
 }
 
-// running runs a node while fn works, and stops and closes it.
+// withRunningNode runs a node while fn works, and then stops and closes the node.
 func running(ctx context.Context, n *node.Node, fn func(ctx context.Context) error) error {
 	ctx, stop := context.WithCancel(ctx)
 	defer stop()
+
 	var wg sync.WaitGroup
 	var ran error
 	wg.Go(func() {
 		ran = n.Run(ctx)
 		stop()
 	})
+
 	err := fn(ctx)
 	stop()
 	wg.Wait()
 	return errors.Join(ran, err, n.Close())
 }
 
-// until polls: a wake-up would be part of what is measured.
+// pollUntil waits until done returns true. It polls, because a notification would add to the
+// work that is measured.
 func until(ctx context.Context, done func() bool) error {
 	for !done() {
 		if !retry.Sleep(ctx, 200*time.Microsecond) {
@@ -202,14 +225,15 @@ func until(ctx context.Context, done func() bool) error {
 	return nil
 }
 
-// errOver ends the callers of each without an error.
+// errStop ends a goroutine of runConcurrently without an error.
 var errOver = errors.New("over")
 
-// each calls do with 1 to n from so many callers at once, until one returns
-// errOver to each of them.
+// runConcurrently calls fn with the numbers from 1 to n, from the given number of goroutines. A
+// goroutine stops at its first error, and the others continue.
 func each(callers, n int, do func(i int) error) error {
 	var next atomic.Int64
 	errs := make([]error, callers)
+
 	var wg sync.WaitGroup
 	for c := range callers {
 		wg.Go(func() {

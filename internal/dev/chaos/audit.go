@@ -22,26 +22,29 @@ import (
 // Consumers are the consumers of the order service.
 var Consumers = []string{orders.Inventory, orders.Notifications}
 
-// keepInbox is the flag for a server whose directory is audited. The audit reads each event's inbox
-// row, and one restore skips more positions than the default window has.
+// keepInboxFlag stops a server from trimming its inbox. The audit reads the inbox row of every
+// event, and a single restore skips more positions than the default window covers.
 const keepInbox = "--inbox-window=-1"
 
-// AwaitQuiet waits until relay and consumers are at the head of the log. It also returns when they
-// have come no closer for as long as the limit: the audit then finds the missing effects.
+// AwaitCaughtUp waits until the relay and the consumers have reached the head of the log. It
+// also returns nil if they make no progress for stallTimeout; the audit then reports the missing
+// effects.
 func AwaitQuiet(ctx context.Context, dir string, limit time.Duration) error {
 	db, err := store.OpenReader(ctx, node.DatabasePath(dir))
 	if err != nil {
 		return err
 	}
 	defer db.Close()
+
 	return awaitNone(ctx, limit, func() (int64, error) {
 		s, err := admin.ReadStatus(ctx, db)
 		if err != nil {
 			return 0, err
 		}
 		if len(s.Consumers) != len(Consumers) {
-			return math.MaxInt64, nil
+			return math.MaxInt64, nil // The consumers have not all registered yet.
 		}
+
 		lag := s.Relay.LagEvents
 		for _, c := range s.Consumers {
 			lag += c.LagEvents + c.Parked
@@ -50,7 +53,8 @@ func AwaitQuiet(ctx context.Context, dir string, limit time.Duration) error {
 	})
 }
 
-// awaitNone waits until the work that is left is 0, or has not reached a new low for as long as the limit.
+// awaitZero polls remaining until it returns 0, or until it has not reached a new minimum for
+// stallTimeout.
 func awaitNone(ctx context.Context, limit time.Duration, left func() (int64, error)) error {
 	lowest, since := int64(math.MaxInt64), time.Now()
 	for lowest > 0 && time.Since(since) < limit && retry.Sleep(ctx, 20*time.Millisecond) {
@@ -73,49 +77,55 @@ type loggedEvent struct {
 	version  int64
 }
 
-// facts are the contents of the files after the service has stopped.
+// databaseState is the content of the service's database after the service has stopped.
 type facts struct {
 	log       map[string]loggedEvent           // by event id
 	byVersion map[string]map[int64]loggedEvent // by order id and version
 	orders    map[string]bool                  // by order id
-	applied   map[string]map[string]int64      // by consumer and event id: when
+	applied   map[string]map[string]int64      // Unix microseconds, by consumer and event id
 	parked    map[string]map[string]bool       // by consumer and event id
-	notices   map[string]int                   // notifications by event id
+	notices   map[string]int                   // counts, by event id
 	reserved  map[string]map[string]stock      // by order id and SKU
 }
 
-// stock is a reservation.
 type stock struct {
 	qty     int64
 	eventID string
 }
 
-// violations counts the broken promises.
+// violations counts the violations of each guarantee.
 type violations struct {
-	Lost       int `json:"lost"`         // events of accepted orders that a consumer has not applied, or that are not on the stream
-	Duplicated int `json:"duplicated"`   // effects applied more than once, events more than once on the stream
-	OutOfOrder int `json:"out_of_order"` // version k+1 of an order before k
-	Ghosts     int `json:"ghosts"`       // applied or published, and not in the log
+	// Lost counts accepted events that a consumer has not applied, or that are not on the stream.
+	Lost int `json:"lost"`
+
+	// Duplicated counts repeated effects, and repeated messages on the stream.
+	Duplicated int `json:"duplicated"`
+
+	// OutOfOrder counts events that were applied or published before an order's previous event.
+	OutOfOrder int `json:"out_of_order"`
+
+	// Ghosts counts events that were applied or published, but are not in the log.
+	Ghosts int `json:"ghosts"`
 }
 
-// applied is how far a consumer has come.
+// consumerProgress counts the events that a consumer has applied.
 type applied struct {
 	Applied int `json:"applied"`
 }
 
-// verdict is the result of an outside check of a directory.
+// auditResult is the result of auditing a data directory.
 type verdict struct {
 	violations
-	events    int // in the log
+	events    int
 	consumers map[string]applied
 	checks    []store.Result
 }
 
-// kept reports whether nothing is broken.
+// passed reports whether there is no violation and no failed check.
 func (v *verdict) kept() bool { return v.violations == violations{} && allOK(v.checks) }
 
-// audit checks a node's files and stream against the answers that the clients got.
-// list has the orders that must be there. gone has the events that must not, because
+// audit compares a stopped node's database and stream with the responses that the clients got.
+// The accepted orders must exist. The events with the ids in rolledBack must not exist, because
 // an older copy of the database was restored.
 func audit(ctx context.Context, o node.Options, list []order, gone []string) (v verdict, err error) {
 	db, err := store.OpenReader(ctx, node.DatabasePath(o.Dir))
@@ -123,14 +133,17 @@ func audit(ctx context.Context, o node.Options, list []order, gone []string) (v 
 		return v, err
 	}
 	defer db.Close()
+
 	f, err := readFacts(ctx, db)
 	if err != nil {
 		return v, fmt.Errorf("read what the service left: %w", err)
 	}
 	v.compareDatabase(f, list, gone)
+
 	if v.checks, err = verify(ctx, o.Dir); err != nil {
 		return v, err
 	}
+
 	err = serviceclient.AsOwner(ctx, o, func(n *node.Node) error {
 		stream, err := serviceclient.VerifyStream(ctx, n)
 		if err != nil {
@@ -145,7 +158,7 @@ func audit(ctx context.Context, o node.Options, list []order, gone []string) (v 
 	return v, nil
 }
 
-// verify runs the checks of the database.
+// verify runs the database's consistency checks.
 func verify(ctx context.Context, dir string) ([]store.Result, error) {
 	db, err := store.OpenReader(ctx, node.DatabasePath(dir))
 	if err != nil {
@@ -160,32 +173,38 @@ func allOK(checks []store.Result) bool {
 	return !slices.ContainsFunc(checks, func(r store.Result) bool { return !r.OK })
 }
 
-// compareDatabase compares the database with what the clients were told.
+// compareDatabase counts the violations in the database. The arguments are as for audit.
 func (v *verdict) compareDatabase(f *facts, list []order, gone []string) {
 	v.events = len(f.log)
 	v.consumers = map[string]applied{}
 	for _, name := range Consumers {
 		v.consumers[name] = applied{len(f.applied[name])}
 	}
+
 	known := map[string]bool{}
 	for i := range list {
 		known[list[i].id] = true
 		v.compareOrder(f, &list[i])
 	}
+
 	for _, id := range gone {
 		if e, ok := f.log[id]; ok {
 			known[e.order] = true
 			v.Ghosts++
 		}
 	}
-	for id := range f.orders { // an order in no answer: a request counted twice
+
+	// An order that no response mentioned comes from a request that was executed twice.
+	for id := range f.orders {
 		if !known[id] {
 			v.Duplicated++
 		}
 	}
+
 	for _, n := range f.notices {
 		v.Duplicated += n - 1
 	}
+
 	for _, applied := range f.applied {
 		v.Ghosts += countGhosts(f, applied)
 	}
@@ -193,6 +212,7 @@ func (v *verdict) compareDatabase(f *facts, list []order, gone []string) {
 	v.OutOfOrder += f.outOfOrder()
 }
 
+// countGhosts counts the keys of byEvent that are not the id of an event in the log.
 func countGhosts[V any](f *facts, byEvent map[string]V) (n int) {
 	for id := range byEvent {
 		if _, ok := f.log[id]; !ok {
@@ -202,7 +222,8 @@ func countGhosts[V any](f *facts, byEvent map[string]V) (n int) {
 	return n
 }
 
-// compareOrder compares the effects of one order with what was asked for.
+// compareOrder compares the effects of one order with the client's requests. Version 1 of an
+// order is its creation, and version 2 its cancellation.
 func (v *verdict) compareOrder(f *facts, o *order) {
 	events := f.byVersion[o.id]
 	created := events[1]
@@ -223,6 +244,7 @@ func (v *verdict) compareOrder(f *facts, o *order) {
 			v.Duplicated++
 		}
 	}
+
 	for _, r := range f.reserved[o.id] {
 		if _, ok := f.log[r.eventID]; !ok {
 			v.Ghosts++
@@ -243,8 +265,8 @@ func (f *facts) appliedByAll(eventID string) bool {
 	return true
 }
 
-// outOfOrder counts effects that happened before one of an earlier version. An effect
-// that seems to be hours earlier was applied after the clock had been set back.
+// countOutOfOrder counts the events that a consumer applied before the previous event of the
+// same order, or without applying that event at all.
 func (f *facts) outOfOrder() (n int) {
 	for _, applied := range f.applied {
 		for _, e := range f.log {
@@ -261,20 +283,20 @@ func (f *facts) outOfOrder() (n int) {
 	return n
 }
 
-// streamHoldsAll is a number of order events that certainly fits within the
-// stream's limits, so that none may be missing.
+// minStreamCapacity is a number of events that certainly fits within the stream's limits. With a
+// longer log, events may be missing from the stream without being lost.
 const streamHoldsAll = 1_000_000
 
-// scanner reads a stream; it is the broker.
+// streamScanner is the part of the broker that the audit needs.
 type scanner interface {
 	Scan(ctx context.Context, fn func(seq uint64, m relay.Message) error) error
 }
 
-// compareStream compares the stream with the log: every event once, per order in
-// the order of versions, and nothing else.
+// compareStream counts the violations on the stream. It must hold each event of the log exactly
+// once, each order's events in version order, and nothing else.
 func (v *verdict) compareStream(ctx context.Context, f *facts, stream scanner) error {
 	seen := map[string]bool{}
-	version := map[string]int64{} // the highest so far, by order
+	version := map[string]int64{} // by order id
 	err := stream.Scan(ctx, func(_ uint64, m relay.Message) error {
 		e, ok := f.log[m.Record.EventID]
 		switch {
@@ -290,7 +312,8 @@ func (v *verdict) compareStream(ctx context.Context, f *facts, stream scanner) e
 		version[e.order] = max(version[e.order], e.version)
 		return nil
 	})
-	if errors.Is(err, broker.ErrNoStream) { // nothing was published
+
+	if errors.Is(err, broker.ErrNoStream) { // Nothing was published.
 		err = nil
 	}
 	if len(f.log) <= streamHoldsAll {
@@ -299,17 +322,22 @@ func (v *verdict) compareStream(ctx context.Context, f *facts, stream scanner) e
 	return err
 }
 
-// readFacts reads everything in one snapshot.
+// readDatabaseState reads all tables that the audit needs, in one snapshot.
 func readFacts(ctx context.Context, db *store.DB) (*facts, error) {
 	tx, err := db.Reader().BeginTx(ctx, nil)
 	if err != nil {
 		return nil, err
 	}
 	defer tx.Rollback()
+
 	f := &facts{
-		log: map[string]loggedEvent{}, byVersion: map[string]map[int64]loggedEvent{}, orders: map[string]bool{},
-		applied: map[string]map[string]int64{}, parked: map[string]map[string]bool{},
-		notices: map[string]int{}, reserved: map[string]map[string]stock{},
+		log:       map[string]loggedEvent{},
+		byVersion: map[string]map[int64]loggedEvent{},
+		orders:    map[string]bool{},
+		applied:   map[string]map[string]int64{},
+		parked:    map[string]map[string]bool{},
+		notices:   map[string]int{},
+		reserved:  map[string]map[string]stock{},
 	}
 	for _, read := range []struct {
 		query string
@@ -368,6 +396,7 @@ func eachRow(ctx context.Context, tx store.Querier, query string, row func(scan 
 	return err
 }
 
+// putNested sets m[outer][inner], and creates the inner map if necessary.
 func put[K1, K2 comparable, V any](m map[K1]map[K2]V, outer K1, inner K2, v V) {
 	if m[outer] == nil {
 		m[outer] = map[K2]V{}

@@ -16,22 +16,26 @@ import (
 	"outlog/internal/base/web"
 )
 
-// order is an order that a client places, with the ids from the answer.
+// order is an order that a client places, together with the ids from the response.
 type order struct {
 	body    orders.Order
-	key     string // Idempotency-Key
-	cancel  bool   // it is cancelled once it is accepted
-	id      string // order_id, "" until accepted
-	eventID string // of its OrderCreated
+	key     string // the Idempotency-Key header
+	cancel  bool   // The client cancels the order once it is accepted.
+	id      string // empty until the order is accepted
+	eventID string // the id of the OrderCreated event
 }
 
-// newOrder makes the i-th order of a seed, the same for any client at any time.
+// newOrder returns a random order that only depends on seed and i.
 func newOrder(seed uint64, i int) order {
 	r := rand.New(rand.NewPCG(seed, uint64(i)))
 	o := order{key: fmt.Sprintf("demo-%d-%d", seed, i), cancel: r.IntN(10) == 0}
 	o.body.CustomerID = fmt.Sprintf("customer-%d", r.IntN(500))
 	for range 1 + r.IntN(3) {
-		o.body.Lines = append(o.body.Lines, orders.Line{SKU: fmt.Sprintf("SKU-%02d", r.IntN(40)), Qty: 1 + r.Int64N(5), UnitPriceCents: 100 + r.Int64N(9900)})
+		o.body.Lines = append(o.body.Lines, orders.Line{
+			SKU:            fmt.Sprintf("SKU-%02d", r.IntN(40)),
+			Qty:            1 + r.Int64N(5),
+			UnitPriceCents: 100 + r.Int64N(9900),
+		})
 	}
 	return o
 }
@@ -45,18 +49,19 @@ type client struct {
 	http   *http.Client
 }
 
-// clients is how many send requests at once.
+// clientCount is the number of clients that send requests concurrently.
 const clients = 16
 
 func newClient(server *Server) *client {
 	return &client{server, &http.Client{Timeout: 10 * time.Second, Transport: &http.Transport{MaxIdleConnsPerHost: clients}}}
 }
 
-// runConcurrently runs do for several clients at once. The first error ends them all, and
-// so does a server that ends by itself.
+// runConcurrently runs fn in n goroutines. It cancels all of them if one fails, or if the server
+// exits unexpectedly.
 func (c *client) runConcurrently(ctx context.Context, n int, do func(context.Context) error) error {
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
+
 	go func() {
 		select {
 		case err := <-c.server.crashed:
@@ -64,6 +69,7 @@ func (c *client) runConcurrently(ctx context.Context, n int, do func(context.Con
 		case <-ctx.Done():
 		}
 	}()
+
 	var all sync.WaitGroup
 	for range n {
 		all.Go(func() {
@@ -76,13 +82,13 @@ func (c *client) runConcurrently(ctx context.Context, n int, do func(context.Con
 	return context.Cause(ctx)
 }
 
-// answer is the final answer to a request.
+// response is the successful response to a request.
 type answer struct {
 	orders.Receipt
-	run int // of serve, from 1
+	run int // the process.generation that responded
 }
 
-// refusal is an answer that a retry would not change.
+// rejectedError is an unexpected response that a retry would not change.
 type refusal struct {
 	status int
 	detail string
@@ -90,8 +96,8 @@ type refusal struct {
 
 func (r *refusal) Error() string { return fmt.Sprintf("answered %d: %s", r.status, r.detail) }
 
-// place sends an order until it is answered. The key makes sure that it is
-// placed once, however often it was sent.
+// place sends an order until the server responds. The idempotency key ensures that the order is
+// placed only once.
 func (c *client) place(ctx context.Context, o *order) (answer, error) {
 	return c.send(ctx, "/orders", o.key, o.body, http.StatusCreated)
 }
@@ -101,17 +107,18 @@ func (c *client) cancelOrder(ctx context.Context, o *order) (answer, error) {
 	return c.send(ctx, "/orders/"+o.id+"/cancel", o.key+"-cancel", struct{}{}, http.StatusOK)
 }
 
-// sendAgain is the pause before a request is sent again to a server that is up
-// and did not answer.
+// retryDelay is the pause before a failed request is repeated.
 const sendAgain = 10 * time.Millisecond
 
-// send posts a document, with the same key each time, until the answer is not a
-// server error. Errors: *refusal, ctx's.
+// send posts document as JSON. After a network or server error it retries with the same key.
+//
+// Errors: *rejectedError if the status is not wantStatus, or ctx's error.
 func (c *client) send(ctx context.Context, path, key string, document any, want int) (answer, error) {
 	body, err := json.Marshal(document)
 	if err != nil {
 		return answer{}, err
 	}
+
 	for {
 		p, err := c.server.up(ctx)
 		if err != nil {
@@ -141,11 +148,13 @@ func (c *client) post(ctx context.Context, url, key string, body []byte) (int, [
 	}
 	req.Header.Set("Content-Type", "application/json")
 	req.Header.Set("Idempotency-Key", key)
+
 	resp, err := c.http.Do(req)
 	if err != nil {
 		return 0, nil, err
 	}
 	defer resp.Body.Close()
+
 	text, err := io.ReadAll(io.LimitReader(resp.Body, 1<<20))
 	return resp.StatusCode, text, err
 }

@@ -10,19 +10,19 @@ import (
 	"outlog/node"
 )
 
-// Demo places orders with a service that it kills again and again.
+// Demo places orders while it repeatedly kills and restarts the service.
 type Demo struct {
-	Orders int // to place
-	Kills  int // to do meanwhile
+	Orders int // how many orders to place
+	Kills  int // how often to kill the service
 	Seed   uint64
 }
 
-// catchUp is how long relay and consumers may make no progress before the service is told to stop.
-// An event that is not applied by then counts as lost.
+// stallTimeout is how long the relay and the consumers may make no progress before the service
+// is stopped. An event that is not applied by then counts as lost.
 const catchUp = 20 * time.Second
 
-// Run does it in an empty directory, with a progress bar. An error means that
-// there is nothing to judge.
+// Run runs the demo in the empty directory dir, and draws a progress bar on progress. A violated
+// guarantee is part of the Result. An error means that the demo could not be completed.
 func (c Demo) Run(ctx context.Context, dir string, bar io.Writer) (Result, error) {
 	d := &demoDocument{}
 	server := NewServer(dir, keepInbox)
@@ -30,6 +30,7 @@ func (c Demo) Run(ctx context.Context, dir string, bar io.Writer) (Result, error
 	if err := server.Start(ctx); err != nil {
 		return d, err
 	}
+
 	load := newDemoLoad(c.Seed, c.Orders, c.Kills, server)
 	if err := load.run(ctx, terminal.NewProgress(bar, c.Orders, "orders")); err != nil {
 		return d, errors.Join(err, server.trouble())
@@ -37,12 +38,16 @@ func (c Demo) Run(ctx context.Context, dir string, bar io.Writer) (Result, error
 	if err := AwaitQuiet(ctx, dir, catchUp); err != nil {
 		return d, errors.Join(err, server.trouble())
 	}
-	load.http.CloseIdleConnections() // the server would wait for one that was never used
+
+	// The server's shutdown would wait for a connection that has never been used.
+	load.http.CloseIdleConnections()
 	d.cleanStop = server.Stop(ctx)
+
 	d.Orders = c.Orders
 	d.Kills = len(load.recoveries)
 	d.Recovery = milliseconds(load.recoveries)
 	d.cancelled = load.cancelled()
+
 	v, err := audit(ctx, node.Options{Dir: dir}, load.list, nil)
 	d.violations = v.violations
 	d.Events = v.events

@@ -17,12 +17,12 @@ import (
 type demoLoad struct {
 	*client
 	list   []order
-	killAt []int64 // counts of accepted orders, rising
+	killAt []int64 // counts of accepted orders, sorted
 
 	next       atomic.Int64
 	accepted   atomic.Int64
 	killing    sync.Mutex
-	recoveries []time.Duration // from the kill to ready again
+	recoveries []time.Duration // the time from each kill until the server was ready
 }
 
 func newDemoLoad(seed uint64, count, kills int, server *Server) *demoLoad {
@@ -30,8 +30,10 @@ func newDemoLoad(seed uint64, count, kills int, server *Server) *demoLoad {
 	for i := range l.list {
 		l.list[i] = newOrder(seed, i)
 	}
+
+	// The kills fall into the first 95% of the orders, so that each happens under load.
 	r := rand.New(rand.NewPCG(seed, 1<<63))
-	last := max(kills, (count-1)*19/20) // not at the end: the load must be on
+	last := max(kills, (count-1)*19/20)
 	for len(l.killAt) < kills {
 		if at := 1 + r.Int64N(int64(last)); !slices.Contains(l.killAt, at) {
 			l.killAt = append(l.killAt, at)
@@ -44,16 +46,19 @@ func newDemoLoad(seed uint64, count, kills int, server *Server) *demoLoad {
 // run returns when every order is accepted and every kill is done.
 func (l *demoLoad) run(ctx context.Context, p terminal.Progress) error {
 	defer p.Finish()
-	return l.runConcurrently(ctx, min(clients, len(l.list)), func(ctx context.Context) error { return l.placeAll(ctx, p) })
+	return l.runConcurrently(ctx, min(clients, len(l.list)), func(ctx context.Context) error {
+		return l.placeAll(ctx, p)
+	})
 }
 
-// placeAll is one client: it takes order after order.
+// runClient places the next unclaimed order until none is left.
 func (l *demoLoad) placeAll(ctx context.Context, p terminal.Progress) error {
 	for {
 		i := l.next.Add(1) - 1
 		if i >= int64(len(l.list)) {
 			return nil
 		}
+
 		o := &l.list[i]
 		a, err := l.place(ctx, o)
 		if err != nil {
@@ -61,11 +66,13 @@ func (l *demoLoad) placeAll(ctx context.Context, p terminal.Progress) error {
 		}
 		o.id, o.eventID = a.OrderID, a.EventID
 		p.Add()
+
 		if slices.Contains(l.killAt, l.accepted.Add(1)) {
 			if err := l.kill(ctx); err != nil {
 				return err
 			}
 		}
+
 		if o.cancel {
 			if _, err := l.cancelOrder(ctx, o); err != nil {
 				return fmt.Errorf("cancel order %d: %w", i, err)
@@ -78,6 +85,7 @@ func (l *demoLoad) placeAll(ctx context.Context, p terminal.Progress) error {
 func (l *demoLoad) kill(ctx context.Context) error {
 	l.killing.Lock()
 	defer l.killing.Unlock()
+
 	killed := time.Now()
 	l.server.Kill()
 	if err := l.server.Start(ctx); err != nil {
@@ -87,7 +95,6 @@ func (l *demoLoad) kill(ctx context.Context) error {
 	return nil
 }
 
-// cancelled counts the cancelled orders.
 func (l *demoLoad) cancelled() (n int) {
 	for i := range l.list {
 		if l.list[i].cancel {

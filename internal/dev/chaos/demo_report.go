@@ -10,26 +10,27 @@ import (
 	"outlog/store"
 )
 
-// demoDocument is the verdict of demo.
+// demoReport is the result of a Demo.
 type demoDocument struct {
 	OK     bool `json:"ok"`
-	Orders int  `json:"orders"` // accepted
-	Events int  `json:"events"` // in the log
-	Kills  int  `json:"kills"`  // done
+	Orders int  `json:"orders"` // accepted orders
+	Events int  `json:"events"` // events in the log
+	Kills  int  `json:"kills"`
 	violations
-	Recovery  []int64            `json:"recovery_ms"` // per kill, from the kill to ready
+	Recovery  []int64            `json:"recovery_ms"` // the time from each kill until the server was ready
 	Consumers map[string]applied `json:"consumers"`
 
 	cancelled int
 	checks    []store.Result
-	cleanStop error // why the last stop was not graceful
+	cleanStop error // nil if the final shutdown was clean
 }
 
 func (d *demoDocument) Kept() bool { return d.OK }
 
 func (d *demoDocument) Print(w io.Writer, kept string) error {
 	t := terminal.NewTable(w)
-	fmt.Fprintf(t, "orders\t%d accepted from %d clients, %d of them cancelled\n", d.Orders, min(clients, d.Orders), d.cancelled)
+	fmt.Fprintf(t, "orders\t%d accepted from %d clients, %d of them cancelled\n",
+		d.Orders, min(clients, d.Orders), d.cancelled)
 	fmt.Fprintf(t, "events\t%d in the log\n", d.Events)
 	if d.Kills > 0 {
 		fmt.Fprintf(t, "kills\t%d with SIGKILL under load, ready again after %s ms\n", d.Kills, joinInts(d.Recovery))
@@ -37,6 +38,7 @@ func (d *demoDocument) Print(w io.Writer, kept string) error {
 	for _, name := range Consumers {
 		fmt.Fprintf(t, "%s\t%d events applied\n", name, d.Consumers[name].Applied)
 	}
+
 	d.violations.print(t)
 	printFailed(t, d.checks)
 	if d.cleanStop != nil {
@@ -48,6 +50,7 @@ func (d *demoDocument) Print(w io.Writer, kept string) error {
 	if err := t.Flush(); err != nil {
 		return err
 	}
+
 	verdict := "Every promise was kept."
 	if !d.OK {
 		verdict = "A promise was broken."
@@ -60,7 +63,7 @@ func joinInts(ns []int64) string {
 	return strings.Trim(strings.Join(strings.Fields(fmt.Sprint(ns)), ", "), "[]")
 }
 
-// print writes a row per promise.
+// print writes one table row for each guarantee.
 func (p violations) print(t io.Writer) {
 	for _, row := range []struct {
 		name   string

@@ -9,22 +9,22 @@ import (
 	"outlog/store"
 )
 
-// Faults that serve injects itself, because nothing outside the process can. Torture
-// asks for one with the hidden flag --fault.
+// `outlog serve` injects these faults itself, because they cannot be caused from outside the
+// process. Torture selects one with the hidden flag --fault.
 const (
 	OpenSavepoints = "savepoints"
 	JumpingClock   = "clock"
 )
 
-// Inject sets up a fault in a node that is not open yet.
+// Inject changes a node's options to cause the given fault.
 func Inject(fault string, o *node.Options) {
 	if fault == JumpingClock {
 		o.Now = jumpingClock(time.Now())
 	}
 }
 
-// jumpingClock returns a clock that is right for a second after start, a day ahead for
-// two seconds, and from then on a day slow.
+// jumpingClock returns a clock that is correct for one second after start, a day ahead for the
+// next two seconds, and a day behind from then on.
 func jumpingClock(start time.Time) func() time.Time {
 	return func() time.Time {
 		now := time.Now()
@@ -41,7 +41,7 @@ func jumpingClock(start time.Time) func() time.Time {
 
 const clockJump = 24 * time.Hour
 
-// Wrap returns n as the order service uses it under a fault.
+// Wrap returns n, wrapped if necessary so that the order service's calls cause the given fault.
 func Wrap(fault string, n orders.Outlog) orders.Outlog {
 	if fault == OpenSavepoints {
 		return savepoints{n}
@@ -49,13 +49,14 @@ func Wrap(fault string, n orders.Outlog) orders.Outlog {
 	return n
 }
 
-// savepoints leaves a savepoint open in each callback. Each also rolls back to the one
-// that the callback before it left, which would undo that callback's order.
+// savepointLeaker leaves a savepoint open in each callback, and tries to roll back to the
+// previous callback's savepoint. If the store allowed that, it would undo the previous
+// callback's order.
 type savepoints struct{ orders.Outlog }
 
 func (s savepoints) Update(ctx context.Context, fn func(tx *store.Tx) error) error {
 	return s.Outlog.Update(ctx, func(tx *store.Tx) error {
-		_, _ = tx.ExecContext(ctx, `ROLLBACK TO left_open`) // fails: there must be none
+		_, _ = tx.ExecContext(ctx, `ROLLBACK TO left_open`) // This is expected to fail.
 		if _, err := tx.ExecContext(ctx, `SAVEPOINT left_open`); err != nil {
 			return err
 		}

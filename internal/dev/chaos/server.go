@@ -20,41 +20,48 @@ import (
 )
 
 const (
-	childReady = 30 * time.Second // for serve to become ready
-	childStop  = 30 * time.Second // for serve to drain
+	childReady = 30 * time.Second
+	childStop  = 30 * time.Second
 )
 
-// Server is a serve process that is killed and started again. Each start
-// has another port.
+// Server runs `outlog serve` as a child process, which can be killed and started again. Each
+// process listens on a new port.
 type Server struct {
 	dir     string
-	flags   []string // of every start, in addition to the usual ones
-	extra   []string // flags that a fault or a scenario adds to those
-	Name    string   // of the program, as the process is told
+	flags   []string // passed at every start
+	extra   []string // set by a fault, for some starts
+	Name    string   // the child's argv[0]
 	stderr  lastBytes
-	log     io.Writer  // gets stderr too
-	crashed chan error // receives when a process ends without being told to
+	log     io.Writer  // It gets a copy of stderr.
+	crashed chan error // It receives an error if a process exits unexpectedly.
 
 	mu      sync.Mutex
-	runs    int           // started so far
-	process *process      // nil while down
-	changed chan struct{} // closed and replaced when process changes
+	runs    int           // the number of successful starts
+	process *process      // nil while the server is down
+	changed chan struct{} // It is closed and replaced whenever process changes.
 }
 
 // process is one run of serve.
 type process struct {
 	cmd      *exec.Cmd
-	run      int           // which of the server's, from 1
-	base     string        // http://host:port
-	expected atomic.Bool   // it was told to end
-	done     chan struct{} // closed when it has ended
-	err      error         // how; read after done
+	run      int    // 1 for the server's first process
+	base     string // http://host:port
+	expected atomic.Bool
+	done     chan struct{} // It is closed when the process has exited.
+	err      error         // It is valid once exited is closed.
 }
 
-// NewServer returns a server that is not started, on a data directory. flags are added to
-// those of serve.
+// NewServer returns a server for a data directory, without starting it. flags are passed to
+// `outlog serve`.
 func NewServer(dir string, flags ...string) *Server {
-	return &Server{dir: dir, flags: flags, Name: os.Args[0], log: io.Discard, crashed: make(chan error, 1), changed: make(chan struct{})}
+	return &Server{
+		dir:     dir,
+		flags:   flags,
+		Name:    os.Args[0],
+		log:     io.Discard,
+		crashed: make(chan error, 1),
+		changed: make(chan struct{}),
+	}
 }
 
 // Start runs serve, with env added to its environment, and returns when it is
@@ -64,11 +71,13 @@ func (s *Server) Start(ctx context.Context, env ...string) error {
 	if err != nil {
 		return err
 	}
+
 	args := slices.Concat([]string{"serve", "--dir", s.dir, "--http", "127.0.0.1:0", "--log-level", "warn"}, s.flags, s.extra)
 	p := &process{cmd: exec.Command(exe, args...), done: make(chan struct{})}
 	p.cmd.Args[0] = s.Name
 	p.cmd.Env = append(plainEnvironment(), env...)
 	p.cmd.Stderr = io.MultiWriter(&s.stderr, s.log)
+
 	stdout, err := p.cmd.StdoutPipe()
 	if err != nil {
 		return err
@@ -76,6 +85,7 @@ func (s *Server) Start(ctx context.Context, env ...string) error {
 	if err := p.cmd.Start(); err != nil {
 		return fmt.Errorf("start serve: %w", err)
 	}
+
 	ready := make(chan string, 1)
 	go s.follow(p, stdout, ready)
 	timeout := time.NewTimer(childReady)
@@ -92,11 +102,13 @@ func (s *Server) Start(ctx context.Context, env ...string) error {
 	case <-ctx.Done():
 		err = ctx.Err()
 	}
+
 	p.end(os.Kill)
 	return errors.Join(err, s.trouble())
 }
 
-// follow reads what a process writes to stdout, and sees it end.
+// monitor sends the address from the process's ready line to ready. It then waits for the
+// process to exit, and reports an unexpected exit on s.crashed.
 func (s *Server) follow(p *process, stdout io.Reader, ready chan<- string) {
 	lines := bufio.NewReader(stdout)
 	line, _ := lines.ReadBytes('\n')
@@ -104,6 +116,7 @@ func (s *Server) follow(p *process, stdout io.Reader, ready chan<- string) {
 	if json.Unmarshal(line, &d) == nil && d.Event == "ready" {
 		ready <- d.HTTP
 	}
+
 	_, _ = io.Copy(io.Discard, lines)
 	p.err = p.cmd.Wait()
 	close(p.done)
@@ -112,14 +125,14 @@ func (s *Server) follow(p *process, stdout io.Reader, ready chan<- string) {
 	}
 }
 
-// end sends the process a signal that ends it.
+// terminate sends the process a signal, and marks its exit as expected.
 func (p *process) end(signal os.Signal) {
 	p.expected.Store(true)
-	_ = p.cmd.Process.Signal(signal) // fails when it has ended
+	_ = p.cmd.Process.Signal(signal) // This fails if the process has already exited.
 }
 
-// plainEnvironment is this process's environment without the settings of outlog and of
-// tracing: they are the user's, for the user's own service.
+// childEnvironment returns this process's environment without the settings for outlog and for
+// tracing, which the user has made for their own service.
 func plainEnvironment() []string {
 	var env []string
 	for _, e := range os.Environ() {
@@ -130,22 +143,23 @@ func plainEnvironment() []string {
 	return env
 }
 
-// Address is http://host:port of the running process.
+// Address returns the running process's URL, as http://host:port.
 func (s *Server) Address() string {
 	p, _ := s.current()
 	return p.base
 }
 
-// PID is that of the running process.
+// PID returns the id of the running process.
 func (s *Server) PID() int {
 	p, _ := s.current()
 	return p.cmd.Process.Pid
 }
 
-// set notes the running process, or with nil that there is none.
+// setProcess records the running process, or nil, and wakes the callers of awaitUp.
 func (s *Server) set(p *process) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
+
 	if p != nil {
 		s.runs++
 		p.run = s.runs
@@ -168,6 +182,7 @@ func (s *Server) up(ctx context.Context) (*process, error) {
 		if p != nil {
 			return p, nil
 		}
+
 		select {
 		case <-changed:
 		case <-ctx.Done():
@@ -176,7 +191,7 @@ func (s *Server) up(ctx context.Context) (*process, error) {
 	}
 }
 
-// Kill ends the process as SIGKILL does, if there is one, and waits for its end.
+// Kill sends SIGKILL to the running process, if there is one, and waits for it to exit.
 func (s *Server) Kill() {
 	if p, _ := s.current(); p != nil {
 		p.end(os.Kill)
@@ -185,14 +200,16 @@ func (s *Server) Kill() {
 	}
 }
 
-// Stop asks the process to drain and end, and returns an error if it did not stop gracefully.
+// Stop asks the process to drain and exit. It returns an error unless the process stops cleanly.
 func (s *Server) Stop(ctx context.Context) error {
-	if runtime.GOOS == "windows" { // which has no SIGTERM
+	if runtime.GOOS == "windows" { // Windows has no SIGTERM.
 		s.Kill()
 		return nil
 	}
+
 	p, _ := s.current()
 	p.end(syscall.SIGTERM)
+
 	timeout := time.NewTimer(childStop)
 	defer timeout.Stop()
 	select {
@@ -209,7 +226,8 @@ func (s *Server) Stop(ctx context.Context) error {
 	}
 }
 
-// trouble returns the end of the stderr of all processes as an error, nil if it is empty.
+// stderrAsError returns the recent stderr output of the server's processes, or nil if there is
+// none.
 func (s *Server) trouble() error {
 	if text := s.stderr.String(); text != "" {
 		return fmt.Errorf("serve wrote:\n%s", text)
@@ -217,7 +235,7 @@ func (s *Server) trouble() error {
 	return nil
 }
 
-// lastBytes keeps the end of what is written to it.
+// tailBuffer is a writer that only keeps the last tailBufferSize bytes.
 type lastBytes struct {
 	mu  sync.Mutex
 	buf bytes.Buffer
@@ -228,6 +246,7 @@ const lastBytesKept = 16 << 10
 func (l *lastBytes) Write(p []byte) (int, error) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
+
 	l.buf.Write(p)
 	if over := l.buf.Len() - lastBytesKept; over > 0 {
 		l.buf.Next(over)

@@ -16,32 +16,35 @@ import (
 // Torture injects every kind of fault into a service.
 type Torture struct {
 	For  time.Duration // how long faults are injected
-	Seed uint64        // of the schedule of faults
+	Seed uint64        // It determines the schedule of faults.
 }
 
-// tortureLog is the file in the directory that says what was done and what the
-// service wrote.
+// tortureLog is the file in the data directory that records the faults and the service's stderr.
 const tortureLog = "torture.log"
 
-// Run does it in an empty directory, with a progress bar. An error means that
-// nothing could be tried: a service that does not come back is a verdict.
+// Run runs the test in the empty directory dir, and draws a progress bar on progress. An error
+// means that the test could not be run. A service that does not recover is a failed Result
+// instead.
 func (c Torture) Run(ctx context.Context, dir string, bar io.Writer) (Result, error) {
 	file, err := os.OpenFile(filepath.Join(dir, tortureLog), os.O_CREATE|os.O_EXCL|os.O_WRONLY, 0o600)
 	if err != nil {
 		return nil, err
 	}
 	defer file.Close()
+
 	copies, err := os.MkdirTemp("", "outlog-torture-copies-")
 	if err != nil {
 		return nil, err
 	}
 	defer os.RemoveAll(copies)
+
 	t := newTorment(c.Seed, dir, copies, slog.New(slog.NewTextHandler(file, nil)))
 	t.server.log = file
 	defer t.server.Kill()
 	if err := t.server.Start(ctx); err != nil {
 		return nil, err
 	}
+
 	d := &tortureDocument{Seed: c.Seed, left: t.impossible}
 	d.failed(t.run(ctx, c.For, terminal.NewProgress(bar, int(c.For/time.Second), "torture")))
 	d.Faults = t.counts
@@ -50,6 +53,7 @@ func (c Torture) Run(ctx context.Context, dir string, bar io.Writer) (Result, er
 	if ctx.Err() != nil || len(d.Reasons) > 0 {
 		return d, ctx.Err()
 	}
+
 	if err := AwaitQuiet(ctx, dir, catchUp); err != nil {
 		return nil, err
 	}
@@ -58,19 +62,21 @@ func (c Torture) Run(ctx context.Context, dir string, bar io.Writer) (Result, er
 	return d, d.auditDirectory(ctx, dir, t)
 }
 
-// auditDirectory audits the directory when the service has ended.
+// auditDirectory audits the directory of the stopped service, and adds the result to the report.
 func (d *tortureDocument) auditDirectory(ctx context.Context, dir string, t *faultInjector) error {
 	e := t.load.expected(t.restores)
 	v, err := audit(ctx, node.Options{Dir: dir}, e.orders, e.gone)
 	if err != nil {
 		return err
 	}
+
 	v.Duplicated += e.twice
 	for _, c := range v.checks {
 		if !c.OK {
 			d.failed(fmt.Errorf("verify: %s: %s", c.Name, c.Detail))
 		}
 	}
+
 	d.violations, d.Events = v.violations, v.events
 	d.Orders = len(e.orders)
 	d.Cancelled = e.cancelled

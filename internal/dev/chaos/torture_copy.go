@@ -21,9 +21,9 @@ import (
 	"outlog/node"
 )
 
-// startCopy starts a service on a NATS server of its own, copies its data directory, and
-// starts the copy on the same server. The copy must be held up, and never the original,
-// until `outlog identity new` gives the copy a stream of its own.
+// startCopy runs a separate service with an external NATS server, copies its data directory, and
+// starts the copy with the same server. The copy's relay must be blocked until `outlog identity
+// new` gives the copy its own stream. The original must keep working.
 func (t *faultInjector) startCopy(ctx context.Context, random *rand.Rand) (err error) {
 	dir, err := os.MkdirTemp(t.dir, "copy-")
 	if err != nil {
@@ -34,11 +34,15 @@ func (t *faultInjector) startCopy(ctx context.Context, random *rand.Rand) (err e
 			err = os.RemoveAll(dir)
 		}
 	}()
+
 	nats, err := startNATS(filepath.Join(dir, "nats"))
 	if err != nil {
 		return err
 	}
-	defer func() { nats.Shutdown(); nats.WaitForShutdown() }()
+	defer func() {
+		nats.Shutdown()
+		nats.WaitForShutdown()
+	}()
 
 	original := t.beside(filepath.Join(dir, "original"), nats.ClientURL())
 	defer original.Kill()
@@ -48,6 +52,7 @@ func (t *faultInjector) startCopy(ctx context.Context, random *rand.Rand) (err e
 	if err := original.Stop(ctx); err != nil {
 		return err
 	}
+
 	second := t.beside(filepath.Join(dir, "copy"), nats.ClientURL())
 	defer second.Kill()
 	second.orders = slices.Clone(original.orders)
@@ -55,6 +60,7 @@ func (t *faultInjector) startCopy(ctx context.Context, random *rand.Rand) (err e
 		return err
 	}
 
+	// It must not matter which of the two starts first.
 	both := []*service{original, second}
 	random.Shuffle(len(both), func(i, j int) { both[i], both[j] = both[j], both[i] })
 	for _, s := range both {
@@ -85,12 +91,20 @@ func (t *faultInjector) startCopy(ctx context.Context, random *rand.Rand) (err e
 	return nil
 }
 
-// startNATS starts a server on loopback that belongs to no service.
+// startNATS starts a standalone NATS server on the loopback interface.
 func startNATS(dir string) (*server.Server, error) {
-	s, err := server.NewServer(&server.Options{Host: "127.0.0.1", Port: server.RANDOM_PORT, NoSigs: true, NoLog: true, JetStream: true, StoreDir: dir})
+	s, err := server.NewServer(&server.Options{
+		Host:      "127.0.0.1",
+		Port:      server.RANDOM_PORT,
+		NoSigs:    true,
+		NoLog:     true,
+		JetStream: true,
+		StoreDir:  dir,
+	})
 	if err != nil {
 		return nil, err
 	}
+
 	s.Start()
 	if !s.ReadyForConnections(10 * time.Second) {
 		s.Shutdown()
@@ -99,7 +113,7 @@ func startNATS(dir string) (*server.Server, error) {
 	return s, nil
 }
 
-// service is one beside the tortured service, with the orders it has accepted.
+// sideService is a service that runs in addition to the main one, with the orders it has accepted.
 type service struct {
 	*Server
 	nats   broker.NATS
@@ -118,6 +132,7 @@ func (s *service) serve(ctx context.Context, seed uint64) error {
 	if err := s.Start(ctx); err != nil {
 		return err
 	}
+
 	load := newDemoLoad(seed, 50, 0, s.Server)
 	defer load.http.CloseIdleConnections()
 	err := load.run(ctx, terminal.Progress{})
@@ -125,10 +140,11 @@ func (s *service) serve(ctx context.Context, seed uint64) error {
 	return err
 }
 
-// awaitRefusal waits until the service says that the stream is not its own.
+// awaitRefusal waits until the service reports that its stream belongs to another node.
 func (s *service) awaitRefusal(ctx context.Context) error {
 	limited, cancel := context.WithTimeout(ctx, backWithin)
 	defer cancel()
+
 	peer := serviceclient.Peer{Address: strings.TrimPrefix(s.Address(), "http://")}
 	said := ""
 	for retry.Sleep(limited, 20*time.Millisecond) {
@@ -149,6 +165,7 @@ func (s *service) stopAndAudit(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
+
 	v, err := audit(ctx, node.Options{Dir: s.dir, NATS: s.nats}, s.orders, nil)
 	if err != nil {
 		return err

@@ -16,15 +16,17 @@ import (
 )
 
 const (
-	// noticeWithin is how long the service may accept orders after its database was
-	// taken away: it checks at each sync, and this allows for answers in flight.
+	// detectionTimeout is how long the service may still accept orders after its database was
+	// destroyed. It checks at each sync, and this time allows for responses in flight.
 	noticeWithin = 2 * time.Second
-	// endWithin is how long it may then run, to tell its clients why.
+
+	// exitTimeout is how much longer the service may run, to report the problem to its clients.
 	endWithin = 20 * time.Second
 )
 
-// restoreDatabase copies the database beside the running service, lets more be
-// accepted, and puts the copy back; or puts back the copy of the last time.
+// restoreDatabase backs up the running service's database, lets the service accept more orders,
+// and then restores the backup. One time in three, it restores the previous backup again
+// instead.
 func (t *faultInjector) restoreDatabase(ctx context.Context, random *rand.Rand) error {
 	if t.lastCopy == nil || random.IntN(3) > 0 {
 		if err := t.copyAndGoOn(ctx, random); err != nil {
@@ -37,8 +39,8 @@ func (t *faultInjector) restoreDatabase(ctx context.Context, random *rand.Rand) 
 	return t.putBack(ctx)
 }
 
-// emptyDatabase truncates the database, as a command that creates a fresh one does,
-// and puts back a copy when the service has ended.
+// emptyDatabase truncates the running service's database, as a command that creates a fresh one
+// would. After the service has exited, it restores a backup.
 func (t *faultInjector) emptyDatabase(ctx context.Context, random *rand.Rand) error {
 	if err := t.copyAndGoOn(ctx, random); err != nil {
 		return err
@@ -49,7 +51,8 @@ func (t *faultInjector) emptyDatabase(ctx context.Context, random *rand.Rand) er
 	return t.putBack(ctx)
 }
 
-// removeWAL removes the write-ahead log, and starts the service on what is left.
+// removeWAL deletes the running service's write-ahead log. After the service has exited, it
+// restarts the service with the remaining database file.
 func (t *faultInjector) removeWAL(ctx context.Context, random *rand.Rand) error {
 	if err := t.copyAndGoOn(ctx, random); err != nil {
 		return err
@@ -57,6 +60,7 @@ func (t *faultInjector) removeWAL(ctx context.Context, random *rand.Rand) error 
 	if err := t.endsAfter(ctx, func() error { return os.Remove(t.database() + "-wal") }); err != nil {
 		return fmt.Errorf("the write-ahead log was removed: %w", err)
 	}
+
 	left, err := eventIDs(ctx, t.database())
 	if err != nil {
 		return fmt.Errorf("read what is left: %w", err)
@@ -65,8 +69,8 @@ func (t *faultInjector) removeWAL(ctx context.Context, random *rand.Rand) error 
 	return t.server.Start(ctx)
 }
 
-// endsAfter takes something away from the running service, which must accept no
-// more orders and end with an error.
+// expectExitAfter calls destroy while the service is running. It returns an error unless the
+// service then stops accepting orders, and exits with an error.
 func (t *faultInjector) endsAfter(ctx context.Context, take func() error) error {
 	p, _ := t.server.current()
 	p.expected.Store(true)
@@ -95,6 +99,7 @@ func (t *faultInjector) endsAfter(ctx context.Context, take func() error) error 
 			return fmt.Errorf("serve still runs after %v", noticeWithin+endWithin)
 		}
 	}
+
 	t.server.set(nil)
 	if p.err == nil {
 		return errors.New("serve ended without an error")
@@ -102,7 +107,7 @@ func (t *faultInjector) endsAfter(ctx context.Context, take func() error) error 
 	return nil
 }
 
-// copyAndGoOn copies the database and lets more orders be accepted.
+// backUpAndWait backs up the database, and then waits so that the service accepts more orders.
 func (t *faultInjector) copyAndGoOn(ctx context.Context, random *rand.Rand) error {
 	if err := t.copyDatabase(ctx, t.older()); err != nil {
 		return fmt.Errorf("copy the database: %w", err)
@@ -111,15 +116,16 @@ func (t *faultInjector) copyAndGoOn(ctx context.Context, random *rand.Rand) erro
 	return nil
 }
 
-// older is the directory of the last copy.
+// backupDir returns the directory of the database's latest backup.
 func (t *faultInjector) older() string { return filepath.Join(t.copies, "database") }
 
-// copyDatabase makes a consistent copy in dir and notes what is in it.
+// backUpDatabase writes a backup into dir, and records its events in lastBackup.
 func (t *faultInjector) copyDatabase(ctx context.Context, dir string) error {
 	r := restore{copied: time.Now()}
 	if err := errors.Join(os.RemoveAll(dir), os.Mkdir(dir, 0o700)); err != nil {
 		return err
 	}
+
 	path := node.DatabasePath(dir)
 	db, err := store.OpenReader(ctx, t.database())
 	if err != nil {
@@ -128,17 +134,19 @@ func (t *faultInjector) copyDatabase(ctx context.Context, dir string) error {
 	if err := errors.Join(db.Backup(ctx, path), db.Close()); err != nil {
 		return err
 	}
+
 	r.holds, err = eventIDs(ctx, path)
 	t.lastCopy = &r
 	return err
 }
 
-// eventIDs returns the events of a database.
+// eventIDs returns the ids of all events in a database.
 func eventIDs(ctx context.Context, path string) (map[string]bool, error) {
 	db, err := store.OpenReader(ctx, path)
 	if err != nil {
 		return nil, err
 	}
+
 	ids := map[string]bool{}
 	err = eachRow(ctx, db.Reader(), `SELECT event_id FROM outbox`, func(scan func(...any) error) error {
 		var id string
@@ -149,21 +157,23 @@ func eventIDs(ctx context.Context, path string) (map[string]bool, error) {
 	return ids, errors.Join(err, db.Close())
 }
 
-// putBack starts the service, which is down, with the last copy.
+// restoreAndStart replaces the stopped service's database by the latest backup, and starts it.
 func (t *faultInjector) putBack(ctx context.Context) error {
 	t.undo(*t.lastCopy)
+
 	for _, suffix := range []string{"", "-wal", "-shm"} {
 		if err := os.Remove(t.database() + suffix); err != nil && !errors.Is(err, fs.ErrNotExist) {
 			return err
 		}
 	}
+
 	if err := os.CopyFS(t.dir, os.DirFS(t.older())); err != nil {
 		return err
 	}
 	return t.server.Start(ctx)
 }
 
-// undo records that only r is left of all runs so far.
+// recordRestore records that the database was rolled back to the state r.
 func (t *faultInjector) undo(r restore) {
 	t.server.mu.Lock()
 	r.run = t.server.runs

@@ -12,14 +12,16 @@ import (
 	"outlog/internal/base/retry"
 )
 
-// faultKind is something that is done to the service.
+// faultKind is a kind of fault that Torture can inject.
 type faultKind struct {
 	name, what string
 	do         func(*faultInjector, context.Context, *rand.Rand) error
-	impossible func() error // why it cannot be done here; nil: it always can
+
+	// checkSupported returns an error if this system cannot inject the fault. It may be nil.
+	impossible func() error
 }
 
-// faultKinds are all kinds; the first ends every schedule.
+// faultKinds lists all faults. The first one, a kill, also ends every schedule.
 var faultKinds = []faultKind{
 	{"kill", "SIGKILL and a new start", (*faultInjector).restart, nil},
 	{"pause", "SIGSTOP, some time, SIGCONT", (*faultInjector).freeze, freezeImpossible},
@@ -40,7 +42,7 @@ var faultKinds = []faultKind{
 	{"no_descriptors", "no file can be opened for some time", (*faultInjector).takeDescriptors, takeDescriptorsImpossible},
 }
 
-// down ends the service: mostly as SIGKILL does, sometimes gracefully.
+// stopOrKill stops the service cleanly one time in four, and kills it otherwise.
 func (t *faultInjector) down(ctx context.Context, random *rand.Rand) error {
 	if random.IntN(4) == 0 {
 		return t.server.Stop(ctx)
@@ -54,7 +56,7 @@ func (t *faultInjector) restart(ctx context.Context, _ *rand.Rand) error {
 	return t.server.Start(ctx)
 }
 
-// freeze stops the process and lets it go on, as a laptop's lid does.
+// freeze suspends the process for a while, like closing a laptop's lid.
 func (t *faultInjector) freeze(ctx context.Context, random *rand.Rand) error {
 	p, _ := t.server.current()
 	if err := p.freeze(); err != nil {
@@ -64,7 +66,7 @@ func (t *faultInjector) freeze(ctx context.Context, random *rand.Rand) error {
 	return p.thaw()
 }
 
-// damage returns a fault that alters the stream's files while the service is down.
+// whileStopped returns a fault that stops the service, calls damage, and starts the service again.
 func damage(do func(*faultInjector, *rand.Rand) error) func(*faultInjector, context.Context, *rand.Rand) error {
 	return func(t *faultInjector, ctx context.Context, random *rand.Rand) error {
 		if err := t.down(ctx, random); err != nil {
@@ -79,7 +81,8 @@ func damage(do func(*faultInjector, *rand.Rand) error) func(*faultInjector, cont
 
 func (t *faultInjector) deleteStream(*rand.Rand) error { return os.RemoveAll(t.stream()) }
 
-// deleteStreamLive deletes while the server may be adding files.
+// deleteStreamLive deletes the running service's stream. It retries, because the removal fails
+// if the server adds a file meanwhile.
 func (t *faultInjector) deleteStreamLive(ctx context.Context, _ *rand.Rand) error {
 	for range 100 {
 		if os.RemoveAll(t.stream()) == nil {
@@ -89,7 +92,7 @@ func (t *faultInjector) deleteStreamLive(ctx context.Context, _ *rand.Rand) erro
 	return os.RemoveAll(t.stream())
 }
 
-// cutTail cuts off the end of a file.
+// cutTail truncates a random file of the stream at a random offset.
 func (t *faultInjector) cutTail(random *rand.Rand) error {
 	name, size, err := t.pick(random)
 	if err != nil {
@@ -98,12 +101,13 @@ func (t *faultInjector) cutTail(random *rand.Rand) error {
 	if name == "" {
 		return nil
 	}
+
 	cut := 1 + random.Int64N(size)
 	t.log.Info("cut", "file", name, "size", size, "cut", cut)
 	return os.Truncate(name, size-cut)
 }
 
-// flipBits flips one to eight bits of a file.
+// flipBits flips one to eight bits in a random file of the stream.
 func (t *faultInjector) flipBits(random *rand.Rand) error {
 	name, size, err := t.pick(random)
 	if err != nil {
@@ -112,10 +116,12 @@ func (t *faultInjector) flipBits(random *rand.Rand) error {
 	if name == "" {
 		return nil
 	}
+
 	f, err := os.OpenFile(name, os.O_RDWR, 0)
 	if err != nil {
 		return err
 	}
+
 	for range 1 + random.IntN(8) {
 		at := random.Int64N(size)
 		bit := byte(1) << random.IntN(8)
@@ -132,8 +138,8 @@ func (t *faultInjector) flipBits(random *rand.Rand) error {
 	return f.Close()
 }
 
-// pick chooses a file of the stream that is not empty: half of the time a message
-// file. "" if there is none.
+// pickStreamFile chooses a random non-empty file of the stream. Half of the time it is a block
+// of messages. The name is empty if there is no such file.
 func (t *faultInjector) pick(random *rand.Rand) (name string, size int64, err error) {
 	sizes := map[string]int64{}
 	var blocks, others []string
@@ -151,6 +157,7 @@ func (t *faultInjector) pick(random *rand.Rand) (name string, size int64, err er
 		if st.Size() == 0 {
 			return nil
 		}
+
 		sizes[path] = st.Size()
 		if filepath.Ext(path) == ".blk" {
 			blocks = append(blocks, path)
@@ -162,6 +169,7 @@ func (t *faultInjector) pick(random *rand.Rand) (name string, size int64, err er
 	if errors.Is(err, fs.ErrNotExist) || len(sizes) == 0 {
 		return "", 0, nil
 	}
+
 	from := others
 	if len(blocks) > 0 && (len(others) == 0 || random.IntN(2) == 0) {
 		from = blocks
@@ -170,8 +178,8 @@ func (t *faultInjector) pick(random *rand.Rand) (name string, size int64, err er
 	return name, sizes[name], err
 }
 
-// restoreStream copies the stream's directory, lets more be published, and puts
-// the copy back.
+// restoreStream backs up the stream's directory, lets the service publish more events, and then
+// restores the backup.
 func (t *faultInjector) restoreStream(ctx context.Context, random *rand.Rand) error {
 	older := filepath.Join(t.copies, "jetstream")
 	if err := t.down(ctx, random); err != nil {
@@ -180,6 +188,7 @@ func (t *faultInjector) restoreStream(ctx context.Context, random *rand.Rand) er
 	if err := errors.Join(os.RemoveAll(older), os.CopyFS(older, os.DirFS(t.stream()))); err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return err
 	}
+
 	if err := t.server.Start(ctx); err != nil {
 		return err
 	}
@@ -187,6 +196,7 @@ func (t *faultInjector) restoreStream(ctx context.Context, random *rand.Rand) er
 		return err
 	}
 	retry.Sleep(ctx, between(random, 100*time.Millisecond, time.Second))
+
 	if err := t.down(ctx, random); err != nil {
 		return err
 	}
@@ -196,7 +206,7 @@ func (t *faultInjector) restoreStream(ctx context.Context, random *rand.Rand) er
 	return t.server.Start(ctx)
 }
 
-// between is a time from low to high.
+// randomDuration returns a duration in [low, high).
 func between(random *rand.Rand, low, high time.Duration) time.Duration {
 	return low + time.Duration(random.Int64N(int64(high-low)))
 }

@@ -19,27 +19,29 @@ import (
 
 // fullDisk is a small tmpfs that is temporarily mounted over the data directory.
 type fullDisk struct {
-	memory string // where the tmpfs is mounted, "" for nowhere
-	over   bool   // it is over the data directory too
+	memory string // empty while the tmpfs does not exist
+	over   bool   // The tmpfs is also bind-mounted over the data directory.
 }
 
 const roomy = "size=512m"
 
-// FillDiskImpossible tries once whether this process may mount.
+// CheckTmpfsSupport returns an error if this process may not mount a tmpfs. It caches the result.
 var FillDiskImpossible = sync.OnceValue(func() error {
 	dir, err := os.MkdirTemp("", "outlog-torture-")
 	if err != nil {
 		return err
 	}
 	defer os.Remove(dir)
+
 	if err := syscall.Mount("tmpfs", dir, "tmpfs", 0, "size=1m"); err != nil {
 		return fmt.Errorf("it needs root, to mount a tmpfs: %w", err)
 	}
 	return syscall.Unmount(dir, 0)
 })
 
-// fillDisk moves the directory to a small disk, takes its space away under load,
-// gives it back, waits until orders are accepted, and moves the directory back.
+// fillDisk moves the data directory to a tmpfs, and shrinks the tmpfs under load. It then
+// restores the free space, waits until the service accepts orders again, and moves the directory
+// back.
 func (t *faultInjector) fillDisk(ctx context.Context, random *rand.Rand) error {
 	t.server.Kill()
 	if err := t.disk.mount(t); err != nil {
@@ -51,12 +53,14 @@ func (t *faultInjector) fillDisk(ctx context.Context, random *rand.Rand) error {
 	if _, err := t.awaitOrder(ctx); err != nil {
 		return err
 	}
+
 	if err := t.disk.squeeze(); err != nil {
 		return err
 	}
 	before := t.load.accepted.Load()
 	retry.Sleep(ctx, between(random, 300*time.Millisecond, 3*time.Second))
 	t.log.Info("disk was full", "accepted meanwhile", t.load.accepted.Load()-before)
+
 	if err := t.disk.resize(roomy); err != nil {
 		return err
 	}
@@ -66,6 +70,7 @@ func (t *faultInjector) fillDisk(ctx context.Context, random *rand.Rand) error {
 	}
 	t.recoveries = append(t.recoveries, took)
 	retry.Sleep(ctx, between(random, 0, time.Second))
+
 	t.server.Kill()
 	if err := t.disk.unmount(t); err != nil {
 		return err
@@ -73,7 +78,7 @@ func (t *faultInjector) fillDisk(ctx context.Context, random *rand.Rand) error {
 	return t.server.Start(ctx)
 }
 
-// mount puts a tmpfs with a copy of the directory over the directory.
+// mount copies the data directory into a new tmpfs, and mounts the tmpfs over the directory.
 func (d *fullDisk) mount(t *faultInjector) (err error) {
 	if d.memory, err = os.MkdirTemp("", "outlog-torture-disk-"); err != nil {
 		return err
@@ -81,6 +86,7 @@ func (d *fullDisk) mount(t *faultInjector) (err error) {
 	if err := syscall.Mount("tmpfs", d.memory, "tmpfs", 0, roomy); err != nil {
 		return fmt.Errorf("mount tmpfs: %w", err)
 	}
+
 	if err := os.CopyFS(d.memory, os.DirFS(t.dir)); err != nil {
 		return err
 	}
@@ -95,7 +101,8 @@ func (d *fullDisk) resize(size string) error {
 	return syscall.Mount("tmpfs", d.memory, "tmpfs", syscall.MS_REMOUNT, size)
 }
 
-// squeeze leaves 64 KiB. The service may take them before the system has agreed.
+// shrink resizes the tmpfs so that 64 KiB are free. It retries, because the resize fails if the
+// service has written more than that in the meantime.
 func (d *fullDisk) squeeze() error {
 	var err error
 	for range 1000 {
@@ -111,7 +118,7 @@ func (d *fullDisk) squeeze() error {
 	return fmt.Errorf("make the disk small: %w", err)
 }
 
-// unmount moves the directory back to where it was.
+// unmount copies the files back into the real data directory, and removes the tmpfs.
 func (d *fullDisk) unmount(t *faultInjector) error {
 	if d.over {
 		if err := syscall.Unmount(t.dir, syscall.MNT_DETACH); err != nil {
@@ -125,16 +132,18 @@ func (d *fullDisk) unmount(t *faultInjector) error {
 	if d.memory == "" {
 		return nil
 	}
+
 	err := errors.Join(syscall.Unmount(d.memory, syscall.MNT_DETACH), os.Remove(d.memory))
 	d.memory = ""
 	return err
 }
 
-// release removes the small disk that an interrupted fault has left.
+// release removes the tmpfs if an interrupted fault has left it mounted.
 func (d *fullDisk) release(t *faultInjector) {
 	if d.memory == "" {
 		return
 	}
+
 	t.server.Kill()
 	if err := d.unmount(t); err != nil {
 		t.log.Error("the small disk is still there", "error", err)
@@ -156,6 +165,7 @@ func replaceFiles(from, to string) error {
 			return err
 		}
 	}
+
 	if err := os.Remove(filepath.Join(from, tortureLog)); err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return err
 	}
@@ -171,13 +181,16 @@ func (t *faultInjector) takeDescriptors(ctx context.Context, random *rand.Rand) 
 	if err := unix.Prlimit(p.cmd.Process.Pid, unix.RLIMIT_NOFILE, nil, &limit); err != nil {
 		return fmt.Errorf("read the limit of open files: %w", err)
 	}
+
 	if err := unix.Prlimit(p.cmd.Process.Pid, unix.RLIMIT_NOFILE, &unix.Rlimit{Max: limit.Max}, nil); err != nil {
 		return fmt.Errorf("allow no open files: %w", err)
 	}
-	t.load.http.CloseIdleConnections() // new ones need descriptors
+	t.load.http.CloseIdleConnections() // New connections make the service ask for descriptors.
+
 	before := t.load.accepted.Load()
 	retry.Sleep(ctx, between(random, 300*time.Millisecond, 3*time.Second))
 	t.log.Info("no file could be opened", "accepted meanwhile", t.load.accepted.Load()-before)
+
 	if err := unix.Prlimit(p.cmd.Process.Pid, unix.RLIMIT_NOFILE, &limit, nil); err != nil {
 		return fmt.Errorf("allow open files again: %w", err)
 	}

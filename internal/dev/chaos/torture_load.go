@@ -11,14 +11,14 @@ import (
 	"time"
 )
 
-// record is an order of the load and every answer about it; the audit relies on it.
+// orderRecord is an order together with every response about it, for the audit.
 type record struct {
 	order
-	placed    []receipt // more than one: the key was sent again
+	placed    []receipt // It has two entries if the order was sent twice with the same key.
 	cancelled []receipt
 }
 
-// receipt is an answer with its time.
+// receipt is a response together with the time at which it arrived.
 type receipt struct {
 	answer
 	at time.Time
@@ -36,14 +36,15 @@ type tortureLoad struct {
 }
 
 const (
-	// thinking is how long a client waits between two orders: about 500 orders
-	// a second leave the machine room to recover at full speed.
+	// thinkTime is how long a client waits between two orders. The resulting 500 orders per second
+	// leave the machine enough capacity to recover at full speed.
 	thinking = 30 * time.Millisecond
-	// again and the 10 % of cancelled orders mix the load.
-	again = 8 // one in so many orders is sent once more under its key
+
+	// One in duplicateOneIn orders is sent a second time, with the same idempotency key.
+	again = 8
 )
 
-// run places orders until stop is closed, then finishes those under way.
+// run places orders until stop is closed, and then finishes the orders in flight.
 func (l *tortureLoad) run(ctx context.Context, stop <-chan struct{}) error {
 	return l.runConcurrently(ctx, clients, func(ctx context.Context) error { return l.placeAll(ctx, stop) })
 }
@@ -57,6 +58,7 @@ func (l *tortureLoad) placeAll(ctx context.Context, stop <-chan struct{}) error 
 			return nil
 		case <-time.After(thinking):
 		}
+
 		i := int(l.next.Add(1) - 1)
 		r := &record{order: newOrder(l.seed, i)}
 		l.mu.Lock()
@@ -68,13 +70,14 @@ func (l *tortureLoad) placeAll(ctx context.Context, stop <-chan struct{}) error 
 	}
 }
 
-// placeAndCancel places an order, perhaps again, and perhaps cancels it. It alone writes
-// the record.
+// placeAndCancel places an order once or twice, and cancels it if the order says so. It needs no
+// lock, because no other goroutine writes this record.
 func (l *tortureLoad) placeAndCancel(ctx context.Context, r *record, random *rand.Rand) error {
 	times := 1
 	if random.IntN(again) == 0 {
 		times = 2
 	}
+
 	for range times {
 		a, err := l.place(ctx, &r.order)
 		if err != nil {
@@ -84,6 +87,7 @@ func (l *tortureLoad) placeAndCancel(ctx context.Context, r *record, random *ran
 		r.id = a.OrderID
 		l.accepted.Add(1)
 	}
+
 	if !r.cancel {
 		return nil
 	}
@@ -97,24 +101,23 @@ func (l *tortureLoad) placeAndCancel(ctx context.Context, r *record, random *ran
 	return err
 }
 
-// restore is an older copy of the database that was put back, or what a fault has
-// left of the database.
+// restore describes a rollback of the database, either to a backup or by the loss of its WAL.
 type restore struct {
-	run    int             // the last run of serve before it
-	copied time.Time       // when making the copy began
-	holds  map[string]bool // event ids in the copy, or in what is left
-	had    map[string]bool // event ids that may be gone although they are older than copied
+	run    int             // the generation of the last process before the rollback
+	copied time.Time       // when the latest backup began
+	holds  map[string]bool // the ids of the events that exist after the rollback
+	had    map[string]bool // the ids of events from before the backup that may be lost anyway
 }
 
 // expectation is the content that the directory must have in the end.
 type expectation struct {
 	orders    []order
-	cancelled int      // of them
-	gone      []string // event ids of what was accepted and must not be there
-	twice     int      // keys for which two orders must be there
+	cancelled int      // how many of the orders were cancelled
+	gone      []string // the ids of accepted events that a restore has removed
+	twice     int      // how many idempotency keys led to two different orders
 }
 
-// expected derives the expectation from the answers to the clients and the restores.
+// expected derives the expectation from the clients' responses and from the restores.
 func (l *tortureLoad) expected(restores []restore) (e expectation) {
 	gone := map[string]bool{}
 	survives := func(r receipt) bool {
@@ -154,8 +157,9 @@ func (l *tortureLoad) expected(restores []restore) (e expectation) {
 	return e
 }
 
-// survives reports whether what a client was told still holds after the
-// restores: it was told before the copy was begun, or the copy has it.
+// survives reports whether the receipt's event must still exist after all restores. An event
+// that was confirmed before a backup began must be in that backup, so its absence counts as a
+// loss.
 func (r receipt) survives(restores []restore) bool {
 	for _, s := range restores {
 		if r.run <= s.run && (!r.at.Before(s.copied) || s.had[r.EventID]) && !s.holds[r.EventID] {

@@ -16,7 +16,7 @@ func takeDescriptorsImpossible() error { return errNoPrlimit }
 
 func (t *faultInjector) takeDescriptors(context.Context, *rand.Rand) error { return errNoPrlimit }
 
-// fullDisk is a small disk under the data directory.
+// smallDisk is only implemented on Linux.
 type fullDisk struct{}
 
 func FillDiskImpossible() error { return errNoSmallDisk }

@@ -19,7 +19,8 @@ import (
 const (
 	// backWithin is how long the service may take to accept orders after a fault.
 	backWithin = 30 * time.Second
-	// rssLimit is how much memory it may have at any time.
+
+	// rssLimit is the most resident memory that the service may ever use.
 	rssLimit = 512 << 20
 )
 
@@ -27,24 +28,32 @@ const (
 type faultInjector struct {
 	seed       uint64
 	dir        string
-	copies     string // directory for what is to be put back
+	copies     string // holds the backups of the database and the stream
 	server     *Server
 	load       *tortureLoad
 	log        *slog.Logger
-	memory     atomic.Int64 // the service's peak memory
+	memory     atomic.Int64
 	disk       fullDisk
-	impossible []string // kinds of faults left out, and why
+	impossible []string // the faults that this system cannot inject, each with the reason
 
-	counts     map[string]int // faults done, by kind
+	counts     map[string]int // injected faults, by kind
 	recoveries []time.Duration
 	restores   []restore
-	lastCopy   *restore // of the database, "database" in copies
+	lastCopy   *restore // It describes the database in backupDir.
 }
 
 func newTorment(seed uint64, dir, copies string, log *slog.Logger) *faultInjector {
 	server := NewServer(dir, keepInbox)
-	t := &faultInjector{seed: seed, dir: dir, copies: copies, server: server, log: log, counts: map[string]int{},
-		load: &tortureLoad{client: newClient(server), seed: seed}}
+	t := &faultInjector{
+		seed:   seed,
+		dir:    dir,
+		copies: copies,
+		server: server,
+		log:    log,
+		counts: map[string]int{},
+		load:   &tortureLoad{client: newClient(server), seed: seed},
+	}
+
 	for _, k := range faultKinds {
 		t.counts[k.name] = 0
 		if k.impossible == nil {
@@ -60,14 +69,15 @@ func newTorment(seed uint64, dir, copies string, log *slog.Logger) *faultInjecto
 func (t *faultInjector) stream() string   { return filepath.Join(t.dir, "jetstream") }
 func (t *faultInjector) database() string { return node.DatabasePath(t.dir) }
 
-// run injects faults under load for the given time, and ends with a last kill, so
-// that the service has looked at everything before it is judged.
+// run injects faults under load for the given duration. It ends with a kill and a restart, so
+// that the service has checked all its files before the audit.
 func (t *faultInjector) run(ctx context.Context, long time.Duration, bar terminal.Progress) error {
 	defer bar.Finish()
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
 	defer t.disk.release(t)
 	go t.watchMemory(ctx, cancel)
+
 	stop, loaded := make(chan struct{}), make(chan error, 1)
 	go func() {
 		err := t.load.run(ctx, stop)
@@ -76,6 +86,7 @@ func (t *faultInjector) run(ctx context.Context, long time.Duration, bar termina
 		}
 		loaded <- err
 	}()
+
 	err := t.injectFaults(ctx, long, bar)
 	if err != nil {
 		cancel(err)
@@ -85,15 +96,16 @@ func (t *faultInjector) run(ctx context.Context, long time.Duration, bar termina
 	return errors.Join(context.Cause(ctx), ignore(last, context.Cause(ctx)))
 }
 
-// watchMemory polls until ctx ends, and gives up on a service that takes too much:
-// one wrong bit in a file must not cost the machine its memory.
+// watchMemory polls the service's peak memory until ctx ends, and calls abort if it exceeds
+// rssLimit. One flipped bit in a file must not make the service exhaust the machine's memory.
 func (t *faultInjector) watchMemory(ctx context.Context, giveUp func(error)) {
 	for retry.Sleep(ctx, 50*time.Millisecond) {
 		p, _ := t.server.current()
 		if p == nil {
 			continue
 		}
-		now, _ := platform.FootprintOf(p.cmd.Process.Pid) // nothing when it has just ended
+
+		now, _ := platform.FootprintOf(p.cmd.Process.Pid) // It is zero if the process has just exited.
 		t.memory.Store(max(t.memory.Load(), now.Peak))
 		if now.Peak > rssLimit {
 			giveUp(fmt.Errorf("the service has taken %d MiB of memory, more than %d", now.Peak>>20, rssLimit>>20))
@@ -110,7 +122,7 @@ func ignore(err, known error) error {
 	return err
 }
 
-// injectFaults injects fault after fault.
+// injectFaults follows the schedule for the given duration. It advances bar once for each second.
 func (t *faultInjector) injectFaults(ctx context.Context, long time.Duration, bar terminal.Progress) error {
 	began, shown := time.Now(), 0
 	s := newSchedule(t.seed)
@@ -118,6 +130,7 @@ func (t *faultInjector) injectFaults(ctx context.Context, long time.Duration, ba
 		for ; shown < int(min(time.Since(began), long)/time.Second); shown++ {
 			bar.Add()
 		}
+
 		step := s.next()
 		if time.Since(began)+step.pause > long {
 			return t.inject(ctx, step.last())
@@ -131,14 +144,16 @@ func (t *faultInjector) injectFaults(ctx context.Context, long time.Duration, ba
 	}
 }
 
-// inject does one fault and waits until orders are accepted again.
+// inject injects one fault, and waits until orders are accepted again. It skips unsupported
+// faults.
 func (t *faultInjector) inject(ctx context.Context, s step) error {
 	if s.kind.impossible != nil && s.kind.impossible() != nil {
 		return nil
 	}
+
 	t.log.Info("fault", "kind", s.kind.name, "step", s.number)
 	err := s.kind.do(t, ctx, s.random)
-	if errors.Is(err, errors.ErrUnsupported) { // by the directory's file system
+	if errors.Is(err, errors.ErrUnsupported) { // The file system does not support the fault.
 		t.log.Warn("left out", "kind", s.kind.name, "error", err)
 		return nil
 	}
@@ -146,6 +161,7 @@ func (t *faultInjector) inject(ctx context.Context, s step) error {
 		return fmt.Errorf("step %d, %s: %w", s.number, s.kind.name, err)
 	}
 	t.counts[s.kind.name]++
+
 	took, err := t.awaitOrder(ctx)
 	if err != nil {
 		return fmt.Errorf("after step %d, %s: %w", s.number, s.kind.name, err)
@@ -155,7 +171,7 @@ func (t *faultInjector) inject(ctx context.Context, s step) error {
 	return nil
 }
 
-// awaitOrder waits until one more order is accepted.
+// awaitOrder waits until one more order is accepted, and returns how long that took.
 func (t *faultInjector) awaitOrder(ctx context.Context) (time.Duration, error) {
 	began, before := time.Now(), t.load.accepted.Load()
 	for t.load.accepted.Load() == before {
@@ -177,24 +193,26 @@ type schedule struct {
 	deck   []faultKind
 }
 
-// step is one fault of a schedule. Its random decides on details.
+// step is one fault of a schedule.
 type step struct {
 	number int
 	kind   faultKind
-	pause  time.Duration // before it
-	random *rand.Rand
+	pause  time.Duration // the wait before the fault
+	random *rand.Rand    // It decides the details of the fault.
 }
 
 func newSchedule(seed uint64) *schedule {
 	return &schedule{seed: seed, random: rand.New(rand.NewPCG(seed, 1<<62))}
 }
 
-// next deals the kinds like cards: each comes once before any comes again.
+// next returns the next step. It draws from a shuffled deck, so that every kind of fault occurs
+// once before any kind repeats.
 func (s *schedule) next() step {
 	if len(s.deck) == 0 {
 		s.deck = append(s.deck, faultKinds...)
 		s.random.Shuffle(len(s.deck), func(i, j int) { s.deck[i], s.deck[j] = s.deck[j], s.deck[i] })
 	}
+
 	kind := s.deck[0]
 	s.deck = s.deck[1:]
 	s.number++

@@ -14,8 +14,9 @@ import (
 	"outlog/node"
 )
 
-// startSecondName starts a second service on a hard link to the database. Two
-// names have two write-ahead logs, so it must be refused, and the first goes on.
+// startOnHardLink starts a second service on a hard link to the database. Each name would get
+// its own write-ahead log, so the second service must refuse to start, and the first must keep
+// working.
 func (t *faultInjector) startSecondName(ctx context.Context, _ *rand.Rand) (err error) {
 	dir, err := os.MkdirTemp(t.dir, "second-name-")
 	if err != nil {
@@ -25,6 +26,7 @@ func (t *faultInjector) startSecondName(ctx context.Context, _ *rand.Rand) (err 
 	if err := os.Link(t.database(), node.DatabasePath(dir)); err != nil {
 		return errors.Join(errors.ErrUnsupported, err)
 	}
+
 	second := NewServer(dir)
 	second.log = t.server.log
 	defer second.Kill()
@@ -40,8 +42,8 @@ func (t *faultInjector) startSecondName(ctx context.Context, _ *rand.Rand) (err 
 	return nil
 }
 
-// startWithoutTempDir starts the service with a temporary directory that no process
-// can make: its parent is a file.
+// startWithoutTempDir restarts the service with a temporary directory that cannot be created,
+// because its parent is a file.
 func (t *faultInjector) startWithoutTempDir(ctx context.Context, random *rand.Rand) error {
 	if err := t.down(ctx, random); err != nil {
 		return err
@@ -50,12 +52,14 @@ func (t *faultInjector) startWithoutTempDir(ctx context.Context, random *rand.Ra
 	return t.server.Start(ctx, "TMPDIR="+none, "TMP="+none, "TEMP="+none)
 }
 
-// startWithFault starts the service with a fault that it injects itself, until its next start.
+// startWithFault returns a fault that restarts the service with --fault. The fault stays active
+// until the next restart.
 func startWithFault(fault string) func(*faultInjector, context.Context, *rand.Rand) error {
 	return func(t *faultInjector, ctx context.Context, random *rand.Rand) error {
 		if err := t.down(ctx, random); err != nil {
 			return err
 		}
+
 		t.server.extra = []string{"--fault", fault}
 		err := t.server.Start(ctx)
 		t.server.extra = nil

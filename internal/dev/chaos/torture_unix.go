@@ -4,7 +4,7 @@ package chaos
 
 import "syscall"
 
-// openFilesLocked is why an open file cannot be removed or emptied.
+// checkOpenFileRemoval returns nil, because Unix can remove or truncate a file that is open.
 func openFilesLocked() error { return nil }
 
 func freezeImpossible() error { return nil }

@@ -6,7 +6,7 @@ var errNoFreeze = errors.New("this system cannot stop a process and let it go on
 
 var errOpenFilesLocked = errors.New("this system lets no program remove or empty a file that is open")
 
-// openFilesLocked is why an open file cannot be removed or emptied.
+// checkOpenFileRemoval returns an error, because Windows cannot remove or truncate an open file.
 func openFilesLocked() error { return errOpenFilesLocked }
 
 func freezeImpossible() error { return errNoFreeze }

@@ -24,6 +24,7 @@ func openBacklite(workers int) func(context.Context, string, string) (system, er
 		if err != nil {
 			return nil, err
 		}
+
 		c, err := backlite.NewClient(backlite.ClientConfig{DB: db, NumWorkers: workers, ReleaseAfter: 10 * time.Minute})
 		if err != nil {
 			return nil, err

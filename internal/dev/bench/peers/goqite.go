@@ -32,18 +32,20 @@ func openGoqite(tuned bool) func(context.Context, string, string) (system, error
 		if err != nil {
 			return nil, err
 		}
+
 		_, err = db.Exec(goqiteSchema)
 		queue := goqite.New(goqite.NewOpts{DB: db, Name: "orders"})
 		return &goqiteSystem{db: db, queue: queue, tuned: tuned, stop: func() {}}, err
 	}
 }
 
-// send adds a job the way its reader expects it.
+// send enqueues an order: as a plain message if tuned, and otherwise as a job for jobs.Runner.
 func (s *goqiteSystem) send(ctx context.Context, tx *sql.Tx, o order) error {
 	body, err := json.Marshal(o)
 	if err != nil {
 		return err
 	}
+
 	if s.tuned {
 		return s.queue.SendTx(ctx, tx, goqite.Message{Body: body})
 	}
@@ -72,6 +74,7 @@ func (s *goqiteSystem) Work(ctx context.Context, done func(int)) error {
 		s.wg.Go(func() { s.receive(ctx, done) })
 		return nil
 	}
+
 	r := jobs.NewRunner(jobs.NewRunnerOpts{Queue: s.queue})
 	r.Register("notify", func(ctx context.Context, body []byte) error {
 		var o order
@@ -88,7 +91,7 @@ func (s *goqiteSystem) Work(ctx context.Context, done func(int)) error {
 	return nil
 }
 
-// receive takes, applies and deletes up to 100 messages per transaction.
+// receive is the tuned worker. It polls every millisecond while the queue is empty.
 func (s *goqiteSystem) receive(ctx context.Context, done func(int)) {
 	for ctx.Err() == nil {
 		var batch []order

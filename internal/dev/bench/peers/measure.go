@@ -20,11 +20,12 @@ func (o options) appendConcurrently(ctx context.Context, s system, r *result) er
 	return o.append(ctx, s, manyCallers, &r.appendConcurrently)
 }
 
-// append places orders for a time, with no worker running, and adds their rate to rates.
+// append places orders for o.duration, with no worker running, and adds their rate to rates.
 func (o options) append(ctx context.Context, s system, callers int, rates *[]float64) error {
 	var next atomic.Int64
 	errs := make([]error, callers)
 	begin := time.Now()
+
 	var wg sync.WaitGroup
 	for c := range callers {
 		wg.Go(func() {
@@ -34,16 +35,17 @@ func (o options) append(ctx context.Context, s system, callers int, rates *[]flo
 		})
 	}
 	wg.Wait()
+
 	*rates = append(*rates, float64(next.Load())/time.Since(begin).Seconds())
 	return errors.Join(errs...)
 }
 
-// backlog is how many jobs wait when a drain begins: more than any queue but
-// outlog does in the time.
+// backlog is the number of waiting jobs when a drain begins. No queue except outlog finishes
+// that many within a measurement.
 const backlog = 50_000
 
-// drain counts the effects from the start of the workers, for a time or until
-// all is done.
+// drain measures how fast the workers process a backlog. It stops after o.duration, or when the
+// backlog is empty.
 func (o options) drain(ctx context.Context, s system, r *result) error {
 	orders := make([]order, backlog)
 	for i := range orders {
@@ -52,6 +54,7 @@ func (o options) drain(ctx context.Context, s system, r *result) error {
 	if err := s.Fill(ctx, orders); err != nil {
 		return err
 	}
+
 	var done atomic.Int64
 	all := make(chan struct{})
 	begin := time.Now()
@@ -63,6 +66,7 @@ func (o options) drain(ctx context.Context, s system, r *result) error {
 	if err != nil {
 		return err
 	}
+
 	select {
 	case <-all:
 	case <-time.After(o.length):
@@ -71,11 +75,12 @@ func (o options) drain(ctx context.Context, s system, r *result) error {
 	return nil
 }
 
-// latency places orders at their own times, and measures from the return of
-// Place to the commit of the effect.
+// latency places orders on a fixed schedule. It measures the time from the return of Place to
+// the commit of the effect.
 func (o options) latency(ctx context.Context, s system, r *result) error {
 	n := int(o.length.Seconds() * float64(o.rate))
 	applied, committed := make([]time.Time, n), make([]time.Time, n)
+
 	var left sync.WaitGroup
 	left.Add(n)
 	var mu sync.Mutex
@@ -88,6 +93,7 @@ func (o options) latency(ctx context.Context, s system, r *result) error {
 	if err != nil {
 		return err
 	}
+
 	errs := make([]error, n)
 	begin := time.Now().Add(200 * time.Millisecond)
 	var wg sync.WaitGroup
@@ -102,6 +108,7 @@ func (o options) latency(ctx context.Context, s system, r *result) error {
 	if err := errors.Join(errs...); err != nil {
 		return err
 	}
+
 	left.Wait()
 	mu.Lock()
 	defer mu.Unlock()

@@ -41,6 +41,7 @@ func openRiver(workers int, fetch time.Duration) func(context.Context, string, s
 		if err != nil {
 			return nil, err
 		}
+
 		driver := riversqlite.New(db)
 		logger := slog.New(slog.NewTextHandler(io.Discard, nil))
 		m, err := rivermigrate.New(driver, &rivermigrate.Config{Logger: logger})
@@ -50,11 +51,17 @@ func openRiver(workers int, fetch time.Duration) func(context.Context, string, s
 		if _, err := m.Migrate(ctx, rivermigrate.DirectionUp, nil); err != nil {
 			return nil, err
 		}
+
 		w := &riverWorker{db: db}
 		all := river.NewWorkers()
 		river.AddWorker(all, w)
-		c, err := river.NewClient(driver, &river.Config{Queues: map[string]river.QueueConfig{river.QueueDefault: {MaxWorkers: workers}},
-			Workers: all, FetchCooldown: fetch, FetchPollInterval: fetch, Logger: logger})
+		c, err := river.NewClient(driver, &river.Config{
+			Queues:            map[string]river.QueueConfig{river.QueueDefault: {MaxWorkers: workers}},
+			Workers:           all,
+			FetchCooldown:     fetch,
+			FetchPollInterval: fetch,
+			Logger:            logger,
+		})
 		return &riverSystem{db, c, w}, err
 	}
 }

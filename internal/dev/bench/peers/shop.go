@@ -52,21 +52,27 @@ func (o order) notify(ctx context.Context, to execer) error {
 	return err
 }
 
-// openDB opens a database with outlog's pragmas, and one connection, as the
-// peers' documents advise: more would meet SQLITE_BUSY.
+// openDB opens a database with outlog's pragmas. It uses one connection, as the peers'
+// documentation advises, because more connections would cause SQLITE_BUSY.
 func openDB(dir, synchronous string) (*sql.DB, error) {
-	q := url.Values{"_txlock": {"immediate"}, "_pragma": {"busy_timeout(5000)", "journal_mode(WAL)", "synchronous(" + synchronous + ")",
-		"foreign_keys(1)", "cache_size(-32768)", "journal_size_limit(67108864)"}}
+	q := url.Values{
+		"_txlock": {"immediate"},
+		"_pragma": {
+			"busy_timeout(5000)", "journal_mode(WAL)", "synchronous(" + synchronous + ")",
+			"foreign_keys(1)", "cache_size(-32768)", "journal_size_limit(67108864)",
+		},
+	}
 	db, err := sql.Open("sqlite", "file:"+filepath.Join(dir, "shop.db")+"?"+q.Encode())
 	if err != nil {
 		return nil, err
 	}
+
 	db.SetMaxOpenConns(1)
 	_, err = db.Exec(tables)
 	return db, err
 }
 
-// inTx commits what fn did.
+// inTx runs fn in a transaction, and rolls back if fn fails.
 func inTx(ctx context.Context, db *sql.DB, fn func(tx *sql.Tx) error) error {
 	tx, err := db.BeginTx(ctx, nil)
 	if err != nil {
